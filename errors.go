@@ -59,7 +59,8 @@ var (
 // NotLeaderError says where the leader is. It matches ErrNotLeader, or
 // ErrNoLeader if none is known.
 type NotLeaderError struct {
-	LeaderID, LeaderAddress string
+	LeaderID      string
+	LeaderAddress string
 }
 
 func (e *NotLeaderError) Error() string {
@@ -79,9 +80,10 @@ func (e *NotLeaderError) Is(target error) bool {
 
 // FencedError carries the newest epoch. It matches ErrFenced.
 type FencedError struct {
-	Group              string
-	Epoch, NewestEpoch uint64
-	Holder             string
+	Group       string
+	Epoch       uint64
+	NewestEpoch uint64
+	Holder      string
 }
 
 func (e *FencedError) Error() string {
@@ -113,8 +115,9 @@ func (e *CompactedError) Is(target error) bool { return target == ErrCompacted }
 
 // LimitError names the limit. It matches ErrLimit.
 type LimitError struct {
-	Limit           string
-	Maximum, Actual uint64
+	Limit   string
+	Maximum uint64
+	Actual  uint64
 }
 
 func (e *LimitError) Error() string {
@@ -126,9 +129,10 @@ func (e *LimitError) Is(target error) bool { return target == ErrLimit }
 
 // ConflictError carries the state that was found. It matches ErrConflict.
 type ConflictError struct {
-	Key                            string
-	CurrentRevision, CurrentOffset uint64
-	Reason                         string
+	Key             string
+	CurrentRevision uint64
+	CurrentOffset   uint64
+	Reason          string
 }
 
 func (e *ConflictError) Error() string {

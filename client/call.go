@@ -86,7 +86,8 @@ func (c *Client) callWithin(ctx context.Context, kind Kind, patience *time.Durat
 			}
 			return c.gaveUp(ctx, attempt, last, err)
 		}
-		last, slow = err, slow && ended(err)
+		last = err
+		slow = slow && ended(err)
 		if c.pool.blame(ep, err) {
 			redirects++
 			if redirects <= 2 {

@@ -129,7 +129,8 @@ func Dial(opts Options) (*Client, error) {
 		opts: opts, log: log, identity: &identity{}, now: now,
 		ctx: ctx, cancel: cancel, groups: make(map[string]*groupCache),
 	}
-	c.writer, c.watches = newWriter(c), newSharedWatches(c)
+	c.writer = newWriter(c)
+	c.watches = newSharedWatches(c)
 	p, err := newPool(opts.Endpoints, c.dial, log)
 	if err != nil {
 		cancel()

@@ -55,8 +55,9 @@ func (s *Sessions) Conversation(id string, opts ConversationOptions) *Conversati
 
 // ConversationInfo is the size of a conversation.
 type ConversationInfo struct {
-	ID           string
-	Items, Bytes int
+	ID    string
+	Items int
+	Bytes int
 }
 
 // Conversations lists the conversations whose IDs start with prefix. The first error ends the list.
@@ -139,7 +140,8 @@ func (c *Conversation) read(ctx context.Context, h head, n int) (items [][]byte,
 			}
 			part := min(size, len(rest))
 			copy(out[size-part:], rest[len(rest)-part:])
-			size, rest = size-part, rest[:len(rest)-part]
+			size -= part
+			rest = rest[:len(rest)-part]
 		}
 		return out, nil
 	}
@@ -190,7 +192,8 @@ func (c *Conversation) attempt(ctx context.Context, try func(context.Context, he
 		if errors.Is(err, hastate.ErrNotFound) || errors.Is(err, errIncomplete) {
 			err = errIncomplete
 			if h.revision == 0 || h.revision != failedAt { // a concurrent write looks the same
-				failedAt, err = h.revision, errChanged
+				failedAt = h.revision
+				err = errChanged
 			}
 		}
 		if err == nil {

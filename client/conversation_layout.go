@@ -94,7 +94,8 @@ func ttlMillis(ttl time.Duration) uint64 {
 func (c *Conversation) putHead(h head) *pb.SessionOp {
 	value, _ := json.Marshal(h) // it has only numbers and a string
 	op := c.put(h, headPrefix+c.id, value, h.ttl)
-	op.GetPut().IfRevision, op.GetPut().IfAbsent = h.revision, h.revision == 0
+	op.GetPut().IfRevision = h.revision
+	op.GetPut().IfAbsent = h.revision == 0
 	return op
 }
 

@@ -32,7 +32,8 @@ func (c *Conversation) ReplaceTail(ctx context.Context, edit func(items [][]byte
 		case keep == 0 && len(tail) == 0:
 			return c.remove(ctx, h)
 		}
-		removed, added := storedSize(items[keep:]), storedSize(tail)
+		removed := storedSize(items[keep:])
+		added := storedSize(tail)
 		err = cmp.Or(checkSize("conversation.removed_bytes", removed, MaxAppendBytes), checkSize("conversation.tail_bytes", added, MaxTailBytes),
 			checkSize("conversation.bytes", h.Bytes-removed+added, MaxConversationBytes))
 		if err != nil {
@@ -41,9 +42,12 @@ func (c *Conversation) ReplaceTail(ctx context.Context, edit func(items [][]byte
 		if err := c.renew(ctx, &h); err != nil {
 			return err
 		}
-		data, next := encodeItems(slices.Concat(items[:keep], tail)), storedSize(items[:keep])/chunkBytes
+		data := encodeItems(slices.Concat(items[:keep], tail))
+		next := storedSize(items[:keep]) / chunkBytes
 		after := h
-		after.Items, after.Bytes, after.Pops = keep+len(tail), len(data), h.Pops+1
+		after.Items = keep + len(tail)
+		after.Bytes = len(data)
+		after.Pops = h.Pops + 1
 		ops := slices.Insert(c.deleteChunks(h, after.chunks()), 0, c.putHead(after))
 		for chunk := range slices.Chunk(data[next*chunkBytes:], chunkBytes) {
 			ops = append(ops, c.put(h, h.chunkID(next), chunk, h.chunkTTL()))

@@ -55,7 +55,8 @@ func (c *Conversation) append(ctx context.Context, at *int, items [][]byte) (len
 		if err != nil {
 			return err
 		}
-		h.Items, h.Bytes = h.Items+len(items), h.Bytes+size
+		h.Items += len(items)
+		h.Bytes += size
 		if _, err = c.commit(ctx, slices.Insert(ops, 0, c.putHead(h))...); err == nil {
 			length = h.Items
 		}
@@ -70,7 +71,8 @@ func (c *Conversation) stage(ctx context.Context, h *head, data []byte) (ops []*
 	next := h.chunks()
 	if n := min(len(data), next*chunkBytes-h.Bytes); n > 0 {
 		fill := &pb.AppendRequest{Id: h.chunkID(next - 1), Offset: uint64(h.Bytes % chunkBytes), Data: data[:n], Epoch: c.opts.Epoch}
-		ops, data = append(ops, &pb.SessionOp{Op: &pb.SessionOp_Append{Append: fill}}), data[n:]
+		ops = append(ops, &pb.SessionOp{Op: &pb.SessionOp_Append{Append: fill}})
+		data = data[n:]
 	}
 	putChunks := func(ops []*pb.SessionOp, data []byte, ttl time.Duration) []*pb.SessionOp {
 		for chunk := range slices.Chunk(data, chunkBytes) {
@@ -122,13 +124,16 @@ func (c *Conversation) Pop(ctx context.Context) (item []byte, ok bool, err error
 			return err
 		}
 		after := h
-		after.Items, after.Bytes, after.Pops = h.Items-1, h.Bytes-len(items[0])-lengthBytes, h.Pops+1
+		after.Items = h.Items - 1
+		after.Bytes = h.Bytes - len(items[0]) - lengthBytes
+		after.Pops = h.Pops + 1
 		ops := slices.Insert(c.deleteChunks(h, after.chunks()), 0, c.putHead(after))
 		if len(rest) > 0 {
 			ops = append(ops, c.put(h, h.chunkID(after.chunks()-1), rest, h.chunkTTL()))
 		}
 		if _, err = c.commit(ctx, ops...); err == nil {
-			item, ok = items[0], true
+			item = items[0]
+			ok = true
 		}
 		return err
 	})

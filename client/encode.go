@@ -78,7 +78,8 @@ func appendOp(out []byte, op *pb.SessionOp, kind protowire.Number, group string)
 // appendGroup is an operation of a kind with a group and nothing else.
 func appendGroup(out []byte, kind protowire.Number, group string) []byte {
 	out = protowire.AppendTag(out, kind, protowire.BytesType)
-	field, size := otherGroup, protowire.SizeTag(otherGroup)+protowire.SizeBytes(len(group))
+	field := otherGroup
+	size := protowire.SizeTag(otherGroup) + protowire.SizeBytes(len(group))
 	if kind == kindPut {
 		out = protowire.AppendVarint(out, uint64(protowire.SizeTag(putSession)+protowire.SizeBytes(size))) //nolint:gosec // lengths are not negative
 		out = protowire.AppendTag(out, putSession, protowire.BytesType)
@@ -107,22 +108,34 @@ func (s *Sessions) checkOp(op *pb.SessionOp) (kind protowire.Number, lacks strin
 		if o.Put.GetSession() == nil {
 			return 0, "", fmt.Errorf("%w: put without a session", hastate.ErrInvalid)
 		}
-		kind, id, group, request = kindPut, o.Put.Session.Id, o.Put.Session.Group, o.Put.Request
+		kind = kindPut
+		id = o.Put.Session.Id
+		group = o.Put.Session.Group
+		request = o.Put.Request
 	case *pb.SessionOp_Append:
 		if o.Append == nil {
 			return 0, "", fmt.Errorf("%w: empty append", hastate.ErrInvalid)
 		}
-		kind, id, group, request = kindAppend, o.Append.Id, o.Append.Group, o.Append.Request
+		kind = kindAppend
+		id = o.Append.Id
+		group = o.Append.Group
+		request = o.Append.Request
 	case *pb.SessionOp_Delete:
 		if o.Delete == nil {
 			return 0, "", fmt.Errorf("%w: empty delete", hastate.ErrInvalid)
 		}
-		kind, id, group, request = kindDelete, o.Delete.Id, o.Delete.Group, o.Delete.Request
+		kind = kindDelete
+		id = o.Delete.Id
+		group = o.Delete.Group
+		request = o.Delete.Request
 	case *pb.SessionOp_Touch:
 		if o.Touch == nil {
 			return 0, "", fmt.Errorf("%w: empty touch", hastate.ErrInvalid)
 		}
-		kind, id, group, request = kindTouch, o.Touch.Id, o.Touch.Group, o.Touch.Request
+		kind = kindTouch
+		id = o.Touch.Id
+		group = o.Touch.Group
+		request = o.Touch.Request
 	default:
 		return 0, "", fmt.Errorf("%w: empty operation", hastate.ErrInvalid)
 	}

@@ -63,8 +63,10 @@ func (g *guard) recv(receive func() error) error {
 // errors: what was granted before may be granted again, and nobody would begin the watch anew.
 func (c *Client) follow(ctx context.Context, what string, stream func(ctx context.Context, cc grpc.ClientConnInterface, g *guard) error) error {
 	back := newBackoff()
-	first, silence := c.opts.AttemptTimeout, silenceAttempts*c.opts.AttemptTimeout
-	refused, granted := make(refusals), false
+	first := c.opts.AttemptTimeout
+	silence := silenceAttempts * c.opts.AttemptTimeout
+	refused := make(refusals)
+	granted := false
 	for {
 		ep, err := c.pool.best()
 		if err != nil {

@@ -22,7 +22,8 @@ type toldGroups struct {
 
 // pass calls on with a message, and before a heartbeat with the deletions that it shows.
 func (t *toldGroups) pass(resp *pb.WatchResponse, on func(*pb.WatchResponse) error) error {
-	name, before := resp.GetGroup().GetName(), t.newest
+	name := resp.GetGroup().GetName()
+	before := t.newest
 	t.newest = max(before, resp.GetRevision())
 	switch {
 	case resp.GetHeartbeat() && resp.GetRevision() > before:
@@ -56,7 +57,9 @@ func (t *toldGroups) vanished(beat *pb.WatchResponse) []*pb.WatchResponse {
 		}
 		t.groups[name] = nil
 		last := proto.CloneOf(gone[name])
-		last.Phase, last.Holder, last.Revision = pb.GroupPhase_GROUP_PHASE_VACANT, "", beat.GetRevision()
+		last.Phase = pb.GroupPhase_GROUP_PHASE_VACANT
+		last.Holder = ""
+		last.Revision = beat.GetRevision()
 		out = append(out, &pb.WatchResponse{
 			Header: beat.GetHeader(), Revision: beat.GetRevision(), Group: last, Deleted: true,
 			Primary: &pb.Primary{Group: name, Epoch: last.GetEpoch(), Phase: last.GetPhase()},

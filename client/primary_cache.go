@@ -152,9 +152,11 @@ func (c *Client) observe(p Primary, until time.Duration) Primary {
 	case p.before(g.newest):
 		c.log.Debug("dropped a stale primary", "group", p.Group, "epoch", p.Epoch, "newest_epoch", g.newest.Epoch)
 	case g.newest.before(p):
-		g.newest, g.until = p, until
+		g.newest = p
+		g.until = until
 	default:
-		g.newest, g.until = p, max(g.until, until)
+		g.newest = p
+		g.until = max(g.until, until)
 	}
 	return g.newest
 }

@@ -60,7 +60,8 @@ func (r *route) avoid(address string, now time.Time) {
 		r.shun = 0
 	}
 	r.shun = min(max(2*r.shun, shunMin), shunMax)
-	r.shunned, r.until = address, now.Add(r.shun)
+	r.shunned = address
+	r.until = now.Add(r.shun)
 }
 
 // endpoint returns where the next stream goes.
@@ -85,7 +86,8 @@ func (w *writer) endpoint() (*endpoint, error) {
 		w.route.leader = ""
 	}
 	// Another one may have been found meanwhile.
-	w.route.at, w.moving = ep.addr, w.route.leader != "" && w.route.leader != ep.addr
+	w.route.at = ep.addr
+	w.moving = w.route.leader != "" && w.route.leader != ep.addr
 	return ep, nil
 }
 
@@ -105,7 +107,8 @@ func (w *writer) heardOf(leader string) {
 func (w *writer) try(leader string) {
 	ctx, cancel := context.WithTimeout(w.c.ctx, w.c.opts.AttemptTimeout)
 	defer cancel()
-	known, err := w.c.pool.knows(leader), errors.New("the address cannot be used")
+	known := w.c.pool.knows(leader)
+	err := errors.New("the address cannot be used")
 	if ep := w.c.pool.at(leader); ep != nil {
 		_, err = pb.NewClusterServiceClient(ep.conn).Status(ctx, &pb.StatusRequest{OnlyLeader: true})
 	}

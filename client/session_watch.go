@@ -84,8 +84,9 @@ func checkPrefix(prefix string) error {
 
 // sessionWatch is one watch: what came for it and waits for its function.
 type sessionWatch struct {
-	id            uint64 // among those of the client
-	group, prefix string
+	id     uint64 // among those of the client
+	group  string
+	prefix string
 	// news has room for one token: something came.
 	news chan struct{}
 
@@ -227,7 +228,10 @@ func (w *sessionWatch) rested() {
 
 // again is restart. mu is held.
 func (w *sessionWatch) again() {
-	w.begun, w.resting, w.open, w.listedTo = false, false, 0, 0
+	w.begun = false
+	w.resting = false
+	w.open = 0
+	w.listedTo = 0
 	if w.after == 0 && w.told {
 		w.told = false
 		w.add(waitingChange{SessionChange: SessionChange{Resync: true}})

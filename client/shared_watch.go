@@ -54,7 +54,8 @@ func (s *sharedWatches) add(w *sessionWatch) error {
 	s.mu.Lock()
 	s.nextID++
 	w.id = s.nextID
-	s.all[w.id], s.dirty[w] = w, struct{}{}
+	s.all[w.id] = w
+	s.dirty[w] = struct{}{}
 	start := !s.running
 	s.running = true
 	s.mu.Unlock()

@@ -136,7 +136,9 @@ func (w *writer) expired(it *item, err error) {
 		return
 	}
 	it.gen.answered(it.seq)
-	it.gen, it.seq, it.maybe = nil, 0, false
+	it.gen = nil
+	it.seq = 0
+	it.maybe = false
 	w.again(it)
 	w.poke()
 }

@@ -20,9 +20,11 @@ const giveBackTimeout = 500 * time.Millisecond
 // answered or given up; a copy of a given-up operation that is still on its way
 // is refused by the cluster once acked is known there.
 type generation struct {
-	client, window uint64
-	next, acked    uint64
-	over           map[uint64]struct{} // above acked
+	client uint64
+	window uint64
+	next   uint64
+	acked  uint64
+	over   map[uint64]struct{} // above acked
 }
 
 func (g *generation) answered(seq uint64) {

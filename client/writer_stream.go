@@ -30,7 +30,8 @@ func (w *writer) serve(ctx context.Context, ep *endpoint, patience time.Duration
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	w.mu.Lock()
-	w.nameless, w.owed = w.c.identity.known() == "", 0
+	w.nameless = w.c.identity.known() == ""
+	w.owed = 0
 	w.mu.Unlock()
 	opening := time.AfterFunc(patience, func() { cancel(errSilent) })
 	stream, err := pb.NewSessionServiceClient(ep.conn).Pipeline(ctx)
@@ -122,7 +123,9 @@ func (w *writer) take() *pb.PipelineRequest {
 	if w.moving {
 		return nil
 	}
-	msg, bytes, held := &pb.PipelineRequest{}, int64(0), false
+	msg := &pb.PipelineRequest{}
+	bytes := int64(0)
+	held := false
 	kept := w.queue[:0]
 	for i, it := range w.queue {
 		if n := len(msg.Items); n == maxMessageItems || (n > 0 && bytes+it.size > maxMessageBytes) {
@@ -161,7 +164,8 @@ func (w *writer) numbered(it *item) bool {
 	case w.gen.next >= w.gen.acked+w.gen.window:
 		return false
 	}
-	it.gen, it.seq = w.gen, w.gen.next
+	it.gen = w.gen
+	it.seq = w.gen.next
 	w.gen.next++
 	return true
 }
@@ -171,7 +175,8 @@ func (it *item) message() *pb.PipelineItem {
 	if it.get != nil {
 		return &pb.PipelineItem{Id: it.id, Get: it.get}
 	}
-	it.maybeBefore, it.maybe = it.maybe, true
+	it.maybeBefore = it.maybe
+	it.maybe = true
 	m := &pb.PipelineItem{Id: it.id, Request: &pb.RequestId{Client: it.gen.client, Seq: it.seq, AckedBelow: it.gen.acked}}
 	// What a message does not know is sent as it is: these are its ops, encoded already.
 	m.ProtoReflect().SetUnknown(it.encoded)

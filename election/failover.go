@@ -100,7 +100,8 @@ type Decision struct {
 // consent of its holder.
 func Decide(v GroupView) Decision {
 	g := v.Group
-	v.Leader.Phase, v.Leader.TTL = g.GetPhase(), time.Duration(g.GetTtlMs())*time.Millisecond
+	v.Leader.Phase = g.GetPhase()
+	v.Leader.TTL = time.Duration(g.GetTtlMs()) * time.Millisecond
 	wait, ok := LeaseWait(v.Leader, v.Now, v.Slack)
 	switch {
 	case g == nil:
@@ -116,7 +117,8 @@ func Decide(v GroupView) Decision {
 	// A hold is for failovers that repeat, and a planned stop is none.
 	stopped := g.GetPhase() == pb.GroupPhase_GROUP_PHASE_VACANT && planned(g.GetReleaseReason())
 	if v.Want != WantForced && (g.GetPaused() || g.GetHeld() && !v.Unserved && !v.HoldTimedOut && !stopped) {
-		d.OnlyLastHolder, d.Kind = true, pb.TransitionKind_TRANSITION_KIND_REGRANT
+		d.OnlyLastHolder = true
+		d.Kind = pb.TransitionKind_TRANSITION_KIND_REGRANT
 		if LastHolder(g) == "" {
 			return Decision{Wait: UntilChange, Reason: stopReason(g) + ", and it has no previous primary"}
 		}

@@ -48,6 +48,7 @@ func (p *Promise) Close(epoch uint64, ttl time.Duration, now clock.Instant) bool
 	if p.GivenAt != 0 && now <= p.GivenAt.Add(WaiterTTL(ttl)) {
 		return false
 	}
-	p.ClosedAt, p.ClosedEpoch = now, max(p.ClosedEpoch, epoch)
+	p.ClosedAt = now
+	p.ClosedEpoch = max(p.ClosedEpoch, epoch)
 	return true
 }

@@ -150,7 +150,8 @@ func (a *ahead) read(places []place) {
 				for found && size > 0 {
 					n := min(size, partBytes)
 					found = wait(part[:n], off)
-					off, size = off+n, size-n
+					off += n
+					size -= n
 				}
 			}
 		})

@@ -7,8 +7,9 @@ import "github.com/hastate/hastate/internal/state"
 // backlog is events, first in first out, in a circular buffer. The zero value is empty.
 type backlog struct {
 	// slots are a power of two. Those from first on have the n events.
-	slots    []sizedEvent
-	first, n int
+	slots []sizedEvent
+	first int
+	n     int
 	// bytes is the size of all events.
 	bytes int
 }
@@ -27,18 +28,23 @@ func (b *backlog) push(e *state.Event) {
 		slots := make([]sizedEvent, max(1, 2*b.n))
 		wrapped := copy(slots, b.slots[b.first:])
 		copy(slots[wrapped:], b.slots[:b.first])
-		b.slots, b.first = slots, 0
+		b.slots = slots
+		b.first = 0
 	}
 	slot := b.at(b.n)
-	slot.Event, slot.bytes = Event(*e), eventSize(e)
-	b.n, b.bytes = b.n+1, b.bytes+slot.bytes
+	slot.bytes = eventSize(e)
+	slot.Event = Event(*e)
+	b.n++
+	b.bytes += slot.bytes
 }
 
 // drop forgets the oldest event, and returns its revision.
 func (b *backlog) drop() (revision uint64) {
 	slot := b.at(0)
 	revision = slot.Revision
-	b.first, b.n, b.bytes = (b.first+1)&(len(b.slots)-1), b.n-1, b.bytes-slot.bytes
+	b.first = (b.first + 1) & (len(b.slots) - 1)
+	b.n--
+	b.bytes -= slot.bytes
 	*slot = sizedEvent{} // Readers have copies: the memory behind it can go.
 	return revision
 }

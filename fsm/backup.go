@@ -224,7 +224,9 @@ func (r *rebase) endPending(g *pb.Group) error {
 	if t.GetOutcome() != pb.TransitionOutcome_TRANSITION_OUTCOME_PENDING {
 		return nil
 	}
-	t.Outcome, t.EndedUnixMs, t.Detail = pb.TransitionOutcome_TRANSITION_OUTCOME_FAILED, r.wall, "a backup was restored"
+	t.Outcome = pb.TransitionOutcome_TRANSITION_OUTCOME_FAILED
+	t.EndedUnixMs = r.wall
+	t.Detail = "a backup was restored"
 	return r.put(state.TableHistory, key, t)
 }
 
@@ -239,8 +241,13 @@ const restoredReason = state.RestoredReason
 func rebased(archived, live *pb.Group, at meta, ttl uint32, wall int64) *pb.Group {
 	n := proto.CloneOf(archived)
 	if live != nil {
-		n.Phase, n.Holder, n.LastHolder, n.Nomination = live.GetPhase(), live.GetHolder(), live.GetLastHolder(), live.GetNomination()
-		n.ReleaseReason, n.ReleasedUnixMs, n.ReleaseDetectMs = live.GetReleaseReason(), live.GetReleasedUnixMs(), live.GetReleaseDetectMs()
+		n.Phase = live.GetPhase()
+		n.Holder = live.GetHolder()
+		n.LastHolder = live.GetLastHolder()
+		n.Nomination = live.GetNomination()
+		n.ReleaseReason = live.GetReleaseReason()
+		n.ReleasedUnixMs = live.GetReleasedUnixMs()
+		n.ReleaseDetectMs = live.GetReleaseDetectMs()
 		n.Epoch = live.GetEpoch()
 		if n.GetPhase() == pb.GroupPhase_GROUP_PHASE_VACANT {
 			n.Epoch = max(n.GetEpoch(), archived.GetEpoch())
@@ -250,7 +257,8 @@ func rebased(archived, live *pb.Group, at meta, ttl uint32, wall int64) *pb.Grou
 	n.LastRenew = at.applied
 	n.Revoked = n.GetPhase() != pb.GroupPhase_GROUP_PHASE_VACANT
 	if n.GetRevoked() {
-		n.ReleaseReason, n.ReleasedUnixMs = restoredReason, wall
+		n.ReleaseReason = restoredReason
+		n.ReleasedUnixMs = wall
 	}
 	n.Revision = at.revision
 	return n

@@ -75,7 +75,8 @@ func (m *Machine) repeatStep(ctx context.Context, restores uint64, e *erasure, s
 		m.flushing.Lock()
 		begun := time.Now()
 		m.mu.RLock()
-		done, err := m.restores != restores, m.failed
+		done := m.restores != restores
+		err := m.failed
 		m.mu.RUnlock()
 		if !done && err == nil {
 			done, err = step(e)

@@ -97,8 +97,11 @@ func (x *Expiry) Reset(ctx context.Context, now clock.Instant) {
 func (x *Expiry) reset(now clock.Instant) {
 	x.mu.Lock()
 	over := x.over
-	x.on, x.stale = true, false
-	x.sessions, x.clients, x.queue = map[string]*idle{}, map[uint64]*idle{}, nil
+	x.on = true
+	x.stale = false
+	x.sessions = map[string]*idle{}
+	x.clients = map[uint64]*idle{}
+	x.queue = nil
 	x.mu.Unlock()
 	// From here on writes are noted: what is read below and was written since is tracked already.
 	type used struct{ seq, age uint64 }
@@ -109,7 +112,8 @@ func (x *Expiry) reset(now clock.Instant) {
 		writers[n] = used{w.HighestSeq, w.UsedAge}
 	}
 	x.mu.Lock()
-	x.age, x.since = age, x.clock.Now()
+	x.since = x.clock.Now()
+	x.age = age
 	x.began = x.since
 	x.mu.Unlock()
 	x.m.mu.RUnlock()
@@ -165,7 +169,10 @@ func (x *Expiry) trackMortals(over <-chan struct{}, now clock.Instant, age uint6
 func (x *Expiry) Stop() {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	x.on, x.sessions, x.clients, x.queue = false, nil, nil, nil
+	x.on = false
+	x.sessions = nil
+	x.clients = nil
+	x.queue = nil
 }
 
 // restart is called when the state was replaced, with Machine.mu held.
@@ -184,7 +191,8 @@ func (x *Expiry) note(s *state.State) {
 	}
 	now := x.clock.Now()
 	if s.Aged {
-		x.age, x.since = s.Age, now
+		x.age = s.Age
+		x.since = now
 	}
 	for i := range s.Events {
 		if ev := s.Events[i].Session; ev != nil {
@@ -247,7 +255,8 @@ func (x *Expiry) noteSession(ev *pb.SessionEvent, now clock.Instant) {
 	case it == nil:
 		x.trackSession(key, s, now, 0)
 	default:
-		it.version, it.ttl = s.GetRevision(), ttlOf(s)
+		it.version = s.GetRevision()
+		it.ttl = ttlOf(s)
 		it.due = now.Add(it.ttl)
 		if it.due < it.at {
 			it.at = it.due
@@ -378,7 +387,8 @@ func (x *Expiry) decideClient(it idle, now clock.Instant, cmd *pb.Expire) {
 	case w == nil:
 		x.drop(cur)
 	case seq != it.version:
-		cur.version, cur.due = seq, now.Add(ClientIdle)
+		cur.version = seq
+		cur.due = now.Add(ClientIdle)
 		cur.at = now.Add(clientCheck)
 		heap.Fix(&x.queue, cur.place)
 	case it.due <= now:

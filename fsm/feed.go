@@ -22,8 +22,9 @@ const (
 // ring keeps the newest events for watchers, within bounds. It never waits for
 // a reader: one that falls behind is told so.
 type ring struct {
-	maxEvents, maxBytes int
-	added               broadcast
+	maxEvents int
+	maxBytes  int
+	added     broadcast
 	// groups has the changes of groups and instances once more, nil in that ring itself. Its
 	// readers are many, and sessions change all the time: that neither wakes them nor
 	// drops what they have not read.
@@ -32,8 +33,9 @@ type ring struct {
 	// mu guards the fields below.
 	mu sync.Mutex
 	// events are those after floor, up to newest, in order of revision.
-	events        backlog
-	floor, newest uint64
+	events backlog
+	floor  uint64
+	newest uint64
 	// generation grows when the state is replaced: readers of an older one have
 	// missed something whatever their revision.
 	generation uint64
@@ -85,7 +87,9 @@ func (r *ring) keep(events []state.Event, newest uint64) {
 // reset forgets all events; the next one follows revision.
 func (r *ring) reset(revision uint64) {
 	r.mu.Lock()
-	r.events, r.floor, r.newest = backlog{}, revision, revision
+	r.events = backlog{}
+	r.floor = revision
+	r.newest = revision
 	r.generation++
 	r.mu.Unlock()
 	r.added.wake()

@@ -81,7 +81,9 @@ func versionFor(settings *pb.ClusterSettings) uint32 {
 
 // meta is the record that makes the other records of the file a state.
 type meta struct {
-	applied, term, revision uint64
+	applied  uint64
+	term     uint64
+	revision uint64
 	// age of the state, in milliseconds.
 	age       uint64
 	clusterID string
@@ -132,7 +134,8 @@ func decodeMeta(b []byte) (meta, error) {
 	if version > newestVersion {
 		return meta{}, fmt.Errorf("%w: %d, this version supports formats up to %d: start a newer version", ErrNewerFormat, version, newestVersion)
 	}
-	body, sum := b[:len(b)-4], binary.BigEndian.Uint32(b[len(b)-4:])
+	body := b[:len(b)-4]
+	sum := binary.BigEndian.Uint32(b[len(b)-4:])
 	if crc32.Checksum(body, castagnoli) != sum {
 		return meta{}, fmt.Errorf("%w: the checksum of the meta record is wrong", ErrDamaged)
 	}
@@ -152,7 +155,8 @@ func decodeMeta(b []byte) (meta, error) {
 		return meta{}, fmt.Errorf("%w: the meta record does not parse", ErrDamaged)
 	}
 	for _, v := range fields {
-		*v, rest = binary.BigEndian.Uint64(rest), rest[8:]
+		*v = binary.BigEndian.Uint64(rest)
+		rest = rest[8:]
 	}
 	id, rest, okID := cutBytes(rest)
 	conf, rest, okConf := cutBytes(rest)
@@ -346,7 +350,8 @@ func inspectFile(path string, quickBytes int64) (c contents, err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
 		if p := recover(); p != nil {
-			c, err = contents{}, openError(path, fmt.Errorf("%v", p))
+			err = openError(path, fmt.Errorf("%v", p))
+			c = contents{}
 		}
 	}()
 	db, err := bolt.Open(path, fileMode, o)

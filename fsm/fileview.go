@@ -92,7 +92,8 @@ func (m *Machine) viewFile() (*fileView, error) {
 			if v, err = m.beginView(); err != nil {
 				return nil, err
 			}
-			v.next, v.blocks = m.journal.next, new([viewBlocks]atomic.Pointer[[viewBlocks]atomic.Pointer[fileBlock]])
+			v.next = m.journal.next
+			v.blocks = new([viewBlocks]atomic.Pointer[[viewBlocks]atomic.Pointer[fileBlock]])
 			m.fileView.Store(v)
 		}
 	}
@@ -128,7 +129,8 @@ func (m *Machine) Session(group, id string) (x *pb.Session, found bool, err erro
 // AppendSession is Session for somebody who sends it on: it appends the pb.Session to b, encoded. That is how the file has it, so that
 // nothing is decoded, and no memory is allocated for its value if b has room. Unless it was found, b is returned as it is.
 func (m *Machine) AppendSession(b []byte, group, id string) (_ []byte, found bool, err error) {
-	key, more := state.PairKey(group, id), b
+	key := state.PairKey(group, id)
+	more := b
 	x, at, err := m.findSession(key)
 	switch {
 	case x != nil:

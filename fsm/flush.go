@@ -132,7 +132,8 @@ func (m *Machine) flushLocked() error {
 		before := b.meta
 		err = m.opts.Retry(func() (err error) {
 			// The blocks of a failed attempt are overwritten or removed, like those that a crash leaves.
-			b.meta, *b.journal = before, *b.before
+			b.meta = before
+			*b.journal = *b.before
 			placed, err = m.write(db, b)
 			return err
 		})
@@ -167,8 +168,11 @@ func (m *Machine) settle(b *batch, placed []placement) {
 		m.index.compact()
 	}
 	m.decoded.Clear()
-	m.sealed, m.journal, m.tally = nil, b.journal, b.meta.tally
-	m.flushed, m.flushedRevision = b.meta.applied, b.meta.revision
+	m.sealed = nil
+	m.journal = b.journal
+	m.tally = b.meta.tally
+	m.flushed = b.meta.applied
+	m.flushedRevision = b.meta.revision
 }
 
 // flushTo returns when the file includes an entry that has been applied.
@@ -212,7 +216,8 @@ func (m *Machine) seal() (*batch, error) {
 		}
 	}
 	clear(m.state.ChangedClients)
-	m.sealed, m.active = m.active, newLayer(1-m.active.side)
+	m.sealed = m.active
+	m.active = newLayer(1 - m.active.side)
 	m.active.sessions = make([]sessionChange, 0, len(m.sealed.sessions)) // The next one is like it.
 	m.behind.Store(false)
 	return b, nil

@@ -9,7 +9,8 @@ func (q idleQueue) Len() int           { return len(q) }
 func (q idleQueue) Less(i, j int) bool { return q[i].at < q[j].at }
 func (q idleQueue) Swap(i, j int) {
 	q[i], q[j] = q[j], q[i]
-	q[i].place, q[j].place = i, j
+	q[i].place = i
+	q[j].place = j
 }
 
 // Push is for package heap.

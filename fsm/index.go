@@ -19,8 +19,9 @@ func headOf(x *pb.Session) head { return head{x.GetRevision(), x.GetCreateRevisi
 // place says where the file has the newest record of a session; the zero place: nowhere.
 type place struct {
 	// block of the journal, from 1 on, and where the record is in it.
-	block         uint64
-	offset, bytes uint32
+	block  uint64
+	offset uint32
+	bytes  uint32
 }
 
 // entry is what the index has of one session.
@@ -190,7 +191,8 @@ func (x *index) unset(n uint32) {
 // settle notes that the file has what the layer of a side has of an entry, and where.
 func (x *index) settle(n uint32, side uint8, at place) {
 	e := x.at(n)
-	e.above[side], e.place = 0, at
+	e.above[side] = 0
+	e.place = at
 	if e.revision == 0 && e.above == [2]uint32{} && e.place == (place{}) {
 		x.drop(n)
 	}

@@ -112,8 +112,9 @@ func numberBytes(n uint64) []byte { return binary.BigEndian.AppendUint64(nil, n)
 // stored is a session as it is in a block: its key, its record, which is empty if it was
 // deleted, and a checksum, so that one can be read without all others.
 type stored struct {
-	key, rec []byte
-	sum      uint32
+	key []byte
+	rec []byte
+	sum uint32
 }
 
 // sumOfTable is what each checksum begins with.
@@ -188,7 +189,8 @@ func eachHead(number, tail []byte, size int64, fn func(f *foundHead)) error {
 	for c := (headCursor{b: heads}); len(c.b) > 0; f.offset += f.bytes {
 		f.bytes = uint32(c.uvarint()) //nolint:gosec // what was written
 		f.key = c.take(c.uvarint())
-		f.created, f.mortal = 0, false
+		f.created = 0
+		f.mortal = false
 		f.revision = c.uvarint()
 		if f.revision != 0 {
 			f.created = c.uvarint()
@@ -212,7 +214,8 @@ type headCursor struct {
 func (c *headCursor) uvarint() uint64 {
 	v, n := binary.Uvarint(c.b)
 	if n <= 0 {
-		c.b, c.short = nil, true
+		c.b = nil
+		c.short = true
 		return 0
 	}
 	c.b = c.b[n:]
@@ -221,7 +224,8 @@ func (c *headCursor) uvarint() uint64 {
 
 func (c *headCursor) take(n uint64) []byte {
 	if n > uint64(len(c.b)) {
-		c.b, c.short = nil, true
+		c.b = nil
+		c.short = true
 		return nil
 	}
 	v := c.b[:n]

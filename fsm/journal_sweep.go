@@ -96,7 +96,8 @@ func (w *journalWriter) sweep(slack, more, moreAgain int64) error {
 	enough := func(k []byte) bool {
 		return binary.BigEndian.Uint64(k) >= w.sweepBelow && w.next.bytes+again-w.next.doomed <= 2*w.next.live+slack
 	}
-	most, mostAgain := sweepFactor*w.written+more, w.written+moreAgain
+	most := sweepFactor*w.written + more
+	mostAgain := w.written + moreAgain
 	cur := w.bucket.Cursor()
 	for k, v := cur.Seek(numberBytes(w.next.swept)); k != nil && !enough(k) && swept < most && again < mostAgain; k, v = cur.Next() {
 		pageIn(v) // It is the oldest: nobody has read it for long.
@@ -171,7 +172,8 @@ func (w *journalWriter) survey(number uint64) {
 	slices.SortFunc(found, func(a, b placement) int {
 		return cmp.Or(cmp.Compare(a.block, b.block), cmp.Compare(a.offset, b.offset))
 	})
-	w.next.survivors, w.next.surveyed = found, end
+	w.next.survivors = found
+	w.next.surveyed = end
 }
 
 // placedIn adds to found those of surveyStep chunks whose place is in a block from one on and below another.

@@ -61,7 +61,8 @@ type journalWriter struct {
 func (w *journalWriter) in(tx *bolt.Tx) {
 	w.bucket = tx.Bucket(bucketNames[state.TableSessions])
 	w.bucket.FillPercent = 1 // Blocks are only added at the end.
-	w.taken, w.free = nil, append(w.free, w.taken...)
+	w.free = append(w.free, w.taken...)
+	w.taken = nil
 }
 
 // placement is where the newest record of the session of an entry is; the zero place if it is deleted.
@@ -72,7 +73,9 @@ type placement struct {
 
 // expect makes a new writer that of a layer. It reads all entries now, which is much faster than one between each two records.
 func (w *journalWriter) expect(l *layer) {
-	w.side, w.layerBytes, w.placed = l.side, l.bytes, make([]placement, len(l.sessions))
+	w.side = l.side
+	w.layerBytes = l.bytes
+	w.placed = make([]placement, len(l.sessions))
 	for i := range l.sessions {
 		n := l.sessions[i].n
 		w.placed[i] = placement{n, w.entries.at(n).place}
@@ -142,7 +145,8 @@ func (w *journalWriter) put(n uint32, key, rec []byte) error {
 // begin writes the key of a record, and returns where that begins.
 func (w *journalWriter) begin(key []byte) (from int) {
 	if n := len(w.free) - 1; w.block == nil && n >= 0 {
-		w.block, w.free = w.free[n][:0], w.free[:n]
+		w.block = w.free[n][:0]
+		w.free = w.free[:n]
 	} else if w.block == nil {
 		w.block = make([]byte, 0, min(blockBytes+fullHeads, w.layerBytes))
 	}
@@ -178,7 +182,9 @@ func (w *journalWriter) end() error {
 		return nil
 	}
 	value, err := w.add(w.block, w.heads)
-	w.block, w.heads, w.taken = nil, w.heads[:0], append(w.taken, value)
+	w.block = nil
+	w.heads = w.heads[:0]
+	w.taken = append(w.taken, value)
 	return err
 }
 

@@ -41,7 +41,9 @@ func (l *loader) block(number, tail []byte, size int64) error {
 
 // record notes one that is newer than those before.
 func (l *loader) record(f *foundHead) {
-	x, key, hash := l.index, string(f.key), l.index.hashBytes(f.key)
+	x := l.index
+	key := string(f.key)
+	hash := l.index.hashBytes(f.key)
 	n := x.findHashed(hash, key)
 	switch {
 	case f.revision == 0 && n == 0:
@@ -66,7 +68,8 @@ func (l *loader) count(key []byte, sessions int) {
 	if n := len(l.group); len(key) <= n || key[n] != 0 || string(key[:n]) != l.group {
 		group, _, _ := bytes.Cut(key, []byte{0})
 		l.counted[l.group] += l.uncounted
-		l.group, l.uncounted = string(group), 0
+		l.group = string(group)
+		l.uncounted = 0
 	}
 	l.uncounted += sessions
 }

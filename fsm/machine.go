@@ -261,24 +261,35 @@ type position struct{ index, term uint64 }
 
 // reach notes up to which entry the state is. mu is held, or m is new.
 func (m *Machine) reach(index, term uint64) {
-	m.applied, m.term = index, term
+	m.applied = index
+	m.term = term
 	m.reached.Store(&position{index, term})
 }
 
 // adopt makes the contents of a file the state. m.mu is held, or m is new.
 func (m *Machine) adopt(db *bolt.DB, c contents) {
-	m.db, m.active, m.sealed = db, newLayer(0), nil
+	m.db = db
+	m.active = newLayer(0)
+	m.sealed = nil
 	m.behind.Store(false)
 	m.state = state.New(store{m})
-	m.state.ClusterID, m.state.Revision, m.state.Age = c.meta.clusterID, c.meta.revision, c.meta.age
-	m.state.Counts, m.index = c.counts, c.index
-	m.state.Clients, m.state.AnsweredBytes = c.clients, c.answeredBytes
+	m.state.ClusterID = c.meta.clusterID
+	m.state.Revision = c.meta.revision
+	m.state.Age = c.meta.age
+	m.state.Counts = c.counts
+	m.index = c.index
+	m.state.Clients = c.clients
+	m.state.AnsweredBytes = c.answeredBytes
 	m.state.Settings = c.settings
 	m.publishSettings()
 	m.reach(c.meta.applied, c.meta.term)
-	m.flushed, m.flushedRevision = c.meta.applied, c.meta.revision
-	m.configuration, m.configurationIndex = c.meta.configuration, c.meta.configurationIndex
-	m.tally, m.journal, m.unchecked = c.meta.tally, &c.journal, c.unchecked > 0
+	m.flushed = c.meta.applied
+	m.flushedRevision = c.meta.revision
+	m.configuration = c.meta.configuration
+	m.configurationIndex = c.meta.configurationIndex
+	m.tally = c.meta.tally
+	m.journal = &c.journal
+	m.unchecked = c.unchecked > 0
 }
 
 // Close flushes and closes. The streams that were begun must be closed first.

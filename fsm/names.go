@@ -13,8 +13,9 @@ const (
 
 // nameRef is where names has a string.
 type nameRef struct {
-	chunk          uint32
-	offset, length uint16
+	chunk  uint32
+	offset uint16
+	length uint16
 }
 
 // names keeps strings, one behind the other, so that a million of them are some hundred for the

@@ -230,7 +230,8 @@ type layerSource struct {
 func (s *layerSource) seek(from string) {
 	s.valid = false
 	s.keys.AscendGreaterOrEqual(from, func(key string) bool {
-		s.key, s.valid = key, true
+		s.key = key
+		s.valid = true
 		return false
 	})
 }
@@ -253,7 +254,11 @@ type fileSource struct {
 	valid  bool
 }
 
-func (s *fileSource) set(k, v []byte) { s.key, s.value, s.valid = string(k), v, k != nil }
+func (s *fileSource) set(k, v []byte) {
+	s.key = string(k)
+	s.value = v
+	s.valid = k != nil
+}
 
 func (s *fileSource) seek(from string) { s.set(s.cursor.Seek([]byte(from))) }
 

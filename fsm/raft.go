@@ -128,15 +128,20 @@ func (m *Machine) publish() {
 		m.expiry.note(s)
 	}
 	if s.Leaped {
-		s.Leaped, wake = false, true
+		s.Leaped = false
+		wake = true
 		m.ring.reset(s.Revision)
 		m.changedIn.wakeAll()
 	} else {
 		m.ring.add(s.Events)
 	}
 	clear(s.Events)
-	s.Events, s.Opened, s.Forgotten = s.Events[:0], s.Opened[:0], s.Forgotten[:0]
-	s.Pending, s.Renewed, s.Aged = 0, false, false
+	s.Events = s.Events[:0]
+	s.Opened = s.Opened[:0]
+	s.Forgotten = s.Forgotten[:0]
+	s.Pending = 0
+	s.Renewed = false
+	s.Aged = false
 	if wake {
 		m.changed.wake()
 	}
@@ -161,7 +166,8 @@ func (m *Machine) StoreConfiguration(index uint64, c raft.Configuration) {
 
 // setConfiguration keeps the newest configuration. mu is held.
 func (m *Machine) setConfiguration(index uint64, c raft.Configuration) {
-	m.configuration, m.configurationIndex = raft.EncodeConfiguration(c), index
+	m.configuration = raft.EncodeConfiguration(c)
+	m.configurationIndex = index
 	m.changed.wake()
 }
 

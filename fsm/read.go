@@ -40,7 +40,8 @@ func (m *Machine) WaitApplied(ctx context.Context, index uint64) error {
 	for {
 		progress := m.progress.wait()
 		m.mu.RLock()
-		applied, failed := m.applied, m.failed
+		applied := m.applied
+		failed := m.failed
 		m.mu.RUnlock()
 		switch {
 		case applied >= index:
@@ -110,7 +111,8 @@ func (m *Machine) inOrder(fn func()) {
 		return
 	}
 	m.mu.RUnlock()
-	step, left := arrangeStep, math.MaxInt
+	step := arrangeStep
+	left := math.MaxInt
 	for {
 		m.mu.Lock()
 		fresh := len(m.index.fresh)

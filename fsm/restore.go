@@ -180,7 +180,8 @@ func (m *Machine) replace(db *bolt.DB, found contents, h *pb.ArchiveHeader, temp
 		return errors.Join(m.halt(err), db.Close(), streamed.Close())
 	}
 	m.mu.Lock()
-	old, oldStreamed := m.db, m.streamed
+	old := m.db
+	oldStreamed := m.streamed
 	m.streamed = streamed
 	if err := m.endView(); err != nil {
 		m.opts.Logger.Warn("cannot finish reading the replaced state file", "error", err)
@@ -233,7 +234,8 @@ func (m *Machine) rebaseFile(path string, h *pb.ArchiveHeader, archived meta, ar
 		return err
 	}
 	defer func() { err = errors.Join(err, end()) }()
-	live.applied, live.term = h.GetIndex(), h.GetTerm()
+	live.applied = h.GetIndex()
+	live.term = h.GetTerm()
 	// As far as the index, which leaps for the backup of another cluster: clients may
 	// remember revisions that one has given since.
 	live.revision = max(live.revision, archived.revision+live.applied-min(archived.applied, live.applied)) + 1

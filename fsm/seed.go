@@ -63,8 +63,12 @@ func WriteSeed(path string, r io.Reader, h *pb.ArchiveHeader, s Seed) (revision 
 	}
 	m := found.meta
 	m.revision += s.Index - min(m.applied, s.Index) + 1 // as in rebaseFile
-	m.clusterID, m.applied, m.term, m.version = s.First.GetClusterId(), s.Index, SeedTerm, versionFor(settings)
-	m.configuration, m.configurationIndex = raft.EncodeConfiguration(s.Voters), s.Index
+	m.clusterID = s.First.GetClusterId()
+	m.applied = s.Index
+	m.term = SeedTerm
+	m.version = versionFor(settings)
+	m.configuration = raft.EncodeConfiguration(s.Voters)
+	m.configurationIndex = s.Index
 	db, err := openFile(path, nil)
 	if err != nil {
 		return 0, nil, err

@@ -48,7 +48,8 @@ func cellsFor(entries int) int {
 // moveTo takes empty cells in place of its own, and more of them.
 func (s *shard) moveTo(cells []cell) {
 	old := s.cells
-	s.cells, s.used = cells, 0
+	s.cells = cells
+	s.used = 0
 	for _, c := range old {
 		if c.n != 0 {
 			s.add(c)
@@ -78,7 +79,8 @@ func (s *shard) remove(c cell) {
 	}
 	for i := s.wrap(gap + 1); s.cells[i].n != 0; i = s.wrap(i + 1) {
 		if s.wrap(i-s.cells[i].hash) >= s.wrap(i-gap) {
-			s.cells[gap], gap = s.cells[i], i
+			s.cells[gap] = s.cells[i]
+			gap = i
 		}
 	}
 	s.cells[gap] = cell{}

@@ -32,7 +32,8 @@ func (s *StateStream) copyChecked(w io.Writer) (written int64, err error) {
 	ask := int64(0)
 	for {
 		if s.Room != nil && written >= ask && written < s.Size {
-			ask, err = written+roomEvery, s.Room()
+			ask = written + roomEvery
+			err = s.Room()
 			if err != nil {
 				return written, err
 			}

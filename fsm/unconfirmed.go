@@ -29,7 +29,8 @@ func (u *unconfirmed) due(m *Machine, now clock.Instant) *pb.Expire {
 		return nil
 	}
 	before := u.before
-	u.again, u.before = now.Add(expireRetry), nil
+	u.again = now.Add(expireRetry)
+	u.before = nil
 	over, writers := m.crowd()
 	if over <= 0 {
 		return nil

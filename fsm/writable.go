@@ -33,7 +33,8 @@ func openToRead(path string) (_ readOnly, err error) {
 		}
 	}()
 	o := boltOptions()
-	o.ReadOnly, o.OpenFile = true, again(file)
+	o.ReadOnly = true
+	o.OpenFile = again(file)
 	db, err := bolt.Open(path, fileMode, o)
 	if err != nil {
 		return readOnly{}, openError(path, err)
@@ -66,7 +67,8 @@ func duplicate(file *os.File) (*os.File, error) {
 // writable returns the state file, and makes it one that can be written to if it is not yet. flushing is held.
 func (m *Machine) writable() (*bolt.DB, error) {
 	m.mu.RLock()
-	db, file := m.db, m.unwritten
+	db := m.db
+	file := m.unwritten
 	m.mu.RUnlock()
 	if file == nil {
 		return db, nil
@@ -86,7 +88,8 @@ func (m *Machine) writable() (*bolt.DB, error) {
 	}
 	m.mu.Lock()
 	err = m.endView()
-	m.db, m.unwritten = next, nil
+	m.db = next
+	m.unwritten = nil
 	m.mu.Unlock()
 	m.tasks.Go(func() {
 		// It waits for those who read.

@@ -29,8 +29,9 @@ func (l *ClientLimits) newTable(s *Settings) (*clientlimit.Table, error) {
 type admission struct {
 	clients map[*ClientLimits]*clientlimit.Table
 	// support has the tables for the support requests of application gates.
-	support         map[*ClientLimits]*clientlimit.Table
-	allowed, denied inference.Rules
+	support map[*ClientLimits]*clientlimit.Table
+	allowed inference.Rules
+	denied  inference.Rules
 }
 
 // newAdmission expects settings that are valid.
@@ -56,7 +57,9 @@ func (a admission) countClients() (n int64) {
 
 // admit applies the route's path rule and client limits.
 func (s *checker) admit() *protocol.Failure {
-	g, x, r := s.Gate, s.x, s.r
+	g := s.Gate
+	x := s.x
+	r := s.r
 	x.stored = s.storedCall()
 	if reason := g.admission.forbids(x, r.Method); reason != "" {
 		return x.Reject("path", &protocol.Failure{Status: http.StatusForbidden, Reason: reason})
@@ -70,7 +73,8 @@ func (s *checker) admit() *protocol.Failure {
 	}
 	clients := g.admission.clients[x.route.Clients]
 	if x.app != nil && x.app.support {
-		clients, x.route.Clients = g.admission.support[x.route.Clients], supportLimits(x.route.Clients)
+		clients = g.admission.support[x.route.Clients]
+		x.route.Clients = supportLimits(x.route.Clients)
 	}
 	x.MaxBody = x.route.Clients.BodyBytes
 	switch limit := x.MaxBody; {
@@ -102,7 +106,8 @@ var storeRequests, _ = inference.Parse("DELETE:/v1/responses/*", "DELETE:/respon
 
 // forbids returns why a protected route refuses a request, or "".
 func (a admission) forbids(x *request, method string) string {
-	path, stored := x.Info.ServerPath, x.stored != nil
+	path := x.Info.ServerPath
+	stored := x.stored != nil
 	bare := strings.TrimPrefix(path, "/v1") // the store has both spellings, and a rule for one denies the other
 	switch {
 	case !x.Protect:

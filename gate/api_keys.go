@@ -65,7 +65,9 @@ func (k *APIKeys) reload(ctx context.Context, log *slog.Logger) {
 // authenticate replaces a client's key with its name. Health checks, CORS preflights and a
 // server's web page need no key, because load balancers and browsers send none.
 func (s *checker) authenticate() *protocol.Failure {
-	g, x, r := s.Gate, s.x, s.r
+	g := s.Gate
+	x := s.x
+	r := s.r
 	if g.cfg.APIKeys == nil {
 		return nil
 	}
@@ -103,7 +105,8 @@ func (k *APIKeys) policy(name string) *apikeys.Policy {
 // checkKeyGroups limits a request, and the list of models, to the groups of its key. A request that
 // names no model goes to the first of them, unless the key may use the default.
 func (s *checker) checkKeyGroups() *protocol.Failure {
-	x, policy := s.x, s.cfg.APIKeys.policy(s.x.KeyName)
+	policy := s.cfg.APIKeys.policy(s.x.KeyName)
+	x := s.x
 	if policy == nil || x.Info.HealthCheck {
 		return nil
 	}
@@ -120,7 +123,8 @@ func (s *checker) checkKeyGroups() *protocol.Failure {
 
 // admitKey applies the key's own limits, besides those of the route.
 func (s *checker) admitKey() *protocol.Failure {
-	x, policy := s.x, s.cfg.APIKeys.policy(s.x.KeyName)
+	policy := s.cfg.APIKeys.policy(s.x.KeyName)
+	x := s.x
 	if policy == nil || policy.Limits == nil || x.Info.Unrated || x.app != nil && x.app.support {
 		return nil
 	}

@@ -82,7 +82,8 @@ func supportLimits(route *ClientLimits) *ClientLimits {
 
 // isSupport reports whether an application gate's request generates no output that a client could use.
 func (s *checker) isSupport() (bool, *protocol.Failure) {
-	x, method := s.x, s.r.Method
+	x := s.x
+	method := s.r.Method
 	if step := x.app.relay; step == responses.StepBegin || step == responses.StepCommit {
 		if s.responses == nil || method != http.MethodPost || x.Info.CleanPath != "/v1/responses" && x.Info.CleanPath != "/responses" {
 			return false, s.routesDiffer("stores no responses at this path")
@@ -105,7 +106,8 @@ func (s *checker) isSupport() (bool, *protocol.Failure) {
 
 // routeLikeApp is routeByModel, and also checks that this gate's routes lead to the application gate's group.
 func (s *checker) routeLikeApp() (f *protocol.Failure) {
-	x, app := s.x, s.x.app
+	app := s.x.app
+	x := s.x
 	if i := routeFor(x.byModel, app.alias); app.alias != "" && i >= 0 && x.byModel[i].ServedModel != "" {
 		x.setRoute(x.byModel[i], s.r) // renameModel enforces its model
 		x.Alias = app.alias
@@ -120,7 +122,8 @@ func (s *checker) routeLikeApp() (f *protocol.Failure) {
 		return s.routesDiffer(fmt.Sprintf("routes the request to group %q", x.Group))
 	}
 	if x.Role == exchange.App { // that gate merges the lists of models, and restores the alias
-		x.byModel, x.Alias = nil, ""
+		x.byModel = nil
+		x.Alias = ""
 	}
 	return nil
 }
@@ -149,11 +152,15 @@ func (s *checker) routesDiffer(what string) *protocol.Failure {
 // checkTarget reads how an application gate wants the local server to be used, and allows only what the
 // route does. Without a lease, that is no more than this gate would do for a client.
 func (s *checker) checkTarget() *protocol.Failure {
-	x, h := s.x, s.r.Header
-	stateless, mixed := x.Info.Stateless && !x.Info.Pinned, s.client.Mixed(x.Group)
+	x := s.x
+	h := s.r.Header
+	mixed := s.client.Mixed(x.Group)
+	stateless := x.Info.Stateless && !x.Info.Pinned
 	fallsBack := stateless && x.Fallback != nil && slices.Contains(x.Fallback.Targets, FallbackStandby)
-	x.From, x.MayDetach = senderOf(h), fallsBack && h.Get(protocol.HeaderDetach) != ""
-	x.From.Origin, x.From.Resends = x.app.name, h.Get(protocol.HeaderLastTry) == ""
+	x.From = senderOf(h)
+	x.MayDetach = fallsBack && h.Get(protocol.HeaderDetach) != ""
+	x.From.Origin = x.app.name
+	x.From.Resends = h.Get(protocol.HeaderLastTry) == ""
 	switch p := x.From.Placement; {
 	case p == nil && (x.From.Epoch != 0 || x.Standbys || fallsBack && x.From.AsFallback):
 		return nil

@@ -26,7 +26,9 @@ type handover struct {
 func (x *request) takeOver(from handover) {
 	x.MayReroute = x.Config.IsApp && from.count < maxHandovers
 	if from.count > 0 {
-		x.ID, x.reply.early, x.Upload.HasBody = from.id, from.early, false
+		x.ID = from.id
+		x.reply.early = from.early
+		x.Upload.HasBody = false
 	}
 }
 
@@ -37,7 +39,9 @@ func (x *request) handOver(original *http.Request, query string, from handover) 
 		body, _ = x.Body.Whole(x.Length) // see Rerouted
 	}
 	r := original.Clone(original.Context())
-	r.URL.RawQuery, r.Body, r.ContentLength = query, io.NopCloser(bytes.NewReader(body)), int64(len(body))
+	r.URL.RawQuery = query
+	r.Body = io.NopCloser(bytes.NewReader(body))
+	r.ContentLength = int64(len(body))
 	r.Header.Del("Expect")
 	return &handover{request: r, id: x.ID, early: x.reply.early, count: from.count + 1}
 }

@@ -20,25 +20,30 @@ type AppTable struct {
 	// Settings have no keys, key hashes or fallback URLs.
 	Settings Settings
 	// Node is the member. HasServer is set if it has a model server, whose requests its Settings govern.
-	Node              string
-	HasServer, Quorum bool
+	Node      string
+	HasServer bool
+	Quorum    bool
 }
 
 // AppTable returns this gate's routes. peers must include this gate. The result has their secrets: see WithPasses.
 func (r *Reloader) AppTable(groups []string, peers map[string]Peer) *AppTable {
-	c, view := &r.g.cfg, r.g.shared.Cluster
+	c := &r.g.cfg
+	view := r.g.shared.Cluster
 	t := &AppTable{RoutingTable: *r.g.table(groups, peers, c.Node), Node: c.Node, HasServer: len(c.Instances) > 0, Quorum: view.Quorum()}
 	t.Settings = Settings{
 		Group: c.Group, Routes: slices.Clone(c.Routes), Resume: c.Resume, Warm: c.Warm, Balance: c.Balance, StoreResponses: c.StoreResponses,
 		Fallback: c.Fallback.forApp(), Protect: c.Protect, AllowPaths: c.AllowPaths, DenyPaths: c.DenyPaths,
 		IgnoreGroupHeader: c.IgnoreGroupHeader, Limits: c.Limits,
 	}
-	t.Settings.Limits.Requests, t.Settings.Limits.KeptBytes = 0, 0 // they follow each process's memory
+	// They follow each process's memory.
+	t.Settings.Limits.Requests = 0
+	t.Settings.Limits.KeptBytes = 0
 	if c.Clients != nil || len(c.Routes) == 0 {
 		t.Settings.Clients = c.Clients.forApp(c.APIKeys != nil)
 	}
 	for i, route := range c.Routes {
-		t.Settings.Routes[i].Fallback, t.Settings.Routes[i].Clients = route.Fallback.forApp(), route.Clients.forApp(c.APIKeys != nil)
+		t.Settings.Routes[i].Fallback = route.Fallback.forApp()
+		t.Settings.Routes[i].Clients = route.Clients.forApp(c.APIKeys != nil)
 	}
 	return t
 }
@@ -61,7 +66,8 @@ func (f *Fallback) forApp() *Fallback {
 		out.Targets = append(out.Targets, FallbackStandby)
 	}
 	if f.URL() != "" {
-		out.Targets, out.Model = append(out.Targets, memberURL), f.Model
+		out.Targets = append(out.Targets, memberURL)
+		out.Model = f.Model
 	}
 	if out.Targets == nil {
 		return nil

@@ -104,7 +104,9 @@ func newReply(w http.ResponseWriter, r *http.Request, g *Gate) *reply {
 
 // WriteHeader implements http.ResponseWriter.
 func (w *reply) WriteHeader(code int) {
-	h, x, old := w.Header(), requestOf(w.request.Context()), !w.request.ProtoAtLeast(1, 1)
+	h := w.Header()
+	x := requestOf(w.request.Context())
+	old := !w.request.ProtoAtLeast(1, 1)
 	if w.early != nil {
 		w.lateHeader(code)
 		return

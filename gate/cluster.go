@@ -36,11 +36,13 @@ type RoutingTable struct {
 
 // GroupRouting is the part of a RoutingTable for one group.
 type GroupRouting struct {
-	Primary                       Primary
-	Standbys, Candidates, Members []string
-	Models                        map[string]string
-	Inference                     bool
-	Kind                          string `json:",omitempty"`
+	Primary    Primary
+	Standbys   []string
+	Candidates []string
+	Members    []string
+	Models     map[string]string
+	Inference  bool
+	Kind       string `json:",omitempty"`
 }
 
 // liveCluster implements routing.Cluster.

@@ -212,7 +212,8 @@ func (l Limits) withDefaults() Limits { return l.within(debug.SetMemoryLimit(-1)
 // requests a third. The rest is for the node's state and for garbage.
 func (l Limits) within(memory int64) Limits {
 	d := DefaultLimits
-	d.KeptBytes, d.Requests = min(d.KeptBytes, memory/4), int(min(int64(d.Requests), memory/3/requestMemory))
+	d.KeptBytes = min(d.KeptBytes, memory/4)
+	d.Requests = int(min(int64(d.Requests), memory/3/requestMemory))
 	l.Requests = cmp.Or(l.Requests, d.Requests)
 	l.Held = cmp.Or(l.Held, d.Held)
 	l.HoldTime = cmp.Or(l.HoldTime, d.HoldTime)

@@ -40,7 +40,8 @@ func (w *reply) keepAlive(begin bool) {
 		w.Header().Set("X-Accel-Buffering", "no") // for nginx
 		w.WriteHeader(http.StatusOK)
 		w.Header().Del("Content-Type") // for that of the real response
-		w.early, w.code = &earlyStream{}, 0
+		w.early = &earlyStream{}
+		w.code = 0
 	}
 	if w.early != nil && time.Since(w.early.lastSent) >= earlyKeepAlive {
 		w.early.lastSent = time.Now()
@@ -59,7 +60,8 @@ func (w *reply) sendEvent(event string) {
 // lateHeader takes the real response's status.
 func (w *reply) lateHeader(code int) {
 	if code >= http.StatusOK {
-		w.code, w.early.failed = code, code != http.StatusOK || !strings.HasPrefix(w.Header().Get("Content-Type"), "text/event-stream")
+		w.early.failed = code != http.StatusOK || !strings.HasPrefix(w.Header().Get("Content-Type"), "text/event-stream")
+		w.code = code
 	}
 }
 

@@ -25,7 +25,8 @@ const codeGone = 499
 
 // fail responds to a request that has no response from a model server.
 func (g *Gate) fail(w http.ResponseWriter, r *http.Request, err error) {
-	x, reply := requestOf(r.Context()), w.(*reply)
+	x := requestOf(r.Context())
+	reply := w.(*reply)
 	var f *protocol.Failure
 	switch {
 	case x.Body != nil && x.Body.Refusal.Load() != nil: // the server got an incomplete request

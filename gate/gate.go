@@ -83,7 +83,8 @@ func assemble(cfg Config, view *routing.View) (g *Gate, err error) {
 		return nil, fmt.Errorf("%w: %w", hastate.ErrInvalid, err)
 	}
 	cfg.Limits, cfg.Group, cfg.Logger = cfg.Limits.withDefaults(), groupOf(cfg), cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
-	l, w := cfg.Limits, cfg.Warming
+	l := cfg.Limits
+	w := cfg.Warming
 	g = &Gate{cfg: cfg, log: cfg.Logger, pass: rand.Text(), shared: &exchange.Config{
 		Node: cfg.Node, Cluster: view, Peers: upstream.NewPeers(cfg.Node, view), Log: cfg.Logger, TrustedProxies: cfg.TrustedProxies,
 		Limits:  exchange.Limits{Held: l.Held, HoldTime: l.HoldTime, KeptBytes: l.KeptBytes, KeptBody: l.KeptBody},
@@ -98,7 +99,8 @@ func assemble(cfg Config, view *routing.View) (g *Gate, err error) {
 	}
 	queueBytes := cmp.Or(w.QueueBytes, min(warm.DefaultLimits.QueueBytes, l.KeptBytes/4))
 	g.server = serverside.New(g.shared, internalInstances(cfg.Instances), warm.Limits{MinBytes: w.MinBytes, Queue: w.Queue, QueueBytes: queueBytes, Concurrency: w.Concurrency}, g.overloaded)
-	g.client, g.admission = clientside.New(g.shared, g.server, cfg.app.members), newAdmission(&g.cfg.Settings)
+	g.client = clientside.New(g.shared, g.server, cfg.app.members)
+	g.admission = newAdmission(&g.cfg.Settings)
 	g.metrics = newMetrics(g)
 	if cfg.Traffic != nil {
 		cfg.Traffic.SetLoad(g.loads)
@@ -114,7 +116,9 @@ func assemble(cfg Config, view *routing.View) (g *Gate, err error) {
 // newFront returns the server for a gate's port.
 func newFront(handler http.Handler, cfg *Config, requests func() int64) *downstream.Server {
 	server := downstream.NewHTTP(handler, cfg.Limits.Idle, cfg.Logger)
-	server.TLSConfig, server.ReadHeaderTimeout, server.MaxHeaderBytes = cfg.TLS, cfg.Limits.HeaderTime, cfg.Limits.HeaderBytes
+	server.TLSConfig = cfg.TLS
+	server.ReadHeaderTimeout = cfg.Limits.HeaderTime
+	server.MaxHeaderBytes = cfg.Limits.HeaderBytes
 	return &downstream.Server{HTTP: server, Log: cfg.Logger, Requests: requests, Address: cfg.VirtualAddress, Connections: cfg.connections}
 }
 

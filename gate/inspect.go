@@ -62,7 +62,8 @@ func (x *request) describe(header http.Header, body []byte, fields *reqinfo.Fiel
 // readBody buffers the whole body if there is room, and otherwise only while wanted, which may be
 // nil, returns true. It decompresses the body, and sets fields and unreadable. It may be called again.
 func (s *checker) readBody(wanted func() bool) *protocol.Failure {
-	x, compressed := s.x, !s.x.replaced && !s.x.GRPC && reqinfo.Encoding(s.r.Header) != ""
+	compressed := !s.x.replaced && !s.x.GRPC && reqinfo.Encoding(s.r.Header) != ""
+	x := s.x
 	if x.Body == nil {
 		s.fields = &reqinfo.Fields{}
 		src := io.Reader(newUpload(s.r, x))
@@ -146,7 +147,9 @@ func (x *request) replaceBody(b *buffer.Body) {
 		x.sentBody, _ = x.Body.Whole(x.Length) // only a whole body is replaced
 	}
 	x.Body.Release()
-	x.Body, x.Length, x.replaced = b, b.BytesRead, true
+	x.Body = b
+	x.Length = b.BytesRead
+	x.replaced = true
 }
 
 // replaceAndScan is replaceBody for the checks, which go on to use the offsets of its fields.
@@ -170,7 +173,8 @@ func (x *request) describeBody(out *http.Request) {
 		}
 	}
 	if x.Length > 0 && len(out.Trailer) == 0 && !x.GRPC {
-		out.ContentLength, out.TransferEncoding = x.Length, nil
+		out.ContentLength = x.Length
+		out.TransferEncoding = nil
 	}
 }
 
@@ -198,7 +202,8 @@ func (s *checker) scanned(src io.Reader) io.Reader {
 		case refusal == nil:
 			return n, err
 		case s.x.Trusted(): // the client's gate has not inspected it, and would send it again
-			fields, s.unreadable = nil, protocol.BadRequest(refusal)
+			s.unreadable = protocol.BadRequest(refusal)
+			fields = nil
 			return n, err
 		case errors.Is(refusal, reqinfo.ErrLateReference):
 			return 0, s.notBuffered(s.x.Body, "a request that names a stored response")

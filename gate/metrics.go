@@ -16,10 +16,14 @@ import (
 
 // metrics count requests at their client's gate.
 type metrics struct {
-	requests, retries, broken, unprotected *prometheus.CounterVec
-	duration, firstByte                    *prometheus.HistogramVec
-	tokens                                 *tokenMetrics
-	all                                    []prometheus.Collector
+	requests    *prometheus.CounterVec
+	retries     *prometheus.CounterVec
+	broken      *prometheus.CounterVec
+	unprotected *prometheus.CounterVec
+	duration    *prometheus.HistogramVec
+	firstByte   *prometheus.HistogramVec
+	tokens      *tokenMetrics
+	all         []prometheus.Collector
 }
 
 func newMetrics(g *Gate) *metrics {
@@ -58,7 +62,8 @@ func (m *metrics) count(x *request, o exchange.Outcome) {
 	if x.FromGate() {
 		return
 	}
-	group, r := x.Label(), &x.Result
+	group := x.Label()
+	r := &x.Result
 	m.requests.WithLabelValues(group, strconv.Itoa(o.Code)).Inc()
 	m.duration.WithLabelValues(group).Observe(time.Since(x.Began).Seconds())
 	if first := x.reply.firstByte; !first.IsZero() && o.Code < http.StatusBadRequest {
@@ -82,7 +87,8 @@ func (g *Gate) countsTraffic(x *request) bool {
 
 // countTraffic records a client request by what the client got.
 func (g *Gate) countTraffic(x *request, o exchange.Outcome) {
-	code, firstByte := o.Code, x.reply.firstByte
+	code := o.Code
+	firstByte := x.reply.firstByte
 	if !g.countsTraffic(x) || x.Slow.Load() || x.Result.RefusedByMember {
 		return
 	}
@@ -111,7 +117,8 @@ func (g *Gate) countTraffic(x *request, o exchange.Outcome) {
 
 // logAccess writes one line. The query is left out, because it may hold secrets.
 func logAccess(x *request, r *http.Request, o exchange.Outcome) {
-	log, result := x.Log(o), &x.Result
+	log := x.Log(o)
+	result := &x.Result
 	if id := x.Spans.TraceID(); id != "" {
 		log = log.With("trace_id", id)
 	}

@@ -23,7 +23,8 @@ const lookupPause = 50 * time.Millisecond
 
 // renameModel puts Route.ServedModel in place of the model that a request names, if that is an alias.
 func (s *checker) renameModel() *protocol.Failure {
-	x, r := s.x, s.r
+	x := s.x
+	r := s.r
 	if x.route.ServedModel == "" || x.GRPC {
 		return nil
 	}
@@ -34,7 +35,8 @@ func (s *checker) renameModel() *protocol.Failure {
 	if alias, f := s.isAlias(model); !alias {
 		return f
 	}
-	x.Alias, x.Info.ModelName = model, x.route.ServedModel
+	x.Alias = model
+	x.Info.ModelName = x.route.ServedModel
 	r.Header.Del("Accept-Encoding") // the response is rewritten
 	if x.Body == nil {              // the name is in the URL
 		if query := r.URL.Query(); query.Has("model") {
@@ -97,7 +99,8 @@ func (s *checker) isAlias(model string) (bool, *protocol.Failure) {
 func (x *request) restoreAlias(res *http.Response) {
 	if x.Alias != "" && res.StatusCode == http.StatusOK && res.Header.Get("Content-Encoding") == "" && exchange.IsJSON(res) {
 		res.Header.Del("Content-Length")
-		res.Body, res.ContentLength = newRenamedDocument(res.Body, bytes.TrimSpace(jsonscan.Line(x.Alias))), -1
+		res.Body = newRenamedDocument(res.Body, bytes.TrimSpace(jsonscan.Line(x.Alias)))
+		res.ContentLength = -1
 	}
 }
 
@@ -131,7 +134,8 @@ func newRenamedDocument(src io.ReadCloser, name []byte) *renamedDocument {
 	d.scanner.OnField = func(f jsonscan.Field) error {
 		at := f.Offset - d.offset
 		if !d.renamed && at >= 0 && string(f.Name) == `"model"` && len(f.Value) < jsonscan.MaxToken && bytes.HasPrefix(f.Value, []byte(`"`)) {
-			d.held, d.renamed = slices.Replace(d.held, at, at+len(f.Value), name...), true
+			d.held = slices.Replace(d.held, at, at+len(f.Value), name...)
+			d.renamed = true
 		}
 		return nil
 	}
@@ -142,7 +146,8 @@ func (d *renamedDocument) Read(p []byte) (int, error) {
 	const lookBack = 2 * jsonscan.MaxToken // the scanner reports a field at its end
 	for !d.renamed && d.err == nil && len(d.held) <= lookBack {
 		n, err := d.ReadCloser.Read(p)
-		d.held, d.err = append(d.held, p[:n]...), err
+		d.held = append(d.held, p[:n]...)
+		d.err = err
 		if d.scanner.Scan(p[:n]) != nil {
 			d.renamed = true // it is nested too deeply, and passes unchanged
 		}
@@ -157,6 +162,7 @@ func (d *renamedDocument) Read(p []byte) (int, error) {
 		ready = ready[:len(ready)-lookBack]
 	}
 	n := copy(p, ready)
-	d.held, d.offset = d.held[:copy(d.held, d.held[n:])], d.offset+n
+	d.held = d.held[:copy(d.held, d.held[n:])]
+	d.offset += n
 	return n, nil
 }

@@ -114,7 +114,8 @@ func (g *Gate) listModels(x *request, out *http.Request, format listFormat) *htt
 func (f listFormat) merge(routes []Route, lists map[string]*groupList, reserved func(group, model string) bool) []json.RawMessage {
 	entries := []json.RawMessage{}
 	for i, r := range routes {
-		list, before := lists[r.Group], len(entries)
+		list := lists[r.Group]
+		before := len(entries)
 		for _, entry := range gjson.GetBytes(list.body, f.array).Array() {
 			if jsonscan.Valid(entry.Raw) && routeFor(routes, entry.Get(f.name).Str) == i {
 				entries = append(entries, json.RawMessage(entry.Raw))
@@ -135,7 +136,8 @@ func (f listFormat) unrouted(routes []Route, lists map[string]*groupList, reserv
 			name := entry.Get(f.name).Str
 			aliased := slices.ContainsFunc(routes, func(r Route) bool { return r.serves(name) })
 			if !seen[name] && !aliased && jsonscan.Valid(entry.Raw) && routeFor(routes, name) < 0 && !reserved(r.Group, name) {
-				entries, seen[name] = append(entries, json.RawMessage(entry.Raw)), true
+				entries = append(entries, json.RawMessage(entry.Raw))
+				seen[name] = true
 			}
 		}
 	}
@@ -149,7 +151,9 @@ func (g *Gate) fetchList(client *request, r Route, out *http.Request) groupList 
 	defer cancel()
 	x.Policy, x.Cancel = r.policy(), func(error) { cancel() }
 	req := out.Clone(ctx)
-	req.Body, req.ContentLength, req.TransferEncoding = nil, 0, nil
+	req.Body = nil
+	req.ContentLength = 0
+	req.TransferEncoding = nil
 	req.Header.Del("Accept-Encoding")
 	res, err := g.client.Forward(x, req)
 	defer x.Owner.End()

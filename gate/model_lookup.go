@@ -109,7 +109,8 @@ func (s *checker) sharedList(r Route, timeout time.Duration) groupList {
 		defer cancel()
 		out := (&http.Request{Method: http.MethodGet, URL: &url.URL{}, Host: s.r.Host, Header: header}).WithContext(ctx)
 		s.rewrite(&httputil.ProxyRequest{In: s.r.WithContext(ctx), Out: out})
-		out.URL.RawQuery, out.Trailer = "", nil
+		out.URL.RawQuery = ""
+		out.Trailer = nil
 		return s.fetchList(x, r, out), nil
 	})
 	list, _ := shared.(groupList)

@@ -131,7 +131,8 @@ func (s *checker) routeByListing(model string) (Route, bool) {
 
 // findModel returns the model that a request names in its path, its query or its body, or "".
 func (s *checker) findModel() (model string, _ *protocol.Failure) {
-	x, r := s.x, s.r
+	x := s.x
+	r := s.r
 	if model, ok := strings.CutPrefix(x.Info.ServerPath, modelPath); ok {
 		return model, nil
 	}
@@ -167,7 +168,8 @@ func (s *checker) findModel() (model string, _ *protocol.Failure) {
 
 // mayNameModel reports whether a request's body may select a route. File uploads and administrative requests do not.
 func (x *request) mayNameModel(r *http.Request) bool {
-	path, isJSON := x.Info.ServerPath, strings.HasPrefix(r.Header.Get("Content-Type"), "application/json")
+	path := x.Info.ServerPath
+	isJSON := strings.HasPrefix(r.Header.Get("Content-Type"), "application/json")
 	other := strings.HasPrefix(path, "/v1/images/") || isJSON && (strings.HasPrefix(path, "/v1/") || path == "/invocations")
 	return r.Method == http.MethodPost && r.ContentLength != 0 && (x.Info.Repeatable || x.Info.Dialect == dialect.Responses || other)
 }

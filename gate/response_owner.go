@@ -56,7 +56,8 @@ func (s *checker) storesNothing() bool {
 // unsign is checkOwner where there is nothing to protect. It refuses nothing and signs nothing, but still
 // understands the IDs that were signed while there was. id is that in the path.
 func (s *checker) unsign(id string) *protocol.Failure {
-	x, signs := s.x, &signingTransport{gate: s.Gate, x: s.x}
+	x := s.x
+	signs := &signingTransport{gate: s.Gate, x: s.x}
 	if serverID, invalid := signs.verify(id); invalid == nil {
 		x.setServerPath(s.r.Method, x.Info.WithResponseID(id, serverID))
 	}
@@ -104,7 +105,8 @@ func (s *checker) checkPrevious(signs *signingTransport) (bool, *protocol.Failur
 // setServerPath sends a request to another path than its client wrote.
 func (x *request) setServerPath(method, path string) {
 	model := x.Info.ModelName
-	x.Info, x.pathChanged = reqinfo.New(method, path, x.Length != 0), true
+	x.Info = reqinfo.New(method, path, x.Length != 0)
+	x.pathChanged = true
 	x.Info.ModelName = model
 }
 
@@ -139,7 +141,9 @@ func (t *signingTransport) verify(id string) (string, *protocol.Failure) {
 // RoundTrip implements http.RoundTripper.
 func (t *signingTransport) RoundTrip(out *http.Request) (*http.Response, error) {
 	out.Header.Del("Accept-Encoding")
-	signer, limit := sync.OnceValue(t.signer), t.gate.cfg.Limits.KeptBody // the node may join its cluster while the request waits
+	// The node may join its cluster while the request waits.
+	signer := sync.OnceValue(t.signer)
+	limit := t.gate.cfg.Limits.KeptBody
 	t.x.rewriteIDs = stream.Rewriting(func(data []byte) []byte { return signer().Event(data, t.stored) })
 	res, err := t.gate.RoundTrip(out)
 	if err != nil || res.StatusCode != http.StatusOK || out.Method == http.MethodHead || strings.HasPrefix(res.Header.Get("Content-Type"), "text/event-stream") {

@@ -23,7 +23,8 @@ import (
 
 // rewrite makes the request from which each attempt starts.
 func (g *Gate) rewrite(p *httputil.ProxyRequest) {
-	x, h := requestOf(p.In.Context()), p.Out.Header
+	x := requestOf(p.In.Context())
+	h := p.Out.Header
 	protocol.DropGateHeaders(h)
 	if x.KeyName != "" {
 		h.Set(protocol.HeaderClient, x.KeyName)
@@ -41,9 +42,12 @@ func (g *Gate) rewrite(p *httputil.ProxyRequest) {
 	h.Del("Expect")            // the client gets 100 Continue when its body is read
 	dropReserved(p.In.Trailer) // the announced names; upload.Read drops the values
 	p.Out.Trailer = p.In.Trailer
-	p.Out.URL.Opaque, p.Out.URL.RawQuery = "", p.In.URL.RawQuery // the reverse proxy drops what it cannot parse
+	// The reverse proxy drops what it cannot parse.
+	p.Out.URL.Opaque = ""
+	p.Out.URL.RawQuery = p.In.URL.RawQuery
 	if x.pathChanged {
-		p.Out.URL.Path, p.Out.URL.RawPath = x.Info.ServerPath, ""
+		p.Out.URL.Path = x.Info.ServerPath
+		p.Out.URL.RawPath = ""
 	} else if x.route.StripPath {
 		strip(p.Out.URL, x.route.Path)
 	}
@@ -66,16 +70,19 @@ func (g *Gate) rewriteResponse(x *request, res *http.Response) {
 	}
 	if res.StatusCode == http.StatusOK {
 		if x.Alias != "" {
-			e.Steps, e.RewriteLimit = append(e.Steps, stream.Rewriting(x.withAlias())), g.cfg.Limits.KeptBody
+			e.Steps = append(e.Steps, stream.Rewriting(x.withAlias()))
+			e.RewriteLimit = g.cfg.Limits.KeptBody
 		}
 		if x.rewriteIDs != nil {
-			e.Steps, e.RewriteLimit = append(e.Steps, x.rewriteIDs), g.cfg.Limits.KeptBody
+			e.Steps = append(e.Steps, x.rewriteIDs)
+			e.RewriteLimit = g.cfg.Limits.KeptBody
 		}
 		if x.countsTokens() { // it joins and drops events, so add new steps above
 			e.Steps = append(e.Steps, g.usageStep(x, res))
 		}
 	}
-	res.Body, e.WholeEvents = e, e.WholeEvents || x.hideUsage
+	res.Body = e
+	e.WholeEvents = e.WholeEvents || x.hideUsage
 	if e.RewriteLimit > 0 || e.WholeEvents {
 		res.Header.Del("Content-Length")
 		res.ContentLength = -1

@@ -26,7 +26,8 @@ func groupOf(cfg Config) string {
 
 // Groups are those that requests can reach without naming one, sorted.
 func (g *Gate) Groups() []string {
-	groups, all := []string{}, false
+	groups := []string{}
+	all := false
 	for _, t := range g.cfg.Routes {
 		groups = append(groups, cmp.Or(t.Group, g.cfg.Group))
 		anywhere := t.Host == "" && strings.Trim(t.Path, "/") == ""
@@ -48,9 +49,11 @@ func (s *Settings) route(named, host, asked string) (r Route, byModel []Route) {
 	if len(s.Routes) == 0 {
 		return s.defaultRoute(named), nil
 	}
-	host, clean := routing.HostOf(host), path.Clean("/"+asked)
+	host = routing.HostOf(host)
+	clean := path.Clean("/" + asked)
 	for _, t := range s.Routes {
-		t.Group, t.Resume = cmp.Or(t.Group, s.Group), cmp.Or(t.Resume, s.Resume)
+		t.Group = cmp.Or(t.Group, s.Group)
+		t.Resume = cmp.Or(t.Resume, s.Resume)
 		t.Protect = t.Protect || s.Protect
 		switch {
 		case named != "" && named != t.Group, !fitsHost(t.Host, host), !fitsPath(t.Path, clean):
@@ -85,12 +88,15 @@ func (s *Settings) defaultRoute(named string) Route {
 	r := Route{Group: cmp.Or(named, s.Group), Resume: s.Resume, Clients: s.Clients, Protect: s.Protect}
 	if r.Group == s.Group {
 		r.StoreResponses = s.StoreResponses
-		r.Warm, r.Fallback, r.Balance = s.Warm, s.Fallback, s.Balance
+		r.Warm = s.Warm
+		r.Fallback = s.Fallback
+		r.Balance = s.Balance
 		return r
 	}
 	for _, t := range s.Routes {
 		if t.Group == r.Group {
-			r.Clients, r.Protect = cmp.Or(r.Clients, t.Clients), r.Protect || t.Protect
+			r.Clients = cmp.Or(r.Clients, t.Clients)
+			r.Protect = r.Protect || t.Protect
 		}
 	}
 	return r
@@ -124,7 +130,8 @@ func strip(u *url.URL, prefix string) {
 			raw = raw[1:]
 		}
 	}
-	u.Path, u.RawPath = cmp.Or(u.Path[len(prefix):], "/"), "/"+raw
+	u.Path = cmp.Or(u.Path[len(prefix):], "/")
+	u.RawPath = "/" + raw
 }
 
 func (r Route) policy() exchange.Policy {

@@ -71,7 +71,9 @@ func (g *Gate) serve(w http.ResponseWriter, original *http.Request, from handove
 	if g.serveEndpoint(w, original, app) {
 		return nil
 	}
-	client, query, complete := original.Context(), original.URL.RawQuery, false
+	client := original.Context()
+	query := original.URL.RawQuery
+	complete := false
 	x, r := g.open(w, original, app)
 	x.takeOver(from)
 	defer func() { g.done(x, r, complete, client.Err() == nil) }()
@@ -103,7 +105,9 @@ func (g *Gate) serveEndpoint(w http.ResponseWriter, r *http.Request, app *appReq
 	if i < 0 {
 		return false
 	}
-	header, group, sender := protocol.Endpoints[i].Header, r.Header.Get(protocol.HeaderGroup), r.Header.Get(protocol.HeaderOrigin)
+	header := protocol.Endpoints[i].Header
+	group := r.Header.Get(protocol.HeaderGroup)
+	sender := r.Header.Get(protocol.HeaderOrigin)
 	if app != nil {
 		sender = app.name
 	}
@@ -136,7 +140,8 @@ func (g *Gate) open(w http.ResponseWriter, r *http.Request, app *appRequest) (*r
 	x.Spans = exchange.BeginSpans(g.cfg.Tracer, r, x.Group)
 	ctx, cancel := context.WithCancelCause(context.WithValue(r.Context(), requestKey{}, x))
 	r = r.WithContext(ctx)
-	x.Cancel, x.reply = cancel, newReply(w, r, g)
+	x.Cancel = cancel
+	x.reply = newReply(w, r, g)
 	if r.ProtoMajor == 1 {
 		_ = x.reply.control.SetWriteDeadline(time.Time{}) // set for the previous request, see finishHTTP1
 	}
@@ -150,9 +155,11 @@ func (g *Gate) newRequest(r *http.Request, app *appRequest) *request {
 	x := &request{app: app, Exchange: &exchange.Exchange{
 		Config: g.shared, Role: roleOf(r, app), Began: time.Now(), ID: requestID(h), Length: r.ContentLength, GRPC: isGRPC(r), RewriteHost: g.cfg.RewriteHost || r.Host == "",
 	}}
-	x.Copies.InUse, x.Upload.Expects = &g.shared.Kept, r.ProtoAtLeast(1, 1) && h.Get("Expect") != ""
+	x.Copies.InUse = &g.shared.Kept
+	x.Upload.Expects = r.ProtoAtLeast(1, 1) && h.Get("Expect") != ""
 	if r.ProtoMajor == 1 {
-		x.Upload.HasBody, x.Upload.Conn = r.ContentLength != 0, downstream.ConnOf(r)
+		x.Upload.Conn = downstream.ConnOf(r)
+		x.Upload.HasBody = r.ContentLength != 0
 	}
 	switch r.Method {
 	case http.MethodGet, http.MethodHead, http.MethodOptions, http.MethodTrace, http.MethodPut, http.MethodDelete:
@@ -163,7 +170,8 @@ func (g *Gate) newRequest(r *http.Request, app *appRequest) *request {
 	if x.Trusted() {
 		x.setRoute(Route{Group: h.Get(protocol.HeaderGroup), Warm: h.Get(protocol.HeaderWarm) != ""}, r)
 		x.From = senderOf(h)
-		x.MayDetach, x.RewriteHost = h.Get(protocol.HeaderDetach) != "", x.RewriteHost || h.Get(protocol.HeaderRewriteHost) != ""
+		x.MayDetach = h.Get(protocol.HeaderDetach) != ""
+		x.RewriteHost = x.RewriteHost || h.Get(protocol.HeaderRewriteHost) != ""
 		return x
 	}
 	if g.cfg.IgnoreGroupHeader {
@@ -171,7 +179,8 @@ func (g *Gate) newRequest(r *http.Request, app *appRequest) *request {
 	}
 	route, byModel := g.cfg.route(h.Get(protocol.HeaderGroup), r.Host, r.URL.Path)
 	x.setRoute(route, r)
-	x.byModel, x.Named = byModel, h.Get(protocol.HeaderGroup) != ""
+	x.byModel = byModel
+	x.Named = h.Get(protocol.HeaderGroup) != ""
 	if app != nil {
 		x.From.Prefilled = h.Get(protocol.HeaderPrefilled)
 	}
@@ -254,7 +263,8 @@ func (g *Gate) RoundTrip(out *http.Request) (*http.Response, error) {
 // done ends an exchange. complete is set unless its response was cut, and waiting if its client is still there.
 func (g *Gate) done(x *request, r *http.Request, complete, waiting bool) {
 	defer g.requests.Add(-1)
-	w, h := x.reply, x.reply.Header()
+	h := x.reply.Header()
+	w := x.reply
 	o := exchange.Outcome{Code: x.Code(cmp.Or(w.code, x.Result.Status, codeGone), h), Header: h, Complete: complete, Waiting: waiting}
 	switch {
 	case x.rerouted: // it has no attempt left, and the next gate records it

@@ -46,7 +46,8 @@ type storedCall struct {
 
 // storedCall returns nil unless the request is for the response store.
 func (s *checker) storedCall() *storedCall {
-	x, method := s.x, s.r.Method
+	x := s.x
+	method := s.r.Method
 	rest, found := strings.CutPrefix(strings.TrimPrefix(x.Info.CleanPath, "/v1"), "/responses")
 	id, hasID := strings.CutPrefix(rest, "/")
 	creates := rest == "" && method == http.MethodPost && x.route.StoreResponses
@@ -186,7 +187,8 @@ func (x *request) readResponse(res *http.Response, limit int64) ([]byte, error) 
 }
 
 func withBody(res *http.Response, data []byte) *http.Response {
-	res.Body, res.ContentLength = io.NopCloser(bytes.NewReader(data)), int64(len(data))
+	res.Body = io.NopCloser(bytes.NewReader(data))
+	res.ContentLength = int64(len(data))
 	res.Header.Set("Content-Length", strconv.Itoa(len(data)))
 	return res
 }

@@ -64,15 +64,18 @@ func (g *Gate) usageStep(x *request, res *http.Response) stream.Step {
 		forced = g.client.ProbeUsage(x.reply.request.Context(), x.Exchange, res.Request)
 	}
 	return func(e *stream.Event) error {
-		isUsage, held := x.tokens.Event(e.Data()), finish
+		isUsage := x.tokens.Event(e.Data())
+		held := finish
 		if !x.hideUsage || e.Sent > 0 {
 			return nil
 		}
 		finish = nil
 		if isUsage && !forced() {
-			held, *e = usage.CopyFingerprint(held, e.Data()), stream.Event{}
+			held = usage.CopyFingerprint(held, e.Data())
+			*e = stream.Event{}
 		} else if usage.AwaitsFingerprint(e.Data()) {
-			finish, *e = bytes.Clone(e.Raw), stream.Event{}
+			finish = bytes.Clone(e.Raw)
+			*e = stream.Event{}
 		}
 		if held != nil {
 			e.Raw = append(held, e.Raw...)
@@ -111,7 +114,8 @@ func (m *tokenMetrics) count(x *request) {
 	if x.tokens == (usage.Counts{}) {
 		return
 	}
-	model, key := m.label(cmp.Or(x.Info.ModelName, x.Group)), strings.ToValidUTF8(x.KeyName, "?")
+	model := m.label(cmp.Or(x.Info.ModelName, x.Group))
+	key := strings.ToValidUTF8(x.KeyName, "?")
 	m.WithLabelValues(x.Group, model, key, "input").Add(float64(x.tokens.Input))
 	m.WithLabelValues(x.Group, model, key, "output").Add(float64(x.tokens.Output))
 }

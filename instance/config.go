@@ -125,7 +125,8 @@ type Canary struct {
 // that is down is no candidate. It may be run again, also for a standby after a restart of
 // the node. See runHook for what they are given.
 type Hooks struct {
-	Promote, Demote []string
+	Promote []string
+	Demote  []string
 }
 
 // withDefaults fills in what was left out.
@@ -215,7 +216,8 @@ func (c Config) TLS() (*tls.Config, error) {
 	host, _, _ := net.SplitHostPort(c.Target) // it is no such address, mostly
 	secure := host != "" && c.CAFile != ""    // a preset for gRPC
 	if u, err := url.Parse(c.Target); err == nil && u.Scheme == "https" {
-		host, secure = u.Hostname(), true
+		host = u.Hostname()
+		secure = true
 	}
 	if !secure {
 		return nil, nil //nolint:nilnil // plaintext

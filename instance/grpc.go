@@ -123,7 +123,8 @@ func (g *grpcInstance) getInfo(ctx context.Context, client pb.InstanceServiceCli
 	g.heardClock(resp.GetClockUs())
 	info := Info{Engine: text(resp.GetEngine()), EngineVersion: text(resp.GetEngineVersion()), Capabilities: resp.GetCapabilities()}
 	if status.Code(err) == codes.Unimplemented {
-		info, err = Info{Engine: KindGRPC}, nil
+		info = Info{Engine: KindGRPC}
+		err = nil
 	}
 	if err != nil {
 		return Info{}, fmt.Errorf("get info of instance %s: %w", g.cfg.Target, fromCall(err))
@@ -149,7 +150,9 @@ func (g *grpcInstance) knownInfo(ctx context.Context, client pb.InstanceServiceC
 func (g *grpcInstance) forget() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.info, g.verified, g.reading = nil, 0, 0
+	g.info = nil
+	g.verified = 0
+	g.reading = 0
 }
 
 // heardClock notes a reading of the server's clock.
@@ -159,7 +162,8 @@ func (g *grpcInstance) heardClock(us uint64) {
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.reading, g.readAt = us, time.Now()
+	g.reading = us
+	g.readAt = time.Now()
 }
 
 // Clock implements Instance.

@@ -46,7 +46,8 @@ func (g *grpcInstance) Watch(ctx context.Context, report func(Status)) error {
 // stream breaks, the port tells at once whether the process is gone. gRPC's own
 // reconnecting would wait out its back-off.
 func (g *grpcInstance) feed(ctx context.Context, emit func(event) bool) {
-	pace, broken := newPace(g.cfg.Interval), ""
+	pace := newPace(g.cfg.Interval)
+	broken := ""
 	for {
 		where, err := look(ctx, g.cfg.Target, g.cfg.Timeout)
 		switch where {
@@ -133,7 +134,8 @@ func (g *grpcInstance) session(ctx context.Context, emit func(event) bool) (err 
 	if err != nil {
 		return err
 	}
-	end, word := g.setLive(), false
+	end := g.setLive()
+	word := false
 	defer func() { end(word && ctx.Err() == nil && !errors.Is(err, errNoStatus)) }()
 	pass := emit
 	emit = func(e event) bool {
@@ -156,14 +158,17 @@ func (g *grpcInstance) setLive() (end func(witnessed bool)) {
 	live := make(chan struct{})
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.live, g.heard, g.witnessed = live, nil, false
+	g.live = live
+	g.heard = nil
+	g.witnessed = false
 	return func(witnessed bool) {
 		g.mu.Lock()
 		defer g.mu.Unlock()
 		close(live)
 		g.witnessed = witnessed
 		if g.live == live {
-			g.live, g.heard = nil, nil
+			g.live = nil
+			g.heard = nil
 		}
 	}
 }

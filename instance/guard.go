@@ -61,7 +61,9 @@ func (g *guard) promote(ctx context.Context, group string, epoch uint64) (hook c
 		return nil, nil, err
 	}
 	if epoch > g.newest {
-		g.newest, g.over, g.role = epoch, false, pb.Role_ROLE_UNSPECIFIED
+		g.newest = epoch
+		g.over = false
+		g.role = pb.Role_ROLE_UNSPECIFIED
 	}
 	hook, cancel := context.WithCancel(ctx)
 	g.end = cancel
@@ -98,7 +100,8 @@ func (g *guard) demote(ctx context.Context, group string, epoch uint64) (finish 
 		return nil, &hastate.FencedError{Group: group, Epoch: epoch, NewestEpoch: g.newest}
 	}
 	if epoch > g.newest {
-		g.newest, g.role = epoch, pb.Role_ROLE_UNSPECIFIED
+		g.newest = epoch
+		g.role = pb.Role_ROLE_UNSPECIFIED
 	}
 	g.over = true
 	if g.end != nil {
@@ -124,6 +127,7 @@ func (g *guard) demote(ctx context.Context, group string, epoch uint64) (finish 
 func (g *guard) mark(st Status) Status {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	st.Epoch, st.Role = g.newest, g.role
+	st.Epoch = g.newest
+	st.Role = g.role
 	return st
 }

@@ -125,7 +125,9 @@ func runHook(ctx context.Context, argv []string, o order) error {
 	}
 	output := &tail{limit: maxHookOutput}
 	cmd := exec.CommandContext(ctx, argv[0], argv[1:]...) //nolint:gosec // the operator configured it
-	cmd.Env, cmd.Stdin, cmd.Stderr = o.environ(), bytes.NewReader(append(input, '\n')), output
+	cmd.Env = o.environ()
+	cmd.Stdin = bytes.NewReader(append(input, '\n'))
+	cmd.Stderr = output
 	procgroup.Lead(cmd)
 	cmd.WaitDelay = hookPipes
 	if o.Action == "promote" {

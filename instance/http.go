@@ -25,10 +25,11 @@ const maxHealthBody = 4 << 10
 // httpProbe asks a health URL. Its connection stays open between two looks, so
 // that its end wakes the next look: a killed process is found out at once.
 type httpProbe struct {
-	url, addr string
-	timeout   time.Duration
-	key       *preset.Key
-	client    *http.Client
+	url     string
+	addr    string
+	timeout time.Duration
+	key     *preset.Key
+	client  *http.Client
 }
 
 func newHTTPProbe(cfg Config, addr string, wake chan struct{}) (*httpProbe, error) {

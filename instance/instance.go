@@ -54,8 +54,9 @@ type Instance interface {
 
 // Info is what a server says of itself.
 type Info struct {
-	Engine, EngineVersion string
-	Capabilities          []pb.Capability
+	Engine        string
+	EngineVersion string
+	Capabilities  []pb.Capability
 }
 
 // Has reports whether the server declared a capability.
@@ -76,8 +77,9 @@ type Status struct {
 	// Started is what the server was started with last, if Load starts it anew with another model, whatever its state; else nil.
 	Started *pb.ModelRef
 	// Models are all models in memory, at most maxModels.
-	Models           []*pb.ModelRef
-	InFlight, Queued uint32
+	Models   []*pb.ModelRef
+	InFlight uint32
+	Queued   uint32
 	// Steps grows with each unit of work; 0 for servers that do not count.
 	Steps uint64
 	// Coarse is set if Steps may stand still while the engine works, as when it counts only finished requests.

@@ -42,7 +42,8 @@ func look(ctx context.Context, addr string, timeout time.Duration) (reach, error
 	if err != nil {
 		return unclear, fmt.Errorf("resolve %s: %w", host, err)
 	}
-	verdict, dialer := refused, net.Dialer{}
+	verdict := refused
+	dialer := net.Dialer{}
 	for _, ip := range ips[:min(len(ips), maxAddresses)] {
 		conn, derr := sockets.Dial(ctx, &dialer, net.JoinHostPort(ip, port))
 		if derr == nil {

@@ -238,7 +238,8 @@ func (a *attached) proof(err error) error {
 
 // lacksDigest reports whether a digest is asked for, and the models in memory show others only.
 func lacksDigest(asked *pb.ModelRef, models []*pb.ModelRef) bool {
-	want, shown := asked.GetDigest(), false
+	want := asked.GetDigest()
+	shown := false
 	for _, m := range models {
 		if m.GetDigest() == want {
 			return false

@@ -97,7 +97,8 @@ func (w *watching) status() Status {
 		Coarse: v.Evidence.Hidden,
 	}
 	if w.prepared(v.State) {
-		st.State, st.Reason = pb.InstanceState_INSTANCE_STATE_READY, ReasonOnDemand
+		st.State = pb.InstanceState_INSTANCE_STATE_READY
+		st.Reason = ReasonOnDemand
 	}
 	if v.State != pb.InstanceState_INSTANCE_STATE_DOWN {
 		st.Models = w.models

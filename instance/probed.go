@@ -41,7 +41,8 @@ func openProbed(cfg Config) (*probed, error) {
 	if err != nil {
 		return nil, fmt.Errorf("instance: %w", err)
 	}
-	p.probe, p.free = h.probe, h.client.CloseIdleConnections
+	p.probe = h.probe
+	p.free = h.client.CloseIdleConnections
 	return p, nil
 }
 
@@ -82,7 +83,8 @@ func (p *probed) feed(ctx context.Context, emit func(event) bool) {
 		if ctx.Err() != nil || !emit(e) {
 			return
 		}
-		first, wake := min(p.cfg.Interval/wakeRate, minWake), p.wake
+		first := min(p.cfg.Interval/wakeRate, minWake)
+		wake := p.wake
 		if e.kind != heard {
 			wake = nil
 		}

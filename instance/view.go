@@ -86,8 +86,12 @@ func (v *view) take(e event, now time.Time) {
 	}
 	switch e.kind {
 	case heard:
-		v.last, v.known, v.gone, v.silence = e.status, true, false, 0
-		v.failures, v.reason = 0, ""
+		v.last = e.status
+		v.known = true
+		v.gone = false
+		v.silence = 0
+		v.failures = 0
+		v.reason = ""
 		v.ready = v.ready || e.status.State == pb.InstanceState_INSTANCE_STATE_READY
 	case gone:
 		*v = view{interval: v.interval, failAfter: v.failAfter, bySilence: v.bySilence, looked: v.looked, gone: true, reason: e.reason}
@@ -137,7 +141,8 @@ func (v *view) status(now time.Time) Status {
 		}
 		reason := text(strings.TrimSuffix(fmt.Sprintf("silent for %v: %s", silence.Round(time.Millisecond), v.reason), ": "))
 		if silence > time.Duration(v.failAfter)*v.interval {
-			down.Reason, down.Silent = reason, silence-v.interval
+			down.Reason = reason
+			down.Silent = silence - v.interval
 			return down
 		}
 		st.Reason = reason

@@ -86,10 +86,13 @@ func (p peerHolder) Canvass(ctx context.Context, req *pb.CanvassRequest) (*pb.Ca
 	p.n.describeForSpares(cmp.Or(req.GetGroup(), hastate.DefaultGroup), r)
 	if since := req.GetCountSince(); since != 0 && p.n.gate != nil {
 		t := p.n.gate.Tally(cmp.Or(req.GetGroup(), hastate.DefaultGroup), since)
-		r.Requests, r.Failed = t.Requests, t.Failed
+		r.Requests = t.Requests
+		r.Failed = t.Failed
 	}
 	if !p.n.consensus.Serving() {
-		r.Unwilling, r.UnwillingReason, r.Reason = true, reasonStalled, reasonStalled
+		r.Unwilling = true
+		r.UnwillingReason = reasonStalled
+		r.Reason = reasonStalled
 	}
 	return r, nil
 }

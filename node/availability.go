@@ -38,7 +38,9 @@ func (n *Node) lossEvidence(group string) *pb.LossEvidence {
 	if n.machine.FeatureLevel() < feature.Level3 {
 		return nil
 	}
-	evidence, now, noQuorum := n.promises.Evidence(group), n.cfg.Clock.Now(), n.consensus.NoQuorumAt()
+	evidence := n.promises.Evidence(group)
+	now := n.cfg.Clock.Now()
+	noQuorum := n.consensus.NoQuorumAt()
 	if slow := n.batcher.LastSlowCommit(); !slow.IsZero() {
 		noQuorum = max(noQuorum, now.Add(-time.Since(slow)))
 	}

@@ -15,7 +15,8 @@ import (
 
 // CertificateFiles are files in PEM format.
 type CertificateFiles struct {
-	Cert, Key string
+	Cert string
+	Key  string
 	// CA are the authorities that the certificates of others must be signed by; empty: nobody is asked for one.
 	CA string
 	// EvenExpired: one that has expired is used all the same, and shown as a problem.

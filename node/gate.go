@@ -74,7 +74,9 @@ func (n *Node) openGate() error {
 	cfg := gate.Config{Settings: n.cfg.Gate.Settings, Node: n.cfg.NodeID, Cluster: groupsSeen{n}, Logger: n.log, Candidates: groupsSeen{n}.candidates}
 	cfg.Inference, cfg.Model = groupsSeen{n}.inference, groupsSeen{n}.model
 	cfg.Members, cfg.Kind = (&poolCache{groups: groupsSeen{n}}).members, groupsSeen{n}.kind
-	cfg.Traffic, cfg.ClusterID, cfg.Revoked = &n.traffic, n.dir.Identity.ClusterID, n.machine.CertificateRevoked
+	cfg.Traffic = &n.traffic
+	cfg.ClusterID = n.dir.Identity.ClusterID
+	cfg.Revoked = n.machine.CertificateRevoked
 	cfg.KeyRemoved = n.newKeyCheck()
 	n.virtualAddress = n.newVirtualAddress()
 	cfg.VirtualAddress = n.virtualAddress
@@ -218,14 +220,16 @@ func (s groupsSeen) recorded(group string) gate.Primary {
 	if holder == s.n.cfg.NodeID {
 		p.Node = holder
 	} else if late, over := s.n.services.Overdue(g); !over {
-		p.Node, p.Silent = holder, late
+		p.Node = holder
+		p.Silent = late
 	}
 	return p
 }
 
 // Standbys implements gate.Cluster. Gates at the main site send no read requests to another site.
 func (s groupsSeen) Standbys(group string) []string {
-	ready, offSite := s.ready(group), s.n.members.OffSite()
+	ready := s.ready(group)
+	offSite := s.n.members.OffSite()
 	if len(offSite) == 0 || offSite.Has(s.n.cfg.NodeID) {
 		return ready
 	}
@@ -350,7 +354,8 @@ func (n *Node) hasGate(id string) bool {
 
 // learnGate remembers the gate of a member of this cluster.
 func (n *Node) learnGate(hello *pb.HelloRequest) {
-	g, mine := hello.GetGate(), n.dir.Identity.ClusterID()
+	g := hello.GetGate()
+	mine := n.dir.Identity.ClusterID()
 	if g == nil || mine == "" || hello.GetClusterId() != mine {
 		return
 	}

@@ -20,7 +20,9 @@ import (
 func (s groupsSeen) members(group string) []string {
 	g, _ := s.n.machine.Group(group)
 	r, _ := s.n.machine.Rollout(group)
-	instances, offSite, primary := s.n.machine.Instances(group), s.n.members.OffSite(), election.LastHolder(g)
+	instances := s.n.machine.Instances(group)
+	offSite := s.n.members.OffSite()
+	primary := election.LastHolder(g)
 	if primary == "" {
 		return nil // the group's model version is not known yet
 	}

@@ -47,7 +47,8 @@ func (n *Node) leave(cause error) {
 	if errors.Is(cause, ErrServerEnded) {
 		reason += ": " + ErrServerEnded.Error()
 	}
-	drain, reloading := n.stopDrain, errors.Is(cause, ErrReload)
+	drain := n.stopDrain
+	reloading := errors.Is(cause, ErrReload)
 	if reloading {
 		drain = n.reloadDrain
 	}

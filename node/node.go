@@ -113,11 +113,12 @@ type Node struct {
 	stopGate     func() error
 	reloadWanted chan struct{}
 
-	listener, httpListener net.Listener
-	gateListener           net.Listener
-	apiListener            net.Listener
-	grpcServer             *rpc.Server
-	httpServer             *probe.Server
+	listener     net.Listener
+	httpListener net.Listener
+	gateListener net.Listener
+	apiListener  net.Listener
+	grpcServer   *rpc.Server
+	httpServer   *probe.Server
 
 	// coordinator is nil unless this node leads. nominations is the one counter of all coordinators.
 	coordinator atomic.Pointer[coordinate.Coordinator]

@@ -45,7 +45,8 @@ func (n *Node) openData() (err error) {
 	if err != nil {
 		return err
 	}
-	n.machine, n.expiry = n.dir.State, fsm.NewExpiry(n.dir.State, n.cfg.Clock)
+	n.machine = n.dir.State
+	n.expiry = fsm.NewExpiry(n.dir.State, n.cfg.Clock)
 	return nil
 }
 
@@ -69,7 +70,8 @@ func (n *Node) openRaft() (err error) {
 	if err != nil {
 		return err
 	}
-	n.raft, n.transport = n.consensus.Raft, n.consensus.Transport
+	n.raft = n.consensus.Raft
+	n.transport = n.consensus.Transport
 	n.discovery.Bind(n.raft, n.transport)
 	return nil
 }
@@ -217,7 +219,8 @@ func (n *Node) openHolders() (err error) {
 	if err != nil {
 		return err
 	}
-	n.spares, n.restarters = map[string]*localSpare{}, map[string]restarter{}
+	n.spares = map[string]*localSpare{}
+	n.restarters = map[string]restarter{}
 	for _, in := range n.cfg.Instances {
 		if n.gate != nil {
 			in.Attach.Served = func() (uint64, bool) { return n.gate.Pulse(in.Group) }

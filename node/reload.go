@@ -52,7 +52,8 @@ func (n *Node) reloadDrain(group string) time.Duration {
 // serveGate runs the gate until ctx ends, and beyond that in a reload.
 func (n *Node) serveGate(ctx context.Context) error {
 	running, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	done, listener := make(chan error, 1), n.gateListener
+	done := make(chan error, 1)
+	listener := n.gateListener
 	go func() {
 		done <- n.gate.Run(running, listener)
 		close(done)
@@ -133,7 +134,8 @@ func (n *Node) Pending() string {
 func (n *Node) CloseForReload() (retire func(ctx context.Context, routes func() *gate.RoutingTable) error, err error) {
 	n.services.Wait()
 	responses := n.gateClient
-	n.gateClient, n.gateListener = nil, nil
+	n.gateClient = nil
+	n.gateListener = nil
 	return func(ctx context.Context, routes func() *gate.RoutingTable) (err error) {
 		if n.gate != nil {
 			err = errors.Join(n.gateReloader.Retire(ctx, routes), n.stopGate())

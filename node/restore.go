@@ -35,7 +35,8 @@ type RestoreConfig struct {
 
 func (c Config) restoreStore() backupstore.Config {
 	store := c.S3.store()
-	store.Location, store.IdentityFile = c.Restore.From, c.Restore.IdentityFile
+	store.Location = c.Restore.From
+	store.IdentityFile = c.Restore.IdentityFile
 	if c.Restore.IfExists {
 		store.Location = cmp.Or(store.Location, c.Backup.To)
 	}

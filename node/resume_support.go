@@ -35,7 +35,8 @@ func (n *Node) watchResumeSupport(ctx context.Context, in InstanceConfig) error 
 	h := n.holders[in.Group]
 	for retry.Sleep(ctx, time.Second) == nil {
 		if !h.Awake() { // it may come back with other flags; until then the last result stands
-			checked, retryAt = false, time.Time{}
+			checked = false
+			retryAt = time.Time{}
 			continue
 		}
 		current := h.Status().Status.Model
@@ -46,9 +47,13 @@ func (n *Node) watchResumeSupport(ctx context.Context, in InstanceConfig) error 
 		if err != nil {
 			support = &pb.ResumeSupport{Model: current.GetName(), Detail: "the check failed: " + err.Error()}
 		}
-		model, checked, retryAt = current, err == nil, time.Now().Add(resumeCheckTimeout)
+		model = current
+		checked = err == nil
+		retryAt = time.Now().Add(resumeCheckTimeout)
 		if support != nil {
-			support.Group, support.NodeId, support.Detail = in.Group, n.cfg.NodeID, strings.ToValidUTF8(support.GetDetail(), "?")
+			support.Group = in.Group
+			support.NodeId = n.cfg.NodeID
+			support.Detail = strings.ToValidUTF8(support.GetDetail(), "?")
 			n.resumeSupport.Store(in.Group, support)
 		} else {
 			n.resumeSupport.Delete(in.Group)

@@ -71,10 +71,12 @@ func (n *Node) answers(node string) bool {
 }
 
 func (s *localSpare) cluster() spare.Cluster {
-	n, group := s.n, s.observer.Group
+	n := s.n
+	group := s.observer.Group
 	r, _ := n.machine.Rollout(group)
 	c := spare.Cluster{Instances: n.machine.Instances("")}
-	c.Model, c.Rollout = n.Wanted(group), rollout.Active(r)
+	c.Model = n.Wanted(group)
+	c.Rollout = rollout.Active(r)
 	c.Current, _ = n.Ready()
 	if p := (groupsSeen{n}).recorded(group); !p.Silent {
 		c.Primary = p.Node
@@ -88,7 +90,8 @@ func (s *localSpare) canvass(ctx context.Context, node string, req *pb.CanvassRe
 
 // drain implements spare.Config.Drain. The primary role goes first, so that the spare serves until another server has it.
 func (s *localSpare) drain(ctx context.Context, hurry func() bool) error {
-	n, group := s.n, s.observer.Group
+	n := s.n
+	group := s.observer.Group
 	h := n.holders[group]
 	due := func() bool { return n.gate.Running(group) == 0 || hurry() }
 	if n.serverLoad(group).GetInPool() { // few requests run under the lease, so they can be waited for
@@ -114,7 +117,8 @@ func (s *localSpare) drain(ctx context.Context, hurry func() bool) error {
 // stepBack hands over the primary role in a switchover that waits for running requests, while new ones wait for it. Only a
 // greater need justifies that beyond the group's drain time. Otherwise it cancels the switchover then, and reports that.
 func (s *localSpare) stepBack(ctx context.Context, epoch uint64, hurry func() bool) (canceled bool) {
-	n, group := s.n, s.observer.Group
+	n := s.n
+	group := s.observer.Group
 	h := n.holders[group]
 	// A switchover that has begun must not be abandoned halfway.
 	switching, end := context.WithTimeout(context.WithoutCancel(ctx), spare.DrainTime+n.leaveTimeout())
@@ -159,7 +163,9 @@ func (n *Node) describeForSpares(group string, r *pb.CanvassResponse) {
 		r.Spare = s.Status()
 	} else if parent := n.restarters[group]; parent != nil {
 		down, lastStart, hopeful := parent.Restart()
-		r.DownMs, r.LastStartMs, r.Restarting = clock.Millis(down), clock.Millis(lastStart), hopeful
+		r.DownMs = clock.Millis(down)
+		r.LastStartMs = clock.Millis(lastStart)
+		r.Restarting = hopeful
 	}
 	r.RequestsRunning = n.serverLoad(group).GetRunning()
 }

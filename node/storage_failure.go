@@ -46,7 +46,8 @@ func (n *Node) outliveStorage(ctx context.Context) error {
 	for n.awaitIntactStorage(ctx) == nil {
 		n.log.Info("the disk works and the data is intact: reloading to rejoin the cluster")
 		n.RequestReload()
-		asked, served := time.Now(), time.Now()
+		asked := time.Now()
+		served := time.Now()
 		for time.Since(asked) < reloadRetry && retry.Sleep(ctx, time.Second) == nil {
 			if len(n.ReloadRequested()) == 0 || slices.ContainsFunc(n.gate.Groups(), n.hasLivePrimary) {
 				served = time.Now()

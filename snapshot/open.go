@@ -142,7 +142,8 @@ func (s *Store) openReceived(r *record) (*Archive, error) {
 	if err != nil {
 		return nil, errors.Join(err, f.Close())
 	}
-	a.header, a.whole = r.present(reader.header), &dataFile{File: f}
+	a.header = r.present(reader.header)
+	a.whole = &dataFile{File: f}
 	return a, nil
 }
 
@@ -197,7 +198,8 @@ func (l *liveReader) Read(p []byte) (int, error) {
 func (l *liveReader) start() {
 	r, w := io.Pipe()
 	done := make(chan struct{})
-	l.pipe, l.done = r, done
+	l.pipe = r
+	l.done = done
 	go func() {
 		defer close(done)
 		_, err := WriteArchive(w, l.header, l.stream.Body)

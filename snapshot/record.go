@@ -102,7 +102,8 @@ func (r *record) reach() (index, term uint64) {
 func (r *record) present(h *pb.ArchiveHeader) *pb.ArchiveHeader {
 	h = proto.CloneOf(h)
 	if h.GetBackup() || h.GetIndex() < r.Index {
-		h.Index, h.Term = r.Index, r.Term
+		h.Index = r.Index
+		h.Term = r.Term
 	}
 	return h
 }
@@ -128,7 +129,8 @@ func decodeRecord(b []byte) (*record, error) {
 	if len(b) < front+crcBytes || string(b[:len(metaMagic)]) != metaMagic {
 		return nil, fmt.Errorf("not a hastate snapshot record")
 	}
-	body, sum := b[front:len(b)-crcBytes], b[len(b)-crcBytes:]
+	body := b[front : len(b)-crcBytes]
+	sum := b[len(b)-crcBytes:]
 	if n := binary.BigEndian.Uint32(b[len(metaMagic):]); int64(n) != int64(len(body)) {
 		return nil, fmt.Errorf("the record has %d bytes, %d were written", len(body), n)
 	}

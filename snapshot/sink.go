@@ -55,7 +55,8 @@ func (s *Sink) Live(index uint64) error {
 	case s.file != nil || s.failed != nil:
 		return fmt.Errorf("%w: snapshot %s has been written to and cannot be live", hastate.ErrInvalid, s.record.ID)
 	}
-	s.live, s.record.Durable = true, index
+	s.live = true
+	s.record.Durable = index
 	s.store.logger.Debug("live snapshot", "snapshot", s.record.ID, "durable_index", index)
 	return nil
 }
@@ -188,9 +189,11 @@ func (s *Sink) verify() error {
 		return err
 	}
 	p := s.record.present(h)
-	s.record.Installed, s.record.Received = true, true
+	s.record.Installed = true
+	s.record.Received = true
 	s.record.Backup = h.GetBackup()
-	s.record.StateIndex, s.record.StateTerm = p.GetIndex(), p.GetTerm()
+	s.record.StateIndex = p.GetIndex()
+	s.record.StateTerm = p.GetTerm()
 	return nil
 }
 

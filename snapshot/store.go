@@ -138,7 +138,8 @@ func (s *Store) load() error {
 				return fmt.Errorf("%w: the snapshot record %s cannot be used: %w; %s", hastate.ErrPrecondition, name, err, hastate.AdviceLost)
 			}
 			s.records = append(s.records, r)
-			s.sequence, s.order = max(s.sequence, r.Sequence), max(s.order, r.Order)
+			s.sequence = max(s.sequence, r.Sequence)
+			s.order = max(s.order, r.Order)
 		}
 	}
 	s.records = arrange(s.records)
@@ -279,7 +280,8 @@ func (s *Store) Needs() uint64 {
 		// The newest in the order of their making: it may have replaced a state that
 		// went further.
 		if r.Order >= newest {
-			needs, newest = r.Durable, r.Order
+			needs = r.Durable
+			newest = r.Order
 		}
 	}
 	return needs
@@ -315,7 +317,9 @@ func (s *Store) Restored(index uint64) error {
 			continue
 		}
 		live := *r
-		live.Received, live.Size, live.Durable = false, 0, reach
+		live.Received = false
+		live.Size = 0
+		live.Durable = reach
 		if err := live.save(s.dir); err != nil {
 			return err
 		}

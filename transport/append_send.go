@@ -149,7 +149,9 @@ func split(r *raft.AppendEntriesRequest, maxBytes int) []*raft.AppendEntriesRequ
 		part := rest
 		part.Entries = rest.Entries[:n:n]
 		last := part.Entries[n-1]
-		rest.PrevLogEntry, rest.PrevLogTerm, rest.Entries = last.Index, last.Term, rest.Entries[n:]
+		rest.PrevLogEntry = last.Index
+		rest.PrevLogTerm = last.Term
+		rest.Entries = rest.Entries[n:]
 		if len(rest.Entries) > 0 {
 			part.LeaderCommitIndex = min(part.LeaderCommitIndex, last.Index)
 		}

@@ -196,11 +196,12 @@ func (c *coalescer) add(b *batch, a arrival) {
 // batch is a run of appends of one leader and term, each of which begins where
 // the one before ends.
 type batch struct {
-	requests             []*raft.AppendEntriesRequest
-	merged               *raft.AppendEntriesRequest // requests[0] itself, or a copy with the entries of all
-	bytes                int
-	maxEntries, maxBytes int
-	lastIndex, lastTerm  uint64 // where the next one must begin
+	requests            []*raft.AppendEntriesRequest
+	merged              *raft.AppendEntriesRequest // requests[0] itself, or a copy with the entries of all
+	bytes               int
+	maxEntries          int
+	maxBytes            int
+	lastIndex, lastTerm uint64 // where the next one must begin
 }
 
 func newBatch(r *raft.AppendEntriesRequest, maxEntries, maxBytes int) *batch {
@@ -216,7 +217,8 @@ func newBatch(r *raft.AppendEntriesRequest, maxEntries, maxBytes int) *batch {
 func (b *batch) advance(r *raft.AppendEntriesRequest) {
 	b.bytes += logBytes(r.Entries...)
 	if n := len(r.Entries); n > 0 {
-		b.lastIndex, b.lastTerm = r.Entries[n-1].Index, r.Entries[n-1].Term
+		b.lastIndex = r.Entries[n-1].Index
+		b.lastTerm = r.Entries[n-1].Term
 	}
 }
 

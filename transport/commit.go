@@ -67,7 +67,8 @@ func (c *commits) announce(index uint64) {
 // followers are to know of those that are new. On a node that does not lead it has no effect.
 // It does not wait.
 func (t *Transport) Committed(index uint64, haste Haste) {
-	alone, c := t.logEnd.isAlone(), &t.commits
+	alone := t.logEnd.isAlone()
+	c := &t.commits
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	before := c.index

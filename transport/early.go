@@ -81,6 +81,8 @@ func (l *pipeline) notSent(args *raft.AppendEntriesRequest) *raft.AppendEntriesR
 		return args
 	}
 	rest := *args
-	rest.PrevLogEntry, rest.PrevLogTerm, rest.Entries = args.Entries[n-1].Index, args.Entries[n-1].Term, args.Entries[n:]
+	rest.PrevLogEntry = args.Entries[n-1].Index
+	rest.PrevLogTerm = args.Entries[n-1].Term
+	rest.Entries = args.Entries[n:]
 	return &rest
 }

@@ -66,7 +66,9 @@ func (e *evidence) appended(id raft.ServerID, asked, told uint64, accepted bool,
 	a := e.peers[id]
 	switch {
 	case asked > a.term:
-		a.term, a.sentAt, a.acceptedAt = asked, sentAt, 0
+		a.term = asked
+		a.sentAt = sentAt
+		a.acceptedAt = 0
 	case asked == a.term && sentAt > a.sentAt:
 		a.sentAt = sentAt
 	}

@@ -88,9 +88,10 @@ func FaultStreamInterceptor(hook FaultHook, from, to raft.ServerID) grpc.StreamC
 
 type faultyStream struct {
 	grpc.ClientStream
-	hook     FaultHook
-	from, to raft.ServerID
-	kind     string
+	hook FaultHook
+	from raft.ServerID
+	to   raft.ServerID
+	kind string
 }
 
 func (s *faultyStream) SendMsg(m any) error {

@@ -49,7 +49,8 @@ func (t *Transport) Probe(voters []raft.ServerID) bool {
 		*pipeline
 		took int64
 	}
-	need, free := len(voters)/2+1, make([]candidate, 0, len(voters))
+	need := len(voters)/2 + 1
+	free := make([]candidate, 0, len(voters))
 	t.mu.Lock()
 	for _, id := range voters {
 		if id == t.opts.ID {

@@ -98,7 +98,8 @@ func (t *Transport) admit(ctx context.Context, fromLeader bool) (raft.ServerID, 
 	}
 	if err := t.CheckIncoming(ctx); err != nil {
 		// The sender retries several times a second for as long as its address is wrong.
-		now, last := time.Now(), t.refusalLogged.Load()
+		now := time.Now()
+		last := t.refusalLogged.Load()
 		if (last == nil || now.Sub(*last) > time.Minute) && t.refusalLogged.CompareAndSwap(last, &now) {
 			t.logger.Warn("refused a request", "peer", from, "error", err)
 		}

@@ -75,8 +75,13 @@ func (e *logEnd) get(now clock.Instant) (uint64, <-chan struct{}) {
 
 // stored notes that the log of this node ends with a new entry now.
 func (t *Transport) stored(index uint64) {
-	now, e := t.opts.Clock.Now(), &t.logEnd
-	e.change(func() { e.index, e.at, e.alone = index, now, now.Sub(e.at) > t.opts.Quiet })
+	now := t.opts.Clock.Now()
+	e := &t.logEnd
+	e.change(func() {
+		e.alone = now.Sub(e.at) > t.opts.Quiet
+		e.at = now
+		e.index = index
+	})
 }
 
 // isAlone reports whether the newest entry came after a time without any.

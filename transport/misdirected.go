@@ -51,7 +51,8 @@ func (p *peer) dropRemote(kind int) {
 		p.wrong, _ = remote.(*net.TCPAddr)
 		for i, s := range p.streams {
 			if s.conn != nil && s.address == refused.address && s.conn.RemoteAddr().String() == remote.String() {
-				wrong, p.streams[i] = append(wrong, s.conn), dialled{}
+				wrong = append(wrong, s.conn)
+				p.streams[i] = dialled{}
 			}
 		}
 	}

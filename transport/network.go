@@ -36,8 +36,9 @@ type Network struct {
 type link struct{ from, to raft.ServerID }
 
 type condition struct {
-	cut, refuse bool
-	delay       time.Duration
+	cut    bool
+	refuse bool
+	delay  time.Duration
 }
 
 type countKey struct {
@@ -47,10 +48,11 @@ type countKey struct {
 
 // hold keeps the responses to some calls back.
 type hold struct {
-	caller, callee raft.ServerID
-	match          func(kind string) bool
-	release        chan struct{} // closed by Release
-	held           int           // guarded by Network.mu
+	caller  raft.ServerID
+	callee  raft.ServerID
+	match   func(kind string) bool
+	release chan struct{} // closed by Release
+	held    int           // guarded by Network.mu
 }
 
 // NewNetwork returns a network in which every link is in order.

@@ -159,8 +159,9 @@ func (o Options) validate() error {
 		}
 	}
 	for _, n := range []struct {
-		name       string
-		value, max int
+		name  string
+		value int
+		max   int
 	}{
 		{"PipelineDepth", o.PipelineDepth, 1024},
 		{"SplitBytes", o.SplitBytes, MaxMessageBytes / 2},

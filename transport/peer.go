@@ -215,7 +215,8 @@ func (p *peer) park(ctx context.Context, kind int) error {
 	interval := max(p.t.opts.Heartbeat/2, time.Millisecond)
 	for {
 		p.mu.Lock()
-		unreachable, wake := p.unreachable, p.wake
+		unreachable := p.unreachable
+		wake := p.wake
 		p.mu.Unlock()
 		if ctx.Err() != nil {
 			return context.Cause(ctx)

@@ -112,7 +112,8 @@ func (l *pipeline) AppendEntries(args *raft.AppendEntriesRequest, resp *raft.App
 	l.send.Lock()
 	defer l.send.Unlock()
 	rest := l.notSent(args)
-	f, early := newFuture(l, rest, resp), len(rest.Entries) < len(args.Entries)
+	f := newFuture(l, rest, resp)
+	early := len(rest.Entries) < len(args.Entries)
 	// While an entry is unanswered nothing else is left out: raft waits for answers by sending,
 	// when it hands over leadership.
 	if l.ctx.Err() != nil || !l.p.t.opts.Serving() || !early && l.has.Load() < l.told.last || l.isNews(rest) {
@@ -139,9 +140,11 @@ func (l *pipeline) transmit(f *future) error {
 		}
 	}
 	l.told = told{at: l.p.t.opts.Clock.Now(), term: args.Term, last: args.PrevLogEntry, lastTerm: args.PrevLogTerm, commit: args.LeaderCommitIndex}
-	l.header, l.leader = args.RPCHeader, args.Leader
+	l.header = args.RPCHeader
+	l.leader = args.Leader
 	if n := len(args.Entries); n > 0 {
-		l.told.last, l.told.lastTerm = args.Entries[n-1].Index, args.Entries[n-1].Term
+		l.told.last = args.Entries[n-1].Index
+		l.told.lastTerm = args.Entries[n-1].Term
 	}
 	return nil
 }
@@ -184,8 +187,11 @@ func (l *pipeline) put(f *future, part *raft.AppendEntriesRequest, last bool) er
 
 // told is what a peer was told last: where its log ends and what is committed.
 type told struct {
-	at                           clock.Instant
-	term, last, lastTerm, commit uint64
+	at       clock.Instant
+	term     uint64
+	last     uint64
+	lastTerm uint64
+	commit   uint64
 }
 
 // isNews reports whether an append has to be sent. One that repeats the last may be left out

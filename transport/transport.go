@@ -82,7 +82,8 @@ func New(opts Options) (*Transport, error) {
 		commits:  commits{news: make(chan struct{})},
 	}
 	t.ctx, t.cancel = context.WithCancelCause(context.Background())
-	t.watch, t.lookupHost = newWatch(), net.DefaultResolver.LookupHost
+	t.watch = newWatch()
+	t.lookupHost = net.DefaultResolver.LookupHost
 	return t, nil
 }
 

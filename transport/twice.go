@@ -41,8 +41,10 @@ func askTwice[R raft.WithRPCHeader](t *Transport, id raft.ServerID, what string,
 		return none, 0, err
 	}
 	ctx, cancel := context.WithTimeout(p.ctx, timeout)
-	sentAt, asked := t.opts.Clock.Now(), p.dialledNow(controlConn) // the time is that of the earlier of both
-	replies := make(chan reply[R], connCount)                      // none waits to be read
+	// The time is that of the earlier of both.
+	sentAt := t.opts.Clock.Now()
+	asked := p.dialledNow(controlConn)
+	replies := make(chan reply[R], connCount) // none waits to be read
 	question := func(kind int) {
 		if !t.start(func() {
 			r, err := exchange(ctx, p.clients[kind])

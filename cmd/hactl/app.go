@@ -118,7 +118,8 @@ Exit codes: 0 ok, 1 failed, 2 usage, 3 no leader, 4 outcome unknown, 5 permissio
 				return fmt.Errorf("timeout %v is negative", a.timeout)
 			}
 			a.target.Endpoints = cleanEndpoints(a.target.Endpoints)
-			a.started, a.patient = true, a.timeout > 0
+			a.started = true
+			a.patient = a.timeout > 0
 			return nil
 		},
 	}
@@ -145,7 +146,8 @@ Exit codes: 0 ok, 1 failed, 2 usage, 3 no leader, 4 outcome unknown, 5 permissio
 	root.InitDefaultCompletionCmd()
 	for _, cmd := range root.Commands() {
 		if cmd.Name() == "completion" {
-			cmd.Args, cmd.RunE = cobra.ArbitraryArgs, chooseCommand
+			cmd.RunE = chooseCommand
+			cmd.Args = cobra.ArbitraryArgs
 		}
 	}
 	return root
@@ -227,7 +229,9 @@ func (a *app) locate() error {
 		}
 		o.DialOptions = append(o.DialOptions, grpc.WithTransportCredentials(credentials.NewTLS(a.secure)))
 	}
-	a.options, a.endpoints = o, slices.Clone(t.Endpoints) // the client gets them, too
+	// The client gets them, too.
+	a.options = o
+	a.endpoints = slices.Clone(t.Endpoints)
 	return nil
 }
 

@@ -27,8 +27,10 @@ var errDiffers = errors.New("the fleet differs from its file")
 
 type applyFlags struct {
 	apply.Options
-	dir, packageFile string
-	dryRun, yes      bool
+	dir         string
+	packageFile string
+	dryRun      bool
+	yes         bool
 }
 
 func (a *app) applyCmd() *cobra.Command {

@@ -66,7 +66,8 @@ func (a *app) audit(cmd *cobra.Command, req *pb.ListAuditRequest, limit int, loc
 	all := &pb.ListAuditResponse{}
 	var stale error
 	for more := true; more; more = all.Next != 0 && (limit == 0 || len(all.Entries) < limit) {
-		req.Before, req.Limit = all.Next, auditPage
+		req.Before = all.Next
+		req.Limit = auditPage
 		if limit > 0 {
 			req.Limit = uint32(min(auditPage, limit-len(all.Entries)))
 		}
@@ -78,7 +79,9 @@ func (a *app) audit(cmd *cobra.Command, req *pb.ListAuditRequest, limit int, loc
 		if err != nil {
 			return fmt.Errorf("read the audit trail: %w", err)
 		}
-		all.Entries, all.Next, stale = append(all.Entries, page.GetEntries()...), page.GetNext(), cmp.Or(stale, old)
+		all.Entries = append(all.Entries, page.GetEntries()...)
+		all.Next = page.GetNext()
+		stale = cmp.Or(stale, old)
 	}
 	if all.Next != 0 {
 		a.notef("older entries may exist: raise --limit, or use --limit 0 for all")

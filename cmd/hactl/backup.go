@@ -44,7 +44,9 @@ Use 'hactl backup verify' to check that a backup is still good.`,
 		Example: "  hactl backup list --from s3://backups/prod",
 		RunE:    func(cmd *cobra.Command, _ []string) error { return b.list(cmd) },
 	}
-	verify, restore, remove := b.verifyCmd(), b.restoreCmd(), b.deleteCmd()
+	verify := b.verifyCmd()
+	restore := b.restoreCmd()
+	remove := b.deleteCmd()
 	for _, cmd := range []*cobra.Command{list, verify, restore, remove} {
 		f := cmd.Flags()
 		f.StringVar(&b.from.Location, "from", "", "use a directory, file or s3://BUCKET/PREFIX directly (default: every member's --backup-to, through the leader)")
@@ -149,7 +151,8 @@ func (b *backupNoun) list(cmd *cobra.Command) error {
 	resp := &pb.ListBackupsResponse{}
 	err := b.withStore(cmd, time.Minute, func(ctx context.Context, store *backupstore.Store, own string) error {
 		list, err := store.List(ctx, b.cluster)
-		resp.Location, resp.ClusterId = store.String(), own
+		resp.Location = store.String()
+		resp.ClusterId = own
 		for _, backup := range list {
 			resp.Backups = append(resp.Backups, backup.Proto())
 		}
@@ -169,7 +172,8 @@ func (b *backupNoun) list(cmd *cobra.Command) error {
 		for _, x := range resp.GetBackups() {
 			var sessions, groups any = "-", "-"
 			if s := x.GetSummary(); s != nil {
-				sessions, groups = s.GetSessions(), s.GetGroups()
+				sessions = s.GetSessions()
+				groups = s.GetGroups()
 			}
 			t.line(format, x.GetStatus(), cmp.Or(seconds(x.GetCurrentUnixMs()), "-"), x.GetRevision(), x.GetBytes(), sessions, groups, x.GetName())
 		}

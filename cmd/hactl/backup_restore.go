@@ -81,7 +81,8 @@ func (b *backupNoun) verify(cmd *cobra.Command, args []string, all bool) error {
 			result := verified{Name: backup.Name, ChecksumOnly: errors.Is(err, backupstore.ErrKey) && b.from.IdentityFile == "" && backup.SHA256 != ""}
 			result.OK = err == nil || result.ChecksumOnly
 			if !result.OK {
-				result.Error, failed = strings.TrimPrefix(err.Error(), backup.Name+": "), cmp.Or(failed, err)
+				result.Error = strings.TrimPrefix(err.Error(), backup.Name+": ")
+				failed = cmp.Or(failed, err)
 			}
 			results = append(results, result)
 			if !all {

@@ -74,7 +74,9 @@ advertised host. A node certificate is also valid for loopback and for the name
 			if role == "" {
 				return usagef("--role is required: node, admin, operator, app, reader or gate")
 			}
-			r.Name, r.Role, r.Hosts = args[0], auth.Role(input.Keyword(role)), input.List(strings.Join(r.Hosts, ","))
+			r.Name = args[0]
+			r.Role = auth.Role(input.Keyword(role))
+			r.Hosts = input.List(strings.Join(r.Hosts, ","))
 			return a.issueCert(*dir, r)
 		},
 	}

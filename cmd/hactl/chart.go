@@ -72,7 +72,8 @@ func (c chartCluster) with(ctx context.Context, timeout time.Duration, fn func(c
 	if err != nil {
 		return err
 	}
-	c.app.client, c.app.endpoints = nil, nil
+	c.app.client = nil
+	c.app.endpoints = nil
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	return errors.Join(fn(ctx, conn), conn.Close())

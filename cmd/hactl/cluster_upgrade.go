@@ -39,7 +39,8 @@ func (a *app) upgradeCluster(cmd *cobra.Command, yes, dryRun bool) error {
 	if err != nil {
 		return err
 	}
-	from, to := resp.GetPreviousLevel(), resp.GetLevel()
+	from := resp.GetPreviousLevel()
+	to := resp.GetLevel()
 	if !yes && !dryRun && from < to {
 		question := fmt.Sprintf("raise the feature level from %d to %d? There is no way back: older releases can no longer run in this cluster", from, to)
 		if err := a.confirm(false, question); err != nil {

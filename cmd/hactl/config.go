@@ -56,7 +56,8 @@ func (t target) over(base target) target {
 	t.Plaintext = base.Plaintext && !t.usesTLS()
 	t.TLSCA = cmp.Or(t.TLSCA, base.TLSCA)
 	if t.TLSCert == "" && t.TLSKey == "" { // they belong together
-		t.TLSCert, t.TLSKey = base.TLSCert, base.TLSKey
+		t.TLSCert = base.TLSCert
+		t.TLSKey = base.TLSKey
 	}
 	return t
 }

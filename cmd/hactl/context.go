@@ -113,7 +113,8 @@ func (a *app) setContext(name string) error {
 	var also string
 	switch cfg.Current {
 	case "":
-		cfg.Current, also = name, "; it became the current one"
+		cfg.Current = name
+		also = "; it became the current one"
 	case name:
 		also = "; it is the current one"
 	default:

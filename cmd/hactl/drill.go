@@ -30,10 +30,12 @@ var drillFaults = map[string]pb.DrillFault{
 }
 
 type drillOptions struct {
-	fault, probe   string
-	keyFile, model string
-	maxGap         time.Duration
-	yes            bool
+	fault   string
+	probe   string
+	keyFile string
+	model   string
+	maxGap  time.Duration
+	yes     bool
 }
 
 func (a *app) drillCmd() *cobra.Command {
@@ -113,7 +115,8 @@ func (a *app) drill(cmd *cobra.Command, group string, o drillOptions) error {
 			return adviceError{fmt.Errorf("the probe fails before the drill: %w", err), "nothing was done: give --probe a gate's /v1/chat/completions or a URL that responds to GET with 2xx, and --probe-key-file if it needs a key"}
 		}
 	}
-	req.DryRun, req.IfEpoch = false, plan.GetDrill().GetEpoch()
+	req.DryRun = false
+	req.IfEpoch = plan.GetDrill().GetEpoch()
 	started, err := call(a, cmd, client.Once, client.DefaultTimeout, start)
 	if err != nil {
 		return fmt.Errorf("cannot drill group %q: %w", group, err)
@@ -172,7 +175,8 @@ func judgeDrill(result *pb.GetDrillResponse, probe *probeResult, maxGap time.Dur
 
 func (a *app) reportDrill(o drillOptions, result *pb.GetDrillResponse, probe *probeResult) error {
 	gap, failure := judgeDrill(result, probe, o.maxGap)
-	d, tr := result.GetDrill(), result.GetTransition()
+	d := result.GetDrill()
+	tr := result.GetTransition()
 	var err error
 	if a.forPeople() {
 		err = a.printTable(func(t table) {

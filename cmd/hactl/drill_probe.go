@@ -40,9 +40,10 @@ type probeResult struct {
 
 // prober sends the requests of --probe.
 type prober struct {
-	client     *http.Client
-	key        *preset.Key
-	url, model string
+	client *http.Client
+	key    *preset.Key
+	url    string
+	model  string
 }
 
 // newProber returns a prober that trusts the system's CAs and hactl's.
@@ -122,10 +123,12 @@ func (p *prober) get(ctx context.Context) error {
 // successful response, for up to probeGrace.
 func startProbe(ctx context.Context, request func(context.Context) error) (stop func() probeResult) {
 	ctx, cancel := context.WithCancel(ctx)
-	stopping, done := make(chan struct{}), make(chan probeResult, 1)
+	stopping := make(chan struct{})
+	done := make(chan probeResult, 1)
 	go func() {
 		var r probeResult
-		lastOK, last := time.Now(), false
+		lastOK := time.Now()
+		last := false
 		for {
 			select {
 			case <-stopping:
@@ -133,7 +136,8 @@ func startProbe(ctx context.Context, request func(context.Context) error) (stop 
 			default:
 			}
 			r.err = request(ctx)
-			r.Requests, r.gap = r.Requests+1, max(r.gap, time.Since(lastOK))
+			r.Requests++
+			r.gap = max(r.gap, time.Since(lastOK))
 			if r.err == nil {
 				lastOK = time.Now()
 			} else {

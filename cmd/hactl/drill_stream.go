@@ -62,7 +62,8 @@ func (p *prober) startStreams(ctx context.Context, primary string) (stop func() 
 		return nil, err
 	}
 	var stopping atomic.Bool
-	running, done := make(chan struct{}), make(chan probeResult, 1)
+	running := make(chan struct{})
+	done := make(chan probeResult, 1)
 	go func() {
 		r := probeResult{Stream: &streamResult{Survived: true}}
 		var lastOutput time.Time
@@ -74,13 +75,15 @@ func (p *prober) startStreams(ctx context.Context, primary string) (stop func() 
 			r.Requests++
 			_, r.err = p.stream(ctx, prompt, streamTokens, func() {
 				begin()
-				r.gap, lastOutput = max(r.gap, time.Since(lastOutput)), time.Now()
+				r.gap = max(r.gap, time.Since(lastOutput))
+				lastOutput = time.Now()
 			})
 			if lastOutput.IsZero() {
 				break
 			}
 			if r.err != nil {
-				r.Failed, r.gap = r.Failed+1, max(r.gap, time.Since(lastOutput))
+				r.Failed++
+				r.gap = max(r.gap, time.Since(lastOutput))
 				r.Stream = &streamResult{Error: cmp.Or(r.Stream.Error, r.err.Error())}
 				_ = retry.Sleep(ctx, probeInterval)
 			}

@@ -63,7 +63,8 @@ within the last minute.`,
 			if err := a.confirm(yes, question); err != nil {
 				return err
 			}
-			req.Group, req.IfEpoch = group, proto.Uint64(g.GetEpoch())
+			req.Group = group
+			req.IfEpoch = proto.Uint64(g.GetEpoch())
 			return a.failover(cmd, req, moveTimeout+wakeTime(typed.GetInstances(), group))
 		}),
 	}

@@ -20,11 +20,18 @@ import (
 
 // groupSettings are the flags of group set. Only those that were given change.
 type groupSettings struct {
-	ttl, calm, drain, promote time.Duration
-	maxFailovers, valueBytes  uint32
-	maxLag                    uint64
-	zone, model               string
-	clearModel, yes, offSite  bool
+	ttl          time.Duration
+	calm         time.Duration
+	drain        time.Duration
+	promote      time.Duration
+	maxFailovers uint32
+	valueBytes   uint32
+	maxLag       uint64
+	zone         string
+	model        string
+	clearModel   bool
+	yes          bool
+	offSite      bool
 }
 
 // policyFlags are those that change the policy.
@@ -73,7 +80,8 @@ func (a *app) setGroup(cmd *cobra.Command, args []string, s groupSettings) error
 	if err := s.change(cmd.Flags(), &pb.GroupPolicy{}); err != nil {
 		return err // before anything is asked for
 	}
-	group, err := groupOf(args), error(nil)
+	group := groupOf(args)
+	err := error(nil)
 	switch {
 	case len(args) == 0: // it would be made
 		group, err = a.chosenGroup(cmd, changes, cmd.CommandPath())

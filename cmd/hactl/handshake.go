@@ -14,7 +14,9 @@ import (
 
 // tlsError: a node is there, and no connection to it can be made, however often it is tried.
 type tlsError struct {
-	endpoint, why, advice string
+	endpoint string
+	why      string
+	advice   string
 	// err is what the other side, or the check of its certificate, says; nil: nothing.
 	err error
 }

@@ -66,7 +66,8 @@ func (a *app) history(cmd *cobra.Command, group string, limit uint32, since int6
 			}
 			a.notef("the period may have older entries than these: %s", why)
 		}
-		resp.Transitions, resp.Cancelled = slices.DeleteFunc(all, before), slices.DeleteFunc(resp.GetCancelled(), before)
+		resp.Transitions = slices.DeleteFunc(all, before)
+		resp.Cancelled = slices.DeleteFunc(resp.GetCancelled(), before)
 		resp.SpareMoves = slices.DeleteFunc(resp.GetSpareMoves(), func(m *pb.SpareMove) bool { return m.GetUnixMs() < since })
 		resp.OtherOutages = slices.DeleteFunc(resp.GetOtherOutages(), func(o *pb.Outage) bool {
 			return !o.GetOngoing() && o.GetStartUnixMs()+int64(o.GetDownMs()) < since
@@ -108,7 +109,8 @@ func historyTable(t table, events []describe.Event) {
 	}
 	t.head(append(head, prose("REASON"))...)
 	for _, e := range events {
-		tr, outage := e.Transition, e.Outage
+		tr := e.Transition
+		outage := e.Outage
 		if tr == nil {
 			outageRow(t, outage)
 			continue

@@ -58,8 +58,10 @@ host, and later add or replace hosts in it.`,
 			if len(command) > 0 && strings.Contains(command[0], "=") { // NAME=VALUE PROGRAM, as in a shell
 				command = append([]string{"env"}, command...)
 			}
-			r.Command, r.Preset = command, input.Keyword(r.Preset, preset.Names()...)
-			r.Hosts, r.Witnesses = input.List(strings.Join(r.Hosts, ",")), input.List(strings.Join(r.Witnesses, ","))
+			r.Command = command
+			r.Preset = input.Keyword(r.Preset, preset.Names()...)
+			r.Hosts = input.List(strings.Join(r.Hosts, ","))
+			r.Witnesses = input.List(strings.Join(r.Witnesses, ","))
 			return a.initCluster(r, dryRun)
 		},
 	}
@@ -106,7 +108,8 @@ func (a *app) initCluster(r provision.Request, dryRun bool) error {
 	for _, warning := range plan.Warnings {
 		a.notef("warning: %s", warning)
 	}
-	steps, earlier := nextSteps(plan, name), earlierSteps(plan, name)
+	steps := nextSteps(plan, name)
+	earlier := earlierSteps(plan, name)
 	if !a.forPeople() {
 		return a.printValue(map[string]any{"context": name, "url": plan.URL(), "hosts": plan.Hosts, "steps": steps, "earlier_steps": earlier, "changes": append([]provision.Change{}, plan.Changes...)}, nil)
 	}
@@ -257,7 +260,8 @@ func nextSteps(plan *provision.Plan, context string) []initStep {
 }
 
 func drillCommand(plan *provision.Plan, context string) string {
-	hactl, d := "hactl --context "+shellWord(context), plan.Drill()
+	hactl := "hactl --context " + shellWord(context)
+	d := plan.Drill()
 	drill := fmt.Sprintf("%s --fault %s --probe %s --probe-key-file %s", strings.TrimSpace(hactl+" drill "+d.Group), d.Fault, shellWord(d.URL), shellWord(cmp.Or(plan.KeyFile, "KEY_FILE")))
 	if d.Model != "" && streamBase(d.URL) != "" {
 		drill += " --probe-model " + shellWord(d.Model)
@@ -266,20 +270,23 @@ func drillCommand(plan *provision.Plan, context string) string {
 }
 
 func installCommands(plan *provision.Plan) (title string, commands []string) {
-	hosts, packages := plan.Install, "the hastate package"
+	hosts := plan.Install
+	packages := "the hastate package"
 	if plan.VIP != "" {
 		packages = "the packages hastate, keepalived and curl"
 	}
 	switch {
 	case len(hosts) == 0 && len(plan.Leaving) == 0:
-		hosts, title = plan.LastOrder(), "To install the hosts again, run these one after another"
+		hosts = plan.LastOrder()
+		title = "To install the hosts again, run these one after another"
 	case len(plan.Added) == 0:
 		title = "Run these one after another, and stop if one fails"
 	default:
 		title = "Install " + packages + " on each new host, then run these one after another"
 	}
 	for _, h := range hosts {
-		remote, force := h.Address, "--force "
+		remote := h.Address
+		force := "--force "
 		if strings.Contains(remote, ":") {
 			remote = "[" + remote + "]"
 		}

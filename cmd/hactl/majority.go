@@ -106,7 +106,8 @@ func (a *app) statusOf(ctx context.Context, endpoint string) *pb.StatusResponse 
 	ctx, once := context.WithCancel(ctx)
 	defer once()
 	o := a.options
-	o.Endpoints, o.Logger = []string{endpoint}, slog.New(slog.DiscardHandler)
+	o.Endpoints = []string{endpoint}
+	o.Logger = slog.New(slog.DiscardHandler)
 	c, err := client.Dial(o)
 	if err != nil {
 		return nil
@@ -171,7 +172,8 @@ func (h hints) Handle(_ context.Context, r slog.Record) error {
 		}
 		return hint == ""
 	})
-	now, last := time.Now(), h.last.Load()
+	now := time.Now()
+	last := h.last.Load()
 	if hint == "" || last != nil && now.Sub(*last) < time.Minute || !h.last.CompareAndSwap(last, &now) {
 		return nil
 	}

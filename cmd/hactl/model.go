@@ -124,7 +124,8 @@ func (a *app) modelRegisterCmd() *cobra.Command {
 				if m.Ref.Digest != "" && input.Digest(m.Ref.Digest) != digest {
 					return fmt.Errorf("%s has the digest %s, not that of --digest", file, digest)
 				}
-				m.Ref.Digest, m.SizeBytes = digest, cmp.Or(m.SizeBytes, size)
+				m.Ref.Digest = digest
+				m.SizeBytes = cmp.Or(m.SizeBytes, size)
 			}
 			if m.Ref.Digest == "" {
 				return usagef("model register needs --digest, or --file to compute it")
@@ -133,7 +134,8 @@ func (a *app) modelRegisterCmd() *cobra.Command {
 			if !isDigest.MatchString(m.Ref.Digest) {
 				return usagef(`--digest %q is not "sha256:" and 64 hex digits`, m.Ref.Digest)
 			}
-			m.Ref.Name, m.Ref.Version = name, version
+			m.Ref.Name = name
+			m.Ref.Version = version
 			// Repeatable: the same version with the same digest again is no error.
 			resp, err := call(a, cmd, client.Repeatable, client.DefaultTimeout,
 				unary(pb.NewModelServiceClient, pb.ModelServiceClient.Register, &pb.RegisterRequest{Model: m}))

@@ -139,7 +139,8 @@ Without --preset, the preset is detected.`,
 				if err != nil {
 					return adviceError{fmt.Errorf("identify the server at %s: %w", cfg.Target, err), "check that it runs and that this is its address, or name its preset with --preset"}
 				}
-				out.Preset, out.Recognised = found, evidence
+				out.Preset = found
+				out.Recognised = evidence
 			}
 			findings, err := preset.Examine(ctx, out.Preset, cfg)
 			if err != nil {

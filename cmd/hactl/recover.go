@@ -105,7 +105,8 @@ func callRecovery[Req, Resp any](ctx context.Context, a *app, endpoint string,
 	method func(pb.RecoveryServiceClient, context.Context, Req, ...grpc.CallOption) (*Resp, error), req Req,
 ) (*Resp, error) {
 	o := a.options
-	o.Endpoints, o.Logger = []string{endpoint}, slog.New(slog.DiscardHandler)
+	o.Endpoints = []string{endpoint}
+	o.Logger = slog.New(slog.DiscardHandler)
 	c, err := client.Dial(o)
 	if err != nil {
 		return nil, err
@@ -125,7 +126,8 @@ func callRecovery[Req, Resp any](ctx context.Context, a *app, endpoint string,
 func (a *app) planRecovery(cmd *cobra.Command) (plan *pb.RecoveryPlan, endpoint string, err error) {
 	ctx, cancel := context.WithTimeout(cmd.Context(), min(planTimeout, cmp.Or(a.timeout, planTimeout)))
 	defer cancel()
-	answers, errs := make([]*pb.PlanRecoveryResponse, len(a.endpoints)), make([]error, len(a.endpoints))
+	answers := make([]*pb.PlanRecoveryResponse, len(a.endpoints))
+	errs := make([]error, len(a.endpoints))
 	var asking sync.WaitGroup
 	for i, e := range a.endpoints {
 		asking.Go(func() {

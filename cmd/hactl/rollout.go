@@ -74,7 +74,9 @@ timeout, for you to restart the server and declare its version (--instance-versi
 			if err != nil {
 				return err
 			}
-			plan.BakeMs, plan.StepMs, plan.WholeMs = uint64(bake.Milliseconds()), uint64(step.Milliseconds()), uint64(whole.Milliseconds())
+			plan.BakeMs = uint64(bake.Milliseconds())
+			plan.StepMs = uint64(step.Milliseconds())
+			plan.WholeMs = uint64(whole.Milliseconds())
 			return a.startRollout(cmd, args[0], args[1], plan, watch)
 		},
 	}

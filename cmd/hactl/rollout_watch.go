@@ -42,7 +42,9 @@ func (a *app) watchRollout(cmd *cobra.Command, group string, wanted pb.RolloutPh
 func (a *app) followRollout(ctx context.Context, c *client.Client, group string, wanted pb.RolloutPhase) error {
 	tick := time.NewTicker(watchEvery)
 	defer tick.Stop()
-	last, said, baked := "", "", false
+	last := ""
+	said := ""
+	baked := false
 	for {
 		resp, err := a.lookAtRollout(ctx, c, group)
 		if err != nil {

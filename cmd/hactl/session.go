@@ -111,7 +111,8 @@ func (s *sessionNoun) listCmd() *cobra.Command {
 			if !s.forPeople() && !cmd.Flags().Changed("limit") {
 				limit = math.MaxInt - 1 // a program would take a part for all
 			}
-			o.Level, o.KeysOnly = readLevel(local), !values
+			o.Level = readLevel(local)
+			o.KeysOnly = !values
 			o.PageSize = uint32(min(limit+1, 1000))
 			reply := &pb.ListResponse{}
 			more := false

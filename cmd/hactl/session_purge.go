@@ -49,7 +49,8 @@ only when all members have finished. Backups are not changed. The default timeou
 			if err != nil {
 				return err
 			}
-			req.Group, req.Selector = s.group, selector
+			req.Group = s.group
+			req.Selector = selector
 			return s.purge(cmd, &req, wait)
 		},
 	}
@@ -77,7 +78,8 @@ func parseSelector(values []string) ([]string, error) {
 			if seen[key] || repeated {
 				return nil, usagef("--label names the key %q twice, but a session must have all the labels: run one purge for each value", key)
 			}
-			seen[key], selector = true, append(selector, key+"="+(*labels)[key])
+			seen[key] = true
+			selector = append(selector, key+"="+(*labels)[key])
 		}
 	}
 	if len(selector) == 0 {
@@ -111,7 +113,8 @@ func (s *sessionNoun) purge(cmd *cobra.Command, req *pb.PurgeSessionsRequest, wa
 func (s *sessionNoun) awaitErasure(cmd *cobra.Command, index uint64, result *purgeResult) error {
 	var members []*pb.MemberErasure
 	err := s.with(cmd, purgeTimeout, func(ctx context.Context, c *client.Client) error {
-		lastSeen, started := map[string]time.Time{}, time.Now()
+		lastSeen := map[string]time.Time{}
+		started := time.Now()
 		for {
 			resp, err := callOn(ctx, c, client.Repeatable,
 				unary(pb.NewErasureServiceClient, pb.ErasureServiceClient.GetErasure, &pb.GetErasureRequest{Index: index}))

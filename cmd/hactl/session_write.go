@@ -59,7 +59,9 @@ func (s *sessionNoun) putCmd() *cobra.Command {
 				return err
 			}
 			req.Session.ModelDigest = input.Digest(req.Session.ModelDigest)
-			req.Session.Id, req.Session.Value, req.Session.TtlMs = args[0], value, uint64(ttl.Milliseconds())
+			req.Session.Id = args[0]
+			req.Session.Value = value
+			req.Session.TtlMs = uint64(ttl.Milliseconds())
 			return s.write(cmd, "written", args[0], func(ctx context.Context, sessions *client.Sessions) (*pb.SessionOpResult, error) {
 				return sessions.Put(ctx, req)
 			})
@@ -94,7 +96,9 @@ has now. Offset 0 also creates the session.`,
 			if err != nil {
 				return err
 			}
-			req.Id, req.Data, req.TtlMs = args[0], value, uint64(ttl.Milliseconds())
+			req.Id = args[0]
+			req.Data = value
+			req.TtlMs = uint64(ttl.Milliseconds())
 			return s.write(cmd, "appended to", args[0], func(ctx context.Context, sessions *client.Sessions) (*pb.SessionOpResult, error) {
 				if !cmd.Flags().Changed("offset") {
 					session, err := sessions.Get(ctx, args[0], pb.ReadLevel_READ_LEVEL_LINEARIZABLE)

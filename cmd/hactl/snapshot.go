@@ -79,9 +79,11 @@ func (a *app) saveSnapshot(cmd *cobra.Command, path string, local bool) error {
 	if err := a.checkDestination(path); err != nil {
 		return err
 	}
-	write, leftover := func(fill func(io.Writer) error) error { return fsutil.Replace(path, fill) }, "no file was written"
+	write := func(fill func(io.Writer) error) error { return fsutil.Replace(path, fill) }
+	leftover := "no file was written"
 	if path == standardStream {
-		write, leftover = func(fill func(io.Writer) error) error { return fill(a.raw) }, "discard the output"
+		write = func(fill func(io.Writer) error) error { return fill(a.raw) }
+		leftover = "discard the output"
 		a.out = a.err // the summary must not follow the archive
 	}
 	begin := cmp.Or(a.timeout, client.DefaultTimeout)

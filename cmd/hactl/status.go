@@ -99,7 +99,8 @@ func nodeStatus(t table, resp *pb.StatusResponse) {
 		(time.Duration(resp.GetUptimeMs()) * time.Millisecond).Round(time.Second),
 	}
 	if t.wide {
-		head, cells = append(head, "COMMIT", "PROFILE"), append(cells, resp.GetCommitIndex(), resp.GetProfile())
+		head = append(head, "COMMIT", "PROFILE")
+		cells = append(cells, resp.GetCommitIndex(), resp.GetProfile())
 	}
 	t.head(head...)
 	t.row(cells...)

@@ -26,7 +26,8 @@ func appGatesTable(t table, gates []*pb.AppGateStatus) {
 		var served uint64
 		var versions []string
 		for _, g := range healthy {
-			served, versions = served+g.GetTraffic().GetRequests().GetServed(), append(versions, g.GetVersion())
+			served += g.GetTraffic().GetRequests().GetServed()
+			versions = append(versions, g.GetVersion())
 		}
 		slices.Sort(versions)
 		t.row(describe.Count(len(healthy), "gate"), "", strings.Join(slices.Compact(versions), ", "), strconv.FormatUint(served, 10), "0", "")

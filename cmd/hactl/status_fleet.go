@@ -18,7 +18,8 @@ func fleetStatus(t table, resp *pb.StatusResponse) {
 	reachable := map[string]bool{}
 	for _, m := range resp.GetMembers() {
 		if m.GetReachable() {
-			reachable[m.GetNodeId()], versions = true, append(versions, cmp.Or(m.GetVersion(), "unknown"))
+			reachable[m.GetNodeId()] = true
+			versions = append(versions, cmp.Or(m.GetVersion(), "unknown"))
 		}
 	}
 	slices.Sort(versions)
@@ -65,13 +66,15 @@ func serversTable(t table, resp *pb.StatusResponse) {
 		pool := describe.NewPool(g, resp)
 		listed, healthy := describe.SplitServers(pool, resp)
 		if t.wide {
-			listed, healthy = pool.Servers, nil
+			listed = pool.Servers
+			healthy = nil
 		}
 		healthyRows(t, g.GetName(), healthy)
 		for _, s := range listed {
 			running, waiting := "", ""
 			if s.Load != nil {
-				running, waiting = fmt.Sprint(s.Load.GetRunning()), fmt.Sprint(s.Load.GetWaiting())
+				running = fmt.Sprint(s.Load.GetRunning())
+				waiting = fmt.Sprint(s.Load.GetWaiting())
 			}
 			t.row(g.GetName(), s.Host, s.Name, s.Status, running, waiting, s.Share, modelText(s.GetModel()), prose(s.Why))
 		}
@@ -81,16 +84,21 @@ func serversTable(t table, resp *pb.StatusResponse) {
 // healthyRows shows one line for the servers that have the same state and model.
 func healthyRows(t table, group string, servers []describe.Server) {
 	for len(servers) > 0 {
-		first, hosts, n := servers[0], map[string]bool{}, len(servers)
+		first := servers[0]
+		hosts := map[string]bool{}
+		n := len(servers)
 		var running, waiting uint64
 		servers = slices.DeleteFunc(servers, func(s describe.Server) bool {
 			same := s.Status == first.Status && modelText(s.GetModel()) == modelText(first.GetModel())
 			if same {
-				hosts[s.Host], running, waiting = true, running+uint64(s.Load.GetRunning()), waiting+uint64(s.Load.GetWaiting())
+				hosts[s.Host] = true
+				running += uint64(s.Load.GetRunning())
+				waiting += uint64(s.Load.GetWaiting())
 			}
 			return same
 		})
-		host, name := first.Host, first.Name
+		host := first.Host
+		name := first.Name
 		if len(hosts) > 1 {
 			host = describe.Count(len(hosts), "host")
 		}

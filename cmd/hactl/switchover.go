@@ -195,14 +195,16 @@ func wakeTime(instances []*pb.Instance, group string) time.Duration {
 
 // switchoverWaits says what a switchover waits for that takes its time.
 func switchoverWaits(g *pb.GetGroupResponse, req *pb.SwitchoverRequest) string {
-	primary, first := cmp.Or(g.GetGroup().GetHolder(), "the primary"), ""
+	primary := cmp.Or(g.GetGroup().GetHolder(), "the primary")
+	first := ""
 	for _, i := range g.GetInstances() {
 		if i.GetNodeId() == req.GetTo() && i.GetState() != pb.InstanceState_INSTANCE_STATE_READY {
 			first = "until " + req.GetTo() + " is ready, then "
 		}
 	}
 	if req.GetAtUnixMs() != 0 { // there may be another one by then
-		primary, first = "the primary", "until "+seconds(req.GetAtUnixMs())+", then "
+		primary = "the primary"
+		first = "until " + seconds(req.GetAtUnixMs()) + ", then "
 	}
 	return fmt.Sprintf("%sfor %s to finish its requests: the drain timeout is %v, then they are aborted", first, primary, drainOf(g))
 }

@@ -112,8 +112,10 @@ func (t table) line(format string, args ...any) {
 
 // flush writes the table so far.
 func (t table) flush() {
-	rows, headed := t.rows, t.headed
-	t.rows, t.headed = nil, false
+	rows := t.rows
+	headed := t.headed
+	t.rows = nil
+	t.headed = false
 	if len(rows) == 0 {
 		return
 	}
@@ -130,7 +132,8 @@ func (t table) flush() {
 }
 
 func (t table) flushHeaded(rows []row) {
-	widths, longest := widthsOf(rows), 0
+	widths := widthsOf(rows)
+	longest := 0
 	for _, r := range rows[1:] {
 		longest = max(longest, utf8.RuneCountInString(r.why))
 	}

@@ -72,7 +72,8 @@ func (a *app) prepareUp(dir string, o *localfleet.Options) (*provision.Plan, err
 	if err = plan.Write(); err == nil {
 		err = cfg.save()
 	}
-	o.Context, o.Out = shellWord(oneLine(o.Context)), a.out
+	o.Context = shellWord(oneLine(o.Context))
+	o.Out = a.out
 	return plan, err
 }
 

@@ -124,13 +124,16 @@ func newServer(o options, cfg *node.Config) (*server, error) {
 		return nil, fmt.Errorf("resolve the data directory: %w", err)
 	}
 	s := &server{group: cmp.Or(in.Group, hastate.DefaultGroup), log: cfg.Logger}
-	to, prefix := io.Writer(os.Stderr), c.Command[0]
+	to := io.Writer(os.Stderr)
+	prefix := c.Command[0]
 	if c.Log != "" {
 		file, err := child.OpenRotated(c.Log, c.LogBytes)
 		if err != nil {
 			return nil, err
 		}
-		to, prefix, s.file = file, "", file
+		to = file
+		prefix = ""
+		s.file = file
 	} else {
 		prefix = filepath.Base(prefix) + ": "
 	}

@@ -39,7 +39,8 @@ func printOptions(w io.Writer, o options, fromEnvFile []string) error {
 	o.Child.Command = hideArguments(o.Child.Command)
 	for i, resolved := range cfg.Instances {
 		in := &o.Instances[i]
-		in.Address, in.Fence = resolved.Address, string(cfg.FenceOf(resolved))
+		in.Address = resolved.Address
+		in.Fence = string(cfg.FenceOf(resolved))
 		in.Promote, in.Demote = hideArguments(in.Promote), hideArguments(in.Demote)
 		if in.Kind == "exec" {
 			in.Target = redacted
@@ -77,7 +78,8 @@ func (o *options) deriveDefaults() {
 		o.Gate.Group = cmp.Or(o.Gate.Group, hastate.DefaultGroup)
 	}
 	if b := &o.Backup; b.To != "" {
-		b.Every, b.Timeout = cmp.Or(b.Every, autobackup.DefaultEvery), cmp.Or(b.Timeout, autobackup.DefaultTimeout)
+		b.Every = cmp.Or(b.Every, autobackup.DefaultEvery)
+		b.Timeout = cmp.Or(b.Timeout, autobackup.DefaultTimeout)
 		if b.MaxAge == 0 {
 			b.Keep = cmp.Or(b.Keep, autobackup.DefaultKeep)
 		}
@@ -85,8 +87,10 @@ func (o *options) deriveDefaults() {
 }
 
 func (in *instanceOptions) deriveDefaults() {
-	in.Group, in.Standby = cmp.Or(in.Group, hastate.DefaultGroup), cmp.Or(in.Standby, string(instance.StandbyHot))
-	in.Interval, in.FailAfter = cmp.Or(in.Interval, instance.DefaultInterval), cmp.Or(in.FailAfter, instance.DefaultFailAfter)
+	in.Group = cmp.Or(in.Group, hastate.DefaultGroup)
+	in.Standby = cmp.Or(in.Standby, string(instance.StandbyHot))
+	in.Interval = cmp.Or(in.Interval, instance.DefaultInterval)
+	in.FailAfter = cmp.Or(in.FailAfter, instance.DefaultFailAfter)
 	if slices.Contains([]string{instance.KindGRPC, instance.KindHTTP, instance.KindTCP}, in.Kind) {
 		in.Timeout = cmp.Or(in.Timeout, instance.DefaultTimeout)
 		return
@@ -96,7 +100,8 @@ func (in *instanceOptions) deriveDefaults() {
 		Canaries: in.Canary.Failures, CanaryEvery: in.Canary.Interval, Blind: in.Canary.Blind,
 	}.WithDefaults()
 	in.Timeout = cmp.Or(in.Timeout, instance.DefaultPresetTimeout)
-	in.Stall, in.Canary = stallOptions{l.Decode, l.Prefill, l.Idle}, canaryOptions{l.CanaryEvery, l.Canaries, l.Blind}
+	in.Stall = stallOptions{l.Decode, l.Prefill, l.Idle}
+	in.Canary = canaryOptions{l.CanaryEvery, l.Canaries, l.Blind}
 }
 
 var urlUser, urlQuery = regexp.MustCompile(`://[^/?]*@`), regexp.MustCompile(`(://[^?]*\?).*`)

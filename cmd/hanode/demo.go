@@ -41,7 +41,9 @@ func newDemoCommand() *cobra.Command {
 			if o.BasePort < 0 || o.BasePort > demo.MaxBasePort {
 				return usageError{fmt.Errorf("--base-port %d must leave room for twelve ports: use 1 to %d, or 0 for free ones", o.BasePort, demo.MaxBasePort)}
 			}
-			o.Faults, o.Out, o.Log = faults, cmd.OutOrStdout(), cmd.ErrOrStderr()
+			o.Faults = faults
+			o.Out = cmd.OutOrStdout()
+			o.Log = cmd.ErrOrStderr()
 			if o.Hanode == "" {
 				o.Hanode, err = os.Executable()
 				if err != nil {

@@ -43,7 +43,8 @@ func parseEnvFile(text string) (variables map[string]string, warnings []string) 
 		warn := func(line int, format string, args ...any) {
 			warnings = append(warnings, fmt.Sprintf("line %d: ", line)+fmt.Sprintf(format, args...))
 		}
-		number, line := 1+strings.Count(text[:len(text)-len(rest)], "\n"), rest[:strings.IndexAny(rest+"\n", "\r\n")]
+		number := 1 + strings.Count(text[:len(text)-len(rest)], "\n")
+		line := rest[:strings.IndexAny(rest+"\n", "\r\n")]
 		name, _, assigns := strings.Cut(line, "=")
 		if comment := line[0] == '#' || line[0] == ';'; comment || !assigns {
 			if !comment && !strings.HasPrefix(line, "\ufeff#") {
@@ -53,10 +54,12 @@ func parseEnvFile(text string) (variables map[string]string, warnings []string) 
 			continue
 		}
 		m := envValue.FindStringSubmatch(rest[len(name)+1:])
-		rest, name = rest[len(name)+1+len(m[0]):], strings.TrimRight(name, " \t")
+		rest = rest[len(name)+1+len(m[0]):]
+		name = strings.TrimRight(name, " \t")
 		value, closed := "", true
 		for _, q := range envQuoted.FindAllStringSubmatch(m[1], -1) {
-			value, closed = value+q[1]+envQuotedEscape.ReplaceAllString(q[3], "$1"), q[2]+q[4] != ""
+			value = value + q[1] + envQuotedEscape.ReplaceAllString(q[3], "$1")
+			closed = q[2]+q[4] != ""
 		}
 		value += envEscape.ReplaceAllString(strings.TrimRight(m[2], " \t"), "$1")
 		switch {

@@ -52,7 +52,8 @@ func unknownVariables(environ []string, flags *pflag.FlagSet) []string {
 // nearest is the known variable that name was most likely to be; empty: none is like it.
 func nearest(name string, known []string) string {
 	name = strings.TrimPrefix(name, envPrefix)
-	best, least := "", max(len(name)/2, 2)+1
+	best := ""
+	least := max(len(name)/2, 2) + 1
 	for _, k := range known {
 		other := strings.TrimPrefix(k, envPrefix)
 		away := distance(name, other)

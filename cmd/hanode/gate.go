@@ -105,7 +105,9 @@ type routeOptions struct {
 
 func defaultGateOptions() gateOptions {
 	limits := gateLimitOptions(gate.DefaultLimits)
-	limits.Requests, limits.KeptBytes = 0, 0 // they follow the memory limit
+	// They follow the memory limit.
+	limits.Requests = 0
+	limits.KeptBytes = 0
 	return gateOptions{
 		Limits: limits, Routes: []routeOptions{}, TrustedProxies: []string{}, Fallback: []string{}, AllowPaths: []string{}, DenyPaths: []string{},
 		StopTimeout: 150 * time.Second, // the systemd units allow 180 s
@@ -154,10 +156,15 @@ func (o gateOptions) unused() bool {
 func (o gateOptions) config() (node.GateConfig, error) {
 	c := node.GateConfig{Listen: o.Listen, Advertise: o.Advertise}
 	c.StopTimeout = o.StopTimeout
-	c.Group, c.AccessLog, c.Limits = o.Group, o.AccessLog, gate.Limits(o.Limits)
-	c.Resume, c.RewriteHost = resume.Mode(o.Resume), o.RewriteHost
-	c.StoreResponses, c.Responses = o.StoreResponses, gate.ResponseLimits{TTL: o.ResponsesTTL, Quota: o.ResponsesQuota}
-	c.Warm, c.Warming = o.Warm, gate.Warming(o.Warming)
+	c.Group = o.Group
+	c.AccessLog = o.AccessLog
+	c.Limits = gate.Limits(o.Limits)
+	c.Resume = resume.Mode(o.Resume)
+	c.RewriteHost = o.RewriteHost
+	c.StoreResponses = o.StoreResponses
+	c.Responses = gate.ResponseLimits{TTL: o.ResponsesTTL, Quota: o.ResponsesQuota}
+	c.Warm = o.Warm
+	c.Warming = gate.Warming(o.Warming)
 	for _, text := range o.TrustedProxies {
 		prefix, err := input.Prefix(text)
 		if err != nil {
@@ -169,9 +176,13 @@ func (o gateOptions) config() (node.GateConfig, error) {
 	if err != nil {
 		return c, fmt.Errorf("gate: %w", err)
 	}
-	c.Fallback, c.Clients = defaults.Fallback, defaults.Clients
-	c.Protect, c.AllowPaths, c.IgnoreGroupHeader = o.Protect, o.AllowPaths, o.IgnoreGroupHeader
-	c.DenyPaths, c.Balance = o.DenyPaths, gate.Balance(input.Keyword(o.Balance))
+	c.Fallback = defaults.Fallback
+	c.Clients = defaults.Clients
+	c.Protect = o.Protect
+	c.AllowPaths = o.AllowPaths
+	c.IgnoreGroupHeader = o.IgnoreGroupHeader
+	c.DenyPaths = o.DenyPaths
+	c.Balance = gate.Balance(input.Keyword(o.Balance))
 	if o.APIKeysFile != "" && o.Listen != "" {
 		c.APIKeys, err = gate.OpenAPIKeys(o.APIKeysFile)
 		if err != nil {
@@ -204,8 +215,10 @@ func (o gateOptions) config() (node.GateConfig, error) {
 // route converts the options and reads the fallback's API key.
 func (o routeOptions) route() (gate.Route, error) {
 	r := gate.Route{Host: o.Host, Path: o.Path, Group: o.Group, StripPath: o.StripPath, Standbys: o.Standbys, Resume: o.Resume, Warm: o.Warm, Protect: o.Protect}
-	r.Model, r.Balance = strings.TrimSpace(o.Model), gate.Balance(input.Keyword(o.Balance))
-	r.ServedModel, r.StoreResponses = strings.TrimSpace(o.ServedModel), o.StoreResponses
+	r.Model = strings.TrimSpace(o.Model)
+	r.Balance = gate.Balance(input.Keyword(o.Balance))
+	r.ServedModel = strings.TrimSpace(o.ServedModel)
+	r.StoreResponses = o.StoreResponses
 	if o.Client != (clientOptions{}) {
 		r.Clients = new(gate.ClientLimits(o.Client))
 	}

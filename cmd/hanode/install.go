@@ -114,7 +114,8 @@ func install(ctx context.Context, dir, work string, force bool, stdout, stderr i
 	}
 	started, logs := "hanode", "hanode"
 	if len(h.nodes) > 1 {
-		started, logs = fmt.Sprintf("%d nodes", len(h.nodes)), "'hanode*'"
+		started = fmt.Sprintf("%d nodes", len(h.nodes))
+		logs = "'hanode*'"
 	}
 	if _, ok := h.files[keepalivedPath]; ok {
 		started += " and keepalived"
@@ -218,7 +219,8 @@ func planInstall(ctx context.Context, dir string, stderr io.Writer) (*hostInstal
 	}
 	h := &hostInstallation{files: map[string][]byte{}}
 	for _, unit := range append([]nodeUnit{hostUnit}, servers...) {
-		in, from := &installation{unit: unit, files: h.files}, filepath.Join(dir, string(unit))
+		in := &installation{unit: unit, files: h.files}
+		from := filepath.Join(dir, string(unit))
 		if err := in.readOptions(ctx, from, stderr); err != nil {
 			return nil, unit.explain(err)
 		}
@@ -289,7 +291,8 @@ var relativePath = regexp.MustCompile(`^(?:[\w-]+=)?(?:\.\.?|~)/`)
 
 // checkHost refuses another host's directory, and paths that root can use but the service cannot.
 func (in *installation) checkHost() error {
-	o, command := in.options, hostCommand(in.options)
+	o := in.options
+	command := hostCommand(in.options)
 	if host, _, err := net.SplitHostPort(o.Listen); err == nil && net.ParseIP(host) != nil {
 		if l, err := net.Listen("tcp", net.JoinHostPort(host, "0")); err == nil {
 			_ = l.Close()
@@ -377,7 +380,8 @@ func (h *hostInstallation) checkConflicts() error {
 
 // saveEdits keeps a copy of each file that is replaced or removed, unless it is as it was installed.
 func (h *hostInstallation) saveEdits(stderr io.Writer) error {
-	paths, dir := h.replaced(), filepath.Join(editedDir, time.Now().UTC().Format("20060102T150405Z"))
+	paths := h.replaced()
+	dir := filepath.Join(editedDir, time.Now().UTC().Format("20060102T150405Z"))
 	for _, unit := range h.removed() {
 		files, _ := filepath.Glob(unit.configDir() + "/*")
 		paths = append(paths, files...)

@@ -126,7 +126,8 @@ var errSuperseded = errors.New("stopped waiting, because another install has beg
 // snapshot returns the state to go back to, and the nodes that are ready. unconfirmed is set if
 // that is not the current state, because an earlier change has not worked yet.
 func snapshot(ctx context.Context, next change) (previous hostState, ready map[nodeUnit]bool, unconfirmed bool, err error) {
-	previous, ready = hostState{Files: map[string]*hostFile{}, Units: map[nodeUnit]unitState{}}, map[nodeUnit]bool{}
+	previous = hostState{Files: map[string]*hostFile{}, Units: map[nodeUnit]unitState{}}
+	ready = map[nodeUnit]bool{}
 	works := true
 	for _, unit := range next.Order {
 		status, err := unit.status(ctx)
@@ -252,18 +253,23 @@ func (a applier) rollBack(ctx context.Context, previous hostState, touched []nod
 
 // activate has a unit use its files. refused is set if the node has kept its configuration.
 func (a applier) activate(ctx context.Context, unit nodeUnit, state unitState, restart bool) (refused bool, err error) {
-	began, service := time.Now(), unit.service()
+	began := time.Now()
+	service := unit.service()
 	if _, err := systemctl(ctx, map[bool]string{true: "enable", false: "disable"}[state.Enabled], service); err != nil { // it includes a daemon-reload
 		return false, err
 	}
-	verb, doing := "reload", "reloading "+service
+	verb := "reload"
+	doing := "reloading " + service
 	switch current := unit.property(ctx, "ActiveState"); {
 	case !state.Active:
-		verb, doing = "stop", "stopping "+service
+		verb = "stop"
+		doing = "stopping " + service
 	case current != "active" && current != "reloading":
-		verb, doing = "restart", "starting "+service
+		verb = "restart"
+		doing = "starting " + service
 	case restart:
-		verb, doing = "restart", "restarting "+service+", because its systemd settings or its address have changed"
+		verb = "restart"
+		doing = "restarting " + service + ", because its systemd settings or its address have changed"
 	case current == "reloading":
 		// That reload only waits for the server, and systemd would merge this one into it.
 		_, _ = systemctl(ctx, "kill", "--kill-who=control", service)
@@ -278,8 +284,10 @@ func (a applier) activate(ctx context.Context, unit nodeUnit, state unitState, r
 
 // await returns when the model server is up, however long that takes, and with ready also the node.
 func (a applier) await(ctx context.Context, unit nodeUnit, ready bool) error {
-	began, restarts := time.Now(), unit.property(ctx, "NRestarts")
-	reported, upSince := began, time.Time{}
+	began := time.Now()
+	restarts := unit.property(ctx, "NRestarts")
+	reported := began
+	upSince := time.Time{}
 	for ; ; _ = retry.Sleep(ctx, 200*time.Millisecond) {
 		status, err := unit.status(ctx)
 		starting := status.Server != nil && !status.Server.Up
@@ -295,7 +303,8 @@ func (a applier) await(ctx context.Context, unit nodeUnit, ready bool) error {
 			return status.serverFailure()
 		case starting:
 			detail, _, _ := strings.Cut(status.Server.Detail, ": check that") // that advice is for a server that should be up
-			upSince, waitingFor = time.Time{}, "the model server: "+detail
+			upSince = time.Time{}
+			waitingFor = "the model server: " + detail
 			if lines := status.Server.Output; len(lines) > 0 {
 				waitingFor += "\n  | " + lines[len(lines)-1]
 			}

@@ -59,8 +59,12 @@ StandardError=inherit
 // checkInSandbox checks the new files as the service's user, with its environment, and in its
 // sandbox, including the operator's own drop-ins. work is a private directory.
 func (in *installation) checkInSandbox(ctx context.Context, work string, stderr io.Writer) error {
-	stage, output := filepath.Join(work, "etc"), filepath.Join(work, "check.log")
-	defer func() { _, _ = os.RemoveAll(stage), os.Remove(output) }()
+	stage := filepath.Join(work, "etc")
+	output := filepath.Join(work, "check.log")
+	defer func() {
+		_ = os.RemoveAll(stage)
+		_ = os.Remove(output)
+	}()
 	if _, err := runTool(ctx, "cp", "-a", configDir+"/.", stage); err != nil {
 		return fmt.Errorf("install the hastate package first: %w", err)
 	}
@@ -184,7 +188,8 @@ func (in *installation) checkNeighbors(ctx context.Context, installed options, s
 		return nil
 	}
 	address := addressOf(o.Instances[0].Target)
-	owner, isOllama := portOwner(address), o.Instances[0].Kind == "ollama"
+	owner := portOwner(address)
+	isOllama := o.Instances[0].Kind == "ollama"
 	published := containerOf(o) != nil && (containerService.MatchString(owner) || slices.ContainsFunc(installed.Instances, func(i instanceOptions) bool { return addressOf(i.Target) == address }))
 	if ownService.MatchString(owner) || published {
 		owner = ""

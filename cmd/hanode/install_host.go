@@ -21,9 +21,10 @@ import (
 
 // hostFile is a file to write. A nil one is a file to remove.
 type hostFile struct {
-	Data     []byte
-	Mode     os.FileMode
-	UID, GID int
+	Data []byte
+	Mode os.FileMode
+	UID  int
+	GID  int
 }
 
 // installedFile gives data the owner and mode for its destination. Only the service may read /etc/hanode.
@@ -66,7 +67,8 @@ func (f *hostFile) write(path string) error {
 func runTool(ctx context.Context, name string, args ...string) (string, error) {
 	var stderr bytes.Buffer
 	cmd := exec.CommandContext(ctx, name, args...)
-	cmd.Stderr, cmd.SysProcAttr = &stderr, &syscall.SysProcAttr{Setpgid: true}
+	cmd.Stderr = &stderr
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	out, err := cmd.Output()
 	if err != nil {
 		err = fmt.Errorf("'%s %s' failed: %s", name, strings.Join(args, " "), cmp.Or(strings.TrimSpace(stderr.String()), err.Error()))

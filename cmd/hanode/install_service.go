@@ -33,7 +33,8 @@ const (
 
 // addDropIns opens the sandbox for the GPUs, and for the directories that the node and its server write to.
 func (in *installation) addDropIns(stderr io.Writer) error {
-	o, dropInDir := in.options, in.unit.dropInDir()
+	o := in.options
+	dropInDir := in.unit.dropInDir()
 	if err := in.addRuntimeDropIn(stderr); err != nil {
 		return err
 	}
@@ -54,7 +55,8 @@ func (in *installation) addDropIns(stderr io.Writer) error {
 	}
 	writable := in.writable
 	if dir := backupDirOf(o); dir != "" {
-		writable, settings = append(slices.Clone(writable), dir), append(settings, "SupplementaryGroups="+backupGroup)
+		writable = append(slices.Clone(writable), dir)
+		settings = append(settings, "SupplementaryGroups="+backupGroup)
 	}
 	for _, dir := range writable {
 		// With the dash, and with Wants in place of Requires, a missing mount does not keep the node down.
@@ -141,7 +143,9 @@ func (in *installation) createDirectories(ctx context.Context, stderr io.Writer)
 	for _, dir := range in.writable {
 		if slices.Contains(logFiles(in.options), dir) {
 			if file, err := os.OpenFile(dir, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o640); err == nil {
-				created, _, _ = append(created, dir), file.Chown(uid, gid), file.Close()
+				created = append(created, dir)
+				_ = file.Chown(uid, gid)
+				_ = file.Close()
 			}
 		} else if _, mounted := backupstore.MountOf(dir); mounted && (create(dir) || isEmptyDir(dir)) {
 			_ = os.Chown(dir, uid, gid)

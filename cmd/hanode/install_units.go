@@ -67,7 +67,8 @@ func (u nodeUnit) explain(err error) error {
 
 // readServerList returns the servers of a host's directory.
 func readServerList(dir string) (units []nodeUnit, err error) {
-	path, list := filepath.Join(dir, provision.ServersFile), provision.ServerList{}
+	path := filepath.Join(dir, provision.ServersFile)
+	list := provision.ServerList{}
 	data, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) && len(installedServers()) > 0 {
 		return nil, fmt.Errorf("this host runs model servers in hanode@ units, but %s has no %s: copy the host's current directory", dir, provision.ServersFile)
@@ -157,7 +158,8 @@ func upgradeHost(ctx context.Context, work string, stdout io.Writer) error {
 	next := change{hostState: hostState{Units: map[nodeUnit]unitState{}}}
 	for _, m := range regexp.MustCompile(`(?m)^hanode@?(\S*)\.service `).FindAllStringSubmatch(list, -1) {
 		unit := nodeUnit(m[1])
-		next.Order, next.Units[unit] = append(next.Order, unit), unitState{Active: true, Enabled: unit.property(ctx, "UnitFileState") == "enabled"}
+		next.Units[unit] = unitState{Active: true, Enabled: unit.property(ctx, "UnitFileState") == "enabled"}
+		next.Order = append(next.Order, unit)
 	}
 	if err == nil && len(next.Order) == 0 {
 		err = errors.New("no node is running on this host")

@@ -44,7 +44,8 @@ func superviseAsInit(argv []string) (code int, err error) {
 
 // supervisor stands in for a child process: as PID 1, or after a reload.
 type supervisor struct {
-	signals, exits chan os.Signal
+	signals chan os.Signal
+	exits   chan os.Signal
 	// stopped is when the last SIGINT or SIGTERM arrived.
 	stopped time.Time
 }

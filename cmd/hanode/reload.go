@@ -51,10 +51,11 @@ func serverFiles(r *child.Released) []string {
 // handover is what a process tells the next one, which may be another release.
 type handover struct {
 	// CheckOnly makes it validate its configuration and exit.
-	CheckOnly       bool
-	NodeID, DataDir string
-	Nice            int
-	Server          *child.Released
+	CheckOnly bool
+	NodeID    string
+	DataDir   string
+	Nice      int
+	Server    *child.Released
 	// Options replace its own. They are set only for the same binary.
 	Options *options
 }
@@ -239,9 +240,11 @@ func (r *reloader) prepare(ctx context.Context, n *node.Node, req reloadRequest)
 
 func (r *reloader) start(ctx context.Context, req reloadRequest, checkOnly bool) (*os.Process, error) {
 	h := handover{CheckOnly: checkOnly, NodeID: r.options.NodeID, DataDir: r.options.DataDir, Nice: priority.Original(), Server: r.released}
-	path, timeout := r.Executable, openTimeout
+	path := r.Executable
+	timeout := openTimeout
 	if req.unchanged {
-		path, h.Options = runningBinary, &r.options
+		path = runningBinary
+		h.Options = &r.options
 	}
 	if checkOnly {
 		timeout = checkTimeout

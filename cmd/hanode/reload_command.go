@@ -25,7 +25,8 @@ import (
 
 // controlRequest asks for a reload, or else for the node's status.
 type controlRequest struct {
-	Reload, Force bool
+	Reload bool
+	Force  bool
 	// Env replaces the node's environment, unless it is nil.
 	Env []string
 	// Startup asks for Server in the status.
@@ -33,8 +34,10 @@ type controlRequest struct {
 }
 
 type controlResponse struct {
-	Error, Version, Pending string
-	Routes                  *gate.RoutingTable
+	Error   string
+	Version string
+	Pending string
+	Routes  *gate.RoutingTable
 	// Server is nil if the node starts no model server, or is release 0.3.0.
 	Server *child.Startup
 }
@@ -51,7 +54,8 @@ func (r controlResponse) serverFailure() error {
 const reloadTimeout = 14 * time.Minute
 
 func newReloadCommand() *cobra.Command {
-	req, withEnv := controlRequest{Reload: true}, false
+	req := controlRequest{Reload: true}
+	withEnv := false
 	cmd := &cobra.Command{
 		Use:   "reload PID",
 		Short: "Switch a running node to a new binary or configuration",

@@ -86,7 +86,8 @@ If there is a node.env next to that file, the node and its server get its variab
 // the merged options.
 func withOptions(cmd *cobra.Command, run func(*cobra.Command, options) error) *cobra.Command {
 	var file string
-	bound, in := defaultOptions(), instanceOptions{}
+	bound := defaultOptions()
+	in := instanceOptions{}
 	cmd.Args = commandArgs
 	cmd.RunE = func(cmd *cobra.Command, command []string) error {
 		if o := reloaderOf(cmd.Context()).previous.Options; o != nil {
@@ -173,7 +174,9 @@ func runNode(ctx context.Context, o options, stdout, stderr io.Writer) error {
 	if err != nil {
 		return usageError{err}
 	}
-	r.options, r.log, cfg.Bind = o, cfg.Logger, r.bind
+	cfg.Bind = r.bind
+	r.log = cfg.Logger
+	r.options = o
 	n, err := node.Open(cfg)
 	if err != nil {
 		return errors.Join(err, faults.Close())
@@ -242,7 +245,8 @@ func nodeConfig(o options, logTo io.Writer) (node.Config, error) {
 		Version:        build.Version(), FleetRevision: o.FleetRevision, Logger: logger,
 	}
 	if secure != nil {
-		cfg.ServerTLS, cfg.ClientTLS = secure.Mutual(), secure.Mutual()
+		cfg.ServerTLS = secure.Mutual()
+		cfg.ClientTLS = secure.Mutual()
 		cfg.Certificates = append(cfg.Certificates, secure)
 	}
 	if gate.Certificate != nil {

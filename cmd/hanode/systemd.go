@@ -33,7 +33,8 @@ func notifyReady(log *slog.Logger) {
 	if _, err := daemon.SdNotify(true, daemon.SdNotifyReady); err != nil {
 		log.Warn("cannot notify systemd; it will stop this node at its start timeout", "error", err)
 	}
-	_, _ = os.Unsetenv("WATCHDOG_USEC"), os.Unsetenv("WATCHDOG_PID")
+	_ = os.Unsetenv("WATCHDOG_USEC")
+	_ = os.Unsetenv("WATCHDOG_PID")
 }
 
 // watchdogPings is the number of pings in one WatchdogSec.

@@ -94,7 +94,8 @@ func openTraces(ctx context.Context, cfg *node.Config) (*traces, error) {
 func seldom(log *slog.Logger) otel.ErrorHandler {
 	var last atomic.Int64
 	return otel.ErrorHandlerFunc(func(err error) {
-		now, before := time.Now().UnixNano(), last.Load()
+		now := time.Now().UnixNano()
+		before := last.Load()
 		if (before == 0 || time.Duration(now-before) >= tracesTold) && last.CompareAndSwap(before, now) {
 			log.Warn("cannot export gate traces to the collector", "error", err)
 		}

@@ -16,8 +16,9 @@ import (
 
 // edit replaces a part of an event.
 type edit struct {
-	at, length int
-	text       string
+	at     int
+	length int
+	text   string
 }
 
 // internalError is the first code of an error that is the server's own fault, as in HTTP.
@@ -62,7 +63,8 @@ func (s *Stream) chunk(c gjson.Result) (edits []edit, pass bool, err error) {
 		}
 		s.silent = false
 	}
-	s.finished, s.counted = s.finished || ended, s.counted || cost
+	s.finished = s.finished || ended
+	s.counted = s.counted || cost
 	edits = append(edits, changed...)
 	slices.SortFunc(edits, func(a, b edit) int { return cmp.Compare(a.at, b.at) })
 	return edits, true, nil
@@ -113,7 +115,9 @@ func (s *Stream) checkShape(c, choice gjson.Result, ended bool) {
 
 // correctUsage moves the text that a continuation received as prompt back to the completion tokens.
 func (s *Stream) correctUsage(usage gjson.Result) []edit {
-	prompt, completion, moved := usage.Get("prompt_tokens"), usage.Get("completion_tokens"), int64(s.prefixTokens)
+	prompt := usage.Get("prompt_tokens")
+	completion := usage.Get("completion_tokens")
+	moved := int64(s.prefixTokens)
 	if moved == 0 || prompt.Int() < moved || !completion.Exists() {
 		return nil
 	}
@@ -125,9 +129,11 @@ func (s *Stream) correctUsage(usage gjson.Result) []edit {
 
 // sameAnswer gives an event of a later server the name and the time of the first one.
 func (s *Stream) sameAnswer(c gjson.Result) []edit {
-	id, created := c.Get("id"), c.Get("created")
+	id := c.Get("id")
+	created := c.Get("created")
 	if s.id == "" {
-		s.id, s.created = strings.Clone(id.Raw), strings.Clone(created.Raw)
+		s.id = strings.Clone(id.Raw)
+		s.created = strings.Clone(created.Raw)
 	}
 	if !s.later {
 		return nil
@@ -164,7 +170,8 @@ func (s *Stream) texts(choice gjson.Result) (fresh bool, edits []edit) {
 		case key.Str == "tool_calls" && value.IsArray():
 			value.ForEach(func(_, call gjson.Result) bool {
 				track := "tool_calls." + call.Get("index").Raw
-				name, id := call.Get("function.name"), call.Get("id")
+				name := call.Get("function.name")
+				id := call.Get("id")
 				if text(track+".name", name) == "" && name.Str != "" && id.Exists() {
 					edits = append(edits, edit{id.Index, len(id.Raw), "null"}) // the client knows it by the first one
 				}
@@ -211,7 +218,8 @@ func (s *Stream) take(name, text string) string {
 		return ""
 	}
 	_, _ = t.sum.WriteString(text)
-	t.sent, t.seen = t.sent+len(text), t.seen+len(text)
+	t.sent += len(text)
+	t.seen += len(text)
 	s.keep(name, text)
 	return text
 }

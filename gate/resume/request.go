@@ -54,7 +54,8 @@ func read(mode Mode, path string, body []byte) (request, error) {
 	if prompt.IsArray() && prompt.Get("#").Int() > 1 && prompt.Get("0").Type != gjson.Number {
 		return r, errors.New("the request has multiple prompts: only a single response can be continued")
 	}
-	temperature, seed := q.Get("temperature"), q.Get("seed")
+	temperature := q.Get("temperature")
+	seed := q.Get("seed")
 	// vLLM, llama.cpp and Ollama pick a random seed for -1, which llama.cpp stores as a uint32.
 	seeded := seed.Type == gjson.Number && seed.Num != -1 && seed.Num != math.MaxUint32
 	if !seeded && (temperature.Type != gjson.Number || temperature.Num != 0) {
@@ -78,7 +79,8 @@ func (r request) refusal() error {
 
 // bound says why a server cannot go on with a half answer to a request; empty: it can.
 func bound(q gjson.Result, chat bool) string {
-	format, choice := q.Get("response_format"), q.Get("tool_choice")
+	format := q.Get("response_format")
+	choice := q.Get("tool_choice")
 	switch {
 	case format.IsObject() && format.Get("type").Str != "text":
 		return "response_format constrains the response to a grammar"

@@ -39,8 +39,9 @@ type Stream struct {
 	tracks map[string]*track
 	// text is the answer itself, if a server may go on with it; pieces is in how many it came, blank how many of the last
 	// were nothing but space.
-	text          []byte
-	pieces, blank int
+	text   []byte
+	pieces int
+	blank  int
 	// id and created are those of the first server, as JSON.
 	id, created string
 	// begun: the client has got something; finished: the reason of the end; counted: what the answer has cost; done: all.
@@ -112,7 +113,8 @@ func (s *Stream) Feed(p []byte) ([]byte, error) {
 	if s.silent {
 		return s.out, ErrDiffers
 	}
-	s.raw, s.odd = true, "the stream has events that are too long"
+	s.raw = true
+	s.odd = "the stream has events that are too long"
 	return append(s.out, s.partial...), nil
 }
 
@@ -153,7 +155,8 @@ func (s *Stream) event(e []byte) error {
 		s.begun = true
 		return nil
 	}
-	s.out, s.begun = append(s.out, e...), true
+	s.out = append(s.out, e...)
+	s.begun = true
 	return nil
 }
 
@@ -187,7 +190,11 @@ func (s *Stream) Forget() {
 
 // Next is the request for the next server, once the present one is lost. The error says why there can be none.
 func (s *Stream) Next() ([]byte, error) {
-	s.partial, s.later, s.silent, s.overlap, s.differs = s.partial[:0], true, true, "", false
+	s.partial = s.partial[:0]
+	s.later = true
+	s.silent = true
+	s.overlap = ""
+	s.differs = false
 	if s.odd != "" {
 		return nil, errors.New(s.odd)
 	}
@@ -205,7 +212,8 @@ func (s *Stream) Next() ([]byte, error) {
 	if s.asked.bound != "" {
 		return s.asked.body, nil
 	}
-	text, pieces := string(s.text), s.pieces
+	text := string(s.text)
+	pieces := s.pieces
 	if s.asked.chat {
 		// Templates of chats cut space at the end of a message.
 		text = strings.TrimRightFunc(text, unicode.IsSpace)
@@ -221,7 +229,8 @@ func (s *Stream) Next() ([]byte, error) {
 		return s.asked.body, nil // there is nothing to go on with: it begins anew
 	}
 	s.asked.once = "the response so far came from more than one server"
-	s.prefixBytes, s.prefixTokens = len(s.text), pieces
+	s.prefixBytes = len(s.text)
+	s.prefixTokens = pieces
 	return s.asked.goOn(text, pieces)
 }
 

@@ -110,7 +110,8 @@ func (c *client) complete(ctx context.Context, model string) error {
 // tryRoutes sends the canary on the route that worked last, then on the others until one fits the
 // model.
 func (c *client) tryRoutes(ctx context.Context, model string) error {
-	routes, first := canaryRoutes(), 0
+	routes := canaryRoutes()
+	first := 0
 	if last := c.route.Load(); last != nil && last.model == model {
 		first = last.index
 	}

@@ -308,7 +308,8 @@ func (c *client) answersLike(ctx context.Context) string {
 		if err != nil {
 			return ""
 		}
-		c.other, c.known = other, true
+		c.other = other
+		c.known = true
 	}
 	return c.other
 }

@@ -87,7 +87,8 @@ func models(look Look) Finding {
 			name += ":" + m.GetVersion()
 		}
 		if m.GetDigest() != "" {
-			name, digest = name+" ("+m.GetDigest()+")", true
+			name = name + " (" + m.GetDigest() + ")"
+			digest = true
 		}
 		names = append(names, name)
 	}
@@ -118,6 +119,7 @@ func finding(what string, err error, format string, args ...any) Finding {
 type able interface{ abilities() []ability }
 
 type ability struct {
-	what, text string
-	try        func(context.Context) error
+	what string
+	text string
+	try  func(context.Context) error
 }

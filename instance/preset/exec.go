@@ -106,8 +106,10 @@ func (s *monitor) run(ctx context.Context) (code int, output string, err error) 
 	defer runtime.UnlockOSThread()
 	var head beginning
 	cmd := exec.CommandContext(ctx, s.argv[0], s.argv[1:]...) //nolint:gosec // the operator configured it
-	cmd.Env, cmd.Stdin = append(os.Environ(), "HANODE_ACTION=monitor"), strings.NewReader(`{"action":"monitor"}`+"\n")
-	cmd.Stdout, cmd.Stderr = &head, &head
+	cmd.Env = append(os.Environ(), "HANODE_ACTION=monitor")
+	cmd.Stdin = strings.NewReader(`{"action":"monitor"}` + "\n")
+	cmd.Stdout = &head
+	cmd.Stderr = &head
 	procgroup.Lead(cmd)
 	procgroup.DieWithThread(cmd)
 	cmd.WaitDelay = outputAfter

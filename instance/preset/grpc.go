@@ -136,7 +136,8 @@ func (c *grpcClient) lost(ctx context.Context, err error) Look {
 	}
 	look := Look{Reach: Silent, Reason: short(fmt.Sprintf("%s: %s", c.cfg.Target, words(err)))}
 	if code := status.Code(err); code == codes.Unauthenticated || code == codes.PermissionDenied {
-		look.Reason, look.NeedsKey = look.Reason+asksForKey, true
+		look.Reason += asksForKey
+		look.NeedsKey = true
 	}
 	return look
 }

@@ -143,14 +143,16 @@ func (s *llamacpp) Look(ctx context.Context) Look {
 // lookAtRouter is the state of the configured model, or the best of all.
 func (s *llamacpp) lookAtRouter(ctx context.Context, models []llama) Look {
 	var ready []*pb.ModelRef
-	state, reason := pb.InstanceState_INSTANCE_STATE_LIVE, "GET /models: no model is loaded"
+	state := pb.InstanceState_INSTANCE_STATE_LIVE
+	reason := "GET /models: no model is loaded"
 	pages := []string{}
 	defer func() { s.pages.Store(&pages) }()
 	s.loads.Store(slices.ContainsFunc(models, func(m llama) bool { return m.is("loading") }))
 	for _, m := range models {
 		wanted := s.cfg.Model == "" || m.ID == s.cfg.Model
 		if wanted && m.is("loaded") && s.lost(ctx, m) {
-			state, reason = pb.InstanceState_INSTANCE_STATE_FAILED, fmt.Sprintf("the process of %s has died, and the router has not noticed", m.ID)
+			state = pb.InstanceState_INSTANCE_STATE_FAILED
+			reason = fmt.Sprintf("the process of %s has died, and the router has not noticed", m.ID)
 			continue
 		}
 		if m.is("loaded") {
@@ -163,19 +165,23 @@ func (s *llamacpp) lookAtRouter(ctx context.Context, models []llama) Look {
 		case m.is("loaded"):
 			ready = append(ready, &pb.ModelRef{Name: m.ID})
 		case m.is("sleeping"):
-			state, reason = pb.InstanceState_INSTANCE_STATE_WARM, fmt.Sprintf("GET /models: %s is sleeping", m.ID)
+			state = pb.InstanceState_INSTANCE_STATE_WARM
+			reason = fmt.Sprintf("GET /models: %s is sleeping", m.ID)
 		case m.is("loading") && state != pb.InstanceState_INSTANCE_STATE_WARM:
-			state, reason = pb.InstanceState_INSTANCE_STATE_LOADING, fmt.Sprintf("GET /models: %s is loading", m.ID)
+			state = pb.InstanceState_INSTANCE_STATE_LOADING
+			reason = fmt.Sprintf("GET /models: %s is loading", m.ID)
 		case m.Status == nil || !m.Status.Failed || s.cfg.Model == "":
 		case s.worked.Load():
-			state, reason = pb.InstanceState_INSTANCE_STATE_FAILED, fmt.Sprintf("GET /models: the process of %s has died, see the server's log", m.ID)
+			state = pb.InstanceState_INSTANCE_STATE_FAILED
+			reason = fmt.Sprintf("GET /models: the process of %s has died, see the server's log", m.ID)
 		default: // it can be told to load it again
 			reason = fmt.Sprintf("GET /models: %s could not be loaded, see the server's log", m.ID)
 		}
 		s.worked.Store(m.is("loaded") || m.is("sleeping") || s.worked.Load() && m.Status != nil && m.Status.Failed)
 	}
 	if len(ready) > 0 {
-		state, reason = pb.InstanceState_INSTANCE_STATE_READY, fmt.Sprintf("GET /models: %d loaded", len(ready))
+		state = pb.InstanceState_INSTANCE_STATE_READY
+		reason = fmt.Sprintf("GET /models: %d loaded", len(ready))
 	}
 	return seen(state, ready, "%s", reason)
 }
@@ -220,7 +226,9 @@ func (s *llamacpp) Progress(ctx context.Context) (Progress, error) {
 		if err != nil {
 			return Progress{}, err
 		}
-		all.Steps, all.Running, all.Queued = all.Steps+p.Steps, all.Running+p.Running, all.Queued+p.Queued
+		all.Steps += p.Steps
+		all.Running += p.Running
+		all.Queued += p.Queued
 		all.Completed += p.Completed
 	}
 	s.steps.Store(all.Steps)

@@ -95,7 +95,8 @@ func readSample(line []byte, want []series) error {
 			if end < 0 {
 				return fmt.Errorf("%w: the labels of %s are not terminated", errNoText, name)
 			}
-			labels, rest = rest[:end], rest[end:]
+			labels = rest[:end]
+			rest = rest[end:]
 		case ' ', '\t':
 		default: // a longer name
 			continue
@@ -115,7 +116,8 @@ func readSample(line []byte, want []series) error {
 
 // add adds one sample.
 func (s *series) add(labels []byte, v float64) {
-	s.sum, s.found = s.sum+v, true
+	s.sum += v
+	s.found = true
 	switch {
 	case bytes.Contains(labels, []byte(`finished_reason="error"`)), bytes.Contains(labels, []byte(`finished_reason="abort"`)):
 		s.unsuccessful += v
@@ -187,7 +189,9 @@ func (c *client) metrics(ctx context.Context, page string, names ...string) ([]s
 
 // counters are the names of the metrics that a dialect counts its work with.
 type counters struct {
-	steps, running, queued string
+	steps   string
+	running string
+	queued  string
 	// reading is a gauge that changes with each part of a long prompt; empty: there is none.
 	reading string
 	// turnover are counters that together grow whenever a request takes the place of another. They say
@@ -221,7 +225,10 @@ func (c *client) progress(ctx context.Context, l lacks, page string, m counters)
 	get := func(name string) series {
 		return found[slices.IndexFunc(found, func(s series) bool { return s.name == name })]
 	}
-	steps, running, completed, turnover := get(m.steps), get(m.running), get(m.completed), get(m.turnover[0]).count()
+	steps := get(m.steps)
+	running := get(m.running)
+	completed := get(m.completed)
+	turnover := get(m.turnover[0]).count()
 	p := Progress{
 		Steps: steps.count(), Running: running.count32(), Queued: get(m.queued).count32(), Reading: math.Float64bits(get(m.reading).sum),
 		Completed: series{sum: completed.sum - completed.unsuccessful}.count(), Parked: series{sum: get(m.waitReasons).deferred}.count32(),
@@ -229,13 +236,15 @@ func (c *client) progress(ctx context.Context, l lacks, page string, m counters)
 	if turnover > 0 {
 		p.Turnover = turnover + get(m.turnover[1]).count()
 	}
-	output, input := get(m.tokens[0]), get(m.tokens[1])
+	output := get(m.tokens[0])
+	input := get(m.tokens[1])
 	switch {
 	case steps.found:
 	case output.found:
 		p.Steps = output.count() + input.count()
 		if m.coarse { // a long response looks like a stall, so the longer limit must apply
-			p.Turnover, p.Hidden = 0, true
+			p.Turnover = 0
+			p.Hidden = true
 		}
 	case !m.late:
 		return Progress{}, l.no("has no metric %s: %s", m.steps, m.flag)

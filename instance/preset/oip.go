@@ -80,7 +80,10 @@ type wire interface {
 
 // entry is a version of a model in the repository.
 type entry struct {
-	Name, Version, State, Reason string
+	Name    string
+	Version string
+	State   string
+	Reason  string
 }
 
 // newOIP speaks the protocol over HTTP. name is what people call the server, preset the one that it is to fit. It

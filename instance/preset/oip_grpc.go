@@ -118,7 +118,8 @@ func grpcCanaryResult(err error) error {
 	if err == nil {
 		return nil
 	}
-	code, said := status.Code(err), strings.ToLower(words(err))
+	code := status.Code(err)
+	said := strings.ToLower(words(err))
 	switch {
 	case code == codes.InvalidArgument, code == codes.OutOfRange, code == codes.Unavailable && strings.Contains(said, "restricted"):
 		return fmt.Errorf("%w: the model rejects the canary: %w", ErrUnsupported, err)

@@ -26,7 +26,8 @@ type tensor struct {
 // smallest is the tensor with every free dimension at 1, and its number of elements. It is false for
 // one that is too large for a canary.
 func (t tensor) smallest() (tensor, int, bool) {
-	shape, n := make([]int64, len(t.Shape)), int64(1)
+	shape := make([]int64, len(t.Shape))
+	n := int64(1)
 	for i, d := range t.Shape {
 		shape[i] = max(d, 1)
 		if shape[i] > maxElements {

@@ -50,7 +50,8 @@ func (s *oip) cachedIndex(ctx context.Context, ready bool) *repositoryIndex {
 	next := &repositoryIndex{entries: entries, listed: err == nil, err: err, ready: ready, expires: time.Now().Add(indexTTL)}
 	switch {
 	case err != nil && last != nil:
-		next.entries, next.listed = last.entries, last.listed
+		next.entries = last.entries
+		next.listed = last.listed
 	case err == nil && s.firstReady(entries) == "":
 		next.expires = time.Now().Add(pendingIndexTTL)
 	}

@@ -145,9 +145,11 @@ func nameOf(model *pb.ModelRef) string {
 }
 
 func (m loaded) ref() *pb.ModelRef {
-	name, version := m.Name, ""
+	name := m.Name
+	version := ""
 	if i := strings.LastIndex(name, ":"); i > strings.LastIndex(name, "/") {
-		name, version = name[:i], name[i+1:]
+		version = name[i+1:]
+		name = name[:i]
 	}
 	ref := &pb.ModelRef{Name: name, Version: version}
 	if m.Digest != "" {
@@ -397,7 +399,8 @@ func (s *ollama) Load(ctx context.Context, model *pb.ModelRef) error {
 		if m.Name != name {
 			continue
 		}
-		want, have := model.GetDigest(), m.ref().GetDigest()
+		want := model.GetDigest()
+		have := m.ref().GetDigest()
 		if want != "" && want != have {
 			return fmt.Errorf("%w: Ollama's %s has digest %s, not %s: pull that version, or register this one", hastate.ErrPrecondition, name, have, want)
 		}

@@ -238,13 +238,16 @@ func (s *sglang) Progress(ctx context.Context) (Progress, error) {
 	now, err := s.loads(short)
 	switch {
 	case err == nil:
-		p.Running, p.Queued = now.Running, now.Queued
+		p.Running = now.Running
+		p.Queued = now.Queued
 		s.known.Store(&now)
 	case short.Err() != nil: // the scheduler is in a step, or hangs, with the requests that it had
 		if known := s.known.Load(); known != nil {
-			p.Running, p.Queued = known.Running, known.Queued
+			p.Running = known.Running
+			p.Queued = known.Queued
 		}
-		p.Running, p.InStep = max(p.Running, 1), true
+		p.Running = max(p.Running, 1)
+		p.InStep = true
 	}
 	return p, nil
 }

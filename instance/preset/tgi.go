@@ -101,7 +101,8 @@ func (s *tgi) Progress(ctx context.Context) (Progress, error) {
 		return Progress{}, s.no("has completed requests but has no metric tgi_batch_inference_count: its backend does not report progress")
 	}
 	// Before the first request there are none of them.
-	ended, begun := found[0].count()+found[1].count(), found[2].count()
+	ended := found[0].count() + found[1].count()
+	begun := found[2].count()
 	return Progress{
 		Steps:   ended,
 		Running: max(found[3].count32(), uint32(min(begun-min(ended, begun), 1))),

@@ -152,7 +152,9 @@ func (s *vllm) Progress(ctx context.Context) (Progress, error) {
 	short, stop := context.WithTimeout(ctx, stepPatience)
 	defer stop()
 	if _, err := s.get(short, "/is_sleeping"); errors.Is(err, context.DeadlineExceeded) {
-		p.Running, p.InStep = 1, true // in the first step of a request, or hanging
+		// In the first step of a request, or hanging.
+		p.Running = 1
+		p.InStep = true
 	}
 	return p, nil
 }

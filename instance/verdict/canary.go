@@ -93,10 +93,14 @@ func (j *Judge) WantsCanary() bool {
 // CanarySent learns that a canary is on its way.
 func (j *Judge) CanarySent(now time.Time) {
 	j.Pass(now)
-	j.running, j.foul, j.begun, j.beside = true, false, j.watched, !j.idle() && !j.blind()
+	j.running = true
+	j.foul = false
+	j.begun = j.watched
+	j.beside = !j.idle() && !j.blind()
 	j.stepTaken = false
 	if j.suspect() && !j.confirming {
-		j.confirming, j.stalledWith = true, requests(j.read)
+		j.confirming = true
+		j.stalledWith = requests(j.read)
 	}
 }
 
@@ -109,7 +113,9 @@ func (j *Judge) CanaryEnded(now time.Time, err error) {
 	if !j.running {
 		return // it was for a process that has ended
 	}
-	j.running, j.ended, j.barred = false, j.watched, ""
+	j.running = false
+	j.ended = j.watched
+	j.barred = ""
 	if err != nil && !errors.Is(err, context.Canceled) {
 		j.missed = j.watched
 	}
@@ -121,23 +127,27 @@ func (j *Judge) CanaryEnded(now time.Time, err error) {
 		if j.confirming && j.beside {
 			j.bypassed = j.watched
 		}
-		j.unable, j.warm = "", true
+		j.unable = ""
+		j.warm = true
 		j.alive()
 	case errors.Is(err, preset.ErrUnsupported):
 		j.CanaryUnsupported(err)
 	case errors.Is(err, preset.ErrKey):
-		j.barred, j.due = err.Error(), j.again()
+		j.barred = err.Error()
+		j.due = j.again()
 	case errors.Is(err, context.Canceled), errors.Is(err, preset.ErrBusy):
 		j.due = j.again()
 	case !errors.Is(err, context.DeadlineExceeded):
-		j.unable, j.erred = "", true
+		j.unable = ""
+		j.erred = true
 		j.canaryFailed(j.watched, err)
 	case j.beside, j.blind() && j.foul:
 		j.due = j.again()
 	case j.blind():
 		j.canaryFailed(j.watched, err)
 	default:
-		j.doubt, j.timedOut = err, true
+		j.doubt = err
+		j.timedOut = true
 	}
 }
 
@@ -145,7 +155,10 @@ func (j *Judge) CanaryEnded(now time.Time, err error) {
 // verdict shows that as a warning.
 func (j *Judge) CanaryUnsupported(err error) {
 	j.unable = strings.TrimPrefix(err.Error(), preset.ErrUnsupported.Error()+": ")
-	j.ended, j.failures, j.erred, j.timedOut = j.watched, 0, false, false
+	j.ended = j.watched
+	j.failures = 0
+	j.erred = false
+	j.timedOut = false
 	j.slow = false // no canary can end that
 }
 
@@ -179,10 +192,12 @@ func (j *Judge) settle(until time.Duration, p preset.Progress) {
 func (j *Judge) canaryFailed(until time.Duration, err error) {
 	j.due = j.again()
 	if j.failures == 0 {
-		j.failing, j.canaryError = j.begun, err.Error()
+		j.canaryError = err.Error()
+		j.failing = j.begun
 	}
 	j.failures++
-	least, what := j.limits.Unanswered(), ""
+	least := j.limits.Unanswered()
+	what := ""
 	// Only a canary that timed out may have waited behind a prompt.
 	timedOut := errors.Is(err, context.DeadlineExceeded)
 	if timedOut {

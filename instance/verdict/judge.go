@@ -33,7 +33,8 @@ type Judge struct {
 	// failed, without a step between them; claim is what the first said, empty if the newest look
 	// says otherwise.
 	silent, mute, claims int
-	silence, claim       string
+	silence              string
+	claim                string
 	// spoke is what had been watched when the server answered anything last.
 	spoke time.Duration
 	// proven is what had been watched when the engine last showed that it works.
@@ -97,7 +98,8 @@ func (j *Judge) Look(now time.Time, l preset.Look) {
 	switch {
 	case reach == preset.Refused:
 		j.restarted()
-		j.refused, j.why = true, l.Reason
+		j.refused = true
+		j.why = l.Reason
 	case l.NeedsKey && j.state != down:
 		// It turns this node away, not its clients: the key in the file may have changed before the server's. It stands as it did.
 		j.heard()
@@ -117,7 +119,12 @@ func (j *Judge) Look(now time.Time, l preset.Look) {
 }
 
 // heard: the server has answered a look.
-func (j *Judge) heard() { j.refused, j.silent, j.mute, j.spoke = false, 0, 0, j.watched }
+func (j *Judge) heard() {
+	j.refused = false
+	j.silent = 0
+	j.mute = 0
+	j.spoke = j.watched
+}
 
 // claimed learns that the server says that it has failed.
 func (j *Judge) claimed(reason string) {
@@ -137,7 +144,8 @@ func (j *Judge) claimed(reason string) {
 // answered learns how the server stands by its own word.
 func (j *Judge) answered(l preset.Look) {
 	j.heard()
-	j.claims, j.claim = 0, ""
+	j.claims = 0
+	j.claim = ""
 	if j.failure.cause == CauseSaid {
 		j.failure = failure{}
 	}
@@ -146,7 +154,8 @@ func (j *Judge) answered(l preset.Look) {
 		j.failure = failure{}
 		j.alive()
 	}
-	j.state, j.said = l.State, l.Reason
+	j.state = l.State
+	j.said = l.Reason
 	if l.State == pb.InstanceState_INSTANCE_STATE_READY {
 		j.said = l.Warning
 	}
@@ -169,7 +178,8 @@ func (j *Judge) Tested(err error) {
 // noteSlow notes that a request has timed out.
 func (j *Judge) noteSlow() {
 	if !j.slow {
-		j.slow, j.slowSince = true, j.watched
+		j.slow = true
+		j.slowSince = j.watched
 	}
 }
 
@@ -188,7 +198,11 @@ func (j *Judge) fail(c Cause, reason string) {
 // alive notes that the engine has shown that it works.
 func (j *Judge) alive() {
 	j.endStall()
-	j.proven, j.succeeded = j.watched, j.watched
-	j.failures, j.hidden, j.erred, j.timedOut = 0, false, false, false
+	j.proven = j.watched
+	j.succeeded = j.watched
+	j.failures = 0
+	j.hidden = false
+	j.erred = false
+	j.timedOut = false
 	j.due = j.watched + j.limits.CanaryEvery
 }

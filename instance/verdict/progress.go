@@ -41,24 +41,31 @@ func requests(p preset.Progress) uint32 { return p.Running + p.Queued }
 func (j *Judge) Progress(asked, now time.Time, p preset.Progress, err error) {
 	j.Pass(now)
 	if err == nil {
-		j.unread, j.uncounted = "", false
+		j.unread = ""
+		j.uncounted = false
 		if !p.Aside { // what shows its counters is not silent
-			j.mute, j.spoke = 0, j.watched
+			j.mute = 0
+			j.spoke = j.watched
 		}
 		j.learn(j.before(asked), p)
 		return
 	}
 	if none := errors.Is(err, preset.ErrUnsupported); j.unread == "" || none != j.uncounted {
-		j.unread, j.uncounted = err.Error(), none // the first one: others differ in a port, and say the same
+		// The first one: others differ in a port, and say the same.
+		j.unread = err.Error()
+		j.uncounted = none
 	}
 }
 
 // learn compares a reading with the one before. until is what had been watched when it
 // began: until then at least the steps have stood still, if they are the same.
 func (j *Judge) learn(until time.Duration, p preset.Progress) {
-	last, first := j.read, !j.counted
+	last := j.read
+	first := !j.counted
 	if p.InStep && !first {
-		p.Running, p.Queued = last.Running, last.Queued // one that had nothing to do is given a canary
+		// One that had nothing to do is given a canary.
+		p.Running = last.Running
+		p.Queued = last.Queued
 	}
 	restarted := p.Steps < last.Steps || p.Turnover < last.Turnover
 	stepped := p.Steps > last.Steps
@@ -68,7 +75,9 @@ func (j *Judge) learn(until time.Duration, p preset.Progress) {
 	// a prompt: one that was read beside others may be left alone when those end.
 	changed := p.Turnover != last.Turnover || p.Running != last.Running || p.Queued != last.Queued || stepped && p.Turnover == 0
 	changed = changed && (stepped || !j.onlyCanaryAdded(p))
-	j.read, j.counted, j.readAt = p, true, j.watched
+	j.read = p
+	j.counted = true
+	j.readAt = j.watched
 	j.warm = j.warm || p.Completed > 0 || first && p.Steps > 0
 	switch {
 	case first:
@@ -89,7 +98,8 @@ func (j *Judge) learn(until time.Duration, p preset.Progress) {
 	j.settle(until, p)
 	if requests(p) == 0 || !works(j.state) {
 		j.endStall()
-		j.prompt, j.bypassed = true, 0
+		j.prompt = true
+		j.bypassed = 0
 		if !j.tries() && j.failure.cause != CauseSaid {
 			j.failure = failure{} // without canaries nobody could find out that it works again
 		}
@@ -105,8 +115,11 @@ func (j *Judge) learn(until time.Duration, p preset.Progress) {
 func (j *Judge) Served(now time.Time, parts uint64, busy bool) {
 	j.Pass(now)
 	more := parts != j.parts
-	j.warm, j.gated = j.warm || more && j.gated, true // the first count includes earlier processes
-	j.parts, j.offered = parts, j.offered || busy
+	// The first count includes earlier processes.
+	j.warm = j.warm || more && j.gated
+	j.gated = true
+	j.parts = parts
+	j.offered = j.offered || busy
 	if !j.uncounted && !j.read.Hidden {
 		return
 	}
@@ -118,7 +131,10 @@ func (j *Judge) Served(now time.Time, parts uint64, busy bool) {
 
 // moved notes that the engine has produced output for a client.
 func (j *Judge) moved() {
-	j.failure, j.claims, j.foul, j.ghosts = failure{}, 0, true, 0
+	j.failure = failure{}
+	j.claims = 0
+	j.foul = true
+	j.ghosts = 0
 	j.alive()
 }
 
@@ -136,19 +152,29 @@ func (j *Judge) hasOtherWork(p preset.Progress) bool {
 func (j *Judge) advanced(otherWork bool) {
 	j.endStall()
 	if otherWork {
-		j.foul, j.ghosts, j.slow = true, 0, false
+		j.foul = true
+		j.ghosts = 0
+		j.slow = false
 	}
 	probing := j.running || j.doubt != nil || j.failures > 0
 	if j.failure.cause == CauseDecode || j.failure.cause == CausePrefill {
 		j.failure = failure{}
 	}
 	if !j.erred && (otherWork || !probing) {
-		j.failure, j.claims, j.failures, j.hidden, j.proven = failure{}, 0, 0, false, j.watched
+		j.failure = failure{}
+		j.claims = 0
+		j.failures = 0
+		j.hidden = false
+		j.proven = j.watched
 	}
 }
 
 // endStall restarts the stall clock.
-func (j *Judge) endStall() { j.since, j.still, j.confirming = j.watched, 0, false }
+func (j *Judge) endStall() {
+	j.since = j.watched
+	j.still = 0
+	j.confirming = false
+}
 
 // stalls reports whether the engine has work that it is to get on with.
 func (j *Judge) stalls() bool { return j.counted && requests(j.read) > 0 && works(j.state) }

@@ -51,7 +51,8 @@ func (j *Judge) checkStall(p preset.Progress) {
 	j.noteSlow()
 	cause, what := CauseDecode, ""
 	if j.prompt {
-		cause, what = CausePrefill, ", "+overPrompt
+		cause = CausePrefill
+		what = ", " + overPrompt
 	}
 	j.fail(cause, fmt.Sprintf("the engine made no progress for %v%s, with %d requests running and %d queued; step counter stuck at %d",
 		j.bears(), what, p.Running, p.Queued, p.Steps))

@@ -50,8 +50,9 @@ type Verdict struct {
 
 // Evidence is a verdict in numbers, as of the newest reading.
 type Evidence struct {
-	Steps           uint64
-	Running, Queued uint32
+	Steps   uint64
+	Running uint32
+	Queued  uint32
 	// Hidden is preset.Progress.Hidden.
 	Hidden bool
 	// Still is for how long the steps have stood still while there was work, and Limit how long
@@ -70,21 +71,27 @@ func (j *Judge) Verdict() Verdict {
 	const down, failed = pb.InstanceState_INSTANCE_STATE_DOWN, pb.InstanceState_INSTANCE_STATE_FAILED
 	switch {
 	case j.refused:
-		v.State, v.Cause, v.Reason = down, CauseRefused, j.why
+		v.State = down
+		v.Cause = CauseRefused
+		v.Reason = j.why
 	case j.state == down: // it has never answered
-		v.Cause, v.Reason = CauseSilent, "no response yet"
+		v.Cause = CauseSilent
+		v.Reason = "no response yet"
 		if j.silent > 0 {
 			v.Reason += ": " + j.silence
 		}
 	case j.mute >= j.limits.Looks:
-		v.State, v.Cause = down, CauseSilent
+		v.State = down
+		v.Cause = CauseSilent
 		v.Reason = fmt.Sprintf("no response to %d consecutive health checks: %s", j.limits.Looks, j.silence)
 		v.Evidence.Silent = max(j.watched-j.spoke-j.limits.Interval, 0)
 	case j.warming():
 		v.State = pb.InstanceState_INSTANCE_STATE_LOADING
 		v.Reason = fmt.Sprintf("its first request has not finished, and gets %v to compile kernels", firstSuccess)
 	case j.failure.cause != CauseNone:
-		v.State, v.Cause, v.Reason = failed, j.failure.cause, j.failure.reason
+		v.State = failed
+		v.Cause = j.failure.cause
+		v.Reason = j.failure.reason
 		if v.Cause == CauseCanary {
 			v.Evidence.Silent = j.watched - j.proven
 		}
@@ -100,7 +107,8 @@ func (j *Judge) evidence() Evidence {
 		Canaries: j.failures, Looks: j.silent,
 	}
 	if j.stalls() {
-		e.Still, e.Limit = j.still, j.bears()
+		e.Still = j.still
+		e.Limit = j.bears()
 	}
 	return e
 }

@@ -18,9 +18,10 @@ type backlog struct {
 }
 
 type laterChange struct {
-	id               string
-	revision         uint64
-	deleted, expired bool
+	id       string
+	revision uint64
+	deleted  bool
+	expired  bool
 }
 
 func (l *backlog) empty() bool { return len(l.last) == 0 }

@@ -81,10 +81,12 @@ func (x *clusterServer) Status(ctx context.Context, req *pb.StatusRequest) (*pb.
 		}
 		index, hash := s.cfg.State.Hash()
 		<-s.hashing
-		res.HashIndex, res.StateHash = index, hex.EncodeToString(hash[:])
+		res.HashIndex = index
+		res.StateHash = hex.EncodeToString(hash[:])
 	}
 	age := s.staleness(&before)
-	res.LeaderContactMs, res.LeaderKnown = age.GetLeaderContactMs(), age.GetLeaderKnown()
+	res.LeaderContactMs = age.GetLeaderContactMs()
+	res.LeaderKnown = age.GetLeaderKnown()
 	res.Problems = s.problems(res, there)
 	s.addReplicas(res, there)
 	addBackupSettings(res, there.backups)
@@ -98,7 +100,8 @@ func (x *clusterServer) Status(ctx context.Context, req *pb.StatusRequest) (*pb.
 
 func (s *Services) nameLeader(res *pb.StatusResponse) {
 	if id, _ := s.leader(); id != "" {
-		res.LeaderId, res.LeaderAddress = string(id), s.cfg.Address(id)
+		res.LeaderAddress = s.cfg.Address(id)
+		res.LeaderId = string(id)
 	}
 }
 
@@ -217,7 +220,8 @@ func (s *Services) groupProblems(g *pb.Group, instances []*pb.Instance, q *pb.Qu
 func instanceProblems(g *pb.Group, instances []*pb.Instance, r *pb.Rollout) []string {
 	var out []string
 	add := func(format string, args ...any) { out = append(out, fmt.Sprintf(format, args...)) }
-	desired, moving := g.GetDesiredModel(), rollout.Fit(g, r)
+	desired := g.GetDesiredModel()
+	moving := rollout.Fit(g, r)
 	for _, inst := range instances {
 		ready := inst.GetState() == pb.InstanceState_INSTANCE_STATE_READY
 		wrong := desired.GetDigest() != "" && inst.GetModel().GetDigest() != desired.GetDigest() &&

@@ -119,7 +119,9 @@ func (t *tally) add(p countPlan, message []byte) {
 			}
 		case f.kind == protowire.BytesType:
 			if t.inner == nil {
-				t.inner, t.innerLimit, t.innerIndex = rule.inner.check(f.value), rule.limit, t.counts[rule.limit]
+				t.inner = rule.inner.check(f.value)
+				t.innerLimit = rule.limit
+				t.innerIndex = t.counts[rule.limit]
 			}
 			t.counts[rule.limit]++
 		}

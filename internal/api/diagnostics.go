@@ -54,7 +54,8 @@ func (s *Services) missUnreachable(there *surroundings) {
 	for i, m := range there.members {
 		if id := m.GetNodeId(); m.GetReachable() && slices.Contains(there.silent, id) && s.cfg.SilenceCause(id) != "" {
 			there.members[i] = proto.CloneOf(m)
-			there.members[i].Reachable, there.missedBy[id] = false, s.cfg.NodeID
+			there.members[i].Reachable = false
+			there.missedBy[id] = s.cfg.NodeID
 		}
 	}
 }

@@ -44,7 +44,8 @@ func (s *Services) drains(ctx context.Context, members []*pb.Member, req *pb.Dra
 		asking.Go(func() { answers[i] = s.drainsOf(ctx, m.GetNodeId(), req) })
 	}
 	asking.Wait()
-	all, byNode = s.cfg.Holders.Drains(), map[string]*pb.DrainsResponse{}
+	all = s.cfg.Holders.Drains()
+	byNode = map[string]*pb.DrainsResponse{}
 	configured := map[string]bool{}
 	maps.Copy(configured, all.GetBackupsConfigured())
 	all.BackupsConfigured = configured

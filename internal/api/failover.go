@@ -25,7 +25,8 @@ func (s *Services) ownCandidates(ctx context.Context) map[string]*pb.CanvassResp
 		if h, ok := s.cfg.Holders.For(g.GetName()); ok {
 			if r, err := h.Canvass(ctx, &pb.CanvassRequest{Group: g.GetName()}); err == nil && r.GetPresent() {
 				if why := s.cfg.Ineligible(g.GetName()); why != "" && !r.GetUnwilling() {
-					r.Unwilling, r.UnwillingReason = true, why
+					r.Unwilling = true
+					r.UnwillingReason = why
 				}
 				own[g.GetName()] = r
 			}

@@ -115,7 +115,9 @@ func (x *groupServer) Configure(ctx context.Context, req *pb.ConfigureRequest) (
 // checkLease refuses a lease that the election of a leader would outlast, and a healthy primary would be lost each time. One that the group has already,
 // from an older version or another profile, is no reason to refuse what else changes.
 func (x *groupServer) checkLease(group string, p *pb.GroupPolicy) error {
-	shortest, longest, ttl := x.s.cfg.Profile.Lease, millis(hastate.MaxTTLMillis), millis(uint64(p.GetTtlMs()))
+	shortest := x.s.cfg.Profile.Lease
+	longest := millis(hastate.MaxTTLMillis)
+	ttl := millis(uint64(p.GetTtlMs()))
 	g, _ := x.s.cfg.State.Group(group)
 	if ttl == 0 || p.GetTtlMs() == g.GetPolicy().GetTtlMs() || shortest <= ttl && ttl <= longest {
 		return nil

@@ -173,7 +173,8 @@ func (x *hubs) start() (*hub, error) {
 	}
 	ctx, stop := context.WithCancel(context.Background()) // leave ends it
 	h := newHub(from)
-	h.stop, h.done = stop, make(chan struct{})
+	h.stop = stop
+	h.done = make(chan struct{})
 	go func() {
 		defer close(h.done)
 		defer feed.Close()
@@ -231,7 +232,8 @@ func (h *hub) hand(events []Event, encode encoder, keep int) {
 		if s == nil || h.lengths[s.GetGroup()] == nil {
 			continue
 		}
-		n, bytes := newNotice(e.Session, encode), eventCost(e.Session)
+		n := newNotice(e.Session, encode)
+		bytes := eventCost(e.Session)
 		for length := range h.lengths[s.GetGroup()] {
 			if length > len(s.GetId()) {
 				continue
@@ -319,7 +321,8 @@ func (h *hub) drop(t *topic, by *ear) {
 	}
 	t.notices = nil // handed may know the topic for long
 	delete(h.topics, t.name)
-	lengths, length := h.lengths[t.name.group], len(t.name.prefix)
+	lengths := h.lengths[t.name.group]
+	length := len(t.name.prefix)
 	lengths[length]--
 	if lengths[length] == 0 {
 		delete(lengths, length)

@@ -20,7 +20,8 @@ func (s *Services) members(ctx context.Context) (members []*pb.Member, missedBy 
 	ctx, cancel := context.WithTimeout(ctx, peerPatience)
 	defer cancel()
 	known := s.known()
-	members, missedBy = known.members, known.missedBy
+	members = known.members
+	missedBy = known.missedBy
 	leader, local := s.leader()
 	seen := map[string]*pb.Member{}
 	if !local && leader != "" && string(leader) != s.cfg.NodeID {
@@ -36,7 +37,8 @@ func (s *Services) members(ctx context.Context) (members []*pb.Member, missedBy 
 		case known && !there.GetReachable():
 			missedBy[m.GetNodeId()] = string(leader)
 			members[i] = proto.CloneOf(m)
-			members[i].Reachable, members[i].LastContactMs = false, there.GetLastContactMs()
+			members[i].Reachable = false
+			members[i].LastContactMs = there.GetLastContactMs()
 		}
 	}
 	return members, missedBy
@@ -96,19 +98,25 @@ func (s *Services) around(ctx context.Context, checkRoutes bool) surroundings {
 	)
 	asking.Go(func() {
 		all, byNode, silent := s.drains(ctx, others, &pb.DrainsRequest{CheckRoutes: checkRoutes})
-		there.responses, there.candidates = byNode, canvasses{}
+		there.responses = byNode
+		there.candidates = canvasses{}
 		for id, resp := range byNode {
 			there.candidates[id] = resp.GetCandidates()
 		}
-		there.backups, there.warnings, there.resume = all.GetBackupsConfigured(), all.GetWarnings(), all.GetResumeSupport()
-		there.drains, there.problems, there.silent = all.GetDrains(), all.GetProblems(), silent
+		there.backups = all.GetBackupsConfigured()
+		there.warnings = all.GetWarnings()
+		there.resume = all.GetResumeSupport()
+		there.drains = all.GetDrains()
+		there.problems = all.GetProblems()
+		there.silent = silent
 	})
 	if checkRoutes {
 		asking.Go(func() { s.checkRoutes(ctx) })
 	}
 	members, missedBy := s.members(ctx)
 	asking.Wait()
-	there.members, there.missedBy = members, missedBy
+	there.members = members
+	there.missedBy = missedBy
 	s.missUnreachable(&there)
 	there.cuts = s.findCutLinks(there.responses)
 	return there

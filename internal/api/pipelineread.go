@@ -100,7 +100,8 @@ func (s *Services) confirm(ctx context.Context) error {
 func (p *pipeline) takeReads() (reads []pipelineRead, end bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	reads, p.reads = p.reads, nil
+	reads = p.reads
+	p.reads = nil
 	return reads, p.closed
 }
 

@@ -130,7 +130,9 @@ func (p *pipeline) send() {
 func (p *pipeline) take() (messages []replies, end bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	messages, p.out, p.replyBytes = p.out, nil, 0
+	messages = p.out
+	p.out = nil
+	p.replyBytes = 0
 	for _, results := range messages {
 		p.open -= results.items
 		p.bytes -= results.size

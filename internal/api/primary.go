@@ -28,7 +28,8 @@ func (s *Services) primaryOf(g *pb.Group) *pb.Primary {
 	p.NodeId = g.GetHolder()
 	p.ValidForMs = uint32(freshFor(g, since).Milliseconds())
 	if inst, found := s.cfg.State.Instance(g.GetName(), g.GetHolder()); found {
-		p.Address, p.Model = inst.GetAddress(), inst.GetModel()
+		p.Address = inst.GetAddress()
+		p.Model = inst.GetModel()
 	}
 	return p
 }
@@ -77,7 +78,8 @@ func (s *Services) Overdue(g *pb.Group) (late, over bool) {
 
 // overdue is Overdue for a lease that was renewed some time ago.
 func (s *Services) overdue(g *pb.Group, since time.Duration) (late, over bool) {
-	ttl, renew := time.Duration(g.GetTtlMs())*time.Millisecond, s.cfg.Profile.Renew
+	ttl := time.Duration(g.GetTtlMs()) * time.Millisecond
+	renew := s.cfg.Profile.Renew
 	return 2*since > 3*min(renew, ttl/4), since > election.WaiterTTL(ttl)+2*renew
 }
 
@@ -111,7 +113,8 @@ func (s *Services) instances(group string, members []*pb.Member) []*pb.Instance 
 	for _, inst := range recorded {
 		if silent[inst.GetNodeId()] && !s.renewsLease(inst) {
 			inst = proto.CloneOf(inst)
-			inst.State, inst.Reason = pb.InstanceState_INSTANCE_STATE_DOWN, silentReason
+			inst.State = pb.InstanceState_INSTANCE_STATE_DOWN
+			inst.Reason = silentReason
 		}
 		out = append(out, inst)
 	}

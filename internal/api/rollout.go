@@ -106,7 +106,8 @@ func (x *modelServer) StartRollout(ctx context.Context, req *pb.StartRolloutRequ
 
 // checkTimes refuses a step that may take longer than all of them. The log takes such a plan: nodes of older versions do.
 func checkTimes(plan *pb.RolloutPlan) error {
-	step, whole := plan.GetStepMs(), cmp.Or(plan.GetWholeMs(), hastate.DefaultRolloutMillis)
+	step := plan.GetStepMs()
+	whole := cmp.Or(plan.GetWholeMs(), hastate.DefaultRolloutMillis)
 	if step > whole {
 		return invalid("the step timeout (%v) exceeds the rollout deadline (%v): raise --deadline or lower --step-timeout",
 			time.Duration(step)*time.Millisecond, time.Duration(whole)*time.Millisecond)
@@ -191,7 +192,8 @@ func (x *modelServer) SteerRollout(ctx context.Context, req *pb.SteerRolloutRequ
 	steer := &pb.SteerRollout{Group: name, Order: req.GetOrder(), Reason: req.GetReason()}
 	switch req.GetOrder() {
 	case pb.RolloutOrder_ROLLOUT_ORDER_PAUSE:
-		steer.Reason, steer.PauseReason = "", req.GetReason()
+		steer.Reason = ""
+		steer.PauseReason = req.GetReason()
 	case pb.RolloutOrder_ROLLOUT_ORDER_ABORT, pb.RolloutOrder_ROLLOUT_ORDER_ROLL_BACK, pb.RolloutOrder_ROLLOUT_ORDER_GIVE_UP:
 		if err := x.s.cfg.Reader.Read(ctx); err != nil {
 			return nil, err
@@ -240,7 +242,8 @@ func (x *modelServer) getRollout(ctx context.Context, req *pb.GetRolloutRequest)
 		InPhase: x.s.since(r.GetPhaseIndex()), InStep: x.s.since(r.GetStepIndex()), InEpoch: x.s.since(g.GetEpoch()),
 	}
 	for _, i := range x.s.instances(g.GetName(), x.s.cfg.Membership.Members()) {
-		order, desired := rollout.Instance(r, i.GetNodeId()), rollout.Wanted(g, r, i.GetNodeId(), i.GetModel().GetDigest())
+		order := rollout.Instance(r, i.GetNodeId())
+		desired := rollout.Wanted(g, r, i.GetNodeId(), i.GetModel().GetDigest())
 		if !rollout.Active(r) && order.GetDesired().GetDigest() != desired.GetDigest() {
 			order = nil // how it went with another model is of no interest any more
 		}

@@ -34,7 +34,8 @@ func (x *modelServer) wayBack(ctx context.Context, r *pb.Rollout, steer *pb.Stee
 			return x.nonePinned(ctx, steer.GetGroup(), r.GetPrevious())
 		}
 	case pb.RolloutOrder_ROLLOUT_ORDER_GIVE_UP:
-		steer.Order, steer.Reason = pb.RolloutOrder_ROLLOUT_ORDER_ABORT, cmp.Or(steer.GetReason(), "given up")
+		steer.Order = pb.RolloutOrder_ROLLOUT_ORDER_ABORT
+		steer.Reason = cmp.Or(steer.GetReason(), "given up")
 		if !goesBack(r) {
 			return fmt.Errorf("%w: no rollout of group %q is being rolled back: start a rollback with 'hactl rollout abort'", hastate.ErrPrecondition, steer.GetGroup())
 		}

@@ -159,7 +159,8 @@ func New(cfg Config) (*Services, error) {
 		return nil, err
 	}
 	s := &Services{cfg: cfg, health: health.NewServer(), started: time.Now(), hashing: make(chan struct{}, 1)}
-	s.healthTold, s.healthWatched = make(map[string]bool), make(chan struct{}, 1)
+	s.healthTold = make(map[string]bool)
+	s.healthWatched = make(chan struct{}, 1)
 	s.beats = beats{fresh: cfg.Profile.Renew / 2, kept: make(map[beatName]beat)}
 	s.hubs = &hubs{state: cfg.State, encode: s.encodeEvent, keep: keptNotices, keepBytes: keptBytes}
 	return s, nil

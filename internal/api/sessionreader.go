@@ -118,7 +118,8 @@ func (r *sessionReader) page(room int64) ([]*pb.SessionEvent, error) {
 		events = append(events, e)
 		room -= eventCost(e)
 	}
-	r.query.After, r.listing = next, next != ""
+	r.query.After = next
+	r.listing = next != ""
 	if !r.listing {
 		r.began = r.later.before(r.changes.seen)
 	}

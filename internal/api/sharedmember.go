@@ -45,7 +45,8 @@ func (m *sharedMember) tell(b *sharedBatch) (next int, err error) {
 		return hasMore, err
 	}
 	if !m.begun {
-		m.begun, m.told = true, m.began
+		m.begun = true
+		m.told = m.began
 		b.begin(m.id, m.began)
 		return hasMore, nil
 	}

@@ -36,7 +36,8 @@ func singleHostWarnings(st *pb.StatusResponse) (lines []string) {
 // lostHosts returns one line for each host whose nodes are all gone, and the IDs of those nodes. It
 // leaves out a host with one node, and one about which more is known.
 func lostHosts(there surroundings, instances []*pb.Instance, cause func(node string) string) (lines []string, lost map[string]bool) {
-	nodesOf, lost := map[string][]string{}, map[string]bool{}
+	nodesOf := map[string][]string{}
+	lost = map[string]bool{}
 	for _, m := range there.members {
 		host, _, _ := net.SplitHostPort(m.GetAddress())
 		nodesOf[host] = append(nodesOf[host], m.GetNodeId())
@@ -45,7 +46,8 @@ func lostHosts(there surroundings, instances []*pb.Instance, cause func(node str
 		return there.missedBy[id] == "" || there.responses[id] != nil || there.cuts.involve(id) || cause(id) != ""
 	}
 	for _, host := range slices.Sorted(maps.Keys(nodesOf)) {
-		nodes, servers := nodesOf[host], 0
+		nodes := nodesOf[host]
+		servers := 0
 		if host == "" || len(nodes) < 2 || slices.ContainsFunc(nodes, mayRun) {
 			continue
 		}

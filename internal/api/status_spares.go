@@ -34,7 +34,8 @@ func addSpares(st *pb.StatusResponse, asked canvasses) {
 			}
 		}
 	}
-	all, hosts := spare.All(st), map[string]string{}
+	all := spare.All(st)
+	hosts := map[string]string{}
 	if len(all) == 0 {
 		return
 	}

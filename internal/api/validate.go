@@ -83,8 +83,9 @@ func checkPolicy(p *pb.GroupPolicy) error {
 		return nil
 	}
 	for _, t := range []struct {
-		name    string
-		ms, max uint64
+		name string
+		ms   uint64
+		max  uint64
 	}{
 		{"calm_ms", p.GetCalmMs(), hastate.MaxPolicyMillis},
 		{"drain_ms", uint64(p.GetDrainMs()), hastate.MaxDrainMillis},
@@ -165,7 +166,8 @@ func checkOps(ops []*pb.SessionOp) (group string, epoch uint64, err error) {
 		case i > 0 && g != group:
 			return "", 0, invalid("operation %d is for group %q, the first is for %q: a batch must use one group", i, g, group)
 		}
-		group, epoch = g, max(epoch, e)
+		group = g
+		epoch = max(epoch, e)
 	}
 	return group, epoch, nil
 }

@@ -77,7 +77,8 @@ func (w *groupWatch) subscribe(after uint64) error {
 	if err != nil {
 		return err
 	}
-	w.feed, w.seen = feed, after
+	w.feed = feed
+	w.seen = after
 	return nil
 }
 

@@ -26,9 +26,10 @@ import (
 
 // Config is what Archives works on.
 type Config struct {
-	NodeID, Version string
-	Dir             *datadir.Dir
-	Raft            *raft.Raft
+	NodeID  string
+	Version string
+	Dir     *datadir.Dir
+	Raft    *raft.Raft
 	// LeaderlessAfter is how long no leader must have been heard until a backup includes the unapplied log.
 	LeaderlessAfter time.Duration
 	// NotLeader returns the error that redirects a restore to the leader.
@@ -154,9 +155,10 @@ func (a *Archives) room(size int64) error {
 
 // spacious stores an archive for as long as there is room for the restore of what has come: the log of the leader is on the same disk.
 type spacious struct {
-	to             io.Writer
-	room           func(size int64) error
-	stored, looked int64
+	to     io.Writer
+	room   func(size int64) error
+	stored int64
+	looked int64
 }
 
 // lookEvery is how many bytes are stored between two looks at the disk.

@@ -35,9 +35,13 @@ const (
 
 // host is one node with the model server beside it.
 type host struct {
-	id                               string
-	grpc, nodeHTTP, http, instanceRP string
-	node, model                      *proc.Process
+	id         string
+	grpc       string
+	nodeHTTP   string
+	http       string
+	instanceRP string
+	node       *proc.Process
+	model      *proc.Process
 }
 
 func (h *host) kill() error { return errors.Join(h.node.Kill(), h.model.Kill()) }
@@ -126,7 +130,8 @@ func (c *cluster) startHost(h *host) (err error) {
 		"--seed", strconv.Itoa(seed), "--token-delay", cmp.Or(c.fault.pace, pace).String(), "--allow-faults",
 	}}
 	if model.Path == "" {
-		model.Path, model.Args = c.options.Hanode, append([]string{"textserver"}, model.Args...)
+		model.Path = c.options.Hanode
+		model.Args = append([]string{"textserver"}, model.Args...)
 	}
 	h.model, err = proc.Start(model)
 	if err != nil {
@@ -269,7 +274,8 @@ func (c *cluster) watch(ctx context.Context) (stop func()) {
 		var before standing
 		// It ends with ctx: a watch that breaks before is only less to tell.
 		_ = c.client.WatchGroups(ctx, nil, 0, func(w *pb.WatchResponse) error {
-			now, g := time.Now(), w.GetGroup()
+			now := time.Now()
+			g := w.GetGroup()
 			is := standing{g.GetPhase(), g.GetEpoch(), g.GetRevoked()}
 			if g == nil || is == before { // a heartbeat, or something else changed
 				return nil
@@ -318,7 +324,9 @@ func (c *cluster) phases(ctx context.Context, r *Result, epoch uint64, faulted t
 	if !faults[r.Fault].moves {
 		c.background.Wait()
 		ms := c.newLeaderAt.Sub(faulted).Milliseconds()
-		r.DetectedMillis, r.GrantedMillis, r.ServingMillis = ms, ms, ms
+		r.DetectedMillis = ms
+		r.GrantedMillis = ms
+		r.ServingMillis = ms
 		return nil
 	}
 	return c.poll(ctx, "the history of the transition", func() error {
@@ -355,7 +363,8 @@ func (c *cluster) keep(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("start the dashboard: %w", err)
 	}
-	w, hactl := c.options.Out, c.options.Hactl
+	w := c.options.Out
+	hactl := c.options.Hactl
 	fmt.Fprintf(w, "\nDashboard: %s\n", server.URL())
 	if c.appGateURL != "" {
 		fmt.Fprintf(w, "Base URL for OpenAI clients: %s/v1\n", c.appGateURL)

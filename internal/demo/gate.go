@@ -27,9 +27,14 @@ func (s *stream) runThroughGate(ctx context.Context, on func(received int) error
 	if entry == primary {
 		entry = s.c.hosts[1]
 	}
-	gate, url, user := "the gate of "+entry.id, "http://"+entry.nodeHTTP, ""
+	gate := "the gate of " + entry.id
+	url := "http://" + entry.nodeHTTP
+	user := ""
 	if s.c.appGateURL != "" {
-		gate, url, user = "the gate beside it", s.c.appGateURL, sessionID // the model server replays a user's response without delay
+		// The model server replays a user's response without delay.
+		gate = "the gate beside it"
+		url = s.c.appGateURL
+		user = sessionID
 	}
 	url += "/v1/chat/completions"
 	s.c.say("an ordinary HTTP client sends one request to %s and never retries: POST %s", gate, url)

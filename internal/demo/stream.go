@@ -80,7 +80,8 @@ func (s *stream) run(ctx context.Context, on func(received int) error) error {
 		case errors.As(err, new(hookError)):
 			return err
 		}
-		failed, last = p.Epoch, err
+		failed = p.Epoch
+		last = err
 	}
 }
 
@@ -237,7 +238,8 @@ var undisturbed = sync.OnceValues(func() ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	speech, said := model.Speak(seed, "user: "+prompt+"\n"), []string{}
+	speech := model.Speak(seed, "user: "+prompt+"\n")
+	said := []string{}
 	for range tokens {
 		said = append(said, speech.Next(said))
 	}

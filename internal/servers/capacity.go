@@ -43,7 +43,8 @@ func sglangLoad(response []byte) (running, queued int) {
 		return -1, -1
 	}
 	for _, worker := range workers {
-		running, queued = running+int(worker.Get("num_running_reqs").Int()), queued+int(worker.Get("num_waiting_reqs").Int())
+		running += int(worker.Get("num_running_reqs").Int())
+		queued += int(worker.Get("num_waiting_reqs").Int())
 	}
 	return running, queued
 }

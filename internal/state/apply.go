@@ -68,7 +68,8 @@ func (s *State) Apply(e Env, cmd *pb.Command) *pb.Result {
 	if id != nil {
 		if answer := s.recall(id); answer != nil {
 			if answer.GetIndex() == 0 {
-				answer.Revision, answer.Index = s.Revision, e.Index
+				answer.Revision = s.Revision
+				answer.Index = e.Index
 			}
 			return answer
 		}
@@ -80,7 +81,8 @@ func (s *State) Apply(e Env, cmd *pb.Command) *pb.Result {
 	} else {
 		s.discard()
 	}
-	res.Revision, res.Index = s.Revision, e.Index
+	res.Revision = s.Revision
+	res.Index = e.Index
 	if id != nil {
 		s.remember(id, res)
 	}

@@ -61,7 +61,8 @@ func (s *State) trackRenewal(e Env, g *pb.Group) {
 		r.begin(e.Wall, 0)
 		r.PausedMs = 0
 	case (r.Cause == 0 || keepsLease(r.Cause)) && e.Wall >= r.SeenUnixMs-ttl && e.Wall <= r.SeenUnixMs+ttl:
-		r.SeenUnixMs, r.ResumedUnixMs = max(r.SeenUnixMs, e.Wall), 0
+		r.SeenUnixMs = max(r.SeenUnixMs, e.Wall)
+		r.ResumedUnixMs = 0
 	// A holder never resumes an expired lease. So this renewal was delayed and the holder is about
 	// to release, or the wall clock has jumped. Renewals for another lease period prove the jump.
 	case resumed < 0 || resumed > 2*ttl:
@@ -148,7 +149,8 @@ func (s *State) trackLoss(e Env, g *pb.Group, l loss) {
 // brieflyLeaderless reports whether a grant shows that the outage since start came from a quorum
 // loss too short for outageStart to recognize. c may be nil.
 func brieflyLeaderless(e Env, g *pb.Group, c *pb.Grant, start int64) bool {
-	ttl, leaderless := int64(g.GetTtlMs()), e.Wall-measured(c.GetLeaderAgeMs())-start
+	ttl := int64(g.GetTtlMs())
+	leaderless := e.Wall - measured(c.GetLeaderAgeMs()) - start
 	switch {
 	case c.GetLeaderAgeMs() == 0 || leaderless > 4*ttl+ExpiryCheckMillis: // an earlier leader recorded the outage
 		return false
@@ -160,7 +162,8 @@ func brieflyLeaderless(e Env, g *pb.Group, c *pb.Grant, start int64) bool {
 
 // outageStart returns when and why the uptime in c ended.
 func (s *State) outageStart(e Env, g *pb.Group, l loss, c *pb.AvailabilityCursor) (int64, pb.OutageCause) {
-	ttl, silence := int64(g.GetTtlMs()), e.Wall-c.GetSeenUnixMs()
+	ttl := int64(g.GetTtlMs())
+	silence := e.Wall - c.GetSeenUnixMs()
 	if silence > 3*ttl+ExpiryCheckMillis || l.cause == causeNoQuorum {
 		// A leader would have granted the group or reported the expiry by now. The primary
 		// served until its host went off or its lease expired: the middle is close to both.

@@ -38,7 +38,8 @@ func AddRequests(sum, more *pb.RequestCounts) {
 
 // reportRequests counts a batch once, at the time of its log entry.
 func (s *State) reportRequests(e Env, c *pb.ReportRequests) *pb.Result {
-	group, wall := c.GetGroup(), max(e.Wall, 0)
+	group := c.GetGroup()
+	wall := max(e.Wall, 0)
 	if _, bad := s.checkedGroup(group, checkNode(c.GetNodeId())); bad != nil {
 		return bad
 	}
@@ -74,7 +75,8 @@ func (s *State) countRequests(group string, counts *pb.RequestCounts, wall, now 
 		if now/ring.StepMillis-wall/ring.StepMillis >= ring.Slots {
 			continue
 		}
-		key, start := ring.key(group, wall/ring.StepMillis%ring.Slots), wall-wall%ring.StepMillis
+		key := ring.key(group, wall/ring.StepMillis%ring.Slots)
+		start := wall - wall%ring.StepMillis
 		period := &pb.RequestPeriod{StartUnixMs: start, EndUnixMs: start + ring.StepMillis, Counts: &pb.RequestCounts{}}
 		if old := s.clusterRecord(key).GetRequestPeriod(); old.GetStartUnixMs() == start {
 			AddRequests(period.Counts, old.GetCounts())

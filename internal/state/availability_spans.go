@@ -69,13 +69,17 @@ func (r *recorder) store(epoch uint64) {
 
 // begin opens an outage, or uptime if cause is 0.
 func (r *recorder) begin(at int64, cause pb.OutageCause) {
-	r.SinceUnixMs, r.SeenUnixMs, r.ResumedUnixMs, r.Cause = at, at, 0, cause
+	r.SinceUnixMs = at
+	r.SeenUnixMs = at
+	r.ResumedUnixMs = 0
+	r.Cause = cause
 }
 
 // OpenSpan returns the open uptime or outage of a cursor as if it ended at a time. It returns nil
 // if there is none, or for an outage so long that a wrong clock is the likelier explanation.
 func OpenSpan(c *pb.AvailabilityCursor, end int64) *pb.AvailabilitySpan {
-	start, cause := c.GetSinceUnixMs(), c.GetCause()
+	start := c.GetSinceUnixMs()
+	cause := c.GetCause()
 	switch {
 	case start == 0 || end <= start || cause != 0 && end-start > AvailabilityMillis:
 		return nil
@@ -118,7 +122,8 @@ func (r *recorder) cutLastOutage(at int64) {
 	span := r.s.clusterRecord(key).GetAvailabilitySpan()
 	if len(span.GetDown()) == 1 && span.GetStartUnixMs() < at && at < span.GetEndUnixMs() {
 		span = clone(span)
-		span.EndUnixMs, span.Down[0].DownMs = at, uint64(at-span.GetStartUnixMs())
+		span.EndUnixMs = at
+		span.Down[0].DownMs = uint64(at - span.GetStartUnixMs())
 		r.putSpan(key, span)
 	}
 }
@@ -133,8 +138,10 @@ func inOneDay(a, b *pb.AvailabilitySpan) bool {
 
 func merged(a, b *pb.AvailabilitySpan) *pb.AvailabilitySpan {
 	sum := clone(a)
-	sum.StartUnixMs, sum.EndUnixMs = min(a.GetStartUnixMs(), b.GetStartUnixMs()), max(a.GetEndUnixMs(), b.GetEndUnixMs())
-	sum.UpMs, sum.Merged = a.GetUpMs()+b.GetUpMs(), true
+	sum.StartUnixMs = min(a.GetStartUnixMs(), b.GetStartUnixMs())
+	sum.EndUnixMs = max(a.GetEndUnixMs(), b.GetEndUnixMs())
+	sum.UpMs = a.GetUpMs() + b.GetUpMs()
+	sum.Merged = true
 	for _, down := range b.GetDown() {
 		sum.Down = AddCause(sum.Down, down)
 	}

@@ -32,7 +32,8 @@ func (s *State) setDrill(e Env, c *pb.Drill) *pb.Result {
 	if bad != nil {
 		return bad
 	}
-	current, next := s.Settings.GetDrill(), clone(c)
+	current := s.Settings.GetDrill()
+	next := clone(c)
 	if c.GetDone() {
 		if current == nil || current.GetDone() || current.GetId() != c.GetId() {
 			return precondition("the drill is not running")

@@ -81,7 +81,8 @@ func shortName(d protoreflect.Descriptor) string {
 func (r *requirement) add(d protoreflect.Descriptor) {
 	for level := r.level + 1; level <= feature.Highest; level++ {
 		if slices.Contains(addedAtLevel[level], shortName(d)) {
-			r.level, r.field = level, string(d.Name())
+			r.level = level
+			r.field = string(d.Name())
 		}
 	}
 }

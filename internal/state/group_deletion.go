@@ -38,9 +38,13 @@ func (s *State) deleteGroup(e Env, c *pb.DeleteGroup) *pb.Result {
 	}
 	last := clone(g)
 	if g.GetHolder() != "" {
-		last.Phase, last.Holder, last.LastHolder = vacant, "", g.GetHolder()
+		last.LastHolder = g.GetHolder()
+		last.Holder = ""
+		last.Phase = vacant
 	}
-	last.Revoked, last.Nomination, last.Revision = false, 0, s.next()
+	last.Revoked = false
+	last.Nomination = 0
+	last.Revision = s.next()
 	s.change(e, Event{Group: last, Removed: true})
 	return ok()
 }

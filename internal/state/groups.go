@@ -108,7 +108,8 @@ func (s *State) pauseGroup(e Env, c *pb.PauseGroup) *pb.Result {
 		return ok()
 	}
 	n := clone(g)
-	n.Paused, n.PauseReason = true, c.GetReason()
+	n.Paused = true
+	n.PauseReason = c.GetReason()
 	s.storeGroup(e, n, nil)
 	return ok()
 }
@@ -123,7 +124,10 @@ func (s *State) resumeGroup(e Env, c *pb.ResumeGroup) *pb.Result {
 		return ok()
 	}
 	n := clone(g)
-	n.Paused, n.PauseReason, n.Held, n.FailoversSinceCalm = false, "", false, 0
+	n.Paused = false
+	n.PauseReason = ""
+	n.Held = false
+	n.FailoversSinceCalm = 0
 	s.storeGroup(e, n, nil)
 	return ok()
 }

@@ -21,7 +21,8 @@ const (
 // groupConflict says what a compare-and-set on a group found.
 func groupConflict(g *pb.Group, why string) *pb.Result {
 	r := conflict("group/"+g.GetName(), g.GetRevision(), why)
-	r.Epoch, r.Holder = g.GetEpoch(), g.GetHolder()
+	r.Epoch = g.GetEpoch()
+	r.Holder = g.GetHolder()
 	return r
 }
 
@@ -71,7 +72,9 @@ func (s *State) endPending(e Env, g *pb.Group, outcome pb.TransitionOutcome, det
 		return nil
 	}
 	t = clone(t)
-	t.Outcome, t.EndedUnixMs, t.Detail = outcome, e.Wall, detail
+	t.Outcome = outcome
+	t.EndedUnixMs = e.Wall
+	t.Detail = detail
 	return t
 }
 
@@ -146,12 +149,25 @@ func (s *State) startEpoch(e Env, g *pb.Group, t *pb.Transition, to string, ttlM
 		s.change(e, Event{Group: g, Transition: failed})
 	}
 	n := clone(g)
-	n.Phase, n.Holder, n.Epoch, n.LastRenew = granted, to, e.Index, e.Index
-	n.TtlMs, n.Nomination, n.Revoked = ttlMs, nomination, false
-	n.LastHolder, n.ReleaseReason, n.ReleasedUnixMs, n.ReleaseDetectMs = "", "", 0, 0
+	n.Phase = granted
+	n.Holder = to
+	n.Epoch = e.Index
+	n.LastRenew = e.Index
+	n.TtlMs = ttlMs
+	n.Nomination = nomination
+	n.Revoked = false
+	n.LastHolder = ""
+	n.ReleaseReason = ""
+	n.ReleasedUnixMs = 0
+	n.ReleaseDetectMs = 0
 	n.Transitions++
-	t.Group, t.Number, t.Outcome = n.GetName(), n.GetTransitions(), outcomePending
-	t.From, t.To, t.EpochBefore, t.Epoch = lastHolder(g), to, g.GetEpoch(), e.Index
+	t.Group = n.GetName()
+	t.Number = n.GetTransitions()
+	t.Outcome = outcomePending
+	t.From = lastHolder(g)
+	t.To = to
+	t.EpochBefore = g.GetEpoch()
+	t.Epoch = e.Index
 	if cause.Of(g.GetReleaseReason()) == cause.Recovered { // the epoch of a recovery had no holder
 		t.EpochBefore = s.transition(g.GetName(), g.GetTransitions()).GetEpoch()
 	}
@@ -169,7 +185,8 @@ func (s *State) startEpoch(e Env, g *pb.Group, t *pb.Transition, to string, ttlM
 	}
 	s.storeGroup(e, n, t)
 	res := ok()
-	res.Epoch, res.Holder = e.Index, to
+	res.Epoch = e.Index
+	res.Holder = to
 	return res
 }
 
@@ -220,9 +237,14 @@ func (s *State) release(e Env, c *pb.Release) *pb.Result {
 	s.trackLoss(e, g, loss{cause: releaseCause(c.GetReason()), agoMs: c.GetDetectMs(), epoch: g.GetEpoch(), evidence: c.GetEvidence()})
 	t := s.endPending(e, g, outcomeFailed, detail)
 	n := clone(g)
-	n.Phase, n.Holder, n.LastHolder = vacant, "", g.GetHolder()
-	n.Revoked, n.Nomination = false, 0
-	n.ReleaseReason, n.ReleasedUnixMs, n.ReleaseDetectMs = c.GetReason(), e.Wall, c.GetDetectMs()
+	n.LastHolder = g.GetHolder()
+	n.Holder = ""
+	n.Phase = vacant
+	n.Revoked = false
+	n.Nomination = 0
+	n.ReleaseReason = c.GetReason()
+	n.ReleasedUnixMs = e.Wall
+	n.ReleaseDetectMs = c.GetDetectMs()
 	s.storeGroup(e, n, t)
 	return ok()
 }
@@ -239,7 +261,9 @@ func (s *State) revoke(e Env, c *pb.Revoke) *pb.Result {
 		return ok() // Nobody can renew it.
 	}
 	n := clone(g)
-	n.Revoked, n.ReleaseReason, n.ReleasedUnixMs = true, c.GetReason(), e.Wall
+	n.Revoked = true
+	n.ReleaseReason = c.GetReason()
+	n.ReleasedUnixMs = e.Wall
 	s.storeGroup(e, n, nil)
 	return ok()
 }
@@ -258,7 +282,8 @@ func (s *State) serving(e Env, c *pb.Serving) *pb.Result {
 	t := s.endPending(e, g, outcomeServing, "")
 	if t != nil {
 		// Not from the stamps: the wall clocks of two leaders may be hours apart.
-		t.PromoteMs, t.ServeMs = c.GetPromoteMs(), c.GetServeMs()
+		t.PromoteMs = c.GetPromoteMs()
+		t.ServeMs = c.GetServeMs()
 	}
 	n := clone(g)
 	n.Phase = serving

@@ -43,7 +43,9 @@ func (s *State) registerModel(e Env, c *pb.RegisterModel) *pb.Result {
 	if n := s.Counts.Tables[TableModels]; n >= hastate.MaxModelVersions {
 		return overLimit("model versions", hastate.MaxModelVersions, uint64(n)+1)
 	}
-	m.Revision, m.CreatedUnixMs, m.RetiredUnixMs = s.next(), e.Wall, 0
+	m.Revision = s.next()
+	m.CreatedUnixMs = e.Wall
+	m.RetiredUnixMs = 0
 	s.put(TableModels, PairKey(ref.GetName(), ref.GetVersion()), m)
 	s.change(e, Event{Model: m})
 	return ok()
@@ -59,7 +61,8 @@ func (s *State) unretire(e Env, cur *pb.ModelVersion) *pb.Result {
 
 func (s *State) setRetired(e Env, cur *pb.ModelVersion, wall int64) *pb.Result {
 	n := clone(cur)
-	n.Revision, n.RetiredUnixMs = s.next(), wall
+	n.Revision = s.next()
+	n.RetiredUnixMs = wall
 	s.put(TableModels, PairKey(n.GetRef().GetName(), n.GetRef().GetVersion()), n)
 	s.change(e, Event{Model: n})
 	return ok()

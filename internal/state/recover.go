@@ -26,9 +26,16 @@ func (s *State) recover(e Env, c *pb.Recover) *pb.Result {
 		}
 		s.storeTransition(s.endPending(e, g, outcomeFailed, RecoveredReason))
 		n := clone(g)
-		n.Phase, n.Holder, n.LastHolder, n.Revoked, n.Nomination = vacant, "", lastHolder(g), false, 0
-		n.ReleaseReason, n.ReleasedUnixMs, n.ReleaseDetectMs = RecoveredReason, e.Wall, 0
-		n.Epoch, n.Revision = max(g.GetEpoch(), c.GetEpoch()), s.Revision
+		n.Nomination = 0
+		n.Revoked = false
+		n.LastHolder = lastHolder(g)
+		n.Holder = ""
+		n.Phase = vacant
+		n.ReleaseReason = RecoveredReason
+		n.ReleasedUnixMs = e.Wall
+		n.ReleaseDetectMs = 0
+		n.Epoch = max(g.GetEpoch(), c.GetEpoch())
+		n.Revision = s.Revision
 		s.trackLoss(e, g, loss{cause: causeNoQuorum, expired: true, epoch: n.GetEpoch()})
 		s.put(TableGroups, name, n)
 	}

@@ -172,9 +172,11 @@ func (s *State) steerRollout(e Env, c *pb.SteerRollout) *pb.Result {
 		case cur.GetPaused() == pause && (c.GetPauseReason() == "" || c.GetPauseReason() == cur.GetPauseReason()):
 			return ok()
 		}
-		n.Paused, n.PauseReason = pause, c.GetPauseReason()
+		n.Paused = pause
+		n.PauseReason = c.GetPauseReason()
 		if !pause { // the times allowed begin anew
-			n.PhaseIndex, n.StepIndex = e.Index, e.Index
+			n.PhaseIndex = e.Index
+			n.StepIndex = e.Index
 		}
 	case pb.RolloutOrder_ROLLOUT_ORDER_ABORT, pb.RolloutOrder_ROLLOUT_ORDER_ROLL_BACK:
 		if order == pb.RolloutOrder_ROLLOUT_ORDER_ABORT && cur.GetPhase() == rolloutRollingBack {
@@ -212,14 +214,23 @@ func (s *State) checkWayBack(r *pb.Rollout, order pb.RolloutOrder) *pb.Result {
 
 // goBack turns a rollout round. It changes n.
 func goBack(e Env, n *pb.Rollout, reason string) {
-	n.Phase, n.Paused, n.PauseReason, n.Reason, n.EndedUnixMs = rolloutRollingBack, false, "", reason, 0
-	n.PhaseIndex, n.StepIndex = e.Index, e.Index
+	n.Phase = rolloutRollingBack
+	n.Paused = false
+	n.PauseReason = ""
+	n.Reason = reason
+	n.EndedUnixMs = 0
+	n.PhaseIndex = e.Index
+	n.StepIndex = e.Index
 }
 
 // giveUp ends a rollout on its way back, wherever the instances are. It changes n.
 func (s *State) giveUp(e Env, n *pb.Rollout, reason string) {
 	s.wantModel(e, n)
-	n.Phase, n.Paused, n.PauseReason, n.Reason, n.EndedUnixMs = rolloutFailed, false, "", reason, e.Wall
+	n.Phase = rolloutFailed
+	n.Paused = false
+	n.PauseReason = ""
+	n.Reason = reason
+	n.EndedUnixMs = e.Wall
 }
 
 // cutText shortens a text to what a record takes.
@@ -244,7 +255,8 @@ func (s *State) advanceRollout(e Env, c *pb.AdvanceRollout) *pb.Result {
 	case !moves(cur) || cur.GetPaused():
 		return precondition("the rollout of group " + c.GetGroup() + " does not move")
 	}
-	n, forth := clone(cur), cur.GetPhase() == rolloutRunning
+	n := clone(cur)
+	forth := cur.GetPhase() == rolloutRunning
 	n.StepIndex = e.Index
 	switch c.GetStep() {
 	case pb.RolloutStep_ROLLOUT_STEP_TAKE, pb.RolloutStep_ROLLOUT_STEP_PASS:
@@ -255,7 +267,8 @@ func (s *State) advanceRollout(e Env, c *pb.AdvanceRollout) *pb.Result {
 		s.wantModel(e, n)
 	case pb.RolloutStep_ROLLOUT_STEP_END:
 		s.wantModel(e, n)
-		n.Phase, n.EndedUnixMs = rolloutRolledBack, e.Wall
+		n.Phase = rolloutRolledBack
+		n.EndedUnixMs = e.Wall
 		if forth {
 			n.Phase = rolloutDone
 		}
@@ -285,7 +298,8 @@ func goalOf(r *pb.Rollout) *pb.ModelRef {
 
 // wantModel lets the group want the model that the rollout is about now.
 func (s *State) wantModel(e Env, r *pb.Rollout) {
-	g, goal := s.group(r.GetGroup()), goalOf(r)
+	g := s.group(r.GetGroup())
+	goal := goalOf(r)
 	if g == nil || g.GetDesiredModel().GetDigest() == goal.GetDigest() {
 		return
 	}
@@ -307,7 +321,8 @@ func (s *State) stepInstance(n *pb.Rollout, c *pb.AdvanceRollout) *pb.Result {
 		if !found || n.GetInstances()[i].GetDesired().GetDigest() != goalOf(n).GetDigest() {
 			return precondition("the instance of " + c.GetNodeId() + " was not told to get " + modelName(goalOf(n)))
 		}
-		n.Instances[i].State, n.Instances[i].Reason = pb.RolloutInstanceState_ROLLOUT_INSTANCE_STATE_PASSED, ""
+		n.Instances[i].State = pb.RolloutInstanceState_ROLLOUT_INSTANCE_STATE_PASSED
+		n.Instances[i].Reason = ""
 		return nil
 	}
 	if !found {
@@ -316,7 +331,8 @@ func (s *State) stepInstance(n *pb.Rollout, c *pb.AdvanceRollout) *pb.Result {
 		}
 		n.Instances = slices.Insert(n.Instances, i, &pb.RolloutInstance{NodeId: c.GetNodeId()})
 	}
-	n.Instances[i].Desired, n.Instances[i].State = clone(goalOf(n)), pb.RolloutInstanceState_ROLLOUT_INSTANCE_STATE_LOADING
+	n.Instances[i].Desired = clone(goalOf(n))
+	n.Instances[i].State = pb.RolloutInstanceState_ROLLOUT_INSTANCE_STATE_LOADING
 	return nil
 }
 
@@ -339,7 +355,8 @@ func (s *State) refuseModel(e Env, c *pb.RefuseModel) *pb.Result {
 	}
 	n := clone(cur)
 	n.StepIndex = e.Index
-	n.Instances[i].State, n.Instances[i].Reason = pb.RolloutInstanceState_ROLLOUT_INSTANCE_STATE_FAILED, c.GetReason()
+	n.Instances[i].State = pb.RolloutInstanceState_ROLLOUT_INSTANCE_STATE_FAILED
+	n.Instances[i].Reason = c.GetReason()
 	return s.storeRollout(e, n)
 }
 

@@ -249,7 +249,8 @@ func (s *State) appendSession(e Env, c *pb.AppendRequest) (*pb.SessionOpResult, 
 
 // appended is the session after the append, with the kept bytes from trim on.
 func (s *State) appended(c *pb.AppendRequest, cur *pb.Session, trim uint64, kept int) *pb.Session {
-	value, data := cur.GetValue(), c.GetData()
+	value := cur.GetValue()
+	data := c.GetData()
 	head := int(min(trim-cur.GetBaseOffset(), uint64(len(value))))
 	value = value[head:]
 	data = data[len(data)-(kept-len(value)):]
@@ -263,7 +264,8 @@ func (s *State) appended(c *pb.AppendRequest, cur *pb.Session, trim uint64, kept
 	if cur != nil {
 		next = Remake(cur, nil)
 	}
-	next.Value, next.BaseOffset = value, trim
+	next.Value = value
+	next.BaseOffset = trim
 	if c.GetOwner() != "" {
 		next.Owner = c.GetOwner()
 	}

@@ -99,8 +99,9 @@ type slot struct {
 	// existed: kv has such a record.
 	existed bool
 	// after is the record, if read says that kv was asked for it or dirty that it was changed.
-	after       proto.Message
-	read, dirty bool
+	after proto.Message
+	read  bool
+	dirty bool
 }
 
 func (sl *slot) exists() bool {
@@ -200,7 +201,8 @@ func (s *State) slot(t Table, key string) *slot {
 		sl.ref, sl.head.revision, sl.head.created = s.kv.FindSession(key)
 		sl.existed = sl.head.revision != 0
 	} else {
-		sl.after, sl.read = s.kv.Get(t, key), true
+		sl.after = s.kv.Get(t, key)
+		sl.read = true
 		sl.existed = sl.after != nil
 	}
 	s.slots = append(s.slots, sl)
@@ -215,7 +217,8 @@ func (s *State) slot(t Table, key string) *slot {
 func (s *State) get(t Table, key string) proto.Message {
 	sl := s.slot(t, key)
 	if sl.existed && !sl.read && !sl.dirty {
-		sl.after, sl.read = s.kv.ReadSession(sl.ref), true
+		sl.after = s.kv.ReadSession(sl.ref)
+		sl.read = true
 	}
 	return sl.after
 }
@@ -225,7 +228,8 @@ func (s *State) put(t Table, key string, rec proto.Message) {
 	if !sl.exists() {
 		s.Counts.Add(t, key, 1)
 	}
-	sl.after, sl.dirty = rec, true
+	sl.after = rec
+	sl.dirty = true
 }
 
 func (s *State) del(t Table, key string) {
@@ -234,12 +238,14 @@ func (s *State) del(t Table, key string) {
 		return
 	}
 	s.Counts.Add(t, key, -1)
-	sl.after, sl.dirty = nil, true
+	sl.after = nil
+	sl.dirty = true
 }
 
 // begin starts a command.
 func (s *State) begin() {
-	s.markRevision, s.markEvents = s.Revision, len(s.Events)
+	s.markRevision = s.Revision
+	s.markEvents = len(s.Events)
 }
 
 // commit makes the staged changes.
@@ -288,7 +294,8 @@ func (s *State) reset() {
 
 // change takes the next revision for the change that ev describes.
 func (s *State) change(e Env, ev Event) {
-	ev.Revision, ev.Index = s.Revision, e.Index
+	ev.Revision = s.Revision
+	ev.Index = e.Index
 	s.Pending += len(ev.Session.GetSession().GetValue())
 	s.Events = append(s.Events, ev)
 }
@@ -339,7 +346,8 @@ func PairKey(a, b string) string { return a + "\x00" + b }
 
 // sessionKey is PairKey for an operation, which needs the same one several times.
 func (s *State) sessionKey(group, id string) string {
-	k, n := s.lastKey, len(group)
+	k := s.lastKey
+	n := len(group)
 	if len(k) != n+1+len(id) || k[n+1:] != id || k[:n] != group || k[n] != 0 {
 		s.lastKey = PairKey(group, id)
 	}

@@ -113,7 +113,8 @@ func checkMap(field string, m map[string]string, maxValue int) *pb.Result {
 	var longestKey, longestValue int
 	var control, empty bool
 	for k, v := range m {
-		longestKey, longestValue = max(longestKey, len(k)), max(longestValue, len(v))
+		longestKey = max(longestKey, len(k))
+		longestValue = max(longestValue, len(v))
 		empty = empty || k == ""
 		control = control || !utf8.ValidString(k) || !utf8.ValidString(v) ||
 			strings.ContainsFunc(k, unicode.IsControl) || strings.ContainsFunc(v, unicode.IsControl)

@@ -184,7 +184,9 @@ func Parse(args []string, out io.Writer) (Config, error) {
 	if flags.NArg() > 0 {
 		return Config{}, fmt.Errorf("unexpected argument %q: all settings are flags", flags.Arg(0))
 	}
-	c.Fault.Latency, c.Fault.PrefillPerToken, c.Fault.LoadTime = Duration(latency), Duration(prefill), Duration(load)
+	c.Fault.Latency = Duration(latency)
+	c.Fault.PrefillPerToken = Duration(prefill)
+	c.Fault.LoadTime = Duration(load)
 	c.Models = strings.Split(models, ",")
 	if options != "" {
 		c.Options = strings.Split(options, ",")

@@ -31,8 +31,9 @@ type core struct {
 	fault   Fault
 	// ended is when the last step ended, shown the counters of that moment, and logged those of the last
 	// step that SGLang would have logged.
-	ended         time.Time
-	shown, logged tally
+	ended  time.Time
+	shown  tally
+	logged tally
 	// models are those that the server knows, by name.
 	models map[string]*model
 	// active are requests in the API, closing says that the server stops.
@@ -60,7 +61,8 @@ func (c *core) read(look func()) {
 func (c *core) until(ctx context.Context, condition func() bool) error {
 	for {
 		c.mu.Lock()
-		ok, changed := condition(), c.changed
+		ok := condition()
+		changed := c.changed
 		c.mu.Unlock()
 		if ok {
 			return nil
@@ -104,7 +106,8 @@ func (c *core) run(ctx context.Context) {
 		}
 		c.locked(func() {
 			c.sched.finish(st, end.Sub(begin))
-			c.ended, c.shown = time.Now(), c.sched.tally()
+			c.ended = time.Now()
+			c.shown = c.sched.tally()
 			if st.prefill != nil || c.shown.Decodes%sglangEvery == 0 {
 				c.logged = c.shown
 			}
@@ -118,7 +121,9 @@ func (c *core) run(ctx context.Context) {
 func (c *core) spend(ctx context.Context, st step, begin time.Time) (time.Time, error) {
 	for {
 		c.mu.Lock()
-		end, stuck, changed := begin.Add(c.cost(st)), c.fault.Dead || c.fault.Hang != "", c.changed
+		end := begin.Add(c.cost(st))
+		stuck := c.fault.Dead || c.fault.Hang != ""
+		changed := c.changed
 		c.mu.Unlock()
 		var over <-chan time.Time
 		left := time.Until(end)

@@ -307,7 +307,8 @@ func (e *Engine) SetFault(f Fault) error {
 
 // setFault needs core.mu.
 func (e *Engine) setFault(f Fault) {
-	e.core.fault, e.core.sched.full = f, f.Saturated
+	e.core.sched.full = f.Saturated
+	e.core.fault = f
 	if f.Dead {
 		e.core.sched.dropAll(errDead)
 	}

@@ -94,7 +94,8 @@ func (l *ledger) begin(r *http.Request, model, prompt string) *Request {
 func (l *ledger) end(q *Request, state string, tokens int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	q.State, q.Tokens = state, tokens
+	q.State = state
+	q.Tokens = tokens
 }
 
 func (l *ledger) list() Requests {

@@ -28,14 +28,17 @@ var llamacpp = dialect{
 }
 
 func failLlama(w http.ResponseWriter, err error) {
-	code, kind, text := status(err), "server_error", err.Error()
+	code := status(err)
+	kind := "server_error"
+	text := err.Error()
 	switch {
 	case errors.Is(err, errLoading):
 		kind, text = "unavailable_error", "Loading model"
 	case errors.Is(err, errRequest):
 		kind = "invalid_request_error"
 	case errors.Is(err, errOption):
-		code, kind = http.StatusNotImplemented, "not_supported_error"
+		code = http.StatusNotImplemented
+		kind = "not_supported_error"
 	}
 	writeJSON(w, code, object{"error": object{"code": code, "message": text, "type": kind}})
 }

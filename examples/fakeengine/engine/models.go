@@ -40,9 +40,11 @@ func (e *Engine) load(ctx context.Context, name string) error {
 	var known, ready bool
 	err := e.core.until(ctx, func() bool {
 		m := e.core.models[name]
-		known, ready = m != nil, m != nil && m.place == inMemory
+		known = m != nil
+		ready = m != nil && m.place == inMemory
 		if known && !ready && m.place != coming {
-			m.place, m.idle = coming, time.Time{}
+			m.place = coming
+			m.idle = time.Time{}
 			return true
 		}
 		return !known || ready
@@ -64,7 +66,8 @@ func (e *Engine) load(ctx context.Context, name string) error {
 	}
 	e.core.locked(func() {
 		m := e.core.models[name]
-		m.place, m.since = inMemory, time.Now()
+		m.place = inMemory
+		m.since = time.Now()
 		if err == nil && e.core.fault.LoadFails {
 			err = fmt.Errorf("%w: %s", errLoad, name)
 		}
@@ -104,9 +107,10 @@ func (e *Engine) swap(ctx context.Context, name string) error {
 
 // shown is a model as a server shows it.
 type shown struct {
-	name, digest string
-	place        place
-	since        time.Time
+	name   string
+	digest string
+	place  place
+	since  time.Time
 }
 
 // list are the models in the order of the configuration: all, or those in memory.

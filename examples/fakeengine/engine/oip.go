@@ -142,11 +142,17 @@ func (e *Engine) routeRepository(mux *http.ServeMux, explicit bool) {
 			o := object{"name": m.name}
 			switch m.place {
 			case inMemory:
-				o["version"], o["state"], o["reason"] = "1", "READY", ""
+				o["version"] = "1"
+				o["state"] = "READY"
+				o["reason"] = ""
 			case coming:
-				o["version"], o["state"], o["reason"] = "1", "LOADING", ""
+				o["version"] = "1"
+				o["state"] = "LOADING"
+				o["reason"] = ""
 			case broken:
-				o["version"], o["state"], o["reason"] = "1", "UNAVAILABLE", "Internal: failed to load"
+				o["version"] = "1"
+				o["state"] = "UNAVAILABLE"
+				o["reason"] = "Internal: failed to load"
 			case onDisk: // Triton gives only the name of one that was never loaded
 			}
 			index = append(index, o)
@@ -154,7 +160,8 @@ func (e *Engine) routeRepository(mux *http.ServeMux, explicit bool) {
 		writeJSON(w, http.StatusOK, index)
 	})
 	mux.HandleFunc("POST /v2/repository/models/{model}/{what}", func(w http.ResponseWriter, r *http.Request) {
-		name, what := r.PathValue("model"), r.PathValue("what")
+		name := r.PathValue("model")
+		what := r.PathValue("what")
 		var err error
 		switch {
 		case what != "load" && what != "unload":

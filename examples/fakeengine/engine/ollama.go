@@ -175,7 +175,8 @@ func (e *Engine) serveOllama(w http.ResponseWriter, r *http.Request) {
 	defer func() { a.close(err) }()
 	last := func(text string) object {
 		o := pieceOllama(c.Model, text, chat, a.reason)
-		o["prompt_eval_count"], o["eval_count"] = a.prompt, a.sent
+		o["prompt_eval_count"] = a.prompt
+		o["eval_count"] = a.sent
 		return o
 	}
 	if c.Stream == nil || *c.Stream {
@@ -200,13 +201,15 @@ func (e *Engine) serveOllama(w http.ResponseWriter, r *http.Request) {
 // runner makes sure that a process has the model in memory, and counts the request among its own. One that has
 // died is replaced, and one that hangs after a while, when its other requests have ended.
 func (e *Engine) runner(ctx context.Context, name string) error {
-	f, m := &e.core.fault, e.core.models[name]
+	f := &e.core.fault
+	m := e.core.models[name]
 	if m == nil {
 		return errUnknown
 	}
 	e.core.locked(func() {
 		if f.Dead {
-			f.Dead, m.place = false, onDisk
+			f.Dead = false
+			m.place = onDisk
 		}
 		m.pinged = m.place == inMemory && f.Hang != ""
 	})
@@ -217,7 +220,10 @@ func (e *Engine) runner(ctx context.Context, name string) error {
 		if err := e.core.until(ctx, func() bool { return ctx.Err() == nil && m.busy == 0 }); err != nil {
 			return err
 		}
-		e.core.locked(func() { f.Hang, m.place = "", onDisk })
+		e.core.locked(func() {
+			f.Hang = ""
+			m.place = onDisk
+		})
 	}
 	if err := e.load(ctx, name); err != nil { // it ends with the request, unlike elsewhere
 		if errors.Is(err, errLoad) && e.has(ollamaMute) {

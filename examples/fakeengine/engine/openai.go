@@ -197,7 +197,8 @@ func (p pieces) object(kind string, choices []object, usage *answer) object {
 	name := "text_completion"
 	id := p.id
 	if p.chat {
-		name, id = "chat.completion"+kind, "chat"+id
+		name = "chat.completion" + kind
+		id = "chat" + id
 	}
 	o := object{"id": id, "object": name, "created": p.created, "model": p.model, "choices": choices}
 	if usage != nil {

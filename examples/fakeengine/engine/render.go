@@ -46,10 +46,12 @@ func (e *Engine) serveTokenize(w http.ResponseWriter, r *http.Request) {
 		id, size := utf8.DecodeRuneInString(rest)
 		for i, word := range vocabulary {
 			if len(word) > size && strings.HasPrefix(rest, word) {
-				id, size = firstWord+rune(i), len(word)
+				id = firstWord + rune(i)
+				size = len(word)
 			}
 		}
-		ids, rest = append(ids, id), rest[size:]
+		ids = append(ids, id)
+		rest = rest[size:]
 	}
 	writeJSON(w, http.StatusOK, object{"tokens": ids, "count": len(ids)})
 }

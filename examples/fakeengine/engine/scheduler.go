@@ -66,9 +66,10 @@ type scheduler struct {
 	// reading is the request whose prompt is read in several steps; nil: there is none.
 	reading *task
 	// full: others take all slots and all places in the queue, without an end.
-	full             bool
-	waiting, running []*task
-	sum              tally
+	full    bool
+	waiting []*task
+	running []*task
+	sum     tally
 }
 
 // step is what the engine does at a time: read a prompt, or make a token for each that runs.
@@ -183,7 +184,8 @@ func (s *scheduler) drop(t *task, err error) {
 		s.sum.Aborted++
 	}
 	is := func(o *task) bool { return o == t }
-	s.waiting, s.running = slices.DeleteFunc(s.waiting, is), slices.DeleteFunc(s.running, is)
+	s.waiting = slices.DeleteFunc(s.waiting, is)
+	s.running = slices.DeleteFunc(s.running, is)
 }
 
 // dropAll ends all that runs, and all that waits if asked.
@@ -196,7 +198,8 @@ func (s *scheduler) dropAll(err error) {
 // tally are the counters at this moment.
 func (s *scheduler) tally() tally {
 	sum := s.sum
-	sum.Running, sum.Waiting = len(s.running), len(s.waiting)
+	sum.Running = len(s.running)
+	sum.Waiting = len(s.waiting)
 	for _, t := range s.running {
 		sum.Cached += uint64(t.read + t.made)
 	}

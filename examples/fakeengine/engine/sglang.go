@@ -124,7 +124,9 @@ func (e *Engine) serveHealthGenerate(w http.ResponseWriter, r *http.Request) {
 	var before uint64
 	t := &task{prompt: 1, want: 1, silent: true}
 	e.core.locked(func() {
-		closing, asleep, before = e.core.closing, e.core.fault.Sleep, e.core.sched.sum.steps()
+		closing = e.core.closing
+		asleep = e.core.fault.Sleep
+		before = e.core.sched.sum.steps()
 		// An engine that works is not asked for more.
 		if !closing && !asleep && len(e.core.sched.running) == 0 && !e.core.sched.full {
 			e.core.sched.add(t)
@@ -204,7 +206,8 @@ func (e *Engine) serveGenerateSGLang(w http.ResponseWriter, r *http.Request) {
 func (e *Engine) pageSGLang(p *page, t tally) {
 	gauges := t
 	e.core.read(func() {
-		stuck, busy := e.core.fault.Hang != "" || e.core.fault.Dead, t.Running+t.Waiting > 0
+		stuck := e.core.fault.Hang != "" || e.core.fault.Dead
+		busy := t.Running+t.Waiting > 0
 		if stuck || busy || time.Since(e.core.ended) < e.hurried(sglangIdle) {
 			gauges = e.core.logged
 		}

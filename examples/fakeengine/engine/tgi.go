@@ -22,12 +22,18 @@ var tgi = dialect{
 }
 
 func failTGI(w http.ResponseWriter, err error) {
-	code, text, kind := http.StatusFailedDependency, "Request failed during generation: "+err.Error(), "generation"
+	code := http.StatusFailedDependency
+	text := "Request failed during generation: " + err.Error()
+	kind := "generation"
 	switch {
 	case errors.Is(err, errFull):
-		code, text, kind = http.StatusTooManyRequests, "Model is overloaded", "overloaded"
+		code = http.StatusTooManyRequests
+		text = "Model is overloaded"
+		kind = "overloaded"
 	case errors.Is(err, errRequest):
-		code, text, kind = http.StatusUnprocessableEntity, "Input validation error: "+err.Error(), "validation"
+		code = http.StatusUnprocessableEntity
+		text = "Input validation error: " + err.Error()
+		kind = "validation"
 	}
 	writeJSON(w, code, object{"error": text, "error_type": kind})
 }
@@ -107,13 +113,16 @@ func (e *Engine) serveGenerateTGI(w http.ResponseWriter, r *http.Request) {
 		writeJSON(w, http.StatusOK, reply)
 		return
 	}
-	out, all := events(w), "" // the last event has the text as a whole, and there is no [DONE]
+	// The last event has the text as a whole, and there is no [DONE].
+	out := events(w)
+	all := ""
 	out.before = "data:"
 	err = a.each(r.Context(), func(token string) error {
 		all += token
 		o := object{"index": a.sent, "token": object{"id": len(token), "text": token, "logprob": -0.1, "special": false}, "generated_text": nil, "details": nil}
 		if a.sent == len(a.text) {
-			o["generated_text"], o["details"] = all, object{"finish_reason": a.reason, "generated_tokens": a.sent}
+			o["generated_text"] = all
+			o["details"] = object{"finish_reason": a.reason, "generated_tokens": a.sent}
 		}
 		return out.json(o)
 	})

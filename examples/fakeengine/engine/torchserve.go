@@ -28,12 +28,15 @@ var torchserve = dialect{
 }
 
 func failTorch(w http.ResponseWriter, err error) {
-	code, kind, text := status(err), "InternalServerException", err.Error()
+	code := status(err)
+	kind := "InternalServerException"
+	text := err.Error()
 	switch {
 	case errors.Is(err, errUnknown):
 		kind, text = "ModelNotFoundException", "Model not found"
 	case errors.Is(err, errFull), errors.Is(err, errLoading), errors.Is(err, errDead):
-		code, kind = http.StatusServiceUnavailable, "ServiceUnavailableException"
+		code = http.StatusServiceUnavailable
+		kind = "ServiceUnavailableException"
 		text = "Model has no worker to serve inference request. Please use scale workers API to add workers."
 	}
 	writeJSON(w, code, object{"code": code, "type": kind, "message": text})
@@ -118,8 +121,9 @@ func routeTorchModels(e *Engine) http.Handler {
 func (e *Engine) pageTorch(p *page, t tally) {
 	labels := fmt.Sprintf("{model_name=%q,model_version=\"default\",hostname=\"localhost\",}", e.current().name)
 	for _, m := range []struct {
-		name, help string
-		value      any
+		name  string
+		help  string
+		value any
 	}{
 		{"ts_inference_requests_total", "Torchserve prometheus counter metric with unit: Count", float(t.Finished + t.Failed + uint64(t.Running+t.Waiting))},
 		{"ts_inference_latency_microseconds", "Torchserve prometheus counter metric with unit: Microseconds", float((t.Prefilling + t.Decoding).Microseconds())},

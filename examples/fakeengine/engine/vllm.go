@@ -86,7 +86,8 @@ func routeVLLM(e *Engine) http.Handler {
 // serveSleep waits for the engine, which does not answer while it hangs.
 func (e *Engine) serveSleep(w http.ResponseWriter, r *http.Request) {
 	query := r.URL.Query()
-	level, mode := query.Get("level"), query.Get("mode")
+	level := query.Get("level")
+	mode := query.Get("mode")
 	if level != "" {
 		if n, err := strconv.Atoi(level); err != nil || n < 0 || n > 2 {
 			writeText(w, http.StatusInternalServerError, "Internal Server Error")

@@ -168,7 +168,9 @@ func (a *answer) generate(ctx context.Context, out chan<- string) error {
 // generated while an append is under way goes into the next one.
 func (a *answer) append(ctx context.Context, in <-chan string, out chan<- string) error {
 	defer close(out)
-	end, header, trim := a.script.end, a.header, a.trim
+	end := a.script.end
+	header := a.header
+	trim := a.trim
 	for tok := range in {
 		batch := gather(tok, in)
 		data := header
@@ -185,7 +187,9 @@ func (a *answer) append(ctx context.Context, in <-chan string, out chan<- string
 		if want := end + uint64(len(data)); after != want {
 			return fmt.Errorf("append to session %s: the stream ends at %d, not at %d", a.q.session, after, want)
 		}
-		end, header, trim = after, nil, 0
+		end = after
+		header = nil
+		trim = 0
 		for _, tok := range batch {
 			select {
 			case out <- tok:

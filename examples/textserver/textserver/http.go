@@ -94,7 +94,8 @@ type content string
 
 func (c *content) UnmarshalJSON(b []byte) error {
 	var parts []struct {
-		Type, Text string
+		Type string
+		Text string
 	}
 	if err := json.Unmarshal(b, &parts); err != nil {
 		return json.Unmarshal(b, (*string)(c))
@@ -111,8 +112,9 @@ func (c *content) UnmarshalJSON(b []byte) error {
 
 // refusal is an answer other than 200.
 type refusal struct {
-	status     int
-	code, text string
+	status int
+	code   string
+	text   string
 }
 
 func (r *refusal) Error() string { return r.text }

@@ -133,7 +133,8 @@ func (m *Model) intern(tok string) uint32 {
 	id, ok := m.ids[tok]
 	if !ok {
 		id = uint32(len(m.vocabulary))
-		m.vocabulary, m.ids[tok] = append(m.vocabulary, tok), id
+		m.vocabulary = append(m.vocabulary, tok)
+		m.ids[tok] = id
 	}
 	return id
 }
@@ -169,7 +170,8 @@ func (m *Model) Vocabulary() int { return len(m.vocabulary) }
 // topicOf is the bit of the text that fits a prompt best, 0 if none does.
 func (m *Model) topicOf(prompt string) uint16 {
 	const share = 1000 // scores are integers, so that all machines agree
-	best, bit := 0, uint16(0)
+	best := 0
+	bit := uint16(0)
 	for topic, words := range m.topics {
 		score := 0
 		for _, tok := range pieces.FindAllString(prompt, -1) {
@@ -180,7 +182,8 @@ func (m *Model) topicOf(prompt string) uint16 {
 			}
 		}
 		if score > best {
-			best, bit = score, 1<<topic
+			best = score
+			bit = 1 << topic
 		}
 	}
 	return bit

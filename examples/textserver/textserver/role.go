@@ -128,7 +128,8 @@ func (r *role) promote(epoch uint64, received clock.Instant, lease time.Duration
 	if r.term != nil && r.term.epoch != epoch {
 		r.end(r.term, errFenced)
 	}
-	r.newest, r.over = epoch, false
+	r.newest = epoch
+	r.over = false
 	if r.term == nil {
 		ctx, cancel := context.WithCancelCause(context.Background())
 		r.term = &term{epoch: epoch, ctx: ctx, cancel: cancel}
@@ -234,7 +235,8 @@ func (r *role) fence(epoch, newest uint64) {
 		r.over = true
 	}
 	if newest > r.newest { // it may be ours
-		r.newest, r.over = newest, false
+		r.newest = newest
+		r.over = false
 	}
 }
 
@@ -242,7 +244,8 @@ func (r *role) fence(epoch, newest uint64) {
 func (r *role) idle(ctx context.Context) error {
 	for {
 		r.mu.Lock()
-		working, changed := r.working, r.changed
+		working := r.working
+		changed := r.changed
 		r.mu.Unlock()
 		if working == 0 {
 			return nil
@@ -270,12 +273,14 @@ func (r *role) demote(ctx context.Context, epoch uint64, grace time.Duration) er
 		if t != nil {
 			r.end(t, errFenced)
 		}
-		r.newest, r.over = epoch, true
+		r.newest = epoch
+		r.over = true
 		r.touch()
 		r.mu.Unlock()
 		return r.idle(ctx)
 	}
-	t.draining, t.demoting = true, true
+	t.draining = true
+	t.demoting = true
 	r.touch()
 	r.mu.Unlock()
 	if grace > 0 {
@@ -317,7 +322,8 @@ func (r *role) drained(ctx context.Context, t *term, progress func(working int) 
 	last := -1
 	for {
 		r.mu.Lock()
-		working, changed := t.working, r.changed
+		working := t.working
+		changed := r.changed
 		r.mu.Unlock()
 		if working == 0 {
 			return nil
@@ -362,15 +368,19 @@ func (r *role) status() (st *pb.WatchStatusResponse, changed <-chan struct{}) {
 		Epoch: r.newest, InFlight: uint32(r.working),
 	}
 	if r.term != nil {
-		st.Role, st.Epoch = pb.Role_ROLE_PRIMARY, r.term.epoch
+		st.Role = pb.Role_ROLE_PRIMARY
+		st.Epoch = r.term.epoch
 	}
 	switch {
 	case !r.loaded:
-		st.State, st.Reason = pb.InstanceState_INSTANCE_STATE_LOADING, errLoading.Error()
+		st.Reason = errLoading.Error()
+		st.State = pb.InstanceState_INSTANCE_STATE_LOADING
 	case r.closing:
-		st.State, st.Reason = pb.InstanceState_INSTANCE_STATE_DRAINING, errClosing.Error()
+		st.Reason = errClosing.Error()
+		st.State = pb.InstanceState_INSTANCE_STATE_DRAINING
 	case r.term != nil && r.term.draining:
-		st.State, st.Reason = pb.InstanceState_INSTANCE_STATE_DRAINING, errDraining.Error()
+		st.Reason = errDraining.Error()
+		st.State = pb.InstanceState_INSTANCE_STATE_DRAINING
 	}
 	return st, r.changed
 }

@@ -36,7 +36,8 @@ type Server struct {
 	trained atomic.Pointer[Model]
 	steps   atomic.Uint64
 
-	httpLis, grpcLis net.Listener
+	httpLis net.Listener
+	grpcLis net.Listener
 	// closeStore closes the store if it is ours.
 	closeStore func() error
 	closeOnce  sync.Once
@@ -59,7 +60,8 @@ func Open(cfg Config) (*Server, error) {
 		if err != nil {
 			return nil, err
 		}
-		s.store, s.closeStore = store, store.Close
+		s.store = store
+		s.closeStore = store.Close
 	default:
 		s.log.Warn("textserver: no --hastate: sessions are kept in memory and end with this process")
 		s.store = NewMemoryStore()

@@ -96,7 +96,8 @@ func (a *answer) streamTo(ctx context.Context, w http.ResponseWriter) {
 func (o *sse) token(i int, text string) error {
 	delta := &message{Content: text}
 	if !o.begun {
-		delta.Role, o.begun = "assistant", true
+		delta.Role = "assistant"
+		o.begun = true
 	}
 	if err := o.event(o.a.completion("chat.completion.chunk", i, choice{Delta: delta})); err != nil {
 		return err

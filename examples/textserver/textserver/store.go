@@ -22,7 +22,8 @@ type Stream struct {
 
 // Append adds to a session's stream.
 type Append struct {
-	Group, ID string
+	Group string
+	ID    string
 	// Offset is where Data begins; 0 also creates the session.
 	Offset uint64
 	Data   []byte

@@ -190,11 +190,14 @@ func (s *HastateStore) begin(ctx context.Context) (id *pb.RequestId, done func()
 			return nil, nil, err
 		}
 		if s.client == 0 {
-			s.client, s.seq, s.open = client, 0, map[uint64]struct{}{}
+			s.client = client
+			s.seq = 0
+			s.open = map[uint64]struct{}{}
 		}
 	}
 	s.seq++
-	client, seq := s.client, s.seq
+	client := s.client
+	seq := s.seq
 	s.open[seq] = struct{}{}
 	oldest := seq
 	for o := range s.open { // at most maxAppends

@@ -89,7 +89,10 @@ func decodeStream(s Stream) (transcript, error) {
 		payload := s.Data[begin : begin+int(size)]
 		switch {
 		case kind == recordTurn:
-			t.turn, t.tokens, t.start, t.begun = turn{}, nil, s.Base+uint64(at), true
+			t.turn = turn{}
+			t.tokens = nil
+			t.start = s.Base + uint64(at)
+			t.begun = true
 			if err := json.Unmarshal(payload, &t.turn); err != nil {
 				return t, fmt.Errorf("decode turn at offset %d of the session: %w", t.start, err)
 			}

@@ -65,12 +65,14 @@ func (d *Detector) RoundTrip(next http.RoundTripper, req *http.Request, get Get)
 		case <-time.After(maxBaselineAge):
 		}
 	}
-	c.began, c.before = time.Now(), d.latest.Load()
+	c.began = time.Now()
+	c.before = d.latest.Load()
 	stop := c.watch()
 	res, err := next.RoundTrip(req)
 	if err == nil && res.StatusCode == http.StatusOK && dialect.SSE.Frames(res) {
 		s := &stream{check: c, ReadCloser: res.Body, stop: stop}
-		res.Body, res.Request = s, req.WithContext(context.WithValue(c.ctx, streamKey{}, s))
+		res.Body = s
+		res.Request = req.WithContext(context.WithValue(c.ctx, streamKey{}, s))
 		return res, nil
 	}
 	defer stop()
@@ -148,7 +150,8 @@ func (c *check) aborted(e dialect.Ending) bool {
 	if e.Unfinished {
 		return true
 	}
-	now, first := time.Now(), c.before
+	now := time.Now()
+	first := c.before
 	for first != nil && (!first.counts || c.began.Sub(first.ended) >= maxBaselineAge) {
 		first = first.next.Load()
 	}
@@ -163,7 +166,8 @@ func (c *check) aborted(e dialect.Ending) bool {
 		return true
 	}
 	// base is a reading that cannot include this response as finished.
-	base, adds := c.before, float64(e.Tokens)
+	base := c.before
+	adds := float64(e.Tokens)
 	if now.Sub(first.ended) >= endingDelay {
 		base = first
 	}
@@ -214,7 +218,8 @@ func (c *check) document(res *http.Response) (*http.Response, error) {
 	if e, ok := dialect.ReadEnding(data, false); ok && c.aborted(e) {
 		data = dialect.MarkAborted(data)
 	}
-	res.Body, res.ContentLength = io.NopCloser(bytes.NewReader(data)), int64(len(data))
+	res.Body = io.NopCloser(bytes.NewReader(data))
+	res.ContentLength = int64(len(data))
 	res.Header.Set("Content-Length", strconv.Itoa(len(data)))
 	return res, c.ctx.Err()
 }
@@ -254,7 +259,8 @@ func (s *stream) receive(event []byte) (_ []byte, err error) {
 	s.usedTool = s.usedTool || dialect.StartsToolUse(data)
 	if e, ok := dialect.ReadEnding(data, s.usedTool); ok {
 		if s.aborted(e) {
-			event, err = s.dialect.AbortEvent(data), io.EOF
+			event = s.dialect.AbortEvent(data)
+			err = io.EOF
 		}
 		if s.ctx.Err() != nil { // the check was cut short
 			return nil, context.Cause(s.ctx)

@@ -28,7 +28,8 @@ const (
 // reading is the result of one request for a server's metrics. Readings form a list in
 // chronological order, of which running requests keep the part that they need.
 type reading struct {
-	began, ended time.Time
+	began time.Time
+	ended time.Time
 	// counts is set if the server exports the counters, and gone if it refused or reset the connection.
 	counts, gone bool
 	// timeouts is how many readings in a row have timed out, including this one.
@@ -55,9 +56,11 @@ func (r *reading) nextCounted(last *reading) *reading {
 // abortedAllSince reports whether a call has aborted all requests, rather than named ones, since an earlier reading.
 func (r *reading) abortedAllSince(base *reading) bool {
 	const shortestWithID = float64(len(`{"request_ids":["x"]}`))
-	calls, size := r.calls-base.calls, r.callBytes-base.callBytes
+	calls := r.calls - base.calls
+	size := r.callBytes - base.callBytes
 	// SGLang counts one abort for a call, however many streams it ends.
-	aborts, cut := r.aborted-base.aborted, r.cutStreams-base.cutStreams
+	aborts := r.aborted - base.aborted
+	cut := r.cutStreams - base.cutStreams
 	return calls > 0 && (size > 0 && size < calls*shortestWithID || aborts > 0 && cut > aborts)
 }
 
@@ -93,13 +96,15 @@ func (d *Detector) scrape(ctx context.Context, get Get, last *reading) *reading 
 	if isGone(err) { // it may only have closed an idle connection
 		status, metrics, err = get(ctx, "/metrics")
 	}
-	r.ended, r.gone = time.Now(), isGone(err)
+	r.ended = time.Now()
+	r.gone = isGone(err)
 	if err != nil && !r.gone {
 		r.timeouts = last.timeouts + 1
 	}
 	if err == nil && status == http.StatusOK {
 		r.counts = servers.SumMetric(metrics, d.server.Enabled, "") >= 0
-		r.aborted, r.finished = max(servers.SumMetric(metrics, d.server.Aborted, d.server.AbortedLabel), 0), servers.SumMetric(metrics, d.server.Finished, "")
+		r.aborted = max(servers.SumMetric(metrics, d.server.Aborted, d.server.AbortedLabel), 0)
+		r.finished = servers.SumMetric(metrics, d.server.Finished, "")
 		sum := func(prefix, label string) float64 { return max(servers.SumMetric(metrics, prefix, label), 0) }
 		r.calls = sum(d.server.Calls, "")
 		if d.server.CallBytes != "" {
@@ -114,7 +119,8 @@ func (d *Detector) scrape(ctx context.Context, get Get, last *reading) *reading 
 
 // read returns a reading that began after the call, or an empty one. Concurrent callers share it.
 func (d *Detector) read(ctx context.Context, get Get) *reading {
-	now, old := time.Now(), d.latest.Load()
+	now := time.Now()
+	old := d.latest.Load()
 	for ctx.Err() == nil {
 		if r := d.latest.Load(); r != old && !r.began.Before(now) {
 			return r

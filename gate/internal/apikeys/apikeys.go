@@ -107,9 +107,11 @@ func (f *File) apply(content []byte) error {
 		if text = strings.TrimSpace(text); text == "" || text[0] == '#' || text == "---" {
 			continue
 		}
-		m, options := entry.FindStringSubmatch(text), ""
+		m := entry.FindStringSubmatch(text)
+		options := ""
 		if parts := withOptions.FindStringSubmatch(text); m == nil && parts != nil {
-			m, options = entry.FindStringSubmatch(parts[1]), strings.Join(strings.Fields(parts[2]), " ")
+			m = entry.FindStringSubmatch(parts[1])
+			options = strings.Join(strings.Fields(parts[2]), " ")
 		}
 		if m == nil {
 			return fmt.Errorf("%s, line %d: expected NAME: KEY, with one word each and a key in ASCII, or # before a comment", f.path, i+1)
@@ -120,7 +122,8 @@ func (f *File) apply(content []byte) error {
 	if err != nil {
 		return err
 	}
-	all, clearKeys := names{}, slices.ContainsFunc(lines, line.isClear)
+	all := names{}
+	clearKeys := slices.ContainsFunc(lines, line.isClear)
 	longKeys := slices.ContainsFunc(lines, func(l line) bool { return len(l.key) >= minKeyLength })
 	var notes, short []int
 	for _, l := range lines {

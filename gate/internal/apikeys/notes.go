@@ -13,8 +13,11 @@ const minKeyLength = 16
 
 // line is a line of the file that has the form of an entry.
 type line struct {
-	number                        int
-	name, separator, key, options string
+	number    int
+	name      string
+	separator string
+	key       string
+	options   string
 }
 
 var (

@@ -32,7 +32,9 @@ func (p *Policy) Allows(group string) bool {
 var withOptions = regexp.MustCompile(`^([^#]*?[^\s:=#](?:\s*[:=]\s*|\s+)[^\s:=]\S*)((?:\s+[a-z]+=\S*)+)(?:\s+#.*)?$`)
 
 func parsePolicy(options string) (*Policy, error) {
-	p, limits, seen := &Policy{options: options}, clientlimit.Config{}, map[string]bool{}
+	p := &Policy{options: options}
+	limits := clientlimit.Config{}
+	seen := map[string]bool{}
 	for option := range strings.FieldsSeq(options) {
 		name, value, _ := strings.Cut(option, "=")
 		switch {

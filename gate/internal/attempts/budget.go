@@ -45,7 +45,8 @@ type Budget struct {
 func (b *Budget) Lose(l Loss) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.losses, b.held = b.losses+1, 0
+	b.losses++
+	b.held = 0
 	if l.Crash {
 		b.crashes = append(b.crashes, l)
 	}
@@ -100,9 +101,11 @@ func (b *Budget) SpendStall(now time.Time) {
 // Allowance is the state of a Budget at one moment. Only a balanced request can go on without waiting.
 type Allowance struct {
 	// Held is how long the request has been without a server since its last loss or response.
-	Held                    time.Duration
-	crashes, inARow, losses int
-	stalled                 time.Time
+	Held    time.Duration
+	crashes int
+	inARow  int
+	losses  int
+	stalled time.Time
 }
 
 // MayRun reports whether the request may have another attempt.
@@ -115,7 +118,9 @@ func (a Allowance) MayWait() bool { return a.inARow < maxInARow }
 
 // LastTry reports whether one more crash would end the request.
 func (a Allowance) LastTry(balanced bool) bool {
-	a.crashes, a.inARow, a.losses = a.crashes+1, a.inARow+1, a.losses+1
+	a.crashes++
+	a.inARow++
+	a.losses++
 	return !a.MayRun(balanced)
 }
 

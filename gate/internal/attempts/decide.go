@@ -118,7 +118,8 @@ type State struct {
 
 // Decide returns what an event means for an attempt.
 func Decide(e Event, s State) Action {
-	leased, balanced := s.Kind == Leased, s.Kind == Balanced
+	leased := s.Kind == Leased
+	balanced := s.Kind == Balanced
 	switch e {
 	case DrainExpired, Reloading:
 		if leased && s.MayDetach && s.SurvivesDemotion {

@@ -60,7 +60,8 @@ func (a *Attempt[R]) Cancel(cause error) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if !a.ended && a.cause == nil {
-		a.cause, a.canceled = cause, time.Now()
+		a.cause = cause
+		a.canceled = time.Now()
 		a.cancel(cause)
 	}
 	return !a.ended
@@ -112,7 +113,9 @@ func (a *Attempt[R]) Waited(now time.Time, d time.Duration) bool {
 
 // Count is the number of attempts at a server.
 type Count struct {
-	Leased, Balanced, Unleased int
+	Leased   int
+	Balanced int
+	Unleased int
 	// Slots counts the balanced attempts that have Slot.
 	Slots int
 }

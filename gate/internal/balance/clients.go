@@ -17,7 +17,8 @@ type Clients struct {
 // Note records a request of a client, which must be comparable.
 func (c *Clients) Note(client any, now time.Time) {
 	if client != c.last {
-		c.last, c.otherAt = client, c.lastAt
+		c.last = client
+		c.otherAt = c.lastAt
 	}
 	c.lastAt = now
 }

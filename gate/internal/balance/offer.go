@@ -68,7 +68,8 @@ func Differences(servers []Server) (lines []string) {
 			lines = append(lines, fmt.Sprintf("%s on only %d of its %d servers (%s)", what, len(nodes), len(servers), strings.Join(nodes, ", ")))
 		}
 	}
-	largest, models := 0, map[string]bool{}
+	largest := 0
+	models := map[string]bool{}
 	for _, s := range servers {
 		largest = max(largest, s.Context)
 		for name := range strings.SplitSeq(s.Models, "\n") {
@@ -89,8 +90,9 @@ const maxVersions = 1 << 15
 // Versions remembers the model version to which conversations have moved in a rollout. It forgets the
 // least recently served ones first, and is safe for concurrent use.
 type Versions struct {
-	mu            sync.Mutex
-	recent, older map[Key]string
+	mu     sync.Mutex
+	recent map[Key]string
+	older  map[Key]string
 }
 
 // Get returns a conversation's version, or "".
@@ -108,7 +110,8 @@ func (v *Versions) Set(conversation Key, version string) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if v.recent == nil || len(v.recent) >= maxVersions {
-		v.recent, v.older = map[Key]string{}, v.recent
+		v.older = v.recent
+		v.recent = map[Key]string{}
 	}
 	v.recent[conversation] = version
 }

@@ -15,7 +15,8 @@ type Overflow struct{ displaced []string }
 // Admit reports whether to take a request. conversation may be empty, and a limit of 0 admits all.
 func (o *Overflow) Admit(conversation string, running, limit int) bool {
 	if i := slices.Index(o.displaced, conversation); i >= 0 {
-		o.displaced, limit = slices.Delete(o.displaced, i, i+1), limit-limit/2
+		o.displaced = slices.Delete(o.displaced, i, i+1)
+		limit -= limit / 2
 	}
 	admit := limit == 0 || running < limit
 	if !admit && conversation != "" {

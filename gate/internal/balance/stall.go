@@ -23,7 +23,8 @@ type Work struct {
 
 // Stall detects an engine that has stopped. The caller synchronizes it.
 type Stall struct {
-	steps, parts uint64
+	steps uint64
+	parts uint64
 	// moved is when those last changed, and since is when the current stall began, or zero.
 	moved, since time.Time
 	// patience replaces stallTime until forget.
@@ -35,9 +36,13 @@ type Stall struct {
 func (s *Stall) Observe(now time.Time, w Work) bool {
 	if w.Steps != s.steps || w.Parts != s.parts {
 		if !s.since.IsZero() && w.Steps >= s.steps { // it was not restarted
-			s.patience, s.forget = 2*now.Sub(s.since), now.Add(stallMemory)
+			s.patience = 2 * now.Sub(s.since)
+			s.forget = now.Add(stallMemory)
 		}
-		s.steps, s.parts, s.moved, s.since = w.Steps, w.Parts, now, time.Time{}
+		s.steps = w.Steps
+		s.parts = w.Parts
+		s.moved = now
+		s.since = time.Time{}
 	}
 	limit := stallTime
 	if now.Before(s.forget) {

@@ -30,8 +30,9 @@ type Window struct {
 
 // reading is what a server has reported.
 type reading struct {
-	at              time.Time
-	running, queued int
+	at      time.Time
+	running int
+	queued  int
 }
 
 // enough is the size that gives the server a short queue.
@@ -60,7 +61,10 @@ func (w *Window) grow(r reading) {
 		size = r.running + r.running/2
 	}
 	if w.probed && !w.settled && size > w.Size {
-		w.Size, w.last, w.peak, w.admitted = size, r, 0, 0
+		w.Size = size
+		w.last = r
+		w.peak = 0
+		w.admitted = 0
 	}
 }
 
@@ -68,7 +72,8 @@ func (w *Window) grow(r reading) {
 func (w *Window) Observe(now time.Time, running, queued, load int) {
 	r := reading{now, running, queued}
 	if now.Sub(w.lastProbe.at) < windowSample {
-		r.running, r.queued = w.lastProbe.running, w.lastProbe.queued
+		r.running = w.lastProbe.running
+		r.queued = w.lastProbe.queued
 	} else if !w.wasFull {
 		w.grow(r)
 	}
@@ -79,7 +84,10 @@ func (w *Window) Observe(now time.Time, running, queued, load int) {
 	}
 	switch hadQueue := w.last.queued > 0 && elapsed < 3*windowSample; {
 	case r.queued > 0 && hadQueue && r.running > 0 && r.running <= w.last.running:
-		w.Size, w.wasFull, w.settled = w.last.enough(), true, true // r may lack requests that have just ended
+		// R may lack requests that have just ended.
+		w.Size = w.last.enough()
+		w.wasFull = true
+		w.settled = true
 	case w.Size == 0:
 	case r.queued > 0:
 		w.Size = max(w.Size, r.enough())
@@ -92,11 +100,15 @@ func (w *Window) Observe(now time.Time, running, queued, load int) {
 		if !w.wasFull { // its counts may be from before the burst
 			step = max(1, w.Size/8)
 		}
-		w.Size, w.settled = max(w.Size, r.running)+step, false
+		w.Size = max(w.Size, r.running) + step
+		w.settled = false
 	default: // short requests spend most of their time outside the scheduler
-		w.Size, w.settled = 2*max(w.Size, r.running), false
+		w.Size = 2 * max(w.Size, r.running)
+		w.settled = false
 	}
-	w.last, w.peak, w.admitted = r, load, 0
+	w.last = r
+	w.peak = load
+	w.admitted = 0
 }
 
 // Ceiling is the load at which a full server takes no urgent request either. A learned window may have

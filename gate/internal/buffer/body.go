@@ -29,8 +29,9 @@ type Body struct {
 	// Length is the declared length, or at most 0 if it is unknown. MaxBody is how much may be kept.
 	Length, MaxBody int64
 	// InUse is what all requests keep. This body may raise it to MaxInUse, and gets Floor in any case.
-	InUse           *atomic.Int64
-	MaxInUse, Floor int64
+	InUse    *atomic.Int64
+	MaxInUse int64
+	Floor    int64
 	// Ended is set at the end of Source, released when no other attempt will come, and lost when Kept is permanently incomplete.
 	Ended, released, lost atomic.Bool
 	// failed is set if Source returned an error, and tooLarge if that is about the client's limit.
@@ -144,7 +145,8 @@ func (a *reader) Close() error {
 
 // note records the result of a read from Source.
 func (b *Body) note(n int, err error) {
-	b.BytesRead, b.err = b.BytesRead+int64(n), err
+	b.BytesRead += int64(n)
+	b.err = err
 	b.buffered.Store(int64(len(b.Kept)))
 	if errors.Is(err, io.EOF) {
 		b.Ended.Store(true)
@@ -245,7 +247,8 @@ func (b *Body) Interrupt(control *http.ResponseController) {
 
 // makeRoom grows the buffer for more bytes, if the limits allow it.
 func (b *Body) makeRoom(more int) bool {
-	have, need := int64(cap(b.Kept)), int64(len(b.Kept)+more)
+	have := int64(cap(b.Kept))
+	need := int64(len(b.Kept) + more)
 	if need <= have || b.released.Load() {
 		return need <= have
 	}

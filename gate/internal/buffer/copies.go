@@ -22,7 +22,8 @@ type Reservation struct {
 
 // Reserve adds n bytes, unless the budget would exceed total. most is what the request could get at an idle gate.
 func (r *Reservation) Reserve(n int, total, most int64) error {
-	size, used := r.size.Add(int64(n)), r.InUse.Add(int64(n))
+	size := r.size.Add(int64(n))
+	used := r.InUse.Add(int64(n))
 	if size <= FreeReservation || used <= total {
 		return nil
 	}

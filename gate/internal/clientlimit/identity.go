@@ -19,7 +19,8 @@ type id [sha256.Size]byte
 // parseKey returns the function that reads a client's name from its request.
 func parseKey(key string) (func(*http.Request) string, error) {
 	kind, name, _ := strings.Cut(key, ":")
-	kind, name = strings.ToLower(strings.TrimSpace(kind)), strings.TrimSpace(name)
+	kind = strings.ToLower(strings.TrimSpace(kind))
+	name = strings.TrimSpace(name)
 	switch {
 	case key == "", kind == "address" && name == "":
 		return func(*http.Request) string { return "" }, nil
@@ -70,7 +71,8 @@ func Address(r *http.Request, trusted []netip.Prefix, fromGate bool) netip.Addr 
 		if !previous.IsValid() {
 			break
 		}
-		addr, hops = previous, hops[:max(comma, 0)]
+		addr = previous
+		hops = hops[:max(comma, 0)]
 	}
 	return addr
 }

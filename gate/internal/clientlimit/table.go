@@ -87,7 +87,8 @@ func New(cfg Config) (*Table, error) {
 	if err != nil {
 		return nil, err
 	}
-	t.limit, t.cfg.Burst = rate.Limit(float64(count)/period.Seconds()), cmp.Or(cfg.Burst, count)
+	t.limit = rate.Limit(float64(count) / period.Seconds())
+	t.cfg.Burst = cmp.Or(cfg.Burst, count)
 	return t, nil
 }
 

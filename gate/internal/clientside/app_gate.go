@@ -125,7 +125,8 @@ func (g *Gate) askMember(ctx context.Context, node, group string, out *http.Requ
 	const timeout = 3 * time.Second     // plus a second per megabyte
 	peer, _ := g.cfg.Cluster.Peer(node) // the dial fails if it is unknown
 	c := g.sideChannel(target{}, out)
-	c.Address, c.Limit = upstream.PoolName(peer, node), responses.MaxRemoteBytes+g.cfg.Limits.KeptBody
+	c.Address = upstream.PoolName(peer, node)
+	c.Limit = responses.MaxRemoteBytes + g.cfg.Limits.KeptBody
 	c.Header.Set(protocol.HeaderPass, peer.Pass)
 	c.Header.Set(protocol.HeaderGroup, group)
 	c.Header.Set(protocol.HeaderRelay, step)

@@ -41,7 +41,9 @@ func (g *Gate) allowBalancing(x *call) {
 	if x.Info.MayStore && g.MayStore(x.Group) {
 		return // the next turn will look for it on the primary
 	}
-	x.Idempotent, x.balanced, x.fallback = true, &balanceState{}, cmp.Or(x.fallback, &fallbackState{})
+	x.Idempotent = true
+	x.balanced = &balanceState{}
+	x.fallback = cmp.Or(x.fallback, &fallbackState{})
 	if x.Info.Generates {
 		x.balanced.key = x.Info.Conversation
 		if x.Length >= minCachedPrompt {
@@ -108,7 +110,9 @@ func (p *pool) host(node string) string {
 // assign completes the placement for a node, which is one of the ordered servers.
 func (g *Gate) assign(x *call, node string, servers []balance.Server) target {
 	s := x.balanced
-	s.Model, s.Second, s.WantsLoad = g.cfg.Cluster.Model(x.Group, node), "", len(servers) > smallPool
+	s.Model = g.cfg.Cluster.Model(x.Group, node)
+	s.Second = ""
+	s.WantsLoad = len(servers) > smallPool
 	if i := slices.IndexFunc(servers, func(other balance.Server) bool { return other.Node != node }); i >= 0 {
 		s.Second = servers[i].Node
 	}
@@ -135,7 +139,8 @@ func (s *balanceState) place(servers []balance.Server, mode string) string {
 		}
 		s.choice = choiceOverflow
 	}
-	s.Limit, s.choice = 0, choiceQueued
+	s.Limit = 0
+	s.choice = choiceQueued
 	return servers[0].Node
 }
 

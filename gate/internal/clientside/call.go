@@ -38,9 +38,10 @@ type call struct {
 	faultyNode string
 
 	// at is the target of the latest attempt, and by that of the latest response. visit and served are their local visits, or nil.
-	at, by        target
-	visit, served *serverside.Visit
-	attemptBegan  time.Time
+	at, by       target
+	visit        *serverside.Visit
+	served       *serverside.Visit
+	attemptBegan time.Time
 	// noted is set once the history has the attempt's failure.
 	noted bool
 	// place is the attempt's slot in its pool. firstAttempt saves an allocation.
@@ -72,19 +73,28 @@ func callOf(x *exchange.Exchange) *call {
 
 // begin starts the next attempt, and admits it if the target is local. The caller ends it if that fails.
 func (x *call) begin(ctx context.Context, t target, method string) (_ context.Context, f *protocol.Failure) {
-	a, adopted := &x.firstAttempt, x.prefetched
+	a := &x.firstAttempt
+	adopted := x.prefetched
 	if adopted != nil {
-		a, ctx = adopted.attempt, adopted.ctx
+		a = adopted.attempt
+		ctx = adopted.ctx
 	} else {
 		if x.attempt != nil {
 			a = new(exchange.Attempt)
 		}
-		a.Request, a.Server, a.Epoch = x.original().Exchange, attempts.Server{Group: x.Group, Node: t.node}, t.epoch
-		a.Slot, a.Failover.Lost = x.NeedsSlot(), t.silent
-		ctx, x.visit = a.Start(ctx, t.kind()), nil
+		a.Request = x.original().Exchange
+		a.Server = attempts.Server{Group: x.Group, Node: t.node}
+		a.Epoch = t.epoch
+		a.Slot = x.NeedsSlot()
+		a.Failover.Lost = t.silent
+		ctx = a.Start(ctx, t.kind())
+		x.visit = nil
 	}
 	x.mu.Lock()
-	x.attempt, x.at, x.attemptBegan, x.noted = a, t, time.Now(), false
+	x.attempt = a
+	x.at = t
+	x.attemptBegan = time.Now()
+	x.noted = false
 	x.lastTry = x.allowance().LastTry(x.balanced != nil)
 	x.mu.Unlock()
 	switch {
@@ -158,7 +168,8 @@ func (x *call) Handle(a *exchange.Attempt, e exchange.Event) attempts.Action {
 	switch {
 	case !a.Active():
 	case !current: // a second attempt, which the request can do without
-		state.Recovery, state.Spare = attempts.Resend, true
+		state.Recovery = attempts.Resend
+		state.Spare = true
 	case planned != nil:
 		if e.CanContinue != nil && e.CanContinue(x.Exchange, planned.model) {
 			e.Successors = []string{planned.model}
@@ -201,7 +212,9 @@ func (x *call) Record(o exchange.Outcome) {
 	x.visit.Ending(o)
 	x.End()
 	x.served.Record(o)
-	m, r, group := &x.g.metrics, &x.Result, x.Label()
+	m := &x.g.metrics
+	r := &x.Result
+	group := x.Label()
 	if r.Held > 0 {
 		m.hold.WithLabelValues(group).Observe(r.Held.Seconds())
 	}
@@ -219,6 +232,7 @@ func Exhausted(x *exchange.Exchange) bool { return callOf(x) != nil && callOf(x)
 
 // PrimaryLost reports whether the primary that got a request is no longer known to serve.
 func PrimaryLost(request *exchange.Exchange) bool {
-	x, p := callOf(request), request.Config.Cluster.Primary(request.Group)
+	x := callOf(request)
+	p := request.Config.Cluster.Primary(request.Group)
 	return x != nil && x.at.epoch != 0 && (x.visit.LeaseEnded() || p.Node == "" || p.Epoch != x.at.epoch)
 }

@@ -107,7 +107,8 @@ func (g *Gate) sendToURL(ctx context.Context, x *call, t target, out *http.Reque
 		}
 		return nil, &protocol.Failure{Status: http.StatusBadGateway, Started: res == nil && upstream.Failure(err).Started, Reason: "the fallback URL failed", Cause: err}
 	}
-	res.Header, res.Trailer = CopyHeaders(res.Header, urlResponseHeaders), nil
+	res.Header = CopyHeaders(res.Header, urlResponseHeaders)
+	res.Trailer = nil
 	return res, g.accept(ctx, x, t, res, nil)
 }
 
@@ -160,7 +161,8 @@ func urlRequest(ctx context.Context, x *call, out *http.Request) (*http.Request,
 	} else if x.Alias != "" { // Route.ServedModel is a name of this cluster's servers
 		body = reqinfo.WithModel(out.Header.Get("Content-Type"), body, x.Alias)
 	}
-	req.Body, req.ContentLength = io.NopCloser(bytes.NewReader(body)), int64(len(body))
+	req.Body = io.NopCloser(bytes.NewReader(body))
+	req.ContentLength = int64(len(body))
 	return req, nil
 }
 

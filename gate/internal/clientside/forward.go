@@ -32,7 +32,8 @@ func (g *Gate) reach(x *call, out *http.Request) (*http.Response, error) {
 	started := false
 	for {
 		t, f := g.next(x, out)
-		moved, began := false, time.Now()
+		moved := false
+		began := time.Now()
 		if f == nil {
 			var res *http.Response
 			if res, f = g.try(x, t, out); f == nil {
@@ -76,7 +77,8 @@ func (g *Gate) reach(x *call, out *http.Request) (*http.Response, error) {
 // giveUp returns the failure with which a request ends.
 func (x *call) giveUp(f *protocol.Failure) *protocol.Failure {
 	if x.stream != nil && x.exhausted() {
-		x.Result.GaveUp, f.Reason = true, reasonTooManyLosses+f.Reason
+		x.Result.GaveUp = true
+		f.Reason = reasonTooManyLosses + f.Reason
 	}
 	return f
 }
@@ -218,7 +220,8 @@ func (g *Gate) accept(ctx context.Context, x *call, t target, res *http.Response
 		_ = res.Body.Close()
 		return upstream.Failure(err)
 	}
-	x.by, x.served = t, x.visit
+	x.by = t
+	x.served = x.visit
 	x.Result.RefusedByMember = t.local == nil && res.Header.Get(protocol.HeaderRefusal) == protocol.RefusedClient
 	if load := res.Header.Get(protocol.HeaderLoad); t.local != nil {
 		x.visit.Accept(ctx, res)
@@ -233,7 +236,9 @@ func (g *Gate) accept(ctx context.Context, x *call, t target, res *http.Response
 		res.Header.Set(protocol.HeaderFallback, t.fallback)
 		g.metrics.fallbacks.WithLabelValues(x.Label(), t.fallback, "served").Inc()
 	} else if t.balanced {
-		x.balanced.full, x.balanced.Waited, x.place.responded = nil, false, true
+		x.balanced.full = nil
+		x.balanced.Waited = false
+		x.place.responded = true
 		if x.NeedsSlot() {
 			g.metrics.balanced.WithLabelValues(x.Group, x.Result.Node, x.balanced.choice).Inc()
 		}

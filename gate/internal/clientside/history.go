@@ -33,21 +33,24 @@ type history struct {
 }
 
 type failedAttempt struct {
-	server, cause string
+	server string
+	cause  string
 	// ran is how long the attempt took, and waited how long the request was held or queued afterward.
 	ran, waited time.Duration
 }
 
 // noteFailure adds the current attempt at t to the history. Repeated refusals are one step.
 func (g *Gate) noteFailure(x *call, t target, cause string, started bool) {
-	step, s := failedAttempt{server: "no server"}, &x.original().history
+	step := failedAttempt{server: "no server"}
+	s := &x.original().history
 	x.noted = true
 	if t.balanced {
 		cause = strings.Replace(cause, "primary", "server", 1)
 	}
 	step.cause, _, _ = strings.Cut(cause, ": ")
 	if t != (target{}) { // the rest may be a server's message, which can quote the request
-		step.server, step.ran = t.name(g.cfg.Node), time.Since(x.attemptBegan)
+		step.server = t.name(g.cfg.Node)
+		step.ran = time.Since(x.attemptBegan)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -68,7 +71,8 @@ func (s *history) noteWait(d time.Duration) {
 
 // logAttempts logs a request that has failed, moved or been resumed.
 func (x *call) logAttempts(o exchange.Outcome) {
-	s, r := &x.history, &x.Result
+	s := &x.history
+	r := &x.Result
 	failed := o.Broken() || o.Code >= http.StatusInternalServerError || r.Fault != nil
 	if o.Broken() && !x.noted && !x.Slow.Load() && r.Fault == nil { // a response that could not be resumed
 		x.g.noteFailure(x, x.at, cmp.Or(x.Cause(), errStreamLost).Error(), true)

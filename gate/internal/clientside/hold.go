@@ -19,7 +19,8 @@ const pollClient = 100 * time.Millisecond
 // hold keeps a request until another attempt is worthwhile: at another target than the one that has
 // just failed, or at the same after a pause. f explains a timeout.
 func (g *Gate) hold(ctx context.Context, x *call, failed target, f *protocol.Failure) error {
-	limits, began := g.cfg.Limits, time.Now()
+	limits := g.cfg.Limits
+	began := time.Now()
 	g.awaitsStart(x)
 	left := x.allowance()
 	if x.fallback != nil {
@@ -59,7 +60,8 @@ func (g *Gate) hold(ctx context.Context, x *call, failed target, f *protocol.Fai
 		x.history.noteWait(time.Since(began))
 	}()
 	x.pause = min(max(2*x.pause, firstPause), lastPause)
-	pause, end := time.NewTimer(x.pause), time.NewTimer(limits.HoldTime-left.Held)
+	pause := time.NewTimer(x.pause)
+	end := time.NewTimer(limits.HoldTime - left.Held)
 	defer pause.Stop()
 	defer end.Stop()
 	var poll <-chan time.Time
@@ -78,7 +80,8 @@ func (g *Gate) hold(ctx context.Context, x *call, failed target, f *protocol.Fai
 		if rerouted := x.Rerouted(); rerouted != nil && !f.Started && x.stream == nil && x.parent == nil {
 			return rerouted
 		}
-		changed, roles := g.cfg.Cluster.Changed(), g.cfg.Cluster.RolesChanged()
+		changed := g.cfg.Cluster.Changed()
+		roles := g.cfg.Cluster.RolesChanged()
 		t, none := g.choose(x)
 		// A server that failed in the pool needs the same pause as the primary.
 		same := t == failed || failed.balanced && t.name(g.cfg.Node) == failed.name(g.cfg.Node)
@@ -123,7 +126,8 @@ func (g *Gate) startHolding(x *call, f *protocol.Failure) *protocol.Failure {
 	const anonymousShare = 8 // requests without a key may fill an eighth of the places
 	g.holdMu.Lock()
 	defer g.holdMu.Unlock()
-	held, limit := g.held.Load()+1, int64(g.cfg.Limits.Held)
+	held := g.held.Load() + 1
+	limit := int64(g.cfg.Limits.Held)
 	if held > limit || g.cfg.HasKeys && x.KeyName == "" && held > limit/anonymousShare {
 		return &protocol.Failure{Status: http.StatusServiceUnavailable, Started: f.Started, Reason: f.Reason + ", and too many requests are already waiting"}
 	}

@@ -11,9 +11,13 @@ import (
 )
 
 type metrics struct {
-	resumes, fallbacks, balanced, races *prometheus.CounterVec
-	hold, wait                          *prometheus.HistogramVec
-	all                                 []prometheus.Collector
+	resumes   *prometheus.CounterVec
+	fallbacks *prometheus.CounterVec
+	balanced  *prometheus.CounterVec
+	races     *prometheus.CounterVec
+	hold      *prometheus.HistogramVec
+	wait      *prometheus.HistogramVec
+	all       []prometheus.Collector
 }
 
 // Collectors returns the metrics of this half.

@@ -87,12 +87,17 @@ func (p *pool) refresh(now time.Time) (active bool) {
 func (p *pool) pollRound(servers []balance.Server, active bool) {
 	const early = reportInterval / 2 // or a poll would miss its round
 	members := p.members()
-	base, scaled, most := idleInterval, quietInterval(len(members)), 1
+	base := idleInterval
+	scaled := quietInterval(len(members))
+	most := 1
 	p.first = p.rank(servers) == 0
 	if active || p.first && balance.Load(servers) > 0 {
-		base, scaled, most = reportInterval-early, busyInterval(reportInterval, len(members))-early, maxPolls
+		base = reportInterval - early
+		scaled = busyInterval(reportInterval, len(members)) - early
+		most = maxPolls
 	} else if p.first {
-		scaled, most = min(scaled, statusInterval), maxPolls
+		scaled = min(scaled, statusInterval)
+		most = maxPolls
 	}
 	known := make(map[string]string, len(members))
 	for _, node := range members {

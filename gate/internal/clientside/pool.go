@@ -139,7 +139,8 @@ func (p *pool) servers() (servers []balance.Server) {
 
 // problems are what an operator should fix.
 func (p *pool) problems() (lines []string) {
-	group, servers := p.group, p.servers()
+	servers := p.servers()
+	group := p.group
 	if p.local.Report().Stalled {
 		lines = append(lines, fmt.Sprintf("the engine of group %s on %s makes no progress, so its requests go to other servers if there are any: check its log", group, p.cfg.Node))
 	}
@@ -166,7 +167,8 @@ func (p *pool) problems() (lines []string) {
 // warnings names the differences between the group's servers that cost it capacity. They are the same
 // at every gate.
 func (p *pool) warnings() (lines []string) {
-	all, members := p.servers(), p.members()
+	all := p.servers()
+	members := p.members()
 	if len(all) == 0 || !p.reportsStatus(all) {
 		return nil
 	}
@@ -174,7 +176,8 @@ func (p *pool) warnings() (lines []string) {
 		lines = append(lines, fmt.Sprintf("group %s has %s: configure all of them alike", p.group, difference))
 	}
 	for _, node := range p.cfg.Cluster.Standbys(p.group) {
-		own, common := p.version(node), p.version(all[0].Node)
+		own := p.version(node)
+		common := p.version(all[0].Node)
 		if own != common && !slices.Contains(members, node) {
 			lines = append(lines, fmt.Sprintf("the model server of group %s on %s gets no requests, because it has model %.100q and the pool has %.100q: "+
 				"load that model there, or give the server a --group of its own", p.group, node, strings.TrimSuffix(own, ":"), strings.TrimSuffix(common, ":")))

@@ -45,9 +45,11 @@ type prefillProbes struct {
 }
 
 type prefillKey struct {
-	group, node, model string
-	epoch              uint64
-	fields             [sha256.Size]byte
+	group  string
+	node   string
+	model  string
+	epoch  uint64
+	fields [sha256.Size]byte
 	// always is set for streams with resume.Always, which survive on any server.
 	always bool
 }
@@ -85,7 +87,8 @@ func (p *prefillProbe) wait(ctx context.Context) (prefill.Support, error) {
 // probePrefill returns a probe of the server at t that is running, or succeeded within maxAge. req
 // is the request of an attempt there. It does not block.
 func (g *Gate) probePrefill(x *call, t target, req *http.Request, fields string, maxAge time.Duration) *prefillProbe {
-	group, node := x.Group, t.name(g.cfg.Node)
+	group := x.Group
+	node := t.name(g.cfg.Node)
 	key := prefillKey{group, node, g.cfg.Cluster.Model(group, node), t.epoch, sha256.Sum256([]byte(fields)), x.Resume == resume.Always}
 	return g.prefills.start(key, maxAge, func() upstream.Channel { return g.sideChannel(t, req) }, func(ctx context.Context, server upstream.Channel) (prefill.Support, error) {
 		return prefill.Probe(server.Poster(ctx), fields)
@@ -95,7 +98,8 @@ func (g *Gate) probePrefill(x *call, t target, req *http.Request, fields string,
 // checkConversion follows a finished probe with one that shows whether that server keeps the prompt of
 // requests like r when they are converted to chat. It returns nil if r needs no conversion. It does not block.
 func (c *prefillProbes) checkConversion(first *prefillProbe, open func() upstream.Channel, r *dialect.Request) *prefillProbe {
-	key, support := first.key, first.support
+	key := first.key
+	support := first.support
 	kinds := r.Conversion(support)
 	if kinds == "" {
 		return nil
@@ -132,7 +136,8 @@ func (c *prefillProbes) start(key prefillKey, maxAge time.Duration, open func() 
 	}
 	ctx, cancel := context.WithCancel(context.Background()) // it outlives the request
 	server := open()
-	p.cancel, c.byKey[key] = cancel, p
+	p.cancel = cancel
+	c.byKey[key] = p
 	c.running.Go(func() {
 		defer close(p.done)
 		defer cancel()
@@ -186,7 +191,10 @@ func (g *Gate) ProbeUsage(client context.Context, x *exchange.Exchange, sent *ht
 	if !g.cfg.Cluster.Kind(x.Group).MayForceUsage() || x.Result.Fallback == exchange.FallbackURL {
 		return func() bool { return false }
 	}
-	group, path, model, chat := x.Group, x.Info.ServerPath, x.Info.ModelName, x.Info.Dialect == dialect.Chat
+	group := x.Group
+	path := x.Info.ServerPath
+	model := x.Info.ModelName
+	chat := x.Info.Dialect == dialect.Chat
 	open := func() upstream.Channel {
 		if c := callOf(x); c != nil {
 			return g.sideChannel(c.by, sent)

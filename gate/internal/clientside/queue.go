@@ -88,7 +88,8 @@ func (p *pool) places(x *call) []balance.Server {
 
 // adjust brings the loads in reports up to date, and sets the windows that apply to this gate. It needs queue.mu.
 func (p *pool) adjust(servers []balance.Server) {
-	q, now := &p.queue, time.Now()
+	q := &p.queue
+	now := time.Now()
 	competing := q.clients.Several(now) || slices.ContainsFunc(servers, func(s balance.Server) bool { return s.Shared })
 	mixed := balance.AnyMixed(servers)
 	for i := range servers {
@@ -114,7 +115,8 @@ func (p *pool) adjust(servers []balance.Server) {
 
 // tryPlace takes the place that chooseBalanced has found, unless there is none or other requests wait.
 func (p *pool) tryPlace(x *call, t target) bool {
-	q, s := &p.queue, x.balanced
+	q := &p.queue
+	s := x.balanced
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.waiting.Len() > 0 || s.choice == choiceQueued || s.Waited {
@@ -161,14 +163,17 @@ func (g *Gate) next(x *call, out *http.Request) (target, *protocol.Failure) {
 // occupy takes the place that await has returned.
 func (p *pool) occupy(g *Gate, x *call, server balance.Server) target {
 	x.place = place{pool: p, node: server.Node}
-	x.balanced.Limit, x.balanced.choice, x.balanced.Waited = server.Window, choiceQueued, true
+	x.balanced.Limit = server.Window
+	x.balanced.choice = choiceQueued
+	x.balanced.Waited = true
 	return g.assign(x, server.Node, p.candidates(x, p.servers()))
 }
 
 // await queues a request, and returns the server that has a place for it. There is none if the
 // client has left, or if no server of the pool can take the request anymore.
 func (p *pool) await(x *call, out *http.Request) (balance.Server, *protocol.Failure) {
-	t, began := &ticket{x: x, granted: make(chan balance.Server, 1)}, time.Now()
+	t := &ticket{x: x, granted: make(chan balance.Server, 1)}
+	began := time.Now()
 	if servers := p.candidates(x, p.servers()); len(servers) > 0 {
 		t.home = servers[0].Node
 	}
@@ -246,7 +251,8 @@ func (p *pool) enqueue(t *ticket, client any, urgent bool) {
 // dispatch gives the free places to waiting requests, and then the places that other gates owe this one.
 // Last, an urgent request passes its client's others also at a full server, whose scheduler knows priorities too.
 func (p *pool) dispatch() {
-	q, servers := &p.queue, p.servers()
+	servers := p.servers()
+	q := &p.queue
 	if i := p.rank(servers); i >= 0 {
 		servers[i].Report = p.local.ReportTo(exchange.LocalGate)
 	}

@@ -99,7 +99,8 @@ func (x *call) stalled(a *exchange.Attempt, since int64) bool {
 // newSecondAttempt returns a second attempt for a stalled attempt, or nil if it may have none now. A stream that has all
 // of its output needs none, and its attempt is canceled: the gate writes the closing events itself.
 func newSecondAttempt(a *exchange.Attempt, self string, now time.Time, cause error, mayWait bool) *secondAttempt {
-	x, since := callOf(a.Request), a.WaitingSince()
+	x := callOf(a.Request)
+	since := a.WaitingSince()
 	s, unlock := x.lockWithStream()
 	defer unlock()
 	if x.second != nil || x.allowance().LastTry(true) || now.Before(x.nextRace) || !x.stalled(a, since) {
@@ -111,10 +112,17 @@ func newSecondAttempt(a *exchange.Attempt, self string, now time.Time, cause err
 		return nil
 	}
 	placed := *x.balanced
-	placed.full, placed.Waited = nil, false
+	placed.full = nil
+	placed.Waited = false
 	y := &call{Exchange: x.Copy(), g: x.g}
-	y.parent, y.Body, y.resends, y.out = x, x.Body, x.resends, x.out
-	y.balanced, y.fallback, y.refusals, y.racesNode = &placed, &fallbackState{failed: maps.Clone(x.fallback.failed)}, x.refusals, x.at.name(self)
+	y.parent = x
+	y.Body = x.Body
+	y.resends = x.resends
+	y.out = x.out
+	y.balanced = &placed
+	y.fallback = &fallbackState{failed: maps.Clone(x.fallback.failed)}
+	y.refusals = x.refusals
+	y.racesNode = x.at.name(self)
 	y.races = a
 	y.fallback.avoid(x.at)
 	if s != nil {
@@ -122,16 +130,19 @@ func newSecondAttempt(a *exchange.Attempt, self string, now time.Time, cause err
 	}
 	r := &secondAttempt{x: y, first: a, waitingSince: since, stream: s, cause: cause, mayWait: mayWait, won: make(chan struct{}), lost: make(chan struct{})}
 	r.ctx, r.cancel = context.WithCancel(x.out.Context())
-	x.second, x.nextRace = r, now.Add(raceRetry)
+	x.second = r
+	x.nextRace = now.Add(raceRetry)
 	return r
 }
 
 // run returns when the request has adopted the second attempt, or the first has won.
 func (r *secondAttempt) run(g *Gate) {
-	y, x := r.x, r.x.parent
+	y := r.x
+	x := r.x.parent
 	defer y.Copies.Release()
 	f := r.send(g)
-	sent, failed := f == nil || f.Started || f.Final, f != nil && f.Started && r.ctx.Err() == nil
+	failed := f != nil && f.Started && r.ctx.Err() == nil
+	sent := f == nil || f.Started || f.Final
 	if sent && !failed && errors.Is(r.cause, exchange.ErrStalled) {
 		x.budget.SpendStall(time.Now())
 	}
@@ -169,7 +180,10 @@ func (r *secondAttempt) send(g *Gate) (f *protocol.Failure) {
 			f = &protocol.Failure{Final: true}
 		}
 	}()
-	y, p, out, noPlace := r.x, g.pools[r.x.Group], r.x.out.WithContext(r.ctx), &protocol.Failure{}
+	y := r.x
+	p := g.pools[r.x.Group]
+	out := r.x.out.WithContext(r.ctx)
+	noPlace := &protocol.Failure{}
 	for {
 		t, ok := g.chooseBalanced(y)
 		if !ok {
@@ -240,7 +254,10 @@ func (x *call) adoptSecond() (_ target, _ *protocol.Failure, ok bool) {
 	y := r.x
 	select {
 	case <-r.won:
-		*x.balanced, x.place, x.visit, x.prefetched = *y.balanced, y.place, y.visit, y.prefetched
+		*x.balanced = *y.balanced
+		x.place = y.place
+		x.visit = y.visit
+		x.prefetched = y.prefetched
 		return y.at, nil, true
 	case <-r.lost:
 		return target{}, &protocol.Failure{Status: http.StatusBadGateway, Final: true, Reason: "the second attempt failed too"}, !x.allowance().MayRun(true)

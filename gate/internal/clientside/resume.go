@@ -86,7 +86,8 @@ func (g *Gate) parseAhead(x *call) {
 
 // streamOf returns the resumable stream that a response starts or continues, or nil.
 func (g *Gate) streamOf(x *call, t target, res *http.Response) (*resumable, *protocol.Failure) {
-	s, status := x.stream, res.StatusCode
+	s := x.stream
+	status := res.StatusCode
 	fits := x.Info.Generates && status == http.StatusOK && x.Info.Dialect.Frames(res)
 	switch {
 	case s != nil && !fits:
@@ -104,7 +105,8 @@ func (g *Gate) streamOf(x *call, t target, res *http.Response) (*resumable, *pro
 	case s == nil:
 		body, ok := x.Body.Whole(x.Length)
 		if !ok {
-			x.Result.Unprotected, x.Result.NotResumed = bodyNotKept, bodyNotKept.Detail
+			x.Result.Unprotected = bodyNotKept
+			x.Result.NotResumed = bodyNotKept.Detail
 			return nil, nil
 		}
 		if x.parsed == nil {
@@ -115,7 +117,8 @@ func (g *Gate) streamOf(x *call, t target, res *http.Response) (*resumable, *pro
 			ReplayOnly: x.Resume == resume.Same, Trust: x.Resume == resume.Any, Hold: x.Resume == resume.Always, VLLM: g.cfg.Cluster.Kind(x.Group).Name == "vllm",
 		})
 	}
-	s.sent, x.Result.Fault = res.Request, nil
+	s.sent = res.Request
+	x.Result.Fault = nil
 	if !s.stream.Delivered() {
 		s.model = g.cfg.Cluster.Model(x.Group, t.name(g.cfg.Node))
 		s.stream.SetSupport(prefill.Support{})
@@ -143,7 +146,8 @@ func Resume(request *exchange.Exchange, events *stream.Stream) bool {
 		return false
 	}
 	s := x.stream
-	s.events, events.Resumer = events, s
+	s.events = events
+	events.Resumer = s
 	s.setActive(true)
 	if x.Resume == resume.Always {
 		events.StartKeepAlives(s.keepAlive)
@@ -269,7 +273,8 @@ func (s *resumable) pollProbe() {
 		done := s.probe
 		s.probe = nil
 		if s.unchecked != nil {
-			s.probe, s.unchecked = s.g.prefills.checkConversion(done, s.unchecked, s.request), nil
+			s.probe = s.g.prefills.checkConversion(done, s.unchecked, s.request)
+			s.unchecked = nil
 		}
 		if s.probe == nil {
 			s.stream.SetSupport(done.support)
@@ -290,7 +295,8 @@ func (s *resumable) account(released int) {
 // switchServer finds the next server after the current one's stream has ended. An error ends the
 // response, and is io.EOF if that is complete.
 func (s *resumable) switchServer(lost error, rest []byte) error {
-	g, x := s.g, s.x
+	g := s.g
+	x := s.x
 	s.setActive(false)
 	if gone := s.x.out.Context().Err(); gone != nil {
 		return gone
@@ -342,7 +348,8 @@ func (s *resumable) ownError() string {
 
 // reconnect makes the next server's response the stream's source.
 func (s *resumable) reconnect(lost error) error {
-	g, x := s.g, s.x
+	g := s.g
+	x := s.x
 	nextStep := errors.Is(lost, splice.ErrNextStep) // no server has failed
 	if !nextStep && !s.countLoss(lost) {
 		if x.Result.Fault != nil {
@@ -353,9 +360,11 @@ func (s *resumable) reconnect(lost error) error {
 	}
 	s.events.StartKeepAlives(s.keepAlive)
 	_ = s.events.Source().Close() // it has failed
-	from, cut := x.served, x.Cause() != nil
+	from := x.served
+	cut := x.Cause() != nil
 	x.End()
-	s.probe, x.pause = nil, x.Config.Cooldown/2
+	s.probe = nil
+	x.pause = x.Config.Cooldown / 2
 	if !nextStep {
 		x.Result.Retries++
 		if err := g.hold(s.x.out.Context(), x, x.at, &protocol.Failure{Reason: lost.Error()}); err != nil {
@@ -389,7 +398,8 @@ func (s *resumable) countInput(lost error) []byte {
 
 // countLoss records how the current server's stream has ended, and reports whether another server may get the request.
 func (s *resumable) countLoss(lost error) bool {
-	x, cause := s.x, cmp.Or(s.x.Cause(), errStreamLost)
+	cause := cmp.Or(s.x.Cause(), errStreamLost)
+	x := s.x
 	if x.Result.Fault != nil {
 		cause, lost = errStreamFault, nil
 	}
@@ -435,7 +445,8 @@ func (s *resumable) prepare(t target, req *http.Request) *protocol.Failure {
 		req.URL = &url.URL{Scheme: req.URL.Scheme, Host: req.URL.Host, Path: path}
 	}
 	if s.stream.Restarted() {
-		s.x.Result.Restarted, s.model = true, model
+		s.x.Result.Restarted = true
+		s.model = model
 	}
 	s.replaceBody(req, body)
 	return nil
@@ -468,7 +479,9 @@ func (s *resumable) ask(post prefill.Post, change func(prefill.Post)) {
 func (s *resumable) replaceBody(req *http.Request, body []byte) {
 	s.x.Copies.Add(len(body) - s.continuation)
 	s.continuation = len(body)
-	req.ContentLength, req.TransferEncoding, req.Trailer = int64(len(body)), nil, nil
+	req.ContentLength = int64(len(body))
+	req.TransferEncoding = nil
+	req.Trailer = nil
 	req.GetBody = func() (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(body)), nil }
 	req.Body, _ = req.GetBody() // it never fails
 }

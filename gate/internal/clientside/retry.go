@@ -34,7 +34,8 @@ func (x *call) exhausted() bool { return !x.allowance().MayRun(false) }
 // recordLoss records the loss of an attempt that a server may have begun, and reports whether another may
 // follow. broken is the error of its connection, or nil if the server or its gate has reported the failure.
 func (g *Gate) recordLoss(x *call, broken error, output bool) bool {
-	budget, balanced := &x.original().budget, x.balanced != nil
+	budget := &x.original().budget
+	balanced := x.balanced != nil
 	if cut := x.Cause(); cut != nil && !errors.Is(cut, exchange.ErrUnresponsive) {
 		broken = nil
 	}
@@ -82,7 +83,8 @@ func (g *Gate) classify(x *call, out *http.Request) {
 			o = bodyNotKept
 		}
 		if enabled {
-			x.Result.Unprotected, x.Result.NotResumed = o, o.Detail
+			x.Result.Unprotected = o
+			x.Result.NotResumed = o.Detail
 		}
 		return
 	}

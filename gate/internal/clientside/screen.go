@@ -27,7 +27,8 @@ import (
 func (g *Gate) screenResponse(x *call, t target, res *http.Response) *protocol.Failure {
 	var checked, dead bool
 	engineFailed := func() bool {
-		checked, dead = true, dead || !checked && g.engineFailed(x, t, res)
+		dead = dead || !checked && g.engineFailed(x, t, res)
+		checked = true
 		return dead
 	}
 	if f := g.pools[x.Group].screen(x, t, res, engineFailed); f != nil {
@@ -76,9 +77,11 @@ func (g *Gate) engineFailed(x *call, t target, res *http.Response) bool {
 
 // readAhead buffers a JSON document, which is useless in part, or else the first part of a body.
 func (g *Gate) readAhead(x *call, res *http.Response) error {
-	limit, obstacle := int64(1), unreadable
+	limit := int64(1)
+	obstacle := unreadable
 	if exchange.IsJSON(res) && (res.ContentLength >= 0 || x.Info.Generates || x.Info.ModelSpecific) {
-		limit, obstacle = g.cfg.Limits.KeptBody, tooLong
+		limit = g.cfg.Limits.KeptBody
+		obstacle = tooLong
 	}
 	b := &bufferedBody{rest: res.Body, budget: &g.cfg.Kept}
 	res.Body = b
@@ -148,7 +151,8 @@ func (p *pool) screen(x *call, t target, res *http.Response, engineFailed func()
 	if !t.balanced {
 		return nil
 	}
-	node, before := t.name(p.cfg.Node), x.refusals
+	node := t.name(p.cfg.Node)
+	before := x.refusals
 	report := p.report(node)
 	switch status := res.StatusCode; {
 	case status == http.StatusOK:
@@ -162,7 +166,8 @@ func (p *pool) screen(x *call, t target, res *http.Response, engineFailed func()
 	case status == http.StatusBadRequest && report.Context > 0 && x.NeedsSlot():
 		x.refusals.context = report.Context // servers do not agree on how to say that a prompt is too long
 	case isServerError(status) && !before.serverError:
-		x.refusals.nodes, x.refusals.serverError = append(before.nodes, node), true
+		x.refusals.nodes = append(before.nodes, node)
+		x.refusals.serverError = true
 	default:
 		return nil
 	}

@@ -67,7 +67,8 @@ func (g *Gate) choose(x *call) (target, *protocol.Failure) {
 	}
 	t, f := g.chooseRegular(x)
 	if f == nil && x.balanced != nil && g.pools[x.Group].shunsStalled(t.name(g.cfg.Node)) { // under its lease, the request could not be raced
-		t, f = target{}, protocol.UnavailableIf(true, exchange.ErrStalled.Error())
+		t = target{}
+		f = protocol.UnavailableIf(true, exchange.ErrStalled.Error())
 	}
 	if x.fallback == nil || x.Fallback == nil || f != nil && f.Final {
 		return t, f
@@ -102,7 +103,8 @@ func (g *Gate) chooseRegular(x *call) (target, *protocol.Failure) {
 
 // choosePrimary returns a group's primary. named is set if the client chose the group.
 func (g *Gate) choosePrimary(group string, named bool) (target, *protocol.Failure) {
-	b, p := g.server.Server(group), g.cfg.Cluster.Primary(group)
+	b := g.server.Server(group)
+	p := g.cfg.Cluster.Primary(group)
 	switch epoch, ok := b.Epoch(p); {
 	case ok:
 		return target{local: b, epoch: epoch}, nil
@@ -158,7 +160,8 @@ type fallbackState struct {
 func (x *call) allowFallback(r *http.Request) {
 	looped := slices.ContainsFunc(r.Header["Via"], func(via string) bool { return strings.Contains(via, viaFallback) })
 	otherModel := x.Info.ModelSpecific && x.Fallback.Model != ""
-	x.Idempotent, x.fallback = true, &fallbackState{}
+	x.Idempotent = true
+	x.fallback = &fallbackState{}
 	x.fallback.url.Store(r.Method == http.MethodPost && !x.GRPC && !looped && !otherModel)
 	x.MayDetach = slices.Contains(x.Fallback.Targets, exchange.FallbackStandby)
 }
@@ -181,15 +184,18 @@ func (s *fallbackState) avoids(t target) bool { return s != nil && time.Since(s.
 // fallbackTarget returns the first usable target of a route. Unless the primary is overdue, the URL is not
 // used while the cluster can elect a successor: a switchover must not send prompts elsewhere.
 func (g *Gate) fallbackTarget(r *exchange.Policy, s *fallbackState, url, overdue bool) (target, bool) {
-	b, standbys := g.server.Server(r.Group), g.cfg.Cluster.Candidates(r.Group)
+	b := g.server.Server(r.Group)
+	standbys := g.cfg.Cluster.Candidates(r.Group)
 	quorum := g.cfg.Cluster.Quorum()
 	for _, name := range r.Fallback.Targets {
 		switch name {
 		case exchange.FallbackStandby:
 			for _, node := range standbys {
-				t, usable := target{node: node, fallback: name}, !g.gates.Unresponsive(node, cmp.Or(g.cfg.ProbeTimeout, standbyProbeTimeout))
+				t := target{node: node, fallback: name}
+				usable := !g.gates.Unresponsive(node, cmp.Or(g.cfg.ProbeTimeout, standbyProbeTimeout))
 				if node == g.cfg.Node {
-					t, usable = target{local: b, fallback: name}, b.AcceptsFallback()
+					t = target{local: b, fallback: name}
+					usable = b.AcceptsFallback()
 				}
 				if usable && !s.avoids(t) {
 					return t, true

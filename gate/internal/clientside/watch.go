@@ -43,7 +43,8 @@ func (g *Gate) Check(now time.Time) time.Duration {
 		urgent = true
 	}
 	for _, server := range g.cfg.Attempts.Servers() {
-		running, count := g.cfg.Attempts.At(server), g.cfg.Attempts.Count(server)
+		running := g.cfg.Attempts.At(server)
+		count := g.cfg.Attempts.Count(server)
 		if server.Node != "" {
 			g.checkGate(server.Node, running, now)
 			if count.Leased > 0 {
@@ -134,7 +135,8 @@ func (g *Gate) hasFallback() func(*exchange.Exchange) bool {
 
 // checkMember acts on the report of a server with balanced attempts.
 func (g *Gate) checkMember(p *pool, server attempts.Server, running []*exchange.Attempt, now time.Time) {
-	silent, report := p.silent(server.Node), p.report(cmp.Or(server.Node, p.cfg.Node))
+	silent := p.silent(server.Node)
+	report := p.report(cmp.Or(server.Node, p.cfg.Node))
 	if server.Node != "" {
 		p.pollRunning(server.Node, running, now)
 	}

@@ -29,7 +29,8 @@ var Chat = &Dialect{
 func extendChat(request string, p Prefix) string {
 	message := object{"role": "assistant", "content": p.Text}
 	if p.Reasoning != "" {
-		message["reasoning_content"], message["reasoning"] = p.Reasoning, p.Reasoning
+		message["reasoning_content"] = p.Reasoning
+		message["reasoning"] = p.Reasoning
 	}
 	return continueFinalMessage(withMessage(request, message))
 }

@@ -37,7 +37,8 @@ func decodeChunk(data gjson.Result, field string, e *Event) (output gjson.Result
 			}
 		}
 	}
-	count, index := 0, int64(0)
+	count := 0
+	index := int64(0)
 	for _, choice := range choices.ForEach {
 		count++
 		for key, value := range choice.ForEach {
@@ -58,7 +59,8 @@ func decodeChunk(data gjson.Result, field string, e *Event) (output gjson.Result
 		e.Filler = count > 0
 		e.Open = count > 0 && (!usage.IsObject() || usage.Get("completion_tokens").Int() == 0 || output.Str != "" || output.Get("content").Str != "")
 	case "stop", "length", "tool_calls", "function_call", "content_filter", "repetition", "eos_token", "stop_sequence":
-		e.Finish, e.Truncated = true, reason.Str == "length"
+		e.Finish = true
+		e.Truncated = reason.Str == "length"
 	case "abort", "error":
 		e.abort("finish_reason " + reason.Str)
 	default:
@@ -74,7 +76,8 @@ func decodeChunk(data gjson.Result, field string, e *Event) (output gjson.Result
 }
 
 func openAIError(status int, text string) object {
-	kind, code := "server_error", any("primary_unavailable")
+	kind := "server_error"
+	code := any("primary_unavailable")
 	switch {
 	case status == http.StatusTooManyRequests:
 		kind, code = "rate_limit_error", "rate_limit_exceeded"
@@ -114,14 +117,16 @@ type chunkWriter struct {
 	// owesUsage is set until the client has the usage chunk that it asked for.
 	owesUsage bool
 
-	first, latest string
-	switched      bool
+	first    string
+	latest   string
+	switched bool
 	// tokens and characters measure the output that the current server got as input.
 	tokens, characters int
 }
 
 func (w *chunkWriter) Write(e *Event, data string) (before, after string) {
-	w.first, w.latest = cmp.Or(w.first, data), data
+	w.first = cmp.Or(w.first, data)
+	w.latest = data
 	if w.owesUsage && !e.Open && gjson.Get(data, w.usage.input).Int() > 0 {
 		w.owesUsage = false
 	}
@@ -146,7 +151,9 @@ func (w *chunkWriter) Write(e *Event, data string) (before, after string) {
 }
 
 func (w *chunkWriter) Switch(p Prefix) {
-	w.switched, w.tokens, w.characters = true, p.Tokens, utf8.RuneCountInString(p.Text)
+	w.switched = true
+	w.tokens = p.Tokens
+	w.characters = utf8.RuneCountInString(p.Text)
 }
 
 func (w *chunkWriter) KeepAlive(_ Prefix, opening string) string {
@@ -154,10 +161,13 @@ func (w *chunkWriter) KeepAlive(_ Prefix, opening string) string {
 		return ""
 	}
 	if w.first == "" {
-		w.first, w.switched = opening, true // the client now has an ID, which a retry must keep
+		// The client now has an ID, which a retry must keep.
+		w.first = opening
+		w.switched = true
 	}
 	// SDKs report a choice's text or tool call as finished when its next chunk has another kind of delta.
-	choice, member := gjson.Get(w.latest, "choices.0"), w.empty
+	choice := gjson.Get(w.latest, "choices.0")
+	member := w.empty
 	if choice.Get("delta.tool_calls.0").Exists() || choice.Get("delta.refusal").Str != "" {
 		return ""
 	}

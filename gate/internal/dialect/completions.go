@@ -38,7 +38,8 @@ var templatedPrompt = &Obstacle{CauseServer, "Ollama cannot continue a text comp
 func (r *Request) checkPrompt() {
 	prompt := r.values["prompt"]
 	if prompt.IsArray() && prompt.Get("1").Exists() && prompt.Get("0").Type != gjson.Number {
-		r.Multiple, r.Unsupported = true, &Obstacle{CauseRequest, "the request has multiple prompts: only a single response can be continued"}
+		r.Multiple = true
+		r.Unsupported = &Obstacle{CauseRequest, "the request has multiple prompts: only a single response can be continued"}
 	}
 	r.replayIf(prompt.Type != gjson.String, "the prompt is not a string")
 	r.checkFormat("response_format", r.values["response_format"])

@@ -92,7 +92,8 @@ func (r *Request) Continuation(p Prefix, probed prefill.Support, post prefill.Po
 	if r.HasPrompt() {
 		var body string
 		body, err = r.extend(string(r.Body), p, post)
-		c.Body, c.Tokens = []byte(body), r.CountOutput(p, probed.Server, post)
+		c.Tokens = r.CountOutput(p, probed.Server, post)
+		c.Body = []byte(body)
 	} else {
 		p.inline = p.Reasoning == "" && !r.continuesFinal(probed) && r.isInline(p.Text, probed, post)
 		if r.usesTags(probed) {
@@ -179,7 +180,9 @@ func (r *Request) extendConversation(p Prefix, s prefill.Support, post prefill.P
 	}
 	if added != nil {
 		if tags, found := strings.CutSuffix(added.text, p.Text); found && p.Reasoning == "" && s.Open != "" {
-			added.before, added.text = added.before+tags, p.Text // the server adds them, whether or not the model has
+			// The server adds them, whether or not the model has.
+			added.before += tags
+			added.text = p.Text
 		}
 		c.Tokens = countAdded(tokenCounter(gjson.GetBytes(r.Body, "model"), post), added.before, added.text)
 	} else if s.Server == prefill.Ollama {
@@ -206,12 +209,16 @@ func (r *Request) extendWithTags(p Prefix, s prefill.Support, post prefill.Post)
 	if s.Server == prefill.SGLang {
 		p = Prefix{Text: raw, inline: true}
 	}
-	api, body, chat := r.Dialect, string(r.Body), r.asChat(chatStyle{}, s)
+	chat := r.asChat(chatStyle{}, s)
+	body := string(r.Body)
+	api := r.Dialect
 	if r.Conversion(s) != "" {
 		if chat, _, err = r.sameAsChat(s, post); err != nil {
 			return c, err
 		}
-		api, body, c.Via = Chat, chat, Chat
+		api = Chat
+		body = chat
+		c.Via = Chat
 	}
 	added, err := r.verify(chat, p, s, post)
 	// A template may put a space before a message, which the model has written itself.
@@ -274,7 +281,9 @@ func (r *Request) fromTokens(raw, reasoning string, s prefill.Support, post pref
 	if err != nil {
 		return c, err
 	}
-	c.Via, c.Reasoning, c.Tokens = Completions, reasoning, int(output.Get("count").Int())
+	c.Via = Completions
+	c.Reasoning = reasoning
+	c.Tokens = int(output.Get("count").Int())
 	limit := int(prompt.Get("max_model_len").Int() - prompt.Get("count").Int()) // the default would be 16
 	limit = min(limit, cmp.Or(r.limit, limit)) - c.Tokens
 	if limit <= 0 {
@@ -331,10 +340,12 @@ func (r *Request) sameAsChat(s prefill.Support, post prefill.Post) (chat string,
 
 // countInput has the server count the tokens of the client's request.
 func (r *Request) countInput(post prefill.Post) (int64, error) {
-	path, body := "/v1/messages/count_tokens", string(r.Body)
+	path := "/v1/messages/count_tokens"
+	body := string(r.Body)
 	if r.Dialect != Messages {
 		// This also fills the prefix cache for the continuation.
-		path, body = "/v1"+r.suffix, unstreamed(string(r.CountRequest()))
+		path = "/v1" + r.suffix
+		body = unstreamed(string(r.CountRequest()))
 	}
 	response, err := call(post, path, body)
 	return max(response.Get("input_tokens").Int(), response.Get("usage.input_tokens").Int(), response.Get("usage.prompt_tokens").Int()), err

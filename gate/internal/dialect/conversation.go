@@ -36,7 +36,9 @@ func (d *Dialect) Conversation(header http.Header, fields func(name string) gjso
 	if key != "" {
 		return sha256.Sum256([]byte(key))
 	}
-	input, asked, hash := fields(field), false, sha256.New()
+	input := fields(field)
+	asked := false
+	hash := sha256.New()
 	switch {
 	case field == "prompt":
 		return sha256.Sum256([]byte(firstTurn(input.String())))

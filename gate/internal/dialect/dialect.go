@@ -82,9 +82,12 @@ type Endpoint struct {
 
 // Lookup classifies a request. path is percent-decoded, as the server sees it.
 func Lookup(method, path string) Endpoint {
-	e, post := Endpoint{Stateless: inference.Stateless(method, path)}, method == http.MethodPost
+	e := Endpoint{Stateless: inference.Stateless(method, path)}
+	post := method == http.MethodPost
 	if i := slices.IndexFunc(dialects, func(d *Dialect) bool { return strings.HasSuffix(path, d.suffix) }); i >= 0 {
-		e.Dialect, e.Generates, e.RunsModel = dialects[i], post, post
+		e.Dialect = dialects[i]
+		e.Generates = post
+		e.RunsModel = post
 	} else if strings.Contains(path, "/v1/responses/") {
 		e.Dialect = Responses
 	} else if strings.Contains(path, "/v1/messages/") {
@@ -97,11 +100,13 @@ func Lookup(method, path string) Endpoint {
 	name := path[strings.LastIndexByte(path, '/')+1:]
 	switch name {
 	case "embeddings", "embedding", "embed":
-		e.RunsModel, e.ModelSpecific = post, true
+		e.RunsModel = post
+		e.ModelSpecific = true
 	case "rerank", "reranking", "score", "pooling", "classify", "encode", "tokenize", "detokenize":
 		e.ModelSpecific = true
 	case "generate", "invocations", "vertex_generate":
-		e.RunsModel, e.MayGenerate = post, post
+		e.RunsModel = post
+		e.MayGenerate = post
 	case "messages", "chat", "generate_stream", "infer", "infer_stream", "ModelInfer", "ModelStreamInfer":
 		e.RunsModel = post
 	}

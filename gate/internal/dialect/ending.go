@@ -67,7 +67,11 @@ func isAborted(root gjson.Result) bool {
 func isAbort(finishReason string) bool { return finishReason == "abort" || finishReason == "error" }
 
 // abort marks an event that admits to an abort in such a way.
-func (e *Event) abort(detail string) { e.Error, e.Fault, e.Aborted = detail, true, true }
+func (e *Event) abort(detail string) {
+	e.Error = detail
+	e.Fault = true
+	e.Aborted = true
+}
 
 // Ending is the end of a Responses or Messages response that claims to be a success.
 type Ending struct {

@@ -73,7 +73,8 @@ const (
 
 // Delta is a piece of output.
 type Delta struct {
-	Track, Text string
+	Track string
+	Text  string
 	// Path locates Text in the event's data.
 	Path string
 }
@@ -104,8 +105,9 @@ type Event struct {
 	Done bool
 	// Error is the message of an error event. Fault is set if another server may succeed, and
 	// Aborted if the event is one that SDKs would take for a normal ending.
-	Error          string
-	Fault, Aborted bool
+	Error   string
+	Fault   bool
+	Aborted bool
 }
 
 // Decode interprets the data of an event.
@@ -184,7 +186,8 @@ var (
 
 // Prefix is output that the client already has.
 type Prefix struct {
-	Reasoning, Text string
+	Reasoning string
+	Text      string
 	// Answering is set if the reasoning has ended, although there may be no text yet.
 	Answering bool
 	// Stepped is set once a separate request has finished the reasoning.

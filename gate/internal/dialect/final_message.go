@@ -40,7 +40,8 @@ func (r *Request) checkConversation(list gjson.Result) {
 		}
 		r.replayIf(!onlyText, "the request ends with an assistant message that has more than text")
 		f.text = strings.Join(texts(last.Get("content")), "")
-		f.continued, f.incomplete = r.values["continue_final_message"].Bool(), last.Get("status").Str == "incomplete" || last.Get("status").Str == "in_progress"
+		f.continued = r.values["continue_final_message"].Bool()
+		f.incomplete = last.Get("status").Str == "incomplete" || last.Get("status").Str == "in_progress"
 	}
 	r.replayIf(!f.continued && (r.values["continue_final_message"].Bool() || r.values["add_generation_prompt"].Type == gjson.False), "the request changes where its prompt ends")
 }
@@ -65,7 +66,8 @@ func (r *Request) reopened(request, list string, p Prefix, s prefill.Support) (s
 		for i := range kept {
 			kept[i] = items[i].Raw
 		}
-		request, p.Text = replace(request, list, "["+strings.Join(kept, ",")+"]"), r.final.text+p.Text
+		request = replace(request, list, "["+strings.Join(kept, ",")+"]")
+		p.Text = r.final.text + p.Text
 	case s.Server == prefill.SGLang && items[last].Get("content").Type == gjson.String:
 		request = replace(request, list+"."+encode(last)+".role", `"user"`) // as SGLang does with a final message
 	}

@@ -35,8 +35,9 @@ type Converter struct {
 	// afterCall is set from a tool call to the next text. White space between calls is no text.
 	afterCall bool
 
-	reason, stop string
-	usage        gjson.Result
+	reason string
+	stop   string
+	usage  gjson.Result
 }
 
 // NewConverter returns the Converter for a Continuation of w's response, or nil if it needs none.
@@ -68,7 +69,8 @@ func (c *Converter) Convert(e *Event, data string) string {
 	}
 	if e.Finish {
 		choice := gjson.Get(data, "choices.0")
-		c.reason, c.stop = choice.Get("finish_reason").Str, cmp.Or(choice.Get("stop_reason").Str, choice.Get("matched_stop").Str)
+		c.reason = choice.Get("finish_reason").Str
+		c.stop = cmp.Or(choice.Get("stop_reason").Str, choice.Get("matched_stop").Str)
 	}
 	if e.Tokens > 0 {
 		c.usage = gjson.Get(data, "usage")
@@ -124,7 +126,8 @@ func (m *messagesEmitter) stop() string {
 	if m.track == "" {
 		return ""
 	}
-	m.track, m.index = "", m.index+1
+	m.track = ""
+	m.index++
 	return typedEvent("content_block_stop", object{"index": m.index - 1})
 }
 
@@ -151,7 +154,8 @@ func (m *messagesEmitter) end(reason, stop string, usage gjson.Result) string {
 	case reason == "tool_calls":
 		delta["stop_reason"] = "tool_use"
 	case stop != "":
-		delta["stop_reason"], delta["stop_sequence"] = "stop_sequence", stop
+		delta["stop_reason"] = "stop_sequence"
+		delta["stop_sequence"] = stop
 	}
 	// message_start had the input tokens.
 	counts := object{"output_tokens": usage.Get("completion_tokens").Int()}
@@ -159,7 +163,8 @@ func (m *messagesEmitter) end(reason, stop string, usage gjson.Result) string {
 }
 
 type responsesEmitter struct {
-	response, reasoningType string
+	response      string
+	reasoningType string
 	// item is the open item, or nil. Its text is the arguments of a call.
 	item *outputItem
 }
@@ -181,8 +186,10 @@ func (*responsesEmitter) event(kind string, fields object) string {
 }
 
 func (r *responsesEmitter) start(prefix, deltaType string, item object) string {
-	events, id := r.stop("completed"), prefix+strings.ToLower(rand.Text())
-	item["id"], item["status"] = id, "in_progress"
+	events := r.stop("completed")
+	id := prefix + strings.ToLower(rand.Text())
+	item["id"] = id
+	item["status"] = "in_progress"
 	kind, _ := item["type"].(string)
 	r.item = &outputItem{kind: kind, id: id, raw: encode(item), deltaType: deltaType}
 	events += r.event("response.output_item.added", object{"output_index": 0, "item": item})

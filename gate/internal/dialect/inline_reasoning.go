@@ -13,7 +13,8 @@ import (
 // empty pair of tags before the text's own. ok is false if the output has nothing but tags.
 func splitInline(p Prefix, s prefill.Support) (_ Prefix, ok bool) {
 	// If the prompt ends with the opening tag, the text may repeat it.
-	opening, closing := cmp.Or(s.Open, strings.Replace(strings.TrimSpace(s.Close), "/", "", 1)+"\n"), strings.TrimSpace(s.Close)
+	opening := cmp.Or(s.Open, strings.Replace(strings.TrimSpace(s.Close), "/", "", 1)+"\n")
+	closing := strings.TrimSpace(s.Close)
 	opening = strings.TrimLeft(opening, prefill.Space)
 	output, opened := cutTag(strings.TrimLeft(p.Text, prefill.Space), opening)
 	if !opened {
@@ -28,7 +29,9 @@ func splitInline(p Prefix, s prefill.Support) (_ Prefix, ok bool) {
 		return p, false
 	}
 	before, after, _ := strings.Cut(s.Close, closing)
-	p.Reasoning, p.Text, p.Answering = reasoning, strings.TrimPrefix(text, after), closed
+	p.Reasoning = reasoning
+	p.Text = strings.TrimPrefix(text, after)
+	p.Answering = closed
 	if closed {
 		p.Reasoning = strings.TrimSuffix(reasoning, before)
 	}

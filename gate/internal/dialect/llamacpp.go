@@ -34,7 +34,10 @@ var LlamaCpp = &Dialect{
 		e.add(Text, "content", data.Get("content"))
 		e.Tokens = int(data.Get("tokens_predicted").Int())
 		// With several prompts or completions, each one has a final event, so none is Done.
-		e.Finish, e.Open, e.Filler, e.Ping = stop.Bool(), !stop.Bool(), !stop.Bool(), data.Get("prompt_progress").IsObject()
+		e.Finish = stop.Bool()
+		e.Open = !stop.Bool()
+		e.Filler = !stop.Bool()
+		e.Ping = data.Get("prompt_progress").IsObject()
 	},
 	inspect: func(r *Request) {
 		r.checkPrompt()

@@ -63,7 +63,8 @@ func decodeMessages(data gjson.Result, e *Event) {
 	case "content_block_start":
 		block := data.Get("content_block")
 		if kind := block.Get("type").Str; kind == "tool_use" {
-			e.Tool, e.Opaque = true, toolSent
+			e.Tool = true
+			e.Opaque = toolSent
 		} else if kind != "text" && kind != "thinking" || block.Get(kind).Str != "" {
 			e.Opaque = unknownEvent
 		}
@@ -77,13 +78,15 @@ func decodeMessages(data gjson.Result, e *Event) {
 			e.add(Reasoning, "delta.thinking", delta.Get("thinking"))
 		case "signature_delta":
 		case "input_json_delta":
-			e.Tool, e.Opaque = true, toolSent
+			e.Tool = true
+			e.Opaque = toolSent
 		default:
 			e.Opaque = unknownEvent
 		}
 	case "message_delta":
 		reason := data.Get("delta.stop_reason").Str
-		e.Finish, e.Truncated = reason != "", reason == "max_tokens"
+		e.Finish = reason != ""
+		e.Truncated = reason == "max_tokens"
 		if !e.Finish {
 			e.abort("the message has no stop_reason")
 		}
@@ -116,7 +119,8 @@ type contentBlock struct {
 const unclaimed = math.MinInt64
 
 func (w *messagesWriter) Switch(p Prefix) {
-	w.switched, w.tokens = true, p.Tokens
+	w.switched = true
+	w.tokens = p.Tokens
 	for i := range w.blocks {
 		w.blocks[i].source = unclaimed
 	}
@@ -137,7 +141,8 @@ func (w *messagesWriter) Write(e *Event, data string) (before, after string) {
 }
 
 func (w *messagesWriter) start(e *Event, data string) (before, after string) {
-	kind, source := gjson.Get(data, "content_block.type").Str, gjson.Get(data, "index").Int()
+	kind := gjson.Get(data, "content_block.type").Str
+	source := gjson.Get(data, "index").Int()
 	if i := slices.IndexFunc(w.blocks, func(b contentBlock) bool { return b.kind == kind }); i >= 0 {
 		if w.blocks[i].source == unclaimed {
 			w.blocks[i].source = source
@@ -146,7 +151,8 @@ func (w *messagesWriter) start(e *Event, data string) (before, after string) {
 		e.Opaque = cmp.Or(e.Opaque, severalParts)
 	}
 	if w.switched {
-		before, data = w.stopUnclaimed(), replace(data, "index", strconv.Itoa(len(w.blocks)))
+		before = w.stopUnclaimed()
+		data = replace(data, "index", strconv.Itoa(len(w.blocks)))
 	} else if source != int64(len(w.blocks)) {
 		e.Opaque = cmp.Or(e.Opaque, unknownEvent)
 	}

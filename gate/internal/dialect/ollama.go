@@ -27,7 +27,8 @@ var OllamaChat = &Dialect{
 		e.add(Reasoning, "message.thinking", message.Get("thinking"))
 		e.add(Text, "message.content", message.Get("content"))
 		if message.Get("tool_calls.0").Exists() {
-			e.Tool, e.Opaque = true, toolSent
+			e.Tool = true
+			e.Opaque = toolSent
 		}
 		decodeOllama(data, e)
 	},
@@ -89,11 +90,15 @@ func loadOptions(all gjson.Result) string {
 func decodeOllama(data gjson.Result, e *Event) {
 	switch done := data.Get("done"); {
 	case done.IsBool():
-		e.Finish, e.Done, e.Open, e.Filler = done.Bool(), done.Bool(), !done.Bool(), !done.Bool()
+		e.Finish = done.Bool()
+		e.Done = done.Bool()
+		e.Open = !done.Bool()
+		e.Filler = !done.Bool()
 	case e.fail(data.Get("error")):
 		e.Fault = true // a request's own errors precede the stream
 	default:
-		e.Opaque, e.Done = unknownEvent, data.Get("status").Str == "success"
+		e.Opaque = unknownEvent
+		e.Done = data.Get("status").Str == "success"
 	}
 }
 

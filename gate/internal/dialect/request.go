@@ -70,7 +70,8 @@ func (d *Dialect) parse(body []byte, oneChoice bool) *Request {
 	r := &Request{Dialect: d, Body: body, oneChoice: oneChoice}
 	r.content = sync.OnceValue(r.scanContent)
 	if !jsonscan.ValidBytes(body) {
-		r.Unsupported, r.Multiple = &Obstacle{CauseRequest, "the request is not JSON"}, true
+		r.Unsupported = &Obstacle{CauseRequest, "the request is not JSON"}
+		r.Multiple = true
 		return r
 	}
 	root := jsonscan.View(body)
@@ -79,7 +80,8 @@ func (d *Dialect) parse(body []byte, oneChoice bool) *Request {
 		return r
 	}
 	r.values = r.checkFields(root, d.fields)
-	r.input, r.tools = r.values[d.Input[0]].Raw, r.values["tools"].Raw
+	r.input = r.values[d.Input[0]].Raw
+	r.tools = r.values["tools"].Raw
 	sampling := r.values
 	if d.Options != "" {
 		sampling = r.values[d.Options].Map()
@@ -89,7 +91,8 @@ func (d *Dialect) parse(body []byte, oneChoice bool) *Request {
 	r.logprobs = r.values["logprobs"].Bool()
 	// A boolean field may switch the chat template, as enable_thinking does.
 	switches := slices.DeleteFunc(slices.Clone(r.unknown), func(name string) bool { return !r.values[name].IsBool() })
-	r.Tools, r.ProbeFields = r.values["tools"].Get("0").Exists(), "{}"
+	r.Tools = r.values["tools"].Get("0").Exists()
+	r.ProbeFields = "{}"
 	for _, name := range append([]string{"model", "chat_template_kwargs", "reasoning_effort", "think", "keep_alive"}, switches...) {
 		if value := r.values[name]; value.Exists() {
 			r.ProbeFields = set(r.ProbeFields, name, value.Raw)
@@ -110,7 +113,8 @@ func (d *Dialect) parse(body []byte, oneChoice bool) *Request {
 }
 
 func (r *Request) readSampling(values map[string]gjson.Result) {
-	temperature, seed := values["temperature"], values["seed"]
+	temperature := values["temperature"]
+	seed := values["seed"]
 	// vLLM, llama.cpp and Ollama pick a random seed for -1, which llama.cpp stores as a uint32.
 	r.Deterministic = seed.Type == gjson.Number && seed.Num != -1 && seed.Num != math.MaxUint32 || temperature.Type == gjson.Number && temperature.Num == 0
 	for _, name := range limits {
@@ -152,9 +156,12 @@ var (
 // Support returns what a server with the probed support continues of this request.
 func (r *Request) Support(probed prefill.Support) prefill.Support {
 	if r.losesPrompt(probed) && !r.HasPrompt() && !r.takesTokens(probed) {
-		probed.Text, probed.Reasoning, probed.TextAfterReasoning = false, false, false
+		probed.Text = false
+		probed.Reasoning = false
+		probed.TextAfterReasoning = false
 	} else if r.continuesFinal(probed) { // the reasoning would have to precede that message
-		probed.Reasoning, probed.TextAfterReasoning = false, false
+		probed.Reasoning = false
+		probed.TextAfterReasoning = false
 	}
 	if r.usesTags(probed) {
 		return r.detourSupport(probed)

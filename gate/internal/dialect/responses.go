@@ -126,20 +126,25 @@ func decodeResponses(data gjson.Result, e *Event) {
 	case "output_item.added", "output_item.done":
 		// A completed item proves nothing: vLLM and SGLang complete the item of an aborted response.
 		if item := data.Get("item.type").Str; item != "message" && item != "reasoning" {
-			e.Tool, e.Opaque = true, toolSent
+			e.Tool = true
+			e.Opaque = toolSent
 		}
 	case "function_call_arguments.delta", "function_call_arguments.done", "custom_tool_call_input.delta", "custom_tool_call_input.done":
-		e.Tool, e.Opaque = true, toolSent
+		e.Tool = true
+		e.Opaque = toolSent
 	case "completed", "incomplete":
 		if status := data.Get("response.status").Str; status == "cancelled" || status == "failed" {
 			e.abort("the response has the status " + status)
 		} else {
-			e.Finish, e.Done, e.Truncated = true, true, kind == "incomplete"
+			e.Finish = true
+			e.Done = true
+			e.Truncated = kind == "incomplete"
 		}
 	case "failed":
 		e.Done = true
 		if !e.fail(data.Get("response.error")) {
-			e.Error, e.Fault = "the response failed", true
+			e.Error = "the response failed"
+			e.Fault = true
 		}
 	default:
 		if !e.fail(data.Get("error")) && (kind != "error" || !e.fail(data)) {

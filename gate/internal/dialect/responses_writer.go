@@ -28,8 +28,9 @@ type responsesWriter struct {
 }
 
 type outputItem struct {
-	kind, id string
-	index    int
+	kind  string
+	id    string
+	index int
 	// raw is the item as the client last saw it, and deltaType the type of its delta events.
 	raw, deltaType string
 	open           bool
@@ -44,9 +45,12 @@ var responsesUsage = usagePaths{"response.usage.input_tokens", "response.usage.o
 
 func (w *responsesWriter) Switch(p Prefix) {
 	w.renumber()
-	w.switched, w.tokens = true, p.Tokens
+	w.switched = true
+	w.tokens = p.Tokens
 	for _, item := range w.items {
-		item.inherited, item.source, item.text = true, "", item.textIn(p)
+		item.inherited = true
+		item.source = ""
+		item.text = item.textIn(p)
 	}
 }
 
@@ -59,7 +63,8 @@ func (item *outputItem) textIn(p Prefix) []byte {
 
 func (w *responsesWriter) renumber() {
 	if !w.renumbers {
-		w.renumbers, w.sequence = true, gjson.Get(w.last, "sequence_number").Int()
+		w.renumbers = true
+		w.sequence = gjson.Get(w.last, "sequence_number").Int()
 	}
 }
 
@@ -70,7 +75,8 @@ func (w *responsesWriter) KeepAlive(p Prefix, opening string) string {
 		if gjson.Get(opening, "type").Str != "response.created" {
 			return ""
 		}
-		w.response, w.last = gjson.Get(opening, "response").Raw, opening
+		w.response = gjson.Get(opening, "response").Raw
+		w.last = opening
 		w.renumber()
 		return "event: response.created\n" + dataEvent(opening)
 	}
@@ -125,7 +131,8 @@ func (w *responsesWriter) Write(e *Event, data string) (before, after string) {
 // find returns the item that an event belongs to, or nil. An unknown ID claims the inherited item
 // of its kind, because llama.cpp ends prefilled items that it never added.
 func (w *responsesWriter) find(e *Event, data string) *outputItem {
-	source, kind := itemID(data), gjson.Get(data, "item.type").Str
+	source := itemID(data)
+	kind := gjson.Get(data, "item.type").Str
 	if strings.HasPrefix(e.Type, "response.output_text.") {
 		kind = "message"
 	}
@@ -148,7 +155,8 @@ func (w *responsesWriter) add(e *Event, data string) (before, after string) {
 	if item := w.find(e, data); item != nil && item.inherited {
 		return "", ""
 	}
-	raw, id := gjson.Get(data, "item"), itemID(data)
+	raw := gjson.Get(data, "item")
+	id := itemID(data)
 	item := &outputItem{kind: raw.Get("type").Str, id: id, source: id, index: len(w.items), raw: raw.Raw, open: true}
 	if slices.ContainsFunc(w.items, func(other *outputItem) bool { return other.kind == item.kind }) {
 		e.Opaque = cmp.Or(e.Opaque, severalParts)
@@ -177,7 +185,8 @@ func (w *responsesWriter) inItem(e *Event, data string) string {
 	if len(e.Deltas) > 0 {
 		item.deltaType = e.Type
 	} else if e.Type == "response.output_item.done" {
-		item.open, item.raw = false, gjson.Get(data, "item").Raw
+		item.open = false
+		item.raw = gjson.Get(data, "item").Raw
 	}
 	if w.switched {
 		data = replace(data, "output_index", strconv.Itoa(item.index))
@@ -244,7 +253,8 @@ func (item *outputItem) finish(status string, event func(kind string, fields obj
 	if item.kind == "message" {
 		events += event("response.content_part.done", object{"item_id": item.id, "output_index": item.index, item.indexName(): 0, "part": item.part()})
 	}
-	item.open, item.raw = false, replace(item.withText(), "status", encode(status))
+	item.open = false
+	item.raw = replace(item.withText(), "status", encode(status))
 	return events + event("response.output_item.done", object{"output_index": item.index, "item": json.RawMessage(item.raw)})
 }
 
@@ -300,7 +310,8 @@ func (w *responsesWriter) Close(p Prefix, finished bool) string {
 func endedResponse(response string, finished bool, input, output int) (status, ended string) {
 	status = "completed"
 	if !finished {
-		status, response = "incomplete", set(response, "incomplete_details", `{"reason":"max_output_tokens"}`)
+		status = "incomplete"
+		response = set(response, "incomplete_details", `{"reason":"max_output_tokens"}`)
 	}
 	return status, set(set(response, "status", encode(status)), "usage", encode(object{
 		"input_tokens": input, "output_tokens": output, "total_tokens": input + output,

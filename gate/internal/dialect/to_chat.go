@@ -140,7 +140,8 @@ func (m *chatMessage) addReasoning(text, separator string) {
 	if m.Reasoning != "" {
 		text = m.Reasoning + separator + text
 	}
-	m.Reasoning, m.ReasoningContent = text, text
+	m.Reasoning = text
+	m.ReasoningContent = text
 }
 
 // encode returns the request with the fields of the original that are not dropped, and more.
@@ -216,13 +217,16 @@ func thinkingArguments(thinking gjson.Result) string {
 }
 
 func messagesToChat(request gjson.Result, style chatStyle) string {
-	c, system := &chatRequest{chatStyle: style}, texts(request.Get("system"))
-	separator, isBilling := "\n", func(text string) bool { return !c.sglang && strings.HasPrefix(text, "x-anthropic-billing-header") }
+	c := &chatRequest{chatStyle: style}
+	system := texts(request.Get("system"))
+	separator := "\n"
+	isBilling := func(text string) bool { return !c.sglang && strings.HasPrefix(text, "x-anthropic-billing-header") }
 	if !c.sglang {
 		separator = ""
 	}
 	for _, message := range request.Get("messages").Array() {
-		role, content := message.Get("role").Str, message.Get("content")
+		role := message.Get("role").Str
+		content := message.Get("content")
 		switch own := slices.DeleteFunc(texts(content), isBilling); {
 		case role != "system" || c.sglang && !c.oneSystem:
 			c.addBlocks(role, content)
@@ -255,7 +259,8 @@ func messagesToChat(request gjson.Result, style chatStyle) string {
 	dropped := "system stop_sequences thinking output_config output_format cache_control context_management"
 	switch off := request.Get("thinking.type").Str == "disabled"; {
 	case c.sglang:
-		dropped, more["chat_template_kwargs"] = dropped+" chat_template_kwargs", thinkingArguments(request.Get("thinking"))
+		dropped += " chat_template_kwargs"
+		more["chat_template_kwargs"] = thinkingArguments(request.Get("thinking"))
 		more["reasoning_effort"] = strings.Replace(more["reasoning_effort"], "xhigh", "max", 1)
 	case off && c.alwaysReasons:
 		more["reasoning_effort"] = `"low"`
@@ -291,7 +296,8 @@ func (c *chatRequest) addNote(note string) {
 
 // addBlocks converts one message of Messages.
 func (c *chatRequest) addBlocks(role string, content gjson.Result) {
-	m, separator := chatMessage{Role: role}, ""
+	m := chatMessage{Role: role}
+	separator := ""
 	if c.sglang {
 		separator = "\n"
 	}
@@ -367,12 +373,14 @@ func (c *chatRequest) addItem(item gjson.Result) {
 		}
 		return c.add(chatMessage{Role: "assistant"})
 	}
-	role, content := item.Get("role").Str, item.Get("content")
+	role := item.Get("role").Str
+	content := item.Get("content")
 	switch kind := item.Get("type").Str; {
 	case item.Type == gjson.String:
 		c.add(chatMessage{Role: "user", Content: item.Str})
 	case kind == "reasoning":
-		first, second := texts(content), texts(item.Get("summary"))
+		first := texts(content)
+		second := texts(item.Get("summary"))
 		if len(first) == 0 || c.sglang && len(second) > 0 {
 			first = second
 		}
@@ -402,7 +410,8 @@ func (c *chatRequest) addItem(item gjson.Result) {
 	default:
 		parts := chatParts(content.Array()...)
 		if role == "developer" && c.sglang && len(parts) > 0 && parts[0]["type"] == "text" {
-			role, parts[0]["text"] = "system", "Developer instructions:\n"+texts(content)[0]
+			role = "system"
+			parts[0]["text"] = "Developer instructions:\n" + texts(content)[0]
 		}
 		c.add(chatMessage{Role: role, Content: simplest(parts)})
 	}

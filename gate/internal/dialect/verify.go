@@ -44,10 +44,13 @@ func compare(server prefill.Server, chat, continued string, post prefill.Post) (
 	if err != nil {
 		return nil, err
 	}
-	model, added := gjson.Get(chat, "model"), new(addition)
-	before, after := first.Get("prompt").Str, second.Get("prompt").Str
+	model := gjson.Get(chat, "model")
+	added := new(addition)
+	before := first.Get("prompt").Str
+	after := second.Get("prompt").Str
 	if server != prefill.LlamaCpp {
-		a, b := tokenList(first), tokenList(second)
+		a := tokenList(first)
+		b := tokenList(second)
 		if before, after, err = textOfEnds(model, a, b, post); err != nil {
 			return nil, err
 		}
@@ -56,7 +59,8 @@ func compare(server prefill.Server, chat, continued string, post prefill.Post) (
 	if !prefill.Keeps(after, before) {
 		return nil, changedPrompt
 	}
-	added.before, added.text = before, strings.TrimPrefix(after, before)
+	added.before = before
+	added.text = strings.TrimPrefix(after, before)
 	if !strings.HasPrefix(after, before) {
 		added.text = after[len(strings.TrimRight(before, prefill.Space)):]
 	}
@@ -132,7 +136,8 @@ func countAdded(count counter, prompt, text string) int {
 // CountOutput has the server count the tokens of output for which no prompt was rendered. It returns 0 if
 // the server cannot, or if the number of events is as good.
 func (r *Request) CountOutput(p Prefix, server prefill.Server, post prefill.Post) int {
-	prompt, output := "Output:\n", p.Reasoning+p.Text
+	prompt := "Output:\n"
+	output := p.Reasoning + p.Text
 	if r.HasPrompt() {
 		prompt = gjson.GetBytes(r.Body, "prompt").Str
 	}

@@ -101,7 +101,8 @@ func (s *Server) Run(ctx context.Context, l net.Listener) error {
 // last call counts from the end of the last request: an earlier response has promised that its connection stays open.
 func (s *Server) Shutdown(ctx context.Context, lastCall time.Duration, reload bool) error {
 	s.Stopping.Store(true)
-	clients, since := s.listener.Load(), time.Now()
+	clients := s.listener.Load()
+	since := time.Now()
 	if clients != nil {
 		if err := clients.Close(); err != nil {
 			s.Log.Warn("failed to close the gate's listener", "error", err)

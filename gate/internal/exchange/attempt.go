@@ -82,7 +82,8 @@ func (x *Exchange) ReadSmallBody(out *http.Request) {
 // NewRequest copies out for an attempt, because an earlier attempt may still be reading its own. The
 // caller sets the URL's host, and the body unless withBody is set.
 func (x *Exchange) NewRequest(ctx context.Context, out *http.Request, epoch uint64, withBody bool) (*http.Request, *protocol.Failure) {
-	req, u := out.WithContext(ctx), out.URL
+	req := out.WithContext(ctx)
+	u := out.URL
 	req.Header = out.Header.Clone()
 	req.URL = &url.URL{Scheme: "http", Opaque: u.Opaque, Path: u.Path, RawPath: u.RawPath, RawQuery: u.RawQuery, ForceQuery: u.ForceQuery}
 	if x.Body != nil && withBody {
@@ -139,7 +140,9 @@ func (x *Exchange) Accept(ctx context.Context, a *Attempt, node string, res *htt
 		context.AfterFunc(ctx, func() { _ = body.Close() })
 		res.Body = &endingBody{body, a}
 	}
-	x.Result.Node, x.Result.Status, x.Result.Fallback = node, res.StatusCode, ""
+	x.Result.Node = node
+	x.Result.Status = res.StatusCode
+	x.Result.Fallback = ""
 	x.Spans.answered(res, a.Epoch)
 	protocol.DropGateHeaders(res.Header)
 	protocol.DropGateHeaders(res.Trailer)

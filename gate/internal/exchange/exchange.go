@@ -57,9 +57,10 @@ type Config struct {
 
 // Limits are those of gate.Limits that the halves need.
 type Limits struct {
-	Held                int
-	HoldTime            time.Duration
-	KeptBytes, KeptBody int64
+	Held      int
+	HoldTime  time.Duration
+	KeptBytes int64
+	KeptBody  int64
 }
 
 // Role says who has sent a request, and so which half serves it and which checks it must pass.
@@ -79,10 +80,13 @@ const (
 
 // Policy is the part of a gate.Route that the halves act on.
 type Policy struct {
-	Group, Balance          string
-	Resume                  resume.Mode
-	Fallback                *Fallback
-	Standbys, Warm, Protect bool
+	Group    string
+	Balance  string
+	Resume   resume.Mode
+	Fallback *Fallback
+	Standbys bool
+	Warm     bool
+	Protect  bool
 }
 
 // The values of Policy.Balance and Fallback.Targets. FallbackURL stands for a URL in headers and metrics.
@@ -127,8 +131,9 @@ type Exchange struct {
 	// Alias is the model that the client named, if the server gets another name.
 	Alias string
 	// Body may be nil. Length is its length or -1, and MaxBody the client's limit or 0.
-	Body            *buffer.Body
-	Length, MaxBody int64
+	Body    *buffer.Body
+	Length  int64
+	MaxBody int64
 
 	// Copies counts what else the request holds in memory.
 	Copies buffer.Reservation

@@ -37,9 +37,11 @@ func (x *Exchange) BeginSample(server *traffic.Server, r *http.Request) {
 	})
 	if b := x.Body; s.readOnly && b != nil { // the checks have read some or all of it
 		_, _ = s.hash.Write(b.Kept) // it never fails
-		s.ReadCloser, b.Source = io.NopCloser(b.Source), s
+		s.ReadCloser = io.NopCloser(b.Source)
+		b.Source = s
 	} else if s.readOnly && r.ContentLength != 0 && r.Body != nil {
-		s.ReadCloser, r.Body = r.Body, s
+		s.ReadCloser = r.Body
+		r.Body = s
 	}
 	x.Sample = s
 }

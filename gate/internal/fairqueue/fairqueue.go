@@ -87,11 +87,13 @@ func (q *Queue[T]) Pop(usable, preferred func(T) bool) (item T, ok bool) {
 		}
 		ahead := slices.IndexFunc(l.items[i:min(i+lookahead, len(l.items))], func(item T) bool { return preferred(item) && usable(item) && !q.before(l.items[i], item) })
 		if ahead > 0 && l.passed < lookahead {
-			i, l.passed = i+ahead, l.passed+1
+			i += ahead
+			l.passed++
 		} else {
 			l.passed = 0
 		}
-		q.turns, q.served = append(slices.Delete(q.turns, turn, turn+1), l), l
+		q.turns = append(slices.Delete(q.turns, turn, turn+1), l)
+		q.served = l
 		return q.take(l, i), true
 	}
 	return item, false

@@ -43,7 +43,8 @@ func View(data []byte) gjson.Result {
 // Field is a member of the top-level object. Name and Value are raw JSON, cut at MaxToken, and valid
 // only during the callback.
 type Field struct {
-	Name, Value []byte
+	Name  []byte
+	Value []byte
 	// Offset and End locate the whole value in the document. White space may precede End.
 	Offset, End int
 }
@@ -56,10 +57,13 @@ type Scanner struct {
 	// Object is set if the document starts as an object, and Wide if it may be UTF-16 or UTF-32.
 	Object, Wide bool
 
-	depth, offset           int
-	inString, escaped, done bool
-	field                   Field
-	inValue                 bool
+	depth    int
+	offset   int
+	inString bool
+	escaped  bool
+	done     bool
+	field    Field
+	inValue  bool
 }
 
 // Scan processes the next part of the document.
@@ -79,7 +83,8 @@ func (s *Scanner) Scan(p []byte) error {
 		case '"':
 			s.inString = true
 		case 0:
-			s.Wide, s.done = true, true
+			s.Wide = true
+			s.done = true
 		case '{', '[':
 			s.depth++
 			if s.depth > MaxDepth {
@@ -110,10 +115,12 @@ func (s *Scanner) Scan(p []byte) error {
 func (s *Scanner) start(c byte) {
 	switch c {
 	case '{', '[':
-		s.depth, s.Object = 1, c == '{'
+		s.depth = 1
+		s.Object = c == '{'
 	case ' ', '\t', '\r', '\n', 0xEF, 0xBB, 0xBF: // with the bytes of UTF-8's byte order mark
 	default:
-		s.Wide, s.done = c == 0 || c >= 0xFE, true
+		s.Wide = c == 0 || c >= 0xFE
+		s.done = true
 	}
 }
 
@@ -121,18 +128,22 @@ func (s *Scanner) start(c byte) {
 func (s *Scanner) skipString(p []byte) (n int) {
 	for n < len(p) {
 		if s.escaped {
-			s.escaped, n = false, n+1
+			s.escaped = false
+			n++
 			continue
 		}
-		text, closed := p[n:], false
+		text := p[n:]
+		closed := false
 		if end := bytes.IndexByte(text, '"'); end >= 0 {
-			text, closed = text[:end], true
+			text = text[:end]
+			closed = true
 		}
 		backslashes := 0
 		for backslashes < len(text) && text[len(text)-1-backslashes] == '\\' {
 			backslashes++
 		}
-		n, s.escaped = n+len(text), backslashes%2 == 1
+		n += len(text)
+		s.escaped = backslashes%2 == 1
 		if closed && !s.escaped {
 			s.inString = false
 			return n + 1
@@ -148,7 +159,8 @@ func (s *Scanner) capture(p []byte, from, to int) {
 	if s.OnField == nil || !s.Object {
 		return
 	}
-	token, part := &s.field.Name, p[from:to]
+	token := &s.field.Name
+	part := p[from:to]
 	if s.inValue {
 		token = &s.field.Value
 	}
@@ -165,8 +177,10 @@ func (s *Scanner) endToken(delimiter byte, at int) error {
 		s.inValue = true
 		return nil
 	}
-	f, complete := s.field, s.inValue && s.OnField != nil && s.Object
-	s.field, s.inValue = Field{Name: f.Name[:0], Value: f.Value[:0]}, false
+	f := s.field
+	complete := s.inValue && s.OnField != nil && s.Object
+	s.field = Field{Name: f.Name[:0], Value: f.Value[:0]}
+	s.inValue = false
 	if !complete {
 		return nil
 	}

@@ -20,7 +20,9 @@ func Members(container string) iter.Seq2[string, string] {
 		}
 		var s Scanner
 		p := unsafe.Slice(unsafe.StringData(container), len(container)) //nolint:gosec // it is only read
-		name, start, depth := "", 1, 1
+		name := ""
+		start := 1
+		depth := 1
 		for i := 1; i < len(p) && depth > 0; i++ {
 			switch c := p[i]; c {
 			case '"':

@@ -76,12 +76,14 @@ func (r *report) patience(timeout time.Duration) time.Duration { return timeout 
 
 // store records the end of a poll. The last report is kept unless the gate is known to be gone: the fault may be this host's link.
 func (r *report) store(fetched balance.Report, err error) {
-	now, took := time.Now(), time.Since(r.began)
+	now := time.Now()
+	took := time.Since(r.began)
 	if err != nil || took > r.patience(lateTime) {
 		r.troubled = now
 	}
 	if err == nil {
-		r.answered, r.took = r.began, [2]time.Duration{took, cmp.Or(r.took[0], took)}
+		r.answered = r.began
+		r.took = [2]time.Duration{took, cmp.Or(r.took[0], took)}
 	} else {
 		r.missed = r.began
 		if !neterr.Refused(err) {
@@ -123,7 +125,8 @@ func (s *Set) Sent() int64 { return s.sent.Load() }
 
 // peer needs mu.
 func (s *Set) peer(node string) *peer {
-	p, now := s.peers[node], time.Now()
+	p := s.peers[node]
+	now := time.Now()
 	if p == nil {
 		for name, other := range s.peers {
 			if now.Sub(other.used) > maxIdle {
@@ -143,7 +146,8 @@ func (s *Set) start(c *call, interval time.Duration, do func() (store func() err
 	if c.done != nil || time.Since(c.began) < interval || s.ctx.Err() != nil {
 		return false
 	}
-	c.began, c.done = time.Now(), make(chan struct{})
+	c.began = time.Now()
+	c.done = make(chan struct{})
 	s.sent.Add(1)
 	s.running.Go(func() {
 		store := do()
@@ -178,7 +182,8 @@ func (s *Set) Check(ctx context.Context, node string, timeout time.Duration) err
 	}
 	s.mu.Lock()
 	c := s.startProbe(node, 0)
-	done, left := c.done, timeout-time.Since(c.began)
+	done := c.done
+	left := timeout - time.Since(c.began)
 	s.mu.Unlock()
 	select {
 	case <-done:
@@ -248,7 +253,8 @@ func (s *Set) SetLoad(node, group string, running, own int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if p := s.peers[node]; p != nil && p.reports[group] != nil {
-		p.reports[group].Running, p.reports[group].Own = running, own
+		p.reports[group].Running = running
+		p.reports[group].Own = own
 	}
 }
 
@@ -294,7 +300,8 @@ func (s *Set) RoundTrip(node, group string) time.Duration {
 // SilentBeside reports whether a gate has missed a poll while another answered before and after that.
 // The fault is then not this host's link.
 func (s *Set) SilentBeside(node, other, group string, timeout time.Duration) bool {
-	r, witness := s.lastReport(node, group), s.lastReport(other, group)
+	r := s.lastReport(node, group)
+	witness := s.lastReport(other, group)
 	between := func(t time.Time) bool { return t.After(witness.troubled) && witness.answered.After(t.Add(lateTime)) }
 	return r.err != nil && between(r.missed) || r.pending(r.patience(timeout)) && between(r.began)
 }

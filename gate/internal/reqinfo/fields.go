@@ -60,9 +60,10 @@ func (v value) set() bool            { return v.raw != "" && v.raw != "null" && 
 // Fields collects the top-level fields of a JSON body while it arrives. It ignores the case of their
 // names, as Ollama does.
 type Fields struct {
-	scanner           jsonscan.Scanner
-	values            [fieldCount]value
-	pinned, forbidden bool
+	scanner   jsonscan.Scanner
+	values    [fieldCount]value
+	pinned    bool
+	forbidden bool
 	// spans locate the fields that raw returns.
 	spans [len(spanNames)][2]int
 }

@@ -40,7 +40,8 @@ type Info struct {
 
 // New describes a request whose body, if it has one, has not been read.
 func New(method, serverPath string, hasBody bool) Info {
-	e, rooted := dialect.Lookup(method, serverPath), serverPath
+	e := dialect.Lookup(method, serverPath)
+	rooted := serverPath
 	if !path.IsAbs(rooted) {
 		rooted = "/" + rooted
 	}
@@ -53,7 +54,8 @@ func New(method, serverPath string, hasBody bool) Info {
 // SetBody records what a whole, uncompressed body says. f has scanned it. server is the kind that gets it.
 func (i *Info) SetBody(body []byte, f *Fields, server servers.Kind) {
 	stream := f.values[fieldStream].parsed()
-	i.Kept, i.Pinned = true, f.pinned || f.Wide() && i.Dialect != nil || i.Stateful(body)
+	i.Pinned = f.pinned || f.Wide() && i.Dialect != nil || i.Stateful(body)
+	i.Kept = true
 	i.Pinned = i.Pinned || !server.NoActingTools && i.HasActingTools(jsonscan.View(body)) // Stateful has validated the body
 	i.Streams = i.Generates && (stream.Bool() || stream.Type == gjson.Null && i.Dialect.Framing == dialect.NDJSON)
 	i.MayStore = i.Generates && i.Dialect.Stores && !f.StoreOff()

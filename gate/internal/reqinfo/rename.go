@@ -23,13 +23,15 @@ func WithModel(contentType string, body []byte, model string) []byte {
 // WithString returns a copy of a JSON object with another value in each top-level string of that name.
 func WithString(body []byte, name, value string) []byte {
 	raw, _ := json.Marshal(value) //nolint:errchkjson // a string always encodes
-	out, copied := make([]byte, 0, len(body)+len(raw)), 0
+	out := make([]byte, 0, len(body)+len(raw))
+	copied := 0
 	scanner := jsonscan.Scanner{OnField: func(f jsonscan.Field) error {
 		if !strings.EqualFold(jsonscan.View(f.Name).Str, name) {
 			return nil
 		}
 		if old := jsonscan.View(body[f.Offset:]).Raw; strings.HasPrefix(old, `"`) { // f.Value may be cut
-			out, copied = append(append(out, body[copied:f.Offset]...), raw...), f.Offset+len(old)
+			out = append(append(out, body[copied:f.Offset]...), raw...)
+			copied = f.Offset + len(old)
 		}
 		return nil
 	}}

@@ -53,8 +53,11 @@ func (t *thread) without(id string, items [][]byte) (keep int, tail [][]byte, mo
 		return 0, nil, false
 	}
 	tombstone := encode(record{Version: recordVersion, ID: id})
-	needed, removed := map[string]bool{}, map[string]bool{}
-	keep, spanned, rewritten := len(items), 0, len(tombstone)+itemOverhead
+	needed := map[string]bool{}
+	removed := map[string]bool{}
+	keep = len(items)
+	spanned := 0
+	rewritten := len(tombstone) + itemOverhead
 	for i, r := range slices.Backward(t.records) {
 		size := len(items[i]) + itemOverhead
 		spanned += size
@@ -63,9 +66,11 @@ func (t *thread) without(id string, items [][]byte) (keep int, tail [][]byte, mo
 			break
 		}
 		if _, live := t.live[r.ID]; live || needed[r.ID] || r.Response == nil {
-			needed[r.Parent], rewritten = true, rewritten+size
+			needed[r.Parent] = true
+			rewritten += size
 		} else {
-			removed[r.ID], keep = true, i
+			removed[r.ID] = true
+			keep = i
 		}
 	}
 	for i := keep; i < len(items); i++ {

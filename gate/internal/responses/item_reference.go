@@ -48,7 +48,8 @@ func untag(items []json.RawMessage) (changed bool) {
 	for i, item := range items {
 		id := gjson.GetBytes(item, "id")
 		if original, _, ok := splitItemID(id.Str); ok {
-			items[i], changed = replace(item, id, original), true
+			items[i] = replace(item, id, original)
+			changed = true
 		}
 	}
 	return changed
@@ -56,7 +57,8 @@ func untag(items []json.RawMessage) (changed bool) {
 
 // resolve replaces each item_reference in a request's input with the stored item.
 func (s *Store) resolve(ctx context.Context, o Caller, r *request) (err error) {
-	loaded, size := &thread{}, 0
+	loaded := &thread{}
+	size := 0
 	for i, item := range r.input {
 		if gjson.GetBytes(item, "type").Str != "item_reference" {
 			continue
@@ -84,7 +86,9 @@ func (s *Store) resolve(ctx context.Context, o Caller, r *request) (err error) {
 		if size > client.MaxAppendBytes {
 			return &Error{http.StatusRequestEntityTooLarge, fmt.Sprintf("the referenced items exceed %d MiB", client.MaxAppendBytes>>20)}
 		}
-		r.input[i], r.User = json.RawMessage(output[at].Raw), cmp.Or(r.User, source.User) // a purge must find the copy
+		// A purge must find the copy.
+		r.input[i] = json.RawMessage(output[at].Raw)
+		r.User = cmp.Or(r.User, source.User)
 	}
 	if untag(r.input) {
 		r.fields["input"] = encode(r.input)

@@ -31,7 +31,8 @@ func (s *Store) account(o Owner) *account {
 
 // checkQuota refuses a write of size bytes. While one request recounts, others use the estimate.
 func (s *Store) checkQuota(ctx context.Context, o Owner, size int) error {
-	a, interval := s.account(o), recountInterval
+	a := s.account(o)
+	interval := recountInterval
 	full := func() bool { return a.bytes.Load()+int64(size) > s.quota }
 	if full() {
 		interval = recountIntervalFull

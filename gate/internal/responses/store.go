@@ -172,7 +172,9 @@ func parseThread(name string, items [][]byte) (*thread, error) {
 		if json.Unmarshal(item, &r) != nil || r.Version != recordVersion {
 			return nil, fmt.Errorf("%w: a stored response has an unknown format: upgrade this node", hastate.ErrPrecondition)
 		}
-		t.records, t.bytes, t.live[r.ID] = append(t.records, r), t.bytes+len(item), i
+		t.records = append(t.records, r)
+		t.bytes += len(item)
+		t.live[r.ID] = i
 		if r.Response == nil {
 			delete(t.live, r.ID)
 		}
@@ -186,7 +188,8 @@ func (t *thread) history(id string) ([]json.RawMessage, error) {
 	for _, r := range slices.Backward(t.records) {
 		var response struct{ Output []json.RawMessage }
 		if r.ID == id && json.Unmarshal(r.Response, &response) == nil {
-			parts, id = append(parts, response.Output, r.Input), r.Parent
+			parts = append(parts, response.Output, r.Input)
+			id = r.Parent
 		}
 	}
 	if id != "" {

@@ -158,13 +158,16 @@ func (t *Turn) follow(ctx context.Context, r *request) (int, error) {
 	items = append(items, r.input...)
 	index := thread.live[r.Previous]
 	user := thread.records[index].User
-	t.previous, t.record.User, r.fields["input"] = new(r.Previous), cmp.Or(r.User, user), encode(items)
+	t.previous = new(r.Previous)
+	t.record.User = cmp.Or(r.User, user)
+	r.fields["input"] = encode(items)
 	// A branch gets a copy: many branches would fill one thread, and a purge selects threads by their one user.
 	if t.record.User != user || slices.ContainsFunc(thread.records[index+1:], func(r record) bool { return r.Response != nil }) {
 		t.record.Input = items
 		return 0, nil
 	}
-	t.thread, t.record.Parent = thread.name, r.Previous
+	t.thread = thread.name
+	t.record.Parent = r.Previous
 	return thread.bytes, nil
 }
 
@@ -176,7 +179,8 @@ func (t *Turn) label(response []byte) ([]byte, error) {
 	if jsonscan.TooDeep(response) || json.Unmarshal(response, &fields) != nil || fields == nil {
 		return nil, errMalformed
 	}
-	fields["previous_response_id"], fields["store"] = encode(t.previous), encode(t.record.ID != "")
+	fields["previous_response_id"] = encode(t.previous)
+	fields["store"] = encode(t.record.ID != "")
 	if t.record.ID != "" {
 		fields["id"] = encode(t.record.ID)
 	}
@@ -211,7 +215,8 @@ func (t *Turn) commit(ctx context.Context) error {
 		_, err := t.remote(ctx, StepCommit, encode(remoteTurn{t.thread, t.previous, t.record}))
 		return err
 	}
-	item, conversation := encode(t.record), t.store.conversation(t.owner.Owner, t.thread, t.record.User)
+	item := encode(t.record)
+	conversation := t.store.conversation(t.owner.Owner, t.thread, t.record.User)
 	if _, err := conversation.Append(ctx, item); err != nil {
 		return err
 	}

@@ -57,21 +57,24 @@ type Table struct {
 
 // Group is the part of a Table for one group.
 type Group struct {
-	Primary                       Primary
-	Standbys, Candidates, Members []string
-	Models                        map[string]string
-	Inference                     bool
-	Kind                          string `json:",omitempty"`
+	Primary    Primary
+	Standbys   []string
+	Candidates []string
+	Members    []string
+	Models     map[string]string
+	Inference  bool
+	Kind       string `json:",omitempty"`
 }
 
 // Live is a node's own knowledge. The functions are those of gate.Config, and may be nil.
 type Live struct {
-	Cluster             Cluster
-	Candidates, Members func(group string) []string
-	Quorum              func() bool
-	Inference           func(group string) bool
-	Kind                func(group string) string
-	Model               func(group, node string) string
+	Cluster    Cluster
+	Candidates func(group string) []string
+	Members    func(group string) []string
+	Quorum     func() bool
+	Inference  func(group string) bool
+	Kind       func(group string) string
+	Model      func(group, node string) string
 }
 
 // View reads a node's own knowledge until Follow gives it a table. No method blocks.
@@ -227,7 +230,8 @@ func (v *View) Table(groups []string, peers map[string]Peer, self, alias string)
 		return renamed
 	}
 	for _, group := range groups {
-		p, models := v.Primary(group), map[string]string{alias: v.Model(group, self)}
+		p := v.Primary(group)
+		models := map[string]string{alias: v.Model(group, self)}
 		p.Node, p.Holder = rename(p.Node), rename(p.Holder)
 		for node, peer := range peers {
 			peer.Certificate = hex.EncodeToString([]byte(peer.Certificate))

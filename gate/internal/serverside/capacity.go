@@ -50,7 +50,9 @@ func (b *Server) watchCapacity(ctx context.Context) {
 	storeKnown, capacityKnown := false, false
 	for pause := time.Duration(0); retry.Sleep(ctx, pause) == nil; pause = 250 * time.Millisecond {
 		if !b.Ready() { // it may come back with other settings
-			next, storeKnown, capacityKnown = time.Time{}, false, false
+			next = time.Time{}
+			storeKnown = false
+			capacityKnown = false
 			b.storesNothing.Store(false)
 			continue
 		}

@@ -24,7 +24,10 @@ func (v *Visit) Lost() {
 	if v == nil || v.x.Digest == "" {
 		return
 	}
-	b, cfg, alone, cut := v.b, v.b.g.cfg, v.aloneSince, v.attempt.Cause()
+	cut := v.attempt.Cause()
+	alone := v.aloneSince
+	cfg := v.b.g.cfg
+	b := v.b
 	v.aloneSince = 0
 	b.crashGraceUntil.Store(time.Now().Add(crashGrace).UnixNano())
 	if alone == 0 || b.entered.Load() != alone || cut != nil && !errors.Is(cut, exchange.ErrServerFailed) {
@@ -33,7 +36,8 @@ func (v *Visit) Lost() {
 	b.g.crashChecks.Go(func() { // no retry waits for the health check
 		if cut != nil || b.channel().CheckHealth(context.Background()) >= http.StatusInternalServerError {
 			r := cfg.Suspects.Get(v.x.Digest, time.Now()).With(cfg.Node, time.Now())
-			r.Group, r.Key = b.Group, v.x.KeyName
+			r.Group = b.Group
+			r.Key = v.x.KeyName
 			b.publish(r, r.Nodes)
 		}
 	})

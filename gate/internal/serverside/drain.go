@@ -141,7 +141,9 @@ func (g *Gate) Quiesce(ctx context.Context, timeout func(group string) time.Dura
 		drains.Go(func() {
 			ctx, cancel := context.WithTimeout(ctx, timeout(group))
 			defer cancel()
-			_, _ = b.Drain(ctx), b.awaitBalanced(ctx) // what is left is counted below
+			// What is left is counted below.
+			_ = b.Drain(ctx)
+			_ = b.awaitBalanced(ctx)
 			cut.Add(int64(b.Raise(exchange.Event{Event: attempts.Reloading, DryRun: true})[attempts.Cut]))
 		})
 	}
@@ -198,7 +200,8 @@ func (s *appDrains) ask(key attempts.Server, action string) int {
 
 // PollDrain records how many streams an application gate can move, and returns what a drain asks of it, or "".
 func (g *Gate) PollDrain(group, gate string, movable int) (action string) {
-	s, key := &g.appDrains, attempts.Server{Group: group, Node: gate}
+	s := &g.appDrains
+	key := attempts.Server{Group: group, Node: gate}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if d := s.byGate[key]; d != nil {

@@ -29,7 +29,8 @@ type tally struct {
 // begin restarts the count at a newer index. It reports false for an older one. It needs mu.
 func (t *tally) begin(since uint64) bool {
 	if since > t.since {
-		t.since, t.Tally = since, Tally{}
+		t.since = since
+		t.Tally = Tally{}
 	}
 	return since == t.since
 }
@@ -101,7 +102,8 @@ func (v *Visit) Record(o exchange.Outcome) {
 	if v == nil {
 		return
 	}
-	x, status := v.x, v.x.Result.Status
+	status := v.x.Result.Status
+	x := v.x
 	switch path := x.Info.ServerPath; {
 	case status == 0 || x.Slow.Load() || x.Owner.Cause() != nil || x.Body.Broken():
 	case path == "/health_generate" || path == "/health": // gates send these after each 5xx, which would halve the error rate
@@ -110,7 +112,8 @@ func (v *Visit) Record(o exchange.Outcome) {
 	default:
 		// In gRPC: UNKNOWN, which most servers use for an exception, INTERNAL, UNAVAILABLE and DATA_LOSS.
 		failed := o.Broken() || status >= http.StatusInternalServerError || slices.Contains([]string{"2", "13", "14", "15"}, exchange.GRPCStatus(o.Header))
-		code, others := x.Code(status, o.Header), v.b.Count()
+		code := x.Code(status, o.Header)
+		others := v.b.Count()
 		shedding := code == http.StatusServiceUnavailable && others.Leased+others.Balanced > 0
 		if failed || !x.Info.SkipsEngine { // a server that fails all inference still counts tokens
 			v.count(failed, code/100 != 4 && !shedding)

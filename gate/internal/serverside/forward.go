@@ -45,12 +45,15 @@ func (g *Gate) Forward(x *exchange.Exchange, out *http.Request) (*http.Response,
 }
 
 func (g *Gate) forward(c *call, out *http.Request) (*http.Response, *protocol.Failure) {
-	b, a := g.servers[c.Group], &c.attempt
+	b := g.servers[c.Group]
+	a := &c.attempt
 	kind, f := g.kindFor(c.Exchange, b)
 	if f != nil {
 		return nil, f
 	}
-	a.Request, a.Server, a.Slot = c.Exchange, b.key(), c.NeedsSlot()
+	a.Request = c.Exchange
+	a.Server = b.key()
+	a.Slot = c.NeedsSlot()
 	if kind == attempts.Leased {
 		a.Epoch = c.From.Epoch
 	}

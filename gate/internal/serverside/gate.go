@@ -24,18 +24,23 @@ import (
 
 // Instance is gate.Instance, which describes the fields.
 type Instance struct {
-	Group, Address, GRPCAddress, Kind string
-	TLS                               *tls.Config
-	RewriteHost, SurvivesDemotion     bool
-	Authorization                     func() string
-	Capacity                          int
-	Weight                            float64
-	Status                            func() InstanceStatus
-	Lease                             func() (epoch uint64, ok bool)
-	Holds                             func(epoch uint64) bool
-	AwaitLease                        func(ctx context.Context, epoch uint64) bool
-	Ready, Available                  func() bool
-	Warmed                            func()
+	Group            string
+	Address          string
+	GRPCAddress      string
+	Kind             string
+	TLS              *tls.Config
+	RewriteHost      bool
+	SurvivesDemotion bool
+	Authorization    func() string
+	Capacity         int
+	Weight           float64
+	Status           func() InstanceStatus
+	Lease            func() (epoch uint64, ok bool)
+	Holds            func(epoch uint64) bool
+	AwaitLease       func(ctx context.Context, epoch uint64) bool
+	Ready            func() bool
+	Available        func() bool
+	Warmed           func()
 }
 
 // InstanceStatus is what a node's health checks know about its model server.
@@ -112,7 +117,8 @@ func New(cfg *exchange.Config, instances []Instance, warming warm.Limits, overlo
 
 // untilRetired wraps an instance so that it has no lease during Quiesce, and is unusable once a reload has passed it to the next process.
 func (g *Gate) untilRetired(live Instance) Instance {
-	in, retired := live, g.cfg.Cluster.Following
+	in := live
+	retired := g.cfg.Cluster.Following
 	in.Ready = func() bool { return !retired() && live.Ready() }
 	in.Lease = func() (uint64, bool) {
 		epoch, ok := live.Lease()

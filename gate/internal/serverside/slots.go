@@ -69,21 +69,27 @@ func (b *Server) Report() balance.Report {
 	if b == nil {
 		return balance.Report{}
 	}
-	now, status := time.Now(), b.status()
+	now := time.Now()
+	status := b.status()
 	r := balance.Report{Running: b.Count().Load(), Capacity: b.capacity(), Weight: cmp.Or(b.Weight, 1), StoresNothing: b.storesNothing.Load()}
 	r.Draining = b.demoting() || status.Isolated || b.slots.withdrawn.Load() > 0
 	r.Accepting = b.Ready() && !r.Draining && b.slots.cordoned.Load() == 0
 	b.describe(&r)
 	b.slots.mu.Lock()
 	defer b.slots.mu.Unlock()
-	r.Pace, r.Window = b.slots.meter.Pace(now), cmp.Or(b.Capacity, int(b.reportedCapacity.Load()))
-	r.Stalled, r.Shared = b.stalled(now, status, 0), b.slots.senders.Besides(exchange.LocalGate, now)
+	r.Pace = b.slots.meter.Pace(now)
+	r.Window = cmp.Or(b.Capacity, int(b.reportedCapacity.Load()))
+	r.Stalled = b.stalled(now, status, 0)
+	r.Shared = b.slots.senders.Besides(exchange.LocalGate, now)
 	kind := servers.Of(b.Kind).Capacity
 	fixed := b.Capacity > 0 || r.Window > 0 && kind.Fixed
 	if learned := b.slots.window.Size; !b.slots.queueShowsLimit(now) && (!fixed || kind.LoadPath != "") {
-		r.Capacity, r.Window, r.Mixed = 0, 0, true
+		r.Capacity = 0
+		r.Window = 0
+		r.Mixed = true
 	} else if !fixed && learned > 0 && (r.Window == 0 || learned < r.Window) {
-		r.Window, r.Learned = learned, true
+		r.Window = learned
+		r.Learned = true
 	} else if r.Window > 0 && kind.LoadPath != "" {
 		r.Window += min(r.Window, int(b.slots.oneStep.PerSecond(now)*stepTime.Seconds()))
 	}
@@ -152,7 +158,10 @@ func (b *Server) loadFrom(gate string) (all, own, others int) {
 
 // observeWork updates the stall detector and the window from the running attempts.
 func (b *Server) observeWork(running []*exchange.Attempt, now time.Time) {
-	status, model, mixed, waited := b.status(), "", false, time.Duration(0)
+	status := b.status()
+	model := ""
+	mixed := false
+	waited := time.Duration(0)
 	for _, a := range running {
 		if x := a.Request; x.Info.RunsModel {
 			model = cmp.Or(model, x.Info.ModelName)
@@ -202,7 +211,8 @@ func (b *Server) admits(gate string, p *protocol.Placement, running int) bool {
 // LimitApp keeps an application gate's request from passing those that wait at other gates. mixed
 // reports whether the pool has adapters, and so no windows. mixed is nil without a pool. b may be nil.
 func (b *Server) LimitApp(x *exchange.Exchange, mixed func() bool) *protocol.Failure {
-	report, p := b.Report(), x.From.Placement
+	report := b.Report()
+	p := x.From.Placement
 	if report.Window > 0 && mixed != nil && p != nil && (report.Learned && !b.sharedWith(x.From.Origin) || report.Running >= report.Window && mixed()) {
 		report.Window = 0
 	}
@@ -214,7 +224,8 @@ func (b *Server) LimitApp(x *exchange.Exchange, mixed func() bool) *protocol.Fai
 	} else if report.Window > 0 && p.Limit <= 0 {
 		p.Limit = report.Window
 	}
-	p.Gate, x.From.Placement = x.From.Origin, p
+	p.Gate = x.From.Origin
+	x.From.Placement = p
 	// Each gate gets its share of a full server, and an application gate can pose as many.
 	if x.NeedsSlot() && report.Window > 0 && report.Running >= report.Ceiling() {
 		return protocol.Refuse(protocol.RefusedFull, protocol.ReasonFull)
@@ -224,7 +235,8 @@ func (b *Server) LimitApp(x *exchange.Exchange, mixed func() bool) *protocol.Fai
 
 // Load describes the server for status.
 func (b *Server) Load(member bool) *pb.ServerLoad {
-	sent, report := b.Count().Load(), b.Report()
+	sent := b.Count().Load()
+	report := b.Report()
 	waiting := waitingOf(sent, b.status())
 	return &pb.ServerLoad{Running: uint32(sent - waiting), Waiting: uint32(waiting), Requests: b.recent.Sum(), InPool: member && report.Accepting && !report.Stalled}
 }
@@ -237,7 +249,9 @@ func waitingOf(sent int, last InstanceStatus) int {
 
 // measure records the server's pace from a response.
 func (v *Visit) measure(res *http.Response) {
-	s, info, now := &v.b.slots, &v.x.Info, time.Now()
+	s := &v.b.slots
+	info := &v.x.Info
+	now := time.Now()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if res.StatusCode == http.StatusInternalServerError && !v.badInput {
@@ -260,9 +274,10 @@ func (v *Visit) measure(res *http.Response) {
 // pacedStream measures the wait for a stream's events. The time of a slow client does not count.
 type pacedStream struct {
 	io.Reader
-	slots           *slots
-	waited, longest time.Duration
-	events          int
+	slots   *slots
+	waited  time.Duration
+	longest time.Duration
+	events  int
 }
 
 func (p *pacedStream) Read(buffer []byte) (int, error) {
@@ -270,14 +285,17 @@ func (p *pacedStream) Read(buffer []byte) (int, error) {
 	began := time.Now()
 	n, err := p.Reader.Read(buffer)
 	wait := time.Since(began)
-	p.waited, p.longest = p.waited+wait, max(p.longest, wait)
+	p.waited += wait
+	p.longest = max(p.longest, wait)
 	p.events += bytes.Count(buffer[:n], []byte("}\n"))
 	if p.events >= maxEvents || p.events >= minEvents && err != nil {
 		p.slots.mu.Lock()
 		defer p.slots.mu.Unlock()
 		// The longest wait is for the queue and the prompt.
 		p.slots.meter.Events.Add(time.Now(), (p.waited-p.longest)/time.Duration(p.events-1))
-		p.waited, p.longest, p.events = 0, 0, 0
+		p.waited = 0
+		p.longest = 0
+		p.events = 0
 	}
 	return n, err
 }

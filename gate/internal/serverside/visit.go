@@ -61,7 +61,8 @@ func (b *Server) Enter(a *exchange.Attempt, placement *protocol.Placement, metho
 		}
 	}
 	if f == nil && !v.x.Info.SkipsEngine && v.x.Length != 0 {
-		entered, n := b.entered.Add(1), b.Count()
+		entered := b.entered.Add(1)
+		n := b.Count()
 		if n.Leased+n.Balanced+n.Unleased == 1 && time.Now().UnixNano() > b.crashGraceUntil.Load() {
 			v.aloneSince = entered
 		}
@@ -71,8 +72,10 @@ func (b *Server) Enter(a *exchange.Attempt, placement *protocol.Placement, metho
 
 // takeSlot admits a balanced attempt.
 func (v *Visit) takeSlot() *protocol.Failure {
-	b, x := v.b, v.x
-	s, capacity := &b.slots, b.capacity()
+	b := v.b
+	x := v.x
+	capacity := b.capacity()
+	s := &b.slots
 	s.mu.Lock()
 	running := b.Count().Load()
 	if x.NeedsSlot() && x.Info.RunsModel {
@@ -142,7 +145,8 @@ func (v *Visit) CheckLease(ctx context.Context) *protocol.Failure {
 
 // Accept makes a response the client's. What concerns its events belongs in package stream.
 func (v *Visit) Accept(ctx context.Context, res *http.Response) {
-	b, x := v.b, v.x
+	b := v.b
+	x := v.x
 	if res.Request.URL.Path == x.Info.ServerPath { // a continuation in another API is no prompt to warm with
 		v.offerWarming(res)
 	}

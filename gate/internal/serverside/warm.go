@@ -38,7 +38,9 @@ func (g *Gate) successor(group string) string {
 // offerWarming queues a request that the local primary has accepted. It runs when the response
 // begins, so that the standby reads a long prompt while the primary still streams its answer.
 func (v *Visit) offerWarming(res *http.Response) {
-	x, req, second := v.x, res.Request, ""
+	x := v.x
+	req := res.Request
+	second := ""
 	if v.placement != nil {
 		second = v.placement.Second
 	}
@@ -160,7 +162,8 @@ func (g *Gate) granted(b *Server, epoch uint64, balanced bool) bool {
 // awaitGrant returns when granted is true or ctx ends.
 func (g *Gate) awaitGrant(ctx context.Context, b *Server, epoch uint64, balanced bool) {
 	for ctx.Err() == nil {
-		cluster, roles := g.cfg.Cluster.Changed(), g.cfg.Cluster.RolesChanged()
+		cluster := g.cfg.Cluster.Changed()
+		roles := g.cfg.Cluster.RolesChanged()
 		if g.granted(b, epoch, balanced) {
 			return
 		}
@@ -179,7 +182,8 @@ func postWarming(ctx context.Context, through http.RoundTripper, host string, r 
 		return nil, fmt.Errorf("create the warming request: %w", err)
 	}
 	req.URL = &url.URL{Scheme: "http", Host: host, Path: r.URL.Path, RawPath: r.URL.RawPath, RawQuery: r.URL.RawQuery}
-	req.Host, req.Header = cmp.Or(r.Host, host), r.Header
+	req.Host = cmp.Or(r.Host, host)
+	req.Header = r.Header
 	res, err := through.RoundTrip(req)
 	if err != nil {
 		return nil, fmt.Errorf("send the warming request: %w", err)

@@ -66,11 +66,13 @@ func (s *Stream) inChoice(i int, step func() error) error {
 		}
 		c.out = c.out[n:]
 	}
-	c.out, s.tokens = nil, 0
+	c.out = nil
+	s.tokens = 0
 	for _, other := range s.choices {
 		s.tokens += other.tokens
 	}
-	s.delivered.any, s.server.fresh = s.delivered.any || c.delivered.any || c.Finished(), s.server.fresh || c.server.fresh
+	s.delivered.any = s.delivered.any || c.delivered.any || c.Finished()
+	s.server.fresh = s.server.fresh || c.server.fresh
 	s.finished = !slices.ContainsFunc(s.choices, unfinished)
 	return err
 }
@@ -97,7 +99,8 @@ func (s *Stream) nextChoice(post prefill.Post) ([]byte, error) {
 	}
 	c := s.choices[s.turn]
 	body, err := c.Next(post)
-	s.server.path, s.server.restarting = c.server.path, c.server.restarting
+	s.server.path = c.server.path
+	s.server.restarting = c.server.restarting
 	s.writer.Switch(dialect.Prefix{})
 	return dialect.ForChoice(body, s.turn), err
 }

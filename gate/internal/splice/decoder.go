@@ -18,17 +18,19 @@ const maxMisses = 16
 // comparing the rest is much cheaper than parsing it again.
 type decoder struct {
 	// pattern is the meaning of an event with one delta, whose text was between before and after.
-	pattern       dialect.Event
-	delta         dialect.Delta
-	before, after string
-	misses        int
+	pattern dialect.Event
+	delta   dialect.Delta
+	before  string
+	after   string
+	misses  int
 }
 
 func (d *decoder) decode(api *dialect.Dialect, data string) dialect.Event {
 	if rest, ok := strings.CutPrefix(data, d.before); ok && d.before != "" {
 		if text, ok := strings.CutSuffix(rest, d.after); ok && text != "" && !strings.ContainsFunc(text, needsEscape) {
 			e := d.pattern
-			d.delta.Text, d.misses = text, 0
+			d.delta.Text = text
+			d.misses = 0
 			e.Deltas = []dialect.Delta{d.delta}
 			return e
 		}
@@ -37,8 +39,10 @@ func (d *decoder) decode(api *dialect.Dialect, data string) dialect.Event {
 	if e.Filler && len(e.Deltas) == 1 && d.misses < maxMisses {
 		d.misses++
 		if value := gjson.Get(data, e.Deltas[0].Path); value.Index > 0 && value.Str == e.Deltas[0].Text {
-			d.pattern, d.delta = e, e.Deltas[0]
-			d.before, d.after = data[:value.Index+1], data[value.Index+len(value.Raw)-1:]
+			d.delta = e.Deltas[0]
+			d.pattern = e
+			d.before = data[:value.Index+1]
+			d.after = data[value.Index+len(value.Raw)-1:]
 		}
 	}
 	return e

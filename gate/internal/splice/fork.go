@@ -8,7 +8,9 @@ import "slices"
 // as it is. The copy may be used concurrently with it, but must not receive events.
 func (s *Stream) Fork() *Stream {
 	fork := *s
-	fork.writer, fork.out, fork.tracks = s.request.NewWriter(s.request), nil, make(map[string]*track, len(s.tracks))
+	fork.writer = s.request.NewWriter(s.request)
+	fork.out = nil
+	fork.tracks = make(map[string]*track, len(s.tracks))
 	for name, t := range s.tracks {
 		copied := *t // text only grows, so it can be shared
 		fork.tracks[name] = &copied

@@ -176,7 +176,8 @@ func (s *Stream) Prefilled() int { return s.server.tokens }
 // discard forgets the current server.
 func (s *Stream) discard() {
 	s.owesTool = s.owesTool || s.delivered.text && s.server.received.tool
-	s.server, s.retried = server{later: s.delivered.any, received: s.delivered}, true
+	s.server = server{later: s.delivered.any, received: s.delivered}
+	s.retried = true
 	for _, c := range s.choices {
 		c.discard()
 	}
@@ -186,7 +187,8 @@ func (s *Stream) discard() {
 func (s *Stream) continuation(post prefill.Post) ([]byte, error) {
 	p := s.prefix()
 	input, space := p, ""
-	input.Reasoning, input.Answering = p.Reasoning[min(s.reasoningFrom, len(p.Reasoning)):], s.answering || p.Text != ""
+	input.Reasoning = p.Reasoning[min(s.reasoningFrom, len(p.Reasoning)):]
+	input.Answering = s.answering || p.Text != ""
 	input.Stepped = s.answering
 	if s.delivered.endsInSpace && !s.request.Support(s.support).KeepsSpace {
 		// The template would drop the white space, so the server has to generate it again. White
@@ -207,15 +209,22 @@ func (s *Stream) continuation(post prefill.Post) ([]byte, error) {
 		return s.replay(p), nil
 	}
 	if len(c.Body) == 0 { // the events had more tokens than it seemed
-		s.tokens, s.server.counts = c.Tokens, true
+		s.tokens = c.Tokens
+		s.server.counts = true
 		return s.request.CountRequest(), nil
 	}
 	text := s.tracks[dialect.Text]
 	text.expect(len(space), maphash.String(text.hash.Seed(), space))
 	s.tracks[dialect.Reasoning].repeat = 0
-	s.continued, s.tokens, p.Tokens = true, s.tokens+c.Tokens-input.Tokens, c.Tokens
-	s.server.prefilled, s.server.answers, s.server.tokens = len(p.Text), input.Answering, c.Tokens
-	s.server.path, s.server.converter, s.server.lag = c.Path(), dialect.NewConverter(c, s.writer), c.StopLag
+	s.continued = true
+	s.tokens = s.tokens + c.Tokens - input.Tokens
+	p.Tokens = c.Tokens
+	s.server.prefilled = len(p.Text)
+	s.server.answers = input.Answering
+	s.server.tokens = c.Tokens
+	s.server.path = c.Path()
+	s.server.converter = dialect.NewConverter(c, s.writer)
+	s.server.lag = c.StopLag
 	s.writer.Switch(p)
 	return c.Body, nil
 }
@@ -223,7 +232,10 @@ func (s *Stream) continuation(post prefill.Post) ([]byte, error) {
 // Restart is Next for a Restartable stream whose next server starts over.
 func (s *Stream) Restart() []byte {
 	s.discard()
-	s.server.restarting, s.answering, s.tokens, s.blank = true, false, 0, 0
+	s.server.restarting = true
+	s.answering = false
+	s.tokens = 0
+	s.blank = 0
 	s.writer.Switch(s.prefix())
 	return s.request.Body
 }
@@ -241,10 +253,13 @@ func (s *Stream) skipReasoning(piece string) string {
 	rest := old[s.server.repeated:]
 	switch n := min(len(rest), len(piece)); {
 	case string(rest[:n]) != piece[:n]:
-		s.server.restarting, s.continued, s.reasoningFrom = false, true, len(all)+len(separator)
+		s.server.restarting = false
+		s.continued = true
+		s.reasoningFrom = len(all) + len(separator)
 		return separator + string(old[:s.server.repeated]) + piece
 	case n == len(piece):
-		s.server.repeated, s.tokens = s.server.repeated+n, s.tokens+1
+		s.server.repeated += n
+		s.tokens++
 		return ""
 	default:
 		s.server.restarting = false
@@ -307,7 +322,8 @@ var errStartedOver = errors.New("the next primary started a new response instead
 func (s *Stream) repeatsOpening() (repeats, undecided bool) {
 	// A shorter opening may recur by chance.
 	const minOpening, maxOpening = 8, 48
-	text, n := s.tracks[dialect.Text].text, s.server.prefilled
+	text := s.tracks[dialect.Text].text
+	n := s.server.prefilled
 	if n == 0 || s.released || len(text) > n || s.support.Server != prefill.Unknown || s.request.HasPrompt() {
 		return false, false
 	}
@@ -323,14 +339,16 @@ func (s *Stream) repeatsOpening() (repeats, undecided bool) {
 			}
 		}
 	}
-	start, opening = bytes.ToLower(bytes.TrimSpace(start)), bytes.ToLower(opening)
+	start = bytes.ToLower(bytes.TrimSpace(start))
+	opening = bytes.ToLower(opening)
 	return bytes.HasPrefix(start, opening), bytes.HasPrefix(opening, start)
 }
 
 // checkContinuation looks for signs that a server did not continue the text, which includes e's.
 // A rendered prompt says nothing about the server's output parser or grammar.
 func (s *Stream) checkContinuation(e *event) error {
-	text, n := s.tracks[dialect.Text].text, s.server.prefilled
+	text := s.tracks[dialect.Text].text
+	n := s.server.prefilled
 	if n == 0 && !s.server.answers || s.released {
 		return nil
 	}

@@ -67,10 +67,12 @@ type Stream struct {
 	support prefill.Support
 
 	// delivered describes the client's output, and tracks and tokens record it.
-	delivered      shape
-	tracks         map[string]*track
-	tokens, size   int
-	finished, done bool
+	delivered shape
+	tracks    map[string]*track
+	tokens    int
+	size      int
+	finished  bool
+	done      bool
 	// blank counts the latest tokens that are only white space.
 	blank int
 	// continued is set once a server has continued the output, which rules out a replay.
@@ -100,7 +102,12 @@ type Stream struct {
 
 // shape is what decides whether some output can be resumed.
 type shape struct {
-	any, reasoning, text, tool, endsInSpace, ollama bool
+	any         bool
+	reasoning   bool
+	text        bool
+	tool        bool
+	endsInSpace bool
+	ollama      bool
 	// opaque rules out resumption, and replayOnly rules out continuation.
 	opaque, replayOnly *dialect.Obstacle
 }
@@ -117,7 +124,8 @@ type track struct {
 }
 
 func (t *track) expect(length int, sum uint64) {
-	t.repeat, t.want = length, sum
+	t.repeat = length
+	t.want = sum
 	t.repeated.SetSeed(t.hash.Seed())
 }
 
@@ -160,7 +168,9 @@ type server struct {
 // event is a decoded event. head and tail frame its data.
 type event struct {
 	dialect.Event
-	head, data, tail string
+	head string
+	data string
+	tail string
 	// cut is the offset of the last cut point in the last delta, or noCut.
 	cut int
 }
@@ -172,13 +182,16 @@ var tooManyTracks = &dialect.Obstacle{Cause: dialect.CauseLimit, Detail: "the re
 var lateReasoning = &dialect.Obstacle{Cause: dialect.CauseOutput, Detail: "the response has reasoning after text"}
 
 func (s *shape) add(e *event) {
-	s.any, s.tool = s.any || e.hasOutput(), s.tool || e.Tool
+	s.any = s.any || e.hasOutput()
+	s.tool = s.tool || e.Tool
 	s.ollama = s.ollama || e.FromOllama
-	s.opaque, s.replayOnly = cmp.Or(s.opaque, e.Opaque), cmp.Or(s.replayOnly, e.ReplayOnly)
+	s.opaque = cmp.Or(s.opaque, e.Opaque)
+	s.replayOnly = cmp.Or(s.replayOnly, e.ReplayOnly)
 	for _, d := range e.Deltas {
 		switch {
 		case d.Track == dialect.Text:
-			s.text, s.endsInSpace = true, trimSpace(d.Text) != d.Text
+			s.text = true
+			s.endsInSpace = trimSpace(d.Text) != d.Text
 		case d.Track == dialect.Reasoning && !s.text:
 			s.reasoning = true
 		case s.replayOnly != nil:
@@ -233,7 +246,8 @@ func (s *Stream) PassThrough() ([]byte, error) {
 	if s.server.later {
 		return nil, ErrDiffers
 	}
-	s.raw, s.out = true, s.out[:0]
+	s.raw = true
+	s.out = s.out[:0]
 	s.flushChoices()
 	s.choices = nil
 	s.release("the stream has events that are too long")
@@ -289,7 +303,9 @@ func (s *Stream) convert(data string) error {
 	if err := s.flush(); err != nil {
 		return err
 	}
-	s.answering, s.truncated, s.tokens = true, e.Truncated, max(s.tokens, s.server.tokens+e.Tokens)
+	s.answering = true
+	s.truncated = e.Truncated
+	s.tokens = max(s.tokens, s.server.tokens+e.Tokens)
 	return ErrNextStep
 }
 
@@ -323,7 +339,8 @@ func (s *Stream) accept(framed []byte) error {
 			return err
 		}
 	}
-	s.server.mayEnd, s.opening = !e.Open, cmp.Or(s.opening, e.data)
+	s.server.mayEnd = !e.Open
+	s.opening = cmp.Or(s.opening, e.data)
 	e.Finish = e.Finish && !s.request.Multiple
 	s.server.received.add(&e)
 	e.cut = s.findCut(&e)
@@ -344,7 +361,8 @@ func (s *Stream) accept(framed []byte) error {
 }
 
 func (s *server) hold(e event) {
-	s.held, s.heldBytes = append(s.held, e), s.heldBytes+len(e.head)+len(e.data)+len(e.tail)
+	s.held = append(s.held, e)
+	s.heldBytes = s.heldBytes + len(e.head) + len(e.data) + len(e.tail)
 	s.holdsOutput = s.holdsOutput || e.hasOutput()
 }
 
@@ -369,10 +387,16 @@ func (s *Stream) flushFirst(n int) error {
 	if n == 0 {
 		return nil
 	}
-	all, server := s.server.held, &s.server
+	all := s.server.held
+	server := &s.server
 	err := s.deliver(all[:n])
-	server.held, server.heldBytes, server.holdsOutput, server.received = all[:0], 0, false, s.delivered
-	server.tailEvents, server.tail.straddles, server.tail.holdsWord = max(0, server.tailEvents-n), false, false
+	server.held = all[:0]
+	server.heldBytes = 0
+	server.holdsOutput = false
+	server.received = s.delivered
+	server.tailEvents = max(0, server.tailEvents-n)
+	server.tail.straddles = false
+	server.tail.holdsWord = false
 	if cap(all) > 8 {
 		server.held = nil // Kept would go on counting it
 	}
@@ -402,7 +426,9 @@ func (s *Stream) deliver(held []event) error {
 		if e.Open && e.hasOutput() {
 			s.finished = false // the server sends more after its finish_reason
 		}
-		s.server.fresh, s.finished, s.done = s.server.fresh || e.hasOutput(), s.finished || e.Finish, s.done || e.Done
+		s.server.fresh = s.server.fresh || e.hasOutput()
+		s.finished = s.finished || e.Finish
+		s.done = s.done || e.Done
 	}
 	return nil
 }
@@ -411,7 +437,8 @@ func (s *Stream) record(e *event) {
 	if len(e.Deltas) > 0 {
 		// An event has at least one token. Under load it has more, which only the server can tell.
 		count := max(1, s.server.tokens+e.Tokens-s.tokens)
-		s.tokens, s.blank = s.tokens+count, s.blank+count
+		s.tokens += count
+		s.blank += count
 		if trimSpace(e.Deltas[len(e.Deltas)-1].Text) != "" {
 			s.blank = 0
 		}
@@ -432,7 +459,8 @@ func (s *Stream) record(e *event) {
 		_, _ = t.hash.WriteString(d.Text) // it never fails
 		t.length += len(d.Text)
 		if !s.released && (d.Track == dialect.Text || d.Track == dialect.Reasoning) {
-			t.text, s.size = append(t.text, d.Text...), s.size+len(d.Text)
+			t.text = append(t.text, d.Text...)
+			s.size += len(d.Text)
 		}
 	}
 }
@@ -452,9 +480,12 @@ func (s *Stream) Release() { s.release("the response is too long to buffer") }
 
 func (s *Stream) release(reason string) {
 	o := &dialect.Obstacle{Cause: dialect.CauseLimit, Detail: reason}
-	s.released, s.size, s.delivered.replayOnly = true, 0, o
+	s.released = true
+	s.size = 0
+	s.delivered.replayOnly = o
 	if s.raw || s.request.Dialect == dialect.Responses { // whose closing events need the text
-		s.delivered.any, s.delivered.opaque = true, o
+		s.delivered.any = true
+		s.delivered.opaque = o
 	}
 	for _, t := range s.tracks {
 		t.text = nil
@@ -480,7 +511,8 @@ func (s *Stream) Unblocked() string {
 		}
 		return string(s.out)
 	}
-	held, ready := s.server.held, 0
+	held := s.server.held
+	ready := 0
 	s.server.received = s.delivered
 	for i := range held {
 		s.server.received.add(&held[i])

@@ -28,7 +28,8 @@ const (
 
 // tail follows the end of the text or reasoning that a server has sent.
 type tail struct {
-	track, recent string
+	track  string
+	recent string
 	// tokenEnds are the distances in characters from the end of recent to the ends of later tokens.
 	tokenEnds []int
 	// holdsWord is set if an event with more than white space waits for a cut point.
@@ -62,7 +63,9 @@ func (s *Stream) lag() int {
 
 // findCut returns the last cut point in the last delta of the latest event.
 func (s *Stream) findCut(e *event) int {
-	d, t, lag := e.lastDelta(), &s.server.tail, s.lag()
+	d := e.lastDelta()
+	t := &s.server.tail
+	lag := s.lag()
 	if d == nil {
 		return noCut
 	}
@@ -71,12 +74,16 @@ func (s *Stream) findCut(e *event) int {
 	}
 	if t.track != d.Track {
 		delivered := s.tracks[d.Track].text
-		t.track, t.recent, t.tokenEnds = d.Track, string(delivered[max(0, len(delivered)-tailContext):]), nil
+		t.track = d.Track
+		t.recent = string(delivered[max(0, len(delivered)-tailContext):])
+		t.tokenEnds = nil
 	}
-	text, start := t.recent+d.Text, len(t.recent)
+	text := t.recent + d.Text
+	start := len(t.recent)
 	t.recent = text[max(0, len(text)-tailContext):]
 	if lag == 0 {
-		space, isWord := len(text)-len(trimSpace(text)), trimSpace(d.Text) != ""
+		space := len(text) - len(trimSpace(text))
+		isWord := trimSpace(d.Text) != ""
 		// One space is the end of a token, but a template may drop it. Two may be one token or two.
 		waits := !isWord || !t.holdsWord && (space > 1 || space == 1 && s.support.Text && !s.request.Support(s.support).KeepsSpace)
 		if waits || s.request.SplitsStop(text) {
@@ -114,19 +121,27 @@ func endsWord(before, after string) bool {
 
 // flushToCut delivers those of the first n held events that precede the last cut point among them.
 func (s *Stream) flushToCut(n int) error {
-	held, ready, waiting := s.server.held[:n], 0, 0
-	straddles, end := s.server.tail.straddles, 0 // end follows the latest event with output
+	held := s.server.held[:n]
+	ready := 0
+	waiting := 0
+	// End follows the latest event with output.
+	straddles := s.server.tail.straddles
+	end := 0
 	for i := range held {
 		e := &held[i]
 		if !e.hasOutput() {
 			continue
 		}
 		if e.endsAtCut() {
-			ready, straddles, waiting = i+1, false, 0
+			ready = i + 1
+			straddles = false
+			waiting = 0
 		} else {
 			waiting++
 			if e.cut != noCut {
-				ready, straddles, waiting = end, e.cut > 0 && (end > 0 || straddles), 1
+				ready = end
+				straddles = e.cut > 0 && (end > 0 || straddles)
+				waiting = 1
 			}
 		}
 		end = i + 1
@@ -135,7 +150,8 @@ func (s *Stream) flushToCut(n int) error {
 		ready, straddles = n, false
 	}
 	err := s.flushFirst(ready)
-	s.server.tail.straddles, s.server.tailEvents = straddles, n-ready
+	s.server.tail.straddles = straddles
+	s.server.tailEvents = n - ready
 	return err
 }
 

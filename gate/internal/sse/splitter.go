@@ -16,7 +16,8 @@ type Splitter struct {
 // Split takes the next part of the stream, and calls each for the events that it completes. An event
 // is valid only during that call. After an error, the remainder of p is discarded.
 func (s *Splitter) Split(p []byte, each func(event []byte) error) error {
-	from, buffered := max(0, len(s.Rest)-Overlap), len(s.Rest) > 0
+	from := max(0, len(s.Rest)-Overlap)
+	buffered := len(s.Rest) > 0
 	if buffered {
 		s.Rest = append(s.Rest, p...)
 		p = s.Rest
@@ -26,7 +27,8 @@ func (s *Splitter) Split(p []byte, each func(event []byte) error) error {
 			s.Rest = nil
 			return err
 		}
-		p, from = p[from+n:], 0
+		p = p[from+n:]
+		from = 0
 	}
 	if !buffered || len(p) < len(s.Rest) {
 		s.Rest = append(s.Rest[:0], p...)

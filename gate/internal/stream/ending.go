@@ -48,7 +48,8 @@ func apiOf(x *exchange.Exchange, res *http.Response) api {
 	for _, call := range gjson.ParseBytes(request).Array() {
 		id := call.Get("id")
 		if call.Get("jsonrpc").Exists() && jsonscan.Valid(id.Raw) && len(a.ids) < maxBatchErrors {
-			a.jsonRPC, a.ids = true, append(a.ids, json.RawMessage(id.Raw))
+			a.jsonRPC = true
+			a.ids = append(a.ids, json.RawMessage(id.Raw))
 		}
 	}
 	return a
@@ -173,7 +174,8 @@ func (s *ending) finish(err error, rest []byte, midEvent bool) ([]byte, error) {
 
 // reason explains to the client why its stream ended with err.
 func (s *ending) reason(err error, drained bool) string {
-	text, why := "stream aborted: the primary was lost", s.x.Result.NotResumed
+	text := "stream aborted: the primary was lost"
+	why := s.x.Result.NotResumed
 	switch {
 	case drained:
 		text = "stream aborted: " + exchange.ErrDrained.Error()

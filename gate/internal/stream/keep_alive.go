@@ -57,7 +57,8 @@ func (e *Stream) StartKeepAlives(events func() string) {
 			if k.idle && e.sent == 0 {
 				e.deliverAll([]byte(events()))
 				_ = e.write(e.out[e.read:]) // if the client is gone, its request is canceled
-				e.out, e.read = nil, 0
+				e.out = nil
+				e.read = 0
 			}
 			k.postpone()
 		}

@@ -39,7 +39,8 @@ func (e *Event) Data() []byte { return e.Raw[e.start:e.end] }
 // SetData replaces what Data returns.
 func (e *Event) SetData(data []byte) {
 	if string(data) != string(e.Data()) {
-		e.Raw, e.end = slices.Concat(e.Raw[:e.start], data, e.Raw[e.end:]), e.start+len(data)
+		e.Raw = slices.Concat(e.Raw[:e.start], data, e.Raw[e.end:])
+		e.end = e.start + len(data)
 	}
 }
 
@@ -109,7 +110,8 @@ type Stream struct {
 
 // New returns nil unless res is a stream that the gate can read. The request's body must not have been released.
 func New(x *exchange.Exchange, res *http.Response, write func([]byte) error) *Stream {
-	framing, kind := dialect.SSE, res.Header.Get("Content-Type")
+	framing := dialect.SSE
+	kind := res.Header.Get("Content-Type")
 	if strings.HasPrefix(kind, "application/x-ndjson") {
 		framing = dialect.NDJSON
 	} else if !strings.HasPrefix(kind, "text/event-stream") {
@@ -171,7 +173,8 @@ func (e *Stream) take(p []byte) (int, error) {
 	n := copy(p, e.out[e.read:])
 	e.read += n
 	if e.read == len(e.out) {
-		e.out, e.read = e.out[:0], 0
+		e.out = e.out[:0]
+		e.read = 0
 		if cap(e.out) > 2*buffer.CopyBytes {
 			e.out = nil // it has carried held output
 		}
@@ -237,7 +240,8 @@ func (e *Stream) forwardPart() {
 	}
 	e.out = append(e.out, rest[e.sent:]...)
 	if tooLong {
-		e.splitter.Rest, e.oversized = slices.Clone(rest[len(rest)-sse.Overlap:]), true
+		e.splitter.Rest = slices.Clone(rest[len(rest)-sse.Overlap:])
+		e.oversized = true
 		if e.ending != nil {
 			e.ending.last = nil
 		}
@@ -251,7 +255,8 @@ func (e *Stream) deliver(raw []byte) {
 		return
 	}
 	event := &e.event
-	*event, e.sent = Event{Raw: raw, Sent: e.sent}, 0
+	*event = Event{Raw: raw, Sent: e.sent}
+	e.sent = 0
 	event.start, event.end = e.framing.Data(raw)
 	for _, step := range e.Steps {
 		e.err = step(event)
@@ -291,7 +296,8 @@ func (e *Stream) endServer(lost error) {
 	if e.Resumer != nil {
 		var rest []byte
 		if !e.oversized {
-			rest, e.splitter.Rest = e.splitter.Rest, nil
+			rest = e.splitter.Rest
+			e.splitter.Rest = nil
 		}
 		if lost = e.Resumer.ServerEnded(lost, rest); lost == nil {
 			return
@@ -305,7 +311,9 @@ func (e *Stream) endServer(lost error) {
 // end ends the stream, with an error event if it is cut. The read error follows that event, so the HTTP
 // response is aborted as well. It needs mu.
 func (e *Stream) end(err error) {
-	rest, midEvent, clean := e.splitter.Rest, e.sent > 0, errors.Is(err, io.EOF)
+	rest := e.splitter.Rest
+	midEvent := e.sent > 0
+	clean := errors.Is(err, io.EOF)
 	var report []byte
 	if e.ending != nil {
 		start, end := e.framing.Data(rest)
@@ -316,7 +324,8 @@ func (e *Stream) end(err error) {
 	case clean && errors.Is(err, io.EOF) && len(rest) > 0:
 		e.deliver(rest)
 	case len(report) > 0 && midEvent:
-		e.out, e.sent = append(e.out, e.framing.Terminator()...), 0
+		e.out = append(e.out, e.framing.Terminator()...)
+		e.sent = 0
 	}
 	if e.ending != nil {
 		e.Steps = e.Steps[1:] // the report is not the server's
@@ -325,7 +334,8 @@ func (e *Stream) end(err error) {
 		e.deliverAll(report)
 		e.deliver(nil)
 	}
-	e.err, e.ending = cmp.Or(e.err, err), nil
+	e.err = cmp.Or(e.err, err)
+	e.ending = nil
 }
 
 // Close implements io.Closer.

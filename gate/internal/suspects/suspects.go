@@ -59,7 +59,8 @@ func (r Record) Level() Level {
 // With returns the record after a crash of a node's server.
 func (r Record) With(node string, now time.Time) Record {
 	const maxCrashes = 3
-	r.Expires, r.Nodes = now.Add(TTL), append(slices.Clip(r.Nodes), node)
+	r.Expires = now.Add(TTL)
+	r.Nodes = append(slices.Clip(r.Nodes), node)
 	r.Refused = r.Refused || len(r.Nodes) >= maxCrashes
 	return r
 }

@@ -27,9 +27,10 @@ const (
 
 // Channel sends a gate's own requests to a server or to another gate.
 type Channel struct {
-	Through       http.RoundTripper
-	Address, Host string
-	Header        http.Header
+	Through http.RoundTripper
+	Address string
+	Host    string
+	Header  http.Header
 	// Limit bounds a response's body.
 	Limit int64
 	// Checks merges concurrent health checks.
@@ -39,7 +40,9 @@ type Channel struct {
 // ForAttempt returns the channel to the server of an attempt, with the client's credentials. Another gate
 // forwards its requests like any others.
 func (c Channel) ForAttempt(attempt *http.Request) Channel {
-	c.Address, c.Host, c.Header = attempt.URL.Host, attempt.Host, warm.CleanHeader(attempt.Header)
+	c.Address = attempt.URL.Host
+	c.Host = attempt.Host
+	c.Header = warm.CleanHeader(attempt.Header)
 	for _, name := range append([]string{protocol.HeaderWarm, protocol.HeaderBalance, protocol.HeaderDigest, protocol.HeaderPrefilled}, reqinfo.EncodingHeaders...) {
 		c.Header.Del(name)
 	}
@@ -67,7 +70,9 @@ func (c Channel) Send(ctx context.Context, timeout time.Duration, method, path s
 	if err != nil {
 		return nil, nil, err
 	}
-	req.URL, req.Host, req.Header = &url.URL{Scheme: "http", Host: c.Address, Path: path}, c.Host, c.Header
+	req.URL = &url.URL{Scheme: "http", Host: c.Address, Path: path}
+	req.Host = c.Host
+	req.Header = c.Header
 	res, err := c.Through.RoundTrip(req)
 	if err != nil {
 		return nil, nil, Failure(err)

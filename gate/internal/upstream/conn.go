@@ -22,10 +22,11 @@ import (
 type http1Conn struct {
 	net.Conn
 	// written counts bytes; uploading is set while the current request has a body, retired by closesAfter.
-	written            atomic.Int64
-	uploading, retired atomic.Bool
-	closed             chan struct{}
-	closeOnce          sync.Once
+	written   atomic.Int64
+	uploading atomic.Bool
+	retired   atomic.Bool
+	closed    chan struct{}
+	closeOnce sync.Once
 }
 
 // Read implements net.Conn. tls.Conn returns one record per call, so a burst of events would cost one

@@ -130,7 +130,8 @@ func (p *Peers) Probe(ctx context.Context, node string) error {
 // Endpoint returns a channel to one of the protocol.Endpoints at a node's gate.
 func (p *Peers) Endpoint(node, group, header, value string) Channel {
 	c := p.ToServer(node, group)
-	c.Header[header], c.Header[protocol.HeaderEpoch] = []string{value}, []string{protocol.NoEpoch}
+	c.Header[header] = []string{value}
+	c.Header[protocol.HeaderEpoch] = []string{protocol.NoEpoch}
 	return c
 }
 

@@ -86,7 +86,8 @@ func Failure(err error) *protocol.Failure {
 	f := &protocol.Failure{Status: http.StatusBadGateway, Started: true, Reason: "the connection to the primary was lost", Cause: err}
 	var op *net.OpError
 	if errors.As(err, &op) && op.Op == "dial" && !errors.Is(err, errNoGRPC) { // waiting does not fix a wrong port
-		f.Started, f.Reason = false, "the primary cannot be reached"
+		f.Started = false
+		f.Reason = "the primary cannot be reached"
 	}
 	if wrong, ok := errors.AsType[*grpcAddressError](err); ok {
 		f.Reason = wrong.Error()
@@ -120,8 +121,9 @@ func newTransport(h2 *http.HTTP2Config, idle time.Duration, dial dialFunc) *http
 
 // Server is how to reach a local model server. GRPCAddress and TLS are optional.
 type Server struct {
-	Address, GRPCAddress string
-	TLS                  *tls.Config
+	Address     string
+	GRPCAddress string
+	TLS         *tls.Config
 }
 
 // ForServers returns the transports to the local model servers.
@@ -139,8 +141,11 @@ func dialServer(servers []Server, alpn string) dialFunc {
 	for _, b := range servers {
 		if b.TLS != nil {
 			c := b.TLS.Clone()
-			c.NextProtos, c.ClientSessionCache = []string{alpn}, tls.NewLRUClientSessionCache(0) // connections are not kept for long
-			secure[b.Address], secure[b.GRPCAddress] = c, c
+			// Connections are not kept for long.
+			c.NextProtos = []string{alpn}
+			c.ClientSessionCache = tls.NewLRUClientSessionCache(0)
+			secure[b.Address] = c
+			secure[b.GRPCAddress] = c
 		}
 	}
 	return func(ctx context.Context, _, address string) (net.Conn, error) {

@@ -19,7 +19,8 @@ type Counts struct{ Input, Output int64 }
 
 // set keeps the latest counts. Zero means that the event has none.
 func (c *Counts) set(input, output int64) {
-	c.Input, c.Output = cmp.Or(max(input, 0), c.Input), cmp.Or(max(output, 0), c.Output)
+	c.Input = cmp.Or(max(input, 0), c.Input)
+	c.Output = cmp.Or(max(output, 0), c.Output)
 }
 
 func sum(object gjson.Result, names ...string) (total int64) {
@@ -37,7 +38,8 @@ func inputOf(usage gjson.Result) int64 {
 func (c *Counts) read(name string, value gjson.Result) {
 	switch name {
 	case "usage", "meta_info": // the latter is from SGLang's /generate
-		input, output := inputOf(value), cmp.Or(sum(value, "completion_tokens"), sum(value, "output_tokens"))
+		input := inputOf(value)
+		output := cmp.Or(sum(value, "completion_tokens"), sum(value, "output_tokens"))
 		if input+output == 0 { // reranking
 			input = sum(value, "total_tokens")
 		}
@@ -100,7 +102,8 @@ func AwaitsFingerprint(data []byte) bool {
 
 // CopyFingerprint adds the system_fingerprint of a usage chunk to an event that AwaitsFingerprint. event may be nil.
 func CopyFingerprint(event, chunk []byte) []byte {
-	value, end := jsonscan.View(chunk).Get(fingerprint), bytes.LastIndexByte(event, '}')
+	value := jsonscan.View(chunk).Get(fingerprint)
+	end := bytes.LastIndexByte(event, '}')
 	if value.Str == "" || end < 0 {
 		return event
 	}

@@ -24,8 +24,11 @@ const (
 )
 
 type metrics struct {
-	requests, bytes, dropped *prometheus.CounterVec
-	queued, queuedBytes      prometheus.Gauge
+	requests    *prometheus.CounterVec
+	bytes       *prometheus.CounterVec
+	dropped     *prometheus.CounterVec
+	queued      prometheus.Gauge
+	queuedBytes prometheus.Gauge
 	// oldest is the arrival of the oldest prompt that is queued or being sent, or nil.
 	oldest atomic.Pointer[time.Time]
 }

@@ -61,7 +61,8 @@ func rewrite(r Request) (prompt, bool) {
 		fmt.Fprintf(scope, "%q", r.Header.Values(name))
 	}
 	body := append(make([]byte, 0, len(r.Body)+64), `{"stream":false`...)
-	inputs, options := map[string]string{}, gjson.Result{}
+	inputs := map[string]string{}
+	options := gjson.Result{}
 	for key, value := range jsonscan.View(r.Body).ForEach {
 		switch name := strings.ToLower(key.Str); { // Ollama ignores the case of names
 		case name == "cache_prompt" && value.Type == gjson.False:
@@ -92,7 +93,8 @@ func rewrite(r Request) (prompt, bool) {
 			body = appendField(body, `"`+name+`"`, raw)
 		}
 	}
-	r.Body, r.Header = append(body, '}'), CleanHeader(r.Header)
+	r.Body = append(body, '}')
+	r.Header = CleanHeader(r.Header)
 	return prompt{Request: r, scope: [sha256.Size]byte(scope.Sum(nil)), input: r.Body[start:]}, true
 }
 

@@ -203,7 +203,8 @@ func (w *Warmer) enqueue(j *job) {
 		j.since = w.remove(at).since
 		w.metrics.drop(j.Group, droppedSuperseded)
 	}
-	w.queue, w.queueBytes = slices.Insert(w.queue, at, j), w.queueBytes+j.size
+	w.queue = slices.Insert(w.queue, at, j)
+	w.queueBytes += j.size
 	for len(w.queue) > w.cfg.Queue || w.queueBytes > w.cfg.QueueBytes {
 		w.metrics.drop(w.remove(0).Group, droppedFull)
 	}
@@ -211,7 +212,8 @@ func (w *Warmer) enqueue(j *job) {
 
 func (w *Warmer) remove(i int) *job {
 	j := w.queue[i]
-	w.queue, w.queueBytes = slices.Delete(w.queue, i, i+1), w.queueBytes-j.size
+	w.queue = slices.Delete(w.queue, i, i+1)
+	w.queueBytes -= j.size
 	return j
 }
 

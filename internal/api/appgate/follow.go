@@ -110,7 +110,8 @@ func (f *follower) take() *member {
 	}
 	shared := func(m *member) bool { return watchedHosts[m.host()] }
 	m := slices.MinFunc(free, func(a, b *member) int { return cmp.Or(compareBool(shared(a), shared(b)), a.tried.Compare(b.tried)) })
-	m.watched, m.tried = true, time.Now()
+	m.watched = true
+	m.tried = time.Now()
 	return m
 }
 
@@ -155,14 +156,16 @@ func (f *follower) watch(ctx context.Context, m *member, w *watcher) error {
 		return err
 	}
 	defer func() { _ = conn.Close() }()
-	client, version := pb.NewAppGateServiceClient(conn), ""
+	client := pb.NewAppGateServiceClient(conn)
+	version := ""
 	leaderless := 0
 	for leaderless < w.patience {
 		poll, cancel := context.WithTimeout(ctx, pollTimeout)
 		res, err := client.GetRoutes(poll, &pb.GetRoutesRequest{KnownVersion: version})
 		cancel()
 		if err == nil && res.GetVersion() != version {
-			version, err = res.GetVersion(), f.update(m, client, res)
+			version = res.GetVersion()
+			err = f.update(m, client, res)
 		}
 		if err != nil {
 			return explain(err)
@@ -170,7 +173,8 @@ func (f *follower) watch(ctx context.Context, m *member, w *watcher) error {
 		f.mu.Lock()
 		leaderless++
 		if m.table.Quorum || len(f.members) <= watchers {
-			leaderless, w.patience = 0, firstLeaderless
+			leaderless = 0
+			w.patience = firstLeaderless
 		}
 		f.mu.Unlock()
 		w.backoff.Reset()
@@ -207,7 +211,10 @@ func (f *follower) update(m *member, client pb.AppGateServiceClient, res *pb.Get
 	if m.err != nil || f.source == nil {
 		f.cfg.Logger.Info("following a member", "member", m.address, "node", table.Node)
 	}
-	m.table, m.client, m.changed, m.err = table, client, time.Now(), nil
+	m.table = table
+	m.client = client
+	m.changed = time.Now()
+	m.err = nil
 	f.checkSeeds(res.GetMembers())
 	f.apply()
 	return nil
@@ -231,7 +238,10 @@ func (f *follower) release(m *member, err error) {
 	if err != nil && (m.err == nil || errors.Is(err, errRefused) != errors.Is(m.err, errRefused)) {
 		f.cfg.Logger.Warn("cannot get routes from a member", "member", m.address, "error", err)
 	}
-	m.watched, m.table, m.client, m.err = false, nil, nil, err
+	m.watched = false
+	m.table = nil
+	m.client = nil
+	m.err = err
 	f.apply()
 	if f.source == nil && errors.Is(err, errRefused) && !slices.ContainsFunc(f.members, func(m *member) bool { return m.err == nil }) {
 		f.giveUp(fmt.Errorf("member %s %w", m.address, err))

@@ -163,7 +163,8 @@ func (s *Server) ReportAppGate(ctx context.Context, req *pb.ReportAppGateRequest
 		status.Address, _, _ = net.SplitHostPort(from.Addr.String())
 	}
 	if id, expires := certificate(ctx); id != "" {
-		status.CertificateId, status.CertificateExpiresUnixMs = id, expires.UnixMilli()
+		status.CertificateId = id
+		status.CertificateExpiresUnixMs = expires.UnixMilli()
 	}
 	s.record(status, req.GetStopped())
 	return &pb.ReportAppGateResponse{}, nil

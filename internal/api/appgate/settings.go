@@ -48,7 +48,8 @@ func (f *follower) noteGroups(groups map[string]gate.GroupRouting) {
 // group that has a primary where current's has none, or from a newer one.
 func (f *follower) supersedes(next, current gate.Settings, groups map[string]gate.GroupRouting) (better bool) {
 	serves := func(group string) bool { return groups[group].Primary.Node != "" }
-	from, to := groupsByMatch(current), groupsByMatch(next)
+	from := groupsByMatch(current)
+	to := groupsByMatch(next)
 	routed := map[string]bool{}
 	for match, group := range from {
 		routed[group] = true

@@ -33,8 +33,9 @@ type conditionsKey struct{}
 
 // conditions are If-Match and If-None-Match (RFC 9110, section 13). A session's entity tag is its revision.
 type conditions struct {
-	match, noneMatch string
-	response         http.Header
+	match     string
+	noneMatch string
+	response  http.Header
 }
 
 func parseConditions(w http.ResponseWriter, r *http.Request) (conditions, error) {
@@ -96,7 +97,8 @@ func (s conditionalSessions) Get(ctx context.Context, req *pb.GetRequest, opts .
 	if err != nil {
 		return nil, err
 	}
-	c, revision := conditionsOf(ctx), res.GetSession().GetRevision()
+	c := conditionsOf(ctx)
+	revision := res.GetSession().GetRevision()
 	c.response.Set("ETag", entityTag(revision))
 	return res, c.check(revision, true)
 }
@@ -111,7 +113,8 @@ func (s conditionalSessions) Put(ctx context.Context, req *pb.PutRequest, opts .
 		return nil, errTwoConditions
 	}
 	err = s.update(ctx, req.GetSession().GetGroup(), req.GetSession().GetId(), func(current *pb.Session) error {
-		req.IfRevision, req.IfAbsent = current.GetRevision(), current == nil
+		req.IfRevision = current.GetRevision()
+		req.IfAbsent = current == nil
 		res, err = s.put(ctx, req, opts...)
 		return err
 	})

@@ -62,7 +62,8 @@ func NewHandler(conn grpc.ClientConnInterface) http.Handler {
 			writeError(w, refusal(code, codes.Unimplemented, "no route for %s %.200q: see /v1/openapi.json", r.Method, r.URL.Path))
 		}),
 	)
-	ctx, c := context.Background(), strictConn{conn}
+	ctx := context.Background()
+	c := strictConn{conn}
 	sessions := conditionalSessions{pb.NewSessionServiceClient(c)}
 	err := errors.Join(
 		gw.RegisterAuditServiceHandlerClient(ctx, mux, pb.NewAuditServiceClient(c)),

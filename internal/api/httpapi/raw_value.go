@@ -34,7 +34,8 @@ func (s conditionalSessions) getValue(w http.ResponseWriter, r *http.Request, pa
 		writeError(w, status.Error(codes.InvalidArgument, err.Error()))
 		return
 	}
-	req.Group, req.Id = path["group"], path["id"]
+	req.Group = path["group"]
+	req.Id = path["id"]
 	res, err := s.Get(r.Context(), req)
 	if err != nil {
 		writeError(w, err)
@@ -52,7 +53,9 @@ func (s conditionalSessions) putValue(w http.ResponseWriter, r *http.Request, pa
 		ctx := withoutQuery(r.Context())
 		err = s.update(ctx, path["group"], path["id"], func(current *pb.Session) error {
 			next := cmp.Or(current, &pb.Session{Group: path["group"], Id: path["id"]})
-			next.Value, next.Epoch, next.TtlMs = value, epoch, cmp.Or(ttlMillis, next.GetTtlMs())
+			next.Value = value
+			next.Epoch = epoch
+			next.TtlMs = cmp.Or(ttlMillis, next.GetTtlMs())
 			_, err := s.put(ctx, &pb.PutRequest{Session: next, IfRevision: current.GetRevision(), IfAbsent: current == nil})
 			return err
 		})

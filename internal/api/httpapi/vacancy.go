@@ -31,7 +31,8 @@ func markVacant(_ context.Context, _ http.ResponseWriter, response proto.Message
 	vacant := map[string]bool{}
 	for _, p := range primaries {
 		if p.GetNodeId() == "" {
-			p.Phase, vacant[p.GetGroup()] = pb.GroupPhase_GROUP_PHASE_VACANT, true
+			p.Phase = pb.GroupPhase_GROUP_PHASE_VACANT
+			vacant[p.GetGroup()] = true
 		}
 	}
 	for _, g := range groups {

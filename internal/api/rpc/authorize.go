@@ -150,7 +150,8 @@ func Forwarded(ctx context.Context) bool {
 	if len(metadata.ValueFromIncomingContext(ctx, forwardedKey)) == 0 {
 		return false
 	}
-	claimed, c := claimedNode(ctx), CallerOf(ctx)
+	claimed := claimedNode(ctx)
+	c := CallerOf(ctx)
 	return claimed != "" && (c == nil || c.who.CertID == "" || c.isMember(claimed))
 }
 

@@ -113,8 +113,16 @@ func (c *Caller) tailorReply(reply any) {
 		r.Drains = visible(c, r.GetDrains(), (*pb.Drain).GetGroup)
 	case *pb.StatusResponse:
 		if c.who.Role == auth.App { // enough to find the leader, and to tell why there is none
-			r.Groups, r.Instances, r.Primaries, r.Drains, r.Standbys, r.Problems, r.Warnings = nil, nil, nil, nil, nil, nil, nil
-			r.ResumeSupport, r.AppGates, r.Fleet = nil, nil, nil
+			r.Groups = nil
+			r.Instances = nil
+			r.Primaries = nil
+			r.Drains = nil
+			r.Standbys = nil
+			r.Problems = nil
+			r.Warnings = nil
+			r.ResumeSupport = nil
+			r.AppGates = nil
+			r.Fleet = nil
 		} else if len(r.GetMembers()) > 0 && !c.s.cfg.Policy.AuthEnforced() {
 			r.Warnings = append(r.Warnings, c.s.roleWarning())
 		}

@@ -188,7 +188,8 @@ func read(name string, role auth.Role, others ...auth.Role) Method {
 // write returns the row of an administrative change.
 func write(name string, role auth.Role) Method {
 	m := read(name, role)
-	m.Mutates, m.Audited = true, true
+	m.Mutates = true
+	m.Audited = true
 	return m
 }
 
@@ -211,14 +212,18 @@ func (m Method) within(deadline time.Duration) Method {
 
 // mustBeRead marks an endless stream whose unread responses the node would have to keep.
 func (m Method) mustBeRead() Method {
-	m.Deadline, m.Stall = 0, maxStall
+	m.Deadline = 0
+	m.Stall = maxStall
 	return m
 }
 
 // transfer marks a snapshot stream. A stalled download keeps old pages of the state file in use,
 // and a stalled restore blocks other restores.
 func (m Method) transfer() Method {
-	m.Deadline, m.Stall, m.Transfer, m.Audited = archiveDeadline, maxStall, true, true
+	m.Deadline = archiveDeadline
+	m.Stall = maxStall
+	m.Transfer = true
+	m.Audited = true
 	return m
 }
 

@@ -125,7 +125,8 @@ func NewServer(cfg Config) *Server {
 // gRPC interceptor sees a unary request only after it has been decoded.
 func (s *Server) RegisterService(desc *grpc.ServiceDesc, impl any) {
 	chained := *desc
-	chained.Methods, chained.Streams = slices.Clone(desc.Methods), slices.Clone(desc.Streams)
+	chained.Methods = slices.Clone(desc.Methods)
+	chained.Streams = slices.Clone(desc.Streams)
 	for i, d := range desc.Methods {
 		m := s.method(desc.ServiceName, d.MethodName)
 		chained.Methods[i].Handler = func(srv any, ctx context.Context, recv func(any) error, _ grpc.UnaryServerInterceptor) (_ any, err error) {

@@ -31,7 +31,10 @@ func (s *Scheduler) CheckAccess(ctx context.Context) error {
 			limited, cancel := context.WithTimeout(ctx, slowAfter)
 			err := s.plan.store.CheckAccess(limited, write)
 			cancel()
-			s.update(func(st *status) { st.access, st.accessSince = err, time.Time{} })
+			s.update(func(st *status) {
+				st.access = err
+				st.accessSince = time.Time{}
+			})
 			if err == nil && backupstore.IsS3(s.plan.To) {
 				write, wait = false, surveyEvery
 			}

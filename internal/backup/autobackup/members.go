@@ -50,7 +50,8 @@ func (s *Scheduler) listMembers(ctx context.Context) memberStores {
 	ctx, cancel := context.WithTimeout(ctx, memberTimeout)
 	defer cancel()
 	ids := s.Members.Others()
-	listings, errs := make([]*pb.ListBackupsResponse, len(ids)), make([]error, len(ids))
+	listings := make([]*pb.ListBackupsResponse, len(ids))
+	errs := make([]error, len(ids))
 	var asking sync.WaitGroup
 	for i, id := range ids {
 		asking.Go(func() {
@@ -81,7 +82,8 @@ func (m memberStores) with(own []backupstore.Backup) (all []backupstore.Backup) 
 	seen := map[string]bool{}
 	for _, b := range slices.Concat(own, m.backups) {
 		if !seen[b.Name] {
-			seen[b.Name], all = true, append(all, b)
+			seen[b.Name] = true
+			all = append(all, b)
 		}
 	}
 	backupstore.SortNewestFirst(all)

@@ -15,7 +15,9 @@ const abandonedAfter = time.Hour
 // expired picks what retention removes from the backups of one cluster, newest first. checked names the one that was just read back.
 // It and all newer good ones stay, so concurrent leaders cannot remove the newest between them.
 func (p *Plan) expired(list []backupstore.Backup, checked string, now time.Time) (remove []backupstore.Backup) {
-	older, kept, interim := false, 0, p.interim(list)
+	older := false
+	kept := 0
+	interim := p.interim(list)
 	for _, b := range list {
 		var drop bool
 		switch b.Status {
@@ -47,7 +49,8 @@ func (p *Plan) interim(list []backupstore.Backup) map[string]bool {
 	good := slices.DeleteFunc(slices.Clone(list), func(b backupstore.Backup) bool { return b.Status != backupstore.Good })
 	names := map[string]bool{}
 	for i := len(good) - 2; i > 0 && p.Keep > 0 && len(good)-len(names) > p.Keep; i-- {
-		b, before := good[i], good[i+1]
+		b := good[i]
+		before := good[i+1]
 		if milestoneOf(b) != milestoneOf(before) && b.Created.Before(p.next(before.Current)) {
 			names[b.Name] = true
 		}

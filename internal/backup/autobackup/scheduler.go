@@ -61,7 +61,13 @@ func New(plan *Plan, source Source, log *slog.Logger) *Scheduler {
 
 // Run takes backups until ctx, a term of leadership, ends. It retries failures itself.
 func (s *Scheduler) Run(ctx context.Context) error {
-	s.update(func(st *status) { st.term, st.failure, st.retention, st.access, st.unshared = ctx, nil, nil, nil, "" })
+	s.update(func(st *status) {
+		st.term = ctx
+		st.failure = nil
+		st.retention = nil
+		st.access = nil
+		st.unshared = ""
+	})
 	backoff := retry.Backoff{First: firstRetry, Max: maxRetry}
 	timer := time.NewTimer(0)
 	defer timer.Stop()
@@ -103,7 +109,10 @@ func (s *Scheduler) Run(ctx context.Context) error {
 			s.update(func(st *status) { st.failure = nil })
 		case ctx.Err() == nil:
 			wait = min(wait, backoff.Next())
-			s.update(func(st *status) { st.failure, st.failures = err, st.failures+1 })
+			s.update(func(st *status) {
+				st.failure = err
+				st.failures++
+			})
 			s.log.Warn("backup failed", "error", err, "retry_in", wait.Round(time.Millisecond))
 		}
 		if reply != nil {
@@ -122,7 +131,10 @@ func (s *Scheduler) attempt(ctx context.Context, forced bool) (b backupstore.Bac
 		if err != nil && ctx.Err() != nil {
 			err = context.Cause(ctx)
 		}
-		s.update(func(st *status) { st.started, st.step = time.Time{}, "" })
+		s.update(func(st *status) {
+			st.started = time.Time{}
+			st.step = ""
+		})
 	}()
 	s.update(func(st *status) { st.started = time.Now() })
 	s.progress("list", 0, 0)
@@ -172,7 +184,11 @@ func (s *Scheduler) survey(ctx context.Context, clusterID string) (b backupstore
 	}
 	members := s.listMembers(ctx)
 	clusters := lineage.Group(members.with(list))
-	s.update(func(st *status) { st.last, st.surveyed, st.members = b, clusters, members })
+	s.update(func(st *status) {
+		st.last = b
+		st.surveyed = clusters
+		st.members = members
+	})
 	heads := clusters.Heads()
 	if heads.Find(clusterID) == nil {
 		return b, true, nil
@@ -183,7 +199,8 @@ func (s *Scheduler) survey(ctx context.Context, clusterID string) (b backupstore
 
 // refresh marks the last backup as current if it is intact and the state has not changed. Otherwise it takes a new one.
 func (s *Scheduler) refresh(ctx context.Context, last backupstore.Backup, forced bool) (backupstore.Backup, error) {
-	store, started := s.plan.store, time.Now()
+	store := s.plan.store
+	started := time.Now()
 	s.progress("wait for the state", 0, 0)
 	// Taken before the archive: a change in between causes one backup too many, never one too few.
 	milestone := s.milestone()
@@ -204,7 +221,10 @@ func (s *Scheduler) refresh(ctx context.Context, last backupstore.Backup, forced
 			return last, err
 		}
 		s.log.Warn("the newest backup is corrupt, taking a new one", "error", err)
-		s.update(func(st *status) { st.failures, st.last = st.failures+1, backupstore.Backup{} })
+		s.update(func(st *status) {
+			st.failures++
+			st.last = backupstore.Backup{}
+		})
 		last.Status = backupstore.Corrupt
 		if err := store.Record(ctx, last); err != nil {
 			return last, err

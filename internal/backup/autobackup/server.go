@@ -63,7 +63,8 @@ func (s Server) TakeBackup(_ *pb.TakeBackupRequest, stream pb.BackupService_Take
 	if err != nil {
 		return err
 	}
-	queue, reply := s.Scheduler.requests, make(chan outcome, 1)
+	queue := s.Scheduler.requests
+	reply := make(chan outcome, 1)
 	tick := time.NewTicker(progressInterval)
 	defer tick.Stop()
 	for {
@@ -105,7 +106,8 @@ func (s Server) members(ctx context.Context) (memberStores, error) {
 
 // ListBackups lists the stores of all members.
 func (s Server) ListBackups(ctx context.Context, _ *pb.ListBackupsRequest) (*pb.ListBackupsResponse, error) {
-	plan, forwarded := s.Scheduler.plan, s.Forwarded(ctx)
+	forwarded := s.Forwarded(ctx)
+	plan := s.Scheduler.plan
 	if forwarded && (plan == nil || backupstore.IsS3(plan.To) && slices.Contains(metadata.ValueFromIncomingContext(ctx, listedKey), plan.To)) {
 		return &pb.ListBackupsResponse{}, nil
 	}
@@ -168,7 +170,8 @@ func (s Server) DeleteBackup(ctx context.Context, req *pb.DeleteBackupRequest) (
 	if err != nil {
 		return nil, err
 	}
-	store, holders := s.Scheduler.plan.store, members.holders[req.GetName()]
+	store := s.Scheduler.plan.store
+	holders := members.holders[req.GetName()]
 	list, err := store.List(ctx, "")
 	if err != nil {
 		return nil, storeError(err)

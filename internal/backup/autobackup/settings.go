@@ -63,7 +63,8 @@ func NewPlan(s Settings, s3 backupstore.Config, dataDir string) (*Plan, error) {
 	if err != nil {
 		return nil, fmt.Errorf("backup schedule %q: %w", s.Every, err)
 	}
-	s3.Location, s3.Recipients = s.To, s.Recipients
+	s3.Location = s.To
+	s3.Recipients = s.Recipients
 	store, err := backupstore.Open(s3)
 	if err != nil {
 		return nil, err
@@ -118,7 +119,8 @@ func sundayAsZero(field string) string {
 			days = append(days, item)
 			continue
 		}
-		first, step := int(cmp.Or(m[1], "7")[0]-'0'), int(cmp.Or(m[2], "1")[0]-'0')
+		first := int(cmp.Or(m[1], "7")[0] - '0')
+		step := int(cmp.Or(m[2], "1")[0] - '0')
 		for day := first; day <= 7; day += step {
 			days = append(days, strconv.Itoa(day%7))
 		}

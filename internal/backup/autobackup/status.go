@@ -22,8 +22,9 @@ type status struct {
 	// term ends with the leadership; nil before the first.
 	term context.Context //nolint:containedctx // only watched
 	// last is the newest good backup, or zero if none is known.
-	last               backupstore.Backup
-	failure, retention error
+	last      backupstore.Backup
+	failure   error
+	retention error
 	// rivals lists the clusters whose backups compete with this one's.
 	rivals string
 	// surveyed are the clusters that had a finished backup at the last survey.
@@ -38,9 +39,12 @@ type status struct {
 	// started is zero between attempts. moved is when the attempt last made progress.
 	started, moved time.Time
 	step           string
-	done, total    int64
+	done           int64
+	total          int64
 
-	taken, unchanged, failures int
+	taken     int
+	unchanged int
+	failures  int
 }
 
 func (st status) leading() bool { return st.term != nil && st.term.Err() == nil }
@@ -58,7 +62,12 @@ func (s *Scheduler) current() status {
 }
 
 func (s *Scheduler) progress(step string, done, total int64) {
-	s.update(func(st *status) { st.step, st.done, st.total, st.moved = step, done, total, time.Now() })
+	s.update(func(st *status) {
+		st.step = step
+		st.done = done
+		st.total = total
+		st.moved = time.Now()
+	})
 }
 
 // Problems returns lines for the node's status.

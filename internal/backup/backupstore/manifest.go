@@ -81,7 +81,9 @@ func (s *Store) List(ctx context.Context, clusterID string) ([]Backup, error) {
 	case directory:
 		if info := o.file(); info != nil {
 			b, _ := parseName(info.Name())
-			b.Name, b.Status, b.Bytes = info.Name(), Unverified, info.Size()
+			b.Name = info.Name()
+			b.Status = Unverified
+			b.Bytes = info.Size()
 			return []Backup{b}, nil
 		}
 	}
@@ -137,7 +139,8 @@ func SortNewestFirst(list []Backup) {
 	}
 	for i, b := range list {
 		own := byCluster[b.ClusterID]
-		list[i], byCluster[b.ClusterID] = own[0], own[1:]
+		byCluster[b.ClusterID] = own[1:]
+		list[i] = own[0]
 	}
 }
 
@@ -154,7 +157,12 @@ func (s *Store) readManifest(ctx context.Context, b Backup) (Backup, error) {
 	text, err := io.ReadAll(io.LimitReader(r, maxManifestBytes))
 	var m Backup
 	if json.Unmarshal(text, &m) == nil && m.Name == b.Name && slices.Contains([]Status{Good, Incomplete, Corrupt}, m.Status) {
-		b.Status, b.Current, b.Revision, b.Bytes, b.SHA256, b.Fingerprint = m.Status, m.Current, m.Revision, m.Bytes, m.SHA256, m.Fingerprint
+		b.Status = m.Status
+		b.Current = m.Current
+		b.Revision = m.Revision
+		b.Bytes = m.Bytes
+		b.SHA256 = m.SHA256
+		b.Fingerprint = m.Fingerprint
 		b.Summary = m.Summary
 	}
 	return b, err

@@ -55,7 +55,8 @@ func (s *Store) Put(ctx context.Context, save func(io.Writer) error, fingerprint
 		_ = s.Delete(ctx, b) // retention tries again
 		return Backup{}, err
 	}
-	b.Status, b.Current = Good, b.Created
+	b.Status = Good
+	b.Current = b.Created
 	return b, s.Record(ctx, b)
 }
 
@@ -70,7 +71,9 @@ func (s *Store) newBackup(h *pb.ArchiveHeader) (Backup, error) {
 	if !ok {
 		return b, fmt.Errorf("cluster ID %q cannot be part of a backup's name", h.GetClusterId())
 	}
-	b.Status, b.Revision, b.Summary = Incomplete, h.GetRevision(), h.GetSummary()
+	b.Status = Incomplete
+	b.Revision = h.GetRevision()
+	b.Summary = h.GetSummary()
 	return b, nil
 }
 
@@ -107,7 +110,8 @@ func (s *Store) encode(w io.Writer, archive io.Reader) error {
 		if err != nil {
 			return err
 		}
-		w, finish = encrypted, encrypted.Close
+		w = encrypted
+		finish = encrypted.Close
 	}
 	compressed, err := zstd.NewWriter(w, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderConcurrency(1), zstd.WithWindowSize(1<<20))
 	if err != nil {

@@ -36,10 +36,11 @@ const (
 
 // bucket keeps objects under a prefix of an S3 bucket.
 type bucket struct {
-	client       *minio.Client
-	transport    *http.Transport
-	credentials  *credentialChain
-	name, prefix string
+	client      *minio.Client
+	transport   *http.Transport
+	credentials *credentialChain
+	name        string
+	prefix      string
 	// versionsKept is the result of the last attempt to remove the old versions of an object.
 	versionsKept atomic.Pointer[error]
 }

@@ -38,10 +38,12 @@ func Share(dir string, uid, gid int) {
 	if len(entries) > 0 || info.Mode()&sharedMode == sharedMode {
 		uid = -1 // a host that is not upgraded yet writes as the owner
 	}
-	_, _ = root.Chown(".", uid, gid), root.Chmod(".", info.Mode().Perm()|sharedMode)
+	_ = root.Chown(".", uid, gid)
+	_ = root.Chmod(".", info.Mode().Perm()|sharedMode)
 	for _, e := range entries {
 		if e.Type().IsRegular() {
-			_, _ = root.Lchown(e.Name(), -1, gid), root.Chmod(e.Name(), 0o660)
+			_ = root.Lchown(e.Name(), -1, gid)
+			_ = root.Chmod(e.Name(), 0o660)
 		}
 	}
 }
@@ -73,7 +75,8 @@ func mountIn(path, fstab, mounts string) (point string, mounted bool) {
 		}
 		return found
 	}
-	wanted, actual := deepest(fstab), deepest(mounts)
+	wanted := deepest(fstab)
+	actual := deepest(mounts)
 	return max(wanted, actual), len(actual) >= len(wanted)
 }
 

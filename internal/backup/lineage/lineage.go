@@ -97,7 +97,8 @@ func (c *Cluster) Ancestor(id string) *pb.Ancestor {
 }
 
 func (c *Cluster) supersedes(old *Cluster) bool {
-	seen, newest := c.Ancestor(old.ID), old.Backups[0]
+	seen := c.Ancestor(old.ID)
+	newest := old.Backups[0]
 	if seen == nil || cmp.Or(cmp.Compare(newest.Index, seen.GetIndex()), cmp.Compare(newest.Created.UnixMilli(), seen.GetCreatedUnixMs())) > 0 {
 		return false
 	}

@@ -69,7 +69,8 @@ func (r *Restorer) choose(c catalog) ([]candidate, error) {
 	if c.named() {
 		return c.requested().chooseNamed()
 	}
-	all, requested := r.clusters(c.backups()), r.clusters(c.requested().backups())
+	all := r.clusters(c.backups())
+	requested := r.clusters(c.requested().backups())
 	heads := all.Heads()
 	switch {
 	case r.ClusterID != "":
@@ -122,7 +123,8 @@ func (r *Restorer) ancestry(ctx context.Context, c catalog, b backupstore.Backup
 	if parent == nil {
 		return nil, nil, fmt.Errorf("%s is a backup of cluster %q, which --restore-ignore rules out", b.Name, b.ClusterID)
 	}
-	ancestors, newest = parent.AsAncestors(), []backupstore.Backup{parent.Backups[0]}
+	ancestors = parent.AsAncestors()
+	newest = []backupstore.Backup{parent.Backups[0]}
 	if r.running == b.ClusterID || r.Running != nil && r.Running(ctx, b.ClusterID) {
 		r.running = b.ClusterID
 		lineage.MarkRunning(ancestors)

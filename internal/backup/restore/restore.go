@@ -42,7 +42,8 @@ type Restorer struct {
 	// ClusterID, Ignore and IfExists are as in node.RestoreConfig.
 	ClusterID, Ignore string
 	IfExists          bool
-	NodeID, Version   string
+	NodeID            string
+	Version           string
 	// MutualTLS is whether this node can enforce roles and revocations.
 	MutualTLS bool
 	Dir       *datadir.Dir
@@ -136,7 +137,10 @@ func (r *Restorer) prepare(ctx context.Context, c catalog, b *candidate, seed fs
 	}
 	h := info.Header
 	// The name of a single file says none of this.
-	b.ClusterID, b.Index, b.Created, b.Summary = h.GetClusterId(), h.GetIndex(), time.UnixMilli(h.GetCreatedUnixMs()), h.GetSummary()
+	b.ClusterID = h.GetClusterId()
+	b.Index = h.GetIndex()
+	b.Created = time.UnixMilli(h.GetCreatedUnixMs())
+	b.Summary = h.GetSummary()
 	if !h.GetBackup() || h.GetClusterId() == "" {
 		return nil, fmt.Errorf("%s: %w: it was not saved from a running cluster", b.Name, backupstore.ErrCorrupt)
 	}

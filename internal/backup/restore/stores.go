@@ -53,7 +53,8 @@ func listStores(ctx context.Context, from backupstore.Config, backupTo string, l
 		l := &all[i]
 		l.backups, err = l.store.List(ctx, "")
 		if errors.Is(err, fs.ErrNotExist) && !backupstore.IsS3(l.store.String()) {
-			l.missing, err = err, nil
+			l.missing = err
+			err = nil
 		} else if err == nil && l.requested {
 			l.backups, err = withPlainArchives(l.backups, l.store.String(), log)
 		}
@@ -85,7 +86,8 @@ func withPlainArchives(all []backupstore.Backup, location string, log *slog.Logg
 		if err != nil { // it may be the newest
 			return nil, fmt.Errorf("%s: %w", name, err)
 		}
-		b.Name, b.Bytes = name, stat.Size()
+		b.Name = name
+		b.Bytes = stat.Size()
 		all = append(all, b)
 	}
 	return all, nil

@@ -89,7 +89,9 @@ func (w *Writer) take() (lines [][]byte, dropped int, end bool) {
 	for len(w.waiting) == 0 && w.dropped == 0 && !w.closed {
 		w.work.Wait()
 	}
-	lines, dropped = w.waiting, w.dropped
-	w.waiting, w.dropped = nil, 0
+	lines = w.waiting
+	dropped = w.dropped
+	w.waiting = nil
+	w.dropped = 0
 	return lines, dropped, w.closed
 }

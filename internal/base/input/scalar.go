@@ -39,7 +39,9 @@ func Duration(text string) (time.Duration, error) {
 		if int64(hours.Abs()) > math.MaxInt64/unit {
 			return 0, errRange
 		}
-		days, text = time.Duration(unit*int64(hours)), m[1]+"0s"+m[4] // "0s" makes a unit mandatory in the rest
+		// "0s" makes a unit mandatory in the rest.
+		days = time.Duration(unit * int64(hours))
+		text = m[1] + "0s" + m[4]
 	}
 	rest, err := time.ParseDuration(text)
 	if err != nil {
@@ -59,7 +61,9 @@ func Size(text string) (int64, error) {
 	if m == nil {
 		return 0, errSize
 	}
-	number, prefix, binary := m[1], strings.ToUpper(m[2]), m[3] != ""
+	number := m[1]
+	prefix := strings.ToUpper(m[2])
+	binary := m[3] != ""
 	size, ok := new(big.Rat).SetString(number)
 	if !ok || prefix == "" && !size.IsInt() {
 		return 0, errSize

@@ -148,7 +148,8 @@ func (d *decoder) mapping(n *yaml.Node, v reflect.Value, path, itemForm string) 
 	}
 	keys := slices.SortedFunc(maps.Keys(values), func(a, b string) int { return cmp.Or(values[a].Line-values[b].Line, cmp.Compare(a, b)) })
 	for _, key := range keys {
-		value, below := values[key], strings.TrimPrefix(path+"."+key, ".")
+		value := values[key]
+		below := strings.TrimPrefix(path+"."+key, ".")
 		if v.Kind() == reflect.Map {
 			item := reflect.New(v.Type().Elem()).Elem()
 			d.decode(&value, item, below, itemForm)

@@ -39,7 +39,8 @@ func Digest(ctx context.Context, path string) (digest string, size uint64, err e
 		}
 		stop := context.AfterFunc(ctx, func() { _ = file.Close() })
 		n, err := io.Copy(sum, file)
-		_, _ = stop(), file.Close()
+		_ = stop()
+		_ = file.Close()
 		if ctx.Err() != nil {
 			return "", 0, fmt.Errorf("read %s: %w", name, ctx.Err())
 		}

@@ -19,7 +19,8 @@ func Delay(failures int, first, limit time.Duration) time.Duration {
 
 // Backoff yields delays that double from First to Max. It is not safe for concurrent use.
 type Backoff struct {
-	First, Max time.Duration
+	First time.Duration
+	Max   time.Duration
 	// Jitter picks each delay at random from its upper half, so that many callers do not retry at once.
 	Jitter bool
 

@@ -137,7 +137,8 @@ func (l *List) supervise(ctx context.Context, t *task) {
 		if err == nil || ctx.Err() != nil {
 			return
 		}
-		delay, text := backoff.Next(), err.Error()
+		delay := backoff.Next()
+		text := err.Error()
 		t.failure.Store(&text)
 		l.log.Warn("optional task failed; will restart it", "task", t.name, "error", err, "delay", delay)
 		_ = retry.Sleep(ctx, delay)
@@ -160,7 +161,8 @@ func (l *List) attempt(ctx context.Context, t *task, backoff *retry.Backoff) err
 	}()
 	defer t.hung.Store(false)
 	var overdue <-chan time.Time
-	ended, recovered := ctx.Done(), time.After(recoveredAfter)
+	ended := ctx.Done()
+	recovered := time.After(recoveredAfter)
 	for {
 		select {
 		case err := <-result:
@@ -169,7 +171,8 @@ func (l *List) attempt(ctx context.Context, t *task, backoff *retry.Backoff) err
 			t.failure.Store(nil)
 			backoff.Reset()
 		case <-ended:
-			ended, overdue = nil, time.After(stopTimeout)
+			ended = nil
+			overdue = time.After(stopTimeout)
 		case <-overdue:
 			t.hung.Store(true)
 			l.log.Warn("optional task does not stop; continuing without it", "task", t.name)

@@ -180,7 +180,8 @@ func joined(st *pb.StatusResponse, nodes []string) error {
 // servers, indispensable. What has no redundancy by design can always be spared. An install restarts
 // the servers one at a time, and a host that leaves stops them together.
 func canSpare(st *pb.StatusResponse, hostID string, servers []string, together bool) error {
-	voters, down := 0, []string{}
+	voters := 0
+	down := []string{}
 	for _, m := range st.GetMembers() {
 		if m.GetRole() != pb.MemberRole_MEMBER_ROLE_VOTER {
 			continue

@@ -87,7 +87,8 @@ func parseInspection(output string) (facts map[string]string, files provision.Fi
 		return nil, nil, errors.New("ssh did not run the command: check for a ForceCommand or a restricted shell")
 	}
 	head, archive, _ := strings.Cut(output, "\n\n")
-	facts, files = map[string]string{}, provision.Files{}
+	facts = map[string]string{}
+	files = provision.Files{}
 	for _, line := range strings.Split(head, "\n") {
 		name, value, _ := strings.Cut(line, " ")
 		facts[name] = value

@@ -162,7 +162,8 @@ func (r *Run) inspectHosts(ctx context.Context) error {
 	}
 	for _, h := range r.leaving {
 		if h.installed != nil && !h.trusts(string(ca)) { // the machine has a new use
-			h.installed, h.facts = nil, nil
+			h.installed = nil
+			h.facts = nil
 		}
 	}
 	return nil
@@ -253,9 +254,11 @@ func (r *Run) Unreachable() error {
 
 // checkHistory refuses a directory that does not descend from what the cluster and each host have, unless it has the same files.
 func (r *Run) checkHistory(context.Context) (err error) {
-	seen, where := []revision.Revision{r.stored}, []string{"the cluster"}
+	seen := []revision.Revision{r.stored}
+	where := []string{"the cluster"}
 	for _, h := range r.hosts {
-		seen, where = append(seen, h.revision()), append(where, h.Address)
+		seen = append(seen, h.revision())
+		where = append(where, h.Address)
 	}
 	same := maps.Equal(revision.Newest(seen...).Hosts, r.Revision.Hosts)
 	for i, other := range seen {

@@ -27,9 +27,10 @@ var errLocked = errors.New("another apply is running")
 // lock keeps other operators from applying.
 type lock struct {
 	cluster
-	operator, token string
-	mu              sync.Mutex // one renewal at a time
-	stop            func()
+	operator string
+	token    string
+	mu       sync.Mutex // one renewal at a time
+	stop     func()
 }
 
 // acquire calls lost if another run takes the lock over.

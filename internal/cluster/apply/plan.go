@@ -42,9 +42,10 @@ const (
 
 // Package is the hastate package.
 type Package struct {
-	name, sum string
-	data      []byte
-	command   []string
+	name    string
+	sum     string
+	data    []byte
+	command []string
 }
 
 // ReadPackage reads a .deb or an .rpm.
@@ -127,7 +128,8 @@ func (r *Run) firstSteps(ctx context.Context) (steps []Step, err error) {
 func (r *Run) startStep(h *host) Step {
 	step := Step{Action: actionStart, Target: h.Address, Summary: "first install", host: h}
 	if h.installed != nil {
-		step.Summary, step.Changes = "install, and start its stopped node", provision.Compare(h.Host, h.installed, h.wanted).Changes
+		step.Changes = provision.Compare(h.Host, h.installed, h.wanted).Changes
+		step.Summary = "install, and start its stopped node"
 	} else if servers := h.wanted.Servers(); len(servers) > 0 {
 		step.Summary += ", with the servers " + strings.Join(servers, ", ")
 	}
@@ -157,18 +159,25 @@ func (r *Run) upgradeStep(h *host, summary string) Step {
 // differences returns the installs of the running hosts. Those that are in the middle of one, or partly down, go first.
 func (r *Run) differences() (steps []Step) {
 	var order []provision.Host
-	differences, installed, summaries, urgent := map[string]provision.Difference{}, map[string]provision.Files{}, map[string]string{}, map[string]bool{}
+	differences := map[string]provision.Difference{}
+	installed := map[string]provision.Files{}
+	summaries := map[string]string{}
+	urgent := map[string]bool{}
 	for _, h := range r.hosts {
 		if !h.running() {
 			continue
 		}
-		d, want := provision.Compare(h.Host, h.installed, h.wanted), r.Revision.Hosts[h.ID]
-		differences[h.ID], installed[h.ID] = d, h.installed
+		d := provision.Compare(h.Host, h.installed, h.wanted)
+		want := r.Revision.Hosts[h.ID]
+		differences[h.ID] = d
+		installed[h.ID] = h.installed
 		switch runs := r.status.GetFleet().GetHostDigests()[h.ID]; {
 		case h.facts["busy"] != "":
-			summaries[h.ID], urgent[h.ID] = "finish an interrupted change", true
+			summaries[h.ID] = "finish an interrupted change"
+			urgent[h.ID] = true
 		case len(h.stopped()) > 0:
-			summaries[h.ID], urgent[h.ID] = "install, and start "+strings.Join(h.stopped(), ", "), true
+			summaries[h.ID] = "install, and start " + strings.Join(h.stopped(), ", ")
+			urgent[h.ID] = true
 		case len(d.Interrupted) > 0:
 			summaries[h.ID] = "install, which stops or restarts the servers of " + strings.Join(slices.Compact(d.Interrupted), ", ")
 		case len(d.Changes) > 0, h.revision().Own() != want, runs != "" && runs != want:
@@ -181,7 +190,8 @@ func (r *Run) differences() (steps []Step) {
 	provision.Order(order, differences, installed)
 	for _, first := range []bool{true, false} {
 		for _, next := range order {
-			h, d := r.host(next.ID), differences[next.ID]
+			h := r.host(next.ID)
+			d := differences[next.ID]
 			if urgent[h.ID] == first {
 				steps = append(steps, Step{Action: actionInstall, Target: h.Address, Summary: summaries[h.ID], Changes: d.Changes, host: h, do: func(ctx context.Context) error {
 					if err := r.Unreachable(); err != nil && len(d.Lost) > 0 && !r.Force { // its servers may be the replacements
@@ -227,7 +237,8 @@ func (r *Run) removals() (lost, leaving []Step, err error) {
 		}
 	}
 	for _, id := range slices.Sorted(maps.Keys(members)) {
-		h, nodes := r.host(id), members[id]
+		h := r.host(id)
+		nodes := members[id]
 		step := Step{Action: actionRemove, Target: h.Address, Summary: "stop its nodes, and remove them from the cluster", do: func(ctx context.Context) error { return r.remove(ctx, h, nodes) }}
 		alive := slices.ContainsFunc(nodes, func(id string) bool { return member(r.status, id).GetReachable() })
 		switch {

@@ -148,9 +148,11 @@ func (r *Run) join(ctx context.Context) error {
 // record stores the revision, with the hosts that do not have it yet.
 func (r *Run) record(ctx context.Context) error {
 	next := r.Revision
-	next.By, next.At = r.Operator, time.Now().UTC()
+	next.By = r.Operator
+	next.At = time.Now().UTC()
 	if r.stored.ID() == next.ID() {
-		next.By, next.At = r.stored.By, r.stored.At
+		next.By = r.stored.By
+		next.At = r.stored.At
 	}
 	for _, h := range r.hosts {
 		unknown := h.err != nil && (r.stored.Hosts[h.ID] != next.Hosts[h.ID] || slices.Contains(r.stored.Pending, h.ID))

@@ -33,7 +33,8 @@ var sshOptions = []string{"-T", "-o", "ConnectTimeout=15", "-o", "ServerAliveInt
 
 // shell runs scripts on one host, through the system's ssh.
 type shell struct {
-	address, password string
+	address  string
+	password string
 	// prompts is set if ssh may ask the operator something.
 	prompts bool
 }
@@ -74,7 +75,9 @@ func (s *shell) command(ctx context.Context, args ...string) *exec.Cmd {
 func (s *shell) run(ctx context.Context, program []string, stdin []byte, stdout io.Writer, report func(string)) error {
 	cmd := s.command(ctx, "--", s.address, "sh -c '"+asRoot+"' sh '"+strings.Join(program, "' '")+"'")
 	output := &lineWriter{report: report}
-	cmd.Stdin, cmd.Stdout, cmd.Stderr = io.MultiReader(strings.NewReader(s.password+"\n"), bytes.NewReader(stdin)), stdout, output
+	cmd.Stdin = io.MultiReader(strings.NewReader(s.password+"\n"), bytes.NewReader(stdin))
+	cmd.Stdout = stdout
+	cmd.Stderr = output
 	if stdout == nil {
 		cmd.Stdout = output
 	}
@@ -122,13 +125,15 @@ func tunnel(_ context.Context, endpoint string) (net.Conn, error) {
 	}
 	near, far := net.Pipe()
 	cmd := (&shell{}).command(context.Background(), "-W", endpoint, "--", address)
-	cmd.Stdin, cmd.Stdout = far, far
+	cmd.Stdin = far
+	cmd.Stdout = far
 	if err := cmd.Start(); err != nil {
 		return nil, err
 	}
 	go func() {
 		_, _ = cmd.Process.Wait() // cmd.Wait would first wait for the next write to near
-		_, _ = far.Close(), cmd.Wait()
+		_ = far.Close()
+		_ = cmd.Wait()
 	}()
 	return near, nil
 }

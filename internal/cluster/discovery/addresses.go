@@ -89,7 +89,8 @@ func (d *Discovery) forgetStrangers() bool {
 // has moved tells of it itself, and its record changes only when there is a leader again. So the records that are found at start
 // replace no known address either.
 func (d *Discovery) learnRecord(recorded map[string]string, m *pb.Member, atStart bool) {
-	id, address := m.GetNodeId(), m.GetAddress()
+	id := m.GetNodeId()
+	address := m.GetAddress()
 	_, known := d.identity.Address(id)
 	stale := known && (atStart || recorded[id] == address)
 	recorded[id] = address
@@ -139,7 +140,8 @@ func (d *Discovery) FollowMembers(ctx context.Context) error {
 		d.warnUnsaved(d.identity.Save())
 		if d.roster().spoke() {
 			// Each renewal is a change, and a pass reads every record. The directory has the urgent news.
-			changed, later = nil, time.After(timeralign.In(2*strangerInterval))
+			changed = nil
+			later = time.After(timeralign.In(2 * strangerInterval))
 		}
 		select {
 		case <-ctx.Done():

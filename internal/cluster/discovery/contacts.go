@@ -26,7 +26,8 @@ const (
 
 // roster has the IDs of a Raft configuration, without this node's.
 type roster struct {
-	voters, replicas []string
+	voters   []string
+	replicas []string
 	// votes is set if this node is a voter, and star if replicas learn of each other from a directory.
 	votes, star bool
 }
@@ -34,7 +35,8 @@ type roster struct {
 func (d *Discovery) rosterOf(c raft.Configuration) (r roster) {
 	replicas := 0
 	for _, s := range c.Servers {
-		id, voter := string(s.ID), s.Suffrage == raft.Voter
+		id := string(s.ID)
+		voter := s.Suffrage == raft.Voter
 		if !voter {
 			replicas++
 		}
@@ -108,10 +110,12 @@ func (d *Discovery) chooseStandIns(r roster) []string {
 	if !slices.Equal(d.standIns.of, r.replicas) {
 		order := append(slices.Clone(r.replicas), d.cfg.NodeID)
 		slices.SortFunc(order, func(a, b string) int {
-			x, y := sha256.Sum256([]byte(a)), sha256.Sum256([]byte(b))
+			x := sha256.Sum256([]byte(a))
+			y := sha256.Sum256([]byte(b))
 			return bytes.Compare(x[:], y[:])
 		})
-		d.standIns.of, d.standIns.order = r.replicas, order
+		d.standIns.of = r.replicas
+		d.standIns.order = order
 	}
 	var chosen []string
 	for _, id := range d.standIns.order {
@@ -124,8 +128,9 @@ func (d *Discovery) chooseStandIns(r roster) []string {
 
 // standInState has the order of the replicas in of, and those that did not respond as stand-ins.
 type standInState struct {
-	of, order []string
-	failed    map[string]*failedStandIn
+	of     []string
+	order  []string
+	failed map[string]*failedStandIn
 }
 
 type failedStandIn struct {

@@ -16,13 +16,17 @@ import (
 
 // entry is what a node says of itself that rarely changes.
 type entry struct {
-	id, address, version, profile string
+	id      string
+	address string
+	version string
+	profile string
 	// boot and admission are those of the process that said so.
-	boot                            string
-	admission                       uint64
-	level                           uint32
-	roleCertificate, readsDirectory bool
-	gate                            gateEntry
+	boot            string
+	admission       uint64
+	level           uint32
+	roleCertificate bool
+	readsDirectory  bool
+	gate            gateEntry
 }
 
 type gateEntry struct{ address, pass, certificate string }
@@ -75,16 +79,20 @@ func (d *Discovery) directory(version string) *pb.Directory {
 		var entries []entry
 		for _, p := range d.replicasHeard() {
 			entries = append(entries, p.entry)
-			next.AgeMs, next.AppliedIndex = append(next.AgeMs, clock.Millis(time.Since(p.at))), append(next.AppliedIndex, p.applied)
+			next.AgeMs = append(next.AgeMs, clock.Millis(time.Since(p.at)))
+			next.AppliedIndex = append(next.AppliedIndex, p.applied)
 		}
 		if !slices.Equal(entries, o.entries) {
-			o.entries, o.changes, next.Entries = entries, o.changes+1, nil
+			o.entries = entries
+			o.changes++
+			next.Entries = nil
 			for _, e := range entries {
 				next.Entries = append(next.Entries, e.hello())
 			}
 		}
 		next.Version = fmt.Sprint(d.bootID, "-", o.changes)
-		o.full, o.built = next, time.Now()
+		o.full = next
+		o.built = time.Now()
 	}
 	if version == o.full.GetVersion() {
 		return &pb.Directory{Version: version, AgeMs: o.full.GetAgeMs(), AppliedIndex: o.full.GetAppliedIndex()}

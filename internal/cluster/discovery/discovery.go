@@ -29,10 +29,15 @@ import (
 
 // Config describes this node. The fields shared with node.Config mean the same.
 type Config struct {
-	NodeID, Listen, Advertise, Version, Profile string
-	BootstrapExpect                             int
-	Join                                        []string
-	Replica, AllowPlaintext                     bool
+	NodeID          string
+	Listen          string
+	Advertise       string
+	Version         string
+	Profile         string
+	BootstrapExpect int
+	Join            []string
+	Replica         bool
+	AllowPlaintext  bool
 	// Restore, if set, makes a new cluster begin from a backup.
 	Restore RestoreFunc
 	// RoleCertificate is whether this node's certificate has the node role.
@@ -127,7 +132,9 @@ func New(cfg Config) *Discovery {
 // Bind supplies Raft once it has started, before any request is served.
 func (d *Discovery) Bind(r *raft.Raft, t *transport.Transport) {
 	applied, _ := d.machine.Applied()
-	d.raft, d.transport, d.foundIndex = r, t, max(applied, r.LastIndex())
+	d.raft = r
+	d.transport = t
+	d.foundIndex = max(applied, r.LastIndex())
 }
 
 // Suspended reports whether this node must take no part in Raft: see Suspension.

@@ -93,8 +93,10 @@ func (d *Discovery) Exchange(ctx context.Context) error {
 			round.Reset(timeralign.In(d.GreetEvery))
 		}
 		d.mu.Lock()
-		due, announce := d.due, d.announce
-		d.due, d.announce = nil, false
+		due := d.due
+		announce := d.announce
+		d.due = nil
+		d.announce = false
 		d.mu.Unlock()
 		if d.Suspended() {
 			continue // its peers would learn this address for the ID
@@ -137,7 +139,8 @@ func (d *Discovery) announceGate() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if time.Since(d.announced) >= ExchangeInterval/2 {
-		d.announce, d.announced = true, time.Now()
+		d.announce = true
+		d.announced = time.Now()
 		retry.Wake(d.GreetDue)
 	}
 }
@@ -150,9 +153,12 @@ func (d *Discovery) exchangeWith(ctx context.Context, id string, hub, announce b
 	if err != nil {
 		return false
 	}
-	req, asked := d.cfg.MemberHello(), time.Now()
+	req := d.cfg.MemberHello()
+	asked := time.Now()
 	d.mu.Lock()
-	req.WantDirectory, req.DirectoryVersion, req.DirectoryChanged = hub, d.directories[id].version, announce
+	req.WantDirectory = hub
+	req.DirectoryVersion = d.directories[id].version
+	req.DirectoryChanged = announce
 	d.mu.Unlock()
 	reply, err := client.Hello(ctx, req, grpc.WaitForReady(true)) // it may have just started
 	if err == nil {

@@ -63,7 +63,8 @@ func (d *Discovery) warnUnsaved(err error) {
 // checkReplaced refuses a node that was removed, and whose id another one has since. With its old data it would be a second
 // voter of that id. One that is not in the cluster yet has no number.
 func (d *Discovery) checkReplaced(g greeting) error {
-	cluster, id := d.identity.ClusterID(), g.GetNodeId()
+	cluster := d.identity.ClusterID()
+	id := g.GetNodeId()
 	if newest := d.identity.Admission(id); cluster != "" && g.GetClusterId() == cluster && g.GetAdmission() < newest {
 		return fmt.Errorf("%w: node id %q is in use by another node, which was admitted after this one was removed: stop this one; to add its host again, start a node with a new id and a new --data-dir", hastate.ErrAlreadyExists, id)
 	}

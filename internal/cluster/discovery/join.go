@@ -69,7 +69,10 @@ func (d *Discovery) Enter(ctx context.Context) error {
 			silence = complainEvery
 		}
 		if why != "" && time.Since(complained) > silence && time.Since(d.running) > maxJoinInterval {
-			complained, said, silence = time.Now(), why, retry.Delay(1, silence, maxComplainEvery) // it may wait for days
+			// It may wait for days.
+			complained = time.Now()
+			said = why
+			silence = retry.Delay(1, silence, maxComplainEvery)
 			d.log.Warn("not in a cluster yet", "reason", why)
 		}
 		d.setJoinProblem(why)
@@ -96,7 +99,8 @@ func (d *Discovery) enterOnce(ctx context.Context, round int) (string, error) {
 	if len(s.joinClusters) > 1 {
 		return fmt.Sprintf("the join addresses %q belong to different clusters: leave only those of one cluster in --join", slices.Sorted(maps.Values(s.joinClusters))), nil
 	}
-	answers, trouble := s.answers, s.trouble()
+	answers := s.answers
+	trouble := s.trouble()
 	for _, a := range answers {
 		if !a.GetHasState() || a.GetClusterId() == "" {
 			continue

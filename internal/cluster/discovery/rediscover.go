@@ -106,7 +106,8 @@ func (d *Discovery) missesMember(r roster) bool {
 // needNotAsk returns the addresses of the members that respond, except for a star's voters and a few, who may know where the
 // others are. They are the same few each time, so that their connections are reused.
 func (d *Discovery) needNotAsk() (addresses []string) {
-	known, r := d.identity.Addresses(), d.roster()
+	known := d.identity.Addresses()
+	r := d.roster()
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for id, address := range known {

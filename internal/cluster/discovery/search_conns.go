@@ -32,7 +32,8 @@ type searchConn struct {
 
 // call runs one RPC over a connection to an endpoint.
 func (d *Discovery) call(e endpoint, rpc func(*grpc.ClientConn) error) error {
-	c, began := d.conns.take(e), time.Now()
+	c := d.conns.take(e)
+	began := time.Now()
 	if c == nil {
 		conn, err := d.dialEndpoint(e)
 		if err != nil {

@@ -75,7 +75,8 @@ func (d *Discovery) askAround(ctx context.Context, skip ...string) (*survey, err
 		var wave []string
 		for _, address := range next {
 			if !asked[address] && !slices.Contains(skip, address) && len(asked) < maxJoin {
-				asked[address], wave = true, append(wave, address)
+				asked[address] = true
+				wave = append(wave, address)
 			}
 		}
 		next = nil
@@ -105,7 +106,8 @@ func (d *Discovery) leadsIn(hello *pb.HelloResponse) []string {
 // memberAddresses returns where a survey looks for members. In a star, the voters come first, since a survey is bounded, and a
 // replica asks only its hubs.
 func (d *Discovery) memberAddresses() (addresses []string) {
-	known, recorded := d.identity.Addresses(), map[string]string{}
+	known := d.identity.Addresses()
+	recorded := map[string]string{}
 	for _, m := range d.machine.Members() {
 		recorded[m.GetNodeId()] = m.GetAddress()
 	}

@@ -53,7 +53,8 @@ func (m *Membership) Found(ctx context.Context, clusterID string) error {
 	}
 	first := &pb.InitCluster{ClusterId: clusterID}
 	if level > feature.Level1 {
-		first.FeatureLevel, first.EnforceRoles = level, roles
+		first.FeatureLevel = level
+		first.EnforceRoles = roles
 	}
 	if err := m.propose(ctx, &pb.Command{Op: &pb.Command_InitCluster{InitCluster: first}}); err != nil {
 		return fmt.Errorf("write the cluster id: %w", err)
@@ -64,9 +65,11 @@ func (m *Membership) Found(ctx context.Context, clusterID string) error {
 // founders returns the highest level that the known founders support, and whether they all have
 // role certificates. For one that does not respond now, what it said during discovery counts.
 func (m *Membership) founders(ctx context.Context, conf raft.Configuration) (level uint32, roles bool, unknown []raft.ServerID) {
-	level, roles = feature.Highest, m.cfg.RoleCertificate
+	level = feature.Highest
+	roles = m.cfg.RoleCertificate
 	for _, a := range m.askAll(ctx, &plan{conf: conf}) {
-		said, ok := Seen{FeatureLevel: a.hello.GetFeatureLevel(), RoleCertificate: a.hello.GetRoleCertificate()}, true
+		said := Seen{FeatureLevel: a.hello.GetFeatureLevel(), RoleCertificate: a.hello.GetRoleCertificate()}
+		ok := true
 		if a.err != nil {
 			said, ok = m.cfg.Seen(a.id)
 		}
@@ -74,7 +77,8 @@ func (m *Membership) founders(ctx context.Context, conf raft.Configuration) (lev
 			unknown = append(unknown, a.id)
 			continue
 		}
-		level, roles = min(level, feature.Of(said.FeatureLevel)), roles && said.RoleCertificate
+		level = min(level, feature.Of(said.FeatureLevel))
+		roles = roles && said.RoleCertificate
 	}
 	return level, roles, unknown
 }

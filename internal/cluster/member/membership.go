@@ -186,14 +186,16 @@ func (m *Membership) Members() []*pb.Member {
 			PromoteWhenCaughtUp: rec.GetPromoteWhenCaughtUp(), Version: rec.GetVersion(), Leader: s.ID == leader, Replaces: rec.GetReplaces(),
 		}
 		if s.ID == m.cfg.ID {
-			one.Reachable, one.Version = true, m.cfg.Version
+			one.Reachable = true
+			one.Version = m.cfg.Version
 			one.AppliedIndex, _ = m.cfg.State.Applied()
 			out = append(out, one)
 			continue
 		}
 		seen, ok := m.cfg.Seen(s.ID)
 		if ok {
-			one.AppliedIndex, one.Version = seen.Applied, cmp.Or(seen.Version, one.GetVersion())
+			one.AppliedIndex = seen.Applied
+			one.Version = cmp.Or(seen.Version, one.GetVersion())
 		}
 		one.Reachable = m.Answers(s.ID)
 		one.LastContactMs = uint64(max(0, m.silent(s.ID).Milliseconds()))

@@ -121,7 +121,8 @@ func (m *Membership) promote(ctx context.Context, p *plan, s raft.Server) error 
 	if err := m.canCommit(p.voters("", s.ID)); err != nil {
 		return err
 	}
-	rec, replaces := p.records[s.ID], m.vacancy(p)
+	replaces := m.vacancy(p)
+	rec := p.records[s.ID]
 	if rec != nil && replaces != "" { // first, because the next leader may be the one to commit the promotion
 		marked := agreed(rec)
 		marked.Replaces = replaces

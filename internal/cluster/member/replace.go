@@ -77,7 +77,8 @@ func (m *Membership) removeDeadVoter(ctx context.Context, p *plan) error {
 		return nil
 	}
 	for _, id := range p.voters(m.cfg.ID, "") {
-		by, gone := p.replacementOf(id), m.goneFor(id)
+		by := p.replacementOf(id)
+		gone := m.goneFor(id)
 		if by == "" || gone < m.cfg.DeadVoterTimeout || by != m.cfg.ID && !m.caughtUp(by) || m.holdsLease(id) {
 			continue
 		}

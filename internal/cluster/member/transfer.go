@@ -63,7 +63,8 @@ func (m *Membership) Transfer(ctx context.Context, to string) (string, error) {
 			if err != nil {
 				return cmp.Or(last, err)
 			}
-			leader, found = target.ID, true
+			leader = target.ID
+			found = true
 			return m.hand(ctx, target)
 		})
 		if err == nil {
@@ -106,7 +107,8 @@ func (m *Membership) target(ctx context.Context, p *plan, to, failed raft.Server
 		}
 		seen, _ := m.cfg.Seen(s.ID)
 		if best.ID == "" || best.ID == failed || s.ID != failed && seen.Applied > newest {
-			best, newest = s, seen.Applied
+			best = s
+			newest = seen.Applied
 		}
 	}
 	if best.ID == "" {

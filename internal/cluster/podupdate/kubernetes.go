@@ -31,8 +31,9 @@ var (
 
 // Kubernetes is a client for the few API calls that an update needs.
 type Kubernetes struct {
-	url, namespace string
-	http           *http.Client
+	url       string
+	namespace string
+	http      *http.Client
 }
 
 // InCluster returns a client with the service account and namespace of this pod.
@@ -52,18 +53,20 @@ func InCluster() (*Kubernetes, error) {
 }
 
 type metadata struct {
-	UID                 string
-	Generation          int64
-	Labels, Annotations map[string]string
-	DeletionTimestamp   *time.Time
+	UID               string
+	Generation        int64
+	Labels            map[string]string
+	Annotations       map[string]string
+	DeletionTimestamp *time.Time
 }
 
 type statefulSet struct {
 	Metadata metadata
 	Spec     struct {
-		Replicas, MinReadySeconds int
-		UpdateStrategy            struct{ RollingUpdate *struct{} }
-		VolumeClaimTemplates      []claimTemplate
+		Replicas             int
+		MinReadySeconds      int
+		UpdateStrategy       struct{ RollingUpdate *struct{} }
+		VolumeClaimTemplates []claimTemplate
 	}
 	Status struct {
 		ObservedGeneration int64
@@ -76,7 +79,8 @@ type podObject struct {
 	Status   struct {
 		StartTime  time.Time
 		Conditions []struct {
-			Type, Status       string
+			Type               string
+			Status             string
 			LastTransitionTime time.Time
 		}
 		ContainerStatuses []struct {

@@ -13,13 +13,18 @@ import (
 // pod is what Kubernetes and the cluster know about one node. A pod that is missing or terminating
 // is neither outdated nor running.
 type pod struct {
-	name, uid         string
-	outdated, running bool
+	name     string
+	uid      string
+	outdated bool
+	running  bool
 	// available: it has been ready for minReadySeconds.
 	ready, available, neverReady bool
 
-	reachable, voter, leader bool
-	hasServer, serverWorks   bool
+	reachable   bool
+	voter       bool
+	leader      bool
+	hasServer   bool
+	serverWorks bool
 	// primaryOf is the group whose lease it holds.
 	primaryOf string
 }
@@ -68,13 +73,16 @@ func newRelease(pods []pod, status *pb.StatusResponse) release {
 	}
 	for _, m := range status.GetMembers() {
 		p := find(m.GetNodeId())
-		p.reachable, p.voter, p.leader = m.GetReachable(), m.GetRole() == pb.MemberRole_MEMBER_ROLE_VOTER, m.GetLeader()
+		p.reachable = m.GetReachable()
+		p.voter = m.GetRole() == pb.MemberRole_MEMBER_ROLE_VOTER
+		p.leader = m.GetLeader()
 		if p.voter {
 			r.voters++
 		}
 	}
 	for _, in := range status.GetInstances() {
-		p, state := find(in.GetNodeId()), in.GetState()
+		p := find(in.GetNodeId())
+		state := in.GetState()
 		p.hasServer = true
 		p.serverWorks = p.serverWorks || state == pb.InstanceState_INSTANCE_STATE_READY || state == pb.InstanceState_INSTANCE_STATE_WARM ||
 			state == pb.InstanceState_INSTANCE_STATE_LIVE && p.ready // it has unloaded an idle model

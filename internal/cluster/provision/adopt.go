@@ -19,13 +19,15 @@ import (
 
 // oldHost is what adoption reads of a ConfigFile.
 type oldHost struct {
-	ID                         string `yaml:"node_id"`
-	Listen, Advertise, Profile string
-	Join                       any
-	BootstrapExpect            int `yaml:"bootstrap_expect"`
-	Replica                    bool
-	Instances                  []struct{ Target, Version string }
-	Child                      struct{ Command []string }
+	ID              string `yaml:"node_id"`
+	Listen          string
+	Advertise       string
+	Profile         string
+	Join            any
+	BootstrapExpect int `yaml:"bootstrap_expect"`
+	Replica         bool
+	Instances       []struct{ Target, Version string }
+	Child           struct{ Command []string }
 }
 
 // adopt returns the file that describes a directory of release 0.3.0, and sets the state of the
@@ -76,7 +78,8 @@ func (p *Plan) readOldHosts(s Settings) (f File, configs []oldHost, err error) {
 	}
 	addresses := map[bool][]string{}
 	for _, entry := range entries {
-		path, c := p.Path(entry.Name(), ConfigFile), oldHost{}
+		path := p.Path(entry.Name(), ConfigFile)
+		c := oldHost{}
 		if !exists(path) {
 			continue
 		}
@@ -100,7 +103,8 @@ func (p *Plan) readOldHosts(s Settings) (f File, configs []oldHost, err error) {
 			}
 		}
 		witness := len(c.Instances) == 0
-		p.before.Hosts[c.ID], addresses[witness] = record, append(addresses[witness], address)
+		p.before.Hosts[c.ID] = record
+		addresses[witness] = append(addresses[witness], address)
 		if !witness {
 			configs = append(configs, c)
 		}
@@ -113,8 +117,12 @@ func (p *Plan) readOldHosts(s Settings) (f File, configs []oldHost, err error) {
 
 // withEdits takes the profile, the keys, and each server's command, target and variables from the hosts.
 func (p *Plan) withEdits(f File, configs []oldHost) File {
-	m, first := f.Models[hastate.DefaultGroup], configs[0]
-	f.Profile, m.Command, m.Version, m.PerHost = first.Profile, first.Child.Command, first.Instances[0].Version, map[string]Placement{}
+	m := f.Models[hastate.DefaultGroup]
+	first := configs[0]
+	f.Profile = first.Profile
+	m.Command = first.Child.Command
+	m.Version = first.Instances[0].Version
+	m.PerHost = map[string]Placement{}
 	variables := func(c oldHost) map[string]string {
 		env := map[string]string{}
 		for _, pair := range p.readPairs(c.ID, envFile, "=") {
@@ -150,7 +158,8 @@ func (p *Plan) withEdits(f File, configs []oldHost) File {
 			m.PerHost[f.Hosts[i]] = own
 		}
 	}
-	f.Models, f.Keys = map[string]Model{hastate.DefaultGroup: m}, map[string]clientEntry{}
+	f.Models = map[string]Model{hastate.DefaultGroup: m}
+	f.Keys = map[string]clientEntry{}
 	inFile, _ := os.ReadFile(p.Path(ClientKeyFile)) // the operator may have moved it away
 	for _, pair := range p.readPairs(first.ID, gateKeysFile, ": ") {
 		if pair[1] == strings.TrimSpace(string(inFile)) {

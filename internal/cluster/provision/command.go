@@ -130,7 +130,8 @@ func (s *server) bridged() bool {
 }
 
 func (s *server) addFlags(words ...string) {
-	s.Command, s.added = slices.Concat(s.Command, words), append(s.added, words...)
+	s.Command = slices.Concat(s.Command, words)
+	s.added = append(s.added, words...)
 	if s.run != nil {
 		s.run.Args = slices.Concat(s.run.Args, words)
 	}
@@ -176,7 +177,8 @@ func (s *server) complete(adopted bool) (err error) {
 	if err := s.checkCommand(); err != nil {
 		return err
 	}
-	given, port := s.line(), strconv.Itoa(serverPorts+s.Slot)
+	given := s.line()
+	port := strconv.Itoa(serverPorts + s.Slot)
 	fill := strings.NewReplacer("{port}", port, "{gpu}", cmp.Or(s.gpus, "{gpu}")).Replace
 	s.Command = s.fillRuntimeGPUs()
 	for i, word := range s.Command {
@@ -216,7 +218,8 @@ func (s *server) complete(adopted bool) (err error) {
 // choosePort returns the port that the command names. Otherwise it makes the server use the free
 // port, if it can, or returns the preset's default.
 func (s *server) choosePort(free string) string {
-	named, usual := CommandPort([]string{s.line()}), ""
+	named := CommandPort([]string{s.line()})
+	usual := ""
 	if p, err := preset.Find(s.Preset); err == nil && p.Port != 0 {
 		usual = strconv.Itoa(p.Port)
 	}
@@ -371,7 +374,8 @@ func (s *server) pasteWarnings() (list []string) {
 
 // metricsWarning is empty unless the server may lack the flag for its counters.
 func (s *server) metricsWarning() string {
-	flag, effect := s.kind.MetricsFlag, ""
+	flag := s.kind.MetricsFlag
+	effect := ""
 	if slices.Contains(s.kind.AbortFlag, flag) {
 		effect = ", and without it an aborted response may pass as complete"
 	}

@@ -57,7 +57,8 @@ func splitWords(line string, hasLines bool) (words []string, err error) {
 		if found := shellSyntax.FindString(bare); found != "" {
 			return nil, fmt.Errorf("no shell runs the command, so %s has no effect: write the full value, or put it in single quotes", strconv.Quote(found))
 		}
-		words, line = append(words, wordPart.ReplaceAllStringFunc(word, unquote)), line[len(word):]
+		words = append(words, wordPart.ReplaceAllStringFunc(word, unquote))
+		line = line[len(word):]
 	}
 }
 

@@ -44,7 +44,8 @@ func (s *server) exposure() string {
 		}
 		return ""
 	}
-	line, flag := s.line(), s.kind.LoopbackFlag
+	line := s.line()
+	flag := s.kind.LoopbackFlag
 	if s.run != nil { // images make their servers listen on all interfaces
 		flag = cmp.Or(flag, s.kind.AddressVariable, "--host")
 	}

@@ -126,7 +126,8 @@ func (p position) key(name string) position {
 		return child
 	}
 	if value, ok := values[name]; ok {
-		child.node, child.line = cmp.Or(value.Alias, &value), value.Line
+		child.node = cmp.Or(value.Alias, &value)
+		child.line = value.Line
 	}
 	for i := 0; i < len(p.node.Content); i += 2 {
 		if p.node.Content[i].Value == name {
@@ -185,7 +186,8 @@ func parseFile(name string, text []byte) (f File, root position, err error) {
 
 // groups returns the keys of Models in the order of the file.
 func (f File) groups(root position) []string {
-	groups, lines := slices.Sorted(maps.Keys(f.Models)), map[string]int{}
+	groups := slices.Sorted(maps.Keys(f.Models))
+	lines := map[string]int{}
 	for _, group := range groups {
 		lines[group] = root.key("models").key(group).line
 	}
@@ -198,7 +200,8 @@ var pathPattern = regexp.MustCompile(`^(?:(?:GET|POST|PUT|PATCH|DELETE):)?(?:(?:
 func (f *File) check(root position) error {
 	f.Profile = input.Keyword(f.Profile)
 	_, badProfile := election.ProfileByName(cmp.Or(f.Profile, election.Lan.Name))
-	s3, badPath := f.backsUpToS3(), slices.IndexFunc(f.AllowPaths, func(path string) bool { return !pathPattern.MatchString(path) })
+	s3 := f.backsUpToS3()
+	badPath := slices.IndexFunc(f.AllowPaths, func(path string) bool { return !pathPattern.MatchString(path) })
 	backupDir := strings.TrimPrefix(f.BackupTo, "file://") + "/"
 	switch {
 	case f.Version != 0 && f.Version != fileVersion:
@@ -272,7 +275,8 @@ func (m *Model) normalize(group string, at position) error {
 	if err := base.normalize(at); err != nil {
 		return err
 	}
-	m.Command, m.GPUs = base.Command, base.GPUs
+	m.Command = base.Command
+	m.GPUs = base.GPUs
 	for _, host := range slices.Sorted(maps.Keys(m.PerHost)) {
 		p := m.PerHost[host]
 		if err := p.normalize(at.key("per_host").key(host)); err != nil {
@@ -285,14 +289,16 @@ func (m *Model) normalize(group string, at position) error {
 
 // on returns the model's placement with the values of one key of PerHost.
 func (m Model) on(host string) Placement {
-	own, p := m.PerHost[host], Placement{Command: m.Command, Env: map[string]string{}, GPUs: m.GPUs, Replicas: m.Replicas}
+	own := m.PerHost[host]
+	p := Placement{Command: m.Command, Env: map[string]string{}, GPUs: m.GPUs, Replicas: m.Replicas}
 	maps.Copy(p.Env, m.Env)
 	maps.Copy(p.Env, own.Env)
 	if len(own.Command) > 0 {
 		p.Command = own.Command
 	}
 	if len(own.GPUs)+own.Replicas > 0 {
-		p.GPUs, p.Replicas = own.GPUs, own.Replicas
+		p.GPUs = own.GPUs
+		p.Replicas = own.Replicas
 	}
 	p.Target = cmp.Or(own.Target, m.Target)
 	return p

@@ -56,7 +56,8 @@ func (p *Plan) planGateMembers() {
 	if err != nil || slices.ContainsFunc(p.moves, func(move [2]string) bool { return move[0] == GateBundleDir }) {
 		return // Write makes a new one, if it can
 	}
-	text, members := string(data), quoteAll(p.Endpoints())
+	text := string(data)
+	members := quoteAll(p.Endpoints())
 	if at := generatedMembers.FindStringSubmatchIndex(text); at == nil && len(p.Leaving) > 0 {
 		p.Warnings = append(p.Warnings, fmt.Sprintf("the members in %s were edited by hand: make sure that they are still hosts of the cluster", p.Path(name)))
 	} else if at != nil && text[at[2]:at[3]] != members {

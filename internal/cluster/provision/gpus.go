@@ -40,7 +40,9 @@ func (s *server) fillRuntimeGPUs() (command []string) {
 		flag, value, joined := strings.Cut(word, "=")
 		prefix := flag + "="
 		if !joined || !strings.HasPrefix(flag, "--") {
-			flag, value, prefix = s.Command[max(0, i-1)], word, ""
+			flag = s.Command[max(0, i-1)]
+			value = word
+			prefix = ""
 		}
 		switch {
 		case i >= len(s.Command)-len(run.Args):
@@ -100,7 +102,8 @@ func (s *server) selectGPUs(given string) error {
 
 // setGPUVariable also sets the order: by default CUDA numbers the fastest GPU first, unlike nvidia-smi. ROCm reads the same variable.
 func (s *server) setGPUVariable() {
-	s.Env[gpuVariable], s.Env["CUDA_DEVICE_ORDER"] = s.gpus, cmp.Or(s.Env["CUDA_DEVICE_ORDER"], "PCI_BUS_ID")
+	s.Env["CUDA_DEVICE_ORDER"] = cmp.Or(s.Env["CUDA_DEVICE_ORDER"], "PCI_BUS_ID")
+	s.Env[gpuVariable] = s.gpus
 }
 
 // noteOtherSelections warns about what overrides or ignores gpuVariable.
@@ -134,7 +137,8 @@ func (s *server) gpuWarnings(neighbors []*server) (list []string) {
 		}
 		return nil
 	}
-	line, own := strings.ReplaceAll(s.line(), "_", "-"), strings.Split(s.gpus, ",")
+	line := strings.ReplaceAll(s.line(), "_", "-")
+	own := strings.Split(s.gpus, ",")
 	if m := tensorParallel.FindStringSubmatch(line); m != nil {
 		if needed, _ := strconv.Atoi(m[1]); needed > len(own) {
 			list = append(list, fmt.Sprintf("with%s a server needs %d GPUs, but gets %d: in gpus, [0, 1] is two servers, and [0+1] one server on two GPUs", m[0], needed, len(own)))

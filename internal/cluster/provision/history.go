@@ -30,7 +30,8 @@ type unconfirmed struct {
 
 // carrySteps keeps the steps of earlier runs, except those that the file has since undone.
 func (p *Plan) carrySteps() {
-	before, wanted := p.before.Unconfirmed, map[string]bool{}
+	before := p.before.Unconfirmed
+	wanted := map[string]bool{}
 	for _, h := range p.Hosts {
 		for _, id := range p.Nodes(h) {
 			wanted[id] = true
@@ -87,7 +88,8 @@ func (p *Plan) LastOrder() []Host {
 
 // Confirm records that nothing is left to do. It follows Write.
 func (p *Plan) Confirm() error {
-	p.next.Unconfirmed, p.next.Formed = unconfirmed{}, true
+	p.next.Unconfirmed = unconfirmed{}
+	p.next.Formed = true
 	return p.writeState()
 }
 
@@ -106,7 +108,8 @@ func (p *Plan) Revision() (revision.Revision, error) {
 		number := 0
 		_, _ = fmt.Sscanf(id, "%d-", &number)
 		if number >= r.Number {
-			r.Number, last = number, id
+			r.Number = number
+			last = id
 		}
 	}
 	if r.ID() != last {

@@ -86,7 +86,8 @@ func (p *Plan) HostFiles(h Host) (Files, error) {
 	}
 	for _, c := range p.certificates {
 		if name, ok := strings.CutPrefix(filepath.Join(c.OutDir, c.Name), p.Path(h.ID)+string(filepath.Separator)); ok {
-			files[filepath.ToSlash(name)+".pem"], files[filepath.ToSlash(name)+".key"] = notIssued, notIssued
+			files[filepath.ToSlash(name)+".pem"] = notIssued
+			files[filepath.ToSlash(name)+".key"] = notIssued
 		}
 	}
 	return files, nil
@@ -120,9 +121,12 @@ func Compare(h Host, installed, wanted Files) (d Difference) {
 		note(KeepalivedFile, "removed")
 	}
 	for _, name := range slices.Sorted(maps.Keys(wanted)) {
-		from, to, node := lines(installed[name]), lines(wanted[name]), h.ID
+		from := lines(installed[name])
+		to := lines(wanted[name])
+		node := h.ID
 		if name == KeepalivedFile {
-			from, to = withoutInterface(from), withoutInterface(to)
+			from = withoutInterface(from)
+			to = withoutInterface(to)
 		}
 		dir := path.Dir(name)
 		if slices.Contains(d.Gained, dir) {
@@ -154,12 +158,15 @@ func withoutInterface(config []string) []string {
 
 // Order sorts hosts as Outcome.Install is sorted, by what is installed on all hosts now.
 func Order(hosts []Host, differences map[string]Difference, installed map[string]Files) {
-	ranks, last, elsewhere := map[string]int{}, "", false
+	ranks := map[string]int{}
+	last := ""
+	elsewhere := false
 	for _, h := range hosts {
 		d := differences[h.ID]
 		ranks[h.ID] = rankOf(len(d.Gained) > 0 || len(installed[h.ID]) == 0, len(d.Lost) > 0)
 		if ranks[h.ID] == exchanges {
-			last, elsewhere = h.ID, last != ""
+			elsewhere = last != ""
+			last = h.ID
 		}
 	}
 	for _, files := range installed { // an interrupted run has been there

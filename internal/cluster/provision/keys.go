@@ -123,13 +123,17 @@ func (c clientEntry) options(l *layout, at position) (text string, err error) {
 
 // clientKeys returns the gates' key file. It generates the keys whose files have never existed.
 func (p *Plan) clientKeys(l *layout) (string, error) {
-	entries, owners, text, inUse := l.Keys, map[string]string{}, keysHeader, p.before.clientKeys()
+	entries := l.Keys
+	owners := map[string]string{}
+	text := keysHeader
+	inUse := p.before.clientKeys()
 	if len(entries) == 0 {
 		entries = map[string]clientEntry{defaultKeyName: clientEntry{}.with(ClientKeyFile)}
 	}
 	p.KeyFile = ""
 	for _, name := range slices.Sorted(maps.Keys(entries)) {
-		at, entry := l.root.key("keys").key(name), entries[name]
+		at := l.root.key("keys").key(name)
+		entry := entries[name]
 		if !keyName.MatchString(name) || len(entry.Keys) == 0 {
 			return "", at.errorf("write a one-word name and its keys, such as app: [%s-app] or app: {env: APP_KEY}", ClientKeyFile)
 		}
@@ -148,7 +152,8 @@ func (p *Plan) clientKeys(l *layout) (string, error) {
 			if owners[key] != "" {
 				return "", at.item(i).errorf("this key is already listed for %s", owners[key])
 			}
-			owners[key], text = name, text+name+": "+key+options+"\n"
+			owners[key] = name
+			text = text + name + ": " + key + options + "\n"
 		}
 	}
 	if old := p.before.KeyFiles[ClientKeyFile]; old != "" && owners[old] == "" && p.next.KeyFiles[ClientKeyFile] == "" {
@@ -217,7 +222,8 @@ func (p *Plan) backupRecipient() (string, error) {
 	if errors.Is(err, fs.ErrNotExist) {
 		var identity *age.X25519Identity
 		if identity, err = age.GenerateX25519Identity(); err == nil {
-			p.writes[IdentityFile], data = identity.String()+"\n", []byte(identity.String())
+			p.writes[IdentityFile] = identity.String() + "\n"
+			data = []byte(identity.String())
 		}
 	}
 	for _, word := range bytes.Fields(input.Text(data)) {

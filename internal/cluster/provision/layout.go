@@ -78,12 +78,15 @@ type server struct {
 	Name   string
 	Remote bool
 
-	gpus, served        string
-	port                int
-	kind                servers.Init
-	run                 *container.Run
-	added, notes        []string
-	commandAt, targetAt position
+	gpus      string
+	served    string
+	port      int
+	kind      servers.Init
+	run       *container.Run
+	added     []string
+	notes     []string
+	commandAt position
+	targetAt  position
 	// spareAt is nil unless the server is a spare.
 	spareAt *position
 }
@@ -96,7 +99,9 @@ type placedHost struct {
 
 // route is one of the gate's routes.
 type route struct {
-	Name, Served, Group string
+	Name   string
+	Served string
+	Group  string
 	Model
 }
 
@@ -202,12 +207,14 @@ func (l *layout) placeHosts(before state) error {
 
 // placeModel adds a model's routes and servers.
 func (l *layout) placeModel(group string) error {
-	m, at := l.Models[group], l.root.key("models").key(group)
+	m := l.Models[group]
+	at := l.root.key("models").key(group)
 	served, err := l.addRoutes(group, at)
 	if err != nil {
 		return err
 	}
-	hosts, overrides := l.hosts[:len(l.Hosts)], map[*placedHost]string{}
+	hosts := l.hosts[:len(l.Hosts)]
+	overrides := map[*placedHost]string{}
 	if len(m.Hosts) > 0 {
 		hosts = nil
 	}
@@ -272,9 +279,14 @@ var notInName = regexp.MustCompile(`[^A-Za-z0-9]+`)
 // placeReplicas names a server after its GPUs, so that it stays the same when another one is removed.
 // With a key of Spares, it places those instead.
 func (h *placedHost) placeReplicas(base server, override string, at position, spares string) {
-	p, own, kind := base.on(override), at.key("per_host").key(override), "-gpu"
+	p := base.on(override)
+	own := at.key("per_host").key(override)
+	kind := "-gpu"
 	if spares != "" {
-		p.GPUs, p.Replicas, kind, base.spareAt = base.Spares[spares], 0, "-spare", new(at.key("spares").key(spares))
+		p.GPUs = base.Spares[spares]
+		p.Replicas = 0
+		kind = "-spare"
+		base.spareAt = new(at.key("spares").key(spares))
 	}
 	base.commandAt, base.targetAt = at.key("command"), at.key("target")
 	if own.key("command").node != nil {
@@ -285,7 +297,10 @@ func (h *placedHost) placeReplicas(base server, override string, at position, sp
 	}
 	for i := range max(1, p.Replicas, len(p.GPUs)) {
 		s := base
-		s.Name, s.Command, s.Env, s.Target = s.Group+"-"+strconv.Itoa(i+1), p.Command, maps.Clone(p.Env), p.Target
+		s.Name = s.Group + "-" + strconv.Itoa(i+1)
+		s.Command = p.Command
+		s.Env = maps.Clone(p.Env)
+		s.Target = p.Target
 		if len(p.GPUs) > 0 {
 			s.gpus = slices.Sorted(slices.Values(p.GPUs))[i]
 			first, _, _ := strings.Cut(strings.TrimPrefix(s.gpus, "GPU"), ",")
@@ -334,7 +349,8 @@ func (h *placedHost) hasNewServer() bool {
 // assignPorts gives each server a slot, and completes it. A new server gets the slot after the
 // last one given out, so it never meets a member that is still being removed.
 func (h *placedHost) assignPorts(ids map[string]bool) error {
-	before, taken := h.Servers, map[int]bool{}
+	before := h.Servers
+	taken := map[int]bool{}
 	h.Servers = map[string]serverRecord{}
 	for _, record := range before {
 		taken[record.Slot] = true
@@ -354,15 +370,19 @@ func (h *placedHost) assignPorts(ids map[string]bool) error {
 			}
 			h.LastSlot = h.LastSlot%maxSlot + 1
 			if !taken[h.LastSlot] {
-				s.Slot, taken[h.LastSlot] = h.LastSlot, true
+				s.Slot = h.LastSlot
+				taken[h.LastSlot] = true
 			}
 		}
 		id := strings.ToLower(h.nodeID(s.Name))
 		if ids[id] || len(id) > hastate.MaxNameBytes {
 			return s.commandAt.errorf("the node ID %s is not unique, or is longer than %d bytes: list each server once, or rename the model", id, hastate.MaxNameBytes)
 		}
-		ids[id], h.Servers[s.Name] = true, s.serverRecord
-		ports[grpcPorts+s.Slot], ports[httpPorts+s.Slot], ports[gatePorts+s.Slot] = "hanode", "hanode", "hanode"
+		ids[id] = true
+		h.Servers[s.Name] = s.serverRecord
+		ports[grpcPorts+s.Slot] = "hanode"
+		ports[httpPorts+s.Slot] = "hanode"
+		ports[gatePorts+s.Slot] = "hanode"
 	}
 	for _, s := range h.servers {
 		s.Released = before[s.Name].Released
@@ -407,7 +427,8 @@ func (h Host) endpoint(port int) string { return net.JoinHostPort(h.Address, str
 
 // warnings returns those about the whole layout.
 func (l *layout) warnings() (warnings []string) {
-	hostsOf, voters := map[string][]string{}, 0
+	hostsOf := map[string][]string{}
+	voters := 0
 	for _, h := range l.hosts {
 		if h.Voter {
 			voters++

@@ -15,8 +15,10 @@ import (
 
 // hunk replaces the lines from start up to end of one text with those at line of another.
 type hunk struct {
-	start, end, line int
-	text             []string
+	start int
+	end   int
+	line  int
+	text  []string
 }
 
 // includes reports whether h makes the other change, and at most adds lines after it.
@@ -44,13 +46,18 @@ func diff(from, to []string) (hunks []hunk) {
 		}
 		return at
 	}
-	inFrom, inTo, i, j := index(from), index(to), 0, 0
+	inFrom := index(from)
+	inTo := index(to)
+	i := 0
+	j := 0
 	add := func(end, toEnd int) {
 		for i < end && j < toEnd && from[i] == to[j] {
-			i, j = i+1, j+1
+			i++
+			j++
 		}
 		for i < end && j < toEnd && from[end-1] == to[toEnd-1] {
-			end, toEnd = end-1, toEnd-1
+			end--
+			toEnd--
 		}
 		if i < end || j < toEnd {
 			hunks = append(hunks, hunk{i, end, j + 1, to[j:toEnd]})
@@ -58,7 +65,8 @@ func diff(from, to []string) (hunks []hunk) {
 	}
 	// ends[n] is the best chain of n lines that are in the same order in both texts, so a moved line is left out.
 	type match struct {
-		a, b     int
+		a        int
+		b        int
 		previous *match
 	}
 	ends := []*match{{b: -1}}
@@ -74,7 +82,8 @@ func diff(from, to []string) (hunks []hunk) {
 	}
 	for _, m := range slices.Backward(chain) {
 		add(m.a, m.b)
-		i, j = m.a+1, m.b+1
+		i = m.a + 1
+		j = m.b + 1
 	}
 	add(len(from), len(to))
 	return hunks
@@ -91,7 +100,8 @@ type merged struct {
 
 // merge applies the change from before to after to a file that may have been edited since it was before.
 func merge(name string, before, existing, after []string) merged {
-	edits, changes := diff(before, existing), diff(before, after)
+	edits := diff(before, existing)
+	changes := diff(before, after)
 	if equivalent(name, existing, after) && (len(changes) == 0 || len(diff(comments(before), comments(existing))) == 0) {
 		return merged{text: map[bool][]string{true: existing, false: after}[len(changes) == 0]}
 	}
@@ -110,9 +120,11 @@ func merge(name string, before, existing, after []string) merged {
 		}
 	}
 	slices.SortFunc(all, func(a, b hunk) int { return a.start - b.start })
-	result, at := merged{editedLine: edits[0].line}, 0
+	result := merged{editedLine: edits[0].line}
+	at := 0
 	for _, h := range all {
-		result.text, at = slices.Concat(result.text, before[at:h.start], h.text), h.end
+		result.text = slices.Concat(result.text, before[at:h.start], h.text)
+		at = h.end
 	}
 	result.text = append(result.text, before[at:]...)
 	_, valid := meaning(name, result.text) // both may have added the same key

@@ -70,7 +70,8 @@ func (p *Plan) unusedName(name string) string {
 // retiredNames returns the last path in replacedDir that is taken, if any, and the next.
 func (p *Plan) retiredNames(name string) (last, free string) {
 	for n := 1; ; n++ {
-		last, free = free, path.Join(replacedDir, fmt.Sprintf("%s.%d", strings.ReplaceAll(name, "/", "-"), n))
+		last = free
+		free = path.Join(replacedDir, fmt.Sprintf("%s.%d", strings.ReplaceAll(name, "/", "-"), n))
 		if !exists(p.Path(free)) {
 			return last, free
 		}
@@ -104,7 +105,8 @@ func (p *Plan) compare() error {
 		pending := len(p.writes) + len(p.moves) + len(p.certificates)
 		p.Hosts = append(p.Hosts, h.Host)
 		if !known || h.ID == p.replaced {
-			before, p.Added = hostRecord{}, append(p.Added, h.Host)
+			before = hostRecord{}
+			p.Added = append(p.Added, h.Host)
 		} else if h.Voter && !before.Voter {
 			p.Promote = append(p.Promote, h.Host)
 		}
@@ -159,13 +161,16 @@ func (p *Plan) findLeaving() {
 		if _, stays := p.next.Hosts[id]; stays && id != p.replaced {
 			continue
 		}
-		leaving, dir := LeavingHost{Host: h.Host, Replaced: id == p.replaced}, p.retire(id, "removed host")
+		leaving := LeavingHost{Host: h.Host, Replaced: id == p.replaced}
+		dir := p.retire(id, "removed host")
 		for _, name := range slices.Sorted(maps.Keys(h.Servers)) {
 			if h.Servers[name].Slot > 0 {
-				leaving.Nodes, leaving.Certificates = append(leaving.Nodes, h.nodeID(name)), append(leaving.Certificates, filepath.Join(dir, name, h.nodeID(name)+".pem"))
+				leaving.Nodes = append(leaving.Nodes, h.nodeID(name))
+				leaving.Certificates = append(leaving.Certificates, filepath.Join(dir, name, h.nodeID(name)+".pem"))
 			}
 		}
-		leaving.Nodes, leaving.Certificates = append(leaving.Nodes, id), append(leaving.Certificates, filepath.Join(dir, id+".pem"))
+		leaving.Nodes = append(leaving.Nodes, id)
+		leaving.Certificates = append(leaving.Certificates, filepath.Join(dir, id+".pem"))
 		p.Leaving = append(p.Leaving, leaving)
 		if h.BootstrapExpect > 0 && !leaving.Replaced && !p.before.Formed {
 			p.Warnings = append(p.Warnings, fmt.Sprintf("a cluster that has never started would wait for %s: only in that case, start over in a new directory with a copy of %s", h.Address, FleetFile))
@@ -185,7 +190,8 @@ const (
 
 // compareServers notes the servers that a host gains and loses, and returns its rank.
 func (p *Plan) compareServers(h *placedHost, before hostRecord) int {
-	gained, lost := before.Files == nil, false
+	gained := before.Files == nil
+	lost := false
 	if gained {
 		p.note(h.ID, "new host")
 	}
@@ -245,14 +251,16 @@ func (p *Plan) order(ranks map[string]int) {
 
 // compareFile plans the write of a generated file. It returns the first line that was edited by hand, or 0.
 func (p *Plan) compareFile(h *placedHost, name string, before hostRecord) (editedLine int, err error) {
-	target, after := path.Join(h.ID, name), lines(h.Files[name])
+	target := path.Join(h.ID, name)
+	after := lines(h.Files[name])
 	source := target
 	generated, hadFile := before.Files[name]
 	// Clients must be able to use the same keys at a new host, including those added by hand.
 	if name == gateKeysFile && before.Files == nil {
 		i := slices.IndexFunc(p.layout.hosts, func(o *placedHost) bool { return o.ID != p.replaced && p.before.Hosts[o.ID].Files != nil })
 		if i >= 0 {
-			source, generated = path.Join(p.layout.hosts[i].ID, name), p.before.Hosts[p.layout.hosts[i].ID].Files[name]
+			source = path.Join(p.layout.hosts[i].ID, name)
+			generated = p.before.Hosts[p.layout.hosts[i].ID].Files[name]
 		}
 	}
 	data, err := os.ReadFile(p.Path(source))
@@ -329,7 +337,10 @@ func (p *Plan) planCertificates(h *placedHost) error {
 			p.retire(name, "renewed")
 			p.retire(strings.TrimSuffix(name, "pem")+"key", "renewed")
 		}
-		r.Role, r.ValidFor, r.OutDir, r.Replace = auth.Node, year, p.Path(r.OutDir), true
+		r.Role = auth.Node
+		r.ValidFor = year
+		r.OutDir = p.Path(r.OutDir)
+		r.Replace = true
 		p.certificates = append(p.certificates, r)
 	}
 	return nil

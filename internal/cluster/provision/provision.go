@@ -55,8 +55,9 @@ const year = 365 * 24 * time.Hour
 // Request is one run. Its flags write FleetFile if there is none, and otherwise add or replace hosts in it.
 type Request struct {
 	Settings
-	Dir              string
-	Hosts, Witnesses []string
+	Dir       string
+	Hosts     []string
+	Witnesses []string
 	// Replace is a host that leaves the cluster. It may also be listed as a new host.
 	Replace string
 	// AllowExposed and Verbatim set those keys of the model.
@@ -77,9 +78,10 @@ type Plan struct {
 	// KeyFile has a client's key. It is empty if FleetFile has the keys themselves.
 	KeyFile string
 
-	dir          string
-	layout       *layout
-	before, next state
+	dir    string
+	layout *layout
+	before state
+	next   state
 	// replaced is the host of Request.Replace.
 	replaced    string
 	credentials []byte
@@ -132,7 +134,8 @@ func (p *Plan) readCredentials(given string) (err error) {
 	if err == nil && p.credentials != nil && !bytes.Equal(data, p.credentials) {
 		return fmt.Errorf("--s3-credentials-file differs from %s: replace that file, and run init without the flag", p.Path(credentialsFile))
 	}
-	p.credentials, p.writes[credentialsFile] = data, string(data)
+	p.credentials = data
+	p.writes[credentialsFile] = string(data)
 	return err
 }
 
@@ -166,7 +169,9 @@ func (p *Plan) readFile(r Request, adopted []byte) (*layout, error) {
 	switch {
 	case !errors.Is(err, fs.ErrNotExist):
 	case adopted != nil:
-		text, err, p.writes[FleetFile] = adopted, nil, string(adopted)
+		text = adopted
+		err = nil
+		p.writes[FleetFile] = string(adopted)
 	case p.before.Hosts != nil:
 		return nil, fmt.Errorf("%s is missing: put it back", p.Path(FleetFile))
 	case len(r.Hosts) == 0:
@@ -230,8 +235,11 @@ func (p *Plan) render(l *layout, keepalivedTemplate string) (err error) {
 			return err
 		}
 	}
-	r.recipient, p.next.Version, p.next.Hosts = p.next.Recipient, stateVersion, map[string]hostRecord{}
-	p.next.Revision, err = stateRevision, r.render()
+	r.recipient = p.next.Recipient
+	p.next.Version = stateVersion
+	p.next.Hosts = map[string]hostRecord{}
+	err = r.render()
+	p.next.Revision = stateRevision
 	for _, h := range l.hosts {
 		p.next.Hosts[h.ID] = h.hostRecord
 	}

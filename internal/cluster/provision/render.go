@@ -40,9 +40,11 @@ const ServerListVersion = 1
 // renderer generates the files of the hosts.
 type renderer struct {
 	*layout
-	dir, recipient, clientKeys string
-	credentials                []byte
-	keepalivedTemplate         string
+	dir                string
+	recipient          string
+	clientKeys         string
+	credentials        []byte
+	keepalivedTemplate string
 }
 
 // render replaces the files of each host.
@@ -53,7 +55,8 @@ func (r renderer) render() error {
 		return r.root.key("gate_tls").errorf("%w", err)
 	}
 	for _, h := range r.hosts {
-		files, list := map[string]string{gateKeysFile: r.clientKeys}, ServerList{Version: ServerListVersion}
+		files := map[string]string{gateKeysFile: r.clientKeys}
+		list := ServerList{Version: ServerListVersion}
 		execute := func(name, template string, s *server) error {
 			var text strings.Builder
 			err := parsed.ExecuteTemplate(&text, template, r.templateData(h, s))
@@ -77,18 +80,21 @@ func (r renderer) render() error {
 		for _, s := range h.servers {
 			dir := ""
 			if s.Slot > 0 {
-				dir, list.Servers = s.Name, append(list.Servers, s.Name)
+				dir = s.Name
+				list.Servers = append(list.Servers, s.Name)
 				err = cmp.Or(err, execute(path.Join(dir, ConfigFile), ConfigFile+".tmpl", s))
 			}
 			if s.Slot > 0 || len(s.Env) > 0 {
 				env, envErr := r.readVariables(h, s)
-				files[path.Join(dir, envFile)], err = environmentFile(env), cmp.Or(err, envErr)
+				files[path.Join(dir, envFile)] = environmentFile(env)
+				err = cmp.Or(err, envErr)
 			}
 			err = cmp.Or(err, r.copyServerFiles(s, dir, files))
 		}
 		if _, had := h.Files[ServersFile]; had || len(list.Servers) > 0 {
 			text, marshalErr := yaml.Marshal(list)
-			files[ServersFile], err = "# Written by `hactl init`: the hanode@ units of this host.\n"+string(text), cmp.Or(err, marshalErr)
+			files[ServersFile] = "# Written by `hactl init`: the hanode@ units of this host.\n" + string(text)
+			err = cmp.Or(err, marshalErr)
 		}
 		h.Files = files
 		if err != nil {
@@ -140,25 +146,32 @@ func (r renderer) copyServerFiles(s *server, dir string, files map[string]string
 
 // templateData describes the node of a server, or with nil the host's own node.
 func (r renderer) templateData(h *placedHost, s *server) map[string]any {
-	bind, slot := h.Address, 0
+	bind := h.Address
+	slot := 0
 	if net.ParseIP(bind) == nil {
 		bind = "" // many hosts resolve their own name to a loopback address
 	}
 	data := map[string]any{"Host": h, "File": r.File, "Server": s, "ID": h.ID, "DataDir": dataDir, "Up": "", "Recipient": r.recipient, "Credentials": r.credentials != nil}
 	if s != nil && s.Slot > 0 {
-		slot, data["ID"], data["DataDir"], data["Up"] = s.Slot, h.nodeID(s.Name), path.Join(ServerDataDir, s.Name), "../"
+		slot = s.Slot
+		data["ID"] = h.nodeID(s.Name)
+		data["DataDir"] = path.Join(ServerDataDir, s.Name)
+		data["Up"] = "../"
 	}
 	listen := func(host string, port int) string { return net.JoinHostPort(host, strconv.Itoa(port+slot)) }
-	data["Own"], data["Advertise"] = slot == 0, h.endpoint(grpcPorts+slot)
+	data["Own"] = slot == 0
+	data["Advertise"] = h.endpoint(grpcPorts + slot)
 	data["Listen"], data["HTTP"], data["Gate"] = listen(bind, grpcPorts), listen(bind, httpPorts), listen(bind, gatePorts)
 	if r.VIP != "" && slot == 0 {
 		data["Gate"], data["Health"] = listen("", gatePorts), listen(cmp.Or(bind, "127.0.0.1"), httpPorts)
-		data["VIP"], data["RouterID"] = r.vip(), cmp.Or(r.vip().As16()[15], 255)
+		data["VIP"] = r.vip()
+		data["RouterID"] = cmp.Or(r.vip().As16()[15], 255)
 	}
 	if m := r.Models[r.groups[0]]; len(r.groups) == 1 && r.groups[0] == hastate.DefaultGroup && len(m.Names) == 0 {
 		data["Only"] = m
 	} else {
-		data["Routes"], data["Group"] = r.routes, r.groups[0]
+		data["Routes"] = r.routes
+		data["Group"] = r.groups[0]
 		if _, ok := r.Models[hastate.DefaultGroup]; ok {
 			data["Group"] = hastate.DefaultGroup
 		}
@@ -170,7 +183,8 @@ func (r renderer) templateData(h *placedHost, s *server) map[string]any {
 			paths = append(paths, kind.ProbePath)
 		}
 	}
-	data["AllowPaths"], data["BlindCanary"] = paths, s != nil && s.kind.BlindCanary
+	data["AllowPaths"] = paths
+	data["BlindCanary"] = s != nil && s.kind.BlindCanary
 	return data
 }
 

@@ -20,7 +20,8 @@ func (st *state) noteReleasedCommands() {
 	}
 	for _, h := range st.Hosts {
 		for name, record := range h.Servers {
-			file, config := ConfigFile, oldHost{}
+			file := ConfigFile
+			config := oldHost{}
 			if record.Slot > 0 {
 				file = path.Join(name, ConfigFile)
 			}
@@ -45,7 +46,8 @@ func (s *server) keepRetiredFlag() {
 func withCommandOf(config, other []string) []string {
 	isCommand := func(line string) bool { return strings.HasPrefix(line, "  command: ") }
 	config = slices.Clone(config)
-	i, j := slices.IndexFunc(config, isCommand), slices.IndexFunc(other, isCommand)
+	i := slices.IndexFunc(config, isCommand)
+	j := slices.IndexFunc(other, isCommand)
 	if i >= 0 && j >= 0 {
 		config[i] = other[j]
 	}

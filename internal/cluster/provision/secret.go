@@ -41,7 +41,9 @@ func (s *secret) DecodeForm(n *yaml.Node, decode func(*yaml.Node, any)) error {
 		File  string `yaml:"file"`
 	}
 	decode(n, &written)
-	s.Value, s.Env, s.File = written.Value, written.Env, written.File
+	s.Value = written.Value
+	s.Env = written.Env
+	s.File = written.File
 	return nil
 }
 

@@ -72,20 +72,25 @@ func (e *fileEditor) set(value any, path ...string) {
 			mapping.Content = slices.Delete(mapping.Content, i, i+2)
 			return
 		case i == len(mapping.Content):
-			mapping.Kind, mapping.Tag = yaml.MappingNode, ""
+			mapping.Kind = yaml.MappingNode
+			mapping.Tag = ""
 			mapping.Content = append(mapping.Content, &yaml.Node{Kind: yaml.ScalarNode, Value: key}, &yaml.Node{})
 		}
 		mapping = mapping.Content[i+1]
 	}
 	old := *mapping
 	_ = mapping.Encode(value) // as in encodeYAML
-	mapping.Style, mapping.LineComment, mapping.Anchor, e.changed = yaml.FlowStyle, old.LineComment, old.Anchor, true
+	mapping.Style = yaml.FlowStyle
+	mapping.LineComment = old.LineComment
+	mapping.Anchor = old.Anchor
+	e.changed = true
 }
 
 // applyFlags returns the file with the hosts that r adds and replaces. Its other flags must agree
 // with the file, except that new hosts may have their own command and target.
 func (p *Plan) applyFlags(l *layout, text []byte, r Request) ([]byte, error) {
-	e, added := &fileEditor{layout: l}, []string{}
+	e := &fileEditor{layout: l}
+	added := []string{}
 	if err := yaml.Unmarshal(input.Text(text), &e.doc); err != nil {
 		return nil, err
 	}
@@ -96,12 +101,15 @@ func (p *Plan) applyFlags(l *layout, text []byte, r Request) ([]byte, error) {
 	deleted := p.deletedHosts(l, r)
 	e.changed = len(deleted) > 0
 	isOld := func(text string) bool { return old != nil && l.host(text) == old || deleted[l.host(text)] }
-	lists, listed := map[bool][]string{false: slices.DeleteFunc(slices.Clone(l.Hosts), isOld), true: slices.DeleteFunc(slices.Clone(l.Witness), isOld)}, map[*placedHost]bool{}
+	lists := map[bool][]string{false: slices.DeleteFunc(slices.Clone(l.Hosts), isOld), true: slices.DeleteFunc(slices.Clone(l.Witness), isOld)}
+	listed := map[*placedHost]bool{}
 	for i, text := range slices.Concat(r.Hosts, r.Witnesses) {
-		h, witness := l.host(text), i >= len(r.Hosts)
+		h := l.host(text)
+		witness := i >= len(r.Hosts)
 		switch {
 		case h == nil || h == old:
-			lists[witness], e.changed = append(lists[witness], text), true
+			lists[witness] = append(lists[witness], text)
+			e.changed = true
 			if !witness {
 				added = append(added, text)
 			}
@@ -139,7 +147,8 @@ func (p *Plan) applyFlags(l *layout, text []byte, r Request) ([]byte, error) {
 // deletedHosts returns the hosts that have lost their directory, if the flags list the others and not
 // them. That is how release 0.3.0 dropped a host.
 func (p *Plan) deletedHosts(l *layout, r Request) map[*placedHost]bool {
-	listed, deleted := map[*placedHost]bool{}, map[*placedHost]bool{}
+	listed := map[*placedHost]bool{}
+	deleted := map[*placedHost]bool{}
 	for _, text := range slices.Concat(r.Hosts, r.Witnesses) {
 		listed[l.host(text)] = true
 	}

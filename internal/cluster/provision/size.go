@@ -13,7 +13,8 @@ const (
 // checkSize refuses a cluster that cannot form, and warns of one that is larger than supported.
 func (p *Plan) checkSize() error {
 	const advice = "split the fleet into several clusters, each with its own directory"
-	servers, nodes := 0, len(p.layout.hosts)
+	servers := 0
+	nodes := len(p.layout.hosts)
 	for _, h := range p.layout.hosts {
 		for _, s := range h.servers {
 			servers++

@@ -39,10 +39,12 @@ func (s SlowDisk) Run(ctx context.Context) error {
 		if own < s.Limit || !s.Leading() {
 			continue
 		}
-		to, best := "", clock.Millis(own/fasterBy)
+		to := ""
+		best := clock.Millis(own / fasterBy)
 		for id, d := range s.PossibleLeaders(ctx) {
 			if d.GetLogLatencyMs() < best {
-				to, best = id, d.GetLogLatencyMs()
+				to = id
+				best = d.GetLogLatencyMs()
 			}
 		}
 		if to == "" {

@@ -25,7 +25,8 @@ func (n *Node) backupWarnings(ctx context.Context, p *plan) (warnings []string) 
 	ctx, cancel := context.WithTimeout(transport.Outgoing(ctx, p.GetClusterId(), raft.ServerID(n.Peers.Introduce().GetNodeId()), ""), storeTimeout)
 	defer cancel()
 	ids := survivorIDs(p.RecoveryPlan)
-	listings, errs := make([]*pb.ListStoresResponse, len(ids)), make([]error, len(ids))
+	listings := make([]*pb.ListStoresResponse, len(ids))
+	errs := make([]error, len(ids))
 	var asking sync.WaitGroup
 	for i, id := range ids {
 		asking.Go(func() {
@@ -38,8 +39,10 @@ func (n *Node) backupWarnings(ctx context.Context, p *plan) (warnings []string) 
 		})
 	}
 	asking.Wait()
-	latest, restored := p.GetSurvivors()[0].GetLastUnixMs(), ""
-	highest, newer := p.GetSurvivors()[0].GetLastIndex(), ""
+	latest := p.GetSurvivors()[0].GetLastUnixMs()
+	restored := ""
+	highest := p.GetSurvivors()[0].GetLastIndex()
+	newer := ""
 	for i, id := range ids {
 		if errs[i] != nil && status.Code(errs[i]) != codes.Unimplemented {
 			warnings = append(warnings, fmt.Sprintf("cannot check whether the store of node %s has a newer backup: %s", id, status.Convert(errs[i]).Message()))
@@ -49,11 +52,13 @@ func (n *Node) backupWarnings(ctx context.Context, p *plan) (warnings []string) 
 				usable := b.GetStatus() == "good" || b.GetStatus() == "unverified"
 				successor := slices.ContainsFunc(b.GetSummary().GetAncestors(), func(a *pb.Ancestor) bool { return a.GetClusterId() == p.GetClusterId() })
 				if usable && successor && b.GetCreatedUnixMs() > latest {
-					latest, restored = b.GetCreatedUnixMs(), fmt.Sprintf("cluster %s was restored from this one, and its backup %s is newer than the survivors' logs: "+
+					latest = b.GetCreatedUnixMs()
+					restored = fmt.Sprintf("cluster %s was restored from this one, and its backup %s is newer than the survivors' logs: "+
 						"unless it was a rehearsal, use that cluster or its backups instead of recovering", b.GetClusterId(), b.GetName())
 				}
 				if usable && b.GetClusterId() == p.GetClusterId() && b.GetIndex() > highest {
-					highest, newer = b.GetIndex(), fmt.Sprintf("%s in %s of node %s", b.GetName(), store.GetLocation(), id)
+					highest = b.GetIndex()
+					newer = fmt.Sprintf("%s in %s of node %s", b.GetName(), store.GetLocation(), id)
 				}
 			}
 		}

@@ -76,14 +76,16 @@ func (n *Node) plan(ctx context.Context) (*plan, error) {
 	next := []string{me.GetAddress()}
 	for len(next) > 0 {
 		wave := n.inspectAll(ctx, next, nil)
-		answers, next = append(answers, wave...), nil
+		answers = append(answers, wave...)
+		next = nil
 		for _, a := range wave {
 			if a.err != nil {
 				silent = append(silent, a.address)
 			}
 			for _, m := range a.GetMembers() {
 				if a.GetClusterId() == me.GetClusterId() && !asked[m.GetAddress()] && len(asked) < datadir.MaxAddresses {
-					asked[m.GetAddress()], next = true, append(next, m.GetAddress())
+					asked[m.GetAddress()] = true
+					next = append(next, m.GetAddress())
 				}
 			}
 		}

@@ -51,7 +51,8 @@ type Generation struct {
 
 // OpenGeneration reads the file at path, which may be missing.
 func OpenGeneration(path string) (*Generation, error) {
-	g, r := &Generation{path: path}, &record{}
+	g := &Generation{path: path}
+	r := &record{}
 	g.saved.Store(r)
 	data, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -126,7 +127,8 @@ func (g *Generation) Hear(recovered uint64) (removed bool, err error) {
 	if recovered <= max(r.Generation, r.Recovered) { // it was prepared meanwhile
 		return false, nil
 	}
-	removed, r.Recovered = !g.Removed(), recovered
+	removed = !g.Removed()
+	r.Recovered = recovered
 	g.saved.Store(&r)
 	return removed, g.save(r)
 }

@@ -37,7 +37,9 @@ func (n *Node) Lead(ctx context.Context, req *pb.LeadRequest) (*pb.LeadResponse,
 		return nil, errOvertaken
 	}
 	defer n.changing.Unlock()
-	began, generation, end := time.Now(), req.GetGeneration(), n.position()
+	began := time.Now()
+	generation := req.GetGeneration()
+	end := n.position()
 	if generation != n.Generation.Current() || !n.Generation.Pending() {
 		return nil, errOvertaken
 	}
@@ -55,7 +57,8 @@ func (n *Node) Lead(ctx context.Context, req *pb.LeadRequest) (*pb.LeadResponse,
 	if at := end.GetLastUnixMs(); at > 0 {
 		leap += leapPerMilli * uint64(max(0, began.UnixMilli()-at))
 	}
-	cmd, lease := &pb.Recover{Epoch: n.Raft.LastIndex(), RevisionLeap: leap}, n.Profile.Lease
+	cmd := &pb.Recover{Epoch: n.Raft.LastIndex(), RevisionLeap: leap}
+	lease := n.Profile.Lease
 	for _, g := range n.Dir.State.Groups() {
 		cmd.Groups = append(cmd.Groups, g.GetName())
 		cmd.Epoch = max(cmd.GetEpoch(), g.GetEpoch()) // an interrupted attempt may have raised it
@@ -126,7 +129,8 @@ func (n *Node) commit(ctx context.Context, generation uint64, commands ...*pb.Co
 // appendEntry appends an entry at the end of the log and declares it committed.
 func (n *Node) appendEntry(ctx context.Context, generation uint64, entry *raft.Log) error {
 	index, term := lastEntry(n.Raft)
-	entry.Index, entry.AppendedAt = index+1, time.Now()
+	entry.Index = index + 1
+	entry.AppendedAt = time.Now()
 	return n.appendEntries(ctx, &raft.AppendEntriesRequest{
 		Term: generation, PrevLogEntry: index, PrevLogTerm: term, Entries: []*raft.Log{entry}, LeaderCommitIndex: entry.Index,
 	})

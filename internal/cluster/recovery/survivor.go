@@ -126,7 +126,8 @@ func (n *Node) Prepare(ctx context.Context, req *pb.PrepareRequest) (*pb.Prepare
 	defer n.changing.Unlock()
 	_, leader := n.Raft.LeaderWithID()
 	_, lastTerm := lastEntry(n.Raft)
-	current, generation := n.Generation.Current(), req.GetGeneration()
+	current := n.Generation.Current()
+	generation := req.GetGeneration()
 	switch term := n.Raft.CurrentTerm(); {
 	case leader != "":
 		return nil, fmt.Errorf("%w: it hears from leader %s", hastate.ErrPrecondition, leader)

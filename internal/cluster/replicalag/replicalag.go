@@ -54,7 +54,9 @@ func (m Meter) Replicas(self raft.ServerID, members []*pb.Member, offSite eligib
 				age = max(age, time.Since(logged))
 			}
 		}
-		lag.Known, lag.Entries, lag.Ms = true, newest-applied, clock.Millis(max(age, 0))
+		lag.Known = true
+		lag.Entries = newest - applied
+		lag.Ms = clock.Millis(max(age, 0))
 	}
 	return out
 }

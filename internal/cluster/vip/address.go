@@ -107,7 +107,8 @@ func (a *Address) Set(ip netip.Addr) {
 	if a.host.holds(ip) { // after a reload: the previous process may have clients, and has not reported them yet
 		a.held.Store(true)
 		a.mu.Lock()
-		a.used, a.inherited = time.Now(), time.Now()
+		a.used = time.Now()
+		a.inherited = time.Now()
 		a.mu.Unlock()
 	}
 	close(a.known)
@@ -135,11 +136,13 @@ func (a *Address) Track(conn net.Conn) (closed func()) {
 		_ = ignorePackets(conn, false) // a handshake that was under way has inherited it from the listener
 	}
 	a.accepted++
-	c.number, a.conns[c] = a.accepted, struct{}{}
+	c.number = a.accepted
+	a.conns[c] = struct{}{}
 	if a.is(c.local) {
 		a.held.Store(true)
 		close(a.arrived)
-		a.used, a.arrived = c.opened, make(chan struct{})
+		a.used = c.opened
+		a.arrived = make(chan struct{})
 	}
 	return func() {
 		a.mu.Lock()

@@ -37,7 +37,8 @@ func synAck(from, to netip.AddrPort) []byte {
 	segment := make([]byte, headerBytes)
 	binary.BigEndian.PutUint16(segment, from.Port())
 	binary.BigEndian.PutUint16(segment[2:], to.Port())
-	segment[12], segment[flagsOffset] = headerBytes/4<<4, flagSYN|flagACK
+	segment[12] = headerBytes / 4 << 4
+	segment[flagsOffset] = flagSYN | flagACK
 	sum := uint32(unix.IPPROTO_TCP + headerBytes) // with the addresses, the pseudo-header of both IP versions
 	for word := range slices.Chunk(slices.Concat(from.Addr().AsSlice(), to.Addr().AsSlice(), segment), 2) {
 		sum += uint32(binary.BigEndian.Uint16(word))

@@ -55,7 +55,9 @@ type report struct {
 func (a *Address) watch(ctx context.Context, send Send) {
 	var senders sync.WaitGroup
 	defer senders.Wait()
-	process, running, warning := rand.Text(), map[string]context.CancelFunc{}, rate.Sometimes{Interval: time.Hour}
+	process := rand.Text()
+	running := map[string]context.CancelFunc{}
+	warning := rate.Sometimes{Interval: time.Hour}
 	for ; ctx.Err() == nil; _ = retry.Sleep(ctx, interval) {
 		ip, peers := *a.ip.Load(), a.peers()
 		if orphans := a.update(ip); len(orphans) > 0 {
@@ -125,7 +127,8 @@ func (a *Address) share(ctx context.Context, send Send, node, process string) {
 		a.mu.Unlock()
 		due := len(m.Clients) > 0
 		if m.Complete {
-			completed, due = time.Now(), (due || listed) && a.host.holds(*a.ip.Load())
+			completed = time.Now()
+			due = (due || listed) && a.host.holds(*a.ip.Load())
 		}
 		if due {
 			encoded, _ := json.Marshal(m) // addresses always encode
@@ -151,7 +154,8 @@ func (a *Address) Receive(body io.Reader, sameNode bool) error {
 	case len(m.Clients) == 0:
 		delete(a.reports, m.Process)
 	case sameNode:
-		a.used, a.inherited = time.Now(), time.Now()
+		a.used = time.Now()
+		a.inherited = time.Now()
 	case earlier == nil && len(a.reports) == maxReports:
 		return fmt.Errorf("%d other gates have already reported connections", maxReports)
 	default:

@@ -24,7 +24,8 @@ func writeAnswer(id uint64, res *pb.Result, err error) *pb.ForwardResponse_Item 
 	case err == nil:
 		a.Result = res
 	case IsNotLeader(err):
-		a.NotLeader, a.Message = true, text(err.Error())
+		a.Message = text(err.Error())
+		a.NotLeader = true
 	case errors.As(err, &limit):
 		// A limit that was met before the log: its result has no index.
 		a.Result = &pb.Result{
@@ -34,7 +35,8 @@ func writeAnswer(id uint64, res *pb.Result, err error) *pb.ForwardResponse_Item 
 	case errors.Is(err, hastate.ErrInvalid):
 		a.Result = &pb.Result{Code: pb.ResultCode_RESULT_CODE_INVALID, Message: text(err.Error())}
 	default:
-		a.OutcomeUnknown, a.Message = true, text(err.Error())
+		a.Message = text(err.Error())
+		a.OutcomeUnknown = true
 		if unknown, ok := errors.AsType[*hastate.OutcomeUnknownError](err); ok {
 			a.Message = text(unknown.Reason)
 		}

@@ -315,7 +315,8 @@ func (b *Batcher) noteTransfer(refused bool, now time.Time) {
 	defer b.mu.Unlock()
 	switch {
 	case !refused:
-		b.refusedFirst, b.refusedLast = time.Time{}, time.Time{}
+		b.refusedFirst = time.Time{}
+		b.refusedLast = time.Time{}
 	case b.refusedFirst.IsZero(), now.Sub(b.refusedLast) > transferGap:
 		b.refusedFirst, b.refusedLast = now, now
 	default:

@@ -155,7 +155,8 @@ func (f *forwarder) open(ctx context.Context, leader raft.ServerID) (*lane, erro
 func (f *forwarder) setOpening(to raft.ServerID, giveUp context.CancelFunc) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.opening.to, f.opening.giveUp = to, giveUp
+	f.opening.to = to
+	f.opening.giveUp = giveUp
 }
 
 // giveUpFormer ends the attempt to reach a node that leads no more: it may be gone without a word, and renewals for the next leader

@@ -15,16 +15,18 @@ import (
 // number and bytes. Those of leases have a line of their own: a lease is over long before
 // the end of a queue that is full of sessions.
 type queue struct {
-	name               string
-	maxItems, maxBytes int
+	name     string
+	maxItems int
+	maxBytes int
 	// ready has room for one token: as many items wait as were called for. Never closed.
 	ready chan struct{}
 	// leased has room for one token: an item of a lease came. Never closed.
 	leased chan struct{}
 
 	// mu guards the fields below.
-	mu            sync.Mutex
-	items, leases []*item
+	mu     sync.Mutex
+	items  []*item
+	leases []*item
 	// bytes is the size of both, urgent how many of the leases are.
 	bytes, urgent int
 	// called is how many items, and calledBytes how many bytes, make ready tell.
@@ -40,7 +42,8 @@ func newQueue(name string, maxItems, maxBytes int) *queue {
 func (q *queue) call(items, bytes int) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.called, q.calledBytes = items, bytes
+	q.called = items
+	q.calledBytes = bytes
 	select {
 	case <-q.ready: // It told of what was called for before.
 	default:
@@ -177,7 +180,10 @@ func (q *queue) expire(now time.Time) {
 func (q *queue) drain(err error) {
 	q.mu.Lock()
 	items := append(q.items, q.leases...)
-	q.items, q.leases, q.bytes, q.urgent = nil, nil, 0, 0
+	q.items = nil
+	q.leases = nil
+	q.bytes = 0
+	q.urgent = 0
 	q.mu.Unlock()
 	finishAll(items, err)
 }

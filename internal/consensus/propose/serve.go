@@ -134,7 +134,8 @@ func (s *served) sendAnswers() {
 func (s *served) takeAnswers() (batch []*pb.ForwardResponse_Item, end bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	batch, s.out = s.out, nil
+	batch = s.out
+	s.out = nil
 	s.open -= len(batch)
 	s.room.Broadcast()
 	return batch, s.aborted || (s.closed && s.open == 0)

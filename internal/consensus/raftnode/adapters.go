@@ -88,7 +88,8 @@ func (o opening) AppendEntries(id raft.ServerID, at raft.ServerAddress, r *raft.
 // RequestPreVote implements raft.WithPreVote.
 func (o opening) RequestPreVote(id raft.ServerID, at raft.ServerAddress, r *raft.RequestPreVoteRequest, answer *raft.RequestPreVoteResponse) error {
 	if o.yields() {
-		answer.Term, answer.Granted = r.Term, false
+		answer.Term = r.Term
+		answer.Granted = false
 		return nil
 	}
 	return o.preVotes.ask(id, r, answer, func() error { return o.Transport.RequestPreVote(id, at, r, answer) })

@@ -34,7 +34,8 @@ type applier struct {
 func (m *applier) ApplyBatch(logs []*raft.Log) []any {
 	m.since.Store(int64(m.clock.Now()))
 	defer m.since.Store(0)
-	changed, revision := m.Changed(), m.Revision()
+	changed := m.Changed()
+	revision := m.Revision()
 	m.notePromotion(logs)
 	results := m.Machine.ApplyBatch(logs)
 	last := logs[len(logs)-1]

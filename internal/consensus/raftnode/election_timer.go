@@ -62,12 +62,14 @@ func (n *Node) Kick(ctx context.Context) error {
 // fireElectionTimer lowers the timeout by a nanosecond and so fires the timer.
 func (n *Node) fireElectionTimer(heartbeat time.Duration) {
 	rc := n.Raft.ReloadableConfig()
-	rc.HeartbeatTimeout, rc.ElectionTimeout = heartbeat+time.Nanosecond, heartbeat+time.Nanosecond
+	rc.HeartbeatTimeout = heartbeat + time.Nanosecond
+	rc.ElectionTimeout = heartbeat + time.Nanosecond
 	if err := n.Raft.ReloadConfig(rc); err != nil {
 		n.log.Error("cannot raise the heartbeat timeout", "error", err)
 		return
 	}
-	rc.HeartbeatTimeout, rc.ElectionTimeout = heartbeat, heartbeat
+	rc.HeartbeatTimeout = heartbeat
+	rc.ElectionTimeout = heartbeat
 	if err := n.Raft.ReloadConfig(rc); err != nil {
 		n.log.Error("cannot lower the heartbeat timeout", "error", err)
 	}

@@ -30,7 +30,8 @@ func fill(logs raft.LogStore, r *raft.AppendEntriesRequest) {
 		if logs.GetLog(next, e) != nil || e.Term > r.Term {
 			return
 		}
-		r.Entries, size = append(r.Entries, e), size+len(e.Data)
+		r.Entries = append(r.Entries, e)
+		size += len(e.Data)
 	}
 }
 

@@ -136,7 +136,8 @@ func (s *raftSink) say(msg string, args []any) (unsaid int, ok bool) {
 		r.unsaid++
 		return 0, false
 	case known:
-		unsaid, next.pause = r.unsaid, retry.Delay(1, r.pause, maxRepeatAfter)
+		unsaid = r.unsaid
+		next.pause = retry.Delay(1, r.pause, maxRepeatAfter)
 	case len(s.said) >= maxRepeats:
 		clear(s.said)
 	}

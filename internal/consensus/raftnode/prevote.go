@@ -81,7 +81,8 @@ func (n *Node) isBehind(lastTerm, lastIndex uint64) bool {
 	}
 	// A snapshot may reach further than the log.
 	if index, term := n.machine.Applied(); index > last {
-		l.Index, l.Term = index, term
+		l.Index = index
+		l.Term = term
 	}
 	return lastTerm > l.Term || lastTerm == l.Term && lastIndex > l.Index
 }

@@ -26,7 +26,8 @@ type standstills struct {
 // stoodStill reports whether this process stood still since the last look, which was to be no longer ago than interval. How much of that
 // it did is not known: half a heartbeat timeout more than it is enough for the others to miss this node.
 func (n *Node) stoodStill(interval time.Duration) bool {
-	s, now := &n.standstills, n.cfg.Clock.Now()
+	now := n.cfg.Clock.Now()
+	s := &n.standstills
 	late := time.Duration(0)
 	if s.looked != 0 {
 		late = now.Sub(s.looked) - interval
@@ -41,7 +42,9 @@ func (n *Node) stoodStill(interval time.Duration) bool {
 	if s.untold > 0 && (s.told == 0 || now.Sub(s.told) >= tellStandstills) {
 		n.log.Warn("process paused (host suspended or CPU starvation); peers may consider this node down",
 			"longest", s.longest.Round(time.Millisecond), "times", s.untold)
-		s.told, s.untold, s.longest = now, 0, 0
+		s.told = now
+		s.untold = 0
+		s.longest = 0
 	}
 	return still
 }

@@ -26,7 +26,8 @@ func (n *Node) checkQuorum() {
 	case q.candidateSince == 0:
 		q.candidateSince = now
 	case now.Sub(q.candidateSince) >= grace:
-		voters, responding := n.voters(), 0
+		voters := n.voters()
+		responding := 0
 		for _, id := range voters {
 			// The first requests for votes precede candidateSince.
 			at, ok := n.Transport.LastAnswered(raft.ServerID(id))

@@ -23,9 +23,10 @@ import (
 
 // SnapshotPolicy is node.SnapshotPolicy, without zero fields.
 type SnapshotPolicy struct {
-	Interval            time.Duration
-	Threshold, Trailing uint64
-	LogBytes            int64
+	Interval  time.Duration
+	Threshold uint64
+	Trailing  uint64
+	LogBytes  int64
 }
 
 // Config is what Raft runs on.
@@ -96,9 +97,15 @@ func Open(cfg Config) (_ *Node, err error) {
 		cfg: cfg, log: cfg.Logger, logs: cfg.Dir.Log, machine: cfg.Dir.State, started: cfg.Clock.Now(),
 		notify: make(chan bool, 8), raftReady: make(chan struct{}), leadership: leadership{wake: make(chan struct{}, 1)},
 	}
-	o, id := cfg.Transport, cfg.Dir.Identity
-	o.ID, o.Resolve, o.ClusterID, o.OnClusterID = raft.ServerID(cfg.NodeID), id.Resolve, id.ClusterID, id.Pin
-	o.Heartbeat, o.Quiet, o.Election = cfg.Profile.Heartbeat, cfg.Profile.Quiet, cfg.Profile.Heartbeat
+	o := cfg.Transport
+	id := cfg.Dir.Identity
+	o.OnClusterID = id.Pin
+	o.ClusterID = id.ClusterID
+	o.Resolve = id.Resolve
+	o.ID = raft.ServerID(cfg.NodeID)
+	o.Heartbeat = cfg.Profile.Heartbeat
+	o.Quiet = cfg.Profile.Quiet
+	o.Election = cfg.Profile.Heartbeat
 	o.Serving, o.BeforePreVote, o.Logger, o.Clock = n.participates, n.beforePreVote, n.log, cfg.Clock
 	o.Refuse = cfg.StorageFailure
 	n.Transport, err = transport.New(o)
@@ -131,12 +138,17 @@ func (n *Node) participates() bool { return !n.cfg.Suspended() && !n.FollowerOnl
 
 // raftConfig derives raft's configuration from the profile.
 func (n *Node) raftConfig() *raft.Config {
-	p, c := n.cfg.Profile, raft.DefaultConfig()
+	p := n.cfg.Profile
+	c := raft.DefaultConfig()
 	c.LocalID = raft.ServerID(n.cfg.NodeID)
-	c.HeartbeatTimeout, c.ElectionTimeout, c.LeaderLeaseTimeout = p.Heartbeat, p.Heartbeat, p.LeaderLease
+	c.HeartbeatTimeout = p.Heartbeat
+	c.ElectionTimeout = p.Heartbeat
+	c.LeaderLeaseTimeout = p.LeaderLease
 	c.CommitTimeout = p.Commit
 	c.MaxAppendEntries = maxAppendEntries
-	c.SnapshotInterval, c.SnapshotThreshold, c.TrailingLogs = n.cfg.Snapshot.Interval, n.cfg.Snapshot.Threshold, n.cfg.Snapshot.Trailing
+	c.SnapshotInterval = n.cfg.Snapshot.Interval
+	c.SnapshotThreshold = n.cfg.Snapshot.Threshold
+	c.TrailingLogs = n.cfg.Snapshot.Trailing
 	c.NotifyCh = n.notify
 	c.NoSnapshotRestoreOnStart = true // the state file is never behind a snapshot: see fsm and snapshot
 	c.NoLegacyTelemetry = true

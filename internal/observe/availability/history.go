@@ -13,7 +13,8 @@ import (
 // them, newest first.
 func (s Server) History(g *pb.Group, history []*pb.Transition, level pb.ReadLevel) (ended map[uint64]*pb.Outage, others []*pb.Outage) {
 	spans, cursor := s.State.Availability(g.GetName())
-	end, ongoing := cursor.GetSeenUnixMs(), cursor.GetEpoch() >= g.GetEpoch()
+	end := cursor.GetSeenUnixMs()
+	ongoing := cursor.GetEpoch() >= g.GetEpoch()
 	if ongoing && level != pb.ReadLevel_READ_LEVEL_LOCAL {
 		end = max(end, s.Now().UnixMilli())
 	}

@@ -22,13 +22,15 @@ const maxOutages = 100
 func report(spans []*pb.AvailabilitySpan, ongoing *pb.AvailabilitySpan, since, until int64) *pb.GetAvailabilityResponse {
 	for _, s := range spans { // a merged span cannot be split
 		if s.GetMerged() && s.GetStartUnixMs() < until && s.GetEndUnixMs() > since {
-			since, until = min(since, s.GetStartUnixMs()), max(until, s.GetEndUnixMs())
+			since = min(since, s.GetStartUnixMs())
+			until = max(until, s.GetEndUnixMs())
 		}
 	}
 	r := &pb.GetAvailabilityResponse{SinceUnixMs: since, UntilUnixMs: until}
 	var up uint64
 	for day := since - since%state.DayMillis; day < until; day += state.DayMillis {
-		from, to := max(day, since), min(day+state.DayMillis, until)
+		from := max(day, since)
+		to := min(day+state.DayMillis, until)
 		dayUp, causes := sum(spans, from, to)
 		r.Days = append(r.Days, &pb.AvailabilityDay{StartUnixMs: day, Totals: totals(dayUp, causes, to-from)})
 		up += r.Days[len(r.Days)-1].GetTotals().GetUpMs()
@@ -37,7 +39,8 @@ func report(spans []*pb.AvailabilitySpan, ongoing *pb.AvailabilitySpan, since, u
 	slices.SortStableFunc(r.Causes, func(a, b *pb.CauseTotal) int { return cmp.Compare(b.GetDownMs(), a.GetDownMs()) })
 	r.Totals = totals(up, r.Causes, until-since)
 	if n := uint64(r.Totals.GetUnplannedOutages()); n > 0 {
-		r.MttfMs, r.MttrMs = r.Totals.GetUpMs()/n, r.Totals.GetUnplannedDownMs()/n
+		r.MttfMs = r.Totals.GetUpMs() / n
+		r.MttrMs = r.Totals.GetUnplannedDownMs() / n
 	}
 	for _, s := range slices.Backward(spans) {
 		if !s.GetMerged() && len(s.GetDown()) > 0 && overlap(s, since, until) > 0 && len(r.Outages) < maxOutages {

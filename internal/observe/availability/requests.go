@@ -60,7 +60,8 @@ func (r *RequestReporter) Run(ctx context.Context) error {
 
 // Finish has Run report once more, so that the requests that a stopping gate has drained do not count as failed.
 func (r *RequestReporter) Finish() {
-	done, timeout := make(chan struct{}), time.After(finishTimeout)
+	done := make(chan struct{})
+	timeout := time.After(finishTimeout)
 	select {
 	case r.Wake <- done:
 		select {
@@ -73,7 +74,8 @@ func (r *RequestReporter) Finish() {
 
 // collect prepares a report for each group that has requests, or had some in flight at this node's last report.
 func (r *RequestReporter) collect() {
-	counts, inFlight := r.Take(), r.InFlight()
+	counts := r.Take()
+	inFlight := r.InFlight()
 	if r.State.FeatureLevel() < feature.Level3 {
 		return
 	}

@@ -34,7 +34,8 @@ func (s Server) GetAvailability(ctx context.Context, req *pb.GetAvailabilityRequ
 	now := s.Now().UnixMilli()
 	until := min(cmp.Or(req.GetUntilUnixMs(), now), now)
 	since := max(cmp.Or(req.GetSinceUnixMs(), until-defaultPeriodMillis), until-state.AvailabilityMillis, 0)
-	objective, name := req.GetObjectivePercent(), cmp.Or(req.GetGroup(), hastate.DefaultGroup)
+	objective := req.GetObjectivePercent()
+	name := cmp.Or(req.GetGroup(), hastate.DefaultGroup)
 	switch valid := objective >= 0 && objective < 100; { // false for NaN
 	case !valid:
 		return nil, fmt.Errorf("%w: the objective %v is not a percentage above 0 and below 100", hastate.ErrInvalid, objective)
@@ -79,7 +80,8 @@ func (s Server) GetAvailability(ctx context.Context, req *pb.GetAvailabilityRequ
 		}
 	}
 	resp := report(spans, ongoing, since, until)
-	resp.Group, resp.Requests = name, requests
+	resp.Group = name
+	resp.Requests = requests
 	if objective > 0 {
 		resp.Budget = budget(resp.GetTotals(), objective)
 	}

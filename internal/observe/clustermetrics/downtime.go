@@ -31,7 +31,9 @@ func (d *downtime) sample(state State, group string, now time.Time, noPrimary, t
 		if !d.downAt.IsZero() {
 			seconds = now.Sub(d.downAt).Seconds()
 		}
-		d.downAt, d.endedUnixMs, d.counted = now, now.UnixMilli(), d.counted+seconds
+		d.counted += seconds
+		d.endedUnixMs = now.UnixMilli()
+		d.downAt = now
 		return seconds
 	}
 	d.downAt = (time.Time{})

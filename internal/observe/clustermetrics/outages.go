@@ -132,7 +132,8 @@ func (o *Outages) sampleGroup(g *pb.Group, now time.Time, current bool) {
 	noPrimary := g.GetEpoch() != 0 && (!serving || o.expired(g))
 	o.downtime.WithLabelValues(name).Add(s.downtime.sample(o.state, name, now, noPrimary, s.tracking))
 	if !s.tracking { // A restarted node replays transitions that it must not count again.
-		s.seen, s.tracking = g.GetTransitions(), current
+		s.seen = g.GetTransitions()
+		s.tracking = current
 		if g.GetPhase() == pb.GroupPhase_GROUP_PHASE_GRANTED {
 			s.seen-- // still in progress
 		}
@@ -151,7 +152,9 @@ func (o *Outages) sampleGroup(g *pb.Group, now time.Time, current bool) {
 	if g.GetTransitions() > s.seen {
 		o.noPrimary.WithLabelValues(name).Add(max(0, o.observe(g, s.seen)-s.counted.Seconds()))
 	}
-	s.seen, s.downAt, s.counted = g.GetTransitions(), time.Time{}, 0
+	s.seen = g.GetTransitions()
+	s.downAt = time.Time{}
+	s.counted = 0
 }
 
 // observe records g's transitions with a number above after, and returns their total seconds.
@@ -171,7 +174,8 @@ func (o *Outages) observe(g *pb.Group, after uint64) (total float64) {
 
 // causeOf maps a transition to a fixed word. Its reason is free text and must not become a label.
 func causeOf(t *pb.Transition) string {
-	kind, why := t.GetKind(), cause.OfTransition(t)
+	kind := t.GetKind()
+	why := cause.OfTransition(t)
 	switch {
 	case why == cause.Drill:
 		return causeDrill

@@ -41,7 +41,8 @@ var (
 
 // Status is a prometheus.Collector for the figures of hactl status. All exported fields are required.
 type Status struct {
-	NodeID, Version string
+	NodeID  string
+	Version string
 	// Leads reports whether this node is the Raft leader.
 	Leads func() bool
 	// Read returns this node's status.
@@ -114,7 +115,8 @@ func (s *Status) read(leads bool) (*pb.StatusResponse, error) {
 	defer cancel()
 	st, err := s.Read(ctx, &pb.StatusRequest{AskOthers: leads})
 	if leads {
-		s.cached, s.readAt = st, time.Now()
+		s.cached = st
+		s.readAt = time.Now()
 	}
 	return st, err
 }

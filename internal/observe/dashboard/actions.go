@@ -25,14 +25,16 @@ func (s *Server) serveAction(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, err.Error(), http.StatusBadRequest)
 		return
 	}
-	group, reason := r.Form.Get("group"), r.Form.Get("reason")
+	group := r.Form.Get("group")
+	reason := r.Form.Get("reason")
 	if group == "" {
 		http.Error(w, "the request names no group", http.StatusBadRequest)
 		return
 	}
 	var result string
 	var err error
-	ctx, c := r.Context(), s.nodes.client()
+	ctx := r.Context()
+	c := s.nodes.client()
 	switch r.PathValue("name") {
 	case "switchover":
 		result, err = switchover(ctx, c, &pb.SwitchoverRequest{Group: group, To: r.Form.Get("to"), Reason: reason})

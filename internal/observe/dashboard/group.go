@@ -38,9 +38,10 @@ type transitionView struct {
 
 // phaseView is a segment of a bar. Start and Width are percentages of the longest transition.
 type phaseView struct {
-	Name         string
-	Ms           uint64
-	Start, Width float64
+	Name  string
+	Ms    uint64
+	Start float64
+	Width float64
 }
 
 // timeline reads locally, because history matters most when there is no quorum.
@@ -75,13 +76,15 @@ func newTimeline(resp *pb.HistoryResponse) []transitionView {
 			v.Level = unknown
 		}
 		v.Took = describe.Downtime(tr, v.Outage)
-		views[i], longest = v, max(longest, describe.Downtime(tr, nil))
+		views[i] = v
+		longest = max(longest, describe.Downtime(tr, nil))
 	}
 	for _, v := range views {
 		start := 0.0
 		for i := range v.Phases {
 			p := &v.Phases[i]
-			p.Start, p.Width = start, 100*float64(p.Ms)/float64(longest)
+			p.Start = start
+			p.Width = 100 * float64(p.Ms) / float64(longest)
 			start += p.Width
 		}
 	}
@@ -90,7 +93,9 @@ func newTimeline(resp *pb.HistoryResponse) []transitionView {
 
 type rolloutView struct {
 	*pb.GetRolloutResponse
-	Phase, Why, Level string
+	Phase string
+	Why   string
+	Level string
 }
 
 func (s *Server) rollout(ctx context.Context, group string) (any, error) {

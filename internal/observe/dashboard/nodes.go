@@ -50,7 +50,8 @@ func (n *nodes) add(address string) error {
 	}
 	c, err := n.dial(address)
 	if err == nil {
-		n.clients[address], n.current = c, cmp.Or(n.current, address)
+		n.clients[address] = c
+		n.current = cmp.Or(n.current, address)
 	}
 	return err
 }
@@ -127,7 +128,8 @@ func (n *nodes) status(ctx context.Context) (*pb.StatusResponse, error) {
 func (n *nodes) use(address string, st *pb.StatusResponse) *pb.StatusResponse {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.current, n.last = address, st
+	n.current = address
+	n.last = st
 	for _, m := range st.GetMembers() {
 		if n.clients != nil && len(n.clients) < maxAddresses && (m.GetRole() == pb.MemberRole_MEMBER_ROLE_VOTER || len(n.clients) < fewAddresses) {
 			_ = n.add(m.GetAddress()) // refused if that would be plaintext to another host

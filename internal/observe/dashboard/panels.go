@@ -73,7 +73,9 @@ func (s *Server) servePanel(w http.ResponseWriter, r *http.Request) {
 	defer cancel()
 	data, err := p.load(s, ctx, r.URL.Query().Get("group"))
 	if text := notice(""); errors.As(err, &text) {
-		name, data, err = "notice", text, nil
+		name = "notice"
+		data = text
+		err = nil
 	}
 	var html strings.Builder
 	if err == nil {

@@ -62,17 +62,21 @@ func (h *history) add(st *pb.StatusResponse, now time.Time) {
 		s.changed = len(old) > 0 && old[len(old)-1].epoch != 0 && s.epoch > old[len(old)-1].epoch
 		byGroup[g.GetName()] = append(slices.DeleteFunc(old, func(s sample) bool { return now.Sub(s.at) > plotted }), s)
 	}
-	h.latest, h.byGroup = now, byGroup
+	h.latest = now
+	h.byGroup = byGroup
 }
 
 func sampleOf(g *pb.Group, st *pb.StatusResponse, now time.Time) sample {
 	var requests, failures, timed, firstTokens uint64
 	add := func(gate *pb.GateTraffic) {
 		t := gate.GetByGroup()[g.GetName()]
-		served, failed := t.GetRequests().GetServed(), t.GetRequests().GetFailed()+t.GetRequests().GetServerErrors()
-		requests, failures = requests+served+failed, failures+failed
+		served := t.GetRequests().GetServed()
+		failed := t.GetRequests().GetFailed() + t.GetRequests().GetServerErrors()
+		requests = requests + served + failed
+		failures += failed
 		if t.GetFirstTokenMs() > 0 {
-			timed, firstTokens = timed+served, firstTokens+served*t.GetFirstTokenMs()
+			timed += served
+			firstTokens += served * t.GetFirstTokenMs()
 		}
 	}
 	for _, gate := range st.GetGates() {
@@ -102,7 +106,10 @@ type plotsView struct {
 }
 
 type plotView struct {
-	Title, Level, Now, Peak string
+	Title string
+	Level string
+	Now   string
+	Peak  string
 	// Path is the d attribute of the line.
 	Path string
 }
@@ -126,11 +133,13 @@ func newPlots(samples []sample, now time.Time) (v plotsView) {
 	for i, kind := range series {
 		var peak, last uint64
 		for _, s := range samples {
-			peak, last = max(peak, s.values[i]), s.values[i]
+			peak = max(peak, s.values[i])
+			last = s.values[i]
 		}
 		p := plotView{Title: kind.title, Level: kind.level, Now: fmt.Sprint(last), Peak: fmt.Sprint(peak)}
 		if i == firstTokenSeries {
-			p.Now, p.Peak = duration(last), duration(peak)
+			p.Now = duration(last)
+			p.Peak = duration(peak)
 		}
 		var path []byte
 		var drawn time.Time
@@ -142,7 +151,8 @@ func newPlots(samples []sample, now time.Time) (v plotsView) {
 			if s.at.Sub(drawn) > 3*sampleInterval {
 				command = "M%d %dh0" // after a gap; h0 draws a dot
 			}
-			path, drawn = fmt.Appendf(path, command, x(s), plotHeight-plotHeight*s.values[i]/max(1, peak)), s.at
+			path = fmt.Appendf(path, command, x(s), plotHeight-plotHeight*s.values[i]/max(1, peak))
+			drawn = s.at
 		}
 		p.Path = string(path)
 		v.Plots = append(v.Plots, p)

@@ -28,9 +28,11 @@ const staleMillis = 5000
 
 type statusView struct {
 	*pb.StatusResponse
-	Level, Headline, Advice string
-	Cards                   []groupView
-	Caller                  auth.Principal
+	Level    string
+	Headline string
+	Advice   string
+	Cards    []groupView
+	Caller   auth.Principal
 	// Locked says why the buttons are disabled. It is empty if they are not.
 	Locked string
 	// Hosts is set for a fleet. ClientGates then leaves out the idle gates of its servers' nodes.
@@ -44,8 +46,10 @@ type statusView struct {
 func (v statusView) Requests() *pb.RequestCounts {
 	sum := &pb.RequestCounts{}
 	add := func(c *pb.RequestCounts) {
-		sum.Served, sum.Saved = sum.GetServed()+c.GetServed(), sum.GetSaved()+c.GetSaved()
-		sum.Failed, sum.ServerErrors = sum.GetFailed()+c.GetFailed(), sum.GetServerErrors()+c.GetServerErrors()
+		sum.Served = sum.GetServed() + c.GetServed()
+		sum.Saved = sum.GetSaved() + c.GetSaved()
+		sum.Failed = sum.GetFailed() + c.GetFailed()
+		sum.ServerErrors = sum.GetServerErrors() + c.GetServerErrors()
 	}
 	for _, g := range v.GetGates() {
 		add(g.GetTraffic().GetRequests())
@@ -81,7 +85,10 @@ func (v groupView) IsTarget(node string) bool {
 
 type instanceView struct {
 	*pb.Instance
-	Role, Level, Health, Why string
+	Role   string
+	Level  string
+	Health string
+	Why    string
 	// Target reports whether a switchover to the instance is offered.
 	Target bool
 }
@@ -120,23 +127,31 @@ func newStatusView(st *pb.StatusResponse) statusView {
 	}
 	switch missing, _ := describe.LostQuorum(st); {
 	case st.GetLeaderId() == "":
-		v.Level, v.Headline, v.Advice, v.Locked = bad, "No leader", describe.NoLeaderAdvice(st), "This needs a leader"
+		v.Level = bad
+		v.Headline = "No leader"
+		v.Advice = describe.NoLeaderAdvice(st)
+		v.Locked = "This needs a leader"
 		if missing != nil {
 			v.Headline = "Quorum is lost"
 		}
 	case len(down) == 1:
-		v.Level, v.Headline = bad, "Group "+down[0]+" has no serving primary"
+		v.Level = bad
+		v.Headline = "Group " + down[0] + " has no serving primary"
 	case len(down) > 1:
-		v.Level, v.Headline = bad, describe.Count(len(down), "group")+" have no serving primary"
+		v.Level = bad
+		v.Headline = describe.Count(len(down), "group") + " have no serving primary"
 	case len(st.GetProblems()) > 0:
-		v.Level, v.Headline = warning, describe.Count(len(st.GetProblems()), "problem")
+		v.Level = warning
+		v.Headline = describe.Count(len(st.GetProblems()), "problem")
 		if len(v.Cards) > 0 {
 			v.Headline = "Serving, with " + v.Headline
 		}
 	case st.GetLeaderContactMs() > staleMillis:
-		v.Level, v.Headline = warning, "Stale data: no contact with the leader for "+duration(st.GetLeaderContactMs())
+		v.Level = warning
+		v.Headline = "Stale data: no contact with the leader for " + duration(st.GetLeaderContactMs())
 	case slices.ContainsFunc(st.GetGates(), func(g *pb.GateStatus) bool { return g.GetTraffic().GetRequests().GetFailed() > 0 }):
-		v.Level, v.Headline = warning, "Serving, but requests failed in the last minute"
+		v.Level = warning
+		v.Headline = "Serving, but requests failed in the last minute"
 	}
 	return v
 }
@@ -151,11 +166,13 @@ func newGroupView(g *pb.Group, st *pb.StatusResponse) groupView {
 	}
 	if pool := describe.NewPool(g, st); pool.Balanced || describe.IsFleet(st) {
 		listed, healthy := describe.SplitServers(pool, st)
-		v.Pool, v.Tables = &pool, []serverTable{{Servers: listed}, {Servers: healthy, Healthy: true}}
+		v.Pool = &pool
+		v.Tables = []serverTable{{Servers: listed}, {Servers: healthy, Healthy: true}}
 	}
 	serving := v.Level == good
 	if serving && st.GetFailingPrimaries()[g.GetName()] != "" {
-		v.Level, v.State.Phase = bad, "failing"
+		v.Level = bad
+		v.State.Phase = "failing"
 	}
 	var standbys *pb.Standbys
 	i := slices.IndexFunc(st.GetStandbys(), func(s *pb.Standbys) bool { return s.GetGroup() == g.GetName() })
@@ -168,7 +185,8 @@ func newGroupView(g *pb.Group, st *pb.StatusResponse) groupView {
 		}
 		row := instanceView{Instance: in, Role: "standby", Level: unknown, Health: describe.InstanceState(in), Why: in.GetReason()}
 		if in.GetNodeId() == v.State.Holder {
-			row.Role, row.Level = "primary", v.Level
+			row.Role = "primary"
+			row.Level = v.Level
 			v.Instances = slices.Insert(v.Instances, 0, row)
 			continue
 		}
@@ -176,11 +194,14 @@ func newGroupView(g *pb.Group, st *pb.StatusResponse) groupView {
 			row.Role = "former primary"
 		}
 		if slices.Contains(standbys.GetEligibleNodes(), in.GetNodeId()) {
-			row.Role, row.Level = "eligible standby", planned
+			row.Role = "eligible standby"
+			row.Level = planned
 		}
 		for _, no := range standbys.GetIneligible() {
 			if no.GetNodeId() == in.GetNodeId() {
-				row.Role, row.Level, row.Why = "ineligible standby", warning, no.GetReason()
+				row.Role = "ineligible standby"
+				row.Level = warning
+				row.Why = no.GetReason()
 			}
 		}
 		// An operator may also choose a ready instance that automatic failover would not.

@@ -44,7 +44,8 @@ func (s *Server) backups(ctx context.Context, _ string) (any, error) {
 }
 
 type certificateView struct {
-	Name, Level string
+	Name  string
+	Level string
 	// Expires is in Unix milliseconds, and 0 if the node did not respond.
 	Expires int64
 }

@@ -53,7 +53,8 @@ func Hosts(st *pb.StatusResponse) (hosts []*Host) {
 		h := byName[name]
 		if h == nil {
 			h = &Host{Name: name}
-			byName[name], hosts = h, append(hosts, h)
+			byName[name] = h
+			hosts = append(hosts, h)
 		}
 		h.Members = append(h.Members, m)
 		if m.GetReachable() {
@@ -90,12 +91,15 @@ func Balances(st *pb.StatusResponse) bool {
 
 // NewPool combines what a status says about the servers of a group.
 func NewPool(g *pb.Group, st *pb.StatusResponse) (p Pool) {
-	loads, requests := map[string]*pb.ServerLoad{}, uint64(0)
+	loads := map[string]*pb.ServerLoad{}
+	requests := uint64(0)
 	add := func(node string, traffic *pb.GateTraffic) {
 		for _, load := range traffic.GetGroups() {
 			if load.GetGroup() == g.GetName() {
-				loads[node], requests = load.GetServer(), requests+load.GetServer().GetRequests()
-				p.Balanced, p.Queued = p.Balanced || load.GetBalanced(), p.Queued+uint64(load.GetQueued())
+				loads[node] = load.GetServer()
+				requests += load.GetServer().GetRequests()
+				p.Balanced = p.Balanced || load.GetBalanced()
+				p.Queued += uint64(load.GetQueued())
 			}
 		}
 	}
@@ -125,7 +129,8 @@ func NewPool(g *pb.Group, st *pb.StatusResponse) (p Pool) {
 			s.Status = InstanceState(s.Instance)
 			switch {
 			case !m.GetReachable() && s.Load == nil:
-				s.Status, s.Why = "unreachable", ""
+				s.Status = "unreachable"
+				s.Why = ""
 			case id == state.Holder && st.GetFailingPrimaries()[g.GetName()] != "":
 				s.Status = "failing"
 			case s.Load.GetInPool(), id == state.Holder && state.Phase == Serving:

@@ -36,7 +36,8 @@ func Events(resp *pb.HistoryResponse, limit int) (events []Event) {
 	for _, tr := range History(resp, limit) {
 		e := Event{tr, resp.GetOutages()[tr.GetNumber()]}
 		for len(others) > 0 && (others[0].GetOngoing() || others[0].GetStartUnixMs() >= e.UnixMs()) {
-			events, others = append(events, Event{Outage: others[0]}), others[1:]
+			events = append(events, Event{Outage: others[0]})
+			others = others[1:]
 		}
 		events = append(events, e)
 	}

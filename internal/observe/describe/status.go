@@ -105,18 +105,22 @@ func Group(g *pb.Group, primaries []*pb.Primary, drains []*pb.Drain) GroupState 
 	s := GroupState{Phase: Enum("GROUP_PHASE_", g.GetPhase()), Holder: g.GetHolder(), Automatic: "on"}
 	switch {
 	case g.GetPaused():
-		s.Automatic, s.Reason = "paused", g.GetPauseReason()
+		s.Automatic = "paused"
+		s.Reason = g.GetPauseReason()
 	case g.GetHeld():
-		s.Automatic, s.Reason = "held", "too many failovers: find the cause, then run hactl group resume "+g.GetName()
+		s.Automatic = "held"
+		s.Reason = "too many failovers: find the cause, then run hactl group resume " + g.GetName()
 	}
 	i := slices.IndexFunc(primaries, func(p *pb.Primary) bool { return p.GetGroup() == g.GetName() })
 	if i >= 0 && Phase(primaries[i]) == Expired { // older nodes list none
-		s.Phase, s.Holder = Expired, ""
+		s.Phase = Expired
+		s.Holder = ""
 		s.Reason = join("the lease of "+g.GetHolder()+" has expired, according to the queried node", s.Reason)
 	}
 	for _, d := range drains {
 		if d.GetGroup() == g.GetName() && d.GetNodeId() == s.Holder {
-			s.Phase, s.Reason = Draining, join(drain(d), s.Reason)
+			s.Phase = Draining
+			s.Reason = join(drain(d), s.Reason)
 		}
 	}
 	return s

@@ -60,7 +60,9 @@ func (s *Server) prepare(ctx context.Context, g *pb.Group, fault pb.DrillFault) 
 
 // refusal says why the group or the cluster cannot take the fault, or returns "".
 func refusal(st *pb.StatusResponse, g *pb.Group, r *pb.Rollout, fault pb.DrillFault, restartable bool) string {
-	node, standbys, quorum := g.GetHolder(), standbysOf(st, g.GetName()), st.GetQuorum()
+	node := g.GetHolder()
+	standbys := standbysOf(st, g.GetName())
+	quorum := st.GetQuorum()
 	switch {
 	case g.GetPaused() || g.GetHeld():
 		return "automatic failover is paused or held: run 'hactl group resume' first"

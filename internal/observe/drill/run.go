@@ -103,7 +103,8 @@ func (s *Server) takeOver(ctx context.Context, p *plan) (err error) {
 	if g.GetEpoch() != d.GetEpoch() {
 		return errors.New("the primary changed before the fault was injected")
 	}
-	lease, drain := time.Duration(g.GetTtlMs())*time.Millisecond, time.Duration(g.GetPolicy().GetDrainMs())*time.Millisecond
+	lease := time.Duration(g.GetTtlMs()) * time.Millisecond
+	drain := time.Duration(g.GetPolicy().GetDrainMs()) * time.Millisecond
 	ctx, cancel := context.WithTimeout(ctx, phaseTimeout+drain+lease)
 	defer cancel()
 	var witnesses []string // an isolated node learns of the new primary only from them

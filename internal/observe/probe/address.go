@@ -35,7 +35,8 @@ func (s *Server) probeAddressInUse(w http.ResponseWriter, _ *http.Request) {
 	p := s.newProbe()
 	p.Reason = "this gate has had no recent client on the virtual address"
 	if s.cfg.VirtualAddress != nil && s.cfg.VirtualAddress.InUse() {
-		p.OK, p.Reason = true, "clients use the virtual address at this gate"
+		p.OK = true
+		p.Reason = "clients use the virtual address at this gate"
 	}
 	writeProbe(w, p)
 }

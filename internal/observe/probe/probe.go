@@ -114,10 +114,12 @@ const MaxConnections = 128
 // help if it is not. A restart does not fix a disk, so storage trouble does not count.
 func (s *Server) probeLive(w http.ResponseWriter, r *http.Request) {
 	p := s.newProbe()
-	p.OK, p.Reason = true, "running"
+	p.OK = true
+	p.Reason = "running"
 	if r.URL.Query().Has("address") {
 		if err := s.checkAddress(r); err != nil {
-			p.OK, p.Reason = false, err.Error()
+			p.Reason = err.Error()
+			p.OK = false
 		}
 	}
 	writeProbe(w, p)
@@ -132,7 +134,8 @@ func (s *Server) probeGate(w http.ResponseWriter, r *http.Request) {
 	} else if err := s.cfg.Gate(r.Context(), p.Group); err != nil {
 		p.Reason = err.Error()
 	} else {
-		p.OK, p.Reason = true, "the gate can serve"
+		p.OK = true
+		p.Reason = "the gate can serve"
 	}
 	writeProbe(w, p)
 }
@@ -166,7 +169,8 @@ func (s *Server) probeRole(w http.ResponseWriter, r *http.Request, primary bool)
 	suspended := p.StandbyMode != "" && st.Status.State == pb.InstanceState_INSTANCE_STATE_WARM
 	switch {
 	case serves:
-		p.OK, p.Reason = primary, "this instance is the primary"
+		p.OK = primary
+		p.Reason = "this instance is the primary"
 	case !st.Known:
 		p.Reason = "the model server has not responded yet"
 	case primary:
@@ -177,14 +181,16 @@ func (s *Server) probeRole(w http.ResponseWriter, r *http.Request, primary bool)
 		p.Reason = "the node is stopping"
 	case suspended && r.URL.Query().Get("awake") != "true":
 		why := s.cfg.Ineligible(r.Context(), p.Group, h)
-		p.OK, p.Reason = why == "", cmp.Or(why, st.Status.Reason)
+		p.OK = why == ""
+		p.Reason = cmp.Or(why, st.Status.Reason)
 	case ready && r.URL.Query().Get("awake") == "true" && !h.Awake():
 		p.Reason = "the model server is about to be suspended"
 	case !ready:
 		p.Reason = "the model server is " + stateWord(st.Status.State) + ": " + st.Status.Reason
 	default:
 		why := s.cfg.Ineligible(r.Context(), p.Group, h)
-		p.OK, p.Reason = why == "", cmp.Or(why, "this instance is a ready standby")
+		p.OK = why == ""
+		p.Reason = cmp.Or(why, "this instance is a ready standby")
 	}
 	writeProbe(w, p)
 }

@@ -26,7 +26,8 @@ func (s *Server) probeReady(w http.ResponseWriter, r *http.Request) {
 		}
 	}
 	if !p.OK && (budget || query.Get("gate") == "true") && s.cfg.Gate != nil && s.cfg.Gate(r.Context(), query.Get("group")) == nil {
-		p.OK, p.Reason = true, "only the gate can serve: "+p.Reason
+		p.OK = true
+		p.Reason = "only the gate can serve: " + p.Reason
 	}
 	if query.Get("start") == "true" {
 		p = s.checkServers(p, whyNotStarted)
@@ -43,7 +44,9 @@ func (s *Server) checkServers(p Result, problem func(*holder.Holder) string) Res
 	}
 	for _, group := range slices.Sorted(maps.Keys(s.cfg.Holders)) {
 		if why := problem(s.cfg.Holders[group]); why != "" {
-			p.OK, p.Reason, p.Group = false, why, group
+			p.OK = false
+			p.Reason = why
+			p.Group = group
 			break
 		}
 	}

@@ -78,7 +78,8 @@ func (c *Coordinator) canvass(ctx context.Context, instances []*pb.Instance) []e
 		out []election.Candidate
 	)
 	for _, i := range instances {
-		group, node := i.GetGroup(), i.GetNodeId()
+		group := i.GetGroup()
+		node := i.GetNodeId()
 		wg.Go(func() {
 			if cand, ok := c.canvassOne(ctx, group, node, probe{}); ok {
 				mu.Lock()

@@ -186,7 +186,9 @@ func (c *Coordinator) Run(ctx context.Context) error {
 		c.mu.Unlock()
 		return errors.New("the coordinator was already started")
 	}
-	c.started, c.ctx, c.born = true, ctx, c.cfg.Clock.Now()
+	c.born = c.cfg.Clock.Now()
+	c.ctx = ctx
+	c.started = true
 	c.mu.Unlock()
 
 	timer := time.NewTimer(maxSleep)
@@ -212,7 +214,8 @@ func (c *Coordinator) Run(ctx context.Context) error {
 
 // scan looks at every group and says when it wants to look again.
 func (c *Coordinator) scan() time.Duration {
-	next, groups := maxSleep, c.cfg.State.Groups()
+	next := maxSleep
+	groups := c.cfg.State.Groups()
 	for _, g := range groups {
 		next = min(next, c.consider(g))
 	}
@@ -265,7 +268,10 @@ func (c *Coordinator) remember(s *standing, g *pb.Group) {
 		if s.alarmed {
 			c.log.Info("the group has a primary again", "group", g.GetName(), "primary", g.GetHolder())
 		}
-		s.tries, s.unserved, s.nextTry, s.alarmed = 0, 0, 0, false
+		s.tries = 0
+		s.unserved = 0
+		s.nextTry = 0
+		s.alarmed = false
 	}
 	if s.nextTry != 0 && s.tries > 0 && c.newestInstance(g.GetName()) != s.newest {
 		s.nextTry = 0
@@ -279,7 +285,8 @@ func (s *standing) vacantSince(g *pb.Group, now clock.Instant) clock.Instant {
 		return 0
 	}
 	if s.vacant != g.GetEpoch() || s.since == 0 {
-		s.vacant, s.since = g.GetEpoch(), now
+		s.vacant = g.GetEpoch()
+		s.since = now
 	}
 	return s.since
 }
@@ -289,12 +296,14 @@ func (s *standing) vacantSince(g *pb.Group, now clock.Instant) clock.Instant {
 func (c *Coordinator) attempt(s *standing, fn func(context.Context)) {
 	ctx, cancel := context.WithCancel(c.ctx)
 	busy := make(chan struct{})
-	s.busy, s.cancel = busy, cancel
+	s.busy = busy
+	s.cancel = cancel
 	c.wg.Go(func() {
 		defer cancel()
 		fn(ctx)
 		c.mu.Lock()
-		s.busy, s.cancel = nil, nil
+		s.busy = nil
+		s.cancel = nil
 		c.mu.Unlock()
 		close(busy)
 		c.wake()
@@ -330,7 +339,8 @@ func (c *Coordinator) elected(s *standing, g *pb.Group, err error) {
 		} else {
 			c.log.Info("the group has no primary yet: its grant could not be committed", "group", g.GetName(), "error", err)
 		}
-		s.alarmed, s.expired = true, g.GetLastRenew()
+		s.alarmed = true
+		s.expired = g.GetLastRenew()
 		s.nextTry = now.Add(retryAfter(s.tries))
 		if s.newest == 0 {
 			s.nextTry = now.Add(noInstance)

@@ -76,9 +76,11 @@ func (ch choice) after(failed error) choice {
 	case ch.only != "":
 		why := strings.TrimPrefix(hastate.Reason(failed), ch.only+": ")
 		ch.reason = input.RecordText(fmt.Sprintf("%s; %s could not take over: %s", ch.reason, ch.only, why))
-		ch.only, ch.last = "", ch.only
+		ch.last = ch.only
+		ch.only = ""
 	case ch.never != "":
-		ch.never, ch.last = "", ch.never
+		ch.last = ch.never
+		ch.never = ""
 	}
 	ch.first = ""
 	return ch
@@ -88,7 +90,9 @@ func (ch choice) after(failed error) choice {
 func (c *Coordinator) lookFor(ctx context.Context, g *pb.Group) error {
 	ch := choice{last: movedAwayFrom(g), automatic: true}
 	if (g.GetPaused() || g.GetHeld()) && cause.Of(g.GetReleaseReason()).ByOperator() {
-		ch.want, ch.reason = election.WantForced, g.GetReleaseReason() // a pause is for failovers that nobody has ordered
+		// A pause is for failovers that nobody has ordered.
+		ch.want = election.WantForced
+		ch.reason = g.GetReleaseReason()
 	}
 	_, err := c.elect(ctx, g, ch)
 	return err
@@ -185,13 +189,17 @@ func (c *Coordinator) awaitLease(ctx context.Context, was *pb.Group, ch choice) 
 
 // grant proposes the Grant of g, whose candidate has consented, and tells it.
 func (c *Coordinator) grant(ctx context.Context, g *pb.Group, ch choice, d election.Decision, to string, number uint64, decided clock.Instant) (uint64, error) {
-	reason, by, kind := ch.reason, ch.by, election.KindOf(g, to, ch.want)
+	reason := ch.reason
+	by := ch.by
+	kind := election.KindOf(g, to, ch.want)
 	if reason == "" {
 		reason = d.Reason
 	}
-	since, detect := c.unheldSince(g, ch.since, decided), time.Duration(0)
+	since := c.unheldSince(g, ch.since, decided)
+	detect := time.Duration(0)
 	if g.GetPhase() != pb.GroupPhase_GROUP_PHASE_VACANT {
-		since, detect = decided, decided.Sub(min(max(c.cfg.StoredAt(g.GetLastRenew()), c.cfg.Promises.GivenAt(g.GetName())), c.drainsSince(g)))
+		since = decided
+		detect = decided.Sub(min(max(c.cfg.StoredAt(g.GetLastRenew()), c.cfg.Promises.GivenAt(g.GetName())), c.drainsSince(g)))
 		if ch.ailing != 0 { // it went on renewing until it was sure
 			detect = max(detect, decided.Sub(ch.ailing))
 		}
@@ -234,7 +242,9 @@ func (c *Coordinator) grant(ctx context.Context, g *pb.Group, ch choice, d elect
 		DetectMs: clock.Millis(detect), GrantMs: clock.Millis(now.Sub(since)),
 	}
 	if c.cfg.FeatureLevel != nil && c.cfg.FeatureLevel() >= feature.Level3 {
-		cmd.ClusterFault, cmd.HolderSurvived, cmd.LeaderAgeMs = ch.clusterFault, ch.holderSurvived, max(1, clock.Millis(now.Sub(c.born)))
+		cmd.ClusterFault = ch.clusterFault
+		cmd.HolderSurvived = ch.holderSurvived
+		cmd.LeaderAgeMs = max(1, clock.Millis(now.Sub(c.born)))
 	}
 	epoch, err := c.propose(ctx, g, number, &pb.Command{Op: &pb.Command_Grant{Grant: cmd}})
 	if err != nil {
@@ -303,8 +313,13 @@ func (c *Coordinator) tell(ctx context.Context, was *pb.Group, to string, number
 	g, ok := c.cfg.State.Group(was.GetName())
 	if !ok || g.GetEpoch() != epoch {
 		g = proto.Clone(was).(*pb.Group)
-		g.Phase, g.Holder, g.Epoch, g.LastRenew = pb.GroupPhase_GROUP_PHASE_GRANTED, to, epoch, epoch
-		g.TtlMs, g.Nomination, g.Revoked = c.ttlMS(was), number, false
+		g.Phase = pb.GroupPhase_GROUP_PHASE_GRANTED
+		g.Holder = to
+		g.Epoch = epoch
+		g.LastRenew = epoch
+		g.TtlMs = c.ttlMS(was)
+		g.Nomination = number
+		g.Revoked = false
 	}
 	err := c.call(ctx, c.cfg.Profile.Heartbeat, func(ctx context.Context) error {
 		_, err := c.cfg.Peers.Granted(ctx, to, &pb.GrantedRequest{Group: g})
@@ -320,7 +335,9 @@ func (c *Coordinator) rank(g *pb.Group, candidates []election.Candidate, ch choi
 	applied, _ := c.cfg.State.Applied()
 	r, _ := c.cfg.State.Rollout(g.GetName())
 	preference := eligibility.Preference(g, r, applied)
-	preference.Only, preference.Force, preference.LastResort = ch.only, ch.force, ch.lastResort
+	preference.Only = ch.only
+	preference.Force = ch.force
+	preference.LastResort = ch.lastResort
 	candidates = slices.DeleteFunc(slices.Clone(candidates), func(cand election.Candidate) bool {
 		return ch.never != "" && cand.NodeID == ch.never
 	})
@@ -364,9 +381,12 @@ func (c *Coordinator) nominate(ctx context.Context, g *pb.Group, cand election.C
 		r, err = c.cfg.Peers.Nominate(ctx, cand.NodeID, req)
 		return err
 	}
-	call, timeout := c.call, c.cfg.Profile.Heartbeat
+	call := c.call
+	timeout := c.cfg.Profile.Heartbeat
 	if prepare {
-		call, timeout = within, promoteTimeout(g) // it may take its time
+		// It may take its time.
+		call = within
+		timeout = promoteTimeout(g)
 	}
 	c.noteReserved(g.GetName(), cand)
 	end := c.cfg.Clock.Now().Add(wakeTimeout)

@@ -104,7 +104,8 @@ func (c *Coordinator) stillMeant(g *pb.Group, req *pb.FailoverRequest) error {
 // replacement finds who can take over, before anything is changed: prefer, if that can, or else the best. Others have their turn if
 // it fails later.
 func (c *Coordinator) replacement(ctx context.Context, g *pb.Group, req *pb.FailoverRequest, prefer string) (choice, error) {
-	name, holder := g.GetName(), election.LastHolder(g)
+	name := g.GetName()
+	holder := election.LastHolder(g)
 	if err := c.checkTarget(name, req.GetTo()); err != nil {
 		return choice{}, err
 	}
@@ -136,7 +137,8 @@ func (c *Coordinator) replacement(ctx context.Context, g *pb.Group, req *pb.Fail
 		advice = "start an instance first"
 	}
 	if others := ch; req.GetTo() != "" {
-		who, others.only = req.GetTo()+" cannot", ""
+		who = req.GetTo() + " cannot"
+		others.only = ""
 		if next, _ := c.able(ctx, g, candidates, others); next != "" {
 			advice = next + " is ready: name it with --to, or omit --to"
 		}

@@ -41,7 +41,8 @@ func (c *Coordinator) holdTimedOut(g *pb.Group) bool {
 // holder then comes first: its cache is warm, and its paused responses can continue. wait is set
 // while that node may still be reconnecting after an outage of the whole cluster.
 func (c *Coordinator) afterLapse(g *pb.Group, candidates []election.Candidate, ch choice) (_ choice, wait bool) {
-	last, released := election.LastHolder(g), g.GetPhase() == pb.GroupPhase_GROUP_PHASE_VACANT
+	last := election.LastHolder(g)
+	released := g.GetPhase() == pb.GroupPhase_GROUP_PHASE_VACANT
 	if !ch.automatic || ch.last != "" || released && cause.Of(g.GetReleaseReason()) != cause.NotRenewed {
 		return ch, false
 	}

@@ -123,7 +123,9 @@ func (c *Coordinator) begin(group, what string, fn func(context.Context, *order)
 		fn(ctx, o)
 		c.withdraw(ctx, group)
 		c.mu.Lock()
-		s.order, s.tries, s.nextTry = nil, 0, 0
+		s.order = nil
+		s.tries = 0
+		s.nextTry = 0
 		c.mu.Unlock()
 		close(o.ended)
 		ended()
@@ -210,9 +212,12 @@ func (c *Coordinator) settle(ctx context.Context, g *pb.Group, ch choice) (*pb.T
 			if ch.only != "" && now.GetHolder() != "" && ch.only != now.GetHolder() {
 				return nil, fmt.Errorf("%w: epoch %d was granted to %s", errMoved, now.GetEpoch(), now.GetHolder())
 			}
-			epoch, err = now.GetEpoch(), nil // that grant was on its way to the log: its holder may serve, and is not waited out
+			// That grant was on its way to the log: its holder may serve, and is not waited out.
+			epoch = now.GetEpoch()
+			err = nil
 		}
-		none, granted := (*noneError)(nil), err == nil
+		none := (*noneError)(nil)
+		granted := err == nil
 		switch {
 		case granted:
 			var t *pb.Transition

@@ -154,7 +154,8 @@ func (c *Coordinator) noteDrain(group string, epoch uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	s := c.standing(group)
-	s.drained, s.drains = epoch, c.cfg.Clock.Now()
+	s.drains = c.cfg.Clock.Now()
+	s.drained = epoch
 }
 
 // drainsSince is since when the holder of g has drained, as far as this leader knows; later than everything if it does not.

@@ -62,7 +62,8 @@ func (c *Coordinator) Rollouts(ctx context.Context) error {
 
 // rollOut carries out the rollout of one group to its end.
 func (c *Coordinator) rollOut(ctx context.Context, group string) {
-	said, seen := "", newMemory(c.cfg.Clock.Now())
+	said := ""
+	seen := newMemory(c.cfg.Clock.Now())
 	for ctx.Err() == nil {
 		r, _ := c.cfg.State.Rollout(group)
 		if !rollout.Active(r) {
@@ -114,7 +115,8 @@ func (c *Coordinator) viewRollout(ctx context.Context, r *pb.Rollout, seen *memo
 	}
 	c.offSite(g).Mark(v.Instances)
 	c.measure(ctx, &v, seen)
-	v.Tried, v.Last = append(rollout.Tried(r, c.cfg.State.History), seen.refused...), seen.last
+	v.Tried = append(rollout.Tried(r, c.cfg.State.History), seen.refused...)
+	v.Last = seen.last
 	now := c.cfg.Clock.Now()
 	if rollout.Serves(v) {
 		seen.served = now
@@ -127,7 +129,8 @@ func (c *Coordinator) viewRollout(ctx context.Context, r *pb.Rollout, seen *memo
 
 // measure adds to a view what has become of clients' requests. Without balancing, only the primary has any.
 func (c *Coordinator) measure(ctx context.Context, v *rollout.View, seen *memory) {
-	r, g := v.Rollout, v.Group
+	r := v.Rollout
+	g := v.Group
 	if r.GetPlan().GetMaxErrorPermille() == 0 || r.GetPaused() || r.GetPhase() != pb.RolloutPhase_ROLLOUT_PHASE_RUNNING || g.GetPhase() != pb.GroupPhase_GROUP_PHASE_SERVING {
 		return
 	}
@@ -152,7 +155,8 @@ func (c *Coordinator) measure(ctx context.Context, v *rollout.View, seen *memory
 		case r.GetTarget().GetDigest():
 			upgraded += all[i].Requests
 		case r.GetPrevious().GetDigest():
-			previous.Requests, previous.Failed = previous.Requests+all[i].Requests, previous.Failed+all[i].Failed
+			previous.Requests += all[i].Requests
+			previous.Failed += all[i].Failed
 		}
 	}
 	if upgraded > 0 && previous.Requests > 0 {
@@ -211,7 +215,8 @@ func (c *Coordinator) rolloutMove(r *pb.Rollout, to string) move {
 		m.reason += " rolled back"
 	}
 	if ordered {
-		m.reason, m.by = cause.OperatorPrefix+m.reason, byOperator
+		m.reason = cause.OperatorPrefix + m.reason
+		m.by = byOperator
 	}
 	if why = strings.TrimPrefix(why, ": "); why != "" {
 		m.reason += ": " + why

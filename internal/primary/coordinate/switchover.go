@@ -49,7 +49,8 @@ func (c *Coordinator) moveTo(ctx context.Context, group string, m move) (*pb.Tra
 type move struct{ to, reason, by string }
 
 func (c *Coordinator) switchover(ctx context.Context, o *order, g *pb.Group, m move) (*pb.Transition, error) {
-	name, from := g.GetName(), g.GetHolder()
+	name := g.GetName()
+	from := g.GetHolder()
 	asked := m
 	o.move.Store(&asked)
 	if err := c.checkTarget(name, m.to); err != nil {
@@ -138,7 +139,8 @@ func (c *Coordinator) warmWhileServed(ctx context.Context, g *pb.Group, to strin
 // warm finds the target, brings it to READY and verifies that it is. It returns
 // it, and after it the others that could take its place, and the target's consent.
 func (c *Coordinator) warm(ctx context.Context, g *pb.Group, to string) ([]election.Candidate, consent, error) {
-	name, digest := g.GetName(), g.GetDesiredModel().GetDigest()
+	name := g.GetName()
+	digest := g.GetDesiredModel().GetDigest()
 	// A target that was asked for may still have another model: it is told to load
 	// the right one.
 	ch := choice{only: to, never: g.GetHolder(), force: to != ""}
@@ -265,7 +267,8 @@ func (c *Coordinator) handover(ctx context.Context, g *pb.Group, ranked []electi
 	order := append([]election.Candidate{ranked[0], {NodeID: g.GetHolder()}}, ranked[1:]...)
 	var refusals []election.Refusal
 	for i, cand := range order {
-		number, err := given.number, error(nil)
+		number := given.number
+		err := error(nil)
 		if i > 0 || c.cfg.Clock.Now().Sub(given.asked) > c.cfg.Profile.Renew/2 {
 			number, err = c.nominate(ctx, g, cand, false, false)
 		}
@@ -273,7 +276,8 @@ func (c *Coordinator) handover(ctx context.Context, g *pb.Group, ranked []electi
 			refusals = append(refusals, election.Refusal{NodeID: cand.NodeID, Reason: hastate.Reason(err)})
 			continue
 		}
-		kind, why := pb.TransitionKind_TRANSITION_KIND_SWITCHOVER, m.reason
+		kind := pb.TransitionKind_TRANSITION_KIND_SWITCHOVER
+		why := m.reason
 		if i > 0 {
 			why = fmt.Sprintf("switchover to %s was not done: %s", ranked[0].NodeID, refusals[0].Reason)
 		}

@@ -35,7 +35,8 @@ func FindOffSite(c Cluster) OffSite {
 	for _, s := range conf.Servers {
 		votes[string(s.ID)] = s.Suffrage == raft.Voter
 	}
-	instances, main := c.Instances(""), map[string]bool{}
+	instances := c.Instances("")
+	main := map[string]bool{}
 	for _, in := range instances {
 		if votes[in.GetNodeId()] {
 			main[in.GetTags().GetZone()] = true

@@ -14,7 +14,8 @@ import (
 // best first. They are ready, could take over, and have the model of the current or last primary.
 // r is the group's newest rollout, or nil.
 func Substitutes(g *pb.Group, r *pb.Rollout, instances []*pb.Instance, offSite OffSite) []string {
-	primary, digest := cmp.Or(g.GetHolder(), g.GetLastHolder()), ""
+	primary := cmp.Or(g.GetHolder(), g.GetLastHolder())
+	digest := ""
 	for _, in := range instances {
 		if in.GetNodeId() == primary {
 			digest = in.GetModel().GetDigest()

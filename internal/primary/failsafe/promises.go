@@ -80,7 +80,8 @@ func (p *Promises) Collect(ctx context.Context, lease election.Lease, deadline c
 	}
 	// The TTL of a request is how long it outlives the lease.
 	req := &pb.PromiseRequest{Group: lease.Group(), Epoch: lease.Epoch(), TtlMs: uint32((overrun + time.Millisecond - 1).Milliseconds()), ConfigurationIndex: index}
-	req.PausedMs, req.ResumedAgoMs = clock.Millis(paused), clock.Millis(resumedAgo)
+	req.PausedMs = clock.Millis(paused)
+	req.ResumedAgoMs = clock.Millis(resumedAgo)
 	calls, ctx := errgroup.WithContext(ctx)
 	for _, s := range members.Servers {
 		if s.Suffrage != raft.Voter {

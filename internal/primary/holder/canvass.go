@@ -33,10 +33,12 @@ func (h *Holder) Canvass(ctx context.Context, req *pb.CanvassRequest) *pb.Canvas
 	case !s.Known:
 		reason = "no health report yet"
 	case trouble != "":
-		s.Status.State, reason = pb.InstanceState_INSTANCE_STATE_DOWN, trouble
+		s.Status.State = pb.InstanceState_INSTANCE_STATE_DOWN
+		reason = trouble
 	case s.Stopping && (s.Status.State == pb.InstanceState_INSTANCE_STATE_LIVE || s.Status.State == pb.InstanceState_INSTANCE_STATE_WARM):
 		// It hands over by itself, and not as its clients had nothing of it.
-		s.Status.State, reason = pb.InstanceState_INSTANCE_STATE_DRAINING, "the node is stopping"
+		s.Status.State = pb.InstanceState_INSTANCE_STATE_DRAINING
+		reason = "the node is stopping"
 	case s.Ailing != 0 && s.Status.State == pb.InstanceState_INSTANCE_STATE_READY:
 		reason = s.Reason // over which it gives up its lease, although nothing is known against it
 	}

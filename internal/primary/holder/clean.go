@@ -38,7 +38,9 @@ const cleanTries = 3
 
 // soil: the instance may be promoted under epoch, or a lower one.
 func (m *machine) soil(epoch uint64) {
-	m.clean.needed, m.clean.start, m.clean.soiled = true, false, true
+	m.clean.needed = true
+	m.clean.start = false
+	m.clean.soiled = true
 	m.clean.epoch = max(m.clean.epoch, epoch)
 }
 
@@ -77,7 +79,8 @@ func (m *machine) cleaned(now clock.Instant, e evDemoted) {
 	newest, refused := newestOf(e.err)
 	switch {
 	case e.err == nil:
-		c.needed, c.tries = false, 0
+		c.needed = false
+		c.tries = 0
 		m.logf("starting as standby (no previous lease)")
 		return
 	case refused && newest > c.epoch:
@@ -91,7 +94,9 @@ func (m *machine) cleaned(now clock.Instant, e evDemoted) {
 		c.tries++
 		if m.canKill && !m.gateFences && (c.tries >= cleanTries || onlyKill(e.err)) {
 			m.calls++
-			c.call, c.killing, c.soiled = m.calls, true, false
+			c.call = m.calls
+			c.killing = true
+			c.soiled = false
 			m.do(actKill{
 				epoch: c.epoch, call: c.call, timeout: max(m.hold.margin, time.Second),
 				reason: "the instance may still serve under an old epoch and cannot be demoted to standby",
@@ -103,9 +108,11 @@ func (m *machine) cleaned(now clock.Instant, e evDemoted) {
 // cleanKilled goes on after an instance that did not become a standby was killed.
 func (m *machine) cleanKilled(now clock.Instant, err error) {
 	c := &m.clean
-	c.call, c.killing = 0, false
+	c.call = 0
+	c.killing = false
 	if err == nil {
-		c.needed, c.tries = c.soiled, 0
+		c.needed = c.soiled
+		c.tries = 0
 		return
 	}
 	m.warnf("cannot kill the model server; it is ineligible until that succeeds: %v", err)

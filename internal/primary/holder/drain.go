@@ -20,7 +20,11 @@ func (m *machine) drain(now clock.Instant, limit time.Duration, reason, to strin
 	}
 	f := &m.fence
 	m.phase = phaseDraining
-	f.since, f.reason, f.begun, f.end, f.to = min(f.since, now), reason, now, now.Add(limit), to
+	f.since = min(f.since, now)
+	f.reason = reason
+	f.begun = now
+	f.end = now.Add(limit)
+	f.to = to
 	m.setRole(RoleDraining)
 	m.logf("epoch %d: draining the instance for at most %v: %s", m.lease.Epoch(), limit, reason)
 	if !m.gated {
@@ -28,7 +32,8 @@ func (m *machine) drain(now clock.Instant, limit time.Duration, reason, to strin
 		return
 	}
 	m.calls++
-	f.call, f.waiting = m.calls, true
+	f.call = m.calls
+	f.waiting = true
 	m.do(actAwaitIdle{call: m.calls, limit: limit})
 }
 
@@ -58,7 +63,8 @@ func (m *machine) finish(now clock.Instant) {
 // apply goes on when the gate has nothing more to do, or may wait no longer.
 func (e evIdle) apply(m *machine, now clock.Instant) {
 	if f := &m.fence; f.waiting && e.call == f.call {
-		f.waiting, f.idle = false, e.idle
+		f.waiting = false
+		f.idle = e.idle
 		m.finish(now)
 	}
 }
@@ -90,7 +96,8 @@ func (e evCancelDrain) apply(m *machine, now clock.Instant) {
 		m.do(actAnswer{id: e.id, response: &pb.CancelDrainResponse{Serves: true}})
 		m.do(actStopWaiting{})
 		m.logf("epoch %d continues: %s", m.lease.Epoch(), reasonCancelled)
-		m.fence, m.phase = freshFence(), phaseServing
+		m.fence = freshFence()
+		m.phase = phaseServing
 		m.hold.serving = false
 		if !m.hold.served {
 			m.hold.serveAt = now

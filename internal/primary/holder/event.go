@@ -73,7 +73,8 @@ type (
 	evStop struct{}
 	// evRenewed: a renewal of epoch, with q read before it was sent, has ended.
 	evRenewed struct {
-		epoch, newest uint64
+		epoch         uint64
+		newest        uint64
 		q             clock.Instant
 		outcome       outcome
 		afterFailsafe bool
@@ -104,8 +105,9 @@ type (
 	}
 	// evServed: a Serving proposal has ended.
 	evServed struct {
-		epoch, newest uint64
-		outcome       outcome
+		epoch   uint64
+		newest  uint64
+		outcome outcome
 	}
 	// evReleased: a Release proposal has ended.
 	evReleased struct {

@@ -27,25 +27,28 @@ type failsafe struct {
 func (f failsafe) report(a actRenew) actRenew {
 	a.afterFailsafe = f.active
 	if f.paused > 0 {
-		a.paused, a.resumedAgo = f.paused, a.q.Sub(f.resumed)
+		a.paused = f.paused
+		a.resumedAgo = a.q.Sub(f.resumed)
 	}
 	return a
 }
 
 // actFailsafe asks the voters for promises. They count from q if they arrive before deadline.
 type actFailsafe struct {
-	lease       election.Lease
-	q, deadline clock.Instant
-	timeout     time.Duration
+	lease    election.Lease
+	q        clock.Instant
+	deadline clock.Instant
+	timeout  time.Duration
 	// paused and resumedAgo are as in actRenew.
 	paused, resumedAgo time.Duration
 }
 
 // evFailsafe is the result of actFailsafe.
 type evFailsafe struct {
-	epoch       uint64
-	q, deadline clock.Instant
-	err         error
+	epoch    uint64
+	q        clock.Instant
+	deadline clock.Instant
+	err      error
 }
 
 // failsafeAt is when the voters are asked next: once half of the lease has passed without a renewal.
@@ -63,10 +66,12 @@ func (m *machine) tickFailsafe(now clock.Instant) {
 	}
 	a := actFailsafe{lease: m.lease, q: now, deadline: m.lease.ValidUntil(), timeout: m.lease.FenceAt(m.hold.margin).Sub(now)}
 	if m.phase == phasePaused {
-		a.deadline, a.timeout = now.Add(m.hold.call), m.hold.call
+		a.deadline = now.Add(m.hold.call)
+		a.timeout = m.hold.call
 	}
 	if f := m.hold.failsafe; f.paused > 0 {
-		a.paused, a.resumedAgo = f.paused, now.Sub(f.resumed)
+		a.paused = f.paused
+		a.resumedAgo = now.Sub(f.resumed)
 	}
 	m.hold.failsafe.asking = true
 	m.do(a)
@@ -76,11 +81,13 @@ func (e evFailsafe) apply(m *machine, now clock.Instant) {
 	if !m.held() && m.phase != phasePaused || e.epoch != m.lease.Epoch() {
 		return
 	}
-	h, f := &m.hold, &m.hold.failsafe
+	h := &m.hold
+	f := &m.hold.failsafe
 	if e.err == nil && now >= e.deadline {
 		e.err = context.DeadlineExceeded
 	}
-	f.asking, f.err = false, e.err
+	f.asking = false
+	f.err = e.err
 	if e.err != nil {
 		f.retryAt = now.Add(h.renew / 4)
 		return
@@ -88,9 +95,11 @@ func (e evFailsafe) apply(m *machine, now clock.Instant) {
 	if !f.active {
 		m.warnf("epoch %d: renewals do not commit in time; keeping the lease by failsafe renewals", e.epoch)
 	}
-	m.lease, f.active = m.lease.Renewed(e.epoch, e.q), true
+	m.lease = m.lease.Renewed(e.epoch, e.q)
+	f.active = true
 	if m.phase == phasePaused {
-		f.paused, f.resumed = f.paused+now.Sub(m.fence.since), now
+		f.paused += now.Sub(m.fence.since)
+		f.resumed = now
 		m.revive()
 	}
 	if h.counted() {

@@ -21,7 +21,8 @@ import (
 // abort ends the lease here and now and begins to silence the instance. The gate
 // is told first. release: the epoch is then released in the log.
 func (m *machine) abort(now clock.Instant, reason string, release bool) {
-	h, f := &m.hold, &m.fence
+	h := &m.hold
+	f := &m.fence
 	draining := m.phase == phaseDraining
 	if m.phase == phasePromoting { // nobody has served since the grant
 		f.since = min(f.since, h.took)
@@ -80,7 +81,9 @@ func (m *machine) mayKill() bool {
 
 func (m *machine) demote(mode pb.DemoteMode, deadline, timeout time.Duration) {
 	m.calls++
-	m.fence.call, m.fence.demoting, m.fence.demoteAt = m.calls, true, never
+	m.fence.call = m.calls
+	m.fence.demoting = true
+	m.fence.demoteAt = never
 	m.fence.clean = !m.hold.promoting
 	m.do(actDemote{epoch: m.lease.Epoch(), call: m.calls, mode: mode, idle: m.fence.idle, deadline: deadline, timeout: timeout})
 }
@@ -108,7 +111,8 @@ func (m *machine) tickFencing(now clock.Instant) {
 		m.demote(pb.DemoteMode_DEMOTE_MODE_ABORT, limit, limit)
 	}
 	if now >= f.killAt && !f.killing {
-		f.killing, f.killAt = true, never
+		f.killing = true
+		f.killAt = never
 		if m.gateFences {
 			m.warnf("epoch %d: killing the failed model server", m.lease.Epoch())
 		} else {
@@ -124,7 +128,8 @@ func (m *machine) tickFencing(now clock.Instant) {
 func (m *machine) promoteReturned(now clock.Instant) {
 	// A Demote that was sent before Promote returned proves nothing.
 	if f := &m.fence; !f.demoting || !f.clean {
-		f.demoting, f.demoteAt = false, now
+		f.demoting = false
+		f.demoteAt = now
 	}
 }
 
@@ -205,7 +210,8 @@ func (m *machine) silenced(now clock.Instant) {
 	m.phase = phaseFenced
 	m.clean.needed = false
 	m.silent = max(m.silent, m.lease.Epoch())
-	f.demoteAt, f.killAt = never, never
+	f.demoteAt = never
+	f.killAt = never
 	lost := ""
 	if f.sick {
 		lost = input.RecordText(f.reason)
@@ -269,7 +275,8 @@ func (m *machine) toIdle() {
 
 // apply answers a Fence, at once or when the instance is silent.
 func (e evFence) apply(m *machine, now clock.Instant) {
-	epoch, f := e.req.GetEpoch(), &m.fence
+	epoch := e.req.GetEpoch()
+	f := &m.fence
 	no := func(format string, args ...any) {
 		m.do(actAnswer{id: e.id, response: &pb.FenceResponse{Reason: fmt.Sprintf(format, args...)}})
 	}
@@ -309,7 +316,8 @@ func (e evForgone) apply(m *machine, _ clock.Instant) {
 
 // apply gives up the lease in good order, and for good.
 func (e evHandoff) apply(m *machine, now clock.Instant) {
-	m.stopping, m.leaving = true, e.reason
+	m.stopping = true
+	m.leaving = e.reason
 	if m.phase == phaseIdle || len(m.handoffs) >= maxWaiters {
 		m.do(actAnswer{id: e.id})
 		return

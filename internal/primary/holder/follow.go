@@ -29,7 +29,8 @@ type evLooked struct {
 }
 
 func (e evLooked) apply(m *machine, now clock.Instant) {
-	m.rollout, m.lost = e.rollout, e.lost
+	m.rollout = e.rollout
+	m.lost = e.lost
 	r := m.rec
 	if e.group != nil && (r == nil || r.GetRevision() != e.group.GetRevision() || r.GetEpoch() != e.group.GetEpoch()) {
 		evRecord{group: e.group}.apply(m, now)

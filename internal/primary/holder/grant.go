@@ -27,7 +27,8 @@ func (e evNominate) apply(m *machine, now clock.Instant) {
 }
 
 func (m *machine) refusal(now clock.Instant, req *pb.NominateRequest) string {
-	state, forced := m.status.State, req.GetForce()
+	state := m.status.State
+	forced := req.GetForce()
 	// The record decides: a newer epoch of this node's own lease is that of a deleted group of the same name.
 	switch newest := m.rec.GetEpoch(); {
 	case req.GetNomination() == 0:
@@ -92,7 +93,8 @@ func (e evRecord) apply(m *machine, now clock.Instant) {
 	case e.group.GetRevoked():
 		m.revoked(now, revokedReason(e.group))
 	case e.group.GetPhase() == pb.GroupPhase_GROUP_PHASE_SERVING:
-		m.hold.served, m.hold.serveAt = true, never
+		m.hold.served = true
+		m.hold.serveAt = never
 	}
 }
 
@@ -153,8 +155,10 @@ func (m *machine) reconsider(now clock.Instant) {
 		return
 	}
 	ttl := time.Duration(g.GetTtlMs()) * time.Millisecond
-	m.hold, m.fence = freshHold(m.profile, ttl), freshFence()
-	m.hold.took, m.hold.touched = now, m.clean.needed
+	m.hold = freshHold(m.profile, ttl)
+	m.fence = freshFence()
+	m.hold.took = now
+	m.hold.touched = m.clean.needed
 	i := slices.IndexFunc(m.consents, func(c consent) bool { return c.number == g.GetNomination() })
 	if i < 0 && m.moved {
 		m.over = g.GetEpoch()
@@ -165,7 +169,8 @@ func (m *machine) reconsider(now clock.Instant) {
 		// Granted to a former process of this node, or forgotten. It is never acted
 		// under: silence whatever the instance still does and give it back.
 		m.lease = election.NewLease(m.group, g.GetEpoch(), ttl, 0)
-		m.hold.touched, m.hold.promoteEnd = true, now
+		m.hold.touched = true
+		m.hold.promoteEnd = now
 		m.abort(now, "the node was restarted", true)
 		return
 	}
@@ -194,10 +199,12 @@ func (m *machine) reconsider(now clock.Instant) {
 func (m *machine) promote(q clock.Instant) {
 	h := &m.hold
 	m.phase = phasePromoting
-	h.touched, h.promoting = true, true
+	h.touched = true
+	h.promoting = true
 	// The consent was as good as a renewal. Another one now would only keep the log from
 	// Serving.
-	h.nextRenew, h.asked = q.Add(h.renew), m.asks()
+	h.nextRenew = q.Add(h.renew)
+	h.asked = m.asks()
 	timeout := time.Duration(m.rec.GetPolicy().GetPromoteTimeoutMs()) * time.Millisecond
 	timeout = cmp.Or(timeout, DefaultPromoteTimeout)
 	m.setRole(RoleStandby)
@@ -211,7 +218,8 @@ func (e evPromoted) apply(m *machine, now clock.Instant) {
 		m.latePromote(e)
 		return
 	}
-	m.hold.promoting, m.hold.promoteEnd = false, now
+	m.hold.promoting = false
+	m.hold.promoteEnd = now
 	switch m.phase {
 	case phasePromoting:
 		m.firstPromoted(now, e)
@@ -257,11 +265,15 @@ func (m *machine) firstPromoted(now clock.Instant, e evPromoted) {
 		m.abort(now, "promotion failed: "+hastate.Reason(err), true)
 		return
 	}
-	m.failures, m.ownFailures, m.unwillingUntil = 0, 0, 0
+	m.failures = 0
+	m.ownFailures = 0
+	m.unwillingUntil = 0
 	m.promoteErr = ""
 	m.phase = phaseServing
 	m.clean.needed = false // what it served under before, it does not any more
-	h.promoted, h.promotedAt, h.promoteMS = e.model, now, clock.Millis(now.Sub(h.took))
+	h.promoted = e.model
+	h.promotedAt = now
+	h.promoteMS = clock.Millis(now.Sub(h.took))
 	h.serveAt = now
 	m.beginTouch(now, max(e.until, now.Add(h.call)))
 	if now < m.lease.FenceAt(h.margin) {
@@ -299,7 +311,8 @@ func (h *hold) counted() bool { return h.countsUntil != never }
 func (m *machine) tickTouch(now clock.Instant) {
 	h := &m.hold
 	if now >= h.touchAt && !h.promoting {
-		h.promoting, h.touchAt = true, never
+		h.promoting = true
+		h.touchAt = never
 		m.do(actPromote{lease: m.lease, margin: h.margin, model: h.asked, timeout: h.call, touch: true})
 	}
 }
@@ -348,7 +361,8 @@ func (e evRenewed) apply(m *machine, now clock.Instant) {
 	switch e.outcome {
 	case accepted:
 		m.lease = m.lease.Renewed(e.epoch, e.q)
-		h.failsafe.active, h.failsafe.err = h.failsafe.active && !e.afterFailsafe, nil
+		h.failsafe.active = h.failsafe.active && !e.afterFailsafe
+		h.failsafe.err = nil
 		if h.counted() {
 			// An instance that counts the lease hears of it now: after a slow renewal it
 			// may be about to have counted to the end.

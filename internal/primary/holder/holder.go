@@ -263,7 +263,8 @@ func (h *Holder) Fence(ctx context.Context, req *pb.FenceRequest) *pb.FenceRespo
 // CancelDrain takes back a drain that a Fence has begun: the instance goes on serving under its epoch. That is possible
 // as long as it was told nothing, and only its gate waits.
 func (h *Holder) CancelDrain(ctx context.Context, req *pb.CancelDrainRequest) *pb.CancelDrainResponse {
-	id, drain := h.ids.Add(1), h.Draining()
+	id := h.ids.Add(1)
+	drain := h.Draining()
 	got, err := h.ask(ctx, id, evCancelDrain{id: id, epoch: req.GetEpoch()})
 	if err != nil {
 		return &pb.CancelDrainResponse{Reason: hastate.Reason(err)}

@@ -77,9 +77,12 @@ func (h *Holder) Run(ctx context.Context) error {
 	}
 	l.m.gated = h.cfg.Requests != nil
 	l.m.gateFences = l.m.gated && h.cfg.Requests.Fences()
-	l.m.pace, l.m.moved = pace, h.cfg.Moved
-	l.m.hasFailsafe, l.m.maxPause = h.cfg.Failsafe != nil, h.cfg.MaxPause
-	l.m.demoteAborts, l.m.diskTrouble = h.cfg.DemoteAborts, h.cfg.DiskTrouble
+	l.m.pace = pace
+	l.m.moved = h.cfg.Moved
+	l.m.hasFailsafe = h.cfg.Failsafe != nil
+	l.m.maxPause = h.cfg.MaxPause
+	l.m.demoteAborts = h.cfg.DemoteAborts
+	l.m.diskTrouble = h.cfg.DiskTrouble
 	l.step(l.look()) // nothing is held yet, so that it may take its time
 	l.wg.Go(func() { l.follow(calls) })
 	l.wg.Go(func() { l.watch(calls) })
@@ -104,7 +107,8 @@ func (h *Holder) Run(ctx context.Context) error {
 func (l *loop) run(ctx context.Context) {
 	timer := time.NewTimer(maxSleep)
 	defer timer.Stop()
-	ending, deadline := ctx.Done(), (<-chan time.Time)(nil)
+	ending := ctx.Done()
+	deadline := (<-chan time.Time)(nil)
 	for deadline == nil || !l.m.quiet() {
 		l.reportDue()
 		timer.Reset(l.sleep())
@@ -112,7 +116,8 @@ func (l *loop) run(ctx context.Context) {
 		case <-ending:
 			last := time.NewTimer(2*l.cfg.Profile.FenceMargin + l.cfg.Profile.Lease/3 + killGrace)
 			defer last.Stop()
-			ending, deadline = nil, last.C
+			ending = nil
+			deadline = last.C
 			l.step(evStop{})
 		case <-deadline:
 			if l.cfg.Clock.Now() < l.m.lease.ValidUntil() {
@@ -231,7 +236,8 @@ func (l *loop) record() *pb.Instance {
 	if !l.m.known {
 		return nil
 	}
-	s, info := l.m.status, l.m.info
+	s := l.m.status
+	info := l.m.info
 	engine := info.Engine
 	if info.EngineVersion != "" {
 		engine += " " + info.EngineVersion
@@ -350,7 +356,8 @@ func (l *loop) renew(a actRenew) {
 		ev := evRenewed{epoch: a.epoch, q: a.q, outcome: outcomeOf(res, err), newest: res.GetEpoch(), afterFailsafe: a.afterFailsafe}
 		for _, r := range res.GetRefused() {
 			if err == nil && r.GetGroup() == l.cfg.Group {
-				ev.outcome, ev.newest = refused, r.GetNewestEpoch()
+				ev.outcome = refused
+				ev.newest = r.GetNewestEpoch()
 			}
 		}
 		return ev
@@ -364,7 +371,8 @@ func (l *loop) serve(a actServe) {
 			return ev
 		}
 		res, err := l.cfg.Proposer.Propose(ctx, &pb.Command{Op: &pb.Command_Serving{Serving: a.cmd}})
-		ev.outcome, ev.newest = outcomeOf(res, err), res.GetEpoch()
+		ev.outcome = outcomeOf(res, err)
+		ev.newest = res.GetEpoch()
 		return ev
 	})
 }

@@ -75,8 +75,9 @@ type consent struct {
 
 // machine decides. It is driven by one goroutine.
 type machine struct {
-	node, group string
-	profile     election.Profile
+	node    string
+	group   string
+	profile election.Profile
 	// canKill: there is a fence of last resort.
 	canKill bool
 	// gated: the gate beside the instance is waited for before that is told to drain.
@@ -143,8 +144,10 @@ type machine struct {
 
 // hold is what belongs to one lease, from the grant to idle.
 type hold struct {
-	renew, margin, call time.Duration
-	forced              bool
+	renew  time.Duration
+	margin time.Duration
+	call   time.Duration
+	forced bool
 	// took is when the grant was taken up.
 	took clock.Instant
 	// touched: Promote was called under this epoch, or may have been by a former
@@ -197,15 +200,16 @@ type fence struct {
 	inLog bool
 	// call is the number of the newest Demote call or wait; demoting: it has not
 	// returned; clean: no Promote call was under way when it was sent.
-	call            int
-	demoting, clean bool
-	demoteAt        clock.Instant
-	killAt          clock.Instant
-	killing         bool
-	tries           int
-	releaseAt       clock.Instant
-	releasing       bool
-	waiters         []uint64
+	call      int
+	demoting  bool
+	clean     bool
+	demoteAt  clock.Instant
+	killAt    clock.Instant
+	killing   bool
+	tries     int
+	releaseAt clock.Instant
+	releasing bool
+	waiters   []uint64
 }
 
 func newMachine(node, group string, p election.Profile, canKill bool) *machine {
@@ -312,7 +316,8 @@ func (m *machine) tickHeld(now clock.Instant) {
 		return
 	}
 	if now >= h.serveAt && !h.serving {
-		h.serving, h.serveAt = true, never
+		h.serving = true
+		h.serveAt = never
 		m.do(actServe{lease: m.lease, timeout: h.call, cmd: &pb.Serving{
 			Group: m.group, Holder: m.node, Epoch: m.lease.Epoch(), PromoteMs: h.promoteMS, Model: cutModel(h.promoted),
 			ServeMs: clock.Millis(now.Sub(h.promotedAt)),
@@ -323,7 +328,8 @@ func (m *machine) tickHeld(now clock.Instant) {
 
 // wake is when step wants to be called again, at the latest.
 func (m *machine) wake() clock.Instant {
-	h, f := &m.hold, &m.fence
+	h := &m.hold
+	f := &m.fence
 	at := never
 	switch m.phase {
 	case phaseIdle:

@@ -67,7 +67,8 @@ func (h *Holder) order(s Snapshot) *pb.RolloutInstance {
 // toLoad is the model that the instance is to be told to load now, nil if none. Nothing is
 // loaded at an instance that has the group, or may have work of it left.
 func (h *Holder) toLoad(s Snapshot) *pb.ModelRef {
-	want, order := s.Wanted, h.order(s)
+	want := s.Wanted
+	order := h.order(s)
 	if want.GetDigest() == "" || s.Phase != phaseIdle.String() || s.Stopping || s.Unclean || !s.Known ||
 		order.GetState() == pb.RolloutInstanceState_ROLLOUT_INSTANCE_STATE_FAILED {
 		return nil

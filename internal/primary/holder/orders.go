@@ -11,7 +11,8 @@ import (
 )
 
 func (l *loop) promote(a actPromote) {
-	timeout, end := a.timeout, a.lease.FenceAt(a.margin)
+	timeout := a.timeout
+	end := a.lease.FenceAt(a.margin)
 	if a.touch {
 		// Late news of a lease that has ended since must not reach the instance.
 		timeout = min(timeout, max(end.Sub(l.cfg.Clock.Now()), 0))
@@ -23,7 +24,8 @@ func (l *loop) promote(a actPromote) {
 		// this process is there when it arrives.
 		reading, age, err := l.readClock(ctx, a)
 		now := l.cfg.Clock.Now()
-		left, counted := end.Sub(now), min(age, oldestReading(a))
+		left := end.Sub(now)
+		counted := min(age, oldestReading(a))
 		lease := left + counted
 		ev.until = end.Add(counted - age)
 		switch {

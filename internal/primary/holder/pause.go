@@ -36,7 +36,9 @@ func (m *machine) lapse(now clock.Instant) {
 		m.pause = pause{first: m.pause.first, epoch: m.lease.Epoch(), until: now.Add(m.maxPause), model: m.status.Model.GetDigest()}
 		m.pause.revivable = m.hold.failsafe.active || m.diskTrouble != nil && m.diskTrouble()
 		if m.pause.revivable || m.demoteAborts {
-			m.phase, m.fence.since, m.ended = phasePaused, now, election.ReasonNotRenewed
+			m.phase = phasePaused
+			m.fence.since = now
+			m.ended = election.ReasonNotRenewed
 			m.setRole(RoleStandby)
 			m.warnf("epoch %d is paused: %s", m.lease.Epoch(), m.ended)
 			return
@@ -47,7 +49,8 @@ func (m *machine) lapse(now clock.Instant) {
 
 // revive leaves phasePaused under the same epoch.
 func (m *machine) revive() {
-	m.phase, m.fence = phaseServing, freshFence()
+	m.phase = phaseServing
+	m.fence = freshFence()
 	m.setRole(RolePrimary)
 	m.logf("epoch %d continues: every voter has confirmed that it was not replaced", m.lease.Epoch())
 }

@@ -79,7 +79,8 @@ func (r *reporter) due(now clock.Instant) *pb.Instance {
 	if now < r.at() || r.want == nil {
 		return nil
 	}
-	r.sent, r.sentAt = r.want, now
+	r.sent = r.want
+	r.sentAt = now
 	return r.sent
 }
 
@@ -91,7 +92,10 @@ func (r *reporter) done(now clock.Instant, ok bool) {
 		r.tries++
 		return
 	}
-	r.there, r.sent, r.tries, r.notBefore = r.sent, nil, 0, 0
+	r.there = r.sent
+	r.sent = nil
+	r.tries = 0
+	r.notBefore = 0
 	r.nextCheck = now.Add(checkEvery)
 }
 

@@ -104,12 +104,14 @@ func (h *Holder) describeStandby(r *pb.CanvassResponse, s Snapshot) *pb.CanvassR
 		r.StandbyMode = string(h.cfg.Standby)
 	}
 	if h.cfg.Spare && h.standby.suspending {
-		r.Unwilling, r.UnwillingReason = true, cmp.Or(r.GetUnwillingReason(), reasonResting)
+		r.Unwilling = true
+		r.UnwillingReason = cmp.Or(r.GetUnwillingReason(), reasonResting)
 	}
 	// A server that is starting or stopping looks down, but remains a candidate.
 	w := h.standby.wake
 	if !s.Stopping && (h.standby.suspending || w != nil && s.Status.State != pb.InstanceState_INSTANCE_STATE_READY) {
-		r.State, r.Waking = pb.InstanceState_INSTANCE_STATE_WARM, w != nil
+		r.State = pb.InstanceState_INSTANCE_STATE_WARM
+		r.Waking = w != nil
 		if w != nil {
 			r.ModelDigest = cmp.Or(r.GetModelDigest(), w.digest)
 		}
@@ -148,11 +150,13 @@ func (h *Holder) wakeFor(ctx context.Context, req *pb.NominateRequest) *pb.Nomin
 // reserve updates the reservation. It returns the wake-up to wait for, or a refusal, or neither.
 func (h *Holder) reserve(req *pb.NominateRequest) (w *wake, refusal string) {
 	g, _ := h.cfg.State.Group(h.cfg.Group)
-	p, now := g.GetPolicy(), h.cfg.Clock.Now()
+	p := g.GetPolicy()
+	now := h.cfg.Clock.Now()
 	timeouts := time.Duration(p.GetDrainMs())*time.Millisecond + 2*time.Duration(p.GetPromoteTimeoutMs())*time.Millisecond
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	b, s := &h.standby, h.snap
+	b := &h.standby
+	s := h.snap
 	switch {
 	case req.GetWithdraw():
 		b.reservedUntil = 0
@@ -162,7 +166,9 @@ func (h *Holder) reserve(req *pb.NominateRequest) (w *wake, refusal string) {
 	case h.cfg.Spare && (b.suspending || s.Status.State == pb.InstanceState_INSTANCE_STATE_WARM):
 		return nil, reasonResting
 	}
-	b.reservedUntil, b.reservedEpoch, b.unneededSince = now.Add(timeouts+reserveSlack), req.GetEpoch(), 0
+	b.reservedUntil = now.Add(timeouts + reserveSlack)
+	b.reservedEpoch = req.GetEpoch()
+	b.unneededSince = 0
 	switch unwilling := s.unwilling(now); {
 	case !free(s), !b.suspending && b.wake == nil && s.Status.State != pb.InstanceState_INSTANCE_STATE_WARM:
 		return nil, ""
@@ -258,7 +264,8 @@ func (l *loop) suspend(ctx context.Context, notBefore clock.Instant) (bool, erro
 	defer func() {
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		l.standby.suspending, l.standby.unneededSince = false, 0
+		l.standby.suspending = false
+		l.standby.unneededSince = 0
 	}()
 	l.log.Info("suspending the standby", "mode", l.cfg.Standby)
 	limited, cancel := context.WithTimeout(ctx, instance.DefaultLoadTimeout)
@@ -284,7 +291,8 @@ func (h *Holder) beginSuspend(notBefore clock.Instant) bool {
 	now := h.cfg.Clock.Now()
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	b, s := &h.standby, h.snap
+	b := &h.standby
+	s := h.snap
 	// A rollout has to see the instance work, and may need it for a rollback.
 	if !served || rollout.Active(r) || h.reserved(g) || b.wake != nil || now < s.PromisedUntil ||
 		!s.Known || s.Phase != phaseIdle.String() || s.Stopping || s.Unclean || !h.occupiesAccelerator(s.Status) {

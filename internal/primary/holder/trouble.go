@@ -15,9 +15,11 @@ import (
 func (e evStatus) apply(m *machine, now clock.Instant) {
 	const down = pb.InstanceState_INSTANCE_STATE_DOWN
 	back := m.known && m.status.State == down && e.status.State != down
-	m.status, m.known = e.status, true
+	m.status = e.status
+	m.known = true
 	if e.status.State == pb.InstanceState_INSTANCE_STATE_READY {
-		m.wakeErr, m.wasReady = "", true
+		m.wakeErr = ""
+		m.wasReady = true
 	}
 	if e.status.Model.GetDigest() == m.unloaded.digest {
 		m.unloaded = evLoadFailed{} // it has it after all
@@ -55,10 +57,12 @@ func (m *machine) comeBack(now clock.Instant) {
 	if m.ownFailures > 1 {
 		m.unwillingUntil = min(m.unwillingUntil, now.Add(firstBackoff))
 	}
-	m.ownFailures, m.demoteErr = 0, nil
+	m.ownFailures = 0
+	m.demoteErr = nil
 	m.promoteErr = ""
 	m.restarts++
-	m.clean.at, m.clean.tries = min(m.clean.at, now), 0
+	m.clean.at = min(m.clean.at, now)
+	m.clean.tries = 0
 	if m.phase == phaseFencing && !m.fence.demoting {
 		m.fence.demoteAt = min(m.fence.demoteAt, now)
 	}
@@ -66,7 +70,8 @@ func (m *machine) comeBack(now clock.Instant) {
 
 // observe notes what the instance has shown since it was promoted.
 func (m *machine) observe(now clock.Instant) {
-	h, s := &m.hold, m.status
+	h := &m.hold
+	s := m.status
 	if m.phase != phaseServing {
 		return
 	}
@@ -85,7 +90,8 @@ func (m *machine) observe(now clock.Instant) {
 
 // trouble is why the instance cannot go on under the lease, empty if it can.
 func (m *machine) trouble() string {
-	s, serving := m.status, m.phase == phaseServing
+	s := m.status
+	serving := m.phase == phaseServing
 	why := func(text string) string {
 		if s.Reason != "" {
 			return text + ": " + s.Reason

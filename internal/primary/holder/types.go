@@ -104,7 +104,8 @@ type Role struct {
 
 // Snapshot is what is known of the holder, for /primary and for people.
 type Snapshot struct {
-	Group, NodeID string
+	Group  string
+	NodeID string
 	// Phase is idle, promoting, serving, draining, fencing or fenced.
 	Phase string
 	Role  Role

@@ -22,7 +22,8 @@ func (m *machine) unfenced() string {
 	if m.demoteErr == nil || !m.mustDemote() {
 		return ""
 	}
-	remedy, cause := "demote failed and is retried; fix the model server or its demote hook: ", hastate.Reason(m.demoteErr)
+	remedy := "demote failed and is retried; fix the model server or its demote hook: "
+	cause := hastate.Reason(m.demoteErr)
 	if onlyKill(m.demoteErr) {
 		remedy = "use --gate-listen with --instance-fence gate, set a demote hook, or start it with 'hanode run -- CMD': "
 		if _, lacks, ok := strings.Cut(cause, preset.ErrUnsupported.Error()+": "); ok {

@@ -20,7 +20,8 @@ func (h *Holder) TryServer() {
 	now := h.cfg.Clock.Now()
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	s, b := h.snap, &h.standby
+	s := h.snap
+	b := &h.standby
 	switch {
 	case h.cfg.Spare || !free(s) || b.wake != nil || now < b.nextTrial:
 	case s.NeverRan:
@@ -45,7 +46,8 @@ func (h *Holder) WhyNotWorking() string {
 	now := h.cfg.Clock.Now()
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	s, state := h.snap, h.snap.Status.State
+	s := h.snap
+	state := h.snap.Status.State
 	switch {
 	case !s.Known:
 		return "the model server has not responded yet"

@@ -90,8 +90,9 @@ func (m *Monitor) gateProblem() string {
 // finding is the condition of one instance. cause is 0 if nothing keeps it from serving.
 type finding struct {
 	traffic.Health
-	cause        pb.OutageCause
-	why, failing string
+	cause   pb.OutageCause
+	why     string
+	failing string
 }
 
 func (m *Monitor) examine(group string, epoch uint64) finding {
@@ -103,7 +104,8 @@ func (m *Monitor) examine(group string, epoch uint64) finding {
 	if f.why != "" {
 		f.cause = pb.OutageCause_OUTAGE_CAUSE_UNREACHABLE
 	} else if f.AtFault {
-		f.cause, f.why = pb.OutageCause_OUTAGE_CAUSE_REQUESTS_FAILING, f.failing
+		f.cause = pb.OutageCause_OUTAGE_CAUSE_REQUESTS_FAILING
+		f.why = f.failing
 	}
 	return f
 }
@@ -112,7 +114,10 @@ func (m *Monitor) examine(group string, epoch uint64) finding {
 func (m *Monitor) Describe(group string, r *pb.CanvassResponse) {
 	g, _ := m.Group(group)
 	f := m.examine(group, g.GetEpoch())
-	r.Impaired, r.Failing, r.FailedBefore, r.HasServed = f.why, f.failing, !f.Blamed.IsZero(), f.HasServed
+	r.Impaired = f.why
+	r.Failing = f.failing
+	r.FailedBefore = !f.Blamed.IsZero()
+	r.HasServed = f.HasServed
 	switch {
 	case f.why != "" || cmp.Or(g.GetHolder(), g.GetLastHolder()) == m.NodeID:
 	case time.Since(f.Blamed) < quarantine:
@@ -135,7 +140,8 @@ type watch struct {
 
 // Run checks the instances until ctx ends.
 func (m *Monitor) Run(ctx context.Context) error {
-	watches, current := map[string]*watch{}, time.Now()
+	watches := map[string]*watch{}
+	current := time.Now()
 	for group := range m.Holders {
 		watches[group] = &watch{}
 	}
@@ -154,7 +160,8 @@ func (m *Monitor) Run(ctx context.Context) error {
 func (m *Monitor) check(ctx context.Context, group string, w *watch) {
 	now := m.Holders[group].Status()
 	if now.Restarts != w.restarts || now.Status.Stopped || now.Status.Model.GetDigest() != w.digest {
-		w.digest, w.restarts = now.Status.Model.GetDigest(), now.Restarts
+		w.digest = now.Status.Model.GetDigest()
+		w.restarts = now.Restarts
 		m.Traffic.Server(group).Reset()
 	}
 	g, _ := m.Group(group)
@@ -172,7 +179,8 @@ func (m *Monitor) check(ctx context.Context, group string, w *watch) {
 	report := &pb.ReportService{Group: group, Epoch: g.GetEpoch(), Cause: f.cause}
 	switch {
 	case f.cause == 0:
-		w.impaired, w.recorded = (time.Time{}), false
+		w.impaired = (time.Time{})
+		w.recorded = false
 		if w.outage != 0 && m.Record(ctx, report) {
 			w.outage = 0
 		}
@@ -194,7 +202,8 @@ func (m *Monitor) check(ctx context.Context, group string, w *watch) {
 // runCanary asks the server for work that is known to be valid. A server that is only slow or
 // busy is not blamed.
 func (m *Monitor) runCanary(ctx context.Context, group string) {
-	began, limit := time.Now(), uint32(canaryTimeout/time.Millisecond)
+	began := time.Now()
+	limit := uint32(canaryTimeout / time.Millisecond)
 	r := m.Holders[group].Canvass(ctx, &pb.CanvassRequest{ProbeMs: limit, CanaryMs: limit})
 	if r.GetState() == pb.InstanceState_INSTANCE_STATE_DOWN && r.GetLoad() == 0 && time.Since(began) < canaryTimeout {
 		m.Traffic.Server(group).CanaryFailed()

@@ -122,7 +122,8 @@ func (c *Checker) neededRoutes() []route {
 		for _, in := range c.State.Instances(g.GetName()) {
 			id := in.GetNodeId()
 			if peer, ok := c.Gate(id); ok && !seen[id] && c.Answers(raft.ServerID(id)) {
-				seen[id], routes = true, append(routes, route{id, g.GetName(), peer.Address})
+				seen[id] = true
+				routes = append(routes, route{id, g.GetName(), peer.Address})
 			}
 		}
 	}

@@ -46,9 +46,10 @@ type Process interface {
 
 // Config is what a Controller needs. All fields are required.
 type Config struct {
-	NodeID, Group string
-	Instance      instance.Instance
-	Process       Process
+	NodeID   string
+	Group    string
+	Instance instance.Instance
+	Process  Process
 	// View must not block.
 	View func() View
 	// Join lets the server take requests. Drain undoes that without failing one, unless ctx ends first. hurry
@@ -122,7 +123,8 @@ func (c *Controller) Moves() []*pb.SpareMove {
 func (c *Controller) Try() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.trialDue, c.retryAt = c.phase != serving, time.Time{}
+	c.trialDue = c.phase != serving
+	c.retryAt = time.Time{}
 	c.publish()
 }
 
@@ -136,7 +138,8 @@ func (c *Controller) Watch(ctx context.Context, report func(instance.Status)) er
 	return c.Instance.Watch(ctx, func(s instance.Status) {
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		c.status, c.report = s, report
+		c.status = s
+		c.report = report
 		c.tell()
 		retry.Wake(c.seen)
 	})
@@ -144,7 +147,8 @@ func (c *Controller) Watch(ctx context.Context, report func(instance.Status)) er
 
 // tell reports the server's status. It needs mu.
 func (c *Controller) tell() {
-	s, reason := c.status, Describe(c.shown)
+	s := c.status
+	reason := Describe(c.shown)
 	if c.phase != serving && c.phase != draining {
 		s = instance.Status{State: pb.InstanceState_INSTANCE_STATE_WARM, Role: pb.Role_ROLE_STANDBY, Epoch: s.Epoch, Model: s.Model, Started: s.Started}
 	} else if s.Reason != "" {
@@ -167,18 +171,22 @@ func (c *Controller) Run(ctx context.Context, lastStart time.Duration) {
 	running := false
 	begin := func(p phase, job func(context.Context) phase) {
 		own, stop := context.WithCancel(ctx)
-		c.phase, running, cancel = p, true, stop
+		c.phase = p
+		running = true
+		cancel = stop
 		jobs.Go(func() {
 			defer stop()
 			next := job(own)
 			c.mu.Lock()
 			defer c.mu.Unlock()
-			c.phase, running = next, false
+			c.phase = next
+			running = false
 			retry.Wake(c.wake)
 		})
 	}
 	c.mu.Lock()
-	c.coldStart, c.digest = lastStart, c.cfg.View().Model.GetDigest()
+	c.digest = c.cfg.View().Model.GetDigest()
+	c.coldStart = lastStart
 	if holds, runs := c.cfg.Process.Occupancy(); holds && runs {
 		c.policy.Resume(time.Now())
 		begin(starting, c.start)
@@ -190,10 +198,16 @@ func (c *Controller) Run(ctx context.Context, lastStart time.Duration) {
 		v := c.cfg.View()
 		c.mu.Lock()
 		if digest := v.Model.GetDigest(); digest != c.digest && v.Current && !v.Rollout && c.phase == idle {
-			c.digest, c.coldStart, c.wakeUp, c.trialDue, c.retryAt = digest, 0, 0, true, time.Time{}
+			c.digest = digest
+			c.coldStart = 0
+			c.wakeUp = 0
+			c.trialDue = true
+			c.retryAt = time.Time{}
 		}
 		if _, runs := c.cfg.Process.Occupancy(); !runs && c.wakeUp > 0 {
-			c.wakeUp, c.trialDue = 0, true // it has lost its process, and sleeps again after a start
+			// It has lost its process, and sleeps again after a start.
+			c.wakeUp = 0
+			c.trialDue = true
 		}
 		c.decision = c.policy.Decide(time.Now(), c.describe(), v, !time.Now().Before(c.retryAt))
 		need := c.decision.Need
@@ -229,7 +243,8 @@ func (c *Controller) start(ctx context.Context) phase {
 	locking, cancel := context.WithTimeout(ctx, lockTimeout)
 	defer cancel()
 	err := c.cfg.Process.Acquire(locking)
-	began, model := time.Now(), c.cfg.View().Model
+	began := time.Now()
+	model := c.cfg.View().Model
 	if err == nil {
 		err = c.awaitReady(ctx, model)
 	}
@@ -237,7 +252,10 @@ func (c *Controller) start(ctx context.Context) phase {
 	defer c.mu.Unlock()
 	switch {
 	case err == nil:
-		c.failure, c.failures, c.trialDue, c.digest = "", 0, false, model.GetDigest()
+		c.failure = ""
+		c.failures = 0
+		c.trialDue = false
+		c.digest = model.GetDigest()
 		if !adopted && asleep {
 			c.wakeUp = time.Since(began)
 		} else if !adopted || c.coldStart == 0 {
@@ -245,7 +263,8 @@ func (c *Controller) start(ctx context.Context) phase {
 		}
 		return starting
 	case ctx.Err() == nil:
-		c.failure, c.trialDue = hastate.Reason(err), false
+		c.failure = hastate.Reason(err)
+		c.trialDue = false
 		c.retryAt = time.Now().Add(retry.Delay(c.failures, firstPause, lastPause))
 		c.failures++
 	}
@@ -322,9 +341,11 @@ func (c *Controller) describe() *pb.Spare {
 		TrialDue: c.trialDue || c.failure != "" && !time.Now().Before(c.retryAt), Failure: c.failure,
 	}
 	s.Gpus, s.Locks = c.cfg.Process.GPUs()
-	took, verb := c.coldStart, "start"
+	took := c.coldStart
+	verb := "start"
 	if runs && c.wakeUp > 0 {
-		took, verb = c.wakeUp, "wake-up"
+		took = c.wakeUp
+		verb = "wake-up"
 	}
 	if took > 0 {
 		s.LastStartMs = max(1, clock.Millis(took))
@@ -332,29 +353,41 @@ func (c *Controller) describe() *pb.Spare {
 	taken := "group " + d.Rival.GetGroup() + " has the GPU"
 	switch {
 	case c.phase == serving:
-		s.State, s.Reason = Serving, d.Why
+		s.State = Serving
+		s.Reason = d.Why
 	case c.phase == draining && !runs:
-		s.State, s.Reason = Leaving, "its model server has exited"
+		s.State = Leaving
+		s.Reason = "its model server has exited"
 	case c.phase == draining && d.Rival != nil:
-		s.State, s.Reason = Leaving, "group "+d.Rival.GetGroup()+" needs the GPU"
+		s.State = Leaving
+		s.Reason = "group " + d.Rival.GetGroup() + " needs the GPU"
 	case c.phase == draining:
-		s.State, s.Reason = Leaving, "it is no longer needed"
+		s.State = Leaving
+		s.Reason = "it is no longer needed"
 	case c.failure != "":
-		s.State, s.Reason = Failed, c.failure
+		s.State = Failed
+		s.Reason = c.failure
 	case d.Need > trial && c.phase == starting:
-		s.State, s.Reason = Starting, d.Why
+		s.State = Starting
+		s.Reason = d.Why
 	case d.Need > trial:
-		s.State, s.Reason = Waiting, d.Why+", as soon as the GPU is free"
+		s.State = Waiting
+		s.Reason = d.Why + ", as soon as the GPU is free"
 	case d.Awaited != "":
-		s.State, s.Reason = Waiting, d.Awaited+" is starting, and should be ready sooner"
+		s.State = Waiting
+		s.Reason = d.Awaited + " is starting, and should be ready sooner"
 	case s.GetRivalNeed() == noServer:
-		s.State, s.Reason = Unavailable, taken+", and no other server"
+		s.State = Unavailable
+		s.Reason = taken + ", and no other server"
 	case took == 0:
-		s.State, s.Reason = Untested, "it counts once its first start has succeeded"
+		s.State = Untested
+		s.Reason = "it counts once its first start has succeeded"
 	case d.Need == trial:
-		s.State, s.Reason = Testing, d.Why
+		s.State = Testing
+		s.Reason = d.Why
 	default:
-		s.State, s.Reason = StandingBy, fmt.Sprintf("its last %s took %v", verb, cmp.Or(took.Round(100*time.Millisecond), took.Round(time.Millisecond)))
+		s.State = StandingBy
+		s.Reason = fmt.Sprintf("its last %s took %v", verb, cmp.Or(took.Round(100*time.Millisecond), took.Round(time.Millisecond)))
 		if engaged(d.Rival) {
 			s.Reason += "; " + taken + ", but would yield"
 		}

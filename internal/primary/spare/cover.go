@@ -12,13 +12,17 @@ import (
 // Uncovered returns, for each group that has spares, the losses of one or two hosts that could leave it
 // without a server. hosts has the host of each node.
 func Uncovered(instances []*pb.Instance, known []*pb.Spare, hosts map[string]string) map[string][]string {
-	spares, servers, all := map[string][]*pb.Spare{}, map[string][]string{}, map[string]bool{}
+	spares := map[string][]*pb.Spare{}
+	servers := map[string][]string{}
+	all := map[string]bool{}
 	for _, s := range known {
-		all[hosts[s.GetNodeId()]], spares[s.GetGroup()] = true, append(spares[s.GetGroup()], s)
+		all[hosts[s.GetNodeId()]] = true
+		spares[s.GetGroup()] = append(spares[s.GetGroup()], s)
 	}
 	for _, in := range instances {
 		if host := hosts[in.GetNodeId()]; !Is(in) && in.GetState() == pb.InstanceState_INSTANCE_STATE_READY {
-			all[host], servers[in.GetGroup()] = true, append(servers[in.GetGroup()], host)
+			all[host] = true
+			servers[in.GetGroup()] = append(servers[in.GetGroup()], host)
 		}
 	}
 	// exposed returns the groups for which the spares may not be enough.
@@ -28,13 +32,16 @@ func Uncovered(instances []*pb.Instance, known []*pb.Spare, hosts map[string]str
 			if slices.ContainsFunc(servers[group], func(host string) bool { return !slices.Contains(lost, host) }) {
 				continue
 			}
-			groups, needs = append(groups, group), append(needs, slices.DeleteFunc(slices.Clone(own), func(s *pb.Spare) bool {
+			groups = append(groups, group)
+			needs = append(needs, slices.DeleteFunc(slices.Clone(own), func(s *pb.Spare) bool {
 				return s.GetLastStartMs() == 0 || s.GetFailure() != "" || slices.Contains(lost, hosts[s.GetNodeId()])
 			}))
 		}
 		return competing(groups, needs)
 	}
-	uncovered, names, alone := map[string][]string{}, slices.Sorted(maps.Keys(all)), map[string][]string{}
+	uncovered := map[string][]string{}
+	names := slices.Sorted(maps.Keys(all))
+	alone := map[string][]string{}
 	for _, host := range names {
 		alone[host] = exposed(host)
 		for _, group := range alone[host] {
@@ -58,14 +65,16 @@ func Uncovered(instances []*pb.Instance, known []*pb.Spare, hosts map[string]str
 func competing(groups []string, spares [][]*pb.Spare) (exposed []string) {
 	for i, own := range spares {
 		// Each other group takes one spare, and with it at most so many of these.
-		blocked, contested := 0, map[*pb.Spare]bool{}
+		blocked := 0
+		contested := map[*pb.Spare]bool{}
 		for _, others := range slices.Delete(slices.Clone(spares), i, i+1) {
 			most := 0
 			for _, other := range others {
 				n := 0
 				for _, s := range own {
 					if Overlap(s, other) && s.GetNeed() != noServer {
-						n, contested[s] = n+1, true
+						n++
+						contested[s] = true
 					}
 				}
 				most = max(most, n)

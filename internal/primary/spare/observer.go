@@ -34,8 +34,9 @@ type Cluster struct {
 
 // Observer builds a spare's View. It polls other nodes only while something is happening.
 type Observer struct {
-	NodeID, Group string
-	Cluster       func() Cluster
+	NodeID  string
+	Group   string
+	Cluster func() Cluster
 	// Answers reports whether a node is in contact with the cluster.
 	Answers func(node string) bool
 	Canvass func(ctx context.Context, node string, req *pb.CanvassRequest) (*pb.CanvassResponse, error)
@@ -76,7 +77,8 @@ func (o *Observer) Run(ctx context.Context, self func() *pb.Spare) {
 }
 
 func (o *Observer) refresh(ctx context.Context, polling *sync.WaitGroup, c Cluster, self *pb.Spare) {
-	now, v := time.Now(), c.View
+	now := time.Now()
+	v := c.View
 	v.Queued = now.UnixNano()-o.queuedAt.Load() < int64(3*ReportInterval/2)
 	records := slices.DeleteFunc(c.Instances, func(in *pb.Instance) bool { return in.GetGroup() != o.Group && !Is(in) })
 	calm := !v.Queued && c.Primary != "" && self.GetState() == StandingBy && self.GetRivalNeed() == noNeed && !self.GetTrialDue() &&
@@ -91,7 +93,8 @@ func (o *Observer) refresh(ctx context.Context, polling *sync.WaitGroup, c Clust
 	known := o.polls
 	o.polls = map[string]*poll{}
 	for _, in := range records {
-		node, own := in.GetNodeId(), in.GetGroup() == o.Group
+		node := in.GetNodeId()
+		own := in.GetGroup() == o.Group
 		if calm {
 			if !Is(in) {
 				v.Servers = append(v.Servers, Server{Node: node})
@@ -104,7 +107,8 @@ func (o *Observer) refresh(ctx context.Context, polling *sync.WaitGroup, c Clust
 		}
 		o.polls[node] = p
 		o.poll(ctx, polling, in, p, now)
-		r, silent := p.response, !p.unanswered.IsZero() && now.Sub(p.unanswered) >= silenceTime
+		r := p.response
+		silent := !p.unanswered.IsZero() && now.Sub(p.unanswered) >= silenceTime
 		if silent {
 			r = nil
 		} else if r == nil && Is(in) {
@@ -128,7 +132,8 @@ func (o *Observer) refresh(ctx context.Context, polling *sync.WaitGroup, c Clust
 
 // judge returns the state of a server. r is nil if its node has not responded.
 func (o *Observer) judge(in *pb.Instance, p *poll, r *pb.CanvassResponse, silent bool, primary string, now time.Time) Server {
-	s, state := Server{Node: in.GetNodeId()}, in.GetState()
+	s := Server{Node: in.GetNodeId()}
+	state := in.GetState()
 	if r != nil {
 		state = r.GetState()
 	}
@@ -144,9 +149,11 @@ func (o *Observer) judge(in *pb.Instance, p *poll, r *pb.CanvassResponse, silent
 			p.down = p.unanswered
 		}
 	}
-	s.Down, s.Restarting = max(1, now.Sub(p.down)), r.GetRestarting()
+	s.Down = max(1, now.Sub(p.down))
+	s.Restarting = r.GetRestarting()
 	if s.Restarting { //nolint:gosec // durations
-		s.Down, s.LastStart = max(s.Down, time.Duration(r.GetDownMs())*time.Millisecond), time.Duration(r.GetLastStartMs())*time.Millisecond
+		s.Down = max(s.Down, time.Duration(r.GetDownMs())*time.Millisecond)
+		s.LastStart = time.Duration(r.GetLastStartMs()) * time.Millisecond
 	}
 	return s
 }
@@ -156,7 +163,8 @@ func (o *Observer) poll(ctx context.Context, polling *sync.WaitGroup, in *pb.Ins
 	if p.running || now.Sub(p.began) < pollInterval {
 		return
 	}
-	p.running, p.began = true, now
+	p.running = true
+	p.began = now
 	if p.unanswered.IsZero() {
 		p.unanswered = now
 	}
@@ -168,7 +176,8 @@ func (o *Observer) poll(ctx context.Context, polling *sync.WaitGroup, in *pb.Ins
 		defer o.mu.Unlock()
 		p.running = false
 		if err == nil {
-			p.response, p.unanswered = r, time.Time{}
+			p.response = r
+			p.unanswered = time.Time{}
 		}
 	})
 }

@@ -78,7 +78,8 @@ type Policy struct {
 
 // Resume is for a spare that is found awake after a reload, and has forgotten why.
 func (p *Policy) Resume(now time.Time) {
-	p.loadUntil, p.last = now.Add(quietTime), Decision{Need: load, Why: "it was awake before its node was reloaded"}
+	p.loadUntil = now.Add(quietTime)
+	p.last = Decision{Need: load, Why: "it was awake before its node was reloaded"}
 }
 
 // Decide is to be called about once a second or more often. mayStart is unset during the pause after a failed start.
@@ -97,16 +98,20 @@ func (p *Policy) Decide(now time.Time, self *pb.Spare, v View, mayStart bool) De
 	ahead := sparesAhead(self, v.Spares)
 	d.Need, d.Why, d.Awaited = needForLoss(self, v.Servers, ahead)
 	if d.Need != noNeed {
-		p.queued, p.loadUntil = 0, (time.Time{})
+		p.queued = 0
+		p.loadUntil = (time.Time{})
 		if self.GetState() == Serving {
 			p.settlingUntil = now.Add(settleTime)
 		}
 	} else if p.needForLoad(now, elapsed, self, v, ahead) {
-		d.Need, d.Why = load, "requests have queued"
+		d.Need = load
+		d.Why = "requests have queued"
 	} else if self.GetState() == Serving && p.last.Need >= settling && p.last.Need != load && (now.Before(p.settlingUntil) || p.queued > 0) {
-		d.Need, d.Why = settling, "its group's servers have only just returned"
+		d.Need = settling
+		d.Why = "its group's servers have only just returned"
 	} else if self.GetTrialDue() && !v.Rollout {
-		d.Need, d.Why = trial, "a trial start"
+		d.Need = trial
+		d.Why = "a trial start"
 	}
 	for _, other := range v.Spares {
 		if Overlap(self, other) && (other.GetNeed() != noNeed || other.GetHolds()) && (d.Rival == nil || compareClaims(other, d.Rival) > 0) {
@@ -115,7 +120,9 @@ func (p *Policy) Decide(now time.Time, self *pb.Spare, v View, mayStart bool) De
 	}
 	claim := &pb.Spare{Need: d.Need, Holds: self.GetHolds(), NodeId: self.GetNodeId()}
 	if !mayStart || d.Rival != nil && compareClaims(d.Rival, claim) > 0 {
-		d.Need, p.loadUntil, p.settlingUntil = noNeed, time.Time{}, time.Time{}
+		d.Need = noNeed
+		p.loadUntil = time.Time{}
+		p.settlingUntil = time.Time{}
 	}
 	p.last = d
 	return d
@@ -194,7 +201,8 @@ func needForLoss(self *pb.Spare, servers []Server, ahead []*pb.Spare) (need pb.S
 	}
 	for _, s := range ahead {
 		if need := current(); need != noNeed && comes(s, need) {
-			left, missing = left+1, missing-1
+			left++
+			missing--
 		}
 	}
 	need = current()
@@ -215,12 +223,15 @@ func (s Server) readySooner(spareStart time.Duration) bool {
 
 // needForLoad reports whether the group is too busy for its servers and the spares ahead.
 func (p *Policy) needForLoad(now time.Time, elapsed time.Duration, self *pb.Spare, v View, ahead []*pb.Spare) bool {
-	others, first, helpComes := len(v.Servers), true, false
+	others := len(v.Servers)
+	first := true
+	helpComes := false
 	for _, s := range ahead {
 		if s.GetState() == Serving {
 			others++
 		} else if comes(s, load) {
-			first, helpComes = false, helpComes || engaged(s)
+			first = false
+			helpComes = helpComes || engaged(s)
 		}
 	}
 	threshold := min(max(time.Duration(self.GetLastStartMs())*time.Millisecond, minQueued), maxQueued) //nolint:gosec // a duration

@@ -124,7 +124,8 @@ func (m *Meter) Take() map[string]*pb.RequestCounts {
 
 // LastMinute sums the recent requests, and adds the current load.
 func (m *Meter) LastMinute() *pb.GateTraffic {
-	now, all := time.Now().Unix(), &second{}
+	now := time.Now().Unix()
+	all := &second{}
 	t := &pb.GateTraffic{Requests: &all.counts, ByGroup: map[string]*pb.GroupTraffic{}}
 	if load := m.load.Load(); load != nil {
 		t.Groups = (*load)()
@@ -151,7 +152,8 @@ func (m *Meter) LastMinute() *pb.GateTraffic {
 
 func (s *second) add(more *second) {
 	Add(&s.counts, &more.counts)
-	s.firstTokens, s.timed = s.firstTokens+more.firstTokens, s.timed+more.timed
+	s.firstTokens += more.firstTokens
+	s.timed += more.timed
 }
 
 // meanFirstToken is in milliseconds, and 0 without timed requests.

@@ -20,7 +20,8 @@ func (r *Recent) Add() {
 	defer r.mu.Unlock()
 	s := &r.seconds[now%uint64(len(r.seconds))]
 	if s.unix != now {
-		s.unix, s.count = now, 0
+		s.unix = now
+		s.count = 0
 	}
 	s.count++
 }

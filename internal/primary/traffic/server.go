@@ -46,8 +46,10 @@ type Server struct {
 }
 
 type failureRun struct {
-	first, last      time.Time
-	requests, failed int
+	first    time.Time
+	last     time.Time
+	requests int
+	failed   int
 	// clients has each client's failures minus its successes.
 	clients map[netip.Addr]int
 	// proven is set once a request has failed that is known to be good.
@@ -76,15 +78,21 @@ func (s *Server) Record(a Attempt) {
 		return
 	}
 	if a.Epoch > s.epoch {
-		s.epoch, s.run, s.streak, s.hasServed = a.Epoch, failureRun{}, 0, false
+		s.epoch = a.Epoch
+		s.run = failureRun{}
+		s.streak = 0
+		s.hasServed = false
 	}
-	r, known, weight := &s.run, &s.served[a.Fingerprint%uint64(len(s.served))], 1
+	r := &s.run
+	known := &s.served[a.Fingerprint%uint64(len(s.served))]
+	weight := 1
 	if a.Failed {
 		if now.Sub(r.last) > maxGap {
 			*r = failureRun{first: now, clients: map[netip.Addr]int{}}
 		}
 		r.failed++
-		r.last, s.streak = now, 0
+		r.last = now
+		s.streak = 0
 		r.proven = r.proven || a.Fingerprint != 0 && *known == a.Fingerprint
 	} else {
 		*known = a.Fingerprint
@@ -93,9 +101,11 @@ func (s *Server) Record(a Attempt) {
 		}
 		s.streak++
 		if s.streak >= healthyStreak {
-			s.hasServed, s.blamed = true, time.Time{}
+			s.hasServed = true
+			s.blamed = time.Time{}
 		}
-		weight, r.proven = -1, false
+		weight = -1
+		r.proven = false
 	}
 	r.requests++
 	if s.streak >= recoveryStreak || 100*r.failed < failingPercent*r.requests {
@@ -116,7 +126,8 @@ func (s *Server) CanaryFailed() {
 func (s *Server) Reset() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.run, s.blamed = failureRun{}, time.Time{}
+	s.run = failureRun{}
+	s.blamed = time.Time{}
 }
 
 // Health is what the responses of a server show.
@@ -138,7 +149,9 @@ func (s *Server) Judge(epoch uint64) Health {
 	defer s.mu.Unlock()
 	h := Health{HasServed: s.hasServed && s.epoch == epoch}
 	if r := &s.run; s.epoch == epoch && r.failed >= minFailures && time.Since(r.last) <= maxGap {
-		h.Failed, h.Requests, h.Since = r.failed, r.requests, r.first
+		h.Failed = r.failed
+		h.Requests = r.requests
+		h.Since = r.first
 		h.AtFault = r.serverAtFault()
 		if h.AtFault {
 			s.blamed = r.last

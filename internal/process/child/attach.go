@@ -150,10 +150,12 @@ func (a *attached) view(seen instance.Status, s State) instance.Status {
 	case Gone, Failed:
 		return gone(seen, s)
 	case Unclear:
-		seen.State, seen.Reason = pb.InstanceState_INSTANCE_STATE_DOWN, cmp.Or(s.Reason, "killing model server processes left by a previous hanode")
+		seen.State = pb.InstanceState_INSTANCE_STATE_DOWN
+		seen.Reason = cmp.Or(s.Reason, "killing model server processes left by a previous hanode")
 		return seen
 	case Ending:
-		seen.State, seen.Reason = pb.InstanceState_INSTANCE_STATE_DOWN, s.Reason
+		seen.State = pb.InstanceState_INSTANCE_STATE_DOWN
+		seen.Reason = s.Reason
 		if s.Ordered { // it may finish its work
 			seen.State = pb.InstanceState_INSTANCE_STATE_DRAINING
 		}
@@ -211,7 +213,8 @@ func (a *attached) note(promoting int) (before uint64) {
 	defer a.mu.Unlock()
 	s, _ := a.child.State()
 	a.promoting += promoting
-	before, a.promoted = a.promoted, s.Life
+	before = a.promoted
+	a.promoted = s.Life
 	return before
 }
 

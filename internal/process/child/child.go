@@ -201,7 +201,8 @@ func New(cfg Config) (*Child, error) {
 		c.cfg.Mark += " on spare GPU " + strings.Join(cfg.SpareGPUs, ",")
 	}
 	if cfg.Cold || c.gpus != nil {
-		c.state.Suspended, c.state.Model = true, cfg.Model
+		c.state.Suspended = true
+		c.state.Model = cfg.Model
 	}
 	c.warnOfHarmfulFlag()
 	return c, nil
@@ -248,7 +249,10 @@ func (c *Child) Run(ctx context.Context) error {
 		if !c.clear(ctx) {
 			return nil
 		}
-		c.update(func(s *State) { s.Phase, s.Reason = Gone, "the model server has not been started yet" })
+		c.update(func(s *State) {
+			s.Phase = Gone
+			s.Reason = "the model server has not been started yet"
+		})
 	}
 	rules := restarts{limit: c.cfg.Crashes, window: c.cfg.Window}
 	for ctx.Err() == nil {
@@ -269,7 +273,10 @@ func (c *Child) Run(ctx context.Context) error {
 		}
 		if c.gpus != nil {
 			c.log.Warn("the spare's model server exited", "reason", how.Reason)
-			c.update(func(s *State) { s.Suspended, s.Reason = true, how.Reason })
+			c.update(func(s *State) {
+				s.Suspended = true
+				s.Reason = how.Reason
+			})
 			continue
 		}
 		wait, loop := rules.ended(time.Now(), rand.Float64()) //nolint:gosec // it is no secret
@@ -280,7 +287,9 @@ func (c *Child) Run(ctx context.Context) error {
 
 // rest waits between two lives.
 func (c *Child) rest(ctx context.Context, how *EndedError, wait time.Duration, loop bool) {
-	phase, reason, next := Gone, how.Reason, fmt.Sprintf("; restarting in %v", wait.Round(time.Millisecond))
+	phase := Gone
+	reason := how.Reason
+	next := fmt.Sprintf("; restarting in %v", wait.Round(time.Millisecond))
 	if loop {
 		phase = Failed
 		advice := "crash loop, check the model server's logs"
@@ -301,7 +310,11 @@ func (c *Child) rest(ctx context.Context, how *EndedError, wait time.Duration, l
 	case <-c.again:
 	default:
 	}
-	c.set(func(s *State) { s.Phase, s.Reason, s.Next = phase, reason, next })
+	c.set(func(s *State) {
+		s.Phase = phase
+		s.Reason = reason
+		s.Next = next
+	})
 	c.mu.Unlock()
 	_ = retry.SleepOrWake(ctx, wait, c.again)
 }
@@ -337,7 +350,11 @@ func (c *Child) End(ctx context.Context, grace time.Duration, reason string) err
 	l := c.now
 	switch {
 	case l != nil && c.state.Phase == Running: // else it has ended by itself, which counts as such
-		c.set(func(s *State) { s.Phase, s.Ordered, s.Reason = Ending, true, "stopping the model server: "+reason })
+		c.set(func(s *State) {
+			s.Phase = Ending
+			s.Ordered = true
+			s.Reason = "stopping the model server: " + reason
+		})
 	case c.state.Phase == Unclear:
 		c.mu.Unlock()
 		return errors.New("a model server left by a previous hanode may still be running: wait until it has been killed")
@@ -360,7 +377,10 @@ func (c *Child) crashed(life uint64, reason string) {
 	if c.now == nil || c.state.Phase != Running || c.state.Life != life {
 		return
 	}
-	c.set(func(s *State) { s.Phase, s.Reason = Ending, reason })
+	c.set(func(s *State) {
+		s.Phase = Ending
+		s.Reason = reason
+	})
 	c.now.signal(syscall.SIGKILL)
 }
 

@@ -25,7 +25,11 @@ func (c *Child) resume() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.state.Suspended {
-		c.set(func(s *State) { s.Suspended, s.Reason, s.Next = false, "starting the model server", "" })
+		c.set(func(s *State) {
+			s.Suspended = false
+			s.Reason = "starting the model server"
+			s.Next = ""
+		})
 		c.Again()
 	}
 }
@@ -34,7 +38,10 @@ func (c *Child) resume() {
 // it is released during the wait.
 func (c *Child) awaitResume(ctx context.Context) bool {
 	for c.state.Suspended && ctx.Err() == nil {
-		c.set(func(s *State) { s.Phase, s.Model = Gone, c.model })
+		c.set(func(s *State) {
+			s.Phase = Gone
+			s.Model = c.model
+		})
 		changed := c.news
 		c.mu.Unlock()
 		select {
@@ -61,7 +68,10 @@ func (a *attached) Suspend(ctx context.Context) error {
 // with, or else the one that it had when it last ran.
 func (a *attached) coldStatus(seen instance.Status, s State) instance.Status {
 	st := gone(seen, s)
-	st.State, st.Reason, st.Gone, st.Stopped = pb.InstanceState_INSTANCE_STATE_WARM, instance.ReasonCold, false, true
+	st.State = pb.InstanceState_INSTANCE_STATE_WARM
+	st.Reason = instance.ReasonCold
+	st.Gone = false
+	st.Stopped = true
 	st.Model = s.Model
 	if st.Model == nil {
 		st.Model = a.lastModel.Load()
@@ -82,7 +92,8 @@ func (a *attached) startCold(ctx context.Context, before State, m *pb.ModelRef) 
 			return
 		}
 		s, _ := a.child.State()
-		last, exited = st, st.Gone && (s.Life > before.Life && s.Phase != Running || s.Next != "")
+		exited = st.Gone && (s.Life > before.Life && s.Phase != Running || s.Next != "")
+		last = st
 		if a.child.gpus != nil { // a spare is suspended once the cause is known
 			exited = st.Stopped
 		}
@@ -93,7 +104,8 @@ func (a *attached) startCold(ctx context.Context, before State, m *pb.ModelRef) 
 			enough()
 		}
 	})
-	has, want := last.Model.GetDigest(), m.GetDigest()
+	has := last.Model.GetDigest()
+	want := m.GetDigest()
 	switch {
 	case exited:
 		return fmt.Errorf("%w: the model server exited during startup: %s", hastate.ErrPrecondition, last.Reason)

@@ -53,7 +53,10 @@ func (c *Child) removeContainers(ctx context.Context, mark string) bool {
 		if reason := "waiting for the container runtime: " + err.Error(); reason != reported {
 			reported = reason
 			c.log.Warn("cannot confirm that no container of the model server is left", "error", err)
-			c.update(func(s *State) { s.Reason, c.startup.Failure = reason, reason })
+			c.update(func(s *State) {
+				s.Reason = reason
+				c.startup.Failure = reason
+			})
 		}
 		if backoff.Wait(ctx) != nil {
 			return false

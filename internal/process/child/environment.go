@@ -47,7 +47,8 @@ func environmentBin(command []string) string {
 // serverEnviron is this process's environment with the server's own programs first on PATH, as
 // after "activate". vLLM and SGLang run ninja and compilers from there.
 func serverEnviron(command []string) []string {
-	environ, bin := os.Environ(), environmentBin(command)
+	environ := os.Environ()
+	bin := environmentBin(command)
 	if bin == "" {
 		return environ
 	}

@@ -53,7 +53,8 @@ func (g *gpuLocks) open() error {
 		if err != nil {
 			return fmt.Errorf("open the lock of spare GPU %s (all of a host's spares must run as one user): %w", name, err)
 		}
-		g.files, g.ids = append(g.files, file), append(g.ids, fmt.Sprintf("%.8s-%x-%x", boot, stat.Dev, stat.Ino))
+		g.files = append(g.files, file)
+		g.ids = append(g.ids, fmt.Sprintf("%.8s-%x-%x", boot, stat.Dev, stat.Ino))
 	}
 	return nil
 }
@@ -136,7 +137,8 @@ func (g *gpuLocks) handOver() (files []*os.File) {
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	files, g.files = g.files, nil
+	files = g.files
+	g.files = nil
 	return files
 }
 

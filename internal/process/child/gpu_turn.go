@@ -83,7 +83,10 @@ func (c *Child) awaitTurn(ctx context.Context) {
 		}
 		if reason := "waiting for another model server to start on GPU " + taken; !told {
 			c.log.Info(reason)
-			c.set(func(s *State) { s.Reason, s.Next = reason, "" })
+			c.set(func(s *State) {
+				s.Reason = reason
+				s.Next = ""
+			})
 		}
 		c.mu.Unlock()
 		_ = retry.Sleep(ctx, 100*time.Millisecond) // the next round sees the error

@@ -251,7 +251,9 @@ func (k *keeper) halt() {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.group != 0 {
-		_, _ = syscall.Kill(-k.group, syscall.SIGSTOP), syscall.Kill(k.group, syscall.SIGKILL) // it may have ended
+		// It may have ended.
+		_ = syscall.Kill(-k.group, syscall.SIGSTOP)
+		_ = syscall.Kill(k.group, syscall.SIGKILL)
 	}
 }
 
@@ -263,7 +265,8 @@ func (k *keeper) endAll() {
 		return
 	}
 	k.ending.Do(func() {
-		told, lastWorker := false, time.Now()
+		told := false
+		lastWorker := time.Now()
 		k.halt()
 		for tries := 0; ; tries++ {
 			wait := retry.Delay(tries, time.Millisecond, lastRound)
@@ -273,7 +276,8 @@ func (k *keeper) endAll() {
 			}
 			for _, r := range relatives {
 				if !isResourceTracker(r) {
-					lastWorker, err = time.Now(), errors.Join(err, end(r))
+					lastWorker = time.Now()
+					err = errors.Join(err, end(r))
 				} else if time.Since(lastWorker) < trackerPatience {
 					_ = syscall.Kill(r.PID, syscall.SIGCONT) // it may have exited
 				} else {

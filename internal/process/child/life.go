@@ -67,7 +67,8 @@ func (c *Child) begin() (*life, error) {
 	defer func() { _ = theirReports.Close() }()
 	output, theirOutput, err := os.Pipe()
 	if err != nil {
-		_, _ = orders.Close(), reports.Close()
+		_ = orders.Close()
+		_ = reports.Close()
 		return nil, fmt.Errorf("create pipe: %w", err)
 	}
 	defer func() { _ = theirOutput.Close() }()
@@ -76,9 +77,13 @@ func (c *Child) begin() (*life, error) {
 	cmd.ExtraFiles = c.gpus.passOn(theirOrders, theirReports)
 	// A Ctrl-C at the terminal is for the node.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
-	cmd.Stdout, cmd.Stderr = theirOutput, theirOutput // one pipe: the order is kept
+	// One pipe: the order is kept.
+	cmd.Stdout = theirOutput
+	cmd.Stderr = theirOutput
 	if err := cmd.Start(); err != nil {
-		_, _, _ = orders.Close(), reports.Close(), output.Close()
+		_ = orders.Close()
+		_ = reports.Close()
+		_ = output.Close()
 		return nil, fmt.Errorf("start the hanode watchdog process for the model server: %w", err)
 	}
 	return newLife(cmd.Process, command, orders, reports, output), nil
@@ -112,7 +117,8 @@ func (c *Child) live(ctx context.Context) (how *EndedError, ordered, started boo
 		c.mu.Unlock()
 		return &EndedError{Code: 127, Reason: err.Error()}, false, true
 	}
-	c.now, c.began = l, time.Now()
+	c.now = l
+	c.began = time.Now()
 	c.set(func(s *State) { *s = State{Phase: Running, Life: s.Life + 1, Model: c.model} })
 	c.mu.Unlock()
 	return c.supervise(ctx, l, false)
@@ -161,7 +167,9 @@ func (c *Child) supervise(ctx context.Context, l *life, outdated bool) (how *End
 	case err != nil, c.container != nil: // an adopted keeper is not our child
 		none = c.clear(ctx)
 	}
-	_, _, _ = l.orders.Close(), l.reports.Close(), l.output.Close()
+	_ = l.orders.Close()
+	_ = l.reports.Close()
+	_ = l.output.Close()
 	c.mu.Lock()
 	if err == nil {
 		c.spent += exit.UserTime() + exit.SystemTime()
@@ -172,7 +180,10 @@ func (c *Child) supervise(ctx context.Context, l *life, outdated bool) (how *End
 	}
 	if none {
 		c.now = nil
-		c.set(func(s *State) { s.Phase, s.Reason = Gone, how.Reason })
+		c.set(func(s *State) {
+			s.Phase = Gone
+			s.Reason = how.Reason
+		})
 		close(l.gone)
 	}
 	c.mu.Unlock()
@@ -205,14 +216,17 @@ func (c *Child) follow(l *life) (how *EndedError, released bool) {
 			how.Code, how.Reason = exitCode(syscall.WaitStatus(status))
 			c.update(func(s *State) {
 				if s.Phase == Running {
-					s.Phase, s.Reason = Ending, how.Reason
+					s.Phase = Ending
+					s.Reason = how.Reason
 				}
 			})
 		case "expired":
 			c.log.Error("the hanode watchdog process killed the model server: the lease expired and this node did not stop the server in time")
 			c.update(func(s *State) {
 				if s.Phase == Running {
-					s.Phase, s.Ordered, s.Reason = Ending, true, "the lease expired"
+					s.Phase = Ending
+					s.Ordered = true
+					s.Reason = "the lease expired"
 				}
 			})
 		case "failed":

@@ -11,8 +11,14 @@ import (
 
 // collector reads the figures of the server's processes at each scrape.
 type collector struct {
-	child                                               *Child
-	up, starts, memory, cpu, threads, processes, failed *prometheus.Desc
+	child     *Child
+	up        *prometheus.Desc
+	starts    *prometheus.Desc
+	memory    *prometheus.Desc
+	cpu       *prometheus.Desc
+	threads   *prometheus.Desc
+	processes *prometheus.Desc
+	failed    *prometheus.Desc
 }
 
 // Metrics are the figures of the server, of all its processes together.
@@ -67,9 +73,10 @@ func one(yes bool) float64 {
 
 // usage is what the server's processes take.
 type usage struct {
-	memory             int
-	cpu                time.Duration
-	threads, processes int
+	memory    int
+	cpu       time.Duration
+	threads   int
+	processes int
 }
 
 // tick is the unit of processor time in /proc: the kernel has fixed it for programs.
@@ -77,7 +84,8 @@ const tick = time.Second / 100
 
 func (c *Child) usage() usage {
 	c.mu.Lock()
-	u, now := usage{cpu: c.spent}, c.now
+	u := usage{cpu: c.spent}
+	now := c.now
 	c.mu.Unlock() // who tells of a lease must not wait for /proc
 	if now != nil {
 		keeper := now.keeper.Pid

@@ -47,7 +47,8 @@ func fill(command []string, m *pb.ModelRef) ([]string, error) {
 		}
 		pairs = append(pairs, p, values[i])
 	}
-	filled, r := make([]string, len(command)), strings.NewReplacer(pairs...)
+	filled := make([]string, len(command))
+	r := strings.NewReplacer(pairs...)
 	for i, arg := range command {
 		filled[i] = r.Replace(arg)
 	}
@@ -77,7 +78,9 @@ func (c *Child) Use(ctx context.Context, m *pb.ModelRef) error {
 	other := c.now != nil && !same(c.state.Model, m)
 	if c.fresh && c.state.Phase == Failed { // with the former one
 		c.set(func(s *State) {
-			s.Phase, s.Reason, s.Next = Gone, fmt.Sprintf("starting the model server with %s:%s", m.GetName(), m.GetVersion()), ""
+			s.Phase = Gone
+			s.Reason = fmt.Sprintf("starting the model server with %s:%s", m.GetName(), m.GetVersion())
+			s.Next = ""
 		})
 	}
 	c.mu.Unlock()

@@ -45,7 +45,8 @@ func (l *lines) Write(p []byte) (int, error) {
 	for len(rest) > 0 {
 		part, whole := rest, false
 		if i := bytes.IndexByte(rest, '\n'); i >= 0 {
-			part, whole = rest[:i], true
+			part = rest[:i]
+			whole = true
 		}
 		part = part[:min(len(part), maxLine-len(l.buf))]
 		l.buf = append(l.buf, part...)
@@ -130,7 +131,8 @@ func (r *Rotated) open() error {
 	if err != nil {
 		return errors.Join(fmt.Errorf("open the output of the model server: %w", err), file.Close())
 	}
-	r.file, r.size = file, info.Size()
+	r.file = file
+	r.size = info.Size()
 	return nil
 }
 

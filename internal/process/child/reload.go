@@ -17,8 +17,10 @@ import (
 type Released struct {
 	Keeper int
 	// Command has its placeholders filled in, with the model that the other fields name.
-	Command               []string
-	Name, Version, Digest string
+	Command []string
+	Name    string
+	Version string
+	Digest  string
 	// LastStart is how long its start took, or 0.
 	LastStart time.Duration
 	// SpareGPUs are those whose locks follow the pipes.
@@ -31,7 +33,9 @@ type Released struct {
 func (c *Child) Release() (*Released, []*os.File) {
 	c.Leave()
 	c.mu.Lock()
-	l, s, lastStart := c.now, c.state, c.lastStart
+	l := c.now
+	s := c.state
+	lastStart := c.lastStart
 	c.mu.Unlock()
 	if l == nil || s.Phase != Running {
 		return nil, nil
@@ -68,7 +72,8 @@ func (c *Child) Adopt(r *Released, pipes []*os.File, keep bool) error {
 	c.lastStart = r.LastStart
 	command, _ := c.command()
 	if without, flag := withoutRetiredFlag(command); flag != "" && slices.Equal(without, r.Command) {
-		command, c.flagDropped = without, true
+		command = without
+		c.flagDropped = true
 	}
 	if !c.gpus.adopt(r.SpareGPUs, pipes[3:], c.cfg.Mark) {
 		reason = "restarting the model server: its spare GPUs have changed"
@@ -80,7 +85,12 @@ func (c *Child) Adopt(r *Released, pipes []*os.File, keep bool) error {
 		reason = "restarting the model server: its environment has changed: " + strings.Join(names, ", ")
 	}
 	if reason != "" {
-		c.set(func(s *State) { s.Phase, s.Ordered, s.Reason, s.Suspended = Ending, true, reason, c.gpus != nil })
+		c.set(func(s *State) {
+			s.Phase = Ending
+			s.Ordered = true
+			s.Reason = reason
+			s.Suspended = c.gpus != nil
+		})
 		c.log.Info(reason)
 	}
 	return nil

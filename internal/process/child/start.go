@@ -30,7 +30,9 @@ func (b *start) lasts(s State, seen pb.InstanceState) time.Duration {
 		return 0
 	}
 	if s.Life > b.life {
-		b.life, b.since, b.up = s.Life, time.Now(), false
+		b.life = s.Life
+		b.since = time.Now()
+		b.up = false
 	}
 	switch seen {
 	case pb.InstanceState_INSTANCE_STATE_READY, pb.InstanceState_INSTANCE_STATE_WARM, pb.InstanceState_INSTANCE_STATE_LIVE, pb.InstanceState_INSTANCE_STATE_DRAINING:
@@ -51,7 +53,8 @@ func (b *start) isUp(life uint64) bool {
 // awaitStart says for how long the server has been starting, and ends one that takes longer than it may: its process is there, and it
 // may wait for ever for a download or a device.
 func (a *attached) awaitStart(s State, now instance.Status) instance.Status {
-	lasts, limit := a.start.lasts(s, now.State), a.child.cfg.StartTimeout
+	lasts := a.start.lasts(s, now.State)
+	limit := a.child.cfg.StartTimeout
 	a.child.noteHealth(s.Life, s.Phase == Running && a.start.isUp(s.Life), now.Reason)
 	if limit > 0 && lasts > limit {
 		a.child.crashed(s.Life, fmt.Sprintf("the model server was not ready within %v: %s", limit, now.Reason))

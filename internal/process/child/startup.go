@@ -52,13 +52,15 @@ func (c *Child) noteHealth(life uint64, up bool, detail string) {
 	defer c.mu.Unlock()
 	c.startup.Detail = detail
 	if up {
-		c.upLife, c.startup.Failure = life, ""
+		c.upLife = life
+		c.startup.Failure = ""
 	}
 	if up && life == c.state.Life && c.state.Phase == Running {
 		if !c.downSince.IsZero() && !c.began.IsZero() {
 			c.lastStart = time.Since(c.began)
 		}
-		c.downSince, c.startFailed = time.Time{}, false
+		c.downSince = time.Time{}
+		c.startFailed = false
 		c.endTurn()
 	}
 }
@@ -91,7 +93,8 @@ func (c *Child) noteCrash(how *EndedError) {
 		how.Reason += " (" + input.Clean(cause, maxCause) + ")"
 	}
 	if !c.state.adopted { // otherwise it says nothing about this process's configuration
-		c.startup.Failure, c.startup.Output = how.Reason, lastLines(lines)
+		c.startup.Failure = how.Reason
+		c.startup.Output = lastLines(lines)
 	}
 }
 

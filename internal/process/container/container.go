@@ -60,10 +60,13 @@ func (s switches) parse(words []string) (options []option, rest []string) {
 			if letters == "" || letters[0] == '=' {
 				continue
 			}
-			name, value, hasValue = "-"+letters[:1], strings.TrimPrefix(letters[1:], "="), len(letters) > 1
+			name = "-" + letters[:1]
+			value = strings.TrimPrefix(letters[1:], "=")
+			hasValue = len(letters) > 1
 		}
 		if !hasValue && len(words) > 0 {
-			value, words = words[0], words[1:]
+			value = words[0]
+			words = words[1:]
 		}
 		options = append(options, option{name, value})
 	}
@@ -111,7 +114,8 @@ func parse(command []string, at int) (*Run, error) {
 	if len(rest) == 0 {
 		return nil, fmt.Errorf("the model server's '%s run' command names no image", r.Runtime)
 	}
-	r.Image, r.Args = rest[0], rest[1:]
+	r.Image = rest[0]
+	r.Args = rest[1:]
 	if err := r.check(); err != nil {
 		return nil, err
 	}

@@ -49,7 +49,8 @@ func (r *Run) Remove(ctx context.Context, labels ...string) error {
 func (r *Run) call(ctx context.Context, args ...string) ([]string, error) {
 	cmd := exec.CommandContext(ctx, r.client[0], slices.Concat(r.client[1:], args)...) //nolint:gosec // the operator's own command
 	var stderr bytes.Buffer
-	cmd.Stderr, cmd.WaitDelay = &stderr, time.Second
+	cmd.Stderr = &stderr
+	cmd.WaitDelay = time.Second
 	out, err := cmd.Output()
 	if err != nil {
 		return nil, fmt.Errorf("%s %s: %w: %s", r.Runtime, args[0], cmp.Or(ctx.Err(), err), strings.TrimSpace(input.Clean(stderr.String(), maxErrorBytes)))

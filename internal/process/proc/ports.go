@@ -20,10 +20,11 @@ const (
 
 // ours are the ports that this process may give out.
 var ours struct {
-	mu        sync.Mutex // guards all below
-	next, end int
-	blocks    []block
-	rounds    int // of blocks, since there were maxBlocks
+	mu     sync.Mutex // guards all below
+	next   int
+	end    int
+	blocks []block
+	rounds int // of blocks, since there were maxBlocks
 }
 
 // block is some ports from the first on. held keeps other processes from them, also from those that nobody listens on now. It
@@ -73,7 +74,8 @@ func takeBlock() error {
 		b.held, last = net.Listen("unix", b.name())
 		if last == nil {
 			ours.blocks = append(ours.blocks, b)
-			ours.next, ours.end = b.first, b.first+blockSize
+			ours.next = b.first
+			ours.end = b.first + blockSize
 			return nil
 		}
 	}

@@ -51,10 +51,12 @@ func Start(spec Spec) (*Process, error) {
 	cmd.Env = append(own, spec.Env...)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Pdeathsig: syscall.SIGKILL}
 	p := &Process{Spec: spec, cmd: cmd, tail: &tail{max: 16 << 10}, exited: make(chan struct{})}
-	cmd.Stdout, cmd.Stderr = p.tail, p.tail
+	cmd.Stdout = p.tail
+	cmd.Stderr = p.tail
 	if spec.Output != nil {
 		w := io.MultiWriter(p.tail, spec.Output)
-		cmd.Stdout, cmd.Stderr = w, w
+		cmd.Stdout = w
+		cmd.Stderr = w
 	}
 	// A grandchild that keeps the pipe open must not keep Wait waiting.
 	cmd.WaitDelay = time.Second

@@ -25,7 +25,8 @@ func (e *HungError) Error() string {
 // Wait is cmd.Wait for a command that is killed when ctx ends. It does not wait for one that hangs: then the error is a *HungError, and
 // nobody may touch cmd any more.
 func Wait(ctx context.Context, cmd *exec.Cmd) error {
-	ended, err := make(chan struct{}), error(nil)
+	ended := make(chan struct{})
+	err := error(nil)
 	go func() {
 		defer close(ended)
 		err = cmd.Wait()

@@ -76,7 +76,8 @@ func Inherit(state any) (*Process, error) {
 	if _, err := unix.Getpeername(linkFD); err != nil {
 		return nil, fmt.Errorf("%s is for internal use: run 'hanode reload PID'", Flag)
 	}
-	p, m := &Process{previous: open(linkFD, "link"), inherited: map[string]*os.File{}, kept: map[string]*os.File{}}, message{State: state}
+	p := &Process{previous: open(linkFD, "link"), inherited: map[string]*os.File{}, kept: map[string]*os.File{}}
+	m := message{State: state}
 	if err := json.NewDecoder(p.previous).Decode(&m); err != nil {
 		return nil, fmt.Errorf("read the state of the previous process: %w", err)
 	}
@@ -84,7 +85,8 @@ func Inherit(state any) (*Process, error) {
 		p.inherited[name] = open(linkFD+1+i, name)
 	}
 	parent := p.Take(parentFile)
-	p.Executable, p.kept[parentFile] = m.Executable, parent
+	p.Executable = m.Executable
+	p.kept[parentFile] = parent
 	go func() { // for the life of the process
 		_, _ = io.Copy(io.Discard, parent)
 		_ = unix.Kill(os.Getpid(), unix.SIGKILL)
@@ -175,9 +177,11 @@ func (p *Process) Current() int {
 // After an error the new process is gone.
 func (p *Process) Start(ctx context.Context, path string, env []string, state any) (next *os.Process, err error) {
 	// In our process group, it would get a Ctrl-C twice.
-	args, sys := os.Args, &syscall.SysProcAttr{Setpgid: true, Cloneflags: unix.CLONE_PARENT}
+	args := os.Args
+	sys := &syscall.SysProcAttr{Setpgid: true, Cloneflags: unix.CLONE_PARENT}
 	if p.IsFirst() {
-		args, sys.Cloneflags = slices.Insert(slices.Clone(args), 1, Flag), 0
+		args = slices.Insert(slices.Clone(args), 1, Flag)
+		sys.Cloneflags = 0
 	}
 	if p.kept[parentFile] == nil {
 		p.children, p.kept[parentFile], err = socketPair()
@@ -190,7 +194,8 @@ func (p *Process) Start(ctx context.Context, path string, env []string, state an
 		return nil, err
 	}
 	defer func() { _ = link.Close() }()
-	m, files := message{Executable: p.Executable, Files: slices.Collect(maps.Keys(p.kept)), State: state}, []*os.File{os.Stdin, os.Stdout, os.Stderr, theirs}
+	m := message{Executable: p.Executable, Files: slices.Collect(maps.Keys(p.kept)), State: state}
+	files := []*os.File{os.Stdin, os.Stdout, os.Stderr, theirs}
 	for _, name := range m.Files {
 		files = append(files, p.kept[name])
 	}

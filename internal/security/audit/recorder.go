@@ -86,7 +86,8 @@ func (r *Recorder) Record(c Call) {
 		UnixMs: time.Now().UnixMilli(), Who: strings.ToValidUTF8(c.Who.Name, "?"), Role: string(c.Who.Role), From: c.From, Node: r.nodeID,
 		Action: strings.TrimPrefix(c.Method, "/hastate.v1."), Target: describe(c.Request), Outcome: code.String(), // an error text can quote the request
 	}
-	cause, leaderless := hastate.FromStatus(c.Err), false
+	cause := hastate.FromStatus(c.Err)
+	leaderless := false
 	if errors.Is(cause, hastate.ErrOutcomeUnknown) {
 		e.Outcome = "OutcomeUnknown"
 	} else {

@@ -37,7 +37,8 @@ func (r *Recorder) Store(ctx context.Context, c Cluster) error {
 			return err
 		}
 		err = hastate.FromResult(result, "", 0)
-		failures, refused = 0, err != nil
+		failures = 0
+		refused = err != nil
 		return err
 	}
 	for {

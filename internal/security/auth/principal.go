@@ -39,7 +39,9 @@ func FromCertificate(cert *x509.Certificate) (Principal, error) {
 	if err != nil {
 		return p, err
 	}
-	p.Role, p.Groups, p.cert = role, groups, cert
+	p.Role = role
+	p.Groups = groups
+	p.cert = cert
 	return p, nil
 }
 

@@ -52,7 +52,8 @@ func (s Server) PurgeSessions(ctx context.Context, req *pb.PurgeSessionsRequest)
 	if err := feature.Require(s.Eraser.dir.State.FeatureLevel(), feature.Level2, "purging sessions"); err != nil {
 		return nil, err
 	}
-	committed, propose := false, s.Propose
+	committed := false
+	propose := s.Propose
 	s.Propose = func(ctx context.Context, cmd *pb.Command) (*pb.Result, error) {
 		result, err := propose(ctx, cmd)
 		committed = committed || err == nil

@@ -156,7 +156,8 @@ func create(dir, name string, template, ca *x509.Certificate, caKey crypto.Priva
 	if ca == nil {
 		ca, caKey = template, key
 	}
-	template.NotBefore, template.BasicConstraintsValid = time.Now().Add(-clockSkew), true
+	template.NotBefore = time.Now().Add(-clockSkew)
+	template.BasicConstraintsValid = true
 	der, err := x509.CreateCertificate(rand.Reader, template, ca, key.Public(), caKey)
 	if err != nil {
 		return Info{}, fmt.Errorf("sign the certificate: %w", err)

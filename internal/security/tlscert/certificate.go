@@ -30,8 +30,10 @@ const endsSoon = 7 * 24 * time.Hour
 
 // Files is node.CertificateFiles.
 type Files struct {
-	Cert, Key, CA string
-	EvenExpired   bool
+	Cert        string
+	Key         string
+	CA          string
+	EvenExpired bool
 }
 
 // Certificate is the content of its files when they were last valid.
@@ -46,11 +48,13 @@ type Certificate struct {
 
 // credential is what was read at one time. It never changes.
 type credential struct {
-	cert, key, ca []byte
-	pair          tls.Certificate
-	mutual        credentials.TransportCredentials
-	serving       *tls.Config
-	mutualHTTP    *tls.Config
+	cert       []byte
+	key        []byte
+	ca         []byte
+	pair       tls.Certificate
+	mutual     credentials.TransportCredentials
+	serving    *tls.Config
+	mutualHTTP *tls.Config
 	// until is when others cease to accept it.
 	until time.Time
 	// rejection is why peers with the same CA file reject the certificate; empty if they accept it.
@@ -131,8 +135,10 @@ func (c *credential) parse(files Files, clientOnly bool) error {
 	mutual := &tls.Config{
 		Certificates: own, RootCAs: roots, ClientCAs: roots, ClientAuth: tls.RequireAndVerifyClientCert, MinVersion: tls.VersionTLS13,
 	}
-	c.mutual, c.mutualHTTP = credentials.NewTLS(mutual), mutual.Clone()
-	c.mutualHTTP.NextProtos, c.mutualHTTP.SessionTicketsDisabled = []string{"http/1.1"}, true
+	c.mutual = credentials.NewTLS(mutual)
+	c.mutualHTTP = mutual.Clone()
+	c.mutualHTTP.NextProtos = []string{"http/1.1"}
+	c.mutualHTTP.SessionTicketsDisabled = true
 	c.serving = &tls.Config{Certificates: own, MinVersion: tls.VersionTLS12, NextProtos: []string{"h2", "http/1.1"}}
 	return nil
 }

@@ -28,7 +28,8 @@ func (r renewed) Recheck(presented []*x509.Certificate) func() error {
 			opts.Intermediates.AddCert(cert)
 		}
 		chains, err := presented[0].Verify(opts)
-		verified, until = current, lastExpiry(chains)
+		verified = current
+		until = lastExpiry(chains)
 		return err
 	}
 }

@@ -100,7 +100,8 @@ func Probe(post Post, fields string) (Support, error) {
 			return s, nil
 		}
 		render := func(c sample, last object) string { return p.render(server, c, last) }
-		start, both := render(sample{}, nil), render(sample{}, message(reasoning, text))
+		start := render(sample{}, nil)
+		both := render(sample{}, message(reasoning, text))
 		s.comparePrompts(start, prompt, render)
 		s.KeepsSpace = strings.HasSuffix(render(sample{}, message("", text+space)), text+space)
 		s.TextAfterReasoning = strings.HasSuffix(both, text) && strings.Contains(both, reasoning) && Keeps(both, start)
@@ -129,7 +130,9 @@ type prober struct {
 func message(reasoning, text string) object {
 	m := object{"role": "assistant", "content": text}
 	if reasoning != "" {
-		m["reasoning_content"], m["reasoning"], m["thinking"] = reasoning, reasoning, reasoning
+		m["reasoning_content"] = reasoning
+		m["reasoning"] = reasoning
+		m["thinking"] = reasoning
 	}
 	return m
 }
@@ -165,7 +168,9 @@ func (p *prober) render(server Server, c sample, last object) string {
 			options[key] = json.RawMessage(value.Raw)
 		}
 		options["num_predict"] = 1
-		request["options"], request["stream"], request["_debug_render_only"] = options, false, true
+		request["options"] = options
+		request["stream"] = false
+		request["_debug_render_only"] = true
 		return p.call("/api/chat", request).Get("_debug_info.rendered_template").Str
 	}
 }

@@ -18,8 +18,10 @@ func Keeps(continued, original string) bool {
 // sample is a conversation to render. With called, it ends in the result of a tool call, which
 // has thought as its reasoning.
 type sample struct {
-	system, tools, called bool
-	thought               string
+	system  bool
+	tools   bool
+	called  bool
+	thought string
 }
 
 // addTo puts the conversation into a request. last is a final assistant message, or nil.
@@ -31,7 +33,8 @@ func (c sample) addTo(request object, server Server, last object) {
 	messages = append(messages, object{"role": "user", "content": "Hello"})
 	if c.called {
 		const id = "call00001" // Mistral's templates require nine characters
-		call, arguments := message(c.thought, ""), any("{}")
+		call := message(c.thought, "")
+		arguments := any("{}")
 		if server == Ollama {
 			arguments = object{}
 		}
@@ -57,7 +60,8 @@ func (s *Support) comparePrompts(start, withText string, render func(c sample, l
 		if isEnd && len(opener) <= maxTag && render(sample{}, message("", opener+sampleText)) == start+sampleText {
 			s.Opener = opener
 		} else if Keeps(render(sample{}, message(sampleReasoning, sampleText)), start) {
-			s.NeedsReasoning, reasoning = true, sampleReasoning
+			s.NeedsReasoning = true
+			reasoning = sampleReasoning
 		} else {
 			s.LosesPrompt = true
 			return

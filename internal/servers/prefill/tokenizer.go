@@ -30,7 +30,8 @@ func (p *prober) probeTokenizer() Support {
 	}
 	render := func(assistant, flags object) string { return renderSample(sample{}, assistant, flags) }
 	prompt := render(nil, nil)
-	continued, whole := object{"continue_final_message": true}, object{"add_generation_prompt": false}
+	continued := object{"continue_final_message": true}
+	whole := object{"add_generation_prompt": false}
 	if s.Server == VLLM {
 		maps.Copy(continued, whole)
 		whole = continued

@@ -58,7 +58,8 @@ var exact = map[string]Cause{
 // Of classifies a stored reason. The state machine calls it, so a new result for a text may affect
 // the state only from a new feature level.
 func Of(reason string) Cause {
-	operator, interrupted := strings.HasPrefix(reason, OperatorPrefix), strings.HasSuffix(reason, InterruptedSuffix)
+	operator := strings.HasPrefix(reason, OperatorPrefix)
+	interrupted := strings.HasSuffix(reason, InterruptedSuffix)
 	switch {
 	case operator && interrupted:
 		return OperatorInterrupted

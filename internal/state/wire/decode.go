@@ -84,7 +84,8 @@ func (d *Decoder) Entry(b []byte, m *pb.Entry) (err error) {
 }
 
 func (d *Decoder) command(b []byte, p *commandParts) (err error) {
-	p.kind.Sessions, p.sessions.Ops = &p.sessions, p.ops[:0]
+	p.kind.Sessions = &p.sessions
+	p.sessions.Ops = p.ops[:0]
 	for len(b) > 0 && err == nil {
 		f, rest := cut(b)
 		switch f.tag {
@@ -108,7 +109,8 @@ func (d *Decoder) sessions(b []byte, m *pb.SessionOps) (err error) {
 		if f.tag != sessionsOps {
 			return d.byLibrary(b, m)
 		}
-		err, b = d.addOp(f.bytes, d.puts.take(), &m.Ops), rest
+		err = d.addOp(f.bytes, d.puts.take(), &m.Ops)
+		b = rest
 	}
 	return err
 }
@@ -122,7 +124,8 @@ func (d *Decoder) PipelineRequest(b []byte, m *pb.PipelineRequest) (err error) {
 		}
 		item := &pb.PipelineItem{}
 		m.Items = append(m.Items, item)
-		err, b = d.item(f.bytes, item), rest
+		err = d.item(f.bytes, item)
+		b = rest
 	}
 	return err
 }
@@ -173,7 +176,8 @@ func (d *Decoder) addOp(b []byte, p *putParts, ops *[]*pb.SessionOp) (err error)
 		f, rest := cut(b)
 		switch {
 		case f.tag == opPut && p.op.GetAppend() == nil:
-			p.op.Op, p.kind.Put = &p.kind, &p.put
+			p.op.Op = &p.kind
+			p.kind.Put = &p.put
 			err = d.put(f.bytes, &p.put)
 		case f.tag == opAppend:
 			if p.op.GetAppend() == nil {
@@ -181,7 +185,8 @@ func (d *Decoder) addOp(b []byte, p *putParts, ops *[]*pb.SessionOp) (err error)
 			}
 			err = d.append(f.bytes, p.op.GetAppend())
 		default:
-			err, rest = d.byLibrary(b, &p.op), nil
+			err = d.byLibrary(b, &p.op)
+			rest = nil
 		}
 		b = rest
 	}

@@ -103,7 +103,8 @@ func MarshalResult(r *pb.Result) ([]byte, error) {
 	if !usualResult(r) {
 		return library.Marshal(r)
 	}
-	code, opSize := uint64(r.Code), sizeOpResult(r.Sessions[0])
+	code := uint64(r.Code)
+	opSize := sizeOpResult(r.Sessions[0])
 	b := make([]byte, 0, sizeNumber(code)+sizeNumber(r.Revision)+sizeNested(opSize)+sizeNumber(r.Index))
 	b = appendNumber(b, resultCode, code)
 	b = appendNumber(b, resultRevision, r.Revision)

@@ -27,8 +27,10 @@ func AppendDone(b []byte, id uint64, ops []*pb.SessionOpResult) []byte {
 // BeginFound appends the result of a get, but for the encoded session, which has sessionBytes and must follow. So that it can, staleness
 // comes before it, unlike with the library. That is this program's own, or nil.
 func BeginFound(b []byte, id uint64, staleness *pb.Staleness, sessionBytes int) []byte {
-	contact, leaderKnown := staleness.GetLeaderContactMs(), protowire.EncodeBool(staleness.GetLeaderKnown())
-	stalenessSize, getSize := sizeNumber(contact)+sizeNumber(leaderKnown), sizeNested(sessionBytes)
+	contact := staleness.GetLeaderContactMs()
+	leaderKnown := protowire.EncodeBool(staleness.GetLeaderKnown())
+	stalenessSize := sizeNumber(contact) + sizeNumber(leaderKnown)
+	getSize := sizeNested(sessionBytes)
 	if staleness != nil {
 		getSize += sizeNested(stalenessSize)
 	}

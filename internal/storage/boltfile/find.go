@@ -25,7 +25,8 @@ func (b Bucket) Find(key []byte) (off int64, found bool) {
 		if !b.Read(page, start) {
 			return 0, false
 		}
-		isLeaf, count := order.Uint16(page[8:]) == flagLeaf, int(order.Uint16(page[10:]))
+		isLeaf := order.Uint16(page[8:]) == flagLeaf
+		count := int(order.Uint16(page[10:]))
 		if pageHeader+count*elementSize > len(page) {
 			return 0, false
 		}
@@ -50,11 +51,14 @@ func (b Bucket) Find(key []byte) (off int64, found bool) {
 // key returns the first bytes of the key of element i, at most most and one more: who compares needs no others. It is empty if it cannot be read.
 func (b Bucket) key(page []byte, start int64, i int, isLeaf bool, most int) []byte {
 	at := pageHeader + i*elementSize
-	pos, size := order.Uint32(page[at:]), order.Uint32(page[at+4:])
+	pos := order.Uint32(page[at:])
+	size := order.Uint32(page[at+4:])
 	if isLeaf {
-		pos, size = order.Uint32(page[at+4:]), order.Uint32(page[at+8:])
+		pos = order.Uint32(page[at+4:])
+		size = order.Uint32(page[at+8:])
 	}
-	from, n := int64(at)+int64(pos), min(int64(size), int64(most)+1)
+	from := int64(at) + int64(pos)
+	n := min(int64(size), int64(most)+1)
 	if from+n <= int64(len(page)) {
 		return page[from : from+n]
 	}

@@ -24,8 +24,9 @@ type leaves struct {
 
 // awaitedLeaf is a page whose keys must lie in [lo, hi).
 type awaitedLeaf struct {
-	id     uint64
-	lo, hi []byte
+	id uint64
+	lo []byte
+	hi []byte
 }
 
 // leavesOf checks the branches of a bucket, and finds its leaves by them.
@@ -118,7 +119,9 @@ func (l *leaves) pass(pages []byte, off int64) error {
 		if err := l.walk.leaf(p, next.lo, next.hi); err != nil {
 			return fmt.Errorf("page %d: %w", next.id, err)
 		}
-		l.awaited, l.current, l.gathered = l.awaited[1:], nil, l.gathered[:0]
+		l.awaited = l.awaited[1:]
+		l.current = nil
+		l.gathered = l.gathered[:0]
 	}
 	return nil
 }

@@ -288,7 +288,8 @@ func (w *walk) elements(p page, lo, hi []byte) (int64, error) {
 	next := pageHeader + count*elementSize
 	for i := range keys {
 		e := table[i*elementSize:]
-		flags, size := order.Uint32(e), int64(order.Uint32(e[12:]))
+		flags := order.Uint32(e)
+		size := int64(order.Uint32(e[12:]))
 		keys[i], err = keyAt(p, i, order.Uint32(e[4:]), order.Uint32(e[8:]), next)
 		if err != nil {
 			return 0, err

@@ -18,8 +18,10 @@ const adviceLost = "restore the file; if it is lost, " + hastate.AdviceLost
 // rest. None of it would be noticed later: the node would go on with another state
 // than its peers have, or vote twice in a term.
 func (d *Dir) checkData() error {
-	dir, log := d.cfg.Path, filepath.Base(d.Log.Path())
-	flushed, needs := d.State.Flushed(), d.Snapshots.Needs()
+	dir := d.cfg.Path
+	log := filepath.Base(d.Log.Path())
+	flushed := d.State.Flushed()
+	needs := d.Snapshots.Needs()
 	if flushed < needs {
 		return fmt.Errorf("%w: data directory %s: the state file state.db ends at log entry %d, but the snapshots need %d: state.db is missing or older than the other files: %s", hastate.ErrPrecondition, dir, flushed, needs, adviceLost)
 	}

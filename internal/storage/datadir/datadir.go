@@ -38,7 +38,9 @@ const DefaultLogStore = logstore.Segments
 
 // Config says which directory to open, and for which node.
 type Config struct {
-	Path, NodeID, Version string
+	Path    string
+	NodeID  string
+	Version string
 	// LogStore is the required kind of log; empty accepts the existing one.
 	LogStore logstore.Kind
 	LogFault logstore.Fault
@@ -150,7 +152,8 @@ func (d *Dir) Close() (err error) {
 
 // openLog opens the log that the folder has, or makes one of the kind that is wanted.
 func (d *Dir) openLog() error {
-	dir, wanted := d.cfg.Path, d.cfg.LogStore
+	dir := d.cfg.Path
+	wanted := d.cfg.LogStore
 	kind, err := logstore.Find(dir)
 	switch {
 	case err != nil:

@@ -29,7 +29,8 @@ func (d *Dir) Room(size int64) error {
 	if err := unix.Statfs(d.cfg.Path, &disk); err != nil {
 		return fmt.Errorf("check free disk space in %s: %w", d.cfg.Path, err)
 	}
-	free, need := spaceLeft(&disk), uint64(size)
+	free := spaceLeft(&disk)
+	need := uint64(size)
 	if free < need { //nolint:gosec // not negative
 		return fmt.Errorf("%w: %s on node %s has %d MiB free, and %d are needed: free up disk space, nothing was changed",
 			hastate.ErrPrecondition, d.cfg.Path, d.cfg.NodeID, free>>20, need>>20+1)

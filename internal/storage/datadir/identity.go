@@ -150,7 +150,8 @@ func (id *Identity) Join(cluster string, admission uint64) error {
 	if id.saved.ClusterID == cluster && (admission == 0 || id.saved.Admission != 0) {
 		return nil
 	}
-	id.saved.ClusterID, id.saved.Admission = cluster, admission
+	id.saved.ClusterID = cluster
+	id.saved.Admission = admission
 	return id.writeLocked()
 }
 
@@ -200,14 +201,16 @@ func (id *Identity) Learn(node, address string, admission uint64) (news bool, er
 	}
 	before, known := id.saved.Admissions[node]
 	if admission > before && (known || len(id.saved.Admissions) < MaxAddresses) {
-		id.saved.Admissions[node], news = admission, true
+		id.saved.Admissions[node] = admission
+		news = true
 	}
 	switch before, known := id.saved.Addresses[node]; {
 	case address == "" || address == before:
 	case !known && len(id.saved.Addresses) >= MaxAddresses:
 		err = fmt.Errorf("%w: %s", ErrManyAddresses, node)
 	default:
-		id.saved.Addresses[node], news = address, true
+		id.saved.Addresses[node] = address
+		news = true
 	}
 	id.unsaved = id.unsaved || news
 	return news, err

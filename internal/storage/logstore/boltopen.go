@@ -197,7 +197,8 @@ func openBoltFile(path string, o *boltFileOpener) (db *raftboltdb.BoltStore, err
 			if o.file != nil {
 				_ = o.file.Close() // and with it the lock
 			}
-			db, err = nil, damaged(path, fmt.Errorf("%v", r))
+			err = damaged(path, fmt.Errorf("%v", r))
+			db = nil
 		}
 	}()
 	return raftboltdb.New(raftboltdb.Options{

@@ -23,7 +23,8 @@ const (
 
 // Migrated tells what a migration has done.
 type Migrated struct {
-	From, To Kind
+	From Kind
+	To   Kind
 	// First and Last are the entries of the log, Entries how many there are.
 	First, Last, Entries uint64
 }
@@ -40,7 +41,8 @@ func Migrate(dir string, to Kind, logger *slog.Logger) (Migrated, error) {
 	if to == Bolt {
 		from = Segments
 	}
-	old, fresh := PathIn(dir, from), PathIn(dir, to)
+	old := PathIn(dir, from)
+	fresh := PathIn(dir, to)
 	m := Migrated{From: from, To: to}
 	// One that was interrupted is finished first, whatever its kind: it may be another.
 	switch finished, err := resume(dir); {
@@ -80,7 +82,8 @@ func Migrate(dir string, to Kind, logger *slog.Logger) (Migrated, error) {
 // new one was whole. It returns the kind of the new log, empty if there was none.
 func resume(dir string) (Kind, error) {
 	for i, to := range Kinds {
-		old, fresh := PathIn(dir, Kinds[1-i])+oldSuffix, PathIn(dir, to)
+		old := PathIn(dir, Kinds[1-i]) + oldSuffix
+		fresh := PathIn(dir, to)
 		aside, err := exists(old)
 		if err != nil {
 			return "", err
@@ -167,7 +170,8 @@ func copyEntries(stored indexset.Set, read func(uint64, *raft.Log) error, store 
 			if err := read(i, &l); err != nil {
 				return err
 			}
-			batch, bytes = append(batch, &l), bytes+entryBytes(&l)
+			batch = append(batch, &l)
+			bytes += entryBytes(&l)
 			if len(batch) == migrateEntries || bytes >= migrateBytes {
 				if err := flush(); err != nil {
 					return err
@@ -185,7 +189,8 @@ func compare(source *Store, to Options) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, target.Close()) }()
-	have, want := target.disk.stored(), source.disk.stored()
+	have := target.disk.stored()
+	want := source.disk.stored()
 	if fmt.Sprint(have) != fmt.Sprint(want) {
 		return fmt.Errorf("the new log has the entries %v, the old one %v: nothing was changed", have, want)
 	}
@@ -217,6 +222,8 @@ func describe(path string, kind Kind, m *Migrated) error {
 		return err
 	}
 	st := s.Stats()
-	m.First, m.Last, m.Entries = st.First, st.Last, st.Entries
+	m.First = st.First
+	m.Last = st.Last
+	m.Entries = st.Entries
 	return s.Close()
 }

@@ -70,7 +70,8 @@ func unsealValue(key, stored []byte) ([]byte, error) {
 	if len(stored) < sealBytes {
 		return nil, fmt.Errorf("stable value %q has no checksum: the file is corrupt or was not written by hastate", key)
 	}
-	value, tail := stored[:len(stored)-sealBytes], stored[len(stored)-sealBytes:]
+	value := stored[:len(stored)-sealBytes]
+	tail := stored[len(stored)-sealBytes:]
 	c := crc32.Update(crc32.Update(0, castagnoli, key), castagnoli, value)
 	if c != binary.BigEndian.Uint32(tail) {
 		return nil, fmt.Errorf("stable value %q does not match its checksum: the file is corrupt", key)

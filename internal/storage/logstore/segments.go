@@ -44,12 +44,14 @@ func (s *segments) close() error { return s.log.Close() }
 func (s *segments) chunk() uint64 { return math.MaxUint64 }
 
 func (s *segments) set(values []stableValue) error {
-	names, data := make([]string, len(values)), make([][]byte, len(values))
+	names := make([]string, len(values))
+	data := make([][]byte, len(values))
 	for i, v := range values {
 		if len(v.key) > seglog.MaxValueBytes || len(v.value) > seglog.MaxValueBytes {
 			return fmt.Errorf("%w: a stable value has %d bytes, the limit is %d", hastate.ErrInvalid, len(v.value), seglog.MaxValueBytes)
 		}
-		names[i], data[i] = string(v.key), v.value
+		names[i] = string(v.key)
+		data[i] = v.value
 	}
 	return s.log.SetValues(names, data)
 }

@@ -202,7 +202,9 @@ func (s *Store) errClosed() error {
 // durable still is, and raft panics when it cannot read an entry it knows of.
 func (s *Store) GetLog(index uint64, out *raft.Log) error {
 	s.mu.RLock()
-	closed, hit, known := s.closed, s.tail.get(index, out), s.stored.Contains(index)
+	closed := s.closed
+	hit := s.tail.get(index, out)
+	known := s.stored.Contains(index)
 	s.mu.RUnlock()
 	switch {
 	case closed:
@@ -292,16 +294,19 @@ type Writes struct {
 	// Count of the writes that were made durable, and the sum, the longest and the
 	// newest of their durations, waiting for the disk included.
 	Count             uint64
-	Total, Max, Last  time.Duration
+	Total             time.Duration
+	Max               time.Duration
+	Last              time.Duration
 	Entries, Removals uint64 // entries stored and deleted
 }
 
 // Stats of a store.
 type Stats struct {
-	First, Last uint64
-	Entries     uint64
-	CacheBytes  int64
-	Writes      Writes
+	First      uint64
+	Last       uint64
+	Entries    uint64
+	CacheBytes int64
+	Writes     Writes
 }
 
 // Stats returns the counters.

@@ -60,7 +60,8 @@ func (t *tail) evict() {
 	if t.head > t.len() {
 		n := copy(t.entries, t.entries[t.head:])
 		clear(t.entries[n:])
-		t.entries, t.head = t.entries[:n], 0
+		t.entries = t.entries[:n]
+		t.head = 0
 	}
 }
 
@@ -83,7 +84,9 @@ func (t *tail) cut(index uint64) {
 
 func (t *tail) clear() {
 	clear(t.entries)
-	t.entries, t.head, t.bytes = t.entries[:0], 0, 0
+	t.entries = t.entries[:0]
+	t.head = 0
+	t.bytes = 0
 }
 
 // remove drops first..last. A hole in the middle drops everything above it too.

@@ -20,8 +20,10 @@ const (
 // span says that the entries first..last were stored between from and to. The
 // answer for all of them is to.
 type span struct {
-	first, last uint64
-	from, to    clock.Instant
+	first uint64
+	last  uint64
+	from  clock.Instant
+	to    clock.Instant
 }
 
 // times remembers when entries were stored, in spans of rising index and rising
@@ -135,7 +137,8 @@ func (t *times) merge(ok func(older, younger span) bool) {
 	out := t.spans[:0]
 	for _, s := range t.spans {
 		if n := len(out); n > 0 && out[n-1].last+1 == s.first && ok(out[n-1], s) {
-			out[n-1].last, out[n-1].to = s.last, s.to
+			out[n-1].last = s.last
+			out[n-1].to = s.to
 			continue
 		}
 		out = append(out, s)

@@ -32,7 +32,8 @@ func (v *volume) add(index uint64, size int64) {
 
 // assume spreads the size of a log that was there over its entries.
 func (v *volume) assume(there indexset.Set, size int64) {
-	first, count := there.First(), there.Last()-there.First()+1
+	first := there.First()
+	count := there.Last() - there.First() + 1
 	if there.Count() == 0 {
 		return
 	}
@@ -52,7 +53,8 @@ func (v *volume) cut(index uint64) {
 	if n == len(v.marks) {
 		return
 	}
-	v.marks, v.total = v.marks[:n], v.dropped
+	v.marks = v.marks[:n]
+	v.total = v.dropped
 	if n > 0 {
 		v.total = v.marks[n-1].total
 	}

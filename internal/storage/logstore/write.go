@@ -72,7 +72,8 @@ func (s *Store) commit(op string, fn func() error) (err error) {
 		}
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		s.recent[s.writes.Count%uint64(len(s.recent))], s.lastWrite = took, begin
+		s.recent[s.writes.Count%uint64(len(s.recent))] = took
+		s.lastWrite = begin
 		s.writes.Count++
 		s.writes.Total += took
 		s.writes.Last = took
@@ -158,7 +159,8 @@ func eachRun(logs []*raft.Log, fn func(first, last uint64)) {
 func (s *Store) Base(index, term uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.base, s.baseTerm = index, term
+	s.base = index
+	s.baseTerm = term
 }
 
 // checkBase refuses an entry that contradicts the snapshot this node stands on.
@@ -202,7 +204,8 @@ func (s *Store) DeleteRange(first, last uint64) error {
 func (s *Store) deleteSome(first, last uint64) (done bool, err error) {
 	s.mu.RLock()
 	lo, hi := s.stored.Clamp(first, last)
-	low, high := s.stored.First(), s.stored.Last()
+	low := s.stored.First()
+	high := s.stored.Last()
 	if lo <= hi && hi < high && hi == s.joint {
 		hi--
 	}
@@ -269,7 +272,8 @@ func (s *Store) forget(from, to, low, high, upTo uint64, now clock.Instant) {
 // DeleteRange leaves it as long as the tail is that of before the snapshot.
 func (s *Store) ForgetDivergent(index, term uint64) error {
 	s.mu.RLock()
-	have, last := s.stored.Contains(index), s.stored.Last()
+	have := s.stored.Contains(index)
+	last := s.stored.Last()
 	s.mu.RUnlock()
 	if have {
 		var l raft.Log

@@ -99,7 +99,8 @@ func (l *Log) appendFrame(rotate bool, build func(*frame), publish func(in *segm
 		return l.failed
 	}
 	l.mu.RLock()
-	closed, in := l.closed, l.segments[len(l.segments)-1]
+	closed := l.closed
+	in := l.segments[len(l.segments)-1]
 	l.mu.RUnlock()
 	if closed {
 		return ErrClosed
@@ -118,7 +119,8 @@ func (l *Log) appendFrame(rotate bool, build func(*frame), publish func(in *segm
 		}
 		in = next
 	}
-	position, number := in.end.sectors, in.end.appends
+	position := in.end.sectors
+	number := in.end.appends
 	sectors := l.frame.seal(in.number, number, position)
 	if err := l.retry.Do(func() error { return in.write(sectors, &l.blocks) }); err != nil {
 		return l.fail(fmt.Errorf("segment %d: %w", in.number, err))

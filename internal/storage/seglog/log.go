@@ -290,7 +290,8 @@ func (l *Log) Value(name string) ([]byte, bool) {
 func (l *Log) find(index uint64) (location, error) {
 	l.mu.RLock()
 	where, ok := l.contents.at[index]
-	closed, unread := l.closed, l.unread > 0
+	closed := l.closed
+	unread := l.unread > 0
 	l.mu.RUnlock()
 	if closed {
 		return where, ErrClosed

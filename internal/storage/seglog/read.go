@@ -49,13 +49,15 @@ func (l *Log) read(atOnce int64) error {
 		case begun && len(l.spares) > 1:
 			return fmt.Errorf("%w: %s is in use, and %s before it is empty", ErrDamaged, fileName(number), fileName(l.spares[0].number))
 		case begun:
-			l.segments, l.spares = append(l.segments, s), nil
+			l.segments = append(l.segments, s)
+			l.spares = nil
 		}
 	}
 	if err := l.readNewest(); err != nil {
 		return err
 	}
-	l.head, l.unread = l.contents.head, len(l.segments)-1
+	l.head = l.contents.head
+	l.unread = len(l.segments) - 1
 	if l.unread == 0 {
 		l.scratch = nil
 		return l.contents.complete()
@@ -147,7 +149,8 @@ func (l *Log) scan(s *segment) (scanned, contents, error) {
 // loading held, or by Open.
 func (l *Log) load() error {
 	l.mu.RLock()
-	s, next := l.segments[l.unread-1], l.segments[l.unread]
+	s := l.segments[l.unread-1]
+	next := l.segments[l.unread]
 	l.mu.RUnlock()
 	held, alone, err := l.scan(s)
 	if err != nil {

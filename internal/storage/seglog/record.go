@@ -130,8 +130,10 @@ func decodeEntry(c *cursor) *raft.Log {
 	if at := int64(c.uint64()); at != noTime {
 		l.AppendedAt = time.Unix(0, at)
 	}
-	extensions, data := c.uint32(), c.uint32()
-	l.Extensions, l.Data = c.take(int64(extensions)), c.take(int64(data))
+	extensions := c.uint32()
+	data := c.uint32()
+	l.Extensions = c.take(int64(extensions))
+	l.Data = c.take(int64(data))
 	return l
 }
 

@@ -109,7 +109,8 @@ func (c *contents) begin(in *segment, h header) error {
 		h.values[i].data = append([]byte(nil), v.data...)
 		c.values[v.name] = h.values[i].data
 	}
-	c.stored, c.head = append(indexset.Set(nil), h.stored...), h
+	c.stored = append(indexset.Set(nil), h.stored...)
+	c.head = h
 	return nil
 }
 

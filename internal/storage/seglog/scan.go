@@ -9,7 +9,9 @@ import (
 
 // found is an append in a segment.
 type found struct {
-	number, position, sectors uint32
+	number   uint32
+	position uint32
+	sectors  uint32
 	// body are its records. It is valid during the call only.
 	body []byte
 }
@@ -48,7 +50,8 @@ func scan(file []byte, segment uint32, visit func(found) error) (scanned, error)
 			return s, fmt.Errorf("append %d at sector %d: %w", s.appends, s.sectors, err)
 		}
 		s.last = s.sectors
-		s.sectors, s.appends = s.sectors+count, s.appends+1
+		s.sectors += count
+		s.appends++
 	}
 	for p := s.sectors; p < total; p++ {
 		state, number := classify(sectorAt(file, p), p, segment)
@@ -88,7 +91,8 @@ func measure(file []byte, position, segment, number uint32) (count uint32, whole
 	if length == 0 || length > maxBody || sectorsOf(int(length)) > int(total-position) {
 		return 0, false, fmt.Errorf("append %d at sector %d claims %d bytes", number, position, length)
 	}
-	count, whole = uint32(sectorsOf(int(length))), true
+	count = uint32(sectorsOf(int(length)))
+	whole = true
 	for p := position + 1; p < position+count; p++ {
 		there, err := check(p)
 		if err != nil {

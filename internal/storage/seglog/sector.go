@@ -74,7 +74,8 @@ type frame struct {
 
 // reset begins a new append.
 func (f *frame) reset() {
-	f.buf, f.n = f.buf[:0], 0
+	f.buf = f.buf[:0]
+	f.n = 0
 	f.put(zeroSector[:lengthBytes])
 }
 
@@ -87,7 +88,8 @@ func (f *frame) put(b []byte) {
 		}
 		at := f.n/payloadBytes*sectorBytes + within
 		n := copy(f.buf[at:at+payloadBytes-within], b)
-		b, f.n = b[n:], f.n+n
+		b = b[n:]
+		f.n += n
 	}
 }
 

@@ -235,7 +235,8 @@ func (s *segment) close() error {
 // an append that was never acknowledged. See the package's text.
 func (s *segment) settle(file []byte, found scanned) error {
 	if found.appends > 0 {
-		from, to := int64(found.last)*sectorBytes, int64(found.sectors)*sectorBytes
+		from := int64(found.last) * sectorBytes
+		to := int64(found.sectors) * sectorBytes
 		if _, err := s.file.WriteAt(file[from:to], from); err != nil {
 			return err
 		}

@@ -69,7 +69,9 @@ func (s *Server) Capable(c ...pb.Capability) {
 func (s *Server) On(promote, demote func(context.Context) error, load func() error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.onPromote, s.onDemote, s.onLoad = promote, demote, nil
+	s.onPromote = promote
+	s.onDemote = demote
+	s.onLoad = nil
 	if load != nil {
 		s.onLoad = func(context.Context) error { return load() }
 	}
@@ -121,7 +123,8 @@ func (s *Server) Info(context.Context) (holder.Info, error) {
 func (s *Server) Watch(ctx context.Context, report func(holder.Status)) error {
 	for {
 		s.mu.Lock()
-		st, changed := s.status, s.changed
+		st := s.status
+		changed := s.changed
 		s.mu.Unlock()
 		report(st)
 		select {
@@ -226,7 +229,8 @@ func (s *Server) Promote(ctx context.Context, p holder.Promotion) (*pb.ModelRef,
 	case p.Lease < time.Millisecond:
 		return nil, errors.New("no lease")
 	}
-	s.promoted, s.newest = p.Epoch, p.Epoch
+	s.promoted = p.Epoch
+	s.newest = p.Epoch
 	return s.status.Model, nil
 }
 

@@ -63,7 +63,8 @@ type Node struct {
 func (n Node) Propose(ctx context.Context, cmd *pb.Command) (*pb.Result, error) {
 	l := n.log
 	l.mu.Lock()
-	cut, fault := l.cut[n.id], l.fault
+	cut := l.cut[n.id]
+	fault := l.fault
 	l.mu.Unlock()
 	if cut {
 		<-ctx.Done()

@@ -43,7 +43,8 @@ const (
 // Apply is the effect of one committed command at index.
 func (s *State) Apply(index uint64, cmd *pb.Command) *pb.Result {
 	res := s.apply(index, cmd)
-	res.Index, res.Revision = index, s.revision
+	res.Index = index
+	res.Revision = s.revision
 	return res
 }
 
@@ -92,7 +93,8 @@ func (s *State) apply(index uint64, cmd *pb.Command) *pb.Result {
 		if g == nil || g.Epoch != op.Revoke.GetIfEpoch() || g.Phase == vacant {
 			return conflict()
 		}
-		g.Revoked, g.ReleaseReason = true, op.Revoke.GetReason()
+		g.Revoked = true
+		g.ReleaseReason = op.Revoke.GetReason()
 		return s.touch(g)
 	case *pb.Command_Serving:
 		c := op.Serving
@@ -147,8 +149,14 @@ func (s *State) grant(index uint64, g *pb.Group, c *pb.Grant) *pb.Result {
 		From: from, To: c.GetHolder(), EpochBefore: g.Epoch, Epoch: index, Reason: c.GetReason(), DetectedBy: c.GetDetectedBy(),
 		DetectMs: detect, GrantMs: c.GetGrantMs(),
 	})
-	g.Holder, g.Epoch, g.LastRenew, g.Phase = c.GetHolder(), index, index, granted
-	g.Revoked, g.Nomination, g.TtlMs, g.ReleaseReason = false, c.GetNomination(), c.GetTtlMs(), ""
+	g.Holder = c.GetHolder()
+	g.Epoch = index
+	g.LastRenew = index
+	g.Phase = granted
+	g.Revoked = false
+	g.Nomination = c.GetNomination()
+	g.TtlMs = c.GetTtlMs()
+	g.ReleaseReason = ""
 	switch c.GetKind() {
 	case pb.TransitionKind_TRANSITION_KIND_FAILOVER, pb.TransitionKind_TRANSITION_KIND_FORCED:
 		g.FailoversSinceCalm++
@@ -187,7 +195,10 @@ func (s *State) release(c *pb.Release) *pb.Result {
 		return fenced(g)
 	}
 	s.end(g, pb.TransitionOutcome_TRANSITION_OUTCOME_FAILED)
-	g.Phase, g.LastHolder, g.Holder, g.ReleaseReason = vacant, g.Holder, "", c.GetReason()
+	g.Phase = vacant
+	g.LastHolder = g.Holder
+	g.Holder = ""
+	g.ReleaseReason = c.GetReason()
 	g.ReleaseDetectMs = c.GetDetectMs()
 	return s.touch(g)
 }
