@@ -14,8 +14,10 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// AdviceLost is what helps a node whose data are of no use, for the end of an error. Its vote counts for as long as it is a member.
-const AdviceLost = "remove this node from the cluster (hactl member remove), move its data folder away and let it join again"
+// AdviceLost is what helps a node whose data are of no use, for the end of an error. Its vote
+// counts for as long as it is a member.
+const AdviceLost = "remove this node from the cluster (hactl member remove), " +
+	"move its data folder away and let it join again"
 
 // The sentinels. Test for them with errors.Is; the typed errors below match
 // theirs and carry the particulars for errors.As.
@@ -87,7 +89,8 @@ type FencedError struct {
 }
 
 func (e *FencedError) Error() string {
-	return fmt.Sprintf("epoch %d of group %q is stale: the newest is %d, held by %q", e.Epoch, e.Group, e.NewestEpoch, e.Holder)
+	return fmt.Sprintf("epoch %d of group %q is stale: the newest is %d, held by %q",
+		e.Epoch, e.Group, e.NewestEpoch, e.Holder)
 }
 
 // Is matches ErrFenced.
@@ -107,7 +110,8 @@ func (e *OutcomeUnknownError) Is(target error) bool { return target == ErrOutcom
 type CompactedError struct{ Oldest, Newest uint64 }
 
 func (e *CompactedError) Error() string {
-	return fmt.Sprintf("the requested revision was compacted (oldest %d, newest %d): list again and watch from there", e.Oldest, e.Newest)
+	return fmt.Sprintf("the requested revision was compacted (oldest %d, newest %d): list again and watch from there",
+		e.Oldest, e.Newest)
 }
 
 // Is matches ErrCompacted.
@@ -136,7 +140,8 @@ type ConflictError struct {
 }
 
 func (e *ConflictError) Error() string {
-	return fmt.Sprintf("conflict on %s: %s (revision %d, end offset %d)", e.Key, e.Reason, e.CurrentRevision, e.CurrentOffset)
+	return fmt.Sprintf("conflict on %s: %s (revision %d, end offset %d)",
+		e.Key, e.Reason, e.CurrentRevision, e.CurrentOffset)
 }
 
 // Is matches ErrConflict.
@@ -157,7 +162,8 @@ func (e *ClientExpiredError) Is(target error) bool { return target == ErrClientE
 type OtherClusterError struct{ NodeID, ClusterID, Meant string }
 
 func (e *OtherClusterError) Error() string {
-	return fmt.Sprintf("node %q belongs to cluster %s, the call is meant for cluster %s: correct the client's endpoints; if the cluster was rebuilt, restart the client",
+	return fmt.Sprintf("node %q belongs to cluster %s, the call is meant for cluster %s: "+
+		"correct the client's endpoints; if the cluster was rebuilt, restart the client",
 		e.NodeID, e.ClusterID, e.Meant)
 }
 
@@ -194,19 +200,40 @@ func detailOf(err error) (codes.Code, protoadapt.MessageV1) {
 	case errors.As(err, &unknown):
 		return codes.Aborted, &pb.OutcomeUnknown{Reason: text(unknown.Reason)}
 	case errors.As(err, &notLeader):
-		return codes.Unavailable, &pb.NotLeader{LeaderId: text(notLeader.LeaderID), LeaderAddress: text(notLeader.LeaderAddress)}
+		return codes.Unavailable, &pb.NotLeader{
+			LeaderId:      text(notLeader.LeaderID),
+			LeaderAddress: text(notLeader.LeaderAddress),
+		}
 	case errors.As(err, &fenced):
-		return codes.FailedPrecondition, &pb.Fenced{Group: text(fenced.Group), Epoch: fenced.Epoch, NewestEpoch: fenced.NewestEpoch, Holder: text(fenced.Holder)}
+		return codes.FailedPrecondition, &pb.Fenced{
+			Group:       text(fenced.Group),
+			Epoch:       fenced.Epoch,
+			NewestEpoch: fenced.NewestEpoch,
+			Holder:      text(fenced.Holder),
+		}
 	case errors.As(err, &compacted):
 		return codes.OutOfRange, &pb.Compacted{OldestRevision: compacted.Oldest, NewestRevision: compacted.Newest}
 	case errors.As(err, &limit):
-		return codes.ResourceExhausted, &pb.LimitExceeded{Limit: text(limit.Limit), Maximum: limit.Maximum, Actual: limit.Actual}
+		return codes.ResourceExhausted, &pb.LimitExceeded{
+			Limit:   text(limit.Limit),
+			Maximum: limit.Maximum,
+			Actual:  limit.Actual,
+		}
 	case errors.As(err, &conflict):
-		return codes.FailedPrecondition, &pb.Conflict{Key: text(conflict.Key), CurrentRevision: conflict.CurrentRevision, CurrentOffset: conflict.CurrentOffset, Reason: text(conflict.Reason)}
+		return codes.FailedPrecondition, &pb.Conflict{
+			Key:             text(conflict.Key),
+			CurrentRevision: conflict.CurrentRevision,
+			CurrentOffset:   conflict.CurrentOffset,
+			Reason:          text(conflict.Reason),
+		}
 	case errors.As(err, &expired):
 		return codes.FailedPrecondition, &pb.ClientExpired{Client: expired.Client}
 	case errors.As(err, &other):
-		return codes.Unavailable, &pb.OtherCluster{NodeId: text(other.NodeID), ClusterId: text(other.ClusterID), Meant: text(other.Meant)}
+		return codes.Unavailable, &pb.OtherCluster{
+			NodeId:    text(other.NodeID),
+			ClusterId: text(other.ClusterID),
+			Meant:     text(other.Meant),
+		}
 	}
 	return codes.OK, nil
 }
@@ -219,7 +246,9 @@ func bareDetailOf(err error) (codes.Code, protoadapt.MessageV1) {
 	switch {
 	case errors.Is(err, ErrOutcomeUnknown):
 		// The typed error says what kind it is itself.
-		return codes.Aborted, &pb.OutcomeUnknown{Reason: text(strings.TrimPrefix(Reason(err), ErrOutcomeUnknown.Error()+": "))}
+		return codes.Aborted, &pb.OutcomeUnknown{
+			Reason: text(strings.TrimPrefix(Reason(err), ErrOutcomeUnknown.Error()+": ")),
+		}
 	case errors.Is(err, ErrNoLeader), errors.Is(err, ErrNotLeader):
 		return codes.Unavailable, &pb.NotLeader{}
 	case errors.Is(err, ErrFenced):
@@ -316,7 +345,12 @@ func fromDetail(detail any) error {
 	case *pb.NotLeader:
 		return &NotLeaderError{LeaderID: d.GetLeaderId(), LeaderAddress: d.GetLeaderAddress()}
 	case *pb.Fenced:
-		return &FencedError{Group: d.GetGroup(), Epoch: d.GetEpoch(), NewestEpoch: d.GetNewestEpoch(), Holder: d.GetHolder()}
+		return &FencedError{
+			Group:       d.GetGroup(),
+			Epoch:       d.GetEpoch(),
+			NewestEpoch: d.GetNewestEpoch(),
+			Holder:      d.GetHolder(),
+		}
 	case *pb.OutcomeUnknown:
 		return &OutcomeUnknownError{Reason: d.GetReason()}
 	case *pb.Compacted:
@@ -324,7 +358,12 @@ func fromDetail(detail any) error {
 	case *pb.LimitExceeded:
 		return &LimitError{Limit: d.GetLimit(), Maximum: d.GetMaximum(), Actual: d.GetActual()}
 	case *pb.Conflict:
-		return &ConflictError{Key: d.GetKey(), CurrentRevision: d.GetCurrentRevision(), CurrentOffset: d.GetCurrentOffset(), Reason: d.GetReason()}
+		return &ConflictError{
+			Key:             d.GetKey(),
+			CurrentRevision: d.GetCurrentRevision(),
+			CurrentOffset:   d.GetCurrentOffset(),
+			Reason:          d.GetReason(),
+		}
 	case *pb.ClientExpired:
 		return &ClientExpiredError{Client: d.GetClient()}
 	case *pb.OtherCluster:
@@ -340,7 +379,12 @@ func FromResult(r *pb.Result, group string, epoch uint64) error {
 	case pb.ResultCode_RESULT_CODE_OK:
 		return nil
 	case pb.ResultCode_RESULT_CODE_CONFLICT:
-		return &ConflictError{Key: r.GetConflictKey(), CurrentRevision: r.GetCurrentRevision(), CurrentOffset: r.GetCurrentOffset(), Reason: r.GetMessage()}
+		return &ConflictError{
+			Key:             r.GetConflictKey(),
+			CurrentRevision: r.GetCurrentRevision(),
+			CurrentOffset:   r.GetCurrentOffset(),
+			Reason:          r.GetMessage(),
+		}
 	case pb.ResultCode_RESULT_CODE_FENCED:
 		return &FencedError{Group: group, Epoch: epoch, NewestEpoch: r.GetEpoch(), Holder: r.GetHolder()}
 	case pb.ResultCode_RESULT_CODE_NOT_FOUND:
@@ -356,7 +400,8 @@ func FromResult(r *pb.Result, group string, epoch uint64) error {
 	case pb.ResultCode_RESULT_CODE_CLIENT_EXPIRED:
 		return &ClientExpiredError{Client: r.GetClient()}
 	case pb.ResultCode_RESULT_CODE_ALREADY_ACKED:
-		return fmt.Errorf("%w: the request was already completed and its client has acknowledged the response", ErrInvalid)
+		return fmt.Errorf("%w: the request was already completed and its client has acknowledged the response",
+			ErrInvalid)
 	}
 	return fmt.Errorf("%w: result code %d", ErrInvalid, r.GetCode())
 }

@@ -36,15 +36,18 @@ const (
 
 	// MaxPolicyMillis bounds the times of a group's policy and of a rollout's plan: seven days.
 	MaxPolicyMillis = 7 * 24 * 3600 * 1000
-	// DefaultDrainMillis is how long a primary may finish its requests in a switchover if its group says nothing of that.
+	// DefaultDrainMillis is how long a primary may finish its requests in a switchover if its group
+	// says nothing of that.
 	DefaultDrainMillis = 10_000
-	// MaxDrainMillis bounds that: new requests wait or are refused meanwhile. The state machine takes more, as it always has: the
-	// log of a cluster may have it.
+	// MaxDrainMillis bounds that: new requests wait or are refused meanwhile. The state machine
+	// takes more, as it always has: the log of a cluster may have it.
 	MaxDrainMillis = 3600 * 1000
-	// MaxStopDrainMillis bounds it when the node of the primary is stopped. With 5 s for the hand-over and 15 s for the end of a
-	// model server that the node has started, a stop ends within the 90 s after which systemd kills.
+	// MaxStopDrainMillis bounds it when the node of the primary is stopped. With 5 s for the
+	// hand-over and 15 s for the end of a model server that the node has started, a stop ends
+	// within the 90 s after which systemd kills.
 	MaxStopDrainMillis = 60_000
-	// DefaultRolloutMillis is the longest time for one way of a rollout whose plan says nothing of that.
+	// DefaultRolloutMillis is the longest time for one way of a rollout whose plan says nothing of
+	// that.
 	DefaultRolloutMillis = 7_200_000
 
 	// MaxClients bounds the writers in the de-duplication table.

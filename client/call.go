@@ -47,13 +47,21 @@ const (
 // OutcomeUnknownError. It is sent only to a node that knows a leader. A call that
 // ends because no leader was known matches hastate.ErrNoLeader, also when its
 // deadline has passed while a node waited for one.
-func (c *Client) Call(ctx context.Context, kind Kind, fn func(ctx context.Context, cc grpc.ClientConnInterface) error) error {
+func (c *Client) Call(
+	ctx context.Context,
+	kind Kind,
+	fn func(ctx context.Context, cc grpc.ClientConnInterface) error,
+) error {
 	ctx, cancel := c.within(ctx)
 	defer cancel()
 	return c.call(ctx, kind, fn)
 }
 
-func (c *Client) call(ctx context.Context, kind Kind, fn func(ctx context.Context, cc grpc.ClientConnInterface) error) error {
+func (c *Client) call(
+	ctx context.Context,
+	kind Kind,
+	fn func(ctx context.Context, cc grpc.ClientConnInterface) error,
+) error {
 	patience := c.opts.AttemptTimeout
 	return c.callWithin(ctx, kind, &patience, fn)
 }
@@ -61,7 +69,12 @@ func (c *Client) call(ctx context.Context, kind Kind, fn func(ctx context.Contex
 // callWithin is call with the time that one attempt gets. That grows while no endpoint answers
 // within it although there is a leader: all are slow then, and an attempt that is cut off and
 // made again would have to wait behind all others once more.
-func (c *Client) callWithin(ctx context.Context, kind Kind, patience *time.Duration, fn func(ctx context.Context, cc grpc.ClientConnInterface) error) error {
+func (c *Client) callWithin(
+	ctx context.Context,
+	kind Kind,
+	patience *time.Duration,
+	fn func(ctx context.Context, cc grpc.ClientConnInterface) error,
+) error {
 	back := newBackoff()
 	var last error
 	slow := true // all endpoints of this round
@@ -81,7 +94,8 @@ func (c *Client) callWithin(ctx context.Context, kind Kind, patience *time.Durat
 		}
 		err = alone(ep, err)
 		if ctx.Err() != nil {
-			if errors.Is(ctx.Err(), context.DeadlineExceeded) { // it may hang, and the next caller may have as little time
+			// It may hang, and the next caller may have as little time.
+			if errors.Is(ctx.Err(), context.DeadlineExceeded) {
 				c.pool.blame(ep, err)
 			}
 			return c.gaveUp(ctx, attempt, last, err)
@@ -135,7 +149,13 @@ func ended(err error) bool {
 }
 
 // attempt asks one endpoint. again: it makes sense to ask another one.
-func (c *Client) attempt(ctx context.Context, kind Kind, ep *endpoint, patience time.Duration, fn func(ctx context.Context, cc grpc.ClientConnInterface) error) (again bool, err error) {
+func (c *Client) attempt(
+	ctx context.Context,
+	kind Kind,
+	ep *endpoint,
+	patience time.Duration,
+	fn func(ctx context.Context, cc grpc.ClientConnInterface) error,
+) (again bool, err error) {
 	short, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
 	if kind == Repeatable {
@@ -196,8 +216,9 @@ func (c *Client) probeLeader(ctx context.Context, ep *endpoint) (stop func()) {
 	}
 }
 
-// learnLeader keeps what the end of a call says about the leader. That the node belongs to another cluster is no sign of one, but a
-// better reason for what fails from then on than that none was known.
+// learnLeader keeps what the end of a call says about the leader. That the node belongs to another
+// cluster is no sign of one, but a better reason for what fails from then on than that none was
+// known.
 func (c *Client) learnLeader(err error) {
 	switch {
 	case errors.Is(err, hastate.ErrNoLeader):

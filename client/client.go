@@ -77,7 +77,10 @@ func (o *Options) validate() error {
 			return err
 		}
 		if len(o.DialOptions) == 0 && !o.AllowPlaintext && !looksLocal(e) {
-			return fmt.Errorf("%w: plaintext to %s is refused: give TLS credentials in DialOptions, or set AllowPlaintext", hastate.ErrInvalid, e)
+			return fmt.Errorf(
+				"%w: plaintext to %s is refused: give TLS credentials in DialOptions, or set AllowPlaintext",
+				hastate.ErrInvalid, e,
+			)
 		}
 	}
 	if o.AttemptTimeout < 0 {
@@ -87,7 +90,11 @@ func (o *Options) validate() error {
 		return fmt.Errorf("%w: the client's name %q is not UTF-8", hastate.ErrInvalid, o.Name)
 	}
 	if len(o.Name) > hastate.MaxTextBytes {
-		return &hastate.LimitError{Limit: "client name bytes", Maximum: hastate.MaxTextBytes, Actual: uint64(len(o.Name))}
+		return &hastate.LimitError{
+			Limit:   "client name bytes",
+			Maximum: hastate.MaxTextBytes,
+			Actual:  uint64(len(o.Name)),
+		}
 	}
 	return nil
 }
@@ -151,7 +158,12 @@ func (c *Client) dial(addr string) (*grpc.ClientConn, error) {
 		// A lost node is avoided by trying another one, and must be noticed soon
 		// when it is back.
 		grpc.WithConnectParams(grpc.ConnectParams{
-			Backoff:           grpcbackoff.Config{BaseDelay: 50 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: time.Second},
+			Backoff: grpcbackoff.Config{
+				BaseDelay:  50 * time.Millisecond,
+				Multiplier: 1.6,
+				Jitter:     0.2,
+				MaxDelay:   time.Second,
+			},
 			MinConnectTimeout: c.opts.AttemptTimeout,
 		}),
 		// A page of sessions may be somewhat larger than what may be sent.
@@ -232,7 +244,11 @@ func checkGroup(group string) (string, error) {
 		return "", fmt.Errorf("%w: the group name %q is not UTF-8", hastate.ErrInvalid, group)
 	}
 	if len(group) > hastate.MaxNameBytes {
-		return "", &hastate.LimitError{Limit: "group name bytes", Maximum: hastate.MaxNameBytes, Actual: uint64(len(group))}
+		return "", &hastate.LimitError{
+			Limit:   "group name bytes",
+			Maximum: hastate.MaxNameBytes,
+			Actual:  uint64(len(group)),
+		}
 	}
 	return group, nil
 }

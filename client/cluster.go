@@ -36,7 +36,11 @@ func (c *identity) check(reply any) error {
 		c.id = id
 	}
 	if c.id != id {
-		return hastate.ToStatus(&hastate.OtherClusterError{NodeID: h.GetHeader().GetNodeId(), ClusterID: id, Meant: c.id})
+		return hastate.ToStatus(&hastate.OtherClusterError{
+			NodeID:    h.GetHeader().GetNodeId(),
+			ClusterID: id,
+			Meant:     c.id,
+		})
 	}
 	return nil
 }
@@ -56,14 +60,28 @@ func (c *identity) name(ctx context.Context) context.Context {
 	return ctx
 }
 
-func (c *identity) unary(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+func (c *identity) unary(
+	ctx context.Context,
+	method string,
+	req, reply any,
+	cc *grpc.ClientConn,
+	invoke grpc.UnaryInvoker,
+	opts ...grpc.CallOption,
+) error {
 	if err := invoke(c.name(ctx), method, req, reply, cc, opts...); err != nil {
 		return err
 	}
 	return c.check(reply)
 }
 
-func (c *identity) stream(ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
+func (c *identity) stream(
+	ctx context.Context,
+	desc *grpc.StreamDesc,
+	cc *grpc.ClientConn,
+	method string,
+	open grpc.Streamer,
+	opts ...grpc.CallOption,
+) (grpc.ClientStream, error) {
 	s, err := open(c.name(ctx), desc, cc, method, opts...)
 	if err != nil {
 		return nil, err

@@ -26,8 +26,9 @@ const (
 )
 
 var (
-	errIncomplete = fmt.Errorf("%w: part of its data was deleted or overwritten: clear the conversation", hastate.ErrPrecondition)
-	errChanged    = fmt.Errorf("%w: other writers keep changing it", hastate.ErrConflict)
+	errIncomplete = fmt.Errorf("%w: part of its data was deleted or overwritten: clear the conversation",
+		hastate.ErrPrecondition)
+	errChanged = fmt.Errorf("%w: other writers keep changing it", hastate.ErrConflict)
 )
 
 // ConversationOptions configure a Conversation. The append that creates it fixes TTL and Labels.
@@ -40,8 +41,8 @@ type ConversationOptions struct {
 	Labels map[string]string
 }
 
-// Conversation is a list of items that survives failovers. One that does not exist is empty.
-// Each method is atomic, is safe for concurrent use, and has the errors and default timeout of Sessions.
+// Conversation is a list of items that survives failovers. One that does not exist is empty. Each
+// method is atomic, is safe for concurrent use, and has the errors and default timeout of Sessions.
 type Conversation struct {
 	s    *Sessions
 	id   string
@@ -68,7 +69,8 @@ func (s *Sessions) Conversations(ctx context.Context, prefix string) iter.Seq2[C
 			if err == nil {
 				h, err = parseHead(session)
 			}
-			if !yield(ConversationInfo{strings.TrimPrefix(session.GetId(), headPrefix), h.Items, h.Bytes}, err) || err != nil {
+			if !yield(ConversationInfo{strings.TrimPrefix(session.GetId(), headPrefix), h.Items, h.Bytes}, err) ||
+				err != nil {
 				return
 			}
 		}
@@ -164,7 +166,13 @@ func (c *Conversation) read(ctx context.Context, h head, n int) (items [][]byte,
 func (c *Conversation) head(ctx context.Context) (head, error) {
 	session, err := c.s.Get(ctx, headPrefix+c.id, 0)
 	if errors.Is(err, hastate.ErrNotFound) {
-		return head{Version: layoutVersion, Generation: rand.Text(), Renewed: time.Now().UnixMilli(), ttl: c.opts.TTL, labels: c.opts.Labels}, nil
+		return head{
+			Version:    layoutVersion,
+			Generation: rand.Text(),
+			Renewed:    time.Now().UnixMilli(),
+			ttl:        c.opts.TTL,
+			labels:     c.opts.Labels,
+		}, nil
 	}
 	if err != nil {
 		return head{}, err
@@ -178,7 +186,8 @@ func (c *Conversation) attempt(ctx context.Context, try func(context.Context, he
 		return fmt.Errorf("%w: a conversation ID has 1 to %d bytes, not %d", hastate.ErrInvalid, limit, len(c.id))
 	}
 	if c.opts.TTL < 0 || c.opts.TTL > keepTTL {
-		return fmt.Errorf("%w: a conversation's TTL must be between 0 and 50 years, not %v", hastate.ErrInvalid, c.opts.TTL)
+		return fmt.Errorf("%w: a conversation's TTL must be between 0 and 50 years, not %v",
+			hastate.ErrInvalid, c.opts.TTL)
 	}
 	ctx, cancel := c.s.c.within(ctx)
 	defer cancel()

@@ -12,7 +12,8 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// The stored layout of a conversation, which docs/reference/conversation-layout.md specifies and the Python package shares.
+// The stored layout of a conversation, which docs/reference/conversation-layout.md specifies and
+// the Python package shares.
 const (
 	layoutVersion = 1
 	headPrefix    = "conv/"
@@ -49,9 +50,15 @@ func parseHead(s *pb.Session) (head, error) {
 	h := head{revision: s.GetRevision(), ttl: time.Duration(s.GetTtlMs()) * time.Millisecond, labels: s.GetLabels()}
 	err := json.Unmarshal(s.GetValue(), &h)
 	if h.Version > layoutVersion {
-		return h, fmt.Errorf("%w: session %q has conversation layout %d: upgrade this client", hastate.ErrPrecondition, s.GetId(), h.Version)
+		return h, fmt.Errorf("%w: session %q has conversation layout %d: upgrade this client",
+			hastate.ErrPrecondition, s.GetId(), h.Version)
 	}
-	if err != nil || h.Version < 1 || h.Generation == "" || h.Items < 0 || h.Bytes < 0 || h.Bytes > MaxConversationBytes {
+	if err != nil ||
+		h.Version < 1 ||
+		h.Generation == "" ||
+		h.Items < 0 ||
+		h.Bytes < 0 ||
+		h.Bytes > MaxConversationBytes {
 		return h, fmt.Errorf("%w: session %q is not a conversation", hastate.ErrPrecondition, s.GetId())
 	}
 	return h, nil
@@ -106,7 +113,11 @@ func (c *Conversation) put(h head, id string, value []byte, ttl time.Duration) *
 
 func (c *Conversation) touchChunks(h head, from, to int, ttl time.Duration) (ops []*pb.SessionOp) {
 	for i := from; i < to; i++ {
-		ops = append(ops, &pb.SessionOp{Op: &pb.SessionOp_Touch{Touch: &pb.TouchRequest{Id: h.chunkID(i), TtlMs: ttlMillis(ttl), Epoch: c.opts.Epoch}}})
+		ops = append(ops, &pb.SessionOp{
+			Op: &pb.SessionOp_Touch{
+				Touch: &pb.TouchRequest{Id: h.chunkID(i), TtlMs: ttlMillis(ttl), Epoch: c.opts.Epoch},
+			},
+		})
 	}
 	return ops
 }
@@ -119,5 +130,7 @@ func (c *Conversation) deleteChunks(h head, from int) (ops []*pb.SessionOp) {
 }
 
 func (c *Conversation) delete(id string, revision uint64) *pb.SessionOp {
-	return &pb.SessionOp{Op: &pb.SessionOp_Delete{Delete: &pb.DeleteRequest{Id: id, IfRevision: revision, Epoch: c.opts.Epoch}}}
+	return &pb.SessionOp{
+		Op: &pb.SessionOp_Delete{Delete: &pb.DeleteRequest{Id: id, IfRevision: revision, Epoch: c.opts.Epoch}},
+	}
 }

@@ -34,8 +34,11 @@ func (c *Conversation) ReplaceTail(ctx context.Context, edit func(items [][]byte
 		}
 		removed := storedSize(items[keep:])
 		added := storedSize(tail)
-		err = cmp.Or(checkSize("conversation.removed_bytes", removed, MaxAppendBytes), checkSize("conversation.tail_bytes", added, MaxTailBytes),
-			checkSize("conversation.bytes", h.Bytes-removed+added, MaxConversationBytes))
+		err = cmp.Or(
+			checkSize("conversation.removed_bytes", removed, MaxAppendBytes),
+			checkSize("conversation.tail_bytes", added, MaxTailBytes),
+			checkSize("conversation.bytes", h.Bytes-removed+added, MaxConversationBytes),
+		)
 		if err != nil {
 			return err
 		}

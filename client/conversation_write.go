@@ -13,7 +13,8 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// Append adds all items or none, and returns the new length. Without items it only restarts the TTL.
+// Append adds all items or none, and returns the new length. Without items it only restarts the
+// TTL.
 func (c *Conversation) Append(ctx context.Context, items ...[]byte) (int, error) {
 	return c.append(ctx, nil, items)
 }
@@ -45,7 +46,8 @@ func (c *Conversation) append(ctx context.Context, at *int, items [][]byte) (len
 	}
 	data := encodeItems(items)
 	err = c.attempt(ctx, func(ctx context.Context, h head) error {
-		if err := cmp.Or(h.checkLength(at), checkSize("conversation.bytes", h.Bytes+size, MaxConversationBytes)); err != nil || h.Bytes+size == 0 {
+		if err := cmp.Or(h.checkLength(at),
+			checkSize("conversation.bytes", h.Bytes+size, MaxConversationBytes)); err != nil || h.Bytes+size == 0 {
 			return err
 		}
 		if err := c.renew(ctx, &h); err != nil {
@@ -70,7 +72,12 @@ func (c *Conversation) append(ctx context.Context, at *int, items [][]byte) (len
 func (c *Conversation) stage(ctx context.Context, h *head, data []byte) (ops []*pb.SessionOp, err error) {
 	next := h.chunks()
 	if n := min(len(data), next*chunkBytes-h.Bytes); n > 0 {
-		fill := &pb.AppendRequest{Id: h.chunkID(next - 1), Offset: uint64(h.Bytes % chunkBytes), Data: data[:n], Epoch: c.opts.Epoch}
+		fill := &pb.AppendRequest{
+			Id:     h.chunkID(next - 1),
+			Offset: uint64(h.Bytes % chunkBytes),
+			Data:   data[:n],
+			Epoch:  c.opts.Epoch,
+		}
 		ops = append(ops, &pb.SessionOp{Op: &pb.SessionOp_Append{Append: fill}})
 		data = data[n:]
 	}
@@ -96,7 +103,8 @@ func (c *Conversation) stage(ctx context.Context, h *head, data []byte) (ops []*
 	return putChunks(ops, data, h.chunkTTL()), nil
 }
 
-// renew restarts the chunks' TTLs once half of the grace has passed. The other half allows for clock skew.
+// renew restarts the chunks' TTLs once half of the grace has passed. The other half allows for
+// clock skew.
 func (c *Conversation) renew(ctx context.Context, h *head) error {
 	if h.ttl == 0 || time.Since(time.UnixMilli(h.Renewed)).Abs() < h.grace()/2 {
 		return nil

@@ -15,9 +15,9 @@
 // Client starts has ended when [Client.Close] returns.
 //
 // A Client stays with the cluster that answers it first, and refuses others: it could take an
-// address that is theirs by now for that of its own, and write there. So after a backup was restored
-// in a new cluster clients have to be made anew. Their calls fail with [hastate.ErrOtherCluster]
-// until then, watches go on trying and log it.
+// address that is theirs by now for that of its own, and write there. So after a backup was
+// restored in a new cluster clients have to be made anew. Their calls fail with
+// [hastate.ErrOtherCluster] until then, watches go on trying and log it.
 //
 // Errors are those of package hastate: test with errors.Is and errors.As.
 //

@@ -27,7 +27,11 @@ func (s *Sessions) encode(ops []*pb.SessionOp) ([]byte, error) {
 		return nil, fmt.Errorf("%w: no operation", hastate.ErrInvalid)
 	}
 	if len(ops) > hastate.MaxBatchOps {
-		return nil, &hastate.LimitError{Limit: "batch operations", Maximum: hastate.MaxBatchOps, Actual: uint64(len(ops))}
+		return nil, &hastate.LimitError{
+			Limit:   "batch operations",
+			Maximum: hastate.MaxBatchOps,
+			Actual:  uint64(len(ops)),
+		}
 	}
 	var out []byte
 	size := 0
@@ -81,7 +85,8 @@ func appendGroup(out []byte, kind protowire.Number, group string) []byte {
 	field := otherGroup
 	size := protowire.SizeTag(otherGroup) + protowire.SizeBytes(len(group))
 	if kind == kindPut {
-		out = protowire.AppendVarint(out, uint64(protowire.SizeTag(putSession)+protowire.SizeBytes(size))) //nolint:gosec // lengths are not negative
+		//nolint:gosec // lengths are not negative
+		out = protowire.AppendVarint(out, uint64(protowire.SizeTag(putSession)+protowire.SizeBytes(size)))
 		out = protowire.AppendTag(out, putSession, protowire.BytesType)
 		field = sessionGroup
 	}
@@ -143,7 +148,8 @@ func (s *Sessions) checkOp(op *pb.SessionOp) (kind protowire.Number, lacks strin
 	case group == "" && s.group != hastate.DefaultGroup:
 		lacks = s.group
 	case group != "" && group != s.group:
-		return 0, "", fmt.Errorf("%w: operation on group %q sent to the sessions of group %q", hastate.ErrInvalid, group, s.group)
+		return 0, "", fmt.Errorf("%w: operation on group %q sent to the sessions of group %q",
+			hastate.ErrInvalid, group, s.group)
 	}
 	if request != nil {
 		return 0, "", fmt.Errorf("%w: the client assigns request ids: leave request unset", hastate.ErrInvalid)

@@ -61,7 +61,11 @@ func (g *guard) recv(receive func() error) error {
 // ctx ends or the stream's function returns a stopError or an error that no other
 // endpoint and no waiting can mend. Once an endpoint has sent something, refusals are no such
 // errors: what was granted before may be granted again, and nobody would begin the watch anew.
-func (c *Client) follow(ctx context.Context, what string, stream func(ctx context.Context, cc grpc.ClientConnInterface, g *guard) error) error {
+func (c *Client) follow(
+	ctx context.Context,
+	what string,
+	stream func(ctx context.Context, cc grpc.ClientConnInterface, g *guard) error,
+) error {
 	back := newBackoff()
 	first := c.opts.AttemptTimeout
 	silence := silenceAttempts * c.opts.AttemptTimeout
@@ -120,7 +124,9 @@ func (c *Client) follow(ctx context.Context, what string, stream func(ctx contex
 func endsNow(ctx context.Context, err error) bool {
 	end, limited := ctx.Deadline()
 	code := status.Code(err)
-	return limited && (code == codes.DeadlineExceeded || code == codes.Canceled) && time.Until(end) < 100*time.Millisecond
+	return limited &&
+		(code == codes.DeadlineExceeded || code == codes.Canceled) &&
+		time.Until(end) < 100*time.Millisecond
 }
 
 // lasting tells an error that stays the same everywhere: the caller asked wrongly, or the

@@ -11,12 +11,14 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// toldGroups are the groups that a watch was told of. After changes were missed a node tells the current state, which has no deletions; but
-// each heartbeat names all groups that there are.
+// toldGroups are the groups that a watch was told of. After changes were missed a node tells the
+// current state, which has no deletions; but each heartbeat names all groups that there are.
 type toldGroups struct {
-	// groups are as they were when told. One whose deletion was seen by a heartbeat is nil until its event comes.
+	// groups are as they were when told. One whose deletion was seen by a heartbeat is nil until
+	// its event comes.
 	groups map[string]*pb.Group
-	// newest is up to which revision the watch was told. A node that is behind says the same, and does not know all groups.
+	// newest is up to which revision the watch was told. A node that is behind says the same, and
+	// does not know all groups.
 	newest uint64
 }
 

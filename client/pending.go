@@ -36,8 +36,8 @@ func (w *writer) submit(ctx context.Context, encoded []byte, n int) (*Pending, e
 	return &Pending{it: it}, nil
 }
 
-// unlessOver leaves the end of the watch over an operation's context to finish, or ends it if that was faster. The context may
-// live as long as the program, and would keep the operation.
+// unlessOver leaves the end of the watch over an operation's context to finish, or ends it if that
+// was faster. The context may live as long as the program, and would keep the operation.
 func (w *writer) unlessOver(it *item, unwatch func() bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -25,7 +25,11 @@ func newLocalPlaintext() credentials.TransportCredentials {
 	return localPlaintext{insecure.NewCredentials()}
 }
 
-func (l localPlaintext) ClientHandshake(ctx context.Context, authority string, conn net.Conn) (net.Conn, credentials.AuthInfo, error) {
+func (l localPlaintext) ClientHandshake(
+	ctx context.Context,
+	authority string,
+	conn net.Conn,
+) (net.Conn, credentials.AuthInfo, error) {
 	if !local(conn.RemoteAddr()) {
 		return nil, nil, fmt.Errorf("plaintext to %v is refused: use TLS, or allow plaintext", conn.RemoteAddr())
 	}

@@ -129,7 +129,10 @@ func (p *pool) blame(failed *endpoint, err error) bool {
 	// Only if it is still the first: others may have blamed it in the meantime.
 	if !p.closed && p.endpoints[0] == failed && len(p.endpoints) > 1 {
 		p.endpoints = append(p.endpoints[1:], failed)
-		p.log.Debug("endpoint failed, trying the next", "address", failed.addr, "next", p.endpoints[0].addr, "error", err)
+		p.log.Debug("endpoint failed, trying the next",
+			"address", failed.addr,
+			"next", p.endpoints[0].addr,
+			"error", err)
 	}
 	return false
 }

@@ -104,7 +104,9 @@ func (c *Client) keepFresh(group string, g *groupCache) {
 			if c.unused(g) { // else a cluster that is gone would be looked for for ever
 				return stopError{errUnused}
 			}
-			return watchAt(ctx, cc, silence, []string{group}, &after, func(resp *pb.WatchResponse) error { return c.refresh(g, group, resp) })
+			return watchAt(ctx, cc, silence, []string{group}, &after, func(resp *pb.WatchResponse) error {
+				return c.refresh(g, group, resp)
+			})
 		})
 		if !errors.Is(err, errUnused) {
 			return // refused for good, or the client is closed

@@ -31,7 +31,11 @@ func (b resolverBuilder) Scheme() string { return Scheme }
 
 // Build starts to follow the group that the target names; none is the default
 // group.
-func (b resolverBuilder) Build(target resolver.Target, cc resolver.ClientConn, _ resolver.BuildOptions) (resolver.Resolver, error) {
+func (b resolverBuilder) Build(
+	target resolver.Target,
+	cc resolver.ClientConn,
+	_ resolver.BuildOptions,
+) (resolver.Resolver, error) {
 	group, err := checkGroup(target.Endpoint())
 	if err != nil {
 		return nil, fmt.Errorf("resolve %s: %w", target.URL.String(), err)

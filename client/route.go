@@ -117,7 +117,9 @@ func (w *writer) try(leader string) {
 	}
 	w.settle(leader, err == nil)
 	if err != nil && w.c.ctx.Err() == nil {
-		w.c.log.Info("leader unreachable from this client; sending requests through other nodes", "address", leader, "error", err)
+		w.c.log.Info("leader unreachable from this client; sending requests through other nodes",
+			"address", leader,
+			"error", err)
 	}
 }
 

@@ -77,7 +77,11 @@ func checkPrefix(prefix string) error {
 		return fmt.Errorf("%w: the prefix %q is not UTF-8", hastate.ErrInvalid, prefix)
 	}
 	if len(prefix) > hastate.MaxSessionIDBytes {
-		return &hastate.LimitError{Limit: "prefix bytes", Maximum: hastate.MaxSessionIDBytes, Actual: uint64(len(prefix))}
+		return &hastate.LimitError{
+			Limit:   "prefix bytes",
+			Maximum: hastate.MaxSessionIDBytes,
+			Actual:  uint64(len(prefix)),
+		}
 	}
 	return nil
 }
@@ -119,7 +123,14 @@ type waitingChange struct {
 }
 
 func newSessionWatch(group, prefix string, after uint64) *sessionWatch {
-	return &sessionWatch{group: group, prefix: prefix, after: after, told: after > 0, back: newBackoff(), news: make(chan struct{}, 1)}
+	return &sessionWatch{
+		group:  group,
+		prefix: prefix,
+		after:  after,
+		told:   after > 0,
+		back:   newBackoff(),
+		news:   make(chan struct{}, 1),
+	}
 }
 
 // follow calls on with what comes, until that or the watch ends. room is called when there is
@@ -198,7 +209,9 @@ func (w *sessionWatch) ask() (*pb.SharedWatchBegin, *pb.SharedWatchMore) {
 	}
 	w.begun = true
 	return &pb.SharedWatchBegin{
-		Id: w.id, Window: uint64(more), Watch: &pb.WatchSessionsRequest{Group: w.group, Prefix: w.prefix, AfterRevision: w.after},
+		Id:     w.id,
+		Window: uint64(more),
+		Watch:  &pb.WatchSessionsRequest{Group: w.group, Prefix: w.prefix, AfterRevision: w.after},
 	}, nil
 }
 

@@ -105,7 +105,8 @@ func checkSessionID(id string) error {
 		return fmt.Errorf("%w: the session id %q is not UTF-8", hastate.ErrInvalid, id)
 	}
 	if id == "" || len(id) > hastate.MaxSessionIDBytes {
-		return fmt.Errorf("%w: a session id has 1 to %d bytes, this one has %d", hastate.ErrInvalid, hastate.MaxSessionIDBytes, len(id))
+		return fmt.Errorf("%w: a session id has 1 to %d bytes, this one has %d",
+			hastate.ErrInvalid, hastate.MaxSessionIDBytes, len(id))
 	}
 	return nil
 }
@@ -159,7 +160,13 @@ func (s *Sessions) List(ctx context.Context, o ListOptions) iter.Seq2[*pb.Sessio
 			yield(nil, s.err)
 			return
 		}
-		req := &pb.ListRequest{Group: s.group, Prefix: o.Prefix, PageSize: o.PageSize, KeysOnly: o.KeysOnly, Level: o.Level}
+		req := &pb.ListRequest{
+			Group:    s.group,
+			Prefix:   o.Prefix,
+			PageSize: o.PageSize,
+			KeysOnly: o.KeysOnly,
+			Level:    o.Level,
+		}
 		for {
 			var page *pb.ListResponse
 			err := s.c.Call(ctx, Repeatable, func(ctx context.Context, cc grpc.ClientConnInterface) (err error) {
@@ -180,7 +187,11 @@ func (s *Sessions) List(ctx context.Context, o ListOptions) iter.Seq2[*pb.Sessio
 			}
 			if page.GetNextPageToken() == req.GetPageToken() {
 				// It would go round for as long as the caller has time.
-				yield(nil, fmt.Errorf("list sessions of group %q: node %q returned the requested page token as the next one", s.group, page.GetHeader().GetNodeId()))
+				yield(
+					nil,
+					fmt.Errorf("list sessions of group %q: node %q returned the requested page token as the next one",
+						s.group, page.GetHeader().GetNodeId()),
+				)
 				return
 			}
 			req.PageToken = page.GetNextPageToken()

@@ -44,7 +44,12 @@ type sharedWatches struct {
 }
 
 func newSharedWatches(c *Client) *sharedWatches {
-	return &sharedWatches{c: c, wake: make(chan struct{}, 1), all: make(map[uint64]*sessionWatch), dirty: make(map[*sessionWatch]struct{})}
+	return &sharedWatches{
+		c:     c,
+		wake:  make(chan struct{}, 1),
+		all:   make(map[uint64]*sessionWatch),
+		dirty: make(map[*sessionWatch]struct{}),
+	}
 }
 
 func (s *sharedWatches) poke() { retry.Wake(s.wake) }
@@ -187,7 +192,10 @@ func (s *sharedWatches) restart() {
 
 // send sends what watches ask for. It returns nil if the stream has broken: the receiver gets
 // the reason.
-func (s *sharedWatches) send(ctx context.Context, stream grpc.BidiStreamingClient[pb.SharedWatchRequest, pb.SharedWatchResponse]) error {
+func (s *sharedWatches) send(
+	ctx context.Context,
+	stream grpc.BidiStreamingClient[pb.SharedWatchRequest, pb.SharedWatchResponse],
+) error {
 	for {
 		msg, idle := s.next()
 		if idle {

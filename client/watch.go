@@ -19,21 +19,38 @@ import (
 // falls silent, where it left off; if that is no longer kept, it begins anew with
 // the current state, and tells which groups were deleted meanwhile. It returns the
 // error of on, or why ctx ended.
-func (c *Client) WatchGroups(ctx context.Context, groups []string, after uint64, on func(*pb.WatchResponse) error) error {
+func (c *Client) WatchGroups(
+	ctx context.Context,
+	groups []string,
+	after uint64,
+	on func(*pb.WatchResponse) error,
+) error {
 	ctx, cancel := c.bind(ctx)
 	defer cancel()
 	told := toldGroups{groups: make(map[string]*pb.Group)}
 	return c.watchGroups(ctx, groups, after, func(resp *pb.WatchResponse) error { return told.pass(resp, on) })
 }
 
-func (c *Client) watchGroups(ctx context.Context, groups []string, after uint64, on func(*pb.WatchResponse) error) error {
+func (c *Client) watchGroups(
+	ctx context.Context,
+	groups []string,
+	after uint64,
+	on func(*pb.WatchResponse) error,
+) error {
 	return c.follow(ctx, "groups", func(ctx context.Context, cc grpc.ClientConnInterface, g *guard) error {
 		return watchAt(ctx, cc, g, groups, &after, on)
 	})
 }
 
 // watchAt watches groups at one node, after a revision that it moves on.
-func watchAt(ctx context.Context, cc grpc.ClientConnInterface, g *guard, groups []string, after *uint64, on func(*pb.WatchResponse) error) error {
+func watchAt(
+	ctx context.Context,
+	cc grpc.ClientConnInterface,
+	g *guard,
+	groups []string,
+	after *uint64,
+	on func(*pb.WatchResponse) error,
+) error {
 	stream, err := pb.NewGroupServiceClient(cc).Watch(ctx, &pb.WatchRequest{Groups: groups, AfterRevision: *after})
 	if err != nil {
 		return err
@@ -60,11 +77,11 @@ func watchAt(ctx context.Context, cc grpc.ClientConnInterface, g *guard, groups 
 	}
 }
 
-// WatchPrimary sends the primary of a group: as it is now, and then on every
-// change, vacancy and promotion included (see Primary.Serving). A group that the cluster
-// does not know is vacant. An older epoch is never sent after a newer one. A slow reader gets only the newest. The channel
-// is closed when ctx ends, when the client is closed, or when all endpoints refuse the
-// watch before it has begun (which is logged).
+// WatchPrimary sends the primary of a group: as it is now, and then on every change, vacancy and
+// promotion included (see Primary.Serving). A group that the cluster does not know is vacant. An
+// older epoch is never sent after a newer one. A slow reader gets only the newest. The channel is
+// closed when ctx ends, when the client is closed, or when all endpoints refuse the watch before it
+// has begun (which is logged).
 func (c *Client) WatchPrimary(ctx context.Context, group string) (<-chan Primary, error) {
 	group, err := checkGroup(group)
 	if err != nil {

@@ -56,7 +56,8 @@ type writer struct {
 	nextID uint64
 	queue  []*item          // to be sent, by id: ids of resent ones are lower
 	sent   map[uint64]*item // sent on the current stream and not answered, by id
-	// owed is how many of those that were given up the node at the other end has not answered either.
+	// owed is how many of those that were given up the node at the other end has not answered
+	// either.
 	owed int
 	// resting wait for their turn to be put back into the queue.
 	resting map[*item]struct{}
@@ -89,7 +90,8 @@ type item struct {
 	done chan outcome // capacity 1; gets exactly one
 	// deadline is that of an operation whose context has none; zero if it has.
 	deadline time.Time
-	// unwatch ends the watch over the context of an operation for which nobody need wait; nil: there is none.
+	// unwatch ends the watch over the context of an operation for which nobody need wait; nil:
+	// there is none.
 	unwatch func() bool
 
 	gen *generation // nil until it is numbered

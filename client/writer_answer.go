@@ -127,7 +127,9 @@ func (w *writer) expired(it *item, err error) {
 	}
 	it.reopens++
 	if it.maybeBefore {
-		w.finish(it, outcome{err: &hastate.OutcomeUnknownError{Reason: "the cluster no longer knows this writer: " + err.Error()}})
+		w.finish(it, outcome{
+			err: &hastate.OutcomeUnknownError{Reason: "the cluster no longer knows this writer: " + err.Error()},
+		})
 		return
 	}
 	if it.reopens > maxReopens {

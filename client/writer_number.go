@@ -77,15 +77,20 @@ func (w *writer) open(ctx context.Context, patience *time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, DefaultTimeout)
 	defer cancel()
 	var resp *pb.OpenClientResponse
-	err := w.c.callWithin(ctx, Repeatable, patience, func(ctx context.Context, cc grpc.ClientConnInterface) (err error) {
-		resp, err = pb.NewSessionServiceClient(cc).OpenClient(ctx, &pb.OpenClientRequest{Name: w.c.opts.Name})
-		if err != nil && !refuses(err) { // those who wait may end before this does, and want to know why
-			w.mu.Lock()
-			w.last = hastate.FromStatus(err)
-			w.mu.Unlock()
-		}
-		return err
-	})
+	err := w.c.callWithin(
+		ctx,
+		Repeatable,
+		patience,
+		func(ctx context.Context, cc grpc.ClientConnInterface) (err error) {
+			resp, err = pb.NewSessionServiceClient(cc).OpenClient(ctx, &pb.OpenClientRequest{Name: w.c.opts.Name})
+			if err != nil && !refuses(err) { // those who wait may end before this does, and want to know why
+				w.mu.Lock()
+				w.last = hastate.FromStatus(err)
+				w.mu.Unlock()
+			}
+			return err
+		},
+	)
 	if err != nil {
 		return fmt.Errorf("open a writer: %w", err)
 	}
@@ -113,7 +118,10 @@ func (w *writer) giveBack() {
 	ctx, cancel := context.WithTimeout(w.c.ctx, giveBackTimeout)
 	defer cancel()
 	err := w.c.call(ctx, Repeatable, func(ctx context.Context, cc grpc.ClientConnInterface) error {
-		_, err := pb.NewSessionServiceClient(cc).CloseClient(ctx, &pb.CloseClientRequest{Client: gen.client, LastSeq: gen.next - 1})
+		_, err := pb.NewSessionServiceClient(cc).CloseClient(ctx, &pb.CloseClientRequest{
+			Client:  gen.client,
+			LastSeq: gen.next - 1,
+		})
 		return err
 	})
 	if err != nil {

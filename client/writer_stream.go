@@ -64,9 +64,9 @@ func because(ctx context.Context, err error) error {
 	return cmp.Or(context.Cause(ctx), hastate.FromStatus(err))
 }
 
-// watchOver returns errSilent when answers are due for longer than patience, also if nobody waits for them any
-// more: callers may have less time than that each, and would all find the same node hung. It returns errMoved when
-// nobody waits on a stream that is to be left.
+// watchOver returns errSilent when answers are due for longer than patience, also if nobody waits
+// for them any more: callers may have less time than that each, and would all find the same node
+// hung. It returns errMoved when nobody waits on a stream that is to be left.
 func (w *writer) watchOver(ctx context.Context, patience time.Duration) error {
 	for retry.SleepOrWake(ctx, patience/4, w.drained) == nil {
 		w.mu.Lock()
@@ -177,7 +177,10 @@ func (it *item) message() *pb.PipelineItem {
 	}
 	it.maybeBefore = it.maybe
 	it.maybe = true
-	m := &pb.PipelineItem{Id: it.id, Request: &pb.RequestId{Client: it.gen.client, Seq: it.seq, AckedBelow: it.gen.acked}}
+	m := &pb.PipelineItem{
+		Id:      it.id,
+		Request: &pb.RequestId{Client: it.gen.client, Seq: it.seq, AckedBelow: it.gen.acked},
+	}
 	// What a message does not know is sent as it is: these are its ops, encoded already.
 	m.ProtoReflect().SetUnknown(it.encoded)
 	return m

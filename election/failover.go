@@ -72,10 +72,11 @@ type GroupView struct {
 	// A new order should reset it.
 	NextTry clock.Instant
 	Want    Want
-	// Unserved: nobody has served since the newest grant. A hold is not obeyed then: each promotion that fails counts, and who was
-	// tried last may be unable to serve at all.
+	// Unserved: nobody has served since the newest grant. A hold is not obeyed then: each promotion
+	// that fails counts, and who was tried last may be unable to serve at all.
 	Unserved bool
-	// HoldTimedOut is set when a held group has waited long enough for its last holder. Others may then take over.
+	// HoldTimedOut is set when a held group has waited long enough for its last holder. Others may
+	// then take over.
 	HoldTimedOut bool
 }
 
@@ -85,7 +86,8 @@ type Decision struct {
 	// Wait is how long the view can be trusted to give Nothing, if nothing changes
 	// but the time. 0 if Do is another action.
 	Wait time.Duration
-	// Left is how long the lease of the holder still keeps the group from being granted, 0 if it does not.
+	// Left is how long the lease of the holder still keeps the group from being granted, 0 if it
+	// does not.
 	Left time.Duration
 	// Kind of the grant, as long as nobody has been chosen; see KindOf.
 	Kind pb.TransitionKind
@@ -147,7 +149,10 @@ func whileHeldByLease(v GroupView, wait time.Duration) Decision {
 func calmWait(v GroupView) (wait time.Duration, ok bool) {
 	g := v.Group
 	period := g.GetPolicy().GetCalmMs()
-	if g.GetFailoversSinceCalm() == 0 || period == 0 || g.GetHeld() || g.GetPhase() != pb.GroupPhase_GROUP_PHASE_SERVING {
+	if g.GetFailoversSinceCalm() == 0 ||
+		period == 0 ||
+		g.GetHeld() ||
+		g.GetPhase() != pb.GroupPhase_GROUP_PHASE_SERVING {
 		return 0, false
 	}
 	if period > uint64(math.MaxInt64/2/time.Millisecond) {
@@ -165,17 +170,19 @@ func LastHolder(g *pb.Group) string {
 	return cmp.Or(g.GetHolder(), g.GetLastHolder())
 }
 
-// ReasonStopping is the release_reason of a holder whose node was stopped in good order. It is in the log of clusters: another
-// text would make failovers of the stops of older nodes.
+// ReasonStopping is the release_reason of a holder whose node was stopped in good order. It is in
+// the log of clusters: another text would make failovers of the stops of older nodes.
 const ReasonStopping = cause.NodeStoppingText
 
-// Other release_reasons that say nothing against the model server: its node was not stopped in good order, or had no majority in time.
+// Other release_reasons that say nothing against the model server: its node was not stopped in good
+// order, or had no majority in time.
 const (
 	ReasonEnded      = cause.NodeEndedText
 	ReasonNotRenewed = cause.NotRenewedText
 )
 
-// Failed is who held a vacant group last, if that gave it up because of its model server; else empty.
+// Failed is who held a vacant group last, if that gave it up because of its model server; else
+// empty.
 func Failed(g *pb.Group) string {
 	switch cause.Of(g.GetReleaseReason()) {
 	case cause.NodeStopping, cause.NodeEnded, cause.NotRenewed:
@@ -187,8 +194,9 @@ func Failed(g *pb.Group) string {
 	return g.GetLastHolder()
 }
 
-// NoHandover is the end of the release_reason of a holder that a leader had asked to give up, for a switchover mostly, and that
-// nobody has taken over from then: the leader had changed. It is in the log of clusters, too.
+// NoHandover is the end of the release_reason of a holder that a leader had asked to give up, for a
+// switchover mostly, and that nobody has taken over from then: the leader had changed. It is in the
+// log of clusters, too.
 const NoHandover = cause.InterruptedSuffix
 
 // planned reports whether a holder released the group because somebody wanted it to.
@@ -197,9 +205,9 @@ func planned(releaseReason string) bool {
 	return why == cause.NodeStopping || why.Interrupted()
 }
 
-// KindOf is the kind of a grant of g to chosen. g is the group as it was before
-// the grant. One that a stopping node asked for, or that ends a switchover of a former leader, is planned: it does not count towards a hold, at nodes of any version, which
-// go by the kind that the leader gives.
+// KindOf is the kind of a grant of g to chosen. g is the group as it was before the grant. One that
+// a stopping node asked for, or that ends a switchover of a former leader, is planned: it does not
+// count towards a hold, at nodes of any version, which go by the kind that the leader gives.
 func KindOf(g *pb.Group, chosen string, want Want) pb.TransitionKind {
 	switch {
 	case g.GetEpoch() == 0:

@@ -18,8 +18,9 @@ type Profile struct {
 	// LeaderLease: a leader that has not heard from a majority for this long
 	// steps down. At most Heartbeat.
 	LeaderLease time.Duration
-	// Quiet: an idle leader sends each follower an append this often. At most two fifths of LeaderLease: after a lost one the next, or
-	// a heartbeat on another connection, has to come in time.
+	// Quiet: an idle leader sends each follower an append this often. At most two fifths of
+	// LeaderLease: after a lost one the next, or a heartbeat on another connection, has to come in
+	// time.
 	Quiet time.Duration
 	// Commit: longest time until an idle follower learns of a commit.
 	Commit time.Duration
@@ -45,14 +46,28 @@ const RhoInverse = 100
 // The profiles. Lan is the default.
 var (
 	Fast = Profile{
-		Name: "fast", Heartbeat: 150 * time.Millisecond, LeaderLease: 120 * time.Millisecond, Quiet: 40 * time.Millisecond,
-		Commit: 5 * time.Millisecond, Lease: 580 * time.Millisecond, Renew: 145 * time.Millisecond,
-		FenceMargin: 75 * time.Millisecond, Stall: 3 * time.Second, GrantSlack: 5 * time.Millisecond,
+		Name:        "fast",
+		Heartbeat:   150 * time.Millisecond,
+		LeaderLease: 120 * time.Millisecond,
+		Quiet:       40 * time.Millisecond,
+		Commit:      5 * time.Millisecond,
+		Lease:       580 * time.Millisecond,
+		Renew:       145 * time.Millisecond,
+		FenceMargin: 75 * time.Millisecond,
+		Stall:       3 * time.Second,
+		GrantSlack:  5 * time.Millisecond,
 	}
 	Lan = Profile{
-		Name: "lan", Heartbeat: 330 * time.Millisecond, LeaderLease: 300 * time.Millisecond, Quiet: 100 * time.Millisecond,
-		Commit: 10 * time.Millisecond, Lease: 1180 * time.Millisecond, Renew: 300 * time.Millisecond,
-		FenceMargin: 150 * time.Millisecond, Stall: 5 * time.Second, GrantSlack: 5 * time.Millisecond,
+		Name:        "lan",
+		Heartbeat:   330 * time.Millisecond,
+		LeaderLease: 300 * time.Millisecond,
+		Quiet:       100 * time.Millisecond,
+		Commit:      10 * time.Millisecond,
+		Lease:       1180 * time.Millisecond,
+		Renew:       300 * time.Millisecond,
+		FenceMargin: 150 * time.Millisecond,
+		Stall:       5 * time.Second,
+		GrantSlack:  5 * time.Millisecond,
 	}
 	Wan = Profile{
 		Name: "wan", Heartbeat: time.Second, LeaderLease: 800 * time.Millisecond, Quiet: 200 * time.Millisecond,
@@ -98,19 +113,26 @@ func (p Profile) Validate() error {
 	need(p.LeaderLease >= 5*time.Millisecond, "leader lease %v must be at least %v", p.LeaderLease, 5*time.Millisecond)
 	need(p.LeaderLease <= p.Heartbeat, "leader lease %v must be at most the heartbeat %v", p.LeaderLease, p.Heartbeat)
 	need(p.Quiet >= time.Millisecond, "quiet %v must be at least %v", p.Quiet, time.Millisecond)
-	need(5*p.Quiet <= 2*p.LeaderLease, "quiet %v must be at most two fifths of the leader lease %v, or one lost message expires the lease", p.Quiet, p.LeaderLease)
+	need(
+		5*p.Quiet <= 2*p.LeaderLease,
+		"quiet %v must be at most two fifths of the leader lease %v, or one lost message expires the lease",
+		p.Quiet, p.LeaderLease,
+	)
 	need(p.Commit >= time.Millisecond, "commit %v must be at least %v", p.Commit, time.Millisecond)
 	need(4*p.Commit <= p.Heartbeat, "commit %v must be at most a quarter of the heartbeat %v", p.Commit, p.Heartbeat)
 	need(p.Lease >= 100*time.Millisecond, "lease %v must be at least %v", p.Lease, 100*time.Millisecond)
 	need(p.Lease <= time.Minute, "lease %v must be at most %v", p.Lease, time.Minute)
 	need(p.Renew >= 10*time.Millisecond, "renew %v must be at least %v", p.Renew, 10*time.Millisecond)
 	need(3*p.Renew <= p.Lease, "renew %v must be at most a third of the lease %v", p.Renew, p.Lease)
-	need(4*p.FenceMargin <= p.Lease, "fence margin %v must be at most a quarter of the lease %v", p.FenceMargin, p.Lease)
+	need(4*p.FenceMargin <= p.Lease, "fence margin %v must be at most a quarter of the lease %v",
+		p.FenceMargin, p.Lease)
 	// From its last renewal a holder has the lease, less the clock's error and the
 	// margin, to get the next one committed. An election with an early candidacy
 	// takes about 1 heartbeat, after a split vote 2.
 	outage := 2*p.Heartbeat + p.Renew + p.FenceMargin
-	need(HolderTTL(p.Lease) >= outage, "lease %v, less 1 part in %d for clock drift, must be at least two heartbeats %v + renew %v + fence margin %v = %v, or an election makes healthy primaries fence themselves",
+	need(HolderTTL(p.Lease) >= outage, "lease %v, less 1 part in %d for clock drift, "+
+		"must be at least two heartbeats %v + renew %v + fence margin %v = %v, "+
+		"or an election makes healthy primaries fence themselves",
 		p.Lease, RhoInverse, p.Heartbeat, p.Renew, p.FenceMargin, outage)
 	need(p.Stall >= p.Heartbeat, "stall %v must be at least the heartbeat %v", p.Stall, p.Heartbeat)
 	need(p.GrantSlack >= time.Millisecond, "grant slack %v must be at least %v", p.GrantSlack, time.Millisecond)

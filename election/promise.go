@@ -11,10 +11,11 @@ import (
 // Promise is what one voter remembers of the failsafe renewals of one group. A holder that cannot
 // commit a renewal extends its lease if every voter promises not to grant the group for one lease.
 //
-// No grant that can succeed is proposed while the lease is valid. So a voter needs to vouch only for
-// the time since the lease expired: see Lease.Overrun.
+// No grant that can succeed is proposed while the lease is valid. So a voter needs to vouch only
+// for the time since the lease expired: see Lease.Overrun.
 type Promise struct {
-	// GivenAt is the time of the newest promise. As the leader, the voter waits one lease from then.
+	// GivenAt is the time of the newest promise. As the leader, the voter waits one lease from
+	// then.
 	GivenAt clock.Instant
 	// ClosedAt is when the voter last decided that the lease of ClosedEpoch had expired.
 	ClosedAt    clock.Instant
@@ -42,8 +43,8 @@ func (p *Promise) Give(epoch uint64, overrun time.Duration, started, now clock.I
 	return true
 }
 
-// Close ends the promises for an epoch, unless the newest one still binds the voter. It must succeed,
-// after LeaseWait has returned 0, before the voter proposes a grant.
+// Close ends the promises for an epoch, unless the newest one still binds the voter. It must
+// succeed, after LeaseWait has returned 0, before the voter proposes a grant.
 func (p *Promise) Close(epoch uint64, ttl time.Duration, now clock.Instant) bool {
 	if p.GivenAt != 0 && now <= p.GivenAt.Add(WaiterTTL(ttl)) {
 		return false

@@ -30,7 +30,8 @@ type Candidate struct {
 	UnwillingReason string
 	// Reason is what the node says about State, for people.
 	Reason string
-	// AilingSince is when the trouble began over which the node gives up its lease, 0 if it does not. For the history.
+	// AilingSince is when the trouble began over which the node gives up its lease, 0 if it does
+	// not. For the history.
 	AilingSince clock.Instant
 	// RunsSince is when the node was started.
 	RunsSince clock.Instant
@@ -44,8 +45,8 @@ type Candidate struct {
 	OffSite bool
 	// Impaired is why it would not serve clients although it may be ready, or empty.
 	Impaired string
-	// FailedBefore is set if it failed nearly all requests as a primary and has not recovered since.
-	// HasServed is set if it has served requests in the current epoch.
+	// FailedBefore is set if it failed nearly all requests as a primary and has not recovered
+	// since. HasServed is set if it has served requests in the current epoch.
 	FailedBefore, HasServed bool
 }
 
@@ -77,8 +78,8 @@ type Preference struct {
 	// NewestIndex is the newest applied index known, MaxLag how far a candidate
 	// may be behind it (0: no limit).
 	NewestIndex, MaxLag uint64
-	// Failed is the node whose instance had the group last and has failed: started anew, it comes after those that can do
-	// as well. Empty: none.
+	// Failed is the node whose instance had the group last and has failed: started anew, it comes
+	// after those that can do as well. Empty: none.
 	Failed string
 	Zone   string
 	// Only restricts the choice to one node, also if it is tagged no-failover: it
@@ -87,15 +88,17 @@ type Preference struct {
 	// Force also takes instances that have another model, are too far behind, are
 	// tagged no-failover or are unwilling, if nothing better is there.
 	Force bool
-	// AllowOffSite also takes off-site instances, after equally ready ones at the main site. Without
-	// it, they must be named by Only.
+	// AllowOffSite also takes off-site instances, after equally ready ones at the main site.
+	// Without it, they must be named by Only.
 	AllowOffSite bool
-	// LastResort also takes impaired instances, after all others. It is for a group without a primary.
+	// LastResort also takes impaired instances, after all others. It is for a group without a
+	// primary.
 	LastResort bool
 }
 
 // OffSiteReason is the Refusal.Reason of an off-site instance.
-const OffSiteReason = "the instance is off-site: name it with --to, or allow it with 'hactl group set --off-site-failover'"
+const OffSiteReason = "the instance is off-site: " +
+	"name it with --to, or allow it with 'hactl group set --off-site-failover'"
 
 // Refusal says why a candidate was left out.
 type Refusal struct {
@@ -133,8 +136,8 @@ func Rank(candidates []Candidate, p Preference) ([]Candidate, []Refusal) {
 	return eligible, refused
 }
 
-// PutLast puts a node behind the others. If it can serve at once it stays before those that have to be made ready first: nobody
-// would serve meanwhile. It may change ranked.
+// PutLast puts a node behind the others. If it can serve at once it stays before those that have to
+// be made ready first: nobody would serve meanwhile. It may change ranked.
 func PutLast(ranked []Candidate, node string) []Candidate {
 	i := slices.IndexFunc(ranked, func(c Candidate) bool { return c.NodeID == node })
 	if i < 0 {
@@ -142,14 +145,17 @@ func PutLast(ranked []Candidate, node string) []Candidate {
 	}
 	last := ranked[i]
 	ranked = slices.Delete(ranked, i, i+1)
-	cold := slices.IndexFunc(ranked, func(c Candidate) bool { return c.State != pb.InstanceState_INSTANCE_STATE_READY || c.Impaired != "" })
+	cold := slices.IndexFunc(ranked, func(c Candidate) bool {
+		return c.State != pb.InstanceState_INSTANCE_STATE_READY || c.Impaired != ""
+	})
 	if cold < 0 || last.State != pb.InstanceState_INSTANCE_STATE_READY || last.Unwilling {
 		return append(ranked, last)
 	}
 	return slices.Insert(ranked, cold, last)
 }
 
-// ReadyBefore returns those of the ranked that are ready and come before a node: it is not worth waiting until that is ready, too.
+// ReadyBefore returns those of the ranked that are ready and come before a node: it is not worth
+// waiting until that is ready, too.
 func ReadyBefore(ranked []Candidate, node string) []Candidate {
 	var better []Candidate
 	for _, c := range ranked {
@@ -163,8 +169,8 @@ func ReadyBefore(ranked []Candidate, node string) []Candidate {
 	return better
 }
 
-// NotServed returns who was granted a group since somebody last served it, and did not get to. history is that of the group, the
-// newest first.
+// NotServed returns who was granted a group since somebody last served it, and did not get to.
+// history is that of the group, the newest first.
 func NotServed(history []*pb.Transition) []string {
 	var nodes []string
 	for _, t := range history {
@@ -189,9 +195,13 @@ func refusal(c Candidate, p Preference) string {
 	case heat(c.State) == 0:
 		return fmt.Sprintf("the instance is %s: %s", stateName(c.State), c.Reason)
 	case !p.wantsModel(c) && !slices.Contains(p.OtherDigests, c.ModelDigest) && !p.Force:
-		return fmt.Sprintf("the instance has model %q, the group wants %q: load that model, or change it with 'hactl group set --model'", c.ModelDigest, p.DesiredDigest)
+		return fmt.Sprintf("the instance has model %q, the group wants %q: "+
+			"load that model, or change it with 'hactl group set --model'",
+			c.ModelDigest, p.DesiredDigest)
 	case p.lags(c) && !p.Force:
-		return fmt.Sprintf("the node is %d entries behind, %d are allowed: check its disk and network, or raise 'hactl group set --max-lag'", p.NewestIndex-c.AppliedIndex, p.MaxLag)
+		return fmt.Sprintf("the node is %d entries behind, %d are allowed: "+
+			"check its disk and network, or raise 'hactl group set --max-lag'",
+			p.NewestIndex-c.AppliedIndex, p.MaxLag)
 	case c.Unwilling && !p.Force:
 		return c.WhyUnwilling()
 	case c.Impaired != "" && p.Only == "" && !p.Force && !p.LastResort:
@@ -234,7 +244,8 @@ func compare(a, b Candidate, p Preference) int {
 		cmp.Compare(b.Tags.GetPriority(), a.Tags.GetPriority()),
 		cmp.Compare(yes(p.Zone != "" && a.Tags.GetZone() == p.Zone), yes(p.Zone != "" && b.Tags.GetZone() == p.Zone)),
 		cmp.Compare(yes(a.StandbyMode == ""), yes(b.StandbyMode == "")),
-		cmp.Compare(cmp.Or(a.WarmedAgo, math.MaxInt64), cmp.Or(b.WarmedAgo, math.MaxInt64)), // before load, which warming causes
+		// Before load, which warming causes.
+		cmp.Compare(cmp.Or(a.WarmedAgo, math.MaxInt64), cmp.Or(b.WarmedAgo, math.MaxInt64)),
 		cmp.Compare(a.Load, b.Load),
 		cmp.Compare(a.NodeID, b.NodeID),
 	)

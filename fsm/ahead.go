@@ -21,7 +21,8 @@ const (
 	sampled = 4
 	// readersAhead is how many sessions the disk is asked for at a time.
 	readersAhead = 32
-	// maxAheadBytes bounds what is read for one entry. It has to be in memory still when that is applied.
+	// maxAheadBytes bounds what is read for one entry. It has to be in memory still when that is
+	// applied.
 	maxAheadBytes = 64 << 20
 	// partBytes is how much is read at once.
 	partBytes = 32 << 10
@@ -33,7 +34,8 @@ type named interface {
 	GetId() string
 }
 
-// sessionsRead are the operations of an entry that need the session as it is. Others know enough of it from the index.
+// sessionsRead are the operations of an entry that need the session as it is. Others know enough of
+// it from the index.
 func sessionsRead(entry *pb.Entry) (ops []named) {
 	for _, cmd := range entry.GetCommands() {
 		for _, op := range cmd.GetSessions().GetOps() {
@@ -48,9 +50,10 @@ func sessionsRead(entry *pb.Entry) (ops []named) {
 	return ops
 }
 
-// readAhead has the disk read the sessions that an entry needs and that are in the state file alone, many at a time, if that has left the memory of
-// the host, as it does when a model server reads its weights. Otherwise the disk is waited for once or twice for each, while nothing else can
-// be applied or read, no lease either. It changes nothing, and nobody relies on it.
+// readAhead has the disk read the sessions that an entry needs and that are in the state file
+// alone, many at a time, if that has left the memory of the host, as it does when a model server
+// reads its weights. Otherwise the disk is waited for once or twice for each, while nothing else
+// can be applied or read, no lease either. It changes nothing, and nobody relies on it.
 func (m *Machine) readAhead(entry *pb.Entry) {
 	ops := sessionsRead(entry)
 	if len(ops) < fewReads {
@@ -82,8 +85,9 @@ func (m *Machine) readAhead(entry *pb.Entry) {
 	}
 }
 
-// onlyInFile returns where the file has those sessions that are nowhere else, and a transaction that keeps them there. Who has that must not wait for mu:
-// others may hold mu and wait for the file, which bbolt maps anew when all transactions have ended. tx is nil if there are few.
+// onlyInFile returns where the file has those sessions that are nowhere else, and a transaction
+// that keeps them there. Who has that must not wait for mu: others may hold mu and wait for the
+// file, which bbolt maps anew when all transactions have ended. tx is nil if there are few.
 func (m *Machine) onlyInFile(ops []named) (places []place, tx *bolt.Tx) {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
@@ -107,7 +111,8 @@ func (m *Machine) onlyInFile(ops []named) (places []place, tx *bolt.Tx) {
 	return places, tx
 }
 
-// ahead reads the state file past bbolt and its mapping, while a transaction keeps the pages in their places.
+// ahead reads the state file past bbolt and its mapping, while a transaction keeps the pages in
+// their places.
 type ahead struct {
 	tx     *bolt.Tx
 	disk   boltfile.Disk
@@ -122,9 +127,11 @@ func (a *ahead) find(at place, read func(b []byte, off int64) bool) (off int64, 
 	return off + int64(at.offset), found
 }
 
-// inMemory reports whether a session can be read without the disk. Its first page tells of the others.
+// inMemory reports whether a session can be read without the disk. Its first page tells of the
+// others.
 func (a *ahead) inMemory(at place) bool {
-	// ReadCached alone starts a read, and succeeds if the disk finishes it before this thread runs again.
+	// ReadCached alone starts a read, and succeeds if the disk finishes it before this thread runs
+	// again.
 	cached := func(b []byte, off int64) bool {
 		return boltfile.InPageCache(a.tx, off, len(b)) && a.disk.ReadCached(b, off)
 	}

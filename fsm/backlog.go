@@ -14,7 +14,8 @@ type backlog struct {
 	bytes int
 }
 
-// sizedEvent keeps the size: when an event is dropped its records have long left the processor's caches.
+// sizedEvent keeps the size: when an event is dropped its records have long left the processor's
+// caches.
 type sizedEvent struct {
 	Event
 	bytes int

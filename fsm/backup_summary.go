@@ -18,10 +18,15 @@ func (m *Machine) BackupSummary() *pb.BackupSummary {
 		return nil
 	}
 	s := &pb.BackupSummary{
-		Sessions: uint64(max(0, m.SessionCount())), Groups: uint64(len(m.Groups())), Ancestors: m.settings.Load().GetAncestors(), PurgeIndex: m.EraseBefore(),
+		Sessions:   uint64(max(0, m.SessionCount())),
+		Groups:     uint64(len(m.Groups())),
+		Ancestors:  m.settings.Load().GetAncestors(),
+		PurgeIndex: m.EraseBefore(),
 	}
 	revoked := m.RevokedCertificates()
-	slices.SortStableFunc(revoked, func(a, b *pb.RevokedCertificate) int { return cmp.Compare(b.GetRevokedUnixMs(), a.GetRevokedUnixMs()) })
+	slices.SortStableFunc(revoked, func(a, b *pb.RevokedCertificate) int {
+		return cmp.Compare(b.GetRevokedUnixMs(), a.GetRevokedUnixMs())
+	})
 	for _, c := range revoked[:min(len(revoked), maxRevokedInSummary)] {
 		s.Revoked = append(s.Revoked, c.GetId())
 	}

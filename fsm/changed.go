@@ -8,8 +8,8 @@ import (
 	"github.com/hastate/hastate/internal/state"
 )
 
-// groupChanges wakes those who wait for one group alone: beside a node with a thousand of them, each change would wake
-// all the others otherwise.
+// groupChanges wakes those who wait for one group alone: beside a node with a thousand of them,
+// each change would wake all the others otherwise.
 type groupChanges struct {
 	mu sync.Mutex
 	// waited are the channels that somebody has asked for, by group, until they are closed.
@@ -52,8 +52,9 @@ func (c *groupChanges) wakeAll() {
 	clear(c.waited)
 }
 
-// ChangedIn returns a channel that is closed at the next change of a group, of its instances or of its rollout; of any
-// group if the name is empty. Renewals are none. Get it, then look, then wait on it.
+// ChangedIn returns a channel that is closed at the next change of a group, of its instances or of
+// its rollout; of any group if the name is empty. Renewals are none. Get it, then look, then wait
+// on it.
 func (m *Machine) ChangedIn(group string) <-chan struct{} { return m.changedIn.wait(group) }
 
 // changedGroup is the group that ChangedIn is told of; empty: none.

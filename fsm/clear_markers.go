@@ -4,7 +4,8 @@ package fsm
 
 import "strings"
 
-// ClearMarkerPrefix starts the ID of a session that marks an unfinished clear of a conversation. See docs/reference/conversation-layout.md.
+// ClearMarkerPrefix starts the ID of a session that marks an unfinished clear of a conversation.
+// See docs/reference/conversation-layout.md.
 const ClearMarkerPrefix = "conv-clear/"
 
 // HasClearMarkers reports whether any group has a session whose ID starts with ClearMarkerPrefix.

@@ -20,23 +20,28 @@ import (
 )
 
 const (
-	// eraseStepBytes is how much of the file one step of an erasure covers. Flushes wait for a step.
+	// eraseStepBytes is how much of the file one step of an erasure covers. Flushes wait for a
+	// step.
 	eraseStepBytes = 8 << 20
 	// eraseRetry is the delay before a step is repeated that has to wait for a stream or a restore.
 	eraseRetry = 250 * time.Millisecond
 )
 
-// EraseDeleted returns when the state file and its temporary files hold no byte of any session value
-// that was deleted or overwritten before the call. It rewrites every session once and then overwrites the
-// free pages with zeros, in place and in small steps; entries are applied meanwhile. It waits for streams
-// and restores in progress. After a crash or a canceled ctx the state is intact: call it again.
+// EraseDeleted returns when the state file and its temporary files hold no byte of any session
+// value that was deleted or overwritten before the call. It rewrites every session once and then
+// overwrites the free pages with zeros, in place and in small steps; entries are applied meanwhile.
+// It waits for streams and restores in progress. After a crash or a canceled ctx the state is
+// intact: call it again.
 //
-// A state that Restore installs later brings the free pages of its sender, and needs a call of its own.
+// A state that Restore installs later brings the free pages of its sender, and needs a call of its
+// own.
 func (m *Machine) EraseDeleted(ctx context.Context) error {
 	for {
 		restores := m.restoreCount()
 		var e erasure
-		for _, step := range []func(*erasure) (bool, error){m.beginErasure, m.sweepOldBlocks, m.zeroFreePages, m.checkTemporaryFiles} {
+		for _, step := range []func(*erasure) (bool, error){
+			m.beginErasure, m.sweepOldBlocks, m.zeroFreePages, m.checkTemporaryFiles,
+		} {
 			if err := m.repeatStep(ctx, restores, &e, step); err != nil {
 				return fmt.Errorf("erase deleted sessions from %s: %w", m.opts.Path, err)
 			}
@@ -64,9 +69,14 @@ func (m *Machine) restoreCount() uint64 {
 	return m.restores
 }
 
-// repeatStep calls step with flushing held until it is done or the file is replaced. It pauses as long
-// as each call took, which leaves the disk and the lock to others.
-func (m *Machine) repeatStep(ctx context.Context, restores uint64, e *erasure, step func(*erasure) (done bool, err error)) error {
+// repeatStep calls step with flushing held until it is done or the file is replaced. It pauses as
+// long as each call took, which leaves the disk and the lock to others.
+func (m *Machine) repeatStep(
+	ctx context.Context,
+	restores uint64,
+	e *erasure,
+	step func(*erasure) (done bool, err error),
+) error {
 	pause := time.Duration(0)
 	for {
 		if err := retry.Sleep(ctx, pause); err != nil {
@@ -93,21 +103,24 @@ func (m *Machine) repeatStep(ctx context.Context, restores uint64, e *erasure, s
 	}
 }
 
-// flushSweeping flushes even if nothing has changed, and sweeps some blocks below a number. flushing is held.
+// flushSweeping flushes even if nothing has changed, and sweeps some blocks below a number.
+// flushing is held.
 func (m *Machine) flushSweeping(below uint64) error {
 	m.sweepBelow = below
 	defer func() { m.sweepBelow = 0 }()
 	return m.flushLocked()
 }
 
-// beginErasure writes the deletions so far. The flush also removes blocks that an interrupted one left.
+// beginErasure writes the deletions so far. The flush also removes blocks that an interrupted one
+// left.
 func (m *Machine) beginErasure(e *erasure) (bool, error) {
 	err := m.flushSweeping(1) // Blocks are numbered from 1.
 	e.firstClean = m.journal.next
 	return true, err
 }
 
-// sweepOldBlocks moves the live sessions out of the old blocks, until those exist only in free pages.
+// sweepOldBlocks moves the live sessions out of the old blocks, until those exist only in free
+// pages.
 func (m *Machine) sweepOldBlocks(e *erasure) (bool, error) {
 	var old bool
 	err := faultless(func() error {
@@ -156,7 +169,8 @@ func (m *Machine) zeroFreePages(e *erasure) (bool, error) {
 	return e.offset == e.end, err
 }
 
-// checkTemporaryFiles removes what an interrupted upgrade or shrink left, and waits for restores to remove their files.
+// checkTemporaryFiles removes what an interrupted upgrade or shrink left, and waits for restores to
+// remove their files.
 func (m *Machine) checkTemporaryFiles(*erasure) (bool, error) {
 	for _, path := range []string{restorePath(m.opts.Path), rehearsalPath(m.opts.Path)} {
 		if _, err := os.Stat(path); err == nil {

@@ -29,7 +29,8 @@ func eventSize(e *state.Event) int {
 		}
 		return n
 	}
-	return n + proto.Size(e.Group) + proto.Size(e.Transition) + proto.Size(e.Instance) + proto.Size(e.Model) + proto.Size(e.Rollout)
+	return n + proto.Size(e.Group) + proto.Size(e.Transition) + proto.Size(e.Instance) + proto.Size(e.Model) +
+		proto.Size(e.Rollout)
 }
 
 // wakes reports whether the event changes what Changed is about.

@@ -85,8 +85,9 @@ func NewExpiry(m *Machine, c clock.Clock) *Expiry {
 	return x
 }
 
-// Reset begins to track: the node has become leader, until ctx ends. It reads all sessions with a time to live. With many of them
-// that takes long, and if the node is elected again meanwhile the next term waits for the end of this one: so it ends with ctx.
+// Reset begins to track: the node has become leader, until ctx ends. It reads all sessions with a
+// time to live. With many of them that takes long, and if the node is elected again meanwhile the
+// next term waits for the end of this one: so it ends with ctx.
 func (x *Expiry) Reset(ctx context.Context, now clock.Instant) {
 	x.mu.Lock()
 	x.over = ctx.Done()
@@ -209,8 +210,9 @@ func (x *Expiry) note(s *state.State) {
 	}
 }
 
-// Next returns what the leader is to propose at now: a step of the age, writers that take the room of others, or what is due, as Age and Due
-// say; nil if there is nothing. The age goes first: where much expires, something may be due whenever the last proposal has been applied.
+// Next returns what the leader is to propose at now: a step of the age, writers that take the room
+// of others, or what is due, as Age and Due say; nil if there is nothing. The age goes first: where
+// much expires, something may be due whenever the last proposal has been applied.
 func (x *Expiry) Next(now clock.Instant, limit int) *pb.Command {
 	if age := x.Age(now); age != nil {
 		return &pb.Command{Op: &pb.Command_Age{Age: age}}

@@ -43,7 +43,11 @@ type ring struct {
 }
 
 func newRing(maxEvents, maxBytes int) *ring {
-	return &ring{maxEvents: maxEvents, maxBytes: maxBytes, groups: &ring{maxEvents: min(maxEvents, maxGroupEvents), maxBytes: maxBytes}}
+	return &ring{
+		maxEvents: maxEvents,
+		maxBytes:  maxBytes,
+		groups:    &ring{maxEvents: min(maxEvents, maxGroupEvents), maxBytes: maxBytes},
+	}
 }
 
 // add appends events, whose revisions follow those before.
@@ -126,8 +130,8 @@ type Feed struct {
 // is waited for.
 func (m *Machine) Subscribe(after uint64) (*Feed, error) { return m.ring.subscribe(after) }
 
-// SubscribeGroups is Subscribe for the changes of groups and instances alone. They are kept for longer than others, and
-// the reader sleeps while sessions change.
+// SubscribeGroups is Subscribe for the changes of groups and instances alone. They are kept for
+// longer than others, and the reader sleeps while sessions change.
 func (m *Machine) SubscribeGroups(after uint64) (*Feed, error) { return m.ring.groups.subscribe(after) }
 
 func (r *ring) subscribe(after uint64) (*Feed, error) {

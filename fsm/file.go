@@ -35,8 +35,8 @@ var (
 )
 
 const (
-	// newestVersion is the format of a state file from feature level 2 on: it adds the cluster table.
-	// Files of a newer format are refused.
+	// newestVersion is the format of a state file from feature level 2 on: it adds the cluster
+	// table. Files of a newer format are refused.
 	newestVersion = 8
 	// formatVersion is the format at feature level 1. Older files are upgraded to it.
 	// Those of format 1 have no tally, and those before format 3 no age. Sessions stood under
@@ -48,12 +48,14 @@ const (
 	// rolloutsVersion is the first format that has the rollouts table.
 	rolloutsVersion = 7
 	lockTimeout     = time.Second
-	// mmapBytes is address space reserved for the file, which costs no memory. With a larger file a flush waits until all who read
-	// have let go of the old mapping, and who begins to read waits for the flush: while a snapshot is sent, nothing would be applied.
+	// mmapBytes is address space reserved for the file, which costs no memory. With a larger file a
+	// flush waits until all who read have let go of the old mapping, and who begins to read waits
+	// for the flush: while a snapshot is sent, nothing would be applied.
 	mmapBytes = 1 << 40
 	fileMode  = 0o600
 
-	adviceDamaged = "to recover from the corruption, stop this node, move its whole data directory away, remove the node from the cluster and let it join again; if no other node is left, restore a backup"
+	adviceDamaged = "to recover from the corruption, stop this node, move its whole data directory away, " +
+		"remove the node from the cluster and let it join again; if no other node is left, restore a backup"
 )
 
 var (
@@ -105,7 +107,8 @@ func (m *meta) complete(found tally) error {
 	if m.tally == found {
 		return nil
 	}
-	return fmt.Errorf("%w: its %d records do not match the %d that were last written", ErrDamaged, found.records, m.tally.records)
+	return fmt.Errorf("%w: its %d records do not match the %d that were last written",
+		ErrDamaged, found.records, m.tally.records)
 }
 
 const metaMagic = "hastate1"
@@ -114,7 +117,9 @@ const metaMagic = "hastate1"
 func (m *meta) encode() []byte {
 	b := []byte(metaMagic)
 	b = binary.BigEndian.AppendUint32(b, max(m.version, formatVersion))
-	for _, v := range []uint64{m.applied, m.term, m.revision, m.configurationIndex, m.tally.records, m.tally.sum, m.age, m.nextBlock} {
+	for _, v := range []uint64{
+		m.applied, m.term, m.revision, m.configurationIndex, m.tally.records, m.tally.sum, m.age, m.nextBlock,
+	} {
 		b = binary.BigEndian.AppendUint64(b, v)
 	}
 	b = binary.AppendUvarint(b, uint64(len(m.clusterID)))
@@ -132,7 +137,8 @@ func decodeMeta(b []byte) (meta, error) {
 	}
 	version := binary.BigEndian.Uint32(b[len(metaMagic):])
 	if version > newestVersion {
-		return meta{}, fmt.Errorf("%w: %d, this version supports formats up to %d: start a newer version", ErrNewerFormat, version, newestVersion)
+		return meta{}, fmt.Errorf("%w: %d, this version supports formats up to %d: start a newer version",
+			ErrNewerFormat, version, newestVersion)
 	}
 	body := b[:len(b)-4]
 	sum := binary.BigEndian.Uint32(b[len(b)-4:])
@@ -141,7 +147,9 @@ func decodeMeta(b []byte) (meta, error) {
 	}
 	var m meta
 	rest := body[head:]
-	fields := []*uint64{&m.applied, &m.term, &m.revision, &m.configurationIndex, &m.tally.records, &m.tally.sum, &m.age, &m.nextBlock}
+	fields := []*uint64{
+		&m.applied, &m.term, &m.revision, &m.configurationIndex, &m.tally.records, &m.tally.sum, &m.age, &m.nextBlock,
+	}
 	m.version = version
 	switch {
 	case version < 2:
@@ -212,8 +220,9 @@ func openFile(path string, open func(string, int, os.FileMode) (*os.File, error)
 	return db, settleFile(path, db)
 }
 
-// reservable is how much address space there is for a file, at most mmapBytes: a limit (ulimit -v) or the file system may allow less.
-// As much again is left, for the memory of the process and for the next file.
+// reservable is how much address space there is for a file, at most mmapBytes: a limit (ulimit -v)
+// or the file system may allow less. As much again is left, for the memory of the process and for
+// the next file.
 func reservable(path string) int {
 	file, err := os.Open(path)
 	if err != nil {
@@ -233,9 +242,9 @@ func reservable(path string) int {
 	return 0
 }
 
-// settleFile makes durable what is in a state file that was opened; after an error it is closed. What can be read need not be on
-// the disk: a process that was killed in a flush leaves it in the page cache. From now on it counts as flushed, and the log may be
-// truncated in favour of it.
+// settleFile makes durable what is in a state file that was opened; after an error it is closed.
+// What can be read need not be on the disk: a process that was killed in a flush leaves it in the
+// page cache. From now on it counts as flushed, and the log may be truncated in favour of it.
 func settleFile(path string, db *bolt.DB) error {
 	if err := db.Sync(); err != nil {
 		return errors.Join(fmt.Errorf("sync state file %s: %w", path, err), db.Close())
@@ -315,7 +324,8 @@ func removeStale(path string) error {
 	return nil
 }
 
-// verify checks what bbolt takes for granted of the pages of a state file. If it is quick it returns what verifyQuickly does.
+// verify checks what bbolt takes for granted of the pages of a state file. If it is quick it
+// returns what verifyQuickly does.
 func verify(path string, quick bool) (*readBlocks, error) {
 	f, err := os.Open(path)
 	if err != nil {

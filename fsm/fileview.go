@@ -17,16 +17,19 @@ import (
 )
 
 // fileView is the state file between two flushes. All who read sessions share its transaction: to
-// begin one for each takes longer than to read a session. It ends before the file is written to, for all but those
-// who are reading just then: bbolt may have to wait for all readers.
+// begin one for each takes longer than to read a session. It ends before the file is written to,
+// for all but those who are reading just then: bbolt may have to wait for all readers.
 type fileView struct {
 	tx *bolt.Tx
-	// users are those who read, and the Machine while this is its view. The last one ends the transaction.
+	// users are those who read, and the Machine while this is its view. The last one ends the
+	// transaction.
 	users atomic.Int32
-	// blocks are those that were read, the newest first, of all that are below next. nil: they are not remembered.
+	// blocks are those that were read, the newest first, of all that are below next. nil: they are
+	// not remembered.
 	next   uint64
 	blocks *[viewBlocks]atomic.Pointer[[viewBlocks]atomic.Pointer[fileBlock]]
-	// mu guards bucket, which can be used by one goroutine at a time. It is nil before the first read: to find it may take the disk.
+	// mu guards bucket, which can be used by one goroutine at a time. It is nil before the first
+	// read: to find it may take the disk.
 	mu     sync.Mutex
 	bucket *bolt.Bucket
 }
@@ -34,7 +37,8 @@ type fileView struct {
 // fileBlock is a block of sessions. Its value is memory of the file.
 type fileBlock struct{ number, value []byte }
 
-// viewBlocks squared is how many blocks a view remembers. Older ones are looked for each time: in a busy cluster that is a file of 256 GiB.
+// viewBlocks squared is how many blocks a view remembers. Older ones are looked for each time: in a
+// busy cluster that is a file of 256 GiB.
 const viewBlocks = 1 << 10
 
 // known is where a block is remembered, nil if it is not.
@@ -77,8 +81,8 @@ func (v *fileView) release() error {
 	return v.tx.Rollback()
 }
 
-// viewFile returns the shared view, or one of its own while a flush is under way. mu is held, at least for reading. The caller is one of
-// its users, and may go on with it after that.
+// viewFile returns the shared view, or one of its own while a flush is under way. mu is held, at
+// least for reading. The caller is one of its users, and may go on with it after that.
 func (m *Machine) viewFile() (*fileView, error) {
 	if m.sealed != nil {
 		return m.beginView()
@@ -126,8 +130,9 @@ func (m *Machine) Session(group, id string) (x *pb.Session, found bool, err erro
 	return x, x != nil, err
 }
 
-// AppendSession is Session for somebody who sends it on: it appends the pb.Session to b, encoded. That is how the file has it, so that
-// nothing is decoded, and no memory is allocated for its value if b has room. Unless it was found, b is returned as it is.
+// AppendSession is Session for somebody who sends it on: it appends the pb.Session to b, encoded.
+// That is how the file has it, so that nothing is decoded, and no memory is allocated for its value
+// if b has room. Unless it was found, b is returned as it is.
 func (m *Machine) AppendSession(b []byte, group, id string) (_ []byte, found bool, err error) {
 	key := state.PairKey(group, id)
 	more := b
@@ -154,14 +159,16 @@ type inView struct {
 	view *fileView
 }
 
-// use calls read with the block of the session, and releases the view. mu must not be held. The disk may take long for a session that
-// is not in memory: nothing could be applied meanwhile, no renewal of a lease either.
+// use calls read with the block of the session, and releases the view. mu must not be held. The
+// disk may take long for a session that is not in memory: nothing could be applied meanwhile, no
+// renewal of a lease either.
 func (at inView) use(read func(*fileBlock) error) error {
 	err := faultless(func() error { return read(at.view.block(at.block)) })
 	return errors.Join(err, at.view.release())
 }
 
-// findSession returns a session, or where the file has it, or neither if there is none. The view must be used, once.
+// findSession returns a session, or where the file has it, or neither if there is none. The view
+// must be used, once.
 func (m *Machine) findSession(key string) (x *pb.Session, at inView, err error) {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
@@ -183,11 +190,11 @@ func (m *Machine) findSession(key string) (x *pb.Session, at inView, err error) 
 	return nil, inView{e.place, view}, err
 }
 
-// unmap takes what was read of the file off what this process is said to have in memory. It stays in the
-// cache of the file system, and comes back when it is read again.
+// unmap takes what was read of the file off what this process is said to have in memory. It stays
+// in the cache of the file system, and comes back when it is read again.
 func unmap(db *bolt.DB) {
-	// The transaction keeps the mapping in its place: at another's this would destroy what is there. An
-	// error changes nothing but that number.
+	// The transaction keeps the mapping in its place: at another's this would destroy what is
+	// there. An error changes nothing but that number.
 	if tx, err := db.Begin(false); err == nil {
 		unmapTx(tx)
 		_ = tx.Rollback() // it was only read
@@ -199,8 +206,9 @@ func unmapTx(tx *bolt.Tx) {
 	_, _, _ = unix.Syscall(unix.SYS_MADVISE, tx.DB().Info().Data, uintptr(tx.Size()), unix.MADV_DONTNEED)
 }
 
-// unmap is unmap for the present file. The transaction begins while that is the present one: the file of a start
-// is written to through another mapping later, and may then be larger than this one.
+// unmap is unmap for the present file. The transaction begins while that is the present one: the
+// file of a start is written to through another mapping later, and may then be larger than this
+// one.
 func (m *Machine) unmap() {
 	m.mu.RLock()
 	tx, err := m.db.Begin(false)

@@ -28,12 +28,13 @@ type batch struct {
 	meta    meta
 }
 
-// All that an idle cluster changes are its renewed leases: they wait for maxIdle regular flushes, unless there are idleEntries
-// of them. A start applies them again from the log.
+// All that an idle cluster changes are its renewed leases: they wait for maxIdle regular flushes,
+// unless there are idleEntries of them. A start applies them again from the log.
 const maxIdle, idleEntries = 15, 1000
 
-// isIdle reports whether nothing but leases has changed since the last flush. What a client was told to be stored never
-// waits longer than usual: a log that has lost its end is found out by what was flushed of it.
+// isIdle reports whether nothing but leases has changed since the last flush. What a client was
+// told to be stored never waits longer than usual: a log that has lost its end is found out by what
+// was flushed of it.
 func (m *Machine) isIdle() bool {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
@@ -62,8 +63,9 @@ func (m *Machine) runFlusher() {
 	}
 }
 
-// flushBytes is how many bytes of changes are not to wait for the next regular flush. What a start applies again from the log, which
-// is what was not flushed and what came meanwhile, does: the node is to serve first. mu is held.
+// flushBytes is how many bytes of changes are not to wait for the next regular flush. What a start
+// applies again from the log, which is what was not flushed and what came meanwhile, does: the node
+// is to serve first. mu is held.
 func (m *Machine) flushBytes() int {
 	if m.unwritten != nil && m.sealed == nil {
 		return replayFactor * m.opts.FlushBytes
@@ -73,8 +75,9 @@ func (m *Machine) flushBytes() int {
 
 func (m *Machine) wakeFlusher() { retry.Wake(m.kick) }
 
-// Behind reports whether changes come faster than the disk takes them. Who leads is to propose no more than leases need then: with twice
-// as much Apply stops until there is room, which can take longer than a lease.
+// Behind reports whether changes come faster than the disk takes them. Who leads is to propose no
+// more than leases need then: with twice as much Apply stops until there is room, which can take
+// longer than a lease.
 func (m *Machine) Behind() bool { return m.behind.Load() }
 
 // waitForFlusher makes Apply wait when changes come much faster than the disk
@@ -112,7 +115,8 @@ func (m *Machine) hurryUp() (end func()) {
 	return func() { m.hurried.Add(-1) }
 }
 
-// flushSlowly is flush for somebody whom nobody waits for. An error that outlasts Options.Retry is fatal.
+// flushSlowly is flush for somebody whom nobody waits for. An error that outlasts Options.Retry is
+// fatal.
 func (m *Machine) flushSlowly() error {
 	m.flushing.Lock()
 	defer m.flushing.Unlock()
@@ -131,7 +135,8 @@ func (m *Machine) flushLocked() error {
 	if err == nil {
 		before := b.meta
 		err = m.opts.Retry(func() (err error) {
-			// The blocks of a failed attempt are overwritten or removed, like those that a crash leaves.
+			// The blocks of a failed attempt are overwritten or removed, like those that a crash
+			// leaves.
 			b.meta = before
 			*b.journal = *b.before
 			placed, err = m.write(db, b)
@@ -204,8 +209,15 @@ func (m *Machine) seal() (*batch, error) {
 		entries: m.index.entries,
 		clients: make(map[uint64][]byte, len(m.state.ChangedClients)),
 		meta: meta{
-			applied: m.applied, term: m.term, revision: m.state.Revision, age: m.state.Age, clusterID: m.state.ClusterID,
-			configuration: m.configuration, configurationIndex: m.configurationIndex, tally: m.tally, version: versionFor(m.state.Settings),
+			applied:            m.applied,
+			term:               m.term,
+			revision:           m.state.Revision,
+			age:                m.state.Age,
+			clusterID:          m.state.ClusterID,
+			configuration:      m.configuration,
+			configurationIndex: m.configurationIndex,
+			tally:              m.tally,
+			version:            versionFor(m.state.Settings),
 		},
 	}
 	*b.journal = *m.journal
@@ -304,7 +316,8 @@ func (m *Machine) pause(d time.Duration) {
 	}
 }
 
-// putSessions writes the sessions of a layer from a position on, some more than most bytes, and returns where to go on.
+// putSessions writes the sessions of a layer from a position on, some more than most bytes, and
+// returns where to go on.
 func putSessions(w *journalWriter, l *layer, from int, most int64) (next int, err error) {
 	until := w.written + most
 	for next = from; next < len(l.sessions) && w.written < until && err == nil; next++ {

@@ -79,14 +79,16 @@ type index struct {
 
 func newIndex() *index { return &index{seed: maphash.MakeSeed(), mask: math.MaxUint32} }
 
-func (x *index) hash(key string) uint32 { return uint32(maphash.String(x.seed, key)) & x.mask } //nolint:gosec // cut on purpose
+//nolint:gosec // cut on purpose
+func (x *index) hash(key string) uint32 { return uint32(maphash.String(x.seed, key)) & x.mask }
 
 func (x *index) hashBytes(key []byte) uint32 { return uint32(maphash.Bytes(x.seed, key)) & x.mask }
 
 func (x *index) key(n uint32) string { return x.names.get(x.at(n).name) }
 
-// expect makes room to find so many sessions, which spares an index that is being loaded to grow in steps. The shards get it
-// in one piece, which stays until the last of them has outgrown it: some MiB for a million, if they stop growing just then.
+// expect makes room to find so many sessions, which spares an index that is being loaded to grow in
+// steps. The shards get it in one piece, which stays until the last of them has outgrown it: some
+// MiB for a million, if they stop growing just then.
 func (x *index) expect(sessions int) {
 	each := cellsFor(sessions / shards)
 	room := make([]cell, shards*each)
@@ -147,7 +149,8 @@ func (x *index) lookup(key string) (n uint32, revision, created uint64) {
 	return n, e.revision, e.created
 }
 
-// write notes that the session of entry n was written, or deleted if s is nil. It adds an entry if n is 0, and returns its number.
+// write notes that the session of entry n was written, or deleted if s is nil. It adds an entry if
+// n is 0, and returns its number.
 func (x *index) write(n uint32, key string, s *pb.Session) uint32 {
 	if s == nil {
 		x.unset(n)

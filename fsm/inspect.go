@@ -15,9 +15,9 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// inspect goes through a whole state file, checks the order of the keys, every checksum
-// and that no record is missing, counts the records and loads what a Machine keeps in memory. What the
-// sessions hold is left to scrub if their heads were read already; else read is nil.
+// inspect goes through a whole state file, checks the order of the keys, every checksum and that no
+// record is missing, counts the records and loads what a Machine keeps in memory. What the sessions
+// hold is left to scrub if their heads were read already; else read is nil.
 func inspect(tx *bolt.Tx, read *readBlocks) (contents, error) {
 	c := contents{counts: state.NewCounts(), clients: map[uint64]*state.Writer{}}
 	b := tx.Bucket(bucketMeta)
@@ -31,12 +31,15 @@ func inspect(tx *bolt.Tx, read *readBlocks) (contents, error) {
 	}
 	var found tally
 	for t, name := range bucketNames {
-		if state.Table(t) == state.TableSessions && c.meta.version >= headsVersion || state.Table(t) == state.TableRollouts && c.meta.version < rolloutsVersion ||
+		if state.Table(t) == state.TableSessions && c.meta.version >= headsVersion ||
+			state.Table(t) == state.TableRollouts && c.meta.version < rolloutsVersion ||
 			state.Table(t) == state.TableCluster && c.meta.version < newestVersion {
 			continue
 		}
 		err := eachKey(tx, name, func(k, v []byte) error {
-			if state.Table(t) == state.TableSessions && c.meta.version == 5 && string(k) >= string(numberBytes(c.meta.nextBlock)) {
+			if state.Table(t) == state.TableSessions &&
+				c.meta.version == 5 &&
+				string(k) >= string(numberBytes(c.meta.nextBlock)) {
 				return nil
 			}
 			found.add(v)

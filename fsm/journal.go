@@ -30,8 +30,9 @@ type journal struct {
 	doomed int64
 	// bytes are those of all blocks in the file, live those of the records that count.
 	bytes, live int64
-	// survivors are the records of the blocks from swept on and below surveyed that counted when the index was looked through for
-	// them, in the order of the file. No others there can count: a session only ever moves to a new block. Their memory is not written to.
+	// survivors are the records of the blocks from swept on and below surveyed that counted when
+	// the index was looked through for them, in the order of the file. No others there can count: a
+	// session only ever moves to a new block. Their memory is not written to.
 	survivors []placement
 	surveyed  uint64
 }
@@ -46,7 +47,8 @@ func (p place) read(tx *bolt.Tx, key string) (x *pb.Session, err error) {
 	return x, err
 }
 
-// manyPages is from how many bytes on the disk is told beforehand what is read: one page after the other it would take far longer.
+// manyPages is from how many bytes on the disk is told beforehand what is read: one page after the
+// other it would take far longer.
 const manyPages = 16 << 10
 
 // readFrom reads it from its block.
@@ -71,8 +73,8 @@ func (p place) appendFrom(b, number, block []byte, key string) ([]byte, error) {
 	return append(more[:len(b)], rec...), nil
 }
 
-// copyFrom appends all that the block has at the place to b, and returns the session in that. The copy is checked: to make it gets all
-// of the record from memory at once.
+// copyFrom appends all that the block has at the place to b, and returns the session in that. The
+// copy is checked: to make it gets all of the record from memory at once.
 func (p place) copyFrom(b, number, block []byte, key string) (more, rec []byte, err error) {
 	all, err := p.in(block, key)
 	if err != nil {
@@ -86,7 +88,8 @@ func (p place) copyFrom(b, number, block []byte, key string) (more, rec []byte, 
 	return more, rec, err
 }
 
-// in is what a block has at the place. Errors have a copy of key, here and below, which may then stay on the stack of who reads.
+// in is what a block has at the place. Errors have a copy of key, here and below, which may then
+// stay on the stack of who reads.
 func (p place) in(block []byte, key string) ([]byte, error) {
 	if uint64(len(block)) < uint64(p.offset)+uint64(p.bytes) {
 		return nil, p.missing(key)
@@ -102,7 +105,8 @@ func (p place) missing(key string) error {
 func (p place) check(all, number []byte, key string) ([]byte, error) {
 	r, _, valid := cutSession(all)
 	if !valid || string(r.key) != key || r.sum != sessionSum(number, r.key, r.rec) {
-		return nil, fmt.Errorf("%w: the record of session %q, in block %d, is corrupt", ErrDamaged, strings.Clone(key), p.block)
+		return nil, fmt.Errorf("%w: the record of session %q, in block %d, is corrupt",
+			ErrDamaged, strings.Clone(key), p.block)
 	}
 	return r.rec, nil
 }
@@ -136,8 +140,9 @@ func cutSession(block []byte) (r stored, rest []byte, valid bool) {
 	return stored{key, rec, binary.BigEndian.Uint32(rest)}, rest[sumBytes:], true
 }
 
-// A block has its records first; then their heads, which are all that a start has to read of a large
-// file; then the length and a checksum of the heads, and one of all, as each value of the file has.
+// A block has its records first; then their heads, which are all that a start has to read of a
+// large file; then the length and a checksum of the heads, and one of all, as each value of the
+// file has.
 const headsTrailer = 4 + sumBytes
 
 // foundHead is what a block says of one of its records. That of a deleted session has no head.
@@ -165,15 +170,15 @@ func appendHead(heads []byte, f foundHead) []byte {
 	return append(heads, 0)
 }
 
-// headsBytes is how many bytes at the end of a block have its heads, as its last ones say. These are headsTrailer+sumBytes at
-// least.
+// headsBytes is how many bytes at the end of a block have its heads, as its last ones say. These
+// are headsTrailer+sumBytes at least.
 func headsBytes(tail []byte) int64 {
 	trailer := tail[len(tail)-sumBytes-headsTrailer:]
 	return int64(binary.BigEndian.Uint32(trailer)) + int64(len(trailer))
 }
 
-// eachHead calls fn with what the last bytes of a block of some size say of its records, which is valid during the call. It checks that, and not
-// the records: unsealed does.
+// eachHead calls fn with what the last bytes of a block of some size say of its records, which is
+// valid during the call. It checks that, and not the records: unsealed does.
 func eachHead(number, tail []byte, size int64, fn func(f *foundHead)) error {
 	damaged := func() error { return fmt.Errorf("%w: session block %x is corrupt", ErrDamaged, number) }
 	end := len(tail) - sumBytes - headsTrailer

@@ -23,8 +23,9 @@ const (
 	sweepBytes  = 64 << 20
 	// It writes at most as much again as was written, and the last of a flush moveBytes more.
 	moveBytes = 1 << 20
-	// A survey takes some milliseconds for a million entries of the index. So it is of surveyBlocks and one more for each surveyChunks
-	// of those, if the file has as many, and they have no more than maxSurvivors.
+	// A survey takes some milliseconds for a million entries of the index. So it is of surveyBlocks
+	// and one more for each surveyChunks of those, if the file has as many, and they have no more
+	// than maxSurvivors.
 	surveyBlocks, surveyChunks = 4, 2
 	maxSurvivors               = 64 << 10
 	// surveyStep is how many chunks are looked through at a time, while nothing can be applied.
@@ -99,9 +100,13 @@ func (w *journalWriter) sweep(slack, more, moreAgain int64) error {
 	most := sweepFactor*w.written + more
 	mostAgain := w.written + moreAgain
 	cur := w.bucket.Cursor()
-	for k, v := cur.Seek(numberBytes(w.next.swept)); k != nil && !enough(k) && swept < most && again < mostAgain; k, v = cur.Next() {
+	for k, v := cur.Seek(numberBytes(w.next.swept)); k != nil &&
+		!enough(k) &&
+		swept < most &&
+		again < mostAgain; k, v = cur.Next() {
 		pageIn(v) // It is the oldest: nobody has read it for long.
-		// Also if nothing counts in it: its number says what is removed, and its checksum goes into the tally. A start may have left it to scrub.
+		// Also if nothing counts in it: its number says what is removed, and its checksum goes into
+		// the tally. A start may have left it to scrub.
 		if _, err := unsealed(state.TableSessions, string(k), v); err != nil {
 			return err
 		}
@@ -130,7 +135,8 @@ func (w *journalWriter) sweep(slack, more, moreAgain int64) error {
 	return w.pad()
 }
 
-// counting takes from the survivors those up to a block, and returns the ones that still count, without their records.
+// counting takes from the survivors those up to a block, and returns the ones that still count,
+// without their records.
 func (w *journalWriter) counting(number uint64) (found []counting) {
 	if number >= w.next.surveyed {
 		w.survey(number)
@@ -148,8 +154,9 @@ func (w *journalWriter) counting(number uint64) (found []counting) {
 	return found
 }
 
-// survey finds the survivors up to some blocks beyond one. It goes through all of the index, in the order of its memory: to look up the key
-// of each record of those blocks waits for the memory three times, and mostly finds that the record does not count.
+// survey finds the survivors up to some blocks beyond one. It goes through all of the index, in the
+// order of its memory: to look up the key of each record of those blocks waits for the memory three
+// times, and mostly finds that the record does not count.
 func (w *journalWriter) survey(number uint64) {
 	// Not of blocks that are not written yet: what will count there would be lost.
 	end := min(number+surveyBlocks+uint64(len(w.entries)/surveyChunks), w.next.next)
@@ -176,7 +183,8 @@ func (w *journalWriter) survey(number uint64) {
 	w.next.surveyed = end
 }
 
-// placedIn adds to found those of surveyStep chunks whose place is in a block from one on and below another.
+// placedIn adds to found those of surveyStep chunks whose place is in a block from one on and below
+// another.
 func (e entries) placedIn(found []placement, first int, from, end uint64) []placement {
 	for i, chunk := range e[first:min(first+surveyStep, len(e))] {
 		for j := range chunk {
@@ -188,7 +196,8 @@ func (e entries) placedIn(found []placement, first int, from, end uint64) []plac
 	return found
 }
 
-// readRecords gives those their records that count in a block. Each must be what the index says: it gets a new checksum where it goes.
+// readRecords gives those their records that count in a block. Each must be what the index says: it
+// gets a new checksum where it goes.
 func readRecords(found []counting, number, block []byte) error {
 	for i := range found {
 		c := &found[i]

@@ -15,13 +15,16 @@ import (
 )
 
 const (
-	// blockBytes is when a block is full: the record that fills it may go beyond. A start waits for the disk once for each.
+	// blockBytes is when a block is full: the record that fills it may go beyond. A start waits for
+	// the disk once for each.
 	blockBytes = 512 << 10
-	// fullHeads makes it full, too, at about 2,000 records: nothing is applied while a sweep looks for those of a block.
+	// fullHeads makes it full, too, at about 2,000 records: nothing is applied while a sweep looks
+	// for those of a block.
 	fullHeads = 64 << 10
 	// padBytes is how much a transaction must have written to be padded.
 	padBytes = 128 << 10
-	// leafKeys is how many keys bbolt leaves together in the last leaf at most, however large their values are: see pad.
+	// leafKeys is how many keys bbolt leaves together in the last leaf at most, however large their
+	// values are: see pad.
 	leafKeys = 4
 )
 
@@ -31,13 +34,15 @@ type journalWriter struct {
 	// before is what others read the file with, until next has taken its place: what it refers to
 	// must stay.
 	before, next *journal
-	// index is written by others meanwhile, who hold a lock that excludes this one. Without it, only
-	// the places of its entries and where the sealed layer has them are used, which nobody else changes.
+	// index is written by others meanwhile, who hold a lock that excludes this one. Without it,
+	// only the places of its entries and where the sealed layer has them are used, which nobody
+	// else changes.
 	index   *index
 	lock    sync.Locker
 	entries entries
-	// placed is where sessions are with what this writer has written. It begins with those of the layer of a side, in the order of that: see
-	// expect. others says where it has any other entry, from 1 on.
+	// placed is where sessions are with what this writer has written. It begins with those of the
+	// layer of a side, in the order of that: see expect. others says where it has any other entry,
+	// from 1 on.
 	placed []placement
 	side   uint8
 	others map[uint32]uint32
@@ -65,13 +70,15 @@ func (w *journalWriter) in(tx *bolt.Tx) {
 	w.taken = nil
 }
 
-// placement is where the newest record of the session of an entry is; the zero place if it is deleted.
+// placement is where the newest record of the session of an entry is; the zero place if it is
+// deleted.
 type placement struct {
 	n uint32
 	place
 }
 
-// expect makes a new writer that of a layer. It reads all entries now, which is much faster than one between each two records.
+// expect makes a new writer that of a layer. It reads all entries now, which is much faster than
+// one between each two records.
 func (w *journalWriter) expect(l *layer) {
 	w.side = l.side
 	w.layerBytes = l.bytes
@@ -98,7 +105,8 @@ func (w *journalWriter) placeOf(n uint32) place {
 	return w.entries.at(n).place
 }
 
-// placing returns the placement of an entry that is about to be written. It is good until the next call.
+// placing returns the placement of an entry that is about to be written. It is good until the next
+// call.
 func (w *journalWriter) placing(n uint32) *placement {
 	at := w.position(n)
 	if at == 0 {
@@ -124,10 +132,15 @@ func (w *journalWriter) set(at *placement, key string, x *pb.Session) error {
 		return fmt.Errorf("encode session %q: %w", key, err)
 	}
 	w.block = block
-	return w.finish(at, from, block[len(block)-size:], foundHead{key: block[keyEnd-len(key) : keyEnd], head: headOf(x), mortal: x.GetTtlMs() != 0})
+	return w.finish(at, from, block[len(block)-size:], foundHead{
+		key:    block[keyEnd-len(key) : keyEnd],
+		head:   headOf(x),
+		mortal: x.GetTtlMs() != 0,
+	})
 }
 
-// put adds the record of a session as it is in the file; an empty rec deletes it. It does not keep rec.
+// put adds the record of a session as it is in the file; an empty rec deletes it. It does not keep
+// rec.
 func (w *journalWriter) put(n uint32, key, rec []byte) error {
 	f := foundHead{key: key}
 	if len(rec) > 0 {
@@ -160,7 +173,8 @@ func (w *journalWriter) begin(key []byte) (from int) {
 func (w *journalWriter) finish(at *placement, from int, rec []byte, f foundHead) error {
 	binary.BigEndian.PutUint64(w.number[:], w.next.next)
 	w.block = binary.BigEndian.AppendUint32(w.block, sessionSum(w.number[:], f.key, rec))
-	p := place{block: w.next.next, offset: uint32(from), bytes: uint32(len(w.block) - from)} //nolint:gosec // a block is far smaller
+	//nolint:gosec // a block is far smaller
+	p := place{block: w.next.next, offset: uint32(from), bytes: uint32(len(w.block) - from)}
 	f.place = p
 	w.heads = appendHead(w.heads, f)
 	w.written += int64(p.bytes)
@@ -188,7 +202,8 @@ func (w *journalWriter) end() error {
 	return err
 }
 
-// add writes the next block, and returns it: the memory of records if that has room. It is bolt's until the commit.
+// add writes the next block, and returns it: the memory of records if that has room. It is bolt's
+// until the commit.
 func (w *journalWriter) add(records, heads []byte) ([]byte, error) {
 	number := numberBytes(w.next.next)
 	value := sealed(state.TableSessions, string(number), appendHeads(records, number, heads))
@@ -201,8 +216,9 @@ func (w *journalWriter) add(records, heads []byte) ([]byte, error) {
 	return value, nil
 }
 
-// pad ends a transaction with blocks that have no records. To add a key bbolt writes all of the last leaf once more: then the next
-// transaction finds these there, not megabytes of sessions. They take a page, which is too much for who has written little.
+// pad ends a transaction with blocks that have no records. To add a key bbolt writes all of the
+// last leaf once more: then the next transaction finds these there, not megabytes of sessions. They
+// take a page, which is too much for who has written little.
 func (w *journalWriter) pad() error {
 	bytes := 0
 	for _, block := range w.taken {

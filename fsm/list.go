@@ -45,7 +45,8 @@ type SessionPage struct {
 	Revision uint64
 }
 
-// SessionGroups returns the sorted names of the groups that have sessions. Such a group need not have a record of its own.
+// SessionGroups returns the sorted names of the groups that have sessions. Such a group need not
+// have a record of its own.
 func (m *Machine) SessionGroups() []string {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
@@ -72,7 +73,8 @@ func (m *Machine) Sessions(q SessionQuery) (SessionPage, error) {
 	return page, err
 }
 
-// chosen are sessions as they were at one moment, in order of key. What is only in the file has not been read yet.
+// chosen are sessions as they were at one moment, in order of key. What is only in the file has not
+// been read yet.
 type chosen struct {
 	sessions []chosenSession
 	revision uint64
@@ -87,8 +89,9 @@ type chosenSession struct {
 	place
 }
 
-// choose returns the first sessions, at most most, whose keys begin with prefix and are not below from. Unless it fails, page must
-// be called. It leaves the reading to that: leases must not wait for pages of the file that are not in memory.
+// choose returns the first sessions, at most most, whose keys begin with prefix and are not below
+// from. Unless it fails, page must be called. It leaves the reading to that: leases must not wait
+// for pages of the file that are not in memory.
 func (m *Machine) choose(from, prefix string, most int) (c chosen, err error) {
 	m.inOrder(func() {
 		err = m.failed

@@ -9,12 +9,14 @@ import (
 	"github.com/hastate/hastate/internal/state"
 )
 
-// loader makes the index of a file from the heads of its blocks, in the order in which they were written.
+// loader makes the index of a file from the heads of its blocks, in the order in which they were
+// written.
 type loader struct {
 	index *index
 	// live is how many bytes of records count.
 	live int64
-	// counted is how many sessions each group has, but for the uncounted ones of group: the next record is mostly of that, too.
+	// counted is how many sessions each group has, but for the uncounted ones of group: the next
+	// record is mostly of that, too.
 	counted   map[string]int
 	group     string
 	uncounted int

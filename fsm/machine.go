@@ -136,7 +136,8 @@ type Machine struct {
 	// flushing is held while the state file is written or replaced. It is taken
 	// before mu.
 	flushing sync.Mutex
-	// sweepBelow is set for a flush that EraseDeleted runs: see journalWriter.sweepBelow. flushing guards it.
+	// sweepBelow is set for a flush that EraseDeleted runs: see journalWriter.sweepBelow. flushing
+	// guards it.
 	sweepBelow uint64
 	// hurried counts those who wait for a flush. hurry is told of each.
 	hurried atomic.Int32
@@ -146,9 +147,11 @@ type Machine struct {
 	// applied.
 	mu sync.RWMutex
 	db *bolt.DB
-	// streamed is the file of db, for streams. It stays open: a node whose folder was removed can still be backed up.
+	// streamed is the file of db, for streams. It stays open: a node whose folder was removed can
+	// still be backed up.
 	streamed *os.File
-	// unwritten is set until the first flush: db can be read only, and this is its file for the one who writes.
+	// unwritten is set until the first flush: db can be read only, and this is its file for the one
+	// who writes.
 	unwritten *os.File
 	active    *layer
 	sealed    *layer // nil unless a flush is under way.
@@ -176,8 +179,9 @@ type Machine struct {
 	reached atomic.Pointer[position]
 	// settings is state.settings for readers that take no lock.
 	settings atomic.Pointer[pb.ClusterSettings]
-	// decoded has the groups, instances and rollouts that were read from the file, by recordKey: each question for a primary needs them. It is added to
-	// with mu held for reading, and cleared with mu held when the file has others: until then the sealed layer hides those.
+	// decoded has the groups, instances and rollouts that were read from the file, by recordKey:
+	// each question for a primary needs them. It is added to with mu held for reading, and cleared
+	// with mu held when the file has others: until then the sealed layer hides those.
 	decoded sync.Map
 	// lastConfiguration is the latest result of Configuration.
 	lastConfiguration atomic.Pointer[decodedConfiguration]
@@ -236,7 +240,13 @@ func Open(opts Options) (*Machine, error) {
 		return nil, err
 	}
 	// Only the holder of the file's lock may remove what a restore left behind.
-	err = errors.Join(removeStale(restorePath(opts.Path)), removeStale(newPath(restorePath(opts.Path))), removeStale(suspectPath(opts.Path)), removeStale(rehearsalPath(opts.Path)), removeStale(newPath(rehearsalPath(opts.Path))))
+	err = errors.Join(
+		removeStale(restorePath(opts.Path)),
+		removeStale(newPath(restorePath(opts.Path))),
+		removeStale(suspectPath(opts.Path)),
+		removeStale(rehearsalPath(opts.Path)),
+		removeStale(newPath(rehearsalPath(opts.Path))),
+	)
 	if err != nil {
 		return nil, errors.Join(err, file.db.Close(), file.file.Close())
 	}
@@ -244,7 +254,13 @@ func Open(opts Options) (*Machine, error) {
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("open state: %w", err), file.db.Close(), file.file.Close())
 	}
-	m := &Machine{opts: opts, streamed: streamed, unwritten: file.file, kick: make(chan struct{}, 1), ring: newRing(opts.RingEvents, opts.RingBytes)}
+	m := &Machine{
+		opts:      opts,
+		streamed:  streamed,
+		unwritten: file.file,
+		kick:      make(chan struct{}, 1),
+		ring:      newRing(opts.RingEvents, opts.RingBytes),
+	}
 	m.ctx, m.cancel = context.WithCancel(context.Background())
 	m.adopt(file.db, found)
 	m.ring.reset(m.state.Revision)

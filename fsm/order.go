@@ -16,7 +16,8 @@ type order struct {
 	leaves [][]uint32
 }
 
-// seek returns the place of the first entry whose key is not below key, or that behind all. There must be a leaf.
+// seek returns the place of the first entry whose key is not below key, or that behind all. There
+// must be a leaf.
 func (o *order) seek(x *index, key string) (leaf, at int) {
 	leaf = sort.Search(len(o.leaves)-1, func(i int) bool { return x.key(o.leaves[i][len(o.leaves[i])-1]) >= key })
 	l := o.leaves[leaf]

@@ -23,7 +23,8 @@ type readBlocks struct {
 	foreseen bool
 }
 
-// foresight: after one part in so many of the blocks, the others are taken to have as many sessions each.
+// foresight: after one part in so many of the blocks, the others are taken to have as many sessions
+// each.
 const foresight = 8
 
 func newReadBlocks(next uint64) *readBlocks {
@@ -33,7 +34,8 @@ func newReadBlocks(next uint64) *readBlocks {
 // counts reports whether a block counts: a flush that did not end has left the others.
 func (r *readBlocks) counts(number []byte) bool { return string(number) < string(numberBytes(r.next)) }
 
-// add notes a block of some size of which tail are the last bytes, all heads included. It keeps nothing of them.
+// add notes a block of some size of which tail are the last bytes, all heads included. It keeps
+// nothing of them.
 func (r *readBlocks) add(number, tail []byte, size int64) error {
 	r.tally.add(tail)
 	r.bytes += size
@@ -47,9 +49,10 @@ func (r *readBlocks) add(number, tail []byte, size int64) error {
 // firstTail is how much of the first block is read at first.
 const firstTail = 4 << 10
 
-// verifyQuickly is verify that reads the heads of the sessions on the way, and nothing else of them. They are read from the
-// file and not from its mapping, where each block would cost a page fault or two. It returns nil if the file has an older
-// format, or says nothing of its format that can be used: inspect finds that out.
+// verifyQuickly is verify that reads the heads of the sessions on the way, and nothing else of
+// them. They are read from the file and not from its mapping, where each block would cost a page
+// fault or two. It returns nil if the file has an older format, or says nothing of its format that
+// can be used: inspect finds that out.
 func verifyQuickly(file io.ReaderAt, size int64) (*readBlocks, error) {
 	var found *readBlocks
 	tail := make([]byte, firstTail)
@@ -88,8 +91,8 @@ func verifyQuickly(file io.ReaderAt, size int64) (*readBlocks, error) {
 // errReadable ends the walk of CheckFormat.
 var errReadable = errors.New("the format is known")
 
-// CheckFormat refuses the bytes of a state file that this program cannot read, with ErrNewerFormat if a later one has written them. It
-// reads no more of them than it must.
+// CheckFormat refuses the bytes of a state file that this program cannot read, with ErrNewerFormat
+// if a later one has written them. It reads no more of them than it must.
 func CheckFormat(file *io.SectionReader) error {
 	err := boltfile.VerifyValues(file, file.Size(), func(bucket, key []byte, v boltfile.Value) error {
 		if !bytes.Equal(bucket, bucketMeta) || !bytes.Equal(key, keyMeta) {

@@ -93,8 +93,9 @@ func (m *Machine) seen(index uint64) bool {
 	return index <= m.applied
 }
 
-// maxPending is about how many bytes of session values the events of an entry keep until they are published. One entry may have
-// tens of thousands of changes of a large session: each has a value of its own.
+// maxPending is about how many bytes of session values the events of an entry keep until they are
+// published. One entry may have tens of thousands of changes of a large session: each has a value
+// of its own.
 const maxPending = 4 << 20
 
 // applyEntry applies the commands of an entry. mu is held.
@@ -113,8 +114,8 @@ func (m *Machine) applyEntry(index uint64, entry *pb.Entry) []*pb.Result {
 	return results
 }
 
-// publish gives the events of an entry, or of its commands so far, to those who wait for them. They find the state as it is after the
-// entry: mu is held.
+// publish gives the events of an entry, or of its commands so far, to those who wait for them. They
+// find the state as it is after the entry: mu is held.
 func (m *Machine) publish() {
 	s := m.state
 	wake := s.Renewed

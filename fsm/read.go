@@ -19,9 +19,10 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// Applied is the newest log entry that is in the state, and its term. Entries
-// that Raft keeps to itself (no-ops, barriers) do not count.
-// It does not wait for an entry that is being applied: who canvasses a candidate, or asks for its vote, has no time for that.
+// Applied is the newest log entry that is in the state, and its term. Entries that Raft keeps to
+// itself (no-ops, barriers) do not count.
+// It does not wait for an entry that is being applied: who canvasses a candidate, or asks for its
+// vote, has no time for that.
 func (m *Machine) Applied() (index, term uint64) {
 	at := m.reached.Load()
 	return at.index, at.term
@@ -101,8 +102,8 @@ func (m *Machine) read(fn func(v *view) error) (err error) {
 // arrangeStep is how many sessions are put into order at a time, while nothing can be applied.
 const arrangeStep = 512
 
-// inOrder calls fn with mu held and the index in order. Nothing is applied meanwhile, and perhaps nothing read: fn must not wait for
-// the disk.
+// inOrder calls fn with mu held and the index in order. Nothing is applied meanwhile, and perhaps
+// nothing read: fn must not wait for the disk.
 func (m *Machine) inOrder(fn func()) {
 	m.mu.RLock()
 	if m.index.arranged() {
@@ -166,8 +167,8 @@ func inFile(tx *bolt.Tx, t state.Table, key string) (rec proto.Message, err erro
 	return rec, err
 }
 
-// record reads one record of another table than the sessions, nil if there is none. The file is asked only for what was not
-// changed lately.
+// record reads one record of another table than the sessions, nil if there is none. The file is
+// asked only for what was not changed lately.
 func (m *Machine) record(t state.Table, key string) (rec proto.Message, err error) {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
@@ -203,7 +204,8 @@ type recordKey struct {
 	key   string
 }
 
-// sessionRevision returns that of the session of a key, 0 if there is none. It does not read the session.
+// sessionRevision returns that of the session of a key, 0 if there is none. It does not read the
+// session.
 func (m *Machine) sessionRevision(key string) (uint64, error) {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
@@ -337,7 +339,8 @@ func (m *Machine) Instances(group string) []*pb.Instance {
 	return slices.Clone(list.all)
 }
 
-// instanceList is in Machine.decoded under its group's name, because a gate lists the instances several times per request.
+// instanceList is in Machine.decoded under its group's name, because a gate lists the instances
+// several times per request.
 type instanceList struct {
 	applied uint64
 	all     []*pb.Instance
@@ -379,7 +382,11 @@ func (m *Machine) ModelByAlias(name, alias string) (*pb.ModelVersion, bool) {
 // Models returns the versions and aliases of a model, or of all if the name is
 // empty.
 func (m *Machine) Models(name string) ([]*pb.ModelVersion, []*pb.ModelAlias) {
-	return many[*pb.ModelVersion](m, state.TableModels, prefixOf(name)), many[*pb.ModelAlias](m, state.TableAliases, prefixOf(name))
+	return many[*pb.ModelVersion](
+		m,
+		state.TableModels,
+		prefixOf(name),
+	), many[*pb.ModelAlias](m, state.TableAliases, prefixOf(name))
 }
 
 // Rollout returns the newest rollout of a group.

@@ -78,8 +78,9 @@ func rehearsalPath(path string) string { return path + ".rehearsal" }
 // rehearsalLead is how many entries may be applied while Rehearse goes on.
 const rehearsalLead = 1_000_000_000
 
-// Rehearse does all that Restore would do with the state of a backup, and keeps nothing of it. r gives the bytes of the
-// state alone, h is the header of its archive. It also refuses a backup whose feature level is above the cluster's.
+// Rehearse does all that Restore would do with the state of a backup, and keeps nothing of it. r
+// gives the bytes of the state alone, h is the header of its archive. It also refuses a backup
+// whose feature level is above the cluster's.
 func (m *Machine) Rehearse(r io.Reader, h *pb.ArchiveHeader) error {
 	temp := rehearsalPath(m.opts.Path)
 	applied, _ := m.Applied()
@@ -147,9 +148,11 @@ func checkHeader(h *pb.ArchiveHeader, found meta) error {
 	case h == nil:
 		return nil
 	case h.GetClusterId() != found.clusterID:
-		return fmt.Errorf("%w: the state belongs to cluster %q, its header says %q", ErrDamaged, found.clusterID, h.GetClusterId())
+		return fmt.Errorf("%w: the state belongs to cluster %q, its header says %q",
+			ErrDamaged, found.clusterID, h.GetClusterId())
 	case h.GetRevision() != found.revision:
-		return fmt.Errorf("%w: the state has revision %d, its header says %d", ErrDamaged, found.revision, h.GetRevision())
+		return fmt.Errorf("%w: the state has revision %d, its header says %d",
+			ErrDamaged, found.revision, h.GetRevision())
 	}
 	return nil
 }
@@ -212,9 +215,15 @@ func (m *Machine) replace(db *bolt.DB, found contents, h *pb.ArchiveHeader, temp
 }
 
 // rebaseFile makes a backup's state one of this cluster, now.
-func (m *Machine) rebaseFile(path string, h *pb.ArchiveHeader, archived meta, archivedSettings *pb.ClusterSettings) (err error) {
+func (m *Machine) rebaseFile(
+	path string,
+	h *pb.ArchiveHeader,
+	archived meta,
+	archivedSettings *pb.ClusterSettings,
+) (err error) {
 	if applied, _ := m.Applied(); h.GetIndex() <= applied {
-		return fmt.Errorf("%w: a backup must be restored after log entry %d, its header says %d", hastate.ErrInvalid, applied, h.GetIndex())
+		return fmt.Errorf("%w: a backup must be restored after log entry %d, its header says %d",
+			hastate.ErrInvalid, applied, h.GetIndex())
 	}
 	db, err := openFile(path, nil)
 	if err != nil {
@@ -243,10 +252,15 @@ func (m *Machine) rebaseFile(path string, h *pb.ArchiveHeader, archived meta, ar
 	// as they were then.
 	live.age = archived.age
 	live.nextBlock = archived.nextBlock
-	// A cluster that replaces a lost one often keeps its CA, so that cluster's revocations still matter.
+	// A cluster that replaces a lost one often keeps its CA, so that cluster's revocations still
+	// matter.
 	if settings != nil && archived.clusterID != live.clusterID {
 		settings = state.WithRevoked(settings, archivedSettings.GetRevoked()...)
-		parent := &pb.Ancestor{ClusterId: archived.clusterID, Index: archived.applied, CreatedUnixMs: h.GetCreatedUnixMs()}
+		parent := &pb.Ancestor{
+			ClusterId:     archived.clusterID,
+			Index:         archived.applied,
+			CreatedUnixMs: h.GetCreatedUnixMs(),
+		}
 		settings = state.WithAncestors(settings, append(archivedSettings.GetAncestors(), parent)...)
 	}
 	return db.Update(func(tx *bolt.Tx) error {

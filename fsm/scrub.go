@@ -24,16 +24,18 @@ const (
 	scrubStep = 1 << 20
 	// scrubRest is for how many times as long as that took scrub rests.
 	scrubRest = 9
-	// maxFirstRest bounds how long scrub waits before it begins. Otherwise that, too, depends on how long the start took.
+	// maxFirstRest bounds how long scrub waits before it begins. Otherwise that, too, depends on
+	// how long the start took.
 	maxFirstRest = 5 * time.Second
-	// unmapSteps: after so many steps, what they have read is taken off this process's memory. To do it after
-	// each takes as long as to check.
+	// unmapSteps: after so many steps, what they have read is taken off this process's memory. To
+	// do it after each takes as long as to check.
 	unmapSteps = 16
 )
 
-// scrub checks the blocks below a number, which a quick start has not done, and halts the node if one is
-// damaged. Nothing wrong is served until then: who reads a session checks it. But a damaged one that
-// is read next year may be the last copy by then. It rests first: a node that starts has more urgent things to do.
+// scrub checks the blocks below a number, which a quick start has not done, and halts the node if
+// one is damaged. Nothing wrong is served until then: who reads a session checks it. But a damaged
+// one that is read next year may be the last copy by then. It rests first: a node that starts has
+// more urgent things to do.
 func (m *Machine) scrub(end uint64, rest time.Duration) {
 	defer m.unmap()
 	for next, steps := uint64(0), 1; next < end; steps++ {
@@ -74,7 +76,8 @@ func (m *Machine) scrubSome(next, end uint64) (_ uint64, err error) {
 	return next, err
 }
 
-// faultless runs a function that reads a state file in use. What the disk cannot read faults, and bbolt panics at a page that is wrong.
+// faultless runs a function that reads a state file in use. What the disk cannot read faults, and
+// bbolt panics at a page that is wrong.
 func faultless(read func() error) (err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
@@ -85,8 +88,8 @@ func faultless(read func() error) (err error) {
 	return read()
 }
 
-// checkBlocks checks scrubStep bytes of the blocks from next on and below end. The disk is asked for as much again: whoever
-// goes on a little later need not wait for it.
+// checkBlocks checks scrubStep bytes of the blocks from next on and below end. The disk is asked
+// for as much again: whoever goes on a little later need not wait for it.
 func checkBlocks(sessions *bolt.Bucket, next, end uint64) (uint64, error) {
 	bytes, then := 0, end
 	cur := sessions.Cursor()
@@ -110,8 +113,8 @@ func checkBlocks(sessions *bolt.Bucket, next, end uint64) (uint64, error) {
 	return then, nil
 }
 
-// suspectPath is a file that says that the state file was found damaged while the node ran. The next start
-// then checks all of it, and refuses it, whatever its size.
+// suspectPath is a file that says that the state file was found damaged while the node ran. The
+// next start then checks all of it, and refuses it, whatever its size.
 func suspectPath(path string) string { return path + ".suspect" }
 
 // damaged is why a node ends that has read something wrong from its state file.

@@ -32,12 +32,17 @@ type Seed struct {
 	Audit func(restored *pb.ClusterSettings) []*pb.AuditEntry
 }
 
-// WriteSeed writes the first state of a new cluster to a file, and returns its revision and settings.
-// r gives the state of a backup, and h is the header of its archive.
+// WriteSeed writes the first state of a new cluster to a file, and returns its revision and
+// settings. r gives the state of a backup, and h is the header of its archive.
 //
 // Unlike a restore into a running cluster, it keeps the backup's role enforcement and audit trail,
 // and raises the epoch of every group to Index at once.
-func WriteSeed(path string, r io.Reader, h *pb.ArchiveHeader, s Seed) (revision uint64, settings *pb.ClusterSettings, err error) {
+func WriteSeed(
+	path string,
+	r io.Reader,
+	h *pb.ArchiveHeader,
+	s Seed,
+) (revision uint64, settings *pb.ClusterSettings, err error) {
 	if err := writeAside(r, h, path); err != nil {
 		return 0, nil, err
 	}
@@ -46,7 +51,8 @@ func WriteSeed(path string, r io.Reader, h *pb.ArchiveHeader, s Seed) (revision 
 		err = checkHeader(h, found.meta)
 	}
 	if err == nil {
-		err = feature.Require(s.First.GetFeatureLevel(), max(feature.Level2, state.FeatureLevel(found.settings)), "restoring this archive")
+		err = feature.Require(s.First.GetFeatureLevel(), max(feature.Level2, state.FeatureLevel(found.settings)),
+			"restoring this archive")
 	}
 	if err != nil {
 		return 0, nil, err
@@ -84,7 +90,10 @@ func WriteSeed(path string, r io.Reader, h *pb.ArchiveHeader, s Seed) (revision 
 
 // seed is run for a cluster that has no state of its own.
 func (r *rebase) seed(audit []*pb.AuditEntry) error {
-	for _, name := range [][]byte{bucketClients, bucketNames[state.TableRollouts], bucketNames[state.TableMembers], bucketNames[state.TableInstances]} {
+	for _, name := range [][]byte{
+		bucketClients, bucketNames[state.TableRollouts], bucketNames[state.TableMembers],
+		bucketNames[state.TableInstances],
+	} {
 		if err := r.empty(name); err != nil {
 			return err
 		}

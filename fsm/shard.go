@@ -14,10 +14,12 @@ const (
 // shardOf is the shard of a hash.
 func shardOf(h uint32) uint32 { return h >> (32 - shardBits) }
 
-// shard finds entries of the index by the lowest bits of their hashes: a table with linear probing (Knuth, TAOCP 3, 6.4). It has the
-// hashes itself, since each look at one entry of a million waits for the memory.
+// shard finds entries of the index by the lowest bits of their hashes: a table with linear probing
+// (Knuth, TAOCP 3, 6.4). It has the hashes itself, since each look at one entry of a million waits
+// for the memory.
 type shard struct {
-	// cells are a power of two, and a quarter at least is empty. None is between an entry's home and its cell.
+	// cells are a power of two, and a quarter at least is empty. None is between an entry's home
+	// and its cell.
 	cells []cell
 	used  int
 }
@@ -69,7 +71,8 @@ func (s *shard) add(c cell) {
 	s.used++
 }
 
-// remove takes out a cell that is there. Those behind it move into the gap, unless that is before their home.
+// remove takes out a cell that is there. Those behind it move into the gap, unless that is before
+// their home.
 func (s *shard) remove(c cell) {
 	gap := s.wrap(c.hash)
 	for ; s.cells[gap] != c; gap = s.wrap(gap + 1) {

@@ -24,12 +24,14 @@ type StateStream struct {
 	ClusterID   string
 	// Size is exactly how many bytes WriteTo writes.
 	Size int64
-	// Room is asked now and then while the state is copied, and ends that by an error; nil: nobody is asked. The file does not use its old pages
-	// again meanwhile: it grows by all that is written, for as long as the receiver likes.
+	// Room is asked now and then while the state is copied, and ends that by an error; nil: nobody
+	// is asked. The file does not use its old pages again meanwhile: it grows by all that is
+	// written, for as long as the receiver likes.
 	Room func() error
 
 	m *Machine
-	// tx is one on file. Whoever has one must not begin another, nor wait for Machine.mu: see Machine.onlyInFile.
+	// tx is one on file. Whoever has one must not begin another, nor wait for Machine.mu: see
+	// Machine.onlyInFile.
 	tx   *bolt.Tx
 	file *os.File
 	at   meta
@@ -69,8 +71,8 @@ func (m *Machine) BeginStream() (*StateStream, error) {
 	}, nil
 }
 
-// WriteTo writes the state file, and checks it meanwhile: of a damaged one the last bytes may be written, but never without an error. It
-// also halts the node then.
+// WriteTo writes the state file, and checks it meanwhile: of a damaged one the last bytes may be
+// written, but never without an error. It also halts the node then.
 func (s *StateStream) WriteTo(w io.Writer) (int64, error) {
 	n, err := s.copyChecked(w)
 	if errors.Is(err, ErrDamaged) {
@@ -91,7 +93,8 @@ func (s *StateStream) damaged(err error) error {
 	replaced := s.m.restores != s.restores
 	s.m.mu.RUnlock()
 	if replaced {
-		return fmt.Errorf("%w: stream the state: the state was corrupt and has since been replaced: try again", hastate.ErrPrecondition)
+		return fmt.Errorf("%w: stream the state: the state was corrupt and has since been replaced: try again",
+			hastate.ErrPrecondition)
 	}
 	s.m.haltOn(err)
 	return fmt.Errorf("stream the state: %w: %s", err, adviceDamaged)

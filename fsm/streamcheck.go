@@ -20,8 +20,9 @@ const (
 	writeBytes = 256 << 10
 )
 
-// copyChecked looks through the records of the state file while its pages are copied for somebody else: bbolt has no checksums, and nobody
-// may have read since the start what the disk has damaged. The sessions are checked in the very bytes that are written.
+// copyChecked looks through the records of the state file while its pages are copied for somebody
+// else: bbolt has no checksums, and nobody may have read since the start what the disk has damaged.
+// The sessions are checked in the very bytes that are written.
 func (s *StateStream) copyChecked(w io.Writer) (written int64, err error) {
 	var found tally
 	from, err := s.beginCopy(&found)
@@ -55,7 +56,8 @@ func (s *StateStream) copyChecked(w io.Writer) (written int64, err error) {
 	}
 }
 
-// beginCopy checks the small tables, and returns a copy that checks the sessions. Both add to found.
+// beginCopy checks the small tables, and returns a copy that checks the sessions. Both add to
+// found.
 func (s *StateStream) beginCopy(found *tally) (from *boltfile.Copy, err error) {
 	next := string(numberBytes(s.at.nextBlock))
 	check := func(number, block []byte) error {

@@ -11,7 +11,8 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// crowdedBytes is how many results are kept for retries when writers that confirm none have to go. At twice as many nobody can write.
+// crowdedBytes is how many results are kept for retries when writers that confirm none have to go.
+// At twice as many nobody can write.
 const crowdedBytes = state.MaxAnsweredBytes / 2
 
 // unconfirmed is what the leader has seen of writers that confirm no results.
@@ -22,8 +23,9 @@ type unconfirmed struct {
 	before map[uint64]uint64
 }
 
-// due returns a command that forgets writers that have confirmed nothing for expireRetry, those with the most results first, until there is
-// room again; nil if there is. All share that room: a few that never confirm would keep all others from writing.
+// due returns a command that forgets writers that have confirmed nothing for expireRetry, those
+// with the most results first, until there is room again; nil if there is. All share that room: a
+// few that never confirm would keep all others from writing.
 func (u *unconfirmed) due(m *Machine, now clock.Instant) *pb.Expire {
 	if now < u.again {
 		return nil
@@ -51,7 +53,8 @@ func (u *unconfirmed) due(m *Machine, now clock.Instant) *pb.Expire {
 	return cmd
 }
 
-// crowd is by how many bytes more than crowdedBytes are kept, and of which writers, those with the most first.
+// crowd is by how many bytes more than crowdedBytes are kept, and of which writers, those with the
+// most first.
 func (m *Machine) crowd() (over int, writers []state.Writer) {
 	m.mu.RLock()
 	over = m.state.AnsweredBytes - crowdedBytes

@@ -53,7 +53,9 @@ func upgradeFile(path string) error {
 					if state.Table(t) == state.TableSessions || from.Bucket(name) == nil {
 						continue
 					}
-					err := from.Bucket(name).ForEach(func(k, v []byte) error { return m.tally.put(to.Bucket(name), k, v) })
+					err := from.Bucket(name).ForEach(func(k, v []byte) error {
+						return m.tally.put(to.Bucket(name), k, v)
+					})
 					if err != nil {
 						return err
 					}
@@ -83,11 +85,18 @@ func upgradeInPlace(db *bolt.DB) error {
 	})
 }
 
-// upgradeSessions writes the sessions into blocks as they are today. In the order of their numbers, as
-// formats 4 and 5 have them, the newest record of a key is the last.
+// upgradeSessions writes the sessions into blocks as they are today. In the order of their numbers,
+// as formats 4 and 5 have them, the newest record of a key is the last.
 func upgradeSessions(db *bolt.DB, from *bolt.Tx, m *meta) error {
 	j := &journal{next: 1}
-	w := &journalWriter{before: j, next: j, tally: &m.tally, index: newIndex(), lock: &sync.Mutex{}, others: map[uint32]uint32{}}
+	w := &journalWriter{
+		before: j,
+		next:   j,
+		tally:  &m.tally,
+		index:  newIndex(),
+		lock:   &sync.Mutex{},
+		others: map[uint32]uint32{},
+	}
 	cur := from.Bucket(bucketNames[state.TableSessions]).Cursor()
 	k, v := cur.First()
 	end := func() bool { return k == nil || m.version == 5 && string(k) >= string(numberBytes(m.nextBlock)) }

@@ -13,15 +13,17 @@ import (
 	"github.com/hastate/hastate/internal/storage/boltfile"
 )
 
-// readOnly is a state file that is open for reading. To be written to, bbolt has to find its free pages, and goes through all others
-// for that: a start leaves that to the first flush, when the node serves.
+// readOnly is a state file that is open for reading. To be written to, bbolt has to find its free
+// pages, and goes through all others for that: a start leaves that to the first flush, when the
+// node serves.
 type readOnly struct {
 	db *bolt.DB
 	// file is that of db once more, with the same lock, for the one who writes.
 	file *os.File
 }
 
-// openToRead opens a state file that inspectFile has found good, and locks it as somebody does who writes.
+// openToRead opens a state file that inspectFile has found good, and locks it as somebody does who
+// writes.
 func openToRead(path string) (_ readOnly, err error) {
 	file, err := os.OpenFile(path, os.O_RDWR, fileMode)
 	if err != nil {
@@ -51,7 +53,8 @@ func openToRead(path string) (_ readOnly, err error) {
 	return readOnly{db, file}, nil
 }
 
-// again opens a file that is open: both have one lock, which goes with the first bbolt that could write, or with the last of them.
+// again opens a file that is open: both have one lock, which goes with the first bbolt that could
+// write, or with the last of them.
 func again(file *os.File) func(string, int, os.FileMode) (*os.File, error) {
 	return func(string, int, os.FileMode) (*os.File, error) { return duplicate(file) }
 }
@@ -64,7 +67,8 @@ func duplicate(file *os.File) (*os.File, error) {
 	return os.NewFile(uintptr(fd), file.Name()), nil
 }
 
-// writable returns the state file, and makes it one that can be written to if it is not yet. flushing is held.
+// writable returns the state file, and makes it one that can be written to if it is not yet.
+// flushing is held.
 func (m *Machine) writable() (*bolt.DB, error) {
 	m.mu.RLock()
 	db := m.db
@@ -81,7 +85,8 @@ func (m *Machine) writable() (*bolt.DB, error) {
 	if err != nil {
 		return nil, err
 	}
-	// Those who read the old one do not keep the pages that they read from being written to. This does.
+	// Those who read the old one do not keep the pages that they read from being written to. This
+	// does.
 	kept, err := next.Begin(false)
 	if err != nil {
 		return nil, errors.Join(err, next.Close())

@@ -22,7 +22,13 @@ func (l *ClientLimits) newTable(s *Settings) (*clientlimit.Table, error) {
 	if s.APIKeys != nil && (key == "" || clientlimit.IsAPIKey(key)) {
 		key = "header:" + protocol.HeaderClient
 	}
-	return clientlimit.New(clientlimit.Config{Key: key, Rate: l.Rate, Burst: l.Burst, Concurrent: l.Concurrent, Trusted: s.TrustedProxies})
+	return clientlimit.New(clientlimit.Config{
+		Key:        key,
+		Rate:       l.Rate,
+		Burst:      l.Burst,
+		Concurrent: l.Concurrent,
+		Trusted:    s.TrustedProxies,
+	})
 }
 
 // admission is the state of the checks that a client's request passes before it is forwarded.
@@ -92,11 +98,17 @@ func (s *checker) admit() *protocol.Failure {
 		x.Client, refusal = clients.Admit(r, x.Began)
 	}
 	if refusal != nil {
-		return x.Reject(refusal.Limit, &protocol.Failure{Status: http.StatusTooManyRequests, Reason: refusal.Reason, RetryAfter: refusal.RetryAfter})
+		return x.Reject(refusal.Limit, &protocol.Failure{
+			Status:     http.StatusTooManyRequests,
+			Reason:     refusal.Reason,
+			RetryAfter: refusal.RetryAfter,
+		})
 	}
 	if b := x.Body; b != nil { // it was read before its route and its client's share were known
 		b.MaxInUse = x.MaxKept()
-		b.Once = b.BytesRead > buffer.SmallBody && b.MaxInUse < g.cfg.Limits.KeptBytes && g.shared.Kept.Load() > b.MaxInUse
+		b.Once = b.BytesRead > buffer.SmallBody &&
+			b.MaxInUse < g.cfg.Limits.KeptBytes &&
+			g.shared.Kept.Load() > b.MaxInUse
 	}
 	return nil
 }
@@ -113,13 +125,15 @@ func (a admission) forbids(x *request, method string) string {
 	case !x.Protect:
 	case !inference.Allowed(method, path, a.allowed) && (!stored || !inference.Allowed(method, path, storeRequests)):
 		return "this gate passes only inference requests (see --gate-protect and --gate-allow-paths)"
-	case a.denied.Denies(method, path), stored && (a.denied.Denies(method, bare) || a.denied.Denies(method, "/v1"+bare)):
+	case a.denied.Denies(method, path),
+		stored && (a.denied.Denies(method, bare) || a.denied.Denies(method, "/v1"+bare)):
 		return "this gate denies the path (see --gate-deny-paths)"
 	}
 	return ""
 }
 
-// isPreflight reports whether r is a browser's CORS preflight, which precedes the request that the user made.
+// isPreflight reports whether r is a browser's CORS preflight, which precedes the request that the
+// user made.
 func isPreflight(r *http.Request) bool {
 	return r.Method == http.MethodOptions && r.ContentLength == 0 && r.Header.Get("Access-Control-Request-Method") != ""
 }

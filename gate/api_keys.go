@@ -34,7 +34,8 @@ func OpenAPIKeys(path string) (*APIKeys, error) {
 	return &APIKeys{file}, nil
 }
 
-// Warnings lists the lines of the file that are ignored as notes, and the keys that are too short. k may be nil.
+// Warnings lists the lines of the file that are ignored as notes, and the keys that are too short.
+// k may be nil.
 func (k *APIKeys) Warnings() []string {
 	if k == nil {
 		return nil
@@ -79,7 +80,11 @@ func (s *checker) authenticate() *protocol.Failure {
 	}
 	r.Header.Set(protocol.HeaderClient, x.KeyName) // for the client limits
 	empty := r.ContentLength == 0 && r.Method != http.MethodPost && r.Header.Get("Upgrade") == ""
-	if x.KeyName != "" || empty && (isPreflight(r) || x.Info.HealthCheck || inference.WebPage(r.Method, x.Info.ServerPath) && g.shared.Cluster.Kind(x.Group).WebPage) {
+	if x.KeyName != "" ||
+		empty &&
+			(isPreflight(r) ||
+				x.Info.HealthCheck ||
+				inference.WebPage(r.Method, x.Info.ServerPath) && g.shared.Cluster.Kind(x.Group).WebPage) {
 		return nil
 	}
 	return x.Unauthorized()
@@ -116,7 +121,10 @@ func (s *checker) checkKeyGroups() *protocol.Failure {
 	case x.Info.ModelName == "" && (x.app == nil || x.app.alias == "") && len(x.byModel) > 0:
 		x.setRoute(x.byModel[0], s.r)
 	default:
-		return x.Reject("key", &protocol.Failure{Status: http.StatusForbidden, Reason: "this API key may not use that model: see /v1/models"})
+		return x.Reject("key", &protocol.Failure{
+			Status: http.StatusForbidden,
+			Reason: "this API key may not use that model: see /v1/models",
+		})
 	}
 	return nil
 }
@@ -136,5 +144,9 @@ func (s *checker) admitKey() *protocol.Failure {
 	if x.Client != nil {
 		x.Client.Refund()
 	}
-	return x.Reject(refusal.Limit, &protocol.Failure{Status: http.StatusTooManyRequests, Reason: refusal.Reason, RetryAfter: refusal.RetryAfter})
+	return x.Reject(refusal.Limit, &protocol.Failure{
+		Status:     http.StatusTooManyRequests,
+		Reason:     refusal.Reason,
+		RetryAfter: refusal.RetryAfter,
+	})
 }

@@ -34,10 +34,12 @@ type AppConfig struct {
 	Traffic   *traffic.Meter
 }
 
-// AppGate is a gate beside an application. It is no member, and routes by the tables that Follow gets.
+// AppGate is a gate beside an application. It is no member, and routes by the tables that Follow
+// gets.
 //
 // A Gate's settings never change, so each new version of them gets a Gate of its own. All share the
-// port and the view, and an old one ends with its last request. Requests that still wait there go to the new one.
+// port and the view, and an old one ends with its last request. Requests that still wait there go
+// to the new one.
 type AppGate struct {
 	cfg   AppConfig
 	front *downstream.Server
@@ -62,7 +64,11 @@ func NewAppGate(cfg AppConfig) (*AppGate, error) {
 		return nil, fmt.Errorf("%w: an application gate needs an ID", hastate.ErrInvalid)
 	}
 	a := &AppGate{cfg: cfg, ready: make(chan struct{})}
-	a.front = newFront(a, &Config{Settings: Settings{Limits: DefaultLimits}, Logger: cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))}, a.requests.Load)
+	a.front = newFront(
+		a,
+		&Config{Settings: Settings{Limits: DefaultLimits}, Logger: cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))},
+		a.requests.Load,
+	)
 	a.ctx, a.cancel = context.WithCancel(context.Background())
 	return a, nil
 }
@@ -127,7 +133,9 @@ func (a *AppGate) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		case <-a.ready:
 		case <-ctx.Done():
 			writeFailure(w, r, new(exchange.Exchange), &protocol.Failure{
-				Status: http.StatusServiceUnavailable, Code: "no_routes", Reason: "the application gate has not reached any member of its cluster yet: see its log",
+				Status: http.StatusServiceUnavailable,
+				Code:   "no_routes",
+				Reason: "the application gate has not reached any member of its cluster yet: see its log",
 			})
 			return
 		}

@@ -11,8 +11,8 @@ import (
 // maxHandovers bounds how often a request's hold time restarts, should the settings keep changing.
 const maxHandovers = 3
 
-// handover is a request that was waiting at an application gate when new settings arrived. Its group may
-// never have a server again, so it starts over at the gate that has those settings.
+// handover is a request that was waiting at an application gate when new settings arrived. Its
+// group may never have a server again, so it starts over at the gate that has those settings.
 type handover struct {
 	// request is as the client sent it, with the body in memory.
 	request *http.Request

@@ -11,29 +11,47 @@ import (
 	"github.com/hastate/hastate/gate/internal/protocol"
 )
 
-// memberURL stands for a fallback URL. An application gate sends such requests through a member, which has the URL's key.
+// memberURL stands for a fallback URL. An application gate sends such requests through a member,
+// which has the URL's key.
 const memberURL = "https://member"
 
-// AppTable is what a member tells an application gate. Processes of different releases exchange it as JSON.
+// AppTable is what a member tells an application gate. Processes of different releases exchange it
+// as JSON.
 type AppTable struct {
 	RoutingTable
 	// Settings have no keys, key hashes or fallback URLs.
 	Settings Settings
-	// Node is the member. HasServer is set if it has a model server, whose requests its Settings govern.
+	// Node is the member. HasServer is set if it has a model server, whose requests its Settings
+	// govern.
 	Node      string
 	HasServer bool
 	Quorum    bool
 }
 
-// AppTable returns this gate's routes. peers must include this gate. The result has their secrets: see WithPasses.
+// AppTable returns this gate's routes. peers must include this gate. The result has their secrets:
+// see WithPasses.
 func (r *Reloader) AppTable(groups []string, peers map[string]Peer) *AppTable {
 	c := &r.g.cfg
 	view := r.g.shared.Cluster
-	t := &AppTable{RoutingTable: *r.g.table(groups, peers, c.Node), Node: c.Node, HasServer: len(c.Instances) > 0, Quorum: view.Quorum()}
+	t := &AppTable{
+		RoutingTable: *r.g.table(groups, peers, c.Node),
+		Node:         c.Node,
+		HasServer:    len(c.Instances) > 0,
+		Quorum:       view.Quorum(),
+	}
 	t.Settings = Settings{
-		Group: c.Group, Routes: slices.Clone(c.Routes), Resume: c.Resume, Warm: c.Warm, Balance: c.Balance, StoreResponses: c.StoreResponses,
-		Fallback: c.Fallback.forApp(), Protect: c.Protect, AllowPaths: c.AllowPaths, DenyPaths: c.DenyPaths,
-		IgnoreGroupHeader: c.IgnoreGroupHeader, Limits: c.Limits,
+		Group:             c.Group,
+		Routes:            slices.Clone(c.Routes),
+		Resume:            c.Resume,
+		Warm:              c.Warm,
+		Balance:           c.Balance,
+		StoreResponses:    c.StoreResponses,
+		Fallback:          c.Fallback.forApp(),
+		Protect:           c.Protect,
+		AllowPaths:        c.AllowPaths,
+		DenyPaths:         c.DenyPaths,
+		IgnoreGroupHeader: c.IgnoreGroupHeader,
+		Limits:            c.Limits,
 	}
 	// They follow each process's memory.
 	t.Settings.Limits.Requests = 0
@@ -75,8 +93,8 @@ func (f *Fallback) forApp() *Fallback {
 	return &out
 }
 
-// forApp returns the limits of a gate that cannot look up the names of keys, and so tells clients apart by
-// the keys themselves. They then also take turns in its queue. l may be nil.
+// forApp returns the limits of a gate that cannot look up the names of keys, and so tells clients
+// apart by the keys themselves. They then also take turns in its queue. l may be nil.
 func (l *ClientLimits) forApp(keys bool) *ClientLimits {
 	if !keys {
 		return l

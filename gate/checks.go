@@ -36,9 +36,9 @@ const (
 	everyone  = exchange.Member | untrusted
 )
 
-// checks run in this order before a request is forwarded, each for the roles that it lists. A check may
-// change the request, and the first failure refuses it. A check for clients needs the roles untrusted,
-// because a member cannot rely on an application gate.
+// checks run in this order before a request is forwarded, each for the roles that it lists. A check
+// may change the request, and the first failure refuses it. A check for clients needs the roles
+// untrusted, because a member cannot rely on an application gate.
 var checks = []struct {
 	roles exchange.Role
 	run   func(*checker) *protocol.Failure
@@ -67,8 +67,9 @@ type checker struct {
 	r *http.Request
 	// fields has what was read of the body so far. It is nil until readBody.
 	fields *reqinfo.Fields
-	// unreadable is why the gate cannot tell what the body means, or nil. Such a request is refused if its
-	// route or owner depends on that. Otherwise it goes to the primary as it is, and only once.
+	// unreadable is why the gate cannot tell what the body means, or nil. Such a request is refused
+	// if its route or owner depends on that. Otherwise it goes to the primary as it is, and only
+	// once.
 	unreadable *protocol.Failure
 	// leaveAddress tells the virtual address that the request has ended.
 	leaveAddress func()
@@ -91,7 +92,9 @@ func (s *checker) checkPass() *protocol.Failure {
 		return s.x.app.refusal
 	}
 	if !s.hasPass(s.r) {
-		return protocol.Refuse(protocol.RefusedPass, "node "+s.cfg.Node+" "+protocol.ReasonUnknownGate+": it was restarted, or the request is not from a cluster member")
+		return protocol.Refuse(protocol.RefusedPass,
+			"node "+s.cfg.Node+" "+protocol.ReasonUnknownGate+
+				": it was restarted, or the request is not from a cluster member")
 	}
 	s.x.KeyName = s.r.Header.Get(protocol.HeaderClient)
 	return nil
@@ -112,11 +115,16 @@ func (s *checker) checkRequestLine() *protocol.Failure {
 	case strings.Contains(r.URL.RawPath, " ") || strings.Contains(r.URL.RawQuery, " "): // only HTTP/2 lets it through
 		return protocol.BadRequest(errors.New("the request target contains a space"))
 	case strings.Contains(r.URL.Path, ownAPI):
-		return protocol.BadRequest(errors.New("this port is the gate, for model server clients: the hastate API is at hanode's --listen address"))
+		return protocol.BadRequest(errors.New(
+			"this port is the gate, for model server clients: the hastate API is at hanode's --listen address",
+		))
 	case r.Method == http.MethodConnect:
 		return &protocol.Failure{Status: http.StatusMethodNotAllowed, Reason: "the gate does not support CONNECT"}
 	}
-	return protocol.UnavailableIf(s.requests.Load() > int64(s.cfg.Limits.Requests), "too many requests in progress at this node")
+	return protocol.UnavailableIf(
+		s.requests.Load() > int64(s.cfg.Limits.Requests),
+		"too many requests in progress at this node",
+	)
 }
 
 // checkAddress keeps a request from starting on a virtual address that is about to move.
@@ -129,8 +137,10 @@ func (s *checker) checkAddress() *protocol.Failure {
 		return nil
 	}
 	return &protocol.Failure{
-		Status: http.StatusServiceUnavailable, Code: "address_moving",
-		Reason: "node " + s.cfg.Node + " is stopping, and its address moves to another host: the request was not processed, try again",
+		Status: http.StatusServiceUnavailable,
+		Code:   "address_moving",
+		Reason: "node " + s.cfg.Node +
+			" is stopping, and its address moves to another host: the request was not processed, try again",
 	}
 }
 

@@ -36,7 +36,8 @@ func (t *stallTimer) begin() {
 
 func (t *stallTimer) end() { t.timer.Stop() }
 
-// upload is the body as the client sends it. It may pause once the response has begun, as in a two-way stream.
+// upload is the body as the client sends it. It may pause once the response has begun, as in a
+// two-way stream.
 type upload struct {
 	io.ReadCloser
 	x       *request
@@ -45,12 +46,17 @@ type upload struct {
 }
 
 func newUpload(r *http.Request, x *request) *upload {
-	return &upload{ReadCloser: r.Body, x: x, trailer: r.Trailer, stall: stallTimer{limit: x.reply.stall.limit, expire: func() {
-		if !x.Answered.Load() {
-			x.Slow.Store(true)
-			_ = x.reply.control.SetReadDeadline(sockets.Past) // a connection that is gone needs none
-		}
-	}}}
+	return &upload{
+		ReadCloser: r.Body,
+		x:          x,
+		trailer:    r.Trailer,
+		stall: stallTimer{limit: x.reply.stall.limit, expire: func() {
+			if !x.Answered.Load() {
+				x.Slow.Store(true)
+				_ = x.reply.control.SetReadDeadline(sockets.Past) // a connection that is gone needs none
+			}
+		}},
+	}
 }
 
 // Read implements io.Reader.
@@ -81,15 +87,18 @@ type reply struct {
 	control *http.ResponseController
 	stall   stallTimer
 	gate    *Gate
-	// code is 0 until the headers are written. bytes counts the body, whose first was written at firstByte.
+	// code is 0 until the headers are written. bytes counts the body, whose first was written at
+	// firstByte.
 	code      int
 	bytes     int64
 	firstByte time.Time
-	// length is the Content-Length. Without one it is 0, and the reverse proxy flushes each write itself.
+	// length is the Content-Length. Without one it is 0, and the reverse proxy flushes each write
+	// itself.
 	length int64
 	// closing is set if the connection ends after this response, possibly with unread input.
 	closing bool
-	// writing orders a keep-alive and the reverse proxy's flush of the headers, which have goroutines of their own.
+	// writing orders a keep-alive and the reverse proxy's flush of the headers, which have
+	// goroutines of their own.
 	writing iolock.Mutex
 	// early is nil unless the headers were sent before a server responded.
 	early *earlyStream
@@ -97,9 +106,15 @@ type reply struct {
 
 func newReply(w http.ResponseWriter, r *http.Request, g *Gate) *reply {
 	control := http.NewResponseController(w)
-	return &reply{ResponseWriter: w, request: r, control: control, gate: g, stall: stallTimer{limit: g.cfg.Limits.Slow, expire: func() {
-		_ = control.SetWriteDeadline(sockets.Past) // a connection that is gone needs none
-	}}}
+	return &reply{
+		ResponseWriter: w,
+		request:        r,
+		control:        control,
+		gate:           g,
+		stall: stallTimer{limit: g.cfg.Limits.Slow, expire: func() {
+			_ = control.SetWriteDeadline(sockets.Past) // a connection that is gone needs none
+		}},
+	}
 }
 
 // WriteHeader implements http.ResponseWriter.
@@ -128,16 +143,19 @@ func (w *reply) WriteHeader(code int) {
 		h.Del("Trailer")
 	}
 	// RFC 9112, section 6.1, requires closing after Transfer-Encoding in HTTP/1.0 or together with
-	// Content-Length. net/http removes the evidence, so every request that could be one of them closes.
-	// After an unread body net/http would read the rest and the next request at once, and panic.
+	// Content-Length. net/http removes the evidence, so every request that could be one of them
+	// closes. After an unread body net/http would read the rest and the next request at once, and
+	// panic.
 	w.closing = old || len(w.request.TransferEncoding) > 0 && !w.gate.hasPass(w.request) || x.Unread()
-	if w.closing || w.gate.isLast(x) || x.Trusted() && !w.gate.hasPass(w.request) { // a gate that reached the wrong node must dial again
+	// A gate that reached the wrong node must dial again.
+	if w.closing || w.gate.isLast(x) || x.Trusted() && !w.gate.hasPass(w.request) {
 		h.Set("Connection", "close")
 	}
 	w.ResponseWriter.WriteHeader(code)
 }
 
-// isLast reports whether a response closes its connection, so that another client gets one. Other gates keep theirs.
+// isLast reports whether a response closes its connection, so that another client gets one. Other
+// gates keep theirs.
 func (g *Gate) isLast(x *request) bool {
 	return g.front.Stopping.Load() || !x.FromGate() && (g.front.Full.Load() || g.cfg.VirtualAddress.Releasing())
 }
@@ -175,7 +193,9 @@ func (w *reply) Write(p []byte) (int, error) {
 	n, err := w.ResponseWriter.Write(p)
 	w.bytes += int64(n)
 	if err == nil && w.bytes < w.length {
-		err = w.control.Flush() // the rest may take its time; the end goes out by itself, together with the headers if that is all
+		// The rest may take its time; the end goes out by itself, together with the headers if that
+		// is all.
+		err = w.control.Flush()
 	}
 	return n, err
 }
@@ -200,7 +220,8 @@ func (w *reply) writeNow(p []byte) error {
 // Unwrap is for http.ResponseController.
 func (w *reply) Unwrap() http.ResponseWriter { return w.ResponseWriter }
 
-// Hijack implements http.Hijacker for the reverse proxy, whose copying would not notice that the exchange ends.
+// Hijack implements http.Hijacker for the reverse proxy, whose copying would not notice that the
+// exchange ends.
 func (w *reply) Hijack() (net.Conn, *bufio.ReadWriter, error) {
 	conn, buffered, err := w.control.Hijack()
 	if err != nil {
@@ -213,14 +234,16 @@ func (w *reply) Hijack() (net.Conn, *bufio.ReadWriter, error) {
 	return &socket{conn, w.stall.limit}, buffered, nil
 }
 
-// socket is a client's WebSocket. The client alone must not keep it open, because a switchover would wait for it.
+// socket is a client's WebSocket. The client alone must not keep it open, because a switchover
+// would wait for it.
 type socket struct {
 	net.Conn
 	// slow is Limits.Slow.
 	slow time.Duration
 }
 
-// parting is how long a client may keep its half of a WebSocket open after the server has closed the other.
+// parting is how long a client may keep its half of a WebSocket open after the server has closed
+// the other.
 const parting = 2 * time.Second
 
 // Write implements io.Writer.
@@ -229,7 +252,8 @@ func (s *socket) Write(p []byte) (int, error) {
 	return s.Conn.Write(p)
 }
 
-// CloseWrite is called by the reverse proxy when the server has closed. It then keeps reading from the client.
+// CloseWrite is called by the reverse proxy when the server has closed. It then keeps reading from
+// the client.
 func (s *socket) CloseWrite() error {
 	half, ok := s.Conn.(interface{ CloseWrite() error })
 	if !ok {

@@ -69,15 +69,37 @@ func internalPeer(p Peer) routing.Peer { return routing.Peer(p) }
 
 // internal returns the table for a routing.View.
 func (t *RoutingTable) internal() *routing.Table {
-	return &routing.Table{Peers: convert(t.Peers, internalPeer), Groups: convert(t.Groups, func(g GroupRouting) routing.Group {
-		return routing.Group{Primary: routing.Primary(g.Primary), Standbys: g.Standbys, Candidates: g.Candidates, Members: g.Members, Models: g.Models, Inference: g.Inference, Kind: g.Kind}
-	})}
+	return &routing.Table{
+		Peers: convert(t.Peers, internalPeer),
+		Groups: convert(t.Groups, func(g GroupRouting) routing.Group {
+			return routing.Group{
+				Primary:    routing.Primary(g.Primary),
+				Standbys:   g.Standbys,
+				Candidates: g.Candidates,
+				Members:    g.Members,
+				Models:     g.Models,
+				Inference:  g.Inference,
+				Kind:       g.Kind,
+			}
+		}),
+	}
 }
 
 // table copies the gate's view. In the copy, its node is called alias.
 func (g *Gate) table(groups []string, peers map[string]Peer, alias string) *RoutingTable {
 	t := g.shared.Cluster.Table(groups, convert(peers, internalPeer), g.cfg.Node, alias)
-	return &RoutingTable{Peers: convert(t.Peers, func(p routing.Peer) Peer { return Peer(p) }), Groups: convert(t.Groups, func(g routing.Group) GroupRouting {
-		return GroupRouting{Primary: Primary(g.Primary), Standbys: g.Standbys, Candidates: g.Candidates, Members: g.Members, Models: g.Models, Inference: g.Inference, Kind: g.Kind}
-	})}
+	return &RoutingTable{
+		Peers: convert(t.Peers, func(p routing.Peer) Peer { return Peer(p) }),
+		Groups: convert(t.Groups, func(g routing.Group) GroupRouting {
+			return GroupRouting{
+				Primary:    Primary(g.Primary),
+				Standbys:   g.Standbys,
+				Candidates: g.Candidates,
+				Members:    g.Members,
+				Models:     g.Models,
+				Inference:  g.Inference,
+				Kind:       g.Kind,
+			}
+		}),
+	}
 }

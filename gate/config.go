@@ -21,16 +21,18 @@ import (
 	"github.com/hastate/hastate/internal/primary/traffic"
 )
 
-// Settings are what an operator chooses. The zero value is one group, the default limits and no access log.
+// Settings are what an operator chooses. The zero value is one group, the default limits and no
+// access log.
 type Settings struct {
-	// Group is for requests that name none and match no route. The default is the group of the only local
-	// instance, or else the default group.
+	// Group is for requests that name none and match no route. The default is the group of the only
+	// local instance, or else the default group.
 	Group string
 	// Routes select the group of a request that names none. The first match wins.
 	Routes []Route
 	// Resume is the mode for requests that match no route, and for routes that set none.
 	Resume resume.Mode
-	// Warm is Route.Warm for the default route: requests that match no route. Routes do not inherit it.
+	// Warm is Route.Warm for the default route: requests that match no route. Routes do not inherit
+	// it.
 	Warm bool
 	// Balance is that of the default route.
 	Balance Balance
@@ -42,12 +44,13 @@ type Settings struct {
 	Responses      ResponseLimits
 	// Protect turns on Route.Protect for every route.
 	Protect bool
-	// AllowPaths are more requests that protected routes pass, as "[METHOD:]/path". In the path, * is
-	// one segment and a final ** is one or more.
+	// AllowPaths are more requests that protected routes pass, as "[METHOD:]/path". In the path, *
+	// is one segment and a final ** is one or more.
 	AllowPaths []string
 	// DenyPaths are requests that protected routes refuse in any case, written like AllowPaths.
 	DenyPaths []string
-	// APIKeys are the keys that clients need on every route. If it is nil, the model server gets their credentials.
+	// APIKeys are the keys that clients need on every route. If it is nil, the model server gets
+	// their credentials.
 	APIKeys *APIKeys
 	// IgnoreGroupHeader ignores X-HA-Group from clients, so that only the routes select a group.
 	IgnoreGroupHeader bool
@@ -56,7 +59,8 @@ type Settings struct {
 	// TrustedProxies are the load balancers whose Forwarded and X-Forwarded-* headers are kept.
 	// If any are listed, those headers are dropped from all other clients.
 	TrustedProxies []netip.Prefix
-	// RewriteHost sends the model server its own address as Host. The client's Host is in X-Forwarded-Host.
+	// RewriteHost sends the model server its own address as Host. The client's Host is in
+	// X-Forwarded-Host.
 	RewriteHost bool
 	Limits      Limits
 	// AccessLog writes a line for each request.
@@ -69,15 +73,17 @@ type Settings struct {
 
 // Route directs requests to a group. An empty field matches everything.
 type Route struct {
-	// Host is the name that the client asked for, without a port; "*.example.org" is any name below.
+	// Host is the name that the client asked for, without a port; "*.example.org" is any name
+	// below.
 	Host string
 	// Path is a prefix of whole segments: /chat matches /chat and /chat/x.
 	Path string
 	// Model is the model that the request names; a final * matches any rest. A request that names
 	// none prefers a route without Model, and then one to Settings.Group.
 	Model string
-	// ServedModel is the name that the server gets in place of a model that it does not list, which is
-	// then an alias. The response has the client's name. If it is empty, the request is not changed.
+	// ServedModel is the name that the server gets in place of a model that it does not list, which
+	// is then an alias. The response has the client's name. If it is empty, the request is not
+	// changed.
 	ServedModel string
 	// Group is that of Settings if empty.
 	Group string
@@ -92,11 +98,13 @@ type Route struct {
 	// Warm sends the prompts that the primary has served to its likely successor, to fill that
 	// standby's prefix cache.
 	Warm bool
-	// Fallback serves stateless inference while the primary cannot. If it is nil, requests wait for a primary.
+	// Fallback serves stateless inference while the primary cannot. If it is nil, requests wait for
+	// a primary.
 	Fallback *Fallback
 	// Clients are the limits of each client, or nil for none.
 	Clients *ClientLimits
-	// StoreResponses keeps the prompts and outputs of /v1/responses in the cluster, for previous_response_id.
+	// StoreResponses keeps the prompts and outputs of /v1/responses in the cluster, for
+	// previous_response_id.
 	StoreResponses bool
 	// Protect passes only inference requests. Others, such as a server's sleep, load and delete
 	// endpoints, get 403.
@@ -104,7 +112,8 @@ type Route struct {
 }
 
 // Balance says how a route distributes stateless inference over the primary and the ready standbys
-// with its model version, or with either version of a rollout. These requests need no lease, and may run twice. Empty turns it off.
+// with its model version, or with either version of a rollout. These requests need no lease, and
+// may run twice. Empty turns it off.
 type Balance string
 
 const (
@@ -122,10 +131,11 @@ const (
 	FallbackLocal = exchange.FallbackLocal
 )
 
-// Fallback says who serves a route's stateless inference requests while the primary cannot. It gives up
-// the guarantee that one server serves at a time, and such a request may run twice.
+// Fallback says who serves a route's stateless inference requests while the primary cannot. It
+// gives up the guarantee that one server serves at a time, and such a request may run twice.
 type Fallback struct {
-	// Targets are tried in order: FallbackStandby, FallbackLocal, and last the base URL of another server.
+	// Targets are tried in order: FallbackStandby, FallbackLocal, and last the base URL of another
+	// server.
 	Targets []string
 	// Authorization returns the Authorization header for the URL. If it is nil, none is sent.
 	Authorization func() string `json:"-"`
@@ -136,13 +146,13 @@ type Fallback struct {
 // URL returns the URL among the targets, or "" if there is none.
 func (f *Fallback) URL() string { return (*exchange.Fallback)(f).URL() }
 
-// ClientLimits bound what each client may do on a route. Each gate counts for itself. Zero fields set
-// no limit, but a client always gets only a fair share of Limits.Held. Routes that point to the same
-// ClientLimits share their counts.
+// ClientLimits bound what each client may do on a route. Each gate counts for itself. Zero fields
+// set no limit, but a client always gets only a fair share of Limits.Held. Routes that point to the
+// same ClientLimits share their counts.
 type ClientLimits struct {
-	// Key identifies a client: "address" (the default), "api-key" or "header:NAME". A request without
-	// the key or header is identified by its address, which Settings.TrustedProxies may supply.
-	// With Settings.APIKeys, the default and "api-key" are the name of the key.
+	// Key identifies a client: "address" (the default), "api-key" or "header:NAME". A request
+	// without the key or header is identified by its address, which Settings.TrustedProxies may
+	// supply. With Settings.APIKeys, the default and "api-key" are the name of the key.
 	Key string
 	// Rate is a number of requests per period, such as "100/s" or "5/day". Health checks, model
 	// lists and CORS preflights do not count.
@@ -167,16 +177,16 @@ type ResponseLimits struct {
 type Warming struct {
 	// MinBytes is the size of the smallest request worth sending. The default is 2 KiB.
 	MinBytes int64
-	// QueueBytes and Queue bound the size and number of waiting prompts. The defaults are 32 MiB, at most a
-	// quarter of Limits.KeptBytes, and 256.
+	// QueueBytes and Queue bound the size and number of waiting prompts. The defaults are 32 MiB,
+	// at most a quarter of Limits.KeptBytes, and 256.
 	QueueBytes int64
 	Queue      int
 	// Concurrency is how many warming requests run at once. The default is 1.
 	Concurrency int
 }
 
-// Limits bound what clients can make a gate do. Zero fields are those of DefaultLimits, except
-// that Requests and KeptBytes are lower if the Go runtime's memory limit (GOMEMLIMIT) calls for that.
+// Limits bound what clients can make a gate do. Zero fields are those of DefaultLimits, except that
+// Requests and KeptBytes are lower if the Go runtime's memory limit (GOMEMLIMIT) calls for that.
 type Limits struct {
 	// Requests limits those in progress, including held ones.
 	Requests int
@@ -184,32 +194,35 @@ type Limits struct {
 	// bounds the queue of each balanced group, in which requests wait without a time limit.
 	Held     int
 	HoldTime time.Duration
-	// KeptBytes is the memory for all buffered requests and output, with their copies. KeptBody is the
-	// largest body that is buffered for a second attempt. A longer one is sent once.
+	// KeptBytes is the memory for all buffered requests and output, with their copies. KeptBody is
+	// the largest body that is buffered for a second attempt. A longer one is sent once.
 	KeptBytes, KeptBody int64
 	// HeaderBytes bounds the headers of a request, HeaderTime the time that they take.
 	HeaderBytes int
 	HeaderTime  time.Duration
-	// Slow is how long a client may stall its upload, or read nothing of its response. A pause of the server does not count.
+	// Slow is how long a client may stall its upload, or read nothing of its response. A pause of
+	// the server does not count.
 	Slow time.Duration
 	// Idle is how long a connection without requests is kept.
 	Idle time.Duration
 }
 
-// DefaultLimits are used for zero fields. HoldTime is longer than a switchover drains unless told otherwise.
+// DefaultLimits are used for zero fields. HoldTime is longer than a switchover drains unless told
+// otherwise.
 var DefaultLimits = Limits{
 	Requests: 16384, Held: 4096, HoldTime: 30 * time.Second, KeptBytes: 512 << 20, KeptBody: 32 << 20,
 	HeaderBytes: 64 << 10, HeaderTime: 10 * time.Second, Slow: time.Minute, Idle: 2 * time.Minute,
 }
 
-// requestMemory is about what a streamed request needs outside KeptBytes: connections, stacks and copy buffers.
+// requestMemory is about what a streamed request needs outside KeptBytes: connections, stacks and
+// copy buffers.
 const requestMemory = 128 << 10
 
 // withDefaults fills zero fields.
 func (l Limits) withDefaults() Limits { return l.within(debug.SetMemoryLimit(-1)) }
 
-// within fills zero fields for a process with that much memory. Buffers may use a quarter of it, and
-// requests a third. The rest is for the node's state and for garbage.
+// within fills zero fields for a process with that much memory. Buffers may use a quarter of it,
+// and requests a third. The rest is for the node's state and for garbage.
 func (l Limits) within(memory int64) Limits {
 	d := DefaultLimits
 	d.KeptBytes = min(d.KeptBytes, memory/4)
@@ -242,39 +255,45 @@ type Config struct {
 	// Instances are those beside this node, at most one per group.
 	Instances []Instance
 	Logger    *slog.Logger
-	// Candidates returns the ready standbys of a group that could replace its primary and have the same
-	// model, best first. It must not block. If it is nil, Cluster.Standbys is used.
+	// Candidates returns the ready standbys of a group that could replace its primary and have the
+	// same model, best first. It must not block. If it is nil, Cluster.Standbys is used.
 	Candidates func(group string) []string
-	// Members returns the nodes over which a group is balanced, in priority order, whether they respond
-	// or not. It must not block. If it is nil, they are the primary and Candidates.
+	// Members returns the nodes over which a group is balanced, in priority order, whether they
+	// respond or not. It must not block. If it is nil, they are the primary and Candidates.
 	Members func(group string) []string
-	// Quorum reports whether this node is in contact with a quorum. It must not block. If it is nil, FallbackLocal is never used.
+	// Quorum reports whether this node is in contact with a quorum. It must not block. If it is
+	// nil, FallbackLocal is never used.
 	Quorum func() bool
-	// Inference reports whether a group's instances are inference servers, which makes resume.Auto its
-	// default. It must not block, and may be nil.
+	// Inference reports whether a group's instances are inference servers, which makes resume.Auto
+	// its default. It must not block, and may be nil.
 	Inference func(group string) bool
-	// Kind returns the Instance.Kind that all instances of a group share, or "". It must not block, and may be nil.
+	// Kind returns the Instance.Kind that all instances of a group share, or "". It must not block,
+	// and may be nil.
 	Kind func(group string) string
-	// Model identifies the model version of a node's instance. A response continues only on the same
-	// one. It must not block. If it is nil, all instances count as equal.
+	// Model identifies the model version of a node's instance. A response continues only on the
+	// same one. It must not block. If it is nil, all instances count as equal.
 	Model func(group, node string) string
-	// ClusterID returns a value that all gates share and their clients do not know, or "" until there is
-	// one. With APIKeys, it signs the IDs of responses that a model server stores. If it is nil, such an
-	// ID is valid only at the gate that returned it.
+	// ClusterID returns a value that all gates share and their clients do not know, or "" until
+	// there is one. With APIKeys, it signs the IDs of responses that a model server stores. If it
+	// is nil, such an ID is valid only at the gate that returned it.
 	ClusterID func() string
 	// Traffic receives the outcomes of requests. Package node sets it; it may be nil.
 	Traffic *traffic.Meter
-	// VirtualAddress follows the connections to an address that keepalived moves. Package node sets it; it may be nil.
+	// VirtualAddress follows the connections to an address that keepalived moves. Package node sets
+	// it; it may be nil.
 	VirtualAddress *vip.Address
-	// Revoked reports whether the certificate of an application gate is revoked. It must not block, and may be nil.
+	// Revoked reports whether the certificate of an application gate is revoked. It must not block,
+	// and may be nil.
 	Revoked func(certificateID string) bool
-	// KeyRemoved reports whether a key of APIKeys must be refused all the same. Package node sets it; it may be nil.
+	// KeyRemoved reports whether a key of APIKeys must be refused all the same. Package node sets
+	// it; it may be nil.
 	KeyRemoved func(ctx context.Context, key string) bool
 	// app is set in the gates of an AppGate.
 	app *AppGate
 	// connections limits those of clients in tests. 0 is the default.
 	connections int
-	// lastCall and cooldown replace their defaults unless they are 0. Only tests and Retire set them.
+	// lastCall and cooldown replace their defaults unless they are 0. Only tests and Retire set
+	// them.
 	lastCall, cooldown time.Duration
 	// probeTimeout replaces the timeouts of fallback probes in tests.
 	probeTimeout time.Duration

@@ -36,18 +36,19 @@
 // process gives only to the members of its cluster. Anyone who can read the traffic between nodes
 // or between gates can pose as a gate, so use TLS for both.
 //
-// An AppGate runs beside an application and is no member. It gets passes that are derived from those
-// secrets and name its certificate. With one it may choose a request's server, but the gate there
-// routes the request again and applies every check that it would apply to a client.
+// An AppGate runs beside an application and is no member. It gets passes that are derived from
+// those secrets and name its certificate. With one it may choose a request's server, but the gate
+// there routes the request again and applies every check that it would apply to a client.
 //
 // # Layout
 //
-// This package has the API, the checks that each role must pass (checks.go) and the assembly. Below it,
-// internal/clientside works for clients, internal/serverside stands before the local servers, and
-// internal/protocol is what gates say to each other.
+// This package has the API, the checks that each role must pass (checks.go) and the assembly. Below
+// it, internal/clientside works for clients, internal/serverside stands before the local servers,
+// and internal/protocol is what gates say to each other.
 //
 // # API
 //
-// Settings and its parts are a supported API for programs that embed a node, as part of node.Config.
-// The other exported names connect the gate to package node, and are not meant for other programs.
+// Settings and its parts are a supported API for programs that embed a node, as part of
+// node.Config. The other exported names connect the gate to package node, and are not meant for
+// other programs.
 package gate

@@ -17,14 +17,15 @@ import (
 )
 
 const (
-	// earlyKeepAlive is the least time between two keep-alives. Waiting requests offer one every second.
+	// earlyKeepAlive is the least time between two keep-alives. Waiting requests offer one every
+	// second.
 	earlyKeepAlive = 2500 * time.Millisecond
 	// maxLateError limits the part of an error response that is kept.
 	maxLateError = 16 << 10
 )
 
-// earlyStream is a response whose headers the gate has sent itself, to keep a client waiting for a server
-// that is starting. An error can then only be an event.
+// earlyStream is a response whose headers the gate has sent itself, to keep a client waiting for a
+// server that is starting. An error can then only be an event.
 type earlyStream struct {
 	lastSent time.Time
 	// failed is set if the real response is no stream. body then collects it.
@@ -60,7 +61,8 @@ func (w *reply) sendEvent(event string) {
 // lateHeader takes the real response's status.
 func (w *reply) lateHeader(code int) {
 	if code >= http.StatusOK {
-		w.early.failed = code != http.StatusOK || !strings.HasPrefix(w.Header().Get("Content-Type"), "text/event-stream")
+		w.early.failed = code != http.StatusOK ||
+			!strings.HasPrefix(w.Header().Get("Content-Type"), "text/event-stream")
 		w.code = code
 	}
 }

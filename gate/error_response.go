@@ -44,7 +44,11 @@ func (g *Gate) fail(w http.ResponseWriter, r *http.Request, err error) {
 	case x.Result.Status != 0: // the reverse proxy cannot pass the response on, such as an unrequested upgrade
 		f = &protocol.Failure{Status: http.StatusBadGateway, Started: true, Reason: err.Error()}
 	default: // such as the cause with which the node stops
-		f = &protocol.Failure{Status: http.StatusServiceUnavailable, Started: x.Owner != nil && x.Owner.Attempted(), Reason: err.Error()}
+		f = &protocol.Failure{
+			Status:  http.StatusServiceUnavailable,
+			Started: x.Owner != nil && x.Owner.Attempted(),
+			Reason:  err.Error(),
+		}
 	}
 	x.Upload.Resolve(false)
 	h := w.Header()
@@ -61,7 +65,8 @@ func (g *Gate) fail(w http.ResponseWriter, r *http.Request, err error) {
 	if f.Status == http.StatusServiceUnavailable || f.Status == http.StatusTooManyRequests {
 		h.Set("Retry-After", strconv.Itoa(max(1, int(math.Ceil(f.RetryAfter.Seconds())))))
 	}
-	// SDKs sleep for all of Retry-After, and would carry a request that crashes servers to the next one.
+	// SDKs sleep for all of Retry-After, and would carry a request that crashes servers to the next
+	// one.
 	if f.RetryAfter > time.Minute || clientside.Exhausted(x.Exchange) {
 		h.Set(protocol.HeaderShouldRetry, "false")
 	}
@@ -100,7 +105,8 @@ func writeFailure(w http.ResponseWriter, r *http.Request, x *exchange.Exchange, 
 	}
 	h.Set("Content-Type", "application/json")
 	w.WriteHeader(f.Status)
-	_, _ = w.Write(dialect.WithErrorCode(dialect.ErrorBody(r.URL.Path, f.Status, text), f.Code)) // the client may have left
+	// The client may have left.
+	_, _ = w.Write(dialect.WithErrorCode(dialect.ErrorBody(r.URL.Path, f.Status, text), f.Code))
 }
 
 // grpcCode is UNAVAILABLE, which clients retry by themselves, only if the request did not start.

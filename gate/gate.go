@@ -56,10 +56,17 @@ type Gate struct {
 // New checks the configuration; it does no I/O.
 func New(cfg Config) (*Gate, error) {
 	if cfg.Node == "" || cfg.Cluster == nil {
-		return nil, fmt.Errorf("%w: %w", hastate.ErrInvalid, cmp.Or(cfg.Validate(), errors.New("a gate needs a node ID and a view of the cluster")))
+		return nil, fmt.Errorf("%w: %w",
+			hastate.ErrInvalid, cmp.Or(cfg.Validate(), errors.New("a gate needs a node ID and a view of the cluster")))
 	}
 	g, err := assemble(cfg, &routing.View{Live: routing.Live{
-		Cluster: liveCluster{cfg.Cluster}, Candidates: cfg.Candidates, Members: cfg.Members, Quorum: cfg.Quorum, Inference: cfg.Inference, Kind: cfg.Kind, Model: cfg.Model,
+		Cluster:    liveCluster{cfg.Cluster},
+		Candidates: cfg.Candidates,
+		Members:    cfg.Members,
+		Quorum:     cfg.Quorum,
+		Inference:  cfg.Inference,
+		Kind:       cfg.Kind,
+		Model:      cfg.Model,
 	}})
 	if err != nil {
 		return nil, err
@@ -82,13 +89,28 @@ func assemble(cfg Config, view *routing.View) (g *Gate, err error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, fmt.Errorf("%w: %w", hastate.ErrInvalid, err)
 	}
-	cfg.Limits, cfg.Group, cfg.Logger = cfg.Limits.withDefaults(), groupOf(cfg), cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
+	cfg.Limits, cfg.Group, cfg.Logger = cfg.Limits.withDefaults(), groupOf(cfg), cmp.Or(
+		cfg.Logger,
+		slog.New(slog.DiscardHandler),
+	)
 	l := cfg.Limits
 	w := cfg.Warming
 	g = &Gate{cfg: cfg, log: cfg.Logger, pass: rand.Text(), shared: &exchange.Config{
-		Node: cfg.Node, Cluster: view, Peers: upstream.NewPeers(cfg.Node, view), Log: cfg.Logger, TrustedProxies: cfg.TrustedProxies,
-		Limits:  exchange.Limits{Held: l.Held, HoldTime: l.HoldTime, KeptBytes: l.KeptBytes, KeptBody: l.KeptBody},
-		HasKeys: cfg.APIKeys != nil, IsApp: cfg.app != nil, Cooldown: cmp.Or(cfg.cooldown, clientside.Cooldown), ProbeTimeout: cfg.probeTimeout,
+		Node:           cfg.Node,
+		Cluster:        view,
+		Peers:          upstream.NewPeers(cfg.Node, view),
+		Log:            cfg.Logger,
+		TrustedProxies: cfg.TrustedProxies,
+		Limits: exchange.Limits{
+			Held:      l.Held,
+			HoldTime:  l.HoldTime,
+			KeptBytes: l.KeptBytes,
+			KeptBody:  l.KeptBody,
+		},
+		HasKeys:      cfg.APIKeys != nil,
+		IsApp:        cfg.app != nil,
+		Cooldown:     cmp.Or(cfg.cooldown, clientside.Cooldown),
+		ProbeTimeout: cfg.probeTimeout,
 	}}
 	for _, r := range cfg.allRoutes() {
 		g.shared.Routes = append(g.shared.Routes, r.policy())
@@ -98,7 +120,12 @@ func assemble(cfg Config, view *routing.View) (g *Gate, err error) {
 		return nil, err
 	}
 	queueBytes := cmp.Or(w.QueueBytes, min(warm.DefaultLimits.QueueBytes, l.KeptBytes/4))
-	g.server = serverside.New(g.shared, internalInstances(cfg.Instances), warm.Limits{MinBytes: w.MinBytes, Queue: w.Queue, QueueBytes: queueBytes, Concurrency: w.Concurrency}, g.overloaded)
+	g.server = serverside.New(
+		g.shared,
+		internalInstances(cfg.Instances),
+		warm.Limits{MinBytes: w.MinBytes, Queue: w.Queue, QueueBytes: queueBytes, Concurrency: w.Concurrency},
+		g.overloaded,
+	)
 	g.client = clientside.New(g.shared, g.server, cfg.app.members)
 	g.admission = newAdmission(&g.cfg.Settings)
 	g.metrics = newMetrics(g)
@@ -106,9 +133,13 @@ func assemble(cfg Config, view *routing.View) (g *Gate, err error) {
 		cfg.Traffic.SetLoad(g.loads)
 	}
 	g.proxy = &httputil.ReverseProxy{
-		Transport: g, Rewrite: g.rewrite, ErrorHandler: g.fail, ModifyResponse: keepUnframed, BufferPool: new(buffer.CopyPool),
-		ErrorLog:      slog.NewLogLogger(cfg.Logger.Handler(), slog.LevelDebug),
-		FlushInterval: 10 * time.Millisecond, // how long headers may wait to be sent together with the body
+		Transport:      g,
+		Rewrite:        g.rewrite,
+		ErrorHandler:   g.fail,
+		ModifyResponse: keepUnframed,
+		BufferPool:     new(buffer.CopyPool),
+		ErrorLog:       slog.NewLogLogger(cfg.Logger.Handler(), slog.LevelDebug),
+		FlushInterval:  10 * time.Millisecond, // how long headers may wait to be sent together with the body
 	}
 	return g, nil
 }
@@ -119,12 +150,20 @@ func newFront(handler http.Handler, cfg *Config, requests func() int64) *downstr
 	server.TLSConfig = cfg.TLS
 	server.ReadHeaderTimeout = cfg.Limits.HeaderTime
 	server.MaxHeaderBytes = cfg.Limits.HeaderBytes
-	return &downstream.Server{HTTP: server, Log: cfg.Logger, Requests: requests, Address: cfg.VirtualAddress, Connections: cfg.connections}
+	return &downstream.Server{
+		HTTP:        server,
+		Log:         cfg.Logger,
+		Requests:    requests,
+		Address:     cfg.VirtualAddress,
+		Connections: cfg.connections,
+	}
 }
 
 // overloaded reports whether the gate has used up half of its requests or of its body buffer.
 func (g *Gate) overloaded() bool {
-	return g.requests.Load() > int64(g.cfg.Limits.Requests+1)/2 || g.shared.Kept.Load() > g.cfg.Limits.KeptBytes/2 || g.front.Full.Load()
+	return g.requests.Load() > int64(g.cfg.Limits.Requests+1)/2 ||
+		g.shared.Kept.Load() > g.cfg.Limits.KeptBytes/2 ||
+		g.front.Full.Load()
 }
 
 // Pass is the secret by which this gate recognizes others. Only the cluster's members may know it.
@@ -160,7 +199,9 @@ func (g *Gate) work(ctx context.Context) {
 		g.server.Check(time.Now())
 	}
 	// The clients' connections are being closed, so their requests end in a moment.
-	retry.PollFor(context.WithoutCancel(ctx), upstream.DialTimeout, time.Millisecond, func() bool { return g.requests.Load() <= 0 })
+	retry.PollFor(context.WithoutCancel(ctx), upstream.DialTimeout, time.Millisecond, func() bool {
+		return g.requests.Load() <= 0
+	})
 	tasks.Wait()
 	g.client.Close()
 	g.server.Close()
@@ -185,8 +226,8 @@ func (g *Gate) Check(ctx context.Context, group string) error {
 	return g.client.Ready(ctx, cmp.Or(group, g.cfg.Group))
 }
 
-// ReachesRemotePrimary reports whether the primary of the default group is on another node, and that
-// node's gate responds.
+// ReachesRemotePrimary reports whether the primary of the default group is on another node, and
+// that node's gate responds.
 func (g *Gate) ReachesRemotePrimary(ctx context.Context) bool {
 	local, err := g.client.CheckPrimary(ctx, g.cfg.Group)
 	return err == nil && !local

@@ -19,13 +19,20 @@ import (
 // inspect completes the request's Info. It reads the body only if the route acts on its content.
 func (s *checker) inspect() *protocol.Failure {
 	x := s.x
-	if !x.Trusted() && x.Info.Repeatable && x.Resume == resume.Off && (x.Balance != "" || s.shared.Cluster.Inference(x.Group)) {
+	if !x.Trusted() &&
+		x.Info.Repeatable &&
+		x.Resume == resume.Off &&
+		(x.Balance != "" || s.shared.Cluster.Inference(x.Group)) {
 		x.Resume = resume.Auto
 	}
-	moves := x.Resume != resume.Off && x.Resume != resume.Never || x.Fallback != nil || x.Balance != "" || x.From.Placement != nil
+	moves := x.Resume != resume.Off && x.Resume != resume.Never ||
+		x.Fallback != nil ||
+		x.Balance != "" ||
+		x.From.Placement != nil
 	required := x.stored != nil && s.r.Method == http.MethodPost
 	used := x.Info.Repeatable && moves || x.Info.Generates && x.Warm
-	if x.Length == 0 || x.Body == nil && !required && (!used || s.r.Header.Get("Upgrade") != "" || x.FromGate() && x.Upload.Expects) {
+	if x.Length == 0 ||
+		x.Body == nil && !required && (!used || s.r.Header.Get("Upgrade") != "" || x.FromGate() && x.Upload.Expects) {
 		return nil
 	}
 	if f := s.readBody(nil); f != nil && !x.Trusted() { // a member's request fails at its attempt
@@ -43,7 +50,8 @@ func (s *checker) inspect() *protocol.Failure {
 	case whole && !x.Body.Once && s.unreadable == nil:
 		x.describe(s.r.Header, data, s.fields)
 		if x.Info.ModelName == "" {
-			x.Info.ModelName, _ = s.fields.Model(s.r.Header.Get("Content-Type"), data) // only a route by model refuses an ambiguous one
+			// Only a route by model refuses an ambiguous one.
+			x.Info.ModelName, _ = s.fields.Model(s.r.Header.Get("Content-Type"), data)
 		}
 	default:
 		x.Info.Kept = whole && !x.Body.Once
@@ -60,7 +68,8 @@ func (x *request) describe(header http.Header, body []byte, fields *reqinfo.Fiel
 }
 
 // readBody buffers the whole body if there is room, and otherwise only while wanted, which may be
-// nil, returns true. It decompresses the body, and sets fields and unreadable. It may be called again.
+// nil, returns true. It decompresses the body, and sets fields and unreadable. It may be called
+// again.
 func (s *checker) readBody(wanted func() bool) *protocol.Failure {
 	compressed := !s.x.replaced && !s.x.GRPC && reqinfo.Encoding(s.r.Header) != ""
 	x := s.x
@@ -73,8 +82,10 @@ func (s *checker) readBody(wanted func() bool) *protocol.Failure {
 		x.Body = s.newBody(src, x.Length)
 	}
 	b := x.Body
-	// Looking for a form's model costs a pass over the buffer, so wanted is called only when that is full.
-	for (len(b.Kept) < cap(b.Kept) || b.Fits(x.Length) || x.Length < 0 || !compressed && wanted != nil && wanted()) && b.ReadMore() {
+	// Looking for a form's model costs a pass over the buffer, so wanted is called only when that
+	// is full.
+	for (len(b.Kept) < cap(b.Kept) || b.Fits(x.Length) || x.Length < 0 || !compressed && wanted != nil && wanted()) &&
+		b.ReadMore() {
 	}
 	x.Upload.Expects = x.Upload.Expects && b.BytesRead == 0 // net/http sends 100 Continue at the first read
 	switch {
@@ -96,13 +107,24 @@ func (s *checker) readBody(wanted func() bool) *protocol.Failure {
 	}
 	isJSON := x.Info.Dialect != nil || strings.Contains(s.r.Header.Get("Content-Type"), "json")
 	if isJSON && s.fields.Wide() {
-		s.unreadable = &protocol.Failure{Status: http.StatusBadRequest, Reason: "the request body must be JSON in UTF-8"}
+		s.unreadable = &protocol.Failure{
+			Status: http.StatusBadRequest,
+			Reason: "the request body must be JSON in UTF-8",
+		}
 	}
 	return nil
 }
 
 func (s *checker) newBody(src io.Reader, length int64) *buffer.Body {
-	return &buffer.Body{Source: src, Length: length, MaxBody: s.cfg.Limits.KeptBody, MaxInUse: s.x.MaxKept(), InUse: &s.shared.Kept, Floor: buffer.SmallBody, Lent: true}
+	return &buffer.Body{
+		Source:   src,
+		Length:   length,
+		MaxBody:  s.cfg.Limits.KeptBody,
+		MaxInUse: s.x.MaxKept(),
+		InUse:    &s.shared.Kept,
+		Floor:    buffer.SmallBody,
+		Lent:     true,
+	}
 }
 
 // decompress replaces a compressed body with its content, which the model server then gets too. If
@@ -134,14 +156,18 @@ func (s *checker) decompress() *protocol.Failure {
 	case errors.Is(err, reqinfo.ErrEncoding):
 		s.unreadable = &protocol.Failure{Status: http.StatusUnsupportedMediaType, Reason: err.Error()}
 	case err != nil || content.Broken():
-		s.unreadable = &protocol.Failure{Status: http.StatusBadRequest, Reason: "the request body does not match its Content-Encoding"}
+		s.unreadable = &protocol.Failure{
+			Status: http.StatusBadRequest,
+			Reason: "the request body does not match its Content-Encoding",
+		}
 	default:
 		s.unreadable = s.notBuffered(content, "the content of a compressed request")
 	}
 	return nil
 }
 
-// replaceBody makes the gate send b, which is whole and not compressed, in place of the client's body.
+// replaceBody makes the gate send b, which is whole and not compressed, in place of the client's
+// body.
 func (x *request) replaceBody(b *buffer.Body) {
 	if x.MayReroute && !x.replaced {
 		x.sentBody, _ = x.Body.Whole(x.Length) // only a whole body is replaced
@@ -164,7 +190,8 @@ func (s *checker) replaceAndScan(data []byte) *protocol.Failure {
 	return nil
 }
 
-// describeBody makes the headers of an outgoing request match a body that the gate has buffered or replaced.
+// describeBody makes the headers of an outgoing request match a body that the gate has buffered or
+// replaced.
 func (x *request) describeBody(out *http.Request) {
 	if x.replaced {
 		out.Trailer = nil
@@ -183,7 +210,8 @@ func (s *checker) notBuffered(b *buffer.Body, what string) *protocol.Failure {
 	if limit := min(b.MaxBody, s.cfg.Limits.KeptBytes); max(b.Length, b.BytesRead+1) > limit {
 		return &protocol.Failure{
 			Status: http.StatusRequestEntityTooLarge,
-			Reason: fmt.Sprintf("%s must not exceed %d bytes (see kept_body and kept_bytes in gate.limits)", what, limit),
+			Reason: fmt.Sprintf("%s must not exceed %d bytes (see kept_body and kept_bytes in gate.limits)",
+				what, limit),
 		}
 	}
 	return buffer.Full()

@@ -22,12 +22,14 @@ type Instance struct {
 	Address, GRPCAddress string
 	// TLS is nil if the server speaks plaintext.
 	TLS *tls.Config
-	// RewriteHost is Settings.RewriteHost for this instance alone, except for same-origin browser requests.
+	// RewriteHost is Settings.RewriteHost for this instance alone, except for same-origin browser
+	// requests.
 	RewriteHost bool
-	// Authorization returns the header that replaces a key of Settings.APIKeys. It may be nil, or return "".
+	// Authorization returns the header that replaces a key of Settings.APIKeys. It may be nil, or
+	// return "".
 	Authorization func() string
-	// Capacity is how many requests it runs at once. If it is 0, the gate asks a server whose Kind, the
-	// name of its preset, can tell.
+	// Capacity is how many requests it runs at once. If it is 0, the gate asks a server whose Kind,
+	// the name of its preset, can tell.
 	Capacity int
 	Kind     string
 	// Weight is its relative share of conversations with BalanceSpread. The default is 1.
@@ -38,15 +40,16 @@ type Instance struct {
 	SurvivesDemotion bool
 	// Lease returns the epoch under which it may get new requests now, or false.
 	Lease func() (epoch uint64, ok bool)
-	// Holds reports whether the lease of an epoch is valid now, even if a drain allows no new requests.
+	// Holds reports whether the lease of an epoch is valid now, even if a drain allows no new
+	// requests.
 	Holds func(epoch uint64) bool
-	// AwaitLease is called when Holds is false. It waits while requests of the epoch are paused, and
-	// reports whether they may continue under a valid lease. If it is nil, they never do.
+	// AwaitLease is called when Holds is false. It waits while requests of the epoch are paused,
+	// and reports whether they may continue under a valid lease. If it is nil, they never do.
 	AwaitLease func(ctx context.Context, epoch uint64) bool
 	// Ready reports whether it can serve requests that need no lease.
 	Ready func() bool
-	// Available reports whether a ready instance may be given fallback requests: it is not being drained, fenced or
-	// put to sleep. If it is nil, Ready decides.
+	// Available reports whether a ready instance may be given fallback requests: it is not being
+	// drained, fenced or put to sleep. If it is nil, Ready decides.
 	Available func() bool
 	// Warmed is called after each warming request that it completed as a standby. It may be nil.
 	Warmed func()
@@ -55,16 +58,30 @@ type Instance struct {
 type (
 	// InstanceStatus is what a node's health checks know about its model server.
 	InstanceStatus serverside.InstanceStatus
-	// Tally counts the requests that an instance got as the primary or in a pool, and those that it failed.
+	// Tally counts the requests that an instance got as the primary or in a pool, and those that it
+	// failed.
 	Tally serverside.Tally
 )
 
 func internalInstances(instances []Instance) (all []serverside.Instance) {
 	for _, in := range instances {
 		b := serverside.Instance{
-			Group: in.Group, Address: in.Address, GRPCAddress: in.GRPCAddress, Kind: in.Kind, TLS: in.TLS, RewriteHost: in.RewriteHost, SurvivesDemotion: in.SurvivesDemotion,
-			Authorization: in.Authorization, Capacity: in.Capacity, Weight: in.Weight, Lease: in.Lease, Holds: in.Holds, AwaitLease: in.AwaitLease,
-			Ready: in.Ready, Available: in.Available, Warmed: in.Warmed,
+			Group:            in.Group,
+			Address:          in.Address,
+			GRPCAddress:      in.GRPCAddress,
+			Kind:             in.Kind,
+			TLS:              in.TLS,
+			RewriteHost:      in.RewriteHost,
+			SurvivesDemotion: in.SurvivesDemotion,
+			Authorization:    in.Authorization,
+			Capacity:         in.Capacity,
+			Weight:           in.Weight,
+			Lease:            in.Lease,
+			Holds:            in.Holds,
+			AwaitLease:       in.AwaitLease,
+			Ready:            in.Ready,
+			Available:        in.Available,
+			Warmed:           in.Warmed,
 		}
 		if in.Status != nil {
 			b.Status = func() serverside.InstanceStatus { return serverside.InstanceStatus(in.Status()) }
@@ -144,8 +161,9 @@ func (g *Gate) Withdraw(ctx context.Context, group string) (restore func()) {
 	return func() {}
 }
 
-// Vacate keeps balanced requests from the local instance of a group until all that run have finished or moved, or ctx
-// ends. It fails none. After patience, and while hurry reports true, those that can start over elsewhere do so.
+// Vacate keeps balanced requests from the local instance of a group until all that run have
+// finished or moved, or ctx ends. It fails none. After patience, and while hurry reports true,
+// those that can start over elsewhere do so.
 func (g *Gate) Vacate(ctx context.Context, group string, patience time.Duration, hurry func() bool) error {
 	if b := g.server.Server(group); b != nil {
 		return b.Vacate(ctx, patience, hurry)
@@ -153,8 +171,9 @@ func (g *Gate) Vacate(ctx context.Context, group string, patience time.Duration,
 	return nil
 }
 
-// Tally counts what a group's local instance has served since a log index was first passed here, or since
-// its latest grant if that is newer. A newer index restarts the count, and an older one gets zero.
+// Tally counts what a group's local instance has served since a log index was first passed here, or
+// since its latest grant if that is newer. A newer index restarts the count, and an older one gets
+// zero.
 func (g *Gate) Tally(group string, since uint64) Tally {
 	if b := g.server.Server(group); b != nil {
 		return Tally(b.Tally(since))
@@ -162,8 +181,8 @@ func (g *Gate) Tally(group string, since uint64) Tally {
 	return Tally{}
 }
 
-// Pulse shows whether a group's local instance works. parts grows with its engine's output, and busy is
-// set while a client waits for such output.
+// Pulse shows whether a group's local instance works. parts grows with its engine's output, and
+// busy is set while a client waits for such output.
 func (g *Gate) Pulse(group string) (parts uint64, busy bool) {
 	if b := g.server.Server(group); b != nil {
 		return b.Pulse()

@@ -28,31 +28,88 @@ type metrics struct {
 
 func newMetrics(g *Gate) *metrics {
 	gauge := func(name, help string, read func() int64) prometheus.Collector {
-		return prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: name, Help: help}, func() float64 { return float64(read()) })
+		return prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+			Name: name,
+			Help: help,
+		}, func() float64 { return float64(read()) })
 	}
 	counter := func(name, help string, labels ...string) *prometheus.CounterVec {
-		return prometheus.NewCounterVec(prometheus.CounterOpts{Name: name, Help: help}, append([]string{"group"}, labels...))
+		return prometheus.NewCounterVec(
+			prometheus.CounterOpts{Name: name, Help: help},
+			append([]string{"group"}, labels...),
+		)
 	}
 	histogram := func(name, help string, buckets ...float64) *prometheus.HistogramVec {
-		return prometheus.NewHistogramVec(prometheus.HistogramOpts{Name: name, Help: help, Buckets: buckets}, []string{"group"})
+		return prometheus.NewHistogramVec(prometheus.HistogramOpts{
+			Name:    name,
+			Help:    help,
+			Buckets: buckets,
+		}, []string{"group"})
 	}
 	m := &metrics{
-		requests:    counter("hastate_gate_requests_total", "Completed client requests, by status code (499: the client disconnected; a gRPC status counts as its HTTP equivalent).", "code"),
-		retries:     counter("hastate_gate_retries_total", "Request retries (attempts after the first)."),
-		broken:      counter("hastate_gate_broken_total", "Responses aborted while the client was waiting for the rest."),
-		unprotected: counter("hastate_gate_unprotected_total", "Inference requests on routes with resume that at some point would not have survived the loss of their server, by reason.", "reason"),
-		duration:    histogram("hastate_gate_request_seconds", "Time from a request's headers to the end of its response.", .001, .005, .025, .1, .25, .5, 1, 2.5, 5, 10, 30, 60, 300),
+		requests: counter(
+			"hastate_gate_requests_total",
+			"Completed client requests, by status code (499: the client disconnected; "+
+				"a gRPC status counts as its HTTP equivalent).",
+			"code",
+		),
+		retries: counter("hastate_gate_retries_total", "Request retries (attempts after the first)."),
+		broken: counter("hastate_gate_broken_total",
+			"Responses aborted while the client was waiting for the rest."),
+		unprotected: counter(
+			"hastate_gate_unprotected_total",
+			"Inference requests on routes with resume that at some point would not have survived the loss of their "+
+				"server, by reason.",
+			"reason",
+		),
+		duration: histogram(
+			"hastate_gate_request_seconds",
+			"Time from a request's headers to the end of its response.",
+			.001,
+			.005,
+			.025,
+			.1,
+			.25,
+			.5,
+			1,
+			2.5,
+			5,
+			10,
+			30,
+			60,
+			300,
+		),
 		firstByte: histogram("hastate_gate_first_byte_seconds",
-			"Time from a request's headers to the first body byte of a successful response, including time held. Recorded when the response ends.", .005, .025, .05, .1, .25, .5, 1, 2.5, 5, 10, 30, 60),
+			"Time from a request's headers to the first body byte of a successful response, including time held. "+
+				"Recorded when the response ends.",
+			.005, .025, .05, .1, .25, .5, 1, 2.5, 5, 10, 30, 60),
 		tokens: newTokenMetrics(),
 	}
 	g.shared.Rejections = counter("hastate_gate_rejections_total",
-		"Requests refused by a client limit (rate, concurrent, body or held), by a full queue (queue), on a protected route (path), for their API key (key), for an unknown model (model) or because they crash servers (crash).", "reason")
+		"Requests refused by a client limit (rate, concurrent, body or held), by a full queue (queue), "+
+			"on a protected route (path), for their API key (key), "+
+			"for an unknown model (model) or because they crash servers (crash).",
+		"reason")
 	m.all = []prometheus.Collector{
-		m.requests, m.retries, m.broken, m.unprotected, m.duration, m.firstByte, m.tokens, g.shared.Rejections,
+		m.requests,
+		m.retries,
+		m.broken,
+		m.unprotected,
+		m.duration,
+		m.firstByte,
+		m.tokens,
+		g.shared.Rejections,
 		gauge("hastate_gate_clients", "Clients tracked for per-client limits.", g.admission.countClients),
-		gauge("hastate_gate_requests", "Requests in progress, including those forwarded by other gates.", g.requests.Load),
-		gauge("hastate_gate_kept_bytes", "Bytes of buffered requests and output that count against gate.limits.kept_bytes.", g.shared.Kept.Load),
+		gauge(
+			"hastate_gate_requests",
+			"Requests in progress, including those forwarded by other gates.",
+			g.requests.Load,
+		),
+		gauge(
+			"hastate_gate_kept_bytes",
+			"Bytes of buffered requests and output that count against gate.limits.kept_bytes.",
+			g.shared.Kept.Load,
+		),
 	}
 	return m
 }
@@ -137,6 +194,19 @@ func logAccess(x *request, r *http.Request, o exchange.Outcome) {
 	if t := x.tokens; t.Input+t.Output > 0 {
 		log = log.With("model", x.Info.ModelName, "input_tokens", t.Input, "output_tokens", t.Output)
 	}
-	log.Info("request", "group", x.Group, "method", r.Method, "host", r.Host, "path", r.URL.Path, "protocol", r.Proto, "client", r.RemoteAddr, "code", o.Code,
-		"bytes", x.reply.bytes, "broken", o.Broken(), "duration", time.Since(x.Began), "held", result.Held, "retries", result.Retries, "answered_by", result.Node, "from_gate", x.FromGate())
+	log.Info("request",
+		"group", x.Group,
+		"method", r.Method,
+		"host", r.Host,
+		"path", r.URL.Path,
+		"protocol", r.Proto,
+		"client", r.RemoteAddr,
+		"code", o.Code,
+		"bytes", x.reply.bytes,
+		"broken", o.Broken(),
+		"duration", time.Since(x.Began),
+		"held", result.Held,
+		"retries", result.Retries,
+		"answered_by", result.Node,
+		"from_gate", x.FromGate())
 }

@@ -21,7 +21,8 @@ import (
 // lookupPause is the time between two lookups for a request that waits for its group.
 const lookupPause = 50 * time.Millisecond
 
-// renameModel puts Route.ServedModel in place of the model that a request names, if that is an alias.
+// renameModel puts Route.ServedModel in place of the model that a request names, if that is an
+// alias.
 func (s *checker) renameModel() *protocol.Failure {
 	x := s.x
 	r := s.r
@@ -59,8 +60,9 @@ func (s *checker) renameModel() *protocol.Failure {
 	return s.replaceAndScan(data)
 }
 
-// isAlias reports whether the route's servers do not list a name. If they have never said, the request
-// waits as it would for a primary: a wrong guess would let the base model answer for an adapter.
+// isAlias reports whether the route's servers do not list a name. If they have never said, the
+// request waits as it would for a primary: a wrong guess would let the base model answer for an
+// adapter.
 func (s *checker) isAlias(model string) (bool, *protocol.Failure) {
 	x := s.x
 	if x.app != nil && x.app.alias != "" {
@@ -88,7 +90,10 @@ func (s *checker) isAlias(model string) (bool, *protocol.Failure) {
 		}
 	}
 	if s.shared.Cluster.Primary(x.Group).Node == "" {
-		return false, protocol.UnavailableIf(true, "there is no primary; timed out after waiting "+s.cfg.Limits.HoldTime.String())
+		return false, protocol.UnavailableIf(
+			true,
+			"there is no primary; timed out after waiting "+s.cfg.Limits.HoldTime.String(),
+		)
 	}
 	s.lookups.set(lookupKey{x.Group, model}, false) // its server never responds with a list
 	return true, nil
@@ -97,7 +102,10 @@ func (s *checker) isAlias(model string) (bool, *protocol.Failure) {
 // restoreAlias makes a document name the model that the client asked for. Agents compare the two,
 // and look up the context size and the prices by it.
 func (x *request) restoreAlias(res *http.Response) {
-	if x.Alias != "" && res.StatusCode == http.StatusOK && res.Header.Get("Content-Encoding") == "" && exchange.IsJSON(res) {
+	if x.Alias != "" &&
+		res.StatusCode == http.StatusOK &&
+		res.Header.Get("Content-Encoding") == "" &&
+		exchange.IsJSON(res) {
 		res.Header.Del("Content-Length")
 		res.Body = newRenamedDocument(res.Body, bytes.TrimSpace(jsonscan.Line(x.Alias)))
 		res.ContentLength = -1
@@ -122,7 +130,8 @@ func (x *request) withAlias() func(data []byte) []byte {
 type renamedDocument struct {
 	io.ReadCloser
 	scanner jsonscan.Scanner
-	// held is what was read and not yet returned. It starts at offset in the document, and err follows it.
+	// held is what was read and not yet returned. It starts at offset in the document, and err
+	// follows it.
 	held    []byte
 	offset  int
 	err     error
@@ -133,7 +142,11 @@ func newRenamedDocument(src io.ReadCloser, name []byte) *renamedDocument {
 	d := &renamedDocument{ReadCloser: src}
 	d.scanner.OnField = func(f jsonscan.Field) error {
 		at := f.Offset - d.offset
-		if !d.renamed && at >= 0 && string(f.Name) == `"model"` && len(f.Value) < jsonscan.MaxToken && bytes.HasPrefix(f.Value, []byte(`"`)) {
+		if !d.renamed &&
+			at >= 0 &&
+			string(f.Name) == `"model"` &&
+			len(f.Value) < jsonscan.MaxToken &&
+			bytes.HasPrefix(f.Value, []byte(`"`)) {
 			d.held = slices.Replace(d.held, at, at+len(f.Value), name...)
 			d.renamed = true
 		}

@@ -30,7 +30,11 @@ type listFormat struct{ array, name string }
 
 var (
 	openAIList  = listFormat{"data", "id"}
-	listFormats = map[string]listFormat{"/v1/models": openAIList, "/models": openAIList, "/api/tags": {"models", "name"}}
+	listFormats = map[string]listFormat{
+		"/v1/models": openAIList,
+		"/models":    openAIList,
+		"/api/tags":  {"models", "name"},
+	}
 )
 
 // entry describes a model of which only the name is known.
@@ -38,7 +42,13 @@ func (f listFormat) entry(name string) json.RawMessage {
 	if f == openAIList {
 		return jsonscan.Line(map[string]any{"id": name, "object": "model", "created": 0, "owned_by": "hastate"})
 	}
-	return jsonscan.Line(map[string]any{"name": name, "model": name, "digest": strings.Repeat("0", 64), "size": 0, "details": struct{}{}})
+	return jsonscan.Line(map[string]any{
+		"name":    name,
+		"model":   name,
+		"digest":  strings.Repeat("0", 64),
+		"size":    0,
+		"details": struct{}{},
+	})
 }
 
 // aliasEntry describes an alias as the server's list describes the model behind it.
@@ -72,13 +82,18 @@ func (l *groupList) response(out *http.Request) *http.Response {
 // corsHeaders pass from a server's list to the gate's.
 var corsHeaders = []string{"Access-Control-Allow-Origin", "Access-Control-Allow-Credentials", "Vary"}
 
-// describeAlias responds to GET /v1/models/NAME from the server's list, because most servers lack that endpoint.
+// describeAlias responds to GET /v1/models/NAME from the server's list, because most servers lack
+// that endpoint.
 func (g *Gate) describeAlias(x *request, out *http.Request) *http.Response {
 	req := out.Clone(out.Context())
 	req.URL = &url.URL{Path: "/v1/models"}
 	list := g.fetchList(x, x.route, req)
 	if !list.refused() {
-		list = groupList{http.StatusOK, clientside.CopyHeaders(list.header, corsHeaders), openAIList.aliasEntry(x.Alias, x.route.ServedModel, list.body)}
+		list = groupList{
+			http.StatusOK,
+			clientside.CopyHeaders(list.header, corsHeaders),
+			openAIList.aliasEntry(x.Alias, x.route.ServedModel, list.body),
+		}
 		list.header.Set("Content-Type", "application/json")
 	}
 	return list.response(out)
@@ -97,7 +112,11 @@ func (g *Gate) listModels(x *request, out *http.Request, format listFormat) *htt
 	}
 	fetches.Wait()
 	entries := format.merge(x.byModel, lists, func(group, model string) bool { return g.reserved(x, group, model) })
-	merged := &groupList{http.StatusOK, http.Header{"Content-Type": {"application/json"}}, jsonscan.Line(map[string]any{"object": "list", format.array: entries})}
+	merged := &groupList{
+		http.StatusOK,
+		http.Header{"Content-Type": {"application/json"}},
+		jsonscan.Line(map[string]any{"object": "list", format.array: entries}),
+	}
 	all := slices.Collect(maps.Values(lists))
 	for _, list := range all {
 		maps.Copy(merged.header, clientside.CopyHeaders(list.header, corsHeaders))
@@ -111,7 +130,11 @@ func (g *Gate) listModels(x *request, out *http.Request, format listFormat) *htt
 
 // merge keeps the models that are routed to the group that lists them. A route's exact name is
 // always there: its group may be failing over, or its server may accept any name.
-func (f listFormat) merge(routes []Route, lists map[string]*groupList, reserved func(group, model string) bool) []json.RawMessage {
+func (f listFormat) merge(
+	routes []Route,
+	lists map[string]*groupList,
+	reserved func(group, model string) bool,
+) []json.RawMessage {
 	entries := []json.RawMessage{}
 	for i, r := range routes {
 		list := lists[r.Group]
@@ -121,21 +144,34 @@ func (f listFormat) merge(routes []Route, lists map[string]*groupList, reserved 
 				entries = append(entries, json.RawMessage(entry.Raw))
 			}
 		}
-		if len(entries) == before && r.Model != "" && !strings.HasSuffix(r.Model, "*") && routeFor(routes, r.Model) == i && !list.refused() {
+		if len(entries) == before &&
+			r.Model != "" &&
+			!strings.HasSuffix(r.Model, "*") &&
+			routeFor(routes, r.Model) == i &&
+			!list.refused() {
 			entries = append(entries, f.aliasEntry(r.Model, r.ServedModel, list.body))
 		}
 	}
 	return append(entries, f.unrouted(routes, lists, reserved)...)
 }
 
-// unrouted returns the models that only their servers name, except those that are listed under an alias.
-func (f listFormat) unrouted(routes []Route, lists map[string]*groupList, reserved func(group, model string) bool) (entries []json.RawMessage) {
+// unrouted returns the models that only their servers name, except those that are listed under an
+// alias.
+func (f listFormat) unrouted(
+	routes []Route,
+	lists map[string]*groupList,
+	reserved func(group, model string) bool,
+) (entries []json.RawMessage) {
 	seen := map[string]bool{}
 	for _, r := range routes {
 		for _, entry := range gjson.GetBytes(lists[r.Group].body, f.array).Array() {
 			name := entry.Get(f.name).Str
 			aliased := slices.ContainsFunc(routes, func(r Route) bool { return r.serves(name) })
-			if !seen[name] && !aliased && jsonscan.Valid(entry.Raw) && routeFor(routes, name) < 0 && !reserved(r.Group, name) {
+			if !seen[name] &&
+				!aliased &&
+				jsonscan.Valid(entry.Raw) &&
+				routeFor(routes, name) < 0 &&
+				!reserved(r.Group, name) {
 				entries = append(entries, json.RawMessage(entry.Raw))
 				seen[name] = true
 			}

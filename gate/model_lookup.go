@@ -22,9 +22,11 @@ import (
 )
 
 const (
-	// lookupTTL is how long the gate trusts a lookup. A name that it has not seen is always looked up.
+	// lookupTTL is how long the gate trusts a lookup. A name that it has not seen is always looked
+	// up.
 	lookupTTL = time.Second
-	// refreshTimeout is how long a request waits to refresh a lookup, before it uses the old result.
+	// refreshTimeout is how long a request waits to refresh a lookup, before it uses the old
+	// result.
 	refreshTimeout = 500 * time.Millisecond
 	// maxLookups and maxModelBytes bound the cache, whose keys the clients choose.
 	maxLookups, maxModelBytes = 4096, 512
@@ -60,14 +62,16 @@ func (l *modelLookups) set(key lookupKey, listed bool) {
 	l.results[lookupKey{key.group, strings.Clone(key.model)}] = lookupResult{listed, time.Now()}
 }
 
-// serverLists reports whether a server of a route's group lists a model. sure is false if no server has said.
+// serverLists reports whether a server of a route's group lists a model. sure is false if no server
+// has said.
 func (s *checker) serverLists(r Route, model string) (listed, sure bool) {
 	key := lookupKey{r.Group, model}
 	if len(model) > maxModelBytes {
 		return false, true
 	}
 	pooled, _ := s.client.Pool(r.Group)
-	pooled = slices.DeleteFunc(pooled, func(server balance.Server) bool { return server.Models == "" }) // they have not reported theirs
+	// They have not reported theirs.
+	pooled = slices.DeleteFunc(pooled, func(server balance.Server) bool { return server.Models == "" })
 	if slices.ContainsFunc(pooled, func(server balance.Server) bool { return server.Lists(model) }) {
 		return true, true // the primary may lack an adapter that was loaded elsewhere
 	}
@@ -91,7 +95,8 @@ func (s *checker) serverLists(r Route, model string) (listed, sure bool) {
 	return last.listed, true
 }
 
-// sharedList fetches a group's /v1/models with the client's credentials. Concurrent requests share the fetch.
+// sharedList fetches a group's /v1/models with the client's credentials. Concurrent requests share
+// the fetch.
 func (s *checker) sharedList(r Route, timeout time.Duration) groupList {
 	header := http.Header{}
 	for _, name := range keyHeaders {
@@ -102,10 +107,19 @@ func (s *checker) sharedList(r Route, timeout time.Duration) groupList {
 	shared, _, _ := s.lookups.fetches.Do(fmt.Sprint(r.Group, header), func() (any, error) {
 		const path = "/v1/models"
 		x := &request{pathChanged: true, Exchange: &exchange.Exchange{
-			Config: s.shared, Role: exchange.Client, Began: time.Now(), Idempotent: true, RewriteHost: s.x.RewriteHost, KeyName: s.x.KeyName, Info: reqinfo.New(http.MethodGet, path, false),
+			Config:      s.shared,
+			Role:        exchange.Client,
+			Began:       time.Now(),
+			Idempotent:  true,
+			RewriteHost: s.x.RewriteHost,
+			KeyName:     s.x.KeyName,
+			Info:        reqinfo.New(http.MethodGet, path, false),
 		}}
 		x.route = r
-		ctx, cancel := context.WithTimeout(context.WithValue(context.WithoutCancel(s.r.Context()), requestKey{}, x), timeout)
+		ctx, cancel := context.WithTimeout(
+			context.WithValue(context.WithoutCancel(s.r.Context()), requestKey{}, x),
+			timeout,
+		)
 		defer cancel()
 		out := (&http.Request{Method: http.MethodGet, URL: &url.URL{}, Host: s.r.Host, Header: header}).WithContext(ctx)
 		s.rewrite(&httputil.ProxyRequest{In: s.r.WithContext(ctx), Out: out})

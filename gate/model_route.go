@@ -20,7 +20,8 @@ import (
 const (
 	// modelPath precedes a model's name in a request for its description.
 	modelPath = "/v1/models/"
-	// ollamaShow is Ollama's form of that request. The Ollama CLI puts the model in the field "name".
+	// ollamaShow is Ollama's form of that request. The Ollama CLI puts the model in the field
+	// "name".
 	ollamaShow = "/api/show"
 )
 
@@ -96,13 +97,18 @@ func (s *checker) routeByModel() *protocol.Failure {
 	} else if r, ok := s.routeByListing(model); ok {
 		x.setRoute(r, s.r)
 	} else {
-		return x.Reject("model", &protocol.Failure{Status: http.StatusNotFound, Reason: fmt.Sprintf("model %.200q not found: see /v1/models", model), Code: "model_not_found"})
+		return x.Reject("model", &protocol.Failure{
+			Status: http.StatusNotFound,
+			Reason: fmt.Sprintf("model %.200q not found: see /v1/models", model),
+			Code:   "model_not_found",
+		})
 	}
 	x.Info.ModelName = model
 	return nil
 }
 
-// routeByListing returns a route to the first group that lists a model which no route names, such as an adapter.
+// routeByListing returns a route to the first group that lists a model which no route names, such
+// as an adapter.
 func (s *checker) routeByListing(model string) (Route, bool) {
 	var routes []Route // one of each group, with limits if it has any
 	for _, r := range s.x.byModel {
@@ -166,10 +172,14 @@ func (s *checker) findModel() (model string, _ *protocol.Failure) {
 	return model, nil
 }
 
-// mayNameModel reports whether a request's body may select a route. File uploads and administrative requests do not.
+// mayNameModel reports whether a request's body may select a route. File uploads and administrative
+// requests do not.
 func (x *request) mayNameModel(r *http.Request) bool {
 	path := x.Info.ServerPath
 	isJSON := strings.HasPrefix(r.Header.Get("Content-Type"), "application/json")
-	other := strings.HasPrefix(path, "/v1/images/") || isJSON && (strings.HasPrefix(path, "/v1/") || path == "/invocations")
-	return r.Method == http.MethodPost && r.ContentLength != 0 && (x.Info.Repeatable || x.Info.Dialect == dialect.Responses || other)
+	other := strings.HasPrefix(path, "/v1/images/") ||
+		isJSON && (strings.HasPrefix(path, "/v1/") || path == "/invocations")
+	return r.Method == http.MethodPost &&
+		r.ContentLength != 0 &&
+		(x.Info.Repeatable || x.Info.Dialect == dialect.Responses || other)
 }

@@ -34,7 +34,8 @@ func (r *Reloader) Table(groups []string, peers map[string]Peer) *RoutingTable {
 	return r.g.table(groups, peers, r.g.cfg.Node+successorSuffix)
 }
 
-// Follow makes the gate route by t. It never again uses its node, or sends requests to the local instances.
+// Follow makes the gate route by t. It never again uses its node, or sends requests to the local
+// instances.
 func (r *Reloader) Follow(t *RoutingTable) {
 	r.g.shared.Stopping.Store(true)
 	r.g.shared.Cluster.Follow(t.internal(), true)
@@ -72,12 +73,15 @@ func (r *Reloader) Retire(ctx context.Context, routes func() *RoutingTable) erro
 	return r.g.Shutdown(ctx)
 }
 
-// sendClients implements vip.Send. This node's own name stands for the process that replaces this one.
+// sendClients implements vip.Send. This node's own name stands for the process that replaces this
+// one.
 func (g *Gate) sendClients(ctx context.Context, node string, message []byte) error {
 	if node == g.cfg.Node {
 		node += successorSuffix
 	}
-	status, body, err := g.shared.Peers.Endpoint(node, g.cfg.Group, protocol.HeaderAddressClients, "1").Do(ctx, upstream.DialTimeout, http.MethodPost, "/", message)
+	status, body, err := g.shared.Peers.Endpoint(node, g.cfg.Group, protocol.HeaderAddressClients, "1").Do(
+		ctx, upstream.DialTimeout, http.MethodPost, "/", message,
+	)
 	if err == nil && status != http.StatusOK {
 		err = fmt.Errorf("status %d: %s", status, body)
 	}

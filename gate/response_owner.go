@@ -14,8 +14,9 @@ import (
 	"github.com/hastate/hastate/internal/servers"
 )
 
-// checkOwner keeps a key from the responses that a model server stores for other keys. It replaces the
-// signed IDs in a request with the server's, and sets the transport that signs those in the response.
+// checkOwner keeps a key from the responses that a model server stores for other keys. It replaces
+// the signed IDs in a request with the server's, and sets the transport that signs those in the
+// response.
 func (s *checker) checkOwner() *protocol.Failure {
 	x := s.x
 	id, ok := x.Info.ResponseID(s.r.Method)
@@ -25,7 +26,10 @@ func (s *checker) checkOwner() *protocol.Failure {
 	case !s.cfg.APIKeys.file.HasOther(x.KeyName) || s.storesNothing():
 		return s.unsign(id)
 	case s.r.Header.Get("Upgrade") != "":
-		return &protocol.Failure{Status: http.StatusUpgradeRequired, Reason: "with client keys, the Responses API is available only over HTTP, not WebSocket"}
+		return &protocol.Failure{
+			Status: http.StatusUpgradeRequired,
+			Reason: "with client keys, the Responses API is available only over HTTP, not WebSocket",
+		}
 	}
 	signs := &signingTransport{gate: s.Gate, x: x, stored: true}
 	if id != "" {
@@ -53,8 +57,8 @@ func (s *checker) storesNothing() bool {
 	return !s.client.MayStore(s.x.Group)
 }
 
-// unsign is checkOwner where there is nothing to protect. It refuses nothing and signs nothing, but still
-// understands the IDs that were signed while there was. id is that in the path.
+// unsign is checkOwner where there is nothing to protect. It refuses nothing and signs nothing, but
+// still understands the IDs that were signed while there was. id is that in the path.
 func (s *checker) unsign(id string) *protocol.Failure {
 	x := s.x
 	signs := &signingTransport{gate: s.Gate, x: s.x}
@@ -114,7 +118,8 @@ func (x *request) setServerPath(method, path string) {
 type signingTransport struct {
 	gate *Gate
 	x    *request
-	// stored is false if the response's own ID must not be signed, because the client may have chosen it.
+	// stored is false if the response's own ID must not be signed, because the client may have
+	// chosen it.
 	stored bool
 }
 
@@ -146,7 +151,10 @@ func (t *signingTransport) RoundTrip(out *http.Request) (*http.Response, error) 
 	limit := t.gate.cfg.Limits.KeptBody
 	t.x.rewriteIDs = stream.Rewriting(func(data []byte) []byte { return signer().Event(data, t.stored) })
 	res, err := t.gate.RoundTrip(out)
-	if err != nil || res.StatusCode != http.StatusOK || out.Method == http.MethodHead || strings.HasPrefix(res.Header.Get("Content-Type"), "text/event-stream") {
+	if err != nil ||
+		res.StatusCode != http.StatusOK ||
+		out.Method == http.MethodHead ||
+		strings.HasPrefix(res.Header.Get("Content-Type"), "text/event-stream") {
 		return res, err
 	}
 	data, err := t.x.readResponse(res, limit)

@@ -55,8 +55,9 @@ func (g *Gate) rewrite(p *httputil.ProxyRequest) {
 	x.describeBody(p.Out)
 }
 
-// rewriteResponse lists what happens to a response on its way to the client. A stream's events pass the steps in this order.
-// It runs at each gate on the path, so a step that must run once needs !x.FromGate().
+// rewriteResponse lists what happens to a response on its way to the client. A stream's events pass
+// the steps in this order. It runs at each gate on the path, so a step that must run once needs
+// !x.FromGate().
 func (g *Gate) rewriteResponse(x *request, res *http.Response) {
 	x.sentBody = nil
 	e := stream.New(x.Exchange, res, x.reply.writeNow)
@@ -89,8 +90,8 @@ func (g *Gate) rewriteResponse(x *request, res *http.Response) {
 	}
 }
 
-// keepUnframed keeps a response that ends with its connection in that form for HTTP/1 clients. In chunks
-// it would seem whole, wherever it broke off.
+// keepUnframed keeps a response that ends with its connection in that form for HTTP/1 clients. In
+// chunks it would seem whole, wherever it broke off.
 func keepUnframed(res *http.Response) error {
 	if res.ProtoMajor == 1 && res.ContentLength < 0 && len(res.TransferEncoding) == 0 {
 		res.Header.Set("Transfer-Encoding", "identity")
@@ -100,7 +101,9 @@ func keepUnframed(res *http.Response) error {
 
 // dropReserved removes the request trailers that a server could mistake for headers set by a gate.
 func dropReserved(trailer http.Header) {
-	maps.DeleteFunc(trailer, func(name string, _ []string) bool { return protocol.IsGateHeader(name) || isForwarded(name) })
+	maps.DeleteFunc(trailer, func(name string, _ []string) bool {
+		return protocol.IsGateHeader(name) || isForwarded(name)
+	})
 }
 
 func isForwarded(name string) bool {
@@ -140,7 +143,9 @@ func (s *Settings) forwarded(in *http.Request, out http.Header, peer bool) {
 // trusts reports whether a client's host:port is within TrustedProxies.
 func (s *Settings) trusts(remote string) bool {
 	addr, _ := netip.ParseAddrPort(remote) // no prefix contains the zero address
-	return slices.ContainsFunc(s.TrustedProxies, func(p netip.Prefix) bool { return p.Contains(addr.Addr().Unmap().WithZone("")) })
+	return slices.ContainsFunc(s.TrustedProxies, func(p netip.Prefix) bool {
+		return p.Contains(addr.Addr().Unmap().WithZone(""))
+	})
 }
 
 // keepPath makes net/http send the path as the client wrote it. It would otherwise decode and
@@ -168,7 +173,9 @@ func requestID(h http.Header) string {
 	if h.Get(protocol.HeaderPass) != "" {
 		id = cmp.Or(h.Get(protocol.HeaderRequestID), id)
 	}
-	if id == "" || len(id) > maxRequestID || strings.ContainsFunc(id, func(r rune) bool { return r <= ' ' || r > '~' }) {
+	if id == "" ||
+		len(id) > maxRequestID ||
+		strings.ContainsFunc(id, func(r rune) bool { return r <= ' ' || r > '~' }) {
 		return "req_" + rand.Text()
 	}
 	return id

@@ -43,8 +43,9 @@ func (g *Gate) Groups() []string {
 	return slices.Compact(groups)
 }
 
-// route finds the first route that matches a request. If the client has named a group, only that group's routes match.
-// If the request's model matters, byModel has the routes that routeByModel selects from.
+// route finds the first route that matches a request. If the client has named a group, only that
+// group's routes match. If the request's model matters, byModel has the routes that routeByModel
+// selects from.
 func (s *Settings) route(named, host, asked string) (r Route, byModel []Route) {
 	if len(s.Routes) == 0 {
 		return s.defaultRoute(named), nil
@@ -116,7 +117,8 @@ func fitsPath(want, clean string) bool {
 	return ok && (rest == "" || rest[0] == '/')
 }
 
-// strip takes a prefix off a path, if the path as it was written has it. The rest keeps its encoding.
+// strip takes a prefix off a path, if the path as it was written has it. The rest keeps its
+// encoding.
 func strip(u *url.URL, prefix string) {
 	prefix = strings.TrimSuffix(prefix, "/")
 	if !fitsPath(prefix, u.Path) {
@@ -136,7 +138,13 @@ func strip(u *url.URL, prefix string) {
 
 func (r Route) policy() exchange.Policy {
 	return exchange.Policy{
-		Group: r.Group, Balance: string(r.Balance), Resume: r.Resume, Fallback: (*exchange.Fallback)(r.Fallback), Standbys: r.Standbys, Warm: r.Warm, Protect: r.Protect,
+		Group:    r.Group,
+		Balance:  string(r.Balance),
+		Resume:   r.Resume,
+		Fallback: (*exchange.Fallback)(r.Fallback),
+		Standbys: r.Standbys,
+		Warm:     r.Warm,
+		Protect:  r.Protect,
 	}
 }
 

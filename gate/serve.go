@@ -29,7 +29,8 @@ import (
 // request is an exchange with what only the checks and the response's rewriting need.
 type request struct {
 	*exchange.Exchange
-	// route is zero for a member's request. byModel are the routes among which the model decides, or nil.
+	// route is zero for a member's request. byModel are the routes among which the model decides,
+	// or nil.
 	route   Route
 	byModel []Route
 	// app is nil unless an application gate has sent the request.
@@ -47,7 +48,8 @@ type request struct {
 	// tokens is the response's usage. hideUsage is set if only the gate has asked for it.
 	tokens    usage.Counts
 	hideUsage bool
-	// sentBody is the client's body, if that was replaced and MayReroute is set. rerouted is set if another gate will respond.
+	// sentBody is the client's body, if that was replaced and MayReroute is set. rerouted is set if
+	// another gate will respond.
 	sentBody []byte
 	rerouted bool
 }
@@ -97,10 +99,13 @@ func (g *Gate) hasPass(r *http.Request) bool {
 	return subtle.ConstantTimeCompare([]byte(r.Header.Get(protocol.HeaderPass)), []byte(g.pass)) == 1
 }
 
-// serveEndpoint serves a gate's call of one of the protocol.Endpoints, and reports whether r is one.
+// serveEndpoint serves a gate's call of one of the protocol.Endpoints, and reports whether r is
+// one.
 func (g *Gate) serveEndpoint(w http.ResponseWriter, r *http.Request, app *appRequest) bool {
 	i := slices.IndexFunc(protocol.Endpoints[:], func(e protocol.Endpoint) bool {
-		return r.Header[e.Header] != nil && r.Header.Get(e.Header) != "" && (g.hasPass(r) || e.ForApps && app != nil && app.refusal == nil)
+		return r.Header[e.Header] != nil &&
+			r.Header.Get(e.Header) != "" &&
+			(g.hasPass(r) || e.ForApps && app != nil && app.refusal == nil)
 	})
 	if i < 0 {
 		return false
@@ -120,7 +125,10 @@ func (g *Gate) serveEndpoint(w http.ResponseWriter, r *http.Request, app *appReq
 		movable, _ := strconv.Atoi(value)
 		_, _ = io.WriteString(w, g.server.PollDrain(group, sender, movable))
 	case header == protocol.HeaderDrain:
-		movable := g.shared.Attempts.Raise(attempts.Server{Group: group, Node: sender}, g.shared.DrainEvent(group, value)).Movable()
+		movable := g.shared.Attempts.Raise(
+			attempts.Server{Group: group, Node: sender},
+			g.shared.DrainEvent(group, value),
+		).Movable()
 		w.Header().Set(protocol.HeaderDrain, strconv.Itoa(movable))
 	case header == protocol.HeaderSuspect:
 		g.shared.Suspects.Put(suspects.Decode(value, time.Now()), time.Now())
@@ -153,7 +161,13 @@ func (g *Gate) open(w http.ResponseWriter, r *http.Request, app *appRequest) (*r
 func (g *Gate) newRequest(r *http.Request, app *appRequest) *request {
 	h := r.Header
 	x := &request{app: app, Exchange: &exchange.Exchange{
-		Config: g.shared, Role: roleOf(r, app), Began: time.Now(), ID: requestID(h), Length: r.ContentLength, GRPC: isGRPC(r), RewriteHost: g.cfg.RewriteHost || r.Host == "",
+		Config:      g.shared,
+		Role:        roleOf(r, app),
+		Began:       time.Now(),
+		ID:          requestID(h),
+		Length:      r.ContentLength,
+		GRPC:        isGRPC(r),
+		RewriteHost: g.cfg.RewriteHost || r.Host == "",
 	}}
 	x.Copies.InUse = &g.shared.Kept
 	x.Upload.Expects = r.ProtoAtLeast(1, 1) && h.Get("Expect") != ""
@@ -190,7 +204,10 @@ func (g *Gate) newRequest(r *http.Request, app *appRequest) *request {
 // senderOf reads how another gate wants the local server to be used.
 func senderOf(h http.Header) exchange.Sender {
 	s := exchange.Sender{
-		Origin: h.Get(protocol.HeaderOrigin), Placement: protocol.ReadPlacement(h), AsFallback: h.Get(protocol.HeaderFallback) != "", Prefilled: h.Get(protocol.HeaderPrefilled),
+		Origin:     h.Get(protocol.HeaderOrigin),
+		Placement:  protocol.ReadPlacement(h),
+		AsFallback: h.Get(protocol.HeaderFallback) != "",
+		Prefilled:  h.Get(protocol.HeaderPrefilled),
 	}
 	s.Epoch, _ = strconv.ParseUint(h.Get(protocol.HeaderEpoch), 10, 64)
 	s.Resends = (s.Origin != "" || s.Placement != nil) && h.Get(protocol.HeaderLastTry) == ""
@@ -203,8 +220,8 @@ func isGRPC(r *http.Request) bool {
 	return ok && r.ProtoMajor == 2 && (rest == "" || rest[0] == '+' || rest[0] == ';')
 }
 
-// proxyRequest forwards a request and copies its response. It panics with http.ErrAbortHandler if the
-// response is cut.
+// proxyRequest forwards a request and copies its response. It panics with http.ErrAbortHandler if
+// the response is cut.
 func (g *Gate) proxyRequest(x *request, r *http.Request) {
 	if g.countsTraffic(x) {
 		g.cfg.Traffic.Begin(x.Group)
@@ -228,7 +245,11 @@ func (g *Gate) proxyRequest(x *request, r *http.Request) {
 		proxy.Transport = x.transport
 	}
 	// A browser needs the server's CORS headers, and another gate the status.
-	if x.Role == exchange.Client && x.Info.Streams && x.Info.Dialect != nil && x.Info.Dialect.Framing == dialect.SSE && r.Header.Get("Origin") == "" {
+	if x.Role == exchange.Client &&
+		x.Info.Streams &&
+		x.Info.Dialect != nil &&
+		x.Info.Dialect.Framing == dialect.SSE &&
+		r.Header.Get("Origin") == "" {
 		x.KeepAlive = x.reply.keepAlive
 	}
 	proxy.ServeHTTP(x.reply, r)
@@ -244,7 +265,13 @@ func (g *Gate) RoundTrip(out *http.Request) (*http.Response, error) {
 		return g.describeAlias(x, out), nil
 	}
 	if out.Body != nil && x.Body == nil {
-		x.Body = &buffer.Body{Source: out.Body, Length: x.Length, MaxBody: g.cfg.Limits.KeptBody, MaxInUse: x.MaxKept(), InUse: &g.shared.Kept}
+		x.Body = &buffer.Body{
+			Source:   out.Body,
+			Length:   x.Length,
+			MaxBody:  g.cfg.Limits.KeptBody,
+			MaxInUse: x.MaxKept(),
+			InUse:    &g.shared.Kept,
+		}
 		if x.Length <= buffer.SmallBody {
 			x.Body.Floor = buffer.SmallBody
 		}
@@ -260,12 +287,18 @@ func (g *Gate) RoundTrip(out *http.Request) (*http.Response, error) {
 	return res, err
 }
 
-// done ends an exchange. complete is set unless its response was cut, and waiting if its client is still there.
+// done ends an exchange. complete is set unless its response was cut, and waiting if its client is
+// still there.
 func (g *Gate) done(x *request, r *http.Request, complete, waiting bool) {
 	defer g.requests.Add(-1)
 	h := x.reply.Header()
 	w := x.reply
-	o := exchange.Outcome{Code: x.Code(cmp.Or(w.code, x.Result.Status, codeGone), h), Header: h, Complete: complete, Waiting: waiting}
+	o := exchange.Outcome{
+		Code:     x.Code(cmp.Or(w.code, x.Result.Status, codeGone), h),
+		Header:   h,
+		Complete: complete,
+		Waiting:  waiting,
+	}
 	switch {
 	case x.rerouted: // it has no attempt left, and the next gate records it
 	case x.Owner != nil:

@@ -55,7 +55,9 @@ func (s *checker) storedCall() *storedCall {
 		creates = x.app.support && x.app.relay != protocol.RelayRequest && rest == ""
 	}
 	// A request for an ID names no model, so it may not get the route that stored it.
-	names := hasID && (method == http.MethodGet || method == http.MethodDelete) && (x.route.StoreResponses || strings.HasPrefix(id, responses.IDPrefix))
+	names := hasID &&
+		(method == http.MethodGet || method == http.MethodDelete) &&
+		(x.route.StoreResponses || strings.HasPrefix(id, responses.IDPrefix))
 	stores := s.responses != nil || s.cfg.app != nil && found && s.cfg.StoresResponses()
 	if !stores || x.FromGate() || !found || !creates && !names {
 		return nil
@@ -90,7 +92,10 @@ func (s *storedCall) RoundTrip(out *http.Request) (*http.Response, error) {
 		return s.create(out)
 	}
 	if strings.Contains(s.id, "/") || out.URL.Query().Get("stream") == "true" {
-		return nil, &protocol.Failure{Status: http.StatusBadRequest, Reason: "a stored response can only be retrieved whole, or deleted"}
+		return nil, &protocol.Failure{
+			Status: http.StatusBadRequest,
+			Reason: "a stored response can only be retrieved whole, or deleted",
+		}
 	}
 	ctx, cancel := s.withTimeout(out)
 	defer cancel()
@@ -130,7 +135,9 @@ func (s *storedCall) create(out *http.Request) (*http.Response, error) {
 	}
 	s.x.rewriteIDs = s.storeStep(out, turn)
 	res, err := s.Gate.RoundTrip(out)
-	if err != nil || res.StatusCode != http.StatusOK || strings.HasPrefix(res.Header.Get("Content-Type"), "text/event-stream") {
+	if err != nil ||
+		res.StatusCode != http.StatusOK ||
+		strings.HasPrefix(res.Header.Get("Content-Type"), "text/event-stream") {
 		return res, err
 	}
 	data, err := s.x.readResponse(res, s.cfg.Limits.KeptBody)
@@ -172,7 +179,8 @@ func (s *storedCall) expand(out *http.Request) (*responses.Turn, error) {
 	return turn, nil
 }
 
-// readResponse reads a response that the gate rewrites, and ends its attempt: losing the server no longer matters.
+// readResponse reads a response that the gate rewrites, and ends its attempt: losing the server no
+// longer matters.
 func (x *request) readResponse(res *http.Response, limit int64) ([]byte, error) {
 	data, err := io.ReadAll(io.LimitReader(res.Body, limit+1))
 	_ = res.Body.Close() // it was read
@@ -181,7 +189,11 @@ func (x *request) readResponse(res *http.Response, limit int64) ([]byte, error) 
 	}
 	x.Copies.Add(2 * len(data)) // with the rewritten one
 	if int64(len(data)) > limit {
-		return nil, &protocol.Failure{Status: http.StatusBadGateway, Started: true, Reason: fmt.Sprintf("the response exceeds %d bytes (gate.limits.kept_body)", limit)}
+		return nil, &protocol.Failure{
+			Status:  http.StatusBadGateway,
+			Started: true,
+			Reason:  fmt.Sprintf("the response exceeds %d bytes (gate.limits.kept_body)", limit),
+		}
 	}
 	return data, err
 }
@@ -202,15 +214,21 @@ func storeFailure(err error, started bool) error {
 		return err
 	}
 	if errors.Is(err, hastate.ErrLimit) || errors.Is(err, hastate.ErrPrecondition) {
-		return &protocol.Failure{Status: http.StatusInternalServerError, Reason: "the response store failed: " + err.Error()}
+		return &protocol.Failure{
+			Status: http.StatusInternalServerError,
+			Reason: "the response store failed: " + err.Error(),
+		}
 	}
 	return &protocol.Failure{
-		Status: http.StatusServiceUnavailable, Started: started || errors.Is(err, hastate.ErrOutcomeUnknown), Cause: err,
-		Reason: "the response store is unavailable, because this node cannot reach a quorum",
+		Status:  http.StatusServiceUnavailable,
+		Started: started || errors.Is(err, hastate.ErrOutcomeUnknown),
+		Cause:   err,
+		Reason:  "the response store is unavailable, because this node cannot reach a quorum",
 	}
 }
 
-// storeStep returns the step for a streamed response. It holds the final event until the response is committed.
+// storeStep returns the step for a streamed response. It holds the final event until the response
+// is committed.
 func (s *storedCall) storeStep(out *http.Request, turn *responses.Turn) stream.Step {
 	return func(e *stream.Event) error {
 		if len(e.Data()) == 0 {

@@ -29,7 +29,9 @@ const maxModelLabels = 64
 // askForUsage changes a request whose stream would otherwise have no token counts.
 func (s *checker) askForUsage() *protocol.Failure {
 	x := s.x
-	if !x.Info.Streams || x.Info.Dialect != dialect.Chat && x.Info.Dialect != dialect.Completions || !s.shared.Cluster.Kind(x.Group).UsageOnRequest {
+	if !x.Info.Streams ||
+		x.Info.Dialect != dialect.Chat && x.Info.Dialect != dialect.Completions ||
+		!s.shared.Cluster.Kind(x.Group).UsageOnRequest {
 		return nil
 	}
 	data, _ := x.Body.Whole(x.Length) // Streams is set only for a whole body
@@ -47,17 +49,20 @@ func (x *request) countsTokens() bool {
 
 // readUsage makes a response that is not streamed fill x.tokens.
 func (x *request) readUsage(res *http.Response) {
-	if x.countsTokens() && res.StatusCode == http.StatusOK && res.Header.Get("Content-Encoding") == "" && exchange.IsJSON(res) {
+	if x.countsTokens() &&
+		res.StatusCode == http.StatusOK &&
+		res.Header.Get("Content-Encoding") == "" &&
+		exchange.IsJSON(res) {
 		res.Body = x.tokens.Document(res.Body)
 	}
 }
 
-// usageStep returns the step that fills x.tokens. After a failover it sees the joined stream. It drops a
-// usage chunk that only the gate has asked for, whose empty choices would break some clients. It must be
-// the last step, because it may join two events.
+// usageStep returns the step that fills x.tokens. After a failover it sees the joined stream. It
+// drops a usage chunk that only the gate has asked for, whose empty choices would break some
+// clients. It must be the last step, because it may join two events.
 func (g *Gate) usageStep(x *request, res *http.Response) stream.Step {
-	// finish is a chunk with a finish_reason. It waits for the next event, because vLLM has moved its
-	// system_fingerprint to the usage chunk.
+	// finish is a chunk with a finish_reason. It waits for the next event, because vLLM has moved
+	// its system_fingerprint to the usage chunk.
 	var finish []byte
 	var forced func() bool
 	if x.hideUsage {
@@ -106,7 +111,9 @@ type tokenMetrics struct {
 
 func newTokenMetrics() *tokenMetrics {
 	return &tokenMetrics{models: map[string]bool{}, CounterVec: prometheus.NewCounterVec(prometheus.CounterOpts{
-		Name: "hastate_gate_tokens_total", Help: "Tokens that model servers reported, by the name of the client's key and by type: input (including cached tokens) or output. Sum it over all nodes.",
+		Name: "hastate_gate_tokens_total",
+		Help: "Tokens that model servers reported, by the name of the client's key and by type: " +
+			"input (including cached tokens) or output. Sum it over all nodes.",
 	}, []string{"group", "model", "key", "type"})}
 }
 

@@ -68,8 +68,8 @@ type Config struct {
 	// Hooks are not for KindGRPC. With a preset both may be left out if the server can be told
 	// to end its work, or be killed.
 	Hooks Hooks
-	// Fence is how a former primary is kept from serving; empty: FenceAuto. With FenceGate no demote
-	// hook is needed, and the caller must stop the server's requests before it calls Demote.
+	// Fence is how a former primary is kept from serving; empty: FenceAuto. With FenceGate no
+	// demote hook is needed, and the caller must stop the server's requests before it calls Demote.
 	Fence Fence
 	// Standby is what the server does while another instance is the primary; empty: StandbyHot.
 	Standby Standby
@@ -81,15 +81,16 @@ type Config struct {
 	// Stall and Canary are for presets: they say when an engine that hangs is FAILED.
 	Stall  Stall
 	Canary Canary
-	// Killable: who opens the instance can end the server's process for certain. Then neither a demote
-	// hook nor a call that ends its work is needed: without one Demote fails with
+	// Killable: who opens the instance can end the server's process for certain. Then neither a
+	// demote hook nor a call that ends its work is needed: without one Demote fails with
 	// preset.ErrUnsupported, and the process has to be ended instead. Not for KindGRPC.
 	Killable bool
 	// Server speaks to a model server in a dialect that no preset has; Kind is then its name for
 	// people. It has to know Silence, and is closed with the instance. nil: that of the preset.
 	Server preset.Server
 
-	// Served says what a gate sees of the server's answers, for presets: see verdict.Judge.Served. It must not block. nil: there is none.
+	// Served says what a gate sees of the server's answers, for presets: see verdict.Judge.Served.
+	// It must not block. nil: there is none.
 	Served func() (parts uint64, busy bool)
 
 	// Dial are the options of the gRPC connection, for KindGRPC. They must bring
@@ -102,7 +103,8 @@ type Config struct {
 // Stall is for how long an engine may make no step; 0: that of verdict.Defaults.
 type Stall struct {
 	// Decode holds while all requests that it has are being answered, Prefill if it may be reading
-	// a prompt, Idle for a canary in an engine that has nothing else to do (with Canary.Blind 0 is verdict.BlindIdle).
+	// a prompt, Idle for a canary in an engine that has nothing else to do (with Canary.Blind 0 is
+	// verdict.BlindIdle).
 	Decode, Prefill, Idle time.Duration
 }
 
@@ -114,16 +116,17 @@ type Canary struct {
 	// Failures in a row make the server FAILED; 0: that of verdict.Defaults.
 	Failures int
 	// Blind: also for a server that does not show whether it has work. A canary may wait behind
-	// other requests there: Stall.Idle has to be longer than any of them may wait. With Config.Served that holds for Stall.Prefill, and
-	// for the time until an answer begins, or goes on.
+	// other requests there: Stall.Idle has to be longer than any of them may wait. With
+	// Config.Served that holds for Stall.Prefill, and for the time until an answer begins, or goes
+	// on.
 	Blind bool
 }
 
-// Hooks are commands that promote and demote the server, as argument vectors. Promote
-// may be empty: such a server is promoted by being healthy. Demote may not, but for a Killable server: after it has
-// succeeded the server must do no work that it had, and come back as a healthy standby: one
-// that is down is no candidate. It may be run again, also for a standby after a restart of
-// the node. See runHook for what they are given.
+// Hooks are commands that promote and demote the server, as argument vectors. Promote may be empty:
+// such a server is promoted by being healthy. Demote may not, but for a Killable server: after it
+// has succeeded the server must do no work that it had, and come back as a healthy standby: one
+// that is down is no candidate. It may be run again, also for a standby after a restart of the
+// node. See runHook for what they are given.
 type Hooks struct {
 	Promote []string
 	Demote  []string
@@ -154,9 +157,12 @@ func (c Config) Validate() error {
 			errs = append(errs, fmt.Errorf(format, args...))
 		}
 	}
-	need(c.Interval >= MinInterval && c.Interval <= MaxInterval, "interval %v must be between %v and %v", c.Interval, MinInterval, MaxInterval)
-	need(c.Timeout >= MinInterval && c.Timeout <= MaxTimeout, "timeout %v must be between %v and %v", c.Timeout, MinInterval, MaxTimeout)
-	need(c.FailAfter >= 1 && c.FailAfter <= MaxFailAfter, "fail-after %d must be between 1 and %d", c.FailAfter, MaxFailAfter)
+	need(c.Interval >= MinInterval && c.Interval <= MaxInterval, "interval %v must be between %v and %v",
+		c.Interval, MinInterval, MaxInterval)
+	need(c.Timeout >= MinInterval && c.Timeout <= MaxTimeout, "timeout %v must be between %v and %v",
+		c.Timeout, MinInterval, MaxTimeout)
+	need(c.FailAfter >= 1 && c.FailAfter <= MaxFailAfter, "fail-after %d must be between 1 and %d",
+		c.FailAfter, MaxFailAfter)
 	hooks := len(c.Hooks.Promote)+len(c.Hooks.Demote) > 0
 	need(len(c.Hooks.Promote) == 0 || c.Hooks.Promote[0] != "", "the promote hook has an empty command")
 	need(len(c.Hooks.Demote) == 0 || c.Hooks.Demote[0] != "", "the demote hook has an empty command")
@@ -169,7 +175,11 @@ func (c Config) Validate() error {
 		errs = append(errs, c.validateGRPC())
 	case KindHTTP, KindTCP:
 		need(len(c.Dial) == 0, "dial options are for kind grpc, not %s", c.Kind)
-		need(len(c.Hooks.Demote) > 0 || c.Killable, "kind %s needs a demote hook, a command that aborts the server's requests and leaves it a healthy standby, such as a script with 'systemctl stop S && systemctl start --no-block S': nothing else can fence the server, and a hook that only stops it leaves no failover candidate; or let hanode start the server itself: hanode run ... -- COMMAND", c.Kind)
+		need(len(c.Hooks.Demote) > 0 || c.Killable, "kind %s needs a demote hook, a command that aborts the server's "+
+			"requests and leaves it a healthy standby, such as a script with 'systemctl stop S && systemctl start "+
+			"--no-block S': nothing else can fence the server, and a hook that only stops it leaves no failover "+
+			"candidate; or let hanode start the server itself: hanode run ... -- COMMAND",
+			c.Kind)
 		_, err := c.address()
 		errs = append(errs, err)
 	default:
@@ -210,8 +220,8 @@ func (c Config) address() (string, error) {
 	return addr, validateHostPort(addr)
 }
 
-// TLS is how requests reach a server that is watched by TLS; nil: in plaintext. It trusts the certificate that
-// is trusted there, whatever the address of the requests.
+// TLS is how requests reach a server that is watched by TLS; nil: in plaintext. It trusts the
+// certificate that is trusted there, whatever the address of the requests.
 func (c Config) TLS() (*tls.Config, error) {
 	host, _, _ := net.SplitHostPort(c.Target) // it is no such address, mostly
 	secure := host != "" && c.CAFile != ""    // a preset for gRPC

@@ -121,7 +121,11 @@ func (g *grpcInstance) getInfo(ctx context.Context, client pb.InstanceServiceCli
 	defer cancel()
 	resp, err := client.GetInfo(ctx, &pb.GetInfoRequest{})
 	g.heardClock(resp.GetClockUs())
-	info := Info{Engine: text(resp.GetEngine()), EngineVersion: text(resp.GetEngineVersion()), Capabilities: resp.GetCapabilities()}
+	info := Info{
+		Engine:        text(resp.GetEngine()),
+		EngineVersion: text(resp.GetEngineVersion()),
+		Capabilities:  resp.GetCapabilities(),
+	}
 	if status.Code(err) == codes.Unimplemented {
 		info = Info{Engine: KindGRPC}
 		err = nil
@@ -192,7 +196,9 @@ func (g *grpcInstance) newestReading() (reading uint64, age time.Duration, asked
 }
 
 // errUnwitnessed is why a port that refuses proves nothing.
-var errUnwitnessed = errors.New("the model server refuses connections, but this node did not see it exit: it may be shutting down")
+var errUnwitnessed = errors.New(
+	"the model server refuses connections, but this node did not see it exit: it may be shutting down",
+)
 
 // gone reports whether the process certainly is gone: its port refuses connections, and
 // the one over which it was heard has ended. A connection that is breaking is waited for
@@ -209,7 +215,9 @@ func (g *grpcInstance) gone(ctx context.Context) (bool, error) {
 		select {
 		case <-live:
 		case <-time.After(g.cfg.Timeout):
-			return false, fmt.Errorf("the model server is shutting down: it refuses new connections but still responds on an existing one: %w", err)
+			return false, fmt.Errorf("the model server is shutting down: "+
+				"it refuses new connections but still responds on an existing one: %w",
+				err)
 		case <-ctx.Done():
 			return false, ctx.Err()
 		}
@@ -236,7 +244,8 @@ func (g *grpcInstance) Load(ctx context.Context, model *pb.ModelRef) error {
 		return err
 	}
 	if !info.Has(pb.Capability_CAPABILITY_LOAD) {
-		return fmt.Errorf("%w: instance %s cannot load a model on request: specify the model at startup", hastate.ErrPrecondition, g.cfg.Target)
+		return fmt.Errorf("%w: instance %s cannot load a model on request: specify the model at startup",
+			hastate.ErrPrecondition, g.cfg.Target)
 	}
 	_, err = client.Load(ctx, &pb.LoadRequest{Model: model})
 	if err == nil {

@@ -43,12 +43,15 @@ func (g *grpcInstance) Promote(ctx context.Context, p Promotion) (*pb.ModelRef, 
 
 // afterUnknownPromote reads the status once and decides.
 func (g *grpcInstance) afterUnknownPromote(ctx context.Context, p Promotion, cause error) (*pb.ModelRef, error) {
-	unknown := &hastate.OutcomeUnknownError{Reason: fmt.Sprintf("promote instance %s under epoch %d: %v", g.cfg.Target, p.Epoch, cause)}
+	unknown := &hastate.OutcomeUnknownError{
+		Reason: fmt.Sprintf("promote instance %s under epoch %d: %v", g.cfg.Target, p.Epoch, cause),
+	}
 	if ctx.Err() != nil {
 		return nil, unknown
 	}
 	if gone, err := g.gone(ctx); gone {
-		return nil, fmt.Errorf("promote instance %s: %w: its process is gone: %w", g.cfg.Target, hastate.ErrPrecondition, err)
+		return nil, fmt.Errorf("promote instance %s: %w: its process is gone: %w",
+			g.cfg.Target, hastate.ErrPrecondition, err)
 	}
 	st, full, err := g.current(ctx)
 	if err != nil || !full || st.Epoch < p.Epoch {
@@ -67,18 +70,25 @@ func (g *grpcInstance) afterUnknownPromote(ctx context.Context, p Promotion, cau
 func (g *grpcInstance) verify(ctx context.Context, p Promotion, answered *pb.ModelRef) (*pb.ModelRef, error) {
 	st, full, err := g.current(ctx)
 	if err != nil {
-		return nil, &hastate.OutcomeUnknownError{Reason: fmt.Sprintf("instance %s confirmed promotion under epoch %d and then did not respond: %v", g.cfg.Target, p.Epoch, err)}
+		return nil, &hastate.OutcomeUnknownError{
+			Reason: fmt.Sprintf("instance %s confirmed promotion under epoch %d and then did not respond: %v",
+				g.cfg.Target, p.Epoch, err),
+		}
 	}
 	if full && st.Epoch > p.Epoch {
 		return nil, &hastate.FencedError{Group: p.Group, Epoch: p.Epoch, NewestEpoch: st.Epoch}
 	}
 	if full && (st.Epoch != p.Epoch || st.Role != pb.Role_ROLE_PRIMARY) {
-		return nil, fmt.Errorf("promote instance %s: %w: the model server confirmed promotion under epoch %d, but reports %v under epoch %d",
+		return nil, fmt.Errorf("promote instance %s: %w: "+
+			"the model server confirmed promotion under epoch %d, but reports %v under epoch %d",
 			g.cfg.Target, hastate.ErrPrecondition, p.Epoch, st.Role, st.Epoch)
 	}
 	if !g.serving(st, p.Epoch) {
-		return nil, fmt.Errorf("promote instance %s: %w: the model server confirmed promotion under epoch %d, but reports %v (%s)",
-			g.cfg.Target, hastate.ErrPrecondition, p.Epoch, st.State, st.Reason)
+		return nil, fmt.Errorf(
+			"promote instance %s: %w: the model server confirmed promotion under epoch %d, but reports %v (%s)",
+			g.cfg.Target,
+			hastate.ErrPrecondition, p.Epoch, st.State, st.Reason,
+		)
 	}
 	return g.accept(p, answered, st)
 }
@@ -123,7 +133,8 @@ func (g *grpcInstance) accept(p Promotion, answered *pb.ModelRef, st Status) (*p
 func matchModel(asked, answered *pb.ModelRef, inMemory []*pb.ModelRef) (*pb.ModelRef, error) {
 	want := asked.GetDigest()
 	wrong := func(m *pb.ModelRef) error {
-		return fmt.Errorf("%w: the model server serves model %q version %q digest %q, but the group requires digest %q: load that model, or change the group's model",
+		return fmt.Errorf("%w: the model server serves model %q version %q digest %q, "+
+			"but the group requires digest %q: load that model, or change the group's model",
 			hastate.ErrPrecondition, m.GetName(), m.GetVersion(), m.GetDigest(), want)
 	}
 	if want != "" && answered != nil && answered.GetDigest() != want {
@@ -176,7 +187,9 @@ func (g *grpcInstance) Demote(ctx context.Context, d Demotion) error {
 // afterUnknownDemote reads the status once and decides. A process that is gone
 // does no work.
 func (g *grpcInstance) afterUnknownDemote(ctx context.Context, d Demotion, cause error) error {
-	unknown := &hastate.OutcomeUnknownError{Reason: fmt.Sprintf("demote instance %s under epoch %d: %v", g.cfg.Target, d.Epoch, cause)}
+	unknown := &hastate.OutcomeUnknownError{
+		Reason: fmt.Sprintf("demote instance %s under epoch %d: %v", g.cfg.Target, d.Epoch, cause),
+	}
 	if ctx.Err() != nil {
 		return unknown
 	}

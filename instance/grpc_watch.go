@@ -29,8 +29,8 @@ const (
 	// deadStream is how many intervals of silence end a stream, so that a
 	// connection whose other side has vanished is made anew.
 	deadStream = 10
-	// statusGap is between two statuses, unless they come more slowly: a server that says the same without a pause must not take the
-	// processor from its node.
+	// statusGap is between two statuses, unless they come more slowly: a server that says the same
+	// without a pause must not take the processor from its node.
 	statusGap = time.Millisecond
 )
 
@@ -96,9 +96,9 @@ func newPace(interval time.Duration) *pace {
 	return &pace{backoff: retry.Backoff{First: minRetry, Max: min(maxRetry, max(interval, minRetry))}}
 }
 
-// ended is told of a connection over which the server has answered. Most likely it was killed just now: the
-// next look comes without a pause, and others soon after it, because its port may accept for a moment longer.
-// A server that closes every connection gets that once in maxRetry.
+// ended is told of a connection over which the server has answered. Most likely it was killed just
+// now: the next look comes without a pause, and others soon after it, because its port may accept
+// for a moment longer. A server that closes every connection gets that once in maxRetry.
 func (p *pace) ended(now time.Time) (atOnce bool) {
 	if now.Sub(p.fresh) < maxRetry {
 		return false

@@ -32,8 +32,9 @@ type guard struct {
 
 func newGuard() *guard { return &guard{turn: make(chan struct{}, 1)} }
 
-// pass gives the turn to the next hook when the one before, which ended with err, is dead. One that hangs in the kernel may take for
-// ever: there is no other one meanwhile, which would hang there, too.
+// pass gives the turn to the next hook when the one before, which ended with err, is dead. One that
+// hangs in the kernel may take for ever: there is no other one meanwhile, which would hang there,
+// too.
 func (g *guard) pass(err error) {
 	var hung *procgroup.HungError
 	if !errors.As(err, &hung) {
@@ -48,7 +49,11 @@ func (g *guard) pass(err error) {
 
 // promote begins a promotion. finish must be called with its error;
 // its result says whether a success still counts.
-func (g *guard) promote(ctx context.Context, group string, epoch uint64) (hook context.Context, finish func(error) error, err error) {
+func (g *guard) promote(
+	ctx context.Context,
+	group string,
+	epoch uint64,
+) (hook context.Context, finish func(error) error, err error) {
 	select {
 	case g.turn <- struct{}{}:
 	case <-ctx.Done():

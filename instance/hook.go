@@ -109,10 +109,11 @@ func (o order) environ() []string {
 	)
 }
 
-// runHook runs a command in a process group of its own and kills the group when
-// ctx ends; that is an unknown outcome. One that hangs in the kernel and does not even end then is a *procgroup.HungError. The command gets the order as JSON on
-// its standard input and as HANODE_ variables. Exit code 0 is success; so is 8
-// (already the primary) for a promotion and 7 (not running) for a demotion.
+// runHook runs a command in a process group of its own and kills the group when ctx ends; that is
+// an unknown outcome. One that hangs in the kernel and does not even end then is a
+// *procgroup.HungError. The command gets the order as JSON on its standard input and as HANODE_
+// variables. Exit code 0 is success; so is 8 (already the primary) for a promotion and 7 (not
+// running) for a demotion.
 // What a hook leaves running in the background lives on.
 //
 // A promote hook ends with this process, too: the lease that it promotes under runs
@@ -145,7 +146,9 @@ func runHook(ctx context.Context, argv []string, o order) error {
 	}
 	code := cmd.ProcessState.ExitCode()
 	if ctx.Err() != nil && code != ocfOK {
-		return &hastate.OutcomeUnknownError{Reason: fmt.Sprintf("%s hook timed out and was killed: %s", o.Action, output)}
+		return &hastate.OutcomeUnknownError{
+			Reason: fmt.Sprintf("%s hook timed out and was killed: %s", o.Action, output),
+		}
 	}
 	if err == nil || (errors.Is(err, exec.ErrWaitDelay) && code == ocfOK) {
 		return nil

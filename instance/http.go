@@ -51,7 +51,11 @@ func newHTTPProbe(cfg Config, addr string, wake chan struct{}) (*httpProbe, erro
 		// server.
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 		Transport: &http.Transport{
-			TLSClientConfig: secure, MaxConnsPerHost: 2, MaxIdleConnsPerHost: 1, MaxResponseHeaderBytes: 64 << 10, DisableCompression: true,
+			TLSClientConfig:        secure,
+			MaxConnsPerHost:        2,
+			MaxIdleConnsPerHost:    1,
+			MaxResponseHeaderBytes: 64 << 10,
+			DisableCompression:     true,
 			DialContext: func(ctx context.Context, _, addr string) (net.Conn, error) {
 				conn, err := sockets.Dial(ctx, &dialer, addr)
 				if err != nil {

@@ -14,8 +14,8 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// ErrRestart is a model server that can be given another model only by whoever starts it. It matches
-// hastate.ErrPrecondition.
+// ErrRestart is a model server that can be given another model only by whoever starts it. It
+// matches hastate.ErrPrecondition.
 var ErrRestart = fmt.Errorf("%w: the model server must be restarted", hastate.ErrPrecondition)
 
 // ErrWhichModel is a load of a model that nobody has named. It matches hastate.ErrPrecondition.
@@ -29,11 +29,11 @@ type Instance interface {
 	// least once an interval, until ctx ends; it returns ctx's error. report must
 	// not block for long: it delays the next report.
 	Watch(ctx context.Context, report func(Status)) error
-	// Probe asks the server whether it is READY now, however new the last report is. An error says why it is not, or that
-	// it has not answered in the time of a look.
+	// Probe asks the server whether it is READY now, however new the last report is. An error says
+	// why it is not, or that it has not answered in the time of a look.
 	Probe(ctx context.Context) error
-	// Canary has the server do a small unit of work, for a server that is READY: one whose engine hangs may say that, too. nil also
-	// if it can be asked for none, or has too much to do for one.
+	// Canary has the server do a small unit of work, for a server that is READY: one whose engine
+	// hangs may say that, too. nil also if it can be asked for none, or has too much to do for one.
 	Canary(ctx context.Context) error
 	// Clock is a reading of the server's own clock, for Promotion.Clock, and how long
 	// ago it was received when Clock returned; 0 if the server shows none. If the newest
@@ -74,7 +74,8 @@ type Status struct {
 	Role pb.Role
 	// Model is the first model in memory, nil if none is known.
 	Model *pb.ModelRef
-	// Started is what the server was started with last, if Load starts it anew with another model, whatever its state; else nil.
+	// Started is what the server was started with last, if Load starts it anew with another model,
+	// whatever its state; else nil.
 	Started *pb.ModelRef
 	// Models are all models in memory, at most maxModels.
 	Models   []*pb.ModelRef
@@ -82,7 +83,8 @@ type Status struct {
 	Queued   uint32
 	// Steps grows with each unit of work; 0 for servers that do not count.
 	Steps uint64
-	// Coarse is set if Steps may stand still while the engine works, as when it counts only finished requests.
+	// Coarse is set if Steps may stand still while the engine works, as when it counts only
+	// finished requests.
 	Coarse bool
 	// Epoch is the newest that the server has accepted, 0 if none.
 	Epoch uint64
@@ -93,9 +95,10 @@ type Status struct {
 	// package verdict.
 	Cause string
 	Still time.Duration
-	// Silent is, with State DOWN, for how long a server that had answered has owed an answer: from when the first one was
-	// due, so that it does not begin before the server was in trouble. 0 if it is gone. With State FAILED it is for how long
-	// nothing has shown that an engine without requests works.
+	// Silent is, with State DOWN, for how long a server that had answered has owed an answer: from
+	// when the first one was due, so that it does not begin before the server was in trouble. 0 if
+	// it is gone. With State FAILED it is for how long nothing has shown that an engine without
+	// requests works.
 	Silent time.Duration
 }
 
@@ -106,8 +109,8 @@ type Promotion struct {
 	Epoch uint64
 	// Lease is how long it is valid from Clock on; 0: the server is not to count it.
 	Lease time.Duration
-	// Clock is what the server's own clock showed before Lease was worked out: the
-	// server counts from there, however late the order comes; 0: not known, Lease counts from the receipt.
+	// Clock is what the server's own clock showed before Lease was worked out: the server counts
+	// from there, however late the order comes; 0: not known, Lease counts from the receipt.
 	Clock uint64
 	// Model is what is to be served, nil for whatever there is.
 	Model *pb.ModelRef
@@ -123,8 +126,8 @@ type Demotion struct {
 	// Deadline is after what time running work is ended even in DRAIN mode; 0:
 	// DefaultDemoteTimeout.
 	Deadline time.Duration
-	// Idle: whoever brings the server its requests has seen the last of them end. That is believed of a server
-	// that does not show its work.
+	// Idle: whoever brings the server its requests has seen the last of them end. That is believed
+	// of a server that does not show its work.
 	Idle bool
 }
 
@@ -142,7 +145,8 @@ func (p Promotion) checked() (Promotion, error) {
 		return p, fmt.Errorf("%w: a promotion needs the epoch of its grant, not 0", hastate.ErrInvalid)
 	}
 	if p.Lease < 0 || (p.Lease > 0 && p.Lease < time.Millisecond) || p.Lease.Milliseconds() > math.MaxUint32 {
-		return p, fmt.Errorf("%w: lease %v of a promotion must be 0 or between 1ms and 49 days", hastate.ErrInvalid, p.Lease)
+		return p, fmt.Errorf("%w: lease %v of a promotion must be 0 or between 1ms and 49 days",
+			hastate.ErrInvalid, p.Lease)
 	}
 	return p, nil
 }
@@ -157,7 +161,8 @@ func (d Demotion) checked() (Demotion, error) {
 		return d, fmt.Errorf("%w: a demotion needs the epoch being revoked, not 0", hastate.ErrInvalid)
 	}
 	if d.Deadline < time.Millisecond || d.Deadline.Milliseconds() > math.MaxUint32 {
-		return d, fmt.Errorf("%w: deadline %v of a demotion must be between 1ms and 49 days", hastate.ErrInvalid, d.Deadline)
+		return d, fmt.Errorf("%w: deadline %v of a demotion must be between 1ms and 49 days",
+			hastate.ErrInvalid, d.Deadline)
 	}
 	return d, nil
 }

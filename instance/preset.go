@@ -29,7 +29,8 @@ type attached struct {
 	guard  *guard
 	// worked is when a canary has passed that the next promotion need not repeat; nil: none has.
 	worked atomic.Pointer[time.Time]
-	// abandoned counts canaries that were given up, beside those of Watch, which has to hear of them.
+	// abandoned counts canaries that were given up, beside those of Watch, which has to hear of
+	// them.
 	abandoned atomic.Uint32
 	// unsupported is the error of a canary that the model could not take, until Watch picks it up.
 	unsupported atomic.Pointer[error]
@@ -49,8 +50,8 @@ type attached struct {
 	sleepFailure atomic.Pointer[string]
 }
 
-// worksOn is for how long a canary that has passed stands for another: a promotion follows it at once, unless the old primary has
-// requests to finish.
+// worksOn is for how long a canary that has passed stands for another: a promotion follows it at
+// once, unless the old primary has requests to finish.
 const worksOn = time.Second
 
 // limits are those of the verdict.
@@ -95,11 +96,13 @@ func (c Config) validatePreset() error {
 	if c.Server == nil {
 		p, err := preset.Find(c.Kind)
 		if err != nil {
-			return fmt.Errorf("unknown kind %q: use grpc, http or tcp, or a preset: %s", c.Kind, strings.Join(preset.Names(), ", "))
+			return fmt.Errorf("unknown kind %q: use grpc, http or tcp, or a preset: %s",
+				c.Kind, strings.Join(preset.Names(), ", "))
 		}
 		silences = p.Silence != ""
 		if c.Target == "" {
-			errs = append(errs, fmt.Errorf("kind %s needs a target (the server's address), such as http://127.0.0.1:8000", c.Kind))
+			errs = append(errs,
+				fmt.Errorf("kind %s needs a target (the server's address), such as http://127.0.0.1:8000", c.Kind))
 		} else if s, err := c.openPreset(); err != nil { // it knows what it needs
 			errs = append(errs, err)
 		} else {
@@ -110,7 +113,12 @@ func (c Config) validatePreset() error {
 		errs = append(errs, fmt.Errorf("dial options are for kind grpc, not %s", c.Kind))
 	}
 	if !silences && len(c.Hooks.Demote) == 0 && !c.Killable {
-		errs = append(errs, fmt.Errorf("a server of kind %s cannot be told to end its work (abort requests) after demotion: put it on loopback behind this node's gate (--gate-listen), start it under this node ('hanode run -- CMD'), which can kill it, or give a demote hook that restarts it, such as a script with 'systemctl stop S && systemctl start --no-block S'", c.Kind))
+		errs = append(errs, fmt.Errorf("a server of kind %s cannot be told to end its work (abort requests) after "+
+			"demotion: put it on loopback behind this node's gate (--gate-listen), "+
+			"start it under this node ('hanode run -- CMD'), which can kill it, "+
+			"or give a demote hook that restarts it, "+
+			"such as a script with 'systemctl stop S && systemctl start --no-block S'",
+			c.Kind))
 	}
 	return errors.Join(append(errs, c.limits().Validate())...)
 }
@@ -165,7 +173,8 @@ func (a *attached) Load(ctx context.Context, model *pb.ModelRef) error {
 	ctx, cancel = context.WithTimeout(ctx, a.limits.Unanswered())
 	defer cancel()
 	if err := a.verify(ctx); err != nil {
-		return fmt.Errorf("%w: instance %s loaded the model, but a canary failed: %w", hastate.ErrPrecondition, a.cfg.Target, err)
+		return fmt.Errorf("%w: instance %s loaded the model, but a canary failed: %w",
+			hastate.ErrPrecondition, a.cfg.Target, err)
 	}
 	return nil
 }
@@ -174,7 +183,10 @@ func (a *attached) Load(ctx context.Context, model *pb.ModelRef) error {
 func (a *attached) load(ctx context.Context, model *pb.ModelRef) error {
 	if model.GetName() == "" && model.GetDigest() == "" {
 		if a.cfg.Model == "" {
-			return fmt.Errorf("%w: instance %s has no model in memory: specify one with --instance-model or hactl group set --model", ErrWhichModel, a.cfg.Target)
+			return fmt.Errorf(
+				"%w: instance %s has no model in memory: specify one with --instance-model or hactl group set --model",
+				ErrWhichModel, a.cfg.Target,
+			)
 		}
 		model = &pb.ModelRef{Name: a.cfg.Model}
 	}
@@ -224,8 +236,8 @@ func (a *attached) Canary(ctx context.Context) error {
 	return a.proof(err)
 }
 
-// proof is the error of a canary if it proves that the server cannot serve: one without canaries, or with too much to do for one, has
-// no better word to give than that it is READY.
+// proof is the error of a canary if it proves that the server cannot serve: one without canaries,
+// or with too much to do for one, has no better word to give than that it is READY.
 func (a *attached) proof(err error) error {
 	if errors.Is(err, preset.ErrUnsupported) && a.hasCanary() {
 		a.unsupported.Store(&err)

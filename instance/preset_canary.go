@@ -51,7 +51,8 @@ func (a *attached) unlessBusy(ctx context.Context, needSteps bool, canary func(c
 	}
 	now := a.activity.Load()
 	if abandoned && errors.Is(context.Cause(call), preset.ErrBusy) ||
-		!abandoned && !needSteps && errors.Is(err, context.DeadlineExceeded) && now != nil && now.Busy { // the server's own timeout
+		// The server's own timeout.
+		!abandoned && !needSteps && errors.Is(err, context.DeadlineExceeded) && now != nil && now.Busy {
 		return preset.ErrBusy
 	}
 	a.tested.Store(&err)
@@ -67,7 +68,10 @@ func (a *attached) awaitBusy(ctx context.Context, needSteps bool) bool {
 	var last *verdict.Activity
 	for retry.Sleep(ctx, a.cfg.Interval) == nil {
 		now := a.activity.Load()
-		if now != nil && last != nil && now.Busy && (now.Advances > last.Advances || !needSteps && !time.Now().Before(half)) {
+		if now != nil &&
+			last != nil &&
+			now.Busy &&
+			(now.Advances > last.Advances || !needSteps && !time.Now().Before(half)) {
 			return true
 		}
 		last = now

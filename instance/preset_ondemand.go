@@ -23,7 +23,11 @@ const preparedFor = 5 * time.Minute
 // canary for such a server.
 func (a *attached) nothingToLoad(ctx context.Context, l preset.Look, asked *pb.ModelRef) bool {
 	loader, ok := a.server.(preset.OnDemandLoader)
-	if !ok || l.State != pb.InstanceState_INSTANCE_STATE_LIVE || a.cfg.Model != "" || asked.GetName() != "" || asked.GetDigest() != "" {
+	if !ok ||
+		l.State != pb.InstanceState_INSTANCE_STATE_LIVE ||
+		a.cfg.Model != "" ||
+		asked.GetName() != "" ||
+		asked.GetDigest() != "" {
 		return false
 	}
 	ctx, cancel := context.WithTimeout(ctx, a.cfg.Timeout)

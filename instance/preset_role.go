@@ -57,7 +57,8 @@ func (a *attached) promote(ctx context.Context, pr Promotion) (*pb.ModelRef, err
 	// READY is what it says itself.
 	if worked := a.worked.Swap(nil); worked == nil || time.Since(*worked) > worksOn {
 		if err := a.verify(ctx); err != nil {
-			return nil, fmt.Errorf("%w: the model server reports READY, but a canary failed: %w", hastate.ErrPrecondition, err)
+			return nil, fmt.Errorf("%w: the model server reports READY, but a canary failed: %w",
+				hastate.ErrPrecondition, err)
 		}
 	}
 	return servedOf(pr.Model, modelsOf(l.Models))
@@ -81,8 +82,8 @@ func servedOf(asked *pb.ModelRef, models []*pb.ModelRef) (*pb.ModelRef, error) {
 	return first, nil
 }
 
-// ready waits until the server is READY with the asked model, or has nothing to load, and returns that look. It
-// is woken, or told to load, once.
+// ready waits until the server is READY with the asked model, or has nothing to load, and returns
+// that look. It is woken, or told to load, once.
 func (a *attached) ready(ctx context.Context, model *pb.ModelRef) (preset.Look, error) {
 	told := false
 	once := func(order func(context.Context) error) error {
@@ -99,7 +100,8 @@ func (a *attached) ready(ctx context.Context, model *pb.ModelRef) (preset.Look, 
 		switch {
 		case l.Reach == preset.Refused || l.State == pb.InstanceState_INSTANCE_STATE_FAILED || l.NeedsKey:
 			return l, fmt.Errorf("%w: the model server is not healthy: %s", hastate.ErrPrecondition, text(l.Reason))
-		case l.State == pb.InstanceState_INSTANCE_STATE_READY && !lacksDigest(model, l.Models), a.nothingToLoad(ctx, l, model):
+		case l.State == pb.InstanceState_INSTANCE_STATE_READY && !lacksDigest(model, l.Models),
+			a.nothingToLoad(ctx, l, model):
 			return l, nil
 		case l.State == pb.InstanceState_INSTANCE_STATE_WARM:
 			err = once(a.wake)
@@ -110,7 +112,9 @@ func (a *attached) ready(ctx context.Context, model *pb.ModelRef) (preset.Look, 
 			return l, err
 		}
 		if retry.Sleep(ctx, min(a.cfg.Interval, 100*time.Millisecond)) != nil {
-			return l, &hastate.OutcomeUnknownError{Reason: "timed out waiting for the model server to be READY: " + text(l.Reason)}
+			return l, &hastate.OutcomeUnknownError{
+				Reason: "timed out waiting for the model server to be READY: " + text(l.Reason),
+			}
 		}
 	}
 }
@@ -151,16 +155,16 @@ func (a *attached) demote(ctx context.Context, d Demotion, end time.Time) error 
 	}
 	drained := d.Mode == pb.DemoteMode_DEMOTE_MODE_DRAIN && a.drain(ctx, end, d.Idle)
 	err := a.server.Silence(ctx)
-	// Who has finished its work need not be killed for that, and load its model anew. The counters of an engine that
-	// hangs may not show what it has: a canary says that it does not.
+	// Who has finished its work need not be killed for that, and load its model anew. The counters
+	// of an engine that hangs may not show what it has: a canary says that it does not.
 	if errors.Is(err, preset.ErrUnsupported) && drained && a.confirmIdle(ctx) && a.drain(ctx, end, d.Idle) {
 		return nil
 	}
 	return a.told("end its work", err)
 }
 
-// drain waits until the server has no work any more, at most until end, and reports whether that is so. One
-// that does not show its work is given all of the time, unless it is known to be idle.
+// drain waits until the server has no work any more, at most until end, and reports whether that is
+// so. One that does not show its work is given all of the time, unless it is known to be idle.
 func (a *attached) drain(ctx context.Context, end time.Time, idle bool) bool {
 	ctx, cancel := context.WithDeadline(ctx, end)
 	defer cancel()
@@ -174,7 +178,8 @@ func (a *attached) drain(ctx context.Context, end time.Time, idle bool) bool {
 	}
 }
 
-// idle reports whether the server shows that it has no work; of one that cannot show it, what is known of it.
+// idle reports whether the server shows that it has no work; of one that cannot show it, what is
+// known of it.
 func (a *attached) idle(ctx context.Context, known bool) bool {
 	p, err := a.server.Progress(ctx)
 	if !errors.Is(err, preset.ErrUnsupported) {

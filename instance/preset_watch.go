@@ -92,9 +92,15 @@ func differs(a, b Status) bool {
 func (w *watching) status() Status {
 	v := w.judge.Verdict()
 	st := Status{
-		State: v.State, Cause: string(v.Cause), Reason: text(v.Reason),
-		InFlight: v.Evidence.Running, Queued: v.Evidence.Queued, Steps: v.Evidence.Steps, Still: v.Evidence.Still, Silent: v.Evidence.Silent,
-		Coarse: v.Evidence.Hidden,
+		State:    v.State,
+		Cause:    string(v.Cause),
+		Reason:   text(v.Reason),
+		InFlight: v.Evidence.Running,
+		Queued:   v.Evidence.Queued,
+		Steps:    v.Evidence.Steps,
+		Still:    v.Evidence.Still,
+		Silent:   v.Evidence.Silent,
+		Coarse:   v.Evidence.Hidden,
 	}
 	if w.prepared(v.State) {
 		st.State = pb.InstanceState_INSTANCE_STATE_READY

@@ -49,7 +49,8 @@ func openProbed(cfg Config) (*probed, error) {
 func (p *probed) Info(context.Context) (Info, error) { return Info{Engine: p.cfg.Kind}, nil }
 
 func (p *probed) Load(context.Context, *pb.ModelRef) error {
-	return fmt.Errorf("%w: instance %s of kind %s cannot load a model on request: specify the model at startup", hastate.ErrPrecondition, p.cfg.Target, p.cfg.Kind)
+	return fmt.Errorf("%w: instance %s of kind %s cannot load a model on request: specify the model at startup",
+		hastate.ErrPrecondition, p.cfg.Target, p.cfg.Kind)
 }
 
 func (p *probed) Close() error {
@@ -74,9 +75,10 @@ const (
 	wakeRate = 5
 )
 
-// feed probes once an interval, and sooner when the idle connection of a server that has answered breaks; then
-// after minWake or a fraction of the interval at the earliest. A look that failed may have broken its connection
-// itself: the next one comes in its time, or a moment of trouble would count as several.
+// feed probes once an interval, and sooner when the idle connection of a server that has answered
+// breaks; then after minWake or a fraction of the interval at the earliest. A look that failed may
+// have broken its connection itself: the next one comes in its time, or a moment of trouble would
+// count as several.
 func (p *probed) feed(ctx context.Context, emit func(event) bool) {
 	for {
 		e := p.probe(ctx)
@@ -144,8 +146,8 @@ func (p *probed) promote(ctx context.Context, pr Promotion) error {
 	return p.Probe(ctx)
 }
 
-// Probe implements Instance. Of a port alone it finds out only that something listens: the kernel answers for a process that is
-// stopped.
+// Probe implements Instance. Of a port alone it finds out only that something listens: the kernel
+// answers for a process that is stopped.
 func (p *probed) Probe(ctx context.Context) error {
 	e := p.probe(ctx)
 	return isReady(e.status.State, e.reason)

@@ -74,13 +74,19 @@ func (c Config) validateStandby() error {
 		}
 	case StandbySleep:
 		if p, err := preset.Find(c.Kind); c.Server == nil && (err != nil || !p.SleepsOnRequest()) {
-			return fmt.Errorf("a server of kind %s cannot be put to sleep (see 'hactl preset list'): use standby mode hot or cold", c.Kind)
+			return fmt.Errorf(
+				"a server of kind %s cannot be put to sleep (see 'hactl preset list'): use standby mode hot or cold",
+				c.Kind,
+			)
 		}
 		if servers.Of(c.Kind).HidesSleep && !c.Killable {
-			return fmt.Errorf("a server of kind %s does not report that it is asleep, so a restarted node could not wake it: for standby mode sleep, %s", c.Kind, command)
+			return fmt.Errorf("a server of kind %s does not report that it is asleep, "+
+				"so a restarted node could not wake it: for standby mode sleep, %s",
+				c.Kind, command)
 		}
 	default:
-		return fmt.Errorf("unknown standby mode %q: use %s, %s or %s", string(c.Standby), StandbyHot, StandbySleep, StandbyCold)
+		return fmt.Errorf("unknown standby mode %q: use %s, %s or %s",
+			string(c.Standby), StandbyHot, StandbySleep, StandbyCold)
 	}
 	return nil
 }
@@ -88,7 +94,8 @@ func (c Config) validateStandby() error {
 // Suspend implements Suspender for StandbySleep.
 func (a *attached) Suspend(ctx context.Context) error {
 	if a.cfg.Standby != StandbySleep {
-		return fmt.Errorf("instance %s has standby mode %s, but its adapter cannot stop the server", a.cfg.Target, a.cfg.Standby)
+		return fmt.Errorf("instance %s has standby mode %s, but its adapter cannot stop the server",
+			a.cfg.Target, a.cfg.Standby)
 	}
 	a.worked.Store(nil)
 	err := a.transition(ctx, func(ctx context.Context) error {

@@ -66,8 +66,9 @@ type view struct {
 	reason   string // of the last failure, empty after a word
 }
 
-// pass lets time pass. It comes once an interval at least: a longer gap counts as one, because this node has stood
-// still then, perhaps with its whole host, and the server has yet to get a chance to say something.
+// pass lets time pass. It comes once an interval at least: a longer gap counts as one, because this
+// node has stood still then, perhaps with its whole host, and the server has yet to get a chance to
+// say something.
 func (v *view) pass(now time.Time) {
 	if !v.looked.IsZero() {
 		v.silence += min(max(now.Sub(v.looked), 0), v.interval)
@@ -94,7 +95,14 @@ func (v *view) take(e event, now time.Time) {
 		v.reason = ""
 		v.ready = v.ready || e.status.State == pb.InstanceState_INSTANCE_STATE_READY
 	case gone:
-		*v = view{interval: v.interval, failAfter: v.failAfter, bySilence: v.bySilence, looked: v.looked, gone: true, reason: e.reason}
+		*v = view{
+			interval:  v.interval,
+			failAfter: v.failAfter,
+			bySilence: v.bySilence,
+			looked:    v.looked,
+			gone:      true,
+			reason:    e.reason,
+		}
 	default:
 		v.gone = false
 		v.failures++
@@ -102,8 +110,8 @@ func (v *view) take(e event, now time.Time) {
 	}
 }
 
-// readUnready decides what "not ready" means: loading if it never was ready; after that it is trouble, and counts as a
-// look that failed. Only servers without a status call say it.
+// readUnready decides what "not ready" means: loading if it never was ready; after that it is
+// trouble, and counts as a look that failed. Only servers without a status call say it.
 func (v *view) readUnready(e event) event {
 	if v.ready {
 		return event{kind: failed, reason: e.reason}
@@ -139,7 +147,8 @@ func (v *view) status(now time.Time) Status {
 			}
 			return st
 		}
-		reason := text(strings.TrimSuffix(fmt.Sprintf("silent for %v: %s", silence.Round(time.Millisecond), v.reason), ": "))
+		reason := text(strings.TrimSuffix(fmt.Sprintf("silent for %v: %s", silence.Round(time.Millisecond), v.reason),
+			": "))
 		if silence > time.Duration(v.failAfter)*v.interval {
 			down.Reason = reason
 			down.Silent = silence - v.interval

@@ -10,7 +10,12 @@ import (
 // watch runs feed, which emits events until ctx ends, and reports what the view
 // makes of them: after each event and at least once an interval. emit returns
 // false when feed has to stop.
-func watch(ctx context.Context, v *view, report func(Status), feed func(ctx context.Context, emit func(event) bool)) error {
+func watch(
+	ctx context.Context,
+	v *view,
+	report func(Status),
+	feed func(ctx context.Context, emit func(event) bool),
+) error {
 	ctx, cancel := context.WithCancel(ctx)
 	events := make(chan event) // never closed; both sides also look at ctx
 	done := make(chan struct{})

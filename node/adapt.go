@@ -42,7 +42,10 @@ func (h holders) For(group string) (api.Holder, bool) {
 
 // Drains is how the instances of this node drain, and what was taken back of that.
 func (h holders) Drains() *pb.DrainsResponse {
-	all := &pb.DrainsResponse{BackupsConfigured: map[string]bool{h.n.cfg.NodeID: h.n.cfg.Backup.To != ""}, Warnings: h.n.backups.Warnings()}
+	all := &pb.DrainsResponse{
+		BackupsConfigured: map[string]bool{h.n.cfg.NodeID: h.n.cfg.Backup.To != ""},
+		Warnings:          h.n.backups.Warnings(),
+	}
 	all.FleetRevision = h.n.cfg.FleetRevision
 	if h.n.gate != nil {
 		all.Warnings = append(all.Warnings, h.n.gate.Warnings()...)
@@ -64,7 +67,8 @@ func (h holders) Drains() *pb.DrainsResponse {
 	return all
 }
 
-// Guarded reports whether the model servers beside this node stop at the end of their leases also if this process stands still.
+// Guarded reports whether the model servers beside this node stop at the end of their leases also
+// if this process stands still.
 func (n *Node) Guarded() bool {
 	for _, h := range n.holders {
 		if !h.Status().Guarded {

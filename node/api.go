@@ -21,7 +21,11 @@ func (n *Node) APIAddress() string {
 }
 
 func (n *Node) serveAPI(ctx context.Context) error {
-	server := httpapi.Server{Relay: n.grpcServer.Relay, Addresses: []string{n.advertise, n.cfg.APIListen}, Logger: n.log}
+	server := httpapi.Server{
+		Relay:     n.grpcServer.Relay,
+		Addresses: []string{n.advertise, n.cfg.APIListen},
+		Logger:    n.log,
+	}
 	if n.cfg.ServerTLS != nil {
 		server.TLS = n.cfg.mutualCertificate().MutualHTTP()
 	}
@@ -34,7 +38,12 @@ func (n *Node) knownGates() (known []api.Gate) {
 		known = append(known, api.Gate{NodeID: n.cfg.NodeID, Address: n.gateAdvertise(), TLS: n.cfg.Gate.TLS != nil})
 	}
 	for id, peer := range n.gates.all() {
-		known = append(known, api.Gate{NodeID: id, Address: peer.Address, TLS: peer.Certificate != "", Silent: !n.members.Answers(raft.ServerID(id))})
+		known = append(known, api.Gate{
+			NodeID:  id,
+			Address: peer.Address,
+			TLS:     peer.Certificate != "",
+			Silent:  !n.members.Answers(raft.ServerID(id)),
+		})
 	}
 	return known
 }

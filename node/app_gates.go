@@ -28,7 +28,9 @@ func (n *Node) appTable() *gate.AppTable {
 		return nil
 	}
 	own := n.helloToMember().GetGate()
-	peers := map[string]gate.Peer{n.cfg.NodeID: {Address: own.GetAddress(), Pass: own.GetPass(), Certificate: string(own.GetCertificateSha256())}}
+	peers := map[string]gate.Peer{
+		n.cfg.NodeID: {Address: own.GetAddress(), Pass: own.GetPass(), Certificate: string(own.GetCertificateSha256())},
+	}
 	maps.Copy(peers, n.gates.all())
 	t := n.gateReloader.AppTable(n.routedGroups(), peers)
 	_, caughtUp := n.reads.FreshAsOf()

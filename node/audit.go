@@ -14,8 +14,22 @@ import (
 )
 
 // recordCall is the rpc.AuditFunc.
-func (n *Node) recordCall(_ context.Context, m *rpc.Method, who auth.Principal, from string, req proto.Message, err error) {
-	n.audit.Record(audit.Call{Method: m.Name, Change: m.Audited && m.Mutates, Who: who, From: from, Request: req, Err: err})
+func (n *Node) recordCall(
+	_ context.Context,
+	m *rpc.Method,
+	who auth.Principal,
+	from string,
+	req proto.Message,
+	err error,
+) {
+	n.audit.Record(audit.Call{
+		Method:  m.Name,
+		Change:  m.Audited && m.Mutates,
+		Who:     who,
+		From:    from,
+		Request: req,
+		Err:     err,
+	})
 }
 
 // storeAudit moves audit entries to the replicated trail.

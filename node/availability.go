@@ -17,11 +17,22 @@ import (
 // openAvailability adds the service and the task behind "hactl availability".
 func (n *Node) openAvailability() {
 	responds := func(id string) bool { return id == n.cfg.NodeID || n.members.Answers(raft.ServerID(id)) }
-	pb.RegisterAvailabilityServiceServer(n.grpcServer, availability.Server{State: n.machine, Read: n.reads.Read, Now: time.Now, Responds: responds})
-	n.tasks.Add(tasks.LeaderOptional, "record expired leases", availability.ExpiryReporter{State: n.machine, Expired: n.services.RunOut, Propose: n.proposer.Propose}.Run)
+	pb.RegisterAvailabilityServiceServer(n.grpcServer, availability.Server{
+		State:    n.machine,
+		Read:     n.reads.Read,
+		Now:      time.Now,
+		Responds: responds,
+	})
+	n.tasks.Add(tasks.LeaderOptional, "record expired leases",
+		availability.ExpiryReporter{State: n.machine, Expired: n.services.RunOut, Propose: n.proposer.Propose}.Run)
 	if n.gate != nil {
 		requests := &availability.RequestReporter{
-			NodeID: n.cfg.NodeID, State: n.machine, Take: n.traffic.Take, InFlight: n.traffic.InFlight, Propose: n.proposer.Propose, Wake: make(chan chan struct{}),
+			NodeID:   n.cfg.NodeID,
+			State:    n.machine,
+			Take:     n.traffic.Take,
+			InFlight: n.traffic.InFlight,
+			Propose:  n.proposer.Propose,
+			Wake:     make(chan chan struct{}),
 		}
 		n.tasks.Add(tasks.NodeOptional, "record request counts", requests.Run)
 		n.reportLastRequests = requests.Finish
@@ -29,7 +40,11 @@ func (n *Node) openAvailability() {
 }
 
 // outages implements api.Config.Outages.
-func (n *Node) outages(g *pb.Group, history []*pb.Transition, level pb.ReadLevel) (map[uint64]*pb.Outage, []*pb.Outage) {
+func (n *Node) outages(
+	g *pb.Group,
+	history []*pb.Transition,
+	level pb.ReadLevel,
+) (map[uint64]*pb.Outage, []*pb.Outage) {
 	return availability.Server{State: n.machine, Now: time.Now}.History(g, history, level)
 }
 

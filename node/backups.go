@@ -27,8 +27,8 @@ type BackupConfig struct {
 	To string
 	// Every is a duration or a cron expression (UTC); empty: every hour.
 	Every string
-	// Keep is how many backups are kept, and MaxAge for how long. Zero is no limit, but if both are zero, 24 are kept.
-	// The newest good backup is always kept.
+	// Keep is how many backups are kept, and MaxAge for how long. Zero is no limit, but if both are
+	// zero, 24 are kept. The newest good backup is always kept.
 	Keep   int
 	MaxAge time.Duration
 	// Timeout limits one backup; 0: 30 minutes.
@@ -45,20 +45,31 @@ type S3Config struct {
 	Region string
 	// CAFile has the CA of the server's certificate; empty: the system CAs.
 	CAFile string
-	// Addressing is "path" or "virtual" (the bucket is in the host name); empty or "auto": chosen by the endpoint.
+	// Addressing is "path" or "virtual" (the bucket is in the host name); empty or "auto": chosen
+	// by the endpoint.
 	Addressing string
-	// CredentialsFile is an AWS credentials file whose default profile is used; empty: the usual AWS sources.
+	// CredentialsFile is an AWS credentials file whose default profile is used; empty: the usual
+	// AWS sources.
 	CredentialsFile string
 }
 
 func (c S3Config) store() backupstore.Config {
-	return backupstore.Config{Endpoint: c.Endpoint, Region: c.Region, CAFile: c.CAFile, Addressing: c.Addressing, CredentialsFile: c.CredentialsFile}
+	return backupstore.Config{
+		Endpoint:        c.Endpoint,
+		Region:          c.Region,
+		CAFile:          c.CAFile,
+		Addressing:      c.Addressing,
+		CredentialsFile: c.CredentialsFile,
+	}
 }
 
 func (c Config) backupPlan() (*autobackup.Plan, error) {
 	to := c.Backup.To
 	if c.S3 != (S3Config{}) && filepath.IsLocal(to) && !strings.HasPrefix(to, "./") && !strings.Contains(to, ":") {
-		return nil, fmt.Errorf("S3 options are set, but --backup-to %q is a local directory: use s3://BUCKET/PREFIX, or an absolute path", to)
+		return nil, fmt.Errorf(
+			"S3 options are set, but --backup-to %q is a local directory: use s3://BUCKET/PREFIX, or an absolute path",
+			to,
+		)
 	}
 	return autobackup.NewPlan(autobackup.Settings(c.Backup), c.S3.store(), c.DataDir)
 }
@@ -69,13 +80,26 @@ func (n *Node) openBackups(archives *backup.Archives, erased func(index uint64) 
 	if err != nil {
 		return err
 	}
-	n.backups = autobackup.New(plan, autobackup.NodeSource{Dir: n.dir, Read: n.reads.Read, Erased: erased, Archive: archives.Save, Generation: n.generation.Current}, n.log)
+	n.backups = autobackup.New(
+		plan,
+		autobackup.NodeSource{
+			Dir:        n.dir,
+			Read:       n.reads.Read,
+			Erased:     erased,
+			Archive:    archives.Save,
+			Generation: n.generation.Current,
+		},
+		n.log,
+	)
 	n.backups.Members = backupMembers{n}
 	archives.Restoring = func(ctx context.Context, clusterID string) { n.backups.Probe(ctx, clusterID) }
 	archives.Restored = n.backups.Trigger
 	pb.RegisterBackupPeerServiceServer(n.grpcServer, n.storeServer())
 	server := autobackup.Server{
-		Scheduler: n.backups, IsLeader: func() bool { return n.raft.State() == raft.Leader }, NotLeader: n.notLeader, Forwarded: rpc.Forwarded,
+		Scheduler: n.backups,
+		IsLeader:  func() bool { return n.raft.State() == raft.Leader },
+		NotLeader: n.notLeader,
+		Forwarded: rpc.Forwarded,
 	}
 	pb.RegisterBackupServiceServer(n.grpcServer, server)
 	pb.RegisterBackupDeletionServiceServer(n.grpcServer, server)
@@ -105,11 +129,23 @@ func (m backupMembers) Others() (ids []string) {
 }
 
 // Forward uses a connection of its own, so that a download does not delay Raft.
-func (m backupMembers) Forward(ctx context.Context, id string, call func(context.Context, grpc.ClientConnInterface) error) error {
+func (m backupMembers) Forward(
+	ctx context.Context,
+	id string,
+	call func(context.Context, grpc.ClientConnInterface) error,
+) error {
 	conn, err := m.n.discovery.DialMember(raft.ServerID(id))
 	if err != nil {
 		return err
 	}
 	defer func() { _ = conn.Close() }()
-	return call(transport.Outgoing(rpc.MarkForwarded(ctx), m.n.machine.ClusterID(), raft.ServerID(m.n.cfg.NodeID), raft.ServerID(id)), conn)
+	return call(
+		transport.Outgoing(
+			rpc.MarkForwarded(ctx),
+			m.n.machine.ClusterID(),
+			raft.ServerID(m.n.cfg.NodeID),
+			raft.ServerID(id),
+		),
+		conn,
+	)
 }

@@ -17,18 +17,20 @@ import (
 type CertificateFiles struct {
 	Cert string
 	Key  string
-	// CA are the authorities that the certificates of others must be signed by; empty: nobody is asked for one.
+	// CA are the authorities that the certificates of others must be signed by; empty: nobody is
+	// asked for one.
 	CA string
 	// EvenExpired: one that has expired is used all the same, and shown as a problem.
 	EvenExpired bool
 }
 
-// Certificate is what is in such files. A running node that has it in Config.Certificates reads them again: connections that are
-// made from then on use what is new, and clients that are no longer trusted are disconnected.
+// Certificate is what is in such files. A running node that has it in Config.Certificates reads
+// them again: connections that are made from then on use what is new, and clients that are no
+// longer trusted are disconnected.
 type Certificate struct{ loaded *tlscert.Certificate }
 
-// OpenCertificate reads the files for the first time. check may refuse a certificate, then and later; nil: it need only fit its
-// key and not have ended. The error matches hastate.ErrInvalid.
+// OpenCertificate reads the files for the first time. check may refuse a certificate, then and
+// later; nil: it need only fit its key and not have ended. The error matches hastate.ErrInvalid.
 func OpenCertificate(files CertificateFiles, check func(leaf *x509.Certificate) error) (*Certificate, error) {
 	loaded, err := tlscert.Open(tlscert.Files(files), check)
 	if err != nil {
@@ -67,7 +69,8 @@ func (c Config) mutualCertificate() *tlscert.Certificate {
 	return nil
 }
 
-// reloader tells the other nodes of a new certificate at once: their gates know the one here by its hash.
+// reloader tells the other nodes of a new certificate at once: their gates know the one here by its
+// hash.
 func (n *Node) reloader() *tlscert.Reloader {
 	return tlscert.NewReloader(n.cfg.certificates(), n.discovery.CertificateChanged, n.log)
 }
@@ -75,7 +78,10 @@ func (n *Node) reloader() *tlscert.Reloader {
 // revocationProblems has a line if this node's own certificate is revoked.
 func (n *Node) revocationProblems() []string {
 	if own := n.cfg.nodeCertificate(); own != nil && n.machine.CertificateRevoked(auth.CertID(own)) {
-		return []string{"its certificate is revoked, so other nodes refuse it: replace its files with a new certificate, which needs neither a restart nor a quorum"}
+		return []string{
+			"its certificate is revoked, so other nodes refuse it: " +
+				"replace its files with a new certificate, which needs neither a restart nor a quorum",
+		}
 	}
 	return nil
 }

@@ -22,7 +22,8 @@ func (c Config) Check() error {
 	_, err := c.backupPlan()
 	errs := append(c.portClashes(), err, c.checkRestore())
 	if c.Snapshot.Interval < minSnapshotInterval {
-		errs = append(errs, fmt.Errorf("snapshot interval is %v: use at least %v", c.Snapshot.Interval, minSnapshotInterval))
+		errs = append(errs,
+			fmt.Errorf("snapshot interval is %v: use at least %v", c.Snapshot.Interval, minSnapshotInterval))
 	}
 	for i, in := range c.Instances {
 		attached, err := in.Open(in.Attach)
@@ -41,14 +42,23 @@ func (c Config) Check() error {
 
 // portClashes finds listeners of this node that could not both be bound.
 func (c Config) portClashes() []error {
-	listeners := []struct{ name, address string }{{"listen", c.Listen}, {"http listen", c.HTTPListen}, {"api listen", c.APIListen}, {"gate listen", c.Gate.Listen}}
+	listeners := []struct{ name, address string }{
+		{"listen", c.Listen},
+		{"http listen", c.HTTPListen},
+		{"api listen", c.APIListen},
+		{"gate listen", c.Gate.Listen},
+	}
 	var errs []error
 	for i, a := range listeners {
 		for _, b := range listeners[:i] {
 			hostA, portA, _ := net.SplitHostPort(a.address) // an empty address has no port
 			hostB, portB, _ := net.SplitHostPort(b.address)
-			if portA != "" && portA != "0" && portA == portB && (hostA == hostB || unspecified(hostA) || unspecified(hostB)) {
-				errs = append(errs, fmt.Errorf("%s address %q and %s address %q use the same port: change one", b.name, b.address, a.name, a.address))
+			if portA != "" &&
+				portA != "0" &&
+				portA == portB &&
+				(hostA == hostB || unspecified(hostA) || unspecified(hostB)) {
+				errs = append(errs, fmt.Errorf("%s address %q and %s address %q use the same port: change one",
+					b.name, b.address, a.name, a.address))
 			}
 		}
 	}

@@ -43,8 +43,8 @@ type Config struct {
 	Advertise string
 	// HTTPListen is the address of the HTTP port; empty: none.
 	HTTPListen string
-	// APIListen is the address of the HTTP/JSON API; empty: none. With ServerTLS, it uses the one of
-	// Certificates that has a CA, and requires client certificates from that CA.
+	// APIListen is the address of the HTTP/JSON API; empty: none. With ServerTLS, it uses the one
+	// of Certificates that has a CA, and requires client certificates from that CA.
 	APIListen string
 	// PProf serves profiles of this process on the HTTP port.
 	PProf bool
@@ -82,11 +82,13 @@ type Config struct {
 	Certificates []*Certificate
 	// Version is reported to people and to other nodes.
 	Version string
-	// FleetRevision is the revision.json of a host's directory from hactl. Status compares those of all nodes.
+	// FleetRevision is the revision.json of a host's directory from hactl. Status compares those of
+	// all nodes.
 	FleetRevision []byte
 	// Logger must not wait for a reader: the end of a lease would.
 	Logger *slog.Logger
-	// Bind opens the listener named "grpc", "http", "api" or "gate". The default is a new TCP socket.
+	// Bind opens the listener named "grpc", "http", "api" or "gate". The default is a new TCP
+	// socket.
 	Bind func(name, address string) (net.Listener, error)
 
 	// Clock is for tests only; nil: CLOCK_BOOTTIME.
@@ -99,7 +101,8 @@ type Config struct {
 type Faults struct {
 	Network transport.FaultHook
 	Log     logstore.Fault
-	// HostBoot names the run of the host's kernel as if this were another host; empty: the kernel's own name.
+	// HostBoot names the run of the host's kernel as if this were another host; empty: the kernel's
+	// own name.
 	HostBoot string
 	// WatchdogOff disables the stall watchdog.
 	WatchdogOff bool
@@ -118,8 +121,8 @@ type Faults struct {
 	OnLease func(LeaseChange)
 }
 
-// LeaseChange is the beginning, a renewal or the end (Ended) of the lease of a Group in an Epoch. The
-// lease is valid between the Instants From and Until.
+// LeaseChange is the beginning, a renewal or the end (Ended) of the lease of a Group in an Epoch.
+// The lease is valid between the Instants From and Until.
 type LeaseChange = holder.LeaseChange
 
 // Instant is a time on the host's CLOCK_BOOTTIME, on which leases are measured.
@@ -142,13 +145,13 @@ type InstanceConfig struct {
 	Weight   float64
 	// Attach says how it is watched and told of its role.
 	Attach instance.Config
-	// Version is the name and version of the registered model that the server was started with, for one that
-	// does not show its digest; nil: that is not said. Not for kind grpc.
+	// Version is the name and version of the registered model that the server was started with, for
+	// one that does not show its digest; nil: that is not said. Not for kind grpc.
 	Version *pb.ModelRef
 	// Open makes the adapter of Attach; nil: instance.Open.
 	Open func(instance.Config) (instance.Instance, error)
-	// Kill ends the server's process when it does not obey and its lease ends; nil: nobody can. nil as its result
-	// says that the process is certainly gone. With it Attach is Killable.
+	// Kill ends the server's process when it does not obey and its lease ends; nil: nobody can. nil
+	// as its result says that the process is certainly gone. With it Attach is Killable.
 	Kill func(ctx context.Context, reason string) error
 	// OnLease is told the changes of its lease as Faults.OnLease is; nil: nobody is told.
 	OnLease func(LeaseChange)
@@ -170,7 +173,12 @@ type SnapshotPolicy struct {
 }
 
 // DefaultSnapshotPolicy is used for zero fields.
-var DefaultSnapshotPolicy = SnapshotPolicy{Interval: 30 * time.Second, Threshold: 8192, Trailing: 16384, LogBytes: 512 << 20}
+var DefaultSnapshotPolicy = SnapshotPolicy{
+	Interval:  30 * time.Second,
+	Threshold: 8192,
+	Trailing:  16384,
+	LogBytes:  512 << 20,
+}
 
 // minLogBytes is the least that SnapshotPolicy.LogBytes may be: some of the largest entries.
 const minLogBytes = 4 * hastate.MaxEntryBytes
@@ -245,10 +253,12 @@ func (c Config) Validate() error {
 		add("bootstrap expect is %d: use 1, 3 or 5 (0 to join an existing cluster)", c.BootstrapExpect)
 	}
 	if c.BootstrapExpect > 0 && c.Replica {
-		add("bootstrap expect is %d and replica is set: the nodes that bootstrap a cluster are voters", c.BootstrapExpect)
+		add("bootstrap expect is %d and replica is set: the nodes that bootstrap a cluster are voters",
+			c.BootstrapExpect)
 	}
 	if c.DeadVoterTimeout != 0 && c.DeadVoterTimeout < member.MinDeadVoterTimeout {
-		add("dead voter timeout is %v: use at least %v, or 0 to never remove a voter", c.DeadVoterTimeout, member.MinDeadVoterTimeout)
+		add("dead voter timeout is %v: use at least %v, or 0 to never remove a voter",
+			c.DeadVoterTimeout, member.MinDeadVoterTimeout)
 	}
 	if err := c.Profile.Validate(); err != nil {
 		errs = append(errs, fmt.Errorf("profile %s: %w", c.Profile.Name, err))
@@ -257,7 +267,8 @@ func (c Config) Validate() error {
 		add("unknown log store %q: use one of %q, or leave it unset", c.LogStore, logstore.Kinds)
 	}
 	if c.Snapshot.LogBytes < minLogBytes {
-		add("snapshot log bytes is %d: use at least %d, or the log would be compacted every few writes", c.Snapshot.LogBytes, minLogBytes)
+		add("snapshot log bytes is %d: use at least %d, or the log would be compacted every few writes",
+			c.Snapshot.LogBytes, minLogBytes)
 	}
 	if len(c.Instances) > MaxInstances {
 		add("%d instances: one node supports at most %d", len(c.Instances), MaxInstances)
@@ -274,7 +285,9 @@ func (c Config) Validate() error {
 		}
 		groups[in.Group] = true
 		if valid := in.Capacity >= 0 && in.Weight >= 0 && in.Weight <= 1e6; !valid {
-			add("instance %d: capacity must not be negative, and weight must be between 0 and 1000000: omit them for the defaults", i)
+			add("instance %d: capacity must not be negative, and weight must be between 0 and 1000000: "+
+				"omit them for the defaults",
+				i)
 		}
 		if in.Address == "" && c.Gate.Listen != "" {
 			add("instance %d has no address: the gate needs one to forward client requests", i)
@@ -335,7 +348,9 @@ func (c Config) validateAddresses() []error {
 		check("api listen", c.APIListen, true)
 		host, _, err := net.SplitHostPort(c.APIListen)
 		if err == nil && c.ServerTLS == nil && !c.AllowPlaintext && !input.Loopback(host) {
-			errs = append(errs, fmt.Errorf("api listen address %q is not loopback and there is no TLS: configure certificates, or allow plaintext explicitly", c.APIListen))
+			errs = append(errs, fmt.Errorf("api listen address %q is not loopback and there is no TLS: "+
+				"configure certificates, or allow plaintext explicitly",
+				c.APIListen))
 		}
 		if c.ServerTLS != nil && c.mutualCertificate() == nil {
 			errs = append(errs, errors.New("api listen with ServerTLS needs a certificate with a CA in Certificates"))
@@ -346,10 +361,15 @@ func (c Config) validateAddresses() []error {
 	}
 	host, _, err := net.SplitHostPort(c.Listen)
 	if err == nil && c.ServerTLS == nil && !c.AllowPlaintext && !input.Loopback(host) {
-		errs = append(errs, fmt.Errorf("listen address %q is not loopback and there is no TLS: configure certificates, or allow plaintext explicitly", c.Listen))
+		errs = append(errs, fmt.Errorf("listen address %q is not loopback and there is no TLS: "+
+			"configure certificates, or allow plaintext explicitly",
+			c.Listen))
 	}
 	if host, _, err := net.SplitHostPort(c.Listen); err == nil && c.Advertise == "" && unspecified(host) {
-		errs = append(errs, fmt.Errorf("listen address %q is a wildcard (every interface): set --advertise to the address that other nodes dial", c.Listen))
+		errs = append(errs, fmt.Errorf(
+			"listen address %q is a wildcard (every interface): set --advertise to the address that other nodes dial",
+			c.Listen,
+		))
 	}
 	return errs
 }
@@ -358,7 +378,9 @@ func (c Config) validateAddresses() []error {
 // its own host.
 func refuseWildcard(what, addr string) error {
 	if host, _, err := net.SplitHostPort(addr); err == nil && unspecified(host) {
-		return fmt.Errorf("%s address %q is unspecified (every interface), so other nodes cannot dial it: use this host's IP address or DNS name", what, addr)
+		return fmt.Errorf("%s address %q is unspecified (every interface), so other nodes cannot dial it: "+
+			"use this host's IP address or DNS name",
+			what, addr)
 	}
 	return nil
 }

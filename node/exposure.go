@@ -19,9 +19,11 @@ import (
 )
 
 const (
-	// exposureAge is how long a reading of the socket tables is reused, because the kernel scans all connections for it.
+	// exposureAge is how long a reading of the socket tables is reused, because the kernel scans
+	// all connections for it.
 	exposureAge = 5 * time.Second
-	// exposurePatience is how long status waits for a new reading. It must leave most of a health query's time.
+	// exposurePatience is how long status waits for a new reading. It must leave most of a health
+	// query's time.
 	exposurePatience = 50 * time.Millisecond
 )
 
@@ -67,22 +69,26 @@ func (e *exposure) warnings() []string {
 	return nil
 }
 
-// findExposed names the model servers that the gate reaches on loopback, but that listen on all interfaces.
+// findExposed names the model servers that the gate reaches on loopback, but that listen on all
+// interfaces.
 func (c Config) findExposed() (lines []string) {
 	for _, in := range c.Instances {
 		for _, address := range slices.Compact([]string{in.Address, in.GRPCAddress}) {
 			host, text, _ := net.SplitHostPort(address) // an empty host is not loopback
 			port, err := strconv.Atoi(text)
 			if err == nil && input.Loopback(host) && (listensOnAll("tcp", port) || listensOnAll("tcp6", port)) {
-				lines = append(lines, fmt.Sprintf("the model server of %s listens on all interfaces at port %d, so clients can bypass the gate and its keys: "+
-					"make it listen on 127.0.0.1, unless a firewall closes the port", c.NodeID, port))
+				lines = append(lines, fmt.Sprintf("the model server of %s listens on all interfaces at port %d, "+
+					"so clients can bypass the gate and its keys: "+
+					"make it listen on 127.0.0.1, unless a firewall closes the port",
+					c.NodeID, port))
 			}
 		}
 	}
 	return lines
 }
 
-// listensOnAll reports whether one of the kernel's socket tables has a listener on the wildcard address.
+// listensOnAll reports whether one of the kernel's socket tables has a listener on the wildcard
+// address.
 func listensOnAll(table string, port int) bool {
 	file, err := os.Open("/proc/net/" + table)
 	if err != nil {

@@ -19,14 +19,25 @@ import (
 // openFailsafe builds what keeps primaries in service while the log makes no progress.
 func (n *Node) openFailsafe() error {
 	n.promises = failsafe.New(failsafe.Config{
-		State: n.machine, Raft: n.consensus, Suspended: n.mustNotLead, StorageFailure: n.storageFailure, Ask: n.askPromise, Clock: n.cfg.Clock,
-		CanGrant: func() bool { return n.Leading() && n.consensus.Serving() },
+		State:          n.machine,
+		Raft:           n.consensus,
+		Suspended:      n.mustNotLead,
+		StorageFailure: n.storageFailure,
+		Ask:            n.askPromise,
+		Clock:          n.cfg.Clock,
+		CanGrant:       func() bool { return n.Leading() && n.consensus.Serving() },
 	})
-	n.locator = &failsafe.Locator{Profile: n.cfg.Profile, Stale: n.routesStale, Peers: n.locatorPeers, Describe: n.describePeer, Found: func() {
-		if n.gate != nil {
-			n.gate.PrimaryChanged()
-		}
-	}}
+	n.locator = &failsafe.Locator{
+		Profile:  n.cfg.Profile,
+		Stale:    n.routesStale,
+		Peers:    n.locatorPeers,
+		Describe: n.describePeer,
+		Found: func() {
+			if n.gate != nil {
+				n.gate.PrimaryChanged()
+			}
+		},
+	}
 	return nil
 }
 

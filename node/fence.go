@@ -24,7 +24,9 @@ func (c Config) validateFences() []error {
 	var errs []error
 	for i, in := range c.Instances {
 		if in.Attach.Fence == instance.FenceGate && c.Gate.Listen == "" {
-			errs = append(errs, fmt.Errorf("instance %d: fence is gate, but this node has no gate: add --gate-listen and send all clients there, or use --instance-fence kill", i))
+			errs = append(errs, fmt.Errorf("instance %d: fence is gate, but this node has no gate: "+
+				"add --gate-listen and send all clients there, or use --instance-fence kill",
+				i))
 		}
 	}
 	return errs

@@ -22,11 +22,16 @@ func (n *Node) removeFormerInstances(ctx context.Context) error {
 			if !recorded || n.holders[g.GetName()] != nil {
 				continue
 			}
-			// A primary's record stays until its lease is over. A failed proposal is repeated in the next round.
+			// A primary's record stays until its lease is over. A failed proposal is repeated in
+			// the next round.
 			done = false
 			if n.shownNew() && (g.GetHolder() != n.cfg.NodeID || g.GetPhase() == pb.GroupPhase_GROUP_PHASE_VACANT) {
 				ctx, cancel := context.WithTimeout(ctx, rpc.DefaultDeadline)
-				_, _ = n.proposer.Propose(ctx, &pb.Command{Op: &pb.Command_RemoveInstance{RemoveInstance: &pb.RemoveInstance{Group: g.GetName(), NodeId: n.cfg.NodeID}}})
+				_, _ = n.proposer.Propose(ctx, &pb.Command{
+					Op: &pb.Command_RemoveInstance{
+						RemoveInstance: &pb.RemoveInstance{Group: g.GetName(), NodeId: n.cfg.NodeID},
+					},
+				})
 				cancel()
 			}
 		}

@@ -31,13 +31,14 @@ import (
 type GateConfig struct {
 	// Listen is the address for clients; port 0 picks a free one; empty: there is no gate.
 	Listen string
-	// Advertise is how the gates of other nodes reach Listen; empty: Listen as bound, with the host of
-	// Config.Advertise if Listen is every interface.
+	// Advertise is how the gates of other nodes reach Listen; empty: Listen as bound, with the host
+	// of Config.Advertise if Listen is every interface.
 	Advertise string
 	// Certificate is what Settings.TLS serves, if that can change; nil: it cannot.
 	Certificate *Certificate
-	// StopTimeout is how long requests through the gate may run after the node is told to stop. They always
-	// get as long as the handover may take: the longest drain timeout of any group, plus 5 s.
+	// StopTimeout is how long requests through the gate may run after the node is told to stop.
+	// They always get as long as the handover may take: the longest drain timeout of any group,
+	// plus 5 s.
 	StopTimeout time.Duration
 	gate.Settings
 }
@@ -55,12 +56,16 @@ func (c GateConfig) validate(allowPlaintext bool) []error {
 	}
 	host, _, err := net.SplitHostPort(c.Listen)
 	if err == nil && c.TLS == nil && !allowPlaintext && !input.Loopback(host) {
-		errs = append(errs, fmt.Errorf("gate listen address %q is not loopback and there is no TLS: give the gate a certificate, or allow plaintext explicitly", c.Listen))
+		errs = append(errs, fmt.Errorf("gate listen address %q is not loopback and there is no TLS: "+
+			"give the gate a certificate, or allow plaintext explicitly",
+			c.Listen))
 	}
 	for _, r := range append([]gate.Route{{Fallback: c.Fallback}}, c.Routes...) {
 		u, err := url.Parse(r.Fallback.URL())
 		if err == nil && u.Scheme == "http" && !allowPlaintext && !input.Loopback(u.Hostname()) {
-			errs = append(errs, fmt.Errorf("gate fallback host %q is not loopback and its URL has no TLS: use https, or allow plaintext explicitly", u.Host))
+			errs = append(errs, fmt.Errorf("gate fallback host %q is not loopback and its URL has no TLS: "+
+				"use https, or allow plaintext explicitly",
+				u.Host))
 		}
 	}
 	return append(errs, c.Validate())
@@ -71,7 +76,13 @@ func (n *Node) openGate() error {
 	if n.gateListener == nil {
 		return nil
 	}
-	cfg := gate.Config{Settings: n.cfg.Gate.Settings, Node: n.cfg.NodeID, Cluster: groupsSeen{n}, Logger: n.log, Candidates: groupsSeen{n}.candidates}
+	cfg := gate.Config{
+		Settings:   n.cfg.Gate.Settings,
+		Node:       n.cfg.NodeID,
+		Cluster:    groupsSeen{n},
+		Logger:     n.log,
+		Candidates: groupsSeen{n}.candidates,
+	}
 	cfg.Inference, cfg.Model = groupsSeen{n}.inference, groupsSeen{n}.model
 	cfg.Members, cfg.Kind = (&poolCache{groups: groupsSeen{n}}).members, groupsSeen{n}.kind
 	cfg.Traffic = &n.traffic
@@ -96,16 +107,27 @@ func (n *Node) openGate() error {
 			return err
 		}
 		cfg.Instances = append(cfg.Instances, gate.Instance{
-			Group: in.Group, Address: in.Address, GRPCAddress: in.GRPCAddress, TLS: secure, Authorization: key.Header,
-			Kind: in.Attach.Kind, Capacity: in.Capacity, Weight: in.Weight, Status: func() gate.InstanceStatus { return n.instanceStatus(in.Group) },
-			SurvivesDemotion: in.Attach.Fence == instance.FenceGate && in.Attach.Kind != instance.KindGRPC && len(in.Attach.Hooks.Demote) == 0,
-			RewriteHost:      servers.Of(in.Attach.Kind).LocalHostOnly,
+			Group:         in.Group,
+			Address:       in.Address,
+			GRPCAddress:   in.GRPCAddress,
+			TLS:           secure,
+			Authorization: key.Header,
+			Kind:          in.Attach.Kind,
+			Capacity:      in.Capacity,
+			Weight:        in.Weight,
+			Status:        func() gate.InstanceStatus { return n.instanceStatus(in.Group) },
+			SurvivesDemotion: in.Attach.Fence == instance.FenceGate &&
+				in.Attach.Kind != instance.KindGRPC &&
+				len(in.Attach.Hooks.Demote) == 0,
+			RewriteHost: servers.Of(in.Attach.Kind).LocalHostOnly,
 			// The holder is there before anything is served.
-			Lease:      func() (uint64, bool) { return n.gateLease(in.Group) },
-			Holds:      func(epoch uint64) bool { return n.holders[in.Group].Holds(epoch) },
-			Ready:      func() bool { return n.holders[in.Group].Awake() },
-			Warmed:     func() { n.holders[in.Group].NoteWarmed() },
-			AwaitLease: func(ctx context.Context, epoch uint64) bool { return n.holders[in.Group].AwaitLease(ctx, epoch) },
+			Lease:  func() (uint64, bool) { return n.gateLease(in.Group) },
+			Holds:  func(epoch uint64) bool { return n.holders[in.Group].Holds(epoch) },
+			Ready:  func() bool { return n.holders[in.Group].Awake() },
+			Warmed: func() { n.holders[in.Group].NoteWarmed() },
+			AwaitLease: func(ctx context.Context, epoch uint64) bool {
+				return n.holders[in.Group].AwaitLease(ctx, epoch)
+			},
 			Available: func() bool {
 				phase := n.holders[in.Group].Status().Phase
 				return phase != "draining" && phase != "fencing"
@@ -119,11 +141,12 @@ func (n *Node) openGate() error {
 	return err
 }
 
-// missEvery is how long a group may have no instance, in a cluster that this node has caught up with, until that is said.
+// missEvery is how long a group may have no instance, in a cluster that this node has caught up
+// with, until that is said.
 const missEvery = 10 * time.Second
 
-// missGroups says once to which groups the gate leads requests although no node has an instance there: clients would only see that
-// they wait. It ends then, and with ctx.
+// missGroups says once to which groups the gate leads requests although no node has an instance
+// there: clients would only see that they wait. It ends then, and with ctx.
 func (n *Node) missGroups(ctx context.Context, every time.Duration) error {
 	caughtUp := false
 	for retry.Sleep(ctx, every) == nil {
@@ -133,8 +156,10 @@ func (n *Node) missGroups(ctx context.Context, every time.Duration) error {
 		}
 		for _, group := range n.gate.Groups() {
 			if len(n.machine.Instances(group)) == 0 {
-				n.log.Warn("the gate routes requests to a group that has no model server on any node: they wait, then get 503. "+
-					"Start one with --group, or select another group with --gate-group or gate.routes", "group", group)
+				n.log.Warn("the gate routes requests to a group that has no model server on any node: "+
+					"they wait, then get 503. "+
+					"Start one with --group, or select another group with --gate-group or gate.routes",
+					"group", group)
 			}
 		}
 		break
@@ -164,8 +189,8 @@ func (n *Node) tellGate(group string) func(holder.Role) {
 	}
 }
 
-// requestsOf are those that the gate has brought to the instance of a group; nil if there is no gate. Most servers cannot
-// wait for them themselves.
+// requestsOf are those that the gate has brought to the instance of a group; nil if there is no
+// gate. Most servers cannot wait for them themselves.
 func (n *Node) requestsOf(group string) holder.Requests {
 	if n.gate == nil {
 		return nil
@@ -237,14 +262,16 @@ func (s groupsSeen) Standbys(group string) []string {
 	return slices.DeleteFunc(ready, offSite.In(g, s.n.machine.Instances(group)).Has)
 }
 
-// ready returns the ready standbys. Only its own node says how an instance is: what is recorded of one whose host is lost stays
-// as it was.
+// ready returns the ready standbys. Only its own node says how an instance is: what is recorded of
+// one whose host is lost stays as it was.
 func (s groupsSeen) ready(group string) []string {
 	primary := s.Primary(group).Node
 	var ready []string
 	for _, in := range s.n.machine.Instances(group) {
 		id := in.GetNodeId()
-		if in.GetState() == pb.InstanceState_INSTANCE_STATE_READY && id != primary && (id == s.n.cfg.NodeID || s.n.members.Answers(raft.ServerID(id))) {
+		if in.GetState() == pb.InstanceState_INSTANCE_STATE_READY &&
+			id != primary &&
+			(id == s.n.cfg.NodeID || s.n.members.Answers(raft.ServerID(id))) {
 			ready = append(ready, id)
 		}
 	}
@@ -256,7 +283,8 @@ func (s groupsSeen) candidates(group string) []string {
 	g, _ := s.n.machine.Group(group)
 	r, _ := s.n.machine.Rollout(group)
 	ready := s.ready(group)
-	return slices.DeleteFunc(eligibility.Substitutes(g, r, s.n.machine.Instances(group), s.n.members.OffSite()), func(id string) bool { return !slices.Contains(ready, id) })
+	return slices.DeleteFunc(eligibility.Substitutes(g, r, s.n.machine.Instances(group), s.n.members.OffSite()),
+		func(id string) bool { return !slices.Contains(ready, id) })
 }
 
 // Peer implements gate.Cluster.
@@ -319,7 +347,11 @@ func (g *gates) forget(node string) {
 func (n *Node) helloToMember() *pb.HelloRequest {
 	hello := n.discovery.Introduce()
 	if n.gate != nil {
-		hello.Gate = &pb.Gate{Address: n.gateAdvertise(), Pass: n.gate.Pass(), CertificateSha256: []byte(n.gate.Certificate())}
+		hello.Gate = &pb.Gate{
+			Address:           n.gateAdvertise(),
+			Pass:              n.gate.Pass(),
+			CertificateSha256: []byte(n.gate.Certificate()),
+		}
 		if c := n.cfg.Gate.Certificate; c != nil {
 			hello.Gate.CertificateSha256 = c.sum()
 		}
@@ -363,7 +395,11 @@ func (n *Node) learnGate(hello *pb.HelloRequest) {
 		n.log.Warn("cannot use the gate of a peer", "peer", hello.GetNodeId(), "error", err)
 		return
 	}
-	if n.gates.learn(hello.GetNodeId(), gate.Peer{Address: g.GetAddress(), Pass: g.GetPass(), Certificate: string(g.GetCertificateSha256())}) {
+	if n.gates.learn(hello.GetNodeId(), gate.Peer{
+		Address:     g.GetAddress(),
+		Pass:        g.GetPass(),
+		Certificate: string(g.GetCertificateSha256()),
+	}) {
 		n.discovery.GreetSoon(hello.GetNodeId()) // a gate that has just started does not know the one here
 	}
 }

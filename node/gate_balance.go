@@ -27,7 +27,9 @@ func (s groupsSeen) members(group string) []string {
 		return nil // the group's model version is not known yet
 	}
 	far := offSite.In(g, instances)
-	nodes := slices.DeleteFunc(eligibility.Pool(g, r, instances, offSite), func(id string) bool { return id == primary || far.Has(id) })
+	nodes := slices.DeleteFunc(eligibility.Pool(g, r, instances, offSite), func(id string) bool {
+		return id == primary || far.Has(id)
+	})
 	slices.Sort(nodes)
 	if !rollout.Active(r) {
 		model := s.poolModel(group, append([]string{primary}, nodes...))
@@ -45,8 +47,9 @@ func (s groupsSeen) members(group string) []string {
 	return nodes
 }
 
-// poolModel returns the model of the first node, which is the last primary. If its server has failed, it
-// returns that of the first node whose model has the same name, or else of the second node.
+// poolModel returns the model of the first node, which is the last primary. If its server has
+// failed, it returns that of the first node whose model has the same name, or else of the second
+// node.
 func (s groupsSeen) poolModel(group string, nodes []string) string {
 	in, _ := s.n.machine.Instance(group, nodes[0])
 	model := s.model(group, nodes[0])

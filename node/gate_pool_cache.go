@@ -7,8 +7,8 @@ import (
 	"sync"
 )
 
-// poolCache keeps each group's members until the state changes. A gate asks several times for each balanced request,
-// and ranking them reads every instance.
+// poolCache keeps each group's members until the state changes. A gate asks several times for each
+// balanced request, and ranking them reads every instance.
 type poolCache struct {
 	groups groupsSeen
 	// pools maps a group's name to its cachedPool.
@@ -29,7 +29,8 @@ func (c *poolCache) members(group string) []string {
 		c.pools.Delete(group)
 		return nil
 	}
-	// Group has waited for an entry that was being applied. The members may be newer than this index, but not older.
+	// Group has waited for an entry that was being applied. The members may be newer than this
+	// index, but not older.
 	applied, _ := n.machine.Applied()
 	lastModel := n.lastModels.of(group)
 	cached, _ := c.pools.Load(group)

@@ -7,12 +7,15 @@ import (
 	"github.com/hastate/hastate/gate"
 )
 
-// openGateClient connects a gate that stores responses to this node's API. An ordinary client gives it
-// exactly-once writes across leader changes, and passes the same checks as any other.
+// openGateClient connects a gate that stores responses to this node's API. An ordinary client gives
+// it exactly-once writes across leader changes, and passes the same checks as any other.
 func (n *Node) openGateClient(cfg *gate.Config) (err error) {
 	if cfg.StoresResponses() {
 		n.gateClient, err = client.Dial(client.Options{
-			Endpoints: []string{n.advertise}, DialOptions: n.cfg.dialOptions(), AllowPlaintext: n.cfg.AllowPlaintext, Name: "gate of " + n.cfg.NodeID,
+			Endpoints:      []string{n.advertise},
+			DialOptions:    n.cfg.dialOptions(),
+			AllowPlaintext: n.cfg.AllowPlaintext,
+			Name:           "gate of " + n.cfg.NodeID,
 		})
 		cfg.Client = n.gateClient
 	}

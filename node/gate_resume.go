@@ -18,7 +18,9 @@ func (s groupsSeen) inference(group string) bool {
 			return instance.IsInferencePreset(in.Attach.Kind)
 		}
 	}
-	return slices.ContainsFunc(s.n.machine.Instances(group), func(in *pb.Instance) bool { return instance.IsInferencePreset(in.GetEngine()) })
+	return slices.ContainsFunc(s.n.machine.Instances(group), func(in *pb.Instance) bool {
+		return instance.IsInferencePreset(in.GetEngine())
+	})
 }
 
 // kind implements gate.Config.Kind.
@@ -40,7 +42,8 @@ func (s groupsSeen) kind(group string) (kind string) {
 func (s groupsSeen) model(group, node string) string {
 	in, _ := s.n.machine.Instance(group, node)
 	switch in.GetState() {
-	case pb.InstanceState_INSTANCE_STATE_READY, pb.InstanceState_INSTANCE_STATE_WARM, pb.InstanceState_INSTANCE_STATE_DRAINING:
+	case pb.InstanceState_INSTANCE_STATE_READY, pb.InstanceState_INSTANCE_STATE_WARM,
+		pb.InstanceState_INSTANCE_STATE_DRAINING:
 		return modelID(in.GetModel())
 	default:
 		return modelID(nil)

@@ -34,7 +34,9 @@ func (n *Node) openImpairment() {
 		},
 		Replace: func(ctx context.Context, group string) {
 			if _, leader := n.Leader(); leader != "" {
-				n.sendHealth(ctx, leader, &pb.ReportHealthRequest{Report: &pb.ReportHealthRequest_ImpairedGroup{ImpairedGroup: group}})
+				n.sendHealth(ctx, leader, &pb.ReportHealthRequest{
+					Report: &pb.ReportHealthRequest_ImpairedGroup{ImpairedGroup: group},
+				})
 			}
 		},
 		Record: func(ctx context.Context, report *pb.ReportService) bool {
@@ -48,7 +50,9 @@ func (n *Node) openImpairment() {
 	pb.RegisterGateHealthServiceServer(n.grpcServer, gateHealthServer{receive: n.receiveHealth})
 	if n.routes != nil {
 		n.routes.Report = func(ctx context.Context, to string, reachable bool) {
-			n.sendHealth(ctx, to, &pb.ReportHealthRequest{Report: &pb.ReportHealthRequest_GateReachable{GateReachable: reachable}})
+			n.sendHealth(ctx, to, &pb.ReportHealthRequest{
+				Report: &pb.ReportHealthRequest_GateReachable{GateReachable: reachable},
+			})
 		}
 	}
 	if len(n.holders) > 0 {
@@ -92,7 +96,10 @@ type gateHealthServer struct {
 	receive func(*pb.ReportHealthRequest)
 }
 
-func (s gateHealthServer) ReportHealth(_ context.Context, req *pb.ReportHealthRequest) (*pb.ReportHealthResponse, error) {
+func (s gateHealthServer) ReportHealth(
+	_ context.Context,
+	req *pb.ReportHealthRequest,
+) (*pb.ReportHealthResponse, error) {
 	s.receive(req)
 	return &pb.ReportHealthResponse{}, nil
 }

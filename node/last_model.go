@@ -9,8 +9,8 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// lastModels has the name of the model with which each group was last served. The record of a server
-// that has crashed no longer says.
+// lastModels has the name of the model with which each group was last served. The record of a
+// server that has crashed no longer says.
 type lastModels struct{ names sync.Map }
 
 // of returns "" if this node has not seen the group served.

@@ -23,9 +23,21 @@ const (
 // lead does everything that only the leader does, for one term.
 func (n *Node) lead(ctx context.Context, term uint64) error {
 	coordinator, err := coordinate.New(coordinate.Config{
-		NodeID: n.cfg.NodeID, Term: term, Nominations: &n.nominations, State: n.machine, StoredAt: n.dir.Log.StoredAt, LoggedBy: n.dir.Found.LoggedBy,
-		Promises: n.promises, FeatureLevel: n.machine.FeatureLevel, LastModel: n.lastModels.of,
-		OffSite: n.members.OffSite, Proposer: n.proposer, Peers: peers{n}, Profile: n.cfg.Profile, Clock: n.cfg.Clock, Logger: n.log,
+		NodeID:       n.cfg.NodeID,
+		Term:         term,
+		Nominations:  &n.nominations,
+		State:        n.machine,
+		StoredAt:     n.dir.Log.StoredAt,
+		LoggedBy:     n.dir.Found.LoggedBy,
+		Promises:     n.promises,
+		FeatureLevel: n.machine.FeatureLevel,
+		LastModel:    n.lastModels.of,
+		OffSite:      n.members.OffSite,
+		Proposer:     n.proposer,
+		Peers:        peers{n},
+		Profile:      n.cfg.Profile,
+		Clock:        n.cfg.Clock,
+		Logger:       n.log,
 	})
 	if err != nil {
 		return err
@@ -42,7 +54,8 @@ func (n *Node) ensureCluster(ctx context.Context) error {
 		return err
 	}
 	if mine := n.dir.Identity.ClusterID(); mine != n.machine.ClusterID() && ctx.Err() == nil {
-		return fmt.Errorf("cluster id is %q on disk but %q in the log: this data directory mixes files of two clusters", mine, n.machine.ClusterID())
+		return fmt.Errorf("cluster id is %q on disk but %q in the log: this data directory mixes files of two clusters",
+			mine, n.machine.ClusterID())
 	}
 	return nil
 }

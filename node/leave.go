@@ -19,8 +19,8 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// ErrServerEnded as the cause of Run's context says that the node ends because its model server has, not because somebody
-// stops it: another primary is a failover then.
+// ErrServerEnded as the cause of Run's context says that the node ends because its model server
+// has, not because somebody stops it: another primary is a failover then.
 var ErrServerEnded = errors.New("the model server has ended")
 
 // errNobodyLeft: see awaitHopeless. Who ends a hand-over for that has said so.
@@ -39,7 +39,8 @@ func (n *Node) leave(cause error) {
 	defer end(nil)
 	watch.Go(func() {
 		if n.awaitHopeless(ctx) {
-			n.log.Info("skipping the handover: no leader is known (normal when all nodes stop) and this node's leases have expired")
+			n.log.Info("skipping the handover: " +
+				"no leader is known (normal when all nodes stop) and this node's leases have expired")
 			end(errNobodyLeft)
 		}
 	})
@@ -83,13 +84,15 @@ func (n *Node) leave(cause error) {
 	}
 }
 
-// drainGate gives up the virtual address and the gate's port, and lets running requests finish on other nodes' servers.
+// drainGate gives up the virtual address and the gate's port, and lets running requests finish on
+// other nodes' servers.
 func (n *Node) drainGate(deadline time.Time) {
 	n.virtualAddress.Release(context.Background(), time.Until(deadline))
 	ctx, cancel := context.WithDeadline(context.Background(), deadline)
 	defer cancel()
 	notice := time.AfterFunc(time.Second, func() {
-		n.log.Info("stopping: waiting for the requests through this node's gate; a second signal cuts them", "timeout", time.Until(deadline).Round(time.Second))
+		n.log.Info("stopping: waiting for the requests through this node's gate; a second signal cuts them",
+			"timeout", time.Until(deadline).Round(time.Second))
 	})
 	defer notice.Stop()
 	if err := n.gate.Shutdown(ctx); err != nil {
@@ -98,9 +101,10 @@ func (n *Node) drainGate(deadline time.Time) {
 	n.reportLastRequests()
 }
 
-// awaitHopeless waits until a hand-over would gain nothing any more, and returns false if ctx ends before: no instance counts on
-// this node, and nobody has led for longer than a lease takes. Who leads next need not wait for this node then. So the last of
-// many nodes that are stopped together do not wait for each other.
+// awaitHopeless waits until a hand-over would gain nothing any more, and returns false if ctx ends
+// before: no instance counts on this node, and nobody has led for longer than a lease takes. Who
+// leads next need not wait for this node then. So the last of many nodes that are stopped together
+// do not wait for each other.
 func (n *Node) awaitHopeless(ctx context.Context) bool {
 	led := n.cfg.Clock.Now()
 	for retry.Sleep(ctx, n.cfg.Profile.Heartbeat/4) == nil {
@@ -115,8 +119,8 @@ func (n *Node) awaitHopeless(ctx context.Context) bool {
 	return false
 }
 
-// needed reports whether a lease of this node is valid, or an instance that answers has not obeyed its end yet: nobody else
-// would tell it.
+// needed reports whether a lease of this node is valid, or an instance that answers has not obeyed
+// its end yet: nobody else would tell it.
 func (n *Node) needed(now clock.Instant) bool {
 	for _, h := range n.holders {
 		s := h.Status()
@@ -127,14 +131,17 @@ func (n *Node) needed(now clock.Instant) bool {
 	return false
 }
 
-// handOff gives up primaryship of all groups side by side. drain is how long the running requests of a group may take.
+// handOff gives up primaryship of all groups side by side. drain is how long the running requests
+// of a group may take.
 func (n *Node) handOff(ctx context.Context, drain func(group string) time.Duration, reason string) {
 	var g sync.WaitGroup
 	for group, h := range n.holders {
 		g.Go(func() {
 			err := h.Handoff(ctx, drain(group), reason)
 			if err != nil && !errors.Is(context.Cause(ctx), errNobodyLeft) {
-				n.log.Warn("primary handover failed: another node will take over when the lease expires", "group", group, "error", err)
+				n.log.Warn("primary handover failed: another node will take over when the lease expires",
+					"group", group,
+					"error", err)
 			}
 		})
 	}
@@ -148,10 +155,14 @@ func (n *Node) stopDrain(group string) time.Duration {
 }
 
 func drainOf(g *pb.Group) time.Duration {
-	return min(time.Duration(cmp.Or(g.GetPolicy().GetDrainMs(), hastate.DefaultDrainMillis))*time.Millisecond, maxStopDrain)
+	return min(
+		time.Duration(cmp.Or(g.GetPolicy().GetDrainMs(), hastate.DefaultDrainMillis))*time.Millisecond,
+		maxStopDrain,
+	)
 }
 
-// leaveTimeout bounds the handover. All groups count: the gate of this node may have requests of each, whoever is their primary.
+// leaveTimeout bounds the handover. All groups count: the gate of this node may have requests of
+// each, whoever is their primary.
 func (n *Node) leaveTimeout() time.Duration {
 	longest := drainOf(nil)
 	for _, g := range n.machine.Groups() {
@@ -166,8 +177,8 @@ const (
 	handoffTime = 5 * time.Second
 )
 
-// StalledError is returned by a node that is stopped while its disk or state machine hangs, or whose
-// leadership transfer never ends. The process must exit: the stuck call cannot be canceled.
+// StalledError is returned by a node that is stopped while its disk or state machine hangs, or
+// whose leadership transfer never ends. The process must exit: the stuck call cannot be canceled.
 type StalledError struct {
 	// What hangs and for how long.
 	What string
@@ -175,7 +186,8 @@ type StalledError struct {
 }
 
 func (e *StalledError) Error() string {
-	return fmt.Sprintf("%s has been stalled for %v: the process must exit without waiting for it; check the disk", e.What, e.For.Round(time.Millisecond))
+	return fmt.Sprintf("%s has been stalled for %v: the process must exit without waiting for it; check the disk",
+		e.What, e.For.Round(time.Millisecond))
 }
 
 // fence gives up what this node holds before its process ends with something that

@@ -16,8 +16,8 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// routesStale reports whether the local state may not show the primaries that this node needs to know: those of its gate's
-// groups, or all of them if it is a voter that relays them.
+// routesStale reports whether the local state may not show the primaries that this node needs to
+// know: those of its gate's groups, or all of them if it is a voter that relays them.
 func (n *Node) routesStale() bool {
 	var groups []string
 	if n.gate != nil {
@@ -29,18 +29,21 @@ func (n *Node) routesStale() bool {
 		return false
 	}
 	asOf, known := n.reads.FreshAsOf()
-	return !known || n.storageFailure() != nil || n.cfg.Clock.Now().Sub(asOf) > n.cfg.Profile.Lease || slices.ContainsFunc(groups, func(group string) bool {
-		g, _ := n.machine.Group(group)
-		late, _ := n.services.Overdue(g)
-		return late
-	})
+	return !known ||
+		n.storageFailure() != nil ||
+		n.cfg.Clock.Now().Sub(asOf) > n.cfg.Profile.Lease ||
+		slices.ContainsFunc(groups, func(group string) bool {
+			g, _ := n.machine.Group(group)
+			late, _ := n.services.Overdue(g)
+			return late
+		})
 }
 
 // sweepRounds is in how many rounds a voter of a large cluster asks each gate once.
 const sweepRounds = 10
 
-// locatorPeers implements failsafe.Locator.Peers. In a large cluster, a replica asks two of its hubs. A voter asks the other voters,
-// the primaries that it knows of, and the other gates in turn.
+// locatorPeers implements failsafe.Locator.Peers. In a large cluster, a replica asks two of its
+// hubs. A voter asks the other voters, the primaries that it knows of, and the other gates in turn.
 func (n *Node) locatorPeers(round int) (nodes []string, relay bool) {
 	nodes, votes, star := n.discovery.Hubs()
 	if star && !votes {
@@ -63,10 +66,16 @@ func (n *Node) locatorPeers(round int) (nodes []string, relay bool) {
 		}
 	}
 	slices.Sort(nodes)
-	return slices.DeleteFunc(slices.Compact(nodes), func(id string) bool { return id == "" || id == n.cfg.NodeID }), true
+	return slices.DeleteFunc(slices.Compact(nodes), func(id string) bool {
+		return id == "" || id == n.cfg.NodeID
+	}), true
 }
 
-func (n *Node) describePeer(ctx context.Context, id string, req *pb.DescribeNodeRequest) (*pb.DescribeNodeResponse, error) {
+func (n *Node) describePeer(
+	ctx context.Context,
+	id string,
+	req *pb.DescribeNodeRequest,
+) (*pb.DescribeNodeResponse, error) {
 	conn, err := n.transport.Conn(raft.ServerID(id))
 	if err != nil {
 		return nil, err
@@ -74,7 +83,8 @@ func (n *Node) describePeer(ctx context.Context, id string, req *pb.DescribeNode
 	return pb.NewLeaseServiceClient(conn).DescribeNode(ctx, req)
 }
 
-// sightings returns the primaries on other nodes that renew their leases in time, or that were reported to serve.
+// sightings returns the primaries on other nodes that renew their leases in time, or that were
+// reported to serve.
 func (n *Node) sightings() map[string]*pb.PrimarySighting {
 	all := map[string]*pb.PrimarySighting{}
 	for _, group := range n.routedGroups() {

@@ -76,7 +76,8 @@ type Node struct {
 	promises *failsafe.Promises
 	locator  *failsafe.Locator
 	holders  map[string]*holder.Holder
-	// spares and restarters are the instances on spare GPUs, and those whose servers this node starts, by group.
+	// spares and restarters are the instances on spare GPUs, and those whose servers this node
+	// starts, by group.
 	spares     map[string]*localSpare
 	restarters map[string]restarter
 	// instances are the model servers beside this node, closed with it.
@@ -120,7 +121,8 @@ type Node struct {
 	grpcServer   *rpc.Server
 	httpServer   *probe.Server
 
-	// coordinator is nil unless this node leads. nominations is the one counter of all coordinators.
+	// coordinator is nil unless this node leads. nominations is the one counter of all
+	// coordinators.
 	coordinator atomic.Pointer[coordinate.Coordinator]
 	nominations atomic.Uint32
 
@@ -142,9 +144,17 @@ func Open(cfg Config) (*Node, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
-	n := &Node{cfg: cfg, log: cfg.Logger, holders: map[string]*holder.Holder{}, halt: make(chan error, 1), tasks: tasks.New(cfg.Logger)}
+	n := &Node{
+		cfg:     cfg,
+		log:     cfg.Logger,
+		holders: map[string]*holder.Holder{},
+		halt:    make(chan error, 1),
+		tasks:   tasks.New(cfg.Logger),
+	}
 	n.reloadWanted = make(chan struct{}, 1)
-	for _, step := range []func() error{n.openData, n.openGeneration, n.bind, n.openRaft, n.openFailsafe, n.openServices, n.openProbes, n.addTasks} {
+	for _, step := range []func() error{
+		n.openData, n.openGeneration, n.bind, n.openRaft, n.openFailsafe, n.openServices, n.openProbes, n.addTasks,
+	} {
 		if err := step(); err != nil {
 			return nil, errors.Join(n.withRemedy(err), n.Close())
 		}
@@ -175,7 +185,10 @@ func (n *Node) bind() error {
 	var err error
 	n.listener, err = n.cfg.Bind("grpc", n.cfg.Listen)
 	if err != nil {
-		return fmt.Errorf("bind the gRPC port: %w: choose another listen address, or stop the process that uses the port", err)
+		return fmt.Errorf(
+			"bind the gRPC port: %w: choose another listen address, or stop the process that uses the port",
+			err,
+		)
 	}
 	n.advertise = n.cfg.Advertise
 	if n.advertise == "" {
@@ -184,19 +197,27 @@ func (n *Node) bind() error {
 	if n.cfg.HTTPListen != "" {
 		n.httpListener, err = n.cfg.Bind("http", n.cfg.HTTPListen)
 		if err != nil {
-			return fmt.Errorf("bind the HTTP port: %w: choose another http listen address, or stop the process that uses the port", err)
+			return fmt.Errorf(
+				"bind the HTTP port: %w: choose another http listen address, or stop the process that uses the port",
+				err,
+			)
 		}
 	}
 	if n.cfg.APIListen != "" {
 		n.apiListener, err = n.cfg.Bind("api", n.cfg.APIListen)
 		if err != nil {
-			return fmt.Errorf("bind the API port: %w: choose another api listen address, or stop the process that uses the port", err)
+			return fmt.Errorf(
+				"bind the API port: %w: choose another api listen address, or stop the process that uses the port",
+				err,
+			)
 		}
 	}
 	if n.cfg.Gate.Listen != "" {
 		n.gateListener, err = n.cfg.Bind("gate", n.cfg.Gate.Listen)
 		if err != nil {
-			return fmt.Errorf("bind the port of the gate: %w: choose another gate listen address, or stop the process that uses the port", err)
+			return fmt.Errorf("bind the port of the gate: %w: "+
+				"choose another gate listen address, or stop the process that uses the port",
+				err)
 		}
 	}
 	return nil
@@ -231,8 +252,8 @@ func (n *Node) Holder(group string) (*holder.Holder, bool) {
 	return h, ok
 }
 
-// Wanted is the model that the instance of a group beside this node should have, as far as is known here; nil: any
-// will do.
+// Wanted is the model that the instance of a group beside this node should have, as far as is known
+// here; nil: any will do.
 func (n *Node) Wanted(group string) *pb.ModelRef {
 	r, _ := n.machine.Rollout(group)
 	g, _ := n.machine.Group(group)
@@ -247,8 +268,8 @@ func (n *Node) Hello(ctx context.Context, req *pb.HelloRequest) (*pb.HelloRespon
 	return n.discovery.Hello(ctx, req)
 }
 
-// Run serves until ctx ends, then leaves in an orderly way: primaryship and
-// leadership are handed over first; ErrServerEnded may be the cause of ctx. It returns early with the cause if the node
+// Run serves until ctx ends, then leaves in an orderly way: primaryship and leadership are handed
+// over first; ErrServerEnded may be the cause of ctx. It returns early with the cause if the node
 // breaks; a *StalledError means that the process must exit without Close.
 func (n *Node) Run(ctx context.Context) error {
 	work, cancel := context.WithCancelCause(context.WithoutCancel(ctx))

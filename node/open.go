@@ -39,8 +39,14 @@ import (
 // openData takes the data directory: lock, identity, log, state, snapshots.
 func (n *Node) openData() (err error) {
 	n.dir, err = datadir.Open(datadir.Config{
-		Path: n.cfg.DataDir, NodeID: n.cfg.NodeID, Version: n.cfg.Version, LogStore: n.cfg.LogStore, LogFault: n.cfg.Faults.Log,
-		Clock: n.cfg.Clock, Logger: n.log, Halt: n.failStorage,
+		Path:     n.cfg.DataDir,
+		NodeID:   n.cfg.NodeID,
+		Version:  n.cfg.Version,
+		LogStore: n.cfg.LogStore,
+		LogFault: n.cfg.Faults.Log,
+		Clock:    n.cfg.Clock,
+		Logger:   n.log,
+		Halt:     n.failStorage,
 	})
 	if err != nil {
 		return err
@@ -54,18 +60,50 @@ func (n *Node) openData() (err error) {
 func (n *Node) openRaft() (err error) {
 	c := n.cfg
 	n.discovery = discovery.New(discovery.Config{
-		NodeID: c.NodeID, Listen: c.Listen, Advertise: n.advertise, Version: c.Version, Profile: c.Profile.Name, Dir: n.dir, Generation: n.generation,
-		BootstrapExpect: c.BootstrapExpect, Join: c.Join, Replica: c.Replica, Dial: c.dialOptions(), AllowPlaintext: c.AllowPlaintext,
-		Ready: n.Ready, Answers: func(id raft.ServerID) bool { return n.members.Answers(id) },
+		NodeID:          c.NodeID,
+		Listen:          c.Listen,
+		Advertise:       n.advertise,
+		Version:         c.Version,
+		Profile:         c.Profile.Name,
+		Dir:             n.dir,
+		Generation:      n.generation,
+		BootstrapExpect: c.BootstrapExpect,
+		Join:            c.Join,
+		Replica:         c.Replica,
+		Dial:            c.dialOptions(),
+		AllowPlaintext:  c.AllowPlaintext,
+		Ready:           n.Ready,
+		Answers:         func(id raft.ServerID) bool { return n.members.Answers(id) },
 		Restore:         n.restoreFunc(),
 		RoleCertificate: auth.HasNodeRole(c.nodeCertificate()),
-		MemberHello:     n.helloToMember, OnHello: n.learnGate, OnForget: n.gates.forget, Clock: c.Clock, Logger: n.log,
+		MemberHello:     n.helloToMember,
+		OnHello:         n.learnGate,
+		OnForget:        n.gates.forget,
+		Clock:           c.Clock,
+		Logger:          n.log,
 	})
 	n.consensus, err = raftnode.Open(raftnode.Config{
-		NodeID: c.NodeID, Dir: n.dir, Profile: c.Profile, Snapshot: raftnode.SnapshotPolicy(c.Snapshot),
-		Transport:     transport.Options{Dial: slices.Concat(c.dialOptions(), n.generation.DialOptions(), n.drills.isolation.DialOptions()), AllowPlaintext: c.AllowPlaintext, Fault: c.Faults.Network},
-		Stalled:       func(what string, d time.Duration) error { return &StalledError{What: what, For: d} },
-		BeforeLeading: n.ensureCluster, Suspended: n.mustNotLead, StorageFailure: n.storageFailure, IgnoreStalls: c.Faults.WatchdogOff, Halted: n.halt, Clock: c.Clock, Logger: n.log,
+		NodeID:   c.NodeID,
+		Dir:      n.dir,
+		Profile:  c.Profile,
+		Snapshot: raftnode.SnapshotPolicy(c.Snapshot),
+		Transport: transport.Options{
+			Dial: slices.Concat(
+				c.dialOptions(),
+				n.generation.DialOptions(),
+				n.drills.isolation.DialOptions(),
+			),
+			AllowPlaintext: c.AllowPlaintext,
+			Fault:          c.Faults.Network,
+		},
+		Stalled:        func(what string, d time.Duration) error { return &StalledError{What: what, For: d} },
+		BeforeLeading:  n.ensureCluster,
+		Suspended:      n.mustNotLead,
+		StorageFailure: n.storageFailure,
+		IgnoreStalls:   c.Faults.WatchdogOff,
+		Halted:         n.halt,
+		Clock:          c.Clock,
+		Logger:         n.log,
 	})
 	if err != nil {
 		return err
@@ -99,32 +137,77 @@ func (n *Node) openServices() error {
 	space := &datadir.SpaceMonitor{Path: n.cfg.DataDir}
 	n.tasks.Add(tasks.NodeOptional, "check free disk space", space.Run)
 	archives := &backup.Archives{Config: backup.Config{
-		NodeID: n.cfg.NodeID, Version: n.cfg.Version, Dir: n.dir, Raft: n.raft, LeaderlessAfter: staleLeases * n.cfg.Profile.Lease,
-		NotLeader: n.notLeader, Clock: n.cfg.Clock, Logger: n.log,
+		NodeID:          n.cfg.NodeID,
+		Version:         n.cfg.Version,
+		Dir:             n.dir,
+		Raft:            n.raft,
+		LeaderlessAfter: staleLeases * n.cfg.Profile.Lease,
+		NotLeader:       n.notLeader,
+		Clock:           n.cfg.Clock,
+		Logger:          n.log,
 	}}
 	appGates := n.newAppGates()
 	if n.gate != nil {
-		n.tasks.Add(tasks.NodeOptional, "report queues to spares", func(ctx context.Context) error { return n.reportQueues(ctx, appGates.List) })
+		n.tasks.Add(tasks.NodeOptional, "report queues to spares", func(ctx context.Context) error {
+			return n.reportQueues(ctx, appGates.List)
+		})
 	}
 	var err error
 	n.services, err = api.New(api.Config{
-		NodeID: n.cfg.NodeID, Version: n.cfg.Version, Profile: n.cfg.Profile, State: api.Machine{Machine: n.machine}, Proposer: n.proposer,
-		Reader: n.reads, Raft: n.consensus.View(), Promises: n.promises, Log: n.dir.Log, Peers: n.transport, Groups: groups{n}, Membership: n.discovery.Membership(n.members),
-		Snapshots: archives, Policy: n.machine, Greeter: n.discovery, Holders: holders{n}, Clock: n.cfg.Clock, Address: n.discovery.AddressOf,
-		InTouch: n.inTouch, Current: n.shownNew, Problems: func() []string { return slices.Concat(space.Problems(), n.Problems()) }, OtherProfiles: n.discovery.OtherProfiles,
-		CheckRoutes: n.routes.CheckAll, Ineligible: n.unusableStandby, SilenceCause: n.discovery.SilenceCause, Suspended: n.discovery.Suspended,
-		Traffic: n.traffic.LastMinute, Outages: n.outages, AppGates: appGates.List,
-		HasGate: n.hasGate, Gates: n.knownGates, ClientIdle: fsm.ClientIdle, Logger: n.log,
+		NodeID:        n.cfg.NodeID,
+		Version:       n.cfg.Version,
+		Profile:       n.cfg.Profile,
+		State:         api.Machine{Machine: n.machine},
+		Proposer:      n.proposer,
+		Reader:        n.reads,
+		Raft:          n.consensus.View(),
+		Promises:      n.promises,
+		Log:           n.dir.Log,
+		Peers:         n.transport,
+		Groups:        groups{n},
+		Membership:    n.discovery.Membership(n.members),
+		Snapshots:     archives,
+		Policy:        n.machine,
+		Greeter:       n.discovery,
+		Holders:       holders{n},
+		Clock:         n.cfg.Clock,
+		Address:       n.discovery.AddressOf,
+		InTouch:       n.inTouch,
+		Current:       n.shownNew,
+		Problems:      func() []string { return slices.Concat(space.Problems(), n.Problems()) },
+		OtherProfiles: n.discovery.OtherProfiles,
+		CheckRoutes:   n.routes.CheckAll,
+		Ineligible:    n.unusableStandby,
+		SilenceCause:  n.discovery.SilenceCause,
+		Suspended:     n.discovery.Suspended,
+		Traffic:       n.traffic.LastMinute,
+		Outages:       n.outages,
+		AppGates:      appGates.List,
+		HasGate:       n.hasGate,
+		Gates:         n.knownGates,
+		ClientIdle:    fsm.ClientIdle,
+		Logger:        n.log,
 	})
 	if err != nil {
 		return err
 	}
 	n.audit = audit.NewRecorder(n.cfg.NodeID, n.machine, n.log)
 	n.grpcServer = rpc.NewServer(rpc.Config{
-		NodeID: n.cfg.NodeID, Credentials: n.cfg.ServerTLS, Options: transport.ServerOptions(), API: n.services, Logger: n.log,
-		CheckSuspended: n.checkSuspended, CheckAdmitted: n.discovery.CheckAdmitted, CheckPeer: n.checkPeer,
-		CheckGeneration: n.generation.CheckIncoming, CheckRestored: n.discovery.CheckRestored, CheckMember: n.checkServesAPI,
-		Policy: n.machine, Raft: n.raft, Certificate: n.cfg.nodeCertificate, Audit: n.recordCall,
+		NodeID:          n.cfg.NodeID,
+		Credentials:     n.cfg.ServerTLS,
+		Options:         transport.ServerOptions(),
+		API:             n.services,
+		Logger:          n.log,
+		CheckSuspended:  n.checkSuspended,
+		CheckAdmitted:   n.discovery.CheckAdmitted,
+		CheckPeer:       n.checkPeer,
+		CheckGeneration: n.generation.CheckIncoming,
+		CheckRestored:   n.discovery.CheckRestored,
+		CheckMember:     n.checkServesAPI,
+		Policy:          n.machine,
+		Raft:            n.raft,
+		Certificate:     n.cfg.nodeCertificate,
+		Audit:           n.recordCall,
 	})
 	n.transport.Register(n.grpcServer)
 	n.services.Register(n.grpcServer)
@@ -169,8 +252,13 @@ func (n *Node) openProbes() error {
 func (n *Node) openProposals() error {
 	var err error
 	n.batcher, err = propose.NewBatcher(propose.BatcherConfig{
-		Raft: entries{n.raft, n.cfg.Faults.Entry}, Check: n.machine.CheckCommand, Wall: n.cfg.Faults.Wall, Leader: n.leaderHint, Logger: n.log,
-		Evidence: n.lossEvidence, SlowCommit: n.cfg.Profile.Lease / 2,
+		Raft:       entries{n.raft, n.cfg.Faults.Entry},
+		Check:      n.machine.CheckCommand,
+		Wall:       n.cfg.Faults.Wall,
+		Leader:     n.leaderHint,
+		Logger:     n.log,
+		Evidence:   n.lossEvidence,
+		SlowCommit: n.cfg.Profile.Lease / 2,
 		// Who does not lead refuses all that waits, whatever its disk does.
 		Congested: func() bool { return n.machine.Behind() && n.raft.State() == raft.Leader },
 	})
@@ -178,28 +266,61 @@ func (n *Node) openProposals() error {
 		return err
 	}
 	n.proposer, err = propose.New(propose.NodeConfig{
-		ID: raft.ServerID(n.cfg.NodeID), Raft: n.consensus.View(), Peers: n.transport, Local: n.batcher, Address: n.discovery.AddressOf, Logger: n.log,
+		ID:      raft.ServerID(n.cfg.NodeID),
+		Raft:    n.consensus.View(),
+		Peers:   n.transport,
+		Local:   n.batcher,
+		Address: n.discovery.AddressOf,
+		Logger:  n.log,
 	})
 	if err != nil {
 		return err
 	}
 	leader, err := readindex.NewLeader(readindex.LeaderConfig{
-		Raft: n.raft, Evidence: n.transport, Log: n.dir.Log, Barrier: n.consensus.Barrier, Clock: n.cfg.Clock, Hint: n.leaderHint,
+		Raft:     n.raft,
+		Evidence: n.transport,
+		Log:      n.dir.Log,
+		Barrier:  n.consensus.Barrier,
+		Clock:    n.cfg.Clock,
+		Hint:     n.leaderHint,
 	})
 	if err != nil {
 		return err
 	}
-	n.reads, err = readindex.New(readindex.NodeConfig{Raft: n.raft, Peers: n.transport, Leader: leader, State: n.machine, Address: n.discovery.AddressOf})
+	n.reads, err = readindex.New(readindex.NodeConfig{
+		Raft:    n.raft,
+		Peers:   n.transport,
+		Leader:  leader,
+		State:   n.machine,
+		Address: n.discovery.AddressOf,
+	})
 	if err != nil {
 		return err
 	}
 	n.members, err = member.New(member.Config{
-		ID: raft.ServerID(n.cfg.NodeID), Version: n.cfg.Version, Raft: n.consensus.Membership(), State: n.machine, Proposer: n.proposer,
-		Reach: n.transport, Barrier: n.consensus.Barrier, Seen: n.discovery.Seen, Greet: n.discovery.HelloTo, CanLead: n.discovery.CanLead, Address: n.discovery.AddressOf, Clock: n.cfg.Clock,
-		LeaseLeft:        func(g *pb.Group) time.Duration { return n.services.LeaseLeft(g) }, // they are made after this
+		ID:       raft.ServerID(n.cfg.NodeID),
+		Version:  n.cfg.Version,
+		Raft:     n.consensus.Membership(),
+		State:    n.machine,
+		Proposer: n.proposer,
+		Reach:    n.transport,
+		Barrier:  n.consensus.Barrier,
+		Seen:     n.discovery.Seen,
+		Greet:    n.discovery.HelloTo,
+		CanLead:  n.discovery.CanLead,
+		Address:  n.discovery.AddressOf,
+		Clock:    n.cfg.Clock,
+		// They are made after this.
+		LeaseLeft:        func(g *pb.Group) time.Duration { return n.services.LeaseLeft(g) },
 		DeadVoterTimeout: n.cfg.DeadVoterTimeout,
-		Lag:              replicalag.Meter{FreshAsOf: n.reads.FreshAsOf, StoredAt: n.dir.Log.StoredAt, LoggedBy: n.dir.Found.LoggedBy},
-		Heartbeat:        n.cfg.Profile.Heartbeat, RoleCertificate: auth.HasNodeRole(n.cfg.nodeCertificate()), Logger: n.log,
+		Lag: replicalag.Meter{
+			FreshAsOf: n.reads.FreshAsOf,
+			StoredAt:  n.dir.Log.StoredAt,
+			LoggedBy:  n.dir.Found.LoggedBy,
+		},
+		Heartbeat:       n.cfg.Profile.Heartbeat,
+		RoleCertificate: auth.HasNodeRole(n.cfg.nodeCertificate()),
+		Logger:          n.log,
 	})
 	return err
 }
@@ -238,16 +359,33 @@ func (n *Node) openHolders() (err error) {
 		attached = n.openSpare(in.Group, attached, bare)
 		n.instances = append(n.instances, attached)
 		h, err := holder.New(holder.Config{
-			NodeID: n.cfg.NodeID, Group: in.Group, Instance: attached, Requests: n.requestsOf(in.Group), Address: in.Address, Tags: in.Tags,
-			Profile: n.cfg.Profile, Clock: n.cfg.Clock, State: n.machine, Proposer: n.proposer, Logger: n.log, Moved: n.moved,
+			NodeID:   n.cfg.NodeID,
+			Group:    in.Group,
+			Instance: attached,
+			Requests: n.requestsOf(in.Group),
+			Address:  in.Address,
+			Tags:     in.Tags,
+			Profile:  n.cfg.Profile,
+			Clock:    n.cfg.Clock,
+			State:    n.machine,
+			Proposer: n.proposer,
+			Logger:   n.log,
+			Moved:    n.moved,
 			Current: func() bool {
 				ready, _ := n.Ready()
 				return ready
 			},
-			OnRole: n.tellGate(in.Group), OnLease: in.tellOf(n.cfg.Faults.OnLease), Kill: in.Kill,
-			Standby: in.Attach.Standby, Suspender: suspender, Spare: n.spares[in.Group] != nil, Failsafe: n.promises.Collect, MaxPause: n.maxPause(in),
-			DemoteAborts: in.Attach.Kind == instance.KindGRPC || len(in.Attach.Hooks.Demote) > 0, DiskTrouble: n.diskTrouble,
-			Preload: in.Attach.Model != "" && servers.Of(in.Attach.Kind).Init.NeedsModel,
+			OnRole:       n.tellGate(in.Group),
+			OnLease:      in.tellOf(n.cfg.Faults.OnLease),
+			Kill:         in.Kill,
+			Standby:      in.Attach.Standby,
+			Suspender:    suspender,
+			Spare:        n.spares[in.Group] != nil,
+			Failsafe:     n.promises.Collect,
+			MaxPause:     n.maxPause(in),
+			DemoteAborts: in.Attach.Kind == instance.KindGRPC || len(in.Attach.Hooks.Demote) > 0,
+			DiskTrouble:  n.diskTrouble,
+			Preload:      in.Attach.Model != "" && servers.Of(in.Attach.Kind).Init.NeedsModel,
 		})
 		if err != nil {
 			return err

@@ -66,7 +66,8 @@ func (n *Node) peerIsHealthy(ctx context.Context, id string, responded *atomic.B
 	for _, g := range n.machine.Groups() {
 		loaded := map[string]bool{}
 		for _, in := range n.machine.Instances(g.GetName()) {
-			loaded[in.GetNodeId()] = in.GetState() == pb.InstanceState_INSTANCE_STATE_READY || in.GetState() == pb.InstanceState_INSTANCE_STATE_WARM
+			loaded[in.GetNodeId()] = in.GetState() == pb.InstanceState_INSTANCE_STATE_READY ||
+				in.GetState() == pb.InstanceState_INSTANCE_STATE_WARM
 		}
 		theirs, has := loaded[id]
 		if has && (!theirs || loaded[n.cfg.NodeID]) && !serving(api.HealthPrimary+"/"+g.GetName()) {

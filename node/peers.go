@@ -51,6 +51,10 @@ func (p peers) Fence(ctx context.Context, id string, req *pb.FenceRequest) (*pb.
 	return ask(ctx, p.n, id, req, pb.PeerServiceServer.Fence, pb.PeerServiceClient.Fence)
 }
 
-func (p peers) CancelDrain(ctx context.Context, id string, req *pb.CancelDrainRequest) (*pb.CancelDrainResponse, error) {
+func (p peers) CancelDrain(
+	ctx context.Context,
+	id string,
+	req *pb.CancelDrainRequest,
+) (*pb.CancelDrainResponse, error) {
 	return ask(ctx, p.n, id, req, pb.PeerServiceServer.CancelDrain, pb.PeerServiceClient.CancelDrain)
 }

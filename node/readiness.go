@@ -31,7 +31,8 @@ func (n *Node) Ready() (bool, string) {
 	if commit := n.raft.CommitIndex(); applied+readyLag < commit {
 		return false, fmt.Sprintf("catching up: %d entries behind", commit-applied)
 	}
-	// Both indexes are of what has got here: a node that lacks a gigabyte of the log, or waits for a snapshot, has applied all of that.
+	// Both indexes are of what has got here: a node that lacks a gigabyte of the log, or waits for
+	// a snapshot, has applied all of that.
 	if !n.shownNew() {
 		return false, "catching up: this node has not confirmed that its state is as recent as the leader's"
 	}

@@ -19,7 +19,13 @@ func (n *Node) mustNotLead() bool { return n.discovery.Suspended() || n.generati
 func (n *Node) openRecovery() {
 	n.generation.Bind(n.raft)
 	n.recovery = &recovery.Node{
-		Dir: n.dir, Generation: n.generation, Raft: n.raft, Deliver: n.transport.Deliver, Peers: n.discovery, Profile: n.cfg.Profile, Logger: n.log,
+		Dir:        n.dir,
+		Generation: n.generation,
+		Raft:       n.raft,
+		Deliver:    n.transport.Deliver,
+		Peers:      n.discovery,
+		Profile:    n.cfg.Profile,
+		Logger:     n.log,
 	}
 	pb.RegisterRecoveryServiceServer(n.grpcServer, n.recovery)
 	pb.RegisterSurvivorServiceServer(n.grpcServer, n.recovery)

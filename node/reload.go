@@ -20,7 +20,8 @@ import (
 // running. Call PrepareReload before, and CloseForReload after.
 var ErrReload = errors.New("the node is reloading")
 
-// RequestReload asks the program to reopen this node with the same configuration. It does not block.
+// RequestReload asks the program to reopen this node with the same configuration. It does not
+// block.
 func (n *Node) RequestReload() { retry.Wake(n.reloadWanted) }
 
 // ReloadRequested receives a value after RequestReload.
@@ -36,14 +37,19 @@ func (n *Node) PrepareReload(ctx context.Context, force bool) error {
 		return nil
 	}
 	if err := n.gateReloader.Quiesce(ctx, n.stopDrain, force); err != nil {
-		return fmt.Errorf("%w: try again, raise it with 'hactl group set', or interrupt them with 'hanode reload --force'", err)
+		return fmt.Errorf(
+			"%w: try again, raise it with 'hactl group set', or interrupt them with 'hanode reload --force'",
+			err,
+		)
 	}
 	return nil
 }
 
 // reloadDrain is stopDrain after PrepareReload, which has waited for the gate's requests.
 func (n *Node) reloadDrain(group string) time.Duration {
-	if slices.ContainsFunc(n.cfg.Instances, func(in InstanceConfig) bool { return in.Group == group && in.Attach.Fence == instance.FenceGate }) {
+	if slices.ContainsFunc(n.cfg.Instances, func(in InstanceConfig) bool {
+		return in.Group == group && in.Attach.Fence == instance.FenceGate
+	}) {
 		return min(time.Second, n.stopDrain(group))
 	}
 	return n.stopDrain(group)
@@ -80,7 +86,8 @@ func (n *Node) detachGate(ctx context.Context) {
 	retry.PollFor(ctx, handoffTime/2, n.cfg.Profile.Commit, func() bool {
 		return !slices.ContainsFunc(n.cfg.Instances, func(in InstanceConfig) bool {
 			primary := seen.Primary(in.Group).Node
-			return (primary == "" || primary == n.cfg.NodeID) && slices.ContainsFunc(seen.ready(in.Group), func(id string) bool { return id != n.cfg.NodeID })
+			return (primary == "" || primary == n.cfg.NodeID) &&
+				slices.ContainsFunc(seen.ready(in.Group), func(id string) bool { return id != n.cfg.NodeID })
 		})
 	})
 	n.gateReloader.Follow(n.routingTable(n.gates.all()))
@@ -93,7 +100,9 @@ func (n *Node) RoutingTable() *gate.RoutingTable {
 		return nil
 	}
 	own := n.helloToMember().GetGate()
-	peers := map[string]gate.Peer{n.cfg.NodeID: {Address: n.GateAddress(), Pass: own.GetPass(), Certificate: string(own.GetCertificateSha256())}}
+	peers := map[string]gate.Peer{
+		n.cfg.NodeID: {Address: n.GateAddress(), Pass: own.GetPass(), Certificate: string(own.GetCertificateSha256())},
+	}
 	maps.Copy(peers, n.gates.all())
 	return n.routingTable(peers)
 }
@@ -118,7 +127,10 @@ func (n *Node) Pending() string {
 	if ready, why := n.Ready(); !ready {
 		return why
 	}
-	usable := []pb.InstanceState{pb.InstanceState_INSTANCE_STATE_READY, pb.InstanceState_INSTANCE_STATE_WARM, pb.InstanceState_INSTANCE_STATE_LIVE}
+	usable := []pb.InstanceState{
+		pb.InstanceState_INSTANCE_STATE_READY, pb.InstanceState_INSTANCE_STATE_WARM,
+		pb.InstanceState_INSTANCE_STATE_LIVE,
+	}
 	for group, h := range n.holders {
 		s := h.Status()
 		recorded, _ := n.machine.Instance(group, n.cfg.NodeID)

@@ -12,8 +12,9 @@ import (
 	"github.com/hastate/hastate/internal/security/clientkeys"
 )
 
-// catchUpTime is for how long after its start a node makes clients wait for its state to be current: a key may
-// have been removed while it was down. After that it serves with what it knows, also without a quorum.
+// catchUpTime is for how long after its start a node makes clients wait for its state to be
+// current: a key may have been removed while it was down. After that it serves with what it knows,
+// also without a quorum.
 const catchUpTime = 5 * time.Second
 
 // newKeyCheck returns gate.Config.KeyRemoved.

@@ -20,16 +20,19 @@ import (
 // RestoreConfig makes a new cluster begin from a backup. Give every founder the same one. It has no
 // effect on a node that has data or joins an existing cluster.
 type RestoreConfig struct {
-	// From is an archive, one backup, a directory or s3://BUCKET/PREFIX; empty: a new cluster begins empty.
+	// From is an archive, one backup, a directory or s3://BUCKET/PREFIX; empty: a new cluster
+	// begins empty.
 	From string
-	// Cluster is the ID of the cluster whose line is restored: its newest good backup, or that of the
-	// cluster that was last restored from it. It may be empty if the backups form only one line.
+	// Cluster is the ID of the cluster whose line is restored: its newest good backup, or that of
+	// the cluster that was last restored from it. It may be empty if the backups form only one
+	// line.
 	Cluster string
 	// IdentityFile has the age private keys for encrypted backups.
 	IdentityFile string
 	// Ignore lists the IDs of clusters whose backups are not considered, separated by commas.
 	Ignore string
-	// IfExists lets the cluster begin empty if no founder has a backup. From then defaults to Backup.To.
+	// IfExists lets the cluster begin empty if no founder has a backup. From then defaults to
+	// Backup.To.
 	IfExists bool
 }
 
@@ -47,7 +50,8 @@ func (c Config) restoreStore() backupstore.Config {
 func (c Config) checkRestore() error {
 	if c.restoreStore().Location == "" {
 		if c.Restore != (RestoreConfig{}) {
-			return errors.New("the --restore-* options and --backup-identity-file need --restore-from, or --restore-if-exists with --backup-to")
+			return errors.New("the --restore-* options and --backup-identity-file need --restore-from, " +
+				"or --restore-if-exists with --backup-to")
 		}
 		return nil
 	}
@@ -63,9 +67,18 @@ func (n *Node) restoreFunc() discovery.RestoreFunc {
 		return nil
 	}
 	return (&restore.Restorer{
-		Store: n.cfg.restoreStore(), BackupTo: n.cfg.Backup.To, ClusterID: n.cfg.Restore.Cluster, Ignore: n.cfg.Restore.Ignore, IfExists: n.cfg.Restore.IfExists,
-		NodeID: n.cfg.NodeID, Version: n.cfg.Version, MutualTLS: n.cfg.nodeCertificate() != nil, Dir: n.dir, Logger: n.log,
-		Running: func(ctx context.Context, clusterID string) bool { return n.backups.Probe(ctx, clusterID) }, // opened later
+		Store:     n.cfg.restoreStore(),
+		BackupTo:  n.cfg.Backup.To,
+		ClusterID: n.cfg.Restore.Cluster,
+		Ignore:    n.cfg.Restore.Ignore,
+		IfExists:  n.cfg.Restore.IfExists,
+		NodeID:    n.cfg.NodeID,
+		Version:   n.cfg.Version,
+		MutualTLS: n.cfg.nodeCertificate() != nil,
+		Dir:       n.dir,
+		Logger:    n.log,
+		// Opened later.
+		Running: func(ctx context.Context, clusterID string) bool { return n.backups.Probe(ctx, clusterID) },
 		Deliver: func(ctx context.Context, request any, body io.Reader) (any, error) {
 			return n.transport.Deliver(ctx, request, body) // the transport is opened later
 		},
@@ -75,11 +88,15 @@ func (n *Node) restoreFunc() discovery.RestoreFunc {
 // storeServer shows this node's backup stores to the other nodes.
 func (n *Node) storeServer() restore.Server {
 	return restore.Server{
-		From: n.cfg.restoreStore(), BackupTo: n.cfg.Backup.To, Waiting: func() bool { return n.dir.Identity.ClusterID() == "" }, Logger: n.log,
+		From:     n.cfg.restoreStore(),
+		BackupTo: n.cfg.Backup.To,
+		Waiting:  func() bool { return n.dir.Identity.ClusterID() == "" },
+		Logger:   n.log,
 		Authorize: func(ctx context.Context) error {
 			// A node without state cannot know whether the backup enforces roles.
 			if auth.HasNodeRole(n.cfg.nodeCertificate()) && rpc.CallerOf(ctx).Principal().Role != auth.Node {
-				return fmt.Errorf("%w: node %s sends backups only to a certificate with the role node", hastate.ErrPrecondition, n.cfg.NodeID)
+				return fmt.Errorf("%w: node %s sends backups only to a certificate with the role node",
+					hastate.ErrPrecondition, n.cfg.NodeID)
 			}
 			return nil
 		},

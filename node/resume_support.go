@@ -67,6 +67,11 @@ func checkResumeSupport(ctx context.Context, in InstanceConfig, model *pb.ModelR
 	defer cancel()
 	a := in.Attach
 	return preset.CheckResume(ctx, a.Kind, preset.Config{
-		Target: a.Target, Model: a.Model, Timeout: a.Timeout, CAFile: a.CAFile, ServerName: a.ServerName, KeyFile: a.KeyFile,
+		Target:     a.Target,
+		Model:      a.Model,
+		Timeout:    a.Timeout,
+		CAFile:     a.CAFile,
+		ServerName: a.ServerName,
+		KeyFile:    a.KeyFile,
 	}, model)
 }

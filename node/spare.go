@@ -49,7 +49,13 @@ func (n *Node) openSpare(group string, in, attached instance.Instance) instance.
 		return in
 	}
 	s := &localSpare{n: n}
-	s.observer = &spare.Observer{NodeID: n.cfg.NodeID, Group: group, Cluster: s.cluster, Answers: n.answers, Canvass: s.canvass}
+	s.observer = &spare.Observer{
+		NodeID:  n.cfg.NodeID,
+		Group:   group,
+		Cluster: s.cluster,
+		Answers: n.answers,
+		Canvass: s.canvass,
+	}
 	s.Controller = spare.New(spare.Config{
 		NodeID: n.cfg.NodeID, Group: group, Instance: in, Process: process, View: s.observer.View,
 		Join: func() { n.holders[group].Join() }, Drain: s.drain, Logger: n.log,
@@ -88,7 +94,8 @@ func (s *localSpare) canvass(ctx context.Context, node string, req *pb.CanvassRe
 	return peers{s.n}.Canvass(ctx, node, req)
 }
 
-// drain implements spare.Config.Drain. The primary role goes first, so that the spare serves until another server has it.
+// drain implements spare.Config.Drain. The primary role goes first, so that the spare serves until
+// another server has it.
 func (s *localSpare) drain(ctx context.Context, hurry func() bool) error {
 	n := s.n
 	group := s.observer.Group
@@ -114,8 +121,9 @@ func (s *localSpare) drain(ctx context.Context, hurry func() bool) error {
 	return err
 }
 
-// stepBack hands over the primary role in a switchover that waits for running requests, while new ones wait for it. Only a
-// greater need justifies that beyond the group's drain time. Otherwise it cancels the switchover then, and reports that.
+// stepBack hands over the primary role in a switchover that waits for running requests, while new
+// ones wait for it. Only a greater need justifies that beyond the group's drain time. Otherwise it
+// cancels the switchover then, and reports that.
 func (s *localSpare) stepBack(ctx context.Context, epoch uint64, hurry func() bool) (canceled bool) {
 	n := s.n
 	group := s.observer.Group
@@ -154,7 +162,8 @@ func (s *localSpare) cancelStepBack(ctx context.Context, epoch uint64) bool {
 	h := s.n.holders[s.observer.Group]
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), handoffTime)
 	defer cancel()
-	return spare.StepsBack(h.Draining().GetReason()) && h.CancelDrain(ctx, &pb.CancelDrainRequest{Group: s.observer.Group, Epoch: epoch}).GetServes()
+	return spare.StepsBack(h.Draining().GetReason()) &&
+		h.CancelDrain(ctx, &pb.CancelDrainRequest{Group: s.observer.Group, Epoch: epoch}).GetServes()
 }
 
 // describeForSpares adds what spares need to know to a canvass response.
@@ -180,11 +189,13 @@ func (n *Node) serverLoad(group string) *pb.ServerLoad {
 	return nil
 }
 
-// expectsServer reports whether a spare knows that a group is about to get a server, or another primary than itself.
+// expectsServer reports whether a spare knows that a group is about to get a server, or another
+// primary than itself.
 func (n *Node) expectsServer(group, primary string) bool {
 	if !slices.ContainsFunc(n.machine.Instances(group), func(in *pb.Instance) bool {
 		state := spare.StateOf(in)
-		return primary == "" && spare.Expects(state) && n.answers(in.GetNodeId()) || state == spare.Leaving && in.GetNodeId() == primary
+		return primary == "" && spare.Expects(state) && n.answers(in.GetNodeId()) ||
+			state == spare.Leaving && in.GetNodeId() == primary
 	}) {
 		return false
 	}
@@ -211,7 +222,9 @@ func (n *Node) reportQueues(ctx context.Context, appGates func() []*pb.AppGateSt
 			for _, in := range n.machine.Instances(group) {
 				if spare.Is(in) && n.answers(in.GetNodeId()) {
 					sending.Go(func() {
-						n.sendHealth(limited, in.GetNodeId(), &pb.ReportHealthRequest{Report: &pb.ReportHealthRequest_QueuedGroup{QueuedGroup: group}})
+						n.sendHealth(limited, in.GetNodeId(), &pb.ReportHealthRequest{
+							Report: &pb.ReportHealthRequest_QueuedGroup{QueuedGroup: group},
+						})
 					})
 				}
 			}

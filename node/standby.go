@@ -27,7 +27,9 @@ func (n *Node) ineligible(ctx context.Context, group string, h *holder.Holder) s
 	}
 	g, _ := n.machine.Group(group)
 	r, _ := n.machine.Rollout(group)
-	own := n.members.OffSite().In(g, n.machine.Instances(group)).Mark([]election.Candidate{eligibility.Candidate(n.cfg.NodeID, local)})
+	own := n.members.OffSite().In(g, n.machine.Instances(group)).Mark([]election.Candidate{
+		eligibility.Candidate(n.cfg.NodeID, local),
+	})
 	_, refusals := election.Rank(own, eligibility.Preference(g, r, newest))
 	if len(refusals) > 0 {
 		return refusals[0].Reason
@@ -49,8 +51,12 @@ func (n *Node) promotionProblems() []string {
 	var lines []string
 	for _, group := range slices.Sorted(maps.Keys(n.holders)) {
 		if cause := n.holders[group].Status().PromoteError; cause != "" {
-			lines = append(lines, fmt.Sprintf("its last promotion in group %s failed (%s): fix the promote hook or the model server, "+
-				"then run 'hactl switchover %s --to %s' or restart the model server", group, cause, group, n.cfg.NodeID))
+			lines = append(
+				lines,
+				fmt.Sprintf("its last promotion in group %s failed (%s): fix the promote hook or the model server, "+
+					"then run 'hactl switchover %s --to %s' or restart the model server", group, cause, group,
+					n.cfg.NodeID),
+			)
 		}
 	}
 	return lines

@@ -25,11 +25,14 @@ func (n *Node) diskTrouble() bool {
 // storageProblems names the trouble with the disk, and the leases that depend on failsafe renewals.
 func (n *Node) storageProblems() (lines []string) {
 	if err := n.storageFailure(); err != nil {
-		lines = append(lines, fmt.Sprintf("its storage has failed, so it does not vote until %s: %v", rejoinsWhen(err), err))
+		lines = append(lines,
+			fmt.Sprintf("its storage has failed, so it does not vote until %s: %v", rejoinsWhen(err), err))
 	} else if err := n.dir.Retry.Failure(); err != nil {
-		lines = append(lines, fmt.Sprintf("writes to its data directory fail and are being retried (%v): %s", err, cmp.Or(diskerr.Remedy(err), "check the disk")))
+		lines = append(lines, fmt.Sprintf("writes to its data directory fail and are being retried (%v): %s",
+			err, cmp.Or(diskerr.Remedy(err), "check the disk")))
 	} else if d := n.dir.Log.Latency(); d >= n.slowDisk() && !n.consensus.StorageDown() {
-		lines = append(lines, fmt.Sprintf("its disk is slow: Raft log writes take %v: check what else uses the disk", d.Round(10*time.Millisecond)))
+		lines = append(lines, fmt.Sprintf("its disk is slow: Raft log writes take %v: check what else uses the disk",
+			d.Round(10*time.Millisecond)))
 	} else if !n.consensus.Serving() {
 		lines = append(lines, "a write to its data directory is stalled: check the disk")
 	}
@@ -38,7 +41,9 @@ func (n *Node) storageProblems() (lines []string) {
 	}
 	for _, group := range slices.Sorted(maps.Keys(n.holders)) {
 		if n.holders[group].Status().Failsafe {
-			lines = append(lines, fmt.Sprintf("its lease of group %s depends on failsafe renewals, which end if any voter stops responding: check the disks", group))
+			lines = append(lines, fmt.Sprintf("its lease of group %s depends on failsafe renewals, "+
+				"which end if any voter stops responding: check the disks",
+				group))
 		}
 	}
 	return lines
@@ -47,12 +52,14 @@ func (n *Node) storageProblems() (lines []string) {
 // checkServesAPI sends clients to another node if this one was removed or its storage is down.
 func (n *Node) checkServesAPI() error {
 	if n.consensus.StorageDown() {
-		return hastate.ToStatus(fmt.Errorf("the storage of node %s is stalled or has failed: %w", n.cfg.NodeID, &hastate.NotLeaderError{}))
+		return hastate.ToStatus(fmt.Errorf("the storage of node %s is stalled or has failed: %w",
+			n.cfg.NodeID, &hastate.NotLeaderError{}))
 	}
 	return n.discovery.CheckMember()
 }
 
-// awaitStorage lets a slow write finish before the node closes. It returns a *StalledError if one does not.
+// awaitStorage lets a slow write finish before the node closes. It returns a *StalledError if one
+// does not.
 func (n *Node) awaitStorage(ctx context.Context) (err error) {
 	retry.PollFor(ctx, 2*n.cfg.Profile.Stall, n.cfg.Profile.Commit, func() bool {
 		if what, d := n.consensus.StorageStall(); what != "" {

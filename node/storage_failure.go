@@ -29,9 +29,9 @@ func (n *Node) storageFailure() error {
 	return nil
 }
 
-// outliveStorage has a node with failed storage reloaded once its files can be opened again. A program
-// that embeds the node may not reload it. The node then ends if its gate has no primary: the
-// cluster may need its vote, which a restart brings back.
+// outliveStorage has a node with failed storage reloaded once its files can be opened again. A
+// program that embeds the node may not reload it. The node then ends if its gate has no primary:
+// the cluster may need its vote, which a restart brings back.
 func (n *Node) outliveStorage(ctx context.Context) error {
 	for n.storageFailure() == nil {
 		if err := retry.Sleep(ctx, timeralign.In(time.Second)); err != nil {
@@ -39,7 +39,9 @@ func (n *Node) outliveStorage(ctx context.Context) error {
 		}
 	}
 	failure := n.storageFailure()
-	n.log.Error("storage has failed: this node takes no part in Raft until "+rejoinsWhen(failure)+"; its gate and model servers keep running", "error", failure)
+	n.log.Error("storage has failed: this node takes no part in Raft until "+rejoinsWhen(failure)+
+		"; its gate and model servers keep running",
+		"error", failure)
 	if !datadir.FromDisk(failure) {
 		return nil
 	}

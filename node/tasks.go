@@ -11,8 +11,8 @@ import (
 	"github.com/hastate/hastate/internal/cluster/reach"
 )
 
-// addTasks adds the main long-lived goroutines. A task is critical if the node cannot serve, stay safe
-// or fail over on time without it. See package tasks for what an optional task can rely on.
+// addTasks adds the main long-lived goroutines. A task is critical if the node cannot serve, stay
+// safe or fail over on time without it. See package tasks for what an optional task can rely on.
 func (n *Node) addTasks() error {
 	add := n.tasks.Add
 	add(tasks.NodeCritical, "serve gRPC", n.serveGRPC)
@@ -25,13 +25,19 @@ func (n *Node) addTasks() error {
 	if n.gate != nil {
 		n.gateReloader = gate.NewReloader(n.gate)
 		add(tasks.NodeCritical, "serve the gate", n.serveGate)
-		add(tasks.NodeOptional, "check the gate's groups", func(ctx context.Context) error { return n.missGroups(ctx, missEvery) })
+		add(tasks.NodeOptional, "check the gate's groups", func(ctx context.Context) error {
+			return n.missGroups(ctx, missEvery)
+		})
 		add(tasks.NodeOptional, "check the gate's routes", n.routes.Run)
 		n.exposure.requests = make(chan chan struct{})
-		add(tasks.NodeOptional, "check where the model servers listen", func(ctx context.Context) error { return n.exposure.run(ctx, n.cfg.findExposed) })
+		add(tasks.NodeOptional, "check where the model servers listen", func(ctx context.Context) error {
+			return n.exposure.run(ctx, n.cfg.findExposed)
+		})
 		for _, in := range n.cfg.Instances {
 			if in.Attach.Server == nil && instance.IsInferencePreset(in.Attach.Kind) {
-				add(tasks.NodeOptional, "check resume support of group "+in.Group, func(ctx context.Context) error { return n.watchResumeSupport(ctx, in) })
+				add(tasks.NodeOptional, "check resume support of group "+in.Group, func(ctx context.Context) error {
+					return n.watchResumeSupport(ctx, in)
+				})
 			}
 		}
 	}
@@ -50,7 +56,9 @@ func (n *Node) addTasks() error {
 	if n.cfg.Faults.TransferStuck != nil {
 		transferStuck = n.cfg.Faults.TransferStuck
 	}
-	add(tasks.NodeCritical, "watchdog", func(ctx context.Context) error { return n.consensus.Watchdog(ctx, transferStuck) })
+	add(tasks.NodeCritical, "watchdog", func(ctx context.Context) error {
+		return n.consensus.Watchdog(ctx, transferStuck)
+	})
 	if n.gate != nil {
 		add(tasks.NodeOptional, "outlive a storage failure", n.outliveStorage)
 	}
@@ -62,16 +70,28 @@ func (n *Node) addTasks() error {
 		add(tasks.NodeCritical, "holder of "+group, h.Run)
 	}
 	add(tasks.NodeOptional, "transfer leadership to a better connected node", reach.Monitor{
-		NodeID: n.cfg.NodeID, Members: n.members, MembersOf: n.services.MembersOf, Coordinator: n.coordinator.Load, Clock: n.cfg.Clock, Logger: n.log,
+		NodeID:      n.cfg.NodeID,
+		Members:     n.members,
+		MembersOf:   n.services.MembersOf,
+		Coordinator: n.coordinator.Load,
+		Clock:       n.cfg.Clock,
+		Logger:      n.log,
 	}.Run)
 	add(tasks.NodeOptional, "transfer leadership away from a slow disk", reach.SlowDisk{
-		Limit: n.slowDisk(), Latency: n.dir.Log.Latency, Leading: n.Leading, PossibleLeaders: n.consensus.PossibleLeaders, Transfer: n.members.Transfer, Logger: n.log,
+		Limit:           n.slowDisk(),
+		Latency:         n.dir.Log.Latency,
+		Leading:         n.Leading,
+		PossibleLeaders: n.consensus.PossibleLeaders,
+		Transfer:        n.members.Transfer,
+		Logger:          n.log,
 	}.Run)
 	add(tasks.NodeOptional, "remember the primaries' models", n.watchLastModels)
 	add(tasks.NodeOptional, "remove former instances", n.removeFormerInstances)
 	add(tasks.NodeOptional, "store audit entries", n.storeAudit)
 	if n.moved {
-		add(tasks.NodeOptional, "record the host", func(ctx context.Context) error { return n.dir.NotePlace(ctx, n.fingerprint(), n.opened) })
+		add(tasks.NodeOptional, "record the host", func(ctx context.Context) error {
+			return n.dir.NotePlace(ctx, n.fingerprint(), n.opened)
+		})
 	}
 	if len(n.cfg.Certificates) > 0 {
 		add(tasks.NodeOptional, "reload certificates", n.reloader().Run)

@@ -9,7 +9,8 @@ import (
 	"github.com/hastate/hastate/internal/cluster/vip"
 )
 
-// newVirtualAddress shares connections with the gates that have this gate's port: only they can serve the same URL.
+// newVirtualAddress shares connections with the gates that have this gate's port: only they can
+// serve the same URL.
 func (n *Node) newVirtualAddress() *vip.Address {
 	_, port, _ := net.SplitHostPort(n.GateAddress())
 	return vip.New(n.gateListener, func() (nodes []string) {

@@ -17,8 +17,8 @@ const (
 	retryPause = 5 * time.Second
 	// answerTime is for how long the node of a primary that serves may miss to answer.
 	answerTime = 2 * time.Second
-	// failoverTime is for how long nobody may serve before a standby that is ready with the target is no hope any more: a promotion
-	// takes less.
+	// failoverTime is for how long nobody may serve before a standby that is ready with the target
+	// is no hope any more: a promotion takes less.
 	failoverTime = 15 * time.Second
 	// failedGrants is how many of the newest transitions say who could not serve on a way back.
 	failedGrants = 50
@@ -30,8 +30,8 @@ func Serves(v View) bool {
 	return l.primary != nil
 }
 
-// Tried are the nodes that were granted the group since a way back began, and could not serve. history has the newest transitions of a
-// group.
+// Tried are the nodes that were granted the group since a way back began, and could not serve.
+// history has the newest transitions of a group.
 func Tried(r *pb.Rollout, history func(group string, limit int) []*pb.Transition) []string {
 	if r.GetPhase() != pb.RolloutPhase_ROLLOUT_PHASE_ROLLING_BACK {
 		return nil
@@ -45,8 +45,9 @@ func Tried(r *pb.Rollout, history func(group string, limit int) []*pb.Transition
 	return out
 }
 
-// rescue is a step of the way back that need not wait for others while nobody serves with the previous model, if there is one. Those
-// that are gone are told together to get it: that takes nothing from the group. So are all if nobody serves, and no failover has helped.
+// rescue is a step of the way back that need not wait for others while nobody serves with the
+// previous model, if there is one. Those that are gone are told together to get it: that takes
+// nothing from the group. So are all if nobody serves, and no failover has helped.
 func (l *look) rescue() (Decision, bool) {
 	if l.forth || l.primary == nil && l.Unserved < answerTime {
 		return Decision{}, false
@@ -84,7 +85,9 @@ func (l *look) move() Decision {
 // successor is the best standby that has the goal, or why there is none.
 func (l *look) successor() (node, why string) {
 	ranked, refused := election.Rank(l.standbys, election.Preference{
-		DesiredDigest: l.goal, Zone: l.Group.GetPolicy().GetPreferredZone(), AllowOffSite: l.Group.GetPolicy().GetOffSiteFailover(),
+		DesiredDigest: l.goal,
+		Zone:          l.Group.GetPolicy().GetPreferredZone(),
+		AllowOffSite:  l.Group.GetPolicy().GetOffSiteFailover(),
 	})
 	var tried []string
 	for _, c := range ranked {
@@ -109,17 +112,20 @@ func (l *look) successor() (node, why string) {
 	return "", cmp.Or(strings.Join(parts, "; "), "there is no standby")
 }
 
-// pause is how long after a failed step on the way back it is tried again. Each try takes a standby, or the primary, from the group for
-// a while: the longer it has been in vain, the fewer there are.
+// pause is how long after a failed step on the way back it is tried again. Each try takes a
+// standby, or the primary, from the group for a while: the longer it has been in vain, the fewer
+// there are.
 func (l *look) pause() time.Duration { return max(retryPause, l.InPhase/4) }
 
-// late reports whether what is in hand on the way back has had the time of a step: it must not keep the others any more.
+// late reports whether what is in hand on the way back has had the time of a step: it must not keep
+// the others any more.
 func (l *look) late() bool {
 	return !l.forth && l.InStep >= millis(l.Rollout.GetPlan().GetStepMs())
 }
 
-// startedAnew reports whether an instance that is gone may be down because it was told to get a model, whichever: a server
-// with one model for life is down meanwhile. There is a time for that, since the way back has to come to its end.
+// startedAnew reports whether an instance that is gone may be down because it was told to get a
+// model, whichever: a server with one model for life is down meanwhile. There is a time for that,
+// since the way back has to come to its end.
 func (l *look) startedAnew(c election.Candidate) bool {
 	plan := l.Rollout.GetPlan()
 	return Instance(l.Rollout, c.NodeID).GetState() == pb.RolloutInstanceState_ROLLOUT_INSTANCE_STATE_LOADING &&

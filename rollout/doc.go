@@ -9,16 +9,16 @@
 //
 //   - While the group has a serving primary nothing is taken from it: its instance is
 //     brought to the other model only after a switchover has made it a standby.
-//   - A rolling rollout takes out no ready instance if more than max_unavailable would
-//     then not be ready; one that sleeps is. On the way back it has no more than that in hand at once: who is
+//   - A rolling rollout takes out no ready instance if more than max_unavailable would then not be
+//     ready; one that sleeps is. On the way back it has no more than that in hand at once: who is
 //     not ready meanwhile counts, for as long as a step may take.
-//   - If nobody serves, the way back brings all to the previous model at once. Only those that may still take over with the
-//     target have a moment for that first.
+//   - If nobody serves, the way back brings all to the previous model at once. Only those that may
+//     still take over with the target have a moment for that first.
 //   - It ends: each way has a time limit, and the way back ends with GIVE_UP at the latest.
 //     A paused rollout stands still for as long as its operator wants.
 //
-// While a rollout is under way, and after a way back that was given up, either of its two models will do for a primary: Wanted and
-// Fit tell the nodes and the coordinator.
+// While a rollout is under way, and after a way back that was given up, either of its two models
+// will do for a primary: Wanted and Fit tell the nodes and the coordinator.
 //
 // This package is kept for compatibility only: its exported names keep working, but new programs
 // should use packages node and client.

@@ -6,7 +6,8 @@ import pb "github.com/hastate/hastate/proto/hastate/v1"
 
 // Active reports whether a rollout is under way, paused ones included. r may be nil.
 func Active(r *pb.Rollout) bool {
-	return r.GetPhase() == pb.RolloutPhase_ROLLOUT_PHASE_RUNNING || r.GetPhase() == pb.RolloutPhase_ROLLOUT_PHASE_ROLLING_BACK
+	return r.GetPhase() == pb.RolloutPhase_ROLLOUT_PHASE_RUNNING ||
+		r.GetPhase() == pb.RolloutPhase_ROLLOUT_PHASE_ROLLING_BACK
 }
 
 // Goal is the model to which the phase of a rollout brings the instances.
@@ -26,10 +27,12 @@ func Moving(r *pb.Rollout) []*pb.ModelRef {
 	return []*pb.ModelRef{r.GetTarget(), r.GetPrevious()}
 }
 
-// Fit are the models of which each will do for a primary of a group: besides those of Moving the two of a way back that was given up,
-// as long as the group wants to have the previous one. Nobody may have got that. g and r may be nil.
+// Fit are the models of which each will do for a primary of a group: besides those of Moving the
+// two of a way back that was given up, as long as the group wants to have the previous one. Nobody
+// may have got that. g and r may be nil.
 func Fit(g *pb.Group, r *pb.Rollout) []*pb.ModelRef {
-	if r.GetPhase() == pb.RolloutPhase_ROLLOUT_PHASE_FAILED && g.GetDesiredModel().GetDigest() == r.GetPrevious().GetDigest() {
+	if r.GetPhase() == pb.RolloutPhase_ROLLOUT_PHASE_FAILED &&
+		g.GetDesiredModel().GetDigest() == r.GetPrevious().GetDigest() {
 		return []*pb.ModelRef{r.GetPrevious(), r.GetTarget()}
 	}
 	return Moving(r)
@@ -50,10 +53,13 @@ func Wanted(g *pb.Group, r *pb.Rollout, node, has string) *pb.ModelRef {
 	return r.GetPrevious()
 }
 
-// Enough reports whether an instance that could not be brought to the model that its group wants keeps what it has: it is the target of
-// a way back that was given up, which will do (see Fit), and each try takes a standby from the group. r may be nil.
+// Enough reports whether an instance that could not be brought to the model that its group wants
+// keeps what it has: it is the target of a way back that was given up, which will do (see Fit), and
+// each try takes a standby from the group. r may be nil.
 func Enough(r *pb.Rollout, has, wants string) bool {
-	return r.GetPhase() == pb.RolloutPhase_ROLLOUT_PHASE_FAILED && has == r.GetTarget().GetDigest() && wants == r.GetPrevious().GetDigest()
+	return r.GetPhase() == pb.RolloutPhase_ROLLOUT_PHASE_FAILED &&
+		has == r.GetTarget().GetDigest() &&
+		wants == r.GetPrevious().GetDigest()
 }
 
 // Instance is what a rollout has decided about a node's instance, nil if nothing yet.

@@ -44,16 +44,19 @@ type View struct {
 	// InPhase and InStep are the time since the phase and the newest step began,
 	// InEpoch since the group was granted last.
 	InPhase, InStep, InEpoch time.Duration
-	// Unserved is for how long nobody has served, as far as the leader has seen: see Serves. 0 while somebody does.
+	// Unserved is for how long nobody has served, as far as the leader has seen: see Serves. 0
+	// while somebody does.
 	Unserved time.Duration
-	// Died are the nodes whose instance has gone down while the node itself went on: no host was started anew.
+	// Died are the nodes whose instance has gone down while the node itself went on: no host was
+	// started anew.
 	Died []string
 	// Tried are the nodes that did not take over on this way back, although they were to.
 	Tried []string
 	// Last is the node that the leader's newest step was about, empty if there is none.
 	Last    string
 	Traffic Traffic
-	// StandbyTraffic is that of the other instances, by node. They have some if the group is balanced.
+	// StandbyTraffic is that of the other instances, by node. They have some if the group is
+	// balanced.
 	StandbyTraffic map[string]Traffic
 	// Baseline is the traffic of the previous version while both versions served.
 	Baseline Traffic
@@ -117,7 +120,11 @@ type look struct {
 }
 
 func lookAt(v View) look {
-	l := look{View: v, forth: v.Rollout.GetPhase() == pb.RolloutPhase_ROLLOUT_PHASE_RUNNING, goal: Goal(v.Rollout).GetDigest()}
+	l := look{
+		View:  v,
+		forth: v.Rollout.GetPhase() == pb.RolloutPhase_ROLLOUT_PHASE_RUNNING,
+		goal:  Goal(v.Rollout).GetDigest(),
+	}
 	for _, c := range v.Instances {
 		switch {
 		case v.Group.GetPhase() != pb.GroupPhase_GROUP_PHASE_SERVING || v.Group.GetHolder() != c.NodeID:
@@ -243,8 +250,8 @@ func (l *look) baking() time.Duration {
 	return l.bake() - since
 }
 
-// BakeLeft is how long what was changed last has still to hold before the rollout goes on, 0 if nothing bakes. It needs neither
-// InPhase nor Traffic.
+// BakeLeft is how long what was changed last has still to hold before the rollout goes on, 0 if
+// nothing bakes. It needs neither InPhase nor Traffic.
 func BakeLeft(v View) time.Duration {
 	if !Active(v.Rollout) || v.Rollout.GetPaused() {
 		return 0
@@ -331,12 +338,15 @@ func (l *look) limit() int {
 // inHand reports whether the instance is being brought to the goal.
 func (l *look) inHand(c election.Candidate) bool {
 	i := Instance(l.Rollout, c.NodeID)
-	return i.GetState() == pb.RolloutInstanceState_ROLLOUT_INSTANCE_STATE_LOADING && i.GetDesired().GetDigest() == l.goal
+	return i.GetState() == pb.RolloutInstanceState_ROLLOUT_INSTANCE_STATE_LOADING &&
+		i.GetDesired().GetDigest() == l.goal
 }
 
 // usable reports whether the instance could take over now.
 func (l *look) usable(c election.Candidate) bool {
-	return hot(c) && !l.inHand(c) && slices.ContainsFunc(Moving(l.Rollout), func(m *pb.ModelRef) bool { return m.GetDigest() == c.ModelDigest })
+	return hot(c) &&
+		!l.inHand(c) &&
+		slices.ContainsFunc(Moving(l.Rollout), func(m *pb.ModelRef) bool { return m.GetDigest() == c.ModelDigest })
 }
 
 // worth orders standbys by how much a failover would miss them.
@@ -352,8 +362,8 @@ func (l *look) worth(c election.Candidate) int {
 
 func ready(c election.Candidate) bool { return c.State == pb.InstanceState_INSTANCE_STATE_READY }
 
-// hot reports whether the instance has its model in memory. One that sleeps is woken when it is to take over: servers fall asleep by
-// themselves while they have nothing to do.
+// hot reports whether the instance has its model in memory. One that sleeps is woken when it is to
+// take over: servers fall asleep by themselves while they have nothing to do.
 func hot(c election.Candidate) bool {
 	return ready(c) || c.State == pb.InstanceState_INSTANCE_STATE_WARM
 }
@@ -361,7 +371,8 @@ func hot(c election.Candidate) bool {
 // gone reports whether there is nobody who could load anything now.
 func gone(c election.Candidate) bool {
 	switch c.State {
-	case pb.InstanceState_INSTANCE_STATE_UNSPECIFIED, pb.InstanceState_INSTANCE_STATE_DOWN, pb.InstanceState_INSTANCE_STATE_FAILED:
+	case pb.InstanceState_INSTANCE_STATE_UNSPECIFIED, pb.InstanceState_INSTANCE_STATE_DOWN,
+		pb.InstanceState_INSTANCE_STATE_FAILED:
 		return true
 	}
 	return false

@@ -97,14 +97,19 @@ func ArchiveSize(h *pb.ArchiveHeader) int64 {
 // head encodes everything before the state.
 func head(h *pb.ArchiveHeader) ([]byte, error) {
 	if h.GetFormat() != Format {
-		return nil, fmt.Errorf("%w: archive format %d cannot be written, only %d", hastate.ErrInvalid, h.GetFormat(), Format)
+		return nil, fmt.Errorf("%w: archive format %d cannot be written, only %d",
+			hastate.ErrInvalid, h.GetFormat(), Format)
 	}
 	encoded, err := proto.MarshalOptions{Deterministic: true}.Marshal(h)
 	if err != nil {
 		return nil, fmt.Errorf("encode archive header: %w", err)
 	}
 	if len(encoded) > maxHeaderBytes {
-		return nil, &hastate.LimitError{Limit: "archive header bytes", Maximum: maxHeaderBytes, Actual: uint64(len(encoded))}
+		return nil, &hastate.LimitError{
+			Limit:   "archive header bytes",
+			Maximum: maxHeaderBytes,
+			Actual:  uint64(len(encoded)),
+		}
 	}
 	b := append(make([]byte, 0, prefixBytes+len(encoded)+crcBytes), magic...)
 	b = binary.BigEndian.AppendUint32(b, Format)

@@ -100,8 +100,9 @@ func (d folder) remove(name string) error {
 	return nil
 }
 
-// drop deletes records, and their data after that: a record without it keeps the node from starting. The names are synced in between, since
-// a power cut may undo the first of two removals alone.
+// drop deletes records, and their data after that: a record without it keeps the node from
+// starting. The names are synced in between, since a power cut may undo the first of two removals
+// alone.
 func (d folder) drop(records, data []string) error {
 	remove := func(names []string) error {
 		var errs []error

@@ -157,7 +157,10 @@ func (s *Store) openLive(r *record) (*Archive, error) {
 
 func (s *Store) archiveOf(r *record, stream Stream) (*Archive, error) {
 	if stream.Size < 0 {
-		return nil, errors.Join(fmt.Errorf("%w: the state has %d bytes", hastate.ErrInvalid, stream.Size), stream.Body.Close())
+		return nil, errors.Join(
+			fmt.Errorf("%w: the state has %d bytes", hastate.ErrInvalid, stream.Size),
+			stream.Body.Close(),
+		)
 	}
 	// The state holds all entries up to the snapshot's index, but its own index may
 	// be lower, because raft counts entries that are not for the state machine.
@@ -203,7 +206,8 @@ func (l *liveReader) start() {
 	go func() {
 		defer close(done)
 		_, err := WriteArchive(w, l.header, l.stream.Body)
-		// Not only in Close: whoever gets it may take minutes to restore it, and the state file grows until then.
+		// Not only in Close: whoever gets it may take minutes to restore it, and the state file
+		// grows until then.
 		err = errors.Join(err, l.stream.Body.Close())
 		_ = w.CloseWithError(err) // nil is io.EOF
 	}()

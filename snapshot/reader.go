@@ -48,7 +48,8 @@ func NewReader(r io.Reader) (*Reader, error) {
 		return nil, damaged("format %d, header of %d bytes", format, length)
 	}
 	if format > Format {
-		return nil, fmt.Errorf("%w: the archive has format %d, this version reads up to %d: use a newer version", hastate.ErrPrecondition, format, Format)
+		return nil, fmt.Errorf("%w: the archive has format %d, this version reads up to %d: use a newer version",
+			hastate.ErrPrecondition, format, Format)
 	}
 	encoded := make([]byte, length)
 	if err := a.full(encoded, "header"); err != nil {

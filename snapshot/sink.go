@@ -99,8 +99,8 @@ func (s *Sink) write(p []byte) (n int, err error) {
 	return n, err
 }
 
-// expect refuses an archive that begins with p if the disk would be full before it is taken over: that ends a node. What is wrong with
-// the header, or whether it came in pieces, is left to verify.
+// expect refuses an archive that begins with p if the disk would be full before it is taken over:
+// that ends a node. What is wrong with the header, or whether it came in pieces, is left to verify.
 func (s *Store) expect(p []byte) error {
 	if a, err := NewReader(bytes.NewReader(p)); err == nil {
 		return s.opts.Room(2 * int64(a.left)) // the archive, and the state that is made of it
@@ -179,7 +179,8 @@ func (s *Sink) verify() error {
 	// Every node raises the index of the state it streams to that of its snapshot,
 	// so a lower one means that entries are missing in the state.
 	if !h.GetBackup() && h.GetIndex() < s.record.Index {
-		return fmt.Errorf("%w: the state is at index %d, the snapshot at %d", hastate.ErrInvalid, h.GetIndex(), s.record.Index)
+		return fmt.Errorf("%w: the state is at index %d, the snapshot at %d",
+			hastate.ErrInvalid, h.GetIndex(), s.record.Index)
 	}
 	size := int64(h.GetStateBytes())
 	if err := s.store.opts.Room(size); err != nil {
@@ -229,7 +230,12 @@ func (s *Store) publish(r record, data *os.File) error {
 	}
 	s.add(&r)
 	index, _ := r.reach()
-	s.logger.Info("snapshot taken", "snapshot", r.ID, "index", r.Index, "term", r.Term, "received", r.Received, "state_index", index)
+	s.logger.Info("snapshot taken",
+		"snapshot", r.ID,
+		"index", r.Index,
+		"term", r.Term,
+		"received", r.Received,
+		"state_index", index)
 	return nil
 }
 
@@ -246,12 +252,16 @@ func (s *Store) admit(r *record) error {
 	reach, _ := r.reach()
 	for _, o := range s.records {
 		if r.Received && !o.Received && o.Index > reach && o.Term < r.Term {
-			// Terms rise along a log: what is here was a restore that its leader has not brought to the others. Mostly they are past it soon; not past
-			// the index of a backup of another cluster.
-			return fmt.Errorf("%w: a backup was restored on this node at index %d, but the cluster did not adopt it and is at index %d: if this error persists, %s", hastate.ErrPrecondition, o.Index, reach, hastate.AdviceLost)
+			// Terms rise along a log: what is here was a restore that its leader has not brought to
+			// the others. Mostly they are past it soon; not past the index of a backup of another
+			// cluster.
+			return fmt.Errorf("%w: a backup was restored on this node at index %d, "+
+				"but the cluster did not adopt it and is at index %d: if this error persists, %s",
+				hastate.ErrPrecondition, o.Index, reach, hastate.AdviceLost)
 		}
 		if r.Received && !o.Received && o.Index > reach {
-			return fmt.Errorf("%w: the received state is at index %d, this node is already at %d", hastate.ErrPrecondition, reach, o.Index)
+			return fmt.Errorf("%w: the received state is at index %d, this node is already at %d",
+				hastate.ErrPrecondition, reach, o.Index)
 		}
 	}
 	s.order++

@@ -38,8 +38,9 @@ type Options struct {
 	Version string
 	// Now is the wall clock for the headers, for people; nil is time.Now.
 	Now func() time.Time
-	// Room refuses to let a received snapshot take so many more bytes of the disk, and CheckState a state that the state machine cannot
-	// read. They are asked before it is durable: a node does not start with one that it cannot take over. nil refuses nothing.
+	// Room refuses to let a received snapshot take so many more bytes of the disk, and CheckState a
+	// state that the state machine cannot read. They are asked before it is durable: a node does
+	// not start with one that it cannot take over. nil refuses nothing.
 	Room       func(bytes int64) error
 	CheckState func(state *io.SectionReader) error
 	// OnReceived is called with index and term of a received snapshot when it is
@@ -135,7 +136,8 @@ func (s *Store) load() error {
 				return err
 			}
 			if err != nil {
-				return fmt.Errorf("%w: the snapshot record %s cannot be used: %w; %s", hastate.ErrPrecondition, name, err, hastate.AdviceLost)
+				return fmt.Errorf("%w: the snapshot record %s cannot be used: %w; %s",
+					hastate.ErrPrecondition, name, err, hastate.AdviceLost)
 			}
 			s.records = append(s.records, r)
 			s.sequence = max(s.sequence, r.Sequence)

@@ -22,7 +22,12 @@ func isHeartbeat(r *raft.AppendEntriesRequest) bool {
 
 // AppendEntries implements raft.Transport. A heartbeat fails soon; an append
 // waits while the peer cannot be reached.
-func (t *Transport) AppendEntries(id raft.ServerID, _ raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+func (t *Transport) AppendEntries(
+	id raft.ServerID,
+	_ raft.ServerAddress,
+	args *raft.AppendEntriesRequest,
+	resp *raft.AppendEntriesResponse,
+) error {
 	if isHeartbeat(args) {
 		return t.heartbeat(id, args, resp)
 	}
@@ -57,7 +62,11 @@ var (
 	errAway = errors.New("the peer has been unreachable for too long")
 )
 
-func (p *peer) appendParts(ctx context.Context, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+func (p *peer) appendParts(
+	ctx context.Context,
+	args *raft.AppendEntriesRequest,
+	resp *raft.AppendEntriesResponse,
+) error {
 	for _, part := range split(args, p.t.opts.SplitBytes) {
 		r, err := p.appendOnce(ctx, part)
 		if err != nil {
@@ -101,7 +110,11 @@ func (p *peer) appendOnce(ctx context.Context, args *raft.AppendEntriesRequest) 
 	return nil, settled
 }
 
-func (t *Transport) heartbeat(id raft.ServerID, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+func (t *Transport) heartbeat(
+	id raft.ServerID,
+	args *raft.AppendEntriesRequest,
+	resp *raft.AppendEntriesResponse,
+) error {
 	p, err := t.peer(id)
 	if err != nil {
 		return err
@@ -116,13 +129,19 @@ func (t *Transport) heartbeat(id raft.ServerID, args *raft.AppendEntriesRequest,
 	if err != nil {
 		return fmt.Errorf("heartbeat to node %s: %w", id, err)
 	}
-	r, sentAt, err := ask(t, id, "heartbeat", t.opts.Heartbeat/2, func(ctx context.Context, c pb.RaftServiceClient) (*raft.AppendEntriesResponse, error) {
-		out, err := c.Heartbeat(ctx, &pb.HeartbeatRequest{Append: in})
-		if err != nil {
-			return nil, err
-		}
-		return appendResponseFromProto(out.GetAppend())
-	})
+	r, sentAt, err := ask(
+		t,
+		id,
+		"heartbeat",
+		t.opts.Heartbeat/2,
+		func(ctx context.Context, c pb.RaftServiceClient) (*raft.AppendEntriesResponse, error) {
+			out, err := c.Heartbeat(ctx, &pb.HeartbeatRequest{Append: in})
+			if err != nil {
+				return nil, err
+			}
+			return appendResponseFromProto(out.GetAppend())
+		},
+	)
 	if err != nil {
 		return err
 	}

@@ -16,7 +16,8 @@ func bytesAcked(conn net.Conn) (acked uint64) {
 	}
 	if raw, err := socket.SyscallConn(); err == nil {
 		_ = raw.Control(func(fd uintptr) { // a closed connection makes no progress
-			if info, err := unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO); err == nil { //nolint:gosec // a file descriptor
+			//nolint:gosec // a file descriptor
+			if info, err := unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO); err == nil {
 				acked = info.Bytes_acked
 			}
 		})

@@ -60,7 +60,13 @@ func (p *peer) checkSender(r raft.WithRPCHeader) error {
 
 // ask makes one call on the control connection, with a deadline, and returns
 // the response and when the request was sent.
-func ask[R raft.WithRPCHeader](t *Transport, id raft.ServerID, what string, timeout time.Duration, exchange func(context.Context, pb.RaftServiceClient) (R, error)) (R, clock.Instant, error) {
+func ask[R raft.WithRPCHeader](
+	t *Transport,
+	id raft.ServerID,
+	what string,
+	timeout time.Duration,
+	exchange func(context.Context, pb.RaftServiceClient) (R, error),
+) (R, clock.Instant, error) {
 	var none R
 	p, err := t.peer(id)
 	if err != nil {
@@ -84,18 +90,29 @@ func ask[R raft.WithRPCHeader](t *Transport, id raft.ServerID, what string, time
 // election. They are asked for over a second connection when the first has no answer.
 
 // RequestVote implements raft.Transport.
-func (t *Transport) RequestVote(id raft.ServerID, _ raft.ServerAddress, args *raft.RequestVoteRequest, resp *raft.RequestVoteResponse) error {
+func (t *Transport) RequestVote(
+	id raft.ServerID,
+	_ raft.ServerAddress,
+	args *raft.RequestVoteRequest,
+	resp *raft.RequestVoteResponse,
+) error {
 	if !t.opts.Serving() {
 		return errWithheld
 	}
 	t.hurry(id)
-	r, _, err := askTwice(t, id, "request vote", t.opts.Heartbeat, func(ctx context.Context, c pb.RaftServiceClient) (*raft.RequestVoteResponse, error) {
-		out, err := c.RequestVote(ctx, voteRequestToProto(args), grpc.WaitForReady(true))
-		if err != nil {
-			return nil, err
-		}
-		return voteResponseFromProto(out)
-	})
+	r, _, err := askTwice(
+		t,
+		id,
+		"request vote",
+		t.opts.Heartbeat,
+		func(ctx context.Context, c pb.RaftServiceClient) (*raft.RequestVoteResponse, error) {
+			out, err := c.RequestVote(ctx, voteRequestToProto(args), grpc.WaitForReady(true))
+			if err != nil {
+				return nil, err
+			}
+			return voteResponseFromProto(out)
+		},
+	)
 	if err != nil {
 		return err
 	}
@@ -104,18 +121,29 @@ func (t *Transport) RequestVote(id raft.ServerID, _ raft.ServerAddress, args *ra
 }
 
 // RequestPreVote implements raft.WithPreVote.
-func (t *Transport) RequestPreVote(id raft.ServerID, _ raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
+func (t *Transport) RequestPreVote(
+	id raft.ServerID,
+	_ raft.ServerAddress,
+	args *raft.RequestPreVoteRequest,
+	resp *raft.RequestPreVoteResponse,
+) error {
 	if !t.opts.Serving() {
 		return errWithheld
 	}
 	t.hurry(id)
-	r, _, err := askTwice(t, id, "request pre-vote", t.opts.Heartbeat, func(ctx context.Context, c pb.RaftServiceClient) (*raft.RequestPreVoteResponse, error) {
-		out, err := c.RequestPreVote(ctx, preVoteRequestToProto(args), grpc.WaitForReady(true))
-		if err != nil {
-			return nil, err
-		}
-		return preVoteResponseFromProto(out)
-	})
+	r, _, err := askTwice(
+		t,
+		id,
+		"request pre-vote",
+		t.opts.Heartbeat,
+		func(ctx context.Context, c pb.RaftServiceClient) (*raft.RequestPreVoteResponse, error) {
+			out, err := c.RequestPreVote(ctx, preVoteRequestToProto(args), grpc.WaitForReady(true))
+			if err != nil {
+				return nil, err
+			}
+			return preVoteResponseFromProto(out)
+		},
+	)
 	if err != nil {
 		return err
 	}
@@ -126,14 +154,25 @@ func (t *Transport) RequestPreVote(id raft.ServerID, _ raft.ServerAddress, args 
 // TimeoutNow implements raft.Transport. The request has no term: one that
 // arrives late would take the leadership from a leader that has given up the
 // transfer. So it is dropped when late, here and there, and never sent twice.
-func (t *Transport) TimeoutNow(id raft.ServerID, _ raft.ServerAddress, args *raft.TimeoutNowRequest, resp *raft.TimeoutNowResponse) error {
-	r, _, err := ask(t, id, "timeout-now", t.opts.Election, func(ctx context.Context, c pb.RaftServiceClient) (*raft.TimeoutNowResponse, error) {
-		out, err := c.TimeoutNow(ctx, timeoutNowRequestToProto(args, t.opts.Election))
-		if err != nil {
-			return nil, err
-		}
-		return timeoutNowResponseFromProto(out)
-	})
+func (t *Transport) TimeoutNow(
+	id raft.ServerID,
+	_ raft.ServerAddress,
+	args *raft.TimeoutNowRequest,
+	resp *raft.TimeoutNowResponse,
+) error {
+	r, _, err := ask(
+		t,
+		id,
+		"timeout-now",
+		t.opts.Election,
+		func(ctx context.Context, c pb.RaftServiceClient) (*raft.TimeoutNowResponse, error) {
+			out, err := c.TimeoutNow(ctx, timeoutNowRequestToProto(args, t.opts.Election))
+			if err != nil {
+				return nil, err
+			}
+			return timeoutNowResponseFromProto(out)
+		},
+	)
 	if err != nil {
 		return err
 	}

@@ -22,7 +22,9 @@ const receiveAhead = 16
 // AppendPipeline answers the appends of a stream in order. While the Raft node
 // is busy, appends gather here, and it is given them as one: it then makes one
 // write to its log, with one fsync, out of many.
-func (s *service) AppendPipeline(stream grpc.BidiStreamingServer[pb.AppendPipelineRequest, pb.AppendPipelineResponse]) error {
+func (s *service) AppendPipeline(
+	stream grpc.BidiStreamingServer[pb.AppendPipelineRequest, pb.AppendPipelineResponse],
+) error {
 	ctx := stream.Context()
 	from, err := s.t.admit(ctx, true)
 	if err != nil {
@@ -50,7 +52,11 @@ type arrival struct {
 	err     error // io.EOF: the sender is done
 }
 
-func receiveAppends(stream grpc.BidiStreamingServer[pb.AppendPipelineRequest, pb.AppendPipelineResponse], from raft.ServerID, in chan<- arrival) {
+func receiveAppends(
+	stream grpc.BidiStreamingServer[pb.AppendPipelineRequest, pb.AppendPipelineResponse],
+	from raft.ServerID,
+	in chan<- arrival,
+) {
 	for {
 		var a arrival
 		msg, err := stream.Recv()
@@ -223,7 +229,10 @@ func (b *batch) advance(r *raft.AppendEntriesRequest) {
 }
 
 func (b *batch) full() bool {
-	return b.maxEntries <= 1 || len(b.merged.Entries) >= b.maxEntries || b.bytes >= b.maxBytes || len(b.requests) >= receiveAhead
+	return b.maxEntries <= 1 ||
+		len(b.merged.Entries) >= b.maxEntries ||
+		b.bytes >= b.maxBytes ||
+		len(b.requests) >= receiveAhead
 }
 
 // add appends a request to the batch if the two together mean the same as one

@@ -92,8 +92,8 @@ func (t *Transport) Wanted(index uint64) {
 	}
 }
 
-// announce tells the peer what is announced, and sends what this node writes now and what asks for an answer, until the
-// pipeline ends.
+// announce tells the peer what is announced, and sends what this node writes now and what asks for
+// an answer, until the pipeline ends.
 func (l *pipeline) announce() {
 	for {
 		index, news := l.p.t.commits.announced()
@@ -134,8 +134,9 @@ func (l *pipeline) tellCommit(index uint64) error {
 	return l.append(nil, index, nil)
 }
 
-// append sends an append of which Raft does not know, with the entries that follow those that were sent, or without
-// any. Raft is told of the answer when stored is closed; nil: at once. Called with send held.
+// append sends an append of which Raft does not know, with the entries that follow those that were
+// sent, or without any. Raft is told of the answer when stored is closed; nil: at once. Called with
+// send held.
 func (l *pipeline) append(entries []*raft.Log, committed uint64, stored <-chan struct{}) error {
 	r := &raft.AppendEntriesRequest{
 		RPCHeader: l.header, Term: l.told.term, Leader: l.leader, Entries: entries,

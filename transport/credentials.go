@@ -24,10 +24,17 @@ func plaintext(anywhere bool) credentials.TransportCredentials {
 	return loopbackOnly{insecure.NewCredentials()}
 }
 
-func (c loopbackOnly) ClientHandshake(ctx context.Context, authority string, conn net.Conn) (net.Conn, credentials.AuthInfo, error) {
+func (c loopbackOnly) ClientHandshake(
+	ctx context.Context,
+	authority string,
+	conn net.Conn,
+) (net.Conn, credentials.AuthInfo, error) {
 	// A connection without an IP address (a pipe, a Unix socket) is local.
 	if tcp, ok := conn.RemoteAddr().(*net.TCPAddr); ok && !tcp.IP.IsLoopback() {
-		return nil, nil, fmt.Errorf("refused a plaintext connection to %s, which is not a loopback address: set up TLS, or allow plaintext", tcp)
+		return nil, nil, fmt.Errorf(
+			"refused a plaintext connection to %s, which is not a loopback address: set up TLS, or allow plaintext",
+			tcp,
+		)
 	}
 	return c.TransportCredentials.ClientHandshake(ctx, authority, conn)
 }

@@ -8,23 +8,25 @@ import "github.com/hashicorp/raft"
 // command waits for two writes to disk, one after the other. Here the entry is on its way while the
 // leader writes. Raft's rules allow it (Ongaro, "Consensus: Bridging Theory and Practice", 10.2.1):
 // an entry is committed when a majority has it on disk, whoever that is, and the leader counts
-// itself only when its own write has ended. A leader that fails meanwhile leaves an entry that it may
-// not have itself. The next leader keeps it or clears it, as any other that was not committed. There
-// never is another entry of that index and term: this node leads again in a later term at the earliest.
+// itself only when its own write has ended. A leader that fails meanwhile leaves an entry that it
+// may not have itself. The next leader keeps it or clears it, as any other that was not committed.
+// There never is another entry of that index and term: this node leads again in a later term at the
+// earliest.
 
 // early are entries that this node writes to its log.
 type early struct {
 	entries []*raft.Log
-	// stored is closed when they are on disk here. Raft is not told before that another node has them: it
-	// would look for the newest in its own log as soon as it has to send something anew, not find it, and send a
-	// snapshot instead.
+	// stored is closed when they are on disk here. Raft is not told before that another node has
+	// them: it would look for the newest in its own log as soon as it has to send something anew,
+	// not find it, and send a snapshot instead.
 	stored chan struct{}
 }
 
-// Storing tells the transport that this node is about to write entries to its log, one at least. If it leads, they go
-// to those followers that have all before them. The entries must not be changed any more. It does not wait. stored is
-// to be called when they are on disk, before Raft goes on: Raft then has something to send, and its calls are not kept
-// any longer. Without it they never are.
+// Storing tells the transport that this node is about to write entries to its log, one at least. If
+// it leads, they go to those followers that have all before them. The entries must not be changed
+// any more. It does not wait. stored is to be called when they are on disk, before Raft goes on:
+// Raft then has something to send, and its calls are not kept any longer. Without it they never
+// are.
 func (t *Transport) Storing(entries []*raft.Log) (stored func()) {
 	t.noteConfigurations(entries)
 	e := early{entries, make(chan struct{})}
@@ -70,8 +72,8 @@ func follow(entries []*raft.Log) bool {
 	return true
 }
 
-// notSent is args without the entries that were sent early: the answer to those is on its way to Raft.
-// Called with send held.
+// notSent is args without the entries that were sent early: the answer to those is on its way to
+// Raft. Called with send held.
 func (l *pipeline) notSent(args *raft.AppendEntriesRequest) *raft.AppendEntriesRequest {
 	n := 0
 	for n < len(args.Entries) && args.Entries[n].Index <= l.newestEarly {

@@ -114,7 +114,12 @@ func (e *evidence) forget(id raft.ServerID) {
 // quorumSentAt returns the latest t such that a majority of the voters answered,
 // in this term, an append sent at or after t. self, if it is among the voters,
 // counts with now.
-func (e *evidence) quorumSentAt(term uint64, voters []raft.ServerID, self raft.ServerID, now clock.Instant) (clock.Instant, bool) {
+func (e *evidence) quorumSentAt(
+	term uint64,
+	voters []raft.ServerID,
+	self raft.ServerID,
+	now clock.Instant,
+) (clock.Instant, bool) {
 	if len(voters) == 0 || term == 0 {
 		return 0, false
 	}

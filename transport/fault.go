@@ -62,7 +62,14 @@ func kindOf(method string) string {
 // FaultUnaryInterceptor applies a hook to the unary calls of a connection from
 // one node to another. The connections of a Transport have it already.
 func FaultUnaryInterceptor(hook FaultHook, from, to raft.ServerID) grpc.UnaryClientInterceptor {
-	return func(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+	return func(
+		ctx context.Context,
+		method string,
+		req, reply any,
+		cc *grpc.ClientConn,
+		invoke grpc.UnaryInvoker,
+		opts ...grpc.CallOption,
+	) error {
 		kind := kindOf(method)
 		if err := hook.Before(ctx, from, to, kind); err != nil {
 			return err
@@ -77,7 +84,14 @@ func FaultUnaryInterceptor(hook FaultHook, from, to raft.ServerID) grpc.UnaryCli
 
 // FaultStreamInterceptor is FaultUnaryInterceptor for streams.
 func FaultStreamInterceptor(hook FaultHook, from, to raft.ServerID) grpc.StreamClientInterceptor {
-	return func(ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
+	return func(
+		ctx context.Context,
+		desc *grpc.StreamDesc,
+		cc *grpc.ClientConn,
+		method string,
+		open grpc.Streamer,
+		opts ...grpc.CallOption,
+	) (grpc.ClientStream, error) {
 		stream, err := open(ctx, desc, cc, method, opts...)
 		if err != nil {
 			return nil, err

@@ -11,11 +11,12 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// AwaitFollower waits until a peer follows this leader now and has the log up to index: it has accepted an append that was sent
-// after the call. The error is why ctx is done, or that the transport is closed. It needs pipelines.
+// AwaitFollower waits until a peer follows this leader now and has the log up to index: it has
+// accepted an append that was sent after the call. The error is why ctx is done, or that the
+// transport is closed. It needs pipelines.
 //
-// A node that was just started stands for election at first. Raft would take no notice of an offer of leadership then, nor of the
-// leader for as long as an election lasts.
+// A node that was just started stands for election at first. Raft would take no notice of an offer
+// of leadership then, nor of the leader for as long as an election lasts.
 func (t *Transport) AwaitFollower(ctx context.Context, id raft.ServerID, index uint64) error {
 	p, err := t.peer(id)
 	if err != nil {
@@ -42,8 +43,10 @@ func (t *Transport) AwaitFollower(ctx context.Context, id raft.ServerID, index u
 	}
 }
 
-// Probe asks as few of the voters for an answer as QuorumSentAt needs, those that answer soonest, over their pipelines. That costs a fraction of
-// heartbeats to all. It does not wait. False: too few have a pipeline in which all is answered, and nobody was asked. Who gets no evidence soon calls AskNow.
+// Probe asks as few of the voters for an answer as QuorumSentAt needs, those that answer soonest,
+// over their pipelines. That costs a fraction of heartbeats to all. It does not wait. False: too
+// few have a pipeline in which all is answered, and nobody was asked. Who gets no evidence soon
+// calls AskNow.
 func (t *Transport) Probe(voters []raft.ServerID) bool {
 	type candidate struct {
 		*pipeline
@@ -80,7 +83,8 @@ func (l *pipeline) probe() {
 	}
 }
 
-// sendProbe sends an append without entries, of which Raft does not know, if all that was sent is answered. Called with send held.
+// sendProbe sends an append without entries, of which Raft does not know, if all that was sent is
+// answered. Called with send held.
 func (l *pipeline) sendProbe() error {
 	if l.told.term == 0 || len(l.slots) > 0 || !l.p.t.opts.Serving() {
 		return nil

@@ -10,12 +10,14 @@ import (
 	"github.com/hastate/hastate/internal/base/clock"
 )
 
-// Each join is several entries, and each entry costs every follower an append and an announcement of its commit. When a
-// large cluster starts, that is quadratic. So while configurations follow each other closely, replicas get one append per
-// quiet time, with all that has gathered. This only delays Raft's own calls, and no quorum waits for a replica.
+// Each join is several entries, and each entry costs every follower an append and an announcement
+// of its commit. When a large cluster starts, that is quadratic. So while configurations follow
+// each other closely, replicas get one append per quiet time, with all that has gathered. This only
+// delays Raft's own calls, and no quorum waits for a replica.
 
 const (
-	// burstQuiets is how many quiet times may pass between two configurations of one burst, and after its last.
+	// burstQuiets is how many quiet times may pass between two configurations of one burst, and
+	// after its last.
 	burstQuiets = 10
 	// fewReplicas is the most replicas whose appends never gather.
 	fewReplicas = 5
@@ -28,7 +30,8 @@ type burst struct {
 	replicas map[raft.ServerID]bool
 }
 
-// noteConfigurations runs before entries are sent, so a promoted replica gets its promotion as a voter.
+// noteConfigurations runs before entries are sent, so a promoted replica gets its promotion as a
+// voter.
 func (t *Transport) noteConfigurations(entries []*raft.Log) {
 	for _, e := range entries {
 		if e.Type != raft.LogConfiguration || !t.watch.surelyLeads(e.Term) {
@@ -63,7 +66,8 @@ func (l *pipeline) gathers() bool {
 	return b != nil && b.replicas[l.p.id]
 }
 
-// gather holds a call of Raft's until the next append is due. Called with send held, which others may have while it waits.
+// gather holds a call of Raft's until the next append is due. Called with send held, which others
+// may have while it waits.
 func (l *pipeline) gather() {
 	due := time.NewTimer(l.told.at.Add(l.p.t.opts.Quiet).Sub(l.p.t.opts.Clock.Now()))
 	defer due.Stop()

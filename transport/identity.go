@@ -76,7 +76,8 @@ func (t *Transport) CheckIncoming(ctx context.Context) error {
 		return refuse("this is %s, not %s"+otherNodePhrase+"%s has for %s", t.opts.ID, to, from, to)
 	}
 	if own := t.opts.ClusterID(); own != "" && cluster != "" && own != cluster {
-		return refuse("node %s belongs to cluster %s, and %s to cluster %s"+otherClusterPhrase, t.opts.ID, own, from, cluster)
+		return refuse("node %s belongs to cluster %s, and %s to cluster %s"+otherClusterPhrase,
+			t.opts.ID, own, from, cluster)
 	}
 	return nil
 }
@@ -91,7 +92,8 @@ func refuse(format string, args ...any) error {
 func (t *Transport) admit(ctx context.Context, fromLeader bool) (raft.ServerID, error) {
 	cluster, from, to := Incoming(ctx)
 	if from == "" || to == "" {
-		return "", hastate.ToStatus(fmt.Errorf("%w: the sender's or the receiver's id is missing in a Raft request", hastate.ErrInvalid))
+		return "", hastate.ToStatus(fmt.Errorf("%w: the sender's or the receiver's id is missing in a Raft request",
+			hastate.ErrInvalid))
 	}
 	if from == t.opts.ID {
 		return "", refuse("two nodes have the id %s: give each a unique id", from)
@@ -150,11 +152,29 @@ func (t *Transport) outgoing(ctx context.Context, to raft.ServerID) context.Cont
 
 func (t *Transport) identityDialOptions(to raft.ServerID) []grpc.DialOption {
 	return []grpc.DialOption{
-		grpc.WithChainUnaryInterceptor(func(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
-			return invoke(t.outgoing(ctx, to), method, req, reply, cc, opts...)
-		}),
-		grpc.WithChainStreamInterceptor(func(ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
-			return open(t.outgoing(ctx, to), desc, cc, method, opts...)
-		}),
+		grpc.WithChainUnaryInterceptor(
+			func(
+				ctx context.Context,
+				method string,
+				req, reply any,
+				cc *grpc.ClientConn,
+				invoke grpc.UnaryInvoker,
+				opts ...grpc.CallOption,
+			) error {
+				return invoke(t.outgoing(ctx, to), method, req, reply, cc, opts...)
+			},
+		),
+		grpc.WithChainStreamInterceptor(
+			func(
+				ctx context.Context,
+				desc *grpc.StreamDesc,
+				cc *grpc.ClientConn,
+				method string,
+				open grpc.Streamer,
+				opts ...grpc.CallOption,
+			) (grpc.ClientStream, error) {
+				return open(t.outgoing(ctx, to), desc, cc, method, opts...)
+			},
+		),
 	}
 }

@@ -16,24 +16,26 @@ import (
 
 // What a leader says while nothing happens.
 //
-// Raft calls for each peer with an append that says what the last one said (at --profile lan
-// every 10 to 20 ms, its CommitTimeout), and with a heartbeat every tenth of the heartbeat timeout,
-// or up to twice that. Each wakes a processor here and one there. So the calls are
-// kept here for as long as they would say nothing new. Meanwhile one empty append goes to
-// each peer per quiet time, to all at the same instants; a heartbeat goes out when such an
-// append has had no answer soon after the next one, and at once when AskNow wants evidence. The same
-// appends tell of commits that nobody waits for elsewhere, as those of renewed leases are.
+// Raft calls for each peer with an append that says what the last one said (at --profile lan every
+// 10 to 20 ms, its CommitTimeout), and with a heartbeat every tenth of the heartbeat timeout, or up
+// to twice that. Each wakes a processor here and one there. So the calls are kept here for as long
+// as they would say nothing new. Meanwhile one empty append goes to each peer per quiet time, to
+// all at the same instants; a heartbeat goes out when such an append has had no answer soon after
+// the next one, and at once when AskNow wants evidence. The same appends tell of commits that
+// nobody waits for elsewhere, as those of renewed leases are.
 //
 // A follower hears as much as Raft's own heartbeats would tell it, and of the two
 // connections one is enough: when the one of the appends is dead, heartbeats take over
 // before the leader or the follower would give up (trusted and grace).
 
 const (
-	// quietFraction of a heartbeat timeout is the quiet time if the options have none: the longest time
-	// between two appends to a follower that answers. Raft's heartbeats are up to a fifth apart.
+	// quietFraction of a heartbeat timeout is the quiet time if the options have none: the longest
+	// time between two appends to a follower that answers. Raft's heartbeats are up to a fifth
+	// apart.
 	quietFraction = 4
-	// trusted is for how many eighths of a quiet time an accepted append stands for a living connection, and grace how many more
-	// a heartbeat may wait for a common instant. Their sum must be less than a leader lease: see Profile.Quiet.
+	// trusted is for how many eighths of a quiet time an accepted append stands for a living
+	// connection, and grace how many more a heartbeat may wait for a common instant. Their sum must
+	// be less than a leader lease: see Profile.Quiet.
 	trusted, grace = 12, 5
 	// maxQuiet is how many quiet times a call of Raft's is kept at most.
 	maxQuiet = 24
@@ -174,7 +176,8 @@ func (t *Transport) AskNow() {
 	t.asked.news = make(chan struct{})
 }
 
-// heartbeatIn is when to look whether a heartbeat is due that is not for left: at a common instant, if one comes in time.
+// heartbeatIn is when to look whether a heartbeat is due that is not for left: at a common instant,
+// if one comes in time.
 func heartbeatIn(left, quiet time.Duration) time.Duration {
 	return min(timeralign.After(left, quiet), left+quiet*grace/8)
 }

@@ -64,16 +64,34 @@ func (p *peer) dropRemote(kind int) {
 
 func (p *peer) misdirectedDialOptions(kind int) []grpc.DialOption {
 	return []grpc.DialOption{
-		grpc.WithChainUnaryInterceptor(func(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
-			return p.checkReached(kind, invoke(ctx, method, req, reply, cc, opts...))
-		}),
-		grpc.WithChainStreamInterceptor(func(ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
-			stream, err := open(ctx, desc, cc, method, opts...)
-			if err != nil {
-				return nil, err
-			}
-			return &reachedStream{ClientStream: stream, p: p, kind: kind}, nil
-		}),
+		grpc.WithChainUnaryInterceptor(
+			func(
+				ctx context.Context,
+				method string,
+				req, reply any,
+				cc *grpc.ClientConn,
+				invoke grpc.UnaryInvoker,
+				opts ...grpc.CallOption,
+			) error {
+				return p.checkReached(kind, invoke(ctx, method, req, reply, cc, opts...))
+			},
+		),
+		grpc.WithChainStreamInterceptor(
+			func(
+				ctx context.Context,
+				desc *grpc.StreamDesc,
+				cc *grpc.ClientConn,
+				method string,
+				open grpc.Streamer,
+				opts ...grpc.CallOption,
+			) (grpc.ClientStream, error) {
+				stream, err := open(ctx, desc, cc, method, opts...)
+				if err != nil {
+					return nil, err
+				}
+				return &reachedStream{ClientStream: stream, p: p, kind: kind}, nil
+			},
+		),
 	}
 }
 

@@ -50,7 +50,8 @@ type Options struct {
 	// Heartbeat is Raft's HeartbeatTimeout; default 300 ms. Half of it is the
 	// deadline of a heartbeat, all of it that of a vote.
 	Heartbeat time.Duration
-	// Quiet is the time between two appends to a follower while there is nothing to say; default: a quarter of Heartbeat.
+	// Quiet is the time between two appends to a follower while there is nothing to say; default: a
+	// quarter of Heartbeat.
 	Quiet time.Duration
 	// Election is Raft's ElectionTimeout; default Heartbeat. It is the time
 	// after which a TimeoutNow is dropped.
@@ -91,8 +92,8 @@ type Options struct {
 	Serving func() bool
 	// Refuse, if set, keeps requests from Raft while it returns an error.
 	Refuse func() error
-	// BeforePreVote is called with a candidate's pre-vote request before that goes to Raft, and may wait, not beyond ctx; nil:
-	// nothing is called.
+	// BeforePreVote is called with a candidate's pre-vote request before that goes to Raft, and may
+	// wait, not beyond ctx; nil: nothing is called.
 	BeforePreVote func(ctx context.Context, r *raft.RequestPreVoteRequest)
 	// Fault is for tests: see FaultHook.
 	Fault  FaultHook
@@ -188,8 +189,9 @@ const (
 	keepaliveTimeout = 3 * time.Second
 )
 
-// connectTimeout bounds how long who connects may take to begin to speak. A server that stops waits for that: with gRPC's own two
-// minutes a connection that says nothing would keep a node from ending until it is killed.
+// connectTimeout bounds how long who connects may take to begin to speak. A server that stops waits
+// for that: with gRPC's own two minutes a connection that says nothing would keep a node from
+// ending until it is killed.
 const connectTimeout = 5 * time.Second
 
 // The windows of a connection between nodes, which keep an append or a snapshot flowing.
@@ -200,8 +202,8 @@ const (
 	connWindow   = 8 << 20
 )
 
-// ServerOptions are what a gRPC server needs on which a Transport is registered:
-// how long a handshake may take, the message limit of peers, leave for their keepalive, and its windows.
+// ServerOptions are what a gRPC server needs on which a Transport is registered: how long a
+// handshake may take, the message limit of peers, leave for their keepalive, and its windows.
 func ServerOptions() []grpc.ServerOption {
 	return []grpc.ServerOption{
 		grpc.ConnectionTimeout(connectTimeout),

@@ -25,7 +25,8 @@ func (p *peer) awaited(args *raft.AppendEntriesRequest, fail func(error)) (stop 
 	// Raft may use the append itself anew as soon as its answer is there.
 	args = &raft.AppendEntriesRequest{RPCHeader: args.RPCHeader, Term: args.Term, Leader: args.Leader}
 	timer := time.AfterFunc(first, func() {
-		p.t.start(func() { p.overdue(ctx, args, p.t.opts.AppendTimeout-first, fail) }) // not after Close, which ends the wait
+		// Not after Close, which ends the wait.
+		p.t.start(func() { p.overdue(ctx, args, p.t.opts.AppendTimeout-first, fail) })
 	})
 	return func() {
 		timer.Stop()
@@ -55,7 +56,11 @@ func (p *peer) overdue(ctx context.Context, args *raft.AppendEntriesRequest, lef
 // closeLifeless sends a heartbeat over the append connection. If that has no answer
 // although the peer can be reached, it closes the connection.
 func (p *peer) closeLifeless(ctx context.Context, args *raft.AppendEntriesRequest) {
-	in, err := appendRequestToProto(&raft.AppendEntriesRequest{RPCHeader: args.RPCHeader, Term: args.Term, Leader: args.Leader})
+	in, err := appendRequestToProto(&raft.AppendEntriesRequest{
+		RPCHeader: args.RPCHeader,
+		Term:      args.Term,
+		Leader:    args.Leader,
+	})
 	if err != nil || !p.t.opts.Serving() {
 		return
 	}
@@ -71,7 +76,8 @@ func (p *peer) closeLifeless(ctx context.Context, args *raft.AppendEntriesReques
 	if err == nil || !errors.Is(call.Err(), context.DeadlineExceeded) || lead.Err() != nil {
 		return
 	}
-	// On a slow link the heartbeat waits behind the appends. A new connection would start them over.
+	// On a slow link the heartbeat waits behind the appends. A new connection would start them
+	// over.
 	if progressed() || !p.forget(appendConn, conn) {
 		return
 	}

@@ -106,7 +106,10 @@ type message struct {
 
 // AppendEntries implements raft.AppendPipeline. It waits while too many messages
 // are unanswered.
-func (l *pipeline) AppendEntries(args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) (raft.AppendFuture, error) {
+func (l *pipeline) AppendEntries(
+	args *raft.AppendEntriesRequest,
+	resp *raft.AppendEntriesResponse,
+) (raft.AppendFuture, error) {
 	l.call.Lock()
 	defer l.call.Unlock()
 	l.send.Lock()
@@ -139,7 +142,13 @@ func (l *pipeline) transmit(f *future) error {
 			return fmt.Errorf("append to node %s in a pipeline: %w", l.p.id, context.Cause(l.ctx))
 		}
 	}
-	l.told = told{at: l.p.t.opts.Clock.Now(), term: args.Term, last: args.PrevLogEntry, lastTerm: args.PrevLogTerm, commit: args.LeaderCommitIndex}
+	l.told = told{
+		at:       l.p.t.opts.Clock.Now(),
+		term:     args.Term,
+		last:     args.PrevLogEntry,
+		lastTerm: args.PrevLogTerm,
+		commit:   args.LeaderCommitIndex,
+	}
 	l.header = args.RPCHeader
 	l.leader = args.Leader
 	if n := len(args.Entries); n > 0 {
@@ -167,7 +176,13 @@ func (l *pipeline) put(f *future, part *raft.AppendEntriesRequest, last bool) er
 	}
 	// The slot is a place in inflight too, so this does not block. It goes
 	// first: the answer must not come before it.
-	l.inflight <- &message{future: f, term: part.Term, end: part.PrevLogEntry + uint64(len(part.Entries)), sentAt: l.p.t.opts.Clock.Now(), last: last}
+	l.inflight <- &message{
+		future: f,
+		term:   part.Term,
+		end:    part.PrevLogEntry + uint64(len(part.Entries)),
+		sentAt: l.p.t.opts.Clock.Now(),
+		last:   last,
+	}
 	err = l.stream.Send(&pb.AppendPipelineRequest{Append: in})
 	if errors.Is(err, io.EOF) {
 		// receive learns the reason, at once unless it waits for Raft.
@@ -197,7 +212,13 @@ type told struct {
 // isNews reports whether an append has to be sent. One that repeats the last may be left out
 // for a while, if the peer has every entry. Called with send held.
 func (l *pipeline) isNews(args *raft.AppendEntriesRequest) bool {
-	same := told{at: l.told.at, term: args.Term, last: args.PrevLogEntry, lastTerm: args.PrevLogTerm, commit: args.LeaderCommitIndex}
+	same := told{
+		at:       l.told.at,
+		term:     args.Term,
+		last:     args.PrevLogEntry,
+		lastTerm: args.PrevLogTerm,
+		commit:   args.LeaderCommitIndex,
+	}
 	if _, idle := l.p.t.commits.idle(same.commit, l.told.commit); idle {
 		same.commit = l.told.commit
 	}

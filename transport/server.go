@@ -172,7 +172,10 @@ func (s *service) RequestVote(ctx context.Context, in *pb.RequestVoteRequest) (*
 	return voteResponseToProto(resp), nil
 }
 
-func (s *service) RequestPreVote(ctx context.Context, in *pb.RequestPreVoteRequest) (*pb.RequestPreVoteResponse, error) {
+func (s *service) RequestPreVote(
+	ctx context.Context,
+	in *pb.RequestPreVoteRequest,
+) (*pb.RequestPreVoteResponse, error) {
 	from, err := s.t.admit(ctx, false)
 	if err != nil {
 		return nil, err

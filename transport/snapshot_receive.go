@@ -19,7 +19,9 @@ import (
 
 // InstallSnapshot hands a snapshot to the Raft node, which reads it in its main
 // loop.
-func (s *service) InstallSnapshot(stream grpc.ClientStreamingServer[pb.InstallSnapshotRequest, pb.InstallSnapshotResponse]) error {
+func (s *service) InstallSnapshot(
+	stream grpc.ClientStreamingServer[pb.InstallSnapshotRequest, pb.InstallSnapshotResponse],
+) error {
 	ctx := stream.Context()
 	from, err := s.t.admit(ctx, true)
 	if err != nil {
@@ -50,9 +52,9 @@ func (s *service) InstallSnapshot(stream grpc.ClientStreamingServer[pb.InstallSn
 		return err
 	}
 	reader.left = r.Size
-	// Raft takes the sender of a snapshot for the leader, but stays a candidate if it is one in this
-	// term. If that leader dies before it sends anything else, this node refuses the pre-votes of all
-	// others for ever, and nobody leads. A heartbeat makes it a follower.
+	// Raft takes the sender of a snapshot for the leader, but stays a candidate if it is one in
+	// this term. If that leader dies before it sends anything else, this node refuses the pre-votes
+	// of all others for ever, and nobody leads. A heartbeat makes it a follower.
 	heartbeat := &raft.AppendEntriesRequest{RPCHeader: r.RPCHeader, Term: r.Term, Leader: r.Leader}
 	if _, err := s.t.handOver(ctx, heartbeat, nil); err != nil {
 		return err
@@ -73,16 +75,22 @@ type installing struct {
 	term uint64
 }
 
-// whileInstalling answers a heartbeat in the place of the Raft node while that reads a snapshot of the same leader; nil: it has to answer
-// itself. Raft reads, and restores, in its main loop. A leader that needs this node for its majority would step down meanwhile, and the
-// next one would begin anew, for ever if the snapshot is large. What the answer says is true: the term is read after the request has come.
+// whileInstalling answers a heartbeat in the place of the Raft node while that reads a snapshot of
+// the same leader; nil: it has to answer itself. Raft reads, and restores, in its main loop. A
+// leader that needs this node for its majority would step down meanwhile, and the next one would
+// begin anew, for ever if the snapshot is large. What the answer says is true: the term is read
+// after the request has come.
 func (t *Transport) whileInstalling(from raft.ServerID, r *raft.AppendEntriesRequest) *raft.AppendEntriesResponse {
 	now := t.installing.Load()
 	if now == nil || !isHeartbeat(r) || now.from != from || now.term != r.Term || t.watch.term() != r.Term {
 		return nil
 	}
 	id := []byte(t.opts.ID)
-	return &raft.AppendEntriesResponse{RPCHeader: raft.RPCHeader{ProtocolVersion: r.ProtocolVersion, ID: id, Addr: id}, Term: r.Term, Success: true}
+	return &raft.AppendEntriesResponse{
+		RPCHeader: raft.RPCHeader{ProtocolVersion: r.ProtocolVersion, ID: id, Addr: id},
+		Term:      r.Term,
+		Success:   true,
+	}
 }
 
 // snapshotPart is a message of the stream, or why there are no more.
@@ -91,7 +99,10 @@ type snapshotPart struct {
 	err error // io.EOF: the sender is done
 }
 
-func receiveSnapshot(stream grpc.ClientStreamingServer[pb.InstallSnapshotRequest, pb.InstallSnapshotResponse], parts chan<- snapshotPart) {
+func receiveSnapshot(
+	stream grpc.ClientStreamingServer[pb.InstallSnapshotRequest, pb.InstallSnapshotResponse],
+	parts chan<- snapshotPart,
+) {
 	for {
 		msg, err := stream.Recv()
 		select {
@@ -105,8 +116,9 @@ func receiveSnapshot(stream grpc.ClientStreamingServer[pb.InstallSnapshotRequest
 	}
 }
 
-// senderSilence is how long the sender of a snapshot may say nothing at all, or four heartbeat timeouts if that is longer. It may need
-// time to read the next part, but its heartbeats go on meanwhile. When its host has vanished, this node is needed for an election.
+// senderSilence is how long the sender of a snapshot may say nothing at all, or four heartbeat
+// timeouts if that is longer. It may need time to read the next part, but its heartbeats go on
+// meanwhile. When its host has vanished, this node is needed for an election.
 const senderSilence = 2 * time.Second
 
 // heard is when a node has sent an append or a heartbeat last.
@@ -154,8 +166,9 @@ func (r *snapshotReader) Read(b []byte) (int, error) {
 	return n, nil
 }
 
-// WriteTo implements io.WriterTo. Raft reads a snapshot through a reader of its own, but drains this one when it has refused the snapshot. The
-// rest need not come for that: a node without room for it would be sent all of it every few seconds.
+// WriteTo implements io.WriterTo. Raft reads a snapshot through a reader of its own, but drains
+// this one when it has refused the snapshot. The rest need not come for that: a node without room
+// for it would be sent all of it every few seconds.
 func (r *snapshotReader) WriteTo(w io.Writer) (int64, error) {
 	if w == io.Discard {
 		return 0, nil
@@ -167,7 +180,8 @@ func (r *snapshotReader) chunk() ([]byte, error) {
 	msg, err := r.part()
 	switch {
 	case errors.Is(err, io.EOF) && r.left > 0:
-		return nil, fmt.Errorf("the snapshot is truncated, %d bytes short of its announced size: %w", r.left, io.ErrUnexpectedEOF)
+		return nil, fmt.Errorf("the snapshot is truncated, %d bytes short of its announced size: %w",
+			r.left, io.ErrUnexpectedEOF)
 	case err != nil:
 		return nil, err
 	}
@@ -201,7 +215,8 @@ func (r *snapshotReader) part() (*pb.InstallSnapshotRequest, error) {
 			return nil, status.Error(codes.Unavailable, "stopping")
 		}
 	}
-	return nil, status.Errorf(codes.DeadlineExceeded, "timed out after %v waiting for a snapshot chunk", time.Since(begun).Round(time.Millisecond))
+	return nil, status.Errorf(codes.DeadlineExceeded, "timed out after %v waiting for a snapshot chunk",
+		time.Since(begun).Round(time.Millisecond))
 }
 
 // patience is how much longer to wait for a part, as far as is known now.

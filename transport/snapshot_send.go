@@ -21,7 +21,13 @@ import (
 // InstallSnapshot implements raft.Transport. It has no total deadline: it may
 // take as long as there is progress. Like an append it waits for a peer that
 // cannot be reached, but fails then: Raft has to open the snapshot anew.
-func (t *Transport) InstallSnapshot(id raft.ServerID, _ raft.ServerAddress, args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
+func (t *Transport) InstallSnapshot(
+	id raft.ServerID,
+	_ raft.ServerAddress,
+	args *raft.InstallSnapshotRequest,
+	resp *raft.InstallSnapshotResponse,
+	data io.Reader,
+) error {
 	if !t.opts.Serving() {
 		return errWithheld
 	}
@@ -90,14 +96,19 @@ func (s *snapshotSender) within(d time.Duration, what string) (stop func() bool)
 }
 
 // open starts a stream and sends its header.
-func (s *snapshotSender) open(ctx context.Context, args *raft.InstallSnapshotRequest) (snapshotStream, clock.Instant, error) {
+func (s *snapshotSender) open(
+	ctx context.Context,
+	args *raft.InstallSnapshotRequest,
+) (snapshotStream, clock.Instant, error) {
 	s.p.ready(ctx, snapshotConn)
 	sentAt := s.p.t.opts.Clock.Now()
 	stop := s.within(s.p.t.opts.SnapshotIdle, "open the stream")
 	defer stop()
 	stream, err := s.p.clients[snapshotConn].InstallSnapshot(ctx)
 	if err == nil {
-		err = stream.Send(&pb.InstallSnapshotRequest{Part: &pb.InstallSnapshotRequest_Header{Header: snapshotRequestToProto(args)}})
+		err = stream.Send(&pb.InstallSnapshotRequest{
+			Part: &pb.InstallSnapshotRequest_Header{Header: snapshotRequestToProto(args)},
+		})
 	}
 	if err == nil || errors.Is(err, io.EOF) { // run learns why it has ended
 		return stream, sentAt, nil
@@ -113,13 +124,18 @@ func (s *snapshotSender) open(ctx context.Context, args *raft.InstallSnapshotReq
 // errBack is why a snapshot was not sent to a peer that can be reached now.
 var errBack = errors.New("the peer was unreachable: retrying with a new snapshot")
 
-// awaitPeer waits until a peer that was away answers, and returns why the snapshot was not sent. It lets go of that first: a state file
-// that somebody reads uses no page again, and grows by all that is written to it, for as long as the peer is away.
+// awaitPeer waits until a peer that was away answers, and returns why the snapshot was not sent. It
+// lets go of that first: a state file that somebody reads uses no page again, and grows by all that
+// is written to it, for as long as the peer is away.
 func (s *snapshotSender) awaitPeer(ctx context.Context, args *raft.InstallSnapshotRequest, data io.Reader) error {
 	if open, ok := data.(io.Closer); ok {
 		_ = open.Close() // Raft does so again.
 	}
-	in, err := appendRequestToProto(&raft.AppendEntriesRequest{RPCHeader: args.RPCHeader, Term: args.Term, Leader: args.Leader})
+	in, err := appendRequestToProto(&raft.AppendEntriesRequest{
+		RPCHeader: args.RPCHeader,
+		Term:      args.Term,
+		Leader:    args.Leader,
+	})
 	if err != nil {
 		return fmt.Errorf("install a snapshot on node %s: %w", s.p.id, err)
 	}

@@ -233,7 +233,8 @@ func (t *Transport) peer(id raft.ServerID) (*peer, error) {
 		return p, nil
 	}
 	if len(t.peers) >= MaxPeers {
-		return nil, fmt.Errorf("connect to node %q: %w", id, &hastate.LimitError{Limit: "peers", Maximum: MaxPeers, Actual: uint64(len(t.peers)) + 1})
+		return nil, fmt.Errorf("connect to node %q: %w",
+			id, &hastate.LimitError{Limit: "peers", Maximum: MaxPeers, Actual: uint64(len(t.peers)) + 1})
 	}
 	p, err := newPeer(t, id)
 	if err != nil {

@@ -34,7 +34,13 @@ type reply[R any] struct {
 // nearly always nothing was under way that could have been lost. The first answer counts.
 // A control connection that is proved dead by that is made anew: everything else that the
 // nodes ask each other goes over it.
-func askTwice[R raft.WithRPCHeader](t *Transport, id raft.ServerID, what string, timeout time.Duration, exchange func(context.Context, pb.RaftServiceClient) (R, error)) (R, clock.Instant, error) {
+func askTwice[R raft.WithRPCHeader](
+	t *Transport,
+	id raft.ServerID,
+	what string,
+	timeout time.Duration,
+	exchange func(context.Context, pb.RaftServiceClient) (R, error),
+) (R, clock.Instant, error) {
 	var none R
 	p, err := t.peer(id)
 	if err != nil {

@@ -60,7 +60,8 @@ type app struct {
 	secure *tls.Config
 	// options are those that clients are made with.
 	options client.Options
-	// client is that of all calls of the command, as it remembers which endpoint answers. nil: nothing was asked yet.
+	// client is that of all calls of the command, as it remembers which endpoint answers. nil:
+	// nothing was asked yet.
 	client *client.Client
 	// lost is what the newest look for a majority has found, nil: nothing is wrong.
 	lost atomic.Pointer[majorityError]
@@ -125,11 +126,18 @@ Exit codes: 0 ok, 1 failed, 2 usage, 3 no leader, 4 outcome unknown, 5 permissio
 	}
 	root.SetFlagErrorFunc(nearFlag)
 	f := root.PersistentFlags()
-	f.StringVarP(&a.format, "output", "o", formatTable, "output `format`: table, wide (all columns, nothing shortened), json or yaml")
-	f.DurationVar(&a.timeout, "timeout", 0, "timeout of the command (default 10s, or 1s if all nodes refuse connections; failover 1m, switchover 1m plus the drain timeout, snapshot restore 10m)")
+	f.StringVarP(&a.format, "output", "o", formatTable,
+		"output `format`: table, wide (all columns, nothing shortened), json or yaml")
+	f.DurationVar(&a.timeout, "timeout", 0,
+		"timeout of the command (default 10s, or 1s if all nodes refuse connections; "+
+			"failover 1m, switchover 1m plus the drain timeout, snapshot restore 10m)")
 	f.BoolVarP(&a.verbose, "verbose", "v", false, "log each attempt to stderr")
 	f.StringVar(&a.contextName, "context", "", "context of the config file to use; overrides $HACTL_ENDPOINTS")
-	f.StringSliceVar(&a.target.Endpoints, "endpoints", nil, "`host:port` of nodes, comma-separated (default those of --context, $HACTL_ENDPOINTS, the current context, or "+defaultEndpoint+"). The current context's TLS settings apply only to its own endpoints: for others, give --context or TLS flags")
+	f.StringSliceVar(&a.target.Endpoints, "endpoints", nil,
+		"`host:port` of nodes, comma-separated (default those of --context, $HACTL_ENDPOINTS, the current context, or "+
+			defaultEndpoint+
+			"). The current context's TLS settings apply only to its own endpoints: "+
+			"for others, give --context or TLS flags")
 	f.StringVar(&a.target.TLSCA, "tls-ca", "", "PEM `file` with the CA certificates to trust")
 	f.StringVar(&a.target.TLSCert, "tls-cert", "", "PEM `file` with the client certificate")
 	f.StringVar(&a.target.TLSKey, "tls-key", "", "PEM `file` with the private key of the client certificate")
@@ -139,7 +147,8 @@ Exit codes: 0 ok, 1 failed, 2 usage, 3 no leader, 4 outcome unknown, 5 permissio
 		a.statusCmd(), a.primaryCmd(), a.watchCmd(), a.switchoverCmd(), a.failoverCmd(), a.drillCmd(), a.upCmd(),
 		a.groupCmd(), a.historyCmd(), a.availabilityCmd(), a.memberCmd(), a.clusterCmd(), a.leaderCmd(), a.sessionCmd(),
 		a.modelCmd(), a.rolloutCmd(), a.presetCmd(), a.snapshotCmd(), a.backupCmd(), a.contextCmd(), a.versionCmd(),
-		a.recoverCmd(), a.certCmd(), a.authCmd(), a.auditCmd(), a.dashboardCmd(), a.chartCmd(), a.initCmd(), a.applyCmd(),
+		a.recoverCmd(), a.certCmd(), a.authCmd(), a.auditCmd(), a.dashboardCmd(), a.chartCmd(), a.initCmd(),
+		a.applyCmd(),
 	)
 	a.addVersionFlag(root)
 	acceptInputForms(root)
@@ -202,7 +211,13 @@ func exactly(n int) cobra.PositionalArgs {
 
 // noun makes a command that only has subcommands.
 func noun(use, short string, commands ...*cobra.Command) *cobra.Command {
-	cmd := &cobra.Command{Use: use, Short: short, Args: cobra.ArbitraryArgs, RunE: chooseCommand, SuggestionsMinimumDistance: 2}
+	cmd := &cobra.Command{
+		Use:                        use,
+		Short:                      short,
+		Args:                       cobra.ArbitraryArgs,
+		RunE:                       chooseCommand,
+		SuggestionsMinimumDistance: 2,
+	}
 	cmd.AddCommand(commands...)
 	return cmd
 }
@@ -245,7 +260,11 @@ func (a *app) connect() (*client.Client, error) {
 	}
 	c, err := client.Dial(a.options)
 	if err != nil {
-		return nil, adviceError{err, "correct --endpoints; to other machines give --tls-ca (and --tls-cert, --tls-key), or --context for the TLS settings of a context, or allow --plaintext"}
+		return nil, adviceError{
+			err,
+			"correct --endpoints; to other machines give --tls-ca (and --tls-cert, --tls-key), " +
+				"or --context for the TLS settings of a context, or allow --plaintext",
+		}
 	}
 	a.client = c
 	return c, nil
@@ -262,14 +281,24 @@ func (a *app) close() error {
 // checkEndpoint takes a host:port, or a target of gRPC with a scheme.
 func checkEndpoint(text string) error {
 	if u, err := url.Parse(text); err == nil && (u.Scheme == "http" || u.Scheme == "https") {
-		return usageError{adviceError{fmt.Errorf("endpoint %q is a URL, but host:port is expected", text), "write " + cmp.Or(u.Host, "HOST:PORT") + ", with the port of hanode's --listen"}}
+		return usageError{
+			adviceError{
+				fmt.Errorf("endpoint %q is a URL, but host:port is expected", text),
+				"write " + cmp.Or(u.Host, "HOST:PORT") + ", with the port of hanode's --listen",
+			},
+		}
 	}
 	if strings.Contains(text, "://") || strings.HasPrefix(text, "unix:") {
 		return nil
 	}
 	host, port, err := net.SplitHostPort(text)
 	if err != nil || host == "" || port == "" || strings.Contains(port, "/") {
-		return usageError{adviceError{fmt.Errorf("endpoint %q is not host:port", text), "write it as 10.0.0.1:7001, with the port of hanode's --listen"}}
+		return usageError{
+			adviceError{
+				fmt.Errorf("endpoint %q is not host:port", text),
+				"write it as 10.0.0.1:7001, with the port of hanode's --listen",
+			},
+		}
 	}
 	return nil
 }
@@ -301,7 +330,10 @@ func (t target) tlsConfig() (*tls.Config, error) {
 		key, keyErr := input.ReadPEM(t.TLSKey)
 		pair, err := input.KeyPair(cert, key)
 		if err := cmp.Or(certErr, keyErr, err); err != nil {
-			return nil, adviceError{fmt.Errorf("load client certificate %s with key %s: %w", t.TLSCert, t.TLSKey, err), "fix --tls-cert and --tls-key, or the files they name"}
+			return nil, adviceError{
+				fmt.Errorf("load client certificate %s with key %s: %w", t.TLSCert, t.TLSKey, err),
+				"fix --tls-cert and --tls-key, or the files they name",
+			}
 		}
 		cfg.Certificates = []tls.Certificate{pair}
 	}
@@ -317,7 +349,11 @@ func (a *app) within(cmd *cobra.Command, byDefault time.Duration) (context.Conte
 }
 
 // with runs fn with the client and the deadline of the command.
-func (a *app) with(cmd *cobra.Command, byDefault time.Duration, fn func(ctx context.Context, c *client.Client) error) error {
+func (a *app) with(
+	cmd *cobra.Command,
+	byDefault time.Duration,
+	fn func(ctx context.Context, c *client.Client) error,
+) error {
 	c, err := a.connect()
 	if err != nil {
 		return err
@@ -329,7 +365,13 @@ func (a *app) with(cmd *cobra.Command, byDefault time.Duration, fn func(ctx cont
 }
 
 // call runs one RPC and returns its reply.
-func call[R any](a *app, cmd *cobra.Command, kind client.Kind, byDefault time.Duration, rpc func(ctx context.Context, cc grpc.ClientConnInterface) (R, error)) (R, error) {
+func call[R any](
+	a *app,
+	cmd *cobra.Command,
+	kind client.Kind,
+	byDefault time.Duration,
+	rpc func(ctx context.Context, cc grpc.ClientConnInterface) (R, error),
+) (R, error) {
 	var reply R
 	err := a.with(cmd, byDefault, func(ctx context.Context, c *client.Client) error {
 		if kind == client.Repeatable {
@@ -354,7 +396,9 @@ func (a *app) confirm(yes bool, question string) error {
 	}
 	f := a.terminal()
 	if f == nil {
-		return usageError{adviceError{fmt.Errorf("not confirmed: %s", question), "nothing was done: repeat it with --yes to confirm"}}
+		return usageError{
+			adviceError{fmt.Errorf("not confirmed: %s", question), "nothing was done: repeat it with --yes to confirm"},
+		}
 	}
 	if _, err := fmt.Fprintf(a.err, "%s [y/N] ", oneLine(question)); err != nil {
 		return fmt.Errorf("ask: %w", err)

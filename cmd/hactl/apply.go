@@ -36,7 +36,9 @@ type applyFlags struct {
 func (a *app) applyCmd() *cobra.Command {
 	var o applyFlags
 	cmd := &cobra.Command{
-		Use: "apply --dir DIR", Short: "Make the hosts and the cluster match DIR/fleet.yaml, over ssh", Args: cobra.NoArgs,
+		Use:   "apply --dir DIR",
+		Short: "Make the hosts and the cluster match DIR/fleet.yaml, over ssh",
+		Args:  cobra.NoArgs,
 		Long: `Inspect the hosts and the cluster, show a plan, ask, and carry it out: first installs,
 changes, removed and replaced hosts, certificate renewals, and upgrades. Hosts that
 serve are changed one at a time. It stops at the first failure. After any failure or
@@ -59,11 +61,14 @@ With --dry-run, the exit code is 0 if nothing differs, and 6 if something does.`
 	}
 	f := cmd.Flags()
 	f.StringVar(&o.dir, "dir", "", "`directory` with fleet.yaml; it holds the CA key, so keep it private")
-	f.StringVar(&o.packageFile, "package", "", "the hastate .deb or .rpm `file` to install on the hosts that do not have it")
+	f.StringVar(&o.packageFile, "package", "",
+		"the hastate .deb or .rpm `file` to install on the hosts that do not have it")
 	f.BoolVar(&o.dryRun, "dry-run", false, "show the plan, and change nothing")
 	f.BoolVar(&o.yes, "yes", false, "do not prompt for confirmation")
-	f.BoolVar(&o.Force, "force", false, "go on without a quorum, and even if a step interrupts service or leaves no redundancy")
-	f.BoolVar(&o.Overwrite, "overwrite", false, "apply a directory that is older than the fleet or has diverged, and undo the changes that it lacks")
+	f.BoolVar(&o.Force, "force", false,
+		"go on without a quorum, and even if a step interrupts service or leaves no redundancy")
+	f.BoolVar(&o.Overwrite, "overwrite", false,
+		"apply a directory that is older than the fleet or has diverged, and undo the changes that it lacks")
 	return cmd
 }
 
@@ -93,8 +98,14 @@ func (a *app) applyOptions(f applyFlags) (o apply.Options, err error) {
 	if err != nil {
 		return o, usageError{err}
 	}
-	if !slices.ContainsFunc(o.Plan.Hosts, func(h provision.Host) bool { return !input.Loopback(h.Address) }) && len(o.Plan.Hosts) > 1 {
-		return o, usageError{adviceError{errors.New("all hosts are on this machine, and apply needs one machine for each"), "run 'hactl up --dir " + shellWord(f.dir) + "'"}}
+	if !slices.ContainsFunc(o.Plan.Hosts, func(h provision.Host) bool { return !input.Loopback(h.Address) }) &&
+		len(o.Plan.Hosts) > 1 {
+		return o, usageError{
+			adviceError{
+				errors.New("all hosts are on this machine, and apply needs one machine for each"),
+				"run 'hactl up --dir " + shellWord(f.dir) + "'",
+			},
+		}
 	}
 	a.contextName, err = cfg.addAdminContext(a.contextName, o.Plan)
 	if err != nil {

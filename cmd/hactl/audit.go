@@ -37,7 +37,8 @@ Refused calls and snapshot downloads are only in the nodes' logs, as "audit" lin
 		},
 	}
 	f := cmd.Flags()
-	f.StringVar(&since, "since", "", "only entries after this `time`: a duration such as 24h or 7d, a UTC date, or an RFC 3339 time")
+	f.StringVar(&since, "since", "",
+		"only entries after this `time`: a duration such as 24h or 7d, a UTC date, or an RFC 3339 time")
 	f.StringVar(&by, "by", "", "only entries of the certificate with this `name`")
 	f.Uint32Var(&limit, "limit", 100, "maximum number of entries; 0 for all")
 	f.BoolVar(&local, "local", false, "read from one node without a quorum; the result may be stale")
@@ -89,7 +90,10 @@ func (a *app) audit(cmd *cobra.Command, req *pb.ListAuditRequest, limit int, loc
 	return cmp.Or(a.print(all, func(t table) {
 		t.head("TIME", "WHO", "ROLE", "FROM", "NODE", "ACTION", "OUTCOME", prose("TARGET"))
 		for _, e := range all.Entries {
-			t.row(seconds(e.GetUnixMs()), e.GetWho(), e.GetRole(), e.GetFrom(), e.GetNode(), e.GetAction(), e.GetOutcome(), prose(e.GetTarget()))
+			t.row(
+				seconds(e.GetUnixMs()), e.GetWho(), e.GetRole(), e.GetFrom(), e.GetNode(), e.GetAction(),
+				e.GetOutcome(), prose(e.GetTarget()),
+			)
 		}
 	}), stale)
 }

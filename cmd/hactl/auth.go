@@ -21,7 +21,15 @@ import (
 )
 
 func (a *app) authCmd() *cobra.Command {
-	return noun("auth", "Show your role, enforce roles and revoke certificates", a.whoamiCmd(), a.enforceCmd(), a.revokeCmd(), a.unrevokeCmd(), a.revokedCmd())
+	return noun(
+		"auth",
+		"Show your role, enforce roles and revoke certificates",
+		a.whoamiCmd(),
+		a.enforceCmd(),
+		a.revokeCmd(),
+		a.unrevokeCmd(),
+		a.revokedCmd(),
+	)
 }
 
 // callAuth calls one method of AuthService.
@@ -101,7 +109,9 @@ member first: the leader sends data to a member for as long as it is one.`,
 			if err != nil {
 				return err
 			}
-			return a.print(resp, func(t table) { t.line("revoked certificate %s", strings.TrimSpace(cert.ID+" "+cert.Name)) })
+			return a.print(resp, func(t table) {
+				t.line("revoked certificate %s", strings.TrimSpace(cert.ID+" "+cert.Name))
+			})
 		},
 	}
 	cmd.Flags().BoolVar(&force, "force", false, "revoke it even if a member uses it, which cuts that member off")
@@ -116,7 +126,13 @@ func (a *app) unrevokeCmd() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			resp, err := callAuth(a, cmd, client.Once, &pb.UnrevokeRequest{CertificateId: cert.ID}, pb.AuthServiceClient.Unrevoke)
+			resp, err := callAuth(
+				a,
+				cmd,
+				client.Once,
+				&pb.UnrevokeRequest{CertificateId: cert.ID},
+				pb.AuthServiceClient.Unrevoke,
+			)
 			if errors.Is(err, hastate.ErrNotFound) {
 				return adviceError{err, "'hactl auth revoked' lists the revoked certificates"}
 			}
@@ -139,7 +155,12 @@ func (a *app) revokedCmd() *cobra.Command {
 			return a.print(resp, func(t table) {
 				t.head("ID", "NAME", "REVOKED", "BY")
 				for _, c := range resp.GetCertificates() {
-					t.row(c.GetId(), c.GetName(), time.UnixMilli(c.GetRevokedUnixMs()).UTC().Format(time.RFC3339), c.GetRevokedBy())
+					t.row(
+						c.GetId(),
+						c.GetName(),
+						time.UnixMilli(c.GetRevokedUnixMs()).UTC().Format(time.RFC3339),
+						c.GetRevokedBy(),
+					)
 				}
 			})
 		},
@@ -153,10 +174,15 @@ func namedCertificate(arg string) (pki.Info, error) {
 	}
 	cert, err := pki.Read(arg)
 	if err != nil {
-		return cert, usageError{fmt.Errorf("%q is neither a certificate ID (32 hex digits) nor a certificate file: %w", arg, err)}
+		return cert, usageError{
+			fmt.Errorf("%q is neither a certificate ID (32 hex digits) nor a certificate file: %w", arg, err),
+		}
 	}
 	if cert.Role == pki.CAName && len(cert.Hosts) == 0 {
-		return cert, usagef("%s is a CA, and revoking it would block none of its certificates: remove it from --tls-ca instead", arg)
+		return cert, usagef(
+			"%s is a CA, and revoking it would block none of its certificates: remove it from --tls-ca instead",
+			arg,
+		)
 	}
 	return cert, nil
 }

@@ -60,19 +60,30 @@ record is unknown, and counts neither as up nor as down. The cluster keeps 400 d
 			}
 			return a.onGroup(reads, func(cmd *cobra.Command, group string) error {
 				// The API takes 0 for its default period, but here it means all time.
-				return a.availability(cmd, &pb.GetAvailabilityRequest{Group: group, SinceUnixMs: max(from, 1), UntilUnixMs: to, ObjectivePercent: objective}, local)
+				return a.availability(
+					cmd,
+					&pb.GetAvailabilityRequest{
+						Group:            group,
+						SinceUnixMs:      max(from, 1),
+						UntilUnixMs:      to,
+						ObjectivePercent: objective,
+					},
+					local,
+				)
 			})(cmd, args)
 		},
 	}
 	f := cmd.Flags()
-	f.StringVar(&since, "since", "30d", "start at this `time`: a duration such as 24h or 7d, a UTC date, or an RFC 3339 time")
+	f.StringVar(&since, "since", "30d",
+		"start at this `time`: a duration such as 24h or 7d, a UTC date, or an RFC 3339 time")
 	f.StringVar(&until, "until", "", "end at this `time`, in the formats of --since (default: now)")
 	f.StringVar(&percent, "objective", "", "show the error budget for this availability `percent`, such as 99.9")
 	f.BoolVar(&local, "local", false, "read from one node without a quorum; the result may be stale")
 	return cmd
 }
 
-// parseObjective reads a percentage. It refuses 0.999, which would allow a thousand times the intended downtime.
+// parseObjective reads a percentage. It refuses 0.999, which would allow a thousand times the
+// intended downtime.
 func parseObjective(text string) (float64, error) {
 	percent, err := strconv.ParseFloat(strings.TrimSuffix(strings.TrimSpace(text), "%"), 64)
 	if valid := percent >= 1 && percent < 100; err != nil || !valid {
@@ -83,7 +94,11 @@ func parseObjective(text string) (float64, error) {
 
 func (a *app) availability(cmd *cobra.Command, req *pb.GetAvailabilityRequest, local bool) error {
 	resp, stale, err := read(a, cmd, local,
-		func(ctx context.Context, cc grpc.ClientConnInterface, level pb.ReadLevel) (*pb.GetAvailabilityResponse, error) {
+		func(
+			ctx context.Context,
+			cc grpc.ClientConnInterface,
+			level pb.ReadLevel,
+		) (*pb.GetAvailabilityResponse, error) {
 			req.Level = level
 			return pb.NewAvailabilityServiceClient(cc).GetAvailability(ctx, req)
 		})
@@ -115,7 +130,11 @@ func availabilityTable(t table, r *pb.GetAvailabilityResponse) {
 		if b.GetLeftMs() < 0 {
 			left = "exceeded by " + longMillis(uint64(-b.GetLeftMs()))
 		}
-		t.row("Error budget:", fmt.Sprintf("%s (%v%% allows %s in the recorded time)", left, b.GetObjectivePercent(), longMillis(b.GetAllowedMs())))
+		t.row(
+			"Error budget:",
+			fmt.Sprintf("%s (%v%% allows %s in the recorded time)",
+				left, b.GetObjectivePercent(), longMillis(b.GetAllowedMs())),
+		)
 	}
 	if o := r.GetOutages(); len(o) > 0 && o[0].GetOngoing() {
 		t.row("Down now:", "since "+seconds(o[0].GetStartUnixMs()))

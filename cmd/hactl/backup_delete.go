@@ -46,25 +46,37 @@ func (b *backupNoun) delete(cmd *cobra.Command, names []string, yes bool) error 
 		return fmt.Errorf("list backups: %w", err)
 	}
 	notFound := func(what string) error {
-		return adviceError{fmt.Errorf("%s in %s: %w", what, store, hastate.ErrNotFound), "nothing was deleted: see hactl backup list"}
+		return adviceError{
+			fmt.Errorf("%s in %s: %w", what, store, hastate.ErrNotFound),
+			"nothing was deleted: see hactl backup list",
+		}
 	}
 	for _, name := range names {
 		if !slices.ContainsFunc(list, func(x backupstore.Backup) bool { return x.Name == name }) {
 			return notFound(name)
 		}
 	}
-	list = slices.DeleteFunc(list, func(x backupstore.Backup) bool { return len(names) > 0 && !slices.Contains(names, x.Name) })
+	list = slices.DeleteFunc(list, func(x backupstore.Backup) bool {
+		return len(names) > 0 && !slices.Contains(names, x.Name)
+	})
 	if len(list) == 0 {
 		return notFound("a backup of cluster " + b.cluster)
 	}
-	if err := b.confirm(yes, fmt.Sprintf("permanently delete %s from %s, of which the newest is %s?", counted(len(list), "backup"), store, list[0].Name)); err != nil {
+	if err := b.confirm(
+		yes,
+		fmt.Sprintf("permanently delete %s from %s, of which the newest is %s?",
+			counted(len(list), "backup"), store, list[0].Name),
+	); err != nil {
 		return err
 	}
 	var deleted []string
 	for _, backup := range slices.Backward(list) { // an interruption leaves the newest
 		warning, err := b.deleteOne(cmd, store, backup)
 		if err != nil {
-			return adviceError{fmt.Errorf("deleted %d of %d backups: %w", len(deleted), len(list), err), "fix the cause; hactl backup list shows what is left"}
+			return adviceError{
+				fmt.Errorf("deleted %d of %d backups: %w", len(deleted), len(list), err),
+				"fix the cause; hactl backup list shows what is left",
+			}
 		}
 		deleted = append(deleted, backup.Name)
 		if warning != "" {
@@ -78,9 +90,20 @@ func (b *backupNoun) delete(cmd *cobra.Command, names []string, yes bool) error 
 	})
 }
 
-func (b *backupNoun) deleteOne(cmd *cobra.Command, store *backupstore.Store, backup backupstore.Backup) (warning string, err error) {
+func (b *backupNoun) deleteOne(
+	cmd *cobra.Command,
+	store *backupstore.Store,
+	backup backupstore.Backup,
+) (warning string, err error) {
 	if !cmd.Flags().Changed("from") {
-		resp, err := call(b.app, cmd, client.Once, time.Minute, unary(pb.NewBackupDeletionServiceClient, pb.BackupDeletionServiceClient.DeleteBackup, &pb.DeleteBackupRequest{Name: backup.Name}))
+		resp, err := call(
+			b.app,
+			cmd,
+			client.Once,
+			time.Minute,
+			unary(pb.NewBackupDeletionServiceClient, pb.BackupDeletionServiceClient.DeleteBackup,
+				&pb.DeleteBackupRequest{Name: backup.Name}),
+		)
 		return resp.GetWarning(), err
 	}
 	ctx, cancel := b.within(cmd, time.Minute)

@@ -20,7 +20,12 @@ import (
 )
 
 // candidates returns the named backup, or the finished backups of one cluster, newest first.
-func (b *backupNoun) candidates(ctx context.Context, store *backupstore.Store, own string, args []string) ([]backupstore.Backup, error) {
+func (b *backupNoun) candidates(
+	ctx context.Context,
+	store *backupstore.Store,
+	own string,
+	args []string,
+) ([]backupstore.Backup, error) {
 	if len(args) > 0 {
 		own = ""
 	}
@@ -32,7 +37,10 @@ func (b *backupNoun) candidates(ctx context.Context, store *backupstore.Store, o
 		return x.Status == backupstore.Incomplete || len(args) > 0 && x.Name != args[0]
 	})
 	if len(list) == 0 {
-		return nil, adviceError{fmt.Errorf("%s in %s: %w", cmp.Or(strings.Join(args, ""), "a finished backup"), store, hastate.ErrNotFound), "see hactl backup list"}
+		return nil, adviceError{
+			fmt.Errorf("%s in %s: %w", cmp.Or(strings.Join(args, ""), "a finished backup"), store, hastate.ErrNotFound),
+			"see hactl backup list",
+		}
 	}
 	heads := lineage.Group(list).Heads()
 	if len(heads) != 1 {
@@ -78,7 +86,10 @@ func (b *backupNoun) verify(cmd *cobra.Command, args []string, all bool) error {
 		for _, backup := range list {
 			_, err := store.Read(ctx, backup, io.Discard, progress)
 			// Read reports a wrong checksum before a missing key.
-			result := verified{Name: backup.Name, ChecksumOnly: errors.Is(err, backupstore.ErrKey) && b.from.IdentityFile == "" && backup.SHA256 != ""}
+			result := verified{
+				Name:         backup.Name,
+				ChecksumOnly: errors.Is(err, backupstore.ErrKey) && b.from.IdentityFile == "" && backup.SHA256 != "",
+			}
 			result.OK = err == nil || result.ChecksumOnly
 			if !result.OK {
 				result.Error = strings.TrimPrefix(err.Error(), backup.Name+": ")
@@ -108,7 +119,9 @@ func (b *backupNoun) verify(cmd *cobra.Command, args []string, all bool) error {
 func (b *backupNoun) restoreCmd() *cobra.Command {
 	var yes bool
 	cmd := &cobra.Command{
-		Use: "restore [NAME]", Short: "Replace sessions, groups and models with those of a backup", Args: cobra.MaximumNArgs(1),
+		Use:   "restore [NAME]",
+		Short: "Replace sessions, groups and models with those of a backup",
+		Args:  cobra.MaximumNArgs(1),
 		Long: `Restore the newest good backup, or the named one, into the running cluster, as
 'hactl snapshot restore' does: every primary is demoted, which aborts in-flight requests.
 The backup is first decrypted into $TMPDIR and verified. The default timeout is 30m for the
@@ -138,8 +151,14 @@ func (b *backupNoun) restore(cmd *cobra.Command, args []string, yes bool) error 
 }
 
 // download writes the first candidate that is not corrupt to f.
-func (b *backupNoun) download(ctx context.Context, store *backupstore.Store, args []string, f *os.File) (name string, err error) {
-	// The running cluster is no default: it may be a new, empty one that has already backed itself up.
+func (b *backupNoun) download(
+	ctx context.Context,
+	store *backupstore.Store,
+	args []string,
+	f *os.File,
+) (name string, err error) {
+	// The running cluster is no default: it may be a new, empty one that has already backed itself
+	// up.
 	var list []backupstore.Backup
 	if b.cluster != "" && len(args) == 0 {
 		list, err = b.lineCandidates(ctx, store)
@@ -170,7 +189,10 @@ func (b *backupNoun) lineCandidates(ctx context.Context, store *backupstore.Stor
 	case len(heads) == 0:
 		return b.candidates(ctx, store, "", nil)
 	case len(heads) > 1:
-		return nil, usagef("several clusters continue %s: give the name of a backup from 'hactl backup list --cluster ID': %s", b.cluster, heads)
+		return nil, usagef(
+			"several clusters continue %s: give the name of a backup from 'hactl backup list --cluster ID': %s",
+			b.cluster, heads,
+		)
 	case heads[0].ID != b.cluster:
 		b.notef("cluster %s continues as %s: to restore an earlier state, give the name of a backup", b.cluster, heads)
 	}

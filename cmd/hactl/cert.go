@@ -33,7 +33,10 @@ func (a *app) certCmd() *cobra.Command {
 					return err
 				}
 			}
-			return cmp.Or(a.printValue(map[string]any{"certificates": infos}, func(t table) { certTable(t, infos) }), err)
+			return cmp.Or(
+				a.printValue(map[string]any{"certificates": infos}, func(t table) { certTable(t, infos) }),
+				err,
+			)
 		},
 	}
 	cmd := noun("cert", "Create a CA and issue certificates, offline", a.certInitCmd(&dir), a.certIssueCmd(&dir), list)
@@ -51,8 +54,11 @@ func (a *app) certInitCmd(dir *string) *cobra.Command {
 				return certError(err, "a CA is never overwritten: issue certificates from it, or choose another --dir")
 			}
 			return a.printValue(info, func(t table) {
-				t.line("created %s and its key, valid until %s. Keep ca.key off the nodes: only hactl cert issue needs it",
-					info.File, info.Expires.Format(time.DateOnly))
+				t.line(
+					"created %s and its key, valid until %s. Keep ca.key off the nodes: only hactl cert issue needs it",
+					info.File,
+					info.Expires.Format(time.DateOnly),
+				)
 			})
 		},
 	}
@@ -83,7 +89,9 @@ advertised host. A node certificate is also valid for loopback and for the name
 	f := cmd.Flags()
 	f.StringVar(&role, "role", "", "`role`: node, admin, operator, app, reader or gate")
 	f.StringArrayVar(&r.Hosts, "host", nil, "DNS name or IP `address` of the node; repeatable")
-	f.StringSliceVar(&r.Groups, "group", nil, "limit an app to this `group`; repeatable (default all groups but gate-responses, which has the stored prompts)")
+	f.StringSliceVar(&r.Groups, "group", nil,
+		"limit an app to this `group`; "+
+			"repeatable (default all groups but gate-responses, which has the stored prompts)")
 	f.DurationVar(&r.ValidFor, "valid-for", 365*day, "validity period, such as 90d; at most that of the CA")
 	f.BoolVar(&r.Replace, "force", false, "replace the existing files of NAME")
 	// An empty value, as from an unset shell variable, must not mean all groups.
@@ -106,13 +114,15 @@ func (a *app) issueCert(dir string, r pki.Request) error {
 		return certError(err, "choose another name, or replace the certificate with --force")
 	}
 	if oldErr == nil && time.Now().Before(old.Expires) {
-		a.notef("the replaced certificate stays valid until %s. To block it: hactl auth revoke %s", old.Expires.Format(time.DateOnly), old.ID)
+		a.notef("the replaced certificate stays valid until %s. To block it: hactl auth revoke %s",
+			old.Expires.Format(time.DateOnly), old.ID)
 	}
 	if r.Role == auth.Node && len(r.Hosts) == 0 {
 		a.notef("no --host given: the node can advertise only %s or a loopback address", r.Name)
 	}
 	return a.printValue(info, func(t table) {
-		t.line("issued %s and its key with role %s, valid until %s", info.File, info.Role, info.Expires.Format(time.DateOnly))
+		t.line("issued %s and its key with role %s, valid until %s",
+			info.File, info.Role, info.Expires.Format(time.DateOnly))
 	})
 }
 

@@ -30,7 +30,10 @@ func (a *app) chartCmd() *cobra.Command {
 		return err
 	}
 	cmd := noun("chart", "Commands that the Helm chart runs", &cobra.Command{
-		Use: "prepare [NODE...]", Short: "Check that an upgrade may remove these nodes, and demote them", Args: cobra.ArbitraryArgs, PreRunE: inPod,
+		Use:     "prepare [NODE...]",
+		Short:   "Check that an upgrade may remove these nodes, and demote them",
+		Args:    cobra.ArbitraryArgs,
+		PreRunE: inPod,
 		RunE: func(cmd *cobra.Command, leaving []string) error {
 			if err := u.CheckClaims(cmd.Context(), os.Getenv("CLAIM_TEMPLATES")); err != nil {
 				return err
@@ -38,8 +41,11 @@ func (a *app) chartCmd() *cobra.Command {
 			return u.Prepare(cmd.Context(), leaving)
 		},
 	}, &cobra.Command{
-		Use: "update CHECKSUM", Short: "Replace outdated pods whenever that is safe", Args: cobra.ExactArgs(1), PreRunE: inPod,
-		RunE: func(cmd *cobra.Command, args []string) error { return runUpdater(cmd.Context(), u, args[0]) },
+		Use:     "update CHECKSUM",
+		Short:   "Replace outdated pods whenever that is safe",
+		Args:    cobra.ExactArgs(1),
+		PreRunE: inPod,
+		RunE:    func(cmd *cobra.Command, args []string) error { return runUpdater(cmd.Context(), u, args[0]) },
 	})
 	cmd.PersistentFlags().StringSliceVar(&u.Sets, "statefulsets", nil, "`names` of the release's StatefulSets")
 	cmd.Hidden = true
@@ -66,8 +72,13 @@ func runUpdater(ctx context.Context, u *podupdate.Updater, checksum string) erro
 // chartCluster implements podupdate.Cluster.
 type chartCluster struct{ app *app }
 
-// with opens a new connection each time, because pods change their addresses and certificates are renewed.
-func (c chartCluster) with(ctx context.Context, timeout time.Duration, fn func(context.Context, *client.Client) error) error {
+// with opens a new connection each time, because pods change their addresses and certificates are
+// renewed.
+func (c chartCluster) with(
+	ctx context.Context,
+	timeout time.Duration,
+	fn func(context.Context, *client.Client) error,
+) error {
 	conn, err := c.app.connect()
 	if err != nil {
 		return err
@@ -81,11 +92,13 @@ func (c chartCluster) with(ctx context.Context, timeout time.Duration, fn func(c
 
 func (c chartCluster) Status(ctx context.Context) (status *pb.StatusResponse, err error) {
 	err = c.with(ctx, client.DefaultTimeout, func(ctx context.Context, conn *client.Client) error {
-		members, err := callOn(ctx, conn, client.Repeatable, unary(pb.NewClusterServiceClient, pb.ClusterServiceClient.ListMembers, &pb.ListMembersRequest{}))
+		members, err := callOn(ctx, conn, client.Repeatable,
+			unary(pb.NewClusterServiceClient, pb.ClusterServiceClient.ListMembers, &pb.ListMembersRequest{}))
 		if err != nil {
 			return err
 		}
-		status, err = callOn(ctx, conn, client.Repeatable, unary(pb.NewClusterServiceClient, pb.ClusterServiceClient.Status, &pb.StatusRequest{}))
+		status, err = callOn(ctx, conn, client.Repeatable,
+			unary(pb.NewClusterServiceClient, pb.ClusterServiceClient.Status, &pb.StatusRequest{}))
 		if err == nil {
 			status.Members = members.GetMembers() // the leader's view of who is reachable
 		}
@@ -96,7 +109,15 @@ func (c chartCluster) Status(ctx context.Context) (status *pb.StatusResponse, er
 
 func (c chartCluster) Switchover(ctx context.Context, group string) error {
 	return c.with(ctx, instance.DefaultLoadTimeout+2*time.Minute, func(ctx context.Context, conn *client.Client) error {
-		_, err := callOn(ctx, conn, client.Once, unary(pb.NewGroupServiceClient, pb.GroupServiceClient.Switchover, &pb.SwitchoverRequest{Group: group, Reason: "pod update"}))
+		_, err := callOn(
+			ctx,
+			conn,
+			client.Once,
+			unary(pb.NewGroupServiceClient, pb.GroupServiceClient.Switchover, &pb.SwitchoverRequest{
+				Group:  group,
+				Reason: "pod update",
+			}),
+		)
 		return err
 	})
 }

@@ -42,7 +42,9 @@ func (a *app) upgradeCluster(cmd *cobra.Command, yes, dryRun bool) error {
 	from := resp.GetPreviousLevel()
 	to := resp.GetLevel()
 	if !yes && !dryRun && from < to {
-		question := fmt.Sprintf("raise the feature level from %d to %d? There is no way back: older releases can no longer run in this cluster", from, to)
+		question := fmt.Sprintf("raise the feature level from %d to %d? There is no way back: "+
+			"older releases can no longer run in this cluster",
+			from, to)
 		if err := a.confirm(false, question); err != nil {
 			return err
 		}
@@ -57,9 +59,14 @@ func (a *app) upgradeCluster(cmd *cobra.Command, yes, dryRun bool) error {
 		case from == to:
 			t.line("the cluster is already at feature level %d", to)
 		case dryRun:
-			t.line("all members support feature level %d; the cluster is at level %d. Nothing was changed. An upgrade cannot be undone", to, from)
+			t.line("all members support feature level %d; the cluster is at level %d. Nothing was changed. "+
+				"An upgrade cannot be undone",
+				to, from)
 		default:
-			t.line("raised the feature level from %d to %d; nodes can no longer be rolled back to a release that lacks it", from, to)
+			t.line(
+				"raised the feature level from %d to %d; nodes can no longer be rolled back to a release that lacks it",
+				from, to,
+			)
 		}
 	})
 }
@@ -68,12 +75,16 @@ func (a *app) callUpgrade(cmd *cobra.Command, req *pb.UpgradeClusterRequest) (*p
 	resp, err := call(a, cmd, client.Repeatable, client.DefaultTimeout,
 		unary(pb.NewFeatureServiceClient, pb.FeatureServiceClient.UpgradeCluster, req))
 	if status.Code(err) == codes.Unimplemented {
-		return nil, adviceError{errors.New("cannot upgrade the feature level: the node that answered supports only level 1"), "upgrade every member first; 'hactl member list' shows their versions"}
+		return nil, adviceError{
+			errors.New("cannot upgrade the feature level: the node that answered supports only level 1"),
+			"upgrade every member first; 'hactl member list' shows their versions",
+		}
 	}
 	return resp, err
 }
 
-// featureLines shows the cluster's feature level, the level that each member supports, and whether an upgrade is possible.
+// featureLines shows the cluster's feature level, the level that each member supports, and whether
+// an upgrade is possible.
 func featureLines(t table, resp *pb.StatusResponse) {
 	levels := resp.GetFeatureLevels()
 	if levels.GetCluster() == 0 { // a 0.1.0 node, or one that has not joined yet
@@ -91,6 +102,8 @@ func featureLines(t table, resp *pb.StatusResponse) {
 		t.line("feature level: %d (supported: %s)", levels.GetCluster(), strings.Join(supported, ", "))
 	}
 	if levels.GetAvailable() > 0 {
-		t.line("hint: all members support feature level %d: when you no longer need to roll back, run 'hactl cluster upgrade'", levels.GetAvailable())
+		t.line("hint: all members support feature level %d: "+
+			"when you no longer need to roll back, run 'hactl cluster upgrade'",
+			levels.GetAvailable())
 	}
 }

@@ -64,7 +64,8 @@ func (t target) over(base target) target {
 
 // isFor reports whether the endpoints are among those of t. One without any is for all.
 func (t target) isFor(endpoints []string) bool {
-	return len(t.Endpoints) == 0 || !slices.ContainsFunc(endpoints, func(e string) bool { return !slices.Contains(t.Endpoints, e) })
+	return len(t.Endpoints) == 0 ||
+		!slices.ContainsFunc(endpoints, func(e string) bool { return !slices.Contains(t.Endpoints, e) })
 }
 
 // config is the configuration file.
@@ -104,7 +105,10 @@ func loadConfig() (config, error) {
 	}
 	var c config
 	if err := input.DecodeYAML(raw, &c); err != nil && !errors.Is(err, input.ErrSeveralDocuments) {
-		return config{}, adviceError{fmt.Errorf("%w: configuration file %s: %s", hastate.ErrInvalid, path, err.Error()), "correct " + path}
+		return config{}, adviceError{
+			fmt.Errorf("%w: configuration file %s: %s", hastate.ErrInvalid, path, err.Error()),
+			"correct " + path,
+		}
 	}
 	return c, nil
 }
@@ -148,7 +152,10 @@ func (a *app) resolveTarget() (target, error) {
 	if name != "" {
 		base, ok := cfg.Contexts[name]
 		if !ok {
-			return target{}, adviceError{fmt.Errorf("context %q: %w", name, hastate.ErrNotFound), "see hactl context list, or create it with hactl context set"}
+			return target{}, adviceError{
+				fmt.Errorf("context %q: %w", name, hastate.ErrNotFound),
+				"see hactl context list, or create it with hactl context set",
+			}
 		}
 		base.Endpoints = cleanEndpoints(base.Endpoints)
 		if a.contextName != "" || base.isFor(t.Endpoints) {
@@ -156,7 +163,10 @@ func (a *app) resolveTarget() (target, error) {
 		}
 	}
 	if len(t.Endpoints) == 0 && a.contextName != "" {
-		return target{}, adviceError{fmt.Errorf("%w: context %q has no endpoints", hastate.ErrInvalid, name), "add them: hactl context set " + name + " --endpoints ..."}
+		return target{}, adviceError{
+			fmt.Errorf("%w: context %q has no endpoints", hastate.ErrInvalid, name),
+			"add them: hactl context set " + name + " --endpoints ...",
+		}
 	}
 	if len(t.Endpoints) == 0 {
 		t.Endpoints = []string{defaultEndpoint}

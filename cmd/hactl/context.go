@@ -25,12 +25,15 @@ func (a *app) contextCmd() *cobra.Command {
 		RunE:              func(_ *cobra.Command, args []string) error { return a.useContext(args[0]) },
 	}
 	set := &cobra.Command{
-		Use: "set NAME --endpoints ...", Short: "Create or update a context from the global flags", Args: exactly(1),
+		Use:   "set NAME --endpoints ...",
+		Short: "Create or update a context from the global flags",
+		Args:  exactly(1),
 		Long: `Create or update a context with the endpoints and TLS settings from this command's
 global flags. The first context becomes the current one. Contexts are stored in
 $HACTL_CONFIG, or else in hactl/config.yaml under $XDG_CONFIG_HOME or ~/.config.`,
-		Example: "  hactl context set prod --endpoints a:7001,b:7001 --tls-ca ca.pem --tls-cert admin.pem --tls-key admin.key",
-		RunE:    func(_ *cobra.Command, args []string) error { return a.setContext(args[0]) },
+		Example: "  hactl context set prod --endpoints a:7001,b:7001 --tls-ca ca.pem --tls-cert admin.pem " +
+			"--tls-key admin.key",
+		RunE: func(_ *cobra.Command, args []string) error { return a.setContext(args[0]) },
 	}
 	return noun("context", "Choose between clusters", list, use, set)
 }
@@ -70,14 +73,18 @@ func (a *app) useContext(name string) error {
 		return err
 	}
 	if _, ok := cfg.Contexts[name]; !ok {
-		return adviceError{fmt.Errorf("context %q: %w", name, hastate.ErrNotFound), "see hactl context list, or create it with hactl context set"}
+		return adviceError{
+			fmt.Errorf("context %q: %w", name, hastate.ErrNotFound),
+			"see hactl context list, or create it with hactl context set",
+		}
 	}
 	cfg.Current = name
 	if err := cfg.save(); err != nil {
 		return err
 	}
 	if os.Getenv("HACTL_ENDPOINTS") != "" {
-		_, _ = fmt.Fprintln(a.err, "HACTL_ENDPOINTS is set and overrides the context: unset HACTL_ENDPOINTS") // it is only a hint
+		// It is only a hint.
+		_, _ = fmt.Fprintln(a.err, "HACTL_ENDPOINTS is set and overrides the context: unset HACTL_ENDPOINTS")
 	}
 	return a.printContext(cfg, name, "is the current one", "")
 }
@@ -86,7 +93,8 @@ func (a *app) useContext(name string) error {
 func (a *app) printContext(cfg config, name, done, also string) error {
 	t := cfg.Contexts[name]
 	return a.printValue(contextView{name, name == cfg.Current, t.Endpoints, t.usesTLS()}, func(out table) {
-		out.line("context %s %s: endpoints %s, TLS %s%s", name, done, strings.Join(t.Endpoints, ","), yesNo(t.usesTLS()), also)
+		out.line("context %s %s: endpoints %s, TLS %s%s",
+			name, done, strings.Join(t.Endpoints, ","), yesNo(t.usesTLS()), also)
 	})
 }
 

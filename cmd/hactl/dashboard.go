@@ -43,7 +43,10 @@ func (a *app) dashboard(cmd *cobra.Command, listen string) error {
 	}
 	server, err := dashboard.Listen(listen, options, a.secure)
 	if err != nil {
-		return adviceError{fmt.Errorf("start the dashboard: %w", err), "choose another --listen, or omit it for a free port"}
+		return adviceError{
+			fmt.Errorf("start the dashboard: %w", err),
+			"choose another --listen, or omit it for a free port",
+		}
 	}
 	if a.forPeople() {
 		_, err = fmt.Fprintf(a.out, "Dashboard: %s\nCtrl-C stops it.\n", server.URL())

@@ -41,7 +41,8 @@ type drillOptions struct {
 func (a *app) drillCmd() *cobra.Command {
 	var o drillOptions
 	cmd := &cobra.Command{
-		Use: "drill [GROUP] --fault FAULT", Short: "Test the failover of a live group",
+		Use:   "drill [GROUP] --fault FAULT",
+		Short: "Test the failover of a live group",
 		Long: `Inject a fault at a group's primary, measure the takeover, and wait until the group
 is as redundant as before. This causes a short outage and needs the admin role.
 
@@ -61,16 +62,29 @@ unless all of them survive. Any other URL gets GET requests. The probe trusts th
 system's CAs and hactl's.`,
 		Example: `  hactl drill --fault kill-server --probe https://gate:8443/v1/chat/completions --probe-key-file client-key
   hactl drill chat --fault switchover --probe http://127.0.0.1:8080/v1/models --max-gap 2s`,
-		Args: cobra.MaximumNArgs(1), ValidArgsFunction: a.completeGroups,
-		RunE: a.onGroup(changes, func(cmd *cobra.Command, group string) error { return a.drill(cmd, group, o) }),
+		Args:              cobra.MaximumNArgs(1),
+		ValidArgsFunction: a.completeGroups,
+		RunE: a.onGroup(changes, func(cmd *cobra.Command, group string) error {
+			return a.drill(cmd, group, o)
+		}),
 	}
-	cmd.Flags().StringVar(&o.fault, "fault", "", "`fault` to inject: switchover, kill-server, isolate-node or start-spares")
-	cmd.Flags().StringVar(&o.probe, "probe", "", "`URL` to request throughout the drill, to measure the gap that a client sees")
+	cmd.Flags().StringVar(&o.fault, "fault", "",
+		"`fault` to inject: switchover, kill-server, isolate-node or start-spares")
+	cmd.Flags().StringVar(&o.probe, "probe", "",
+		"`URL` to request throughout the drill, to measure the gap that a client sees")
 	cmd.Flags().StringVar(&o.keyFile, "probe-key-file", "", "`file` with the API key that the probe sends")
-	cmd.Flags().StringVar(&o.model, "probe-model", "", "`model` of the probe's completions (default: the first that the server lists)")
-	cmd.Flags().DurationVar(&o.maxGap, "max-gap", 0, "fail if the gap is longer: the probe's, or else the downtime in the history (default: no limit)")
+	cmd.Flags().StringVar(&o.model, "probe-model", "",
+		"`model` of the probe's completions (default: the first that the server lists)")
+	cmd.Flags().DurationVar(&o.maxGap, "max-gap", 0,
+		"fail if the gap is longer: the probe's, or else the downtime in the history (default: no limit)")
 	cmd.Flags().BoolVar(&o.yes, "yes", false, "do not prompt for confirmation")
-	_ = cmd.RegisterFlagCompletionFunc("fault", cobra.FixedCompletions([]string{"switchover", "kill-server", "isolate-node", "start-spares"}, cobra.ShellCompDirectiveNoFileComp))
+	_ = cmd.RegisterFlagCompletionFunc(
+		"fault",
+		cobra.FixedCompletions(
+			[]string{"switchover", "kill-server", "isolate-node", "start-spares"},
+			cobra.ShellCompDirectiveNoFileComp,
+		),
+	)
 	return cmd
 }
 
@@ -103,8 +117,11 @@ func (a *app) drill(cmd *cobra.Command, group string, o drillOptions) error {
 	if err != nil {
 		return fmt.Errorf("cannot drill group %q: %w", group, err)
 	}
-	if err := a.confirm(o.yes, fmt.Sprintf("inject %s at %s, the primary of group %s (standbys: %s), which causes a short outage?",
-		o.fault, plan.GetDrill().GetNodeId(), group, strings.Join(plan.GetStandbys(), ", "))); err != nil {
+	if err := a.confirm(
+		o.yes,
+		fmt.Sprintf("inject %s at %s, the primary of group %s (standbys: %s), which causes a short outage?",
+			o.fault, plan.GetDrill().GetNodeId(), group, strings.Join(plan.GetStandbys(), ", ")),
+	); err != nil {
 		return err
 	}
 	ctx, cancel := a.within(cmd, drillTimeout)
@@ -112,7 +129,11 @@ func (a *app) drill(cmd *cobra.Command, group string, o drillOptions) error {
 	var stopProbe func() probeResult
 	if o.probe != "" {
 		if stopProbe, err = prober.start(ctx, plan.GetDrill().GetNodeId()); err != nil {
-			return adviceError{fmt.Errorf("the probe fails before the drill: %w", err), "nothing was done: give --probe a gate's /v1/chat/completions or a URL that responds to GET with 2xx, and --probe-key-file if it needs a key"}
+			return adviceError{
+				fmt.Errorf("the probe fails before the drill: %w", err),
+				"nothing was done: give --probe a gate's /v1/chat/completions or a URL that responds to GET with " +
+					"2xx, and --probe-key-file if it needs a key",
+			}
 		}
 	}
 	req.DryRun = false
@@ -132,19 +153,23 @@ func (a *app) drill(cmd *cobra.Command, group string, o drillOptions) error {
 	return a.reportDrill(o, result, probe)
 }
 
-// awaitDrill polls until a drill has ended. It ignores errors, because the drill may isolate the node that it asks.
+// awaitDrill polls until a drill has ended. It ignores errors, because the drill may isolate the
+// node that it asks.
 func (a *app) awaitDrill(ctx context.Context, id uint64) (*pb.GetDrillResponse, error) {
 	defer a.tell(ctx, "for the takeover and the recovery; the drill continues if hactl exits")()
 	for retry.Sleep(ctx, 100*time.Millisecond) == nil {
 		attempt, cancel := context.WithTimeout(ctx, client.DefaultTimeout)
-		resp, _ := callOn(attempt, a.client, client.Repeatable, unary(pb.NewDrillServiceClient, pb.DrillServiceClient.GetDrill, &pb.GetDrillRequest{}))
+		resp, _ := callOn(attempt, a.client, client.Repeatable,
+			unary(pb.NewDrillServiceClient, pb.DrillServiceClient.GetDrill, &pb.GetDrillRequest{}))
 		cancel()
 		d := resp.GetDrill()
 		if d.GetId() == id && d.GetDone() {
 			return resp, nil
 		}
 		if d.GetId() > id {
-			return nil, &hastate.OutcomeUnknownError{Reason: "the drill has ended, and a newer drill has replaced its result"}
+			return nil, &hastate.OutcomeUnknownError{
+				Reason: "the drill has ended, and a newer drill has replaced its result",
+			}
 		}
 	}
 	return nil, adviceError{
@@ -153,8 +178,13 @@ func (a *app) awaitDrill(ctx context.Context, id uint64) (*pb.GetDrillResponse, 
 	}
 }
 
-// judgeDrill returns the gap of a finished drill, and why the drill failed, or "". probe may be nil.
-func judgeDrill(result *pb.GetDrillResponse, probe *probeResult, maxGap time.Duration) (gap time.Duration, failure string) {
+// judgeDrill returns the gap of a finished drill, and why the drill failed, or "". probe may be
+// nil.
+func judgeDrill(
+	result *pb.GetDrillResponse,
+	probe *probeResult,
+	maxGap time.Duration,
+) (gap time.Duration, failure string) {
 	tr := result.GetTransition()
 	gap = time.Duration(tr.GetDetectMs()+tr.GetGrantMs()+tr.GetPromoteMs()+tr.GetServeMs()) * time.Millisecond
 	if probe != nil {
@@ -182,8 +212,10 @@ func (a *app) reportDrill(o drillOptions, result *pb.GetDrillResponse, probe *pr
 		err = a.printTable(func(t table) {
 			t.line("drill %s at %s in group %s", o.fault, d.GetNodeId(), d.GetGroup())
 			if tr != nil {
-				t.line("takeover: %s, by %s (detect %s, grant %s, promote %s, serve %s)", millis(d.GetTakeoverMs()), tr.GetTo(),
-					millis(tr.GetDetectMs()), millis(tr.GetGrantMs()), millis(tr.GetPromoteMs()), millis(tr.GetServeMs()))
+				t.line("takeover: %s, by %s (detect %s, grant %s, promote %s, serve %s)",
+					millis(d.GetTakeoverMs()), tr.GetTo(),
+					millis(tr.GetDetectMs()), millis(tr.GetGrantMs()), millis(tr.GetPromoteMs()),
+					millis(tr.GetServeMs()))
 			}
 			if d.GetFailure() == "" {
 				t.line("recovery: %s until the standbys and voters were back", millis(d.GetRecoveryMs()))
@@ -194,7 +226,8 @@ func (a *app) reportDrill(o drillOptions, result *pb.GetDrillResponse, probe *pr
 				t.line("gap:      %v (from the history; --probe measures what a client sees)", gap)
 			}
 			if probe != nil && probe.Stream != nil {
-				t.line("stream:   %s", map[bool]string{true: "survived", false: "did not survive"}[probe.Stream.Survived])
+				t.line("stream:   %s",
+					map[bool]string{true: "survived", false: "did not survive"}[probe.Stream.Survived])
 			}
 			t.line("passed:   %s", yesNo(failure == ""))
 		})
@@ -210,7 +243,10 @@ func (a *app) reportDrill(o drillOptions, result *pb.GetDrillResponse, probe *pr
 		}
 	}
 	if err == nil && failure != "" {
-		return adviceError{fmt.Errorf("the drill failed: %s", failure), "see hactl status, and hactl history -o wide for the phases"}
+		return adviceError{
+			fmt.Errorf("the drill failed: %s", failure),
+			"see hactl status, and hactl history -o wide for the phases",
+		}
 	}
 	return err
 }

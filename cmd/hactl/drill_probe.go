@@ -67,7 +67,11 @@ func (a *app) newProber(o drillOptions) (*prober, error) {
 		}
 		roots.AppendCertsFromPEM(pem)
 	}
-	transport := &http.Transport{Proxy: http.ProxyFromEnvironment, ForceAttemptHTTP2: true, TLSClientConfig: &tls.Config{RootCAs: roots}}
+	transport := &http.Transport{
+		Proxy:             http.ProxyFromEnvironment,
+		ForceAttemptHTTP2: true,
+		TLSClientConfig:   &tls.Config{RootCAs: roots},
+	}
 	return &prober{client: &http.Client{Transport: transport}, key: key, url: o.probe, model: o.model}, nil
 }
 

@@ -19,7 +19,8 @@ import (
 // drillSpares has each spare of a group started once, and waits for the results.
 func (a *app) drillSpares(cmd *cobra.Command, group string) error {
 	req := &pb.StartDrillRequest{Group: group, StartSpares: true}
-	started, err := call(a, cmd, client.Repeatable, client.DefaultTimeout, unary(pb.NewDrillServiceClient, pb.DrillServiceClient.StartDrill, req))
+	started, err := call(a, cmd, client.Repeatable, client.DefaultTimeout,
+		unary(pb.NewDrillServiceClient, pb.DrillServiceClient.StartDrill, req))
 	if err != nil {
 		return fmt.Errorf("cannot start the spares of group %q: %w", group, err)
 	}
@@ -28,14 +29,18 @@ func (a *app) drillSpares(cmd *cobra.Command, group string) error {
 	waited := a.tell(ctx, "for the spares to start; a GPU that is in use delays that")
 	var done []*pb.Spare
 	for len(done) < len(started.GetStandbys()) && retry.Sleep(ctx, 250*time.Millisecond) == nil {
-		st, _ := callOn(ctx, a.client, client.Repeatable, unary(pb.NewClusterServiceClient, pb.ClusterServiceClient.Status, &pb.StatusRequest{AskOthers: true}))
+		st, _ := callOn(ctx, a.client, client.Repeatable,
+			unary(pb.NewClusterServiceClient, pb.ClusterServiceClient.Status, &pb.StatusRequest{AskOthers: true}))
 		done = slices.DeleteFunc(spare.All(st), func(s *pb.Spare) bool {
 			return s.GetGroup() != group || s.GetTrialDue() || s.GetHolds() && s.GetState() != spare.Serving
 		})
 	}
 	waited()
 	if ctx.Err() != nil {
-		return adviceError{fmt.Errorf("stopped waiting for the spares: %w", ctx.Err()), "they start when their GPUs are free: see hactl status"}
+		return adviceError{
+			fmt.Errorf("stopped waiting for the spares: %w", ctx.Err()),
+			"they start when their GPUs are free: see hactl status",
+		}
 	}
 	var failures []error
 	for _, s := range done {

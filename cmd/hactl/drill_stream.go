@@ -26,7 +26,8 @@ const (
 	streamTokens = 256
 	// streamIdleTimeout is well above the time for which a gate holds a request by default.
 	streamIdleTimeout = 2 * time.Minute
-	// streamPrompts is how many prompts are tried to find one that a balancing gate sends to the primary.
+	// streamPrompts is how many prompts are tried to find one that a balancing gate sends to the
+	// primary.
 	streamPrompts = 64
 	maxProbeBytes = 16 << 20
 )
@@ -48,8 +49,9 @@ type streamResult struct {
 	Error string `json:"error,omitempty"`
 }
 
-// startStreams sends one completion after another to the server on the node primary. It returns once the
-// first has output, so that the fault hits a running stream. stop waits for the last one to end.
+// startStreams sends one completion after another to the server on the node primary. It returns
+// once the first has output, so that the fault hits a running stream. stop waits for the last one
+// to end.
 func (p *prober) startStreams(ctx context.Context, primary string) (stop func() probeResult, err error) {
 	if p.model == "" {
 		p.model, err = p.firstModel(ctx)
@@ -116,7 +118,8 @@ func (p *prober) firstModel(ctx context.Context) (string, error) {
 	return "", cmp.Or(err, errors.New("the server lists none"))
 }
 
-// promptFor finds a prompt that the gate routes to the node primary. A stream on another server would prove nothing.
+// promptFor finds a prompt that the gate routes to the node primary. A stream on another server
+// would prove nothing.
 func (p *prober) promptFor(ctx context.Context, primary string) (string, error) {
 	for i := range streamPrompts {
 		prompt := fmt.Sprintf("Write a story of 1,000 words about lighthouse number %d.", i+1)
@@ -124,11 +127,13 @@ func (p *prober) promptFor(ctx context.Context, primary string) (string, error) 
 			return prompt, err
 		}
 	}
-	return "", fmt.Errorf("the gate balanced none of %d requests to the primary %s, so the fault would hit no stream: switch over to the server that gets them", streamPrompts, primary)
+	return "", fmt.Errorf("the gate balanced none of %d requests to the primary %s, "+
+		"so the fault would hit no stream: switch over to the server that gets them",
+		streamPrompts, primary)
 }
 
-// stream requests one completion and calls onOutput for each chunk. It fails unless the response is complete.
-// server is the node that a balancing gate chose, or "".
+// stream requests one completion and calls onOutput for each chunk. It fails unless the response is
+// complete. server is the node that a balancing gate chose, or "".
 func (p *prober) stream(ctx context.Context, prompt string, tokens int, onOutput func()) (server string, err error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)

@@ -73,7 +73,8 @@ func report(w io.Writer, command string, err error) {
 // libraryWords are texts of the library for programs, and what they are here.
 var libraryWords = strings.NewReplacer(
 	": retry with the same request id, or read back", "",
-	"give TLS credentials in DialOptions, or set AllowPlaintext", "give --tls-ca (and --tls-cert, --tls-key), or allow it with --plaintext",
+	"give TLS credentials in DialOptions, or set AllowPlaintext",
+	"give --tls-ca (and --tls-cert, --tls-key), or allow it with --plaintext",
 )
 
 // inWords is an error's text in the words of hactl.
@@ -89,15 +90,26 @@ func inWords(command string, err error) string {
 	var conflict *hastate.ConflictError
 	if errors.As(err, &conflict) && !strings.HasPrefix(command, "hactl session") {
 		// Only sessions have revisions and offsets that can be given.
-		text = strings.Replace(text, fmt.Sprintf(" (revision %d, end offset %d)", conflict.CurrentRevision, conflict.CurrentOffset), "", 1)
+		text = strings.Replace(
+			text,
+			fmt.Sprintf(" (revision %d, end offset %d)", conflict.CurrentRevision, conflict.CurrentOffset),
+			"",
+			1,
+		)
 	}
 	return text
 }
 
 // flagOf is the flag for what has a limit in the API.
 var flagOf = map[string]string{
-	"calm_ms": "--calm", "drain_ms": "--drain", "promote_timeout_ms": "--promote-timeout", "session_value_bytes": "--session-value-bytes",
-	"bake_ms": "--bake", "step_ms": "--step-timeout", "whole_ms": "--deadline", "max_unavailable": "--max-unavailable",
+	"calm_ms":             "--calm",
+	"drain_ms":            "--drain",
+	"promote_timeout_ms":  "--promote-timeout",
+	"session_value_bytes": "--session-value-bytes",
+	"bake_ms":             "--bake",
+	"step_ms":             "--step-timeout",
+	"whole_ms":            "--deadline",
+	"max_unavailable":     "--max-unavailable",
 	"session.value_bytes": "the length of the value in bytes",
 }
 
@@ -125,15 +137,18 @@ func advice(command string, err error) string {
 	case errors.As(err, &usage):
 		return "see " + command + " --help"
 	case errors.Is(err, hastate.ErrOutcomeUnknown):
-		return "it may have been done: check 'hactl status' and 'hactl history' (or 'hactl session get') before you retry"
+		return "it may have been done: " +
+			"check 'hactl status' and 'hactl history' (or 'hactl session get') before you retry"
 	case errors.As(err, &notLeader) && notLeader.LeaderAddress != "":
 		return "ask the leader: --endpoints " + notLeader.LeaderAddress
 	case errors.Is(err, hastate.ErrNoLeader), errors.Is(err, hastate.ErrNotLeader):
-		return "nothing was done: wait for an election and retry; if this persists, check with hactl status that a quorum (a majority of the voters) is up"
+		return "nothing was done: wait for an election and retry; " +
+			"if this persists, check with hactl status that a quorum (a majority of the voters) is up"
 	case errors.Is(err, client.ErrNoPrimary):
 		return "see which instances could take over with hactl status, and what was tried with hactl history"
 	case errors.Is(err, hastate.ErrNotFound):
-		return "check the name: hactl group list, hactl member list, hactl model list and hactl session list show what exists"
+		return "check the name: hactl group list, hactl member list, " +
+			"hactl model list and hactl session list show what exists"
 	case errors.Is(err, hastate.ErrAlreadyExists):
 		return "choose another name or version: existing ones are immutable"
 	case errors.Is(err, hastate.ErrFenced):
@@ -156,14 +171,17 @@ func advice(command string, err error) string {
 func adviceByCode(err error) string {
 	switch status.Code(err) {
 	case codes.Unavailable:
-		return "check that a node runs at one of the endpoints (--endpoints, HACTL_ENDPOINTS or hactl context list), and the TLS flags"
+		return "check that a node runs at one of the endpoints (--endpoints, HACTL_ENDPOINTS or hactl context list), " +
+			"and the TLS flags"
 	case codes.DeadlineExceeded:
 		return "allow more time with --timeout, or try other nodes with --endpoints"
 	case codes.PermissionDenied, codes.Unauthenticated:
 		if auth.Denied(err) {
-			return "nothing was done: use a certificate that allows it (--tls-cert and --tls-key, or --context); 'hactl cert issue' makes one"
+			return "nothing was done: use a certificate that allows it (--tls-cert and --tls-key, or --context); " +
+				"'hactl cert issue' makes one"
 		}
-		return "this error is not from hanode, so a proxy or another program is at that address: use the port of hanode's --listen"
+		return "this error is not from hanode, so a proxy or another program is at that address: " +
+			"use the port of hanode's --listen"
 	case codes.Unimplemented:
 		return "the node does not support this request: compare hactl version with the version in hactl status"
 	}

@@ -70,16 +70,20 @@ within the last minute.`,
 	}
 	a.nodeFlag(cmd, "to", &req.To, "`node` to move to (default: the best candidate)")
 	a.nodeFlag(cmd, "from", &from, "only if this `node` is the primary")
-	cmd.Flags().BoolVar(&req.Force, "force", false, "fail over even if the group is held after too many failovers, the target is not ready, or a switchover is in progress (it is aborted)")
+	cmd.Flags().BoolVar(&req.Force, "force", false,
+		"fail over even if the group is held after too many failovers, the target is not ready, "+
+			"or a switchover is in progress (it is aborted)")
 	cmd.Flags().StringVar(&req.Reason, "reason", "", "reason to record in the history")
 	cmd.Flags().BoolVar(&yes, "yes", false, "do not prompt for confirmation")
 	return cmd
 }
 
-// leaderGrace is how long a failover waits for the leader to say who is primary once another node has done so.
+// leaderGrace is how long a failover waits for the leader to say who is primary once another node
+// has done so.
 const leaderGrace = 200 * time.Millisecond
 
-// statusNow is the cluster at this moment, nil if no node says so. The node that has said it is the first to be asked from then on.
+// statusNow is the cluster at this moment, nil if no node says so. The node that has said it is the
+// first to be asked from then on.
 func (a *app) statusNow(ctx context.Context) *pb.StatusResponse {
 	if a.locate() != nil {
 		return nil // connect says why
@@ -92,10 +96,14 @@ func (a *app) statusNow(ctx context.Context) *pb.StatusResponse {
 	return st
 }
 
-// firstStatus asks all endpoints at once: the primary that has to go may be beside the first one, and by the time that a frozen node is given
-// up another may be the primary. It is what the leader says, as others hear of a change a little later, or else what came first. It waits
-// for an answer as long as forAny at most, and then for that of the leader as long as forLeader.
-func (a *app) firstStatus(ctx context.Context, forAny, forLeader time.Duration) (endpoint string, st *pb.StatusResponse) {
+// firstStatus asks all endpoints at once: the primary that has to go may be beside the first one,
+// and by the time that a frozen node is given up another may be the primary. It is what the leader
+// says, as others hear of a change a little later, or else what came first. It waits for an answer
+// as long as forAny at most, and then for that of the leader as long as forLeader.
+func (a *app) firstStatus(
+	ctx context.Context,
+	forAny, forLeader time.Duration,
+) (endpoint string, st *pb.StatusResponse) {
 	type answer struct {
 		endpoint string
 		status   *pb.StatusResponse
@@ -119,7 +127,8 @@ func (a *app) firstStatus(ctx context.Context, forAny, forLeader time.Duration) 
 		case first.status == nil:
 			first = next
 			patience.Reset(forLeader)
-		case first.status.GetLeaderId() == "" && (next.status.GetLeaderId() != "" || len(first.status.GetMembers()) == 0):
+		case first.status.GetLeaderId() == "" &&
+			(next.status.GetLeaderId() != "" || len(first.status.GetMembers()) == 0):
 			first = next // the other one is cut off, or is in no cluster
 		}
 	}
@@ -131,8 +140,9 @@ func leads(st *pb.StatusResponse) bool {
 	return st.GetLeaderId() != "" && st.GetLeaderId() == st.GetHeader().GetNodeId()
 }
 
-// toFailOver is a group as it was when the failover was typed. from must have had it, unless it is empty. If the leader was silent then it
-// waits until one answers: others may take one for the leader that is frozen, and nobody would know what became of an order to that.
+// toFailOver is a group as it was when the failover was typed. from must have had it, unless it is
+// empty. If the leader was silent then it waits until one answers: others may take one for the
+// leader that is frozen, and nobody would know what became of an order to that.
 func (a *app) toFailOver(cmd *cobra.Command, typed *pb.StatusResponse, group, from string) (*pb.Group, error) {
 	var g *pb.Group
 	if i := slices.IndexFunc(typed.GetGroups(), func(g *pb.Group) bool { return g.GetName() == group }); i >= 0 {
@@ -155,13 +165,14 @@ func (a *app) toFailOver(cmd *cobra.Command, typed *pb.StatusResponse, group, fr
 	}
 }
 
-// justNow is how long after a failover another one is taken for a mistake, by the clocks of the leader and of this host. One that is further
-// ahead than maxAhead says nothing.
+// justNow is how long after a failover another one is taken for a mistake, by the clocks of the
+// leader and of this host. One that is further ahead than maxAhead says nothing.
 const justNow, maxAhead = time.Minute, 5 * time.Second
 
-// justMoved is the failover that has given a group its primary just now, nil if none has: whoever types another one then mostly means the
-// primary before, whether the cluster was faster or the command is tried again. A group that has failed over twice in that time needs
-// somebody, and so may one of which nobody says what has happened.
+// justMoved is the failover that has given a group its primary just now, nil if none has: whoever
+// types another one then mostly means the primary before, whether the cluster was faster or the
+// command is tried again. A group that has failed over twice in that time needs somebody, and so
+// may one of which nobody says what has happened.
 func (a *app) justMoved(ctx context.Context, g *pb.Group) *pb.Transition {
 	ctx, cancel := context.WithTimeout(ctx, silentAfter)
 	defer cancel()
@@ -170,13 +181,18 @@ func (a *app) justMoved(ctx context.Context, g *pb.Group) *pb.Transition {
 		return nil
 	}
 	resp, err := callOn(ctx, c, client.Repeatable,
-		unary(pb.NewGroupServiceClient, pb.GroupServiceClient.History, &pb.HistoryRequest{Group: g.GetName(), Limit: 2, Level: pb.ReadLevel_READ_LEVEL_LOCAL}))
+		unary(pb.NewGroupServiceClient, pb.GroupServiceClient.History, &pb.HistoryRequest{
+			Group: g.GetName(),
+			Limit: 2,
+			Level: pb.ReadLevel_READ_LEVEL_LOCAL,
+		}))
 	if err != nil {
 		return nil
 	}
 	var lately []*pb.Transition
 	for _, t := range resp.GetTransitions() {
-		failover := t.GetKind() == pb.TransitionKind_TRANSITION_KIND_FAILOVER || t.GetKind() == pb.TransitionKind_TRANSITION_KIND_FORCED
+		failover := t.GetKind() == pb.TransitionKind_TRANSITION_KIND_FAILOVER ||
+			t.GetKind() == pb.TransitionKind_TRANSITION_KIND_FORCED
 		if ago := sinceGrant(t); failover && ago <= justNow && ago >= -maxAhead {
 			lately = append(lately, t)
 		}
@@ -193,8 +209,10 @@ func sinceGrant(t *pb.Transition) time.Duration {
 
 func movedAlready(t *pb.Transition, g *pb.Group) error {
 	return adviceError{
-		fmt.Errorf("%w: group %q has failed over %s ago (%s): it is with %s", hastate.ErrPrecondition, t.GetGroup(), sinceGrant(t), t.GetReason(), whoHas(g)),
-		fmt.Sprintf("nothing was done: to fail over from %s too, repeat it with --from %s --yes", g.GetHolder(), g.GetHolder()),
+		fmt.Errorf("%w: group %q has failed over %s ago (%s): it is with %s",
+			hastate.ErrPrecondition, t.GetGroup(), sinceGrant(t), t.GetReason(), whoHas(g)),
+		fmt.Sprintf("nothing was done: to fail over from %s too, repeat it with --from %s --yes",
+			g.GetHolder(), g.GetHolder()),
 	}
 }
 

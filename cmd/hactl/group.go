@@ -25,13 +25,22 @@ func (a *app) groupListCmd() *cobra.Command {
 		Use: "list", Short: "List the groups", Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			resp, old, err := read(a, cmd, local,
-				func(ctx context.Context, cc grpc.ClientConnInterface, level pb.ReadLevel) (*pb.ListGroupsResponse, error) {
+				func(
+					ctx context.Context,
+					cc grpc.ClientConnInterface,
+					level pb.ReadLevel,
+				) (*pb.ListGroupsResponse, error) {
 					return pb.NewGroupServiceClient(cc).ListGroups(ctx, &pb.ListGroupsRequest{Level: level})
 				})
 			if err != nil {
 				return fmt.Errorf("list groups: %w", err)
 			}
-			return cmp.Or(a.print(resp, func(t table) { groupsTable(t, resp.GetGroups(), resp.GetPrimaries(), resp.GetDrains()) }), old)
+			return cmp.Or(
+				a.print(resp, func(t table) {
+					groupsTable(t, resp.GetGroups(), resp.GetPrimaries(), resp.GetDrains())
+				}),
+				old,
+			)
 		},
 	}
 	cmd.Flags().BoolVar(&local, "local", false, "read from one node without a quorum; the result may be stale")
@@ -45,7 +54,11 @@ func (a *app) groupShowCmd() *cobra.Command {
 		Args: cobra.MaximumNArgs(1), ValidArgsFunction: a.completeGroups,
 		RunE: a.onGroup(reads, func(cmd *cobra.Command, group string) error {
 			resp, old, err := read(a, cmd, local,
-				func(ctx context.Context, cc grpc.ClientConnInterface, level pb.ReadLevel) (*pb.GetGroupResponse, error) {
+				func(
+					ctx context.Context,
+					cc grpc.ClientConnInterface,
+					level pb.ReadLevel,
+				) (*pb.GetGroupResponse, error) {
 					return pb.NewGroupServiceClient(cc).GetGroup(ctx, &pb.GetGroupRequest{Group: group, Level: level})
 				})
 			if err != nil {
@@ -70,7 +83,8 @@ func groupTable(t table, resp *pb.GetGroupResponse) {
 	instancesTable(t, resp.GetInstances())
 }
 
-// leaseText is the length of a lease. none stands for 0: the policy leaves it to the profile, or a group has had no lease yet.
+// leaseText is the length of a lease. none stands for 0: the policy leaves it to the profile, or a
+// group has had no lease yet.
 func leaseText(ms uint32, none string) string {
 	if ms == 0 {
 		return none
@@ -80,8 +94,15 @@ func leaseText(ms uint32, none string) string {
 
 func policyTable(t table, p *pb.GroupPolicy) {
 	t.head("LEASE", "MAX FAILOVERS", "CALM", "MAX LAG", "DRAIN", "PROMOTE TIMEOUT", "ZONE")
-	t.row(leaseText(p.GetTtlMs(), "default"), p.GetMaxFailovers(), millis(p.GetCalmMs()), p.GetMaxLag(), millis(p.GetDrainMs()),
-		millis(p.GetPromoteTimeoutMs()), p.GetPreferredZone())
+	t.row(
+		leaseText(p.GetTtlMs(), "default"),
+		p.GetMaxFailovers(),
+		millis(p.GetCalmMs()),
+		p.GetMaxLag(),
+		millis(p.GetDrainMs()),
+		millis(p.GetPromoteTimeoutMs()),
+		p.GetPreferredZone(),
+	)
 	if p.GetOffSiteFailover() {
 		t.line("off-site failover is allowed")
 	}
@@ -103,7 +124,9 @@ no standby takes over until 'hactl group resume'. 'hactl switchover' and
 			if err != nil {
 				return fmt.Errorf("pause group %q: %w", group, err)
 			}
-			return a.print(resp, func(t table) { t.line("group %s is paused: resume it with hactl group resume %s", group, group) })
+			return a.print(resp, func(t table) {
+				t.line("group %s is paused: resume it with hactl group resume %s", group, group)
+			})
 		}),
 	}
 	cmd.Flags().StringVar(&reason, "reason", "", "reason to show while the group is paused")

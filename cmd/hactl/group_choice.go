@@ -30,10 +30,14 @@ const (
 	changes
 )
 
-// onGroup runs a command on the group of an optional argument. If none is given and there is no default group, the only one there
-// is will do: the command runs once more, and one that changes the group says first which it is. run must not have asked for
-// anything, nor made the group, before it returns ErrNotFound of a group: chosenGroup is for commands that cannot do so.
-func (a *app) onGroup(does effect, run func(cmd *cobra.Command, group string) error) func(*cobra.Command, []string) error {
+// onGroup runs a command on the group of an optional argument. If none is given and there is no
+// default group, the only one there is will do: the command runs once more, and one that changes
+// the group says first which it is. run must not have asked for anything, nor made the group,
+// before it returns ErrNotFound of a group: chosenGroup is for commands that cannot do so.
+func (a *app) onGroup(
+	does effect,
+	run func(cmd *cobra.Command, group string) error,
+) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, args []string) error {
 		group := groupOf(args)
 		err := run(cmd, group)
@@ -45,7 +49,10 @@ func (a *app) onGroup(does effect, run func(cmd *cobra.Command, group string) er
 		case failed != nil, len(names) == 0, slices.Contains(names, group):
 			return err // it is something else that does not exist
 		case len(args) > 0:
-			return adviceError{fmt.Errorf("group %q %w: there is %s", group, hastate.ErrNotFound, listed(names)), "name a group that exists: hactl group list shows them"}
+			return adviceError{
+				fmt.Errorf("group %q %w: there is %s", group, hastate.ErrNotFound, listed(names)),
+				"name a group that exists: hactl group list shows them",
+			}
 		}
 		only, err := a.onlyGroup(does, names, cmd.CommandPath())
 		if err != nil {
@@ -55,8 +62,8 @@ func (a *app) onGroup(does effect, run func(cmd *cobra.Command, group string) er
 	}
 }
 
-// chosenGroup is the group that onGroup would end with if none is given, for commands that do not fail without a group: it looks
-// first. naming is such a command up to the name of a group.
+// chosenGroup is the group that onGroup would end with if none is given, for commands that do not
+// fail without a group: it looks first. naming is such a command up to the name of a group.
 func (a *app) chosenGroup(cmd *cobra.Command, does effect, naming string) (string, error) {
 	names, err := a.groupNames(cmd)
 	if err != nil {
@@ -72,7 +79,8 @@ func (a *app) chosenGroup(cmd *cobra.Command, does effect, naming string) (strin
 func (a *app) onlyGroup(does effect, names []string, naming string) (string, error) {
 	if len(names) > 1 {
 		return "", adviceError{
-			fmt.Errorf("group %q %w, and no other was named: there are %s", hastate.DefaultGroup, hastate.ErrNotFound, listed(names)),
+			fmt.Errorf("group %q %w, and no other was named: there are %s",
+				hastate.DefaultGroup, hastate.ErrNotFound, listed(names)),
 			fmt.Sprintf("name one, and keep your other arguments: %s %s ...", naming, names[0]),
 		}
 	}
@@ -95,7 +103,9 @@ func (a *app) groupNames(cmd *cobra.Command) ([]string, error) {
 
 func (a *app) allGroups(cmd *cobra.Command) (*pb.ListGroupsResponse, error) {
 	return call(a, cmd, client.Repeatable, client.DefaultTimeout,
-		unary(pb.NewGroupServiceClient, pb.GroupServiceClient.ListGroups, &pb.ListGroupsRequest{Level: readLevel(!needsLeader(cmd))}))
+		unary(pb.NewGroupServiceClient, pb.GroupServiceClient.ListGroups, &pb.ListGroupsRequest{
+			Level: readLevel(!needsLeader(cmd)),
+		}))
 }
 
 // confirmNew asks before a group is made beside others that have instances: its name may be a slip.

@@ -35,32 +35,47 @@ type groupSettings struct {
 }
 
 // policyFlags are those that change the policy.
-var policyFlags = []string{"lease", "calm", "drain", "promote-timeout", "max-failovers", "max-lag", "preferred-zone", "off-site-failover", "session-value-bytes"}
+var policyFlags = []string{
+	"lease", "calm", "drain", "promote-timeout", "max-failovers", "max-lag", "preferred-zone", "off-site-failover",
+	"session-value-bytes",
+}
 
 func (a *app) groupSetCmd() *cobra.Command {
 	var s groupSettings
 	cmd := &cobra.Command{
-		Use: "set [GROUP]", Short: "Create a group or change its policy and desired model",
+		Use:   "set [GROUP]",
+		Short: "Create a group or change its policy and desired model",
 		Long: `Create a group, or change its policy and the model that its primary must have.
 Settings without a flag are unchanged. GROUP defaults to "default", or to the only group.
 
 --model declares the model that a group already serves or starts with. To move a
 serving group to another model, use 'hactl rollout start'.`,
-		Example: "  hactl group set chat --lease 5s --max-failovers 3 --calm 10m\n  hactl group set chat --model llama:v7",
-		Args:    cobra.MaximumNArgs(1), ValidArgsFunction: a.completeGroups,
-		RunE: func(cmd *cobra.Command, args []string) error { return a.setGroup(cmd, args, s) },
+		Example: "  hactl group set chat --lease 5s --max-failovers 3 --calm 10m\n" +
+			"  hactl group set chat --model llama:v7",
+		Args:              cobra.MaximumNArgs(1),
+		ValidArgsFunction: a.completeGroups,
+		RunE:              func(cmd *cobra.Command, args []string) error { return a.setGroup(cmd, args, s) },
 	}
 	f := cmd.Flags()
-	f.DurationVar(&s.ttl, "lease", 0, "lease duration from the next grant on; at least the profile's (0: the profile's)")
-	f.Uint32Var(&s.maxFailovers, "max-failovers", 0, "delay automatic failover by 20s after this many failovers without a calm period (0: never); manual failovers count, planned stops of the primary's node do not")
+	f.DurationVar(&s.ttl, "lease", 0,
+		"lease duration from the next grant on; at least the profile's (0: the profile's)")
+	f.Uint32Var(&s.maxFailovers, "max-failovers", 0,
+		"delay automatic failover by 20s after this many failovers without a calm period (0: never); "+
+			"manual failovers count, planned stops of the primary's node do not")
 	f.DurationVar(&s.calm, "calm", 0, "time without a failover that resets the count of --max-failovers (0: 10m)")
 	f.Uint64Var(&s.maxLag, "max-lag", 0, "a candidate may be at most this many log entries behind (0: no limit)")
-	f.DurationVar(&s.drain, "drain", 0, "drain timeout: how long a switchover waits for in-flight requests, at most 1h (1m when the primary's node is stopped); new requests wait or are refused meanwhile (0: 10s)")
+	f.DurationVar(&s.drain, "drain", 0,
+		"drain timeout: how long a switchover waits for in-flight requests, "+
+			"at most 1h (1m when the primary's node is stopped); new requests wait or are refused meanwhile (0: 10s)")
 	f.DurationVar(&s.promote, "promote-timeout", 0, "timeout of one promotion (0: 10s)")
 	f.StringVar(&s.zone, "preferred-zone", "", "zone whose instances are preferred")
-	f.BoolVar(&s.offSite, "off-site-failover", false, "let automatic failover choose replicas in a zone without voters when no other instance is ready (undo: --off-site-failover=false)")
+	f.BoolVar(&s.offSite, "off-site-failover", false,
+		"let automatic failover choose replicas in a zone without voters when no other instance is ready (undo: "+
+			"--off-site-failover=false)")
 	f.Uint32Var(&s.valueBytes, "session-value-bytes", 0, "maximum `size` of a session value (0: 64KiB; at most 512KiB)")
-	f.StringVar(&s.model, "model", "", "model that the primary must have, `NAME:VERSION`, or NAME@ALIAS: an alias is resolved once, and later changes to it have no effect")
+	f.StringVar(&s.model, "model", "",
+		"model that the primary must have, `NAME:VERSION`, or NAME@ALIAS: "+
+			"an alias is resolved once, and later changes to it have no effect")
 	f.BoolVar(&s.clearModel, "clear-model", false, "accept any model")
 	f.BoolVar(&s.yes, "yes", false, "do not prompt before creating an additional group")
 	return cmd
@@ -118,7 +133,8 @@ func (a *app) setGroup(cmd *cobra.Command, args []string, s groupSettings) error
 		err := c.Call(ctx, client.Repeatable, configure)
 		made := resp.GetGroup().GetPolicy()
 		if err == nil && changesPolicy && made.GetMaxFailovers() != req.GetPolicy().GetMaxFailovers() {
-			err = c.Call(ctx, client.Repeatable, configure) // to a group that it makes a cluster gives the default for 0
+			// To a group that it makes a cluster gives the default for 0.
+			err = c.Call(ctx, client.Repeatable, configure)
 		}
 		return err
 	})
@@ -164,7 +180,8 @@ func (s groupSettings) change(flags *pflag.FlagSet, p *pb.GroupPolicy) error {
 		*to = uint32(d.Milliseconds())
 	}
 	short("lease", s.ttl, &p.TtlMs)
-	if flags.Changed("lease") && p.TtlMs != 0 && p.TtlMs < hastate.MinTTLMillis || s.ttl > 0 && s.ttl < time.Millisecond {
+	if flags.Changed("lease") && p.TtlMs != 0 && p.TtlMs < hastate.MinTTLMillis ||
+		s.ttl > 0 && s.ttl < time.Millisecond {
 		errs = append(errs, usagef("--lease %v is below %v", s.ttl, hastate.MinTTLMillis*time.Millisecond))
 	}
 	short("drain", s.drain, &p.DrainMs)
@@ -177,7 +194,8 @@ func (s groupSettings) change(flags *pflag.FlagSet, p *pb.GroupPolicy) error {
 	}
 	if flags.Changed("session-value-bytes") {
 		if s.valueBytes > hastate.MaxSessionValueBytes {
-			errs = append(errs, usagef("--session-value-bytes %d is above %d", s.valueBytes, hastate.MaxSessionValueBytes))
+			errs = append(errs,
+				usagef("--session-value-bytes %d is above %d", s.valueBytes, hastate.MaxSessionValueBytes))
 		}
 		p.SessionValueBytes = s.valueBytes
 	}

@@ -30,7 +30,8 @@ func (e tlsError) Error() string {
 
 func (e tlsError) Unwrap() error { return e.err }
 
-// checkTLS makes a connection as the client does, and is nil if that works, or if it cannot be told why not. secure is nil for one without TLS.
+// checkTLS makes a connection as the client does, and is nil if that works, or if it cannot be told
+// why not. secure is nil for one without TLS.
 func checkTLS(ctx context.Context, endpoint string, secure *tls.Config) error {
 	raw, err := sockets.Dial(ctx, &net.Dialer{}, endpoint)
 	if err != nil {
@@ -38,7 +39,8 @@ func checkTLS(ctx context.Context, endpoint string, secure *tls.Config) error {
 	}
 	defer func() { _ = raw.Close() }()
 	defer context.AfterFunc(ctx, func() { _ = raw.Close() })() // one that is frozen says nothing
-	config := &tls.Config{InsecureSkipVerify: true}            //nolint:gosec // nothing is sent: it only shows whether the node has TLS
+	//nolint:gosec // nothing is sent: it only shows whether the node has TLS
+	config := &tls.Config{InsecureSkipVerify: true}
 	if secure != nil {
 		config = secure.Clone()
 	}
@@ -52,7 +54,11 @@ func checkTLS(ctx context.Context, endpoint string, secure *tls.Config) error {
 		if err != nil {
 			return nil
 		}
-		return tlsError{endpoint: endpoint, why: " wants TLS", advice: "give --tls-ca, --tls-cert and --tls-key, or --context for those of a context"}
+		return tlsError{
+			endpoint: endpoint,
+			why:      " wants TLS",
+			advice:   "give --tls-ca, --tls-cert and --tls-key, or --context for those of a context",
+		}
 	}
 	if err == nil { // the node has not looked at our certificate yet
 		_, err = conn.Read(make([]byte, 1))
@@ -65,11 +71,25 @@ func checkTLS(ctx context.Context, endpoint string, secure *tls.Config) error {
 	)
 	switch {
 	case errors.As(err, &plain):
-		return tlsError{endpoint: endpoint, why: " has no TLS", advice: "omit the TLS flags, or choose another --context; a remote host also needs --plaintext"}
+		return tlsError{
+			endpoint: endpoint,
+			why:      " has no TLS",
+			advice:   "omit the TLS flags, or choose another --context; a remote host also needs --plaintext",
+		}
 	case errors.As(err, &ended) && ended.Reason == x509.Expired:
-		return tlsError{endpoint, " presents a certificate that cannot be used", "replace the certificate files on each node: they are reloaded without a restart", ended}
+		return tlsError{
+			endpoint,
+			" presents a certificate that cannot be used",
+			"replace the certificate files on each node: they are reloaded without a restart",
+			ended,
+		}
 	case errors.As(err, &invalid):
-		return tlsError{endpoint, " presents a certificate that fails verification against --tls-ca", "use the CA that signed the node certificates, and endpoint names that those certificates contain", invalid.Err}
+		return tlsError{
+			endpoint,
+			" presents a certificate that fails verification against --tls-ca",
+			"use the CA that signed the node certificates, and endpoint names that those certificates contain",
+			invalid.Err,
+		}
 	}
 	return refusal(endpoint, err)
 }
@@ -80,5 +100,10 @@ func refusal(endpoint string, err error) error {
 	if !errors.As(err, &said) || said.Op != "remote error" {
 		return nil
 	}
-	return tlsError{endpoint, " refuses the certificate of hactl", "give --tls-cert and --tls-key with an unexpired certificate that the nodes' CA signed", said.Err}
+	return tlsError{
+		endpoint,
+		" refuses the certificate of hactl",
+		"give --tls-cert and --tls-key with an unexpired certificate that the nodes' CA signed",
+		said.Err,
+	}
 }

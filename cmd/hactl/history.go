@@ -40,10 +40,14 @@ The moves of the group's spares follow, as far as their running nodes remember t
 			if since != "" && !cmd.Flags().Changed("limit") {
 				limit = hastate.MaxHistory
 			}
-			return a.onGroup(reads, func(cmd *cobra.Command, group string) error { return a.history(cmd, group, limit, from, local) })(cmd, args)
+			return a.onGroup(reads, func(cmd *cobra.Command, group string) error {
+				return a.history(cmd, group, limit, from, local)
+			})(cmd, args)
 		},
 	}
-	cmd.Flags().StringVar(&since, "since", "", "only entries after this `time`, and without --limit all of them: a duration such as 24h or 7d, a UTC date, or an RFC 3339 time")
+	cmd.Flags().StringVar(&since, "since", "",
+		"only entries after this `time`, and without --limit all of them: "+
+			"a duration such as 24h or 7d, a UTC date, or an RFC 3339 time")
 	cmd.Flags().Uint32Var(&limit, "limit", 20, "maximum number of entries, newest first")
 	cmd.Flags().BoolVar(&local, "local", false, "read from one node without a quorum; the result may be stale")
 	return cmd
@@ -52,7 +56,11 @@ The moves of the group's spares follow, as far as their running nodes remember t
 func (a *app) history(cmd *cobra.Command, group string, limit uint32, since int64, local bool) error {
 	resp, old, err := read(a, cmd, local,
 		func(ctx context.Context, cc grpc.ClientConnInterface, level pb.ReadLevel) (*pb.HistoryResponse, error) {
-			return pb.NewGroupServiceClient(cc).History(ctx, &pb.HistoryRequest{Group: group, Limit: limit, Level: level})
+			return pb.NewGroupServiceClient(cc).History(ctx, &pb.HistoryRequest{
+				Group: group,
+				Limit: limit,
+				Level: level,
+			})
 		})
 	if err != nil {
 		return fmt.Errorf("read history of group %q: %w", group, err)
@@ -60,7 +68,8 @@ func (a *app) history(cmd *cobra.Command, group string, limit uint32, since int6
 	if all := resp.GetTransitions(); since > 0 {
 		before := func(t *pb.Transition) bool { return max(t.GetGrantedUnixMs(), t.GetEndedUnixMs()) < since }
 		if n := len(all); n > 0 && !before(all[n-1]) && all[n-1].GetNumber() > 1 {
-			why := fmt.Sprintf("a group keeps its last %d, and 'hactl availability' covers 400 days", hastate.MaxHistory)
+			why := fmt.Sprintf("a group keeps its last %d, and 'hactl availability' covers 400 days",
+				hastate.MaxHistory)
 			if n == int(limit) && n < hastate.MaxHistory {
 				why = "raise or omit --limit"
 			}
@@ -68,7 +77,9 @@ func (a *app) history(cmd *cobra.Command, group string, limit uint32, since int6
 		}
 		resp.Transitions = slices.DeleteFunc(all, before)
 		resp.Cancelled = slices.DeleteFunc(resp.GetCancelled(), before)
-		resp.SpareMoves = slices.DeleteFunc(resp.GetSpareMoves(), func(m *pb.SpareMove) bool { return m.GetUnixMs() < since })
+		resp.SpareMoves = slices.DeleteFunc(resp.GetSpareMoves(), func(m *pb.SpareMove) bool {
+			return m.GetUnixMs() < since
+		})
 		resp.OtherOutages = slices.DeleteFunc(resp.GetOtherOutages(), func(o *pb.Outage) bool {
 			return !o.GetOngoing() && o.GetStartUnixMs()+int64(o.GetDownMs()) < since
 		})
@@ -124,11 +135,24 @@ func historyTable(t table, events []describe.Event) {
 			number = strconv.FormatUint(tr.GetNumber(), 10)
 		}
 		cells := []any{
-			number, stamp(e.UnixMs()), enum("TRANSITION_KIND_", tr.GetKind()), enum("TRANSITION_OUTCOME_", tr.GetOutcome()),
-			tr.GetFrom(), tr.GetTo(), tr.GetEpoch(), millis(describe.Downtime(tr, outage)),
+			number,
+			stamp(e.UnixMs()),
+			enum("TRANSITION_KIND_", tr.GetKind()),
+			enum("TRANSITION_OUTCOME_", tr.GetOutcome()),
+			tr.GetFrom(),
+			tr.GetTo(),
+			tr.GetEpoch(),
+			millis(describe.Downtime(tr, outage)),
 		}
 		if t.wide {
-			cells = append(cells, millis(tr.GetDetectMs()), millis(tr.GetGrantMs()), millis(tr.GetPromoteMs()), millis(tr.GetServeMs()), tr.GetDetectedBy())
+			cells = append(
+				cells,
+				millis(tr.GetDetectMs()),
+				millis(tr.GetGrantMs()),
+				millis(tr.GetPromoteMs()),
+				millis(tr.GetServeMs()),
+				tr.GetDetectedBy(),
+			)
 		}
 		t.row(append(cells, prose(why))...)
 	}

@@ -47,7 +47,10 @@ host, and later add or replace hosts in it.`,
 		RunE: func(cmd *cobra.Command, command []string) error {
 			switch {
 			case len(command) > 0 && cmd.ArgsLenAtDash() != 0:
-				return usagef("unexpected argument %q: separate hosts with commas, and put the server's command after --", command[0])
+				return usagef(
+					"unexpected argument %q: separate hosts with commas, and put the server's command after --",
+					command[0],
+				)
 			case len(command) == 1 && strings.Contains(command[0], " "):
 				return usagef("the server's command is one word: write it without quotes around it")
 			case r.Dir == "":
@@ -66,19 +69,26 @@ host, and later add or replace hosts in it.`,
 		},
 	}
 	f := cmd.Flags()
-	f.StringArrayVar(&r.Hosts, "hosts", nil, "IP addresses or DNS names of the `hosts` that run a model server, comma-separated")
+	f.StringArrayVar(&r.Hosts, "hosts", nil,
+		"IP addresses or DNS names of the `hosts` that run a model server, comma-separated")
 	f.StringArrayVar(&r.Witnesses, "witness", nil, "`host` that votes and has a gate, but runs no model server")
 	f.StringVar(&r.Preset, "preset", "", "`kind` of model server, such as vllm, sglang, llamacpp or ollama")
 	f.StringVar(&r.Dir, "dir", "", "`directory` to write; it holds the CA key, so keep it private")
-	f.StringVar(&r.Target, "target", "", "`URL` of the model server on each host (default: loopback, with the command's --port or the preset's port)")
-	f.StringVar(&r.Model, "model", "", "`name` of the model to keep loaded and to probe (default: the first that the server lists)")
+	f.StringVar(&r.Target, "target", "",
+		"`URL` of the model server on each host (default: loopback, with the command's --port or the preset's port)")
+	f.StringVar(&r.Model, "model", "",
+		"`name` of the model to keep loaded and to probe (default: the first that the server lists)")
 	f.BoolVar(&r.SinglePrimary, "single-primary", false, "serve from one server at a time: no balancing")
-	f.BoolVar(&r.AllowExposed, "allow-exposed-server", false, "let the server listen beyond loopback, where clients can bypass the gate: add no --host, and do not warn")
+	f.BoolVar(&r.AllowExposed, "allow-exposed-server", false,
+		"let the server listen beyond loopback, where clients can bypass the gate: add no --host, and do not warn")
 	f.BoolVar(&r.Verbatim, "verbatim", false, "append no flags to the server's command")
-	f.StringVar(&r.VIP, "vip", "", "virtual IP `address` for clients, in the hosts' subnet; the hosts need keepalived and curl")
-	f.StringVar(&r.BackupTo, "backup-to", "", "`location` of hourly encrypted backups: s3://BUCKET/PREFIX, or a directory that all hosts mount")
+	f.StringVar(&r.VIP, "vip", "",
+		"virtual IP `address` for clients, in the hosts' subnet; the hosts need keepalived and curl")
+	f.StringVar(&r.BackupTo, "backup-to", "",
+		"`location` of hourly encrypted backups: s3://BUCKET/PREFIX, or a directory that all hosts mount")
 	f.StringVar(&r.S3Endpoint, "s3-endpoint", "", "`URL` of the S3 server (default: Amazon S3)")
-	f.StringVar(&r.S3Credentials, "s3-credentials-file", "", "AWS credentials `file` for backups, copied to every host (default: the hosts' instance role)")
+	f.StringVar(&r.S3Credentials, "s3-credentials-file", "",
+		"AWS credentials `file` for backups, copied to every host (default: the hosts' instance role)")
 	f.StringVar(&r.Replace, "replace", "", "`host` that leaves the cluster; its directory moves to DIR/replaced")
 	f.BoolVar(&dryRun, "dry-run", false, "show what would change, and write nothing")
 	return cmd
@@ -111,17 +121,30 @@ func (a *app) initCluster(r provision.Request, dryRun bool) error {
 	steps := nextSteps(plan, name)
 	earlier := earlierSteps(plan, name)
 	if !a.forPeople() {
-		return a.printValue(map[string]any{"context": name, "url": plan.URL(), "hosts": plan.Hosts, "steps": steps, "earlier_steps": earlier, "changes": append([]provision.Change{}, plan.Changes...)}, nil)
+		return a.printValue(
+			map[string]any{
+				"context":       name,
+				"url":           plan.URL(),
+				"hosts":         plan.Hosts,
+				"steps":         steps,
+				"earlier_steps": earlier,
+				"changes":       append([]provision.Change{}, plan.Changes...),
+			},
+			nil,
+		)
 	}
 	// Not a table, which would wrap the commands.
 	text := describeChanges(plan.Changes)
 	if dryRun {
-		_, err = fmt.Fprint(a.out, text, "Nothing was written. Run it without --dry-run to write that, and to get the commands.\n")
+		_, err = fmt.Fprint(a.out, text,
+			"Nothing was written. Run it without --dry-run to write that, and to get the commands.\n")
 		return err
 	}
-	text += fmt.Sprintf("Hosts in %s: %d, of which %d new. The admin context is %s.\n", r.Dir, len(plan.Hosts), len(plan.Added), name)
+	text += fmt.Sprintf("Hosts in %s: %d, of which %d new. The admin context is %s.\n",
+		r.Dir, len(plan.Hosts), len(plan.Added), name)
 	if cfg.Current != name {
-		text += fmt.Sprintf("The current context is still %s. To switch, run: hactl context use %s\n", oneLine(cfg.Current), shellWord(name))
+		text += fmt.Sprintf("The current context is still %s. To switch, run: hactl context use %s\n",
+			oneLine(cfg.Current), shellWord(name))
 	}
 	text += describeAccess(plan)
 	text += fmt.Sprintf("\nNext, run 'hactl apply --dir %s'. Or do its steps by hand, as follows.\n", shellWord(r.Dir))
@@ -143,9 +166,13 @@ func describeAccess(plan *provision.Plan) string {
 	if plan.GateTLS.Cert == "" {
 		ca = " and the CA " + plan.Path("ca.pem")
 	}
-	return fmt.Sprintf("Keep %s safe and off the hosts.\nClients use %s, with the API key in %s%s.\n", secrets, plan.URL(), cmp.Or(plan.KeyFile, plan.Path(provision.FleetFile)), ca) +
-		fmt.Sprintf("For a gate beside an application, copy %s to its host, run 'hanode gate %s' there, and use %s/v1.\n",
-			plan.Path(provision.GateBundleDir), provision.GateBundleDir, provision.GateBundleURL)
+	return fmt.Sprintf("Keep %s safe and off the hosts.\nClients use %s, with the API key in %s%s.\n",
+		secrets, plan.URL(), cmp.Or(plan.KeyFile, plan.Path(provision.FleetFile)), ca) +
+		fmt.Sprintf(
+			"For a gate beside an application, copy %s to its host, run 'hanode gate %s' there, and use %s/v1.\n",
+			plan.Path(provision.GateBundleDir),
+			provision.GateBundleDir, provision.GateBundleURL,
+		)
 }
 
 // describeChanges indents no line, so that only commands are indented.
@@ -170,9 +197,14 @@ func describeChanges(changes []provision.Change) string {
 	return cmp.Or(text.String(), "No changes.\n") + "\n"
 }
 
-// addAdminContext adds the cluster's context or updates its endpoints, and returns its name. Contexts of other clusters stay as they are.
+// addAdminContext adds the cluster's context or updates its endpoints, and returns its name.
+// Contexts of other clusters stay as they are.
 func (c *config) addAdminContext(name string, plan *provision.Plan) (string, error) {
-	admin, err := target{TLSCA: plan.Path("ca.pem"), TLSCert: plan.Path("admin.pem"), TLSKey: plan.Path("admin.key")}.absolute()
+	admin, err := target{
+		TLSCA:   plan.Path("ca.pem"),
+		TLSCert: plan.Path("admin.pem"),
+		TLSKey:  plan.Path("admin.key"),
+	}.absolute()
 	if err != nil {
 		return "", err
 	}
@@ -232,7 +264,8 @@ func changeSteps(plan provision.Steps, install initStep, context string) (steps 
 	}
 	for _, h := range plan.Leaving {
 		if h.Replaced { // the new host may have its address
-			add("Make sure that the old host is off, and remove it", append(each("member remove", h.Nodes), each("auth revoke", h.Certificates)...))
+			add("Make sure that the old host is off, and remove it",
+				append(each("member remove", h.Nodes), each("auth revoke", h.Certificates)...))
 		}
 	}
 	add(install.Title, install.Commands)
@@ -241,8 +274,16 @@ func changeSteps(plan provision.Steps, install initStep, context string) (steps 
 	}
 	for _, h := range plan.Leaving {
 		if !h.Replaced {
-			add(fmt.Sprintf("Remove %s. If it is off, replace the first command with 'hactl member remove' for each of %s", h.Address, strings.Join(h.Nodes, ", ")),
-				append([]string{"ssh -t " + shellWord(h.Address) + " sudo hanode install --remove"}, each("auth revoke", h.Certificates)...))
+			add(
+				fmt.Sprintf(
+					"Remove %s. If it is off, replace the first command with 'hactl member remove' for each of %s",
+					h.Address, strings.Join(h.Nodes, ", "),
+				),
+				append(
+					[]string{"ssh -t " + shellWord(h.Address) + " sudo hanode install --remove"},
+					each("auth revoke", h.Certificates)...,
+				),
+			)
 		}
 	}
 	add("Delete the groups of the removed models", each("group delete", plan.DeadGroups))
@@ -256,13 +297,18 @@ func nextSteps(plan *provision.Plan, context string) []initStep {
 	if len(plan.Added) == 0 && len(plan.Changes) > 0 {
 		return append(steps, initStep{"Check the result", []string{hactl + " status"}})
 	}
-	return append(steps, initStep{"When the models have loaded and status shows no problem, test a failover", []string{hactl + " status", drillCommand(plan, context)}})
+	return append(steps, initStep{
+		"When the models have loaded and status shows no problem, test a failover",
+		[]string{hactl + " status", drillCommand(plan, context)},
+	})
 }
 
 func drillCommand(plan *provision.Plan, context string) string {
 	hactl := "hactl --context " + shellWord(context)
 	d := plan.Drill()
-	drill := fmt.Sprintf("%s --fault %s --probe %s --probe-key-file %s", strings.TrimSpace(hactl+" drill "+d.Group), d.Fault, shellWord(d.URL), shellWord(cmp.Or(plan.KeyFile, "KEY_FILE")))
+	drill := fmt.Sprintf("%s --fault %s --probe %s --probe-key-file %s",
+		strings.TrimSpace(hactl+" drill "+d.Group), d.Fault, shellWord(d.URL),
+		shellWord(cmp.Or(plan.KeyFile, "KEY_FILE")))
 	if d.Model != "" && streamBase(d.URL) != "" {
 		drill += " --probe-model " + shellWord(d.Model)
 	}

@@ -29,7 +29,12 @@ func (a *app) leaderCmd() *cobra.Command {
 // leaderByFlag takes no words, and says where the node belongs that people name by one.
 func leaderByFlag(cmd *cobra.Command, args []string) error {
 	if len(args) == 1 {
-		return usageError{adviceError{fmt.Errorf("%q: the node to lead is named by --to", args[0]), fmt.Sprintf("%s --to %s", cmd.CommandPath(), args[0])}}
+		return usageError{
+			adviceError{
+				fmt.Errorf("%q: the node to lead is named by --to", args[0]),
+				fmt.Sprintf("%s --to %s", cmd.CommandPath(), args[0]),
+			},
+		}
 	}
 	return cobra.NoArgs(cmd, args)
 }
@@ -54,7 +59,9 @@ func (a *app) showLeader(cmd *cobra.Command) error {
 
 func (a *app) transferLeader(cmd *cobra.Command, to string) error {
 	resp, err := call(a, cmd, client.Once, client.DefaultTimeout,
-		unary(pb.NewClusterServiceClient, pb.ClusterServiceClient.TransferLeadership, &pb.TransferLeadershipRequest{To: to}))
+		unary(pb.NewClusterServiceClient, pb.ClusterServiceClient.TransferLeadership, &pb.TransferLeadershipRequest{
+			To: to,
+		}))
 	if err != nil {
 		return fmt.Errorf("transfer leadership: %w", err)
 	}

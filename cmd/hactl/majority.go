@@ -22,8 +22,9 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// lookEvery is how often hactl looks whether there can be a leader at all, while it waits for an answer that needs one. What
-// two looks in a row have found is believed: nodes that were just started do not know each other yet.
+// lookEvery is how often hactl looks whether there can be a leader at all, while it waits for an
+// answer that needs one. What two looks in a row have found is believed: nodes that were just
+// started do not know each other yet.
 const lookEvery = 2 * silentAfter
 
 // majorityError: so many voters are missing that no node can lead. It matches hastate.ErrNoLeader.
@@ -39,7 +40,8 @@ func (e *majorityError) Error() string {
 	if len(e.missing) == 1 {
 		verb = "does not answer"
 	}
-	return fmt.Sprintf("no leader, because the quorum is lost: of %d voters %s %s %s", e.voters, listed(e.missing), verb, e.node)
+	return fmt.Sprintf("no leader, because the quorum is lost: of %d voters %s %s %s",
+		e.voters, listed(e.missing), verb, e.node)
 }
 
 // forGood is where to read on when a majority will never come back.
@@ -48,7 +50,10 @@ const forGood = describe.RecoveryHint
 func (e *majorityError) Unwrap() error { return hastate.ErrNoLeader }
 
 func (e *majorityError) advice() string {
-	return "start " + listed(e.missing) + ", or fix the network between the nodes (--timeout 1m waits for that); hactl status shows the remaining nodes. " + forGood
+	return "start " + listed(e.missing) +
+		", or fix the network between the nodes (--timeout 1m waits for that); " +
+		"hactl status shows the remaining nodes. " +
+		forGood
 }
 
 // listed are names as people list them.
@@ -69,7 +74,8 @@ func lacksMajority(st *pb.StatusResponse) *majorityError {
 	return &majorityError{node: st.GetHeader().GetNodeId(), missing: missing, voters: voters}
 }
 
-// lacksLeader keeps in a.lost what is missing, and reports whether no node that answers can have a leader, now and at the look before.
+// lacksLeader keeps in a.lost what is missing, and reports whether no node that answers can have a
+// leader, now and at the look before.
 func (a *app) lacksLeader(ctx context.Context) bool {
 	lost := a.lookForMajority(ctx)
 	if ctx.Err() != nil {
@@ -79,7 +85,8 @@ func (a *app) lacksLeader(ctx context.Context) bool {
 	return before != nil && lost != nil
 }
 
-// lookForMajority asks all endpoints at once: one that is cut off from the others says nothing of them.
+// lookForMajority asks all endpoints at once: one that is cut off from the others says nothing of
+// them.
 func (a *app) lookForMajority(ctx context.Context) *majorityError {
 	ctx, cancel := context.WithTimeout(ctx, silentAfter)
 	defer cancel()
@@ -131,11 +138,17 @@ func needsLeader(cmd *cobra.Command) bool {
 	return local == nil || local.Value.String() != "true"
 }
 
-// read asks the cluster, or one node if local. Without a majority it does that by itself: old is then what to end with once the
-// answer was printed.
-func read[R any](a *app, cmd *cobra.Command, local bool, rpc func(context.Context, grpc.ClientConnInterface, pb.ReadLevel) (R, error)) (resp R, old, err error) {
+// read asks the cluster, or one node if local. Without a majority it does that by itself: old is
+// then what to end with once the answer was printed.
+func read[R any](
+	a *app,
+	cmd *cobra.Command,
+	local bool,
+	rpc func(context.Context, grpc.ClientConnInterface, pb.ReadLevel) (R, error),
+) (resp R, old, err error) {
 	ask := func(level pb.ReadLevel) (R, error) {
-		return call(a, cmd, client.Repeatable, client.DefaultTimeout, func(ctx context.Context, cc grpc.ClientConnInterface) (R, error) { return rpc(ctx, cc, level) })
+		return call(a, cmd, client.Repeatable, client.DefaultTimeout,
+			func(ctx context.Context, cc grpc.ClientConnInterface) (R, error) { return rpc(ctx, cc, level) })
 	}
 	resp, err = ask(readLevel(local))
 	var lost *majorityError
@@ -149,8 +162,9 @@ func read[R any](a *app, cmd *cobra.Command, local bool, rpc func(context.Contex
 	return known, adviceError{fmt.Errorf("this is one node's view and may be stale: %w", lost), lost.advice()}, nil
 }
 
-// hints is what people are told of all that the client logs while it tries on: once a minute that no leader is known, or that the
-// endpoints are those of another cluster. The log itself is for --verbose.
+// hints is what people are told of all that the client logs while it tries on: once a minute that
+// no leader is known, or that the endpoints are those of another cluster. The log itself is for
+// --verbose.
 type hints struct {
 	out io.Writer
 	// last is when that was said.
@@ -168,7 +182,8 @@ func (h hints) Handle(_ context.Context, r slog.Record) error {
 		case errors.Is(err, hastate.ErrNoLeader):
 			hint = "waiting for a leader: none is known (hactl status says what is missing)"
 		case errors.Is(err, hastate.ErrOtherCluster):
-			hint = "waiting for the original cluster: a node now belongs to another one. If the cluster was rebuilt, run this command again"
+			hint = "waiting for the original cluster: a node now belongs to another one. " +
+				"If the cluster was rebuilt, run this command again"
 		}
 		return hint == ""
 	})

@@ -17,7 +17,8 @@ import (
 
 func (a *app) memberCmd() *cobra.Command {
 	return noun("member", "Show and change the nodes of the cluster",
-		a.memberListCmd(), a.memberAddCmd(), a.memberRemoveCmd(), a.memberPromoteCmd(), a.memberDemoteCmd(), a.memberRetireCmd())
+		a.memberListCmd(), a.memberAddCmd(), a.memberRemoveCmd(), a.memberPromoteCmd(), a.memberDemoteCmd(),
+		a.memberRetireCmd())
 }
 
 func (a *app) memberListCmd() *cobra.Command {
@@ -26,7 +27,11 @@ func (a *app) memberListCmd() *cobra.Command {
 		Use: "list", Short: "List the members of the cluster", Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			resp, old, err := read(a, cmd, local,
-				func(ctx context.Context, cc grpc.ClientConnInterface, level pb.ReadLevel) (*pb.ListMembersResponse, error) {
+				func(
+					ctx context.Context,
+					cc grpc.ClientConnInterface,
+					level pb.ReadLevel,
+				) (*pb.ListMembersResponse, error) {
 					return pb.NewClusterServiceClient(cc).ListMembers(ctx, &pb.ListMembersRequest{Level: level})
 				})
 			if err != nil {
@@ -48,10 +53,17 @@ when it has caught up, unless --replica is given.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			address := input.Address(args[1])
 			if err := input.RefuseURL(address); err != nil {
-				return adviceError{fmt.Errorf("address %w", err), "nothing was done: use the address of the node's --advertise or --listen"}
+				return adviceError{
+					fmt.Errorf("address %w", err),
+					"nothing was done: use the address of the node's --advertise or --listen",
+				}
 			}
 			resp, err := call(a, cmd, client.Once, client.DefaultTimeout,
-				unary(pb.NewClusterServiceClient, pb.ClusterServiceClient.AddMember, &pb.AddMemberRequest{NodeId: args[0], Address: address, Replica: replica}))
+				unary(pb.NewClusterServiceClient, pb.ClusterServiceClient.AddMember, &pb.AddMemberRequest{
+					NodeId:  args[0],
+					Address: address,
+					Replica: replica,
+				}))
 			if err != nil {
 				return fmt.Errorf("add member %q: %w", args[0], err)
 			}
@@ -65,20 +77,27 @@ when it has caught up, unless --replica is given.`,
 func (a *app) memberRemoveCmd() *cobra.Command {
 	var force, yes bool
 	cmd := &cobra.Command{
-		Use: "remove NODE", Short: "Remove a node from the cluster", Args: exactly(1), ValidArgsFunction: a.completeNodes,
+		Use:               "remove NODE",
+		Short:             "Remove a node from the cluster",
+		Args:              exactly(1),
+		ValidArgsFunction: a.completeNodes,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if err := a.confirm(yes, fmt.Sprintf("remove member %q from the cluster?", args[0])); err != nil {
 				return err
 			}
 			resp, err := call(a, cmd, client.Once, client.DefaultTimeout,
-				unary(pb.NewClusterServiceClient, pb.ClusterServiceClient.RemoveMember, &pb.RemoveMemberRequest{NodeId: args[0], Force: force}))
+				unary(pb.NewClusterServiceClient, pb.ClusterServiceClient.RemoveMember, &pb.RemoveMemberRequest{
+					NodeId: args[0],
+					Force:  force,
+				}))
 			if err != nil {
 				return fmt.Errorf("remove member %q: %w", args[0], err)
 			}
 			return a.print(resp, func(t table) { t.line("member %s removed", args[0]) })
 		},
 	}
-	cmd.Flags().BoolVar(&force, "force", false, "remove it even if that puts the quorum of the remaining voters at risk")
+	cmd.Flags().BoolVar(&force, "force", false,
+		"remove it even if that puts the quorum of the remaining voters at risk")
 	cmd.Flags().BoolVar(&yes, "yes", false, "do not prompt for confirmation")
 	return cmd
 }
@@ -88,7 +107,9 @@ func (a *app) memberPromoteCmd() *cobra.Command {
 		Use: "promote NODE", Short: "Make a replica a voter", Args: exactly(1), ValidArgsFunction: a.completeNodes,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			resp, err := call(a, cmd, client.Once, client.DefaultTimeout,
-				unary(pb.NewClusterServiceClient, pb.ClusterServiceClient.PromoteMember, &pb.PromoteMemberRequest{NodeId: args[0]}))
+				unary(pb.NewClusterServiceClient, pb.ClusterServiceClient.PromoteMember, &pb.PromoteMemberRequest{
+					NodeId: args[0],
+				}))
 			if err != nil {
 				return fmt.Errorf("promote member %q: %w", args[0], err)
 			}
@@ -108,7 +129,9 @@ func (a *app) memberDemoteCmd() *cobra.Command {
 				}
 			}
 			resp, err := call(a, cmd, client.Once, client.DefaultTimeout,
-				unary(pb.NewClusterServiceClient, pb.ClusterServiceClient.DemoteMember, &pb.DemoteMemberRequest{NodeId: args[0]}))
+				unary(pb.NewClusterServiceClient, pb.ClusterServiceClient.DemoteMember, &pb.DemoteMemberRequest{
+					NodeId: args[0],
+				}))
 			if err != nil {
 				return fmt.Errorf("demote member %q: %w", args[0], err)
 			}
@@ -135,7 +158,11 @@ func (a *app) confirmDemotion(cmd *cobra.Command, node string) error {
 	}
 	left--
 	if mayFail := (left - 1) / 2; votes && left > 0 && mayFail < left/2 {
-		return a.confirm(false, fmt.Sprintf("make voter %s a replica? Of the %d voters that are left %d may fail; now it is %d", node, left, mayFail, left/2))
+		return a.confirm(
+			false,
+			fmt.Sprintf("make voter %s a replica? Of the %d voters that are left %d may fail; now it is %d",
+				node, left, mayFail, left/2),
+		)
 	}
 	return nil
 }

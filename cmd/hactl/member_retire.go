@@ -20,14 +20,17 @@ import (
 
 const (
 	retireTimeout = 5 * time.Minute
-	// stoppedAfter is how long a member must be silent to count as stopped. It outlasts a leader change.
+	// stoppedAfter is how long a member must be silent to count as stopped. It outlasts a leader
+	// change.
 	stoppedAfter = 3 * time.Second
 )
 
 func (a *app) memberRetireCmd() *cobra.Command {
 	var demoteOnly, yes bool
 	cmd := &cobra.Command{
-		Use: "retire NODE...", Short: "Scale down: demote nodes, and remove them once they have stopped", ValidArgsFunction: a.completeNodes,
+		Use:               "retire NODE...",
+		Short:             "Scale down: demote nodes, and remove them once they have stopped",
+		ValidArgsFunction: a.completeNodes,
 		Long: `Scale down. The nodes become replicas at once, so that stopping them cannot lose
 the quorum. They keep serving until you stop them, and are then removed.
 
@@ -48,21 +51,33 @@ for 5 minutes, or for --timeout. 'hactl member promote' undoes a demotion.`,
 			})
 		},
 	}
-	cmd.Flags().BoolVar(&demoteOnly, "demote-only", false, "exit once the nodes are replicas; repeat without this flag to remove them")
+	cmd.Flags().BoolVar(&demoteOnly, "demote-only", false,
+		"exit once the nodes are replicas; repeat without this flag to remove them")
 	cmd.Flags().BoolVar(&yes, "yes", false, "do not prompt for confirmation")
 	return cmd
 }
 
 // retire returns the members that remain. It reads the member list before each change, so a
 // change with an unknown outcome is safe to retry.
-func (a *app) retire(ctx context.Context, c *client.Client, nodes []string, demoteOnly bool) (*pb.ListMembersResponse, error) {
+func (a *app) retire(
+	ctx context.Context,
+	c *client.Client,
+	nodes []string,
+	demoteOnly bool,
+) (*pb.ListMembersResponse, error) {
 	var obstacle error
 	for {
-		resp, err := callOn(ctx, c, client.Repeatable, unary(pb.NewClusterServiceClient, pb.ClusterServiceClient.ListMembers, &pb.ListMembersRequest{}))
+		resp, err := callOn(ctx, c, client.Repeatable,
+			unary(pb.NewClusterServiceClient, pb.ClusterServiceClient.ListMembers, &pb.ListMembersRequest{}))
 		if err == nil {
 			var changed bool
-			if !slices.ContainsFunc(resp.GetMembers(), func(m *pb.Member) bool { return isVoter(m) && !slices.Contains(nodes, m.GetNodeId()) }) {
-				return nil, adviceError{errors.New("no voter would remain"), "nothing was done: name only the nodes that leave"}
+			if !slices.ContainsFunc(resp.GetMembers(), func(m *pb.Member) bool {
+				return isVoter(m) && !slices.Contains(nodes, m.GetNodeId())
+			}) {
+				return nil, adviceError{
+					errors.New("no voter would remain"),
+					"nothing was done: name only the nodes that leave",
+				}
 			}
 			if changed, err = a.retireStep(ctx, c, resp.GetMembers(), nodes, demoteOnly); err == nil && !changed {
 				return resp, nil
@@ -87,19 +102,43 @@ func (a *app) retire(ctx context.Context, c *client.Client, nodes []string, demo
 }
 
 // retireStep makes at most one change. It demotes all leaving voters before it removes a member.
-func (a *app) retireStep(ctx context.Context, c *client.Client, members []*pb.Member, nodes []string, demoteOnly bool) (changed bool, err error) {
+func (a *app) retireStep(
+	ctx context.Context,
+	c *client.Client,
+	members []*pb.Member,
+	nodes []string,
+	demoteOnly bool,
+) (changed bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, client.DefaultTimeout)
 	defer cancel()
-	leaving := slices.DeleteFunc(slices.Clone(members), func(m *pb.Member) bool { return !slices.Contains(nodes, m.GetNodeId()) })
+	leaving := slices.DeleteFunc(slices.Clone(members), func(m *pb.Member) bool {
+		return !slices.Contains(nodes, m.GetNodeId())
+	})
 	// One voter that is down can block the demotion of another that is up, so try each.
 	for _, m := range leaving {
 		if !isVoter(m) && !m.GetPromoteWhenCaughtUp() {
 			continue
 		}
 		if isVoter(m) {
-			_, err = callOn(ctx, c, client.Once, unary(pb.NewClusterServiceClient, pb.ClusterServiceClient.DemoteMember, &pb.DemoteMemberRequest{NodeId: m.GetNodeId()}))
+			_, err = callOn(
+				ctx,
+				c,
+				client.Once,
+				unary(pb.NewClusterServiceClient, pb.ClusterServiceClient.DemoteMember, &pb.DemoteMemberRequest{
+					NodeId: m.GetNodeId(),
+				}),
+			)
 		} else { // it is still joining: cancel its promotion
-			_, err = callOn(ctx, c, client.Once, unary(pb.NewClusterServiceClient, pb.ClusterServiceClient.AddMember, &pb.AddMemberRequest{NodeId: m.GetNodeId(), Address: m.GetAddress(), Replica: true}))
+			_, err = callOn(
+				ctx,
+				c,
+				client.Once,
+				unary(pb.NewClusterServiceClient, pb.ClusterServiceClient.AddMember, &pb.AddMemberRequest{
+					NodeId:  m.GetNodeId(),
+					Address: m.GetAddress(),
+					Replica: true,
+				}),
+			)
 		}
 		if err == nil {
 			a.notef("member %s is a replica", m.GetNodeId())
@@ -116,7 +155,10 @@ func (a *app) retireStep(ctx context.Context, c *client.Client, members []*pb.Me
 		return false, fmt.Errorf("%w: member %s has not stopped yet", hastate.ErrPrecondition, leaving[0].GetNodeId())
 	}
 	id := leaving[i].GetNodeId()
-	if _, err := callOn(ctx, c, client.Once, unary(pb.NewClusterServiceClient, pb.ClusterServiceClient.RemoveMember, &pb.RemoveMemberRequest{NodeId: id})); err != nil {
+	if _, err := callOn(ctx, c, client.Once,
+		unary(pb.NewClusterServiceClient, pb.ClusterServiceClient.RemoveMember, &pb.RemoveMemberRequest{
+			NodeId: id,
+		})); err != nil {
 		return false, err
 	}
 	a.notef("member %s removed", id)
@@ -127,6 +169,9 @@ func isVoter(m *pb.Member) bool { return m.GetRole() == pb.MemberRole_MEMBER_ROL
 
 // retryRetire reports whether an error may pass while nodes stop and leadership moves.
 func retryRetire(err error) bool {
-	passing := []error{hastate.ErrPrecondition, hastate.ErrOutcomeUnknown, hastate.ErrNoLeader, hastate.ErrNotLeader, hastate.ErrNotFound, context.DeadlineExceeded}
+	passing := []error{
+		hastate.ErrPrecondition, hastate.ErrOutcomeUnknown, hastate.ErrNoLeader, hastate.ErrNotLeader,
+		hastate.ErrNotFound, context.DeadlineExceeded,
+	}
 	return slices.ContainsFunc(passing, func(target error) bool { return errors.Is(err, target) })
 }

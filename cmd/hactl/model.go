@@ -54,7 +54,9 @@ func (a *app) modelListCmd() *cobra.Command {
 		Use: "list [NAME]", Short: "List the versions of one model, or of all", Args: cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			resp, err := call(a, cmd, client.Repeatable, client.DefaultTimeout,
-				unary(pb.NewModelServiceClient, pb.ModelServiceClient.ListModels, &pb.ListModelsRequest{Name: strings.Join(args, "")}))
+				unary(pb.NewModelServiceClient, pb.ModelServiceClient.ListModels, &pb.ListModelsRequest{
+					Name: strings.Join(args, ""),
+				}))
 			if err != nil {
 				return fmt.Errorf("list models: %w", err)
 			}
@@ -66,7 +68,14 @@ func (a *app) modelListCmd() *cobra.Command {
 				}
 				t.head("MODEL", "ALIASES", "DIGEST", "ENGINE", "URI", "REGISTERED")
 				for _, m := range resp.GetModels() {
-					t.row(modelText(m.GetRef()), strings.Join(aliases[modelText(m.GetRef())], ","), m.GetRef().GetDigest(), m.GetEngine(), m.GetUri(), stamp(m.GetCreatedUnixMs()))
+					t.row(
+						modelText(m.GetRef()),
+						strings.Join(aliases[modelText(m.GetRef())], ","),
+						m.GetRef().GetDigest(),
+						m.GetEngine(),
+						m.GetUri(),
+						stamp(m.GetCreatedUnixMs()),
+					)
 				}
 			})
 		},
@@ -110,7 +119,9 @@ func (a *app) modelRegisterCmd() *cobra.Command {
 	var file string
 	m := &pb.ModelVersion{Ref: &pb.ModelRef{}}
 	cmd := &cobra.Command{
-		Use: "register NAME:VERSION (--file PATH | --digest sha256:...)", Short: "Register an immutable model version", Args: exactly(1),
+		Use:   "register NAME:VERSION (--file PATH | --digest sha256:...)",
+		Short: "Register an immutable model version",
+		Args:  exactly(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			name, version, ok := strings.Cut(args[0], ":")
 			if !ok || name == "" || version == "" {
@@ -163,7 +174,9 @@ func (a *app) modelAliasCmd() *cobra.Command {
 	var ifVersion string
 	var remove bool
 	cmd := &cobra.Command{
-		Use: "alias NAME ALIAS [VERSION]", Short: "Point an alias to a version, or remove it", Args: cobra.RangeArgs(2, 3),
+		Use:     "alias NAME ALIAS [VERSION]",
+		Short:   "Point an alias to a version, or remove it",
+		Args:    cobra.RangeArgs(2, 3),
 		Example: "  hactl model alias llama champion v7\n  hactl model alias llama candidate --delete",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			switch {
@@ -174,7 +187,12 @@ func (a *app) modelAliasCmd() *cobra.Command {
 			case len(args) == 2:
 				return usagef("model alias needs a version, or --delete")
 			}
-			return a.setAlias(cmd, &pb.SetAliasRequest{Name: args[0], Alias: args[1], Version: args[2], IfVersion: ifVersion})
+			return a.setAlias(cmd, &pb.SetAliasRequest{
+				Name:      args[0],
+				Alias:     args[1],
+				Version:   args[2],
+				IfVersion: ifVersion,
+			})
 		},
 	}
 	cmd.Flags().StringVar(&ifVersion, "if-version", "", "only if the alias points to this `version` now")
@@ -192,7 +210,10 @@ func (a *app) modelRetireCmd() *cobra.Command {
 			}
 			// Repeatable: one that is retired already is no error.
 			resp, err := call(a, cmd, client.Repeatable, client.DefaultTimeout,
-				unary(pb.NewModelServiceClient, pb.ModelServiceClient.RetireModel, &pb.RetireModelRequest{Name: name, Version: version}))
+				unary(pb.NewModelServiceClient, pb.ModelServiceClient.RetireModel, &pb.RetireModelRequest{
+					Name:    name,
+					Version: version,
+				}))
 			if err != nil {
 				return fmt.Errorf("retire model %q: %w", args[0], err)
 			}
@@ -211,12 +232,17 @@ func (a *app) setAlias(cmd *cobra.Command, req *pb.SetAliasRequest) error {
 	if err != nil {
 		return fmt.Errorf("set alias %s@%s: %w", req.GetName(), req.GetAlias(), err)
 	}
-	return a.print(resp, func(t table) { t.line("%s@%s is %s", req.GetName(), req.GetAlias(), resp.GetAlias().GetVersion()) })
+	return a.print(resp, func(t table) {
+		t.line("%s@%s is %s", req.GetName(), req.GetAlias(), resp.GetAlias().GetVersion())
+	})
 }
 
 func (a *app) deleteAlias(cmd *cobra.Command, name, alias string) error {
 	resp, err := call(a, cmd, client.Once, client.DefaultTimeout,
-		unary(pb.NewModelServiceClient, pb.ModelServiceClient.DeleteAlias, &pb.DeleteAliasRequest{Name: name, Alias: alias}))
+		unary(pb.NewModelServiceClient, pb.ModelServiceClient.DeleteAlias, &pb.DeleteAliasRequest{
+			Name:  name,
+			Alias: alias,
+		}))
 	if err != nil {
 		return fmt.Errorf("delete alias %s@%s: %w", name, alias, err)
 	}

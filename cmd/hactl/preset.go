@@ -73,7 +73,9 @@ func abilitiesOf(p *preset.Preset) []string {
 
 func (a *app) presetShowCmd() *cobra.Command {
 	return &cobra.Command{
-		Use: "show NAME", Short: "Show a preset's requests, required server settings and known pitfalls", Args: exactly(1),
+		Use:               "show NAME",
+		Short:             "Show a preset's requests, required server settings and known pitfalls",
+		Args:              exactly(1),
 		ValidArgsFunction: cobra.FixedCompletions(preset.Names(), cobra.ShellCompDirectiveNoFileComp),
 		RunE: func(_ *cobra.Command, args []string) error {
 			p, err := preset.Find(input.Keyword(args[0], preset.Names()...))
@@ -120,11 +122,14 @@ func (a *app) presetTestCmd() *cobra.Command {
 	var name string
 	var cfg preset.Config
 	cmd := &cobra.Command{
-		Use: "test URL | HOST:PORT", Short: "Test a preset against a running server, and report what is missing", Args: exactly(1),
+		Use:   "test URL | HOST:PORT",
+		Short: "Test a preset against a running server, and report what is missing",
+		Args:  exactly(1),
 		Long: `Probe a running model server as hanode does, request one token if it is ready, and
 report what is missing and how to enable it. Nothing on the server is changed.
 Without --preset, the preset is detected.`,
-		Example: "  hactl preset test http://127.0.0.1:8000\n  hactl preset test http://127.0.0.1:11434 --preset ollama --model qwen2.5:0.5b",
+		Example: "  hactl preset test http://127.0.0.1:8000\n" +
+			"  hactl preset test http://127.0.0.1:11434 --preset ollama --model qwen2.5:0.5b",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx, cancel := a.within(cmd, preset.DefaultTimeout)
 			defer cancel()
@@ -134,10 +139,16 @@ Without --preset, the preset is detected.`,
 			if name == "" {
 				found, evidence, err := preset.Recognise(ctx, cfg)
 				if errors.Is(err, preset.ErrKey) {
-					return adviceError{fmt.Errorf("cannot identify the server at %s: %w", cfg.Target, err), keyAdvice(cfg)}
+					return adviceError{
+						fmt.Errorf("cannot identify the server at %s: %w", cfg.Target, err),
+						keyAdvice(cfg),
+					}
 				}
 				if err != nil {
-					return adviceError{fmt.Errorf("identify the server at %s: %w", cfg.Target, err), "check that it runs and that this is its address, or name its preset with --preset"}
+					return adviceError{
+						fmt.Errorf("identify the server at %s: %w", cfg.Target, err),
+						"check that it runs and that this is its address, or name its preset with --preset",
+					}
 				}
 				out.Preset = found
 				out.Recognised = evidence
@@ -152,10 +163,16 @@ Without --preset, the preset is detected.`,
 			}
 			for _, f := range findings {
 				if f.Result == preset.FindingKey {
-					return adviceError{fmt.Errorf("preset %s at %s: %s: %s", out.Preset, cfg.Target, f.What, f.Text), keyAdvice(cfg)}
+					return adviceError{
+						fmt.Errorf("preset %s at %s: %s: %s", out.Preset, cfg.Target, f.What, f.Text),
+						keyAdvice(cfg),
+					}
 				}
 				if f.Result == preset.FindingFailed {
-					return adviceError{fmt.Errorf("preset %s at %s: %s: %s", out.Preset, cfg.Target, f.What, f.Text), "see its known pitfalls with hactl preset show " + out.Preset}
+					return adviceError{
+						fmt.Errorf("preset %s at %s: %s: %s", out.Preset, cfg.Target, f.What, f.Text),
+						"see its known pitfalls with hactl preset show " + out.Preset,
+					}
 				}
 			}
 			return nil
@@ -163,12 +180,15 @@ Without --preset, the preset is detected.`,
 	}
 	f := cmd.Flags()
 	f.StringVar(&name, "preset", "", "`name` of the preset (default: detect it)")
-	f.StringVar(&cfg.Model, "model", "", "`name` of the model for the canary request (default: the first that the server lists)")
+	f.StringVar(&cfg.Model, "model", "",
+		"`name` of the model for the canary request (default: the first that the server lists)")
 	f.StringVar(&cfg.Metrics, "metrics", "", "`URL` of the server's metrics, if not at the preset's default path")
 	f.StringVar(&cfg.CAFile, "ca", "", "PEM `file` with the CA of the server's certificate, or that certificate itself")
-	f.StringVar(&cfg.ServerName, "server-name", "", "`name` to verify in the server's certificate (default: the host of its address)")
+	f.StringVar(&cfg.ServerName, "server-name", "",
+		"`name` to verify in the server's certificate (default: the host of its address)")
 	f.StringVar(&cfg.KeyFile, "api-key-file", "", "`file` with the server's API key")
-	_ = cmd.RegisterFlagCompletionFunc("preset", cobra.FixedCompletions(preset.Names(), cobra.ShellCompDirectiveNoFileComp))
+	_ = cmd.RegisterFlagCompletionFunc("preset",
+		cobra.FixedCompletions(preset.Names(), cobra.ShellCompDirectiveNoFileComp))
 	return cmd
 }
 

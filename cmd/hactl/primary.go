@@ -33,7 +33,10 @@ func readLevel(local bool) pb.ReadLevel {
 
 func (a *app) primary(cmd *cobra.Command, group string, local bool) error {
 	resp, err := call(a, cmd, client.Repeatable, client.DefaultTimeout,
-		unary(pb.NewGroupServiceClient, pb.GroupServiceClient.GetPrimary, &pb.GetPrimaryRequest{Group: group, Level: readLevel(local)}))
+		unary(pb.NewGroupServiceClient, pb.GroupServiceClient.GetPrimary, &pb.GetPrimaryRequest{
+			Group: group,
+			Level: readLevel(local),
+		}))
 	if err != nil {
 		return fmt.Errorf("get primary of group %q: %w", group, err)
 	}
@@ -46,7 +49,8 @@ func (a *app) primary(cmd *cobra.Command, group string, local bool) error {
 	case err != nil || p.GetPhase() == pb.GroupPhase_GROUP_PHASE_SERVING && phase != expired:
 		return err
 	case phase == expired:
-		return fmt.Errorf("group %q: %w: its lease has expired, according to the node that was asked", group, client.ErrNoPrimary)
+		return fmt.Errorf("group %q: %w: its lease has expired, according to the node that was asked",
+			group, client.ErrNoPrimary)
 	default:
 		return fmt.Errorf("group %q: %w: it is %s", group, client.ErrNoPrimary, phase)
 	}

@@ -75,27 +75,41 @@ func (a *app) recoverQuorum(cmd *cobra.Command, yes, dryRun bool) error {
 	for _, m := range plan.GetLost() {
 		lost = append(lost, m.GetNodeId())
 	}
-	err = a.confirm(yes, fmt.Sprintf("are all other members (%s) off? They will be removed, and writes that only they have will be lost", cmp.Or(listed(lost), "none")))
+	err = a.confirm(
+		yes,
+		fmt.Sprintf("are all other members (%s) off? They will be removed, and writes that only they have will be lost",
+			cmp.Or(listed(lost), "none")),
+	)
 	if err != nil {
 		return err
 	}
 	ctx, cancel := a.within(cmd, archiveTimeout)
 	defer cancel()
 	defer a.tell(ctx, "for the old leases to expire and the survivors to elect a leader")()
-	resp, err := callRecovery(ctx, a, endpoint, pb.RecoveryServiceClient.Recover, &pb.RecoverRequest{Survivors: survivorIDs(plan)})
+	resp, err := callRecovery(ctx, a, endpoint, pb.RecoveryServiceClient.Recover, &pb.RecoverRequest{
+		Survivors: survivorIDs(plan),
+	})
 	const again = "run it again; if it had finished, it reports that a quorum is reachable"
 	if cause := hastate.FromStatus(err); errors.Is(cause, hastate.ErrOutcomeUnknown) {
 		return adviceError{cause, again}
 	}
 	if code := status.Code(err); code == codes.Unavailable || code == codes.DeadlineExceeded || code == codes.Canceled {
-		return adviceError{&hastate.OutcomeUnknownError{Reason: "the recovery was interrupted, so the survivors may serve nothing and refuse the old members until it is finished: " + status.Convert(err).Message()}, again}
+		return adviceError{
+			&hastate.OutcomeUnknownError{
+				Reason: "the recovery was interrupted, " +
+					"so the survivors may serve nothing and refuse the old members until it is finished: " +
+					status.Convert(err).Message(),
+			},
+			again,
+		}
 	}
 	if err != nil {
 		return hastate.FromStatus(err)
 	}
 	resp.GetPlan().Warnings = plan.GetWarnings()
 	return a.print(resp.GetPlan(), func(t table) {
-		t.line("recovered from the log of %s; the voters are %s", resp.GetPlan().GetSurvivors()[0].GetNodeId(), listed(resp.GetPlan().GetVoters()))
+		t.line("recovered from the log of %s; the voters are %s",
+			resp.GetPlan().GetSurvivors()[0].GetNodeId(), listed(resp.GetPlan().GetVoters()))
 		t.line("to add a host, including a removed one, start hanode on it with an empty data directory and --join")
 	})
 }
@@ -131,20 +145,31 @@ func (a *app) planRecovery(cmd *cobra.Command) (plan *pb.RecoveryPlan, endpoint 
 	var asking sync.WaitGroup
 	for i, e := range a.endpoints {
 		asking.Go(func() {
-			answers[i], errs[i] = callRecovery(ctx, a, e, pb.RecoveryServiceClient.PlanRecovery, &pb.PlanRecoveryRequest{})
+			answers[i], errs[i] = callRecovery(
+				ctx,
+				a,
+				e,
+				pb.RecoveryServiceClient.PlanRecovery,
+				&pb.PlanRecoveryRequest{},
+			)
 		})
 	}
 	asking.Wait()
 	for i, e := range a.endpoints {
 		switch p := answers[i].GetPlan(); {
 		case status.Code(errs[i]) == codes.Unimplemented:
-			return nil, "", adviceError{fmt.Errorf("the node at %s supports only feature level 1, which has no recovery", e), "see hactl snapshot save --help"}
+			return nil, "", adviceError{
+				fmt.Errorf("the node at %s supports only feature level 1, which has no recovery", e),
+				"see hactl snapshot save --help",
+			}
 		case errs[i] != nil:
 			errs[i] = fmt.Errorf("%s: %w", e, hastate.FromStatus(errs[i]))
 		case plan == nil || plan.GetRefusal() == "" && p.GetRefusal() != "":
 			plan, endpoint = p, e
-		case plan.GetRefusal() == "" && (p.GetClusterId() != plan.GetClusterId() || !slices.Equal(survivorIDs(p), survivorIDs(plan))):
-			plan.Refusal = fmt.Sprintf("%s reaches %s of cluster %s, but %s reaches %s of cluster %s: fix the network or --endpoints, or stop one side",
+		case plan.GetRefusal() == "" &&
+			(p.GetClusterId() != plan.GetClusterId() || !slices.Equal(survivorIDs(p), survivorIDs(plan))):
+			plan.Refusal = fmt.Sprintf("%s reaches %s of cluster %s, but %s reaches %s of cluster %s: "+
+				"fix the network or --endpoints, or stop one side",
 				endpoint, listed(survivorIDs(plan)), plan.GetClusterId(), e, listed(survivorIDs(p)), p.GetClusterId())
 		}
 	}
@@ -153,7 +178,11 @@ func (a *app) planRecovery(cmd *cobra.Command) (plan *pb.RecoveryPlan, endpoint 
 	}
 	for _, m := range plan.GetLost() {
 		if i := slices.Index(a.endpoints, m.GetAddress()); i >= 0 && neterr.RejectedHandshake(errs[i]) != "" {
-			plan.Refusal = cmp.Or(plan.GetRefusal(), fmt.Sprintf("node %s is running, since it answers a TLS handshake (%s): fix it or stop it", m.GetNodeId(), neterr.RejectedHandshake(errs[i])))
+			plan.Refusal = cmp.Or(
+				plan.GetRefusal(),
+				fmt.Sprintf("node %s is running, since it answers a TLS handshake (%s): fix it or stop it",
+					m.GetNodeId(), neterr.RejectedHandshake(errs[i])),
+			)
 		}
 	}
 	return plan, endpoint, nil
@@ -171,7 +200,15 @@ func recoveryLines(t table, plan *pb.RecoveryPlan, dryRun bool) {
 	role := map[bool]string{true: "voter", false: "replica"}
 	t.head("NODE", "ADDRESS", "ROLE", "STATE", "TERM", "INDEX", "NEWEST ENTRY")
 	for _, s := range plan.GetSurvivors() {
-		t.row(s.GetNodeId(), s.GetAddress(), role[s.GetVoter()], "survivor", s.GetLastTerm(), s.GetLastIndex(), seconds(s.GetLastUnixMs()))
+		t.row(
+			s.GetNodeId(),
+			s.GetAddress(),
+			role[s.GetVoter()],
+			"survivor",
+			s.GetLastTerm(),
+			s.GetLastIndex(),
+			seconds(s.GetLastUnixMs()),
+		)
 	}
 	for _, m := range plan.GetLost() {
 		t.row(m.GetNodeId(), m.GetAddress(), role[m.GetVoter()], "lost", "", "", "")
@@ -183,7 +220,9 @@ func recoveryLines(t table, plan *pb.RecoveryPlan, dryRun bool) {
 		return
 	}
 	newest := plan.GetSurvivors()[0]
-	t.line("%s has the newest log. Anything that the lost members committed after its entry %d is lost, even if it was acknowledged.", newest.GetNodeId(), newest.GetLastIndex())
+	t.line("%s has the newest log. "+
+		"Anything that the lost members committed after its entry %d is lost, even if it was acknowledged.",
+		newest.GetNodeId(), newest.GetLastIndex())
 	for _, warning := range plan.GetWarnings() {
 		t.line("warning: %s", warning)
 	}

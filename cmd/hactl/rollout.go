@@ -25,8 +25,16 @@ func (a *app) rolloutCmd() *cobra.Command {
 		a.steerCmd("pause", "Pause the rollout before its next step", pb.RolloutOrder_ROLLOUT_ORDER_PAUSE),
 		a.steerCmd("resume", "Resume a paused rollout; its timeouts restart", pb.RolloutOrder_ROLLOUT_ORDER_RESUME),
 		a.steerCmd("abort", "Abort the rollout in progress and roll back", pb.RolloutOrder_ROLLOUT_ORDER_ABORT),
-		a.steerCmd("rollback", "Roll back to the previous version, even after the rollout is done", pb.RolloutOrder_ROLLOUT_ORDER_ROLL_BACK),
-		a.steerCmd("give-up", "Abandon a stuck rollback and leave the instances as they are", pb.RolloutOrder_ROLLOUT_ORDER_GIVE_UP))
+		a.steerCmd(
+			"rollback",
+			"Roll back to the previous version, even after the rollout is done",
+			pb.RolloutOrder_ROLLOUT_ORDER_ROLL_BACK,
+		),
+		a.steerCmd(
+			"give-up",
+			"Abandon a stuck rollback and leave the instances as they are",
+			pb.RolloutOrder_ROLLOUT_ORDER_GIVE_UP,
+		))
 	return cmd
 }
 
@@ -44,7 +52,9 @@ func (a *app) rolloutStartCmd() *cobra.Command {
 	)
 	plan := &pb.RolloutPlan{}
 	cmd := &cobra.Command{
-		Use: "start GROUP NAME:VERSION | NAME@ALIAS", Short: "Start a rollout of a model version", Args: exactly(2),
+		Use:   "start GROUP NAME:VERSION | NAME@ALIAS",
+		Short: "Start a rollout of a model version",
+		Args:  exactly(2),
 		Long: `Move a group to a registered model version. In each step, an instance must load the
 version and become ready before the next step starts. If a step fails or times out,
 all instances roll back to the previous version.
@@ -56,7 +66,8 @@ previous version until the bake time has passed.
 A server that cannot change its model is restarted by its node, if the node started it
 (hanode run ... -- COMMAND {version}). Otherwise the rollout waits, up to the step
 timeout, for you to restart the server and declare its version (--instance-version).`,
-		Example:           "  hactl rollout start chat llama:v8 --bake 5m --max-errors 1% --watch\n  hactl rollout start chat llama@candidate --strategy blue-green",
+		Example: "  hactl rollout start chat llama:v8 --bake 5m --max-errors 1% --watch\n" +
+			"  hactl rollout start chat llama@candidate --strategy blue-green",
 		ValidArgsFunction: a.completeGroups,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			var known bool
@@ -83,13 +94,18 @@ timeout, for you to restart the server and declare its version (--instance-versi
 	f := cmd.Flags()
 	f.StringVar(&strategy, "strategy", "rolling", "rolling or blue-green")
 	f.DurationVar(&bake, "bake", 0, "how long a step must stay healthy before the next one starts")
-	f.Uint32Var(&plan.MaxUnavailable, "max-unavailable", 1, "how many instances may be unavailable at once in a rolling rollout")
+	f.Uint32Var(&plan.MaxUnavailable, "max-unavailable", 1,
+		"how many instances may be unavailable at once in a rolling rollout")
 	f.DurationVar(&step, "step-timeout", 0, "timeout of one step (default 10m)")
 	f.DurationVar(&whole, "deadline", 0, "timeout of the whole rollout, excluding bake times (default 2h)")
-	f.StringVar(&maxErrors, "max-errors", "", "roll back if the new version's error rate exceeds this, such as `1%` (minimum 0.1%); the gates measure it during --bake")
-	f.BoolVar(&plan.AllowSessionMove, "allow-session-move", false, "proceed even if sessions are pinned to another version")
+	f.StringVar(&maxErrors, "max-errors", "",
+		"roll back if the new version's error rate exceeds this, such as `1%` (minimum 0.1%); "+
+			"the gates measure it during --bake")
+	f.BoolVar(&plan.AllowSessionMove, "allow-session-move", false,
+		"proceed even if sessions are pinned to another version")
 	f.BoolVarP(&watch, "watch", "w", false, "show the progress until it ends")
-	_ = cmd.RegisterFlagCompletionFunc("strategy", cobra.FixedCompletions([]string{"rolling", "blue-green"}, cobra.ShellCompDirectiveNoFileComp))
+	_ = cmd.RegisterFlagCompletionFunc("strategy",
+		cobra.FixedCompletions([]string{"rolling", "blue-green"}, cobra.ShellCompDirectiveNoFileComp))
 	return cmd
 }
 
@@ -114,7 +130,11 @@ func (a *app) startRollout(cmd *cobra.Command, group, model string, plan *pb.Rol
 			return err
 		}
 		return c.Call(ctx, client.Once, func(ctx context.Context, cc grpc.ClientConnInterface) (err error) {
-			resp, err = pb.NewModelServiceClient(cc).StartRollout(ctx, &pb.StartRolloutRequest{Group: group, Target: target.GetRef(), Plan: plan})
+			resp, err = pb.NewModelServiceClient(cc).StartRollout(ctx, &pb.StartRolloutRequest{
+				Group:  group,
+				Target: target.GetRef(),
+				Plan:   plan,
+			})
 			return err
 		})
 	})
@@ -125,7 +145,8 @@ func (a *app) startRollout(cmd *cobra.Command, group, model string, plan *pb.Rol
 		return a.watchRollout(cmd, group, pb.RolloutPhase_ROLLOUT_PHASE_DONE)
 	}
 	return a.print(resp, func(t table) {
-		t.line("group %s moves to %s: hactl rollout status %s --watch", group, modelText(resp.GetRollout().GetTarget()), group)
+		t.line("group %s moves to %s: hactl rollout status %s --watch",
+			group, modelText(resp.GetRollout().GetTarget()), group)
 	})
 }
 
@@ -150,7 +171,8 @@ func (a *app) steerCmd(use, short string, order pb.RolloutOrder) *cobra.Command 
 			resp, err := call(a, cmd, client.Once, client.DefaultTimeout,
 				unary(pb.NewModelServiceClient, pb.ModelServiceClient.SteerRollout, req))
 			if err != nil {
-				return fmt.Errorf("%s the rollout of group %q: %w", strings.ReplaceAll(use, "-", " "), req.GetGroup(), err)
+				return fmt.Errorf("%s the rollout of group %q: %w",
+					strings.ReplaceAll(use, "-", " "), req.GetGroup(), err)
 			}
 			if watch {
 				return a.watchRollout(cmd, req.GetGroup(), endOf(order))
@@ -162,7 +184,8 @@ func (a *app) steerCmd(use, short string, order pb.RolloutOrder) *cobra.Command 
 		cmd.Flags().StringVar(&req.Reason, "reason", "", "reason to show in the rollout status")
 	}
 	if order == pb.RolloutOrder_ROLLOUT_ORDER_ROLL_BACK {
-		cmd.Flags().BoolVar(&req.AllowSessionMove, "allow-session-move", false, "proceed even if the rollout is done and sessions are pinned to its version")
+		cmd.Flags().BoolVar(&req.AllowSessionMove, "allow-session-move", false,
+			"proceed even if the rollout is done and sessions are pinned to its version")
 	}
 	if order != pb.RolloutOrder_ROLLOUT_ORDER_PAUSE {
 		cmd.Flags().BoolVarP(&watch, "watch", "w", false, "show the progress until it ends")
@@ -206,7 +229,12 @@ func rolloutStatus(t table, resp *pb.GetRolloutResponse) {
 	t.head(append(head, prose("REASON"))...)
 	for _, i := range resp.GetInstances() {
 		cells := []any{
-			i.GetNodeId(), roleText(i), enum("INSTANCE_STATE_", i.GetState()), modelText(i.GetDesired()), modelText(i.GetObserved()), describe.RolloutStep(i, resp.GetBakeLeftMs() > 0),
+			i.GetNodeId(),
+			roleText(i),
+			enum("INSTANCE_STATE_", i.GetState()),
+			modelText(i.GetDesired()),
+			modelText(i.GetObserved()),
+			describe.RolloutStep(i, resp.GetBakeLeftMs() > 0),
 		}
 		if t.wide {
 			cells = append(cells, i.GetDesired().GetDigest(), i.GetObserved().GetDigest())
@@ -221,7 +249,8 @@ func rolloutTable(t table, resp *pb.GetRolloutResponse) {
 	phase, why := describe.Rollout(resp)
 	t.head("GROUP", "PHASE", "TO", "FROM", "STRATEGY", "STARTED", "ENDED", prose("REASON"))
 	t.row(r.GetGroup(), phase, modelText(r.GetTarget()), modelText(r.GetPrevious()),
-		strings.ReplaceAll(enum("ROLLOUT_STRATEGY_", r.GetPlan().GetStrategy()), "_", "-"), seconds(r.GetStartedUnixMs()), seconds(r.GetEndedUnixMs()), prose(why))
+		strings.ReplaceAll(enum("ROLLOUT_STRATEGY_", r.GetPlan().GetStrategy()), "_", "-"),
+		seconds(r.GetStartedUnixMs()), seconds(r.GetEndedUnixMs()), prose(why))
 }
 
 func roleText(i *pb.InstanceModel) string {

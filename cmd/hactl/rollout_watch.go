@@ -24,8 +24,8 @@ const (
 	barWidth                  = 20
 )
 
-// watchRollout prints a line whenever a rollout has come further, until it ends. It is a failure if that is not the
-// end that was asked for, or has not come when the time is up.
+// watchRollout prints a line whenever a rollout has come further, until it ends. It is a failure if
+// that is not the end that was asked for, or has not come when the time is up.
 func (a *app) watchRollout(cmd *cobra.Command, group string, wanted pb.RolloutPhase) error {
 	ended := false
 	err := a.stream(cmd, func(ctx context.Context, c *client.Client) error {
@@ -34,7 +34,10 @@ func (a *app) watchRollout(cmd *cobra.Command, group string, wanted pb.RolloutPh
 		return err
 	})
 	if err == nil && !ended {
-		return adviceError{fmt.Errorf("the rollout of group %q is still in progress", group), "it continues: hactl rollout status " + group + " --watch"}
+		return adviceError{
+			fmt.Errorf("the rollout of group %q is still in progress", group),
+			"it continues: hactl rollout status " + group + " --watch",
+		}
 	}
 	return err
 }
@@ -52,7 +55,8 @@ func (a *app) followRollout(ctx context.Context, c *client.Client, group string,
 		}
 		r := resp.GetRollout()
 		if r == nil {
-			return fmt.Errorf("%w: group %q has had no rollout: start one with hactl rollout start", hastate.ErrNotFound, group)
+			return fmt.Errorf("%w: group %q has had no rollout: start one with hactl rollout start",
+				hastate.ErrNotFound, group)
 		}
 		bakes := resp.GetBakeLeftMs() > 0
 		if line := progressLine(resp); line != last || describe.RolloutReason(r) != said || bakes && !baked {
@@ -61,7 +65,8 @@ func (a *app) followRollout(ctx context.Context, c *client.Client, group string,
 				line += ", " + describe.Bake(resp.GetBakeLeftMs())
 			}
 			before := said
-			if said = describe.RolloutReason(r); said != "" && said != before { // once: it is long, and the same for the rest of the way
+			// Once: it is long, and the same for the rest of the way.
+			if said = describe.RolloutReason(r); said != "" && said != before {
 				line += " (" + said + ")"
 			}
 			err := a.printLine(resp, func(w io.Writer) error {
@@ -82,7 +87,8 @@ func (a *app) followRollout(ctx context.Context, c *client.Client, group string,
 			fallthrough
 		case pb.RolloutPhase_ROLLOUT_PHASE_ROLLED_BACK:
 			return adviceError{
-				fmt.Errorf("%w: the rollout of group %q to %s %s: %s", hastate.ErrPrecondition, group, modelText(r.GetTarget()), how, r.GetReason()),
+				fmt.Errorf("%w: the rollout of group %q to %s %s: %s",
+					hastate.ErrPrecondition, group, modelText(r.GetTarget()), how, r.GetReason()),
 				"the group wants " + modelText(r.GetPrevious()) + " again: hactl rollout status " + group,
 			}
 		}
@@ -106,7 +112,8 @@ func progressLine(resp *pb.GetRolloutResponse) string {
 	r := resp.GetRollout()
 	goal := r.GetTarget()
 	switch r.GetPhase() {
-	case pb.RolloutPhase_ROLLOUT_PHASE_ROLLING_BACK, pb.RolloutPhase_ROLLOUT_PHASE_ROLLED_BACK, pb.RolloutPhase_ROLLOUT_PHASE_FAILED:
+	case pb.RolloutPhase_ROLLOUT_PHASE_ROLLING_BACK, pb.RolloutPhase_ROLLOUT_PHASE_ROLLED_BACK,
+		pb.RolloutPhase_ROLLOUT_PHASE_FAILED:
 		goal = r.GetPrevious()
 	}
 	have := 0
@@ -121,7 +128,8 @@ func progressLine(resp *pb.GetRolloutResponse) string {
 		}
 		if i.GetObserved().GetDigest() == goal.GetDigest() && i.GetState() == pb.InstanceState_INSTANCE_STATE_READY {
 			have++
-		} else if i.GetStep() != pb.RolloutInstanceState_ROLLOUT_INSTANCE_STATE_WAITING || i.GetState() != pb.InstanceState_INSTANCE_STATE_READY {
+		} else if i.GetStep() != pb.RolloutInstanceState_ROLLOUT_INSTANCE_STATE_WAITING ||
+			i.GetState() != pb.InstanceState_INSTANCE_STATE_READY {
 			if step := describe.RolloutStep(i, false); step != "" {
 				text += " " + step
 			}
@@ -131,6 +139,7 @@ func progressLine(resp *pb.GetRolloutResponse) string {
 	}
 	all := max(len(resp.GetInstances()), 1)
 	full := barWidth * have / all
-	return fmt.Sprintf("[%s%s] %d/%d %s %s: %s", strings.Repeat("#", full), strings.Repeat(".", barWidth-full), have, all,
+	return fmt.Sprintf("[%s%s] %d/%d %s %s: %s",
+		strings.Repeat("#", full), strings.Repeat(".", barWidth-full), have, all,
 		describe.RolloutPhase(r), modelText(goal), strings.Join(parts, ", "))
 }

@@ -26,7 +26,8 @@ func (a *app) sessionCmd() *cobra.Command {
 	s := &sessionNoun{app: a}
 	cmd := noun("session", "Read and write sessions",
 		s.getCmd(), s.listCmd(), s.watchCmd(), s.putCmd(), s.appendCmd(), s.deleteCmd(), s.purgeCmd())
-	cmd.PersistentFlags().StringVarP(&s.group, "group", "g", "", "`group` of the sessions (default: "+hastate.DefaultGroup+", or the only one there is)")
+	cmd.PersistentFlags().StringVarP(&s.group, "group", "g", "",
+		"`group` of the sessions (default: "+hastate.DefaultGroup+", or the only one there is)")
 	_ = cmd.RegisterFlagCompletionFunc("group", a.completeGroups)
 	return cmd
 }
@@ -40,7 +41,11 @@ func (s *sessionNoun) choose(cmd *cobra.Command, does effect) (err error) {
 }
 
 // do runs fn with the sessions of the group.
-func (s *sessionNoun) do(cmd *cobra.Command, does effect, fn func(ctx context.Context, sessions *client.Sessions) error) error {
+func (s *sessionNoun) do(
+	cmd *cobra.Command,
+	does effect,
+	fn func(ctx context.Context, sessions *client.Sessions) error,
+) error {
 	if err := s.choose(cmd, does); err != nil {
 		return err
 	}
@@ -72,7 +77,8 @@ func (s *sessionNoun) getCmd() *cobra.Command {
 		},
 	}
 	cmd.Flags().BoolVar(&local, "local", false, "read from one node without a quorum; the result may be stale")
-	cmd.Flags().BoolVar(&value, "value", false, "write only the value: exact bytes to a pipe or file, escaped on a terminal")
+	cmd.Flags().BoolVar(&value, "value", false,
+		"write only the value: exact bytes to a pipe or file, escaped on a terminal")
 	return cmd
 }
 
@@ -146,7 +152,10 @@ func (s *sessionNoun) printSessions(reply *pb.ListResponse, more bool, limit int
 	err := s.print(reply, func(t table) {
 		t.head("SESSION", "OWNER", "REVISION", "EPOCH", "TTL", "MODEL", "LABELS")
 		for _, v := range reply.GetSessions() {
-			t.row(v.GetId(), v.GetOwner(), v.GetRevision(), v.GetEpoch(), ttlText(v.GetTtlMs()), v.GetModelDigest(), pairsText(v.GetLabels()))
+			t.row(
+				v.GetId(), v.GetOwner(), v.GetRevision(), v.GetEpoch(), ttlText(v.GetTtlMs()), v.GetModelDigest(),
+				pairsText(v.GetLabels()),
+			)
 		}
 	})
 	if err == nil && more {
@@ -169,9 +178,14 @@ missed: the current sessions follow.`,
 				return err
 			}
 			return s.stream(cmd, func(ctx context.Context, c *client.Client) error {
-				return c.Sessions(s.group).Watch(ctx, prefix, after, atMost(count, func(ch client.SessionChange) (bool, error) {
-					return ch.Event != nil, s.printSessionChange(ch)
-				}))
+				return c.Sessions(s.group).Watch(
+					ctx,
+					prefix,
+					after,
+					atMost(count, func(ch client.SessionChange) (bool, error) {
+						return ch.Event != nil, s.printSessionChange(ch)
+					}),
+				)
 			})
 		},
 	}
@@ -201,8 +215,11 @@ func (s *sessionNoun) printSessionChange(ch client.SessionChange) error {
 		case e.GetDeleted():
 			what = "deleted"
 		}
-		_, err := fmt.Fprintln(w, oneLine(fmt.Sprintf("time=%s revision=%d %s session=%s owner=%s bytes=%d", now(), e.GetRevision(), what,
-			e.GetSession().GetId(), e.GetSession().GetOwner(), len(e.GetSession().GetValue()))))
+		_, err := fmt.Fprintln(
+			w,
+			oneLine(fmt.Sprintf("time=%s revision=%d %s session=%s owner=%s bytes=%d", now(), e.GetRevision(), what,
+				e.GetSession().GetId(), e.GetSession().GetOwner(), len(e.GetSession().GetValue()))),
+		)
 		return err
 	})
 }

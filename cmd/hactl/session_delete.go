@@ -56,7 +56,11 @@ func (s *sessionNoun) deleteCmd() *cobra.Command {
 func (s *sessionNoun) deletePrefix(cmd *cobra.Command, prefix string, epoch uint64, yes bool) error {
 	var ids []string
 	err := s.do(cmd, changes, func(ctx context.Context, sessions *client.Sessions) error {
-		for session, err := range sessions.List(ctx, client.ListOptions{Prefix: prefix, PageSize: 1000, KeysOnly: true}) {
+		for session, err := range sessions.List(ctx, client.ListOptions{
+			Prefix:   prefix,
+			PageSize: 1000,
+			KeysOnly: true,
+		}) {
 			if err != nil {
 				return err
 			}
@@ -81,7 +85,9 @@ func (s *sessionNoun) deleteAll(cmd *cobra.Command, ids []string, ifRevision, ep
 		for chunk := range slices.Chunk(ids, hastate.MaxBatchOps) {
 			ops := make([]*pb.SessionOp, len(chunk))
 			for i, id := range chunk {
-				ops[i] = &pb.SessionOp{Op: &pb.SessionOp_Delete{Delete: &pb.DeleteRequest{Id: id, IfRevision: ifRevision, Epoch: epoch}}}
+				ops[i] = &pb.SessionOp{
+					Op: &pb.SessionOp_Delete{Delete: &pb.DeleteRequest{Id: id, IfRevision: ifRevision, Epoch: epoch}},
+				}
 			}
 			results, err := sessions.Batch(ctx, ops...)
 			if err != nil {

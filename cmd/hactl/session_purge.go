@@ -39,7 +39,9 @@ func (s *sessionNoun) purgeCmd() *cobra.Command {
 	var labels []string
 	var wait bool
 	cmd := &cobra.Command{
-		Use: "purge --label KEY=VALUE", Short: "Delete sessions by label and erase their bytes from all members", Args: cobra.NoArgs,
+		Use:   "purge --label KEY=VALUE",
+		Short: "Delete sessions by label and erase their bytes from all members",
+		Args:  cobra.NoArgs,
 		Long: `Delete the sessions that have all the labels, in all groups unless --group is given. Each
 member then rewrites its files without any deleted session. With --wait, the exit code is 0
 only when all members have finished. Backups are not changed. The default timeout is 10m.`,
@@ -76,7 +78,9 @@ func parseSelector(values []string) ([]string, error) {
 			// The parser keeps only the last value of a key.
 			repeated := strings.Count(","+text, ","+key+"=") > 1
 			if seen[key] || repeated {
-				return nil, usagef("--label names the key %q twice, but a session must have all the labels: run one purge for each value", key)
+				return nil, usagef("--label names the key %q twice, but a session must have all the labels: "+
+					"run one purge for each value",
+					key)
 			}
 			seen[key] = true
 			selector = append(selector, key+"="+(*labels)[key])
@@ -89,11 +93,17 @@ func parseSelector(values []string) ([]string, error) {
 }
 
 func (s *sessionNoun) purge(cmd *cobra.Command, req *pb.PurgeSessionsRequest, wait bool) error {
-	resp, err := call(s.app, cmd, client.Once, purgeTimeout, unary(pb.NewErasureServiceClient, pb.ErasureServiceClient.PurgeSessions, req))
+	resp, err := call(s.app, cmd, client.Once, purgeTimeout,
+		unary(pb.NewErasureServiceClient, pb.ErasureServiceClient.PurgeSessions, req))
 	if err != nil {
 		return fmt.Errorf("purge sessions: %w", err)
 	}
-	result := purgeResult{Matched: resp.GetMatched(), DryRun: req.GetDryRun(), Erased: []string{}, NotErased: []string{}}
+	result := purgeResult{
+		Matched:   resp.GetMatched(),
+		DryRun:    req.GetDryRun(),
+		Erased:    []string{},
+		NotErased: []string{},
+	}
 	if wait && !result.DryRun {
 		err = s.awaitErasure(cmd, resp.GetIndex(), &result)
 	}
@@ -117,7 +127,9 @@ func (s *sessionNoun) awaitErasure(cmd *cobra.Command, index uint64, result *pur
 		started := time.Now()
 		for {
 			resp, err := callOn(ctx, c, client.Repeatable,
-				unary(pb.NewErasureServiceClient, pb.ErasureServiceClient.GetErasure, &pb.GetErasureRequest{Index: index}))
+				unary(pb.NewErasureServiceClient, pb.ErasureServiceClient.GetErasure, &pb.GetErasureRequest{
+					Index: index,
+				}))
 			if err != nil {
 				return err
 			}
@@ -127,7 +139,8 @@ func (s *sessionNoun) awaitErasure(cmd *cobra.Command, index uint64, result *pur
 				if !m.GetDown() {
 					lastSeen[m.GetNodeId()] = time.Now()
 				}
-				pending = pending || !m.GetErased() && time.Since(cmp.Or(lastSeen[m.GetNodeId()], started)) < erasureDownAfter
+				pending = pending ||
+					!m.GetErased() && time.Since(cmp.Or(lastSeen[m.GetNodeId()], started)) < erasureDownAfter
 			}
 			if !pending {
 				return nil
@@ -155,6 +168,7 @@ func (s *sessionNoun) awaitErasure(cmd *cobra.Command, index uint64, result *pur
 	}
 	return adviceError{
 		fmt.Errorf("the sessions are deleted, but not yet erased everywhere: %s", strings.Join(reasons, "; ")),
-		"each member erases when it can: run this command again to confirm. If a member is lost, remove it and destroy its disk",
+		"each member erases when it can: run this command again to confirm. " +
+			"If a member is lost, remove it and destroy its disk",
 	}
 }

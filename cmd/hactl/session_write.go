@@ -39,7 +39,12 @@ func (a *app) readValue(arg string) ([]byte, error) {
 		return nil, fmt.Errorf("read value: %w", err)
 	}
 	if len(value) > hastate.MaxSessionValueBytes {
-		return nil, fmt.Errorf("read value: %w", &hastate.LimitError{Limit: "session.value_bytes", Maximum: hastate.MaxSessionValueBytes, Actual: uint64(len(value))})
+		return nil, fmt.Errorf("read value: %w",
+			&hastate.LimitError{
+				Limit:   "session.value_bytes",
+				Maximum: hastate.MaxSessionValueBytes,
+				Actual:  uint64(len(value)),
+			})
 	}
 	return value, nil
 }
@@ -48,8 +53,11 @@ func (s *sessionNoun) putCmd() *cobra.Command {
 	req := &pb.PutRequest{Session: &pb.Session{}}
 	var ttl time.Duration
 	cmd := &cobra.Command{
-		Use: "put ID VALUE", Short: "Write a session: VALUE is the value, @file, or - for standard input", Args: exactly(2),
-		Example: "  hactl session put chat-42 'hello' --owner node1 --ttl 1h\n  hactl session put chat-42 @state.bin\n  cat state.bin | hactl session put chat-42 -",
+		Use:   "put ID VALUE",
+		Short: "Write a session: VALUE is the value, @file, or - for standard input",
+		Args:  exactly(2),
+		Example: "  hactl session put chat-42 'hello' --owner node1 --ttl 1h\n" +
+			"  hactl session put chat-42 @state.bin\n  cat state.bin | hactl session put chat-42 -",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if ttl < 0 {
 				return usagef("--ttl %v is negative", ttl)
@@ -62,9 +70,14 @@ func (s *sessionNoun) putCmd() *cobra.Command {
 			req.Session.Id = args[0]
 			req.Session.Value = value
 			req.Session.TtlMs = uint64(ttl.Milliseconds())
-			return s.write(cmd, "written", args[0], func(ctx context.Context, sessions *client.Sessions) (*pb.SessionOpResult, error) {
-				return sessions.Put(ctx, req)
-			})
+			return s.write(
+				cmd,
+				"written",
+				args[0],
+				func(ctx context.Context, sessions *client.Sessions) (*pb.SessionOpResult, error) {
+					return sessions.Put(ctx, req)
+				},
+			)
 		},
 	}
 	f := cmd.Flags()
@@ -85,7 +98,9 @@ func (s *sessionNoun) appendCmd() *cobra.Command {
 	req := &pb.AppendRequest{}
 	var ttl time.Duration
 	cmd := &cobra.Command{
-		Use: "append ID VALUE", Short: "Append to the stream of a session: VALUE is the data, @file, or - for standard input", Args: exactly(2),
+		Use:   "append ID VALUE",
+		Short: "Append to the stream of a session: VALUE is the data, @file, or - for standard input",
+		Args:  exactly(2),
 		Long: `Append to the stream of a session at --offset, or, without it, at the end that it
 has now. Offset 0 also creates the session.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -99,16 +114,21 @@ has now. Offset 0 also creates the session.`,
 			req.Id = args[0]
 			req.Data = value
 			req.TtlMs = uint64(ttl.Milliseconds())
-			return s.write(cmd, "appended to", args[0], func(ctx context.Context, sessions *client.Sessions) (*pb.SessionOpResult, error) {
-				if !cmd.Flags().Changed("offset") {
-					session, err := sessions.Get(ctx, args[0], pb.ReadLevel_READ_LEVEL_LINEARIZABLE)
-					if err != nil && !errors.Is(err, hastate.ErrNotFound) {
-						return nil, err
+			return s.write(
+				cmd,
+				"appended to",
+				args[0],
+				func(ctx context.Context, sessions *client.Sessions) (*pb.SessionOpResult, error) {
+					if !cmd.Flags().Changed("offset") {
+						session, err := sessions.Get(ctx, args[0], pb.ReadLevel_READ_LEVEL_LINEARIZABLE)
+						if err != nil && !errors.Is(err, hastate.ErrNotFound) {
+							return nil, err
+						}
+						req.Offset = session.GetBaseOffset() + uint64(len(session.GetValue()))
 					}
-					req.Offset = session.GetBaseOffset() + uint64(len(session.GetValue()))
-				}
-				return sessions.Append(ctx, req)
-			})
+					return sessions.Append(ctx, req)
+				},
+			)
 		},
 	}
 	f := cmd.Flags()
@@ -121,7 +141,11 @@ has now. Offset 0 also creates the session.`,
 }
 
 // write does one write and prints its result.
-func (s *sessionNoun) write(cmd *cobra.Command, verb, id string, op func(context.Context, *client.Sessions) (*pb.SessionOpResult, error)) error {
+func (s *sessionNoun) write(
+	cmd *cobra.Command,
+	verb, id string,
+	op func(context.Context, *client.Sessions) (*pb.SessionOpResult, error),
+) error {
 	var result *pb.SessionOpResult
 	err := s.do(cmd, changes, func(ctx context.Context, sessions *client.Sessions) (err error) {
 		result, err = op(ctx, sessions)
@@ -131,6 +155,7 @@ func (s *sessionNoun) write(cmd *cobra.Command, verb, id string, op func(context
 		return fmt.Errorf("session %s/%s: %w", s.group, id, err)
 	}
 	return s.print(result, func(t table) {
-		t.line("session %s/%s %s: revision %d, end offset %d", s.group, id, verb, result.GetRevision(), result.GetEndOffset())
+		t.line("session %s/%s %s: revision %d, end offset %d",
+			s.group, id, verb, result.GetRevision(), result.GetEndOffset())
 	})
 }

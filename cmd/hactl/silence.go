@@ -18,14 +18,15 @@ import (
 	"github.com/hastate/hastate/internal/base/sockets"
 )
 
-// After silentAfter without an answer hactl looks whether a node is there at all, which takes half of that at most, and
-// after toldAfter it says what it waits for.
+// After silentAfter without an answer hactl looks whether a node is there at all, which takes half
+// of that at most, and after toldAfter it says what it waits for.
 const (
 	silentAfter = time.Second
 	toldAfter   = silentAfter * 3 / 2
 )
 
-// maxLooks is how often it looks whether a node is there. On a busy machine one look may take too long, and find nothing.
+// maxLooks is how often it looks whether a node is there. On a busy machine one look may take too
+// long, and find nothing.
 const maxLooks = 4
 
 // refusedError: nothing listens at any of the addresses.
@@ -39,7 +40,8 @@ func (e refusedError) Error() string {
 	return "no node answers: " + strings.Join(e.endpoints, ", ") + verb
 }
 
-// wrongPortError: web servers listen at the addresses, such as the HTTP port of a node or a model server.
+// wrongPortError: web servers listen at the addresses, such as the HTTP port of a node or a model
+// server.
 type wrongPortError struct{ endpoints []string }
 
 func (e wrongPortError) Error() string {
@@ -61,7 +63,8 @@ func (e frozenError) Error() string {
 	return "no node answers: " + listed(e.endpoints) + verb
 }
 
-// allFrozen reports whether that is so. A node that lives ends a connection that does not speak its protocol.
+// allFrozen reports whether that is so. A node that lives ends a connection that does not speak its
+// protocol.
 func (a *app) allFrozen() bool {
 	return !slices.ContainsFunc(a.endpoints, func(e string) bool {
 		ctx, cancel := context.WithTimeout(context.Background(), silentAfter/2)
@@ -71,9 +74,9 @@ func (a *app) allFrozen() bool {
 	})
 }
 
-// unlessHopeless asks, and ends that early if no node is there: connections to all endpoints are refused, not for gRPC, or cannot
-// be secured. If a leader has to answer it ends also when so many nodes are missing that there can be none. Who gives a --timeout
-// waits for them that long.
+// unlessHopeless asks, and ends that early if no node is there: connections to all endpoints are
+// refused, not for gRPC, or cannot be secured. If a leader has to answer it ends also when so many
+// nodes are missing that there can be none. Who gives a --timeout waits for them that long.
 func (a *app) unlessHopeless(ctx context.Context, leader bool, ask func(context.Context) error) error {
 	ctx, end := context.WithCancelCause(ctx)
 	var looking sync.WaitGroup
@@ -107,12 +110,24 @@ func (a *app) unlessHopeless(ctx context.Context, leader bool, ask func(context.
 	case err == nil, errors.Is(err, hastate.ErrOutcomeUnknown):
 		return err
 	case errors.As(context.Cause(ctx), &refused):
-		return adviceError{refused, "start a node there (--timeout 1m waits for it), or use other nodes: --endpoints, HACTL_ENDPOINTS or hactl context"}
+		return adviceError{
+			refused,
+			"start a node there (--timeout 1m waits for it), or use other nodes: " +
+				"--endpoints, HACTL_ENDPOINTS or hactl context",
+		}
 	case errors.As(context.Cause(ctx), &wrong),
-		errors.Is(err, hastate.ErrInvalid) && errors.As(a.nobodyThere(ctx), &wrong): // a gate refuses at once what is for a node
-		return adviceError{wrong, "use the port of hanode's --listen (default 7001): --endpoints, HACTL_ENDPOINTS or hactl context"}
+		// A gate refuses at once what is for a node.
+		errors.Is(err, hastate.ErrInvalid) && errors.As(a.nobodyThere(ctx), &wrong):
+		return adviceError{
+			wrong,
+			"use the port of hanode's --listen (default 7001): --endpoints, HACTL_ENDPOINTS or hactl context",
+		}
 	case errors.Is(context.Cause(ctx), context.DeadlineExceeded) && a.allFrozen():
-		return adviceError{frozenError{a.endpoints}, "the process or host may be hung or suspended: check it, or use other nodes: --endpoints, HACTL_ENDPOINTS or hactl context"}
+		return adviceError{
+			frozenError{a.endpoints},
+			"the process or host may be hung or suspended: check it, or use other nodes: " +
+				"--endpoints, HACTL_ENDPOINTS or hactl context",
+		}
 	case errors.As(context.Cause(ctx), &secure):
 		return adviceError{secure, secure.advice}
 	case lost != nil && (errors.Is(err, hastate.ErrNoLeader) || errors.Is(context.Cause(ctx), hastate.ErrNoLeader)):
@@ -126,7 +141,8 @@ func (a *app) tell(ctx context.Context, what string) (stop func()) {
 	return a.tellThen(ctx, func(context.Context) string { return what })
 }
 
-// tellThen is tell for what may have changed until it is said: only then it calls what, whose ctx ends with the wait.
+// tellThen is tell for what may have changed until it is said: only then it calls what, whose ctx
+// ends with the wait.
 func (a *app) tellThen(ctx context.Context, what func(context.Context) string) (stop func()) {
 	if end, ok := ctx.Deadline(); !a.forPeople() || ok && time.Until(end) <= 2*silentAfter {
 		return func() {} // who gives it little more time than that need not be told

@@ -67,10 +67,16 @@ func (a *app) checkDestination(path string) error {
 		return nil
 	}
 	if _, err := os.Lstat(path); err == nil {
-		return adviceError{fmt.Errorf("file %s: %w", path, hastate.ErrAlreadyExists), "choose another name: an archive is not overwritten"}
+		return adviceError{
+			fmt.Errorf("file %s: %w", path, hastate.ErrAlreadyExists),
+			"choose another name: an archive is not overwritten",
+		}
 	}
 	if dir := filepath.Dir(path); !isFolder(dir) {
-		return adviceError{fmt.Errorf("directory %s does not exist: %w", dir, hastate.ErrNotFound), "create it, or choose another file"}
+		return adviceError{
+			fmt.Errorf("directory %s does not exist: %w", dir, hastate.ErrNotFound),
+			"create it, or choose another file",
+		}
 	}
 	return nil
 }
@@ -221,7 +227,12 @@ func spool(source io.Reader) (*os.File, error) {
 
 func (a *app) restoreSnapshot(cmd *cobra.Command, path string, yes bool) error {
 	if path == standardStream && !yes {
-		return usageError{adviceError{errors.New("not confirmed: cannot ask while standard input is the archive"), "nothing was done: repeat it with --yes to confirm"}}
+		return usageError{
+			adviceError{
+				errors.New("not confirmed: cannot ask while standard input is the archive"),
+				"nothing was done: repeat it with --yes to confirm",
+			},
+		}
 	}
 	source, err := a.openArchive(path)
 	if err != nil {
@@ -270,7 +281,9 @@ func (a *app) restoreFile(cmd *cobra.Command, f *os.File, path string, yes bool)
 	return a.print(resp, func(t table) {
 		t.line("%d records restored", resp.GetRecords())
 		for _, group := range resp.GetEndedRollouts() {
-			t.line("the rollout of group %s was ended by the restore; its instances now load the group's desired model: hactl rollout status %s", group, group)
+			t.line("the rollout of group %s was ended by the restore; "+
+				"its instances now load the group's desired model: hactl rollout status %s",
+				group, group)
 		}
 	})
 }
@@ -281,12 +294,19 @@ func restoreQuestion(now *pb.StatusResponse, path string, archive *pb.ArchiveHea
 	for _, m := range now.GetMembers() {
 		nodes = append(nodes, m.GetNodeId()+" at "+m.GetAddress())
 	}
-	return fmt.Sprintf("replace the sessions, groups and models of cluster %s (%s; %s, revision %d) by those of %s (cluster %s, revision %d, written %s), and demote every primary, which aborts its in-flight requests?",
-		now.GetHeader().GetClusterId(), listed(nodes), counted(len(now.GetGroups()), "group"), now.GetHeader().GetRevision(),
+	return fmt.Sprintf("replace the sessions, groups and models of cluster %s (%s; "+
+		"%s, revision %d) by those of %s (cluster %s, revision %d, written %s), and demote every primary, "+
+		"which aborts its in-flight requests?",
+		now.GetHeader().GetClusterId(), listed(nodes), counted(len(now.GetGroups()), "group"),
+		now.GetHeader().GetRevision(),
 		path, archive.GetClusterId(), archive.GetRevision(), stamp(archive.GetCreatedUnixMs()))
 }
 
-func sendArchive(ctx context.Context, cc grpc.ClientConnInterface, archive io.Reader) (*pb.RestoreSnapshotResponse, error) {
+func sendArchive(
+	ctx context.Context,
+	cc grpc.ClientConnInterface,
+	archive io.Reader,
+) (*pb.RestoreSnapshotResponse, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	stream, err := pb.NewClusterServiceClient(cc).RestoreSnapshot(ctx)

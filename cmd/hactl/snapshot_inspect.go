@@ -62,7 +62,8 @@ func checkArchive(r io.Reader) (snapshot.Info, error) {
 	start, _ := buffered.Peek(len(ageMagic)) // Inspect reports a short or unreadable file
 	if s := string(start); s == ageMagic || strings.HasPrefix(s, zstdMagic) {
 		return snapshot.Info{}, adviceError{
-			fmt.Errorf("%w: the file is compressed or encrypted, like a scheduled backup, and not a plain archive", hastate.ErrInvalid),
+			fmt.Errorf("%w: the file is compressed or encrypted, like a scheduled backup, and not a plain archive",
+				hastate.ErrInvalid),
 			"use hactl backup verify --from FILE, or hactl backup restore --from FILE",
 		}
 	}

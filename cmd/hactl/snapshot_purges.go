@@ -19,7 +19,8 @@ import (
 func (a *app) warnOfUndonePurges(cmd *cobra.Command, archive *pb.ArchiveHeader) error {
 	req := &pb.ListAuditRequest{SinceUnixMs: archive.GetCreatedUnixMs(), Limit: 1000}
 	for {
-		resp, err := call(a, cmd, client.Repeatable, client.DefaultTimeout, unary(pb.NewAuditServiceClient, pb.AuditServiceClient.ListAudit, req))
+		resp, err := call(a, cmd, client.Repeatable, client.DefaultTimeout,
+			unary(pb.NewAuditServiceClient, pb.AuditServiceClient.ListAudit, req))
 		if status.Code(err) == codes.Unimplemented || errors.Is(err, hastate.ErrPrecondition) {
 			return nil // feature level 1 has no purges
 		}
@@ -28,8 +29,11 @@ func (a *app) warnOfUndonePurges(cmd *cobra.Command, archive *pb.ArchiveHeader) 
 		}
 		for _, e := range resp.GetEntries() {
 			applied := e.GetOutcome() == "OK" || e.GetOutcome() == "OutcomeUnknown"
-			if e.GetAction() == "ErasureService/PurgeSessions" && applied && !strings.HasSuffix(e.GetTarget(), " dry_run=true") {
-				a.notef("warning: this restore undoes the session purge of %s (%s): repeat it afterward", seconds(e.GetUnixMs()), e.GetTarget())
+			if e.GetAction() == "ErasureService/PurgeSessions" &&
+				applied &&
+				!strings.HasSuffix(e.GetTarget(), " dry_run=true") {
+				a.notef("warning: this restore undoes the session purge of %s (%s): repeat it afterward",
+					seconds(e.GetUnixMs()), e.GetTarget())
 			}
 		}
 		req.Before = resp.GetNext()

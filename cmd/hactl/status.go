@@ -48,8 +48,9 @@ func (a *app) status(cmd *cobra.Command) error {
 	return nil
 }
 
-// askStatus asks a node how the cluster stands. One that is cut off, or was removed, answers as well, and knows no leader: then that is asked
-// who does, or who knows the members at least, unlike one that has lost its data.
+// askStatus asks a node how the cluster stands. One that is cut off, or was removed, answers as
+// well, and knows no leader: then that is asked who does, or who knows the members at least, unlike
+// one that has lost its data.
 func (a *app) askStatus(cmd *cobra.Command, req *pb.StatusRequest) (*pb.StatusResponse, error) {
 	ask := func() (*pb.StatusResponse, error) {
 		return call(a, cmd, client.Repeatable, client.DefaultTimeout,
@@ -95,7 +96,13 @@ func nodeStatus(t table, resp *pb.StatusResponse) {
 	h := resp.GetHeader()
 	head := []any{"CLUSTER", "NODE", "RAFT", "LEADER", "TERM", "APPLIED", "VERSION", "UP"}
 	cells := []any{
-		h.GetClusterId(), h.GetNodeId(), resp.GetRaftState(), resp.GetLeaderId(), h.GetTerm(), resp.GetAppliedIndex(), resp.GetVersion(),
+		h.GetClusterId(),
+		h.GetNodeId(),
+		resp.GetRaftState(),
+		resp.GetLeaderId(),
+		h.GetTerm(),
+		resp.GetAppliedIndex(),
+		resp.GetVersion(),
 		(time.Duration(resp.GetUptimeMs()) * time.Millisecond).Round(time.Second),
 	}
 	if t.wide {
@@ -145,7 +152,8 @@ func redundancyLines(t table, resp *pb.StatusResponse) {
 			}
 			names = " (" + strings.Join(nodes, ", ") + ")"
 		}
-		t.line("standbys of %s: %d of %d eligible%s", s.GetGroup(), s.GetEligible(), len(s.GetEligibleNodes())+len(s.GetIneligible()), names)
+		t.line("standbys of %s: %d of %d eligible%s",
+			s.GetGroup(), s.GetEligible(), len(s.GetEligibleNodes())+len(s.GetIneligible()), names)
 	}
 }
 
@@ -160,7 +168,8 @@ func resumeLines(t table, servers []*pb.ResumeSupport) {
 			if len(nodes) > maxNames && !t.wide {
 				nodes = []string{describe.Count(len(nodes), "server")}
 			}
-			t.line("resume in %s on %s (model %s): %s", s.GetGroup(), strings.Join(nodes, ", "), cmp.Or(s.GetModel(), "unknown"), s.GetDetail())
+			t.line("resume in %s on %s (model %s): %s",
+				s.GetGroup(), strings.Join(nodes, ", "), cmp.Or(s.GetModel(), "unknown"), s.GetDetail())
 			nodes = nil
 		}
 	}
@@ -188,7 +197,16 @@ func groupsTable(t table, groups []*pb.Group, primaries []*pb.Primary, drains []
 	t.head("GROUP", "PHASE", "PRIMARY", "EPOCH", "LEASE", "AUTOMATIC", "MODEL", prose("REASON"))
 	for _, g := range groups {
 		s := describe.Group(g, primaries, drains)
-		t.row(g.GetName(), s.Phase, s.Holder, g.GetEpoch(), leaseText(g.GetTtlMs(), ""), s.Automatic, modelText(g.GetDesiredModel()), prose(s.Reason))
+		t.row(
+			g.GetName(),
+			s.Phase,
+			s.Holder,
+			g.GetEpoch(),
+			leaseText(g.GetTtlMs(), ""),
+			s.Automatic,
+			modelText(g.GetDesiredModel()),
+			prose(s.Reason),
+		)
 	}
 }
 

@@ -11,7 +11,8 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// appGatesTable lists the gates that run beside applications, with their requests of the last minute.
+// appGatesTable lists the gates that run beside applications, with their requests of the last
+// minute.
 func appGatesTable(t table, gates []*pb.AppGateStatus) {
 	if len(gates) == 0 {
 		return
@@ -30,7 +31,14 @@ func appGatesTable(t table, gates []*pb.AppGateStatus) {
 			versions = append(versions, g.GetVersion())
 		}
 		slices.Sort(versions)
-		t.row(describe.Count(len(healthy), "gate"), "", strings.Join(slices.Compact(versions), ", "), strconv.FormatUint(served, 10), "0", "")
+		t.row(
+			describe.Count(len(healthy), "gate"),
+			"",
+			strings.Join(slices.Compact(versions), ", "),
+			strconv.FormatUint(served, 10),
+			"0",
+			"",
+		)
 	}
 	for _, g := range listed {
 		counts := g.GetTraffic().GetRequests()

@@ -38,7 +38,8 @@ func fleetStatus(t table, resp *pb.StatusResponse) {
 		t.line("fleet.yaml: revision %d", fleet.GetRevision())
 	}
 	replicaLines(t, slices.DeleteFunc(slices.Clone(resp.GetReplicas()), func(r *pb.ReplicaLag) bool {
-		// Without a leader, all replicas lag. That is a problem already, and so is an unreachable one.
+		// Without a leader, all replicas lag. That is a problem already, and so is an unreachable
+		// one.
 		explained := resp.GetLeaderId() == "" || !reachable[r.GetNodeId()]
 		return !describe.NotableLag(r) || explained && r.GetOffSiteZone() == ""
 	}))
@@ -46,7 +47,8 @@ func fleetStatus(t table, resp *pb.StatusResponse) {
 
 func poolLine(g *pb.Group, resp *pb.StatusResponse) string {
 	state := describe.Group(g, resp.GetPrimaries(), resp.GetDrains())
-	line := fmt.Sprintf("%s: %s; primary %s", g.GetName(), describe.NewPool(g, resp).Summary(), cmp.Or(state.Holder, "none"))
+	line := fmt.Sprintf("%s: %s; primary %s",
+		g.GetName(), describe.NewPool(g, resp).Summary(), cmp.Or(state.Holder, "none"))
 	if state.Phase != describe.Serving {
 		line += " (" + state.Phase + ")"
 	}
@@ -76,7 +78,10 @@ func serversTable(t table, resp *pb.StatusResponse) {
 				running = fmt.Sprint(s.Load.GetRunning())
 				waiting = fmt.Sprint(s.Load.GetWaiting())
 			}
-			t.row(g.GetName(), s.Host, s.Name, s.Status, running, waiting, s.Share, modelText(s.GetModel()), prose(s.Why))
+			t.row(
+				g.GetName(), s.Host, s.Name, s.Status, running, waiting, s.Share, modelText(s.GetModel()),
+				prose(s.Why),
+			)
 		}
 	}
 }

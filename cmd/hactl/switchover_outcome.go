@@ -14,8 +14,15 @@ import (
 )
 
 // awaitSwitchover finds out how a switchover ended whose response was lost, as when stalled disks
-// depose the leader. It returns lost if ctx ends first, or if a working cluster shows no sign of it.
-func awaitSwitchover(ctx context.Context, c *client.Client, req *pb.SwitchoverRequest, before *pb.Group, lost error) (*pb.SwitchoverResponse, error) {
+// depose the leader. It returns lost if ctx ends first, or if a working cluster shows no sign of
+// it.
+func awaitSwitchover(
+	ctx context.Context,
+	c *client.Client,
+	req *pb.SwitchoverRequest,
+	before *pb.Group,
+	lost error,
+) (*pb.SwitchoverResponse, error) {
 	const interval, maxUnchanged = 250 * time.Millisecond, 12
 	unchanged := 0
 	for retry.Sleep(ctx, interval) == nil {
@@ -30,10 +37,14 @@ func awaitSwitchover(ctx context.Context, c *client.Client, req *pb.SwitchoverRe
 				return nil, fmt.Errorf("%w; %s is still the primary", lost, g.GetHolder())
 			}
 		case g.GetHolder() == before.GetHolder() || req.GetTo() != "" && g.GetHolder() != req.GetTo():
-			return nil, fmt.Errorf("%w: it was interrupted, and %s is the primary", hastate.ErrPrecondition, g.GetHolder())
+			return nil, fmt.Errorf("%w: it was interrupted, and %s is the primary",
+				hastate.ErrPrecondition, g.GetHolder())
 		default:
 			history, err := callOn(ctx, c, client.Repeatable,
-				unary(pb.NewGroupServiceClient, pb.GroupServiceClient.History, &pb.HistoryRequest{Group: req.GetGroup(), Limit: 1}))
+				unary(pb.NewGroupServiceClient, pb.GroupServiceClient.History, &pb.HistoryRequest{
+					Group: req.GetGroup(),
+					Limit: 1,
+				}))
 			if all := history.GetTransitions(); err == nil && len(all) > 0 && all[0].GetEpoch() == g.GetEpoch() {
 				return &pb.SwitchoverResponse{Header: history.GetHeader(), Transition: all[0]}, nil
 			}

@@ -16,7 +16,8 @@ import (
 )
 
 const (
-	// minWidth is the narrowest terminal that is written for, minCell what is left of a cell that has to be cut.
+	// minWidth is the narrowest terminal that is written for, minCell what is left of a cell that
+	// has to be cut.
 	minWidth, minCell = 60, 9
 	// gap is between two columns, indent before what belongs to the line above.
 	gap, indent = 2, 4
@@ -24,11 +25,12 @@ const (
 	shortDigest = 19
 )
 
-// prose is a cell of any length, the last one of its row: a reason. Where it does not fit it gets lines of its own.
+// prose is a cell of any length, the last one of its row: a reason. Where it does not fit it gets
+// lines of its own.
 type prose string
 
-// table writes aligned columns for people. On a terminal they fit its width; elsewhere a record is one line, and
-// nothing is cut.
+// table writes aligned columns for people. On a terminal they fit its width; elsewhere a record is
+// one line, and nothing is cut.
 type table struct{ *page }
 
 type page struct {
@@ -37,7 +39,8 @@ type page struct {
 	width int
 	// wide: everything that there is to show is wanted.
 	wide bool
-	// headed: rows begins with the names of the columns. Without them they are pairs of a name and a value.
+	// headed: rows begins with the names of the columns. Without them they are pairs of a name and
+	// a value.
 	headed bool
 	rows   []row
 }
@@ -88,8 +91,8 @@ func (t table) head(cells ...any) {
 	t.row(cells...)
 }
 
-// row adds a line of cells. What comes from the cluster is free text: no cell can break the table or send codes to
-// the terminal.
+// row adds a line of cells. What comes from the cluster is free text: no cell can break the table
+// or send codes to the terminal.
 func (t table) row(cells ...any) {
 	var r row
 	for _, cell := range cells {
@@ -157,7 +160,8 @@ func (t table) flushHeaded(rows []row) {
 	}
 }
 
-// shrink makes cells shorter until the columns fit: digests first, then the widest, in their middle.
+// shrink makes cells shorter until the columns fit: digests first, then the widest, in their
+// middle.
 func (t table) shrink(rows []row, widths []int) []int {
 	for pass := 0; sum(widths)-gap > t.width; pass++ {
 		widest := slices.Index(widths, slices.Max(widths))
@@ -224,8 +228,8 @@ func aligned(cells []string, widths []int) string {
 	return b.String()
 }
 
-// write writes a text in as many lines as it needs on the terminal; those after the first begin at column at, and the
-// first is not broken before it. No word is broken.
+// write writes a text in as many lines as it needs on the terminal; those after the first begin at
+// column at, and the first is not broken before it. No word is broken.
 func (t table) write(text string, at int) {
 	runes := []rune(text)
 	if at > minWidth/2 {

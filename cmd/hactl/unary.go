@@ -20,7 +20,12 @@ func unary[Service, Req, Resp any](service func(grpc.ClientConnInterface) Servic
 }
 
 // callOn is client.Call for an RPC that has a reply.
-func callOn[R any](ctx context.Context, c *client.Client, kind client.Kind, rpc func(context.Context, grpc.ClientConnInterface) (R, error)) (reply R, err error) {
+func callOn[R any](
+	ctx context.Context,
+	c *client.Client,
+	kind client.Kind,
+	rpc func(context.Context, grpc.ClientConnInterface) (R, error),
+) (reply R, err error) {
 	err = c.Call(ctx, kind, func(ctx context.Context, cc grpc.ClientConnInterface) (err error) {
 		reply, err = rpc(ctx, cc)
 		return err

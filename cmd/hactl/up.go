@@ -35,7 +35,8 @@ starts again after five seconds. Each run begins with an empty store, and logs t
 		},
 	}
 	cmd.Flags().StringVar(&dir, "dir", "", "`directory` that has fleet.yaml")
-	cmd.Flags().StringVar(&o.Listen, "listen", strings.TrimPrefix(provision.GateBundleURL, "http://"), "loopback `address` for clients")
+	cmd.Flags().StringVar(&o.Listen, "listen", strings.TrimPrefix(provision.GateBundleURL, "http://"),
+		"loopback `address` for clients")
 	return cmd
 }
 

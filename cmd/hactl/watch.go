@@ -65,7 +65,9 @@ func (a *app) noteUnknown(ctx context.Context, c *client.Client, groups []string
 // knownGroups are the groups and instances as one node has them.
 func knownGroups(ctx context.Context, c *client.Client) (*pb.ListGroupsResponse, error) {
 	return callOn(ctx, c, client.Repeatable,
-		unary(pb.NewGroupServiceClient, pb.GroupServiceClient.ListGroups, &pb.ListGroupsRequest{Level: pb.ReadLevel_READ_LEVEL_LOCAL}))
+		unary(pb.NewGroupServiceClient, pb.GroupServiceClient.ListGroups, &pb.ListGroupsRequest{
+			Level: pb.ReadLevel_READ_LEVEL_LOCAL,
+		}))
 }
 
 // stream runs a watch until it ends, --timeout has passed, or it is interrupted;
@@ -129,10 +131,12 @@ func (a *app) printChange(r *pb.WatchResponse) error {
 			phase = "deleted"
 		}
 		// The current state, which comes first, has no revision of its own.
-		text := fmt.Sprintf("time=%s revision=%d group=%s phase=%s primary=%s address=%s epoch=%d", now(), cmp.Or(r.GetRevision(), r.GetGroup().GetRevision()), p.GetGroup(),
+		text := fmt.Sprintf("time=%s revision=%d group=%s phase=%s primary=%s address=%s epoch=%d",
+			now(), cmp.Or(r.GetRevision(), r.GetGroup().GetRevision()), p.GetGroup(),
 			phase, p.GetNodeId(), p.GetAddress(), p.GetEpoch())
 		if tr := r.GetTransition(); tr != nil {
-			text += fmt.Sprintf(" %s=%s reason=%q", enum("TRANSITION_KIND_", tr.GetKind()), enum("TRANSITION_OUTCOME_", tr.GetOutcome()), tr.GetReason())
+			text += fmt.Sprintf(" %s=%s reason=%q",
+				enum("TRANSITION_KIND_", tr.GetKind()), enum("TRANSITION_OUTCOME_", tr.GetOutcome()), tr.GetReason())
 		}
 		_, err := fmt.Fprintln(w, oneLine(text))
 		return err

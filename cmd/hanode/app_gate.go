@@ -55,7 +55,8 @@ type appGateOptions struct {
 func newAppGateCommand() *cobra.Command {
 	o := appGateOptions{Listen: "127.0.0.1:7080", StopTimeout: 10 * time.Minute}
 	cmd := &cobra.Command{
-		Use: "gate [BUNDLE]", Short: "Run a gate beside an application, so that its streams survive the loss of any host",
+		Use:   "gate [BUNDLE]",
+		Short: "Run a gate beside an application, so that its streams survive the loss of any host",
 		Long: `Run a gate on an application's own host. It is no member of the cluster, keeps no data, and needs no
 inbound port. It learns the members and their routes, and then balances, retries and resumes like
 their gates. The members check each request's API key, limits and path.
@@ -81,14 +82,17 @@ that file. The first SIGINT or SIGTERM lets running requests finish, and a secon
 	}
 	f := cmd.Flags()
 	f.StringVar(&o.Listen, "listen", o.Listen, "address for the application, without TLS")
-	f.Var(input.ListValue(&o.Members), "members", "host:port of the members' --listen, comma-separated; one must be reachable at the start")
+	f.Var(input.ListValue(&o.Members), "members",
+		"host:port of the members' --listen, comma-separated; one must be reachable at the start")
 	f.StringVar(&o.TLS.Cert, "tls-cert", "", "certificate with the role gate, PEM; reloaded when it changes")
 	f.StringVar(&o.TLS.Key, "tls-key", "", "private key of that certificate, PEM, unencrypted")
 	f.StringVar(&o.TLS.CA, "tls-ca", "", "CA certificates of the cluster, PEM")
 	f.StringVar(&o.Name, "name", "", "name in hactl status (default: the host name)")
-	f.BoolVar(&o.AllowPlaintext, "allow-plaintext", false, "allow a --listen address that is not loopback, and members on other machines without TLS")
+	f.BoolVar(&o.AllowPlaintext, "allow-plaintext", false,
+		"allow a --listen address that is not loopback, and members on other machines without TLS")
 	f.BoolVar(&o.AccessLog, "access-log", false, "log each request")
-	f.DurationVar(&o.StopTimeout, "stop-timeout", o.StopTimeout, "how long running requests may take after SIGINT or SIGTERM")
+	f.DurationVar(&o.StopTimeout, "stop-timeout", o.StopTimeout,
+		"how long running requests may take after SIGINT or SIGTERM")
 	input.Flags(f)
 	return cmd
 }
@@ -115,10 +119,15 @@ func (o *appGateOptions) read(path string, flagged func(name string) bool) error
 		}
 	}
 	for flag, take := range map[string]func(){
-		"listen": func() { o.Listen = file.Listen }, "members": func() { o.Members = file.Members }, "name": func() { o.Name = file.Name },
-		"tls-cert": func() { o.TLS.Cert = file.TLS.Cert }, "tls-key": func() { o.TLS.Key = file.TLS.Key }, "tls-ca": func() { o.TLS.CA = file.TLS.CA },
-		"allow-plaintext": func() { o.AllowPlaintext = file.AllowPlaintext }, "access-log": func() { o.AccessLog = file.AccessLog },
-		"stop-timeout": func() { o.StopTimeout = file.StopTimeout },
+		"listen":          func() { o.Listen = file.Listen },
+		"members":         func() { o.Members = file.Members },
+		"name":            func() { o.Name = file.Name },
+		"tls-cert":        func() { o.TLS.Cert = file.TLS.Cert },
+		"tls-key":         func() { o.TLS.Key = file.TLS.Key },
+		"tls-ca":          func() { o.TLS.CA = file.TLS.CA },
+		"allow-plaintext": func() { o.AllowPlaintext = file.AllowPlaintext },
+		"access-log":      func() { o.AccessLog = file.AccessLog },
+		"stop-timeout":    func() { o.StopTimeout = file.StopTimeout },
 	} {
 		if !flagged(flag) {
 			take()
@@ -134,7 +143,9 @@ func (o *appGateOptions) check() error {
 	case err != nil:
 		return fmt.Errorf("the listen address %q is not host:port", o.Listen)
 	case !input.Loopback(host) && !o.AllowPlaintext:
-		return fmt.Errorf("the listen address %q is not loopback, and this gate serves no TLS: run it on the application's host, or pass --allow-plaintext", o.Listen)
+		return fmt.Errorf("the listen address %q is not loopback, and this gate serves no TLS: "+
+			"run it on the application's host, or pass --allow-plaintext",
+			o.Listen)
 	case len(o.Members) == 0:
 		return errors.New(`no members: give the directory app-gate that "hactl init" writes, or --members`)
 	case secure && (o.TLS.Cert == "" || o.TLS.Key == "" || o.TLS.CA == ""):
@@ -149,7 +160,10 @@ func (o *appGateOptions) check() error {
 			return fmt.Errorf("member %q is not host:port: use a node's --listen address, such as gpu1:7001", member)
 		}
 		if !secure && !input.Loopback(host) && !o.AllowPlaintext {
-			return fmt.Errorf("member %s is on another machine and there is no TLS: give a certificate, or pass --allow-plaintext", member)
+			return fmt.Errorf(
+				"member %s is on another machine and there is no TLS: give a certificate, or pass --allow-plaintext",
+				member,
+			)
 		}
 	}
 	return nil
@@ -159,7 +173,10 @@ func (o *appGateOptions) check() error {
 func checkGateRole(leaf *x509.Certificate) error {
 	who, err := auth.FromCertificate(leaf)
 	if err == nil && who.Role != auth.Gate {
-		err = fmt.Errorf("certificate %q does not have the role gate: issue one with 'hactl cert issue NAME --role gate'", who.Name)
+		err = fmt.Errorf(
+			"certificate %q does not have the role gate: issue one with 'hactl cert issue NAME --role gate'",
+			who.Name,
+		)
 	}
 	return err
 }
@@ -170,8 +187,13 @@ func (o *appGateOptions) run(ctx context.Context, stderr io.Writer) error {
 	}
 	host, _ := os.Hostname() // it is only a label
 	cfg := appgate.Config{
-		Name: cmp.Or(o.Name, host), Members: o.Members, Credentials: insecure.NewCredentials(), Logger: slog.New(slog.NewTextHandler(stderr, nil)),
-		AccessLog: o.AccessLog, StopTimeout: o.StopTimeout, Idle: debug.FreeOSMemory,
+		Name:        cmp.Or(o.Name, host),
+		Members:     o.Members,
+		Credentials: insecure.NewCredentials(),
+		Logger:      slog.New(slog.NewTextHandler(stderr, nil)),
+		AccessLog:   o.AccessLog,
+		StopTimeout: o.StopTimeout,
+		Idle:        debug.FreeOSMemory,
 	}
 	var reloading sync.WaitGroup
 	defer reloading.Wait()
@@ -183,7 +205,8 @@ func (o *appGateOptions) run(ctx context.Context, stderr io.Writer) error {
 			return usageError{err}
 		}
 		cfg.Credentials = cert.Mutual()
-		reloading.Go(func() { _ = tlscert.NewReloader([]*tlscert.Certificate{cert}, func() {}, cfg.Logger).Run(ctx) }) // it ends with ctx
+		// It ends with ctx.
+		reloading.Go(func() { _ = tlscert.NewReloader([]*tlscert.Certificate{cert}, func() {}, cfg.Logger).Run(ctx) })
 	}
 	l, err := new(net.ListenConfig).Listen(ctx, "tcp", o.Listen)
 	if err != nil {

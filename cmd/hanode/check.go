@@ -32,7 +32,9 @@ It opens no port, does not read the data directory, and changes nothing on disk.
 Exit code 0 means valid (warnings go to standard error), 2 means invalid.`,
 		Example: "  hanode config check -c /etc/hanode/hanode.yaml --print",
 	}
-	show := cmd.Flags().Bool("print", false, "print the effective values as YAML, without secrets: commands' arguments and URLs' credentials and queries are hidden")
+	show := cmd.Flags().Bool("print", false,
+		"print the effective values as YAML, without secrets: "+
+			"commands' arguments and URLs' credentials and queries are hidden")
 	var variables map[string]string
 	withOptions(cmd, func(cmd *cobra.Command, o options) error {
 		if err := checkOptions(cmd.Context(), o, cmd.ErrOrStderr()); err != nil {
@@ -116,7 +118,9 @@ func checkHookWords(o options) error {
 				continue
 			}
 			if _, err := exec.LookPath(argv[0]); err != nil {
-				return fmt.Errorf(`hook %q is not an executable file, and is not split at spaces: separate its words with commas, or write a JSON array such as ["sh", "-c", "..."]`, argv[0])
+				return fmt.Errorf(`hook %q is not an executable file, and is not split at spaces: `+
+					`separate its words with commas, or write a JSON array such as ["sh", "-c", "..."]`,
+					argv[0])
 			}
 		}
 	}

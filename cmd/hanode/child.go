@@ -96,7 +96,9 @@ func newServer(o options, cfg *node.Config) (*server, error) {
 	}
 	switch {
 	case len(cfg.Instances) != 1:
-		return nil, fmt.Errorf("there are %d instances and the command of one model server: say with --instance-kind, --instance-target and --instance-address how it is reached", len(cfg.Instances))
+		return nil, fmt.Errorf("there are %d instances and the command of one model server: "+
+			"say with --instance-kind, --instance-target and --instance-address how it is reached",
+			len(cfg.Instances))
 	case c.Restart != restartAlways && c.Restart != restartNever:
 		return nil, fmt.Errorf("child restart %q is not known: use %s or %s", c.Restart, restartAlways, restartNever)
 	case c.LogBytes < minOutputFile:
@@ -105,7 +107,9 @@ func newServer(o options, cfg *node.Config) (*server, error) {
 	in := &cfg.Instances[0]
 	if len(c.SpareGPUs) > 0 {
 		if o.Gate.Listen == "" || c.Restart == restartNever || in.Attach.Standby == instance.StandbyHot {
-			return nil, errors.New("a spare needs --gate-listen, and cannot have --child-restart never or --instance-standby hot")
+			return nil, errors.New(
+				"a spare needs --gate-listen, and cannot have --child-restart never or --instance-standby hot",
+			)
 		}
 		in.Attach.Standby = cmp.Or(in.Attach.Standby, instance.StandbyCold)
 	}
@@ -113,9 +117,14 @@ func newServer(o options, cfg *node.Config) (*server, error) {
 	if child.TakesModel(c.Command) {
 		switch {
 		case in.Attach.Kind == instance.KindGRPC:
-			return nil, fmt.Errorf("the command has one of %s, and a server of kind grpc is told which model to load: leave them out", strings.Join(child.Placeholders, ", "))
+			return nil, fmt.Errorf(
+				"the command has one of %s, and a server of kind grpc is told which model to load: leave them out",
+				strings.Join(child.Placeholders, ", "),
+			)
 		case version == nil:
-			return nil, fmt.Errorf("the command has one of %s: say with --instance-version NAME:VERSION what it is started with until the group wants another", strings.Join(child.Placeholders, ", "))
+			return nil, fmt.Errorf("the command has one of %s: "+
+				"say with --instance-version NAME:VERSION what it is started with until the group wants another",
+				strings.Join(child.Placeholders, ", "))
 		}
 		in.Version = nil // the child knows which one runs
 	}
@@ -139,15 +148,26 @@ func newServer(o options, cfg *node.Config) (*server, error) {
 	}
 	s.output = asyncwriter.New(to, outputMemory)
 	s.Child, err = child.New(child.Config{
-		Command: c.Command, Model: version, Mark: o.NodeID + " " + mark, Once: c.Restart == restartNever, Crashes: c.Crashes, Window: c.Window,
-		StartTimeout: c.StartTimeout, StopTimeout: c.StopTimeout, Output: child.Lines(s.output, prefix), Logger: cfg.Logger,
-		Cold: in.Attach.Standby == instance.StandbyCold, SpareGPUs: c.SpareGPUs, HidesSleep: servers.Of(in.Attach.Kind).HidesSleep,
+		Command:      c.Command,
+		Model:        version,
+		Mark:         o.NodeID + " " + mark,
+		Once:         c.Restart == restartNever,
+		Crashes:      c.Crashes,
+		Window:       c.Window,
+		StartTimeout: c.StartTimeout,
+		StopTimeout:  c.StopTimeout,
+		Output:       child.Lines(s.output, prefix),
+		Logger:       cfg.Logger,
+		Cold:         in.Attach.Standby == instance.StandbyCold,
+		SpareGPUs:    c.SpareGPUs,
+		HidesSleep:   servers.Of(in.Attach.Kind).HidesSleep,
 	})
 	if err != nil {
 		return nil, errors.Join(err, s.close())
 	}
 	in.Open, in.Kill, in.Metrics = s.Attach, s.Kill, s.Metrics(s.group)
-	// The gate of a node that hangs forwards nothing, so the keeper need not kill a server that it fences.
+	// The gate of a node that hangs forwards nothing, so the keeper need not kill a server that it
+	// fences.
 	s.gateFenced = cfg.FenceOf(*in) == instance.FenceGate
 	if !s.gateFenced {
 		in.OnLease = s.tellKeeper
@@ -171,7 +191,8 @@ func (s *server) checkContainer(command []string, kind string) error {
 	if warning := run.CacheWarning(facts.CacheDir, facts.CacheVariable, os.Getenv(facts.CacheVariable)); warning != "" {
 		s.log.Warn(warning)
 	}
-	const needsGate = "a model server in a container needs the fence 'gate', because its runtime may fail to kill it in time: " +
+	const needsGate = "a model server in a container needs the fence 'gate', " +
+		"because its runtime may fail to kill it in time: " +
 		"add --gate-listen and --instance-fence gate, and publish the server's port on 127.0.0.1 only"
 	switch {
 	case s.gateFenced:
@@ -207,8 +228,8 @@ func (s *server) close() error {
 	return s.file.Close()
 }
 
-// serve runs the node, and the model server for as long: it is ended when the node has handed
-// over. If the server ends for good by itself the node hands over and ends, too; the error is then a
+// serve runs the node, and the model server for as long: it is ended when the node has handed over.
+// If the server ends for good by itself the node hands over and ends, too; the error is then a
 // *child.EndedError.
 func serve(ctx context.Context, n *node.Node, s *server, r *reloader) error {
 	if s == nil {

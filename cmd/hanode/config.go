@@ -144,85 +144,160 @@ func bindFlags(fs *pflag.FlagSet, o *options, in *instanceOptions) {
 	fs.StringVar(&o.NodeID, "node-id", o.NodeID, "unique name of this node; cannot change for a data directory")
 	fs.StringVar(&o.DataDir, "data-dir", o.DataDir, "data directory (must not be shared)")
 	fs.StringVar(&o.Listen, "listen", o.Listen, "gRPC listen address, for the API and traffic between nodes")
-	fs.StringVar(&o.Advertise, "advertise", o.Advertise, "gRPC address that other nodes and clients dial; not 0.0.0.0 (default: --listen)")
-	fs.StringVar(&o.HTTPListen, "http-listen", o.HTTPListen, "HTTP listen address for probes and metrics; empty disables it")
-	fs.StringVar(&o.APIListen, "api-listen", o.APIListen, "listen address of the HTTP/JSON API, which has the TLS and roles of gRPC; empty disables it")
+	fs.StringVar(&o.Advertise, "advertise", o.Advertise,
+		"gRPC address that other nodes and clients dial; not 0.0.0.0 (default: --listen)")
+	fs.StringVar(&o.HTTPListen, "http-listen", o.HTTPListen,
+		"HTTP listen address for probes and metrics; empty disables it")
+	fs.StringVar(&o.APIListen, "api-listen", o.APIListen,
+		"listen address of the HTTP/JSON API, which has the TLS and roles of gRPC; empty disables it")
 	fs.BoolVar(&o.PProf, "pprof", o.PProf, "serve profiles at /debug/pprof/ on the HTTP port, without authentication")
 	bindGateFlags(fs, &o.Gate)
-	fs.IntVar(&o.BootstrapExpect, "bootstrap-expect", o.BootstrapExpect, "if there is no cluster yet, bootstrap one when this many nodes have found each other through --join")
+	fs.IntVar(&o.BootstrapExpect, "bootstrap-expect", o.BootstrapExpect,
+		"if there is no cluster yet, bootstrap one when this many nodes have found each other through --join")
 	fs.Var(input.ListValue(&o.Join), "join", "gRPC addresses of other nodes, comma-separated")
 	bindRestoreFlags(fs, &o.Restore)
 	fs.BoolVar(&o.Replica, "replica", o.Replica, "join as a non-voting replica")
-	fs.DurationVar(&o.DeadVoterTimeout, "dead-voter-timeout", o.DeadVoterTimeout, "remove a voter that has been down for this long, at least 1m, if a new voter has joined and caught up meanwhile; set it on every voter (0: never)")
+	fs.DurationVar(&o.DeadVoterTimeout, "dead-voter-timeout", o.DeadVoterTimeout,
+		"remove a voter that has been down for this long, at least 1m, "+
+			"if a new voter has joined and caught up meanwhile; set it on every voter (0: never)")
 	fs.StringVar(&o.Profile, "profile", o.Profile, "timeout profile: fast, lan or wan; must be the same on every node")
-	fs.BoolVar(&o.AllowPlaintext, "allow-plaintext", o.AllowPlaintext, "allow connections without TLS on addresses other than loopback")
+	fs.BoolVar(&o.AllowPlaintext, "allow-plaintext", o.AllowPlaintext,
+		"allow connections without TLS on addresses other than loopback")
 	fs.StringVar(&o.TLS.Cert, "tls-cert", o.TLS.Cert, "TLS certificate of this node, PEM")
 	fs.StringVar(&o.TLS.Key, "tls-key", o.TLS.Key, "private key of that certificate, PEM, unencrypted")
 	fs.StringVar(&o.TLS.CA, "tls-ca", o.TLS.CA, "CA that must have signed the certificates of nodes and clients, PEM")
-	fs.DurationVar(&o.Snapshot.Interval, "snapshot-interval", o.Snapshot.Interval, "how often to check whether the Raft log needs compaction")
-	fs.Uint64Var(&o.Snapshot.Threshold, "snapshot-threshold", o.Snapshot.Threshold, "number of new log entries that triggers a snapshot")
-	fs.Uint64Var(&o.Snapshot.Trailing, "snapshot-trailing", o.Snapshot.Trailing, "number of log entries kept after a snapshot for lagging followers")
-	fs.Int64Var(&o.Snapshot.LogBytes, "snapshot-log-bytes", o.Snapshot.LogBytes, "Raft log `size` that triggers immediate compaction to half that size")
-	fs.StringVar(&o.LogStore, "log-store", o.LogStore, "Raft log storage: bolt or segments (default: what the data directory has, "+string(node.DefaultLogStore)+" in a new one)")
-	fs.IntVar(&o.Nice, "nice", o.Nice, "CPU priority (nice value), -20 (highest) to 19; the inherited value is kept if it is lower or cannot be changed")
+	fs.DurationVar(&o.Snapshot.Interval, "snapshot-interval", o.Snapshot.Interval,
+		"how often to check whether the Raft log needs compaction")
+	fs.Uint64Var(&o.Snapshot.Threshold, "snapshot-threshold", o.Snapshot.Threshold,
+		"number of new log entries that triggers a snapshot")
+	fs.Uint64Var(&o.Snapshot.Trailing, "snapshot-trailing", o.Snapshot.Trailing,
+		"number of log entries kept after a snapshot for lagging followers")
+	fs.Int64Var(&o.Snapshot.LogBytes, "snapshot-log-bytes", o.Snapshot.LogBytes,
+		"Raft log `size` that triggers immediate compaction to half that size")
+	fs.StringVar(&o.LogStore, "log-store", o.LogStore,
+		"Raft log storage: bolt or segments (default: what the data directory has, "+string(node.DefaultLogStore)+
+			" in a new one)")
+	fs.IntVar(&o.Nice, "nice", o.Nice,
+		"CPU priority (nice value), -20 (highest) to 19; "+
+			"the inherited value is kept if it is lower or cannot be changed")
 	fs.StringVar(&o.Log.Level, "log-level", o.Log.Level, "debug, info, warn or error")
 	fs.StringVar(&o.Log.Format, "log-format", o.Log.Format, "text or json")
 	bindChildFlags(fs, &o.Child)
 	bindBackupFlags(fs, &o.Backup, &o.S3)
 
 	fs.StringVar(&in.Group, "group", in.Group, "group of the instance")
-	fs.StringVar(&in.Kind, "instance-kind", in.Kind, "how the model server is attached: grpc, http, tcp, or the name of a preset such as vllm")
-	fs.StringVar(&in.Target, "instance-target", in.Target, "where the model server is probed: a base URL for most presets, a health URL for http, otherwise host:port")
-	fs.StringVar(&in.Address, "instance-address", in.Address, "host:port where clients and the gate reach the model server (default with a gate: the host and port of --instance-target; not for grpc)")
-	fs.StringVar(&in.GRPC, "instance-grpc-address", in.GRPC, "host:port where the gate sends gRPC calls (default: --instance-address; for triton, mlserver and torchserve, the gRPC port in COMMAND, or the usual one if the HTTP port is the usual one)")
-	fs.DurationVar(&in.Interval, "instance-interval", in.Interval, "interval between health probes (0: the kind's default)")
+	fs.StringVar(&in.Kind, "instance-kind", in.Kind,
+		"how the model server is attached: grpc, http, tcp, or the name of a preset such as vllm")
+	fs.StringVar(&in.Target, "instance-target", in.Target,
+		"where the model server is probed: a base URL for most presets, a health URL for http, otherwise host:port")
+	fs.StringVar(&in.Address, "instance-address", in.Address,
+		"host:port where clients and the gate reach the model server (default with a gate: "+
+			"the host and port of --instance-target; not for grpc)")
+	fs.StringVar(&in.GRPC, "instance-grpc-address", in.GRPC,
+		"host:port where the gate sends gRPC calls (default: --instance-address; "+
+			"for triton, mlserver and torchserve, the gRPC port in COMMAND, "+
+			"or the usual one if the HTTP port is the usual one)")
+	fs.DurationVar(&in.Interval, "instance-interval", in.Interval,
+		"interval between health probes (0: the kind's default)")
 	fs.DurationVar(&in.Timeout, "instance-timeout", in.Timeout, "timeout of one health probe (0: the kind's default)")
-	fs.IntVar(&in.FailAfter, "instance-fail-after", in.FailAfter, "consecutive failed probes after which the model server is down (0: the kind's default)")
-	fs.Var(input.CommandValue(&in.Promote), "instance-promote", "promote hook: a command as comma-separated words or a JSON array (not for grpc)")
-	fs.Var(input.CommandValue(&in.Demote), "instance-demote", "demote hook: an idempotent command that stops the server's work and leaves it a healthy standby, as comma-separated words or a JSON array (http and tcp need one, unless hanode starts the server or the fence is gate)")
-	fs.StringVar(&in.Fence, "instance-fence", in.Fence, "how a former primary is stopped from serving: gate (close the gate, keep the server running), kill (abort its work, run the demote hook, or kill it), or auto (the default: gate for an inference preset without hooks on loopback behind this node's gate, otherwise kill)")
-	fs.StringVar(&in.Standby, "instance-standby", in.Standby, "what the model server does while another is the primary: hot (the default: stay loaded), sleep (free the accelerator's memory; vllm and sglang), or cold (stop; needs COMMAND)")
-	fs.StringVar(&in.Version, "instance-version", in.Version, "registered model that the server is started with, `NAME:VERSION`, if it does not report its digest (not for grpc)")
-	fs.StringVar(&in.Model, "instance-model", in.Model, "model for canary requests, also loaded into a server that has none in memory (presets; default: the first that the server lists)")
-	fs.StringVar(&in.Metrics, "instance-metrics", in.Metrics, "URL of the model server's metrics (presets; default: the preset's path)")
-	fs.StringVar(&in.CA, "instance-ca", in.CA, "CA of the model server's certificate, or that certificate itself, PEM (presets and http; default: the system CAs)")
-	fs.StringVar(&in.Name, "instance-server-name", in.Name, "name to verify in the model server's certificate (presets and http; default: the host of --instance-target)")
-	fs.StringVar(&in.KeyFile, "instance-api-key-file", in.KeyFile, "file with the model server's API key; reloaded when it changes (presets and http)")
-	fs.DurationVar(&in.Stall.Decode, "instance-stall-decode", in.Stall.Decode, stallUsage("while generating tokens", verdict.Defaults.Decode))
-	fs.DurationVar(&in.Stall.Prefill, "instance-stall-prefill", in.Stall.Prefill, stallUsage("while it may be processing a prompt", verdict.Defaults.Prefill)+"; must exceed the longest prefill, unless the server reports prefill progress, as vllm, sglang and llamacpp do")
-	fs.DurationVar(&in.Stall.Idle, "instance-stall-idle", in.Stall.Idle, stallUsage("on a canary request while otherwise idle", verdict.Defaults.Idle))
-	fs.DurationVar(&in.Canary.Interval, "instance-canary-interval", in.Canary.Interval, fmt.Sprintf("idle time after which the engine gets a canary request (presets; 0: %v, negative: never)", verdict.Defaults.CanaryEvery))
-	fs.IntVar(&in.Canary.Failures, "instance-canary-failures", in.Canary.Failures, fmt.Sprintf("consecutive failed canary requests after which the model server has failed (presets; 0: %d)", verdict.Defaults.Canaries))
-	fs.BoolVar(&in.Canary.Blind, "instance-canary-blind", in.Canary.Blind, "send canary requests even if the server does not report whether it is busy (presets)")
+	fs.IntVar(&in.FailAfter, "instance-fail-after", in.FailAfter,
+		"consecutive failed probes after which the model server is down (0: the kind's default)")
+	fs.Var(input.CommandValue(&in.Promote), "instance-promote",
+		"promote hook: a command as comma-separated words or a JSON array (not for grpc)")
+	fs.Var(input.CommandValue(&in.Demote), "instance-demote",
+		"demote hook: an idempotent command that stops the server's work and leaves it a healthy standby, "+
+			"as comma-separated words or a JSON array (http and tcp need one, "+
+			"unless hanode starts the server or the fence is gate)")
+	fs.StringVar(&in.Fence, "instance-fence", in.Fence,
+		"how a former primary is stopped from serving: gate (close the gate, keep the server running), "+
+			"kill (abort its work, run the demote hook, or kill it), or auto (the default: "+
+			"gate for an inference preset without hooks on loopback behind this node's gate, otherwise kill)")
+	fs.StringVar(&in.Standby, "instance-standby", in.Standby,
+		"what the model server does while another is the primary: hot (the default: "+
+			"stay loaded), sleep (free the accelerator's memory; vllm and sglang), or cold (stop; needs COMMAND)")
+	fs.StringVar(&in.Version, "instance-version", in.Version,
+		"registered model that the server is started with, `NAME:VERSION`, "+
+			"if it does not report its digest (not for grpc)")
+	fs.StringVar(&in.Model, "instance-model", in.Model,
+		"model for canary requests, also loaded into a server that has none in memory (presets; default: "+
+			"the first that the server lists)")
+	fs.StringVar(&in.Metrics, "instance-metrics", in.Metrics,
+		"URL of the model server's metrics (presets; default: the preset's path)")
+	fs.StringVar(&in.CA, "instance-ca", in.CA,
+		"CA of the model server's certificate, or that certificate itself, PEM (presets and http; default: "+
+			"the system CAs)")
+	fs.StringVar(&in.Name, "instance-server-name", in.Name,
+		"name to verify in the model server's certificate (presets and http; default: the host of --instance-target)")
+	fs.StringVar(&in.KeyFile, "instance-api-key-file", in.KeyFile,
+		"file with the model server's API key; reloaded when it changes (presets and http)")
+	fs.DurationVar(&in.Stall.Decode, "instance-stall-decode", in.Stall.Decode,
+		stallUsage("while generating tokens", verdict.Defaults.Decode))
+	fs.DurationVar(&in.Stall.Prefill, "instance-stall-prefill", in.Stall.Prefill,
+		stallUsage("while it may be processing a prompt", verdict.Defaults.Prefill)+
+			"; must exceed the longest prefill, unless the server reports prefill progress, as vllm, "+
+			"sglang and llamacpp do")
+	fs.DurationVar(&in.Stall.Idle, "instance-stall-idle", in.Stall.Idle,
+		stallUsage("on a canary request while otherwise idle", verdict.Defaults.Idle))
+	fs.DurationVar(
+		&in.Canary.Interval,
+		"instance-canary-interval",
+		in.Canary.Interval,
+		fmt.Sprintf("idle time after which the engine gets a canary request (presets; 0: %v, negative: never)",
+			verdict.Defaults.CanaryEvery),
+	)
+	fs.IntVar(
+		&in.Canary.Failures,
+		"instance-canary-failures",
+		in.Canary.Failures,
+		fmt.Sprintf("consecutive failed canary requests after which the model server has failed (presets; 0: %d)",
+			verdict.Defaults.Canaries),
+	)
+	fs.BoolVar(&in.Canary.Blind, "instance-canary-blind", in.Canary.Blind,
+		"send canary requests even if the server does not report whether it is busy (presets)")
 	fs.BoolVar(&in.Tags.NoFailover, "no-failover", in.Tags.NoFailover, "never promote the instance automatically")
-	fs.IntVar(&in.Capacity, "instance-capacity", in.Capacity, "requests that the model server runs at once, for balanced routes (default: what the server reports)")
-	fs.Float64Var(&in.Weight, "instance-weight", in.Weight, "relative share of conversations that the model server gets with --gate-balance spread (default: 1)")
-	fs.Int32Var(&in.Tags.Priority, "priority", in.Tags.Priority, "failover priority of the instance; higher is preferred")
+	fs.IntVar(&in.Capacity, "instance-capacity", in.Capacity,
+		"requests that the model server runs at once, for balanced routes (default: what the server reports)")
+	fs.Float64Var(&in.Weight, "instance-weight", in.Weight,
+		"relative share of conversations that the model server gets with --gate-balance spread (default: 1)")
+	fs.Int32Var(&in.Tags.Priority, "priority", in.Tags.Priority,
+		"failover priority of the instance; higher is preferred")
 	fs.StringVar(&in.Tags.Zone, "zone", in.Tags.Zone, "zone of the instance")
 	input.Flags(fs)
 }
 
 // bindChildFlags defines the flags about the model server that is started.
 func bindChildFlags(fs *pflag.FlagSet, c *childOptions) {
-	fs.StringVar(&c.Restart, "child-restart", c.Restart, "whether to restart COMMAND when it exits: always, or never (the node hands over and exits with its exit code)")
-	fs.IntVar(&c.Crashes, "child-crashes", c.Crashes, "number of exits within --child-window that is a crash loop; restarts then pause for one window, or until SIGUSR1")
+	fs.StringVar(&c.Restart, "child-restart", c.Restart,
+		"whether to restart COMMAND when it exits: always, or never (the node hands over and exits with its exit code)")
+	fs.IntVar(&c.Crashes, "child-crashes", c.Crashes,
+		"number of exits within --child-window that is a crash loop; "+
+			"restarts then pause for one window, or until SIGUSR1")
 	fs.DurationVar(&c.Window, "child-window", c.Window, "time window for --child-crashes")
-	fs.DurationVar(&c.StartTimeout, "child-start-timeout", c.StartTimeout, "startup timeout: a server that is not ready by then is killed, which counts as a crash (0: no limit)")
-	fs.DurationVar(&c.StopTimeout, "child-stop-timeout", c.StopTimeout, "time between SIGTERM and SIGKILL when the node stops")
-	fs.StringVar(&c.Log, "child-log", c.Log, "log file for the output of COMMAND, rotated to FILE.1 through FILE.3 (default: standard error, prefixed with its name)")
+	fs.DurationVar(&c.StartTimeout, "child-start-timeout", c.StartTimeout,
+		"startup timeout: a server that is not ready by then is killed, which counts as a crash (0: no limit)")
+	fs.DurationVar(&c.StopTimeout, "child-stop-timeout", c.StopTimeout,
+		"time between SIGTERM and SIGKILL when the node stops")
+	fs.StringVar(&c.Log, "child-log", c.Log,
+		"log file for the output of COMMAND, rotated to FILE.1 through FILE.3 (default: "+
+			"standard error, prefixed with its name)")
 	fs.Int64Var(&c.LogBytes, "child-log-bytes", c.LogBytes, "`size` at which --child-log is rotated")
-	fs.Var(input.ListValue(&c.SpareGPUs), "child-spare-gpus", "make COMMAND a spare on these GPUs, comma-separated: it runs only while its group needs it, and never beside another spare of this host on one of them; COMMAND must select the GPUs itself")
+	fs.Var(input.ListValue(&c.SpareGPUs), "child-spare-gpus",
+		"make COMMAND a spare on these GPUs, comma-separated: it runs only while its group needs it, "+
+			"and never beside another spare of this host on one of them; COMMAND must select the GPUs itself")
 }
 
 // stallUsage is the text of a flag that says for how long an engine may stand still.
 func stallUsage(when string, value time.Duration) string {
-	return fmt.Sprintf("how long the engine may make no progress %s before it counts as hung (presets; 0: %v)", when, value)
+	return fmt.Sprintf("how long the engine may make no progress %s before it counts as hung (presets; 0: %v)",
+		when, value)
 }
 
 // instanceFlags are the flags that describe the one instance.
 var instanceFlags = []string{
-	"group", "instance-kind", "instance-target", "instance-address", "instance-grpc-address", "instance-interval", "instance-timeout",
-	"instance-fail-after", "instance-promote", "instance-demote", "instance-fence", "instance-standby", "instance-version", "instance-model", "instance-metrics", "instance-ca",
+	"group", "instance-kind", "instance-target", "instance-address", "instance-grpc-address", "instance-interval",
+	"instance-timeout",
+	"instance-fail-after", "instance-promote", "instance-demote", "instance-fence", "instance-standby",
+	"instance-version", "instance-model", "instance-metrics", "instance-ca",
 	"instance-server-name", "instance-api-key-file", "instance-capacity", "instance-weight",
 	"instance-stall-decode", "instance-stall-prefill", "instance-stall-idle",
 	"instance-canary-interval", "instance-canary-failures", "instance-canary-blind", "no-failover", "priority", "zone",
@@ -237,7 +312,8 @@ func loadOptions(file string, getenv func(string) (string, bool), given *pflag.F
 			return o, err
 		}
 		o.findFilesIn(filepath.Dir(file))
-		o.FleetRevision, _ = os.ReadFile(filepath.Join(filepath.Dir(file), revision.File)) // only a fleet's host has one
+		// Only a fleet's host has one.
+		o.FleetRevision, _ = os.ReadFile(filepath.Join(filepath.Dir(file), revision.File))
 	}
 	if len(o.Instances) > 1 {
 		return o, mergeFlags(&o, &instanceOptions{}, getenv, given, true)
@@ -252,7 +328,10 @@ func loadOptions(file string, getenv func(string) (string, bool), given *pflag.F
 	if in.Kind == "" && in.Target == "" && in.Address == "" {
 		for _, name := range instanceFlags {
 			if f := given.Lookup(name); f != nil && f.Changed {
-				return o, fmt.Errorf("--%s is given, but no instance: add --instance-kind, --instance-target and --instance-address", name)
+				return o, fmt.Errorf(
+					"--%s is given, but no instance: add --instance-kind, --instance-target and --instance-address",
+					name,
+				)
 			}
 		}
 		o.Instances = []instanceOptions{}
@@ -262,7 +341,13 @@ func loadOptions(file string, getenv func(string) (string, bool), given *pflag.F
 	return o, nil
 }
 
-func mergeFlags(o *options, in *instanceOptions, getenv func(string) (string, bool), given *pflag.FlagSet, several bool) error {
+func mergeFlags(
+	o *options,
+	in *instanceOptions,
+	getenv func(string) (string, bool),
+	given *pflag.FlagSet,
+	several bool,
+) error {
 	fs := pflag.NewFlagSet("options", pflag.ContinueOnError)
 	bindFlags(fs, o, in)
 	isInstance := map[string]bool{}

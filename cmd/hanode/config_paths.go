@@ -9,11 +9,13 @@ import (
 	"path/filepath"
 )
 
-// findFilesIn resolves relative paths of certificates and keys against dir, the config file's directory,
-// so that a host's directory works wherever it is. A file in the working directory takes precedence.
+// findFilesIn resolves relative paths of certificates and keys against dir, the config file's
+// directory, so that a host's directory works wherever it is. A file in the working directory takes
+// precedence.
 func (o *options) findFilesIn(dir string) {
 	paths := []*string{
-		&o.TLS.Cert, &o.TLS.Key, &o.TLS.CA, &o.Gate.TLS.Cert, &o.Gate.TLS.Key, &o.Gate.APIKeysFile, &o.Gate.FallbackKeyFile,
+		&o.TLS.Cert, &o.TLS.Key, &o.TLS.CA, &o.Gate.TLS.Cert, &o.Gate.TLS.Key, &o.Gate.APIKeysFile,
+		&o.Gate.FallbackKeyFile,
 		&o.S3.CAFile, &o.S3.CredentialsFile, &o.Restore.IdentityFile,
 	}
 	for i := range o.Instances {

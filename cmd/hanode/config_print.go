@@ -23,7 +23,8 @@ import (
 
 const redacted = "REDACTED"
 
-// printOptions writes valid options as YAML, with derived defaults and without secrets. It changes the instances of o.
+// printOptions writes valid options as YAML, with derived defaults and without secrets. It changes
+// the instances of o.
 func printOptions(w io.Writer, o options, fromEnvFile []string) error {
 	cfg, err := nodeConfig(o, io.Discard)
 	if err != nil {
@@ -53,7 +54,8 @@ func printOptions(w io.Writer, o options, fromEnvFile []string) error {
 		return err
 	}
 	redactURLs(&root)
-	root.HeadComment = "The configuration is valid. `hanode config` explains the keys, and what 0 or an empty value means."
+	root.HeadComment = "The configuration is valid. " +
+		"`hanode config` explains the keys, and what 0 or an empty value means."
 	if len(fromEnvFile) > 0 {
 		root.HeadComment += "\nIt includes " + envFile + ", which sets " + strings.Join(fromEnvFile, ", ") + "."
 	}

@@ -39,7 +39,10 @@ func newDemoCommand() *cobra.Command {
 				return usageError{errors.New("--keep and --json do not go together: --keep prints text")}
 			}
 			if o.BasePort < 0 || o.BasePort > demo.MaxBasePort {
-				return usageError{fmt.Errorf("--base-port %d must leave room for twelve ports: use 1 to %d, or 0 for free ones", o.BasePort, demo.MaxBasePort)}
+				return usageError{
+					fmt.Errorf("--base-port %d must leave room for twelve ports: use 1 to %d, or 0 for free ones",
+						o.BasePort, demo.MaxBasePort),
+				}
 			}
 			o.Faults = faults
 			o.Out = cmd.OutOrStdout()
@@ -58,7 +61,10 @@ func newDemoCommand() *cobra.Command {
 		},
 	}
 	fs := cmd.Flags()
-	fs.StringVar(&fault, "fault", fault, "faults to inject, comma-separated: kill-model, kill-host, kill-host-gate (an ordinary HTTP client streams through a gate), kill-each-host (all three in turn, with a gate beside the client), hang-model, kill-leader, switchover; or all")
+	fs.StringVar(&fault, "fault", fault,
+		"faults to inject, comma-separated: kill-model, kill-host, "+
+			"kill-host-gate (an ordinary HTTP client streams through a gate), kill-each-host (all three in turn, "+
+			"with a gate beside the client), hang-model, kill-leader, switchover; or all")
 	fs.BoolVar(&o.JSON, "json", false, "print one JSON object per fault and nothing else")
 	fs.BoolVar(&o.Keep, "keep", false, "leave the cluster running until Ctrl-C")
 	fs.StringVar(&o.Profile, "profile", o.Profile, "timeout profile: fast, lan or wan")

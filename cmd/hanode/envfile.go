@@ -21,8 +21,11 @@ import (
 const envFile = "node.env"
 
 var (
-	// envValue matches a value as systemd reads it: quoted parts, then unquoted text up to the end of the line.
-	envValue        = regexp.MustCompile(`^((?:[ \t]*(?:'[^']*'?|"(?:[^"\\]|\\(?s:.))*"?))*)[ \t]*((?:[^\\\r\n]|\\(?s:.))*)`)
+	// envValue matches a value as systemd reads it: quoted parts, then unquoted text up to the end
+	// of the line.
+	envValue = regexp.MustCompile(
+		`^((?:[ \t]*(?:'[^']*'?|"(?:[^"\\]|\\(?s:.))*"?))*)[ \t]*((?:[^\\\r\n]|\\(?s:.))*)`,
+	)
 	envQuoted       = regexp.MustCompile(`'([^']*)('?)|"((?:[^"\\]|\\(?s:.))*)("?)`)
 	envQuotedEscape = regexp.MustCompile("\\\\(?:\n|([\"\\\\`$]))")
 	envEscape       = regexp.MustCompile(`\\(?:[\r\n]|(.))`)
@@ -70,7 +73,11 @@ func parseEnvFile(text string) (variables map[string]string, warnings []string) 
 		case !closed:
 			warn(number, "the quote in %s is not closed, so the rest of the file becomes part of the value", name)
 		case envComment.MatchString(m[2]):
-			warn(number, "the comment after %s becomes part of its value: put the comment on its own line, or quote the value", name)
+			warn(
+				number,
+				"the comment after %s becomes part of its value: put the comment on its own line, or quote the value",
+				name,
+			)
 		case !strings.HasPrefix(strings.TrimSpace(m[1]), "'") && envExpansion.MatchString(value):
 			warn(number, "systemd does not expand $NAME or ~ in %s: write the full value", name)
 		case strings.ContainsAny(value, "\u00a0\u200b“”‘’"):
@@ -100,7 +107,8 @@ func readEnvFile(path string, stderr io.Writer) (map[string]string, error) {
 	return variables, nil
 }
 
-// applyEnvFile gives a node the variables that its unit would. A file that it cannot use does not keep it from starting.
+// applyEnvFile gives a node the variables that its unit would. A file that it cannot use does not
+// keep it from starting.
 func applyEnvFile(path string, stderr io.Writer) (restore func()) {
 	inUnit := os.Getenv("INVOCATION_ID") != "" && strings.HasPrefix(path, configDir+"/")
 	if inUnit { // systemd has read it as root, and 'hanode install' has printed its warnings

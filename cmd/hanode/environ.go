@@ -21,11 +21,15 @@ func envName(flag string) string {
 	return envPrefix + strings.ToUpper(strings.ReplaceAll(flag, "-", "_"))
 }
 
-// serviceLink is a variable that Kubernetes and Docker set for a service or container whose name begins with hanode.
-var serviceLink = regexp.MustCompile(`^HANODE_(\w+_)?(SERVICE_HOST=|SERVICE_PORT(_\w+)?=|PORT_\d+_(TCP|UDP|SCTP)(_\w+)?=|PORT=\w+://)`)
+// serviceLink is a variable that Kubernetes and Docker set for a service or container whose name
+// begins with hanode.
+var serviceLink = regexp.MustCompile(
+	`^HANODE_(\w+_)?(SERVICE_HOST=|SERVICE_PORT(_\w+)?=|PORT_\d+_(TCP|UDP|SCTP)(_\w+)?=|PORT=\w+://)`,
+)
 
-// unknownVariables has a line for each variable of the environment that looks like one of ours and sets nothing. They are
-// no error: others choose names, too, and an environment may be written for a newer version.
+// unknownVariables has a line for each variable of the environment that looks like one of ours and
+// sets nothing. They are no error: others choose names, too, and an environment may be written for
+// a newer version.
 func unknownVariables(environ []string, flags *pflag.FlagSet) []string {
 	var known, lines []string
 	flags.VisitAll(func(f *pflag.Flag) {
@@ -36,7 +40,10 @@ func unknownVariables(environ []string, flags *pflag.FlagSet) []string {
 	for _, variable := range environ {
 		name, _, _ := strings.Cut(variable, "=")
 		faults := buildNote != "" && strings.HasPrefix(name, "HANODE_CHAOS_")
-		if !strings.HasPrefix(name, envPrefix) || slices.Contains(known, name) || serviceLink.MatchString(variable) || faults {
+		if !strings.HasPrefix(name, envPrefix) ||
+			slices.Contains(known, name) ||
+			serviceLink.MatchString(variable) ||
+			faults {
 			continue
 		}
 		line := fmt.Sprintf("warning: %s is not known and has no effect", name)

@@ -12,14 +12,17 @@ import (
 )
 
 const (
-	// gcPercent is how much garbage may gather for what is in use. Most of a large heap is the index of the sessions, which the collector does
-	// not have to go through: so to collect more often than by default costs little.
+	// gcPercent is how much garbage may gather for what is in use. Most of a large heap is the
+	// index of the sessions, which the collector does not have to go through: so to collect more
+	// often than by default costs little.
 	gcPercent = 70
-	// largePercent takes its place from largeHeap bytes on, as with a million sessions. What a collection costs has not grown with
-	// them, and there is still more room between two than a node with few has.
+	// largePercent takes its place from largeHeap bytes on, as with a million sessions. What a
+	// collection costs has not grown with them, and there is still more room between two than a
+	// node with few has.
 	largePercent, largeHeap = 50, 128 << 20
-	// leastGarbage is how many bytes may gather however little is in use. With its 4 MiB, a node without sessions would collect
-	// after each some hundred calls, and take a sixth of its time for that.
+	// leastGarbage is how many bytes may gather however little is in use. With its 4 MiB, a node
+	// without sessions would collect after each some hundred calls, and take a sixth of its time
+	// for that.
 	leastGarbage = 12 << 20
 	// smallHeap is what Go takes a smaller one for.
 	smallHeap = 4 << 20
@@ -27,14 +30,16 @@ const (
 	percentStep = 50
 )
 
-// paceCollector sets, for the rest of the life of the process, how often garbage is collected, unless GOGC does. It is to be called once.
+// paceCollector sets, for the rest of the life of the process, how often garbage is collected,
+// unless GOGC does. It is to be called once.
 func paceCollector() {
 	if os.Getenv("GOGC") == "" {
 		paceFrom(0)
 	}
 }
 
-// paceFrom follows the heap after each collection, not by the clock: one that grows fast must not do so with the percent of a small one.
+// paceFrom follows the heap after each collection, not by the clock: one that grows fast must not
+// do so with the percent of a small one.
 func paceFrom(percent int) {
 	sample := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}
 	metrics.Read(sample)
@@ -42,7 +47,8 @@ func paceFrom(percent int) {
 		percent = next
 		debug.SetGCPercent(percent)
 	}
-	runtime.AddCleanup(new(*byte), paceFrom, percent) // Without a pointer it could share its memory with something that stays.
+	// Without a pointer it could share its memory with something that stays.
+	runtime.AddCleanup(new(*byte), paceFrom, percent)
 }
 
 // percentFor is the GOGC of a heap with so many bytes in use.

@@ -87,8 +87,10 @@ node.env names. If DIR has a keepalived.conf, keepalived is configured and start
 			return install(cmd.Context(), args[0], work, force, cmd.OutOrStdout(), cmd.ErrOrStderr())
 		},
 	}
-	cmd.Flags().BoolVar(&force, "force", false, "replace installed files that differ; with --remove, accept that one more failure loses the quorum")
-	cmd.Flags().BoolVar(&upgrade, "upgrade", false, "reload the host's running nodes one at a time, to switch them to the installed binary")
+	cmd.Flags().BoolVar(&force, "force", false,
+		"replace installed files that differ; with --remove, accept that one more failure loses the quorum")
+	cmd.Flags().BoolVar(&upgrade, "upgrade", false,
+		"reload the host's running nodes one at a time, to switch them to the installed binary")
 	cmd.Flags().BoolVar(&remove, "remove", false, "stop the host's nodes, and remove them from the cluster")
 	return cmd
 }
@@ -120,7 +122,11 @@ func install(ctx context.Context, dir, work string, force bool, stdout, stderr i
 	if _, ok := h.files[keepalivedPath]; ok {
 		started += " and keepalived"
 	}
-	fmt.Fprintf(stdout, "installed to %s, and started %s. Logs: journalctl -u %s\n%s has private keys: remove this host's copy of it\n", configDir, started, logs, dir)
+	fmt.Fprintf(
+		stdout,
+		"installed to %s, and started %s. Logs: journalctl -u %s\n%s has private keys: remove this host's copy of it\n",
+		configDir, started, logs, dir,
+	)
 	return nil
 }
 
@@ -211,7 +217,10 @@ func (in *installation) readOptions(ctx context.Context, dir string, stderr io.W
 // planInstall validates the directory, and changes nothing.
 func planInstall(ctx context.Context, dir string, stderr io.Writer) (*hostInstallation, error) {
 	if isFile(filepath.Join(dir, "ca.key")) {
-		return nil, fmt.Errorf("%s has the CA key, which must stay off the hosts: copy and install only this host's subdirectory", dir)
+		return nil, fmt.Errorf(
+			"%s has the CA key, which must stay off the hosts: copy and install only this host's subdirectory",
+			dir,
+		)
 	}
 	servers, err := readServerList(dir)
 	if err != nil {
@@ -238,7 +247,9 @@ func planInstall(ctx context.Context, dir string, stderr io.Writer) (*hostInstal
 func warnOfOlderRevision(next revision.Revision, stderr io.Writer) {
 	data, _ := os.ReadFile(filepath.Join(configDir, revision.File)) // there is none at first
 	if now := revision.Parse(data); next.Number > 0 && next.Number <= now.Number && next.Own() != now.Own() {
-		fmt.Fprintf(stderr, "hanode: warning: this host has revision %d, and the directory has another, %d: it may undo someone's changes\n", now.Number, next.Number)
+		fmt.Fprintf(stderr, "hanode: warning: this host has revision %d, and the directory has another, %d: "+
+			"it may undo someone's changes\n",
+			now.Number, next.Number)
 	}
 }
 
@@ -286,7 +297,8 @@ func manifestLine(path string, data []byte) string {
 	return fmt.Sprintf("%x  %s\n", sha256.Sum256(data), path)
 }
 
-// relativePath matches an argument that is clearly a relative path. A word like org/model may be a name.
+// relativePath matches an argument that is clearly a relative path. A word like org/model may be a
+// name.
 var relativePath = regexp.MustCompile(`^(?:[\w-]+=)?(?:\.\.?|~)/`)
 
 // checkHost refuses another host's directory, and paths that root can use but the service cannot.
@@ -300,17 +312,22 @@ func (in *installation) checkHost() error {
 			return fmt.Errorf("the directory is for %s, which is not an address of this host", host)
 		}
 	}
-	if isFile(filepath.Join(in.unit.dropInDir(), "override.conf")) || in.unit != hostUnit && isFile(unitDir+"/hanode@.service.d/override.conf") {
+	if isFile(filepath.Join(in.unit.dropInDir(), "override.conf")) ||
+		in.unit != hostUnit && isFile(unitDir+"/hanode@.service.d/override.conf") {
 		return nil // "systemctl edit" may have opened the sandbox
 	}
 	for _, word := range slices.Concat([]string{backupDirOf(o)}, command, in.writable) {
 		if m := sandboxedPath.FindStringSubmatch(word); m != nil {
-			return fmt.Errorf("the service's sandbox hides %s: use a path under /opt or /srv in %s or %s, or open the sandbox with 'systemctl edit %s'", m[1], provision.ConfigFile, envFile, in.unit.editName())
+			return fmt.Errorf("the service's sandbox hides %s: "+
+				"use a path under /opt or /srv in %s or %s, or open the sandbox with 'systemctl edit %s'",
+				m[1], provision.ConfigFile, envFile, in.unit.editName())
 		}
 	}
 	for i, word := range command {
 		if relativePath.MatchString(word) || i == 0 && strings.Index(word, "/") > 0 {
-			return fmt.Errorf("the path in %s is relative, but the service has another working directory: use an absolute path under /opt or /srv in %s", word, provision.ConfigFile)
+			return fmt.Errorf("the path in %s is relative, but the service has another working directory: "+
+				"use an absolute path under /opt or /srv in %s",
+				word, provision.ConfigFile)
 		}
 	}
 	return nil
@@ -349,7 +366,10 @@ func completeKeepalived(config []byte) ([]byte, error) {
 			}
 		}
 	}
-	return nil, fmt.Errorf("the virtual address %s is in none of this host's subnets: if it is right, name the interface in %s", m[1], provision.KeepalivedFile)
+	return nil, fmt.Errorf(
+		"the virtual address %s is in none of this host's subnets: if it is right, name the interface in %s",
+		m[1], provision.KeepalivedFile,
+	)
 }
 
 // replaced returns the paths of the installed files that the installation changes, except for
@@ -360,7 +380,10 @@ func (h *hostInstallation) replaced() (paths []string) {
 			continue
 		}
 		o := (options{})
-		if filepath.Base(path) == provision.ConfigFile && readFile(path, &o) == nil && o.NodeID == "" && len(o.Join)+len(o.Instances) == 0 {
+		if filepath.Base(path) == provision.ConfigFile &&
+			readFile(path, &o) == nil &&
+			o.NodeID == "" &&
+			len(o.Join)+len(o.Instances) == 0 {
 			continue
 		}
 		if old, err := os.ReadFile(path); err == nil && !bytes.Equal(old, h.files[path]) {
@@ -378,7 +401,8 @@ func (h *hostInstallation) checkConflicts() error {
 	return errors.Join(errs...)
 }
 
-// saveEdits keeps a copy of each file that is replaced or removed, unless it is as it was installed.
+// saveEdits keeps a copy of each file that is replaced or removed, unless it is as it was
+// installed.
 func (h *hostInstallation) saveEdits(stderr io.Writer) error {
 	paths := h.replaced()
 	dir := filepath.Join(editedDir, time.Now().UTC().Format("20060102T150405Z"))
@@ -396,7 +420,8 @@ func (h *hostInstallation) saveEdits(stderr io.Writer) error {
 		if err := cmp.Or(os.MkdirAll(filepath.Dir(to), 0o700), fsutil.WriteFile(to, old)); err != nil {
 			return err
 		}
-		fmt.Fprintf(stderr, "hanode: warning: %s may have been edited on this host: its content is now in %s\n", path, to)
+		fmt.Fprintf(stderr, "hanode: warning: %s may have been edited on this host: its content is now in %s\n",
+			path, to)
 	}
 	return nil
 }

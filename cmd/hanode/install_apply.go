@@ -36,7 +36,8 @@ const (
 	applyingDir = "/run/hanode-install"
 	// rollbackFile has the last configuration that worked, for as long as a change is unconfirmed.
 	rollbackFile = "/run/hanode-rollback.json"
-	// rejoinTimeout is how long a node that was ready may take to be ready again, once its server is up.
+	// rejoinTimeout is how long a node that was ready may take to be ready again, once its server
+	// is up.
 	rejoinTimeout = 2 * time.Minute
 	progressEvery = 5 * time.Second
 )
@@ -52,7 +53,8 @@ type unitState struct{ Active, Enabled bool }
 // change is the work of applyService.
 type change struct {
 	hostState
-	// Order has the units to start, reload or stop, one at a time. A stopped one leaves the cluster.
+	// Order has the units to start, reload or stop, one at a time. A stopped one leaves the
+	// cluster.
 	Order []nodeUnit
 	// Watching are the units whose servers hanode does not start, and cannot wait for.
 	Watching []nodeUnit
@@ -72,8 +74,27 @@ func applyDetached(ctx context.Context, next change, work string, stdout io.Writ
 	_, _ = systemctl(detached, "stop", applyService) // usually there is none
 	done := make(chan error, 1)
 	go func() {
-		_, err := runTool(detached, "systemd-run", "--quiet", "--collect", "--unit", applyService, "--description", "Change of hanode's configuration",
-			"-p", "Type=oneshot", "-p", "KillMode=mixed", "-p", "TimeoutStopSec=15min", "-p", "RuntimeDirectory="+filepath.Base(applyingDir), self, "install-apply", work)
+		_, err := runTool(
+			detached,
+			"systemd-run",
+			"--quiet",
+			"--collect",
+			"--unit",
+			applyService,
+			"--description",
+			"Change of hanode's configuration",
+			"-p",
+			"Type=oneshot",
+			"-p",
+			"KillMode=mixed",
+			"-p",
+			"TimeoutStopSec=15min",
+			"-p",
+			"RuntimeDirectory="+filepath.Base(applyingDir),
+			self,
+			"install-apply",
+			work,
+		)
 		done <- err
 	}()
 	printed := int64(0)
@@ -92,7 +113,9 @@ func applyDetached(ctx context.Context, next change, work string, stdout io.Writ
 		case finished:
 			return err
 		case ctx.Err() != nil && printed > 0:
-			return fmt.Errorf("interrupted; the change continues, and is undone if it fails. Follow it with 'journalctl -fu %s', or replace it with another install", applyService)
+			return fmt.Errorf("interrupted; the change continues, and is undone if it fails. "+
+				"Follow it with 'journalctl -fu %s', or replace it with another install",
+				applyService)
 		}
 	}
 }
@@ -125,13 +148,19 @@ var errSuperseded = errors.New("stopped waiting, because another install has beg
 
 // snapshot returns the state to go back to, and the nodes that are ready. unconfirmed is set if
 // that is not the current state, because an earlier change has not worked yet.
-func snapshot(ctx context.Context, next change) (previous hostState, ready map[nodeUnit]bool, unconfirmed bool, err error) {
+func snapshot(
+	ctx context.Context,
+	next change,
+) (previous hostState, ready map[nodeUnit]bool, unconfirmed bool, err error) {
 	previous = hostState{Files: map[string]*hostFile{}, Units: map[nodeUnit]unitState{}}
 	ready = map[nodeUnit]bool{}
 	works := true
 	for _, unit := range next.Order {
 		status, err := unit.status(ctx)
-		previous.Units[unit] = unitState{Active: err == nil || unit.property(ctx, "ActiveState") != "inactive", Enabled: unit.property(ctx, "UnitFileState") == "enabled"}
+		previous.Units[unit] = unitState{
+			Active:  err == nil || unit.property(ctx, "ActiveState") != "inactive",
+			Enabled: unit.property(ctx, "UnitFileState") == "enabled",
+		}
 		ready[unit] = err == nil && status.Pending == ""
 		works = works && (ready[unit] || status.Server != nil && status.Server.Up)
 	}
@@ -185,7 +214,12 @@ func (a applier) apply(ctx context.Context, next change) error {
 	case errors.Is(err, errSuperseded):
 		return err
 	case err == nil:
-		return cmp.Or(os.Remove(rollbackFile), a.removeServers(uninterrupted, slices.DeleteFunc(touched, func(u nodeUnit) bool { return next.Units[u].Active })))
+		return cmp.Or(
+			os.Remove(rollbackFile),
+			a.removeServers(uninterrupted, slices.DeleteFunc(touched, func(u nodeUnit) bool {
+				return next.Units[u].Active
+			})),
+		)
 	case unconfirmed:
 		touched = next.Order
 	}
@@ -255,7 +289,8 @@ func (a applier) rollBack(ctx context.Context, previous hostState, touched []nod
 func (a applier) activate(ctx context.Context, unit nodeUnit, state unitState, restart bool) (refused bool, err error) {
 	began := time.Now()
 	service := unit.service()
-	if _, err := systemctl(ctx, map[bool]string{true: "enable", false: "disable"}[state.Enabled], service); err != nil { // it includes a daemon-reload
+	// It includes a daemon-reload.
+	if _, err := systemctl(ctx, map[bool]string{true: "enable", false: "disable"}[state.Enabled], service); err != nil {
 		return false, err
 	}
 	verb := "reload"
@@ -273,11 +308,14 @@ func (a applier) activate(ctx context.Context, unit nodeUnit, state unitState, r
 	case current == "reloading":
 		// That reload only waits for the server, and systemd would merge this one into it.
 		_, _ = systemctl(ctx, "kill", "--kill-who=control", service)
-		retry.PollFor(ctx, time.Minute, 100*time.Millisecond, func() bool { return unit.property(ctx, "ActiveState") != "reloading" })
+		retry.PollFor(ctx, time.Minute, 100*time.Millisecond, func() bool {
+			return unit.property(ctx, "ActiveState") != "reloading"
+		})
 	}
 	fmt.Fprintln(a.out, doing)
 	if _, err := systemctl(ctx, verb, service); err != nil {
-		return verb == "reload", fmt.Errorf("'systemctl %s %s' failed:%s", verb, strings.TrimSuffix(service, ".service"), unit.journalSince(ctx, began))
+		return verb == "reload", fmt.Errorf("'systemctl %s %s' failed:%s",
+			verb, strings.TrimSuffix(service, ".service"), unit.journalSince(ctx, began))
 	}
 	return false, nil
 }
@@ -302,7 +340,8 @@ func (a applier) await(ctx context.Context, unit nodeUnit, ready bool) error {
 		case status.serverFailure() != nil:
 			return status.serverFailure()
 		case starting:
-			detail, _, _ := strings.Cut(status.Server.Detail, ": check that") // that advice is for a server that should be up
+			// That advice is for a server that should be up.
+			detail, _, _ := strings.Cut(status.Server.Detail, ": check that")
 			upSince = time.Time{}
 			waitingFor = "the model server: " + detail
 			if lines := status.Server.Output; len(lines) > 0 {
@@ -336,11 +375,20 @@ func (u nodeUnit) status(ctx context.Context) (res controlResponse, err error) {
 // journalSince returns the service's last log lines, each after a line break.
 func (u nodeUnit) journalSince(ctx context.Context, since time.Time) string {
 	_, _ = runTool(ctx, "journalctl", "--sync")
-	text, _ := runTool(ctx, "journalctl", "--quiet", "--output=cat", "--lines=15", fmt.Sprintf("--since=@%d", since.Unix()), "_SYSTEMD_UNIT="+u.service())
+	text, _ := runTool(
+		ctx,
+		"journalctl",
+		"--quiet",
+		"--output=cat",
+		"--lines=15",
+		fmt.Sprintf("--since=@%d", since.Unix()),
+		"_SYSTEMD_UNIT="+u.service(),
+	)
 	return strings.ReplaceAll("\n"+cmp.Or(text, "see 'systemctl status "+u.service()+"'"), "\n", "\n  | ")
 }
 
-// rebinds reports whether a configuration needs the gate's port at another address, as when the host gains or loses the virtual address.
+// rebinds reports whether a configuration needs the gate's port at another address, as when the
+// host gains or loses the virtual address.
 func rebinds(before, after []byte) bool {
 	listen := func(config []byte) (host, port string) {
 		var o options
@@ -353,7 +401,8 @@ func rebinds(before, after []byte) bool {
 	return port != "" && port == oldPort && host != oldHost
 }
 
-// writeFiles returns the drop-in directories of the units with a change that a reload would not apply.
+// writeFiles returns the drop-in directories of the units with a change that a reload would not
+// apply.
 func writeFiles(files map[string]*hostFile) (restart map[string]bool, err error) {
 	restart = map[string]bool{}
 	for path, file := range files {

@@ -29,11 +29,13 @@ import (
 // newInstallCheckCommand is the part of "hanode install" that runs in a copy of the service.
 func newInstallCheckCommand() *cobra.Command {
 	return withOptions(&cobra.Command{Use: "install-check", Hidden: true}, func(cmd *cobra.Command, o options) error {
-		return errors.Join(checkOptions(cmd.Context(), o, cmd.ErrOrStderr()), checkAccess(cmd.Context(), o, cmd.ErrOrStderr()))
+		return errors.Join(checkOptions(cmd.Context(), o, cmd.ErrOrStderr()),
+			checkAccess(cmd.Context(), o, cmd.ErrOrStderr()))
 	})
 }
 
-// checkOverrides turn a copy of the service into one run of install-check, with the staged files in place of /etc/hanode.
+// checkOverrides turn a copy of the service into one run of install-check, with the staged files in
+// place of /etc/hanode.
 const checkOverrides = `
 [Unit]
 Description=Check of a new hanode configuration
@@ -80,7 +82,8 @@ func (in *installation) checkInSandbox(ctx context.Context, work string, stderr 
 		return err
 	}
 	text = strings.NewReplacer("%%", "%%", "%i", string(in.unit)).Replace(text)
-	text = strings.ReplaceAll(text, filepath.Join(in.unit.configDir(), envFile), filepath.Join(stage, string(in.unit), envFile))
+	text = strings.ReplaceAll(text, filepath.Join(in.unit.configDir(), envFile),
+		filepath.Join(stage, string(in.unit), envFile))
 	text += fmt.Sprintf(checkOverrides, stage, output, in.unit.configDir())
 	name := filepath.Base(work) + "-check" + string(in.unit) + ".service"
 	path := filepath.Join("/run/systemd/system", name)
@@ -117,7 +120,10 @@ func (in *installation) unitText(ctx context.Context) (string, error) {
 		return "", fmt.Errorf("%s is %s: install the hastate package, or see 'systemctl status %[1]s'", service, state)
 	}
 	dropIns := map[string]string{} // systemd applies them in the order of their names
-	for _, path := range append(strings.Fields(serviceProperty(ctx, service, "DropInPaths")), slices.Collect(maps.Keys(in.files))...) {
+	for _, path := range append(
+		strings.Fields(serviceProperty(ctx, service, "DropInPaths")),
+		slices.Collect(maps.Keys(in.files))...,
+	) {
 		if _, planned := in.files[path]; !planned || filepath.Dir(path) == in.unit.dropInDir() {
 			dropIns[filepath.Base(path)] = path
 		}
@@ -138,13 +144,16 @@ func (in *installation) unitText(ctx context.Context) (string, error) {
 }
 
 // checkTarget finds a target at which no server will respond. A wrapper may listen on another port
-// than its command names, so that is an error only if the installed configuration shows that it does not.
+// than its command names, so that is an error only if the installed configuration shows that it
+// does not.
 func checkTarget(o, installed options, stderr io.Writer) error {
 	if len(o.Child.Command) == 0 {
 		for _, in := range o.Instances {
 			address := addressOf(in.Target)
 			if host, _, _ := net.SplitHostPort(address); input.Loopback(host) && portOwner(address) == "" {
-				fmt.Fprintf(stderr, "hanode: warning: nothing listens on %s: start the model server, or correct the instance's target\n", address)
+				fmt.Fprintf(stderr, "hanode: warning: nothing listens on %s: "+
+					"start the model server, or correct the instance's target\n",
+					address)
 			}
 		}
 		return nil
@@ -162,7 +171,8 @@ func checkTarget(o, installed options, stderr io.Writer) error {
 	if command == "" || target == "" || command == target {
 		return nil
 	}
-	err := fmt.Errorf("the server's command has port %s, but the instance's target has %s: make them the same in %s", command, target, provision.ConfigFile)
+	err := fmt.Errorf("the server's command has port %s, but the instance's target has %s: make them the same in %s",
+		command, target, provision.ConfigFile)
 	if command, target := ports(installed); isKnownServer(o.Child.Command) || command != "" && command == target {
 		return err
 	}
@@ -173,15 +183,19 @@ func checkTarget(o, installed options, stderr io.Writer) error {
 // ollamaService and ollamaStore are those of Ollama's own installer.
 const ollamaService, ollamaStore = "ollama.service", "/usr/share/ollama/.ollama/models"
 
-// ownService matches the nodes' units, and containerService those that hold the port of a container.
-var ownService, containerService = regexp.MustCompile(`^hanode(?:@.+)?\.service$`), regexp.MustCompile(`docker|podman|conmon`)
+// ownService matches the nodes' units, and containerService those that hold the port of a
+// container.
+var ownService, containerService = regexp.MustCompile(
+	`^hanode(?:@.+)?\.service$`,
+), regexp.MustCompile(`docker|podman|conmon`)
 
 // checkNeighbors refuses ports that another service has, or will take at the next boot.
 func (in *installation) checkNeighbors(ctx context.Context, installed options, stderr io.Writer) error {
 	o := in.options
 	for _, address := range []string{o.Listen, o.HTTPListen, o.APIListen, o.Gate.Listen} {
 		if owner := portOwner(address); owner != "" && !ownService.MatchString(owner) {
-			return fmt.Errorf("%s is in use by %s: stop it, or choose another port in %s", address, owner, provision.ConfigFile)
+			return fmt.Errorf("%s is in use by %s: stop it, or choose another port in %s",
+				address, owner, provision.ConfigFile)
 		}
 	}
 	if len(o.Child.Command) == 0 {
@@ -190,24 +204,40 @@ func (in *installation) checkNeighbors(ctx context.Context, installed options, s
 	address := addressOf(o.Instances[0].Target)
 	owner := portOwner(address)
 	isOllama := o.Instances[0].Kind == "ollama"
-	published := containerOf(o) != nil && (containerService.MatchString(owner) || slices.ContainsFunc(installed.Instances, func(i instanceOptions) bool { return addressOf(i.Target) == address }))
+	published := containerOf(o) != nil &&
+		(containerService.MatchString(owner) ||
+			slices.ContainsFunc(installed.Instances, func(i instanceOptions) bool {
+				return addressOf(i.Target) == address
+			}))
 	if ownService.MatchString(owner) || published {
 		owner = ""
 	}
-	if owner == "" && isOllama && strings.HasSuffix(address, ":11434") && serviceProperty(ctx, ollamaService, "UnitFileState") == "enabled" {
+	if owner == "" &&
+		isOllama &&
+		strings.HasSuffix(address, ":11434") &&
+		serviceProperty(ctx, ollamaService, "UnitFileState") == "enabled" {
 		owner = ollamaService
 	}
 	if owner != "" {
-		return fmt.Errorf("the model server's address %s is in use by %s\nto use that server as it is, with its models, remove the child section from %s\n"+
-			"to let hanode start and restart the server, stop and disable the other one", address, owner, provision.ConfigFile)
+		return fmt.Errorf("the model server's address %s is in use by %s\n"+
+			"to use that server as it is, with its models, remove the child section from %s\n"+
+			"to let hanode start and restart the server, stop and disable the other one",
+			address, owner,
+			provision.ConfigFile)
 	}
 	pulled := func(store string) bool {
 		models, _ := os.ReadDir(filepath.Join(store, "manifests"))
 		return len(models) > 0
 	}
-	if isOllama && pulled(ollamaStore) && !pulled("/var/cache/hanode/.ollama/models") && serverVariable(o.Child.Command, in.variable, "OLLAMA_MODELS") == "" {
-		fmt.Fprintf(stderr, "hanode: warning: this server will not see the models that Ollama's own service has pulled. To use them, run "+
-			"'mv %s /srv/ollama && chown -R hanode: /srv/ollama', put OLLAMA_MODELS=/srv/ollama into %s, and install again\n", ollamaStore, envFile)
+	if isOllama &&
+		pulled(ollamaStore) &&
+		!pulled("/var/cache/hanode/.ollama/models") &&
+		serverVariable(o.Child.Command, in.variable, "OLLAMA_MODELS") == "" {
+		fmt.Fprintf(stderr, "hanode: warning: this server will not see the models that Ollama's own service has "+
+			"pulled. To use them, run "+
+			"'mv %s /srv/ollama && chown -R hanode: "+
+			"/srv/ollama', put OLLAMA_MODELS=/srv/ollama into %s, and install again\n",
+			ollamaStore, envFile)
 	}
 	return nil
 }
@@ -241,7 +271,9 @@ func socketOwner(fs procfs.FS, inode uint64) string {
 		groups, _ := p.Cgroups()
 		for _, group := range groups {
 			name := filepath.Base(group.Path)
-			if strings.HasSuffix(name, ".service") && !strings.HasPrefix(name, "ssh") && !strings.HasPrefix(name, "user@") {
+			if strings.HasSuffix(name, ".service") &&
+				!strings.HasPrefix(name, "ssh") &&
+				!strings.HasPrefix(name, "user@") {
 				return name
 			}
 		}

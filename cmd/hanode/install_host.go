@@ -27,7 +27,8 @@ type hostFile struct {
 	GID  int
 }
 
-// installedFile gives data the owner and mode for its destination. Only the service may read /etc/hanode.
+// installedFile gives data the owner and mode for its destination. Only the service may read
+// /etc/hanode.
 func installedFile(path string, data []byte) *hostFile {
 	if data == nil {
 		return nil
@@ -60,7 +61,12 @@ func (f *hostFile) write(path string) error {
 		}
 		return err
 	}
-	return cmp.Or(os.MkdirAll(filepath.Dir(path), 0o755), fsutil.WriteFile(path, f.Data), os.Chown(path, f.UID, f.GID), os.Chmod(path, f.Mode))
+	return cmp.Or(
+		os.MkdirAll(filepath.Dir(path), 0o755),
+		fsutil.WriteFile(path, f.Data),
+		os.Chown(path, f.UID, f.GID),
+		os.Chmod(path, f.Mode),
+	)
 }
 
 // runTool returns a program's standard output. A Ctrl-C at the terminal does not reach it.
@@ -71,7 +77,8 @@ func runTool(ctx context.Context, name string, args ...string) (string, error) {
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	out, err := cmd.Output()
 	if err != nil {
-		err = fmt.Errorf("'%s %s' failed: %s", name, strings.Join(args, " "), cmp.Or(strings.TrimSpace(stderr.String()), err.Error()))
+		err = fmt.Errorf("'%s %s' failed: %s",
+			name, strings.Join(args, " "), cmp.Or(strings.TrimSpace(stderr.String()), err.Error()))
 	}
 	return strings.TrimSpace(string(out)), err
 }

@@ -26,18 +26,24 @@ import (
 var (
 	// cacheVariables name the directories that model servers and their libraries write to.
 	cacheVariables = []string{
-		"HF_HOME", "HF_HUB_CACHE", "HUGGINGFACE_HUB_CACHE", "TRANSFORMERS_CACHE", "HF_XET_CACHE", "MODELSCOPE_CACHE", "XDG_CACHE_HOME", "XDG_CONFIG_HOME",
-		"VLLM_CACHE_ROOT", "VLLM_CONFIG_ROOT", "SGLANG_CACHE_DIR", "OLLAMA_MODELS", "LLAMA_CACHE", "TORCH_HOME", "TORCH_EXTENSIONS_DIR",
+		"HF_HOME", "HF_HUB_CACHE", "HUGGINGFACE_HUB_CACHE", "TRANSFORMERS_CACHE", "HF_XET_CACHE", "MODELSCOPE_CACHE",
+		"XDG_CACHE_HOME", "XDG_CONFIG_HOME",
+		"VLLM_CACHE_ROOT", "VLLM_CONFIG_ROOT", "SGLANG_CACHE_DIR", "OLLAMA_MODELS", "LLAMA_CACHE", "TORCH_HOME",
+		"TORCH_EXTENSIONS_DIR",
 		"TORCHINDUCTOR_CACHE_DIR", "TRITON_CACHE_DIR", "CUDA_CACHE_PATH", "FLASHINFER_WORKSPACE_BASE", "TMPDIR", "HOME",
 	}
 	// The flags that name a directory to write to, a file to write to, and a model to read.
 	outputDirFlags  = []string{"--download-dir", "--slot-save-path", "--huggingface-hub-cache", "--crash-dump-folder"}
 	outputFileFlags = []string{"--log-file"}
-	modelFlags      = []string{"serve", "-m", "--model", "--model-path", "--model-id", "--model-repository", "--model-store", "--mmproj", "--tokenizer", "--chat-template-file"}
+	modelFlags      = []string{
+		"serve", "-m", "--model", "--model-path", "--model-id", "--model-repository", "--model-store", "--mmproj",
+		"--tokenizer", "--chat-template-file",
+	}
 	// With one of downloadFlags, llama.cpp's --model is where it saves the model.
 	downloadFlags = []string{"-mu", "--model-url", "-hf", "--hf-repo"}
 
-	// sandboxedPath matches a path, also after a flag's =, that the unit's ProtectHome or PrivateTmp hides.
+	// sandboxedPath matches a path, also after a flag's =, that the unit's ProtectHome or
+	// PrivateTmp hides.
 	sandboxedPath = regexp.MustCompile(`(?:^|=)(/(?:home|root|tmp|var/tmp)/.*)`)
 	// modelFile matches the files of a model directory that a server reads.
 	modelFile = regexp.MustCompile(`\.(?:safetensors|gguf|bin|pt|onnx|json|model)$`)
@@ -129,24 +135,30 @@ func writablePaths(o options, getenv func(string) string) []string {
 		paths[i] = filepath.Clean(path)
 	}
 	slices.Sort(paths)
-	return slices.DeleteFunc(slices.Compact(paths), func(path string) bool { return !filepath.IsAbs(path) || providedPath.MatchString(path) })
+	return slices.DeleteFunc(slices.Compact(paths), func(path string) bool {
+		return !filepath.IsAbs(path) || providedPath.MatchString(path)
+	})
 }
 
-// serverProgram matches a command whose arguments go straight to a model server, and not to a wrapper.
-var serverProgram = regexp.MustCompile(`^(?:vllm|sglang|llama-server|ollama|tritonserver|text-generation-launcher|python[\d.]* -m (?:vllm|sglang)\S*)(?: |$)`)
+// serverProgram matches a command whose arguments go straight to a model server, and not to a
+// wrapper.
+var serverProgram = regexp.MustCompile(`^(?:vllm|sglang|llama-server|ollama|tritonserver|text-generation-launcher|` +
+	`python[\d.]* -m (?:vllm|sglang)\S*)(?: |$)`)
 
 func isKnownServer(command []string) bool {
 	_, program := child.Unwrap(command)
 	return len(program) > 0 && serverProgram.MatchString(filepath.Base(program[0])+" "+strings.Join(program[1:], " "))
 }
 
-// checkAccess reports what this process, which runs as the service does, cannot read or write.
-// A read-only cache may have all that the server needs, and backups are optional, so those are warnings.
+// checkAccess reports what this process, which runs as the service does, cannot read or write. A
+// read-only cache may have all that the server needs, and backups are optional, so those are
+// warnings.
 func checkAccess(ctx context.Context, o options, stderr io.Writer) error {
 	var errs []error
 	for _, path := range modelPaths(hostCommand(o)) {
 		if _, err := os.Stat(path); errors.Is(err, os.ErrNotExist) && !isKnownServer(o.Child.Command) {
-			fmt.Fprintln(stderr, "hanode: warning:", unreadable(path, err)) // a wrapper may download it, or mean a path in a container
+			// A wrapper may download it, or mean a path in a container.
+			fmt.Fprintln(stderr, "hanode: warning:", unreadable(path, err))
 			continue
 		}
 		errs = append(errs, checkModel(path))
@@ -158,7 +170,8 @@ func checkAccess(ctx context.Context, o options, stderr io.Writer) error {
 		if err := unix.Access(dir, unix.R_OK); err != nil {
 			errs = append(errs, unreadable(dir, err))
 		} else if err := unix.Access(dir, unix.W_OK); err != nil {
-			fmt.Fprintf(stderr, "hanode: warning: the service cannot write to %s (%v): run 'chown -R hanode: %[1]s'\n", dir, err)
+			fmt.Fprintf(stderr, "hanode: warning: the service cannot write to %s (%v): run 'chown -R hanode: %[1]s'\n",
+				dir, err)
 		}
 	}
 	if dir := backupDirOf(o); dir != "" {
@@ -189,7 +202,8 @@ func checkModel(path string) error {
 	return nil
 }
 
-// checkProgram also checks a script's interpreter. That of a virtual environment is often a link into a home directory.
+// checkProgram also checks a script's interpreter. That of a virtual environment is often a link
+// into a home directory.
 func checkProgram(name string) error {
 	path, err := exec.LookPath(name)
 	if err != nil {
@@ -224,9 +238,12 @@ func unreadable(path string, err error) error {
 	}
 	switch {
 	case sandboxedPath.MatchString(path):
-		return fmt.Errorf("the service's sandbox hides %s: use a path under /opt or /srv, or open the sandbox with 'systemctl edit hanode'", path)
+		return fmt.Errorf("the service's sandbox hides %s: "+
+			"use a path under /opt or /srv, or open the sandbox with 'systemctl edit hanode'",
+			path)
 	case errors.Is(err, os.ErrNotExist):
 		return fmt.Errorf("%s does not exist", path)
 	}
-	return fmt.Errorf("the user hanode cannot read %s (%w): check its permissions, and those of its parent directories", path, err)
+	return fmt.Errorf("the user hanode cannot read %s (%w): check its permissions, and those of its parent directories",
+		path, err)
 }

@@ -26,15 +26,25 @@ import (
 // membershipTimeout allows for an election.
 const membershipTimeout = 30 * time.Second
 
-// callCluster calls the cluster with the certificate of the host's own node, at that node unless there are endpoints.
-func callCluster(ctx context.Context, endpoints []string, call func(context.Context, pb.ClusterServiceClient) error) error {
+// callCluster calls the cluster with the certificate of the host's own node, at that node unless
+// there are endpoints.
+func callCluster(
+	ctx context.Context,
+	endpoints []string,
+	call func(context.Context, pb.ClusterServiceClient) error,
+) error {
 	o := hostUnit.installedOptions()
 	certificate, err := openTLS(o)
 	if err != nil {
 		return err
 	}
-	// A new leader waits for stopped members before its first change, longer than the default attempt.
-	settings := client.Options{Endpoints: endpoints, AllowPlaintext: o.AllowPlaintext, AttemptTimeout: membershipTimeout / 3}
+	// A new leader waits for stopped members before its first change, longer than the default
+	// attempt.
+	settings := client.Options{
+		Endpoints:      endpoints,
+		AllowPlaintext: o.AllowPlaintext,
+		AttemptTimeout: membershipTimeout / 3,
+	}
 	if len(endpoints) == 0 {
 		settings.Endpoints = append([]string{cmp.Or(o.Advertise, o.Listen)}, o.Join...)
 	}
@@ -68,7 +78,8 @@ func (a applier) leave(ctx context.Context, unit nodeUnit, endpoints []string, f
 }
 
 // removeServers removes stopped servers from the cluster, and deletes their files. Their data is
-// only a copy of the voters'. A server that is still a member keeps its files, so the next install tries again.
+// only a copy of the voters'. A server that is still a member keeps its files, so the next install
+// tries again.
 func (a applier) removeServers(ctx context.Context, units []nodeUnit) error {
 	for _, unit := range units {
 		if err := a.leave(ctx, unit, nil, true); err != nil {
@@ -106,9 +117,11 @@ func (a applier) removeHost(ctx context.Context, force bool) error {
 	})
 	switch {
 	case err != nil:
-		return fmt.Errorf("%w\nnothing was changed; to stop the nodes without the cluster, remove the hastate package", err)
+		return fmt.Errorf("%w\nnothing was changed; to stop the nodes without the cluster, remove the hastate package",
+			err)
 	case len(others) < 2:
-		return errors.New("fewer than two other hosts vote, so the cluster would lose its quorum: add a host first, or remove the hastate package to end the cluster")
+		return errors.New("fewer than two other hosts vote, so the cluster would lose its quorum: " +
+			"add a host first, or remove the hastate package to end the cluster")
 	}
 	ctx = context.WithoutCancel(ctx)
 	_, _ = systemctl(ctx, "stop", applyService) // usually there is none

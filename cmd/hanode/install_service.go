@@ -27,11 +27,13 @@ const (
 	// backupGroup owns a shared backup directory. Its ID is the same on all hosts, which the user's
 	// is not. It is in a range that neither useradd nor systemd allocates from.
 	backupGroup, backupGID = "hanode-backup", 60917
-	// gpuDropIn030 is the SHA-256 of release 0.3.0's gpu.conf. Any other content may be the operator's.
+	// gpuDropIn030 is the SHA-256 of release 0.3.0's gpu.conf. Any other content may be the
+	// operator's.
 	gpuDropIn030 = "59fbf7c8ba70937f76ace2c1bd5cbee13d2b2e03fc6ff880dad19c08e351485a"
 )
 
-// addDropIns opens the sandbox for the GPUs, and for the directories that the node and its server write to.
+// addDropIns opens the sandbox for the GPUs, and for the directories that the node and its server
+// write to.
 func (in *installation) addDropIns(stderr io.Writer) error {
 	o := in.options
 	dropInDir := in.unit.dropInDir()
@@ -59,7 +61,8 @@ func (in *installation) addDropIns(stderr io.Writer) error {
 		settings = append(settings, "SupplementaryGroups="+backupGroup)
 	}
 	for _, dir := range writable {
-		// With the dash, and with Wants in place of Requires, a missing mount does not keep the node down.
+		// With the dash, and with Wants in place of Requires, a missing mount does not keep the
+		// node down.
 		settings = append(settings, "ReadWritePaths="+strconv.Quote("-"+strings.ReplaceAll(dir, "%", "%%")))
 	}
 	for _, path := range slices.Concat(writable, modelPaths(hostCommand(o))) {
@@ -74,12 +77,22 @@ func (in *installation) addDropIns(stderr io.Writer) error {
 	}
 	// Any change restarts the service, so a host that needs no settings gets no file.
 	if to := filepath.Join(dropInDir, "install.conf"); len(settings)+len(dependencies) > 0 || isFile(to) {
-		in.files[to] = []byte(strings.Join(slices.Concat([]string{"# Written by `hanode install`."}, dependencies, []string{"[Service]"}, settings, []string{""}), "\n"))
+		in.files[to] = []byte(strings.Join(
+			slices.Concat(
+				[]string{"# Written by `hanode install`."},
+				dependencies,
+				[]string{"[Service]"},
+				settings,
+				[]string{""},
+			),
+			"\n",
+		))
 	}
 	return nil
 }
 
-// addRuntimeDropIn gives access to the container runtime that the server needs, and takes it away from any other.
+// addRuntimeDropIn gives access to the container runtime that the server needs, and takes it away
+// from any other.
 func (in *installation) addRuntimeDropIn(stderr io.Writer) (err error) {
 	run := containerOf(in.options)
 	for _, runtime := range []string{"docker", "podman"} {
@@ -91,14 +104,17 @@ func (in *installation) addRuntimeDropIn(stderr io.Writer) (err error) {
 			continue
 		}
 		if _, err := user.LookupGroup("docker"); err != nil && runtime == "docker" {
-			return errors.New("the group docker does not exist, so the service could not use Docker: install Docker's package first")
+			return errors.New(
+				"the group docker does not exist, so the service could not use Docker: install Docker's package first",
+			)
 		}
 		in.files[to], err = os.ReadFile(filepath.Join(shareDir, runtime+".conf"))
 		if err != nil {
 			return fmt.Errorf("install the hastate package first: %w", err)
 		}
 		if !isFile(to) {
-			fmt.Fprintf(stderr, "hanode: warning: %s gets access to %s, which is equivalent to root\n", in.unit.service(), runtime)
+			fmt.Fprintf(stderr, "hanode: warning: %s gets access to %s, which is equivalent to root\n",
+				in.unit.service(), runtime)
 		}
 	}
 	return nil
@@ -162,7 +178,9 @@ func (in *installation) createDirectories(ctx context.Context, stderr io.Writer)
 	}
 	point, mounted := backupstore.MountOf(dir)
 	if point == "/" {
-		fmt.Fprintf(stderr, "hanode: warning: the backup directory %s is on this host's root file system, so backups are lost with the host: mount the share, and install again\n", dir)
+		fmt.Fprintf(stderr, "hanode: warning: the backup directory %s is on this host's root file system, "+
+			"so backups are lost with the host: mount the share, and install again\n",
+			dir)
 	}
 	if group, err := user.LookupGroup(backupGroup); err == nil && mounted {
 		create(dir)
@@ -172,7 +190,8 @@ func (in *installation) createDirectories(ctx context.Context, stderr io.Writer)
 	return undo, nil
 }
 
-// isEmptyDir reports whether dir is an empty directory that is not open to all users, as /var/tmp is.
+// isEmptyDir reports whether dir is an empty directory that is not open to all users, as /var/tmp
+// is.
 func isEmptyDir(dir string) bool {
 	info, statErr := os.Stat(dir)
 	entries, err := os.ReadDir(dir)

@@ -71,7 +71,10 @@ func readServerList(dir string) (units []nodeUnit, err error) {
 	list := provision.ServerList{}
 	data, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) && len(installedServers()) > 0 {
-		return nil, fmt.Errorf("this host runs model servers in hanode@ units, but %s has no %s: copy the host's current directory", dir, provision.ServersFile)
+		return nil, fmt.Errorf(
+			"this host runs model servers in hanode@ units, but %s has no %s: copy the host's current directory",
+			dir, provision.ServersFile,
+		)
 	}
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
@@ -80,7 +83,8 @@ func readServerList(dir string) (units []nodeUnit, err error) {
 		err = input.DecodeYAML(data, &list)
 	}
 	if list.Version != provision.ServerListVersion && (err == nil || list.Version != 0) {
-		err = fmt.Errorf("it has version %d, and this hanode reads %d: upgrade the hastate package", list.Version, provision.ServerListVersion)
+		err = fmt.Errorf("it has version %d, and this hanode reads %d: upgrade the hastate package",
+			list.Version, provision.ServerListVersion)
 	}
 	for _, name := range list.Servers {
 		if err == nil && (!serverName.MatchString(name) || slices.Contains(units, nodeUnit(name))) {
@@ -128,7 +132,9 @@ func (h *hostInstallation) change(ctx context.Context) change {
 	changed := map[string]bool{}
 	for path, data := range h.files {
 		old, err := os.ReadFile(path)
-		next.Files[path], changed[filepath.Dir(path)] = installedFile(path, data), changed[filepath.Dir(path)] || err != nil || !bytes.Equal(old, data)
+		next.Files[path], changed[filepath.Dir(path)] = installedFile(path, data), changed[filepath.Dir(path)] ||
+			err != nil ||
+			!bytes.Equal(old, data)
 	}
 	var first, starting, reloading, last []nodeUnit
 	for _, in := range h.nodes {
@@ -138,13 +144,15 @@ func (h *hostInstallation) change(ctx context.Context) change {
 		}
 		status, err := in.unit.status(ctx)
 		switch {
-		case in.unit == hostUnit && (err != nil || len(hostUnit.installedOptions().Child.Command) > 0 && len(in.options.Child.Command) == 0):
+		case in.unit == hostUnit &&
+			(err != nil || len(hostUnit.installedOptions().Child.Command) > 0 && len(in.options.Child.Command) == 0):
 			first = append(first, in.unit)
 		case in.unit == hostUnit:
 			last = append(last, in.unit)
 		case err != nil:
 			starting = append(starting, in.unit)
-		case changed[in.unit.configDir()], changed[in.unit.dropInDir()], status.Version != build.Version(), isFile(rollbackFile):
+		case changed[in.unit.configDir()], changed[in.unit.dropInDir()], status.Version != build.Version(),
+			isFile(rollbackFile):
 			reloading = append(reloading, in.unit)
 		}
 	}
@@ -154,7 +162,15 @@ func (h *hostInstallation) change(ctx context.Context) change {
 
 // upgradeHost reloads the running nodes, including those that were set up by hand.
 func upgradeHost(ctx context.Context, work string, stdout io.Writer) error {
-	list, err := systemctl(ctx, "list-units", "--plain", "--no-legend", "--state=active,reloading", "hanode@*.service", hostUnit.service())
+	list, err := systemctl(
+		ctx,
+		"list-units",
+		"--plain",
+		"--no-legend",
+		"--state=active,reloading",
+		"hanode@*.service",
+		hostUnit.service(),
+	)
 	next := change{hostState: hostState{Units: map[nodeUnit]unitState{}}}
 	for _, m := range regexp.MustCompile(`(?m)^hanode@?(\S*)\.service `).FindAllStringSubmatch(list, -1) {
 		unit := nodeUnit(m[1])

@@ -109,7 +109,8 @@ func run(args []string, stdout, stderr io.Writer) int {
 	}
 }
 
-// complain writes a line for each of the errors that were joined, once: what breaks a node often comes again when it is closed.
+// complain writes a line for each of the errors that were joined, once: what breaks a node often
+// comes again when it is closed.
 func complain(w io.Writer, err error) {
 	said := map[string]bool{}
 	for line := range strings.SplitSeq(hastate.Reason(err), "\n") {
@@ -122,24 +123,34 @@ func complain(w io.Writer, err error) {
 
 func newRoot() *cobra.Command {
 	root := &cobra.Command{
-		Use:   "hanode",
-		Short: "One node of a hastate cluster: keeps one AI-serving instance primary and promotes a standby when it stops",
+		Use: "hanode",
+		Short: "One node of a hastate cluster: " +
+			"keeps one AI-serving instance primary and promotes a standby when it stops",
 		Args: func(_ *cobra.Command, args []string) error {
 			if len(args) > 0 {
 				return usageError{fmt.Errorf("unknown command %q", args[0])}
 			}
 			return nil
 		},
-		RunE:          func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
-		SilenceErrors: true, SilenceUsage: true,
+		RunE:              func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
+		SilenceErrors:     true,
+		SilenceUsage:      true,
 		CompletionOptions: cobra.CompletionOptions{HiddenDefaultCmd: true},
 	}
 	root.Version = build.Version() + buildNote
 	root.SetVersionTemplate("hanode {{.Version}}\n")
 	root.Flags().Bool("version", false, "print the version")
 	root.SetFlagErrorFunc(func(_ *cobra.Command, err error) error { return usageError{err} })
-	root.AddCommand(groupFlags(newRunCommand(), runFlagGroups...), newInstallCommand(), newInstallCheckCommand(), newInstallApplyCommand())
-	root.AddCommand(newAppGateCommand(), newReloadCommand(), newDemoCommand(), newTextserverCommand(), newConfigCommand(), newMigrateLogCommand(), newCopyCommand(), newVersionCommand())
+	root.AddCommand(
+		groupFlags(newRunCommand(), runFlagGroups...),
+		newInstallCommand(),
+		newInstallCheckCommand(),
+		newInstallApplyCommand(),
+	)
+	root.AddCommand(
+		newAppGateCommand(), newReloadCommand(), newDemoCommand(), newTextserverCommand(), newConfigCommand(),
+		newMigrateLogCommand(), newCopyCommand(), newVersionCommand(),
+	)
 	return root
 }
 

@@ -24,20 +24,29 @@ func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	context.AfterFunc(ctx, stop) // the next signal has its default effect
 	root := &cobra.Command{
-		Use: "hanode", Short: "On " + runtime.GOOS + ", hanode runs only a gate beside an application", Version: build.Version(),
-		SilenceErrors: true, SilenceUsage: true, CompletionOptions: cobra.CompletionOptions{HiddenDefaultCmd: true},
+		Use:               "hanode",
+		Short:             "On " + runtime.GOOS + ", hanode runs only a gate beside an application",
+		Version:           build.Version(),
+		SilenceErrors:     true,
+		SilenceUsage:      true,
+		CompletionOptions: cobra.CompletionOptions{HiddenDefaultCmd: true},
 	}
 	root.SetVersionTemplate("hanode {{.Version}}\n")
 	root.SetFlagErrorFunc(func(_ *cobra.Command, err error) error { return usageError{err} })
 	root.AddCommand(newAppGateCommand(), &cobra.Command{
-		Use: "version", Short: "Print the version", Run: func(*cobra.Command, []string) { fmt.Println("hanode", root.Version) },
+		Use:   "version",
+		Short: "Print the version",
+		Run:   func(*cobra.Command, []string) { fmt.Println("hanode", root.Version) },
 	})
 	cmd, err := root.ExecuteContextC(ctx)
 	if err == nil {
 		return
 	}
 	if cmd == root {
-		err = fmt.Errorf("everything but 'hanode gate' needs Linux, and this is %s: run it in a Linux container or virtual machine", runtime.GOOS)
+		err = fmt.Errorf(
+			"everything but 'hanode gate' needs Linux, and this is %s: run it in a Linux container or virtual machine",
+			runtime.GOOS,
+		)
 	}
 	fmt.Fprintln(os.Stderr, "hanode:", hastate.Reason(err))
 	if _, ok := errors.AsType[usageError](err); ok {

@@ -19,11 +19,13 @@ func limitMemory() {
 	}
 }
 
-// memoryLimit returns 90% of the lowest known limit, or 0. The rest is for the binary and mapped files.
+// memoryLimit returns 90% of the lowest known limit, or 0. The rest is for the binary and mapped
+// files.
 func memoryLimit(sources ...memlimit.Provider) (lowest int64) {
 	for _, source := range sources {
 		bytes, err := source()
-		if limit := int64(min(bytes, 1<<60) / 10 * 9); err == nil && limit > 0 && (lowest == 0 || limit < lowest) { //nolint:gosec // it is bounded
+		//nolint:gosec // it is bounded
+		if limit := int64(min(bytes, 1<<60) / 10 * 9); err == nil && limit > 0 && (lowest == 0 || limit < lowest) {
 			lowest = limit
 		}
 	}

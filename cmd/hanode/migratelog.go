@@ -37,7 +37,8 @@ func newMigrateLogCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			fmt.Fprintf(cmd.OutOrStdout(), "%s: the log has %d entries (%d to %d) and is of the kind %s now.\n", dir, done.Entries, done.First, done.Last, done.To)
+			fmt.Fprintf(cmd.OutOrStdout(), "%s: the log has %d entries (%d to %d) and is of the kind %s now.\n",
+				dir, done.Entries, done.First, done.Last, done.To)
 			return nil
 		},
 	}

@@ -25,7 +25,9 @@ func (o options) normalized() options {
 	if o.Log.Level == "warning" {
 		o.Log.Level = "warn"
 	}
-	for _, address := range []*string{&o.Listen, &o.Advertise, &o.HTTPListen, &o.APIListen, &o.Gate.Listen, &o.Gate.Advertise} {
+	for _, address := range []*string{
+		&o.Listen, &o.Advertise, &o.HTTPListen, &o.APIListen, &o.Gate.Listen, &o.Gate.Advertise,
+	} {
 		*address = input.Address(*address)
 	}
 	o.Join = input.List(strings.Join(o.Join, ",")) // an item of a YAML list may be a list itself
@@ -45,7 +47,8 @@ func (o options) normalized() options {
 		in.Target = servers.Target(in.Kind, in.Target)
 		if o.Gate.Listen != "" { // without a gate the address is free text for clients
 			in.Address = input.Address(in.Address)
-			in.GRPC = cmp.Or(input.Address(in.GRPC), servers.Of(in.Kind).GRPC.Address(cmp.Or(in.Address, addressOf(in.Target)), o.Child.Command))
+			in.GRPC = cmp.Or(input.Address(in.GRPC),
+				servers.Of(in.Kind).GRPC.Address(cmp.Or(in.Address, addressOf(in.Target)), o.Child.Command))
 		}
 	}
 	return o

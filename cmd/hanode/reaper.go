@@ -17,11 +17,13 @@ import (
 )
 
 // forwarded are the signals that the program handles or that an operator sends to stop it.
-var forwarded = []os.Signal{syscall.SIGTERM, syscall.SIGINT, syscall.SIGHUP, syscall.SIGQUIT, syscall.SIGUSR1, syscall.SIGUSR2}
+var forwarded = []os.Signal{
+	syscall.SIGTERM, syscall.SIGINT, syscall.SIGHUP, syscall.SIGQUIT, syscall.SIGUSR1, syscall.SIGUSR2,
+}
 
-// superviseAsInit runs this executable again with argv, forwards signals to it, and reaps every process
-// that exits. It returns the program's exit code, or 128 plus the signal that killed it. With an
-// error the code is 1.
+// superviseAsInit runs this executable again with argv, forwards signals to it, and reaps every
+// process that exits. It returns the program's exit code, or 128 plus the signal that killed it.
+// With an error the code is 1.
 //
 // The program runs in a child process. Reaping inside the program itself would race with
 // os/exec for the exit status of hooks and of the model server.
@@ -88,7 +90,8 @@ type exitError int
 
 func (e exitError) Error() string { return fmt.Sprintf("exit code %d", int(e)) }
 
-// superviseReloaded is wait for a process whose own gate, and whose other children, may still drain.
+// superviseReloaded is wait for a process whose own gate, and whose other children, may still
+// drain.
 func (p *supervisor) superviseReloaded(current func() int, drained func() bool, stopTimeout time.Duration) error {
 	code, err := p.wait(current)
 	if err != nil {
@@ -97,10 +100,15 @@ func (p *supervisor) superviseReloaded(current func() int, drained func() bool, 
 	if code != exitOK {
 		return exitError(code)
 	}
-	retry.PollFor(context.Background(), max(stopDrain, time.Until(p.stopped.Add(stopTimeout))), 10*time.Millisecond, func() bool {
-		_, err := syscall.Wait4(-1, nil, syscall.WNOHANG, nil)
-		return errors.Is(err, syscall.ECHILD) && drained()
-	})
+	retry.PollFor(
+		context.Background(),
+		max(stopDrain, time.Until(p.stopped.Add(stopTimeout))),
+		10*time.Millisecond,
+		func() bool {
+			_, err := syscall.Wait4(-1, nil, syscall.WNOHANG, nil)
+			return errors.Is(err, syscall.ECHILD) && drained()
+		},
+	)
 	return nil
 }
 

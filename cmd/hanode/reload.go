@@ -29,7 +29,8 @@ import (
 )
 
 const (
-	// checkTimeout and openTimeout bound the new process's validation, and its opening of the data directory.
+	// checkTimeout and openTimeout bound the new process's validation, and its opening of the data
+	// directory.
 	checkTimeout, openTimeout = time.Minute, 10 * time.Minute
 	// retireTimeout is how long a replaced process serves its remaining requests.
 	retireTimeout = time.Hour
@@ -67,7 +68,8 @@ type reloader struct {
 	options  options
 	log      *slog.Logger
 	control  net.Listener
-	// environ is the environment without node.env, which the next process reads again. It may be nil.
+	// environ is the environment without node.env, which the next process reads again. It may be
+	// nil.
 	environ []string
 	// server is nil unless this node starts its model server.
 	server *server
@@ -118,7 +120,12 @@ func (r *reloader) check(ctx context.Context, o options) error {
 	if o.NodeID != r.previous.NodeID || filepath.Clean(o.DataDir) != filepath.Clean(r.previous.DataDir) {
 		return errors.New("a change of node_id or data_dir needs a restart")
 	}
-	for name, address := range map[string]string{"grpc": o.Listen, "http": o.HTTPListen, "api": o.APIListen, "gate": o.Gate.Listen} {
+	for name, address := range map[string]string{
+		"grpc": o.Listen,
+		"http": o.HTTPListen,
+		"api":  o.APIListen,
+		"gate": o.Gate.Listen,
+	} {
 		if address == "" {
 			continue
 		}
@@ -162,7 +169,12 @@ func (r *reloader) watch(ctx context.Context, n *node.Node) (_ context.Context, 
 	// stop does not wait for it, because a status request may wait for a stalled disk.
 	go reload.Serve(r.control, func(req controlRequest, respond func(controlResponse)) {
 		if !req.Reload {
-			respond(controlResponse{Version: build.Version(), Pending: n.Pending(), Routes: n.RoutingTable(), Server: r.server.startup(req)})
+			respond(controlResponse{
+				Version: build.Version(),
+				Pending: n.Pending(),
+				Routes:  n.RoutingTable(),
+				Server:  r.server.startup(req),
+			})
 			return
 		}
 		select {
@@ -173,7 +185,9 @@ func (r *reloader) watch(ctx context.Context, n *node.Node) (_ context.Context, 
 	})
 	var preparing sync.WaitGroup
 	preparing.Go(func() {
-		if r.acceptReload(ctx, requests, n.ReloadRequested(), func(req reloadRequest) error { return r.prepare(ctx, n, req) }) {
+		if r.acceptReload(ctx, requests, n.ReloadRequested(), func(req reloadRequest) error {
+			return r.prepare(ctx, n, req)
+		}) {
 			cancel(node.ErrReload)
 		}
 		if !errors.Is(context.Cause(ctx), node.ErrReload) {
@@ -189,9 +203,18 @@ func (r *reloader) watch(ctx context.Context, n *node.Node) (_ context.Context, 
 
 // acceptReload prepares one reload at a time until one succeeds, which becomes r.accepted, or ctx
 // ends. It answers every other request. own signals the node's wish to reload itself.
-func (r *reloader) acceptReload(ctx context.Context, requests <-chan reloadRequest, own <-chan struct{}, prepare func(reloadRequest) error) bool {
+func (r *reloader) acceptReload(
+	ctx context.Context,
+	requests <-chan reloadRequest,
+	own <-chan struct{},
+	prepare func(reloadRequest) error,
+) bool {
 	for ctx.Err() == nil {
-		req := reloadRequest{controlRequest: controlRequest{Force: true}, unchanged: true, respond: func(controlResponse) {}}
+		req := reloadRequest{
+			controlRequest: controlRequest{Force: true},
+			unchanged:      true,
+			respond:        func(controlResponse) {},
+		}
 		select {
 		case req = <-requests:
 		case <-own:
@@ -239,7 +262,13 @@ func (r *reloader) prepare(ctx context.Context, n *node.Node, req reloadRequest)
 }
 
 func (r *reloader) start(ctx context.Context, req reloadRequest, checkOnly bool) (*os.Process, error) {
-	h := handover{CheckOnly: checkOnly, NodeID: r.options.NodeID, DataDir: r.options.DataDir, Nice: priority.Original(), Server: r.released}
+	h := handover{
+		CheckOnly: checkOnly,
+		NodeID:    r.options.NodeID,
+		DataDir:   r.options.DataDir,
+		Nice:      priority.Original(),
+		Server:    r.released,
+	}
 	path := r.Executable
 	timeout := openTimeout
 	if req.unchanged {

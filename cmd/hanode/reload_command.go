@@ -47,10 +47,14 @@ func (r controlResponse) serverFailure() error {
 	if r.Server == nil || r.Server.Failure == "" {
 		return nil
 	}
-	return errors.New(strings.Join(append([]string{"the model server exited: " + r.Server.Failure}, r.Server.Output...), "\n  | "))
+	return errors.New(strings.Join(
+		append([]string{"the model server exited: " + r.Server.Failure}, r.Server.Output...),
+		"\n  | ",
+	))
 }
 
-// reloadTimeout bounds 'hanode reload'. It is below the unit's TimeoutStartSec, which also applies to reloads.
+// reloadTimeout bounds 'hanode reload'. It is below the unit's TimeoutStartSec, which also applies
+// to reloads.
 const reloadTimeout = 14 * time.Minute
 
 func newReloadCommand() *cobra.Command {
@@ -82,7 +86,8 @@ It is also 1 if the model server exits while it starts.`,
 			return err
 		},
 	}
-	cmd.Flags().BoolVar(&req.Force, "force", false, "interrupt requests that neither finish nor move within the drain timeout")
+	cmd.Flags().BoolVar(&req.Force, "force", false,
+		"interrupt requests that neither finish nor move within the drain timeout")
 	cmd.Flags().BoolVar(&withEnv, "env", false, "replace the node's environment variables with those of this command")
 	return cmd
 }

@@ -142,7 +142,8 @@ func prepare(o options, stderr io.Writer) (node.Config, *server, error) {
 		return cfg, nil, err
 	}
 	if o.Gate.unused() {
-		cfg.Logger.Warn("the gate's warm, fallback, client, protect and route settings have no effect on this node: it has no gate without --gate-listen")
+		cfg.Logger.Warn("the gate's warm, fallback, client, protect and route settings have no effect on this node: " +
+			"it has no gate without --gate-listen")
 	}
 	return cfg, server, nil
 }
@@ -162,7 +163,9 @@ func runNode(ctx context.Context, o options, stdout, stderr io.Writer) error {
 		return err
 	}
 	if err := priority.Raise(o.Nice); err != nil {
-		cfg.Logger.Info("cannot raise CPU priority; this node may lose a lease when all cores are busy: grant CAP_SYS_NICE, or start it with a lower nice value", "error", err)
+		cfg.Logger.Info("cannot raise CPU priority; this node may lose a lease when all cores are busy: "+
+			"grant CAP_SYS_NICE, or start it with a lower nice value",
+			"error", err)
 	}
 	defer priority.ThrottleSysmon()()
 	traces, err := openTraces(ctx, &cfg)
@@ -184,7 +187,8 @@ func runNode(ctx context.Context, o options, stdout, stderr io.Writer) error {
 	// To open the log takes memory of the size of a segment, once. The collector would keep
 	// it for minutes, and let as much garbage gather again.
 	debug.FreeOSMemory()
-	fmt.Fprintf(stdout, "hanode %s is up: gRPC %s, HTTP %s, data %s\n", cfg.NodeID, n.Address(), cmp.Or(n.HTTPAddress(), "none"), cfg.DataDir)
+	fmt.Fprintf(stdout, "hanode %s is up: gRPC %s, HTTP %s, data %s\n",
+		cfg.NodeID, n.Address(), cmp.Or(n.HTTPAddress(), "none"), cfg.DataDir)
 	if api := n.APIAddress(); api != "" {
 		fmt.Fprintf(stdout, "the HTTP/JSON API is at %s\n", api)
 	}
@@ -224,7 +228,10 @@ func nodeConfig(o options, logTo io.Writer) (node.Config, error) {
 		return node.Config{}, err
 	}
 	if _, err := os.Stat(o.DataDir); err != nil && strings.HasPrefix(o.DataDir, "~/") {
-		return node.Config{}, fmt.Errorf("data directory %q starts with ~, which only a shell expands: write the full path", o.DataDir)
+		return node.Config{}, fmt.Errorf(
+			"data directory %q starts with ~, which only a shell expands: write the full path",
+			o.DataDir,
+		)
 	}
 	secure, err := openTLS(o)
 	if err != nil {
@@ -235,14 +242,33 @@ func nodeConfig(o options, logTo io.Writer) (node.Config, error) {
 		return node.Config{}, err
 	}
 	cfg := node.Config{
-		NodeID: o.NodeID, DataDir: o.DataDir, Listen: o.Listen, Advertise: o.Advertise, HTTPListen: o.HTTPListen, APIListen: o.APIListen, PProf: o.PProf, Gate: gate,
-		BootstrapExpect: o.BootstrapExpect, Join: o.Join, Replica: o.Replica, DeadVoterTimeout: o.DeadVoterTimeout, Profile: profile, Restore: node.RestoreConfig(o.Restore),
-		AllowPlaintext: o.AllowPlaintext,
-		Snapshot:       node.SnapshotPolicy{Interval: o.Snapshot.Interval, Threshold: o.Snapshot.Threshold, Trailing: o.Snapshot.Trailing, LogBytes: o.Snapshot.LogBytes},
-		LogStore:       logstore.Kind(o.LogStore),
-		Backup:         node.BackupConfig(o.Backup),
-		S3:             node.S3Config(o.S3),
-		Version:        build.Version(), FleetRevision: o.FleetRevision, Logger: logger,
+		NodeID:           o.NodeID,
+		DataDir:          o.DataDir,
+		Listen:           o.Listen,
+		Advertise:        o.Advertise,
+		HTTPListen:       o.HTTPListen,
+		APIListen:        o.APIListen,
+		PProf:            o.PProf,
+		Gate:             gate,
+		BootstrapExpect:  o.BootstrapExpect,
+		Join:             o.Join,
+		Replica:          o.Replica,
+		DeadVoterTimeout: o.DeadVoterTimeout,
+		Profile:          profile,
+		Restore:          node.RestoreConfig(o.Restore),
+		AllowPlaintext:   o.AllowPlaintext,
+		Snapshot: node.SnapshotPolicy{
+			Interval:  o.Snapshot.Interval,
+			Threshold: o.Snapshot.Threshold,
+			Trailing:  o.Snapshot.Trailing,
+			LogBytes:  o.Snapshot.LogBytes,
+		},
+		LogStore:      logstore.Kind(o.LogStore),
+		Backup:        node.BackupConfig(o.Backup),
+		S3:            node.S3Config(o.S3),
+		Version:       build.Version(),
+		FleetRevision: o.FleetRevision,
+		Logger:        logger,
 	}
 	if secure != nil {
 		cfg.ServerTLS = secure.Mutual()
@@ -257,14 +283,37 @@ func nodeConfig(o options, logTo io.Writer) (node.Config, error) {
 			in.Address = addressOf(in.Target)
 		}
 		cfg.Instances = append(cfg.Instances, node.InstanceConfig{
-			Group: in.Group, Address: in.Address, GRPCAddress: in.GRPC, Version: modelVersion(in.Version), Capacity: in.Capacity, Weight: in.Weight,
-			Tags: &pb.InstanceTags{NoFailover: in.Tags.NoFailover, Priority: in.Tags.Priority, Zone: in.Tags.Zone},
+			Group:       in.Group,
+			Address:     in.Address,
+			GRPCAddress: in.GRPC,
+			Version:     modelVersion(in.Version),
+			Capacity:    in.Capacity,
+			Weight:      in.Weight,
+			Tags: &pb.InstanceTags{
+				NoFailover: in.Tags.NoFailover,
+				Priority:   in.Tags.Priority,
+				Zone:       in.Tags.Zone,
+			},
 			Attach: instance.Config{
-				Kind: in.Kind, Target: in.Target, Interval: in.Interval, Timeout: in.Timeout, FailAfter: in.FailAfter,
-				Hooks: instance.Hooks{Promote: in.Promote, Demote: in.Demote}, Fence: instance.Fence(in.Fence), Standby: instance.Standby(in.Standby),
-				Model: in.Model, Metrics: in.Metrics, CAFile: in.CA, ServerName: in.Name, KeyFile: in.KeyFile,
-				Stall:  instance.Stall{Decode: in.Stall.Decode, Prefill: in.Stall.Prefill, Idle: in.Stall.Idle},
-				Canary: instance.Canary{Interval: in.Canary.Interval, Failures: in.Canary.Failures, Blind: in.Canary.Blind},
+				Kind:       in.Kind,
+				Target:     in.Target,
+				Interval:   in.Interval,
+				Timeout:    in.Timeout,
+				FailAfter:  in.FailAfter,
+				Hooks:      instance.Hooks{Promote: in.Promote, Demote: in.Demote},
+				Fence:      instance.Fence(in.Fence),
+				Standby:    instance.Standby(in.Standby),
+				Model:      in.Model,
+				Metrics:    in.Metrics,
+				CAFile:     in.CA,
+				ServerName: in.Name,
+				KeyFile:    in.KeyFile,
+				Stall:      instance.Stall{Decode: in.Stall.Decode, Prefill: in.Stall.Prefill, Idle: in.Stall.Idle},
+				Canary: instance.Canary{
+					Interval: in.Canary.Interval,
+					Failures: in.Canary.Failures,
+					Blind:    in.Canary.Blind,
+				},
 				Logger: logger,
 			},
 		})
@@ -287,8 +336,8 @@ func addressOf(target string) string {
 	return target
 }
 
-// modelVersion reads NAME:VERSION; nil: it is empty. What is missing of it is found when the node's configuration is
-// checked.
+// modelVersion reads NAME:VERSION; nil: it is empty. What is missing of it is found when the node's
+// configuration is checked.
 func modelVersion(text string) *pb.ModelRef {
 	if text == "" {
 		return nil
@@ -321,7 +370,8 @@ func openTLS(all options) (*node.Certificate, error) {
 	if o.Cert == "" || o.Key == "" || o.CA == "" {
 		return nil, errors.New("tls needs all of cert, key and ca")
 	}
-	return node.OpenCertificate(node.CertificateFiles{Cert: o.Cert, Key: o.Key, CA: o.CA}, func(leaf *x509.Certificate) error { return checkNames(leaf, all) })
+	return node.OpenCertificate(node.CertificateFiles{Cert: o.Cert, Key: o.Key, CA: o.CA},
+		func(leaf *x509.Certificate) error { return checkNames(leaf, all) })
 }
 
 // checkNames refuses a certificate that the others would refuse: nodes are known
@@ -345,7 +395,9 @@ func checkNames(leaf *x509.Certificate, o options) error {
 			continue // it is missing, and that is said elsewhere
 		}
 		if err := leaf.VerifyHostname(name); err != nil {
-			return fmt.Errorf("tls certificate %s is not valid for the name %q: issue one for the names %s (subject alternative names)", o.TLS.Cert, name, strings.Join(names, " and "))
+			return fmt.Errorf("tls certificate %s is not valid for the name %q: "+
+				"issue one for the names %s (subject alternative names)",
+				o.TLS.Cert, name, strings.Join(names, " and "))
 		}
 	}
 	return nil

@@ -63,7 +63,8 @@ func feedWatchdog(mainPID int, alive func()) (stop func()) {
 	pinging.Go(func() {
 		defer setTimeout(0)
 		for disk := (diskWaits{}); ctx.Err() == nil; _ = retry.Sleep(ctx, timeout/watchdogPings) {
-			// A page fault on a stalled disk can freeze the whole process, and a restart would not help.
+			// A page fault on a stalled disk can freeze the whole process, and a restart would not
+			// help.
 			if disk.stalled(os.Getpid()) {
 				setTimeout(0)
 				continue
@@ -97,7 +98,8 @@ func watchdogOf(pid int) (socket string, timeout time.Duration) {
 	return socket, timeout
 }
 
-// diskWaits has the context switch count of each thread that was in uninterruptible sleep at the last check.
+// diskWaits has the context switch count of each thread that was in uninterruptible sleep at the
+// last check.
 type diskWaits map[int]uint64
 
 // stalled reports whether a thread has been in one uninterruptible sleep since the last call.

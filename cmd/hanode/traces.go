@@ -36,8 +36,8 @@ const (
 // traces hands the spans of the gate to a collector. nil: nobody has asked for them.
 type traces struct{ provider *sdk.TracerProvider }
 
-// wantsTraces reports whether the standard variables of OpenTelemetry name a collector. Without one there is no
-// default: a node does not look for collectors by itself.
+// wantsTraces reports whether the standard variables of OpenTelemetry name a collector. Without one
+// there is no default: a node does not look for collectors by itself.
 func wantsTraces() (bool, error) {
 	if strings.EqualFold(os.Getenv("OTEL_SDK_DISABLED"), "true") {
 		return false, nil
@@ -54,8 +54,8 @@ func wantsTraces() (bool, error) {
 	}
 }
 
-// openTraces lets the gate of cfg make spans if the environment says where to send them. It does not wait for the
-// collector; what that does not take in time is dropped.
+// openTraces lets the gate of cfg make spans if the environment says where to send them. It does
+// not wait for the collector; what that does not take in time is dropped.
 func openTraces(ctx context.Context, cfg *node.Config) (*traces, error) {
 	wanted, err := wantsTraces()
 	if err != nil || !wanted || cfg.Gate.Listen == "" {
@@ -78,7 +78,8 @@ func openTraces(ctx context.Context, cfg *node.Config) (*traces, error) {
 	}
 	// What OTEL_SERVICE_NAME and OTEL_RESOURCE_ATTRIBUTES say counts more.
 	from, err := resource.New(ctx, resource.WithTelemetrySDK(), resource.WithAttributes(
-		attribute.String("service.name", "hanode"), attribute.String("service.instance.id", cfg.NodeID), attribute.String("service.version", build.Version()),
+		attribute.String("service.name", "hanode"), attribute.String("service.instance.id", cfg.NodeID),
+		attribute.String("service.version", build.Version()),
 	), resource.WithFromEnv())
 	if err != nil {
 		return nil, fmt.Errorf("read OTEL_RESOURCE_ATTRIBUTES: %w", err)

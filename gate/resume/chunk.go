@@ -27,14 +27,16 @@ const internalError = 500
 // seed is for the hashes of this process.
 var seed = maphash.MakeSeed()
 
-// chunk takes the JSON of an event and says how it is to be changed, and whether the client gets it at all.
+// chunk takes the JSON of an event and says how it is to be changed, and whether the client gets it
+// at all.
 func (s *Stream) chunk(c gjson.Result) (edits []edit, pass bool, err error) {
 	if e := c.Get("error"); e.Exists() && e.Type != gjson.Null {
 		if serverFault(e) {
 			return nil, false, fmt.Errorf("%w: %.200s", ErrGivenUp, e.Get("message").String())
 		}
 		if s.later && s.silent {
-			return nil, false, fmt.Errorf("the next primary refused to continue the response: %.200s", e.Get("message").String())
+			return nil, false, fmt.Errorf("the next primary refused to continue the response: %.200s",
+				e.Get("message").String())
 		}
 		s.done = true // the request itself is wrong
 		return nil, true, nil
@@ -48,7 +50,8 @@ func (s *Stream) chunk(c gjson.Result) (edits []edit, pass bool, err error) {
 	usage := c.Get("usage")
 	edits = append(s.sameAnswer(c), s.correctUsage(usage)...)
 	fresh, changed := s.texts(choice)
-	// llama.cpp and TGI send the usage of a text completion with its finish_reason. Ollama sends zeros there.
+	// llama.cpp and TGI send the usage of a text completion with its finish_reason. Ollama sends
+	// zeros there.
 	cost := usage.IsObject() && (!choice.Exists() || ended && usage.Get("completion_tokens").Int() > 0)
 	if s.differs || (fresh || ended || cost || s.odd != "") && s.behind() || s.silent && fresh && s.finished {
 		return nil, false, ErrDiffers
@@ -76,8 +79,10 @@ func serverFault(e gjson.Result) bool {
 		return e.Get("code").Int() >= internalError
 	}
 	// TGI gives every error in a stream the status 422; only the message tells them apart.
-	return slices.ContainsFunc([]string{"Request failed during generation", "Incomplete generation", "Model is overloaded"},
-		func(prefix string) bool { return strings.HasPrefix(e.Get("message").Str, prefix) })
+	return slices.ContainsFunc(
+		[]string{"Request failed during generation", "Incomplete generation", "Model is overloaded"},
+		func(prefix string) bool { return strings.HasPrefix(e.Get("message").Str, prefix) },
+	)
 }
 
 // ends reports whether a finish_reason marks a complete answer.
@@ -148,7 +153,8 @@ func (s *Stream) sameAnswer(c gjson.Result) []edit {
 	return edits
 }
 
-// texts takes the texts of an event: is there anything that the client does not have, and what is to be left out?
+// texts takes the texts of an event: is there anything that the client does not have, and what is
+// to be left out?
 func (s *Stream) texts(choice gjson.Result) (fresh bool, edits []edit) {
 	parts := choice
 	if s.asked.chat {

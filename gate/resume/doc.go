@@ -2,8 +2,8 @@
 
 // Package resume names the ways in which a gate lets running requests survive their server.
 //
-// Mode is a supported API, as part of node.Config. The rest of this package is kept for compatibility only:
-// Stream behaves as in release 0.2.0, and the gate does not use it.
+// Mode is a supported API, as part of node.Config. The rest of this package is kept for
+// compatibility only: Stream behaves as in release 0.2.0, and the gate does not use it.
 package resume
 
 import (
@@ -14,19 +14,20 @@ import (
 type Mode string
 
 const (
-	// Off sets no mode. A route then has the gate's mode. A gate has Auto for the groups of inference
-	// presets and for balanced routes, and Never for all others. In release 0.2.0, Off turned
-	// resumption off: use Never for that, or a request may run twice.
+	// Off sets no mode. A route then has the gate's mode. A gate has Auto for the groups of
+	// inference presets and for balanced routes, and Never for all others. In release 0.2.0, Off
+	// turned resumption off: use Never for that, or a request may run twice.
 	Off Mode = ""
 	// Never lets the request fail.
 	Never Mode = "off"
-	// Auto sends a stateless request again if nothing was delivered. Otherwise it continues the output
-	// on a server that is verified to do so, or replays as Same does. It never delays output.
+	// Auto sends a stateless request again if nothing was delivered. Otherwise it continues the
+	// output on a server that is verified to do so, or replays as Same does. It never delays
+	// output.
 	Auto Mode = "auto"
 	// Always is Auto, and holds back output that could not be continued.
 	Always Mode = "always"
-	// Same never continues. With temperature 0 or a seed, the next server generates the whole response
-	// again, and the part that the client has must match.
+	// Same never continues. With temperature 0 or a seed, the next server generates the whole
+	// response again, and the part that the client has must match.
 	Same Mode = "same"
 	// Any is Auto, and also continues plain chat text on servers that cannot be verified.
 	Any Mode = "any"

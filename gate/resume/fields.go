@@ -16,13 +16,15 @@ type support int
 const (
 	// unsupported fields prevent resumption. Every field that is not listed is unsupported.
 	unsupported support = iota
-	// replayable fields allow only a replay: the same request again, checked against what the client has.
+	// replayable fields allow only a replay: the same request again, checked against what the
+	// client has.
 	replayable
 	// continuable fields also allow a continuation: the text so far is appended to the prompt.
 	continuable
 )
 
-// limits are the fields that count generated tokens. A continuation subtracts the tokens already sent.
+// limits are the fields that count generated tokens. A continuation subtracts the tokens already
+// sent.
 var limits = []string{"max_tokens", "max_completion_tokens", "n_predict", "min_tokens"}
 
 // fields is the allow list, checked against the source of vLLM, SGLang, llama.cpp, Ollama and TGI.
@@ -73,8 +75,8 @@ var defaults = map[string]string{
 	"include_reasoning": "true", "separate_reasoning": "true", "stream_reasoning": "true",
 }
 
-// checkFields returns an error if a field prevents resumption, and otherwise the reason, if any, why
-// the request can only be replayed.
+// checkFields returns an error if a field prevents resumption, and otherwise the reason, if any,
+// why the request can only be replayed.
 func checkFields(q gjson.Result) (replayOnly string, err error) {
 	seen := map[string]bool{}
 	for key, value := range q.ForEach {

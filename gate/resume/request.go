@@ -21,8 +21,8 @@ const chatPath, textPath = "/chat/completions", "/completions"
 // maxStop is the length of the longest stop sequence that splitsStop searches for.
 const maxStop = 1 << 10
 
-// Completion reports whether a path is that of a call whose answer Stream can follow. To make such an answer twice
-// has no effect but its cost.
+// Completion reports whether a path is that of a call whose answer Stream can follow. To make such
+// an answer twice has no effect but its cost.
 func Completion(path string) bool { return strings.HasSuffix(path, textPath) }
 
 // request is what a client has asked.
@@ -31,8 +31,8 @@ type request struct {
 	chat bool
 	// usage: the client wants to know at the end what the answer has cost.
 	usage bool
-	// once is why no server makes the same answer again, bound why none can go on from the text alone; empty: it can
-	// be done.
+	// once is why no server makes the same answer again, bound why none can go on from the text
+	// alone; empty: it can be done.
 	once, bound string
 }
 
@@ -115,7 +115,12 @@ func (r request) goOn(text string, pieces int) ([]byte, error) {
 		if err = json.Unmarshal(q["messages"], &messages); err == nil {
 			var last []byte
 			last, err = json.Marshal(map[string]string{"role": "assistant", "content": text})
-			err = errors.Join(err, set("messages", append(messages, last)), set("add_generation_prompt", false), set("continue_final_message", true))
+			err = errors.Join(
+				err,
+				set("messages", append(messages, last)),
+				set("add_generation_prompt", false),
+				set("continue_final_message", true),
+			)
 		}
 	} else {
 		err = set("prompt", gjson.GetBytes(r.body, "prompt").Str+text)

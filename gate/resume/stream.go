@@ -31,20 +31,21 @@ const (
 	maxText = 4 << 20
 )
 
-// Stream is a streamed answer as its client sees it, whichever servers make it. It is not safe for concurrent
-// use.
+// Stream is a streamed answer as its client sees it, whichever servers make it. It is not safe for
+// concurrent use.
 type Stream struct {
 	asked request
 	// tracks are the texts of the answer by their names: content, reasoning_content and so on.
 	tracks map[string]*track
-	// text is the answer itself, if a server may go on with it; pieces is in how many it came, blank how many of the last
-	// were nothing but space.
+	// text is the answer itself, if a server may go on with it; pieces is in how many it came,
+	// blank how many of the last were nothing but space.
 	text   []byte
 	pieces int
 	blank  int
 	// id and created are those of the first server, as JSON.
 	id, created string
-	// begun: the client has got something; finished: the reason of the end; counted: what the answer has cost; done: all.
+	// begun: the client has got something; finished: the reason of the end; counted: what the
+	// answer has cost; done: all.
 	begun, finished, counted, done bool
 	// odd is why nothing can follow but what this very server sends; empty: nothing is in the way.
 	odd string
@@ -55,7 +56,8 @@ type Stream struct {
 
 	// later: this is not the first server. silent: the client has got nothing new of it yet.
 	later, silent bool
-	// overlap is the space at the end of text that the server was not shown. It may make that again.
+	// overlap is the space at the end of text that the server was not shown. It may make that
+	// again.
 	overlap string
 	// prefixBytes and prefixTokens measure the text that the present server was asked to continue.
 	prefixBytes, prefixTokens int
@@ -73,8 +75,8 @@ type track struct {
 	check maphash.Hash
 }
 
-// New begins with a request. The error says why its answer could not go on at another server. The request must not
-// be changed later.
+// New begins with a request. The error says why its answer could not go on at another server. The
+// request must not be changed later.
 func New(mode Mode, path string, body []byte) (*Stream, error) {
 	asked, err := read(mode, path, body)
 	if err != nil {
@@ -83,8 +85,9 @@ func New(mode Mode, path string, body []byte) (*Stream, error) {
 	return &Stream{asked: asked, tracks: map[string]*track{}}, nil
 }
 
-// Feed takes what a server sends, in parts of any size, and returns what the client gets: whole events only. That is valid
-// until the next call. After an error the server has nothing more to say.
+// Feed takes what a server sends, in parts of any size, and returns what the client gets: whole
+// events only. That is valid until the next call. After an error the server has nothing more to
+// say.
 func (s *Stream) Feed(p []byte) ([]byte, error) {
 	if s.raw {
 		return p, nil
@@ -166,7 +169,8 @@ func (s *Stream) Whole() bool { return s.done || s.finished || s.raw }
 // Fresh reports whether the client has got anything of the answer from the present server.
 func (s *Stream) Fresh() bool { return !s.silent && len(s.tracks) > 0 }
 
-// Rest is what makes an answer whole that its server has left after the last word; false: more is missing.
+// Rest is what makes an answer whole that its server has left after the last word; false: more is
+// missing.
 func (s *Stream) Rest() ([]byte, bool) {
 	switch {
 	case s.done:
@@ -188,7 +192,8 @@ func (s *Stream) Forget() {
 	}
 }
 
-// Next is the request for the next server, once the present one is lost. The error says why there can be none.
+// Next is the request for the next server, once the present one is lost. The error says why there
+// can be none.
 func (s *Stream) Next() ([]byte, error) {
 	s.partial = s.partial[:0]
 	s.later = true
@@ -253,9 +258,9 @@ func (s *Stream) bind() {
 	s.asked.bound = cmp.Or(s.asked.bound, why)
 }
 
-// restarted reports whether a server that was asked to continue has started a new answer: it repeats
-// the opening of the text, or it reasons. The latter also happens when a reasoning parser takes the
-// rest of the answer for reasoning.
+// restarted reports whether a server that was asked to continue has started a new answer: it
+// repeats the opening of the text, or it reasons. The latter also happens when a reasoning parser
+// takes the rest of the answer for reasoning.
 func (s *Stream) restarted() bool {
 	// A shorter opening may recur by chance.
 	const minOpening, maxOpening = 8, 48

@@ -20,8 +20,8 @@ import (
 // maxKey bounds an API key, in bytes.
 const maxKey = 8 << 10
 
-// Key is an API key that is kept in a file. The file is read again for each request: whoever changes it
-// need tell nobody. The zero value is no key.
+// Key is an API key that is kept in a file. The file is read again for each request: whoever
+// changes it need tell nobody. The zero value is no key.
 type Key struct {
 	file string
 
@@ -30,7 +30,8 @@ type Key struct {
 	last string
 }
 
-// OpenKey reads the file for the first time; empty: there is no key. The error matches hastate.ErrInvalid.
+// OpenKey reads the file for the first time; empty: there is no key. The error matches
+// hastate.ErrInvalid.
 func OpenKey(file string) (*Key, error) {
 	k := &Key{file: file}
 	if file == "" {
@@ -59,7 +60,10 @@ func readKey(file string) (string, error) {
 	case key == "":
 		return "", fmt.Errorf("%s is empty: write the key into it", file)
 	case len(content) <= maxKey && strings.ContainsFunc(key, func(r rune) bool { return r > '~' }):
-		return "", fmt.Errorf("%s contains a character that is not ASCII (it may be invisible): write only the key into it", file)
+		return "", fmt.Errorf(
+			"%s contains a character that is not ASCII (it may be invisible): write only the key into it",
+			file,
+		)
 	case len(content) > maxKey || strings.ContainsFunc(key, func(r rune) bool { return r <= ' ' }):
 		return "", fmt.Errorf("%s contains more than one word: write only the key into it", file) // not what it holds
 	}
@@ -101,11 +105,19 @@ func (k keyed) GetRequestMetadata(context.Context, ...string) (map[string]string
 	return map[string]string{"authorization": k.Header()}, nil
 }
 
-// RequireTransportSecurity implements credentials.PerRPCCredentials: most servers listen on this host only.
+// RequireTransportSecurity implements credentials.PerRPCCredentials: most servers listen on this
+// host only.
 func (k keyed) RequireTransportSecurity() bool { return false }
 
 // call takes the key out of the errors of a call.
-func (k keyed) call(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+func (k keyed) call(
+	ctx context.Context,
+	method string,
+	req, reply any,
+	cc *grpc.ClientConn,
+	invoke grpc.UnaryInvoker,
+	opts ...grpc.CallOption,
+) error {
 	err := invoke(ctx, method, req, reply, cc, opts...)
 	if s, ok := status.FromError(err); ok && err != nil {
 		return status.Error(s.Code(), string(k.redact([]byte(s.Message()))))

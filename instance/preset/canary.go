@@ -41,7 +41,8 @@ func (a *answer) encoderOnly() bool {
 // health. Not every 4xx means that: TGI reports a failed generation as 424.
 func (a *answer) unfit() bool {
 	switch a.status {
-	case http.StatusBadRequest, http.StatusRequestEntityTooLarge, http.StatusUnsupportedMediaType, http.StatusUnprocessableEntity:
+	case http.StatusBadRequest, http.StatusRequestEntityTooLarge, http.StatusUnsupportedMediaType,
+		http.StatusUnprocessableEntity:
 		return true
 	case http.StatusForbidden:
 		return a.mentions("restricted") // Triton wants a header of the operator's choice, not an API key
@@ -77,7 +78,15 @@ type canaryRoute struct {
 func canaryRoutes() []canaryRoute {
 	return []canaryRoute{
 		{"/v1/completions", true, map[string]any{"prompt": "a", "max_tokens": 1, "temperature": 0}},
-		{"/v1/chat/completions", true, map[string]any{"messages": []any{map[string]any{"role": "user", "content": "a"}}, "max_tokens": 1, "temperature": 0}},
+		{
+			"/v1/chat/completions",
+			true,
+			map[string]any{
+				"messages":    []any{map[string]any{"role": "user", "content": "a"}},
+				"max_tokens":  1,
+				"temperature": 0,
+			},
+		},
 		{"/v1/embeddings", false, map[string]any{"input": "a"}},
 		{"/v1/rerank", false, map[string]any{"query": "a", "documents": []string{"a"}}},
 	}
@@ -96,10 +105,12 @@ func (c *client) complete(ctx context.Context, model string) error {
 	if model == "" {
 		limited, stop := half(ctx)
 		defer stop()
-		// If the list is unavailable, the request names no model. A server with one model accepts that.
+		// If the list is unavailable, the request names no model. A server with one model accepts
+		// that.
 		if cards, err := c.list(limited); err == nil {
 			if len(cards) == 0 {
-				return fmt.Errorf("%w: the server has no model: load one, or name one with --instance-model", hastate.ErrPrecondition)
+				return fmt.Errorf("%w: the server has no model: load one, or name one with --instance-model",
+					hastate.ErrPrecondition)
 			}
 			model = cards[0].ID
 		}
@@ -157,7 +168,8 @@ func wrongModel[M any](configured string, models []M, name func(M) string) strin
 		return ""
 	}
 	slices.Sort(names)
-	return fmt.Sprintf("--instance-model is %q, but the server has %s", configured, short(strings.Join(slices.Compact(names), ", ")))
+	return fmt.Sprintf("--instance-model is %q, but the server has %s",
+		configured, short(strings.Join(slices.Compact(names), ", ")))
 }
 
 // noting adds a note, unless it is empty, to the reason of a server that has not loaded its model.

@@ -68,7 +68,8 @@ func newClient(cfg Config) (*client, error) {
 		return nil, fmt.Errorf("%w: target %q is not a URL like http://127.0.0.1:8000", hastate.ErrInvalid, cfg.Target)
 	}
 	if _, ok := parseURL(cfg.Metrics); !ok && cfg.Metrics != "" {
-		return nil, fmt.Errorf("%w: metrics %q is not a URL like http://127.0.0.1:8002/metrics", hastate.ErrInvalid, cfg.Metrics)
+		return nil, fmt.Errorf("%w: metrics %q is not a URL like http://127.0.0.1:8002/metrics",
+			hastate.ErrInvalid, cfg.Metrics)
 	}
 	cfg.Timeout = cmp.Or(cfg.Timeout, DefaultTimeout)
 	secure, err := TLS(cfg.CAFile, cfg.ServerName, u.Hostname())
@@ -196,7 +197,9 @@ func (a *answer) locked() bool {
 
 // missing says that the server does not know the request.
 func (a *answer) missing() bool {
-	return a.status == http.StatusNotFound || a.status == http.StatusMethodNotAllowed || a.status == http.StatusNotImplemented
+	return a.status == http.StatusNotFound ||
+		a.status == http.StatusMethodNotAllowed ||
+		a.status == http.StatusNotImplemented
 }
 
 // read decodes the JSON of an answer.
@@ -273,7 +276,10 @@ func lost(err error) Look {
 		return Look{Reach: Refused, Reason: short(err.Error())}
 	}
 	// net/http has no exported error for a connection that closes before the request is written.
-	hungUp := errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE) || strings.Contains(err.Error(), "server closed idle connection")
+	hungUp := errors.Is(err, io.EOF) ||
+		errors.Is(err, syscall.ECONNRESET) ||
+		errors.Is(err, syscall.EPIPE) ||
+		strings.Contains(err.Error(), "server closed idle connection")
 	return Look{Reach: Silent, Reason: short(err.Error()), hungUp: hungUp}
 }
 
@@ -294,12 +300,14 @@ func (c *client) strange(ctx context.Context, preset string, a *answer) Look {
 	}
 	reason := fmt.Sprintf("%s, which is not what preset %s expects", a, preset)
 	if other := c.answersLike(ctx); other != "" && other != preset {
-		reason = fmt.Sprintf("the server responds like preset %s, not %s: change the preset or the address (%s)", other, preset, a)
+		reason = fmt.Sprintf("the server responds like preset %s, not %s: change the preset or the address (%s)",
+			other, preset, a)
 	}
 	return Look{Reach: Silent, Reason: short(reason)}
 }
 
-// answersLike says which preset fits the server; empty: none that is known. The server is asked once.
+// answersLike says which preset fits the server; empty: none that is known. The server is asked
+// once.
 func (c *client) answersLike(ctx context.Context) string {
 	c.mu.Lock()
 	defer c.mu.Unlock()

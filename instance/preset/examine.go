@@ -56,11 +56,13 @@ func Examine(ctx context.Context, name string, cfg Config) ([]Finding, error) {
 	}
 	findings = append(findings, models(look))
 	p, err := s.Progress(ctx)
-	findings = append(findings, finding("progress", err, "%d steps, %d requests running, %d queued", p.Steps, p.Running, p.Queued))
+	findings = append(findings,
+		finding("progress", err, "%d steps, %d requests running, %d queued", p.Steps, p.Running, p.Queued))
 	if look.State == pb.InstanceState_INSTANCE_STATE_READY {
 		begin := time.Now()
 		err = Nudge(ctx, s)
-		findings = append(findings, finding("canary", err, "responded after %v", time.Since(begin).Round(time.Millisecond)))
+		findings = append(findings,
+			finding("canary", err, "responded after %v", time.Since(begin).Round(time.Millisecond)))
 		if errors.Is(err, ErrKey) && len(look.Models) == 0 {
 			findings[1] = Finding{"models", FindingKey, "the server requires an API key to list its models"}
 		}

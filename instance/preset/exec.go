@@ -19,11 +19,12 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// This preset is for any server that a command can look at. The target is the command with its arguments,
-// divided at spaces; there is no shell.
+// This preset is for any server that a command can look at. The target is the command with its
+// arguments, divided at spaces; there is no shell.
 //
-// It is run as hooks are: in a process group of its own that is killed at the deadline, with HANODE_ACTION=monitor and
-// {"action":"monitor"} on its standard input. Its exit code is that of a monitor in the Open Cluster Framework (OCF).
+// It is run as hooks are: in a process group of its own that is killed at the deadline, with
+// HANODE_ACTION=monitor and {"action":"monitor"} on its standard input. Its exit code is that of a
+// monitor in the Open Cluster Framework (OCF).
 //
 // Its traps:
 //   - What it leaves in the background lives on, and there will be more of it with every look.
@@ -39,7 +40,8 @@ var _ = register(&Preset{
 	open: func(cfg Config) (Server, error) {
 		s := &monitor{lacks: "a server checked by a command", argv: strings.Fields(cfg.Target), timeout: cfg.Timeout}
 		if len(s.argv) == 0 {
-			return nil, fmt.Errorf("%w: the target is empty: specify a command that checks the server", hastate.ErrInvalid)
+			return nil, fmt.Errorf("%w: the target is empty: specify a command that checks the server",
+				hastate.ErrInvalid)
 		}
 		return s, nil
 	},
@@ -90,8 +92,8 @@ func (s *monitor) Look(ctx context.Context) Look {
 	return seen(pb.InstanceState_INSTANCE_STATE_FAILED, nil, "%s", reason)
 }
 
-// run runs the command to its end and returns its exit code and the beginning of its output. An error says
-// that it could not be started, or had no end in time.
+// run runs the command to its end and returns its exit code and the beginning of its output. An
+// error says that it could not be started, or had no end in time.
 func (s *monitor) run(ctx context.Context) (code int, output string, err error) {
 	if hung := s.hung.Load(); hung != nil { // there would be one more with every look
 		select {
@@ -101,7 +103,8 @@ func (s *monitor) run(ctx context.Context) (code int, output string, err error) 
 			return 0, "", hung
 		}
 	}
-	// The order to end with this process is that of the thread, which must not end before the command.
+	// The order to end with this process is that of the thread, which must not end before the
+	// command.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	var head beginning

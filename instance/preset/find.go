@@ -13,10 +13,12 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// ErrBusy is a canary that a saturated server has turned away. It says nothing of the server's health.
+// ErrBusy is a canary that a saturated server has turned away. It says nothing of the server's
+// health.
 var ErrBusy = errors.New("the model server is overloaded")
 
-// ErrKey is a server that asks for an API key, or for another one. It says nothing of the server's health.
+// ErrKey is a server that asks for an API key, or for another one. It says nothing of the server's
+// health.
 var ErrKey = errors.New("no access")
 
 // Preset is the dialect of one kind of model server, in words. The texts are for people; an

@@ -22,15 +22,19 @@ import (
 
 // This preset is for any gRPC server with the standard health service (grpc.health.v1).
 //
-// Written against grpc/health/v1/health.proto. The configured model is the name of the service that is asked
-// for; empty: the server as a whole. vLLM's is vllm.grpc.engine.VllmEngine, SGLang's
+// Written against grpc/health/v1/health.proto. The configured model is the name of the service that
+// is asked for; empty: the server as a whole. vLLM's is vllm.grpc.engine.VllmEngine, SGLang's
 // sglang.grpc.scheduler.SglangScheduler.
 //
-// Its trap: it says what the server says of itself. Triton's answer is its readiness, with the traps of that.
+// Its trap: it says what the server says of itself. Triton's answer is its readiness, with the
+// traps of that.
 var _ = register(&Preset{
-	Name: "grpc-health", About: "any gRPC server with the standard health service",
-	Versions: "grpc.health.v1", Source: "the protocol specification",
-	Look:  "Check: SERVING is ready; NOT_SERVING is loading before that, and failed after it. The model is the name of the service, empty for the whole server",
+	Name:     "grpc-health",
+	About:    "any gRPC server with the standard health service",
+	Versions: "grpc.health.v1",
+	Source:   "the protocol specification",
+	Look: "Check: SERVING is ready; NOT_SERVING is loading before that, and failed after it. " +
+		"The model is the name of the service, empty for the whole server",
 	Traps: []string{"The health service reports the server's own view, not whether the engine works."},
 	open: func(cfg Config) (Server, error) {
 		c, err := newGRPC(cfg)
@@ -57,9 +61,15 @@ func (s *grpcHealth) look(ctx context.Context) Look {
 	switch status.Code(err) {
 	case codes.OK:
 	case codes.NotFound:
-		return Look{Reach: Silent, Reason: asked + ": the server has no such service: set the model to the service name, or leave it empty"}
+		return Look{
+			Reach:  Silent,
+			Reason: asked + ": the server has no such service: set the model to the service name, or leave it empty",
+		}
 	case codes.Unimplemented:
-		return Look{Reach: Silent, Reason: asked + ": the server speaks gRPC but has no health service: use preset tcp, or oip"}
+		return Look{
+			Reach:  Silent,
+			Reason: asked + ": the server speaks gRPC but has no health service: use preset tcp, or oip",
+		}
 	default:
 		return s.lost(ctx, err)
 	}
@@ -125,7 +135,8 @@ func (c *grpcClient) Close() error {
 	return nil
 }
 
-// lost is the Look at a server whose call failed with err. gRPC does not say whether the port refuses.
+// lost is the Look at a server whose call failed with err. gRPC does not say whether the port
+// refuses.
 func (c *grpcClient) lost(ctx context.Context, err error) Look {
 	conn, derr := dial(ctx, "tcp", c.cfg.Target)
 	if errors.Is(derr, errRefused) {

@@ -11,7 +11,8 @@ import (
 
 // This preset is for any server that has a health URL, which is the target.
 //
-// Its trap: what the URL says is all that is known. A health URL that answers while the engine hangs hides that.
+// Its trap: what the URL says is all that is known. A health URL that answers while the engine
+// hangs hides that.
 var _ = register(&Preset{
 	Name: "http", About: "any server with a health URL",
 	Versions: "any", Source: "HTTP",
@@ -43,5 +44,8 @@ func (s *plainHTTP) Look(ctx context.Context) Look {
 	case a.status >= 500:
 		return seen(pb.InstanceState_INSTANCE_STATE_FAILED, nil, "%s", a)
 	}
-	return Look{Reach: Silent, Reason: short("the health URL does not say whether the server is healthy: " + a.String())}
+	return Look{
+		Reach:  Silent,
+		Reason: short("the health URL does not say whether the server is healthy: " + a.String()),
+	}
 }

@@ -18,42 +18,55 @@ import (
 
 // This preset is for llama.cpp's llama-server, with one model or as a router of several.
 //
-// Written against tools/server (README.md, server-context.cpp) of ggml-org/llama.cpp in 2026, and tried with b9222.
+// Written against tools/server (README.md, server-context.cpp) of ggml-org/llama.cpp in 2026, and
+// tried with b9222.
 //
 // Its traps:
-//   - GET /metrics is answered between two steps of the engine. A server that answers /health and not
-//     /metrics is in a step, or hangs: its counters are taken to stand still.
-//   - On a slow processor one step of a long prompt takes many seconds: allow a prefill time, or make the steps
-//     smaller with --batch-size.
+//   - GET /metrics is answered between two steps of the engine. A server that answers /health and
+//     not /metrics is in a step, or hangs: its counters are taken to stand still.
+//   - On a slow processor one step of a long prompt takes many seconds: allow a prefill time, or
+//     make the steps smaller with --batch-size.
 //   - n_decode_total also counts a step that fails, so it grows while every request gets a 500.
 //   - An encoder (embedding or reranking model) answers a completion request with 500.
 //   - It has no call that ends its work; a request ends when its client goes.
-//   - After SIGTERM it refuses connections, and the answers that are under way stand still: they are neither finished nor
-//     cut. It ends when their clients have gone, or with a second signal.
-//   - It sleeps by itself with --sleep-idle-seconds, and any request wakes it. /health is 200 meanwhile. GET /metrics and
-//     GET /slots are such requests: a server whose counters are read more often than that never falls asleep.
-//   - A router answers /health with 200 whether a model is loaded or not, and loads one that is asked for, unless
-//     it has --no-models-autoload. It has counters for each model that is loaded, and none of its own.
-//   - A router takes any free port for the process of a model. Another program may be faster: then the load has failed, and the
-//     next one may not.
-//   - A router may not notice that the process of a model has died, and lists it as loaded. Requests to it fail.
+//   - After SIGTERM it refuses connections, and the answers that are under way stand still: they
+//     are neither finished nor cut. It ends when their clients have gone, or with a second signal.
+//   - It sleeps by itself with --sleep-idle-seconds, and any request wakes it. /health is 200
+//     meanwhile. GET /metrics and GET /slots are such requests: a server whose counters are read
+//     more often than that never falls asleep.
+//   - A router answers /health with 200 whether a model is loaded or not, and loads one that is
+//     asked for, unless it has --no-models-autoload. It has counters for each model that is loaded,
+//     and none of its own.
+//   - A router takes any free port for the process of a model. Another program may be faster: then
+//     the load has failed, and the next one may not.
+//   - A router may not notice that the process of a model has died, and lists it as loaded.
+//     Requests to it fail.
 //   - Restoring a slot has been reported to do nothing: do not count on it after a failover.
 var _ = register(&Preset{
-	Name: "llamacpp", About: "llama.cpp's llama-server",
-	Versions: "2026 builds", Source: "sources of ggml-org/llama.cpp", Port: 8080,
-	Look:           "GET /health: 503 while loading; GET /models: status of each model of a router; GET /props: is_sleeping",
-	Progress:       "llamacpp:n_decode_total, llamacpp:tokens_predicted_total, llamacpp:requests_processing and llamacpp:requests_deferred of GET /metrics",
-	Canary:         openaiPreset.Canary,
-	Load:           "a router: POST /models/load and /models/unload; otherwise only the model that the server was started with",
+	Name:     "llamacpp",
+	About:    "llama.cpp's llama-server",
+	Versions: "2026 builds",
+	Source:   "sources of ggml-org/llama.cpp",
+	Port:     8080,
+	Look: "GET /health: 503 while loading; GET /models: status of each model of a router; GET /props: " +
+		"is_sleeping",
+	Progress: "llamacpp:n_decode_total, llamacpp:tokens_predicted_total, " +
+		"llamacpp:requests_processing and llamacpp:requests_deferred of GET /metrics",
+	Canary: openaiPreset.Canary,
+	Load: "a router: POST /models/load and /models/unload; " +
+		"otherwise only the model that the server was started with",
 	Sleep:          "automatic; a token from POST /v1/completions wakes it",
 	sleepsByItself: true,
 	Silence:        "only if the server is idle",
 	Settings:       []Setting{{"--metrics", "hang detection and idle detection"}},
 	Traps: []string{
 		"GET /metrics waits for the engine's step: a timeout while /health responds means a long step or a hang.",
-		"The server has no API to abort requests. After SIGTERM, responses in progress stall, and the server does not exit while their clients are connected.",
-		"With --sleep-idle-seconds the server unloads its model when idle, unless --metrics is set: scraping keeps it awake.",
-		"The server logs a line for every metrics scrape, which hanode leaves out if it starts the server. --log-verbosity 2 suppresses them too, but in builds before December 2025 it logs every prompt.",
+		"The server has no API to abort requests. After SIGTERM, responses in progress stall, " +
+			"and the server does not exit while their clients are connected.",
+		"With --sleep-idle-seconds the server unloads its model when idle, unless --metrics is set: " +
+			"scraping keeps it awake.",
+		"The server logs a line for every metrics scrape, which hanode leaves out if it starts the server. " +
+			"--log-verbosity 2 suppresses them too, but in builds before December 2025 it logs every prompt.",
 		"A router is healthy without a model, and loads any requested model: start it with --no-models-autoload.",
 	},
 	signs: []sign{{"/", func(a *answer) bool { return strings.HasPrefix(a.header.Get("Server"), "llama.cpp") }}},
@@ -70,11 +83,13 @@ type llamacpp struct {
 	steps atomic.Uint64
 	// completed is the last value of Progress.Completed.
 	completed atomic.Uint64
-	// pages have the counters, as of the last look: one for each model that is awake. nil: there was no look.
+	// pages have the counters, as of the last look: one for each model that is awake. nil: there
+	// was no look.
 	pages atomic.Pointer[[]string]
 	// worked: the configured model was in a router's memory, and has not been taken out since.
 	worked atomic.Bool
-	// loads: a router loads a model, mostly as a request has asked for it, which waits and is on no counter.
+	// loads: a router loads a model, mostly as a request has asked for it, which waits and is on no
+	// counter.
 	loads atomic.Bool
 }
 
@@ -186,8 +201,8 @@ func (s *llamacpp) lookAtRouter(ctx context.Context, models []llama) Look {
 	return seen(state, ready, "%s", reason)
 }
 
-// lost reports whether a router cannot reach the process of a model that it has loaded. One that hangs is for Progress to
-// find.
+// lost reports whether a router cannot reach the process of a model that it has loaded. One that
+// hangs is for Progress to find.
 func (s *llamacpp) lost(ctx context.Context, m llama) bool {
 	ctx, cancel := half(ctx)
 	defer cancel()
@@ -214,12 +229,16 @@ func (s *llamacpp) Progress(ctx context.Context) (Progress, error) {
 	all := Progress{}
 	for _, page := range pages {
 		p, err := s.progress(short, s.lacks, s.base+page, counters{
-			steps: "llamacpp:n_decode_total", running: "llamacpp:requests_processing", queued: "llamacpp:requests_deferred",
-			completed: "llamacpp:tokens_predicted_total", flag: "start it with --metrics",
+			steps:     "llamacpp:n_decode_total",
+			running:   "llamacpp:requests_processing",
+			queued:    "llamacpp:requests_deferred",
+			completed: "llamacpp:tokens_predicted_total",
+			flag:      "start it with --metrics",
 		})
 		if errors.Is(err, context.DeadlineExceeded) {
 			if a, herr := s.get(ctx, "/health"); herr == nil && a.ok() {
-				// In a step, or hanging. On a slow processor one step may be a whole prompt: the canary could wait behind one.
+				// In a step, or hanging. On a slow processor one step may be a whole prompt: the
+				// canary could wait behind one.
 				return Progress{Steps: s.steps.Load(), Completed: s.completed.Load(), Running: 1, Hidden: true}, nil
 			}
 		}
@@ -256,7 +275,8 @@ func (s *llamacpp) sing(ctx context.Context, status string) error {
 		}
 		i := slices.IndexFunc(models, func(m llama) bool { return m.Status == nil || m.is(status) })
 		if i < 0 {
-			return fmt.Errorf("%w: llama-server has no model %s: load one, or name one with --instance-model", hastate.ErrPrecondition, status)
+			return fmt.Errorf("%w: llama-server has no model %s: load one, or name one with --instance-model",
+				hastate.ErrPrecondition, status)
 		}
 		name = models[i].ID
 	}
@@ -295,13 +315,17 @@ func (s *llamacpp) shift(ctx context.Context, name, path, status string) error {
 	if !a.ok() {
 		return a.err()
 	}
-	return until(ctx, fmt.Sprintf("llama-server to report %s for %s", status, name), func(ctx context.Context) (bool, error) {
-		m, err := s.find(ctx, name)
-		if err == nil && m.Status != nil && m.Status.Failed && status == "loaded" {
-			err = fmt.Errorf("%w: llama-server could not load %s: see its log", hastate.ErrPrecondition, name)
-		}
-		return err == nil && m.is(status), err
-	})
+	return until(
+		ctx,
+		fmt.Sprintf("llama-server to report %s for %s", status, name),
+		func(ctx context.Context) (bool, error) {
+			m, err := s.find(ctx, name)
+			if err == nil && m.Status != nil && m.Status.Failed && status == "loaded" {
+				err = fmt.Errorf("%w: llama-server could not load %s: see its log", hastate.ErrPrecondition, name)
+			}
+			return err == nil && m.is(status), err
+		},
+	)
 }
 
 func (s *llamacpp) find(ctx context.Context, name string) (llama, error) {
@@ -313,9 +337,11 @@ func (s *llamacpp) find(ctx context.Context, name string) (llama, error) {
 		return models[i], nil
 	}
 	if len(models) == 1 && models[0].Status == nil {
-		return llama{}, s.no("serves %s and cannot load %q on request: start it with that model, or with --alias", models[0].ID, name)
+		return llama{}, s.no("serves %s and cannot load %q on request: start it with that model, or with --alias",
+			models[0].ID, name)
 	}
-	return llama{}, fmt.Errorf("%w: llama-server has no model %q: put it into its cache or its --models-dir", hastate.ErrPrecondition, name)
+	return llama{}, fmt.Errorf("%w: llama-server has no model %q: put it into its cache or its --models-dir",
+		hastate.ErrPrecondition, name)
 }
 
 // Silence looks each time: a model that was asleep, or out of memory, may have got a request since.

@@ -43,8 +43,9 @@ type series struct {
 }
 
 // readMetrics picks a few metrics out of a page in Prometheus' text format, line by line: pages
-// have some MiB, are read several times a second, and nearly all lines are of no interest. A page of
-// 2 MiB takes 1 ms and 64 KiB of memory; a parser of all that is on it took hundreds of times as much.
+// have some MiB, are read several times a second, and nearly all lines are of no interest. A page
+// of 2 MiB takes 1 ms and 64 KiB of memory; a parser of all that is on it took hundreds of times as
+// much.
 func readMetrics(page io.Reader, want []series) error {
 	limited := &io.LimitedReader{R: page, N: maxMetrics + 1}
 	lines := bufio.NewReaderSize(limited, maxLine)
@@ -119,7 +120,8 @@ func (s *series) add(labels []byte, v float64) {
 	s.sum += v
 	s.found = true
 	switch {
-	case bytes.Contains(labels, []byte(`finished_reason="error"`)), bytes.Contains(labels, []byte(`finished_reason="abort"`)):
+	case bytes.Contains(labels, []byte(`finished_reason="error"`)),
+		bytes.Contains(labels, []byte(`finished_reason="abort"`)):
 		s.unsuccessful += v
 	case bytes.Contains(labels, []byte(`reason="deferred"`)):
 		s.deferred += v
@@ -156,8 +158,8 @@ func (s series) count() uint64 {
 
 func (s series) count32() uint32 { return uint32(min(s.count(), math.MaxUint32)) }
 
-// metrics reads the named metrics from a page of the server: that of the configuration, or else page. What
-// the server says if it has no such page is returned as an answer.
+// metrics reads the named metrics from a page of the server: that of the configuration, or else
+// page. What the server says if it has no such page is returned as an answer.
 func (c *client) metrics(ctx context.Context, page string, names ...string) ([]series, *answer, error) {
 	if c.cfg.Metrics != "" {
 		page = c.cfg.Metrics
@@ -194,8 +196,8 @@ type counters struct {
 	queued  string
 	// reading is a gauge that changes with each part of a long prompt; empty: there is none.
 	reading string
-	// turnover are counters that together grow whenever a request takes the place of another. They say
-	// nothing while the first is 0, as a server with other settings leaves it.
+	// turnover are counters that together grow whenever a request takes the place of another. They
+	// say nothing while the first is 0, as a server with other settings leaves it.
 	turnover [2]string
 	// tokens are counters whose sum stands in for steps if the server does not have that metric.
 	// coarse is set if they grow only when a request ends.
@@ -214,7 +216,8 @@ type counters struct {
 // progress reads the counters of l's server from its page of metrics.
 func (c *client) progress(ctx context.Context, l lacks, page string, m counters) (Progress, error) {
 	found, refusal, err := c.metrics(ctx, page,
-		m.steps, m.running, m.queued, m.turnover[0], m.turnover[1], m.reading, m.tokens[0], m.tokens[1], m.completed, m.waitReasons)
+		m.steps, m.running, m.queued, m.turnover[0], m.turnover[1], m.reading, m.tokens[0], m.tokens[1], m.completed,
+		m.waitReasons)
 	if err != nil {
 		return Progress{}, err
 	}
@@ -230,8 +233,12 @@ func (c *client) progress(ctx context.Context, l lacks, page string, m counters)
 	completed := get(m.completed)
 	turnover := get(m.turnover[0]).count()
 	p := Progress{
-		Steps: steps.count(), Running: running.count32(), Queued: get(m.queued).count32(), Reading: math.Float64bits(get(m.reading).sum),
-		Completed: series{sum: completed.sum - completed.unsuccessful}.count(), Parked: series{sum: get(m.waitReasons).deferred}.count32(),
+		Steps:     steps.count(),
+		Running:   running.count32(),
+		Queued:    get(m.queued).count32(),
+		Reading:   math.Float64bits(get(m.reading).sum),
+		Completed: series{sum: completed.sum - completed.unsuccessful}.count(),
+		Parked:    series{sum: get(m.waitReasons).deferred}.count32(),
 	}
 	if turnover > 0 {
 		p.Turnover = turnover + get(m.turnover[1]).count()
@@ -265,8 +272,9 @@ func (l lacks) noMetrics(refusal *answer, flag string) error {
 	return refusal.err()
 }
 
-// besides is a page on another port of the server's host, for servers that have their metrics there. It is
-// known only for a server on its usual port: of several on one host the page could be another's.
+// besides is a page on another port of the server's host, for servers that have their metrics
+// there. It is known only for a server on its usual port: of several on one host the page could be
+// another's.
 func (c *client) besides(l lacks, usual, port int) (string, error) {
 	if c.cfg.Metrics != "" {
 		return c.cfg.Metrics, nil

@@ -14,22 +14,25 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// oipPreset is for servers of the Open Inference Protocol (KServe V2): over HTTP if the target is a URL, over
-// gRPC if it is host:port.
+// oipPreset is for servers of the Open Inference Protocol (KServe V2): over HTTP if the target is a
+// URL, over gRPC if it is host:port.
 //
 // Written against the protocol's description and dataplane.proto, as Triton and MLServer have them.
 //
 // Its traps:
 //   - Loading and the list of models are an extension that not every server has.
-//   - The protocol knows no request that all models understand. The canary sends zeros in the shape that the
-//     model asks for; one that rejects them, as a stateful model does, has no canary.
+//   - The protocol knows no request that all models understand. The canary sends zeros in the shape
+//     that the model asks for; one that rejects them, as a stateful model does, has no canary.
 //   - The protocol has no counters and no call that ends work.
 var oipPreset = register(&Preset{
-	Name: "oip", About: "any server of the Open Inference Protocol, over HTTP or gRPC",
-	Versions: "protocol V2", Source: "the protocol specification",
-	Look:   "health/live, health/ready and, if the server has it, the index of its repository",
-	Canary: "an inference of zeros, in the shape that the model's metadata specifies; one token from POST /v2/models/{model}/generate if the model streams its response",
-	Load:   "load and unload of the repository extension",
+	Name:     "oip",
+	About:    "any server of the Open Inference Protocol, over HTTP or gRPC",
+	Versions: "protocol V2",
+	Source:   "the protocol specification",
+	Look:     "health/live, health/ready and, if the server has it, the index of its repository",
+	Canary: "an inference of zeros, in the shape that the model's metadata specifies; " +
+		"one token from POST /v2/models/{model}/generate if the model streams its response",
+	Load: "load and unload of the repository extension",
 	Traps: []string{
 		"Loading and the list of models are an extension that not every server has.",
 		zerosTrap,
@@ -46,7 +49,8 @@ var oipPreset = register(&Preset{
 })
 
 // zerosTrap applies to every preset of this protocol.
-const zerosTrap = "A model that rejects zeros (4xx) runs without canaries. One that answers them with a server error counts as broken: " +
+const zerosTrap = "A model that rejects zeros (4xx) runs without canaries. " +
+	"One that answers them with a server error counts as broken: " +
 	"check with 'hactl preset test', and turn canaries off with --instance-canary-interval=-1s if it is not."
 
 // oip is a server of the protocol, whatever carries it.
@@ -86,8 +90,8 @@ type entry struct {
 	Reason  string
 }
 
-// newOIP speaks the protocol over HTTP. name is what people call the server, preset the one that it is to fit. It
-// takes a nil client, for callers that have an error then.
+// newOIP speaks the protocol over HTTP. name is what people call the server, preset the one that it
+// is to fit. It takes a nil client, for callers that have an error then.
 func newOIP(name lacks, preset string, c *client) *oip {
 	s := &oip{lacks: name, wire: &oipHTTP{lacks: name, client: c, preset: preset}}
 	if c != nil {
@@ -112,7 +116,9 @@ func (s *oip) Look(ctx context.Context) Look {
 	index := s.cachedIndex(ctx, ready)
 	// An index that could not be refreshed must not hide a model that has become ready since.
 	listed := index.listed && (index.err == nil || s.firstReady(index.entries) != "")
-	l := s.judge(ready, evidence, index.entries, listed).noting(wrongModel(s.model, index.entries, func(e entry) string { return e.Name }))
+	l := s.judge(ready, evidence, index.entries, listed).noting(
+		wrongModel(s.model, index.entries, func(e entry) string { return e.Name }),
+	)
 	if index.err != nil && !errors.Is(index.err, ErrUnsupported) {
 		l.Warning = short("cannot list its models: " + strings.TrimSuffix(hastate.Reason(index.err), asksForKey))
 		if ready && !listed && s.model != "" {
@@ -125,8 +131,8 @@ func (s *oip) Look(ctx context.Context) Look {
 	return s.settle(l)
 }
 
-// judge makes a state of what a server says of the configured model, or of all if there is none. listed says that
-// the server has a list of models.
+// judge makes a state of what a server says of the configured model, or of all if there is none.
+// listed says that the server has a list of models.
 func (s *oip) judge(ready bool, evidence string, entries []entry, listed bool) Look {
 	var (
 		found                      []*pb.ModelRef
@@ -157,7 +163,8 @@ func (s *oip) judge(ready bool, evidence string, entries []entry, listed bool) L
 	case loading != "":
 		return seen(pb.InstanceState_INSTANCE_STATE_LOADING, found, "%s; %s", evidence, loading)
 	case failed != "" && len(found) > 0 && s.served.Load() != nil:
-		// It goes on with the others. One that begins like that is no match for a standby that has all.
+		// It goes on with the others. One that begins like that is no match for a standby that has
+		// all.
 		return seen(pb.InstanceState_INSTANCE_STATE_READY, found, "%s; %s", evidence, failed)
 	case failed != "":
 		return seen(pb.InstanceState_INSTANCE_STATE_FAILED, found, "%s; %s", evidence, failed)
@@ -166,8 +173,8 @@ func (s *oip) judge(ready bool, evidence string, entries []entry, listed bool) L
 	case ready || listed && len(found) == 0:
 		return seen(pb.InstanceState_INSTANCE_STATE_LIVE, nil, "%s; no model is loaded", evidence)
 	}
-	// All models are there, and it says that it is not ready: one has broken since it was loaded, or it
-	// has no list to tell.
+	// All models are there, and it says that it is not ready: one has broken since it was loaded,
+	// or it has no list to tell.
 	if listed {
 		return seen(pb.InstanceState_INSTANCE_STATE_FAILED, found, "%s, though its models are loaded", evidence)
 	}
@@ -190,7 +197,8 @@ func (s *oip) Canary(ctx context.Context) error {
 		}
 	}
 	if model == "" {
-		return fmt.Errorf("%w: %s has no ready model: load one, or name one with --instance-model", hastate.ErrPrecondition, string(s.lacks))
+		return fmt.Errorf("%w: %s has no ready model: load one, or name one with --instance-model",
+			hastate.ErrPrecondition, string(s.lacks))
 	}
 	inputs, err := s.inputs(ctx, model)
 	if err != nil {
@@ -209,17 +217,21 @@ func (s *oip) Load(ctx context.Context, model *pb.ModelRef) error {
 	if err := s.shift(ctx, "load", model.GetName()); err != nil {
 		return err
 	}
-	return until(ctx, fmt.Sprintf("%s to load %s", string(s.lacks), model.GetName()), func(ctx context.Context) (bool, error) {
-		ready, _, err := s.ready(ctx, model.GetName())
-		if err != nil || !ready {
-			return false, err
-		}
-		return true, s.hasVersion(ctx, model)
-	})
+	return until(
+		ctx,
+		fmt.Sprintf("%s to load %s", string(s.lacks), model.GetName()),
+		func(ctx context.Context) (bool, error) {
+			ready, _, err := s.ready(ctx, model.GetName())
+			if err != nil || !ready {
+				return false, err
+			}
+			return true, s.hasVersion(ctx, model)
+		},
+	)
 }
 
-// hasVersion checks a version that is a number, as servers count them: which ones are loaded is up to
-// the server's configuration, not to the call.
+// hasVersion checks a version that is a number, as servers count them: which ones are loaded is up
+// to the server's configuration, not to the call.
 func (s *oip) hasVersion(ctx context.Context, model *pb.ModelRef) error {
 	if _, err := strconv.Atoi(model.GetVersion()); err != nil {
 		return nil
@@ -248,13 +260,17 @@ func (s *oip) Unload(ctx context.Context, model *pb.ModelRef) error {
 	if err := s.shift(ctx, "unload", model.GetName()); err != nil {
 		return err
 	}
-	return until(ctx, fmt.Sprintf("%s to unload %s", string(s.lacks), model.GetName()), func(ctx context.Context) (bool, error) {
-		entries, err := s.index(ctx)
-		for _, e := range entries {
-			if e.Name == model.GetName() && (e.State == "READY" || e.State == "UNLOADING") {
-				return false, err
+	return until(
+		ctx,
+		fmt.Sprintf("%s to unload %s", string(s.lacks), model.GetName()),
+		func(ctx context.Context) (bool, error) {
+			entries, err := s.index(ctx)
+			for _, e := range entries {
+				if e.Name == model.GetName() && (e.State == "READY" || e.State == "UNLOADING") {
+					return false, err
+				}
 			}
-		}
-		return err == nil, err
-	})
+			return err == nil, err
+		},
+	)
 }

@@ -41,7 +41,11 @@ func (w *oipGRPC) alive(ctx context.Context) *Look {
 	var l Look
 	switch {
 	case status.Code(err) == codes.Unimplemented:
-		l = Look{Reach: Silent, Reason: w.cfg.Target + ": the server speaks gRPC but not the Open Inference Protocol: use preset grpc-health"}
+		l = Look{
+			Reach: Silent,
+			Reason: w.cfg.Target +
+				": the server speaks gRPC but not the Open Inference Protocol: use preset grpc-health",
+		}
 	case err != nil:
 		l = w.lost(ctx, err)
 	case live:
@@ -72,7 +76,12 @@ func (w *oipGRPC) index(ctx context.Context) ([]entry, error) {
 	}
 	var entries []entry
 	for _, m := range response.GetModels() {
-		entries = append(entries, entry{Name: m.GetName(), Version: m.GetVersion(), State: m.GetState(), Reason: m.GetReason()})
+		entries = append(entries, entry{
+			Name:    m.GetName(),
+			Version: m.GetVersion(),
+			State:   m.GetState(),
+			Reason:  m.GetReason(),
+		})
 	}
 	return entries, err
 }
@@ -101,14 +110,17 @@ func (w *oipGRPC) infer(ctx context.Context, model string, inputs []tensor) erro
 		t, n, ok := t.smallest()
 		size := sizes[t.Datatype]
 		if !ok || size == 0 {
-			return w.no("has a model, %s, whose input %s (%s) is not suitable for a canary: choose another model", model, t.Name, t.Datatype)
+			return w.no("has a model, %s, whose input %s (%s) is not suitable for a canary: choose another model",
+				model, t.Name, t.Datatype)
 		}
 		request.Inputs = append(request.Inputs, &oippb.Tensor{Name: t.Name, Datatype: t.Datatype, Shape: t.Shape})
 		request.RawInputContents = append(request.RawInputContents, make([]byte, n*size))
 	}
 	err := w.call(ctx, "ModelInfer", request, &emptypb.Empty{})
 	if status.Code(err) == codes.Unimplemented {
-		return w.no("cannot take a unary request for %s, which streams its response: use its HTTP port, or choose another model (%s)", model, words(err))
+		return w.no("cannot take a unary request for %s, which streams its response: "+
+			"use its HTTP port, or choose another model (%s)",
+			model, words(err))
 	}
 	return grpcCanaryResult(err)
 }
@@ -121,7 +133,8 @@ func grpcCanaryResult(err error) error {
 	code := status.Code(err)
 	said := strings.ToLower(words(err))
 	switch {
-	case code == codes.InvalidArgument, code == codes.OutOfRange, code == codes.Unavailable && strings.Contains(said, "restricted"):
+	case code == codes.InvalidArgument, code == codes.OutOfRange,
+		code == codes.Unavailable && strings.Contains(said, "restricted"):
 		return fmt.Errorf("%w: the model rejects the canary: %w", ErrUnsupported, err)
 	case code == codes.ResourceExhausted, code == codes.Unavailable && strings.Contains(said, "queue"):
 		return fmt.Errorf("%w: %w", ErrBusy, err)

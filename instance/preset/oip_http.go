@@ -23,8 +23,8 @@ type tensor struct {
 	Shape    []int64 `json:"shape"`
 }
 
-// smallest is the tensor with every free dimension at 1, and its number of elements. It is false for
-// one that is too large for a canary.
+// smallest is the tensor with every free dimension at 1, and its number of elements. It is false
+// for one that is too large for a canary.
 func (t tensor) smallest() (tensor, int, bool) {
 	shape := make([]int64, len(t.Shape))
 	n := int64(1)
@@ -134,7 +134,10 @@ func (w *oipHTTP) infer(ctx context.Context, model string, inputs []tensor) erro
 		case "BYTES":
 			zero = `""`
 		case "FP16", "BF16":
-			return w.no("does not accept %s as JSON, which %s requires: use preset oip with host:port of its gRPC service", t.Datatype, model)
+			return w.no(
+				"does not accept %s as JSON, which %s requires: use preset oip with host:port of its gRPC service",
+				t.Datatype, model,
+			)
 		}
 		data := bytes.Repeat([]byte(zero+","), n)
 		data = append([]byte{'['}, data...)
@@ -160,8 +163,8 @@ func modelResult(a *answer) error {
 	return canaryResult(a, nil)
 }
 
-// generate asks a model that answers in pieces for one token, as Triton's backends for language models take it. Other
-// models of that kind know no common request.
+// generate asks a model that answers in pieces for one token, as Triton's backends for language
+// models take it. Other models of that kind know no common request.
 func (w *oipHTTP) generate(ctx context.Context, model string) error {
 	a, err := w.post(ctx, "/v2/models/"+url.PathEscape(model)+"/generate", map[string]any{
 		"text_input": "a", "parameters": map[string]any{"max_tokens": 1},
@@ -172,7 +175,8 @@ func (w *oipHTTP) generate(ctx context.Context, model string) error {
 	case a.ok():
 		return nil
 	case a.missing(), a.status == http.StatusBadRequest:
-		return w.no("has a model, %s, that streams its response and takes no text_input: choose another model (%s)", model, a)
+		return w.no("has a model, %s, that streams its response and takes no text_input: choose another model (%s)",
+			model, a)
 	}
 	return canaryResult(a, nil)
 }

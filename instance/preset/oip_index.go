@@ -30,7 +30,9 @@ type repositoryIndex struct {
 
 // firstReady returns the configured model, or any model, if the index shows it as ready.
 func (s *oip) firstReady(entries []entry) string {
-	i := slices.IndexFunc(entries, func(e entry) bool { return e.State == "READY" && (s.model == "" || e.Name == s.model) })
+	i := slices.IndexFunc(entries, func(e entry) bool {
+		return e.State == "READY" && (s.model == "" || e.Name == s.model)
+	})
 	if i < 0 {
 		return ""
 	}
@@ -43,11 +45,20 @@ func (s *oip) cachedIndex(ctx context.Context, ready bool) *repositoryIndex {
 	ctx, cancel := half(ctx)
 	defer cancel()
 	last := s.listing.Load()
-	if last != nil && last.ready == ready && time.Now().Before(last.expires) && (last.err != nil || s.stillLoaded(ctx, last.entries)) {
+	if last != nil &&
+		last.ready == ready &&
+		time.Now().Before(last.expires) &&
+		(last.err != nil || s.stillLoaded(ctx, last.entries)) {
 		return last
 	}
 	entries, err := s.index(ctx)
-	next := &repositoryIndex{entries: entries, listed: err == nil, err: err, ready: ready, expires: time.Now().Add(indexTTL)}
+	next := &repositoryIndex{
+		entries: entries,
+		listed:  err == nil,
+		err:     err,
+		ready:   ready,
+		expires: time.Now().Add(indexTTL),
+	}
 	switch {
 	case err != nil && last != nil:
 		next.entries = last.entries

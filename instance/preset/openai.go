@@ -17,14 +17,17 @@ import (
 // Written against the public description of the API: GET /v1/models, POST /v1/completions,
 // /v1/chat/completions and /v1/embeddings. /v1/rerank is a common extension.
 //
-// Its trap: /v1/models is answered by the process that speaks HTTP, not by the engine. A hung engine was kept
-// in rotation for 85 minutes because it was taken for a health check. Here it says who serves,
-// and the canary says whether.
+// Its trap: /v1/models is answered by the process that speaks HTTP, not by the engine. A hung
+// engine was kept in rotation for 85 minutes because it was taken for a health check. Here it says
+// who serves, and the canary says whether.
 var openaiPreset = register(&Preset{
-	Name: "openai", About: "any server of the OpenAI API",
-	Versions: "API v1", Source: "the API's public reference",
-	Look:   "GET /v1/models lists models: ready",
-	Canary: "one token from POST /v1/completions, /v1/chat/completions, /v1/embeddings or /v1/rerank, whichever the model takes",
+	Name:     "openai",
+	About:    "any server of the OpenAI API",
+	Versions: "API v1",
+	Source:   "the API's public reference",
+	Look:     "GET /v1/models lists models: ready",
+	Canary: "one token from POST /v1/completions, /v1/chat/completions, /v1/embeddings or /v1/rerank, " +
+		"whichever the model takes",
 	Traps: []string{
 		"/v1/models is not a health check: it responds while the engine hangs. Only the canary detects a hang.",
 		"A canary waits behind other requests: on a saturated server it is slow.",
@@ -71,7 +74,8 @@ func (s *openai) look(ctx context.Context) Look {
 	case len(cards) == 0:
 		return seen(pb.InstanceState_INSTANCE_STATE_LIVE, nil, "%s lists no model", a.asked)
 	}
-	return seen(pb.InstanceState_INSTANCE_STATE_READY, refs(cards), "%s lists %d models; engine health is unknown", a.asked, len(cards))
+	return seen(pb.InstanceState_INSTANCE_STATE_READY, refs(cards), "%s lists %d models; engine health is unknown",
+		a.asked, len(cards))
 }
 
 func (s *openai) Canary(ctx context.Context) error { return s.complete(ctx, s.cfg.Model) }
@@ -106,7 +110,8 @@ func refs(cards []card) []*pb.ModelRef {
 	return models
 }
 
-// cards asks for the models. The list of a server that another preset is for is an error that says so.
+// cards asks for the models. The list of a server that another preset is for is an error that says
+// so.
 func (c *client) cards(ctx context.Context, preset string) ([]card, error) {
 	a, err := c.get(ctx, "/v1/models")
 	if err != nil {
@@ -128,7 +133,8 @@ func (c *client) cards(ctx context.Context, preset string) ([]card, error) {
 type wrongPresetError struct{ preset, other, evidence string }
 
 func (e *wrongPresetError) Error() string {
-	return fmt.Sprintf("the server responds like preset %s, not %s: change the preset or the address (%s)", e.other, e.preset, e.evidence)
+	return fmt.Sprintf("the server responds like preset %s, not %s: change the preset or the address (%s)",
+		e.other, e.preset, e.evidence)
 }
 
 // list asks for the models.

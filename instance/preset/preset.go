@@ -50,7 +50,8 @@ type Server interface {
 
 // Idler is a Server that shows no counters, and yet can say whether it has work.
 type Idler interface {
-	// Idle reports whether the server has nothing to do. It may ask it for something that makes no work.
+	// Idle reports whether the server has nothing to do. It may ask it for something that makes no
+	// work.
 	Idle(ctx context.Context) (bool, error)
 }
 
@@ -60,14 +61,16 @@ type OnDemandLoader interface {
 	LoadsOnDemand(ctx context.Context) bool
 }
 
-// Nudger is a Server whose engine may sleep without a sign of it, and would not survive a Canary then.
+// Nudger is a Server whose engine may sleep without a sign of it, and would not survive a Canary
+// then.
 type Nudger interface {
-	// Nudge is a canary that does such an engine no harm. It may take longer than Canary, and succeeds while the
-	// engine sleeps: it does not prove that a server is READY.
+	// Nudge is a canary that does such an engine no harm. It may take longer than Canary, and
+	// succeeds while the engine sleeps: it does not prove that a server is READY.
 	Nudge(ctx context.Context) error
 }
 
-// Nudge has a server do one unit of work, unless it may sleep and shows that it is alive in another way.
+// Nudge has a server do one unit of work, unless it may sleep and shows that it is alive in another
+// way.
 func Nudge(ctx context.Context, s Server) error {
 	if n, ok := s.(Nudger); ok {
 		return n.Nudge(ctx)
@@ -78,14 +81,15 @@ func Nudge(ctx context.Context, s Server) error {
 // Look is what one look at a server has shown.
 type Look struct {
 	Reach Reach
-	// State is what the answer says, if Reach is Answered: LOADING, LIVE (it runs and has no model),
-	// WARM (it sleeps), READY, DRAINING or FAILED (it says so itself).
+	// State is what the answer says, if Reach is Answered: LOADING, LIVE (it runs and has no
+	// model), WARM (it sleeps), READY, DRAINING or FAILED (it says so itself).
 	State pb.InstanceState
 	// Models are those in memory, with their digest if the server shows one.
 	Models []*pb.ModelRef
 	// Reason is the evidence, for people: "GET /health: 503 Loading model".
 	Reason string
-	// NeedsKey: the server asked for an API key, or for another one, where it should have said more.
+	// NeedsKey: the server asked for an API key, or for another one, where it should have said
+	// more.
 	NeedsKey bool
 	// Warning is what an operator should know about a READY server, such as an auxiliary endpoint
 	// that fails. It must not change from one Look to the next.
@@ -109,9 +113,11 @@ const (
 
 // Progress are counters of the engine, not of the process that answers for it.
 type Progress struct {
-	// Steps grows with each unit of work, such as a decoding step. It begins anew when the engine is restarted.
+	// Steps grows with each unit of work, such as a decoding step. It begins anew when the engine
+	// is restarted.
 	Steps uint64
-	// Reading changes whenever a part of a long prompt has been read, if Steps does not; 0: the server does not show it.
+	// Reading changes whenever a part of a long prompt has been read, if Steps does not; 0: the
+	// server does not show it.
 	Reading uint64
 	// Running are requests that the engine works on, Queued those that wait for it.
 	Running, Queued uint32
@@ -120,12 +126,14 @@ type Progress struct {
 	// behind the same number of requests is noticed: without, it has to be taken for granted, and a
 	// hang is found out later.
 	Turnover uint64
-	// InStep: the engine did not say what it has, as it does between two steps. It is in one, or hangs; Running
-	// is at least 1 then, and a guess.
+	// InStep: the engine did not say what it has, as it does between two steps. It is in one, or
+	// hangs; Running is at least 1 then, and a guess.
 	InStep bool
-	// Hidden: requests may be under way that are in neither count, for as long as a long prompt takes.
+	// Hidden: requests may be under way that are in neither count, for as long as a long prompt
+	// takes.
 	Hidden bool
-	// Aside: another process shows the counters. That they can be read says nothing of the one that answers requests.
+	// Aside: another process shows the counters. That they can be read says nothing of the one that
+	// answers requests.
 	Aside bool
 	// Completed grows when a request succeeds; 0 if the server does not show that. Steps may also
 	// count work that fails.
@@ -137,8 +145,8 @@ type Progress struct {
 
 // Config says where a server is.
 type Config struct {
-	// Target is its base URL, such as http://127.0.0.1:8000, or host:port for presets that speak gRPC or
-	// nothing.
+	// Target is its base URL, such as http://127.0.0.1:8000, or host:port for presets that speak
+	// gRPC or nothing.
 	Target string
 	// Model that canaries ask for; empty: the first that the server shows.
 	Model string

@@ -16,25 +16,34 @@ import (
 
 // This preset is for the HTTP proxy of Ray Serve on one node.
 //
-// Written against the sources of Ray 2 (python/ray/serve/_private/proxy.py) and its documentation on monitoring.
+// Written against the sources of Ray 2 (python/ray/serve/_private/proxy.py) and its documentation
+// on monitoring.
 //
 // Its traps:
-//   - /-/healthz is the proxy's health, not that of the replicas, which may be on other nodes. Nothing else shows that the proxy hangs:
-//     the metrics are those of Ray's agent, which goes on.
+//   - /-/healthz is the proxy's health, not that of the replicas, which may be on other nodes.
+//     Nothing else shows that the proxy hangs: the metrics are those of Ray's agent, which goes on.
 //   - It fails while the node is drained, also when Ray scales down.
-//   - The metrics are on a port that Ray chooses, and are brought up to date every 10 s or so: a stall must be
-//     longer than that to be seen. Give their URL; --metrics-export-port fixes the port.
-//   - Requests are counted when they end: one that takes longer than a prefill may, alone, looks like a hang.
-//   - Applications differ: there is no common canary. One that serves the OpenAI API has more with preset openai.
+//   - The metrics are on a port that Ray chooses, and are brought up to date every 10 s or so: a
+//     stall must be longer than that to be seen. Give their URL; --metrics-export-port fixes the
+//     port.
+//   - Requests are counted when they end: one that takes longer than a prefill may, alone, looks
+//     like a hang.
+//   - Applications differ: there is no common canary. One that serves the OpenAI API has more with
+//     preset openai.
 //   - Ray restarts and moves replicas itself. Have hastate look after what Ray does not: its head.
 var _ = register(&Preset{
-	Name: "rayserve", About: "Ray Serve's proxy",
-	Versions: "2", Source: "sources of ray-project/ray", Port: 8000,
+	Name:     "rayserve",
+	About:    "Ray Serve's proxy",
+	Versions: "2",
+	Source:   "sources of ray-project/ray",
+	Port:     8000,
 	Look:     "GET /-/healthz: 503 while it drains; GET /-/routes lists the applications",
-	Progress: "ray_serve_deployment_request_counter, ray_serve_replica_processing_queries and ray_serve_deployment_queued_queries of the given metrics URL",
+	Progress: "ray_serve_deployment_request_counter, " +
+		"ray_serve_replica_processing_queries and ray_serve_deployment_queued_queries of the given metrics URL",
 	Settings: []Setting{{"--metrics-export-port of 'ray start'", "hang detection: set the metrics URL to that port"}},
 	Traps: []string{
-		"/-/healthz is the proxy's health, so hanode asks Ray's dashboard whether the replicas have started. Without a dashboard, a loading head counts as ready.",
+		"/-/healthz is the proxy's health, so hanode asks Ray's dashboard whether the replicas have started. " +
+			"Without a dashboard, a loading head counts as ready.",
 		"Unless Ray is on loopback with its default ports, set RAY_DASHBOARD_ADDRESS in hanode's environment.",
 		"The metrics lag by up to 10 s.",
 		"Requests are counted on completion: set --instance-stall-prefill above the duration of the longest request.",
@@ -62,7 +71,8 @@ type rayserve struct {
 	lacks
 	*client
 	record
-	// dashboard may be nil. It is not asked while serving is set, so that its failure causes no failover.
+	// dashboard may be nil. It is not asked while serving is set, so that its failure causes no
+	// failover.
 	dashboard *client
 	serving   atomic.Bool
 }
@@ -121,11 +131,18 @@ func (s *rayserve) look(ctx context.Context) Look {
 
 func (s *rayserve) Progress(ctx context.Context) (Progress, error) {
 	if s.cfg.Metrics == "" {
-		return Progress{}, s.no("has its metrics on a separate port: set the metrics URL, and pin the port with 'ray start --metrics-export-port'")
+		return Progress{}, s.no("has its metrics on a separate port: " +
+			"set the metrics URL, and pin the port with 'ray start --metrics-export-port'")
 	}
 	// Older releases leave out the ending of the counter's name.
-	found, refusal, err := s.metrics(ctx, "", "ray_serve_deployment_request_counter_total", "ray_serve_deployment_request_counter",
-		"ray_serve_replica_processing_queries", "ray_serve_deployment_queued_queries")
+	found, refusal, err := s.metrics(
+		ctx,
+		"",
+		"ray_serve_deployment_request_counter_total",
+		"ray_serve_deployment_request_counter",
+		"ray_serve_replica_processing_queries",
+		"ray_serve_deployment_queued_queries",
+	)
 	if err != nil {
 		return Progress{}, err
 	}
@@ -133,5 +150,11 @@ func (s *rayserve) Progress(ctx context.Context) (Progress, error) {
 		return Progress{}, s.noMetrics(refusal, "check the metrics URL")
 	}
 	completed := max(found[0].count(), found[1].count()) // Ray counts a request when it has been processed
-	return Progress{Steps: completed, Completed: completed, Running: found[2].count32(), Queued: found[3].count32(), Aside: true}, nil
+	return Progress{
+		Steps:     completed,
+		Completed: completed,
+		Running:   found[2].count32(),
+		Queued:    found[3].count32(),
+		Aside:     true,
+	}, nil
 }

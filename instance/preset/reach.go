@@ -23,11 +23,12 @@ var errRefused = errors.New("connection refused: check that the server is runnin
 // maxAddresses bounds the addresses of a host name that are tried.
 const maxAddresses = 8
 
-// dialTimeout bounds what goes on when the request that it was for has ended: it takes the place of the next.
+// dialTimeout bounds what goes on when the request that it was for has ended: it takes the place of
+// the next.
 const dialTimeout = 3 * time.Second
 
-// dial connects to host:port. It is refused only if all addresses of the host refuse: "localhost" may
-// be refused on ::1 and merely slow on 127.0.0.1.
+// dial connects to host:port. It is refused only if all addresses of the host refuse: "localhost"
+// may be refused on ::1 and merely slow on 127.0.0.1.
 func dial(ctx context.Context, _, addr string) (net.Conn, error) {
 	dialer := net.Dialer{Timeout: dialTimeout}
 	conn, err := sockets.Dial(ctx, &dialer, addr)
@@ -71,11 +72,19 @@ func inWords(err error) error {
 	case errors.Is(err, http.ErrSchemeMismatch), errors.As(err, &record):
 		return fmt.Errorf("the server does not speak TLS on this port: use http:// (%w)", err)
 	case errors.As(err, &unknown):
-		return fmt.Errorf("the server's certificate is signed by an untrusted CA: set the CA file to that CA's certificate (%w)", err)
+		return fmt.Errorf(
+			"the server's certificate is signed by an untrusted CA: set the CA file to that CA's certificate (%w)",
+			err,
+		)
 	case errors.As(err, &name):
-		return fmt.Errorf("the server's certificate is for another name: use a name that the certificate lists, or set server_name (%w)", err)
+		return fmt.Errorf("the server's certificate is for another name: "+
+			"use a name that the certificate lists, or set server_name (%w)",
+			err)
 	case errors.As(err, &invalid) && invalid.Reason == x509.Expired:
-		return fmt.Errorf("the server's certificate has expired, or is not valid yet: renew it, and check the clocks (%w)", err)
+		return fmt.Errorf(
+			"the server's certificate has expired, or is not valid yet: renew it, and check the clocks (%w)",
+			err,
+		)
 	}
 	return err
 }

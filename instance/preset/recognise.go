@@ -76,9 +76,9 @@ func (c *client) recognise(ctx context.Context) (name, evidence string, err erro
 	return "", evidence, nil
 }
 
-// Recognise says which preset fits a running server, and the evidence for people. Servers that are still
-// loading may be taken for a plain one. An error that matches ErrKey says that the server does not show without a key
-// what it is; another one, that nothing answered.
+// Recognise says which preset fits a running server, and the evidence for people. Servers that are
+// still loading may be taken for a plain one. An error that matches ErrKey says that the server
+// does not show without a key what it is; another one, that nothing answered.
 func Recognise(ctx context.Context, cfg Config) (name, evidence string, err error) {
 	if _, err := url.ParseRequestURI(cfg.Target); err != nil || !strings.Contains(cfg.Target, "://") {
 		return recognisePort(ctx, cfg)

@@ -20,48 +20,66 @@ import (
 
 // This preset is for SGLang's server ("python -m sglang.launch_server").
 //
-// Written against the sources of 2026 (releases 0.5) of sgl-project/sglang: srt/entrypoints/http_server.py and
-// v1_loads.py, srt/managers/tokenizer_manager.py, srt/observability.
+// Written against the sources of 2026 (releases 0.5) of sgl-project/sglang:
+// srt/entrypoints/http_server.py and v1_loads.py, srt/managers/tokenizer_manager.py,
+// srt/observability.
 //
 // Its traps:
-//   - /health and /health_generate run one token and take a second at least; in a long prefill they get no answer
-//     for 20 s and then a 503. They are asked only if the server has no /ready, or one that says no, and no answer is
-//     no failure. Such requests can pile up in the scheduler, so a look sends one per healthEvery at most.
-//   - The scheduler counts tokens before the detokenizer has them. If that hangs, steps go on and nothing completes.
-//   - /ready is 503 while it starts or stops, and also after somebody, such as a load balancer, has asked /health in vain:
-//     in a long prefill, or for ever if the engine hangs. Only while it starts or stops is /health 503 at once.
-//   - sglang:generation_tokens_total counts when a request ends: a long answer looks like a hang. The counter that
-//     moves with the work is sglang:realtime_tokens_total, every 40 decoding steps. Older releases do not have it.
-//   - The gauges of running requests keep their last value for up to 30 s after the work has ended. So the
-//     scheduler is asked itself, at /v1/loads; if it does not answer, it is in a step, or hangs. From 0.5.13 the
-//     answer is a snapshot, which a hung scheduler leaves as it was.
-//   - Nothing tells that the memory was released. This node remembers that it told the server so, and has
-//     forgotten it after a restart. A request would end the engine then; up to 0.5.9 the server's own check
-//     leaves it alone, so that a server that may sleep is asked for that (Nudge). From 0.5.10 that check generates, too.
+//   - /health and /health_generate run one token and take a second at least; in a long prefill they
+//     get no answer for 20 s and then a 503. They are asked only if the server has no /ready, or
+//     one that says no, and no answer is no failure. Such requests can pile up in the scheduler, so
+//     a look sends one per healthEvery at most.
+//   - The scheduler counts tokens before the detokenizer has them. If that hangs, steps go on and
+//     nothing completes.
+//   - /ready is 503 while it starts or stops, and also after somebody, such as a load balancer, has
+//     asked /health in vain: in a long prefill, or for ever if the engine hangs. Only while it
+//     starts or stops is /health 503 at once.
+//   - sglang:generation_tokens_total counts when a request ends: a long answer looks like a hang.
+//     The counter that moves with the work is sglang:realtime_tokens_total, every 40 decoding
+//     steps. Older releases do not have it.
+//   - The gauges of running requests keep their last value for up to 30 s after the work has ended.
+//     So the scheduler is asked itself, at /v1/loads; if it does not answer, it is in a step, or
+//     hangs. From 0.5.13 the answer is a snapshot, which a hung scheduler leaves as it was.
+//   - Nothing tells that the memory was released. This node remembers that it told the server so,
+//     and has forgotten it after a restart. A request would end the engine then; up to 0.5.9 the
+//     server's own check leaves it alone, so that a server that may sleep is asked for that
+//     (Nudge). From 0.5.10 that check generates, too.
 //   - Releasing the memory while requests run brings the scheduler down. They are ended first.
-//   - From 1.0 it releases memory only with --admin-api-key. With that key, it aborts requests only with it too.
+//   - From 1.0 it releases memory only with --admin-api-key. With that key, it aborts requests only
+//     with it too.
 //   - With --admin-api-key and --api-key it wants one for its work and the other for orders.
 //   - After SIGTERM it waits for its requests without a limit, and still accepts new ones.
 var _ = register(&Preset{
-	Name: "sglang", About: "SGLang's server",
-	Versions: "0.5 to 1.0", Source: "sources of sgl-project/sglang", Port: 30000,
+	Name:     "sglang",
+	About:    "SGLang's server",
+	Versions: "0.5 to 1.0",
+	Source:   "sources of sgl-project/sglang",
+	Port:     30000,
 	Look:     "GET /ready, or /health every 30 s in releases without it; GET /model_info",
-	Progress: "sglang:realtime_tokens_total, sglang:num_requests_total and sglang:num_aborted_requests_total of GET /metrics; running and waiting requests of GET /v1/loads",
-	Canary:   "GET /health_generate; before a promotion one token from POST /generate, if the model generates",
-	Load:     "only the model that the server was started with",
-	Sleep:    "POST /release_memory_occupation after its requests are aborted, POST /resume_memory_occupation (--instance-standby sleep, if hanode starts the server)",
-	Silence:  "POST /abort_request with abort_all, until GET /v1/loads shows no request",
+	Progress: "sglang:realtime_tokens_total, sglang:num_requests_total and sglang:num_aborted_requests_total of GET " +
+		"/metrics; running and waiting requests of GET /v1/loads",
+	Canary: "GET /health_generate; before a promotion one token from POST /generate, if the model generates",
+	Load:   "only the model that the server was started with",
+	Sleep: "POST /release_memory_occupation after its requests are aborted, " +
+		"POST /resume_memory_occupation (--instance-standby sleep, if hanode starts the server)",
+	Silence: "POST /abort_request with abort_all, until GET /v1/loads shows no request",
 	Settings: []Setting{
 		{"--enable-metrics", "hang detection"},
 		{"--enable-memory-saver", "--instance-standby sleep"},
 		{"--admin-api-key", "--instance-standby sleep, from 1.0; put the same key into the instance's api_key_file"},
-		{"--enable-weights-cpu-backup", "--instance-standby sleep; without it the weights are lost when the memory is released"},
+		{
+			"--enable-weights-cpu-backup",
+			"--instance-standby sleep; without it the weights are lost when the memory is released",
+		},
 	},
 	Traps: []string{
-		"/health_generate takes at least a second, and fails during a long prefill: set --instance-stall-idle higher than that.",
-		"sglang:generation_tokens_total increases when a request completes, not while it runs. It stands in for sglang:realtime_tokens_total in releases without that.",
+		"/health_generate takes at least a second, and fails during a long prefill: " +
+			"set --instance-stall-idle higher than that.",
+		"sglang:generation_tokens_total increases when a request completes, not while it runs. " +
+			"It stands in for sglang:realtime_tokens_total in releases without that.",
 		"The gauges of running requests lag by up to 30 s.",
-		"The server does not report that it is sleeping. Do not release its memory by hand: from 0.5.10 a health check then runs on released memory.",
+		"The server does not report that it is sleeping. Do not release its memory by hand: " +
+			"from 0.5.10 a health check then runs on released memory.",
 		"With --admin-api-key and --api-key both must be the same: hanode uses one key for all requests.",
 		"After SIGTERM the server waits for its requests with no timeout.",
 	},
@@ -75,8 +93,8 @@ var _ = register(&Preset{
 	},
 })
 
-// healthPatience ends the question for its health before it finds itself ill (SGLANG_HEALTH_CHECK_TIMEOUT, 20 s): a 503 by then says that it
-// starts or stops.
+// healthPatience ends the question for its health before it finds itself ill
+// (SGLANG_HEALTH_CHECK_TIMEOUT, 20 s): a 503 by then says that it starts or stops.
 const healthPatience = 5 * time.Second
 
 // healthEvery is how often a look may cause a generation with /health.
@@ -109,13 +127,15 @@ func (s *sglang) Look(ctx context.Context) Look {
 		s.started.Store(l.Reach != Refused)
 	}
 	if l.State == pb.InstanceState_INSTANCE_STATE_READY && s.paused(ctx) {
-		return seen(pb.InstanceState_INSTANCE_STATE_WARM, l.Models, "GET /ready: 503, and the idle engine takes no request: generation is paused")
+		return seen(pb.InstanceState_INSTANCE_STATE_WARM, l.Models,
+			"GET /ready: 503, and the idle engine takes no request: generation is paused")
 	}
 	return l
 }
 
-// paused infers /pause_generation, which SGLang does not report. A long prefill can block the health
-// check too, but uses KV cache. A hang may look the same, so hang detection resumes after healthEvery.
+// paused infers /pause_generation, which SGLang does not report. A long prefill can block the
+// health check too, but uses KV cache. A hang may look the same, so hang detection resumes after
+// healthEvery.
 func (s *sglang) paused(ctx context.Context) bool {
 	if since := s.blocked.Load(); since == nil || time.Since(*since) > healthEvery {
 		return false
@@ -225,7 +245,8 @@ func (s *sglang) Progress(ctx context.Context) (Progress, error) {
 	defer cancel()
 	p, err := s.progress(ctx, s.lacks, s.base+"/metrics", counters{
 		steps: "sglang:realtime_tokens_total", running: "sglang:num_running_reqs", queued: "sglang:num_queue_reqs",
-		turnover: [2]string{"sglang:num_requests_total", "sglang:num_aborted_requests_total"}, // ended, and given up by their clients
+		// Ended, and given up by their clients.
+		turnover: [2]string{"sglang:num_requests_total", "sglang:num_aborted_requests_total"},
 		tokens:   [2]string{"sglang:generation_tokens_total", "sglang:prompt_tokens_total"}, coarse: true,
 		completed: "sglang:num_requests_total",
 		flag:      "start it with --enable-metrics", late: true,
@@ -302,8 +323,8 @@ func (s *sglang) Canary(ctx context.Context) error {
 func (s *sglang) Nudge(ctx context.Context) error {
 	a, err := s.get(ctx, "/health_generate")
 	if err == nil && a.ok() && s.blocked.Load() != nil {
-		// Any message of the scheduler passes that check, such as its reply to a router's /server_info.
-		// The check has also made the server ready again, unless it is paused.
+		// Any message of the scheduler passes that check, such as its reply to a router's
+		// /server_info. The check has also made the server ready again, unless it is paused.
 		a, err = s.get(ctx, "/ready")
 	}
 	if err == nil && a.status == http.StatusServiceUnavailable {
@@ -368,9 +389,13 @@ func (s *sglang) permitted(action string) func(*answer, error) error {
 		case err != nil:
 			return err
 		case a.status == http.StatusForbidden:
-			return s.no("refuses to %s without an admin key: start it with --admin-api-key, and put that key into the instance's api_key_file", action)
+			return s.no("refuses to %s without an admin key: "+
+				"start it with --admin-api-key, and put that key into the instance's api_key_file",
+				action)
 		case a.locked():
-			return s.no("refuses to %s without its admin key: put the value of --admin-api-key into the instance's api_key_file", action)
+			return s.no("refuses to %s without its admin key: "+
+				"put the value of --admin-api-key into the instance's api_key_file",
+				action)
 		}
 		return nil
 	}
@@ -423,7 +448,9 @@ func (s *sglang) abilities() []ability {
 			if _, err := s.loads(ctx); err != nil {
 				return err
 			}
-			return s.permitted("abort requests")(s.post(ctx, "/abort_request", map[string]any{"rid": "hastate-no-such-request"}))
+			return s.permitted("abort requests")(s.post(ctx, "/abort_request", map[string]any{
+				"rid": "hastate-no-such-request",
+			}))
 		}},
 	}
 }

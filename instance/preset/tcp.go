@@ -14,14 +14,19 @@ import (
 
 // This preset is for any server of which only the port is known.
 //
-// Its trap: the kernel accepts connections for a process that is stopped, or that has no time for them.
+// Its trap: the kernel accepts connections for a process that is stopped, or that has no time for
+// them.
 var _ = register(&Preset{
 	Name: "tcp", About: "any server with a port",
 	Versions: "any", Source: "TCP",
 	Look:  "a connection to host:port that is accepted",
 	Traps: []string{"The kernel accepts connections for a process that hangs, and even for one that is stopped."},
 	open: func(cfg Config) (Server, error) {
-		return &tcp{lacks: "a server with only a TCP check", addr: cfg.Target, timeout: cfg.Timeout}, hostPort(cfg.Target)
+		return &tcp{
+			lacks:   "a server with only a TCP check",
+			addr:    cfg.Target,
+			timeout: cfg.Timeout,
+		}, hostPort(cfg.Target)
 	},
 })
 

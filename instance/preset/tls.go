@@ -15,8 +15,9 @@ import (
 )
 
 // TLS is what a server is spoken to with that shows a certificate. caFile has who signed it, or the
-// certificate itself if that is the only one to be trusted, PEM; empty: the system's authorities. It is read again for each connection, so that
-// a certificate can be renewed. name is the one that the certificate has to be for; host is in its place if it is empty. The error matches
+// certificate itself if that is the only one to be trusted, PEM; empty: the system's authorities.
+// It is read again for each connection, so that a certificate can be renewed. name is the one that
+// the certificate has to be for; host is in its place if it is empty. The error matches
 // hastate.ErrInvalid.
 func TLS(caFile, name, host string) (*tls.Config, error) {
 	c := &tls.Config{ServerName: name, MinVersion: tls.VersionTLS12}

@@ -15,51 +15,71 @@ import (
 
 // This preset is for vLLM's OpenAI server ("vllm serve").
 //
-// Written against the sources of 2026 (V1 engine, releases after 0.18) of vllm-project/vllm: entrypoints/serve
-// (health, sleep, rlhf), v1/metrics/loggers.py, v1/engine (async_llm.py, output_processor.py), v1/core/kv_cache_manager.py.
+// Written against the sources of 2026 (V1 engine, releases after 0.18) of vllm-project/vllm:
+// entrypoints/serve (health, sleep, rlhf), v1/metrics/loggers.py, v1/engine (async_llm.py,
+// output_processor.py), v1/core/kv_cache_manager.py.
 //
 // Its traps:
 //   - /health is 200 unless the engine has died: while it hangs, and while it sleeps. A
 //     request to a sleeping engine has crashed it. So a look asks /is_sleeping, too, which only
 //     the development mode has.
-//   - /is_sleeping and /is_paused are answered by the engine between two steps. If the answer does not come,
-//     the engine works or hangs: the counters tell which.
-//   - The gauges are those of the last step: a request that hangs in its first one is in none of them, and the engine
-//     looks idle. So an idle engine is asked, too, whether it sleeps: one that gives no answer is in a step. On a processor in
-//     place of an accelerator that step may take as long as canaries are waited for.
-//   - The counter of steps stands still while a long prompt is read in chunks: it counts steps
-//     with output. What moves with each chunk is the use of the KV cache, as the scheduler tells it after each step. Models that
-//     keep a window of the prompt only, or a state, use no more of it after a while: there the time allowed for a prefill counts.
-//   - request_success_total leaves out requests whose clients have gone. One that takes the place of such a
-//     request is seen in prefix_cache_queries_total, which grows when a prompt begins to be read, unless
-//     prefix caching is off: a hang is found out after the time for a prefill then.
+//   - /is_sleeping and /is_paused are answered by the engine between two steps. If the answer does
+//     not come, the engine works or hangs: the counters tell which.
+//   - The gauges are those of the last step: a request that hangs in its first one is in none of
+//     them, and the engine looks idle. So an idle engine is asked, too, whether it sleeps: one that
+//     gives no answer is in a step. On a processor in place of an accelerator that step may take as
+//     long as canaries are waited for.
+//   - The counter of steps stands still while a long prompt is read in chunks: it counts steps with
+//     output. What moves with each chunk is the use of the KV cache, as the scheduler tells it
+//     after each step. Models that keep a window of the prompt only, or a state, use no more of it
+//     after a while: there the time allowed for a prefill counts.
+//   - request_success_total leaves out requests whose clients have gone. One that takes the place
+//     of such a request is seen in prefix_cache_queries_total, which grows when a prompt begins to
+//     be read, unless prefix caching is off: a hang is found out after the time for a prefill then.
 //   - With data parallelism the counters of all engines are added up: one that hangs is
 //     hidden while the others work.
 //   - The Rust frontend has no counter of steps. The token counters stand in for it.
-//   - A realtime session whose client is quiet counts as a waiting request ("deferred"), and causes no step.
-//   - During elastic scaling every path returns 503 with a message. The 503 of a dead engine has no body.
+//   - A realtime session whose client is quiet counts as a waiting request ("deferred"), and causes
+//     no step.
+//   - During elastic scaling every path returns 503 with a message. The 503 of a dead engine has no
+//     body.
 //   - The port opens when the model is loaded. Before that connections are refused.
 //   - SIGTERM aborts what is running, unless --shutdown-timeout is given.
 //   - --api-key guards /v1 only: without the key canaries fail, and all else seems well.
 var _ = register(&Preset{
-	Name: "vllm", About: "vLLM's OpenAI server",
-	Versions: "after 0.18 (V1 engine)", Source: "sources of vllm-project/vllm", Port: 8000,
+	Name:     "vllm",
+	About:    "vLLM's OpenAI server",
+	Versions: "after 0.18 (V1 engine)",
+	Source:   "sources of vllm-project/vllm",
+	Port:     8000,
 	Look:     "GET /health; GET /is_sleeping and /is_paused: warm; GET /v1/models",
-	Progress: "vllm:iteration_tokens_total_count (or the token counters), vllm:num_requests_running, vllm:num_requests_waiting, vllm:kv_cache_usage_perc, vllm:prefix_cache_queries_total and vllm:request_success_total of GET /metrics",
-	Canary:   openaiPreset.Canary,
-	Load:     "only the model that the server was started with",
-	Sleep:    "POST /sleep?level=1 puts the weights into the host's memory, POST /wake_up brings them back (--instance-standby sleep)",
-	Silence:  "POST /pause?mode=abort aborts all requests; when the metrics show none, POST /resume",
+	Progress: "vllm:iteration_tokens_total_count (or the token counters), vllm:num_requests_running, " +
+		"vllm:num_requests_waiting, vllm:kv_cache_usage_perc, " +
+		"vllm:prefix_cache_queries_total and vllm:request_success_total of GET /metrics",
+	Canary: openaiPreset.Canary,
+	Load:   "only the model that the server was started with",
+	Sleep: "POST /sleep?level=1 puts the weights into the host's memory, " +
+		"POST /wake_up brings them back (--instance-standby sleep)",
+	Silence: "POST /pause?mode=abort aborts all requests; when the metrics show none, POST /resume",
 	Settings: []Setting{
-		{"VLLM_SERVER_DEV_MODE=1 in its environment", "sleep, sleep detection, and aborting requests without a restart if the server is not fenced at the gate; restrict access to the port, since any client can do the same"},
-		{"--enable-sleep-mode", "--instance-standby sleep; without it the server may report that it sleeps and free no memory"},
+		{
+			"VLLM_SERVER_DEV_MODE=1 in its environment",
+			"sleep, sleep detection, and aborting requests without a restart if the server is not fenced at the " +
+				"gate; restrict access to the port, since any client can do the same",
+		},
+		{
+			"--enable-sleep-mode",
+			"--instance-standby sleep; without it the server may report that it sleeps and free no memory",
+		},
 	},
 	Traps: []string{
 		"/health is 200 while the engine hangs or sleeps; a request to a sleeping engine has crashed it.",
-		"During a chunked prefill only KV cache usage changes, and not even that if the model keeps a window of the prompt: allow a prefill more time than decoding.",
+		"During a chunked prefill only KV cache usage changes, " +
+			"and not even that if the model keeps a window of the prompt: allow a prefill more time than decoding.",
 		"Without prefix caching a hang is detected after the prefill stall timeout, not the decode stall timeout.",
 		"With data parallelism a hung engine is hidden while others work.",
-		"Without an accelerator the first part of a long prompt may take more than 30 s, and looks like a hang: raise --instance-stall-idle, or lower --max-num-batched-tokens.",
+		"Without an accelerator the first part of a long prompt may take more than 30 s, and looks like a hang: " +
+			"raise --instance-stall-idle, or lower --max-num-batched-tokens.",
 		"Connections are refused until the model is loaded.",
 		"SIGTERM aborts what is running, unless --shutdown-timeout is given, which needs 0.18 or later.",
 	},
@@ -106,7 +126,8 @@ func (s *vllm) look(ctx context.Context) Look {
 		case errors.Is(err, ErrUnsupported):
 			return seen(pb.InstanceState_INSTANCE_STATE_READY, models, "%s", health)
 		case err != nil:
-			return seen(pb.InstanceState_INSTANCE_STATE_READY, models, "%s; the engine is busy or hung: %v", health, err)
+			return seen(pb.InstanceState_INSTANCE_STATE_READY, models, "%s; the engine is busy or hung: %v",
+				health, err)
 		case on:
 			return seen(pb.InstanceState_INSTANCE_STATE_WARM, models, "GET /%s: true", flag)
 		}
@@ -114,7 +135,8 @@ func (s *vllm) look(ctx context.Context) Look {
 	return seen(pb.InstanceState_INSTANCE_STATE_READY, models, "%s", health)
 }
 
-// flag asks the engine a question of the development mode. Half of the time is left if there is no answer.
+// flag asks the engine a question of the development mode. Half of the time is left if there is no
+// answer.
 func (s *vllm) flag(ctx context.Context, name string) (bool, error) {
 	ctx, cancel := half(ctx)
 	defer cancel()
@@ -139,12 +161,15 @@ func (s *vllm) Progress(ctx context.Context) (Progress, error) {
 	ctx, cancel := s.bound(ctx)
 	defer cancel()
 	p, err := s.progress(ctx, s.lacks, s.base+"/metrics", counters{
-		steps: "vllm:iteration_tokens_total_count", running: "vllm:num_requests_running", queued: "vllm:num_requests_waiting",
-		reading:   "vllm:kv_cache_usage_perc",
-		turnover:  [2]string{"vllm:prefix_cache_queries_total", "vllm:request_success_total"},
-		tokens:    [2]string{"vllm:generation_tokens_total", "vllm:prompt_tokens_total"},
-		completed: "vllm:request_success_total", waitReasons: "vllm:num_requests_waiting_by_reason",
-		flag: "start it without --disable-log-stats",
+		steps:       "vllm:iteration_tokens_total_count",
+		running:     "vllm:num_requests_running",
+		queued:      "vllm:num_requests_waiting",
+		reading:     "vllm:kv_cache_usage_perc",
+		turnover:    [2]string{"vllm:prefix_cache_queries_total", "vllm:request_success_total"},
+		tokens:      [2]string{"vllm:generation_tokens_total", "vllm:prompt_tokens_total"},
+		completed:   "vllm:request_success_total",
+		waitReasons: "vllm:num_requests_waiting_by_reason",
+		flag:        "start it without --disable-log-stats",
 	})
 	if err != nil || p.Running+p.Queued > 0 {
 		return p, err
@@ -159,7 +184,8 @@ func (s *vllm) Progress(ctx context.Context) (Progress, error) {
 	return p, nil
 }
 
-// Canary looks again whether the engine sleeps: it would not survive a request, and may have fallen asleep since.
+// Canary looks again whether the engine sleeps: it would not survive a request, and may have fallen
+// asleep since.
 func (s *vllm) Canary(ctx context.Context) error {
 	ctx, cancel := s.bound(ctx)
 	defer cancel()
@@ -187,7 +213,8 @@ func (c *client) serves(ctx context.Context, l lacks, preset string, model *pb.M
 		}
 		names = append(names, card.ID)
 	}
-	return l.no("serves %s and cannot load %q on request: start it with that model, or with --served-model-name", strings.Join(names, ", "), model.GetName())
+	return l.no("serves %s and cannot load %q on request: start it with that model, or with --served-model-name",
+		strings.Join(names, ", "), model.GetName())
 }
 
 func (s *vllm) Sleep(ctx context.Context) error {
@@ -240,8 +267,8 @@ func (s *vllm) order(ctx context.Context, path string) error {
 	return nil
 }
 
-// Silence leaves the engine paused if it fails: a paused engine works on nothing, and a request that
-// comes meanwhile waits.
+// Silence leaves the engine paused if it fails: a paused engine works on nothing, and a request
+// that comes meanwhile waits.
 func (s *vllm) Silence(ctx context.Context) error {
 	ctx, cancel := s.bound(ctx)
 	defer cancel()

@@ -17,8 +17,8 @@ const (
 	// quietLooks is how many looks in a row must find no work: a request that was just being
 	// read is on no counter yet.
 	quietLooks = 2
-	// stepPatience is for an engine's own word on its work, which comes between two steps: the counters are known
-	// without it, and a hang is found out later if each reading waits for it.
+	// stepPatience is for an engine's own word on its work, which comes between two steps: the
+	// counters are known without it, and a hang is found out later if each reading waits for it.
 	stepPatience = 200 * time.Millisecond
 )
 

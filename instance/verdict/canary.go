@@ -35,8 +35,8 @@ type canaries struct {
 	// of the counters says whether that counts.
 	ended time.Duration
 	doubt error
-	// failures in a row, since the one that began at failing. hidden: meanwhile other work may have been under way
-	// that nobody could see.
+	// failures in a row, since the one that began at failing. hidden: meanwhile other work may have
+	// been under way that nobody could see.
 	failures    int
 	failing     time.Duration
 	hidden      bool
@@ -57,7 +57,8 @@ func (j *Judge) tries() bool { return j.unable == "" && j.limits.CanaryEvery > 0
 // blind reports whether canaries are sent although the server does not show its work.
 func (j *Judge) blind() bool { return j.limits.Blind && j.uncounted }
 
-// again is when the next canary is due after one that proved nothing good: each has Limits.Idle to itself.
+// again is when the next canary is due after one that proved nothing good: each has Limits.Idle to
+// itself.
 func (j *Judge) again() time.Duration { return max(j.watched, j.begun+j.limits.Idle) }
 
 // fresh reports whether the newest reading of the counters is recent.
@@ -216,5 +217,9 @@ func (j *Judge) canaryFailed(until time.Duration, err error) {
 	if timedOut && !j.erred {
 		while = "with no other requests visible"
 	}
-	j.fail(CauseCanary, fmt.Sprintf("%d consecutive canaries failed %s, over at least %v%s: %s", j.limits.Canaries, while, least, what, j.canaryError))
+	j.fail(
+		CauseCanary,
+		fmt.Sprintf("%d consecutive canaries failed %s, over at least %v%s: %s",
+			j.limits.Canaries, while, least, what, j.canaryError),
+	)
 }

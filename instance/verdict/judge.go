@@ -41,8 +41,8 @@ type Judge struct {
 	proven time.Duration
 	// succeeded is what had been watched when a request or a canary last succeeded.
 	succeeded time.Duration
-	// warm is set once a request or a canary is known to have succeeded in this process. Until then,
-	// slow is set from the first timeout, which was at slowSince.
+	// warm is set once a request or a canary is known to have succeeded in this process. Until
+	// then, slow is set from the first timeout, which was at slowSince.
 	warm, slow bool
 	slowSince  time.Duration
 
@@ -101,7 +101,8 @@ func (j *Judge) Look(now time.Time, l preset.Look) {
 		j.refused = true
 		j.why = l.Reason
 	case l.NeedsKey && j.state != down:
-		// It turns this node away, not its clients: the key in the file may have changed before the server's. It stands as it did.
+		// It turns this node away, not its clients: the key in the file may have changed before the
+		// server's. It stands as it did.
 		j.heard()
 		j.said = l.Reason
 	case reach == preset.Silent:
@@ -137,7 +138,11 @@ func (j *Judge) claimed(reason string) {
 	}
 	j.claims++
 	if j.claims >= j.limits.Looks {
-		j.fail(CauseSaid, fmt.Sprintf("the model server reported failure in %d consecutive health checks: %s", j.limits.Looks, reason))
+		j.fail(
+			CauseSaid,
+			fmt.Sprintf("the model server reported failure in %d consecutive health checks: %s",
+				j.limits.Looks, reason),
+		)
 	}
 }
 
@@ -185,7 +190,12 @@ func (j *Judge) noteSlow() {
 
 // warming reports whether the process may still be compiling kernels for its first request.
 func (j *Judge) warming() bool {
-	return !j.warm && j.slow && !j.erred && j.failure.cause != CauseSaid && works(j.state) && j.watched-j.slowSince < firstSuccess
+	return !j.warm &&
+		j.slow &&
+		!j.erred &&
+		j.failure.cause != CauseSaid &&
+		works(j.state) &&
+		j.watched-j.slowSince < firstSuccess
 }
 
 // fail reaches a verdict; the first one stands.

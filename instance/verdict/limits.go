@@ -33,13 +33,14 @@ type Limits struct {
 	CanaryEvery time.Duration
 	// Blind: canaries are also sent to a server that does not show its work (its Progress is
 	// preset.ErrUnsupported). They may wait behind other requests, so that Idle has to be longer
-	// than any request may, unless a gate sees the answers (Judge.Served): then Prefill has to be longer than any request waits
-	// for the first part of its answer.
+	// than any request may, unless a gate sees the answers (Judge.Served): then Prefill has to be
+	// longer than any request waits for the first part of its answer.
 	Blind bool
 }
 
-// Defaults are for zero fields of Limits. An idle engine is given 30 s for one token, as one with work is for a
-// step: no step that reads a part of a prompt takes as long. It costs the engine a token every 10 s.
+// Defaults are for zero fields of Limits. An idle engine is given 30 s for one token, as one with
+// work is for a step: no step that reads a part of a prompt takes as long. It costs the engine a
+// token every 10 s.
 var Defaults = Limits{
 	Interval: 500 * time.Millisecond, Looks: 3,
 	Decode: 30 * time.Second, Prefill: 120 * time.Second,
@@ -104,10 +105,19 @@ func (l Limits) Validate() error {
 		name  string
 		value time.Duration
 	}{{"stall-decode", l.Decode}, {"stall-prefill", l.Prefill}, {"stall-idle", l.Idle}} {
-		need(t.value >= least && t.value <= MaxStall, "%s %v must be between %d intervals, %v, and %v: shorten the interval, or give the engine more time", t.name, t.value, MinReadings, least, MaxStall)
+		need(
+			t.value >= least && t.value <= MaxStall,
+			"%s %v must be between %d intervals, %v, and %v: shorten the interval, or give the engine more time",
+			t.name, t.value, MinReadings, least, MaxStall,
+		)
 	}
-	need(l.Decode <= l.Prefill, "stall-decode %v must be at most stall-prefill %v: raise stall-prefill", l.Decode, l.Prefill)
-	need(l.CanaryEvery < 0 || l.CanaryEvery >= l.Interval && l.CanaryEvery <= MaxStall, "canary-interval %v must be between the interval, %v, and %v, or negative for no canaries", l.CanaryEvery, l.Interval, MaxStall)
+	need(l.Decode <= l.Prefill, "stall-decode %v must be at most stall-prefill %v: raise stall-prefill",
+		l.Decode, l.Prefill)
+	need(
+		l.CanaryEvery < 0 || l.CanaryEvery >= l.Interval && l.CanaryEvery <= MaxStall,
+		"canary-interval %v must be between the interval, %v, and %v, or negative for no canaries",
+		l.CanaryEvery, l.Interval, MaxStall,
+	)
 	need(l.Canaries >= 1 && l.Canaries <= MaxCount, "canaries %d must be between 1 and %d", l.Canaries, MaxCount)
 	need(l.Looks >= 1 && l.Looks <= MaxCount, "fail-after %d must be between 1 and %d", l.Looks, MaxCount)
 	if err := errors.Join(errs...); err != nil {

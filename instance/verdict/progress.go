@@ -73,7 +73,10 @@ func (j *Judge) learn(until time.Duration, p preset.Progress) {
 	read := p.Reading != last.Reading
 	// Only while the engine has the same requests as at its last step is none of them certain to be
 	// a prompt: one that was read beside others may be left alone when those end.
-	changed := p.Turnover != last.Turnover || p.Running != last.Running || p.Queued != last.Queued || stepped && p.Turnover == 0
+	changed := p.Turnover != last.Turnover ||
+		p.Running != last.Running ||
+		p.Queued != last.Queued ||
+		stepped && p.Turnover == 0
 	changed = changed && (stepped || !j.onlyCanaryAdded(p))
 	j.read = p
 	j.counted = true
@@ -109,9 +112,10 @@ func (j *Judge) learn(until time.Duration, p preset.Progress) {
 	j.checkStall(p)
 }
 
-// Served learns what somebody sees who brings the server its requests. parts grows with each part of an answer that its model has made:
-// that is as good as a step. busy: such an answer, or more of it, is waited for, so that a canary may wait, too. The counters of a server
-// that shows all its work say more than that, and are all that counts.
+// Served learns what somebody sees who brings the server its requests. parts grows with each part
+// of an answer that its model has made: that is as good as a step. busy: such an answer, or more of
+// it, is waited for, so that a canary may wait, too. The counters of a server that shows all its
+// work say more than that, and are all that counts.
 func (j *Judge) Served(now time.Time, parts uint64, busy bool) {
 	j.Pass(now)
 	more := parts != j.parts

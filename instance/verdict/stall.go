@@ -54,8 +54,14 @@ func (j *Judge) checkStall(p preset.Progress) {
 		cause = CausePrefill
 		what = ", " + overPrompt
 	}
-	j.fail(cause, fmt.Sprintf("the engine made no progress for %v%s, with %d requests running and %d queued; step counter stuck at %d",
-		j.bears(), what, p.Running, p.Queued, p.Steps))
+	j.fail(
+		cause,
+		fmt.Sprintf(
+			"the engine made no progress for %v%s, with %d requests running and %d queued; step counter stuck at %d",
+			j.bears(),
+			what, p.Running, p.Queued, p.Steps,
+		),
+	)
 }
 
 // trackQueue notes whether the queue has moved between two readings.

@@ -31,11 +31,12 @@ const (
 	CauseSaid Cause = "said"
 )
 
-// overPrompt is in the reason of each verdict that a long prompt would have led to, too. It is in the history of clusters:
-// another text would not be recognised there.
+// overPrompt is in the reason of each verdict that a long prompt would have led to, too. It is in
+// the history of clusters: another text would not be recognised there.
 const overPrompt = "longer than a prompt may take"
 
-// MayBePrompt reports whether the reason of a verdict, or a text that has it, leaves open that the engine reads a long prompt.
+// MayBePrompt reports whether the reason of a verdict, or a text that has it, leaves open that the
+// engine reads a long prompt.
 func MayBePrompt(reason string) bool { return strings.Contains(reason, overPrompt) }
 
 // Verdict is how a server stands.
@@ -58,8 +59,8 @@ type Evidence struct {
 	// Still is for how long the steps have stood still while there was work, and Limit how long
 	// they may; both are 0 if there is none.
 	Still, Limit time.Duration
-	// Silent is for how long a server that is DOWN by CauseSilent has owed an answer, 0 if it never gave one; of one that has
-	// FAILED by CauseCanary, since when nothing has shown that it works.
+	// Silent is for how long a server that is DOWN by CauseSilent has owed an answer, 0 if it never
+	// gave one; of one that has FAILED by CauseCanary, since when nothing has shown that it works.
 	Silent time.Duration
 	// Canaries that have failed in a row, and Looks that went unanswered.
 	Canaries, Looks int

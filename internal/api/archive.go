@@ -23,7 +23,8 @@ import (
 const (
 	// maxChunk bounds the bytes of one message of an archive.
 	maxChunk = 256 << 10
-	// archiveRate limits a download in bytes per second, so that writes do not queue behind its bursts.
+	// archiveRate limits a download in bytes per second, so that writes do not queue behind its
+	// bursts.
 	archiveRate  = 440 << 20
 	archiveBurst = 8 * maxChunk
 )
@@ -94,7 +95,10 @@ func (x *clusterServer) RestoreSnapshot(upload pb.ClusterService_RestoreSnapshot
 	return stream.SendAndClose(res)
 }
 
-func passOn(stream pb.ClusterService_RestoreSnapshotServer, conn *grpc.ClientConn) (*pb.RestoreSnapshotResponse, error) {
+func passOn(
+	stream pb.ClusterService_RestoreSnapshotServer,
+	conn *grpc.ClientConn,
+) (*pb.RestoreSnapshotResponse, error) {
 	to, err := pb.NewClusterServiceClient(conn).RestoreSnapshot(rpc.MarkForwarded(stream.Context()))
 	if err != nil {
 		return nil, err

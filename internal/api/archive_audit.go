@@ -32,6 +32,9 @@ func (u *auditedUpload) setTarget() {
 	}
 	h := r.Header()
 	rpc.SetAuditTarget(u.Context(), &pb.ArchiveHeader{
-		ClusterId: h.GetClusterId(), Index: h.GetIndex(), Revision: h.GetRevision(), CreatedUnixMs: h.GetCreatedUnixMs(),
+		ClusterId:     h.GetClusterId(),
+		Index:         h.GetIndex(),
+		Revision:      h.GetRevision(),
+		CreatedUnixMs: h.GetCreatedUnixMs(),
 	})
 }

@@ -34,7 +34,11 @@ func (x *authServer) WhoAmI(ctx context.Context, _ *pb.WhoAmIRequest) (*pb.WhoAm
 	}
 	who := rpc.CallerOf(ctx).Principal()
 	return &pb.WhoAmIResponse{
-		Name: strings.ToValidUTF8(who.Name, "?"), Role: string(who.Role), Groups: who.Groups, CertificateId: who.CertID, Enforced: x.s.cfg.Policy.AuthEnforced(),
+		Name:          strings.ToValidUTF8(who.Name, "?"),
+		Role:          string(who.Role),
+		Groups:        who.Groups,
+		CertificateId: who.CertID,
+		Enforced:      x.s.cfg.Policy.AuthEnforced(),
 	}, nil
 }
 
@@ -46,7 +50,9 @@ func (x *authServer) Enforce(ctx context.Context, req *pb.EnforceRequest) (*pb.E
 			return nil, err
 		}
 		if who.Role == auth.NoRole {
-			return nil, fmt.Errorf("%w: enforcing roles would lock you out, because your certificate %q has no role: use a certificate with the role admin", hastate.ErrPrecondition, who.Name)
+			return nil, fmt.Errorf("%w: enforcing roles would lock you out, because your certificate %q has no role: "+
+				"use a certificate with the role admin",
+				hastate.ErrPrecondition, who.Name)
 		}
 	}
 	cmd := &pb.Command{Op: &pb.Command_SetAuthEnforced{SetAuthEnforced: &pb.SetAuthEnforced{Enforced: enforced}}}
@@ -67,14 +73,21 @@ func (x *authServer) Revoke(ctx context.Context, req *pb.RevokeRequest) (*pb.Rev
 		return nil, err
 	}
 	if id == who.CertID {
-		return nil, fmt.Errorf("%w: revoking your own certificate would lock you out: revoke it with another admin certificate", hastate.ErrPrecondition)
+		return nil, fmt.Errorf(
+			"%w: revoking your own certificate would lock you out: revoke it with another admin certificate",
+			hastate.ErrPrecondition,
+		)
 	}
 	if member := rpc.CallerOf(ctx).MemberUsing(id); member != "" && !req.GetForce() {
-		return nil, fmt.Errorf("%w: member %s uses this certificate and would be cut off: remove the member first, or give it a new certificate and wait 10 seconds, or use --force", hastate.ErrPrecondition, member)
+		return nil, fmt.Errorf("%w: member %s uses this certificate and would be cut off: "+
+			"remove the member first, or give it a new certificate and wait 10 seconds, or use --force",
+			hastate.ErrPrecondition, member)
 	}
 	by := strings.ToValidUTF8(who.Name[:min(len(who.Name), hastate.MaxTextBytes)], "")
 	revoked := &pb.RevokedCertificate{Id: id, Name: req.GetName(), RevokedBy: by}
-	err = x.change(ctx, what, &pb.Command{Op: &pb.Command_RevokeCertificate{RevokeCertificate: &pb.RevokeCertificate{Certificate: revoked}}})
+	err = x.change(ctx, what, &pb.Command{
+		Op: &pb.Command_RevokeCertificate{RevokeCertificate: &pb.RevokeCertificate{Certificate: revoked}},
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -89,7 +102,9 @@ func (x *authServer) Unrevoke(ctx context.Context, req *pb.UnrevokeRequest) (*pb
 	if err := checkCertID(req.GetCertificateId()); err != nil {
 		return nil, err
 	}
-	cmd := &pb.Command{Op: &pb.Command_UnrevokeCertificate{UnrevokeCertificate: &pb.UnrevokeCertificate{Id: req.GetCertificateId()}}}
+	cmd := &pb.Command{
+		Op: &pb.Command_UnrevokeCertificate{UnrevokeCertificate: &pb.UnrevokeCertificate{Id: req.GetCertificateId()}},
+	}
 	if err := x.change(ctx, "undoing a revocation", cmd); err != nil {
 		return nil, err
 	}
@@ -116,7 +131,8 @@ func (x *authServer) change(ctx context.Context, what string, cmd *pb.Command) e
 func certifiedCaller(ctx context.Context, what string) (auth.Principal, error) {
 	who := rpc.CallerOf(ctx).Principal()
 	if who.CertID == "" {
-		return who, fmt.Errorf("%w: %s needs mutual TLS, and this connection has no client certificate", hastate.ErrPrecondition, what)
+		return who, fmt.Errorf("%w: %s needs mutual TLS, and this connection has no client certificate",
+			hastate.ErrPrecondition, what)
 	}
 	return who, nil
 }

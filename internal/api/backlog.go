@@ -31,7 +31,12 @@ func (l *backlog) add(e *pb.SessionEvent) {
 	if l.last == nil {
 		l.last = make(map[string]uint64)
 	}
-	c := laterChange{id: e.GetSession().GetId(), revision: e.GetRevision(), deleted: e.GetDeleted(), expired: e.GetExpired()}
+	c := laterChange{
+		id:       e.GetSession().GetId(),
+		revision: e.GetRevision(),
+		deleted:  e.GetDeleted(),
+		expired:  e.GetExpired(),
+	}
 	l.last[c.id] = c.revision
 	l.queue = append(l.queue, c)
 	if len(l.queue) > 2*len(l.last)+minBacklog {

@@ -26,9 +26,13 @@ func addBackupSettings(res *pb.StatusResponse, configured map[string]bool) {
 		switch has, known := configured[m.GetNodeId()]; {
 		case has || !known || m.GetRole() != pb.MemberRole_MEMBER_ROLE_VOTER:
 		case m.GetNodeId() == res.GetLeaderId():
-			res.Problems = append(res.Problems, fmt.Sprintf("no scheduled backups are taken, because the leader %s has no backup settings: %s", m.GetNodeId(), fix))
+			res.Problems = append(res.Problems, fmt.Sprintf(
+				"no scheduled backups are taken, because the leader %s has no backup settings: %s",
+				m.GetNodeId(), fix,
+			))
 		default:
-			res.Warnings = append(res.Warnings, fmt.Sprintf("scheduled backups will stop if %s becomes the leader: %s", m.GetNodeId(), fix))
+			res.Warnings = append(res.Warnings,
+				fmt.Sprintf("scheduled backups will stop if %s becomes the leader: %s", m.GetNodeId(), fix))
 		}
 	}
 }

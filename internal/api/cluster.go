@@ -26,8 +26,8 @@ type clusterServer struct {
 	s *Services
 }
 
-// Status is answered from what this node has, with or without a leader. Clients look for a node that answers with it, while
-// others hang: so these are asked only for who wants that.
+// Status is answered from what this node has, with or without a leader. Clients look for a node
+// that answers with it, while others hang: so these are asked only for who wants that.
 func (x *clusterServer) Status(ctx context.Context, req *pb.StatusRequest) (*pb.StatusResponse, error) {
 	s := x.s
 	if req.GetOnlyLeader() {
@@ -121,9 +121,11 @@ func (s *Services) problems(st *pb.StatusResponse, there surroundings) []string 
 		if by != "" && cause != "" {
 			add("member %s at %s does not respond to %s: %s", m.GetNodeId(), m.GetAddress(), by, cause)
 		} else if by != "" && len(there.responses[m.GetNodeId()].GetProblems()) > 0 {
-			add("member %s at %s is running, but does not respond to %s in Raft: fix its problems above", m.GetNodeId(), m.GetAddress(), by)
+			add("member %s at %s is running, but does not respond to %s in Raft: fix its problems above",
+				m.GetNodeId(), m.GetAddress(), by)
 		} else if by != "" {
-			add("member %s at %s does not respond to %s: check that it is running and reachable, or remove it", m.GetNodeId(), m.GetAddress(), by)
+			add("member %s at %s does not respond to %s: check that it is running and reachable, or remove it",
+				m.GetNodeId(), m.GetAddress(), by)
 		} else if slices.Contains(there.silent, m.GetNodeId()) {
 			slow = append(slow, m)
 		}
@@ -133,7 +135,9 @@ func (s *Services) problems(st *pb.StatusResponse, there surroundings) []string 
 	case st.GetLeaderId() == "" && len(there.missedBy) == 0 && len(s.cfg.Problems()) > 0:
 		add("no leader is known to %s", s.cfg.NodeID) // the others are there, and it says itself what it lacks
 	case st.GetLeaderId() == "" && st.GetQuorum().GetVoters() > 0 && !lacksQuorum(st.GetQuorum()):
-		add("no leader is known to %s, although a quorum of voters is reachable: wait for the election, or check the nodes' logs", s.cfg.NodeID)
+		add("no leader is known to %s, although a quorum of voters is reachable: "+
+			"wait for the election, or check the nodes' logs",
+			s.cfg.NodeID)
 	case st.GetLeaderId() == "":
 		add("no leader is known to %s: check that a quorum of the nodes is up and reachable", s.cfg.NodeID)
 	case !st.GetLeaderKnown():
@@ -144,15 +148,16 @@ func (s *Services) problems(st *pb.StatusResponse, there surroundings) []string 
 			add("group %s: primary %s does not serve clients: %s", g.GetName(), g.GetHolder(), why)
 		}
 		instances := instancesOf(g.GetName(), st.GetInstances())
-		for _, line := range append(s.groupProblems(g, instances, st.GetQuorum(), lost), failoverProblems(st, g, instances, st.GetStandbys()[i])...) {
+		for _, line := range append(s.groupProblems(g, instances, st.GetQuorum(), lost),
+			failoverProblems(st, g, instances, st.GetStandbys()[i])...) {
 			add("group %s%s", g.GetName(), line)
 		}
 	}
 	return append(out, s.cfg.OtherProfiles()...)
 }
 
-// ownProblems is what is wrong with this node, for whoever asks any node: each line says which one it is. That there is no leader is
-// not: all would say it.
+// ownProblems is what is wrong with this node, for whoever asks any node: each line says which one
+// it is. That there is no leader is not: all would say it.
 func (s *Services) ownProblems() []string {
 	var out []string
 	add := func(format string, args ...any) { out = append(out, fmt.Sprintf(format, args...)) }
@@ -176,40 +181,51 @@ func instancesOf(group string, all []*pb.Instance) []*pb.Instance {
 	return out
 }
 
-// groupProblems is what is wrong with one group: what follows its name. It omits the instances on lost hosts.
+// groupProblems is what is wrong with one group: what follows its name. It omits the instances on
+// lost hosts.
 func (s *Services) groupProblems(g *pb.Group, instances []*pb.Instance, q *pb.Quorum, lost map[string]bool) []string {
 	var out []string
 	add := func(format string, args ...any) { out = append(out, fmt.Sprintf(format, args...)) }
 	switch {
 	case len(instances) == 0 && (g.GetPhase() == pb.GroupPhase_GROUP_PHASE_VACANT || s.RunOut(g)):
-		add(" has no primary, since no node has an instance in it: start hanode with '--group %s', or use 'hactl group delete %s'", g.GetName(), g.GetName())
+		add(" has no primary, since no node has an instance in it: "+
+			"start hanode with '--group %s', or use 'hactl group delete %s'",
+			g.GetName(), g.GetName())
 	case g.GetPhase() == pb.GroupPhase_GROUP_PHASE_VACANT:
 		add(" has no primary")
 	case s.RunOut(g) && lacksQuorum(q):
-		add(": the lease of %s has expired according to %s: check that a quorum of the nodes is up, and query another node", g.GetHolder(), s.cfg.NodeID)
+		add(": the lease of %s has expired according to %s: "+
+			"check that a quorum of the nodes is up, and query another node",
+			g.GetHolder(), s.cfg.NodeID)
 	case s.RunOut(g):
-		add(": the lease of %s has expired according to %s, and no instance has taken over", g.GetHolder(), s.cfg.NodeID)
+		add(": the lease of %s has expired according to %s, and no instance has taken over",
+			g.GetHolder(), s.cfg.NodeID)
 	case g.GetPhase() == pb.GroupPhase_GROUP_PHASE_SERVING && freshFor(g, s.sinceRenewal(g)) == 0:
 		add(": its lease has not been renewed in time")
 	}
 	if g.GetHeld() {
-		add(" is held after %d failovers: find the cause, then use 'hactl group resume %s'", g.GetFailoversSinceCalm(), g.GetName())
+		add(" is held after %d failovers: find the cause, then use 'hactl group resume %s'",
+			g.GetFailoversSinceCalm(), g.GetName())
 	}
 	if g.GetPaused() {
-		add(" is paused: %s: resume it with 'hactl group resume %s'", cmp.Or(g.GetPauseReason(), "no reason given"), g.GetName())
+		add(" is paused: %s: resume it with 'hactl group resume %s'",
+			cmp.Or(g.GetPauseReason(), "no reason given"), g.GetName())
 	}
 	r, _ := s.cfg.State.Rollout(g.GetName())
 	switch r.GetPhase() {
 	case pb.RolloutPhase_ROLLOUT_PHASE_ROLLING_BACK:
 		add(": its rollout to %s is being rolled back: %s", nameOf(r.GetTarget()), r.GetReason())
 	case pb.RolloutPhase_ROLLOUT_PHASE_FAILED:
-		if !slices.ContainsFunc(instances, func(i *pb.Instance) bool { return i.GetModel().GetDigest() != g.GetDesiredModel().GetDigest() }) {
+		if !slices.ContainsFunc(instances, func(i *pb.Instance) bool {
+			return i.GetModel().GetDigest() != g.GetDesiredModel().GetDigest()
+		}) {
 			break // they have got it since
 		}
 		add(": its rollout to %s could not be rolled back on every instance: %s", nameOf(r.GetTarget()), r.GetReason())
 	}
 	if r.GetPaused() {
-		add(": its rollout to %s is paused: %s: resume it with 'hactl rollout resume %s'", nameOf(r.GetTarget()), cmp.Or(r.GetPauseReason(), "no reason given"), g.GetName())
+		add(": its rollout to %s is paused: %s: resume it with 'hactl rollout resume %s'",
+			nameOf(r.GetTarget()), cmp.Or(r.GetPauseReason(), "no reason given"), g.GetName())
 	}
 	instances = slices.DeleteFunc(slices.Clone(instances), func(in *pb.Instance) bool { return lost[in.GetNodeId()] })
 	return append(out, instanceProblems(g, instances, r)...)
@@ -224,8 +240,11 @@ func instanceProblems(g *pb.Group, instances []*pb.Instance, r *pb.Rollout) []st
 	moving := rollout.Fit(g, r)
 	for _, inst := range instances {
 		ready := inst.GetState() == pb.InstanceState_INSTANCE_STATE_READY
-		wrong := desired.GetDigest() != "" && inst.GetModel().GetDigest() != desired.GetDigest() &&
-			!slices.ContainsFunc(moving, func(m *pb.ModelRef) bool { return m.GetDigest() == inst.GetModel().GetDigest() })
+		wrong := desired.GetDigest() != "" &&
+			inst.GetModel().GetDigest() != desired.GetDigest() &&
+			!slices.ContainsFunc(moving, func(m *pb.ModelRef) bool {
+				return m.GetDigest() == inst.GetModel().GetDigest()
+			})
 		holds := inst.GetNodeId() == g.GetHolder()
 		if !ready && (holds || instance.Suspended(inst) == "") {
 			name := strings.ToLower(strings.TrimPrefix(inst.GetState().String(), "INSTANCE_STATE_"))
@@ -235,12 +254,14 @@ func instanceProblems(g *pb.Group, instances []*pb.Instance, r *pb.Rollout) []st
 			next := "check its model server and node"
 			step := rollout.Instance(r, inst.GetNodeId())
 			if rollout.Active(r) && step.GetState() == pb.RolloutInstanceState_ROLLOUT_INSTANCE_STATE_LOADING {
-				next = fmt.Sprintf("a rollout is updating it to %s, see hactl rollout status %s", nameOf(step.GetDesired()), g.GetName())
+				next = fmt.Sprintf("a rollout is updating it to %s, see hactl rollout status %s",
+					nameOf(step.GetDesired()), g.GetName())
 			}
 			add(": the instance of %s is not ready (%s): %s", inst.GetNodeId(), name, next)
 		}
 		if holds && wrong {
-			add(": its primary %s does not have the desired model %s: switch over to an instance that has it, or load it there",
+			add(": its primary %s does not have the desired model %s: "+
+				"switch over to an instance that has it, or load it there",
 				inst.GetNodeId(), nameOf(desired))
 		}
 	}
@@ -288,7 +309,10 @@ func checkAddress(v string) error {
 	return nil
 }
 
-func (x *clusterServer) RemoveMember(ctx context.Context, req *pb.RemoveMemberRequest) (*pb.RemoveMemberResponse, error) {
+func (x *clusterServer) RemoveMember(
+	ctx context.Context,
+	req *pb.RemoveMemberRequest,
+) (*pb.RemoveMemberResponse, error) {
 	if err := checkNodeID(req.GetNodeId()); err != nil {
 		return nil, err
 	}
@@ -299,7 +323,10 @@ func (x *clusterServer) RemoveMember(ctx context.Context, req *pb.RemoveMemberRe
 	})
 }
 
-func (x *clusterServer) PromoteMember(ctx context.Context, req *pb.PromoteMemberRequest) (*pb.PromoteMemberResponse, error) {
+func (x *clusterServer) PromoteMember(
+	ctx context.Context,
+	req *pb.PromoteMemberRequest,
+) (*pb.PromoteMemberResponse, error) {
 	if err := checkNodeID(req.GetNodeId()); err != nil {
 		return nil, err
 	}
@@ -310,7 +337,10 @@ func (x *clusterServer) PromoteMember(ctx context.Context, req *pb.PromoteMember
 	})
 }
 
-func (x *clusterServer) DemoteMember(ctx context.Context, req *pb.DemoteMemberRequest) (*pb.DemoteMemberResponse, error) {
+func (x *clusterServer) DemoteMember(
+	ctx context.Context,
+	req *pb.DemoteMemberRequest,
+) (*pb.DemoteMemberResponse, error) {
 	if err := checkNodeID(req.GetNodeId()); err != nil {
 		return nil, err
 	}
@@ -321,7 +351,10 @@ func (x *clusterServer) DemoteMember(ctx context.Context, req *pb.DemoteMemberRe
 	})
 }
 
-func (x *clusterServer) TransferLeadership(ctx context.Context, req *pb.TransferLeadershipRequest) (*pb.TransferLeadershipResponse, error) {
+func (x *clusterServer) TransferLeadership(
+	ctx context.Context,
+	req *pb.TransferLeadershipRequest,
+) (*pb.TransferLeadershipResponse, error) {
 	if err := checkText("to", req.GetTo(), hastate.MaxNameBytes); err != nil {
 		return nil, err
 	}

@@ -26,14 +26,25 @@ type countLimit struct {
 // countLimits cover every repeated and map field of the public API's requests. They are checked on
 // the encoded request, because an element of two bytes can take hundreds when decoded.
 var countLimits = [...]countLimit{
-	{"operations of a batch", hastate.MaxBatchOps, []protoreflect.FullName{"hastate.v1.BatchRequest.ops", "hastate.v1.PipelineItem.ops"}, "operation"},
+	{
+		"operations of a batch",
+		hastate.MaxBatchOps,
+		[]protoreflect.FullName{"hastate.v1.BatchRequest.ops", "hastate.v1.PipelineItem.ops"},
+		"operation",
+	},
 	{"items of a message", maxPipelineItems, []protoreflect.FullName{"hastate.v1.PipelineRequest.items"}, ""},
 	{"entries of pointers", hastate.MaxMapEntries, []protoreflect.FullName{"hastate.v1.Session.pointers"}, ""},
 	{"entries of adapters", hastate.MaxMapEntries, []protoreflect.FullName{"hastate.v1.ModelVersion.adapters"}, ""},
-	{"entries of labels", hastate.MaxMapEntries, []protoreflect.FullName{"hastate.v1.Session.labels", "hastate.v1.ModelVersion.labels"}, ""},
+	{
+		"entries of labels",
+		hastate.MaxMapEntries,
+		[]protoreflect.FullName{"hastate.v1.Session.labels", "hastate.v1.ModelVersion.labels"},
+		"",
+	},
 	{"watched groups", maxWatchedGroups, []protoreflect.FullName{"hastate.v1.WatchRequest.groups"}, ""},
 	{"entries of a message", maxSharedEntries, []protoreflect.FullName{
-		"hastate.v1.SharedWatchRequest.end", "hastate.v1.SharedWatchRequest.begin", "hastate.v1.SharedWatchRequest.more",
+		"hastate.v1.SharedWatchRequest.end", "hastate.v1.SharedWatchRequest.begin",
+		"hastate.v1.SharedWatchRequest.more",
 	}, ""},
 }
 

@@ -20,8 +20,8 @@ import (
 // instancePatience is how long a node may take to say whether it has an instance.
 const instancePatience = 2 * time.Second
 
-// DeleteGroup looks first, so that it says what is in the way and deletes no session for nothing. What has changed by the time
-// the command is applied, the state machine sees.
+// DeleteGroup looks first, so that it says what is in the way and deletes no session for nothing.
+// What has changed by the time the command is applied, the state machine sees.
 func (x *groupServer) DeleteGroup(ctx context.Context, req *pb.DeleteGroupRequest) (*pb.DeleteGroupResponse, error) {
 	if req.GetGroup() == "" {
 		return nil, invalid("group is missing: name the group to delete, even the default group")
@@ -49,7 +49,16 @@ func (x *groupServer) deleteGroup(ctx context.Context, req *pb.DeleteGroupReques
 		return nil, err
 	}
 	for _, i := range left {
-		_, err := x.s.propose(ctx, &pb.Command{Op: &pb.Command_RemoveInstance{RemoveInstance: &pb.RemoveInstance{Group: i.GetGroup(), NodeId: i.GetNodeId()}}}, g.GetName(), 0)
+		_, err := x.s.propose(
+			ctx,
+			&pb.Command{
+				Op: &pb.Command_RemoveInstance{
+					RemoveInstance: &pb.RemoveInstance{Group: i.GetGroup(), NodeId: i.GetNodeId()},
+				},
+			},
+			g.GetName(),
+			0,
+		)
 		if err != nil && !errors.Is(err, hastate.ErrNotFound) {
 			return nil, fmt.Errorf("forget the former instance of %s: %w", i.GetNodeId(), err)
 		}
@@ -59,17 +68,22 @@ func (x *groupServer) deleteGroup(ctx context.Context, req *pb.DeleteGroupReques
 			return nil, err
 		}
 	}
-	_, err = x.s.proposeAndWait(ctx, &pb.Command{Request: req.GetRequest(), Op: &pb.Command_DeleteGroup{DeleteGroup: &pb.DeleteGroup{
-		Group: g.GetName(), IfEpoch: g.GetEpoch(), IfLastRenew: g.GetLastRenew(),
-	}}}, g.GetName())
+	_, err = x.s.proposeAndWait(
+		ctx,
+		&pb.Command{Request: req.GetRequest(), Op: &pb.Command_DeleteGroup{DeleteGroup: &pb.DeleteGroup{
+			Group: g.GetName(), IfEpoch: g.GetEpoch(), IfLastRenew: g.GetLastRenew(),
+		}}},
+		g.GetName(),
+	)
 	if err != nil {
 		return nil, err
 	}
 	return &pb.DeleteGroupResponse{}, nil
 }
 
-// leftInstances are the records of instances that are no more: their nodes are no members, or say that they have none in the
-// group. Any other keeps the group from being deleted, which it would only make anew.
+// leftInstances are the records of instances that are no more: their nodes are no members, or say
+// that they have none in the group. Any other keeps the group from being deleted, which it would
+// only make anew.
 func (s *Services) leftInstances(ctx context.Context, group string, members []*pb.Member) ([]*pb.Instance, error) {
 	all := s.cfg.State.Instances(group)
 	for _, i := range all {
@@ -79,10 +93,12 @@ func (s *Services) leftInstances(ctx context.Context, group string, members []*p
 		}
 		switch there, err := s.hasInstance(ctx, node, group); {
 		case err != nil:
-			return nil, fmt.Errorf("%w: group %q has an instance at %s, which has not confirmed that the instance is gone: start that node, or remove it with 'hactl member remove %s'",
+			return nil, fmt.Errorf("%w: group %q has an instance at %s, which has not confirmed that the instance is "+
+				"gone: start that node, or remove it with 'hactl member remove %s'",
 				hastate.ErrPrecondition, group, node, node)
 		case there:
-			return nil, fmt.Errorf("%w: group %q has an instance at %s: start hanode there with another --group first", hastate.ErrPrecondition, group, node)
+			return nil, fmt.Errorf("%w: group %q has an instance at %s: start hanode there with another --group first",
+				hastate.ErrPrecondition, group, node)
 		}
 	}
 	return all, nil
@@ -104,11 +120,12 @@ func (s *Services) hasInstance(ctx context.Context, node, group string) (bool, e
 	return resp.GetPresent(), err
 }
 
-// unused refuses a group that a rollout is about, or of which somebody may be the primary. The caller has confirmed g with a
-// linearizable read.
+// unused refuses a group that a rollout is about, or of which somebody may be the primary. The
+// caller has confirmed g with a linearizable read.
 func (s *Services) unused(g *pb.Group) error {
 	if r, _ := s.cfg.State.Rollout(g.GetName()); rollout.Active(r) {
-		return fmt.Errorf("%w: a rollout of group %q is in progress: abort it with 'hactl rollout abort %s'", hastate.ErrPrecondition, g.GetName(), g.GetName())
+		return fmt.Errorf("%w: a rollout of group %q is in progress: abort it with 'hactl rollout abort %s'",
+			hastate.ErrPrecondition, g.GetName(), g.GetName())
 	}
 	if wait := s.LeaseLeft(g); wait > 0 {
 		return fmt.Errorf("%w: %s may still be the primary of group %q for %v: retry after that",
@@ -126,10 +143,12 @@ func (s *Services) withoutSessions(group string, deleteThem bool) error {
 	if err != nil || len(page.Sessions) == 0 {
 		return err
 	}
-	return fmt.Errorf("%w: group %q has sessions, such as %q: use --sessions to delete them too", hastate.ErrPrecondition, group, page.Sessions[0].GetId())
+	return fmt.Errorf("%w: group %q has sessions, such as %q: use --sessions to delete them too",
+		hastate.ErrPrecondition, group, page.Sessions[0].GetId())
 }
 
-// deleteSessions goes through the sessions of a group once. Those that are written meanwhile may stay.
+// deleteSessions goes through the sessions of a group once. Those that are written meanwhile may
+// stay.
 func (s *Services) deleteSessions(ctx context.Context, group string) error {
 	q := (SessionQuery{Group: group, Limit: hastate.MaxBatchOps, KeysOnly: true})
 	for {

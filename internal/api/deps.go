@@ -190,6 +190,7 @@ type Holder interface {
 // Holders are the holders of this node.
 type Holders interface {
 	For(group string) (Holder, bool)
-	// Drains is how their instances drain, those that do, and which drains were taken back. The caller may add to it.
+	// Drains is how their instances drain, those that do, and which drains were taken back. The
+	// caller may add to it.
 	Drains() *pb.DrainsResponse
 }

@@ -32,7 +32,9 @@ func (c *Config) completeDiagnostics() {
 		c.AppGates = func() []*pb.AppGateStatus { return nil }
 	}
 	if c.Outages == nil {
-		c.Outages = func(*pb.Group, []*pb.Transition, pb.ReadLevel) (map[uint64]*pb.Outage, []*pb.Outage) { return nil, nil }
+		c.Outages = func(*pb.Group, []*pb.Transition, pb.ReadLevel) (map[uint64]*pb.Outage, []*pb.Outage) {
+			return nil, nil
+		}
 	}
 	if c.Suspended == nil {
 		c.Suspended = func() bool { return false }

@@ -17,24 +17,33 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// peerPatience is how long an answer about the cluster waits for what another node knows that seems to be there.
+// peerPatience is how long an answer about the cluster waits for what another node knows that seems
+// to be there.
 const peerPatience = 250 * time.Millisecond
 
-// fewMembers is the most members of a small cluster. It is more than nine voters and the five replicas that greet each other.
+// fewMembers is the most members of a small cluster. It is more than nine voters and the five
+// replicas that greet each other.
 const fewMembers = 16
 
-// patienceFor is peerPatience for a question to many members. A replica of a large cluster has no connections to the other
-// replicas, so it needs time for a TLS handshake with each.
+// patienceFor is peerPatience for a question to many members. A replica of a large cluster has no
+// connections to the other replicas, so it needs time for a TLS handshake with each.
 func patienceFor(members []*pb.Member) time.Duration {
 	const perMember = 5 * time.Millisecond
-	return min(peerPatience+time.Duration(max(0, len(members)-fewMembers))*perMember, 3*peerPatience) // metrics wait for a second
+	// Metrics wait for a second.
+	return min(peerPatience+time.Duration(max(0, len(members)-fewMembers))*perMember, 3*peerPatience)
 }
 
-// drains asks all nodes that can be reached what only they know: which of their primaries drain, which drains were taken back, and what is
-// wrong with them. silent are those that have not answered before ctx ends.
-func (s *Services) drains(ctx context.Context, members []*pb.Member, req *pb.DrainsRequest) (all *pb.DrainsResponse, byNode map[string]*pb.DrainsResponse, silent []string) {
+// drains asks all nodes that can be reached what only they know: which of their primaries drain,
+// which drains were taken back, and what is wrong with them. silent are those that have not
+// answered before ctx ends.
+func (s *Services) drains(
+	ctx context.Context,
+	members []*pb.Member,
+	req *pb.DrainsRequest,
+) (all *pb.DrainsResponse, byNode map[string]*pb.DrainsResponse, silent []string) {
 	others := slices.DeleteFunc(slices.Clone(members), func(m *pb.Member) bool {
-		// A node whose storage is down is unreachable for Raft, but still in contact, and can say why.
+		// A node whose storage is down is unreachable for Raft, but still in contact, and can say
+		// why.
 		contact := time.Duration(m.GetLastContactMs()) * time.Millisecond
 		return m.GetNodeId() == s.cfg.NodeID || !m.GetReachable() && (contact == 0 || contact > s.cfg.Profile.Lease)
 	})
@@ -88,7 +97,8 @@ func (s *Services) drainsOf(ctx context.Context, node string, req *pb.DrainsRequ
 	return resp
 }
 
-// cancelled are the switchovers of a group that were cancelled, newest first, as far as the nodes remember them.
+// cancelled are the switchovers of a group that were cancelled, newest first, as far as the nodes
+// remember them.
 func cancelled(group string, known *pb.DrainsResponse) []*pb.Transition {
 	all := slices.DeleteFunc(known.GetCancelled(), func(t *pb.Transition) bool { return t.GetGroup() != group })
 	slices.SortStableFunc(all, func(a, b *pb.Transition) int {

@@ -52,7 +52,10 @@ func (s *Services) standbys(g *pb.Group, instances []*pb.Instance, asked canvass
 		}
 	}
 	r, _ := s.cfg.State.Rollout(g.GetName())
-	ranked, refusals := election.Rank(s.cfg.Membership.OffSite().In(g, instances).Mark(candidates), eligibility.Preference(g, r, newest))
+	ranked, refusals := election.Rank(
+		s.cfg.Membership.OffSite().In(g, instances).Mark(candidates),
+		eligibility.Preference(g, r, newest),
+	)
 	out := &pb.Standbys{Group: g.GetName(), Eligible: uint32(len(ranked))} //nolint:gosec // at most one per member
 	for _, in := range instances {
 		mode := cmp.Or(asked[in.GetNodeId()][g.GetName()].GetStandbyMode(), string(instance.Suspended(in)))
@@ -92,7 +95,8 @@ func (s *Services) quorumOf(members []*pb.Member) *pb.Quorum {
 // lacksQuorum reports whether so many voters are unreachable that no leader can be elected.
 func lacksQuorum(q *pb.Quorum) bool { return q.GetVoters() > 0 && q.GetReachable() <= q.GetVoters()/2 }
 
-// failoverProblems is what would keep a group from failing over. Each line follows the group's name.
+// failoverProblems is what would keep a group from failing over. Each line follows the group's
+// name.
 func failoverProblems(st *pb.StatusResponse, g *pb.Group, instances []*pb.Instance, standbys *pb.Standbys) []string {
 	var out []string
 	leaderless := slices.ContainsFunc(standbys.GetIneligible(), lacksLeader)
@@ -100,20 +104,28 @@ func failoverProblems(st *pb.StatusResponse, g *pb.Group, instances []*pb.Instan
 		out = append(out, ": no standby can take over while "+noLeaderReason)
 	}
 	for _, no := range standbys.GetIneligible() {
-		// An instance that is not ready has its own line, and one that is off-site is meant to wait.
-		if !leaderless && no.GetReason() != election.OffSiteReason && slices.ContainsFunc(instances, func(in *pb.Instance) bool {
-			return in.GetNodeId() == no.GetNodeId() && (in.GetState() == pb.InstanceState_INSTANCE_STATE_READY || instance.Suspended(in) != "")
-		}) {
+		// An instance that is not ready has its own line, and one that is off-site is meant to
+		// wait.
+		if !leaderless &&
+			no.GetReason() != election.OffSiteReason &&
+			slices.ContainsFunc(instances, func(in *pb.Instance) bool {
+				return in.GetNodeId() == no.GetNodeId() &&
+					(in.GetState() == pb.InstanceState_INSTANCE_STATE_READY || instance.Suspended(in) != "")
+			}) {
 			out = append(out, fmt.Sprintf(": standby %s cannot take over: %s", no.GetNodeId(), no.GetReason()))
 		}
 	}
 	switch voters := st.GetQuorum().GetVoters(); {
 	case g.GetHolder() == "" || len(instances) == 0:
 	case standbys.GetEligible() == 0 && !leaderless:
-		out = append(out, ": no standby could take over: bring up another instance that is ready, has the desired model and may fail over")
+		out = append(out,
+			": no standby could take over: "+
+				"bring up another instance that is ready, has the desired model and may fail over")
 	case voters < 3 && isVoter(st.GetMembers(), g.GetHolder()):
-		out = append(out, fmt.Sprintf(": cannot fail over if node %s is lost: keeping quorum requires at least 3 voters and the cluster has %d: "+
-			"add nodes, or use 'hactl member promote'", g.GetHolder(), voters))
+		out = append(out, fmt.Sprintf(": cannot fail over if node %s is lost: "+
+			"keeping quorum requires at least 3 voters and the cluster has %d: "+
+			"add nodes, or use 'hactl member promote'",
+			g.GetHolder(), voters))
 	}
 	return out
 }
@@ -126,8 +138,13 @@ func (s *Services) gateProblems() []string {
 	var out []string
 	for _, g := range s.cfg.State.Groups() {
 		_, local := s.cfg.Holders.For(g.GetName())
-		if local && slices.ContainsFunc(s.cfg.State.Instances(g.GetName()), func(in *pb.Instance) bool { return s.cfg.HasGate(in.GetNodeId()) }) {
-			out = append(out, fmt.Sprintf("the node has no gate, so the other gates of group %s return 503 while it is the primary: add --gate-listen", g.GetName()))
+		if local &&
+			slices.ContainsFunc(s.cfg.State.Instances(g.GetName()), func(in *pb.Instance) bool {
+				return s.cfg.HasGate(in.GetNodeId())
+			}) {
+			out = append(out, fmt.Sprintf("the node has no gate, "+
+				"so the other gates of group %s return 503 while it is the primary: add --gate-listen",
+				g.GetName()))
 		}
 	}
 	return out

@@ -26,7 +26,9 @@ func fromLeader(id raft.ServerID, err error) error {
 	st, _ := status.FromError(err)
 	switch st.Code() {
 	case codes.Unavailable, codes.Canceled, codes.DeadlineExceeded, codes.Unknown, codes.Internal:
-		return &hastate.OutcomeUnknownError{Reason: fmt.Sprintf("no response from the leader %s to the forwarded request: %s", id, st.Message())}
+		return &hastate.OutcomeUnknownError{
+			Reason: fmt.Sprintf("no response from the leader %s to the forwarded request: %s", id, st.Message()),
+		}
 	}
 	return typed
 }

@@ -21,7 +21,11 @@ type groupServer struct {
 }
 
 // group reads a group's record at a level; local is as that of read.
-func (s *Services) group(ctx context.Context, name string, level pb.ReadLevel) (g *pb.Group, local *freshness, err error) {
+func (s *Services) group(
+	ctx context.Context,
+	name string,
+	level pb.ReadLevel,
+) (g *pb.Group, local *freshness, err error) {
 	if name, err = groupName(name); err != nil {
 		return nil, nil, err
 	}
@@ -36,7 +40,10 @@ func (s *Services) group(ctx context.Context, name string, level pb.ReadLevel) (
 }
 
 func noGroup(name string) error {
-	return notFound("group %q does not exist: it is created when an instance registers in it, or with 'hactl group set %s'", name, name)
+	return notFound(
+		"group %q does not exist: it is created when an instance registers in it, or with 'hactl group set %s'",
+		name, name,
+	)
 }
 
 func (x *groupServer) GetPrimary(ctx context.Context, req *pb.GetPrimaryRequest) (*pb.GetPrimaryResponse, error) {
@@ -45,7 +52,11 @@ func (x *groupServer) GetPrimary(ctx context.Context, req *pb.GetPrimaryRequest)
 		return nil, err
 	}
 	primary := x.s.primaryOf(g)
-	return &pb.GetPrimaryResponse{Primary: primary, Staleness: x.s.staleness(local), Gates: x.s.gateURLs(ctx, primary.GetNodeId())}, nil
+	return &pb.GetPrimaryResponse{
+		Primary:   primary,
+		Staleness: x.s.staleness(local),
+		Gates:     x.s.gateURLs(ctx, primary.GetNodeId()),
+	}, nil
 }
 
 func (x *groupServer) GetGroup(ctx context.Context, req *pb.GetGroupRequest) (*pb.GetGroupResponse, error) {
@@ -56,7 +67,9 @@ func (x *groupServer) GetGroup(ctx context.Context, req *pb.GetGroupRequest) (*p
 	res := &pb.GetGroupResponse{Group: g, Primary: x.s.primaryOf(g)}
 	members, drains := x.s.aroundAt(ctx, req.GetLevel())
 	res.Instances = x.s.instances(g.GetName(), members)
-	i := slices.IndexFunc(drains, func(d *pb.Drain) bool { return d.GetGroup() == g.GetName() && d.GetNodeId() == g.GetHolder() })
+	i := slices.IndexFunc(drains, func(d *pb.Drain) bool {
+		return d.GetGroup() == g.GetName() && d.GetNodeId() == g.GetHolder()
+	})
 	if i >= 0 {
 		res.Drain = drains[i]
 	}
@@ -76,7 +89,12 @@ func (x *groupServer) ListGroups(ctx context.Context, req *pb.ListGroupsRequest)
 
 func (x *groupServer) Configure(ctx context.Context, req *pb.ConfigureRequest) (*pb.ConfigureResponse, error) {
 	name, err := groupName(req.GetGroup())
-	err = first(err, checkRequestID(req.GetRequest()), x.checkLease(name, req.GetPolicy()), checkPolicy(req.GetPolicy()))
+	err = first(
+		err,
+		checkRequestID(req.GetRequest()),
+		x.checkLease(name, req.GetPolicy()),
+		checkPolicy(req.GetPolicy()),
+	)
 	if err != nil {
 		return nil, err
 	}
@@ -99,9 +117,16 @@ func (x *groupServer) Configure(ctx context.Context, req *pb.ConfigureRequest) (
 	if err := x.shown(name, req.GetDesiredModel()); err != nil {
 		return nil, err
 	}
-	_, err = x.s.proposeAndWait(ctx, &pb.Command{Request: req.GetRequest(), Op: &pb.Command_ConfigureGroup{ConfigureGroup: &pb.ConfigureGroup{
-		Group: name, Policy: req.GetPolicy(), DesiredModel: req.GetDesiredModel(), ClearDesiredModel: req.GetClearDesiredModel(),
-	}}}, name)
+	_, err = x.s.proposeAndWait(
+		ctx,
+		&pb.Command{Request: req.GetRequest(), Op: &pb.Command_ConfigureGroup{ConfigureGroup: &pb.ConfigureGroup{
+			Group:             name,
+			Policy:            req.GetPolicy(),
+			DesiredModel:      req.GetDesiredModel(),
+			ClearDesiredModel: req.GetClearDesiredModel(),
+		}}},
+		name,
+	)
 	if err != nil {
 		return nil, err
 	}
@@ -112,8 +137,9 @@ func (x *groupServer) Configure(ctx context.Context, req *pb.ConfigureRequest) (
 	return &pb.ConfigureResponse{Group: g}, nil
 }
 
-// checkLease refuses a lease that the election of a leader would outlast, and a healthy primary would be lost each time. One that the group has already,
-// from an older version or another profile, is no reason to refuse what else changes.
+// checkLease refuses a lease that the election of a leader would outlast, and a healthy primary
+// would be lost each time. One that the group has already, from an older version or another
+// profile, is no reason to refuse what else changes.
 func (x *groupServer) checkLease(group string, p *pb.GroupPolicy) error {
 	shortest := x.s.cfg.Profile.Lease
 	longest := millis(hastate.MaxTTLMillis)
@@ -122,12 +148,13 @@ func (x *groupServer) checkLease(group string, p *pb.GroupPolicy) error {
 	if ttl == 0 || p.GetTtlMs() == g.GetPolicy().GetTtlMs() || shortest <= ttl && ttl <= longest {
 		return nil
 	}
-	return invalid("policy: lease of %v: with profile %s it must be %v to %v, or 0 for %v: a shorter lease would expire during every leader election",
+	return invalid("policy: lease of %v: with profile %s it must be %v to %v, or 0 for %v: "+
+		"a shorter lease would expire during every leader election",
 		ttl, x.s.cfg.Profile.Name, shortest, longest, shortest)
 }
 
-// oneByOne refuses to let a group that serves one model want another: all its standbys would load that
-// at once, and if it is wrong there is none. A rollout does it one by one, and has a way back.
+// oneByOne refuses to let a group that serves one model want another: all its standbys would load
+// that at once, and if it is wrong there is none. A rollout does it one by one, and has a way back.
 func (x *groupServer) oneByOne(ctx context.Context, group string, want *pb.ModelRef) error {
 	if want == nil {
 		return nil
@@ -140,7 +167,9 @@ func (x *groupServer) oneByOne(ctx context.Context, group string, want *pb.Model
 	if has == nil || same(has, want) || same(g.GetDesiredModel(), want) {
 		return nil
 	}
-	return fmt.Errorf("%w: group %q serves %s, and all its standbys would load %s at once, so a bad model would leave no standby: use 'hactl rollout start %s %s', which updates them one at a time and rolls back on failure",
+	return fmt.Errorf("%w: group %q serves %s, and all its standbys would load %s at once, "+
+		"so a bad model would leave no standby: "+
+		"use 'hactl rollout start %s %s', which updates them one at a time and rolls back on failure",
 		hastate.ErrPrecondition, group, nameOf(has), nameOf(want), group, nameOf(want))
 }
 
@@ -153,19 +182,22 @@ func (x *groupServer) shown(group string, want *pb.ModelRef) error {
 		if has.GetDigest() != "" || registered { // the node beside it has not looked yet if it was registered just now
 			return nil
 		}
-		if i.GetState() == pb.InstanceState_INSTANCE_STATE_READY && !strings.Contains(i.GetReason(), instance.ReasonOnDemand) {
+		if i.GetState() == pb.InstanceState_INSTANCE_STATE_READY &&
+			!strings.Contains(i.GetReason(), instance.ReasonOnDemand) {
 			silent = i.GetNodeId()
 		}
 	}
 	if want == nil || silent == "" {
 		return nil
 	}
-	return fmt.Errorf("%w: the model servers of group %q (such as the one at %s) do not report their model, so none could take over with %s as the desired model: declare the model of each ('hanode run --instance-version %s') and restart the nodes one at a time",
+	return fmt.Errorf("%w: the model servers of group %q (such as the one at %s) do not report their model, "+
+		"so none could take over with %s as the desired model: "+
+		"declare the model of each ('hanode run --instance-version %s') and restart the nodes one at a time",
 		hastate.ErrPrecondition, group, silent, nameOf(want), nameOf(want))
 }
 
-// servedModel is what a group with standbys has now: what its primary shows, or else what the group wants. nil: there is
-// nothing to lose.
+// servedModel is what a group with standbys has now: what its primary shows, or else what the group
+// wants. nil: there is nothing to lose.
 func servedModel(g *pb.Group, instances []*pb.Instance) *pb.ModelRef {
 	if g.GetHolder() == "" || len(instances) < 2 {
 		return nil
@@ -199,7 +231,12 @@ func (x *groupServer) Pause(ctx context.Context, req *pb.PauseRequest) (*pb.Paus
 	if err = first(err, checkText("reason", req.GetReason(), hastate.MaxTextBytes)); err != nil {
 		return nil, err
 	}
-	_, err = x.s.propose(ctx, &pb.Command{Op: &pb.Command_PauseGroup{PauseGroup: &pb.PauseGroup{Group: name, Reason: req.GetReason()}}}, name, 0)
+	_, err = x.s.propose(
+		ctx,
+		&pb.Command{Op: &pb.Command_PauseGroup{PauseGroup: &pb.PauseGroup{Group: name, Reason: req.GetReason()}}},
+		name,
+		0,
+	)
 	if err != nil {
 		return nil, err
 	}
@@ -211,7 +248,12 @@ func (x *groupServer) Resume(ctx context.Context, req *pb.ResumeRequest) (*pb.Re
 	if err != nil {
 		return nil, err
 	}
-	_, err = x.s.propose(ctx, &pb.Command{Op: &pb.Command_ResumeGroup{ResumeGroup: &pb.ResumeGroup{Group: name}}}, name, 0)
+	_, err = x.s.propose(
+		ctx,
+		&pb.Command{Op: &pb.Command_ResumeGroup{ResumeGroup: &pb.ResumeGroup{Group: name}}},
+		name,
+		0,
+	)
 	if err != nil {
 		return nil, err
 	}
@@ -224,7 +266,11 @@ func (x *groupServer) History(ctx context.Context, req *pb.HistoryRequest) (*pb.
 	case limit == 0:
 		limit = defaultHistory
 	case limit > hastate.MaxHistory:
-		return nil, &hastate.LimitError{Limit: "transitions asked for", Maximum: hastate.MaxHistory, Actual: uint64(limit)}
+		return nil, &hastate.LimitError{
+			Limit:   "transitions asked for",
+			Maximum: hastate.MaxHistory,
+			Actual:  uint64(limit),
+		}
 	}
 	g, _, err := x.s.group(ctx, req.GetGroup(), req.GetLevel())
 	if err != nil {

@@ -97,7 +97,10 @@ type healthServer struct {
 }
 
 // Check answers for one name.
-func (h *healthServer) Check(ctx context.Context, req *healthpb.HealthCheckRequest) (*healthpb.HealthCheckResponse, error) {
+func (h *healthServer) Check(
+	ctx context.Context,
+	req *healthpb.HealthCheckRequest,
+) (*healthpb.HealthCheckResponse, error) {
 	if req.GetService() != "" { // the process answers also while its disk hangs
 		h.s.noteHealth()
 	}
@@ -109,7 +112,10 @@ func (h *healthServer) Check(ctx context.Context, req *healthpb.HealthCheckReque
 }
 
 // List answers for all names.
-func (h *healthServer) List(ctx context.Context, req *healthpb.HealthListRequest) (*healthpb.HealthListResponse, error) {
+func (h *healthServer) List(
+	ctx context.Context,
+	req *healthpb.HealthListRequest,
+) (*healthpb.HealthListResponse, error) {
 	h.s.noteHealth()
 	return h.Server.List(ctx, req)
 }

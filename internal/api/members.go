@@ -13,9 +13,10 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// members are those that this node knows, and whether they answer. A node that does not lead hears from the others about once a
-// second, the leader all the time: whom that one misses counts as missing here, too. missedBy has who misses a member, by node id.
-// Without an answer of the leader within peerPatience it is what this node knows.
+// members are those that this node knows, and whether they answer. A node that does not lead hears
+// from the others about once a second, the leader all the time: whom that one misses counts as
+// missing here, too. missedBy has who misses a member, by node id. Without an answer of the leader
+// within peerPatience it is what this node knows.
 func (s *Services) members(ctx context.Context) (members []*pb.Member, missedBy map[string]string) {
 	ctx, cancel := context.WithTimeout(ctx, peerPatience)
 	defer cancel()
@@ -32,7 +33,8 @@ func (s *Services) members(ctx context.Context) (members []*pb.Member, missedBy 
 	for i, m := range members {
 		there, known := seen[m.GetNodeId()]
 		switch {
-		case m.GetNodeId() == s.cfg.NodeID, m.GetNodeId() == string(leader): // only another node at its address would miss the leader
+		case m.GetNodeId() == s.cfg.NodeID, m.GetNodeId() == string(leader):
+			// Only another node at its address would miss the leader.
 		case !m.GetReachable(): // missed here, too
 		case known && !there.GetReachable():
 			missedBy[m.GetNodeId()] = string(leader)
@@ -50,7 +52,9 @@ func (s *Services) MembersOf(ctx context.Context, node string) []*pb.Member {
 	if err != nil {
 		return nil
 	}
-	resp, err := pb.NewClusterServiceClient(conn).ListMembers(ctx, &pb.ListMembersRequest{Level: pb.ReadLevel_READ_LEVEL_LOCAL})
+	resp, err := pb.NewClusterServiceClient(conn).ListMembers(ctx, &pb.ListMembersRequest{
+		Level: pb.ReadLevel_READ_LEVEL_LOCAL,
+	})
 	if err != nil {
 		return nil
 	}
@@ -63,7 +67,8 @@ type surroundings struct {
 	// missedBy is as members has it.
 	missedBy map[string]string
 	drains   []*pb.Drain
-	// problems are what other nodes say is wrong with them, silent those that seem to be there and have not said.
+	// problems are what other nodes say is wrong with them, silent those that seem to be there and
+	// have not said.
 	problems, silent []string
 	// candidates are the instances of the nodes that have answered.
 	candidates canvasses
@@ -78,7 +83,12 @@ type surroundings struct {
 
 // known is around without a question to anybody.
 func (s *Services) known() surroundings {
-	k := surroundings{members: slices.Clone(s.cfg.Membership.Members()), missedBy: map[string]string{}, candidates: canvasses{}, drains: s.cfg.Holders.Drains().GetDrains()}
+	k := surroundings{
+		members:    slices.Clone(s.cfg.Membership.Members()),
+		missedBy:   map[string]string{},
+		candidates: canvasses{},
+		drains:     s.cfg.Holders.Drains().GetDrains(),
+	}
 	for _, m := range k.members {
 		if !m.GetReachable() && m.GetNodeId() != s.cfg.NodeID {
 			k.missedBy[m.GetNodeId()] = s.cfg.NodeID
@@ -87,7 +97,8 @@ func (s *Services) known() surroundings {
 	return k
 }
 
-// around asks the other nodes: who answers, which primaries drain, and what is wrong there. See patienceFor for how long it may take.
+// around asks the other nodes: who answers, which primaries drain, and what is wrong there. See
+// patienceFor for how long it may take.
 func (s *Services) around(ctx context.Context, checkRoutes bool) surroundings {
 	others := s.worthAsking(s.cfg.Membership.Members())
 	ctx, cancel := context.WithTimeout(ctx, patienceFor(others))

@@ -19,7 +19,14 @@ func (x *modelServer) Register(ctx context.Context, req *pb.RegisterRequest) (*p
 	if err := first(checkRequestID(req.GetRequest()), checkModel(m)); err != nil {
 		return nil, err
 	}
-	_, err := x.s.proposeAndWait(ctx, &pb.Command{Request: req.GetRequest(), Op: &pb.Command_RegisterModel{RegisterModel: &pb.RegisterModel{Model: m}}}, "")
+	_, err := x.s.proposeAndWait(
+		ctx,
+		&pb.Command{
+			Request: req.GetRequest(),
+			Op:      &pb.Command_RegisterModel{RegisterModel: &pb.RegisterModel{Model: m}},
+		},
+		"",
+	)
 	if err != nil {
 		return nil, err
 	}
@@ -95,9 +102,13 @@ func (x *modelServer) SetAlias(ctx context.Context, req *pb.SetAliasRequest) (*p
 	if err != nil {
 		return nil, err
 	}
-	res, err := x.s.proposeAndWait(ctx, &pb.Command{Request: req.GetRequest(), Op: &pb.Command_SetModelAlias{SetModelAlias: &pb.SetModelAlias{
-		Name: req.GetName(), Alias: req.GetAlias(), Version: req.GetVersion(), IfVersion: req.GetIfVersion(),
-	}}}, "")
+	res, err := x.s.proposeAndWait(
+		ctx,
+		&pb.Command{Request: req.GetRequest(), Op: &pb.Command_SetModelAlias{SetModelAlias: &pb.SetModelAlias{
+			Name: req.GetName(), Alias: req.GetAlias(), Version: req.GetVersion(), IfVersion: req.GetIfVersion(),
+		}}},
+		"",
+	)
 	if err != nil {
 		return nil, err
 	}
@@ -120,9 +131,14 @@ func (x *modelServer) DeleteAlias(ctx context.Context, req *pb.DeleteAliasReques
 		checkName("alias", req.GetAlias(), hastate.MaxNameBytes)); err != nil {
 		return nil, err
 	}
-	_, err := x.s.propose(ctx, &pb.Command{Request: req.GetRequest(), Op: &pb.Command_DeleteModelAlias{DeleteModelAlias: &pb.DeleteModelAlias{
-		Name: req.GetName(), Alias: req.GetAlias(),
-	}}}, "", 0)
+	_, err := x.s.propose(
+		ctx,
+		&pb.Command{Request: req.GetRequest(), Op: &pb.Command_DeleteModelAlias{DeleteModelAlias: &pb.DeleteModelAlias{
+			Name: req.GetName(), Alias: req.GetAlias(),
+		}}},
+		"",
+		0,
+	)
 	if err != nil {
 		return nil, err
 	}

@@ -52,7 +52,11 @@ func (x *groupServer) Switchover(ctx context.Context, req *pb.SwitchoverRequest)
 		return &pb.SwitchoverResponse{Transition: t}, nil
 	}, func(ctx context.Context, conn *grpc.ClientConn) (*pb.SwitchoverResponse, error) {
 		// The wait is over: only the rest is the leader's.
-		return pb.NewGroupServiceClient(conn).Switchover(ctx, &pb.SwitchoverRequest{Group: name, To: req.GetTo(), Reason: req.GetReason()})
+		return pb.NewGroupServiceClient(conn).Switchover(ctx, &pb.SwitchoverRequest{
+			Group:  name,
+			To:     req.GetTo(),
+			Reason: req.GetReason(),
+		})
 	})
 }
 
@@ -66,12 +70,16 @@ func scheduled(atUnixMilli int64, now time.Time) (time.Duration, error) {
 	case atUnixMilli < 0:
 		return 0, invalid("at_unix_ms must not be negative")
 	case wait > MaxScheduleAhead:
-		return 0, invalid("the scheduled start is in %v, the limit is %v ahead", wait.Round(time.Second), MaxScheduleAhead)
+		return 0, invalid("the scheduled start is in %v, the limit is %v ahead",
+			wait.Round(time.Second), MaxScheduleAhead)
 	}
 	return max(0, wait), nil
 }
 
-func (x *groupServer) CancelSwitchover(ctx context.Context, req *pb.CancelSwitchoverRequest) (*pb.CancelSwitchoverResponse, error) {
+func (x *groupServer) CancelSwitchover(
+	ctx context.Context,
+	req *pb.CancelSwitchoverRequest,
+) (*pb.CancelSwitchoverResponse, error) {
 	name, err := groupName(req.GetGroup())
 	if err != nil {
 		return nil, err
@@ -91,7 +99,13 @@ func (x *groupServer) Failover(ctx context.Context, req *pb.FailoverRequest) (*p
 	if err != nil {
 		return nil, err
 	}
-	order := &pb.FailoverRequest{Group: name, To: req.GetTo(), Force: req.GetForce(), Reason: req.GetReason(), IfEpoch: req.IfEpoch}
+	order := &pb.FailoverRequest{
+		Group:   name,
+		To:      req.GetTo(),
+		Force:   req.GetForce(),
+		Reason:  req.GetReason(),
+		IfEpoch: req.IfEpoch,
+	}
 	return atLeader(ctx, x.s, func(ctx context.Context) (*pb.FailoverResponse, error) {
 		if _, _, err := x.s.group(ctx, name, pb.ReadLevel_READ_LEVEL_UNSPECIFIED); err != nil {
 			return nil, err

@@ -40,8 +40,10 @@ func (x *peerServer) Join(ctx context.Context, req *pb.JoinRequest) (*pb.JoinRes
 	}
 	if leader, _ := x.s.leader(); leader == "" && req.GetEmpty() && x.s.votes(req.GetNodeId()) {
 		// It may ask again: a newer leader than this node knows of may have removed it.
-		return nil, status.Errorf(codes.Unavailable, "node %s is a voter and comes back without its data, so it cannot vote, and no leader is known that could readmit it: "+
-			"start the other voters; if a quorum of them has permanently lost its data, see hactl recover --help", req.GetNodeId())
+		return nil, status.Errorf(codes.Unavailable, "node %s is a voter and comes back without its data, "+
+			"so it cannot vote, and no leader is known that could readmit it: "+
+			"start the other voters; if a quorum of them has permanently lost its data, see hactl recover --help",
+			req.GetNodeId())
 	}
 	return nil, x.s.notLeader()
 }
@@ -108,7 +110,10 @@ func (x *peerServer) Drains(ctx context.Context, req *pb.DrainsRequest) (*pb.Dra
 	}
 	all := x.s.cfg.Holders.Drains()
 	all.Problems, all.Candidates = x.s.ownProblems(), x.s.ownCandidates(ctx)
-	all.Traffic, all.Members, all.AppGates = x.s.cfg.Traffic(), linkView(x.s.cfg.NodeID, x.s.cfg.Membership.Members()), x.s.cfg.AppGates()
+	all.Traffic, all.Members, all.AppGates = x.s.cfg.Traffic(), linkView(
+		x.s.cfg.NodeID,
+		x.s.cfg.Membership.Members(),
+	), x.s.cfg.AppGates()
 	return all, nil
 }
 

@@ -23,7 +23,8 @@ const (
 	// stream. Beyond them the stream is not read.
 	maxPipelineOpen  = 4096
 	maxPipelineBytes = 16 << 20
-	// resultBytes is about what the result of an operation takes, which may be ten times the operation.
+	// resultBytes is about what the result of an operation takes, which may be ten times the
+	// operation.
 	resultBytes = 80
 	// The field numbers of PipelineRequest.items and PipelineItem.id.
 	pipelineItemsField, pipelineItemIDField = 1, 1
@@ -60,7 +61,13 @@ type pipeline struct {
 }
 
 func (x *sessionServer) Pipeline(stream pb.SessionService_PipelineServer) error {
-	p := &pipeline{s: x.s, stream: stream, groups: rpc.GroupCheck(stream.Context()), wake: make(chan struct{}, 1), reader: make(chan struct{}, 1)}
+	p := &pipeline{
+		s:      x.s,
+		stream: stream,
+		groups: rpc.GroupCheck(stream.Context()),
+		wake:   make(chan struct{}, 1),
+		reader: make(chan struct{}, 1),
+	}
 	p.room = sync.NewCond(&p.mu)
 	var both sync.WaitGroup
 	both.Go(p.send)

@@ -20,7 +20,8 @@ import (
 const (
 	// maxReplyBytes bounds the results of one PipelineResponse, unless a single one is larger.
 	maxReplyBytes = 1 << 20
-	// maxSpareBytes bounds a buffer that is used again: a result that waits is counted by its own size, and may be alone in it.
+	// maxSpareBytes bounds a buffer that is used again: a result that waits is counted by its own
+	// size, and may be alone in it.
 	maxSpareBytes = 64 << 10
 	// shortReply is room for the result of one operation, or for that of a get without its session.
 	shortReply = 64
@@ -68,7 +69,8 @@ func refusal(id uint64, err error, settled bool) []byte {
 	return b
 }
 
-// describe is what a gRPC status would carry of an error. Its message is made UTF-8, or nobody could decode it.
+// describe is what a gRPC status would carry of an error. Its message is made UTF-8, or nobody
+// could decode it.
 func describe(err error) (code uint32, message string, details [][]byte) {
 	st := status.Convert(hastate.ToStatus(err))
 	for _, detail := range st.Proto().GetDetails() {
@@ -79,7 +81,8 @@ func describe(err error) (code uint32, message string, details [][]byte) {
 	return uint32(st.Code()), strings.ToValidUTF8(st.Message(), "\uFFFD"), details
 }
 
-// reply keeps for the sender a copy of the result of an item that was counted as size. It is encoded, and in two parts.
+// reply keeps for the sender a copy of the result of an item that was counted as size. It is
+// encoded, and in two parts.
 func (p *pipeline) reply(size int, head, tail []byte) {
 	defer retry.Wake(p.wake)
 	p.mu.Lock()
@@ -113,12 +116,14 @@ func (p *pipeline) send() {
 		messages, end := p.take()
 		for _, results := range messages {
 			msg := &pb.PipelineResponse{LeaderAddress: p.s.leaderElsewhere()}
-			msg.ProtoReflect().SetUnknown(results.bytes) // They are sent as they are, and are its results to who decodes it.
+			// They are sent as they are, and are its results to who decodes it.
+			msg.ProtoReflect().SetUnknown(results.bytes)
 			if p.stream.Send(msg) != nil {
 				p.close(true)
 				return
 			}
-			// Send has encoded the message. A stats handler of gRPC could look at it later, but a node has none.
+			// Send has encoded the message. A stats handler of gRPC could look at it later, but a
+			// node has none.
 			results.free()
 		}
 		if end {

@@ -67,8 +67,8 @@ func (s *Services) RunOut(g *pb.Group) bool {
 	return over
 }
 
-// Overdue reports whether the holder of a group should have renewed its lease by now, so that its host may be lost, and whether
-// the lease is over, as RunOut does.
+// Overdue reports whether the holder of a group should have renewed its lease by now, so that its
+// host may be lost, and whether the lease is over, as RunOut does.
 func (s *Services) Overdue(g *pb.Group) (late, over bool) {
 	if g.GetHolder() == "" || g.GetPhase() == pb.GroupPhase_GROUP_PHASE_VACANT {
 		return false, false
@@ -83,8 +83,9 @@ func (s *Services) overdue(g *pb.Group, since time.Duration) (late, over bool) {
 	return 2*since > 3*min(renew, ttl/4), since > election.WaiterTTL(ttl)+2*renew
 }
 
-// LeaseLeft is for how long the holder of a group may still act, by the rule by which a leader waits before it grants to another. It holds for
-// a record that is known to be the newest, on a voter. Once it returns 0, no failsafe renewal revives the lease.
+// LeaseLeft is for how long the holder of a group may still act, by the rule by which a leader
+// waits before it grants to another. It holds for a record that is known to be the newest, on a
+// voter. Once it returns 0, no failsafe renewal revives the lease.
 func (s *Services) LeaseLeft(g *pb.Group) time.Duration {
 	lease := election.LeaderView{
 		BarrierApplied: true, Phase: g.GetPhase(), TTL: time.Duration(g.GetTtlMs()) * time.Millisecond,
@@ -121,7 +122,8 @@ func (s *Services) instances(group string, members []*pb.Member) []*pb.Instance 
 	return out
 }
 
-// renewsLease reports whether an instance is a primary with a valid lease, which it can keep without its disk.
+// renewsLease reports whether an instance is a primary with a valid lease, which it can keep
+// without its disk.
 func (s *Services) renewsLease(inst *pb.Instance) bool {
 	g, _ := s.cfg.State.Group(inst.GetGroup())
 	return g.GetHolder() == inst.GetNodeId() && freshFor(g, s.sinceRenewal(g)) > 0

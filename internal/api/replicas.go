@@ -18,13 +18,16 @@ func (s *Services) worthAsking(members []*pb.Member) []*pb.Member {
 	}
 	groups := s.cfg.State.Groups()
 	return slices.DeleteFunc(slices.Clone(members), func(m *pb.Member) bool {
-		return offSite.Has(m.GetNodeId()) && !slices.ContainsFunc(groups, func(g *pb.Group) bool { return g.GetHolder() == m.GetNodeId() })
+		return offSite.Has(m.GetNodeId()) &&
+			!slices.ContainsFunc(groups, func(g *pb.Group) bool { return g.GetHolder() == m.GetNodeId() })
 	})
 }
 
 // addReplicas adds the replicas' lag and pending replacements of voters to a status.
 func (s *Services) addReplicas(res *pb.StatusResponse, there surroundings) {
 	res.Replicas = s.cfg.Membership.ReplicaLag()
-	res.Problems = append(res.Problems, replicalag.Problems(res.GetReplicas(), func(node string) bool { return there.missedBy[node] == "" })...)
+	res.Problems = append(res.Problems, replicalag.Problems(res.GetReplicas(), func(node string) bool {
+		return there.missedBy[node] == ""
+	})...)
 	res.Warnings = append(res.Warnings, s.cfg.Membership.DeadVoterWarnings()...)
 }

@@ -33,11 +33,17 @@ func (x *modelServer) RetireModel(ctx context.Context, req *pb.RetireModelReques
 		return nil, err
 	}
 	if used := x.users(ref); len(used) > 0 {
-		return nil, fmt.Errorf("%w: version %q of model %q is used by %s: switch them to another version first", hastate.ErrPrecondition, ref.GetVersion(), ref.GetName(), strings.Join(used, ", "))
+		return nil, fmt.Errorf("%w: version %q of model %q is used by %s: switch them to another version first",
+			hastate.ErrPrecondition, ref.GetVersion(), ref.GetName(), strings.Join(used, ", "))
 	}
-	_, err := x.s.propose(ctx, &pb.Command{Request: req.GetRequest(), Op: &pb.Command_RetireModel{RetireModel: &pb.RetireModel{
-		Name: req.GetName(), Version: req.GetVersion(),
-	}}}, "", 0)
+	_, err := x.s.propose(
+		ctx,
+		&pb.Command{Request: req.GetRequest(), Op: &pb.Command_RetireModel{RetireModel: &pb.RetireModel{
+			Name: req.GetName(), Version: req.GetVersion(),
+		}}},
+		"",
+		0,
+	)
 	if err != nil {
 		return nil, err
 	}
@@ -78,7 +84,9 @@ func (x *modelServer) StartRollout(ctx context.Context, req *pb.StartRolloutRequ
 	}
 	before, _ := x.s.cfg.State.Rollout(name)
 	if goesBack(before) {
-		return nil, fmt.Errorf("%w: the last rollout of group %q is being rolled back: wait for the rollback to finish, or stop it with 'hactl rollout give-up %s'", hastate.ErrPrecondition, name, name)
+		return nil, fmt.Errorf("%w: the last rollout of group %q is being rolled back: "+
+			"wait for the rollback to finish, or stop it with 'hactl rollout give-up %s'",
+			hastate.ErrPrecondition, name, name)
 	}
 	if err := x.countable(name, req.GetPlan()); err != nil {
 		return nil, err
@@ -88,29 +96,37 @@ func (x *modelServer) StartRollout(ctx context.Context, req *pb.StartRolloutRequ
 		return nil, err
 	}
 	if n := len(slices.DeleteFunc(x.s.cfg.State.Instances(name), spare.Rests)); n < 2 {
-		return nil, fmt.Errorf("%w: group %q has %d instances: a rollout needs a standby to serve during the update", hastate.ErrPrecondition, name, n)
+		return nil, fmt.Errorf("%w: group %q has %d instances: a rollout needs a standby to serve during the update",
+			hastate.ErrPrecondition, name, n)
 	}
 	if !req.GetPlan().GetAllowSessionMove() {
 		if err := x.nonePinned(ctx, name, target.GetRef()); err != nil {
 			return nil, err
 		}
 	}
-	r, err := x.changeRollout(ctx, name, &pb.Command{Request: req.GetRequest(), Op: &pb.Command_StartRollout{StartRollout: &pb.StartRollout{
-		Group: name, Target: req.GetTarget(), Plan: req.GetPlan(),
-	}}})
+	r, err := x.changeRollout(ctx, name, &pb.Command{
+		Request: req.GetRequest(),
+		Op: &pb.Command_StartRollout{StartRollout: &pb.StartRollout{
+			Group: name, Target: req.GetTarget(), Plan: req.GetPlan(),
+		}},
+	})
 	if err != nil {
 		return nil, err
 	}
 	return &pb.StartRolloutResponse{Rollout: r}, nil
 }
 
-// checkTimes refuses a step that may take longer than all of them. The log takes such a plan: nodes of older versions do.
+// checkTimes refuses a step that may take longer than all of them. The log takes such a plan: nodes
+// of older versions do.
 func checkTimes(plan *pb.RolloutPlan) error {
 	step := plan.GetStepMs()
 	whole := cmp.Or(plan.GetWholeMs(), hastate.DefaultRolloutMillis)
 	if step > whole {
-		return invalid("the step timeout (%v) exceeds the rollout deadline (%v): raise --deadline or lower --step-timeout",
-			time.Duration(step)*time.Millisecond, time.Duration(whole)*time.Millisecond)
+		return invalid(
+			"the step timeout (%v) exceeds the rollout deadline (%v): raise --deadline or lower --step-timeout",
+			time.Duration(step)*time.Millisecond,
+			time.Duration(whole)*time.Millisecond,
+		)
 	}
 	return nil
 }
@@ -132,7 +148,8 @@ func (x *modelServer) countable(group string, plan *pb.RolloutPlan) error {
 	if len(without) == 0 {
 		return nil
 	}
-	return fmt.Errorf("%w: errors are counted by the gates, and there is no gate at %s: start hanode there with --gate-listen and send clients through it, or omit --max-errors",
+	return fmt.Errorf("%w: errors are counted by the gates, and there is no gate at %s: "+
+		"start hanode there with --gate-listen and send clients through it, or omit --max-errors",
 		hastate.ErrPrecondition, strings.Join(without, ", "))
 }
 
@@ -142,7 +159,8 @@ func (x *modelServer) nonePinned(ctx context.Context, group string, to *pb.Model
 	if err != nil || pinned == 0 {
 		return err
 	}
-	return fmt.Errorf("%w: %d sessions of group %q are pinned to a model other than %s, which cannot use their cached engine state: wait for them to finish, or use --allow-session-move",
+	return fmt.Errorf("%w: %d sessions of group %q are pinned to a model other than %s, "+
+		"which cannot use their cached engine state: wait for them to finish, or use --allow-session-move",
 		hastate.ErrPrecondition, pinned, group, nameOf(to))
 }
 
@@ -194,7 +212,8 @@ func (x *modelServer) SteerRollout(ctx context.Context, req *pb.SteerRolloutRequ
 	case pb.RolloutOrder_ROLLOUT_ORDER_PAUSE:
 		steer.Reason = ""
 		steer.PauseReason = req.GetReason()
-	case pb.RolloutOrder_ROLLOUT_ORDER_ABORT, pb.RolloutOrder_ROLLOUT_ORDER_ROLL_BACK, pb.RolloutOrder_ROLLOUT_ORDER_GIVE_UP:
+	case pb.RolloutOrder_ROLLOUT_ORDER_ABORT, pb.RolloutOrder_ROLLOUT_ORDER_ROLL_BACK,
+		pb.RolloutOrder_ROLLOUT_ORDER_GIVE_UP:
 		if err := x.s.cfg.Reader.Read(ctx); err != nil {
 			return nil, err
 		}
@@ -209,8 +228,13 @@ func (x *modelServer) SteerRollout(ctx context.Context, req *pb.SteerRolloutRequ
 			return nil, err
 		}
 	}
-	r, err := x.changeRollout(ctx, name, &pb.Command{Request: req.GetRequest(), Op: &pb.Command_SteerRollout{SteerRollout: steer}})
-	if errors.Is(err, hastate.ErrPrecondition) && steer.GetOrder() == pb.RolloutOrder_ROLLOUT_ORDER_ROLL_BACK && x.s.cfg.Reader.Read(ctx) == nil {
+	r, err := x.changeRollout(ctx, name, &pb.Command{
+		Request: req.GetRequest(),
+		Op:      &pb.Command_SteerRollout{SteerRollout: steer},
+	})
+	if errors.Is(err, hastate.ErrPrecondition) &&
+		steer.GetOrder() == pb.RolloutOrder_ROLLOUT_ORDER_ROLL_BACK &&
+		x.s.cfg.Reader.Read(ctx) == nil {
 		if r, _ := x.s.cfg.State.Rollout(name); goesBack(r) {
 			return &pb.SteerRolloutResponse{Rollout: r}, nil // another was faster
 		}
@@ -248,11 +272,20 @@ func (x *modelServer) getRollout(ctx context.Context, req *pb.GetRolloutRequest)
 			order = nil // how it went with another model is of no interest any more
 		}
 		res.Instances = append(res.Instances, &pb.InstanceModel{
-			NodeId: i.GetNodeId(), Desired: desired, Observed: i.GetModel(),
-			State: i.GetState(), Primary: i.GetNodeId() == g.GetHolder(), Step: stepOf(r, order), Reason: cmp.Or(refusalOf(order), i.GetReason()),
+			NodeId:   i.GetNodeId(),
+			Desired:  desired,
+			Observed: i.GetModel(),
+			State:    i.GetState(),
+			Primary:  i.GetNodeId() == g.GetHolder(),
+			Step:     stepOf(r, order),
+			Reason:   cmp.Or(refusalOf(order), i.GetReason()),
 		})
 		v.Instances = append(v.Instances, election.Candidate{
-			NodeID: i.GetNodeId(), State: i.GetState(), ModelDigest: i.GetModel().GetDigest(), Reason: i.GetReason(), Tags: i.GetTags(),
+			NodeID:      i.GetNodeId(),
+			State:       i.GetState(),
+			ModelDigest: i.GetModel().GetDigest(),
+			Reason:      i.GetReason(),
+			Tags:        i.GetTags(),
 		})
 	}
 	res.BakeLeftMs = clock.Millis(rollout.BakeLeft(v))
@@ -262,7 +295,8 @@ func (x *modelServer) getRollout(ctx context.Context, req *pb.GetRolloutRequest)
 	return res, nil
 }
 
-// refusalOf is why an instance did not get its model. The record keeps that when it is told again, or is to get another one.
+// refusalOf is why an instance did not get its model. The record keeps that when it is told again,
+// or is to get another one.
 func refusalOf(order *pb.RolloutInstance) string {
 	if order.GetState() != pb.RolloutInstanceState_ROLLOUT_INSTANCE_STATE_FAILED {
 		return ""
@@ -270,8 +304,8 @@ func refusalOf(order *pb.RolloutInstance) string {
 	return order.GetReason()
 }
 
-// stepOf is how far a rollout is with an instance, of which it may not have decided yet. One that has ended waits for
-// none any more.
+// stepOf is how far a rollout is with an instance, of which it may not have decided yet. One that
+// has ended waits for none any more.
 func stepOf(r *pb.Rollout, order *pb.RolloutInstance) pb.RolloutInstanceState {
 	switch active := rollout.Active(r); {
 	case order == nil && active:

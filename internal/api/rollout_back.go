@@ -14,11 +14,13 @@ import (
 
 func goesBack(r *pb.Rollout) bool { return r.GetPhase() == pb.RolloutPhase_ROLLOUT_PHASE_ROLLING_BACK }
 
-// wayBack completes the command that takes r back, or ends its way back, and refuses what would do harm. r may be nil.
+// wayBack completes the command that takes r back, or ends its way back, and refuses what would do
+// harm. r may be nil.
 //
-// In the log ABORT of a rollout that goes back gives that up, and all standbys load the previous version at once. Somebody who
-// aborts twice does not want that. So an abort is a ROLL_BACK there, which the log refuses the second time, however close the two are. If
-// the rollout is done at that moment it is taken back, too.
+// In the log ABORT of a rollout that goes back gives that up, and all standbys load the previous
+// version at once. Somebody who aborts twice does not want that. So an abort is a ROLL_BACK there,
+// which the log refuses the second time, however close the two are. If the rollout is done at that
+// moment it is taken back, too.
 func (x *modelServer) wayBack(ctx context.Context, r *pb.Rollout, steer *pb.SteerRollout, allowSessionMove bool) error {
 	phase := r.GetPhase()
 	switch steer.GetOrder() {
@@ -37,14 +39,18 @@ func (x *modelServer) wayBack(ctx context.Context, r *pb.Rollout, steer *pb.Stee
 		steer.Order = pb.RolloutOrder_ROLLOUT_ORDER_ABORT
 		steer.Reason = cmp.Or(steer.GetReason(), "given up")
 		if !goesBack(r) {
-			return fmt.Errorf("%w: no rollout of group %q is being rolled back: start a rollback with 'hactl rollout abort'", hastate.ErrPrecondition, steer.GetGroup())
+			return fmt.Errorf(
+				"%w: no rollout of group %q is being rolled back: start a rollback with 'hactl rollout abort'",
+				hastate.ErrPrecondition, steer.GetGroup(),
+			)
 		}
 		return x.standbyLeft(ctx, r)
 	}
 	return nil
 }
 
-// standbyLeft refuses to give up a way back if all standbys that are ready would load the previous version then.
+// standbyLeft refuses to give up a way back if all standbys that are ready would load the previous
+// version then.
 func (x *modelServer) standbyLeft(ctx context.Context, r *pb.Rollout) error {
 	g, _ := x.s.cfg.State.Group(r.GetGroup())
 	members, _ := x.s.members(ctx)
@@ -61,6 +67,7 @@ func (x *modelServer) standbyLeft(ctx context.Context, r *pb.Rollout) error {
 	if len(would) == 0 {
 		return nil
 	}
-	return fmt.Errorf("%w: no standby is ready with %s yet, and without the rollout %s would load it immediately: wait until a standby has it, see 'hactl rollout status %s'",
+	return fmt.Errorf("%w: no standby is ready with %s yet, and without the rollout %s would load it immediately: "+
+		"wait until a standby has it, see 'hactl rollout status %s'",
 		hastate.ErrPrecondition, nameOf(r.GetPrevious()), strings.Join(would, " and "), r.GetGroup())
 }

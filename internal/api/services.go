@@ -65,27 +65,31 @@ type Config struct {
 	// InTouch says whether this node hears of what the others commit; nil: always.
 	// Watches end when it does not: their clients go on at another node.
 	InTouch func() bool
-	// Current says whether the state of this node was as new as the leader's a short while ago; nil: always.
+	// Current says whether the state of this node was as new as the leader's a short while ago;
+	// nil: always.
 	Current func() bool
 	// Problems is what is wrong with this node, which the Status of all nodes tells; nil: nothing.
 	Problems func() []string
-	// CheckRoutes tests the connections that this node's gate needs, and so updates Problems and Ineligible. It
-	// returns when its context ends, at the latest; nil: there are none.
+	// CheckRoutes tests the connections that this node's gate needs, and so updates Problems and
+	// Ineligible. It returns when its context ends, at the latest; nil: there are none.
 	CheckRoutes func(context.Context)
-	// Ineligible is why the local instance of a group is no usable standby although a canvass does not say so,
-	// or empty. It is for Status alone; nil: always empty.
+	// Ineligible is why the local instance of a group is no usable standby although a canvass does
+	// not say so, or empty. It is for Status alone; nil: always empty.
 	Ineligible func(group string) string
 	// Traffic returns the recent requests of this node's gate; nil: there are none.
 	Traffic func() *pb.GateTraffic
 	// AppGates returns the application gates that report to this node; nil: there are none.
 	AppGates func() []*pb.AppGateStatus
-	// Outages returns the outages that transitions of a group ended, by number, and the others; nil: none are known.
+	// Outages returns the outages that transitions of a group ended, by number, and the others;
+	// nil: none are known.
 	Outages func(g *pb.Group, history []*pb.Transition, level pb.ReadLevel) (map[uint64]*pb.Outage, []*pb.Outage)
 	// Suspended reports whether this node takes no part in Raft; nil: never.
 	Suspended func() bool
-	// SilenceCause is the last known cause, with its remedy, of a member not answering; empty or nil: none is known.
+	// SilenceCause is the last known cause, with its remedy, of a member not answering; empty or
+	// nil: none is known.
 	SilenceCause func(nodeID string) string
-	// OtherProfiles names the nodes that have other timeouts than this one, for its own Status; nil: none.
+	// OtherProfiles names the nodes that have other timeouts than this one, for its own Status;
+	// nil: none.
 	OtherProfiles func() []string
 	// HasGate says whether a node has a gate, which counts the requests that its instance fails;
 	// nil: none has.
@@ -225,7 +229,9 @@ func (s *Services) proposeAndWait(ctx context.Context, cmd *pb.Command, group st
 		return nil, err
 	}
 	if err := s.cfg.State.WaitApplied(ctx, res.GetIndex()); err != nil {
-		return nil, &hastate.OutcomeUnknownError{Reason: "the change was committed, but this node timed out waiting to apply it"}
+		return nil, &hastate.OutcomeUnknownError{
+			Reason: "the change was committed, but this node timed out waiting to apply it",
+		}
 	}
 	return res, nil
 }
@@ -259,7 +265,12 @@ func (s *Services) notLeader() error {
 // atLeader answers a call on the leader: by here if this node leads, otherwise
 // by there over the connection to the leader. A refusal for want of a leader is
 // tried again until ctx ends: nothing was done then.
-func atLeader[R any](ctx context.Context, s *Services, here func(context.Context) (R, error), there func(context.Context, *grpc.ClientConn) (R, error)) (R, error) {
+func atLeader[R any](
+	ctx context.Context,
+	s *Services,
+	here func(context.Context) (R, error),
+	there func(context.Context, *grpc.ClientConn) (R, error),
+) (R, error) {
 	var zero R
 	backoff := retry.Backoff{First: retryMin, Max: retryMax, Jitter: true}
 	for {
@@ -273,7 +284,12 @@ func atLeader[R any](ctx context.Context, s *Services, here func(context.Context
 	}
 }
 
-func onceAtLeader[R any](ctx context.Context, s *Services, here func(context.Context) (R, error), there func(context.Context, *grpc.ClientConn) (R, error)) (R, error) {
+func onceAtLeader[R any](
+	ctx context.Context,
+	s *Services,
+	here func(context.Context) (R, error),
+	there func(context.Context, *grpc.ClientConn) (R, error),
+) (R, error) {
 	var zero R
 	id, local := s.leader()
 	switch {

@@ -30,7 +30,11 @@ func (x *sessionServer) one(ctx context.Context, id *pb.RequestId, op *pb.Sessio
 	return results[0], nil
 }
 
-func (x *sessionServer) apply(ctx context.Context, id *pb.RequestId, ops []*pb.SessionOp) ([]*pb.SessionOpResult, error) {
+func (x *sessionServer) apply(
+	ctx context.Context,
+	id *pb.RequestId,
+	ops []*pb.SessionOp,
+) ([]*pb.SessionOpResult, error) {
 	group, epoch, err := checkOps(ops)
 	if err = first(err, checkRequestID(id)); err != nil {
 		return nil, err
@@ -51,7 +55,10 @@ func sessionCommand(id *pb.RequestId, ops []*pb.SessionOp) *pb.Command {
 // result.
 func sessionResults(res *pb.Result, n int) ([]*pb.SessionOpResult, error) {
 	if got := len(res.GetSessions()); got != n {
-		return nil, invalid("the request id was already used for a request with %d operations: use a new id for each request", got)
+		return nil, invalid(
+			"the request id was already used for a request with %d operations: use a new id for each request",
+			got,
+		)
 	}
 	return res.GetSessions(), nil
 }
@@ -60,7 +67,12 @@ func (x *sessionServer) OpenClient(ctx context.Context, req *pb.OpenClientReques
 	if err := checkText("name", req.GetName(), hastate.MaxTextBytes); err != nil {
 		return nil, err
 	}
-	res, err := x.s.propose(ctx, &pb.Command{Op: &pb.Command_OpenClient{OpenClient: &pb.OpenClient{Name: req.GetName()}}}, "", 0)
+	res, err := x.s.propose(
+		ctx,
+		&pb.Command{Op: &pb.Command_OpenClient{OpenClient: &pb.OpenClient{Name: req.GetName()}}},
+		"",
+		0,
+	)
 	if err != nil {
 		return nil, err
 	}

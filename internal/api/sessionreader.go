@@ -76,7 +76,12 @@ func (r *sessionReader) kept(room int64) ([]*pb.SessionEvent, error) {
 		if !ok {
 			break
 		}
-		e := &pb.SessionEvent{Revision: c.revision, Deleted: c.deleted, Expired: c.expired, Session: &pb.Session{Group: r.query.Group, Id: c.id}}
+		e := &pb.SessionEvent{
+			Revision: c.revision,
+			Deleted:  c.deleted,
+			Expired:  c.expired,
+			Session:  &pb.Session{Group: r.query.Group, Id: c.id},
+		}
 		if !c.deleted {
 			now, ok, err := r.s.cfg.State.Session(r.query.Group, c.id)
 			if err != nil {
@@ -138,7 +143,9 @@ func (r *sessionReader) merge(notices []*notice) []*pb.SessionEvent {
 			last[id] = n.event
 		}
 	}
-	return slices.SortedFunc(maps.Values(last), func(a, b *pb.SessionEvent) int { return cmp.Compare(a.GetRevision(), b.GetRevision()) })
+	return slices.SortedFunc(maps.Values(last), func(a, b *pb.SessionEvent) int {
+		return cmp.Compare(a.GetRevision(), b.GetRevision())
+	})
 }
 
 // forget drops what is known of listed sessions once all changes up to them are past.

@@ -27,7 +27,10 @@ type sessionWatch struct {
 	stream pb.SessionService_WatchSessionsServer
 }
 
-func (x *sessionServer) WatchSessions(req *pb.WatchSessionsRequest, stream pb.SessionService_WatchSessionsServer) error {
+func (x *sessionServer) WatchSessions(
+	req *pb.WatchSessionsRequest,
+	stream pb.SessionService_WatchSessionsServer,
+) error {
 	r, err := x.s.readSessions(req, nil)
 	if err != nil {
 		return err

@@ -37,7 +37,10 @@ type sharedBatch struct {
 }
 
 func newSharedBatch() *sharedBatch {
-	return &sharedBatch{changes: make(map[*pb.SessionEvent]*pb.SharedWatchNotice), reached: make(map[uint64]*pb.SharedWatchNotice)}
+	return &sharedBatch{
+		changes: make(map[*pb.SessionEvent]*pb.SharedWatchNotice),
+		reached: make(map[uint64]*pb.SharedWatchNotice),
+	}
 }
 
 // full reports whether the rest is for the next message.
@@ -94,6 +97,8 @@ func (b *sharedBatch) end(id uint64, why error) {
 func (b *sharedBatch) notices() []*pb.SharedWatchNotice {
 	later := slices.AppendSeq(make([]*pb.SharedWatchNotice, 0, len(b.changes)+len(b.reached)), maps.Values(b.changes))
 	later = slices.AppendSeq(later, maps.Values(b.reached))
-	slices.SortFunc(later, func(x, y *pb.SharedWatchNotice) int { return cmp.Compare(x.GetRevision(), y.GetRevision()) })
+	slices.SortFunc(later, func(x, y *pb.SharedWatchNotice) int {
+		return cmp.Compare(x.GetRevision(), y.GetRevision())
+	})
 	return slices.Concat(b.current, later, b.ended)
 }

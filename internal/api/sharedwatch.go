@@ -28,7 +28,8 @@ const (
 	maxWatchWindow = 1 << 30
 	// sharedPage is how many current sessions are read at a time for one watch.
 	sharedPage = 100
-	// maxLaterChanges bounds what the watches of a stream keep for later, together: as much as the largest group can make one of them keep.
+	// maxLaterChanges bounds what the watches of a stream keep for later, together: as much as the
+	// largest group can make one of them keep.
 	maxLaterChanges = hastate.MaxSessionsPerGroup
 )
 
@@ -80,7 +81,11 @@ func (x *sessionServer) SharedWatch(stream pb.SessionService_SharedWatchServer) 
 
 func newSharedWatch(s *Services) *sharedWatch {
 	return &sharedWatch{
-		s: s, ear: newEar(), watches: make(map[uint64]*sharedMember), topics: make(map[*topic]map[*sharedMember]struct{}), maxLater: maxLaterChanges,
+		s:        s,
+		ear:      newEar(),
+		watches:  make(map[uint64]*sharedMember),
+		topics:   make(map[*topic]map[*sharedMember]struct{}),
+		maxLater: maxLaterChanges,
 	}
 }
 
@@ -91,7 +96,11 @@ func (w *sharedWatch) close() {
 }
 
 // run tells the watches of the stream what there is, until it ends.
-func (w *sharedWatch) run(ctx context.Context, in <-chan sharedRequest, send func(*pb.SharedWatchResponse) error) error {
+func (w *sharedWatch) run(
+	ctx context.Context,
+	in <-chan sharedRequest,
+	send func(*pb.SharedWatchResponse) error,
+) error {
 	progress := time.NewTicker(sessionProgress)
 	defer progress.Stop()
 	always := make(chan struct{})
@@ -174,13 +183,19 @@ func (w *sharedWatch) request(msg *pb.SharedWatchRequest, b *sharedBatch) error 
 // ofOneWatch tells an error of one watch from one of this node, which all watches had better
 // leave.
 func ofOneWatch(err error) bool {
-	return errors.Is(err, hastate.ErrCompacted) || errors.Is(err, hastate.ErrInvalid) || errors.Is(err, hastate.ErrLimit) ||
+	return errors.Is(err, hastate.ErrCompacted) ||
+		errors.Is(err, hastate.ErrInvalid) ||
+		errors.Is(err, hastate.ErrLimit) ||
 		status.Code(err) == codes.PermissionDenied
 }
 
 func (w *sharedWatch) begin(begin *pb.SharedWatchBegin) error {
 	if len(w.watches) >= maxSharedWatches {
-		return &hastate.LimitError{Limit: "watches of a stream", Maximum: maxSharedWatches, Actual: uint64(len(w.watches)) + 1}
+		return &hastate.LimitError{
+			Limit:   "watches of a stream",
+			Maximum: maxSharedWatches,
+			Actual:  uint64(len(w.watches)) + 1,
+		}
 	}
 	req := begin.GetWatch()
 	if req == nil {
@@ -241,8 +256,8 @@ func (w *sharedWatch) progress() {
 	}
 }
 
-// shed ends the watches that keep the most for later, until all keep no more than a stream may: their client gives them no room. They are
-// told that changes were missed.
+// shed ends the watches that keep the most for later, until all keep no more than a stream may:
+// their client gives them no room. They are told that changes were missed.
 func (w *sharedWatch) shed(b *sharedBatch) {
 	kept := 0
 	for _, m := range w.watches {
@@ -300,7 +315,11 @@ func (w *sharedWatch) catchUp(ctx context.Context, b *sharedBatch) error {
 	if len(late) == 0 {
 		return nil
 	}
-	past := newHub(slices.MinFunc(late, func(x, y *sharedMember) int { return cmp.Compare(x.changes.seen, y.changes.seen) }).changes.seen)
+	past := newHub(
+		slices.MinFunc(late, func(x, y *sharedMember) int {
+			return cmp.Compare(x.changes.seen, y.changes.seen)
+		}).changes.seen,
+	)
 	events, err := w.s.changesAfter(ctx, past.at)
 	var compacted *hastate.CompactedError
 	if err != nil && !errors.As(err, &compacted) {

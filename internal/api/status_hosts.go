@@ -27,7 +27,10 @@ func singleHostWarnings(st *pb.StatusResponse) (lines []string) {
 			hosts = append(hosts, hostOf[in.GetNodeId()])
 		}
 		if len(slices.Compact(hosts)) == 1 {
-			lines = append(lines, fmt.Sprintf("group %s runs only on host %s, and is down if that host is lost: add a server on another host", g.GetName(), hosts[0]))
+			lines = append(lines, fmt.Sprintf(
+				"group %s runs only on host %s, and is down if that host is lost: add a server on another host",
+				g.GetName(), hosts[0],
+			))
 		}
 	}
 	return lines
@@ -35,7 +38,11 @@ func singleHostWarnings(st *pb.StatusResponse) (lines []string) {
 
 // lostHosts returns one line for each host whose nodes are all gone, and the IDs of those nodes. It
 // leaves out a host with one node, and one about which more is known.
-func lostHosts(there surroundings, instances []*pb.Instance, cause func(node string) string) (lines []string, lost map[string]bool) {
+func lostHosts(
+	there surroundings,
+	instances []*pb.Instance,
+	cause func(node string) string,
+) (lines []string, lost map[string]bool) {
 	nodesOf := map[string][]string{}
 	lost = map[string]bool{}
 	for _, m := range there.members {
@@ -59,20 +66,30 @@ func lostHosts(there surroundings, instances []*pb.Instance, cause func(node str
 				servers++
 			}
 		}
-		lines = append(lines, fmt.Sprintf("host %s, with %d of the %d model servers, does not respond to %s: check that it is running and reachable, or replace it",
+		lines = append(lines, fmt.Sprintf("host %s, with %d of the %d model servers, does not respond to %s: "+
+			"check that it is running and reachable, or replace it",
 			host, servers, len(instances), there.missedBy[nodes[0]]))
 	}
 	return lines, lost
 }
 
-// slowMembers describes the members that did not answer a health query in time. Many share one line.
+// slowMembers describes the members that did not answer a health query in time. Many share one
+// line.
 func slowMembers(slow []*pb.Member) (lines []string) {
 	const maxLines = 2
 	if len(slow) > maxLines {
-		return []string{fmt.Sprintf("health query to member %s and %d others timed out: check it with 'hactl --endpoints %s status'", slow[0].GetNodeId(), len(slow)-1, slow[0].GetAddress())}
+		return []string{
+			fmt.Sprintf(
+				"health query to member %s and %d others timed out: check it with 'hactl --endpoints %s status'",
+				slow[0].GetNodeId(), len(slow)-1, slow[0].GetAddress(),
+			),
+		}
 	}
 	for _, m := range slow {
-		lines = append(lines, fmt.Sprintf("health query to member %s timed out: check it with 'hactl --endpoints %s status'", m.GetNodeId(), m.GetAddress()))
+		lines = append(lines, fmt.Sprintf(
+			"health query to member %s timed out: check it with 'hactl --endpoints %s status'",
+			m.GetNodeId(), m.GetAddress(),
+		))
 	}
 	return lines
 }

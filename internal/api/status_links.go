@@ -20,8 +20,9 @@ type cutLinks [][2]string
 
 func link(a, b string) [2]string { return [2]string{min(a, b), max(a, b)} }
 
-// linkView is what a node tells findCutLinks of the members. A replica of a large cluster leaves out the replicas that it does not
-// miss: it has its news of them from the voters, and a status would otherwise read every member from every member.
+// linkView is what a node tells findCutLinks of the members. A replica of a large cluster leaves
+// out the replicas that it does not miss: it has its news of them from the voters, and a status
+// would otherwise read every member from every member.
 func linkView(node string, members []*pb.Member) []*pb.Member {
 	if len(members) <= fewMembers || isVoter(members, node) {
 		return members
@@ -57,7 +58,9 @@ func isCutOff(views map[string][]*pb.Member, node string, missed *pb.Member) boo
 	}
 	for _, view := range views {
 		if slices.ContainsFunc(view, func(m *pb.Member) bool {
-			return m.GetNodeId() == missed.GetNodeId() && m.GetReachable() && m.GetLastContactMs()+contactMarginMillis < missed.GetLastContactMs()
+			return m.GetNodeId() == missed.GetNodeId() &&
+				m.GetReachable() &&
+				m.GetLastContactMs()+contactMarginMillis < missed.GetLastContactMs()
 		}) {
 			return true
 		}
@@ -90,8 +93,12 @@ func (cuts cutLinks) exclude(asked canvasses, instances []*pb.Instance, leader s
 				asked[id] = map[string]*pb.CanvassResponse{}
 			}
 			asked[id][in.GetGroup()] = &pb.CanvassResponse{
-				State: in.GetState(), Reason: in.GetReason(), ModelDigest: in.GetModel().GetDigest(), AppliedIndex: applied,
-				Unwilling: true, UnwillingReason: "the leader cannot reach its node",
+				State:           in.GetState(),
+				Reason:          in.GetReason(),
+				ModelDigest:     in.GetModel().GetDigest(),
+				AppliedIndex:    applied,
+				Unwilling:       true,
+				UnwillingReason: "the leader cannot reach its node",
 			}
 		}
 	}
@@ -99,7 +106,10 @@ func (cuts cutLinks) exclude(asked canvasses, instances []*pb.Instance, leader s
 
 func (cuts cutLinks) problems() (lines []string) {
 	for _, l := range cuts {
-		lines = append(lines, fmt.Sprintf("the link between %s and %s is cut, although both nodes are running: check the network and the firewall", l[0], l[1]))
+		lines = append(lines, fmt.Sprintf(
+			"the link between %s and %s is cut, although both nodes are running: check the network and the firewall",
+			l[0], l[1],
+		))
 	}
 	return lines
 }

@@ -14,7 +14,8 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// addRevision names the hosts whose files are not those of the newest revision that the store or any host has.
+// addRevision names the hosts whose files are not those of the newest revision that the store or
+// any host has.
 func (s *Services) addRevision(res *pb.StatusResponse, there surroundings) {
 	record, _, _ := s.cfg.State.Session(auth.FleetGroup, revision.Session) // a failing disk is a problem of its own
 	running := map[string]revision.Revision{s.cfg.NodeID: revision.Parse(s.cfg.Holders.Drains().GetFleetRevision())}
@@ -50,15 +51,21 @@ func compareRevisions(res *pb.StatusResponse, stored revision.Revision, running 
 		if own := running[id]; own.Number > 0 {
 			res.Fleet.HostDigests[id] = own.Own()
 			if newest.Hosts[id] == "" {
-				res.Problems = append(res.Problems, fmt.Sprintf("host %s is no longer in fleet.yaml, but is still running: run 'hactl apply'", id))
+				res.Problems = append(res.Problems,
+					fmt.Sprintf("host %s is no longer in fleet.yaml, but is still running: run 'hactl apply'", id))
 			}
 		}
 	}
 	if hosts := res.GetFleet().GetDifferingHosts(); len(hosts) > 0 {
-		res.Problems = append(res.Problems, fmt.Sprintf("the configuration of %s differs from revision %d of fleet.yaml: run 'hactl apply'", hostList(hosts), newest.Number))
+		res.Problems = append(res.Problems, fmt.Sprintf(
+			"the configuration of %s differs from revision %d of fleet.yaml: run 'hactl apply'",
+			hostList(hosts), newest.Number,
+		))
 	}
 	if len(silent) > 0 {
-		res.Warnings = append(res.Warnings, fmt.Sprintf("no revision is known for the configuration of %s, so it may differ from fleet.yaml: run 'hactl apply', with --package for a release before 0.5.0", hostList(silent)))
+		res.Warnings = append(res.Warnings, fmt.Sprintf("no revision is known for the configuration of %s, "+
+			"so it may differ from fleet.yaml: run 'hactl apply', with --package for a release before 0.5.0",
+			hostList(silent)))
 	}
 	for _, lines := range [][]string{res.GetProblems(), res.GetWarnings()} {
 		for i := range lines {
@@ -82,13 +89,25 @@ var fleetAdvice = []struct {
 	file  string
 }{
 	{regexp.MustCompile(`start hanode with '--group \S+'`), "add it to models in fleet.yaml and run 'hactl apply'"},
-	{regexp.MustCompile(`restart it with the --backup-\* settings of .*`), "set backup_to in fleet.yaml, and run 'hactl apply'"},
+	{
+		regexp.MustCompile(`restart it with the --backup-\* settings of .*`),
+		"set backup_to in fleet.yaml, and run 'hactl apply'",
+	},
 	{regexp.MustCompile(`give all nodes the same --profile`), "set profile in fleet.yaml, and run 'hactl apply'"},
 	{regexp.MustCompile(`--instance-address`), "the model's target in fleet.yaml"},
 	{regexp.MustCompile(`--instance-api-key-file`), "the model's api_key_file in fleet.yaml"},
 	{regexp.MustCompile(`--gate-advertise( or --gate-listen)?`), "the host's address in fleet.yaml"},
-	{regexp.MustCompile(`(running and reachable), or (replace|remove) it$`), "$1, or replace the host in fleet.yaml and run 'hactl apply'"},
+	{
+		regexp.MustCompile(`(running and reachable), or (replace|remove) it$`),
+		"$1, or replace the host in fleet.yaml and run 'hactl apply'",
+	},
 	{regexp.MustCompile(`add a server on another host$`), "add a host to the model in fleet.yaml"},
-	{regexp.MustCompile(`(after which new connections fail): replace the file .*`), "$1: run 'hactl apply', which renews the certificates that it has issued"},
-	{regexp.MustCompile(`issue a new one with the role gate, and replace its files`), "run 'hactl apply', and copy app-gate to its host again"},
+	{
+		regexp.MustCompile(`(after which new connections fail): replace the file .*`),
+		"$1: run 'hactl apply', which renews the certificates that it has issued",
+	},
+	{
+		regexp.MustCompile(`issue a new one with the role gate, and replace its files`),
+		"run 'hactl apply', and copy app-gate to its host again",
+	},
 }

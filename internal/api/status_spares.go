@@ -15,7 +15,8 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// refreshSpares replaces the reasons of resting spares with what their nodes have just said. A record is up to a second older.
+// refreshSpares replaces the reasons of resting spares with what their nodes have just said. A
+// record is up to a second older.
 func refreshSpares(instances []*pb.Instance, asked canvasses) {
 	for i, in := range instances {
 		if s := asked[in.GetNodeId()][in.GetGroup()].GetSpare(); s != nil && spare.Rests(in) {
@@ -56,7 +57,8 @@ func spareMoves(group string, known *pb.DrainsResponse, limit int) []*pb.SpareMo
 	return moves[:min(len(moves), limit)]
 }
 
-// restingSpare is the candidate of a spare that does not serve. No election wakes it, but it comes by itself if it is cover.
+// restingSpare is the candidate of a spare that does not serve. No election wakes it, but it comes
+// by itself if it is cover.
 func restingSpare(in *pb.Instance, applied uint64) election.Candidate {
 	c := eligibility.FromRecord(in, applied)
 	c.Unwilling = !spare.Covers(spare.StateOf(in))

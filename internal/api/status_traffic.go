@@ -15,7 +15,8 @@ import (
 // leaseLossMinutes is how far back status looks for lost leases.
 const leaseLossMinutes = 10
 
-// addTraffic adds what clients experience to a status: the gates, failing primaries and lost leases.
+// addTraffic adds what clients experience to a status: the gates, failing primaries and lost
+// leases.
 func (s *Services) addTraffic(res *pb.StatusResponse, there surroundings) {
 	if s.cfg.Gates != nil {
 		for _, g := range s.cfg.Gates() {
@@ -33,7 +34,8 @@ func (s *Services) addTraffic(res *pb.StatusResponse, there surroundings) {
 		if primary := there.candidates[g.GetHolder()][g.GetName()]; primary.GetImpaired() != "" {
 			res.FailingPrimaries[g.GetName()] = primary.GetImpaired()
 		} else if primary.GetFailing() != "" {
-			res.FailingPrimaries[g.GetName()] = primary.GetFailing() + ": check its log; it stays primary while one client's requests may be the cause"
+			res.FailingPrimaries[g.GetName()] = primary.GetFailing() +
+				": check its log; it stays primary while one client's requests may be the cause"
 		}
 		if line := leaseLosses(s.cfg.State.History(g.GetName(), defaultHistory)); line != "" {
 			res.Warnings = append(res.Warnings, line)
@@ -49,7 +51,11 @@ func (s *Services) addAppGates(res *pb.StatusResponse, there surroundings) {
 		all = append(all, response.GetAppGates()...)
 	}
 	identity := func(a, b *pb.AppGateStatus) int {
-		return cmp.Or(cmp.Compare(a.GetName(), b.GetName()), cmp.Compare(a.GetCertificateId(), b.GetCertificateId()), cmp.Compare(a.GetId(), b.GetId()))
+		return cmp.Or(
+			cmp.Compare(a.GetName(), b.GetName()),
+			cmp.Compare(a.GetCertificateId(), b.GetCertificateId()),
+			cmp.Compare(a.GetId(), b.GetId()),
+		)
 	}
 	slices.SortFunc(all, func(a, b *pb.AppGateStatus) int {
 		return cmp.Or(identity(a, b), cmp.Compare(a.GetReportedAgoMs(), b.GetReportedAgoMs()))
@@ -60,7 +66,8 @@ func (s *Services) addAppGates(res *pb.StatusResponse, there surroundings) {
 		expires := time.UnixMilli(g.GetCertificateExpiresUnixMs())
 		if !warned[g.GetCertificateId()] && time.Until(expires) < expiresSoon {
 			warned[g.GetCertificateId()] = true
-			res.Warnings = append(res.Warnings, fmt.Sprintf("the certificate of application gate %q expires on %s: issue a new one with the role gate, and replace its files",
+			res.Warnings = append(res.Warnings, fmt.Sprintf("the certificate of application gate %q expires on %s: "+
+				"issue a new one with the role gate, and replace its files",
 				g.GetName(), expires.UTC().Format(time.DateOnly)))
 		}
 	}
@@ -70,7 +77,8 @@ func (s *Services) addAppGates(res *pb.StatusResponse, there surroundings) {
 // needs no warning: status names the host.
 func leaseLosses(history []*pb.Transition) string {
 	lost := slices.DeleteFunc(slices.Clone(history), func(t *pb.Transition) bool {
-		return !cause.OfTransition(t).NodeLost() || time.Since(time.UnixMilli(t.GetGrantedUnixMs())) > leaseLossMinutes*time.Minute
+		return !cause.OfTransition(t).NodeLost() ||
+			time.Since(time.UnixMilli(t.GetGrantedUnixMs())) > leaseLossMinutes*time.Minute
 	})
 	if len(lost) == 0 {
 		return ""
@@ -81,6 +89,7 @@ func leaseLosses(history []*pb.Transition) string {
 	if len(lost) == 1 && !running {
 		return ""
 	}
-	return fmt.Sprintf("group %s: lease losses in the last %d minutes: %d, most recently on %s (%s): check the nodes' disks, network and CPU",
+	return fmt.Sprintf("group %s: lease losses in the last %d minutes: %d, most recently on %s (%s): "+
+		"check the nodes' disks, network and CPU",
 		last.GetGroup(), leaseLossMinutes, len(lost), last.GetFrom(), last.GetReason())
 }

@@ -69,7 +69,8 @@ func checkRequestID(r *pb.RequestId) error {
 	case r.GetClient() == 0 || r.GetSeq() == 0:
 		return invalid("request: client and seq must not be 0; client comes from OpenClient, seq counts from 1")
 	case r.GetAckedBelow() > r.GetSeq():
-		return invalid("request: acked_below %d is above seq %d: a request cannot acknowledge itself", r.GetAckedBelow(), r.GetSeq())
+		return invalid("request: acked_below %d is above seq %d: a request cannot acknowledge itself",
+			r.GetAckedBelow(), r.GetSeq())
 	}
 	return nil
 }
@@ -114,7 +115,8 @@ func checkOp(op *pb.SessionOp) (group string, epoch uint64, err error) {
 		if n := len(a.GetData()); n > hastate.MaxSessionValueBytes {
 			err = &hastate.LimitError{Limit: "bytes of data", Maximum: hastate.MaxSessionValueBytes, Actual: uint64(n)}
 		}
-		return a.GetGroup(), a.GetEpoch(), first(err, checkSessionID(a.GetId()), checkText("owner", a.GetOwner(), hastate.MaxTextBytes))
+		return a.GetGroup(), a.GetEpoch(), first(err, checkSessionID(a.GetId()),
+			checkText("owner", a.GetOwner(), hastate.MaxTextBytes))
 	case *pb.SessionOp_Delete:
 		o.Delete.Request = nil
 		o.Delete.Group, err = groupName(o.Delete.GetGroup())
@@ -154,7 +156,11 @@ func checkOps(ops []*pb.SessionOp) (group string, epoch uint64, err error) {
 		return "", 0, invalid("there is no operation")
 	}
 	if len(ops) > hastate.MaxBatchOps {
-		return "", 0, &hastate.LimitError{Limit: "operations of a batch", Maximum: hastate.MaxBatchOps, Actual: uint64(len(ops))}
+		return "", 0, &hastate.LimitError{
+			Limit:   "operations of a batch",
+			Maximum: hastate.MaxBatchOps,
+			Actual:  uint64(len(ops)),
+		}
 	}
 	for i, op := range ops {
 		g, e, err := checkOp(op)
@@ -164,7 +170,8 @@ func checkOps(ops []*pb.SessionOp) (group string, epoch uint64, err error) {
 		case err != nil:
 			return "", 0, err
 		case i > 0 && g != group:
-			return "", 0, invalid("operation %d is for group %q, the first is for %q: a batch must use one group", i, g, group)
+			return "", 0, invalid("operation %d is for group %q, the first is for %q: a batch must use one group",
+				i, g, group)
 		}
 		group = g
 		epoch = max(epoch, e)

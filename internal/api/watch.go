@@ -82,8 +82,8 @@ func (w *groupWatch) subscribe(after uint64) error {
 	return nil
 }
 
-// current sends the state and subscribes to what comes after it: not to anything that it contains, of which a client that goes
-// on at another node would be told after it.
+// current sends the state and subscribes to what comes after it: not to anything that it contains,
+// of which a client that goes on at another node would be told after it.
 func (w *groupWatch) current() error {
 	groups, from := w.s.cfg.State.GroupsAt()
 	if err := w.subscribe(from); err != nil {
@@ -210,5 +210,10 @@ func (w *groupWatch) event(e Event) error {
 	if g == nil || !w.wants(g.GetName()) {
 		return nil
 	}
-	return w.send(&pb.WatchResponse{Revision: e.Revision, Group: g, Transition: e.Transition, Deleted: e.Group != nil && e.Removed})
+	return w.send(&pb.WatchResponse{
+		Revision:   e.Revision,
+		Group:      g,
+		Transition: e.Transition,
+		Deleted:    e.Group != nil && e.Removed,
+	})
 }

@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package backup writes the replicated state to an archive, and replaces the state of a cluster with one.
+// Package backup writes the replicated state to an archive, and replaces the state of a cluster
+// with one.
 package backup
 
 import (
@@ -30,7 +31,8 @@ type Config struct {
 	Version string
 	Dir     *datadir.Dir
 	Raft    *raft.Raft
-	// LeaderlessAfter is how long no leader must have been heard until a backup includes the unapplied log.
+	// LeaderlessAfter is how long no leader must have been heard until a backup includes the
+	// unapplied log.
 	LeaderlessAfter time.Duration
 	// NotLeader returns the error that redirects a restore to the leader.
 	NotLeader func() error
@@ -45,12 +47,13 @@ type Archives struct {
 	Restored func()
 	// Restoring, if set, is called before each restore with the cluster that the archive is from.
 	Restoring func(ctx context.Context, clusterID string)
-	// restoring is held while an archive is stored aside and restored, or the state is copied: all use the same files.
+	// restoring is held while an archive is stored aside and restored, or the state is copied: all
+	// use the same files.
 	restoring sync.Mutex
 }
 
-// Save writes an archive of the state as this node has applied it, and with the rest of its log while no leader is known: it may be all that
-// is left of the cluster.
+// Save writes an archive of the state as this node has applied it, and with the rest of its log
+// while no leader is known: it may be all that is left of the cluster.
 func (a *Archives) Save(_ context.Context, w io.Writer) (err error) {
 	m := a.Dir.State
 	if a.hasMore() {
@@ -114,7 +117,8 @@ func (a *Archives) Restore(ctx context.Context, r io.Reader) (records uint64, er
 		return 0, fmt.Errorf("%w: the archive cannot be used, nothing was changed: %w", hastate.ErrInvalid, err)
 	}
 	if !info.Header.GetBackup() {
-		return 0, fmt.Errorf("%w: this archive is for transfers between nodes: use one from 'hactl snapshot save'", hastate.ErrInvalid)
+		return 0, fmt.Errorf("%w: this archive is for transfers between nodes: use one from 'hactl snapshot save'",
+			hastate.ErrInvalid)
 	}
 	if err := a.rehearse(f, info); err != nil {
 		return 0, err
@@ -129,7 +133,11 @@ func (a *Archives) Restore(ctx context.Context, r io.Reader) (records uint64, er
 		return 0, fmt.Errorf("restore: nothing was changed: %w", err)
 	}
 	archive := &begun{Reader: f}
-	if err := a.Raft.Restore(snapshot.RestoreMeta(info, a.Dir.State.ClusterID(), time.Now()), archive, restoreTimeout); err != nil {
+	if err := a.Raft.Restore(
+		snapshot.RestoreMeta(info, a.Dir.State.ClusterID(), time.Now()),
+		archive,
+		restoreTimeout,
+	); err != nil {
 		return 0, a.notRestored(err, archive.read.Load())
 	}
 	if a.Restored != nil {
@@ -138,8 +146,8 @@ func (a *Archives) Restore(ctx context.Context, r io.Reader) (records uint64, er
 	return uint64(a.Dir.State.Records()), nil //nolint:gosec // a count
 }
 
-// notRestored is what came of a restore that Raft has given up. It replaces the state of the leader first: one that leads no more after that
-// may lead again, and bring the archive.
+// notRestored is what came of a restore that Raft has given up. It replaces the state of the leader
+// first: one that leads no more after that may lead again, and bring the archive.
 func (a *Archives) notRestored(err error, begun bool) error {
 	if errors.Is(err, raft.ErrNotLeader) && !begun {
 		return a.NotLeader()
@@ -153,7 +161,8 @@ func (a *Archives) room(size int64) error {
 	return a.Dir.Room(3 * size)
 }
 
-// spacious stores an archive for as long as there is room for the restore of what has come: the log of the leader is on the same disk.
+// spacious stores an archive for as long as there is room for the restore of what has come: the log
+// of the leader is on the same disk.
 type spacious struct {
 	to     io.Writer
 	room   func(size int64) error
@@ -187,8 +196,8 @@ func (b *begun) Read(p []byte) (int, error) {
 	return b.Reader.Read(p)
 }
 
-// rehearse makes sure that disk and state machine can take an archive. Raft asks them when its log is gone already, and
-// ends the process if they can't, also at each start after that.
+// rehearse makes sure that disk and state machine can take an archive. Raft asks them when its log
+// is gone already, and ends the process if they can't, also at each start after that.
 func (a *Archives) rehearse(f *os.File, info snapshot.Info) error {
 	if err := a.room(info.Size); err != nil {
 		return err
@@ -202,7 +211,8 @@ func (a *Archives) rehearse(f *os.File, info snapshot.Info) error {
 	}
 	switch {
 	case errors.Is(err, fsm.ErrNewerFormat):
-		return fmt.Errorf("%w: the archive is from a newer version of hastate than node %s runs: nothing was changed", hastate.ErrInvalid, a.NodeID)
+		return fmt.Errorf("%w: the archive is from a newer version of hastate than node %s runs: nothing was changed",
+			hastate.ErrInvalid, a.NodeID)
 	case errors.Is(err, fsm.ErrDamaged):
 		a.Logger.Warn("the state in an archive is corrupt", "error", err) // that says what to do with a node
 		return fmt.Errorf("%w: the state in the archive is corrupt: nothing was changed", hastate.ErrInvalid)

@@ -14,16 +14,18 @@ import (
 	"github.com/hastate/hastate/internal/storage/datadir"
 )
 
-// hasMore reports whether the log of this node has entries that are not in its state, and nobody has been there for some time who could say
-// which of them count: after a power cut of all hosts the state lacks what was written in the last seconds, until a majority is back.
+// hasMore reports whether the log of this node has entries that are not in its state, and nobody
+// has been there for some time who could say which of them count: after a power cut of all hosts
+// the state lacks what was written in the last seconds, until a majority is back.
 func (a *Archives) hasMore() bool {
 	_, leader := a.Raft.LeaderWithID()
 	applied, _ := a.Dir.State.Applied()
 	return leader == "" && time.Since(a.Raft.LastContact()) > a.LeaderlessAfter && a.Raft.LastIndex() > applied
 }
 
-// survivor returns a copy of the state with all that the log has. Some of that may never have been acknowledged; but what was is in the log of
-// one of the nodes that are left, if it is anywhere. end must be called. restoring is held until then.
+// survivor returns a copy of the state with all that the log has. Some of that may never have been
+// acknowledged; but what was is in the log of one of the nodes that are left, if it is anywhere.
+// end must be called. restoring is held until then.
 func (a *Archives) survivor() (m *fsm.Machine, end func() error, err error) {
 	path := a.Dir.File(datadir.RecoveryFile)
 	end = func() error { return os.Remove(path) }
@@ -63,7 +65,8 @@ func (a *Archives) applyRest(m *fsm.Machine) error {
 		next++
 		var entry raft.Log
 		err := a.Dir.Log.GetLog(next, &entry)
-		if errors.Is(err, raft.ErrLogNotFound) || err == nil && entry.Term < term { // what a snapshot has left in the log
+		// What a snapshot has left in the log.
+		if errors.Is(err, raft.ErrLogNotFound) || err == nil && entry.Term < term {
 			return nil
 		}
 		if err != nil {

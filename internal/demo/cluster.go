@@ -89,11 +89,22 @@ func (c *cluster) start(ctx context.Context) error {
 	var join []string
 	for i := range nodes {
 		first := i * portsPerHost
-		h := &host{id: fmt.Sprintf("n%d", i+1), grpc: at(first), nodeHTTP: at(first + 1), http: at(first + 2), instanceRP: at(first + 3)}
+		h := &host{
+			id:         fmt.Sprintf("n%d", i+1),
+			grpc:       at(first),
+			nodeHTTP:   at(first + 1),
+			http:       at(first + 2),
+			instanceRP: at(first + 3),
+		}
 		c.hosts = append(c.hosts, h)
 		join = append(join, h.grpc)
 	}
-	c.web = &http.Client{Transport: &http.Transport{DialContext: (&net.Dialer{Timeout: time.Second}).DialContext, ResponseHeaderTimeout: 2 * time.Second}}
+	c.web = &http.Client{
+		Transport: &http.Transport{
+			DialContext:           (&net.Dialer{Timeout: time.Second}).DialContext,
+			ResponseHeaderTimeout: 2 * time.Second,
+		},
+	}
 	c.client, err = client.Dial(client.Options{Endpoints: join, AttemptTimeout: 300 * time.Millisecond, Name: "demo"})
 	if err != nil {
 		return err
@@ -116,7 +127,10 @@ func (c *cluster) ports() ([]int, error) {
 		port := c.options.BasePort + i
 		l, err := net.Listen("tcp", net.JoinHostPort("127.0.0.1", strconv.Itoa(port)))
 		if err != nil {
-			return nil, fmt.Errorf("port %d is not available: %w: stop the process that uses it, or choose another --base-port", port, err)
+			return nil, fmt.Errorf(
+				"port %d is not available: %w: stop the process that uses it, or choose another --base-port",
+				port, err,
+			)
 		}
 		_ = l.Close()
 		ports = append(ports, port)
@@ -286,7 +300,8 @@ func (c *cluster) watch(ctx context.Context) (stop func()) {
 				c.timeline.add(now, "%s released: %s", g.GetLastHolder(), g.GetReleaseReason())
 			case pb.GroupPhase_GROUP_PHASE_GRANTED:
 				if !g.GetRevoked() {
-					c.timeline.add(now, "granted to %s, epoch %d: %s", g.GetHolder(), g.GetEpoch(), w.GetTransition().GetReason())
+					c.timeline.add(now, "granted to %s, epoch %d: %s",
+						g.GetHolder(), g.GetEpoch(), w.GetTransition().GetReason())
 				}
 			case pb.GroupPhase_GROUP_PHASE_SERVING:
 				c.timeline.add(now, "%s was promoted and serves under epoch %d", g.GetHolder(), g.GetEpoch())

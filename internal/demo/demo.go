@@ -55,9 +55,9 @@ var errInterrupted = errors.New("interrupted: all demo processes were stopped")
 // Result is what one fault showed.
 type Result struct {
 	Fault string `json:"fault"`
-	// Milliseconds from the fault: until the cluster had decided that the primary
-	// was lost, until the grant, until the new primary served. For kill-leader
-	// until a new leader was there: primaryship does not move. For kill-each-host, they are of the first kill.
+	// Milliseconds from the fault: until the cluster had decided that the primary was lost, until
+	// the grant, until the new primary served. For kill-leader until a new leader was there:
+	// primaryship does not move. For kill-each-host, they are of the first kill.
 	DetectedMillis int64 `json:"detected_ms"`
 	GrantedMillis  int64 `json:"granted_ms"`
 	ServingMillis  int64 `json:"serving_ms"`
@@ -78,7 +78,8 @@ func (r Result) Check() error {
 		errs = append(errs, fmt.Errorf("fault %s: %d tokens lost, %d repeated", r.Fault, r.Lost, r.Repeated))
 	}
 	if r.Fault == "kill-leader" && r.EpochAfter != r.EpochBefore {
-		errs = append(errs, fmt.Errorf("fault %s: the loss of the Raft leader caused a failover (epoch %d to %d)", r.Fault, r.EpochBefore, r.EpochAfter))
+		errs = append(errs, fmt.Errorf("fault %s: the loss of the Raft leader caused a failover (epoch %d to %d)",
+			r.Fault, r.EpochBefore, r.EpochAfter))
 	}
 	if r.Fault != "kill-leader" && r.EpochAfter <= r.EpochBefore {
 		errs = append(errs, fmt.Errorf("fault %s: no new epoch (%d to %d)", r.Fault, r.EpochBefore, r.EpochAfter))
@@ -161,7 +162,8 @@ func show(ctx context.Context, c *cluster, fault string) (Result, error) {
 		return r, err
 	}
 	r.EpochBefore = before.Epoch
-	c.say("%s is primary (epoch %d), %s is the leader; streaming %d tokens", before.NodeID, before.Epoch, c.leader(ctx), tokens)
+	c.say("%s is primary (epoch %d), %s is the leader; streaming %d tokens",
+		before.NodeID, before.Epoch, c.leader(ctx), tokens)
 	if err := faults[fault].prepare(ctx, c); err != nil {
 		return r, err
 	}
@@ -210,7 +212,9 @@ func show(ctx context.Context, c *cluster, fault string) (Result, error) {
 
 // Faults are the names of what can be broken, in the order of All.
 func Faults() []string {
-	return []string{"kill-model", "kill-host", "kill-host-gate", "kill-each-host", "hang-model", "kill-leader", "switchover"}
+	return []string{
+		"kill-model", "kill-host", "kill-host-gate", "kill-each-host", "hang-model", "kill-leader", "switchover",
+	}
 }
 
 // ParseFaults turns a flag into names.

@@ -18,7 +18,11 @@ var gateURL = regexp.MustCompile(`url=(http://\S+)\n`)
 
 // startAppGate runs "hanode gate" beside the demo's client.
 func startAppGate(ctx context.Context, c *cluster) (err error) {
-	c.appGate, err = proc.Start(proc.Spec{Name: "the client's gate", Path: c.options.Hanode, Args: []string{"gate", "--listen", "127.0.0.1:0", "--members", c.join}})
+	c.appGate, err = proc.Start(proc.Spec{
+		Name: "the client's gate",
+		Path: c.options.Hanode,
+		Args: []string{"gate", "--listen", "127.0.0.1:0", "--members", c.join},
+	})
 	if err != nil {
 		return err
 	}
@@ -32,8 +36,8 @@ func startAppGate(ctx context.Context, c *cluster) (err error) {
 	})
 }
 
-// killEachHost kills the primary's host, and then beside the stream the standby's and the next primary's.
-// Each is back before the next one dies, because three hosts tolerate the loss of one.
+// killEachHost kills the primary's host, and then beside the stream the standby's and the next
+// primary's. Each is back before the next one dies, because three hosts tolerate the loss of one.
 func killEachHost(ctx context.Context, c *cluster) (string, error) {
 	first, err := c.primaryHost(ctx)
 	if err != nil {
@@ -74,8 +78,8 @@ func (c *cluster) killOthers(ctx context.Context, first *host) error {
 	return nil
 }
 
-// restartAfter waits until the stream has gone on without a host, having resumed so many times in all.
-// It then starts the host again, and waits until that has rejoined.
+// restartAfter waits until the stream has gone on without a host, having resumed so many times in
+// all. It then starts the host again, and waits until that has rejoined.
 func (c *cluster) restartAfter(ctx context.Context, h *host, resumes int32) error {
 	const proof = 10 // more tokens than can be on their way
 	before := c.streamed.Load()

@@ -42,10 +42,17 @@ var faults = map[string]fault{
 	"kill-model":     {prepare: nothing, inject: killModel, moves: true},
 	"kill-host":      {prepare: nothing, inject: killHost, moves: true},
 	"kill-host-gate": {prepare: nothing, inject: killHost, moves: true, gated: true},
-	"kill-each-host": {prepare: startAppGate, inject: killEachHost, moves: true, gated: true, at: 10, pace: 35 * time.Millisecond},
-	"hang-model":     {prepare: nothing, inject: hangModel, moves: true},
-	"kill-leader":    {prepare: leaderElsewhere, inject: killLeader},
-	"switchover":     {prepare: shortDrain, inject: switchover, moves: true},
+	"kill-each-host": {
+		prepare: startAppGate,
+		inject:  killEachHost,
+		moves:   true,
+		gated:   true,
+		at:      10,
+		pace:    35 * time.Millisecond,
+	},
+	"hang-model":  {prepare: nothing, inject: hangModel, moves: true},
+	"kill-leader": {prepare: leaderElsewhere, inject: killLeader},
+	"switchover":  {prepare: shortDrain, inject: switchover, moves: true},
 }
 
 func killModel(ctx context.Context, c *cluster) (string, error) {

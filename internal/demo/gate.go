@@ -16,8 +16,8 @@ import (
 	"github.com/hastate/hastate/examples/textserver/textserver"
 )
 
-// runThroughGate streams the completion as an ordinary HTTP client would: one request to its own gate or
-// that of a standby's host, no hastate headers and no retry. It calls on after each token.
+// runThroughGate streams the completion as an ordinary HTTP client would: one request to its own
+// gate or that of a standby's host, no hastate headers and no retry. It calls on after each token.
 func (s *stream) runThroughGate(ctx context.Context, on func(received int) error) error {
 	primary, err := s.c.primaryHost(ctx)
 	if err != nil {
@@ -39,8 +39,11 @@ func (s *stream) runThroughGate(ctx context.Context, on func(received int) error
 	url += "/v1/chat/completions"
 	s.c.say("an ordinary HTTP client sends one request to %s and never retries: POST %s", gate, url)
 	// The seed makes the answer repeatable, which --gate-resume same requires.
-	body := fmt.Sprintf(`{"model":%q,"stream":true,"seed":%d,"max_tokens":%d,"user":%q,"messages":[{"role":"user","content":%q}]}`,
-		textserver.ModelName, seed, tokens, user, prompt)
+	body := fmt.Sprintf(
+		`{"model":%q,"stream":true,"seed":%d,"max_tokens":%d,"user":%q,"messages":[{"role":"user","content":%q}]}`,
+		textserver.ModelName,
+		seed, tokens, user, prompt,
+	)
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, url, strings.NewReader(body))
 	if err != nil {
 		return err
@@ -92,7 +95,9 @@ func (s *stream) readInOrder(body io.Reader, on func(int) error) error {
 		if s.c.streamed.Add(1) > 1 && token.epoch != s.received[token.index-1].epoch {
 			s.firstResume = cmp.Or(s.firstResume, token.epoch)
 			s.c.resumes.Add(1)
-			s.c.timeline.add(token.at, "the same response continues with token %d: the gate replayed the request and verified the tokens before it", token.index)
+			s.c.timeline.add(token.at, "the same response continues with token %d: "+
+				"the gate replayed the request and verified the tokens before it",
+				token.index)
 		}
 		if err := on(len(s.received)); err != nil {
 			return err

@@ -76,7 +76,8 @@ func (s *stream) run(ctx context.Context, on func(received int) error) error {
 		case done:
 			return nil
 		case ctx.Err() != nil:
-			return fmt.Errorf("the stream stopped at token %d of %d: %w (previous error: %w)", len(s.received), tokens, ctx.Err(), last)
+			return fmt.Errorf("the stream stopped at token %d of %d: %w (previous error: %w)",
+				len(s.received), tokens, ctx.Err(), last)
 		case errors.As(err, new(hookError)):
 			return err
 		}
@@ -171,7 +172,12 @@ func (s *stream) open(ctx context.Context, p client.Primary) (io.ReadCloser, err
 	if err != nil {
 		return nil, err
 	}
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://"+p.Address+"/v1/chat/completions", bytes.NewReader(body))
+	req, err := http.NewRequestWithContext(
+		ctx,
+		http.MethodPost,
+		"http://"+p.Address+"/v1/chat/completions",
+		bytes.NewReader(body),
+	)
 	if err != nil {
 		return nil, err
 	}

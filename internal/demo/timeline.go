@@ -57,6 +57,7 @@ func (t *timeline) print(w io.Writer, r Result) {
 			fmt.Fprintf(w, "  %+7d ms  %s\n", e.at.Sub(t.zero).Milliseconds(), e.text)
 		}
 	}
-	fmt.Fprintf(w, "\n  epoch %d -> %d, client without a token for %d ms\n", r.EpochBefore, r.EpochAfter, r.ClientGapMillis)
+	fmt.Fprintf(w, "\n  epoch %d -> %d, client without a token for %d ms\n",
+		r.EpochBefore, r.EpochAfter, r.ClientGapMillis)
 	fmt.Fprintf(w, "  %d tokens streamed, tokens lost %d, repeated %d\n", tokens, r.Lost, r.Repeated)
 }

@@ -11,11 +11,14 @@ type HiddenAborts struct {
 	Enabled string
 	// Aborted counts aborts, in the samples that have AbortedLabel.
 	Aborted, AbortedLabel string
-	// CountsDisconnects is set if Aborted also counts the aborts of single requests, as when a client disconnects.
+	// CountsDisconnects is set if Aborted also counts the aborts of single requests, as when a
+	// client disconnects.
 	CountsDisconnects bool
-	// Finished counts the responses that have finished if CountsDisconnects is set, and otherwise their tokens.
+	// Finished counts the responses that have finished if CountsDisconnects is set, and otherwise
+	// their tokens.
 	Finished string
-	// Calls starts the sample that counts the successful calls of the endpoint that aborts some or all requests.
+	// Calls starts the sample that counts the successful calls of the endpoint that aborts some or
+	// all requests.
 	Calls string
 	// CallBytes starts the sample that sums the sizes of their bodies, if there is one.
 	CallBytes string
@@ -35,7 +38,8 @@ var vllmAborts = HiddenAborts{
 	CallBytes: `http_request_size_bytes_sum{handler="/abort_requests"`,
 }
 
-// sglangAborts uses the only histogram that omits aborted requests. It omits the shortest responses too.
+// sglangAborts uses the only histogram that omits aborted requests. It omits the shortest responses
+// too.
 var sglangAborts = HiddenAborts{
 	Path: "/v1/messages", Enabled: "sglang:", StatePath: "/ready",
 	Aborted: "sglang:num_aborted_requests_total", CountsDisconnects: true,

@@ -14,27 +14,37 @@ type Capacity struct {
 	Paths []string
 	// Read returns the number in the response, or 0 if it has none.
 	Read func(gjson.Result) int64
-	// Fixed is set if the server has that many slots. Others may run out of KV cache below their limit.
+	// Fixed is set if the server has that many slots. Others may run out of KV cache below their
+	// limit.
 	Fixed bool
-	// Once is set if Paths must not be polled. SGLang's health check takes the scheduler's reply for
-	// output, so a paused or hung engine would pass it.
+	// Once is set if Paths must not be polled. SGLang's health check takes the scheduler's reply
+	// for output, so a paused or hung engine would pass it.
 	Once bool
-	// HighPriorityFirst is set if a larger "priority" in a request is more urgent. Otherwise a smaller one is.
+	// HighPriorityFirst is set if a larger "priority" in a request is more urgent. Otherwise a
+	// smaller one is.
 	HighPriorityFirst bool
-	// LoadPath is where a server whose capacity shows only in its queue reports its current requests.
-	// ReadLoad reads that response. Both are negative if it has no counts.
+	// LoadPath is where a server whose capacity shows only in its queue reports its current
+	// requests. ReadLoad reads that response. Both are negative if it has no counts.
 	LoadPath string
 	ReadLoad func(response []byte) (running, queued int)
 }
 
 var (
 	vllmCapacity   = Capacity{LoadPath: "/metrics", ReadLoad: vllmLoad}
-	sglangCapacity = Capacity{Paths: []string{"/server_info", "/get_server_info"}, Read: sglangLimit, Once: true, HighPriorityFirst: true, LoadPath: "/v1/loads", ReadLoad: sglangLoad}
+	sglangCapacity = Capacity{
+		Paths:             []string{"/server_info", "/get_server_info"},
+		Read:              sglangLimit,
+		Once:              true,
+		HighPriorityFirst: true,
+		LoadPath:          "/v1/loads",
+		ReadLoad:          sglangLoad,
+	}
 )
 
 func vllmLoad(metrics []byte) (running, queued int) {
 	// The brace keeps vllm:num_requests_waiting_by_reason out.
-	return int(SumMetric(metrics, "vllm:num_requests_running{", "")), int(SumMetric(metrics, "vllm:num_requests_waiting{", ""))
+	return int(SumMetric(metrics, "vllm:num_requests_running{",
+		"")), int(SumMetric(metrics, "vllm:num_requests_waiting{", ""))
 }
 
 func sglangLoad(response []byte) (running, queued int) {

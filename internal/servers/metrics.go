@@ -7,7 +7,8 @@ import (
 	"strconv"
 )
 
-// SumMetric adds up the samples whose name starts with prefix and that have a label, or returns -1 if there is none.
+// SumMetric adds up the samples whose name starts with prefix and that have a label, or returns -1
+// if there is none.
 func SumMetric(metrics []byte, prefix, label string) float64 {
 	total := -1.0
 	for line := range bytes.Lines(metrics) {

@@ -30,11 +30,13 @@ type Kind struct {
 	// LocalHostOnly is set if the server, on loopback, responds with 403 to a Host header that is
 	// not a local name.
 	LocalHostOnly bool
-	// NoActingTools is set if the server never runs a tool with side effects, such as mcp, in the Responses API.
+	// NoActingTools is set if the server never runs a tool with side effects, such as mcp, in the
+	// Responses API.
 	NoActingTools bool
 	// WebPage is set if the server has a chat page that it serves without a key.
 	WebPage bool
-	// UsageOnRequest is set if its chat and completion streams count tokens only with stream_options.include_usage.
+	// UsageOnRequest is set if its chat and completion streams count tokens only with
+	// stream_options.include_usage.
 	UsageOnRequest bool
 	// HidesSleep is set if the server does not report that it is asleep.
 	HidesSleep bool
@@ -44,7 +46,8 @@ type Kind struct {
 	HiddenAborts HiddenAborts
 	// StoresNothing is set if the server ignores "store" in Responses requests.
 	StoresNothing bool
-	// StoreVariable turns the server's response store on. The server names it in an error while the store is off.
+	// StoreVariable turns the server's response store on. The server names it in an error while the
+	// store is off.
 	StoreVariable string
 
 	Init Init
@@ -66,7 +69,8 @@ type Init struct {
 	RetiredFlag []string
 	// RetiredFlagHarms is set if such a server starts, and gives the flag another meaning.
 	RetiredFlagHarms bool
-	// NameFlags set the name under which the server has its model. The first is added like AbortFlag.
+	// NameFlags set the name under which the server has its model. The first is added like
+	// AbortFlag.
 	NameFlags []string
 	// NotInName are the characters that the server refuses in that name.
 	NotInName string
@@ -76,7 +80,8 @@ type Init struct {
 	RendezvousFlag string
 	// Vulkan is set if the server may find GPUs that CUDA_VISIBLE_DEVICES does not hide.
 	Vulkan bool
-	// CacheDir is where the server's image keeps what makes a second start faster, unless CacheVariable is set.
+	// CacheDir is where the server's image keeps what makes a second start faster, unless
+	// CacheVariable is set.
 	CacheDir, CacheVariable string
 	// ImagePort is the port of the server's image, if that is not the preset's.
 	ImagePort string
@@ -101,22 +106,38 @@ const (
 	oipReadyPath = "/v2/health/ready"
 )
 
-// table is in the order in which kinds are listed and detected: a server comes before the protocol that it speaks.
+// table is in the order in which kinds are listed and detected: a server comes before the protocol
+// that it speaks.
 var table = []Kind{
 	{
-		Name: "vllm", OpenAI: true, UsageOnRequest: true, Owners: []string{"vllm", "vllm-frontend-rs"}, HiddenAborts: vllmAborts,
-		StoreVariable: "VLLM_ENABLE_RESPONSES_API_STORE", Capacity: vllmCapacity,
+		Name:           "vllm",
+		OpenAI:         true,
+		UsageOnRequest: true,
+		Owners:         []string{"vllm", "vllm-frontend-rs"},
+		HiddenAborts:   vllmAborts,
+		StoreVariable:  "VLLM_ENABLE_RESPONSES_API_STORE",
+		Capacity:       vllmCapacity,
 		Init: Init{
-			ProbePath: chatPath, LoopbackFlag: "--host",
-			Launchers: []string{"vllm serve", "vllm.entrypoints.openai.api_server"}, RetiredFlag: []string{"--shutdown-timeout", "5"},
-			NameFlags: []string{"--served-model-name"}, Image: "vllm-openai", MemoryFlag: "--gpu-memory-utilization",
-			SleepNeeds: []string{"--enable-sleep-mode", "VLLM_SERVER_DEV_MODE=1"},
-			CacheDir:   "/root/.cache/vllm", CacheVariable: "VLLM_CACHE_ROOT",
+			ProbePath:     chatPath,
+			LoopbackFlag:  "--host",
+			Launchers:     []string{"vllm serve", "vllm.entrypoints.openai.api_server"},
+			RetiredFlag:   []string{"--shutdown-timeout", "5"},
+			NameFlags:     []string{"--served-model-name"},
+			Image:         "vllm-openai",
+			MemoryFlag:    "--gpu-memory-utilization",
+			SleepNeeds:    []string{"--enable-sleep-mode", "VLLM_SERVER_DEV_MODE=1"},
+			CacheDir:      "/root/.cache/vllm",
+			CacheVariable: "VLLM_CACHE_ROOT",
 		},
 	},
 	{
-		Name: "sglang", OpenAI: true, UsageOnRequest: true, Owners: []string{"sglang"}, HidesSleep: true, HiddenAborts: sglangAborts,
-		Capacity: sglangCapacity,
+		Name:           "sglang",
+		OpenAI:         true,
+		UsageOnRequest: true,
+		Owners:         []string{"sglang"},
+		HidesSleep:     true,
+		HiddenAborts:   sglangAborts,
+		Capacity:       sglangCapacity,
 		Init: Init{
 			ProbePath: chatPath, MetricsFlag: "--enable-metrics",
 			Launchers: []string{"sglang serve", "sglang.launch_server"}, AbortFlag: []string{"--enable-metrics"},
@@ -130,27 +151,56 @@ var table = []Kind{
 		Init: Init{ProbePath: oipReadyPath, LoopbackFlag: "--http-address"},
 	},
 	{
-		Name: "tgi", OpenAI: true, UsageOnRequest: true,
-		Capacity: Capacity{Paths: []string{"/info"}, Read: field("max_concurrent_requests")},
-		Init:     Init{ProbePath: chatPath, LoopbackFlag: "--hostname", ImagePort: "80", CacheDir: "/data", CacheVariable: "HF_HOME"},
-	},
-	{
-		Name: "llamacpp", OpenAI: true, Owners: []string{"llamacpp"}, StoresNothing: true, NoActingTools: true, WebPage: true,
-		Capacity: Capacity{Paths: []string{"/props"}, Read: field("total_slots"), Fixed: true},
+		Name:           "tgi",
+		OpenAI:         true,
+		UsageOnRequest: true,
+		Capacity:       Capacity{Paths: []string{"/info"}, Read: field("max_concurrent_requests")},
 		Init: Init{
-			ProbePath: chatPath, MetricsFlag: "--metrics", Launchers: []string{"llama-server"},
-			RetiredFlag: []string{"--log-verbosity", "2"}, RetiredFlagHarms: true, Vulkan: true,
-			NameFlags: []string{"--alias", "-a"}, RouterFlags: []string{"--models-dir", "--models-preset"}, Image: "llama.cpp:server",
+			ProbePath:     chatPath,
+			LoopbackFlag:  "--hostname",
+			ImagePort:     "80",
+			CacheDir:      "/data",
+			CacheVariable: "HF_HOME",
 		},
 	},
 	{
-		Name: "ollama", OpenAI: true, UsageOnRequest: true, Owners: []string{"library"}, StoresNothing: true, NoActingTools: true, LocalHostOnly: true,
+		Name:          "llamacpp",
+		OpenAI:        true,
+		Owners:        []string{"llamacpp"},
+		StoresNothing: true,
+		NoActingTools: true,
+		WebPage:       true,
+		Capacity:      Capacity{Paths: []string{"/props"}, Read: field("total_slots"), Fixed: true},
+		Init: Init{
+			ProbePath:        chatPath,
+			MetricsFlag:      "--metrics",
+			Launchers:        []string{"llama-server"},
+			RetiredFlag:      []string{"--log-verbosity", "2"},
+			RetiredFlagHarms: true,
+			Vulkan:           true,
+			NameFlags:        []string{"--alias", "-a"},
+			RouterFlags:      []string{"--models-dir", "--models-preset"},
+			Image:            "llama.cpp:server",
+		},
+	},
+	{
+		Name:           "ollama",
+		OpenAI:         true,
+		UsageOnRequest: true,
+		Owners:         []string{"library"},
+		StoresNothing:  true,
+		NoActingTools:  true,
+		LocalHostOnly:  true,
 		Init: Init{
 			ProbePath: chatPath, BlindCanary: true, NeedsModel: true, AddressVariable: "OLLAMA_HOST", Vulkan: true,
 			CacheDir: "/root/.ollama/models", CacheVariable: "OLLAMA_MODELS",
 		},
 	},
-	{Name: "mlserver", GRPC: GRPCPort{Port: "8081", HTTPPort: "8080", Flag: "MLSERVER_GRPC_PORT"}, Init: Init{ProbePath: oipReadyPath}},
+	{
+		Name: "mlserver",
+		GRPC: GRPCPort{Port: "8081", HTTPPort: "8080", Flag: "MLSERVER_GRPC_PORT"},
+		Init: Init{ProbePath: oipReadyPath},
+	},
 	{Name: "torchserve", GRPC: GRPCPort{Port: "7070", HTTPPort: "8080"}, Init: Init{ProbePath: "/ping"}},
 	{Name: "rayserve", Init: Init{ProbePath: "/-/healthz", CustomRoutes: true}},
 	{Name: "oip", Init: Init{ProbePath: oipReadyPath, BlindCanary: true}},
@@ -164,7 +214,8 @@ var table = []Kind{
 // All returns every row.
 func All() []Kind { return slices.Clone(table) }
 
-// Of returns the row of a preset. Any other name, such as that of the gRPC adapter, is a generic kind.
+// Of returns the row of a preset. Any other name, such as that of the gRPC adapter, is a generic
+// kind.
 func Of(name string) Kind {
 	for i := range table {
 		if table[i].Name == name {

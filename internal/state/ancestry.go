@@ -20,7 +20,9 @@ func WithAncestors(c *pb.ClusterSettings, more ...*pb.Ancestor) *pb.ClusterSetti
 	}
 	c = clone(c)
 	for _, a := range more {
-		i := slices.IndexFunc(c.GetAncestors(), func(known *pb.Ancestor) bool { return known.GetClusterId() == a.GetClusterId() })
+		i := slices.IndexFunc(c.GetAncestors(), func(known *pb.Ancestor) bool {
+			return known.GetClusterId() == a.GetClusterId()
+		})
 		if i < 0 {
 			c.Ancestors = append(c.Ancestors, a)
 		} else if a.GetIndex() >= c.GetAncestors()[i].GetIndex() {

@@ -26,10 +26,12 @@ func CheckCommand(cmd *pb.Command) error {
 
 // checkSupported refuses a command that sets a feature level that this version lacks.
 func checkSupported(cmd *pb.Command) error {
-	return feature.CheckSupported(max(cmd.GetRaiseFeatureLevel().GetLevel(), cmd.GetInitCluster().GetFeatureLevel()), "the cluster")
+	return feature.CheckSupported(max(cmd.GetRaiseFeatureLevel().GetLevel(), cmd.GetInitCluster().GetFeatureLevel()),
+		"the cluster")
 }
 
-// hasOps reports whether a command, and each of its operations on sessions, says what is to be done.
+// hasOps reports whether a command, and each of its operations on sessions, says what is to be
+// done.
 func hasOps(cmd *pb.Command) bool {
 	for _, op := range cmd.GetSessions().GetOps() {
 		if op.GetOp() == nil {
@@ -61,8 +63,8 @@ func DecodeEntry(d *wire.Decoder, data []byte) (*pb.Entry, error) {
 	return entry, nil
 }
 
-// Apply runs one command. It takes over cmd: parts of it become records, but none that wire.Decoder uses again. The
-// Result depends on the state before and on the arguments alone.
+// Apply runs one command. It takes over cmd: parts of it become records, but none that wire.Decoder
+// uses again. The Result depends on the state before and on the arguments alone.
 func (s *State) Apply(e Env, cmd *pb.Command) *pb.Result {
 	id := cmd.GetRequest()
 	if id != nil {
@@ -202,11 +204,22 @@ func notFound(format string, args ...any) *pb.Result {
 }
 
 func overLimit(what string, maximum, actual uint64) *pb.Result {
-	return &pb.Result{Code: pb.ResultCode_RESULT_CODE_LIMIT, Message: what, Limit: what, LimitMaximum: maximum, LimitActual: actual}
+	return &pb.Result{
+		Code:         pb.ResultCode_RESULT_CODE_LIMIT,
+		Message:      what,
+		Limit:        what,
+		LimitMaximum: maximum,
+		LimitActual:  actual,
+	}
 }
 
 func conflict(key string, revision uint64, why string) *pb.Result {
-	return &pb.Result{Code: pb.ResultCode_RESULT_CODE_CONFLICT, ConflictKey: key, CurrentRevision: revision, Message: why}
+	return &pb.Result{
+		Code:            pb.ResultCode_RESULT_CODE_CONFLICT,
+		ConflictKey:     key,
+		CurrentRevision: revision,
+		Message:         why,
+	}
 }
 
 // fenced names the newest epoch of a group that may be nil.

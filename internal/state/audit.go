@@ -48,9 +48,15 @@ func AuditRecords(number uint64, wall int64, entries []*pb.AuditEntry, set func(
 	for _, in := range entries {
 		number++
 		entry := &pb.AuditEntry{
-			Number: number, UnixMs: in.GetUnixMs(),
-			Who: auditText(in.GetWho()), Role: auditText(in.GetRole()), From: auditText(in.GetFrom()), Node: auditText(in.GetNode()),
-			Action: auditText(in.GetAction()), Target: auditText(in.GetTarget()), Outcome: auditText(in.GetOutcome()),
+			Number:  number,
+			UnixMs:  in.GetUnixMs(),
+			Who:     auditText(in.GetWho()),
+			Role:    auditText(in.GetRole()),
+			From:    auditText(in.GetFrom()),
+			Node:    auditText(in.GetNode()),
+			Action:  auditText(in.GetAction()),
+			Target:  auditText(in.GetTarget()),
+			Outcome: auditText(in.GetOutcome()),
 		}
 		if entry.GetUnixMs() == 0 {
 			entry.UnixMs = wall

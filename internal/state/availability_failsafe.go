@@ -47,7 +47,10 @@ func (s *State) trackUnlogged(e Env, g *pb.Group, evidence *pb.LossEvidence) boo
 	if r := s.recorder(g); r == nil || e.Wall <= r.SeenUnixMs+int64(g.GetTtlMs()) {
 		return false
 	}
-	s.trackPause(e, g, &pb.RenewBatch_Item{PausedMs: evidence.GetPausedMs(), ResumedAgoMs: max(evidence.GetResumedAgoMs(), ago) - ago})
+	s.trackPause(e, g, &pb.RenewBatch_Item{
+		PausedMs:     evidence.GetPausedMs(),
+		ResumedAgoMs: max(evidence.GetResumedAgoMs(), ago) - ago,
+	})
 	s.trackFailsafe(e, g)
 	return true
 }

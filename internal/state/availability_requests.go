@@ -12,7 +12,11 @@ import (
 type RequestRing struct{ StepMillis, Slots int64 }
 
 // RequestRings are the resolutions at which requests are kept, finest first.
-var RequestRings = [...]RequestRing{{60_000, 6*60 + 1}, {3_600_000, 14*24 + 1}, {DayMillis, AvailabilityMillis/DayMillis + 1}}
+var RequestRings = [...]RequestRing{
+	{60_000, 6*60 + 1},
+	{3_600_000, 14*24 + 1},
+	{DayMillis, AvailabilityMillis/DayMillis + 1},
+}
 
 // maxReporters is how many nodes' last batches a group remembers.
 const maxReporters = 64
@@ -55,9 +59,17 @@ func (s *State) reportRequests(e Env, c *pb.ReportRequests) *pb.Result {
 	} else if len(last) >= maxReporters {
 		s.failInFlight(group, last[0], wall)
 	}
-	last = append(last, &pb.ReportRequests{NodeId: c.GetNodeId(), Batch: c.GetBatch(), InFlight: c.GetInFlight(), Process: c.GetProcess(), UnixMs: wall})
+	last = append(last, &pb.ReportRequests{
+		NodeId:   c.GetNodeId(),
+		Batch:    c.GetBatch(),
+		InFlight: c.GetInFlight(),
+		Process:  c.GetProcess(),
+		UnixMs:   wall,
+	})
 	batches := &pb.RequestBatches{Last: last[max(0, len(last)-maxReporters):]}
-	s.put(TableCluster, RequestBatchesKey(group), &pb.ClusterRecord{Kind: &pb.ClusterRecord_RequestBatches{RequestBatches: batches}})
+	s.put(TableCluster, RequestBatchesKey(group), &pb.ClusterRecord{
+		Kind: &pb.ClusterRecord_RequestBatches{RequestBatches: batches},
+	})
 	s.countRequests(group, c.GetCounts(), wall, wall)
 	return ok()
 }

@@ -64,7 +64,9 @@ func (s *State) clusterRecord(key string) *pb.ClusterRecord {
 
 func (r *recorder) store(epoch uint64) {
 	r.Epoch = epoch
-	r.s.put(TableCluster, CursorPrefix+r.group, &pb.ClusterRecord{Kind: &pb.ClusterRecord_AvailabilityCursor{AvailabilityCursor: r.AvailabilityCursor}})
+	r.s.put(TableCluster, CursorPrefix+r.group, &pb.ClusterRecord{
+		Kind: &pb.ClusterRecord_AvailabilityCursor{AvailabilityCursor: r.AvailabilityCursor},
+	})
 }
 
 // begin opens an outage, or uptime if cause is 0.
@@ -86,7 +88,11 @@ func OpenSpan(c *pb.AvailabilityCursor, end int64) *pb.AvailabilitySpan {
 	case cause == 0:
 		return &pb.AvailabilitySpan{StartUnixMs: start, EndUnixMs: end, UpMs: uint64(end - start)}
 	}
-	return &pb.AvailabilitySpan{StartUnixMs: start, EndUnixMs: end, Down: []*pb.CauseTotal{{Cause: cause, Outages: 1, DownMs: uint64(end - start)}}}
+	return &pb.AvailabilitySpan{
+		StartUnixMs: start,
+		EndUnixMs:   end,
+		Down:        []*pb.CauseTotal{{Cause: cause, Outages: 1, DownMs: uint64(end - start)}},
+	}
 }
 
 // end stores the open span, and moves the oldest recent span to the older ones.
@@ -133,7 +139,8 @@ func (r *recorder) putSpan(key string, span *pb.AvailabilitySpan) {
 }
 
 func inOneDay(a, b *pb.AvailabilitySpan) bool {
-	return min(a.GetStartUnixMs(), b.GetStartUnixMs())/DayMillis == (max(a.GetEndUnixMs(), b.GetEndUnixMs())-1)/DayMillis
+	return min(a.GetStartUnixMs(), b.GetStartUnixMs())/DayMillis == (max(a.GetEndUnixMs(), b.GetEndUnixMs())-1)/
+		DayMillis
 }
 
 func merged(a, b *pb.AvailabilitySpan) *pb.AvailabilitySpan {

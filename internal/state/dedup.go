@@ -170,7 +170,8 @@ func (w *Writer) Encode() []byte {
 	b = appendUint(b, 3, w.AckedBelow)
 	b = appendUint(b, 4, w.HighestSeq)
 	for _, a := range w.Answered {
-		size := protowire.SizeTag(1) + protowire.SizeVarint(a.Seq) + protowire.SizeTag(2) + protowire.SizeBytes(len(a.Result))
+		size := protowire.SizeTag(1) + protowire.SizeVarint(a.Seq) + protowire.SizeTag(2) +
+			protowire.SizeBytes(len(a.Result))
 		b = protowire.AppendTag(b, 5, protowire.BytesType)
 		b = protowire.AppendVarint(b, uint64(size))
 		b = appendUint(b, 1, a.Seq)

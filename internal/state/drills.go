@@ -22,13 +22,15 @@ func DrillConflict(d *pb.Drill, isMember func(node string) bool) string {
 	if d == nil || d.GetDone() || !isMember(d.GetNodeId()) {
 		return ""
 	}
-	return fmt.Sprintf("another drill (%s in group %s) is running on node %s: wait for it, or restart or remove that node if it is down",
+	return fmt.Sprintf("another drill (%s in group %s) is running on node %s: "+
+		"wait for it, or restart or remove that node if it is down",
 		FaultName(d.GetFault()), d.GetGroup(), d.GetNodeId())
 }
 
 // setDrill starts a drill, or ends the running one if c is done.
 func (s *State) setDrill(e Env, c *pb.Drill) *pb.Result {
-	bad := firstBad(checkGroup(c.GetGroup()), checkNode(c.GetNodeId()), checkText("failure", c.GetFailure(), hastate.MaxTextBytes))
+	bad := firstBad(checkGroup(c.GetGroup()), checkNode(c.GetNodeId()),
+		checkText("failure", c.GetFailure(), hastate.MaxTextBytes))
 	if bad != nil {
 		return bad
 	}

@@ -11,7 +11,11 @@ import (
 
 // newGroup is a group that never had a holder.
 func newGroup(name string) *pb.Group {
-	return &pb.Group{Name: name, Phase: vacant, Policy: withDefaults(&pb.GroupPolicy{MaxFailovers: defaultMaxFailovers})}
+	return &pb.Group{
+		Name:   name,
+		Phase:  vacant,
+		Policy: withDefaults(&pb.GroupPolicy{MaxFailovers: defaultMaxFailovers}),
+	}
 }
 
 // withDefaults fills the times of a policy that are 0. It changes p.
@@ -48,7 +52,8 @@ func (s *State) configureGroup(e Env, c *pb.ConfigureGroup) *pb.Result {
 		return bad
 	}
 	if r := s.rollout(c.GetGroup()); moves(r) && (desired != nil || c.GetClearDesiredModel()) {
-		return precondition("a rollout of group " + c.GetGroup() + " to " + modelName(r.GetTarget()) + " is under way and sets its model: abort it first")
+		return precondition("a rollout of group " + c.GetGroup() + " to " + modelName(r.GetTarget()) +
+			" is under way and sets its model: abort it first")
 	}
 	cur := s.group(c.GetGroup())
 	n := newGroup(c.GetGroup())
@@ -92,7 +97,8 @@ func (s *State) desiredModel(ref *pb.ModelRef) (*pb.ModelRef, *pb.Result) {
 	}
 	if ref.GetDigest() == "" {
 		if m == nil {
-			return nil, notFound("model %q version %q is not registered: register it, or give its digest", ref.GetName(), ref.GetVersion())
+			return nil, notFound("model %q version %q is not registered: register it, or give its digest",
+				ref.GetName(), ref.GetVersion())
 		}
 		ref.Digest = m.GetRef().GetDigest()
 	}

@@ -28,8 +28,8 @@ func groupConflict(g *pb.Group, why string) *pb.Result {
 
 func noGroup(name string) *pb.Result { return notFound("group %q", name) }
 
-// checkedGroup returns the group that a command names. It refuses a bad name first, then the first of the
-// command's other checks that failed, then a group that does not exist.
+// checkedGroup returns the group that a command names. It refuses a bad name first, then the first
+// of the command's other checks that failed, then a group that does not exist.
 func (s *State) checkedGroup(name string, checks ...*pb.Result) (*pb.Group, *pb.Result) {
 	if bad := firstBad(checkGroup(name), firstBad(checks...)); bad != nil {
 		return nil, bad
@@ -81,8 +81,14 @@ func (s *State) endPending(e Env, g *pb.Group, outcome pb.TransitionOutcome, det
 // grant makes a holder. The compare-and-set on epoch and last_renew is what
 // lets a racing renewal win: the leader has decided on what it had seen.
 func (s *State) grant(e Env, c *pb.Grant) *pb.Result {
-	g, bad := s.checkedGroup(c.GetGroup(), checkNode(c.GetHolder()), checkLeaseTTL(c.GetTtlMs()), checkKind(c.GetKind()),
-		checkReason(c.GetReason()), checkText("detected_by", c.GetDetectedBy(), hastate.MaxTextBytes))
+	g, bad := s.checkedGroup(
+		c.GetGroup(),
+		checkNode(c.GetHolder()),
+		checkLeaseTTL(c.GetTtlMs()),
+		checkKind(c.GetKind()),
+		checkReason(c.GetReason()),
+		checkText("detected_by", c.GetDetectedBy(), hastate.MaxTextBytes),
+	)
 	switch {
 	case bad != nil:
 		return bad
@@ -90,7 +96,9 @@ func (s *State) grant(e Env, c *pb.Grant) *pb.Result {
 		return groupConflict(g, "the group has another epoch")
 	case g.GetLastRenew() != c.GetIfLastRenew():
 		return groupConflict(g, "the lease was renewed")
-	case c.GetKind() == pb.TransitionKind_TRANSITION_KIND_FAILOVER && (g.GetPaused() || g.GetHeld()) && c.GetHolder() != lastHolder(g):
+	case c.GetKind() == pb.TransitionKind_TRANSITION_KIND_FAILOVER &&
+		(g.GetPaused() || g.GetHeld()) &&
+		c.GetHolder() != lastHolder(g):
 		// It was decided before the pause: that changes neither epoch nor last_renew.
 		return groupConflict(g, "automatic failover is paused or held")
 	}
@@ -107,7 +115,14 @@ func (s *State) grant(e Env, c *pb.Grant) *pb.Result {
 	if g.GetPhase() == vacant && t.GetDetectedBy() == "" {
 		t.DetectedBy = g.GetLastHolder()
 	}
-	s.trackLoss(e, g, loss{cause: causeNodeLost, agoMs: c.GetDetectMs() + c.GetGrantMs(), expired: true, epoch: e.Index, grant: c, evidence: c.GetEvidence()})
+	s.trackLoss(e, g, loss{
+		cause:    causeNodeLost,
+		agoMs:    c.GetDetectMs() + c.GetGrantMs(),
+		expired:  true,
+		epoch:    e.Index,
+		grant:    c,
+		evidence: c.GetEvidence(),
+	})
 	return s.startEpoch(e, g, t, c.GetHolder(), c.GetTtlMs(), c.GetNomination(), c.GetClusterFault())
 }
 
@@ -129,7 +144,12 @@ func (s *State) handover(e Env, c *pb.Handover) *pb.Result {
 	case !holds(g, c.GetFrom(), c.GetIfEpoch()):
 		return groupConflict(g, "the group has another holder or epoch")
 	}
-	t := &pb.Transition{Kind: c.GetKind(), Reason: c.GetReason(), DetectedBy: c.GetDetectedBy(), GrantMs: c.GetGrantMs()}
+	t := &pb.Transition{
+		Kind:       c.GetKind(),
+		Reason:     c.GetReason(),
+		DetectedBy: c.GetDetectedBy(),
+		GrantMs:    c.GetGrantMs(),
+	}
 	if t.GetDetectedBy() == "" {
 		t.DetectedBy = "operator"
 	}
@@ -138,7 +158,15 @@ func (s *State) handover(e Env, c *pb.Handover) *pb.Result {
 }
 
 // startEpoch makes the holder of a new epoch, which is the entry's log index.
-func (s *State) startEpoch(e Env, g *pb.Group, t *pb.Transition, to string, ttlMs uint32, nomination uint64, clusterFault bool) *pb.Result {
+func (s *State) startEpoch(
+	e Env,
+	g *pb.Group,
+	t *pb.Transition,
+	to string,
+	ttlMs uint32,
+	nomination uint64,
+	clusterFault bool,
+) *pb.Result {
 	// Two grants of one group in one entry would be one epoch with two holders.
 	if e.Index <= g.GetEpoch() {
 		return groupConflict(g, "the group was granted in this entry")
@@ -203,7 +231,11 @@ func (s *State) renew(e Env, c *pb.RenewBatch) *pb.Result {
 	for _, it := range c.GetItems() {
 		g := s.group(it.GetGroup())
 		if !holds(g, c.GetHolder(), it.GetEpoch()) || g.GetRevoked() {
-			res.Refused = append(res.Refused, &pb.RenewRefusal{Group: it.GetGroup(), NewestEpoch: g.GetEpoch(), Holder: g.GetHolder()})
+			res.Refused = append(res.Refused, &pb.RenewRefusal{
+				Group:       it.GetGroup(),
+				NewestEpoch: g.GetEpoch(),
+				Holder:      g.GetHolder(),
+			})
 			continue
 		}
 		n := clone(g)
@@ -230,11 +262,16 @@ func (s *State) release(e Env, c *pb.Release) *pb.Result {
 	}
 	detail := "released before it served: " + c.GetReason()
 	if c.GetPromoteFailed() {
-		// The holder says so, too. Whoever shows it leaves that out, not this: nodes of two versions would not have the
-		// same state.
+		// The holder says so, too. Whoever shows it leaves that out, not this: nodes of two
+		// versions would not have the same state.
 		detail = "promotion failed: " + c.GetReason()
 	}
-	s.trackLoss(e, g, loss{cause: releaseCause(c.GetReason()), agoMs: c.GetDetectMs(), epoch: g.GetEpoch(), evidence: c.GetEvidence()})
+	s.trackLoss(e, g, loss{
+		cause:    releaseCause(c.GetReason()),
+		agoMs:    c.GetDetectMs(),
+		epoch:    g.GetEpoch(),
+		evidence: c.GetEvidence(),
+	})
 	t := s.endPending(e, g, outcomeFailed, detail)
 	n := clone(g)
 	n.LastHolder = g.GetHolder()

@@ -36,8 +36,9 @@ func (s *State) registerModel(e Env, c *pb.RegisterModel) *pb.Result {
 			return s.unretire(e, cur)
 		}
 		return &pb.Result{
-			Code:    pb.ResultCode_RESULT_CODE_ALREADY_EXISTS,
-			Message: "version " + ref.GetVersion() + " of model " + ref.GetName() + " is registered with digest " + cur.GetRef().GetDigest(),
+			Code: pb.ResultCode_RESULT_CODE_ALREADY_EXISTS,
+			Message: "version " + ref.GetVersion() + " of model " + ref.GetName() + " is registered with digest " +
+				cur.GetRef().GetDigest(),
 		}
 	}
 	if n := s.Counts.Tables[TableModels]; n >= hastate.MaxModelVersions {
@@ -70,7 +71,9 @@ func (s *State) setRetired(e Env, cur *pb.ModelVersion, wall int64) *pb.Result {
 
 // retired refuses a version that was retired.
 func retired(ref *pb.ModelRef) *pb.Result {
-	return precondition("version " + ref.GetVersion() + " of model " + ref.GetName() + " is retired: register it again to use it")
+	return precondition(
+		"version " + ref.GetVersion() + " of model " + ref.GetName() + " is retired: register it again to use it",
+	)
 }
 
 // retireModel keeps a version from being referred to anew. What refers to it already goes
@@ -106,7 +109,8 @@ func (s *State) setModelAlias(e Env, c *pb.SetModelAlias) *pb.Result {
 	cur := s.alias(c.GetName(), c.GetAlias())
 	switch {
 	case c.GetIfVersion() != "" && cur.GetVersion() != c.GetIfVersion():
-		return conflict("alias/"+c.GetName()+"/"+c.GetAlias(), cur.GetRevision(), "the alias points to "+cur.GetVersion())
+		return conflict("alias/"+c.GetName()+"/"+c.GetAlias(), cur.GetRevision(),
+			"the alias points to "+cur.GetVersion())
 	case cur != nil && cur.GetVersion() == c.GetVersion():
 		return ok()
 	}

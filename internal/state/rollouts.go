@@ -94,7 +94,8 @@ func (s *State) startRollout(e Env, c *pb.StartRollout) *pb.Result {
 		return bad
 	}
 	if cur := s.rollout(c.GetGroup()); moves(cur) {
-		return precondition("a rollout of group " + g.GetName() + " to " + modelName(cur.GetTarget()) + " is under way: wait until it ends, or abort it")
+		return precondition("a rollout of group " + g.GetName() + " to " + modelName(cur.GetTarget()) +
+			" is under way: wait until it ends, or abort it")
 	}
 	target, bad := s.registered(c.GetTarget())
 	if bad != nil {
@@ -103,9 +104,11 @@ func (s *State) startRollout(e Env, c *pb.StartRollout) *pb.Result {
 	previous := s.served(g)
 	switch {
 	case previous == nil:
-		return precondition("nothing says which model group " + g.GetName() + " has now, so that there would be no way back: say it with hactl group set --model")
+		return precondition("nothing says which model group " + g.GetName() +
+			" has now, so that there would be no way back: say it with hactl group set --model")
 	case previous.GetDigest() == target.GetDigest():
-		return precondition("group " + g.GetName() + " has " + modelName(target) + " already: instances that do not are brought to it by themselves")
+		return precondition("group " + g.GetName() + " has " + modelName(target) +
+			" already: instances that do not are brought to it by themselves")
 	}
 	if g.GetDesiredModel().GetDigest() != previous.GetDigest() {
 		n := clone(g)
@@ -123,9 +126,11 @@ func (s *State) registered(ref *pb.ModelRef) (*pb.ModelRef, *pb.Result) {
 	m := s.model(ref.GetName(), ref.GetVersion())
 	switch {
 	case m == nil:
-		return nil, notFound("model %q version %q is not registered: register it first", ref.GetName(), ref.GetVersion())
+		return nil, notFound("model %q version %q is not registered: register it first",
+			ref.GetName(), ref.GetVersion())
 	case ref.GetDigest() != "" && ref.GetDigest() != m.GetRef().GetDigest():
-		return nil, invalid("model %q version %q is registered with digest %s, not %s", ref.GetName(), ref.GetVersion(), m.GetRef().GetDigest(), ref.GetDigest())
+		return nil, invalid("model %q version %q is registered with digest %s, not %s",
+			ref.GetName(), ref.GetVersion(), m.GetRef().GetDigest(), ref.GetDigest())
 	case m.GetRetiredUnixMs() != 0:
 		return nil, retired(ref)
 	}
@@ -199,17 +204,22 @@ func (s *State) checkWayBack(r *pb.Rollout, order pb.RolloutOrder) *pb.Result {
 	case rolloutRunning:
 		return nil
 	case rolloutRollingBack:
-		return precondition("the rollout of group " + r.GetGroup() + " is being taken back already: abort ends that, wherever the instances are")
+		return precondition("the rollout of group " + r.GetGroup() +
+			" is being taken back already: abort ends that, wherever the instances are")
 	case rolloutDone:
 		if order == pb.RolloutOrder_ROLLOUT_ORDER_ABORT {
-			return precondition("no rollout of group " + r.GetGroup() + " is under way: the last one is done, rollback takes it back")
+			return precondition(
+				"no rollout of group " + r.GetGroup() + " is under way: the last one is done, rollback takes it back",
+			)
 		}
 		if s.group(r.GetGroup()).GetDesiredModel().GetDigest() != r.GetTarget().GetDigest() {
-			return precondition("group " + r.GetGroup() + " was given another model after its last rollout: start a rollout to the one that you want")
+			return precondition("group " + r.GetGroup() +
+				" was given another model after its last rollout: start a rollout to the one that you want")
 		}
 		return nil
 	}
-	return precondition("the last rollout of group " + r.GetGroup() + " was taken back already: the group wants " + modelName(r.GetPrevious()))
+	return precondition("the last rollout of group " + r.GetGroup() + " was taken back already: the group wants " +
+		modelName(r.GetPrevious()))
 }
 
 // goBack turns a rollout round. It changes n.
@@ -338,7 +348,9 @@ func (s *State) stepInstance(n *pb.Rollout, c *pb.AdvanceRollout) *pb.Result {
 
 // instanceOf finds the place of a node's instance.
 func instanceOf(r *pb.Rollout, node string) (int, bool) {
-	return slices.BinarySearchFunc(r.GetInstances(), node, func(i *pb.RolloutInstance, id string) int { return strings.Compare(i.GetNodeId(), id) })
+	return slices.BinarySearchFunc(r.GetInstances(), node, func(i *pb.RolloutInstance, id string) int {
+		return strings.Compare(i.GetNodeId(), id)
+	})
 }
 
 // refuseModel notes that an instance could not be brought to what it should have. Late
@@ -349,7 +361,10 @@ func (s *State) refuseModel(e Env, c *pb.RefuseModel) *pb.Result {
 	}
 	cur := s.rollout(c.GetGroup())
 	i, found := instanceOf(cur, c.GetNodeId())
-	if !moves(cur) || cur.GetNumber() != c.GetNumber() || !found || cur.GetInstances()[i].GetDesired().GetDigest() != c.GetDigest() ||
+	if !moves(cur) ||
+		cur.GetNumber() != c.GetNumber() ||
+		!found ||
+		cur.GetInstances()[i].GetDesired().GetDigest() != c.GetDigest() ||
 		cur.GetInstances()[i].GetState() != pb.RolloutInstanceState_ROLLOUT_INSTANCE_STATE_LOADING {
 		return precondition("no rollout waits for this instance")
 	}

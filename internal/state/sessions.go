@@ -145,7 +145,10 @@ func (s *State) putSession(e Env, c *pb.PutRequest) (*pb.SessionOpResult, *pb.Re
 	if c.GetIfAbsent() && c.GetIfRevision() != 0 {
 		return nil, invalid("if_absent and if_revision exclude each other")
 	}
-	bad := firstBad(s.checkValue(x.GetGroup(), x.GetBaseOffset(), len(x.GetValue())), s.checkEpoch(x.GetGroup(), x.GetEpoch()))
+	bad := firstBad(
+		s.checkValue(x.GetGroup(), x.GetBaseOffset(), len(x.GetValue())),
+		s.checkEpoch(x.GetGroup(), x.GetEpoch()),
+	)
 	if bad != nil {
 		return nil, bad
 	}
@@ -257,8 +260,9 @@ func (s *State) appended(c *pb.AppendRequest, cur *pb.Session, trim uint64, kept
 	if head > len(data) {
 		value = bytes.Clone(value) // It shrinks: what is gone must not be kept in memory.
 	}
-	// The bytes of cur stay as they are, and next goes on behind them if there is room. Nothing else does: only the newest value
-	// of a session is appended to, and what a refused command has left there nobody refers to.
+	// The bytes of cur stay as they are, and next goes on behind them if there is room. Nothing
+	// else does: only the newest value of a session is appended to, and what a refused command has
+	// left there nobody refers to.
 	value = append(value, data...)
 	next := &pb.Session{Group: c.GetGroup(), Id: c.GetId(), TtlMs: c.GetTtlMs()}
 	if cur != nil {
@@ -274,7 +278,10 @@ func (s *State) appended(c *pb.AppendRequest, cur *pb.Session, trim uint64, kept
 }
 
 func (s *State) deleteSession(e Env, c *pb.DeleteRequest) (*pb.SessionOpResult, *pb.Result) {
-	bad := firstBad(checkName("session id", c.GetId(), hastate.MaxSessionIDBytes), s.checkEpoch(c.GetGroup(), c.GetEpoch()))
+	bad := firstBad(
+		checkName("session id", c.GetId(), hastate.MaxSessionIDBytes),
+		s.checkEpoch(c.GetGroup(), c.GetEpoch()),
+	)
 	if bad != nil {
 		return nil, bad
 	}
@@ -297,7 +304,10 @@ func (s *State) removeSession(e Env, group, id string, expired bool) {
 }
 
 func (s *State) touchSession(e Env, c *pb.TouchRequest) (*pb.SessionOpResult, *pb.Result) {
-	bad := firstBad(checkName("session id", c.GetId(), hastate.MaxSessionIDBytes), s.checkEpoch(c.GetGroup(), c.GetEpoch()))
+	bad := firstBad(
+		checkName("session id", c.GetId(), hastate.MaxSessionIDBytes),
+		s.checkEpoch(c.GetGroup(), c.GetEpoch()),
+	)
 	if bad != nil {
 		return nil, bad
 	}

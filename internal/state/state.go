@@ -33,12 +33,14 @@ const (
 // Store holds the records of a State. Records that were put are never changed
 // afterwards, neither by the State nor by the Store.
 type Store interface {
-	// Get, Put and Delete are for all tables but the sessions. Get returns nil if there is no such record.
+	// Get, Put and Delete are for all tables but the sessions. Get returns nil if there is no such
+	// record.
 	Get(t Table, key string) proto.Message
 	Put(t Table, key string, rec proto.Message)
 	Delete(t Table, key string)
-	// FindSession does not read the session, which may be on disk: most writes need only its revision
-	// (0 if there is none) and the revision that created it. ref is opaque and valid during one command.
+	// FindSession does not read the session, which may be on disk: most writes need only its
+	// revision (0 if there is none) and the revision that created it. ref is opaque and valid
+	// during one command.
 	FindSession(key string) (ref uint32, revision, created uint64)
 	// ReadSession reads a session that exists.
 	ReadSession(ref uint32) *pb.Session

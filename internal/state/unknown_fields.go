@@ -42,10 +42,10 @@ func plain(m proto.Message) bool { return len(m.ProtoReflect().GetUnknown()) == 
 // plainID is plain for what is mostly not there.
 func plainID(id *pb.RequestId) bool { return id == nil || plain(id) }
 
-// known reports whether a message and all in it consist of fields that this program
-// knows, and of enum numbers, at any depth: what is dropped or refused at one node only makes its state
-// another one than that of the others. The depth is bounded by the schema and by the
-// limit of proto.Unmarshal.
+// known reports whether a message and all in it consist of fields that this program knows, and of
+// enum numbers, at any depth: what is dropped or refused at one node only makes its state another
+// one than that of the others. The depth is bounded by the schema and by the limit of
+// proto.Unmarshal.
 func known(m protoreflect.Message) bool {
 	if len(m.GetUnknown()) > 0 {
 		return false

@@ -48,7 +48,13 @@ func (e *Engine) ask(r *http.Request, q question) (*answer, error) {
 	if q.model == "" || e.dialect.one {
 		q.model = e.current().name
 	}
-	a := &answer{e: e, record: e.ledger.begin(r, q.model, q.before), model: q.model, reason: "length", prompt: tokens(q.before)}
+	a := &answer{
+		e:      e,
+		record: e.ledger.begin(r, q.model, q.before),
+		model:  q.model,
+		reason: "length",
+		prompt: tokens(q.before),
+	}
 	if q.limit < 0 || q.limit > maxTokens {
 		return nil, a.refuse(errRequest)
 	}
@@ -170,7 +176,10 @@ func (a *answer) close(err error) {
 
 // ended is whether the client or the process was gone.
 func ended(err error) bool {
-	return errors.Is(err, errGone) || errors.Is(err, context.Canceled) || errors.Is(err, errStopped) || errors.Is(err, ErrCrashed)
+	return errors.Is(err, errGone) ||
+		errors.Is(err, context.Canceled) ||
+		errors.Is(err, errStopped) ||
+		errors.Is(err, ErrCrashed)
 }
 
 // errGone is a client that takes no more.

@@ -47,7 +47,8 @@ type Config struct {
 	// HTTP is the address of the API, Metrics and Management of the ports that some servers have
 	// besides, Control of the one that no real server has. Empty: a free port on loopback.
 	HTTP, Metrics, Management, Control string
-	// Models are those that the server knows. The first is loaded at the start. Empty: DefaultModel.
+	// Models are those that the server knows. The first is loaded at the start. Empty:
+	// DefaultModel.
 	Models []string
 	// Slots are requests that run at the same time; 0: DefaultSlots.
 	Slots int
@@ -65,8 +66,9 @@ type Config struct {
 	Hurry float64
 	// Fault is how it behaves at first.
 	Fault Fault
-	// Journal is a file that gets the X-Request-Id of each request that has one, on a line of its own, before the
-	// engine begins it: what was begun is known also when the process was killed. Empty: none.
+	// Journal is a file that gets the X-Request-Id of each request that has one, on a line of its
+	// own, before the engine begins it: what was begun is known also when the process was killed.
+	// Empty: none.
 	Journal string
 	// Logger; nil: none.
 	Logger *slog.Logger
@@ -122,7 +124,8 @@ func (c Config) Validate() error {
 	d := dialects[c.Dialect]
 	need(d != nil, "dialect %q is not known: use one of %s", c.Dialect, strings.Join(Dialects(), ", "))
 	for _, o := range c.Options {
-		need(d == nil || slices.Contains(d.options, o), "%s has no option %q: it has %q", c.Dialect, o, Options(c.Dialect))
+		need(d == nil || slices.Contains(d.options, o), "%s has no option %q: it has %q",
+			c.Dialect, o, Options(c.Dialect))
 	}
 	for _, address := range []string{c.HTTP, c.Metrics, c.Management, c.Control} {
 		_, _, err := net.SplitHostPort(address)
@@ -149,14 +152,20 @@ func Parse(args []string, out io.Writer) (Config, error) {
 	flags.SetOutput(out)
 	flags.StringVar(&c.Dialect, "dialect", "vllm", "the `server` that it plays: "+strings.Join(Dialects(), ", "))
 	flags.StringVar(&c.HTTP, "http", "127.0.0.1:8000", "address of its API, `host:port`")
-	flags.StringVar(&c.Metrics, "metrics", "127.0.0.1:8002", "address of its metrics, if the server has a port for them")
-	flags.StringVar(&c.Management, "management", "127.0.0.1:8081", "address of its management API, if the server has a port for it")
-	flags.StringVar(&c.Control, "control", "127.0.0.1:8099", "address where faults are injected: GET, POST and DELETE /fault, GET /requests")
-	flags.StringVar(&models, "models", DefaultModel, "`names` of the models that it knows, comma-separated; the first is loaded")
-	flags.StringVar(&options, "options", "", "parts of the server that have to be switched on, comma-separated, such as enable-sleep-mode for vllm")
+	flags.StringVar(&c.Metrics, "metrics", "127.0.0.1:8002",
+		"address of its metrics, if the server has a port for them")
+	flags.StringVar(&c.Management, "management", "127.0.0.1:8081",
+		"address of its management API, if the server has a port for it")
+	flags.StringVar(&c.Control, "control", "127.0.0.1:8099",
+		"address where faults are injected: GET, POST and DELETE /fault, GET /requests")
+	flags.StringVar(&models, "models", DefaultModel,
+		"`names` of the models that it knows, comma-separated; the first is loaded")
+	flags.StringVar(&options, "options", "",
+		"parts of the server that have to be switched on, comma-separated, such as enable-sleep-mode for vllm")
 	flags.IntVar(&c.Slots, "slots", DefaultSlots, "requests that run at the same time")
 	flags.IntVar(&c.Queue, "queue", 0, "requests that may wait (0: as the server does)")
-	flags.DurationVar(&c.Grace, "grace", 0, "how long requests may finish after SIGTERM (0: as the server does, negative: not at all)")
+	flags.DurationVar(&c.Grace, "grace", 0,
+		"how long requests may finish after SIGTERM (0: as the server does, negative: not at all)")
 	flags.Float64Var(&c.Hurry, "hurry", 1, "makes the waits that are built into the server so many times shorter")
 	flags.StringVar(&c.Journal, "journal", "", "`file` that gets the X-Request-Id of each request before it is begun")
 	flags.DurationVar(&latency, "latency", 0, "added to every answer")
@@ -171,9 +180,14 @@ func Parse(args []string, out io.Writer) (Config, error) {
 	flags.StringVar(&c.Fault.Digest, "digest", "", "shown in place of the model's own")
 	flags.StringVar(&c.Fault.Metrics, "metrics-page", "", "endless, garbage or missing")
 	flags.Usage = func() {
-		fmt.Fprintln(out, "fakeengine answers as a well-known model server does, without a model, and breaks on demand.")
+		fmt.Fprintln(out,
+			"fakeengine answers as a well-known model server does, without a model, and breaks on demand.")
 		flags.PrintDefaults()
-		fmt.Fprintf(out, "\nFaults, at any time: curl -X POST %s/fault -d '{\"hang\": \"engine\"}'; -X DELETE ends them.\n", c.Control)
+		fmt.Fprintf(
+			out,
+			"\nFaults, at any time: curl -X POST %s/fault -d '{\"hang\": \"engine\"}'; -X DELETE ends them.\n",
+			c.Control,
+		)
 		for _, fault := range faults {
 			fmt.Fprintf(out, "  %-18s %s\n", fault.key, fault.does)
 		}

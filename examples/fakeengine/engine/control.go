@@ -44,6 +44,8 @@ func (e *Engine) control() http.Handler {
 		e.core.locked(func() { e.setFault(e.cfg.Fault) })
 		show(w)
 	})
-	mux.HandleFunc("GET /requests", func(w http.ResponseWriter, _ *http.Request) { writeJSON(w, http.StatusOK, e.Requests()) })
+	mux.HandleFunc("GET /requests", func(w http.ResponseWriter, _ *http.Request) {
+		writeJSON(w, http.StatusOK, e.Requests())
+	})
 	return mux
 }

@@ -29,8 +29,8 @@ type core struct {
 	changed chan struct{}
 	sched   scheduler
 	fault   Fault
-	// ended is when the last step ended, shown the counters of that moment, and logged those of the last
-	// step that SGLang would have logged.
+	// ended is when the last step ended, shown the counters of that moment, and logged those of the
+	// last step that SGLang would have logged.
 	ended  time.Time
 	shown  tally
 	logged tally

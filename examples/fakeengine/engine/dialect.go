@@ -27,7 +27,8 @@ const (
 type dialect struct {
 	// ports are the routes by port; each has at least apiPort.
 	ports map[string]func(*Engine) http.Handler
-	// metrics is the path of its counters; empty: it has none. aside: another process shows them, and goes on when the server hangs.
+	// metrics is the path of its counters; empty: it has none. aside: another process shows them,
+	// and goes on when the server hangs.
 	metrics string
 	aside   bool
 	// fail answers with an error in the server's words.

@@ -75,7 +75,12 @@ func (e *Engine) Start() error {
 	if err := e.cfg.Validate(); err != nil {
 		return err
 	}
-	for name, address := range map[string]string{apiPort: e.cfg.HTTP, metricsPort: e.cfg.Metrics, managementPort: e.cfg.Management, controlPort: e.cfg.Control} {
+	for name, address := range map[string]string{
+		apiPort:        e.cfg.HTTP,
+		metricsPort:    e.cfg.Metrics,
+		managementPort: e.cfg.Management,
+		controlPort:    e.cfg.Control,
+	} {
 		if name != controlPort && e.dialect.ports[name] == nil {
 			continue
 		}

@@ -54,8 +54,8 @@ type Fault struct {
 	LoadTime Duration `json:"load_time"`
 	// LoadFails: no model can be loaded.
 	LoadFails bool `json:"load_fails"`
-	// Broken is a model that loads well and then fails each request, a canary first of all; "*": each
-	// model.
+	// Broken is a model that loads well and then fails each request, a canary first of all; "*":
+	// each model.
 	Broken string `json:"broken"`
 	// Digest is shown in place of each model's own, where the server shows one.
 	Digest string `json:"digest"`
@@ -69,7 +69,10 @@ var faults = []struct{ key, does string }{
 	{"prefill_per_token", `"1ms", to read one token of a prompt`},
 	{"tokens_per_second", `50, of each request; 0: as fast as it can`},
 	{"saturated", `true: others fill all slots and the queue`},
-	{"hang", `"engine": the engine does nothing any more, and its API answers as in the real server; "all": nothing answers`},
+	{
+		"hang",
+		`"engine": the engine does nothing any more, and its API answers as in the real server; "all": nothing answers`,
+	},
 	{"crash", `true: the process ends at once`},
 	{"dead", `true: the engine's process is gone, and the one that answers for it is left`},
 	{"sleep", `true: the model's memory was given back`},
@@ -104,7 +107,8 @@ func (f Fault) Validate() error {
 	case f.Hang != "" && f.Hang != HangEngine && f.Hang != HangAll:
 		return fmt.Errorf("hang %q must be empty, %s or %s", f.Hang, HangEngine, HangAll)
 	case f.Metrics != "" && f.Metrics != MetricsEndless && f.Metrics != MetricsGarbage && f.Metrics != MetricsMissing:
-		return fmt.Errorf("metrics %q must be empty, %s, %s or %s", f.Metrics, MetricsEndless, MetricsGarbage, MetricsMissing)
+		return fmt.Errorf("metrics %q must be empty, %s, %s or %s",
+			f.Metrics, MetricsEndless, MetricsGarbage, MetricsMissing)
 	case f.Latency < 0 || f.PrefillPerToken < 0 || f.LoadTime < 0 || f.TokensPerSecond < 0:
 		return fmt.Errorf("times and rates must not be negative")
 	}

@@ -68,7 +68,8 @@ type ledger struct {
 // open opens the journal.
 func (l *ledger) open(name string) (err error) {
 	if name != "" {
-		l.journal, err = os.OpenFile(name, os.O_APPEND|os.O_CREATE|os.O_WRONLY, 0o600) //nolint:gosec // whoever starts it has chosen it
+		//nolint:gosec // whoever starts it has chosen it
+		l.journal, err = os.OpenFile(name, os.O_APPEND|os.O_CREATE|os.O_WRONLY, 0o600)
 	}
 	return err
 }

@@ -12,18 +12,28 @@ import (
 // Verified in its source and documentation, and with b9222:
 //   - It listens at once and answers each call with 503 "Loading model" until the model is there.
 //   - /health is 200 from then on, whatever the engine does.
-//   - /metrics and /slots are answered by the engine's own loop, between two steps: they are slow in a long
-//     prefill and silent when it hangs. /metrics needs --metrics.
+//   - /metrics and /slots are answered by the engine's own loop, between two steps: they are slow
+//     in a long prefill and silent when it hangs. /metrics needs --metrics.
 //   - tokens_predicted_total grows only when a request ends, n_decode_total with each step.
 //   - The queue has no bound.
 //   - A request wakes a model that sleeps, one to /metrics or /slots, too.
-//   - After SIGTERM it refuses connections. Answers that are under way stand still, and it ends when their clients have gone.
-//   - A chat whose last message is the assistant's is gone on with. The answer begins with that message, unless it is streamed.
+//   - After SIGTERM it refuses connections. Answers that are under way stand still, and it ends
+//     when their clients have gone.
+//   - A chat whose last message is the assistant's is gone on with. The answer begins with that
+//     message, unless it is streamed.
 //
 // Reported: generation stops in the middle, /health is 200 and /slots hangs (#27388).
 var llamacpp = dialect{
 	ports:   map[string]func(*Engine) http.Handler{apiPort: routeLlama},
-	metrics: "/metrics", fail: failLlama, one: true, wakes: true, early: true, goesOn: true, echoes: true, grace: patient, numb: true,
+	metrics: "/metrics",
+	fail:    failLlama,
+	one:     true,
+	wakes:   true,
+	early:   true,
+	goesOn:  true,
+	echoes:  true,
+	grace:   patient,
+	numb:    true,
 	options: []string{"metrics"},
 }
 
@@ -43,7 +53,8 @@ func failLlama(w http.ResponseWriter, err error) {
 	writeJSON(w, code, object{"error": object{"code": code, "message": text, "type": kind}})
 }
 
-var errOption = errors.New("This server does not support metrics endpoint. Start it with `--metrics`") //nolint:staticcheck // its own words
+//nolint:staticcheck // its own words
+var errOption = errors.New("This server does not support metrics endpoint. Start it with `--metrics`")
 
 func routeLlama(e *Engine) http.Handler {
 	mux := http.NewServeMux()
@@ -60,7 +71,13 @@ func routeLlama(e *Engine) http.Handler {
 	mux.HandleFunc("GET /v1/health", health)
 	mux.HandleFunc("GET /props", func(w http.ResponseWriter, _ *http.Request) {
 		m := e.current()
-		writeJSON(w, http.StatusOK, object{"model_path": "/models/" + m.name + ".gguf", "model_alias": m.name, "total_slots": e.cfg.Slots, "build_info": "b7000-fake", "is_sleeping": e.Fault().Sleep})
+		writeJSON(w, http.StatusOK, object{
+			"model_path":  "/models/" + m.name + ".gguf",
+			"model_alias": m.name,
+			"total_slots": e.cfg.Slots,
+			"build_info":  "b7000-fake",
+			"is_sleeping": e.Fault().Sleep,
+		})
 	})
 	mux.HandleFunc("GET /slots", e.serveSlots)
 	page := e.metricsPage(pageLlama)
@@ -94,7 +111,13 @@ func (e *Engine) serveSlots(w http.ResponseWriter, r *http.Request) {
 	}
 	running := min(e.core.tally().Running, e.cfg.Slots)
 	if r.URL.Query().Has("fail_on_no_slot") && running == e.cfg.Slots {
-		writeJSON(w, http.StatusServiceUnavailable, object{"error": object{"code": http.StatusServiceUnavailable, "message": "no slot available", "type": "unavailable_error"}})
+		writeJSON(w, http.StatusServiceUnavailable, object{
+			"error": object{
+				"code":    http.StatusServiceUnavailable,
+				"message": "no slot available",
+				"type":    "unavailable_error",
+			},
+		})
 		return
 	}
 	slots := []object{}
@@ -123,7 +146,14 @@ func (e *Engine) serveCompletionLlama(w http.ResponseWriter, r *http.Request) {
 	}
 	defer func() { a.close(err) }()
 	last := func(text string) object {
-		return object{"content": text, "stop": true, "stop_type": map[string]string{"length": "limit", "stop": "eos"}[a.reason], "model": a.model, "tokens_predicted": a.sent, "tokens_evaluated": a.prompt}
+		return object{
+			"content":          text,
+			"stop":             true,
+			"stop_type":        map[string]string{"length": "limit", "stop": "eos"}[a.reason],
+			"model":            a.model,
+			"tokens_predicted": a.sent,
+			"tokens_evaluated": a.prompt,
+		}
 	}
 	if c.Stream { // without [DONE]
 		out := events(w)

@@ -10,9 +10,9 @@ import (
 
 // MLServer, as of 1.6.
 //
-// Verified in its source: health is the Open Inference Protocol, 200 or 400; ready means that all models
-// are loaded; the counters are on a port of their own (8082) and count requests that have ended; models
-// are loaded and unloaded by calls. A request whose client has gone is no failure.
+// Verified in its source: health is the Open Inference Protocol, 200 or 400; ready means that all
+// models are loaded; the counters are on a port of their own (8082) and count requests that have
+// ended; models are loaded and unloaded by calls. A request whose client has gone is no failure.
 //
 // Reported: a model without a version has the label version="None".
 var mlserver = dialect{
@@ -39,10 +39,20 @@ func failMLServer(w http.ResponseWriter, err error) {
 func (e *Engine) pageMLServer(p *page, t tally) {
 	p.labels = fmt.Sprintf(`model=%q,version="None"`, e.current().name)
 	p.one("model_infer_request_success_total", "counter", "Model infer request success count", float(t.Finished))
-	p.one("model_infer_request_failure_total", "counter", "Model infer request failure count", float(t.Failed-t.Aborted))
+	p.one(
+		"model_infer_request_failure_total",
+		"counter",
+		"Model infer request failure count",
+		float(t.Failed-t.Aborted),
+	)
 	p.family("model_infer_request_duration", "summary", "Model infer request duration")
 	p.sample("model_infer_request_duration_count", "", float(t.Finished))
 	p.sample("model_infer_request_duration_sum", "", (t.Prefilling + t.Decoding).Seconds())
 	p.labels = `app_name="mlserver"`
-	p.one("rest_server_requests_in_progress", "gauge", "Total HTTP requests currently in progress", float(t.Running+t.Waiting))
+	p.one(
+		"rest_server_requests_in_progress",
+		"gauge",
+		"Total HTTP requests currently in progress",
+		float(t.Running+t.Waiting),
+	)
 }

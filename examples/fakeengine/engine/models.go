@@ -26,8 +26,8 @@ type model struct {
 	place place
 	// since is when it came into memory.
 	since time.Time
-	// busy are its requests, where the server counts them, and idle is when the last of them had ended; zero: none has since
-	// it was loaded.
+	// busy are its requests, where the server counts them, and idle is when the last of them had
+	// ended; zero: none has since it was loaded.
 	busy int
 	idle time.Time
 	// pinged: the server waits for a word of its process.

@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// oip is any server that speaks the Open Inference Protocol (KServe V2) over HTTP: 200 is true, 400 is
-// false, both without a body.
+// oip is any server that speaks the Open Inference Protocol (KServe V2) over HTTP: 200 is true, 400
+// is false, both without a body.
 var oip = dialect{
 	ports: map[string]func(*Engine) http.Handler{apiPort: func(e *Engine) http.Handler {
 		mux := http.NewServeMux()
@@ -31,8 +31,8 @@ func truth(w http.ResponseWriter, ok bool) {
 	}
 }
 
-// routeOIP are the calls of the protocol itself. That the server is ready says nothing of the engine: it
-// stays so after a CUDA error (reported: triton#3627) and while the engine hangs.
+// routeOIP are the calls of the protocol itself. That the server is ready says nothing of the
+// engine: it stays so after a CUDA error (reported: triton#3627) and while the engine hangs.
 func (e *Engine) routeOIP(mux *http.ServeMux, name string) {
 	mux.HandleFunc("GET /v2/health/live", func(w http.ResponseWriter, _ *http.Request) { truth(w, true) })
 	mux.HandleFunc("GET /v2/health/ready", func(w http.ResponseWriter, _ *http.Request) {
@@ -41,7 +41,11 @@ func (e *Engine) routeOIP(mux *http.ServeMux, name string) {
 		truth(w, e.ready() && !closing)
 	})
 	mux.HandleFunc("GET /v2", func(w http.ResponseWriter, _ *http.Request) {
-		writeJSON(w, http.StatusOK, object{"name": name, "version": "2.0.0-fake", "extensions": []string{"model_repository"}})
+		writeJSON(w, http.StatusOK, object{
+			"name":       name,
+			"version":    "2.0.0-fake",
+			"extensions": []string{"model_repository"},
+		})
 	})
 	ready := func(w http.ResponseWriter, r *http.Request) {
 		m, _ := e.find(r.PathValue("model"))
@@ -104,7 +108,9 @@ func (e *Engine) serveInfer(w http.ResponseWriter, r *http.Request) {
 		}
 	}
 	if e.has(optionDecoupled) {
-		writeJSON(w, http.StatusNotImplemented, object{"error": "HTTP end point doesn't support models with decoupled transaction policy"})
+		writeJSON(w, http.StatusNotImplemented, object{
+			"error": "HTTP end point doesn't support models with decoupled transaction policy",
+		})
 		return
 	}
 	if len(c.Inputs) == 0 || !versionIsOne(r) {
@@ -175,7 +181,9 @@ func (e *Engine) routeRepository(mux *http.ServeMux, explicit bool) {
 			err = errUnknown
 		}
 		if err != nil {
-			writeJSON(w, http.StatusBadRequest, object{"error": strings.TrimSpace("failed to " + what + " '" + name + "', " + err.Error())})
+			writeJSON(w, http.StatusBadRequest, object{
+				"error": strings.TrimSpace("failed to " + what + " '" + name + "', " + err.Error()),
+			})
 		}
 	})
 }

@@ -13,20 +13,24 @@ import (
 // Ollama, as of 0.6 and later.
 //
 // Verified in its source:
-//   - GET / says "Ollama is running" whatever the model does: it lives in another process, the runner.
+//   - GET / says "Ollama is running" whatever the model does: it lives in another process, the
+//     runner.
 //   - No model is in memory at first. A request loads it; one without a prompt does only that, and
 //     unloads it with keep_alive 0. /api/ps has those in memory, with their digest.
 //   - There are no metrics.
 //   - 0.24.0 answers one request at a time, unless told otherwise; -slots 1 plays that.
 //   - SIGTERM cuts streams.
 //   - More than 512 waiting requests are refused with 503.
-//   - When the runner has died its requests fail, and the next one starts another. /api/ps shows nothing of it.
-//   - When the runner hangs, the next request waits for 10 s, and for the end of the others, and starts another.
-//   - /api/ps has models that are still being loaded. The time at which a model expires is set when the last of its
-//     requests ends, and moves along with the clock before there was one.
+//   - When the runner has died its requests fail, and the next one starts another. /api/ps shows
+//     nothing of it.
+//   - When the runner hangs, the next request waits for 10 s, and for the end of the others, and
+//     starts another.
+//   - /api/ps has models that are still being loaded. The time at which a model expires is set when
+//     the last of its requests ends, and moves along with the clock before there was one.
 //   - A load ends with the request that has asked for it.
 //   - In 0.24.0 (an option here) a load whose runner has died gets no answer.
-//   - From 0.32.4 on (an option here) /api/ps waits for a model that is being loaded, and for those 10 s.
+//   - From 0.32.4 on (an option here) /api/ps waits for a model that is being loaded, and for those
+//     10 s.
 //   - Answers are streams of JSON lines unless stream is false.
 //
 // Reported: it is "running" while generate gets no answer (#1378).
@@ -62,7 +66,9 @@ func failOllama(w http.ResponseWriter, err error) {
 func routeOllama(e *Engine) http.Handler {
 	mux := http.NewServeMux()
 	e.routeOpenAI(mux)
-	mux.HandleFunc("GET /{$}", func(w http.ResponseWriter, _ *http.Request) { writeText(w, http.StatusOK, "Ollama is running") })
+	mux.HandleFunc("GET /{$}", func(w http.ResponseWriter, _ *http.Request) {
+		writeText(w, http.StatusOK, "Ollama is running")
+	})
 	mux.HandleFunc("GET /api/version", func(w http.ResponseWriter, _ *http.Request) {
 		writeJSON(w, http.StatusOK, object{"version": "0.6.8"})
 	})
@@ -103,7 +109,12 @@ func (e *Engine) loadedOllama(w http.ResponseWriter, r *http.Request) {
 				idle = time.Now()
 			}
 			out = append(out, object{
-				"name": name, "model": name, "digest": e.digest(name), "size": 1 << 30, "size_vram": 1 << 30, "expires_at": idle.Add(ollamaKeeps),
+				"name":       name,
+				"model":      name,
+				"digest":     e.digest(name),
+				"size":       1 << 30,
+				"size_vram":  1 << 30,
+				"expires_at": idle.Add(ollamaKeeps),
 			})
 		}
 	})
@@ -167,7 +178,13 @@ func (e *Engine) serveOllama(w http.ResponseWriter, r *http.Request) {
 		writeRenderedOllama(w, c.Model, before)
 		return
 	}
-	a, err := e.ask(r, question{model: c.Model, before: before, limit: max(c.Options.Predict, 0), seed: c.Options.Seed, temperature: c.Options.Temperature})
+	a, err := e.ask(r, question{
+		model:       c.Model,
+		before:      before,
+		limit:       max(c.Options.Predict, 0),
+		seed:        c.Options.Seed,
+		temperature: c.Options.Temperature,
+	})
 	if err != nil {
 		failOllama(w, err)
 		return
@@ -198,8 +215,9 @@ func (e *Engine) serveOllama(w http.ResponseWriter, r *http.Request) {
 	writeJSON(w, http.StatusOK, last(text))
 }
 
-// runner makes sure that a process has the model in memory, and counts the request among its own. One that has
-// died is replaced, and one that hangs after a while, when its other requests have ended.
+// runner makes sure that a process has the model in memory, and counts the request among its own.
+// One that has died is replaced, and one that hangs after a while, when its other requests have
+// ended.
 func (e *Engine) runner(ctx context.Context, name string) error {
 	f := &e.core.fault
 	m := e.core.models[name]

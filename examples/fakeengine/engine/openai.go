@@ -33,7 +33,11 @@ func (e *Engine) routeOpenAI(mux *http.ServeMux) {
 // failOpenAI is an error as vLLM and most others write it.
 func failOpenAI(w http.ResponseWriter, err error) {
 	code := status(err)
-	kind := map[int]string{http.StatusBadRequest: "BadRequestError", http.StatusNotFound: "NotFoundError", http.StatusServiceUnavailable: "ServiceUnavailableError"}[code]
+	kind := map[int]string{
+		http.StatusBadRequest:         "BadRequestError",
+		http.StatusNotFound:           "NotFoundError",
+		http.StatusServiceUnavailable: "ServiceUnavailableError",
+	}[code]
 	if kind == "" {
 		kind = "InternalServerError"
 	}
@@ -43,7 +47,13 @@ func failOpenAI(w http.ResponseWriter, err error) {
 func (e *Engine) serveModels(w http.ResponseWriter, _ *http.Request) {
 	data := []object{}
 	for _, m := range e.list(false) {
-		data = append(data, object{"id": m.name, "object": "model", "created": m.since.Unix(), "owned_by": e.cfg.Dialect, "root": m.name})
+		data = append(data, object{
+			"id":       m.name,
+			"object":   "model",
+			"created":  m.since.Unix(),
+			"owned_by": e.cfg.Dialect,
+			"root":     m.name,
+		})
 	}
 	writeJSON(w, http.StatusOK, object{"object": "list", "data": data})
 }
@@ -178,7 +188,12 @@ func (e *Engine) complete(w http.ResponseWriter, r *http.Request, q question, c 
 	}
 	choice := object{"index": 0, "text": text, "finish_reason": a.reason, "logprobs": nil}
 	if chat {
-		choice = object{"index": 0, "message": object{"role": "assistant", "content": text}, "finish_reason": a.reason, "logprobs": nil}
+		choice = object{
+			"index":         0,
+			"message":       object{"role": "assistant", "content": text},
+			"finish_reason": a.reason,
+			"logprobs":      nil,
+		}
 	}
 	writeJSON(w, http.StatusOK, p.object("", []object{choice}, a))
 }
@@ -202,7 +217,11 @@ func (p pieces) object(kind string, choices []object, usage *answer) object {
 	}
 	o := object{"id": id, "object": name, "created": p.created, "model": p.model, "choices": choices}
 	if usage != nil {
-		o["usage"] = object{"prompt_tokens": usage.prompt, "completion_tokens": usage.sent, "total_tokens": usage.prompt + usage.sent}
+		o["usage"] = object{
+			"prompt_tokens":     usage.prompt,
+			"completion_tokens": usage.sent,
+			"total_tokens":      usage.prompt + usage.sent,
+		}
 	}
 	return o
 }
@@ -230,7 +249,14 @@ func (p pieces) stream(w http.ResponseWriter, r *http.Request, a *answer, usage 
 	})
 	if err != nil {
 		if r.Context().Err() == nil {
-			_ = out.json(object{"error": object{"message": err.Error(), "type": "InternalServerError", "code": http.StatusInternalServerError}}) // the client may be gone
+			// The client may be gone.
+			_ = out.json(object{
+				"error": object{
+					"message": err.Error(),
+					"type":    "InternalServerError",
+					"code":    http.StatusInternalServerError,
+				},
+			})
 			_ = out.text("[DONE]")
 		}
 		return err

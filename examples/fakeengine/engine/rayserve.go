@@ -11,9 +11,10 @@ import (
 
 // Ray Serve, as of 2.40, with an application that speaks the OpenAI API.
 //
-// Verified in its source: the proxy answers /-/healthz and /-/routes with 503 until it knows a route, then with 200
-// "success" whatever the replicas do, and with 503 "This node is being drained." after the node was told
-// to go; replicas have 20 s to finish. Counters are on the port of the node's agent.
+// Verified in its source: the proxy answers /-/healthz and /-/routes with 503 until it knows a
+// route, then with 200 "success" whatever the replicas do, and with 503 "This node is being
+// drained." after the node was told to go; replicas have 20 s to finish. Counters are on the port
+// of the node's agent.
 //
 // Not played: the agent's counters are up to 10 s old.
 var rayserve = dialect{
@@ -49,14 +50,36 @@ func routeRay(e *Engine) http.Handler {
 		}
 	}
 	mux.HandleFunc("GET /-/healthz", proxy(func(w http.ResponseWriter) { writeText(w, http.StatusOK, "success") }))
-	mux.HandleFunc("GET /-/routes", proxy(func(w http.ResponseWriter) { writeJSON(w, http.StatusOK, object{"/": "default"}) }))
+	mux.HandleFunc("GET /-/routes", proxy(func(w http.ResponseWriter) {
+		writeJSON(w, http.StatusOK, object{"/": "default"})
+	}))
 	return mux
 }
 
 func (e *Engine) pageRay(p *page, t tally) {
 	p.labels = fmt.Sprintf(`application="default",deployment=%q`, e.current().name)
-	p.one("ray_serve_deployment_request_counter_total", "counter", "The number of queries that have been processed in this replica.", float(t.Finished))
-	p.one("ray_serve_deployment_error_counter_total", "counter", "The number of exceptions that have occurred in this replica.", float(t.Failed))
-	p.one("ray_serve_replica_processing_queries", "gauge", "The current number of queries being processed.", float(t.Running))
-	p.one("ray_serve_deployment_queued_queries", "gauge", "The current number of queries to this deployment waiting to be assigned to a replica.", float(t.Waiting))
+	p.one(
+		"ray_serve_deployment_request_counter_total",
+		"counter",
+		"The number of queries that have been processed in this replica.",
+		float(t.Finished),
+	)
+	p.one(
+		"ray_serve_deployment_error_counter_total",
+		"counter",
+		"The number of exceptions that have occurred in this replica.",
+		float(t.Failed),
+	)
+	p.one(
+		"ray_serve_replica_processing_queries",
+		"gauge",
+		"The current number of queries being processed.",
+		float(t.Running),
+	)
+	p.one(
+		"ray_serve_deployment_queued_queries",
+		"gauge",
+		"The current number of queries to this deployment waiting to be assigned to a replica.",
+		float(t.Waiting),
+	)
 }

@@ -18,10 +18,11 @@ type task struct {
 	err error
 	// silent tasks are health checks of the server itself: counters of requests leave them out.
 	silent bool
-	// broken tasks fail in their first step. As in real servers, the step is counted and no success is.
+	// broken tasks fail in their first step. As in real servers, the step is counted and no success
+	// is.
 	broken bool
-	// news has something when made or err has changed; nil: nobody waits for that. Hundreds of streams that
-	// woke each other would take the processor.
+	// news has something when made or err has changed; nil: nobody waits for that. Hundreds of
+	// streams that woke each other would take the processor.
 	news chan struct{}
 }
 
@@ -40,10 +41,11 @@ type tally struct {
 	Prefills, Decodes, Prompt, Generated uint64
 	// Begun are the tokens of all prompts that the engine has begun to read.
 	Begun uint64
-	// Finished are requests answered in full, Read and Written their tokens, Failed the others, and Aborted those
-	// of them that somebody has given up.
+	// Finished are requests answered in full, Read and Written their tokens, Failed the others, and
+	// Aborted those of them that somebody has given up.
 	Finished, Read, Written, Failed, Aborted uint64
-	// Parts are steps that read a part of a prompt and made no token. Cached are tokens of requests that run.
+	// Parts are steps that read a part of a prompt and made no token. Cached are tokens of requests
+	// that run.
 	Parts, Cached uint64
 	// Running and Waiting are requests.
 	Running, Waiting int
@@ -54,9 +56,9 @@ type tally struct {
 // steps is how often the engine has done something.
 func (t tally) steps() uint64 { return t.Prefills + t.Decodes }
 
-// scheduler decides what the engine does next. It has no clock: who drives it waits as long
-// as a step takes. While a prompt is read nobody else gets a token: this is what a long prefill looks like from
-// outside.
+// scheduler decides what the engine does next. It has no clock: who drives it waits as long as a
+// step takes. While a prompt is read nobody else gets a token: this is what a long prefill looks
+// like from outside.
 type scheduler struct {
 	slots int
 	// queue bounds those that wait; 0: no bound.
@@ -113,7 +115,8 @@ func (s *scheduler) read(t *task) step {
 	return step{prefill: t, part: part}
 }
 
-// finish notes that a step was taken, in some time. Reading the end of a prompt makes the first token.
+// finish notes that a step was taken, in some time. Reading the end of a prompt makes the first
+// token.
 func (s *scheduler) finish(st step, took time.Duration) {
 	s.reading = nil
 	if t := st.prefill; t != nil {

@@ -17,20 +17,26 @@ import (
 // SGLang 1.0. TestRecordings compares this dialect with the real server.
 //
 // Verified in its source:
-//   - /health and /health_generate have the engine make one token, look once a second whether it has done
-//     anything, and are 503 after 20 s without: in a long prefill too. So no healthy answer takes
-//     less than a second.
+//   - /health and /health_generate have the engine make one token, look once a second whether it
+//     has done anything, and are 503 after 20 s without: in a long prefill too. So no healthy
+//     answer takes less than a second.
 //   - They are 503 until the warm-up is over and after SIGTERM, which waits for requests without a
 //     limit of its own.
 //   - They are 200 while the memory is released.
 //   - /ready is 503 as long as the last of these checks has failed.
-//   - generation_tokens_total grows only when a request ends; realtime_tokens_total grows with each step.
-//   - The gauges are written at a prefill, at each 40th step, and 30 s after the last time if it is idle:
-//     for that long num_running_reqs may say that something runs when nothing does.
+//   - generation_tokens_total grows only when a request ends; realtime_tokens_total grows with each
+//     step.
+//   - The gauges are written at a prefill, at each 40th step, and 30 s after the last time if it is
+//     idle: for that long num_running_reqs may say that something runs when nothing does.
 //   - Without --enable-memory-saver /release_memory_occupation answers 200 and does nothing.
 var sglang = dialect{
 	ports:   map[string]func(*Engine) http.Handler{apiPort: routeSGLang},
-	metrics: "/metrics", fail: failSGLang, one: true, grace: patient, open: true, options: []string{"enable-metrics", "enable-memory-saver"},
+	metrics: "/metrics",
+	fail:    failSGLang,
+	one:     true,
+	grace:   patient,
+	open:    true,
+	options: []string{"enable-metrics", "enable-memory-saver"},
 }
 
 const (
@@ -42,7 +48,13 @@ const (
 
 func failSGLang(w http.ResponseWriter, err error) {
 	code := status(err)
-	writeJSON(w, code, object{"object": "error", "message": err.Error(), "type": http.StatusText(code), "param": nil, "code": code})
+	writeJSON(w, code, object{
+		"object":  "error",
+		"message": err.Error(),
+		"type":    http.StatusText(code),
+		"param":   nil,
+		"code":    code,
+	})
 }
 
 func routeSGLang(e *Engine) http.Handler {
@@ -59,7 +71,12 @@ func routeSGLang(e *Engine) http.Handler {
 	})
 	info := func(w http.ResponseWriter, _ *http.Request) {
 		m := e.current()
-		writeJSON(w, http.StatusOK, object{"model_path": m.name, "tokenizer_path": m.name, "is_generation": true, "weight_version": m.digest})
+		writeJSON(w, http.StatusOK, object{
+			"model_path":     m.name,
+			"tokenizer_path": m.name,
+			"is_generation":  true,
+			"weight_version": m.digest,
+		})
 	}
 	mux.HandleFunc("GET /get_model_info", info)
 	mux.HandleFunc("GET /model_info", info)
@@ -73,7 +90,10 @@ func routeSGLang(e *Engine) http.Handler {
 				t = e.core.shown
 			}
 		})
-		writeJSON(w, http.StatusOK, object{"version": "1.0.1", "loads": []object{{"dp_rank": 0, "num_running_reqs": t.Running, "num_waiting_reqs": t.Waiting}}})
+		writeJSON(w, http.StatusOK, object{
+			"version": "1.0.1",
+			"loads":   []object{{"dp_rank": 0, "num_running_reqs": t.Running, "num_waiting_reqs": t.Waiting}},
+		})
 	})
 	mux.HandleFunc("POST /generate", e.serveGenerateSGLang)
 	mux.HandleFunc("POST /update_weights_from_disk", func(w http.ResponseWriter, r *http.Request) {
@@ -88,7 +108,11 @@ func routeSGLang(e *Engine) http.Handler {
 			writeJSON(w, http.StatusBadRequest, object{"success": false, "message": err.Error()})
 			return
 		}
-		writeJSON(w, http.StatusOK, object{"success": true, "message": "Succeeded to update model weights.", "num_paused_requests": 0})
+		writeJSON(w, http.StatusOK, object{
+			"success":             true,
+			"message":             "Succeeded to update model weights.",
+			"num_paused_requests": 0,
+		})
 	})
 	mux.HandleFunc("POST /release_memory_occupation", e.serveMemory(true))
 	mux.HandleFunc("POST /resume_memory_occupation", e.serveMemory(false))
@@ -178,7 +202,16 @@ func (e *Engine) serveGenerateSGLang(w http.ResponseWriter, r *http.Request) {
 	defer func() { a.close(err) }()
 	id := rand.Text()
 	reply := func(text string, reason any) object {
-		return object{"text": text, "meta_info": object{"id": id, "finish_reason": reason, "prompt_tokens": a.prompt, "completion_tokens": a.sent, "weight_version": e.current().digest}}
+		return object{
+			"text": text,
+			"meta_info": object{
+				"id":                id,
+				"finish_reason":     reason,
+				"prompt_tokens":     a.prompt,
+				"completion_tokens": a.sent,
+				"weight_version":    e.current().digest,
+			},
+		}
 	}
 	if c.Stream {
 		out := events(w)

@@ -11,7 +11,11 @@ import (
 
 // vocabulary are the tokens. Some need escaping in JSON, or several bytes in UTF-8,
 // so that a proxy that mangles a stream is noticed.
-var vocabulary = strings.Split(" the| a| river| stone| light| and| of| to| over| under| small| quiet| engine| answers| waits| while| snow| falls| on| every| roof| in| town|,|.| “so”| \"then\"| café| naïve| 東京| \\o/|\n", "|")
+var vocabulary = strings.Split(
+	" the| a| river| stone| light| and| of| to| over| under| small| quiet| engine| answers| waits| while| snow| "+
+		"falls| on| every| roof| in| town|,|.| “so”| \"then\"| café| naïve| 東京| \\o/|\n",
+	"|",
+)
 
 // longest is the end of an answer that has none of its own.
 const longest = 512

@@ -10,8 +10,9 @@ import (
 
 // Text Generation Inference, as of 3.x.
 //
-// Verified in its source: /health asks the shards, which answer between two steps, so that it is slow in a long
-// prefill and silent when the engine hangs; 503 when a shard is gone. A request too many is refused with
+// Verified in its source: /health asks the shards, which answer between two steps, so that it is
+// slow in a long prefill and silent when the engine hangs; 503 when a shard is gone. A request too
+// many is refused with
 // 429. The router listens when the shards are ready. SIGTERM lets requests finish, and the launcher
 // kills after 90 s. /info has the commit of the model. Answers are greedy unless do_sample is set.
 //
@@ -53,7 +54,13 @@ func routeTGI(e *Engine) http.Handler {
 	mux.HandleFunc("GET /ping", health)
 	mux.HandleFunc("GET /info", func(w http.ResponseWriter, _ *http.Request) {
 		m := e.current()
-		writeJSON(w, http.StatusOK, object{"model_id": m.name, "model_sha": m.digest, "version": "3.3.0", "max_concurrent_requests": e.cfg.Queue, "router": "text-generation-router"})
+		writeJSON(w, http.StatusOK, object{
+			"model_id":                m.name,
+			"model_sha":               m.digest,
+			"version":                 "3.3.0",
+			"max_concurrent_requests": e.cfg.Queue,
+			"router":                  "text-generation-router",
+		})
 	})
 	mux.HandleFunc("POST /generate", e.serveGenerateTGI)
 	mux.HandleFunc("POST /generate_stream", e.serveGenerateTGI)
@@ -87,7 +94,12 @@ func (e *Engine) serveGenerateTGI(w http.ResponseWriter, r *http.Request) {
 		failTGI(w, err)
 		return
 	}
-	q := question{before: c.Inputs, limit: c.Parameters.New, seed: c.Parameters.Seed, temperature: c.Parameters.Temperature}
+	q := question{
+		before:      c.Inputs,
+		limit:       c.Parameters.New,
+		seed:        c.Parameters.Seed,
+		temperature: c.Parameters.Temperature,
+	}
 	if q.limit == 0 {
 		q.limit = 100
 	}
@@ -119,7 +131,12 @@ func (e *Engine) serveGenerateTGI(w http.ResponseWriter, r *http.Request) {
 	out.before = "data:"
 	err = a.each(r.Context(), func(token string) error {
 		all += token
-		o := object{"index": a.sent, "token": object{"id": len(token), "text": token, "logprob": -0.1, "special": false}, "generated_text": nil, "details": nil}
+		o := object{
+			"index":          a.sent,
+			"token":          object{"id": len(token), "text": token, "logprob": -0.1, "special": false},
+			"generated_text": nil,
+			"details":        nil,
+		}
 		if a.sent == len(a.text) {
 			o["generated_text"] = all
 			o["details"] = object{"finish_reason": a.reason, "generated_tokens": a.sent}

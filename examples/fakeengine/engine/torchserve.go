@@ -12,11 +12,11 @@ import (
 
 // TorchServe 0.12, the last one.
 //
-// Verified in its source: /ping is 200 {"status":"Healthy"} when each model has its workers, else 500
-// {"status":"Unhealthy"} (before 0.8: 200 in both cases); a full queue of jobs (100) is refused as if there
-// were no worker; models are loaded and unloaded at a port of their own (8081), which needs
-// --enable-model-api: here the option of that name. Counters are on a third port (8082): of requests when they
-// come, of their time when they have ended.
+// Verified in its source: /ping is 200 {"status":"Healthy"} when each model has its workers, else
+// 500 {"status":"Unhealthy"} (before 0.8: 200 in both cases); a full queue of jobs (100) is refused
+// as if there were no worker; models are loaded and unloaded at a port of their own (8081), which
+// needs --enable-model-api: here the option of that name. Counters are on a third port (8082): of
+// requests when they come, of their time when they have ended.
 //
 // Not known: what SIGTERM does to requests; here it cuts them.
 var torchserve = dialect{
@@ -57,7 +57,12 @@ func routeTorch(e *Engine) http.Handler {
 			failTorch(w, errRequest)
 			return
 		}
-		a, err := e.ask(r, question{model: r.PathValue("model"), before: string(body), limit: inferTokens, temperature: new(float64)})
+		a, err := e.ask(r, question{
+			model:       r.PathValue("model"),
+			before:      string(body),
+			limit:       inferTokens,
+			temperature: new(float64),
+		})
 		if err != nil {
 			failTorch(w, err)
 			return
@@ -92,7 +97,16 @@ func routeTorchModels(e *Engine) http.Handler {
 		if m.place == inMemory {
 			workers = append(workers, object{"id": "9000", "startTime": m.since, "status": "READY"})
 		}
-		writeJSON(w, http.StatusOK, []object{{"modelName": m.name, "modelVersion": "1.0", "minWorkers": 1, "maxWorkers": 1, "loadedAtStartup": true, "workers": workers}})
+		writeJSON(w, http.StatusOK, []object{
+			{
+				"modelName":       m.name,
+				"modelVersion":    "1.0",
+				"minWorkers":      1,
+				"maxWorkers":      1,
+				"loadedAtStartup": true,
+				"workers":         workers,
+			},
+		})
 	}
 	mux.HandleFunc("GET /models/{model}", about)
 	mux.HandleFunc("GET /models/{model}/all", about)
@@ -105,7 +119,9 @@ func routeTorchModels(e *Engine) http.Handler {
 			failTorch(w, err)
 			return
 		}
-		writeJSON(w, http.StatusOK, object{"status": fmt.Sprintf("Model %q Version: 1.0 registered with 1 initial workers", name)})
+		writeJSON(w, http.StatusOK, object{
+			"status": fmt.Sprintf("Model %q Version: 1.0 registered with 1 initial workers", name),
+		})
 	})
 	mux.HandleFunc("DELETE /models/{model}", func(w http.ResponseWriter, r *http.Request) {
 		if !e.unload(r.PathValue("model")) {
@@ -125,8 +141,16 @@ func (e *Engine) pageTorch(p *page, t tally) {
 		help  string
 		value any
 	}{
-		{"ts_inference_requests_total", "Torchserve prometheus counter metric with unit: Count", float(t.Finished + t.Failed + uint64(t.Running+t.Waiting))},
-		{"ts_inference_latency_microseconds", "Torchserve prometheus counter metric with unit: Microseconds", float((t.Prefilling + t.Decoding).Microseconds())},
+		{
+			"ts_inference_requests_total",
+			"Torchserve prometheus counter metric with unit: Count",
+			float(t.Finished + t.Failed + uint64(t.Running+t.Waiting)),
+		},
+		{
+			"ts_inference_latency_microseconds",
+			"Torchserve prometheus counter metric with unit: Microseconds",
+			float((t.Prefilling + t.Decoding).Microseconds()),
+		},
 	} {
 		p.family(m.name, "counter", m.help)
 		fmt.Fprintf(p, "%s%s %v\n", m.name, labels, m.value)

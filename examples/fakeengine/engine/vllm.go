@@ -14,16 +14,17 @@ import (
 // Verified in its source:
 //   - /health is 200 while it sleeps and while the engine hangs; 503 only when the engine's process
 //     is known to be dead.
-//   - The gauges are what the engine told with its last step. They stand still when it hangs: requests
-//     that come later are in none of them.
-//   - A step that gives nobody a token, as in a long prefill, is not in iteration_tokens_total. Only the use of the KV cache
-//     shows it.
+//   - The gauges are what the engine told with its last step. They stand still when it hangs:
+//     requests that come later are in none of them.
+//   - A step that gives nobody a token, as in a long prefill, is not in iteration_tokens_total.
+//     Only the use of the KV cache shows it.
 //   - /sleep, /wake_up and /is_sleeping exist only with VLLM_SERVER_DEV_MODE=1: here the option
-//     enable-sleep-mode stands for that and for the flag of that name. The engine answers them, between two steps.
+//     enable-sleep-mode stands for that and for the flag of that name. The engine answers them,
+//     between two steps.
 //   - The port is bound early and refuses connections until the model is loaded.
 //
-// Reported: a request to an engine that sleeps crashes it (vllm#14311, #15483); /sleep gives requests that
-// run the finish_reason abort (#45520).
+// Reported: a request to an engine that sleeps crashes it (vllm#14311, #15483); /sleep gives
+// requests that run the finish_reason abort (#45520).
 var vllm = dialect{
 	ports:   map[string]func(*Engine) http.Handler{apiPort: routeVLLM},
 	metrics: "/metrics", fail: failOpenAI, options: []string{optionSleep, optionLoad}, chunk: 64, failsOnStop: true,
@@ -98,7 +99,9 @@ func (e *Engine) serveSleep(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	if mode == "wait" {
-		if e.core.until(r.Context(), func() bool { return len(e.core.sched.running)+len(e.core.sched.waiting) == 0 }) != nil {
+		if e.core.until(r.Context(), func() bool {
+			return len(e.core.sched.running)+len(e.core.sched.waiting) == 0
+		}) != nil {
 			return
 		}
 	}
@@ -142,10 +145,20 @@ func (e *Engine) pageVLLM(p *page, t tally) {
 	p.labels = fmt.Sprintf(`engine="0",model_name=%q`, e.cfg.Models[0])
 	p.one("vllm:num_requests_running", "gauge", "Number of requests in model execution batches.", float(t.Running))
 	p.one("vllm:num_requests_waiting", "gauge", "Number of requests waiting to be processed.", float(t.Waiting))
-	p.one("vllm:kv_cache_usage_perc", "gauge", "KV-cache usage. 1 means 100 percent usage.", float64(t.Cached)/vllmCache)
+	p.one(
+		"vllm:kv_cache_usage_perc",
+		"gauge",
+		"KV-cache usage. 1 means 100 percent usage.",
+		float64(t.Cached)/vllmCache,
+	)
 	p.one("vllm:prompt_tokens_total", "counter", "Number of prefill tokens processed.", float(t.Prompt))
 	p.one("vllm:generation_tokens_total", "counter", "Number of generation tokens processed.", float(t.Generated))
-	p.one("vllm:prefix_cache_queries_total", "counter", "Prefix cache queries, in terms of number of queried tokens.", float(t.Begun))
+	p.one(
+		"vllm:prefix_cache_queries_total",
+		"counter",
+		"Prefix cache queries, in terms of number of queried tokens.",
+		float(t.Begun),
+	)
 	p.family("vllm:request_success_total", "counter", "Count of successfully processed requests.")
 	p.sample("vllm:request_success_total", `finished_reason="length"`, float(t.Finished))
 	p.sample("vllm:request_success_total", `finished_reason="abort"`, float(t.Failed))

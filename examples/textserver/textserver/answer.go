@@ -89,9 +89,9 @@ type sink interface {
 	token(i int, text string) error
 }
 
-// run sends the tokens that the client does not have: those in the session, and
-// then new ones, each after it is durable. ctx ends with the term, too. Three steps run side by side, so that
-// tokens are generated while others are being stored.
+// run sends the tokens that the client does not have: those in the session, and then new ones, each
+// after it is durable. ctx ends with the term, too. Three steps run side by side, so that tokens
+// are generated while others are being stored.
 func (a *answer) run(ctx context.Context, out sink) error {
 	for i := a.q.received; i < len(a.script.tokens); i++ {
 		if err := a.send(out, i, a.script.tokens[i]); err != nil {

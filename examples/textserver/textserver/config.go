@@ -95,11 +95,15 @@ func (c Config) Validate() error {
 		_, _, err := net.SplitHostPort(addr)
 		need(err == nil, "--%s %q must be host:port such as 127.0.0.1:9000", flagName, addr)
 	}
-	need(len(c.Group) <= hastate.MaxNameBytes, "--group has %d bytes, at most %d are allowed", len(c.Group), hastate.MaxNameBytes)
-	need(len(c.Name) <= hastate.MaxTextBytes, "--name has %d bytes, at most %d are allowed", len(c.Name), hastate.MaxTextBytes)
-	need(c.TokenDelay >= 0 && c.TokenDelay <= maxDelay, "--token-delay %v must be between 0 and %v", c.TokenDelay, maxDelay)
+	need(len(c.Group) <= hastate.MaxNameBytes, "--group has %d bytes, at most %d are allowed",
+		len(c.Group), hastate.MaxNameBytes)
+	need(len(c.Name) <= hastate.MaxTextBytes, "--name has %d bytes, at most %d are allowed",
+		len(c.Name), hastate.MaxTextBytes)
+	need(c.TokenDelay >= 0 && c.TokenDelay <= maxDelay, "--token-delay %v must be between 0 and %v",
+		c.TokenDelay, maxDelay)
 	need(c.Drain >= 0 && c.Drain <= maxDrain, "--drain %v must be between 0 and %v", c.Drain, maxDrain)
-	need(len(c.Hastate) <= maxEndpoints, "--hastate names %d nodes, at most %d are allowed", len(c.Hastate), maxEndpoints)
+	need(len(c.Hastate) <= maxEndpoints, "--hastate names %d nodes, at most %d are allowed",
+		len(c.Hastate), maxEndpoints)
 	need(c.Store == nil || len(c.Hastate) == 0, "a session store and hastate nodes are both given: give one")
 	if err := errors.Join(errs...); err != nil {
 		return fmt.Errorf("%w: textserver: %w", hastate.ErrInvalid, err)
@@ -119,7 +123,8 @@ func Parse(args []string, out io.Writer) (Config, error) {
 	flags.SetOutput(out)
 	flags.StringVar(&cfg.HTTP, "http", DefaultHTTP, "address for clients, OpenAI-compatible `host:port`")
 	flags.StringVar(&cfg.GRPC, "grpc", DefaultGRPC, "address for the hastate node beside this server, `host:port`")
-	flags.StringVar(&nodes, "hastate", "", "hastate nodes that keep the sessions, `host:port,host:port`; empty: in memory")
+	flags.StringVar(&nodes, "hastate", "",
+		"hastate nodes that keep the sessions, `host:port,host:port`; empty: in memory")
 	flags.StringVar(&ca, "hastate-ca", "", "`file` with the CA of the nodes; needed unless they are on this machine")
 	flags.StringVar(&cert, "hastate-cert", "", "`file` with the client certificate for the nodes")
 	flags.StringVar(&key, "hastate-key", "", "`file` with the key of that certificate")
@@ -133,7 +138,8 @@ func Parse(args []string, out io.Writer) (Config, error) {
 		return Config{}, err
 	}
 	if flags.NArg() > 0 {
-		return Config{}, fmt.Errorf("%w: unexpected argument %q: all settings are flags", hastate.ErrInvalid, flags.Arg(0))
+		return Config{}, fmt.Errorf("%w: unexpected argument %q: all settings are flags",
+			hastate.ErrInvalid, flags.Arg(0))
 	}
 	for _, n := range strings.Split(nodes, ",") {
 		if n = strings.TrimSpace(n); n != "" {
@@ -154,7 +160,8 @@ func tlsOption(ca, cert, key string) ([]grpc.DialOption, error) {
 		return nil, nil
 	}
 	if ca == "" || (cert == "") != (key == "") {
-		return nil, fmt.Errorf("%w: give --hastate-ca, and --hastate-cert and --hastate-key together or not at all", hastate.ErrInvalid)
+		return nil, fmt.Errorf("%w: give --hastate-ca, and --hastate-cert and --hastate-key together or not at all",
+			hastate.ErrInvalid)
 	}
 	pem, err := os.ReadFile(ca)
 	if err != nil {

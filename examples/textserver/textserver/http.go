@@ -130,7 +130,11 @@ func (s *Server) readQuestion(w http.ResponseWriter, r *http.Request) (q questio
 		return q, false, badRequest("the body is no chat request of at most %d bytes: %v", maxBody, err)
 	}
 	if req.Model != "" && req.Model != ModelName {
-		return q, false, &refusal{http.StatusNotFound, "model_not_found", fmt.Sprintf("there is no model %q: use %q", req.Model, ModelName)}
+		return q, false, &refusal{
+			http.StatusNotFound,
+			"model_not_found",
+			fmt.Sprintf("there is no model %q: use %q", req.Model, ModelName),
+		}
 	}
 	if len(req.Messages) == 0 {
 		return q, false, badRequest("messages is empty: give at least one")
@@ -139,7 +143,12 @@ func (s *Server) readQuestion(w http.ResponseWriter, r *http.Request) (q questio
 	for _, m := range req.Messages {
 		fmt.Fprintf(&prompt, "%s: %s\n", m.Role, m.Content)
 	}
-	q.turn = turn{Prompt: strings.ToValidUTF8(prompt.String(), "?"), Seed: s.cfg.Seed, MaxTokens: DefaultTokens, Created: time.Now().Unix()}
+	q.turn = turn{
+		Prompt:    strings.ToValidUTF8(prompt.String(), "?"),
+		Seed:      s.cfg.Seed,
+		MaxTokens: DefaultTokens,
+		Created:   time.Now().Unix(),
+	}
 	if req.Seed != nil {
 		q.turn.Seed = *req.Seed
 	}
@@ -162,7 +171,8 @@ func (s *Server) readQuestion(w http.ResponseWriter, r *http.Request) (q questio
 	if h := r.Header.Get(HeaderReceived); h != "" {
 		q.received, err = strconv.Atoi(h)
 		if err != nil || q.received < 0 || q.received > q.turn.MaxTokens {
-			return q, false, badRequest("%s %q must be a number of tokens from 0 to max_tokens, %d", HeaderReceived, h, q.turn.MaxTokens)
+			return q, false, badRequest("%s %q must be a number of tokens from 0 to max_tokens, %d",
+				HeaderReceived, h, q.turn.MaxTokens)
 		}
 	}
 	if q.session == "" {
@@ -176,7 +186,8 @@ func (s *Server) readQuestion(w http.ResponseWriter, r *http.Request) (q questio
 
 func checkSession(id string) error {
 	if len(id) > hastate.MaxSessionIDBytes || !utf8.ValidString(id) || strings.ContainsFunc(id, unicode.IsControl) {
-		return badRequest("the session id must be UTF-8 of at most %d bytes without control characters", hastate.MaxSessionIDBytes)
+		return badRequest("the session id must be UTF-8 of at most %d bytes without control characters",
+			hastate.MaxSessionIDBytes)
 	}
 	return nil
 }
@@ -192,7 +203,11 @@ func checkEpoch(r *http.Request, t *term) error {
 	case err != nil:
 		return badRequest("%s %q must be a number", HeaderEpoch, h)
 	case epoch < t.epoch:
-		return &refusal{http.StatusConflict, "stale_epoch", fmt.Sprintf("the request is for epoch %d, this server has %d", epoch, t.epoch)}
+		return &refusal{
+			http.StatusConflict,
+			"stale_epoch",
+			fmt.Sprintf("the request is for epoch %d, this server has %d", epoch, t.epoch),
+		}
 	case epoch > t.epoch:
 		return errNotPrimary
 	}

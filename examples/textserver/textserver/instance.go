@@ -28,12 +28,16 @@ func (s *Server) GetInfo(ctx context.Context, _ *pb.GetInfoRequest) (*pb.GetInfo
 		return nil, hastate.ToStatus(err)
 	}
 	return &pb.GetInfoResponse{Engine: ModelName, EngineVersion: "1", Capabilities: []pb.Capability{
-		pb.Capability_CAPABILITY_STATUS, pb.Capability_CAPABILITY_LEASE, pb.Capability_CAPABILITY_DRAIN, pb.Capability_CAPABILITY_LOAD,
+		pb.Capability_CAPABILITY_STATUS, pb.Capability_CAPABILITY_LEASE, pb.Capability_CAPABILITY_DRAIN,
+		pb.Capability_CAPABILITY_LOAD,
 	}, ClockUs: s.clock.Now().Micros()}, nil
 }
 
 // WatchStatus sends the status at once, on every change and each interval.
-func (s *Server) WatchStatus(req *pb.WatchStatusRequest, stream grpc.ServerStreamingServer[pb.WatchStatusResponse]) error {
+func (s *Server) WatchStatus(
+	req *pb.WatchStatusRequest,
+	stream grpc.ServerStreamingServer[pb.WatchStatusResponse],
+) error {
 	interval := time.Duration(req.GetIntervalMs()) * time.Millisecond
 	if interval == 0 {
 		interval = time.Second
@@ -122,7 +126,8 @@ func leaseFrom(reading uint64, received clock.Instant) (clock.Instant, error) {
 	}
 	from := clock.FromMicros(reading)
 	if from > received {
-		return 0, fmt.Errorf("%w: clock_us is %v ahead of this server's clock: it was another server's", hastate.ErrPrecondition, from.Sub(received))
+		return 0, fmt.Errorf("%w: clock_us is %v ahead of this server's clock: it was another server's",
+			hastate.ErrPrecondition, from.Sub(received))
 	}
 	return from, nil
 }

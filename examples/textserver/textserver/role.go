@@ -122,7 +122,8 @@ func (r *role) promote(epoch uint64, received clock.Instant, lease time.Duration
 	if lease > 0 {
 		until = received.Add(lease - lease/rate)
 		if r.clock.Now() >= until {
-			return fmt.Errorf("%w: %w before the promotion was done: ask again with a longer lease", hastate.ErrPrecondition, errLeaseOver)
+			return fmt.Errorf("%w: %w before the promotion was done: ask again with a longer lease",
+				hastate.ErrPrecondition, errLeaseOver)
 		}
 	}
 	if r.term != nil && r.term.epoch != epoch {
@@ -210,7 +211,11 @@ func (r *role) enter() (t *term, leave func(), err error) {
 	case t.draining:
 		return nil, nil, errDraining
 	case r.working >= maxRequests:
-		return nil, nil, &hastate.LimitError{Limit: "textserver.requests", Maximum: maxRequests, Actual: uint64(r.working) + 1}
+		return nil, nil, &hastate.LimitError{
+			Limit:   "textserver.requests",
+			Maximum: maxRequests,
+			Actual:  uint64(r.working) + 1,
+		}
 	}
 	t.working++
 	r.working++

@@ -178,7 +178,10 @@ func (s *Server) train() error {
 	}
 	s.trained.Store(m)
 	s.role.setLoaded()
-	s.log.Info("textserver: trained", "vocabulary", m.Vocabulary(), "digest", m.Digest(s.cfg.Seed), "took", time.Since(begin))
+	s.log.Info("textserver: trained",
+		"vocabulary", m.Vocabulary(),
+		"digest", m.Digest(s.cfg.Seed),
+		"took", time.Since(begin))
 	return nil
 }
 
@@ -191,5 +194,9 @@ func (s *Server) ref() *pb.ModelRef {
 	if m == nil {
 		return nil
 	}
-	return &pb.ModelRef{Name: ModelName, Version: fmt.Sprintf("order%d-seed%d", Order, s.cfg.Seed), Digest: m.Digest(s.cfg.Seed)}
+	return &pb.ModelRef{
+		Name:    ModelName,
+		Version: fmt.Sprintf("order%d-seed%d", Order, s.cfg.Seed),
+		Digest:  m.Digest(s.cfg.Seed),
+	}
 }

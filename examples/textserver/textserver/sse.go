@@ -78,14 +78,21 @@ func (a *answer) streamTo(ctx context.Context, w http.ResponseWriter) {
 	}
 	if err == nil {
 		finish := "length"
-		err = out.event(a.completion("chat.completion.chunk", out.sent, choice{Delta: &message{}, FinishReason: &finish}))
+		err = out.event(a.completion("chat.completion.chunk", out.sent, choice{
+			Delta:        &message{},
+			FinishReason: &finish,
+		}))
 		if err == nil {
 			err = out.write("data: [DONE]\n\n")
 		}
 	}
 	if err != nil {
 		r := refusalOf(err)
-		a.s.log.Info("textserver: answer cut", "session", a.q.session, "epoch", a.term.epoch, "sent", out.sent, "error", err)
+		a.s.log.Info("textserver: answer cut",
+			"session", a.q.session,
+			"epoch", a.term.epoch,
+			"sent", out.sent,
+			"error", err)
 		_ = out.event(map[string]any{ // the client may be gone
 			"error": errorBody(r.status, r.code, r.text),
 			"ha":    position{Index: out.sent, Epoch: a.term.epoch},
@@ -157,7 +164,10 @@ func (a *answer) writeTo(ctx context.Context, w http.ResponseWriter) error {
 		return err
 	}
 	finish := "length"
-	c := a.completion("chat.completion", out.sent, choice{Message: &message{Role: "assistant", Content: out.text.String()}, FinishReason: &finish})
+	c := a.completion("chat.completion", out.sent, choice{
+		Message:      &message{Role: "assistant", Content: out.text.String()},
+		FinishReason: &finish,
+	})
 	prompt := len(pieces.FindAllString(a.q.turn.Prompt, -1))
 	c.Usage = &usage{PromptTokens: prompt, CompletionTokens: out.sent, TotalTokens: prompt + out.sent}
 	writeJSON(w, http.StatusOK, c)

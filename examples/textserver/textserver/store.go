@@ -91,11 +91,18 @@ func (s *MemoryStore) Append(_ context.Context, a Append) (uint64, error) {
 	st := s.sessions[key]
 	end := st.Base + uint64(len(st.Data))
 	after := a.Offset + uint64(len(a.Data))
-	if a.Offset < end && a.Offset >= st.Base && after <= end && string(st.Data[a.Offset-st.Base:after-st.Base]) == string(a.Data) {
+	if a.Offset < end &&
+		a.Offset >= st.Base &&
+		after <= end &&
+		string(st.Data[a.Offset-st.Base:after-st.Base]) == string(a.Data) {
 		return end, nil
 	}
 	if a.Offset != end {
-		return 0, &hastate.ConflictError{Key: key, CurrentOffset: end, Reason: fmt.Sprintf("append at offset %d", a.Offset)}
+		return 0, &hastate.ConflictError{
+			Key:           key,
+			CurrentOffset: end,
+			Reason:        fmt.Sprintf("append at offset %d", a.Offset),
+		}
 	}
 	st.Data = append(st.Data, a.Data...)
 	if cut := min(a.TrimBefore, after); cut > st.Base {

@@ -84,13 +84,19 @@ func dialNode(addr string, dial []grpc.DialOption) (*grpc.ClientConn, error) {
 	opts := []grpc.DialOption{
 		grpc.WithNoProxy(),
 		grpc.WithConnectParams(grpc.ConnectParams{
-			Backoff:           backoff.Config{BaseDelay: 50 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: time.Second},
+			Backoff: backoff.Config{
+				BaseDelay:  50 * time.Millisecond,
+				Multiplier: 1.6,
+				Jitter:     0.2,
+				MaxDelay:   time.Second,
+			},
 			MinConnectTimeout: attemptTimeout,
 		}),
 	}
 	if len(dial) == 0 {
 		if ip := net.ParseIP(host); host != "localhost" && (ip == nil || !ip.IsLoopback()) {
-			return nil, fmt.Errorf("%w: hastate node %q is not on this machine: give certificates", hastate.ErrInvalid, addr)
+			return nil, fmt.Errorf("%w: hastate node %q is not on this machine: give certificates",
+				hastate.ErrInvalid, addr)
 		}
 		opts = append(opts, grpc.WithTransportCredentials(insecure.NewCredentials()))
 	}
@@ -264,7 +270,9 @@ func (s *HastateStore) retry(ctx context.Context, call func(context.Context, pb.
 
 // transient reports whether asking again, elsewhere or later, can help.
 func transient(err error) bool {
-	if errors.Is(err, hastate.ErrNotLeader) || errors.Is(err, hastate.ErrNoLeader) || errors.Is(err, hastate.ErrOutcomeUnknown) {
+	if errors.Is(err, hastate.ErrNotLeader) ||
+		errors.Is(err, hastate.ErrNoLeader) ||
+		errors.Is(err, hastate.ErrOutcomeUnknown) {
 		return true
 	}
 	switch status.Code(err) {

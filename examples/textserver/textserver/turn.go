@@ -70,7 +70,11 @@ func (t turn) record() ([]byte, error) {
 		return nil, fmt.Errorf("encode turn: %w", err)
 	}
 	if len(payload) > maxTurnHeader {
-		return nil, &hastate.LimitError{Limit: "textserver.prompt_bytes", Maximum: maxTurnHeader, Actual: uint64(len(payload))}
+		return nil, &hastate.LimitError{
+			Limit:   "textserver.prompt_bytes",
+			Maximum: maxTurnHeader,
+			Actual:  uint64(len(payload)),
+		}
 	}
 	return appendRecord(nil, recordTurn, payload), nil
 }

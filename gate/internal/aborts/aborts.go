@@ -52,7 +52,8 @@ func New(kind string) *Detector {
 	return d
 }
 
-// RoundTrip sends a request to the server through next. The events of a stream must then pass CheckOf.
+// RoundTrip sends a request to the server through next. The events of a stream must then pass
+// CheckOf.
 func (d *Detector) RoundTrip(next http.RoundTripper, req *http.Request, get Get) (*http.Response, error) {
 	if d == nil || req.Method != http.MethodPost || req.URL.Path != d.server.Path {
 		return next.RoundTrip(req)
@@ -78,7 +79,9 @@ func (d *Detector) RoundTrip(next http.RoundTripper, req *http.Request, get Get)
 	defer stop()
 	switch {
 	case err != nil || res.StatusCode != http.StatusOK:
-	case res.ContentLength > 0 && res.ContentLength <= maxHeld && strings.HasPrefix(res.Header.Get("Content-Type"), "application/json"):
+	case res.ContentLength > 0 &&
+		res.ContentLength <= maxHeld &&
+		strings.HasPrefix(res.Header.Get("Content-Type"), "application/json"):
 		return c.document(res)
 	}
 	return res, err
@@ -103,9 +106,9 @@ func (c *check) keepFresh() <-chan struct{} {
 	return c.refresh(c.ctx, c.get)
 }
 
-// watch gets a reading from after the start of the request. With CountsDisconnects, it then keeps the readings
-// fresh until stop is called or the request ends, also while the response is silent. The closer a reading is to
-// an abort, the fewer requests finish in between.
+// watch gets a reading from after the start of the request. With CountsDisconnects, it then keeps
+// the readings fresh until stop is called or the request ends, also while the response is silent.
+// The closer a reading is to an abort, the fewer requests finish in between.
 func (c *check) watch() (stop func()) {
 	ctx, cancel := context.WithCancel(c.ctx)
 	go func() {
@@ -135,8 +138,9 @@ func (c *check) abortedAll(after *reading) bool {
 	if base == nil {
 		return false
 	}
-	// SGLang counts the call at once, but acts only after its current step, which can take seconds. Its
-	// shortest streams look cut too, so count only until the second reading in which a request has ended.
+	// SGLang counts the call at once, but acts only after its current step, which can take seconds.
+	// Its shortest streams look cut too, so count only until the second reading in which a request
+	// has ended.
 	called := base.nextCounted(after)
 	end := called
 	for end != after && end.cutStreams == base.cutStreams && end.finished == called.finished {
@@ -190,13 +194,18 @@ func (c *check) aborted(e dialect.Ending) bool {
 		return true
 	}
 	uncounted := func(r *reading) bool {
-		return r.counts && base.counts && base.finished >= 0 && r.finished >= base.finished && r.finished-base.finished < adds
+		return r.counts &&
+			base.counts &&
+			base.finished >= 0 &&
+			r.finished >= base.finished &&
+			r.finished-base.finished < adds
 	}
 	// A busy server may send an ending just before it counts it, so ask twice.
 	return uncounted(after) && uncounted(c.read(c.ctx, c.get))
 }
 
-// unavailable stands in for the counters. It reports whether the server is in a state in which it aborts requests.
+// unavailable stands in for the counters. It reports whether the server is in a state in which it
+// aborts requests.
 func (c *check) unavailable() bool {
 	if c.server.CountsDisconnects && c.latest.Load().timeouts == 0 {
 		return false // SGLang's state is the same while it drains, so it is only a last resort
@@ -224,12 +233,14 @@ func (c *check) document(res *http.Response) (*http.Response, error) {
 	return res, c.ctx.Err()
 }
 
-// Check takes each event of a stream, and returns the one to pass on, if any. An error ends the stream.
+// Check takes each event of a stream, and returns the one to pass on, if any. An error ends the
+// stream.
 type Check func(event []byte) ([]byte, error)
 
 type streamKey struct{}
 
-// CheckOf returns the Check for a response, or nil if it needs none. Its body may have been wrapped.
+// CheckOf returns the Check for a response, or nil if it needs none. Its body may have been
+// wrapped.
 func CheckOf(res *http.Response) Check {
 	if res.Request != nil {
 		if s, ok := res.Request.Context().Value(streamKey{}).(*stream); ok {

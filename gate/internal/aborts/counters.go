@@ -30,14 +30,16 @@ const (
 type reading struct {
 	began time.Time
 	ended time.Time
-	// counts is set if the server exports the counters, and gone if it refused or reset the connection.
+	// counts is set if the server exports the counters, and gone if it refused or reset the
+	// connection.
 	counts, gone bool
 	// timeouts is how many readings in a row have timed out, including this one.
 	timeouts int
 	aborted  float64
 	// finished is negative if the server does not export that counter.
 	finished float64
-	// calls and callBytes describe the calls of the abort endpoint. cutStreams counts the streams that ended unfinished.
+	// calls and callBytes describe the calls of the abort endpoint. cutStreams counts the streams
+	// that ended unfinished.
 	calls, callBytes, cutStreams float64
 
 	next atomic.Pointer[reading]
@@ -53,7 +55,8 @@ func (r *reading) nextCounted(last *reading) *reading {
 	return r
 }
 
-// abortedAllSince reports whether a call has aborted all requests, rather than named ones, since an earlier reading.
+// abortedAllSince reports whether a call has aborted all requests, rather than named ones, since an
+// earlier reading.
 func (r *reading) abortedAllSince(base *reading) bool {
 	const shortestWithID = float64(len(`{"request_ids":["x"]}`))
 	calls := r.calls - base.calls

@@ -20,7 +20,9 @@ import (
 const maxFileBytes = 4 << 20
 
 // entry matches "name: key", also with another separator, quotes or a comment.
-var entry = regexp.MustCompile(`^["']?([\pL\pN_][\pL\pM\pN_.@+-]{0,127})["']?(\s*[:=]\s*|\s+)["']?([!$-&(-9;<>-~][!#-&(-~]*)["']?(?:\s+#.*)?$`)
+var entry = regexp.MustCompile(
+	`^["']?([\pL\pN_][\pL\pM\pN_.@+-]{0,127})["']?(\s*[:=]\s*|\s+)["']?([!$-&(-9;<>-~][!#-&(-~]*)["']?(?:\s+#.*)?$`,
+)
 
 // names is indexed by digest, so the time of a lookup says nothing about a key.
 type names map[[sha256.Size]byte]string
@@ -114,7 +116,10 @@ func (f *File) apply(content []byte) error {
 			options = strings.Join(strings.Fields(parts[2]), " ")
 		}
 		if m == nil {
-			return fmt.Errorf("%s, line %d: expected NAME: KEY, with one word each and a key in ASCII, or # before a comment", f.path, i+1)
+			return fmt.Errorf(
+				"%s, line %d: expected NAME: KEY, with one word each and a key in ASCII, or # before a comment",
+				f.path, i+1,
+			)
 		}
 		lines = append(lines, line{number: i + 1, name: m[1], separator: m[2], key: m[3], options: options})
 	}
@@ -140,8 +145,15 @@ func (f *File) apply(content []byte) error {
 			short = append(short, l.number)
 		}
 	}
-	warnings := slices.Concat(f.warning(notes, "this looks like a title or note, and is not used as a key: put # before it, or use a longer key"),
-		f.warning(short, fmt.Sprintf("a key of fewer than %d characters can be guessed: use one from 'openssl rand -hex 24'", minKeyLength)))
+	warnings := slices.Concat(
+		f.warning(notes,
+			"this looks like a title or note, and is not used as a key: put # before it, or use a longer key"),
+		f.warning(
+			short,
+			fmt.Sprintf("a key of fewer than %d characters can be guessed: use one from 'openssl rand -hex 24'",
+				minKeyLength),
+		),
+	)
 	f.applied = content
 	f.policies.Store(&policies) // first, so that a new key is never without its policy
 	f.names.Store(&all)

@@ -26,9 +26,12 @@ var (
 	columnName = regexp.MustCompile(`(?i)^(?:names?|client|user|api)$`)
 	columnKey  = regexp.MustCompile(`(?i)^<?(?:(?:api[-_]?)?key|token|value)>?$`)
 	// label matches the first word of a note.
-	label       = regexp.MustCompile(`(?i)^(?:notes?|todo|fixme|warning|important|caution|title|description|comment|(?:last[-_]?)?(?:updated|modified|changed|rotated)|created|generated|exported|expires|date|owner|maintainer|contact|author|version|source|status|environment|format|see)$`)
+	label = regexp.MustCompile(`(?i)^(?:notes?|todo|fixme|warning|important|caution|title|description|comment|` +
+		`(?:last[-_]?)?(?:updated|modified|changed|rotated)|created|generated|exported|expires|date|owner|maintainer|` +
+		`contact|author|version|source|status|environment|format|see)$`)
 	capitalized = regexp.MustCompile(`^[A-Z][a-z]+$`)
-	// prose matches a word, a number or a date, and reference an email address, a URL or a timestamp.
+	// prose matches a word, a number or a date, and reference an email address, a URL or a
+	// timestamp.
 	prose     = regexp.MustCompile(`^(?:\(?[A-Za-z][a-z]*(?:-[a-z]+)?|[A-Z]+|v?\d{1,4}(?:[-./]\d{1,4}){0,2})[.!)]?$`)
 	reference = regexp.MustCompile(`^(?:[\w.+-]+@[\w-]+\.[\w.-]+|https?://\S+|\d{4}-\d\d-\d\dT[\d:.+Z-]+)$`)
 )

@@ -8,15 +8,18 @@ import (
 )
 
 const (
-	// maxCrashes is how many servers may fail with one request, which may be the cause. An SDK also tries three times.
+	// maxCrashes is how many servers may fail with one request, which may be the cause. An SDK also
+	// tries three times.
 	maxCrashes = 3
-	// maxInARow is after how many of those, without new output between them, it waits for no further server.
+	// maxInARow is after how many of those, without new output between them, it waits for no
+	// further server.
 	maxInARow = 2
 	// maxLosses bounds the attempts that are lost for any reason.
 	maxLosses = 8
 	// jitter is how much the times of equal attempts may differ.
 	jitter = 50 * time.Millisecond
-	// stallInterval is the time between two spare attempts for stalled engines. It is as long as a prompt may take.
+	// stallInterval is the time between two spare attempts for stalled engines. It is as long as a
+	// prompt may take.
 	stallInterval = 2 * time.Minute
 )
 
@@ -24,12 +27,14 @@ const (
 type Loss struct {
 	// Crash is set unless the network is known to be at fault.
 	Crash bool
-	// Ran is how long the attempt had run, and Output is set if the client got something new from it.
+	// Ran is how long the attempt had run, and Output is set if the client got something new from
+	// it.
 	Ran    time.Duration
 	Output bool
 }
 
-// Budget decides whether a request may run again. Its attempts share it, and it is safe for concurrent use.
+// Budget decides whether a request may run again. Its attempts share it, and it is safe for
+// concurrent use.
 type Budget struct {
 	mu sync.Mutex
 	// crashes are the losses that count as crashes, and losses counts all.
@@ -70,7 +75,8 @@ func (b *Budget) State() Allowance {
 			a.inARow = 0
 		}
 	}
-	// A request that later lost two servers in half of the time that it had run before is a bystander.
+	// A request that later lost two servers in half of the time that it had run before is a
+	// bystander.
 	if c := b.crashes; len(c) >= maxCrashes && c[0].Ran > 2*max(c[1].Ran, c[2].Ran, jitter) {
 		a.crashes--
 	}
@@ -98,7 +104,8 @@ func (b *Budget) SpendStall(now time.Time) {
 	b.stalled = now
 }
 
-// Allowance is the state of a Budget at one moment. Only a balanced request can go on without waiting.
+// Allowance is the state of a Budget at one moment. Only a balanced request can go on without
+// waiting.
 type Allowance struct {
 	// Held is how long the request has been without a server since its last loss or response.
 	Held    time.Duration

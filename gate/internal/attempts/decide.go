@@ -31,7 +31,8 @@ const (
 	ResumeSoon
 	// Resume means that another server can continue the stream.
 	Resume
-	// ResumeAtRisk is Resume for a stream whose later output, such as a tool call, may prevent that.
+	// ResumeAtRisk is Resume for a stream whose later output, such as a tool call, may prevent
+	// that.
 	ResumeAtRisk
 )
 
@@ -66,7 +67,8 @@ const (
 	Replaced
 	// Abandoned means that a replaced primary is not expected to send anything more.
 	Abandoned
-	// Overdue means that the primary's renewal is late, and its gate does not answer a probe at once.
+	// Overdue means that the primary's renewal is late, and its gate does not answer a probe at
+	// once.
 	Overdue
 	// Silent means that the gate of a pool member is late with its report, while another is not.
 	Silent
@@ -74,7 +76,8 @@ const (
 	Stalled
 	// Unreachable means that the server's gate has failed a probe.
 	Unreachable
-	// Yielding means that a server which is leaving its pool is needed elsewhere. Only requests that can start over leave.
+	// Yielding means that a server which is leaving its pool is needed elsewhere. Only requests
+	// that can start over leave.
 	Yielding
 )
 

@@ -13,7 +13,8 @@ import (
 )
 
 const (
-	// penalty divides the weight of a degraded server. The rest of its traffic shows when it recovers.
+	// penalty divides the weight of a degraded server. The rest of its traffic shows when it
+	// recovers.
 	penalty = 8
 	// overload is how far a server may exceed its share of the load when all are full.
 	overload = 1.25
@@ -36,10 +37,10 @@ type Report struct {
 	Window int `json:"window"`
 	Own    int `json:"own"`
 	Others int `json:"others"`
-	// Learned is set if Window is an estimate, which then applies only while clients compete. Shared is
-	// set if another gate than the one that asked has sent requests lately. Mixed is set if it has no Window because
-	// requests may be waiting for an adapter. Stalled is set while the engine makes no progress. Release
-	// 0.4.0 sends none of these.
+	// Learned is set if Window is an estimate, which then applies only while clients compete.
+	// Shared is set if another gate than the one that asked has sent requests lately. Mixed is set
+	// if it has no Window because requests may be waiting for an adapter. Stalled is set while the
+	// engine makes no progress. Release 0.4.0 sends none of these.
 	Learned bool `json:"learned,omitempty"`
 	Shared  bool `json:"shared,omitempty"`
 	Mixed   bool `json:"mixed,omitempty"`
@@ -57,11 +58,17 @@ func Assumed() Report {
 	return Report{Accepting: true, Weight: 1, Window: initialWindow, Learned: true}
 }
 
-// ChangedFrom reports whether r differs from an earlier report in more than what varies with the load.
-// A window counts only while it grows fast, as in a slow start.
+// ChangedFrom reports whether r differs from an earlier report in more than what varies with the
+// load. A window counts only while it grows fast, as in a slow start.
 func (r Report) ChangedFrom(old Report) bool {
-	return r.Accepting != old.Accepting || r.Draining != old.Draining || r.Weight != old.Weight || r.Incoming != old.Incoming ||
-		r.StoresNothing != old.StoresNothing || r.Stalled != old.Stalled || r.Offer != old.Offer || r.Window > old.Window+old.Window/4+1
+	return r.Accepting != old.Accepting ||
+		r.Draining != old.Draining ||
+		r.Weight != old.Weight ||
+		r.Incoming != old.Incoming ||
+		r.StoresNothing != old.StoresNothing ||
+		r.Stalled != old.Stalled ||
+		r.Offer != old.Offer ||
+		r.Window > old.Window+old.Window/4+1
 }
 
 // Server is a server that accepts requests.
@@ -100,8 +107,9 @@ func byPreference(servers []Server, key Key) func(a, b Server) int {
 	return func(a, b Server) int { return cmp.Compare(scores[a.Node], scores[b.Node]) }
 }
 
-// Even sorts servers by their load relative to their share, and keeps the order of equals. A degraded
-// server, which may fail at once and never be busy, stays first if it is, and otherwise comes last.
+// Even sorts servers by their load relative to their share, and keeps the order of equals. A
+// degraded server, which may fail at once and never be busy, stays first if it is, and otherwise
+// comes last.
 func Even(servers []Server) {
 	if len(servers) == 0 || servers[0].Degraded != "" {
 		return
@@ -124,7 +132,8 @@ func Spill(servers []Server) {
 	slices.SortStableFunc(servers, func(a, b Server) int { return cmp.Compare(b.penalized(1), a.penalized(1)) })
 }
 
-// share is the part of the servers' load that s should have: by capacity if all are known, or else by weight.
+// share is the part of the servers' load that s should have: by capacity if all are known, or else
+// by weight.
 func share(servers []Server, s Server) float64 {
 	size := func(s Server) float64 { return s.penalized(float64(s.Capacity)) }
 	if !capacitiesKnown(servers) {
@@ -141,7 +150,8 @@ func capacitiesKnown(servers []Server) bool {
 	return !slices.ContainsFunc(servers, func(s Server) bool { return s.Capacity == 0 })
 }
 
-// AnyMixed reports whether one of the servers is Mixed. Then no window applies, or that server would get all waiting requests.
+// AnyMixed reports whether one of the servers is Mixed. Then no window applies, or that server
+// would get all waiting requests.
 func AnyMixed(servers []Server) bool {
 	return slices.ContainsFunc(servers, func(s Server) bool { return s.Mixed })
 }
@@ -159,15 +169,18 @@ func Limit(servers []Server, s Server) int {
 	return cmp.Or(s.Capacity, int(overload*share(servers, s))+slack)
 }
 
-// Queue returns the server at which a request waits when all are full and have no Window: the conversation's first
-// choice among those that are not far above their share.
+// Queue returns the server at which a request waits when all are full and have no Window: the
+// conversation's first choice among those that are not far above their share.
 func Queue(servers []Server, key Key) Server {
 	servers = slices.Clone(servers)
 	Spread(servers, key)
-	return servers[max(0, slices.IndexFunc(servers, func(s Server) bool { return float64(s.Running) <= overload*share(servers, s) }))]
+	return servers[max(0, slices.IndexFunc(servers, func(s Server) bool {
+		return float64(s.Running) <= overload*share(servers, s)
+	}))]
 }
 
-// Reserve returns the largest server and the capacity that is left without it, or false if that is unknown.
+// Reserve returns the largest server and the capacity that is left without it, or false if that is
+// unknown.
 func Reserve(servers []Server) (largest string, left int, ok bool) {
 	if len(servers) < 2 || !capacitiesKnown(servers) {
 		return "", 0, false

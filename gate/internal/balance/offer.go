@@ -65,7 +65,8 @@ func Differences(servers []Server) (lines []string) {
 		}
 		slices.Sort(nodes)
 		if 2*len(nodes) <= len(servers) && len(nodes) > 0 && len(lines) < maxLines {
-			lines = append(lines, fmt.Sprintf("%s on only %d of its %d servers (%s)", what, len(nodes), len(servers), strings.Join(nodes, ", ")))
+			lines = append(lines, fmt.Sprintf("%s on only %d of its %d servers (%s)",
+				what, len(nodes), len(servers), strings.Join(nodes, ", ")))
 		}
 	}
 	largest := 0
@@ -77,7 +78,8 @@ func Differences(servers []Server) (lines []string) {
 		}
 	}
 	delete(models, "")
-	describe(fmt.Sprintf("a context length of %d", largest), func(s Server) bool { return s.Context > 0 && s.Context < largest })
+	describe(fmt.Sprintf("a context length of %d",
+		largest), func(s Server) bool { return s.Context > 0 && s.Context < largest })
 	for _, name := range slices.Sorted(maps.Keys(models)) {
 		describe(fmt.Sprintf("model %.100q", name), func(s Server) bool { return s.Lacks(name) })
 	}
@@ -87,8 +89,8 @@ func Differences(servers []Server) (lines []string) {
 // maxVersions is half of the conversations that Versions remembers.
 const maxVersions = 1 << 15
 
-// Versions remembers the model version to which conversations have moved in a rollout. It forgets the
-// least recently served ones first, and is safe for concurrent use.
+// Versions remembers the model version to which conversations have moved in a rollout. It forgets
+// the least recently served ones first, and is safe for concurrent use.
 type Versions struct {
 	mu     sync.Mutex
 	recent map[Key]string

@@ -13,7 +13,8 @@ const (
 	// A median needs minSamples of the last maxSamples, none older than sampleAge.
 	minSamples, maxSamples = 5, 15
 	sampleAge              = 2 * time.Minute
-	// A server is slow at these multiples of its peers' time. Whole responses vary more than events.
+	// A server is slow at these multiples of its peers' time. Whole responses vary more than
+	// events.
 	slowEvents, slowResponses = 3, 5
 	// Shorter times than these are noise.
 	minEvent, minResponse = 2 * time.Millisecond, 50 * time.Millisecond
@@ -21,7 +22,8 @@ const (
 
 // Pace is how well a server has done recently. Zero times are unknown.
 type Pace struct {
-	// Event is the median time between two events of a stream, and Response that of a response without streaming.
+	// Event is the median time between two events of a stream, and Response that of a response
+	// without streaming.
 	Event    time.Duration `json:"event_ns"`
 	Response time.Duration `json:"response_ns"`
 	// Failing is set if its last responses were all server errors.
@@ -33,7 +35,11 @@ type Meter struct{ Events, Responses, Failures Samples }
 
 // Pace returns the result at a time.
 func (m *Meter) Pace(now time.Time) Pace {
-	return Pace{Event: m.Events.median(now), Response: m.Responses.median(now), Failing: len(m.Failures.recent(now)) >= minSamples}
+	return Pace{
+		Event:    m.Events.median(now),
+		Response: m.Responses.median(now),
+		Failing:  len(m.Failures.recent(now)) >= minSamples,
+	}
 }
 
 // Samples are the most recent measurements of one kind.
@@ -82,7 +88,8 @@ func MarkDegraded(servers []Server) {
 	}
 }
 
-// slowdown is the median ratio of a server's time to that of its peers, or 0. A lower weight excuses it.
+// slowdown is the median ratio of a server's time to that of its peers, or 0. A lower weight
+// excuses it.
 func slowdown(servers []Server, s Server, floor time.Duration, of func(Pace) time.Duration) float64 {
 	const maxPeers = 16
 	var ratios []float64

@@ -5,8 +5,9 @@ package balance
 import "time"
 
 const (
-	// stallTime is how long an engine may stand still with requests before they get spare attempts. A
-	// server that has recovered from a stall by itself gets twice that stall's length, for stallMemory.
+	// stallTime is how long an engine may stand still with requests before they get spare attempts.
+	// A server that has recovered from a stall by itself gets twice that stall's length, for
+	// stallMemory.
 	stallTime, stallMemory = 5 * time.Second, 10 * time.Minute
 )
 
@@ -14,7 +15,8 @@ const (
 type Work struct {
 	// Steps is the engine's counter, or 0 if it has none. Parts counts the parts of its responses.
 	Steps, Parts uint64
-	// Busy is set if the engine reports requests, and Still is then for how long none of its counters has changed.
+	// Busy is set if the engine reports requests, and Still is then for how long none of its
+	// counters has changed.
 	Busy  bool
 	Still time.Duration
 	// Waited is the longest time for which a request has had nothing from it.
@@ -32,7 +34,8 @@ type Stall struct {
 	forget   time.Time
 }
 
-// Observe reports whether the engine is stalled. It stays so until it works again, also without requests.
+// Observe reports whether the engine is stalled. It stays so until it works again, also without
+// requests.
 func (s *Stall) Observe(now time.Time, w Work) bool {
 	if w.Steps != s.steps || w.Parts != s.parts {
 		if !s.since.IsZero() && w.Steps >= s.steps { // it was not restarted

@@ -5,7 +5,8 @@ package balance
 import "time"
 
 const (
-	// windowSample is the time between two samples of a Window. It exceeds the default interval of health checks.
+	// windowSample is the time between two samples of a Window. It exceeds the default interval of
+	// health checks.
 	windowSample = 600 * time.Millisecond
 	// initialWindow is where a slow start begins.
 	initialWindow = 16
@@ -38,8 +39,8 @@ type reading struct {
 // enough is the size that gives the server a short queue.
 func (r reading) enough() int { return r.running + max(1, r.running/16) }
 
-// SlowStart returns a window that starts small, and grows as fast as Probe shows that the server runs
-// its requests. So even the first burst waits at the gates.
+// SlowStart returns a window that starts small, and grows as fast as Probe shows that the server
+// runs its requests. So even the first burst waits at the gates.
 func SlowStart() Window { return Window{Size: initialWindow, probed: true} }
 
 // WantsProbe reports whether the window may be holding back requests that the server could run.
@@ -68,7 +69,8 @@ func (w *Window) grow(r reading) {
 	}
 }
 
-// Observe takes the result of the last health check, and the number of requests that gates have sent to the server.
+// Observe takes the result of the last health check, and the number of requests that gates have
+// sent to the server.
 func (w *Window) Observe(now time.Time, running, queued, load int) {
 	r := reading{now, running, queued}
 	if now.Sub(w.lastProbe.at) < windowSample {
@@ -95,7 +97,8 @@ func (w *Window) Observe(now time.Time, running, queued, load int) {
 	case w.probed && !w.wasFull && r.running >= initialWindow: // its counts may lag behind
 		w.Size *= 2
 	case w.probed && (r.running > w.Size/2 || w.admitted < 2*w.Size):
-		// It is nearly full, or its requests have not reached the scheduler yet. Probes will show if it has room.
+		// It is nearly full, or its requests have not reached the scheduler yet. Probes will show
+		// if it has room.
 		step := max(1, w.Size/16)
 		if !w.wasFull { // its counts may be from before the burst
 			step = max(1, w.Size/8)
@@ -111,8 +114,8 @@ func (w *Window) Observe(now time.Time, running, queued, load int) {
 	w.admitted = 0
 }
 
-// Ceiling is the load at which a full server takes no urgent request either. A learned window may have
-// shrunk below what its slow start admitted.
+// Ceiling is the load at which a full server takes no urgent request either. A learned window may
+// have shrunk below what its slow start admitted.
 func (r Report) Ceiling() int {
 	if r.Learned && r.Window > 0 {
 		return 2 * max(r.Window, initialWindow)

@@ -26,13 +26,16 @@ var ErrNotKept = errors.New("the request body is too large to buffer for a retry
 // Once an attempt has started, only the atomic fields and the methods may be used.
 type Body struct {
 	Source io.Reader
-	// Length is the declared length, or at most 0 if it is unknown. MaxBody is how much may be kept.
+	// Length is the declared length, or at most 0 if it is unknown. MaxBody is how much may be
+	// kept.
 	Length, MaxBody int64
-	// InUse is what all requests keep. This body may raise it to MaxInUse, and gets Floor in any case.
+	// InUse is what all requests keep. This body may raise it to MaxInUse, and gets Floor in any
+	// case.
 	InUse    *atomic.Int64
 	MaxInUse int64
 	Floor    int64
-	// Ended is set at the end of Source, released when no other attempt will come, and lost when Kept is permanently incomplete.
+	// Ended is set at the end of Source, released when no other attempt will come, and lost when
+	// Kept is permanently incomplete.
 	Ended, released, lost atomic.Bool
 	// failed is set if Source returned an error, and tooLarge if that is about the client's limit.
 	failed, tooLarge atomic.Bool
@@ -42,8 +45,8 @@ type Body struct {
 	Size, buffered atomic.Int64
 	newest         atomic.Pointer[reader]
 
-	// mu guards the fields below. It is held while Source is read: an abandoned attempt may still be
-	// reading, and what it gets is for the next one.
+	// mu guards the fields below. It is held while Source is read: an abandoned attempt may still
+	// be reading, and what it gets is for the next one.
 	mu   sync.Mutex
 	Kept []byte
 	// Lent is set if others may still read Kept after the request, so the buffer cannot be reused.
@@ -54,7 +57,8 @@ type Body struct {
 	err       error
 }
 
-// Whole returns a body that is already in memory. It counts against the budget even if that is used up.
+// Whole returns a body that is already in memory. It counts against the budget even if that is used
+// up.
 func Whole(data []byte, budget *atomic.Int64) *Body {
 	n := int64(len(data))
 	b := &Body{Length: n, MaxBody: n, InUse: budget, Kept: data, Lent: true, BytesRead: n, err: io.EOF}
@@ -182,7 +186,8 @@ func (b *Body) Fits(length int64) bool {
 	return length <= b.MaxBody && (length <= b.Floor || b.InUse.Load()-b.Size.Load()+length <= b.MaxInUse)
 }
 
-// ReadAhead reads a body that fits to its end: only then does net/http notice that its client leaves.
+// ReadAhead reads a body that fits to its end: only then does net/http notice that its client
+// leaves.
 func (b *Body) ReadAhead(length int64) {
 	if b == nil || length <= 0 || b.Ended.Load() || !b.Fits(length) {
 		return
@@ -193,7 +198,8 @@ func (b *Body) ReadAhead(length int64) {
 	}
 }
 
-// Gather reads a body to its end if it can be kept, and returns it. ok is false if a part is missing.
+// Gather reads a body to its end if it can be kept, and returns it. ok is false if a part is
+// missing.
 func (b *Body) Gather(length int64) (_ []byte, ok bool) {
 	b.ReadAhead(length)
 	b.mu.Lock()
@@ -208,7 +214,8 @@ func (b *Body) ReadAll() {
 	}
 }
 
-// ReadMore reads and keeps the next part of the body. It returns false at the end, or if no room is left.
+// ReadMore reads and keeps the next part of the body. It returns false at the end, or if no room is
+// left.
 func (b *Body) ReadMore() bool {
 	if !b.mu.TryLock() {
 		return false // an abandoned attempt is still reading
@@ -234,8 +241,8 @@ func (b *Body) fill() bool {
 	return err == nil
 }
 
-// Interrupt ends an attempt's read of the client's body, and refuses further reads. net/http would also
-// end that read, but would clear the read deadline.
+// Interrupt ends an attempt's read of the client's body, and refuses further reads. net/http would
+// also end that read, but would clear the read deadline.
 func (b *Body) Interrupt(control *http.ResponseController) {
 	_ = control.SetReadDeadline(sockets.Past) // a connection that is gone needs none
 	if b != nil {

@@ -11,16 +11,19 @@ import (
 	"github.com/hastate/hastate/gate/internal/protocol"
 )
 
-// FreeReservation is what a request may reserve even if the buffer is full, so that small requests keep working.
+// FreeReservation is what a request may reserve even if the buffer is full, so that small requests
+// keep working.
 const FreeReservation = 4 * SmallBody
 
-// Reservation is a request's part of Limits.KeptBytes for copies other than its body. It ends with the request.
+// Reservation is a request's part of Limits.KeptBytes for copies other than its body. It ends with
+// the request.
 type Reservation struct {
 	InUse *atomic.Int64
 	size  atomic.Int64
 }
 
-// Reserve adds n bytes, unless the budget would exceed total. most is what the request could get at an idle gate.
+// Reserve adds n bytes, unless the budget would exceed total. most is what the request could get at
+// an idle gate.
 func (r *Reservation) Reserve(n int, total, most int64) error {
 	size := r.size.Add(int64(n))
 	used := r.InUse.Add(int64(n))
@@ -29,7 +32,13 @@ func (r *Reservation) Reserve(n int, total, most int64) error {
 	}
 	r.Add(-n)
 	if size > most {
-		return &protocol.Failure{Status: http.StatusRequestEntityTooLarge, Reason: fmt.Sprintf("the request needs %d bytes of memory besides its body, more than gate.limits.kept_bytes allows", size)}
+		return &protocol.Failure{
+			Status: http.StatusRequestEntityTooLarge,
+			Reason: fmt.Sprintf(
+				"the request needs %d bytes of memory besides its body, more than gate.limits.kept_bytes allows",
+				size,
+			),
+		}
 	}
 	return Full()
 }

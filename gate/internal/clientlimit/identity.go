@@ -13,7 +13,8 @@ import (
 	"golang.org/x/net/http/httpguts"
 )
 
-// id is the hash of what identifies a client, so the table holds no secret and its entries have a fixed size.
+// id is the hash of what identifies a client, so the table holds no secret and its entries have a
+// fixed size.
 type id [sha256.Size]byte
 
 // parseKey returns the function that reads a client's name from its request.
@@ -36,10 +37,14 @@ func parseKey(key string) (func(*http.Request) string, error) {
 
 // IsAPIKey reports whether a Config.Key identifies clients by their credentials.
 func IsAPIKey(key string) bool {
-	return slices.Contains([]string{"api-key", "api_key", "header:authorization", "header:x-api-key", "header:api-key"}, strings.ToLower(strings.ReplaceAll(key, " ", "")))
+	return slices.Contains(
+		[]string{"api-key", "api_key", "header:authorization", "header:x-api-key", "header:api-key"},
+		strings.ToLower(strings.ReplaceAll(key, " ", "")),
+	)
 }
 
-// apiKey returns the key in the OpenAI or Anthropic form, without the scheme, whose spelling may vary.
+// apiKey returns the key in the OpenAI or Anthropic form, without the scheme, whose spelling may
+// vary.
 func apiKey(r *http.Request) string {
 	if words := strings.Fields(r.Header.Get("Authorization")); len(words) > 0 {
 		return words[len(words)-1]
@@ -60,12 +65,13 @@ func (t *Table) identify(r *http.Request) id {
 	return sha256.Sum256(addr.AppendTo([]byte("address ")))
 }
 
-// Address returns the last address before the trusted proxies. The client may have written anything to
-// the left of it in X-Forwarded-For. fromGate also trusts the sender, which is another gate.
+// Address returns the last address before the trusted proxies. The client may have written anything
+// to the left of it in X-Forwarded-For. fromGate also trusts the sender, which is another gate.
 func Address(r *http.Request, trusted []netip.Prefix, fromGate bool) netip.Addr {
 	addr := parseAddr(r.RemoteAddr)
 	hops := strings.Join(r.Header.Values("X-Forwarded-For"), ",")
-	for ; fromGate || slices.ContainsFunc(trusted, func(p netip.Prefix) bool { return p.Contains(addr) }); fromGate = false {
+	for ; fromGate ||
+		slices.ContainsFunc(trusted, func(p netip.Prefix) bool { return p.Contains(addr) }); fromGate = false {
 		comma := strings.LastIndexByte(hops, ',')
 		previous := parseAddr(strings.TrimSpace(hops[comma+1:]))
 		if !previous.IsValid() {

@@ -125,7 +125,11 @@ func (t *Table) admit(r *http.Request, now time.Time, rated bool) (*Client, *Ref
 		t.clients[key] = c
 	}
 	if t.cfg.Concurrent > 0 && c.running >= t.cfg.Concurrent {
-		return nil, &Refusal{"concurrent", fmt.Sprintf("this client has reached its limit of concurrent requests (%d)", c.running), time.Second}
+		return nil, &Refusal{
+			"concurrent",
+			fmt.Sprintf("this client has reached its limit of concurrent requests (%d)", c.running),
+			time.Second,
+		}
 	}
 	if rated && c.bucket != nil && !c.bucket.AllowN(now, 1) {
 		if c.idle != nil {
@@ -181,9 +185,9 @@ func (c *Client) Running() int {
 	return c.running
 }
 
-// Enqueue takes a place in a shared queue that has free places left, unless the client already has that
-// many. So one client gets at most half of the queue, and each of n greedy clients about 1/(n+1).
-// If it reports true, the caller must call Dequeue.
+// Enqueue takes a place in a shared queue that has free places left, unless the client already has
+// that many. So one client gets at most half of the queue, and each of n greedy clients about
+// 1/(n+1). If it reports true, the caller must call Dequeue.
 func (c *Client) Enqueue(free int64) bool {
 	if c.queued.Add(1) > free {
 		c.Dequeue()

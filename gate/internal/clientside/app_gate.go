@@ -20,15 +20,19 @@ import (
 	"github.com/hastate/hastate/internal/base/retry"
 )
 
-// This file has what an application gate does differently from a member's, because it has no secrets and no inbound port.
+// This file has what an application gate does differently from a member's, because it has no
+// secrets and no inbound port.
 
-// AwaitReports polls all servers. Until a new gate has their reports, every request would go to the primary.
+// AwaitReports polls all servers. Until a new gate has their reports, every request would go to the
+// primary.
 func (g *Gate) AwaitReports(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, protocol.PollTimeout)
 	defer cancel()
 	for _, p := range g.pools {
 		for _, node := range p.members() {
-			_ = retry.Poll(ctx, time.Millisecond, func() bool { return !p.gates.Polling(node, p.group) || p.silent(node) && len(p.servers()) > 0 })
+			_ = retry.Poll(ctx, time.Millisecond, func() bool {
+				return !p.gates.Polling(node, p.group) || p.silent(node) && len(p.servers()) > 0
+			})
 		}
 	}
 }
@@ -40,7 +44,8 @@ func (g *Gate) PollAll() {
 	}
 }
 
-// FollowDrains moves streams off a draining primary, which has no way to call this gate, until ctx ends.
+// FollowDrains moves streams off a draining primary, which has no way to call this gate, until ctx
+// ends.
 func (g *Gate) FollowDrains(ctx context.Context) {
 	var polls sync.WaitGroup
 	defer polls.Wait()
@@ -64,7 +69,9 @@ func (g *Gate) FollowDrains(ctx context.Context) {
 func (g *Gate) followDrain(ctx context.Context, server attempts.Server) {
 	movable := 0
 	for {
-		status, action, err := g.cfg.Peers.Endpoint(server.Node, server.Group, protocol.HeaderDrain, strconv.Itoa(movable)).Get(ctx, "/")
+		status, action, err := g.cfg.Peers.Endpoint(
+			server.Node, server.Group, protocol.HeaderDrain, strconv.Itoa(movable),
+		).Get(ctx, "/")
 		if err != nil || status != http.StatusOK || len(action) == 0 {
 			return
 		}
@@ -76,9 +83,16 @@ func (g *Gate) followDrain(ctx context.Context, server attempts.Server) {
 }
 
 // relayFallback lets a member serve a request that may go to the fallback URL.
-func (g *Gate) relayFallback(ctx context.Context, x *call, t target, out *http.Request) (*http.Response, *protocol.Failure) {
+func (g *Gate) relayFallback(
+	ctx context.Context,
+	x *call,
+	t target,
+	out *http.Request,
+) (*http.Response, *protocol.Failure) {
 	members := g.members()
-	i := slices.IndexFunc(members, func(node string) bool { return g.gates.Check(ctx, node, protocol.ReportTimeout) == nil })
+	i := slices.IndexFunc(members, func(node string) bool {
+		return g.gates.Check(ctx, node, protocol.ReportTimeout) == nil
+	})
 	if i < 0 {
 		return nil, protocol.UnavailableIf(true, "no member can be reached, and only members may use the fallback URL")
 	}
@@ -104,7 +118,8 @@ func (g *Gate) relayFallback(ctx context.Context, x *call, t target, out *http.R
 	return res, f
 }
 
-// RemoteStore returns the function with which a request uses the members' response store. It tries them in turn until ctx ends.
+// RemoteStore returns the function with which a request uses the members' response store. It tries
+// them in turn until ctx ends.
 func (g *Gate) RemoteStore(x *exchange.Exchange, out *http.Request) responses.Remote {
 	return func(ctx context.Context, step string, body []byte) ([]byte, error) {
 		for failures := 0; ; failures++ {
@@ -121,7 +136,13 @@ func (g *Gate) RemoteStore(x *exchange.Exchange, out *http.Request) responses.Re
 	}
 }
 
-func (g *Gate) askMember(ctx context.Context, node, group string, out *http.Request, step string, body []byte) ([]byte, error) {
+func (g *Gate) askMember(
+	ctx context.Context,
+	node, group string,
+	out *http.Request,
+	step string,
+	body []byte,
+) ([]byte, error) {
 	const timeout = 3 * time.Second     // plus a second per megabyte
 	peer, _ := g.cfg.Cluster.Peer(node) // the dial fails if it is unknown
 	c := g.sideChannel(target{}, out)

@@ -17,9 +17,11 @@ import (
 )
 
 const (
-	// maxGuesses is the number of refusals after which a request tries only servers that have reported room.
+	// maxGuesses is the number of refusals after which a request tries only servers that have
+	// reported room.
 	maxGuesses = 3
-	// minCachedPrompt is the size of a request below which an even load is worth more than a cached prompt.
+	// minCachedPrompt is the size of a request below which an even load is worth more than a cached
+	// prompt.
 	minCachedPrompt = 2 << 10
 )
 
@@ -54,7 +56,8 @@ func (g *Gate) allowBalancing(x *call) {
 	}
 }
 
-// chooseBalanced returns the best server that has not refused or failed the request, and sets its placement.
+// chooseBalanced returns the best server that has not refused or failed the request, and sets its
+// placement.
 func (g *Gate) chooseBalanced(x *call) (target, bool) {
 	p := g.pools[x.Group]
 	p.used.Store(time.Now().UnixNano())
@@ -65,9 +68,12 @@ func (g *Gate) chooseBalanced(x *call) (target, bool) {
 	return g.assign(x, x.balanced.place(servers, x.Balance), servers), true
 }
 
-// usable reduces all of the pool's servers to those that may get a request. It does not change the request.
+// usable reduces all of the pool's servers to those that may get a request. It does not change the
+// request.
 func (p *pool) usable(x *call, servers []balance.Server) []balance.Server {
-	return slices.DeleteFunc(p.fitting(x, servers), func(s balance.Server) bool { return x.fallback.avoids(p.target(s.Node)) })
+	return slices.DeleteFunc(p.fitting(x, servers), func(s balance.Server) bool {
+		return x.fallback.avoids(p.target(s.Node))
+	})
 }
 
 // candidates is usable with the best server first.
@@ -90,7 +96,9 @@ func (p *pool) candidates(x *call, servers []balance.Server) []balance.Server {
 		failures[p.host(t.name(p.cfg.Node))]++
 	}
 	delete(failures, "")
-	slices.SortStableFunc(servers, func(a, b balance.Server) int { return failures[p.host(a.Node)] - failures[p.host(b.Node)] })
+	slices.SortStableFunc(servers, func(a, b balance.Server) int {
+		return failures[p.host(a.Node)] - failures[p.host(b.Node)]
+	})
 	// After two failures, the cause may be this host's network.
 	i := slices.IndexFunc(servers, func(s balance.Server) bool { return s.Node == p.cfg.Node })
 	if i > 0 && len(x.fallback.failed) > 1 {
@@ -119,7 +127,8 @@ func (g *Gate) assign(x *call, node string, servers []balance.Server) target {
 	return g.pools[x.Group].target(node)
 }
 
-// place picks one of the ordered servers, and sets Limit and choice. If that is choiceQueued, all are full.
+// place picks one of the ordered servers, and sets Limit and choice. If that is choiceQueued, all
+// are full.
 func (s *balanceState) place(servers []balance.Server, mode string) string {
 	s.choice = choiceFirst
 	for i, server := range servers {
@@ -133,7 +142,8 @@ func (s *balanceState) place(servers []balance.Server, mode string) string {
 			s.Limit = server.Window
 		}
 		// A report is a moment old, so a server that was just full may have room now.
-		mayFit := server.Running < s.Limit || (server.Running == s.Limit || s.Conversation != "") && len(s.full) < maxGuesses
+		mayFit := server.Running < s.Limit ||
+			(server.Running == s.Limit || s.Conversation != "") && len(s.full) < maxGuesses
 		if !slices.Contains(s.full, server.Node) && (i == 0 && s.Conversation != "" || s.Limit == 0 || mayFit) {
 			return server.Node
 		}
@@ -155,14 +165,18 @@ func (x *call) overflows(node string, f *protocol.Failure) bool {
 	return true
 }
 
-// fitting returns those of the servers that can serve a request, in the same order. It may modify the slice.
+// fitting returns those of the servers that can serve a request, in the same order. It may modify
+// the slice.
 func (p *pool) fitting(x *call, all []balance.Server) []balance.Server {
 	only := func(fits func(balance.Server) bool) {
 		all = slices.DeleteFunc(all, func(s balance.Server) bool { return !fits(s) })
 	}
-	// prefer narrows the servers unless that leaves none. The request then gets a server's own response.
+	// prefer narrows the servers unless that leaves none. The request then gets a server's own
+	// response.
 	prefer := func(fits func(balance.Server) bool) {
-		if slices.ContainsFunc(all, func(s balance.Server) bool { return fits(s) && !x.fallback.avoids(p.target(s.Node)) }) {
+		if slices.ContainsFunc(all, func(s balance.Server) bool {
+			return fits(s) && !x.fallback.avoids(p.target(s.Node))
+		}) {
 			only(fits)
 		}
 	}
@@ -173,7 +187,8 @@ func (p *pool) fitting(x *call, all []balance.Server) []balance.Server {
 		prefer(func(s balance.Server) bool { return p.version(s.Node) == stream.model })
 	}
 	only(x.refusals.allow)
-	if x.Info.ModelName != "" && slices.ContainsFunc(all, func(s balance.Server) bool { return s.Lists(x.Info.ModelName) }) {
+	if x.Info.ModelName != "" &&
+		slices.ContainsFunc(all, func(s balance.Server) bool { return s.Lists(x.Info.ModelName) }) {
 		prefer(func(s balance.Server) bool { return !s.Lacks(x.Info.ModelName) })
 	}
 	if x.races != nil && x.races.Active() {
@@ -187,7 +202,8 @@ func (p *pool) fitting(x *call, all []balance.Server) []balance.Server {
 		prefer(func(s balance.Server) bool { return s.Incoming && p.version(s.Node) == version })
 	}
 	if x.Info.Generates && twoVersions(all) {
-		// All gates agree on a conversation's first choice, and a rollout upgrades that server once.
+		// All gates agree on a conversation's first choice, and a rollout upgrades that server
+		// once.
 		incoming := balance.First(all, x.balanced.key).Incoming
 		prefer(func(s balance.Server) bool { return s.Incoming == incoming })
 	}
@@ -199,9 +215,13 @@ func twoVersions(all []balance.Server) bool {
 	return slices.ContainsFunc(all, func(s balance.Server) bool { return s.Incoming != all[0].Incoming })
 }
 
-// needsOneVersion reports whether a client may compare a request's result with others, as with vectors and scores.
+// needsOneVersion reports whether a client may compare a request's result with others, as with
+// vectors and scores.
 func (x *call) needsOneVersion() bool {
-	return x.Info.ModelSpecific || x.GRPC || strings.HasSuffix(x.Info.ServerPath, "/infer") || strings.HasPrefix(x.Info.ServerPath, "/predictions/")
+	return x.Info.ModelSpecific ||
+		x.GRPC ||
+		strings.HasSuffix(x.Info.ServerPath, "/infer") ||
+		strings.HasPrefix(x.Info.ServerPath, "/predictions/")
 }
 
 // primaryVersion returns the version of the primary, or of the servers that could replace it.
@@ -219,8 +239,12 @@ func (p *pool) primaryVersion(all []balance.Server) string {
 	return ""
 }
 
-// canContinue returns a function that reports whether one of others could take a stream from the server with that report.
-func (p *pool) canContinue(from balance.Report, others []balance.Server) func(x *exchange.Exchange, version string) bool {
+// canContinue returns a function that reports whether one of others could take a stream from the
+// server with that report.
+func (p *pool) canContinue(
+	from balance.Report,
+	others []balance.Server,
+) func(x *exchange.Exchange, version string) bool {
 	return func(x *exchange.Exchange, version string) bool {
 		return slices.ContainsFunc(others, func(s balance.Server) bool {
 			return p.version(s.Node) == version && (!from.Lists(x.Info.ModelName) || !s.Lacks(x.Info.ModelName))

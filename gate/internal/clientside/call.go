@@ -25,7 +25,8 @@ type call struct {
 	resends bool
 	// parsed returns the request for its stream. It may be nil.
 	parsed func() *dialect.Request
-	// fallback is set if a server without the lease may serve the request, and balanced if a pool does.
+	// fallback is set if a server without the lease may serve the request, and balanced if a pool
+	// does.
 	fallback *fallbackState
 	balanced *balanceState
 
@@ -37,7 +38,8 @@ type call struct {
 	// faultyNode had the last lost attempt. It must pass a health check before a retry.
 	faultyNode string
 
-	// at is the target of the latest attempt, and by that of the latest response. visit and served are their local visits, or nil.
+	// at is the target of the latest attempt, and by that of the latest response. visit and served
+	// are their local visits, or nil.
 	at, by       target
 	visit        *serverside.Visit
 	served       *serverside.Visit
@@ -49,14 +51,16 @@ type call struct {
 	firstAttempt exchange.Attempt
 	// prefetched is the response that a second attempt has for the current one, or nil.
 	prefetched *prefetched
-	// In a second attempt, parent is the client's call, and races is the first attempt, at racesNode.
+	// In a second attempt, parent is the client's call, and races is the first attempt, at
+	// racesNode.
 	parent    *call
 	races     *exchange.Attempt
 	racesNode string
 
 	// mu guards the fields below. The request's goroutine reads them without it.
 	mu sync.Mutex
-	// attempt is the latest one, or nil. lastTry is set if the loss of its server would use up the retries.
+	// attempt is the latest one, or nil. lastTry is set if the loss of its server would use up the
+	// retries.
 	attempt *exchange.Attempt
 	lastTry bool
 	// stream is set if the response can outlive its attempt.
@@ -71,7 +75,8 @@ func callOf(x *exchange.Exchange) *call {
 	return c
 }
 
-// begin starts the next attempt, and admits it if the target is local. The caller ends it if that fails.
+// begin starts the next attempt, and admits it if the target is local. The caller ends it if that
+// fails.
 func (x *call) begin(ctx context.Context, t target, method string) (_ context.Context, f *protocol.Failure) {
 	a := &x.firstAttempt
 	adopted := x.prefetched

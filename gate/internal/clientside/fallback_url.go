@@ -25,12 +25,12 @@ import (
 	"github.com/hastate/hastate/internal/base/sockets"
 )
 
-// viaFallback marks a request to a fallback URL. If the URL is another gate, that one does not send it to its
-// own URL, so two clusters can back each other up without a loop.
+// viaFallback marks a request to a fallback URL. If the URL is another gate, that one does not send
+// it to its own URL, so two clusters can back each other up without a loop.
 const viaFallback = "1.1 hastate-fallback"
 
-// urlTimeout is how long the URL has to begin its response. Without streaming that includes the whole
-// generation, so it is as long as the default timeout of the OpenAI SDKs.
+// urlTimeout is how long the URL has to begin its response. Without streaming that includes the
+// whole generation, so it is as long as the default timeout of the OpenAI SDKs.
 const urlTimeout = 10 * time.Minute
 
 // Only these headers pass between a client and the fallback URL. Any other may hold a credential or
@@ -48,7 +48,8 @@ func ValidateFallbackURL(text string) error {
 	case u.User != nil || u.RawQuery != "" || u.Fragment != "":
 		return errors.New("the URL must not contain credentials, a query or a fragment: put the key in an API key file")
 	case namesEndpoint(strings.TrimSuffix(u.Path, "/")):
-		return errors.New("the URL names an endpoint, but the gate appends the request's path: write the base URL, such as https://api.example.org/v1")
+		return errors.New("the URL names an endpoint, but the gate appends the request's path: " +
+			"write the base URL, such as https://api.example.org/v1")
 	}
 	return nil
 }
@@ -61,12 +62,13 @@ func namesEndpoint(path string) bool {
 var (
 	// unversioned are the OpenAI endpoints that servers also accept without /v1.
 	unversioned = []string{"/chat/completions", "/completions", "/embeddings", "/rerank", "/responses"}
-	// apiVersion finds the version in the path of a base URL, as in /v1, /v1beta/openai and /api/paas/v4.
+	// apiVersion finds the version in the path of a base URL, as in /v1, /v1beta/openai and
+	// /api/paas/v4.
 	apiVersion = regexp.MustCompile(`//[^/]+.*/v\d+((alpha|beta)\d*)?(/|$)`)
 )
 
-// joinURL returns the URL for a request's path. base is a server's root, or the base URL that an OpenAI SDK
-// takes, which includes the API version.
+// joinURL returns the URL for a request's path. base is a server's root, or the base URL that an
+// OpenAI SDK takes, which includes the API version.
 func joinURL(base, path string) string {
 	base = strings.TrimSuffix(base, "/")
 	switch endpoint, isV1 := strings.CutPrefix(path, "/v1/"); {
@@ -83,13 +85,24 @@ func newURLTransport() *http.Transport {
 		return sockets.Dial(ctx, &net.Dialer{Timeout: upstream.DialTimeout}, address)
 	}
 	return &http.Transport{
-		Proxy: http.ProxyFromEnvironment, DialContext: dial, TLSHandshakeTimeout: upstream.DialTimeout,
-		DisableCompression: true, IdleConnTimeout: upstream.ServerIdle, MaxIdleConnsPerHost: upstream.IdleConnections, ResponseHeaderTimeout: urlTimeout,
+		Proxy:                 http.ProxyFromEnvironment,
+		DialContext:           dial,
+		TLSHandshakeTimeout:   upstream.DialTimeout,
+		DisableCompression:    true,
+		IdleConnTimeout:       upstream.ServerIdle,
+		MaxIdleConnsPerHost:   upstream.IdleConnections,
+		ResponseHeaderTimeout: urlTimeout,
 	}
 }
 
-// sendToURL makes an attempt at the fallback URL. If that cannot serve, the request keeps waiting for a primary.
-func (g *Gate) sendToURL(ctx context.Context, x *call, t target, out *http.Request) (*http.Response, *protocol.Failure) {
+// sendToURL makes an attempt at the fallback URL. If that cannot serve, the request keeps waiting
+// for a primary.
+func (g *Gate) sendToURL(
+	ctx context.Context,
+	x *call,
+	t target,
+	out *http.Request,
+) (*http.Response, *protocol.Failure) {
 	req, err := urlRequest(ctx, x, out)
 	if err != nil {
 		return nil, protocol.UnavailableIf(true, "the request cannot be sent to the fallback URL: "+err.Error())
@@ -102,10 +115,18 @@ func (g *Gate) sendToURL(ctx context.Context, x *call, t target, out *http.Reque
 	if err != nil {
 		if ctx.Err() == nil {
 			g.urlWarning.Do(func() {
-				g.cfg.Log.Warn("request to the fallback URL failed", "group", x.Group, "host", req.URL.Host, "error", err)
+				g.cfg.Log.Warn("request to the fallback URL failed",
+					"group", x.Group,
+					"host", req.URL.Host,
+					"error", err)
 			})
 		}
-		return nil, &protocol.Failure{Status: http.StatusBadGateway, Started: res == nil && upstream.Failure(err).Started, Reason: "the fallback URL failed", Cause: err}
+		return nil, &protocol.Failure{
+			Status:  http.StatusBadGateway,
+			Started: res == nil && upstream.Failure(err).Started,
+			Reason:  "the fallback URL failed",
+			Cause:   err,
+		}
 	}
 	res.Header = CopyHeaders(res.Header, urlResponseHeaders)
 	res.Trailer = nil
@@ -114,7 +135,11 @@ func (g *Gate) sendToURL(ctx context.Context, x *call, t target, out *http.Reque
 
 // isForClient reports whether a status of the fallback URL is a result or the client's own error.
 func isForClient(status int) bool {
-	return status/100 == 2 || slices.Contains([]int{http.StatusBadRequest, http.StatusRequestEntityTooLarge, http.StatusUnprocessableEntity}, status)
+	return status/100 == 2 ||
+		slices.Contains(
+			[]int{http.StatusBadRequest, http.StatusRequestEntityTooLarge, http.StatusUnprocessableEntity},
+			status,
+		)
 }
 
 // CopyHeaders returns the headers with the given names.
@@ -128,7 +153,8 @@ func CopyHeaders(from http.Header, names []string) http.Header {
 	return to
 }
 
-// urlRequest builds a request from the client's path and body. It omits the query, which may hold a key.
+// urlRequest builds a request from the client's path and body. It omits the query, which may hold a
+// key.
 func urlRequest(ctx context.Context, x *call, out *http.Request) (*http.Request, error) {
 	path := (&url.URL{Path: out.URL.Path}).EscapedPath()
 	req, err := http.NewRequestWithContext(ctx, out.Method, joinURL(x.Fallback.URL(), path), http.NoBody)

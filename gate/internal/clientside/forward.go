@@ -105,7 +105,8 @@ func (g *Gate) try(x *call, t target, out *http.Request) (*http.Response, *proto
 // forward sends the request of an attempt to its target.
 func (g *Gate) forward(ctx context.Context, x *call, t target, out *http.Request) (*http.Response, *protocol.Failure) {
 	if t.fallback == exchange.FallbackURL {
-		x.Spans.BeginAttempt(t.name(g.cfg.Node), 0, &http.Request{Method: out.Method, Header: http.Header{}}) // the URL gets no trace headers
+		// The URL gets no trace headers.
+		x.Spans.BeginAttempt(t.name(g.cfg.Node), 0, &http.Request{Method: out.Method, Header: http.Header{}})
 		if g.cfg.IsApp {
 			return g.relayFallback(ctx, x, t, out)
 		}
@@ -150,7 +151,10 @@ func (g *Gate) request(ctx context.Context, x *call, t target, out *http.Request
 	}
 	peer, ok := g.cfg.Cluster.Peer(t.node)
 	if !ok {
-		return nil, protocol.UnavailableIf(true, "the gate of node "+t.node+" is not known: start it with --gate-listen")
+		return nil, protocol.UnavailableIf(
+			true,
+			"the gate of node "+t.node+" is not known: start it with --gate-listen",
+		)
 	}
 	req.URL.Host = upstream.PoolName(peer, t.node)
 	set := func(yes bool, name, value string) {
@@ -173,7 +177,8 @@ func (g *Gate) request(ctx context.Context, x *call, t target, out *http.Request
 	return req, nil
 }
 
-// send returns the response of a model server. Another gate's report of a failure becomes the failure.
+// send returns the response of a model server. Another gate's report of a failure becomes the
+// failure.
 func (g *Gate) send(x *call, t target, req *http.Request) (*http.Response, *protocol.Failure) {
 	if t.local == nil {
 		if err := g.checkPeer(req.Context(), x.attempt, t); err != nil {
@@ -206,15 +211,18 @@ func (g *Gate) send(x *call, t target, req *http.Request) (*http.Response, *prot
 	if record, ok := strings.CutPrefix(f.Refusal, protocol.RefusedSuspect); ok {
 		g.cfg.Suspects.Put(suspects.Decode(record, time.Now()), time.Now())
 	} else if g.cfg.IsApp && strings.Contains(f.Reason, protocol.ReasonUnknownGate) {
-		f.Reason = "node " + t.node + " runs hastate 0.3.0 or older, which does not support application gates: upgrade it"
+		f.Reason = "node " + t.node +
+			" runs hastate 0.3.0 or older, which does not support application gates: upgrade it"
 	}
-	if f.Refusal == protocol.RefusedPass && !res.Close { // it may be another node's gate, and release 0.1.0 keeps the connection open
+	// It may be another node's gate, and release 0.1.0 keeps the connection open.
+	if f.Refusal == protocol.RefusedPass && !res.Close {
 		g.cfg.Peers.Close()
 	}
 	return nil, f
 }
 
-// accept makes a response the client's, unless its attempt was canceled. No other attempt follows, unless stream is set.
+// accept makes a response the client's, unless its attempt was canceled. No other attempt follows,
+// unless stream is set.
 func (g *Gate) accept(ctx context.Context, x *call, t target, res *http.Response, stream *resumable) *protocol.Failure {
 	if err := x.take(stream); err != nil {
 		_ = res.Body.Close()

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package clientside is the half of a gate that works for clients. It chooses a server, holds and queues
-// requests, retries and races them, and resumes their streams.
+// Package clientside is the half of a gate that works for clients. It chooses a server, holds and
+// queues requests, retries and races them, and resumes their streams.
 package clientside
 
 import (
@@ -36,7 +36,8 @@ type Gate struct {
 	// members lists the gates that an application gate may relay through.
 	members func() []string
 	metrics metrics
-	// external carries requests to fallback URLs. urlWarning limits how often their failures are logged.
+	// external carries requests to fallback URLs. urlWarning limits how often their failures are
+	// logged.
 	external   *http.Transport
 	urlWarning rate.Sometimes
 	prefills   prefillProbes
@@ -53,7 +54,13 @@ type Gate struct {
 
 // New does no I/O. members is needed only by an application gate.
 func New(cfg *exchange.Config, server *serverside.Gate, members func() []string) *Gate {
-	g := &Gate{cfg: cfg, server: server, members: members, external: newURLTransport(), urlWarning: rate.Sometimes{Interval: time.Minute}}
+	g := &Gate{
+		cfg:        cfg,
+		server:     server,
+		members:    members,
+		external:   newURLTransport(),
+		urlWarning: rate.Sometimes{Interval: time.Minute},
+	}
 	g.prefills.byKey = map[prefillKey]*prefillProbe{}
 	g.gates = peers.New(peers.Transport{Probe: cfg.Peers.Probe, Report: g.fetchReport})
 	g.pools = newPools(cfg, server, g.gates)
@@ -88,7 +95,8 @@ func (g *Gate) Queued(group string) (_ int, balanced bool) {
 	return 0, false
 }
 
-// Mixed returns a function that reports whether a group's pool serves adapters, or nil without a pool.
+// Mixed returns a function that reports whether a group's pool serves adapters, or nil without a
+// pool.
 func (g *Gate) Mixed(group string) func() bool {
 	p := g.pools[group]
 	if p == nil {
@@ -147,7 +155,13 @@ func (g *Gate) CheckPrimary(ctx context.Context, group string) (local bool, _ er
 
 // fetchReport asks another gate about its model server.
 func (g *Gate) fetchReport(ctx context.Context, node, group string) (report balance.Report, err error) {
-	_, body, err := g.cfg.Peers.Endpoint(node, group, protocol.HeaderReport, "1").Do(ctx, max(protocol.PollTimeout, g.cfg.ProbeTimeout), http.MethodGet, "/", nil)
+	_, body, err := g.cfg.Peers.Endpoint(node, group, protocol.HeaderReport, "1").Do(
+		ctx,
+		max(protocol.PollTimeout, g.cfg.ProbeTimeout),
+		http.MethodGet,
+		"/",
+		nil,
+	)
 	if f, ok := errors.AsType[*protocol.Failure](err); ok && f.Started && errors.Is(err, context.DeadlineExceeded) {
 		g.cfg.Peers.HTTP1.CloseIdleConnections() // this host may have a new address, which no old connection survives
 	}

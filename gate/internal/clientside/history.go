@@ -24,7 +24,8 @@ var (
 // maxLoggedAttempts bounds the failed attempts that are logged for one request.
 const maxLoggedAttempts = 16
 
-// history is what went wrong with a request at its client's gate. Both of its attempts may add to it.
+// history is what went wrong with a request at its client's gate. Both of its attempts may add to
+// it.
 type history struct {
 	mu    sync.Mutex
 	steps []failedAttempt
@@ -35,7 +36,8 @@ type history struct {
 type failedAttempt struct {
 	server string
 	cause  string
-	// ran is how long the attempt took, and waited how long the request was held or queued afterward.
+	// ran is how long the attempt took, and waited how long the request was held or queued
+	// afterward.
 	ran, waited time.Duration
 }
 
@@ -54,7 +56,9 @@ func (g *Gate) noteFailure(x *call, t target, cause string, started bool) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	repeated := slices.ContainsFunc(s.steps, func(old failedAttempt) bool { return old.server == step.server && old.cause == step.cause })
+	repeated := slices.ContainsFunc(s.steps, func(old failedAttempt) bool {
+		return old.server == step.server && old.cause == step.cause
+	})
 	s.moved = s.moved || started
 	if len(s.steps) < maxLoggedAttempts && (started || !repeated) {
 		s.steps = append(s.steps, step)
@@ -84,10 +88,13 @@ func (x *call) logAttempts(o exchange.Outcome) {
 	}
 	steps := make([]string, len(s.steps))
 	for i, step := range s.steps {
-		steps[i] = fmt.Sprintf("%s: %s (ran %v, then waited %v)", step.server, step.cause, step.ran.Round(time.Millisecond), step.waited.Round(time.Millisecond))
+		steps[i] = fmt.Sprintf("%s: %s (ran %v, then waited %v)",
+			step.server, step.cause, step.ran.Round(time.Millisecond), step.waited.Round(time.Millisecond))
 	}
-	log := x.Log(o).With("group", x.Group, "path", x.Info.CleanPath, "key_name", x.KeyName, "code", o.Code, "broken", o.Broken(),
-		"attempts", strings.Join(steps, "; "), "answered_by", r.Node, "held", r.Held, "queued", r.Queued, "duration", time.Since(x.Began))
+	log := x.Log(o).With("group",
+		x.Group, "path", x.Info.CleanPath, "key_name", x.KeyName, "code", o.Code, "broken", o.Broken(),
+		"attempts", strings.Join(steps, "; "), "answered_by", r.Node, "held", r.Held, "queued", r.Queued, "duration",
+		time.Since(x.Began))
 	if reason, _, _ := strings.Cut(r.NotResumed, ": "); reason != "" {
 		log = log.With("not_resumed", reason)
 	}

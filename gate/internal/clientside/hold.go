@@ -107,8 +107,8 @@ func (g *Gate) hold(ctx context.Context, x *call, failed target, f *protocol.Fai
 	}
 }
 
-// awaitsStart reports whether a server of the request's group is being started. The hold time then restarts,
-// and a client that has waited that long gets keep-alives.
+// awaitsStart reports whether a server of the request's group is being started. The hold time then
+// restarts, and a client that has waited that long gets keep-alives.
 func (g *Gate) awaitsStart(x *call) bool {
 	starting := g.cfg.Cluster.Primary(x.Group).Starting
 	if starting {
@@ -120,8 +120,8 @@ func (g *Gate) awaitsStart(x *call) bool {
 	return starting
 }
 
-// startHolding counts a request as held, or refuses it. A refused request is never counted, not even
-// briefly: a flood of them would take the places of other clients.
+// startHolding counts a request as held, or refuses it. A refused request is never counted, not
+// even briefly: a flood of them would take the places of other clients.
 func (g *Gate) startHolding(x *call, f *protocol.Failure) *protocol.Failure {
 	const anonymousShare = 8 // requests without a key may fill an eighth of the places
 	g.holdMu.Lock()
@@ -129,7 +129,11 @@ func (g *Gate) startHolding(x *call, f *protocol.Failure) *protocol.Failure {
 	held := g.held.Load() + 1
 	limit := int64(g.cfg.Limits.Held)
 	if held > limit || g.cfg.HasKeys && x.KeyName == "" && held > limit/anonymousShare {
-		return &protocol.Failure{Status: http.StatusServiceUnavailable, Started: f.Started, Reason: f.Reason + ", and too many requests are already waiting"}
+		return &protocol.Failure{
+			Status:  http.StatusServiceUnavailable,
+			Started: f.Started,
+			Reason:  f.Reason + ", and too many requests are already waiting",
+		}
 	}
 	if x.Client != nil && !x.Client.Enqueue(limit-held+1) {
 		return x.Reject("held", &protocol.Failure{
@@ -143,5 +147,9 @@ func (g *Gate) startHolding(x *call, f *protocol.Failure) *protocol.Failure {
 
 // holdTimeout is the failure of a request that has waited for the whole hold time.
 func holdTimeout(f *protocol.Failure, holdTime time.Duration) *protocol.Failure {
-	return &protocol.Failure{Status: http.StatusServiceUnavailable, Started: f.Started, Reason: f.Reason + "; timed out after waiting " + holdTime.String()}
+	return &protocol.Failure{
+		Status:  http.StatusServiceUnavailable,
+		Started: f.Started,
+		Reason:  f.Reason + "; timed out after waiting " + holdTime.String(),
+	}
 }

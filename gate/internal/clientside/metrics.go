@@ -26,23 +26,57 @@ func (g *Gate) Collectors() []prometheus.Collector { return g.metrics.all }
 func (g *Gate) initMetrics() {
 	m := &g.metrics
 	counter := func(name, help string, labels ...string) *prometheus.CounterVec {
-		return prometheus.NewCounterVec(prometheus.CounterOpts{Name: name, Help: help}, append([]string{"group"}, labels...))
+		return prometheus.NewCounterVec(
+			prometheus.CounterOpts{Name: name, Help: help},
+			append([]string{"group"}, labels...),
+		)
 	}
-	m.resumes = counter("hastate_gate_resumes_total", "Streams on routes with resume that lost their primary: resumed by the next primary, refused, or failed.", "result")
-	m.fallbacks = counter("hastate_gate_fallbacks_total", "Attempts at a fallback target (standby, local or url), by result: served or failed.", "target", "result")
-	m.balanced = counter("hastate_gate_balanced_total", "Balanced requests by the node that served them, and why: first (choice), overflow (that was full) or queued (all were full).", "server", "choice")
-	m.races = counter("hastate_gate_races_total", "Second attempts for requests on a silent host, by whether their response was used or discarded.", "result")
+	m.resumes = counter(
+		"hastate_gate_resumes_total",
+		"Streams on routes with resume that lost their primary: resumed by the next primary, refused, or failed.",
+		"result",
+	)
+	m.fallbacks = counter(
+		"hastate_gate_fallbacks_total",
+		"Attempts at a fallback target (standby, local or url), by result: served or failed.",
+		"target",
+		"result",
+	)
+	m.balanced = counter(
+		"hastate_gate_balanced_total",
+		"Balanced requests by the node that served them, and why: "+
+			"first (choice), overflow (that was full) or queued (all were full).",
+		"server",
+		"choice",
+	)
+	m.races = counter(
+		"hastate_gate_races_total",
+		"Second attempts for requests on a silent host, by whether their response was used or discarded.",
+		"result",
+	)
 	m.hold = prometheus.NewHistogramVec(prometheus.HistogramOpts{
-		Name: "hastate_gate_held_seconds", Help: "Time that a request waited for a primary. Requests that did not wait are not counted.",
+		Name:    "hastate_gate_held_seconds",
+		Help:    "Time that a request waited for a primary. Requests that did not wait are not counted.",
 		Buckets: []float64{.025, .1, .25, .5, 1, 2.5, 5, 10, 30, 60},
 	}, []string{"group"})
 	m.wait = prometheus.NewHistogramVec(prometheus.HistogramOpts{
-		Name: "hastate_gate_queued_seconds", Help: "Time that a balanced request waited for a free model server. Requests that did not wait are not counted.",
+		Name: "hastate_gate_queued_seconds",
+		Help: "Time that a balanced request waited for a free model server. " +
+			"Requests that did not wait are not counted.",
 		Buckets: []float64{.025, .1, .25, .5, 1, 2.5, 5, 10, 30, 60, 300},
 	}, []string{"group"})
 	m.all = []prometheus.Collector{
-		m.resumes, m.fallbacks, m.balanced, m.races, m.hold, m.wait, queueLengths(g.pools),
-		prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "hastate_gate_held_requests", Help: "Requests waiting for a primary."}, func() float64 { return float64(g.Held()) }),
+		m.resumes,
+		m.fallbacks,
+		m.balanced,
+		m.races,
+		m.hold,
+		m.wait,
+		queueLengths(g.pools),
+		prometheus.NewGaugeFunc(
+			prometheus.GaugeOpts{Name: "hastate_gate_held_requests", Help: "Requests waiting for a primary."},
+			func() float64 { return float64(g.Held()) },
+		),
 		prometheus.NewCounterFunc(prometheus.CounterOpts{
 			Name: "hastate_gate_polls_total", Help: "Requests to other gates for their load or for a sign of life.",
 		}, func() float64 { return float64(g.gates.Sent()) }),
@@ -64,7 +98,12 @@ func (g *Gate) initMetrics() {
 
 type queueLengths map[string]*pool
 
-var queueLength = prometheus.NewDesc("hastate_gate_queued_requests", "Balanced requests waiting at this gate because all model servers are full.", []string{"group"}, nil)
+var queueLength = prometheus.NewDesc(
+	"hastate_gate_queued_requests",
+	"Balanced requests waiting at this gate because all model servers are full.",
+	[]string{"group"},
+	nil,
+)
 
 func (queueLengths) Describe(to chan<- *prometheus.Desc) { to <- queueLength }
 

@@ -11,15 +11,17 @@ import (
 	"github.com/hastate/hastate/gate/internal/protocol"
 )
 
-// In a small pool, a gate polls each member at reportInterval, at queuedInterval while it has a queue, and
-// at idleInterval once it has had no request for that long. The intervals grow with the pool, so that a
-// gate's polls per second do not. A member is polled sooner if it changes, refuses a request or stalls.
+// In a small pool, a gate polls each member at reportInterval, at queuedInterval while it has a
+// queue, and at idleInterval once it has had no request for that long. The intervals grow with the
+// pool, so that a gate's polls per second do not. A member is polled sooner if it changes, refuses
+// a request or stalls.
 const (
 	queuedInterval, reportInterval, idleInterval = 50 * time.Millisecond, 250 * time.Millisecond, 5 * time.Second
 	// statusInterval is the longest interval at a gate that reports the pool's problems.
 	statusInterval = 15 * time.Second
-	// In a pool of more than smallPool members, a gate starts at most maxPolls at a time, and only one
-	// while it is idle. It uses a member before it has polled it, and responses bring it the load.
+	// In a pool of more than smallPool members, a gate starts at most maxPolls at a time, and only
+	// one while it is idle. It uses a member before it has polled it, and responses bring it the
+	// load.
 	smallPool, maxPolls = 16, 8
 )
 
@@ -33,12 +35,14 @@ func quietInterval(members int) time.Duration {
 	return idleInterval * time.Duration(max(1, members-1))
 }
 
-// poll asks the members for reports that are older than shortest, or up to longest if they do not change.
+// poll asks the members for reports that are older than shortest, or up to longest if they do not
+// change.
 func (p *pool) poll(shortest, longest time.Duration) {
 	p.sweep(p.members(), 1, func(node string) bool { return p.pollMember(node, shortest, longest) })
 }
 
-// sweep calls poll for each member. In a large pool it stops after so many polls have started, and the next sweep goes on there.
+// sweep calls poll for each member. In a large pool it stops after so many polls have started, and
+// the next sweep goes on there.
 func (p *pool) sweep(members []string, most int, poll func(node string) (started bool)) {
 	from := int(p.cursor.Load())
 	for i := range members {
@@ -79,7 +83,8 @@ func (p *pool) refresh(now time.Time) (active bool) {
 	p.pollRound(servers, active)
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.load += (float64(balance.Load(servers)+queued) - p.load) * min(elapsed, 2*reportInterval).Seconds() / loadWindow.Seconds()
+	p.load += (float64(balance.Load(servers)+queued) - p.load) * min(elapsed, 2*reportInterval).Seconds() /
+		loadWindow.Seconds()
 	return active
 }
 
@@ -115,11 +120,12 @@ func (p *pool) pollRound(servers []balance.Server, active bool) {
 	})
 }
 
-// pollRunning polls a server at which this gate has attempts, if the regular polls are not enough: one
-// of the attempts gets no data, or the server has left the pool. Only the watcher calls it.
+// pollRunning polls a server at which this gate has attempts, if the regular polls are not enough:
+// one of the attempts gets no data, or the server has left the pool. Only the watcher calls it.
 func (p *pool) pollRunning(node string, running []*exchange.Attempt, now time.Time) {
 	_, member := p.known[node]
-	if !member || slices.ContainsFunc(running, func(a *exchange.Attempt) bool { return a.Waited(now, reportInterval) }) {
+	if !member ||
+		slices.ContainsFunc(running, func(a *exchange.Attempt) bool { return a.Waited(now, reportInterval) }) {
 		p.pollMember(node, reportInterval, reportInterval)
 	} else {
 		p.pollMember(node, reportInterval, busyInterval(reportInterval, len(p.known)))
@@ -143,8 +149,9 @@ func (p *pool) rank(servers []balance.Server) int {
 	return slices.IndexFunc(servers, func(s balance.Server) bool { return s.Node == p.cfg.Node })
 }
 
-// reportsStatus reports whether this gate lists the pool's problems, which are the same at every gate. The
-// first server's gate does, and so does a gate without a server while its reports are current.
+// reportsStatus reports whether this gate lists the pool's problems, which are the same at every
+// gate. The first server's gate does, and so does a gate without a server while its reports are
+// current.
 func (p *pool) reportsStatus(servers []balance.Server) bool {
 	rank := p.rank(servers)
 	return rank == 0 || rank < 0 && (p.inUse(time.Now()) || quietInterval(len(p.members())) <= statusInterval)

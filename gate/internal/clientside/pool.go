@@ -44,8 +44,8 @@ type pool struct {
 	upgraded balance.Versions
 	// cursor is where the next sweep of a large pool begins.
 	cursor atomic.Int64
-	// refreshed, first and known belong to the watcher. first is set if this node had the first server at
-	// that time, and known has the members with their versions.
+	// refreshed, first and known belong to the watcher. first is set if this node had the first
+	// server at that time, and known has the members with their versions.
 	first     bool
 	refreshed time.Time
 	known     map[string]string
@@ -59,7 +59,13 @@ func newPools(cfg *exchange.Config, server *serverside.Gate, gates *peers.Set) m
 	pools := map[string]*pool{}
 	for _, r := range cfg.Routes {
 		if r.Balance != "" && pools[r.Group] == nil {
-			pools[r.Group] = &pool{cfg: cfg, group: r.Group, local: server.Server(r.Group), gates: gates, queue: newQueue()}
+			pools[r.Group] = &pool{
+				cfg:   cfg,
+				group: r.Group,
+				local: server.Server(r.Group),
+				gates: gates,
+				queue: newQueue(),
+			}
 			pools[r.Group].cursor.Store(int64(rand.Int32())) //nolint:gosec // it spreads the gates
 		}
 		if r.Balance == exchange.BalanceSpill {
@@ -103,12 +109,16 @@ func (p *pool) isLost(s balance.Server) bool { return p.lost(s.Node) }
 
 // shunsStalled reports whether a node's engine has stalled while another server works.
 func (p *pool) shunsStalled(node string) bool {
-	return p.report(node).Stalled && slices.ContainsFunc(p.servers(), func(s balance.Server) bool { return !s.Stalled && !p.silent(s.Node) })
+	return p.report(node).Stalled &&
+		slices.ContainsFunc(p.servers(), func(s balance.Server) bool { return !s.Stalled && !p.silent(s.Node) })
 }
 
-// confirmSilence reports whether a silent gate is at fault, and not this host's link. One of others must show that.
+// confirmSilence reports whether a silent gate is at fault, and not this host's link. One of others
+// must show that.
 func (p *pool) confirmSilence(node string, others []balance.Server) bool {
-	other := others[max(0, slices.IndexFunc(others, func(s balance.Server) bool { return p.host(s.Node) != p.host(node) }))].Node
+	other := others[max(0, slices.IndexFunc(others, func(s balance.Server) bool {
+		return p.host(s.Node) != p.host(node)
+	}))].Node
 	p.pollMember(other, queuedInterval, queuedInterval)
 	return p.rank(others) >= 0 || p.gates.SilentBeside(node, other, p.group, cmp.Or(p.cfg.ProbeTimeout, silenceTime))
 }
@@ -142,30 +152,38 @@ func (p *pool) problems() (lines []string) {
 	servers := p.servers()
 	group := p.group
 	if p.local.Report().Stalled {
-		lines = append(lines, fmt.Sprintf("the engine of group %s on %s makes no progress, so its requests go to other servers if there are any: check its log", group, p.cfg.Node))
+		lines = append(lines, fmt.Sprintf("the engine of group %s on %s makes no progress, "+
+			"so its requests go to other servers if there are any: check its log",
+			group, p.cfg.Node))
 	}
 	if !p.reportsStatus(servers) {
 		return lines
 	}
 	for i, s := range servers {
 		if s.Degraded != "" {
-			lines = append(lines, fmt.Sprintf("the model server of group %s on %s %s, and gets less traffic: check that host, or lower its --instance-weight", group, s.Node, s.Degraded))
+			lines = append(lines, fmt.Sprintf("the model server of group %s on %s %s, and gets less traffic: "+
+				"check that host, or lower its --instance-weight",
+				group, s.Node, s.Degraded))
 		}
 		if p.spills && s.Capacity == 0 && i < len(servers)-1 {
-			lines = append(lines, fmt.Sprintf("the model server of group %s on %s reports no capacity, so requests may never spill over: set --instance-capacity there", group, s.Node))
+			lines = append(lines, fmt.Sprintf("the model server of group %s on %s reports no capacity, "+
+				"so requests may never spill over: set --instance-capacity there",
+				group, s.Node))
 		}
 	}
 	p.mu.Lock()
 	load := int(math.Round(p.load))
 	p.mu.Unlock()
 	if largest, left, ok := balance.Reserve(servers); ok && load > left {
-		lines = append(lines, fmt.Sprintf("group %s averages %d concurrent requests, but has capacity for %d if %s is lost: add a server or reduce the load", group, load, left, largest))
+		lines = append(lines, fmt.Sprintf("group %s averages %d concurrent requests, "+
+			"but has capacity for %d if %s is lost: add a server or reduce the load",
+			group, load, left, largest))
 	}
 	return lines
 }
 
-// warnings names the differences between the group's servers that cost it capacity. They are the same
-// at every gate.
+// warnings names the differences between the group's servers that cost it capacity. They are the
+// same at every gate.
 func (p *pool) warnings() (lines []string) {
 	all := p.servers()
 	members := p.members()
@@ -179,8 +197,11 @@ func (p *pool) warnings() (lines []string) {
 		own := p.version(node)
 		common := p.version(all[0].Node)
 		if own != common && !slices.Contains(members, node) {
-			lines = append(lines, fmt.Sprintf("the model server of group %s on %s gets no requests, because it has model %.100q and the pool has %.100q: "+
-				"load that model there, or give the server a --group of its own", p.group, node, strings.TrimSuffix(own, ":"), strings.TrimSuffix(common, ":")))
+			lines = append(lines, fmt.Sprintf("the model server of group %s on %s gets no requests, "+
+				"because it has model %.100q and the pool has %.100q: "+
+				"load that model there, or give the server a --group of its own",
+				p.group, node,
+				strings.TrimSuffix(own, ":"), strings.TrimSuffix(common, ":")))
 		}
 	}
 	return lines

@@ -89,15 +89,28 @@ func (p *prefillProbe) wait(ctx context.Context) (prefill.Support, error) {
 func (g *Gate) probePrefill(x *call, t target, req *http.Request, fields string, maxAge time.Duration) *prefillProbe {
 	group := x.Group
 	node := t.name(g.cfg.Node)
-	key := prefillKey{group, node, g.cfg.Cluster.Model(group, node), t.epoch, sha256.Sum256([]byte(fields)), x.Resume == resume.Always}
-	return g.prefills.start(key, maxAge, func() upstream.Channel { return g.sideChannel(t, req) }, func(ctx context.Context, server upstream.Channel) (prefill.Support, error) {
-		return prefill.Probe(server.Poster(ctx), fields)
-	})
+	key := prefillKey{
+		group, node, g.cfg.Cluster.Model(group, node), t.epoch, sha256.Sum256([]byte(fields)),
+		x.Resume == resume.Always,
+	}
+	return g.prefills.start(
+		key,
+		maxAge,
+		func() upstream.Channel { return g.sideChannel(t, req) },
+		func(ctx context.Context, server upstream.Channel) (prefill.Support, error) {
+			return prefill.Probe(server.Poster(ctx), fields)
+		},
+	)
 }
 
-// checkConversion follows a finished probe with one that shows whether that server keeps the prompt of
-// requests like r when they are converted to chat. It returns nil if r needs no conversion. It does not block.
-func (c *prefillProbes) checkConversion(first *prefillProbe, open func() upstream.Channel, r *dialect.Request) *prefillProbe {
+// checkConversion follows a finished probe with one that shows whether that server keeps the prompt
+// of requests like r when they are converted to chat. It returns nil if r needs no conversion. It
+// does not block.
+func (c *prefillProbes) checkConversion(
+	first *prefillProbe,
+	open func() upstream.Channel,
+	r *dialect.Request,
+) *prefillProbe {
 	key := first.key
 	support := first.support
 	kinds := r.Conversion(support)
@@ -114,8 +127,14 @@ func (c *prefillProbes) checkConversion(first *prefillProbe, open func() upstrea
 	})
 }
 
-// start runs a probe in the background, unless one with that key is running or succeeded within maxAge.
-func (c *prefillProbes) start(key prefillKey, maxAge time.Duration, open func() upstream.Channel, run func(context.Context, upstream.Channel) (prefill.Support, error)) *prefillProbe {
+// start runs a probe in the background, unless one with that key is running or succeeded within
+// maxAge.
+func (c *prefillProbes) start(
+	key prefillKey,
+	maxAge time.Duration,
+	open func() upstream.Channel,
+	run func(context.Context, upstream.Channel) (prefill.Support, error),
+) *prefillProbe {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	old := c.byKey[key]
@@ -156,13 +175,17 @@ func (c *prefillProbes) close() {
 	}
 }
 
-// Warnings names the requests that crash servers, the differences within pools, and the servers that cannot continue a response.
+// Warnings names the requests that crash servers, the differences within pools, and the servers
+// that cannot continue a response.
 func (g *Gate) Warnings() []string {
 	latest := map[prefillKey]*prefillProbe{}
 	g.prefills.mu.Lock()
 	for key, p := range g.prefills.byKey {
 		server := prefillKey{group: key.group, node: key.node, model: key.model}
-		if !key.always && p.finished() && p.err == nil && (latest[server] == nil || p.began.After(latest[server].began)) {
+		if !key.always &&
+			p.finished() &&
+			p.err == nil &&
+			(latest[server] == nil || p.began.After(latest[server].began)) {
 			latest[server] = p
 		}
 	}
@@ -173,20 +196,24 @@ func (g *Gate) Warnings() []string {
 	}
 	for server, p := range latest {
 		if !p.support.Text && server.model == g.cfg.Cluster.Model(server.group, server.node) {
-			lines = append(lines, fmt.Sprintf("gate %s: streams of group %s on %s need --gate-resume always to survive a failover: %s",
-				g.cfg.Node, server.group, server.node, p.support))
+			lines = append(
+				lines,
+				fmt.Sprintf("gate %s: streams of group %s on %s need --gate-resume always to survive a failover: %s",
+					g.cfg.Node, server.group, server.node, p.support),
+			)
 		}
 	}
 	slices.Sort(lines)
 	return lines
 }
 
-// usageProbeWait bounds how long a group's first probe may delay the end of a stream, counted from the probe's start.
+// usageProbeWait bounds how long a group's first probe may delay the end of a stream, counted from
+// the probe's start.
 const usageProbeWait = time.Second
 
-// ProbeUsage returns a function that reports whether the group's servers send the usage chunk unasked.
-// A stream for which the gate has asked cannot show that, so it requests one token without that option,
-// in the background. sent is the request of the current attempt.
+// ProbeUsage returns a function that reports whether the group's servers send the usage chunk
+// unasked. A stream for which the gate has asked cannot show that, so it requests one token without
+// that option, in the background. sent is the request of the current attempt.
 func (g *Gate) ProbeUsage(client context.Context, x *exchange.Exchange, sent *http.Request) (forced func() bool) {
 	if !g.cfg.Cluster.Kind(x.Group).MayForceUsage() || x.Result.Fallback == exchange.FallbackURL {
 		return func() bool { return false }
@@ -202,23 +229,28 @@ func (g *Gate) ProbeUsage(client context.Context, x *exchange.Exchange, sent *ht
 		return g.server.Channel(sent)
 	}
 	// It shares the cache of the other probes. With always set, it causes no warning.
-	probe := g.prefills.start(prefillKey{group: group, always: true}, prefillTTL, open, func(ctx context.Context, server upstream.Channel) (prefill.Support, error) {
-		request := map[string]any{"model": model, "stream": true, "max_tokens": 1}
-		if chat {
-			request["messages"] = []map[string]string{{"role": "user", "content": "Hello"}}
-		} else {
-			request["prompt"] = "Hello"
-		}
-		status, stream, err := server.Poster(ctx)(path, jsonscan.Line(request))
-		if err == nil && status == http.StatusOK {
-			hasUsage := false
-			for line := range bytes.Lines(stream) {
-				hasUsage = hasUsage || new(usage.Counts).Event(bytes.TrimPrefix(line, []byte("data:")))
+	probe := g.prefills.start(
+		prefillKey{group: group, always: true},
+		prefillTTL,
+		open,
+		func(ctx context.Context, server upstream.Channel) (prefill.Support, error) {
+			request := map[string]any{"model": model, "stream": true, "max_tokens": 1}
+			if chat {
+				request["messages"] = []map[string]string{{"role": "user", "content": "Hello"}}
+			} else {
+				request["prompt"] = "Hello"
 			}
-			g.forcedUsage.Store(group, hasUsage)
-		}
-		return prefill.Support{}, err
-	})
+			status, stream, err := server.Poster(ctx)(path, jsonscan.Line(request))
+			if err == nil && status == http.StatusOK {
+				hasUsage := false
+				for line := range bytes.Lines(stream) {
+					hasUsage = hasUsage || new(usage.Counts).Event(bytes.TrimPrefix(line, []byte("data:")))
+				}
+				g.forcedUsage.Store(group, hasUsage)
+			}
+			return prefill.Support{}, err
+		},
+	)
 	return func() bool {
 		if _, known := g.forcedUsage.Load(group); !known {
 			ctx, cancel := context.WithDeadline(client, probe.began.Add(usageProbeWait))

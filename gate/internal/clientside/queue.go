@@ -33,7 +33,11 @@ type queue struct {
 }
 
 func newQueue() queue {
-	return queue{sent: map[string]int{}, pace: map[string]balance.Rate{}, waiting: fairqueue.Queue[*ticket]{Rank: func(t *ticket) int64 { return t.rank }}}
+	return queue{
+		sent:    map[string]int{},
+		pace:    map[string]balance.Rate{},
+		waiting: fairqueue.Queue[*ticket]{Rank: func(t *ticket) int64 { return t.rank }},
+	}
 }
 
 // ticket is a request in the queue. Its call does not change while it waits.
@@ -86,7 +90,8 @@ func (p *pool) places(x *call) []balance.Server {
 	return servers
 }
 
-// adjust brings the loads in reports up to date, and sets the windows that apply to this gate. It needs queue.mu.
+// adjust brings the loads in reports up to date, and sets the windows that apply to this gate. It
+// needs queue.mu.
 func (p *pool) adjust(servers []balance.Server) {
 	q := &p.queue
 	now := time.Now()
@@ -99,7 +104,8 @@ func (p *pool) adjust(servers []balance.Server) {
 		} else {
 			s.Running = max(s.Running, q.sent[s.Node])
 		}
-		if s.Window == 0 || mixed || s.Learned && !competing { // the server's own queue is as fair, and never leaves it idle
+		// The server's own queue is as fair, and never leaves it idle.
+		if s.Window == 0 || mixed || s.Learned && !competing {
 			s.Window = 0
 			continue
 		}
@@ -113,7 +119,8 @@ func (p *pool) adjust(servers []balance.Server) {
 	}
 }
 
-// tryPlace takes the place that chooseBalanced has found, unless there is none or other requests wait.
+// tryPlace takes the place that chooseBalanced has found, unless there is none or other requests
+// wait.
 func (p *pool) tryPlace(x *call, t target) bool {
 	q := &p.queue
 	s := x.balanced
@@ -197,7 +204,12 @@ func (p *pool) await(x *call, out *http.Request) (balance.Server, *protocol.Fail
 		select {
 		case server, ok := <-t.granted:
 			if !ok {
-				return server, &protocol.Failure{Status: http.StatusTooManyRequests, Final: true, RetryAfter: time.Second, Reason: "all model servers are full, and so is the gate's queue"}
+				return server, &protocol.Failure{
+					Status:     http.StatusTooManyRequests,
+					Final:      true,
+					RetryAfter: time.Second,
+					Reason:     "all model servers are full, and so is the gate's queue",
+				}
 			}
 			return server, nil
 		case <-check.C:
@@ -213,7 +225,10 @@ func (p *pool) await(x *call, out *http.Request) (balance.Server, *protocol.Fail
 				if x.budget.State().Held < p.cfg.Limits.HoldTime {
 					continue
 				}
-				timeout = holdTimeout(protocol.UnavailableIf(true, "no server's gate can be reached"), p.cfg.Limits.HoldTime)
+				timeout = holdTimeout(
+					protocol.UnavailableIf(true, "no server's gate can be reached"),
+					p.cfg.Limits.HoldTime,
+				)
 			}
 		case <-out.Context().Done():
 		}
@@ -248,8 +263,9 @@ func (p *pool) enqueue(t *ticket, client any, urgent bool) {
 	}
 }
 
-// dispatch gives the free places to waiting requests, and then the places that other gates owe this one.
-// Last, an urgent request passes its client's others also at a full server, whose scheduler knows priorities too.
+// dispatch gives the free places to waiting requests, and then the places that other gates owe this
+// one. Last, an urgent request passes its client's others also at a full server, whose scheduler
+// knows priorities too.
 func (p *pool) dispatch() {
 	servers := p.servers()
 	q := &p.queue
@@ -270,7 +286,8 @@ func (p *pool) dispatch() {
 	p.grant(servers, q.waiting.Overtakes, func(s balance.Server) bool { return s.Others == 0 && s.Running < s.Window })
 }
 
-// grant gives the waiting requests that are eligible places at the servers that are open. It needs queue.mu.
+// grant gives the waiting requests that are eligible places at the servers that are open. It needs
+// queue.mu.
 func (p *pool) grant(servers []balance.Server, eligible func(*ticket) bool, open func(balance.Server) bool) {
 	q := &p.queue
 	for slices.ContainsFunc(servers, open) {
@@ -284,7 +301,9 @@ func (p *pool) grant(servers []balance.Server, eligible func(*ticket) bool, open
 		if !ok {
 			return
 		}
-		choices := slices.DeleteFunc(p.candidates(t.x, slices.Clone(servers)), func(s balance.Server) bool { return !open(s) })
+		choices := slices.DeleteFunc(p.candidates(t.x, slices.Clone(servers)), func(s balance.Server) bool {
+			return !open(s)
+		})
 		if len(choices) == 0 { // it has changed just now
 			t.granted <- balance.Server{}
 			continue
@@ -304,5 +323,6 @@ func (p *pool) hasRoom(servers []balance.Server) bool {
 	p.queue.mu.Lock()
 	defer p.queue.mu.Unlock()
 	p.adjust(servers)
-	return p.queue.waiting.Len() == 0 && slices.ContainsFunc(servers, func(s balance.Server) bool { return s.Window == 0 || s.Running < s.Window })
+	return p.queue.waiting.Len() == 0 &&
+		slices.ContainsFunc(servers, func(s balance.Server) bool { return s.Window == 0 || s.Running < s.Window })
 }

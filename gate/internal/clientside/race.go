@@ -20,9 +20,10 @@ import (
 // raceRetry is the time between two tries to start a second attempt.
 const raceRetry = 250 * time.Millisecond
 
-// secondAttempt races the first attempt of a request whose host is silent or whose engine has stalled. It has a
-// call of its own, which gets as far as the first byte of a response. If the first attempt has delivered
-// nothing by then, the first is canceled, and the request's usual retry finds the response already there.
+// secondAttempt races the first attempt of a request whose host is silent or whose engine has
+// stalled. It has a call of its own, which gets as far as the first byte of a response. If the
+// first attempt has delivered nothing by then, the first is canceled, and the request's usual retry
+// finds the response already there.
 type secondAttempt struct {
 	x *call
 	// first is the attempt that it races, which has waited since waitingSince with that stream.
@@ -40,7 +41,8 @@ type secondAttempt struct {
 	won, lost chan struct{}
 }
 
-// movedError cancels an attempt that has lost a race. Like any move, that does not count as a lost server.
+// movedError cancels an attempt that has lost a race. Like any move, that does not count as a lost
+// server.
 type movedError struct{ error }
 
 // Is implements errors.Is.
@@ -89,15 +91,16 @@ func (x *call) lockWithStream() (_ *resumable, unlock func()) {
 	}
 }
 
-// stalled reports whether a is the request's attempt and has delivered nothing since a time. It needs
-// lockWithStream.
+// stalled reports whether a is the request's attempt and has delivered nothing since a time. It
+// needs lockWithStream.
 func (x *call) stalled(a *exchange.Attempt, since int64) bool {
 	reading := x.stream != nil && x.stream.active || !x.Answered.Load()
 	return a == x.attempt && a.Active() && since != 0 && a.WaitingSince() == since && reading
 }
 
-// newSecondAttempt returns a second attempt for a stalled attempt, or nil if it may have none now. A stream that has all
-// of its output needs none, and its attempt is canceled: the gate writes the closing events itself.
+// newSecondAttempt returns a second attempt for a stalled attempt, or nil if it may have none now.
+// A stream that has all of its output needs none, and its attempt is canceled: the gate writes the
+// closing events itself.
 func newSecondAttempt(a *exchange.Attempt, self string, now time.Time, cause error, mayWait bool) *secondAttempt {
 	x := callOf(a.Request)
 	since := a.WaitingSince()
@@ -128,7 +131,16 @@ func newSecondAttempt(a *exchange.Attempt, self string, now time.Time, cause err
 	if s != nil {
 		y.stream = &resumable{g: s.g, x: y, request: s.request, stream: s.stream.Fork(), model: s.model}
 	}
-	r := &secondAttempt{x: y, first: a, waitingSince: since, stream: s, cause: cause, mayWait: mayWait, won: make(chan struct{}), lost: make(chan struct{})}
+	r := &secondAttempt{
+		x:            y,
+		first:        a,
+		waitingSince: since,
+		stream:       s,
+		cause:        cause,
+		mayWait:      mayWait,
+		won:          make(chan struct{}),
+		lost:         make(chan struct{}),
+	}
 	r.ctx, r.cancel = context.WithCancel(x.out.Context())
 	x.second = r
 	x.nextRace = now.Add(raceRetry)
@@ -171,8 +183,8 @@ func (r *secondAttempt) run(g *Gate) {
 	close(r.lost)
 }
 
-// send returns nil when the second attempt has a response. It needs a place like any request, so that an
-// overloaded pool gets no extra load.
+// send returns nil when the second attempt has a response. It needs a place like any request, so
+// that an overloaded pool gets no extra load.
 func (r *secondAttempt) send(g *Gate) (f *protocol.Failure) {
 	defer func() { // as net/http does for a handler
 		if p := recover(); p != nil {
@@ -199,7 +211,8 @@ func (r *secondAttempt) send(g *Gate) (f *protocol.Failure) {
 			}
 			t = p.occupy(g, y, server)
 		}
-		if _, f = g.try(y, t, out); f == nil || !y.overflows(t.name(g.cfg.Node), f) { //nolint:bodyclose // it is in y.prefetched
+		//nolint:bodyclose // it is in y.prefetched
+		if _, f = g.try(y, t, out); f == nil || !y.overflows(t.name(g.cfg.Node), f) {
 			return f
 		}
 	}
@@ -228,7 +241,8 @@ func (x *call) dropSecond(a *exchange.Attempt) {
 	}
 }
 
-// checkRace cancels the second attempt if the first has delivered something, or its server has recovered.
+// checkRace cancels the second attempt if the first has delivered something, or its server has
+// recovered.
 func checkRace(a *exchange.Attempt, trouble bool) {
 	x := callOf(a.Request)
 	if x == nil {
@@ -241,8 +255,8 @@ func checkRace(a *exchange.Attempt, trouble bool) {
 	}
 }
 
-// adoptSecond waits for the second attempt after the first has failed, and makes it the request's next one.
-// ok is false if there is none, or it has failed too and a third may follow.
+// adoptSecond waits for the second attempt after the first has failed, and makes it the request's
+// next one. ok is false if there is none, or it has failed too and a third may follow.
 func (x *call) adoptSecond() (_ target, _ *protocol.Failure, ok bool) {
 	x.mu.Lock()
 	r := x.second
@@ -260,7 +274,11 @@ func (x *call) adoptSecond() (_ target, _ *protocol.Failure, ok bool) {
 		x.prefetched = y.prefetched
 		return y.at, nil, true
 	case <-r.lost:
-		return target{}, &protocol.Failure{Status: http.StatusBadGateway, Final: true, Reason: "the second attempt failed too"}, !x.allowance().MayRun(true)
+		return target{}, &protocol.Failure{
+			Status: http.StatusBadGateway,
+			Final:  true,
+			Reason: "the second attempt failed too",
+		}, !x.allowance().MayRun(true)
 	}
 }
 
@@ -278,7 +296,8 @@ func (x *call) prefetch(req *http.Request, res *http.Response) *protocol.Failure
 	return nil
 }
 
-// takePrefetched returns the second attempt's response, if there is one and its request was the same as req.
+// takePrefetched returns the second attempt's response, if there is one and its request was the
+// same as req.
 func (x *call) takePrefetched(req *http.Request) *http.Response {
 	p := x.prefetched
 	if p == nil || p.digest != x.digest(req) {

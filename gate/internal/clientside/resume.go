@@ -34,10 +34,19 @@ const (
 const reasonTooManyLosses = "too many model servers failed while serving this request: "
 
 var (
-	bodyNotKept = &dialect.Obstacle{Cause: dialect.CauseLimit, Detail: "the request was not buffered (see kept_body and kept_bytes in gate.limits)"}
-	usesState   = &dialect.Obstacle{Cause: dialect.CauseStateful, Detail: "the request uses state or tools of its server"}
-	unreadable  = &dialect.Obstacle{Cause: dialect.CauseOutput, Detail: "the response is compressed or in an unknown format"}
-	tooLong     = &dialect.Obstacle{Cause: dialect.CauseLimit, Detail: "the response is too long to buffer"}
+	bodyNotKept = &dialect.Obstacle{
+		Cause:  dialect.CauseLimit,
+		Detail: "the request was not buffered (see kept_body and kept_bytes in gate.limits)",
+	}
+	usesState = &dialect.Obstacle{
+		Cause:  dialect.CauseStateful,
+		Detail: "the request uses state or tools of its server",
+	}
+	unreadable = &dialect.Obstacle{
+		Cause:  dialect.CauseOutput,
+		Detail: "the response is compressed or in an unknown format",
+	}
+	tooLong = &dialect.Obstacle{Cause: dialect.CauseLimit, Detail: "the response is too long to buffer"}
 )
 
 // resumable implements stream.Resumer: it continues a response at another server.
@@ -60,7 +69,8 @@ type resumable struct {
 	exposed atomic.Bool
 
 	// mu guards the fields below. A planned move reads them while active is set, and keepAlive at
-	// any time. While active is not set, only the reader changes the output, and reads it without mu.
+	// any time. While active is not set, only the reader changes the output, and reads it without
+	// mu.
 	mu     sync.Mutex
 	active bool
 	stream *splice.Stream
@@ -68,11 +78,13 @@ type resumable struct {
 	model string
 	// probe is the pending check of the current server, or nil.
 	probe *prefillProbe
-	// unchecked reaches that server if a check of the request's conversion has yet to follow the probe.
+	// unchecked reaches that server if a check of the request's conversion has yet to follow the
+	// probe.
 	unchecked func() upstream.Channel
 }
 
-// parseAhead parses a long request in the background while its server reads the prompt, so that streamOf need not.
+// parseAhead parses a long request in the background while its server reads the prompt, so that
+// streamOf need not.
 func (g *Gate) parseAhead(x *call) {
 	if x.parsed == nil && x.parent == nil && x.resends && x.Info.Streams && x.Length > buffer.SmallBody {
 		body, _ := x.Body.Whole(x.Length) // Streams is set only for a whole body
@@ -97,8 +109,10 @@ func (g *Gate) streamOf(x *call, t target, res *http.Response) (*resumable, *pro
 		s.full = status == http.StatusBadRequest && s.stream.EndsIfFull(reason)
 		s.mu.Unlock()
 		return nil, &protocol.Failure{
-			Status: http.StatusBadGateway, Reason: "the next primary responded with " + reason,
-			Final: !busy && status < http.StatusInternalServerError, Started: !busy && status >= http.StatusInternalServerError,
+			Status:  http.StatusBadGateway,
+			Reason:  "the next primary responded with " + reason,
+			Final:   !busy && status < http.StatusInternalServerError,
+			Started: !busy && status >= http.StatusInternalServerError,
 		}
 	case s == nil && (!fits || !x.resends):
 		return nil, nil
@@ -114,7 +128,10 @@ func (g *Gate) streamOf(x *call, t target, res *http.Response) (*resumable, *pro
 		}
 		s = &resumable{g: g, x: x, request: x.parsed()}
 		s.stream = splice.New(s.request, splice.Policy{
-			ReplayOnly: x.Resume == resume.Same, Trust: x.Resume == resume.Any, Hold: x.Resume == resume.Always, VLLM: g.cfg.Cluster.Kind(x.Group).Name == "vllm",
+			ReplayOnly: x.Resume == resume.Same,
+			Trust:      x.Resume == resume.Any,
+			Hold:       x.Resume == resume.Always,
+			VLLM:       g.cfg.Cluster.Kind(x.Group).Name == "vllm",
 		})
 	}
 	s.sent = res.Request
@@ -139,7 +156,8 @@ func (g *Gate) streamOf(x *call, t target, res *http.Response) (*resumable, *pro
 // unknownModel reports whether a model's identity has neither name nor version.
 func unknownModel(id string) bool { return id == "" || id == ":" }
 
-// Resume makes a request's stream outlive its server. It reports false if the request has no such stream.
+// Resume makes a request's stream outlive its server. It reports false if the request has no such
+// stream.
 func Resume(request *exchange.Exchange, events *stream.Stream) bool {
 	x := callOf(request)
 	if x == nil || x.stream == nil {
@@ -163,8 +181,8 @@ func (s *resumable) prefilled() int {
 	return s.stream.Prefilled()
 }
 
-// plannedRecovery is what the stream can do if it leaves a healthy server for one of the successors,
-// which are model versions. It needs mu.
+// plannedRecovery is what the stream can do if it leaves a healthy server for one of the
+// successors, which are model versions. It needs mu.
 func (s *resumable) plannedRecovery(successors []string) attempts.Recovery {
 	if !s.active {
 		return attempts.None
@@ -282,7 +300,8 @@ func (s *resumable) pollProbe() {
 	}
 }
 
-// account counts the stream's memory against the gate's budget. Released output stays until the client reads it.
+// account counts the stream's memory against the gate's budget. Released output stays until the
+// client reads it.
 func (s *resumable) account(released int) {
 	now := int64(s.stream.Kept() + s.events.Unread() + released)
 	more := now - s.kept
@@ -330,7 +349,8 @@ func (s *resumable) switchServer(lost error, rest []byte) error {
 		return nil
 	}
 	if x.by.fallback != "" && x.Info.Dialect.Framing == dialect.SSE {
-		s.produce(func() []byte { return []byte(dialect.Comment(protocol.HeaderFallback + ": " + x.by.fallback)) }) // the headers were sent long ago
+		// The headers were sent long ago.
+		s.produce(func() []byte { return []byte(dialect.Comment(protocol.HeaderFallback + ": " + x.by.fallback)) })
 	}
 	g.metrics.resumes.WithLabelValues(x.Label(), resumeDone).Inc()
 	return nil
@@ -340,7 +360,10 @@ func (s *resumable) switchServer(lost error, rest []byte) error {
 // or "". The error concerns the request, so the client gets it as it would without the gate.
 func (s *resumable) ownError() string {
 	x := s.x
-	if x.Result.Fault == nil || errors.Is(s.end, io.EOF) || x.Result.Fault.Event == "" || s.g.sideChannel(x.by, s.sent).Health(s.x.out.Context()) != http.StatusOK {
+	if x.Result.Fault == nil ||
+		errors.Is(s.end, io.EOF) ||
+		x.Result.Fault.Event == "" ||
+		s.g.sideChannel(x.by, s.sent).Health(s.x.out.Context()) != http.StatusOK {
 		return ""
 	}
 	return x.Result.Fault.Event
@@ -396,7 +419,8 @@ func (s *resumable) countInput(lost error) []byte {
 	return response
 }
 
-// countLoss records how the current server's stream has ended, and reports whether another server may get the request.
+// countLoss records how the current server's stream has ended, and reports whether another server
+// may get the request.
 func (s *resumable) countLoss(lost error) bool {
 	cause := cmp.Or(s.x.Cause(), errStreamLost)
 	x := s.x
@@ -404,7 +428,9 @@ func (s *resumable) countLoss(lost error) bool {
 		cause, lost = errStreamFault, nil
 	}
 	s.g.noteFailure(x, x.at, cause.Error(), true)
-	return errors.Is(lost, exchange.ErrMoved) || errors.Is(cause, exchange.ErrMoved) || s.g.recordLoss(x, lost, s.stream.Fresh())
+	return errors.Is(lost, exchange.ErrMoved) ||
+		errors.Is(cause, exchange.ErrMoved) ||
+		s.g.recordLoss(x, lost, s.stream.Fresh())
 }
 
 // prepare gives req the body with which the server at t resumes the stream.
@@ -464,7 +490,8 @@ func (s *resumable) next(sameModel bool, post prefill.Post) (body []byte, err er
 	return body, err
 }
 
-// ask runs a change of the stream that needs a server's help. Keep-alives continue during its requests.
+// ask runs a change of the stream that needs a server's help. Keep-alives continue during its
+// requests.
 func (s *resumable) ask(post prefill.Post, change func(prefill.Post)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -475,7 +502,8 @@ func (s *resumable) ask(post prefill.Post, change func(prefill.Post)) {
 	})
 }
 
-// replaceBody sends body in place of the client's, and counts it against the gate's buffer in place of the previous one.
+// replaceBody sends body in place of the client's, and counts it against the gate's buffer in place
+// of the previous one.
 func (s *resumable) replaceBody(req *http.Request, body []byte) {
 	s.x.Copies.Add(len(body) - s.continuation)
 	s.continuation = len(body)

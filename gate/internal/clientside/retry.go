@@ -23,7 +23,8 @@ import (
 // connections for that long, and then reset them.
 const Cooldown = 500 * time.Millisecond
 
-// original returns the client's call, which has the budget and the history also for a second attempt.
+// original returns the client's call, which has the budget and the history also for a second
+// attempt.
 func (x *call) original() *call { return cmp.Or(x.parent, x) }
 
 func (x *call) allowance() attempts.Allowance { return x.original().budget.State() }
@@ -31,8 +32,9 @@ func (x *call) allowance() attempts.Allowance { return x.original().budget.State
 // exhausted reports whether the request has failed with so many servers that it may be the cause.
 func (x *call) exhausted() bool { return !x.allowance().MayRun(false) }
 
-// recordLoss records the loss of an attempt that a server may have begun, and reports whether another may
-// follow. broken is the error of its connection, or nil if the server or its gate has reported the failure.
+// recordLoss records the loss of an attempt that a server may have begun, and reports whether
+// another may follow. broken is the error of its connection, or nil if the server or its gate has
+// reported the failure.
 func (g *Gate) recordLoss(x *call, broken error, output bool) bool {
 	budget := &x.original().budget
 	balanced := x.balanced != nil
@@ -106,7 +108,8 @@ func (x *call) repeatable() bool {
 	return !whole || !x.Info.Pinned // a server cannot have run an incomplete request
 }
 
-// beforeSend checks a server that has failed the request before, and builds the request that resumes a stream.
+// beforeSend checks a server that has failed the request before, and builds the request that
+// resumes a stream.
 func (g *Gate) beforeSend(x *call, t target, req *http.Request) *protocol.Failure {
 	toPeer := req.Header
 	if t.local != nil {

@@ -42,7 +42,11 @@ func (g *Gate) screenResponse(x *call, t target, res *http.Response) *protocol.F
 		if x.lastTry {
 			res.Header.Set(protocol.HeaderShouldRetry, "false")
 		} else if x.repeatable() && engineFailed() {
-			return &protocol.Failure{Status: http.StatusBadGateway, Started: true, Reason: "the model server responded with status " + strconv.Itoa(status)}
+			return &protocol.Failure{
+				Status:  http.StatusBadGateway,
+				Started: true,
+				Reason:  "the model server responded with status " + strconv.Itoa(status),
+			}
 		}
 	case status == http.StatusOK && (!x.Info.Generates || !x.Info.Dialect.Frames(res)):
 		if err := g.readAhead(x, res); err != nil {
@@ -67,11 +71,14 @@ func (g *Gate) screenResponse(x *call, t target, res *http.Response) *protocol.F
 	return nil
 }
 
-// engineFailed tells a dead engine from a healthy server's error or overload, which the client gets.
+// engineFailed tells a dead engine from a healthy server's error or overload, which the client
+// gets.
 func (g *Gate) engineFailed(x *call, t target, res *http.Response) bool {
 	health := g.sideChannel(t, res.Request).Health(res.Request.Context())
 	// Ollama has no health route, and responds with 500 when its runner dies.
-	unknown := health != http.StatusOK && res.StatusCode != http.StatusServiceUnavailable && (x.Info.Generates || x.Info.ModelSpecific)
+	unknown := health != http.StatusOK &&
+		res.StatusCode != http.StatusServiceUnavailable &&
+		(x.Info.Generates || x.Info.ModelSpecific)
 	return health >= http.StatusInternalServerError || unknown
 }
 
@@ -145,8 +152,9 @@ func (r *refusals) allow(s balance.Server) bool {
 	return !slices.Contains(r.nodes, s.Node) && (r.context == 0 || s.Context > r.context)
 }
 
-// screen fails a balanced attempt whose error response another server may not repeat. A server error gets one
-// more try. That of a dead engine is left to the caller, which counts the server as lost.
+// screen fails a balanced attempt whose error response another server may not repeat. A server
+// error gets one more try. That of a dead engine is left to the caller, which counts the server as
+// lost.
 func (p *pool) screen(x *call, t target, res *http.Response, engineFailed func() bool) *protocol.Failure {
 	if !t.balanced {
 		return nil
@@ -172,7 +180,9 @@ func (p *pool) screen(x *call, t target, res *http.Response, engineFailed func()
 		return nil
 	}
 	usable := func(s balance.Server) bool { return !x.fallback.avoids(p.target(s.Node)) }
-	if !x.Body.Replayable() || !slices.ContainsFunc(p.fitting(x, p.servers()), usable) || isServerError(res.StatusCode) && engineFailed() {
+	if !x.Body.Replayable() ||
+		!slices.ContainsFunc(p.fitting(x, p.servers()), usable) ||
+		isServerError(res.StatusCode) && engineFailed() {
 		x.refusals = before
 		return nil
 	}
@@ -196,5 +206,7 @@ func statusWithReason(res *http.Response) string {
 }
 
 func isServerError(status int) bool {
-	return status == http.StatusInternalServerError || status == http.StatusBadGateway || status == http.StatusServiceUnavailable
+	return status == http.StatusInternalServerError ||
+		status == http.StatusBadGateway ||
+		status == http.StatusServiceUnavailable
 }

@@ -28,7 +28,8 @@ type target struct {
 	epoch uint64
 	// silent is Primary.Silent, unless its gate has responded since.
 	silent bool
-	// fallback is the kind of fallback target, or empty. With FallbackURL there is neither local nor node.
+	// fallback is the kind of fallback target, or empty. With FallbackURL there is neither local
+	// nor node.
 	fallback string
 	// balanced is set if it serves as one of a pool, without a lease.
 	balanced bool
@@ -52,7 +53,8 @@ func (t target) kind() attempts.Kind {
 	return attempts.Unleased
 }
 
-// choose returns the first usable target of those that the route and the request allow, or why there is none:
+// choose returns the first usable target of those that the route and the request allow, or why
+// there is none:
 //
 //  1. the balanced servers in the request's order, or with Route.Standbys the next standby;
 //  2. the primary, under its lease;
@@ -66,7 +68,8 @@ func (g *Gate) choose(x *call) (target, *protocol.Failure) {
 		}
 	}
 	t, f := g.chooseRegular(x)
-	if f == nil && x.balanced != nil && g.pools[x.Group].shunsStalled(t.name(g.cfg.Node)) { // under its lease, the request could not be raced
+	// Under its lease, the request could not be raced.
+	if f == nil && x.balanced != nil && g.pools[x.Group].shunsStalled(t.name(g.cfg.Node)) {
 		t = target{}
 		f = protocol.UnavailableIf(true, exchange.ErrStalled.Error())
 	}
@@ -109,17 +112,24 @@ func (g *Gate) choosePrimary(group string, named bool) (target, *protocol.Failur
 	case ok:
 		return target{local: b, epoch: epoch}, nil
 	case named && !p.Exists && b == nil:
-		return target{}, &protocol.Failure{Status: http.StatusNotFound, Reason: "there is no such group: see hactl group list", Final: true}
+		return target{}, &protocol.Failure{
+			Status: http.StatusNotFound,
+			Reason: "there is no such group: see hactl group list",
+			Final:  true,
+		}
 	case !p.Exists && b == nil: // the cluster may have just started
-		return target{}, protocol.UnavailableIf(true, "no node has a model server of this group (a request may name its group in X-HA-Group)")
+		return target{}, protocol.UnavailableIf(
+			true,
+			"no node has a model server of this group (a request may name its group in X-HA-Group)",
+		)
 	case p.Node == "" || p.Node == g.cfg.Node:
 		return target{}, protocol.UnavailableIf(true, "the group has no serving primary")
 	}
 	return target{node: p.Node, epoch: p.Epoch, silent: p.Silent && !g.gates.Alive(p.Node)}, nil
 }
 
-// checkPeer probes a gate that may be lost before it gets a request, because a request that was sent
-// may have run. The error is a dial error.
+// checkPeer probes a gate that may be lost before it gets a request, because a request that was
+// sent may have run. The error is a dial error.
 func (g *Gate) checkPeer(ctx context.Context, a *exchange.Attempt, t target) error {
 	timeout := upstream.DialTimeout
 	switch {
@@ -136,15 +146,18 @@ func (g *Gate) checkPeer(ctx context.Context, a *exchange.Attempt, t target) err
 	return nil
 }
 
-// primaryUnresponsive reports whether the gate of an overdue primary fails to answer probes at once.
+// primaryUnresponsive reports whether the gate of an overdue primary fails to answer probes at
+// once.
 func (g *Gate) primaryUnresponsive(node string) bool {
 	return g.gates.Unresponsive(node, cmp.Or(g.cfg.ProbeTimeout, overdueProbeTimeout))
 }
 
 const (
-	// urlDelay is how long a request waits before it goes to the URL while a standby is about to take over.
+	// urlDelay is how long a request waits before it goes to the URL while a standby is about to
+	// take over.
 	urlDelay = 2 * time.Second
-	// standbyProbeTimeout is how long a standby's gate has to respond before the next target is tried.
+	// standbyProbeTimeout is how long a standby's gate has to respond before the next target is
+	// tried.
 	standbyProbeTimeout = 250 * time.Millisecond
 )
 
@@ -181,8 +194,9 @@ func (s *fallbackState) avoid(t target) {
 // avoids reports whether a target failed a moment ago. s may be nil.
 func (s *fallbackState) avoids(t target) bool { return s != nil && time.Since(s.failed[t]) < Cooldown }
 
-// fallbackTarget returns the first usable target of a route. Unless the primary is overdue, the URL is not
-// used while the cluster can elect a successor: a switchover must not send prompts elsewhere.
+// fallbackTarget returns the first usable target of a route. Unless the primary is overdue, the URL
+// is not used while the cluster can elect a successor: a switchover must not send prompts
+// elsewhere.
 func (g *Gate) fallbackTarget(r *exchange.Policy, s *fallbackState, url, overdue bool) (target, bool) {
 	b := g.server.Server(r.Group)
 	standbys := g.cfg.Cluster.Candidates(r.Group)

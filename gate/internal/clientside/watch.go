@@ -16,18 +16,21 @@ import (
 const (
 	// The watcher runs at fastWatch while a request may have another server to go to.
 	slowWatch, fastWatch = 250 * time.Millisecond, 20 * time.Millisecond
-	// stallTime is how long an attempt must have waited for another gate before that gate is suspected.
+	// stallTime is how long an attempt must have waited for another gate before that gate is
+	// suspected.
 	stallTime = time.Second
-	// handoverTime is how long the responses of a primary that handed over in good order may take to arrive.
+	// handoverTime is how long the responses of a primary that handed over in good order may take
+	// to arrive.
 	handoverTime = 10 * time.Second
-	// overdueProbeTimeout is how long the gate of an overdue primary has to respond before its requests move.
-	// The probe tells a lost host from a lost Raft leader, which delays renewals too.
+	// overdueProbeTimeout is how long the gate of an overdue primary has to respond before its
+	// requests move. The probe tells a lost host from a lost Raft leader, which delays renewals
+	// too.
 	overdueProbeTimeout = 75 * time.Millisecond
 )
 
-// Check turns the state of other gates and the cluster into events, and returns when it is due again. A host that
-// is lost or hung does not close its connections, so nothing else would end the attempts there.
-// The loop that calls it is the watcher, which never waits for another gate.
+// Check turns the state of other gates and the cluster into events, and returns when it is due
+// again. A host that is lost or hung does not close its connections, so nothing else would end the
+// attempts there. The loop that calls it is the watcher, which never waits for another gate.
 func (g *Gate) Check(now time.Time) time.Duration {
 	urgent := false
 	for _, p := range g.pools {
@@ -79,7 +82,10 @@ func (g *Gate) checkGate(node string, running []*exchange.Attempt, now time.Time
 	if slices.ContainsFunc(running, func(a *exchange.Attempt) bool { return mayLeave(a) && a.Waited(now, stallTime) }) {
 		g.gates.Watch(node, stallTime)
 		if g.gates.Unreachable(node) {
-			g.raiseIfWaited(running, now, stallTime, exchange.Event{Event: attempts.Unreachable, Alternative: g.hasFallback()})
+			g.raiseIfWaited(running, now, stallTime, exchange.Event{
+				Event:       attempts.Unreachable,
+				Alternative: g.hasFallback(),
+			})
 		}
 	}
 }
@@ -88,9 +94,11 @@ func (g *Gate) checkGate(node string, running []*exchange.Attempt, now time.Time
 func (g *Gate) checkPrimary(server attempts.Server, running []*exchange.Attempt, now time.Time) {
 	p := g.cfg.Cluster.Primary(server.Group)
 	for _, a := range running {
-		// A node that is granted the group again continues its paused responses, or cuts them itself.
+		// A node that is granted the group again continues its paused responses, or cuts them
+		// itself.
 		if f := &a.Failover; a.Epoch >= p.Epoch || server.Node == p.Holder {
-			// While there is no primary, the old one may have released its lease. What was known still holds.
+			// While there is no primary, the old one may have released its lease. What was known
+			// still holds.
 			f.Lost = p.Silent || f.Lost && p.Node == ""
 		} else if a.Kind() == attempts.Leased {
 			f.Replaced = cmp.Or(f.Replaced, now)
@@ -154,11 +162,15 @@ func (g *Gate) checkMember(p *pool, server attempts.Server, running []*exchange.
 	case !silent && report.Stalled:
 		g.race(running, now, attempts.Stalled, true, true)
 	case !silent:
-		g.cfg.Attempts.Raise(server, exchange.Event{Event: attempts.Withdrawing, CanContinue: p.canContinue(report, others)})
+		g.cfg.Attempts.Raise(server, exchange.Event{
+			Event:       attempts.Withdrawing,
+			CanContinue: p.canContinue(report, others),
+		})
 	}
 }
 
-// race starts second attempts for the requests of this gate's clients. They queue for a place if mayWait is set, and otherwise need room.
+// race starts second attempts for the requests of this gate's clients. They queue for a place if
+// mayWait is set, and otherwise need room.
 func (g *Gate) race(running []*exchange.Attempt, now time.Time, why attempts.Event, mayWait, room bool) {
 	e := exchange.Event{Event: why, Alternative: func(request *exchange.Exchange) bool {
 		x := callOf(request)

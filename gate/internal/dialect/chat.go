@@ -56,7 +56,11 @@ func decodeChat(data gjson.Result, e *Event) {
 			for i, call := range value.Array() {
 				e.Tool = true
 				for _, field := range []string{".name", ".arguments"} {
-					e.add("tool_calls."+call.Get("index").Raw+field, path+"tool_calls."+strconv.Itoa(i)+".function"+field, call.Get("function"+field))
+					e.add(
+						"tool_calls."+call.Get("index").Raw+field,
+						path+"tool_calls."+strconv.Itoa(i)+".function"+field,
+						call.Get("function"+field),
+					)
 				}
 			}
 		case value.Type == gjson.String:

@@ -14,8 +14,8 @@ import (
 // maxChoices is the OpenAI API's limit for n.
 const maxChoices = 128
 
-// Choices returns n, and the request as it applies to each choice, if it asks for several that can be
-// resumed separately. Otherwise n is 0. Both requests have the same Body: see ForChoice.
+// Choices returns n, and the request as it applies to each choice, if it asks for several that can
+// be resumed separately. Otherwise n is 0. Both requests have the same Body: see ForChoice.
 func (r *Request) Choices() (each *Request, n int) {
 	if !r.Multiple || r.Dialect != Chat && r.Dialect != Completions {
 		return nil, 0
@@ -29,7 +29,8 @@ func (r *Request) Choices() (each *Request, n int) {
 	return each, n
 }
 
-// ForChoice narrows a request to one of its choices. As in vLLM and llama.cpp, each has its own seed.
+// ForChoice narrows a request to one of its choices. As in vLLM and llama.cpp, each has its own
+// seed.
 func ForChoice(request []byte, index int) []byte {
 	body := replace(string(request), "n", "1")
 	if seed := gjson.Get(body, "seed"); seed.Type == gjson.Number && seed.Int() != -1 && seed.Int() != math.MaxUint32 {

@@ -57,7 +57,11 @@ func decodeChunk(data gjson.Result, field string, e *Event) (output gjson.Result
 	switch reason.String() {
 	case "": // null, or TGI's empty string
 		e.Filler = count > 0
-		e.Open = count > 0 && (!usage.IsObject() || usage.Get("completion_tokens").Int() == 0 || output.Str != "" || output.Get("content").Str != "")
+		e.Open = count > 0 &&
+			(!usage.IsObject() ||
+				usage.Get("completion_tokens").Int() == 0 ||
+				output.Str != "" ||
+				output.Get("content").Str != "")
 	case "stop", "length", "tool_calls", "function_call", "content_filter", "repetition", "eos_token", "stop_sequence":
 		e.Finish = true
 		e.Truncated = reason.Str == "length"
@@ -96,10 +100,17 @@ func openAIErrorEvent(text string, _ []byte) []byte {
 // newOpenAIWriter takes the output field of a choice without output.
 func newOpenAIWriter(r *Request, empty string) Writer {
 	return &chunkWriter{
-		usage: usagePaths{"usage.prompt_tokens", "usage.completion_tokens", "usage.prompt_tokens_details.cached_tokens"},
-		end:   dataEvent("[DONE]"), owesUsage: r.wantsUsage, empty: empty,
+		usage: usagePaths{
+			"usage.prompt_tokens",
+			"usage.completion_tokens",
+			"usage.prompt_tokens_details.cached_tokens",
+		},
+		end:       dataEvent("[DONE]"),
+		owesUsage: r.wantsUsage,
+		empty:     empty,
 		atLimit: func(first string, _ Prefix) string {
-			return dataEvent(replace(replace(first, "usage", "null"), "choices", `[{"index":0,`+empty+`,"finish_reason":"length"}]`))
+			return dataEvent(replace(replace(first, "usage", "null"), "choices",
+				`[{"index":0,`+empty+`,"finish_reason":"length"}]`))
 		},
 	}
 }
@@ -165,7 +176,8 @@ func (w *chunkWriter) KeepAlive(_ Prefix, opening string) string {
 		w.first = opening
 		w.switched = true
 	}
-	// SDKs report a choice's text or tool call as finished when its next chunk has another kind of delta.
+	// SDKs report a choice's text or tool call as finished when its next chunk has another kind of
+	// delta.
 	choice := gjson.Get(w.latest, "choices.0")
 	member := w.empty
 	if choice.Get("delta.tool_calls.0").Exists() || choice.Get("delta.refusal").Str != "" {
@@ -197,7 +209,11 @@ func (w *chunkWriter) Close(p Prefix, finished bool) (events string) {
 		events = w.atLimit(w.first, p)
 	}
 	if w.owesUsage {
-		usage := object{"prompt_tokens": p.InputTokens, "completion_tokens": p.Tokens, "total_tokens": p.InputTokens + p.Tokens}
+		usage := object{
+			"prompt_tokens":     p.InputTokens,
+			"completion_tokens": p.Tokens,
+			"total_tokens":      p.InputTokens + p.Tokens,
+		}
 		events += dataEvent(set(replace(w.first, "choices", "[]"), "usage", encode(usage)))
 	}
 	return events + w.end

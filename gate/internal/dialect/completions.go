@@ -32,14 +32,20 @@ var Completions = &Dialect{
 	extend: extendPrompt,
 }
 
-var templatedPrompt = &Obstacle{CauseServer, "Ollama cannot continue a text completion, because it wraps the prompt in a template"}
+var templatedPrompt = &Obstacle{
+	CauseServer,
+	"Ollama cannot continue a text completion, because it wraps the prompt in a template",
+}
 
 // checkPrompt requires a prompt to which text can be appended.
 func (r *Request) checkPrompt() {
 	prompt := r.values["prompt"]
 	if prompt.IsArray() && prompt.Get("1").Exists() && prompt.Get("0").Type != gjson.Number {
 		r.Multiple = true
-		r.Unsupported = &Obstacle{CauseRequest, "the request has multiple prompts: only a single response can be continued"}
+		r.Unsupported = &Obstacle{
+			CauseRequest,
+			"the request has multiple prompts: only a single response can be continued",
+		}
 	}
 	r.replayIf(prompt.Type != gjson.String, "the prompt is not a string")
 	r.checkFormat("response_format", r.values["response_format"])

@@ -26,19 +26,21 @@ import (
 //	Responses  completions       itself       chat, with tags
 //	Messages   completions       chat         chat, with tags
 //
-// vLLM's completions only finish the reasoning. A second Continuation then asks for the text. They also
-// continue text if the chat template would change the prompt, and the text needs no parser.
+// vLLM's completions only finish the reasoning. A second Continuation then asks for the text. They
+// also continue text if the chat template would change the prompt, and the text needs no parser.
 type Continuation struct {
 	Body []byte
 	// Via is the API of Body, or nil if it is the client's.
 	Via *Dialect
-	// Reasoning is set if Body asks only for the rest of the reasoning, and is the track on which the client
-	// gets that. StopLag then replaces the request's.
+	// Reasoning is set if Body asks only for the rest of the reasoning, and is the track on which
+	// the client gets that. StopLag then replaces the request's.
 	Reasoning string
 	StopLag   int
-	// Tokens is how many tokens of the output Body has as input. If they exhaust the request, Body is empty.
+	// Tokens is how many tokens of the output Body has as input. If they exhaust the request, Body
+	// is empty.
 	Tokens int
-	// Replay is set in place of the rest if the output is only tags, which the server has to generate again.
+	// Replay is set in place of the rest if the output is only tags, which the server has to
+	// generate again.
 	Replay bool
 }
 
@@ -57,7 +59,8 @@ func (r *Request) usesTags(s prefill.Support) bool {
 	return r.toChat != nil && (s.Server == prefill.VLLM || s.Server == prefill.SGLang)
 }
 
-// takesTokens reports whether vLLM's completions can generate the request's text. They have no tool parser.
+// takesTokens reports whether vLLM's completions can generate the request's text. They have no tool
+// parser.
 func (r *Request) takesTokens(s prefill.Support) bool {
 	return s.Server == prefill.VLLM && r.toChat != nil && !r.Tools && !r.logprobs && !r.content().media
 }
@@ -80,7 +83,8 @@ func (r *Request) Conversion(s prefill.Support) string {
 	return r.suffix + " " + r.content().kinds
 }
 
-// CheckConversion returns an Obstacle if the server renders another prompt for the request as a chat request.
+// CheckConversion returns an Obstacle if the server renders another prompt for the request as a
+// chat request.
 func (r *Request) CheckConversion(s prefill.Support, post prefill.Post) error {
 	_, _, err := r.sameAsChat(s, post)
 	return err
@@ -133,7 +137,8 @@ func (r *Request) withOutput(d *Dialect, request string, p Prefix, s prefill.Sup
 	request, p = r.reopened(request, d.Input[0], p, s)
 	switch {
 	case s.Server == prefill.SGLang:
-		return set(withMessage(request, object{"role": "assistant", "content": p.Text}), "continue_final_message", "true")
+		return set(withMessage(request, object{"role": "assistant", "content": p.Text}), "continue_final_message",
+			"true")
 	case s.Server == prefill.VLLM && d == Responses:
 		return withItems(request, p, object{"id": "rs_0"}, object{"id": "msg_0"})
 	}
@@ -144,8 +149,9 @@ func (r *Request) withOutput(d *Dialect, request string, p Prefix, s prefill.Sup
 	return request
 }
 
-// verify has the server render a chat request with and without the output. It returns an Obstacle unless
-// the one prompt is the other followed by the output. The addition is nil if the server does not tell.
+// verify has the server render a chat request with and without the output. It returns an Obstacle
+// unless the one prompt is the other followed by the output. The addition is nil if the server does
+// not tell.
 func (r *Request) verify(chat string, p Prefix, s prefill.Support, post prefill.Post) (*addition, error) {
 	added, err := compare(s.Server, chat, r.withOutput(Chat, chat, p, s), post)
 	if added != nil && !added.has(p) {
@@ -163,8 +169,8 @@ func (r *Request) asChat(style chatStyle, s prefill.Support) string {
 	return chat
 }
 
-// extendConversation continues in the client's API. Only llama.cpp renders any request: for the others,
-// the probe has compared sample prompts.
+// extendConversation continues in the client's API. Only llama.cpp renders any request: for the
+// others, the probe has compared sample prompts.
 func (r *Request) extendConversation(p Prefix, s prefill.Support, post prefill.Post) (c Continuation, err error) {
 	var added *addition
 	if s.Server == prefill.LlamaCpp && r.toChat != nil {
@@ -222,7 +228,9 @@ func (r *Request) extendWithTags(p Prefix, s prefill.Support, post prefill.Post)
 	}
 	added, err := r.verify(chat, p, s, post)
 	// A template may put a space before a message, which the model has written itself.
-	addsSpace := added != nil && added.text != p.Text && strings.TrimLeft(added.text, " ") == strings.TrimLeft(p.Text, " ")
+	addsSpace := added != nil &&
+		added.text != p.Text &&
+		strings.TrimLeft(added.text, " ") == strings.TrimLeft(p.Text, " ")
 	refusesInline := IsObstacle(err) && p.inline && s.Server == prefill.VLLM && s.Close != ""
 	switch {
 	case (IsObstacle(err) || addsSpace) && r.takesTokens(s) && (p.Reasoning == "" || s.Close != ""):
@@ -265,19 +273,26 @@ func join(a, b string) string {
 }
 
 // chatOnly are the fields of a chat request that completions lack or read differently.
-var chatOnly = strings.Fields(`messages tools tool_choice parallel_tool_calls response_format documents chat_template_kwargs reasoning_effort
-	add_generation_prompt continue_final_message logprobs top_logprobs max_completion_tokens min_tokens stream_options`)
+var chatOnly = strings.Fields(
+	`messages tools tool_choice parallel_tool_calls response_format documents chat_template_kwargs reasoning_effort
+	add_generation_prompt continue_final_message logprobs top_logprobs max_completion_tokens min_tokens stream_options`,
+)
 
-// fromTokens asks vLLM's completions for what follows the tokens of the prompt and of the raw output: the
-// rest of the text, or with a track for Continuation.Reasoning, of the reasoning.
+// fromTokens asks vLLM's completions for what follows the tokens of the prompt and of the raw
+// output: the rest of the text, or with a track for Continuation.Reasoning, of the reasoning.
 func (r *Request) fromTokens(raw, reasoning string, s prefill.Support, post prefill.Post) (c Continuation, err error) {
 	chat, prompt, err := r.sameAsChat(s, post)
 	if err != nil {
 		return c, err
 	}
-	// vLLM returns its whole prompt as output if that ends in half a character, and takes this character for one.
+	// vLLM returns its whole prompt as output if that ends in half a character, and takes this
+	// character for one.
 	raw = strings.TrimRight(raw, string(unicode.ReplacementChar))
-	output, err := call(post, "/tokenize", encode(object{"model": gjson.Get(chat, "model").Value(), "prompt": raw, "add_special_tokens": false}))
+	output, err := call(post, "/tokenize", encode(object{
+		"model":              gjson.Get(chat, "model").Value(),
+		"prompt":             raw,
+		"add_special_tokens": false,
+	}))
 	if err != nil {
 		return c, err
 	}
@@ -289,13 +304,18 @@ func (r *Request) fromTokens(raw, reasoning string, s prefill.Support, post pref
 	if limit <= 0 {
 		return c, nil
 	}
-	body := set(without(chat, chatOnly), "prompt", push(prompt.Get("tokens").Raw, strings.Trim(output.Get("tokens").Raw, "[]")))
+	body := set(without(chat, chatOnly), "prompt",
+		push(prompt.Get("tokens").Raw, strings.Trim(output.Get("tokens").Raw, "[]")))
 	body = set(body, "stream_options", `{"include_usage":true,"continuous_usage_stats":true}`)
 	switch closing := strings.TrimSpace(s.Close); reasoning {
 	case Text:
 		body = set(set(body, "include_stop_str_in_output", "true"), "stop", encode(closing))
 	case Reasoning:
-		body = set(set(without(body, []string{"include_stop_str_in_output"}), "stop", encode(closing)), "skip_special_tokens", "false")
+		body = set(
+			set(without(body, []string{"include_stop_str_in_output"}), "stop", encode(closing)),
+			"skip_special_tokens",
+			"false",
+		)
 		c.StopLag = utf8.RuneCountInString(closing) - 1
 	}
 	c.Body = []byte(set(body, "max_tokens", strconv.Itoa(limit)))
@@ -348,12 +368,14 @@ func (r *Request) countInput(post prefill.Post) (int64, error) {
 		body = unstreamed(string(r.CountRequest()))
 	}
 	response, err := call(post, path, body)
-	return max(response.Get("input_tokens").Int(), response.Get("usage.input_tokens").Int(), response.Get("usage.prompt_tokens").Int()), err
+	return max(response.Get("input_tokens").Int(), response.Get("usage.input_tokens").Int(),
+		response.Get("usage.prompt_tokens").Int()), err
 }
 
 func unstreamed(request string) string { return without(request, []string{"stream", "stream_options"}) }
 
-// call returns an Obstacle if the server refuses a request, and another error if it is worth a retry.
+// call returns an Obstacle if the server refuses a request, and another error if it is worth a
+// retry.
 func call(post prefill.Post, path, body string) (gjson.Result, error) {
 	status, response, err := post(path, []byte(body))
 	switch {
@@ -362,7 +384,10 @@ func call(post prefill.Post, path, body string) (gjson.Result, error) {
 	case status == http.StatusTooManyRequests, status >= http.StatusBadGateway:
 		return gjson.Result{}, fmt.Errorf("POST %s: status %d", path, status)
 	case status != http.StatusOK:
-		return gjson.Result{}, &Obstacle{CauseServer, fmt.Sprintf("the server responds to POST %s with status %d", path, status)}
+		return gjson.Result{}, &Obstacle{
+			CauseServer,
+			fmt.Sprintf("the server responds to POST %s with status %d", path, status),
+		}
 	}
 	return gjson.ParseBytes(response), nil
 }

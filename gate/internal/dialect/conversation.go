@@ -15,10 +15,15 @@ import (
 const rawPromptBytes = 4 << 10
 
 // assistantTurns start the model's turn in common chat templates.
-var assistantTurns = []string{"|>assistant", "<|assistant|>", "<start_of_turn>model", "[/INST]", "<｜Assistant｜>", "\nAssistant:", "### Response:"}
+var assistantTurns = []string{
+	"|>assistant", "<|assistant|>", "<start_of_turn>model", "[/INST]", "<｜Assistant｜>", "\nAssistant:",
+	"### Response:",
+}
 
 // sessionHeaders carry the session ID of Claude Code, Codex, opencode, pi and other agents.
-var sessionHeaders = []string{"X-Claude-Code-Session-Id", "Session-Id", "Session_id", "X-Session-Id", "X-Session-Affinity"}
+var sessionHeaders = []string{
+	"X-Claude-Code-Session-Id", "Session-Id", "Session_id", "X-Session-Id", "X-Session-Affinity",
+}
 
 // subagentHeader tells apart the conversations within one session of Claude Code.
 const subagentHeader = "X-Claude-Code-Agent-Id"
@@ -56,7 +61,8 @@ func (d *Dialect) Conversation(header http.Header, fields func(name string) gjso
 	return [sha256.Size]byte(hash.Sum(nil))
 }
 
-// writeContent omits what clients change between turns: cache markers, and whether text is a string or a block.
+// writeContent omits what clients change between turns: cache markers, and whether text is a string
+// or a block.
 func writeContent(w io.Writer, content gjson.Result) {
 	for _, block := range content.Array() {
 		writeText(w, block.Str)
@@ -68,7 +74,8 @@ func writeContent(w io.Writer, content gjson.Result) {
 	}
 }
 
-// writeText writes in parts, because a hash takes bytes, and a copy of a whole prompt would be large.
+// writeText writes in parts, because a hash takes bytes, and a copy of a whole prompt would be
+// large.
 func writeText(w io.Writer, text string) {
 	part := make([]byte, min(len(text), 4<<10))
 	for text != "" {

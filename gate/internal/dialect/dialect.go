@@ -22,14 +22,16 @@ import (
 // Dialect is one API for generating text.
 type Dialect struct {
 	Framing
-	// Input names the request fields that grow with a conversation, in the order the model reads them.
+	// Input names the request fields that grow with a conversation, in the order the model reads
+	// them.
 	Input []string
 	// Limit is the field that limits generated tokens. It is in the object named Options, if any.
 	Options, Limit string
 	// Stores is set if a server keeps responses unless the request says "store": false.
 	Stores bool
 
-	// ErrorEvent encodes an error so that the API's SDKs raise it. last is the previous event's data.
+	// ErrorEvent encodes an error so that the API's SDKs raise it. last is the previous event's
+	// data.
 	ErrorEvent func(text string, last []byte) []byte
 	// NewWriter returns the Writer for one response.
 	NewWriter func(r *Request) Writer
@@ -70,7 +72,8 @@ type Endpoint struct {
 	Stateless bool
 	// Repeatable is Stateless, and also set for completions below an unknown path prefix.
 	Repeatable bool
-	// ModelSpecific is set if results of different models must not be mixed: vectors, scores, tokens.
+	// ModelSpecific is set if results of different models must not be mixed: vectors, scores,
+	// tokens.
 	ModelSpecific bool
 	// Unrated is set for health checks and model lists, which clients send on their own.
 	Unrated bool
@@ -110,7 +113,10 @@ func Lookup(method, path string) Endpoint {
 	case "messages", "chat", "generate_stream", "infer", "infer_stream", "ModelInfer", "ModelStreamInfer":
 		e.RunsModel = post
 	}
-	listsModels := path == "/v1/models" || path == "/models" || path == "/api/tags" || strings.HasPrefix(path, "/v1/models/")
+	listsModels := path == "/v1/models" ||
+		path == "/models" ||
+		path == "/api/tags" ||
+		strings.HasPrefix(path, "/v1/models/")
 	e.HealthCheck = inference.HealthCheck(method, path)
 	e.Unrated = e.Stateless && !post && listsModels || e.HealthCheck
 	e.SkipsEngine = e.HealthCheck || skipsEngine(method, name)
@@ -144,8 +150,8 @@ func WithErrorCode(body []byte, code string) []byte {
 	return []byte(replace(string(body), "error.code", encode(code)))
 }
 
-// WithoutRetry marks the error object of an ErrorEvent, if its API has one: the request may be what crashes servers.
-// It stands in for the header X-Should-Retry, which a stream can no longer get.
+// WithoutRetry marks the error object of an ErrorEvent, if its API has one: the request may be what
+// crashes servers. It stands in for the header X-Should-Retry, which a stream can no longer get.
 func WithoutRetry(event []byte) []byte {
 	const start = `"error":{` // a string would have the quotes escaped
 	return bytes.Replace(event, []byte(start), []byte(start+`"should_retry":false,`), 1)

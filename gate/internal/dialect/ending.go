@@ -21,10 +21,12 @@ import (
 const abortMessage = "the model server aborted the request"
 
 var endMarkers = [][]byte{
-	[]byte(`"finish_reason":"`), []byte(`"finish_reason": "`), []byte(`"abort"`), []byte(`"error"`), []byte(`"message_delta"`), []byte(`"response.completed"`),
+	[]byte(`"finish_reason":"`), []byte(`"finish_reason": "`), []byte(`"abort"`), []byte(`"error"`),
+	[]byte(`"message_delta"`), []byte(`"response.completed"`),
 }
 
-// MayEnd is a cheap test of an event's data. It is true for each event that can end the output or abort it.
+// MayEnd is a cheap test of an event's data. It is true for each event that can end the output or
+// abort it.
 func MayEnd(data []byte) bool {
 	return slices.ContainsFunc(endMarkers, func(marker []byte) bool { return bytes.Contains(data, marker) })
 }
@@ -48,7 +50,8 @@ func isAborted(root gjson.Result) bool {
 	case "message":
 		return root.Get("role").Str == "assistant" && root.Get("usage").Exists() && root.Get("stop_reason").Str == ""
 	case "response":
-		return root.Get("status").Str == "cancelled" || root.Get("status").Str == "failed" && root.Get("error.code").Str == "server_error"
+		return root.Get("status").Str == "cancelled" ||
+			root.Get("status").Str == "failed" && root.Get("error.code").Str == "server_error"
 	default:
 		if root.Get("_debug_info").Exists() { // Ollama has only rendered the prompt
 			return false
@@ -91,14 +94,16 @@ func ReadEnding(data []byte, usedTool bool) (Ending, bool) {
 	if root.Get("type").Str == "response.completed" {
 		root = root.Get("response")
 	}
-	if root.Get("status").Str != "completed" && cmp.Or(root.Get("stop_reason").Str, root.Get("delta.stop_reason").Str) != "end_turn" {
+	if root.Get("status").Str != "completed" &&
+		cmp.Or(root.Get("stop_reason").Str, root.Get("delta.stop_reason").Str) != "end_turn" {
 		return Ending{}, false
 	}
 	last := ""
 	for _, item := range root.Get("output").ForEach {
 		last = item.Get("arguments").Str
 	}
-	// After a finished call, a message ends with tool_use. SGLang closes the JSON of an aborted one.
+	// After a finished call, a message ends with tool_use. SGLang closes the JSON of an aborted
+	// one.
 	usedTool = usedTool || root.Get(`content.#(type=="tool_use")`).Exists()
 	tokens := root.Get("usage.output_tokens")
 	return Ending{Tokens: int(tokens.Int()), Unfinished: usedTool || tokens.Raw == "0" || isTruncatedJSON(last)}, true
@@ -120,7 +125,8 @@ func MarkAborted(document []byte) []byte {
 	if gjson.GetBytes(document, "stop_reason").Exists() {
 		return []byte(replace(string(document), "stop_reason", "null"))
 	}
-	return []byte(set(replace(string(document), "status", `"failed"`), "error", encode(object{"code": "server_error", "message": abortMessage})))
+	return []byte(set(replace(string(document), "status",
+		`"failed"`), "error", encode(object{"code": "server_error", "message": abortMessage})))
 }
 
 // AbortEvent returns the error event that replaces the event of an Ending.
@@ -129,7 +135,15 @@ func (d *Dialect) AbortEvent(ending []byte) []byte {
 		return []byte(typedEvent("error", object{"error": object{"type": "api_error", "message": abortMessage}}))
 	}
 	return []byte(typedEvent("error", object{
-		"message": abortMessage, "code": "server_error", "param": nil, "sequence_number": gjson.GetBytes(ending, "sequence_number").Int(),
-		"error": object{"message": abortMessage, "type": "server_error", "code": "server_error", "param": nil},
+		"message":         abortMessage,
+		"code":            "server_error",
+		"param":           nil,
+		"sequence_number": gjson.GetBytes(ending, "sequence_number").Int(),
+		"error": object{
+			"message": abortMessage,
+			"type":    "server_error",
+			"code":    "server_error",
+			"param":   nil,
+		},
 	}))
 }

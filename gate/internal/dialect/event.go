@@ -31,7 +31,9 @@ func (f Framing) Frames(res *http.Response) bool {
 	if f == NDJSON {
 		contentType = "application/x-ndjson"
 	}
-	return strings.HasPrefix(res.Header.Get("Content-Type"), contentType) && res.ContentLength < 0 && res.Header.Get("Content-Encoding") == ""
+	return strings.HasPrefix(res.Header.Get("Content-Type"), contentType) &&
+		res.ContentLength < 0 &&
+		res.Header.Get("Content-Encoding") == ""
 }
 
 // Terminator ends an event.
@@ -143,14 +145,18 @@ func (e *Event) fail(detail gjson.Result) bool {
 	switch code := detail.Get("code"); {
 	case detail.Get("http_status_code").Exists():
 		// TGI gives every error in a stream the status 422; only the message tells them apart.
-		e.Fault = slices.ContainsFunc([]string{"Request failed during generation", "Incomplete generation", "Model is overloaded"},
-			func(prefix string) bool { return strings.HasPrefix(e.Error, prefix) })
+		e.Fault = slices.ContainsFunc(
+			[]string{"Request failed during generation", "Incomplete generation", "Model is overloaded"},
+			func(prefix string) bool { return strings.HasPrefix(e.Error, prefix) },
+		)
 	case code.Type == gjson.Number:
 		e.Fault = code.Int() >= http.StatusInternalServerError
 	default:
-		// Beside a type, the code may be the server's own. Another gate that has given up says should_retry: false.
+		// Beside a type, the code may be the server's own. Another gate that has given up says
+		// should_retry: false.
 		faults := []string{"server_error", "api_error", "internal_error", "overloaded_error"}
-		e.Fault = slices.Contains(faults, code.Str) || slices.Contains(faults, detail.Get("type").Str) && detail.Get("should_retry").Type != gjson.False
+		e.Fault = slices.Contains(faults, code.Str) ||
+			slices.Contains(faults, detail.Get("type").Str) && detail.Get("should_retry").Type != gjson.False
 	}
 	return true
 }
@@ -199,7 +205,8 @@ type Prefix struct {
 	// InputTokens is the length of the client's input for Close, or 0 if it is unknown.
 	InputTokens int
 
-	// inline is set if Text is everything that the model has written, including its reasoning and tags.
+	// inline is set if Text is everything that the model has written, including its reasoning and
+	// tags.
 	inline bool
 }
 
@@ -215,8 +222,9 @@ type Writer interface {
 	// Close returns the missing closing events. Unless the output has finished, they report the
 	// token limit.
 	Close(p Prefix, finished bool) string
-	// KeepAlive returns an event without output that clients count as activity, or "" if Request.KeepAlive
-	// has to serve. opening is the data of the first event that any server sent, or empty.
+	// KeepAlive returns an event without output that clients count as activity, or "" if
+	// Request.KeepAlive has to serve. opening is the data of the first event that any server sent,
+	// or empty.
 	KeepAlive(p Prefix, opening string) string
 
 	emitter() emitter

@@ -21,9 +21,11 @@ const (
 	unlisted fieldRule = iota
 	// unsupported fields prevent resumption.
 	unsupported
-	// constraining fields set a grammar, which starts at the first generated token. They allow only a replay.
+	// constraining fields set a grammar, which starts at the first generated token. They allow only
+	// a replay.
 	constraining
-	// replayable fields allow only a replay: the same request again, checked against what the client has.
+	// replayable fields allow only a replay: the same request again, checked against what the
+	// client has.
 	replayable
 	// continuable fields also allow a continuation: the output so far is appended to the prompt.
 	continuable
@@ -40,10 +42,14 @@ func (f fieldRules) with(rule fieldRule, names string) fieldRules {
 	return f
 }
 
-// limits are the fields that count generated tokens. A continuation subtracts the tokens already sent.
-var limits = []string{"max_tokens", "max_completion_tokens", "max_output_tokens", "n_predict", "num_predict", "min_tokens"}
+// limits are the fields that count generated tokens. A continuation subtracts the tokens already
+// sent.
+var limits = []string{
+	"max_tokens", "max_completion_tokens", "max_output_tokens", "n_predict", "num_predict", "min_tokens",
+}
 
-// commonFields follows the source of vLLM, SGLang, llama.cpp, Ollama and TGI, and the OpenAI and Anthropic SDKs.
+// commonFields follows the source of vLLM, SGLang, llama.cpp, Ollama and TGI, and the OpenAI and
+// Anthropic SDKs.
 var commonFields = fieldRules{}.with(continuable, strings.Join(limits, " ")).
 	// The input. Each dialect checks the values that matter.
 	with(continuable, `model messages prompt tools tool_choice tool_prompt parallel_tool_calls response_format
@@ -77,12 +83,15 @@ var commonFields = fieldRules{}.with(continuable, strings.Join(limits, " ")).
 	with(unsupported, `mcp_servers container thread previous_input_messages enable_response_messages mm_payload
 		use_beam_search length_penalty function_call audio`)
 
-// riskyWords occur in the names of fields that may constrain or limit the output, add to each token's
-// output, change where the prompt ends, or run custom code.
-var riskyWords = strings.Fields(`grammar schema regex guided constrain structur format json choice logit processor custom xargs
-	max_ min_ limit budget stop prefix prefill suffix truncat embeds transfer_params session_params probs return_`)
+// riskyWords occur in the names of fields that may constrain or limit the output, add to each
+// token's output, change where the prompt ends, or run custom code.
+var riskyWords = strings.Fields(
+	`grammar schema regex guided constrain structur format json choice logit processor custom xargs
+	max_ min_ limit budget stop prefix prefill suffix truncat embeds transfer_params session_params probs return_`,
+)
 
-// ruleFor returns the rule for a field that is set. known is false if the field is only assumed to be harmless.
+// ruleFor returns the rule for a field that is set. known is false if the field is only assumed to
+// be harmless.
 func (f fieldRules) ruleFor(name string, value gjson.Result) (rule fieldRule, known bool) {
 	lower := strings.ToLower(name)
 	risky := func(word string) bool { return strings.Contains(lower, word) }
@@ -130,7 +139,8 @@ func (r *Request) checkFields(root gjson.Result, rules fieldRules) map[string]gj
 		case name == "reasoning_format" && strings.HasPrefix(value.Str, "deepseek"): // these stream like "auto"
 		case name == "reasoning_format" && value.Str == "none" && r.Dialect == Chat:
 			r.inlineReasoning = true
-		case (name == "add_generation_prompt" || name == "continue_final_message") && r.Dialect == Chat: // see checkConversation
+		case (name == "add_generation_prompt" || name == "continue_final_message") && r.Dialect == Chat:
+			// See checkConversation.
 		case name == "n" && r.oneChoice:
 		case name == "n" || name == "best_of" || name == "n_cmpl":
 			r.Multiple = true
@@ -161,8 +171,9 @@ func (r *Request) noteUnknown(name string, value gjson.Result) {
 	}
 }
 
-// AllProbeFields adds the unknown fields to ProbeFields, so that a probe shows whether one of them makes
-// the server start a new message. Their values often differ in each request, so this is for failures only.
+// AllProbeFields adds the unknown fields to ProbeFields, so that a probe shows whether one of them
+// makes the server start a new message. Their values often differ in each request, so this is for
+// failures only.
 func (r *Request) AllProbeFields() string {
 	fields := r.ProbeFields
 	for _, name := range r.unknown {
@@ -177,8 +188,8 @@ func (r *Request) constrainIf(condition bool, name string) {
 	r.replayIf(condition, name+" constrains the response to a grammar")
 }
 
-// NeverBuffersText reports whether the request itself rules out continuing its free-form text. Buffering
-// would then turn streaming off on every server, so the text is delivered unprotected.
+// NeverBuffersText reports whether the request itself rules out continuing its free-form text.
+// Buffering would then turn streaming off on every server, so the text is delivered unprotected.
 func (r *Request) NeverBuffersText() bool {
 	return (r.Unsupported != nil || r.ReplayOnly != nil) && !r.constrained && !r.JSON
 }

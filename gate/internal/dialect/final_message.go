@@ -11,8 +11,8 @@ import (
 	"github.com/hastate/hastate/internal/servers/prefill"
 )
 
-// finalMessage is an assistant message with which the client has ended its request. Depending on the
-// server, that is the start of the response, or a finished turn.
+// finalMessage is an assistant message with which the client has ended its request. Depending on
+// the server, that is the start of the response, or a finished turn.
 type finalMessage struct {
 	exists bool
 	text   string
@@ -33,7 +33,8 @@ func (r *Request) checkConversation(list gjson.Result) {
 	if f.exists {
 		onlyText := true
 		for name, value := range last.ForEach {
-			onlyText = onlyText && (value.String() == "" || strings.Contains(" role content type id status ", " "+name.Str+" "))
+			onlyText = onlyText &&
+				(value.String() == "" || strings.Contains(" role content type id status ", " "+name.Str+" "))
 		}
 		for _, part := range last.Get("content").Array() {
 			onlyText = onlyText && (!part.IsObject() || strings.HasSuffix(part.Get("type").Str, "text"))
@@ -43,10 +44,15 @@ func (r *Request) checkConversation(list gjson.Result) {
 		f.continued = r.values["continue_final_message"].Bool()
 		f.incomplete = last.Get("status").Str == "incomplete" || last.Get("status").Str == "in_progress"
 	}
-	r.replayIf(!f.continued && (r.values["continue_final_message"].Bool() || r.values["add_generation_prompt"].Type == gjson.False), "the request changes where its prompt ends")
+	r.replayIf(
+		!f.continued &&
+			(r.values["continue_final_message"].Bool() || r.values["add_generation_prompt"].Type == gjson.False),
+		"the request changes where its prompt ends",
+	)
 }
 
-// continuesFinal reports whether a server takes the request's final message for the start of the response.
+// continuesFinal reports whether a server takes the request's final message for the start of the
+// response.
 func (r *Request) continuesFinal(s prefill.Support) bool {
 	f := r.final
 	if s.Server == prefill.VLLM || s.Server == prefill.SGLang {
@@ -55,8 +61,8 @@ func (r *Request) continuesFinal(s prefill.Support) bool {
 	return f.exists && (f.continued && r.Dialect == Chat || !s.StartsNewTurn)
 }
 
-// reopened returns a request and output to which a new assistant message can be added. If the server continues
-// the final message, that moves from the list to the start of the output.
+// reopened returns a request and output to which a new assistant message can be added. If the
+// server continues the final message, that moves from the list to the start of the output.
 func (r *Request) reopened(request, list string, p Prefix, s prefill.Support) (string, Prefix) {
 	items := gjson.Get(request, list).Array()
 	switch last := len(items) - 1; {

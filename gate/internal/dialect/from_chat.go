@@ -62,7 +62,10 @@ func (c *Converter) Convert(e *Event, data string) string {
 			}
 		case strings.HasSuffix(d.Track, ".name"):
 			c.afterCall = true
-			events.WriteString(c.out.call(gjson.Get(data, strings.TrimSuffix(d.Path, "function.name")+"id").Str, d.Text))
+			events.WriteString(c.out.call(
+				gjson.Get(data, strings.TrimSuffix(d.Path, "function.name")+"id").Str,
+				d.Text,
+			))
 		case strings.HasSuffix(d.Track, ".arguments"):
 			events.WriteString(c.out.delta(arguments, d.Text))
 		}
@@ -90,7 +93,8 @@ type chunkEmitter struct {
 func (w *chunkWriter) emitter() emitter { return chunkEmitter{w.first, w.owesUsage} }
 
 func (c chunkEmitter) delta(track, text string) string {
-	return dataEvent(chunkLike(c.first, `"delta":`+encode(object{map[string]string{Reasoning: "reasoning", Text: "content"}[track]: text})))
+	return dataEvent(chunkLike(c.first,
+		`"delta":`+encode(object{map[string]string{Reasoning: "reasoning", Text: "content"}[track]: text})))
 }
 
 func (chunkEmitter) call(string, string) string { return "" }
@@ -159,7 +163,8 @@ func (m *messagesEmitter) end(reason, stop string, usage gjson.Result) string {
 	}
 	// message_start had the input tokens.
 	counts := object{"output_tokens": usage.Get("completion_tokens").Int()}
-	return m.stop() + typedEvent("message_delta", object{"delta": delta, "usage": counts}) + typedEvent("message_stop", object{})
+	return m.stop() + typedEvent("message_delta", object{"delta": delta, "usage": counts}) +
+		typedEvent("message_stop", object{})
 }
 
 type responsesEmitter struct {
@@ -194,7 +199,12 @@ func (r *responsesEmitter) start(prefix, deltaType string, item object) string {
 	r.item = &outputItem{kind: kind, id: id, raw: encode(item), deltaType: deltaType}
 	events += r.event("response.output_item.added", object{"output_index": 0, "item": item})
 	if kind == "message" {
-		events += r.event("response.content_part.added", object{"item_id": id, "output_index": 0, "content_index": 0, "part": r.item.part()})
+		events += r.event("response.content_part.added", object{
+			"item_id":       id,
+			"output_index":  0,
+			"content_index": 0,
+			"part":          r.item.part(),
+		})
 	}
 	return events
 }
@@ -209,7 +219,12 @@ func (r *responsesEmitter) stop(status string) string {
 		return item.finish(status, r.event)
 	}
 	done := json.RawMessage(replace(replace(item.raw, arguments, encode(string(item.text))), "status", encode(status)))
-	return r.event("response.function_call_arguments.done", object{"item_id": item.id, "output_index": 0, "name": gjson.Get(item.raw, "name").Str, arguments: string(item.text)}) +
+	return r.event("response.function_call_arguments.done", object{
+		"item_id":      item.id,
+		"output_index": 0,
+		"name":         gjson.Get(item.raw, "name").Str,
+		arguments:      string(item.text),
+	}) +
 		r.event("response.output_item.done", object{"output_index": 0, "item": done})
 }
 
@@ -220,11 +235,19 @@ func (r *responsesEmitter) delta(track, text string) (events string) {
 	}
 	switch {
 	case track == Reasoning && open != "reasoning":
-		events = r.start("rs_", r.reasoningType, object{"type": "reasoning", "summary": []object{}, "content": []object{}})
+		events = r.start("rs_", r.reasoningType, object{
+			"type":    "reasoning",
+			"summary": []object{},
+			"content": []object{},
+		})
 	case track == arguments && open != "function_call":
 		return ""
 	case track == Text && open != "message":
-		events = r.start("msg_", "response.output_text.delta", object{"type": "message", "role": "assistant", "content": []object{}})
+		events = r.start("msg_", "response.output_text.delta", object{
+			"type":    "message",
+			"role":    "assistant",
+			"content": []object{},
+		})
 	}
 	r.item.text = append(r.item.text, text...)
 	fields := object{"item_id": r.item.id, "output_index": 0, "delta": text}
@@ -238,10 +261,20 @@ func (r *responsesEmitter) delta(track, text string) (events string) {
 }
 
 func (r *responsesEmitter) call(id, name string) string {
-	return r.start("fc_", "response.function_call_arguments.delta", object{"type": "function_call", "call_id": id, "name": name, arguments: ""})
+	return r.start("fc_", "response.function_call_arguments.delta", object{
+		"type":    "function_call",
+		"call_id": id,
+		"name":    name,
+		arguments: "",
+	})
 }
 
 func (r *responsesEmitter) end(reason, _ string, usage gjson.Result) string {
-	status, response := endedResponse(set(r.response, "output", "[]"), reason != "length", int(usage.Get("prompt_tokens").Int()), int(usage.Get("completion_tokens").Int()))
+	status, response := endedResponse(
+		set(r.response, "output", "[]"),
+		reason != "length",
+		int(usage.Get("prompt_tokens").Int()),
+		int(usage.Get("completion_tokens").Int()),
+	)
 	return r.stop(status) + r.event("response."+status, object{"response": json.RawMessage(response)})
 }

@@ -9,8 +9,8 @@ import (
 	"github.com/hastate/hastate/internal/servers/prefill"
 )
 
-// splitInline divides inline output at the tags that the template renders. That would otherwise put an
-// empty pair of tags before the text's own. ok is false if the output has nothing but tags.
+// splitInline divides inline output at the tags that the template renders. That would otherwise put
+// an empty pair of tags before the text's own. ok is false if the output has nothing but tags.
 func splitInline(p Prefix, s prefill.Support) (_ Prefix, ok bool) {
 	// If the prompt ends with the opening tag, the text may repeat it.
 	opening := cmp.Or(s.Open, strings.Replace(strings.TrimSpace(s.Close), "/", "", 1)+"\n")

@@ -26,7 +26,8 @@ func encode(v any) string {
 	return string(text)
 }
 
-// pick returns the raw values of the named fields of an object, in one pass. Missing ones are empty.
+// pick returns the raw values of the named fields of an object, in one pass. Missing ones are
+// empty.
 func pick(data string, names ...string) []string {
 	values := make([]string, len(names))
 	for name, value := range jsonscan.Members(data) {

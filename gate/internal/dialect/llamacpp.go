@@ -13,15 +13,25 @@ import (
 
 // LlamaCpp is llama.cpp's own completion API. It has no template, so it needs no probe.
 var LlamaCpp = &Dialect{
-	suffix: "/completion", Input: []string{"prompt"}, Limit: "max_tokens", fields: commonFields.with(continuable, "return_tokens"),
+	suffix: "/completion",
+	Input:  []string{"prompt"},
+	Limit:  "max_tokens",
+	fields: commonFields.with(continuable, "return_tokens"),
 	ErrorEvent: func(text string, _ []byte) []byte {
 		return []byte(dataEvent(encode(object{"error": text, "code": http.StatusBadGateway})))
 	},
 	NewWriter: func(*Request) Writer {
-		return &chunkWriter{usage: usagePaths{input: "tokens_evaluated", output: "tokens_predicted"}, atLimit: func(first string, p Prefix) string {
-			last := replace(replace(first, "content", `""`), "tokens", "[]")
-			return dataEvent(set(set(set(last, "stop", "true"), "stop_type", `"limit"`), "tokens_predicted", strconv.Itoa(p.Tokens)))
-		}}
+		return &chunkWriter{
+			usage: usagePaths{input: "tokens_evaluated", output: "tokens_predicted"},
+			atLimit: func(first string, p Prefix) string {
+				last := replace(replace(first, "content", `""`), "tokens", "[]")
+				return dataEvent(set(
+					set(set(last, "stop", "true"), "stop_type", `"limit"`),
+					"tokens_predicted",
+					strconv.Itoa(p.Tokens),
+				))
+			},
+		}
 	},
 	decode: func(data gjson.Result, e *Event) {
 		stop := data.Get("stop")

@@ -17,8 +17,11 @@ import (
 
 // Messages is the Anthropic Messages API.
 var Messages = &Dialect{
-	suffix: "/v1/messages", Input: []string{"messages"}, Limit: "max_tokens",
-	fields: commonFields.with(continuable, "system stop_sequences thinking output_config output_format cache_control context_management"),
+	suffix: "/v1/messages",
+	Input:  []string{"messages"},
+	Limit:  "max_tokens",
+	fields: commonFields.with(continuable,
+		"system stop_sequences thinking output_config output_format cache_control context_management"),
 	ErrorEvent: func(text string, _ []byte) []byte {
 		detail := openAIError(http.StatusBadGateway, text)
 		detail["type"] = "api_error"
@@ -51,8 +54,11 @@ var Messages = &Dialect{
 
 // messagesErrors are the API's error types for the gate's refusals.
 var messagesErrors = map[int]string{
-	http.StatusUnauthorized: "authentication_error", http.StatusNotFound: "not_found_error",
-	http.StatusForbidden: "permission_error", http.StatusRequestEntityTooLarge: "request_too_large", http.StatusTooManyRequests: "rate_limit_error",
+	http.StatusUnauthorized:          "authentication_error",
+	http.StatusNotFound:              "not_found_error",
+	http.StatusForbidden:             "permission_error",
+	http.StatusRequestEntityTooLarge: "request_too_large",
+	http.StatusTooManyRequests:       "rate_limit_error",
 }
 
 func decodeMessages(data gjson.Result, e *Event) {
@@ -135,7 +141,10 @@ func (w *messagesWriter) Write(e *Event, data string) (before, after string) {
 	case w.switched && e.Type == "message_start":
 		return "", ""
 	case w.switched && e.Type == "message_delta":
-		return w.stopUnclaimed(), usagePaths{input: "usage.input_tokens", output: "usage.output_tokens"}.correct(data, w.tokens)
+		return w.stopUnclaimed(), usagePaths{input: "usage.input_tokens", output: "usage.output_tokens"}.correct(
+			data,
+			w.tokens,
+		)
 	}
 	return "", data
 }
@@ -205,7 +214,10 @@ func (w *messagesWriter) Close(p Prefix, finished bool) string {
 		if p.InputTokens > 0 {
 			usage["input_tokens"] = p.InputTokens
 		}
-		events += typedEvent("message_delta", object{"delta": object{"stop_reason": "max_tokens", "stop_sequence": nil}, "usage": usage})
+		events += typedEvent("message_delta", object{
+			"delta": object{"stop_reason": "max_tokens", "stop_sequence": nil},
+			"usage": usage,
+		})
 	}
 	return events + typedEvent("message_stop", object{})
 }

@@ -13,12 +13,19 @@ import (
 )
 
 var ollamaFields = fieldRules{}.
-	with(continuable, "model messages prompt system template context raw images tools think stream options keep_alive truncate shift logprobs top_logprobs").
+	with(continuable,
+		"model messages prompt system template context raw images tools think stream options keep_alive truncate "+
+			"shift logprobs top_logprobs").
 	with(constraining, "format").with(replayable, "suffix")
 
 // OllamaChat is Ollama's own chat API.
 var OllamaChat = &Dialect{
-	suffix: "/api/chat", Framing: NDJSON, Input: []string{"messages"}, Options: "options", Limit: "num_predict", fields: ollamaFields,
+	suffix:     "/api/chat",
+	Framing:    NDJSON,
+	Input:      []string{"messages"},
+	Options:    "options",
+	Limit:      "num_predict",
+	fields:     ollamaFields,
 	ErrorEvent: ollamaErrorEvent,
 	NewWriter:  func(*Request) Writer { return newOllamaWriter(emptyOllamaMessage) },
 	keepAlive:  func(r *Request) string { return ollamaChunk(string(r.Body), emptyOllamaMessage+`,"done":false`) },
@@ -44,7 +51,12 @@ var OllamaChat = &Dialect{
 
 // OllamaGenerate is Ollama's own completion API.
 var OllamaGenerate = &Dialect{
-	suffix: "/api/generate", Framing: NDJSON, Input: []string{"context", "prompt"}, Options: "options", Limit: "num_predict", fields: ollamaFields,
+	suffix:     "/api/generate",
+	Framing:    NDJSON,
+	Input:      []string{"context", "prompt"},
+	Options:    "options",
+	Limit:      "num_predict",
+	fields:     ollamaFields,
 	ErrorEvent: ollamaErrorEvent,
 	NewWriter:  func(*Request) Writer { return newOllamaWriter(`"response":""`) },
 	keepAlive:  func(r *Request) string { return ollamaChunk(string(r.Body), `"response":"","done":false`) },
@@ -109,14 +121,16 @@ func extendOllamaPrompt(body string, p Prefix, post prefill.Post) (string, error
 		return extendPrompt(body, p, post)
 	}
 	render := func() (string, error) {
-		_, response, err := post("/api/generate", []byte(set(set(body, "stream", "false"), "_debug_render_only", "true")))
+		_, response, err := post("/api/generate",
+			[]byte(set(set(body, "stream", "false"), "_debug_render_only", "true")))
 		return gjson.GetBytes(response, "_debug_info.rendered_template").Str, err
 	}
 	prompt, err := render()
 	if err != nil {
 		return "", err
 	}
-	body = set(replace(replace(body, "context", "null"), "prompt", encode(prompt+p.Text)), "template", `"{{ .Prompt }}"`)
+	body = set(replace(replace(body, "context", "null"), "prompt", encode(prompt+p.Text)), "template",
+		`"{{ .Prompt }}"`)
 	extended, err := render()
 	if err == nil && (prompt == "" || extended != prompt+p.Text) {
 		err = unverifiedText
@@ -134,7 +148,16 @@ func ollamaChunk(from, members string) string {
 }
 
 func newOllamaWriter(empty string) Writer {
-	return &chunkWriter{usage: usagePaths{input: "prompt_eval_count", output: "eval_count"}, limitHasInput: true, atLimit: func(first string, p Prefix) string {
-		return ollamaChunk(first, empty+fmt.Sprintf(`,"done":true,"done_reason":"length","prompt_eval_count":%d,"eval_count":%d`, p.InputTokens, p.Tokens))
-	}}
+	return &chunkWriter{
+		usage:         usagePaths{input: "prompt_eval_count", output: "eval_count"},
+		limitHasInput: true,
+		atLimit: func(first string, p Prefix) string {
+			return ollamaChunk(
+				first,
+				empty+
+					fmt.Sprintf(`,"done":true,"done_reason":"length","prompt_eval_count":%d,"eval_count":%d`,
+						p.InputTokens, p.Tokens),
+			)
+		},
+	}
 }

@@ -93,7 +93,10 @@ func (d *Dialect) parse(body []byte, oneChoice bool) *Request {
 	switches := slices.DeleteFunc(slices.Clone(r.unknown), func(name string) bool { return !r.values[name].IsBool() })
 	r.Tools = r.values["tools"].Get("0").Exists()
 	r.ProbeFields = "{}"
-	for _, name := range append([]string{"model", "chat_template_kwargs", "reasoning_effort", "think", "keep_alive"}, switches...) {
+	for _, name := range append(
+		[]string{"model", "chat_template_kwargs", "reasoning_effort", "think", "keep_alive"},
+		switches...,
+	) {
 		if value := r.values[name]; value.Exists() {
 			r.ProbeFields = set(r.ProbeFields, name, value.Raw)
 		}
@@ -116,7 +119,8 @@ func (r *Request) readSampling(values map[string]gjson.Result) {
 	temperature := values["temperature"]
 	seed := values["seed"]
 	// vLLM, llama.cpp and Ollama pick a random seed for -1, which llama.cpp stores as a uint32.
-	r.Deterministic = seed.Type == gjson.Number && seed.Num != -1 && seed.Num != math.MaxUint32 || temperature.Type == gjson.Number && temperature.Num == 0
+	r.Deterministic = seed.Type == gjson.Number && seed.Num != -1 && seed.Num != math.MaxUint32 ||
+		temperature.Type == gjson.Number && temperature.Num == 0
 	for _, name := range limits {
 		// Servers disagree on which limit takes precedence, so each one applies.
 		if n := int(values[name].Int()); n > 0 && name != "min_tokens" && (r.limit == 0 || n < r.limit) {
@@ -147,10 +151,16 @@ func (r *Request) checkFormat(name string, format gjson.Result) {
 }
 
 var (
-	unverifiedText      = &Obstacle{CauseServer, "the server is not verified to continue text in this API (see hactl preset test)"}
-	unverifiedReasoning = &Obstacle{CauseServer, "the server is not verified to continue a response with reasoning (see hactl preset test)"}
-	unknownLength       = &Obstacle{CauseServer, "without max_tokens the remaining length is unknown"}
-	restartsGrammar     = &Obstacle{CauseServer, "the server would restart the grammar of response_format"}
+	unverifiedText = &Obstacle{
+		CauseServer,
+		"the server is not verified to continue text in this API (see hactl preset test)",
+	}
+	unverifiedReasoning = &Obstacle{
+		CauseServer,
+		"the server is not verified to continue a response with reasoning (see hactl preset test)",
+	}
+	unknownLength   = &Obstacle{CauseServer, "without max_tokens the remaining length is unknown"}
+	restartsGrammar = &Obstacle{CauseServer, "the server would restart the grammar of response_format"}
 )
 
 // Support returns what a server with the probed support continues of this request.
@@ -172,12 +182,17 @@ func (r *Request) Support(probed prefill.Support) prefill.Support {
 	return r.support(r, probed)
 }
 
-// losesPrompt reports whether the template drops part of a prompt like this one when a message follows it.
+// losesPrompt reports whether the template drops part of a prompt like this one when a message
+// follows it.
 func (r *Request) losesPrompt(s prefill.Support) bool {
-	return s.LosesPrompt || s.LosesSystem && r.system || s.LosesTools && r.Tools || s.LosesReasoning && r.content().turnReasoning
+	return s.LosesPrompt ||
+		s.LosesSystem && r.system ||
+		s.LosesTools && r.Tools ||
+		s.LosesReasoning && r.content().turnReasoning
 }
 
-// HasPrompt reports whether the input is a prompt, to which the output is appended without a template.
+// HasPrompt reports whether the input is a prompt, to which the output is appended without a
+// template.
 func (r *Request) HasPrompt() bool { return r.Input[len(r.Input)-1] == "prompt" }
 
 // Obstacle returns why a server cannot continue output with reasoning, text or both, or nil.
@@ -220,11 +235,13 @@ func (r *Request) Exhausted(tokens int) bool { return r.limit > 0 && tokens >= r
 // AtMost returns tokens, or the request's limit if that is lower.
 func (r *Request) AtMost(tokens int) int { return min(tokens, cmp.Or(r.limit, tokens)) }
 
-// MaxStopStart is the longest start of a stop string that SplitsStop finds. With maxStops, it bounds the work for each event.
+// MaxStopStart is the longest start of a stop string that SplitsStop finds. With maxStops, it
+// bounds the work for each event.
 const MaxStopStart, maxStops = 64, 64
 
 // SplitsStop reports whether text ends with the start of a stop string. Servers search only their
-// own output, so a continuation would run past it. vLLM and TGI send such text; the others hold it back.
+// own output, so a continuation would run past it. vLLM and TGI send such text; the others hold it
+// back.
 func (r *Request) SplitsStop(text string) bool {
 	for _, stop := range r.stops {
 		for n := min(len(stop), len(text), MaxStopStart); n > 0; n-- {
@@ -243,7 +260,8 @@ func (r *Request) StopSpans(text []byte, at int) bool {
 	})
 }
 
-// KeepAlive returns an event that the API's clients ignore. Some do not count a comment as activity.
+// KeepAlive returns an event that the API's clients ignore. Some do not count a comment as
+// activity.
 func (r *Request) KeepAlive() string {
 	if r.keepAlive == nil {
 		return Comment("keep-alive")

@@ -15,8 +15,14 @@ import (
 
 // Responses is the OpenAI Responses API.
 var Responses = &Dialect{
-	suffix: "/responses", Input: []string{"input"}, Limit: "max_output_tokens", Stores: true,
-	fields: commonFields.with(continuable, "input instructions text include max_tool_calls client_metadata").with(replayable, "truncation"),
+	suffix: "/responses",
+	Input:  []string{"input"},
+	Limit:  "max_output_tokens",
+	Stores: true,
+	fields: commonFields.with(continuable, "input instructions text include max_tool_calls client_metadata").with(
+		replayable,
+		"truncation",
+	),
 	ErrorEvent: func(text string, last []byte) []byte {
 		// The API defines the flat fields, but the SDKs raise only on "error".
 		detail := openAIError(http.StatusBadGateway, text)
@@ -48,7 +54,8 @@ var Responses = &Dialect{
 var repeatableTools = strings.Fields(`function custom namespace local_shell apply_patch computer computer_use_preview
 	tool_search file_search image_generation`)
 
-// HasActingTools reports whether a request lists a tool that has side effects if its server runs it.
+// HasActingTools reports whether a request lists a tool that has side effects if its server runs
+// it.
 func (e Endpoint) HasActingTools(request gjson.Result) bool {
 	if e.Dialect != Responses {
 		return false
@@ -87,7 +94,8 @@ func extendResponses(request string, p Prefix, _ prefill.Post) (string, error) {
 	return withItems(request, p, object{"encrypted_content": p.Reasoning}, object{}), nil
 }
 
-// withItems adds output to a request's input. reasoning and message have the fields that depend on the server.
+// withItems adds output to a request's input. reasoning and message have the fields that depend on
+// the server.
 func withItems(request string, p Prefix, reasoning, message object) string {
 	input := gjson.Get(request, "input")
 	items := input.Raw
@@ -95,11 +103,20 @@ func withItems(request string, p Prefix, reasoning, message object) string {
 		items = `[{"role":"user","content":` + items + `}]`
 	}
 	if p.Reasoning != "" {
-		maps.Copy(reasoning, object{"type": "reasoning", "summary": []object{}, "content": []object{{"type": "reasoning_text", "text": p.Reasoning}}})
+		maps.Copy(reasoning, object{
+			"type":    "reasoning",
+			"summary": []object{},
+			"content": []object{{"type": "reasoning_text", "text": p.Reasoning}},
+		})
 		items = push(items, encode(reasoning))
 	}
 	if p.Text != "" || p.Answering {
-		maps.Copy(message, object{"type": "message", "role": "assistant", "status": "incomplete", "content": []object{{"type": "output_text", "text": p.Text}}})
+		maps.Copy(message, object{
+			"type":    "message",
+			"role":    "assistant",
+			"status":  "incomplete",
+			"content": []object{{"type": "output_text", "text": p.Text}},
+		})
 		items = push(items, encode(message))
 	}
 	return replace(request, "input", items)
@@ -122,14 +139,17 @@ func decodeResponses(data gjson.Result, e *Event) {
 		if data.Get("content_index").Int()+data.Get("summary_index").Int() > 0 {
 			e.Opaque = severalParts
 		}
-	case "output_text.done", "reasoning_text.done", "reasoning_summary_text.done", "content_part.done", "reasoning_part.done", "reasoning_summary_part.done":
+	case "output_text.done", "reasoning_text.done", "reasoning_summary_text.done", "content_part.done",
+		"reasoning_part.done", "reasoning_summary_part.done":
 	case "output_item.added", "output_item.done":
-		// A completed item proves nothing: vLLM and SGLang complete the item of an aborted response.
+		// A completed item proves nothing: vLLM and SGLang complete the item of an aborted
+		// response.
 		if item := data.Get("item.type").Str; item != "message" && item != "reasoning" {
 			e.Tool = true
 			e.Opaque = toolSent
 		}
-	case "function_call_arguments.delta", "function_call_arguments.done", "custom_tool_call_input.delta", "custom_tool_call_input.done":
+	case "function_call_arguments.delta", "function_call_arguments.done", "custom_tool_call_input.delta",
+		"custom_tool_call_input.done":
 		e.Tool = true
 		e.Opaque = toolSent
 	case "completed", "incomplete":

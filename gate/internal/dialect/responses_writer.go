@@ -41,7 +41,11 @@ type outputItem struct {
 	source string
 }
 
-var responsesUsage = usagePaths{"response.usage.input_tokens", "response.usage.output_tokens", "response.usage.input_tokens_details.cached_tokens"}
+var responsesUsage = usagePaths{
+	"response.usage.input_tokens",
+	"response.usage.output_tokens",
+	"response.usage.input_tokens_details.cached_tokens",
+}
 
 func (w *responsesWriter) Switch(p Prefix) {
 	w.renumber()
@@ -83,7 +87,11 @@ func (w *responsesWriter) KeepAlive(p Prefix, opening string) string {
 	w.renumber()
 	if p.Partial && w.delta != "" {
 		w.sequence++
-		data := replace(replace(replace(w.delta, "delta", `""`), "logprobs", "[]"), "sequence_number", strconv.FormatInt(w.sequence, 10))
+		data := replace(
+			replace(replace(w.delta, "delta", `""`), "logprobs", "[]"),
+			"sequence_number",
+			strconv.FormatInt(w.sequence, 10),
+		)
 		return "event: " + gjson.Get(data, "type").Str + "\n" + dataEvent(data)
 	}
 	output := "[]"
@@ -138,7 +146,9 @@ func (w *responsesWriter) find(e *Event, data string) *outputItem {
 	}
 	i := slices.IndexFunc(w.items, func(item *outputItem) bool { return item.source == source })
 	if i < 0 {
-		i = slices.IndexFunc(w.items, func(item *outputItem) bool { return item.inherited && item.source == "" && item.kind == kind })
+		i = slices.IndexFunc(w.items, func(item *outputItem) bool {
+			return item.inherited && item.source == "" && item.kind == kind
+		})
 	}
 	if i < 0 || source == "" {
 		return nil
@@ -209,7 +219,8 @@ func (item *outputItem) adopt(e *Event, data string) string {
 	return data
 }
 
-// finishInherited ends the open inherited items: all, or those the current server has not mentioned.
+// finishInherited ends the open inherited items: all, or those the current server has not
+// mentioned.
 func (w *responsesWriter) finishInherited(all bool) string {
 	var events strings.Builder
 	for _, item := range w.items {
@@ -248,14 +259,25 @@ func (item *outputItem) withText() string {
 // finish returns the events that end a message or reasoning, each framed by event.
 func (item *outputItem) finish(status string, event func(kind string, fields object) string) (events string) {
 	if kind, ok := strings.CutSuffix(item.deltaType, ".delta"); ok {
-		events = event(kind+".done", object{"item_id": item.id, "output_index": item.index, item.indexName(): 0, "text": string(item.text)})
+		events = event(kind+".done", object{
+			"item_id":        item.id,
+			"output_index":   item.index,
+			item.indexName(): 0,
+			"text":           string(item.text),
+		})
 	}
 	if item.kind == "message" {
-		events += event("response.content_part.done", object{"item_id": item.id, "output_index": item.index, item.indexName(): 0, "part": item.part()})
+		events += event("response.content_part.done", object{
+			"item_id":        item.id,
+			"output_index":   item.index,
+			item.indexName(): 0,
+			"part":           item.part(),
+		})
 	}
 	item.open = false
 	item.raw = replace(item.withText(), "status", encode(status))
-	return events + event("response.output_item.done", object{"output_index": item.index, "item": json.RawMessage(item.raw)})
+	return events +
+		event("response.output_item.done", object{"output_index": item.index, "item": json.RawMessage(item.raw)})
 }
 
 // event frames a synthesized event. Like llama.cpp's own, it has no number if the stream has none.
@@ -302,11 +324,17 @@ func (w *responsesWriter) NeedsInputTokens(bool) bool { return true }
 func (w *responsesWriter) Close(p Prefix, finished bool) string {
 	w.Switch(p)
 	events := w.finishInherited(true)
-	status, response := endedResponse(set(cmp.Or(w.response, "{}"), "output", w.output()), finished, p.InputTokens, p.Tokens)
+	status, response := endedResponse(
+		set(cmp.Or(w.response, "{}"), "output", w.output()),
+		finished,
+		p.InputTokens,
+		p.Tokens,
+	)
 	return events + w.event("response."+status, object{"response": json.RawMessage(response)})
 }
 
-// endedResponse returns the status and the object of a response that has finished or reached its limit.
+// endedResponse returns the status and the object of a response that has finished or reached its
+// limit.
 func endedResponse(response string, finished bool, input, output int) (status, ended string) {
 	status = "completed"
 	if !finished {

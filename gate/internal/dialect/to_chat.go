@@ -15,8 +15,8 @@ import (
 	"github.com/hastate/hastate/internal/servers/prefill"
 )
 
-// vLLM and SGLang serve Messages and Responses by converting them to a chat request, each in its own
-// way. This file arrives at the same conversation, for a Continuation. The server's token count
+// vLLM and SGLang serve Messages and Responses by converting them to a chat request, each in its
+// own way. This file arrives at the same conversation, for a Continuation. The server's token count
 // decides whether it did.
 
 // chatStyle is one way to convert a request.
@@ -32,14 +32,20 @@ type chatStyle struct {
 
 func chatStyles(server prefill.Server) []chatStyle {
 	if server == prefill.SGLang {
-		return []chatStyle{{sglang: true}, {sglang: true, oneSystem: true}, {sglang: true, textOnly: true}, {sglang: true, oneSystem: true, textOnly: true}}
+		return []chatStyle{
+			{sglang: true},
+			{sglang: true, oneSystem: true},
+			{sglang: true, textOnly: true},
+			{sglang: true, oneSystem: true, textOnly: true},
+		}
 	}
 	return []chatStyle{{}, {oneSystem: true}, {alwaysReasons: true}, {oneSystem: true, alwaysReasons: true}}
 }
 
 // content describes a request's input and tools.
 type content struct {
-	// media is set for images and the like, and specialTools for tools that are not converted for vLLM.
+	// media is set for images and the like, and specialTools for tools that are not converted for
+	// vLLM.
 	media, specialTools bool
 	// turnReasoning is set if the input has reasoning that no later message from the user follows.
 	turnReasoning bool
@@ -61,11 +67,18 @@ func (r *Request) scanContent() (c content) {
 			return
 		}
 		for _, item := range jsonscan.Members(list) {
-			fields := pick(item, "type", "role", "clear_at", "content", "output", "reasoning", "reasoning_content", "thinking")
+			fields := pick(item, "type", "role", "clear_at", "content", "output", "reasoning", "reasoning_content",
+				"thinking")
 			kind := gjson.Parse(fields[0]).Str
-			c.media = c.media || slices.ContainsFunc([]string{"image", "audio", "video", "file", "embeds"}, func(word string) bool { return strings.Contains(kind, word) })
+			c.media = c.media ||
+				slices.ContainsFunc([]string{
+					"image", "audio", "video", "file", "embeds",
+				}, func(word string) bool { return strings.Contains(kind, word) })
 			note(strings.Repeat(">", depth) + kind + gjson.Parse(fields[1]).Str + gjson.Parse(fields[2]).Str)
-			if kind == "reasoning" || slices.ContainsFunc(fields[5:], func(value string) bool { return value != "" && value != "null" && value != `""` }) {
+			if kind == "reasoning" ||
+				slices.ContainsFunc(fields[5:], func(value string) bool {
+					return value != "" && value != "null" && value != `""`
+				}) {
 				c.turnReasoning = true
 			} else if c.turnReasoning && fields[1] == `"user"` && !strings.Contains(fields[3], `"tool_result"`) {
 				c.turnReasoning = false
@@ -124,7 +137,10 @@ func (c *chatRequest) last() *chatMessage {
 }
 
 func (c *chatRequest) addTool(name string, tool, schema gjson.Result) {
-	f := chatFunction{name, []byte(tool.Get("description").Raw), []byte(schema.Raw), []byte(tool.Get("strict").Raw), []byte(tool.Get("defer_loading").Raw)}
+	f := chatFunction{
+		name, []byte(tool.Get("description").Raw), []byte(schema.Raw), []byte(tool.Get("strict").Raw),
+		[]byte(tool.Get("defer_loading").Raw),
+	}
 	if c.sglang && len(f.Strict) == 0 {
 		f.Strict = []byte("false")
 	}
@@ -132,7 +148,11 @@ func (c *chatRequest) addTool(name string, tool, schema gjson.Result) {
 }
 
 func (m *chatMessage) addCall(id, name, arguments string) {
-	m.ToolCalls = append(m.ToolCalls, object{"id": id, "type": "function", "function": object{"name": name, "arguments": arguments}})
+	m.ToolCalls = append(m.ToolCalls, object{
+		"id":       id,
+		"type":     "function",
+		"function": object{"name": name, "arguments": arguments},
+	})
 }
 
 // addReasoning sets the field of each server.
@@ -149,9 +169,13 @@ func (c *chatRequest) encode(original gjson.Result, dropped string, more map[str
 	body := without(original.Raw, strings.Fields(dropped+" messages tools tool_choice metadata store service_tier"))
 	body = set(set(body, "messages", encode(c.messages)), "stream_options", `{"include_usage":true}`)
 	if choice := original.Get("tool_choice"); len(c.tools) > 0 {
-		body = set(set(body, "tools", encode(c.tools)), "tool_choice", encode(cmp.Or(choice.Str, choice.Get("type").Str, "auto")))
+		body = set(set(body, "tools", encode(c.tools)), "tool_choice",
+			encode(cmp.Or(choice.Str, choice.Get("type").Str, "auto")))
 	}
-	for _, name := range []string{"max_tokens", "stop", "reasoning_effort", "chat_template_kwargs", "response_format", "parallel_tool_calls", "thinking_token_budget"} {
+	for _, name := range []string{
+		"max_tokens", "stop", "reasoning_effort", "chat_template_kwargs", "response_format", "parallel_tool_calls",
+		"thinking_token_budget",
+	} {
 		if more[name] != "" {
 			body = set(body, name, more[name])
 		}
@@ -176,7 +200,10 @@ func chatParts(blocks ...gjson.Result) (parts []object) {
 			url := cmp.Or(source.Get("url").Str, "data:"+source.Get("media_type").Str+";base64,"+source.Get("data").Str)
 			parts = append(parts, object{"type": "image_url", "image_url": object{"url": url}})
 		} else if url := block.Get("image_url"); url.Type != gjson.Null {
-			image := object{"url": cmp.Or(url.Str, url.Get("url").Str), "detail": cmp.Or(url.Get("detail").Str, block.Get("detail").Str, "auto")}
+			image := object{
+				"url":    cmp.Or(url.Str, url.Get("url").Str),
+				"detail": cmp.Or(url.Get("detail").Str, block.Get("detail").Str, "auto"),
+			}
 			parts = append(parts, object{"type": "image_url", "image_url": image})
 		} else if text := cmp.Or(block.Str, block.Get("text").Str); text != "" {
 			parts = append(parts, object{"type": "text", "text": text})
@@ -199,7 +226,10 @@ func simplest(parts []object) any {
 func schemaFormat(format gjson.Result) string {
 	switch format.Get("type").Str {
 	case "json_schema":
-		schema := object{"name": cmp.Or(format.Get("name").Str, "response"), "schema": json.RawMessage(cmp.Or(format.Get("schema").Raw, "{}"))}
+		schema := object{
+			"name":   cmp.Or(format.Get("name").Str, "response"),
+			"schema": json.RawMessage(cmp.Or(format.Get("schema").Raw, "{}")),
+		}
 		return encode(object{"type": "json_schema", "json_schema": schema})
 	case "json_object":
 		return format.Raw
@@ -242,7 +272,10 @@ func messagesToChat(request gjson.Result, style chatStyle) string {
 		}
 	}
 	if system = slices.DeleteFunc(system, isBilling); len(system) > 0 {
-		c.messages = slices.Insert(c.messages, 0, &chatMessage{Role: "system", Content: strings.Join(system, separator)})
+		c.messages = slices.Insert(c.messages, 0, &chatMessage{
+			Role:    "system",
+			Content: strings.Join(system, separator),
+		})
 	}
 	for _, tool := range request.Get("tools").Array() {
 		if schema := tool.Get("input_schema"); schema.Exists() {
@@ -359,9 +392,16 @@ func responsesToChat(request gjson.Result, style chatStyle) string {
 			}
 		}
 	}
-	return c.encode(request, "input instructions text include reasoning max_output_tokens max_tool_calls client_metadata truncation background top_logprobs", map[string]string{
-		"max_tokens": request.Get("max_output_tokens").Raw, "reasoning_effort": request.Get("reasoning.effort").Raw, "response_format": schemaFormat(request.Get("text.format")),
-	})
+	return c.encode(
+		request,
+		"input instructions text include reasoning max_output_tokens max_tool_calls client_metadata truncation "+
+			"background top_logprobs",
+		map[string]string{
+			"max_tokens":       request.Get("max_output_tokens").Raw,
+			"reasoning_effort": request.Get("reasoning.effort").Raw,
+			"response_format":  schemaFormat(request.Get("text.format")),
+		},
+	)
 }
 
 // addItem converts one input item of Responses.
@@ -394,9 +434,14 @@ func (c *chatRequest) addItem(item gjson.Result) {
 		}
 		assistant(true).addCall(item.Get("call_id").Str, name, cmp.Or(item.Get("arguments").Str, "{}"))
 	case kind == "custom_tool_call":
-		assistant(true).addCall(item.Get("call_id").Str, item.Get("name").Str, `{"input": `+cmp.Or(item.Get("input").Raw, `""`)+"}")
+		assistant(true).addCall(item.Get("call_id").Str, item.Get("name").Str,
+			`{"input": `+cmp.Or(item.Get("input").Raw, `""`)+"}")
 	case kind == "function_call_output", kind == "custom_tool_call_output":
-		m := c.add(chatMessage{Role: "tool", ToolCallID: item.Get("call_id").Str, Content: simplest(chatParts(item.Get("output").Array()...))})
+		m := c.add(chatMessage{
+			Role:       "tool",
+			ToolCallID: item.Get("call_id").Str,
+			Content:    simplest(chatParts(item.Get("output").Array()...)),
+		})
 		if c.sglang && (c.textOnly || !item.Get("output.#(image_url)").Exists()) {
 			m.Content = strings.Join(texts(item.Get("output")), "")
 		}

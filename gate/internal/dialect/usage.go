@@ -27,7 +27,9 @@ func (r *Request) CountRequest() []byte {
 func (d *Dialect) InputTokens(stream []byte) (tokens int) {
 	for n := d.EventEnd(stream); n > 0; n = d.EventEnd(stream) {
 		start, end := d.Data(stream[:n])
-		for _, count := range gjson.GetManyBytes(stream[start:end], "usage.prompt_tokens", "usage.input_tokens", responsesUsage.input, "prompt_eval_count") {
+		for _, count := range gjson.GetManyBytes(
+			stream[start:end], "usage.prompt_tokens", "usage.input_tokens", responsesUsage.input, "prompt_eval_count",
+		) {
 			if count.Int() > 0 {
 				tokens = int(count.Int())
 			}

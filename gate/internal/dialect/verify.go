@@ -13,7 +13,10 @@ import (
 
 // This file asks the next server what a continuation's prompt is, and how many tokens it adds.
 
-var changedPrompt = &Obstacle{CauseServer, "the chat template changes the prompt or the output when it continues a response"}
+var changedPrompt = &Obstacle{
+	CauseServer,
+	"the chat template changes the prompt or the output when it continues a response",
+}
 
 // addition is what a continuation appends to the original prompt.
 type addition struct {
@@ -23,8 +26,8 @@ type addition struct {
 	tokens int
 }
 
-// compare renders a chat request and its continuation. It returns changedPrompt unless the second prompt
-// begins with the first. If the server does not render the first, the addition is nil.
+// compare renders a chat request and its continuation. It returns changedPrompt unless the second
+// prompt begins with the first. If the server does not render the first, the addition is nil.
 func compare(server prefill.Server, chat, continued string, post prefill.Post) (*addition, error) {
 	path := "/tokenize"
 	if server == prefill.LlamaCpp {
@@ -83,7 +86,12 @@ func textOfEnds(model gjson.Result, a, b []string, post prefill.Post) (first, se
 	}
 	var texts [2]string
 	for i, tokens := range [][]string{a[from:], b[from:]} {
-		response, err := call(post, "/detokenize", set(encode(object{"model": model.Value(), "skip_special_tokens": false}), "tokens", "["+strings.Join(tokens, ",")+"]"))
+		response, err := call(
+			post,
+			"/detokenize",
+			set(encode(object{"model": model.Value(), "skip_special_tokens": false}), "tokens",
+				"["+strings.Join(tokens, ",")+"]"),
+		)
 		if err != nil {
 			return "", "", err
 		}
@@ -92,8 +100,8 @@ func textOfEnds(model gjson.Result, a, b []string, post prefill.Post) (first, se
 	return texts[0], texts[1], nil
 }
 
-// has reports whether the addition ends with the output. It ignores white space, which templates put
-// around their tags, and which some tokenizers do not restore.
+// has reports whether the addition ends with the output. It ignores white space, which templates
+// put around their tags, and which some tokenizers do not restore.
 func (a *addition) has(p Prefix) bool {
 	squeeze := func(text string) string { return strings.Join(strings.Fields(text), "") }
 	tags, found := strings.CutSuffix(squeeze(a.text), squeeze(p.Text))
@@ -106,7 +114,12 @@ type counter func(text string) int
 // tokenCounter counts on llama.cpp, vLLM and SGLang.
 func tokenCounter(model gjson.Result, post prefill.Post) counter {
 	return func(text string) int {
-		response, _ := call(post, "/tokenize", encode(object{"model": model.Value(), "prompt": text, "content": text, "add_special_tokens": false}))
+		response, _ := call(post, "/tokenize", encode(object{
+			"model":              model.Value(),
+			"prompt":             text,
+			"content":            text,
+			"add_special_tokens": false,
+		}))
 		return int(response.Get("tokens.#").Int())
 	}
 }
@@ -114,16 +127,23 @@ func tokenCounter(model gjson.Result, post prefill.Post) counter {
 // ollamaCounter has Ollama read a text, because it has no endpoint for tokens.
 func (r *Request) ollamaCounter(post prefill.Post) counter {
 	return func(text string) int {
-		body := encode(object{"model": gjson.GetBytes(r.Body, "model").Value(), "prompt": text, "raw": true, "stream": false})
+		body := encode(object{
+			"model":  gjson.GetBytes(r.Body, "model").Value(),
+			"prompt": text,
+			"raw":    true,
+			"stream": false,
+		})
 		if keep := gjson.GetBytes(r.Body, "keep_alive"); keep.Exists() {
 			body = set(body, "keep_alive", keep.Raw)
 		}
-		response, _ := call(post, "/api/generate", set(body, "options", set(loadOptions(gjson.GetBytes(r.Body, "options")), "num_predict", "1")))
+		response, _ := call(post, "/api/generate",
+			set(body, "options", set(loadOptions(gjson.GetBytes(r.Body, "options")), "num_predict", "1")))
 		return int(response.Get("prompt_eval_count").Int())
 	}
 }
 
-// countAdded returns how many tokens a text adds to a prompt, or 0. Alone, it could have other tokens.
+// countAdded returns how many tokens a text adds to a prompt, or 0. Alone, it could have other
+// tokens.
 func countAdded(count counter, prompt, text string) int {
 	const context = 64
 	end := strings.ToValidUTF8(prompt[max(0, len(prompt)-context):], "")
@@ -133,8 +153,8 @@ func countAdded(count counter, prompt, text string) int {
 	return 0
 }
 
-// CountOutput has the server count the tokens of output for which no prompt was rendered. It returns 0 if
-// the server cannot, or if the number of events is as good.
+// CountOutput has the server count the tokens of output for which no prompt was rendered. It
+// returns 0 if the server cannot, or if the number of events is as good.
 func (r *Request) CountOutput(p Prefix, server prefill.Server, post prefill.Post) int {
 	prompt := "Output:\n"
 	output := p.Reasoning + p.Text
@@ -150,8 +170,8 @@ func (r *Request) CountOutput(p Prefix, server prefill.Server, post prefill.Post
 	return countAdded(r.ollamaCounter(post), prompt, output)
 }
 
-// isInline reports whether text without reasoning is the model's whole output, with its tags, because
-// the server has no reasoning parser. Otherwise the model has not reasoned.
+// isInline reports whether text without reasoning is the model's whole output, with its tags,
+// because the server has no reasoning parser. Otherwise the model has not reasoned.
 func (r *Request) isInline(text string, s prefill.Support, post prefill.Post) bool {
 	switch {
 	case r.inlineReasoning:
@@ -161,8 +181,10 @@ func (r *Request) isInline(text string, s prefill.Support, post prefill.Post) bo
 	case s.Open != "":
 		return strings.HasPrefix(strings.TrimSpace(text), strings.TrimSpace(s.Open))
 	}
-	// The prompt opens the reasoning. With a parser, the first token of a response is therefore never text.
-	sample := push(without(r.ProbeFields, []string{"add_generation_prompt", "continue_final_message"}), `"messages":[{"role":"user","content":"Hello"}],"max_tokens":1,"stream":true`)
+	// The prompt opens the reasoning. With a parser, the first token of a response is therefore
+	// never text.
+	sample := push(without(r.ProbeFields, []string{"add_generation_prompt", "continue_final_message"}),
+		`"messages":[{"role":"user","content":"Hello"}],"max_tokens":1,"stream":true`)
 	status, stream, err := post("/v1"+Chat.suffix, []byte(sample))
 	if err != nil || status >= 300 {
 		return strings.Contains(text, strings.TrimSpace(s.Close))
@@ -175,7 +197,8 @@ func (r *Request) isInline(text string, s prefill.Support, post prefill.Post) bo
 	return false
 }
 
-// IsContextError reports whether a server's error says that the prompt leaves no room in the context.
+// IsContextError reports whether a server's error says that the prompt leaves no room in the
+// context.
 func IsContextError(message string) bool {
 	message = strings.ToLower(message)
 	for _, words := range []string{"context size", "context length", "maximum model length", "max_model_len"} {

@@ -8,7 +8,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Poll reports, without blocking, whether the client has sent unread data and whether it has closed.
+// Poll reports, without blocking, whether the client has sent unread data and whether it has
+// closed.
 func (a *Conn) Poll() (readable, closed bool) {
 	conn, ok := a.Conn.(syscall.Conn)
 	if !ok {

@@ -6,7 +6,8 @@ package downstream
 
 import "syscall"
 
-// maxConnections is a third of the open files limit. Each may need a connection to a server, and the node needs files too.
+// maxConnections is a third of the open files limit. Each may need a connection to a server, and
+// the node needs files too.
 func maxConnections() int {
 	var files syscall.Rlimit
 	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &files); err != nil {

@@ -16,7 +16,8 @@ import (
 	"github.com/hastate/hastate/internal/cluster/vip"
 )
 
-// listener limits the open connections. Others wait in the kernel, so nothing that their clients have sent is lost.
+// listener limits the open connections. Others wait in the kernel, so nothing that their clients
+// have sent is lost.
 type listener struct {
 	net.Listener
 	// slots has a token for each connection, and one for the next.
@@ -36,7 +37,8 @@ type listener struct {
 type Conn struct {
 	net.Conn
 	leave func()
-	// listening ends when the listener closes. lingerTime is how long Close may linger, in nanoseconds.
+	// listening ends when the listener closes. lingerTime is how long Close may linger, in
+	// nanoseconds.
 	listening  context.Context
 	lingerTime atomic.Int64
 	state      atomic.Int32
@@ -47,7 +49,13 @@ const busy, idle, stillIdle = 0, 1, 2
 
 func newListener(l net.Listener, most int) *listener {
 	listening, stop := context.WithCancel(context.Background())
-	return &listener{Listener: l, slots: make(chan struct{}, max(most, 1)), listening: listening, close: stop, open: map[*Conn]struct{}{}}
+	return &listener{
+		Listener:  l,
+		slots:     make(chan struct{}, max(most, 1)),
+		listening: listening,
+		close:     stop,
+		open:      map[*Conn]struct{}{},
+	}
 }
 
 // Accept implements net.Listener.
@@ -96,7 +104,8 @@ func (l *listener) full() bool {
 	return len(l.open) == cap(l.slots)
 }
 
-// closeIdle closes the connections that had no request since the last call. On others, a request may be in transit.
+// closeIdle closes the connections that had no request since the last call. On others, a request
+// may be in transit.
 func (l *listener) closeIdle() {
 	var unused []*Conn
 	l.mu.Lock()
@@ -157,10 +166,12 @@ func (a *Conn) linger(limit time.Duration) {
 		return
 	}
 	defer context.AfterFunc(a.listening, func() { _ = a.SetReadDeadline(time.Now().Add(LastCall)) })() // on shutdown
-	_, _ = io.Copy(io.Discard, a.Conn)                                                                 // it ends at EOF, a reset or the deadline
+	// It ends at EOF, a reset or the deadline.
+	_, _ = io.Copy(io.Discard, a.Conn)
 }
 
-// Reset aborts the connection. That is the only way to mark a response without framing as incomplete.
+// Reset aborts the connection. That is the only way to mark a response without framing as
+// incomplete.
 func (a *Conn) Reset() {
 	if tcp, ok := a.Conn.(*net.TCPConn); ok {
 		_ = tcp.SetLinger(0) // fails only if it is closed already

@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package downstream accepts and limits the connections of a gate's clients, and ends them without losing requests.
+// Package downstream accepts and limits the connections of a gate's clients, and ends them without
+// losing requests.
 package downstream
 
 import (
@@ -22,8 +23,8 @@ import (
 )
 
 const (
-	// LastCall is how long idle connections stay open in a shutdown. A busy client may be sending its next request at
-	// any moment, so it first gets a response with "Connection: close".
+	// LastCall is how long idle connections stay open in a shutdown. A busy client may be sending
+	// its next request at any moment, so it first gets a response with "Connection: close".
 	LastCall = 250 * time.Millisecond
 	// window is how much of an HTTP/2 request may arrive before it is read.
 	window = 1 << 20
@@ -33,7 +34,8 @@ const (
 type Server struct {
 	HTTP *http.Server
 	Log  *slog.Logger
-	// Requests returns the number of requests in progress. net/http does not wait for hijacked connections, such as WebSockets.
+	// Requests returns the number of requests in progress. net/http does not wait for hijacked
+	// connections, such as WebSockets.
 	Requests func() int64
 	// Address may be nil. Connections is their limit, or 0 for a part of the open files limit.
 	Address     *vip.Address
@@ -52,12 +54,18 @@ func NewHTTP(handler http.Handler, idle time.Duration, log *slog.Logger) *http.S
 	protocols.SetUnencryptedHTTP2(true)
 	h2 := &http.HTTP2Config{
 		MaxConcurrentStreams: 1000, SendPingTimeout: idle / 2, PingTimeout: 15 * time.Second,
-		// Another gate has all its gRPC calls on one connection. Those that are not read must leave room for others.
+		// Another gate has all its gRPC calls on one connection. Those that are not read must leave
+		// room for others.
 		MaxReceiveBufferPerStream: window, MaxReceiveBufferPerConnection: 16 * window,
 	}
 	return &http.Server{
-		Handler: handler, Protocols: protocols, IdleTimeout: idle, HTTP2: h2, ErrorLog: slog.NewLogLogger(log.Handler(), slog.LevelDebug),
-		ConnState: stateChanged, ConnContext: func(ctx context.Context, c net.Conn) context.Context {
+		Handler:     handler,
+		Protocols:   protocols,
+		IdleTimeout: idle,
+		HTTP2:       h2,
+		ErrorLog:    slog.NewLogLogger(log.Handler(), slog.LevelDebug),
+		ConnState:   stateChanged,
+		ConnContext: func(ctx context.Context, c net.Conn) context.Context {
 			return context.WithValue(ctx, connKey{}, accepted(c))
 		},
 	}
@@ -79,7 +87,8 @@ func (s *Server) Run(ctx context.Context, l net.Listener) error {
 			if clients.crowded() {
 				clients.closeIdle()
 				warning.Do(func() {
-					s.Log.Warn("the gate is near its connection limit; closing idle connections", "limit", cap(clients.slots))
+					s.Log.Warn("the gate is near its connection limit; closing idle connections",
+						"limit", cap(clients.slots))
 				})
 			}
 		})
@@ -97,8 +106,9 @@ func (s *Server) Run(ctx context.Context, l net.Listener) error {
 	return nil
 }
 
-// Shutdown accepts no more connections, and waits until all requests have ended or ctx ends. In a reload, the
-// last call counts from the end of the last request: an earlier response has promised that its connection stays open.
+// Shutdown accepts no more connections, and waits until all requests have ended or ctx ends. In a
+// reload, the last call counts from the end of the last request: an earlier response has promised
+// that its connection stays open.
 func (s *Server) Shutdown(ctx context.Context, lastCall time.Duration, reload bool) error {
 	s.Stopping.Store(true)
 	clients := s.listener.Load()
@@ -114,7 +124,9 @@ func (s *Server) Shutdown(ctx context.Context, lastCall time.Duration, reload bo
 			return len(clients.slots) == 0 || time.Since(since) >= lastCall
 		})
 	}
-	err := errors.Join(s.HTTP.Shutdown(ctx), retry.Poll(ctx, time.Millisecond, func() bool { return s.Requests() <= 0 }))
+	err := errors.Join(s.HTTP.Shutdown(ctx), retry.Poll(ctx, time.Millisecond, func() bool {
+		return s.Requests() <= 0
+	}))
 	if err != nil {
 		return fmt.Errorf("wait for the gate's requests to finish: %w", err)
 	}

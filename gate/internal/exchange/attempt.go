@@ -26,7 +26,8 @@ import (
 
 // Upload is the state of the client's side of a request body.
 type Upload struct {
-	// Conn is nil unless the request came over HTTP/1 through the gate's listener. HasBody is set only for HTTP/1.
+	// Conn is nil unless the request came over HTTP/1 through the gate's listener. HasBody is set
+	// only for HTTP/1.
 	Conn    *downstream.Conn
 	HasBody bool
 	// Expects is set if the client waits for 100 Continue. Continue, if not nil, sends that.
@@ -50,7 +51,8 @@ func (x *Exchange) Unread() bool { return x.Upload.HasBody && (x.Body == nil || 
 // CodeRerouted marks the failure that Rerouted returns. No client sees it.
 const CodeRerouted = "rerouted"
 
-// Rerouted returns nil unless a waiting request is to start over with newer routes. No server may have started it.
+// Rerouted returns nil unless a waiting request is to start over with newer routes. No server may
+// have started it.
 func (x *Exchange) Rerouted() *protocol.Failure {
 	if !x.MayReroute || !x.Config.Replaced.Load() {
 		return nil
@@ -58,7 +60,11 @@ func (x *Exchange) Rerouted() *protocol.Failure {
 	if _, whole := x.Body.Whole(x.Length); x.Length != 0 && (!whole || x.Body.Once) {
 		return nil
 	}
-	return &protocol.Failure{Status: http.StatusServiceUnavailable, Code: CodeRerouted, Reason: "the routes have changed"}
+	return &protocol.Failure{
+		Status: http.StatusServiceUnavailable,
+		Code:   CodeRerouted,
+		Reason: "the routes have changed",
+	}
 }
 
 // ClientLeft reports whether the client of an unread request has disconnected. net/http notices
@@ -72,20 +78,33 @@ func (x *Exchange) ClientLeft() bool {
 	return false
 }
 
-// ReadSmallBody reads a small body before the first attempt, so that no switchover waits for a slow client.
+// ReadSmallBody reads a small body before the first attempt, so that no switchover waits for a slow
+// client.
 func (x *Exchange) ReadSmallBody(out *http.Request) {
 	if !x.Upload.Expects && out.ContentLength <= buffer.SmallBody {
 		x.Body.ReadAhead(out.ContentLength)
 	}
 }
 
-// NewRequest copies out for an attempt, because an earlier attempt may still be reading its own. The
-// caller sets the URL's host, and the body unless withBody is set.
-func (x *Exchange) NewRequest(ctx context.Context, out *http.Request, epoch uint64, withBody bool) (*http.Request, *protocol.Failure) {
+// NewRequest copies out for an attempt, because an earlier attempt may still be reading its own.
+// The caller sets the URL's host, and the body unless withBody is set.
+func (x *Exchange) NewRequest(
+	ctx context.Context,
+	out *http.Request,
+	epoch uint64,
+	withBody bool,
+) (*http.Request, *protocol.Failure) {
 	req := out.WithContext(ctx)
 	u := out.URL
 	req.Header = out.Header.Clone()
-	req.URL = &url.URL{Scheme: "http", Opaque: u.Opaque, Path: u.Path, RawPath: u.RawPath, RawQuery: u.RawQuery, ForceQuery: u.ForceQuery}
+	req.URL = &url.URL{
+		Scheme:     "http",
+		Opaque:     u.Opaque,
+		Path:       u.Path,
+		RawPath:    u.RawPath,
+		RawQuery:   u.RawQuery,
+		ForceQuery: u.ForceQuery,
+	}
 	if x.Body != nil && withBody {
 		var err error
 		req.Body, err = x.Body.NewReader()
@@ -95,7 +114,8 @@ func (x *Exchange) NewRequest(ctx context.Context, out *http.Request, epoch uint
 		req.GetBody = x.Body.NewReader // the transport repeats a request of which it has written nothing
 		if !x.GRPC && out.ContentLength > 0 && out.ContentLength <= buffer.SmallBody {
 			if content, ok := x.Body.Gather(out.ContentLength); ok {
-				req.Body = io.NopCloser(bytes.NewReader(content)) // net/http sends this type in one packet with the headers
+				// net/http sends this type in one packet with the headers.
+				req.Body = io.NopCloser(bytes.NewReader(content))
 			}
 		}
 	}
@@ -117,12 +137,18 @@ func CheckStatus(req *http.Request, res *http.Response) *protocol.Failure {
 	return nil
 }
 
-// Explain gives a failed attempt its real cause, also in its span, and reports whether the server is at fault. ctx is the attempt's.
+// Explain gives a failed attempt its real cause, also in its span, and reports whether the server
+// is at fault. ctx is the attempt's.
 func (x *Exchange) Explain(ctx context.Context, f *protocol.Failure) (_ *protocol.Failure, byServer bool) {
 	if x.Body.Exceeded() {
 		f = x.TooLarge()
 	} else if x.Body.Broken() {
-		f = &protocol.Failure{Status: http.StatusBadRequest, Started: f.Started, Final: true, Reason: "the request body is truncated or malformed"}
+		f = &protocol.Failure{
+			Status:  http.StatusBadRequest,
+			Started: f.Started,
+			Final:   true,
+			Reason:  "the request body is truncated or malformed",
+		}
 	} else if cut := context.Cause(ctx); cut != nil {
 		f.Reason = cut.Error()
 	} else {
@@ -132,11 +158,14 @@ func (x *Exchange) Explain(ctx context.Context, f *protocol.Failure) (_ *protoco
 	return f, byServer
 }
 
-// Accept makes a node's response the client's, and removes the headers of gates. ctx is the attempt's.
+// Accept makes a node's response the client's, and removes the headers of gates. ctx is the
+// attempt's.
 func (x *Exchange) Accept(ctx context.Context, a *Attempt, node string, res *http.Response) {
-	x.Upload.Resolve(res.StatusCode < http.StatusMultipleChoices) // a client that sees the response first would never send the rest
+	// A client that sees the response first would never send the rest.
+	x.Upload.Resolve(res.StatusCode < http.StatusMultipleChoices)
 	if body := res.Body; x.GRPC {
-		// HTTP/2 does not notice a cancellation while it waits for more of the request, and neither does Close.
+		// HTTP/2 does not notice a cancellation while it waits for more of the request, and neither
+		// does Close.
 		context.AfterFunc(ctx, func() { _ = body.Close() })
 		res.Body = &endingBody{body, a}
 	}
@@ -207,7 +236,8 @@ func GRPCStatus(h http.Header) string {
 // httpStatusOf maps gRPC status codes to HTTP, as google/rpc/code.proto does.
 var httpStatusOf = [...]int{200, 499, 500, 400, 504, 404, 409, 403, 429, 400, 409, 400, 501, 500, 503, 500, 401}
 
-// Code returns the status for metrics, traces and the access log. gRPC reports failures under status 200.
+// Code returns the status for metrics, traces and the access log. gRPC reports failures under
+// status 200.
 func (x *Exchange) Code(status int, h http.Header) int {
 	text := GRPCStatus(h)
 	if status != http.StatusOK || text == "" {

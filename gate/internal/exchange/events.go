@@ -31,11 +31,20 @@ var (
 
 // Causes are the errors with which events cancel attempts.
 var Causes = map[attempts.Event]error{
-	attempts.LeaseEnded: ErrLeaseOver, attempts.LeasePaused: ErrLeaseOver,
-	attempts.DrainExpired: ErrDrained, attempts.WithdrawalExpired: ErrDrained, attempts.ServerFailed: ErrServerFailed,
-	attempts.Draining: ErrMoved, attempts.DrainingSlowly: ErrMoved, attempts.Withdrawing: ErrMoved,
-	attempts.Abandoned: ErrReplaced, attempts.Yielding: ErrDrained,
-	attempts.Overdue: ErrUnresponsive, attempts.Unreachable: ErrUnresponsive, attempts.Silent: ErrUnresponsive, attempts.Stalled: ErrStalled,
+	attempts.LeaseEnded:        ErrLeaseOver,
+	attempts.LeasePaused:       ErrLeaseOver,
+	attempts.DrainExpired:      ErrDrained,
+	attempts.WithdrawalExpired: ErrDrained,
+	attempts.ServerFailed:      ErrServerFailed,
+	attempts.Draining:          ErrMoved,
+	attempts.DrainingSlowly:    ErrMoved,
+	attempts.Withdrawing:       ErrMoved,
+	attempts.Abandoned:         ErrReplaced,
+	attempts.Yielding:          ErrDrained,
+	attempts.Overdue:           ErrUnresponsive,
+	attempts.Unreachable:       ErrUnresponsive,
+	attempts.Silent:            ErrUnresponsive,
+	attempts.Stalled:           ErrStalled,
 }
 
 // Event is an attempts.Event with the circumstances that attempts.Decide needs.
@@ -45,7 +54,8 @@ type Event struct {
 	Alternative func(*Exchange) bool
 	// Successors are the distinct model versions of the servers that a planned move may lead to.
 	Successors []string
-	// CanContinue replaces Successors for a balanced request. It reports whether some server can continue a stream of that version.
+	// CanContinue replaces Successors for a balanced request. It reports whether some server can
+	// continue a stream of that version.
 	CanContinue func(x *Exchange, version string) bool
 	// SurvivesDemotion is the local server's. DryRun returns the action without applying it.
 	SurvivesDemotion, DryRun bool
@@ -59,8 +69,9 @@ func (e Event) State(a *Attempt) attempts.State {
 	}
 }
 
-// Apply decides about an attempt, and detaches or cancels it. If the response cannot outlive the attempt,
-// the request is canceled too, because it may be blocked on its client. The watcher starts a race itself.
+// Apply decides about an attempt, and detaches or cancels it. If the response cannot outlive the
+// attempt, the request is canceled too, because it may be blocked on its client. The watcher starts
+// a race itself.
 func (e Event) Apply(a *Attempt, state attempts.State, endsResponse bool) (_ attempts.Action, canceled bool) {
 	if !a.Active() {
 		return attempts.Keep, false
@@ -92,7 +103,8 @@ func (t *Table) Raise(server attempts.Server, e Event) (counts Actions) {
 	return counts
 }
 
-// DrainEvent returns the event for an action of protocol.HeaderDrain. Any ready standby may be the next primary.
+// DrainEvent returns the event for an action of protocol.HeaderDrain. Any ready standby may be the
+// next primary.
 func (c *Config) DrainEvent(group, action string) Event {
 	e := Event{Event: attempts.Draining, DryRun: action != protocol.DrainMove && action != protocol.DrainMoveAtRisk}
 	if action == protocol.DrainMoveAtRisk {

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package exchange has what both halves of a gate share: the facts about a request, its result, and the
-// events that end its attempts. What only one half needs belongs in that half.
+// Package exchange has what both halves of a gate share: the facts about a request, its result, and
+// the events that end its attempts. What only one half needs belongs in that half.
 package exchange
 
 import (
@@ -51,7 +51,8 @@ type Config struct {
 	Kept         atomic.Int64
 	Suspects     suspects.Table
 	HealthChecks singleflight.Group
-	// Stopping is set once other gates may no longer reach this one, and Replaced once an application gate has newer settings.
+	// Stopping is set once other gates may no longer reach this one, and Replaced once an
+	// application gate has newer settings.
 	Stopping, Replaced atomic.Bool
 }
 
@@ -74,7 +75,8 @@ const (
 	Member
 	// App is an application gate that has chosen the local server. It is not trusted.
 	App
-	// Relay is an application gate that lets this gate choose, because only members have some secrets.
+	// Relay is an application gate that lets this gate choose, because only members have some
+	// secrets.
 	Relay
 )
 
@@ -89,7 +91,8 @@ type Policy struct {
 	Protect  bool
 }
 
-// The values of Policy.Balance and Fallback.Targets. FallbackURL stands for a URL in headers and metrics.
+// The values of Policy.Balance and Fallback.Targets. FallbackURL stands for a URL in headers and
+// metrics.
 const (
 	BalanceSpread, BalanceSpill                 = "spread", "spill"
 	FallbackStandby, FallbackLocal, FallbackURL = "standby", "local", "url"
@@ -110,8 +113,8 @@ func (f *Fallback) URL() string {
 	return f.Targets[len(f.Targets)-1]
 }
 
-// Exchange is one request and its response. The gate's checks fill in the facts, which do not change
-// once the first attempt has started.
+// Exchange is one request and its response. The gate's checks fill in the facts, which do not
+// change once the first attempt has started.
 type Exchange struct {
 	Policy
 	Config *Config
@@ -123,9 +126,11 @@ type Exchange struct {
 	ID, Digest string
 	// Named is set if the client chose the group, and Idempotent if the request may run twice.
 	Named, GRPC, Idempotent bool
-	// RewriteHost is set if the server gets its own address as Host, and MayDetach if the request may finish on a former primary.
+	// RewriteHost is set if the server gets its own address as Host, and MayDetach if the request
+	// may finish on a former primary.
 	RewriteHost, MayDetach bool
-	// KeyName names the client's API key, or is empty. Client is nil on a route without client limits.
+	// KeyName names the client's API key, or is empty. Client is nil on a route without client
+	// limits.
 	KeyName string
 	Client  *clientlimit.Client
 	// Alias is the model that the client named, if the server gets another name.
@@ -142,8 +147,9 @@ type Exchange struct {
 	Slow, Answered atomic.Bool
 	// Cancel ends the whole exchange.
 	Cancel context.CancelCauseFunc
-	// KeepAlive shows a waiting client that its request is alive, if its API allows that. Only the request's own
-	// goroutine may call it, before the response. begin allows it to send the headers for that.
+	// KeepAlive shows a waiting client that its request is alive, if its API allows that. Only the
+	// request's own goroutine may call it, before the response. begin allows it to send the headers
+	// for that.
 	KeepAlive func(begin bool)
 	// MayReroute is set while an application gate could start the request over with other routes.
 	MayReroute bool
@@ -173,7 +179,8 @@ type Result struct {
 	// Node, Status and Fallback describe the latest response. They are zero if there was none.
 	Node, Fallback string
 	Status         int
-	// RefusedByMember is set at an application gate if that response is a member's refusal of the client.
+	// RefusedByMember is set at an application gate if that response is a member's refusal of the
+	// client.
 	RefusedByMember bool
 	Retries         int
 	// Held is how long the request has waited for a primary, and Queued for a place in a full pool.
@@ -182,7 +189,8 @@ type Result struct {
 	Fault *splice.FaultError
 	// Restarted is set if a server started over after the client had some reasoning.
 	Restarted bool
-	// Unprotected is the first reason why the request would not have survived, and Buffered why text was held back.
+	// Unprotected is the first reason why the request would not have survived, and Buffered why
+	// text was held back.
 	Unprotected, Buffered *dialect.Obstacle
 	// NotResumed is why a cut stream is not resumed.
 	NotResumed string
@@ -216,12 +224,27 @@ type Outcome struct {
 // Broken reports whether the client waits for the rest of a response that was cut.
 func (o Outcome) Broken() bool { return !o.Complete && o.Waiting }
 
-// Copy returns an exchange with the same facts, but without Alias, Client, the body or any progress.
+// Copy returns an exchange with the same facts, but without Alias, Client, the body or any
+// progress.
 func (x *Exchange) Copy() *Exchange {
 	return &Exchange{
-		Policy: x.Policy, Config: x.Config, Info: x.Info, Role: x.Role, From: x.From, Began: x.Began, ID: x.ID, Digest: x.Digest,
-		Named: x.Named, GRPC: x.GRPC, Idempotent: x.Idempotent, RewriteHost: x.RewriteHost, MayDetach: x.MayDetach, KeyName: x.KeyName,
-		Length: x.Length, MaxBody: x.MaxBody, Copies: buffer.Reservation{InUse: &x.Config.Kept},
+		Policy:      x.Policy,
+		Config:      x.Config,
+		Info:        x.Info,
+		Role:        x.Role,
+		From:        x.From,
+		Began:       x.Began,
+		ID:          x.ID,
+		Digest:      x.Digest,
+		Named:       x.Named,
+		GRPC:        x.GRPC,
+		Idempotent:  x.Idempotent,
+		RewriteHost: x.RewriteHost,
+		MayDetach:   x.MayDetach,
+		KeyName:     x.KeyName,
+		Length:      x.Length,
+		MaxBody:     x.MaxBody,
+		Copies:      buffer.Reservation{InUse: &x.Config.Kept},
 	}
 }
 

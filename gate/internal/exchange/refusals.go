@@ -22,12 +22,18 @@ func (x *Exchange) Reject(reason string, f *protocol.Failure) *protocol.Failure 
 
 // TooLarge refuses a body that exceeds MaxBody.
 func (x *Exchange) TooLarge() *protocol.Failure {
-	return x.Reject("body", &protocol.Failure{Status: http.StatusRequestEntityTooLarge, Reason: fmt.Sprintf("the request body exceeds the limit of %d bytes", x.MaxBody)})
+	return x.Reject("body", &protocol.Failure{
+		Status: http.StatusRequestEntityTooLarge,
+		Reason: fmt.Sprintf("the request body exceeds the limit of %d bytes", x.MaxBody),
+	})
 }
 
 // Unauthorized refuses a request without a valid key.
 func (x *Exchange) Unauthorized() *protocol.Failure {
-	return x.Reject("key", &protocol.Failure{Status: http.StatusUnauthorized, Reason: "the API key is missing or invalid"})
+	return x.Reject("key", &protocol.Failure{
+		Status: http.StatusUnauthorized,
+		Reason: "the API key is missing or invalid",
+	})
 }
 
 // CheckServerKey keeps a client without the server's key from the routes on which vLLM checks none.
@@ -46,7 +52,8 @@ func (x *Exchange) CheckServerKey(req *http.Request, channel func(*http.Request)
 	return nil
 }
 
-// CheckCrashes refuses a request that has crashed three servers. Otherwise it identifies the request in toGate, unless that is nil.
+// CheckCrashes refuses a request that has crashed three servers. Otherwise it identifies the
+// request in toGate, unless that is nil.
 func (x *Exchange) CheckCrashes(toGate http.Header) *protocol.Failure {
 	if x.Digest == "" {
 		return nil
@@ -55,17 +62,22 @@ func (x *Exchange) CheckCrashes(toGate http.Header) *protocol.Failure {
 	case r.Refused && x.Trusted():
 		return protocol.Refuse(protocol.RefusedSuspect+r.Encode(time.Now()), "the request has crashed model servers")
 	case r.Refused:
-		return x.Reject("crash", &protocol.Failure{Status: http.StatusBadRequest, Code: "request_crashes_server", Reason: fmt.Sprintf(
-			"this request has crashed the model server three times, and is refused for another %v: change it, or have the operator check the server's logs",
-			time.Until(r.Expires).Round(time.Second))})
+		return x.Reject("crash", &protocol.Failure{
+			Status: http.StatusBadRequest,
+			Code:   "request_crashes_server",
+			Reason: fmt.Sprintf(
+				"this request has crashed the model server three times, and is refused for another %v: "+
+					"change it, or have the operator check the server's logs",
+				time.Until(r.Expires).Round(time.Second)),
+		})
 	case toGate != nil:
 		toGate.Set(protocol.HeaderDigest, x.Digest+";"+strconv.Itoa(int(r.Level())))
 	}
 	return nil
 }
 
-// MaxKept is how full the gate's buffer may get with the request's body. On a route with client limits,
-// half of it is reserved for clients with few requests in progress.
+// MaxKept is how full the gate's buffer may get with the request's body. On a route with client
+// limits, half of it is reserved for clients with few requests in progress.
 func (x *Exchange) MaxKept() int64 {
 	const few = 16
 	if x.Client != nil && x.Client.Running() > few {

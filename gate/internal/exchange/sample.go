@@ -29,11 +29,16 @@ type Sample struct {
 
 // BeginSample starts to hash a request that may reach a local server.
 func (x *Exchange) BeginSample(server *traffic.Server, r *http.Request) {
-	s := &Sample{server: server, client: clientlimit.Address(r, x.Config.TrustedProxies, x.Trusted()), readOnly: x.Info.RunsModel || r.Method == http.MethodGet}
+	s := &Sample{
+		server:   server,
+		client:   clientlimit.Address(r, x.Config.TrustedProxies, x.Trusted()),
+		readOnly: x.Info.RunsModel || r.Method == http.MethodGet,
+	}
 	s.hash.SetSeed(fingerprintSeed)
 	h := r.Header
 	maphash.WriteComparable(&s.hash, [...]string{
-		r.Method, x.Info.ServerPath, r.URL.RawQuery, h.Get("Content-Type"), h.Get("Content-Encoding"), h.Get("Accept"), h.Get("Authorization"), h.Get("Cookie"),
+		r.Method, x.Info.ServerPath, r.URL.RawQuery, h.Get("Content-Type"), h.Get("Content-Encoding"), h.Get("Accept"),
+		h.Get("Authorization"), h.Get("Cookie"),
 	})
 	if b := x.Body; s.readOnly && b != nil { // the checks have read some or all of it
 		_, _ = s.hash.Write(b.Kept) // it never fails

@@ -16,8 +16,9 @@ import (
 	"github.com/hastate/hastate/gate/internal/routing"
 )
 
-// Spans are what a request adds to its client's trace: one span for its time at this gate, and below that one for each
-// attempt and each wait. If it is nil, the client's trace headers pass unchanged. Only the request's goroutine uses it.
+// Spans are what a request adds to its client's trace: one span for its time at this gate, and
+// below that one for each attempt and each wait. If it is nil, the client's trace headers pass
+// unchanged. Only the request's goroutine uses it.
 type Spans struct {
 	tracer trace.Tracer
 	// ctx has the span of the request.
@@ -45,7 +46,8 @@ func BeginSpans(tracer trace.Tracer, r *http.Request, group string) *Spans {
 	s.ctx, s.request = tracer.Start(client, spanName(r.Method), trace.WithSpanKind(trace.SpanKindServer))
 	if s.request.IsRecording() { // the query is left out, because it may hold secrets
 		s.request.SetAttributes(
-			attribute.String("http.request.method", r.Method), attribute.String("url.path", r.URL.Path), attribute.String("server.address", r.Host),
+			attribute.String("http.request.method", r.Method), attribute.String("url.path", r.URL.Path),
+			attribute.String("server.address", r.Host),
 			attribute.String("client.address", routing.HostOf(r.RemoteAddr)), attribute.String(attrGroup, group),
 		)
 	}
@@ -55,7 +57,8 @@ func BeginSpans(tracer trace.Tracer, r *http.Request, group string) *Spans {
 // spanName is the method. Clients cannot make up new names.
 func spanName(method string) string {
 	switch method {
-	case http.MethodGet, http.MethodHead, http.MethodPost, http.MethodPut, http.MethodPatch, http.MethodDelete, http.MethodOptions, http.MethodTrace:
+	case http.MethodGet, http.MethodHead, http.MethodPost, http.MethodPut, http.MethodPatch, http.MethodDelete,
+		http.MethodOptions, http.MethodTrace:
 		return method
 	}
 	return "HTTP"
@@ -83,7 +86,8 @@ func (s *Spans) answered(res *http.Response, epoch uint64) {
 		return
 	}
 	s.attempt.AddEvent("the answer begins")
-	s.attempt.SetAttributes(attribute.String(attrOutcome, "answered"), attribute.Int("http.response.status_code", res.StatusCode))
+	s.attempt.SetAttributes(attribute.String(attrOutcome, "answered"),
+		attribute.Int("http.response.status_code", res.StatusCode))
 	if epoch != 0 {
 		s.request.SetAttributes(attribute.String(attrEpoch, strconv.FormatUint(epoch, 10)))
 	}
@@ -120,7 +124,11 @@ func (s *Spans) End(r *Result, o Outcome) {
 		return
 	}
 	defer s.request.End()
-	s.request.SetAttributes(attribute.Int("http.response.status_code", o.Code), attribute.Float64(attrHeld, r.Held.Seconds()), attribute.Int(attrRetries, r.Retries))
+	s.request.SetAttributes(
+		attribute.Int("http.response.status_code", o.Code),
+		attribute.Float64(attrHeld, r.Held.Seconds()),
+		attribute.Int(attrRetries, r.Retries),
+	)
 	if r.Node != "" {
 		s.request.SetAttributes(attribute.String(attrNode, r.Node))
 	}

@@ -5,12 +5,12 @@ package fairqueue
 
 import "slices"
 
-// lookahead is how many of a client's items Pop considers for a preferred one, and how often in a row
-// it passes over the first.
+// lookahead is how many of a client's items Pop considers for a preferred one, and how often in a
+// row it passes over the first.
 const lookahead = 8
 
-// Queue serves urgent items first, and then one item of each client in turn. The zero value is empty.
-// The caller synchronizes it.
+// Queue serves urgent items first, and then one item of each client in turn. The zero value is
+// empty. The caller synchronizes it.
 type Queue[T comparable] struct {
 	// Rank orders a client's items, the lowest first. If it is nil, all are equal.
 	Rank func(T) int64
@@ -32,7 +32,8 @@ type line[T comparable] struct {
 
 func (q *Queue[T]) before(a, b T) bool { return q.Rank != nil && q.Rank(a) < q.Rank(b) }
 
-// Overtakes reports whether only one client is waiting, and item goes before some of that client's items.
+// Overtakes reports whether only one client is waiting, and item goes before some of that client's
+// items.
 func (q *Queue[T]) Overtakes(item T) bool {
 	return len(q.turns) == 1 && q.before(item, q.turns[0].items[len(q.turns[0].items)-1])
 }
@@ -85,7 +86,9 @@ func (q *Queue[T]) Pop(usable, preferred func(T) bool) (item T, ok bool) {
 		if i < 0 {
 			continue
 		}
-		ahead := slices.IndexFunc(l.items[i:min(i+lookahead, len(l.items))], func(item T) bool { return preferred(item) && usable(item) && !q.before(l.items[i], item) })
+		ahead := slices.IndexFunc(l.items[i:min(i+lookahead, len(l.items))], func(item T) bool {
+			return preferred(item) && usable(item) && !q.before(l.items[i], item)
+		})
 		if ahead > 0 && l.passed < lookahead {
 			i += ahead
 			l.passed++

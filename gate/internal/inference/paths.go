@@ -21,30 +21,41 @@ var stateless = mustParse(
 	"POST /v1/messages", "POST /v1/messages/count_tokens", "POST /v1/tokenize", "POST /v1/detokenize",
 	"GET /v1/models", "GET /v1/models/**",
 	// vLLM, SGLang, llama.cpp and TGI
-	"POST /chat/completions", "POST /completions", "POST /completion", "POST /infill", "POST /embedding", "POST /embeddings",
-	"POST /rerank", "POST /reranking", "POST /v2/rerank", "POST /score", "POST /pooling", "POST /classify", "POST /encode",
-	"POST /tokenize", "POST /detokenize", "POST /apply-template", "POST /chat_tokenize", "POST /generate", "POST /generate_stream", "GET /models",
+	"POST /chat/completions", "POST /completions", "POST /completion", "POST /infill", "POST /embedding",
+	"POST /embeddings",
+	"POST /rerank", "POST /reranking", "POST /v2/rerank", "POST /score", "POST /pooling", "POST /classify",
+	"POST /encode",
+	"POST /tokenize", "POST /detokenize", "POST /apply-template", "POST /chat_tokenize", "POST /generate",
+	"POST /generate_stream", "GET /models",
 	"POST /v2/embed", "POST /v1/chat/completions/batch", "POST /v1/classify", "POST /cohere/v2/chat",
-	"POST /generative_scoring", "POST /v1/decisions", "POST /v1/systemone", "POST /vertex_generate", "POST /inference/v1/generate",
-	"PUT /generate", "PUT /encode", "PUT /classify", "PUT /v1/rerank", "POST /separate_reasoning", "POST /parse_function_call",
+	"POST /generative_scoring", "POST /v1/decisions", "POST /v1/systemone", "POST /vertex_generate",
+	"POST /inference/v1/generate",
+	"PUT /generate", "PUT /encode", "PUT /classify", "PUT /v1/rerank", "POST /separate_reasoning",
+	"POST /parse_function_call",
 	"POST /v1/chat/completions/render", "POST /v1/completions/render", "POST /v1/messages/render",
 	"POST /v1/chat/completions/derender", "POST /v1/completions/derender",
 	// Ollama
-	"POST /api/chat", "POST /api/generate", "POST /api/embed", "POST /api/embeddings", "POST /api/show", "GET /api/tags", "GET /api/version",
+	"POST /api/chat", "POST /api/generate", "POST /api/embed", "POST /api/embeddings", "POST /api/show",
+	"GET /api/tags", "GET /api/version",
 	// Open Inference Protocol (Triton, MLServer)
-	"GET /v2", "GET /v2/models/*", "GET /v2/models/*/config", "GET /v2/models/*/versions/*", "GET /v2/models/*/versions/*/config",
+	"GET /v2", "GET /v2/models/*", "GET /v2/models/*/config", "GET /v2/models/*/versions/*",
+	"GET /v2/models/*/versions/*/config",
 	"POST /v2/models/*/infer", "POST /v2/models/*/generate", "POST /v2/models/*/generate_stream",
-	"POST /v2/models/*/versions/*/infer", "POST /v2/models/*/versions/*/generate", "POST /v2/models/*/versions/*/generate_stream",
+	"POST /v2/models/*/versions/*/infer", "POST /v2/models/*/versions/*/generate",
+	"POST /v2/models/*/versions/*/generate_stream",
 	oip+"ModelInfer", oip+"ModelMetadata", oip+"ModelConfig", oip+"ServerMetadata",
 	// TorchServe
-	"POST /predictions/*", "POST /predictions/*/*", "PUT /predictions/*", "PUT /predictions/*/*", "POST /explanations/*", torchServe+"Predictions",
+	"POST /predictions/*", "POST /predictions/*/*", "PUT /predictions/*", "PUT /predictions/*/*",
+	"POST /explanations/*", torchServe+"Predictions",
 )
 
 // bound are the other requests of inference clients. They keep state on one server or describe it.
 var bound = mustParse(
-	"POST /v1/responses", "POST /responses", "GET /v1/responses/**", "POST /v1/responses/*/cancel", "POST /v1/responses/input_tokens",
+	"POST /v1/responses", "POST /responses", "GET /v1/responses/**", "POST /v1/responses/*/cancel",
+	"POST /v1/responses/input_tokens",
 	"POST /v1/responses/render", "POST /open_session", "POST /close_session",
-	"POST /v1/images/generations", "POST /v1/images/edits", "GET /v1/images/*/content", "POST /v1/videos", "GET /v1/videos/**",
+	"POST /v1/images/generations", "POST /v1/images/edits", "GET /v1/images/*/content", "POST /v1/videos",
+	"GET /v1/videos/**",
 	"GET /load", "GET /v1/loads", "GET /v1/model_info", "GET /tokenizer_info", "GET /inference/v1/render_fingerprint",
 	"GET /health_generate", // it makes the engine work, so it needs a key
 	"GET /v1/realtime", "POST /invocations", "POST /v2/models/*/infer_stream",
@@ -93,14 +104,16 @@ func Allowed(method, path string, extra Rules) bool {
 }
 
 // unguarded are the allowed routes on which vLLM does not check its API key.
-var unguarded = mustParse("/invocations", "/score", "/rerank", "/pooling", "/classify", "/tokenize", "/detokenize", "/generative_scoring")
+var unguarded = mustParse("/invocations", "/score", "/rerank", "/pooling", "/classify", "/tokenize", "/detokenize",
+	"/generative_scoring")
 
 // Unguarded reports whether a server may run a request without checking its API key.
 func Unguarded(method, path string) bool {
 	return method == http.MethodPost && unguarded.match(method, path)
 }
 
-// Denies reports whether a request that is Allowed matches a rule. A preflight passes, since it may be for another method.
+// Denies reports whether a request that is Allowed matches a rule. A preflight passes, since it may
+// be for another method.
 func (rules Rules) Denies(method, path string) bool {
 	return method != http.MethodOptions && rules.match(method, path)
 }
@@ -115,8 +128,8 @@ type rule struct {
 	segments []string
 }
 
-// Parse reads patterns of the form "[METHOD:]/path" or "METHOD /path". In the path, * is one segment and a final **
-// is one or more.
+// Parse reads patterns of the form "[METHOD:]/path" or "METHOD /path". In the path, * is one
+// segment and a final ** is one or more.
 func Parse(patterns ...string) (Rules, error) {
 	var rules Rules
 	for _, pattern := range patterns {
@@ -128,7 +141,8 @@ func Parse(patterns ...string) (Rules, error) {
 			ok = ok && (!strings.Contains(s, "*") || s == "*" || s == "**" && i == len(segments)-1)
 		}
 		if !ok {
-			return nil, fmt.Errorf("invalid path pattern %q: write it as /predict, POST:/models/*/run or GET:/ui/**", pattern)
+			return nil, fmt.Errorf("invalid path pattern %q: write it as /predict, POST:/models/*/run or GET:/ui/**",
+				pattern)
 		}
 		rules = append(rules, rule{strings.ToUpper(method), segments})
 	}
@@ -150,7 +164,9 @@ func split(path string) ([]string, bool) {
 	if !ok || rest == "" {
 		return nil, ok
 	}
-	if strings.ContainsFunc(rest, func(r rune) bool { return r <= ' ' || r > '~' || strings.ContainsRune(`%\;?#`, r) }) {
+	if strings.ContainsFunc(rest, func(r rune) bool {
+		return r <= ' ' || r > '~' || strings.ContainsRune(`%\;?#`, r)
+	}) {
 		return nil, false
 	}
 	segments := strings.Split(rest, "/")

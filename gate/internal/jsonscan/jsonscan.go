@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package jsonscan checks JSON before a recursive parser sees it, and finds the top-level fields of a
-// document that arrives in parts. It uses no recursion, and constant memory.
+// Package jsonscan checks JSON before a recursive parser sees it, and finds the top-level fields of
+// a document that arrives in parts. It uses no recursion, and constant memory.
 package jsonscan
 
 import (
@@ -25,7 +25,8 @@ var ErrTooDeep = fmt.Errorf("the JSON is nested more than %d levels deep", MaxDe
 // TooDeep reports whether a document exceeds MaxDepth.
 func TooDeep(data []byte) bool { return len(data) > MaxDepth && new(Scanner).Scan(data) != nil }
 
-// ValidBytes reports whether data is JSON within MaxDepth. gjson's own check recurses without a limit.
+// ValidBytes reports whether data is JSON within MaxDepth. gjson's own check recurses without a
+// limit.
 func ValidBytes(data []byte) bool {
 	return !TooDeep(data) && gjson.ValidBytes(data) //nolint:forbidigo // the depth is checked
 }
@@ -40,8 +41,8 @@ func View(data []byte) gjson.Result {
 	return gjson.Parse(unsafe.String(unsafe.SliceData(data), len(data))) //nolint:gosec // see above
 }
 
-// Field is a member of the top-level object. Name and Value are raw JSON, cut at MaxToken, and valid
-// only during the callback.
+// Field is a member of the top-level object. Name and Value are raw JSON, cut at MaxToken, and
+// valid only during the callback.
 type Field struct {
 	Name  []byte
 	Value []byte

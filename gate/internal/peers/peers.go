@@ -18,8 +18,8 @@ import (
 )
 
 const (
-	// successTTL is how long a successful probe is valid. A busy cluster renews its leases late, and
-	// every request would otherwise probe.
+	// successTTL is how long a successful probe is valid. A busy cluster renews its leases late,
+	// and every request would otherwise probe.
 	successTTL = 100 * time.Millisecond
 	// failureTTL is how long a failed probe is valid.
 	failureTTL = 500 * time.Millisecond
@@ -74,7 +74,8 @@ func (r *report) roundTrip() time.Duration { return min(r.took[0], r.took[1]) }
 // patience adds the round trips of a new connection to a timeout.
 func (r *report) patience(timeout time.Duration) time.Duration { return timeout + 3*r.roundTrip() }
 
-// store records the end of a poll. The last report is kept unless the gate is known to be gone: the fault may be this host's link.
+// store records the end of a poll. The last report is kept unless the gate is known to be gone: the
+// fault may be this host's link.
 func (r *report) store(fetched balance.Report, err error) {
 	now := time.Now()
 	took := time.Since(r.began)
@@ -279,7 +280,8 @@ func (s *Set) lastReport(node, group string) report {
 	return report{}
 }
 
-// Report returns a gate's last report for a group, which is zero if there is none or its port is closed.
+// Report returns a gate's last report for a group, which is zero if there is none or its port is
+// closed.
 func (s *Set) Report(node, group string) balance.Report { return s.lastReport(node, group).Report }
 
 // Silent reports whether the last poll of a gate failed, or the current one is later than timeout.
@@ -297,8 +299,8 @@ func (s *Set) RoundTrip(node, group string) time.Duration {
 	return r.roundTrip()
 }
 
-// SilentBeside reports whether a gate has missed a poll while another answered before and after that.
-// The fault is then not this host's link.
+// SilentBeside reports whether a gate has missed a poll while another answered before and after
+// that. The fault is then not this host's link.
 func (s *Set) SilentBeside(node, other, group string, timeout time.Duration) bool {
 	r := s.lastReport(node, group)
 	witness := s.lastReport(other, group)

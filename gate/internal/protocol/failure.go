@@ -11,7 +11,8 @@ import (
 // Failure is why a request got no response from a model server.
 type Failure struct {
 	Status int
-	// Started is set if the server may have run some of the request, and Final if waiting would not help.
+	// Started is set if the server may have run some of the request, and Final if waiting would not
+	// help.
 	Started, Final bool
 	Reason         string
 	Cause          error
@@ -48,7 +49,12 @@ func (f *Failure) Write(w http.ResponseWriter) {
 
 // ReadFailure reads the headers with which another gate reports a failure.
 func ReadFailure(h http.Header) *Failure {
-	f := &Failure{Status: http.StatusBadGateway, Started: h.Get(HeaderOutcome) != OutcomeNotStarted, Reason: h.Get(HeaderReason), Refusal: h.Get(HeaderRefusal)}
+	f := &Failure{
+		Status:  http.StatusBadGateway,
+		Started: h.Get(HeaderOutcome) != OutcomeNotStarted,
+		Reason:  h.Get(HeaderReason),
+		Refusal: h.Get(HeaderRefusal),
+	}
 	switch {
 	case f.Refusal != "": // releases up to 0.3.0 send only the reason
 	case f.Reason == ReasonFull:

@@ -16,39 +16,46 @@ import (
 	"time"
 )
 
-// The headers. The first column of the comment is the release that introduced one. An older gate drops it.
+// The headers. The first column of the comment is the release that introduced one. An older gate
+// drops it.
 const (
-	HeaderPass           = "X-Ha-Pass"            // 0.1.0 request: the receiver's secret, or an AppPass
-	HeaderGroup          = "X-Ha-Group"           // 0.1.0 request: the group. Clients may set it, and servers see it
-	HeaderEpoch          = "X-Ha-Epoch"           // 0.1.0 both: the primary's epoch. Without it, any ready server will do
-	HeaderOutcome        = "X-Ha-Outcome"         // 0.1.0 response: there is no response from the server
-	HeaderReason         = "X-Ha-Reason"          // 0.1.0 response: Failure.Reason
-	HeaderFallback       = "X-Ha-Fallback"        // 0.2.0 both: the kind of fallback target
-	HeaderRewriteHost    = "X-Ha-Rewrite-Host"    // 0.2.0 request: send the server its own address as Host
-	HeaderWarm           = "X-Ha-Warm"            // 0.2.0 request: the route warms standbys
-	HeaderWarming        = "X-Ha-Warming"         // 0.2.0 endpoint: the sender's epoch
-	HeaderClient         = "X-Ha-Client"          // 0.3.0 request: the name of the client's key. Servers see it
-	HeaderOrigin         = "X-Ha-Origin"          // 0.3.0 request: the sender, which a drain may ask to move the stream
-	HeaderDetach         = "X-Ha-Detach"          // 0.3.0 request: may finish on a former primary
-	HeaderBalance        = "X-Ha-Balance"         // 0.3.0 request: a Placement
-	HeaderServer         = "X-Ha-Server"          // 0.3.0 response: the node that began a balanced response
-	HeaderReport         = "X-Ha-Report"          // 0.3.0 endpoint
-	HeaderDrain          = "X-Ha-Drain"           // 0.3.0 endpoint: a drain action, or the number of movable streams
-	HeaderRefusal        = "X-Ha-Refusal"         // 0.4.0 response: Failure.Refusal
-	HeaderLastTry        = "X-Ha-Last-Try"        // 0.4.0 request: the sender cannot repeat the request
-	HeaderDigest         = "X-Ha-Request"         // 0.4.0 request: the body's digest, and the suspects.Level that the sender knows
+	HeaderPass  = "X-Ha-Pass"  // 0.1.0 request: the receiver's secret, or an AppPass
+	HeaderGroup = "X-Ha-Group" // 0.1.0 request: the group. Clients may set it, and servers see it
+	// 0.1.0 both: the primary's epoch. Without it, any ready server will do.
+	HeaderEpoch       = "X-Ha-Epoch"
+	HeaderOutcome     = "X-Ha-Outcome"      // 0.1.0 response: there is no response from the server
+	HeaderReason      = "X-Ha-Reason"       // 0.1.0 response: Failure.Reason
+	HeaderFallback    = "X-Ha-Fallback"     // 0.2.0 both: the kind of fallback target
+	HeaderRewriteHost = "X-Ha-Rewrite-Host" // 0.2.0 request: send the server its own address as Host
+	HeaderWarm        = "X-Ha-Warm"         // 0.2.0 request: the route warms standbys
+	HeaderWarming     = "X-Ha-Warming"      // 0.2.0 endpoint: the sender's epoch
+	HeaderClient      = "X-Ha-Client"       // 0.3.0 request: the name of the client's key. Servers see it
+	HeaderOrigin      = "X-Ha-Origin"       // 0.3.0 request: the sender, which a drain may ask to move the stream
+	HeaderDetach      = "X-Ha-Detach"       // 0.3.0 request: may finish on a former primary
+	HeaderBalance     = "X-Ha-Balance"      // 0.3.0 request: a Placement
+	HeaderServer      = "X-Ha-Server"       // 0.3.0 response: the node that began a balanced response
+	HeaderReport      = "X-Ha-Report"       // 0.3.0 endpoint
+	HeaderDrain       = "X-Ha-Drain"        // 0.3.0 endpoint: a drain action, or the number of movable streams
+	HeaderRefusal     = "X-Ha-Refusal"      // 0.4.0 response: Failure.Refusal
+	HeaderLastTry     = "X-Ha-Last-Try"     // 0.4.0 request: the sender cannot repeat the request
+	// 0.4.0 request: the body's digest, and the suspects.Level that the sender knows.
+	HeaderDigest         = "X-Ha-Request"
 	HeaderSuspect        = "X-Ha-Suspect"         // 0.4.0 endpoint: a suspects.Record
 	HeaderAddressClients = "X-Ha-Address-Clients" // 0.4.0 endpoint
-	HeaderPrefix         = "X-Ha-Prefix"          // 0.4.0 request: the path prefix that an application gate has stripped
-	HeaderAlias          = "X-Ha-Alias"           // 0.4.0 request: the model that an application gate has renamed
-	HeaderRelay          = "X-Ha-Relay"           // 0.4.0 request: RelayRequest, or a step of the response store
-	HeaderPrefilled      = "X-Ha-Prefilled"       // 0.4.0 request: the input tokens that an earlier server has generated
-	HeaderRequestID      = "X-Ha-Request-Id"      // 0.5.0 request: the ID of all attempts. vLLM would derive the response's ID from X-Request-Id
-	HeaderLoad           = "X-Ha-Load"            // 0.5.0 response: the server's requests, and how many are the receiver's
+	// 0.4.0 request: the path prefix that an application gate has stripped.
+	HeaderPrefix = "X-Ha-Prefix"
+	HeaderAlias  = "X-Ha-Alias" // 0.4.0 request: the model that an application gate has renamed
+	HeaderRelay  = "X-Ha-Relay" // 0.4.0 request: RelayRequest, or a step of the response store
+	// 0.4.0 request: the input tokens that an earlier server has generated.
+	HeaderPrefilled = "X-Ha-Prefilled"
+	// 0.5.0 request: the ID of all attempts. vLLM would derive the response's ID from X-Request-Id.
+	HeaderRequestID = "X-Ha-Request-Id"
+	// 0.5.0 response: the server's requests, and how many are the receiver's.
+	HeaderLoad = "X-Ha-Load"
 )
 
-// Some agents retry a failed stream only if it has HeaderPublicID. HeaderShouldRetry overrides the retry
-// rules of the OpenAI and Anthropic SDKs.
+// Some agents retry a failed stream only if it has HeaderPublicID. HeaderShouldRetry overrides the
+// retry rules of the OpenAI and Anthropic SDKs.
 const HeaderPublicID, HeaderShouldRetry = "X-Request-Id", "X-Should-Retry"
 
 // Endpoint is a request that a gate serves itself, at any path.
@@ -61,8 +68,9 @@ type Endpoint struct {
 
 // Endpoints lists them in the order in which they are matched.
 var Endpoints = [...]Endpoint{
-	{HeaderWarming, "0.2.0", false},        // runs the body's prompt on the receiver's standby
-	{HeaderDrain, "0.3.0", true},           // moves the receiver's streams; an application gate asks whether to move its own
+	{HeaderWarming, "0.2.0", false}, // runs the body's prompt on the receiver's standby
+	// Moves the receiver's streams; an application gate asks whether to move its own.
+	{HeaderDrain, "0.3.0", true},
 	{HeaderReport, "0.3.0", true},          // returns a balance.Report
 	{HeaderAddressClients, "0.4.0", false}, // takes the sender's connections to the virtual address
 	{HeaderSuspect, "0.4.0", false},        // stores the record of a request that crashed a server
@@ -78,25 +86,33 @@ const (
 	RefusedClient  = "client"   // the response is meant for the application gate's client, such as 401
 	RefusedSuspect = "suspect?" // the request has crashed servers; its record follows
 
-	DrainCount, DrainMove, DrainMoveAtRisk = "count", "move", "move-at-risk" // move no streams, all, or those that may not stay movable
+	// Move no streams, all, or those that may not stay movable.
+	DrainCount, DrainMove, DrainMoveAtRisk = "count", "move", "move-at-risk"
 
 	RelayRequest = "request" // the member serves the request as its own client's
 )
 
 const (
-	// ReasonFull and ReasonUnknownGate are in HeaderReason, where releases without HeaderRefusal look for them.
+	// ReasonFull and ReasonUnknownGate are in HeaderReason, where releases without HeaderRefusal
+	// look for them.
 	ReasonFull, ReasonUnknownGate = "the model server is full", "does not know this gate"
-	// NoEpoch in HeaderEpoch keeps a gate that lacks an endpoint from forwarding the call to its server.
+	// NoEpoch in HeaderEpoch keeps a gate that lacks an endpoint from forwarding the call to its
+	// server.
 	NoEpoch = "18446744073709551615"
-	// DrainedEvent is a comment in a stream, and says that the drain timeout cuts the stream. The client's gate removes it.
+	// DrainedEvent is a comment in a stream, and says that the drain timeout cuts the stream. The
+	// client's gate removes it.
 	DrainedEvent = ": drained\n\n"
-	// AppPrefix starts an application gate's pass, and its name among gates. No node ID contains a slash.
+	// AppPrefix starts an application gate's pass, and its name among gates. No node ID contains a
+	// slash.
 	AppPrefix = "guest/"
-	// MoveGrace lets short responses finish before a drain moves the others. A drain then asks at each MovePoll.
+	// MoveGrace lets short responses finish before a drain moves the others. A drain then asks at
+	// each MovePoll.
 	MoveGrace, MovePoll = 500 * time.Millisecond, 100 * time.Millisecond
-	// After ReportTimeout, a gate that owes a report counts as lost. PollTimeout allows for a new connection over a slow link.
+	// After ReportTimeout, a gate that owes a report counts as lost. PollTimeout allows for a new
+	// connection over a slow link.
 	ReportTimeout, PollTimeout = time.Second, 3 * time.Second
-	// AppDrainPoll is how often an application gate asks a primary that has its requests whether it drains.
+	// AppDrainPoll is how often an application gate asks a primary that has its requests whether it
+	// drains.
 	AppDrainPoll = 200 * time.Millisecond
 )
 
@@ -111,7 +127,8 @@ func AppPass(pass, certificate string, expires int64) string {
 // IsGateHeader reports whether a header belongs to the gates.
 func IsGateHeader(name string) bool { return HasNamePrefix(name, "x-ha-") }
 
-// HasNamePrefix ignores case and treats '_' as '-', as servers do that pass headers on as variables.
+// HasNamePrefix ignores case and treats '_' as '-', as servers do that pass headers on as
+// variables.
 func HasNamePrefix(name, prefix string) bool {
 	return len(name) >= len(prefix) && strings.EqualFold(strings.ReplaceAll(name[:len(prefix)], "_", "-"), prefix)
 }
@@ -129,9 +146,11 @@ type Placement struct {
 	Model string
 	// Second is the node whose cache to warm, or empty.
 	Second string
-	// Conversation identifies a request with a prompt that is worth caching, and is otherwise empty.
+	// Conversation identifies a request with a prompt that is worth caching, and is otherwise
+	// empty.
 	Conversation string
-	// Waited is set if the request has waited in its gate's queue. Gate is the sender's node, as ReadPlacement finds it.
+	// Waited is set if the request has waited in its gate's queue. Gate is the sender's node, as
+	// ReadPlacement finds it.
 	Waited bool
 	Gate   string
 	// WantsLoad asks for HeaderLoad.
@@ -159,5 +178,8 @@ func ReadPlacement(h http.Header) *Placement {
 		return nil
 	}
 	limit, _ := strconv.Atoi(query.Get("limit"))
-	return &Placement{limit, query.Get("model"), query.Get("second"), query.Get("conversation"), query.Has("waited"), query.Get("gate"), query.Has("load")}
+	return &Placement{
+		limit, query.Get("model"), query.Get("second"), query.Get("conversation"), query.Has("waited"),
+		query.Get("gate"), query.Has("load"),
+	}
 }

@@ -44,7 +44,8 @@ func Encoding(h http.Header) string {
 	return strings.Join(all, ",")
 }
 
-// Decompress calls read with the content of a body. read must limit how much it takes, and must not block.
+// Decompress calls read with the content of a body. read must limit how much it takes, and must not
+// block.
 func Decompress(encoding string, body []byte, read func(io.Reader)) (err error) {
 	decoders <- struct{}{}
 	defer func() { <-decoders }()

@@ -17,7 +17,8 @@ import (
 	"github.com/hastate/hastate/gate/internal/jsonscan"
 )
 
-// The top-level fields whose values the gate acts on. Those from fieldPrevious on name a stored response.
+// The top-level fields whose values the gate acts on. Those from fieldPrevious on name a stored
+// response.
 const (
 	fieldModel = iota
 	fieldStream
@@ -30,7 +31,9 @@ const (
 )
 
 var (
-	fieldNames = [fieldCount]string{"model", "stream", "stream_options", "store", "previous_response_id", "conversation", "request_id"}
+	fieldNames = [fieldCount]string{
+		"model", "stream", "stream_options", "store", "previous_response_id", "conversation", "request_id",
+	}
 	// pinningFields refer to state on one server: an SGLang session, or a disaggregated prefill.
 	pinningFields = strings.Fields("session_params kv_transfer_params ec_transfer_params bootstrap_room")
 )
@@ -57,8 +60,8 @@ type value struct {
 func (v value) parsed() gjson.Result { return gjson.Parse(v.raw) }
 func (v value) set() bool            { return v.raw != "" && v.raw != "null" && v.raw != `""` }
 
-// Fields collects the top-level fields of a JSON body while it arrives. It ignores the case of their
-// names, as Ollama does.
+// Fields collects the top-level fields of a JSON body while it arrives. It ignores the case of
+// their names, as Ollama does.
 type Fields struct {
 	scanner   jsonscan.Scanner
 	values    [fieldCount]value
@@ -100,7 +103,12 @@ func (f *Fields) add(field jsonscan.Field) error {
 		return nil
 	}
 	old := f.values[i]
-	v := value{raw: string(field.Value), offset: field.Offset, repeated: old.raw != "", exact: old.exact || name == fieldNames[i]}
+	v := value{
+		raw:      string(field.Value),
+		offset:   field.Offset,
+		repeated: old.raw != "",
+		exact:    old.exact || name == fieldNames[i],
+	}
 	if v.repeated && (v.raw != old.raw || len(v.raw) > jsonscan.MaxToken/2) {
 		return conflict(fieldNames[i])
 	}

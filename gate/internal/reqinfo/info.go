@@ -19,7 +19,8 @@ import (
 // Info describes a request. It does not change once the first attempt has started.
 type Info struct {
 	dialect.Endpoint
-	// ServerPath is the percent-decoded path that the model server gets. Allow lists match this one.
+	// ServerPath is the percent-decoded path that the model server gets. Allow lists match this
+	// one.
 	ServerPath string
 	// CleanPath is ServerPath without dot segments and extra slashes, as a server may read it.
 	CleanPath string
@@ -51,17 +52,20 @@ func New(method, serverPath string, hasBody bool) Info {
 	}
 }
 
-// SetBody records what a whole, uncompressed body says. f has scanned it. server is the kind that gets it.
+// SetBody records what a whole, uncompressed body says. f has scanned it. server is the kind that
+// gets it.
 func (i *Info) SetBody(body []byte, f *Fields, server servers.Kind) {
 	stream := f.values[fieldStream].parsed()
 	i.Pinned = f.pinned || f.Wide() && i.Dialect != nil || i.Stateful(body)
 	i.Kept = true
-	i.Pinned = i.Pinned || !server.NoActingTools && i.HasActingTools(jsonscan.View(body)) // Stateful has validated the body
+	// Stateful has validated the body.
+	i.Pinned = i.Pinned || !server.NoActingTools && i.HasActingTools(jsonscan.View(body))
 	i.Streams = i.Generates && (stream.Bool() || stream.Type == gjson.Null && i.Dialect.Framing == dialect.NDJSON)
 	i.MayStore = i.Generates && i.Dialect.Stores && !f.StoreOff()
 }
 
-// SetPlacement follows SetBody for a request that may be balanced. It reads only the start of the conversation.
+// SetPlacement follows SetBody for a request that may be balanced. It reads only the start of the
+// conversation.
 func (i *Info) SetPlacement(header http.Header, body []byte, f *Fields) {
 	i.Priority = f.raw(body, "priority").Int()
 	if i.Generates {

@@ -37,9 +37,13 @@ func (f *Fields) CheckReferences() error {
 	case !f.scanner.Object:
 		return &Error{"the request body must be a JSON object"}
 	case f.values[fieldConversation].set():
-		return &Error{"conversation is not supported with client keys, because all keys would share it: use previous_response_id"}
+		return &Error{
+			"conversation is not supported with client keys, because all keys would share it: use previous_response_id",
+		}
 	case f.values[fieldRequestID].set() && !f.StoreOff():
-		return &Error{`request_id needs "store": false, because it could replace a response that another API key stored`}
+		return &Error{
+			`request_id needs "store": false, because it could replace a response that another API key stored`,
+		}
 	case previous.set() && (f.Previous() == "" || previous.repeated):
 		return &Error{"previous_response_id must be one string"}
 	}

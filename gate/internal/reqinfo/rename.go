@@ -12,7 +12,8 @@ import (
 	"github.com/hastate/hastate/gate/internal/jsonscan"
 )
 
-// WithModel returns a copy of a whole JSON body or form that names another model. All other bytes stay.
+// WithModel returns a copy of a whole JSON body or form that names another model. All other bytes
+// stay.
 func WithModel(contentType string, body []byte, model string) []byte {
 	if kind, params, _ := mime.ParseMediaType(contentType); kind == "multipart/form-data" {
 		return formWithModel(body, params["boundary"], model)
@@ -20,7 +21,8 @@ func WithModel(contentType string, body []byte, model string) []byte {
 	return WithString(body, "model", model)
 }
 
-// WithString returns a copy of a JSON object with another value in each top-level string of that name.
+// WithString returns a copy of a JSON object with another value in each top-level string of that
+// name.
 func WithString(body []byte, name, value string) []byte {
 	raw, _ := json.Marshal(value) //nolint:errchkjson // a string always encodes
 	out := make([]byte, 0, len(body)+len(raw))

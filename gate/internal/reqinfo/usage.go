@@ -20,7 +20,8 @@ func (f *Fields) WithUsage(body []byte) []byte {
 		return slices.Concat(body[:end], []byte(`,"stream_options":`+wanted), body[end:])
 	}
 	compact := string(bytes.Join(bytes.Fields([]byte(old.raw)), nil))
-	if old.repeated || !slices.Contains([]string{"null", "{}", `{"include_usage":false}`, `{"include_usage":null}`}, compact) {
+	if old.repeated ||
+		!slices.Contains([]string{"null", "{}", `{"include_usage":false}`, `{"include_usage":null}`}, compact) {
 		return nil
 	}
 	return slices.Concat(body[:old.offset], []byte(wanted), body[old.offset+len(old.raw):])

@@ -23,7 +23,8 @@ const (
 	tagLength    = len(IDPrefix) - len(responseKind) + 2*tokenLength
 )
 
-// splitItemID returns the server's ID of an item, and the ID of its response. ok is false without a tag.
+// splitItemID returns the server's ID of an item, and the ID of its response. ok is false without a
+// tag.
 func splitItemID(id string) (original, response string, ok bool) {
 	at := max(0, len(id)-tagLength)
 	response = responseKind + id[at:]
@@ -84,7 +85,10 @@ func (s *Store) resolve(ctx context.Context, o Caller, r *request) (err error) {
 		}
 		size += len(output[at].Raw)
 		if size > client.MaxAppendBytes {
-			return &Error{http.StatusRequestEntityTooLarge, fmt.Sprintf("the referenced items exceed %d MiB", client.MaxAppendBytes>>20)}
+			return &Error{
+				http.StatusRequestEntityTooLarge,
+				fmt.Sprintf("the referenced items exceed %d MiB", client.MaxAppendBytes>>20),
+			}
 		}
 		// A purge must find the copy.
 		r.input[i] = json.RawMessage(output[at].Raw)
@@ -97,5 +101,11 @@ func (s *Store) resolve(ctx context.Context, o Caller, r *request) (err error) {
 }
 
 func itemNotFound(id string) error {
-	return &Error{http.StatusNotFound, fmt.Sprintf(`item %.120q is not the output of a stored response: send the item itself, as SDKs do with "store": false`, id)}
+	return &Error{
+		http.StatusNotFound,
+		fmt.Sprintf(
+			`item %.120q is not the output of a stored response: send the item itself, as SDKs do with "store": false`,
+			id,
+		),
+	}
 }

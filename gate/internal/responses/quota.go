@@ -51,7 +51,9 @@ func (s *Store) checkQuota(ctx context.Context, o Owner, size int) error {
 	}
 	if full() {
 		return &Error{http.StatusTooManyRequests, fmt.Sprintf(
-			`stored responses would exceed this key's quota of %d bytes (--gate-responses-quota): delete some, or send "store": false`, s.quota)}
+			`stored responses would exceed this key's quota of %d bytes (--gate-responses-quota): `+
+				`delete some, or send "store": false`,
+			s.quota)}
 	}
 	return nil
 }

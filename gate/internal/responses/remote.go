@@ -16,8 +16,9 @@ import (
 	"github.com/hastate/hastate/gate/internal/jsonscan"
 )
 
-// An application gate has no access to sessions. It has a member run the two steps of a turn, with its client's
-// key, and runs the request between them itself. So the turn survives the loss of that member.
+// An application gate has no access to sessions. It has a member run the two steps of a turn, with
+// its client's key, and runs the request between them itself. So the turn survives the loss of that
+// member.
 const (
 	StepBegin, StepCommit = "begin", "commit"
 	// MaxRemoteBytes bounds what StepBegin adds to a request: its history, and a copy for a branch.
@@ -43,7 +44,9 @@ func (remote Remote) Begin(ctx context.Context, o Caller, body []byte) (*Turn, [
 	if err != nil {
 		return nil, nil, err
 	}
-	refers := slices.ContainsFunc(r.input, func(item json.RawMessage) bool { return gjson.GetBytes(item, "type").Str == "item_reference" })
+	refers := slices.ContainsFunc(r.input, func(item json.RawMessage) bool {
+		return gjson.GetBytes(item, "type").Str == "item_reference"
+	})
 	if !r.Store && r.Previous == "" && !refers {
 		return new(Store).begin(ctx, o, r) // it touches no session
 	}
@@ -86,7 +89,13 @@ func (s *Store) Serve(ctx context.Context, o Caller, step string, body []byte) (
 	if err := s.checkQuota(ctx, o.Owner, 0); err != nil {
 		return nil, err
 	}
-	return nil, (&Turn{store: s, owner: o, thread: state.Thread, previous: state.Previous, record: state.Record}).commit(ctx)
+	return nil, (&Turn{
+		store:    s,
+		owner:    o,
+		thread:   state.Thread,
+		previous: state.Previous,
+		record:   state.Record,
+	}).commit(ctx)
 }
 
 func (t remoteTurn) valid() bool {

@@ -15,9 +15,11 @@ import (
 const signatureBytes = 10
 
 // Signer binds the IDs of responses that a model server stores to an API key. All keys reach that
-// server as one, so a client gets each ID with a signature, which the gate checks and removes again.
+// server as one, so a client gets each ID with a signature, which the gate checks and removes
+// again.
 type Signer struct {
-	// Secret is the same at every gate, and unknown to clients. Key is the name of the client's key.
+	// Secret is the same at every gate, and unknown to clients. Key is the name of the client's
+	// key.
 	Secret, Key string
 }
 

@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package responses keeps the state of the OpenAI Responses API in the cluster, so that model servers need none.
+// Package responses keeps the state of the OpenAI Responses API in the cluster, so that model
+// servers need none.
 //
 // A chain of responses is a thread: one conversation with a record for each response. A response ID
 // names its thread. docs/reference/conversation-layout.md specifies the layout.
@@ -25,7 +26,8 @@ import (
 )
 
 const (
-	// Group holds the sessions of all routes, because a request for a stored response names no model.
+	// Group holds the sessions of all routes, because a request for a stored response names no
+	// model.
 	Group = auth.StoredResponses
 	// IDPrefix starts the ID of each stored response. The thread and a random part follow.
 	IDPrefix = "resp_ha"
@@ -51,13 +53,19 @@ func invalid(format string, args ...any) error {
 }
 
 func notFound(id string) error {
-	return &Error{http.StatusNotFound, fmt.Sprintf("response %.80q not found: it was not stored, has expired, was deleted, or belongs to another API key", id)}
+	return &Error{
+		http.StatusNotFound,
+		fmt.Sprintf(
+			"response %.80q not found: it was not stored, has expired, was deleted, or belongs to another API key",
+			id,
+		),
+	}
 }
 
 // Owner is who may see a response.
 type Owner struct {
-	// Key is the name of a key that the gate has verified. Without one, Credential is what the client sent.
-	// Clients can make those up, so they share one quota.
+	// Key is the name of a key that the gate has verified. Without one, Credential is what the
+	// client sent. Clients can make those up, so they share one quota.
 	Key, Credential string
 }
 
@@ -88,7 +96,8 @@ type Store struct {
 	accounts sync.Map // of *account, by Owner.Key
 }
 
-// New returns a store whose threads expire ttl after their last write. Each key may fill quota bytes.
+// New returns a store whose threads expire ttl after their last write. Each key may fill quota
+// bytes.
 func New(c *client.Client, ttl time.Duration, quota int64) *Store {
 	return &Store{sessions: c.Sessions(Group), ttl: ttl, quota: quota, loads: make(chan struct{}, maxLoads)}
 }
@@ -170,7 +179,8 @@ func parseThread(name string, items [][]byte) (*thread, error) {
 	for i, item := range items {
 		var r record
 		if json.Unmarshal(item, &r) != nil || r.Version != recordVersion {
-			return nil, fmt.Errorf("%w: a stored response has an unknown format: upgrade this node", hastate.ErrPrecondition)
+			return nil, fmt.Errorf("%w: a stored response has an unknown format: upgrade this node",
+				hastate.ErrPrecondition)
 		}
 		t.records = append(t.records, r)
 		t.bytes += len(item)

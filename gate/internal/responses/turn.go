@@ -71,7 +71,8 @@ func parseRequest(body []byte) (*request, error) {
 	case r.Conversation != nil:
 		return nil, invalid("conversation is not supported: use previous_response_id")
 	case r.Store && !validUser(r.User):
-		return nil, invalid("user and safety_identifier must have at most %d bytes, and no control characters", hastate.MaxTextBytes)
+		return nil, invalid("user and safety_identifier must have at most %d bytes, and no control characters",
+			hastate.MaxTextBytes)
 	}
 	return r, nil
 }
@@ -108,7 +109,12 @@ func (s *Store) begin(ctx context.Context, o Caller, r *request) (_ *Turn, _ []b
 	if err := s.resolve(ctx, o, r); err != nil {
 		return nil, nil, err
 	}
-	t := &Turn{store: s, owner: o, thread: newToken(), record: record{Version: recordVersion, User: r.User, Input: r.input}}
+	t := &Turn{
+		store:  s,
+		owner:  o,
+		thread: newToken(),
+		record: record{Version: recordVersion, User: r.User, Input: r.input},
+	}
 	stored := 0
 	if r.Previous != "" {
 		if stored, err = t.follow(ctx, r); err != nil {
@@ -119,7 +125,8 @@ func (s *Store) begin(ctx context.Context, o Caller, r *request) (_ *Turn, _ []b
 		size := t.inputBytes() + recordOverhead
 		if size+outputRoom > min(client.MaxAppendBytes, client.MaxConversationBytes-stored) {
 			return nil, nil, &Error{http.StatusRequestEntityTooLarge, fmt.Sprintf(
-				`too large to store: the limits are %d MiB for an input and %d MiB for a chain of responses: start a new chain, or send "store": false`,
+				`too large to store: the limits are %d MiB for an input and %d MiB for a chain of responses: `+
+					`start a new chain, or send "store": false`,
 				(client.MaxAppendBytes-outputRoom)>>20, (client.MaxConversationBytes-outputRoom)>>20)}
 		}
 		if err := s.checkQuota(ctx, o.Owner, size); err != nil {
@@ -141,7 +148,8 @@ func (t *Turn) inputBytes() (n int) {
 	return n
 }
 
-// Memory is what the turn needs until it is committed: its input, the record, and the write in flight.
+// Memory is what the turn needs until it is committed: its input, the record, and the write in
+// flight.
 func (t *Turn) Memory() int { return 3 * t.inputBytes() }
 
 // follow adds the history to a request, chooses the turn's thread, and returns the size of that.
@@ -161,8 +169,10 @@ func (t *Turn) follow(ctx context.Context, r *request) (int, error) {
 	t.previous = new(r.Previous)
 	t.record.User = cmp.Or(r.User, user)
 	r.fields["input"] = encode(items)
-	// A branch gets a copy: many branches would fill one thread, and a purge selects threads by their one user.
-	if t.record.User != user || slices.ContainsFunc(thread.records[index+1:], func(r record) bool { return r.Response != nil }) {
+	// A branch gets a copy: many branches would fill one thread, and a purge selects threads by
+	// their one user.
+	if t.record.User != user ||
+		slices.ContainsFunc(thread.records[index+1:], func(r record) bool { return r.Response != nil }) {
 		t.record.Input = items
 		return 0, nil
 	}
@@ -230,7 +240,8 @@ func (t *Turn) commit(ctx context.Context) error {
 	return nil
 }
 
-// Event returns the data of a stream's event as the client must get it. It commits before it returns the final one.
+// Event returns the data of a stream's event as the client must get it. It commits before it
+// returns the final one.
 func (t *Turn) Event(ctx context.Context, data []byte) (_ []byte, err error) {
 	var fields object
 	if bytes.Contains(data, []byte(`"response"`)) {

@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package routing is what a gate knows about its cluster: each group's servers, and how to reach other gates.
+// Package routing is what a gate knows about its cluster: each group's servers, and how to reach
+// other gates.
 package routing
 
 import (
@@ -33,8 +34,8 @@ type Primary struct {
 	Silent bool
 	// Holder is the node that Epoch was granted to, whether it serves or not. It may be empty.
 	Holder string
-	// Starting is set while there is no primary, but a spare or a server that it covers is being started,
-	// and while the primary is a spare that is handing over.
+	// Starting is set while there is no primary, but a spare or a server that it covers is being
+	// started, and while the primary is a spare that is handing over.
 	Starting bool `json:",omitempty"`
 }
 
@@ -94,7 +95,8 @@ func (v *View) Follow(t *Table, quorum bool) {
 	v.Notify()
 }
 
-// Following reports whether Follow was called: in an application gate, and in a gate that a reload has retired.
+// Following reports whether Follow was called: in an application gate, and in a gate that a reload
+// has retired.
 func (v *View) Following() bool { return v.table.Load() != nil }
 
 // RolesChanged is closed at the next Notify.
@@ -169,7 +171,8 @@ func (v *View) Members(group string) []string {
 		return slices.Clone(t.Groups[group].Members)
 	}
 	if v.Live.Members == nil {
-		return slices.DeleteFunc(append([]string{v.Primary(group).Node}, v.Candidates(group)...), func(node string) bool { return node == "" })
+		return slices.DeleteFunc(append([]string{v.Primary(group).Node}, v.Candidates(group)...),
+			func(node string) bool { return node == "" })
 	}
 	return v.Live.Members(group)
 }
@@ -238,8 +241,13 @@ func (v *View) Table(groups []string, peers map[string]Peer, self, alias string)
 			t.Peers[rename(node)], models[rename(node)] = peer, v.Model(group, node)
 		}
 		t.Groups[group] = Group{
-			Primary: p, Standbys: renameAll(v.Standbys(group)), Candidates: renameAll(v.Candidates(group)), Members: renameAll(v.Members(group)),
-			Models: models, Inference: v.Inference(group), Kind: v.kindName(group),
+			Primary:    p,
+			Standbys:   renameAll(v.Standbys(group)),
+			Candidates: renameAll(v.Candidates(group)),
+			Members:    renameAll(v.Members(group)),
+			Models:     models,
+			Inference:  v.Inference(group),
+			Kind:       v.kindName(group),
 		}
 	}
 	return t

@@ -96,7 +96,8 @@ func (b *Server) detectOffer(ctx context.Context, c upstream.Channel) {
 // error names the variable that turns it on. Otherwise it is about the unknown ID.
 const storeProbe = `{"input":"probe","store":true,"background":true,"previous_response_id":"resp_hastate_probe"}`
 
-// detectStore finds out whether the server ignores "store" in Responses requests. It returns false if it got no response.
+// detectStore finds out whether the server ignores "store" in Responses requests. It returns false
+// if it got no response.
 func (b *Server) detectStore(ctx context.Context, c upstream.Channel) bool {
 	kind := servers.Of(b.Kind)
 	if kind.StoreVariable == "" {
@@ -116,8 +117,8 @@ func (b *Server) channel() upstream.Channel {
 	return c
 }
 
-// probeLoad asks the server for its load while its window may be too small, until ctx ends. With health
-// checks alone, a burst would wait for seconds beside a server that has room for it.
+// probeLoad asks the server for its load while its window may be too small, until ctx ends. With
+// health checks alone, a burst would wait for seconds beside a server that has room for it.
 func (b *Server) probeLoad(ctx context.Context) {
 	capacity := servers.Of(b.Kind).Capacity
 	for {

@@ -14,12 +14,13 @@ import (
 	"github.com/hastate/hastate/gate/internal/suspects"
 )
 
-// crashGrace is how long after a lost attempt a server may be dead without health checks knowing it.
+// crashGrace is how long after a lost attempt a server may be dead without health checks knowing
+// it.
 const crashGrace = 2 * time.Second
 
-// Lost records a crash against a request whose attempt has failed, if that ran alone on the server: nothing
-// else shows that a request is the cause. The gates at the group's other servers are told, and any other
-// gate learns it from their refusals. v may be nil.
+// Lost records a crash against a request whose attempt has failed, if that ran alone on the server:
+// nothing else shows that a request is the cause. The gates at the group's other servers are told,
+// and any other gate learns it from their refusals. v may be nil.
 func (v *Visit) Lost() {
 	if v == nil || v.x.Digest == "" {
 		return
@@ -50,7 +51,8 @@ func (v *Visit) clearCrashes() {
 	}
 }
 
-// publish stores a record, and sends it to the given nodes and to those of the group's ready servers.
+// publish stores a record, and sends it to the given nodes and to those of the group's ready
+// servers.
 func (b *Server) publish(r suspects.Record, nodes []string) {
 	cfg := b.g.cfg
 	cfg.Suspects.Put(r, time.Now())
@@ -58,7 +60,9 @@ func (b *Server) publish(r suspects.Record, nodes []string) {
 	for _, node := range slices.Compact(slices.Sorted(slices.Values(nodes))) {
 		if node != "" && node != cfg.Node {
 			channel := cfg.Peers.Endpoint(node, b.Group, protocol.HeaderSuspect, r.Encode(time.Now()))
-			b.g.crashChecks.Go(func() { _, _, _ = channel.Do(context.Background(), protocol.ReportTimeout, http.MethodGet, "/", nil) })
+			b.g.crashChecks.Go(func() {
+				_, _, _ = channel.Do(context.Background(), protocol.ReportTimeout, http.MethodGet, "/", nil)
+			})
 		}
 	}
 }

@@ -21,8 +21,8 @@ import (
 // lastMove is how long before the drain timeout streams move in any case.
 const lastMove = time.Second
 
-// Drain waits until a demotion would end no request, or ctx ends. Only the client's gate knows whether a
-// stream can be continued, so it asks those gates to move theirs.
+// Drain waits until a demotion would end no request, or ctx ends. Only the client's gate knows
+// whether a stream can be continued, so it asks those gates to move theirs.
 func (b *Server) Drain(ctx context.Context) error {
 	var mover sync.WaitGroup
 	defer mover.Wait()
@@ -33,11 +33,13 @@ func (b *Server) Drain(ctx context.Context) error {
 			b.MoveStreams(moving)
 		}
 	})
-	return b.g.cfg.Attempts.Wait(ctx, b.key(), func(c attempts.Count) bool { return c.Leased == 0 && (b.SurvivesDemotion || c.Balanced == 0) })
+	return b.g.cfg.Attempts.Wait(ctx, b.key(), func(c attempts.Count) bool {
+		return c.Leased == 0 && (b.SurvivesDemotion || c.Balanced == 0)
+	})
 }
 
-// MoveStreams moves the streams that gain from it. A moved stream waits for the end of the drain, so
-// while an unmovable request prolongs that, streams run on for as long as they safely can.
+// MoveStreams moves the streams that gain from it. A moved stream waits for the end of the drain,
+// so while an unmovable request prolongs that, streams run on for as long as they safely can.
 func (b *Server) MoveStreams(ctx context.Context) {
 	running := map[string]int{}
 	for _, a := range b.g.cfg.Attempts.At(b.key()) {
@@ -73,7 +75,8 @@ func (b *Server) askAll(ctx context.Context, running map[string]int, action stri
 	return !unmovable.Load()
 }
 
-// AskToMove returns how many of its streams at this server a gate can move, or 0 if it does not respond.
+// AskToMove returns how many of its streams at this server a gate can move, or 0 if it does not
+// respond.
 func (b *Server) AskToMove(ctx context.Context, gate, action string) (movable int) {
 	cfg := b.g.cfg
 	if gate == cfg.Node {
@@ -96,7 +99,8 @@ func (b *Server) awaitBalanced(ctx context.Context) error {
 	return b.g.cfg.Attempts.Wait(ctx, b.key(), func(c attempts.Count) bool { return c.Balanced == 0 })
 }
 
-// Cordon keeps new balanced requests away until restore is called. It waits until the running ones have finished or ctx ends.
+// Cordon keeps new balanced requests away until restore is called. It waits until the running ones
+// have finished or ctx ends.
 func (b *Server) Cordon(ctx context.Context) (restore func()) {
 	b.slots.cordoned.Add(1)
 	_ = b.awaitBalanced(ctx) // the rest keep running
@@ -112,8 +116,8 @@ func (b *Server) Withdraw(ctx context.Context) (restore func()) {
 	return func() { b.slots.withdrawn.Add(-1) }
 }
 
-// Vacate is Withdraw for as long as it takes, and cuts nothing. From patience on, requests that can be sent again
-// do not wait for their end while hurry reports true.
+// Vacate is Withdraw for as long as it takes, and cuts nothing. From patience on, requests that can
+// be sent again do not wait for their end while hurry reports true.
 func (b *Server) Vacate(ctx context.Context, patience time.Duration, hurry func() bool) error {
 	b.slots.withdrawn.Add(1)
 	defer b.slots.withdrawn.Add(-1)
@@ -130,8 +134,8 @@ func (b *Server) Vacate(ctx context.Context, patience time.Duration, hurry func(
 	}
 }
 
-// Quiesce keeps all new requests from the servers until restore is called, and drains them. It returns how
-// many requests a reload would still cut.
+// Quiesce keeps all new requests from the servers until restore is called, and drains them. It
+// returns how many requests a reload would still cut.
 func (g *Gate) Quiesce(ctx context.Context, timeout func(group string) time.Duration) (stuck int64, restore func()) {
 	var drains sync.WaitGroup
 	var cut atomic.Int64
@@ -157,7 +161,8 @@ func (g *Gate) Quiesce(ctx context.Context, timeout func(group string) time.Dura
 	}
 }
 
-// appDrains is where a drain leaves its questions for application gates. It cannot call them, so they poll.
+// appDrains is where a drain leaves its questions for application gates. It cannot call them, so
+// they poll.
 type appDrains struct {
 	mu sync.Mutex
 	// byGate has an application gate's name in Node.
@@ -198,7 +203,8 @@ func (s *appDrains) ask(key attempts.Server, action string) int {
 	return s.byGate[key].movable
 }
 
-// PollDrain records how many streams an application gate can move, and returns what a drain asks of it, or "".
+// PollDrain records how many streams an application gate can move, and returns what a drain asks of
+// it, or "".
 func (g *Gate) PollDrain(group, gate string, movable int) (action string) {
 	s := &g.appDrains
 	key := attempts.Server{Group: group, Node: gate}

@@ -74,7 +74,8 @@ func (g *Gate) forward(c *call, out *http.Request) (*http.Response, *protocol.Fa
 	return res, nil
 }
 
-// kindFor checks that the local server, which may be nil, can serve a request as its sender expects.
+// kindFor checks that the local server, which may be nil, can serve a request as its sender
+// expects.
 func (g *Gate) kindFor(x *exchange.Exchange, b *Server) (attempts.Kind, *protocol.Failure) {
 	if b != nil && x.From.Placement != nil {
 		return attempts.Balanced, nil
@@ -84,7 +85,10 @@ func (g *Gate) kindFor(x *exchange.Exchange, b *Server) (attempts.Kind, *protoco
 		return attempts.Unleased, protocol.UnavailableIf(!ready, "the model server of node "+g.cfg.Node+" is not ready")
 	}
 	epoch, ok := b.Epoch(g.cfg.Cluster.Primary(x.Group))
-	return attempts.Leased, protocol.UnavailableIf(!ok || epoch != x.From.Epoch, "node "+g.cfg.Node+" does not hold the epoch of the request")
+	return attempts.Leased, protocol.UnavailableIf(
+		!ok || epoch != x.From.Epoch,
+		"node "+g.cfg.Node+" does not hold the epoch of the request",
+	)
 }
 
 func (c *call) send(ctx context.Context, out *http.Request) (*http.Response, *protocol.Failure) {

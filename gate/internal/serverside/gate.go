@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package serverside is the half of a gate that stands before the local model servers. It admits requests
-// under a lease or as one of a pool, counts them, forwards them, and drains them. It never retries.
+// Package serverside is the half of a gate that stands before the local model servers. It admits
+// requests under a lease or as one of a pool, counts them, forwards them, and drains them. It never
+// retries.
 package serverside
 
 import (
@@ -49,17 +50,19 @@ type InstanceStatus struct {
 	Model string
 	// Failed is set if it is down or hung.
 	Failed bool
-	// Isolated is set while a drill cuts its node off. Gates then move their balanced requests away.
+	// Isolated is set while a drill cuts its node off. Gates then move their balanced requests
+	// away.
 	Isolated bool
 	// Running and Queued are the requests that the server itself reports.
 	Running, Queued int
-	// Steps grows with the engine's work, and is 0 if the server does not count that. Still is for how
-	// long its counters have not changed while it reports requests.
+	// Steps grows with the engine's work, and is 0 if the server does not count that. Still is for
+	// how long its counters have not changed while it reports requests.
 	Steps uint64
 	Still time.Duration
 	// Coarse is set if Steps may stand still while it works. Then only a stream can show a stall.
 	Coarse bool
-	// Incoming is set if a rollout is moving the group to this version, and Reverting if one is rolling it back.
+	// Incoming is set if a rollout is moving the group to this version, and Reverting if one is
+	// rolling it back.
 	Incoming, Reverting bool
 }
 
@@ -72,7 +75,8 @@ type Gate struct {
 	appDrains  appDrains
 	// quiesced is set while a reload keeps new requests from all leases.
 	quiesced atomic.Bool
-	// warmings counts the running warming requests from other gates. crashChecks has the checks and notifications after a crash.
+	// warmings counts the running warming requests from other gates. crashChecks has the checks and
+	// notifications after a crash.
 	warmings    atomic.Int64
 	crashChecks sync.WaitGroup
 }
@@ -92,9 +96,11 @@ type Server struct {
 	offer atomic.Pointer[balance.Offer]
 	// storesNothing is set if the server is known to keep no responses.
 	storesNothing atomic.Bool
-	// parts counts the reads of responses that show that the engine works, and entered the attempts that may use it.
+	// parts counts the reads of responses that show that the engine works, and entered the attempts
+	// that may use it.
 	parts, entered atomic.Uint64
-	// crashGraceUntil is in Unix nanoseconds. An attempt that begins earlier is not recorded as the cause of a crash.
+	// crashGraceUntil is in Unix nanoseconds. An attempt that begins earlier is not recorded as the
+	// cause of a crash.
 	crashGraceUntil atomic.Int64
 	// recent counts its responses, for its share in status.
 	recent traffic.Recent
@@ -105,17 +111,29 @@ func New(cfg *exchange.Config, instances []Instance, warming warm.Limits, overlo
 	g := &Gate{cfg: cfg, servers: map[string]*Server{}}
 	var addresses []upstream.Server
 	for _, in := range instances {
-		g.servers[in.Group] = &Server{Instance: g.untilRetired(in), g: g, aborts: aborts.New(in.Kind), capacityWanted: make(chan struct{}, 1), slots: newSlots(in)}
+		g.servers[in.Group] = &Server{
+			Instance:       g.untilRetired(in),
+			g:              g,
+			aborts:         aborts.New(in.Kind),
+			capacityWanted: make(chan struct{}, 1),
+			slots:          newSlots(in),
+		}
 		addresses = append(addresses, upstream.Server{Address: in.Address, GRPCAddress: in.GRPCAddress, TLS: in.TLS})
 	}
 	g.Transports = upstream.ForServers(addresses...)
 	g.Warmer = warm.New(warm.Config{
-		Limits: warming, Successor: g.successor, Send: g.sendWarming, Overloaded: overloaded, Logger: cfg.Log, Count: func(bytes int64) { cfg.Kept.Add(bytes) },
+		Limits:     warming,
+		Successor:  g.successor,
+		Send:       g.sendWarming,
+		Overloaded: overloaded,
+		Logger:     cfg.Log,
+		Count:      func(bytes int64) { cfg.Kept.Add(bytes) },
 	})
 	return g
 }
 
-// untilRetired wraps an instance so that it has no lease during Quiesce, and is unusable once a reload has passed it to the next process.
+// untilRetired wraps an instance so that it has no lease during Quiesce, and is unusable once a
+// reload has passed it to the next process.
 func (g *Gate) untilRetired(live Instance) Instance {
 	in := live
 	retired := g.cfg.Cluster.Following
@@ -147,7 +165,9 @@ func (g *Gate) Run(ctx context.Context) {
 
 // Close follows the last request.
 func (g *Gate) Close() {
-	retry.PollFor(context.Background(), upstream.DialTimeout, time.Millisecond, func() bool { return g.warmings.Load() == 0 })
+	retry.PollFor(context.Background(), upstream.DialTimeout, time.Millisecond, func() bool {
+		return g.warmings.Load() == 0
+	})
 	g.crashChecks.Wait()
 	g.Transports.Close()
 }
@@ -165,7 +185,8 @@ func (g *Gate) Check(now time.Time) {
 			b.Raise(exchange.Event{Event: attempts.ServerFailed})
 		}
 		for _, a := range running {
-			// The server has dropped this canceled attempt. Only a stalled client keeps it in the table, which must not delay a drain.
+			// The server has dropped this canceled attempt. Only a stalled client keeps it in the
+			// table, which must not delay a drain.
 			if a.CanceledBefore(now.Add(-stuck)) {
 				g.cfg.Attempts.Remove(a)
 			}

@@ -20,7 +20,8 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// slots is the state with which the local server admits and measures balanced requests from all gates.
+// slots is the state with which the local server admits and measures balanced requests from all
+// gates.
 type slots struct {
 	// cordoned and withdrawn count the calls of Cordon and Withdraw that are in effect.
 	cordoned, withdrawn atomic.Int64
@@ -44,7 +45,8 @@ type slots struct {
 const (
 	// mixedMemory is how long a server's counts may still include requests for another model.
 	mixedMemory = 5 * time.Second
-	// stepTime is how early a request must reach vLLM or SGLang so that it does not miss their next batch.
+	// stepTime is how early a request must reach vLLM or SGLang so that it does not miss their next
+	// batch.
 	stepTime = 400 * time.Millisecond
 )
 
@@ -71,7 +73,12 @@ func (b *Server) Report() balance.Report {
 	}
 	now := time.Now()
 	status := b.status()
-	r := balance.Report{Running: b.Count().Load(), Capacity: b.capacity(), Weight: cmp.Or(b.Weight, 1), StoresNothing: b.storesNothing.Load()}
+	r := balance.Report{
+		Running:       b.Count().Load(),
+		Capacity:      b.capacity(),
+		Weight:        cmp.Or(b.Weight, 1),
+		StoresNothing: b.storesNothing.Load(),
+	}
 	r.Draining = b.demoting() || status.Isolated || b.slots.withdrawn.Load() > 0
 	r.Accepting = b.Ready() && !r.Draining && b.slots.cordoned.Load() == 0
 	b.describe(&r)
@@ -111,12 +118,19 @@ func (b *Server) describe(r *balance.Report) {
 	}
 }
 
-// stalled reports whether the engine has stopped. waited is the longest wait of a request. It needs slots.mu.
+// stalled reports whether the engine has stopped. waited is the longest wait of a request. It needs
+// slots.mu.
 func (b *Server) stalled(now time.Time, s InstanceStatus, waited time.Duration) bool {
 	if s.Failed {
 		s.Steps = 0
 	}
-	return b.slots.stall.Observe(now, balance.Work{Steps: s.Steps, Parts: b.parts.Load(), Busy: s.Running+s.Queued > 0, Still: s.Still, Waited: waited})
+	return b.slots.stall.Observe(now, balance.Work{
+		Steps:  s.Steps,
+		Parts:  b.parts.Load(),
+		Busy:   s.Running+s.Queued > 0,
+		Still:  s.Still,
+		Waited: waited,
+	})
 }
 
 // ReportTo is Report with the part of the load that a gate has sent. b may be nil.
@@ -209,11 +223,15 @@ func (b *Server) admits(gate string, p *protocol.Placement, running int) bool {
 }
 
 // LimitApp keeps an application gate's request from passing those that wait at other gates. mixed
-// reports whether the pool has adapters, and so no windows. mixed is nil without a pool. b may be nil.
+// reports whether the pool has adapters, and so no windows. mixed is nil without a pool. b may be
+// nil.
 func (b *Server) LimitApp(x *exchange.Exchange, mixed func() bool) *protocol.Failure {
 	report := b.Report()
 	p := x.From.Placement
-	if report.Window > 0 && mixed != nil && p != nil && (report.Learned && !b.sharedWith(x.From.Origin) || report.Running >= report.Window && mixed()) {
+	if report.Window > 0 &&
+		mixed != nil &&
+		p != nil &&
+		(report.Learned && !b.sharedWith(x.From.Origin) || report.Running >= report.Window && mixed()) {
 		report.Window = 0
 	}
 	if p == nil { // it belongs to a request that has a place already
@@ -238,11 +256,16 @@ func (b *Server) Load(member bool) *pb.ServerLoad {
 	sent := b.Count().Load()
 	report := b.Report()
 	waiting := waitingOf(sent, b.status())
-	return &pb.ServerLoad{Running: uint32(sent - waiting), Waiting: uint32(waiting), Requests: b.recent.Sum(), InPool: member && report.Accepting && !report.Stalled}
+	return &pb.ServerLoad{
+		Running:  uint32(sent - waiting),
+		Waiting:  uint32(waiting),
+		Requests: b.recent.Sum(),
+		InPool:   member && report.Accepting && !report.Stalled,
+	}
 }
 
-// waitingOf estimates how many of the requests at a server wait there. The server's own figures are as old
-// as its last health check, and requests that have ended since then have made room.
+// waitingOf estimates how many of the requests at a server wait there. The server's own figures are
+// as old as its last health check, and requests that have ended since then have made room.
 func waitingOf(sent int, last InstanceStatus) int {
 	return max(0, min(last.Queued, sent-max(1, last.Running)))
 }

@@ -36,8 +36,9 @@ type Visit struct {
 	resumeWarming func()
 }
 
-// Epoch returns the lease under which the server takes new requests. b may be nil. If the group has a newer
-// epoch, that was granted to another node, and the lease is over whatever this node's clock says.
+// Epoch returns the lease under which the server takes new requests. b may be nil. If the group has
+// a newer epoch, that was granted to another node, and the lease is over whatever this node's clock
+// says.
 func (b *Server) Epoch(p routing.Primary) (uint64, bool) {
 	if b == nil {
 		return 0, false
@@ -46,8 +47,13 @@ func (b *Server) Epoch(p routing.Primary) (uint64, bool) {
 	return epoch, ok && epoch >= p.Epoch
 }
 
-// Enter adds a started attempt to the table, and admits it. The caller ends the visit even if that fails.
-func (b *Server) Enter(a *exchange.Attempt, placement *protocol.Placement, method string) (v *Visit, f *protocol.Failure) {
+// Enter adds a started attempt to the table, and admits it. The caller ends the visit even if that
+// fails.
+func (b *Server) Enter(
+	a *exchange.Attempt,
+	placement *protocol.Placement,
+	method string,
+) (v *Visit, f *protocol.Failure) {
 	v = &Visit{b: b, x: a.Request, attempt: a, placement: placement}
 	if placement != nil {
 		f = v.takeSlot()
@@ -97,7 +103,10 @@ func (v *Visit) takeSlot() *protocol.Failure {
 	}
 	// These checks come last, so that no request slips in behind a drain.
 	otherModel := b.Status != nil && b.Status().Model != v.placement.Model
-	return protocol.UnavailableIf(s.cordoned.Load() > 0 || s.withdrawn.Load() > 0 || b.demoting() || !b.Ready() || otherModel, "the model server is draining or not ready")
+	return protocol.UnavailableIf(
+		s.cordoned.Load() > 0 || s.withdrawn.Load() > 0 || b.demoting() || !b.Ready() || otherModel,
+		"the model server is draining or not ready",
+	)
 }
 
 // Address directs a request to the server.
@@ -115,7 +124,11 @@ func (v *Visit) Address(req *http.Request) {
 
 // Channel returns a channel to a local server for the gate's own requests beside an attempt.
 func (g *Gate) Channel(attempt *http.Request) upstream.Channel {
-	return upstream.Channel{Through: g.Transports.HTTP1, Limit: g.cfg.Limits.KeptBody, Checks: &g.cfg.HealthChecks}.ForAttempt(attempt)
+	return upstream.Channel{
+		Through: g.Transports.HTTP1,
+		Limit:   g.cfg.Limits.KeptBody,
+		Checks:  &g.cfg.HealthChecks,
+	}.ForAttempt(attempt)
 }
 
 // Send returns the server's response, in which a hidden abort becomes explicit.
@@ -124,9 +137,13 @@ func (v *Visit) Send(req *http.Request) (*http.Response, *protocol.Failure) {
 	if req.Body != nil && (v.x.GRPC || req.ContentLength < 0 || req.ContentLength > buffer.SmallBody) {
 		req.Body = &leasedBody{ReadCloser: req.Body, v: v, ctx: req.Context()}
 	}
-	res, err := v.b.aborts.RoundTrip(v.b.g.Transports.For(v.x.GRPC), req, func(ctx context.Context, path string) (int, []byte, error) {
-		return v.b.g.Channel(req).Do(ctx, metricsTimeout, http.MethodGet, path, nil)
-	})
+	res, err := v.b.aborts.RoundTrip(
+		v.b.g.Transports.For(v.x.GRPC),
+		req,
+		func(ctx context.Context, path string) (int, []byte, error) {
+			return v.b.g.Channel(req).Do(ctx, metricsTimeout, http.MethodGet, path, nil)
+		},
+	)
 	if err != nil {
 		return nil, upstream.Failure(err)
 	}
@@ -163,7 +180,12 @@ func (v *Visit) Accept(ctx context.Context, res *http.Response) {
 		running, own, _ := b.loadFrom(x.SenderName())
 		res.Header.Set(protocol.HeaderLoad, fmt.Sprint(running, own))
 	}
-	body := &leasedBody{ReadCloser: res.Body, v: v, ctx: ctx, showsWork: x.Info.RunsModel && res.StatusCode < http.StatusMultipleChoices}
+	body := &leasedBody{
+		ReadCloser: res.Body,
+		v:          v,
+		ctx:        ctx,
+		showsWork:  x.Info.RunsModel && res.StatusCode < http.StatusMultipleChoices,
+	}
 	if socket, ok := res.Body.(io.Writer); ok {
 		res.Body = leasedSocket{body, socket}
 	} else {

@@ -92,24 +92,37 @@ func (g *Gate) sendWarming(ctx context.Context, node string, r warm.Request) err
 	return warmingStatus(res)
 }
 
-// ServeWarming serves a warming request from another gate. No limit, log, trace or error rate sees it.
+// ServeWarming serves a warming request from another gate. No limit, log, trace or error rate sees
+// it.
 func (g *Gate) ServeWarming(w http.ResponseWriter, r *http.Request) {
 	g.warmings.Add(1)
 	defer g.warmings.Add(-1)
 	if err := g.warmInstance(r); err != nil {
-		(&protocol.Failure{Status: http.StatusServiceUnavailable, Started: !errors.Is(err, warm.ErrRefused), Reason: err.Error()}).Write(w)
+		(&protocol.Failure{
+			Status:  http.StatusServiceUnavailable,
+			Started: !errors.Is(err, warm.ErrRefused),
+			Reason:  err.Error(),
+		}).Write(w)
 	}
 }
 
 // warmInstance passes a warming request to the local standby.
 func (g *Gate) warmInstance(r *http.Request) error {
 	// The whole body is read first: net/http notices a canceled request only after that.
-	kept := &buffer.Body{Source: r.Body, Length: r.ContentLength, MaxBody: 2 * g.cfg.Limits.KeptBody, MaxInUse: g.cfg.Limits.KeptBytes, InUse: &g.cfg.Kept, Lent: true}
+	kept := &buffer.Body{
+		Source:   r.Body,
+		Length:   r.ContentLength,
+		MaxBody:  2 * g.cfg.Limits.KeptBody,
+		MaxInUse: g.cfg.Limits.KeptBytes,
+		InUse:    &g.cfg.Kept,
+		Lent:     true,
+	}
 	defer kept.Release()
 	kept.ReadAhead(r.ContentLength)
 	body, whole := kept.Whole(r.ContentLength)
 	if !whole {
-		return errors.New("the request body is truncated or too large for the standby's gate: see kept_body and kept_bytes in gate.limits")
+		return errors.New("the request body is truncated or too large for the standby's gate: " +
+			"see kept_body and kept_bytes in gate.limits")
 	}
 	group := r.Header.Get(protocol.HeaderGroup)
 	epoch, _ := strconv.ParseUint(r.Header.Get(protocol.HeaderWarming), 10, 64) // 0 is older than any epoch
@@ -195,7 +208,8 @@ func postWarming(ctx context.Context, through http.RoundTripper, host string, r 
 	return res, nil
 }
 
-// warmingStatus reports a failure by its status alone, because an error's body may quote the prompt.
+// warmingStatus reports a failure by its status alone, because an error's body may quote the
+// prompt.
 func warmingStatus(res *http.Response) error {
 	if res.StatusCode != http.StatusOK {
 		return fmt.Errorf("the model server responded with status %d", res.StatusCode)

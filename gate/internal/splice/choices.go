@@ -10,8 +10,8 @@ import (
 	"github.com/hastate/hastate/internal/servers/prefill"
 )
 
-// A response with n above 1 has a Stream for each choice, which sees that choice as the only one. The
-// first server feeds them all. After a failure, they finish in turn, each with its own request.
+// A response with n above 1 has a Stream for each choice, which sees that choice as the only one.
+// The first server feeds them all. After a failure, they finish in turn, each with its own request.
 
 func unfinished(s *Stream) bool { return !s.Finished() }
 

@@ -4,8 +4,8 @@ package splice
 
 import "slices"
 
-// Fork returns a copy on which Next gives the request that it would give here, and leaves this stream
-// as it is. The copy may be used concurrently with it, but must not receive events.
+// Fork returns a copy on which Next gives the request that it would give here, and leaves this
+// stream as it is. The copy may be used concurrently with it, but must not receive events.
 func (s *Stream) Fork() *Stream {
 	fork := *s
 	fork.writer = s.request.NewWriter(s.request)

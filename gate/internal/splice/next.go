@@ -16,9 +16,18 @@ import (
 )
 
 var (
-	replayRoute      = &dialect.Obstacle{Cause: dialect.CauseRequest, Detail: "the route allows only an identical replay"}
-	limitReached     = &dialect.Obstacle{Cause: dialect.CauseRequest, Detail: "the response reached its end or its token limit"}
-	unverifiedOllama = &dialect.Obstacle{Cause: dialect.CauseServer, Detail: "this Ollama is not verified to continue a response"}
+	replayRoute = &dialect.Obstacle{
+		Cause:  dialect.CauseRequest,
+		Detail: "the route allows only an identical replay",
+	}
+	limitReached = &dialect.Obstacle{
+		Cause:  dialect.CauseRequest,
+		Detail: "the response reached its end or its token limit",
+	}
+	unverifiedOllama = &dialect.Obstacle{
+		Cause:  dialect.CauseServer,
+		Detail: "this Ollama is not verified to continue a response",
+	}
 )
 
 // ProbeFields returns the fields with which to probe servers, or "" if the result would not matter.
@@ -28,7 +37,8 @@ func (s *Stream) ProbeFields() string {
 			return fields
 		}
 	}
-	if s.policy.ReplayOnly || cmp.Or(s.request.Unsupported, s.request.ReplayOnly, s.delivered.opaque, s.delivered.replayOnly) != nil {
+	if s.policy.ReplayOnly ||
+		cmp.Or(s.request.Unsupported, s.request.ReplayOnly, s.delivered.opaque, s.delivered.replayOnly) != nil {
 		return ""
 	}
 	if s.delivered.any {
@@ -69,9 +79,17 @@ func (s *Stream) replayable() bool {
 	return s.request.Deterministic && !s.continued && s.request.Unsupported == nil && s.delivered.opaque == nil
 }
 
-// restartable reports whether output is only reasoning, to which that of a new start may be appended.
+// restartable reports whether output is only reasoning, to which that of a new start may be
+// appended.
 func (s *Stream) restartable(output *shape) bool {
-	return s.policy.Hold && !s.released && !s.request.Multiple && output.reasoning && !output.text && !output.tool && output.opaque == nil && output.replayOnly == nil
+	return s.policy.Hold &&
+		!s.released &&
+		!s.request.Multiple &&
+		output.reasoning &&
+		!output.text &&
+		!output.tool &&
+		output.opaque == nil &&
+		output.replayOnly == nil
 }
 
 // Restartable reports whether any server, also one with another model, can take over by Restart.
@@ -97,13 +115,17 @@ func (s *Stream) Finished() bool { return s.finished || s.done }
 // Movable reports whether a healthy server can be left without risk. A replay may differ, and a
 // discarded tool call may not come again.
 func (s *Stream) Movable() bool {
-	return !s.Finished() && (!s.delivered.any || s.Restartable() || s.continuesExactly(&s.delivered) && s.cutObstacle() == nil && !s.server.received.tool)
+	return !s.Finished() &&
+		(!s.delivered.any ||
+			s.Restartable() ||
+			s.continuesExactly(&s.delivered) && s.cutObstacle() == nil && !s.server.received.tool)
 }
 
 // MovableSoon is Movable, except that it ignores what the next token usually changes, such as
 // trailing white space.
 func (s *Stream) MovableSoon() bool {
-	return !s.Finished() && (!s.delivered.any || s.Restartable() || s.continuationObstacle(&s.delivered) == nil && !s.server.received.tool)
+	return !s.Finished() &&
+		(!s.delivered.any || s.Restartable() || s.continuationObstacle(&s.delivered) == nil && !s.server.received.tool)
 }
 
 // AtRisk reports whether output that may yet come would make the stream unmovable.
@@ -127,7 +149,11 @@ func (s *Stream) cutObstacle() *dialect.Obstacle {
 }
 
 func (s *Stream) prefix() dialect.Prefix {
-	return dialect.Prefix{Reasoning: string(s.tracks[dialect.Reasoning].text), Text: string(s.tracks[dialect.Text].text), Tokens: s.tokens}
+	return dialect.Prefix{
+		Reasoning: string(s.tracks[dialect.Reasoning].text),
+		Text:      string(s.tracks[dialect.Text].text),
+		Tokens:    s.tokens,
+	}
 }
 
 // Refusal explains an obstacle to continuation, and why there is no replay either.
@@ -307,7 +333,8 @@ func (s *Stream) reconcile(e *event) error {
 		}
 	}
 	switch {
-	case s.finished && len(e.Deltas) > 0, e.Opaque != nil && !jsonscan.Valid(e.data), e.ReplayOnly != nil && s.server.prefilled > 0:
+	case s.finished && len(e.Deltas) > 0, e.Opaque != nil && !jsonscan.Valid(e.data),
+		e.ReplayOnly != nil && s.server.prefilled > 0:
 		return ErrDiffers
 	case e.Done && !e.Finish && !s.Finished():
 		return errors.New("the next primary ended the stream without a known finish_reason")

@@ -1,11 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 
 // Package splice joins the streams of several servers into one response. It does no I/O: the gate
-// feeds it what a server sends, and it returns what the client gets and what to ask the next server.
+// feeds it what a server sends, and it returns what the client gets and what to ask the next
+// server.
 //
-// Events without output wait for the next event with output, and the last word may wait too (tail.go). So when a server is lost, the client
-// has either nothing, or a stream that ends with a delta, or all of the output. The request is then
-// sent again, continued or replayed, or its stream is closed.
+// Events without output wait for the next event with output, and the last word may wait too
+// (tail.go). So when a server is lost, the client has either nothing, or a stream that ends with a
+// delta, or all of the output. The request is then sent again, continued or replayed, or its stream
+// is closed.
 package splice
 
 import (
@@ -25,7 +27,8 @@ import (
 // ErrDiffers means that the server's output does not match what the client has.
 var ErrDiffers = errors.New("the next primary generated a different response, so the stream cannot be continued")
 
-// ErrNextStep means that the server has finished the reasoning or a choice, and the rest needs another request.
+// ErrNextStep means that the server has finished the reasoning or a choice, and the rest needs
+// another request.
 var ErrNextStep = errors.New("the response continues in another request")
 
 // FaultError means that the server aborted or failed the response. Another one may succeed.
@@ -77,7 +80,8 @@ type Stream struct {
 	blank int
 	// continued is set once a server has continued the output, which rules out a replay.
 	continued bool
-	// answering and truncated are set once a separate request has finished the reasoning, or reached the limit.
+	// answering and truncated are set once a separate request has finished the reasoning, or
+	// reached the limit.
 	answering, truncated bool
 	// reasoningFrom is where the reasoning of the latest start begins.
 	reasoningFrom int
@@ -92,7 +96,8 @@ type Stream struct {
 	// uncounted is set if the closing events wait for the length of the input.
 	uncounted bool
 
-	// choices are set if the request asks for several. turn is the one that a later server generates.
+	// choices are set if the request asks for several. turn is the one that a later server
+	// generates.
 	choices []*Stream
 	turn    int
 
@@ -132,7 +137,8 @@ func (t *track) expect(length int, sum uint64) {
 // server is the state of the current server's stream.
 type server struct {
 	decoder
-	// later is set if the client has output of an earlier server, and fresh if it has some of this one.
+	// later is set if the client has output of an earlier server, and fresh if it has some of this
+	// one.
 	later, fresh bool
 	// prefilled is the length of the text that the server was asked to continue.
 	prefilled int
@@ -147,7 +153,8 @@ type server struct {
 	// path and converter are set if the server was asked in another API than the client's.
 	path      string
 	converter *dialect.Converter
-	// restarting is set while a server that started over has only repeated so many bytes of reasoning.
+	// restarting is set while a server that started over has only repeated so many bytes of
+	// reasoning.
 	restarting bool
 	repeated   int
 	// mayEnd is set if the latest event does not require another.
@@ -198,7 +205,10 @@ func (s *shape) add(e *event) {
 		case d.Track == dialect.Reasoning:
 			s.replayOnly = lateReasoning
 		default:
-			s.replayOnly = &dialect.Obstacle{Cause: dialect.CauseOutput, Detail: fmt.Sprintf("part of the response's %.40s was sent", d.Track)}
+			s.replayOnly = &dialect.Obstacle{
+				Cause:  dialect.CauseOutput,
+				Detail: fmt.Sprintf("part of the response's %.40s was sent", d.Track),
+			}
 			if e.Tool {
 				s.replayOnly.Cause = dialect.CauseTool
 			}
@@ -210,7 +220,12 @@ func trimSpace(text string) string { return strings.TrimRightFunc(text, unicode.
 
 // New returns the stream for a request.
 func New(request *dialect.Request, policy Policy) *Stream {
-	s := &Stream{request: request, policy: policy, writer: request.NewWriter(request), tracks: map[string]*track{dialect.Text: {}, dialect.Reasoning: {}}}
+	s := &Stream{
+		request: request,
+		policy:  policy,
+		writer:  request.NewWriter(request),
+		tracks:  map[string]*track{dialect.Text: {}, dialect.Reasoning: {}},
+	}
 	each, n := request.Choices()
 	for range n {
 		s.choices = append(s.choices, New(each, policy))
@@ -219,8 +234,8 @@ func New(request *dialect.Request, policy Policy) *Stream {
 	return s
 }
 
-// Receive takes one event of a server's stream and returns events for the client, which are valid until
-// the next call. After an error the rest of that server's stream must be discarded.
+// Receive takes one event of a server's stream and returns events for the client, which are valid
+// until the next call. After an error the rest of that server's stream must be discarded.
 func (s *Stream) Receive(event []byte) ([]byte, error) {
 	s.out = s.out[:0]
 	if cap(s.out) > 2*len(event)+64<<10 {
@@ -240,8 +255,8 @@ func (s *Stream) Receive(event []byte) ([]byte, error) {
 	return s.out, err
 }
 
-// PassThrough gives up at an event that is too long to decode, and returns the held events. The caller
-// forwards the rest of the stream itself.
+// PassThrough gives up at an event that is too long to decode, and returns the held events. The
+// caller forwards the rest of the stream itself.
 func (s *Stream) PassThrough() ([]byte, error) {
 	if s.server.later {
 		return nil, ErrDiffers
@@ -313,7 +328,12 @@ func (s *Stream) convert(data string) error {
 func (s *Stream) accept(framed []byte) error {
 	start, end := s.request.Data(framed)
 	text := string(framed)
-	e := event{Event: s.server.decode(s.request.Dialect, text[start:end]), head: text[:start], data: text[start:end], tail: text[end:]}
+	e := event{
+		Event: s.server.decode(s.request.Dialect, text[start:end]),
+		head:  text[:start],
+		data:  text[start:end],
+		tail:  text[end:],
+	}
 	switch {
 	case e.Ping && !e.hasOutput() && !e.Finish:
 		if !s.server.later {
@@ -495,8 +515,8 @@ func (s *Stream) release(reason string) {
 	}
 }
 
-// Unblocked returns the held output that can be continued after all, now that SetSupport was called.
-// Otherwise it would wait for the server's next output.
+// Unblocked returns the held output that can be continued after all, now that SetSupport was
+// called. Otherwise it would wait for the server's next output.
 func (s *Stream) Unblocked() string {
 	if s.server.later {
 		return ""
@@ -540,9 +560,12 @@ func (s *Stream) KeepAlive() string {
 	return cmp.Or(s.writer.KeepAlive(p, s.opening), s.request.KeepAlive())
 }
 
-// Buffered returns why text is being held back, or nil. It does not report tool calls, which always are.
+// Buffered returns why text is being held back, or nil. It does not report tool calls, which always
+// are.
 func (s *Stream) Buffered() *dialect.Obstacle {
-	if !s.server.holdsOutput || s.server.received.tool || !slices.ContainsFunc(s.server.held[s.server.tailEvents:], func(e event) bool { return e.hasOutput() }) {
+	if !s.server.holdsOutput ||
+		s.server.received.tool ||
+		!slices.ContainsFunc(s.server.held[s.server.tailEvents:], func(e event) bool { return e.hasOutput() }) {
 		return s.firstObstacle((*Stream).Buffered)
 	}
 	return s.continuationObstacle(&s.server.received)
@@ -556,12 +579,18 @@ func (s *Stream) Delivered() bool { return s.delivered.any }
 
 // Whole reports whether the response is complete if the server now ends it in good order.
 func (s *Stream) Whole() bool {
-	return s.done || s.finished || s.raw || s.server.mayEnd && !s.server.later && s.choices == nil && (s.server.received.opaque != nil || s.request.Multiple)
+	return s.done ||
+		s.finished ||
+		s.raw ||
+		s.server.mayEnd &&
+			!s.server.later &&
+			s.choices == nil &&
+			(s.server.received.opaque != nil || s.request.Multiple)
 }
 
-// End handles the end of a server's stream, which is clean if HTTP marked it as complete. rest is its
-// incomplete event. It returns the remaining events for the client, and whether they complete the output. If they do
-// and Uncounted is true, the events of Close must follow.
+// End handles the end of a server's stream, which is clean if HTTP marked it as complete. rest is
+// its incomplete event. It returns the remaining events for the client, and whether they complete
+// the output. If they do and Uncounted is true, the events of Close must follow.
 func (s *Stream) End(rest []byte, clean bool) ([]byte, bool) {
 	s.out = s.out[:0]
 	if clean && len(rest) > 0 {
@@ -601,8 +630,8 @@ func (s *Stream) End(rest []byte, clean bool) ([]byte, bool) {
 	return s.out, true
 }
 
-// EndsIfFull takes a server's refusal of the request from Next. If the output has filled the context, it
-// returns true, and End then closes the response as one that has reached its limit.
+// EndsIfFull takes a server's refusal of the request from Next. If the output has filled the
+// context, it returns true, and End then closes the response as one that has reached its limit.
 func (s *Stream) EndsIfFull(message string) bool {
 	if s.choices != nil {
 		return s.server.later && s.turn >= 0 && s.choices[s.turn].EndsIfFull(message)
@@ -612,14 +641,16 @@ func (s *Stream) EndsIfFull(message string) bool {
 	return full
 }
 
-// CountOutput has the next server count the output of an Uncounted stream, whose events may have had many tokens.
+// CountOutput has the next server count the output of an Uncounted stream, whose events may have
+// had many tokens.
 func (s *Stream) CountOutput(post prefill.Post) {
 	if !s.released && !s.truncated && s.choices == nil && !s.request.Exhausted(s.tokens) {
 		s.tokens = s.request.AtMost(max(s.tokens, s.request.CountOutput(s.prefix(), s.support.Server, post)))
 	}
 }
 
-// Uncounted reports whether End left the stream open, because its usage needs the length of the input.
+// Uncounted reports whether End left the stream open, because its usage needs the length of the
+// input.
 func (s *Stream) Uncounted() bool { return s.uncounted }
 
 // Close returns the closing events. counted is the response to the request's CountRequest, or nil.

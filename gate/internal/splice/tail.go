@@ -13,9 +13,10 @@ import (
 	"github.com/hastate/hastate/internal/servers/prefill"
 )
 
-// The next server tokenizes the output again. It arrives at the first server's tokens if the text ends
-// where a token ended, and not in white space, which tokenizers split by what follows. So events wait
-// until the output has reached such a place: a cut point. See docs/adr/0020-continue-from-text.md.
+// The next server tokenizes the output again. It arrives at the first server's tokens if the text
+// ends where a token ended, and not in white space, which tokenizers split by what follows. So
+// events wait until the output has reached such a place: a cut point. See
+// docs/adr/0020-continue-from-text.md.
 
 const (
 	// maxTail is how many events with output wait for a cut point at most.
@@ -34,7 +35,8 @@ type tail struct {
 	tokenEnds []int
 	// holdsWord is set if an event with more than white space waits for a cut point.
 	holdsWord bool
-	// straddles is set if the client's output ends inside a token. The first held output completes it.
+	// straddles is set if the client's output ends inside a token. The first held output completes
+	// it.
 	straddles bool
 }
 
@@ -49,8 +51,8 @@ func (e *event) lastDelta() *dialect.Delta {
 
 func (e *event) endsAtCut() bool { return e.lastDelta() == nil || e.cut == len(e.lastDelta().Text) }
 
-// lag returns how many characters the current server's events are behind its tokens. vLLM withholds one
-// less than the longest stop string has, so each of its events shows where a later token ends.
+// lag returns how many characters the current server's events are behind its tokens. vLLM withholds
+// one less than the longest stop string has, so each of its events shows where a later token ends.
 func (s *Stream) lag() int {
 	if s.support.Server != prefill.VLLM && !s.policy.VLLM {
 		return 0
@@ -69,7 +71,14 @@ func (s *Stream) findCut(e *event) int {
 	if d == nil {
 		return noCut
 	}
-	if s.released || s.policy.ReplayOnly || cmp.Or(s.request.Unsupported, s.request.ReplayOnly, s.server.received.opaque, s.server.received.replayOnly) != nil {
+	if s.released ||
+		s.policy.ReplayOnly ||
+		cmp.Or(
+			s.request.Unsupported,
+			s.request.ReplayOnly,
+			s.server.received.opaque,
+			s.server.received.replayOnly,
+		) != nil {
 		return len(d.Text) // it will not be continued
 	}
 	if t.track != d.Track {
@@ -85,7 +94,8 @@ func (s *Stream) findCut(e *event) int {
 		space := len(text) - len(trimSpace(text))
 		isWord := trimSpace(d.Text) != ""
 		// One space is the end of a token, but a template may drop it. Two may be one token or two.
-		waits := !isWord || !t.holdsWord && (space > 1 || space == 1 && s.support.Text && !s.request.Support(s.support).KeepsSpace)
+		waits := !isWord ||
+			!t.holdsWord && (space > 1 || space == 1 && s.support.Text && !s.request.Support(s.support).KeepsSpace)
 		if waits || s.request.SplitsStop(text) {
 			t.holdsWord = t.holdsWord || isWord
 			return noCut
@@ -95,7 +105,10 @@ func (s *Stream) findCut(e *event) int {
 	cut, characters := noCut, 0
 	consider := func(at int) {
 		before := text[:start+at]
-		if (slices.Contains(t.tokenEnds, characters) || endsWord(before, d.Text[at:])) && before != "" && trimSpace(before) == before && !s.request.SplitsStop(before) {
+		if (slices.Contains(t.tokenEnds, characters) || endsWord(before, d.Text[at:])) &&
+			before != "" &&
+			trimSpace(before) == before &&
+			!s.request.SplitsStop(before) {
 			cut = at
 		}
 	}
@@ -111,12 +124,13 @@ func (s *Stream) findCut(e *event) int {
 	return cut
 }
 
-// endsWord reports whether every common tokenizer ends a token between two texts. It serves where no
-// event has shown the end of a token, as at the start of a response.
+// endsWord reports whether every common tokenizer ends a token between two texts. It serves where
+// no event has shown the end of a token, as at the start of a response.
 func endsWord(before, after string) bool {
 	last, _ := utf8.DecodeLastRuneInString(before)
 	next, _ := utf8.DecodeRuneInString(after)
-	return next == ' ' || unicode.IsLetter(last) && (unicode.IsSpace(next) || unicode.IsPunct(next) && !strings.ContainsRune("'’_", next))
+	return next == ' ' ||
+		unicode.IsLetter(last) && (unicode.IsSpace(next) || unicode.IsPunct(next) && !strings.ContainsRune("'’_", next))
 }
 
 // flushToCut delivers those of the first n held events that precede the last cut point among them.
@@ -155,7 +169,8 @@ func (s *Stream) flushToCut(n int) error {
 	return err
 }
 
-// flushWords delivers the text that waits for a cut point, once other output shows that it has ended.
+// flushWords delivers the text that waits for a cut point, once other output shows that it has
+// ended.
 func (s *Stream) flushWords(latest *event) error {
 	ready, track := 0, ""
 	if d := latest.lastDelta(); d != nil {

@@ -13,8 +13,8 @@ type Splitter struct {
 	Rest []byte
 }
 
-// Split takes the next part of the stream, and calls each for the events that it completes. An event
-// is valid only during that call. After an error, the remainder of p is discarded.
+// Split takes the next part of the stream, and calls each for the events that it completes. An
+// event is valid only during that call. After an error, the remainder of p is discarded.
 func (s *Splitter) Split(p []byte, each func(event []byte) error) error {
 	from := max(0, len(s.Rest)-Overlap)
 	buffered := len(s.Rest) > 0

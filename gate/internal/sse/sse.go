@@ -6,7 +6,8 @@ package sse
 
 import "bytes"
 
-// EventEnd returns the length of the first event including its blank line, or 0 if it is incomplete.
+// EventEnd returns the length of the first event including its blank line, or 0 if it is
+// incomplete.
 func EventEnd(p []byte) int {
 	at := 0
 	for {

@@ -72,7 +72,8 @@ func (a api) progress(data []byte) (complete, incomplete bool) {
 	return e.Done, e.Open
 }
 
-// errorEvent encodes an error so that the API's SDKs raise it. last is the data of the previous event.
+// errorEvent encodes an error so that the API's SDKs raise it. last is the data of the previous
+// event.
 func (a api) errorEvent(text string, last []byte) []byte {
 	if !a.generic {
 		return a.dialect.ErrorEvent(text, last)
@@ -81,7 +82,8 @@ func (a api) errorEvent(text string, last []byte) []byte {
 		return fmt.Appendf(nil, "data: %s\n", dialect.ErrorBody(a.path, http.StatusBadGateway, text))
 	}
 	const internalError = -32603
-	// MCP clients fail a call only on a response with its ID. They reject a null ID, but not a missing one.
+	// MCP clients fail a call only on a response with its ID. They reject a null ID, but not a
+	// missing one.
 	response := map[string]any{"jsonrpc": "2.0", "error": map[string]any{"code": internalError, "message": text}}
 	var events []byte
 	for i := range max(len(a.ids), 1) {
@@ -121,7 +123,10 @@ func (s *ending) observe(e *Event) error {
 		*e = Event{}
 	} else if len(data) > 0 {
 		s.last = append(s.last[:0], data...)
-		if s.generic && !s.jsonRPC && bytes.Contains(data, []byte(`"jsonrpc"`)) && gjson.GetBytes(data, "jsonrpc").Exists() {
+		if s.generic &&
+			!s.jsonRPC &&
+			bytes.Contains(data, []byte(`"jsonrpc"`)) &&
+			gjson.GetBytes(data, "jsonrpc").Exists() {
 			s.jsonRPC = true
 		}
 	}
@@ -140,8 +145,9 @@ func (s *ending) isAbort(data []byte) bool {
 	return s.dialect.Decode(string(data)).Aborted
 }
 
-// finish takes the error that ended the stream, and the data of its incomplete event. midEvent is set if
-// the client has part of that. It returns the event that reports a cut, if any, and the client's error.
+// finish takes the error that ended the stream, and the data of its incomplete event. midEvent is
+// set if the client has part of that. It returns the event that reports a cut, if any, and the
+// client's error.
 func (s *ending) finish(err error, rest []byte, midEvent bool) ([]byte, error) {
 	complete, incomplete := s.progress(s.last)
 	if errors.Is(err, io.EOF) {
@@ -151,15 +157,16 @@ func (s *ending) finish(err error, rest []byte, midEvent bool) ([]byte, error) {
 		if !incomplete || s.x.FromGate() {
 			return nil, err
 		}
-		// Ollama ends an OpenAI stream this way when its runner crashes. So does any server that dies
-		// while its response is delimited by the connection.
+		// Ollama ends an OpenAI stream this way when its runner crashes. So does any server that
+		// dies while its response is delimited by the connection.
 		err = io.ErrUnexpectedEOF
 	} else if complete && !midEvent && !s.x.FromGate() {
 		return nil, io.EOF
 	}
 	drained := s.drained || errors.Is(s.x.Owner.Cause(), exchange.ErrDrained)
 	switch ollama := s.framing() == dialect.NDJSON; {
-	case ollama && gjson.GetBytes(s.last, "error").Exists(), s.x.Result.Fault != nil && len(s.last) > 0 && strings.Contains(s.x.Result.Fault.Event, string(s.last)):
+	case ollama && gjson.GetBytes(s.last, "error").Exists(),
+		s.x.Result.Fault != nil && len(s.last) > 0 && strings.Contains(s.x.Result.Fault.Event, string(s.last)):
 	case !s.x.FromGate(), ollama && drained: // NDJSON has no comments, so the primary's gate reports a drain itself
 		event := s.errorEvent(s.reason(err, drained), s.last)
 		if s.x.Result.GaveUp {

@@ -34,7 +34,8 @@ func (k *keepAlive) stop() {
 	}
 }
 
-// StartKeepAlives makes the stream send the result of events whenever it is silent between two events.
+// StartKeepAlives makes the stream send the result of events whenever it is silent between two
+// events.
 func (e *Stream) StartKeepAlives(events func() string) {
 	e.mu.Lock()
 	defer e.mu.Unlock()

@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package stream splits a streamed response into events, once, and passes each through a list of steps.
+// Package stream splits a streamed response into events, once, and passes each through a list of
+// steps.
 package stream
 
 import (
@@ -44,8 +45,9 @@ func (e *Event) SetData(data []byte) {
 	}
 }
 
-// Step inspects or changes an event. It also gets empty events, to flush what it holds. A step that changes data
-// needs Stream.RewriteLimit. After an error the client gets the event as it is, and the stream ends.
+// Step inspects or changes an event. It also gets empty events, to flush what it holds. A step that
+// changes data needs Stream.RewriteLimit. After an error the client gets the event as it is, and
+// the stream ends.
 type Step func(e *Event) error
 
 // Rewriting returns a step that replaces the data of each event.
@@ -58,28 +60,29 @@ func Rewriting(rewrite func(data []byte) []byte) Step {
 
 // Resumer makes a stream outlive its server.
 type Resumer interface {
-	// Receive returns the client's events for one of the server. An error ends that server's stream.
+	// Receive returns the client's events for one of the server. An error ends that server's
+	// stream.
 	Receive(event []byte) ([]byte, error)
 	// PassThrough gives up resumption, and returns the held events.
 	PassThrough() ([]byte, error)
 	// Moved reports whether the stream is leaving its server.
 	Moved() bool
-	// ServerEnded returns nil once it has called SetSource with the next server's response, and otherwise
-	// the error that ends the stream. rest is the last server's incomplete event.
+	// ServerEnded returns nil once it has called SetSource with the next server's response, and
+	// otherwise the error that ends the stream. rest is the last server's incomplete event.
 	ServerEnded(lost error, rest []byte) error
 	Close()
 }
 
-// Stream is the body of a streamed response. Each event passes the check for a hidden abort, then the
-// Resumer if there is one, and then the Steps. Set the exported fields before the first Read.
+// Stream is the body of a streamed response. Each event passes the check for a hidden abort, then
+// the Resumer if there is one, and then the Steps. Set the exported fields before the first Read.
 //
-// For a known API it forwards only complete events: half an event would make the client fail to parse
-// before it reads an error.
+// For a known API it forwards only complete events: half an event would make the client fail to
+// parse before it reads an error.
 type Stream struct {
 	Resumer Resumer
 	Steps   []Step
-	// RewriteLimit, unless it is 0, makes every event pass the steps whole: a longer one ends the stream.
-	// With WholeEvents alone, an event over maxHeldEvent skips the steps.
+	// RewriteLimit, unless it is 0, makes every event pass the steps whole: a longer one ends the
+	// stream. With WholeEvents alone, an event over maxHeldEvent skips the steps.
 	RewriteLimit int64
 	WholeEvents  bool
 
@@ -93,12 +96,14 @@ type Stream struct {
 	// lost is how body ended, until that has been handled.
 	lost error
 
-	// mu guards Steps and the fields below, which the keep-alive timer uses. It is taken before the Resumer's locks.
+	// mu guards Steps and the fields below, which the keep-alive timer uses. It is taken before the
+	// Resumer's locks.
 	mu iolock.Mutex
 	// ending is the first step, or nil if the stream cannot carry an error.
 	ending *ending
 	event  Event
-	// sent is how much of the incomplete event was forwarded. oversized is set once an event was too long.
+	// sent is how much of the incomplete event was forwarded. oversized is set once an event was
+	// too long.
 	sent      int
 	oversized bool
 	// out[read:] is ready for the client, and err follows it.
@@ -108,7 +113,8 @@ type Stream struct {
 	keepAlive keepAlive
 }
 
-// New returns nil unless res is a stream that the gate can read. The request's body must not have been released.
+// New returns nil unless res is a stream that the gate can read. The request's body must not have
+// been released.
 func New(x *exchange.Exchange, res *http.Response, write func([]byte) error) *Stream {
 	framing := dialect.SSE
 	kind := res.Header.Get("Content-Type")
@@ -123,7 +129,13 @@ func New(x *exchange.Exchange, res *http.Response, write func([]byte) error) *St
 	return newStream(x, apiOf(x, res), framing, res, write)
 }
 
-func newStream(x *exchange.Exchange, a api, framing dialect.Framing, res *http.Response, write func([]byte) error) *Stream {
+func newStream(
+	x *exchange.Exchange,
+	a api,
+	framing dialect.Framing,
+	res *http.Response,
+	write func([]byte) error,
+) *Stream {
 	e := &Stream{framing: framing, write: write, splitter: sse.Splitter{End: framing.EventEnd}}
 	e.SetSource(res)
 	if a.dialect != nil || a.generic {
@@ -136,7 +148,8 @@ func newStream(x *exchange.Exchange, a api, framing dialect.Framing, res *http.R
 // Source returns the current server's response body.
 func (e *Stream) Source() io.ReadCloser { return e.body }
 
-// Unread is how many bytes wait for the client. Only the Resumer's Receive and PassThrough may call it.
+// Unread is how many bytes wait for the client. Only the Resumer's Receive and PassThrough may call
+// it.
 func (e *Stream) Unread() int { return len(e.out) }
 
 // SetSource makes a server's response the source of further events.
@@ -166,7 +179,8 @@ func (e *Stream) Read(p []byte) (int, error) {
 	return 0, nil
 }
 
-// take moves output to p. Without any, the reader goes on to wait, and keep-alives may be sent meanwhile.
+// take moves output to p. Without any, the reader goes on to wait, and keep-alives may be sent
+// meanwhile.
 func (e *Stream) take(p []byte) (int, error) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -232,7 +246,9 @@ func (e *Stream) forwardPart() {
 			e.end(err)
 			return
 		}
-	case !tooLong && e.sent == 0 && (e.RewriteLimit > 0 || e.WholeEvents || e.ending != nil && e.ending.needsWholeEvents()):
+	case !tooLong &&
+		e.sent == 0 &&
+		(e.RewriteLimit > 0 || e.WholeEvents || e.ending != nil && e.ending.needsWholeEvents()):
 		return
 	}
 	if e.sent == 0 {
@@ -249,7 +265,8 @@ func (e *Stream) forwardPart() {
 	e.sent = len(e.splitter.Rest)
 }
 
-// deliver passes one event through the steps. Without an event, steps give up what they hold. It needs mu.
+// deliver passes one event through the steps. Without an event, steps give up what they hold. It
+// needs mu.
 func (e *Stream) deliver(raw []byte) {
 	if e.err != nil {
 		return
@@ -308,8 +325,8 @@ func (e *Stream) endServer(lost error) {
 	e.end(lost)
 }
 
-// end ends the stream, with an error event if it is cut. The read error follows that event, so the HTTP
-// response is aborted as well. It needs mu.
+// end ends the stream, with an error event if it is cut. The read error follows that event, so the
+// HTTP response is aborted as well. It needs mu.
 func (e *Stream) end(err error) {
 	rest := e.splitter.Rest
 	midEvent := e.sent > 0

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package suspects remembers the requests that were running alone when model servers crashed. A request is
-// known by a digest, so nothing of its content is kept.
+// Package suspects remembers the requests that were running alone when model servers crashed. A
+// request is known by a digest, so nothing of its content is kept.
 package suspects
 
 import (
@@ -67,14 +67,24 @@ func (r Record) With(node string, now time.Time) Record {
 
 // Encode returns the record in the form that gates exchange. It does not depend on their clocks.
 func (r Record) Encode(now time.Time) string {
-	return url.Values{"id": {r.ID}, "node": r.Nodes, "convicted": {strconv.FormatBool(r.Refused)}, "ttl": {r.Expires.Sub(now).String()}}.Encode()
+	return url.Values{
+		"id":        {r.ID},
+		"node":      r.Nodes,
+		"convicted": {strconv.FormatBool(r.Refused)},
+		"ttl":       {r.Expires.Sub(now).String()},
+	}.Encode()
 }
 
 // Decode reverses Encode. What it cannot read has expired.
 func Decode(text string, now time.Time) Record {
 	query, _ := url.ParseQuery(text)
 	ttl, _ := time.ParseDuration(query.Get("ttl"))
-	return Record{ID: query.Get("id"), Nodes: query["node"], Refused: query.Get("convicted") == "true", Expires: now.Add(min(ttl, TTL))}
+	return Record{
+		ID:      query.Get("id"),
+		Nodes:   query["node"],
+		Refused: query.Get("convicted") == "true",
+		Expires: now.Add(min(ttl, TTL)),
+	}
 }
 
 // Table is safe for concurrent use. Its zero value is empty.
@@ -102,7 +112,9 @@ func (t *Table) Put(r Record, now time.Time) {
 		return
 	}
 	for level := Clear; level <= r.Level() && len(t.records) >= maxRecords; level++ {
-		maps.DeleteFunc(t.records, func(_ string, old Record) bool { return !now.Before(old.Expires) || old.Level() <= min(level, Suspect) })
+		maps.DeleteFunc(t.records, func(_ string, old Record) bool {
+			return !now.Before(old.Expires) || old.Level() <= min(level, Suspect)
+		})
 	}
 	if t.records == nil {
 		t.records = map[string]Record{}
@@ -112,7 +124,8 @@ func (t *Table) Put(r Record, now time.Time) {
 	}
 }
 
-// Warnings describes the requests that this gate saw crash a third server, with one line for each group.
+// Warnings describes the requests that this gate saw crash a third server, with one line for each
+// group.
 func (t *Table) Warnings(now time.Time) (lines []string) {
 	keys := map[string][]string{}
 	t.mu.Lock()
@@ -123,7 +136,8 @@ func (t *Table) Warnings(now time.Time) (lines []string) {
 	}
 	t.mu.Unlock()
 	for group, names := range keys {
-		lines = append(lines, fmt.Sprintf("group %s has requests (%d) from %s that crashed three model servers, and are refused for %v: check the servers' logs",
+		lines = append(lines, fmt.Sprintf("group %s has requests (%d) from %s that crashed three model servers, "+
+			"and are refused for %v: check the servers' logs",
 			group, len(names), senders(names), TTL))
 	}
 	return lines

@@ -21,8 +21,8 @@ func (w *socket) silent() (silent time.Duration, open bool) {
 	return silent, err == nil
 }
 
-// unacknowledgedFor is 0 if the receiver has no room, because TCP then probes it more and more rarely.
-// Unsent data counts too: after a change of this host's address, nothing leaves it.
+// unacknowledgedFor is 0 if the receiver has no room, because TCP then probes it more and more
+// rarely. Unsent data counts too: after a change of this host's address, nothing leaves it.
 func unacknowledgedFor(info *unix.TCPInfo) time.Duration {
 	if info.Unacked == 0 && info.Notsent_bytes == 0 || info.Snd_wnd == 0 {
 		return 0
@@ -30,7 +30,8 @@ func unacknowledgedFor(info *unix.TCPInfo) time.Duration {
 	return time.Duration(info.Last_ack_recv) * time.Millisecond
 }
 
-// setAckTimeout makes a dialer's connections fail when sent data is not acknowledged within limit, unless that is 0.
+// setAckTimeout makes a dialer's connections fail when sent data is not acknowledged within limit,
+// unless that is 0.
 func setAckTimeout(dialer *net.Dialer, limit time.Duration) {
 	dialer.Control = func(_, _ string, conn syscall.RawConn) error {
 		var err error

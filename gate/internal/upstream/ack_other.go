@@ -9,7 +9,8 @@ import (
 	"time"
 )
 
-// Only an application gate runs on these systems. It finds lost hosts by probes and TCP keep-alives alone.
+// Only an application gate runs on these systems. It finds lost hosts by probes and TCP keep-alives
+// alone.
 
 func (w *socket) silent() (silent time.Duration, open bool) {
 	return 0, w.raw.Control(func(uintptr) {}) == nil

@@ -37,13 +37,16 @@ type Channel struct {
 	Checks *singleflight.Group
 }
 
-// ForAttempt returns the channel to the server of an attempt, with the client's credentials. Another gate
-// forwards its requests like any others.
+// ForAttempt returns the channel to the server of an attempt, with the client's credentials.
+// Another gate forwards its requests like any others.
 func (c Channel) ForAttempt(attempt *http.Request) Channel {
 	c.Address = attempt.URL.Host
 	c.Host = attempt.Host
 	c.Header = warm.CleanHeader(attempt.Header)
-	for _, name := range append([]string{protocol.HeaderWarm, protocol.HeaderBalance, protocol.HeaderDigest, protocol.HeaderPrefilled}, reqinfo.EncodingHeaders...) {
+	for _, name := range append(
+		[]string{protocol.HeaderWarm, protocol.HeaderBalance, protocol.HeaderDigest, protocol.HeaderPrefilled},
+		reqinfo.EncodingHeaders...,
+	) {
 		c.Header.Del(name)
 	}
 	c.Header.Set("Content-Type", "application/json")
@@ -63,7 +66,12 @@ func (c Channel) Do(ctx context.Context, timeout time.Duration, method, path str
 }
 
 // Send is Do for a caller that needs the headers. The response's body is closed.
-func (c Channel) Send(ctx context.Context, timeout time.Duration, method, path string, body []byte) (*http.Response, []byte, error) {
+func (c Channel) Send(
+	ctx context.Context,
+	timeout time.Duration,
+	method, path string,
+	body []byte,
+) (*http.Response, []byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	req, err := http.NewRequestWithContext(ctx, method, "", bytes.NewReader(body))
@@ -94,9 +102,9 @@ func (c Channel) Get(ctx context.Context, path string) (int, []byte, error) {
 	return c.Do(ctx, DialTimeout, http.MethodGet, path, nil)
 }
 
-// Health returns the status of the server's health check, or 502 if there is no response. It prefers
-// /health_generate, because vLLM's /health is 200 while the engine is paused, asleep or stopping.
-// The requests of one failure share a check, for which SGLang generates a token.
+// Health returns the status of the server's health check, or 502 if there is no response. It
+// prefers /health_generate, because vLLM's /health is 200 while the engine is paused, asleep or
+// stopping. The requests of one failure share a check, for which SGLang generates a token.
 func (c Channel) Health(ctx context.Context) int {
 	shared, _, _ := c.Checks.Do(c.Address+" "+c.Header.Get(protocol.HeaderGroup), func() (any, error) {
 		return c.CheckHealth(context.WithoutCancel(ctx)), nil // it has a timeout

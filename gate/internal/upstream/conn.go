@@ -21,7 +21,8 @@ import (
 // http1Conn is an HTTP/1.1 connection of http.Transport, above TLS if there is any.
 type http1Conn struct {
 	net.Conn
-	// written counts bytes; uploading is set while the current request has a body, retired by closesAfter.
+	// written counts bytes; uploading is set while the current request has a body, retired by
+	// closesAfter.
 	written   atomic.Int64
 	uploading atomic.Bool
 	retired   atomic.Bool
@@ -29,8 +30,8 @@ type http1Conn struct {
 	closeOnce sync.Once
 }
 
-// Read implements net.Conn. tls.Conn returns one record per call, so a burst of events would cost one
-// write to the client each. Read therefore adds the records that tls.Conn has already buffered.
+// Read implements net.Conn. tls.Conn returns one record per call, so a burst of events would cost
+// one write to the client each. Read therefore adds the records that tls.Conn has already buffered.
 func (c *http1Conn) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p)
 	if secure, ok := c.Conn.(*tls.Conn); ok && err == nil {
@@ -68,7 +69,8 @@ func (c *http1Conn) Close() error {
 }
 
 // closesAfter reports whether a connection must not be reused although the response allows it.
-// llama-server announces Keep-Alive and closes after every stream; a POST sent just then would be lost.
+// llama-server announces Keep-Alive and closes after every stream; a POST sent just then would be
+// lost.
 func closesAfter(res *http.Response) bool {
 	return res.Header["Keep-Alive"] != nil && dialect.SSE.Frames(res)
 }
@@ -97,7 +99,8 @@ func refuseReplay(r *http.Request) (*url.URL, error) {
 	return nil, nil //nolint:nilnil // connect directly
 }
 
-// awaitIdle waits until the transport has either found the connection empty, or closed it because of surplus data.
+// awaitIdle waits until the transport has either found the connection empty, or closed it because
+// of surplus data.
 func awaitIdle(conn net.Conn) {
 	if secure, ok := conn.(*tls.Conn); ok {
 		conn = secure.NetConn() // TLS reads the socket only when it has no record buffered
@@ -111,8 +114,8 @@ func awaitIdle(conn net.Conn) {
 	}
 }
 
-// socket is a TCP connection that knows whether its reader is blocked. A reader that is running may just have
-// taken the rest of a long response.
+// socket is a TCP connection that knows whether its reader is blocked. A reader that is running may
+// just have taken the rest of a long response.
 type socket struct {
 	net.Conn
 	raw     syscall.RawConn

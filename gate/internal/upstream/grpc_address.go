@@ -30,7 +30,9 @@ var errNoGRPC = &grpcAddressError{what: "did not respond to gRPC on this port"}
 // dialGRPC redirects the connections for a server's Address to its GRPCAddress.
 func dialGRPC(servers []Server, dial dialFunc) dialFunc {
 	return func(ctx context.Context, network, address string) (net.Conn, error) {
-		redirected := slices.IndexFunc(servers, func(s Server) bool { return s.Address == address && s.GRPCAddress != "" })
+		redirected := slices.IndexFunc(servers, func(s Server) bool {
+			return s.Address == address && s.GRPCAddress != ""
+		})
 		if redirected >= 0 {
 			address = servers[redirected].GRPCAddress
 		}

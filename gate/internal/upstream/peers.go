@@ -38,12 +38,14 @@ type Peers struct {
 func NewPeers(self string, cluster routing.Cluster) *Peers {
 	p := &Peers{self: self, cluster: cluster}
 	h2 := &http.HTTP2Config{MaxReceiveBufferPerStream: farWindow, SendPingTimeout: pingAfter, PingTimeout: pingTimeout}
-	p.HTTP1, p.HTTP2 = Transport{newTransport(nil, peerIdle, p.dialer("http/1.1", 0))}, Transport{newTransport(h2, peerIdle, p.dialer("h2", ackTimeout))}
+	p.HTTP1, p.HTTP2 = Transport{
+		newTransport(nil, peerIdle, p.dialer("http/1.1", 0)),
+	}, Transport{newTransport(h2, peerIdle, p.dialer("h2", ackTimeout))}
 	return p
 }
 
-// Run closes the HTTP/1.1 connections to lost hosts until ctx ends. TCP_USER_TIMEOUT would also close those
-// whose receiver is alive and has had no room for a while.
+// Run closes the HTTP/1.1 connections to lost hosts until ctx ends. TCP_USER_TIMEOUT would also
+// close those whose receiver is alive and has had no room for a while.
 func (p *Peers) Run(ctx context.Context) {
 	retry.Every(ctx, ackTimeout/4, func() { p.CloseSilent(ackTimeout) })
 }
@@ -61,7 +63,15 @@ func (p *Peers) CloseSilent(limit time.Duration) {
 
 // dialer connects to other gates. limit is TCP_USER_TIMEOUT, or 0 to leave that to Run.
 func (p *Peers) dialer(alpn string, limit time.Duration) dialFunc {
-	dialer := &net.Dialer{Timeout: DialTimeout, KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: pingAfter, Interval: time.Second, Count: int(ackTimeout / time.Second)}}
+	dialer := &net.Dialer{
+		Timeout: DialTimeout,
+		KeepAliveConfig: net.KeepAliveConfig{
+			Enable:   true,
+			Idle:     pingAfter,
+			Interval: time.Second,
+			Count:    int(ackTimeout / time.Second),
+		},
+	}
 	setAckTimeout(dialer, limit)
 	return func(ctx context.Context, network, node string) (net.Conn, error) {
 		node, _, err := net.SplitHostPort(node)
@@ -83,7 +93,8 @@ func (p *Peers) dialer(alpn string, limit time.Duration) dialFunc {
 	}
 }
 
-// pinned accepts only the certificate that a node has advertised to the cluster, whatever its issuer and name.
+// pinned accepts only the certificate that a node has advertised to the cluster, whatever its
+// issuer and name.
 func pinned(certificate, protocol string) *tls.Config {
 	return &tls.Config{
 		MinVersion: tls.VersionTLS12, NextProtos: []string{protocol},
@@ -99,9 +110,9 @@ func pinned(certificate, protocol string) *tls.Config {
 	}
 }
 
-// PoolName is the URL host for a node's gate; the transport finds the address. The port only selects a pool
-// of connections. TLS has its own, so that no earlier plaintext connection is reused, and so has each pass:
-// after a reload, the old connections still lead to the old process.
+// PoolName is the URL host for a node's gate; the transport finds the address. The port only
+// selects a pool of connections. TLS has its own, so that no earlier plaintext connection is
+// reused, and so has each pass: after a reload, the old connections still lead to the old process.
 func PoolName(p routing.Peer, node string) string {
 	port := 1024 + 2*(xxhash.Sum64String(p.Pass)%30000)
 	if p.Certificate != "" {
@@ -122,7 +133,8 @@ func (p *Peers) Probe(ctx context.Context, node string) error {
 	defer func() { _ = conn.Close() }()
 	defer context.AfterFunc(ctx, func() { _ = conn.SetDeadline(sockets.Past) })()
 	if _, err = io.WriteString(conn, "OPTIONS * HTTP/1.1\r\nHost: gate\r\nConnection: close\r\n\r\n"); err == nil {
-		_, err = http.ReadResponse(bufio.NewReader(io.LimitReader(conn, maxGateResponse)), nil) //nolint:bodyclose // the connection is closed
+		//nolint:bodyclose // the connection is closed
+		_, err = http.ReadResponse(bufio.NewReader(io.LimitReader(conn, maxGateResponse)), nil)
 	}
 	return err
 }

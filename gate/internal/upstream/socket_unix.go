@@ -37,7 +37,8 @@ func (w *socket) read(p []byte) (n int, err error) {
 	return n, nil
 }
 
-// empty reports whether there is neither data nor an end nor an error to read. It may overlap with read.
+// empty reports whether there is neither data nor an end nor an error to read. It may overlap with
+// read.
 func (w *socket) empty() (is bool) {
 	_ = w.raw.Control(func(fd uintptr) { // a closed connection is not empty
 		_, _, err := syscall.Recvfrom(int(fd), make([]byte, 1), syscall.MSG_PEEK|syscall.MSG_DONTWAIT)

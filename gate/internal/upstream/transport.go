@@ -19,23 +19,26 @@ import (
 const (
 	// DialTimeout bounds a new connection, and then its TLS handshake.
 	DialTimeout = 2 * time.Second
-	// ServerIdle is less than model servers keep an idle connection (5 s is common): a request that is
-	// sent while they close it would be lost.
+	// ServerIdle is less than model servers keep an idle connection (5 s is common): a request that
+	// is sent while they close it would be lost.
 	ServerIdle = 3 * time.Second
 	// IdleConnections are kept to one address.
 	IdleConnections = 1024
-	// peerIdle must be less than the idle limit of other gates. unusedIdle is for a connection that has
-	// had no request, which they close after their header timeout.
+	// peerIdle must be less than the idle limit of other gates. unusedIdle is for a connection that
+	// has had no request, which they close after their header timeout.
 	peerIdle, unusedIdle = 30 * time.Second, 5 * time.Second
 	// pingAfter and pingTimeout detect a lost gate that has open but silent gRPC calls.
 	pingAfter, pingTimeout = 5 * time.Second, 5 * time.Second
-	// ackTimeout is how long another gate's host may acknowledge nothing. TCP itself would retry for 15 minutes.
+	// ackTimeout is how long another gate's host may acknowledge nothing. TCP itself would retry
+	// for 15 minutes.
 	ackTimeout = 10 * time.Second
-	// nearWindow and farWindow are how much of a gRPC response is buffered from a server and from another gate.
+	// nearWindow and farWindow are how much of a gRPC response is buffered from a server and from
+	// another gate.
 	nearWindow, farWindow = 256 << 10, 1 << 20
 )
 
-// Transports are for HTTP/1.1, which most servers know and which costs least, and for gRPC, which needs HTTP/2.
+// Transports are for HTTP/1.1, which most servers know and which costs least, and for gRPC, which
+// needs HTTP/2.
 type Transports struct{ HTTP1, HTTP2 Transport }
 
 // For returns the transport for a request.
@@ -52,8 +55,9 @@ func (t Transports) Close() {
 	t.HTTP2.CloseIdleConnections()
 }
 
-// Transport reuses an HTTP/1.1 connection only once it is known to be empty. http.Transport offers a connection
-// just before it checks for surplus data, which the next request would otherwise get as its response.
+// Transport reuses an HTTP/1.1 connection only once it is known to be empty. http.Transport offers
+// a connection just before it checks for surplus data, which the next request would otherwise get
+// as its response.
 type Transport struct{ *http.Transport }
 
 // RoundTrip reports the failure of a request of which nothing was sent as a dial error.
@@ -72,7 +76,9 @@ func (t Transport) RoundTrip(r *http.Request) (*http.Response, error) {
 			d.conn.uploading.Store(r.ContentLength != 0 && r.Header.Get("Upgrade") == "")
 		}
 	}}
-	res, err := t.Transport.RoundTrip(r.WithContext(httptrace.WithClientTrace(context.WithValue(r.Context(), deliveryKey{}, d), trace)))
+	res, err := t.Transport.RoundTrip(r.WithContext(
+		httptrace.WithClientTrace(context.WithValue(r.Context(), deliveryKey{}, d), trace),
+	))
 	if err != nil && !d.sent() {
 		err = &net.OpError{Op: "dial", Net: "tcp", Err: err}
 	} else if err == nil && d.conn != nil && closesAfter(res) {
@@ -83,7 +89,12 @@ func (t Transport) RoundTrip(r *http.Request) (*http.Response, error) {
 
 // Failure converts a transport's error. Only a dial error proves that nothing was sent.
 func Failure(err error) *protocol.Failure {
-	f := &protocol.Failure{Status: http.StatusBadGateway, Started: true, Reason: "the connection to the primary was lost", Cause: err}
+	f := &protocol.Failure{
+		Status:  http.StatusBadGateway,
+		Started: true,
+		Reason:  "the connection to the primary was lost",
+		Cause:   err,
+	}
 	var op *net.OpError
 	if errors.As(err, &op) && op.Op == "dial" && !errors.Is(err, errNoGRPC) { // waiting does not fix a wrong port
 		f.Started = false
@@ -164,7 +175,12 @@ func handshake(ctx context.Context, conn net.Conn, cfg *tls.Config) (net.Conn, e
 	secure := tls.Client(conn, cfg)
 	if err := secure.HandshakeContext(ctx); err != nil {
 		_ = conn.Close()
-		return nil, &net.OpError{Op: "dial", Net: conn.RemoteAddr().Network(), Addr: conn.RemoteAddr(), Err: fmt.Errorf("handshake: %w", err)}
+		return nil, &net.OpError{
+			Op:   "dial",
+			Net:  conn.RemoteAddr().Network(),
+			Addr: conn.RemoteAddr(),
+			Err:  fmt.Errorf("handshake: %w", err),
+		}
 	}
 	return secure, nil
 }

@@ -31,7 +31,8 @@ func sum(object gjson.Result, names ...string) (total int64) {
 }
 
 func inputOf(usage gjson.Result) int64 {
-	return cmp.Or(sum(usage, "prompt_tokens"), sum(usage, "input_tokens", "cache_read_input_tokens", "cache_creation_input_tokens"))
+	return cmp.Or(sum(usage, "prompt_tokens"),
+		sum(usage, "input_tokens", "cache_read_input_tokens", "cache_creation_input_tokens"))
 }
 
 // read takes a top-level field of a document or an event.
@@ -81,9 +82,12 @@ func (d *document) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// Event fills c from the data of a stream's event, and reports whether that is OpenAI's usage chunk.
+// Event fills c from the data of a stream's event, and reports whether that is OpenAI's usage
+// chunk.
 func (c *Counts) Event(data []byte) bool {
-	if !bytes.Contains(data, []byte(`_tokens"`)) && !bytes.Contains(data, []byte(`_count"`)) && !bytes.Contains(data, []byte(`_n"`)) {
+	if !bytes.Contains(data, []byte(`_tokens"`)) &&
+		!bytes.Contains(data, []byte(`_count"`)) &&
+		!bytes.Contains(data, []byte(`_n"`)) {
 		return false // most events are not worth parsing
 	}
 	event := jsonscan.View(data)
@@ -100,7 +104,8 @@ func AwaitsFingerprint(data []byte) bool {
 	return bytes.Contains(data, []byte(`"finish_reason":"`)) && !bytes.Contains(data, []byte(`"`+fingerprint+`"`))
 }
 
-// CopyFingerprint adds the system_fingerprint of a usage chunk to an event that AwaitsFingerprint. event may be nil.
+// CopyFingerprint adds the system_fingerprint of a usage chunk to an event that AwaitsFingerprint.
+// event may be nil.
 func CopyFingerprint(event, chunk []byte) []byte {
 	value := jsonscan.View(chunk).Get(fingerprint)
 	end := bytes.LastIndexByte(event, '}')

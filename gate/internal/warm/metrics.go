@@ -39,11 +39,26 @@ func newMetrics() *metrics {
 	}
 	return &metrics{
 		requests: counter("hastate_gate_warm_sent_total", "Warming requests that a standby completed.", "group"),
-		bytes:    counter("hastate_gate_warm_sent_bytes_total", "Body bytes of warming requests that a standby completed.", "group"),
-		dropped: counter("hastate_gate_warm_dropped_total", "Prompts that did not warm a standby, by reason: superseded, queue_full, "+
-			"expired, overload, unbuffered, unsupported, no_standby, yielded or failed.", "group", "reason"),
-		queued:      prometheus.NewGauge(prometheus.GaugeOpts{Name: "hastate_gate_warm_queued_prompts", Help: "Prompts waiting to be sent to a standby."}),
-		queuedBytes: prometheus.NewGauge(prometheus.GaugeOpts{Name: "hastate_gate_warm_queued_bytes", Help: "Bytes of prompts waiting to be sent to a standby."}),
+		bytes: counter(
+			"hastate_gate_warm_sent_bytes_total",
+			"Body bytes of warming requests that a standby completed.",
+			"group",
+		),
+		dropped: counter(
+			"hastate_gate_warm_dropped_total",
+			"Prompts that did not warm a standby, by reason: superseded, queue_full, "+
+				"expired, overload, unbuffered, unsupported, no_standby, yielded or failed.",
+			"group",
+			"reason",
+		),
+		queued: prometheus.NewGauge(prometheus.GaugeOpts{
+			Name: "hastate_gate_warm_queued_prompts",
+			Help: "Prompts waiting to be sent to a standby.",
+		}),
+		queuedBytes: prometheus.NewGauge(prometheus.GaugeOpts{
+			Name: "hastate_gate_warm_queued_bytes",
+			Help: "Bytes of prompts waiting to be sent to a standby.",
+		}),
 	}
 }
 
@@ -51,7 +66,8 @@ func newMetrics() *metrics {
 func (w *Warmer) Collectors() []prometheus.Collector {
 	m := w.metrics
 	lag := prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-		Name: "hastate_gate_warm_lag_seconds", Help: "Age of the oldest prompt that is queued for a standby or being sent to it; 0 if there is none.",
+		Name: "hastate_gate_warm_lag_seconds",
+		Help: "Age of the oldest prompt that is queued for a standby or being sent to it; 0 if there is none.",
 	}, m.lag)
 	return []prometheus.Collector{m.requests, m.bytes, m.dropped, m.queued, m.queuedBytes, lag}
 }

@@ -15,8 +15,9 @@ import (
 	"github.com/hastate/hastate/gate/internal/jsonscan"
 )
 
-// The lists below follow the source of vLLM, SGLang, llama.cpp and Ollama. Every other field is sent
-// unchanged, because it may affect the rendered prompt, the cache key or how the model is loaded.
+// The lists below follow the source of vLLM, SGLang, llama.cpp and Ollama. Every other field is
+// sent unchanged, because it may affect the rendered prompt, the cache key or how the model is
+// loaded.
 var (
 	removedFields = slices.Concat(
 		// These conflict with a single token in a single response, or override its limit.
@@ -40,8 +41,8 @@ var (
 // prompt is a request that has been rewritten for warming.
 type prompt struct {
 	Request
-	// scope is a digest of everything besides the input that can separate cache entries: the tenant,
-	// the model, the adapter, the tools and all unknown fields.
+	// scope is a digest of everything besides the input that can separate cache entries: the
+	// tenant, the model, the adapter, the tools and all unknown fields.
 	scope [sha256.Size]byte
 	// input is the end of Body, which holds the input fields.
 	input []byte

@@ -7,7 +7,8 @@ import (
 	"sync"
 )
 
-// Standby admits warming requests to a model server while no client uses it. The zero value is ready.
+// Standby admits warming requests to a model server while no client uses it. The zero value is
+// ready.
 type Standby struct {
 	// mu guards all below.
 	mu      sync.Mutex
@@ -15,8 +16,8 @@ type Standby struct {
 	clients int
 }
 
-// Do runs one warming request. It returns ErrRefused if a client uses the model server, or begins to
-// while send runs. send must return when its context ends.
+// Do runs one warming request. It returns ErrRefused if a client uses the model server, or begins
+// to while send runs. send must return when its context ends.
 func (s *Standby) Do(ctx context.Context, send func(context.Context) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -46,7 +47,8 @@ func (s *Standby) enter(ctx context.Context, cancel context.CancelCauseFunc) boo
 	return true
 }
 
-// Yield cancels warming requests for a client's request, and refuses new ones until release is called.
+// Yield cancels warming requests for a client's request, and refuses new ones until release is
+// called.
 func (s *Standby) Yield() (release func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -106,8 +106,8 @@ func New(cfg Config) *Warmer {
 	return &Warmer{cfg: cfg, metrics: newMetrics(), offered: make(chan *job, min(cfg.Queue, d.Queue))}
 }
 
-// Offer submits a stateless request that the primary has accepted. It neither blocks nor reads the body. The
-// caller must not change the request afterward.
+// Offer submits a stateless request that the primary has accepted. It neither blocks nor reads the
+// body. The caller must not change the request afterward.
 func (w *Warmer) Offer(r Request) {
 	if int64(len(r.Body)) < w.cfg.MinBytes {
 		return
@@ -254,7 +254,10 @@ func (w *Warmer) finish(j *job) {
 		w.metrics.drop(j.Group, droppedFailed)
 		if time.Since(w.warned) >= warnInterval {
 			w.warned = time.Now()
-			w.cfg.Logger.Warn("failed to warm the standby's prefix cache", "group", j.Group, "standby", j.node, "error", j.err)
+			w.cfg.Logger.Warn("failed to warm the standby's prefix cache",
+				"group", j.Group,
+				"standby", j.node,
+				"error", j.err)
 		}
 	}
 }

@@ -30,10 +30,11 @@ const (
 	watchers = 3
 	// pollTimeout is for one call of GetRoutes.
 	pollTimeout = longPoll + 2*time.Second
-	// redial is the pause before a watcher tries another member. It grows to maxRedial while none responds.
+	// redial is the pause before a watcher tries another member. It grows to maxRedial while none
+	// responds.
 	redial, maxRedial = 250 * time.Millisecond, 2 * time.Second
-	// firstLeaderless is for how many polls a watcher stays with a member without a quorum, if there are others. That doubles
-	// with each further member, up to maxLeaderless.
+	// firstLeaderless is for how many polls a watcher stays with a member without a quorum, if
+	// there are others. That doubles with each further member, up to maxLeaderless.
 	firstLeaderless, maxLeaderless = 3, 24
 )
 
@@ -90,11 +91,13 @@ func (f *follower) learn(addresses []string, seed bool) {
 		return !m.seed && !m.watched && !listed
 	})
 	for address := range unknown {
-		f.members = slices.Insert(f.members, rand.IntN(len(f.members)+1), &member{address: address, seed: seed}) //nolint:gosec // it spreads the gates
+		//nolint:gosec // it spreads the gates
+		f.members = slices.Insert(f.members, rand.IntN(len(f.members)+1), &member{address: address, seed: seed})
 	}
 }
 
-// take returns the member that was tried longest ago, preferably on a host that no watcher has, or nil.
+// take returns the member that was tried longest ago, preferably on a host that no watcher has, or
+// nil.
 func (f *follower) take() *member {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -109,7 +112,9 @@ func (f *follower) take() *member {
 		}
 	}
 	shared := func(m *member) bool { return watchedHosts[m.host()] }
-	m := slices.MinFunc(free, func(a, b *member) int { return cmp.Or(compareBool(shared(a), shared(b)), a.tried.Compare(b.tried)) })
+	m := slices.MinFunc(free, func(a, b *member) int {
+		return cmp.Or(compareBool(shared(a), shared(b)), a.tried.Compare(b.tried))
+	})
 	m.watched = true
 	m.tried = time.Now()
 	return m
@@ -151,7 +156,12 @@ type watcher struct {
 
 // watch polls a member until that fails, or another may know more.
 func (f *follower) watch(ctx context.Context, m *member, w *watcher) error {
-	conn, err := grpc.NewClient("passthrough:///"+m.address, grpc.WithTransportCredentials(f.cfg.Credentials), grpc.WithNoProxy(), sockets.GRPCDialer())
+	conn, err := grpc.NewClient(
+		"passthrough:///"+m.address,
+		grpc.WithTransportCredentials(f.cfg.Credentials),
+		grpc.WithNoProxy(),
+		sockets.GRPCDialer(),
+	)
 	if err != nil {
 		return err
 	}
@@ -185,8 +195,12 @@ func (f *follower) watch(ctx context.Context, m *member, w *watcher) error {
 
 func explain(err error) error {
 	switch s := status.Convert(err); {
-	case s.Code() == codes.Unimplemented, s.Code() == codes.PermissionDenied && strings.Contains(s.Message(), `unknown role "gate"`):
-		return fmt.Errorf("%w: it runs hastate 0.3.0 or older, which does not support application gates: upgrade the cluster", errRefused)
+	case s.Code() == codes.Unimplemented,
+		s.Code() == codes.PermissionDenied && strings.Contains(s.Message(), `unknown role "gate"`):
+		return fmt.Errorf(
+			"%w: it runs hastate 0.3.0 or older, which does not support application gates: upgrade the cluster",
+			errRefused,
+		)
 	case s.Code() == codes.PermissionDenied:
 		return fmt.Errorf("%w: %s", errRefused, s.Message())
 	case strings.Contains(s.Message(), "tls: ") || strings.Contains(s.Message(), "x509: "):
@@ -220,13 +234,14 @@ func (f *follower) update(m *member, client pb.AppGateServiceClient, res *pb.Get
 	return nil
 }
 
-// checkSeeds warns once if the gate could not start again. An address in the bundle may be another name
-// for a member, so it also must have failed. It needs mu.
+// checkSeeds warns once if the gate could not start again. An address in the bundle may be another
+// name for a member, so it also must have failed. It needs mu.
 func (f *follower) checkSeeds(members []string) {
 	usable := func(m *member) bool { return m.seed && (m.err == nil || slices.Contains(members, m.address)) }
 	outdated := !slices.ContainsFunc(f.members, usable)
 	if outdated && !f.outdated {
-		f.cfg.Logger.Warn("none of the configured members is in the cluster any more, so this gate could not start again: copy the current app-gate directory")
+		f.cfg.Logger.Warn("none of the configured members is in the cluster any more, " +
+			"so this gate could not start again: copy the current app-gate directory")
 	}
 	f.outdated = outdated
 }
@@ -243,7 +258,9 @@ func (f *follower) release(m *member, err error) {
 	m.client = nil
 	m.err = err
 	f.apply()
-	if f.source == nil && errors.Is(err, errRefused) && !slices.ContainsFunc(f.members, func(m *member) bool { return m.err == nil }) {
+	if f.source == nil &&
+		errors.Is(err, errRefused) &&
+		!slices.ContainsFunc(f.members, func(m *member) bool { return m.err == nil }) {
 		f.giveUp(fmt.Errorf("member %s %w", m.address, err))
 	}
 }
@@ -259,7 +276,11 @@ func (f *follower) responding() []*member {
 	members := slices.DeleteFunc(slices.Clone(f.members), func(m *member) bool { return m.table == nil })
 	// A member that hangs sends no news, so the latest change is from one that does not.
 	slices.SortFunc(members, func(a, b *member) int {
-		return cmp.Or(compareBool(b.table.Quorum, a.table.Quorum), cmp.Compare(epochs(b), epochs(a)), b.changed.Compare(a.changed))
+		return cmp.Or(
+			compareBool(b.table.Quorum, a.table.Quorum),
+			cmp.Compare(epochs(b), epochs(a)),
+			b.changed.Compare(a.changed),
+		)
 	})
 	return members
 }
@@ -274,6 +295,8 @@ func (f *follower) apply() {
 	f.chooseSettings(members)
 	table.Settings = f.source.Settings
 	if err := f.gate.Follow(&table); err != nil {
-		f.cfg.Logger.Error("cannot use a member's gate settings: upgrade this gate", "node", f.source.Node, "error", err)
+		f.cfg.Logger.Error("cannot use a member's gate settings: upgrade this gate",
+			"node", f.source.Node,
+			"error", err)
 	}
 }

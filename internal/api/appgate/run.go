@@ -39,8 +39,8 @@ type Config struct {
 // idleReports is the number of reports without a request between two calls of Config.Idle.
 const idleReports = 5
 
-// Run serves clients on l until ctx ends, and then lets their requests finish. It fails if the members
-// refuse the gate at its start.
+// Run serves clients on l until ctx ends, and then lets their requests finish. It fails if the
+// members refuse the gate at its start.
 func Run(ctx context.Context, cfg Config, l net.Listener) error {
 	r := &reporter{id: rand.Text(), pending: map[string]*pb.RequestCounts{}}
 	g, err := gate.NewAppGate(gate.AppConfig{ID: r.id, Logger: cfg.Logger, AccessLog: cfg.AccessLog, Traffic: &r.meter})
@@ -83,7 +83,8 @@ type reporter struct {
 	*follower
 	id    string
 	meter traffic.Meter
-	// pending are the counts that no member has confirmed, and to is the one that got the last report.
+	// pending are the counts that no member has confirmed, and to is the one that got the last
+	// report.
 	pending map[string]*pb.RequestCounts
 	to      *member
 }
@@ -103,7 +104,8 @@ func (r *reporter) report(ctx context.Context, stopped bool) (busy bool) {
 		return busy
 	}
 	req := &pb.ReportAppGateRequest{
-		Gate: &pb.AppGateStatus{Id: r.id, Name: r.cfg.Name, Version: build.Version(), Traffic: r.meter.LastMinute()}, Stopped: stopped,
+		Gate:    &pb.AppGateStatus{Id: r.id, Name: r.cfg.Name, Version: build.Version(), Traffic: r.meter.LastMinute()},
+		Stopped: stopped,
 	}
 	if quorum || stopped { // otherwise they are safer here
 		req.Counts = r.pending
@@ -119,7 +121,8 @@ func (r *reporter) report(ctx context.Context, stopped bool) (busy bool) {
 	return busy
 }
 
-// recipient stays with one member for as long as that has a quorum. The client is nil if none responds.
+// recipient stays with one member for as long as that has a quorum. The client is nil if none
+// responds.
 func (r *reporter) recipient() (_ pb.AppGateServiceClient, quorum bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package appgate connects application gates, which "hanode gate" runs, to the members of a cluster. Server
-// is a member's side, and Run is the gate's.
+// Package appgate connects application gates, which "hanode gate" runs, to the members of a
+// cluster. Server is a member's side, and Run is the gate's.
 package appgate
 
 import (
@@ -38,9 +38,11 @@ const (
 	// passes of a certificate whose CA is no longer trusted.
 	passLife = 24 * time.Hour
 
-	// reportInterval is how often a gate reports, and listedFor how long it stays in status without that.
+	// reportInterval is how often a gate reports, and listedFor how long it stays in status without
+	// that.
 	reportInterval, listedFor = 2 * time.Second, 10 * time.Second
-	// maxListed bounds the gates of one certificate that a member lists, and maxCount each count in a report.
+	// maxListed bounds the gates of one certificate that a member lists, and maxCount each count in
+	// a report.
 	maxListed, maxCount = 256, 1 << 24
 	maxText             = 128
 )
@@ -51,7 +53,8 @@ type Server struct {
 	// Table returns nil if the node has no gate. Members returns the addresses of all members.
 	Table   func() *gate.AppTable
 	Members func() []string
-	// Urgent summarizes what gates must learn at once, such as the primaries. It is much cheaper than Table.
+	// Urgent summarizes what gates must learn at once, such as the primaries. It is much cheaper
+	// than Table.
 	Urgent func() string
 	// Traffic gets the counts of the groups for which Exists is true.
 	Traffic *traffic.Meter
@@ -134,7 +137,10 @@ func (s *Server) GetRoutes(ctx context.Context, req *pb.GetRoutesRequest) (*pb.G
 func (s *Server) ReportAppGate(ctx context.Context, req *pb.ReportAppGateRequest) (*pb.ReportAppGateResponse, error) {
 	for _, c := range req.GetCounts() {
 		if max(c.GetServed(), c.GetFailed(), c.GetServerErrors()) > maxCount || c.GetSaved() > c.GetServed() {
-			return nil, fmt.Errorf("%w: a report has at most %d requests of each kind, and no more saved than served ones", hastate.ErrInvalid, maxCount)
+			return nil, fmt.Errorf(
+				"%w: a report has at most %d requests of each kind, and no more saved than served ones",
+				hastate.ErrInvalid, maxCount,
+			)
 		}
 	}
 	for group, counts := range req.GetCounts() {
@@ -144,19 +150,32 @@ func (s *Server) ReportAppGate(ctx context.Context, req *pb.ReportAppGateRequest
 	}
 	said := req.GetGate()
 	status := &pb.AppGateStatus{
-		Id: input.Clean(said.GetId(), maxText), Name: input.Clean(said.GetName(), maxText), Version: input.Clean(said.GetVersion(), maxText),
-		Traffic: &pb.GateTraffic{FirstTokenMs: said.GetTraffic().GetFirstTokenMs(), Requests: &pb.RequestCounts{}, ByGroup: map[string]*pb.GroupTraffic{}},
+		Id:      input.Clean(said.GetId(), maxText),
+		Name:    input.Clean(said.GetName(), maxText),
+		Version: input.Clean(said.GetVersion(), maxText),
+		Traffic: &pb.GateTraffic{
+			FirstTokenMs: said.GetTraffic().GetFirstTokenMs(),
+			Requests:     &pb.RequestCounts{},
+			ByGroup:      map[string]*pb.GroupTraffic{},
+		},
 	}
-	traffic.Add(status.GetTraffic().GetRequests(), said.GetTraffic().GetRequests()) // without unknown fields, which could be large
+	// Without unknown fields, which could be large.
+	traffic.Add(status.GetTraffic().GetRequests(), said.GetTraffic().GetRequests())
 	for group, recent := range said.GetTraffic().GetByGroup() {
 		if s.Exists(group) && len(status.GetTraffic().GetByGroup()) < maxQueues {
-			status.Traffic.ByGroup[group] = &pb.GroupTraffic{Requests: &pb.RequestCounts{}, FirstTokenMs: recent.GetFirstTokenMs()}
+			status.Traffic.ByGroup[group] = &pb.GroupTraffic{
+				Requests:     &pb.RequestCounts{},
+				FirstTokenMs: recent.GetFirstTokenMs(),
+			}
 			traffic.Add(status.GetTraffic().GetByGroup()[group].GetRequests(), recent.GetRequests())
 		}
 	}
 	for _, load := range said.GetTraffic().GetGroups() {
 		if load.GetQueued() > 0 && s.Exists(load.GetGroup()) && len(status.Traffic.Groups) < maxQueues {
-			status.Traffic.Groups = append(status.Traffic.Groups, &pb.GroupLoad{Group: load.GetGroup(), Queued: load.GetQueued()})
+			status.Traffic.Groups = append(status.Traffic.Groups, &pb.GroupLoad{
+				Group:  load.GetGroup(),
+				Queued: load.GetQueued(),
+			})
 		}
 	}
 	if from, ok := peer.FromContext(ctx); ok {

@@ -13,15 +13,19 @@ import (
 
 // chooseSettings sets source. members are those that respond, the best informed first. It needs mu.
 //
-// It keeps the settings while any member has them, so that a rolling change switches them once. Members
-// with a model server come first, because they check the requests. But routes to a new model cannot wait for the
-// last member: by then, the servers of the model that it replaces are gone.
+// It keeps the settings while any member has them, so that a rolling change switches them once.
+// Members with a model server come first, because they check the requests. But routes to a new
+// model cannot wait for the last member: by then, the servers of the model that it replaces are
+// gone.
 func (f *follower) chooseSettings(members []*member) {
 	preferred := members
-	if f.source != nil && f.source.HasServer || slices.ContainsFunc(members, func(m *member) bool { return m.table.HasServer }) {
+	if f.source != nil && f.source.HasServer ||
+		slices.ContainsFunc(members, func(m *member) bool { return m.table.HasServer }) {
 		preferred = slices.DeleteFunc(slices.Clone(members), func(m *member) bool { return !m.table.HasServer })
 	}
-	same := slices.IndexFunc(preferred, func(m *member) bool { return f.source != nil && reflect.DeepEqual(m.table.Settings, f.source.Settings) })
+	same := slices.IndexFunc(preferred, func(m *member) bool {
+		return f.source != nil && reflect.DeepEqual(m.table.Settings, f.source.Settings)
+	})
 	if len(preferred) > 0 {
 		f.source = preferred[max(0, same)].table
 	}
@@ -44,8 +48,8 @@ func (f *follower) noteGroups(groups map[string]gate.GroupRouting) {
 	f.appeared = appeared
 }
 
-// supersedes reports whether next serves every model name that current does, and one of them better: from a
-// group that has a primary where current's has none, or from a newer one.
+// supersedes reports whether next serves every model name that current does, and one of them
+// better: from a group that has a primary where current's has none, or from a newer one.
 func (f *follower) supersedes(next, current gate.Settings, groups map[string]gate.GroupRouting) (better bool) {
 	serves := func(group string) bool { return groups[group].Primary.Node != "" }
 	from := groupsByMatch(current)

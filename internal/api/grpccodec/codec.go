@@ -8,7 +8,8 @@ import (
 	"google.golang.org/grpc/mem"
 )
 
-// Codec is gRPC's codec for protobuf, but also sends a Message and receives a Raw. The other side cannot tell the two apart.
+// Codec is gRPC's codec for protobuf, but also sends a Message and receives a Raw. The other side
+// cannot tell the two apart.
 func Codec() encoding.CodecV2 { return codec{encoding.GetCodecV2(grpcproto.Name)} }
 
 type codec struct{ encoding.CodecV2 }

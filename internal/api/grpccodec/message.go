@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package grpccodec is the gRPC codec of nodes. It lets a server send one message to many streams and encode it
-// once.
+// Package grpccodec is the gRPC codec of nodes. It lets a server send one message to many streams
+// and encode it once.
 package grpccodec
 
 import (

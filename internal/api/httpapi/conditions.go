@@ -31,7 +31,8 @@ var (
 // conditionsKey is the context key of a request's conditions.
 type conditionsKey struct{}
 
-// conditions are If-Match and If-None-Match (RFC 9110, section 13). A session's entity tag is its revision.
+// conditions are If-Match and If-None-Match (RFC 9110, section 13). A session's entity tag is its
+// revision.
 type conditions struct {
 	match     string
 	noneMatch string
@@ -47,10 +48,12 @@ func parseConditions(w http.ResponseWriter, r *http.Request) (conditions, error)
 		case len(values) == 0:
 		case !sessionPath.MatchString(r.URL.EscapedPath()):
 			if r.Method != http.MethodGet {
-				return c, status.Errorf(codes.InvalidArgument, "%s works only with GET, PUT and DELETE of a session", name)
+				return c, status.Errorf(codes.InvalidArgument, "%s works only with GET, PUT and DELETE of a session",
+					name)
 			}
 		case !tagList.MatchString(*list):
-			return c, status.Errorf(codes.InvalidArgument, `%s must be * or an ETag with its quotes, such as "12"`, name)
+			return c, status.Errorf(codes.InvalidArgument, `%s must be * or an ETag with its quotes, such as "12"`,
+				name)
 		}
 	}
 	return c, nil
@@ -82,9 +85,15 @@ func (c conditions) check(revision uint64, read bool) error {
 		}
 	}
 	if revision == 0 {
-		return refusal(http.StatusPreconditionFailed, codes.FailedPrecondition, "precondition failed: the session does not exist")
+		return refusal(http.StatusPreconditionFailed, codes.FailedPrecondition,
+			"precondition failed: the session does not exist")
 	}
-	return refusal(http.StatusPreconditionFailed, codes.FailedPrecondition, "precondition failed: the session has the ETag %s", entityTag(revision))
+	return refusal(
+		http.StatusPreconditionFailed,
+		codes.FailedPrecondition,
+		"precondition failed: the session has the ETag %s",
+		entityTag(revision),
+	)
 }
 
 // conditionalSessions adds entity tags and conditions to the calls on one session.
@@ -92,7 +101,11 @@ type conditionalSessions struct {
 	pb.SessionServiceClient
 }
 
-func (s conditionalSessions) Get(ctx context.Context, req *pb.GetRequest, opts ...grpc.CallOption) (*pb.GetResponse, error) {
+func (s conditionalSessions) Get(
+	ctx context.Context,
+	req *pb.GetRequest,
+	opts ...grpc.CallOption,
+) (*pb.GetResponse, error) {
 	res, err := s.SessionServiceClient.Get(ctx, req, opts...)
 	if err != nil {
 		return nil, err
@@ -103,9 +116,16 @@ func (s conditionalSessions) Get(ctx context.Context, req *pb.GetRequest, opts .
 	return res, c.check(revision, true)
 }
 
-var errTwoConditions = status.Error(codes.InvalidArgument, "give the condition either in a header or as if_revision or if_absent, not both")
+var errTwoConditions = status.Error(
+	codes.InvalidArgument,
+	"give the condition either in a header or as if_revision or if_absent, not both",
+)
 
-func (s conditionalSessions) Put(ctx context.Context, req *pb.PutRequest, opts ...grpc.CallOption) (res *pb.PutResponse, err error) {
+func (s conditionalSessions) Put(
+	ctx context.Context,
+	req *pb.PutRequest,
+	opts ...grpc.CallOption,
+) (res *pb.PutResponse, err error) {
 	if conditionsOf(ctx).empty() {
 		return s.put(ctx, req, opts...)
 	}
@@ -121,7 +141,11 @@ func (s conditionalSessions) Put(ctx context.Context, req *pb.PutRequest, opts .
 	return res, err
 }
 
-func (s conditionalSessions) put(ctx context.Context, req *pb.PutRequest, opts ...grpc.CallOption) (*pb.PutResponse, error) {
+func (s conditionalSessions) put(
+	ctx context.Context,
+	req *pb.PutRequest,
+	opts ...grpc.CallOption,
+) (*pb.PutResponse, error) {
 	res, err := s.SessionServiceClient.Put(ctx, req, opts...)
 	if err == nil {
 		conditionsOf(ctx).response.Set("ETag", entityTag(res.GetRevision()))
@@ -129,7 +153,11 @@ func (s conditionalSessions) put(ctx context.Context, req *pb.PutRequest, opts .
 	return res, err
 }
 
-func (s conditionalSessions) Delete(ctx context.Context, req *pb.DeleteRequest, opts ...grpc.CallOption) (res *pb.DeleteResponse, err error) {
+func (s conditionalSessions) Delete(
+	ctx context.Context,
+	req *pb.DeleteRequest,
+	opts ...grpc.CallOption,
+) (res *pb.DeleteResponse, err error) {
 	if conditionsOf(ctx).empty() {
 		return s.SessionServiceClient.Delete(ctx, req, opts...)
 	}
@@ -151,7 +179,11 @@ func (s conditionalSessions) Delete(ctx context.Context, req *pb.DeleteRequest, 
 }
 
 // update reads a session, checks the conditions, and calls write, which must be a compare-and-set.
-func (s conditionalSessions) update(ctx context.Context, group, id string, write func(current *pb.Session) error) error {
+func (s conditionalSessions) update(
+	ctx context.Context,
+	group, id string,
+	write func(current *pb.Session) error,
+) error {
 	for attempt := 1; ; attempt++ {
 		res, err := s.SessionServiceClient.Get(withoutQuery(ctx), &pb.GetRequest{Group: group, Id: id})
 		if err != nil && status.Code(err) != codes.NotFound {

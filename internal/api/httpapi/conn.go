@@ -37,7 +37,12 @@ func (c strictConn) Invoke(ctx context.Context, method string, req, reply any, o
 	return c.conn.Invoke(metadata.NewOutgoingContext(ctx, nil), method, req, reply, opts...)
 }
 
-func (c strictConn) NewStream(ctx context.Context, desc *grpc.StreamDesc, method string, opts ...grpc.CallOption) (grpc.ClientStream, error) {
+func (c strictConn) NewStream(
+	ctx context.Context,
+	desc *grpc.StreamDesc,
+	method string,
+	opts ...grpc.CallOption,
+) (grpc.ClientStream, error) {
 	stream, err := c.conn.NewStream(metadata.NewOutgoingContext(ctx, nil), desc, method, opts...)
 	if err != nil {
 		return nil, err

@@ -47,7 +47,12 @@ type errorBody struct {
 
 // describe returns the HTTP status and the body for a gRPC status.
 func describe(st *status.Status) (int, errorBody) {
-	body := errorBody{Code: st.Code(), Reason: code.Code(st.Code()).String(), Message: st.Message(), Details: []json.RawMessage{}}
+	body := errorBody{
+		Code:    st.Code(),
+		Reason:  code.Code(st.Code()).String(),
+		Message: st.Message(),
+		Details: []json.RawMessage{},
+	}
 	for _, detail := range st.Proto().GetDetails() {
 		if encoded, err := jsonpb.Marshal(detail); err == nil { // a newer node may send an unknown type
 			body.Details = append(body.Details, encoded)

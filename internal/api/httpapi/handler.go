@@ -55,12 +55,34 @@ func NewHandler(conn grpc.ClientConnInterface) http.Handler {
 		runtime.WithDisablePathLengthFallback(),
 		runtime.WithForwardResponseOption(markVacant),
 		runtime.WithOutgoingHeaderMatcher(func(string) (string, bool) { return "", false }),
-		runtime.WithErrorHandler(func(_ context.Context, _ *runtime.ServeMux, _ runtime.Marshaler, w http.ResponseWriter, _ *http.Request, err error) {
-			writeError(w, err)
-		}),
-		runtime.WithRoutingErrorHandler(func(_ context.Context, _ *runtime.ServeMux, _ runtime.Marshaler, w http.ResponseWriter, r *http.Request, code int) {
-			writeError(w, refusal(code, codes.Unimplemented, "no route for %s %.200q: see /v1/openapi.json", r.Method, r.URL.Path))
-		}),
+		runtime.WithErrorHandler(
+			func(
+				_ context.Context,
+				_ *runtime.ServeMux,
+				_ runtime.Marshaler,
+				w http.ResponseWriter,
+				_ *http.Request,
+				err error,
+			) {
+				writeError(w, err)
+			},
+		),
+		runtime.WithRoutingErrorHandler(
+			func(
+				_ context.Context,
+				_ *runtime.ServeMux,
+				_ runtime.Marshaler,
+				w http.ResponseWriter,
+				r *http.Request,
+				code int,
+			) {
+				writeError(
+					w,
+					refusal(code, codes.Unimplemented, "no route for %s %.200q: see /v1/openapi.json",
+						r.Method, r.URL.Path),
+				)
+			},
+		),
 	)
 	ctx := context.Background()
 	c := strictConn{conn}
@@ -82,10 +104,14 @@ func NewHandler(conn grpc.ClientConnInterface) http.Handler {
 		mux.HandlePath(http.MethodGet, valueRoute, sessions.getValue),
 		mux.HandlePath(http.MethodHead, valueRoute, sessions.getValue),
 		mux.HandlePath(http.MethodPut, valueRoute, sessions.putValue),
-		mux.HandlePath(http.MethodGet, "/v1/openapi.json", func(w http.ResponseWriter, _ *http.Request, _ map[string]string) {
-			w.Header().Set("Content-Type", "application/json")
-			_, _ = io.WriteString(w, openAPI())
-		}),
+		mux.HandlePath(
+			http.MethodGet,
+			"/v1/openapi.json",
+			func(w http.ResponseWriter, _ *http.Request, _ map[string]string) {
+				w.Header().Set("Content-Type", "application/json")
+				_, _ = io.WriteString(w, openAPI())
+			},
+		),
 	)
 	if err != nil {
 		panic(err) // only a malformed constant pattern fails
@@ -118,19 +144,25 @@ func prepare(w http.ResponseWriter, r *http.Request) (*http.Request, error) {
 		return nil, status.Errorf(codes.InvalidArgument, "reading the request body: %v", err)
 	}
 	if n := bytes.Count(body, []byte(",")); n > maxCommas && !putsRawValue(r) {
-		return nil, hastate.ToStatus(&hastate.LimitError{Limit: "commas in a request body", Maximum: maxCommas, Actual: uint64(n)})
+		return nil, hastate.ToStatus(&hastate.LimitError{
+			Limit:   "commas in a request body",
+			Maximum: maxCommas,
+			Actual:  uint64(n),
+		})
 	}
 	// The gateway would ignore a misplaced argument, which may be an epoch or a dry run.
 	switch takesBody := r.Method == http.MethodPost || r.Method == http.MethodPut; {
 	case putsRawValue(r):
 	case takesBody && r.URL.RawQuery != "":
-		return nil, status.Errorf(codes.InvalidArgument, "%s takes its arguments in a JSON body, not in the query", r.Method)
+		return nil, status.Errorf(codes.InvalidArgument, "%s takes its arguments in a JSON body, not in the query",
+			r.Method)
 	case !takesBody && len(body) > 0:
 		return nil, status.Errorf(codes.InvalidArgument, "%s takes its arguments in the query, not in a body", r.Method)
 	case r.Method == http.MethodPut && len(body) == 0: // it would replace a value with an empty one
 		return nil, status.Error(codes.InvalidArgument, "PUT needs a JSON body")
 	case len(body) > 0 && !json.Valid(body):
-		return nil, status.Errorf(codes.InvalidArgument, "the request body is not one JSON value: %v", json.Unmarshal(body, new(struct{})))
+		return nil, status.Errorf(codes.InvalidArgument, "the request body is not one JSON value: %v",
+			json.Unmarshal(body, new(struct{})))
 	}
 	conditions, err := parseConditions(w, r)
 	if err != nil {
@@ -150,6 +182,10 @@ func prepare(w http.ResponseWriter, r *http.Request) (*http.Request, error) {
 func bodyTooLarge(size int64) error {
 	return &runtime.HTTPStatusError{
 		HTTPStatus: http.StatusRequestEntityTooLarge,
-		Err:        hastate.ToStatus(&hastate.LimitError{Limit: "bytes of a request body", Maximum: maxBodyBytes, Actual: uint64(size)}),
+		Err: hastate.ToStatus(&hastate.LimitError{
+			Limit:   "bytes of a request body",
+			Maximum: maxBodyBytes,
+			Actual:  uint64(size),
+		}),
 	}
 }

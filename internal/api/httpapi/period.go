@@ -14,7 +14,8 @@ import (
 	"github.com/hastate/hastate/internal/base/input"
 )
 
-// expandPeriod returns a query with since and until replaced by the API's fields in Unix milliseconds.
+// expandPeriod returns a query with since and until replaced by the API's fields in Unix
+// milliseconds.
 func expandPeriod(raw string, now time.Time) (string, error) {
 	query, err := url.ParseQuery(raw)
 	if err != nil {
@@ -24,7 +25,11 @@ func expandPeriod(raw string, now time.Time) (string, error) {
 		for _, text := range query[name] {
 			at, ok := parseTime(text, now)
 			if !ok {
-				return "", status.Errorf(codes.InvalidArgument, "%s=%.100q is not a duration such as 30d, a date or an RFC 3339 time", name, text)
+				return "", status.Errorf(
+					codes.InvalidArgument,
+					"%s=%.100q is not a duration such as 30d, a date or an RFC 3339 time",
+					name, text,
+				)
 			}
 			query.Add(name+"_unix_ms", strconv.FormatInt(max(1, at.UnixMilli()), 10)) // 0 would select the default
 		}
@@ -35,7 +40,8 @@ func expandPeriod(raw string, now time.Time) (string, error) {
 
 func parseTime(text string, now time.Time) (time.Time, bool) {
 	for _, layout := range []string{time.RFC3339, time.DateOnly} {
-		if at, err := time.Parse(layout, strings.ReplaceAll(text, " ", "+")); err == nil { // an unescaped + arrives as a space
+		// An unescaped + arrives as a space.
+		if at, err := time.Parse(layout, strings.ReplaceAll(text, " ", "+")); err == nil {
 			return at, true
 		}
 	}

@@ -45,7 +45,8 @@ func (s conditionalSessions) getValue(w http.ResponseWriter, r *http.Request, pa
 	_, _ = w.Write(res.GetSession().GetValue()) // it fails if the client has left
 }
 
-// putValue keeps the session's other fields: without its labels and TTL, it would escape purges and expiry.
+// putValue keeps the session's other fields: without its labels and TTL, it would escape purges and
+// expiry.
 func (s conditionalSessions) putValue(w http.ResponseWriter, r *http.Request, path map[string]string) {
 	epoch, ttlMillis, err := parseValueQuery(r.URL.Query())
 	if err == nil {
@@ -56,7 +57,11 @@ func (s conditionalSessions) putValue(w http.ResponseWriter, r *http.Request, pa
 			next.Value = value
 			next.Epoch = epoch
 			next.TtlMs = cmp.Or(ttlMillis, next.GetTtlMs())
-			_, err := s.put(ctx, &pb.PutRequest{Session: next, IfRevision: current.GetRevision(), IfAbsent: current == nil})
+			_, err := s.put(ctx, &pb.PutRequest{
+				Session:    next,
+				IfRevision: current.GetRevision(),
+				IfAbsent:   current == nil,
+			})
 			return err
 		})
 	}

@@ -101,7 +101,10 @@ func (s Server) checkBrowser(r *http.Request) error {
 	}
 	// No page is served here, and a browser sends Origin with every method but GET and HEAD.
 	if _, fromPage := r.Header["Origin"]; fromPage {
-		return status.Error(codes.PermissionDenied, "permission denied: without TLS, requests from web pages (with an Origin header) are refused")
+		return status.Error(
+			codes.PermissionDenied,
+			"permission denied: without TLS, requests from web pages (with an Origin header) are refused",
+		)
 	}
 	host := hostname(r.Host)
 	_, err := netip.ParseAddr(host)
@@ -110,23 +113,32 @@ func (s Server) checkBrowser(r *http.Request) error {
 		slices.ContainsFunc(s.Addresses, func(own string) bool { return hostname(own) == host }) {
 		return nil
 	}
-	return status.Errorf(codes.PermissionDenied, "permission denied: without TLS, the host %.100q is refused to prevent DNS rebinding: use an IP address or the node's advertised name", host)
+	return status.Errorf(codes.PermissionDenied, "permission denied: without TLS, "+
+		"the host %.100q is refused to prevent DNS rebinding: use an IP address or the node's advertised name",
+		host)
 }
 
 func hostname(address string) string { return strings.ToLower((&url.URL{Host: address}).Hostname()) }
 
-// ownRelay makes each call on the relay of its request's connection. It is also that relay's context key.
+// ownRelay makes each call on the relay of its request's connection. It is also that relay's
+// context key.
 type ownRelay struct{}
 
 func (key ownRelay) Invoke(ctx context.Context, method string, req, reply any, opts ...grpc.CallOption) error {
 	return ctx.Value(key).(*grpc.ClientConn).Invoke(ctx, method, req, reply, opts...)
 }
 
-func (key ownRelay) NewStream(ctx context.Context, desc *grpc.StreamDesc, method string, opts ...grpc.CallOption) (grpc.ClientStream, error) {
+func (key ownRelay) NewStream(
+	ctx context.Context,
+	desc *grpc.StreamDesc,
+	method string,
+	opts ...grpc.CallOption,
+) (grpc.ClientStream, error) {
 	return ctx.Value(key).(*grpc.ClientConn).NewStream(ctx, desc, method, opts...)
 }
 
-// stallWriter fails a write that the client does not read. A timeout for the whole response would end watches.
+// stallWriter fails a write that the client does not read. A timeout for the whole response would
+// end watches.
 type stallWriter struct{ http.ResponseWriter }
 
 func (w stallWriter) Write(p []byte) (int, error) {
@@ -135,7 +147,8 @@ func (w stallWriter) Write(p []byte) (int, error) {
 }
 
 func (w stallWriter) extend() {
-	_ = http.NewResponseController(w.ResponseWriter).SetWriteDeadline(time.Now().Add(maxStall)) // it fails on a closed connection
+	// It fails on a closed connection.
+	_ = http.NewResponseController(w.ResponseWriter).SetWriteDeadline(time.Now().Add(maxStall))
 }
 
 func (w stallWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }

@@ -11,8 +11,9 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// markVacant reports a primary whose lease has run out as vacant. gRPC keeps the recorded phase, because
-// its clients take a vacancy for the end of an epoch, and would ignore a lease that is renewed after all.
+// markVacant reports a primary whose lease has run out as vacant. gRPC keeps the recorded phase,
+// because its clients take a vacancy for the end of an epoch, and would ignore a lease that is
+// renewed after all.
 func markVacant(_ context.Context, _ http.ResponseWriter, response proto.Message) error {
 	var primaries []*pb.Primary
 	if r, ok := response.(interface{ GetPrimaries() []*pb.Primary }); ok {

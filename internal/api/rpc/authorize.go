@@ -46,9 +46,16 @@ func (c *Caller) authorize(ctx context.Context, m *Method) error {
 		}
 		return c.lacksRole(shortName(m), m.Roles...)
 	}
-	if c.invalid == nil && c.s.cfg.Policy.FeatureLevel() < feature.Level2 && c.s.hasNodeRole() && c.s.cfg.API.ClusterID() == "" {
+	if c.invalid == nil &&
+		c.s.cfg.Policy.FeatureLevel() < feature.Level2 &&
+		c.s.hasNodeRole() &&
+		c.s.cfg.API.ClusterID() == "" {
 		// The entry that sets the cluster ID also says whether roles are enforced.
-		return status.Errorf(codes.Unavailable, "node %s has not joined a cluster yet, and until then answers only certificates that have a role", c.s.cfg.NodeID)
+		return status.Errorf(
+			codes.Unavailable,
+			"node %s has not joined a cluster yet, and until then answers only certificates that have a role",
+			c.s.cfg.NodeID,
+		)
 	}
 	return c.checkBlocked(false)
 }
@@ -56,7 +63,11 @@ func (c *Caller) authorize(ctx context.Context, m *Method) error {
 // catchUp brings this node's policy up to date before it authorizes an administrative change, and
 // authorizes again. A node that is behind would otherwise forward a revoked caller's request.
 func (c *Caller) catchUp(ctx context.Context, m *Method) error {
-	if c == nil || !m.Mutates || !m.Audited || Forwarded(ctx) || c.s.cfg.Policy.FeatureLevel() < feature.Level2 && !c.s.hasNodeRole() {
+	if c == nil ||
+		!m.Mutates ||
+		!m.Audited ||
+		Forwarded(ctx) ||
+		c.s.cfg.Policy.FeatureLevel() < feature.Level2 && !c.s.hasNodeRole() {
 		return nil
 	}
 	if err := c.s.cfg.API.CatchUp(ctx); err != nil {

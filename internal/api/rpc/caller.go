@@ -110,7 +110,8 @@ func (c callerConn) Close() error {
 type callers struct {
 	mu   sync.Mutex
 	open map[*Caller]struct{}
-	// memberCerts maps a member's ID to the certificate of its newest connection, even a closed one.
+	// memberCerts maps a member's ID to the certificate of its newest connection, even a closed
+	// one.
 	memberCerts map[string]string
 }
 

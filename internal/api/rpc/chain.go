@@ -24,7 +24,12 @@ import (
 const maxReplyTime = 100 * time.Millisecond
 
 // unary runs a unary call. handle decodes the request with recv and calls the service.
-func (s *Server) unary(ctx context.Context, m *Method, recv func(any) error, handle func(context.Context, func(any) error) (any, error)) (reply any, err error) {
+func (s *Server) unary(
+	ctx context.Context,
+	m *Method,
+	recv func(any) error,
+	handle func(context.Context, func(any) error) (any, error),
+) (reply any, err error) {
 	var req proto.Message
 	defer func() { s.audit(ctx, m, req, err) }()
 	caller := CallerOf(ctx)
@@ -130,7 +135,8 @@ func (s *Server) admit(ctx context.Context, m *Method, caller *Caller) error {
 	return nil
 }
 
-// servedByFormerMembers reports whether a method explains a removed node's condition or rescues its data.
+// servedByFormerMembers reports whether a method explains a removed node's condition or rescues its
+// data.
 func servedByFormerMembers(m *Method) bool {
 	switch m.Name {
 	case pb.ClusterService_Status_FullMethodName, pb.ClusterService_SaveSnapshot_FullMethodName,
@@ -203,7 +209,8 @@ func (s *Server) receive(m *Method, recv func(any) error, into any) error {
 		return err
 	}
 	if raw.Len > raw.Max {
-		return &hastate.LimitError{Limit: "bytes of a message", Maximum: uint64(raw.Max), Actual: uint64(raw.Len)} //nolint:gosec // lengths
+		//nolint:gosec // lengths
+		return &hastate.LimitError{Limit: "bytes of a message", Maximum: uint64(raw.Max), Actual: uint64(raw.Len)}
 	}
 	if undecoded {
 		return nil

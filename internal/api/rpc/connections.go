@@ -11,7 +11,8 @@ import (
 )
 
 const (
-	// connectionsCap bounds the connections of the gRPC port where files do not: each takes memory, too.
+	// connectionsCap bounds the connections of the gRPC port where files do not: each takes memory,
+	// too.
 	connectionsCap = 32 << 10
 	// At the limit, one connection in so many makes room.
 	evictedShare = 8
@@ -19,16 +20,19 @@ const (
 	evictionWarning = time.Minute
 )
 
-// evicting is the listener of the gRPC port and of the HTTP port, for one goroutine. Near its limit it closes the connections that have been silent for longest. It
-// cannot let new ones wait, as the gate does: the next one may be a new leader or a liveness probe. Those that carry appends or watches are never silent for
-// long. One that is seldom used looks like one that was forgotten, since both answer gRPC's pings; it is opened again when it is needed.
+// evicting is the listener of the gRPC port and of the HTTP port, for one goroutine. Near its limit
+// it closes the connections that have been silent for longest. It cannot let new ones wait, as the
+// gate does: the next one may be a new leader or a liveness probe. Those that carry appends or
+// watches are never silent for long. One that is seldom used looks like one that was forgotten,
+// since both answer gRPC's pings; it is opened again when it is needed.
 type evicting struct {
 	net.Listener
 	// most is at least evictedShare.
 	most int
 	log  *slog.Logger
 	port string // names the port in the log
-	// accepted may have been closed since. They are given out as they are: gRPC sets the timeouts of nothing but a *net.TCPConn.
+	// accepted may have been closed since. They are given out as they are: gRPC sets the timeouts
+	// of nothing but a *net.TCPConn.
 	accepted []*net.TCPConn
 	warned   time.Time
 }
@@ -51,7 +55,8 @@ func (l *evicting) Accept() (net.Conn, error) {
 	return conn, err
 }
 
-// makeRoom forgets the connections that were closed, and closes others until a share is free: to look at all for each new one would take too long.
+// makeRoom forgets the connections that were closed, and closes others until a share is free: to
+// look at all for each new one would take too long.
 func (l *evicting) makeRoom() {
 	type silent struct {
 		conn *net.TCPConn
@@ -72,7 +77,11 @@ func (l *evicting) makeRoom() {
 	if stay < len(open) && time.Since(l.warned) >= evictionWarning {
 		l.warned = time.Now()
 		l.log.Warn("too many connections, closing the longest idle ones: look for a client that leaks connections",
-			"port", l.port, "limit", l.most, "open", len(open), "left", stay, "one_from", open[len(open)-1].conn.RemoteAddr().String())
+			"port", l.port,
+			"limit", l.most,
+			"open", len(open),
+			"left", stay,
+			"one_from", open[len(open)-1].conn.RemoteAddr().String())
 	}
 	for _, s := range open[stay:] {
 		_ = s.conn.Close() // gRPC sees it as lost

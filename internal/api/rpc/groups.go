@@ -21,9 +21,12 @@ func (c *Caller) checkGroup(group string) error {
 		return nil
 	}
 	if len(c.who.Groups) == 0 {
-		return c.deny(nil, "may not use group %s, which has the stored prompts of all clients: that needs a certificate issued with --group %[1]s", group)
+		return c.deny(nil, "may not use group %s, which has the stored prompts of all clients: "+
+			"that needs a certificate issued with --group %[1]s",
+			group)
 	}
-	return c.deny(nil, "is limited to the groups %s, and may not use group %.128q", strings.Join(c.who.Groups, ", "), group)
+	return c.deny(nil, "is limited to the groups %s, and may not use group %.128q",
+		strings.Join(c.who.Groups, ", "), group)
 }
 
 // GroupCheck returns the check for the items of a stream that ctx belongs to, or nil if the caller
@@ -59,7 +62,8 @@ func (check ItemCheck) Allow(group string) error {
 
 func (c *Caller) limited() bool { return c != nil && c.who.Role == auth.App }
 
-// limitRequest holds a request to the caller's groups. If it lists groups, a request of an unknown kind is denied.
+// limitRequest holds a request to the caller's groups. If it lists groups, a request of an unknown
+// kind is denied.
 func (c *Caller) limitRequest(m *Method, req proto.Message) error {
 	if !c.limited() {
 		return nil
@@ -69,7 +73,12 @@ func (c *Caller) limitRequest(m *Method, req proto.Message) error {
 		return c.checkGroup(r.GetSession().GetGroup())
 	case *pb.BatchRequest:
 		for _, op := range r.GetOps() {
-			group := cmp.Or(op.GetPut().GetSession().GetGroup(), op.GetAppend().GetGroup(), op.GetDelete().GetGroup(), op.GetTouch().GetGroup())
+			group := cmp.Or(
+				op.GetPut().GetSession().GetGroup(),
+				op.GetAppend().GetGroup(),
+				op.GetDelete().GetGroup(),
+				op.GetTouch().GetGroup(),
+			)
 			if err := c.checkGroup(group); err != nil {
 				return err
 			}

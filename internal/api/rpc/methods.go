@@ -22,7 +22,8 @@ const (
 	Public Audience = iota + 1
 	// Standard methods are gRPC's health and reflection services.
 	Standard
-	// Query methods let another node ask a question or run a recovery. A suspended node answers them.
+	// Query methods let another node ask a question or run a recovery. A suspended node answers
+	// them.
 	Query
 	// Peer methods let another node act on this one as a member. A suspended node refuses them.
 	Peer
@@ -61,7 +62,8 @@ type Method struct {
 	Roles []auth.Role
 	// Audited reports whether Config.Audit is told of calls that were allowed, with their request.
 	Audited bool
-	// Leaderless marks a change that must work without a quorum. It is authorized by this node's own policy.
+	// Leaderless marks a change that must work without a quorum. It is authorized by this node's
+	// own policy.
 	Leaderless bool
 }
 
@@ -159,7 +161,12 @@ var methods = []Method{
 	{Name: pb.LeaseService_DescribeNode_FullMethodName, Audience: Peer, Deadline: DefaultDeadline},
 
 	{Name: pb.BackupPeerService_ListStores_FullMethodName, Audience: Query, Deadline: time.Minute},
-	{Name: pb.BackupPeerService_FetchBackup_FullMethodName, Audience: Query, Deadline: archiveDeadline, Stall: maxStall},
+	{
+		Name:     pb.BackupPeerService_FetchBackup_FullMethodName,
+		Audience: Query,
+		Deadline: archiveDeadline,
+		Stall:    maxStall,
+	},
 
 	{Name: pb.SurvivorService_Inspect_FullMethodName, Audience: Query, Deadline: DefaultDeadline},
 	{Name: pb.SurvivorService_Prepare_FullMethodName, Audience: Query, Deadline: DefaultDeadline, Mutates: true},
@@ -174,7 +181,8 @@ var methods = []Method{
 	{Name: pb.RaftService_InstallSnapshot_FullMethodName, Audience: Raft, Mutates: true},
 
 	{Name: healthpb.Health_Check_FullMethodName, Audience: Standard, Roles: everyone},
-	{Name: healthpb.Health_List_FullMethodName, Audience: Standard, Roles: []auth.Role{auth.Reader}}, // it names all groups,
+	// It names all groups,.
+	{Name: healthpb.Health_List_FullMethodName, Audience: Standard, Roles: []auth.Role{auth.Reader}},
 	{Name: healthpb.Health_Watch_FullMethodName, Audience: Standard, Roles: everyone},
 	{Name: reflectionpb.ServerReflection_ServerReflectionInfo_FullMethodName, Audience: Standard, Roles: everyone},
 	{Name: reflectionalphapb.ServerReflection_ServerReflectionInfo_FullMethodName, Audience: Standard, Roles: everyone},
@@ -182,7 +190,13 @@ var methods = []Method{
 
 // read returns the row of a public method that changes nothing.
 func read(name string, role auth.Role, others ...auth.Role) Method {
-	return Method{Name: name, Audience: Public, Deadline: DefaultDeadline, MaxBytes: hastate.MaxMessageBytes, Roles: append([]auth.Role{role}, others...)}
+	return Method{
+		Name:     name,
+		Audience: Public,
+		Deadline: DefaultDeadline,
+		MaxBytes: hastate.MaxMessageBytes,
+		Roles:    append([]auth.Role{role}, others...),
+	}
 }
 
 // write returns the row of an administrative change.

@@ -20,7 +20,8 @@ func newMetrics() metrics {
 	return metrics{
 		calls: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "hastate_rpc_requests_total",
-			Help: "Completed gRPC calls from clients and peers, except Raft's, by status code. A stream, such as a session pipeline, counts once.",
+			Help: "Completed gRPC calls from clients and peers, except Raft's, by status code. " +
+				"A stream, such as a session pipeline, counts once.",
 		}, []string{"method", "code"}),
 		latency: prometheus.NewHistogramVec(prometheus.HistogramOpts{
 			Name: "hastate_rpc_seconds", Help: "Time to handle a unary gRPC call.",

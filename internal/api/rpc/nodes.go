@@ -38,7 +38,10 @@ func (c *Caller) authorizeNode(m *Method, id string) error {
 		return c.lacksRole(shortName(m), auth.Node)
 	case !c.who.NamesNode(id):
 		return c.deny(nil, "does not name the calling node %.128q, which %s needs", id, shortName(m))
-	case c.who.CanServe() && (m.Audience == Query || m.Name == pb.PeerService_Join_FullMethodName || m.Audience == Raft && c.s.leader() == ""):
+	case c.who.CanServe() &&
+		(m.Audience == Query ||
+			m.Name == pb.PeerService_Join_FullMethodName ||
+			m.Audience == Raft && c.s.leader() == ""):
 		return nil
 	}
 	return c.lacksRole(shortName(m)+" from a node that is not a member", auth.Node)
@@ -131,5 +134,6 @@ func (s *Server) roleWarning() string {
 	if len(names) > 0 {
 		connected = fmt.Sprintf(" (connected to %s: %s)", s.cfg.NodeID, strings.Join(names, ", "))
 	}
-	return "certificates without a role have full access" + connected + ": give each client a role, then run 'hactl auth enforce'"
+	return "certificates without a role have full access" + connected +
+		": give each client a role, then run 'hactl auth enforce'"
 }

@@ -62,8 +62,9 @@ type Membership interface {
 
 // AuditFunc is told of each denied call, and of each call of an audited method on the node that the
 // client called. from is the caller's network address, and err is a gRPC status or nil. req is nil
-// for a stream without SetAuditTarget, for a method that is not audited, and for a call that ended before it was decoded.
-// The function runs before the reply is sent and must not block; ctx may have ended.
+// for a stream without SetAuditTarget, for a method that is not audited, and for a call that ended
+// before it was decoded. The function runs before the reply is sent and must not block; ctx may
+// have ended.
 type AuditFunc func(ctx context.Context, m *Method, who auth.Principal, from string, req proto.Message, err error)
 
 // Config configures a Server. All fields are required unless their comment says otherwise.
@@ -80,14 +81,15 @@ type Config struct {
 	CheckGeneration func(context.Context) error
 	// CheckAdmitted returns a gRPC status until this node may take part in Raft.
 	CheckAdmitted func() error
-	// CheckRestored, which is optional, returns a gRPC status while this node waits for a restored state.
+	// CheckRestored, which is optional, returns a gRPC status while this node waits for a restored
+	// state.
 	CheckRestored func() error
 	// CheckMember, which is optional, returns a gRPC status once a recovery has removed this node.
 	CheckMember func() error
 	// CheckPeer refuses a call that is meant for another node or comes from another cluster.
 	CheckPeer func(context.Context) error
-	// Policy, Raft and Certificate are needed only with Credentials. Certificate returns this node's
-	// own certificate, or nil if it is not known.
+	// Policy, Raft and Certificate are needed only with Credentials. Certificate returns this
+	// node's own certificate, or nil if it is not known.
 	Policy      Policy
 	Raft        Membership
 	Certificate func() *x509.Certificate
@@ -112,7 +114,11 @@ type Server struct {
 func NewServer(cfg Config) *Server {
 	opts := append(slices.Clone(cfg.Options), grpccodec.ServerOption(),
 		grpc.MaxConcurrentStreams(maxStreams), grpc.WaitForHandlers(true), grpc.NumStreamWorkers(streamWorkers))
-	s := &Server{cfg: cfg, metrics: newMetrics(), callers: callers{open: map[*Caller]struct{}{}, memberCerts: map[string]string{}}}
+	s := &Server{
+		cfg:     cfg,
+		metrics: newMetrics(),
+		callers: callers{open: map[*Caller]struct{}{}, memberCerts: map[string]string{}},
+	}
 	if cfg.Credentials != nil {
 		opts = append(opts, grpc.Creds(identifying{cfg.Credentials, s}))
 	}
@@ -129,9 +135,16 @@ func (s *Server) RegisterService(desc *grpc.ServiceDesc, impl any) {
 	chained.Streams = slices.Clone(desc.Streams)
 	for i, d := range desc.Methods {
 		m := s.method(desc.ServiceName, d.MethodName)
-		chained.Methods[i].Handler = func(srv any, ctx context.Context, recv func(any) error, _ grpc.UnaryServerInterceptor) (_ any, err error) {
+		chained.Methods[i].Handler = func(
+			srv any,
+			ctx context.Context,
+			recv func(any) error,
+			_ grpc.UnaryServerInterceptor,
+		) (_ any, err error) {
 			defer func(began time.Time) { s.metrics.record(m, began, err) }(time.Now())
-			return s.unary(ctx, m, recv, func(ctx context.Context, recv func(any) error) (any, error) { return d.Handler(srv, ctx, recv, nil) })
+			return s.unary(ctx, m, recv, func(ctx context.Context, recv func(any) error) (any, error) {
+				return d.Handler(srv, ctx, recv, nil)
+			})
 		}
 	}
 	for i, d := range desc.Streams {

@@ -74,7 +74,8 @@ func (t *serverStream) run(handle func() error) error {
 	case err := <-done:
 		return err
 	case <-t.unread.C:
-		return hastate.ToStatus(fmt.Errorf("%w: the client has not read from this stream for %v: keep reading, and resend the requests that have no response",
+		return hastate.ToStatus(fmt.Errorf("%w: the client has not read from this stream for %v: "+
+			"keep reading, and resend the requests that have no response",
 			hastate.ErrClosed, t.m.Stall))
 	}
 }

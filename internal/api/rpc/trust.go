@@ -13,7 +13,8 @@ import (
 // recheckEvery is how often the certificates of open connections are checked.
 const recheckEvery = 2 * time.Second
 
-// rechecker is implemented by server credentials that can verify a client again after the handshake.
+// rechecker is implemented by server credentials that can verify a client again after the
+// handshake.
 type rechecker interface {
 	Recheck(presented []*x509.Certificate) func() error
 }
@@ -31,5 +32,6 @@ func (c *Caller) updateTrust() {
 
 func (c *Caller) namesMember() bool {
 	members := c.s.cfg.Raft.GetConfiguration().Configuration().Servers
-	return c.who.MayBeNode() && slices.ContainsFunc(members, func(m raft.Server) bool { return c.who.NamesNode(string(m.ID)) })
+	return c.who.MayBeNode() &&
+		slices.ContainsFunc(members, func(m raft.Server) bool { return c.who.NamesNode(string(m.ID)) })
 }

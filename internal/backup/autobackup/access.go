@@ -51,7 +51,8 @@ func (s *Scheduler) accessProblems(st status) []string {
 	switch {
 	case st.access != nil:
 		return []string{fmt.Sprintf(problem, s.plan.store, st.access)}
-	case !st.accessSince.IsZero() && time.Since(st.accessSince) > slowAfter: // no timeout ends a call to a dead file server
+	case !st.accessSince.IsZero() && time.Since(st.accessSince) > slowAfter:
+		// No timeout ends a call to a dead file server.
 		return []string{fmt.Sprintf(problem, s.plan.store, "it does not respond")}
 	}
 	return nil
@@ -62,6 +63,8 @@ func (s *Scheduler) noteUnshared(last backupstore.Backup, members memberStores) 
 	if backupstore.IsS3(s.plan.To) || last.Name == "" || time.Since(last.Created) < shareDelay {
 		return
 	}
-	lacking := slices.DeleteFunc(slices.Clone(members.listed), func(id string) bool { return slices.Contains(members.holders[last.Name], id) })
+	lacking := slices.DeleteFunc(slices.Clone(members.listed), func(id string) bool {
+		return slices.Contains(members.holders[last.Name], id)
+	})
 	s.update(func(st *status) { st.unshared = strings.Join(lacking, ", ") })
 }

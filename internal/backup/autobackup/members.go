@@ -20,7 +20,8 @@ import (
 const (
 	memberTimeout = 3 * time.Second
 	maxListBytes  = 64 << 20
-	// listedKey names the leader's location in a request, so that a shared bucket is listed only once.
+	// listedKey names the leader's location in a request, so that a shared bucket is listed only
+	// once.
 	listedKey = "hastate-listed-bin"
 )
 
@@ -57,7 +58,11 @@ func (s *Scheduler) listMembers(ctx context.Context) memberStores {
 		asking.Go(func() {
 			errs[i] = s.Members.Forward(ctx, id, func(ctx context.Context, cc grpc.ClientConnInterface) (err error) {
 				ctx = metadata.AppendToOutgoingContext(ctx, listedKey, s.plan.To)
-				listings[i], err = pb.NewBackupServiceClient(cc).ListBackups(ctx, &pb.ListBackupsRequest{}, grpc.MaxCallRecvMsgSize(maxListBytes))
+				listings[i], err = pb.NewBackupServiceClient(cc).ListBackups(
+					ctx,
+					&pb.ListBackupsRequest{},
+					grpc.MaxCallRecvMsgSize(maxListBytes),
+				)
 				return err
 			})
 		})
@@ -65,7 +70,8 @@ func (s *Scheduler) listMembers(ctx context.Context) memberStores {
 	asking.Wait()
 	for i, id := range ids {
 		if errs[i] != nil {
-			found.failures = append(found.failures, fmt.Sprintf("node %s (%.200s)", id, grpcstatus.Convert(errs[i]).Message()))
+			found.failures = append(found.failures,
+				fmt.Sprintf("node %s (%.200s)", id, grpcstatus.Convert(errs[i]).Message()))
 		} else if listings[i].GetLocation() != "" {
 			found.listed = append(found.listed, id)
 		}

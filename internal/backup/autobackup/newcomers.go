@@ -12,7 +12,8 @@ import (
 // newcomerEvery bounds how long another cluster's backups go unnoticed.
 const newcomerEvery = 15 * time.Second
 
-// hasNewcomer reports whether another cluster has begun to write to a member's store since the last survey.
+// hasNewcomer reports whether another cluster has begun to write to a member's store since the last
+// survey.
 func (s *Scheduler) hasNewcomer(ctx context.Context) bool {
 	st := s.current()
 	if st.failure != nil { // the backoff applies

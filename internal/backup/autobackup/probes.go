@@ -19,7 +19,8 @@ func (s *Scheduler) AnswerProbes(ctx context.Context, hasLeader func() bool) err
 			continue
 		}
 		if s.plan.store.AnswerProbe(ctx, s.source.ClusterID()) {
-			s.log.Warn("another cluster is restoring a backup of this one and backs up to the same location", "location", s.plan.store.String())
+			s.log.Warn("another cluster is restoring a backup of this one and backs up to the same location",
+				"location", s.plan.store.String())
 			s.Trigger()
 		}
 	}
@@ -36,7 +37,9 @@ func (s *Scheduler) Probe(ctx context.Context, clusterID string) bool {
 	if err != nil {
 		s.log.Warn("cannot check whether the backup's cluster is still running", "old_cluster", clusterID, "error", err)
 	} else if running {
-		s.log.Warn("the backup's cluster is still running, so this one is a copy and not its successor: give it its own --backup-to", "old_cluster", clusterID)
+		s.log.Warn("the backup's cluster is still running, so this one is a copy and not its successor: "+
+			"give it its own --backup-to",
+			"old_cluster", clusterID)
 	}
 	return running
 }

@@ -12,8 +12,9 @@ import (
 // abandonedAfter is the age at which no leader can still be writing a backup, beyond the timeout.
 const abandonedAfter = time.Hour
 
-// expired picks what retention removes from the backups of one cluster, newest first. checked names the one that was just read back.
-// It and all newer good ones stay, so concurrent leaders cannot remove the newest between them.
+// expired picks what retention removes from the backups of one cluster, newest first. checked names
+// the one that was just read back. It and all newer good ones stay, so concurrent leaders cannot
+// remove the newest between them.
 func (p *Plan) expired(list []backupstore.Backup, checked string, now time.Time) (remove []backupstore.Backup) {
 	older := false
 	kept := 0
@@ -27,7 +28,8 @@ func (p *Plan) expired(list []backupstore.Backup, checked string, now time.Time)
 				break
 			}
 			kept++
-			// Age counts from when a backup last matched the state: a restore to any time within MaxAge may need it.
+			// Age counts from when a backup last matched the state: a restore to any time within
+			// MaxAge may need it.
 			drop = older && (p.Keep > 0 && kept > p.Keep || p.MaxAge > 0 && now.Sub(b.Current) > p.MaxAge)
 		case backupstore.Incomplete:
 			drop = older || now.Sub(b.Created) > p.Timeout+abandonedAfter
@@ -46,7 +48,9 @@ func (p *Plan) expired(list []backupstore.Backup, checked string, now time.Time)
 // interim names the backups that go first when there are more than Keep: those that an event added
 // between two scheduled ones. Otherwise a series of purges would replace the whole history.
 func (p *Plan) interim(list []backupstore.Backup) map[string]bool {
-	good := slices.DeleteFunc(slices.Clone(list), func(b backupstore.Backup) bool { return b.Status != backupstore.Good })
+	good := slices.DeleteFunc(slices.Clone(list), func(b backupstore.Backup) bool {
+		return b.Status != backupstore.Good
+	})
 	names := map[string]bool{}
 	for i := len(good) - 2; i > 0 && p.Keep > 0 && len(good)-len(names) > p.Keep; i-- {
 		b := good[i]

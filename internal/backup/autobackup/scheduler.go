@@ -2,7 +2,8 @@
 
 // Package autobackup takes backups on a schedule while a node leads, and removes old ones.
 //
-// The store, not the Raft log, says when the last backup was taken, so a new leader continues the schedule.
+// The store, not the Raft log, says when the last backup was taken, so a new leader continues the
+// schedule.
 package autobackup
 
 import (
@@ -26,7 +27,8 @@ import (
 const (
 	firstRetry = 2 * time.Second
 	maxRetry   = 5 * time.Minute
-	// maxClockSkew is how far in the future another leader's timestamp may be and still be believed.
+	// maxClockSkew is how far in the future another leader's timestamp may be and still be
+	// believed.
 	maxClockSkew = time.Minute
 	// surveyEvery is how often the store is checked for the backups of other clusters.
 	surveyEvery = 5 * time.Minute
@@ -56,7 +58,14 @@ type outcome struct {
 
 // New returns a Scheduler. With a nil plan, it reports nothing and must not be run.
 func New(plan *Plan, source Source, log *slog.Logger) *Scheduler {
-	return &Scheduler{plan: plan, source: source, log: log, requests: make(chan chan<- outcome), triggered: make(chan struct{}, 1), deleted: make(chan struct{}, 1)}
+	return &Scheduler{
+		plan:      plan,
+		source:    source,
+		log:       log,
+		requests:  make(chan chan<- outcome),
+		triggered: make(chan struct{}, 1),
+		deleted:   make(chan struct{}, 1),
+	}
 }
 
 // Run takes backups until ctx, a term of leadership, ends. It retries failures itself.
@@ -125,7 +134,8 @@ func (s *Scheduler) Run(ctx context.Context) error {
 
 // attempt makes sure that the store has a good backup for the current period, and returns it.
 func (s *Scheduler) attempt(ctx context.Context, forced bool) (b backupstore.Backup, err error) {
-	ctx, cancel := context.WithTimeoutCause(ctx, s.plan.Timeout, fmt.Errorf("not finished within --backup-timeout (%v)", s.plan.Timeout))
+	ctx, cancel := context.WithTimeoutCause(ctx, s.plan.Timeout,
+		fmt.Errorf("not finished within --backup-timeout (%v)", s.plan.Timeout))
 	defer cancel()
 	defer func() {
 		if err != nil && ctx.Err() != nil {
@@ -146,10 +156,14 @@ func (s *Scheduler) attempt(ctx context.Context, forced bool) (b backupstore.Bac
 	if err != nil {
 		return b, err
 	}
-	// A copy that was restored from this cluster looks like its successor until this one writes again.
+	// A copy that was restored from this cluster looks like its successor until this one writes
+	// again.
 	forced = forced || superseded || milestoneOf(b) != s.milestone()
 	now := time.Now()
-	if !forced && b.Status == backupstore.Good && now.Before(s.plan.next(b.Current)) && b.Current.Sub(now) < maxClockSkew {
+	if !forced &&
+		b.Status == backupstore.Good &&
+		now.Before(s.plan.next(b.Current)) &&
+		b.Current.Sub(now) < maxClockSkew {
 		return b, nil
 	}
 	if b, err = s.refresh(ctx, b, forced); err != nil {
@@ -169,7 +183,8 @@ func (s *Scheduler) list(ctx context.Context, clusterID string) ([]backupstore.B
 	return all, err
 }
 
-// survey returns the cluster's newest good backup, or the zero Backup, and whether a restore would pass over it.
+// survey returns the cluster's newest good backup, or the zero Backup, and whether a restore would
+// pass over it.
 func (s *Scheduler) survey(ctx context.Context, clusterID string) (b backupstore.Backup, superseded bool, err error) {
 	if err := s.plan.store.Prepare(); err != nil {
 		return b, false, err
@@ -178,7 +193,9 @@ func (s *Scheduler) survey(ctx context.Context, clusterID string) (b backupstore
 	if err != nil {
 		return b, false, err
 	}
-	i := slices.IndexFunc(list, func(b backupstore.Backup) bool { return b.ClusterID == clusterID && b.Status == backupstore.Good })
+	i := slices.IndexFunc(list, func(b backupstore.Backup) bool {
+		return b.ClusterID == clusterID && b.Status == backupstore.Good
+	})
 	if i >= 0 {
 		b = list[i]
 	}
@@ -197,7 +214,8 @@ func (s *Scheduler) survey(ctx context.Context, clusterID string) (b backupstore
 	return b, false, nil
 }
 
-// refresh marks the last backup as current if it is intact and the state has not changed. Otherwise it takes a new one.
+// refresh marks the last backup as current if it is intact and the state has not changed. Otherwise
+// it takes a new one.
 func (s *Scheduler) refresh(ctx context.Context, last backupstore.Backup, forced bool) (backupstore.Backup, error) {
 	store := s.plan.store
 	started := time.Now()
@@ -209,7 +227,9 @@ func (s *Scheduler) refresh(ctx context.Context, last backupstore.Backup, forced
 		return last, fmt.Errorf("read the state: %w", err)
 	}
 	// New recipients need a new backup.
-	fingerprint := fmt.Sprintf("%x", sha256.Sum256(fmt.Append(nil, state, slices.Sorted(slices.Values(s.plan.Recipients))))) + "-" + milestone
+	fingerprint := fmt.Sprintf("%x",
+		sha256.Sum256(fmt.Append(nil, state, slices.Sorted(slices.Values(s.plan.Recipients))))) +
+		"-" + milestone
 	if !forced && last.Fingerprint == fingerprint {
 		err := store.Check(ctx, last, s.progress)
 		if err == nil {
@@ -230,15 +250,26 @@ func (s *Scheduler) refresh(ctx context.Context, last backupstore.Backup, forced
 			return last, err
 		}
 	}
-	b, err := store.Put(ctx, func(w io.Writer) error { return s.source.Save(ctx, w, s.plan.To) }, fingerprint, s.progress)
+	b, err := store.Put(
+		ctx,
+		func(w io.Writer) error { return s.source.Save(ctx, w, s.plan.To) },
+		fingerprint,
+		s.progress,
+	)
 	if err == nil {
 		s.update(func(st *status) { st.taken++ })
-		s.log.Info("backup taken", "location", store.String(), "name", b.Name, "bytes", b.Bytes, "revision", b.Revision, "duration", time.Since(started))
+		s.log.Info("backup taken",
+			"location", store.String(),
+			"name", b.Name,
+			"bytes", b.Bytes,
+			"revision", b.Revision,
+			"duration", time.Since(started))
 	}
 	return b, err
 }
 
-// prune applies retention after checked was read back. A failure is reported, and retried after the next backup.
+// prune applies retention after checked was read back. A failure is reported, and retried after the
+// next backup.
 func (s *Scheduler) prune(ctx context.Context, checked backupstore.Backup) {
 	s.progress("remove old backups", 0, 0)
 	list, failure := s.list(ctx, checked.ClusterID)

@@ -33,7 +33,8 @@ type Server struct {
 	IsLeader  func() bool
 	// NotLeader returns the error that redirects a call.
 	NotLeader func() error
-	// Forwarded reports whether the leader has sent a call, which then applies only to this node's store.
+	// Forwarded reports whether the leader has sent a call, which then applies only to this node's
+	// store.
 	Forwarded func(context.Context) bool
 }
 
@@ -42,7 +43,9 @@ func (s Server) leading() (context.Context, error) {
 	st := s.Scheduler.current()
 	switch {
 	case s.Scheduler.plan == nil && s.IsLeader():
-		return nil, fmt.Errorf("%w: backups are not configured on the leader: start every voter with --backup-to, or for a fleet set backup_to in fleet.yaml", hastate.ErrPrecondition)
+		return nil, fmt.Errorf("%w: backups are not configured on the leader: "+
+			"start every voter with --backup-to, or for a fleet set backup_to in fleet.yaml",
+			hastate.ErrPrecondition)
 	case !st.leading():
 		return nil, s.NotLeader()
 	}
@@ -57,7 +60,8 @@ func storeError(err error) error {
 	return fmt.Errorf("%w: %s", hastate.ErrPrecondition, err.Error())
 }
 
-// TakeBackup asks the scheduler for a backup, after the one that may be running, and reports its progress.
+// TakeBackup asks the scheduler for a backup, after the one that may be running, and reports its
+// progress.
 func (s Server) TakeBackup(_ *pb.TakeBackupRequest, stream pb.BackupService_TakeBackupServer) error {
 	term, err := s.leading()
 	if err != nil {
@@ -74,7 +78,10 @@ func (s Server) TakeBackup(_ *pb.TakeBackupRequest, stream pb.BackupService_Take
 		case result := <-reply:
 			switch {
 			case result.err == nil:
-				return stream.Send(&pb.TakeBackupResponse{Backup: result.backup.Proto(), Location: s.Scheduler.plan.store.String()})
+				return stream.Send(&pb.TakeBackupResponse{
+					Backup:   result.backup.Proto(),
+					Location: s.Scheduler.plan.store.String(),
+				})
 			case term.Err() != nil:
 				return s.NotLeader()
 			}
@@ -93,7 +100,8 @@ func (s Server) TakeBackup(_ *pb.TakeBackupRequest, stream pb.BackupService_Take
 	}
 }
 
-// members returns the other stores that a call applies to, or an error if this node must not answer it.
+// members returns the other stores that a call applies to, or an error if this node must not answer
+// it.
 func (s Server) members(ctx context.Context) (memberStores, error) {
 	if s.Forwarded(ctx) && s.Scheduler.plan != nil {
 		return memberStores{}, nil
@@ -108,7 +116,9 @@ func (s Server) members(ctx context.Context) (memberStores, error) {
 func (s Server) ListBackups(ctx context.Context, _ *pb.ListBackupsRequest) (*pb.ListBackupsResponse, error) {
 	forwarded := s.Forwarded(ctx)
 	plan := s.Scheduler.plan
-	if forwarded && (plan == nil || backupstore.IsS3(plan.To) && slices.Contains(metadata.ValueFromIncomingContext(ctx, listedKey), plan.To)) {
+	if forwarded &&
+		(plan == nil ||
+			backupstore.IsS3(plan.To) && slices.Contains(metadata.ValueFromIncomingContext(ctx, listedKey), plan.To)) {
 		return &pb.ListBackupsResponse{}, nil
 	}
 	members, err := s.members(ctx)
@@ -136,10 +146,13 @@ func (s Server) ReadBackup(req *pb.ReadBackupRequest, stream pb.BackupService_Re
 	body, err := s.Scheduler.plan.store.Get(ctx, req.GetName())
 	switch holders := members.holders[req.GetName()]; {
 	case err == nil:
-		err = backupstore.SendChunks(body, func(chunk []byte) error { return stream.Send(&pb.ReadBackupResponse{Chunk: chunk}) })
+		err = backupstore.SendChunks(body, func(chunk []byte) error {
+			return stream.Send(&pb.ReadBackupResponse{Chunk: chunk})
+		})
 	case len(holders) > 0:
 		err = s.relay(holders[0], req, stream)
-	case errors.Is(err, hastate.ErrNotFound) && len(members.failures) > 0: // after ErrNotFound, a restore would take an older backup
+	case errors.Is(err, hastate.ErrNotFound) && len(members.failures) > 0:
+		// After ErrNotFound, a restore would take an older backup.
 		err = fmt.Errorf("the backup may be on %s", members.failures[0])
 	}
 	if err != nil {
@@ -149,22 +162,27 @@ func (s Server) ReadBackup(req *pb.ReadBackupRequest, stream pb.BackupService_Re
 }
 
 func (s Server) relay(member string, req *pb.ReadBackupRequest, to pb.BackupService_ReadBackupServer) error {
-	return s.Scheduler.Members.Forward(to.Context(), member, func(ctx context.Context, cc grpc.ClientConnInterface) error {
-		from, err := pb.NewBackupServiceClient(cc).ReadBackup(ctx, req)
-		for err == nil {
-			var chunk *pb.ReadBackupResponse
-			if chunk, err = from.Recv(); errors.Is(err, io.EOF) {
-				return nil
+	return s.Scheduler.Members.Forward(
+		to.Context(),
+		member,
+		func(ctx context.Context, cc grpc.ClientConnInterface) error {
+			from, err := pb.NewBackupServiceClient(cc).ReadBackup(ctx, req)
+			for err == nil {
+				var chunk *pb.ReadBackupResponse
+				if chunk, err = from.Recv(); errors.Is(err, io.EOF) {
+					return nil
+				}
+				if err == nil {
+					err = to.Send(chunk)
+				}
 			}
-			if err == nil {
-				err = to.Send(chunk)
-			}
-		}
-		return fmt.Errorf("node %s: %w", member, err)
-	})
+			return fmt.Errorf("node %s: %w", member, err)
+		},
+	)
 }
 
-// DeleteBackup removes one backup from every member that has it. If it was the current one, the scheduler takes another.
+// DeleteBackup removes one backup from every member that has it. If it was the current one, the
+// scheduler takes another.
 func (s Server) DeleteBackup(ctx context.Context, req *pb.DeleteBackupRequest) (*pb.DeleteBackupResponse, error) {
 	members, err := s.members(ctx)
 	if err != nil {

@@ -45,7 +45,8 @@ type Plan struct {
 	next func(t time.Time) time.Time
 }
 
-// NewPlan validates settings without contacting the store. s3 has the connection settings. The plan is nil if backups are off.
+// NewPlan validates settings without contacting the store. s3 has the connection settings. The plan
+// is nil if backups are off.
 func NewPlan(s Settings, s3 backupstore.Config, dataDir string) (*Plan, error) {
 	switch {
 	case s.To == "" && (s.Every != "" || s.Keep != 0 || s.MaxAge != 0 || s.Timeout != 0 || len(s.Recipients) > 0):
@@ -75,12 +76,16 @@ func NewPlan(s Settings, s3 backupstore.Config, dataDir string) (*Plan, error) {
 	}
 	rel, err := filepath.Rel(backupstore.Resolve(dataDir), backupstore.Resolve(s.To))
 	if err == nil && filepath.IsLocal(rel) && !backupstore.IsS3(s.To) {
-		return nil, fmt.Errorf("backup directory %s is inside the data directory and would be lost with it: choose another", s.To)
+		return nil, fmt.Errorf(
+			"backup directory %s is inside the data directory and would be lost with it: choose another",
+			s.To,
+		)
 	}
 	return &Plan{Settings: s, store: store, next: next}, nil
 }
 
-// parseSchedule accepts a duration or a cron expression. Durations are aligned to the clock, so all nodes compute the same times.
+// parseSchedule accepts a duration or a cron expression. Durations are aligned to the clock, so all
+// nodes compute the same times.
 func parseSchedule(text string) (func(time.Time) time.Time, error) {
 	if every, err := input.Duration(strings.TrimPrefix(text, "@every ")); err == nil {
 		if every < time.Second {
@@ -98,9 +103,13 @@ func parseSchedule(text string) (func(time.Time) time.Time, error) {
 	} else if len(fields) == 6 {
 		fields[5] = sundayAsZero(last)
 	}
-	schedule, err := cron.ParseStandard(strings.Join(fields, " ") + " ") // it panics on a time zone that no space follows
+	// It panics on a time zone that no space follows.
+	schedule, err := cron.ParseStandard(strings.Join(fields, " ") + " ")
 	if err != nil {
-		return nil, fmt.Errorf(`use a duration such as 1h, a word such as daily, or a cron expression such as "0 3 * * *": %w`, err)
+		return nil, fmt.Errorf(
+			`use a duration such as 1h, a word such as daily, or a cron expression such as "0 3 * * *": %w`,
+			err,
+		)
 	}
 	if schedule.Next(time.Now()).IsZero() {
 		return nil, errors.New("it matches no date")

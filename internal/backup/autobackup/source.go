@@ -18,7 +18,8 @@ import (
 // Source is the state that is backed up.
 type Source interface {
 	ClusterID() string
-	// Fingerprint summarizes the current state. It or Milestone changes with everything but lease renewals.
+	// Fingerprint summarizes the current state. It or Milestone changes with everything but lease
+	// renewals.
 	Fingerprint(ctx context.Context) (string, error)
 	// Milestone changes with each event that must be backed up at once, such as a purge. changed is
 	// closed when it may have changed.
@@ -40,7 +41,8 @@ type NodeSource struct {
 }
 
 const (
-	// erasureWait is how long a backup waits for a purge: until it ends, free pages of the state file hold the purged sessions.
+	// erasureWait is how long a backup waits for a purge: until it ends, free pages of the state
+	// file hold the purged sessions.
 	erasureWait = time.Minute
 	erasurePoll = 100 * time.Millisecond
 	// roomEvery is how many bytes are written between checks of the free disk space.
@@ -83,10 +85,13 @@ func (n NodeSource) Milestone() (string, <-chan struct{}) {
 	return fmt.Sprintln(parts...), changed
 }
 
-// Save implements Source. A backup on the data directory's disk fails before it takes the space that the Raft log needs.
+// Save implements Source. A backup on the data directory's disk fails before it takes the space
+// that the Raft log needs.
 func (n NodeSource) Save(ctx context.Context, w io.Writer, location string) error {
 	var data, backups unix.Stat_t
-	if unix.Stat(n.Dir.File(datadir.StateFile), &data) == nil && unix.Stat(location, &backups) == nil && data.Dev == backups.Dev {
+	if unix.Stat(n.Dir.File(datadir.StateFile), &data) == nil &&
+		unix.Stat(location, &backups) == nil &&
+		data.Dev == backups.Dev {
 		w = &sparing{w: w, room: n.Dir.Room}
 	}
 	return n.Archive(ctx, w)

@@ -14,7 +14,8 @@ import (
 	"github.com/hastate/hastate/internal/backup/lineage"
 )
 
-// slowAfter is how long a backup may make no progress, or run past the start of the next, before status reports it.
+// slowAfter is how long a backup may make no progress, or run past the start of the next, before
+// status reports it.
 const slowAfter = 15 * time.Second
 
 // status is what the scheduler reports.
@@ -32,7 +33,8 @@ type status struct {
 	members  memberStores
 	// unshared lists the members that do not see the last backup.
 	unshared string
-	// access is the result of a follower's last check of the store, and accessSince the start of a running one.
+	// access is the result of a follower's last check of the store, and accessSince the start of a
+	// running one.
 	access      error
 	accessSince time.Time
 
@@ -82,9 +84,11 @@ func (s *Scheduler) Problems() (lines []string) {
 	}
 	switch {
 	case st.failure != nil:
-		lines = append(lines, fmt.Sprintf("backups to %s fail and are being retried (%s): %q", s.plan.store, last, st.failure))
+		lines = append(lines,
+			fmt.Sprintf("backups to %s fail and are being retried (%s): %q", s.plan.store, last, st.failure))
 	case !st.started.IsZero() && (time.Since(st.moved) > slowAfter || time.Since(s.plan.next(st.started)) > slowAfter):
-		lines = append(lines, fmt.Sprintf("the backup to %s is slow (%s): it is at step %q after %v", s.plan.store, last, st.step, time.Since(st.started).Round(time.Second)))
+		lines = append(lines, fmt.Sprintf("the backup to %s is slow (%s): it is at step %q after %v",
+			s.plan.store, last, st.step, time.Since(st.started).Round(time.Second)))
 	}
 	if st.retention != nil {
 		lines = append(lines, fmt.Sprintf("old backups cannot be removed from %s: %q", s.plan.store, st.retention))
@@ -104,11 +108,16 @@ func (s *Scheduler) Warnings() (lines []string) {
 		return nil
 	}
 	if st.rivals != "" {
-		lines = append(lines, fmt.Sprintf("%s or another member's store also has backups that this cluster does not continue, so a restore would wait for a choice: cluster %s: "+
-			"if that is lost data, run 'hactl backup restore --cluster ID'; otherwise give each cluster its own location, or run 'hactl backup delete --cluster ID'", s.plan.store, st.rivals))
+		lines = append(lines, fmt.Sprintf("%s or another member's store also has backups that this cluster does not "+
+			"continue, so a restore would wait for a choice: cluster %s: "+
+			"if that is lost data, run 'hactl backup restore --cluster ID'; "+
+			"otherwise give each cluster its own location, or run 'hactl backup delete --cluster ID'",
+			s.plan.store, st.rivals))
 	}
 	if st.unshared != "" {
-		lines = append(lines, fmt.Sprintf("the leader's backups in %s are not visible on %s, so they may be lost with its host: mount the same share on all hosts", s.plan.store, st.unshared))
+		lines = append(lines, fmt.Sprintf("the leader's backups in %s are not visible on %s, "+
+			"so they may be lost with its host: mount the same share on all hosts",
+			s.plan.store, st.unshared))
 	}
 	if w := s.plan.store.Warning(); w != "" {
 		lines = append(lines, w)
@@ -118,11 +127,32 @@ func (s *Scheduler) Warnings() (lines []string) {
 
 var (
 	ageDesc = prometheus.NewDesc("hastate_backup_age_seconds",
-		"Time since the newest good backup last matched the state; +Inf if none is known. Only on the leader.", nil, nil)
-	configuredDesc = prometheus.NewDesc("hastate_backup_configured", "1 if this node would take scheduled backups as the leader.", nil, nil)
-	bytesDesc      = prometheus.NewDesc("hastate_backup_bytes", "Stored size of the newest good backup. Only on the leader.", nil, nil)
-	backupsDesc    = prometheus.NewDesc("hastate_backups_total", "Backups by result: taken, or skipped because the state was unchanged.", []string{"result"}, nil)
-	failuresDesc   = prometheus.NewDesc("hastate_backup_failures_total", "Failed attempts to take a backup or remove old ones, and backups found corrupt.", nil, nil)
+		"Time since the newest good backup last matched the state; +Inf if none is known. Only on the leader.", nil,
+		nil)
+	configuredDesc = prometheus.NewDesc(
+		"hastate_backup_configured",
+		"1 if this node would take scheduled backups as the leader.",
+		nil,
+		nil,
+	)
+	bytesDesc = prometheus.NewDesc(
+		"hastate_backup_bytes",
+		"Stored size of the newest good backup. Only on the leader.",
+		nil,
+		nil,
+	)
+	backupsDesc = prometheus.NewDesc(
+		"hastate_backups_total",
+		"Backups by result: taken, or skipped because the state was unchanged.",
+		[]string{"result"},
+		nil,
+	)
+	failuresDesc = prometheus.NewDesc(
+		"hastate_backup_failures_total",
+		"Failed attempts to take a backup or remove old ones, and backups found corrupt.",
+		nil,
+		nil,
+	)
 )
 
 // Describe implements prometheus.Collector.

@@ -13,7 +13,8 @@ import (
 )
 
 const (
-	// triggerDelay lets an event's audit entry, and the events that follow at once, into the same backup.
+	// triggerDelay lets an event's audit entry, and the events that follow at once, into the same
+	// backup.
 	triggerDelay = 250 * time.Millisecond
 	// After triggerBurst backups for events, there is at most one per triggerInterval.
 	triggerBurst, triggerInterval = 10, time.Minute

@@ -35,7 +35,8 @@ func (d directory) prepare() error {
 	return os.MkdirAll(string(d), 0o700)
 }
 
-// syncEvery limits the unwritten data of a backup, so that the final sync does not stall a Raft log on the same disk.
+// syncEvery limits the unwritten data of a backup, so that the final sync does not stall a Raft log
+// on the same disk.
 const syncEvery = 8 << 20
 
 func (d directory) put(_ context.Context, name string, r io.Reader) error {

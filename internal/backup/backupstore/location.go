@@ -19,7 +19,8 @@ var remotePath = regexp.MustCompile(`^([^/]+:/|[^/]+@[^/]+:|\\\\)`)
 // IsS3 reports whether a location is a bucket, not a path.
 func IsS3(location string) bool { return strings.HasPrefix(location, "s3://") }
 
-// parseLocation returns a location as a path or an s3:// URL. Its errors quote no URL, which may hold a password.
+// parseLocation returns a location as a path or an s3:// URL. Its errors quote no URL, which may
+// hold a password.
 func parseLocation(text string) (string, error) {
 	switch {
 	case text == "":
@@ -32,13 +33,16 @@ func parseLocation(text string) (string, error) {
 		}
 		return u.Path, nil
 	case strings.HasPrefix(text, "gs://"):
-		return "", errors.New("for Google Cloud Storage, use s3://BUCKET/PREFIX with --s3-endpoint https://storage.googleapis.com and an HMAC key")
+		return "", errors.New("for Google Cloud Storage, " +
+			"use s3://BUCKET/PREFIX with --s3-endpoint https://storage.googleapis.com and an HMAC key")
 	case strings.Contains(text, "://"), strings.HasPrefix(strings.ToLower(text), "s3:"):
 		return "", errors.New("the backup location must be a path or s3://BUCKET/PREFIX")
 	case remotePath.MatchString(text):
-		return "", errors.New("the backup location is a path on another host: mount it and give the mount point, or start a local path with ./")
+		return "", errors.New("the backup location is a path on another host: " +
+			"mount it and give the mount point, or start a local path with ./")
 	case strings.HasPrefix(text, "~/"):
-		return "", fmt.Errorf("the backup location %q starts with ~, which only a shell expands: give the full path", text)
+		return "", fmt.Errorf("the backup location %q starts with ~, which only a shell expands: give the full path",
+			text)
 	}
 	return text, nil
 }

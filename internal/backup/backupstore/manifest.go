@@ -20,7 +20,8 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// Status is what the store records about a backup. Only reading a backup proves that it is still good.
+// Status is what the store records about a backup. Only reading a backup proves that it is still
+// good.
 type Status string
 
 // The statuses of a backup.
@@ -45,7 +46,8 @@ type Backup struct {
 	// Bytes and SHA256 are those of the stored object.
 	Bytes  int64  `json:"bytes"`
 	SHA256 string `json:"sha256,omitempty"`
-	// Fingerprint is opaque to the store. Equal fingerprints mean that a new backup would add nothing.
+	// Fingerprint is opaque to the store. Equal fingerprints mean that a new backup would add
+	// nothing.
 	Fingerprint string `json:"fingerprint,omitempty"`
 	// Summary is nil below feature level 3.
 	Summary *pb.BackupSummary `json:"summary,omitempty"`
@@ -59,7 +61,9 @@ const (
 )
 
 // namePattern matches the time, cluster ID, log index, a random part and the extensions.
-var namePattern = regexp.MustCompile(`^` + namePrefix + `(\d{8}T\d{6}\.\d{3}Z)-([\w.-]+)-(\d+)-[0-9a-f]{8}\.snap\.zst(\.age)?$`)
+var namePattern = regexp.MustCompile(
+	`^` + namePrefix + `(\d{8}T\d{6}\.\d{3}Z)-([\w.-]+)-(\d+)-[0-9a-f]{8}\.snap\.zst(\.age)?$`,
+)
 
 // parseName returns what a name says about a backup, or false for a foreign file.
 func parseName(name string) (Backup, bool) {
@@ -69,7 +73,14 @@ func parseName(name string) (Backup, bool) {
 	}
 	created, timeErr := time.Parse(nameTime, m[1])
 	index, indexErr := strconv.ParseUint(m[3], 10, 64)
-	return Backup{Name: name, Status: Unverified, Created: created, ClusterID: m[2], Index: index, Encrypted: m[4] != ""}, timeErr == nil && indexErr == nil
+	return Backup{
+		Name:      name,
+		Status:    Unverified,
+		Created:   created,
+		ClusterID: m[2],
+		Index:     index,
+		Encrypted: m[4] != "",
+	}, timeErr == nil && indexErr == nil
 }
 
 // List returns the backups of a cluster, or of all clusters if clusterID is empty, newest first.
@@ -96,7 +107,10 @@ func (s *Store) List(ctx context.Context, clusterID string) ([]Backup, error) {
 		name, isManifest := strings.CutSuffix(object, manifestSuffix)
 		size, stored := sizes[name]
 		b, ok := parseName(name)
-		if !ok || isManifest && stored || clusterID != "" && b.ClusterID != clusterID || s.only != "" && name != s.only {
+		if !ok ||
+			isManifest && stored ||
+			clusterID != "" && b.ClusterID != clusterID ||
+			s.only != "" && name != s.only {
 			continue
 		}
 		if b, err = s.readManifest(ctx, b); err != nil {
@@ -127,7 +141,8 @@ func (s *Store) Clusters(ctx context.Context) (map[string]bool, error) {
 	return ids, err
 }
 
-// SortNewestFirst orders clusters by time, and the backups of one cluster by log index, because clocks differ between leaders.
+// SortNewestFirst orders clusters by time, and the backups of one cluster by log index, because
+// clocks differ between leaders.
 func SortNewestFirst(list []Backup) {
 	slices.SortFunc(list, func(a, b Backup) int { return cmp.Compare(b.Name, a.Name) })
 	byCluster := map[string][]Backup{}
@@ -156,7 +171,9 @@ func (s *Store) readManifest(ctx context.Context, b Backup) (Backup, error) {
 	defer func() { _ = r.Close() }() // only read from
 	text, err := io.ReadAll(io.LimitReader(r, maxManifestBytes))
 	var m Backup
-	if json.Unmarshal(text, &m) == nil && m.Name == b.Name && slices.Contains([]Status{Good, Incomplete, Corrupt}, m.Status) {
+	if json.Unmarshal(text, &m) == nil &&
+		m.Name == b.Name &&
+		slices.Contains([]Status{Good, Incomplete, Corrupt}, m.Status) {
 		b.Status = m.Status
 		b.Current = m.Current
 		b.Revision = m.Revision
@@ -180,7 +197,8 @@ func (s *Store) Record(ctx context.Context, b Backup) error {
 	return nil
 }
 
-// Delete removes a backup and what an interrupted upload of it left. The manifest goes last, so a failed Delete can be repeated.
+// Delete removes a backup and what an interrupted upload of it left. The manifest goes last, so a
+// failed Delete can be repeated.
 func (s *Store) Delete(ctx context.Context, b Backup) (err error) {
 	if _, ok := parseName(b.Name); !ok {
 		return fmt.Errorf("%q is not a scheduled backup", b.Name)

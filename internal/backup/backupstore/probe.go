@@ -51,7 +51,8 @@ func (s *Store) AnswerProbe(ctx context.Context, clusterID string) bool {
 	ctx, cancel := context.WithTimeout(ctx, probeWait)
 	defer cancel()
 	text, _ := s.readProbe(ctx, clusterID) // usually there is none, and backups report a failing store
-	return text == probeQuestion && s.objects.put(ctx, probeName(clusterID), bytes.NewReader([]byte(probeAnswer))) == nil
+	return text == probeQuestion &&
+		s.objects.put(ctx, probeName(clusterID), bytes.NewReader([]byte(probeAnswer))) == nil
 }
 
 func (s *Store) readProbe(ctx context.Context, clusterID string) (string, error) {

@@ -23,12 +23,18 @@ import (
 // cleanupTimeout bounds the removal of a failed backup. What remains is listed as Incomplete.
 const cleanupTimeout = 5 * time.Second
 
-// Progress is told how many of the total bytes a step has processed. It may be nil, and must not block.
+// Progress is told how many of the total bytes a step has processed. It may be nil, and must not
+// block.
 type Progress func(step string, done, total int64)
 
 // Put stores the archive that save writes under a new name, reads it back, and records it as good.
 // The writer that save gets fails as soon as ctx ends, even if the store hangs.
-func (s *Store) Put(ctx context.Context, save func(io.Writer) error, fingerprint string, progress Progress) (Backup, error) {
+func (s *Store) Put(
+	ctx context.Context,
+	save func(io.Writer) error,
+	fingerprint string,
+	progress Progress,
+) (Backup, error) {
 	archive, stop := produce(ctx, save)
 	defer stop()
 	var head bytes.Buffer
@@ -44,7 +50,8 @@ func (s *Store) Put(ctx context.Context, save func(io.Writer) error, fingerprint
 	if err := s.Record(ctx, b); err != nil {
 		return Backup{}, err
 	}
-	b.Bytes, b.SHA256, err = s.upload(ctx, b.Name, newMeter(ctx, io.MultiReader(&head, archive), "upload", snapshot.ArchiveSize(r.Header()), progress))
+	b.Bytes, b.SHA256, err = s.upload(ctx, b.Name,
+		newMeter(ctx, io.MultiReader(&head, archive), "upload", snapshot.ArchiveSize(r.Header()), progress))
 	stop()
 	if err == nil {
 		err = s.Check(ctx, b, progress)
@@ -63,7 +70,8 @@ func (s *Store) Put(ctx context.Context, save func(io.Writer) error, fingerprint
 func (s *Store) newBackup(h *pb.ArchiveHeader) (Backup, error) {
 	var random [4]byte
 	_, _ = rand.Read(random[:]) // never fails
-	name := fmt.Sprintf("%s%s-%s-%d-%x.snap.zst", namePrefix, time.UnixMilli(h.GetCreatedUnixMs()).UTC().Format(nameTime), h.GetClusterId(), h.GetIndex(), random)
+	name := fmt.Sprintf("%s%s-%s-%d-%x.snap.zst",
+		namePrefix, time.UnixMilli(h.GetCreatedUnixMs()).UTC().Format(nameTime), h.GetClusterId(), h.GetIndex(), random)
 	if len(s.recipients) > 0 {
 		name += ".age"
 	}
@@ -102,7 +110,8 @@ func (s *Store) upload(ctx context.Context, name string, archive io.Reader) (siz
 	return sent.done, sent.sum(), nil
 }
 
-// encode compresses and encrypts an archive, and verifies it on the way: a node without an identity cannot do so later.
+// encode compresses and encrypts an archive, and verifies it on the way: a node without an identity
+// cannot do so later.
 func (s *Store) encode(w io.Writer, archive io.Reader) error {
 	finish := func() error { return nil }
 	if len(s.recipients) > 0 {
@@ -113,7 +122,12 @@ func (s *Store) encode(w io.Writer, archive io.Reader) error {
 		w = encrypted
 		finish = encrypted.Close
 	}
-	compressed, err := zstd.NewWriter(w, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderConcurrency(1), zstd.WithWindowSize(1<<20))
+	compressed, err := zstd.NewWriter(
+		w,
+		zstd.WithEncoderLevel(zstd.SpeedFastest),
+		zstd.WithEncoderConcurrency(1),
+		zstd.WithWindowSize(1<<20),
+	)
 	if err != nil {
 		return err
 	}

@@ -22,7 +22,8 @@ import (
 	"github.com/hastate/hastate/snapshot"
 )
 
-// meter reports the progress of a reader, and keeps its error apart from those of the decoders above it.
+// meter reports the progress of a reader, and keeps its error apart from those of the decoders
+// above it.
 type meter struct {
 	read func([]byte) (int, error)
 	hash hash.Hash
@@ -69,7 +70,13 @@ func (m *meter) Read(p []byte) (int, error) {
 
 // download passes a stored object to use, and then compares it with the checksum in its manifest.
 // A failure of the store takes precedence over a wrong checksum, and that over an error of use.
-func (s *Store) download(ctx context.Context, b Backup, step string, progress Progress, use func(io.Reader) error) error {
+func (s *Store) download(
+	ctx context.Context,
+	b Backup,
+	step string,
+	progress Progress,
+	use func(io.Reader) error,
+) error {
 	body, err := s.objects.get(ctx, b.Name)
 	if errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("%s: %w: it is missing", b.Name, ErrCorrupt)
@@ -100,8 +107,9 @@ func (s *Store) Check(ctx context.Context, b Backup, progress Progress) error {
 	return s.download(ctx, b, "read back", progress, func(io.Reader) error { return nil })
 }
 
-// Read decrypts, decompresses and verifies a backup, and writes its archive to w. Discard the output after an error.
-// ErrCorrupt and ErrKey are about the backup; after other errors it may still be good.
+// Read decrypts, decompresses and verifies a backup, and writes its archive to w. Discard the
+// output after an error. ErrCorrupt and ErrKey are about the backup; after other errors it may
+// still be good.
 func (s *Store) Read(ctx context.Context, b Backup, w io.Writer, progress Progress) (info snapshot.Info, err error) {
 	err = s.download(ctx, b, "download", progress, func(stored io.Reader) error {
 		out := &watchedWriter{w: w}
@@ -137,7 +145,10 @@ func (s *Store) decode(r io.Reader, w io.Writer) (snapshot.Info, error) {
 		var err error
 		r, err = age.Decrypt(r, s.identities...)
 		if _, wrong := errors.AsType[*age.NoIdentityMatchError](err); wrong {
-			return snapshot.Info{}, fmt.Errorf("%w: it was encrypted to another key than those in --backup-identity-file", ErrKey)
+			return snapshot.Info{}, fmt.Errorf(
+				"%w: it was encrypted to another key than those in --backup-identity-file",
+				ErrKey,
+			)
 		}
 		if err != nil {
 			return snapshot.Info{}, err
@@ -169,9 +180,10 @@ type Found struct {
 	Skipped []error
 }
 
-// Newest finds the newest backup that verifies, of one cluster or (with an empty clusterID) of any. Unless f is nil,
-// it replaces the content of f with the archive and rewinds f. Only corrupt and unfinished backups are skipped: after a wrong
-// key or a failure of the store, falling back to an older backup would lose data needlessly.
+// Newest finds the newest backup that verifies, of one cluster or (with an empty clusterID) of any.
+// Unless f is nil, it replaces the content of f with the archive and rewinds f. Only corrupt and
+// unfinished backups are skipped: after a wrong key or a failure of the store, falling back to an
+// older backup would lose data needlessly.
 func (s *Store) Newest(ctx context.Context, clusterID string, f *os.File, progress Progress) (found Found, err error) {
 	list, err := s.List(ctx, clusterID)
 	if err != nil {

@@ -21,21 +21,39 @@ import (
 // Proto converts b for the API.
 func (b Backup) Proto() *pb.Backup {
 	return &pb.Backup{
-		Name: b.Name, Status: string(b.Status), ClusterId: b.ClusterID, CreatedUnixMs: max(0, b.Created.UnixMilli()), CurrentUnixMs: max(0, b.Current.UnixMilli()),
-		Index: b.Index, Revision: b.Revision, Encrypted: b.Encrypted, Bytes: b.Bytes, Sha256: b.SHA256, Summary: b.Summary,
+		Name:          b.Name,
+		Status:        string(b.Status),
+		ClusterId:     b.ClusterID,
+		CreatedUnixMs: max(0, b.Created.UnixMilli()),
+		CurrentUnixMs: max(0, b.Current.UnixMilli()),
+		Index:         b.Index,
+		Revision:      b.Revision,
+		Encrypted:     b.Encrypted,
+		Bytes:         b.Bytes,
+		Sha256:        b.SHA256,
+		Summary:       b.Summary,
 	}
 }
 
 // FromProto is the reverse of Proto.
 func FromProto(b *pb.Backup) Backup {
 	return Backup{
-		Name: b.GetName(), Status: Status(b.GetStatus()), ClusterID: b.GetClusterId(), Created: time.UnixMilli(b.GetCreatedUnixMs()),
-		Current: time.UnixMilli(b.GetCurrentUnixMs()), Index: b.GetIndex(), Revision: b.GetRevision(), Encrypted: b.GetEncrypted(),
-		Bytes: b.GetBytes(), SHA256: b.GetSha256(), Summary: b.GetSummary(),
+		Name:      b.GetName(),
+		Status:    Status(b.GetStatus()),
+		ClusterID: b.GetClusterId(),
+		Created:   time.UnixMilli(b.GetCreatedUnixMs()),
+		Current:   time.UnixMilli(b.GetCurrentUnixMs()),
+		Index:     b.GetIndex(),
+		Revision:  b.GetRevision(),
+		Encrypted: b.GetEncrypted(),
+		Bytes:     b.GetBytes(),
+		SHA256:    b.GetSha256(),
+		Summary:   b.GetSummary(),
 	}
 }
 
-// UnlistedKey is the trailer of ListBackups that names the members whose stores could not be listed.
+// UnlistedKey is the trailer of ListBackups that names the members whose stores could not be
+// listed.
 const UnlistedKey = "hastate-unlisted-bin"
 
 // Get opens a backup as it is stored. It refuses the names of other objects.
@@ -97,7 +115,8 @@ func SendChunks(body io.ReadCloser, send func([]byte) error) error {
 	}
 }
 
-// OpenRemote returns the store that a node has listed, for reading only. Backups are decrypted here, so the node needs no identity.
+// OpenRemote returns the store that a node has listed, for reading only. Backups are decrypted
+// here, so the node needs no identity.
 func OpenRemote(location string, listed []*pb.Backup, open Opener, identityFile string) (s *Store, err error) {
 	s = &Store{location: location, objects: remote{listed: listed, open: open}}
 	if identityFile != "" {

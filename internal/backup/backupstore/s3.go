@@ -26,8 +26,8 @@ import (
 )
 
 const (
-	// partBytes is the upload buffer; minio-go's default for an unknown length is over 500 MiB. S3 allows 10,000
-	// parts, so a compressed backup can have 78 GiB.
+	// partBytes is the upload buffer; minio-go's default for an unknown length is over 500 MiB. S3
+	// allows 10,000 parts, so a compressed backup can have 78 GiB.
 	partBytes = 8 << 20
 	// stallTimeout ends a request on which no byte has moved.
 	stallTimeout = 30 * time.Second
@@ -49,15 +49,23 @@ type bucket struct {
 func openBucket(c Config) (*bucket, error) {
 	name, prefix, _ := strings.Cut(strings.TrimPrefix(c.Location, "s3://"), "/")
 	if s3utils.CheckValidBucketName(name) != nil || strings.Contains(name, ":") || strings.ContainsAny(prefix, "?@") {
-		return nil, errors.New("the backup location must be s3://BUCKET/PREFIX, with a valid bucket name and without a host, credentials or query")
+		return nil, errors.New("the backup location must be s3://BUCKET/PREFIX, " +
+			"with a valid bucket name and without a host, credentials or query")
 	}
 	if prefix = strings.Trim(path.Clean("/"+prefix), "/"); prefix != "" {
 		prefix += "/"
 	}
-	endpoint, err := url.Parse(cmp.Or(c.Endpoint, os.Getenv("AWS_ENDPOINT_URL_S3"), os.Getenv("AWS_ENDPOINT_URL"), "https://s3.amazonaws.com"))
-	if err != nil || endpoint.Scheme != "http" && endpoint.Scheme != "https" || endpoint.Host == "" || endpoint.User != nil ||
-		strings.Trim(endpoint.Path, "/") != "" || endpoint.RawQuery != "" {
-		return nil, errors.New("the S3 endpoint must be https://HOST[:PORT] or http://HOST[:PORT], without credentials or a path")
+	endpoint, err := url.Parse(cmp.Or(c.Endpoint, os.Getenv("AWS_ENDPOINT_URL_S3"), os.Getenv("AWS_ENDPOINT_URL"),
+		"https://s3.amazonaws.com"))
+	if err != nil ||
+		endpoint.Scheme != "http" && endpoint.Scheme != "https" ||
+		endpoint.Host == "" ||
+		endpoint.User != nil ||
+		strings.Trim(endpoint.Path, "/") != "" ||
+		endpoint.RawQuery != "" {
+		return nil, errors.New(
+			"the S3 endpoint must be https://HOST[:PORT] or http://HOST[:PORT], without credentials or a path",
+		)
 	}
 	if c.CAFile != "" && endpoint.Scheme != "https" {
 		return nil, errors.New("an S3 CA file needs an https endpoint")
@@ -135,7 +143,8 @@ func (b *bucket) explain(err error) error {
 	return err
 }
 
-// google reports whether the server is Google Cloud Storage, to which minio-go sends an object in one request.
+// google reports whether the server is Google Cloud Storage, to which minio-go sends an object in
+// one request.
 func (b *bucket) google() bool { return s3utils.IsGoogleEndpoint(*b.client.EndpointURL()) }
 
 func (*bucket) prepare() error { return nil }
@@ -146,7 +155,10 @@ func (b *bucket) put(ctx context.Context, name string, r io.Reader) error {
 		size = small.Size()
 	}
 	// Buckets with object lock require the MD5. One request of unknown length cannot have it.
-	_, err := b.client.PutObject(ctx, b.name, b.prefix+name, r, size, minio.PutObjectOptions{PartSize: partBytes, SendContentMd5: size >= 0 || !b.google()})
+	_, err := b.client.PutObject(ctx, b.name, b.prefix+name, r, size, minio.PutObjectOptions{
+		PartSize:       partBytes,
+		SendContentMd5: size >= 0 || !b.google(),
+	})
 	return b.explain(err)
 }
 

@@ -36,19 +36,31 @@ func newCredentialChain(file string) *credentialChain {
 			{"the [default] profile in " + file, &credentials.FileAWSCredentials{Filename: file, Profile: "default"}},
 		}}
 		if profile := os.Getenv("AWS_PROFILE"); profile != "" && profile != "default" {
-			c.sources = append(c.sources, credentialSource{"the [" + profile + "] profile in " + file, &credentials.FileAWSCredentials{Filename: file, Profile: profile}})
+			c.sources = append(c.sources, credentialSource{
+				"the [" + profile + "] profile in " + file,
+				&credentials.FileAWSCredentials{Filename: file, Profile: profile},
+			})
 		}
 		return c
 	}
 	c := &credentialChain{sources: []credentialSource{
 		{"AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY", &credentials.EnvAWS{}},
-		{"the [" + cmp.Or(os.Getenv("AWS_PROFILE"), "default") + "] profile in " + cmp.Or(os.Getenv("AWS_SHARED_CREDENTIALS_FILE"), "~/.aws/credentials"), &credentials.FileAWSCredentials{}},
+		{
+			"the [" + cmp.Or(os.Getenv("AWS_PROFILE"), "default") + "] profile in " +
+				cmp.Or(os.Getenv("AWS_SHARED_CREDENTIALS_FILE"), "~/.aws/credentials"),
+			&credentials.FileAWSCredentials{},
+		},
 	}}
-	// minio-go ignores AWS_EC2_METADATA_DISABLED. Its IAM provider asks the instance metadata service unless one of these is set.
-	role := cmp.Or(os.Getenv("AWS_WEB_IDENTITY_TOKEN_FILE"), os.Getenv("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI"), os.Getenv("AWS_CONTAINER_CREDENTIALS_FULL_URI"))
+	// minio-go ignores AWS_EC2_METADATA_DISABLED. Its IAM provider asks the instance metadata
+	// service unless one of these is set.
+	role := cmp.Or(os.Getenv("AWS_WEB_IDENTITY_TOKEN_FILE"), os.Getenv("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI"),
+		os.Getenv("AWS_CONTAINER_CREDENTIALS_FULL_URI"))
 	if role != "" || !strings.EqualFold(os.Getenv("AWS_EC2_METADATA_DISABLED"), "true") {
 		// Its own client, because the S3 server's CA does not apply to the token service.
-		c.sources = append(c.sources, credentialSource{"the IAM role", &credentials.IAM{Client: &http.Client{Timeout: 10 * time.Second}}})
+		c.sources = append(c.sources, credentialSource{
+			"the IAM role",
+			&credentials.IAM{Client: &http.Client{Timeout: 10 * time.Second}},
+		})
 	}
 	return c
 }
@@ -91,7 +103,8 @@ func (c *credentialChain) Retrieve() (credentials.Value, error) {
 	return c.RetrieveWithCredContext(nil)
 }
 
-// IsExpired implements credentials.Provider. A configured file is read for each request, so its keys can be rotated.
+// IsExpired implements credentials.Provider. A configured file is read for each request, so its
+// keys can be rotated.
 func (c *credentialChain) IsExpired() bool {
 	return c.required || c.current == nil || c.current.IsExpired()
 }

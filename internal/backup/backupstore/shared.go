@@ -18,7 +18,8 @@ import (
 const sharedMode = fs.ModeSetgid | 0o070
 
 // Share gives a group access to a directory and the backups in it. A directory with other files is
-// left as it is. Errors are ignored, because a file server may refuse root: CheckAccess shows the result.
+// left as it is. Errors are ignored, because a file server may refuse root: CheckAccess shows the
+// result.
 func Share(dir string, uid, gid int) {
 	root, err := os.OpenRoot(dir) // other hosts can put symbolic links there
 	if err != nil {

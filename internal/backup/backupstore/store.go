@@ -2,9 +2,10 @@
 
 // Package backupstore keeps backups in a directory or an S3 bucket.
 //
-// A backup is two objects. NAME is an archive (see package snapshot), compressed with zstd and optionally encrypted
-// with age, so standard tools can unpack it. NAME.json is its manifest: written as incomplete before the upload, and
-// as good once the upload has been read back. Names are unique, so nothing depends on conditional writes.
+// A backup is two objects. NAME is an archive (see package snapshot), compressed with zstd and
+// optionally encrypted with age, so standard tools can unpack it. NAME.json is its manifest:
+// written as incomplete before the upload, and as good once the upload has been read back. Names
+// are unique, so nothing depends on conditional writes.
 package backupstore
 
 import (
@@ -35,7 +36,8 @@ var (
 type Config struct {
 	// Location is a directory, s3://BUCKET/PREFIX or, for reading, a single file or backup.
 	Location string
-	// Endpoint is the URL of the S3 server. Default: $AWS_ENDPOINT_URL_S3, $AWS_ENDPOINT_URL, then Amazon S3.
+	// Endpoint is the URL of the S3 server. Default: $AWS_ENDPOINT_URL_S3, $AWS_ENDPOINT_URL, then
+	// Amazon S3.
 	Endpoint string
 	// Region defaults to $AWS_REGION, $AWS_DEFAULT_REGION, then what the server reports.
 	Region string
@@ -43,7 +45,8 @@ type Config struct {
 	CAFile string
 	// Addressing is auto (the default), path or virtual.
 	Addressing string
-	// CredentialsFile, in the format of ~/.aws/credentials, replaces the credentials from the environment.
+	// CredentialsFile, in the format of ~/.aws/credentials, replaces the credentials from the
+	// environment.
 	CredentialsFile string
 	// Recipients are the age public keys that new backups are encrypted to.
 	Recipients []string
@@ -114,7 +117,8 @@ func Open(c Config) (s *Store, err error) {
 
 const maxIdentityBytes = 1 << 20
 
-// readIdentities accepts what editors and secret stores do to a key file: byte order marks, UTF-16 and space around lines.
+// readIdentities accepts what editors and secret stores do to a key file: byte order marks, UTF-16
+// and space around lines.
 func readIdentities(path string) ([]age.Identity, error) {
 	if strings.Contains(path, "AGE-SECRET-KEY-") {
 		return nil, errors.New("the backup identity must be the name of a file, not the key itself")
@@ -157,8 +161,12 @@ func (s *Store) Prepare() error { return s.objects.prepare() }
 func (s *Store) Warning() string {
 	if b, ok := s.objects.(*bucket); ok {
 		if err := b.versionsKept.Load(); err != nil && *err != nil {
-			return fmt.Sprintf("deleted backups, and the purged sessions in them, stay in the versioned bucket %s (%q): "+
-				"allow s3:ListBucketVersions and s3:DeleteObjectVersion, or expire noncurrent versions with a lifecycle rule", b.name, *err)
+			return fmt.Sprintf(
+				"deleted backups, and the purged sessions in them, stay in the versioned bucket %s (%q): "+
+					"allow s3:ListBucketVersions and s3:DeleteObjectVersion, "+
+					"or expire noncurrent versions with a lifecycle rule",
+				b.name, *err,
+			)
 		}
 	}
 	return ""

@@ -64,8 +64,9 @@ func Group(all []backupstore.Backup) (cs Clusters) {
 	return cs
 }
 
-// inferAncestors is for a restore below feature level 3, whose only trace is the leap of the log index.
-// A cluster with a backup from before its leap started empty, and may have restored anything since.
+// inferAncestors is for a restore below feature level 3, whose only trace is the leap of the log
+// index. A cluster with a backup from before its leap started empty, and may have restored anything
+// since.
 func (c *Cluster) inferAncestors(earlier Clusters) {
 	if len(earlier) == 1 && c.Backups[len(c.Backups)-1].Index >= earlier[0].Backups[0].Index+snapshot.Leap {
 		c.Ancestors = earlier[0].AsAncestors()
@@ -79,7 +80,11 @@ func (c *Cluster) inferAncestors(earlier Clusters) {
 // AsAncestors returns the ancestors of a cluster that is restored from c now. The last is c.
 func (c *Cluster) AsAncestors() []*pb.Ancestor {
 	newest := c.Backups[0]
-	return append(slices.Clone(c.Ancestors), &pb.Ancestor{ClusterId: c.ID, Index: newest.Index, CreatedUnixMs: newest.Created.UnixMilli()})
+	return append(slices.Clone(c.Ancestors), &pb.Ancestor{
+		ClusterId:     c.ID,
+		Index:         newest.Index,
+		CreatedUnixMs: newest.Created.UnixMilli(),
+	})
 }
 
 // MarkRunning records that the last ancestor was running at the time of the restore: even the
@@ -99,11 +104,15 @@ func (c *Cluster) Ancestor(id string) *pb.Ancestor {
 func (c *Cluster) supersedes(old *Cluster) bool {
 	seen := c.Ancestor(old.ID)
 	newest := old.Backups[0]
-	if seen == nil || cmp.Or(cmp.Compare(newest.Index, seen.GetIndex()), cmp.Compare(newest.Created.UnixMilli(), seen.GetCreatedUnixMs())) > 0 {
+	if seen == nil ||
+		cmp.Or(cmp.Compare(newest.Index, seen.GetIndex()),
+			cmp.Compare(newest.Created.UnixMilli(), seen.GetCreatedUnixMs())) > 0 {
 		return false
 	}
 	// An idle cluster writes no new backup, but still confirms its last one.
-	return !slices.ContainsFunc(c.Backups, func(b backupstore.Backup) bool { return b.Index > newest.Index && b.Created.Before(old.lastAlive) })
+	return !slices.ContainsFunc(c.Backups, func(b backupstore.Backup) bool {
+		return b.Index > newest.Index && b.Created.Before(old.lastAlive)
+	})
 }
 
 // Find returns the cluster with an ID, or nil.

@@ -12,7 +12,8 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// undone says what a restore of b, which has these settings, takes back from the newest backups of its line.
+// undone says what a restore of b, which has these settings, takes back from the newest backups of
+// its line.
 func undone(b backupstore.Backup, restored *pb.ClusterSettings, newest []backupstore.Backup) (notes []string) {
 	for _, n := range newest {
 		if n.Index <= b.Index {
@@ -20,7 +21,8 @@ func undone(b backupstore.Backup, restored *pb.ClusterSettings, newest []backups
 		}
 		notes = append(notes, "changes up to the newer backup "+n.Name)
 		if n.Summary.GetPurgeIndex() > max(b.Index, restored.GetEraseBefore()) {
-			notes = append(notes, fmt.Sprintf("session purges between %s and %s: repeat them", b.Created.UTC().Format(time.RFC3339), n.Created.UTC().Format(time.RFC3339)))
+			notes = append(notes, fmt.Sprintf("session purges between %s and %s: repeat them",
+				b.Created.UTC().Format(time.RFC3339), n.Created.UTC().Format(time.RFC3339)))
 		}
 		for _, id := range n.Summary.GetRevoked() {
 			if _, kept := state.FindRevoked(restored, id); !kept {
@@ -35,9 +37,23 @@ func undone(b backupstore.Backup, restored *pb.ClusterSettings, newest []backups
 // auditEntries records a restore and what it has undone.
 func (r *Restorer) auditEntries(b backupstore.Backup, notes []string) []*pb.AuditEntry {
 	entry := func(action, target string) *pb.AuditEntry {
-		return &pb.AuditEntry{UnixMs: time.Now().UnixMilli(), Who: r.NodeID, Role: "node", Node: r.NodeID, Action: action, Target: target, Outcome: "OK"}
+		return &pb.AuditEntry{
+			UnixMs:  time.Now().UnixMilli(),
+			Who:     r.NodeID,
+			Role:    "node",
+			Node:    r.NodeID,
+			Action:  action,
+			Target:  target,
+			Outcome: "OK",
+		}
 	}
-	entries := []*pb.AuditEntry{entry("Startup/Restore", fmt.Sprintf("cluster_id=%s index=%d created_unix_ms=%d name=%q", b.ClusterID, b.Index, b.Created.UnixMilli(), b.Name))}
+	entries := []*pb.AuditEntry{
+		entry(
+			"Startup/Restore",
+			fmt.Sprintf("cluster_id=%s index=%d created_unix_ms=%d name=%q",
+				b.ClusterID, b.Index, b.Created.UnixMilli(), b.Name),
+		),
+	}
 	for _, note := range notes {
 		entries = append(entries, entry("Startup/RestoreUndid", note))
 	}

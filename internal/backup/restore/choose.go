@@ -61,7 +61,9 @@ func sameBackup(a, b backupstore.Backup) bool {
 // clusters groups backups, without those that the operator has ruled out.
 func (r *Restorer) clusters(all []backupstore.Backup) lineage.Clusters {
 	ignored := strings.Fields(strings.ReplaceAll(r.Ignore, ",", " "))
-	return lineage.Group(all).Filter(func(c *lineage.Cluster) bool { return c.ID != "" && !slices.Contains(ignored, c.ID) })
+	return lineage.Group(all).Filter(func(c *lineage.Cluster) bool {
+		return c.ID != "" && !slices.Contains(ignored, c.ID)
+	})
 }
 
 // choose returns the backups to try, best first. There are none only if the stores have none.
@@ -75,9 +77,12 @@ func (r *Restorer) choose(c catalog) ([]candidate, error) {
 	switch {
 	case r.ClusterID != "":
 		if heads = all.HeadsOf(r.ClusterID); len(heads) == 0 {
-			return nil, fmt.Errorf("there is no backup of cluster %q or its successors: check --restore-cluster against 'hactl backup list'", r.ClusterID)
+			return nil, fmt.Errorf("there is no backup of cluster %q or its successors: "+
+				"check --restore-cluster against 'hactl backup list'",
+				r.ClusterID)
 		}
-		// The setting may be left over from an earlier restore, so it does not decide against later clusters.
+		// The setting may be left over from an earlier restore, so it does not decide against later
+		// clusters.
 		if len(heads) == 1 && heads[0].ID != r.ClusterID {
 			heads = all.Heads().ActiveSince(heads[0])
 		}
@@ -90,7 +95,10 @@ func (r *Restorer) choose(c catalog) ([]candidate, error) {
 	case len(all) == 0:
 		return nil, nil
 	}
-	return nil, fmt.Errorf("%w: choose one with --restore-cluster, and rule out any that were restored from it with --restore-ignore: %s", errCompeting, heads)
+	return nil, fmt.Errorf(
+		"%w: choose one with --restore-cluster, and rule out any that were restored from it with --restore-ignore: %s",
+		errCompeting, heads,
+	)
 }
 
 // passedOver names the competing lines that a restore of b leaves out.
@@ -115,13 +123,19 @@ func (c catalog) chooseNamed() ([]candidate, error) {
 	return c.locate(copies), nil
 }
 
-// ancestry returns the ancestors of a cluster that begins from b, and the newest backups of b's line.
-func (r *Restorer) ancestry(ctx context.Context, c catalog, b backupstore.Backup) (ancestors []*pb.Ancestor, newest []backupstore.Backup, err error) {
+// ancestry returns the ancestors of a cluster that begins from b, and the newest backups of b's
+// line.
+func (r *Restorer) ancestry(
+	ctx context.Context,
+	c catalog,
+	b backupstore.Backup,
+) (ancestors []*pb.Ancestor, newest []backupstore.Backup, err error) {
 	b.Status = backupstore.Good // it has been verified
 	all := r.clusters(append(c.backups(), b))
 	parent := all.Find(b.ClusterID)
 	if parent == nil {
-		return nil, nil, fmt.Errorf("%s is a backup of cluster %q, which --restore-ignore rules out", b.Name, b.ClusterID)
+		return nil, nil, fmt.Errorf("%s is a backup of cluster %q, which --restore-ignore rules out",
+			b.Name, b.ClusterID)
 	}
 	ancestors = parent.AsAncestors()
 	newest = []backupstore.Backup{parent.Backups[0]}
@@ -133,15 +147,18 @@ func (r *Restorer) ancestry(ctx context.Context, c catalog, b backupstore.Backup
 		return ancestors, newest, nil
 	}
 	if r.ClusterID != "" && b.ClusterID != r.ClusterID && parent.Ancestor(r.ClusterID) == nil {
-		return nil, nil, fmt.Errorf("%s is a backup of cluster %q, but --restore-cluster is %q", b.Name, b.ClusterID, r.ClusterID)
+		return nil, nil, fmt.Errorf("%s is a backup of cluster %q, but --restore-cluster is %q",
+			b.Name, b.ClusterID, r.ClusterID)
 	}
-	// The name may be left over from the last restore. Below feature level 3, that one did not record it.
+	// The name may be left over from the last restore. Below feature level 3, that one did not
+	// record it.
 	continues := func(c *lineage.Cluster) bool {
 		a := c.Ancestor(b.ClusterID)
 		return a != nil && (c.Inferred || a.GetNamedIndex() == b.Index)
 	}
 	if successors := all.Filter(continues); len(successors) > 0 {
-		return nil, nil, fmt.Errorf("%w: the cluster of %s was restored before, and newer backups continue from it: set --restore-from to their store, or rule them out with --restore-ignore: %s",
+		return nil, nil, fmt.Errorf("%w: the cluster of %s was restored before, and newer backups continue from it: "+
+			"set --restore-from to their store, or rule them out with --restore-ignore: %s",
 			errCompeting, b.Name, successors)
 	}
 	ancestors[len(ancestors)-1].NamedIndex = b.Index
@@ -151,7 +168,8 @@ func (r *Restorer) ancestry(ctx context.Context, c catalog, b backupstore.Backup
 	return ancestors, newest, nil
 }
 
-// maxIndex leaves room for leaps below 2^53, the limit of a JSON number. A higher index in a name is not genuine.
+// maxIndex leaves room for leaps below 2^53, the limit of a JSON number. A higher index in a name
+// is not genuine.
 const maxIndex = 1 << 52
 
 // highestIndex is the highest log index that any cluster is known to have reached.

@@ -80,7 +80,9 @@ func (s Server) FetchBackup(req *pb.FetchBackupRequest, stream pb.BackupPeerServ
 	for _, l := range all {
 		for _, b := range l.backups {
 			if l.store.String() == req.GetLocation() && b.Name == req.GetName() {
-				return l.store.Send(ctx, b, func(chunk []byte) error { return stream.Send(&pb.FetchBackupResponse{Chunk: chunk}) })
+				return l.store.Send(ctx, b, func(chunk []byte) error {
+					return stream.Send(&pb.FetchBackupResponse{Chunk: chunk})
+				})
 			}
 		}
 	}
@@ -88,7 +90,8 @@ func (s Server) FetchBackup(req *pb.FetchBackupRequest, stream pb.BackupPeerServ
 	return fmt.Errorf("%w: backup %q is not in this node's stores", hastate.ErrPrecondition, req.GetName())
 }
 
-// catalog lists the stores of all founders. It fails if one is unreadable, since that one may have the newest backup.
+// catalog lists the stores of all founders. It fails if one is unreadable, since that one may have
+// the newest backup.
 func (r *Restorer) catalog(ctx context.Context, founders map[string]pb.BackupPeerServiceClient) (catalog, error) {
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
@@ -99,15 +102,24 @@ func (r *Restorer) catalog(ctx context.Context, founders map[string]pb.BackupPee
 	for _, id := range slices.Sorted(maps.Keys(founders)) {
 		resp, err := founders[id].ListStores(ctx, &pb.ListStoresRequest{}, grpc.MaxCallRecvMsgSize(maxListBytes))
 		if status.Code(err) == codes.Unimplemented {
-			r.Logger.Warn("a founder runs an older version, so backups that only it can read are not considered", "founder", id)
+			r.Logger.Warn("a founder runs an older version, so backups that only it can read are not considered",
+				"founder", id)
 		} else if err != nil {
 			return nil, fmt.Errorf("list the backups of founder %s: %s", id, status.Convert(err).Message())
 		}
 		for _, s := range resp.GetStores() {
 			l := listing{requested: s.GetRequested(), single: s.GetSingle()}
-			l.store, err = backupstore.OpenRemote(s.GetLocation()+" on "+id, s.GetBackups(), func(ctx context.Context, name string) (func() ([]byte, error), error) {
-				return backupstore.Chunks(founders[id].FetchBackup(ctx, &pb.FetchBackupRequest{Location: s.GetLocation(), Name: name}))
-			}, r.Store.IdentityFile)
+			l.store, err = backupstore.OpenRemote(
+				s.GetLocation()+" on "+id,
+				s.GetBackups(),
+				func(ctx context.Context, name string) (func() ([]byte, error), error) {
+					return backupstore.Chunks(founders[id].FetchBackup(ctx, &pb.FetchBackupRequest{
+						Location: s.GetLocation(),
+						Name:     name,
+					}))
+				},
+				r.Store.IdentityFile,
+			)
 			if err == nil {
 				l.backups, err = l.store.List(ctx, "")
 			}

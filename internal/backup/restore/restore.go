@@ -3,8 +3,8 @@
 // Package restore begins a new cluster from a backup (--restore-from).
 //
 // The founder that would write the first log entry installs the backup as its first Raft snapshot
-// instead. That is one atomic step, and the other founders receive the snapshot like any new member.
-// So there is never a leader without the state, and a node that has data never gets here.
+// instead. That is one atomic step, and the other founders receive the snapshot like any new
+// member. So there is never a leader without the state, and a node that has data never gets here.
 package restore
 
 import (
@@ -37,7 +37,8 @@ const (
 type Restorer struct {
 	// Store is opened for each attempt, so a corrected key or CA file needs no restart.
 	Store backupstore.Config
-	// BackupTo is where this node writes backups, and so where an earlier restore may have continued.
+	// BackupTo is where this node writes backups, and so where an earlier restore may have
+	// continued.
 	BackupTo string
 	// ClusterID, Ignore and IfExists are as in node.RestoreConfig.
 	ClusterID, Ignore string
@@ -53,15 +54,23 @@ type Restorer struct {
 	Deliver func(ctx context.Context, request any, body io.Reader) (any, error)
 	Logger  *slog.Logger
 
-	// running is the cluster that has answered Running. A retry does not ask again, since each answer costs it a backup.
+	// running is the cluster that has answered Running. A retry does not ask again, since each
+	// answer costs it a backup.
 	running  string
 	failures int
 	failure  error
 	retryAt  time.Time
 }
 
-// Restore is a discovery.RestoreFunc. After a failure, it repeats the error until the next attempt is due.
-func (r *Restorer) Restore(ctx context.Context, first *pb.InitCluster, voters raft.Configuration, founders map[string]pb.BackupPeerServiceClient, progress func(string)) (bool, error) {
+// Restore is a discovery.RestoreFunc. After a failure, it repeats the error until the next attempt
+// is due.
+func (r *Restorer) Restore(
+	ctx context.Context,
+	first *pb.InitCluster,
+	voters raft.Configuration,
+	founders map[string]pb.BackupPeerServiceClient,
+	progress func(string),
+) (bool, error) {
 	if time.Now().Before(r.retryAt) {
 		return false, r.failure
 	}
@@ -74,7 +83,9 @@ func (r *Restorer) Restore(ctx context.Context, first *pb.InitCluster, voters ra
 	if err == nil {
 		return restored, nil
 	}
-	r.failure = fmt.Errorf("cannot restore, will retry: %w; to start with an empty state instead, restart all founders without --restore-from and --restore-if-exists", err)
+	r.failure = fmt.Errorf("cannot restore, will retry: %w; "+
+		"to start with an empty state instead, restart all founders without --restore-from and --restore-if-exists",
+		err)
 	r.retryAt = time.Now().Add(retry.Delay(r.failures, firstDelay, maxDelay))
 	r.failures++
 	if r.failures == 1 { // discovery repeats it
@@ -83,8 +94,14 @@ func (r *Restorer) Restore(ctx context.Context, first *pb.InitCluster, voters ra
 	return false, r.failure
 }
 
-// attempt restores the newest backup that is not corrupt. After any other error, an older one would lose data needlessly.
-func (r *Restorer) attempt(ctx context.Context, seed fsm.Seed, founders map[string]pb.BackupPeerServiceClient, progress func(string)) (restored bool, err error) {
+// attempt restores the newest backup that is not corrupt. After any other error, an older one would
+// lose data needlessly.
+func (r *Restorer) attempt(
+	ctx context.Context,
+	seed fsm.Seed,
+	founders map[string]pb.BackupPeerServiceClient,
+	progress func(string),
+) (restored bool, err error) {
 	c, err := r.catalog(ctx, founders)
 	if err != nil {
 		return false, err
@@ -94,7 +111,8 @@ func (r *Restorer) attempt(ctx context.Context, seed fsm.Seed, founders map[stri
 		return false, err
 	}
 	if len(candidates) == 0 && r.IfExists {
-		r.Logger.Warn("no founder has a backup to restore, so the cluster starts empty", "location", c[0].store.String())
+		r.Logger.Warn("no founder has a backup to restore, so the cluster starts empty",
+			"location", c[0].store.String())
 		return false, nil
 	}
 	defer r.remove(datadir.RecoveryFile)
@@ -102,7 +120,9 @@ func (r *Restorer) attempt(ctx context.Context, seed fsm.Seed, founders map[stri
 	for _, b := range candidates {
 		h, err := r.prepare(ctx, c, &b, seed, progress)
 		if errors.Is(err, backupstore.ErrCorrupt) {
-			r.Logger.Error("skipping a corrupt backup; changes since the next older one will be lost", "backup", b.Name, "error", err)
+			r.Logger.Error("skipping a corrupt backup; changes since the next older one will be lost",
+				"backup", b.Name,
+				"error", err)
 			corrupt = cmp.Or(corrupt, err)
 			continue
 		}
@@ -110,7 +130,12 @@ func (r *Restorer) attempt(ctx context.Context, seed fsm.Seed, founders map[stri
 			err = r.install(ctx, h, seed.Voters)
 		}
 		if err == nil {
-			r.Logger.Info("restored a backup", "from", b.store.String(), "backup", b.Name, "created", b.Created, "old_cluster", b.ClusterID, "index", h.GetIndex())
+			r.Logger.Info("restored a backup",
+				"from", b.store.String(),
+				"backup", b.Name,
+				"created", b.Created,
+				"old_cluster", b.ClusterID,
+				"index", h.GetIndex())
 		}
 		return err == nil, err
 	}
@@ -122,7 +147,13 @@ func (r *Restorer) attempt(ctx context.Context, seed fsm.Seed, founders map[stri
 
 // prepare downloads a backup and makes the cluster's first state of it, in datadir.RecoveryFile.
 // It returns the header for that state, whose index is far above that of every backup.
-func (r *Restorer) prepare(ctx context.Context, c catalog, b *candidate, seed fsm.Seed, progress func(string)) (*pb.ArchiveHeader, error) {
+func (r *Restorer) prepare(
+	ctx context.Context,
+	c catalog,
+	b *candidate,
+	seed fsm.Seed,
+	progress func(string),
+) (*pb.ArchiveHeader, error) {
 	f, err := os.OpenFile(r.Dir.File(datadir.UploadFile), os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
 		return nil, err
@@ -173,9 +204,17 @@ func (r *Restorer) prepare(ctx context.Context, c catalog, b *candidate, seed fs
 	case err != nil:
 		return nil, fmt.Errorf("%s: %w", b.Name, err)
 	case !r.MutualTLS && (settings.GetAuthEnforced() || len(settings.GetRevoked()) > 0):
-		return nil, fmt.Errorf("%s enforces roles or revokes certificates, which needs mutual TLS: set --tls-cert, --tls-key and --tls-ca", b.Name)
+		return nil, fmt.Errorf(
+			"%s enforces roles or revokes certificates, which needs mutual TLS: set --tls-cert, --tls-key and --tls-ca",
+			b.Name,
+		)
 	}
-	first := snapshot.Stream{Index: seed.Index, Term: fsm.SeedTerm, Revision: revision, ClusterID: seed.First.GetClusterId()}
+	first := snapshot.Stream{
+		Index:     seed.Index,
+		Term:      fsm.SeedTerm,
+		Revision:  revision,
+		ClusterID: seed.First.GetClusterId(),
+	}
 	return snapshot.NewHeader(first, false, now, r.Version), nil
 }
 

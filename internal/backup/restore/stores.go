@@ -33,7 +33,12 @@ type listing struct {
 
 // listStores lists from.Location, the store around it if it names one backup, and backupTo.
 // Either location may be empty.
-func listStores(ctx context.Context, from backupstore.Config, backupTo string, log *slog.Logger) (all []listing, err error) {
+func listStores(
+	ctx context.Context,
+	from backupstore.Config,
+	backupTo string,
+	log *slog.Logger,
+) (all []listing, err error) {
 	for _, location := range slices.Compact([]string{from.Location, backupTo}) {
 		if location == "" {
 			continue
@@ -70,7 +75,10 @@ func withPlainArchives(all []backupstore.Backup, location string, log *slog.Logg
 	entries, _ := os.ReadDir(location) // a bucket or a file has none, and List has reported other errors
 	for _, e := range entries {
 		name := e.Name()
-		if strings.HasPrefix(name, ".") || slices.ContainsFunc(all, func(b backupstore.Backup) bool { return b.Name == name || b.Name+".json" == name }) {
+		if strings.HasPrefix(name, ".") ||
+			slices.ContainsFunc(all, func(b backupstore.Backup) bool {
+				return b.Name == name || b.Name+".json" == name
+			}) {
 			continue
 		}
 		path := filepath.Join(location, name)
@@ -105,5 +113,11 @@ func describe(path string) (backupstore.Backup, error) {
 		return backupstore.Backup{}, err
 	}
 	h := r.Header()
-	return backupstore.Backup{Status: backupstore.Unverified, ClusterID: h.GetClusterId(), Index: h.GetIndex(), Created: time.UnixMilli(h.GetCreatedUnixMs()), Summary: h.GetSummary()}, nil
+	return backupstore.Backup{
+		Status:    backupstore.Unverified,
+		ClusterID: h.GetClusterId(),
+		Index:     h.GetIndex(),
+		Created:   time.UnixMilli(h.GetCreatedUnixMs()),
+		Summary:   h.GetSummary(),
+	}, nil
 }

@@ -43,7 +43,8 @@ type Clock interface {
 // Boot is the machine's CLOCK_BOOTTIME.
 type Boot struct{}
 
-// Substitute is nil except in test binaries. It returns the fake time of the calling goroutine, if that has one.
+// Substitute is nil except in test binaries. It returns the fake time of the calling goroutine, if
+// that has one.
 var Substitute func() (Instant, bool)
 
 // Now implements Clock.

@@ -35,7 +35,8 @@ func WriteFile(path string, data []byte) error {
 	})
 }
 
-// Replace is WriteFile for content that fill writes. If fill fails, path is unchanged and no temporary file remains.
+// Replace is WriteFile for content that fill writes. If fill fails, path is unchanged and no
+// temporary file remains.
 func Replace(path string, fill func(io.Writer) error) error {
 	f, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+"-*")
 	if err != nil {

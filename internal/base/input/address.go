@@ -11,7 +11,8 @@ import (
 )
 
 // Address removes surrounding space and trailing slashes from a host:port. A URL keeps its slashes.
-// It also removes brackets around an IPv4 address, so that a template can write [$IP]:PORT for both families.
+// It also removes brackets around an IPv4 address, so that a template can write [$IP]:PORT for both
+// families.
 func Address(text string) string {
 	if text = strings.TrimSpace(text); strings.Contains(text, "://") {
 		return text

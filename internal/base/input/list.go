@@ -43,7 +43,9 @@ func Command(text string) ([]string, error) {
 func array(text string) ([]string, error) {
 	var words []string
 	var pointers []*string // a null leaves nil here, and would be an empty word
-	if json.Unmarshal([]byte(text), &pointers) == nil && !slices.Contains(pointers, nil) && json.Unmarshal([]byte(text), &words) == nil {
+	if json.Unmarshal([]byte(text), &pointers) == nil &&
+		!slices.Contains(pointers, nil) &&
+		json.Unmarshal([]byte(text), &words) == nil {
 		return words, nil
 	}
 	var items []yaml.Node
@@ -71,7 +73,8 @@ func shellCommand(text string) ([]string, error) {
 		return array(text)
 	case strings.Contains(fields[0], ",") && !strings.ContainsAny(fields[0], `="'#`):
 		// The shell would look for a program with commas in its name, and not before a failover.
-		return nil, errors.New("a string is run by /bin/sh, which does not split at commas: separate the words with spaces, or write a list in [brackets]")
+		return nil, errors.New("a string is run by /bin/sh, which does not split at commas: " +
+			"separate the words with spaces, or write a list in [brackets]")
 	}
 	return []string{"/bin/sh", "-c", text}, nil
 }

@@ -9,7 +9,8 @@ import (
 	"github.com/hastate/hastate"
 )
 
-// RecordText makes s acceptable as a text of a replicated record. A text that was too long ends with "…".
+// RecordText makes s acceptable as a text of a replicated record. A text that was too long ends
+// with "…".
 func RecordText(s string) string {
 	const more = "…"
 	if s = Clean(s, len(s)); len(s) <= hastate.MaxTextBytes {
@@ -18,7 +19,8 @@ func RecordText(s string) string {
 	return Clean(s, hastate.MaxTextBytes-len(more)) + more
 }
 
-// Clean returns at most limit bytes of s as valid UTF-8, with spaces in place of control characters.
+// Clean returns at most limit bytes of s as valid UTF-8, with spaces in place of control
+// characters.
 func Clean(s string, limit int) string {
 	s = strings.Map(func(r rune) rune {
 		if unicode.IsControl(r) {

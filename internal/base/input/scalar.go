@@ -69,7 +69,10 @@ func Size(text string) (int64, error) {
 		return 0, errSize
 	}
 	if prefix != "" && !binary && m[4] == "" {
-		return 0, fmt.Errorf("the unit is ambiguous: write %[1]s%[2]siB (powers of 1024) or %[1]s%[2]sB (powers of 1000)", number, prefix)
+		return 0, fmt.Errorf(
+			"the unit is ambiguous: write %[1]s%[2]siB (powers of 1024) or %[1]s%[2]sB (powers of 1000)",
+			number, prefix,
+		)
 	}
 	base := big.NewRat(1000, 1)
 	if binary {

@@ -98,7 +98,8 @@ func syntaxError(data []byte, err error) error {
 
 // SeveralForms is a type that can be written in more than one way.
 type SeveralForms interface {
-	// DecodeForm calls decode with the node and the value that fit the form of n, which is not null.
+	// DecodeForm calls decode with the node and the value that fit the form of n, which is not
+	// null.
 	DecodeForm(n *yaml.Node, decode func(n *yaml.Node, out any)) error
 }
 
@@ -106,7 +107,8 @@ type SeveralForms interface {
 type decoder struct{ errs []string }
 
 func (d *decoder) failf(n *yaml.Node, path, format string, args ...any) {
-	d.errs = append(d.errs, fmt.Sprintf("line %d: %s: ", n.Line, cmp.Or(path, "top level"))+fmt.Sprintf(format, args...))
+	d.errs = append(d.errs,
+		fmt.Sprintf("line %d: %s: ", n.Line, cmp.Or(path, "top level"))+fmt.Sprintf(format, args...))
 }
 
 func (d *decoder) decode(n *yaml.Node, v reflect.Value, path, form string) {
@@ -120,7 +122,9 @@ func (d *decoder) decode(n *yaml.Node, v reflect.Value, path, form string) {
 			v.SetZero()
 		}
 	case hasForms:
-		err := custom.DecodeForm(n, func(n *yaml.Node, out any) { d.decode(n, reflect.ValueOf(out).Elem(), path, form) })
+		err := custom.DecodeForm(n, func(n *yaml.Node, out any) {
+			d.decode(n, reflect.ValueOf(out).Elem(), path, form)
+		})
 		if err != nil {
 			d.failf(n, path, "%v", err)
 		}
@@ -146,7 +150,9 @@ func (d *decoder) mapping(n *yaml.Node, v reflect.Value, path, itemForm string) 
 	if v.Kind() == reflect.Map && v.IsNil() {
 		v.Set(reflect.MakeMap(v.Type()))
 	}
-	keys := slices.SortedFunc(maps.Keys(values), func(a, b string) int { return cmp.Or(values[a].Line-values[b].Line, cmp.Compare(a, b)) })
+	keys := slices.SortedFunc(maps.Keys(values), func(a, b string) int {
+		return cmp.Or(values[a].Line-values[b].Line, cmp.Compare(a, b))
+	})
 	for _, key := range keys {
 		value := values[key]
 		below := strings.TrimPrefix(path+"."+key, ".")

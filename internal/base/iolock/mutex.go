@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package iolock has the mutex for code that holds one while it waits for the network, a disk or a timer.
-// Under testing/synctest, waiting for a sync.Mutex stops fake time, so its holder would wait forever.
+// Package iolock has the mutex for code that holds one while it waits for the network, a disk or a
+// timer. Under testing/synctest, waiting for a sync.Mutex stops fake time, so its holder would wait
+// forever.
 package iolock
 
 import "sync"

@@ -21,7 +21,8 @@ func Delay(failures int, first, limit time.Duration) time.Duration {
 type Backoff struct {
 	First time.Duration
 	Max   time.Duration
-	// Jitter picks each delay at random from its upper half, so that many callers do not retry at once.
+	// Jitter picks each delay at random from its upper half, so that many callers do not retry at
+	// once.
 	Jitter bool
 
 	failures int
@@ -63,7 +64,8 @@ func SleepOrWake(ctx context.Context, d time.Duration, wake <-chan struct{}) err
 	return ctx.Err()
 }
 
-// Poll calls done now and after each interval, until it returns true. It returns ctx.Err() if ctx ends first.
+// Poll calls done now and after each interval, until it returns true. It returns ctx.Err() if ctx
+// ends first.
 func Poll(ctx context.Context, interval time.Duration, done func() bool) error {
 	for !done() {
 		if err := Sleep(ctx, interval); err != nil {

@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package sockets opens the TCP listeners and connections of nodes and clients. It is the one place where
-// tests on fake time substitute an in-memory network: a goroutine that waits on a real socket stops fake time.
+// Package sockets opens the TCP listeners and connections of nodes and clients. It is the one place
+// where tests on fake time substitute an in-memory network: a goroutine that waits on a real socket
+// stops fake time.
 package sockets
 
 import (

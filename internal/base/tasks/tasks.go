@@ -1,9 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 
 // Package tasks runs the long-lived goroutines of a node. A task belongs to the node or to the
-// leader, and is critical or optional. An optional task that returns an error or panics is restarted
-// with backoff and reported as a problem. It cannot stop the node or another task, and the end of a
-// term does not wait for it. Panics in goroutines that a task starts itself are not caught.
+// leader, and is critical or optional. An optional task that returns an error or panics is
+// restarted with backoff and reported as a problem. It cannot stop the node or another task, and
+// the end of a term does not wait for it. Panics in goroutines that a task starts itself are not
+// caught.
 package tasks
 
 import (
@@ -56,7 +57,8 @@ type task struct {
 	run  func(context.Context) error
 	// running is full during a call of an optional task: calls never overlap, even across terms.
 	running chan struct{}
-	// failure is the last error, until the task has recovered. hung is set if it outlasts stopTimeout.
+	// failure is the last error, until the task has recovered. hung is set if it outlasts
+	// stopTimeout.
 	failure atomic.Pointer[string]
 	hung    atomic.Bool
 }
@@ -65,7 +67,8 @@ type task struct {
 func New(log *slog.Logger) *List { return &List{log: log} }
 
 // Add registers a task. It must precede all other methods. run must return when its context ends.
-// Returning nil earlier means that it is done: permanently, or for this term if it is a leader task.
+// Returning nil earlier means that it is done: permanently, or for this term if it is a leader
+// task.
 func (l *List) Add(class Class, name string, run func(context.Context) error) {
 	l.tasks = append(l.tasks, &task{Class: class, name: name, run: run, running: make(chan struct{}, 1)})
 }
@@ -185,9 +188,12 @@ func (l *List) Problems() []string {
 	var lines []string
 	for _, t := range l.tasks {
 		if t.hung.Load() {
-			lines = append(lines, fmt.Sprintf("its optional task %q does not stop, and cannot run again until it does: restart the node if this persists", t.name))
+			lines = append(lines, fmt.Sprintf("its optional task %q does not stop, "+
+				"and cannot run again until it does: restart the node if this persists",
+				t.name))
 		} else if failure := t.failure.Load(); failure != nil {
-			lines = append(lines, fmt.Sprintf("its optional task %q failed and is being retried: %.512q", t.name, *failure))
+			lines = append(lines,
+				fmt.Sprintf("its optional task %q failed and is being retried: %.512q", t.name, *failure))
 		}
 	}
 	return lines

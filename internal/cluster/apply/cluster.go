@@ -40,7 +40,10 @@ func (r *Run) dial(ctx context.Context) (cluster, error) {
 	if err != nil {
 		return cluster{}, err
 	}
-	o := client.Options{Name: "hactl apply", DialOptions: []grpc.DialOption{grpc.WithTransportCredentials(credentials.NewTLS(secure))}}
+	o := client.Options{
+		Name:        "hactl apply",
+		DialOptions: []grpc.DialOption{grpc.WithTransportCredentials(credentials.NewTLS(secure))},
+	}
 	for _, h := range slices.Concat(r.hosts, r.leaving) {
 		o.Endpoints = append(o.Endpoints, h.Endpoint())
 	}
@@ -51,10 +54,12 @@ func (r *Run) dial(ctx context.Context) (cluster, error) {
 	return cluster{c}, err
 }
 
-// throughSSH gives each connection time for a login, which takes seconds through a jump host. Calls still try other endpoints meanwhile.
+// throughSSH gives each connection time for a login, which takes seconds through a jump host. Calls
+// still try other endpoints meanwhile.
 func throughSSH(o *client.Options) {
 	o.DialOptions = append(o.DialOptions, grpc.WithContextDialer(tunnel), grpc.WithConnectParams(grpc.ConnectParams{
-		Backoff: backoff.Config{BaseDelay: pollEvery, Multiplier: 2, Jitter: 0.2, MaxDelay: 3 * time.Second}, MinConnectTimeout: callTimeout,
+		Backoff:           backoff.Config{BaseDelay: pollEvery, Multiplier: 2, Jitter: 0.2, MaxDelay: 3 * time.Second},
+		MinConnectTimeout: callTimeout,
 	}))
 	for i, endpoint := range o.Endpoints {
 		o.Endpoints[i] = "passthrough:///" + endpoint // the name may resolve only there
@@ -93,7 +98,10 @@ func (c cluster) status(ctx context.Context) (*pb.StatusResponse, error) {
 
 // get needs a quorum. It returns nil for a record that does not exist.
 func (c cluster) get(ctx context.Context, id string) (*pb.Session, error) {
-	res, err := call(ctx, c, pb.NewSessionServiceClient, pb.SessionServiceClient.Get, &pb.GetRequest{Group: auth.FleetGroup, Id: id})
+	res, err := call(ctx, c, pb.NewSessionServiceClient, pb.SessionServiceClient.Get, &pb.GetRequest{
+		Group: auth.FleetGroup,
+		Id:    id,
+	})
 	if errors.Is(err, hastate.ErrNotFound) {
 		err = nil
 	}
@@ -104,7 +112,11 @@ func (c cluster) get(ctx context.Context, id string) (*pb.Session, error) {
 func (c cluster) swap(ctx context.Context, old, next *pb.Session) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	_, err := c.Sessions(auth.FleetGroup).Put(ctx, &pb.PutRequest{Session: next, IfRevision: old.GetRevision(), IfAbsent: old == nil})
+	_, err := c.Sessions(auth.FleetGroup).Put(ctx, &pb.PutRequest{
+		Session:    next,
+		IfRevision: old.GetRevision(),
+		IfAbsent:   old == nil,
+	})
 	return err
 }
 
@@ -170,15 +182,17 @@ func member(st *pb.StatusResponse, id string) *pb.Member {
 func joined(st *pb.StatusResponse, nodes []string) error {
 	for _, id := range nodes {
 		if m := member(st, id); !m.GetReachable() || m.GetPromoteWhenCaughtUp() {
-			return fmt.Errorf("the node %s has not joined the cluster: check the ports between the hosts, and 'journalctl -u \"hanode*\"' there", id)
+			return fmt.Errorf("the node %s has not joined the cluster: "+
+				"check the ports between the hosts, and 'journalctl -u \"hanode*\"' there",
+				id)
 		}
 	}
 	return nil
 }
 
 // canSpare returns an error if a failure elsewhere has left a host's vote, or one of these model
-// servers, indispensable. What has no redundancy by design can always be spared. An install restarts
-// the servers one at a time, and a host that leaves stops them together.
+// servers, indispensable. What has no redundancy by design can always be spared. An install
+// restarts the servers one at a time, and a host that leaves stops them together.
 func canSpare(st *pb.StatusResponse, hostID string, servers []string, together bool) error {
 	voters := 0
 	down := []string{}
@@ -192,7 +206,10 @@ func canSpare(st *pb.StatusResponse, hostID string, servers []string, together b
 		}
 	}
 	m := member(st, hostID)
-	if len(down) > 0 && m.GetRole() == pb.MemberRole_MEMBER_ROLE_VOTER && m.GetReachable() && voters-len(down)-1 <= voters/2 {
+	if len(down) > 0 &&
+		m.GetRole() == pb.MemberRole_MEMBER_ROLE_VOTER &&
+		m.GetReachable() &&
+		voters-len(down)-1 <= voters/2 {
 		return fmt.Errorf("the quorum needs this host while %s is down", down[0])
 	}
 	for _, g := range st.GetGroups() {
@@ -208,7 +225,8 @@ func canSpare(st *pb.StatusResponse, hostID string, servers []string, together b
 		}
 		stays := slices.ContainsFunc(ready, func(id string) bool { return !slices.Contains(servers, id) })
 		if !stays && len(broken) > 0 && (len(ready) == 1 || together && len(ready) > 1) {
-			return fmt.Errorf("%s is the last ready server of %s while %s is not ready", ready[len(ready)-1], g.GetName(), broken[0])
+			return fmt.Errorf("%s is the last ready server of %s while %s is not ready",
+				ready[len(ready)-1], g.GetName(), broken[0])
 		}
 	}
 	return nil

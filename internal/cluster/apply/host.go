@@ -22,9 +22,11 @@ import (
 
 const (
 	stagingDir = "/run/hastate-apply"
-	// hostLock is held during a change, so that the next run waits for one that an interrupted run has left.
+	// hostLock is held during a change, so that the next run waits for one that an interrupted run
+	// has left.
 	hostLock = "/run/hastate-apply.lock"
-	// packageNote has the SHA-256 and the version of the last package that was installed and put to use.
+	// packageNote has the SHA-256 and the version of the last package that was installed and put to
+	// use.
 	packageNote    = "/var/cache/hastate-package"
 	keepalivedPath = "/etc/keepalived/keepalived.conf"
 	factsBegin     = "hastate-facts"
@@ -32,11 +34,15 @@ const (
 )
 
 // inspectScript prints facts, an empty line, and an archive of the installed files.
-const inspectScript = `echo ` + factsBegin + `; echo version $(hanode version 2>/dev/null); echo package $(cat ` + packageNote + ` 2>/dev/null); ` +
-	`echo active $(systemctl list-units --plain --no-legend --state=active,reloading "hanode*" keepalived.service | cut -d" " -f1); ` +
-	`if [ -e /run/hanode-install ] || [ -e /run/hanode-rollback.json ]; then echo busy yes; fi; flock -n ` + hostLock + ` true || echo busy yes; ` +
+const inspectScript = `echo ` + factsBegin + `; echo version $(hanode version 2>/dev/null); echo package $(cat ` +
+	packageNote + ` 2>/dev/null); ` +
+	`echo active $(systemctl list-units --plain --no-legend --state=active,reloading "hanode*" keepalived.service |` +
+	` cut -d" " -f1); ` +
+	`if [ -e /run/hanode-install ] || [ -e /run/hanode-rollback.json ]; then echo busy yes; fi; flock -n ` + hostLock +
+	` true || echo busy yes; ` +
 	`grep -qs cluster_id /var/lib/hanode/node.json && echo member yes; echo; ` +
-	`[ -d /etc/hanode ] || exit 0; tar -chPf - /etc/hanode $(grep -ls "hactl init" ` + keepalivedPath + `); [ $? -le 1 ]`
+	`[ -d /etc/hanode ] || exit 0; tar -chPf - /etc/hanode $(grep -ls "hactl init" ` + keepalivedPath +
+	`); [ $? -le 1 ]`
 
 // Scripts that change a host. Their input goes to stagingDir, which only root can read. What must
 // not be interrupted writes to a file, so that a lost connection does not end it.
@@ -45,19 +51,27 @@ const (
 	quietly = ` >$d/log 2>&1 || { cat $d/log; exit 1; }; `
 
 	// installScript takes the flags of "hanode install".
-	installScript = stage + `tar -xmf - -C $d; hanode install "$@" $d; [ -e $d/keepalived.conf ] || { ` + dropAddress + `}`
-	dropAddress   = `if grep -qs "hactl init" ` + keepalivedPath + `; then systemctl -q disable --now keepalived; mv ` + keepalivedPath + ` ` + keepalivedPath + `.removed; fi; `
+	installScript = stage + `tar -xmf - -C $d; hanode install "$@" $d; [ -e $d/keepalived.conf ] || { ` + dropAddress +
+		`}`
+	dropAddress = `if grep -qs "hactl init" ` + keepalivedPath + `; then systemctl -q disable --now keepalived; mv ` +
+		keepalivedPath + ` ` + keepalivedPath + `.removed; fi; `
 
 	// packageScript takes the file's SHA-256 and the package manager's command.
-	packageScript = stage + `cat >$d/package; sum=$1; shift; echo "$sum  $d/package" | sha256sum -c --quiet; "$@" $d/package` + quietly +
-		`if systemctl -q is-active hanode; then hanode install --upgrade; fi; echo $sum $(hanode version) >` + packageNote
+	packageScript = stage +
+		`cat >$d/package; sum=$1; shift; echo "$sum  $d/package" | sha256sum -c --quiet; "$@" $d/package` + quietly +
+		`if systemctl -q is-active hanode; then hanode install --upgrade; fi; echo $sum $(hanode version) >` +
+		packageNote
 	reloadScript = `hanode install --upgrade`
 
-	// removeScript takes the flags of "hanode install --remove". It moves data and configuration aside, so that the host can join again.
-	removeScript = stage + `if systemctl -q is-active hanode; then hanode install --remove "$@"` + quietly + `fi; systemctl -q disable --now hanode; ` +
-		`systemctl stop "hanode@*"; ` + dropAddress + `for data in /var/lib/hanode /var/lib/hanode-servers; do if [ -n "$(ls $data 2>/dev/null)" ]; then ` +
+	// removeScript takes the flags of "hanode install --remove". It moves data and configuration
+	// aside, so that the host can join again.
+	removeScript = stage + `if systemctl -q is-active hanode; then hanode install --remove "$@"` + quietly +
+		`fi; systemctl -q disable --now hanode; ` +
+		`systemctl stop "hanode@*"; ` + dropAddress +
+		`for data in /var/lib/hanode /var/lib/hanode-servers; do if [ -n "$(ls $data 2>/dev/null)" ]; then ` +
 		`to=$data.removed-$(date +%s); mkdir -m 700 $to; mv $data/* $to; echo "its data is now in $to"; fi; done; ` +
-		`[ -n "$(ls /etc/hanode)" ] || exit 0; to=/var/backups/hanode/removed-$(date +%s); umask 077; mkdir -p $to; mv /etc/hanode/* $to; echo "its configuration is now in $to"`
+		`[ -n "$(ls /etc/hanode)" ] || exit 0; to=/var/backups/hanode/removed-$(date +%s); umask 077; mkdir -p $to; ` +
+		`mv /etc/hanode/* $to; echo "its configuration is now in $to"`
 )
 
 // host is a machine, and what the inspection has found there.

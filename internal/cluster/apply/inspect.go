@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package apply makes a fleet match its directory: it compares the directory with what the hosts and the
-// cluster have now, and runs "hanode install" over ssh. It keeps no progress, so any run finishes an interrupted one.
+// Package apply makes a fleet match its directory: it compares the directory with what the hosts
+// and the cluster have now, and runs "hanode install" over ssh. It keeps no progress, so any run
+// finishes an interrupted one.
 package apply
 
 import (
@@ -36,7 +37,8 @@ type Options struct {
 	TLS func() (*tls.Config, error)
 	// Package may be nil.
 	Package *Package
-	// Force accepts risks to availability, and Overwrite the loss of changes that the directory does not have.
+	// Force accepts risks to availability, and Overwrite the loss of changes that the directory
+	// does not have.
 	Force, Overwrite bool
 	// Operator is who the cluster names to others.
 	Operator string
@@ -148,7 +150,11 @@ func (r *Run) inspectHosts(ctx context.Context) error {
 			return err
 		}
 		if h.err != nil && exitCode(h.err) != exitSSH {
-			return Error{fmt.Errorf("inspect %s: %w", h.Address, h.err), "nothing was done: apply needs ssh, and root or sudo on each host; without a terminal, sudo must not need a password"}
+			return Error{
+				fmt.Errorf("inspect %s: %w", h.Address, h.err),
+				"nothing was done: apply needs ssh, and root or sudo on each host; " +
+					"without a terminal, sudo must not need a password",
+			}
 		}
 	}
 	ca, _ := os.ReadFile(r.Plan.Path("ca.pem")) // a new directory has none
@@ -156,7 +162,8 @@ func (r *Run) inspectHosts(ctx context.Context) error {
 		if h.installed != nil && !h.trusts(string(ca)+h.wanted["ca.pem"]) {
 			return Error{
 				fmt.Errorf("%s belongs to a cluster with another CA than this directory's", h.Address),
-				"nothing was done: use that cluster's directory; if it is lost, see 'If the directory is lost' in docs/production.md",
+				"nothing was done: use that cluster's directory; " +
+					"if it is lost, see 'If the directory is lost' in docs/production.md",
 			}
 		}
 	}
@@ -169,7 +176,8 @@ func (r *Run) inspectHosts(ctx context.Context) error {
 	return nil
 }
 
-// authenticate lets ssh ask its questions, and asks for the sudo password unless the last one works.
+// authenticate lets ssh ask its questions, and asks for the sudo password unless the last one
+// works.
 func (r *Run) authenticate(ctx context.Context, h *host, password *string) (err error) {
 	if r.Password == nil {
 		return nil
@@ -191,12 +199,14 @@ func (r *Run) authenticate(ctx context.Context, h *host, password *string) (err 
 	return nil
 }
 
-// inspectCluster does without the cluster if there is none yet, or if starting hosts may bring it back.
+// inspectCluster does without the cluster if there is none yet, or if starting hosts may bring it
+// back.
 func (r *Run) inspectCluster(ctx context.Context) error {
 	all := slices.Concat(r.hosts, r.leaving)
 	_, missing := os.Stat(r.Plan.Path("ca.pem"))
 	var err error
-	if missing == nil && slices.ContainsFunc(all, func(h *host) bool { return h.err != nil || h.running() && h.facts["member"] != "" }) {
+	if missing == nil &&
+		slices.ContainsFunc(all, func(h *host) bool { return h.err != nil || h.running() && h.facts["member"] != "" }) {
 		connecting := ctx
 		stopped := slices.DeleteFunc(slices.Clone(all), func(h *host) bool { return h.err != nil || h.running() })
 		if 2*len(stopped) >= len(all) && len(r.leaving) == 0 {
@@ -214,7 +224,10 @@ func (r *Run) inspectCluster(ctx context.Context) error {
 	case r.Unreachable() != nil:
 		return r.Unreachable()
 	case err != nil && !slices.ContainsFunc(r.hosts, func(h *host) bool { return !h.running() }):
-		return Error{fmt.Errorf("the cluster does not respond: %w", err), "nothing was done: see 'hactl status'; if this change is the fix, add --force"}
+		return Error{
+			fmt.Errorf("the cluster does not respond: %w", err),
+			"nothing was done: see 'hactl status'; if this change is the fix, add --force",
+		}
 	}
 	return nil
 }
@@ -249,10 +262,14 @@ func (r *Run) Unreachable() error {
 	if errs == nil {
 		return nil
 	}
-	return Error{errors.Join(errs...), "run apply again when ssh reaches it; if the host is lost, replace it in " + provision.FleetFile}
+	return Error{
+		errors.Join(errs...),
+		"run apply again when ssh reaches it; if the host is lost, replace it in " + provision.FleetFile,
+	}
 }
 
-// checkHistory refuses a directory that does not descend from what the cluster and each host have, unless it has the same files.
+// checkHistory refuses a directory that does not descend from what the cluster and each host have,
+// unless it has the same files.
 func (r *Run) checkHistory(context.Context) (err error) {
 	seen := []revision.Revision{r.stored}
 	where := []string{"the cluster"}
@@ -275,8 +292,10 @@ func (r *Run) checkHistory(context.Context) (err error) {
 		}
 		r.Steps = r.differences()
 		return Error{
-			fmt.Errorf("this directory is older than the fleet, or has diverged: it lacks revision %d of %s%s", other.Number, where[i], origin),
-			"nothing was done: get the directory that was applied last, and make your change there; to undo the other changes, add --overwrite",
+			fmt.Errorf("this directory is older than the fleet, or has diverged: it lacks revision %d of %s%s",
+				other.Number, where[i], origin),
+			"nothing was done: get the directory that was applied last, and make your change there; " +
+				"to undo the other changes, add --overwrite",
 		}
 	}
 	r.Revision, err = r.Plan.Revision()

@@ -18,7 +18,8 @@ import (
 
 const (
 	lockSession = "lock"
-	// The holder writes the lock again and again. One that stays the same for abandonedAfter is taken over.
+	// The holder writes the lock again and again. One that stays the same for abandonedAfter is
+	// taken over.
 	renewEvery, abandonedAfter = 2 * time.Second, 10 * time.Second
 )
 
@@ -37,7 +38,8 @@ type lock struct {
 func acquire(ctx context.Context, c cluster, operator string, report func(string), lost func(error)) (*lock, error) {
 	held, err := c.get(ctx, lockSession)
 	if held != nil {
-		report(fmt.Sprintf("%s has the lock; waiting up to %v to see whether that run has ended", held.GetOwner(), abandonedAfter))
+		report(fmt.Sprintf("%s has the lock; waiting up to %v to see whether that run has ended",
+			held.GetOwner(), abandonedAfter))
 	}
 	since := time.Now()
 	for err == nil && held != nil && time.Since(since) < abandonedAfter {
@@ -98,6 +100,9 @@ func (l *lock) release(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), abandonedAfter/2)
 	defer cancel()
 	if held, _ := l.get(ctx, lockSession); string(held.GetValue()) == l.token {
-		_, _ = l.Sessions(auth.FleetGroup).Delete(ctx, &pb.DeleteRequest{Id: lockSession, IfRevision: held.GetRevision()})
+		_, _ = l.Sessions(auth.FleetGroup).Delete(ctx, &pb.DeleteRequest{
+			Id:         lockSession,
+			IfRevision: held.GetRevision(),
+		})
 	}
 }

@@ -50,7 +50,10 @@ type Package struct {
 
 // ReadPackage reads a .deb or an .rpm.
 func ReadPackage(path string) (*Package, error) {
-	command := map[string][]string{".deb": {"dpkg", "--force-confold", "-i"}, ".rpm": {"rpm", "-U", "--replacepkgs", "--oldpackage"}}[filepath.Ext(path)]
+	command := map[string][]string{
+		".deb": {"dpkg", "--force-confold", "-i"},
+		".rpm": {"rpm", "-U", "--replacepkgs", "--oldpackage"},
+	}[filepath.Ext(path)]
 	if command == nil {
 		return nil, fmt.Errorf("%s is not a .deb or an .rpm", path)
 	}
@@ -62,8 +65,8 @@ func (r *Run) needsPackage(h *host) bool {
 	return r.Package != nil && h.facts["package"] != r.Package.sum+" "+h.facts["version"]
 }
 
-// plan orders the steps. Lost hosts go first and new ones next, which restores the redundancy that the
-// other steps need. Upgrades precede installs, whose files may need the new version.
+// plan orders the steps. Lost hosts go first and new ones next, which restores the redundancy that
+// the other steps need. Upgrades precede installs, whose files may need the new version.
 func (r *Run) plan(ctx context.Context) error {
 	lost, leaving, err := r.removals()
 	if err != nil {
@@ -76,7 +79,10 @@ func (r *Run) plan(ctx context.Context) error {
 			return r.Unreachable()
 		case h.err != nil:
 		case h.version() == "" && r.Package == nil:
-			return Error{fmt.Errorf("%s does not have hastate", h.Address), "nothing was done: add --package with the .deb or .rpm, or install it there"}
+			return Error{
+				fmt.Errorf("%s does not have hastate", h.Address),
+				"nothing was done: add --package with the .deb or .rpm, or install it there",
+			}
 		case !h.running():
 			starts = append(starts, r.startStep(h))
 		case r.needsPackage(h):
@@ -105,9 +111,18 @@ func (r *Run) firstSteps(ctx context.Context) (steps []Step, err error) {
 		return r.host(id) != nil // the hosts' steps have those
 	})
 	if len(r.Plan.Changes) > 0 {
-		steps = append(steps, Step{Action: actionWrite, Target: r.Plan.Path(), Summary: "write the hosts' files", Changes: own})
+		steps = append(steps, Step{
+			Action:  actionWrite,
+			Target:  r.Plan.Path(),
+			Summary: "write the hosts' files",
+			Changes: own,
+		})
 	}
-	record := Step{Action: actionRecord, Target: "cluster", Summary: fmt.Sprintf("record revision %d", r.Revision.Number)}
+	record := Step{
+		Action:  actionRecord,
+		Target:  "cluster",
+		Summary: fmt.Sprintf("record revision %d", r.Revision.Number),
+	}
 	keysDiffer := false
 	if r.cluster.Client != nil {
 		keys, err := r.compareKeys(ctx)
@@ -145,18 +160,25 @@ func (r *Run) startStep(h *host) Step {
 }
 
 func (r *Run) upgradeStep(h *host, summary string) Step {
-	return Step{Action: actionUpgrade, Target: h.Address, Summary: summary, host: h, do: func(ctx context.Context) error {
-		if err := r.spare(ctx, h, nil); err != nil {
-			return err
-		}
-		if r.needsPackage(h) {
-			return r.installPackage(ctx, h)
-		}
-		return h.change(ctx, r.report, reloadScript, nil)
-	}}
+	return Step{
+		Action:  actionUpgrade,
+		Target:  h.Address,
+		Summary: summary,
+		host:    h,
+		do: func(ctx context.Context) error {
+			if err := r.spare(ctx, h, nil); err != nil {
+				return err
+			}
+			if r.needsPackage(h) {
+				return r.installPackage(ctx, h)
+			}
+			return h.change(ctx, r.report, reloadScript, nil)
+		},
+	}
 }
 
-// differences returns the installs of the running hosts. Those that are in the middle of one, or partly down, go first.
+// differences returns the installs of the running hosts. Those that are in the middle of one, or
+// partly down, go first.
 func (r *Run) differences() (steps []Step) {
 	var order []provision.Host
 	differences := map[string]provision.Difference{}
@@ -179,7 +201,8 @@ func (r *Run) differences() (steps []Step) {
 			summaries[h.ID] = "install, and start " + strings.Join(h.stopped(), ", ")
 			urgent[h.ID] = true
 		case len(d.Interrupted) > 0:
-			summaries[h.ID] = "install, which stops or restarts the servers of " + strings.Join(slices.Compact(d.Interrupted), ", ")
+			summaries[h.ID] = "install, which stops or restarts the servers of " +
+				strings.Join(slices.Compact(d.Interrupted), ", ")
 		case len(d.Changes) > 0, h.revision().Own() != want, runs != "" && runs != want:
 			summaries[h.ID] = "install, and reload"
 		default:
@@ -193,15 +216,23 @@ func (r *Run) differences() (steps []Step) {
 			h := r.host(next.ID)
 			d := differences[next.ID]
 			if urgent[h.ID] == first {
-				steps = append(steps, Step{Action: actionInstall, Target: h.Address, Summary: summaries[h.ID], Changes: d.Changes, host: h, do: func(ctx context.Context) error {
-					if err := r.Unreachable(); err != nil && len(d.Lost) > 0 && !r.Force { // its servers may be the replacements
-						return err
-					}
-					if err := r.spare(ctx, h, d.Interrupted); err != nil {
-						return err
-					}
-					return r.install(ctx, h)
-				}})
+				steps = append(steps, Step{
+					Action:  actionInstall,
+					Target:  h.Address,
+					Summary: summaries[h.ID],
+					Changes: d.Changes,
+					host:    h,
+					do: func(ctx context.Context) error {
+						// Its servers may be the replacements.
+						if err := r.Unreachable(); err != nil && len(d.Lost) > 0 && !r.Force {
+							return err
+						}
+						if err := r.spare(ctx, h, d.Interrupted); err != nil {
+							return err
+						}
+						return r.install(ctx, h)
+					},
+				})
 			}
 		}
 	}
@@ -214,7 +245,8 @@ func (r *Run) removals() (lost, leaving []Step, err error) {
 	for _, gone := range r.Plan.AllSteps().Leaving {
 		for _, id := range gone.Nodes {
 			// The ID may now be that of a new host at the same address.
-			if (r.status == nil || member(r.status, id) != nil) && (r.host(gone.ID).wanted == nil || !slices.Contains(r.Plan.Nodes(gone.Host), id)) {
+			if (r.status == nil || member(r.status, id) != nil) &&
+				(r.host(gone.ID).wanted == nil || !slices.Contains(r.Plan.Nodes(gone.Host), id)) {
 				members[gone.ID] = append(members[gone.ID], id)
 			}
 		}
@@ -226,7 +258,8 @@ func (r *Run) removals() (lost, leaving []Step, err error) {
 		if h.err != nil || h.running() || h.facts["member"] != "" {
 			continue
 		}
-		// A member that has lost its data can only join as a new one. The file may no longer have its server.
+		// A member that has lost its data can only join as a new one. The file may no longer have
+		// its server.
 		for _, m := range r.status.GetMembers() {
 			id := m.GetNodeId()
 			address, _, _ := net.SplitHostPort(m.GetAddress())
@@ -239,7 +272,12 @@ func (r *Run) removals() (lost, leaving []Step, err error) {
 	for _, id := range slices.Sorted(maps.Keys(members)) {
 		h := r.host(id)
 		nodes := members[id]
-		step := Step{Action: actionRemove, Target: h.Address, Summary: "stop its nodes, and remove them from the cluster", do: func(ctx context.Context) error { return r.remove(ctx, h, nodes) }}
+		step := Step{
+			Action:  actionRemove,
+			Target:  h.Address,
+			Summary: "stop its nodes, and remove them from the cluster",
+			do:      func(ctx context.Context) error { return r.remove(ctx, h, nodes) },
+		}
 		alive := slices.ContainsFunc(nodes, func(id string) bool { return member(r.status, id).GetReachable() })
 		switch {
 		case h.wanted == nil && h.running():
@@ -247,7 +285,8 @@ func (r *Run) removals() (lost, leaving []Step, err error) {
 		case alive && h.wanted != nil: // its install removes them
 		case alive && !r.Force:
 			return nil, nil, Error{
-				fmt.Errorf("%s is to leave and is still running, but cannot be stopped: %w", h.Address, cmp.Or(h.err, errors.New("systemd does not run it"))),
+				fmt.Errorf("%s is to leave and is still running, but cannot be stopped: %w",
+					h.Address, cmp.Or(h.err, errors.New("systemd does not run it"))),
 				"nothing was done: fix ssh or turn the host off, or add --force",
 			}
 		default:
@@ -261,18 +300,30 @@ func (r *Run) removals() (lost, leaving []Step, err error) {
 func (r *Run) promotions() (steps []Step) {
 	for _, h := range r.Plan.AllSteps().Promote {
 		if member(r.status, h.ID).GetRole() != pb.MemberRole_MEMBER_ROLE_VOTER {
-			steps = append(steps, Step{Action: "promote", Target: h.Address, Summary: "give it a vote", do: func(ctx context.Context) error { return r.promote(ctx, h.ID) }})
+			steps = append(steps, Step{
+				Action:  "promote",
+				Target:  h.Address,
+				Summary: "give it a vote",
+				do:      func(ctx context.Context) error { return r.promote(ctx, h.ID) },
+			})
 		}
 	}
 	return steps
 }
 
-// lastSteps revoke the certificates of the removed hosts, and delete the groups of the removed models.
+// lastSteps revoke the certificates of the removed hosts, and delete the groups of the removed
+// models.
 func (r *Run) lastSteps(ctx context.Context) (steps []Step, err error) {
 	all := r.Plan.AllSteps()
 	var revoked *pb.ListRevokedResponse
 	if len(all.Leaving) > 0 && r.cluster.Client != nil {
-		revoked, err = call(ctx, r.cluster, pb.NewAuthServiceClient, pb.AuthServiceClient.ListRevoked, &pb.ListRevokedRequest{})
+		revoked, err = call(
+			ctx,
+			r.cluster,
+			pb.NewAuthServiceClient,
+			pb.AuthServiceClient.ListRevoked,
+			&pb.ListRevokedRequest{},
+		)
 		if err != nil {
 			return nil, err
 		}
@@ -280,15 +331,29 @@ func (r *Run) lastSteps(ctx context.Context) (steps []Step, err error) {
 	for _, h := range all.Leaving {
 		paths := slices.DeleteFunc(slices.Clone(h.Certificates), func(path string) bool {
 			cert, err := pki.Read(path) // Write may have yet to move it there
-			return err == nil && slices.ContainsFunc(revoked.GetCertificates(), func(c *pb.RevokedCertificate) bool { return c.GetId() == cert.ID })
+			return err == nil &&
+				slices.ContainsFunc(revoked.GetCertificates(), func(c *pb.RevokedCertificate) bool {
+					return c.GetId() == cert.ID
+				})
 		})
 		if len(paths) > 0 {
-			steps = append(steps, Step{Action: "revoke", Target: h.Address, Summary: "revoke the old host's certificates", do: func(ctx context.Context) error { return r.revoke(ctx, paths) }})
+			steps = append(steps, Step{
+				Action:  "revoke",
+				Target:  h.Address,
+				Summary: "revoke the old host's certificates",
+				do:      func(ctx context.Context) error { return r.revoke(ctx, paths) },
+			})
 		}
 	}
 	for _, name := range all.DeadGroups {
-		if r.status == nil || slices.ContainsFunc(r.status.GetGroups(), func(g *pb.Group) bool { return g.GetName() == name }) {
-			steps = append(steps, Step{Action: "delete", Target: name, Summary: "delete the group of the removed model", do: func(ctx context.Context) error { return r.deleteGroup(ctx, name) }})
+		if r.status == nil ||
+			slices.ContainsFunc(r.status.GetGroups(), func(g *pb.Group) bool { return g.GetName() == name }) {
+			steps = append(steps, Step{
+				Action:  "delete",
+				Target:  name,
+				Summary: "delete the group of the removed model",
+				do:      func(ctx context.Context) error { return r.deleteGroup(ctx, name) },
+			})
 		}
 	}
 	return steps, nil

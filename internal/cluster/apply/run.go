@@ -24,7 +24,8 @@ import (
 // spareTimeout is how long a step waits for a failure elsewhere to pass.
 const spareTimeout = 30 * time.Second
 
-// Do carries the steps out, and stops at the first that fails. It returns the problems that status then shows.
+// Do carries the steps out, and stops at the first that fails. It returns the problems that status
+// then shows.
 func (r *Run) Do(ctx context.Context) (problems []string, err error) {
 	ctx, r.cancel = context.WithCancelCause(ctx)
 	defer r.cancel(nil)
@@ -60,7 +61,10 @@ func (r *Run) Do(ctx context.Context) (problems []string, err error) {
 		return nil
 	})
 	if hosts := r.status.GetFleet().GetDifferingHosts(); len(hosts) > 0 && r.changesHosts() {
-		return nil, Error{fmt.Errorf("%s did not take the new configuration", strings.Join(hosts, ", ")), "see 'journalctl -u hanode' there, and run apply again"}
+		return nil, Error{
+			fmt.Errorf("%s did not take the new configuration", strings.Join(hosts, ", ")),
+			"see 'journalctl -u hanode' there, and run apply again",
+		}
 	}
 	return r.status.GetProblems(), cmp.Or(context.Cause(ctx), r.Plan.Confirm())
 }
@@ -96,7 +100,8 @@ func (r *Run) compareKeys(ctx context.Context) (clientkeys.Change, error) {
 	return clientkeys.Compare(ctx, r.cluster.Client, current, earlier)
 }
 
-// begin takes the lock. The directory is written before the revision is recorded, so it is never behind the cluster.
+// begin takes the lock. The directory is written before the revision is recorded, so it is never
+// behind the cluster.
 func (r *Run) begin(ctx context.Context) (err error) {
 	r.lock, err = acquire(ctx, r.cluster, r.Operator, r.report, r.cancel)
 	if errors.Is(err, errLocked) {
@@ -108,7 +113,10 @@ func (r *Run) begin(ctx context.Context) (err error) {
 	if now, err := r.cluster.revision(ctx); err != nil {
 		return err
 	} else if now.ID() != r.stored.ID() {
-		return Error{fmt.Errorf("%s has applied revision %d since this plan was made", now.By, now.Number), "run apply again"}
+		return Error{
+			fmt.Errorf("%s has applied revision %d since this plan was made", now.By, now.Number),
+			"run apply again",
+		}
 	}
 	keys, err := r.compareKeys(ctx)
 	if err == nil {
@@ -125,7 +133,8 @@ func (r *Run) begin(ctx context.Context) (err error) {
 	return err
 }
 
-// beginWithoutCluster starts the hosts that are not running, which forms the cluster or restores its quorum.
+// beginWithoutCluster starts the hosts that are not running, which forms the cluster or restores
+// its quorum.
 func (r *Run) beginWithoutCluster(ctx context.Context) error {
 	err := r.startHosts(ctx)
 	if err != nil || r.Force && slices.ContainsFunc(r.Steps, func(s Step) bool { return s.host != nil && !s.Done }) {
@@ -137,7 +146,10 @@ func (r *Run) beginWithoutCluster(ctx context.Context) error {
 // join begins with a cluster that did not respond to the inspection.
 func (r *Run) join(ctx context.Context) error {
 	if err := r.connect(ctx, settleTimeout); err != nil {
-		return Error{fmt.Errorf("the hosts are installed, but their cluster does not respond: %w", err), "check that the hosts reach each other's ports, and see 'hactl status'; then run apply again"}
+		return Error{
+			fmt.Errorf("the hosts are installed, but their cluster does not respond: %w", err),
+			"check that the hosts reach each other's ports, and see 'hactl status'; then run apply again",
+		}
 	}
 	if err := r.checkHistory(ctx); err != nil {
 		return err
@@ -156,7 +168,10 @@ func (r *Run) record(ctx context.Context) error {
 	}
 	for _, h := range r.hosts {
 		unknown := h.err != nil && (r.stored.Hosts[h.ID] != next.Hosts[h.ID] || slices.Contains(r.stored.Pending, h.ID))
-		if unknown || slices.ContainsFunc(r.Steps, func(s Step) bool { return s.host == h && !s.Done && s.Action != actionUpgrade }) {
+		if unknown ||
+			slices.ContainsFunc(r.Steps, func(s Step) bool {
+				return s.host == h && !s.Done && s.Action != actionUpgrade
+			}) {
 			next.Pending = append(next.Pending, h.ID)
 		}
 	}
@@ -221,15 +236,21 @@ func (r *Run) spare(ctx context.Context, h *host, servers []string) error {
 	if r.Force {
 		return nil
 	}
-	err := r.await(ctx, spareTimeout, func(st *pb.StatusResponse) error { return canSpare(st, h.ID, servers, h.wanted == nil) })
+	err := r.await(ctx, spareTimeout, func(st *pb.StatusResponse) error {
+		return canSpare(st, h.ID, servers, h.wanted == nil)
+	})
 	if err != nil {
-		return Error{err, "run apply again when that is repaired or replaced in the file, or add --force to accept an interruption"}
+		return Error{
+			err,
+			"run apply again when that is repaired or replaced in the file, or add --force to accept an interruption",
+		}
 	}
 	return nil
 }
 
 func (r *Run) installPackage(ctx context.Context, h *host) error {
-	return h.change(ctx, r.report, packageScript, r.Package.data, append([]string{r.Package.sum}, r.Package.command...)...)
+	return h.change(ctx, r.report, packageScript, r.Package.data,
+		append([]string{r.Package.sum}, r.Package.command...)...)
 }
 
 // install lets a first install refuse to replace what someone has set up by hand.
@@ -254,7 +275,8 @@ func (r *Run) remove(ctx context.Context, h *host, nodes []string) error {
 	}
 	for _, id := range nodes {
 		err := r.settle(ctx, spareTimeout, func() error {
-			_, err := call(ctx, r.cluster, pb.NewClusterServiceClient, pb.ClusterServiceClient.RemoveMember, &pb.RemoveMemberRequest{NodeId: id, Force: true})
+			_, err := call(ctx, r.cluster, pb.NewClusterServiceClient, pb.ClusterServiceClient.RemoveMember,
+				&pb.RemoveMemberRequest{NodeId: id, Force: true})
 			return unlessMissing(err)
 		})
 		if err != nil {
@@ -264,10 +286,14 @@ func (r *Run) remove(ctx context.Context, h *host, nodes []string) error {
 	return nil
 }
 
-// keepsRedundancy anticipates a refusal of "hanode install --remove", which comes after it has stopped the servers.
+// keepsRedundancy anticipates a refusal of "hanode install --remove", which comes after it has
+// stopped the servers.
 func (r *Run) keepsRedundancy(h *host) error {
 	if r.status.GetQuorum().GetVoters() == 3 && member(r.status, h.ID).GetRole() == pb.MemberRole_MEMBER_ROLE_VOTER {
-		return Error{errors.New("two voters would remain, so one failure would lose the quorum"), "add a host or a witness to the file, or add --force"}
+		return Error{
+			errors.New("two voters would remain, so one failure would lose the quorum"),
+			"add a host or a witness to the file, or add --force",
+		}
 	}
 	return nil
 }
@@ -284,7 +310,13 @@ func (r *Run) promote(ctx context.Context, id string) error {
 		if member(st, id).GetRole() == pb.MemberRole_MEMBER_ROLE_VOTER {
 			return nil
 		}
-		_, err := call(ctx, r.cluster, pb.NewClusterServiceClient, pb.ClusterServiceClient.PromoteMember, &pb.PromoteMemberRequest{NodeId: id})
+		_, err := call(
+			ctx,
+			r.cluster,
+			pb.NewClusterServiceClient,
+			pb.ClusterServiceClient.PromoteMember,
+			&pb.PromoteMemberRequest{NodeId: id},
+		)
 		return err
 	})
 }
@@ -299,8 +331,12 @@ func (r *Run) revoke(ctx context.Context, paths []string) error {
 		if err != nil {
 			return err
 		}
-		err = r.settle(ctx, spareTimeout, func() error { // a member at the same address may not have been seen with its new one
-			_, err := call(ctx, r.cluster, pb.NewAuthServiceClient, pb.AuthServiceClient.Revoke, &pb.RevokeRequest{CertificateId: cert.ID, Name: cert.Name})
+		// A member at the same address may not have been seen with its new one.
+		err = r.settle(ctx, spareTimeout, func() error {
+			_, err := call(ctx, r.cluster, pb.NewAuthServiceClient, pb.AuthServiceClient.Revoke, &pb.RevokeRequest{
+				CertificateId: cert.ID,
+				Name:          cert.Name,
+			})
 			return err
 		})
 		if err != nil {
@@ -312,16 +348,29 @@ func (r *Run) revoke(ctx context.Context, paths []string) error {
 
 // deleteGroup waits for the last lease to end. It never deletes an application's sessions.
 func (r *Run) deleteGroup(ctx context.Context, name string) error {
-	page, err := call(ctx, r.cluster, pb.NewSessionServiceClient, pb.SessionServiceClient.List, &pb.ListRequest{Group: name, PageSize: 1, KeysOnly: true})
+	page, err := call(ctx, r.cluster, pb.NewSessionServiceClient, pb.SessionServiceClient.List, &pb.ListRequest{
+		Group:    name,
+		PageSize: 1,
+		KeysOnly: true,
+	})
 	if err != nil {
 		return err
 	}
 	if len(page.GetSessions()) > 0 {
-		r.report(fmt.Sprintf("warning: group %s has sessions, so it stays: 'hactl group delete %[1]s --sessions' deletes both", name))
+		r.report(fmt.Sprintf(
+			"warning: group %s has sessions, so it stays: 'hactl group delete %[1]s --sessions' deletes both",
+			name,
+		))
 		return nil
 	}
 	return r.settle(ctx, spareTimeout, func() error {
-		_, err := call(ctx, r.cluster, pb.NewGroupServiceClient, pb.GroupServiceClient.DeleteGroup, &pb.DeleteGroupRequest{Group: name})
+		_, err := call(
+			ctx,
+			r.cluster,
+			pb.NewGroupServiceClient,
+			pb.GroupServiceClient.DeleteGroup,
+			&pb.DeleteGroupRequest{Group: name},
+		)
 		return unlessMissing(err)
 	})
 }

@@ -16,10 +16,13 @@ import (
 	"time"
 )
 
-// asRoot runs its arguments as root. The first line of its input is the sudo password, which may be empty.
-// Like every script here it is a constant, and one line without single quotes, so that any login shell passes it on.
-const asRoot = `IFS= read -r p; if [ "$(id -u)" = 0 ]; then exec "$@"; elif sudo -n true 2>/dev/null; then exec sudo -n "$@"; ` +
-	`elif [ -z "$p" ]; then sudo -n true; [ $? = 127 ] && exit 1; exit 77; fi; printf "%s\n" "$p" | sudo -S -p "" true || exit 77; ` +
+// asRoot runs its arguments as root. The first line of its input is the sudo password, which may be
+// empty. Like every script here it is a constant, and one line without single quotes, so that any
+// login shell passes it on.
+const asRoot = `IFS= read -r p; if [ "$(id -u)" = 0 ]; then exec "$@"; elif sudo -n true 2>/dev/null; ` +
+	`then exec sudo -n "$@"; ` +
+	`elif [ -z "$p" ]; then sudo -n true; [ $? = 127 ] && exit 1; exit 77; fi; printf "%s\n` +
+	`" "$p" | sudo -S -p "" true || exit 77; ` +
 	`{ printf "%s\n" "$p"; cat; } | sudo -k -S -p "" "$@"`
 
 const (
@@ -29,7 +32,9 @@ const (
 )
 
 // sshOptions end a connection to a host that has gone silent.
-var sshOptions = []string{"-T", "-o", "ConnectTimeout=15", "-o", "ServerAliveInterval=10", "-o", "ServerAliveCountMax=6"}
+var sshOptions = []string{
+	"-T", "-o", "ConnectTimeout=15", "-o", "ServerAliveInterval=10", "-o", "ServerAliveCountMax=6",
+}
 
 // shell runs scripts on one host, through the system's ssh.
 type shell struct {
@@ -51,7 +56,9 @@ func (e *commandError) Error() string {
 
 // dropProgress leaves out what hanode printed before its error.
 func (e *commandError) dropProgress() {
-	e.output = e.output[max(0, slices.IndexFunc(e.output, func(line string) bool { return strings.HasPrefix(line, "hanode: ") })):]
+	e.output = e.output[max(0, slices.IndexFunc(e.output, func(line string) bool {
+		return strings.HasPrefix(line, "hanode: ")
+	})):]
 }
 
 func exitCode(err error) int {
@@ -71,7 +78,8 @@ func (s *shell) command(ctx context.Context, args ...string) *exec.Cmd {
 	return cmd
 }
 
-// run runs a program as root. report gets each line of its errors, and of its output if stdout is nil.
+// run runs a program as root. report gets each line of its errors, and of its output if stdout is
+// nil.
 func (s *shell) run(ctx context.Context, program []string, stdin []byte, stdout io.Writer, report func(string)) error {
 	cmd := s.command(ctx, "--", s.address, "sh -c '"+asRoot+"' sh '"+strings.Join(program, "' '")+"'")
 	output := &lineWriter{report: report}

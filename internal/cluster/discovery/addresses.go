@@ -40,8 +40,8 @@ func (d *Discovery) AddressOf(id raft.ServerID) string {
 	return address
 }
 
-// noteAddress remembers where a node is and its admission, in memory, and reports whether either is news. That there is no room
-// for it is no reason to end.
+// noteAddress remembers where a node is and its admission, in memory, and reports whether either is
+// news. That there is no room for it is no reason to end.
 func (d *Discovery) noteAddress(id, address string, admission uint64) bool {
 	news, err := d.identity.Learn(id, address, admission)
 	if err != nil {
@@ -64,8 +64,9 @@ func (d *Discovery) forget(id string) {
 	d.warnUnsaved(d.identity.Forget(id))
 }
 
-// forgetStrangers drops the addresses of nodes that were removed while this one did not look. It reports whether it could
-// tell who belongs here: a node that is behind could need those whom it does not know yet.
+// forgetStrangers drops the addresses of nodes that were removed while this one did not look. It
+// reports whether it could tell who belongs here: a node that is behind could need those whom it
+// does not know yet.
 func (d *Discovery) forgetStrangers() bool {
 	if ready, _ := d.cfg.Ready(); !ready {
 		return false
@@ -85,9 +86,10 @@ func (d *Discovery) forgetStrangers() bool {
 	return true
 }
 
-// learnRecord remembers where a node is by its record, unless the record says what it had said before (recorded, by node). One that
-// has moved tells of it itself, and its record changes only when there is a leader again. So the records that are found at start
-// replace no known address either.
+// learnRecord remembers where a node is by its record, unless the record says what it had said
+// before (recorded, by node). One that has moved tells of it itself, and its record changes only
+// when there is a leader again. So the records that are found at start replace no known address
+// either.
 func (d *Discovery) learnRecord(recorded map[string]string, m *pb.Member, atStart bool) {
 	id := m.GetNodeId()
 	address := m.GetAddress()
@@ -139,7 +141,8 @@ func (d *Discovery) FollowMembers(ctx context.Context) error {
 		}
 		d.warnUnsaved(d.identity.Save())
 		if d.roster().spoke() {
-			// Each renewal is a change, and a pass reads every record. The directory has the urgent news.
+			// Each renewal is a change, and a pass reads every record. The directory has the urgent
+			// news.
 			changed = nil
 			later = time.After(timeralign.In(2 * strangerInterval))
 		}

@@ -76,5 +76,6 @@ func (d *Discovery) CheckAdmitted() error {
 	if d.admission.is() {
 		return nil
 	}
-	return status.Errorf(codes.Unavailable, "node %s has no data and has not been admitted to a cluster yet", d.cfg.NodeID)
+	return status.Errorf(codes.Unavailable, "node %s has no data and has not been admitted to a cluster yet",
+		d.cfg.NodeID)
 }

@@ -20,23 +20,33 @@ import (
 // bootstrap begins the cluster once exactly the expected nodes see each other.
 // Only the one with the smallest id writes the first configuration: there can be
 // no two first configurations. The others wait for its Raft messages.
-func (d *Discovery) bootstrap(ctx context.Context, answers map[string]*pb.HelloResponse, trouble string) (string, error) {
+func (d *Discovery) bootstrap(
+	ctx context.Context,
+	answers map[string]*pb.HelloResponse,
+	trouble string,
+) (string, error) {
 	ids := []string{d.cfg.NodeID}
 	for id, a := range answers {
 		if a.GetBootstrapExpect() == 0 {
 			continue // it waits to join, it does not begin
 		}
 		if int(a.GetBootstrapExpect()) != d.cfg.BootstrapExpect {
-			return "", fmt.Errorf("%w: node %s expects %d nodes, this one %d: give all nodes the same --bootstrap-expect", hastate.ErrPrecondition, id, a.GetBootstrapExpect(), d.cfg.BootstrapExpect)
+			return "", fmt.Errorf(
+				"%w: node %s expects %d nodes, this one %d: give all nodes the same --bootstrap-expect",
+				hastate.ErrPrecondition, id, a.GetBootstrapExpect(), d.cfg.BootstrapExpect,
+			)
 		}
 		ids = append(ids, id)
 	}
 	slices.Sort(ids)
 	if len(ids) > d.cfg.BootstrapExpect {
-		return "", fmt.Errorf("%w: %d nodes (%s) are trying to bootstrap a cluster of %d: start the extra nodes with --join and without --bootstrap-expect", hastate.ErrPrecondition, len(ids), strings.Join(ids, ", "), d.cfg.BootstrapExpect)
+		return "", fmt.Errorf("%w: %d nodes (%s) are trying to bootstrap a cluster of %d: "+
+			"start the extra nodes with --join and without --bootstrap-expect",
+			hastate.ErrPrecondition, len(ids), strings.Join(ids, ", "), d.cfg.BootstrapExpect)
 	}
 	if len(ids) < d.cfg.BootstrapExpect {
-		return fmt.Sprintf("%d of %d expected nodes discovered: %s%s", len(ids), d.cfg.BootstrapExpect, strings.Join(ids, ", "), trouble), nil
+		return fmt.Sprintf("%d of %d expected nodes discovered: %s%s",
+			len(ids), d.cfg.BootstrapExpect, strings.Join(ids, ", "), trouble), nil
 	}
 	if why := d.restoreMismatch(ids, answers); why != "" {
 		return why, nil
@@ -52,7 +62,8 @@ func (d *Discovery) bootstrap(ctx context.Context, answers map[string]*pb.HelloR
 		for other := range a.GetKnown() {
 			if _, answered := answers[other]; !answered && other != d.cfg.NodeID {
 				// It may begin a cluster with some of the same nodes.
-				return fmt.Sprintf("node %s also discovered node %s, which does not respond to this node%s", id, other, trouble), nil
+				return fmt.Sprintf("node %s also discovered node %s, which does not respond to this node%s",
+					id, other, trouble), nil
 			}
 		}
 	}
@@ -74,7 +85,11 @@ func newClusterID() string {
 // voters is the first configuration of a cluster.
 func voters(ids []string) (c raft.Configuration) {
 	for _, id := range ids {
-		c.Servers = append(c.Servers, raft.Server{Suffrage: raft.Voter, ID: raft.ServerID(id), Address: raft.ServerAddress(id)})
+		c.Servers = append(c.Servers, raft.Server{
+			Suffrage: raft.Voter,
+			ID:       raft.ServerID(id),
+			Address:  raft.ServerAddress(id),
+		})
 	}
 	return c
 }

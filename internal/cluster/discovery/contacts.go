@@ -14,11 +14,13 @@ import (
 )
 
 const (
-	// fewReplicas is the most replicas that all greet each other. With more, the cluster is a star around its voters.
+	// fewReplicas is the most replicas that all greet each other. With more, the cluster is a star
+	// around its voters.
 	fewReplicas = 5
 	// standIns is how many replicas stand in for the voters while none responds.
 	standIns = 2
-	// heardWithin is how long a node counts as running after its last Hello, when choosing whom to call.
+	// heardWithin is how long a node counts as running after its last Hello, when choosing whom to
+	// call.
 	heardWithin = 2 * ExchangeInterval
 	// greetBackEvery is how often a voter in a star greets a replica that greets it anyway.
 	greetBackEvery = 5 * ExchangeInterval
@@ -28,7 +30,8 @@ const (
 type roster struct {
 	voters   []string
 	replicas []string
-	// votes is set if this node is a voter, and star if replicas learn of each other from a directory.
+	// votes is set if this node is a voter, and star if replicas learn of each other from a
+	// directory.
 	votes, star bool
 }
 
@@ -64,9 +67,10 @@ func (r roster) spoke() bool { return r.star && !r.votes }
 
 func (r roster) all() []string { return slices.Concat(r.voters, r.replicas) }
 
-// Hubs returns the nodes that tell this one about the rest of a large cluster: the other voters, and for a replica that
-// reaches none of them, the stand-ins. A replica gets only those that respond, if any do. ok is false if this node must ask every
-// member itself, because the cluster is small or its voters are too old to relay. votes is whether this node is a voter.
+// Hubs returns the nodes that tell this one about the rest of a large cluster: the other voters,
+// and for a replica that reaches none of them, the stand-ins. A replica gets only those that
+// respond, if any do. ok is false if this node must ask every member itself, because the cluster is
+// small or its voters are too old to relay. votes is whether this node is a voter.
 func (d *Discovery) Hubs() (ids []string, votes, ok bool) {
 	r := d.roster()
 	ids, ok = d.hubs(r)
@@ -104,8 +108,8 @@ func (d *Discovery) hubs(r roster) ([]string, bool) {
 	return slices.Concat(r.voters, d.chooseStandIns(r)), true
 }
 
-// chooseStandIns returns the first replicas that have not failed lately, in an order that is the same on all nodes and
-// does not follow the hosts. It needs mu.
+// chooseStandIns returns the first replicas that have not failed lately, in an order that is the
+// same on all nodes and does not follow the hosts. It needs mu.
 func (d *Discovery) chooseStandIns(r roster) []string {
 	if !slices.Equal(d.standIns.of, r.replicas) {
 		order := append(slices.Clone(r.replicas), d.cfg.NodeID)
@@ -138,7 +142,8 @@ type failedStandIn struct {
 	until   time.Time
 }
 
-// noteStandIn records whether a stand-in has responded. One that has not is passed over for a while.
+// noteStandIn records whether a stand-in has responded. One that has not is passed over for a
+// while.
 func (d *Discovery) noteStandIn(id string, responded bool) {
 	if !responded {
 		d.transport.Disconnect(raft.ServerAddress(id)) // or it would be dialed every second from now on
@@ -157,12 +162,18 @@ func (d *Discovery) noteStandIn(id string, responded bool) {
 	f.until = time.Now().Add(f.backoff.Next())
 }
 
-// greetedLately reports whether a voter's round may skip a replica, because the two have just heard of each other.
+// greetedLately reports whether a voter's round may skip a replica, because the two have just heard
+// of each other.
 func (d *Discovery) greetedLately(r roster, id string) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	p := d.progress[id]
-	return r.star && r.votes && p.readsDirectory && time.Since(p.at) <= heardWithin && time.Since(p.reached) < greetBackEvery && !slices.Contains(r.voters, id)
+	return r.star &&
+		r.votes &&
+		p.readsDirectory &&
+		time.Since(p.at) <= heardWithin &&
+		time.Since(p.reached) < greetBackEvery &&
+		!slices.Contains(r.voters, id)
 }
 
 // reachedLately reports whether a member responds to this node's greetings. It needs mu.
@@ -174,7 +185,8 @@ func (d *Discovery) reachedLately(r roster, id string) bool {
 	return time.Since(d.progress[id].reached) <= limit
 }
 
-// contacts returns the nodes that this one greets, and those of them that it asks for their directory.
+// contacts returns the nodes that this one greets, and those of them that it asks for their
+// directory.
 func (d *Discovery) contacts(r roster) (ids, hubs []string) {
 	hubs, ok := d.hubs(r)
 	if !ok || r.votes {

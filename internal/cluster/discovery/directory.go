@@ -33,19 +33,37 @@ type gateEntry struct{ address, pass, certificate string }
 
 func entryOf(g greeting) entry {
 	e := entry{
-		id: g.GetNodeId(), address: g.GetAddress(), version: g.GetVersion(), profile: g.GetProfile(), boot: g.GetBootId(), admission: g.GetAdmission(),
-		level: g.GetFeatureLevel(), roleCertificate: g.GetRoleCertificate(), readsDirectory: g.GetReadsDirectory(),
+		id:              g.GetNodeId(),
+		address:         g.GetAddress(),
+		version:         g.GetVersion(),
+		profile:         g.GetProfile(),
+		boot:            g.GetBootId(),
+		admission:       g.GetAdmission(),
+		level:           g.GetFeatureLevel(),
+		roleCertificate: g.GetRoleCertificate(),
+		readsDirectory:  g.GetReadsDirectory(),
 	}
 	if req, ok := g.(*pb.HelloRequest); ok {
-		e.gate = gateEntry{req.GetGate().GetAddress(), req.GetGate().GetPass(), string(req.GetGate().GetCertificateSha256())}
+		e.gate = gateEntry{
+			req.GetGate().GetAddress(),
+			req.GetGate().GetPass(),
+			string(req.GetGate().GetCertificateSha256()),
+		}
 	}
 	return e
 }
 
 func (e entry) hello() *pb.HelloRequest {
 	h := &pb.HelloRequest{
-		NodeId: e.id, Address: e.address, Version: e.version, Profile: e.profile, BootId: e.boot, Admission: e.admission,
-		FeatureLevel: e.level, RoleCertificate: e.roleCertificate, ReadsDirectory: e.readsDirectory,
+		NodeId:          e.id,
+		Address:         e.address,
+		Version:         e.version,
+		Profile:         e.profile,
+		BootId:          e.boot,
+		Admission:       e.admission,
+		FeatureLevel:    e.level,
+		RoleCertificate: e.roleCertificate,
+		ReadsDirectory:  e.readsDirectory,
 	}
 	if e.gate.address != "" {
 		h.Gate = &pb.Gate{Address: e.gate.address, Pass: e.gate.pass, CertificateSha256: []byte(e.gate.certificate)}
@@ -69,7 +87,8 @@ func (o *ownDirectory) expire() {
 	o.built = time.Time{}
 }
 
-// directory returns what this node knows of the replicas, without the entries if the caller has their version.
+// directory returns what this node knows of the replicas, without the entries if the caller has
+// their version.
 func (d *Discovery) directory(version string) *pb.Directory {
 	o := &d.own
 	o.mu.Lock()
@@ -123,7 +142,8 @@ type directoryCopy struct {
 	entries []entry
 }
 
-// readDirectory takes from a hub's directory what is newer than this node's own knowledge. The ages count from asked.
+// readDirectory takes from a hub's directory what is newer than this node's own knowledge. The ages
+// count from asked.
 func (d *Discovery) readDirectory(hub string, dir *pb.Directory, asked time.Time) {
 	for _, e := range d.mergeDirectory(hub, dir, asked) {
 		d.noteAddress(e.id, e.address, e.admission)
@@ -160,7 +180,8 @@ func (d *Discovery) mergeDirectory(hub string, dir *pb.Directory, asked time.Tim
 	}
 	const oldest = 365 * 24 * time.Hour // so that no age overflows
 	for i, e := range known.entries {
-		at := asked.Add(-time.Duration(min(dir.GetAgeMs()[i], clock.Millis(oldest))) * time.Millisecond) //nolint:gosec // bounded
+		//nolint:gosec // bounded
+		at := asked.Add(-time.Duration(min(dir.GetAgeMs()[i], clock.Millis(oldest))) * time.Millisecond)
 		before := d.progress[e.id]
 		if !isReplica[e.id] || !at.After(before.at) || e.admission < before.admission {
 			continue
@@ -168,7 +189,13 @@ func (d *Discovery) mergeDirectory(hub string, dir *pb.Directory, asked time.Tim
 		if e != before.entry || !before.relayed {
 			changed = append(changed, e)
 		}
-		d.progress[e.id] = progress{entry: e, applied: dir.GetAppliedIndex()[i], at: at, relayed: true, reached: before.reached}
+		d.progress[e.id] = progress{
+			entry:   e,
+			applied: dir.GetAppliedIndex()[i],
+			at:      at,
+			relayed: true,
+			reached: before.reached,
+		}
 	}
 	return changed
 }

@@ -105,7 +105,8 @@ type Discovery struct {
 	directories      map[string]directoryCopy
 	voterDirectoryAt time.Time
 	standIns         standInState
-	// spokeSince is when this node first found itself a replica in a star. The voters get time to respond from then.
+	// spokeSince is when this node first found itself a replica in a star. The voters get time to
+	// respond from then.
 	spokeSince time.Time
 	// due has the arguments of GreetSoon. announce is set by announceGate, last at announced.
 	due       map[string]bool
@@ -118,9 +119,18 @@ func New(cfg Config) *Discovery {
 	var boot [8]byte
 	_, _ = rand.Read(boot[:]) // it never fails
 	d := &Discovery{
-		cfg: cfg, log: cfg.Logger, bootID: hex.EncodeToString(boot[:]), identity: cfg.Dir.Identity, machine: cfg.Dir.State, hadState: cfg.Dir.HadState,
-		GreetEvery: ExchangeInterval, GreetDue: make(chan struct{}, 1), lookupHost: net.DefaultResolver.LookupHost, progress: map[string]progress{},
-		directories: map[string]directoryCopy{}, standIns: standInState{failed: map[string]*failedStandIn{}},
+		cfg:         cfg,
+		log:         cfg.Logger,
+		bootID:      hex.EncodeToString(boot[:]),
+		identity:    cfg.Dir.Identity,
+		machine:     cfg.Dir.State,
+		hadState:    cfg.Dir.HadState,
+		GreetEvery:  ExchangeInterval,
+		GreetDue:    make(chan struct{}, 1),
+		lookupHost:  net.DefaultResolver.LookupHost,
+		progress:    map[string]progress{},
+		directories: map[string]directoryCopy{},
+		standIns:    standInState{failed: map[string]*failedStandIn{}},
 	}
 	d.handshakes.due = make(chan struct{}, 1)
 	if d.hadState || d.identity.Admitted() {
@@ -140,7 +150,8 @@ func (d *Discovery) Bind(r *raft.Raft, t *transport.Transport) {
 // Suspended reports whether this node must take no part in Raft: see Suspension.
 func (d *Discovery) Suspended() bool { return d.conflict.Load() != nil || d.cfg.Generation.Removed() }
 
-// Problems has a line for a failed join, a suspension, each rejected handshake and each node of another cluster.
+// Problems has a line for a failed join, a suspension, each rejected handshake and each node of
+// another cluster.
 func (d *Discovery) Problems() []string {
 	own := slices.DeleteFunc([]string{d.JoinProblem(), d.Suspension()}, func(why string) bool { return why == "" })
 	return slices.Concat(own, d.handshakeProblems(), d.foreign.problems(d.cfg.Clock.Now()))

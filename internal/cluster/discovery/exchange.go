@@ -30,7 +30,8 @@ type progress struct {
 	at      time.Time
 	// relayed is set if the news is from a directory.
 	relayed bool
-	// reached is when it last responded over the transport, at the address that this node has for it.
+	// reached is when it last responded over the transport, at the address that this node has for
+	// it.
 	reached time.Time
 }
 
@@ -53,7 +54,8 @@ func (d *Discovery) noteProgress(g greeting) (newGate bool) {
 	return before.gate.address != "" && before.gate != e.gate
 }
 
-// standInDelay is how much longer relayed news may take without the voters: the replicas must first turn to the stand-ins.
+// standInDelay is how much longer relayed news may take without the voters: the replicas must first
+// turn to the stand-ins.
 const standInDelay = heardWithin + 2*ExchangeInterval
 
 // Seen is what membership knows of another node.
@@ -61,7 +63,13 @@ func (d *Discovery) Seen(id raft.ServerID) (member.Seen, bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	p, ok := d.progress[string(id)]
-	seen := member.Seen{Applied: p.applied, Version: p.version, FeatureLevel: p.level, RoleCertificate: p.roleCertificate, Age: time.Since(p.at)}
+	seen := member.Seen{
+		Applied:         p.applied,
+		Version:         p.version,
+		FeatureLevel:    p.level,
+		RoleCertificate: p.roleCertificate,
+		Age:             time.Since(p.at),
+	}
 	if p.relayed && time.Since(d.voterDirectoryAt) > ExchangeInterval*3/2 {
 		seen.Grace = standInDelay
 	}
@@ -74,8 +82,9 @@ const ExchangeInterval = time.Second
 // maxGreetings is how many may be under way: each is over after helloTimeout.
 const maxGreetings = 2 * datadir.MaxAddresses
 
-// Exchange greets this node's contacts until ctx ends. A Hello carries addresses that changed, applied indexes for the
-// promotion of replicas, versions, and gates, for which others may wait: see GreetSoon.
+// Exchange greets this node's contacts until ctx ends. A Hello carries addresses that changed,
+// applied indexes for the promotion of replicas, versions, and gates, for which others may wait:
+// see GreetSoon.
 func (d *Discovery) Exchange(ctx context.Context) error {
 	var greetings errgroup.Group // one that waits for a dead node keeps up no other
 	greetings.SetLimit(maxGreetings)
@@ -129,8 +138,9 @@ func (d *Discovery) GreetSoon(id string) {
 	retry.Wake(d.GreetDue)
 }
 
-// announceGate has the leader of a star tell the replicas to read its directory now, because their gates cannot reach a
-// replaced gate until they have. When many gates change, the regular rounds carry most of the news.
+// announceGate has the leader of a star tell the replicas to read its directory now, because their
+// gates cannot reach a replaced gate until they have. When many gates change, the regular rounds
+// carry most of the news.
 func (d *Discovery) announceGate() {
 	d.own.expire()
 	if d.raft.State() != raft.Leader || !d.roster().star {
@@ -145,7 +155,8 @@ func (d *Discovery) announceGate() {
 	}
 }
 
-// exchangeWith greets one node, and reads its directory if it is a hub. It reports whether the node has responded as a member.
+// exchangeWith greets one node, and reads its directory if it is a hub. It reports whether the node
+// has responded as a member.
 func (d *Discovery) exchangeWith(ctx context.Context, id string, hub, announce bool) bool {
 	ctx, cancel := context.WithTimeout(ctx, helloTimeout)
 	defer cancel()
@@ -185,8 +196,9 @@ func (d *Discovery) noteReached(id string) {
 	}
 }
 
-// CanLead waits until another node could take over leadership at once: it answers over the connection that raft offers it
-// leadership on, which may still have to be made after it was started anew, and follows with all that is committed.
+// CanLead waits until another node could take over leadership at once: it answers over the
+// connection that raft offers it leadership on, which may still have to be made after it was
+// started anew, and follows with all that is committed.
 func (d *Discovery) CanLead(ctx context.Context, id raft.ServerID) error {
 	client, err := d.client(string(id))
 	if err != nil {
@@ -209,15 +221,19 @@ func (d *Discovery) CanLead(ctx context.Context, id raft.ServerID) error {
 	return nil
 }
 
-// OtherProfiles names the nodes that go by other timeouts: a leader that speaks as seldom as its own allow is taken for dead by
-// those that wait for less. It is apart from Problems, since each node would say it of each other one.
+// OtherProfiles names the nodes that go by other timeouts: a leader that speaks as seldom as its
+// own allow is taken for dead by those that wait for less. It is apart from Problems, since each
+// node would say it of each other one.
 func (d *Discovery) OtherProfiles() []string {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	var lines []string
 	for _, id := range slices.Sorted(maps.Keys(d.progress)) {
 		if theirs := d.progress[id].profile; theirs != "" && theirs != d.cfg.Profile {
-			lines = append(lines, fmt.Sprintf("node %s has the profile %q, this one %q: give all nodes the same --profile", id, theirs, d.cfg.Profile))
+			lines = append(lines, fmt.Sprintf(
+				"node %s has the profile %q, this one %q: give all nodes the same --profile",
+				id, theirs, d.cfg.Profile,
+			))
 		}
 	}
 	return lines

@@ -52,11 +52,17 @@ func (e *existingClusters) first() (node, cluster string) {
 // whyNotBootstrap says what forbids a new cluster now, empty if nothing does.
 func (d *Discovery) whyNotBootstrap() string {
 	if node, cluster := d.existing.first(); node != "" {
-		return fmt.Sprintf("not bootstrapping: node %.64q belongs to the existing cluster %.64q, which does not respond now; "+
-			"if that cluster is permanently gone, restart this node", node, cluster)
+		return fmt.Sprintf(
+			"not bootstrapping: node %.64q belongs to the existing cluster %.64q, which does not respond now; "+
+				"if that cluster is permanently gone, restart this node",
+			node, cluster,
+		)
 	}
 	if d.identity.Admission(d.cfg.NodeID) > 0 {
-		return fmt.Sprintf("not bootstrapping: this node was admitted to the existing cluster %s, which does not respond now", d.identity.ClusterID())
+		return fmt.Sprintf(
+			"not bootstrapping: this node was admitted to the existing cluster %s, which does not respond now",
+			d.identity.ClusterID(),
+		)
 	}
 	// No cluster can know a port that the kernel has just chosen.
 	_, port, _ := net.SplitHostPort(d.cfg.Listen)

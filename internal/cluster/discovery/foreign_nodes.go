@@ -96,16 +96,26 @@ func (d *Discovery) noteForeignAt(e endpoint, cluster string) {
 	for _, m := range d.machine.Members() {
 		if id := m.GetNodeId(); m.GetAddress() == e.address && id != d.cfg.NodeID {
 			what = "the address of member " + id
-			fix = fmt.Sprintf("if %s lost its disk and bootstrapped that cluster, stop it now, as it may serve a second primary; otherwise start %s elsewhere, or remove the member", id, id)
+			fix = fmt.Sprintf("if %s lost its disk and bootstrapped that cluster, stop it now, "+
+				"as it may serve a second primary; otherwise start %s elsewhere, or remove the member",
+				id, id)
 		}
 	}
-	d.noteForeign(e.String(), fmt.Sprintf("%s, %s, responds as a node of another cluster (%.64q) and is ignored: %s", e, what, cluster, fix))
+	d.noteForeign(
+		e.String(),
+		fmt.Sprintf("%s, %s, responds as a node of another cluster (%.64q) and is ignored: %s", e, what, cluster, fix),
+	)
 }
 
 // noteForeignCaller reports that another cluster expects one of its nodes at this node's address.
 func (d *Discovery) noteForeignCaller(g greeting) {
-	d.noteForeign("from "+g.GetClusterId(), fmt.Sprintf("node %.64q at %.256q of another cluster (%.64q) expects a peer at this address and is refused: "+
-		"check its --join list and members; if this node was one of them and bootstrapped again on an empty disk, stop it", g.GetNodeId(), g.GetAddress(), g.GetClusterId()))
+	d.noteForeign(
+		"from "+g.GetClusterId(),
+		fmt.Sprintf("node %.64q at %.256q of another cluster (%.64q) expects a peer at this address and is refused: "+
+			"check its --join list and members; "+
+			"if this node was one of them and bootstrapped again on an empty disk, stop it",
+			g.GetNodeId(), g.GetAddress(), g.GetClusterId()),
+	)
 }
 
 func (d *Discovery) noteForeign(key, problem string) {

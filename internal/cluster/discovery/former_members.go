@@ -15,7 +15,8 @@ const removedAdvice = "the cluster was recovered without this node ('hactl recov
 
 var errGeneration = errors.New("a node that a recovery has separated from this one runs there")
 
-// CheckMember sends a client on to its next endpoint if a recovery has removed this node, which will never have a leader again.
+// CheckMember sends a client on to its next endpoint if a recovery has removed this node, which
+// will never have a leader again.
 func (d *Discovery) CheckMember() error {
 	if !d.cfg.Generation.Removed() {
 		return nil
@@ -36,8 +37,12 @@ func (d *Discovery) checkGeneration(g greeting) error {
 			d.log.Warn("cannot record that this node was removed; it is kept in memory", "error", err)
 		}
 		if g.GetGeneration() < own.Recovered() && !own.Removed() && g.GetNodeId() != "" {
-			d.noteForeign("former "+g.GetNodeId(), fmt.Sprintf("former member %.64q at %.256q, which 'hactl recover' removed, is running and is refused: "+
-				"to rejoin, stop it, move its data directory aside, and start it with --join", g.GetNodeId(), g.GetAddress()))
+			d.noteForeign(
+				"former "+g.GetNodeId(),
+				fmt.Sprintf("former member %.64q at %.256q, which 'hactl recover' removed, is running and is refused: "+
+					"to rejoin, stop it, move its data directory aside, and start it with --join", g.GetNodeId(),
+					g.GetAddress()),
+			)
 		}
 		if g.GetGeneration() != own.Current() {
 			return errGeneration

@@ -19,8 +19,8 @@ import (
 	"github.com/hastate/hastate/transport"
 )
 
-// handshakeEvery is how often a new connection to each member is tried. In a star, replicas do not check each other,
-// and a replica and a voter check each other once in handshakeRounds.
+// handshakeEvery is how often a new connection to each member is tried. In a star, replicas do not
+// check each other, and a replica and a voter check each other once in handshakeRounds.
 const handshakeEvery, handshakeRounds = 5 * time.Second, 12
 
 // handshakes has what the last new connections to the members have shown.
@@ -68,7 +68,10 @@ func (d *Discovery) CheckHandshakes(ctx context.Context) error {
 }
 
 func (d *Discovery) checkHandshake(ctx context.Context, id raft.ServerID) {
-	ctx, cancel := context.WithTimeout(transport.Outgoing(ctx, d.identity.ClusterID(), raft.ServerID(d.cfg.NodeID), id), 2*helloTimeout)
+	ctx, cancel := context.WithTimeout(
+		transport.Outgoing(ctx, d.identity.ClusterID(), raft.ServerID(d.cfg.NodeID), id),
+		2*helloTimeout,
+	)
 	defer cancel()
 	d.handshakes.checked.Store(id, d.handshakes.changes.Load())
 	conn, err := d.DialMember(id)
@@ -82,7 +85,9 @@ func (d *Discovery) checkHandshake(ctx context.Context, id raft.ServerID) {
 		d.handshakes.rejected.Delete(id)
 	} else if cause := neterr.RejectedHandshake(err); cause != "" {
 		if _, known := d.handshakes.rejected.Swap(id, cause); !known {
-			d.log.Error("new TLS connections to a member fail: fix the certificates before any node restarts", "member", id, "error", cause)
+			d.log.Error("new TLS connections to a member fail: fix the certificates before any node restarts",
+				"member", id,
+				"error", cause)
 		}
 	}
 }
@@ -92,8 +97,10 @@ func (d *Discovery) handshakeProblems() (lines []string) {
 	configuration, _ := d.machine.Configuration()
 	for _, server := range configuration.Servers {
 		if cause, ok := d.handshakes.rejected.Load(server.ID); ok && d.cfg.Answers(server.ID) {
-			lines = append(lines, fmt.Sprintf("new TLS connections to %s fail (%.512s), so the next restart or network interruption separates the two nodes: "+
-				"fix their certificates and CA files first", server.ID, cause))
+			lines = append(lines, fmt.Sprintf("new TLS connections to %s fail (%.512s), "+
+				"so the next restart or network interruption separates the two nodes: "+
+				"fix their certificates and CA files first",
+				server.ID, cause))
 		}
 	}
 	return lines

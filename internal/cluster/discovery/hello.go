@@ -60,20 +60,23 @@ func (d *Discovery) warnUnsaved(err error) {
 	}
 }
 
-// checkReplaced refuses a node that was removed, and whose id another one has since. With its old data it would be a second
-// voter of that id. One that is not in the cluster yet has no number.
+// checkReplaced refuses a node that was removed, and whose id another one has since. With its old
+// data it would be a second voter of that id. One that is not in the cluster yet has no number.
 func (d *Discovery) checkReplaced(g greeting) error {
 	cluster := d.identity.ClusterID()
 	id := g.GetNodeId()
 	if newest := d.identity.Admission(id); cluster != "" && g.GetClusterId() == cluster && g.GetAdmission() < newest {
-		return fmt.Errorf("%w: node id %q is in use by another node, which was admitted after this one was removed: stop this one; to add its host again, start a node with a new id and a new --data-dir", hastate.ErrAlreadyExists, id)
+		return fmt.Errorf("%w: node id %q is in use by another node, which was admitted after this one was removed: "+
+			"stop this one; to add its host again, start a node with a new id and a new --data-dir",
+			hastate.ErrAlreadyExists, id)
 	}
 	return nil
 }
 
-// checkReturned refuses a node that is not the one that it was: see checkReplaced. Nor may it have been started from an older
-// copy of its data: it has forgotten what it acknowledged. Only those notice that have heard from it before and have run since,
-// and what it does until it has asked them is done.
+// checkReturned refuses a node that is not the one that it was: see checkReplaced. Nor may it have
+// been started from an older copy of its data: it has forgotten what it acknowledged. Only those
+// notice that have heard from it before and have run since, and what it does until it has asked
+// them is done.
 func (d *Discovery) checkReturned(g greeting) error {
 	if err := d.checkReplaced(g); err != nil {
 		return err
@@ -83,7 +86,9 @@ func (d *Discovery) checkReturned(g greeting) error {
 	d.mu.Unlock()
 	restarted := before.boot != g.GetBootId() && before.admission == g.GetAdmission() && g.GetClusterId() != ""
 	if found := g.GetFoundIndex(); restarted && found > 0 && found < before.applied {
-		return fmt.Errorf("%w: node %q had applied log entry %d, but was started with data only up to %d, probably an older copy: start it with its current data directory; if that is lost, replace the member", hastate.ErrAlreadyExists, g.GetNodeId(), before.applied, found)
+		return fmt.Errorf("%w: node %q had applied log entry %d, but was started with data only up to %d, "+
+			"probably an older copy: start it with its current data directory; if that is lost, replace the member",
+			hastate.ErrAlreadyExists, g.GetNodeId(), before.applied, found)
 	}
 	return nil
 }
@@ -95,7 +100,8 @@ func (d *Discovery) checkReturned(g greeting) error {
 func (d *Discovery) believes(g greeting) bool {
 	mine := d.identity.ClusterID()
 	if mine == "" {
-		// A whole fleet may be waiting to join. The founders must all reach each node that one of them knows.
+		// A whole fleet may be waiting to join. The founders must all reach each node that one of
+		// them knows.
 		_, known := d.identity.Address(g.GetNodeId())
 		waits := g.GetClusterId() == "" && g.GetBootstrapExpect() == 0
 		return !waits || known || d.cfg.BootstrapExpect > 0 && d.Peers() < d.cfg.BootstrapExpect
@@ -139,28 +145,45 @@ func (d *Discovery) Introduce() *pb.HelloRequest {
 // Hello answers another node that looks for its cluster. A node with our id and
 // another boot is refused: two processes with one id could vote twice.
 func (d *Discovery) Hello(ctx context.Context, req *pb.HelloRequest) (*pb.HelloResponse, error) {
-	// First: a node of another cluster may have our id, and an address that was one of this cluster's. It must not end for that.
+	// First: a node of another cluster may have our id, and an address that was one of this
+	// cluster's. It must not end for that.
 	if err := d.checkStranger(req); err != nil {
 		return nil, err
 	}
 	if d.checkGeneration(req) != nil {
 		me := d.Introduce() // enough for the caller to find out which of the two was removed
-		return &pb.HelloResponse{ClusterId: me.GetClusterId(), Generation: me.GetGeneration(), Recovered: me.GetRecovered()}, nil
+		return &pb.HelloResponse{
+			ClusterId:  me.GetClusterId(),
+			Generation: me.GetGeneration(),
+			Recovered:  me.GetRecovered(),
+		}, nil
 	}
 	if req.GetNodeId() == d.cfg.NodeID && req.GetBootId() != d.bootID {
 		if req.GetAdmission() > d.identity.Admission(d.cfg.NodeID) {
 			// This one was removed, and will hear of it. It must not end the other.
-			return nil, status.Errorf(codes.Unavailable, "the node at %s is an older node with the id %q, which was removed: stop it", d.cfg.Advertise, d.cfg.NodeID)
+			return nil, status.Errorf(
+				codes.Unavailable,
+				"the node at %s is an older node with the id %q, which was removed: stop it",
+				d.cfg.Advertise, d.cfg.NodeID,
+			)
 		}
 		if d.conflict.Load() != nil {
 			// This one has yielded. It must not suspend the other too.
-			return nil, status.Errorf(codes.Unavailable, "the node at %s is a suspended node with the id %q: stop it", d.cfg.Advertise, d.cfg.NodeID)
+			return nil, status.Errorf(codes.Unavailable, "the node at %s is a suspended node with the id %q: stop it",
+				d.cfg.Advertise, d.cfg.NodeID)
 		}
 		if d.identity.ClusterID() == "" && req.GetClusterId() != "" {
 			// This one is new, and has a copy of the other's settings.
-			return nil, status.Errorf(codes.Unavailable, "the node at %s is a new node with the id %q, which is already in use: stop it", d.cfg.Advertise, d.cfg.NodeID)
+			return nil, status.Errorf(
+				codes.Unavailable,
+				"the node at %s is a new node with the id %q, which is already in use: stop it",
+				d.cfg.Advertise, d.cfg.NodeID,
+			)
 		}
-		return nil, fmt.Errorf("%w: node id %q is in use by a running node at %s: give this one its own id, or stop the other", hastate.ErrAlreadyExists, d.cfg.NodeID, d.cfg.Advertise)
+		return nil, fmt.Errorf(
+			"%w: node id %q is in use by a running node at %s: give this one its own id, or stop the other",
+			hastate.ErrAlreadyExists, d.cfg.NodeID, d.cfg.Advertise,
+		)
 	}
 	before, moved := d.identity.Address(req.GetNodeId())
 	var directory *pb.Directory
@@ -175,7 +198,8 @@ func (d *Discovery) Hello(ctx context.Context, req *pb.HelloRequest) (*pb.HelloR
 	}
 	me := d.Introduce()
 	known := map[string]string{}
-	// Only a survey reads the addresses, and it calls no node by its ID. The members' exchange does, once a second.
+	// Only a survey reads the addresses, and it calls no node by its ID. The members' exchange
+	// does, once a second.
 	if _, _, to := transport.Incoming(ctx); to == "" {
 		known = d.identity.Addresses()
 		if r := d.rosterOf(d.raft.GetConfiguration().Configuration()); r.star {
@@ -190,12 +214,28 @@ func (d *Discovery) Hello(ctx context.Context, req *pb.HelloRequest) (*pb.HelloR
 	known[d.cfg.NodeID] = d.cfg.Advertise
 	leaderAddress, leaderID := d.Leader()
 	return &pb.HelloResponse{
-		NodeId: me.GetNodeId(), Address: me.GetAddress(), ClusterId: me.GetClusterId(), BootId: me.GetBootId(),
-		Restores: d.cfg.Restore != nil, JoinProblem: d.JoinProblem(),
-		BootstrapExpect: me.GetBootstrapExpect(), HasState: d.hasState(), LeaderId: leaderID, LeaderAddress: leaderAddress,
-		Version: me.GetVersion(), AppliedIndex: me.GetAppliedIndex(), Known: known, Admission: me.GetAdmission(), Profile: me.GetProfile(),
-		FoundIndex: me.GetFoundIndex(), FeatureLevel: me.GetFeatureLevel(), RoleCertificate: me.GetRoleCertificate(),
-		Generation: me.GetGeneration(), Recovered: me.GetRecovered(), ReadsDirectory: true, Directory: directory,
+		NodeId:          me.GetNodeId(),
+		Address:         me.GetAddress(),
+		ClusterId:       me.GetClusterId(),
+		BootId:          me.GetBootId(),
+		Restores:        d.cfg.Restore != nil,
+		JoinProblem:     d.JoinProblem(),
+		BootstrapExpect: me.GetBootstrapExpect(),
+		HasState:        d.hasState(),
+		LeaderId:        leaderID,
+		LeaderAddress:   leaderAddress,
+		Version:         me.GetVersion(),
+		AppliedIndex:    me.GetAppliedIndex(),
+		Known:           known,
+		Admission:       me.GetAdmission(),
+		Profile:         me.GetProfile(),
+		FoundIndex:      me.GetFoundIndex(),
+		FeatureLevel:    me.GetFeatureLevel(),
+		RoleCertificate: me.GetRoleCertificate(),
+		Generation:      me.GetGeneration(),
+		Recovered:       me.GetRecovered(),
+		ReadsDirectory:  true,
+		Directory:       directory,
 	}, nil
 }
 
@@ -233,7 +273,8 @@ func (d *Discovery) checkStranger(req *pb.HelloRequest) error {
 	mine := d.identity.ClusterID()
 	if mine != "" && req.GetClusterId() != "" && req.GetClusterId() != mine {
 		d.noteForeignCaller(req)
-		return fmt.Errorf("%w: node %q belongs to cluster %s, this is cluster %s: correct its join list", hastate.ErrPrecondition, req.GetNodeId(), req.GetClusterId(), mine)
+		return fmt.Errorf("%w: node %q belongs to cluster %s, this is cluster %s: correct its join list",
+			hastate.ErrPrecondition, req.GetNodeId(), req.GetClusterId(), mine)
 	}
 	return input.CheckName("node id", req.GetNodeId())
 }

@@ -25,8 +25,8 @@ import (
 )
 
 const (
-	// joinInterval is the time between two rounds of asking the join list. For a node that is not a founder, it
-	// grows to maxJoinInterval.
+	// joinInterval is the time between two rounds of asking the join list. For a node that is not a
+	// founder, it grows to maxJoinInterval.
 	joinInterval, maxJoinInterval = 100 * time.Millisecond, 2 * time.Second
 	// helloTimeout bounds one question to one address.
 	helloTimeout = time.Second
@@ -97,7 +97,10 @@ func (d *Discovery) enterOnce(ctx context.Context, round int) (string, error) {
 		return "", fmt.Errorf("%w: %s", hastate.ErrAlreadyExists, s.conflict.reason)
 	}
 	if len(s.joinClusters) > 1 {
-		return fmt.Sprintf("the join addresses %q belong to different clusters: leave only those of one cluster in --join", slices.Sorted(maps.Values(s.joinClusters))), nil
+		return fmt.Sprintf(
+			"the join addresses %q belong to different clusters: leave only those of one cluster in --join",
+			slices.Sorted(maps.Values(s.joinClusters)),
+		), nil
 	}
 	answers := s.answers
 	trouble := s.trouble()
@@ -119,7 +122,9 @@ func (d *Discovery) enterOnce(ctx context.Context, round int) (string, error) {
 		return d.bootstrap(ctx, answers, trouble)
 	}
 	if len(d.cfg.Join) == 0 {
-		return "", fmt.Errorf("%w: data directory %s is empty and there is no cluster to join: set --join, or --bootstrap-expect to bootstrap a new cluster", hastate.ErrPrecondition, d.cfg.Dir.Path())
+		return "", fmt.Errorf("%w: data directory %s is empty and there is no cluster to join: "+
+			"set --join, or --bootstrap-expect to bootstrap a new cluster",
+			hastate.ErrPrecondition, d.cfg.Dir.Path())
 	}
 	return "no cluster member responded at the join addresses" + trouble, nil
 }
@@ -140,8 +145,8 @@ func (d *Discovery) joinExisting(ctx context.Context, seen *pb.HelloResponse) (s
 			return "", err
 		}
 		if d.identity.Admitted() {
-			// It is one of those that began the cluster, and stays admitted until the leader has called, which pins it: it
-			// may have to be started again first, with another address.
+			// It is one of those that began the cluster, and stays admitted until the leader has
+			// called, which pins it: it may have to be started again first, with another address.
 			return "waiting to be contacted by the leader", nil
 		}
 		if err := d.identity.Join(reply.GetClusterId(), reply.GetAdmission()); err != nil {
@@ -186,7 +191,9 @@ func (d *Discovery) silentVoters() []string {
 	configuration, _ := d.machine.Configuration()
 	for _, s := range configuration.Servers {
 		at, ok := d.transport.LastAnswered(s.ID)
-		if s.Suffrage == raft.Voter && string(s.ID) != d.cfg.NodeID && (!ok || d.cfg.Clock.Now().Sub(at) > 2*strangerInterval) {
+		if s.Suffrage == raft.Voter &&
+			string(s.ID) != d.cfg.NodeID &&
+			(!ok || d.cfg.Clock.Now().Sub(at) > 2*strangerInterval) {
 			silent = append(silent, string(s.ID))
 		}
 	}
@@ -201,8 +208,13 @@ func (d *Discovery) askToJoin(ctx context.Context, address string) (reply *pb.Jo
 	ctx = transport.Outgoing(ctx, d.identity.ClusterID(), raft.ServerID(d.cfg.NodeID), "")
 	err = d.call(endpoint{address, address}, func(conn *grpc.ClientConn) error {
 		reply, err = pb.NewPeerServiceClient(conn).Join(d.cfg.Generation.Outgoing(ctx), &pb.JoinRequest{
-			NodeId: d.cfg.NodeID, Address: d.cfg.Advertise, Replica: d.cfg.Replica, Empty: !d.hasState() && !d.admission.is(), Version: d.cfg.Version,
-			Admission: d.identity.Admission(d.cfg.NodeID), FeatureLevel: feature.Highest,
+			NodeId:       d.cfg.NodeID,
+			Address:      d.cfg.Advertise,
+			Replica:      d.cfg.Replica,
+			Empty:        !d.hasState() && !d.admission.is(),
+			Version:      d.cfg.Version,
+			Admission:    d.identity.Admission(d.cfg.NodeID),
+			FeatureLevel: feature.Highest,
 		})
 		return err
 	})
@@ -218,7 +230,11 @@ type membership struct {
 // Join implements api.Membership.
 func (m membership) Join(ctx context.Context, req *pb.JoinRequest) (*pb.JoinResponse, error) {
 	if !req.GetEmpty() {
-		err := m.d.checkReplaced(&pb.HelloRequest{NodeId: req.GetNodeId(), ClusterId: m.d.identity.ClusterID(), Admission: req.GetAdmission()})
+		err := m.d.checkReplaced(&pb.HelloRequest{
+			NodeId:    req.GetNodeId(),
+			ClusterId: m.d.identity.ClusterID(),
+			Admission: req.GetAdmission(),
+		})
 		if err != nil {
 			return nil, err
 		}

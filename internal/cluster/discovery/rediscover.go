@@ -46,7 +46,9 @@ func (d *Discovery) Conflict() string {
 func (d *Discovery) setConflict(c *conflict) {
 	switch before := d.conflict.Swap(c); {
 	case c != nil && before == nil:
-		d.log.Error("node ID conflict: this node stops voting and serving until it is resolved, and keeps its data", "reported_by", c.at.String(), "reason", c.reason)
+		d.log.Error("node ID conflict: this node stops voting and serving until it is resolved, and keeps its data",
+			"reported_by", c.at.String(),
+			"reason", c.reason)
 	case c == nil && before != nil:
 		d.log.Info("node ID conflict resolved: this node resumes voting and serving")
 	}
@@ -77,12 +79,14 @@ func (d *Discovery) rediscover(ctx context.Context) error {
 			due = time.Time{}
 			backoff.Reset()
 			d.conns.reset(true)
-		case leaderless && (!r.spoke() || alone <= 3 || time.Now().After(due)): // a quorum needs the voters to find each other
+		case leaderless && (!r.spoke() || alone <= 3 || time.Now().After(due)):
+			// A quorum needs the voters to find each other.
 			due = time.Now().Add(backoff.Next())
 			err = d.searchForLeader(ctx, alone == 3)
 		case !leaderless && time.Now().After(due):
 			due = time.Now().Add(backoff.Next() - strangerInterval/2)
-			// A node that follows a leader is the one that the cluster counts on, whoever else has its ID.
+			// A node that follows a leader is the one that the cluster counts on, whoever else has
+			// its ID.
 			_, err = d.search(ctx, false)
 		}
 		if err != nil {
@@ -103,15 +107,18 @@ func (d *Discovery) missesMember(r roster) bool {
 	return slices.ContainsFunc(ids, func(id string) bool { return !d.reachedLately(r, id) })
 }
 
-// needNotAsk returns the addresses of the members that respond, except for a star's voters and a few, who may know where the
-// others are. They are the same few each time, so that their connections are reused.
+// needNotAsk returns the addresses of the members that respond, except for a star's voters and a
+// few, who may know where the others are. They are the same few each time, so that their
+// connections are reused.
 func (d *Discovery) needNotAsk() (addresses []string) {
 	known := d.identity.Addresses()
 	r := d.roster()
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for id, address := range known {
-		if d.reachedLately(r, id) && !slices.Contains(d.cfg.Join, address) && (!r.star || !slices.Contains(r.voters, id)) {
+		if d.reachedLately(r, id) &&
+			!slices.Contains(d.cfg.Join, address) &&
+			(!r.star || !slices.Contains(r.voters, id)) {
 			addresses = append(addresses, address)
 		}
 	}
@@ -152,7 +159,8 @@ func (d *Discovery) searchForLeader(ctx context.Context, log bool) error {
 		if a.GetClusterId() == "" || a.GetLeaderAddress() == "" || a.GetLeaderId() == d.cfg.NodeID {
 			continue
 		}
-		// The leader's address may have passed to another cluster, unless the leader has just responded.
+		// The leader's address may have passed to another cluster, unless the leader has just
+		// responded.
 		leader, responded := s.answers[a.GetLeaderId()]
 		if !responded {
 			continue

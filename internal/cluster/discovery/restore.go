@@ -23,18 +23,26 @@ import (
 // RestoreFunc gives this node a backup as its first Raft state, in one atomic step. It may be slow,
 // and reports its progress. An error says why the node must wait. Without one, restored is false
 // if the cluster is to start empty.
-type RestoreFunc func(ctx context.Context, first *pb.InitCluster, voters raft.Configuration, founders map[string]pb.BackupPeerServiceClient, progress func(string)) (restored bool, err error)
+type RestoreFunc func(
+	ctx context.Context,
+	first *pb.InitCluster,
+	voters raft.Configuration,
+	founders map[string]pb.BackupPeerServiceClient,
+	progress func(string),
+) (restored bool, err error)
 
-// CheckRestored refuses a client's request while this node waits for a state that is being restored.
+// CheckRestored refuses a client's request while this node waits for a state that is being
+// restored.
 func (d *Discovery) CheckRestored() error {
 	if d.cfg.Restore == nil && !d.peerRestores.Load() || d.machine.ClusterID() != "" {
 		return nil
 	}
-	return status.Errorf(codes.Unavailable, "node %s has no state yet: %s", d.cfg.NodeID, cmp.Or(d.JoinProblem(), "waiting for the leader to send it"))
+	return status.Errorf(codes.Unavailable, "node %s has no state yet: %s",
+		d.cfg.NodeID, cmp.Or(d.JoinProblem(), "waiting for the leader to send it"))
 }
 
-// foundsWith reports whether this node would begin a cluster with another. A node that restores must
-// not count one that does not: release 0.1.0 would not notice the difference, and start empty.
+// foundsWith reports whether this node would begin a cluster with another. A node that restores
+// must not count one that does not: release 0.1.0 would not notice the difference, and start empty.
 func (d *Discovery) foundsWith(peer *pb.HelloResponse) bool {
 	if peer.GetRestores() {
 		d.peerRestores.Store(true)
@@ -50,7 +58,9 @@ func (d *Discovery) restoreMismatch(ids []string, answers map[string]*pb.HelloRe
 	if len(without) == 0 || len(without) == len(ids) {
 		return ""
 	}
-	return fmt.Sprintf("not bootstrapping: only some founders have --restore-from or --restore-if-exists: set it on %s too, or remove it from all to start with an empty state", strings.Join(without, ", "))
+	return fmt.Sprintf("not bootstrapping: only some founders have --restore-from or --restore-if-exists: "+
+		"set it on %s too, or remove it from all to start with an empty state",
+		strings.Join(without, ", "))
 }
 
 // waitingFor says that another founder bootstraps, and how far it is with a restore.
@@ -63,7 +73,11 @@ func waitingFor(founder *pb.HelloResponse) string {
 
 // beginRestored is begin with a backup in place of the first log entry. No other node has a Raft
 // configuration until it receives that state, so every leader there will ever be has it.
-func (d *Discovery) beginRestored(ctx context.Context, ids []string, answers map[string]*pb.HelloResponse) (string, error) {
+func (d *Discovery) beginRestored(
+	ctx context.Context,
+	ids []string,
+	answers map[string]*pb.HelloResponse,
+) (string, error) {
 	first := &pb.InitCluster{ClusterId: cmp.Or(d.identity.ClusterID(), newClusterID()), FeatureLevel: feature.Highest}
 	founders := map[string]pb.BackupPeerServiceClient{}
 	for _, id := range ids[1:] { // this node is the first
@@ -75,7 +89,13 @@ func (d *Discovery) beginRestored(ctx context.Context, ids []string, answers map
 		defer func() { _ = conn.Close() }()
 		founders[id] = pb.NewBackupPeerServiceClient(conn)
 	}
-	restored, err := d.cfg.Restore(transport.Outgoing(ctx, "", raft.ServerID(d.cfg.NodeID), ""), first, voters(ids), founders, d.setJoinProblem)
+	restored, err := d.cfg.Restore(
+		transport.Outgoing(ctx, "", raft.ServerID(d.cfg.NodeID), ""),
+		first,
+		voters(ids),
+		founders,
+		d.setJoinProblem,
+	)
 	if err != nil {
 		return err.Error(), nil //nolint:nilerr // the node waits
 	}

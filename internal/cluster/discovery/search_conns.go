@@ -13,8 +13,9 @@ import (
 	"github.com/hastate/hastate/internal/base/retry"
 )
 
-// A search's connection is used for about connLife, since its name may lead elsewhere by then, and for connPatience without
-// a response. That is longer than a call's timeout, so that a TLS handshake with an overloaded node can finish.
+// A search's connection is used for about connLife, since its name may lead elsewhere by then, and
+// for connPatience without a response. That is longer than a call's timeout, so that a TLS
+// handshake with an overloaded node can finish.
 const connLife, connPatience = time.Minute, 5 * time.Second
 
 // searchConns keeps the connections of repeated searches open.

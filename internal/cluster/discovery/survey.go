@@ -93,18 +93,20 @@ func (d *Discovery) askAround(ctx context.Context, skip ...string) (*survey, err
 	return s, nil
 }
 
-// leadsIn returns the addresses in a response that a survey asks next. A new node that only joins needs no other node once it has
-// found the leader's address or a founder, except one that has its ID. A whole fleet would otherwise call the first few that joined.
+// leadsIn returns the addresses in a response that a survey asks next. A new node that only joins
+// needs no other node once it has found the leader's address or a founder, except one that has its
+// ID. A whole fleet would otherwise call the first few that joined.
 func (d *Discovery) leadsIn(hello *pb.HelloResponse) []string {
 	founding := hello.GetBootstrapExpect() > 0 && !hello.GetHasState()
 	if d.cfg.BootstrapExpect == 0 && !d.hasState() && (founding || hello.GetLeaderAddress() != "") {
-		return slices.DeleteFunc([]string{hello.GetKnown()[d.cfg.NodeID], hello.GetLeaderAddress()}, func(address string) bool { return address == "" })
+		return slices.DeleteFunc([]string{hello.GetKnown()[d.cfg.NodeID], hello.GetLeaderAddress()},
+			func(address string) bool { return address == "" })
 	}
 	return slices.Sorted(maps.Values(hello.GetKnown()))
 }
 
-// memberAddresses returns where a survey looks for members. In a star, the voters come first, since a survey is bounded, and a
-// replica asks only its hubs.
+// memberAddresses returns where a survey looks for members. In a star, the voters come first, since
+// a survey is bounded, and a replica asks only its hubs.
 func (d *Discovery) memberAddresses() (addresses []string) {
 	known := d.identity.Addresses()
 	recorded := map[string]string{}
@@ -144,7 +146,10 @@ func (d *Discovery) consider(s *survey, r response) (bool, error) {
 	reply := r.hello
 	s.answers[reply.GetNodeId()] = reply
 	d.existing.note(reply.GetNodeId(), reply.GetClusterId(), reply.GetHasState())
-	if !reply.GetHasState() && reply.GetBootstrapExpect() > 0 && d.foundsWith(reply) && d.admission.met(reply.GetNodeId(), d.cfg.BootstrapExpect) {
+	if !reply.GetHasState() &&
+		reply.GetBootstrapExpect() > 0 &&
+		d.foundsWith(reply) &&
+		d.admission.met(reply.GetNodeId(), d.cfg.BootstrapExpect) {
 		if err := d.identity.SetAdmitted(); err != nil {
 			return false, err
 		}
@@ -257,7 +262,10 @@ func (d *Discovery) dialEndpoint(e endpoint) (*grpc.ClientConn, error) {
 	opts := d.cfg.Dial
 	host, _, err := net.SplitHostPort(e.address)
 	if opts == nil && !d.cfg.AllowPlaintext && (err != nil || !input.Loopback(host)) {
-		return nil, fmt.Errorf("%w: %s is not loopback and there is no TLS: configure certificates, or allow plaintext explicitly", hastate.ErrInvalid, e.address)
+		return nil, fmt.Errorf(
+			"%w: %s is not loopback and there is no TLS: configure certificates, or allow plaintext explicitly",
+			hastate.ErrInvalid, e.address,
+		)
 	}
 	if opts == nil {
 		opts = []grpc.DialOption{grpc.WithTransportCredentials(insecure.NewCredentials())}
@@ -265,7 +273,8 @@ func (d *Discovery) dialEndpoint(e endpoint) (*grpc.ClientConn, error) {
 	dial := func(ctx context.Context, _ string) (net.Conn, error) {
 		return sockets.Dial(ctx, &net.Dialer{}, e.dial)
 	}
-	conn, err := grpc.NewClient("passthrough:///"+e.address, append(opts, grpc.WithNoProxy(), grpc.WithContextDialer(dial))...)
+	conn, err := grpc.NewClient("passthrough:///"+e.address,
+		append(opts, grpc.WithNoProxy(), grpc.WithContextDialer(dial))...)
 	if err != nil {
 		return nil, fmt.Errorf("dial %s: %w", e, err)
 	}
@@ -278,13 +287,22 @@ func (d *Discovery) conflictIn(r response) *conflict {
 	case status.Code(r.err) == codes.AlreadyExists:
 		return &conflict{at: r.endpoint, reason: remoteText(r.err)}
 	case r.err == nil && r.hello.GetNodeId() == d.cfg.NodeID && r.hello.GetBootId() != d.bootID:
-		return &conflict{at: r.endpoint, reason: fmt.Sprintf("node id %q is in use by a running node at %s: give this one its own id, or stop the other", d.cfg.NodeID, r.address)}
+		return &conflict{
+			at: r.endpoint,
+			reason: fmt.Sprintf(
+				"node id %q is in use by a running node at %s: give this one its own id, or stop the other",
+				d.cfg.NodeID, r.address,
+			),
+		}
 	}
 	return nil
 }
 
 // discardAdvice is how release 0.1.0 starts to tell a peer to delete its data.
-var discardAdvice = []string{": correct its join list, or empty", ": empty its data folder", ": empty the data folder", ": remove the node, empty the folder"}
+var discardAdvice = []string{
+	": correct its join list, or empty", ": empty its data folder", ": empty the data folder",
+	": remove the node, empty the folder",
+}
 
 // remoteText is the message of a peer's error without any advice to delete data.
 func remoteText(err error) string {

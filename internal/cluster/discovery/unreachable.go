@@ -28,7 +28,8 @@ type silenceNote struct {
 	at    clock.Instant
 }
 
-// gRPC passes these errors on as text only. wrongNodeError is part of the protocol: see transport.CheckIncoming.
+// gRPC passes these errors on as text only. wrongNodeError is part of the protocol: see
+// transport.CheckIncoming.
 var (
 	wrongNodeError = regexp.MustCompile(`this is (\S+), not \S+: correct the address that `)
 	tlsError       = regexp.MustCompile(`(remote error: )?\b(tls|x509): .*[^"\\]`)
@@ -60,7 +61,8 @@ func (d *Discovery) diagnoseSilence(ctx context.Context, id string, reply *pb.He
 	}
 }
 
-// suspensionOf asks a member why it is suspended: such a node answers a Hello, but refuses a canvass.
+// suspensionOf asks a member why it is suspended: such a node answers a Hello, but refuses a
+// canvass.
 func (d *Discovery) suspensionOf(ctx context.Context, id string) string {
 	client, err := d.client(id)
 	if err == nil {
@@ -77,10 +79,14 @@ func causeOfSilence(id, address string, err error) string {
 		return fmt.Sprintf("%.1024s", text)
 	}
 	if match := wrongNodeError.FindStringSubmatch(text); match != nil {
-		return fmt.Sprintf("%s answers as node %.64s: wait for DNS to update, or fix the DNS record or the --advertise address of %s", address, match[1], id)
+		return fmt.Sprintf(
+			"%s answers as node %.64s: wait for DNS to update, or fix the DNS record or the --advertise address of %s",
+			address, match[1], id,
+		)
 	}
 	if match := tlsError.FindString(text); match != "" {
-		return fmt.Sprintf("the TLS handshake failed (%.512s): check the certificates and CA files of both nodes", strings.ReplaceAll(match, `\"`, `"`))
+		return fmt.Sprintf("the TLS handshake failed (%.512s): check the certificates and CA files of both nodes",
+			strings.ReplaceAll(match, `\"`, `"`))
 	}
 	return ""
 }

@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package localfleet runs the directory of a fleet whose hosts are all loopback addresses, for "hactl up".
+// Package localfleet runs the directory of a fleet whose hosts are all loopback addresses, for
+// "hactl up".
 package localfleet
 
 import (
@@ -24,7 +25,9 @@ type Options struct {
 func Check(plan *provision.Plan) error {
 	for _, h := range plan.Hosts {
 		if !input.Loopback(h.Address) {
-			return fmt.Errorf("host %s is not a loopback address: use addresses such as 127.0.2.1 and 127.0.2.2, or run 'hactl apply' for real hosts", h.Address)
+			return fmt.Errorf("host %s is not a loopback address: "+
+				"use addresses such as 127.0.2.1 and 127.0.2.2, or run 'hactl apply' for real hosts",
+				h.Address)
 		}
 	}
 	if plan.VIP != "" {

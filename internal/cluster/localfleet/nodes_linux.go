@@ -40,7 +40,8 @@ func readYAML(path string, out any) error {
 func readNodes(plan *provision.Plan) (nodes []node, err error) {
 	for _, h := range plan.Hosts {
 		var list provision.ServerList
-		if err := readYAML(plan.Path(h.ID, provision.ServersFile), &list); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		if err := readYAML(plan.Path(h.ID, provision.ServersFile), &list); err != nil &&
+			!errors.Is(err, fs.ErrNotExist) {
 			return nil, err
 		}
 		for _, dir := range append([]string{""}, list.Servers...) {
@@ -62,7 +63,9 @@ func (n node) args(all []node, dataDir string) []string {
 			voters = append(voters, cmp.Or(other.Advertise, other.Listen))
 		}
 	}
-	args := []string{"run", "-c", n.config, "--data-dir", filepath.Join(dataDir, n.ID), "--join", strings.Join(voters, ",")}
+	args := []string{
+		"run", "-c", n.config, "--data-dir", filepath.Join(dataDir, n.ID), "--join", strings.Join(voters, ","),
+	}
 	if !n.Replica {
 		args = append(args, "--bootstrap-expect", strconv.Itoa(len(voters)))
 	}

@@ -36,8 +36,8 @@ type fleet struct {
 	printing sync.Mutex
 }
 
-// Run starts the nodes and an application gate, and stops them when ctx ends or one of them fails. The
-// cluster's data lasts only as long.
+// Run starts the nodes and an application gate, and stops them when ctx ends or one of them fails.
+// The cluster's data lasts only as long.
 func Run(ctx context.Context, plan *provision.Plan, o Options) error {
 	nodes, err := readNodes(plan)
 	if err = cmp.Or(err, os.MkdirAll(plan.Path(logDir), 0o700)); err != nil {
@@ -54,10 +54,14 @@ func Run(ctx context.Context, plan *provision.Plan, o Options) error {
 	for _, n := range nodes {
 		f.start(live, n.ID, n.args(nodes, dataDir))
 	}
-	f.start(live, provision.GateBundleDir, []string{"gate", plan.Path(provision.GateBundleDir), "--listen", o.Listen, "--stop-timeout", "2s"})
-	f.printf("Waiting for the model servers. The logs are in %s, and 'hactl --context %s status' shows the progress.", plan.Path(logDir), o.Context)
+	f.start(live, provision.GateBundleDir, []string{
+		"gate", plan.Path(provision.GateBundleDir), "--listen", o.Listen, "--stop-timeout", "2s",
+	})
+	f.printf("Waiting for the model servers. The logs are in %s, and 'hactl --context %s status' shows the progress.",
+		plan.Path(logDir), o.Context)
 	if awaitReady(live, nodes) == nil {
-		f.printf("Ready at http://%s/v1, with the API key in %s. Ctrl-C stops the fleet.", o.Listen, cmp.Or(plan.KeyFile, plan.Path(provision.FleetFile)))
+		f.printf("Ready at http://%s/v1, with the API key in %s. Ctrl-C stops the fleet.",
+			o.Listen, cmp.Or(plan.KeyFile, plan.Path(provision.FleetFile)))
 	}
 	<-live.Done()
 	if ctx.Err() == nil {
@@ -84,7 +88,8 @@ func (f *fleet) start(ctx context.Context, name string, args []string) {
 	<-started
 }
 
-// supervise starts a process again if it was killed or stopped. One that fails would only fail again.
+// supervise starts a process again if it was killed or stopped. One that fails would only fail
+// again.
 func (f *fleet) supervise(ctx context.Context, name string, args []string, started func()) error {
 	log, err := os.Create(f.plan.Path(logDir, name+".log"))
 	if err != nil {
@@ -105,7 +110,8 @@ func (f *fleet) supervise(ctx context.Context, name string, args []string, start
 		}
 		if p.ExitCode() > 0 {
 			tail := strings.TrimSpace(p.Tail())
-			return fmt.Errorf("%s has failed (see %s): %s", name, log.Name(), input.Clean(tail[strings.LastIndexByte(tail, '\n')+1:], 1000))
+			return fmt.Errorf("%s has failed (see %s): %s",
+				name, log.Name(), input.Clean(tail[strings.LastIndexByte(tail, '\n')+1:], 1000))
 		}
 		f.printf("%s has ended, and starts again in %v", name, restartDelay)
 		_ = retry.Sleep(ctx, restartDelay) // the loop checks ctx
@@ -116,7 +122,12 @@ func (f *fleet) supervise(ctx context.Context, name string, args []string, start
 func awaitReady(ctx context.Context, nodes []node) error {
 	client := &http.Client{Timeout: 5 * time.Second, Transport: &http.Transport{DisableKeepAlives: true}}
 	for _, n := range nodes {
-		req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+n.HTTP+"/readyz?instances=true", http.NoBody)
+		req, err := http.NewRequestWithContext(
+			ctx,
+			http.MethodGet,
+			"http://"+n.HTTP+"/readyz?instances=true",
+			http.NoBody,
+		)
 		if err == nil {
 			err = retry.Poll(ctx, 200*time.Millisecond, func() bool {
 				res, err := client.Do(req)

@@ -33,8 +33,10 @@ func (m *Membership) Join(ctx context.Context, req *pb.JoinRequest) (*pb.JoinRes
 			return m.comeBack(ctx, p, s, req)
 		}
 		if !req.GetEmpty() {
-			return refuse("node %s has data and is not a member of this cluster (it was removed, or belongs to another cluster): stop it; "+
-				"to add its host again, start a node with a new --data-dir", req.GetNodeId())
+			return refuse("node %s has data and is not a member of this cluster (it was removed, "+
+				"or belongs to another cluster): stop it; "+
+				"to add its host again, start a node with a new --data-dir",
+				req.GetNodeId())
 		}
 		return m.takeIn(ctx, p, req.GetNodeId(), req.GetAddress(), req.GetReplica(), req.GetVersion())
 	})
@@ -56,13 +58,19 @@ func (m *Membership) Add(ctx context.Context, id, address string, replica bool) 
 			return m.takeIn(ctx, p, id, address, replica, "")
 		}
 		if was := p.records[s.ID].GetAddress(); was != "" && was != address {
-			return fmt.Errorf("%w: %s is a member at %s: if it has moved, start it at its new address; if it is lost, remove it first", hastate.ErrAlreadyExists, id, was)
+			return fmt.Errorf("%w: %s is a member at %s: if it has moved, start it at its new address; "+
+				"if it is lost, remove it first",
+				hastate.ErrAlreadyExists, id, was)
 		}
 		if s.Suffrage == raft.Voter {
 			return nil
 		}
 		return m.record(ctx, &pb.Member{
-			NodeId: id, Address: address, Role: pb.MemberRole_MEMBER_ROLE_REPLICA, PromoteWhenCaughtUp: !replica, Version: p.records[s.ID].GetVersion(),
+			NodeId:              id,
+			Address:             address,
+			Role:                pb.MemberRole_MEMBER_ROLE_REPLICA,
+			PromoteWhenCaughtUp: !replica,
+			Version:             p.records[s.ID].GetVersion(),
 		})
 	})
 	if err != nil {
@@ -85,7 +93,9 @@ func (m *Membership) comeBack(ctx context.Context, p *plan, s raft.Server, req *
 	if req.GetEmpty() && s.Suffrage == raft.Voter {
 		// What it has forgotten, a majority may rely on. One that begins the cluster
 		// with others and has no data yet knows that, and does not call itself empty.
-		return refuse("node %s is a voter and comes back without its data: remove it first (hactl member remove %s), then let it join", s.ID, s.ID)
+		return refuse("node %s is a voter and comes back without its data: "+
+			"remove it first (hactl member remove %s), then let it join",
+			s.ID, s.ID)
 	}
 	if req.GetEmpty() {
 		if err := m.mayInherit(string(s.ID)); err != nil {
@@ -97,8 +107,12 @@ func (m *Membership) comeBack(ctx context.Context, p *plan, s raft.Server, req *
 	}
 	m.cfg.Logger.Info("member has moved", "peer", s.ID, "from", rec.GetAddress(), "to", req.GetAddress())
 	return m.record(ctx, &pb.Member{
-		NodeId: rec.GetNodeId(), Address: req.GetAddress(), Role: rec.GetRole(), PromoteWhenCaughtUp: rec.GetPromoteWhenCaughtUp(),
-		Version: cmp.Or(req.GetVersion(), rec.GetVersion()), Replaces: rec.GetReplaces(),
+		NodeId:              rec.GetNodeId(),
+		Address:             req.GetAddress(),
+		Role:                rec.GetRole(),
+		PromoteWhenCaughtUp: rec.GetPromoteWhenCaughtUp(),
+		Version:             cmp.Or(req.GetVersion(), rec.GetVersion()),
+		Replaces:            rec.GetReplaces(),
 	})
 }
 
@@ -116,7 +130,10 @@ func (m *Membership) notTwice(ctx context.Context, id raft.ServerID, was, now st
 	if err == nil && fresh.GetBootId() == old.GetBootId() {
 		return nil // one process with two addresses
 	}
-	return fmt.Errorf("%w: node id %s is in use by another running process at %s: give this one its own id, or stop the other", hastate.ErrAlreadyExists, id, was)
+	return fmt.Errorf(
+		"%w: node id %s is in use by another running process at %s: give this one its own id, or stop the other",
+		hastate.ErrAlreadyExists, id, was,
+	)
 }
 
 // takeIn adds a node as a replica; Reconcile makes it a voter later, unless it is
@@ -128,7 +145,8 @@ func (m *Membership) takeIn(ctx context.Context, p *plan, id, address string, re
 	for _, rec := range p.records {
 		if rec.GetAddress() == address && rec.GetNodeId() != id {
 			if _, ok := p.server(raft.ServerID(rec.GetNodeId())); ok {
-				return fmt.Errorf("%w: %s is the address of member %s: give each node its own, or remove %s first", hastate.ErrAlreadyExists, address, rec.GetNodeId(), rec.GetNodeId())
+				return fmt.Errorf("%w: %s is the address of member %s: give each node its own, or remove %s first",
+					hastate.ErrAlreadyExists, address, rec.GetNodeId(), rec.GetNodeId())
 			}
 		}
 	}
@@ -143,7 +161,13 @@ func (m *Membership) takeIn(ctx context.Context, p *plan, id, address string, re
 		return err
 	}
 	// The record first: it tells every node where to reach the newcomer.
-	rec := &pb.Member{NodeId: id, Address: address, Role: pb.MemberRole_MEMBER_ROLE_REPLICA, PromoteWhenCaughtUp: !replica, Version: version}
+	rec := &pb.Member{
+		NodeId:              id,
+		Address:             address,
+		Role:                pb.MemberRole_MEMBER_ROLE_REPLICA,
+		PromoteWhenCaughtUp: !replica,
+		Version:             version,
+	}
 	if err := m.record(ctx, rec); err != nil {
 		return fmt.Errorf("record member %s: %w", id, err)
 	}
@@ -161,15 +185,17 @@ func (m *Membership) takeIn(ctx context.Context, p *plan, id, address string, re
 	return nil
 }
 
-// mayInherit refuses a new node while a former one with its id may still be a primary elsewhere. The new one would find in the log that it holds
-// the group, and release it: the next primary would serve beside the former one.
+// mayInherit refuses a new node while a former one with its id may still be a primary elsewhere.
+// The new one would find in the log that it holds the group, and release it: the next primary would
+// serve beside the former one.
 func (m *Membership) mayInherit(id string) error {
 	for _, g := range m.cfg.State.Groups() {
 		if g.GetHolder() != id {
 			continue
 		}
 		if left := m.cfg.LeaseLeft(g); left > 0 {
-			return later("a former node %s may still be the primary of group %s for %v: wait until then, or give this node a different id",
+			return later("a former node %s may still be the primary of group %s for %v: "+
+				"wait until then, or give this node a different id",
 				id, g.GetName(), (left + time.Millisecond).Truncate(time.Millisecond))
 		}
 	}
@@ -180,16 +206,25 @@ func (m *Membership) mayInherit(id string) error {
 func (m *Membership) inspect(ctx context.Context, id, address string) (*pb.HelloResponse, error) {
 	hello, err := m.cfg.Greet(ctx, address)
 	if err != nil {
-		return nil, later("no response at %s, the address given for node %s: start the node there, or correct its address: %v", address, id, err)
+		return nil, later(
+			"no response at %s, the address given for node %s: start the node there, or correct its address: %v",
+			address, id, err,
+		)
 	}
 	own := m.cfg.State.ClusterID()
 	switch other := hello.GetClusterId(); {
 	case hello.GetNodeId() != id:
-		return nil, refuse("the node at %s is %s, not %s: correct the address or the id", address, hello.GetNodeId(), id)
+		return nil, refuse("the node at %s is %s, not %s: correct the address or the id",
+			address, hello.GetNodeId(), id)
 	case other != "" && other != own:
-		return nil, refuse("node %s belongs to cluster %s, this is cluster %s: check the address; to add that host, start a node with a new --data-dir there", id, other, own)
+		return nil, refuse("node %s belongs to cluster %s, this is cluster %s: check the address; "+
+			"to add that host, start a node with a new --data-dir there",
+			id, other, own)
 	case hello.GetHasState():
-		return nil, refuse("node %s has data and is not a member of this cluster: start it with a new --data-dir, then add it", id)
+		return nil, refuse(
+			"node %s has data and is not a member of this cluster: start it with a new --data-dir, then add it",
+			id,
+		)
 	}
 	return hello, m.checkLevel(id, hello.GetFeatureLevel())
 }

@@ -122,8 +122,8 @@ func (m *Membership) margin(voters []raft.ServerID) (margin, healthy int) {
 	return healthy - (len(voters)/2 + 1), healthy
 }
 
-// behind reports whether a node said lately that it lacks much of the log: as one of a majority it would have to get all of that
-// before anything is committed.
+// behind reports whether a node said lately that it lacks much of the log: as one of a majority it
+// would have to get all of that before anything is committed.
 func (m *Membership) behind(id raft.ServerID) bool {
 	seen, ok := m.cfg.Seen(id)
 	return id != m.cfg.ID && ok && seen.Age <= seenFor && seen.Applied+m.cfg.CatchUp < m.cfg.Raft.CommitIndex()
@@ -133,7 +133,9 @@ func (m *Membership) behind(id raft.ServerID) bool {
 // wait for it for ever, and with it everything else.
 func (m *Membership) canCommit(voters []raft.ServerID) error {
 	if margin, healthy := m.margin(voters); margin < 0 {
-		return later("no quorum after this change: only %d of the %d resulting voters respond and have caught up, %d are needed: bring the others back first", healthy, len(voters), len(voters)/2+1)
+		return later("no quorum after this change: only %d of the %d resulting voters respond and have caught up, "+
+			"%d are needed: bring the others back first",
+			healthy, len(voters), len(voters)/2+1)
 	}
 	return nil
 }

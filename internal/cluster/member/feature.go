@@ -42,7 +42,9 @@ func (m *Membership) Found(ctx context.Context, clusterID string) error {
 	level, roles, unknown := m.founders(ctx, conf)
 	for len(unknown) > 0 && level > feature.Level1 {
 		if !time.Now().Before(deadline) {
-			m.cfg.Logger.Warn("the new cluster starts at feature level 1, without enforced roles, because founders do not respond: run 'hactl cluster upgrade' when they are back", "peers", unknown)
+			m.cfg.Logger.Warn("the new cluster starts at feature level 1, without enforced roles, "+
+				"because founders do not respond: run 'hactl cluster upgrade' when they are back",
+				"peers", unknown)
 			level = feature.Level1
 			break
 		}
@@ -64,7 +66,10 @@ func (m *Membership) Found(ctx context.Context, clusterID string) error {
 
 // founders returns the highest level that the known founders support, and whether they all have
 // role certificates. For one that does not respond now, what it said during discovery counts.
-func (m *Membership) founders(ctx context.Context, conf raft.Configuration) (level uint32, roles bool, unknown []raft.ServerID) {
+func (m *Membership) founders(
+	ctx context.Context,
+	conf raft.Configuration,
+) (level uint32, roles bool, unknown []raft.ServerID) {
 	level = feature.Highest
 	roles = m.cfg.RoleCertificate
 	for _, a := range m.askAll(ctx, &plan{conf: conf}) {
@@ -87,7 +92,10 @@ func (m *Membership) founders(ctx context.Context, conf raft.Configuration) (lev
 // confirms now that it supports that level. No node joins through this leader meanwhile.
 func (m *Membership) Upgrade(ctx context.Context, req *pb.UpgradeClusterRequest) (*pb.UpgradeClusterResponse, error) {
 	if want := req.GetLevel(); want != 0 && want != feature.Highest {
-		return nil, refuse("the leader %s upgrades to feature level %d, not %d: run the same release on all nodes, then retry", m.cfg.ID, feature.Highest, want)
+		return nil, refuse(
+			"the leader %s upgrades to feature level %d, not %d: run the same release on all nodes, then retry",
+			m.cfg.ID, feature.Highest, want,
+		)
 	}
 	resp := &pb.UpgradeClusterResponse{Level: feature.Highest, DryRun: req.GetDryRun()}
 	err := m.change(ctx, func(ctx context.Context, p *plan) error {
@@ -101,7 +109,9 @@ func (m *Membership) Upgrade(ctx context.Context, req *pb.UpgradeClusterRequest)
 		if !m.leads() { // another leader may have admitted a node since
 			return m.notLeader()
 		}
-		err := m.propose(ctx, &pb.Command{Op: &pb.Command_RaiseFeatureLevel{RaiseFeatureLevel: &pb.RaiseFeatureLevel{Level: feature.Highest}}})
+		err := m.propose(ctx, &pb.Command{
+			Op: &pb.Command_RaiseFeatureLevel{RaiseFeatureLevel: &pb.RaiseFeatureLevel{Level: feature.Highest}},
+		})
 		if err != nil {
 			return fmt.Errorf("raise the feature level: %w", err)
 		}
@@ -114,18 +124,23 @@ func (m *Membership) Upgrade(ctx context.Context, req *pb.UpgradeClusterRequest)
 	return resp, nil
 }
 
-// allSupport asks every member. An earlier answer does not count: the member may have been rolled back since.
+// allSupport asks every member. An earlier answer does not count: the member may have been rolled
+// back since.
 func (m *Membership) allSupport(ctx context.Context, p *plan, level uint32) error {
 	var obstacles []string
 	for _, a := range m.askAll(ctx, p) {
 		if a.err != nil {
 			obstacles = append(obstacles, fmt.Sprintf("%s is unreachable (%v)", a.id, a.err))
 		} else if supported := feature.Of(a.hello.GetFeatureLevel()); supported < level {
-			obstacles = append(obstacles, fmt.Sprintf("%s supports only level %d (version %s)", a.id, supported, a.hello.GetVersion()))
+			obstacles = append(obstacles,
+				fmt.Sprintf("%s supports only level %d (version %s)", a.id, supported, a.hello.GetVersion()))
 		}
 	}
 	if len(obstacles) > 0 {
-		return refuse("cannot upgrade to feature level %d: %s: upgrade and start every member, or remove those that are gone", level, strings.Join(obstacles, "; "))
+		return refuse(
+			"cannot upgrade to feature level %d: %s: upgrade and start every member, or remove those that are gone",
+			level, strings.Join(obstacles, "; "),
+		)
 	}
 	return nil
 }
@@ -137,8 +152,8 @@ type answer struct {
 	err   error
 }
 
-// askAll sends a Hello to all other members in parallel, and returns the answers sorted by ID. A node
-// that has only a record counts too: the configuration that adds it may still commit.
+// askAll sends a Hello to all other members in parallel, and returns the answers sorted by ID. A
+// node that has only a record counts too: the configuration that adds it may still commit.
 func (m *Membership) askAll(ctx context.Context, p *plan) []answer {
 	ids := slices.Collect(maps.Keys(p.records))
 	for _, s := range p.conf.Servers {
@@ -166,7 +181,8 @@ func (m *Membership) askAll(ctx context.Context, p *plan) []answer {
 // because a 0.1.0 node prints it.
 func (m *Membership) checkLevel(id string, supported uint32) error {
 	if level := m.cfg.State.FeatureLevel(); feature.Of(supported) < level {
-		return refuse("node %s supports only feature level %d, but the cluster is at level %d: upgrade hanode on %s", id, feature.Of(supported), level, id)
+		return refuse("node %s supports only feature level %d, but the cluster is at level %d: upgrade hanode on %s",
+			id, feature.Of(supported), level, id)
 	}
 	return nil
 }

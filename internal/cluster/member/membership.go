@@ -83,7 +83,8 @@ type Seen struct {
 	RoleCertificate bool
 	// Age is how long ago that was.
 	Age time.Duration
-	// Grace is how much older than usual the news of a running node may be, because of the way that it takes.
+	// Grace is how much older than usual the news of a running node may be, because of the way that
+	// it takes.
 	Grace time.Duration
 }
 
@@ -102,10 +103,11 @@ type Config struct {
 	Seen func(id raft.ServerID) (Seen, bool)
 	// Greet asks who answers at an address.
 	Greet func(ctx context.Context, address string) (*pb.HelloResponse, error)
-	// CanLead returns when a node could lead at once: it answers now and has the log. The error says why it cannot by the end of
-	// ctx.
+	// CanLead returns when a node could lead at once: it answers now and has the log. The error
+	// says why it cannot by the end of ctx.
 	CanLead func(ctx context.Context, id raft.ServerID) error
-	// LeaseLeft is for how long the leader has to count with the holder of a group that was read after Barrier; 0: its lease is over.
+	// LeaseLeft is for how long the leader has to count with the holder of a group that was read
+	// after Barrier; 0: its lease is over.
 	LeaseLeft func(g *pb.Group) time.Duration
 	// Address tells where a node is reached that has no member record yet, this
 	// one included; "" if that is not known.
@@ -129,9 +131,20 @@ type Config struct {
 }
 
 func (c *Config) complete() error {
-	if c.ID == "" || c.Raft == nil || c.State == nil || c.Proposer == nil || c.Reach == nil || c.Barrier == nil ||
-		c.Seen == nil || c.Greet == nil || c.CanLead == nil || c.LeaseLeft == nil || c.Address == nil || c.Clock == nil {
-		return errors.New("member: Config needs ID, Raft, State, Proposer, Reach, Barrier, Seen, Greet, CanLead, LeaseLeft, Address and Clock")
+	if c.ID == "" ||
+		c.Raft == nil ||
+		c.State == nil ||
+		c.Proposer == nil ||
+		c.Reach == nil ||
+		c.Barrier == nil ||
+		c.Seen == nil ||
+		c.Greet == nil ||
+		c.CanLead == nil ||
+		c.LeaseLeft == nil ||
+		c.Address == nil ||
+		c.Clock == nil {
+		return errors.New("member: Config needs ID, Raft, State, Proposer, Reach, Barrier, Seen, Greet, CanLead, " +
+			"LeaseLeft, Address and Clock")
 	}
 	if c.Heartbeat <= 0 || c.Interval < 0 {
 		return fmt.Errorf("member: heartbeat %v must be positive and interval %v not negative", c.Heartbeat, c.Interval)
@@ -182,8 +195,13 @@ func (m *Membership) Members() []*pb.Member {
 	for _, s := range conf.Servers {
 		rec := records[s.ID]
 		one := &pb.Member{
-			NodeId: string(s.ID), Address: cmp.Or(rec.GetAddress(), m.cfg.Address(s.ID)), Role: roleOf(s.Suffrage),
-			PromoteWhenCaughtUp: rec.GetPromoteWhenCaughtUp(), Version: rec.GetVersion(), Leader: s.ID == leader, Replaces: rec.GetReplaces(),
+			NodeId:              string(s.ID),
+			Address:             cmp.Or(rec.GetAddress(), m.cfg.Address(s.ID)),
+			Role:                roleOf(s.Suffrage),
+			PromoteWhenCaughtUp: rec.GetPromoteWhenCaughtUp(),
+			Version:             rec.GetVersion(),
+			Leader:              s.ID == leader,
+			Replaces:            rec.GetReplaces(),
 		}
 		if s.ID == m.cfg.ID {
 			one.Reachable = true
@@ -222,7 +240,8 @@ func (m *Membership) leader() raft.ServerID {
 	return leader
 }
 
-// Answers reports whether another node can be reached as far as this one knows. It costs little: gates ask for each read.
+// Answers reports whether another node can be reached as far as this one knows. It costs little:
+// gates ask for each read.
 func (m *Membership) Answers(id raft.ServerID) bool {
 	switch m.leader() {
 	case m.cfg.ID:

@@ -20,9 +20,8 @@ import (
 // passTimeout bounds one pass of Reconcile.
 const passTimeout = 10 * time.Second
 
-// Reconcile keeps the member records in step with Raft's configuration, makes
-// replicas voters when they have caught up, and removes replaced voters, while this node leads, until ctx
-// ends.
+// Reconcile keeps the member records in step with Raft's configuration, makes replicas voters when
+// they have caught up, and removes replaced voters, while this node leads, until ctx ends.
 func (m *Membership) Reconcile(ctx context.Context) error {
 	var told string
 	for {
@@ -64,7 +63,8 @@ func (m *Membership) pass(ctx context.Context) error {
 				return m.clearUp(ctx, id)
 			}
 		}
-		for _, in := range m.cfg.State.Instances("") { // a report of it may have come when its node had just been removed
+		// A report of it may have come when its node had just been removed.
+		for _, in := range m.cfg.State.Instances("") {
 			if _, ok := p.server(raft.ServerID(in.GetNodeId())); !ok {
 				return m.clearUp(ctx, raft.ServerID(in.GetNodeId()))
 			}
@@ -87,7 +87,11 @@ func (m *Membership) pass(ctx context.Context) error {
 // far behind, or gone, is nothing to complain about.
 func (m *Membership) caughtUp(id raft.ServerID) bool {
 	seen, ok := m.cfg.Seen(id)
-	return ok && seen.Age <= seenFor && m.reachable(id) && seen.Applied > 0 && seen.Applied+m.cfg.CatchUp >= m.cfg.Raft.CommitIndex()
+	return ok &&
+		seen.Age <= seenFor &&
+		m.reachable(id) &&
+		seen.Applied > 0 &&
+		seen.Applied+m.cfg.CatchUp >= m.cfg.Raft.CommitIndex()
 }
 
 // agreed is the part of a record that is replicated.
@@ -112,7 +116,10 @@ func (m *Membership) wanted(p *plan, s raft.Server) *pb.Member {
 		return nil
 	}
 	want := &pb.Member{
-		NodeId: string(s.ID), Address: rec.GetAddress(), Role: roleOf(s.Suffrage), Version: cmp.Or(seen.Version, rec.GetVersion()),
+		NodeId:  string(s.ID),
+		Address: rec.GetAddress(),
+		Role:    roleOf(s.Suffrage),
+		Version: cmp.Or(seen.Version, rec.GetVersion()),
 	}
 	if address := m.cfg.Address(s.ID); address != "" && (rec == nil || m.reachable(s.ID)) {
 		want.Address = address // it answers there: it may have moved

@@ -51,7 +51,8 @@ func (m *Membership) mayLeave(p *plan, s raft.Server, force bool) error {
 	if !force {
 		for _, g := range m.cfg.State.Groups() {
 			if g.GetHolder() == string(s.ID) && g.GetPhase() != pb.GroupPhase_GROUP_PHASE_VACANT {
-				return refuse("node %s is the primary of group %s: switch over first, or use --force", s.ID, g.GetName())
+				return refuse("node %s is the primary of group %s: switch over first, or use --force",
+					s.ID, g.GetName())
 			}
 		}
 	}
@@ -75,7 +76,10 @@ func (m *Membership) mayLoseVoter(p *plan, id raft.ServerID, force bool) error {
 	before, _ := m.margin(p.voters("", ""))
 	after, _ := m.margin(rest)
 	if !force && after < 1 && after < before {
-		return refuse("without %s there are %d voters, and one failure would lose quorum: add another first, or use --force", id, len(rest))
+		return refuse(
+			"without %s there are %d voters, and one failure would lose quorum: add another first, or use --force",
+			id, len(rest),
+		)
 	}
 	return nil
 }
@@ -86,10 +90,17 @@ func (m *Membership) clearUp(ctx context.Context, id raft.ServerID) error {
 		if inst.GetNodeId() != string(id) {
 			continue
 		}
-		err := m.propose(ctx, &pb.Command{Op: &pb.Command_RemoveInstance{RemoveInstance: &pb.RemoveInstance{Group: inst.GetGroup(), NodeId: inst.GetNodeId()}}})
+		err := m.propose(ctx, &pb.Command{
+			Op: &pb.Command_RemoveInstance{
+				RemoveInstance: &pb.RemoveInstance{Group: inst.GetGroup(), NodeId: inst.GetNodeId()},
+			},
+		})
 		if err != nil {
 			// A holder's instance stays until its lease is over.
-			m.cfg.Logger.Info("the instance record of a removed member stays until its lease expires", "peer", id, "group", inst.GetGroup(), "error", err)
+			m.cfg.Logger.Info("the instance record of a removed member stays until its lease expires",
+				"peer", id,
+				"group", inst.GetGroup(),
+				"error", err)
 		}
 	}
 	return m.forget(ctx, id)
@@ -116,7 +127,8 @@ func (m *Membership) promote(ctx context.Context, p *plan, s raft.Server) error 
 	case !ok || seen.Age > seenFor || !m.reachable(s.ID):
 		return later("replica %s does not respond: it must be reachable to become a voter", s.ID)
 	case seen.Applied+m.cfg.CatchUp < commit:
-		return later("replica %s is %d log entries behind, %d are allowed: wait until it has caught up", s.ID, commit-seen.Applied, m.cfg.CatchUp)
+		return later("replica %s is %d log entries behind, %d are allowed: wait until it has caught up",
+			s.ID, commit-seen.Applied, m.cfg.CatchUp)
 	}
 	if err := m.canCommit(p.voters("", s.ID)); err != nil {
 		return err
@@ -138,8 +150,11 @@ func (m *Membership) promote(ctx context.Context, p *plan, s raft.Server) error 
 	}
 	m.cfg.Logger.Info("replica promoted to voter", "peer", s.ID)
 	return m.record(ctx, &pb.Member{
-		NodeId: string(s.ID), Address: cmp.Or(rec.GetAddress(), m.cfg.Address(s.ID)), Role: pb.MemberRole_MEMBER_ROLE_VOTER,
-		Version: cmp.Or(seen.Version, rec.GetVersion()), Replaces: replaces,
+		NodeId:   string(s.ID),
+		Address:  cmp.Or(rec.GetAddress(), m.cfg.Address(s.ID)),
+		Role:     pb.MemberRole_MEMBER_ROLE_VOTER,
+		Version:  cmp.Or(seen.Version, rec.GetVersion()),
+		Replaces: replaces,
 	})
 }
 
@@ -170,7 +185,10 @@ func (m *Membership) Demote(ctx context.Context, id string) error {
 		m.cfg.Logger.Info("voter demoted to replica", "peer", id)
 		rec := p.records[s.ID]
 		return m.record(ctx, &pb.Member{
-			NodeId: id, Address: cmp.Or(rec.GetAddress(), m.cfg.Address(s.ID)), Role: pb.MemberRole_MEMBER_ROLE_REPLICA, Version: rec.GetVersion(),
+			NodeId:  id,
+			Address: cmp.Or(rec.GetAddress(), m.cfg.Address(s.ID)),
+			Role:    pb.MemberRole_MEMBER_ROLE_REPLICA,
+			Version: rec.GetVersion(),
 		})
 	})
 }

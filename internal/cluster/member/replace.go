@@ -14,7 +14,8 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// MinDeadVoterTimeout is the lowest Config.DeadVoterTimeout. A reboot must not cost a voter its seat.
+// MinDeadVoterTimeout is the lowest Config.DeadVoterTimeout. A reboot must not cost a voter its
+// seat.
 const MinDeadVoterTimeout = time.Minute
 
 // A replacement is a node that became a voter while another voter was down. Its member record names
@@ -53,7 +54,8 @@ func (m *Membership) vacancy(p *plan) string {
 	return string(found)
 }
 
-// stillReplaces returns the voter that a record names, unless that one is back or no longer a voter.
+// stillReplaces returns the voter that a record names, unless that one is back or no longer a
+// voter.
 func (m *Membership) stillReplaces(p *plan, rec *pb.Member) string {
 	id := raft.ServerID(rec.GetReplaces())
 	if id == m.cfg.ID || !slices.Contains(p.voters("", ""), id) || m.reachable(id) {
@@ -71,7 +73,8 @@ func (m *Membership) goneFor(id raft.ServerID) time.Duration {
 	return min(m.silent(id), m.cfg.Clock.Now().Sub(since))
 }
 
-// removeDeadVoter removes at most one voter whose timeout has passed and whose replacement is healthy.
+// removeDeadVoter removes at most one voter whose timeout has passed and whose replacement is
+// healthy.
 func (m *Membership) removeDeadVoter(ctx context.Context, p *plan) error {
 	if !m.replacesDeadVoters() {
 		return nil
@@ -92,14 +95,19 @@ func (m *Membership) removeDeadVoter(ctx context.Context, p *plan) error {
 		if err := m.remove(ctx, p, id); err != nil {
 			return err
 		}
-		m.cfg.Logger.Warn("removed a dead voter; to add its host again, start it with an empty data directory", "peer", id, "silent_for", gone.Round(time.Second), "replacement", by)
+		m.cfg.Logger.Warn("removed a dead voter; to add its host again, start it with an empty data directory",
+			"peer", id,
+			"silent_for", gone.Round(time.Second),
+			"replacement", by)
 		return m.auditRemoval(ctx, id, by, "OK")
 	}
 	return nil
 }
 
 func (m *Membership) holdsLease(id raft.ServerID) bool {
-	return slices.ContainsFunc(m.cfg.State.Groups(), func(g *pb.Group) bool { return g.GetHolder() == string(id) && m.cfg.LeaseLeft(g) > 0 })
+	return slices.ContainsFunc(m.cfg.State.Groups(), func(g *pb.Group) bool {
+		return g.GetHolder() == string(id) && m.cfg.LeaseLeft(g) > 0
+	})
 }
 
 func (m *Membership) auditRemoval(ctx context.Context, id, by raft.ServerID, outcome string) error {
@@ -107,7 +115,9 @@ func (m *Membership) auditRemoval(ctx context.Context, id, by raft.ServerID, out
 		Who: string(m.cfg.ID), Role: "node", Node: string(m.cfg.ID), Action: "RemoveDeadVoter",
 		Target: fmt.Sprintf("node_id=%s replacement=%s", id, by), Outcome: outcome,
 	}
-	err := m.propose(ctx, &pb.Command{Op: &pb.Command_AppendAudit{AppendAudit: &pb.AppendAudit{Entries: []*pb.AuditEntry{entry}}}})
+	err := m.propose(ctx, &pb.Command{
+		Op: &pb.Command_AppendAudit{AppendAudit: &pb.AppendAudit{Entries: []*pb.AuditEntry{entry}}},
+	})
 	if err != nil {
 		return fmt.Errorf("audit the removal of dead voter %s: %w", id, err)
 	}
@@ -121,7 +131,10 @@ func (m *Membership) DeadVoterWarnings() []string {
 		return nil
 	}
 	if !m.replacesDeadVoters() {
-		return []string{"--dead-voter-timeout has no effect at feature level 1: upgrade all nodes, then run 'hactl cluster upgrade'"}
+		return []string{
+			"--dead-voter-timeout has no effect at feature level 1: " +
+				"upgrade all nodes, then run 'hactl cluster upgrade'",
+		}
 	}
 	if m.leader() == "" {
 		return nil
@@ -130,9 +143,14 @@ func (m *Membership) DeadVoterWarnings() []string {
 	p := &plan{conf: conf, records: m.records()}
 	for _, id := range p.voters("", "") {
 		if by := p.replacementOf(id); by != "" {
-			out = append(out, fmt.Sprintf("voter %s is replaced by %s, and will be removed once the current leader has not heard from it for %v", id, by, m.cfg.DeadVoterTimeout))
+			out = append(out, fmt.Sprintf(
+				"voter %s is replaced by %s, and will be removed once the current leader has not heard from it for %v",
+				id, by, m.cfg.DeadVoterTimeout,
+			))
 		} else if m.down(id) {
-			out = append(out, fmt.Sprintf("voter %s is down and has no replacement, so it will not be removed: start it, join a new node, or use 'hactl member promote'", id))
+			out = append(out, fmt.Sprintf("voter %s is down and has no replacement, so it will not be removed: "+
+				"start it, join a new node, or use 'hactl member promote'",
+				id))
 		}
 	}
 	return out

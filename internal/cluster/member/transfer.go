@@ -18,16 +18,17 @@ import (
 const (
 	// maxHandovers is how often one call tries to hand leadership over.
 	maxHandovers = 3
-	// handoverRest is how many heartbeats lie between a handover that failed and the next, at least; it doubles up to
-	// maxHandoverRest. While raft hands over, for one heartbeat at the most, it takes no writes. One that fails late costs an election.
+	// handoverRest is how many heartbeats lie between a handover that failed and the next, at
+	// least; it doubles up to maxHandoverRest. While raft hands over, for one heartbeat at the
+	// most, it takes no writes. One that fails late costs an election.
 	handoverRest    = 4
 	maxHandoverRest = 30 * time.Second
 	// readyTime is how many heartbeats a node has to get ready to lead. It costs nobody anything.
 	readyTime = 4
 )
 
-// failures are the handovers that this node has begun in vain, one after the other. They count over terms: one that fails may end
-// the term, and the next one the next.
+// failures are the handovers that this node has begun in vain, one after the other. They count over
+// terms: one that fails may end the term, and the next one the next.
 type failures struct {
 	count int
 	// last is why, notBefore when the next may begin.
@@ -85,7 +86,8 @@ func (m *Membership) Transfer(ctx context.Context, to string) (string, error) {
 	return "", last
 }
 
-// target chooses the next leader. If nobody is named it is another than failed, which may be empty, unless there is none.
+// target chooses the next leader. If nobody is named it is another than failed, which may be empty,
+// unless there is none.
 func (m *Membership) target(ctx context.Context, p *plan, to, failed raft.ServerID) (raft.Server, error) {
 	if to != "" {
 		s, ok := p.server(to)
@@ -95,7 +97,8 @@ func (m *Membership) target(ctx context.Context, p *plan, to, failed raft.Server
 		case s.Suffrage != raft.Voter:
 			return raft.Server{}, refuse("%s is a replica and cannot lead: promote it first", to)
 		case !m.awaitAnswer(ctx, to):
-			return raft.Server{}, later("%s does not respond: leadership can only be transferred to a reachable node", to)
+			return raft.Server{}, later("%s does not respond: leadership can only be transferred to a reachable node",
+				to)
 		}
 		return s, nil
 	}
@@ -122,9 +125,10 @@ func (m *Membership) awaitAnswer(ctx context.Context, id raft.ServerID) bool {
 	return retry.PollFor(ctx, readyTime*m.cfg.Heartbeat, answerPoll, func() bool { return m.reachable(id) })
 }
 
-// hand performs one transfer, to a node that can lead now. raft finds out only after it has stopped to take writes: it gives up at
-// once if the connection to a node that was started anew does not stand yet, and waits in vain for one that has not caught up.
-// The mark of a transfer that was given up while raft waits for a node can stay, and block every write of the next term in which
+// hand performs one transfer, to a node that can lead now. raft finds out only after it has stopped
+// to take writes: it gives up at once if the connection to a node that was started anew does not
+// stand yet, and waits in vain for one that has not caught up. The mark of a transfer that was
+// given up while raft waits for a node can stay, and block every write of the next term in which
 // this node leads: the watchdog ends the node then.
 func (m *Membership) hand(ctx context.Context, to raft.Server) error {
 	if left, failed := m.resting(); left > 0 {
@@ -156,7 +160,9 @@ func (m *Membership) hand(ctx context.Context, to raft.Server) error {
 		}
 	case <-ctx.Done():
 		m.note(ctx.Err())
-		return &hastate.OutcomeUnknownError{Reason: fmt.Sprintf("leadership was offered to %s, which has not taken it yet", to.ID)}
+		return &hastate.OutcomeUnknownError{
+			Reason: fmt.Sprintf("leadership was offered to %s, which has not taken it yet", to.ID),
+		}
 	}
 	m.cfg.Logger.Info("leadership transferred", "to", to.ID)
 	return nil
@@ -181,7 +187,8 @@ func (m *Membership) resting() (time.Duration, error) {
 	return time.Until(m.failed.notBefore), m.failed.last
 }
 
-// rest waits until the next handover may begin, or this node leads no more. It refuses that if it is later than ctx allows.
+// rest waits until the next handover may begin, or this node leads no more. It refuses that if it
+// is later than ctx allows.
 func (m *Membership) rest(ctx context.Context) error {
 	for m.leads() {
 		left, failed := m.resting()
@@ -189,7 +196,8 @@ func (m *Membership) rest(ctx context.Context) error {
 			return nil
 		}
 		if end, _ := ctx.Deadline(); time.Until(end) <= left {
-			return later("the last leadership transfer failed (%v): try again in %v", failed, left.Round(100*time.Millisecond)+100*time.Millisecond)
+			return later("the last leadership transfer failed (%v): try again in %v",
+				failed, left.Round(100*time.Millisecond)+100*time.Millisecond)
 		}
 		if retry.Sleep(ctx, min(left, m.cfg.Heartbeat)) != nil {
 			return later("the last leadership transfer failed: %v", failed)

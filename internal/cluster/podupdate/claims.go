@@ -20,8 +20,9 @@ type claimTemplate struct {
 	}
 }
 
-// CheckClaims refuses an upgrade that would change immutable claim templates, and so be applied only
-// in part. specs is empty, or a JSON object with the new volumeClaimTemplates under each StatefulSet's name.
+// CheckClaims refuses an upgrade that would change immutable claim templates, and so be applied
+// only in part. specs is empty, or a JSON object with the new volumeClaimTemplates under each
+// StatefulSet's name.
 func (u *Updater) CheckClaims(ctx context.Context, specs string) error {
 	var wanted map[string]json.RawMessage
 	if err := json.Unmarshal([]byte(cmp.Or(specs, "{}")), &wanted); err != nil {
@@ -33,11 +34,20 @@ func (u *Updater) CheckClaims(ctx context.Context, specs string) error {
 		}
 		// The API server compares them, because it knows the defaults and that 1024Mi is 1Gi.
 		path := u.Kubernetes.setPath(name)
-		err := u.Kubernetes.call(ctx, http.MethodPatch, path+"?dryRun=All", fmt.Sprintf(`{"spec": %s}`, wanted[name]), nil)
+		err := u.Kubernetes.call(
+			ctx,
+			http.MethodPatch,
+			path+"?dryRun=All",
+			fmt.Sprintf(`{"spec": %s}`, wanted[name]),
+			nil,
+		)
 		var set statefulSet
 		if errors.Is(err, errInvalid) && u.Kubernetes.call(ctx, http.MethodGet, path, "", &set) == nil {
-			return fmt.Errorf("the volume claims of the StatefulSet %s cannot change; to keep them, set these values: %s",
-				name, claimValues(set.Spec.VolumeClaimTemplates, i > 0))
+			return fmt.Errorf(
+				"the volume claims of the StatefulSet %s cannot change; to keep them, set these values: %s",
+				name,
+				claimValues(set.Spec.VolumeClaimTemplates, i > 0),
+			)
 		}
 		if err != nil && !errors.Is(err, errNotFound) {
 			return err
@@ -55,7 +65,8 @@ func claimValues(claims []claimTemplate, witness bool) string {
 		if c.Metadata.Name == "models" {
 			key, hasModels = "models", true
 		}
-		values = append(values, key+".size="+c.Spec.Resources.Requests.Storage, key+".storageClass="+c.Spec.StorageClassName)
+		values = append(values, key+".size="+c.Spec.Resources.Requests.Storage,
+			key+".storageClass="+c.Spec.StorageClassName)
 	}
 	if !witness {
 		values = append(values, fmt.Sprint("models.ephemeral=", !hasModels))

@@ -46,9 +46,13 @@ func InCluster() (*Kubernetes, error) {
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(ca)
 	return &Kubernetes{
-		url:       "https://" + net.JoinHostPort(os.Getenv("KUBERNETES_SERVICE_HOST"), os.Getenv("KUBERNETES_SERVICE_PORT")),
+		url: "https://" +
+			net.JoinHostPort(os.Getenv("KUBERNETES_SERVICE_HOST"), os.Getenv("KUBERNETES_SERVICE_PORT")),
 		namespace: string(namespace),
-		http:      &http.Client{Timeout: requestTimeout, Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}}},
+		http: &http.Client{
+			Timeout:   requestTimeout,
+			Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}},
+		},
 	}, nil
 }
 
@@ -129,21 +133,25 @@ func (p *pod) read(object podObject, set statefulSet) {
 	for _, c := range object.Status.Conditions {
 		if c.Type == "Ready" {
 			p.ready = c.Status == "True"
-			p.available = p.ready && time.Since(c.LastTransitionTime) >= time.Duration(set.Spec.MinReadySeconds)*time.Second
+			p.available = p.ready &&
+				time.Since(c.LastTransitionTime) >= time.Duration(set.Spec.MinReadySeconds)*time.Second
 			// The kubelet sets both times in its first status, rounded to seconds.
 			p.neverReady = !p.ready && c.LastTransitionTime.Sub(object.Status.StartTime) <= time.Second
 		}
 	}
 }
 
-// remove evicts a ready pod, so that the disruption budget orders it with drains. It deletes any other,
-// because the budget would refuse to repair one of several broken pods.
+// remove evicts a ready pod, so that the disruption budget orders it with drains. It deletes any
+// other, because the budget would refuse to repair one of several broken pods.
 func (k *Kubernetes) remove(ctx context.Context, p pod) error {
 	options := fmt.Sprintf(`{"preconditions": {"uid": %q}}`, p.uid)
 	if !p.ready {
 		return k.call(ctx, http.MethodDelete, k.podPath(p.name), options, nil)
 	}
-	eviction := fmt.Sprintf(`{"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": %q}, "deleteOptions": %s}`, p.name, options)
+	eviction := fmt.Sprintf(
+		`{"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": %q}, "deleteOptions": %s}`,
+		p.name, options,
+	)
 	return k.call(ctx, http.MethodPost, k.podPath(p.name)+"/eviction", eviction, nil)
 }
 

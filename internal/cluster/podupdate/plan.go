@@ -58,8 +58,8 @@ type release struct {
 	voters int
 }
 
-// newRelease adds the cluster's status, which may be nil, to the pods. Readiness alone would not do:
-// it lags, and in pods of chart 0.2.0 it ignores the model server.
+// newRelease adds the cluster's status, which may be nil, to the pods. Readiness alone would not
+// do: it lags, and in pods of chart 0.2.0 it ignores the model server.
 func newRelease(pods []pod, status *pb.StatusResponse) release {
 	r := release{pods: pods}
 	if status.GetLeaderId() == "" {
@@ -84,7 +84,9 @@ func newRelease(pods []pod, status *pb.StatusResponse) release {
 		p := find(in.GetNodeId())
 		state := in.GetState()
 		p.hasServer = true
-		p.serverWorks = p.serverWorks || state == pb.InstanceState_INSTANCE_STATE_READY || state == pb.InstanceState_INSTANCE_STATE_WARM ||
+		p.serverWorks = p.serverWorks ||
+			state == pb.InstanceState_INSTANCE_STATE_READY ||
+			state == pb.InstanceState_INSTANCE_STATE_WARM ||
 			state == pb.InstanceState_INSTANCE_STATE_LIVE && p.ready // it has unloaded an idle model
 	}
 	for _, g := range status.GetGroups() {
@@ -124,8 +126,9 @@ func (r release) mayReplace(p pod) error {
 		return errors.New("the cluster has no leader, or cannot be reached")
 	}
 	for _, o := range others {
-		// A healthy pod waits for all others. A broken one waits for the updated ones, so that a bad
-		// update cannot spread to a pod that might recover. One that never worked has nothing to lose.
+		// A healthy pod waits for all others. A broken one waits for the updated ones, so that a
+		// bad update cannot spread to a pod that might recover. One that never worked has nothing
+		// to lose.
 		if p.neverReady || !p.healthy() && o.outdated {
 			continue
 		}

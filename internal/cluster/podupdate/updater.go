@@ -74,7 +74,8 @@ func (u *Updater) step(ctx context.Context, checksum string) (complete bool, err
 		if err != nil {
 			return false, err
 		}
-		if set.Metadata.Annotations[checksumKey] != checksum || set.Status.ObservedGeneration != set.Metadata.Generation {
+		if set.Metadata.Annotations[checksumKey] != checksum ||
+			set.Status.ObservedGeneration != set.Metadata.Generation {
 			return false, fmt.Errorf("the StatefulSet %s is at another revision", name)
 		}
 		pods = append(pods, own...)
@@ -90,7 +91,8 @@ func (u *Updater) step(ctx context.Context, checksum string) (complete bool, err
 	case p == nil:
 		return true, nil
 	case p.primaryOf != "" && p.serves():
-		// Unlike a shutdown, a switchover wakes and checks the successor while the primary still serves.
+		// Unlike a shutdown, a switchover wakes and checks the successor while the primary still
+		// serves.
 		if err := u.Cluster.Switchover(ctx, p.primaryOf); err != nil {
 			return false, fmt.Errorf("move the primary off %s: %w", p.name, err)
 		}
@@ -112,7 +114,13 @@ func (u *Updater) Prepare(ctx context.Context, leaving []string) error {
 		set, own, err := u.Kubernetes.pods(ctx, name)
 		if err == nil && set.Spec.UpdateStrategy.RollingUpdate != nil {
 			// OnDelete is invalid with this defaulted field, which server-side apply cannot remove.
-			err = u.Kubernetes.call(ctx, http.MethodPatch, u.Kubernetes.setPath(name), `{"spec": {"updateStrategy": {"rollingUpdate": null}}}`, nil)
+			err = u.Kubernetes.call(
+				ctx,
+				http.MethodPatch,
+				u.Kubernetes.setPath(name),
+				`{"spec": {"updateStrategy": {"rollingUpdate": null}}}`,
+				nil,
+			)
 		}
 		if err != nil && !errors.Is(err, errNotFound) {
 			return err

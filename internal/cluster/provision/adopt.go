@@ -31,7 +31,8 @@ type oldHost struct {
 }
 
 // adopt returns the file that describes a directory of release 0.3.0, and sets the state of the
-// last run to what that file generates. Whatever else the hosts' files have is then an edit by hand.
+// last run to what that file generates. Whatever else the hosts' files have is then an edit by
+// hand.
 func (p *Plan) adopt(settingsText []byte) (text []byte, err error) {
 	var s Settings
 	if err := input.DecodeYAML(settingsText, &s); err != nil {
@@ -52,7 +53,10 @@ func (p *Plan) adopt(settingsText []byte) (text []byte, err error) {
 		}
 	}
 	if !slices.Equal(l.Models[hastate.DefaultGroup].Command, s.Command) {
-		p.Warnings = append(p.Warnings, fmt.Sprintf("%s has the server's command of the hosts, which differs from that in %s", FleetFile, stateFile))
+		p.Warnings = append(p.Warnings, fmt.Sprintf(
+			"%s has the server's command of the hosts, which differs from that in %s",
+			FleetFile, stateFile,
+		))
 	}
 	exposed := func(h *placedHost) bool { return h.ownServer() != nil && h.ownServer().exposure() != "" }
 	if slices.ContainsFunc(l.hosts, exposed) { // new hosts must listen as the others do
@@ -70,7 +74,8 @@ func (p *Plan) adopt(settingsText []byte) (text []byte, err error) {
 	return text, nil
 }
 
-// readOldHosts records the hosts that have a directory, and returns the file that the settings stand for.
+// readOldHosts records the hosts that have a directory, and returns the file that the settings
+// stand for.
 func (p *Plan) readOldHosts(s Settings) (f File, configs []oldHost, err error) {
 	entries, err := os.ReadDir(p.dir)
 	if err != nil {
@@ -93,10 +98,18 @@ func (p *Plan) readOldHosts(s Settings) (f File, configs []oldHost, err error) {
 			continue
 		}
 		if h, _ := parseHost(address); h.ID != c.ID {
-			p.Warnings = append(p.Warnings, fmt.Sprintf("%s names the node %s by its ID, although it has moved to %s: use that address in the commands below", FleetFile, c.ID, address))
+			p.Warnings = append(p.Warnings, fmt.Sprintf(
+				"%s names the node %s by its ID, although it has moved to %s: use that address in the commands below",
+				FleetFile, c.ID, address,
+			))
 			address = c.ID
 		}
-		record := hostRecord{Voter: !c.Replica, Join: []string{}, BootstrapExpect: c.BootstrapExpect, Verbatim: c.Child.Command}
+		record := hostRecord{
+			Voter:           !c.Replica,
+			Join:            []string{},
+			BootstrapExpect: c.BootstrapExpect,
+			Verbatim:        c.Child.Command,
+		}
 		if items, ok := c.Join.([]any); ok {
 			for _, item := range items {
 				record.Join = append(record.Join, fmt.Sprint(item))
@@ -110,12 +123,16 @@ func (p *Plan) readOldHosts(s Settings) (f File, configs []oldHost, err error) {
 		}
 	}
 	if len(configs) == 0 {
-		return f, nil, fmt.Errorf("%s has no directory of a host with a model server: put them back, or use another --dir", p.dir)
+		return f, nil, fmt.Errorf(
+			"%s has no directory of a host with a model server: put them back, or use another --dir",
+			p.dir,
+		)
 	}
 	return Request{Settings: s, Hosts: addresses[false], Witnesses: addresses[true]}.file(), configs, nil
 }
 
-// withEdits takes the profile, the keys, and each server's command, target and variables from the hosts.
+// withEdits takes the profile, the keys, and each server's command, target and variables from the
+// hosts.
 func (p *Plan) withEdits(f File, configs []oldHost) File {
 	m := f.Models[hastate.DefaultGroup]
 	first := configs[0]
@@ -149,7 +166,15 @@ func (p *Plan) withEdits(f File, configs []oldHost) File {
 		if !slices.Equal(c.Child.Command, m.Command) {
 			own.Command = c.Child.Command
 		}
-		derived := server{Model: Model{Preset: m.Preset, Command: c.Child.Command, Env: variables(c), Target: m.Target, Version: m.Version}}
+		derived := server{
+			Model: Model{
+				Preset:  m.Preset,
+				Command: c.Child.Command,
+				Env:     variables(c),
+				Target:  m.Target,
+				Version: m.Version,
+			},
+		}
 		_ = derived.complete(true)
 		if derived.Target != c.Instances[0].Target {
 			own.Target = c.Instances[0].Target

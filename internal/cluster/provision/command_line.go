@@ -18,14 +18,16 @@ var (
 	// wordGap includes a line continuation, whose line break YAML may have turned into a space.
 	wordGap     = regexp.MustCompile(`^(?:\s|\\(?:\s|$))*`)
 	shellSyntax = regexp.MustCompile("[$`|&;<>]|^~")
-	// shellComment also matches the form in backquotes, which a shell allows inside a continued line.
+	// shellComment also matches the form in backquotes, which a shell allows inside a continued
+	// line.
 	shellComment = regexp.MustCompile("^(?:#.*|`#[^`]*`)")
 	// setupStep matches the commands that manuals put before a server's own.
-	setupStep = regexp.MustCompile(`^(?:source|\.|export|cd|set|unset|ulimit|mkdir|\w+ activate|module load|(?:uv )?pip3? install|\w+ pull|(?:hf|huggingface-cli) download) `)
+	setupStep = regexp.MustCompile(`^(?:source|\.|export|cd|set|unset|ulimit|mkdir|\w+ activate|module load|` +
+		`(?:uv )?pip3? install|\w+ pull|(?:hf|huggingface-cli) download) `)
 )
 
-// splitWords splits a command line as a shell does, and refuses what only a shell could run. Without
-// hasLines, YAML has joined the lines, so nothing shows where a comment ends.
+// splitWords splits a command line as a shell does, and refuses what only a shell could run.
+// Without hasLines, YAML has joined the lines, so nothing shows where a comment ends.
 func splitWords(line string, hasLines bool) (words []string, err error) {
 	for {
 		line = line[len(wordGap.FindString(line)):]
@@ -49,13 +51,20 @@ func splitWords(line string, hasLines bool) (words []string, err error) {
 			return nil, errors.New("a quote is not closed")
 		}
 		if i := strings.IndexAny(word, "\u00a0\u200b“”‘’–—"); i >= 0 {
-			return nil, fmt.Errorf("it has the typographic character %+q: replace it, or write the command as a list", []rune(word[i:])[0])
+			return nil, fmt.Errorf("it has the typographic character %+q: replace it, or write the command as a list",
+				[]rune(word[i:])[0])
 		}
 		bare := wordPart.ReplaceAllStringFunc(word, func(part string) string {
-			return map[bool]string{true: "$", false: "_"}[part[0] == '"' && strings.Contains(quoteEscape.ReplaceAllString(part, ""), "$")]
+			return map[bool]string{
+				true:  "$",
+				false: "_",
+			}[part[0] == '"' && strings.Contains(quoteEscape.ReplaceAllString(part, ""), "$")]
 		})
 		if found := shellSyntax.FindString(bare); found != "" {
-			return nil, fmt.Errorf("no shell runs the command, so %s has no effect: write the full value, or put it in single quotes", strconv.Quote(found))
+			return nil, fmt.Errorf(
+				"no shell runs the command, so %s has no effect: write the full value, or put it in single quotes",
+				strconv.Quote(found),
+			)
 		}
 		words = append(words, wordPart.ReplaceAllStringFunc(word, unquote))
 		line = line[len(word):]
@@ -64,7 +73,8 @@ func splitWords(line string, hasLines bool) (words []string, err error) {
 
 const blockAdvice = `write "command: |", and the command on indented lines below it`
 
-// plainCommand matches a command that is neither quoted, nor a list, nor a block. yamlSyntax matches what ends it early.
+// plainCommand matches a command that is neither quoted, nor a list, nor a block. yamlSyntax
+// matches what ends it early.
 var (
 	plainCommand = regexp.MustCompile(`^( *)command:(?: *$| +[^|>'"\[&*\s])`)
 	yamlSyntax   = regexp.MustCompile(`:\s|\s#.*\n\s*[^\s#]`)
@@ -83,7 +93,8 @@ func explainCommandSyntax(text string) error {
 			command += "\n" + all[j]
 		}
 		if first := strings.TrimSpace(command); yamlSyntax.MatchString(command) && !strings.HasPrefix(first, "- ") {
-			return fmt.Errorf(`line %d: in a command without quotes, YAML takes ": " and " #" for its own syntax: %s`, i+1, blockAdvice)
+			return fmt.Errorf(`line %d: in a command without quotes, YAML takes ": " and " #" for its own syntax: %s`,
+				i+1, blockAdvice)
 		}
 	}
 	return nil

@@ -12,8 +12,10 @@ import (
 	"github.com/hastate/hastate/internal/base/input"
 )
 
-// hostArgument matches the flags and variables that set a server's listen address, also inside a shell command.
-var hostArgument = regexp.MustCompile(`(?:^|\s)((?:--host|--hostname|--http-address|--grpc-address)[= ]|(?:OLLAMA|LLAMA_ARG|MLSERVER)_HOST=)["']?(?:https?://)?([^\s"']*)`)
+// hostArgument matches the flags and variables that set a server's listen address, also inside a
+// shell command.
+var hostArgument = regexp.MustCompile(`(?:^|\s)((?:--host|--hostname|--http-address|--grpc-address)[= ]|(?:OLLAMA|` +
+	`LLAMA_ARG|MLSERVER)_HOST=)["']?(?:https?://)?([^\s"']*)`)
 
 // portMapping is the value of a container's --publish.
 type portMapping struct{ text, address, outer, inner string }
@@ -35,7 +37,10 @@ func (s *server) exposure() string {
 	if s.bridged() { // inside the container, the server must listen on all interfaces
 		for _, p := range s.published() {
 			if !input.Loopback(p.address) {
-				return fmt.Sprintf("with \"-p %s\" the server listens beyond loopback, %s: remove it, or begin it with 127.0.0.1", p.text, bypass)
+				return fmt.Sprintf(
+					"with \"-p %s\" the server listens beyond loopback, %s: remove it, or begin it with 127.0.0.1",
+					p.text, bypass,
+				)
 			}
 		}
 		options := s.Command[:len(s.Command)-len(s.run.Args)]
@@ -64,7 +69,10 @@ func (s *server) exposure() string {
 	case closed || hidden && s.Verbatim:
 		return ""
 	case hidden:
-		return fmt.Sprintf("init cannot see where the server listens, and without %s 127.0.0.1 clients can bypass the gate and its keys: %s", flag, confirmAdvice)
+		return fmt.Sprintf("init cannot see where the server listens, "+
+			"and without %s 127.0.0.1 clients can bypass the gate and its keys: %s",
+			flag, confirmAdvice)
 	}
-	return fmt.Sprintf("the server listens on all interfaces by default, %s: add %s 127.0.0.1 to its command", bypass, flag)
+	return fmt.Sprintf("the server listens on all interfaces by default, %s: add %s 127.0.0.1 to its command",
+		bypass, flag)
 }

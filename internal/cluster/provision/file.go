@@ -41,7 +41,8 @@ type File struct {
 	Models     map[string]Model       `yaml:"models"`
 }
 
-// DecodeForm implements input.SeveralForms. As in a Compose file, keys that begin with x- only hold anchors.
+// DecodeForm implements input.SeveralForms. As in a Compose file, keys that begin with x- only hold
+// anchors.
 func (f *File) DecodeForm(n *yaml.Node, decode func(*yaml.Node, any)) error {
 	type plain File
 	known := *n
@@ -150,7 +151,8 @@ func (p position) errorf(format string, args ...any) error {
 		return fmt.Errorf("%s: line %d: %s: %w", p.file, p.line, p.path, fmt.Errorf(format, args...))
 	}
 	flag := "--" + strings.ReplaceAll(p.path[strings.LastIndex(p.path, ".")+1:], "_", "-")
-	return fmt.Errorf("%s: %w", strings.Replace(flag, "--command", "the server's command", 1), fmt.Errorf(format, args...))
+	return fmt.Errorf("%s: %w",
+		strings.Replace(flag, "--command", "the server's command", 1), fmt.Errorf(format, args...))
 }
 
 // parseFile decodes a file, and checks the values that do not depend on a host.
@@ -195,7 +197,9 @@ func (f File) groups(root position) []string {
 	return groups
 }
 
-var pathPattern = regexp.MustCompile(`^(?:(?:GET|POST|PUT|PATCH|DELETE):)?(?:(?:/(?:[\w-][\w.-]*|\*))+(?:/\*\*)?|/\*\*|/)$`)
+var pathPattern = regexp.MustCompile(
+	`^(?:(?:GET|POST|PUT|PATCH|DELETE):)?(?:(?:/(?:[\w-][\w.-]*|\*))+(?:/\*\*)?|/\*\*|/)$`,
+)
 
 func (f *File) check(root position) error {
 	f.Profile = input.Keyword(f.Profile)
@@ -217,13 +221,15 @@ func (f *File) check(root position) error {
 	case badProfile != nil:
 		return root.key("profile").errorf("%w", badProfile)
 	case badPath >= 0:
-		return root.key("allow_paths").item(badPath).errorf("write %q like /predict, POST:/models/*/run or GET:/ui/**", f.AllowPaths[badPath])
+		return root.key("allow_paths").item(badPath).errorf("write %q like /predict, POST:/models/*/run or GET:/ui/**",
+			f.AllowPaths[badPath])
 	case !s3 && f.S3Endpoint != "":
 		return root.key("s3_endpoint").errorf("the S3 settings need --backup-to s3://BUCKET/PREFIX")
 	case f.BackupTo == "":
 		return nil
 	case !s3 && (backupDir[0] != '/' || strings.HasPrefix(backupDir, dataDir+"/")):
-		return root.key("backup_to").errorf("use s3://BUCKET/PREFIX, or an absolute path on the hosts outside %s", dataDir)
+		return root.key("backup_to").errorf("use s3://BUCKET/PREFIX, or an absolute path on the hosts outside %s",
+			dataDir)
 	}
 	return nil
 }
@@ -250,20 +256,30 @@ func (m *Model) normalize(group string, at position) error {
 	m.Preset = input.Keyword(m.Preset, preset.Names()...)
 	badName := slices.IndexFunc(m.Names, func(name string) bool { return !modelName.MatchString(name) })
 	local := len(m.Command)+len(m.GPUs)+m.Replicas+len(m.PerHost)+len(m.Env)+len(m.Target) > 0
-	badStall := verdict.Limits{Decode: m.Stall.Decode, Prefill: m.Stall.Prefill, Idle: m.Stall.Idle}.WithDefaults().Validate()
+	badStall := verdict.Limits{
+		Decode:  m.Stall.Decode,
+		Prefill: m.Stall.Prefill,
+		Idle:    m.Stall.Idle,
+	}.WithDefaults().Validate()
 	switch {
 	case badStall != nil:
 		return at.key("stall").errorf("%s", hastate.Reason(badStall))
 	case !groupName.MatchString(group):
 		return at.errorf("use letters, digits, '-', '_' and '.' here, and put the name that clients send into names")
 	case servers.Of(m.Preset).Generic:
-		return at.key("preset").errorf("it is %q: use one of %s", m.Preset, strings.Join(servers.InferenceNames(), ", "))
+		return at.key("preset").errorf("it is %q: use one of %s",
+			m.Preset, strings.Join(servers.InferenceNames(), ", "))
 	case badName >= 0:
-		return at.key("names").item(badName).errorf("%q is not a model name: it may have no spaces, and * only at its end", m.Names[badName])
+		return at.key("names").item(badName).errorf(
+			"%q is not a model name: it may have no spaces, and * only at its end",
+			m.Names[badName],
+		)
 	case m.Version != "" && (!modelVersion.MatchString(m.Version) || len(m.Version) > hastate.MaxNameBytes):
 		return at.key("version").errorf("write %q as NAME:VERSION, as it is registered", m.Version)
 	case len(m.URLs) > 0 && local:
-		return at.key("urls").errorf("these servers already run: remove command, env, gpus, replicas, target and per_host")
+		return at.key("urls").errorf(
+			"these servers already run: remove command, env, gpus, replicas, target and per_host",
+		)
 	case len(m.Spares) > 0 && len(m.URLs) > 0:
 		return at.key("spares").errorf("a spare needs a command, so it cannot be used with urls")
 	case len(m.URLs) == 0 && m.CAFile != "":
@@ -318,7 +334,8 @@ func (p *Placement) normalize(at position) (err error) {
 	}
 	switch {
 	case len(p.Command) > 0 && (p.Command[0] == "" || len(p.Command) == 1 && strings.Contains(p.Command[0], " ")):
-		return at.key("command").errorf("%q is not a program: write the command without quotes or brackets around it", p.Command[0])
+		return at.key("command").errorf("%q is not a program: write the command without quotes or brackets around it",
+			p.Command[0])
 	case strings.Contains(strings.Join(p.Command, ""), "\x00"):
 		return at.key("command").errorf("it has a NUL character")
 	case at.key("replicas").node != nil && (p.Replicas < 1 || p.Replicas > maxSlot):
@@ -329,8 +346,12 @@ func (p *Placement) normalize(at position) (err error) {
 		return at.key("replicas").errorf("gpus already gives one server for each item: remove one of the two")
 	}
 	for _, name := range slices.Sorted(maps.Keys(p.Env)) {
-		if !variableName.MatchString(name) || strings.HasPrefix(name, "HANODE_") || strings.Contains(secretOf(p.Env[name]).Value, "\x00") {
-			return at.key("env").key(name).errorf("write NAME: VALUE, with letters, digits and _ in a name that does not begin with HANODE_")
+		if !variableName.MatchString(name) ||
+			strings.HasPrefix(name, "HANODE_") ||
+			strings.Contains(secretOf(p.Env[name]).Value, "\x00") {
+			return at.key("env").key(name).errorf(
+				"write NAME: VALUE, with letters, digits and _ in a name that does not begin with HANODE_",
+			)
 		}
 	}
 	return p.GPUs.normalize(at.key("gpus"))

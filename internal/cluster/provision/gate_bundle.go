@@ -20,7 +20,8 @@ import (
 )
 
 const (
-	// GateBundleDir is the directory that "hanode gate" takes, and GateBundleURL is where that gate listens.
+	// GateBundleDir is the directory that "hanode gate" takes, and GateBundleURL is where that gate
+	// listens.
 	GateBundleDir, GateBundleURL = "app-gate", "http://" + gateBundleListen
 	gateBundleListen             = "127.0.0.1:7080"
 )
@@ -38,7 +39,8 @@ members: [%s]
 tls: {cert: gate.pem, key: gate.key, ca: ca.pem}
 `
 
-// generatedMembers matches the line of gateBundleConfig, unless it was edited to have other ports or another form.
+// generatedMembers matches the line of gateBundleConfig, unless it was edited to have other ports
+// or another form.
 var generatedMembers = regexp.MustCompile(`(?m)^members: \[((?:"[^"]+:` + strconv.Itoa(grpcPorts) + `"(?:, )?)+)\]`)
 
 func quoteAll(endpoints []string) string {
@@ -59,14 +61,18 @@ func (p *Plan) planGateMembers() {
 	text := string(data)
 	members := quoteAll(p.Endpoints())
 	if at := generatedMembers.FindStringSubmatchIndex(text); at == nil && len(p.Leaving) > 0 {
-		p.Warnings = append(p.Warnings, fmt.Sprintf("the members in %s were edited by hand: make sure that they are still hosts of the cluster", p.Path(name)))
+		p.Warnings = append(p.Warnings, fmt.Sprintf(
+			"the members in %s were edited by hand: make sure that they are still hosts of the cluster",
+			p.Path(name),
+		))
 	} else if at != nil && text[at[2]:at[3]] != members {
 		p.writes[name] = text[:at[2]] + members + text[at[3]:]
 		p.note(name, "new members, so copy it to the applications' hosts again; a running gate needs no restart")
 	}
 }
 
-// writeGateBundle writes GateBundleDir, unless that exists or dir has no CA key. endpoints are the members' gRPC addresses.
+// writeGateBundle writes GateBundleDir, unless that exists or dir has no CA key. endpoints are the
+// members' gRPC addresses.
 func writeGateBundle(dir string, endpoints []string) (written bool, err error) {
 	bundle := filepath.Join(dir, GateBundleDir)
 	_, missing := os.Lstat(bundle)
@@ -84,7 +90,8 @@ func writeGateBundle(dir string, endpoints []string) (written bool, err error) {
 	defer func() { _ = os.RemoveAll(draft) }()
 	_, err = pki.Issue(dir, pki.Request{Name: "gate", Role: auth.Gate, ValidFor: 365 * 24 * time.Hour, OutDir: draft})
 	err = cmp.Or(err, fsutil.WriteFile(filepath.Join(draft, "ca.pem"), ca),
-		fsutil.WriteFile(filepath.Join(draft, "gate.yaml"), fmt.Appendf(nil, gateBundleConfig, gateBundleListen, quoteAll(endpoints))))
+		fsutil.WriteFile(filepath.Join(draft, "gate.yaml"),
+			fmt.Appendf(nil, gateBundleConfig, gateBundleListen, quoteAll(endpoints))))
 	if err == nil {
 		err = os.Rename(draft, bundle)
 	}

@@ -16,7 +16,8 @@ import (
 // The copies of File.GateTLS in a host's directory. No host's own certificate can have these names.
 const gateCertFile, gateKeyFile = "gate.tls-cert", "gate.tls-key"
 
-// gateTLS are the files with the certificate that clients see, in place of one from the cluster's CA.
+// gateTLS are the files with the certificate that clients see, in place of one from the cluster's
+// CA.
 type gateTLS struct {
 	Cert string `yaml:"cert"`
 	Key  string `yaml:"key"`
@@ -60,6 +61,7 @@ func (p *Plan) gateName(address string) string {
 func (p *Plan) warnOfGateExpiry() {
 	const soon = 14 * 24 * time.Hour
 	if cert := p.gateCertificate(); cert != nil && time.Until(cert.NotAfter) < soon {
-		p.Warnings = append(p.Warnings, fmt.Sprintf("the certificate of gate_tls is valid only until %s: renew %s", cert.NotAfter.Format(time.DateOnly), p.GateTLS.Cert))
+		p.Warnings = append(p.Warnings, fmt.Sprintf("the certificate of gate_tls is valid only until %s: renew %s",
+			cert.NotAfter.Format(time.DateOnly), p.GateTLS.Cert))
 	}
 }

@@ -21,7 +21,9 @@ const deviceVariables = `\w+_VISIBLE_DEVICES|ZE_AFFINITY_MASK|ONEAPI_DEVICE_SELE
 // These match a server's variables and command, before the placeholders are filled in.
 var (
 	// ownSelection has {gpu} in a variable or an option that selects devices.
-	ownSelection = regexp.MustCompile(`(?:\b(?:` + deviceVariables + `|LLAMA_ARG_DEVICE|LLAMA_ARG_MAIN_GPU)=| (?:--gpus?|--devices?|--(?:device|gpu)[-_]ids?|--main-gpu|--base-gpu-id|-dev|-mg)[= ])\S*\{gpu\}`)
+	ownSelection = regexp.MustCompile(`(?:\b(?:` + deviceVariables +
+		`|LLAMA_ARG_DEVICE|LLAMA_ARG_MAIN_GPU)=| (?:--gpus?|--devices?|--(?:device|gpu)[-_]ids?|--main-gpu|` +
+		`--base-gpu-id|-dev|-mg)[= ])\S*\{gpu\}`)
 	// bareGPU has {gpu} as a whole value, which a script may use to select a device.
 	bareGPU        = regexp.MustCompile(`(?:[ =]|cuda:)\{gpu\}(?: |$)`)
 	deviceVariable = regexp.MustCompile(`\b(` + deviceVariables + `)=(\S*)`)
@@ -30,7 +32,8 @@ var (
 )
 
 // fillRuntimeGPUs returns a copy of the command, with {gpu} in the runtime's own options spelled as
-// the runtime needs it. Docker reads a bare number as a count, and a comma as the end of the device.
+// the runtime needs it. Docker reads a bare number as a count, and a comma as the end of the
+// device.
 func (s *server) fillRuntimeGPUs() (command []string) {
 	run, _ := container.Parse(s.Command) // complete reports an error
 	if run == nil || s.gpus == "" {
@@ -46,7 +49,9 @@ func (s *server) fillRuntimeGPUs() (command []string) {
 		}
 		switch {
 		case i >= len(s.Command)-len(run.Args):
-		case flag == "--gpus" && run.Runtime == "docker" && (value == "{gpu}" || value == "device={gpu}" && strings.Contains(s.gpus, ",")):
+		case flag == "--gpus" &&
+			run.Runtime == "docker" &&
+			(value == "{gpu}" || value == "device={gpu}" && strings.Contains(s.gpus, ",")):
 			word = prefix + `"device={gpu}"`
 		case flag == "--device" && strings.HasSuffix(value, "={gpu}"):
 			gpus := strings.Split(s.gpus, ",")
@@ -61,13 +66,15 @@ func (s *server) fillRuntimeGPUs() (command []string) {
 	return command
 }
 
-// selectGPUs confines the server to its GPUs, unless it does that itself. given is its line with placeholders.
+// selectGPUs confines the server to its GPUs, unless it does that itself. given is its line with
+// placeholders.
 func (s *server) selectGPUs(given string) error {
 	if s.gpus == "" {
 		return nil
 	}
 	if ownSelection.MatchString(given) {
-		// A build for CUDA or ROCm ignores Vulkan's variable, and init cannot tell the builds apart.
+		// A build for CUDA or ROCm ignores Vulkan's variable, and init cannot tell the builds
+		// apart.
 		rest := strings.ReplaceAll(given, "GGML_VK_VISIBLE_DEVICES={gpu}", "")
 		if s.run == nil && !ownSelection.MatchString(rest) && !deviceVariable.MatchString(rest) {
 			s.setGPUVariable()
@@ -86,7 +93,9 @@ func (s *server) selectGPUs(given string) error {
 	case conflict != "": // release 0.4.0 accepted it
 		s.notes = append(s.notes, conflict)
 	case s.run == nil && !s.isDirect() && bareGPU.MatchString(given):
-		s.notes = append(s.notes, "init cannot tell whether the command selects its GPUs with {gpu}, and selects none: if it does not, set "+gpuVariable+`: "{gpu}" in env`)
+		s.notes = append(s.notes,
+			"init cannot tell whether the command selects its GPUs with {gpu}, and selects none: if it does not, set "+
+				gpuVariable+`: "{gpu}" in env`)
 	case s.run == nil || s.getsGPUs():
 		s.noteOtherSelections(given)
 		s.setGPUVariable()
@@ -100,7 +109,8 @@ func (s *server) selectGPUs(given string) error {
 	return nil
 }
 
-// setGPUVariable also sets the order: by default CUDA numbers the fastest GPU first, unlike nvidia-smi. ROCm reads the same variable.
+// setGPUVariable also sets the order: by default CUDA numbers the fastest GPU first, unlike
+// nvidia-smi. ROCm reads the same variable.
 func (s *server) setGPUVariable() {
 	s.Env["CUDA_DEVICE_ORDER"] = cmp.Or(s.Env["CUDA_DEVICE_ORDER"], "PCI_BUS_ID")
 	s.Env[gpuVariable] = s.gpus
@@ -110,7 +120,9 @@ func (s *server) setGPUVariable() {
 func (s *server) noteOtherSelections(given string) {
 	for _, m := range deviceVariable.FindAllStringSubmatch(given, -1) {
 		if m[2] != "all" {
-			s.notes = append(s.notes, fmt.Sprintf("%s conflicts with gpus, so a server may get another GPU or not start: remove the variable, or give it the value {gpu}", m[1]))
+			s.notes = append(s.notes, fmt.Sprintf("%s conflicts with gpus, "+
+				"so a server may get another GPU or not start: remove the variable, or give it the value {gpu}",
+				m[1]))
 		}
 	}
 	if s.kind.Vulkan && (!notVulkan.MatchString(given) || strings.Contains(given, "vulkan")) {
@@ -125,7 +137,9 @@ func (s *server) noteOtherSelections(given string) {
 // These match flags of vLLM and SGLang, with - in place of _.
 var (
 	tensorParallel = regexp.MustCompile(` (?:--tensor-parallel-size|--tp-size|--?tp)[= ](\d+)`)
-	memoryLimit    = regexp.MustCompile(` --(?:gpu-memory-utilization|kv-cache-memory|mem-fraction|max-total-tokens|config)`)
+	memoryLimit    = regexp.MustCompile(
+		` --(?:gpu-memory-utilization|kv-cache-memory|mem-fraction|max-total-tokens|config)`,
+	)
 )
 
 // gpuWarnings lists why a server would probably fail to start on its GPUs.
@@ -133,7 +147,10 @@ func (s *server) gpuWarnings(neighbors []*server) (list []string) {
 	if s.gpus == "" {
 		other := slices.IndexFunc(neighbors, func(o *server) bool { return o != s && o.fillsFirstGPU() })
 		if other >= 0 && s.fillsFirstGPU() {
-			return []string{fmt.Sprintf("it shares a host with model %s, and both take most of GPU 0's memory: set gpus, or %s", neighbors[other].Group, s.kind.MemoryFlag)}
+			return []string{
+				fmt.Sprintf("it shares a host with model %s, and both take most of GPU 0's memory: set gpus, or %s",
+					neighbors[other].Group, s.kind.MemoryFlag),
+			}
 		}
 		return nil
 	}
@@ -141,11 +158,18 @@ func (s *server) gpuWarnings(neighbors []*server) (list []string) {
 	own := strings.Split(s.gpus, ",")
 	if m := tensorParallel.FindStringSubmatch(line); m != nil {
 		if needed, _ := strconv.Atoi(m[1]); needed > len(own) {
-			list = append(list, fmt.Sprintf("with%s a server needs %d GPUs, but gets %d: in gpus, [0, 1] is two servers, and [0+1] one server on two GPUs", m[0], needed, len(own)))
+			list = append(list, fmt.Sprintf("with%s a server needs %d GPUs, but gets %d: "+
+				"in gpus, [0, 1] is two servers, and [0+1] one server on two GPUs",
+				m[0], needed, len(own)))
 		}
 	}
-	if s.run != nil && len(own) > 1 && s.kind.MemoryFlag != "" && s.run.Values("--ipc", "--shm-size") == nil && !strings.Contains(line, ":/dev/shm") {
-		list = append(list, "a container has 64 MB of shared memory, which is too little for several GPUs: add --shm-size 16g")
+	if s.run != nil &&
+		len(own) > 1 &&
+		s.kind.MemoryFlag != "" &&
+		s.run.Values("--ipc", "--shm-size") == nil &&
+		!strings.Contains(line, ":/dev/shm") {
+		list = append(list,
+			"a container has 64 MB of shared memory, which is too little for several GPUs: add --shm-size 16g")
 	}
 	if s.kind.MemoryFlag == "" || memoryLimit.MatchString(line) {
 		return list
@@ -153,18 +177,28 @@ func (s *server) gpuWarnings(neighbors []*server) (list []string) {
 	for _, other := range neighbors {
 		for gpu := range strings.SplitSeq(other.gpus, ",") {
 			if other != s && s.spareAt == nil && slices.Contains(own, gpu) {
-				list = append(list, fmt.Sprintf("it shares GPU %s with model %s, but takes most of a GPU's memory: change gpus, or set %s", gpu, other.Group, s.kind.MemoryFlag))
+				list = append(list, fmt.Sprintf(
+					"it shares GPU %s with model %s, but takes most of a GPU's memory: change gpus, or set %s",
+					gpu, other.Group, s.kind.MemoryFlag,
+				))
 			}
 		}
 	}
 	return list
 }
 
-// fillsFirstGPU reports whether the server takes most of its host's first GPU, because nothing selects another or limits it.
+// fillsFirstGPU reports whether the server takes most of its host's first GPU, because nothing
+// selects another or limits it.
 func (s *server) fillsFirstGPU() bool {
 	line := s.line()
-	return s.gpus == "" && s.kind.MemoryFlag != "" && s.isDirect() && !memoryLimit.MatchString(strings.ReplaceAll(line, "_", "-")) &&
-		!deviceVariable.MatchString(line) && !hasFlag(s.Command, "--device") && !hasFlag(s.Command, "--base-gpu-id") && (s.run == nil || !s.picksGPUs())
+	return s.gpus == "" &&
+		s.kind.MemoryFlag != "" &&
+		s.isDirect() &&
+		!memoryLimit.MatchString(strings.ReplaceAll(line, "_", "-")) &&
+		!deviceVariable.MatchString(line) &&
+		!hasFlag(s.Command, "--device") &&
+		!hasFlag(s.Command, "--base-gpu-id") &&
+		(s.run == nil || !s.picksGPUs())
 }
 
 // These match values of a container's --device.
@@ -173,7 +207,8 @@ var (
 	notGPU    = regexp.MustCompile(`^/dev/(?:infiniband|gdrdrv|fuse|net/)`)
 )
 
-// picksGPUs reports whether a container's options pass only some GPUs, which then have other numbers inside.
+// picksGPUs reports whether a container's options pass only some GPUs, which then have other
+// numbers inside.
 func (s *server) picksGPUs() bool {
 	return slices.ContainsFunc(s.run.Values("--gpus"), func(v string) bool { return !strings.Contains(v, "all") }) ||
 		slices.ContainsFunc(s.run.Values("--device"), singleGPU.MatchString)
@@ -181,5 +216,6 @@ func (s *server) picksGPUs() bool {
 
 // getsGPUs reports whether a container's own options may pass GPUs to it.
 func (s *server) getsGPUs() bool {
-	return slices.ContainsFunc(s.run.Values("--gpus", "--device", "--runtime"), func(v string) bool { return !notGPU.MatchString(v) })
+	return slices.ContainsFunc(s.run.Values("--gpus", "--device",
+		"--runtime"), func(v string) bool { return !notGPU.MatchString(v) })
 }

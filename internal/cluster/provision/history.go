@@ -21,7 +21,8 @@ type Steps struct {
 	DeadGroups []string `yaml:"dead_groups,omitempty"`
 }
 
-// unconfirmed is what runs have left to do since "hactl apply" last finished. Init cannot see whether it is done.
+// unconfirmed is what runs have left to do since "hactl apply" last finished. Init cannot see
+// whether it is done.
 type unconfirmed struct {
 	Steps `yaml:",inline"`
 	// Install is the order of the last change.
@@ -76,7 +77,11 @@ func (p *Plan) carrySteps() {
 
 // AllSteps are those of this run and of earlier ones.
 func (p *Plan) AllSteps() Steps {
-	return Steps{slices.Concat(p.Earlier.Promote, p.Promote), slices.Concat(p.Earlier.Leaving, p.Leaving), slices.Concat(p.Earlier.DeadGroups, p.DeadGroups)}
+	return Steps{
+		slices.Concat(p.Earlier.Promote, p.Promote),
+		slices.Concat(p.Earlier.Leaving, p.Leaving),
+		slices.Concat(p.Earlier.DeadGroups, p.DeadGroups),
+	}
 }
 
 // LastOrder returns all hosts, beginning with those of the last change in their order.
@@ -93,7 +98,8 @@ func (p *Plan) Confirm() error {
 	return p.writeState()
 }
 
-// Revision returns the directory's revision after Write. Before that, new certificates make its digests provisional.
+// Revision returns the directory's revision after Write. Before that, new certificates make its
+// digests provisional.
 func (p *Plan) Revision() (revision.Revision, error) {
 	r := revision.Revision{Hosts: map[string]string{}}
 	for _, h := range p.Hosts {
@@ -141,7 +147,8 @@ func (p *Plan) changedByHand(h Host) bool {
 	return err == nil && stamp.Number > 0 && stamp.Own() != revision.Digest(files)
 }
 
-// WriteRevision ends Write. It gives the new revision to the hosts whose files have changed, so that the others need no install.
+// WriteRevision ends Write. It gives the new revision to the hosts whose files have changed, so
+// that the others need no install.
 func (p *Plan) WriteRevision() error {
 	for _, h := range p.Hosts {
 		if stamp := p.stampOf(h); stamp.Number > 0 { // an interrupted run may have written it

@@ -35,8 +35,16 @@ func parseHost(text string) (Host, error) {
 		}
 		name = ip.String()
 	case !dnsName.MatchString(name) || len(name) > hastate.MaxNameBytes:
-		return Host{}, fmt.Errorf("host %q: use an IP address or a DNS name of up to %d bytes, without a user or port", text, hastate.MaxNameBytes)
-	case slices.Contains([]string{pki.CAName, auth.ClusterDNSName, replacedDir, IdentityFile, credentialsFile, stateFile, FleetFile, GateBundleDir}, name), keyFileName.MatchString(name):
+		return Host{}, fmt.Errorf("host %q: use an IP address or a DNS name of up to %d bytes, without a user or port",
+			text, hastate.MaxNameBytes)
+	case slices.Contains(
+		[]string{
+			pki.CAName, auth.ClusterDNSName, replacedDir, IdentityFile, credentialsFile, stateFile, FleetFile,
+			GateBundleDir,
+		},
+		name,
+	),
+		keyFileName.MatchString(name):
 		return Host{}, fmt.Errorf("the host name %q is reserved: use its full name or IP address", text)
 	}
 	return Host{ID: name, Address: name}, nil

@@ -108,7 +108,10 @@ func Compare(h Host, installed, wanted Files) (d Difference) {
 	missingIn := func(all, other []string) []string {
 		return slices.DeleteFunc(all, func(name string) bool { return slices.Contains(other, name) })
 	}
-	d.Gained, d.Lost = missingIn(wanted.Servers(), installed.Servers()), missingIn(installed.Servers(), wanted.Servers())
+	d.Gained, d.Lost = missingIn(
+		wanted.Servers(),
+		installed.Servers(),
+	), missingIn(installed.Servers(), wanted.Servers())
 	note := func(name string, lines ...string) { d.Changes = withChange(d.Changes, name, lines) }
 	for _, name := range d.Gained {
 		note(name, "new server")
@@ -153,7 +156,9 @@ func Compare(h Host, installed, wanted Files) (d Difference) {
 
 // withoutInterface drops the lines that "hanode install" completes.
 func withoutInterface(config []string) []string {
-	return slices.DeleteFunc(config, func(line string) bool { return strings.HasPrefix(strings.TrimSpace(line), "interface ") })
+	return slices.DeleteFunc(config, func(line string) bool {
+		return strings.HasPrefix(strings.TrimSpace(line), "interface ")
+	})
 }
 
 // Order sorts hosts as Outcome.Install is sorted, by what is installed on all hosts now.
@@ -170,7 +175,10 @@ func Order(hosts []Host, differences map[string]Difference, installed map[string
 		}
 	}
 	for _, files := range installed { // an interrupted run has been there
-		elsewhere = elsewhere || slices.ContainsFunc(files.Servers(), func(name string) bool { return slices.Contains(differences[last].Gained, name) })
+		elsewhere = elsewhere ||
+			slices.ContainsFunc(files.Servers(), func(name string) bool {
+				return slices.Contains(differences[last].Gained, name)
+			})
 	}
 	if elsewhere {
 		ranks[last] = loses

@@ -8,7 +8,8 @@ import (
 	"github.com/hastate/hastate/internal/security/clientkeys"
 )
 
-// ClientKeys returns the keys that FleetFile gives the gates, and those that it gave them before this run.
+// ClientKeys returns the keys that FleetFile gives the gates, and those that it gave them before
+// this run.
 func (p *Plan) ClientKeys() (current, earlier clientkeys.Set) {
 	return p.next.clientKeys(), p.before.clientKeys()
 }

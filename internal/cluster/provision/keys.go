@@ -66,7 +66,8 @@ func (c *clientEntry) DecodeForm(n *yaml.Node, decode func(*yaml.Node, any)) err
 	return nil
 }
 
-// MarshalYAML implements yaml.Marshaler, for the keys that are adopted from a directory of release 0.3.0.
+// MarshalYAML implements yaml.Marshaler, for the keys that are adopted from a directory of release
+// 0.3.0.
 func (c clientEntry) MarshalYAML() (any, error) { return c.Keys, nil }
 
 // with returns the entry with one more item.
@@ -100,7 +101,8 @@ func (c clientEntry) options(l *layout, at position) (text string, err error) {
 	}
 	for i, group := range c.Models {
 		if _, ok := l.Models[group]; !ok {
-			return "", at.key("models").item(i).errorf("%q is not one of this file's models: use %s", group, strings.Join(l.groups, ", "))
+			return "", at.key("models").item(i).errorf("%q is not one of this file's models: use %s",
+				group, strings.Join(l.groups, ", "))
 		}
 	}
 	if len(c.Models) > 0 {
@@ -135,7 +137,8 @@ func (p *Plan) clientKeys(l *layout) (string, error) {
 		at := l.root.key("keys").key(name)
 		entry := entries[name]
 		if !keyName.MatchString(name) || len(entry.Keys) == 0 {
-			return "", at.errorf("write a one-word name and its keys, such as app: [%s-app] or app: {env: APP_KEY}", ClientKeyFile)
+			return "", at.errorf("write a one-word name and its keys, such as app: [%s-app] or app: {env: APP_KEY}",
+				ClientKeyFile)
 		}
 		options, err := entry.options(l, at)
 		if err != nil {
@@ -157,7 +160,8 @@ func (p *Plan) clientKeys(l *layout) (string, error) {
 		}
 	}
 	if old := p.before.KeyFiles[ClientKeyFile]; old != "" && owners[old] == "" && p.next.KeyFiles[ClientKeyFile] == "" {
-		p.Warnings = append(p.Warnings, fmt.Sprintf("the key in %s will stop working: to keep it, add %s: [%s] to keys", p.Path(ClientKeyFile), defaultKeyName, ClientKeyFile))
+		p.Warnings = append(p.Warnings, fmt.Sprintf("the key in %s will stop working: to keep it, add %s: [%s] to keys",
+			p.Path(ClientKeyFile), defaultKeyName, ClientKeyFile))
 	}
 	return text, nil
 }
@@ -174,7 +178,10 @@ func (p *Plan) readKey(name string, item secret, inUse clientkeys.Set, restricte
 		key, err = item.read(p.dir)
 		key = strings.TrimSpace(key)
 	case inUse[clientkeys.Hash(item.Value)] != "": // release 0.4.0 took it for a key, and clients may send it
-		p.Warnings = append(p.Warnings, fmt.Sprintf("a key of %s looks like a path or a variable, but that text itself is the key, and can be guessed: %s", name, advice))
+		p.Warnings = append(p.Warnings, fmt.Sprintf(
+			"a key of %s looks like a path or a variable, but that text itself is the key, and can be guessed: %s",
+			name, advice,
+		))
 		key = item.Value
 	default:
 		return "", errors.New("this looks like a path or a variable: " + advice)
@@ -183,14 +190,18 @@ func (p *Plan) readKey(name string, item secret, inUse clientkeys.Set, restricte
 		p.KeyFile = userPath(p.dir, item.File)
 	}
 	if err == nil && (!keyText.MatchString(key) || len(key) < minKeyLength && item.File != ClientKeyFile) {
-		err = fmt.Errorf("use a key of at least %d letters and digits, or a file named %s-NAME, which init fills if it is new", minKeyLength, ClientKeyFile)
+		err = fmt.Errorf(
+			"use a key of at least %d letters and digits, or a file named %s-NAME, which init fills if it is new",
+			minKeyLength, ClientKeyFile,
+		)
 	}
 	return key, err
 }
 
-// referencePattern matches a misspelled key file, a file name, a path, a variable, and other tools' references.
-// A random key in base64 may have slashes, but it has capitals and none of . _ and -.
-var referencePattern = regexp.MustCompile(`(?i:^client[-_.]?keys?(?:[-_.][a-z]+\d{0,4})*$|\.(?:txt|key|pem|json|ya?ml|env|secret|token)$|^(?:os\.|process\.)?env(?:iron)?[./:]|^file:)` +
+// referencePattern matches a misspelled key file, a file name, a path, a variable, and other tools'
+// references. A random key in base64 may have slashes, but it has capitals and none of . _ and -.
+var referencePattern = regexp.MustCompile(`(?i:^client[-_.]?keys?(?:[-_.][a-z]+\d{0,4})*$|\.(?:txt|key|pem|json|` +
+	`ya?ml|env|secret|token)$|^(?:os\.|process\.)?env(?:iron)?[./:]|^file:)` +
 	`|^[$~./]|\\|/.*[._-]|[._-].*/|^[^A-Z]*/[^A-Z]*$|^[A-Z]+\d?(?:_[A-Z]*\d?)+$`)
 
 func (p *Plan) looksLikeReference(item string) bool {
@@ -213,7 +224,8 @@ func (p *Plan) keyInFile(name string) (string, error) {
 	return p.next.KeyFiles[name], nil
 }
 
-// backupRecipient returns the public key of the backup identity, which it generates if there has never been one.
+// backupRecipient returns the public key of the backup identity, which it generates if there has
+// never been one.
 func (p *Plan) backupRecipient() (string, error) {
 	if p.next.Recipient != "" {
 		return p.next.Recipient, nil

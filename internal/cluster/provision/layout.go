@@ -187,7 +187,9 @@ func (l *layout) placeHosts(before state) error {
 		return slices.Index([]bool{h.Voter, h.Witness, h.Join == nil, true}, true)
 	}
 	var join []string
-	for i, h := range slices.SortedStableFunc(slices.Values(l.hosts), func(a, b *placedHost) int { return rank(a) - rank(b) }) {
+	for i, h := range slices.SortedStableFunc(slices.Values(l.hosts), func(a, b *placedHost) int {
+		return rank(a) - rank(b)
+	}) {
 		h.Voter = h.Voter || i < maxVoters
 		if h.Voter {
 			join = append(join, h.endpoint(grpcPorts))
@@ -220,7 +222,8 @@ func (l *layout) placeModel(group string) error {
 	}
 	for i, text := range m.Hosts {
 		if h := l.host(text); h == nil || h.Witness && len(m.URLs) == 0 || slices.Contains(hosts, h) {
-			return at.key("hosts").item(i).errorf("%s is not in the hosts at the top of the file, or is listed twice", text)
+			return at.key("hosts").item(i).errorf("%s is not in the hosts at the top of the file, or is listed twice",
+				text)
 		}
 		hosts = append(hosts, l.host(text))
 	}
@@ -260,7 +263,8 @@ func (l *layout) addRoutes(group string, at position) (served string, err error)
 		}
 		served = cmp.Or(m.Model, m.commandName(), m.baseName(append(slices.Clone(names), group, group+"-base")...))
 	}
-	if rolloutPlaceholder.MatchString(served) || served != "" && (!modelName.MatchString(served) || strings.Contains(served, "*")) {
+	if rolloutPlaceholder.MatchString(served) ||
+		served != "" && (!modelName.MatchString(served) || strings.Contains(served, "*")) {
 		return "", at.errorf("the server's name for the model is %q: use a fixed name without spaces", served)
 	}
 	for i, name := range names {
@@ -276,8 +280,8 @@ func (l *layout) addRoutes(group string, at position) (served string, err error)
 
 var notInName = regexp.MustCompile(`[^A-Za-z0-9]+`)
 
-// placeReplicas names a server after its GPUs, so that it stays the same when another one is removed.
-// With a key of Spares, it places those instead.
+// placeReplicas names a server after its GPUs, so that it stays the same when another one is
+// removed. With a key of Spares, it places those instead.
 func (h *placedHost) placeReplicas(base server, override string, at position, spares string) {
 	p := base.on(override)
 	own := at.key("per_host").key(override)
@@ -310,7 +314,8 @@ func (h *placedHost) placeReplicas(base server, override string, at position, sp
 	}
 }
 
-// placeURLs gives each existing server a node: where it has one, on its own host, or else on the host that watches the fewest.
+// placeURLs gives each existing server a node: where it has one, on its own host, or else on the
+// host that watches the fewest.
 func placeURLs(base server, hosts []*placedHost, at position) {
 	for i, text := range base.URLs {
 		s := base
@@ -331,7 +336,9 @@ func placeURLs(base server, hosts []*placedHost, at position) {
 			for _, inGroup := range names {
 				watched += map[bool]int{true: 1}[inGroup]
 			}
-			return maxSlot*2*slices.Index([]bool{names[s.Name], strings.EqualFold(h.Address, u.Hostname()), true}, true) + watched
+			return maxSlot*2*
+				slices.Index([]bool{names[s.Name], strings.EqualFold(h.Address, u.Hostname()), true}, true) +
+				watched
 		}
 		h := slices.MinFunc(hosts, func(a, b *placedHost) int { return rank(a) - rank(b) })
 		h.servers = append(h.servers, &s)
@@ -376,7 +383,10 @@ func (h *placedHost) assignPorts(ids map[string]bool) error {
 		}
 		id := strings.ToLower(h.nodeID(s.Name))
 		if ids[id] || len(id) > hastate.MaxNameBytes {
-			return s.commandAt.errorf("the node ID %s is not unique, or is longer than %d bytes: list each server once, or rename the model", id, hastate.MaxNameBytes)
+			return s.commandAt.errorf(
+				"the node ID %s is not unique, or is longer than %d bytes: list each server once, or rename the model",
+				id, hastate.MaxNameBytes,
+			)
 		}
 		ids[id] = true
 		h.Servers[s.Name] = s.serverRecord
@@ -395,10 +405,14 @@ func (h *placedHost) assignPorts(ids map[string]bool) error {
 		}
 		user := ports[s.port]
 		if user != "" && s.bridged() {
-			return s.commandAt.errorf("on %s, %s already has the port %d: remove -p, and init gives each container its own", h.Address, user, s.port)
+			return s.commandAt.errorf(
+				"on %s, %s already has the port %d: remove -p, and init gives each container its own",
+				h.Address, user, s.port,
+			)
 		}
 		if user != "" {
-			return s.commandAt.errorf("on %s, %s already has the port %d: write {port} in place of the server's port", h.Address, user, s.port)
+			return s.commandAt.errorf("on %s, %s already has the port %d: write {port} in place of the server's port",
+				h.Address, user, s.port)
 		}
 		ports[s.port] = s.Name
 		if s.run != nil && len(s.run.Values("--name")) > 0 {
@@ -414,7 +428,9 @@ func (h *placedHost) assignPorts(ids map[string]bool) error {
 
 // ownServer returns the server that runs in the host's own node, or nil.
 func (h *placedHost) ownServer() *server {
-	i := slices.IndexFunc(h.servers, func(s *server) bool { return s.Group == hastate.DefaultGroup && !s.Remote && s.spareAt == nil })
+	i := slices.IndexFunc(h.servers, func(s *server) bool {
+		return s.Group == hastate.DefaultGroup && !s.Remote && s.spareAt == nil
+	})
 	if i >= 0 {
 		return h.servers[i]
 	}
@@ -435,7 +451,12 @@ func (l *layout) warnings() (warnings []string) {
 		}
 		for _, s := range h.servers {
 			hostsOf[s.Group] = slices.Compact(append(hostsOf[s.Group], h.Address))
-			for _, warning := range slices.Concat(s.warnings(), s.gpuWarnings(h.servers), s.spareWarnings(h.servers), s.portWarnings(h.servers)) {
+			for _, warning := range slices.Concat(
+				s.warnings(),
+				s.gpuWarnings(h.servers),
+				s.spareWarnings(h.servers),
+				s.portWarnings(h.servers),
+			) {
 				if len(l.groups) > 1 {
 					warning = "model " + s.Group + ": " + warning
 				}
@@ -446,11 +467,16 @@ func (l *layout) warnings() (warnings []string) {
 		}
 	}
 	if voters < 3 || len(l.Hosts) < 2 {
-		return append(warnings, "this cluster cannot survive the loss of a host: that takes two --hosts, and a third one or a --witness for the quorum")
+		return append(warnings,
+			"this cluster cannot survive the loss of a host: "+
+				"that takes two --hosts, and a third one or a --witness for the quorum")
 	}
 	for _, group := range l.groups {
 		if len(hostsOf[group]) == 1 {
-			warnings = append(warnings, fmt.Sprintf("model %s runs only on %s, and cannot survive the loss of that host", group, hostsOf[group][0]))
+			warnings = append(warnings, fmt.Sprintf(
+				"model %s runs only on %s, and cannot survive the loss of that host",
+				group, hostsOf[group][0],
+			))
 		}
 	}
 	return warnings

@@ -24,7 +24,11 @@ type hunk struct {
 // includes reports whether h makes the other change, and at most adds lines after it.
 func (h hunk) includes(other hunk) bool {
 	n := len(other.text)
-	return h.start == other.start && h.end == other.end && len(h.text) >= n && slices.Equal(h.text[:n], other.text) && (n > 0 || len(h.text) == 0)
+	return h.start == other.start &&
+		h.end == other.end &&
+		len(h.text) >= n &&
+		slices.Equal(h.text[:n], other.text) &&
+		(n > 0 || len(h.text) == 0)
 }
 
 func lines(text string) []string {
@@ -63,7 +67,8 @@ func diff(from, to []string) (hunks []hunk) {
 			hunks = append(hunks, hunk{i, end, j + 1, to[j:toEnd]})
 		}
 	}
-	// ends[n] is the best chain of n lines that are in the same order in both texts, so a moved line is left out.
+	// ends[n] is the best chain of n lines that are in the same order in both texts, so a moved
+	// line is left out.
 	type match struct {
 		a        int
 		b        int
@@ -98,11 +103,13 @@ type merged struct {
 	conflict   bool
 }
 
-// merge applies the change from before to after to a file that may have been edited since it was before.
+// merge applies the change from before to after to a file that may have been edited since it was
+// before.
 func merge(name string, before, existing, after []string) merged {
 	edits := diff(before, existing)
 	changes := diff(before, after)
-	if equivalent(name, existing, after) && (len(changes) == 0 || len(diff(comments(before), comments(existing))) == 0) {
+	if equivalent(name, existing, after) &&
+		(len(changes) == 0 || len(diff(comments(before), comments(existing))) == 0) {
 		return merged{text: map[bool][]string{true: existing, false: after}[len(changes) == 0]}
 	}
 	if len(edits) == 0 {
@@ -110,7 +117,9 @@ func merge(name string, before, existing, after []string) merged {
 	}
 	all := slices.Clone(changes)
 	for _, edit := range edits {
-		i := slices.IndexFunc(changes, func(c hunk) bool { return c.start == edit.start || c.start < edit.end && edit.start < c.end })
+		i := slices.IndexFunc(changes, func(c hunk) bool {
+			return c.start == edit.start || c.start < edit.end && edit.start < c.end
+		})
 		if i < 0 {
 			all = append(all, edit)
 		} else if edit.includes(changes[i]) {

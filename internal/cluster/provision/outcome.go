@@ -45,7 +45,8 @@ type LeavingHost struct {
 	Host `yaml:",inline"`
 	// Replaced is set if the host is known to be off.
 	Replaced bool
-	// Nodes are its nodes' IDs, with the host's own last, and Certificates the paths of their certificates.
+	// Nodes are its nodes' IDs, with the host's own last, and Certificates the paths of their
+	// certificates.
 	Nodes, Certificates []string
 }
 
@@ -130,7 +131,10 @@ func (p *Plan) compare() error {
 		}
 	}
 	if len(edited) > 0 {
-		p.Warnings = append(p.Warnings, fmt.Sprintf("edits by hand are kept, but new hosts and servers get only what is in %s: %s", FleetFile, strings.Join(edited, ", ")))
+		p.Warnings = append(p.Warnings, fmt.Sprintf(
+			"edits by hand are kept, but new hosts and servers get only what is in %s: %s",
+			FleetFile, strings.Join(edited, ", "),
+		))
 	}
 	ca, _ := pki.Read(p.Path("ca.pem")) // the first run has none
 	cert, err := pki.Read(p.Path(GateBundleDir, "gate.pem"))
@@ -141,9 +145,18 @@ func (p *Plan) compare() error {
 	}
 	p.planGateMembers()
 	p.warnOfGateExpiry()
-	if cert, err := pki.Read(p.Path("admin.pem")); err == nil && cert.Name == "admin" && needsRenewal(cert, ca) && exists(p.Path("ca.key")) && exists(p.Path("admin.key")) {
+	if cert, err := pki.Read(p.Path("admin.pem")); err == nil &&
+		cert.Name == "admin" &&
+		needsRenewal(cert, ca) &&
+		exists(p.Path("ca.key")) &&
+		exists(p.Path("admin.key")) {
 		p.note("admin.pem", "renewed")
-		p.certificates = append(p.certificates, pki.Request{Name: "admin", Role: auth.Admin, ValidFor: year, Replace: true})
+		p.certificates = append(p.certificates, pki.Request{
+			Name:     "admin",
+			Role:     auth.Admin,
+			ValidFor: year,
+			Replace:  true,
+		})
 	}
 	p.order(ranks)
 	p.carrySteps()
@@ -173,7 +186,9 @@ func (p *Plan) findLeaving() {
 		leaving.Certificates = append(leaving.Certificates, filepath.Join(dir, id+".pem"))
 		p.Leaving = append(p.Leaving, leaving)
 		if h.BootstrapExpect > 0 && !leaving.Replaced && !p.before.Formed {
-			p.Warnings = append(p.Warnings, fmt.Sprintf("a cluster that has never started would wait for %s: only in that case, start over in a new directory with a copy of %s", h.Address, FleetFile))
+			p.Warnings = append(p.Warnings, fmt.Sprintf("a cluster that has never started would wait for %s: "+
+				"only in that case, start over in a new directory with a copy of %s",
+				h.Address, FleetFile))
 		}
 	}
 	slices.Sort(p.DeadGroups)
@@ -212,7 +227,9 @@ func (p *Plan) compareServers(h *placedHost, before hostRecord) int {
 	}
 	if _, had := before.Files[KeepalivedFile]; had && p.VIP == "" {
 		p.retire(path.Join(h.ID, KeepalivedFile), "removed")
-		p.Warnings = append(p.Warnings, fmt.Sprintf("if you install %s by hand, first delete any old copy of its directory there, and run 'systemctl disable --now keepalived'", h.Address))
+		p.Warnings = append(p.Warnings, fmt.Sprintf("if you install %s by hand, "+
+			"first delete any old copy of its directory there, and run 'systemctl disable --now keepalived'",
+			h.Address))
 	}
 	return rankOf(gained, lost)
 }
@@ -249,7 +266,8 @@ func (p *Plan) order(ranks map[string]int) {
 	slices.SortStableFunc(p.Install, func(a, b Host) int { return ranks[a.ID] - ranks[b.ID] })
 }
 
-// compareFile plans the write of a generated file. It returns the first line that was edited by hand, or 0.
+// compareFile plans the write of a generated file. It returns the first line that was edited by
+// hand, or 0.
 func (p *Plan) compareFile(h *placedHost, name string, before hostRecord) (editedLine int, err error) {
 	target := path.Join(h.ID, name)
 	after := lines(h.Files[name])
@@ -257,7 +275,9 @@ func (p *Plan) compareFile(h *placedHost, name string, before hostRecord) (edite
 	generated, hadFile := before.Files[name]
 	// Clients must be able to use the same keys at a new host, including those added by hand.
 	if name == gateKeysFile && before.Files == nil {
-		i := slices.IndexFunc(p.layout.hosts, func(o *placedHost) bool { return o.ID != p.replaced && p.before.Hosts[o.ID].Files != nil })
+		i := slices.IndexFunc(p.layout.hosts, func(o *placedHost) bool {
+			return o.ID != p.replaced && p.before.Hosts[o.ID].Files != nil
+		})
 		if i >= 0 {
 			source = path.Join(p.layout.hosts[i].ID, name)
 			generated = p.before.Hosts[p.layout.hosts[i].ID].Files[name]
@@ -279,14 +299,19 @@ func (p *Plan) compareFile(h *placedHost, name string, before hostRecord) (edite
 	existing := lines(string(data))
 	m := merge(name, lines(generated), existing, after)
 	if m.conflict && p.before.Revision == 0 {
-		// This release may generate another command from the same file, which must not block the run.
+		// This release may generate another command from the same file, which must not block the
+		// run.
 		if m = merge(name, withCommandOf(lines(generated), after), existing, after); !m.conflict {
-			p.Warnings = append(p.Warnings, fmt.Sprintf("%s keeps the command that was edited by hand, and not the one that %s now gives", p.Path(target), FleetFile))
+			p.Warnings = append(p.Warnings, fmt.Sprintf(
+				"%s keeps the command that was edited by hand, and not the one that %s now gives",
+				p.Path(target), FleetFile,
+			))
 		}
 	}
 	switch {
 	case m.conflict && source == target:
-		return 0, fmt.Errorf("%s: line %d was edited by hand, and this change would lose that: put the edit into %s, or move the file away to have it written again",
+		return 0, fmt.Errorf("%s: line %d was edited by hand, and this change would lose that: "+
+			"put the edit into %s, or move the file away to have it written again",
 			p.Path(target), m.editedLine, FleetFile)
 	case source != target || !slices.Equal(m.text, existing):
 		p.writes[target] = h.Files[name]
@@ -312,7 +337,11 @@ func (p *Plan) planCertificates(h *placedHost) error {
 	}
 	for _, s := range h.servers {
 		if s.Slot > 0 {
-			requests = append(requests, pki.Request{Name: h.nodeID(s.Name), Hosts: []string{h.Address}, OutDir: path.Join(h.ID, s.Name)})
+			requests = append(requests, pki.Request{
+				Name:   h.nodeID(s.Name),
+				Hosts:  []string{h.Address},
+				OutDir: path.Join(h.ID, s.Name),
+			})
 		}
 	}
 	ca, _ := pki.Read(p.Path("ca.pem")) // the first run has none
@@ -331,7 +360,10 @@ func (p *Plan) planCertificates(h *placedHost) error {
 		case !canIssue && (isNew && nodeIsNew || lacksName):
 			return fmt.Errorf("%s needs a certificate: put ca.key and ca.pem back into %s", r.Name, p.dir)
 		case !canIssue:
-			p.Warnings = append(p.Warnings, fmt.Sprintf("%s is missing or expires soon: put ca.key back into %s, and run init again", p.Path(name), p.dir))
+			p.Warnings = append(p.Warnings, fmt.Sprintf(
+				"%s is missing or expires soon: put ca.key back into %s, and run init again",
+				p.Path(name), p.dir,
+			))
 			continue
 		case !isNew:
 			p.retire(name, "renewed")

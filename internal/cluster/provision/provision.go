@@ -4,7 +4,8 @@
 // operator's keys at the top, and a subdirectory for each host.
 //
 // Each host has a node of its own, with the host's vote and its client port, and one node without a
-// vote for each model server. The state of a run is written last, so an interrupted one can be repeated.
+// vote for each model server. The state of a run is written last, so an interrupted one can be
+// repeated.
 package provision
 
 import (
@@ -52,7 +53,8 @@ const (
 
 const year = 365 * 24 * time.Hour
 
-// Request is one run. Its flags write FleetFile if there is none, and otherwise add or replace hosts in it.
+// Request is one run. Its flags write FleetFile if there is none, and otherwise add or replace
+// hosts in it.
 type Request struct {
 	Settings
 	Dir       string
@@ -114,7 +116,12 @@ func NewPlan(r Request) (*Plan, error) {
 		return nil, err
 	}
 	p.Warnings = append(p.Warnings, p.layout.warnings()...)
-	p.next = state{Recipient: p.before.Recipient, KeyFiles: map[string]string{}, History: p.before.History, Formed: p.before.Formed}
+	p.next = state{
+		Recipient: p.before.Recipient,
+		KeyFiles:  map[string]string{},
+		History:   p.before.History,
+		Formed:    p.before.Formed,
+	}
 	if err := p.render(p.layout, KeepalivedFile+".tmpl"); err != nil {
 		return nil, err
 	}
@@ -132,7 +139,8 @@ func (p *Plan) readCredentials(given string) (err error) {
 	}
 	data, err := os.ReadFile(given)
 	if err == nil && p.credentials != nil && !bytes.Equal(data, p.credentials) {
-		return fmt.Errorf("--s3-credentials-file differs from %s: replace that file, and run init without the flag", p.Path(credentialsFile))
+		return fmt.Errorf("--s3-credentials-file differs from %s: replace that file, and run init without the flag",
+			p.Path(credentialsFile))
 	}
 	p.credentials = data
 	p.writes[credentialsFile] = string(data)
@@ -265,11 +273,14 @@ func (p *Plan) Write() error {
 			return err
 		}
 	}
-	// Generated secrets go first, so that the run after an interrupted one puts the same into the hosts' files.
+	// Generated secrets go first, so that the run after an interrupted one puts the same into the
+	// hosts' files.
 	rank := func(name string) int {
 		return slices.Index([]bool{name != FleetFile && filepath.Dir(name) == ".", true}, true)
 	}
-	for _, name := range slices.SortedFunc(maps.Keys(p.writes), func(a, b string) int { return cmp.Or(rank(a)-rank(b), cmp.Compare(a, b)) }) {
+	for _, name := range slices.SortedFunc(maps.Keys(p.writes), func(a, b string) int {
+		return cmp.Or(rank(a)-rank(b), cmp.Compare(a, b))
+	}) {
 		if err := p.write(name, []byte(p.writes[name])); err != nil {
 			return err
 		}
@@ -298,7 +309,13 @@ func (p *Plan) Write() error {
 }
 
 func (p *Plan) writeState() error {
-	return p.write(stateFile, append([]byte("# What `hactl init` has decided and written. Do not edit it: edit "+FleetFile+".\n"), encodeYAML(p.next)...))
+	return p.write(
+		stateFile,
+		append(
+			[]byte("# What `hactl init` has decided and written. Do not edit it: edit "+FleetFile+".\n"),
+			encodeYAML(p.next)...,
+		),
+	)
 }
 
 func (p *Plan) write(name string, data []byte) error {
@@ -317,7 +334,8 @@ func (p *Plan) Endpoints() (list []string) {
 	return list
 }
 
-// URL is the best gate for clients: the virtual address, or else a witness, which outlives the model servers' hosts.
+// URL is the best gate for clients: the virtual address, or else a witness, which outlives the
+// model servers' hosts.
 func (p *Plan) URL() string {
 	host := p.Hosts[max(0, slices.IndexFunc(p.Hosts, func(h Host) bool { return h.Witness }))].Address
 	if p.VIP != "" {

@@ -125,7 +125,10 @@ func (r renderer) readVariables(h *placedHost, s *server) (env map[string]string
 
 // copyServerFiles adds the operator's files that a node needs to reach its server.
 func (r renderer) copyServerFiles(s *server, dir string, files map[string]string) error {
-	for _, file := range []struct{ key, from, to string }{{"api_key_file", s.APIKeyFile, "server-key"}, {"ca_file", s.CAFile, "server-ca.pem"}} {
+	for _, file := range []struct{ key, from, to string }{
+		{"api_key_file", s.APIKeyFile, "server-key"},
+		{"ca_file", s.CAFile, "server-ca.pem"},
+	} {
 		if file.from == "" {
 			continue
 		}
@@ -151,7 +154,16 @@ func (r renderer) templateData(h *placedHost, s *server) map[string]any {
 	if net.ParseIP(bind) == nil {
 		bind = "" // many hosts resolve their own name to a loopback address
 	}
-	data := map[string]any{"Host": h, "File": r.File, "Server": s, "ID": h.ID, "DataDir": dataDir, "Up": "", "Recipient": r.recipient, "Credentials": r.credentials != nil}
+	data := map[string]any{
+		"Host":        h,
+		"File":        r.File,
+		"Server":      s,
+		"ID":          h.ID,
+		"DataDir":     dataDir,
+		"Up":          "",
+		"Recipient":   r.recipient,
+		"Credentials": r.credentials != nil,
+	}
 	if s != nil && s.Slot > 0 {
 		slot = s.Slot
 		data["ID"] = h.nodeID(s.Name)
@@ -161,7 +173,10 @@ func (r renderer) templateData(h *placedHost, s *server) map[string]any {
 	listen := func(host string, port int) string { return net.JoinHostPort(host, strconv.Itoa(port+slot)) }
 	data["Own"] = slot == 0
 	data["Advertise"] = h.endpoint(grpcPorts + slot)
-	data["Listen"], data["HTTP"], data["Gate"] = listen(bind, grpcPorts), listen(bind, httpPorts), listen(bind, gatePorts)
+	data["Listen"], data["HTTP"], data["Gate"] = listen(bind, grpcPorts), listen(bind, httpPorts), listen(
+		bind,
+		gatePorts,
+	)
 	if r.VIP != "" && slot == 0 {
 		data["Gate"], data["Health"] = listen("", gatePorts), listen(cmp.Or(bind, "127.0.0.1"), httpPorts)
 		data["VIP"] = r.vip()

@@ -32,9 +32,13 @@ func (st *state) noteReleasedCommands() {
 	}
 }
 
-// keepRetiredFlag spares a server of release 0.4.0 a restart. hanode leaves the flag out if the server rejects it.
+// keepRetiredFlag spares a server of release 0.4.0 a restart. hanode leaves the flag out if the
+// server rejects it.
 func (s *server) keepRetiredFlag() {
-	if len(s.kind.RetiredFlag) == 0 || s.kind.RetiredFlagHarms || !s.takesFlags() || s.hasAnyFlag(s.kind.RetiredFlag[0]) ||
+	if len(s.kind.RetiredFlag) == 0 ||
+		s.kind.RetiredFlagHarms ||
+		!s.takesFlags() ||
+		s.hasAnyFlag(s.kind.RetiredFlag[0]) ||
 		!slices.Equal(s.Released, slices.Concat(s.Command, s.kind.RetiredFlag)) {
 		s.Released = nil
 		return

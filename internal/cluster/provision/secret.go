@@ -148,13 +148,16 @@ func (v variables) MarshalYAML() (any, error) {
 	return written, nil
 }
 
-// secretInCommand matches a flag or a variable whose name suggests a secret, and then its value or values.
-var secretInCommand = regexp.MustCompile(`(?i)((?:(?:\b|_|api)(?:key|token|secret|password)|-hft)"?(?:=|,? +))("(?:[^"\\]|\\.)*"|[^\s,\]]+)((?:, [^-"\s][^\s,\]]*|, "[^-](?:[^"\\]|\\.)*")*)`)
+// secretInCommand matches a flag or a variable whose name suggests a secret, and then its value or
+// values.
+var secretInCommand = regexp.MustCompile(`(?i)((?:(?:\b|_|api)(?:key|token|secret|password)|-hft)"?(?:=|` +
+	`,? +))("(?:[^"\\]|\\.)*"|[^\s,\]]+)((?:, [^-"\s][^\s,\]]*|, "[^-](?:[^"\\]|\\.)*")*)`)
 
 // urlCredentials matches the user and the password of a URL.
 var urlCredentials = regexp.MustCompile(`://[^/\s"]+@`)
 
-// hideSecrets hides the credentials of URLs in a line of a ConfigFile, and keys and tokens in the server's command.
+// hideSecrets hides the credentials of URLs in a line of a ConfigFile, and keys and tokens in the
+// server's command.
 func hideSecrets(line string) string {
 	line = urlCredentials.ReplaceAllString(line, "://(hidden)@")
 	if !strings.HasPrefix(strings.TrimSpace(line), "command:") {

@@ -15,7 +15,8 @@ import (
 	"github.com/hastate/hastate/internal/base/input"
 )
 
-// Settings are the flags that stand for a file with one model. Release 0.3.0 kept them in stateFile.
+// Settings are the flags that stand for a file with one model. Release 0.3.0 kept them in
+// stateFile.
 type Settings struct {
 	Preset        string   `yaml:"preset"`
 	Command       []string `yaml:"command"`
@@ -31,10 +32,23 @@ type Settings struct {
 }
 
 func (r Request) file() File {
-	m := Model{Preset: r.Preset, Command: r.Command, Target: r.Target, Model: r.Model, SinglePrimary: r.SinglePrimary, AllowExposed: r.AllowExposed, Verbatim: r.Verbatim}
+	m := Model{
+		Preset:        r.Preset,
+		Command:       r.Command,
+		Target:        r.Target,
+		Model:         r.Model,
+		SinglePrimary: r.SinglePrimary,
+		AllowExposed:  r.AllowExposed,
+		Verbatim:      r.Verbatim,
+	}
 	return File{
-		Version: fileVersion, Hosts: r.Hosts, Witness: r.Witnesses, VIP: r.VIP, BackupTo: r.BackupTo, S3Endpoint: r.S3Endpoint,
-		Models: map[string]Model{hastate.DefaultGroup: m},
+		Version:    fileVersion,
+		Hosts:      r.Hosts,
+		Witness:    r.Witnesses,
+		VIP:        r.VIP,
+		BackupTo:   r.BackupTo,
+		S3Endpoint: r.S3Endpoint,
+		Models:     map[string]Model{hastate.DefaultGroup: m},
 	}
 }
 
@@ -96,12 +110,16 @@ func (p *Plan) applyFlags(l *layout, text []byte, r Request) ([]byte, error) {
 	}
 	old := l.host(r.Replace)
 	if r.Replace != "" && (old == nil || len(l.hosts) == 1) {
-		return nil, fmt.Errorf("--replace is %q: use a host that is in %s, and is not the only one", r.Replace, p.Path(FleetFile))
+		return nil, fmt.Errorf("--replace is %q: use a host that is in %s, and is not the only one",
+			r.Replace, p.Path(FleetFile))
 	}
 	deleted := p.deletedHosts(l, r)
 	e.changed = len(deleted) > 0
 	isOld := func(text string) bool { return old != nil && l.host(text) == old || deleted[l.host(text)] }
-	lists := map[bool][]string{false: slices.DeleteFunc(slices.Clone(l.Hosts), isOld), true: slices.DeleteFunc(slices.Clone(l.Witness), isOld)}
+	lists := map[bool][]string{
+		false: slices.DeleteFunc(slices.Clone(l.Hosts), isOld),
+		true:  slices.DeleteFunc(slices.Clone(l.Witness), isOld),
+	}
 	listed := map[*placedHost]bool{}
 	for i, text := range slices.Concat(r.Hosts, r.Witnesses) {
 		h := l.host(text)
@@ -123,7 +141,10 @@ func (p *Plan) applyFlags(l *layout, text []byte, r Request) ([]byte, error) {
 	}
 	for _, h := range l.hosts {
 		if len(listed) > 0 && !listed[h] && h != old && !deleted[h] {
-			p.Warnings = append(p.Warnings, fmt.Sprintf("%s is not listed, but stays in the cluster: if it is gone, run init with --replace %[1]s", h.Address))
+			p.Warnings = append(p.Warnings, fmt.Sprintf(
+				"%s is not listed, but stays in the cluster: if it is gone, run init with --replace %[1]s",
+				h.Address,
+			))
 		}
 	}
 	if err := e.compare(r, len(added) > 0); err != nil {
@@ -144,8 +165,8 @@ func (p *Plan) applyFlags(l *layout, text []byte, r Request) ([]byte, error) {
 	return encodeYAML(&e.doc), nil
 }
 
-// deletedHosts returns the hosts that have lost their directory, if the flags list the others and not
-// them. That is how release 0.3.0 dropped a host.
+// deletedHosts returns the hosts that have lost their directory, if the flags list the others and
+// not them. That is how release 0.3.0 dropped a host.
 func (p *Plan) deletedHosts(l *layout, r Request) map[*placedHost]bool {
 	listed := map[*placedHost]bool{}
 	deleted := map[*placedHost]bool{}
@@ -178,7 +199,10 @@ func (e *fileEditor) compare(given Request, newHosts bool) error {
 		{"--single-primary", given.SinglePrimary && !m.SinglePrimary},
 		{"--verbatim", given.Verbatim && !m.Verbatim},
 		{"--target", (!newHosts || !simple) && differs(given.Target, m.Target)},
-		{"the server's command", (!newHosts || !simple) && len(given.Command) > 0 && !slices.Equal(given.Command, m.Command)},
+		{
+			"the server's command",
+			(!newHosts || !simple) && len(given.Command) > 0 && !slices.Equal(given.Command, m.Command),
+		},
 	} {
 		if flag.changed {
 			return errors.New(flag.name + " differs from the file")
@@ -198,7 +222,8 @@ func (e *fileEditor) inherit(isOld func(string) bool, added []string) {
 				continue
 			}
 			e.set(nil, "models", group, "per_host", text)
-			if len(placement.GPUs)+placement.Replicas+len(placement.Env) > 0 { // otherwise it is from the flags that added the host
+			// Otherwise it is from the flags that added the host.
+			if len(placement.GPUs)+placement.Replicas+len(placement.Env) > 0 {
 				for _, host := range added {
 					e.set(placement, "models", group, "per_host", host)
 				}

@@ -24,10 +24,16 @@ func (p *Plan) checkSize() error {
 		}
 	}
 	if nodes > maxNodes {
-		return p.layout.root.key("hosts").errorf("these hosts and their %d servers need %d nodes, but a cluster of more than %d cannot form: %s", servers, nodes, maxNodes, advice)
+		return p.layout.root.key("hosts").errorf(
+			"these hosts and their %d servers need %d nodes, but a cluster of more than %d cannot form: %s",
+			servers, nodes, maxNodes, advice,
+		)
 	}
 	if servers > supportedServers || nodes > supportedNodes {
-		p.Warnings = append(p.Warnings, fmt.Sprintf("%d servers on %d nodes exceed the supported %d servers and %d nodes: %s", servers, nodes, supportedServers, supportedNodes, advice))
+		p.Warnings = append(p.Warnings, fmt.Sprintf(
+			"%d servers on %d nodes exceed the supported %d servers and %d nodes: %s",
+			servers, nodes, supportedServers, supportedNodes, advice,
+		))
 	}
 	return nil
 }

@@ -47,10 +47,16 @@ func (h *placedHost) checkSpares() error {
 		for _, other := range h.servers {
 			for gpu := range strings.FieldsFuncSeq(other.gpus, func(r rune) bool { return r == ',' }) {
 				if other.spareAt == nil && slices.Contains(own, gpu) {
-					return s.spareAt.errorf("GPU %s of %s runs model %s: choose a free one, or give that model other hosts or gpus", gpu, h.Address, other.Group)
+					return s.spareAt.errorf(
+						"GPU %s of %s runs model %s: choose a free one, or give that model other hosts or gpus",
+						gpu, h.Address, other.Group,
+					)
 				}
 				if isNumber(gpu) != isNumber(own[0]) {
-					return s.spareAt.errorf("%s and %s could be the same GPU: on a host with spares, use only numbers or only UUIDs", own[0], gpu)
+					return s.spareAt.errorf(
+						"%s and %s could be the same GPU: on a host with spares, use only numbers or only UUIDs",
+						own[0], gpu,
+					)
 				}
 			}
 		}
@@ -62,7 +68,10 @@ func (h *placedHost) checkSpares() error {
 func (s *server) spareWarnings(neighbors []*server) (list []string) {
 	for _, other := range neighbors {
 		if s.spareAt != nil && other.gpus == "" && !other.Remote {
-			list = append(list, fmt.Sprintf("model %s runs beside its spare GPU %s, and may use that GPU too: give that model hosts or gpus", other.Group, s.gpus))
+			list = append(list, fmt.Sprintf(
+				"model %s runs beside its spare GPU %s, and may use that GPU too: give that model hosts or gpus",
+				other.Group, s.gpus,
+			))
 		}
 	}
 	return list

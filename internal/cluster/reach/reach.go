@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package reach moves Raft leadership to a node that can reach the model servers which the leader cannot,
-// or that has a faster disk.
+// Package reach moves Raft leadership to a node that can reach the model servers which the leader
+// cannot, or that has a faster disk.
 package reach
 
 import (
@@ -20,12 +20,15 @@ import (
 )
 
 const (
-	// reachInterval is how often a leader looks whether another should lead, reachTime how long the others may take to answer.
+	// reachInterval is how often a leader looks whether another should lead, reachTime how long the
+	// others may take to answer.
 	reachInterval = time.Second
 	reachTime     = time.Second
-	// reachRest is the time between two handovers of this node for that reason: links that come and go would move leadership all the time.
+	// reachRest is the time between two handovers of this node for that reason: links that come and
+	// go would move leadership all the time.
 	reachRest = time.Minute
-	// reachLooks is how many looks in a row must show the same: a host that has died is missed by one node sooner than by another.
+	// reachLooks is how many looks in a row must show the same: a host that has died is missed by
+	// one node sooner than by another.
 	reachLooks = 5
 )
 
@@ -41,8 +44,9 @@ type Monitor struct {
 	Logger      *slog.Logger
 }
 
-// Run hands leadership over when a group has no primary, and another voter reaches an instance's node that this leader does
-// not. With one link cut the leader keeps its majority, and nobody else would be elected. It outlives the term, which the handover ends.
+// Run hands leadership over when a group has no primary, and another voter reaches an instance's
+// node that this leader does not. With one link cut the leader keeps its majority, and nobody else
+// would be elected. It outlives the term, which the handover ends.
 func (r Monitor) Run(ctx context.Context) error {
 	var (
 		notBefore clock.Instant
@@ -65,7 +69,8 @@ func (r Monitor) Run(ctx context.Context) error {
 	return nil
 }
 
-// letLead reports whether leadership was handed over. If not it may be tried again: Transfer rests after what has failed.
+// letLead reports whether leadership was handed over. If not it may be tried again: Transfer rests
+// after what has failed.
 func (r Monitor) letLead(ctx context.Context, to string) bool {
 	ctx, cancel := context.WithTimeout(ctx, member.DefaultTimeout)
 	defer cancel()
@@ -73,12 +78,14 @@ func (r Monitor) letLead(ctx context.Context, to string) bool {
 		r.Logger.Debug("a group has no primary, and leadership could not be transferred yet", "to", to, "error", err)
 		return false
 	}
-	r.Logger.Info("transferred leadership: a group has no primary, and the new leader can reach an instance that this node cannot", "leader", to)
+	r.Logger.Info("transferred leadership: "+
+		"a group has no primary, and the new leader can reach an instance that this node cannot",
+		"leader", to)
 	return true
 }
 
-// whoReachesMore asks the other voters whom they reach, if one of the wanted nodes does not answer here. It is empty if nobody should
-// lead in place of this node.
+// whoReachesMore asks the other voters whom they reach, if one of the wanted nodes does not answer
+// here. It is empty if nobody should lead in place of this node.
 func (r Monitor) whoReachesMore(ctx context.Context, wanted []string) string {
 	if len(wanted) == 0 {
 		return ""
@@ -106,9 +113,10 @@ func (r Monitor) whoReachesMore(ctx context.Context, wanted []string) string {
 	return ""
 }
 
-// reachesMore reports whether a voter that knows the members as there should lead in place of the leader that knows them as here: it
-// reaches all that the leader does, so that it has a majority and nobody loses by it, and one of the wanted nodes besides. So leadership
-// never goes back while the network stays as it is.
+// reachesMore reports whether a voter that knows the members as there should lead in place of the
+// leader that knows them as here: it reaches all that the leader does, so that it has a majority
+// and nobody loses by it, and one of the wanted nodes besides. So leadership never goes back while
+// the network stays as it is.
 func reachesMore(wanted []string, here, there []*pb.Member) bool {
 	reached := make(map[string]bool, len(there))
 	for _, m := range there {

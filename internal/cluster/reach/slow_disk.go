@@ -50,7 +50,9 @@ func (s SlowDisk) Run(ctx context.Context) error {
 		if to == "" {
 			continue
 		}
-		s.Logger.Warn("the Raft log disk is slow: transferring leadership", "latency", own.Round(time.Millisecond), "to", to)
+		s.Logger.Warn("the Raft log disk is slow: transferring leadership",
+			"latency", own.Round(time.Millisecond),
+			"to", to)
 		if _, err := s.Transfer(ctx, to); err != nil {
 			s.Logger.Info("leadership transfer failed", "to", to, "error", err)
 		}

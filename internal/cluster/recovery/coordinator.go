@@ -26,8 +26,13 @@ import (
 const termMargin = 1000
 
 // call makes one request over a connection of its own.
-func call[Req, Resp any](ctx context.Context, n *Node, address string,
-	method func(pb.SurvivorServiceClient, context.Context, Req, ...grpc.CallOption) (*Resp, error), req Req, opts ...grpc.CallOption,
+func call[Req, Resp any](
+	ctx context.Context,
+	n *Node,
+	address string,
+	method func(pb.SurvivorServiceClient, context.Context, Req, ...grpc.CallOption) (*Resp, error),
+	req Req,
+	opts ...grpc.CallOption,
 ) (*Resp, error) {
 	conn, err := n.Peers.Dial(address)
 	if err != nil {
@@ -41,14 +46,21 @@ func call[Req, Resp any](ctx context.Context, n *Node, address string,
 func callSurvivor[Req, Resp any](ctx context.Context, n *Node, to answer,
 	method func(pb.SurvivorServiceClient, context.Context, Req, ...grpc.CallOption) (*Resp, error), req Req,
 ) (*Resp, error) {
-	ctx = transport.Outgoing(ctx, to.GetClusterId(), raft.ServerID(n.Peers.Introduce().GetNodeId()), raft.ServerID(to.id()))
+	ctx = transport.Outgoing(
+		ctx,
+		to.GetClusterId(),
+		raft.ServerID(n.Peers.Introduce().GetNodeId()),
+		raft.ServerID(to.id()),
+	)
 	return call(ctx, n, to.address, method, req)
 }
 
 // interrupted describes a recovery that failed at one node after others may have changed.
 func interrupted(at string, cause error, prepared []string) error {
 	return &hastate.OutcomeUnknownError{Reason: fmt.Sprintf(
-		"the recovery was interrupted at node %s (%s); until it is finished, the survivors it has reached (%s) may serve nothing and refuse the old members: it is safe to run it again",
+		"the recovery was interrupted at node %s (%s); until it is finished, "+
+			"the survivors it has reached (%s) may serve nothing and refuse the old members: "+
+			"it is safe to run it again",
 		at, status.Convert(cause).Message(), strings.Join(prepared, ", "))}
 }
 
@@ -68,7 +80,8 @@ func (n *Node) PlanRecovery(ctx context.Context, _ *pb.PlanRecoveryRequest) (*pb
 func (n *Node) plan(ctx context.Context) (*plan, error) {
 	me := n.Peers.Introduce()
 	if me.GetClusterId() == "" {
-		return nil, fmt.Errorf("%w: node %s is in no cluster: ask a surviving member", hastate.ErrPrecondition, me.GetNodeId())
+		return nil, fmt.Errorf("%w: node %s is in no cluster: ask a surviving member",
+			hastate.ErrPrecondition, me.GetNodeId())
 	}
 	var answers []answer
 	var silent []string
@@ -83,7 +96,9 @@ func (n *Node) plan(ctx context.Context) (*plan, error) {
 				silent = append(silent, a.address)
 			}
 			for _, m := range a.GetMembers() {
-				if a.GetClusterId() == me.GetClusterId() && !asked[m.GetAddress()] && len(asked) < datadir.MaxAddresses {
+				if a.GetClusterId() == me.GetClusterId() &&
+					!asked[m.GetAddress()] &&
+					len(asked) < datadir.MaxAddresses {
 					asked[m.GetAddress()] = true
 					next = append(next, m.GetAddress())
 				}
@@ -121,7 +136,8 @@ func (n *Node) Recover(ctx context.Context, req *pb.RecoverRequest) (*pb.Recover
 	}
 	ids := survivorIDs(p.RecoveryPlan)
 	if !slices.Equal(ids, slices.Sorted(slices.Values(req.GetSurvivors()))) {
-		p.refuse("the survivors are now %s, not those that were confirmed: run the command again", strings.Join(ids, ", "))
+		p.refuse("the survivors are now %s, not those that were confirmed: run the command again",
+			strings.Join(ids, ", "))
 	}
 	if p.GetRefusal() != "" {
 		return nil, fmt.Errorf("%w: %s", hastate.ErrPrecondition, p.GetRefusal())
@@ -139,7 +155,8 @@ func (n *Node) Recover(ctx context.Context, req *pb.RecoverRequest) (*pb.Recover
 			&pb.PrepareRequest{Generation: generation, IfGeneration: a.GetGeneration(), IfLastTerm: s.GetLastTerm()})
 		prepared = append(prepared, a.id())
 		if i == 0 && status.Code(err) == codes.FailedPrecondition {
-			return nil, fmt.Errorf("%w: node %s refused the recovery: %s: it is safe to run it again", hastate.ErrPrecondition, a.id(), status.Convert(err).Message())
+			return nil, fmt.Errorf("%w: node %s refused the recovery: %s: it is safe to run it again",
+				hastate.ErrPrecondition, a.id(), status.Convert(err).Message())
 		}
 		if err != nil {
 			return nil, interrupted(a.id(), err, prepared)
@@ -149,12 +166,20 @@ func (n *Node) Recover(ctx context.Context, req *pb.RecoverRequest) (*pb.Recover
 	}
 	sortByLog(p.GetSurvivors()) // only now can the logs no longer change
 	newest := p.answers[p.GetSurvivors()[0].GetNodeId()]
-	_, err = callSurvivor(ctx, n, newest, pb.SurvivorServiceClient.Lead, &pb.LeadRequest{Generation: generation, Survivors: ids, Voters: p.GetVoters()})
+	_, err = callSurvivor(ctx, n, newest, pb.SurvivorServiceClient.Lead, &pb.LeadRequest{
+		Generation: generation,
+		Survivors:  ids,
+		Voters:     p.GetVoters(),
+	})
 	if err != nil {
 		return nil, interrupted(newest.id(), err, prepared)
 	}
 	if err := n.awaitVoters(ctx, newest.address, p.GetVoters()); err != nil {
-		return nil, &hastate.OutcomeUnknownError{Reason: "the recovery is stored, but not all survivors are voters under a leader yet: see 'hactl status': " + err.Error()}
+		return nil, &hastate.OutcomeUnknownError{
+			Reason: "the recovery is stored, but not all survivors are voters under a leader yet: " +
+				"see 'hactl status': " +
+				err.Error(),
+		}
 	}
 	p.Recovered = true
 	return &pb.RecoverResponse{Plan: p.RecoveryPlan}, nil
@@ -165,7 +190,9 @@ func (n *Node) awaitVoters(ctx context.Context, address string, voters []string)
 	for {
 		a := n.inspectAll(ctx, []string{address}, nil)[0]
 		missing := slices.DeleteFunc(slices.Clone(voters), func(id string) bool {
-			return slices.ContainsFunc(a.GetMembers(), func(m *pb.InspectResponse_Member) bool { return m.GetNodeId() == id && m.GetVoter() })
+			return slices.ContainsFunc(a.GetMembers(), func(m *pb.InspectResponse_Member) bool {
+				return m.GetNodeId() == id && m.GetVoter()
+			})
 		})
 		if len(missing) == 0 && a.GetLeaderId() != "" {
 			return nil

@@ -64,7 +64,8 @@ func OpenGeneration(path string) (*Generation, error) {
 	dec := json.NewDecoder(bytes.NewReader(data))
 	dec.DisallowUnknownFields()
 	if err := dec.Decode(r); err != nil {
-		return nil, fmt.Errorf("recovery record %s is corrupt: %w: restore the file; if it is lost, %s", path, err, hastate.AdviceLost)
+		return nil, fmt.Errorf("recovery record %s is corrupt: %w: restore the file; if it is lost, %s",
+			path, err, hastate.AdviceLost)
 	}
 	return g, nil
 }
@@ -174,12 +175,30 @@ func (g *Generation) Outgoing(ctx context.Context) context.Context {
 // DialOptions apply Outgoing to all calls of a connection.
 func (g *Generation) DialOptions() []grpc.DialOption {
 	return []grpc.DialOption{
-		grpc.WithChainUnaryInterceptor(func(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
-			return invoke(g.Outgoing(ctx), method, req, reply, cc, opts...)
-		}),
-		grpc.WithChainStreamInterceptor(func(ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
-			return open(g.Outgoing(ctx), desc, cc, method, opts...)
-		}),
+		grpc.WithChainUnaryInterceptor(
+			func(
+				ctx context.Context,
+				method string,
+				req, reply any,
+				cc *grpc.ClientConn,
+				invoke grpc.UnaryInvoker,
+				opts ...grpc.CallOption,
+			) error {
+				return invoke(g.Outgoing(ctx), method, req, reply, cc, opts...)
+			},
+		),
+		grpc.WithChainStreamInterceptor(
+			func(
+				ctx context.Context,
+				desc *grpc.StreamDesc,
+				cc *grpc.ClientConn,
+				method string,
+				open grpc.Streamer,
+				opts ...grpc.CallOption,
+			) (grpc.ClientStream, error) {
+				return open(g.Outgoing(ctx), desc, cc, method, opts...)
+			},
+		),
 	}
 }
 
@@ -197,7 +216,11 @@ func (g *Generation) CheckIncoming(ctx context.Context) error {
 	if cluster == "" {
 		return nil
 	}
-	return status.Errorf(codes.Unavailable, "node %.64q is refused: a recovery ('hactl recover') has separated it from this node", from)
+	return status.Errorf(
+		codes.Unavailable,
+		"node %.64q is refused: a recovery ('hactl recover') has separated it from this node",
+		from,
+	)
 }
 
 // lastEntry is the end of the log, or of the newest snapshot if that goes further.

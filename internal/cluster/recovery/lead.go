@@ -22,10 +22,11 @@ import (
 )
 
 const (
-	// Leap is the least by which a recovery advances log indexes, and so epochs, and revisions. It is
-	// below snapshot.Leap, so that a cluster rebuilt from an earlier backup still ends up ahead.
+	// Leap is the least by which a recovery advances log indexes, and so epochs, and revisions. It
+	// is below snapshot.Leap, so that a cluster rebuilt from an earlier backup still ends up ahead.
 	Leap = snapshot.Leap / 10
-	// leapPerMilli is added for the time since the newest entry, during which the lost members may have run.
+	// leapPerMilli is added for the time since the newest entry, during which the lost members may
+	// have run.
 	leapPerMilli = 10
 
 	pollInterval = 20 * time.Millisecond
@@ -46,7 +47,8 @@ func (n *Node) Lead(ctx context.Context, req *pb.LeadRequest) (*pb.LeadResponse,
 	if err := feature.Require(n.featureLevel(), feature.Level2, "recovery"); err != nil {
 		return nil, err
 	}
-	// From here on this node's history differs from that of the lost members, which must not return.
+	// From here on this node's history differs from that of the lost members, which must not
+	// return.
 	if err := n.Generation.advance(generation, generation); err != nil {
 		return nil, err
 	}
@@ -65,7 +67,9 @@ func (n *Node) Lead(ctx context.Context, req *pb.LeadRequest) (*pb.LeadResponse,
 		lease = max(lease, time.Duration(max(g.GetTtlMs(), g.GetPolicy().GetTtlMs()))*time.Millisecond)
 	}
 	cmd.Epoch += leap
-	err := n.commit(ctx, generation, append(n.promotions(req.GetVoters()), &pb.Command{Op: &pb.Command_Recover{Recover: cmd}})...)
+	err := n.commit(ctx, generation, append(n.promotions(req.GetVoters()), &pb.Command{
+		Op: &pb.Command_Recover{Recover: cmd},
+	})...)
 	if err != nil {
 		return nil, err
 	}
@@ -76,20 +80,34 @@ func (n *Node) Lead(ctx context.Context, req *pb.LeadRequest) (*pb.LeadResponse,
 	if err := retry.Sleep(ctx, time.Until(began.Add(election.WaiterTTL(lease)+n.Profile.GrantSlack))); err != nil {
 		return nil, fmt.Errorf("wait out the old leases: %w", err)
 	}
-	err = n.appendEntry(ctx, generation, &raft.Log{Term: generation, Type: raft.LogConfiguration, Data: soleVoter(end.GetNodeId(), req.GetSurvivors())})
+	err = n.appendEntry(ctx, generation, &raft.Log{
+		Term: generation,
+		Type: raft.LogConfiguration,
+		Data: soleVoter(end.GetNodeId(), req.GetSurvivors()),
+	})
 	if err != nil {
 		return nil, err
 	}
-	n.Logger.Warn("recovered from quorum loss", "generation", generation, "members", req.GetSurvivors(), "last_index", end.GetLastIndex(), "epoch", cmd.GetEpoch())
+	n.Logger.Warn("recovered from quorum loss",
+		"generation", generation,
+		"members", req.GetSurvivors(),
+		"last_index", end.GetLastIndex(),
+		"epoch", cmd.GetEpoch())
 	return &pb.LeadResponse{}, nil
 }
 
 // soleVoter is the encoded configuration in which one node can elect itself.
 func soleVoter(self string, survivors []string) []byte {
-	c := raft.Configuration{Servers: []raft.Server{{ID: raft.ServerID(self), Address: raft.ServerAddress(self), Suffrage: raft.Voter}}}
+	c := raft.Configuration{
+		Servers: []raft.Server{{ID: raft.ServerID(self), Address: raft.ServerAddress(self), Suffrage: raft.Voter}},
+	}
 	for _, id := range survivors {
 		if id != self {
-			c.Servers = append(c.Servers, raft.Server{ID: raft.ServerID(id), Address: raft.ServerAddress(id), Suffrage: raft.Nonvoter})
+			c.Servers = append(c.Servers, raft.Server{
+				ID:       raft.ServerID(id),
+				Address:  raft.ServerAddress(id),
+				Suffrage: raft.Nonvoter,
+			})
 		}
 	}
 	return raft.EncodeConfiguration(c)
@@ -99,7 +117,10 @@ func soleVoter(self string, survivors []string) []byte {
 func (n *Node) promotions(voters []string) (commands []*pb.Command) {
 	for _, id := range voters {
 		commands = append(commands, &pb.Command{Op: &pb.Command_SetMember{SetMember: &pb.SetMember{Member: &pb.Member{
-			NodeId: id, Address: n.Peers.AddressOf(raft.ServerID(id)), Role: pb.MemberRole_MEMBER_ROLE_REPLICA, PromoteWhenCaughtUp: true,
+			NodeId:              id,
+			Address:             n.Peers.AddressOf(raft.ServerID(id)),
+			Role:                pb.MemberRole_MEMBER_ROLE_REPLICA,
+			PromoteWhenCaughtUp: true,
 		}}}})
 	}
 	return commands
@@ -132,7 +153,11 @@ func (n *Node) appendEntry(ctx context.Context, generation uint64, entry *raft.L
 	entry.Index = index + 1
 	entry.AppendedAt = time.Now()
 	return n.appendEntries(ctx, &raft.AppendEntriesRequest{
-		Term: generation, PrevLogEntry: index, PrevLogTerm: term, Entries: []*raft.Log{entry}, LeaderCommitIndex: entry.Index,
+		Term:              generation,
+		PrevLogEntry:      index,
+		PrevLogTerm:       term,
+		Entries:           []*raft.Log{entry},
+		LeaderCommitIndex: entry.Index,
 	})
 }
 
@@ -155,9 +180,14 @@ func (n *Node) leapIndex(ctx context.Context, generation, index uint64) error {
 		w.CloseWithError(errors.Join(err, stream.Body.Close()))
 	})
 	answer, err := n.Deliver(context.WithoutCancel(ctx), &raft.InstallSnapshotRequest{
-		RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax}, SnapshotVersion: raft.SnapshotVersionMax,
-		Term: generation, LastLogIndex: index, LastLogTerm: header.GetTerm(),
-		Configuration: raft.EncodeConfiguration(configuration), ConfigurationIndex: at, Size: snapshot.ArchiveSize(header),
+		RPCHeader:          raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax},
+		SnapshotVersion:    raft.SnapshotVersionMax,
+		Term:               generation,
+		LastLogIndex:       index,
+		LastLogTerm:        header.GetTerm(),
+		Configuration:      raft.EncodeConfiguration(configuration),
+		ConfigurationIndex: at,
+		Size:               snapshot.ArchiveSize(header),
 	}, r)
 	if resp, ok := answer.(*raft.InstallSnapshotResponse); err == nil && (!ok || !resp.Success) {
 		return fmt.Errorf("%w: Raft refused the snapshot: see the node's log", hastate.ErrPrecondition)

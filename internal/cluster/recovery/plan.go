@@ -62,7 +62,8 @@ func makePlan(cluster string, answers []answer) *plan {
 	p := &plan{RecoveryPlan: &pb.RecoveryPlan{ClusterId: cluster}, answers: map[string]answer{}}
 	var recovered uint64
 	for _, a := range answers {
-		// A removed node's word does not count: the cluster that replaced it may be the one that is lost.
+		// A removed node's word does not count: the cluster that replaced it may be the one that is
+		// lost.
 		if a.GetClusterId() == cluster && a.GetRecovered() <= a.GetGeneration() {
 			recovered = max(recovered, a.GetRecovered())
 		}
@@ -75,13 +76,15 @@ func makePlan(cluster string, answers []answer) *plan {
 			absent[a.address] = "does not respond: " + status.Convert(a.err).Message()
 		case a.err != nil:
 			absent[a.address] = "is running, but cannot take part"
-			p.refuse("the node at %s is running but cannot take part (%s): fix it or stop it", a.address, status.Convert(a.err).Message())
+			p.refuse("the node at %s is running but cannot take part (%s): fix it or stop it",
+				a.address, status.Convert(a.err).Message())
 		case a.GetClusterId() != cluster:
 			absent[a.address] = "the node at its address has no data of this cluster"
 		case a.GetGeneration() < recovered:
 			absent[a.address] = "an earlier recovery has removed it"
 		case seen && other.GetBootId() != a.GetBootId():
-			p.refuse("two nodes have the ID %s, at %s and %s: stop the one that was replaced", a.id(), other.address, a.address)
+			p.refuse("two nodes have the ID %s, at %s and %s: stop the one that was replaced",
+				a.id(), other.address, a.address)
 		case !seen:
 			p.answers[a.id()] = a
 			p.Survivors = append(p.Survivors, a.GetNode())
@@ -107,7 +110,10 @@ func (p *plan) assignRoles(absent map[string]string) {
 			a.GetNode().Voter = m.GetVoter()
 		} else {
 			p.Lost = append(p.Lost, &pb.LostMember{
-				NodeId: m.GetNodeId(), Address: m.GetAddress(), Voter: m.GetVoter(), Reason: cmp.Or(absent[m.GetAddress()], "not found at its last known address"),
+				NodeId:  m.GetNodeId(),
+				Address: m.GetAddress(),
+				Voter:   m.GetVoter(),
+				Reason:  cmp.Or(absent[m.GetAddress()], "not found at its last known address"),
 			})
 		}
 	}
@@ -141,7 +147,8 @@ func (p *plan) check() {
 	}
 	for _, id := range slices.Sorted(maps.Keys(p.answers)) {
 		if a := p.answers[id]; a.GetLeaderId() != "" {
-			p.refuse("node %s still hears from leader %s: if the leader has just been lost, try again in a few seconds", id, a.GetLeaderId())
+			p.refuse("node %s still hears from leader %s: if the leader has just been lost, try again in a few seconds",
+				id, a.GetLeaderId())
 		} else if a.GetConflict() != "" {
 			p.refuse("node %s is %s", id, a.GetConflict())
 		}
@@ -150,6 +157,7 @@ func (p *plan) check() {
 		p.refuse("no reachable node has a log")
 	}
 	if newest.GetFeatureLevel() < feature.Level2 {
-		p.refuse("recovery requires feature level 2, but the cluster is at level 1: rebuild it from 'hactl snapshot save --local'")
+		p.refuse("recovery requires feature level 2, but the cluster is at level 1: " +
+			"rebuild it from 'hactl snapshot save --local'")
 	}
 }

@@ -70,7 +70,11 @@ func (n *Node) Problems() []string {
 // Inspect describes this node.
 func (n *Node) Inspect(ctx context.Context, req *pb.InspectRequest) (*pb.InspectResponse, error) {
 	if len(req.GetProbe()) > datadir.MaxAddresses {
-		return nil, &hastate.LimitError{Limit: "addresses to probe", Maximum: datadir.MaxAddresses, Actual: uint64(len(req.GetProbe()))}
+		return nil, &hastate.LimitError{
+			Limit:   "addresses to probe",
+			Maximum: datadir.MaxAddresses,
+			Actual:  uint64(len(req.GetProbe())),
+		}
 	}
 	me := n.Peers.Introduce()
 	resp := &pb.InspectResponse{ClusterId: me.GetClusterId(), BootId: me.GetBootId(), Conflict: n.Peers.Conflict()}
@@ -80,17 +84,27 @@ func (n *Node) Inspect(ctx context.Context, req *pb.InspectRequest) (*pb.Inspect
 		}
 	}
 	_, leader := n.Raft.LeaderWithID()
-	resp.LeaderId, resp.Term, resp.Node, resp.FeatureLevel = string(leader), n.Raft.CurrentTerm(), n.position(), n.featureLevel()
+	resp.LeaderId, resp.Term, resp.Node, resp.FeatureLevel = string(
+		leader,
+	), n.Raft.CurrentTerm(), n.position(), n.featureLevel()
 	resp.Generation, resp.Recovered = n.Generation.Current(), n.Generation.Recovered()
 	for _, s := range n.Raft.GetConfiguration().Configuration().Servers {
-		resp.Members = append(resp.Members, &pb.InspectResponse_Member{NodeId: string(s.ID), Address: n.Peers.AddressOf(s.ID), Voter: s.Suffrage == raft.Voter})
+		resp.Members = append(resp.Members, &pb.InspectResponse_Member{
+			NodeId:  string(s.ID),
+			Address: n.Peers.AddressOf(s.ID),
+			Voter:   s.Suffrage == raft.Voter,
+		})
 	}
 	return resp, nil
 }
 
 func (n *Node) position() *pb.Survivor {
 	me := n.Peers.Introduce()
-	s := &pb.Survivor{NodeId: me.GetNodeId(), Address: me.GetAddress(), CommitIndex: max(me.GetAppliedIndex(), n.Raft.CommitIndex())}
+	s := &pb.Survivor{
+		NodeId:      me.GetNodeId(),
+		Address:     me.GetAddress(),
+		CommitIndex: max(me.GetAppliedIndex(), n.Raft.CommitIndex()),
+	}
 	s.LastIndex, s.LastTerm = lastEntry(n.Raft)
 	var last raft.Log
 	if n.Dir.Log.GetLog(s.GetLastIndex(), &last) == nil && !last.AppendedAt.IsZero() {
@@ -134,7 +148,8 @@ func (n *Node) Prepare(ctx context.Context, req *pb.PrepareRequest) (*pb.Prepare
 	case current != req.GetIfGeneration() || lastTerm != req.GetIfLastTerm():
 		return nil, errOvertaken
 	case generation <= current || generation < term+termMargin/2:
-		return nil, fmt.Errorf("%w: its term %d is too high for generation %d", hastate.ErrPrecondition, term, generation)
+		return nil, fmt.Errorf("%w: its term %d is too high for generation %d",
+			hastate.ErrPrecondition, term, generation)
 	}
 	if err := n.Generation.advance(generation, 0); err != nil {
 		return nil, err
@@ -144,7 +159,8 @@ func (n *Node) Prepare(ctx context.Context, req *pb.PrepareRequest) (*pb.Prepare
 	if err := n.appendEntries(ctx, &raft.AppendEntriesRequest{Term: generation - termMargin/2}); err != nil {
 		return nil, err
 	}
-	n.Logger.Warn("prepared for recovery from quorum loss; members that take no part are refused from now on", "generation", generation)
+	n.Logger.Warn("prepared for recovery from quorum loss; members that take no part are refused from now on",
+		"generation", generation)
 	return &pb.PrepareResponse{Node: n.position()}, nil
 }
 
@@ -162,7 +178,8 @@ func (n *Node) appendEntries(ctx context.Context, req *raft.AppendEntriesRequest
 	return nil
 }
 
-// inspectTimeout bounds one Inspect without probes. A node that completes no handshake by then counts as lost.
+// inspectTimeout bounds one Inspect without probes. A node that completes no handshake by then
+// counts as lost.
 const inspectTimeout = 2 * time.Second
 
 // answer is the outcome of an Inspect at one address.
@@ -176,7 +193,9 @@ type answer struct {
 
 // running reports whether a node that gave no answer has still shown that it is running.
 func (a answer) running() bool {
-	return errors.Is(a.err, errHangsUp) || neterr.RejectedHandshake(a.err) != "" || a.connected && status.Code(a.err) == codes.DeadlineExceeded
+	return errors.Is(a.err, errHangsUp) ||
+		neterr.RejectedHandshake(a.err) != "" ||
+		a.connected && status.Code(a.err) == codes.DeadlineExceeded
 }
 
 func (a answer) id() string { return a.GetNode().GetNodeId() }
@@ -195,8 +214,17 @@ func (n *Node) inspectAll(ctx context.Context, addresses, probe []string) []answ
 	for i, address := range addresses {
 		asking.Go(func() {
 			var server peer.Peer
-			resp, err := call(ctx, n, address, pb.SurvivorServiceClient.Inspect, &pb.InspectRequest{Probe: slices.Clone(probe)}, grpc.Peer(&server))
-			if status.Code(err) == codes.Unavailable && neterr.RejectedHandshake(err) == "" && answersTLS(ctx, address) {
+			resp, err := call(
+				ctx,
+				n,
+				address,
+				pb.SurvivorServiceClient.Inspect,
+				&pb.InspectRequest{Probe: slices.Clone(probe)},
+				grpc.Peer(&server),
+			)
+			if status.Code(err) == codes.Unavailable &&
+				neterr.RejectedHandshake(err) == "" &&
+				answersTLS(ctx, address) {
 				err = errHangsUp
 			}
 			answers[i] = answer{resp, address, err, server.Addr != nil}

@@ -31,7 +31,12 @@ type Meter struct {
 }
 
 // Replicas returns the lag of every replica, including this node, self, if it is one.
-func (m Meter) Replicas(self raft.ServerID, members []*pb.Member, offSite eligibility.OffSite, now clock.Instant) []*pb.ReplicaLag {
+func (m Meter) Replicas(
+	self raft.ServerID,
+	members []*pb.Member,
+	offSite eligibility.OffSite,
+	now clock.Instant,
+) []*pb.ReplicaLag {
 	newest := eligibility.NewestIndex(members, 0)
 	own, known := m.ownLag(self, members, now)
 	var out []*pb.ReplicaLag
@@ -48,9 +53,12 @@ func (m Meter) Replicas(self raft.ServerID, members []*pb.Member, offSite eligib
 		// This node cannot see the writes that it lacks itself, so no replica is shown as fresher.
 		age := own
 		if r.GetNodeId() != string(self) {
-			// The age of the first entry that it lacks. A silent replica is at least as old as its silence.
-			age = max(age, now.Sub(m.StoredAt(applied+1)), time.Duration(r.GetLastContactMs())*time.Millisecond) //nolint:gosec // a duration
-			if logged := m.LoggedBy(applied + 1); !logged.IsZero() {                                             // that entry is from before this node started
+			// The age of the first entry that it lacks. A silent replica is at least as old as its
+			// silence.
+			//nolint:gosec // a duration
+			age = max(age, now.Sub(m.StoredAt(applied+1)), time.Duration(r.GetLastContactMs())*time.Millisecond)
+			// That entry is from before this node started.
+			if logged := m.LoggedBy(applied + 1); !logged.IsZero() {
 				age = max(age, time.Since(logged))
 			}
 		}
@@ -81,15 +89,28 @@ func Problems(replicas []*pb.ReplicaLag, responds func(node string) bool) []stri
 	var out []string
 	for _, r := range replicas {
 		if r.GetOffSiteZone() != "" && r.GetMs() >= clock.Millis(maxLag) && responds(r.GetNodeId()) {
-			out = append(out, fmt.Sprintf("off-site replica %s is %d s behind: check its disk and its link to the main site", r.GetNodeId(), r.GetMs()/1000))
+			out = append(out, fmt.Sprintf(
+				"off-site replica %s is %d s behind: check its disk and its link to the main site",
+				r.GetNodeId(), r.GetMs()/1000,
+			))
 		}
 	}
 	return out
 }
 
 var (
-	descEntries = prometheus.NewDesc("hastate_replica_lag_entries", "Log entries that the replica is known to lack.", []string{"replica"}, nil)
-	descSeconds = prometheus.NewDesc("hastate_replica_lag_seconds", "Time for which the replica may lack acknowledged writes.", []string{"replica"}, nil)
+	descEntries = prometheus.NewDesc(
+		"hastate_replica_lag_entries",
+		"Log entries that the replica is known to lack.",
+		[]string{"replica"},
+		nil,
+	)
+	descSeconds = prometheus.NewDesc(
+		"hastate_replica_lag_seconds",
+		"Time for which the replica may lack acknowledged writes.",
+		[]string{"replica"},
+		nil,
+	)
 )
 
 // Collector exports the lag that it returns as metrics.
@@ -105,8 +126,12 @@ func (Collector) Describe(ch chan<- *prometheus.Desc) {
 func (c Collector) Collect(ch chan<- prometheus.Metric) {
 	for _, r := range c() {
 		if r.GetKnown() {
-			ch <- prometheus.MustNewConstMetric(descEntries, prometheus.GaugeValue, float64(r.GetEntries()), r.GetNodeId())
-			ch <- prometheus.MustNewConstMetric(descSeconds, prometheus.GaugeValue, float64(r.GetMs())/1000, r.GetNodeId())
+			ch <- prometheus.MustNewConstMetric(
+				descEntries, prometheus.GaugeValue, float64(r.GetEntries()), r.GetNodeId(),
+			)
+			ch <- prometheus.MustNewConstMetric(
+				descSeconds, prometheus.GaugeValue, float64(r.GetMs())/1000, r.GetNodeId(),
+			)
 		}
 	}
 }

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package revision identifies a version of a fleet's configuration. Each host has the revision in which
-// its files last changed, and the store has the last one that "hactl apply" began.
+// Package revision identifies a version of a fleet's configuration. Each host has the revision in
+// which its files last changed, and the store has the last one that "hactl apply" began.
 package revision
 
 import (
@@ -56,7 +56,8 @@ func (r Revision) ID() string { return fmt.Sprintf("%d-%s", r.Number, Digest(r.H
 // Own is the digest of the files that came with a File.
 func (r Revision) Own() string { return r.Hosts[r.Host] }
 
-// Digest identifies contents by name. It tells nothing about a host's secrets, because it also covers a private key.
+// Digest identifies contents by name. It tells nothing about a host's secrets, because it also
+// covers a private key.
 func Digest(files map[string]string) string {
 	sum := sha256.New()
 	for _, name := range slices.Sorted(maps.Keys(files)) {

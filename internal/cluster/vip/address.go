@@ -3,9 +3,11 @@
 // Package vip is a gate's part in moving a virtual address. keepalived decides which host holds the
 // address, and its health checks tell the node what the address is.
 //
-// A TCP connection cannot follow the address, and a client that only reads never learns of the move. So:
+// A TCP connection cannot follow the address, and a client that only reads never learns of the
+// move. So:
 //
-//   - The holder reports its connections to the other gates, and the next holder resets them (share.go).
+//   - The holder reports its connections to the other gates, and the next holder resets them
+//     (share.go).
 //   - A holder that has clients keeps the address when a preferred host returns (InUse).
 //   - A holder that stops gives the address up only when no request is running (release.go).
 package vip
@@ -40,7 +42,8 @@ type Address struct {
 
 	// mu guards all below.
 	mu sync.Mutex
-	// conns are all open connections of the gate. accepted counts them, and arrived is closed at the next one to the address.
+	// conns are all open connections of the gate. accepted counts them, and arrived is closed at
+	// the next one to the address.
 	conns    map[*connection]struct{}
 	accepted uint64
 	arrived  chan struct{}
@@ -86,11 +89,20 @@ func IsLocal(ip netip.Addr) bool {
 	})
 }
 
-// New takes the gate's listener, and a function that returns the other nodes whose gates have the same port.
+// New takes the gate's listener, and a function that returns the other nodes whose gates have the
+// same port.
 func New(l net.Listener, peers func() []string, log *slog.Logger) *Address {
 	return &Address{
-		log: log, created: time.Now(), host: kernel{l}, port: endpoint(l.Addr()).Port(), peers: peers, known: make(chan struct{}), arrived: make(chan struct{}),
-		conns: map[*connection]struct{}{}, reports: map[string]*report{}, stop: stopState{released: make(chan struct{})},
+		log:     log,
+		created: time.Now(),
+		host:    kernel{l},
+		port:    endpoint(l.Addr()).Port(),
+		peers:   peers,
+		known:   make(chan struct{}),
+		arrived: make(chan struct{}),
+		conns:   map[*connection]struct{}{},
+		reports: map[string]*report{},
+		stop:    stopState{released: make(chan struct{})},
 	}
 }
 
@@ -119,7 +131,8 @@ func (a *Address) is(ip netip.Addr) bool {
 	return own != nil && *own == ip
 }
 
-// mayBe is like is, but true until keepalived's first check is due. After a reload, clients arrive before that.
+// mayBe is like is, but true until keepalived's first check is due. After a reload, clients arrive
+// before that.
 func (a *Address) mayBe(ip netip.Addr) bool {
 	return a.is(ip) || a.ip.Load() == nil && time.Since(a.created) < 3*interval
 }
@@ -168,7 +181,8 @@ func (a *Address) InUse() bool {
 	return a.held.Load() && time.Since(a.used) < idleTime
 }
 
-// Run shares this gate's connections and resets those of former holders, until ctx ends. a may be nil.
+// Run shares this gate's connections and resets those of former holders, until ctx ends. a may be
+// nil.
 func (a *Address) Run(ctx context.Context, send Send) {
 	if a == nil {
 		return

@@ -18,9 +18,10 @@ import (
 // The TCP header without options: its length, the offset of its flags, and two of them.
 const headerBytes, flagsOffset, flagSYN, flagACK = 20, 13, 0x02, 0x10
 
-// reset sends each client a SYN-ACK. A reset needs a sequence number that only the client knows, and the
-// client responds with an ACK that has it (RFC 5961, section 4). The kernel answers that with a reset, unless it
-// knows the connection. Unlike a SYN or an ACK, a SYN-ACK passes Linux's NAT with any sequence number.
+// reset sends each client a SYN-ACK. A reset needs a sequence number that only the client knows,
+// and the client responds with an ACK that has it (RFC 5961, section 4). The kernel answers that
+// with a reset, unless it knows the connection. Unlike a SYN or an ACK, a SYN-ACK passes Linux's
+// NAT with any sequence number.
 func (kernel) reset(server netip.AddrPort, clients []netip.AddrPort) error {
 	conn, err := net.ListenIP("ip:6", &net.IPAddr{IP: server.Addr().AsSlice()})
 	if err != nil {
@@ -28,7 +29,11 @@ func (kernel) reset(server netip.AddrPort, clients []netip.AddrPort) error {
 	}
 	err = conn.SetWriteDeadline(time.Now().Add(interval))
 	for _, client := range clients {
-		_, _ = conn.WriteToIP(synAck(server, client), &net.IPAddr{IP: client.Addr().AsSlice(), Zone: client.Addr().Zone()}) // the next round repeats it
+		// The next round repeats it.
+		_, _ = conn.WriteToIP(synAck(server, client), &net.IPAddr{
+			IP:   client.Addr().AsSlice(),
+			Zone: client.Addr().Zone(),
+		})
 	}
 	return cmp.Or(err, conn.Close())
 }
@@ -48,8 +53,9 @@ func synAck(from, to netip.AddrPort) []byte {
 	return segment
 }
 
-// ignorePackets makes a socket drop what it receives, or accept it again. It demands the highest TTL (RFC 5082), which
-// ordinary clients do not send. Unlike a socket filter, that needs no privilege.
+// ignorePackets makes a socket drop what it receives, or accept it again. It demands the highest
+// TTL (RFC 5082), which ordinary clients do not send. Unlike a socket filter, that needs no
+// privilege.
 func ignorePackets(socket any, on bool) error {
 	conn, ok := socket.(syscall.Conn)
 	if !ok {
@@ -65,7 +71,8 @@ func ignorePackets(socket any, on bool) error {
 	}
 	closed := raw.Control(func(fd uintptr) {
 		err = unix.SetsockoptInt(int(fd), unix.IPPROTO_IP, unix.IP_MINTTL, minimum)
-		_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_IPV6, unix.IPV6_MINHOPCOUNT, minimum) // an IPv4 socket has no such option
+		// An IPv4 socket has no such option.
+		_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_IPV6, unix.IPV6_MINHOPCOUNT, minimum)
 	})
 	return cmp.Or(closed, err)
 }

@@ -11,8 +11,8 @@ import (
 )
 
 const (
-	// deferTime is how long new connections wait for running requests. With the move itself, it stays
-	// below the 5 s connect timeout of the OpenAI and Anthropic SDKs.
+	// deferTime is how long new connections wait for running requests. With the move itself, it
+	// stays below the 5 s connect timeout of the OpenAI and Anthropic SDKs.
 	deferTime = 1500 * time.Millisecond
 	// maxHold is how long new requests wait for running ones.
 	maxHold = time.Minute
@@ -40,15 +40,16 @@ const (
 
 type stopState struct {
 	phase phase
-	// early counts the running requests from before the stop, and running all that end by themselves.
+	// early counts the running requests from before the stop, and running all that end by
+	// themselves.
 	early, running int
 	// released is closed in that phase.
 	released chan struct{}
 }
 
-// Admit counts a request on conn until done is called. If the address is about to move, it instead waits for that
-// and returns false: the client's retry will reach the next holder. New requests never wait for an endless
-// one, such as a WebSocket. a may be nil.
+// Admit counts a request on conn until done is called. If the address is about to move, it instead
+// waits for that and returns false: the client's retry will reach the next holder. New requests
+// never wait for an endless one, such as a WebSocket. a may be nil.
 func (a *Address) Admit(ctx context.Context, conn net.Conn, endless bool) (done func(), ok bool) {
 	if a == nil || !a.mayBe(endpoint(conn.LocalAddr()).Addr()) {
 		return func() {}, true
@@ -101,7 +102,8 @@ func (a *Address) enter(p phase) {
 	a.stop.phase = p
 	if p > finishing && a.held.Load() {
 		if err := a.host.deferConnections(p != holding); err != nil {
-			a.log.Warn("cannot defer connections to the virtual address; new requests get 503 until it has moved", "error", err)
+			a.log.Warn("cannot defer connections to the virtual address; new requests get 503 until it has moved",
+				"error", err)
 		}
 	}
 	if p == released {
@@ -124,7 +126,9 @@ func (a *Address) Release(ctx context.Context, limit time.Duration) {
 		return a.stop.phase
 	}
 	if a.host.holds(*ip) {
-		a.log.Info("stopping: the virtual address moves when its requests have finished", "address", *ip, "timeout", limit.Round(time.Second))
+		a.log.Info("stopping: the virtual address moves when its requests have finished",
+			"address", *ip,
+			"timeout", limit.Round(time.Second))
 		a.held.Store(true)
 		hold := min(maxHold, limit/2)
 		for i, timeout := range []time.Duration{limit - hold - deferTime, deferTime, hold} {
@@ -138,7 +142,8 @@ func (a *Address) Release(ctx context.Context, limit time.Duration) {
 	}
 }
 
-// Releasing reports whether Release was called. Clients should then not reuse connections. a may be nil.
+// Releasing reports whether Release was called. Clients should then not reuse connections. a may be
+// nil.
 func (a *Address) Releasing() bool { return a != nil && a.ip.Load() != nil && a.phase() > serving }
 
 // Released reports whether keepalived must keep the address off this host.

@@ -23,7 +23,8 @@ const (
 	interval = time.Second
 	// batchTime is the shortest time between two reports to one gate.
 	batchTime = 2 * time.Millisecond
-	// resetRounds allows for lost packets, and for clients that learn the new holder's MAC address late.
+	// resetRounds allows for lost packets, and for clients that learn the new holder's MAC address
+	// late.
 	resetRounds = 10
 	// reportLifetime is longer than SDKs wait for a response.
 	reportLifetime = 15 * time.Minute
@@ -63,8 +64,10 @@ func (a *Address) watch(ctx context.Context, send Send) {
 		if orphans := a.update(ip); len(orphans) > 0 {
 			if err := a.host.reset(netip.AddrPortFrom(ip, a.port), orphans); err != nil {
 				warning.Do(func() {
-					a.log.Warn("cannot reset the connections of the virtual address's previous holder; their clients wait until they time out: "+
-						"restart this node with CAP_NET_RAW", "error", err)
+					a.log.Warn("cannot reset the connections of the virtual address's previous holder; "+
+						"their clients wait until they time out: "+
+						"restart this node with CAP_NET_RAW",
+						"error", err)
 				})
 			}
 		}
@@ -109,8 +112,9 @@ func (a *Address) update(ip netip.Addr) (orphans []netip.AddrPort) {
 	return orphans
 }
 
-// share reports each new connection to a node at once, and all connections at each interval. A host that has
-// lost the address reports nothing: it may close connections without their clients hearing of it.
+// share reports each new connection to a node at once, and all connections at each interval. A host
+// that has lost the address reports nothing: it may close connections without their clients hearing
+// of it.
 func (a *Address) share(ctx context.Context, send Send, node, process string) {
 	var (
 		reported  uint64
@@ -142,7 +146,8 @@ func (a *Address) share(ctx context.Context, send Send, node, process string) {
 	}
 }
 
-// Receive reads a message from another gate. sameNode says that this process has replaced that one in a reload.
+// Receive reads a message from another gate. sameNode says that this process has replaced that one
+// in a reload.
 func (a *Address) Receive(body io.Reader, sameNode bool) error {
 	var m message
 	if err := json.NewDecoder(io.LimitReader(body, maxMessageBytes)).Decode(&m); err != nil {

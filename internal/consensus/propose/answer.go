@@ -50,7 +50,8 @@ func isQueueLimit(res *pb.Result) bool {
 	return res.GetCode() == pb.ResultCode_RESULT_CODE_LIMIT && res.GetIndex() == 0
 }
 
-// isOwnLimit tells a limit that only this attempt met: its result is not kept, and says nothing of other attempts.
+// isOwnLimit tells a limit that only this attempt met: its result is not kept, and says nothing of
+// other attempts.
 func isOwnLimit(res *pb.Result) bool {
 	return res.GetCode() == pb.ResultCode_RESULT_CODE_LIMIT && !res.GetKept()
 }

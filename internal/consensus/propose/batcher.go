@@ -49,10 +49,11 @@ type BatcherConfig struct {
 	// one that a newer node has forwarded: in the log it would halt every node.
 	// nil: none is refused.
 	Check func(*pb.Command) error
-	// Congested tells that the state machine cannot keep up: only what is of leases goes into the log then. nil: it always can.
+	// Congested tells that the state machine cannot keep up: only what is of leases goes into the
+	// log then. nil: it always can.
 	Congested func() bool
-	// Evidence returns what to log with a command that ends a lease of a group, or nil. It is called
-	// just before the entry gets its time. nil: there is never any.
+	// Evidence returns what to log with a command that ends a lease of a group, or nil. It is
+	// called just before the entry gets its time. nil: there is never any.
 	Evidence func(group string) *pb.LossEvidence
 	// SlowCommit is how long an entry may take before it counts for LastSlowCommit.
 	SlowCommit time.Duration
@@ -170,7 +171,12 @@ func proposeAsyncTo(cmd *pb.Command, timeout time.Duration, done func(*pb.Result
 }
 
 // proposeTo pushes an item and waits for it.
-func proposeTo(ctx context.Context, cmd *pb.Command, timeout time.Duration, push func(*item) error) (*pb.Result, error) {
+func proposeTo(
+	ctx context.Context,
+	cmd *pb.Command,
+	timeout time.Duration,
+	push func(*item) error,
+) (*pb.Result, error) {
 	ctx, cancel := withDeadline(ctx, timeout)
 	defer cancel()
 	type answer struct {
@@ -370,7 +376,8 @@ func (b *Batcher) stop(inFlight *sync.WaitGroup) {
 	select {
 	case <-settled:
 	case <-time.After(b.cfg.Drain):
-		b.cfg.Logger.Warn("timed out waiting for Raft entries in flight; their outcome is unknown", "timeout", b.cfg.Drain)
+		b.cfg.Logger.Warn("timed out waiting for Raft entries in flight; their outcome is unknown",
+			"timeout", b.cfg.Drain)
 		b.giveUpFlights(func(*item) bool { return true })
 	}
 }

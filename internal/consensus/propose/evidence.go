@@ -36,7 +36,8 @@ func delayed(cmd *pb.Command, proposed time.Time) *pb.Command {
 	return cmd
 }
 
-// addEvidence encodes the commands that end a lease again with their evidence, if the entry has room.
+// addEvidence encodes the commands that end a lease again with their evidence, if the entry has
+// room.
 func (b *Batcher) addEvidence(items []*item) {
 	room := hastate.MaxEntryBytes - entryOverhead
 	for _, it := range items {

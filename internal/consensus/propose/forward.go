@@ -149,7 +149,13 @@ func (f *forwarder) open(ctx context.Context, leader raft.ServerID) (*lane, erro
 		cancel()
 		return nil, fmt.Errorf("no stream within %v", f.cfg.Dial)
 	}
-	return &lane{leader: leader, stream: stream, cancel: cancel, answered: f.nudgeRoom, sent: make(map[uint64]*item)}, nil
+	return &lane{
+		leader:   leader,
+		stream:   stream,
+		cancel:   cancel,
+		answered: f.nudgeRoom,
+		sent:     make(map[uint64]*item),
+	}, nil
 }
 
 func (f *forwarder) setOpening(to raft.ServerID, giveUp context.CancelFunc) {
@@ -159,8 +165,8 @@ func (f *forwarder) setOpening(to raft.ServerID, giveUp context.CancelFunc) {
 	f.opening.giveUp = giveUp
 }
 
-// giveUpFormer ends the attempt to reach a node that leads no more: it may be gone without a word, and renewals for the next leader
-// would wait for as long as a connection may take.
+// giveUpFormer ends the attempt to reach a node that leads no more: it may be gone without a word,
+// and renewals for the next leader would wait for as long as a connection may take.
 func (f *forwarder) giveUpFormer() {
 	f.mu.Lock()
 	defer f.mu.Unlock()

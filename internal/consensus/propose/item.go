@@ -39,8 +39,8 @@ const entryOverhead = 32
 // item is one command on its way.
 type item struct {
 	cmd *pb.Command
-	// data is cmd encoded: by its proposer, so that one that cannot be encoded
-	// spoils neither an entry nor a stream that it shares with others. It is nil once an entry has it.
+	// data is cmd encoded: by its proposer, so that one that cannot be encoded spoils neither an
+	// entry nor a stream that it shares with others. It is nil once an entry has it.
 	data *[]byte
 	// urgent: clients are without a primary until it is in the log, so that it waits neither
 	// for company nor for another entry.
@@ -64,7 +64,8 @@ var spare = sync.Pool{New: func() any { return new([]byte) }}
 
 const maxSpareBytes = 8 << 10
 
-// spareSlack is how much more than twice its size the memory of a command may be: a queue counts the size.
+// spareSlack is how much more than twice its size the memory of a command may be: a queue counts
+// the size.
 const spareSlack = 128
 
 // newItem encodes the command and checks its size.
@@ -80,14 +81,28 @@ func newItem(cmd *pb.Command, deadline time.Time, done func(*pb.Result, error)) 
 	}
 	size := protowire.SizeTag(entryCommands) + protowire.SizeBytes(len(*data))
 	if size+entryOverhead > hastate.MaxEntryBytes {
-		return nil, &hastate.LimitError{Limit: "command_bytes", Maximum: hastate.MaxEntryBytes - entryOverhead, Actual: uint64(size)}
+		return nil, &hastate.LimitError{
+			Limit:   "command_bytes",
+			Maximum: hastate.MaxEntryBytes - entryOverhead,
+			Actual:  uint64(size),
+		}
 	}
 	urgent := isUrgent(cmd)
 	var lossProposed time.Time
 	if _, field := evidenceField(cmd); field != nil {
 		lossProposed = time.Now()
 	}
-	return &item{cmd: cmd, data: data, urgent: urgent, lease: urgent || cmd.GetRenew() != nil, lossProposed: lossProposed, size: size, work: workOf(cmd), deadline: deadline, done: done}, nil
+	return &item{
+		cmd:          cmd,
+		data:         data,
+		urgent:       urgent,
+		lease:        urgent || cmd.GetRenew() != nil,
+		lossProposed: lossProposed,
+		size:         size,
+		work:         workOf(cmd),
+		deadline:     deadline,
+		done:         done,
+	}, nil
 }
 
 // isUrgent reports whether a command moves primaryship.

@@ -160,7 +160,11 @@ func readAnswer(a *pb.ForwardResponse_Item, leader raft.ServerID) (*pb.Result, e
 	case res == nil:
 		return nil, unknown("the leader responded without a result")
 	case isQueueLimit(res):
-		return nil, &hastate.LimitError{Limit: res.GetLimit(), Maximum: res.GetLimitMaximum(), Actual: res.GetLimitActual()}
+		return nil, &hastate.LimitError{
+			Limit:   res.GetLimit(),
+			Maximum: res.GetLimitMaximum(),
+			Actual:  res.GetLimitActual(),
+		}
 	}
 	return res, nil
 }

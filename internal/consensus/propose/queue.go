@@ -35,7 +35,14 @@ type queue struct {
 }
 
 func newQueue(name string, maxItems, maxBytes int) *queue {
-	return &queue{name: name, maxItems: maxItems, maxBytes: maxBytes, ready: make(chan struct{}, 1), leased: make(chan struct{}, 1), called: 1}
+	return &queue{
+		name:     name,
+		maxItems: maxItems,
+		maxBytes: maxBytes,
+		ready:    make(chan struct{}, 1),
+		leased:   make(chan struct{}, 1),
+		called:   1,
+	}
 }
 
 // call makes ready tell when there are so many items, or so many bytes of them.
@@ -69,9 +76,17 @@ func (q *queue) push(it *item) error {
 	case q.closed:
 		return notBegun(errQueueClosed)
 	case len(*line) >= q.maxItems:
-		return &hastate.LimitError{Limit: q.name + "_commands", Maximum: uint64(q.maxItems), Actual: uint64(len(*line)) + 1}
+		return &hastate.LimitError{
+			Limit:   q.name + "_commands",
+			Maximum: uint64(q.maxItems),
+			Actual:  uint64(len(*line)) + 1,
+		}
 	case q.bytes+it.size > q.maxBytes && !it.lease:
-		return &hastate.LimitError{Limit: q.name + "_bytes", Maximum: uint64(q.maxBytes), Actual: uint64(q.bytes + it.size)}
+		return &hastate.LimitError{
+			Limit:   q.name + "_bytes",
+			Maximum: uint64(q.maxBytes),
+			Actual:  uint64(q.bytes + it.size),
+		}
 	}
 	q.add(it, 1)
 	*line = append(*line, it)
@@ -104,8 +119,9 @@ func (q *queue) nudge() {
 	}
 }
 
-// pop claims items for sending: at most maxItems, maxBytes and maxWork. Those of leases have the first claim to the room, and stand at the end: what the holder of a lease wrote
-// before it gave that up still counts, if it goes into the same entry. Items that were given up are dropped.
+// pop claims items for sending: at most maxItems, maxBytes and maxWork. Those of leases have the
+// first claim to the room, and stand at the end: what the holder of a lease wrote before it gave
+// that up still counts, if it goes into the same entry. Items that were given up are dropped.
 func (q *queue) pop(maxItems, maxBytes int) []*item {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -126,7 +142,8 @@ func (q *queue) popLeases(maxItems, maxBytes int) []*item {
 	return leases
 }
 
-// claim takes items from the front of a line, and returns how many bytes they have. Called with mu held.
+// claim takes items from the front of a line, and returns how many bytes they have. Called with mu
+// held.
 func (q *queue) claim(line *[]*item, maxItems, maxBytes int) (out []*item, size int) {
 	n, work := 0, 0
 	for _, it := range *line {

@@ -59,7 +59,11 @@ func (s *served) receive(local *Batcher) error {
 			return err
 		}
 		if len(msg.GetItems()) > hastate.MaxEntryCommands {
-			return hastate.ToStatus(&hastate.LimitError{Limit: "forward_items", Maximum: hastate.MaxEntryCommands, Actual: uint64(len(msg.GetItems()))})
+			return hastate.ToStatus(&hastate.LimitError{
+				Limit:   "forward_items",
+				Maximum: hastate.MaxEntryCommands,
+				Actual:  uint64(len(msg.GetItems())),
+			})
 		}
 		for _, in := range msg.GetItems() {
 			if !s.admit() {

@@ -33,7 +33,8 @@ type stable struct {
 type entryLog struct {
 	*logstore.Store
 	transport *transport.Transport
-	// scanned is false for as long as NewRaft looks for changes of the configuration, in all that the state does not have.
+	// scanned is false for as long as NewRaft looks for changes of the configuration, in all that
+	// the state does not have.
 	scanned *atomic.Bool
 	// sendsSnapshot is Node.sendsSnapshot.
 	sendsSnapshot func() bool
@@ -53,7 +54,8 @@ func (l entryLog) GetLog(index uint64, out *raft.Log) error {
 	}
 	err := l.Store.GetLog(index, out)
 	if err != nil && !errors.Is(err, raft.ErrLogNotFound) {
-		// Raft panics if it cannot read a committed entry to apply it. Its other callers handle the error.
+		// Raft panics if it cannot read a committed entry to apply it. Its other callers handle the
+		// error.
 		if pc, _, _, _ := runtime.Caller(1); strings.HasSuffix(runtime.FuncForPC(pc).Name(), ".processLogs") {
 			l.exit()
 		}
@@ -61,8 +63,8 @@ func (l entryLog) GetLog(index uint64, out *raft.Log) error {
 	return err
 }
 
-// opening is the transport as raft has it. NewRaft gives it a handler after it has looked through the log, and before raft's own
-// goroutines begin, which need whole entries.
+// opening is the transport as raft has it. NewRaft gives it a handler after it has looked through
+// the log, and before raft's own goroutines begin, which need whole entries.
 type opening struct {
 	*transport.Transport
 	scanned  *atomic.Bool
@@ -74,9 +76,15 @@ type opening struct {
 	yields func() bool
 }
 
-// AppendEntries implements raft.Transport. The leader of a restore that has not reached the others stands on a state that they do not
-// have, and nothing of their log fits to it. Raft would send a snapshot if it lacked its first entry, and goes on with that for ever otherwise.
-func (o opening) AppendEntries(id raft.ServerID, at raft.ServerAddress, r *raft.AppendEntriesRequest, answer *raft.AppendEntriesResponse) error {
+// AppendEntries implements raft.Transport. The leader of a restore that has not reached the others
+// stands on a state that they do not have, and nothing of their log fits to it. Raft would send a
+// snapshot if it lacked its first entry, and goes on with that for ever otherwise.
+func (o opening) AppendEntries(
+	id raft.ServerID,
+	at raft.ServerAddress,
+	r *raft.AppendEntriesRequest,
+	answer *raft.AppendEntriesResponse,
+) error {
 	fill(o.logs, r)
 	err := o.Transport.AppendEntries(id, at, r, answer)
 	if err == nil && !answer.Success && answer.Term == r.Term && r.PrevLogEntry == 0 && len(r.Entries) > 0 {
@@ -86,7 +94,12 @@ func (o opening) AppendEntries(id raft.ServerID, at raft.ServerAddress, r *raft.
 }
 
 // RequestPreVote implements raft.WithPreVote.
-func (o opening) RequestPreVote(id raft.ServerID, at raft.ServerAddress, r *raft.RequestPreVoteRequest, answer *raft.RequestPreVoteResponse) error {
+func (o opening) RequestPreVote(
+	id raft.ServerID,
+	at raft.ServerAddress,
+	r *raft.RequestPreVoteRequest,
+	answer *raft.RequestPreVoteResponse,
+) error {
 	if o.yields() {
 		answer.Term = r.Term
 		answer.Granted = false
@@ -166,8 +179,9 @@ func (n *Node) exitRaft() {
 	runtime.Goexit() // raft's main goroutine, with what it has deferred
 }
 
-// startRaft starts raft over the transport. Raft panics when it cannot save its term, or read an entry: of a large log the older
-// ones are read here for the first time, and the log store tells the node if they are damaged.
+// startRaft starts raft over the transport. Raft panics when it cannot save its term, or read an
+// entry: of a large log the older ones are read here for the first time, and the log store tells
+// the node if they are damaged.
 func (n *Node) startRaft() (err error) {
 	defer func() {
 		why := recover()
@@ -185,8 +199,16 @@ func (n *Node) startRaft() (err error) {
 		}
 	}()
 	scanned := new(atomic.Bool)
-	n.Raft, err = raft.NewRaft(n.raftConfig(), n.applier, entryLog{n.logs, n.Transport, scanned, n.sendsSnapshot, &n.storedConfiguration, n.cfg.StorageFailure, n.exitRaft}, &stable{Store: n.logs, n: n}, n.cfg.Dir.Snapshots,
-		opening{n.Transport, scanned, &n.preVotes, &n.fromStart, n.logs, n.yields})
+	n.Raft, err = raft.NewRaft(
+		n.raftConfig(),
+		n.applier,
+		entryLog{
+			n.logs, n.Transport, scanned, n.sendsSnapshot, &n.storedConfiguration, n.cfg.StorageFailure, n.exitRaft,
+		},
+		&stable{Store: n.logs, n: n},
+		n.cfg.Dir.Snapshots,
+		opening{n.Transport, scanned, &n.preVotes, &n.fromStart, n.logs, n.yields},
+	)
 	if err == nil {
 		close(n.raftReady)
 	}

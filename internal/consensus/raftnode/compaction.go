@@ -47,7 +47,8 @@ func (n *Node) Compact(ctx context.Context) error {
 	return nil
 }
 
-// CompactTo takes a snapshot and removes the log up to an index, as Raft does: nothing that the snapshot does not have.
+// CompactTo takes a snapshot and removes the log up to an index, as Raft does: nothing that the
+// snapshot does not have.
 func (n *Node) CompactTo(index uint64) error {
 	if err := n.Raft.Snapshot().Error(); err != nil && !errors.Is(err, raft.ErrNothingNewToSnapshot) {
 		return fmt.Errorf("take a snapshot: %w", err)

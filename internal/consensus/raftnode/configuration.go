@@ -19,7 +19,8 @@ func (l entryLog) noteConfigurations(logs ...*raft.Log) {
 	}
 }
 
-// SettledConfiguration returns the index of the applied configuration, or 0 if the log may have a newer one.
+// SettledConfiguration returns the index of the applied configuration, or 0 if the log may have a
+// newer one.
 func (n *Node) SettledConfiguration() uint64 {
 	if applied, _ := n.machine.Applied(); applied < n.storedConfiguration.Load() {
 		return 0
@@ -31,7 +32,9 @@ func (n *Node) SettledConfiguration() uint64 {
 // notePromotion runs before committed entries are applied.
 func (m *applier) notePromotion(logs []*raft.Log) {
 	votes := func(c raft.Configuration) bool {
-		return slices.ContainsFunc(c.Servers, func(s raft.Server) bool { return s.ID == m.id && s.Suffrage == raft.Voter })
+		return slices.ContainsFunc(c.Servers, func(s raft.Server) bool {
+			return s.ID == m.id && s.Suffrage == raft.Voter
+		})
 	}
 	for _, e := range logs {
 		if e.Type != raft.LogConfiguration {

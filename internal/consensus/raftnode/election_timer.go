@@ -21,8 +21,8 @@ const kickStep = 15 * time.Millisecond
 // two timeouts fires, so it needs up to three. Lowering HeartbeatTimeout through
 // ReloadConfig fires that timer at once; the value stays legal all the time.
 //
-// After a start it does so at once, for a cluster that was started as a whole: the last of a majority to
-// come up wins. Where somebody leads, the others refuse the pre-vote.
+// After a start it does so at once, for a cluster that was started as a whole: the last of a
+// majority to come up wins. Where somebody leads, the others refuse the pre-vote.
 func (n *Node) Kick(ctx context.Context) error {
 	heartbeat := n.cfg.Profile.Heartbeat
 	timer := time.NewTimer(heartbeat)

@@ -18,7 +18,9 @@ const yieldHeartbeats = 4
 // Describe returns this node's fitness to lead.
 func (n *Node) Describe() *pb.DescribeNodeResponse {
 	return &pb.DescribeNodeResponse{
-		UptimeMs: clock.Millis(n.cfg.Clock.Now().Sub(n.started)), LogLatencyMs: clock.Millis(n.logs.Latency()), CanLead: n.participates(),
+		UptimeMs:     clock.Millis(n.cfg.Clock.Now().Sub(n.started)),
+		LogLatencyMs: clock.Millis(n.logs.Latency()),
+		CanLead:      n.participates(),
 	}
 }
 

@@ -12,10 +12,10 @@ const (
 	fillBytes   = 1 << 20
 )
 
-// fill extends a full append with further committed entries. Raft's limit is a count that allows for
-// the largest entries. With small ones, a peer 100 ms away would catch up at 640 entries a second,
-// fall behind a busy leader, and need one snapshot after another. Raft continues after the last
-// entry of the request as it is when the transport returns.
+// fill extends a full append with further committed entries. Raft's limit is a count that allows
+// for the largest entries. With small ones, a peer 100 ms away would catch up at 640 entries a
+// second, fall behind a busy leader, and need one snapshot after another. Raft continues after the
+// last entry of the request as it is when the transport returns.
 func fill(logs raft.LogStore, r *raft.AppendEntriesRequest) {
 	if len(r.Entries) < maxAppendEntries {
 		return
@@ -25,7 +25,9 @@ func fill(logs raft.LogStore, r *raft.AppendEntriesRequest) {
 		size += len(e.Data)
 	}
 	// Committed entries do not change, even if this node has lost leadership since Raft made r.
-	for next := r.Entries[len(r.Entries)-1].Index + 1; next <= r.LeaderCommitIndex && size < fillBytes && len(r.Entries) < fillEntries; next++ {
+	for next := r.Entries[len(r.Entries)-1].Index + 1; next <= r.LeaderCommitIndex &&
+		size < fillBytes &&
+		len(r.Entries) < fillEntries; next++ {
 		e := new(raft.Log)
 		if logs.GetLog(next, e) != nil || e.Term > r.Term {
 			return
@@ -42,7 +44,10 @@ type filledPipeline struct {
 }
 
 // AppendEntries implements raft.AppendPipeline.
-func (p filledPipeline) AppendEntries(r *raft.AppendEntriesRequest, answer *raft.AppendEntriesResponse) (raft.AppendFuture, error) {
+func (p filledPipeline) AppendEntries(
+	r *raft.AppendEntriesRequest,
+	answer *raft.AppendEntriesResponse,
+) (raft.AppendFuture, error) {
 	fill(p.logs, r)
 	return p.AppendPipeline.AppendEntries(r, answer)
 }

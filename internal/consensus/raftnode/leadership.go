@@ -126,9 +126,10 @@ func (n *Node) runAsLeader(ctx context.Context, term uint64, duties Duties) erro
 	return duties(ctx, term)
 }
 
-// applyBarrier returns when this node has applied an entry of its own term, one without commands. Raft's own Barrier would be
-// kept from the state: where one has its state from a snapshot behind that, and another from the log, what they have reached
-// would differ until somebody writes, and with that node as the leader reads at the others would wait for as long.
+// applyBarrier returns when this node has applied an entry of its own term, one without commands.
+// Raft's own Barrier would be kept from the state: where one has its state from a snapshot behind
+// that, and another from the log, what they have reached would differ until somebody writes, and
+// with that node as the leader reads at the others would wait for as long.
 func (n *Node) applyBarrier() error {
 	future := n.Raft.Apply(nil, barrierTimeout)
 	if err := future.Error(); err != nil {

@@ -19,9 +19,10 @@ import (
 	"github.com/hastate/hastate/transport"
 )
 
-// A line of raft's that is said over and over (a peer that is down is complained of several times a second) stays unsaid for
-// repeatAfter, then for twice as long each time, up to maxRepeatAfter: a host can be down for weeks. What raft has not
-// said for overAfter is over, and is news when it comes again.
+// A line of raft's that is said over and over (a peer that is down is complained of several times a
+// second) stays unsaid for repeatAfter, then for twice as long each time, up to maxRepeatAfter: a
+// host can be down for weeks. What raft has not said for overAfter is over, and is news when it
+// comes again.
 const (
 	repeatAfter    = 10 * time.Second
 	maxRepeatAfter = 10 * time.Minute
@@ -92,7 +93,8 @@ const (
 	msgHeartbeatTimeout = "heartbeat timeout reached, starting election"
 )
 
-// ordinary reports whether every start of a node in a running cluster makes raft say this: see Kick.
+// ordinary reports whether every start of a node in a running cluster makes raft say this: see
+// Kick.
 func ordinary(msg string, args []any) bool {
 	switch msg {
 	case msgPreVoteRejected:

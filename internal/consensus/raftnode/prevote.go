@@ -34,7 +34,12 @@ func (n *Node) beforePreVote(ctx context.Context, r *raft.RequestPreVoteRequest)
 type preVotes struct{ asked sync.Map } // raft.ServerID -> *raft.RequestPreVoteRequest
 
 // ask notes a request while call is under way, and for as long as it was granted after that.
-func (v *preVotes) ask(id raft.ServerID, r *raft.RequestPreVoteRequest, answer *raft.RequestPreVoteResponse, call func() error) error {
+func (v *preVotes) ask(
+	id raft.ServerID,
+	r *raft.RequestPreVoteRequest,
+	answer *raft.RequestPreVoteResponse,
+	call func() error,
+) error {
 	v.asked.Store(id, r)
 	err := call()
 	if err != nil || !answer.Granted {
@@ -55,11 +60,13 @@ type candidate interface {
 	CurrentTerm() uint64
 }
 
-// awaitElection keeps two candidates from taking each other's vote. When the second node of three comes up, the request of the
-// first, which has waited for it, meets its own: both are granted, each votes for itself, and nobody leads until an election
-// timeout has passed. So a request waits, not longer than limit, while this node stands for election itself, if it has voted in
-// that term, or goes first. One that the other has refused does not go first: when a leader is lost, the first to find out is
-// refused by those who have not, stays a candidate, and the next one is to win at once.
+// awaitElection keeps two candidates from taking each other's vote. When the second node of three
+// comes up, the request of the first, which has waited for it, meets its own: both are granted,
+// each votes for itself, and nobody leads until an election timeout has passed. So a request waits,
+// not longer than limit, while this node stands for election itself, if it has voted in that term,
+// or goes first. One that the other has refused does not go first: when a leader is lost, the first
+// to find out is refused by those who have not, stays a candidate, and the next one is to win at
+// once.
 func awaitElection(ctx context.Context, c candidate, term uint64, first func() bool, limit time.Duration) {
 	retry.PollFor(ctx, limit, time.Millisecond, func() bool {
 		return c.State() != raft.Candidate || !first() && c.CurrentTerm() < term

@@ -12,8 +12,9 @@ import (
 // tellStandstills is how often the log says that this process stands still.
 const tellStandstills = 10 * time.Minute
 
-// standstills are the times in which this process did not run: its host was suspended, or had no core for it. From inside
-// they look like a network or disk that fails. count is for the metrics, the rest belongs to the watchdog.
+// standstills are the times in which this process did not run: its host was suspended, or had no
+// core for it. From inside they look like a network or disk that fails. count is for the metrics,
+// the rest belongs to the watchdog.
 type standstills struct {
 	count atomic.Uint64
 	// looked and told are the last look, and when the log last said something; 0: never.
@@ -23,8 +24,9 @@ type standstills struct {
 	longest time.Duration
 }
 
-// stoodStill reports whether this process stood still since the last look, which was to be no longer ago than interval. How much of that
-// it did is not known: half a heartbeat timeout more than it is enough for the others to miss this node.
+// stoodStill reports whether this process stood still since the last look, which was to be no
+// longer ago than interval. How much of that it did is not known: half a heartbeat timeout more
+// than it is enough for the others to miss this node.
 func (n *Node) stoodStill(interval time.Duration) bool {
 	now := n.cfg.Clock.Now()
 	s := &n.standstills

@@ -39,10 +39,11 @@ type Config struct {
 	Transport transport.Options
 	// Suspended reports that this node must neither lead nor stand for election.
 	Suspended func() bool
-	// StorageFailure, if set, returns the error after which the data directory takes no more writes, or nil.
-	// From then on, Raft neither sends, receives nor stores anything.
+	// StorageFailure, if set, returns the error after which the data directory takes no more
+	// writes, or nil. From then on, Raft neither sends, receives nor stores anything.
 	StorageFailure func() error
-	// BeforeLeading, if set, runs in each term after the barrier is applied and before Barrier reports it.
+	// BeforeLeading, if set, runs in each term after the barrier is applied and before Barrier
+	// reports it.
 	BeforeLeading func(context.Context) error
 	// Stalled makes the error with which Watchdog ends.
 	Stalled func(what string, d time.Duration) error
@@ -67,7 +68,8 @@ type Node struct {
 	// raftReady is closed when Raft is set.
 	raftReady chan struct{}
 	preVotes  preVotes
-	// fromStart: a node has refused the log of this one from its first entry on, and needs a snapshot.
+	// fromStart: a node has refused the log of this one from its first entry on, and needs a
+	// snapshot.
 	fromStart atomic.Bool
 	// notify is what raft says of leadership; see WatchLeadership.
 	notify     chan bool
@@ -88,14 +90,21 @@ type Node struct {
 	started clock.Instant
 }
 
-// Open starts Raft. It receives no requests until the caller registers Transport with a gRPC server.
+// Open starts Raft. It receives no requests until the caller registers Transport with a gRPC
+// server.
 func Open(cfg Config) (_ *Node, err error) {
 	if cfg.StorageFailure == nil {
 		cfg.StorageFailure = func() error { return nil }
 	}
 	n := &Node{
-		cfg: cfg, log: cfg.Logger, logs: cfg.Dir.Log, machine: cfg.Dir.State, started: cfg.Clock.Now(),
-		notify: make(chan bool, 8), raftReady: make(chan struct{}), leadership: leadership{wake: make(chan struct{}, 1)},
+		cfg:        cfg,
+		log:        cfg.Logger,
+		logs:       cfg.Dir.Log,
+		machine:    cfg.Dir.State,
+		started:    cfg.Clock.Now(),
+		notify:     make(chan bool, 8),
+		raftReady:  make(chan struct{}),
+		leadership: leadership{wake: make(chan struct{}, 1)},
 	}
 	o := cfg.Transport
 	id := cfg.Dir.Identity
@@ -112,7 +121,13 @@ func Open(cfg Config) (_ *Node, err error) {
 	if err != nil {
 		return nil, err
 	}
-	n.applier = &applier{Machine: n.machine, snapshots: cfg.Dir.Snapshots, clock: cfg.Clock, committed: n.Transport.Committed, id: o.ID}
+	n.applier = &applier{
+		Machine:   n.machine,
+		snapshots: cfg.Dir.Snapshots,
+		clock:     cfg.Clock,
+		committed: n.Transport.Committed,
+		id:        o.ID,
+	}
 	if err = n.startRaft(); err != nil {
 		return nil, errors.Join(fmt.Errorf("start raft: %w", err), n.Transport.Close())
 	}
@@ -130,7 +145,9 @@ func (n *Node) Serving() bool {
 	if n.cfg.IgnoreStalls {
 		return true
 	}
-	return n.cfg.StorageFailure() == nil && n.logs.Stalled() < n.cfg.Profile.Heartbeat && n.applier.stalled() < n.cfg.Profile.Stall
+	return n.cfg.StorageFailure() == nil &&
+		n.logs.Stalled() < n.cfg.Profile.Heartbeat &&
+		n.applier.stalled() < n.cfg.Profile.Stall
 }
 
 // participates reports whether this node may lead or stand for election.
@@ -156,6 +173,7 @@ func (n *Node) raftConfig() *raft.Config {
 	return c
 }
 
-// maxAppendEntries bounds one AppendEntries. Raft counts entries alone, and has read all of them before the transport makes messages of a
-// bounded size: the largest ones take 64 MiB for each follower that catches up.
+// maxAppendEntries bounds one AppendEntries. Raft counts entries alone, and has read all of them
+// before the transport makes messages of a bounded size: the largest ones take 64 MiB for each
+// follower that catches up.
 const maxAppendEntries = 64 << 20 / hastate.MaxEntryBytes

@@ -14,7 +14,8 @@ import (
 
 // Watchdog watches for stalled storage, which the node outlives. transferStuck is how long Raft has
 // refused writes for a leadership transfer. After one that never ends the node is FollowerOnly, and
-// Watchdog returns the error of Config.Stalled if no other node leads, since a restart may then help.
+// Watchdog returns the error of Config.Stalled if no other node leads, since a restart may then
+// help.
 func (n *Node) Watchdog(ctx context.Context, transferStuck func() time.Duration) error {
 	if n.cfg.IgnoreStalls {
 		<-ctx.Done()
@@ -31,13 +32,18 @@ func (n *Node) Watchdog(ctx context.Context, transferStuck func() time.Duration)
 		switch down := storage.seen(what != ""); {
 		case n.storageDown.Swap(down) == down:
 		case down:
-			n.log.Error("storage is stalled: this node takes no part in Raft and refuses API calls until it recovers; its gate and model servers keep running", "stalled", what, "duration", d.Round(time.Millisecond))
+			n.log.Error("storage is stalled: this node takes no part in Raft and refuses API calls until it "+
+				"recovers; its gate and model servers keep running",
+				"stalled", what,
+				"duration", d.Round(time.Millisecond))
 		default:
 			n.log.Info("storage has recovered: rejoining the cluster")
 		}
 		// raft#696: it would refuse every write for as long as it leads.
-		if d := transferStuck(); transfer.seen(d > max(n.cfg.Profile.Stall, 2*n.cfg.Profile.Heartbeat)) && !n.followerOnly.Swap(true) {
-			n.log.Error("a Raft leadership transfer is stuck: this node still votes and serves, but cannot be the leader until it is restarted")
+		if d := transferStuck(); transfer.seen(d > max(n.cfg.Profile.Stall, 2*n.cfg.Profile.Heartbeat)) &&
+			!n.followerOnly.Swap(true) {
+			n.log.Error("a Raft leadership transfer is stuck: " +
+				"this node still votes and serves, but cannot be the leader until it is restarted")
 		}
 		if _, leader := n.Raft.LeaderWithID(); !n.FollowerOnly() || leader != "" && string(leader) != n.cfg.NodeID {
 			lastLed = time.Now()
@@ -62,7 +68,8 @@ func (n *Node) StorageStall() (what string, d time.Duration) {
 	return "", 0
 }
 
-// StorageDown reports a storage failure, or a StorageStall that Watchdog sees. It is cheap enough for every request.
+// StorageDown reports a storage failure, or a StorageStall that Watchdog sees. It is cheap enough
+// for every request.
 func (n *Node) StorageDown() bool { return n.storageDown.Load() || n.cfg.StorageFailure() != nil }
 
 // View is Raft for callers that route by leadership. A leader that is stuck in a write cannot step
@@ -124,7 +131,9 @@ func (n *Node) reportSlow() {
 	if !n.slow.now {
 		n.slow.now = true
 		n.slow.count.Add(1)
-		n.log.Warn("slow Raft log write: this node sends no heartbeats until the write completes, so that another node can become leader", "duration", d.Round(time.Millisecond))
+		n.log.Warn("slow Raft log write: "+
+			"this node sends no heartbeats until the write completes, so that another node can become leader",
+			"duration", d.Round(time.Millisecond))
 	}
 }
 

@@ -25,7 +25,8 @@ const (
 	// rarely is recheck for rounds in passing. They end when an idle leader speaks the next time,
 	// mostly.
 	rarely = 200 * time.Millisecond
-	// probeTime is how long those who were probed have for their answers, before all are asked: one of them may have been lost just now.
+	// probeTime is how long those who were probed have for their answers, before all are asked: one
+	// of them may have been lost just now.
 	probeTime = 5 * time.Millisecond
 	// kickerGrace bounds the wait for a kick that hangs in a stalled Raft.
 	kickerGrace = time.Second

@@ -11,7 +11,11 @@ import (
 
 // History returns OutagesOf the newest transitions of g, and all other outages since the oldest of
 // them, newest first.
-func (s Server) History(g *pb.Group, history []*pb.Transition, level pb.ReadLevel) (ended map[uint64]*pb.Outage, others []*pb.Outage) {
+func (s Server) History(
+	g *pb.Group,
+	history []*pb.Transition,
+	level pb.ReadLevel,
+) (ended map[uint64]*pb.Outage, others []*pb.Outage) {
 	spans, cursor := s.State.Availability(g.GetName())
 	end := cursor.GetSeenUnixMs()
 	ongoing := cursor.GetEpoch() >= g.GetEpoch()
@@ -22,10 +26,14 @@ func (s Server) History(g *pb.Group, history []*pb.Transition, level pb.ReadLeve
 		others = append(others, outageOf(open, ongoing))
 	}
 	for _, span := range slices.Backward(spans) {
-		if span.GetMerged() || len(span.GetDown()) == 0 || len(history) > 0 && span.GetEndUnixMs() <= history[len(history)-1].GetGrantedUnixMs() {
+		if span.GetMerged() ||
+			len(span.GetDown()) == 0 ||
+			len(history) > 0 && span.GetEndUnixMs() <= history[len(history)-1].GetGrantedUnixMs() {
 			continue
 		}
-		if !slices.ContainsFunc(history, func(t *pb.Transition) bool { return t.GetEndedUnixMs() == span.GetEndUnixMs() }) {
+		if !slices.ContainsFunc(history, func(t *pb.Transition) bool {
+			return t.GetEndedUnixMs() == span.GetEndUnixMs()
+		}) {
 			others = append(others, outageOf(span, false))
 		}
 	}

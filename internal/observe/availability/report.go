@@ -18,8 +18,13 @@ import (
 // maxOutages is how many outages a report lists.
 const maxOutages = 100
 
-// report sums the spans in [since, until). ongoing is the span of an outage that has not ended, or nil.
-func report(spans []*pb.AvailabilitySpan, ongoing *pb.AvailabilitySpan, since, until int64) *pb.GetAvailabilityResponse {
+// report sums the spans in [since, until). ongoing is the span of an outage that has not ended, or
+// nil.
+func report(
+	spans []*pb.AvailabilitySpan,
+	ongoing *pb.AvailabilitySpan,
+	since, until int64,
+) *pb.GetAvailabilityResponse {
 	for _, s := range spans { // a merged span cannot be split
 		if s.GetMerged() && s.GetStartUnixMs() < until && s.GetEndUnixMs() > since {
 			since = min(since, s.GetStartUnixMs())
@@ -65,14 +70,18 @@ func sum(spans []*pb.AvailabilitySpan, from, to int64) (up uint64, causes []*pb.
 		up += min(s.GetUpMs(), ms)
 		for _, d := range s.GetDown() {
 			causes = state.AddCause(causes, &pb.CauseTotal{
-				Cause: d.GetCause(), Planned: state.Planned(d.GetCause()), Outages: d.GetOutages(), DownMs: min(d.GetDownMs(), ms),
+				Cause:   d.GetCause(),
+				Planned: state.Planned(d.GetCause()),
+				Outages: d.GetOutages(),
+				DownMs:  min(d.GetDownMs(), ms),
 			})
 		}
 	}
 	return up, causes
 }
 
-// totals splits a period. Spans overlap after a wall clock was set back; downtime then displaces uptime.
+// totals splits a period. Spans overlap after a wall clock was set back; downtime then displaces
+// uptime.
 func totals(up uint64, causes []*pb.CauseTotal, periodMs int64) *pb.AvailabilityTotals {
 	t := &pb.AvailabilityTotals{}
 	for _, c := range causes {
@@ -103,5 +112,11 @@ func budget(t *pb.AvailabilityTotals, objective float64) *pb.ErrorBudget {
 
 func outageOf(s *pb.AvailabilitySpan, ongoing bool) *pb.Outage {
 	down := s.GetDown()[0]
-	return &pb.Outage{StartUnixMs: s.GetStartUnixMs(), DownMs: down.GetDownMs(), Cause: down.GetCause(), Planned: state.Planned(down.GetCause()), Ongoing: ongoing}
+	return &pb.Outage{
+		StartUnixMs: s.GetStartUnixMs(),
+		DownMs:      down.GetDownMs(),
+		Cause:       down.GetCause(),
+		Planned:     state.Planned(down.GetCause()),
+		Ongoing:     ongoing,
+	}
 }

@@ -22,7 +22,8 @@ const (
 	finishTimeout  = 500 * time.Millisecond
 )
 
-// RequestReporter writes a gate's request counts to the log. They wait in memory while there is no quorum.
+// RequestReporter writes a gate's request counts to the log. They wait in memory while there is no
+// quorum.
 type RequestReporter struct {
 	NodeID string
 	State  *fsm.Machine
@@ -58,7 +59,8 @@ func (r *RequestReporter) Run(ctx context.Context) error {
 	}
 }
 
-// Finish has Run report once more, so that the requests that a stopping gate has drained do not count as failed.
+// Finish has Run report once more, so that the requests that a stopping gate has drained do not
+// count as failed.
 func (r *RequestReporter) Finish() {
 	done := make(chan struct{})
 	timeout := time.After(finishTimeout)
@@ -72,7 +74,8 @@ func (r *RequestReporter) Finish() {
 	}
 }
 
-// collect prepares a report for each group that has requests, or had some in flight at this node's last report.
+// collect prepares a report for each group that has requests, or had some in flight at this node's
+// last report.
 func (r *RequestReporter) collect() {
 	counts := r.Take()
 	inFlight := r.InFlight()
@@ -84,7 +87,13 @@ func (r *RequestReporter) collect() {
 		name := g.GetName()
 		if counts[name] != nil || inFlight[name] > 0 || slices.ContainsFunc(r.State.RequestReports(name), unsettled) {
 			r.pending = append(r.pending, &pb.ReportRequests{
-				Group: name, NodeId: r.NodeID, Counts: counts[name], InFlight: inFlight[name], Process: r.process, Batch: rand.Uint64(), //nolint:gosec // not a secret
+				//nolint:gosec // not a secret
+				Group:    name,
+				NodeId:   r.NodeID,
+				Counts:   counts[name],
+				InFlight: inFlight[name],
+				Process:  r.process,
+				Batch:    rand.Uint64(),
 			})
 		}
 	}
@@ -114,7 +123,11 @@ func sumRequests(periods []*pb.RequestPeriod, since, until, now int64) *pb.Reque
 			break
 		}
 	}
-	sum := &pb.RequestPeriod{StartUnixMs: since - since%step, EndUnixMs: (until + step - 1) / step * step, Counts: &pb.RequestCounts{}}
+	sum := &pb.RequestPeriod{
+		StartUnixMs: since - since%step,
+		EndUnixMs:   (until + step - 1) / step * step,
+		Counts:      &pb.RequestCounts{},
+	}
 	for _, p := range periods {
 		start := p.GetStartUnixMs()
 		if p.GetEndUnixMs()-start == step && start >= sum.StartUnixMs && start < sum.EndUnixMs {
@@ -126,7 +139,8 @@ func sumRequests(periods []*pb.RequestPeriod, since, until, now int64) *pb.Reque
 }
 
 // addLostGates counts as failed what was in flight at the gates that have stopped reporting and
-// responding. The state machine does so only after a restart, because the gate may just be isolated.
+// responding. The state machine does so only after a restart, because the gate may just be
+// isolated.
 func (s Server) addLostGates(sum *pb.RequestPeriod, group string, now int64) {
 	for _, last := range s.State.RequestReports(group) {
 		at := last.GetUnixMs()

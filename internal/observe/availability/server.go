@@ -30,7 +30,10 @@ type Server struct {
 }
 
 // GetAvailability reports on one group.
-func (s Server) GetAvailability(ctx context.Context, req *pb.GetAvailabilityRequest) (*pb.GetAvailabilityResponse, error) {
+func (s Server) GetAvailability(
+	ctx context.Context,
+	req *pb.GetAvailabilityRequest,
+) (*pb.GetAvailabilityResponse, error) {
 	now := s.Now().UnixMilli()
 	until := min(cmp.Or(req.GetUntilUnixMs(), now), now)
 	since := max(cmp.Or(req.GetSinceUnixMs(), until-defaultPeriodMillis), until-state.AvailabilityMillis, 0)
@@ -38,7 +41,8 @@ func (s Server) GetAvailability(ctx context.Context, req *pb.GetAvailabilityRequ
 	name := cmp.Or(req.GetGroup(), hastate.DefaultGroup)
 	switch valid := objective >= 0 && objective < 100; { // false for NaN
 	case !valid:
-		return nil, fmt.Errorf("%w: the objective %v is not a percentage above 0 and below 100", hastate.ErrInvalid, objective)
+		return nil, fmt.Errorf("%w: the objective %v is not a percentage above 0 and below 100",
+			hastate.ErrInvalid, objective)
 	case since >= until:
 		return nil, fmt.Errorf("%w: the period must start in the past and before its end", hastate.ErrInvalid)
 	case len(name) > hastate.MaxNameBytes:

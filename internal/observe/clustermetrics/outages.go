@@ -68,16 +68,19 @@ func NewOutages(groups State, expired func(*pb.Group) bool, current func() bool)
 		state: groups, expired: expired, current: current, groups: map[string]*groupOutages{},
 		downtime: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "hastate_group_downtime_seconds_total",
-			Help: "Downtime as in hactl availability: the group had no primary, or one that was unreachable or failed nearly all requests. " +
+			Help: "Downtime as in hactl availability: " +
+				"the group had no primary, or one that was unreachable or failed nearly all requests. " +
 				"It also grows while this node is isolated.",
 		}, []string{"group"}),
 		noPrimary: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "hastate_group_no_primary_seconds_total",
-			Help: "Time for which the group had no serving primary, as this node saw it. It also grows while quorum is lost or this node is isolated.",
+			Help: "Time for which the group had no serving primary, as this node saw it. " +
+				"It also grows while quorum is lost or this node is isolated.",
 		}, []string{"group"}),
 		failovers: prometheus.NewHistogramVec(prometheus.HistogramOpts{
 			Name: "hastate_group_failover_seconds",
-			Help: "Time from the old primary's last sign of life until the new one served, by cause: lease_expired, instance_failed, " +
+			Help: "Time from the old primary's last sign of life until the new one served, by cause: " +
+				"lease_expired, instance_failed, " +
 				"switchover, forced, regrant or drill. Every node counts every failover.",
 			Buckets: []float64{.1, .25, .5, 1, 2.5, 5, 10, 30, 120, 600},
 		}, []string{"group", "cause"}),
@@ -124,7 +127,9 @@ func (o *Outages) sampleGroup(g *pb.Group, now time.Time, current bool) {
 		o.groups[name] = s
 		// increase() would miss the first failover if the series appeared only then.
 		o.noPrimary.WithLabelValues(name)
-		for _, cause := range []string{causeLeaseExpired, causeInstanceFailed, causeSwitchover, causeForced, causeRegrant, causeDrill} {
+		for _, cause := range []string{
+			causeLeaseExpired, causeInstanceFailed, causeSwitchover, causeForced, causeRegrant, causeDrill,
+		} {
 			o.failovers.WithLabelValues(name, cause)
 		}
 	}
@@ -160,7 +165,9 @@ func (o *Outages) sampleGroup(g *pb.Group, now time.Time, current bool) {
 // observe records g's transitions with a number above after, and returns their total seconds.
 func (o *Outages) observe(g *pb.Group, after uint64) (total float64) {
 	for _, t := range o.state.History(g.GetName(), 0) {
-		if t.GetNumber() <= after || t.GetNumber() > g.GetTransitions() || t.GetKind() == pb.TransitionKind_TRANSITION_KIND_INITIAL {
+		if t.GetNumber() <= after ||
+			t.GetNumber() > g.GetTransitions() ||
+			t.GetKind() == pb.TransitionKind_TRANSITION_KIND_INITIAL {
 			continue
 		}
 		seconds := float64(t.GetDetectMs()+t.GetGrantMs()+t.GetPromoteMs()+t.GetServeMs()) / 1000

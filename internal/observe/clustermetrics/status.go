@@ -18,7 +18,8 @@ import (
 
 const (
 	statusTimeout = time.Second
-	// statusTTL limits how often scrapes, which are unauthenticated, make the leader query its peers.
+	// statusTTL limits how often scrapes, which are unauthenticated, make the leader query its
+	// peers.
 	statusTTL = time.Second
 )
 
@@ -27,19 +28,32 @@ func desc(name, help string, labels ...string) *prometheus.Desc {
 }
 
 var (
-	descBuild      = desc("hastate_build_info", "Always 1; the labels describe the binary.", "version", "commit", "go_version")
-	descNode       = desc("hastate_node_info", "Always 1; maps the scrape target to its node ID.", "node_id")
-	descVoters     = desc("hastate_voters", "Voters in the cluster.")
-	descReachable  = desc("hastate_voters_reachable", "Voters that this node can reach, including itself.")
-	descTolerance  = desc("hastate_failure_tolerance", "Further voters that can fail before quorum is lost; 0 also if it is lost.")
+	descBuild = desc("hastate_build_info", "Always 1; the labels describe the binary.", "version", "commit",
+		"go_version")
+	descNode      = desc("hastate_node_info", "Always 1; maps the scrape target to its node ID.", "node_id")
+	descVoters    = desc("hastate_voters", "Voters in the cluster.")
+	descReachable = desc("hastate_voters_reachable", "Voters that this node can reach, including itself.")
+	descTolerance = desc("hastate_failure_tolerance",
+		"Further voters that can fail before quorum is lost; 0 also if it is lost.")
 	descPeer       = desc("hastate_peer_reachable", "1 if this node can reach the other member.", "peer")
-	descLagEntries = desc("hastate_peer_lag_entries", "Log entries that the member had not applied at its last report, which it sends about once a second. Only on the leader.", "peer")
-	descLagSeconds = desc("hastate_peer_lag_seconds", "Age of the oldest log entry that the member had not applied at its last report. Only on the leader.", "peer")
-	descStandbys   = desc("hastate_group_eligible_standbys", "Standbys that could take over now. Only on the leader.", "group")
-	descProblems   = desc("hastate_status_problems", "Problems that hactl status reports. Only on the leader.")
+	descLagEntries = desc(
+		"hastate_peer_lag_entries",
+		"Log entries that the member had not applied at its last report, which it sends about once a second. "+
+			"Only on the leader.",
+		"peer",
+	)
+	descLagSeconds = desc(
+		"hastate_peer_lag_seconds",
+		"Age of the oldest log entry that the member had not applied at its last report. Only on the leader.",
+		"peer",
+	)
+	descStandbys = desc("hastate_group_eligible_standbys", "Standbys that could take over now. Only on the leader.",
+		"group")
+	descProblems = desc("hastate_status_problems", "Problems that hactl status reports. Only on the leader.")
 )
 
-// Status is a prometheus.Collector for the figures of hactl status. All exported fields are required.
+// Status is a prometheus.Collector for the figures of hactl status. All exported fields are
+// required.
 type Status struct {
 	NodeID  string
 	Version string
@@ -57,7 +71,10 @@ type Status struct {
 
 // Describe implements prometheus.Collector.
 func (*Status) Describe(ch chan<- *prometheus.Desc) {
-	for _, d := range []*prometheus.Desc{descBuild, descNode, descVoters, descReachable, descTolerance, descPeer, descLagEntries, descLagSeconds, descStandbys, descProblems} {
+	for _, d := range []*prometheus.Desc{
+		descBuild, descNode, descVoters, descReachable, descTolerance, descPeer, descLagEntries, descLagSeconds,
+		descStandbys, descProblems,
+	} {
 		ch <- d
 	}
 }

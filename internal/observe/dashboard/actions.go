@@ -40,10 +40,18 @@ func (s *Server) serveAction(w http.ResponseWriter, r *http.Request) {
 		result, err = switchover(ctx, c, &pb.SwitchoverRequest{Group: group, To: r.Form.Get("to"), Reason: reason})
 	case "pause":
 		result = "Automatic failover of " + group + " is paused."
-		_, err = call(ctx, c, client.Repeatable, pb.NewGroupServiceClient, pb.GroupServiceClient.Pause, &pb.PauseRequest{Group: group, Reason: reason})
+		_, err = call(ctx, c, client.Repeatable, pb.NewGroupServiceClient, pb.GroupServiceClient.Pause,
+			&pb.PauseRequest{Group: group, Reason: reason})
 	case "resume":
 		result = "Automatic failover of " + group + " is on."
-		_, err = call(ctx, c, client.Repeatable, pb.NewGroupServiceClient, pb.GroupServiceClient.Resume, &pb.ResumeRequest{Group: group})
+		_, err = call(
+			ctx,
+			c,
+			client.Repeatable,
+			pb.NewGroupServiceClient,
+			pb.GroupServiceClient.Resume,
+			&pb.ResumeRequest{Group: group},
+		)
 	default:
 		http.NotFound(w, r)
 		return
@@ -58,7 +66,8 @@ func (s *Server) serveAction(w http.ResponseWriter, r *http.Request) {
 
 func switchover(ctx context.Context, c *client.Client, req *pb.SwitchoverRequest) (string, error) {
 	// Without this check, a request during an outage would wait and run much later.
-	_, err := call(ctx, c, client.Repeatable, pb.NewGroupServiceClient, pb.GroupServiceClient.GetPrimary, &pb.GetPrimaryRequest{Group: req.GetGroup()})
+	_, err := call(ctx, c, client.Repeatable, pb.NewGroupServiceClient, pb.GroupServiceClient.GetPrimary,
+		&pb.GetPrimaryRequest{Group: req.GetGroup()})
 	if err != nil {
 		return "", err
 	}
@@ -67,7 +76,9 @@ func switchover(ctx context.Context, c *client.Client, req *pb.SwitchoverRequest
 	resp, err := call(ctx, c, client.Once, pb.NewGroupServiceClient, pb.GroupServiceClient.Switchover, req)
 	switch tr := resp.GetTransition(); {
 	case errors.Is(err, hastate.ErrOutcomeUnknown):
-		return "", errors.New("the connection was lost, and the switchover may still finish: check the timeline before you retry")
+		return "", errors.New(
+			"the connection was lost, and the switchover may still finish: check the timeline before you retry",
+		)
 	case err != nil:
 		return "", err
 	case tr.GetOutcome() != pb.TransitionOutcome_TRANSITION_OUTCOME_SERVING:

@@ -67,7 +67,8 @@ func newTimeline(resp *pb.HistoryResponse) []transitionView {
 			{Name: "serve", Ms: tr.GetServeMs()},
 		}}
 		switch {
-		case tr.GetOutcome() == pb.TransitionOutcome_TRANSITION_OUTCOME_FAILED, e.Outage.GetOngoing() && !e.Outage.GetPlanned():
+		case tr.GetOutcome() == pb.TransitionOutcome_TRANSITION_OUTCOME_FAILED,
+			e.Outage.GetOngoing() && !e.Outage.GetPlanned():
 			v.Level = bad
 		case cause.OfTransition(tr) == cause.Impaired: // a switchover, but not a planned one
 		case tr.GetKind() == pb.TransitionKind_TRANSITION_KIND_SWITCHOVER, cause.OfTransition(tr) == cause.Drill:
@@ -102,7 +103,14 @@ func (s *Server) rollout(ctx context.Context, group string) (any, error) {
 	if group == "" {
 		return nil, errNoGroup
 	}
-	resp, err := call(ctx, s.nodes.client(), client.Repeatable, pb.NewModelServiceClient, pb.ModelServiceClient.GetRollout, &pb.GetRolloutRequest{Group: group})
+	resp, err := call(
+		ctx,
+		s.nodes.client(),
+		client.Repeatable,
+		pb.NewModelServiceClient,
+		pb.ModelServiceClient.GetRollout,
+		&pb.GetRolloutRequest{Group: group},
+	)
 	v := rolloutView{GetRolloutResponse: resp, Level: planned}
 	v.Phase, v.Why = describe.Rollout(resp)
 	switch resp.GetRollout().GetPhase() {
@@ -133,8 +141,14 @@ func (s *Server) availability(ctx context.Context, group string) (any, error) {
 		return nil, errNoGroup
 	}
 	since := time.Now().Truncate(day).Add(-(availabilityDays - 1) * day)
-	resp, err := call(ctx, s.nodes.client(), client.Repeatable, pb.NewAvailabilityServiceClient, pb.AvailabilityServiceClient.GetAvailability,
-		&pb.GetAvailabilityRequest{Group: group, SinceUnixMs: since.UnixMilli(), Level: pb.ReadLevel_READ_LEVEL_LOCAL})
+	resp, err := call(
+		ctx,
+		s.nodes.client(),
+		client.Repeatable,
+		pb.NewAvailabilityServiceClient,
+		pb.AvailabilityServiceClient.GetAvailability,
+		&pb.GetAvailabilityRequest{Group: group, SinceUnixMs: since.UnixMilli(), Level: pb.ReadLevel_READ_LEVEL_LOCAL},
+	)
 	switch {
 	case errors.Is(err, hastate.ErrPrecondition):
 		return nil, notice(hastate.Reason(err))

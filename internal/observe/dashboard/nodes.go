@@ -22,8 +22,8 @@ import (
 const (
 	// hedgeDelay is how long the current node may take before the others are queried too.
 	hedgeDelay = 500 * time.Millisecond
-	// maxAddresses bounds the addresses learned from member lists. Replicas are learned only up to fewAddresses, because
-	// each node that is queried asks all others.
+	// maxAddresses bounds the addresses learned from member lists. Replicas are learned only up to
+	// fewAddresses, because each node that is queried asks all others.
 	maxAddresses, fewAddresses = 64, 6
 )
 
@@ -93,7 +93,14 @@ func (n *nodes) status(ctx context.Context) (*pb.StatusResponse, error) {
 				r.err = retry.Sleep(ctx, hedgeDelay)
 			}
 			if r.err == nil {
-				r.status, r.err = call(ctx, c, client.Repeatable, pb.NewClusterServiceClient, pb.ClusterServiceClient.Status, &pb.StatusRequest{AskOthers: true})
+				r.status, r.err = call(
+					ctx,
+					c,
+					client.Repeatable,
+					pb.NewClusterServiceClient,
+					pb.ClusterServiceClient.Status,
+					&pb.StatusRequest{AskOthers: true},
+				)
 			}
 			id := last.GetHeader().GetClusterId()
 			if r.err == nil && id != "" && id != r.status.GetHeader().GetClusterId() {
@@ -131,7 +138,9 @@ func (n *nodes) use(address string, st *pb.StatusResponse) *pb.StatusResponse {
 	n.current = address
 	n.last = st
 	for _, m := range st.GetMembers() {
-		if n.clients != nil && len(n.clients) < maxAddresses && (m.GetRole() == pb.MemberRole_MEMBER_ROLE_VOTER || len(n.clients) < fewAddresses) {
+		if n.clients != nil &&
+			len(n.clients) < maxAddresses &&
+			(m.GetRole() == pb.MemberRole_MEMBER_ROLE_VOTER || len(n.clients) < fewAddresses) {
 			_ = n.add(m.GetAddress()) // refused if that would be plaintext to another host
 		}
 	}
@@ -145,7 +154,9 @@ func (n *nodes) client() *client.Client {
 }
 
 // call runs one method of a service. c is nil once the dashboard is closed.
-func call[Service, Req, Resp any](ctx context.Context, c *client.Client, kind client.Kind, service func(grpc.ClientConnInterface) Service,
+func call[Service, Req, Resp any](ctx context.Context, c *client.Client, kind client.Kind, service func(
+	grpc.ClientConnInterface,
+) Service,
 	method func(Service, context.Context, Req, ...grpc.CallOption) (Resp, error), req Req, options ...grpc.CallOption,
 ) (resp Resp, err error) {
 	if c == nil {

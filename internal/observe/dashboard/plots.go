@@ -22,7 +22,10 @@ const (
 
 // series are the plots, in the order of sample.values.
 var series = [...]struct{ title, level string }{
-	{"Requests per minute", good}, {"Queued at gates", planned}, {"Mean time to first token", planned}, {"Failures per minute", bad},
+	{"Requests per minute", good},
+	{"Queued at gates", planned},
+	{"Mean time to first token", planned},
+	{"Failures per minute", bad},
 }
 
 const firstTokenSeries = 2
@@ -31,7 +34,8 @@ const firstTokenSeries = 2
 type sample struct {
 	at     time.Time
 	values [len(series)]uint64
-	// epoch is that of the primary, and changed is set if a new one took over since the previous sample.
+	// epoch is that of the primary, and changed is set if a new one took over since the previous
+	// sample.
 	epoch   uint64
 	changed bool
 }
@@ -85,7 +89,11 @@ func sampleOf(g *pb.Group, st *pb.StatusResponse, now time.Time) sample {
 	for _, gate := range st.GetAppGates() {
 		add(gate.GetTraffic())
 	}
-	return sample{at: now, epoch: g.GetEpoch(), values: [...]uint64{requests, describe.NewPool(g, st).Queued, firstTokens / max(1, timed), failures}}
+	return sample{
+		at:     now,
+		epoch:  g.GetEpoch(),
+		values: [...]uint64{requests, describe.NewPool(g, st).Queued, firstTokens / max(1, timed), failures},
+	}
 }
 
 // keepSampling fills the history while no page asks for the status, until ctx ends.

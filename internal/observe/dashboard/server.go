@@ -99,7 +99,9 @@ func (s *Server) Serve(ctx context.Context) error {
 	mux.HandleFunc("GET /panels/{name}", s.withToken(s.servePanel))
 	mux.HandleFunc("POST /actions/{name}", s.withToken(s.serveAction))
 	server := &http.Server{
-		Handler: http.MaxBytesHandler(sameOrigin(mux), maxRequestBytes), ReadTimeout: readTimeout, IdleTimeout: time.Minute,
+		Handler:     http.MaxBytesHandler(sameOrigin(mux), maxRequestBytes),
+		ReadTimeout: readTimeout,
+		IdleTimeout: time.Minute,
 		BaseContext: func(net.Listener) context.Context { return ctx },
 	}
 	defer context.AfterFunc(ctx, func() { _ = server.Close() })()
@@ -146,7 +148,8 @@ func (s *Server) withToken(next http.HandlerFunc) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		if subtle.ConstantTimeCompare([]byte(r.Header.Get("Authorization")), []byte("Bearer "+s.token)) != 1 {
 			w.Header().Set("WWW-Authenticate", "Bearer")
-			http.Error(w, "the access token is missing or outdated: open the whole URL that the command printed", http.StatusUnauthorized)
+			http.Error(w, "the access token is missing or outdated: open the whole URL that the command printed",
+				http.StatusUnauthorized)
 			return
 		}
 		next(w, r)

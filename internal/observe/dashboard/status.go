@@ -113,7 +113,9 @@ func newStatusView(st *pb.StatusResponse) statusView {
 	if describe.IsFleet(st) {
 		v.Hosts = describe.Hosts(st)
 		v.ClientGates = slices.DeleteFunc(slices.Clone(st.GetGates()), func(g *pb.GateStatus) bool {
-			first := slices.ContainsFunc(v.Hosts, func(h *describe.Host) bool { return h.Members[0].GetNodeId() == g.GetNodeId() })
+			first := slices.ContainsFunc(v.Hosts, func(h *describe.Host) bool {
+				return h.Members[0].GetNodeId() == g.GetNodeId()
+			})
 			return !first && proto.Size(g.GetTraffic().GetRequests()) == 0
 		})
 	}
@@ -149,7 +151,9 @@ func newStatusView(st *pb.StatusResponse) statusView {
 	case st.GetLeaderContactMs() > staleMillis:
 		v.Level = warning
 		v.Headline = "Stale data: no contact with the leader for " + duration(st.GetLeaderContactMs())
-	case slices.ContainsFunc(st.GetGates(), func(g *pb.GateStatus) bool { return g.GetTraffic().GetRequests().GetFailed() > 0 }):
+	case slices.ContainsFunc(st.GetGates(), func(g *pb.GateStatus) bool {
+		return g.GetTraffic().GetRequests().GetFailed() > 0
+	}):
 		v.Level = warning
 		v.Headline = "Serving, but requests failed in the last minute"
 	}
@@ -183,7 +187,13 @@ func newGroupView(g *pb.Group, st *pb.StatusResponse) groupView {
 		if in.GetGroup() != g.GetName() {
 			continue
 		}
-		row := instanceView{Instance: in, Role: "standby", Level: unknown, Health: describe.InstanceState(in), Why: in.GetReason()}
+		row := instanceView{
+			Instance: in,
+			Role:     "standby",
+			Level:    unknown,
+			Health:   describe.InstanceState(in),
+			Why:      in.GetReason(),
+		}
 		if in.GetNodeId() == v.State.Holder {
 			row.Role = "primary"
 			row.Level = v.Level

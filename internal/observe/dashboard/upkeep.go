@@ -31,14 +31,24 @@ func (s *Server) backups(ctx context.Context, _ string) (any, error) {
 	if !s.may(auth.Operator) { // each refused poll would be audited
 		return nil, notice("Listing backups needs the operator role.")
 	}
-	resp, err := call(ctx, s.nodes.client(), client.Once, pb.NewBackupServiceClient, pb.BackupServiceClient.ListBackups, &pb.ListBackupsRequest{})
-	if errors.Is(err, hastate.ErrPrecondition) && strings.Contains(err.Error(), "not configured") { // a store's failure has that code too
+	resp, err := call(
+		ctx,
+		s.nodes.client(),
+		client.Once,
+		pb.NewBackupServiceClient,
+		pb.BackupServiceClient.ListBackups,
+		&pb.ListBackupsRequest{},
+	)
+	// A store's failure has that code too.
+	if errors.Is(err, hastate.ErrPrecondition) && strings.Contains(err.Error(), "not configured") {
 		return nil, notice(hastate.Reason(err))
 	}
 	if err != nil {
 		return nil, err
 	}
-	own := slices.DeleteFunc(resp.GetBackups(), func(b *pb.Backup) bool { return b.GetClusterId() != resp.GetClusterId() })
+	own := slices.DeleteFunc(resp.GetBackups(), func(b *pb.Backup) bool {
+		return b.GetClusterId() != resp.GetClusterId()
+	})
 	resp.Backups = own[:min(len(own), backupLimit)]
 	return resp, nil
 }
@@ -105,7 +115,15 @@ func (n *nodes) chain(ctx context.Context, m *pb.Member) []*x509.Certificate {
 	}
 	defer func() { _ = c.Close() }()
 	var p peer.Peer
-	_, err = call(ctx, c, client.Repeatable, pb.NewClusterServiceClient, pb.ClusterServiceClient.Status, &pb.StatusRequest{OnlyLeader: true}, grpc.Peer(&p))
+	_, err = call(
+		ctx,
+		c,
+		client.Repeatable,
+		pb.NewClusterServiceClient,
+		pb.ClusterServiceClient.Status,
+		&pb.StatusRequest{OnlyLeader: true},
+		grpc.Peer(&p),
+	)
 	if info, ok := p.AuthInfo.(credentials.TLSInfo); err == nil && ok && len(info.State.VerifiedChains) > 0 {
 		return info.State.VerifiedChains[0]
 	}

@@ -33,7 +33,8 @@ type Server struct {
 	Host, Name string
 	// Status is Serving, "standby", "unreachable", or the instance's state. Why may explain it.
 	Status, Why string
-	// Load is nil if its node reported none. Share is its part of the last minute's requests, or "-".
+	// Load is nil if its node reported none. Share is its part of the last minute's requests, or
+	// "-".
 	Load  *pb.ServerLoad
 	Share string
 }
@@ -74,12 +75,14 @@ func Hosts(st *pb.StatusResponse) (hosts []*Host) {
 	return hosts
 }
 
-// IsFleet reports whether a cluster with gates has several hosts, some with several nodes, or balances
-// over more servers than it can have voters. It is then shown by model and host instead of by node.
+// IsFleet reports whether a cluster with gates has several hosts, some with several nodes, or
+// balances over more servers than it can have voters. It is then shown by model and host instead of
+// by node.
 func IsFleet(st *pb.StatusResponse) bool {
 	const maxVoters = 5
 	hosts := len(Hosts(st))
-	return len(st.GetGates()) > 0 && hosts > 1 && hosts < len(st.GetMembers()) || len(st.GetInstances()) > maxVoters && Balances(st)
+	return len(st.GetGates()) > 0 && hosts > 1 && hosts < len(st.GetMembers()) ||
+		len(st.GetInstances()) > maxVoters && Balances(st)
 }
 
 // Balances reports whether any gate balances a group.
@@ -122,7 +125,14 @@ func NewPool(g *pb.Group, st *pb.StatusResponse) (p Pool) {
 			if instances[id] == nil {
 				continue
 			}
-			s := Server{Instance: instances[id], Host: h.Name, Name: strings.TrimPrefix(id, h.Name+"-"), Load: loads[id], Share: "-", Why: instances[id].GetReason()}
+			s := Server{
+				Instance: instances[id],
+				Host:     h.Name,
+				Name:     strings.TrimPrefix(id, h.Name+"-"),
+				Load:     loads[id],
+				Share:    "-",
+				Why:      instances[id].GetReason(),
+			}
 			if s.Load != nil && requests > 0 {
 				s.Share = fmt.Sprintf("%.0f%%", 100*float64(s.Load.GetRequests())/float64(requests))
 			}
@@ -155,7 +165,8 @@ func (p Pool) Summary() string {
 	return text
 }
 
-// NotableLag reports whether a replica's lag is worth a line in a fleet, where most nodes are replicas.
+// NotableLag reports whether a replica's lag is worth a line in a fleet, where most nodes are
+// replicas.
 func NotableLag(r *pb.ReplicaLag) bool {
 	const normalMillis = 5000
 	return r.GetOffSiteZone() != "" || r.GetMs() > normalMillis

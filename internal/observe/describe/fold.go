@@ -11,10 +11,13 @@ import (
 // The most servers and application gates that get a line each although they are healthy.
 const maxListedServers, maxListedAppGates = 16, 8
 
-// SplitServers returns the servers of a pool that get a line each, and in a large cluster the healthy ones, which share one.
+// SplitServers returns the servers of a pool that get a line each, and in a large cluster the
+// healthy ones, which share one.
 func SplitServers(p Pool, st *pb.StatusResponse) (listed, healthy []Server) {
 	for _, s := range p.Servers {
-		if len(st.GetInstances()) > maxListedServers && s.Why == "" && (s.Status == Serving || s.Status == "standby" && !p.Balanced) {
+		if len(st.GetInstances()) > maxListedServers &&
+			s.Why == "" &&
+			(s.Status == Serving || s.Status == "standby" && !p.Balanced) {
 			healthy = append(healthy, s)
 		} else {
 			listed = append(listed, s)
@@ -23,7 +26,8 @@ func SplitServers(p Pool, st *pb.StatusResponse) (listed, healthy []Server) {
 	return listed, healthy
 }
 
-// SplitAppGates returns the application gates that get a line each, and if there are many, those without errors, which share one.
+// SplitAppGates returns the application gates that get a line each, and if there are many, those
+// without errors, which share one.
 func SplitAppGates(gates []*pb.AppGateStatus) (listed, healthy []*pb.AppGateStatus) {
 	if len(gates) <= maxListedAppGates {
 		return gates, nil
@@ -31,5 +35,7 @@ func SplitAppGates(gates []*pb.AppGateStatus) (listed, healthy []*pb.AppGateStat
 	failing := func(g *pb.AppGateStatus) bool {
 		return g.GetTraffic().GetRequests().GetFailed()+g.GetTraffic().GetRequests().GetServerErrors() > 0
 	}
-	return slices.DeleteFunc(slices.Clone(gates), func(g *pb.AppGateStatus) bool { return !failing(g) }), slices.DeleteFunc(slices.Clone(gates), failing)
+	return slices.DeleteFunc(slices.Clone(gates), func(g *pb.AppGateStatus) bool {
+		return !failing(g)
+	}), slices.DeleteFunc(slices.Clone(gates), failing)
 }

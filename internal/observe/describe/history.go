@@ -30,7 +30,8 @@ func (e Event) UnixMs() int64 {
 	return cmp.Or(e.Transition.GetGrantedUnixMs(), e.Transition.GetEndedUnixMs(), e.Outage.GetStartUnixMs())
 }
 
-// Events is History with the outages. The limit applies to transitions and to other outages separately.
+// Events is History with the outages. The limit applies to transitions and to other outages
+// separately.
 func Events(resp *pb.HistoryResponse, limit int) (events []Event) {
 	others := resp.GetOtherOutages()
 	for _, tr := range History(resp, limit) {
@@ -68,6 +69,9 @@ func Downtime(tr *pb.Transition, outage *pb.Outage) uint64 {
 
 // Requests summarizes request counts.
 func Requests(c *pb.RequestCounts) string {
-	return fmt.Sprintf("%d served (%d saved by a retry or resumption), %d failed at a gate, %d failed by the model server",
-		c.GetServed(), c.GetSaved(), c.GetFailed(), c.GetServerErrors())
+	return fmt.Sprintf(
+		"%d served (%d saved by a retry or resumption), %d failed at a gate, %d failed by the model server",
+		c.GetServed(),
+		c.GetSaved(), c.GetFailed(), c.GetServerErrors(),
+	)
 }

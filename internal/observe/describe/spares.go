@@ -14,7 +14,8 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// Spares returns a line for each spare GPU with the groups that it covers, and one for each loss that the spares cannot cover.
+// Spares returns a line for each spare GPU with the groups that it covers, and one for each loss
+// that the spares cannot cover.
 func Spares(st *pb.StatusResponse) (lines []string) {
 	const maxLosses = 6
 	exposed := map[string][]string{}
@@ -25,7 +26,8 @@ func Spares(st *pb.StatusResponse) (lines []string) {
 				continue
 			}
 			groups := covered[s.GetGpus()]
-			if took := time.Duration(s.GetLastStartMs()) * time.Millisecond; took > 0 && spare.Covers(s.GetState()) { //nolint:gosec // a duration
+			//nolint:gosec // a duration
+			if took := time.Duration(s.GetLastStartMs()) * time.Millisecond; took > 0 && spare.Covers(s.GetState()) {
 				groups = append(groups, fmt.Sprintf("%s (last start %.1f s)", s.GetGroup(), took.Seconds()))
 			}
 			covered[s.GetGpus()] = groups
@@ -36,7 +38,8 @@ func Spares(st *pb.StatusResponse) (lines []string) {
 			}
 		}
 		for _, gpus := range slices.Sorted(maps.Keys(covered)) {
-			lines = append(lines, fmt.Sprintf("spare GPU %s of %s covers %s", gpus, h.Name, cmp.Or(strings.Join(covered[gpus], ", "), "no group")))
+			lines = append(lines, fmt.Sprintf("spare GPU %s of %s covers %s",
+				gpus, h.Name, cmp.Or(strings.Join(covered[gpus], ", "), "no group")))
 		}
 	}
 	losses := slices.SortedFunc(maps.Keys(exposed), func(a, b string) int { // single hosts first
@@ -44,7 +47,10 @@ func Spares(st *pb.StatusResponse) (lines []string) {
 	})
 	for _, loss := range losses[:min(len(losses), maxLosses)] {
 		slices.Sort(exposed[loss])
-		lines = append(lines, fmt.Sprintf("not covered: losing %s leaves %s without a server", loss, strings.Join(exposed[loss], " or ")))
+		lines = append(
+			lines,
+			fmt.Sprintf("not covered: losing %s leaves %s without a server", loss, strings.Join(exposed[loss], " or ")),
+		)
 	}
 	if len(losses) > maxLosses {
 		lines = append(lines, fmt.Sprintf("not covered: %d more losses (details: -o json)", len(losses)-maxLosses))

@@ -14,14 +14,17 @@ import (
 
 // Phases that a group's record does not have.
 const (
-	// Expired: the lease has run out according to the queried node. The record only changes with a quorum.
+	// Expired: the lease has run out according to the queried node. The record only changes with a
+	// quorum.
 	Expired = "expired"
-	// Draining: the primary is finishing its requests. The record says serving until the next grant.
+	// Draining: the primary is finishing its requests. The record says serving until the next
+	// grant.
 	Draining = "draining"
 )
 
 // RecoveryHint says where to read on when a quorum will never come back.
-const RecoveryHint = "If their data is permanently lost, see hactl recover --help, or at feature level 1 hactl snapshot save --help"
+const RecoveryHint = "If their data is permanently lost, see hactl recover --help, " +
+	"or at feature level 1 hactl snapshot save --help"
 
 // LostQuorum returns the unreachable voters and the number of all voters. missing is nil if the
 // node that st is from knows a leader or can reach a quorum.
@@ -129,5 +132,6 @@ func Group(g *pb.Group, primaries []*pb.Primary, drains []*pb.Drain) GroupState 
 // drain says how far a drain is, and where it leads.
 func drain(d *pb.Drain) string {
 	return fmt.Sprintf("for %v, %s left, to %s within %v: %s",
-		WholeSeconds(d.GetForMs()), Count(d.GetRequests(), "request"), cmp.Or(d.GetTo(), "another"), WholeSeconds(d.GetLeftMs()), d.GetReason())
+		WholeSeconds(d.GetForMs()), Count(d.GetRequests(), "request"), cmp.Or(d.GetTo(), "another"),
+		WholeSeconds(d.GetLeftMs()), d.GetReason())
 }

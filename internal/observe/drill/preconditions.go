@@ -50,7 +50,9 @@ func (s *Server) prepare(ctx context.Context, g *pb.Group, fault pb.DrillFault) 
 		}
 	}
 	if len(p.standbys) == 0 && spares > 0 {
-		return nil, refused("only spares could take over, and they do not come for a short fault: use the fault start-spares")
+		return nil, refused(
+			"only spares could take over, and they do not come for a short fault: use the fault start-spares",
+		)
 	}
 	if len(p.standbys) == 0 {
 		return nil, refused("no standby is eligible to take over: their nodes do not respond")
@@ -80,11 +82,15 @@ func refusal(st *pb.StatusResponse, g *pb.Group, r *pb.Rollout, fault pb.DrillFa
 		return fmt.Sprintf("node %s did not start its model server, so it can neither kill nor restart it: "+
 			"start the server with 'hanode run ... -- COMMAND', or use the fault isolate-node", node)
 	case fault == pb.DrillFault_DRILL_FAULT_ISOLATE_NODE && quorum.GetCanLose() == 0:
-		return fmt.Sprintf("the quorum cannot lose a node: %d of %d voters are reachable", quorum.GetReachable(), quorum.GetVoters())
+		return fmt.Sprintf("the quorum cannot lose a node: %d of %d voters are reachable",
+			quorum.GetReachable(), quorum.GetVoters())
 	}
 	for _, other := range st.GetGroups() {
-		if fault == pb.DrillFault_DRILL_FAULT_ISOLATE_NODE && other.GetName() != g.GetName() && other.GetHolder() == node {
-			return fmt.Sprintf("node %s is also the primary of group %s: move that group first with 'hactl switchover'", node, other.GetName())
+		if fault == pb.DrillFault_DRILL_FAULT_ISOLATE_NODE &&
+			other.GetName() != g.GetName() &&
+			other.GetHolder() == node {
+			return fmt.Sprintf("node %s is also the primary of group %s: move that group first with 'hactl switchover'",
+				node, other.GetName())
 		}
 	}
 	for _, in := range st.GetInstances() {
@@ -110,5 +116,7 @@ func standbysOf(st *pb.StatusResponse, group string) *pb.Standbys {
 
 func (s *Server) isMember(node string) bool {
 	configuration, _ := s.State.Configuration()
-	return slices.ContainsFunc(configuration.Servers, func(server raft.Server) bool { return string(server.ID) == node })
+	return slices.ContainsFunc(configuration.Servers, func(server raft.Server) bool {
+		return string(server.ID) == node
+	})
 }

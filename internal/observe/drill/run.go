@@ -96,7 +96,8 @@ func (s *Server) execute(ctx context.Context, p *plan, d *pb.Drill) error {
 	return nil
 }
 
-// takeOver injects the fault and waits for a new epoch to serve. The fault has ended when it returns.
+// takeOver injects the fault and waits for a new epoch to serve. The fault has ended when it
+// returns.
 func (s *Server) takeOver(ctx context.Context, p *plan) (err error) {
 	d := p.drill
 	g, _ := s.State.Group(d.GetGroup())
@@ -149,7 +150,8 @@ func (s *Server) takeOver(ctx context.Context, p *plan) (err error) {
 	})
 }
 
-// recovered returns nil if a new epoch serves, and the group and the quorum are as redundant as before.
+// recovered returns nil if a new epoch serves, and the group and the quorum are as redundant as
+// before.
 func (s *Server) recovered(ctx context.Context, p *plan) error {
 	ctx, cancel := context.WithTimeout(ctx, peerTimeout)
 	defer cancel()
@@ -190,7 +192,10 @@ func (s *Server) groupAt(ctx context.Context, node, group string) *pb.Group {
 	}
 	ctx, cancel := context.WithTimeout(context.WithValue(ctx, exemptKey{}, true), peerTimeout)
 	defer cancel()
-	resp, _ := pb.NewGroupServiceClient(conn).GetGroup(ctx, &pb.GetGroupRequest{Group: group, Level: pb.ReadLevel_READ_LEVEL_LOCAL})
+	resp, _ := pb.NewGroupServiceClient(conn).GetGroup(ctx, &pb.GetGroupRequest{
+		Group: group,
+		Level: pb.ReadLevel_READ_LEVEL_LOCAL,
+	})
 	return resp.GetGroup()
 }
 

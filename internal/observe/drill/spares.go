@@ -10,8 +10,13 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// startSpares asks each spare of a group for a trial start. That disturbs nothing, so it needs no record.
-func (s *Server) startSpares(ctx context.Context, group string, req *pb.StartDrillRequest) (*pb.StartDrillResponse, error) {
+// startSpares asks each spare of a group for a trial start. That disturbs nothing, so it needs no
+// record.
+func (s *Server) startSpares(
+	ctx context.Context,
+	group string,
+	req *pb.StartDrillRequest,
+) (*pb.StartDrillResponse, error) {
 	resp := &pb.StartDrillResponse{}
 	for _, in := range s.State.Instances(group) {
 		if !spare.Is(in) {

@@ -11,7 +11,8 @@ import (
 	"github.com/hastate/hastate/internal/cluster/vip"
 )
 
-// checkAddress takes the virtual address from keepalived's request, and returns why this host must not hold it.
+// checkAddress takes the virtual address from keepalived's request, and returns why this host must
+// not hold it.
 func (s *Server) checkAddress(r *http.Request) error {
 	ip, err := netip.ParseAddr(r.URL.Query().Get("address"))
 	from, _ := netip.ParseAddrPort(r.RemoteAddr)

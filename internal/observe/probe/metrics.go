@@ -20,27 +20,96 @@ var (
 	descFlushed  = prometheus.NewDesc("hastate_flushed_index", "Log index that is durable in the state file.", nil, nil)
 	descFirst    = prometheus.NewDesc("hastate_log_first_index", "Oldest retained log index.", nil, nil)
 	descRevision = prometheus.NewDesc("hastate_revision", "Revision of the state.", nil, nil)
-	descStalled  = prometheus.NewDesc("hastate_log_stalled_seconds", "Duration so far of the log write in progress.", nil, nil)
-	descSlow     = prometheus.NewDesc("hastate_log_slow_writes_total", "Writes to the log that took longer than a heartbeat timeout.", nil, nil)
-	descHalts    = prometheus.NewDesc("hastate_standstills_total", "Times this process was paused long enough that peers may have considered it down.", nil, nil)
+	descStalled  = prometheus.NewDesc(
+		"hastate_log_stalled_seconds",
+		"Duration so far of the log write in progress.",
+		nil,
+		nil,
+	)
+	descSlow = prometheus.NewDesc(
+		"hastate_log_slow_writes_total",
+		"Writes to the log that took longer than a heartbeat timeout.",
+		nil,
+		nil,
+	)
+	descHalts = prometheus.NewDesc(
+		"hastate_standstills_total",
+		"Times this process was paused long enough that peers may have considered it down.",
+		nil,
+		nil,
+	)
 	descTerms    = prometheus.NewDesc("hastate_terms_led_total", "Terms that this node has led.", nil, nil)
-	descInstance = prometheus.NewDesc("hastate_instance_ready", "1 if the local instance is ready.", []string{"group"}, nil)
-	descState    = prometheus.NewDesc("hastate_instance_state", "1 for the current state of the local instance; cause is the kind of evidence for it.", []string{"group", "state", "cause"}, nil)
-	descSteps    = prometheus.NewDesc("hastate_instance_steps_total", "Units of work the engine has completed, 0 if it does not report them.", []string{"group"}, nil)
-	descWork     = prometheus.NewDesc("hastate_instance_requests", "Requests running or queued in the engine.", []string{"group", "where"}, nil)
-	descStill    = prometheus.NewDesc("hastate_instance_still_seconds", "Time for which the engine has made no progress despite having requests.", []string{"group"}, nil)
-	descPaused   = prometheus.NewDesc("hastate_group_paused", "1 if automatic failover of the group is paused or held.", []string{"group"}, nil)
-	descPrimary  = prometheus.NewDesc("hastate_primary", "1 if the local instance is the primary of the group.", []string{"group"}, nil)
-	descEpoch    = prometheus.NewDesc("hastate_group_epoch", "Newest epoch of the group.", []string{"group"}, nil)
-	descVacant   = prometheus.NewDesc("hastate_group_vacant", "1 if no node holds the lease of the group.", []string{"group"}, nil)
-	descMoves    = prometheus.NewDesc("hastate_group_transitions_total", "Transitions of the group.", []string{"group"}, nil)
-	descExpires  = prometheus.NewDesc("hastate_certificate_expires_seconds", "Expiry time of the certificate or its CA, whichever is earlier, in Unix seconds.", []string{"file"}, nil)
-	descReady    = prometheus.NewDesc("hastate_ready", "1 if this node can serve the API.", nil, nil)
+	descInstance = prometheus.NewDesc(
+		"hastate_instance_ready",
+		"1 if the local instance is ready.",
+		[]string{"group"},
+		nil,
+	)
+	descState = prometheus.NewDesc(
+		"hastate_instance_state",
+		"1 for the current state of the local instance; cause is the kind of evidence for it.",
+		[]string{"group", "state", "cause"},
+		nil,
+	)
+	descSteps = prometheus.NewDesc(
+		"hastate_instance_steps_total",
+		"Units of work the engine has completed, 0 if it does not report them.",
+		[]string{"group"},
+		nil,
+	)
+	descWork = prometheus.NewDesc(
+		"hastate_instance_requests",
+		"Requests running or queued in the engine.",
+		[]string{"group", "where"},
+		nil,
+	)
+	descStill = prometheus.NewDesc(
+		"hastate_instance_still_seconds",
+		"Time for which the engine has made no progress despite having requests.",
+		[]string{"group"},
+		nil,
+	)
+	descPaused = prometheus.NewDesc(
+		"hastate_group_paused",
+		"1 if automatic failover of the group is paused or held.",
+		[]string{"group"},
+		nil,
+	)
+	descPrimary = prometheus.NewDesc(
+		"hastate_primary",
+		"1 if the local instance is the primary of the group.",
+		[]string{"group"},
+		nil,
+	)
+	descEpoch  = prometheus.NewDesc("hastate_group_epoch", "Newest epoch of the group.", []string{"group"}, nil)
+	descVacant = prometheus.NewDesc(
+		"hastate_group_vacant",
+		"1 if no node holds the lease of the group.",
+		[]string{"group"},
+		nil,
+	)
+	descMoves = prometheus.NewDesc(
+		"hastate_group_transitions_total",
+		"Transitions of the group.",
+		[]string{"group"},
+		nil,
+	)
+	descExpires = prometheus.NewDesc(
+		"hastate_certificate_expires_seconds",
+		"Expiry time of the certificate or its CA, whichever is earlier, in Unix seconds.",
+		[]string{"file"},
+		nil,
+	)
+	descReady = prometheus.NewDesc("hastate_ready", "1 if this node can serve the API.", nil, nil)
 )
 
 // Describe lists the figures.
 func (c nodeCollector) Describe(ch chan<- *prometheus.Desc) {
-	for _, d := range []*prometheus.Desc{descLeader, descTerm, descCommit, descApplied, descFlushed, descFirst, descRevision, descStalled, descSlow, descHalts, descTerms, descInstance, descState, descSteps, descWork, descStill, descPaused, descPrimary, descEpoch, descVacant, descMoves, descExpires, descReady} {
+	for _, d := range []*prometheus.Desc{
+		descLeader, descTerm, descCommit, descApplied, descFlushed, descFirst, descRevision, descStalled, descSlow,
+		descHalts, descTerms, descInstance, descState, descSteps, descWork, descStill, descPaused, descPrimary,
+		descEpoch, descVacant, descMoves, descExpires, descReady,
+	} {
 		ch <- d
 	}
 }
@@ -93,7 +162,12 @@ func (c nodeCollector) Collect(ch chan<- prometheus.Metric) {
 		gauge(descEpoch, float64(g.GetEpoch()), g.GetName())
 		gauge(descPaused, number(g.GetPaused() || g.GetHeld()), g.GetName())
 		gauge(descVacant, number(g.GetHolder() == ""), g.GetName())
-		ch <- prometheus.MustNewConstMetric(descMoves, prometheus.CounterValue, float64(g.GetTransitions()), g.GetName())
+		ch <- prometheus.MustNewConstMetric(
+			descMoves,
+			prometheus.CounterValue,
+			float64(g.GetTransitions()),
+			g.GetName(),
+		)
 	}
 }
 

@@ -39,7 +39,8 @@ type Config struct {
 	// Ready and Leader are the methods of node.Node.
 	Ready  func() (bool, string)
 	Leader func() (address, id string)
-	// Ineligible is why the local instance of a group could not take over now, or empty if it could.
+	// Ineligible is why the local instance of a group could not take over now, or empty if it
+	// could.
 	Ineligible   func(ctx context.Context, group string, h *holder.Holder) string
 	Certificates []*tlscert.Certificate
 	// HealthyPeer reports whether another member is ready, and its model servers work.
@@ -62,13 +63,18 @@ type Server struct {
 // New returns a server that is not listening yet.
 func New(cfg Config) *Server {
 	s := &Server{cfg: cfg, Registry: prometheus.NewRegistry()}
-	s.Registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}), nodeCollector(cfg))
+	s.Registry.MustRegister(
+		collectors.NewGoCollector(),
+		collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}),
+		nodeCollector(cfg),
+	)
 	s.Registry.MustRegister(cfg.Collectors...)
 	s.Server = &http.Server{
 		Handler: s.handler(), ReadHeaderTimeout: 5 * time.Second, ReadTimeout: 10 * time.Second,
 		WriteTimeout: 10 * time.Second, MaxHeaderBytes: 16 << 10,
 	}
-	// One that has its answer must not keep the next probe waiting: whoever sent that would take this node for dead.
+	// One that has its answer must not keep the next probe waiting: whoever sent that would take
+	// this node for dead.
 	s.SetKeepAlivesEnabled(false)
 	return s
 }
@@ -96,7 +102,9 @@ func (s *Server) handler() http.Handler {
 	mux.HandleFunc("GET /address-in-use", s.probeAddressInUse)
 	mux.HandleFunc("GET /primary", func(w http.ResponseWriter, r *http.Request) { s.probeRole(w, r, true) })
 	mux.HandleFunc("GET /standby", func(w http.ResponseWriter, r *http.Request) { s.probeRole(w, r, false) })
-	mux.Handle("GET /metrics", promhttp.HandlerFor(s.Registry, promhttp.HandlerOpts{MaxRequestsInFlight: MaxConnections}))
+	mux.Handle("GET /metrics", promhttp.HandlerFor(s.Registry, promhttp.HandlerOpts{
+		MaxRequestsInFlight: MaxConnections,
+	}))
 	mux.HandleFunc("GET /metrics/server", s.serverMetrics)
 	if s.cfg.PProf {
 		mux.HandleFunc("GET /debug/pprof/", pprof.Index)
@@ -106,8 +114,9 @@ func (s *Server) handler() http.Handler {
 	return mux
 }
 
-// MaxConnections is how many connections the HTTP port has at a time. At the limit the longest idle ones are
-// closed, so that leaked connections neither starve a probe nor use up the file descriptors.
+// MaxConnections is how many connections the HTTP port has at a time. At the limit the longest idle
+// ones are closed, so that leaked connections neither starve a probe nor use up the file
+// descriptors.
 const MaxConnections = 128
 
 // probeLive answers whether the process is of use at all: restarting it would

@@ -17,15 +17,19 @@ func (s *Server) probeReady(w http.ResponseWriter, r *http.Request) {
 	p := s.newProbe()
 	p.OK, p.Reason = s.cfg.Ready()
 	budget := query.Get("budget") == "true"
-	// A disruption budget counts ready pods, so a node that could not replace another must fail. But
-	// the Service needs gates: if no node is healthy, they all stay, to hold requests or use a fallback.
+	// A disruption budget counts ready pods, so a node that could not replace another must fail.
+	// But the Service needs gates: if no node is healthy, they all stay, to hold requests or use a
+	// fallback.
 	if budget {
 		if strict := s.checkServers(p, (*holder.Holder).WhyNotWorking); !strict.OK && s.cfg.HealthyPeer(r.Context()) {
 			writeProbe(w, strict)
 			return
 		}
 	}
-	if !p.OK && (budget || query.Get("gate") == "true") && s.cfg.Gate != nil && s.cfg.Gate(r.Context(), query.Get("group")) == nil {
+	if !p.OK &&
+		(budget || query.Get("gate") == "true") &&
+		s.cfg.Gate != nil &&
+		s.cfg.Gate(r.Context(), query.Get("group")) == nil {
 		p.OK = true
 		p.Reason = "only the gate can serve: " + p.Reason
 	}
@@ -53,7 +57,8 @@ func (s *Server) checkServers(p Result, problem func(*holder.Holder) string) Res
 	return p
 }
 
-// whyNotStarted is like whyNotLoaded, but it makes the server load, and a cold standby must have done so once.
+// whyNotStarted is like whyNotLoaded, but it makes the server load, and a cold standby must have
+// done so once.
 func whyNotStarted(h *holder.Holder) string {
 	h.TryServer()
 	st := h.Status()
@@ -71,7 +76,8 @@ func whyNotLoaded(h *holder.Holder, st holder.Snapshot) string {
 	switch state := st.Status.State; {
 	case !st.Known:
 		return "the model server has not responded yet"
-	case state == pb.InstanceState_INSTANCE_STATE_READY, state == pb.InstanceState_INSTANCE_STATE_WARM && h.StandbyMode().Suspends():
+	case state == pb.InstanceState_INSTANCE_STATE_READY,
+		state == pb.InstanceState_INSTANCE_STATE_WARM && h.StandbyMode().Suspends():
 		return ""
 	default:
 		return "the model server is " + stateWord(state) + ": " + st.Status.Reason

@@ -24,7 +24,11 @@ func (s *Server) serverMetrics(w http.ResponseWriter, r *http.Request) {
 		return // a cold standby has no metrics, and is not down
 	}
 	page, err := preset.FetchMetrics(r.Context(), server.Kind, preset.Config{
-		Target: server.Target, Metrics: server.Metrics, CAFile: server.CAFile, ServerName: server.ServerName, KeyFile: server.KeyFile,
+		Target:     server.Target,
+		Metrics:    server.Metrics,
+		CAFile:     server.CAFile,
+		ServerName: server.ServerName,
+		KeyFile:    server.KeyFile,
 	})
 	if err != nil {
 		http.Error(w, "cannot read the model server's metrics: "+hastate.Reason(err), http.StatusBadGateway)

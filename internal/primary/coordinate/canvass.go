@@ -23,8 +23,8 @@ func (c *Coordinator) offSite(g *pb.Group) eligibility.OffSite {
 	return c.cfg.OffSite().In(g, c.cfg.State.Instances(g.GetName()))
 }
 
-// canvassFor returns the candidates for a choice. It asks an off-site node only if that one could be
-// chosen, so a slow or dead link does not delay a move within the main site.
+// canvassFor returns the candidates for a choice. It asks an off-site node only if that one could
+// be chosen, so a slow or dead link does not delay a move within the main site.
 func (c *Coordinator) canvassFor(ctx context.Context, g *pb.Group, ch choice) []election.Candidate {
 	var near, far []*pb.Instance
 	offSite := c.offSite(g)
@@ -49,11 +49,12 @@ func (c *Coordinator) canvassFor(ctx context.Context, g *pb.Group, ch choice) []
 	return append(candidates, c.canvass(ctx, far)...)
 }
 
-// orderPolls is how many polls the target of an operator's command may miss before the command is refused.
+// orderPolls is how many polls the target of an operator's command may miss before the command is
+// refused.
 const orderPolls = 4
 
-// canvassForOrder is canvassFor for an operator's command, which nobody repeats automatically. It polls again while
-// no candidate fits and a node that could be chosen has not responded.
+// canvassForOrder is canvassFor for an operator's command, which nobody repeats automatically. It
+// polls again while no candidate fits and a node that could be chosen has not responded.
 func (c *Coordinator) canvassForOrder(ctx context.Context, g *pb.Group, ch choice) []election.Candidate {
 	for poll := 1; ; poll++ {
 		candidates := c.canvassFor(ctx, g, ch)
@@ -92,7 +93,8 @@ func (c *Coordinator) canvass(ctx context.Context, instances []*pb.Instance) []e
 	return out
 }
 
-// probe is how long the model server itself may take to say how it stands, and then for a small unit of work; 0: it is not asked.
+// probe is how long the model server itself may take to say how it stands, and then for a small
+// unit of work; 0: it is not asked.
 type probe struct{ answer, canary time.Duration }
 
 // canvassOne asks one node, and with a probe its model server.

@@ -23,16 +23,17 @@ import (
 
 // Limits and defaults.
 const (
-	// maxCalls bounds the short calls to peers that are under way at once, over
-	// all groups. Calls to a host that is lost take all their time, and others wait for them. With four
-	// times as many, answers of those that are there come too late on a busy host with two cores.
+	// maxCalls bounds the short calls to peers that are under way at once, over all groups. Calls
+	// to a host that is lost take all their time, and others wait for them. With four times as
+	// many, answers of those that are there come too late on a busy host with two cores.
 	maxCalls = 256
 	// maxSleep bounds one sleep of the loop: Go's timers stand still while the
 	// machine is suspended.
 	maxSleep = time.Second
 
 	firstRetry, lastRetry = 50 * time.Millisecond, time.Second
-	// noInstance is until the next attempt for a group that has no instance at all. The first that is reported ends it.
+	// noInstance is until the next attempt for a group that has no instance at all. The first that
+	// is reported ends it.
 	noInstance = time.Hour
 
 	// DefaultPromoteTimeout and DefaultDrain are for groups whose policy has none.
@@ -82,13 +83,16 @@ type Config struct {
 	State       State
 	// StoredAt is not earlier than when this node first stored the log entry.
 	StoredAt func(index uint64) clock.Instant
-	// Promises are this node's failsafe renewals, and FeatureLevel is the cluster's. Both may be nil.
+	// Promises are this node's failsafe renewals, and FeatureLevel is the cluster's. Both may be
+	// nil.
 	Promises     *failsafe.Promises
 	FeatureLevel func() uint32
-	// LoggedBy is by when, on the wall clock of a leader, an entry was in the log that this node found there when it was started;
-	// the zero time: it came later, or nothing is known. nil: it never is.
+	// LoggedBy is by when, on the wall clock of a leader, an entry was in the log that this node
+	// found there when it was started; the zero time: it came later, or nothing is known. nil: it
+	// never is.
 	LoggedBy func(index uint64) time.Time
-	// LastModel returns the name of the model with which a group was last served, or "". It may be nil.
+	// LastModel returns the name of the model with which a group was last served, or "". It may be
+	// nil.
 	LastModel func(group string) string
 	// OffSite returns the off-site replicas; nil: there are none.
 	OffSite  func() eligibility.OffSite
@@ -109,7 +113,8 @@ type Coordinator struct {
 	calls chan struct{}
 	// poke wakes the loop; it has room for one.
 	poke chan struct{}
-	// sleepers are the primaries that sleep, or have no model, by group, as of lookedForSleepers. They belong to the loop.
+	// sleepers are the primaries that sleep, or have no model, by group, as of lookedForSleepers.
+	// They belong to the loop.
 	sleepers          map[string]sleeper
 	lookedForSleepers clock.Instant
 	// wg counts attempts and orders. It is only added to under mu while ctx is set.
@@ -141,8 +146,8 @@ type standing struct {
 	// unserved counts grants in a row that did not end in SERVING.
 	unserved int
 	alarmed  bool
-	// relieved is when this leader last tried to replace a primary that slept; 0: never. Those that succeeded are also in
-	// the history: see lastRelief.
+	// relieved is when this leader last tried to replace a primary that slept; 0: never. Those that
+	// succeeded are also in the history: see lastRelief.
 	relieved clock.Instant
 	// reserved are the sleeping or cold standbys that nominations keep awake.
 	reserved []string
@@ -162,8 +167,16 @@ func New(cfg Config) (*Coordinator, error) {
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
-	if cfg.NodeID == "" || cfg.Term == 0 || cfg.Nominations == nil || cfg.State == nil || cfg.StoredAt == nil || cfg.Proposer == nil || cfg.Peers == nil {
-		return nil, fmt.Errorf("%w: a coordinator needs a node id, a term, a count of nominations, the state, stored-at times, a proposer and peers", hastate.ErrInvalid)
+	if cfg.NodeID == "" ||
+		cfg.Term == 0 ||
+		cfg.Nominations == nil ||
+		cfg.State == nil ||
+		cfg.StoredAt == nil ||
+		cfg.Proposer == nil ||
+		cfg.Peers == nil {
+		return nil, fmt.Errorf("%w: a coordinator needs a node id, a term, a count of nominations, the state, "+
+			"stored-at times, a proposer and peers",
+			hastate.ErrInvalid)
 	}
 	if err := cfg.Profile.Validate(); err != nil {
 		return nil, fmt.Errorf("%w: profile %q: %w", hastate.ErrInvalid, cfg.Profile.Name, err)
@@ -194,7 +207,8 @@ func (c *Coordinator) Run(ctx context.Context) error {
 	timer := time.NewTimer(maxSleep)
 	defer timer.Stop()
 	for ctx.Err() == nil {
-		// A renewal gives nobody anything to do but later, and with many groups there is always one.
+		// A renewal gives nobody anything to do but later, and with many groups there is always
+		// one.
 		changed := c.cfg.State.ChangedIn("")
 		timer.Reset(c.scan())
 		c.lookForSleepers()
@@ -223,7 +237,8 @@ func (c *Coordinator) scan() time.Duration {
 	return max(next, 0)
 }
 
-// forgetDeleted drops what is remembered of groups that are no more: one that comes back begins anew.
+// forgetDeleted drops what is remembered of groups that are no more: one that comes back begins
+// anew.
 func (c *Coordinator) forgetDeleted(groups []*pb.Group) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -234,7 +249,9 @@ func (c *Coordinator) forgetDeleted(groups []*pb.Group) {
 	for _, g := range groups {
 		there[g.GetName()] = true
 	}
-	maps.DeleteFunc(c.groups, func(name string, s *standing) bool { return !there[name] && s.busy == nil && s.order == nil })
+	maps.DeleteFunc(c.groups, func(name string, s *standing) bool {
+		return !there[name] && s.busy == nil && s.order == nil
+	})
 }
 
 // consider starts what a group needs, unless something is under way for it, and
@@ -263,7 +280,8 @@ func (c *Coordinator) consider(g *pb.Group) time.Duration {
 
 // remember notes what g tells about past attempts. The caller holds mu.
 func (c *Coordinator) remember(s *standing, g *pb.Group) {
-	// The phase stays SERVING after a lease has expired, so only a new renewal shows that there is a primary.
+	// The phase stays SERVING after a lease has expired, so only a new renewal shows that there is
+	// a primary.
 	if g.GetPhase() == pb.GroupPhase_GROUP_PHASE_SERVING && g.GetLastRenew() != s.expired {
 		if s.alarmed {
 			c.log.Info("the group has a primary again", "group", g.GetName(), "primary", g.GetHolder())
@@ -278,8 +296,9 @@ func (c *Coordinator) remember(s *standing, g *pb.Group) {
 	}
 }
 
-// vacantSince is since when this leader has seen that the group has no holder: from now on, if that is news; 0 if it has one.
-// The time of an earlier vacancy is not that of the next. The caller holds mu.
+// vacantSince is since when this leader has seen that the group has no holder: from now on, if that
+// is news; 0 if it has one. The time of an earlier vacancy is not that of the next. The caller
+// holds mu.
 func (s *standing) vacantSince(g *pb.Group, now clock.Instant) clock.Instant {
 	if g.GetPhase() != pb.GroupPhase_GROUP_PHASE_VACANT {
 		return 0
@@ -337,7 +356,9 @@ func (c *Coordinator) elected(s *standing, g *pb.Group, err error) {
 		} else if errors.As(err, &none) {
 			c.log.Warn("the group has no primary and no candidate can take over", "group", g.GetName(), "error", err)
 		} else {
-			c.log.Info("the group has no primary yet: its grant could not be committed", "group", g.GetName(), "error", err)
+			c.log.Info("the group has no primary yet: its grant could not be committed",
+				"group", g.GetName(),
+				"error", err)
 		}
 		s.alarmed = true
 		s.expired = g.GetLastRenew()
@@ -362,10 +383,16 @@ func (c *Coordinator) standing(group string) *standing {
 // demands.
 func (c *Coordinator) decide(g *pb.Group, nextTry clock.Instant, want election.Want) election.Decision {
 	v := election.GroupView{
-		Group: g, Leader: election.LeaderView{BarrierApplied: true, RenewStoredAt: c.renewedAt(g)},
-		Slack: c.cfg.Profile.GrantSlack, NextTry: nextTry, Want: want, HoldTimedOut: c.holdTimedOut(g),
-		CalmSince: max(c.born, c.storedAt(g.GetEpoch())),
-		Unserved:  g.GetHeld() && g.GetPhase() != pb.GroupPhase_GROUP_PHASE_SERVING && c.transition(g).GetOutcome() != pb.TransitionOutcome_TRANSITION_OUTCOME_SERVING,
+		Group:        g,
+		Leader:       election.LeaderView{BarrierApplied: true, RenewStoredAt: c.renewedAt(g)},
+		Slack:        c.cfg.Profile.GrantSlack,
+		NextTry:      nextTry,
+		Want:         want,
+		HoldTimedOut: c.holdTimedOut(g),
+		CalmSince:    max(c.born, c.storedAt(g.GetEpoch())),
+		Unserved: g.GetHeld() &&
+			g.GetPhase() != pb.GroupPhase_GROUP_PHASE_SERVING &&
+			c.transition(g).GetOutcome() != pb.TransitionOutcome_TRANSITION_OUTCOME_SERVING,
 	}
 	v.Now = c.cfg.Clock.Now()
 	return election.Decide(v)

@@ -57,7 +57,8 @@ type choice struct {
 	patient bool
 	// reason and by are for the history; empty: what Decide says, and who noticed.
 	reason, by string
-	// since is when an operator has asked for it: a group that had no holder before has waited for that; 0: nobody has.
+	// since is when an operator has asked for it: a group that had no holder before has waited for
+	// that; 0: nobody has.
 	since clock.Instant
 	// ailing is since when the holder has been in trouble, by its own account; 0: not known.
 	ailing clock.Instant
@@ -67,7 +68,8 @@ type choice struct {
 	holderSurvived bool
 }
 
-// after is the choice when who was asked for, or came first, has had its turn: that somebody serves counts for more than who.
+// after is the choice when who was asked for, or came first, has had its turn: that somebody serves
+// counts for more than who.
 func (ch choice) after(failed error) choice {
 	if ch.regrant {
 		return ch
@@ -98,7 +100,8 @@ func (c *Coordinator) lookFor(ctx context.Context, g *pb.Group) error {
 	return err
 }
 
-// movedAwayFrom is the last holder if a former leader was asked to move the group away from it, and did not get to grant it; else empty.
+// movedAwayFrom is the last holder if a former leader was asked to move the group away from it, and
+// did not get to grant it; else empty.
 func movedAwayFrom(g *pb.Group) string {
 	why := cause.Of(g.GetReleaseReason())
 	if g.GetRevoked() || why.ByOperator() || why.Interrupted() {
@@ -159,7 +162,8 @@ func onlyLast(g *pb.Group) string {
 	if g.GetHeld() {
 		why = "the group is held after repeated failovers (investigate the cause)"
 	}
-	return fmt.Sprintf("%s, so only %s may become primary again: resume the group, or use failover --force", why, election.LastHolder(g))
+	return fmt.Sprintf("%s, so only %s may become primary again: resume the group, or use failover --force",
+		why, election.LastHolder(g))
 }
 
 // awaitLease waits until the group may be granted and returns it as it is then.
@@ -188,7 +192,15 @@ func (c *Coordinator) awaitLease(ctx context.Context, was *pb.Group, ch choice) 
 }
 
 // grant proposes the Grant of g, whose candidate has consented, and tells it.
-func (c *Coordinator) grant(ctx context.Context, g *pb.Group, ch choice, d election.Decision, to string, number uint64, decided clock.Instant) (uint64, error) {
+func (c *Coordinator) grant(
+	ctx context.Context,
+	g *pb.Group,
+	ch choice,
+	d election.Decision,
+	to string,
+	number uint64,
+	decided clock.Instant,
+) (uint64, error) {
 	reason := ch.reason
 	by := ch.by
 	kind := election.KindOf(g, to, ch.want)
@@ -199,7 +211,10 @@ func (c *Coordinator) grant(ctx context.Context, g *pb.Group, ch choice, d elect
 	detect := time.Duration(0)
 	if g.GetPhase() != pb.GroupPhase_GROUP_PHASE_VACANT {
 		since = decided
-		detect = decided.Sub(min(max(c.cfg.StoredAt(g.GetLastRenew()), c.cfg.Promises.GivenAt(g.GetName())), c.drainsSince(g)))
+		detect = decided.Sub(min(
+			max(c.cfg.StoredAt(g.GetLastRenew()), c.cfg.Promises.GivenAt(g.GetName())),
+			c.drainsSince(g),
+		))
 		if ch.ailing != 0 { // it went on renewing until it was sure
 			detect = max(detect, decided.Sub(ch.ailing))
 		}
@@ -216,8 +231,10 @@ func (c *Coordinator) grant(ctx context.Context, g *pb.Group, ch choice, d elect
 			kind = pb.TransitionKind_TRANSITION_KIND_REGRANT
 		}
 	}
-	if (g.GetPaused() || g.GetHeld()) && kind == pb.TransitionKind_TRANSITION_KIND_FAILOVER || g.GetPaused() && kind == pb.TransitionKind_TRANSITION_KIND_SWITCHOVER {
-		// The state machine takes no automatic failover now; an order led to this one, or nobody has served.
+	if (g.GetPaused() || g.GetHeld()) && kind == pb.TransitionKind_TRANSITION_KIND_FAILOVER ||
+		g.GetPaused() && kind == pb.TransitionKind_TRANSITION_KIND_SWITCHOVER {
+		// The state machine takes no automatic failover now; an order led to this one, or nobody
+		// has served.
 		kind = pb.TransitionKind_TRANSITION_KIND_FORCED
 		if ch.want == election.WantNone && c.holdTimedOut(g) {
 			reason += fmt.Sprintf("; the group is held, but the last holder did not return within %v", holdTimeout)
@@ -225,10 +242,13 @@ func (c *Coordinator) grant(ctx context.Context, g *pb.Group, ch choice, d elect
 			reason += "; the group is held, but the last holder never served after its grant"
 		}
 	}
-	// A pause changes neither epoch nor last_renew. The state machine refuses a failover that was decided before one, but neither
-	// what follows a planned stop nor a forced one: it would differ from those of older nodes.
+	// A pause changes neither epoch nor last_renew. The state machine refuses a failover that was
+	// decided before one, but neither what follows a planned stop nor a forced one: it would differ
+	// from those of older nodes.
 	latest, _ := c.cfg.State.Group(g.GetName())
-	if ch.want == election.WantNone && kind != pb.TransitionKind_TRANSITION_KIND_REGRANT && (latest.GetPaused() || latest.GetHeld() && !g.GetHeld()) {
+	if ch.want == election.WantNone &&
+		kind != pb.TransitionKind_TRANSITION_KIND_REGRANT &&
+		(latest.GetPaused() || latest.GetHeld() && !g.GetHeld()) {
 		return 0, fmt.Errorf("%w: the group is now paused or held", errMoved)
 	}
 	if !c.cfg.Promises.Close(g) {
@@ -255,8 +275,9 @@ func (c *Coordinator) grant(ctx context.Context, g *pb.Group, ch choice, d elect
 	return epoch, nil
 }
 
-// unheldSince is from when on the time of a grant counts for a group without a holder. The state machine adds for how long nobody had
-// served when the holder released it. An order may have come before that: what both would count, it does not.
+// unheldSince is from when on the time of a grant counts for a group without a holder. The state
+// machine adds for how long nobody had served when the holder released it. An order may have come
+// before that: what both would count, it does not.
 func (c *Coordinator) unheldSince(g *pb.Group, ordered, now clock.Instant) clock.Instant {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -326,12 +347,19 @@ func (c *Coordinator) tell(ctx context.Context, was *pb.Group, to string, number
 		return err
 	})
 	if err != nil {
-		c.log.Debug("cannot notify the new holder of its grant; it will find the grant in its log", "group", g.GetName(), "peer", to, "error", err)
+		c.log.Debug("cannot notify the new holder of its grant; it will find the grant in its log",
+			"group", g.GetName(),
+			"peer", to,
+			"error", err)
 	}
 }
 
 // rank orders the candidates that the choice allows.
-func (c *Coordinator) rank(g *pb.Group, candidates []election.Candidate, ch choice) ([]election.Candidate, []election.Refusal) {
+func (c *Coordinator) rank(
+	g *pb.Group,
+	candidates []election.Candidate,
+	ch choice,
+) ([]election.Candidate, []election.Refusal) {
 	applied, _ := c.cfg.State.Applied()
 	r, _ := c.cfg.State.Rollout(g.GetName())
 	preference := eligibility.Preference(g, r, applied)
@@ -371,7 +399,12 @@ func (c *Coordinator) number() uint64 {
 }
 
 // nominate asks a candidate for its consent and returns the nomination's number.
-func (c *Coordinator) nominate(ctx context.Context, g *pb.Group, cand election.Candidate, force, prepare bool) (uint64, error) {
+func (c *Coordinator) nominate(
+	ctx context.Context,
+	g *pb.Group,
+	cand election.Candidate,
+	force, prepare bool,
+) (uint64, error) {
 	req := &pb.NominateRequest{
 		Group: g.GetName(), Nomination: c.number(), TtlMs: c.ttlMS(g), Epoch: g.GetEpoch(),
 		Force: force, Prepare: prepare, AfterLapse: !force && merelyLapsed(g),

@@ -18,10 +18,10 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// Failover takes primaryship from the holder, whatever its health, and returns
-// when another instance serves. With force it ends a switchover that is under way. The holder's lease is not renewed any more; if it
-// does not give up by itself the lease is waited out. ErrPrecondition, and nothing is changed, if the request is about another epoch
-// than the group has by then.
+// Failover takes primaryship from the holder, whatever its health, and returns when another
+// instance serves. With force it ends a switchover that is under way. The holder's lease is not
+// renewed any more; if it does not give up by itself the lease is waited out. ErrPrecondition, and
+// nothing is changed, if the request is about another epoch than the group has by then.
 func (c *Coordinator) Failover(ctx context.Context, req *pb.FailoverRequest) (*pb.Transition, error) {
 	group := groupName(req.GetGroup())
 	var ended overridden
@@ -46,7 +46,13 @@ func (c *Coordinator) Failover(ctx context.Context, req *pb.FailoverRequest) (*p
 }
 
 // failover prefers who was found for it when it ended a switchover, if it has.
-func (c *Coordinator) failover(ctx context.Context, o *order, g *pb.Group, req *pb.FailoverRequest, ended overridden) (*pb.Transition, error) {
+func (c *Coordinator) failover(
+	ctx context.Context,
+	o *order,
+	g *pb.Group,
+	req *pb.FailoverRequest,
+	ended overridden,
+) (*pb.Transition, error) {
 	name := g.GetName()
 	if err := c.stillMeant(g, req); err != nil {
 		return nil, err
@@ -69,18 +75,28 @@ func (c *Coordinator) failover(ctx context.Context, o *order, g *pb.Group, req *
 		}
 		fencing.Go(func() {
 			// Best effort: it makes the holder release sooner.
-			r, err := c.cfg.Peers.Fence(fenceCtx, g.GetHolder(), &pb.FenceRequest{Group: name, Epoch: g.GetEpoch(), Reason: ch.reason})
+			r, err := c.cfg.Peers.Fence(fenceCtx, g.GetHolder(), &pb.FenceRequest{
+				Group:  name,
+				Epoch:  g.GetEpoch(),
+				Reason: ch.reason,
+			})
 			if err != nil || !r.GetFenced() {
-				c.log.Info("the holder did not release its lease; waiting for the lease to expire", "group", name, "peer", g.GetHolder(), "reason", r.GetReason(), "error", err)
+				c.log.Info("the holder did not release its lease; waiting for the lease to expire",
+					"group", name,
+					"peer", g.GetHolder(),
+					"reason", r.GetReason(),
+					"error", err)
 			}
 		})
 	}
 	t, err := c.settle(ctx, g, ch)
 	switch {
 	case err == nil && req.GetTo() != "" && t.GetTo() != req.GetTo():
-		return nil, fmt.Errorf("%w: failover of group %q to %s was not done, another instance took over (%s): %s", hastate.ErrPrecondition, name, req.GetTo(), t.GetReason(), c.whereNow(name))
+		return nil, fmt.Errorf("%w: failover of group %q to %s was not done, another instance took over (%s): %s",
+			hastate.ErrPrecondition, name, req.GetTo(), t.GetReason(), c.whereNow(name))
 	case err == nil && ch.never != "" && t.GetTo() == ch.never:
-		return nil, fmt.Errorf("%w: failover of group %q was not done, no other instance could take over and serve: %s", hastate.ErrPrecondition, name, c.whereNow(name))
+		return nil, fmt.Errorf("%w: failover of group %q was not done, no other instance could take over and serve: %s",
+			hastate.ErrPrecondition, name, c.whereNow(name))
 	case err == nil:
 		return t, nil
 	case ctx.Err() != nil:
@@ -88,11 +104,14 @@ func (c *Coordinator) failover(ctx context.Context, o *order, g *pb.Group, req *
 	case errors.Is(err, errMoved):
 		return nil, fmt.Errorf("%w: failover of group %q: %w; %s", hastate.ErrPrecondition, name, err, c.whereNow(name))
 	}
-	return nil, fmt.Errorf("%w: failover of group %q: the former primary's lease was ended, but no other instance could take over: %w; %s", hastate.ErrPrecondition, name, err, c.whereNow(name))
+	return nil, fmt.Errorf(
+		"%w: failover of group %q: the former primary's lease was ended, but no other instance could take over: %w; %s",
+		hastate.ErrPrecondition, name, err, c.whereNow(name),
+	)
 }
 
-// stillMeant refuses a failover that was asked for when the group had another epoch: whoever holds it now is not who was to go. What
-// follows is about the epoch of g, which the log compares.
+// stillMeant refuses a failover that was asked for when the group had another epoch: whoever holds
+// it now is not who was to go. What follows is about the epoch of g, which the log compares.
 func (c *Coordinator) stillMeant(g *pb.Group, req *pb.FailoverRequest) error {
 	if req.IfEpoch == nil || req.GetIfEpoch() == g.GetEpoch() {
 		return nil
@@ -101,30 +120,47 @@ func (c *Coordinator) stillMeant(g *pb.Group, req *pb.FailoverRequest) error {
 		hastate.ErrPrecondition, g.GetName(), req.GetIfEpoch(), c.whereNow(g.GetName()))
 }
 
-// replacement finds who can take over, before anything is changed: prefer, if that can, or else the best. Others have their turn if
-// it fails later.
-func (c *Coordinator) replacement(ctx context.Context, g *pb.Group, req *pb.FailoverRequest, prefer string) (choice, error) {
+// replacement finds who can take over, before anything is changed: prefer, if that can, or else the
+// best. Others have their turn if it fails later.
+func (c *Coordinator) replacement(
+	ctx context.Context,
+	g *pb.Group,
+	req *pb.FailoverRequest,
+	prefer string,
+) (choice, error) {
 	name := g.GetName()
 	holder := election.LastHolder(g)
 	if err := c.checkTarget(name, req.GetTo()); err != nil {
 		return choice{}, err
 	}
 	ch := choice{
-		want: election.WantForced, only: req.GetTo(), first: prefer, never: holder, force: req.GetForce(), patient: true,
-		reason: "operator: failover", by: byOperator, since: c.cfg.Clock.Now(),
+		want:    election.WantForced,
+		only:    req.GetTo(),
+		first:   prefer,
+		never:   holder,
+		force:   req.GetForce(),
+		patient: true,
+		reason:  "operator: failover",
+		by:      byOperator,
+		since:   c.cfg.Clock.Now(),
 	}
 	if req.GetReason() != "" {
 		ch.reason = input.RecordText("operator: " + req.GetReason())
 	}
-	alone := !slices.ContainsFunc(c.cfg.State.Instances(name), func(i *pb.Instance) bool { return i.GetNodeId() != holder })
+	alone := !slices.ContainsFunc(c.cfg.State.Instances(name), func(i *pb.Instance) bool {
+		return i.GetNodeId() != holder
+	})
 	vacant := g.GetPhase() == pb.GroupPhase_GROUP_PHASE_VACANT
 	switch {
 	case g.GetHeld() && !req.GetForce():
-		return ch, fmt.Errorf("%w: group %q is held after repeated failovers: investigate the cause, then resume the group, or use --force", hastate.ErrPrecondition, name)
+		return ch, fmt.Errorf("%w: group %q is held after repeated failovers: "+
+			"investigate the cause, then resume the group, or use --force",
+			hastate.ErrPrecondition, name)
 	case vacant, alone && req.GetForce():
 		ch.never = "" // whoever held it has nothing to be taken from, or there is nobody else
 	case holder == req.GetTo():
-		return ch, fmt.Errorf("%w: %s is already the primary of group %q: name another node", hastate.ErrPrecondition, holder, name)
+		return ch, fmt.Errorf("%w: %s is already the primary of group %q: name another node",
+			hastate.ErrPrecondition, holder, name)
 	}
 	candidates := c.canvassForOrder(ctx, g, ch)
 	next, refusals := c.able(ctx, g, candidates, ch)
@@ -143,12 +179,19 @@ func (c *Coordinator) replacement(ctx context.Context, g *pb.Group, req *pb.Fail
 			advice = next + " is ready: name it with --to, or omit --to"
 		}
 	}
-	return ch, fmt.Errorf("%w: %s take over group %q, nothing was changed (%s): %w", hastate.ErrPrecondition, who, name, advice, &noneError{refusals: refusals})
+	return ch, fmt.Errorf("%w: %s take over group %q, nothing was changed (%s): %w",
+		hastate.ErrPrecondition, who, name, advice, &noneError{refusals: refusals})
 }
 
-// able is the best candidate of a choice whose model server answers just now and that consents to take over, empty if there is none, and
-// why better ones, or all, are not. The model servers are asked all at once: it takes no longer than probeTime for them.
-func (c *Coordinator) able(ctx context.Context, g *pb.Group, candidates []election.Candidate, ch choice) (string, []election.Refusal) {
+// able is the best candidate of a choice whose model server answers just now and that consents to
+// take over, empty if there is none, and why better ones, or all, are not. The model servers are
+// asked all at once: it takes no longer than probeTime for them.
+func (c *Coordinator) able(
+	ctx context.Context,
+	g *pb.Group,
+	candidates []election.Candidate,
+	ch choice,
+) (string, []election.Refusal) {
 	ranked, refusals := c.rank(g, candidates, ch)
 	ctx, cancel := context.WithCancel(ctx)
 	var asking sync.WaitGroup
@@ -161,7 +204,8 @@ func (c *Coordinator) able(ctx context.Context, g *pb.Group, candidates []electi
 	}
 	for i, cand := range ranked {
 		why := <-answers[i]
-		// Without a holder nothing can be lost, and it is asked for its consent only when that is needed.
+		// Without a holder nothing can be lost, and it is asked for its consent only when that is
+		// needed.
 		if why == "" && g.GetHolder() != "" && cand.NodeID != g.GetHolder() {
 			if err := c.confirm(ctx, g, cand, ch.force); err != nil {
 				why = hastate.Reason(err)
@@ -175,8 +219,9 @@ func (c *Coordinator) able(ctx context.Context, g *pb.Group, candidates []electi
 	return "", refusals
 }
 
-// unfit is why a candidate cannot take over in a failover, empty if it can. Its model server is asked: how it stands is known from the
-// last look at it, which may be older than the trouble that it is in. The holder itself is taken for fit: it has yet to give up.
+// unfit is why a candidate cannot take over in a failover, empty if it can. Its model server is
+// asked: how it stands is known from the last look at it, which may be older than the trouble that
+// it is in. The holder itself is taken for fit: it has yet to give up.
 func (c *Coordinator) unfit(ctx context.Context, g *pb.Group, cand election.Candidate, force bool) string {
 	switch {
 	case cand.State != pb.InstanceState_INSTANCE_STATE_READY && !cand.Suspended() && !force:
@@ -209,7 +254,8 @@ func (c *Coordinator) revoke(ctx context.Context, g *pb.Group, reason string) er
 		return nil // the holder was faster
 	}
 	if err != nil {
-		return fmt.Errorf("failover of group %q: revoke epoch %d of %s: %w; %s", g.GetName(), g.GetEpoch(), g.GetHolder(), err, c.whereNow(g.GetName()))
+		return fmt.Errorf("failover of group %q: revoke epoch %d of %s: %w; %s",
+			g.GetName(), g.GetEpoch(), g.GetHolder(), err, c.whereNow(g.GetName()))
 	}
 	return nil
 }
@@ -217,15 +263,17 @@ func (c *Coordinator) revoke(ctx context.Context, g *pb.Group, reason string) er
 // explainExpiry is whyExpired, but does not blame a model server that went down with its node.
 func (c *Coordinator) explainExpiry(g *pb.Group, candidates []election.Candidate) string {
 	if slices.ContainsFunc(candidates, func(cand election.Candidate) bool {
-		return cand.NodeID == g.GetHolder() && cand.State != pb.InstanceState_INSTANCE_STATE_READY && cand.RunsSince > c.cfg.StoredAt(g.GetLastRenew())
+		return cand.NodeID == g.GetHolder() &&
+			cand.State != pb.InstanceState_INSTANCE_STATE_READY &&
+			cand.RunsSince > c.cfg.StoredAt(g.GetLastRenew())
 	}) {
 		return fmt.Sprintf(": node %s was restarted", g.GetHolder())
 	}
 	return whyExpired(g.GetHolder(), candidates)
 }
 
-// whyExpired is what the canvass has shown of a holder whose lease ran out: in the history a lost host and a model server that
-// hangs would look the same.
+// whyExpired is what the canvass has shown of a holder whose lease ran out: in the history a lost
+// host and a model server that hangs would look the same.
 func whyExpired(holder string, candidates []election.Candidate) string {
 	i := slices.IndexFunc(candidates, func(cand election.Candidate) bool { return cand.NodeID == holder })
 	if i < 0 {
@@ -235,12 +283,14 @@ func whyExpired(holder string, candidates []election.Candidate) string {
 	case cand.State != pb.InstanceState_INSTANCE_STATE_READY:
 		return strings.TrimSuffix(fmt.Sprintf(": the instance of %s is not ready: %s", holder, cand.Reason), ": ")
 	case cand.AilingSince != 0 && cand.Reason != "": // it is not silent yet, or the log does not know
-		return fmt.Sprintf(": the instance of %s was ready when last seen, and its node was releasing the lease: %s", holder, cand.Reason)
+		return fmt.Sprintf(": the instance of %s was ready when last seen, and its node was releasing the lease: %s",
+			holder, cand.Reason)
 	}
 	return fmt.Sprintf(": node %s responds, and its instance was ready when last seen", holder)
 }
 
-// ailingSince is when the trouble of a holder began that gives up its lease, 0 if it did not say so.
+// ailingSince is when the trouble of a holder began that gives up its lease, 0 if it did not say
+// so.
 func ailingSince(holder string, candidates []election.Candidate) clock.Instant {
 	for _, cand := range candidates {
 		if cand.NodeID == holder {

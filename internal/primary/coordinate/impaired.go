@@ -25,7 +25,10 @@ func (c *Coordinator) ReplaceImpaired(group string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	s := c.standing(group)
-	if s.busy != nil || s.order != nil || c.ctx == nil || s.relieved != 0 && c.cfg.Clock.Now().Sub(s.relieved) < impairedPause {
+	if s.busy != nil ||
+		s.order != nil ||
+		c.ctx == nil ||
+		s.relieved != 0 && c.cfg.Clock.Now().Sub(s.relieved) < impairedPause {
 		return
 	}
 	c.attempt(s, func(ctx context.Context) {
@@ -36,7 +39,11 @@ func (c *Coordinator) ReplaceImpaired(group string) {
 		ch := choice{never: g.GetHolder()}
 		ranked, _ := c.rank(g, c.canvassFor(ctx, g, ch), ch)
 		if to := election.ReplaceImpaired(g, primary, ranked); to != "" {
-			c.replaceSleeper(g, move{to: to, reason: input.RecordText(cause.ImpairedPrefix + primary.Impaired), by: c.cfg.NodeID})
+			c.replaceSleeper(g, move{
+				to:     to,
+				reason: input.RecordText(cause.ImpairedPrefix + primary.Impaired),
+				by:     c.cfg.NodeID,
+			})
 		}
 	})
 }

@@ -37,9 +37,9 @@ func (c *Coordinator) holdTimedOut(g *pb.Group) bool {
 	return g.GetHeld() && c.cfg.Clock.Now().Sub(c.renewedAt(g)) > holdTimeout
 }
 
-// afterLapse adjusts an automatic choice if the lease of g ended only for lack of renewals. The last
-// holder then comes first: its cache is warm, and its paused responses can continue. wait is set
-// while that node may still be reconnecting after an outage of the whole cluster.
+// afterLapse adjusts an automatic choice if the lease of g ended only for lack of renewals. The
+// last holder then comes first: its cache is warm, and its paused responses can continue. wait is
+// set while that node may still be reconnecting after an outage of the whole cluster.
 func (c *Coordinator) afterLapse(g *pb.Group, candidates []election.Candidate, ch choice) (_ choice, wait bool) {
 	last := election.LastHolder(g)
 	released := g.GetPhase() == pb.GroupPhase_GROUP_PHASE_VACANT
@@ -55,7 +55,9 @@ func (c *Coordinator) afterLapse(g *pb.Group, candidates []election.Candidate, c
 	switch {
 	case i < 0:
 		return ch, outage && c.cfg.Clock.Now().Sub(c.born) < c.cfg.Profile.Lease
-	case !healthy || candidates[i].Impaired != "" || c.transition(g).GetOutcome() != pb.TransitionOutcome_TRANSITION_OUTCOME_SERVING:
+	case !healthy ||
+		candidates[i].Impaired != "" ||
+		c.transition(g).GetOutcome() != pb.TransitionOutcome_TRANSITION_OUTCOME_SERVING:
 	case !outage && c.keepsLapsing(g):
 		ch.last = last
 	default:
@@ -68,11 +70,14 @@ func (c *Coordinator) keepsLapsing(g *pb.Group) bool {
 	recent := c.cfg.State.History(g.GetName(), maxRegrants)
 	return len(recent) == maxRegrants && !slices.ContainsFunc(recent, func(t *pb.Transition) bool {
 		at := c.storedAt(t.GetEpoch())
-		return t.GetKind() != pb.TransitionKind_TRANSITION_KIND_REGRANT || at < c.born || c.cfg.Clock.Now().Sub(at) > regrantWindow
+		return t.GetKind() != pb.TransitionKind_TRANSITION_KIND_REGRANT ||
+			at < c.born ||
+			c.cfg.Clock.Now().Sub(at) > regrantWindow
 	})
 }
 
 // merelyLapsed reports whether g was neither revoked nor given up on purpose.
 func merelyLapsed(g *pb.Group) bool {
-	return !g.GetRevoked() && (g.GetPhase() != pb.GroupPhase_GROUP_PHASE_VACANT || cause.Of(g.GetReleaseReason()) == cause.NotRenewed)
+	return !g.GetRevoked() &&
+		(g.GetPhase() != pb.GroupPhase_GROUP_PHASE_VACANT || cause.Of(g.GetReleaseReason()) == cause.NotRenewed)
 }

@@ -12,8 +12,8 @@ import (
 	"github.com/hastate/hastate/rollout"
 )
 
-// busyTime is how long an instance that was getting a model is taken to do so still when its node does not answer: its host
-// may be busy with that. Later the host is lost.
+// busyTime is how long an instance that was getting a model is taken to do so still when its node
+// does not answer: its host may be busy with that. Later the host is lost.
 const busyTime = 15 * time.Second
 
 // memory is what a leader has seen of a group since it began to carry out its rollout.
@@ -23,7 +23,8 @@ type memory struct {
 	up map[string]clock.Instant
 	// served is when somebody served last.
 	served clock.Instant
-	// last is the node that the newest step was about, refused are those that did not take over on a way back.
+	// last is the node that the newest step was about, refused are those that did not take over on
+	// a way back.
 	last    string
 	refused []string
 	// baseline is the previous version's traffic when both versions last had some.
@@ -34,7 +35,8 @@ func newMemory(now clock.Instant) *memory {
 	return &memory{busy: map[string]heard{}, up: map[string]clock.Instant{}, served: now}
 }
 
-// stepped notes a step, done or not. A switchover may have taken long, and if nobody serves after it a failover has only begun.
+// stepped notes a step, done or not. A switchover may have taken long, and if nobody serves after
+// it a failover has only begun.
 func (m *memory) stepped(r *pb.Rollout, d rollout.Decision, err error, now clock.Instant) {
 	m.last = d.Node
 	if d.Step != rollout.Switch {
@@ -52,7 +54,8 @@ type heard struct {
 	at        clock.Instant
 }
 
-// complete adds to the answers of a canvass what nodes that have not answered have said last, if their instances were not ready.
+// complete adds to the answers of a canvass what nodes that have not answered have said last, if
+// their instances were not ready.
 func (m *memory) complete(answers map[string]election.Candidate, now clock.Instant) {
 	for id, cand := range answers {
 		delete(m.busy, id)
@@ -69,8 +72,9 @@ func (m *memory) complete(answers map[string]election.Candidate, now clock.Insta
 	}
 }
 
-// died are the nodes whose instance was up and is down, while they went on running. With a host, or a node, that is stopped or started
-// anew its instance goes down, too, which says nothing about the model.
+// died are the nodes whose instance was up and is down, while they went on running. With a host, or
+// a node, that is stopped or started anew its instance goes down, too, which says nothing about the
+// model.
 func (m *memory) died(answers map[string]election.Candidate, now clock.Instant) []string {
 	var out []string
 	for id, cand := range answers {

@@ -26,7 +26,8 @@ type order struct {
 	cancel context.CancelCauseFunc
 	// ended is closed when the next order may begin.
 	ended chan struct{}
-	// move is what a switchover is about, to whom as soon as somebody was chosen. nil: it has not begun, or is none.
+	// move is what a switchover is about, to whom as soon as somebody was chosen. nil: it has not
+	// begun, or is none.
 	move atomic.Pointer[move]
 	// stage is 0 while nothing was changed, then committed or abandoned; whichever
 	// comes first stays.
@@ -43,7 +44,11 @@ const (
 func (o *order) commit() bool { return o.stage.CompareAndSwap(0, stageCommitted) }
 
 // carryOut runs one order of a group, and no other beside it.
-func (c *Coordinator) carryOut(ctx context.Context, group, what string, fn func(context.Context, *order, *pb.Group) (*pb.Transition, error)) (*pb.Transition, error) {
+func (c *Coordinator) carryOut(
+	ctx context.Context,
+	group, what string,
+	fn func(context.Context, *order, *pb.Group) (*pb.Transition, error),
+) (*pb.Transition, error) {
 	type result struct {
 		t   *pb.Transition
 		err error
@@ -84,7 +89,10 @@ func (c *Coordinator) carryOut(ctx context.Context, group, what string, fn func(
 	case end := <-done:
 		return end.t, end.err
 	default:
-		return nil, &hastate.OutcomeUnknownError{Reason: fmt.Sprintf("the %s of group %q is still in progress, but its caller stopped waiting (%v)", what, group, ctx.Err())}
+		return nil, &hastate.OutcomeUnknownError{
+			Reason: fmt.Sprintf("the %s of group %q is still in progress, but its caller stopped waiting (%v)",
+				what, group, ctx.Err()),
+		}
 	}
 }
 
@@ -104,9 +112,11 @@ func (c *Coordinator) begin(group, what string, fn func(context.Context, *order)
 	if s.order != nil {
 		wait := "wait for it to finish"
 		if s.order.what == switchingOver {
-			wait += fmt.Sprintf(", or abort it with 'hactl switchover %s --cancel' or 'hactl failover %s --force'", group, group)
+			wait += fmt.Sprintf(", or abort it with 'hactl switchover %s --cancel' or 'hactl failover %s --force'",
+				group, group)
 		}
-		return nil, fmt.Errorf("%w: a %s of group %q is in progress: %s", hastate.ErrPrecondition, s.order.what, group, wait)
+		return nil, fmt.Errorf("%w: a %s of group %q is in progress: %s",
+			hastate.ErrPrecondition, s.order.what, group, wait)
 	}
 	ctx, cancel := context.WithCancelCause(c.ctx)
 	o := &order{what: what, group: group, cancel: cancel, ended: make(chan struct{})}
@@ -151,7 +161,10 @@ func (c *Coordinator) lost(o *order, err error) error {
 	if o.stage.Load() != stageCommitted {
 		return &hastate.NotLeaderError{}
 	}
-	return &hastate.OutcomeUnknownError{Reason: fmt.Sprintf("leadership changed during the %s of group %q (%v): the new leader will choose a primary", o.what, o.group, err)}
+	return &hastate.OutcomeUnknownError{
+		Reason: fmt.Sprintf("leadership changed during the %s of group %q (%v): the new leader will choose a primary",
+			o.what, o.group, err),
+	}
 }
 
 // errNotServed: the new holder gave up before it served, or lost its lease.
@@ -168,7 +181,8 @@ func (c *Coordinator) awaitServing(ctx context.Context, g *pb.Group, epoch uint6
 		switch {
 		case now.GetEpoch() < epoch: // not applied here yet
 		case now.GetEpoch() > epoch:
-			return nil, fmt.Errorf("%w: epoch %d was granted to %s in the meantime", errNotServed, now.GetEpoch(), now.GetHolder())
+			return nil, fmt.Errorf("%w: epoch %d was granted to %s in the meantime",
+				errNotServed, now.GetEpoch(), now.GetHolder())
 		case now.GetPhase() == pb.GroupPhase_GROUP_PHASE_SERVING:
 			return c.transition(now), nil
 		case now.GetPhase() == pb.GroupPhase_GROUP_PHASE_VACANT:
@@ -192,14 +206,21 @@ func (c *Coordinator) transition(g *pb.Group) *pb.Transition {
 			return t
 		}
 	}
-	return &pb.Transition{Group: g.GetName(), To: g.GetHolder(), Epoch: g.GetEpoch(), Outcome: pb.TransitionOutcome_TRANSITION_OUTCOME_SERVING}
+	return &pb.Transition{
+		Group:   g.GetName(),
+		To:      g.GetHolder(),
+		Epoch:   g.GetEpoch(),
+		Outcome: pb.TransitionOutcome_TRANSITION_OUTCOME_SERVING,
+	}
 }
 
-// triesWithout is how often nobody else may have been found until a group goes back to whom it was taken from.
+// triesWithout is how often nobody else may have been found until a group goes back to whom it was
+// taken from.
 const triesWithout = 3
 
-// settle elects until somebody serves. g is the group as the caller has last seen it. Who was asked for is tried once.
-// It gives up after as many grants as there are instances, and one; errors between grants are tried again for a while.
+// settle elects until somebody serves. g is the group as the caller has last seen it. Who was asked
+// for is tried once. It gives up after as many grants as there are instances, and one; errors
+// between grants are tried again for a while.
 func (c *Coordinator) settle(ctx context.Context, g *pb.Group, ch choice) (*pb.Transition, error) {
 	group := g.GetName()
 	grants := 1 + len(c.cfg.State.Instances(group))
@@ -240,7 +261,8 @@ func (c *Coordinator) settle(ctx context.Context, g *pb.Group, ch choice) (*pb.T
 		if !ok {
 			return nil, fmt.Errorf("%w: group %q", hastate.ErrNotFound, group)
 		}
-		if granted || latest.GetEpoch() <= g.GetEpoch() { // else a grant arrived during the pause: the next pass waits for its holder
+		// Else a grant arrived during the pause: the next pass waits for its holder.
+		if granted || latest.GetEpoch() <= g.GetEpoch() {
 			g = latest
 		}
 	}

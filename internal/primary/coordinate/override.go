@@ -37,12 +37,16 @@ func (c *Coordinator) underWay(group string) *order {
 	return nil
 }
 
-// CancelSwitchover ends a switchover, and returns when that has ended and its old primary serves on under its epoch.
-// ErrPrecondition if that is not possible any more; the switchover goes on then. It need not have been begun by this leader.
+// CancelSwitchover ends a switchover, and returns when that has ended and its old primary serves on
+// under its epoch. ErrPrecondition if that is not possible any more; the switchover goes on then.
+// It need not have been begun by this leader.
 func (c *Coordinator) CancelSwitchover(ctx context.Context, group string) error {
 	group = groupName(group)
 	if r, _ := c.cfg.State.Rollout(group); rollout.Active(r) && !r.GetPaused() {
-		return fmt.Errorf("%w: a rollout is switching over group %q and would retry: run 'hactl rollout pause %s' first", hastate.ErrPrecondition, group, group)
+		return fmt.Errorf(
+			"%w: a rollout is switching over group %q and would retry: run 'hactl rollout pause %s' first",
+			hastate.ErrPrecondition, group, group,
+		)
 	}
 	o := c.underWay(group)
 	if o != nil && o.stage.CompareAndSwap(0, stageAbandoned) {
@@ -54,7 +58,8 @@ func (c *Coordinator) CancelSwitchover(ctx context.Context, group string) error 
 	case !ok:
 		return fmt.Errorf("%w: group %q", hastate.ErrNotFound, group)
 	case g.GetPhase() != pb.GroupPhase_GROUP_PHASE_SERVING:
-		return fmt.Errorf("%w: no primary of group %q is draining: %s", hastate.ErrPrecondition, group, c.whereNow(group))
+		return fmt.Errorf("%w: no primary of group %q is draining: %s",
+			hastate.ErrPrecondition, group, c.whereNow(group))
 	}
 	var r *pb.CancelDrainResponse
 	err := c.call(ctx, cancelTimeout, func(ctx context.Context) (err error) {
@@ -63,9 +68,11 @@ func (c *Coordinator) CancelSwitchover(ctx context.Context, group string) error 
 	})
 	switch {
 	case err != nil:
-		return fmt.Errorf("cancel the switchover of group %q: %s did not confirm whether it is still primary: %w", group, g.GetHolder(), err)
+		return fmt.Errorf("cancel the switchover of group %q: %s did not confirm whether it is still primary: %w",
+			group, g.GetHolder(), err)
 	case !r.GetServes():
-		return fmt.Errorf("%w: there is nothing to cancel in group %q, or it is too late: %s", hastate.ErrPrecondition, group, r.GetReason())
+		return fmt.Errorf("%w: there is nothing to cancel in group %q, or it is too late: %s",
+			hastate.ErrPrecondition, group, r.GetReason())
 	}
 	c.noteDrain(group, 0)
 	if o == nil {
@@ -90,12 +97,13 @@ type overridden struct {
 	was *pb.Group
 	// move is what it was about.
 	move move
-	// next is who was found to take over, before it was ended. That is its target, which was made ready if the old primary drains for
-	// it, unless that cannot.
+	// next is who was found to take over, before it was ended. That is its target, which was made
+	// ready if the old primary drains for it, unless that cannot.
 	next string
 }
 
-// noted adds to the reason of the failover, for the history, that it has ended a switchover: that leaves no record of its own.
+// noted adds to the reason of the failover, for the history, that it has ended a switchover: that
+// leaves no record of its own.
 func (o overridden) noted(reason string) string {
 	switch {
 	case o.was == nil:
@@ -134,9 +142,10 @@ func (c *Coordinator) override(ctx context.Context, group string, req *pb.Failov
 	return ended, o.wait(ctx)
 }
 
-// doneBefore is the transition of a switchover that had moved the group when it was to be ended: its drain had ended just then.
-// What the operator wanted is done. Another failover would take the group from its new primary, and with two nodes give it back.
-// nil: it had not, or the new primary cannot serve.
+// doneBefore is the transition of a switchover that had moved the group when it was to be ended:
+// its drain had ended just then. What the operator wanted is done. Another failover would take the
+// group from its new primary, and with two nodes give it back. nil: it had not, or the new primary
+// cannot serve.
 func (c *Coordinator) doneBefore(ctx context.Context, ended overridden, req *pb.FailoverRequest) *pb.Transition {
 	if ended.was == nil {
 		return nil
@@ -149,7 +158,8 @@ func (c *Coordinator) doneBefore(ctx context.Context, ended overridden, req *pb.
 	return t
 }
 
-// noteDrain notes that the holder of an epoch takes no new requests from now on; 0: the holder does.
+// noteDrain notes that the holder of an epoch takes no new requests from now on; 0: the holder
+// does.
 func (c *Coordinator) noteDrain(group string, epoch uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -158,8 +168,8 @@ func (c *Coordinator) noteDrain(group string, epoch uint64) {
 	s.drained = epoch
 }
 
-// drainsSince is since when the holder of g has drained, as far as this leader knows; later than everything if it does not.
-// Nobody has served since then, however long the lease ran.
+// drainsSince is since when the holder of g has drained, as far as this leader knows; later than
+// everything if it does not. Nobody has served since then, however long the lease ran.
 func (c *Coordinator) drainsSince(g *pb.Group) clock.Instant {
 	c.mu.Lock()
 	defer c.mu.Unlock()

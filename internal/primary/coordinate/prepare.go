@@ -12,9 +12,15 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// ask asks a candidate for its consent, and returns who has consented to which nomination. That is another if the candidate has to be
-// made ready first, and a better one is ready before that: one that was only out of reach for a moment, say.
-func (c *Coordinator) ask(ctx context.Context, g *pb.Group, cand election.Candidate, ch choice) (string, uint64, error) {
+// ask asks a candidate for its consent, and returns who has consented to which nomination. That is
+// another if the candidate has to be made ready first, and a better one is ready before that: one
+// that was only out of reach for a moment, say.
+func (c *Coordinator) ask(
+	ctx context.Context,
+	g *pb.Group,
+	cand election.Candidate,
+	ch choice,
+) (string, uint64, error) {
 	if cand.State == pb.InstanceState_INSTANCE_STATE_READY || ch.only != "" {
 		number, err := c.nominate(ctx, g, cand, ch.force, cand.State != pb.InstanceState_INSTANCE_STATE_READY)
 		return cand.NodeID, number, err
@@ -40,12 +46,20 @@ func (c *Coordinator) ask(ctx context.Context, g *pb.Group, cand election.Candid
 	return cand.NodeID, number, err
 }
 
-// awaitBetter looks again and again, until ctx ends, for a candidate that is ready, comes before one that is not, and consents. Who has
-// just been granted the group in vain has had its turn: it would keep the other from it.
-func (c *Coordinator) awaitBetter(ctx context.Context, g *pb.Group, than election.Candidate, ch choice) (string, uint64) {
+// awaitBetter looks again and again, until ctx ends, for a candidate that is ready, comes before
+// one that is not, and consents. Who has just been granted the group in vain has had its turn: it
+// would keep the other from it.
+func (c *Coordinator) awaitBetter(
+	ctx context.Context,
+	g *pb.Group,
+	than election.Candidate,
+	ch choice,
+) (string, uint64) {
 	out := append(election.NotServed(c.cfg.State.History(g.GetName(), 10)), than.NodeID)
 	for tries := 0; retry.Sleep(ctx, retryAfter(tries)) == nil; tries++ {
-		others := slices.DeleteFunc(c.canvassFor(ctx, g, ch), func(cand election.Candidate) bool { return slices.Contains(out, cand.NodeID) })
+		others := slices.DeleteFunc(c.canvassFor(ctx, g, ch), func(cand election.Candidate) bool {
+			return slices.Contains(out, cand.NodeID)
+		})
 		ranked, _ := c.rank(g, append(others, than), ch)
 		for _, cand := range election.ReadyBefore(ranked, than.NodeID) {
 			if number, err := c.nominate(ctx, g, cand, ch.force, false); err == nil {

@@ -21,9 +21,9 @@ type sleeper struct {
 	since clock.Instant
 }
 
-// lookForSleepers lets others take over from primaries that sleep, or have lost their model for good. It belongs to the loop, and does
-// something about once in maxSleep, which is how long the loop sleeps at most: their records are all that is read until one sleeps, and
-// another is ready.
+// lookForSleepers lets others take over from primaries that sleep, or have lost their model for
+// good. It belongs to the loop, and does something about once in maxSleep, which is how long the
+// loop sleeps at most: their records are all that is read until one sleeps, and another is ready.
 func (c *Coordinator) lookForSleepers() {
 	now := c.cfg.Clock.Now()
 	if now.Sub(c.lookedForSleepers) < maxSleep/2 {
@@ -55,7 +55,8 @@ func (c *Coordinator) lookForSleepers() {
 	c.sleepers = seen
 }
 
-// relieve asks the primary aside, and then the candidates, unless something is under way for the group.
+// relieve asks the primary aside, and then the candidates, unless something is under way for the
+// group.
 func (c *Coordinator) relieve(g *pb.Group, asleep sleeper) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -65,14 +66,17 @@ func (c *Coordinator) relieve(g *pb.Group, asleep sleeper) {
 	}
 	last := max(s.relieved, c.lastRelief(g.GetName()))
 	now := c.cfg.Clock.Now()
-	if last != 0 && now.Sub(last) < election.ReliefPause && now.Sub(max(asleep.since, last)) < election.ReliefAgainAfter {
+	if last != 0 &&
+		now.Sub(last) < election.ReliefPause &&
+		now.Sub(max(asleep.since, last)) < election.ReliefAgainAfter {
 		return
 	}
 	if r, _ := c.cfg.State.Rollout(g.GetName()); rollout.Active(r) {
 		return // that moves the group itself, to a standby with the right model
 	}
 	c.attempt(s, func(ctx context.Context) {
-		// One without a model may load it with the next request, and be without for days: a failover must not wait for others that are down.
+		// One without a model may load it with the next request, and be without for days: a
+		// failover must not wait for others that are down.
 		primary, ok := c.canvassOne(ctx, g.GetName(), g.GetHolder(), probe{})
 		if !ok || !election.Fails(primary) {
 			return
@@ -91,31 +95,40 @@ func (c *Coordinator) relieve(g *pb.Group, asleep sleeper) {
 	})
 }
 
-// lastRelief is when a primary of the group that slept was replaced last, whoever led then; 0: never. It may be later than
-// it was, if this node has started or got a snapshot since.
+// lastRelief is when a primary of the group that slept was replaced last, whoever led then; 0:
+// never. It may be later than it was, if this node has started or got a snapshot since.
 func (c *Coordinator) lastRelief(group string) clock.Instant {
 	for _, t := range c.cfg.State.History(group, 0) {
-		// All other switchovers are an operator's, of a rollout that is taken back, or of a node that stopped.
+		// All other switchovers are an operator's, of a rollout that is taken back, or of a node
+		// that stopped.
 		by := t.GetDetectedBy()
-		if cause.OfTransition(t) == cause.ServerFailed && t.GetKind() == pb.TransitionKind_TRANSITION_KIND_SWITCHOVER && by != "" && by != byOperator {
+		if cause.OfTransition(t) == cause.ServerFailed &&
+			t.GetKind() == pb.TransitionKind_TRANSITION_KIND_SWITCHOVER &&
+			by != "" &&
+			by != byOperator {
 			return c.storedAt(t.GetEpoch())
 		}
 	}
 	return 0
 }
 
-// replaceSleeper begins a switchover like that of an operator. Whether it succeeds or not, the next one comes only after
-// a pause.
+// replaceSleeper begins a switchover like that of an operator. Whether it succeeds or not, the next
+// one comes only after a pause.
 func (c *Coordinator) replaceSleeper(g *pb.Group, m move) {
 	c.mu.Lock()
 	c.standing(g.GetName()).relieved = c.cfg.Clock.Now()
 	c.mu.Unlock()
 	_, err := c.begin(g.GetName(), switchingOver, func(ctx context.Context, o *order) {
 		if _, err := c.switchover(ctx, o, g, m); err != nil && ctx.Err() == nil {
-			c.log.Warn("the primary cannot serve, and no standby can take over", "group", g.GetName(), "primary", g.GetHolder(), "error", err)
+			c.log.Warn("the primary cannot serve, and no standby can take over",
+				"group", g.GetName(),
+				"primary", g.GetHolder(),
+				"error", err)
 		}
 	}, func() {})
 	if err != nil {
-		c.log.Debug("the primary cannot serve, and another operation is in progress", "group", g.GetName(), "error", err)
+		c.log.Debug("the primary cannot serve, and another operation is in progress",
+			"group", g.GetName(),
+			"error", err)
 	}
 }

@@ -127,11 +127,15 @@ func (c *Coordinator) viewRollout(ctx context.Context, r *pb.Rollout, seen *memo
 	return v
 }
 
-// measure adds to a view what has become of clients' requests. Without balancing, only the primary has any.
+// measure adds to a view what has become of clients' requests. Without balancing, only the primary
+// has any.
 func (c *Coordinator) measure(ctx context.Context, v *rollout.View, seen *memory) {
 	r := v.Rollout
 	g := v.Group
-	if r.GetPlan().GetMaxErrorPermille() == 0 || r.GetPaused() || r.GetPhase() != pb.RolloutPhase_ROLLOUT_PHASE_RUNNING || g.GetPhase() != pb.GroupPhase_GROUP_PHASE_SERVING {
+	if r.GetPlan().GetMaxErrorPermille() == 0 ||
+		r.GetPaused() ||
+		r.GetPhase() != pb.RolloutPhase_ROLLOUT_PHASE_RUNNING ||
+		g.GetPhase() != pb.GroupPhase_GROUP_PHASE_SERVING {
 		return
 	}
 	var calls sync.WaitGroup
@@ -165,12 +169,16 @@ func (c *Coordinator) measure(ctx context.Context, v *rollout.View, seen *memory
 	v.Baseline = seen.baseline
 }
 
-// traffic asks a node about the requests that have passed its gate to its instance. The node counts from
-// the step or the grant on, so it does not matter who leads. No response is no evidence: the next poll asks again.
+// traffic asks a node about the requests that have passed its gate to its instance. The node counts
+// from the step or the grant on, so it does not matter who leads. No response is no evidence: the
+// next poll asks again.
 func (c *Coordinator) traffic(ctx context.Context, r *pb.Rollout, g *pb.Group, node string) rollout.Traffic {
 	var answer *pb.CanvassResponse
 	err := c.call(ctx, c.lead(), func(ctx context.Context) (err error) {
-		answer, err = c.cfg.Peers.Canvass(ctx, node, &pb.CanvassRequest{Group: g.GetName(), CountSince: max(r.GetStepIndex(), g.GetEpoch())})
+		answer, err = c.cfg.Peers.Canvass(ctx, node, &pb.CanvassRequest{
+			Group:      g.GetName(),
+			CountSince: max(r.GetStepIndex(), g.GetEpoch()),
+		})
 		return err
 	})
 	if err != nil {
@@ -195,17 +203,21 @@ func (c *Coordinator) advance(ctx context.Context, v rollout.View, d rollout.Dec
 		return err // the next look says how it ended
 	}
 	tried := slices.ContainsFunc(c.cfg.State.History(r.GetGroup(), 10), func(t *pb.Transition) bool {
-		return t.GetTo() == d.Node && t.GetEpoch() > v.Group.GetEpoch() && t.GetOutcome() == pb.TransitionOutcome_TRANSITION_OUTCOME_FAILED
+		return t.GetTo() == d.Node &&
+			t.GetEpoch() > v.Group.GetEpoch() &&
+			t.GetOutcome() == pb.TransitionOutcome_TRANSITION_OUTCOME_FAILED
 	})
 	if r, _ = c.cfg.State.Rollout(r.GetGroup()); !tried || r.GetPhase() != pb.RolloutPhase_ROLLOUT_PHASE_RUNNING {
-		_ = retry.Sleep(ctx, firstRetry) // whatever has become of the group, the target was not tried, or there is no other way
+		// Whatever has become of the group, the target was not tried, or there is no other way.
+		_ = retry.Sleep(ctx, firstRetry)
 		return err
 	}
 	// It was granted and could not serve with the target.
 	return errors.Join(err, c.noteStep(ctx, r, rollout.Decision{Step: rollout.GoBack, Reason: hastate.Reason(err)}))
 }
 
-// rolloutMove is the switchover of a rollout. An operator has wanted the way to the target; the way back may have begun by itself.
+// rolloutMove is the switchover of a rollout. An operator has wanted the way to the target; the way
+// back may have begun by itself.
 func (c *Coordinator) rolloutMove(r *pb.Rollout, to string) move {
 	m := move{to: to, reason: cause.RolloutPrefix + modelText(r.GetTarget()), by: c.cfg.NodeID}
 	why, ordered := strings.CutPrefix(r.GetReason(), byOperator)
@@ -230,7 +242,11 @@ func (c *Coordinator) noteStep(ctx context.Context, r *pb.Rollout, d rollout.Dec
 	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
 	cmd := &pb.Command{Op: &pb.Command_AdvanceRollout{AdvanceRollout: &pb.AdvanceRollout{
-		Group: r.GetGroup(), IfRevision: r.GetRevision(), Step: d.Step, NodeId: d.Node, Reason: input.RecordText(d.Reason),
+		Group:      r.GetGroup(),
+		IfRevision: r.GetRevision(),
+		Step:       d.Step,
+		NodeId:     d.Node,
+		Reason:     input.RecordText(d.Reason),
 	}}}
 	res, err := c.cfg.Proposer.Propose(ctx, cmd)
 	if err == nil {
@@ -243,7 +259,19 @@ func (c *Coordinator) noteStep(ctx context.Context, r *pb.Rollout, d rollout.Dec
 	if d.Step == rollout.GoBack || d.Step == rollout.GiveUp {
 		level = c.log.Warn
 	}
-	level("rollout", "group", r.GetGroup(), "step", d.Step, "peer", d.Node, "model", modelText(rollout.Goal(r)), "reason", d.Reason)
+	level(
+		"rollout",
+		"group",
+		r.GetGroup(),
+		"step",
+		d.Step,
+		"peer",
+		d.Node,
+		"model",
+		modelText(rollout.Goal(r)),
+		"reason",
+		d.Reason,
+	)
 	return nil
 }
 

@@ -10,9 +10,9 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// preferLastModel moves the candidates that are known to have another model than the last primary's to
-// the end, and otherwise keeps the order. Clients ask for that model by name. A group that requires a
-// version has decided already.
+// preferLastModel moves the candidates that are known to have another model than the last primary's
+// to the end, and otherwise keeps the order. Clients ask for that model by name. A group that
+// requires a version has decided already.
 func (c *Coordinator) preferLastModel(g *pb.Group, ranked []election.Candidate) {
 	if g.GetDesiredModel() != nil || c.cfg.LastModel == nil {
 		return

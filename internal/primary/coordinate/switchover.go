@@ -20,7 +20,8 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// probeTime is how long the model server of a target has to answer before anything is taken from the holder.
+// probeTime is how long the model server of a target has to answer before anything is taken from
+// the holder.
 const probeTime = time.Second
 
 // notReadyNow begins the reason of a candidate that looked ready.
@@ -40,9 +41,14 @@ func (c *Coordinator) Switchover(ctx context.Context, req *pb.SwitchoverRequest)
 
 // moveTo is Switchover for whoever wants it.
 func (c *Coordinator) moveTo(ctx context.Context, group string, m move) (*pb.Transition, error) {
-	return c.carryOut(ctx, group, switchingOver, func(ctx context.Context, o *order, g *pb.Group) (*pb.Transition, error) {
-		return c.switchover(ctx, o, g, m)
-	})
+	return c.carryOut(
+		ctx,
+		group,
+		switchingOver,
+		func(ctx context.Context, o *order, g *pb.Group) (*pb.Transition, error) {
+			return c.switchover(ctx, o, g, m)
+		},
+	)
 }
 
 // move is a planned change of the primary: to whom (empty: the best), why, and who wants it.
@@ -58,7 +64,8 @@ func (c *Coordinator) switchover(ctx context.Context, o *order, g *pb.Group, m m
 	}
 	switch {
 	case g.GetPhase() != pb.GroupPhase_GROUP_PHASE_SERVING:
-		return nil, fmt.Errorf("%w: group %q has no serving primary to switch from (%s): wait, or use failover", hastate.ErrPrecondition, name, c.whereNow(name))
+		return nil, fmt.Errorf("%w: group %q has no serving primary to switch from (%s): wait, or use failover",
+			hastate.ErrPrecondition, name, c.whereNow(name))
 	case m.to == from:
 		return nil, fmt.Errorf("%w: %s is already the primary of group %q", hastate.ErrPrecondition, from, name)
 	}
@@ -86,7 +93,8 @@ func (c *Coordinator) switchover(ctx context.Context, o *order, g *pb.Group, m m
 		}
 	}
 	if err == nil {
-		return nil, fmt.Errorf("%w: switchover of group %q to %s was not done, the target withdrew its consent: %s", hastate.ErrPrecondition, name, target, c.whereNow(name))
+		return nil, fmt.Errorf("%w: switchover of group %q to %s was not done, the target withdrew its consent: %s",
+			hastate.ErrPrecondition, name, target, c.whereNow(name))
 	}
 	// Never to nobody: back to the former primary, or to whoever can.
 	now, _ := c.cfg.State.Group(name)
@@ -100,7 +108,8 @@ func (c *Coordinator) switchover(ctx context.Context, o *order, g *pb.Group, m m
 	if ctx.Err() != nil {
 		return nil, ctx.Err()
 	}
-	return nil, fmt.Errorf("%w: switchover of group %q to %s failed: %w; %s", hastate.ErrPrecondition, name, target, err, c.whereNow(name))
+	return nil, fmt.Errorf("%w: switchover of group %q to %s failed: %w; %s",
+		hastate.ErrPrecondition, name, target, err, c.whereNow(name))
 }
 
 // checkTarget refuses a node that an operator named and that has no instance.
@@ -112,7 +121,8 @@ func (c *Coordinator) checkTarget(group, to string) error {
 	if to == "" || slices.Contains(ids, to) {
 		return nil
 	}
-	return fmt.Errorf("%w: node %q has no instance of group %q: name one of %s", hastate.ErrNotFound, to, group, strings.Join(ids, ", "))
+	return fmt.Errorf("%w: node %q has no instance of group %q: name one of %s",
+		hastate.ErrNotFound, to, group, strings.Join(ids, ", "))
 }
 
 // consent is the answer of a candidate to a nomination.
@@ -123,15 +133,20 @@ type consent struct {
 	asked clock.Instant
 }
 
-// warmWhileServed is warm for as long as the holder of g has its lease: that may take long, and nobody looks for the next primary
-// meanwhile.
-func (c *Coordinator) warmWhileServed(ctx context.Context, g *pb.Group, to string) ([]election.Candidate, consent, error) {
+// warmWhileServed is warm for as long as the holder of g has its lease: that may take long, and
+// nobody looks for the next primary meanwhile.
+func (c *Coordinator) warmWhileServed(
+	ctx context.Context,
+	g *pb.Group,
+	to string,
+) ([]election.Candidate, consent, error) {
 	served, stop := c.whileServed(ctx, g)
 	ranked, given, err := c.warm(served, g, to)
 	lost := served.Err() != nil && ctx.Err() == nil
 	stop()
 	if err != nil && lost {
-		err = fmt.Errorf("%w: %s lost group %q before a standby was ready: no switchover took place, %s", hastate.ErrPrecondition, g.GetHolder(), g.GetName(), whatFollows(g))
+		err = fmt.Errorf("%w: %s lost group %q before a standby was ready: no switchover took place, %s",
+			hastate.ErrPrecondition, g.GetHolder(), g.GetName(), whatFollows(g))
 	}
 	return ranked, given, err
 }
@@ -161,8 +176,8 @@ func (c *Coordinator) warm(ctx context.Context, g *pb.Group, to string) ([]elect
 			refusals = append(refusals, election.Refusal{NodeID: cand.NodeID, Reason: hastate.Reason(err)})
 			continue
 		}
-		// How it stands is known from the last look at it, which may be older than the trouble that it is in. A promotion would have to
-		// end in the same time, with nobody serving meanwhile.
+		// How it stands is known from the last look at it, which may be older than the trouble that
+		// it is in. A promotion would have to end in the same time, with nobody serving meanwhile.
 		now, ok := c.canvassOne(ctx, name, cand.NodeID, probe{answer: probeTime, canary: promoteTimeout(g)})
 		switch {
 		case !ok:
@@ -172,7 +187,10 @@ func (c *Coordinator) warm(ctx context.Context, g *pb.Group, to string) ([]elect
 			refusals = append(refusals, election.Refusal{NodeID: cand.NodeID, Reason: notReadyNow + now.Reason})
 			continue
 		case now.State != pb.InstanceState_INSTANCE_STATE_READY:
-			refusals = append(refusals, election.Refusal{NodeID: cand.NodeID, Reason: "the instance cannot be made ready in advance: wake it manually, or use failover --force"})
+			refusals = append(refusals, election.Refusal{
+				NodeID: cand.NodeID,
+				Reason: "the instance cannot be made ready in advance: wake it manually, or use failover --force",
+			})
 			continue
 		}
 		fit, why := c.rank(g, []election.Candidate{now}, choice{only: to})
@@ -182,13 +200,15 @@ func (c *Coordinator) warm(ctx context.Context, g *pb.Group, to string) ([]elect
 		}
 		return append(fit, ranked[i+1:]...), given, nil
 	}
-	return nil, consent{}, fmt.Errorf("%w: no instance can take over group %q, nothing was changed: %w", hastate.ErrPrecondition, name, &noneError{refusals: refusals})
+	return nil, consent{}, fmt.Errorf("%w: no instance can take over group %q, nothing was changed: %w",
+		hastate.ErrPrecondition, name, &noneError{refusals: refusals})
 }
 
 // fence lets the holder give up its epoch for another node. After a success it will not act again
 // under it; lost is why its instance could not finish its requests, empty if it could.
 func (c *Coordinator) fence(ctx context.Context, o *order, g *pb.Group, reason, to string) (lost string, err error) {
-	drain := time.Duration(min(g.GetPolicy().GetDrainMs(), hastate.MaxDrainMillis)) * time.Millisecond // older versions took more
+	// Older versions took more.
+	drain := time.Duration(min(g.GetPolicy().GetDrainMs(), hastate.MaxDrainMillis)) * time.Millisecond
 	if drain == 0 {
 		drain = DefaultDrain
 	}
@@ -204,14 +224,18 @@ func (c *Coordinator) fence(ctx context.Context, o *order, g *pb.Group, reason, 
 	var watching sync.WaitGroup
 	lapsed, over := false, false
 	watching.Go(func() {
-		// A holder that drains renews. One that hangs, or has released the group without an answer that got here, must not
-		// keep it from the next for as long as it may drain.
+		// A holder that drains renews. One that hangs, or has released the group without an answer
+		// that got here, must not keep it from the next for as long as it may drain.
 		lapsed = c.lapses(limited, g)
 		over = !lapsed && limited.Err() == nil
 		cancel()
 	})
 	r, err := c.cfg.Peers.Fence(limited, g.GetHolder(), &pb.FenceRequest{
-		Group: g.GetName(), Epoch: g.GetEpoch(), DrainMs: uint32(drain.Milliseconds()), Reason: input.RecordText(reason), To: to,
+		Group:   g.GetName(),
+		Epoch:   g.GetEpoch(),
+		DrainMs: uint32(drain.Milliseconds()),
+		Reason:  input.RecordText(reason),
+		To:      to,
 	})
 	cancel()
 	watching.Wait()
@@ -219,16 +243,20 @@ func (c *Coordinator) fence(ctx context.Context, o *order, g *pb.Group, reason, 
 	case ctx.Err() != nil:
 		return "", ctx.Err()
 	case err != nil && lapsed:
-		return "", fmt.Errorf("%w: %s did not release group %q before its lease expired: no switchover took place, %s", hastate.ErrPrecondition, g.GetHolder(), g.GetName(), whatFollows(g))
+		return "", fmt.Errorf("%w: %s did not release group %q before its lease expired: no switchover took place, %s",
+			hastate.ErrPrecondition, g.GetHolder(), g.GetName(), whatFollows(g))
 	case err != nil && over:
-		return "", fmt.Errorf("%w: %s released group %q, but its response was lost: no switchover took place, %s", hastate.ErrPrecondition, g.GetHolder(), g.GetName(), whatFollows(g))
+		return "", fmt.Errorf("%w: %s released group %q, but its response was lost: no switchover took place, %s",
+			hastate.ErrPrecondition, g.GetHolder(), g.GetName(), whatFollows(g))
 	case err != nil:
 		return "", &hastate.OutcomeUnknownError{Reason: fmt.Sprintf(
-			"%s did not respond to the request to release group %q (%v): nothing was changed as far as is known; if that node did step down, it will release the group itself; %s",
+			"%s did not respond to the request to release group %q (%v): nothing was changed as far as is known; "+
+				"if that node did step down, it will release the group itself; %s",
 			g.GetHolder(), g.GetName(), err, c.whereNow(g.GetName()))}
 	case !r.GetFenced():
 		c.noteDrain(g.GetName(), 0)
-		return "", fmt.Errorf("%w: %s did not release group %q, nothing was changed: %s", hastate.ErrPrecondition, g.GetHolder(), g.GetName(), r.GetReason())
+		return "", fmt.Errorf("%w: %s did not release group %q, nothing was changed: %s",
+			hastate.ErrPrecondition, g.GetHolder(), g.GetName(), r.GetReason())
 	}
 	return r.GetReason(), nil
 }
@@ -263,7 +291,14 @@ func (c *Coordinator) lapses(ctx context.Context, g *pb.Group) bool {
 // handover moves the group from its fenced holder to the first of: the target,
 // the former primary, the others, that consents. given is the target's consent: if it is
 // recent it is not asked again, while nobody serves.
-func (c *Coordinator) handover(ctx context.Context, g *pb.Group, ranked []election.Candidate, given consent, m move, took func() uint64) (uint64, string, error) {
+func (c *Coordinator) handover(
+	ctx context.Context,
+	g *pb.Group,
+	ranked []election.Candidate,
+	given consent,
+	m move,
+	took func() uint64,
+) (uint64, string, error) {
 	order := append([]election.Candidate{ranked[0], {NodeID: g.GetHolder()}}, ranked[1:]...)
 	var refusals []election.Refusal
 	for i, cand := range order {
@@ -296,7 +331,12 @@ func (c *Coordinator) handover(ctx context.Context, g *pb.Group, ranked []electi
 			return 0, "", err
 		}
 		c.tell(ctx, g, cand.NodeID, number, epoch)
-		c.log.Info("handed over", "group", g.GetName(), "from", g.GetHolder(), "to", cand.NodeID, "epoch", epoch, "kind", kindWord(kind))
+		c.log.Info("handed over",
+			"group", g.GetName(),
+			"from", g.GetHolder(),
+			"to", cand.NodeID,
+			"epoch", epoch,
+			"kind", kindWord(kind))
 		return epoch, cand.NodeID, nil
 	}
 	return 0, "", &noneError{refusals: refusals}

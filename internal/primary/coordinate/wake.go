@@ -18,7 +18,9 @@ const wakeTimeout = instance.DefaultLoadTimeout + time.Minute
 
 // wakeAllowance is how much longer an election in the group may take because it wakes a standby.
 func (c *Coordinator) wakeAllowance(group string) time.Duration {
-	if slices.ContainsFunc(c.cfg.State.Instances(group), func(in *pb.Instance) bool { return instance.Suspended(in) != "" }) {
+	if slices.ContainsFunc(c.cfg.State.Instances(group), func(in *pb.Instance) bool {
+		return instance.Suspended(in) != ""
+	}) {
 		return wakeTimeout
 	}
 	return 0
@@ -37,7 +39,8 @@ func (c *Coordinator) noteReserved(group string, cand election.Candidate) {
 }
 
 // withdraw lets the standbys that an order woke be suspended again, unless an election will need
-// them. It is best effort, since a reservation also expires. It runs even if the order was canceled.
+// them. It is best effort, since a reservation also expires. It runs even if the order was
+// canceled.
 func (c *Coordinator) withdraw(ctx context.Context, group string) {
 	c.mu.Lock()
 	s := c.standing(group)
@@ -63,8 +66,9 @@ func (c *Coordinator) withdraw(ctx context.Context, group string) {
 	wg.Wait()
 }
 
-// confirm asks the candidate of an operator's failover for its consent while g still has its holder.
-// Without force a suspended standby is woken first, for as long as the holder keeps its lease.
+// confirm asks the candidate of an operator's failover for its consent while g still has its
+// holder. Without force a suspended standby is woken first, for as long as the holder keeps its
+// lease.
 func (c *Coordinator) confirm(ctx context.Context, g *pb.Group, cand election.Candidate, force bool) error {
 	wake := cand.Suspended() && !force
 	if wake {

@@ -30,19 +30,34 @@ func Preference(g *pb.Group, r *pb.Rollout, newest uint64) election.Preference {
 		others = append(others, m.GetDigest())
 	}
 	return election.Preference{
-		DesiredDigest: desired.GetDigest(), OtherDigests: others, NewestIndex: newest, MaxLag: g.GetPolicy().GetMaxLag(),
-		Failed: election.Failed(g), Zone: g.GetPolicy().GetPreferredZone(), AllowOffSite: g.GetPolicy().GetOffSiteFailover(),
+		DesiredDigest: desired.GetDigest(),
+		OtherDigests:  others,
+		NewestIndex:   newest,
+		MaxLag:        g.GetPolicy().GetMaxLag(),
+		Failed:        election.Failed(g),
+		Zone:          g.GetPolicy().GetPreferredZone(),
+		AllowOffSite:  g.GetPolicy().GetOffSiteFailover(),
 	}
 }
 
 // Candidate converts a node's response to a canvass.
 func Candidate(node string, r *pb.CanvassResponse) election.Candidate {
 	return election.Candidate{
-		NodeID: node, State: r.GetState(), ModelDigest: r.GetModelDigest(), AppliedIndex: r.GetAppliedIndex(), Load: r.GetLoad(),
-		Tags: r.GetTags(), Unwilling: r.GetUnwilling(), UnwillingReason: r.GetUnwillingReason(), Reason: r.GetReason(),
-		StandbyMode: r.GetStandbyMode(), Waking: r.GetWaking(),
-		Impaired: r.GetImpaired(), FailedBefore: r.GetFailedBefore(), HasServed: r.GetHasServed(),
-		WarmedAgo: time.Duration(r.GetWarmedMs()) * time.Millisecond, //nolint:gosec // a duration
+		NodeID:          node,
+		State:           r.GetState(),
+		ModelDigest:     r.GetModelDigest(),
+		AppliedIndex:    r.GetAppliedIndex(),
+		Load:            r.GetLoad(),
+		Tags:            r.GetTags(),
+		Unwilling:       r.GetUnwilling(),
+		UnwillingReason: r.GetUnwillingReason(),
+		Reason:          r.GetReason(),
+		StandbyMode:     r.GetStandbyMode(),
+		Waking:          r.GetWaking(),
+		Impaired:        r.GetImpaired(),
+		FailedBefore:    r.GetFailedBefore(),
+		HasServed:       r.GetHasServed(),
+		WarmedAgo:       time.Duration(r.GetWarmedMs()) * time.Millisecond, //nolint:gosec // a duration
 	}
 }
 
@@ -50,8 +65,14 @@ func Candidate(node string, r *pb.CanvassResponse) election.Candidate {
 // shows neither lag nor a back-off, so the node is assumed to have applied the log up to applied.
 func FromRecord(in *pb.Instance, applied uint64) election.Candidate {
 	return election.Candidate{
-		NodeID: in.GetNodeId(), State: in.GetState(), ModelDigest: in.GetModel().GetDigest(), AppliedIndex: applied, Tags: in.GetTags(),
-		Unwilling: strings.HasPrefix(in.GetReason(), Unfenced), UnwillingReason: in.GetReason(), Reason: in.GetReason(),
+		NodeID:          in.GetNodeId(),
+		State:           in.GetState(),
+		ModelDigest:     in.GetModel().GetDigest(),
+		AppliedIndex:    applied,
+		Tags:            in.GetTags(),
+		Unwilling:       strings.HasPrefix(in.GetReason(), Unfenced),
+		UnwillingReason: in.GetReason(),
+		Reason:          in.GetReason(),
 	}
 }
 

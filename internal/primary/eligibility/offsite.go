@@ -24,11 +24,12 @@ type Cluster interface {
 // OffSite has the zone of each off-site replica, by node ID.
 type OffSite map[string]string
 
-// FindOffSite returns the replicas whose zone has no voter. A node is in the zones of its instances.
-// At feature level 1 there are none, because a group could not allow their promotion.
+// FindOffSite returns the replicas whose zone has no voter. A node is in the zones of its
+// instances. At feature level 1 there are none, because a group could not allow their promotion.
 func FindOffSite(c Cluster) OffSite {
 	conf, _ := c.Configuration()
-	if c.FeatureLevel() < feature.Level2 || !slices.ContainsFunc(conf.Servers, func(s raft.Server) bool { return s.Suffrage != raft.Voter }) {
+	if c.FeatureLevel() < feature.Level2 ||
+		!slices.ContainsFunc(conf.Servers, func(s raft.Server) bool { return s.Suffrage != raft.Voter }) {
 		return nil
 	}
 	votes := map[string]bool{}
@@ -65,7 +66,8 @@ func (o OffSite) In(g *pb.Group, instances []*pb.Instance) OffSite {
 	}
 	in := maps.Clone(o)
 	maps.DeleteFunc(in, func(node, zone string) bool {
-		return node == election.LastHolder(g) || g.GetPolicy().GetOffSiteFailover() && zone == g.GetPolicy().GetPreferredZone()
+		return node == election.LastHolder(g) ||
+			g.GetPolicy().GetOffSiteFailover() && zone == g.GetPolicy().GetPreferredZone()
 	})
 	return in
 }

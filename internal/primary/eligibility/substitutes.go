@@ -35,7 +35,13 @@ func Pool(g *pb.Group, r *pb.Rollout, instances []*pb.Instance, offSite OffSite)
 	})
 }
 
-func readyStandbys(g *pb.Group, r *pb.Rollout, instances []*pb.Instance, offSite OffSite, fits func(digest string) bool) []string {
+func readyStandbys(
+	g *pb.Group,
+	r *pb.Rollout,
+	instances []*pb.Instance,
+	offSite OffSite,
+	fits func(digest string) bool,
+) []string {
 	var candidates []election.Candidate
 	for _, in := range instances {
 		serving := in.GetNodeId() == g.GetHolder() && g.GetPhase() == pb.GroupPhase_GROUP_PHASE_SERVING

@@ -21,7 +21,8 @@ func (p *Promises) noteServing(req *pb.PromiseRequest) {
 	}
 }
 
-// Evidence returns what this voter's promises show about the current epoch of a group. It is never nil.
+// Evidence returns what this voter's promises show about the current epoch of a group. It is never
+// nil.
 func (p *Promises) Evidence(group string) *pb.LossEvidence {
 	p.mu.RLock()
 	last, found := p.served[group]

@@ -29,7 +29,8 @@ type Sighting struct {
 type Locator struct {
 	Profile election.Profile
 	Stale   func() bool
-	// Peers returns whom to ask in a round, and whether they should relay what they know of other nodes.
+	// Peers returns whom to ask in a round, and whether they should relay what they know of other
+	// nodes.
 	Peers    func(round int) (nodes []string, relay bool)
 	Describe func(ctx context.Context, node string, req *pb.DescribeNodeRequest) (*pb.DescribeNodeResponse, error)
 	// Found is called after a node has reported a primary.
@@ -64,7 +65,8 @@ func (l *Locator) Run(ctx context.Context) error {
 			continue
 		}
 		nodes, relay := l.Peers(round)
-		// While there is no primary at all, the voters of a large cluster need their time for an election.
+		// While there is no primary at all, the voters of a large cluster need their time for an
+		// election.
 		if relay && tick%slowdown != 0 && time.Since(time.Unix(0, l.found.Load())) > 3*l.Profile.Lease {
 			continue
 		}

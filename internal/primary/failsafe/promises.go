@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package failsafe keeps a healthy primary in service while the Raft log makes no progress. Promises
-// renews leases without a disk (ADR 18), and Locator finds primaries without a current state.
+// Package failsafe keeps a healthy primary in service while the Raft log makes no progress.
+// Promises renews leases without a disk (ADR 18), and Locator finds primaries without a current
+// state.
 package failsafe
 
 import (
@@ -39,7 +40,8 @@ type Config struct {
 	Raft  Raft
 	// Suspended reports that this node cannot speak as a member, as during a recovery.
 	Suspended func() bool
-	// StorageFailure returns an error once this process can never lead again. Its state may be unreadable then.
+	// StorageFailure returns an error once this process can never lead again. Its state may be
+	// unreadable then.
 	StorageFailure func() error
 	// CanGrant reports that this node is the leader and its disk works.
 	CanGrant func() bool
@@ -60,13 +62,23 @@ type Promises struct {
 
 // New must be called with the data directory locked, so that no earlier process still runs.
 func New(cfg Config) *Promises {
-	return &Promises{cfg: cfg, started: cfg.Clock.Now(), groups: map[string]election.Promise{}, served: map[string]servingRequest{}}
+	return &Promises{
+		cfg:     cfg,
+		started: cfg.Clock.Now(),
+		groups:  map[string]election.Promise{},
+		served:  map[string]servingRequest{},
+	}
 }
 
-// Collect asks every voter for a promise. If it succeeds before deadline, the lease counts as renewed
-// at any time before the call. The lease may have expired, but must not have been released.
+// Collect asks every voter for a promise. If it succeeds before deadline, the lease counts as
+// renewed at any time before the call. The lease may have expired, but must not have been released.
 // The voters keep paused and resumedAgo for Evidence.
-func (p *Promises) Collect(ctx context.Context, lease election.Lease, deadline clock.Instant, paused, resumedAgo time.Duration) error {
+func (p *Promises) Collect(
+	ctx context.Context,
+	lease election.Lease,
+	deadline clock.Instant,
+	paused, resumedAgo time.Duration,
+) error {
 	if err := feature.Require(p.cfg.State.FeatureLevel(), feature.Level3, "a failsafe renewal"); err != nil {
 		return err
 	}
@@ -76,10 +88,16 @@ func (p *Promises) Collect(ctx context.Context, lease election.Lease, deadline c
 	}
 	overrun := lease.Overrun(deadline)
 	if g, _ := p.cfg.State.Group(lease.Group()); overrun > 0 && index > max(lease.Epoch(), g.GetLastRenew()) {
-		return refusal("the membership may have changed since the lease expired") // a former voter may have proposed a grant
+		// A former voter may have proposed a grant.
+		return refusal("the membership may have changed since the lease expired")
 	}
 	// The TTL of a request is how long it outlives the lease.
-	req := &pb.PromiseRequest{Group: lease.Group(), Epoch: lease.Epoch(), TtlMs: uint32((overrun + time.Millisecond - 1).Milliseconds()), ConfigurationIndex: index}
+	req := &pb.PromiseRequest{
+		Group:              lease.Group(),
+		Epoch:              lease.Epoch(),
+		TtlMs:              uint32((overrun + time.Millisecond - 1).Milliseconds()),
+		ConfigurationIndex: index,
+	}
 	req.PausedMs = clock.Millis(paused)
 	req.ResumedAgoMs = clock.Millis(resumedAgo)
 	calls, ctx := errgroup.WithContext(ctx)
@@ -112,7 +130,8 @@ func (p *Promises) Give(req *pb.PromiseRequest) error {
 	case g.GetEpoch() > req.GetEpoch(), g.GetEpoch() == req.GetEpoch() && (g.GetRevoked() || g.GetHolder() == ""):
 		return refusal("the epoch was revoked or has ended")
 	case req.GetTtlMs() > 0 && p.cfg.CanGrant():
-		// Otherwise a holder that cannot reach some other voter would delay the grant with each attempt.
+		// Otherwise a holder that cannot reach some other voter would delay the grant with each
+		// attempt.
 		return refusal("the lease has lapsed, and the leader can grant a new one")
 	}
 	if !p.update(req.GetGroup(), func(e *election.Promise, now clock.Instant) bool {
@@ -147,9 +166,11 @@ func (p *Promises) WaitFrom(group string) clock.Instant {
 // Close must succeed before the leader acts on a lease that it has waited out. It fails if a
 // promise was given meanwhile, and otherwise keeps the lease from being revived.
 func (p *Promises) Close(g *pb.Group) bool {
-	return p == nil || g.GetPhase() == pb.GroupPhase_GROUP_PHASE_VACANT || p.update(g.GetName(), func(e *election.Promise, now clock.Instant) bool {
-		return e.Close(g.GetEpoch(), time.Duration(g.GetTtlMs())*time.Millisecond, now)
-	})
+	return p == nil ||
+		g.GetPhase() == pb.GroupPhase_GROUP_PHASE_VACANT ||
+		p.update(g.GetName(), func(e *election.Promise, now clock.Instant) bool {
+			return e.Close(g.GetEpoch(), time.Duration(g.GetTtlMs())*time.Millisecond, now)
+		})
 }
 
 // forgetAfter is far longer than any lease.

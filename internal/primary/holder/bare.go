@@ -19,14 +19,18 @@ import (
 )
 
 const (
-	// defaultBareAfter is for how long a primary must have run without a model until it is told to load it. Some servers load it with
-	// the next request, and a request with other options may be having it loaded anew just now.
+	// defaultBareAfter is for how long a primary must have run without a model until it is told to
+	// load it. Some servers load it with the next request, and a request with other options may be
+	// having it loaded anew just now.
 	defaultBareAfter = 30 * time.Second
-	// bareLoad is how long that may take, in times of that: whoever has a model serves better by then.
+	// bareLoad is how long that may take, in times of that: whoever has a model serves better by
+	// then.
 	bareLoad = 20
-	// bareTries is how many loads in a row must fail: another program may have taken what the first one needed.
+	// bareTries is how many loads in a row must fail: another program may have taken what the first
+	// one needed.
 	bareTries = 3
-	// bareRest is for how long a primary that could load its model is not asked again, whoever unloads it.
+	// bareRest is for how long a primary that could load its model is not asked again, whoever
+	// unloads it.
 	bareRest = 10 * time.Minute
 )
 
@@ -48,7 +52,8 @@ func (e evUnable) apply(m *machine, _ clock.Instant) {
 	m.warnf("epoch %d: the primary has no model, and %s", e.epoch, m.hold.unable)
 }
 
-// unable is why a primary that runs without a model is of no use, empty if it may load it with the next request.
+// unable is why a primary that runs without a model is of no use, empty if it may load it with the
+// next request.
 func (m *machine) unable() string {
 	if m.phase != phaseServing {
 		return ""
@@ -56,14 +61,18 @@ func (m *machine) unable() string {
 	return m.hold.unable
 }
 
-// bare reports whether the instance is the primary and has no model. During a rollout another node may be about to take over.
+// bare reports whether the instance is the primary and has no model. During a rollout another node
+// may be about to take over.
 func bare(s Snapshot) bool {
-	return s.Phase == phaseServing.String() && s.Status.State == pb.InstanceState_INSTANCE_STATE_LIVE && len(s.Status.Models) == 0 &&
+	return s.Phase == phaseServing.String() &&
+		s.Status.State == pb.InstanceState_INSTANCE_STATE_LIVE &&
+		len(s.Status.Models) == 0 &&
 		!rollout.Active(s.Rollout)
 }
 
-// tryBare finds out whether a primary without a model can still load it, if somebody is there who could take over. One whose model
-// was unloaded, as it was idle, looks the same as one that fails each request.
+// tryBare finds out whether a primary without a model can still load it, if somebody is there who
+// could take over. One whose model was unloaded, as it was idle, looks the same as one that fails
+// each request.
 func (l *loop) tryBare(ctx context.Context) {
 	for {
 		select {
@@ -80,13 +89,19 @@ func (l *loop) tryBare(ctx context.Context) {
 	}
 }
 
-// replaceable reports whether another instance would take over. Who has paused the group may have unloaded the model to work on the host.
+// replaceable reports whether another instance would take over. Who has paused the group may have
+// unloaded the model to work on the host.
 func (l *loop) replaceable() bool {
 	g, _ := l.cfg.State.Group(l.cfg.Group)
-	return !g.GetPaused() && !g.GetHeld() && slices.ContainsFunc(l.cfg.State.Instances(l.cfg.Group), func(i *pb.Instance) bool { return i.GetNodeId() != l.cfg.NodeID && ready(i) })
+	return !g.GetPaused() &&
+		!g.GetHeld() &&
+		slices.ContainsFunc(l.cfg.State.Instances(l.cfg.Group), func(i *pb.Instance) bool {
+			return i.GetNodeId() != l.cfg.NodeID && ready(i)
+		})
 }
 
-// loadBare has the primary load its model and reports whether it could. That it cannot is said when it is certain.
+// loadBare has the primary load its model and reports whether it could. That it cannot is said when
+// it is certain.
 func (l *loop) loadBare(ctx context.Context, epoch uint64) bool {
 	for tries := 1; ; tries++ {
 		err := l.loadOnce(ctx, epoch)
@@ -108,10 +123,12 @@ func (l *loop) loadBare(ctx context.Context, epoch uint64) bool {
 
 var errTooLong = errors.New("model load timeout")
 
-// provesUnable reports whether a load has failed for a reason that lies with the server, and not as it waits behind requests.
+// provesUnable reports whether a load has failed for a reason that lies with the server, and not as
+// it waits behind requests.
 func provesUnable(err error) bool {
 	return !slices.ContainsFunc([]error{
-		errOther, context.Canceled, context.DeadlineExceeded, hastate.ErrOutcomeUnknown, preset.ErrBusy, preset.ErrKey, instance.ErrWhichModel,
+		errOther, context.Canceled, context.DeadlineExceeded, hastate.ErrOutcomeUnknown, preset.ErrBusy, preset.ErrKey,
+		instance.ErrWhichModel,
 	}, func(no error) bool { return errors.Is(err, no) })
 }
 
@@ -125,7 +142,9 @@ func (l *loop) loadOnce(ctx context.Context, epoch uint64) error {
 	case <-ctx.Done():
 		return fmt.Errorf("wait for another load: %w", ctx.Err())
 	}
-	err := l.load(ctx, l.Status().Wanted, func(s Snapshot) bool { return s.Phase == phaseServing.String() && s.Epoch == epoch })
+	err := l.load(ctx, l.Status().Wanted, func(s Snapshot) bool {
+		return s.Phase == phaseServing.String() && s.Epoch == epoch
+	})
 	if errors.Is(err, preset.ErrUnsupported) {
 		err = l.cfg.Instance.Canary(ctx) // nobody can tell it to load one: does it answer all the same?
 	}

@@ -14,7 +14,8 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// Canvass says how the instance stands as a candidate: as it was seen last, or as it is now, if that is asked for.
+// Canvass says how the instance stands as a candidate: as it was seen last, or as it is now, if
+// that is asked for.
 func (h *Holder) Canvass(ctx context.Context, req *pb.CanvassRequest) *pb.CanvassResponse {
 	trouble := ""
 	if limit := time.Duration(req.GetProbeMs()) * time.Millisecond; limit != 0 && h.mayProbe() {
@@ -35,7 +36,9 @@ func (h *Holder) Canvass(ctx context.Context, req *pb.CanvassRequest) *pb.Canvas
 	case trouble != "":
 		s.Status.State = pb.InstanceState_INSTANCE_STATE_DOWN
 		reason = trouble
-	case s.Stopping && (s.Status.State == pb.InstanceState_INSTANCE_STATE_LIVE || s.Status.State == pb.InstanceState_INSTANCE_STATE_WARM):
+	case s.Stopping &&
+		(s.Status.State == pb.InstanceState_INSTANCE_STATE_LIVE ||
+			s.Status.State == pb.InstanceState_INSTANCE_STATE_WARM):
 		// It hands over by itself, and not as its clients had nothing of it.
 		s.Status.State = pb.InstanceState_INSTANCE_STATE_DRAINING
 		reason = "the node is stopping"

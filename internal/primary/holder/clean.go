@@ -29,7 +29,8 @@ type cleaning struct {
 	call  int
 	tries int
 	at    clock.Instant
-	// killing: the call is the fence of last resort. soiled: since it began there is another reason.
+	// killing: the call is the fence of last resort. soiled: since it began there is another
+	// reason.
 	killing, soiled bool
 }
 

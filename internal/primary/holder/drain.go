@@ -42,7 +42,8 @@ func (m *machine) drain(now clock.Instant, limit time.Duration, reason, to strin
 // wait, with a third of the default hold time left for the promotion.
 const minShutdownDrain = 20 * time.Second
 
-// followShutdown lets a server that is shutting down finish its requests, and then releases the lease.
+// followShutdown lets a server that is shutting down finish its requests, and then releases the
+// lease.
 func (m *machine) followShutdown(now clock.Instant) {
 	limit := time.Duration(min(m.rec.GetPolicy().GetDrainMs(), hastate.MaxDrainMillis)) * time.Millisecond
 	m.fence.release = true
@@ -69,8 +70,8 @@ func (e evIdle) apply(m *machine, now clock.Instant) {
 	}
 }
 
-// apply takes a drain back while only the gate waits. An instance that was told to end its work never acts under that
-// epoch again.
+// apply takes a drain back while only the gate waits. An instance that was told to end its work
+// never acts under that epoch again.
 func (e evCancelDrain) apply(m *machine, now clock.Instant) {
 	f := &m.fence
 	no := func(format string, args ...any) {
@@ -111,13 +112,21 @@ const reasonCancelled = "an operator canceled the switchover"
 // maxCancelled is how many cancelled switchovers a holder remembers.
 const maxCancelled = 10
 
-// noteCancelled keeps what the history shows of a switchover that was cancelled. The log has no record of it: nothing was granted,
-// and older nodes would not know one.
+// noteCancelled keeps what the history shows of a switchover that was cancelled. The log has no
+// record of it: nothing was granted, and older nodes would not know one.
 func (h *Holder) noteCancelled(d *pb.Drain, epoch uint64, now time.Time) {
 	t := &pb.Transition{
-		Group: h.cfg.Group, Kind: pb.TransitionKind_TRANSITION_KIND_SWITCHOVER, Outcome: pb.TransitionOutcome_TRANSITION_OUTCOME_CANCELLED,
-		From: h.cfg.NodeID, To: d.GetTo(), EpochBefore: epoch, Epoch: epoch, Reason: d.GetReason(), EndedUnixMs: now.UnixMilli(),
-		GrantMs: d.GetForMs(), Detail: reasonCancelled,
+		Group:       h.cfg.Group,
+		Kind:        pb.TransitionKind_TRANSITION_KIND_SWITCHOVER,
+		Outcome:     pb.TransitionOutcome_TRANSITION_OUTCOME_CANCELLED,
+		From:        h.cfg.NodeID,
+		To:          d.GetTo(),
+		EpochBefore: epoch,
+		Epoch:       epoch,
+		Reason:      d.GetReason(),
+		EndedUnixMs: now.UnixMilli(),
+		GrantMs:     d.GetForMs(),
+		Detail:      reasonCancelled,
 	}
 	if h.cfg.Spare { // it may have done so itself
 		t.Detail = "the switchover was canceled"
@@ -127,7 +136,8 @@ func (h *Holder) noteCancelled(d *pb.Drain, epoch uint64, now time.Time) {
 	h.cancelled = append([]*pb.Transition{t}, h.cancelled[:min(len(h.cancelled), maxCancelled-1)]...)
 }
 
-// Cancelled are the newest switchovers from here that were cancelled, the last one first. Nobody may change them.
+// Cancelled are the newest switchovers from here that were cancelled, the last one first. Nobody
+// may change them.
 func (h *Holder) Cancelled() []*pb.Transition {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -161,7 +161,8 @@ type (
 		deadline time.Duration
 		timeout  time.Duration
 	}
-	// actKill calls the fence of last resort. call is a number if that cleans up, 0 if a lease ends.
+	// actKill calls the fence of last resort. call is a number if that cleans up, 0 if a lease
+	// ends.
 	actKill struct {
 		epoch   uint64
 		call    int

@@ -18,7 +18,8 @@ type failsafe struct {
 	active bool
 	// err is why the last attempt failed.
 	err error
-	// paused is the total length of the pauses that failsafe renewals have ended, the last at resumed.
+	// paused is the total length of the pauses that failsafe renewals have ended, the last at
+	// resumed.
 	paused  time.Duration
 	resumed clock.Instant
 }
@@ -51,8 +52,8 @@ type evFailsafe struct {
 	err      error
 }
 
-// failsafeAt is when the voters are asked next: once half of the lease has passed without a renewal.
-// A primary that the log has not announced gets none, so that another one can be.
+// failsafeAt is when the voters are asked next: once half of the lease has passed without a
+// renewal. A primary that the log has not announced gets none, so that another one can be.
 func (m *machine) failsafeAt() clock.Instant {
 	if !m.hasFailsafe || !m.hold.served || m.hold.failsafe.asking || m.phase == phasePaused && !m.pause.revivable {
 		return never
@@ -64,7 +65,12 @@ func (m *machine) tickFailsafe(now clock.Instant) {
 	if now < m.failsafeAt() {
 		return
 	}
-	a := actFailsafe{lease: m.lease, q: now, deadline: m.lease.ValidUntil(), timeout: m.lease.FenceAt(m.hold.margin).Sub(now)}
+	a := actFailsafe{
+		lease:    m.lease,
+		q:        now,
+		deadline: m.lease.ValidUntil(),
+		timeout:  m.lease.FenceAt(m.hold.margin).Sub(now),
+	}
 	if m.phase == phasePaused {
 		a.deadline = now.Add(m.hold.call)
 		a.timeout = m.hold.call
@@ -109,6 +115,11 @@ func (e evFailsafe) apply(m *machine, now clock.Instant) {
 
 func (l *loop) askVoters(a actFailsafe) {
 	l.call(a.timeout, func(ctx context.Context) event {
-		return evFailsafe{epoch: a.lease.Epoch(), q: a.q, deadline: a.deadline, err: l.cfg.Failsafe(ctx, a.lease, a.deadline, a.paused, a.resumedAgo)}
+		return evFailsafe{
+			epoch:    a.lease.Epoch(),
+			q:        a.q,
+			deadline: a.deadline,
+			err:      l.cfg.Failsafe(ctx, a.lease, a.deadline, a.paused, a.resumedAgo),
+		}
 	})
 }

@@ -75,7 +75,8 @@ func (m *machine) abort(now clock.Instant, reason string, release bool) {
 // mayKill reports whether the instance may be killed at the end of the current lease. If the gate
 // is the fence, only an instance that lost the lease because it failed or stopped responding may.
 func (m *machine) mayKill() bool {
-	failed := m.status.State == pb.InstanceState_INSTANCE_STATE_FAILED || m.status.State == pb.InstanceState_INSTANCE_STATE_DOWN
+	failed := m.status.State == pb.InstanceState_INSTANCE_STATE_FAILED ||
+		m.status.State == pb.InstanceState_INSTANCE_STATE_DOWN
 	return m.canKill && (!m.gateFences || m.fence.sick && failed)
 }
 
@@ -85,7 +86,14 @@ func (m *machine) demote(mode pb.DemoteMode, deadline, timeout time.Duration) {
 	m.fence.demoting = true
 	m.fence.demoteAt = never
 	m.fence.clean = !m.hold.promoting
-	m.do(actDemote{epoch: m.lease.Epoch(), call: m.calls, mode: mode, idle: m.fence.idle, deadline: deadline, timeout: timeout})
+	m.do(actDemote{
+		epoch:    m.lease.Epoch(),
+		call:     m.calls,
+		mode:     mode,
+		idle:     m.fence.idle,
+		deadline: deadline,
+		timeout:  timeout,
+	})
 }
 
 // gone reports whether the process that may have been promoted is certainly gone.

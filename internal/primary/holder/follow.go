@@ -23,8 +23,8 @@ type evLooked struct {
 	own *pb.Instance
 	// rollout is the newest of the group, nil if it had none.
 	rollout *pb.Rollout
-	// lost is why the group's former primary was, if this node holds it because of that and there was no calm period
-	// since.
+	// lost is why the group's former primary was, if this node holds it because of that and there
+	// was no calm period since.
 	lost string
 }
 

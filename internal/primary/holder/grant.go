@@ -29,7 +29,8 @@ func (e evNominate) apply(m *machine, now clock.Instant) {
 func (m *machine) refusal(now clock.Instant, req *pb.NominateRequest) string {
 	state := m.status.State
 	forced := req.GetForce()
-	// The record decides: a newer epoch of this node's own lease is that of a deleted group of the same name.
+	// The record decides: a newer epoch of this node's own lease is that of a deleted group of the
+	// same name.
 	switch newest := m.rec.GetEpoch(); {
 	case req.GetNomination() == 0:
 		return "the nomination has no number"
@@ -162,7 +163,9 @@ func (m *machine) reconsider(now clock.Instant) {
 	i := slices.IndexFunc(m.consents, func(c consent) bool { return c.number == g.GetNomination() })
 	if i < 0 && m.moved {
 		m.over = g.GetEpoch()
-		m.warnf("epoch %d was granted to an earlier process of this node that may have run on another host: waiting for its lease to expire", m.over)
+		m.warnf("epoch %d was granted to an earlier process of this node that may have run on another host: "+
+			"waiting for its lease to expire",
+			m.over)
 		return
 	}
 	if i < 0 || g.GetNomination() == 0 {

@@ -28,10 +28,12 @@ type Config struct {
 	// Group is "default" if empty.
 	Group    string
 	Instance Instance
-	// Standby is what the instance does while another one serves. Suspender is needed unless it is hot.
+	// Standby is what the instance does while another one serves. Suspender is needed unless it is
+	// hot.
 	Standby   instance.Standby
 	Suspender instance.Suspender
-	// Spare is set if the instance is on spare GPUs. It is then woken and suspended by others: see Join and Rest.
+	// Spare is set if the instance is on spare GPUs. It is then woken and suspended by others: see
+	// Join and Rest.
 	Spare bool
 	// Preload is set if the server loads its configured model only when it is told to.
 	Preload bool
@@ -50,15 +52,22 @@ type Config struct {
 	// Requests may be nil: then only the instance knows what it has to finish.
 	Requests Requests
 	// Failsafe collects a promise from every voter when renewals do not commit. It may be nil.
-	Failsafe func(ctx context.Context, lease election.Lease, deadline clock.Instant, paused, resumedAgo time.Duration) error
+	Failsafe func(
+		ctx context.Context,
+		lease election.Lease,
+		deadline clock.Instant,
+		paused, resumedAgo time.Duration,
+	) error
 	// DiskTrouble reports that this node's disk is slow or down. It must not block, and may be nil.
 	DiskTrouble func() bool
 	// MaxPause is how long running requests wait for the next grant after a lapse. It must be 0
 	// unless the gate is the fence.
 	MaxPause time.Duration
-	// DemoteAborts is set if Demote ends the instance's work. It is then put off while requests are paused.
+	// DemoteAborts is set if Demote ends the instance's work. It is then put off while requests are
+	// paused.
 	DemoteAborts bool
-	// Moved: a former process of this node may have run beside another instance, which nobody can silence from here.
+	// Moved: a former process of this node may have run beside another instance, which nobody can
+	// silence from here.
 	Moved bool
 	// BareAfter is after what time a primary without a model is told to load it; 0: 30 s.
 	BareAfter time.Duration
@@ -94,7 +103,8 @@ type Holder struct {
 	loading chan struct{}
 	// wakeRequested has a token when standby.wake was set.
 	wakeRequested chan struct{}
-	// ctx ends all calls; it ends after Run's own. Run sets it before anything is known of the instance.
+	// ctx ends all calls; it ends after Run's own. Run sets it before anything is known of the
+	// instance.
 	ctx context.Context
 
 	// mu guards all below.
@@ -103,7 +113,8 @@ type Holder struct {
 	standby standby
 	// warmedAt is when NoteWarmed was last called, or 0 if the cache is not known to be warm.
 	warmedAt clock.Instant
-	// cancelled are the newest drains that were taken back, the last one first; at most maxCancelled.
+	// cancelled are the newest drains that were taken back, the last one first; at most
+	// maxCancelled.
 	cancelled []*pb.Transition
 	// news is closed, and replaced, when snap changes.
 	news chan struct{}
@@ -125,15 +136,19 @@ func New(cfg Config) (*Holder, error) {
 	}
 	switch {
 	case cfg.NodeID == "" || len(cfg.NodeID) > hastate.MaxNameBytes:
-		return nil, fmt.Errorf("%w: node id %q must have 1 to %d bytes", hastate.ErrInvalid, cfg.NodeID, hastate.MaxNameBytes)
+		return nil, fmt.Errorf("%w: node id %q must have 1 to %d bytes",
+			hastate.ErrInvalid, cfg.NodeID, hastate.MaxNameBytes)
 	case len(cfg.Group) > hastate.MaxNameBytes:
-		return nil, fmt.Errorf("%w: group %q must have at most %d bytes", hastate.ErrInvalid, cfg.Group, hastate.MaxNameBytes)
+		return nil, fmt.Errorf("%w: group %q must have at most %d bytes",
+			hastate.ErrInvalid, cfg.Group, hastate.MaxNameBytes)
 	case len(cfg.Address) > hastate.MaxURIBytes:
-		return nil, fmt.Errorf("%w: address of the instance must have at most %d bytes", hastate.ErrInvalid, hastate.MaxURIBytes)
+		return nil, fmt.Errorf("%w: address of the instance must have at most %d bytes",
+			hastate.ErrInvalid, hastate.MaxURIBytes)
 	case cfg.Instance == nil || cfg.State == nil || cfg.Proposer == nil:
 		return nil, fmt.Errorf("%w: a holder needs an instance, the state and a proposer", hastate.ErrInvalid)
 	case cfg.Standby.Suspends() && cfg.Suspender == nil:
-		return nil, fmt.Errorf("%w: standby mode %s needs an instance that implements instance.Suspender", hastate.ErrInvalid, cfg.Standby)
+		return nil, fmt.Errorf("%w: standby mode %s needs an instance that implements instance.Suspender",
+			hastate.ErrInvalid, cfg.Standby)
 	}
 	if err := cfg.Profile.Validate(); err != nil {
 		return nil, fmt.Errorf("%w: profile %q: %w", hastate.ErrInvalid, cfg.Profile.Name, err)
@@ -221,9 +236,9 @@ func (h *Holder) Nominate(ctx context.Context, req *pb.NominateRequest) *pb.Nomi
 	}
 }
 
-// awaitClean waits until the instance is no longer unclean, or Demote has failed: then a nomination that
-// was refused for that is worth another question. That the group was ever granted
-// may be news to this node, and the Demote that follows takes no time.
+// awaitClean waits until the instance is no longer unclean, or Demote has failed: then a nomination
+// that was refused for that is worth another question. That the group was ever granted may be news
+// to this node, and the Demote that follows takes no time.
 func (h *Holder) awaitClean(ctx context.Context) bool {
 	for {
 		s, news := h.watchSnapshot()
@@ -260,8 +275,8 @@ func (h *Holder) Fence(ctx context.Context, req *pb.FenceRequest) *pb.FenceRespo
 	return got.(*pb.FenceResponse)
 }
 
-// CancelDrain takes back a drain that a Fence has begun: the instance goes on serving under its epoch. That is possible
-// as long as it was told nothing, and only its gate waits.
+// CancelDrain takes back a drain that a Fence has begun: the instance goes on serving under its
+// epoch. That is possible as long as it was told nothing, and only its gate waits.
 func (h *Holder) CancelDrain(ctx context.Context, req *pb.CancelDrainRequest) *pb.CancelDrainResponse {
 	id := h.ids.Add(1)
 	drain := h.Draining()
@@ -288,15 +303,19 @@ func (h *Holder) Draining() *pb.Drain {
 		requests = uint64(h.cfg.Requests.Running()) //nolint:gosec // a count
 	}
 	return &pb.Drain{
-		Group: s.Group, NodeId: s.NodeID, To: s.Drain.To, Reason: s.Drain.Reason, Requests: uint32(min(requests, math.MaxUint32)),
-		ForMs: clock.Millis(now.Sub(s.Drain.Since)), LeftMs: clock.Millis(max(s.Drain.End.Sub(now), 0)),
+		Group:    s.Group,
+		NodeId:   s.NodeID,
+		To:       s.Drain.To,
+		Reason:   s.Drain.Reason,
+		Requests: uint32(min(requests, math.MaxUint32)),
+		ForMs:    clock.Millis(now.Sub(s.Drain.Since)),
+		LeftMs:   clock.Millis(max(s.Drain.End.Sub(now), 0)),
 	}
 }
 
-// Handoff gives up the lease in good order, and for good: running work may
-// finish for as long as drain says, then the group is released so that another
-// node takes over. From now on this node takes no lease. reason is for the history: election.ReasonStopping if the stop is
-// planned.
+// Handoff gives up the lease in good order, and for good: running work may finish for as long as
+// drain says, then the group is released so that another node takes over. From now on this node
+// takes no lease. reason is for the history: election.ReasonStopping if the stop is planned.
 func (h *Holder) Handoff(ctx context.Context, drain time.Duration, reason string) error {
 	id := h.ids.Add(1)
 	if _, err := h.ask(ctx, id, evHandoff{id: id, drain: drain, reason: reason}); err != nil {
@@ -367,7 +386,8 @@ func (h *Holder) prepare(ctx context.Context, req *pb.NominateRequest) error {
 	case <-h.exit:
 		return hastate.ErrClosed
 	}
-	// A large model takes longer than a nomination waits, and a load that is cut has to begin anew: it goes on, for the next one.
+	// A large model takes longer than a nomination waits, and a load that is cut has to begin anew:
+	// it goes on, for the next one.
 	ready := make(chan error, 1)
 	go func() {
 		defer func() { <-h.loading }()

@@ -49,7 +49,8 @@ type loop struct {
 	cancelPromote context.CancelFunc
 	cancelDemote  context.CancelFunc
 	stopWaiting   context.CancelFunc
-	// bared has room for one: the primary has no model. Each renewal would wake who waits for that in the snapshot.
+	// bared has room for one: the primary has no model. Each renewal would wake who waits for that
+	// in the snapshot.
 	bared chan struct{}
 	wg    sync.WaitGroup
 }
@@ -139,7 +140,9 @@ func (l *loop) run(ctx context.Context) {
 func (l *loop) reportDue() {
 	if i := l.report.due(l.cfg.Clock.Now()); i != nil {
 		l.call(reportTimeout, func(ctx context.Context) event {
-			res, err := l.cfg.Proposer.Propose(ctx, &pb.Command{Op: &pb.Command_ReportInstance{ReportInstance: &pb.ReportInstance{Instance: i}}})
+			res, err := l.cfg.Proposer.Propose(ctx, &pb.Command{
+				Op: &pb.Command_ReportInstance{ReportInstance: &pb.ReportInstance{Instance: i}},
+			})
 			return evReported{ok: err == nil && res.GetCode() == pb.ResultCode_RESULT_CODE_OK}
 		})
 	}
@@ -206,12 +209,29 @@ func (l *loop) step(ev event) {
 func (l *loop) publishSnapshot() {
 	m := l.m
 	s := Snapshot{
-		Group: l.cfg.Group, NodeID: l.cfg.NodeID, Phase: m.phase.String(), Role: l.role, Epoch: m.lease.Epoch(),
-		Known: m.known, Status: m.status, Guarded: m.canKill || m.gateFences || m.info.Has(pb.Capability_CAPABILITY_LEASE), Stopping: m.stopping, UnwillingUntil: m.unwillingUntil, Reason: m.ended,
-		Unclean: m.clean.needed && m.clean.epoch > 0, Rollout: m.rollout, Lacks: m.lacks(), Unable: m.unable(),
-		Restarts: m.restarts, BackoffCause: m.backoffCause, PromoteError: cmp.Or(m.promoteErr, m.wakeErr), NeverRan: m.status.Stopped && !m.wasReady,
-		FirstEpoch: m.pause.first, Failsafe: m.held() && m.hold.failsafe.active,
-		Unfenced: m.unfenced(), Wanted: rollout.Wanted(m.rec, m.rollout, m.node, m.status.Model.GetDigest()),
+		Group:          l.cfg.Group,
+		NodeID:         l.cfg.NodeID,
+		Phase:          m.phase.String(),
+		Role:           l.role,
+		Epoch:          m.lease.Epoch(),
+		Known:          m.known,
+		Status:         m.status,
+		Guarded:        m.canKill || m.gateFences || m.info.Has(pb.Capability_CAPABILITY_LEASE),
+		Stopping:       m.stopping,
+		UnwillingUntil: m.unwillingUntil,
+		Reason:         m.ended,
+		Unclean:        m.clean.needed && m.clean.epoch > 0,
+		Rollout:        m.rollout,
+		Lacks:          m.lacks(),
+		Unable:         m.unable(),
+		Restarts:       m.restarts,
+		BackoffCause:   m.backoffCause,
+		PromoteError:   cmp.Or(m.promoteErr, m.wakeErr),
+		NeverRan:       m.status.Stopped && !m.wasReady,
+		FirstEpoch:     m.pause.first,
+		Failsafe:       m.held() && m.hold.failsafe.active,
+		Unfenced:       m.unfenced(),
+		Wanted:         rollout.Wanted(m.rec, m.rollout, m.node, m.status.Model.GetDigest()),
 	}
 	if m.held() {
 		s.ValidUntil = m.lease.ValidUntil()
@@ -348,12 +368,22 @@ func outcomeOf(res *pb.Result, err error) outcome {
 func (l *loop) renew(a actRenew) {
 	cmd := &pb.Command{Op: &pb.Command_Renew{Renew: &pb.RenewBatch{
 		Holder: l.cfg.NodeID, Items: []*pb.RenewBatch_Item{{
-			Group: l.cfg.Group, Epoch: a.epoch, AfterFailsafe: a.afterFailsafe, PausedMs: clock.Millis(a.paused), ResumedAgoMs: clock.Millis(a.resumedAgo),
+			Group:         l.cfg.Group,
+			Epoch:         a.epoch,
+			AfterFailsafe: a.afterFailsafe,
+			PausedMs:      clock.Millis(a.paused),
+			ResumedAgoMs:  clock.Millis(a.resumedAgo),
 		}},
 	}}}
 	l.call(a.timeout, func(ctx context.Context) event {
 		res, err := l.cfg.Proposer.Propose(ctx, cmd)
-		ev := evRenewed{epoch: a.epoch, q: a.q, outcome: outcomeOf(res, err), newest: res.GetEpoch(), afterFailsafe: a.afterFailsafe}
+		ev := evRenewed{
+			epoch:         a.epoch,
+			q:             a.q,
+			outcome:       outcomeOf(res, err),
+			newest:        res.GetEpoch(),
+			afterFailsafe: a.afterFailsafe,
+		}
 		for _, r := range res.GetRefused() {
 			if err == nil && r.GetGroup() == l.cfg.Group {
 				ev.outcome = refused
@@ -389,7 +419,12 @@ func (l *loop) watch(ctx context.Context) {
 		}
 		l.log.Warn("the instance's status watch stopped", "error", err)
 		if tries >= 2 {
-			l.tell(ctx, evStatus{status: Status{State: pb.InstanceState_INSTANCE_STATE_DOWN, Reason: input.RecordText("cannot watch the instance: " + hastate.Reason(err))}})
+			l.tell(ctx, evStatus{
+				status: Status{
+					State:  pb.InstanceState_INSTANCE_STATE_DOWN,
+					Reason: input.RecordText("cannot watch the instance: " + hastate.Reason(err)),
+				},
+			})
 		}
 		if retry.Sleep(ctx, retry.Delay(tries, firstRetry, lastRetry)) != nil {
 			return

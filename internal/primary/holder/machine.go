@@ -54,8 +54,8 @@ const (
 	// phaseFenced: the instance is silent; the epoch waits to be handed over or
 	// released in the log.
 	phaseFenced
-	// phasePaused: the lease has lapsed and the gate relays nothing, but the instance is not demoted
-	// and the epoch is not released. See pause.
+	// phasePaused: the lease has lapsed and the gate relays nothing, but the instance is not
+	// demoted and the epoch is not released. See pause.
 	phasePaused
 )
 
@@ -109,13 +109,15 @@ type machine struct {
 	stopping bool
 	// leaving is why the node stops in good order; empty: it does not.
 	leaving string
-	// failures counts failed promotions since one succeeded, ownFailures those of them since the instance was down last.
+	// failures counts failed promotions since one succeeded, ownFailures those of them since the
+	// instance was down last.
 	failures, ownFailures int
 	unwillingUntil        clock.Instant
 	// backoffCause is the failure that started the back-off. promoteErr: see Snapshot.PromoteError.
 	backoffCause, promoteErr string
 	restarts                 int
-	// wakeErr is why a suspended standby could not be woken, until it is READY. wasReady is set once it has been.
+	// wakeErr is why a suspended standby could not be woken, until it is READY. wasReady is set
+	// once it has been.
 	wakeErr  string
 	wasReady bool
 
@@ -194,7 +196,8 @@ type fence struct {
 	// begun is when it began to drain, end when running work is cut, to who is said to take over.
 	begun, end clock.Instant
 	to         string
-	// waiting: the gate is waited for, in the wait number call, and the instance was told nothing. idle: that has ended well.
+	// waiting: the gate is waited for, in the wait number call, and the instance was told nothing.
+	// idle: that has ended well.
 	waiting, idle bool
 	// inLog: the log has moved past the epoch; there is nothing to release.
 	inLog bool
@@ -289,8 +292,8 @@ func (m *machine) tickHeld(now clock.Instant) {
 			interval = m.pace(interval)
 		}
 		h.nextRenew = now.Add(interval)
-		// It counts, from q, for as long as the lease lasts without it. One that is sent shortly before that end is given
-		// more time: those before it may extend the lease meanwhile.
+		// It counts, from q, for as long as the lease lasts without it. One that is sent shortly
+		// before that end is given more time: those before it may extend the lease meanwhile.
 		timeout := max(m.lease.FenceAt(h.margin).Sub(now), h.call)
 		m.do(h.failsafe.report(actRenew{epoch: m.lease.Epoch(), q: now, timeout: timeout}))
 	}

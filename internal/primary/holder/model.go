@@ -27,7 +27,8 @@ const (
 	firstLoadRetry, lastLoadRetry = time.Second, 5 * time.Minute
 )
 
-// asks is the model that the instance is promoted with: the one that it has, if that will do because of a rollout.
+// asks is the model that the instance is promoted with: the one that it has, if that will do
+// because of a rollout.
 func (m *machine) asks() *pb.ModelRef {
 	for _, ref := range rollout.Fit(m.rec, m.rollout) {
 		if ref.GetDigest() == m.status.Model.GetDigest() {
@@ -39,7 +40,8 @@ func (m *machine) asks() *pb.ModelRef {
 
 func (e evLoadFailed) apply(m *machine, _ clock.Instant) { m.unloaded = e }
 
-// lacks is why the instance does not have the model that it should, empty if it has or if that is under way.
+// lacks is why the instance does not have the model that it should, empty if it has or if that is
+// under way.
 func (m *machine) lacks() string {
 	has := m.status.Model.GetDigest()
 	want := rollout.Wanted(m.rec, m.rollout, m.node, has).GetDigest()
@@ -81,7 +83,9 @@ func (h *Holder) toLoad(s Snapshot) *pb.ModelRef {
 	}
 	started := s.Status.Started.GetDigest()
 	has := cmp.Or(s.Status.Model.GetDigest(), started)
-	if s.Lacks != "" && s.Status.State != pb.InstanceState_INSTANCE_STATE_FAILED && rollout.Enough(s.Rollout, has, want.GetDigest()) {
+	if s.Lacks != "" &&
+		s.Status.State != pb.InstanceState_INSTANCE_STATE_FAILED &&
+		rollout.Enough(s.Rollout, has, want.GetDigest()) {
 		return nil
 	}
 	told := order.GetState() == pb.RolloutInstanceState_ROLLOUT_INSTANCE_STATE_LOADING
@@ -100,7 +104,8 @@ func (h *Holder) toLoad(s Snapshot) *pb.ModelRef {
 		loads = other || told
 	case pb.InstanceState_INSTANCE_STATE_LIVE:
 		loads = true
-	case pb.InstanceState_INSTANCE_STATE_DOWN, pb.InstanceState_INSTANCE_STATE_FAILED, pb.InstanceState_INSTANCE_STATE_LOADING:
+	case pb.InstanceState_INSTANCE_STATE_DOWN, pb.InstanceState_INSTANCE_STATE_FAILED,
+		pb.InstanceState_INSTANCE_STATE_LOADING:
 		loads = other && started != "" // with what it was started with it may never be ready
 	}
 	if !loads {
@@ -136,7 +141,8 @@ func (l *loop) keepModel(ctx context.Context) {
 			continue
 		}
 		limited, cancel := context.WithTimeout(ctx, retry.Delay(tries, firstLoadRetry, lastLoadRetry))
-		l.until(limited, func(s Snapshot) bool { return s.Wanted.GetDigest() != want.GetDigest() }) // whatever becomes of the instance
+		// Whatever becomes of the instance.
+		l.until(limited, func(s Snapshot) bool { return s.Wanted.GetDigest() != want.GetDigest() })
 		cancel()
 		tries++
 	}
@@ -147,22 +153,25 @@ var errOther = errors.New("the instance no longer needs this model, or is busy")
 
 // BalancedRequests is implemented by Requests that also reach the instance while it is a standby.
 type BalancedRequests interface {
-	// Cordon admits none of those requests until restore is called, and waits until they end or ctx does.
+	// Cordon admits none of those requests until restore is called, and waits until they end or ctx
+	// does.
 	Cordon(ctx context.Context) (restore func())
 	// Withdraw drains those requests, and admits none until restore is called.
 	Withdraw(ctx context.Context, timeout time.Duration) (restore func())
 }
 
-// cordon lets balanced requests finish in place before a rollout replaces the model. A stream continues
-// only on its own version, so moved streams would pile up on that version's last server, and be cut there.
-// It uses at most half of the rollout's time, and none while the group has no primary.
+// cordon lets balanced requests finish in place before a rollout replaces the model. A stream
+// continues only on its own version, so moved streams would pile up on that version's last server,
+// and be cut there. It uses at most half of the rollout's time, and none while the group has no
+// primary.
 func (l *loop) cordon(ctx context.Context, balanced BalancedRequests, stays func(Snapshot) bool) (restore func()) {
 	r := l.Status().Rollout
 	if !rollout.Active(r) {
 		return func() {}
 	}
 	step := time.Duration(r.GetPlan().GetStepMs()) * time.Millisecond
-	share := time.Duration(r.GetPlan().GetWholeMs()) * time.Millisecond / time.Duration(max(1, len(l.cfg.State.Instances(l.cfg.Group))))
+	share := time.Duration(r.GetPlan().GetWholeMs()) * time.Millisecond /
+		time.Duration(max(1, len(l.cfg.State.Instances(l.cfg.Group))))
 	var watch sync.WaitGroup
 	defer watch.Wait()
 	ctx, cancel := context.WithTimeout(ctx, min(step, share)/2)
@@ -201,7 +210,8 @@ func (l *loop) bring(ctx context.Context, want *pb.ModelRef) error {
 			return errOther
 		}
 		g, _ := l.cfg.State.Group(l.cfg.Group)
-		defer balanced.Withdraw(ctx, time.Duration(cmp.Or(g.GetPolicy().GetDrainMs(), hastate.DefaultDrainMillis))*time.Millisecond)()
+		defer balanced.Withdraw(ctx,
+			time.Duration(cmp.Or(g.GetPolicy().GetDrainMs(), hastate.DefaultDrainMillis))*time.Millisecond)()
 	}
 	if l.toLoad(l.Status()).GetDigest() != want.GetDigest() {
 		return errOther // whoever had the turn before has done it
@@ -213,7 +223,8 @@ func (l *loop) bring(ctx context.Context, want *pb.ModelRef) error {
 	return l.settled(want, stays)
 }
 
-// load has the instance load a model, and ends that with errOther when it does not stay as it was. The caller has the turn.
+// load has the instance load a model, and ends that with errOther when it does not stay as it was.
+// The caller has the turn.
 func (h *Holder) load(ctx context.Context, want *pb.ModelRef, stays func(Snapshot) bool) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -235,8 +246,8 @@ func free(s Snapshot) bool {
 	return (s.Phase == phaseIdle.String() || s.Phase == phaseFenced.String()) && !s.Stopping
 }
 
-// makeReady brings an instance that may be nominated to READY, with the model that the group wants, if it can be told to. The caller
-// has the turn.
+// makeReady brings an instance that may be nominated to READY, with the model that the group wants,
+// if it can be told to. The caller has the turn.
 func (h *Holder) makeReady() error {
 	s := h.Status()
 	if !h.preparable(s) {
@@ -254,7 +265,9 @@ func (h *Holder) makeReady() error {
 	}
 	if err != nil {
 		if !errors.Is(err, errOther) { // maybe nobody waits any more
-			h.log.Warn("the instance was nominated but could not be made ready", "model", want.GetDigest(), "error", err)
+			h.log.Warn("the instance was nominated but could not be made ready",
+				"model", want.GetDigest(),
+				"error", err)
 		}
 		return err
 	}
@@ -276,11 +289,13 @@ func (l *loop) settled(want *pb.ModelRef, stays func(Snapshot) bool) error {
 	var last Snapshot
 	ended := l.until(ctx, func(s Snapshot) bool {
 		last = s
-		return !stays(s) || s.Status.State == pb.InstanceState_INSTANCE_STATE_READY && s.Status.Model.GetDigest() == want.GetDigest()
+		return !stays(s) ||
+			s.Status.State == pb.InstanceState_INSTANCE_STATE_READY && s.Status.Model.GetDigest() == want.GetDigest()
 	})
 	switch {
 	case !ended:
-		return fmt.Errorf("%w: the model was loaded, but the instance is %s with model %q after %v", hastate.ErrPrecondition,
+		return fmt.Errorf("%w: the model was loaded, but the instance is %s with model %q after %v",
+			hastate.ErrPrecondition,
 			stateName(last.Status.State), cmp.Or(last.Status.Model.GetDigest(), "unknown"), settleTime)
 	case !stays(last):
 		return errOther
@@ -308,11 +323,16 @@ func (h *Holder) until(ctx context.Context, fits func(Snapshot) bool) bool {
 func (l *loop) refuse(ctx context.Context, want *pb.ModelRef, why error) bool {
 	s := l.Status()
 	o := l.order(s)
-	if o.GetState() != pb.RolloutInstanceState_ROLLOUT_INSTANCE_STATE_LOADING || o.GetDesired().GetDigest() != want.GetDigest() {
+	if o.GetState() != pb.RolloutInstanceState_ROLLOUT_INSTANCE_STATE_LOADING ||
+		o.GetDesired().GetDigest() != want.GetDigest() {
 		return false
 	}
 	cmd := &pb.Command{Op: &pb.Command_RefuseModel{RefuseModel: &pb.RefuseModel{
-		Group: l.cfg.Group, Number: s.Rollout.GetNumber(), NodeId: l.cfg.NodeID, Digest: want.GetDigest(), Reason: input.RecordText(hastate.Reason(why)),
+		Group:  l.cfg.Group,
+		Number: s.Rollout.GetNumber(),
+		NodeId: l.cfg.NodeID,
+		Digest: want.GetDigest(),
+		Reason: input.RecordText(hastate.Reason(why)),
 	}}}
 	for tries := 0; ctx.Err() == nil; tries++ {
 		limited, cancel := context.WithTimeout(ctx, reportTimeout)

@@ -37,15 +37,25 @@ func (l *loop) promote(a actPromote) {
 			return ev
 		case lease <= age: // by that reading the lease is over
 			ev.late = true
-			ev.err = fmt.Errorf("cannot read the instance's clock in time: the latest reading is %v old, and the lease has %v left", age.Round(time.Millisecond), left.Round(time.Millisecond))
+			ev.err = fmt.Errorf(
+				"cannot read the instance's clock in time: the latest reading is %v old, and the lease has %v left",
+				age.Round(time.Millisecond), left.Round(time.Millisecond),
+			)
 			return ev
 		}
-		ev.model, ev.err = l.cfg.Instance.Promote(ctx, Promotion{Group: l.cfg.Group, Epoch: ev.epoch, Lease: lease, Clock: reading, Model: a.model})
+		ev.model, ev.err = l.cfg.Instance.Promote(ctx, Promotion{
+			Group: l.cfg.Group,
+			Epoch: ev.epoch,
+			Lease: lease,
+			Clock: reading,
+			Model: a.model,
+		})
 		return ev
 	})
 }
 
-// readClock reads the server's clock. To wait for a newer reading takes of the lease; half of what is left is for the order.
+// readClock reads the server's clock. To wait for a newer reading takes of the lease; half of what
+// is left is for the order.
 func (l *loop) readClock(ctx context.Context, a actPromote) (reading uint64, age time.Duration, err error) {
 	left := a.lease.FenceAt(a.margin).Sub(l.cfg.Clock.Now())
 	ctx, cancel := context.WithTimeout(ctx, max(left, 0)/2)
@@ -62,9 +72,10 @@ func (l *loop) readAhead() {
 	})
 }
 
-// oldestReading is how old a reading of the server's clock may be. The time since then is added to what is left of the lease, which
-// the server counts from the reading: it passes on both clocks. They may go at different rates, so that an older one
-// is asked for anew, or counts as if it had this age. The answer to each Promote brings one, which is new enough for the next renewal.
+// oldestReading is how old a reading of the server's clock may be. The time since then is added to
+// what is left of the lease, which the server counts from the reading: it passes on both clocks.
+// They may go at different rates, so that an older one is asked for anew, or counts as if it had
+// this age. The answer to each Promote brings one, which is new enough for the next renewal.
 func oldestReading(a actPromote) time.Duration { return a.lease.TTL() / 2 }
 
 func (l *loop) demote(a actDemote) {
@@ -73,7 +84,13 @@ func (l *loop) demote(a actDemote) {
 		l.cfg.Requests.Cut() // the server may end an answer as if it were whole: the client must see that it is not
 	}
 	l.cancelDemote = l.call(a.timeout, func(ctx context.Context) event {
-		err := l.cfg.Instance.Demote(ctx, Demotion{Group: l.cfg.Group, Epoch: a.epoch, Mode: a.mode, Deadline: a.deadline, Idle: a.idle})
+		err := l.cfg.Instance.Demote(ctx, Demotion{
+			Group:    l.cfg.Group,
+			Epoch:    a.epoch,
+			Mode:     a.mode,
+			Deadline: a.deadline,
+			Idle:     a.idle,
+		})
 		return evDemoted{epoch: a.epoch, call: a.call, err: err}
 	})
 }

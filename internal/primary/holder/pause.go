@@ -22,7 +22,8 @@ type pause struct {
 	model string
 	// next is the epoch under which the requests continue once the instance is promoted.
 	next uint64
-	// revivable is set if the disks may allow no new grant, so that failsafe renewals are still tried.
+	// revivable is set if the disks may allow no new grant, so that failsafe renewals are still
+	// tried.
 	revivable bool
 }
 
@@ -33,7 +34,12 @@ func (m *machine) lapse(now clock.Instant) {
 		m.warnf("epoch %d: the failsafe renewal failed: %v", m.lease.Epoch(), err)
 	}
 	if m.maxPause > 0 && m.phase == phaseServing && !m.hold.counted() {
-		m.pause = pause{first: m.pause.first, epoch: m.lease.Epoch(), until: now.Add(m.maxPause), model: m.status.Model.GetDigest()}
+		m.pause = pause{
+			first: m.pause.first,
+			epoch: m.lease.Epoch(),
+			until: now.Add(m.maxPause),
+			model: m.status.Model.GetDigest(),
+		}
 		m.pause.revivable = m.hold.failsafe.active || m.diskTrouble != nil && m.diskTrouble()
 		if m.pause.revivable || m.demoteAborts {
 			m.phase = phasePaused
@@ -102,7 +108,8 @@ func (s Snapshot) continues(epoch uint64) bool {
 	return s.FirstEpoch != 0 && s.FirstEpoch <= epoch && epoch <= s.Epoch
 }
 
-// AwaitLease waits while the requests of an epoch are paused, and reports whether Holds is true for it.
+// AwaitLease waits while the requests of an epoch are paused, and reports whether Holds is true for
+// it.
 func (h *Holder) AwaitLease(ctx context.Context, epoch uint64) bool {
 	for {
 		s, news := h.watchSnapshot()

@@ -24,8 +24,8 @@ func (h *Holder) needsPreload(s Snapshot) bool {
 		s.Wanted == nil && !g.GetPaused() && (h.cfg.Current == nil || h.cfg.Current())
 }
 
-// keepPreloaded loads the configured model on a hot standby, so that it serves balanced requests and
-// takes over without a load.
+// keepPreloaded loads the configured model on a hot standby, so that it serves balanced requests
+// and takes over without a load.
 func (l *loop) keepPreloaded(ctx context.Context) {
 	backoff := retry.Backoff{First: firstLoadRetry, Max: lastLoadRetry}
 	wait := standbyCheck

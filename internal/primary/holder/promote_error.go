@@ -18,7 +18,8 @@ func (m *machine) notePromoteError(now clock.Instant, e evPromoted, err error) {
 	}
 }
 
-// backoffReason explains a back-off. It has no semicolon, which separates the refusals of several nodes.
+// backoffReason explains a back-off. It has no semicolon, which separates the refusals of several
+// nodes.
 func backoffReason(cause string) string {
 	return input.RecordText(reasonBackoff + ": " + strings.ReplaceAll(cause, ";", ","))
 }

@@ -12,7 +12,8 @@ func (h *Holder) Join() {
 	h.standby.suspending = false
 }
 
-// Rest undoes Join, unless the spare has the lease or may be about to get it. It reports whether it did.
+// Rest undoes Join, unless the spare has the lease or may be about to get it. It reports whether it
+// did.
 func (h *Holder) Rest() bool {
 	g, _ := h.cfg.State.Group(h.cfg.Group)
 	h.mu.Lock()

@@ -71,7 +71,9 @@ func (e evWakeFailed) apply(m *machine, now clock.Instant) {
 func (h *Holder) Awake() bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return h.snap.Status.State == pb.InstanceState_INSTANCE_STATE_READY && !h.standby.suspending && h.standby.unneededSince == 0
+	return h.snap.Status.State == pb.InstanceState_INSTANCE_STATE_READY &&
+		!h.standby.suspending &&
+		h.standby.unneededSince == 0
 }
 
 // StandbyMode is the configured mode.
@@ -152,7 +154,8 @@ func (h *Holder) reserve(req *pb.NominateRequest) (w *wake, refusal string) {
 	g, _ := h.cfg.State.Group(h.cfg.Group)
 	p := g.GetPolicy()
 	now := h.cfg.Clock.Now()
-	timeouts := time.Duration(p.GetDrainMs())*time.Millisecond + 2*time.Duration(p.GetPromoteTimeoutMs())*time.Millisecond
+	timeouts := time.Duration(p.GetDrainMs())*time.Millisecond +
+		2*time.Duration(p.GetPromoteTimeoutMs())*time.Millisecond
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	b := &h.standby

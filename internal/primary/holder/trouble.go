@@ -40,8 +40,11 @@ func (e evStatus) apply(m *machine, now clock.Instant) {
 				m.backOff(now, why) // that it is down may be known before the call has failed
 			}
 			m.fence.sick = true
-			m.abort(now, why, len(m.fence.waiters) == 0) // who waits for the end of a drain hands over sooner than it is released
-		} else if m.phase == phaseServing && m.hold.sawReady && e.status.State == pb.InstanceState_INSTANCE_STATE_DRAINING {
+			// Who waits for the end of a drain hands over sooner than it is released.
+			m.abort(now, why, len(m.fence.waiters) == 0)
+		} else if m.phase == phaseServing &&
+			m.hold.sawReady &&
+			e.status.State == pb.InstanceState_INSTANCE_STATE_DRAINING {
 			m.followShutdown(now)
 		}
 	case phaseFencing:
@@ -51,8 +54,9 @@ func (e evStatus) apply(m *machine, now clock.Instant) {
 	}
 }
 
-// comeBack: what the instance could not be told while it was down it is told at once. Nor does it back off for long over what another process has
-// failed, unless that ended at its first failure: one that ends in each promotion would be tried again and again.
+// comeBack: what the instance could not be told while it was down it is told at once. Nor does it
+// back off for long over what another process has failed, unless that ended at its first failure:
+// one that ends in each promotion would be tried again and again.
 func (m *machine) comeBack(now clock.Instant) {
 	if m.ownFailures > 1 {
 		m.unwillingUntil = min(m.unwillingUntil, now.Add(firstBackoff))
@@ -109,7 +113,8 @@ func (m *machine) trouble() string {
 		return why("the instance is down")
 	case s.Epoch > m.lease.Epoch():
 		return fmt.Sprintf("the instance has seen epoch %d", s.Epoch)
-	case serving && m.hold.sawReady && s.State == pb.InstanceState_INSTANCE_STATE_LOADING && len(s.Models) == 0: // see observe
+	case serving && m.hold.sawReady && s.State == pb.InstanceState_INSTANCE_STATE_LOADING && len(s.Models) == 0:
+		// See observe.
 		return why("the instance was restarted")
 	case serving && m.hold.sawEpoch && s.Epoch != m.lease.Epoch():
 		return why("the instance has lost its epoch: it was restarted")
@@ -117,8 +122,8 @@ func (m *machine) trouble() string {
 	return ""
 }
 
-// ailing is for how long the instance had been in trouble when that was certain, 0 if it is not the instance that ends the
-// lease: its clients have waited since.
+// ailing is for how long the instance had been in trouble when that was certain, 0 if it is not the
+// instance that ends the lease: its clients have waited since.
 func (m *machine) ailing() time.Duration {
 	switch s := m.status; {
 	case !m.fence.sick || s.Gone:
@@ -131,10 +136,13 @@ func (m *machine) ailing() time.Duration {
 	return 0
 }
 
-// spareTime is how much longer an instance may stand still that is spared: twice as long again as by default.
+// spareTime is how much longer an instance may stand still that is spared: twice as long again as
+// by default.
 const spareTime = 4 * time.Minute
 
-var reasonSpared = fmt.Sprintf("the model server may be processing the prompt that stalled the previous primary, and gets %v more, or until 'hactl group resume'", spareTime)
+var reasonSpared = fmt.Sprintf("the model server may be processing the prompt that stalled the previous primary, "+
+	"and gets %v more, or until 'hactl group resume'",
+	spareTime)
 
 // tickSpared ends an instance that was spared for long enough: two engines may hang in a row, too.
 func (m *machine) tickSpared(now clock.Instant) {
@@ -147,12 +155,17 @@ func (m *machine) tickSpared(now clock.Instant) {
 		m.warnf("epoch %d continues: %s: %s", m.lease.Epoch(), reasonSpared, m.status.Reason)
 	case now >= h.spareEnd:
 		m.fence.sick = true
-		m.abort(now, fmt.Sprintf("the instance has failed, even after a grace period of %v: %s", spareTime, m.status.Reason), true)
+		m.abort(
+			now,
+			fmt.Sprintf("the instance has failed, even after a grace period of %v: %s", spareTime, m.status.Reason),
+			true,
+		)
 	}
 }
 
-// spared reports whether the instance has failed in a way in which a long prompt would look the same, as the primary before
-// it had: clients repeat their prompts, and one after the other would be ended for the same work.
+// spared reports whether the instance has failed in a way in which a long prompt would look the
+// same, as the primary before it had: clients repeat their prompts, and one after the other would
+// be ended for the same work.
 func (m *machine) spared() bool {
 	return m.status.State == pb.InstanceState_INSTANCE_STATE_FAILED && !m.status.Gone &&
 		verdict.MayBePrompt(m.status.Reason) && verdict.MayBePrompt(m.lost)

@@ -45,15 +45,18 @@ type (
 	Demotion = instance.Demotion
 )
 
-// Requests are those of clients that the instance has got as the primary through the gate beside it.
+// Requests are those of clients that the instance has got as the primary through the gate beside
+// it.
 type Requests interface {
 	// Running is how many there are.
 	Running() int
-	// Drained waits until there are none, or ctx ends. It is for the time in which the gate admits no new ones.
+	// Drained waits until there are none, or ctx ends. It is for the time in which the gate admits
+	// no new ones.
 	Drained(ctx context.Context) error
 	// Cut ends them. It does not wait.
 	Cut()
-	// Fences reports whether the gate is the instance's fence, so that a healthy instance is never killed.
+	// Fences reports whether the gate is the instance's fence, so that a healthy instance is never
+	// killed.
 	Fences() bool
 }
 
@@ -65,8 +68,8 @@ type State interface {
 	// History returns transitions of the group, newest first, at most limit.
 	History(group string, limit int) []*pb.Transition
 	Applied() (index, term uint64)
-	// ChangedIn is closed at the next change of the group, of its instances or of its rollout; renewals may be left out.
-	// It is to be got before looking.
+	// ChangedIn is closed at the next change of the group, of its instances or of its rollout;
+	// renewals may be left out. It is to be got before looking.
 	ChangedIn(group string) <-chan struct{}
 }
 
@@ -123,14 +126,15 @@ type Snapshot struct {
 	Status Status
 	// NeverRan marks a cold standby that has not been READY since the node started.
 	NeverRan bool
-	// Guarded: the instance's work ends with the lease also if this process stands still: it counts the lease itself, or a keeper does,
-	// or it is fenced by the gate, which stands still too.
+	// Guarded: the instance's work ends with the lease also if this process stands still: it counts
+	// the lease itself, or a keeper does, or it is fenced by the gate, which stands still too.
 	Guarded bool
 	// Wanted is the model that the instance should have, nil if any will do.
 	Wanted *pb.ModelRef
 	// Lacks is why it does not have that, empty if it has or if that is under way.
 	Lacks string
-	// Unable is why an instance that is the primary and has no model cannot load it, empty if it may.
+	// Unable is why an instance that is the primary and has no model cannot load it, empty if it
+	// may.
 	Unable string
 	// Rollout is the newest of the group, nil if it had none.
 	Rollout *pb.Rollout
@@ -139,13 +143,15 @@ type Snapshot struct {
 	// Unclean: the instance may still serve under an older epoch; it is being
 	// demoted and is no candidate until that is done.
 	Unclean bool
-	// Unfenced is the cause and the remedy if Demote has failed, so that it is no candidate; else empty.
+	// Unfenced is the cause and the remedy if Demote has failed, so that it is no candidate; else
+	// empty.
 	Unfenced string
 	// UnwillingUntil is the end of the back-off after failed promotions.
 	UnwillingUntil clock.Instant
 	// BackoffCause is the failure that started that back-off.
 	BackoffCause string
-	// PromoteError is the last promotion failure that the instance caused, until a promotion succeeds or the instance restarts.
+	// PromoteError is the last promotion failure that the instance caused, until a promotion
+	// succeeds or the instance restarts.
 	PromoteError string
 	// Restarts counts how often the instance came back after it was down.
 	Restarts int
@@ -153,7 +159,8 @@ type Snapshot struct {
 	PromisedUntil clock.Instant
 	// Reason is why the last lease ended, for people.
 	Reason string
-	// Ailing is since when the instance has been in the trouble over which the lease is given up, 0 if it is not.
+	// Ailing is since when the instance has been in the trouble over which the lease is given up, 0
+	// if it is not.
 	Ailing clock.Instant
 	// Drain is set while the instance drains.
 	Drain *Drain

@@ -25,7 +25,8 @@ func (m *machine) unfenced() string {
 	remedy := "demote failed and is retried; fix the model server or its demote hook: "
 	cause := hastate.Reason(m.demoteErr)
 	if onlyKill(m.demoteErr) {
-		remedy = "use --gate-listen with --instance-fence gate, set a demote hook, or start it with 'hanode run -- CMD': "
+		remedy = "use --gate-listen with --instance-fence gate, set a demote hook, " +
+			"or start it with 'hanode run -- CMD': "
 		if _, lacks, ok := strings.Cut(cause, preset.ErrUnsupported.Error()+": "); ok {
 			cause = lacks // what the server lacks comes last, and would not fit otherwise
 		}

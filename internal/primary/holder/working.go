@@ -13,9 +13,9 @@ import (
 // trialInterval is the least time between two attempts of TryServer.
 const trialInterval = 10 * time.Second
 
-// TryServer does in the background what only a nomination would do otherwise, to show that it works.
-// It starts a cold standby that has never been READY, which is then suspended as usual, and loads
-// the model of a server that has none in memory.
+// TryServer does in the background what only a nomination would do otherwise, to show that it
+// works. It starts a cold standby that has never been READY, which is then suspended as usual, and
+// loads the model of a server that has none in memory.
 func (h *Holder) TryServer() {
 	now := h.cfg.Clock.Now()
 	h.mu.Lock()
@@ -41,7 +41,8 @@ func (h *Holder) TryServer() {
 	}
 }
 
-// WhyNotWorking is empty if the model server can serve, now or once it is woken or has loaded its model.
+// WhyNotWorking is empty if the model server can serve, now or once it is woken or has loaded its
+// model.
 func (h *Holder) WhyNotWorking() string {
 	now := h.cfg.Clock.Now()
 	h.mu.Lock()
@@ -54,9 +55,11 @@ func (h *Holder) WhyNotWorking() string {
 	case state == pb.InstanceState_INSTANCE_STATE_READY && s.Phase == phaseServing.String():
 		return ""
 	case state == pb.InstanceState_INSTANCE_STATE_READY && now >= s.UnwillingUntil:
-		// A failed promotion counts only during its backoff: the model may have been downloading then.
+		// A failed promotion counts only during its backoff: the model may have been downloading
+		// then.
 		return cmp.Or(s.Unfenced, s.Lacks)
-	case state == pb.InstanceState_INSTANCE_STATE_READY, state == pb.InstanceState_INSTANCE_STATE_LIVE, h.standby.suspending, h.standby.wake != nil,
+	case state == pb.InstanceState_INSTANCE_STATE_READY, state == pb.InstanceState_INSTANCE_STATE_LIVE,
+		h.standby.suspending, h.standby.wake != nil,
 		state == pb.InstanceState_INSTANCE_STATE_WARM && h.cfg.Standby.Suspends():
 		return cmp.Or(s.PromoteError, s.Unfenced, s.Lacks)
 	default:

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 
 // Package impairment finds local instances that pass their health checks but do not serve clients:
-// gates cannot reach them, or they fail nearly all requests. The findings go into the node's canvass
-// response, which elections, status and /standby share.
+// gates cannot reach them, or they fail nearly all requests. The findings go into the node's
+// canvass response, which elections, status and /standby share.
 package impairment
 
 import (
@@ -25,7 +25,8 @@ import (
 
 const (
 	checkInterval = time.Second
-	// reportTTL is how long another gate's report counts. The gate repeats it while the fault lasts.
+	// reportTTL is how long another gate's report counts. The gate repeats it while the fault
+	// lasts.
 	reportTTL = 15 * time.Second
 	// settleTime is how long a fault must last before it leads to a decision.
 	settleTime = 3 * time.Second
@@ -79,7 +80,9 @@ func (m *Monitor) gateProblem() string {
 	others := m.OtherGates()
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	blocked := slices.DeleteFunc(slices.Clone(others), func(id string) bool { return time.Since(m.unreachable[id]) > reportTTL })
+	blocked := slices.DeleteFunc(slices.Clone(others), func(id string) bool {
+		return time.Since(m.unreachable[id]) > reportTTL
+	})
 	if 2*len(blocked) <= len(others) {
 		return ""
 	}

@@ -13,22 +13,28 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// registered is an instance whose server may not show the digest of its model: most do not. The registry knows that of
-// a version, and which version it is says the server (Triton), the node that has started it with one, or the
-// configuration.
+// registered is an instance whose server may not show the digest of its model: most do not. The
+// registry knows that of a version, and which version it is says the server (Triton), the node that
+// has started it with one, or the configuration.
 type registered struct {
 	instance.Instance
 	// find looks into the registry.
 	find func(name, version string) (*pb.ModelVersion, bool)
-	// started is the version that the configuration says the server was started with; nil: it says none.
+	// started is the version that the configuration says the server was started with; nil: it says
+	// none.
 	started *pb.ModelRef
-	// newest is what was found last: a version never changes, and the state may take as long to read as a
-	// disk hangs.
+	// newest is what was found last: a version never changes, and the state may take as long to
+	// read as a disk hangs.
 	newest atomic.Pointer[pb.ModelRef]
 }
 
-// Wrap returns in with digests looked up by find. started is the version that it was started with, or nil.
-func Wrap(in instance.Instance, find func(name, version string) (*pb.ModelVersion, bool), started *pb.ModelRef) instance.Instance {
+// Wrap returns in with digests looked up by find. started is the version that it was started with,
+// or nil.
+func Wrap(
+	in instance.Instance,
+	find func(name, version string) (*pb.ModelVersion, bool),
+	started *pb.ModelRef,
+) instance.Instance {
 	return &registered{Instance: in, find: find, started: started}
 }
 
@@ -72,11 +78,16 @@ func (r *registered) Watch(ctx context.Context, report func(instance.Status)) er
 			s.Started = r.known(s.Started)
 		}
 		switch s.State {
-		case pb.InstanceState_INSTANCE_STATE_READY, pb.InstanceState_INSTANCE_STATE_WARM, pb.InstanceState_INSTANCE_STATE_DRAINING:
+		case pb.InstanceState_INSTANCE_STATE_READY, pb.InstanceState_INSTANCE_STATE_WARM,
+			pb.InstanceState_INSTANCE_STATE_DRAINING:
 			s.Model = r.known(s.Model)
 			if r.started != nil && s.Model.GetDigest() == "" {
-				s.Reason = strings.TrimSuffix(fmt.Sprintf("the model server was started with %s:%s, which is not registered: run hactl model register; %s",
-					r.started.GetName(), r.started.GetVersion(), s.Reason), "; ")
+				s.Reason = strings.TrimSuffix(
+					fmt.Sprintf("the model server was started with %s:%s, which is not registered: "+
+						"run hactl model register; %s",
+						r.started.GetName(), r.started.GetVersion(), s.Reason),
+					"; ",
+				)
 			}
 		}
 		report(s)
@@ -92,11 +103,15 @@ func (r *registered) Promote(ctx context.Context, p instance.Promotion) (*pb.Mod
 	return r.known(served), nil
 }
 
-// Load implements instance.Instance. A server that says only a name may take another version of that for its own.
+// Load implements instance.Instance. A server that says only a name may take another version of
+// that for its own.
 func (r *registered) Load(ctx context.Context, m *pb.ModelRef) error {
 	if want := m.GetDigest(); r.started == nil || want == "" || want == r.known(nil).GetDigest() {
 		return r.Instance.Load(ctx, m)
 	}
-	return fmt.Errorf("%w with %s:%s, and its node with --instance-version %s:%s ({version} in the COMMAND of hanode run does both)",
-		instance.ErrRestart, m.GetName(), m.GetVersion(), m.GetName(), m.GetVersion())
+	return fmt.Errorf(
+		"%w with %s:%s, and its node with --instance-version %s:%s ({version} in the COMMAND of hanode run does both)",
+		instance.ErrRestart,
+		m.GetName(), m.GetVersion(), m.GetName(), m.GetVersion(),
+	)
 }

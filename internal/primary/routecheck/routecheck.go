@@ -43,7 +43,8 @@ type Checker struct {
 	Holders map[string]*holder.Holder
 	// Addresses are those of the local instances, by group.
 	Addresses map[string]string
-	// Gate finds the gate of another node, and Answers reports whether that node has responded recently.
+	// Gate finds the gate of another node, and Answers reports whether that node has responded
+	// recently.
 	Gate    func(node string) (gate.Peer, bool)
 	Answers func(raft.ServerID) bool
 	Canvass func(ctx context.Context, node string, req *pb.CanvassRequest) (*pb.CanvassResponse, error)
@@ -100,9 +101,12 @@ func (rs *routeResults) keep(routes []route) {
 	rs.last = kept
 }
 
-// instanceRoute is the route to the local instance of a group, if there is a gate and the instance is ready.
+// instanceRoute is the route to the local instance of a group, if there is a gate and the instance
+// is ready.
 func (c *Checker) instanceRoute(group string) (route, bool) {
-	if c == nil || c.Holders[group] == nil || c.Holders[group].Status().Status.State != pb.InstanceState_INSTANCE_STATE_READY {
+	if c == nil ||
+		c.Holders[group] == nil ||
+		c.Holders[group].Status().Status.State != pb.InstanceState_INSTANCE_STATE_READY {
 		return route{}, false
 	}
 	return route{c.NodeID, group, c.Addresses[group]}, true
@@ -137,8 +141,8 @@ func (c *Checker) CheckAll(ctx context.Context) {
 	}
 }
 
-// due returns the routes to check in a round. In a large cluster, routes to standbys take turns: the failed ones
-// among themselves, and the others.
+// due returns the routes to check in a round. In a large cluster, routes to standbys take turns:
+// the failed ones among themselves, and the others.
 func (c *Checker) due(routes []route, groups []*pb.Group, round int) (due []route) {
 	always := map[string]bool{c.NodeID: true}
 	for _, g := range groups {
@@ -176,7 +180,8 @@ func (c *Checker) checkEach(ctx context.Context, routes []route) {
 // Run checks the routes until ctx ends. A status request
 // cannot wait long enough to tell a slow network from an address that drops packets.
 func (c *Checker) Run(ctx context.Context) error {
-	first := instanceRounds * rand.IntN(1000) //nolint:gosec // so that the gates do not all check the same routes at once
+	//nolint:gosec // so that the gates do not all check the same routes at once
+	first := instanceRounds * rand.IntN(1000)
 	for round := first; retry.Sleep(ctx, timeralign.In(routeInterval)) == nil; round++ {
 		routes := c.neededRoutes()
 		c.routes.keep(routes)
@@ -223,7 +228,8 @@ func (c *Checker) isUp(ctx context.Context, r route) bool {
 		local := c.Holders[r.group].Canvass(ctx, &pb.CanvassRequest{ProbeMs: uint32(routeTimeout / time.Millisecond)})
 		return local.GetState() == pb.InstanceState_INSTANCE_STATE_READY
 	}
-	// A stopping node is unwilling, and closes its gate first. A new process may not have announced its gate yet.
+	// A stopping node is unwilling, and closes its gate first. A new process may not have announced
+	// its gate yet.
 	remote, err := c.Canvass(ctx, r.node, &pb.CanvassRequest{Group: r.group})
 	return err == nil && !remote.GetUnwilling() && remote.GetRunningMs() > clock.Millis(discovery.ExchangeInterval)
 }
@@ -243,11 +249,16 @@ func (c *Checker) Problems() []string {
 		switch failure := c.routes.get(r).failure; {
 		case failure == "":
 		case r.node == c.NodeID:
-			lines = append(lines, fmt.Sprintf("its gate cannot connect to the ready model server of group %s at %s (%s), so clients get 503 while it is the primary: "+
-				"set --instance-address to where the server listens", r.group, r.address, failure))
+			lines = append(lines, fmt.Sprintf("its gate cannot connect to the ready model server of group %s at %s "+
+				"(%s), so clients get 503 while it is the primary: "+
+				"set --instance-address to where the server listens",
+				r.group, r.address, failure))
 		default:
-			lines = append(lines, fmt.Sprintf("its gate cannot connect to the gate of %s at %s (%s), so its clients get 503 while %s is the primary: "+
-				"fix --gate-advertise or --gate-listen on %s, or the firewall", r.node, r.address, failure, r.node, r.node))
+			lines = append(lines, fmt.Sprintf("its gate cannot connect to the gate of %s at %s (%s), "+
+				"so its clients get 503 while %s is the primary: "+
+				"fix --gate-advertise or --gate-listen on %s, or the firewall",
+				r.node, r.address, failure, r.node,
+				r.node))
 		}
 	}
 	return lines
@@ -260,7 +271,8 @@ func (c *Checker) CheckInstance(ctx context.Context, group string) {
 	}
 }
 
-// InstanceProblem says that the last check of the route to the local instance of a group failed, or is empty.
+// InstanceProblem says that the last check of the route to the local instance of a group failed, or
+// is empty.
 func (c *Checker) InstanceProblem(group string) string {
 	if r, ok := c.instanceRoute(group); ok && c.routes.get(r).failure != "" {
 		return fmt.Sprintf("its gate cannot connect to its model server at %s: fix --instance-address", r.address)

@@ -52,8 +52,8 @@ type Config struct {
 	Process  Process
 	// View must not block.
 	View func() View
-	// Join lets the server take requests. Drain undoes that without failing one, unless ctx ends first. hurry
-	// reports that another group is waiting.
+	// Join lets the server take requests. Drain undoes that without failing one, unless ctx ends
+	// first. hurry reports that another group is waiting.
 	Join   func()
 	Drain  func(ctx context.Context, hurry func() bool) error
 	Logger *slog.Logger
@@ -70,7 +70,8 @@ const (
 	vacating
 )
 
-// Controller carries out a spare's decisions. As an Instance it shows the server only while that serves.
+// Controller carries out a spare's decisions. As an Instance it shows the server only while that
+// serves.
 type Controller struct {
 	instance.Instance
 	cfg Config
@@ -100,7 +101,14 @@ type Controller struct {
 
 // New returns a controller whose first start is due.
 func New(cfg Config) *Controller {
-	c := &Controller{Instance: cfg.Instance, cfg: cfg, wake: make(chan struct{}, 1), seen: make(chan struct{}, 1), trialDue: true, counts: map[string]uint64{}}
+	c := &Controller{
+		Instance: cfg.Instance,
+		cfg:      cfg,
+		wake:     make(chan struct{}, 1),
+		seen:     make(chan struct{}, 1),
+		trialDue: true,
+		counts:   map[string]uint64{},
+	}
 	c.shown = c.describe()
 	return c
 }
@@ -150,7 +158,13 @@ func (c *Controller) tell() {
 	s := c.status
 	reason := Describe(c.shown)
 	if c.phase != serving && c.phase != draining {
-		s = instance.Status{State: pb.InstanceState_INSTANCE_STATE_WARM, Role: pb.Role_ROLE_STANDBY, Epoch: s.Epoch, Model: s.Model, Started: s.Started}
+		s = instance.Status{
+			State:   pb.InstanceState_INSTANCE_STATE_WARM,
+			Role:    pb.Role_ROLE_STANDBY,
+			Epoch:   s.Epoch,
+			Model:   s.Model,
+			Started: s.Started,
+		}
 	} else if s.Reason != "" {
 		reason += "; " + s.Reason
 	}
@@ -160,8 +174,8 @@ func (c *Controller) tell() {
 	}
 }
 
-// Run starts and stops the server until ctx ends, and then leaves it as it is. lastStart is that of a server
-// which was already running.
+// Run starts and stops the server until ctx ends, and then leaves it as it is. lastStart is that of
+// a server which was already running.
 func (c *Controller) Run(ctx context.Context, lastStart time.Duration) {
 	var jobs sync.WaitGroup
 	defer jobs.Wait()
@@ -237,7 +251,8 @@ func (c *Controller) serverStatus() instance.Status {
 	return c.status
 }
 
-// start makes the server ready. After a success the phase stays, until Run has decided whether it serves.
+// start makes the server ready. After a success the phase stays, until Run has decided whether it
+// serves.
 func (c *Controller) start(ctx context.Context) phase {
 	adopted, asleep := c.cfg.Process.Occupancy()
 	locking, cancel := context.WithTimeout(ctx, lockTimeout)
@@ -278,7 +293,10 @@ func (c *Controller) awaitReady(ctx context.Context, model *pb.ModelRef) error {
 	for {
 		s := c.serverStatus()
 		switch _, runs := c.cfg.Process.Occupancy(); {
-		case !loaded && (!runs || s.State == pb.InstanceState_INSTANCE_STATE_WARM || s.State == pb.InstanceState_INSTANCE_STATE_LIVE):
+		case !loaded &&
+			(!runs ||
+				s.State == pb.InstanceState_INSTANCE_STATE_WARM ||
+				s.State == pb.InstanceState_INSTANCE_STATE_LIVE):
 			if err := c.Load(ctx, model); err != nil {
 				return err
 			}
@@ -324,10 +342,19 @@ func (c *Controller) publish() {
 		return
 	}
 	if state := c.shown.GetState(); state != before.GetState() {
-		move := &pb.SpareMove{Group: c.cfg.Group, NodeId: c.cfg.NodeID, UnixMs: time.Now().UnixMilli(), State: state, Reason: c.shown.GetReason()}
+		move := &pb.SpareMove{
+			Group:  c.cfg.Group,
+			NodeId: c.cfg.NodeID,
+			UnixMs: time.Now().UnixMilli(),
+			State:  state,
+			Reason: c.shown.GetReason(),
+		}
 		c.moves = append(c.moves[max(0, len(c.moves)+1-maxMoves):], move)
 		c.counts[state]++
-		c.cfg.Logger.Info("spare: "+state, "group", c.cfg.Group, "gpus", c.shown.GetGpus(), "reason", c.shown.GetReason())
+		c.cfg.Logger.Info("spare: "+state,
+			"group", c.cfg.Group,
+			"gpus", c.shown.GetGpus(),
+			"reason", c.shown.GetReason())
 	}
 	c.tell()
 }
@@ -337,8 +364,14 @@ func (c *Controller) describe() *pb.Spare {
 	d := c.decision
 	holds, runs := c.cfg.Process.Occupancy()
 	s := &pb.Spare{
-		Group: c.cfg.Group, NodeId: c.cfg.NodeID, Need: d.Need, RivalNeed: d.Rival.GetNeed(), Holds: holds, Asleep: runs && !holds,
-		TrialDue: c.trialDue || c.failure != "" && !time.Now().Before(c.retryAt), Failure: c.failure,
+		Group:     c.cfg.Group,
+		NodeId:    c.cfg.NodeID,
+		Need:      d.Need,
+		RivalNeed: d.Rival.GetNeed(),
+		Holds:     holds,
+		Asleep:    runs && !holds,
+		TrialDue:  c.trialDue || c.failure != "" && !time.Now().Before(c.retryAt),
+		Failure:   c.failure,
 	}
 	s.Gpus, s.Locks = c.cfg.Process.GPUs()
 	took := c.coldStart
@@ -387,7 +420,8 @@ func (c *Controller) describe() *pb.Spare {
 		s.Reason = d.Why
 	default:
 		s.State = StandingBy
-		s.Reason = fmt.Sprintf("its last %s took %v", verb, cmp.Or(took.Round(100*time.Millisecond), took.Round(time.Millisecond)))
+		s.Reason = fmt.Sprintf("its last %s took %v",
+			verb, cmp.Or(took.Round(100*time.Millisecond), took.Round(time.Millisecond)))
 		if engaged(d.Rival) {
 			s.Reason += "; " + taken + ", but would yield"
 		}

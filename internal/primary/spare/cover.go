@@ -9,8 +9,8 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// Uncovered returns, for each group that has spares, the losses of one or two hosts that could leave it
-// without a server. hosts has the host of each node.
+// Uncovered returns, for each group that has spares, the losses of one or two hosts that could
+// leave it without a server. hosts has the host of each node.
 func Uncovered(instances []*pb.Instance, known []*pb.Spare, hosts map[string]string) map[string][]string {
 	spares := map[string][]*pb.Spare{}
 	servers := map[string][]string{}
@@ -60,8 +60,8 @@ func Uncovered(instances []*pb.Instance, known []*pb.Spare, hosts map[string]str
 	return uncovered
 }
 
-// competing returns the groups that the others could leave without any of their spares. A spare that serves is
-// never moved, so the order of the losses decides, and this assumes the worst.
+// competing returns the groups that the others could leave without any of their spares. A spare
+// that serves is never moved, so the order of the losses decides, and this assumes the worst.
 func competing(groups []string, spares [][]*pb.Spare) (exposed []string) {
 	for i, own := range spares {
 		// Each other group takes one spare, and with it at most so many of these.

@@ -16,7 +16,8 @@ import (
 const (
 	// ReportInterval is how often a node tells a group's spares that requests are waiting.
 	ReportInterval = time.Second
-	// pollInterval is the least time between two polls of a node, and pollTimeout the limit of each.
+	// pollInterval is the least time between two polls of a node, and pollTimeout the limit of
+	// each.
 	pollInterval, pollTimeout = 500 * time.Millisecond, 3 * time.Second
 	// silenceTime is how late the response to a poll may be, before its node counts as silent.
 	silenceTime = time.Second
@@ -53,7 +54,8 @@ type Observer struct {
 type poll struct {
 	response *pb.CanvassResponse
 	running  bool
-	// began is that of the last poll, unanswered that of the first without a response, and down when the server was first seen so.
+	// began is that of the last poll, unanswered that of the first without a response, and down
+	// when the server was first seen so.
 	began, unanswered, down time.Time
 }
 
@@ -81,7 +83,11 @@ func (o *Observer) refresh(ctx context.Context, polling *sync.WaitGroup, c Clust
 	v := c.View
 	v.Queued = now.UnixNano()-o.queuedAt.Load() < int64(3*ReportInterval/2)
 	records := slices.DeleteFunc(c.Instances, func(in *pb.Instance) bool { return in.GetGroup() != o.Group && !Is(in) })
-	calm := !v.Queued && c.Primary != "" && self.GetState() == StandingBy && self.GetRivalNeed() == noNeed && !self.GetTrialDue() &&
+	calm := !v.Queued &&
+		c.Primary != "" &&
+		self.GetState() == StandingBy &&
+		self.GetRivalNeed() == noNeed &&
+		!self.GetTrialDue() &&
 		!slices.ContainsFunc(records, func(in *pb.Instance) bool {
 			if Is(in) {
 				return StateOf(in) != StandingBy
@@ -122,7 +128,8 @@ func (o *Observer) refresh(ctx context.Context, polling *sync.WaitGroup, c Clust
 		case r.GetSpare() != nil:
 			v.Spares = append(v.Spares, r.GetSpare())
 		case Is(in) && own && StateOf(in) == Serving && (node == c.Primary || c.Primary != "" && o.Answers(node)):
-			v.Spares = append(v.Spares, &pb.Spare{Group: o.Group, NodeId: node, State: Serving, Need: lostServer}) // only the link to it is down
+			// Only the link to it is down.
+			v.Spares = append(v.Spares, &pb.Spare{Group: o.Group, NodeId: node, State: Serving, Need: lostServer})
 		case own && !Is(in) && in.GetState() != pb.InstanceState_INSTANCE_STATE_WARM: // elections wake a cold standby
 			v.Servers = append(v.Servers, o.judge(in, p, r, silent, c.Primary, now))
 		}
@@ -131,7 +138,14 @@ func (o *Observer) refresh(ctx context.Context, polling *sync.WaitGroup, c Clust
 }
 
 // judge returns the state of a server. r is nil if its node has not responded.
-func (o *Observer) judge(in *pb.Instance, p *poll, r *pb.CanvassResponse, silent bool, primary string, now time.Time) Server {
+func (o *Observer) judge(
+	in *pb.Instance,
+	p *poll,
+	r *pb.CanvassResponse,
+	silent bool,
+	primary string,
+	now time.Time,
+) Server {
 	s := Server{Node: in.GetNodeId()}
 	state := in.GetState()
 	if r != nil {
@@ -139,7 +153,9 @@ func (o *Observer) judge(in *pb.Instance, p *poll, r *pb.CanvassResponse, silent
 	}
 	// If only this node misses it, the fault may be in the link between them.
 	missed := silent && s.Node != primary && (primary == "" || !o.Answers(s.Node))
-	if !missed && (state == pb.InstanceState_INSTANCE_STATE_READY || state == pb.InstanceState_INSTANCE_STATE_LIVE && s.Node == primary) {
+	if !missed &&
+		(state == pb.InstanceState_INSTANCE_STATE_READY ||
+			state == pb.InstanceState_INSTANCE_STATE_LIVE && s.Node == primary) {
 		p.down = time.Time{}
 		return s
 	}

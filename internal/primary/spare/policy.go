@@ -16,15 +16,18 @@ const (
 )
 
 const (
-	// A server counts as lost after lastGrace if it was its group's last, and otherwise after grace.
+	// A server counts as lost after lastGrace if it was its group's last, and otherwise after
+	// grace.
 	lastGrace, grace = time.Second, 10 * time.Second
 	// settleTime is how long a spare stays after the server that it replaced is back.
 	settleTime = 30 * time.Second
 	// Requests must have queued for as long as a start takes, within these bounds.
 	minQueued, maxQueued = 15 * time.Second, 45 * time.Second
-	// A spare that has joined under load stays for minStay, and until it has been unneeded for quietTime.
+	// A spare that has joined under load stays for minStay, and until it has been unneeded for
+	// quietTime.
 	minStay, quietTime = 15 * time.Minute, 5 * time.Minute
-	// startSlack is how much the times of two starts may differ by chance, besides a part of their length.
+	// startSlack is how much the times of two starts may differ by chance, besides a part of their
+	// length.
 	startSlack = 2 * time.Second
 )
 
@@ -45,10 +48,12 @@ type View struct {
 	Servers []Server
 	// Spares are all others that respond, of any group.
 	Spares []*pb.Spare
-	// Queued is set if the group's requests wait for a place, and Running counts those at its servers.
+	// Queued is set if the group's requests wait for a place, and Running counts those at its
+	// servers.
 	Queued  bool
 	Running int
-	// Model is the version that a start would load, or nil. Rollout is set while the group changes it.
+	// Model is the version that a start would load, or nil. Rollout is set while the group changes
+	// it.
 	Model   *pb.ModelRef
 	Rollout bool
 }
@@ -60,7 +65,8 @@ type Decision struct {
 	Why  string
 	// Rival is the other spare with the best claim to one of its GPUs, or nil.
 	Rival *pb.Spare
-	// Awaited is a server that will be ready sooner than the spare could, while the group has no other.
+	// Awaited is a server that will be ready sooner than the spare could, while the group has no
+	// other.
 	Awaited string
 }
 
@@ -82,7 +88,8 @@ func (p *Policy) Resume(now time.Time) {
 	p.last = Decision{Need: load, Why: "it was awake before its node was reloaded"}
 }
 
-// Decide is to be called about once a second or more often. mayStart is unset during the pause after a failed start.
+// Decide is to be called about once a second or more often. mayStart is unset during the pause
+// after a failed start.
 func (p *Policy) Decide(now time.Time, self *pb.Spare, v View, mayStart bool) Decision {
 	elapsed := min(now.Sub(p.at), 5*time.Second)
 	p.at = now
@@ -106,7 +113,10 @@ func (p *Policy) Decide(now time.Time, self *pb.Spare, v View, mayStart bool) De
 	} else if p.needForLoad(now, elapsed, self, v, ahead) {
 		d.Need = load
 		d.Why = "requests have queued"
-	} else if self.GetState() == Serving && p.last.Need >= settling && p.last.Need != load && (now.Before(p.settlingUntil) || p.queued > 0) {
+	} else if self.GetState() == Serving &&
+		p.last.Need >= settling &&
+		p.last.Need != load &&
+		(now.Before(p.settlingUntil) || p.queued > 0) {
 		d.Need = settling
 		d.Why = "its group's servers have only just returned"
 	} else if self.GetTrialDue() && !v.Rollout {
@@ -114,7 +124,9 @@ func (p *Policy) Decide(now time.Time, self *pb.Spare, v View, mayStart bool) De
 		d.Why = "a trial start"
 	}
 	for _, other := range v.Spares {
-		if Overlap(self, other) && (other.GetNeed() != noNeed || other.GetHolds()) && (d.Rival == nil || compareClaims(other, d.Rival) > 0) {
+		if Overlap(self, other) &&
+			(other.GetNeed() != noNeed || other.GetHolds()) &&
+			(d.Rival == nil || compareClaims(other, d.Rival) > 0) {
 			d.Rival = other
 		}
 	}
@@ -130,7 +142,8 @@ func (p *Policy) Decide(now time.Time, self *pb.Spare, v View, mayStart bool) De
 
 // compareClaims is positive if a has the better claim. At equal need, the GPU stays where it is.
 func compareClaims(a, b *pb.Spare) int {
-	return cmp.Or(cmp.Compare(a.GetNeed(), b.GetNeed()), compareBools(a.GetHolds(), b.GetHolds()), cmp.Compare(b.GetNodeId(), a.GetNodeId()))
+	return cmp.Or(cmp.Compare(a.GetNeed(), b.GetNeed()), compareBools(a.GetHolds(), b.GetHolds()),
+		cmp.Compare(b.GetNodeId(), a.GetNodeId()))
 }
 
 func compareBools(a, b bool) int {
@@ -141,7 +154,8 @@ func compareBools(a, b bool) int {
 // engaged reports whether a spare serves its group, or is on its way there.
 func engaged(s *pb.Spare) bool { return s.GetNeed() > trial }
 
-// sparesAhead returns the group's spares that come before self, in order. All of them compute the same order.
+// sparesAhead returns the group's spares that come before self, in order. All of them compute the
+// same order.
 func sparesAhead(self *pb.Spare, all []*pb.Spare) (ahead []*pb.Spare) {
 	order := func(a, b *pb.Spare) int {
 		return cmp.Or(
@@ -212,7 +226,8 @@ func needForLoss(self *pb.Spare, servers []Server, ahead []*pb.Spare) (need pb.S
 	return need, "it replaces " + lost[max(0, len(lost)-max(1, missing))], awaited
 }
 
-// readySooner reports whether a restart is on time, and would end before a spare's start or about then.
+// readySooner reports whether a restart is on time, and would end before a spare's start or about
+// then.
 func (s Server) readySooner(spareStart time.Duration) bool {
 	usual := cmp.Or(s.LastStart, spareStart)
 	if usual == 0 { // a new fleet, where the spare's trial comes first
@@ -234,7 +249,8 @@ func (p *Policy) needForLoad(now time.Time, elapsed time.Duration, self *pb.Spar
 			helpComes = helpComes || engaged(s)
 		}
 	}
-	threshold := min(max(time.Duration(self.GetLastStartMs())*time.Millisecond, minQueued), maxQueued) //nolint:gosec // a duration
+	//nolint:gosec // a duration
+	threshold := min(max(time.Duration(self.GetLastStartMs())*time.Millisecond, minQueued), maxQueued)
 	switch {
 	case helpComes:
 		p.queued = 0

@@ -2,8 +2,9 @@
 
 // Package spare runs a model server on spare GPUs while its group needs it.
 //
-// Each spare is the instance of its own node, and decides for itself (Policy) from what the other nodes
-// report. Locks on the host keep the spares of one GPU apart, so a wrong or late decision costs only time.
+// Each spare is the instance of its own node, and decides for itself (Policy) from what the other
+// nodes report. Locks on the host keep the spares of one GPU apart, so a wrong or late decision
+// costs only time.
 package spare
 
 import (
@@ -15,7 +16,8 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// The values of pb.Spare.State. They are also in the reasons of instance records, which later releases read.
+// The values of pb.Spare.State. They are also in the reasons of instance records, which later
+// releases read.
 const (
 	// Untested has not completed a start. Testing has, and is in another trial.
 	Untested, Testing = "untested", "testing"

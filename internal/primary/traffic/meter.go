@@ -47,7 +47,8 @@ func (m *Meter) Count(group string, outcome *pb.RequestCounts, firstToken time.D
 	name := group
 	if m.recent == nil {
 		m.recent = map[string]*[60]second{}
-	} else if m.recent[name] == nil && len(m.recent) >= hastate.MaxGroups || len(name) > hastate.MaxNameBytes { // clients can make up names
+	} else if m.recent[name] == nil && len(m.recent) >= hastate.MaxGroups || len(name) > hastate.MaxNameBytes {
+		// Clients can make up names.
 		name = ""
 	}
 	if m.recent[name] == nil {

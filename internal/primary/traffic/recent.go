@@ -7,7 +7,8 @@ import (
 	"time"
 )
 
-// Recent counts the events of the last minute. The zero value is ready, and safe for concurrent use.
+// Recent counts the events of the last minute. The zero value is ready, and safe for concurrent
+// use.
 type Recent struct {
 	mu      sync.Mutex
 	seconds [60]struct{ unix, count uint64 }

@@ -18,7 +18,8 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// OnlyCheck keeps Attach from creating the locks of spare GPUs, which belong to the user who runs the server. Run must not follow.
+// OnlyCheck keeps Attach from creating the locks of spare GPUs, which belong to the user who runs
+// the server. Run must not follow.
 func (c *Child) OnlyCheck() { c.gpus = nil }
 
 // Attach opens the adapter of the server, and adds what only its parent knows: a server that has
@@ -35,8 +36,8 @@ func (c *Child) Attach(cfg instance.Config) (instance.Instance, error) {
 	return &attached{Instance: in, child: c, passive: len(cfg.Hooks.Promote) == 0 && !servers.Of(cfg.Kind).Generic}, nil
 }
 
-// downPatience is how long a standby that has worked may be down before it is ended: its process is there, and nothing else
-// would start it again.
+// downPatience is how long a standby that has worked may be down before it is ended: its process is
+// there, and nothing else would start it again.
 const downPatience = 2 * time.Minute
 
 type attached struct {
@@ -51,18 +52,20 @@ type attached struct {
 	start start
 	// lastModel is the model that the server had when it was last READY.
 	lastModel atomic.Pointer[pb.ModelRef]
-	// replaced is the version that ran before the last Load. A rollback to it skips the digest check.
+	// replaced is the version that ran before the last Load. A rollback to it skips the digest
+	// check.
 	replaced atomic.Pointer[pb.ModelRef]
 
 	mu sync.Mutex // guards the promotions
-	// promoting is how many orders are under way, promoted the newest life that one may have reached.
+	// promoting is how many orders are under way, promoted the newest life that one may have
+	// reached.
 	promoting int
 	promoted  uint64
 }
 
 // Watch reports what the adapter sees while the server runs, and its end as soon as it is known.
-// Each end is reported, however soon the next start comes. The adapter looks at each life anew: it forgives a few
-// failed probes, and would take one that does not answer yet for the one before.
+// Each end is reported, however soon the next start comes. The adapter looks at each life anew: it
+// forgives a few failed probes, and would take one that does not answer yet for the one before.
 func (a *attached) Watch(ctx context.Context, report func(instance.Status)) error {
 	ctx, cancel := context.WithCancel(ctx)
 	var watching sync.WaitGroup
@@ -80,7 +83,11 @@ func (a *attached) Watch(ctx context.Context, report func(instance.Status)) erro
 		s, changed := a.child.State()
 		if s.Life != life && life != 0 {
 			report(gone(seen, State{Phase: Gone, Reason: "the model server was restarted"}))
-			seen = instance.Status{State: pb.InstanceState_INSTANCE_STATE_DOWN, Epoch: seen.Epoch, Reason: "the model server was restarted"}
+			seen = instance.Status{
+				State:  pb.InstanceState_INSTANCE_STATE_DOWN,
+				Epoch:  seen.Epoch,
+				Reason: "the model server was restarted",
+			}
 			anew()
 		}
 		life = s.Life
@@ -89,7 +96,8 @@ func (a *attached) Watch(ctx context.Context, report func(instance.Status)) erro
 		if now.State != pb.InstanceState_INSTANCE_STATE_DOWN {
 			role = now.Role // one that is down may not say it
 		}
-		// One that answers, if only that it is not ready, does not hang. vLLM can close its port and never exit.
+		// One that answers, if only that it is not ready, does not hang. vLLM can close its port
+		// and never exit.
 		silent := seen.Silent > 0 || seen.Gone || seen.Cause == string(verdict.CauseRefused)
 		if !silent || s.Phase != Running || a.loads.Load() > 0 {
 			downSince = time.Time{}
@@ -101,8 +109,8 @@ func (a *attached) Watch(ctx context.Context, report func(instance.Status)) erro
 			worked = life
 			a.lastModel.Store(now.Model)
 		case now.State == pb.InstanceState_INSTANCE_STATE_FAILED && now.Role == pb.Role_ROLE_STANDBY && worked == life:
-			// Its holder ends a primary, and has no lease to end here. One that has not worked yet may only be slow to
-			// start.
+			// Its holder ends a primary, and has no lease to end here. One that has not worked yet
+			// may only be slow to start.
 			a.child.crashed(life, "the model server failed as a standby: "+now.Reason)
 		case !downSince.IsZero() && time.Since(downSince) > patience && role == pb.Role_ROLE_STANDBY && worked == life:
 			a.child.crashed(life, "the model server was down as a standby for "+patience.String()+": "+now.Reason)
@@ -172,7 +180,9 @@ func (a *attached) view(seen instance.Status, s State) instance.Status {
 
 // hasModel reports whether a server has its model in memory.
 func hasModel(s pb.InstanceState) bool {
-	return s == pb.InstanceState_INSTANCE_STATE_READY || s == pb.InstanceState_INSTANCE_STATE_WARM || s == pb.InstanceState_INSTANCE_STATE_DRAINING
+	return s == pb.InstanceState_INSTANCE_STATE_READY ||
+		s == pb.InstanceState_INSTANCE_STATE_WARM ||
+		s == pb.InstanceState_INSTANCE_STATE_DRAINING
 }
 
 // gone is the status of a server that does not run.
@@ -181,14 +191,23 @@ func gone(seen instance.Status, s State) instance.Status {
 	if s.Phase == Failed {
 		state = pb.InstanceState_INSTANCE_STATE_FAILED
 	}
-	return instance.Status{State: state, Gone: true, Role: pb.Role_ROLE_STANDBY, Epoch: seen.Epoch, Reason: s.Reason, Started: s.Model}
+	return instance.Status{
+		State:   state,
+		Gone:    true,
+		Role:    pb.Role_ROLE_STANDBY,
+		Epoch:   seen.Epoch,
+		Reason:  s.Reason,
+		Started: s.Model,
+	}
 }
 
 // untouched reports whether no order to become the primary can have reached what runs now.
 func (a *attached) untouched(s State) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return s.Phase != Unclear && a.promoting == 0 && (a.promoted < s.Life && !s.adopted || s.Suspended && s.Phase == Gone)
+	return s.Phase != Unclear &&
+		a.promoting == 0 &&
+		(a.promoted < s.Life && !s.adopted || s.Suspended && s.Phase == Gone)
 }
 
 // Promote notes which lives the order may have reached: the server may be started again meanwhile.
@@ -226,8 +245,8 @@ func (a *attached) undo(before uint64) {
 	a.promoted = before
 }
 
-// ended reports whether nothing runs any more that may have been promoted. After a start of the node it waits until what the
-// former one has left has been ended: until then nobody knows.
+// ended reports whether nothing runs any more that may have been promoted. After a start of the
+// node it waits until what the former one has left has been ended: until then nobody knows.
 func (a *attached) ended(ctx context.Context) bool {
 	for {
 		s, changed := a.child.State()

@@ -35,10 +35,12 @@ const (
 	maxTime    = 24 * time.Hour
 )
 
-// Config says what is run and how. Zero values of Crashes, Window and StopTimeout stand for their defaults.
+// Config says what is run and how. Zero values of Crashes, Window and StopTimeout stand for their
+// defaults.
 type Config struct {
-	// Command and its arguments. It must run the server in the foreground, or be docker run or podman run. Placeholders in it stand for the
-	// model that it is started with: Model until Use says another.
+	// Command and its arguments. It must run the server in the foreground, or be docker run or
+	// podman run. Placeholders in it stand for the model that it is started with: Model until Use
+	// says another.
 	Command []string
 	Model   *pb.ModelRef
 	// Mark tells this server's processes from all others on the machine: the node's data folder,
@@ -48,8 +50,8 @@ type Config struct {
 	Once bool
 	// Cold makes the server a cold standby: it is not started until its instance is told to load.
 	Cold bool
-	// SpareGPUs makes it a spare: it starts or wakes only while it has the locks of these GPUs, and is not started
-	// again after a crash. Unless it is Cold, it gives them up by sleeping.
+	// SpareGPUs makes it a spare: it starts or wakes only while it has the locks of these GPUs, and
+	// is not started again after a crash. Unless it is Cold, it gives them up by sleeping.
 	SpareGPUs []string
 	// HidesSleep is set if a new adapter could not tell that the server is asleep.
 	HidesSleep bool
@@ -58,8 +60,8 @@ type Config struct {
 	Window  time.Duration
 	// StopTimeout is how long the server may take to end after SIGTERM.
 	StopTimeout time.Duration
-	// StartTimeout is how long it may take to get ready: then it is ended, which counts as a crash. 0: there is no limit. Who attaches
-	// the server looks after it.
+	// StartTimeout is how long it may take to get ready: then it is ended, which counts as a crash.
+	// 0: there is no limit. Who attaches the server looks after it.
 	StartTimeout time.Duration
 	// Output gets what the server prints; nil: nobody does. It must not wait for a reader.
 	Output io.Writer
@@ -104,7 +106,8 @@ type State struct {
 
 // EndedError is a server that has ended by itself and is not started again.
 type EndedError struct {
-	// Code is its exit code; as in a shell 128 + n if signal n ended it, and 127 if it could not be started.
+	// Code is its exit code; as in a shell 128 + n if signal n ended it, and 127 if it could not be
+	// started.
 	Code   int
 	Reason string
 }
@@ -131,7 +134,8 @@ type Child struct {
 	news chan struct{}
 	// now is what runs, nil if nothing does.
 	now *life
-	// model is what the next start is with. fresh: no life was started with it yet since it was chosen.
+	// model is what the next start is with. fresh: no life was started with it yet since it was
+	// chosen.
 	model *pb.ModelRef
 	fresh bool
 	// leaving: there is no next start.
@@ -146,9 +150,11 @@ type Child struct {
 	endTurn func()
 	// flagDropped is set once the server has rejected a retired flag.
 	flagDropped bool
-	// began is when the current life did, and downSince when the server was last up; zero while it is.
+	// began is when the current life did, and downSince when the server was last up; zero while it
+	// is.
 	began, downSince time.Time
-	// lastStart is how long the last successful start took. startFailed is set if one has failed since.
+	// lastStart is how long the last successful start took. startFailed is set if one has failed
+	// since.
 	lastStart   time.Duration
 	startFailed bool
 }
@@ -163,17 +169,21 @@ func New(cfg Config) (*Child, error) {
 	case len(cfg.Command) == 0 || cfg.Mark == "":
 		return nil, fmt.Errorf("%w: a model server needs a command and a mark", hastate.ErrInvalid)
 	case cfg.Crashes < 1 || cfg.Crashes > maxCrashes:
-		return nil, fmt.Errorf("%w: crash limit %d must be between 1 and %d", hastate.ErrInvalid, cfg.Crashes, maxCrashes)
+		return nil, fmt.Errorf("%w: crash limit %d must be between 1 and %d",
+			hastate.ErrInvalid, cfg.Crashes, maxCrashes)
 	case cfg.Window < time.Second || cfg.Window > maxTime:
 		return nil, fmt.Errorf("%w: crash window %v must be between 1s and %v", hastate.ErrInvalid, cfg.Window, maxTime)
 	case cfg.StopTimeout < time.Millisecond || cfg.StopTimeout > maxTime:
-		return nil, fmt.Errorf("%w: stop timeout %v must be between 1ms and %v", hastate.ErrInvalid, cfg.StopTimeout, maxTime)
+		return nil, fmt.Errorf("%w: stop timeout %v must be between 1ms and %v",
+			hastate.ErrInvalid, cfg.StopTimeout, maxTime)
 	case cfg.StartTimeout != 0 && (cfg.StartTimeout < time.Millisecond || cfg.StartTimeout > maxTime):
-		return nil, fmt.Errorf("%w: start timeout %v must be between 1ms and %v, or 0 for none", hastate.ErrInvalid, cfg.StartTimeout, maxTime)
+		return nil, fmt.Errorf("%w: start timeout %v must be between 1ms and %v, or 0 for none",
+			hastate.ErrInvalid, cfg.StartTimeout, maxTime)
 	}
 	for i, gpu := range cfg.SpareGPUs {
 		if !gpuName.MatchString(gpu) || slices.Contains(cfg.SpareGPUs[:i], gpu) {
-			return nil, fmt.Errorf("%w: spare GPU %q is not a GPU's number or UUID, or is listed twice", hastate.ErrInvalid, gpu)
+			return nil, fmt.Errorf("%w: spare GPU %q is not a GPU's number or UUID, or is listed twice",
+				hastate.ErrInvalid, gpu)
 		}
 	}
 	if _, err := fill(cfg.Command, cfg.Model); err != nil {
@@ -192,9 +202,19 @@ func New(cfg Config) (*Child, error) {
 	}
 	path, err := exec.LookPath(cfg.Command[0])
 	if err != nil {
-		return nil, fmt.Errorf("%w: model server: %w: check that the binary exists and is executable", hastate.ErrInvalid, err)
+		return nil, fmt.Errorf("%w: model server: %w: check that the binary exists and is executable",
+			hastate.ErrInvalid, err)
 	}
-	c := &Child{cfg: cfg, path: path, container: run, model: cfg.Model, log: cfg.Logger, again: make(chan struct{}, 1), news: make(chan struct{}), endTurn: func() {}}
+	c := &Child{
+		cfg:       cfg,
+		path:      path,
+		container: run,
+		model:     cfg.Model,
+		log:       cfg.Logger,
+		again:     make(chan struct{}, 1),
+		news:      make(chan struct{}),
+		endTurn:   func() {},
+	}
 	c.downSince = time.Now()
 	if len(cfg.SpareGPUs) > 0 {
 		c.gpus = &gpuLocks{names: cfg.SpareGPUs}
@@ -212,8 +232,10 @@ func New(cfg Config) (*Child, error) {
 // the processes of all users. The error matches hastate.ErrInvalid.
 func refuseOtherUser(command []string, mayEndAll bool) error {
 	if name := filepath.Base(command[0]); (name == "sudo" || name == "doas") && !mayEndAll {
-		return fmt.Errorf("%w: %s runs the model server as another user, so this node is not permitted to kill it when the lease is lost: "+
-			"run hanode as that user, or as root, and specify the server's own command", hastate.ErrInvalid, name)
+		return fmt.Errorf("%w: %s runs the model server as another user, "+
+			"so this node is not permitted to kill it when the lease is lost: "+
+			"run hanode as that user, or as root, and specify the server's own command",
+			hastate.ErrInvalid, name)
 	}
 	return nil
 }
@@ -241,8 +263,8 @@ func (c *Child) update(change func(*State)) {
 	c.set(change)
 }
 
-// Run keeps the server running until ctx ends; then the server gets SIGTERM, and SIGKILL after
-// the stop timeout. When Run returns nothing of it is left. The error is an *EndedError if the server
+// Run keeps the server running until ctx ends; then the server gets SIGTERM, and SIGKILL after the
+// stop timeout. When Run returns nothing of it is left. The error is an *EndedError if the server
 // has ended by itself and is not started again, nil otherwise.
 func (c *Child) Run(ctx context.Context) error {
 	if s, _ := c.State(); !s.adopted {
@@ -330,8 +352,8 @@ func (c *Child) Leave() {
 	c.Again()
 }
 
-// Lease tells the keeper until when the server may serve: if the node hangs, the keeper ends it then.
-// until is an instant of clock.Boot, 0 when the server is silent. It does not wait.
+// Lease tells the keeper until when the server may serve: if the node hangs, the keeper ends it
+// then. until is an instant of clock.Boot, 0 when the server is silent. It does not wait.
 func (c *Child) Lease(until clock.Instant) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -357,20 +379,24 @@ func (c *Child) End(ctx context.Context, grace time.Duration, reason string) err
 		})
 	case c.state.Phase == Unclear:
 		c.mu.Unlock()
-		return errors.New("a model server left by a previous hanode may still be running: wait until it has been killed")
+		return errors.New(
+			"a model server left by a previous hanode may still be running: wait until it has been killed",
+		)
 	}
 	c.mu.Unlock()
 	if l == nil {
 		return nil
 	}
 	if err := l.end(ctx, grace); err != nil {
-		return fmt.Errorf("the model server was killed but has not exited: if this persists, its processes are stuck in the kernel (state D) and the host must be rebooted: %w", err)
+		return fmt.Errorf("the model server was killed but has not exited: "+
+			"if this persists, its processes are stuck in the kernel (state D) and the host must be rebooted: %w",
+			err)
 	}
 	return nil
 }
 
-// crashed ends a life that does no work any more. That counts as an end of its own, not as one that was ordered:
-// a server that fails again and again is left alone for a while.
+// crashed ends a life that does no work any more. That counts as an end of its own, not as one that
+// was ordered: a server that fails again and again is left alone for a while.
 func (c *Child) crashed(life uint64, reason string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -400,7 +426,9 @@ func (c *Child) clearMarked(ctx context.Context, mark string) bool {
 			err = errors.Join(err, end(p))
 		}
 		if wait == time.Second {
-			c.log.Warn("processes of a previous model server are still running and block a new one", "processes", len(left), "error", err)
+			c.log.Warn("processes of a previous model server are still running and block a new one",
+				"processes", len(left),
+				"error", err)
 		}
 		if retry.Sleep(ctx, wait) != nil {
 			return false

@@ -24,7 +24,8 @@ func nodeLabel(mark string) string {
 func (k *keeper) keepContainer(run *container.Run, mark string, keep func(argv []string) error) error {
 	// With its own label, a slow keeper does not remove the container of the next node.
 	own := []string{nodeLabel(mark), fmt.Sprintf("hastate.pid=%d", os.Getpid())}
-	// The drop-ins in deploy/packages remove the container by this label if the whole unit is killed.
+	// The drop-ins in deploy/packages remove the container by this label if the whole unit is
+	// killed.
 	if err := keep(run.Command(append(own, "hastate.invocation="+os.Getenv("INVOCATION_ID"))...)); err != nil {
 		return err
 	}

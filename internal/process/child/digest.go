@@ -17,7 +17,9 @@ import (
 )
 
 // notWeights are the extensions of other files that a command may name by version.
-var notWeights = []string{".json", ".yaml", ".yml", ".toml", ".ini", ".conf", ".properties", ".txt", ".log", ".jinja", ".py", ".sh"}
+var notWeights = []string{
+	".json", ".yaml", ".yml", ".toml", ".ini", ".conf", ".properties", ".txt", ".log", ".jinja", ".py", ".sh",
+}
 
 // checkDigest fails if the placeholders of a command select local weights, and none has m's digest.
 func checkDigest(ctx context.Context, command []string, m *pb.ModelRef) error {
@@ -41,7 +43,8 @@ func checkDigest(ctx context.Context, command []string, m *pb.ModelRef) error {
 		case digest == m.GetDigest():
 			return nil
 		case mismatch == nil:
-			mismatch = fmt.Errorf("%w: %s has digest %.19s, but %s:%s is registered with %.19s: copy it again, or register a new version with --file",
+			mismatch = fmt.Errorf("%w: %s has digest %.19s, but %s:%s is registered with %.19s: "+
+				"copy it again, or register a new version with --file",
 				hastate.ErrPrecondition, path, digest, m.GetName(), m.GetVersion(), m.GetDigest())
 		}
 	}

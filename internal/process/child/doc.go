@@ -12,20 +12,22 @@
 //
 // Who ends what when something dies in a way that nobody planned:
 //
-//   - the server: the keeper ends what the server has left and ends itself; the node starts a new one.
-//   - the server's engine, while its process runs on: the holder of a lease has a primary ended; a standby is ended
-//     here, and that counts as a crash.
+//   - the server: the keeper ends what the server has left and ends itself; the node starts a new
+//     one.
+//   - the server's engine, while its process runs on: the holder of a lease has a primary ended; a
+//     standby is ended here, and that counts as a crash.
 //   - the node: its end of a pipe closes; the keeper ends everything.
-//   - the node hangs, or is stopped: the keeper knows when the lease ends and ends the server then. It is not told
-//     of the lease if the gate is the fence: then the server keeps running.
+//   - the node hangs, or is stopped: the keeper knows when the lease ends and ends the server then.
+//     It is not told of the lease if the gate is the fence: then the server keeps running.
 //   - the keeper: the kernel kills the server (death signal) and its process group (see package
 //     procgroup); the node finds the rest by a variable in their environment.
 //   - node and keeper at once: as before, and the next node looks for the variable before it starts
 //     a server.
 //
-// The server has to stay in the foreground: once the process that was started ends, all others are ended. It has to
-// be a process of this host: New refuses the usual clients of those who run it elsewhere.
+// The server has to stay in the foreground: once the process that was started ends, all others are
+// ended. It has to be a process of this host: New refuses the usual clients of those who run it
+// elsewhere.
 //
-// A container is the exception. Its runtime ends it, on behalf of the keeper or else of the node, and it is gone when
-// the runtime lists no container with the node's label.
+// A container is the exception. Its runtime ends it, on behalf of the keeper or else of the node,
+// and it is gone when the runtime lists no container with the node's label.
 package child

@@ -13,7 +13,8 @@ import (
 	"github.com/prometheus/procfs"
 )
 
-// Unwrap splits a command of the form "env NAME=VALUE... PROGRAM ARGS". Any other is returned as it is.
+// Unwrap splits a command of the form "env NAME=VALUE... PROGRAM ARGS". Any other is returned as it
+// is.
 func Unwrap(command []string) (variables, program []string) {
 	if len(command) > 0 && filepath.Base(command[0]) == "env" {
 		i := slices.IndexFunc(command[1:], func(word string) bool { return !strings.Contains(word, "=") })
@@ -56,8 +57,10 @@ func serverEnviron(command []string) []string {
 	return append(environ, "PATH="+strings.TrimSuffix(bin+":"+os.Getenv("PATH"), ":"))
 }
 
-// notForServer matches hanode's own variables, and those that systemd or a shell sets for each command.
-var notForServer = regexp.MustCompile(`^(?:(?:HANODE_|SYSTEMD_|WATCHDOG_|MEMORY_PRESSURE_|LISTEN_|MAINPID|MANAGERPID|SUDO_|SSH_|XDG_SESSION_)\w*|NOTIFY_SOCKET|INVOCATION_ID|JOURNAL_STREAM|_|SHLVL|PWD|OLDPWD)=`)
+// notForServer matches hanode's own variables, and those that systemd or a shell sets for each
+// command.
+var notForServer = regexp.MustCompile(`^(?:(?:HANODE_|SYSTEMD_|WATCHDOG_|MEMORY_PRESSURE_|LISTEN_|MAINPID|MANAGERPID|` +
+	`SUDO_|SSH_|XDG_SESSION_)\w*|NOTIFY_SOCKET|INVOCATION_ID|JOURNAL_STREAM|_|SHLVL|PWD|OLDPWD)=`)
 
 // changedVariables returns the names of the variables that a keeper started now would get
 // differently from a running one.

@@ -39,15 +39,17 @@ func family(pid int) ([]procfs.ProcStat, error) {
 	return found, nil
 }
 
-// isResourceTracker reports whether a process is the helper of Python's multiprocessing that removes
-// the server's shared memory once the other processes have exited. It does no other work.
+// isResourceTracker reports whether a process is the helper of Python's multiprocessing that
+// removes the server's shared memory once the other processes have exited. It does no other work.
 func isResourceTracker(s procfs.ProcStat) bool {
 	p, err := procfs.NewProc(s.PID)
 	if err != nil {
 		return false
 	}
 	args, _ := p.CmdLine() // it has none if it is exiting
-	return len(args) > 2 && args[len(args)-2] == "-c" && strings.HasPrefix(args[len(args)-1], "from multiprocessing.resource_tracker import main")
+	return len(args) > 2 &&
+		args[len(args)-2] == "-c" &&
+		strings.HasPrefix(args[len(args)-1], "from multiprocessing.resource_tracker import main")
 }
 
 // marked are the living processes that have a mark in their environment.

@@ -16,14 +16,16 @@ import (
 	"github.com/hastate/hastate/internal/process/procgroup"
 )
 
-// lockPrefix is in the only directory that all units can write to. Later releases must use the same files.
+// lockPrefix is in the only directory that all units can write to. Later releases must use the same
+// files.
 const lockPrefix = "/dev/shm/hastate-spare-gpu-"
 
 var gpuName = regexp.MustCompile(`^[\w-]{1,64}$`)
 
-// gpuLocks exclude the other spares of a host from some GPUs. Each is a flock on a file that the keeper and the
-// server inherit, so it outlasts this process for as long as they do. While it is held, the file has
-// its holder's mark. A mark in a free file is that of a holder that has crashed. A nil *gpuLocks has no GPUs.
+// gpuLocks exclude the other spares of a host from some GPUs. Each is a flock on a file that the
+// keeper and the server inherit, so it outlasts this process for as long as they do. While it is
+// held, the file has its holder's mark. A mark in a free file is that of a holder that has crashed.
+// A nil *gpuLocks has no GPUs.
 type gpuLocks struct {
 	names []string
 
@@ -43,7 +45,8 @@ func (g *gpuLocks) open() error {
 	boot, _ := os.ReadFile("/proc/sys/kernel/random/boot_id") // the file's own identity has to do without it
 	for _, name := range g.names[len(g.files):] {
 		var stat unix.Stat_t
-		file, err := os.OpenFile(lockPrefix+name, os.O_RDWR|os.O_CREATE|unix.O_NOFOLLOW, 0o600) //nolint:gosec // gpuName has checked it
+		//nolint:gosec // gpuName has checked it
+		file, err := os.OpenFile(lockPrefix+name, os.O_RDWR|os.O_CREATE|unix.O_NOFOLLOW, 0o600)
 		if err == nil {
 			err = unix.Fstat(int(file.Fd()), &stat)
 		}
@@ -51,7 +54,8 @@ func (g *gpuLocks) open() error {
 			err = errors.Join(fmt.Errorf("%s belongs to user %d", file.Name(), stat.Uid), file.Close())
 		}
 		if err != nil {
-			return fmt.Errorf("open the lock of spare GPU %s (all of a host's spares must run as one user): %w", name, err)
+			return fmt.Errorf("open the lock of spare GPU %s (all of a host's spares must run as one user): %w",
+				name, err)
 		}
 		g.files = append(g.files, file)
 		g.ids = append(g.ids, fmt.Sprintf("%.8s-%x-%x", boot, stat.Dev, stat.Ino))
@@ -119,8 +123,8 @@ func markIn(file *os.File) string {
 	return mark
 }
 
-// passOn returns a keeper's extra files. The locks come after the last descriptor that it sets up for the server, which
-// therefore inherits them.
+// passOn returns a keeper's extra files. The locks come after the last descriptor that it sets up
+// for the server, which therefore inherits them.
 func (g *gpuLocks) passOn(files ...*os.File) []*os.File {
 	if g == nil {
 		return files
@@ -142,7 +146,8 @@ func (g *gpuLocks) handOver() (files []*os.File) {
 	return files
 }
 
-// adopt replaces the files with those of the previous process, and reports whether they are for the same GPUs.
+// adopt replaces the files with those of the previous process, and reports whether they are for the
+// same GPUs.
 func (g *gpuLocks) adopt(names []string, files []*os.File, mark string) (same bool) {
 	same = g == nil && len(names) == 0 || g != nil && slices.Equal(g.names, names)
 	if same && g != nil {

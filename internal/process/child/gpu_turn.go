@@ -21,7 +21,9 @@ import (
 const turnPatience = 10 * time.Minute
 
 // gpuSelection matches the variables and the container options that select GPUs.
-var gpuSelection = regexp.MustCompile(`(?:\b(?:CUDA|HIP|ROCR|GGML_VK)_VISIBLE_DEVICES=|--gpus[ =]"?device=|\.com/gpu=)([\w,-]+)`)
+var gpuSelection = regexp.MustCompile(
+	`(?:\b(?:CUDA|HIP|ROCR|GGML_VK)_VISIBLE_DEVICES=|--gpus[ =]"?device=|\.com/gpu=)([\w,-]+)`,
+)
 
 // gpusOf returns the GPUs that a server will use, as far as its command and environment show.
 func gpusOf(command, environ []string) (gpus []string) {

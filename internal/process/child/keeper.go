@@ -26,8 +26,8 @@ import (
 )
 
 const (
-	// keeperName is the first argument of a keeper; people see it in the list of processes. They are not told of keepers, but of
-	// the process that guards the model server.
+	// keeperName is the first argument of a keeper; people see it in the list of processes. They
+	// are not told of keepers, but of the process that guards the model server.
 	keeperName = "hanode: guards the model server of"
 	// What a keeper inherits: it reads orders and writes reports, one a line.
 	ordersFD, reportsFD = 3, 4
@@ -35,10 +35,11 @@ const (
 	closed = ^uintptr(0)
 	// lastRound is the longest time between two rounds of kills.
 	lastRound = 100 * time.Millisecond
-	// trackerPatience is how long a resource tracker gets after the server's other processes have exited.
+	// trackerPatience is how long a resource tracker gets after the server's other processes have
+	// exited.
 	trackerPatience = 2 * time.Second
-	// lastLook is the longest time between two looks at the clock: Go's timers stand still while the
-	// machine is suspended, the clock of leases does not.
+	// lastLook is the longest time between two looks at the clock: Go's timers stand still while
+	// the machine is suspended, the clock of leases does not.
 	lastLook = time.Second
 )
 
@@ -166,13 +167,14 @@ func (k *keeper) start(mark, nice, path string, argv []string) (int, error) {
 	}
 	environ := serverEnviron(argv)
 	if !k.inContainer {
-		// Python's setproctitle writes its titles over the environment, and the mark with it, unless it is
-		// told not to.
+		// Python's setproctitle writes its titles over the environment, and the mark with it,
+		// unless it is told not to.
 		environ = append(environ, markVariable+"="+mark, "SPT_NOENV=1")
 	}
 	attr := &syscall.ProcAttr{
 		Env: environ, Files: append(files, k.killPipe.Far().Fd()),
-		// In a session of its own it has the processor like any other service: that of the node comes first.
+		// In a session of its own it has the processor like any other service: that of the node
+		// comes first.
 		Sys: &syscall.SysProcAttr{Setsid: true, Pdeathsig: syscall.SIGKILL},
 	}
 	started := make(chan error)
@@ -181,7 +183,8 @@ func (k *keeper) start(mark, nice, path string, argv []string) (int, error) {
 		_ = unix.Setpriority(unix.PRIO_PROCESS, 0, normal) // a server at a wrong priority is better than none
 		// Linux' own value: threads of a node may have another one, and pass it on.
 		_ = unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr((50 * time.Microsecond).Nanoseconds()), 0, 0, 0)
-		// Raw sockets are for the node's virtual address. This fails only where there are no ambient capabilities.
+		// Raw sockets are for the node's virtual address. This fails only where there are no
+		// ambient capabilities.
 		_ = unix.Prctl(unix.PR_CAP_AMBIENT, unix.PR_CAP_AMBIENT_LOWER, unix.CAP_NET_RAW, 0, 0)
 		pid, err := syscall.ForkExec(path, argv, attr)
 		k.group = pid
@@ -192,7 +195,8 @@ func (k *keeper) start(mark, nice, path string, argv []string) (int, error) {
 		return 0, fmt.Errorf("start %s: %w", path, err)
 	}
 	if err := k.killPipe.Hold(k.group); err != nil {
-		k.report("trouble", fmt.Errorf("tie the model server to its hanode watchdog process: %w", err)) // the death signal must do
+		// The death signal must do.
+		k.report("trouble", fmt.Errorf("tie the model server to its hanode watchdog process: %w", err))
 	}
 	return k.group, nil
 }
@@ -245,8 +249,8 @@ func (k *keeper) signal(s syscall.Signal) {
 	}
 }
 
-// halt kills the server, and stops the rest of its group: the quickest way to end most work. A kill of
-// the group would include its resource tracker.
+// halt kills the server, and stops the rest of its group: the quickest way to end most work. A kill
+// of the group would include its resource tracker.
 func (k *keeper) halt() {
 	k.mu.Lock()
 	defer k.mu.Unlock()

@@ -23,7 +23,8 @@ import (
 const (
 	// outputPatience is for output that somebody else still holds the pipe of.
 	outputPatience = time.Second
-	// orderPatience is how long an order waits for a keeper that hangs: the end of a lease waits, too.
+	// orderPatience is how long an order waits for a keeper that hangs: the end of a lease waits,
+	// too.
 	orderPatience = 2 * time.Millisecond
 	orderTries    = 3
 	// killPatience is how long a node that stops waits for processes that were killed.
@@ -39,13 +40,22 @@ type life struct {
 	reports *os.File
 	// gone is closed when nothing is left.
 	gone chan struct{}
-	// output is what the server prints. released is closed when this process no longer reads the pipes.
+	// output is what the server prints. released is closed when this process no longer reads the
+	// pipes.
 	output   *os.File
 	released chan struct{}
 }
 
 func newLife(keeper *os.Process, command []string, orders, reports, output *os.File) *life {
-	return &life{keeper: keeper, command: command, orders: orders, reports: reports, output: output, gone: make(chan struct{}), released: make(chan struct{})}
+	return &life{
+		keeper:   keeper,
+		command:  command,
+		orders:   orders,
+		reports:  reports,
+		output:   output,
+		gone:     make(chan struct{}),
+		released: make(chan struct{}),
+	}
 }
 
 // begin starts a keeper, which starts the server. mu must be held.
@@ -162,7 +172,8 @@ func (c *Child) supervise(ctx context.Context, l *life, outdated bool) (how *End
 	ended, _ := c.State() // clear may replace the reason
 	switch {
 	case err == nil && !exit.Success(): // 0 says that no process is left
-		c.log.Warn("the hanode watchdog process failed; killing the remaining model server processes", "error", exit.String())
+		c.log.Warn("the hanode watchdog process failed; killing the remaining model server processes",
+			"error", exit.String())
 		none = c.clear(ctx)
 	case err != nil, c.container != nil: // an adopted keeper is not our child
 		none = c.clear(ctx)
@@ -221,7 +232,8 @@ func (c *Child) follow(l *life) (how *EndedError, released bool) {
 				}
 			})
 		case "expired":
-			c.log.Error("the hanode watchdog process killed the model server: the lease expired and this node did not stop the server in time")
+			c.log.Error("the hanode watchdog process killed the model server: " +
+				"the lease expired and this node did not stop the server in time")
 			c.update(func(s *State) {
 				if s.Phase == Running {
 					s.Phase = Ending

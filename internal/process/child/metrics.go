@@ -27,11 +27,12 @@ func (c *Child) Metrics(group string) prometheus.Collector {
 		return prometheus.NewDesc("hastate_child_"+name, help, nil, prometheus.Labels{"group": group})
 	}
 	return &collector{
-		child:     c,
-		up:        desc("up", "1 if the model server that hanode started is running."),
-		failed:    desc("failed", "1 if model server restarts are suspended after a crash loop."),
-		starts:    desc("starts_total", "Number of model server starts."),
-		memory:    desc("resident_memory_bytes", "Resident memory of the model server's processes; shared memory is counted once per process."),
+		child:  c,
+		up:     desc("up", "1 if the model server that hanode started is running."),
+		failed: desc("failed", "1 if model server restarts are suspended after a crash loop."),
+		starts: desc("starts_total", "Number of model server starts."),
+		memory: desc("resident_memory_bytes",
+			"Resident memory of the model server's processes; shared memory is counted once per process."),
 		cpu:       desc("cpu_seconds_total", "CPU time of the model server's processes, across restarts."),
 		threads:   desc("threads", "Number of threads in the model server's processes."),
 		processes: desc("processes", "Number of model server processes."),
@@ -111,5 +112,6 @@ func (c *Child) usage() usage {
 
 // spentBy is the processor time of a process and of those that it has waited for.
 func spentBy(s procfs.ProcStat) time.Duration {
-	return time.Duration(s.UTime+s.STime)*tick + time.Duration(s.CUTime+s.CSTime)*tick //nolint:gosec // it is less than centuries
+	//nolint:gosec // it is less than centuries
+	return time.Duration(s.UTime+s.STime)*tick + time.Duration(s.CUTime+s.CSTime)*tick
 }

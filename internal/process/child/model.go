@@ -27,8 +27,8 @@ func TakesModel(command []string) bool {
 // odd is what a shell could take for more than a text, if the command starts one.
 var odd = regexp.MustCompile(`[^A-Za-z0-9._:/@+=-]`)
 
-// fill puts a model into a command. What comes from the registry must not become an option or a command, nor lead out of
-// the folder that the command names.
+// fill puts a model into a command. What comes from the registry must not become an option or a
+// command, nor lead out of the folder that the command names.
 func fill(command []string, m *pb.ModelRef) ([]string, error) {
 	if !TakesModel(command) {
 		return command, nil
@@ -41,9 +41,12 @@ func fill(command []string, m *pb.ModelRef) ([]string, error) {
 		case !used:
 			continue
 		case v == "":
-			return nil, fmt.Errorf("%w: the model server command uses %s, but the model has no value for it", hastate.ErrPrecondition, p)
+			return nil, fmt.Errorf("%w: the model server command uses %s, but the model has no value for it",
+				hastate.ErrPrecondition, p)
 		case strings.HasPrefix(v, "-") || odd.MatchString(v) || slices.Contains(strings.Split(v, "/"), ".."):
-			return nil, fmt.Errorf("%w: %q cannot be substituted for %s in the model server command: register the model under another name", hastate.ErrPrecondition, v, p)
+			return nil, fmt.Errorf("%w: %q cannot be substituted for %s in the model server command: "+
+				"register the model under another name",
+				hastate.ErrPrecondition, v, p)
 		}
 		pairs = append(pairs, p, values[i])
 	}
@@ -60,8 +63,9 @@ func same(a, b *pb.ModelRef) bool {
 	return a.GetName() == b.GetName() && a.GetVersion() == b.GetVersion()
 }
 
-// Use lets every further start be one with this model. A server that runs with another is ended, with time for
-// its work; nothing is left of it after a success. A command without placeholders is always the same.
+// Use lets every further start be one with this model. A server that runs with another is ended,
+// with time for its work; nothing is left of it after a success. A command without placeholders is
+// always the same.
 func (c *Child) Use(ctx context.Context, m *pb.ModelRef) error {
 	if !TakesModel(c.cfg.Command) {
 		return nil
@@ -94,8 +98,8 @@ func (c *Child) Use(ctx context.Context, m *pb.ModelRef) error {
 	return nil
 }
 
-// Load starts the server anew with a model, if its command has placeholders, and returns when it is READY. If that
-// fails it is started with the former one again.
+// Load starts the server anew with a model, if its command has placeholders, and returns when it is
+// READY. If that fails it is started with the former one again.
 func (a *attached) Load(ctx context.Context, m *pb.ModelRef) error {
 	a.loads.Add(1)
 	defer a.loads.Add(-1)
@@ -124,7 +128,8 @@ func (a *attached) Load(ctx context.Context, m *pb.ModelRef) error {
 	back, cancel := context.WithTimeout(context.WithoutCancel(ctx), a.child.cfg.StopTimeout+killPatience)
 	defer cancel()
 	if again := a.child.Use(back, s.Model); again != nil {
-		return fmt.Errorf("start the model server with %s:%s: %w, and restoring the previous model failed: %w", m.GetName(), m.GetVersion(), err, again)
+		return fmt.Errorf("start the model server with %s:%s: %w, and restoring the previous model failed: %w",
+			m.GetName(), m.GetVersion(), err, again)
 	}
 	return fmt.Errorf("start the model server with %s:%s: %w", m.GetName(), m.GetVersion(), err)
 }

@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// RestartWhenNeeded shortens the pause after a crash loop to the longest ordinary backoff, while needed
-// reports that no other server does the work. It returns when ctx ends.
+// RestartWhenNeeded shortens the pause after a crash loop to the longest ordinary backoff, while
+// needed reports that no other server does the work. It returns when ctx ends.
 func (c *Child) RestartWhenNeeded(ctx context.Context, needed func() bool) {
 	const poll = time.Second
 	s, changed := c.State()

@@ -15,10 +15,11 @@ import (
 const (
 	// maxLine is where a line without an end is cut.
 	maxLine = 64 << 10
-	// maxRate is how many bytes a second are passed on: a server that floods its output must not take
-	// the processor from the node. It waits then, a moment at a time.
+	// maxRate is how many bytes a second are passed on: a server that floods its output must not
+	// take the processor from the node. It waits then, a moment at a time.
 	maxRate = 8 << 20
-	// lineCost is what a line costs besides its bytes, in bytes: one that is empty takes as many calls as a long one.
+	// lineCost is what a line costs besides its bytes, in bytes: one that is empty takes as many
+	// calls as a long one.
 	lineCost = 128
 	// maxAhead is by how much the rate may be exceeded for a moment.
 	maxAhead = 50 * time.Millisecond
@@ -76,20 +77,26 @@ func (l *lines) flush() error {
 	return err
 }
 
-// probeLog matches what uvicorn (vLLM, SGLang), Ollama and llama.cpp log for a successful GET from this host.
-var probeLog = regexp.MustCompile(`127\.0\.0\.1:\d+ - "GET /\S* HTTP/1\.1" 200|\| 200 \|.*127\.0\.0\.1 \| GET +"/|request: GET /\S* 127\.0\.0\.1 200$`)
+// probeLog matches what uvicorn (vLLM, SGLang), Ollama and llama.cpp log for a successful GET from
+// this host.
+var probeLog = regexp.MustCompile(`127\.0\.0\.1:\d+ - "GET /\S* HTTP/1\.1" 200|\| 200 \|.*127\.0\.0\.1 \| GET +"/|` +
+	`request: GET /\S* 127\.0\.0\.1 200$`)
 
 // canaryLog matches what llama.cpp logs for a metrics request, and for a canary: a prompt of one
 // token, or two with BOS. A few of these lines have no content, and are the same for any request.
 var canaryLog = regexp.MustCompile(`(?:all slots are idle|n_past was set to [01]|task\.n_tokens(?:\(\))? = [12]\)?|` +
-	`sim_best = 1\.000 .*f_keep = 1\.000|\| sampler chain: .*|\| processing task(?:, is_child = 0)?|print_timing: id +\d+ \| task \d+ \| ?|` +
-	`n_tokens = 0, memory_seq_rm \[0, end\)|n_tokens = [12], (?:batch\.n_tokens = [12](?:, progress = 1\.0+)?|truncated = 0)|` +
-	`prompt eval time = .* / +1 tokens .*| eval time = +0\.00 ms / +1 tokens .*|total time = .* / +2 tokens|request: POST /v1/completions 127\.0\.0\.1 200)$`)
+	`sim_best = 1\.000 .*f_keep = 1\.000|\| sampler chain: .*|\| processing task(?:, is_child = 0)?|print_timing: ` +
+	`id +\d+ \| task \d+ \| ?|` +
+	`n_tokens = 0, memory_seq_rm \[0, end\)|n_tokens = [12], (?:batch\.n_tokens = [12](?:, ` +
+	`progress = 1\.0+)?|truncated = 0)|` +
+	`prompt eval time = .* / +1 tokens .*| eval time = +0\.00 ms / +1 tokens .*|total time = .* / +2 tokens|request: ` +
+	`POST /v1/completions 127\.0\.0\.1 200)$`)
 
 // isProbeLog reports whether a line only records a health check. Those come several times a second.
 func isProbeLog(line []byte) bool {
 	has := func(text string) bool { return bytes.Contains(line, []byte(text)) }
-	return has("GET ") && probeLog.Match(line) || (has("slot") || has(" time = ") || has("log_server_r")) && canaryLog.Match(line)
+	return has("GET ") && probeLog.Match(line) ||
+		(has("slot") || has(" time = ") || has("log_server_r")) && canaryLog.Match(line)
 }
 
 // pace waits if too much was written.
@@ -123,7 +130,8 @@ func OpenRotated(path string, limit int64) (*Rotated, error) {
 }
 
 func (r *Rotated) open() error {
-	file, err := os.OpenFile(r.path, os.O_APPEND|os.O_CREATE|os.O_WRONLY, 0o640) //nolint:gosec // the operator's log collector may be of the group
+	//nolint:gosec // the operator's log collector may be of the group
+	file, err := os.OpenFile(r.path, os.O_APPEND|os.O_CREATE|os.O_WRONLY, 0o640)
 	if err != nil {
 		return fmt.Errorf("open the output of the model server: %w", err)
 	}

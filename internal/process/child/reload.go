@@ -28,8 +28,8 @@ type Released struct {
 }
 
 // Release makes Run leave a running server alone, and never start another. The server lives for as
-// long as any process has the returned pipes open. It must have no lease at its keeper. If no server
-// is running, the result is nil.
+// long as any process has the returned pipes open. It must have no lease at its keeper. If no
+// server is running, the result is nil.
 func (c *Child) Release() (*Released, []*os.File) {
 	c.Leave()
 	c.mu.Lock()
@@ -49,8 +49,13 @@ func (c *Child) Release() (*Released, []*os.File) {
 	case <-l.released:
 	}
 	return &Released{
-		Keeper: l.keeper.Pid, Command: l.command, Name: s.Model.GetName(), Version: s.Model.GetVersion(), Digest: s.Model.GetDigest(),
-		LastStart: lastStart, SpareGPUs: c.cfg.SpareGPUs,
+		Keeper:    l.keeper.Pid,
+		Command:   l.command,
+		Name:      s.Model.GetName(),
+		Version:   s.Model.GetVersion(),
+		Digest:    s.Model.GetDigest(),
+		LastStart: lastStart,
+		SpareGPUs: c.cfg.SpareGPUs,
 	}, append([]*os.File{l.orders, l.reports, l.output}, c.gpus.handOver()...)
 }
 

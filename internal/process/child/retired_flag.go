@@ -9,8 +9,8 @@ import (
 	"github.com/hastate/hastate/internal/servers"
 )
 
-// withoutRetiredFlag returns a command without the last flag, if 'hactl init' of release 0.4.0 added
-// such a flag. Otherwise flag is empty.
+// withoutRetiredFlag returns a command without the last flag, if 'hactl init' of release 0.4.0
+// added such a flag. Otherwise flag is empty.
 func withoutRetiredFlag(command []string) (rest []string, flag string) {
 	for _, kind := range servers.All() {
 		retired := kind.Init.RetiredFlag
@@ -27,7 +27,9 @@ func (c *Child) warnOfHarmfulFlag() {
 	for _, kind := range servers.All() {
 		if kind.Init.RetiredFlagHarms && strings.Join(kind.Init.RetiredFlag, " ") == flag {
 			c.log.Warn("with this flag, llama.cpp from before December 2025 logs every prompt: "+
-				"if 'hactl init' added it, run init again and install the result; to keep it without this warning, write it as -lv 2", "flag", flag)
+				"if 'hactl init' added it, run init again and install the result; "+
+				"to keep it without this warning, write it as -lv 2",
+				"flag", flag)
 		}
 	}
 }
@@ -43,7 +45,8 @@ func (c *Child) dropRejectedFlag() bool {
 		return false
 	}
 	c.flagDropped = true
-	c.log.Warn("the model server does not know a flag that an earlier 'hactl init' added; starting it without", "flag", flag)
+	c.log.Warn("the model server does not know a flag that an earlier 'hactl init' added; starting it without",
+		"flag", flag)
 	return true
 }
 

@@ -13,7 +13,8 @@ import (
 	"github.com/hastate/hastate/internal/base/retry"
 )
 
-// GPUs returns the names of a spare's GPUs and the identifiers of their locks. Both are empty for another server.
+// GPUs returns the names of a spare's GPUs and the identifiers of their locks. Both are empty for
+// another server.
 func (a *attached) GPUs() (names string, locks []string) {
 	if a.child.gpus == nil {
 		return "", nil

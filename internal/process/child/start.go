@@ -12,7 +12,8 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// start is how the newest life gets up. All watches share it: one that begins late must not take its server for new.
+// start is how the newest life gets up. All watches share it: one that begins late must not take
+// its server for new.
 type start struct {
 	mu sync.Mutex // guards all below
 	// life is the newest that was seen to run, since then.
@@ -35,7 +36,8 @@ func (b *start) lasts(s State, seen pb.InstanceState) time.Duration {
 		b.up = false
 	}
 	switch seen {
-	case pb.InstanceState_INSTANCE_STATE_READY, pb.InstanceState_INSTANCE_STATE_WARM, pb.InstanceState_INSTANCE_STATE_LIVE, pb.InstanceState_INSTANCE_STATE_DRAINING:
+	case pb.InstanceState_INSTANCE_STATE_READY, pb.InstanceState_INSTANCE_STATE_WARM,
+		pb.InstanceState_INSTANCE_STATE_LIVE, pb.InstanceState_INSTANCE_STATE_DRAINING:
 		b.up = true
 	}
 	if b.up {
@@ -50,8 +52,8 @@ func (b *start) isUp(life uint64) bool {
 	return b.life == life && b.up
 }
 
-// awaitStart says for how long the server has been starting, and ends one that takes longer than it may: its process is there, and it
-// may wait for ever for a download or a device.
+// awaitStart says for how long the server has been starting, and ends one that takes longer than it
+// may: its process is there, and it may wait for ever for a download or a device.
 func (a *attached) awaitStart(s State, now instance.Status) instance.Status {
 	lasts := a.start.lasts(s, now.State)
 	limit := a.child.cfg.StartTimeout

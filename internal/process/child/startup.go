@@ -14,7 +14,8 @@ import (
 )
 
 const (
-	// tailBytes is how much output is searched for the cause of a crash. Python tracebacks are long.
+	// tailBytes is how much output is searched for the cause of a crash. Python tracebacks are
+	// long.
 	tailBytes = 64 << 10
 	// tailLines is how many lines a Startup has, each of at most maxTailLine bytes.
 	tailLines, maxTailLine = 15, 400
@@ -39,7 +40,8 @@ func (c *Child) Startup() Startup {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	s := c.startup
-	s.Up = c.state.Phase == Running && c.upLife == c.state.Life || c.state.Suspended && c.state.Phase == Gone && s.Failure == ""
+	s.Up = c.state.Phase == Running && c.upLife == c.state.Life ||
+		c.state.Suspended && c.state.Phase == Gone && s.Failure == ""
 	if s.Failure == "" {
 		s.Output = lastLines(c.tail.lines())
 	}
@@ -65,8 +67,8 @@ func (c *Child) noteHealth(life uint64, up bool, detail string) {
 	}
 }
 
-// Restart says for how long the server has not been up, and how long its last start took. hopeful is set
-// while a start is in progress or due, and none has failed.
+// Restart says for how long the server has not been up, and how long its last start took. hopeful
+// is set while a start is in progress or due, and none has failed.
 func (a *attached) Restart() (down, lastStart time.Duration, hopeful bool) {
 	c := a.child
 	c.mu.Lock()
@@ -74,7 +76,10 @@ func (a *attached) Restart() (down, lastStart time.Duration, hopeful bool) {
 	if c.downSince.IsZero() {
 		return 0, c.lastStart, false
 	}
-	return time.Since(c.downSince), c.lastStart, !c.startFailed && !c.leaving && !c.state.Suspended && c.state.Phase != Failed
+	return time.Since(c.downSince), c.lastStart, !c.startFailed &&
+		!c.leaving &&
+		!c.state.Suspended &&
+		c.state.Phase != Failed
 }
 
 // noteCrash records an exit that was not ordered. If the server never came up, it adds the cause
@@ -117,7 +122,8 @@ func exceptionIn(lines []string) string {
 	return ""
 }
 
-// errorIn returns the first line that reports an error, since the others follow from it, or else the last line.
+// errorIn returns the first line that reports an error, since the others follow from it, or else
+// the last line.
 func errorIn(lines []string) string {
 	if len(lines) == 0 {
 		return ""
@@ -154,7 +160,8 @@ func (t *tail) reset() {
 
 var terminalColor = regexp.MustCompile(`\x1b\[[0-9;]*[A-Za-z]`)
 
-// lines returns the lines that are not blank, without control characters. Each update of a progress bar is a line.
+// lines returns the lines that are not blank, without control characters. Each update of a progress
+// bar is a line.
 func (t *tail) lines() (lines []string) {
 	t.mu.Lock()
 	text := string(t.buf)

@@ -12,8 +12,8 @@ import (
 // mountTarget matches the directory inside the container in a --mount that outlives it.
 var mountTarget = regexp.MustCompile(`(?:^|,)(?:target|dst|destination)=([^,]+)`)
 
-// CacheWarning is empty unless the server's cache would be removed with each container. The cache is
-// in dir, unless a variable names another directory. inherited is its value for "-e NAME".
+// CacheWarning is empty unless the server's cache would be removed with each container. The cache
+// is in dir, unless a variable names another directory. inherited is its value for "-e NAME".
 func (r *Run) CacheWarning(dir, variable, inherited string) string {
 	if dir == "" || r.Values("--volumes-from") != nil {
 		return ""
@@ -40,5 +40,7 @@ func (r *Run) CacheWarning(dir, variable, inherited string) string {
 			return ""
 		}
 	}
-	return "each restart removes the container with its caches, so the server downloads or compiles again: mount a volume at " + dir
+	return "each restart removes the container with its caches, so the server downloads or compiles again: " +
+		"mount a volume at " +
+		dir
 }

@@ -23,7 +23,8 @@ type Run struct {
 	// Args are the words after the image.
 	Args []string
 
-	// client is the command before "run", which selects the daemon. head is the command before the image.
+	// client is the command before "run", which selects the daemon. head is the command before the
+	// image.
 	client, head []string
 	options      []option
 }
@@ -32,10 +33,15 @@ type option struct{ name, value string }
 
 // The options that take no value, before and after "run". Any other takes one.
 var (
-	clientSwitches = switches{"Dr", []string{"debug", "tls", "tlsverify", "remote", "syslog", "noout", "transient-store"}}
-	runSwitches    = switches{"diPqt", []string{
-		"detach", "disable-content-trust", "env-host", "http-proxy", "init", "interactive", "no-healthcheck", "no-hostname", "no-hosts",
-		"oom-kill-disable", "passwd", "privileged", "publish-all", "quiet", "read-only", "read-only-tmpfs", "replace", "rm", "rmi",
+	clientSwitches = switches{
+		"Dr",
+		[]string{"debug", "tls", "tlsverify", "remote", "syslog", "noout", "transient-store"},
+	}
+	runSwitches = switches{"diPqt", []string{
+		"detach", "disable-content-trust", "env-host", "http-proxy", "init", "interactive", "no-healthcheck",
+		"no-hostname", "no-hosts",
+		"oom-kill-disable", "passwd", "privileged", "publish-all", "quiet", "read-only", "read-only-tmpfs", "replace",
+		"rm", "rmi",
 		"rootfs", "sig-proxy", "tls-verify", "tty", "unsetenv-all", "use-api-socket",
 	}}
 )
@@ -81,7 +87,9 @@ func isRuntime(word string) bool {
 // "env NAME=VALUE...". It returns an error if the command cannot be supervised, such as
 // "docker compose up" or "ssh". After env, such a command counts as a wrapper, as in release 0.3.0.
 func Parse(command []string) (*Run, error) {
-	at := slices.IndexFunc(command, func(word string) bool { return filepath.Base(word) != "env" && !strings.Contains(word, "=") })
+	at := slices.IndexFunc(command, func(word string) bool {
+		return filepath.Base(word) != "env" && !strings.Contains(word, "=")
+	})
 	if at < 0 {
 		return nil, nil //nolint:nilnil // it is no container
 	}
@@ -104,7 +112,9 @@ func parse(command []string, at int) (*Run, error) {
 		rest = rest[1:]
 	}
 	if len(rest) == 0 || rest[0] != "run" {
-		return nil, fmt.Errorf("hanode can only stop a container that it has created: write the model server's command as '%s run OPTIONS IMAGE ARGS'", r.Runtime)
+		return nil, fmt.Errorf("hanode can only stop a container that it has created: "+
+			"write the model server's command as '%s run OPTIONS IMAGE ARGS'",
+			r.Runtime)
 	}
 	r.options, rest = runSwitches.parse(rest[1:])
 	r.head = command[:len(command)-len(rest)]
@@ -130,11 +140,14 @@ func (r *Run) check() error {
 		return errors.New("remove --cidfile from the model server's command: the file would block the next start")
 	}
 	if strings.Trim(r.Image, `\ `) == "" {
-		return errors.New("the model server's command has a line continuation (\\) or an empty word where the image should be: remove it")
+		return errors.New("the model server's command has a line continuation (\\) or an empty word where the image " +
+			"should be: remove it")
 	}
 	for _, value := range r.Values("-v", "--volume", "-e", "--env") {
 		if unexpanded.MatchString(value) {
-			return fmt.Errorf("%q in the model server's command is not expanded, because no shell runs it: write the full path, or use '-e NAME' to pass on a variable from node.env", value)
+			return fmt.Errorf("%q in the model server's command is not expanded, because no shell runs it: "+
+				"write the full path, or use '-e NAME' to pass on a variable from node.env",
+				value)
 		}
 	}
 	return nil
@@ -143,13 +156,15 @@ func (r *Run) check() error {
 var runCommand = regexp.MustCompile(`\b(?:docker|podman)(?:\s+container)?[\s-]+(?:run|start|compose)\b`)
 
 // WrappedWarning is for a command that IsWrapped.
-const WrappedWarning = "hanode cannot stop a container that a shell or another wrapper starts: make 'docker run' or 'podman run' the command itself"
+const WrappedWarning = "hanode cannot stop a container that a shell or another wrapper starts: " +
+	"make 'docker run' or 'podman run' the command itself"
 
-// IsWrapped reports whether a command's arguments start a container, as in "sh -c 'docker run ...'".
-// Such a container cannot be labeled.
+// IsWrapped reports whether a command's arguments start a container, as in "sh -c 'docker run
+// ...'". Such a container cannot be labeled.
 func IsWrapped(command []string) bool { return runCommand.MatchString(strings.Join(command, " ")) }
 
-// Values returns the values of the options of "run" that have any of the names, such as "-p" and "--publish".
+// Values returns the values of the options of "run" that have any of the names, such as "-p" and
+// "--publish".
 func (r *Run) Values(names ...string) (values []string) {
 	for _, o := range r.options {
 		if slices.Contains(names, o.name) {
@@ -160,10 +175,12 @@ func (r *Run) Values(names ...string) (values []string) {
 }
 
 // Command returns the command with labels, each NAME=VALUE. It stays in the foreground, needs no
-// terminal, passes on signals, and leaves restarts to its caller. The last value of an option counts,
-// so these override -d, -it and --restart.
+// terminal, passes on signals, and leaves restarts to its caller. The last value of an option
+// counts, so these override -d, -it and --restart.
 func (r *Run) Command(labels ...string) []string {
-	command := slices.Concat(r.head, []string{"--detach=false", "--interactive=false", "--tty=false", "--sig-proxy=true", "--restart=no"})
+	command := slices.Concat(r.head, []string{
+		"--detach=false", "--interactive=false", "--tty=false", "--sig-proxy=true", "--restart=no",
+	})
 	for _, label := range labels {
 		command = append(command, "--label="+label)
 	}

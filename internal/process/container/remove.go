@@ -36,7 +36,8 @@ func (r *Run) Remove(ctx context.Context, labels ...string) error {
 		if err != nil || len(ids) == 0 {
 			return err
 		}
-		// Podman's rm would first wait 10 s for SIGTERM. Either call fails if --rm is already at work.
+		// Podman's rm would first wait 10 s for SIGTERM. Either call fails if --rm is already at
+		// work.
 		_, _ = r.call(ctx, append([]string{"kill"}, ids...)...)
 		_, err = r.call(ctx, append([]string{"rm", "--force", "--volumes"}, ids...)...)
 		if backoff.Wait(ctx) != nil {
@@ -47,13 +48,15 @@ func (r *Run) Remove(ctx context.Context, labels ...string) error {
 
 // call runs a subcommand, and returns the words that it prints.
 func (r *Run) call(ctx context.Context, args ...string) ([]string, error) {
-	cmd := exec.CommandContext(ctx, r.client[0], slices.Concat(r.client[1:], args)...) //nolint:gosec // the operator's own command
+	//nolint:gosec // the operator's own command
+	cmd := exec.CommandContext(ctx, r.client[0], slices.Concat(r.client[1:], args)...)
 	var stderr bytes.Buffer
 	cmd.Stderr = &stderr
 	cmd.WaitDelay = time.Second
 	out, err := cmd.Output()
 	if err != nil {
-		return nil, fmt.Errorf("%s %s: %w: %s", r.Runtime, args[0], cmp.Or(ctx.Err(), err), strings.TrimSpace(input.Clean(stderr.String(), maxErrorBytes)))
+		return nil, fmt.Errorf("%s %s: %w: %s",
+			r.Runtime, args[0], cmp.Or(ctx.Err(), err), strings.TrimSpace(input.Clean(stderr.String(), maxErrorBytes)))
 	}
 	return strings.Fields(string(out)), nil
 }

@@ -35,7 +35,8 @@ func raiseSession(nice int) error {
 	deadline := time.Now().Add(time.Second)
 	for {
 		err := os.WriteFile(autogroup, []byte(strconv.Itoa(nice)), 0)
-		// Without CAP_SYS_ADMIN the kernel takes ten such wishes a second, of all processes together.
+		// Without CAP_SYS_ADMIN the kernel takes ten such wishes a second, of all processes
+		// together.
 		if !errors.Is(err, unix.EAGAIN) || time.Now().After(deadline) {
 			if err != nil {
 				return fmt.Errorf("raise the priority of the session: %w", err)

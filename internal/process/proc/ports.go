@@ -11,10 +11,11 @@ import (
 )
 
 const (
-	// The ports that Ports gives out are below those that Linux gives to outgoing connections, which could take one before it
-	// is used.
+	// The ports that Ports gives out are below those that Linux gives to outgoing connections,
+	// which could take one before it is used.
 	firstPort, lastPort = 10_000, 32_000
-	// blockSize is how many of them a process keeps others from at a time, maxBlocks how often: then it goes round those that it has.
+	// blockSize is how many of them a process keeps others from at a time, maxBlocks how often:
+	// then it goes round those that it has.
 	blockSize, maxBlocks = 50, 40
 )
 
@@ -27,15 +28,16 @@ var ours struct {
 	rounds int // of blocks, since there were maxBlocks
 }
 
-// block is some ports from the first on. held keeps other processes from them, also from those that nobody listens on now. It
-// is never closed: the end of this process does that.
+// block is some ports from the first on. held keeps other processes from them, also from those that
+// nobody listens on now. It is never closed: the end of this process does that.
 type block struct {
 	first int
 	held  net.Listener
 }
 
-// Ports finds free TCP ports on loopback, other ones with each call and in each process that calls it, as long as that lives.
-// Another program may take one before it is used; the user of the port then says so.
+// Ports finds free TCP ports on loopback, other ones with each call and in each process that calls
+// it, as long as that lives. Another program may take one before it is used; the user of the port
+// then says so.
 func Ports(n int) ([]int, error) {
 	ours.mu.Lock()
 	defer ours.mu.Unlock()
@@ -59,8 +61,9 @@ func Ports(n int) ([]int, error) {
 	return ports, nil
 }
 
-// takeBlock goes on with a block of ports that no other process has. An abstract socket with the number of the block says so: the
-// kernel has one of each name, and none of a process that has ended.
+// takeBlock goes on with a block of ports that no other process has. An abstract socket with the
+// number of the block says so: the kernel has one of each name, and none of a process that has
+// ended.
 func takeBlock() error {
 	if len(ours.blocks) == maxBlocks {
 		ours.next = ours.blocks[ours.rounds%maxBlocks].first

@@ -26,8 +26,8 @@ type Spec struct {
 	// Path of the program, and its arguments without the name.
 	Path string
 	Args []string
-	// Env is added to the environment of this process, without its HANODE_ variables: what a shell has set for one node is not for
-	// those that are started here.
+	// Env is added to the environment of this process, without its HANODE_ variables: what a shell
+	// has set for one node is not for those that are started here.
 	Env []string
 	// Output receives standard output and error besides the kept tail; may be nil.
 	Output io.Writer
@@ -43,8 +43,9 @@ type Process struct {
 	err    error
 }
 
-// Start starts a process in a session of its own, like a service: a Ctrl-C at the terminal
-// reaches only the starter, and it shares the processor with others as services do. The kernel kills it if the starter dies.
+// Start starts a process in a session of its own, like a service: a Ctrl-C at the terminal reaches
+// only the starter, and it shares the processor with others as services do. The kernel kills it if
+// the starter dies.
 func Start(spec Spec) (*Process, error) {
 	cmd := exec.Command(spec.Path, spec.Args...) //nolint:gosec // the caller chooses the program
 	own := slices.DeleteFunc(os.Environ(), func(v string) bool { return strings.HasPrefix(v, "HANODE_") })

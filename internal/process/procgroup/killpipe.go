@@ -15,7 +15,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// FD is the descriptor of the KillPipe in the process: beyond the digits that scripts use themselves.
+// FD is the descriptor of the KillPipe in the process: beyond the digits that scripts use
+// themselves.
 const FD = 10
 
 // KillPipe is a pipe: a process inherits the end for reading, for which the kernel has the

@@ -59,7 +59,9 @@ func Serve[Request, Response any](l net.Listener, handle func(req Request, respo
 		var req Request
 		_ = conn.SetReadDeadline(time.Now().Add(ioTimeout))
 		c := credentials(conn)
-		if c == nil || c.Uid != 0 && int(c.Uid) != os.Geteuid() || json.NewDecoder(io.LimitReader(conn, maxRequestBytes)).Decode(&req) != nil {
+		if c == nil ||
+			c.Uid != 0 && int(c.Uid) != os.Geteuid() ||
+			json.NewDecoder(io.LimitReader(conn, maxRequestBytes)).Decode(&req) != nil {
 			_ = conn.Close()
 			continue
 		}
@@ -75,7 +77,10 @@ func Serve[Request, Response any](l net.Listener, handle func(req Request, respo
 func Call(ctx context.Context, pid int, request, response any) error {
 	conn, err := new(net.Dialer).DialContext(ctx, "unix", address(pid))
 	if err != nil {
-		return fmt.Errorf("process %d is not a running 'hanode run', or is release 0.2.0 or older, which needs a restart", pid)
+		return fmt.Errorf(
+			"process %d is not a running 'hanode run', or is release 0.2.0 or older, which needs a restart",
+			pid,
+		)
 	}
 	defer func() { _ = conn.Close() }()
 	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()

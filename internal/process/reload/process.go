@@ -2,7 +2,8 @@
 
 //go:build linux
 
-// Package reload replaces a running program with a new process, which inherits its listeners and pipes.
+// Package reload replaces a running program with a new process, which inherits its listeners and
+// pipes.
 //
 // The first process never exits before the last: it becomes the parent of all later ones, so a
 // service manager keeps watching the same PID. Later processes die when the first one does.
@@ -30,7 +31,8 @@ import (
 )
 
 const (
-	// Flag is the first argument of a process that another has started. Releases that cannot take over reject it.
+	// Flag is the first argument of a process that another has started. Releases that cannot take
+	// over reject it.
 	Flag = "--reloaded"
 	// linkFD is the socket to the previous process. The inherited files follow it.
 	linkFD = 3
@@ -42,7 +44,8 @@ const (
 type Process struct {
 	// Executable is the path by which the first process was started, with its symbolic links.
 	Executable string
-	// inherited are the files of the previous process that are not in use yet. kept go to the next one.
+	// inherited are the files of the previous process that are not in use yet. kept go to the next
+	// one.
 	inherited, kept map[string]*os.File
 	// previous is nil in the first process, and children in all others.
 	previous, children *os.File
@@ -67,7 +70,8 @@ func First() *Process {
 	return &Process{Executable: self, kept: map[string]*os.File{}}
 }
 
-// Inherit returns the Process of a program that was started with Flag, and decodes what was passed to Start.
+// Inherit returns the Process of a program that was started with Flag, and decodes what was passed
+// to Start.
 func Inherit(state any) (*Process, error) {
 	open := func(fd int, name string) *os.File {
 		unix.CloseOnExec(fd)
@@ -103,7 +107,8 @@ func (p *Process) Take(name string) *os.File {
 	return p.inherited[name]
 }
 
-// Keep duplicates a file or listener for the next process. Unlike File methods, it leaves it non-blocking.
+// Keep duplicates a file or listener for the next process. Unlike File methods, it leaves it
+// non-blocking.
 func (p *Process) Keep(name string, file syscall.Conn) error {
 	raw, err := file.SyscallConn()
 	if err != nil {
@@ -118,7 +123,8 @@ func (p *Process) Keep(name string, file syscall.Conn) error {
 	return nil
 }
 
-// Listen returns the inherited listener of that name, or a new one. Its socket stays open until Close.
+// Listen returns the inherited listener of that name, or a new one. Its socket stays open until
+// Close.
 func (p *Process) Listen(name, network, address string) (l net.Listener, err error) {
 	if file := p.Take(name); file != nil {
 		p.kept[name] = file
@@ -151,12 +157,14 @@ func (p *Process) TakeOver() {
 		_ = p.Take(name).Close()
 	}
 	if !p.IsFirst() {
-		_, _ = p.kept[parentFile].Write(binary.LittleEndian.AppendUint32(nil, uint32(os.Getpid()))) // without a parent, this process dies
+		// Without a parent, this process dies.
+		_, _ = p.kept[parentFile].Write(binary.LittleEndian.AppendUint32(nil, uint32(os.Getpid())))
 		p.Report("")
 	}
 }
 
-// Report ends the previous process's Start, with an error unless failure is empty. Only the first call counts.
+// Report ends the previous process's Start, with an error unless failure is empty. Only the first
+// call counts.
 func (p *Process) Report(failure string) {
 	if !p.IsFirst() {
 		_ = json.NewEncoder(p.previous).Encode(failure)
@@ -164,7 +172,8 @@ func (p *Process) Report(failure string) {
 	}
 }
 
-// Current returns the PID of the last process that took over. Only the first process may call it, after Start.
+// Current returns the PID of the last process that took over. Only the first process may call it,
+// after Start.
 func (p *Process) Current() int {
 	for pid := make([]byte, 4); ; p.current = int(binary.LittleEndian.Uint32(pid)) {
 		if n, _ := unix.Read(int(p.children.Fd()), pid); n != len(pid) {
@@ -225,7 +234,9 @@ func (p *Process) Start(ctx context.Context, path string, env []string, state an
 func Kill(next *os.Process) {
 	_ = next.Kill()
 	go func() { _, _ = next.Wait() }() // fails at once unless this is the first process
-	retry.PollFor(context.Background(), ioTimeout, time.Millisecond, func() bool { return next.Signal(syscall.Signal(0)) != nil })
+	retry.PollFor(context.Background(), ioTimeout, time.Millisecond, func() bool {
+		return next.Signal(syscall.Signal(0)) != nil
+	})
 }
 
 func socketPair() (a, b *os.File, err error) {

@@ -17,14 +17,16 @@ import (
 // recordedText lists the text fields of requests that are recorded. All others are left out, so
 // that a new field is safe by default: a model's URI or labels can hold credentials.
 var recordedText = []protoreflect.Name{
-	"group", "node_id", "address", "to", "name", "version", "digest", "alias", "if_version", "preferred_zone", "id", "certificate_id", "selector",
+	"group", "node_id", "address", "to", "name", "version", "digest", "alias", "if_version", "preferred_zone", "id",
+	"certificate_id", "selector",
 	"cluster_id",
 }
 
 // maxValueRunes shortens each text, so that one long value cannot push the others out of an entry.
 const maxValueRunes = 128
 
-// describe returns the fields of a request as key=value pairs. It leaves out bytes, maps and request IDs.
+// describe returns the fields of a request as key=value pairs. It leaves out bytes, maps and
+// request IDs.
 func describe(req proto.Message) string {
 	if req == nil {
 		return ""

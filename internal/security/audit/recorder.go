@@ -69,7 +69,13 @@ type Recorder struct {
 
 // NewRecorder returns a Recorder. Its entries reach the trail while Run runs.
 func NewRecorder(nodeID string, state State, log *slog.Logger) *Recorder {
-	return &Recorder{nodeID: nodeID, state: state, log: log, refusals: rate.NewLimiter(refusalRate, refusalBurst), wake: make(chan struct{}, 1)}
+	return &Recorder{
+		nodeID:   nodeID,
+		state:    state,
+		log:      log,
+		refusals: rate.NewLimiter(refusalRate, refusalBurst),
+		wake:     make(chan struct{}, 1),
+	}
 }
 
 // Record logs a call and queues it for the trail. It never waits for the cluster. A refused call
@@ -83,8 +89,14 @@ func (r *Recorder) Record(c Call) {
 		return
 	}
 	e := &pb.AuditEntry{
-		UnixMs: time.Now().UnixMilli(), Who: strings.ToValidUTF8(c.Who.Name, "?"), Role: string(c.Who.Role), From: c.From, Node: r.nodeID,
-		Action: strings.TrimPrefix(c.Method, "/hastate.v1."), Target: describe(c.Request), Outcome: code.String(), // an error text can quote the request
+		UnixMs:  time.Now().UnixMilli(),
+		Who:     strings.ToValidUTF8(c.Who.Name, "?"),
+		Role:    string(c.Who.Role),
+		From:    c.From,
+		Node:    r.nodeID,
+		Action:  strings.TrimPrefix(c.Method, "/hastate.v1."),
+		Target:  describe(c.Request),
+		Outcome: code.String(), // an error text can quote the request
 	}
 	cause := hastate.FromStatus(c.Err)
 	leaderless := false
@@ -93,9 +105,13 @@ func (r *Recorder) Record(c Call) {
 	} else {
 		leaderless = errors.Is(cause, hastate.ErrNotLeader) || errors.Is(cause, hastate.ErrNoLeader)
 	}
-	attrs := []any{"who", e.Who, "role", e.Role, "certificate", c.Who.CertID, "from", e.From, "action", e.Action, "target", e.Target, "outcome", e.Outcome}
+	attrs := []any{
+		"who", e.Who, "role", e.Role, "certificate", c.Who.CertID, "from", e.From, "action", e.Action, "target",
+		e.Target, "outcome", e.Outcome,
+	}
 	if refused {
-		r.log.Warn("audit", append(attrs, "reason", status.Convert(c.Err).Message(), "suppressed", r.suppressed.Swap(0))...)
+		r.log.Warn("audit",
+			append(attrs, "reason", status.Convert(c.Err).Message(), "suppressed", r.suppressed.Swap(0))...)
 		return
 	}
 	r.log.Info("audit", attrs...)
@@ -122,7 +138,11 @@ func (r *Recorder) enqueue(e *pb.AuditEntry) {
 
 // Run moves queued entries to the replicated trail until ctx ends or a proposal fails. Entries stay
 // queued for the next Run. read returns when the local state has every committed entry.
-func (r *Recorder) Run(ctx context.Context, read func(context.Context) error, propose func(context.Context, *pb.Command) error) error {
+func (r *Recorder) Run(
+	ctx context.Context,
+	read func(context.Context) error,
+	propose func(context.Context, *pb.Command) error,
+) error {
 	for retried := true; ; retried = false {
 		r.mu.Lock()
 		batch := slices.Clone(r.pending[:min(len(r.pending), fsm.MaxAuditBatch)])
@@ -159,6 +179,10 @@ func (r *Recorder) Run(ctx context.Context, read func(context.Context) error, pr
 func (r *Recorder) stored(e *pb.AuditEntry) bool {
 	found, _ := r.state.Audit(fsm.AuditQuery{SinceUnixMs: e.UnixMs, UntilUnixMs: e.UnixMs + 1})
 	return slices.ContainsFunc(found, func(f *pb.AuditEntry) bool {
-		return f.UnixMs == e.UnixMs && f.Node == e.Node && f.From == e.From && f.Action == e.Action && f.Target == e.Target
+		return f.UnixMs == e.UnixMs &&
+			f.Node == e.Node &&
+			f.From == e.From &&
+			f.Action == e.Action &&
+			f.Target == e.Target
 	})
 }

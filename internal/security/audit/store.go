@@ -26,8 +26,8 @@ type Cluster struct {
 	HasLeader func() bool
 }
 
-// Store calls Run until ctx ends, the cluster refuses entries, or maxAttempts fail in a row. Attempts
-// without a leader do not count: a lost quorum is a problem of its own in status.
+// Store calls Run until ctx ends, the cluster refuses entries, or maxAttempts fail in a row.
+// Attempts without a leader do not count: a lost quorum is a problem of its own in status.
 func (r *Recorder) Store(ctx context.Context, c Cluster) error {
 	failures, refused := 0, false
 	propose := func(ctx context.Context, cmd *pb.Command) error {

@@ -19,7 +19,8 @@ type Principal struct {
 	// Name is the certificate's common name, or else its first DNS name.
 	Name string
 	Role Role
-	// Groups limits an App to these groups, sorted. Empty means all groups but StoredResponses and FleetGroup.
+	// Groups limits an App to these groups, sorted. Empty means all groups but StoredResponses and
+	// FleetGroup.
 	Groups []string
 	// CertID identifies the certificate for revocation.
 	CertID string
@@ -51,7 +52,13 @@ func parseURIs(uris []*url.URL) (role Role, groups []string, err error) {
 			continue
 		}
 		value, ok := strings.CutPrefix(u.Path, "/")
-		if !ok || value == "" || u.Host != roleHost && u.Host != groupHost || u.User != nil || u.RawQuery != "" || u.ForceQuery || u.Fragment != "" {
+		if !ok ||
+			value == "" ||
+			u.Host != roleHost && u.Host != groupHost ||
+			u.User != nil ||
+			u.RawQuery != "" ||
+			u.ForceQuery ||
+			u.Fragment != "" {
 			return NoRole, nil, fmt.Errorf("malformed URI %q: use hastate://role/ROLE or hastate://group/NAME", u)
 		}
 		if u.Host == groupHost {
@@ -112,19 +119,23 @@ func (p Principal) CanServe() bool {
 		return false
 	}
 	usages := p.cert.ExtKeyUsage
-	return len(usages) == 0 || slices.Contains(usages, x509.ExtKeyUsageServerAuth) || slices.Contains(usages, x509.ExtKeyUsageAny)
+	return len(usages) == 0 ||
+		slices.Contains(usages, x509.ExtKeyUsageServerAuth) ||
+		slices.Contains(usages, x509.ExtKeyUsageAny)
 }
 
 // StoredResponses is the group in which gates keep the prompts and outputs of all their clients.
 const StoredResponses = "gate-responses"
 
-// FleetGroup is the group in which "hactl apply" keeps its records, such as the removed client keys.
+// FleetGroup is the group in which "hactl apply" keeps its records, such as the removed client
+// keys.
 const FleetGroup = "hastate-fleet"
 
-// InGroup reports whether the principal's group limit, if it has one, includes group. An App may use
-// StoredResponses and FleetGroup only if its certificate names them.
+// InGroup reports whether the principal's group limit, if it has one, includes group. An App may
+// use StoredResponses and FleetGroup only if its certificate names them.
 func (p Principal) InGroup(group string) bool {
-	return len(p.Groups) == 0 && (p.Role != App || group != StoredResponses && group != FleetGroup) || slices.Contains(p.Groups, group)
+	return len(p.Groups) == 0 && (p.Role != App || group != StoredResponses && group != FleetGroup) ||
+		slices.Contains(p.Groups, group)
 }
 
 // HasNodeRole reports whether cert, which may be nil, has the role node.

@@ -30,7 +30,8 @@ const (
 	App Role = "app"
 	// Reader reads status and history, but no session values.
 	Reader Role = "reader"
-	// Gate is an application gate. It reads routes and reports its request counts, and nothing else.
+	// Gate is an application gate. It reads routes and reports its request counts, and nothing
+	// else.
 	Gate Role = "gate"
 )
 

@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package clientkeys records in the cluster which API keys the clients have, and which were removed. Gates
-// refuse a removed key even if their key file still has it.
+// Package clientkeys records in the cluster which API keys the clients have, and which were
+// removed. Gates refuse a removed key even if their key file still has it.
 //
-// Each record is an ordinary session, so a node of any release stores it. Its ID has the key's hash, and its
-// value is the key's name.
+// Each record is an ordinary session, so a node of any release stores it. Its ID has the key's
+// hash, and its value is the key's name.
 package clientkeys
 
 import (
@@ -47,8 +47,8 @@ type Change struct {
 	ops     []*pb.SessionOp
 }
 
-// Compare finds the keys that are new in current, and those that it lacks. earlier are keys that may be in
-// use although the cluster has no record of them.
+// Compare finds the keys that are new in current, and those that it lacks. earlier are keys that
+// may be in use although the cluster has no record of them.
 func Compare(ctx context.Context, c *client.Client, current, earlier Set) (Change, error) {
 	recorded, err := list(ctx, c, currentPrefix)
 	if err != nil {
@@ -68,13 +68,16 @@ func Compare(ctx context.Context, c *client.Client, current, earlier Set) (Chang
 			change.put(removedPrefix+hash, name)
 		}
 		if current[hash] == "" && recorded[hash] != "" {
-			change.ops = append(change.ops, &pb.SessionOp{Op: &pb.SessionOp_Delete{Delete: &pb.DeleteRequest{Id: currentPrefix + hash}}})
+			change.ops = append(change.ops, &pb.SessionOp{
+				Op: &pb.SessionOp_Delete{Delete: &pb.DeleteRequest{Id: currentPrefix + hash}},
+			})
 		}
 	}
 	for _, hash := range slices.Sorted(maps.Keys(current)) {
 		name := current[hash]
 		if removed[hash] != "" {
-			return Change{}, fmt.Errorf("a key of %s %w, and the gates refuse it: use a new key, or allow this one again with 'hactl session delete --group %s %s'",
+			return Change{}, fmt.Errorf("a key of %s %w, and the gates refuse it: "+
+				"use a new key, or allow this one again with 'hactl session delete --group %s %s'",
 				name, ErrRemoved, auth.FleetGroup, removedPrefix+hash)
 		}
 		if recorded[hash] != name {
@@ -98,7 +101,9 @@ func list(ctx context.Context, c *client.Client, prefix string) (Set, error) {
 }
 
 func (c *Change) put(id, name string) {
-	c.ops = append(c.ops, &pb.SessionOp{Op: &pb.SessionOp_Put{Put: &pb.PutRequest{Session: &pb.Session{Id: id, Value: []byte(name)}}}})
+	c.ops = append(c.ops, &pb.SessionOp{
+		Op: &pb.SessionOp_Put{Put: &pb.PutRequest{Session: &pb.Session{Id: id, Value: []byte(name)}}},
+	})
 }
 
 // Empty reports whether the cluster's record is current.

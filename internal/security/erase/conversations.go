@@ -31,7 +31,9 @@ func (s Server) FinishClears(ctx context.Context) error {
 		}
 		for _, group := range s.Eraser.dir.State.SessionGroups() {
 			if err := s.finishClears(ctx, group); err != nil && ctx.Err() == nil {
-				s.Eraser.log.Warn("cannot delete the data of a cleared conversation; will retry", "group", group, "error", err)
+				s.Eraser.log.Warn("cannot delete the data of a cleared conversation; will retry",
+					"group", group,
+					"error", err)
 			}
 		}
 	}
@@ -53,7 +55,12 @@ func (s Server) finishClears(ctx context.Context, group string) error {
 // finishClear deletes the chunks that a marker names, and the marker with the last of them.
 func (s Server) finishClear(ctx context.Context, group string, marker *pb.Session) error {
 	generation := strings.TrimPrefix(marker.GetId(), clearPrefix)
-	query := fsm.SessionQuery{Group: group, Prefix: chunkPrefix + generation + "/", Limit: hastate.MaxBatchOps - 1, KeysOnly: true}
+	query := fsm.SessionQuery{
+		Group:    group,
+		Prefix:   chunkPrefix + generation + "/",
+		Limit:    hastate.MaxBatchOps - 1,
+		KeysOnly: true,
+	}
 	for {
 		page, err := s.Eraser.dir.State.Sessions(query)
 		if err != nil {
@@ -65,7 +72,9 @@ func (s Server) finishClear(ctx context.Context, group string, marker *pb.Sessio
 		}
 		batch := &pb.SessionOps{}
 		for _, session := range page.Sessions {
-			batch.Ops = append(batch.Ops, &pb.SessionOp{Op: &pb.SessionOp_Delete{Delete: &pb.DeleteRequest{Group: group, Id: session.GetId()}}})
+			batch.Ops = append(batch.Ops, &pb.SessionOp{
+				Op: &pb.SessionOp_Delete{Delete: &pb.DeleteRequest{Group: group, Id: session.GetId()}},
+			})
 		}
 		_, err = s.commit(ctx, &pb.Command{Op: &pb.Command_Sessions{Sessions: batch}}, group)
 		if err != nil || page.Next == "" {

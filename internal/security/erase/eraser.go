@@ -27,7 +27,8 @@ const (
 	progressFile = "erased"
 	// recheckInterval is how soon a state that was received as a snapshot is erased.
 	recheckInterval = 10 * time.Second
-	// followerGrace lets followers fetch the last entries before they are compacted, so that they need no snapshot.
+	// followerGrace lets followers fetch the last entries before they are compacted, so that they
+	// need no snapshot.
 	followerGrace = 500 * time.Millisecond
 	// applyTimeout bounds the wait for stored entries to be committed.
 	applyTimeout = 30 * time.Second

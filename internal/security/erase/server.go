@@ -61,8 +61,11 @@ func (s Server) PurgeSessions(ctx context.Context, req *pb.PurgeSessionsRequest)
 	}
 	resp, err := s.purge(ctx, req)
 	if err != nil && committed {
-		// The cause alone, such as a lost leader, would tell the caller and the audit trail that nothing was done.
-		return nil, &hastate.OutcomeUnknownError{Reason: fmt.Sprintf("some sessions are deleted but not erased, so repeat the purge (%v)", err)}
+		// The cause alone, such as a lost leader, would tell the caller and the audit trail that
+		// nothing was done.
+		return nil, &hastate.OutcomeUnknownError{
+			Reason: fmt.Sprintf("some sessions are deleted but not erased, so repeat the purge (%v)", err),
+		}
 	}
 	return resp, err
 }
@@ -84,7 +87,12 @@ func (s Server) purge(ctx context.Context, req *pb.PurgeSessionsRequest) (*pb.Pu
 	return resp, err
 }
 
-func (s Server) purgeGroup(ctx context.Context, group string, req *pb.PurgeSessionsRequest, resp *pb.PurgeSessionsResponse) error {
+func (s Server) purgeGroup(
+	ctx context.Context,
+	group string,
+	req *pb.PurgeSessionsRequest,
+	resp *pb.PurgeSessionsResponse,
+) error {
 	query := (fsm.SessionQuery{Group: group, KeysOnly: true})
 	for ctx.Err() == nil {
 		page, err := s.Eraser.dir.State.Sessions(query)
@@ -95,12 +103,18 @@ func (s Server) purgeGroup(ctx context.Context, group string, req *pb.PurgeSessi
 		for _, session := range page.Sessions {
 			if matches(session.GetLabels(), req.GetSelector()) {
 				resp.Matched++
-				deletes = append(deletes, &pb.SessionOp{Op: &pb.SessionOp_Delete{Delete: &pb.DeleteRequest{Group: group, Id: session.GetId()}}})
+				deletes = append(deletes, &pb.SessionOp{
+					Op: &pb.SessionOp_Delete{Delete: &pb.DeleteRequest{Group: group, Id: session.GetId()}},
+				})
 			}
 		}
 		if !req.GetDryRun() {
 			for ops := range slices.Chunk(deletes, hastate.MaxBatchOps) {
-				_, err := s.commit(ctx, &pb.Command{Op: &pb.Command_Sessions{Sessions: &pb.SessionOps{Ops: ops}}}, group)
+				_, err := s.commit(
+					ctx,
+					&pb.Command{Op: &pb.Command_Sessions{Sessions: &pb.SessionOps{Ops: ops}}},
+					group,
+				)
 				if err != nil {
 					return err
 				}
@@ -133,7 +147,11 @@ func (s Server) commit(ctx context.Context, cmd *pb.Command, group string) (*pb.
 // GetErasure reports on all members, or on this node alone.
 func (s Server) GetErasure(ctx context.Context, req *pb.GetErasureRequest) (*pb.GetErasureResponse, error) {
 	failure, _ := s.Eraser.failure.Load().(string)
-	own := &pb.MemberErasure{NodeId: s.NodeID, Erased: s.Eraser.Erased(req.GetIndex()), Error: strings.ToValidUTF8(failure, "?")}
+	own := &pb.MemberErasure{
+		NodeId: s.NodeID,
+		Erased: s.Eraser.Erased(req.GetIndex()),
+		Error:  strings.ToValidUTF8(failure, "?"),
+	}
 	if req.GetLocal() {
 		return &pb.GetErasureResponse{Members: []*pb.MemberErasure{own}}, nil
 	}

@@ -109,7 +109,8 @@ func readCertificates(path string) ([]*x509.Certificate, error) {
 	return certs, nil
 }
 
-// loadCA returns the certificate in ca.pem that ca.key belongs to. During a rotation the file has several.
+// loadCA returns the certificate in ca.pem that ca.key belongs to. During a rotation the file has
+// several.
 func loadCA(dir string) (*x509.Certificate, crypto.PrivateKey, error) {
 	path := certPath(dir, CAName)
 	certs, err := readCertificates(path)

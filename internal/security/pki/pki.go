@@ -70,7 +70,8 @@ func Init(dir string, validFor time.Duration) (Info, error) {
 	}, nil, nil)
 }
 
-// Issue creates a key and a certificate signed by the CA in dir. The certificate does not outlive the CA.
+// Issue creates a key and a certificate signed by the CA in dir. The certificate does not outlive
+// the CA.
 func Issue(dir string, r Request) (Info, error) {
 	template, err := r.template()
 	if err != nil {
@@ -95,7 +96,8 @@ func Issue(dir string, r Request) (Info, error) {
 func (r Request) check() error {
 	switch {
 	case !namePattern.MatchString(r.Name) || len(r.Name) > hastate.MaxNameBytes:
-		return invalidf("name %q: use up to %d letters, digits and _ . @ -, starting with a letter or digit", r.Name, hastate.MaxNameBytes)
+		return invalidf("name %q: use up to %d letters, digits and _ . @ -, starting with a letter or digit",
+			r.Name, hastate.MaxNameBytes)
 	case strings.EqualFold(r.Name, CAName) || strings.EqualFold(r.Name, auth.ClusterDNSName):
 		return invalidf("the name %q is reserved", r.Name)
 	case len(r.Hosts) > 0 && r.Role != auth.Node:
@@ -130,7 +132,9 @@ func (r Request) template() (*x509.Certificate, error) {
 	}
 	c.ExtKeyUsage = append(c.ExtKeyUsage, x509.ExtKeyUsageServerAuth)
 	// Loopback lets hactl reach the node on its own host.
-	for _, host := range slices.Concat([]string{r.Name}, r.Hosts, []string{auth.ClusterDNSName, "localhost", "127.0.0.1", "::1"}) {
+	for _, host := range slices.Concat([]string{r.Name}, r.Hosts, []string{
+		auth.ClusterDNSName, "localhost", "127.0.0.1", "::1",
+	}) {
 		if bare, _, err := net.SplitHostPort(host); err == nil && !strings.Contains(host, "/") {
 			host = bare // as copied from --advertise
 		}

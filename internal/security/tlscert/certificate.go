@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package tlscert loads TLS certificates from files, reloads them, and reports why peers would reject them.
+// Package tlscert loads TLS certificates from files, reloads them, and reports why peers would
+// reject them.
 package tlscert
 
 import (
@@ -24,8 +25,8 @@ import (
 	"github.com/hastate/hastate/internal/base/input"
 )
 
-// endsSoon is how long before its end a certificate is a problem; one that lives for less than four times as long, in the last
-// quarter of its life.
+// endsSoon is how long before its end a certificate is a problem; one that lives for less than four
+// times as long, in the last quarter of its life.
 const endsSoon = 7 * 24 * time.Hour
 
 // Files is node.CertificateFiles.
@@ -79,7 +80,8 @@ func open(c *Certificate) (*Certificate, error) {
 	return c, nil
 }
 
-// renew reads the files again and reports whether there is something new in them. After an error all is as it was.
+// renew reads the files again and reports whether there is something new in them. After an error
+// all is as it was.
 func (c *Certificate) renew() (bool, error) {
 	next := &credential{}
 	for _, f := range []struct {
@@ -128,12 +130,17 @@ func (c *credential) parse(files Files, clientOnly bool) error {
 	}
 	c.until = validUntil(c.pair, roots, now)
 	if !now.Before(c.until) && !files.EvenExpired {
-		return fmt.Errorf("tls certificate %s or its CA expired on %s: issue a new one", files.Cert, c.until.UTC().Format(time.RFC3339))
+		return fmt.Errorf("tls certificate %s or its CA expired on %s: issue a new one",
+			files.Cert, c.until.UTC().Format(time.RFC3339))
 	}
 	c.rejection = rejection(files, clientOnly, c.pair, roots, now)
 	own := []tls.Certificate{c.pair}
 	mutual := &tls.Config{
-		Certificates: own, RootCAs: roots, ClientCAs: roots, ClientAuth: tls.RequireAndVerifyClientCert, MinVersion: tls.VersionTLS13,
+		Certificates: own,
+		RootCAs:      roots,
+		ClientCAs:    roots,
+		ClientAuth:   tls.RequireAndVerifyClientCert,
+		MinVersion:   tls.VersionTLS13,
 	}
 	c.mutual = credentials.NewTLS(mutual)
 	c.mutualHTTP = mutual.Clone()
@@ -168,16 +175,26 @@ func rejection(files Files, clientOnly bool, pair tls.Certificate, roots *x509.C
 		delete(needed, "serverAuth")
 	}
 	verify := func(usage x509.ExtKeyUsage) error {
-		_, err := pair.Leaf.Verify(x509.VerifyOptions{Roots: roots, Intermediates: intermediates(pair), KeyUsages: []x509.ExtKeyUsage{usage}, CurrentTime: now})
+		_, err := pair.Leaf.Verify(x509.VerifyOptions{
+			Roots:         roots,
+			Intermediates: intermediates(pair),
+			KeyUsages:     []x509.ExtKeyUsage{usage},
+			CurrentTime:   now,
+		})
 		return err
 	}
 	if err := verify(x509.ExtKeyUsageAny); err != nil {
 		var invalid x509.CertificateInvalidError
-		if files.CA == "" || errors.As(err, &invalid) && invalid.Reason == x509.Expired && !now.Before(validUntil(pair, roots, now)) {
+		if files.CA == "" ||
+			errors.As(err, &invalid) && invalid.Reason == x509.Expired && !now.Before(validUntil(pair, roots, now)) {
 			return "" // reported as expired
 		}
-		return fmt.Sprintf("tls certificate %s is not signed by a CA in %s, so peers that use this CA file reject it (%v): "+
-			"issue it from that CA, add missing intermediate certificates to it, or fix the CA file", files.Cert, files.CA, err)
+		return fmt.Sprintf(
+			"tls certificate %s is not signed by a CA in %s, so peers that use this CA file reject it (%v): "+
+				"issue it from that CA, add missing intermediate certificates to it, or fix the CA file",
+			files.Cert,
+			files.CA, err,
+		)
 	}
 	var missing []string
 	for _, name := range slices.Sorted(maps.Keys(needed)) {
@@ -188,13 +205,20 @@ func rejection(files Files, clientOnly bool, pair tls.Certificate, roots *x509.C
 	if len(missing) == 0 {
 		return ""
 	}
-	return fmt.Sprintf("tls certificate %s or its CA lacks the extended key usage %s, so peers reject it: issue one with extendedKeyUsage=%s",
+	return fmt.Sprintf("tls certificate %s or its CA lacks the extended key usage %s, so peers reject it: "+
+		"issue one with extendedKeyUsage=%s",
 		files.Cert, strings.Join(missing, " and "), strings.Join(slices.Sorted(maps.Keys(needed)), ","))
 }
 
-// validUntil is the end of a certificate, or of an authority that it depends on, if that comes before.
+// validUntil is the end of a certificate, or of an authority that it depends on, if that comes
+// before.
 func validUntil(pair tls.Certificate, roots *x509.CertPool, now time.Time) time.Time {
-	how := x509.VerifyOptions{Roots: roots, Intermediates: intermediates(pair), KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny}, CurrentTime: now}
+	how := x509.VerifyOptions{
+		Roots:         roots,
+		Intermediates: intermediates(pair),
+		KeyUsages:     []x509.ExtKeyUsage{x509.ExtKeyUsageAny},
+		CurrentTime:   now,
+	}
 	chains, err := pair.Leaf.Verify(how)
 	if err != nil { // when did it end?
 		how.CurrentTime = pair.Leaf.NotBefore
@@ -210,7 +234,9 @@ func validUntil(pair tls.Certificate, roots *x509.CertPool, now time.Time) time.
 func lastExpiry(chains [][]*x509.Certificate) time.Time {
 	var last time.Time
 	for _, chain := range chains {
-		first := slices.MinFunc(chain, func(a, b *x509.Certificate) int { return a.NotAfter.Compare(b.NotAfter) }).NotAfter
+		first := slices.MinFunc(chain, func(a, b *x509.Certificate) int {
+			return a.NotAfter.Compare(b.NotAfter)
+		}).NotAfter
 		if first.After(last) {
 			last = first
 		}
@@ -222,7 +248,9 @@ func lastExpiry(chains [][]*x509.Certificate) time.Time {
 func (c *Certificate) Problems(now time.Time) []string {
 	cred := c.now.Load()
 	unloadable, _ := c.unloadable.Load().(string)
-	return slices.DeleteFunc([]string{cred.rejection, c.expiry(cred, now), unloadable}, func(s string) bool { return s == "" })
+	return slices.DeleteFunc([]string{
+		cred.rejection, c.expiry(cred, now), unloadable,
+	}, func(s string) bool { return s == "" })
 }
 
 // expiry says that a certificate expires soon or has expired, or returns "".
@@ -235,7 +263,8 @@ func (c *Certificate) expiry(cred *credential, now time.Time) string {
 	if !now.Before(cred.until) {
 		expires = "has expired"
 	}
-	return fmt.Sprintf("tls certificate %s or its CA %s on %s, after which new connections fail: replace the file (it is reloaded without a restart)",
+	return fmt.Sprintf("tls certificate %s or its CA %s on %s, after which new connections fail: "+
+		"replace the file (it is reloaded without a restart)",
 		c.files.Cert, expires, cred.until.UTC().Format(time.RFC3339))
 }
 
@@ -253,8 +282,9 @@ func (c *Certificate) Mutual() credentials.TransportCredentials { return renewed
 
 // Serving is for an HTTP server that asks its clients for no certificate.
 //
-// Clients that list HTTP/1.1 before HTTP/2, as Node.js and httpx do, get HTTP/1.1. A gate that reloads
-// ends an HTTP/2 connection with GOAWAY, and Node.js fails a request that crosses that frame.
+// Clients that list HTTP/1.1 before HTTP/2, as Node.js and httpx do, get HTTP/1.1. A gate that
+// reloads ends an HTTP/2 connection with GOAWAY, and Node.js fails a request that crosses that
+// frame.
 func (c *Certificate) Serving() *tls.Config {
 	first := c.now.Load().serving.Clone()
 	first.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
@@ -278,7 +308,11 @@ func (c *Certificate) MutualHTTP() *tls.Config {
 // renewed uses for each connection what is newest.
 type renewed struct{ c *Certificate }
 
-func (r renewed) ClientHandshake(ctx context.Context, authority string, conn net.Conn) (net.Conn, credentials.AuthInfo, error) {
+func (r renewed) ClientHandshake(
+	ctx context.Context,
+	authority string,
+	conn net.Conn,
+) (net.Conn, credentials.AuthInfo, error) {
 	return r.c.now.Load().mutual.ClientHandshake(ctx, authority, conn) //nolint:wrapcheck // gRPC compares it
 }
 

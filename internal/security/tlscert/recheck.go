@@ -23,7 +23,11 @@ func (r renewed) Recheck(presented []*x509.Certificate) func() error {
 		if current == verified && time.Now().Before(until) {
 			return nil
 		}
-		opts := x509.VerifyOptions{Roots: current.mutualHTTP.ClientCAs, Intermediates: x509.NewCertPool(), KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}}
+		opts := x509.VerifyOptions{
+			Roots:         current.mutualHTTP.ClientCAs,
+			Intermediates: x509.NewCertPool(),
+			KeyUsages:     []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
+		}
 		for _, cert := range presented[1:] {
 			opts.Intermediates.AddCert(cert)
 		}

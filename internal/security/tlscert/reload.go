@@ -18,7 +18,8 @@ type Reloader struct {
 	certificates []*Certificate
 	changed      func()
 	log          *slog.Logger
-	// told is the last logged reload error of each certificate, and warned when its problems were last logged.
+	// told is the last logged reload error of each certificate, and warned when its problems were
+	// last logged.
 	told   map[*Certificate]string
 	warned map[*Certificate]time.Time
 }
@@ -64,7 +65,10 @@ func (r *Reloader) Reload() {
 			r.told[c] = err.Error()
 			r.log.Warn("cannot reload the tls certificate; the previous one stays in use", "error", err)
 		case err != nil: // twice in a row, so not just between the writes of a certificate and its key
-			c.unloadable.Store(fmt.Sprintf("cannot reload the tls files, so changes to them have no effect and a restart would fail: %v", err))
+			c.unloadable.Store(fmt.Sprintf(
+				"cannot reload the tls files, so changes to them have no effect and a restart would fail: %v",
+				err,
+			))
 		default:
 			c.unloadable.Store("")
 			delete(r.told, c)

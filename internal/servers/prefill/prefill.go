@@ -36,20 +36,23 @@ type Support struct {
 	Text, Reasoning, TextAfterReasoning bool
 	// KeepsSpace is set if trailing white space reaches the model.
 	KeepsSpace bool
-	// Open and Close are what the template puts before and after reasoning. Open is empty if the prompt
-	// already ends with it, and both are if the template renders no reasoning.
+	// Open and Close are what the template puts before and after reasoning. Open is empty if the
+	// prompt already ends with it, and both are if the template renders no reasoning.
 	Open, Close string
-	// Opener is the end of a prompt that the template omits before a message, which must then begin with it.
+	// Opener is the end of a prompt that the template omits before a message, which must then begin
+	// with it.
 	Opener string
-	// LosesPrompt is set if the template changes any conversation when a message follows it. LosesSystem is
-	// set if it does so with a system prompt, and LosesTools if it does with tools.
+	// LosesPrompt is set if the template changes any conversation when a message follows it.
+	// LosesSystem is set if it does so with a system prompt, and LosesTools if it does with tools.
 	LosesPrompt, LosesSystem, LosesTools bool
-	// NeedsReasoning is set if the template keeps the prompt only before a message with reasoning, as GLM-4.7's
-	// does. LosesReasoning is set if it drops the reasoning of the turn's earlier tool calls, as gpt-oss's does.
+	// NeedsReasoning is set if the template keeps the prompt only before a message with reasoning,
+	// as GLM-4.7's does. LosesReasoning is set if it drops the reasoning of the turn's earlier tool
+	// calls, as gpt-oss's does.
 	NeedsReasoning, LosesReasoning bool
 	// StartsNewTurn is set if llama.cpp continues a final message only with continue_final_message.
 	StartsNewTurn bool
-	// OtherPrompt is set by a caller that has to convert its request to chat, if that changes the prompt.
+	// OtherPrompt is set by a caller that has to convert its request to chat, if that changes the
+	// prompt.
 	OtherPrompt bool
 }
 
@@ -144,7 +147,8 @@ func withoutFlags(fields object) object {
 	return fields
 }
 
-// render returns the prompt for a conversation, or "". last is an assistant message to continue, or nil.
+// render returns the prompt for a conversation, or "". last is an assistant message to continue, or
+// nil.
 func (p *prober) render(server Server, c sample, last object) string {
 	request := maps.Clone(p.fields)
 	if last == nil {

@@ -10,7 +10,8 @@ const maxTag = 100
 // Space is the white space that templates add and remove.
 const Space = " \n"
 
-// Keeps reports whether a continuation's prompt begins with the original one, apart from white space at its end.
+// Keeps reports whether a continuation's prompt begins with the original one, apart from white
+// space at its end.
 func Keeps(continued, original string) bool {
 	return strings.HasPrefix(continued, strings.TrimRight(original, Space))
 }
@@ -38,12 +39,19 @@ func (c sample) addTo(request object, server Server, last object) {
 		if server == Ollama {
 			arguments = object{}
 		}
-		call["tool_calls"] = []object{{"id": id, "type": "function", "function": object{"name": "sample", "arguments": arguments}}}
+		call["tool_calls"] = []object{
+			{"id": id, "type": "function", "function": object{"name": "sample", "arguments": arguments}},
+		}
 		messages = append(messages, call, object{"role": "tool", "tool_call_id": id, "content": "Sample result"})
 	}
 	if c.tools {
 		schema := object{"type": "object", "properties": object{}}
-		request["tools"] = []object{{"type": "function", "function": object{"name": "sample", "description": "Sample tool", "parameters": schema}}}
+		request["tools"] = []object{
+			{
+				"type":     "function",
+				"function": object{"name": "sample", "description": "Sample tool", "parameters": schema},
+			},
+		}
 	}
 	if last != nil {
 		messages = append(messages, last)
@@ -51,8 +59,8 @@ func (c sample) addTo(request object, server Server, last object) {
 	request["messages"] = messages
 }
 
-// comparePrompts finds out whether a continuation keeps the prompt. start is the prompt of the simplest
-// sample, and withText continues it with sampleText.
+// comparePrompts finds out whether a continuation keeps the prompt. start is the prompt of the
+// simplest sample, and withText continues it with sampleText.
 func (s *Support) comparePrompts(start, withText string, render func(c sample, last object) string) {
 	reasoning := ""
 	if !Keeps(withText, start) {
@@ -77,8 +85,8 @@ func (s *Support) comparePrompts(start, withText string, render func(c sample, l
 		s.LosesTools = loses(sample{tools: true, called: true})
 		s.LosesReasoning = !s.LosesTools
 	}
-	// If the opener starts reasoning, a server without a parser has that in its text, from which the template
-	// may remove it. Only a request with tools depends on the template then.
+	// If the opener starts reasoning, a server without a parser has that in its text, from which
+	// the template may remove it. Only a request with tools depends on the template then.
 	tag := strings.TrimSpace(s.Opener)
 	if s.Server == VLLM && strings.HasPrefix(tag, "<") && strings.Count(tag, "<") == 1 {
 		closed := s.Opener + sampleReasoning + "</" + tag[1:] + sampleText

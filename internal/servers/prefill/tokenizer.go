@@ -20,7 +20,11 @@ func (p *prober) probeTokenizer() Support {
 		if !tokens.Get("0").Exists() {
 			return ""
 		}
-		rendered := p.call("/detokenize", object{"model": request["model"], "tokens": json.RawMessage(tokens.Raw), "skip_special_tokens": false})
+		rendered := p.call("/detokenize", object{
+			"model":               request["model"],
+			"tokens":              json.RawMessage(tokens.Raw),
+			"skip_special_tokens": false,
+		})
 		if rendered.Get("text").Exists() {
 			s.Server = SGLang
 		} else if rendered.Get("prompt").Exists() {
@@ -54,10 +58,17 @@ func (p *prober) probeTokenizer() Support {
 	both := render(message(sampleReasoning, sampleText), whole)
 	s.Open, s.Close = findTags(prompt, both)
 	if s.Server == VLLM {
-		s.TextAfterReasoning = strings.HasSuffix(both, sampleText) && strings.Contains(both, sampleReasoning) && Keeps(both, prompt)
-		s.Reasoning = s.Close != "" && strings.TrimSpace(render(message(sampleReasoning, ""), continued)) == strings.TrimSpace(prompt+s.Open+sampleReasoning+s.Close)
+		s.TextAfterReasoning = strings.HasSuffix(both, sampleText) &&
+			strings.Contains(both, sampleReasoning) &&
+			Keeps(both, prompt)
+		s.Reasoning = s.Close != "" &&
+			strings.TrimSpace(render(
+				message(sampleReasoning, ""),
+				continued,
+			)) == strings.TrimSpace(prompt+s.Open+sampleReasoning+s.Close)
 	} else {
-		s.Reasoning = s.Close != "" && render(message("", s.Open+sampleReasoning), continued) == prompt+s.Open+sampleReasoning
+		s.Reasoning = s.Close != "" &&
+			render(message("", s.Open+sampleReasoning), continued) == prompt+s.Open+sampleReasoning
 		s.TextAfterReasoning = s.Reasoning
 	}
 	return s

@@ -79,7 +79,8 @@ func Of(reason string) Cause {
 	return exact[reason]
 }
 
-// OfTransition classifies a history entry, in which the leader may have added remarks to the reason.
+// OfTransition classifies a history entry, in which the leader may have added remarks to the
+// reason.
 func OfTransition(t *pb.Transition) Cause {
 	reason, _, _ := strings.Cut(t.GetReason(), "; ")
 	if c := Of(reason); c != ServerFailed {

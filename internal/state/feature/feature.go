@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 
 // Package feature defines the feature levels. A cluster's level is replicated, only rises, and
-// limits what may be written to the Raft log and the disk. A node supports every level up to Highest.
+// limits what may be written to the Raft log and the disk. A node supports every level up to
+// Highest.
 package feature
 
 import (
@@ -30,7 +31,8 @@ func Require(cluster, needed uint32, what string) error {
 	if Of(cluster) >= needed {
 		return nil
 	}
-	return fmt.Errorf("%w: %s requires feature level %d, but the cluster is at level %d: upgrade all nodes, then run 'hactl cluster upgrade'",
+	return fmt.Errorf("%w: %s requires feature level %d, but the cluster is at level %d: "+
+		"upgrade all nodes, then run 'hactl cluster upgrade'",
 		hastate.ErrPrecondition, what, needed, Of(cluster))
 }
 

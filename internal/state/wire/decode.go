@@ -10,11 +10,12 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// Decoder merges encoded messages into others, as proto.UnmarshalOptions{Merge: true} does, and with the errors of that. It keeps nothing
-// of the bytes. The zero value is ready, for one goroutine at a time.
+// Decoder merges encoded messages into others, as proto.UnmarshalOptions{Merge: true} does, and
+// with the errors of that. It keeps nothing of the bytes. The zero value is ready, for one
+// goroutine at a time.
 //
-// To decode a message is the same as to merge its fields one after the other. So each method goes through those that it knows, and
-// gives the rest to the library at the first that it does not.
+// To decode a message is the same as to merge its fields one after the other. So each method goes
+// through those that it knows, and gives the rest to the library at the first that it does not.
 type Decoder struct {
 	commands slab[commandParts]
 	puts     slab[putParts]
@@ -35,7 +36,8 @@ type (
 		sessions pb.SessionOps
 		ops      [1]*pb.SessionOp
 	}
-	// Not with the item: its command has these, and would keep the item's unknown fields in a queue that does not count them.
+	// Not with the item: its command has these, and would keep the item's unknown fields in a queue
+	// that does not count them.
 	itemParts struct {
 		request pb.RequestId
 		ops     [1]*pb.SessionOp
@@ -47,15 +49,17 @@ type (
 	}
 )
 
-// Reset uses again the memory of every Command, RequestId, SessionOps, SessionOp and PutRequest of the entries that were decoded: nobody
-// may refer to them any more. All else that they had, a Session above all, is the caller's for good.
+// Reset uses again the memory of every Command, RequestId, SessionOps, SessionOp and PutRequest of
+// the entries that were decoded: nobody may refer to them any more. All else that they had, a
+// Session above all, is the caller's for good.
 func (d *Decoder) Reset() {
 	d.commands.reset()
 	d.puts.reset()
 	d.unusual = false
 }
 
-// AllKnown reports that nothing that was decoded since Reset has an unknown field or enum number, at any depth. False: it may have.
+// AllKnown reports that nothing that was decoded since Reset has an unknown field or enum number,
+// at any depth. False: it may have.
 func (d *Decoder) AllKnown() bool { return !d.unusual }
 
 // byLibrary decodes the rest of a message.
@@ -115,7 +119,8 @@ func (d *Decoder) sessions(b []byte, m *pb.SessionOps) (err error) {
 	return err
 }
 
-// PipelineRequest decodes a message of a client's stream. Its items share no memory: one that waits keeps no more than it is counted for.
+// PipelineRequest decodes a message of a client's stream. Its items share no memory: one that waits
+// keeps no more than it is counted for.
 func (d *Decoder) PipelineRequest(b []byte, m *pb.PipelineRequest) (err error) {
 	for len(b) > 0 && err == nil {
 		f, rest := cut(b)
@@ -169,7 +174,8 @@ func (d *Decoder) request(b []byte, m *pb.RequestId) error {
 	return nil
 }
 
-// addOp decodes one more operation. Its request may come in two parts: the Go client adds the group that way.
+// addOp decodes one more operation. Its request may come in two parts: the Go client adds the group
+// that way.
 func (d *Decoder) addOp(b []byte, p *putParts, ops *[]*pb.SessionOp) (err error) {
 	*ops = append(*ops, &p.op)
 	for len(b) > 0 && err == nil {
@@ -249,7 +255,8 @@ func (d *Decoder) append(b []byte, m *pb.AppendRequest) error {
 	return nil
 }
 
-// TakeSession decodes a session as proto.Unmarshal does, but takes over b: the value is a part of it.
+// TakeSession decodes a session as proto.Unmarshal does, but takes over b: the value is a part of
+// it.
 func TakeSession(b []byte) (*pb.Session, error) {
 	x := &pb.Session{}
 	return x, (&Decoder{takes: true}).session(b, x)

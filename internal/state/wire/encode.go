@@ -11,7 +11,8 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// library encodes what is unusual. Equal messages give equal bytes: the hash of the state is made of them.
+// library encodes what is unusual. Equal messages give equal bytes: the hash of the state is made
+// of them.
 var library = proto.MarshalOptions{Deterministic: true}
 
 // known reports whether a message itself has no unknown field.
@@ -19,7 +20,8 @@ func known(m proto.Message) bool { return len(unknown(m)) == 0 }
 
 func unknown(m proto.Message) []byte { return m.ProtoReflect().GetUnknown() }
 
-// AppendSession appends the length of a session as a varint, and then the session, whose size it returns. It fails for a text that is not UTF-8.
+// AppendSession appends the length of a session as a varint, and then the session, whose size it
+// returns. It fails for a text that is not UTF-8.
 func AppendSession(b []byte, x *pb.Session) (_ []byte, size int, err error) {
 	if !usualSession(x) {
 		size = library.Size(x)
@@ -39,8 +41,15 @@ func AppendSessionFields(b []byte, x *pb.Session) ([]byte, error) {
 }
 
 func usualSession(x *pb.Session) bool {
-	return x != nil && len(x.Pointers) == 0 && len(x.Labels) == 0 && known(x) &&
-		utf8.ValidString(x.Group) && utf8.ValidString(x.Id) && utf8.ValidString(x.Owner) && utf8.ValidString(x.ModelDigest) && utf8.ValidString(x.Adapter)
+	return x != nil &&
+		len(x.Pointers) == 0 &&
+		len(x.Labels) == 0 &&
+		known(x) &&
+		utf8.ValidString(x.Group) &&
+		utf8.ValidString(x.Id) &&
+		utf8.ValidString(x.Owner) &&
+		utf8.ValidString(x.ModelDigest) &&
+		utf8.ValidString(x.Adapter)
 }
 
 func sizeSession(x *pb.Session) int {

@@ -8,7 +8,8 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// The functions here append one result of a pb.PipelineResponse. Any number of them in a row is such a message.
+// The functions here append one result of a pb.PipelineResponse. Any number of them in a row is
+// such a message.
 
 // AppendDone appends the result of an item whose operations were done.
 func AppendDone(b []byte, id uint64, ops []*pb.SessionOpResult) []byte {
@@ -24,8 +25,9 @@ func AppendDone(b []byte, id uint64, ops []*pb.SessionOpResult) []byte {
 	return b
 }
 
-// BeginFound appends the result of a get, but for the encoded session, which has sessionBytes and must follow. So that it can, staleness
-// comes before it, unlike with the library. That is this program's own, or nil.
+// BeginFound appends the result of a get, but for the encoded session, which has sessionBytes and
+// must follow. So that it can, staleness comes before it, unlike with the library. That is this
+// program's own, or nil.
 func BeginFound(b []byte, id uint64, staleness *pb.Staleness, sessionBytes int) []byte {
 	contact := staleness.GetLeaderContactMs()
 	leaderKnown := protowire.EncodeBool(staleness.GetLeaderKnown())

@@ -10,9 +10,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// storage is a file of which only a part is in memory. A walk through it asks for pages before their turn: the values of a large
-// file lie far apart, and who waited for each would mostly wait. A cluster with a million sessions took 2 seconds longer to
-// start when its hosts had been restarted, too.
+// storage is a file of which only a part is in memory. A walk through it asks for pages before
+// their turn: the values of a large file lie far apart, and who waited for each would mostly wait.
+// A cluster with a million sessions took 2 seconds longer to start when its hosts had been
+// restarted, too.
 type storage interface {
 	io.ReaderAt
 	// ReadCached fills b if that surely needs no disk.
@@ -26,12 +27,14 @@ type Disk struct{ *os.File }
 
 // ReadCached fills b if that surely needs no disk.
 func (d Disk) ReadCached(b []byte, off int64) bool {
-	// Some file systems know nothing of the flag. Network ones are among them, where to wait costs most.
+	// Some file systems know nothing of the flag. Network ones are among them, where to wait costs
+	// most.
 	n, _ := unix.Preadv2(int(d.Fd()), [][]byte{b}, off, unix.RWF_NOWAIT)
 	return n == len(b)
 }
 
-// Tells reports whether the file system says what is in memory: ReadCached fails for all of it otherwise, as on tmpfs and overlayfs.
+// Tells reports whether the file system says what is in memory: ReadCached fails for all of it
+// otherwise, as on tmpfs and overlayfs.
 func (d Disk) Tells() bool {
 	_, err := unix.Preadv2(int(d.Fd()), [][]byte{make([]byte, 1)}, 0, unix.RWF_NOWAIT)
 	return !errors.Is(err, unix.EOPNOTSUPP)
@@ -43,10 +46,11 @@ func (d Disk) willNeed(off, n int64) {
 }
 
 const (
-	// askAhead is how many children before its turn the disk is asked for the first page of a child of a branch page, and
-	// lookAhead how many before it for the ends of the values there.
+	// askAhead is how many children before its turn the disk is asked for the first page of a child
+	// of a branch page, and lookAhead how many before it for the ends of the values there.
 	askAhead, lookAhead = 64, 32
-	// maxAheadBytes bounds the pages that are read early, but for one: those of a damaged file may be large.
+	// maxAheadBytes bounds the pages that are read early, but for one: those of a damaged file may
+	// be large.
 	maxAheadBytes = 1 << 20
 	// coldPages are taken for cold when one of them is: to try each would cost a read more.
 	coldPages = 16
@@ -78,8 +82,8 @@ func (f *file) childrenOf(table []byte) *children {
 	return c
 }
 
-// take returns the first page of a child if it was read, for the caller to keep. What cannot be read is left to the caller, who knows
-// what to say.
+// take returns the first page of a child if it was read, for the caller to keep. What cannot be
+// read is left to the caller, who knows what to say.
 func (c *children) take(i int) []byte {
 	if c.file.disk == nil {
 		return nil
@@ -117,8 +121,8 @@ func (c *children) ask(one *child) {
 	f.disk.willNeed(start-before, before+f.meta.pageSize)
 }
 
-// look asks for the ends of the values of a leaf. Its first page says nothing of whether they are in memory: those who read
-// sessions need that, and not the ends.
+// look asks for the ends of the values of a leaf. Its first page says nothing of whether they are
+// in memory: those who read sessions need that, and not the ends.
 func (c *children) look(one *child) {
 	f := c.file
 	if one.page >= f.meta.pages {
@@ -141,7 +145,8 @@ func (c *children) look(one *child) {
 	table := head[pageHeader:]
 	for i := range min(int(order.Uint16(head[10:])), len(table)/elementSize) {
 		e := table[i*elementSize:]
-		end := int64(pageHeader+i*elementSize) + int64(order.Uint32(e[4:])) + int64(order.Uint32(e[8:])) + int64(order.Uint32(e[12:]))
+		end := int64(pageHeader+i*elementSize) + int64(order.Uint32(e[4:])) + int64(order.Uint32(e[8:])) +
+			int64(order.Uint32(e[12:]))
 		if end > f.meta.pageSize {
 			f.disk.willNeed(start+max(end-f.ends, 0), f.ends)
 		}

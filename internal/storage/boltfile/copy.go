@@ -15,11 +15,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// partBytes is how much of a copy is read at once: nothing reads ahead past the page cache. It has room for a leaf with two blocks of sessions.
+// partBytes is how much of a copy is read at once: nothing reads ahead past the page cache. It has
+// room for a leaf with two blocks of sessions.
 const partBytes = 1280 << 10
 
-// Copy gives the bytes that Tx.WriteTo gives, in parts, and checks one bucket in them as Verify does. What the host does not have in
-// memory is read past its page cache: that takes less of the processor, and the place of nothing else.
+// Copy gives the bytes that Tx.WriteTo gives, in parts, and checks one bucket in them as Verify
+// does. What the host does not have in memory is read past its page cache: that takes less of the
+// processor, and the place of nothing else.
 type Copy struct {
 	tx   *bolt.Tx
 	file *os.File
@@ -33,8 +35,9 @@ type Copy struct {
 	off  int64
 }
 
-// NewCopy begins a copy as of a transaction on a file. Both stay the caller's, and must be open until Close. visit is called, here or by Next,
-// for each key of the bucket in no order, with memory that it must not keep. Errors are its own, or say that the file is damaged or cannot be
+// NewCopy begins a copy as of a transaction on a file. Both stay the caller's, and must be open
+// until Close. visit is called, here or by Next, for each key of the bucket in no order, with
+// memory that it must not keep. Errors are its own, or say that the file is damaged or cannot be
 // read. It may panic as bbolt does for damage above the bucket.
 func NewCopy(tx *bolt.Tx, file *os.File, bucket *bolt.Bucket, visit func(key, value []byte) error) (*Copy, error) {
 	pageSize := tx.DB().Info().PageSize
@@ -61,7 +64,8 @@ func NewCopy(tx *bolt.Tx, file *os.File, bucket *bolt.Bucket, visit func(key, va
 	return c, nil
 }
 
-// Next returns the next part, which is good until the next call, or io.EOF. Only then was all checked. It must not be called after an error.
+// Next returns the next part, which is good until the next call, or io.EOF. Only then was all
+// checked. It must not be called after an error.
 func (c *Copy) Next() ([]byte, error) {
 	end := c.tx.Size()
 	if most := c.off + int64(len(c.part)); most < end {
@@ -99,8 +103,8 @@ func (c *Copy) read(part []byte) error {
 	return err
 }
 
-// InPageCache reports whether size bytes of the file, from off on, are in the page cache, or true if
-// the kernel cannot tell. Unlike Disk.ReadCached, it starts no read.
+// InPageCache reports whether size bytes of the file, from off on, are in the page cache, or true
+// if the kernel cannot tell. Unlike Disk.ReadCached, it starts no read.
 func InPageCache(tx *bolt.Tx, off int64, size int) bool {
 	before := int(off) % os.Getpagesize()
 	pages := make([]byte, (before+size-1)/os.Getpagesize()+1)

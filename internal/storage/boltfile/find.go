@@ -7,17 +7,20 @@ import (
 	"sort"
 )
 
-// Bucket is one of a file that bbolt has open. To look for a key by bbolt is to wait for the disk in the middle of an instruction if the
-// pages are not in memory, where Go can do nothing else meanwhile.
+// Bucket is one of a file that bbolt has open. To look for a key by bbolt is to wait for the disk
+// in the middle of an instruction if the pages are not in memory, where Go can do nothing else
+// meanwhile.
 type Bucket struct {
 	// Read fills b with what is at off, and reports whether it could.
 	Read func(b []byte, off int64) bool
-	// PageSize and Root, the first page of the bucket, are those of a transaction that is still open.
+	// PageSize and Root, the first page of the bucket, are those of a transaction that is still
+	// open.
 	PageSize int
 	Root     uint64
 }
 
-// Find returns where the value of a key begins in the file. It reads what bbolt reads to find it, and trusts none of that.
+// Find returns where the value of a key begins in the file. It reads what bbolt reads to find it,
+// and trusts none of that.
 func (b Bucket) Find(key []byte) (off int64, found bool) {
 	page := make([]byte, b.PageSize)
 	for id, depth := b.Root, 0; depth < maxDepth && id < 1<<32; depth++ {
@@ -48,7 +51,8 @@ func (b Bucket) Find(key []byte) (off int64, found bool) {
 	return 0, false
 }
 
-// key returns the first bytes of the key of element i, at most most and one more: who compares needs no others. It is empty if it cannot be read.
+// key returns the first bytes of the key of element i, at most most and one more: who compares
+// needs no others. It is empty if it cannot be read.
 func (b Bucket) key(page []byte, start int64, i int, isLeaf bool, most int) []byte {
 	at := pageHeader + i*elementSize
 	pos := order.Uint32(page[at:])

@@ -9,15 +9,18 @@ import (
 	"slices"
 )
 
-// maxLeafBytes bounds the memory for one leaf. bbolt splits one that has more than four large values.
+// maxLeafBytes bounds the memory for one leaf. bbolt splits one that has more than four large
+// values.
 const maxLeafBytes = 64 << 20
 
-// leaves checks those of one bucket while the bytes of its file go by. They are nearly all of a large file, which so is read once, and in order.
+// leaves checks those of one bucket while the bytes of its file go by. They are nearly all of a
+// large file, which so is read once, and in order.
 type leaves struct {
 	walk walk
 	// awaited have not gone by yet, in the order of the file.
 	awaited []awaitedLeaf
-	// current is the first of them once it has begun. gathered is what has come of it, if that was not all at once.
+	// current is the first of them once it has begun. gathered is what has come of it, if that was
+	// not all at once.
 	current  *filePage
 	gathered []byte
 }
@@ -77,8 +80,8 @@ func (f *file) depth(id uint64) (depth int, err error) {
 	return depth, nil
 }
 
-// cut is where pages that begin at off had best end, at most at end: where the last leaf begins that does so among them. One that is cut in
-// two has to be gathered.
+// cut is where pages that begin at off had best end, at most at end: where the last leaf begins
+// that does so among them. One that is cut in two has to be gathered.
 func (l *leaves) cut(off, end int64) int64 {
 	best := end
 	for _, leaf := range l.awaited {

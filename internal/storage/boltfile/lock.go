@@ -12,8 +12,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Lock takes the lock of a file as bbolt does for somebody who writes, in place of that of a reader if f has it. It waits for another
-// process that is just ending; after timeout it returns bbolt's ErrTimeout.
+// Lock takes the lock of a file as bbolt does for somebody who writes, in place of that of a reader
+// if f has it. It waits for another process that is just ending; after timeout it returns bbolt's
+// ErrTimeout.
 func Lock(f *os.File, timeout time.Duration) error {
 	deadline := time.Now().Add(timeout)
 	for {

@@ -95,7 +95,8 @@ func metaAt(r io.ReaderAt, off int64) (meta, error) {
 		return meta{}, fmt.Errorf("meta page at %d %w", off, err)
 	}
 	if flags := order.Uint16(page[8:]); flags != flagMeta || order.Uint64(page[:]) != uint64(min(off, 1)) {
-		return m, fmt.Errorf("%w: the meta page at %d claims to be page %d of kind %#x", errHead, off, order.Uint64(page[:]), flags)
+		return m, fmt.Errorf("%w: the meta page at %d claims to be page %d of kind %#x",
+			errHead, off, order.Uint64(page[:]), flags)
 	}
 	return m, nil
 }

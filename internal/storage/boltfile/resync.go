@@ -16,9 +16,9 @@ type syncFile interface {
 	Sync() error
 }
 
-// resync makes the transaction that a file shows durable. A sync alone does not: after a failed one,
-// Linux keeps the meta page in the cache, marked as clean. bbolt has synced all other pages before it
-// wrote that one. Nothing else may write to the file meanwhile.
+// resync makes the transaction that a file shows durable. A sync alone does not: after a failed
+// one, Linux keeps the meta page in the cache, marked as clean. bbolt has synced all other pages
+// before it wrote that one. Nothing else may write to the file meanwhile.
 func resync(f syncFile) error {
 	m, err := readMeta(f, math.MaxInt64)
 	if err != nil {

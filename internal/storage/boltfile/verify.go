@@ -72,7 +72,8 @@ type file struct {
 	free [][]byte
 	// disk is r if a part of it can be asked for before it is needed, else nil.
 	disk storage
-	// ends is how many bytes of a value are read, as far as is known: the most so far, and a page at least.
+	// ends is how many bytes of a value are read, as far as is known: the most so far, and a page
+	// at least.
 	ends int64
 	// cold is how many of the next children are taken for not being in memory.
 	cold int
@@ -84,16 +85,15 @@ func newFile(r io.ReaderAt, m meta) *file {
 	return f
 }
 
-// Verify checks the structure of a bbolt file of size bytes: everything that
-// bbolt follows blindly, which is page numbers, kinds, positions, sizes and the
-// order of keys, and that each page is filled as bbolt fills it, without a gap, so
-// that a page cannot have lost or gained an element. It takes memory for one page
-// at each level, or up to 1 MiB there if r is a Disk, and a bit for each page, reads every page in use but not the values
-// on overflow pages, and knows nothing of what the values are: those need checksums
-// of their own.
+// Verify checks the structure of a bbolt file of size bytes: everything that bbolt follows blindly,
+// which is page numbers, kinds, positions, sizes and the order of keys, and that each page is
+// filled as bbolt fills it, without a gap, so that a page cannot have lost or gained an element. It
+// takes memory for one page at each level, or up to 1 MiB there if r is a Disk, and a bit for each
+// page, reads every page in use but not the values on overflow pages, and knows nothing of what the
+// values are: those need checksums of their own.
 //
-// It does not notice a page that is taken for an older version of itself. Buckets in buckets, which hastate does not
-// make, are refused.
+// It does not notice a page that is taken for an older version of itself. Buckets in buckets, which
+// hastate does not make, are refused.
 func Verify(r io.ReaderAt, size int64, keys Visit) error {
 	return VerifyValues(r, size, func(bucket, key []byte, v Value) error {
 		var last [1]byte // It is there, then.
@@ -104,7 +104,8 @@ func Verify(r io.ReaderAt, size int64, keys Visit) error {
 	})
 }
 
-// VerifyValues is Verify for somebody who reads values on the way. It does not read those on overflow pages itself.
+// VerifyValues is Verify for somebody who reads values on the way. It does not read those on
+// overflow pages itself.
 func VerifyValues(r io.ReaderAt, size int64, keys VisitValue) error {
 	m, err := readMeta(r, size)
 	if err != nil {
@@ -168,7 +169,8 @@ type walk struct {
 	putOff func(id uint64, lo, hi []byte, depth int) bool
 }
 
-// node checks a page whose keys must lie in [lo, hi); nil is unbounded. head is what was read of it, or nil.
+// node checks a page whose keys must lie in [lo, hi); nil is unbounded. head is what was read of
+// it, or nil.
 func (w *walk) node(id uint64, head, lo, hi []byte, depth int) error {
 	if depth > maxDepth {
 		return fmt.Errorf("page %d is deeper than %d levels", id, maxDepth)

@@ -15,21 +15,24 @@ import (
 	"github.com/hastate/hastate/internal/base/retry"
 )
 
-// ErrOldReaders means that an open read transaction may still use pages that were freed after it began.
+// ErrOldReaders means that an open read transaction may still use pages that were freed after it
+// began.
 var ErrOldReaders = errors.New("a read transaction still uses freed pages")
 
 // readerWait is how long ZeroFreePages waits for short read transactions to end.
 const readerWait = 100 * time.Millisecond
 
-// ZeroFreePages durably overwrites with zeros the unused pages of db between two page-aligned offsets of
-// its file. The caller must keep other writers out meanwhile; readers may continue. endReaders is called
-// when the caller should end the read transactions that it caches. db must have NoFreelistSync set.
+// ZeroFreePages durably overwrites with zeros the unused pages of db between two page-aligned
+// offsets of its file. The caller must keep other writers out meanwhile; readers may continue.
+// endReaders is called when the caller should end the read transactions that it caches. db must
+// have NoFreelistSync set.
 func ZeroFreePages(db *bolt.DB, file *os.File, from, to int64, endReaders func() error) error {
 	offsets, err := dirtyFreePages(db, file, from, to)
 	if err != nil || len(offsets) == 0 {
 		return err
 	}
-	// After an empty commit neither meta page refers to a freed page, and new readers hold none back.
+	// After an empty commit neither meta page refers to a freed page, and new readers hold none
+	// back.
 	if err := db.Update(func(*bolt.Tx) error { return nil }); err != nil {
 		return fmt.Errorf("commit: %w", err)
 	}
@@ -70,7 +73,8 @@ func dirtyFreePages(db *bolt.DB, file *os.File, from, to int64) (offsets []int64
 		if err != nil {
 			return nil, err
 		}
-		// There is no page above the high-water mark, but a transaction that did not commit may have written there.
+		// There is no page above the high-water mark, but a transaction that did not commit may
+		// have written there.
 		if page == nil || page.Type == "free" {
 			offsets = append(offsets, offset)
 		}
@@ -83,7 +87,8 @@ func waitForReaders(db *bolt.DB) error {
 	ctx, cancel := context.WithTimeout(context.Background(), readerWait)
 	defer cancel()
 	for backoff := (retry.Backoff{First: time.Millisecond, Max: readerWait}); ; {
-		// A write transaction releases pending pages when it begins, and updates the statistics when it ends.
+		// A write transaction releases pending pages when it begins, and updates the statistics
+		// when it ends.
 		tx, err := db.Begin(true)
 		if err != nil {
 			return err

@@ -58,7 +58,8 @@ type Dir struct {
 	Snapshots *snapshot.Store
 	// Retry repeats the failed writes of Log and State, once it is enabled.
 	Retry *diskerr.Retrier
-	// HadState reports whether Open found a Raft log or a snapshot, and Found is where that log ended.
+	// HadState reports whether Open found a Raft log or a snapshot, and Found is where that log
+	// ended.
 	HadState bool
 	Found    LogEnd
 
@@ -98,7 +99,13 @@ func (d *Dir) open() (err error) {
 	if err != nil {
 		return err
 	}
-	d.State, err = fsm.Open(fsm.Options{Path: d.File(StateFile), Clock: d.cfg.Clock, Logger: d.log, Halt: d.cfg.Halt, Retry: d.Retry.Do})
+	d.State, err = fsm.Open(fsm.Options{
+		Path:   d.File(StateFile),
+		Clock:  d.cfg.Clock,
+		Logger: d.log,
+		Halt:   d.cfg.Halt,
+		Retry:  d.Retry.Do,
+	})
 	if err != nil {
 		return err
 	}
@@ -166,15 +173,25 @@ func (d *Dir) openLog() error {
 			return err
 		}
 		if err == nil {
-			return fmt.Errorf("%w: data directory %s: there is a state file %s, but neither %s nor %s: the log is missing, including this node's votes: %s",
-				hastate.ErrPrecondition, dir, StateFile, filepath.Base(logstore.PathIn(dir, logstore.Bolt)), filepath.Base(logstore.PathIn(dir, logstore.Segments)), adviceLost)
+			return fmt.Errorf("%w: data directory %s: there is a state file %s, but neither %s nor %s: "+
+				"the log is missing, including this node's votes: %s",
+				hastate.ErrPrecondition, dir, StateFile, filepath.Base(logstore.PathIn(dir, logstore.Bolt)),
+				filepath.Base(logstore.PathIn(dir, logstore.Segments)), adviceLost)
 		}
 		kind = cmp.Or(wanted, DefaultLogStore)
 	case wanted != "" && wanted != kind:
-		return fmt.Errorf("%w: data directory %s has a log store of kind %q, but the configuration says %q: run hanode migrate-log --data-dir %s --to %s first, or leave the log store unset", hastate.ErrPrecondition, dir, kind, wanted, dir, wanted)
+		return fmt.Errorf("%w: data directory %s has a log store of kind %q, but the configuration says %q: "+
+			"run hanode migrate-log --data-dir %s --to %s first, or leave the log store unset",
+			hastate.ErrPrecondition, dir, kind, wanted, dir, wanted)
 	}
 	d.Log, err = logstore.Open(logstore.Options{
-		Path: logstore.PathIn(dir, kind), Kind: kind, Clock: d.cfg.Clock, Logger: d.log, Fault: d.cfg.LogFault, Halt: d.cfg.Halt, Retry: d.Retry,
+		Path:   logstore.PathIn(dir, kind),
+		Kind:   kind,
+		Clock:  d.cfg.Clock,
+		Logger: d.log,
+		Fault:  d.cfg.LogFault,
+		Halt:   d.cfg.Halt,
+		Retry:  d.Retry,
 	})
 	return err
 }

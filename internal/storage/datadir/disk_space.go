@@ -12,7 +12,8 @@ import (
 	"github.com/hastate/hastate"
 )
 
-// A stream for which the state file has grown leaves one part in spareShare of the disk free, spareBytes at most: the node has to write.
+// A stream for which the state file has grown leaves one part in spareShare of the disk free,
+// spareBytes at most: the node has to write.
 const spareShare, spareBytes = 20, 256 << 20
 
 func (d *Dir) spare() error {
@@ -32,13 +33,17 @@ func (d *Dir) Room(size int64) error {
 	free := spaceLeft(&disk)
 	need := uint64(size)
 	if free < need { //nolint:gosec // not negative
-		return fmt.Errorf("%w: %s on node %s has %d MiB free, and %d are needed: free up disk space, nothing was changed",
-			hastate.ErrPrecondition, d.cfg.Path, d.cfg.NodeID, free>>20, need>>20+1)
+		return fmt.Errorf(
+			"%w: %s on node %s has %d MiB free, and %d are needed: free up disk space, nothing was changed",
+			hastate.ErrPrecondition,
+			d.cfg.Path, d.cfg.NodeID, free>>20, need>>20+1,
+		)
 	}
 	return nil
 }
 
-// spaceLeft is how many bytes are free. A file system without a limit, or one that does not say, has room for all.
+// spaceLeft is how many bytes are free. A file system without a limit, or one that does not say,
+// has room for all.
 func spaceLeft(disk *unix.Statfs_t) uint64 {
 	if disk.Blocks == 0 {
 		return math.MaxUint64
@@ -46,7 +51,8 @@ func spaceLeft(disk *unix.Statfs_t) uint64 {
 	return disk.Bavail * blockBytes(disk)
 }
 
-// blockBytes is what a file system counts in. Bsize is how much is best read at once, which may be far more on FUSE.
+// blockBytes is what a file system counts in. Bsize is how much is best read at once, which may be
+// far more on FUSE.
 func blockBytes(disk *unix.Statfs_t) uint64 {
 	return uint64(cmp.Or(disk.Frsize, disk.Bsize)) //nolint:gosec // not negative
 }

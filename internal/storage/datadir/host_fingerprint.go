@@ -18,15 +18,18 @@ import (
 	"github.com/hastate/hastate/internal/base/retry"
 )
 
-// placeFile of a data folder says beside which model servers its node ran last, if nobody else can have been promoted there since. A
-// node that was restarted silences its server and gives the lease back at once; one whose folder came from another host cannot do that.
+// placeFile of a data folder says beside which model servers its node ran last, if nobody else can
+// have been promoted there since. A node that was restarted silences its server and gives the lease
+// back at once; one whose folder came from another host cannot do that.
 const placeFile = "place"
 
-// LongestLease is after what time on this node's clock every lease is over that was valid when it began.
+// LongestLease is after what time on this node's clock every lease is over that was valid when it
+// began.
 const LongestLease = hastate.MaxTTLMillis*time.Millisecond*(election.RhoInverse+1)/election.RhoInverse + time.Second
 
-// Fingerprint identifies the model servers beside this node: the boot of the host's kernel (unless boot
-// overrides it), the network namespace and the given servers. It is empty if the boot is unknown.
+// Fingerprint identifies the model servers beside this node: the boot of the host's kernel (unless
+// boot overrides it), the network namespace and the given servers. It is empty if the boot is
+// unknown.
 func Fingerprint(boot string, servers []string) string {
 	if boot == "" {
 		id, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
@@ -68,7 +71,9 @@ func (d *Dir) NotePlace(ctx context.Context, here string, opened clock.Instant) 
 		}
 	}
 	if err := fsutil.WriteFile(d.File(placeFile), []byte(here)); err != nil {
-		d.log.Warn("cannot record this node's host: after the next restart, failover will wait for this node's lease to expire", "error", err)
+		d.log.Warn("cannot record this node's host: "+
+			"after the next restart, failover will wait for this node's lease to expire",
+			"error", err)
 	}
 	return nil
 }

@@ -48,7 +48,8 @@ type identityFile struct {
 	// Addresses of the other nodes, by id: needed to elect a leader before the
 	// replicated member records can be read.
 	Addresses map[string]string `json:"addresses,omitempty"`
-	// Admission is the number of this node's own, 0 if it has none; Admissions are the highest that were heard of others.
+	// Admission is the number of this node's own, 0 if it has none; Admissions are the highest that
+	// were heard of others.
 	Admission  uint64            `json:"admission,omitempty"`
 	Admissions map[string]uint64 `json:"admissions,omitempty"`
 }
@@ -59,7 +60,12 @@ func openIdentity(dir, nodeID string) (*Identity, error) {
 	data, err := os.ReadFile(id.path)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		id.saved = identityFile{Format: identityFormat, NodeID: nodeID, Addresses: map[string]string{}, Admissions: map[string]uint64{}}
+		id.saved = identityFile{
+			Format:     identityFormat,
+			NodeID:     nodeID,
+			Addresses:  map[string]string{},
+			Admissions: map[string]uint64{},
+		}
 		return id, id.write()
 	case err != nil:
 		return nil, fmt.Errorf("read identity: %w", err)
@@ -68,13 +74,20 @@ func openIdentity(dir, nodeID string) (*Identity, error) {
 		Format int `json:"format"`
 	}
 	if err := json.Unmarshal(data, &newer); err == nil && newer.Format > identityFormat {
-		return nil, fmt.Errorf("data directory %s has format %d according to node.json, but this version supports up to %d: run a newer hanode", dir, newer.Format, identityFormat)
+		return nil, fmt.Errorf("data directory %s has format %d according to node.json, "+
+			"but this version supports up to %d: run a newer hanode",
+			dir, newer.Format, identityFormat)
 	}
 	if err := id.decode(data); err != nil {
-		return nil, fmt.Errorf("identity file %s is corrupt: %w: restore the file, or remove the node from the cluster, empty the directory and join again", id.path, err)
+		return nil, fmt.Errorf("identity file %s is corrupt: %w: "+
+			"restore the file, or remove the node from the cluster, empty the directory and join again",
+			id.path, err)
 	}
 	if id.saved.NodeID != nodeID {
-		return nil, fmt.Errorf("data directory %s belongs to node %q, not %q: use this node's own directory, or correct the node id", dir, id.saved.NodeID, nodeID)
+		return nil, fmt.Errorf(
+			"data directory %s belongs to node %q, not %q: use this node's own directory, or correct the node id",
+			dir, id.saved.NodeID, nodeID,
+		)
 	}
 	if id.saved.Addresses == nil {
 		id.saved.Addresses = map[string]string{}
@@ -139,8 +152,8 @@ func (id *Identity) Pin(cluster string) error {
 	return id.otherCluster(cluster)
 }
 
-// Join fixes the cluster that has taken this node in, and the number of that admission. The first one counts: a node that
-// has told a higher number than it finds after a restart would be refused.
+// Join fixes the cluster that has taken this node in, and the number of that admission. The first
+// one counts: a node that has told a higher number than it finds after a restart would be refused.
 func (id *Identity) Join(cluster string, admission uint64) error {
 	id.mu.Lock()
 	defer id.mu.Unlock()
@@ -157,7 +170,8 @@ func (id *Identity) Join(cluster string, admission uint64) error {
 
 // otherCluster is called with mu held.
 func (id *Identity) otherCluster(cluster string) error {
-	return fmt.Errorf("this node belongs to cluster %s, not %s: check --join and --data-dir", id.saved.ClusterID, cluster)
+	return fmt.Errorf("this node belongs to cluster %s, not %s: check --join and --data-dir",
+		id.saved.ClusterID, cluster)
 }
 
 // Admission is the highest number that is known of a node's admissions.
@@ -191,8 +205,8 @@ const MaxAddresses = 256
 // ErrManyAddresses: there is no room for another node.
 var ErrManyAddresses = fmt.Errorf("the limit of %d known nodes is reached", MaxAddresses)
 
-// Learn remembers where a node is, and its admission if that is newer than the known one. It reports whether either is news,
-// which is on disk after Save.
+// Learn remembers where a node is, and its admission if that is newer than the known one. It
+// reports whether either is news, which is on disk after Save.
 func (id *Identity) Learn(node, address string, admission uint64) (news bool, err error) {
 	id.mu.Lock()
 	defer id.mu.Unlock()
@@ -216,7 +230,8 @@ func (id *Identity) Learn(node, address string, admission uint64) (news bool, er
 	return news, err
 }
 
-// Save writes what was learned since the last write, if anything. After a failure, the next write includes it.
+// Save writes what was learned since the last write, if anything. After a failure, the next write
+// includes it.
 func (id *Identity) Save() error {
 	id.mu.Lock()
 	defer id.mu.Unlock()

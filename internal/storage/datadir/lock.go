@@ -34,7 +34,10 @@ func lockDir(dir string) (*dirLock, error) {
 		holder, _ := os.ReadFile(path) // only for the text
 		_ = f.Close()
 		if errors.Is(err, unix.EWOULDBLOCK) {
-			return nil, fmt.Errorf("data directory %s is in use by another process (pid %s): stop it, or give this node its own directory", dir, strings.TrimSpace(string(holder)))
+			return nil, fmt.Errorf(
+				"data directory %s is in use by another process (pid %s): stop it, or give this node its own directory",
+				dir, strings.TrimSpace(string(holder)),
+			)
 		}
 		return nil, fmt.Errorf("lock data directory: %w", err)
 	}
@@ -52,8 +55,8 @@ func lockDir(dir string) (*dirLock, error) {
 	return &dirLock{file: f, dir: info}, nil
 }
 
-// missing reports whether the folder was removed, moved or replaced since, or emptied. That its LOCK alone has gone does no harm: somebody took
-// it for one that was left behind.
+// missing reports whether the folder was removed, moved or replaced since, or emptied. That its
+// LOCK alone has gone does no harm: somebody took it for one that was left behind.
 func (l *dirLock) missing() bool {
 	dir := filepath.Dir(l.file.Name())
 	there, err := os.Stat(dir)
@@ -65,13 +68,14 @@ func (l *dirLock) missing() bool {
 	return errors.Is(err, fs.ErrNotExist)
 }
 
-// Close releases the lock. Closing the file is not enough: a child process shares it between fork and exec.
+// Close releases the lock. Closing the file is not enough: a child process shares it between fork
+// and exec.
 func (l *dirLock) Close() error {
 	return errors.Join(unix.Flock(int(l.file.Fd()), unix.LOCK_UN), l.file.Close())
 }
 
-// CheckPresent notes whether the data folder is still there. Without it the node works on with files that nobody finds again: it must
-// not end for that, as they may be the last copy.
+// CheckPresent notes whether the data folder is still there. Without it the node works on with
+// files that nobody finds again: it must not end for that, as they may be the last copy.
 func (d *Dir) CheckPresent() {
 	if missing := d.lock.missing(); d.missing.Swap(missing) != missing && missing {
 		d.log.Error(d.Problem())
@@ -83,6 +87,9 @@ func (d *Dir) Problem() string {
 	if !d.missing.Load() {
 		return ""
 	}
-	return fmt.Sprintf("its data directory %s was removed or moved while the node was running, and its data will be lost when the node exits: if the directory was moved, move it back. "+
-		"Otherwise run 'hactl snapshot save FILE', then 'hactl member remove %s', and restart the node with an empty directory", d.cfg.Path, d.cfg.NodeID)
+	return fmt.Sprintf("its data directory %s was removed or moved while the node was running, "+
+		"and its data will be lost when the node exits: if the directory was moved, move it back. "+
+		"Otherwise run 'hactl snapshot save FILE', then 'hactl member remove %s', "+
+		"and restart the node with an empty directory",
+		d.cfg.Path, d.cfg.NodeID)
 }

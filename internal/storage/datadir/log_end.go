@@ -10,7 +10,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// LogEnd is the newest entry of the log as the node found it when it was started. The zero value is that of an empty log.
+// LogEnd is the newest entry of the log as the node found it when it was started. The zero value is
+// that of an empty log.
 type LogEnd struct {
 	index uint64
 	// at is when its leader appended it, on that one's wall clock; zero: it does not say.

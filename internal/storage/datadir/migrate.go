@@ -18,7 +18,8 @@ import (
 // a crash in the middle loses nothing, and the call is to be made again.
 func MigrateLog(dir string, to logstore.Kind, logger *slog.Logger) (_ logstore.Migrated, err error) {
 	if _, err := os.Stat(filepath.Join(dir, "node.json")); errors.Is(err, fs.ErrNotExist) {
-		return logstore.Migrated{}, fmt.Errorf("%w: %s is not a node's data directory: it has no node.json", hastate.ErrPrecondition, dir)
+		return logstore.Migrated{}, fmt.Errorf("%w: %s is not a node's data directory: it has no node.json",
+			hastate.ErrPrecondition, dir)
 	}
 	lock, err := lockDir(dir)
 	if err != nil {

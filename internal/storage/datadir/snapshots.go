@@ -30,7 +30,14 @@ func (d *Dir) StreamOf(m *fsm.Machine) (snapshot.Stream, error) {
 		}
 		return d.spare()
 	}
-	return snapshot.Stream{Index: s.Index, Term: s.Term, Revision: s.Revision, Size: s.Size, ClusterID: s.ClusterID, Body: s}, nil
+	return snapshot.Stream{
+		Index:     s.Index,
+		Term:      s.Term,
+		Revision:  s.Revision,
+		Size:      s.Size,
+		ClusterID: s.ClusterID,
+		Body:      s,
+	}, nil
 }
 
 // stateBytes is how large the state file is, 0 if it does not say.
@@ -50,7 +57,8 @@ func (d *Dir) finishRestore() error {
 	if !ok {
 		return nil
 	}
-	// Terms rise along a log: a state of an earlier term is not what the snapshot ends with, but a restore that the cluster did not take over.
+	// Terms rise along a log: a state of an earlier term is not what the snapshot ends with, but a
+	// restore that the cluster did not take over.
 	if applied, term := d.State.Applied(); applied < header.GetIndex() || term < header.GetTerm() {
 		d.log.Info("finishing the restore of a snapshot", "index", header.GetIndex())
 		_, rc, err := d.Snapshots.Open(id)

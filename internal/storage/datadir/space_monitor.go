@@ -16,7 +16,8 @@ import (
 
 const spaceInterval = 2 * time.Second
 
-// SpaceMonitor polls the free space of a data directory, so that status never waits for a file system.
+// SpaceMonitor polls the free space of a data directory, so that status never waits for a file
+// system.
 type SpaceMonitor struct {
 	Path     string
 	problems atomic.Value
@@ -42,7 +43,10 @@ func (m *SpaceMonitor) Problems() []string {
 // lowSpace warns at twice the reserve that a growing state file must leave.
 func lowSpace(path string, disk *unix.Statfs_t) []string {
 	if free := spaceLeft(disk); free < 2*min(disk.Blocks*blockBytes(disk)/spareShare, spareBytes) {
-		return []string{fmt.Sprintf("low disk space: %s has %d MiB free: free up space, or the node will stop voting", path, free>>20)}
+		return []string{
+			fmt.Sprintf("low disk space: %s has %d MiB free: free up space, or the node will stop voting",
+				path, free>>20),
+		}
 	}
 	return nil
 }

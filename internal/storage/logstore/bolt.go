@@ -38,8 +38,9 @@ func (b *bolt) remove(first, last uint64) error { return b.db.DeleteRange(first,
 func (b *bolt) chunk() uint64                   { return deleteChunk }
 func (b *bolt) close() error                    { return b.db.Close() }
 
-// attempt runs a transaction. One that failed in fdatasync, whose error bbolt returns bare, must not
-// be repeated: its meta page may be in effect, and the next one would overwrite the last durable pages.
+// attempt runs a transaction. One that failed in fdatasync, whose error bbolt returns bare, must
+// not be repeated: its meta page may be in effect, and the next one would overwrite the last
+// durable pages.
 func (*bolt) attempt(transaction func() error) error {
 	err := transaction()
 	if errors.As(err, new(syscall.Errno)) && !errors.As(err, new(*fs.PathError)) {
@@ -68,7 +69,8 @@ func (b *bolt) store(logs []*raft.Log) error {
 func (b *bolt) read(index uint64, out *raft.Log) (err error) {
 	b.swap.RLock()
 	defer b.swap.RUnlock()
-	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true)) // it is mapped: a page that the disk cannot read is a fault
+	// It is mapped: a page that the disk cannot read is a fault.
+	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
 		if r := recover(); r != nil {
 			err = fmt.Errorf("%v", r)

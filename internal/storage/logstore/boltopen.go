@@ -130,7 +130,9 @@ func lock(f *os.File) error {
 }
 
 func inUse(path string) error {
-	return fmt.Errorf("%w: the log file %s is in use by another process: stop the other hanode that runs on this data directory, or give this one a directory of its own", hastate.ErrPrecondition, path)
+	return fmt.Errorf("%w: the log file %s is in use by another process: "+
+		"stop the other hanode that runs on this data directory, or give this one a directory of its own",
+		hastate.ErrPrecondition, path)
 }
 
 // damaged says what to do about a file that cannot be trusted. Repairing it here
@@ -139,7 +141,10 @@ func damaged(path string, err error) error {
 	if diskerr.FromHost(err) {
 		return fmt.Errorf("cannot use the log %s: %w", path, err)
 	}
-	return fmt.Errorf("%w: the log file %s is %w: %w; %s; if a quorum of the nodes is lost, restore a backup in a new cluster", hastate.ErrPrecondition, path, ErrCorrupt, err, hastate.AdviceLost)
+	return fmt.Errorf(
+		"%w: the log file %s is %w: %w; %s; if a quorum of the nodes is lost, restore a backup in a new cluster",
+		hastate.ErrPrecondition, path, ErrCorrupt, err, hastate.AdviceLost,
+	)
 }
 
 // create makes a new, empty file under a temporary name and links it into place:

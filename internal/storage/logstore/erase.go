@@ -13,8 +13,9 @@ import (
 )
 
 // Erase removes from the log's files every byte of the entries that were stored before the call.
-// compact must delete the entries up to last. Appends continue meanwhile, except that the bolt store
-// blocks them while it copies the entries after last. Erase must not be called concurrently with itself.
+// compact must delete the entries up to last. Appends continue meanwhile, except that the bolt
+// store blocks them while it copies the entries after last. Erase must not be called concurrently
+// with itself.
 func (s *Store) Erase(compact func(last uint64) error) error {
 	segments, isSegments := s.disk.(*segments)
 	if isSegments {

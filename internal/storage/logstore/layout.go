@@ -37,7 +37,10 @@ func Find(dir string) (Kind, error) {
 			return "", err
 		}
 		if there && found != "" {
-			return "", fmt.Errorf("%w: the data directory %s has two logs, %s and %s: move away the one that this node did not write last, or the whole data directory if you do not know which", hastate.ErrPrecondition, dir, filepath.Base(PathIn(dir, found)), filepath.Base(PathIn(dir, kind)))
+			return "", fmt.Errorf("%w: the data directory %s has two logs, %s and %s: "+
+				"move away the one that this node did not write last, "+
+				"or the whole data directory if you do not know which",
+				hastate.ErrPrecondition, dir, filepath.Base(PathIn(dir, found)), filepath.Base(PathIn(dir, kind)))
 		}
 		if there {
 			found = kind
@@ -47,7 +50,10 @@ func Find(dir string) (Kind, error) {
 			return "", err
 		}
 		if was {
-			return "", fmt.Errorf("%w: a log migration was interrupted in the data directory %s: run hanode migrate-log again", hastate.ErrPrecondition, dir)
+			return "", fmt.Errorf(
+				"%w: a log migration was interrupted in the data directory %s: run hanode migrate-log again",
+				hastate.ErrPrecondition, dir,
+			)
 		}
 	}
 	return found, nil

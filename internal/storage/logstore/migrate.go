@@ -65,7 +65,11 @@ func Migrate(dir string, to Kind, logger *slog.Logger) (Migrated, error) {
 	case found == to:
 		return m, fmt.Errorf("%w: the log of %s is already of kind %q", hastate.ErrPrecondition, dir, to)
 	}
-	err = copyLog(Options{Path: old, Kind: from, Logger: logger}, Options{Path: fresh + newSuffix, Kind: to, Logger: logger})
+	err = copyLog(Options{
+		Path:   old,
+		Kind:   from,
+		Logger: logger,
+	}, Options{Path: fresh + newSuffix, Kind: to, Logger: logger})
 	if err != nil {
 		return m, err
 	}
@@ -108,8 +112,8 @@ func resume(dir string) (Kind, error) {
 	return "", nil
 }
 
-// copyLog writes one log as another, and reads it once more. If it fails nothing is left of the new one: the disk may be full, and
-// the node is to go on with the old one.
+// copyLog writes one log as another, and reads it once more. If it fails nothing is left of the new
+// one: the disk may be full, and the node is to go on with the old one.
 func copyLog(from, to Options) (err error) {
 	defer func() {
 		if err != nil {

@@ -12,7 +12,8 @@ import (
 // ErrCorrupt is wrapped by the errors about a log that is corrupt or unreadable.
 var ErrCorrupt = errors.New("corrupt")
 
-// Recheck verifies the whole log as Open would. It also works on a failed Store, which stays failed.
+// Recheck verifies the whole log as Open would. It also works on a failed Store, which stays
+// failed.
 func (s *Store) Recheck() error {
 	s.writing.Lock()
 	defer s.writing.Unlock()

@@ -68,7 +68,8 @@ func sealValue(key, value []byte) []byte {
 // unsealValue checks a stable value and takes the checksum off.
 func unsealValue(key, stored []byte) ([]byte, error) {
 	if len(stored) < sealBytes {
-		return nil, fmt.Errorf("stable value %q has no checksum: the file is corrupt or was not written by hastate", key)
+		return nil, fmt.Errorf("stable value %q has no checksum: the file is corrupt or was not written by hastate",
+			key)
 	}
 	value := stored[:len(stored)-sealBytes]
 	tail := stored[len(stored)-sealBytes:]

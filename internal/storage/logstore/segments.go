@@ -18,7 +18,14 @@ import (
 type segments struct{ log *seglog.Log }
 
 func openSegments(opts Options, refuse func(error)) (backend, error) {
-	log, err := seglog.Open(seglog.Options{Dir: opts.Path, SegmentBytes: opts.SegmentBytes, AtOnce: opts.AtOnce, Damaged: refuse, Retry: opts.Retry, Logger: opts.Logger})
+	log, err := seglog.Open(seglog.Options{
+		Dir:          opts.Path,
+		SegmentBytes: opts.SegmentBytes,
+		AtOnce:       opts.AtOnce,
+		Damaged:      refuse,
+		Retry:        opts.Retry,
+		Logger:       opts.Logger,
+	})
 	switch {
 	case errors.Is(err, seglog.ErrDamaged):
 		return nil, damaged(opts.Path, err)
@@ -48,7 +55,8 @@ func (s *segments) set(values []stableValue) error {
 	data := make([][]byte, len(values))
 	for i, v := range values {
 		if len(v.key) > seglog.MaxValueBytes || len(v.value) > seglog.MaxValueBytes {
-			return fmt.Errorf("%w: a stable value has %d bytes, the limit is %d", hastate.ErrInvalid, len(v.value), seglog.MaxValueBytes)
+			return fmt.Errorf("%w: a stable value has %d bytes, the limit is %d",
+				hastate.ErrInvalid, len(v.value), seglog.MaxValueBytes)
 		}
 		names[i] = string(v.key)
 		data[i] = v.value

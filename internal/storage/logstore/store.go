@@ -48,8 +48,8 @@ type Options struct {
 	Kind Kind
 	// SegmentBytes is the size of new segments; 0 is the default of package seglog.
 	SegmentBytes int64
-	// AtOnce is how much of a log of segments Open reads at most, 0 the default of package seglog. The rest is checked
-	// later.
+	// AtOnce is how much of a log of segments Open reads at most, 0 the default of package seglog.
+	// The rest is checked later.
 	AtOnce int64
 	// Clock that StoredAt and Stalled use; nil is the machine's CLOCK_BOOTTIME.
 	Clock clock.Clock
@@ -61,9 +61,9 @@ type Options struct {
 	// Retry repeats failed writes, which count as running meanwhile. It may be nil.
 	Retry *diskerr.Retrier
 	// Halt is called once, after the first write that failed for good or when the log is found
-	// damaged, on the goroutine that found it, which may be raft's main loop: it must not wait for raft. It is
-	// to cut the node off from its peers at once: raft
-	// panics when it cannot store a term, and this store takes no more writes.
+	// damaged, on the goroutine that found it, which may be raft's main loop: it must not wait for
+	// raft. It is to cut the node off from its peers at once: raft panics when it cannot store a
+	// term, and this store takes no more writes.
 	Halt func(error)
 }
 
@@ -109,7 +109,8 @@ type Store struct {
 	closed bool
 	// writes counts the durable writes and their duration. Guarded by mu.
 	writes Writes
-	// recent are the durations of the newest writes, and lastWrite is when the newest began. Guarded by mu.
+	// recent are the durations of the newest writes, and lastWrite is when the newest began.
+	// Guarded by mu.
 	recent    [4]time.Duration
 	lastWrite time.Time
 }
@@ -125,7 +126,15 @@ func Open(opts Options) (*Store, error) {
 	if opts.Path == "" {
 		return nil, fmt.Errorf("%w: the log store needs a path", hastate.ErrInvalid)
 	}
-	s := &Store{path: opts.Path, clock: opts.Clock, logger: opts.Logger, fault: opts.Fault, retry: opts.Retry, halt: opts.Halt, syncLatency: newSyncLatency()}
+	s := &Store{
+		path:        opts.Path,
+		clock:       opts.Clock,
+		logger:      opts.Logger,
+		fault:       opts.Fault,
+		retry:       opts.Retry,
+		halt:        opts.Halt,
+		syncLatency: newSyncLatency(),
+	}
 	if s.clock == nil {
 		s.clock = clock.Boot{}
 	}
@@ -217,11 +226,13 @@ func (s *Store) GetLog(index uint64, out *raft.Log) error {
 	return s.read(index, out)
 }
 
-// unread is the data of a command that was not read. No machine can take it for an entry: 0 is no number of a field.
+// unread is the data of a command that was not read. No machine can take it for an entry: 0 is no
+// number of a field.
 var unread = []byte{0}
 
-// Outline is GetLog for somebody who looks for entries that are no commands: these come without what they say. It does not read
-// a log of segments again, which Open, or the search for the entry, has done.
+// Outline is GetLog for somebody who looks for entries that are no commands: these come without
+// what they say. It does not read a log of segments again, which Open, or the search for the entry,
+// has done.
 func (s *Store) Outline(index uint64, out *raft.Log) error {
 	term, kind, err := s.disk.kind(index)
 	if err != nil || kind != raft.LogCommand {
@@ -231,8 +242,8 @@ func (s *Store) Outline(index uint64, out *raft.Log) error {
 	return nil
 }
 
-// read gets an entry from the disk and checks it. One that cannot be read ends the node: a leader would try for ever to send it to those who
-// lack it.
+// read gets an entry from the disk and checks it. One that cannot be read ends the node: a leader
+// would try for ever to send it to those who lack it.
 func (s *Store) read(index uint64, out *raft.Log) error {
 	err := s.disk.read(index, out)
 	if errors.Is(err, raft.ErrLogNotFound) {

@@ -39,7 +39,10 @@ func (v *volume) assume(there indexset.Set, size int64) {
 	}
 	parts := min(uint64(size/volumeStep)+1, count)
 	for i := range parts {
-		v.marks = append(v.marks, volumeMark{first - 1 + uint64(float64(count)*float64(i+1)/float64(parts)), size * int64(i+1) / int64(parts)})
+		v.marks = append(v.marks, volumeMark{
+			first - 1 + uint64(float64(count)*float64(i+1)/float64(parts)),
+			size * int64(i+1) / int64(parts),
+		})
 	}
 	v.total = size
 }

@@ -53,8 +53,8 @@ func (s *Store) exclusive(fn func() error) error {
 	return fn()
 }
 
-// commit makes one transaction durable. An error that outlasts the retries is final: whether the data is on
-// the disk is unknown from then on, and a second fsync may succeed without it.
+// commit makes one transaction durable. An error that outlasts the retries is final: whether the
+// data is on the disk is unknown from then on, and a second fsync may succeed without it.
 func (s *Store) commit(op string, fn func() error) (err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true)) // as in bolt.read
 	begin := time.Now()
@@ -174,7 +174,9 @@ func (s *Store) checkBase(logs []*raft.Log) error {
 	defer s.mu.RUnlock()
 	for _, l := range logs {
 		if l.Index <= s.base && l.Term > s.baseTerm {
-			return fmt.Errorf("%w: entry %d of term %d contradicts this node's snapshot at index %d of term %d: a backup was restored on this node that the cluster did not adopt: %s", hastate.ErrPrecondition, l.Index, l.Term, s.base, s.baseTerm, hastate.AdviceLost)
+			return fmt.Errorf("%w: entry %d of term %d contradicts this node's snapshot at index %d of term %d: "+
+				"a backup was restored on this node that the cluster did not adopt: %s",
+				hastate.ErrPrecondition, l.Index, l.Term, s.base, s.baseTerm, hastate.AdviceLost)
 		}
 	}
 	return nil
@@ -286,8 +288,13 @@ func (s *Store) ForgetDivergent(index, term uint64) error {
 		}
 	}
 	if last > 0 { // a new node has nothing to drop
-		s.logger.Warn("the log lacks the last entry of a received snapshot; dropping the entries that the snapshot covers",
-			"index", index, "term", term, "last", last)
+		s.logger.Warn(
+			"the log lacks the last entry of a received snapshot; dropping the entries that the snapshot covers",
+			"index",
+			index,
+			"term", term,
+			"last", last,
+		)
 	}
 	if err := s.DeleteRange(1, index); err != nil {
 		return fmt.Errorf("drop log up to snapshot at %d: %w", index, err)

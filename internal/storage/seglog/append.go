@@ -39,7 +39,15 @@ func (l *Log) Store(entries []*raft.Log) error {
 		offsets[len(entries)] = uint32(f.n)
 	}, func(in *segment, position, number uint32) {
 		for i, e := range entries {
-			l.contents.store(e.Index, location{in: in, position: position, number: number, offset: offsets[i], length: offsets[i+1] - offsets[i], term: e.Term, kind: e.Type})
+			l.contents.store(e.Index, location{
+				in:       in,
+				position: position,
+				number:   number,
+				offset:   offsets[i],
+				length:   offsets[i+1] - offsets[i],
+				term:     e.Term,
+				kind:     e.Type,
+			})
 		}
 	})
 }

@@ -18,8 +18,8 @@ const (
 )
 
 // openDirect opens a file for writes that go past the page cache, and are durable when they return:
-// one system call, and with disks that can do it one command. nil: its file system cannot. Some say so only when they are
-// written to.
+// one system call, and with disks that can do it one command. nil: its file system cannot. Some say
+// so only when they are written to.
 func openDirect(path string) *os.File {
 	f, err := os.OpenFile(path, os.O_RDWR|unix.O_DIRECT|unix.O_DSYNC, fileMode)
 	if err != nil {
@@ -33,8 +33,9 @@ func openDirect(path string) *os.File {
 	return f
 }
 
-// keepsDSync reports whether a file system can be relied on for O_DSYNC. The kernel does not sync direct writes to one in user space
-// (FUSE, and virtiofs with it), and leaves the flag to that, which may ignore it. An fdatasync gets there.
+// keepsDSync reports whether a file system can be relied on for O_DSYNC. The kernel does not sync
+// direct writes to one in user space (FUSE, and virtiofs with it), and leaves the flag to that,
+// which may ignore it. An fdatasync gets there.
 func keepsDSync(on *unix.Statfs_t) bool { return on.Type != unix.FUSE_SUPER_MAGIC }
 
 // alignedBytes is memory that begins with a block, as direct writes demand it.

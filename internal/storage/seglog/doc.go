@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package seglog is a log of Raft entries, and of the few named values that Raft keeps
-// beside them, in preallocated segment files. An append costs one synced write past the
-// page cache (where the file system has none, or one that is not to be relied on: a write and a fdatasync), of blocks that
-// were already written once, so that no metadata has to go to the disk with it.
+// Package seglog is a log of Raft entries, and of the few named values that Raft keeps beside them,
+// in preallocated segment files. An append costs one synced write past the page cache (where the
+// file system has none, or one that is not to be relied on: a write and a fdatasync), of blocks
+// that were already written once, so that no metadata has to go to the disk with it.
 //
 // # On disk
 //

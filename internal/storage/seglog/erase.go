@@ -15,7 +15,8 @@ func (l *Log) Rotate() error {
 	if err := l.dropSpares(); err != nil {
 		return err
 	}
-	// The remaining spare may be a recycled file, so only the second new segment is certain to be clean.
+	// The remaining spare may be a recycled file, so only the second new segment is certain to be
+	// clean.
 	for range 2 {
 		if err := l.tidy(); err != nil {
 			return err
@@ -53,7 +54,8 @@ func (l *Log) dropSpares() error {
 	return nil
 }
 
-// RemoveRotated removes the files from before the last Rotate. It fails while one of them holds an entry.
+// RemoveRotated removes the files from before the last Rotate. It fails while one of them holds an
+// entry.
 func (l *Log) RemoveRotated() error {
 	l.retire()
 	if err := l.tidy(); err != nil {

@@ -55,19 +55,19 @@ type Options struct {
 	// Spares is how many files of dropped segments are kept for later ones; 0 is
 	// DefaultSpares.
 	Spares int
-	// AtOnce is how many bytes of segments Open reads at most; 0 is DefaultAtOnce. Of a log that has more it reads the newest
-	// segment, and the others later, beside everything else.
+	// AtOnce is how many bytes of segments Open reads at most; 0 is DefaultAtOnce. Of a log that
+	// has more it reads the newest segment, and the others later, beside everything else.
 	AtOnce int64
-	// Damaged is called once if a segment that is read after Open is damaged; nil: nobody wants to know. It must not wait for
-	// the log. The next Open reads everything, and refuses it.
+	// Damaged is called once if a segment that is read after Open is damaged; nil: nobody wants to
+	// know. It must not wait for the log. The next Open reads everything, and refuses it.
 	Damaged func(error)
 	// Retry repeats failed appends, with the same bytes at the same position. It may be nil.
 	Retry  *diskerr.Retrier
 	Logger *slog.Logger
 }
 
-// Log is the log. All methods are safe for concurrent use. After the first write that
-// failed despite Options.Retry nothing is written any more: an fsync that failed once may succeed later
+// Log is the log. All methods are safe for concurrent use. After the first write that failed
+// despite Options.Retry nothing is written any more: an fsync that failed once may succeed later
 // without the data being there.
 type Log struct {
 	dir    string
@@ -99,7 +99,8 @@ type Log struct {
 	loading sync.Mutex
 	// damaged is Options.Damaged.
 	damaged func(error)
-	// scratch is memory for a segment, head the header of the oldest that was read, refused why no more is: all guarded by loading.
+	// scratch is memory for a segment, head the header of the oldest that was read, refused why no
+	// more is: all guarded by loading.
 	scratch []byte
 	head    header
 	refused error
@@ -110,7 +111,8 @@ type Log struct {
 	// segments are those in use, the last one being written to. Guarded by mu; writing
 	// is held too to change it.
 	segments []*segment
-	// unread is how many of them, from the oldest on, were not read yet. Guarded by mu; loading is held too to change it.
+	// unread is how many of them, from the oldest on, were not read yet. Guarded by mu; loading is
+	// held too to change it.
 	unread int
 	// dead are segments that nothing lies in any more, oldest first. Guarded by mu.
 	dead []*segment
@@ -120,7 +122,8 @@ type Log struct {
 	closed bool
 }
 
-// Open opens or makes a log, takes its lock and reads it, or the newest part of one that is large: see Options.AtOnce.
+// Open opens or makes a log, takes its lock and reads it, or the newest part of one that is large:
+// see Options.AtOnce.
 func Open(opts Options) (_ *Log, err error) {
 	l := &Log{
 		dir: opts.Dir, size: opts.SegmentBytes, keep: opts.Spares, logger: opts.Logger, contents: newContents(),
@@ -133,7 +136,8 @@ func Open(opts Options) (_ *Log, err error) {
 		l.keep = DefaultSpares
 	}
 	if l.size < minSegmentBytes || l.size > maxSegmentBytes || l.size%sectorBytes != 0 {
-		return nil, fmt.Errorf("invalid segment size of %d bytes: use a multiple of %d from %d to %d", l.size, sectorBytes, minSegmentBytes, maxSegmentBytes)
+		return nil, fmt.Errorf("invalid segment size of %d bytes: use a multiple of %d from %d to %d",
+			l.size, sectorBytes, minSegmentBytes, maxSegmentBytes)
 	}
 	if l.logger == nil {
 		l.logger = slog.New(slog.DiscardHandler)
@@ -264,7 +268,8 @@ func (l *Log) Stored() indexset.Set {
 	return slices.Clone(l.contents.stored)
 }
 
-// Bytes is what the entries take, without what surrounds them. Segments that were not read yet count as full.
+// Bytes is what the entries take, without what surrounds them. Segments that were not read yet
+// count as full.
 func (l *Log) Bytes() int64 {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
@@ -308,8 +313,8 @@ func (l *Log) find(index uint64) (location, error) {
 	return where, nil
 }
 
-// Kind returns the term and the type of an entry, without reading the file again. The error of one that is not there is
-// raft.ErrLogNotFound.
+// Kind returns the term and the type of an entry, without reading the file again. The error of one
+// that is not there is raft.ErrLogNotFound.
 func (l *Log) Kind(index uint64) (term uint64, kind raft.LogType, err error) {
 	where, err := l.find(index)
 	return where.term, where.kind, err

@@ -16,21 +16,22 @@ import (
 )
 
 const (
-	// DefaultAtOnce is how much of a log Open reads in any case. A disk reads it in a tenth of a second.
+	// DefaultAtOnce is how much of a log Open reads in any case. A disk reads it in a tenth of a
+	// second.
 	DefaultAtOnce = 64 << 20
-	// checkRest is for how many times as long as a segment took the check of the others rests, so that a node
-	// that starts has the disk and the processor for itself.
+	// checkRest is for how many times as long as a segment took the check of the others rests, so
+	// that a node that starts has the disk and the processor for itself.
 	checkRest = 9
-	// firstRest is for how many times as long as Open took the check waits before it begins, maxFirstRest at most: the node has
-	// more to do than that before it serves.
+	// firstRest is for how many times as long as Open took the check waits before it begins,
+	// maxFirstRest at most: the node has more to do than that before it serves.
 	firstRest    = 60
 	maxFirstRest = 5 * time.Second
 	// adoptStep is how many entries are taken over while appends wait.
 	adoptStep = 1024
 )
 
-// read finds out what the log holds. The header of the newest segment tells what was in all before it: these are read by
-// load, when somebody needs their entries, or by check.
+// read finds out what the log holds. The header of the newest segment tells what was in all before
+// it: these are read by load, when somebody needs their entries, or by check.
 func (l *Log) read(atOnce int64) error {
 	numbers, err := listSegments(l.dir)
 	if err != nil {
@@ -47,7 +48,8 @@ func (l *Log) read(atOnce int64) error {
 		case err != nil:
 			return asDamage(fmt.Errorf("%s: %w", fileName(number), err))
 		case begun && len(l.spares) > 1:
-			return fmt.Errorf("%w: %s is in use, and %s before it is empty", ErrDamaged, fileName(number), fileName(l.spares[0].number))
+			return fmt.Errorf("%w: %s is in use, and %s before it is empty",
+				ErrDamaged, fileName(number), fileName(l.spares[0].number))
 		case begun:
 			l.segments = append(l.segments, s)
 			l.spares = nil
@@ -85,8 +87,8 @@ func asDamage(err error) error {
 	return fmt.Errorf("%w: %w", ErrDamaged, err)
 }
 
-// readNewest reads the newest segment, and the file after it: a crash may have left remains there of the append that
-// was to begin it.
+// readNewest reads the newest segment, and the file after it: a crash may have left remains there
+// of the append that was to begin it.
 func (l *Log) readNewest() error {
 	if len(l.spares) > 0 {
 		if _, err := l.settle(l.spares[0]); err != nil {
@@ -107,7 +109,8 @@ func (l *Log) readNewest() error {
 	return fmt.Errorf("%w: there is no segment that was ever written to", ErrDamaged)
 }
 
-// settle reads a segment, takes over what it holds, and makes that durable. It reports whether there is anything.
+// settle reads a segment, takes over what it holds, and makes that durable. It reports whether
+// there is anything.
 func (l *Log) settle(s *segment) (bool, error) {
 	held, contents, err := l.scan(s)
 	if err != nil {
@@ -145,8 +148,8 @@ func (l *Log) scan(s *segment) (scanned, contents, error) {
 	return held, into, err
 }
 
-// load reads the newest segment that was not read, and takes over the entries that no later one has. Called with
-// loading held, or by Open.
+// load reads the newest segment that was not read, and takes over the entries that no later one
+// has. Called with loading held, or by Open.
 func (l *Log) load() error {
 	l.mu.RLock()
 	s := l.segments[l.unread-1]
@@ -173,8 +176,8 @@ func (l *Log) load() error {
 	return nil
 }
 
-// adopt takes over where entries lie, unless a later segment has them or they were removed since: these do not keep their
-// segment, in which scan has counted all.
+// adopt takes over where entries lie, unless a later segment has them or they were removed since:
+// these do not keep their segment, in which scan has counted all.
 func (l *Log) adopt(found map[uint64]location) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -209,7 +212,10 @@ func (l *Log) next() error {
 		return ErrClosed // and its files with it
 	}
 	l.refused = err
-	e := errors.Join(os.WriteFile(suspectPath(l.dir), []byte(err.Error()+"\n"), fileMode), fsutil.SyncDir(filepath.Dir(l.dir)))
+	e := errors.Join(
+		os.WriteFile(suspectPath(l.dir), []byte(err.Error()+"\n"), fileMode),
+		fsutil.SyncDir(filepath.Dir(l.dir)),
+	)
 	if e != nil {
 		l.logger.Warn("cannot mark the log as corrupt for the next start", "path", l.dir, "error", e)
 	}
@@ -265,8 +271,8 @@ func (l *Log) check(rest time.Duration) {
 	}
 }
 
-// suspectPath is a file that says that the log was found damaged while it was open. The next Open then reads all of
-// it, and refuses it.
+// suspectPath is a file that says that the log was found damaged while it was open. The next Open
+// then reads all of it, and refuses it.
 func suspectPath(dir string) string { return dir + ".suspect" }
 
 func isSuspect(dir string) (bool, error) {

@@ -155,7 +155,9 @@ func appendValue(b []byte, v value) []byte {
 
 func putHeader(f *frame, h header) {
 	b := []byte{kindHeader}
-	for _, n := range []uint32{formatVersion, h.segment, h.capacity, h.before.sectors, h.before.appends, uint32(len(h.stored))} {
+	for _, n := range []uint32{
+		formatVersion, h.segment, h.capacity, h.before.sectors, h.before.appends, uint32(len(h.stored)),
+	} {
 		b = binary.BigEndian.AppendUint32(b, n)
 	}
 	for _, r := range h.stored {
@@ -171,14 +173,18 @@ func putHeader(f *frame, h header) {
 
 func decodeHeader(c *cursor) header {
 	if version := c.uint32(); c.err == nil && version != formatVersion {
-		c.err = fmt.Errorf("the segment has format %d, this version supports format %d: start the version of hanode that wrote it", version, formatVersion)
+		c.err = fmt.Errorf(
+			"the segment has format %d, this version supports format %d: start the version of hanode that wrote it",
+			version, formatVersion,
+		)
 		return header{}
 	}
 	h := header{segment: c.uint32(), capacity: c.uint32(), before: end{sectors: c.uint32(), appends: c.uint32()}}
 	for range c.count(maxRuns) {
 		r := indexset.Run{First: c.uint64(), Last: c.uint64()}
 		n := len(h.stored)
-		if c.err == nil && (r.First == 0 || r.Last < r.First || r.Last == math.MaxUint64 || n > 0 && r.First <= h.stored[n-1].Last+1) {
+		if c.err == nil &&
+			(r.First == 0 || r.Last < r.First || r.Last == math.MaxUint64 || n > 0 && r.First <= h.stored[n-1].Last+1) {
 			c.err = errors.New("the indexes in a header are out of order")
 		}
 		h.stored = append(h.stored, r)

@@ -87,7 +87,15 @@ func (c *contents) replay(in *segment, a found) error {
 			if r.Index == 0 || r.Index == math.MaxUint64 {
 				return fmt.Errorf("invalid entry index %d", r.Index)
 			}
-			c.store(r.Index, location{in: in, position: a.position, number: a.number, offset: uint32(offset + lengthBytes), length: uint32(length), term: r.Term, kind: r.Type})
+			c.store(r.Index, location{
+				in:       in,
+				position: a.position,
+				number:   a.number,
+				offset:   uint32(offset + lengthBytes),
+				length:   uint32(length),
+				term:     r.Term,
+				kind:     r.Type,
+			})
 		case indexset.Run:
 			c.remove(r.First, r.Last)
 		case value:
@@ -114,10 +122,12 @@ func (c *contents) begin(in *segment, h header) error {
 	return nil
 }
 
-// meets compares what a segment ends with, and how far it goes, with what the header of the next one says.
+// meets compares what a segment ends with, and how far it goes, with what the header of the next
+// one says.
 func (c *contents) meets(held end, next header) error {
 	if next.before != held {
-		return fmt.Errorf("the header says the previous segment has %d appends in %d sectors, found %d in %d", next.before.appends, next.before.sectors, held.appends, held.sectors)
+		return fmt.Errorf("the header says the previous segment has %d appends in %d sectors, found %d in %d",
+			next.before.appends, next.before.sectors, held.appends, held.sectors)
 	}
 	if !equalSets(next.stored, c.stored) {
 		return fmt.Errorf("the header says the log had the indexes %v, found %v", next.stored, c.stored)

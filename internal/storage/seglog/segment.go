@@ -88,7 +88,12 @@ func openSegment(dir string, number uint32) (*segment, error) {
 	if err != nil {
 		return nil, errors.Join(err, f.Close())
 	}
-	return &segment{number: number, file: f, direct: openDirect(f.Name()), capacity: uint32(info.Size() / sectorBytes)}, nil
+	return &segment{
+		number:   number,
+		file:     f,
+		direct:   openDirect(f.Name()),
+		capacity: uint32(info.Size() / sectorBytes),
+	}, nil
 }
 
 // begun reports whether the first sector of the first append is there.
@@ -160,8 +165,8 @@ func (s *segment) extend(from, to int64) error {
 	return s.file.Sync()
 }
 
-// fill makes whole blocks durable past the page cache, if that can be: nobody reads them there, and to find memory for them takes the
-// processor far longer than to write them.
+// fill makes whole blocks durable past the page cache, if that can be: nobody reads them there, and
+// to find memory for them takes the processor far longer than to write them.
 func (s *segment) fill(chunk []byte, at int64) error {
 	if s.direct != nil && at%blockBytes == 0 && len(chunk)%blockBytes == 0 {
 		if _, err := s.direct.WriteAt(chunk, at); !errors.Is(err, unix.EINVAL) {
@@ -199,7 +204,8 @@ func (s *segment) put(sectors []byte, before *blocks, at int64) error {
 		if !errors.Is(err, unix.EINVAL) {
 			return err
 		}
-		// The file system refuses such writes, or their alignment: nothing is lost, as it may be when a disk fails.
+		// The file system refuses such writes, or their alignment: nothing is lost, as it may be
+		// when a disk fails.
 		_ = s.direct.Close()
 		s.direct = nil
 	}

@@ -40,8 +40,12 @@ type Server struct {
 // NewServer is READY and has one model.
 func NewServer() *Server {
 	return &Server{
-		status:  holder.Status{State: pb.InstanceState_INSTANCE_STATE_READY, Model: &pb.ModelRef{Name: "m", Digest: "sha256:a"}},
-		changed: make(chan struct{}), info: holder.Info{Engine: "test", EngineVersion: "1"},
+		status: holder.Status{
+			State: pb.InstanceState_INSTANCE_STATE_READY,
+			Model: &pb.ModelRef{Name: "m", Digest: "sha256:a"},
+		},
+		changed: make(chan struct{}),
+		info:    holder.Info{Engine: "test", EngineVersion: "1"},
 	}
 }
 

@@ -32,7 +32,13 @@ type Log struct {
 
 // NewLog is empty.
 func NewLog(c clock.Clock) *Log {
-	return &Log{clock: c, state: NewState(), stored: map[uint64]clock.Instant{}, changed: make(chan struct{}), cut: map[string]bool{}}
+	return &Log{
+		clock:   c,
+		state:   NewState(),
+		stored:  map[uint64]clock.Instant{},
+		changed: make(chan struct{}),
+		cut:     map[string]bool{},
+	}
 }
 
 // Cut lets the proposals of a node get lost, until it is called with false.

@@ -22,7 +22,12 @@ type State struct {
 
 // NewState is empty.
 func NewState() *State {
-	return &State{groups: map[string]*pb.Group{}, instances: map[string]*pb.Instance{}, rollouts: map[string]*pb.Rollout{}, history: map[string][]*pb.Transition{}}
+	return &State{
+		groups:    map[string]*pb.Group{},
+		instances: map[string]*pb.Instance{},
+		rollouts:  map[string]*pb.Rollout{},
+		history:   map[string][]*pb.Transition{},
+	}
 }
 
 // Group returns a copy.
@@ -145,9 +150,18 @@ func (s *State) grant(index uint64, g *pb.Group, c *pb.Grant) *pb.Result {
 	}
 	g.Transitions++
 	s.history[g.Name] = append(s.history[g.Name], &pb.Transition{
-		Group: g.Name, Number: g.Transitions, Kind: c.GetKind(), Outcome: pb.TransitionOutcome_TRANSITION_OUTCOME_PENDING,
-		From: from, To: c.GetHolder(), EpochBefore: g.Epoch, Epoch: index, Reason: c.GetReason(), DetectedBy: c.GetDetectedBy(),
-		DetectMs: detect, GrantMs: c.GetGrantMs(),
+		Group:       g.Name,
+		Number:      g.Transitions,
+		Kind:        c.GetKind(),
+		Outcome:     pb.TransitionOutcome_TRANSITION_OUTCOME_PENDING,
+		From:        from,
+		To:          c.GetHolder(),
+		EpochBefore: g.Epoch,
+		Epoch:       index,
+		Reason:      c.GetReason(),
+		DetectedBy:  c.GetDetectedBy(),
+		DetectMs:    detect,
+		GrantMs:     c.GetGrantMs(),
 	})
 	g.Holder = c.GetHolder()
 	g.Epoch = index
@@ -181,7 +195,11 @@ func (s *State) renew(index uint64, c *pb.RenewBatch) *pb.Result {
 	for _, i := range c.GetItems() {
 		g := s.groups[i.GetGroup()]
 		if g == nil || g.Epoch != i.GetEpoch() || g.Phase == vacant || g.Revoked || g.Holder != c.GetHolder() {
-			res.Refused = append(res.Refused, &pb.RenewRefusal{Group: i.GetGroup(), NewestEpoch: g.GetEpoch(), Holder: g.GetHolder()})
+			res.Refused = append(res.Refused, &pb.RenewRefusal{
+				Group:       i.GetGroup(),
+				NewestEpoch: g.GetEpoch(),
+				Holder:      g.GetHolder(),
+			})
 			continue
 		}
 		g.LastRenew = index
