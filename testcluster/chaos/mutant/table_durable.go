@@ -74,8 +74,8 @@ var durabilityMutants = []Mutant{
 			},
 			{
 				File: "transport/coalesce.go",
-				Old:  `from raft.ServerID, in chan<- arrival) {`,
-				New:  `from raft.ServerID, in chan<- arrival, self []byte) {`,
+				Old:  `in chan<- arrival,`,
+				New:  `in chan<- arrival, self []byte,`,
 			},
 			{
 				File: "transport/coalesce.go",

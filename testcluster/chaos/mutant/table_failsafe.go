@@ -31,7 +31,7 @@ var failsafeMutants = []Mutant{
 	{
 		Name:      "failsafe-off",
 		What:      "A holder never asks for promises, so stalled disks end the lease of a healthy primary.",
-		Changes:   []Change{{File: "internal/primary/holder/loop.go", Old: "h.cfg.Failsafe != nil,", New: "false,"}},
+		Changes:   []Change{{File: "internal/primary/holder/loop.go", Old: "= h.cfg.Failsafe != nil", New: "= false"}},
 		Guarantee: "G9", Check: FalseFailover, Faults: "stall-all", Limit: 2 * time.Minute,
 		How:      "stall-all: every primary loses its lease.",
 		UnitTest: "./testcluster TestFailsafe_AllDisks",

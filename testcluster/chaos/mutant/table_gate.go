@@ -41,7 +41,7 @@ var gateMutants = []Mutant{
 	{
 		Name:      "tool-call-not-buffered",
 		What:      "With resume always, the gate delivers a tool call while it is generated.",
-		Changes:   []Change{{File: "gate/internal/clientside/resume.go", Old: `Hold: x.Resume == resume.Always`, New: `Hold: false`}},
+		Changes:   []Change{{File: "gate/internal/clientside/resume.go", Old: `x.Resume == resume.Always,`, New: `false,`}},
 		Guarantee: "G5", Check: Availability, Init: true, Faults: "crash-engine", Limit: time.Minute,
 		How:      "A client receives half a tool call, and then an error.",
 		UnitTest: "./gate TestResend",

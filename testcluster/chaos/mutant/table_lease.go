@@ -141,7 +141,8 @@ var holderMutants = []Mutant{
 		// Granted to a former process of this node, or forgotten. It is never acted
 		// under: silence whatever the instance still does and give it back.
 		m.lease = election.NewLease(m.group, g.GetEpoch(), ttl, 0)
-		m.hold.touched, m.hold.promoteEnd = true, now
+		m.hold.touched = true
+		m.hold.promoteEnd = now
 		m.abort(now, "the node was restarted", true)
 		return
 	}

@@ -125,13 +125,15 @@ var watchMutants = []Mutant{
 			File: "internal/state/leases.go",
 			Old: `	s.storeGroup(e, n, t)
 	res := ok()
-	res.Epoch, res.Holder = e.Index, to`,
+	res.Epoch = e.Index
+	res.Holder = to`,
 			New: `	if t.GetKind() == pb.TransitionKind_TRANSITION_KIND_FAILOVER {
 		t = nil
 	}
 	s.storeGroup(e, n, t)
 	res := ok()
-	res.Epoch, res.Holder = e.Index, to`,
+	res.Epoch = e.Index
+	res.Holder = to`,
 		}},
 		Guarantee: "G10", Check: History, Faults: "kill-model", Limit: time.Minute,
 		How:      "A primary is taken away and its group gets another epoch without a transition.",
