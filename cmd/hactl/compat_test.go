@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"github.com/hastate/hastate/instance/preset"
+	"github.com/hastate/hastate/internal/cluster/apply"
 	"github.com/hastate/hastate/internal/testutil/compat"
 )
 
@@ -74,6 +75,7 @@ var jsonCommands = []string{
 	"snapshot save state.hasnap", "snapshot inspect state.hasnap", "snapshot restore state.hasnap --yes",
 	"context set test", "context use test", "context list", "preset list", "preset show vllm",
 	"cert init --dir pki", "--version",
+	"init --dir prod --hosts a.test --preset ollama",
 }
 
 func TestCompat_JSON(t *testing.T) {
@@ -83,6 +85,7 @@ func TestCompat_JSON(t *testing.T) {
 	lines := append(compat.Fields[examined]("json", "preset test: "), compat.Fields[preset.Preset]("json", "preset: ")...)
 	lines = slices.Concat(lines, compat.Fields[verified]("json", "backup verify: "), compat.Fields[probeResult]("json", "drill probe: "),
 		compat.Fields[purgeResult]("json", "session purge: "))
+	lines = append(lines, compat.Fields[apply.Step]("json", "apply step: ")...)
 	for _, command := range jsonCommands {
 		var stdout bytes.Buffer
 		args := append(strings.Fields(command), "-o", "json", "--endpoints", addr)
