@@ -37,6 +37,7 @@ func ReplayAccepted(t *testing.T, program string, run func(args ...string) (code
 		check(t, os.Symlink("/bin/true", filepath.Join(bin, name)))
 	}
 	t.Setenv("PATH", bin+string(os.PathListSeparator)+os.Getenv("PATH"))
+	t.Setenv("ACCEPTED_SECRET", "secret-0123456789abcdef") // for {env: NAME} in a fleet.yaml
 	if dir := os.Getenv("RELEASE_BIN"); dir != "" {
 		run = func(args ...string) (int, string, string) {
 			cmd := exec.Command(filepath.Join(dir, program), args...) //nolint:gosec // the developer names it
