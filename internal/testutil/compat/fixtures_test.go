@@ -34,7 +34,7 @@ func TestMain(m *testing.M) {
 func eachRelease(t *testing.T, test func(t *testing.T, release string)) {
 	t.Helper()
 	t.Parallel()
-	for _, release := range []string{"v0.1.0", "v0.2.0", "v0.3.0", "v0.4.0"} {
+	for _, release := range []string{"v0.1.0", "v0.2.0", "v0.3.0", "v0.4.0", "v0.5.0"} {
 		t.Run(release, func(t *testing.T) {
 			t.Parallel()
 			test(t, release)
@@ -222,6 +222,12 @@ func openState(t *testing.T, dir string) *fsm.Machine {
 // runNode runs a one-node cluster on dir/data until the test ends, and connects to it.
 func runNode(t *testing.T, dir string, configure ...func(*node.Config)) *grpc.ClientConn {
 	t.Helper()
+	return connect(t, startNode(t, dir, configure...))
+}
+
+// startNode runs a one-node cluster on dir/data until the test ends, and waits until it is ready.
+func startNode(t *testing.T, dir string, configure ...func(*node.Config)) *node.Node {
+	t.Helper()
 	cfg := node.Config{NodeID: "n1", DataDir: filepath.Join(dir, "data"), Listen: "127.0.0.1:0", BootstrapExpect: 1}
 	for _, change := range configure {
 		change(&cfg)
@@ -245,6 +251,11 @@ func runNode(t *testing.T, dir string, configure ...func(*node.Config)) *grpc.Cl
 		}
 		return nil
 	})
+	return n
+}
+
+func connect(t *testing.T, n *node.Node) *grpc.ClientConn {
+	t.Helper()
 	conn, err := grpc.NewClient(n.Address(), grpc.WithTransportCredentials(insecure.NewCredentials()))
 	if err != nil {
 		t.Fatal(err)

@@ -51,12 +51,19 @@ func essentials(t *testing.T, dir string) map[string]string {
 }
 
 func TestFixture_FleetDirectory(t *testing.T) {
+	for _, release := range []string{"v0.4.0", "v0.5.0"} {
+		t.Run(release, func(t *testing.T) { testFleetDirectory(t, release) })
+	}
+}
+
+func testFleetDirectory(t *testing.T, release string) {
+	t.Helper()
 	for name, want := range map[string]struct{ file, node, added string }{
 		"init":  {"10.0.0.1/hanode.yaml", `"target":"http://127.0.0.1:8080"`, "10.0.0.4/hanode.yaml"},
 		"fleet": {"10.0.0.1/chat-gpu1/hanode.yaml", `"target":"http://127.0.0.1:7303"`, "10.0.0.4/chat-gpu2/hanode.yaml"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			dir := filepath.Join(unpack(t, "v0.4.0", name), "prod")
+			dir := filepath.Join(unpack(t, release, name), "prod")
 			before := essentials(t, dir)
 			if !strings.Contains(before[want.file], want.node) || before["app-gate/gate.yaml"] == "" {
 				t.Fatalf("the fixture has %q", before)

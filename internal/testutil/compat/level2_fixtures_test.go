@@ -43,6 +43,7 @@ func TestFixture_RecoveryAndAvailability(t *testing.T) {
 	t.Run("v0.2.0", func(t *testing.T) { testRecoveryAndAvailability(t, "v0.2.0", feature.Level2) })
 	t.Run("v0.3.0", func(t *testing.T) { testRecoveryAndAvailability(t, "v0.3.0", feature.Level3) })
 	t.Run("v0.4.0", func(t *testing.T) { testRecoveryAndAvailability(t, "v0.4.0", feature.Level3) })
+	t.Run("v0.5.0", func(t *testing.T) { testRecoveryAndAvailability(t, "v0.5.0", feature.Level3) })
 }
 
 func testRecoveryAndAvailability(t *testing.T, release string, level uint32) {
@@ -68,8 +69,11 @@ func testRecoveryAndAvailability(t *testing.T, release string, level uint32) {
 
 func TestFixture_BackupStore(t *testing.T) {
 	t.Parallel()
-	for _, release := range []string{"v0.2.0", "v0.3.0", "v0.4.0"} {
-		t.Run(release, func(t *testing.T) { testBackupStore(t, release) })
+	for _, release := range []string{"v0.2.0", "v0.3.0", "v0.4.0", "v0.5.0"} {
+		t.Run(release, func(t *testing.T) {
+			t.Parallel()
+			testBackupStore(t, release)
+		})
 	}
 }
 

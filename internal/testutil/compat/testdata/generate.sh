@@ -248,3 +248,74 @@ sed -i 's/gpus: \[0, 1\]/gpus: [1, 2]/' prod/fleet.yaml # only init.yaml now tel
 init
 find prod \( -name '*.pem' -o -name '*.key' \) -delete
 pack fleet prod
+
+hactl apply --help >/dev/null 2>&1 || exit 0 # the rest is new in 0.5.0
+mkdir -p "$work/spares/expected" "$work/spares/prod/secrets"
+cd "$work/spares"
+echo batch-key-0123456789abcdef >prod/secrets/batch
+echo license-from-a-file >prod/secrets/license
+cat >prod/fleet.yaml <<'END'
+version: 1
+hosts: [10.0.0.1, 10.0.0.2, 10.0.0.3]
+keys:
+  app: [client-key-app, {value: APP_KEY_WRITTEN_OUT}]
+  batch: {keys: [{file: secrets/batch}], rate: 1000/day}
+  ci: {env: CI_KEY, models: [chat], rate: 100/min, concurrent: 4}
+x-vllm: &vllm
+  preset: vllm
+  env: {HF_TOKEN: {env: HUB_TOKEN}, LICENSE: {file: secrets/license}}
+  spares: {10.0.0.3: [0]}
+models:
+  chat:
+    <<: *vllm
+    command: /opt/vllm/bin/vllm serve /srv/chat
+    hosts: [10.0.0.1]
+    stall: {decode: 1m, prefill: 10m, idle: 30s}
+  code:
+    <<: *vllm
+    command: /opt/vllm/bin/vllm serve /srv/code --host 127.0.0.1 --port {port} --served-model-name code
+    verbatim: true
+    hosts: [10.0.0.2]
+  embed: {preset: llamacpp, command: /opt/llama-server --model /srv/embed.gguf --embedding, hosts: [10.0.0.1], gpus: [1]}
+END
+export CI_KEY=ci-key-0123456789abcdef HUB_TOKEN=token-from-a-variable
+init
+sed -i '/embed:/d' prod/fleet.yaml # init.yaml now has a history, and a step that is left to do
+init
+find prod \( -name '*.pem' -o -name '*.key' \) -delete
+pack spares prod
+
+# The host's node runs, but ssh does not reach it. So apply records a removed key in the cluster,
+# and the host keeps its old files.
+mkdir -p "$work/removed-keys/expected" "$work/removed-keys/prod" "$work/unreachable"
+cd "$work/removed-keys"
+printf '#!/bin/sh\nexit 255\n' >"$work/unreachable/ssh"
+chmod +x "$work/unreachable/ssh"
+operator() { env -u HACTL_ENDPOINTS HOME="$PWD" XDG_CONFIG_HOME="$PWD" PATH="$work/unreachable:$PATH" hactl "$@"; }
+apply() { # apply REVISION: the command fails after it has recorded that revision
+  operator apply --dir prod --yes >>"$work/log" 2>&1 || true
+  operator session -g hastate-fleet get revision --value | jq -e ".number == $1" >/dev/null
+}
+cat >prod/fleet.yaml <<'END'
+version: 1
+hosts: [127.0.0.1]
+keys:
+  app: [kept-key-0123456789abcdef]
+  ci: {keys: [limited-key-0123456789abcdef], models: [chat], rate: 1/day, concurrent: 4}
+  old: [removed-key-0123456789abcdef]
+models:
+  chat: {preset: vllm, urls: ["http://127.0.0.1:17016"]}
+  code: {preset: vllm, urls: ["http://127.0.0.1:17017"]}
+END
+operator init --dir prod >/dev/null
+cp -r prod/127.0.0.1 installed
+hanode run --config installed/hanode.yaml --data-dir data >>"$work/log" 2>&1 &
+nodes+=($!)
+await operator model list
+apply 1
+sed -i '/old:/d' prod/fleet.yaml
+apply 2
+operator status -o json >expected/status.json || true # it has problems
+stop TERM
+find prod installed \( -name '*.pem' -o -name '*.key' \) -delete
+pack removed-keys data installed prod
