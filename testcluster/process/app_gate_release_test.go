@@ -19,10 +19,15 @@ import (
 	"github.com/hastate/hastate/internal/process/proc"
 )
 
-// TestAppGate_MixedReleases runs a directory that release 0.4.0 wrote, with that release's application
-// gate beside new members, and the reverse. A stream for an alias must survive the loss of its server.
-func TestAppGate_MixedReleases(t *testing.T) {
-	programs := buildRelease(t, release040)
+func TestAppGate_MixedReleases(t *testing.T) { testMixedAppGate(t, release040) }
+
+func TestAppGate_MixedWith050(t *testing.T) { testMixedAppGate(t, release050) }
+
+// testMixedAppGate runs a directory that a release wrote, with that release's application gate
+// beside new members, and the reverse. A stream for an alias must survive the loss of its server.
+func testMixedAppGate(t *testing.T, with release) {
+	t.Helper()
+	programs := buildRelease(t, with)
 	t.Parallel() // after the build, which would starve the clusters of other tests
 	old := filepath.Join(programs, "hanode")
 	for name, use := range map[string]struct{ members, gate string }{"old gate": {hanodePath, old}, "old members": {old, hanodePath}} {

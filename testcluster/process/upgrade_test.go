@@ -33,6 +33,7 @@ var (
 	release020 = release{"493affa9", "v0.2.0", feature.Level2}
 	release030 = release{"a08b2259", "v0.3.0", feature.Level3}
 	release040 = release{"25488831", "v0.4.0", feature.Level3}
+	release050 = release{"0e034e0b", "v0.5.0", feature.Level3}
 )
 
 // buildRelease builds hanode, hactl and testdata/oldclient from the source of the release, and
@@ -69,6 +70,8 @@ func TestUpgradeFrom020(t *testing.T) { testUpgrade(t, release020) }
 func TestUpgradeFrom030(t *testing.T) { testUpgrade(t, release030) }
 
 func TestUpgradeFrom040(t *testing.T) { testUpgrade(t, release040) }
+
+func TestUpgradeFrom050(t *testing.T) { testUpgrade(t, release050) }
 
 func testUpgrade(t *testing.T, from release) {
 	t.Helper()
