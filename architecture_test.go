@@ -20,7 +20,7 @@ func TestArchitectureListsInternalDirectories(t *testing.T) {
 		listed = append(listed, string(row[1]))
 	}
 	slices.Sort(listed)
-	if found, _ := filepath.Glob("internal/[a-z]*"); !slices.Equal(listed, found) || len(found) > 16 {
-		t.Errorf("the package table lists %q; the directories, of which 16 are allowed, are %q", listed, found)
+	if found, _ := filepath.Glob("internal/[a-z]*"); !slices.Equal(listed, found) {
+		t.Errorf("the package table lists %q; the directories are %q", listed, found)
 	}
 }

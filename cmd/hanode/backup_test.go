@@ -10,13 +10,15 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/hastate/hastate/internal/hanode/config"
 )
 
 func TestCheck_Backups(t *testing.T) {
 	dir := t.TempDir()
-	o := defaultOptions()
+	o := config.Default()
 	o.NodeID, o.DataDir = "n1", filepath.Join(dir, "data")
-	o.Backup = backupOptions{To: filepath.Join(dir, "backups"), Every: "0 3 * * *"}
+	o.Backup = config.Backup{To: filepath.Join(dir, "backups"), Every: "0 3 * * *"}
 	if err := checkOptions(t.Context(), o, io.Discard); err != nil {
 		t.Error(err)
 	}

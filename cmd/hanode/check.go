@@ -18,6 +18,8 @@ import (
 
 	"github.com/spf13/cobra"
 	"golang.org/x/sys/unix"
+
+	"github.com/hastate/hastate/internal/hanode/config"
 )
 
 func newConfigCheckCommand() *cobra.Command {
@@ -36,12 +38,12 @@ Exit code 0 means valid (warnings go to standard error), 2 means invalid.`,
 		"print the effective values as YAML, without secrets: "+
 			"commands' arguments and URLs' credentials and queries are hidden")
 	var variables map[string]string
-	withOptions(cmd, func(cmd *cobra.Command, o options) error {
+	withOptions(cmd, func(cmd *cobra.Command, o config.Options) error {
 		if err := checkOptions(cmd.Context(), o, cmd.ErrOrStderr()); err != nil {
 			return usageError{err}
 		}
 		if *show {
-			return printOptions(cmd.OutOrStdout(), o, slices.Sorted(maps.Keys(variables)))
+			return config.Print(cmd.OutOrStdout(), o, slices.Sorted(maps.Keys(variables)))
 		}
 		fmt.Fprintln(cmd.OutOrStdout(), "configuration is valid")
 		return nil
@@ -49,21 +51,21 @@ Exit code 0 means valid (warnings go to standard error), 2 means invalid.`,
 	check := cmd.RunE
 	cmd.RunE = func(cmd *cobra.Command, args []string) (err error) {
 		if file, _ := cmd.Flags().GetString("config"); file != "" {
-			variables, err = readEnvFile(filepath.Join(filepath.Dir(file), envFile), cmd.ErrOrStderr())
+			variables, err = config.ReadEnvFile(filepath.Join(filepath.Dir(file), config.EnvFile), cmd.ErrOrStderr())
 		}
 		if errors.Is(err, os.ErrPermission) { // systemd reads it as root
-			fmt.Fprintln(cmd.ErrOrStderr(), "hanode: warning: this check leaves out", envFile+":", err)
+			fmt.Fprintln(cmd.ErrOrStderr(), "hanode: warning: this check leaves out", config.EnvFile+":", err)
 		} else if err != nil {
 			return usageError{err}
 		}
-		defer setEnv(variables)()
+		defer config.SetEnv(variables)()
 		return check(cmd, args)
 	}
 	return groupFlags(cmd, flagGroup{"Flags, besides those of 'hanode run'", "config print"})
 }
 
 // checkOptions runs the validation of runNode without its side effects.
-func checkOptions(ctx context.Context, o options, stderr io.Writer) error {
+func checkOptions(ctx context.Context, o config.Options, stderr io.Writer) error {
 	childLog := o.Child.Log
 	o.Child.Log = "" // newServer would create the file
 	cfg, server, err := prepare(o, stderr)
@@ -111,7 +113,7 @@ func checkWritable(path string) error {
 }
 
 // checkHookWords explains a hook whose command line was given as one word.
-func checkHookWords(o options) error {
+func checkHookWords(o config.Options) error {
 	for _, in := range o.Instances {
 		for _, argv := range [][]string{in.Promote, in.Demote} {
 			if len(argv) == 0 || !strings.Contains(argv[0], " ") {

@@ -13,15 +13,17 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/hastate/hastate/internal/hanode/config"
 )
 
 // Flags, environment variables and the config file accept the same forms.
 func TestOptions_InputForms(t *testing.T) {
-	want := defaultOptions()
+	want := config.Default()
 	want.Profile, want.LogStore, want.Log.Level, want.Log.Format, want.Replica = "wan", "bolt", "warn", "json", true
 	want.Join, want.Listen = []string{"a:1", "b:2"}, "127.0.0.1:9"
 	want.Snapshot.LogBytes, want.Child.LogBytes, want.Child.Window, want.Child.StopTimeout, want.Child.Restart = 512e6, 8<<20, 7*24*time.Hour, 0, "never"
-	want.Instances = []instanceOptions{{Kind: "llamacpp", Target: "http://127.0.0.1:8080", Demote: []string{"/bin/sh", "-c", "echo a, b"}}}
+	want.Instances = []config.Instance{{Kind: "llamacpp", Target: "http://127.0.0.1:8080", Demote: []string{"/bin/sh", "-c", "echo a, b"}}}
 	const file = `
 profile: WAN
 log_store: Bolt
@@ -39,15 +41,15 @@ instances: [{kind: llama.cpp, target: "http://127.0.0.1:8080/v1/", demote: "echo
 		"snapshot-log-bytes": "512MB", "child-log-bytes": "8MiB", "child-window": "7d", "child-stop-timeout": "0", "child-restart": "Never",
 		"instance-kind": "llama.cpp", "instance-target": "http://127.0.0.1:8080/v1/", "instance-demote": `["/bin/sh", "-c", "echo a, b"]`,
 	} {
-		env[envName(name)], args = value, append(args, "--"+name+"="+value)
+		env[config.EnvName(name)], args = value, append(args, "--"+name+"="+value)
 	}
-	for source, get := range map[string]func() (options, error){
-		"file":        func() (options, error) { return load(t, file, nil) },
-		"environment": func() (options, error) { return load(t, "", env) },
-		"flags":       func() (options, error) { return load(t, "", nil, args...) },
+	for source, get := range map[string]func() (config.Options, error){
+		"file":        func() (config.Options, error) { return load(t, file, nil) },
+		"environment": func() (config.Options, error) { return load(t, "", env) },
+		"flags":       func() (config.Options, error) { return load(t, "", nil, args...) },
 	} {
-		if got, err := get(); err != nil || !reflect.DeepEqual(got.normalized(), want) {
-			t.Errorf("%s: %v\ngot  %+v\nwant %+v", source, err, got.normalized(), want)
+		if got, err := get(); err != nil || !reflect.DeepEqual(got.Normalized(), want) {
+			t.Errorf("%s: %v\ngot  %+v\nwant %+v", source, err, got.Normalized(), want)
 		}
 	}
 }

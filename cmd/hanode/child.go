@@ -17,37 +17,19 @@ import (
 	"strings"
 	"sync"
 	"syscall"
-	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/base/asyncwriter"
+	"github.com/hastate/hastate/internal/hanode/config"
+	"github.com/hastate/hastate/internal/hanode/reloader"
 	"github.com/hastate/hastate/internal/process/child"
 	"github.com/hastate/hastate/internal/process/container"
 	"github.com/hastate/hastate/internal/servers"
 	"github.com/hastate/hastate/node"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
-)
-
-// childOptions are about the model server that hanode starts itself.
-type childOptions struct {
-	Command      []string      `yaml:"command"`
-	Restart      string        `yaml:"restart"`
-	Crashes      int           `yaml:"crashes"`
-	Window       time.Duration `yaml:"window"`
-	StartTimeout time.Duration `yaml:"start_timeout"`
-	StopTimeout  time.Duration `yaml:"stop_timeout"`
-	Log          string        `yaml:"log"`
-	LogBytes     int64         `yaml:"log_bytes"`
-	SpareGPUs    []string      `yaml:"spare_gpus" input:"list"`
-}
-
-// The values of childOptions.Restart.
-const (
-	restartAlways = "always"
-	restartNever  = "never"
 )
 
 const (
@@ -56,13 +38,6 @@ const (
 	// minOutputFile is the least size of a file of output.
 	minOutputFile = 1 << 20
 )
-
-func defaultChildOptions() childOptions {
-	return childOptions{
-		Command: []string{}, Restart: restartAlways, Crashes: child.DefaultCrashes, Window: child.DefaultWindow,
-		StopTimeout: child.DefaultStopTimeout, LogBytes: 64 << 20, SpareGPUs: []string{},
-	}
-}
 
 // commandArgs takes what is behind "--" as the command of the model server, and nothing else.
 func commandArgs(cmd *cobra.Command, args []string) error {
@@ -86,7 +61,7 @@ type server struct {
 
 // newServer prepares the model server that the options name, and tells the node's configuration
 // of it; nil: somebody else runs it.
-func newServer(o options, cfg *node.Config) (*server, error) {
+func newServer(o config.Options, cfg *node.Config) (*server, error) {
 	c := o.Child
 	if len(c.Command) == 0 && len(c.SpareGPUs) > 0 {
 		return nil, errors.New("a spare needs the model server's command: hanode run ... -- COMMAND")
@@ -99,14 +74,15 @@ func newServer(o options, cfg *node.Config) (*server, error) {
 		return nil, fmt.Errorf("there are %d instances and the command of one model server: "+
 			"say with --instance-kind, --instance-target and --instance-address how it is reached",
 			len(cfg.Instances))
-	case c.Restart != restartAlways && c.Restart != restartNever:
-		return nil, fmt.Errorf("child restart %q is not known: use %s or %s", c.Restart, restartAlways, restartNever)
+	case c.Restart != config.RestartAlways && c.Restart != config.RestartNever:
+		return nil, fmt.Errorf("child restart %q is not known: use %s or %s",
+			c.Restart, config.RestartAlways, config.RestartNever)
 	case c.LogBytes < minOutputFile:
 		return nil, fmt.Errorf("child log bytes are %d: use at least %d", c.LogBytes, minOutputFile)
 	}
 	in := &cfg.Instances[0]
 	if len(c.SpareGPUs) > 0 {
-		if o.Gate.Listen == "" || c.Restart == restartNever || in.Attach.Standby == instance.StandbyHot {
+		if o.Gate.Listen == "" || c.Restart == config.RestartNever || in.Attach.Standby == instance.StandbyHot {
 			return nil, errors.New(
 				"a spare needs --gate-listen, and cannot have --child-restart never or --instance-standby hot",
 			)
@@ -151,7 +127,7 @@ func newServer(o options, cfg *node.Config) (*server, error) {
 		Command:      c.Command,
 		Model:        version,
 		Mark:         o.NodeID + " " + mark,
-		Once:         c.Restart == restartNever,
+		Once:         c.Restart == config.RestartNever,
 		Crashes:      c.Crashes,
 		Window:       c.Window,
 		StartTimeout: c.StartTimeout,
@@ -165,7 +141,9 @@ func newServer(o options, cfg *node.Config) (*server, error) {
 	if err != nil {
 		return nil, errors.Join(err, s.close())
 	}
-	in.Open, in.Kill, in.Metrics = s.Attach, s.Kill, s.Metrics(s.group)
+	in.Open = s.Attach
+	in.Kill = s.Kill
+	in.Metrics = s.Metrics(s.group)
 	// The gate of a node that hangs forwards nothing, so the keeper need not kill a server that it
 	// fences.
 	s.gateFenced = cfg.FenceOf(*in) == instance.FenceGate
@@ -212,12 +190,12 @@ func (s *server) tellKeeper(l node.LeaseChange) {
 	s.Lease(l.Until)
 }
 
-// startup is the server's part of a status response, or nil.
-func (s *server) startup(req controlRequest) *child.Startup {
-	if s == nil || !req.Startup {
-		return nil
+// adopt takes over from the previous process, if there is one. s may be nil.
+func (s *server) adopt(r *reloader.Reloader) error {
+	if s == nil {
+		return r.Adopt(nil, false)
 	}
-	return new(s.Startup())
+	return r.Adopt(s.Child, s.gateFenced)
 }
 
 func (s *server) close() error {
@@ -231,7 +209,7 @@ func (s *server) close() error {
 // serve runs the node, and the model server for as long: it is ended when the node has handed over.
 // If the server ends for good by itself the node hands over and ends, too; the error is then a
 // *child.EndedError.
-func serve(ctx context.Context, n *node.Node, s *server, r *reloader) error {
+func serve(ctx context.Context, n *node.Node, s *server, r *reloader.Reloader) error {
 	if s == nil {
 		return n.Run(ctx)
 	}
@@ -242,7 +220,7 @@ func serve(ctx context.Context, n *node.Node, s *server, r *reloader) error {
 	defer cancel(nil)
 	life, end := context.WithCancel(context.WithoutCancel(ctx))
 	defer end()
-	if want := n.Wanted(s.group); want != nil && r.previous.Server == nil {
+	if want := n.Wanted(s.group); want != nil && !r.InheritsServer() {
 		if err := s.Use(ctx, want); err != nil {
 			s.log.Warn("cannot start the model server with its group's desired model", "error", err)
 		}
@@ -273,7 +251,7 @@ func serve(ctx context.Context, n *node.Node, s *server, r *reloader) error {
 	})
 	err := n.Run(ctx)
 	if err == nil && s.gateFenced && errors.Is(context.Cause(ctx), node.ErrReload) {
-		err = r.release(s)
+		err = r.Release(s.Child)
 	}
 	cancel(nil)
 	end()

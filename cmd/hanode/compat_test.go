@@ -13,13 +13,14 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/hastate/hastate/internal/demo"
+	"github.com/hastate/hastate/internal/hanode/config"
 	"github.com/hastate/hastate/internal/testutil/compat"
 )
 
 func TestCompat_Flags(t *testing.T) { compat.Check(t, "hanode-flags", compat.Flags(newRoot())) }
 
 func TestCompat_ConfigKeys(t *testing.T) {
-	compat.Check(t, "hanode-config", compat.Fields[options]("yaml", ""))
+	compat.Check(t, "hanode-config", compat.Fields[config.Options]("yaml", ""))
 	compat.Check(t, "app-gate-config", compat.Fields[appGateOptions]("yaml", ""))
 }
 
@@ -33,7 +34,7 @@ func TestCompat_Environment(t *testing.T) {
 		read = append(read, name)
 		return "", false
 	}
-	if _, err := loadOptions("", lookup, pflag.NewFlagSet("", pflag.ContinueOnError)); err != nil {
+	if _, err := config.Load("", lookup, pflag.NewFlagSet("", pflag.ContinueOnError)); err != nil {
 		t.Fatal(err)
 	}
 	t.Setenv("HANODE_CONFIG", "from-environment.yaml")

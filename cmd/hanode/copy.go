@@ -43,7 +43,7 @@ func copyBinaries(hanode, dir string) error {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return err
 	}
-	if hactl := filepath.Join(filepath.Dir(hanode), "hactl"); isFile(hactl) {
+	if hactl := filepath.Join(filepath.Dir(hanode), "hactl"); fsutil.IsFile(hactl) {
 		if err := copyBinary(hactl, filepath.Join(dir, "hactl")); err != nil {
 			return err
 		}

@@ -15,6 +15,7 @@ import (
 
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/examples/textserver/textserver"
+	"github.com/hastate/hastate/internal/base/fsutil"
 	"github.com/hastate/hastate/internal/base/input"
 	"github.com/hastate/hastate/internal/demo"
 )
@@ -54,7 +55,7 @@ func newDemoCommand() *cobra.Command {
 				}
 			}
 			o.Hactl = "go run ./cmd/hactl"
-			if beside := filepath.Join(filepath.Dir(o.Hanode), "hactl"); isFile(beside) {
+			if beside := filepath.Join(filepath.Dir(o.Hanode), "hactl"); fsutil.IsFile(beside) {
 				o.Hactl = beside
 			}
 			return demo.Run(cmd.Context(), o)
@@ -74,11 +75,6 @@ func newDemoCommand() *cobra.Command {
 	fs.StringVar(&o.Dir, "dir", "", "where to create the temporary directory (default: the system's)")
 	input.Flags(fs)
 	return cmd
-}
-
-func isFile(path string) bool {
-	info, err := os.Stat(path)
-	return err == nil && info.Mode().IsRegular()
 }
 
 // newTextserverCommand is the model server of the demo, so that the demo needs no

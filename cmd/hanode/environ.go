@@ -11,15 +11,9 @@ import (
 	"strings"
 
 	"github.com/spf13/pflag"
+
+	"github.com/hastate/hastate/internal/hanode/config"
 )
-
-// envPrefix is what the names of all variables begin with.
-const envPrefix = "HANODE_"
-
-// envName is the environment variable of a flag.
-func envName(flag string) string {
-	return envPrefix + strings.ToUpper(strings.ReplaceAll(flag, "-", "_"))
-}
 
 // serviceLink is a variable that Kubernetes and Docker set for a service or container whose name
 // begins with hanode.
@@ -34,13 +28,13 @@ func unknownVariables(environ []string, flags *pflag.FlagSet) []string {
 	var known, lines []string
 	flags.VisitAll(func(f *pflag.Flag) {
 		if f.Name != "help" {
-			known = append(known, envName(f.Name))
+			known = append(known, config.EnvName(f.Name))
 		}
 	})
 	for _, variable := range environ {
 		name, _, _ := strings.Cut(variable, "=")
 		faults := buildNote != "" && strings.HasPrefix(name, "HANODE_CHAOS_")
-		if !strings.HasPrefix(name, envPrefix) ||
+		if !strings.HasPrefix(name, config.EnvPrefix) ||
 			slices.Contains(known, name) ||
 			serviceLink.MatchString(variable) ||
 			faults {
@@ -58,11 +52,11 @@ func unknownVariables(environ []string, flags *pflag.FlagSet) []string {
 
 // nearest is the known variable that name was most likely to be; empty: none is like it.
 func nearest(name string, known []string) string {
-	name = strings.TrimPrefix(name, envPrefix)
+	name = strings.TrimPrefix(name, config.EnvPrefix)
 	best := ""
 	least := max(len(name)/2, 2) + 1
 	for _, k := range known {
-		other := strings.TrimPrefix(k, envPrefix)
+		other := strings.TrimPrefix(k, config.EnvPrefix)
 		away := distance(name, other)
 		if hasWords(name, other) || hasWords(other, name) {
 			away = min(away, 2) // whole words too many, or too few

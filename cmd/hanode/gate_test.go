@@ -14,6 +14,7 @@ import (
 
 	"github.com/hastate/hastate/gate"
 	"github.com/hastate/hastate/gate/resume"
+	"github.com/hastate/hastate/internal/hanode/config"
 )
 
 func TestGateOptions_ReachTheGate(t *testing.T) {
@@ -22,10 +23,10 @@ func TestGateOptions_ReachTheGate(t *testing.T) {
 		proxies = "10.1.2.3/8, 192.0.2.1,::1"
 	)
 	env := map[string]string{"HANODE_GATE_RESUME": "SAME", "HANODE_GATE_REWRITE_HOST": "true", "HANODE_GATE_TRUSTED_PROXIES": proxies}
-	for source, get := range map[string]func() (options, error){
-		"file":        func() (options, error) { return load(t, file, nil) },
-		"environment": func() (options, error) { return load(t, "", env) },
-		"flags": func() (options, error) {
+	for source, get := range map[string]func() (config.Options, error){
+		"file":        func() (config.Options, error) { return load(t, file, nil) },
+		"environment": func() (config.Options, error) { return load(t, "", env) },
+		"flags": func() (config.Options, error) {
 			return load(t, "", nil, "--gate-resume=same", "--gate-rewrite-host", "--gate-trusted-proxies", proxies)
 		},
 	} {
@@ -33,7 +34,7 @@ func TestGateOptions_ReachTheGate(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		cfg, err := nodeConfig(o.normalized(), io.Discard)
+		cfg, err := config.NodeConfig(o.Normalized(), io.Discard)
 		if g := cfg.Gate; err != nil || g.Resume != resume.Same || !g.RewriteHost || fmt.Sprint(g.TrustedProxies) != "[10.0.0.0/8 192.0.2.1/32 ::1/128]" {
 			t.Errorf("%s: %+v, %v", source, g, err)
 		}
@@ -72,7 +73,8 @@ func TestGateOptions_FallbackLimitsAndProtection(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		c, err := o.Gate.config()
+		cfg, err := config.NodeConfig(o, io.Discard)
+		c := cfg.Gate
 		if err != nil || c.Validate() != nil {
 			t.Fatal(err, c.Validate())
 		}

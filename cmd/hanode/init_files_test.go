@@ -15,6 +15,8 @@ import (
 	"testing"
 
 	"github.com/hastate/hastate/internal/cluster/provision"
+	"github.com/hastate/hastate/internal/hanode/config"
+	"github.com/hastate/hastate/internal/hanode/install"
 	"github.com/hastate/hastate/internal/servers"
 )
 
@@ -39,13 +41,13 @@ func initAndCheck(t *testing.T, dir, text string) bool {
 		t.Fatal(err)
 	}
 	for _, h := range plan.Hosts {
-		units, err := readServerList(plan.Path(h.ID))
+		units, err := install.ReadServerList(plan.Path(h.ID))
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, unit := range append(units, hostUnit) {
+		for _, unit := range append(units, install.HostUnit) {
 			// The server of the flags gets a warning from init where another is refused.
-			if unit == hostUnit && incomplete.MatchString(strings.Join(plan.Warnings, "\n")) {
+			if unit == install.HostUnit && incomplete.MatchString(strings.Join(plan.Warnings, "\n")) {
 				continue
 			}
 			code, _, stderr := hanode("config", "check", "-c", plan.Path(h.ID, string(unit), provision.ConfigFile))
@@ -121,7 +123,7 @@ func TestInit_FilesInTheManual(t *testing.T) {
 func TestInit_VariablesArriveUnchanged(t *testing.T) {
 	dir := t.TempDir()
 	initAndCheck(t, dir, "hosts: a\nmodels: {m: {preset: ollama, command: 'true', env: {A: \"it's \\\"$HOME\\\" # \\\\\\n \"}}}")
-	if got, err := readEnvFile(filepath.Join(dir, "a", "m-1", envFile), io.Discard); got["A"] != "it's \"$HOME\" # \\\n " {
+	if got, err := config.ReadEnvFile(filepath.Join(dir, "a", "m-1", config.EnvFile), io.Discard); got["A"] != "it's \"$HOME\" # \\\n " {
 		t.Errorf("got %q, %v", got, err)
 	}
 }

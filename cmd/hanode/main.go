@@ -13,7 +13,6 @@ import (
 	"os"
 	"os/signal"
 	"slices"
-	"strings"
 	"syscall"
 	"time"
 
@@ -22,7 +21,10 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/base/asyncwriter"
 	"github.com/hastate/hastate/internal/base/build"
+	"github.com/hastate/hastate/internal/hanode/exit"
+	"github.com/hastate/hastate/internal/hanode/reloader"
 	"github.com/hastate/hastate/internal/process/child"
+	"github.com/hastate/hastate/internal/process/reaper"
 )
 
 // Exit codes.
@@ -44,9 +46,9 @@ func main() {
 		os.Exit(code)
 	}
 	if os.Getpid() == 1 && slices.Contains(os.Args[1:], "run") {
-		code, err := superviseAsInit(os.Args)
+		code, err := reaper.RunAsInit(os.Args)
 		if err != nil {
-			complain(os.Stderr, err)
+			exit.Print(os.Stderr, err)
 		}
 		os.Exit(code)
 	}
@@ -73,20 +75,20 @@ func run(args []string, stdout, stderr io.Writer) int {
 	ctx, stop := signal.NotifyContext(context.Background(), signals...)
 	defer stop()
 	context.AfterFunc(ctx, stop) // the next signal has its default effect
-	r, args, err := newReloader(args)
+	r, args, err := reloader.New(args)
 	if err != nil {
-		complain(stderr, err)
+		exit.Print(stderr, err)
 		return exitUsage
 	}
 	root := newRoot()
 	root.SetArgs(args)
 	root.SetOut(stdout)
 	root.SetErr(stderr)
-	cmd, err := root.ExecuteContextC(context.WithValue(ctx, reloaderKey{}, r))
+	cmd, err := root.ExecuteContextC(reloader.NewContext(ctx, r))
 	if err != nil {
 		r.Report(hastate.Reason(err))
 	}
-	var exited exitError
+	var exited exit.Error
 	var usage usageError
 	var ended *child.EndedError
 	switch {
@@ -94,30 +96,18 @@ func run(args []string, stdout, stderr io.Writer) int {
 		return exitOK
 	case errors.As(err, &exited):
 		return int(exited)
-	case r.previous.CheckOnly: // the previous process logs the error
+	case r.CheckOnly(): // the previous process logs the error
 		return exitUsage
 	case errors.As(err, &usage):
-		complain(stderr, err)
+		exit.Print(stderr, err)
 		fmt.Fprintf(stderr, "See '%s --help'.\n", cmd.CommandPath())
 		return exitUsage
 	case errors.As(err, &ended):
-		complain(stderr, err)
+		exit.Print(stderr, err)
 		return ended.Code
 	default:
-		complain(stderr, err)
+		exit.Print(stderr, err)
 		return exitFailed
-	}
-}
-
-// complain writes a line for each of the errors that were joined, once: what breaks a node often
-// comes again when it is closed.
-func complain(w io.Writer, err error) {
-	said := map[string]bool{}
-	for line := range strings.SplitSeq(hastate.Reason(err), "\n") {
-		if !said[line] {
-			fmt.Fprintln(w, "hanode:", line)
-		}
-		said[line] = true
 	}
 }
 

@@ -9,12 +9,12 @@ import (
 	"errors"
 	"os"
 	"os/signal"
-	"reflect"
 	"strings"
 	"syscall"
 	"testing"
 
-	"github.com/spf13/pflag"
+	"github.com/hastate/hastate/internal/hanode/config"
+	"github.com/hastate/hastate/internal/hanode/exit"
 )
 
 // hanode runs the program without the process around it.
@@ -73,7 +73,7 @@ func TestRun_Prints(t *testing.T) {
 			t.Errorf("hanode %v: exit %d, stdout %q, stderr %q", c.args, code, stdout, stderr)
 		}
 	}
-	if _, stdout, _ := hanode("config"); stdout != string(sample) {
+	if _, stdout, _ := hanode("config"); stdout != string(config.Sample) {
 		t.Error("'hanode config' does not print the sample")
 	}
 }
@@ -91,38 +91,10 @@ func TestRun_TargetWithoutURL(t *testing.T) {
 // Several mistakes are several lines.
 func TestComplain(t *testing.T) {
 	var out bytes.Buffer
-	complain(&out, errors.Join(errors.New("a"), errors.New("b")))
+	exit.Print(&out, errors.Join(errors.New("a"), errors.New("b")))
 	if out.String() != "hanode: a\nhanode: b\n" {
 		t.Errorf("%q", out.String())
 	}
-}
-
-// The list of instance flags is complete, and every flag is explained.
-func TestFlags(t *testing.T) {
-	o, in := defaultOptions(), instanceOptions{}
-	fs := pflag.NewFlagSet("run", pflag.ContinueOnError)
-	bindFlags(fs, &o, &in)
-	known := map[string]bool{}
-	for _, name := range instanceFlags {
-		if known[name] = true; fs.Lookup(name) == nil {
-			t.Errorf("there is no flag %s", name)
-		}
-	}
-	fs.VisitAll(func(f *pflag.Flag) {
-		if f.Usage == "" {
-			t.Errorf("--%s is not explained", f.Name)
-		}
-		before := in
-		if f.Value.Type() != "string" {
-			return
-		}
-		if err := f.Value.Set("changed"); err != nil {
-			t.Fatal(err)
-		}
-		if changes := !reflect.DeepEqual(before, in); changes != known[f.Name] {
-			t.Errorf("--%s: about the instance %v, listed %v", f.Name, changes, known[f.Name])
-		}
-	})
 }
 
 func TestRun_WithoutHTTP(t *testing.T) {
@@ -176,7 +148,7 @@ func TestRun_Hangup(t *testing.T) {
 func TestComplain_Once(t *testing.T) {
 	var said bytes.Buffer
 	full := errors.New("no space left on device")
-	complain(&said, errors.Join(full, full, errors.New("unlock the folder")))
+	exit.Print(&said, errors.Join(full, full, errors.New("unlock the folder")))
 	if want := "hanode: no space left on device\nhanode: unlock the folder\n"; said.String() != want {
 		t.Errorf("it says %q, want %q", said.String(), want)
 	}

@@ -7,29 +7,19 @@ package main
 import (
 	"cmp"
 	"context"
-	"crypto/x509"
 	"errors"
 	"fmt"
 	"io"
-	"log/slog"
-	"net"
-	"net/url"
 	"os"
 	"path/filepath"
 	"runtime/debug"
-	"strings"
 
 	"github.com/spf13/cobra"
 
-	"github.com/hastate/hastate/election"
-	"github.com/hastate/hastate/instance"
-	"github.com/hastate/hastate/internal/base/build"
-	"github.com/hastate/hastate/internal/base/input"
+	"github.com/hastate/hastate/internal/hanode/config"
+	"github.com/hastate/hastate/internal/hanode/reloader"
 	"github.com/hastate/hastate/internal/process/priority"
-	"github.com/hastate/hastate/internal/security/auth"
-	"github.com/hastate/hastate/internal/storage/logstore"
 	"github.com/hastate/hastate/node"
-	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 func newRunCommand() *cobra.Command {
@@ -68,14 +58,16 @@ given with --config. 'hanode config' prints a sample file, and 'hanode config ch
 validates one. Durations are written as 30s or 7d, sizes as 64MiB or 512MB.
 If there is a node.env next to that file, the node and its server get its variables.`,
 	}
-	withOptions(cmd, func(cmd *cobra.Command, o options) error {
+	withOptions(cmd, func(cmd *cobra.Command, o config.Options) error {
 		return runNode(cmd.Context(), o, cmd.OutOrStdout(), cmd.ErrOrStderr())
 	})
 	run := cmd.RunE
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		if file, _ := cmd.Flags().GetString("config"); file != "" && reloaderOf(cmd.Context()).previous.Options == nil {
-			reloaderOf(cmd.Context()).environ = os.Environ()
-			defer applyEnvFile(filepath.Join(filepath.Dir(file), envFile), cmd.ErrOrStderr())()
+		r := reloader.FromContext(cmd.Context())
+		if file, _ := cmd.Flags().GetString("config"); file != "" && r.InheritedOptions() == nil {
+			r.Environ = os.Environ()
+			restore := config.ApplyEnvFile(filepath.Join(filepath.Dir(file), config.EnvFile), cmd.ErrOrStderr())
+			defer restore()
 		}
 		return run(cmd, args)
 	}
@@ -84,29 +76,29 @@ If there is a node.env next to that file, the node and its server get its variab
 
 // withOptions gives cmd the flags and arguments that describe a node, and makes it call run with
 // the merged options.
-func withOptions(cmd *cobra.Command, run func(*cobra.Command, options) error) *cobra.Command {
+func withOptions(cmd *cobra.Command, run func(*cobra.Command, config.Options) error) *cobra.Command {
 	var file string
-	bound := defaultOptions()
-	in := instanceOptions{}
+	bound := config.Default()
+	in := config.Instance{}
 	cmd.Args = commandArgs
 	cmd.RunE = func(cmd *cobra.Command, command []string) error {
-		if o := reloaderOf(cmd.Context()).previous.Options; o != nil {
+		if o := reloader.FromContext(cmd.Context()).InheritedOptions(); o != nil {
 			return run(cmd, *o)
 		}
 		for _, line := range unknownVariables(os.Environ(), cmd.Flags()) {
 			fmt.Fprintln(cmd.ErrOrStderr(), "hanode:", line)
 		}
-		o, err := loadOptions(file, os.LookupEnv, cmd.Flags())
+		o, err := config.Load(file, os.LookupEnv, cmd.Flags())
 		if err != nil {
 			return usageError{err}
 		}
 		if len(command) > 0 {
 			o.Child.Command = command
 		}
-		return run(cmd, o.normalized())
+		return run(cmd, o.Normalized())
 	}
 	cmd.Flags().StringVarP(&file, "config", "c", os.Getenv("HANODE_CONFIG"), "config file, YAML")
-	bindFlags(cmd.Flags(), &bound, &in)
+	config.BindFlags(cmd.Flags(), &bound, &in)
 	return cmd
 }
 
@@ -114,7 +106,7 @@ func newConfigCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "config", Short: "Print a commented sample configuration", Args: noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			_, err := cmd.OutOrStdout().Write(sample)
+			_, err := cmd.OutOrStdout().Write(config.Sample)
 			return err
 		},
 	}
@@ -123,11 +115,11 @@ func newConfigCommand() *cobra.Command {
 }
 
 // prepare builds and validates the node's configuration. The server is nil if hanode starts none.
-func prepare(o options, stderr io.Writer) (node.Config, *server, error) {
+func prepare(o config.Options, stderr io.Writer) (node.Config, *server, error) {
 	if o.Nice < -20 || o.Nice > 19 {
 		return node.Config{}, nil, fmt.Errorf("nice %d must be between -20 and 19", o.Nice)
 	}
-	cfg, err := nodeConfig(o, stderr)
+	cfg, err := config.NodeConfig(o, stderr)
 	if err != nil {
 		return cfg, nil, err
 	}
@@ -141,7 +133,7 @@ func prepare(o options, stderr io.Writer) (node.Config, *server, error) {
 		}
 		return cfg, nil, err
 	}
-	if o.Gate.unused() {
+	if o.Gate.Unused() {
 		cfg.Logger.Warn("the gate's warm, fallback, client, protect and route settings have no effect on this node: " +
 			"it has no gate without --gate-listen")
 	}
@@ -149,11 +141,14 @@ func prepare(o options, stderr io.Writer) (node.Config, *server, error) {
 }
 
 // runNode opens a node and serves until ctx ends or the node fails.
-func runNode(ctx context.Context, o options, stdout, stderr io.Writer) error {
-	r := reloaderOf(ctx)
+func runNode(ctx context.Context, o config.Options, stdout, stderr io.Writer) error {
+	r := reloader.FromContext(ctx)
 	defer r.Close()
-	if r.previous.CheckOnly {
-		return r.check(ctx, o)
+	if r.CheckOnly() {
+		if err := checkOptions(ctx, o, io.Discard); err != nil {
+			return err
+		}
+		return r.Check(o)
 	}
 	cfg, server, err := prepare(o, stderr)
 	if err != nil {
@@ -177,9 +172,8 @@ func runNode(ctx context.Context, o options, stdout, stderr io.Writer) error {
 	if err != nil {
 		return usageError{err}
 	}
-	cfg.Bind = r.bind
-	r.log = cfg.Logger
-	r.options = o
+	cfg.Bind = r.Bind
+	r.Configure(o, cfg.Logger)
 	n, err := node.Open(cfg)
 	if err != nil {
 		return errors.Join(err, faults.Close())
@@ -195,11 +189,11 @@ func runNode(ctx context.Context, o options, stdout, stderr io.Writer) error {
 	if gate := n.GateAddress(); gate != "" {
 		fmt.Fprintf(stdout, "clients of the model servers: %s\n", gate)
 	}
-	if err := r.takeOver(server); err != nil {
+	if err := server.adopt(r); err != nil {
 		return errors.Join(err, n.Close(), faults.Close())
 	}
 	notifyReady(cfg.Logger)
-	running, stopWatching := r.watch(ctx, n)
+	running, stopWatching := r.Watch(ctx, n)
 	stopWatchdog := feedWatchdog(r.PID(), func() { n.Leader() }) // what /livez does: it needs no disk and no quorum
 	stopEarly := context.AfterFunc(running, stopWatchdog)
 	err = serve(running, n, server, r)
@@ -207,7 +201,7 @@ func runNode(ctx context.Context, o options, stdout, stderr io.Writer) error {
 	stopWatchdog()
 	stopWatching()
 	if err == nil && errors.Is(context.Cause(running), node.ErrReload) {
-		return errors.Join(faults.Close(), r.replace(ctx, n))
+		return errors.Join(faults.Close(), r.Replace(ctx, n))
 	}
 	var stalled *node.StalledError
 	if errors.As(err, &stalled) {
@@ -215,190 +209,4 @@ func runNode(ctx context.Context, o options, stdout, stderr io.Writer) error {
 		return errors.Join(err, faults.Close())
 	}
 	return errors.Join(err, n.Close(), faults.Close())
-}
-
-// nodeConfig turns what people wrote into what the node takes.
-func nodeConfig(o options, logTo io.Writer) (node.Config, error) {
-	profile, err := election.ProfileByName(o.Profile)
-	if err != nil {
-		return node.Config{}, err
-	}
-	logger, err := newLogger(o.Log, o.NodeID, logTo)
-	if err != nil {
-		return node.Config{}, err
-	}
-	if _, err := os.Stat(o.DataDir); err != nil && strings.HasPrefix(o.DataDir, "~/") {
-		return node.Config{}, fmt.Errorf(
-			"data directory %q starts with ~, which only a shell expands: write the full path",
-			o.DataDir,
-		)
-	}
-	secure, err := openTLS(o)
-	if err != nil {
-		return node.Config{}, err
-	}
-	gate, err := o.Gate.config()
-	if err != nil {
-		return node.Config{}, err
-	}
-	cfg := node.Config{
-		NodeID:           o.NodeID,
-		DataDir:          o.DataDir,
-		Listen:           o.Listen,
-		Advertise:        o.Advertise,
-		HTTPListen:       o.HTTPListen,
-		APIListen:        o.APIListen,
-		PProf:            o.PProf,
-		Gate:             gate,
-		BootstrapExpect:  o.BootstrapExpect,
-		Join:             o.Join,
-		Replica:          o.Replica,
-		DeadVoterTimeout: o.DeadVoterTimeout,
-		Profile:          profile,
-		Restore:          node.RestoreConfig(o.Restore),
-		AllowPlaintext:   o.AllowPlaintext,
-		Snapshot: node.SnapshotPolicy{
-			Interval:  o.Snapshot.Interval,
-			Threshold: o.Snapshot.Threshold,
-			Trailing:  o.Snapshot.Trailing,
-			LogBytes:  o.Snapshot.LogBytes,
-		},
-		LogStore:      logstore.Kind(o.LogStore),
-		Backup:        node.BackupConfig(o.Backup),
-		S3:            node.S3Config(o.S3),
-		Version:       build.Version(),
-		FleetRevision: o.FleetRevision,
-		Logger:        logger,
-	}
-	if secure != nil {
-		cfg.ServerTLS = secure.Mutual()
-		cfg.ClientTLS = secure.Mutual()
-		cfg.Certificates = append(cfg.Certificates, secure)
-	}
-	if gate.Certificate != nil {
-		cfg.Certificates = append(cfg.Certificates, gate.Certificate)
-	}
-	for _, in := range o.Instances {
-		if in.Address == "" && o.Gate.Listen != "" && in.Kind != instance.KindGRPC {
-			in.Address = addressOf(in.Target)
-		}
-		cfg.Instances = append(cfg.Instances, node.InstanceConfig{
-			Group:       in.Group,
-			Address:     in.Address,
-			GRPCAddress: in.GRPC,
-			Version:     modelVersion(in.Version),
-			Capacity:    in.Capacity,
-			Weight:      in.Weight,
-			Tags: &pb.InstanceTags{
-				NoFailover: in.Tags.NoFailover,
-				Priority:   in.Tags.Priority,
-				Zone:       in.Tags.Zone,
-			},
-			Attach: instance.Config{
-				Kind:       in.Kind,
-				Target:     in.Target,
-				Interval:   in.Interval,
-				Timeout:    in.Timeout,
-				FailAfter:  in.FailAfter,
-				Hooks:      instance.Hooks{Promote: in.Promote, Demote: in.Demote},
-				Fence:      instance.Fence(in.Fence),
-				Standby:    instance.Standby(in.Standby),
-				Model:      in.Model,
-				Metrics:    in.Metrics,
-				CAFile:     in.CA,
-				ServerName: in.Name,
-				KeyFile:    in.KeyFile,
-				Stall:      instance.Stall{Decode: in.Stall.Decode, Prefill: in.Stall.Prefill, Idle: in.Stall.Idle},
-				Canary: instance.Canary{
-					Interval: in.Canary.Interval,
-					Failures: in.Canary.Failures,
-					Blind:    in.Canary.Blind,
-				},
-				Logger: logger,
-			},
-		})
-	}
-	return cfg, nil
-}
-
-// addressOf is the host and port of a URL or address, empty if it has none.
-func addressOf(target string) string {
-	if strings.Contains(target, "://") {
-		u, err := url.Parse(target)
-		if err != nil || u.Port() == "" {
-			return ""
-		}
-		return u.Host
-	}
-	if _, _, err := net.SplitHostPort(target); err != nil {
-		return ""
-	}
-	return target
-}
-
-// modelVersion reads NAME:VERSION; nil: it is empty. What is missing of it is found when the node's
-// configuration is checked.
-func modelVersion(text string) *pb.ModelRef {
-	if text == "" {
-		return nil
-	}
-	name, version, _ := strings.Cut(text, ":")
-	return &pb.ModelRef{Name: name, Version: version}
-}
-
-func newLogger(o logOptions, nodeID string, w io.Writer) (*slog.Logger, error) {
-	var level slog.Level
-	if err := level.UnmarshalText([]byte(o.Level)); err != nil {
-		return nil, fmt.Errorf("log level %q is not known: use debug, info, warn or error", o.Level)
-	}
-	opts := &slog.HandlerOptions{Level: level}
-	switch o.Format {
-	case "text":
-		return slog.New(slog.NewTextHandler(w, opts)).With("node", nodeID), nil
-	case "json":
-		return slog.New(slog.NewJSONHandler(w, opts)).With("node", nodeID), nil
-	}
-	return nil, fmt.Errorf("log format %q is not known: use text or json", o.Format)
-}
-
-// openTLS reads the files for mutual TLS; nil: there are none.
-func openTLS(all options) (*node.Certificate, error) {
-	o := all.TLS
-	if o == (tlsOptions{}) {
-		return nil, nil //nolint:nilnil // plaintext is no error here
-	}
-	if o.Cert == "" || o.Key == "" || o.CA == "" {
-		return nil, errors.New("tls needs all of cert, key and ca")
-	}
-	return node.OpenCertificate(node.CertificateFiles{Cert: o.Cert, Key: o.Key, CA: o.CA},
-		func(leaf *x509.Certificate) error { return checkNames(leaf, all) })
-}
-
-// checkNames refuses a certificate that the others would refuse: nodes are known
-// by their id, and are found by their address.
-func checkNames(leaf *x509.Certificate, o options) error {
-	if err := auth.CheckNodeRole(leaf); err != nil {
-		return fmt.Errorf("tls certificate %s cannot be used by a node: %w", o.TLS.Cert, err)
-	}
-	address := o.Advertise
-	if address == "" {
-		address = o.Listen
-	}
-	names := []string{o.NodeID}
-	// Config.Validate has the better error for a URL or a wildcard address.
-	host, _, err := net.SplitHostPort(address)
-	if err == nil && host != "" && input.RefuseURL(address) == nil && !net.ParseIP(host).IsUnspecified() {
-		names = append(names, host)
-	}
-	for _, name := range names {
-		if name == "" {
-			continue // it is missing, and that is said elsewhere
-		}
-		if err := leaf.VerifyHostname(name); err != nil {
-			return fmt.Errorf("tls certificate %s is not valid for the name %q: "+
-				"issue one for the names %s (subject alternative names)",
-				o.TLS.Cert, name, strings.Join(names, " and "))
-		}
-	}
-	return nil
 }

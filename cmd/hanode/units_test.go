@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/hanode/config"
+	"github.com/hastate/hastate/internal/hanode/reloader"
 	"github.com/hastate/hastate/internal/process/child"
 )
 
@@ -30,7 +32,7 @@ func TestUnits_ReloadAndOutlastTheLongestStop(t *testing.T) {
 			return value
 		}
 		const handoverAndKill = 10 * time.Second
-		drain := max(hastate.MaxStopDrainMillis*time.Millisecond+stopDrain, defaultOptions().Gate.StopTimeout)
+		drain := max(hastate.MaxStopDrainMillis*time.Millisecond+reloader.StopDrain, config.Default().Gate.StopTimeout)
 		longest := drain + seconds("--child-stop-timeout ", child.DefaultStopTimeout) + handoverAndKill
 		if got := seconds("TimeoutStopSec=", 0); got <= longest {
 			t.Errorf("%s allows %v, but a stop may take %v", path, got, longest)
@@ -50,7 +52,7 @@ func TestChart_OutlastsTheGatesStop(t *testing.T) {
 	if m := regexp.MustCompile(`max (\d+) \(ceil \$seconds\)`).FindSubmatch(template); m != nil {
 		allowed, _ = time.ParseDuration(string(m[1]) + "s")
 	}
-	if want := defaultOptions().Gate.StopTimeout; allowed < want {
+	if want := config.Default().Gate.StopTimeout; allowed < want {
 		t.Errorf("the grace period has %v for the gate, which may take %v before the model server is stopped", allowed, want)
 	}
 }

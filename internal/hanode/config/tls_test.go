@@ -2,7 +2,7 @@
 
 //go:build linux
 
-package main
+package config
 
 import (
 	"crypto/ecdsa"
@@ -55,11 +55,11 @@ func TestNodeConfig_Certificates(t *testing.T) {
 		{good, old, ""}, // gates know each other all the same
 		{other, good, `is not valid for the name "n1"`},
 	} {
-		o := defaultOptions()
+		o := Default()
 		o.NodeID, o.Listen, o.Gate.Listen = "n1", "n1:7001", "n1:8080"
-		o.TLS = tlsOptions{Cert: test.node, Key: test.node, CA: test.node}
-		o.Gate.TLS = gateTLSOptions{Cert: test.gate, Key: test.gate}
-		cfg, err := nodeConfig(o, io.Discard)
+		o.TLS = TLS{Cert: test.node, Key: test.node, CA: test.node}
+		o.Gate.TLS = GateTLS{Cert: test.gate, Key: test.gate}
+		cfg, err := NodeConfig(o, io.Discard)
 		switch {
 		case test.want != "":
 			if err == nil || !strings.Contains(err.Error(), test.want) {

@@ -2,7 +2,7 @@
 
 //go:build linux
 
-package main
+package config
 
 import (
 	"io"
@@ -25,47 +25,47 @@ func FuzzOptions(f *testing.F) {
 	f.Add(uint8(5), "3", uint8(6), "a:1, b:2,,", []byte(""))
 	f.Add(uint8(13), "1e9h", uint8(14), "-1", []byte("snapshot: {interval: 5s}"))
 	f.Add(uint8(18), "\xff\x00", uint8(19), "grpc", []byte("instances: [{kind: tcp}, {kind: tcp}]"))
-	f.Add(uint8(8), "lan", uint8(16), "debug", sample)
+	f.Add(uint8(8), "lan", uint8(16), "debug", Sample)
 	var names []string
 	probe := pflag.NewFlagSet("names", pflag.ContinueOnError)
-	bindFlags(probe, &options{}, &instanceOptions{})
+	BindFlags(probe, &Options{}, &Instance{})
 	probe.VisitAll(func(f *pflag.Flag) { names = append(names, f.Name) })
 	f.Fuzz(func(t *testing.T, n uint8, env string, m uint8, arg string, file []byte) {
 		inEnv, given := names[int(n)%len(names)], names[int(m)%len(names)]
-		bound, in := defaultOptions(), instanceOptions{}
+		bound, in := Default(), Instance{}
 		fs := pflag.NewFlagSet("run", pflag.ContinueOnError)
 		fs.SetOutput(io.Discard)
-		bindFlags(fs, &bound, &in)
+		BindFlags(fs, &bound, &in)
 		if fs.Parse([]string{"--" + given + "=" + arg}) != nil {
 			return
 		}
-		o := defaultOptions()
+		o := Default()
 		if input.DecodeYAML(file, &o) != nil {
 			return
 		}
 		path := writeConfig(t, file)
-		lookup := func(name string) (string, bool) { return env, name == envName(inEnv) }
-		got, err := loadOptions(path, lookup, fs)
+		lookup := func(name string) (string, bool) { return env, name == EnvName(inEnv) }
+		got, err := Load(path, lookup, fs)
 		if err != nil {
 			for _, internal := range []string{"main.", "strconv", "pflag", "time:"} {
 				if strings.Contains(err.Error(), internal) && !strings.Contains(env+arg, internal) {
 					t.Fatalf("the error is not for people: %v", err)
 				}
 			}
-			if !strings.Contains(err.Error(), envName(inEnv)) && !strings.Contains(err.Error(), "--"+given) {
+			if !strings.Contains(err.Error(), EnvName(inEnv)) && !strings.Contains(err.Error(), "--"+given) {
 				t.Fatalf("the error does not say where: %v", err)
 			}
 			return
 		}
-		again, err := loadOptions(path, lookup, fs)
+		again, err := Load(path, lookup, fs)
 		if err != nil || !reflect.DeepEqual(got, again) {
 			t.Fatalf("%+v, and then %+v, %v", got, again, err)
 		}
 		if given == "node-id" && got.NodeID != arg || given != "node-id" && inEnv == "node-id" && got.NodeID != env {
 			t.Fatalf("the node id is %q", got.NodeID)
 		}
-		got.TLS = tlsOptions{} // files are not opened here
-		cfg, err := nodeConfig(got, io.Discard)
+		got.TLS = TLS{} // files are not opened here
+		cfg, err := NodeConfig(got, io.Discard)
 		if err != nil {
 			return
 		}

@@ -2,145 +2,22 @@
 
 //go:build linux
 
-package main
+package config
 
 import (
-	_ "embed"
-	"errors"
 	"fmt"
-	"io"
-	"os"
-	"path/filepath"
 	"time"
 
 	"github.com/spf13/pflag"
 
-	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/instance/verdict"
 	"github.com/hastate/hastate/internal/base/input"
-	"github.com/hastate/hastate/internal/cluster/revision"
 	"github.com/hastate/hastate/node"
 )
 
-// sample is the commented sample file; a test holds it equal to the defaults.
-//
-//go:embed hanode.sample.yaml
-var sample []byte
-
-// maxConfigBytes bounds the configuration file.
-const maxConfigBytes = 1 << 20
-
-// options is the configuration as people write it: defaults, then the file, then
-// the environment, then flags.
-type options struct {
-	NodeID           string            `yaml:"node_id"`
-	DataDir          string            `yaml:"data_dir"`
-	Listen           string            `yaml:"listen"`
-	Advertise        string            `yaml:"advertise"`
-	HTTPListen       string            `yaml:"http_listen"`
-	APIListen        string            `yaml:"api_listen"`
-	PProf            bool              `yaml:"pprof"`
-	Gate             gateOptions       `yaml:"gate"`
-	BootstrapExpect  int               `yaml:"bootstrap_expect"`
-	Join             []string          `yaml:"join" input:"list"`
-	Restore          restoreOptions    `yaml:"restore"`
-	Replica          bool              `yaml:"replica"`
-	DeadVoterTimeout time.Duration     `yaml:"dead_voter_timeout"`
-	Profile          string            `yaml:"profile"`
-	AllowPlaintext   bool              `yaml:"allow_plaintext"`
-	TLS              tlsOptions        `yaml:"tls"`
-	Backup           backupOptions     `yaml:"backup"`
-	S3               s3Options         `yaml:"s3"`
-	Snapshot         snapshotOptions   `yaml:"snapshot"`
-	LogStore         string            `yaml:"log_store"`
-	Nice             int               `yaml:"nice"`
-	Log              logOptions        `yaml:"log"`
-	Instances        []instanceOptions `yaml:"instances"`
-	Child            childOptions      `yaml:"child"`
-	// FleetRevision is read together with the file.
-	FleetRevision []byte `yaml:"-"`
-}
-
-type tlsOptions struct {
-	Cert string `yaml:"cert"`
-	Key  string `yaml:"key"`
-	CA   string `yaml:"ca"`
-}
-
-type snapshotOptions struct {
-	Interval  time.Duration `yaml:"interval"`
-	Threshold uint64        `yaml:"threshold"`
-	Trailing  uint64        `yaml:"trailing"`
-	LogBytes  int64         `yaml:"log_bytes"`
-}
-
-type logOptions struct {
-	Level  string `yaml:"level"`
-	Format string `yaml:"format"`
-}
-
-type instanceOptions struct {
-	Group     string        `yaml:"group"`
-	Kind      string        `yaml:"kind"`
-	Target    string        `yaml:"target"`
-	Address   string        `yaml:"address"`
-	GRPC      string        `yaml:"grpc_address"`
-	Interval  time.Duration `yaml:"interval"`
-	Timeout   time.Duration `yaml:"timeout"`
-	FailAfter int           `yaml:"fail_after"`
-	Promote   []string      `yaml:"promote" input:"command"`
-	Demote    []string      `yaml:"demote" input:"command"`
-	Fence     string        `yaml:"fence"`
-	Standby   string        `yaml:"standby"`
-	Version   string        `yaml:"version"`
-	Model     string        `yaml:"model"`
-	Metrics   string        `yaml:"metrics"`
-	CA        string        `yaml:"ca"`
-	Name      string        `yaml:"server_name"`
-	KeyFile   string        `yaml:"api_key_file"`
-	Capacity  int           `yaml:"capacity"`
-	Weight    float64       `yaml:"weight"`
-	Stall     stallOptions  `yaml:"stall"`
-	Canary    canaryOptions `yaml:"canary"`
-	Tags      tagOptions    `yaml:"tags"`
-}
-
-type stallOptions struct {
-	Decode  time.Duration `yaml:"decode"`
-	Prefill time.Duration `yaml:"prefill"`
-	Idle    time.Duration `yaml:"idle"`
-}
-
-type canaryOptions struct {
-	Interval time.Duration `yaml:"interval"`
-	Failures int           `yaml:"failures"`
-	Blind    bool          `yaml:"blind"`
-}
-
-type tagOptions struct {
-	NoFailover bool   `yaml:"no_failover"`
-	Priority   int32  `yaml:"priority"`
-	Zone       string `yaml:"zone"`
-}
-
-func defaultOptions() options {
-	return options{
-		Listen: "127.0.0.1:7001", HTTPListen: "127.0.0.1:7101", Gate: defaultGateOptions(), Join: []string{},
-		Profile: election.Lan.Name, Nice: -10,
-		Snapshot: snapshotOptions{
-			Interval:  node.DefaultSnapshotPolicy.Interval,
-			Threshold: node.DefaultSnapshotPolicy.Threshold,
-			Trailing:  node.DefaultSnapshotPolicy.Trailing,
-			LogBytes:  node.DefaultSnapshotPolicy.LogBytes,
-		},
-		Log: logOptions{Level: "info", Format: "text"}, Instances: []instanceOptions{},
-		Child: defaultChildOptions(), Backup: backupOptions{Recipients: []string{}},
-	}
-}
-
-// bindFlags defines the flags over o. The instance flags describe the one
+// BindFlags defines the flags over o. The instance flags describe the one
 // instance beside the node; several need the file.
-func bindFlags(fs *pflag.FlagSet, o *options, in *instanceOptions) {
+func BindFlags(fs *pflag.FlagSet, o *Options, in *Instance) {
 	fs.StringVar(&o.NodeID, "node-id", o.NodeID, "unique name of this node; cannot change for a data directory")
 	fs.StringVar(&o.DataDir, "data-dir", o.DataDir, "data directory (must not be shared)")
 	fs.StringVar(&o.Listen, "listen", o.Listen, "gRPC listen address, for the API and traffic between nodes")
@@ -265,27 +142,6 @@ func bindFlags(fs *pflag.FlagSet, o *options, in *instanceOptions) {
 	input.Flags(fs)
 }
 
-// bindChildFlags defines the flags about the model server that is started.
-func bindChildFlags(fs *pflag.FlagSet, c *childOptions) {
-	fs.StringVar(&c.Restart, "child-restart", c.Restart,
-		"whether to restart COMMAND when it exits: always, or never (the node hands over and exits with its exit code)")
-	fs.IntVar(&c.Crashes, "child-crashes", c.Crashes,
-		"number of exits within --child-window that is a crash loop; "+
-			"restarts then pause for one window, or until SIGUSR1")
-	fs.DurationVar(&c.Window, "child-window", c.Window, "time window for --child-crashes")
-	fs.DurationVar(&c.StartTimeout, "child-start-timeout", c.StartTimeout,
-		"startup timeout: a server that is not ready by then is killed, which counts as a crash (0: no limit)")
-	fs.DurationVar(&c.StopTimeout, "child-stop-timeout", c.StopTimeout,
-		"time between SIGTERM and SIGKILL when the node stops")
-	fs.StringVar(&c.Log, "child-log", c.Log,
-		"log file for the output of COMMAND, rotated to FILE.1 through FILE.3 (default: "+
-			"standard error, prefixed with its name)")
-	fs.Int64Var(&c.LogBytes, "child-log-bytes", c.LogBytes, "`size` at which --child-log is rotated")
-	fs.Var(input.ListValue(&c.SpareGPUs), "child-spare-gpus",
-		"make COMMAND a spare on these GPUs, comma-separated: it runs only while its group needs it, "+
-			"and never beside another spare of this host on one of them; COMMAND must select the GPUs itself")
-}
-
 // stallUsage is the text of a flag that says for how long an engine may stand still.
 func stallUsage(when string, value time.Duration) string {
 	return fmt.Sprintf("how long the engine may make no progress %s before it counts as hung (presets; 0: %v)",
@@ -301,98 +157,4 @@ var instanceFlags = []string{
 	"instance-server-name", "instance-api-key-file", "instance-capacity", "instance-weight",
 	"instance-stall-decode", "instance-stall-prefill", "instance-stall-idle",
 	"instance-canary-interval", "instance-canary-failures", "instance-canary-blind", "no-failover", "priority", "zone",
-}
-
-// loadOptions merges defaults, the file, the environment and the flags that were
-// given, in this order.
-func loadOptions(file string, getenv func(string) (string, bool), given *pflag.FlagSet) (options, error) {
-	o := defaultOptions()
-	if file != "" {
-		if err := readFile(file, &o); err != nil {
-			return o, err
-		}
-		o.findFilesIn(filepath.Dir(file))
-		// Only a fleet's host has one.
-		o.FleetRevision, _ = os.ReadFile(filepath.Join(filepath.Dir(file), revision.File))
-	}
-	if len(o.Instances) > 1 {
-		return o, mergeFlags(&o, &instanceOptions{}, getenv, given, true)
-	}
-	var in instanceOptions
-	if len(o.Instances) == 1 {
-		in = o.Instances[0]
-	}
-	if err := mergeFlags(&o, &in, getenv, given, false); err != nil {
-		return o, err
-	}
-	if in.Kind == "" && in.Target == "" && in.Address == "" {
-		for _, name := range instanceFlags {
-			if f := given.Lookup(name); f != nil && f.Changed {
-				return o, fmt.Errorf(
-					"--%s is given, but no instance: add --instance-kind, --instance-target and --instance-address",
-					name,
-				)
-			}
-		}
-		o.Instances = []instanceOptions{}
-		return o, nil
-	}
-	o.Instances = []instanceOptions{in}
-	return o, nil
-}
-
-func mergeFlags(
-	o *options,
-	in *instanceOptions,
-	getenv func(string) (string, bool),
-	given *pflag.FlagSet,
-	several bool,
-) error {
-	fs := pflag.NewFlagSet("options", pflag.ContinueOnError)
-	bindFlags(fs, o, in)
-	isInstance := map[string]bool{}
-	for _, name := range instanceFlags {
-		isInstance[name] = true
-	}
-	var errs []error
-	set := func(name, value, where string) {
-		if several && isInstance[name] {
-			errs = append(errs, fmt.Errorf("%s: the file has several instances: set this option there", where))
-			return
-		}
-		if err := fs.Lookup(name).Value.Set(value); err != nil {
-			errs = append(errs, fmt.Errorf("%s: invalid value %q: %w", where, value, err))
-		}
-	}
-	fs.VisitAll(func(f *pflag.Flag) {
-		if value, ok := getenv(envName(f.Name)); ok {
-			set(f.Name, value, envName(f.Name))
-		}
-	})
-	given.Visit(func(f *pflag.Flag) {
-		if fs.Lookup(f.Name) != nil {
-			set(f.Name, f.Value.String(), "--"+f.Name)
-		}
-	})
-	return errors.Join(errs...)
-}
-
-// readFile decodes a YAML file over o; unknown keys are refused.
-func readFile(path string, o *options) error {
-	f, err := os.Open(path)
-	if err != nil {
-		return fmt.Errorf("read config: %w", err)
-	}
-	defer func() { _ = f.Close() }()
-	data, err := io.ReadAll(io.LimitReader(f, maxConfigBytes+1))
-	if err != nil {
-		return fmt.Errorf("read config %s: %w", path, err)
-	}
-	if len(data) > maxConfigBytes {
-		return fmt.Errorf("config %s is larger than %d bytes", path, maxConfigBytes)
-	}
-	if err := input.DecodeYAML(data, o); err != nil {
-		return fmt.Errorf("config %s: %w", path, err)
-	}
-	return nil
 }

@@ -2,7 +2,7 @@
 
 //go:build linux
 
-package main
+package install
 
 import (
 	"context"
@@ -19,6 +19,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/hastate/hastate/internal/backup/backupstore"
+	"github.com/hastate/hastate/internal/hanode/config"
 	"github.com/hastate/hastate/internal/process/child"
 	"github.com/hastate/hastate/internal/process/container"
 )
@@ -50,14 +51,14 @@ var (
 )
 
 // containerOf returns nil unless the server is a container.
-func containerOf(o options) *container.Run {
+func containerOf(o config.Options) *container.Run {
 	run, _ := container.Parse(o.Child.Command) // checkOptions reports an error
 	return run
 }
 
 // hostCommand is the part of the server's command whose paths the service opens itself. Those of a
 // container are inside it, or are opened by its runtime.
-func hostCommand(o options) []string {
+func hostCommand(o config.Options) []string {
 	if containerOf(o) == nil {
 		return o.Child.Command
 	}
@@ -99,7 +100,7 @@ func serverVariable(command []string, getenv func(string) string, name string) s
 }
 
 // logFiles returns the files that the server's output goes to.
-func logFiles(o options) []string {
+func logFiles(o config.Options) []string {
 	return append(pathsAfter(hostCommand(o), outputFileFlags), filepath.Clean(o.Child.Log))
 }
 
@@ -119,7 +120,7 @@ var providedPath = regexp.MustCompile(`^/(?:tmp|var/tmp|dev|proc|var/lib/hanode(
 
 // writablePaths returns what the configuration has the node or its server write to, apart from
 // backups and from what the unit provides.
-func writablePaths(o options, getenv func(string) string) []string {
+func writablePaths(o config.Options, getenv func(string) string) []string {
 	paths := append(pathsAfter(hostCommand(o), outputDirFlags), o.DataDir)
 	if len(o.Child.Command) > 0 {
 		for _, name := range cacheVariables {
@@ -150,10 +151,10 @@ func isKnownServer(command []string) bool {
 	return len(program) > 0 && serverProgram.MatchString(filepath.Base(program[0])+" "+strings.Join(program[1:], " "))
 }
 
-// checkAccess reports what this process, which runs as the service does, cannot read or write. A
+// CheckAccess reports what this process, which runs as the service does, cannot read or write. A
 // read-only cache may have all that the server needs, and backups are optional, so those are
 // warnings.
-func checkAccess(ctx context.Context, o options, stderr io.Writer) error {
+func CheckAccess(ctx context.Context, o config.Options, stderr io.Writer) error {
 	var errs []error
 	for _, path := range modelPaths(hostCommand(o)) {
 		if _, err := os.Stat(path); errors.Is(err, os.ErrNotExist) && !isKnownServer(o.Child.Command) {
@@ -246,4 +247,12 @@ func unreadable(path string, err error) error {
 	}
 	return fmt.Errorf("the user hanode cannot read %s (%w): check its permissions, and those of its parent directories",
 		path, err)
+}
+
+// backupDirOf returns the backup location if it is an absolute directory, and otherwise "".
+func backupDirOf(o config.Options) string {
+	if dir := strings.TrimPrefix(o.Backup.To, "file://"); filepath.IsAbs(dir) {
+		return dir
+	}
+	return ""
 }

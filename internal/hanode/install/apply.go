@@ -2,7 +2,7 @@
 
 //go:build linux
 
-package main
+package install
 
 import (
 	"bytes"
@@ -20,11 +20,12 @@ import (
 	"strings"
 	"time"
 
-	"github.com/spf13/cobra"
-
 	"github.com/hastate/hastate/internal/base/fsutil"
 	"github.com/hastate/hastate/internal/base/input"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/hanode/config"
+	"github.com/hastate/hastate/internal/hanode/exit"
+	"github.com/hastate/hastate/internal/hanode/reloader"
 	"github.com/hastate/hastate/internal/process/reload"
 )
 
@@ -32,8 +33,6 @@ const (
 	// applyService makes the change. It outlives the command, so that neither Ctrl-C nor a lost
 	// connection leaves a change half done, or a failed one in place.
 	applyService = "hanode-install.service"
-	// applyingDir exists while applyService runs.
-	applyingDir = "/run/hanode-install"
 	// rollbackFile has the last configuration that worked, for as long as a change is unconfirmed.
 	rollbackFile = "/run/hanode-rollback.json"
 	// rejoinTimeout is how long a node that was ready may take to be ready again, once its server
@@ -45,7 +44,7 @@ const (
 // hostState is a configuration of the host.
 type hostState struct {
 	Files map[string]*hostFile
-	Units map[nodeUnit]unitState
+	Units map[Unit]unitState
 }
 
 type unitState struct{ Active, Enabled bool }
@@ -55,9 +54,9 @@ type change struct {
 	hostState
 	// Order has the units to start, reload or stop, one at a time. A stopped one leaves the
 	// cluster.
-	Order []nodeUnit
+	Order []Unit
 	// Watching are the units whose servers hanode does not start, and cannot wait for.
-	Watching []nodeUnit
+	Watching []Unit
 }
 
 // applyDetached has applyService make the change, and relays its output. It replaces an earlier
@@ -74,27 +73,14 @@ func applyDetached(ctx context.Context, next change, work string, stdout io.Writ
 	_, _ = systemctl(detached, "stop", applyService) // usually there is none
 	done := make(chan error, 1)
 	go func() {
-		_, err := runTool(
-			detached,
-			"systemd-run",
-			"--quiet",
-			"--collect",
-			"--unit",
-			applyService,
-			"--description",
-			"Change of hanode's configuration",
-			"-p",
-			"Type=oneshot",
-			"-p",
-			"KillMode=mixed",
-			"-p",
-			"TimeoutStopSec=15min",
-			"-p",
-			"RuntimeDirectory="+filepath.Base(applyingDir),
-			self,
-			"install-apply",
-			work,
-		)
+		_, err := runTool(detached, "systemd-run", "--quiet", "--collect",
+			"--unit", applyService,
+			"--description", "Change of hanode's configuration",
+			"-p", "Type=oneshot",
+			"-p", "KillMode=mixed",
+			"-p", "TimeoutStopSec=15min",
+			"-p", "RuntimeDirectory="+filepath.Base(reloader.InstallDir),
+			self, "install-apply", work)
 		done <- err
 	}()
 	printed := int64(0)
@@ -109,7 +95,7 @@ func applyDetached(ctx context.Context, next change, work string, stdout io.Writ
 		printed += n
 		switch {
 		case finished && err != nil && printed > 0:
-			return exitError(exitFailed)
+			return errPrinted
 		case finished:
 			return err
 		case ctx.Err() != nil && printed > 0:
@@ -120,25 +106,27 @@ func applyDetached(ctx context.Context, next change, work string, stdout io.Writ
 	}
 }
 
-// newInstallApplyCommand is what applyService runs.
-func newInstallApplyCommand() *cobra.Command {
-	return &cobra.Command{
-		Use: "install-apply DIR", Hidden: true, Args: cobra.ExactArgs(1),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			var next change
-			log, err := os.OpenFile(filepath.Join(args[0], "apply.log"), os.O_WRONLY|os.O_APPEND, 0)
-			if err = cmp.Or(err, readJSON(filepath.Join(args[0], "next.json"), &next)); err != nil {
-				return err
-			}
-			defer func() { _ = log.Close() }()
-			a := applier{out: io.MultiWriter(cmd.OutOrStdout(), log)}
-			if err := a.apply(cmd.Context(), next); err != nil {
-				complain(a.out, err)
-				return exitError(exitFailed)
-			}
-			return nil
-		},
+// errPrinted ends the command after a failure that is already in its output.
+const errPrinted = exit.Error(1)
+
+// Apply is what applyService runs. It makes the change that applyDetached has left in work.
+func Apply(ctx context.Context, work string, stdout io.Writer) error {
+	log, err := os.OpenFile(filepath.Join(work, "apply.log"), os.O_WRONLY|os.O_APPEND, 0)
+	if err != nil {
+		return err
 	}
+	defer func() { _ = log.Close() }()
+	var next change
+	if err := readJSON(filepath.Join(work, "next.json"), &next); err != nil {
+		return err
+	}
+
+	a := applier{out: io.MultiWriter(stdout, log)}
+	if err := a.apply(ctx, next); err != nil {
+		exit.Print(a.out, err)
+		return errPrinted
+	}
+	return nil
 }
 
 // applier changes the host. The end of a context only stops it from waiting.
@@ -151,9 +139,9 @@ var errSuperseded = errors.New("stopped waiting, because another install has beg
 func snapshot(
 	ctx context.Context,
 	next change,
-) (previous hostState, ready map[nodeUnit]bool, unconfirmed bool, err error) {
-	previous = hostState{Files: map[string]*hostFile{}, Units: map[nodeUnit]unitState{}}
-	ready = map[nodeUnit]bool{}
+) (previous hostState, ready map[Unit]bool, unconfirmed bool, err error) {
+	previous = hostState{Files: map[string]*hostFile{}, Units: map[Unit]unitState{}}
+	ready = map[Unit]bool{}
 	works := true
 	for _, unit := range next.Order {
 		status, err := unit.status(ctx)
@@ -188,7 +176,7 @@ func (a applier) apply(ctx context.Context, next change) error {
 	}
 	fmt.Fprintln(a.out, "writing the files")
 	restart, err := writeFiles(next.Files)
-	var touched []nodeUnit
+	var touched []Unit
 	for _, unit := range next.Order {
 		if err != nil {
 			break
@@ -198,7 +186,7 @@ func (a applier) apply(ctx context.Context, next change) error {
 			touched = append(touched, unit)
 		}
 		if err == nil && next.Units[unit].Active {
-			joins := !previous.Units[unit].Active && ready[hostUnit] && !slices.Contains(next.Watching, unit)
+			joins := !previous.Units[unit].Active && ready[HostUnit] && !slices.Contains(next.Watching, unit)
 			err = a.await(ctx, unit, ready[unit] || joins)
 		}
 		err = unit.explain(err)
@@ -214,17 +202,13 @@ func (a applier) apply(ctx context.Context, next change) error {
 	case errors.Is(err, errSuperseded):
 		return err
 	case err == nil:
-		return cmp.Or(
-			os.Remove(rollbackFile),
-			a.removeServers(uninterrupted, slices.DeleteFunc(touched, func(u nodeUnit) bool {
-				return next.Units[u].Active
-			})),
-		)
+		stopped := slices.DeleteFunc(touched, func(u Unit) bool { return next.Units[u].Active })
+		return cmp.Or(os.Remove(rollbackFile), a.removeServers(uninterrupted, stopped))
 	case unconfirmed:
 		touched = next.Order
 	}
-	complain(a.out, err)
-	return a.rollBack(ctx, previous, touched, ready[hostUnit])
+	exit.Print(a.out, err)
+	return a.rollBack(ctx, previous, touched, ready[HostUnit])
 }
 
 // reloadAll makes a change without files, which cannot be undone.
@@ -244,13 +228,13 @@ func (a applier) reloadAll(ctx context.Context, next change) error {
 
 // rollBack always returns an error, which says what runs now. touched are the units that have left
 // the previous configuration. With inCluster, new servers may have become members.
-func (a applier) rollBack(ctx context.Context, previous hostState, touched []nodeUnit, inCluster bool) error {
+func (a applier) rollBack(ctx context.Context, previous hostState, touched []Unit, inCluster bool) error {
 	uninterrupted := context.WithoutCancel(ctx)
 	if len(touched) > 0 {
 		fmt.Fprintln(a.out, "undoing the change")
 	}
 	var errs []error
-	var running []nodeUnit
+	var running []Unit
 	for _, unit := range slices.Backward(touched) { // new servers first free their GPUs
 		if previous.Units[unit].Active {
 			running = append(running, unit)
@@ -258,8 +242,8 @@ func (a applier) rollBack(ctx context.Context, previous hostState, touched []nod
 		}
 		_, err := a.activate(uninterrupted, unit, previous.Units[unit], false)
 		old, saved := previous.Files[unit.configFile()]
-		if err == nil && inCluster && unit != hostUnit && saved && old == nil {
-			err = a.removeServers(uninterrupted, []nodeUnit{unit})
+		if err == nil && inCluster && unit != HostUnit && saved && old == nil {
+			err = a.removeServers(uninterrupted, []Unit{unit})
 		}
 		errs = append(errs, unit.explain(err))
 	}
@@ -279,18 +263,21 @@ func (a applier) rollBack(ctx context.Context, previous hostState, touched []nod
 	switch {
 	case err != nil:
 		return fmt.Errorf("the change failed, and the previous configuration is not running either: %w", err)
-	case previous.Units[hostUnit].Active:
+	case previous.Units[HostUnit].Active:
 		return errors.New("the change failed; the previous configuration is running")
 	}
 	return errors.New("the service did not start; nothing was installed")
 }
 
 // activate has a unit use its files. refused is set if the node has kept its configuration.
-func (a applier) activate(ctx context.Context, unit nodeUnit, state unitState, restart bool) (refused bool, err error) {
+func (a applier) activate(ctx context.Context, unit Unit, state unitState, restart bool) (refused bool, err error) {
 	began := time.Now()
 	service := unit.service()
-	// It includes a daemon-reload.
-	if _, err := systemctl(ctx, map[bool]string{true: "enable", false: "disable"}[state.Enabled], service); err != nil {
+	atBoot := "disable"
+	if state.Enabled {
+		atBoot = "enable"
+	}
+	if _, err := systemctl(ctx, atBoot, service); err != nil { // it includes a daemon-reload
 		return false, err
 	}
 	verb := "reload"
@@ -321,7 +308,7 @@ func (a applier) activate(ctx context.Context, unit nodeUnit, state unitState, r
 }
 
 // await returns when the model server is up, however long that takes, and with ready also the node.
-func (a applier) await(ctx context.Context, unit nodeUnit, ready bool) error {
+func (a applier) await(ctx context.Context, unit Unit, ready bool) error {
 	began := time.Now()
 	restarts := unit.property(ctx, "NRestarts")
 	reported := began
@@ -337,8 +324,8 @@ func (a applier) await(ctx context.Context, unit nodeUnit, ready bool) error {
 			return fmt.Errorf("hanode exited:%s", unit.journalSince(ctx, began))
 		case err != nil:
 			waitingFor = "the node: " + err.Error()
-		case status.serverFailure() != nil:
-			return status.serverFailure()
+		case status.ServerFailure() != nil:
+			return status.ServerFailure()
 		case starting:
 			// That advice is for a server that should be up.
 			detail, _, _ := strings.Cut(status.Server.Detail, ": check that")
@@ -364,35 +351,28 @@ func (a applier) await(ctx context.Context, unit nodeUnit, ready bool) error {
 	}
 }
 
-func (u nodeUnit) status(ctx context.Context) (res controlResponse, err error) {
+func (u Unit) status(ctx context.Context) (res reloader.Response, err error) {
 	pid, _ := strconv.Atoi(u.property(ctx, "MainPID")) // no process has the PID 0
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
-	err = reload.Call(ctx, pid, controlRequest{Startup: true}, &res)
+	err = reload.Call(ctx, pid, reloader.Request{Startup: true}, &res)
 	return res, err
 }
 
 // journalSince returns the service's last log lines, each after a line break.
-func (u nodeUnit) journalSince(ctx context.Context, since time.Time) string {
+func (u Unit) journalSince(ctx context.Context, since time.Time) string {
 	_, _ = runTool(ctx, "journalctl", "--sync")
-	text, _ := runTool(
-		ctx,
-		"journalctl",
-		"--quiet",
-		"--output=cat",
-		"--lines=15",
-		fmt.Sprintf("--since=@%d", since.Unix()),
-		"_SYSTEMD_UNIT="+u.service(),
-	)
+	text, _ := runTool(ctx, "journalctl", "--quiet", "--output=cat", "--lines=15",
+		fmt.Sprintf("--since=@%d", since.Unix()), "_SYSTEMD_UNIT="+u.service())
 	return strings.ReplaceAll("\n"+cmp.Or(text, "see 'systemctl status "+u.service()+"'"), "\n", "\n  | ")
 }
 
 // rebinds reports whether a configuration needs the gate's port at another address, as when the
 // host gains or loses the virtual address.
 func rebinds(before, after []byte) bool {
-	listen := func(config []byte) (host, port string) {
-		var o options
-		_ = input.DecodeYAML(config, &o) // a missing file has no port
+	listen := func(text []byte) (host, port string) {
+		var o config.Options
+		_ = input.DecodeYAML(text, &o) // a missing file has no port
 		host, port, _ = net.SplitHostPort(o.Gate.Listen)
 		return host, port
 	}
@@ -409,8 +389,8 @@ func writeFiles(files map[string]*hostFile) (restart map[string]bool, err error)
 		old, _ := os.ReadFile(path)
 		if data := cmp.Or(file, &hostFile{}).Data; strings.HasPrefix(path, unitDir+"/") && !bytes.Equal(old, data) {
 			restart[filepath.Dir(path)] = true
-		} else if path == hostUnit.configFile() && rebinds(old, data) {
-			restart[hostUnit.dropInDir()] = true
+		} else if path == HostUnit.configFile() && rebinds(old, data) {
+			restart[HostUnit.dropInDir()] = true
 		}
 		err = errors.Join(err, file.write(path))
 	}

@@ -2,13 +2,14 @@
 
 //go:build linux
 
-package main
+package install
 
 import (
 	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"path/filepath"
 	"slices"
@@ -20,6 +21,7 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
 	"github.com/hastate/hastate/internal/cluster/provision"
+	"github.com/hastate/hastate/internal/hanode/config"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -33,8 +35,8 @@ func callCluster(
 	endpoints []string,
 	call func(context.Context, pb.ClusterServiceClient) error,
 ) error {
-	o := hostUnit.installedOptions()
-	certificate, err := openTLS(o)
+	o := HostUnit.installedOptions()
+	certificate, err := config.OpenTLS(o)
 	if err != nil {
 		return err
 	}
@@ -64,7 +66,7 @@ func callCluster(
 }
 
 // leave removes a stopped node from the cluster, unless it is no member.
-func (a applier) leave(ctx context.Context, unit nodeUnit, endpoints []string, force bool) error {
+func (a applier) leave(ctx context.Context, unit Unit, endpoints []string, force bool) error {
 	id := unit.installedOptions().NodeID
 	err := callCluster(ctx, endpoints, func(ctx context.Context, c pb.ClusterServiceClient) error {
 		_, err := c.RemoveMember(ctx, &pb.RemoveMemberRequest{NodeId: id, Force: force})
@@ -80,7 +82,7 @@ func (a applier) leave(ctx context.Context, unit nodeUnit, endpoints []string, f
 // removeServers removes stopped servers from the cluster, and deletes their files. Their data is
 // only a copy of the voters'. A server that is still a member keeps its files, so the next install
 // tries again.
-func (a applier) removeServers(ctx context.Context, units []nodeUnit) error {
+func (a applier) removeServers(ctx context.Context, units []Unit) error {
 	for _, unit := range units {
 		if err := a.leave(ctx, unit, nil, true); err != nil {
 			return fmt.Errorf("%w\nthat node is stopped: run this command again when the cluster has a quorum", err)
@@ -98,11 +100,12 @@ func (a applier) removeServers(ctx context.Context, units []nodeUnit) error {
 	return nil
 }
 
-// removeHost stops all nodes, and removes them from the cluster. If the cluster refuses to lose the
+// Remove stops all nodes, and removes them from the cluster. If the cluster refuses to lose the
 // host's vote, the host's own node runs again.
-func (a applier) removeHost(ctx context.Context, force bool) error {
+func Remove(ctx context.Context, force bool, stdout io.Writer) error {
+	a := applier{out: stdout}
 	var others []string
-	id := hostUnit.installedOptions().NodeID
+	id := HostUnit.installedOptions().NodeID
 	if id == "" {
 		return errors.New("no node is installed on this host")
 	}
@@ -129,15 +132,15 @@ func (a applier) removeHost(ctx context.Context, force bool) error {
 		if _, err := a.activate(ctx, unit, unitState{}, false); err != nil {
 			return err
 		}
-		if err := a.removeServers(ctx, []nodeUnit{unit}); err != nil {
+		if err := a.removeServers(ctx, []Unit{unit}); err != nil {
 			return err
 		}
 	}
-	if _, err = a.activate(ctx, hostUnit, unitState{}, false); err == nil {
-		err = a.leave(ctx, hostUnit, others, force)
+	if _, err = a.activate(ctx, HostUnit, unitState{}, false); err == nil {
+		err = a.leave(ctx, HostUnit, others, force)
 	}
 	if err != nil {
-		_, restartErr := a.activate(ctx, hostUnit, unitState{Active: true, Enabled: true}, false)
+		_, restartErr := a.activate(ctx, HostUnit, unitState{Active: true, Enabled: true}, false)
 		return errors.Join(err, restartErr)
 	}
 	if slices.Contains(installedPaths(), keepalivedPath) {

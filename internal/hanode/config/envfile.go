@@ -2,7 +2,7 @@
 
 //go:build linux
 
-package main
+package config
 
 import (
 	"errors"
@@ -17,8 +17,8 @@ import (
 	"unicode/utf8"
 )
 
-// envFile is the unit's EnvironmentFile, next to the configuration file.
-const envFile = "node.env"
+// EnvFile is the unit's EnvironmentFile, next to the configuration file.
+const EnvFile = "node.env"
 
 var (
 	// envValue matches a value as systemd reads it: quoted parts, then unquoted text up to the end
@@ -89,8 +89,8 @@ func parseEnvFile(text string) (variables map[string]string, warnings []string) 
 	}
 }
 
-// readEnvFile returns the variables of a file that may be missing, and prints its warnings.
-func readEnvFile(path string, stderr io.Writer) (map[string]string, error) {
+// ReadEnvFile returns the variables of a file that may be missing, and prints its warnings.
+func ReadEnvFile(path string, stderr io.Writer) (map[string]string, error) {
 	data, err := os.ReadFile(path)
 	switch {
 	case err != nil && !errors.Is(err, fs.ErrNotExist):
@@ -107,16 +107,16 @@ func readEnvFile(path string, stderr io.Writer) (map[string]string, error) {
 	return variables, nil
 }
 
-// applyEnvFile gives a node the variables that its unit would. A file that it cannot use does not
+// ApplyEnvFile gives a node the variables that its unit would. A file that it cannot use does not
 // keep it from starting.
-func applyEnvFile(path string, stderr io.Writer) (restore func()) {
-	inUnit := os.Getenv("INVOCATION_ID") != "" && strings.HasPrefix(path, configDir+"/")
+func ApplyEnvFile(path string, stderr io.Writer) (restore func()) {
+	inUnit := os.Getenv("INVOCATION_ID") != "" && strings.HasPrefix(path, Dir+"/")
 	if inUnit { // systemd has read it as root, and 'hanode install' has printed its warnings
 		stderr = io.Discard
 	}
-	variables, err := readEnvFile(path, stderr)
+	variables, err := ReadEnvFile(path, stderr)
 	if err != nil {
-		fmt.Fprintln(stderr, "hanode: warning: the node runs without", envFile+":", err)
+		fmt.Fprintln(stderr, "hanode: warning: the node runs without", EnvFile+":", err)
 	}
 	maps.DeleteFunc(variables, func(name, value string) bool {
 		now, set := os.LookupEnv(name)
@@ -125,11 +125,11 @@ func applyEnvFile(path string, stderr io.Writer) (restore func()) {
 	if len(variables) > 0 {
 		fmt.Fprintf(stderr, "hanode: %s sets %s\n", path, strings.Join(slices.Sorted(maps.Keys(variables)), ", "))
 	}
-	return setEnv(variables)
+	return SetEnv(variables)
 }
 
-// setEnv sets variables in this process until restore is called.
-func setEnv(variables map[string]string) (restore func()) {
+// SetEnv sets variables in this process until restore is called.
+func SetEnv(variables map[string]string) (restore func()) {
 	before := os.Environ()
 	for name, value := range variables {
 		_ = os.Setenv(name, value) // parseEnvFile returns only valid names

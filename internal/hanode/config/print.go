@@ -2,7 +2,7 @@
 
 //go:build linux
 
-package main
+package config
 
 import (
 	"cmp"
@@ -23,10 +23,10 @@ import (
 
 const redacted = "REDACTED"
 
-// printOptions writes valid options as YAML, with derived defaults and without secrets. It changes
+// Print writes valid options as YAML, with derived defaults and without secrets. It changes
 // the instances of o.
-func printOptions(w io.Writer, o options, fromEnvFile []string) error {
-	cfg, err := nodeConfig(o, io.Discard)
+func Print(w io.Writer, o Options, fromEnvFile []string) error {
+	cfg, err := NodeConfig(o, io.Discard)
 	if err != nil {
 		return err
 	}
@@ -42,7 +42,8 @@ func printOptions(w io.Writer, o options, fromEnvFile []string) error {
 		in := &o.Instances[i]
 		in.Address = resolved.Address
 		in.Fence = string(cfg.FenceOf(resolved))
-		in.Promote, in.Demote = hideArguments(in.Promote), hideArguments(in.Demote)
+		in.Promote = hideArguments(in.Promote)
+		in.Demote = hideArguments(in.Demote)
 		if in.Kind == "exec" {
 			in.Target = redacted
 		}
@@ -57,14 +58,14 @@ func printOptions(w io.Writer, o options, fromEnvFile []string) error {
 	root.HeadComment = "The configuration is valid. " +
 		"`hanode config` explains the keys, and what 0 or an empty value means."
 	if len(fromEnvFile) > 0 {
-		root.HeadComment += "\nIt includes " + envFile + ", which sets " + strings.Join(fromEnvFile, ", ") + "."
+		root.HeadComment += "\nIt includes " + EnvFile + ", which sets " + strings.Join(fromEnvFile, ", ") + "."
 	}
 	encoder := yaml.NewEncoder(w)
 	encoder.SetIndent(2)
 	return cmp.Or(encoder.Encode(&root), encoder.Close())
 }
 
-func (o *options) deriveDefaults() {
+func (o *Options) deriveDefaults() {
 	o.Advertise = cmp.Or(o.Advertise, o.Listen)
 	if host, port, err := net.SplitHostPort(o.Gate.Listen); err == nil {
 		if host == "" || net.ParseIP(host).IsUnspecified() {
@@ -88,7 +89,7 @@ func (o *options) deriveDefaults() {
 	}
 }
 
-func (in *instanceOptions) deriveDefaults() {
+func (in *Instance) deriveDefaults() {
 	in.Group = cmp.Or(in.Group, hastate.DefaultGroup)
 	in.Standby = cmp.Or(in.Standby, string(instance.StandbyHot))
 	in.Interval = cmp.Or(in.Interval, instance.DefaultInterval)
@@ -102,8 +103,8 @@ func (in *instanceOptions) deriveDefaults() {
 		Canaries: in.Canary.Failures, CanaryEvery: in.Canary.Interval, Blind: in.Canary.Blind,
 	}.WithDefaults()
 	in.Timeout = cmp.Or(in.Timeout, instance.DefaultPresetTimeout)
-	in.Stall = stallOptions{l.Decode, l.Prefill, l.Idle}
-	in.Canary = canaryOptions{l.CanaryEvery, l.Canaries, l.Blind}
+	in.Stall = Stall{l.Decode, l.Prefill, l.Idle}
+	in.Canary = Canary{l.CanaryEvery, l.Canaries, l.Blind}
 }
 
 var urlUser, urlQuery = regexp.MustCompile(`://[^/?]*@`), regexp.MustCompile(`(://[^?]*\?).*`)

@@ -2,7 +2,7 @@
 
 //go:build linux
 
-package main
+package reloader
 
 import (
 	"context"
@@ -15,7 +15,7 @@ import (
 
 // reloadRig runs acceptReload. Each preparation ends with the next value sent to results.
 type reloadRig struct {
-	*reloader
+	*Reloader
 	requests chan reloadRequest
 	own      chan struct{}
 	results  chan error
@@ -23,16 +23,16 @@ type reloadRig struct {
 }
 
 func newReloadRig(ctx context.Context) *reloadRig {
-	r := &reloadRig{&reloader{log: slog.New(slog.DiscardHandler)}, make(chan reloadRequest), make(chan struct{}), make(chan error), make(chan bool)}
+	r := &reloadRig{&Reloader{log: slog.New(slog.DiscardHandler)}, make(chan reloadRequest), make(chan struct{}), make(chan error), make(chan bool)}
 	go func() {
 		r.done <- r.acceptReload(ctx, r.requests, r.own, func(reloadRequest) error { return <-r.results })
 	}()
 	return r
 }
 
-func (r *reloadRig) request() <-chan controlResponse {
-	response := make(chan controlResponse, 1)
-	r.requests <- reloadRequest{respond: func(res controlResponse) { response <- res }}
+func (r *reloadRig) request() <-chan Response {
+	response := make(chan Response, 1)
+	r.requests <- reloadRequest{respond: func(res Response) { response <- res }}
 	return response
 }
 

@@ -2,17 +2,19 @@
 
 //go:build linux
 
-package main
+package config
 
 import (
 	"os"
 	"path/filepath"
+
+	"github.com/hastate/hastate/internal/base/fsutil"
 )
 
-// findFilesIn resolves relative paths of certificates and keys against dir, the config file's
+// FindFilesIn resolves relative paths of certificates and keys against dir, the config file's
 // directory, so that a host's directory works wherever it is. A file in the working directory takes
 // precedence.
-func (o *options) findFilesIn(dir string) {
+func (o *Options) FindFilesIn(dir string) {
 	paths := []*string{
 		&o.TLS.Cert, &o.TLS.Key, &o.TLS.CA, &o.Gate.TLS.Cert, &o.Gate.TLS.Key, &o.Gate.APIKeysFile,
 		&o.Gate.FallbackKeyFile,
@@ -25,7 +27,7 @@ func (o *options) findFilesIn(dir string) {
 		paths = append(paths, &o.Gate.Routes[i].FallbackKeyFile)
 	}
 	for _, path := range paths {
-		if _, err := os.Stat(*path); err != nil && !filepath.IsAbs(*path) && isFile(filepath.Join(dir, *path)) {
+		if _, err := os.Stat(*path); err != nil && !filepath.IsAbs(*path) && fsutil.IsFile(filepath.Join(dir, *path)) {
 			*path = filepath.Join(dir, *path)
 		}
 	}

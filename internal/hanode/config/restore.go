@@ -2,12 +2,12 @@
 
 //go:build linux
 
-package main
+package config
 
 import "github.com/spf13/pflag"
 
-// restoreOptions converts to node.RestoreConfig.
-type restoreOptions struct {
+// Restore converts to node.RestoreConfig.
+type Restore struct {
 	From         string `yaml:"from"`
 	Cluster      string `yaml:"cluster"`
 	IdentityFile string `yaml:"identity_file"`
@@ -15,7 +15,7 @@ type restoreOptions struct {
 	IfExists     bool   `yaml:"if_exists"`
 }
 
-func bindRestoreFlags(fs *pflag.FlagSet, r *restoreOptions) {
+func bindRestoreFlags(fs *pflag.FlagSet, r *Restore) {
 	fs.StringVar(&r.From, "restore-from", r.From,
 		"begin a new cluster from an archive or a named backup, "+
 			"or from the newest good backup in a directory or s3://BUCKET/PREFIX; set it on every founder; "+

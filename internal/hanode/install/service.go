@@ -2,7 +2,7 @@
 
 //go:build linux
 
-package main
+package install
 
 import (
 	"cmp"
@@ -21,6 +21,7 @@ import (
 	"github.com/coreos/go-systemd/v22/unit"
 
 	"github.com/hastate/hastate/internal/backup/backupstore"
+	"github.com/hastate/hastate/internal/base/fsutil"
 )
 
 const (
@@ -76,17 +77,11 @@ func (in *installation) addDropIns(stderr io.Writer) error {
 		dependencies = append([]string{"[Unit]"}, slices.Compact(dependencies)...)
 	}
 	// Any change restarts the service, so a host that needs no settings gets no file.
-	if to := filepath.Join(dropInDir, "install.conf"); len(settings)+len(dependencies) > 0 || isFile(to) {
-		in.files[to] = []byte(strings.Join(
-			slices.Concat(
-				[]string{"# Written by `hanode install`."},
-				dependencies,
-				[]string{"[Service]"},
-				settings,
-				[]string{""},
-			),
-			"\n",
-		))
+	if to := filepath.Join(dropInDir, "install.conf"); len(settings)+len(dependencies) > 0 || fsutil.IsFile(to) {
+		lines := append([]string{"# Written by `hanode install`."}, dependencies...)
+		lines = append(lines, "[Service]")
+		lines = append(lines, settings...)
+		in.files[to] = []byte(strings.Join(lines, "\n") + "\n")
 	}
 	return nil
 }
@@ -98,7 +93,7 @@ func (in *installation) addRuntimeDropIn(stderr io.Writer) (err error) {
 	for _, runtime := range []string{"docker", "podman"} {
 		to := filepath.Join(in.unit.dropInDir(), runtime+".conf")
 		if run == nil || run.Runtime != runtime {
-			if isFile(to) && slices.Contains(installedPaths(), to) {
+			if fsutil.IsFile(to) && slices.Contains(installedPaths(), to) {
 				in.files[to] = nil
 			}
 			continue
@@ -112,7 +107,7 @@ func (in *installation) addRuntimeDropIn(stderr io.Writer) (err error) {
 		if err != nil {
 			return fmt.Errorf("install the hastate package first: %w", err)
 		}
-		if !isFile(to) {
+		if !fsutil.IsFile(to) {
 			fmt.Fprintf(stderr, "hanode: warning: %s gets access to %s, which is equivalent to root\n",
 				in.unit.service(), runtime)
 		}

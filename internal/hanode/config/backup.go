@@ -2,7 +2,7 @@
 
 //go:build linux
 
-package main
+package config
 
 import (
 	"fmt"
@@ -14,8 +14,8 @@ import (
 	"github.com/hastate/hastate/internal/base/input"
 )
 
-// backupOptions converts to node.BackupConfig.
-type backupOptions struct {
+// Backup converts to node.BackupConfig.
+type Backup struct {
 	To         string        `yaml:"to"`
 	Every      string        `yaml:"every"`
 	Keep       int           `yaml:"keep"`
@@ -24,8 +24,8 @@ type backupOptions struct {
 	Recipients []string      `yaml:"recipients" input:"list"`
 }
 
-// s3Options converts to node.S3Config.
-type s3Options struct {
+// S3 converts to node.S3Config.
+type S3 struct {
 	Endpoint        string `yaml:"endpoint"`
 	Region          string `yaml:"region"`
 	CAFile          string `yaml:"ca_file"`
@@ -33,7 +33,7 @@ type s3Options struct {
 	CredentialsFile string `yaml:"credentials_file"`
 }
 
-func bindBackupFlags(fs *pflag.FlagSet, b *backupOptions, s3 *s3Options) {
+func bindBackupFlags(fs *pflag.FlagSet, b *Backup, s3 *S3) {
 	fs.StringVar(&b.To, "backup-to", b.To,
 		"take scheduled backups to a directory or s3://BUCKET/PREFIX; the leader takes them, so set it on every voter")
 	fs.StringVar(&b.Every, "backup-every", b.Every,

@@ -2,7 +2,7 @@
 
 //go:build linux
 
-package main
+package config
 
 import (
 	"cmp"
@@ -16,9 +16,9 @@ import (
 	"github.com/hastate/hastate/internal/servers"
 )
 
-// normalized returns the options with enum values, addresses and URLs in their canonical form,
+// Normalized returns the options with enum values, addresses and URLs in their canonical form,
 // whichever source they came from.
-func (o options) normalized() options {
+func (o Options) Normalized() Options {
 	for _, keyword := range []*string{&o.Profile, &o.LogStore, &o.Log.Level, &o.Log.Format, &o.Child.Restart} {
 		*keyword = input.Keyword(*keyword)
 	}
@@ -48,7 +48,7 @@ func (o options) normalized() options {
 		if o.Gate.Listen != "" { // without a gate the address is free text for clients
 			in.Address = input.Address(in.Address)
 			in.GRPC = cmp.Or(input.Address(in.GRPC),
-				servers.Of(in.Kind).GRPC.Address(cmp.Or(in.Address, addressOf(in.Target)), o.Child.Command))
+				servers.Of(in.Kind).GRPC.Address(cmp.Or(in.Address, AddressOf(in.Target)), o.Child.Command))
 		}
 	}
 	return o

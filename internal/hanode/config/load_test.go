@@ -2,7 +2,7 @@
 
 //go:build linux
 
-package main
+package config
 
 import (
 	"fmt"
@@ -36,52 +36,52 @@ func writeConfig(t *testing.T, content []byte) string {
 }
 
 // load is what `hanode run` makes of a file, an environment and flags.
-func load(t *testing.T, file string, env map[string]string, args ...string) (options, error) {
+func load(t *testing.T, file string, env map[string]string, args ...string) (Options, error) {
 	t.Helper()
 	path := ""
 	if file != "" {
 		path = writeConfig(t, []byte(file))
 	}
-	bound, in := defaultOptions(), instanceOptions{}
+	bound, in := Default(), Instance{}
 	fs := pflag.NewFlagSet("run", pflag.ContinueOnError)
-	bindFlags(fs, &bound, &in)
+	BindFlags(fs, &bound, &in)
 	if err := fs.Parse(args); err != nil {
 		t.Fatal(err)
 	}
-	return loadOptions(path, func(name string) (string, bool) { v, ok := env[name]; return v, ok }, fs)
+	return Load(path, func(name string) (string, bool) { v, ok := env[name]; return v, ok }, fs)
 }
 
 // The sample shows every key with its default.
 func TestSample_IsTheDefaults(t *testing.T) {
-	var o options
-	if err := input.DecodeYAML(sample, &o); err != nil {
+	var o Options
+	if err := input.DecodeYAML(Sample, &o); err != nil {
 		t.Fatal(err)
 	}
-	if want := defaultOptions(); !reflect.DeepEqual(o, want) {
+	if want := Default(); !reflect.DeepEqual(o, want) {
 		t.Errorf("the sample says %+v, the defaults are %+v", o, want)
 	}
 	var doc yaml.Node
-	if err := yaml.Unmarshal(sample, &doc); err != nil {
+	if err := yaml.Unmarshal(Sample, &doc); err != nil {
 		t.Fatal(err)
 	}
-	if got, want := keysOf(doc.Content[0]), keysOfType(reflect.TypeFor[options]()); !slices.Equal(got, want) {
+	if got, want := keysOf(doc.Content[0]), keysOfType(reflect.TypeFor[Options]()); !slices.Equal(got, want) {
 		t.Errorf("the sample has the keys %v, there are %v", got, want)
 	}
 	// The example in its comments is right too, and has every key of an instance.
 	var example strings.Builder
 	inside := false
-	for line := range strings.Lines(string(sample)) {
+	for line := range strings.Lines(string(Sample)) {
 		inside = inside || strings.HasPrefix(line, "# instances:")
 		if text, ok := strings.CutPrefix(line, "# "); inside && ok {
 			example.WriteString(text)
 		}
 	}
-	o = options{}
+	o = Options{}
 	if err := input.DecodeYAML([]byte(example.String()), &o); err != nil || len(o.Instances) != 1 {
 		t.Fatalf("%v: %+v\n%s", err, o, example.String())
 	}
-	if in, want := o.Instances[0], verdict.Defaults; in.Stall != (stallOptions{want.Decode, want.Prefill, want.Idle}) ||
-		in.Canary != (canaryOptions{want.CanaryEvery, want.Canaries, want.Blind}) {
+	if in, want := o.Instances[0], verdict.Defaults; in.Stall != (Stall{want.Decode, want.Prefill, want.Idle}) ||
+		in.Canary != (Canary{want.CanaryEvery, want.Canaries, want.Blind}) {
 		t.Errorf("the example says %+v %+v, the defaults are %+v", in.Stall, in.Canary, want)
 	}
 	if in := o.Instances[0]; in.Interval != instance.DefaultInterval || in.Timeout != instance.DefaultTimeout || in.FailAfter != instance.DefaultFailAfter {
@@ -94,7 +94,7 @@ func TestSample_IsTheDefaults(t *testing.T) {
 		fmt.Sprintf("(%v with blind)", verdict.BlindIdle),
 		fmt.Sprintf("(the group's drain, %v)", hastate.DefaultDrainMillis*time.Millisecond),
 	} {
-		if !strings.Contains(string(sample), text) {
+		if !strings.Contains(string(Sample), text) {
 			t.Errorf("the sample does not say %q", text)
 		}
 	}
@@ -102,7 +102,7 @@ func TestSample_IsTheDefaults(t *testing.T) {
 		t.Fatal(err)
 	}
 	instance := doc.Content[0].Content[1].Content[0]
-	if got, want := keysOf(instance), keysOfType(reflect.TypeFor[instanceOptions]()); !slices.Equal(got, want) {
+	if got, want := keysOf(instance), keysOfType(reflect.TypeFor[Instance]()); !slices.Equal(got, want) {
 		t.Errorf("the example has the keys %v, there are %v", got, want)
 	}
 }
@@ -148,7 +148,7 @@ func TestLoadOptions_Precedence(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	want := defaultOptions()
+	want := Default()
 	want.NodeID, want.Profile, want.Listen, want.Replica = "file", "wan", "127.0.0.1:3", true
 	want.Snapshot.Threshold, want.Snapshot.Interval = 5, 7*time.Second
 	want.Join = []string{"c:3", "d:4"}
@@ -163,7 +163,7 @@ func TestLoadOptions_Precedence(t *testing.T) {
 	if o, err := load(t, "join: [a:1]\n", map[string]string{"HANODE_HTTP_LISTEN": ""}, "--join", ""); err != nil || o.HTTPListen != "" || len(o.Join) != 0 {
 		t.Errorf("%+v, %v", o, err)
 	}
-	if o, err := load(t, "", nil); err != nil || !reflect.DeepEqual(o, defaultOptions()) {
+	if o, err := load(t, "", nil); err != nil || !reflect.DeepEqual(o, Default()) {
 		t.Errorf("%+v, %v", o, err)
 	}
 }
@@ -175,9 +175,9 @@ func TestLoadOptions_OneInstance(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	want := []instanceOptions{{
+	want := []Instance{{
 		Group: "chat", Kind: "http", Target: "http://h/health", Address: "b:2", Interval: 3 * time.Second,
-		Promote: []string{"/bin/a", "b"}, Tags: tagOptions{NoFailover: true, Priority: 4, Zone: "x"},
+		Promote: []string{"/bin/a", "b"}, Tags: Tags{NoFailover: true, Priority: 4, Zone: "x"},
 	}}
 	if !reflect.DeepEqual(o.Instances, want) {
 		t.Errorf("got %+v", o.Instances)
@@ -219,7 +219,7 @@ func TestNodeConfig_Preset(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	cfg, err := nodeConfig(o, io.Discard)
+	cfg, err := NodeConfig(o, io.Discard)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -279,7 +279,7 @@ func TestReadFile_Refuses(t *testing.T) {
 			t.Errorf("%.40q: %v, want %q", text, err, want)
 			continue
 		}
-		if strings.Contains(err.Error(), "main.") || strings.Contains(err.Error(), "\n") {
+		if strings.Contains(err.Error(), "config.") || strings.Contains(err.Error(), "\n") {
 			t.Errorf("%.40q: %v", text, err)
 		}
 	}
@@ -293,16 +293,16 @@ func TestReadFile_Refuses(t *testing.T) {
 // The decoder takes any text without a panic, and what it takes it takes again
 // when it is written out.
 func FuzzDecodeYAML(f *testing.F) {
-	f.Add(sample)
+	f.Add(Sample)
 	f.Add([]byte("instances: [{group: a, tags: {priority: -5}, promote: [x, y]}]"))
 	f.Add([]byte("join: [a, b]\nsnapshot: {interval: 1h}"))
 	f.Add([]byte("a: &a [*a]"))
 	f.Add([]byte("listen: !!binary aGk="))
 	f.Add([]byte("---\n---\n"))
 	f.Fuzz(func(t *testing.T, data []byte) {
-		o := defaultOptions()
+		o := Default()
 		if err := input.DecodeYAML(data, &o); err != nil {
-			if strings.Contains(err.Error(), "main.") {
+			if strings.Contains(err.Error(), "config.") {
 				t.Errorf("the error is not for people: %v", err)
 			}
 			return
@@ -311,7 +311,7 @@ func FuzzDecodeYAML(f *testing.F) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		var again options
+		var again Options
 		if err := input.DecodeYAML(written, &again); err != nil {
 			t.Fatalf("%v:\n%s", err, written)
 		}
@@ -330,7 +330,7 @@ func TestAddressOf(t *testing.T) {
 		"http://127.0.0.1:8000/health": "127.0.0.1:8000", "https://model:8443": "model:8443", "127.0.0.1:8000": "127.0.0.1:8000",
 		"model:8000": "model:8000", "http://model": "", "": "",
 	} {
-		if got := addressOf(target); got != want {
+		if got := AddressOf(target); got != want {
 			t.Errorf("%q: %q, want %q", target, got, want)
 		}
 	}

@@ -2,7 +2,7 @@
 
 //go:build linux
 
-package main
+package config
 
 import (
 	"errors"
@@ -19,42 +19,44 @@ import (
 	"github.com/hastate/hastate/node"
 )
 
-type gateOptions struct {
-	Listen            string           `yaml:"listen"`
-	Advertise         string           `yaml:"advertise"`
-	TLS               gateTLSOptions   `yaml:"tls"`
-	Group             string           `yaml:"group"`
-	AccessLog         bool             `yaml:"access_log"`
-	StopTimeout       time.Duration    `yaml:"stop_timeout"`
-	Resume            string           `yaml:"resume"`
-	Warm              bool             `yaml:"warm"`
-	StoreResponses    bool             `yaml:"store_responses"`
-	Balance           string           `yaml:"balance"`
-	Warming           warmingOptions   `yaml:"warming"`
-	ResponsesTTL      time.Duration    `yaml:"responses_ttl"`
-	ResponsesQuota    int64            `yaml:"responses_quota" input:"size"`
-	Fallback          []string         `yaml:"fallback" input:"list"`
-	FallbackKeyFile   string           `yaml:"fallback_key_file"`
-	FallbackModel     string           `yaml:"fallback_model"`
-	Client            clientOptions    `yaml:"client"`
-	Protect           bool             `yaml:"protect"`
-	AllowPaths        []string         `yaml:"allow_paths" input:"list"`
-	DenyPaths         []string         `yaml:"deny_paths" input:"list"`
-	APIKeysFile       string           `yaml:"api_keys_file"`
-	IgnoreGroupHeader bool             `yaml:"ignore_group_header"`
-	TrustedProxies    []string         `yaml:"trusted_proxies" input:"list"`
-	RewriteHost       bool             `yaml:"rewrite_host"`
-	Limits            gateLimitOptions `yaml:"limits"`
-	Routes            []routeOptions   `yaml:"routes"`
+// Gate configures the node's gate. Its routing settings are those of the default route.
+type Gate struct {
+	Listen            string        `yaml:"listen"`
+	Advertise         string        `yaml:"advertise"`
+	TLS               GateTLS       `yaml:"tls"`
+	Group             string        `yaml:"group"`
+	AccessLog         bool          `yaml:"access_log"`
+	StopTimeout       time.Duration `yaml:"stop_timeout"`
+	Resume            string        `yaml:"resume"`
+	Warm              bool          `yaml:"warm"`
+	StoreResponses    bool          `yaml:"store_responses"`
+	Balance           string        `yaml:"balance"`
+	Warming           Warming       `yaml:"warming"`
+	ResponsesTTL      time.Duration `yaml:"responses_ttl"`
+	ResponsesQuota    int64         `yaml:"responses_quota" input:"size"`
+	Fallback          []string      `yaml:"fallback" input:"list"`
+	FallbackKeyFile   string        `yaml:"fallback_key_file"`
+	FallbackModel     string        `yaml:"fallback_model"`
+	Client            ClientLimits  `yaml:"client"`
+	Protect           bool          `yaml:"protect"`
+	AllowPaths        []string      `yaml:"allow_paths" input:"list"`
+	DenyPaths         []string      `yaml:"deny_paths" input:"list"`
+	APIKeysFile       string        `yaml:"api_keys_file"`
+	IgnoreGroupHeader bool          `yaml:"ignore_group_header"`
+	TrustedProxies    []string      `yaml:"trusted_proxies" input:"list"`
+	RewriteHost       bool          `yaml:"rewrite_host"`
+	Limits            GateLimits    `yaml:"limits"`
+	Routes            []Route       `yaml:"routes"`
 }
 
-type gateTLSOptions struct {
+// GateTLS names the certificate that the gate presents to clients.
+type GateTLS struct {
 	Cert string `yaml:"cert"`
 	Key  string `yaml:"key"`
 }
 
-// gateLimitOptions are gate.Limits.
-type gateLimitOptions struct {
+// GateLimits are gate.Limits.
+type GateLimits struct {
 	Requests    int           `yaml:"requests"`
 	Held        int           `yaml:"held"`
 	HoldTime    time.Duration `yaml:"hold_time"`
@@ -66,16 +68,16 @@ type gateLimitOptions struct {
 	Idle        time.Duration `yaml:"idle"`
 }
 
-// warmingOptions are gate.Warming.
-type warmingOptions struct {
+// Warming are gate.Warming.
+type Warming struct {
 	MinBytes    int64 `yaml:"min_bytes"`
 	QueueBytes  int64 `yaml:"queue_bytes"`
 	Queue       int   `yaml:"queue"`
 	Concurrency int   `yaml:"concurrency"`
 }
 
-// clientOptions are gate.ClientLimits.
-type clientOptions struct {
+// ClientLimits are gate.ClientLimits.
+type ClientLimits struct {
 	Key        string `yaml:"key"`
 	Rate       string `yaml:"rate"`
 	Burst      int    `yaml:"burst"`
@@ -83,34 +85,34 @@ type clientOptions struct {
 	BodyBytes  int64  `yaml:"body_bytes"`
 }
 
-// routeOptions are a gate.Route.
-type routeOptions struct {
-	Host            string        `yaml:"host"`
-	Path            string        `yaml:"path"`
-	Group           string        `yaml:"group"`
-	Model           string        `yaml:"model"`
-	ServedModel     string        `yaml:"served_model"`
-	Balance         string        `yaml:"balance"`
-	StripPath       bool          `yaml:"strip_path"`
-	Standbys        bool          `yaml:"standbys"`
-	Resume          resume.Mode   `yaml:"resume"`
-	Warm            bool          `yaml:"warm"`
-	StoreResponses  bool          `yaml:"store_responses"`
-	Fallback        []string      `yaml:"fallback" input:"list"`
-	FallbackKeyFile string        `yaml:"fallback_key_file"`
-	FallbackModel   string        `yaml:"fallback_model"`
-	Client          clientOptions `yaml:"client"`
-	Protect         bool          `yaml:"protect"`
+// Route converts to gate.Route.
+type Route struct {
+	Host            string       `yaml:"host"`
+	Path            string       `yaml:"path"`
+	Group           string       `yaml:"group"`
+	Model           string       `yaml:"model"`
+	ServedModel     string       `yaml:"served_model"`
+	Balance         string       `yaml:"balance"`
+	StripPath       bool         `yaml:"strip_path"`
+	Standbys        bool         `yaml:"standbys"`
+	Resume          resume.Mode  `yaml:"resume"`
+	Warm            bool         `yaml:"warm"`
+	StoreResponses  bool         `yaml:"store_responses"`
+	Fallback        []string     `yaml:"fallback" input:"list"`
+	FallbackKeyFile string       `yaml:"fallback_key_file"`
+	FallbackModel   string       `yaml:"fallback_model"`
+	Client          ClientLimits `yaml:"client"`
+	Protect         bool         `yaml:"protect"`
 }
 
-func defaultGateOptions() gateOptions {
-	limits := gateLimitOptions(gate.DefaultLimits)
+func defaultGateOptions() Gate {
+	limits := GateLimits(gate.DefaultLimits)
 	// They follow the memory limit.
 	limits.Requests = 0
 	limits.KeptBytes = 0
-	return gateOptions{
+	return Gate{
 		Limits:         limits,
-		Routes:         []routeOptions{},
+		Routes:         []Route{},
 		TrustedProxies: []string{},
 		Fallback:       []string{},
 		AllowPaths:     []string{},
@@ -119,7 +121,7 @@ func defaultGateOptions() gateOptions {
 	}
 }
 
-func bindGateFlags(fs *pflag.FlagSet, o *gateOptions) {
+func bindGateFlags(fs *pflag.FlagSet, o *Gate) {
 	fs.StringVar(&o.Listen, "gate-listen", o.Listen,
 		"listen address of the gate, the proxy that sends client requests to the primary; empty disables it")
 	fs.StringVar(&o.Advertise, "gate-advertise", o.Advertise,
@@ -192,9 +194,9 @@ func bindGateFlags(fs *pflag.FlagSet, o *gateOptions) {
 	fs.DurationVar(&o.Limits.HoldTime, "gate-hold-time", o.Limits.HoldTime, "how long a request may wait for a primary")
 }
 
-// unused reports whether features of the gate are set although it is disabled. That is no error,
+// Unused reports whether features of the gate are set although it is disabled. That is no error,
 // because a witness may share its configuration with the other nodes.
-func (o gateOptions) unused() bool {
+func (o Gate) Unused() bool {
 	return o.Listen == "" &&
 		(o.Warm ||
 			o.StoreResponses ||
@@ -202,11 +204,11 @@ func (o gateOptions) unused() bool {
 			o.Balance != "" ||
 			o.APIKeysFile != "" ||
 			len(o.Fallback)+len(o.Routes) > 0 ||
-			o.Client != clientOptions{})
+			o.Client != ClientLimits{})
 }
 
 // config turns what people wrote into what the node takes.
-func (o gateOptions) config() (node.GateConfig, error) {
+func (o Gate) config() (node.GateConfig, error) {
 	c := node.GateConfig{Listen: o.Listen, Advertise: o.Advertise}
 	c.StopTimeout = o.StopTimeout
 	c.Group = o.Group
@@ -225,7 +227,7 @@ func (o gateOptions) config() (node.GateConfig, error) {
 		}
 		c.TrustedProxies = append(c.TrustedProxies, prefix)
 	}
-	defaults, err := routeOptions{
+	defaults, err := Route{
 		Fallback:        o.Fallback,
 		FallbackKeyFile: o.FallbackKeyFile,
 		FallbackModel:   o.FallbackModel,
@@ -254,7 +256,7 @@ func (o gateOptions) config() (node.GateConfig, error) {
 		}
 		c.Routes = append(c.Routes, route)
 	}
-	if o.TLS == (gateTLSOptions{}) {
+	if o.TLS == (GateTLS{}) {
 		return c, nil
 	}
 	if o.TLS.Cert == "" || o.TLS.Key == "" {
@@ -272,7 +274,7 @@ func (o gateOptions) config() (node.GateConfig, error) {
 }
 
 // route converts the options and reads the fallback's API key.
-func (o routeOptions) route() (gate.Route, error) {
+func (o Route) route() (gate.Route, error) {
 	r := gate.Route{
 		Host:      o.Host,
 		Path:      o.Path,
@@ -287,7 +289,7 @@ func (o routeOptions) route() (gate.Route, error) {
 	r.Balance = gate.Balance(input.Keyword(o.Balance))
 	r.ServedModel = strings.TrimSpace(o.ServedModel)
 	r.StoreResponses = o.StoreResponses
-	if o.Client != (clientOptions{}) {
+	if o.Client != (ClientLimits{}) {
 		r.Clients = new(gate.ClientLimits(o.Client))
 	}
 	if len(o.Fallback) == 0 && o.FallbackKeyFile == "" && o.FallbackModel == "" {

@@ -1,0 +1,61 @@
+// SPDX-License-Identifier: Apache-2.0
+
+//go:build linux
+
+package config
+
+import (
+	"time"
+
+	"github.com/spf13/pflag"
+
+	"github.com/hastate/hastate/internal/base/input"
+	"github.com/hastate/hastate/internal/process/child"
+)
+
+// Child describes the model server that hanode starts itself.
+type Child struct {
+	Command      []string      `yaml:"command"`
+	Restart      string        `yaml:"restart"`
+	Crashes      int           `yaml:"crashes"`
+	Window       time.Duration `yaml:"window"`
+	StartTimeout time.Duration `yaml:"start_timeout"`
+	StopTimeout  time.Duration `yaml:"stop_timeout"`
+	Log          string        `yaml:"log"`
+	LogBytes     int64         `yaml:"log_bytes"`
+	SpareGPUs    []string      `yaml:"spare_gpus" input:"list"`
+}
+
+// The values of Child.Restart.
+const (
+	RestartAlways = "always"
+	RestartNever  = "never"
+)
+
+func defaultChildOptions() Child {
+	return Child{
+		Command: []string{}, Restart: RestartAlways, Crashes: child.DefaultCrashes, Window: child.DefaultWindow,
+		StopTimeout: child.DefaultStopTimeout, LogBytes: 64 << 20, SpareGPUs: []string{},
+	}
+}
+
+// bindChildFlags defines the flags about the model server that is started.
+func bindChildFlags(fs *pflag.FlagSet, c *Child) {
+	fs.StringVar(&c.Restart, "child-restart", c.Restart,
+		"whether to restart COMMAND when it exits: always, or never (the node hands over and exits with its exit code)")
+	fs.IntVar(&c.Crashes, "child-crashes", c.Crashes,
+		"number of exits within --child-window that is a crash loop; "+
+			"restarts then pause for one window, or until SIGUSR1")
+	fs.DurationVar(&c.Window, "child-window", c.Window, "time window for --child-crashes")
+	fs.DurationVar(&c.StartTimeout, "child-start-timeout", c.StartTimeout,
+		"startup timeout: a server that is not ready by then is killed, which counts as a crash (0: no limit)")
+	fs.DurationVar(&c.StopTimeout, "child-stop-timeout", c.StopTimeout,
+		"time between SIGTERM and SIGKILL when the node stops")
+	fs.StringVar(&c.Log, "child-log", c.Log,
+		"log file for the output of COMMAND, rotated to FILE.1 through FILE.3 (default: "+
+			"standard error, prefixed with its name)")
+	fs.Int64Var(&c.LogBytes, "child-log-bytes", c.LogBytes, "`size` at which --child-log is rotated")
+	fs.Var(input.ListValue(&c.SpareGPUs), "child-spare-gpus",
+		"make COMMAND a spare on these GPUs, comma-separated: it runs only while its group needs it, "+
+			"and never beside another spare of this host on one of them; COMMAND must select the GPUs itself")
+}

@@ -1,0 +1,166 @@
+// SPDX-License-Identifier: Apache-2.0
+
+//go:build linux
+
+package config
+
+import (
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"net/url"
+	"os"
+	"strings"
+
+	"github.com/hastate/hastate/election"
+	"github.com/hastate/hastate/instance"
+	"github.com/hastate/hastate/internal/base/build"
+	"github.com/hastate/hastate/internal/storage/logstore"
+	"github.com/hastate/hastate/node"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+// NodeConfig turns what people wrote into what the node takes.
+func NodeConfig(o Options, logTo io.Writer) (node.Config, error) {
+	profile, err := election.ProfileByName(o.Profile)
+	if err != nil {
+		return node.Config{}, err
+	}
+	logger, err := newLogger(o.Log, o.NodeID, logTo)
+	if err != nil {
+		return node.Config{}, err
+	}
+	if _, err := os.Stat(o.DataDir); err != nil && strings.HasPrefix(o.DataDir, "~/") {
+		return node.Config{}, fmt.Errorf(
+			"data directory %q starts with ~, which only a shell expands: write the full path",
+			o.DataDir,
+		)
+	}
+	secure, err := OpenTLS(o)
+	if err != nil {
+		return node.Config{}, err
+	}
+	gate, err := o.Gate.config()
+	if err != nil {
+		return node.Config{}, err
+	}
+	cfg := node.Config{
+		NodeID:           o.NodeID,
+		DataDir:          o.DataDir,
+		Listen:           o.Listen,
+		Advertise:        o.Advertise,
+		HTTPListen:       o.HTTPListen,
+		APIListen:        o.APIListen,
+		PProf:            o.PProf,
+		Gate:             gate,
+		BootstrapExpect:  o.BootstrapExpect,
+		Join:             o.Join,
+		Replica:          o.Replica,
+		DeadVoterTimeout: o.DeadVoterTimeout,
+		Profile:          profile,
+		Restore:          node.RestoreConfig(o.Restore),
+		AllowPlaintext:   o.AllowPlaintext,
+		Snapshot: node.SnapshotPolicy{
+			Interval:  o.Snapshot.Interval,
+			Threshold: o.Snapshot.Threshold,
+			Trailing:  o.Snapshot.Trailing,
+			LogBytes:  o.Snapshot.LogBytes,
+		},
+		LogStore:      logstore.Kind(o.LogStore),
+		Backup:        node.BackupConfig(o.Backup),
+		S3:            node.S3Config(o.S3),
+		Version:       build.Version(),
+		FleetRevision: o.FleetRevision,
+		Logger:        logger,
+	}
+	if secure != nil {
+		cfg.ServerTLS = secure.Mutual()
+		cfg.ClientTLS = secure.Mutual()
+		cfg.Certificates = append(cfg.Certificates, secure)
+	}
+	if gate.Certificate != nil {
+		cfg.Certificates = append(cfg.Certificates, gate.Certificate)
+	}
+	for _, in := range o.Instances {
+		if in.Address == "" && o.Gate.Listen != "" && in.Kind != instance.KindGRPC {
+			in.Address = AddressOf(in.Target)
+		}
+		cfg.Instances = append(cfg.Instances, node.InstanceConfig{
+			Group:       in.Group,
+			Address:     in.Address,
+			GRPCAddress: in.GRPC,
+			Version:     modelVersion(in.Version),
+			Capacity:    in.Capacity,
+			Weight:      in.Weight,
+			Tags: &pb.InstanceTags{
+				NoFailover: in.Tags.NoFailover,
+				Priority:   in.Tags.Priority,
+				Zone:       in.Tags.Zone,
+			},
+			Attach: instance.Config{
+				Kind:       in.Kind,
+				Target:     in.Target,
+				Interval:   in.Interval,
+				Timeout:    in.Timeout,
+				FailAfter:  in.FailAfter,
+				Hooks:      instance.Hooks{Promote: in.Promote, Demote: in.Demote},
+				Fence:      instance.Fence(in.Fence),
+				Standby:    instance.Standby(in.Standby),
+				Model:      in.Model,
+				Metrics:    in.Metrics,
+				CAFile:     in.CA,
+				ServerName: in.Name,
+				KeyFile:    in.KeyFile,
+				Stall:      instance.Stall{Decode: in.Stall.Decode, Prefill: in.Stall.Prefill, Idle: in.Stall.Idle},
+				Canary: instance.Canary{
+					Interval: in.Canary.Interval,
+					Failures: in.Canary.Failures,
+					Blind:    in.Canary.Blind,
+				},
+				Logger: logger,
+			},
+		})
+	}
+	return cfg, nil
+}
+
+// AddressOf is the host and port of a URL or address, empty if it has none.
+func AddressOf(target string) string {
+	if strings.Contains(target, "://") {
+		u, err := url.Parse(target)
+		if err != nil || u.Port() == "" {
+			return ""
+		}
+		return u.Host
+	}
+	if _, _, err := net.SplitHostPort(target); err != nil {
+		return ""
+	}
+	return target
+}
+
+// modelVersion reads NAME:VERSION; nil: it is empty. What is missing of it is found when the node's
+// configuration is checked.
+func modelVersion(text string) *pb.ModelRef {
+	if text == "" {
+		return nil
+	}
+	name, version, _ := strings.Cut(text, ":")
+	return &pb.ModelRef{Name: name, Version: version}
+}
+
+func newLogger(o Log, nodeID string, w io.Writer) (*slog.Logger, error) {
+	var level slog.Level
+	if err := level.UnmarshalText([]byte(o.Level)); err != nil {
+		return nil, fmt.Errorf("log level %q is not known: use debug, info, warn or error", o.Level)
+	}
+	opts := &slog.HandlerOptions{Level: level}
+	switch o.Format {
+	case "text":
+		return slog.New(slog.NewTextHandler(w, opts)).With("node", nodeID), nil
+	case "json":
+		return slog.New(slog.NewJSONHandler(w, opts)).With("node", nodeID), nil
+	}
+	return nil, fmt.Errorf("log format %q is not known: use text or json", o.Format)
+}

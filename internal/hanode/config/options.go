@@ -1,0 +1,143 @@
+// SPDX-License-Identifier: Apache-2.0
+
+//go:build linux
+
+// Package config is the configuration of "hanode run": the keys of hanode.yaml, their flags and
+// variables, and node.env.
+//
+// Load merges those sources into Options, Options.Normalized brings the values into one form, and
+// NodeConfig converts them to a node.Config. A new setting needs a field, a flag, a line in
+// hanode.sample.yaml, and its conversion.
+package config
+
+import (
+	_ "embed"
+	"time"
+
+	"github.com/hastate/hastate/election"
+	"github.com/hastate/hastate/node"
+)
+
+// Dir is where the packages keep the configuration.
+const Dir = "/etc/hanode"
+
+// Sample is the commented sample file; a test holds it equal to the defaults.
+//
+//go:embed hanode.sample.yaml
+var Sample []byte
+
+// Options is the configuration as people write it: defaults, then the file, then
+// the environment, then flags.
+type Options struct {
+	NodeID           string        `yaml:"node_id"`
+	DataDir          string        `yaml:"data_dir"`
+	Listen           string        `yaml:"listen"`
+	Advertise        string        `yaml:"advertise"`
+	HTTPListen       string        `yaml:"http_listen"`
+	APIListen        string        `yaml:"api_listen"`
+	PProf            bool          `yaml:"pprof"`
+	Gate             Gate          `yaml:"gate"`
+	BootstrapExpect  int           `yaml:"bootstrap_expect"`
+	Join             []string      `yaml:"join" input:"list"`
+	Restore          Restore       `yaml:"restore"`
+	Replica          bool          `yaml:"replica"`
+	DeadVoterTimeout time.Duration `yaml:"dead_voter_timeout"`
+	Profile          string        `yaml:"profile"`
+	AllowPlaintext   bool          `yaml:"allow_plaintext"`
+	TLS              TLS           `yaml:"tls"`
+	Backup           Backup        `yaml:"backup"`
+	S3               S3            `yaml:"s3"`
+	Snapshot         Snapshot      `yaml:"snapshot"`
+	LogStore         string        `yaml:"log_store"`
+	Nice             int           `yaml:"nice"`
+	Log              Log           `yaml:"log"`
+	Instances        []Instance    `yaml:"instances"`
+	Child            Child         `yaml:"child"`
+	// FleetRevision is read together with the file.
+	FleetRevision []byte `yaml:"-"`
+}
+
+// TLS names the files for mutual TLS between nodes and with clients of the API.
+type TLS struct {
+	Cert string `yaml:"cert"`
+	Key  string `yaml:"key"`
+	CA   string `yaml:"ca"`
+}
+
+// Snapshot converts to node.SnapshotPolicy.
+type Snapshot struct {
+	Interval  time.Duration `yaml:"interval"`
+	Threshold uint64        `yaml:"threshold"`
+	Trailing  uint64        `yaml:"trailing"`
+	LogBytes  int64         `yaml:"log_bytes"`
+}
+
+// Log sets the level and format of the node's log.
+type Log struct {
+	Level  string `yaml:"level"`
+	Format string `yaml:"format"`
+}
+
+// Instance describes a model server, and how the node checks, promotes and fences it.
+type Instance struct {
+	Group     string        `yaml:"group"`
+	Kind      string        `yaml:"kind"`
+	Target    string        `yaml:"target"`
+	Address   string        `yaml:"address"`
+	GRPC      string        `yaml:"grpc_address"`
+	Interval  time.Duration `yaml:"interval"`
+	Timeout   time.Duration `yaml:"timeout"`
+	FailAfter int           `yaml:"fail_after"`
+	Promote   []string      `yaml:"promote" input:"command"`
+	Demote    []string      `yaml:"demote" input:"command"`
+	Fence     string        `yaml:"fence"`
+	Standby   string        `yaml:"standby"`
+	Version   string        `yaml:"version"`
+	Model     string        `yaml:"model"`
+	Metrics   string        `yaml:"metrics"`
+	CA        string        `yaml:"ca"`
+	Name      string        `yaml:"server_name"`
+	KeyFile   string        `yaml:"api_key_file"`
+	Capacity  int           `yaml:"capacity"`
+	Weight    float64       `yaml:"weight"`
+	Stall     Stall         `yaml:"stall"`
+	Canary    Canary        `yaml:"canary"`
+	Tags      Tags          `yaml:"tags"`
+}
+
+// Stall converts to instance.Stall.
+type Stall struct {
+	Decode  time.Duration `yaml:"decode"`
+	Prefill time.Duration `yaml:"prefill"`
+	Idle    time.Duration `yaml:"idle"`
+}
+
+// Canary converts to instance.Canary.
+type Canary struct {
+	Interval time.Duration `yaml:"interval"`
+	Failures int           `yaml:"failures"`
+	Blind    bool          `yaml:"blind"`
+}
+
+// Tags influence which instance becomes the primary.
+type Tags struct {
+	NoFailover bool   `yaml:"no_failover"`
+	Priority   int32  `yaml:"priority"`
+	Zone       string `yaml:"zone"`
+}
+
+// Default returns the options of a node without a file, variables or flags.
+func Default() Options {
+	return Options{
+		Listen: "127.0.0.1:7001", HTTPListen: "127.0.0.1:7101", Gate: defaultGateOptions(), Join: []string{},
+		Profile: election.Lan.Name, Nice: -10,
+		Snapshot: Snapshot{
+			Interval:  node.DefaultSnapshotPolicy.Interval,
+			Threshold: node.DefaultSnapshotPolicy.Threshold,
+			Trailing:  node.DefaultSnapshotPolicy.Trailing,
+			LogBytes:  node.DefaultSnapshotPolicy.LogBytes,
+		},
+		Log: Log{Level: "info", Format: "text"}, Instances: []Instance{},
+		Child: defaultChildOptions(), Backup: Backup{Recipients: []string{}},
+	}
+}

@@ -1,0 +1,123 @@
+// SPDX-License-Identifier: Apache-2.0
+
+//go:build linux
+
+// Package install is "hanode install": it puts a host's directory from "hactl init" in place, and
+// starts, reloads or removes the host's nodes through systemd.
+//
+// An installation has three stages:
+//
+//  1. NewPlan reads the directory, and derives the files to write (plan.go, service.go).
+//  2. Plan.Install checks the ports (ports.go), and has a copy of each unit check the new files in
+//     the service's sandbox (check.go, which runs CheckAccess).
+//  3. Apply writes the files and changes one unit at a time. If a node or its server fails, it
+//     restores the last configuration that worked (apply.go). It runs in a transient unit, so that
+//     a lost connection cannot leave a change half done.
+//
+// A manifest lists what was installed, which tells an operator's edits from ours (manifest.go).
+package install
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"regexp"
+	"syscall"
+
+	"github.com/hastate/hastate/internal/base/build"
+	"github.com/hastate/hastate/internal/hanode/config"
+)
+
+// Where the packages have their files.
+const (
+	configDir      = config.Dir
+	unitDir        = "/etc/systemd/system"
+	shareDir       = "/usr/share/hastate"
+	keepalivedPath = "/etc/keepalived/keepalived.conf"
+	// manifestPath lists the installed files, so that a purge removes no others.
+	manifestPath = configDir + "/.installed"
+	// editedDir gets the files that were edited on the host, before --force replaces them.
+	editedDir = "/var/backups/hanode"
+)
+
+// Install checks the plan against the host, and carries it out. With force, it replaces installed
+// files that differ.
+func (p *Plan) Install(ctx context.Context, force bool, stdout, stderr io.Writer) error {
+	if !force {
+		if err := p.checkConflicts(); err != nil {
+			return notInstalled(ctx, err)
+		}
+	}
+	err := inWorkDir(func(work string) error {
+		next := p.change(ctx)
+		if err := p.check(ctx, next.Order, work, stderr); err != nil {
+			return notInstalled(ctx, err)
+		}
+		if err := p.saveEdits(stderr); err != nil {
+			return notInstalled(ctx, err)
+		}
+		return applyDetached(ctx, next, work, stdout)
+	})
+	if err != nil {
+		return err
+	}
+
+	started, logs := "hanode", "hanode"
+	if len(p.nodes) > 1 {
+		started = fmt.Sprintf("%d nodes", len(p.nodes))
+		logs = "'hanode*'"
+	}
+	if _, ok := p.files[keepalivedPath]; ok {
+		started += " and keepalived"
+	}
+	fmt.Fprintf(stdout, "installed to %s, and started %s. Logs: journalctl -u %s\n", configDir, started, logs)
+	fmt.Fprintf(stdout, "%s has private keys: remove this host's copy of it\n", p.dir)
+	return nil
+}
+
+// Upgrade reloads the running nodes one at a time, including those that were set up by hand.
+func Upgrade(ctx context.Context, stdout io.Writer) error {
+	list, err := systemctl(ctx, "list-units", "--plain", "--no-legend", "--state=active,reloading",
+		"hanode@*.service", HostUnit.service())
+	if err != nil {
+		return err
+	}
+	next := change{hostState: hostState{Units: map[Unit]unitState{}}}
+	for _, m := range regexp.MustCompile(`(?m)^hanode@?(\S*)\.service `).FindAllStringSubmatch(list, -1) {
+		unit := Unit(m[1])
+		next.Units[unit] = unitState{Active: true, Enabled: unit.property(ctx, "UnitFileState") == "enabled"}
+		next.Order = append(next.Order, unit)
+	}
+	if len(next.Order) == 0 {
+		return errors.New("no node is running on this host")
+	}
+
+	err = inWorkDir(func(work string) error { return applyDetached(ctx, next, work, stdout) })
+	if err != nil {
+		return err
+	}
+	fmt.Fprintln(stdout, "all running nodes of this host have version", build.Version())
+	return nil
+}
+
+// inWorkDir calls fn with a private directory, which it removes afterward.
+func inWorkDir(fn func(work string) error) error {
+	// The service must be able to enter the directories that fn creates.
+	umask := syscall.Umask(0o022)
+	defer syscall.Umask(umask)
+
+	work, err := os.MkdirTemp("/run", "hanode-install-")
+	if err != nil {
+		return err
+	}
+	defer func() { _ = os.RemoveAll(work) }()
+	return fn(work)
+}
+
+// notInstalled tells the user that the host is as it was. After an interrupt, that is the cause.
+func notInstalled(ctx context.Context, err error) error {
+	return fmt.Errorf("%w\nnothing was installed", cmp.Or(context.Cause(ctx), err))
+}

@@ -1,0 +1,88 @@
+// SPDX-License-Identifier: Apache-2.0
+
+//go:build linux
+
+package reloader
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"strings"
+	"time"
+
+	"github.com/hastate/hastate/gate"
+	"github.com/hastate/hastate/internal/base/build"
+	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/process/child"
+	"github.com/hastate/hastate/internal/process/reload"
+)
+
+// Request asks for a reload, or else for the node's status.
+type Request struct {
+	Reload bool
+	Force  bool
+	// Env replaces the node's environment, unless it is nil.
+	Env []string
+	// Startup asks for Server in the status.
+	Startup bool
+}
+
+// Response is the outcome of a reload, or the node's status.
+type Response struct {
+	Error   string
+	Version string
+	Pending string
+	Routes  *gate.RoutingTable
+	// Server is nil if the node starts no model server, or is release 0.3.0.
+	Server *child.Startup
+}
+
+// ServerFailure is not nil if the model server has exited by itself, and has not come up since.
+func (r Response) ServerFailure() error {
+	if r.Server == nil || r.Server.Failure == "" {
+		return nil
+	}
+	return errors.New(strings.Join(
+		append([]string{"the model server exited: " + r.Server.Failure}, r.Server.Output...),
+		"\n  | ",
+	))
+}
+
+// reloadTimeout bounds 'hanode reload'. It is below the unit's TimeoutStartSec, which also applies
+// to reloads.
+const reloadTimeout = 14 * time.Minute
+
+// InstallDir exists while "hanode install" changes the host.
+const InstallDir = "/run/hanode-install"
+
+// Reload reloads the node whose first process is pid, and waits until it is ready again.
+func Reload(ctx context.Context, pid int, req Request) (res Response, err error) {
+	ctx, cancel := context.WithTimeout(ctx, reloadTimeout)
+	defer cancel()
+	if err := reload.Call(ctx, pid, Request{}, &res); err != nil {
+		return res, err
+	}
+	wasReady := res.Pending == "" // otherwise it may be waiting for hosts that are not set up yet
+	if err := reload.Call(ctx, pid, req, &res); err != nil {
+		return res, err
+	}
+	if res.Error != "" {
+		return res, errors.New(res.Error)
+	}
+	if _, err := os.Stat(InstallDir); err == nil && os.Getenv("MAINPID") != "" {
+		// As long as this command runs, systemd starts no other reload.
+		return Response{Version: build.Version(), Pending: "'hanode install' waits until it is ready"}, nil
+	}
+	_ = retry.Poll(ctx, 100*time.Millisecond, func() bool {
+		if err = reload.Call(ctx, pid, Request{Startup: true}, &res); err == nil && res.ServerFailure() != nil {
+			err = fmt.Errorf("the node has reloaded, but %w", res.ServerFailure())
+		}
+		return err != nil || res.Pending == "" || !wasReady
+	})
+	if ctx.Err() != nil {
+		return res, fmt.Errorf("the node has reloaded, but is not ready: %s", res.Pending)
+	}
+	return res, err
+}

@@ -1,0 +1,421 @@
+// SPDX-License-Identifier: Apache-2.0
+
+//go:build linux
+
+// Package reloader has the steps by which a running node switches to a new binary or configuration.
+//
+// "hanode reload" calls Reload, which sends a Request to the node's control socket. Then:
+//
+//  1. Watch starts the new binary once only to Check its configuration. A failure refuses the
+//     reload, and the node runs on.
+//  2. The node hands over as in a stop, and Release keeps its model server running.
+//  3. Replace starts the next process, which inherits the listeners and calls Adopt. If that fails,
+//     Replace starts the old binary with the old options instead.
+//  4. The old gate finishes its requests. The first process then stays as the parent of all later
+//     ones, so that systemd keeps watching the same PID.
+//
+// Different releases talk to each other here, so the JSON of handover, Request and Response must
+// stay compatible. Package reload passes the files between the processes.
+package reloader
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"os"
+	"path/filepath"
+	"runtime/debug"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/gate"
+	"github.com/hastate/hastate/internal/base/build"
+	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/hanode/config"
+	"github.com/hastate/hastate/internal/hanode/exit"
+	"github.com/hastate/hastate/internal/process/child"
+	"github.com/hastate/hastate/internal/process/priority"
+	"github.com/hastate/hastate/internal/process/reaper"
+	"github.com/hastate/hastate/internal/process/reload"
+	"github.com/hastate/hastate/node"
+)
+
+const (
+	// checkTimeout bounds the new process's validation of its configuration.
+	checkTimeout = time.Minute
+	// openTimeout bounds its opening of the data directory.
+	openTimeout = 10 * time.Minute
+	// retireTimeout is how long a replaced process serves its remaining requests.
+	retireTimeout = time.Hour
+	// runningBinary stays valid when the file is replaced.
+	runningBinary = "/proc/self/exe"
+	// StopDrain is the least time that a stop waits for requests that began before a reload.
+	StopDrain = 10 * time.Second
+
+	alreadyReloading = "the node is already reloading or stopping"
+)
+
+// serverFiles names the files of child.Release.
+func serverFiles(r *child.Released) []string {
+	names := []string{"server orders", "server reports", "server output"}
+	for _, gpu := range r.SpareGPUs {
+		names = append(names, "lock of GPU "+gpu)
+	}
+	return names
+}
+
+// handover is what a process tells the next one, which may be another release.
+type handover struct {
+	// CheckOnly makes it validate its configuration and exit.
+	CheckOnly bool
+	NodeID    string
+	DataDir   string
+	Nice      int
+	Server    *child.Released
+	// Options replace its own. They are set only for the same binary.
+	Options *config.Options
+}
+
+// Reloader takes a node over from the previous process, and passes it to the next.
+type Reloader struct {
+	*reload.Process
+	previous handover
+	options  config.Options
+	log      *slog.Logger
+	control  net.Listener
+	// Environ is the environment without node.env, which the next process reads again. It may be
+	// nil.
+	Environ []string
+	// server is nil unless this node starts its model server.
+	server *child.Child
+	// accepted is the reload in progress.
+	accepted reloadRequest
+	// released is the model server that keeps running for the next process, or nil.
+	released *child.Released
+}
+
+type reloadRequest struct {
+	Request
+	// unchanged keeps the running binary and configuration.
+	unchanged bool
+	respond   func(Response)
+}
+
+type contextKey struct{}
+
+// New returns the Reloader of this process, and the arguments without reload.Flag.
+func New(args []string) (r *Reloader, rest []string, err error) {
+	if len(args) == 0 || args[0] != reload.Flag {
+		return &Reloader{Process: reload.First()}, args, nil
+	}
+	r = &Reloader{}
+	r.Process, err = reload.Inherit(&r.previous)
+	if err == nil {
+		priority.Inherit(r.previous.Nice)
+	}
+	return r, args[1:], err
+}
+
+// NewContext returns a context that carries r to the commands.
+func NewContext(ctx context.Context, r *Reloader) context.Context {
+	return context.WithValue(ctx, contextKey{}, r)
+}
+
+// FromContext returns the Reloader in ctx, or else one for a first process.
+func FromContext(ctx context.Context) *Reloader {
+	if r, ok := ctx.Value(contextKey{}).(*Reloader); ok {
+		return r
+	}
+	return &Reloader{Process: reload.First()}
+}
+
+// CheckOnly reports whether this process was started only to call Check.
+func (r *Reloader) CheckOnly() bool { return r.previous.CheckOnly }
+
+// InheritedOptions returns the options that the previous process wants kept, or nil.
+func (r *Reloader) InheritedOptions() *config.Options { return r.previous.Options }
+
+// InheritsServer reports whether the previous process has left its model server running.
+func (r *Reloader) InheritsServer() bool { return r.previous.Server != nil }
+
+// Configure records what the node runs with. Call it before Adopt.
+func (r *Reloader) Configure(o config.Options, log *slog.Logger) {
+	r.options = o
+	r.log = log
+}
+
+// Bind implements node.Config.Bind.
+func (r *Reloader) Bind(name, address string) (net.Listener, error) {
+	return r.Listen(name+" "+address, "tcp", address)
+}
+
+// Check reports whether this process could take over with the valid options o.
+func (r *Reloader) Check(o config.Options) error {
+	if o.NodeID != r.previous.NodeID || filepath.Clean(o.DataDir) != filepath.Clean(r.previous.DataDir) {
+		return errors.New("a change of node_id or data_dir needs a restart")
+	}
+	for name, address := range map[string]string{
+		"grpc": o.Listen,
+		"http": o.HTTPListen,
+		"api":  o.APIListen,
+		"gate": o.Gate.Listen,
+	} {
+		if address == "" {
+			continue
+		}
+		if _, err := r.Bind(name, address); err != nil {
+			return fmt.Errorf("%w: choose another address, or restart the node if it uses that port itself", err)
+		}
+	}
+	r.Report("")
+	return nil
+}
+
+// Adopt takes over the previous process's model server, and lets that process retire. s is nil
+// unless this node starts its server. Only a gateFenced one can keep running.
+func (r *Reloader) Adopt(s *child.Child, gateFenced bool) (err error) {
+	r.server = s
+	if s != nil && r.previous.Server != nil {
+		var pipes []*os.File
+		for _, name := range serverFiles(r.previous.Server) {
+			pipes = append(pipes, r.Take(name))
+		}
+		if err := s.Adopt(r.previous.Server, pipes, gateFenced); err != nil {
+			return err
+		}
+	}
+	r.control, err = r.ListenControl()
+	if err != nil {
+		r.log.Warn("cannot open the control socket; 'hanode reload' will not work", "error", err)
+	}
+	r.TakeOver()
+	return nil
+}
+
+// Watch serves the control socket until stop is called. The returned context ends with
+// node.ErrReload when a reload has been accepted.
+func (r *Reloader) Watch(ctx context.Context, n *node.Node) (_ context.Context, stop func()) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	if r.control == nil {
+		r.Close()
+		return ctx, func() { cancel(nil) }
+	}
+	requests := make(chan reloadRequest)
+	// stop does not wait for it, because a status request may wait for a stalled disk.
+	go reload.Serve(r.control, func(req Request, respond func(Response)) {
+		if !req.Reload {
+			respond(r.status(n, req))
+			return
+		}
+		select {
+		case requests <- reloadRequest{Request: req, respond: respond}:
+		case <-ctx.Done():
+			respond(Response{Error: alreadyReloading})
+		}
+	})
+	var preparing sync.WaitGroup
+	preparing.Go(func() {
+		prepare := func(req reloadRequest) error { return r.prepare(ctx, n, req) }
+		if r.acceptReload(ctx, requests, n.ReloadRequested(), prepare) {
+			cancel(node.ErrReload)
+		}
+		if !errors.Is(context.Cause(ctx), node.ErrReload) {
+			r.Close() // a stopping node must refuse connections, not queue them
+		}
+	})
+	return ctx, func() {
+		cancel(nil)
+		_ = r.control.Close()
+		preparing.Wait()
+	}
+}
+
+// status responds to a request that asks for no reload.
+func (r *Reloader) status(n *node.Node, req Request) Response {
+	res := Response{Version: build.Version(), Pending: n.Pending(), Routes: n.RoutingTable()}
+	if r.server != nil && req.Startup {
+		res.Server = new(r.server.Startup())
+	}
+	return res
+}
+
+// acceptReload prepares one reload at a time until one succeeds, which becomes r.accepted, or ctx
+// ends. It answers every other request. own signals the node's wish to reload itself.
+func (r *Reloader) acceptReload(
+	ctx context.Context,
+	requests <-chan reloadRequest,
+	own <-chan struct{},
+	prepare func(reloadRequest) error,
+) bool {
+	for ctx.Err() == nil {
+		req := reloadRequest{
+			Request:   Request{Force: true},
+			unchanged: true,
+			respond:   func(Response) {},
+		}
+		select {
+		case req = <-requests:
+		case <-own:
+		case <-ctx.Done():
+			return false
+		}
+		prepared := make(chan error, 1)
+		go func() { prepared <- prepare(req) }()
+		err := refuseUntil(prepared, requests)
+		if err == nil {
+			r.accepted = req
+			return true
+		}
+		r.refuse(req, err)
+	}
+	return false
+}
+
+// refuseUntil refuses requests until it receives a result, which it returns.
+func refuseUntil(result <-chan error, requests <-chan reloadRequest) error {
+	for {
+		select {
+		case err := <-result:
+			return err
+		case req := <-requests:
+			req.respond(Response{Error: alreadyReloading})
+		}
+	}
+}
+
+func (r *Reloader) refuse(req reloadRequest, err error) {
+	const refused = "reload refused; the node keeps its binary and configuration"
+	r.log.Error(refused, "error", err)
+	req.respond(Response{Error: refused + "\n" + hastate.Reason(err)})
+}
+
+// prepare does the part of a reload that can be undone.
+func (r *Reloader) prepare(ctx context.Context, n *node.Node, req reloadRequest) error {
+	checker, err := r.start(ctx, req, true)
+	if err != nil {
+		return err
+	}
+	reload.Kill(checker)
+	return n.PrepareReload(ctx, req.Force)
+}
+
+func (r *Reloader) start(ctx context.Context, req reloadRequest, checkOnly bool) (*os.Process, error) {
+	h := handover{
+		CheckOnly: checkOnly,
+		NodeID:    r.options.NodeID,
+		DataDir:   r.options.DataDir,
+		Nice:      priority.Original(),
+		Server:    r.released,
+	}
+	path := r.Executable
+	timeout := openTimeout
+	if req.unchanged {
+		path = runningBinary
+		h.Options = &r.options
+	}
+	if checkOnly {
+		timeout = checkTimeout
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	if req.Env == nil && !req.unchanged {
+		req.Env = r.Environ
+	}
+	return r.Start(ctx, path, req.Env, h)
+}
+
+// Release keeps a model server running for the next process.
+func (r *Reloader) Release(s *child.Child) (err error) {
+	var pipes []*os.File
+	r.released, pipes = s.Release()
+	for i, pipe := range pipes {
+		err = errors.Join(err, r.Keep(serverFiles(r.released)[i], pipe), pipe.Close())
+	}
+	return err
+}
+
+// Replace passes a node that has handed over to a new process, and finishes the gate's requests.
+func (r *Reloader) Replace(ctx context.Context, n *node.Node) error {
+	retire, err := n.CloseForReload()
+	if err != nil {
+		r.log.Warn("error while closing the node for a reload", "error", err)
+	}
+	next, err := r.start(ctx, r.accepted, false)
+	failure := err
+	if err != nil && ctx.Err() == nil {
+		next, err = r.start(ctx, reloadRequest{unchanged: true}, false)
+	}
+	r.Close()
+	drain := func(timeout time.Duration) {
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), timeout)
+		defer cancel()
+		if err := retire(ctx, func() *gate.RoutingTable { return r.routes(ctx) }); err != nil {
+			r.log.Warn("aborting requests that began before the reload", "error", err)
+		}
+	}
+	if err != nil {
+		drain(StopDrain)
+		if ctx.Err() != nil {
+			return nil
+		}
+		return errors.Join(errors.New("the reload failed, and so did the previous configuration"), failure, err)
+	}
+	var parent *reaper.Supervisor
+	if r.IsFirst() {
+		parent = reaper.New()
+	}
+	if ctx.Err() != nil { // the signal came too early to be forwarded
+		_ = next.Signal(syscall.SIGTERM)
+	}
+	if failure != nil {
+		r.refuse(r.accepted, failure)
+	} else {
+		r.log.Info("reloaded; the previous process finishes its requests", "pid", next.Pid)
+		r.accepted.respond(Response{})
+	}
+	if parent == nil {
+		drain(retireTimeout)
+		return nil
+	}
+	var drained atomic.Bool
+	go func() {
+		drain(retireTimeout)
+		drained.Store(true)
+		debug.FreeOSMemory()
+	}()
+	return supervise(parent, r.Current, drained.Load, r.options.Gate.StopTimeout)
+}
+
+// routes returns those of the current process, or nil.
+func (r *Reloader) routes(ctx context.Context) *gate.RoutingTable {
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	var res Response
+	if reload.Call(ctx, r.PID(), Request{}, &res) != nil {
+		return nil
+	}
+	return res.Routes
+}
+
+// supervise stands in for the current process until that exits. It then waits for its own gate and
+// for other replaced processes, which may still drain.
+func supervise(parent *reaper.Supervisor, current func() int, drained func() bool, stopTimeout time.Duration) error {
+	code, err := parent.Wait(current)
+	if err != nil {
+		return err
+	}
+	if code != 0 {
+		return exit.Error(code)
+	}
+	timeout := max(StopDrain, time.Until(parent.Stopped.Add(stopTimeout)))
+	retry.PollFor(context.Background(), timeout, 10*time.Millisecond, func() bool {
+		_, err := syscall.Wait4(-1, nil, syscall.WNOHANG, nil)
+		return errors.Is(err, syscall.ECHILD) && drained()
+	})
+	return nil
+}
