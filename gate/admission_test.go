@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package gate
+package gate_test
 
 import (
 	"fmt"
@@ -12,19 +12,26 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"google.golang.org/grpc/codes"
+	healthpb "google.golang.org/grpc/health/grpc_health_v1"
+	"google.golang.org/grpc/status"
+
+	"github.com/hastate/hastate/gate"
 	"github.com/hastate/hastate/gate/internal/buffer"
+	"github.com/hastate/hastate/gate/internal/gatetest"
+	"github.com/hastate/hastate/gate/internal/protocol"
 )
 
 func TestProtect_RefusesEverySpellingOfAnAdministrativePath(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var calls atomic.Int64
-		w := newWorld(t)
-		n := w.add("n1", tell("n1", &calls), func(c *Config) {
-			c.Protect, c.AllowPaths, c.Routes = true, []string{"GET:/metrics"}, []Route{{Path: "/v1/models", Host: "strip", StripPath: true}, {Path: "/llm", StripPath: true}}
+		w := gatetest.NewWorld(t)
+		n := w.Add("n1", gatetest.Tell("n1", &calls), func(c *gate.Config) {
+			c.Protect, c.AllowPaths, c.Routes = true, []string{"GET:/metrics"}, []gate.Route{{Path: "/v1/models", Host: "strip", StripPath: true}, {Path: "/llm", StripPath: true}}
 		})
-		w.serve(n, 7)
+		w.Serve(n, 7)
 		send := func(request, host string) string {
-			return raw(t, n, request+" HTTP/1.1\r\nHost: "+host+"\r\nConnection: close\r\n\r\n")
+			return gatetest.AskRaw(t, n, request+" HTTP/1.1\r\nHost: "+host+"\r\nConnection: close\r\n\r\n")
 		}
 		for _, target := range []string{
 			"/sleep", "/SLEEP", "/%73leep", "/%2573leep", "//sleep", "/sleep/", "/./sleep", "/sleep;x", "/sleep?/v1/completions", "http://h/sleep",
@@ -48,70 +55,70 @@ func TestProtect_RefusesEverySpellingOfAnAdministrativePath(t *testing.T) {
 		call := httptest.NewRequestWithContext(t.Context(), http.MethodPost, "/inference.GRPCInferenceService/RepositoryModelUnload", nil)
 		call.ProtoMajor, call.Header["Content-Type"] = 2, []string{"application/grpc"}
 		res := httptest.NewRecorder()
-		if n.gate.ServeHTTP(res, call); res.Header().Get("Grpc-Status") != "7" {
+		if n.Gate.ServeHTTP(res, call); res.Header().Get("Grpc-Status") != "7" {
 			t.Errorf("gRPC: %v, want PERMISSION_DENIED", res.Header())
 		}
 	})
 }
 
 func TestGroupHeader_DoesNotEscapeARoute(t *testing.T) {
-	limits, fallback := &ClientLimits{Rate: "1/s"}, &Fallback{Targets: []string{FallbackStandby}}
-	s := Settings{Group: "default", Fallback: fallback, Routes: []Route{{Path: "/chat", Group: "chat", Protect: true, Clients: limits}}}
-	if r, _ := s.route("chat", "h", "/sleep"); !r.Protect || r.Clients != limits || r.Fallback != nil {
+	limits, fallback := &gate.ClientLimits{Rate: "1/s"}, &gate.Fallback{Targets: []string{gate.FallbackStandby}}
+	s := gate.Settings{Group: "default", Fallback: fallback, Routes: []gate.Route{{Path: "/chat", Group: "chat", Protect: true, Clients: limits}}}
+	if r := s.RouteFor("chat", "h", "/sleep"); !r.Protect || r.Clients != limits || r.Fallback != nil {
 		t.Errorf("named group: %+v", r)
 	}
-	if r, _ := s.route("", "h", "/sleep"); r.Protect || r.Clients != nil || r.Fallback != fallback {
+	if r := s.RouteFor("", "h", "/sleep"); r.Protect || r.Clients != nil || r.Fallback != fallback {
 		t.Errorf("default route: %+v", r)
 	}
-	twoSteps(t, tell("n1", nil), func(t *testing.T, _, entry *node) {
+	gatetest.TwoSteps(t, gatetest.Tell("n1", nil), func(t *testing.T, _, entry *gatetest.Node) {
 		t.Helper()
-		if _, text := ask(t, entry, "GET", "/", "", "X-HA-Group", "other"); text != "n1 epoch=7 group=default " {
+		if _, text := gatetest.Ask(t, entry, "GET", "/", "", "X-HA-Group", "other"); text != "n1 epoch=7 group=default " {
 			t.Errorf("the header was not ignored: %s", text)
 		}
-	}, func(c *Config) { c.IgnoreGroupHeader = true })
+	}, func(c *gate.Config) { c.IgnoreGroupHeader = true })
 }
 
 func TestClientLimits_RefuseInTheCallersFormat(t *testing.T) {
-	twoSteps(t, echo, func(t *testing.T, _, entry *node) {
+	gatetest.TwoSteps(t, gatetest.Echo, func(t *testing.T, _, entry *gatetest.Node) {
 		t.Helper()
 		for path, want := range map[string]string{
-			chatPath: `"code":"rate_limit_exceeded"`, "/v1/messages": `"type":"rate_limit_error"},"type":"error"}`, "/api/chat": `"error":"group`,
+			gatetest.ChatPath: `"code":"rate_limit_exceeded"`, "/v1/messages": `"type":"rate_limit_error"},"type":"error"}`, "/api/chat": `"error":"group`,
 		} {
-			if res, text := ask(t, entry, "POST", path, "{}", "X-Api-Key", path); res.StatusCode != http.StatusOK {
+			if res, text := gatetest.Ask(t, entry, "POST", path, "{}", "X-Api-Key", path); res.StatusCode != http.StatusOK {
 				t.Errorf("first request to %s: %s", path, text)
 			}
-			res, text := ask(t, entry, "POST", path, "{}", "X-Api-Key", path)
+			res, text := gatetest.Ask(t, entry, "POST", path, "{}", "X-Api-Key", path)
 			if after := res.Header.Get("Retry-After"); res.StatusCode != http.StatusTooManyRequests || len(after) != len("86400") || !strings.Contains(text, want) {
 				t.Errorf("second request to %s: %s, Retry-After %q, %s", path, res.Status, after, text)
 			}
 		}
-	}, func(c *Config) { c.Clients = &ClientLimits{Key: "api-key", Rate: "1/day"} })
+	}, func(c *gate.Config) { c.Clients = &gate.ClientLimits{Key: "api-key", Rate: "1/day"} })
 }
 
 func TestClientLimits_BodySize(t *testing.T) {
-	twoSteps(t, echo, func(t *testing.T, _, entry *node) {
+	gatetest.TwoSteps(t, gatetest.Echo, func(t *testing.T, _, entry *gatetest.Node) {
 		t.Helper()
 		for body, want := range map[string]string{
 			"Content-Length: 4\r\n\r\n1234": "200", "Content-Length: 5\r\n\r\n12345": "413",
 			"Transfer-Encoding: chunked\r\n\r\n4\r\n1234\r\n0\r\n\r\n": "200", "Transfer-Encoding: chunked\r\n\r\n5\r\n12345\r\n0\r\n\r\n": "413",
 		} {
-			if got := raw(t, entry, "POST / HTTP/1.1\r\nHost: h\r\nConnection: close\r\n"+body); !strings.HasPrefix(got, "HTTP/1.1 "+want) {
+			if got := gatetest.AskRaw(t, entry, "POST / HTTP/1.1\r\nHost: h\r\nConnection: close\r\n"+body); !strings.HasPrefix(got, "HTTP/1.1 "+want) {
 				t.Errorf("%q: %.40q, want %s", body, got, want)
 			}
 		}
-	}, func(c *Config) { c.Clients = &ClientLimits{BodyBytes: 4} })
+	}, func(c *gate.Config) { c.Clients = &gate.ClientLimits{BodyBytes: 4} })
 }
 
 func TestClientLimits_AFloodDuringAFailoverRefusesNoOtherClient(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const places, flood, polite = 32, 100, 5
-		w := newWorld(t)
-		n := w.add("n1", echo, func(c *Config) { c.Limits.Held, c.Clients = places, &ClientLimits{Key: "api-key"} })
+		w := gatetest.NewWorld(t)
+		n := w.Add("n1", gatetest.Echo, func(c *gate.Config) { c.Limits.Held, c.Clients = places, &gate.ClientLimits{Key: "api-key"} })
 		send := func(key string, count int) chan int {
 			codes := make(chan int, count)
 			for range count {
 				go func() {
-					if res, _, err := tryAsk(t, n, "POST", chatPath, "{}", "Authorization", "Bearer "+key); err != nil {
+					if res, _, err := gatetest.TryAsk(t, n, "POST", gatetest.ChatPath, "{}", "Authorization", "Bearer "+key); err != nil {
 						codes <- 0
 					} else {
 						codes <- res.StatusCode
@@ -121,8 +128,8 @@ func TestClientLimits_AFloodDuringAFailoverRefusesNoOtherClient(t *testing.T) {
 			return codes
 		}
 		settled := func(want int, done ...chan int) {
-			until(t, func() error {
-				got := int(n.gate.client.Held())
+			gatetest.Until(t, func() error {
+				got := int(n.Held())
 				for _, codes := range done {
 					got += len(codes)
 				}
@@ -136,7 +143,7 @@ func TestClientLimits_AFloodDuringAFailoverRefusesNoOtherClient(t *testing.T) {
 		settled(flood, flooder)
 		other := send("other", polite)
 		settled(flood+polite, flooder, other)
-		w.serve(n, 7)
+		w.Serve(n, 7)
 		for range polite {
 			if code := <-other; code != http.StatusOK {
 				t.Errorf("the well-behaved client got %d", code)
@@ -155,62 +162,128 @@ func TestClientLimits_AFloodDuringAFailoverRefusesNoOtherClient(t *testing.T) {
 func TestClientLimits_AFloodLeavesRoomInTheRetryBuffer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const flood, size = 64, 2 * buffer.SmallBody
-		w := newWorld(t)
-		n := w.add("n1", echo, func(c *Config) { c.Limits.KeptBytes, c.Clients = flood*size, &ClientLimits{} })
+		w := gatetest.NewWorld(t)
+		n := w.Add("n1", gatetest.Echo, func(c *gate.Config) { c.Limits.KeptBytes, c.Clients = flood*size, &gate.ClientLimits{} })
 		var clients sync.WaitGroup
 		for i := range int64(flood) {
-			clients.Go(func() { ask(t, n, "POST", chatPath, strings.Repeat("x", size)) })
-			until(t, func() error {
-				if n.gate.client.Held() <= i {
+			clients.Go(func() { gatetest.Ask(t, n, "POST", gatetest.ChatPath, strings.Repeat("x", size)) })
+			gatetest.Until(t, func() error {
+				if n.Held() <= i {
 					return fmt.Errorf("request %d is not held", i)
 				}
 				return nil
 			})
 		}
-		if kept := n.gate.shared.Kept.Load(); kept != flood*size/2 {
+		if kept := n.Shared.Kept.Load(); kept != flood*size/2 {
 			t.Errorf("one client has %d of %d bytes", kept, flood*size)
 		}
-		w.serve(n, 7)
+		w.Serve(n, 7)
 		clients.Wait()
 	})
 }
 
-func TestRouteOptions_AreValidated(t *testing.T) {
-	targets := func(names ...string) *Fallback { return &Fallback{Targets: names} }
-	for want, s := range map[string]Settings{
-		`route 0: unknown target "spare"`: {Routes: []Route{{Fallback: targets("spare")}}},
-		"listed twice":                    {Fallback: targets("local", "local")},
-		"at the end":                      {Fallback: targets("https://a.example", "local")},
-		"must not contain credentials":    {Fallback: targets("https://u:secret@a.example")},
-		"invalid URL":                     {Fallback: targets("ftp://a.example")},
-		"needs a URL":                     {Fallback: &Fallback{Targets: []string{"local"}, Model: "m"}},
-		"the default route: invalid rate": {Clients: &ClientLimits{Rate: "often"}},
-		"body size":                       {Clients: &ClientLimits{BodyBytes: -1}},
-		"route 0 matches every request":   {Fallback: targets("local"), Routes: []Route{{Group: "g"}}},
-		"without protect":                 {AllowPaths: []string{"/a"}},
-		"invalid path pattern":            {Protect: true, AllowPaths: []string{"a"}},
-	} {
-		if err := s.Validate(); err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "secret") {
-			t.Errorf("got %v, want %q", err, want)
-		}
-	}
-}
-
 func TestClientLimits_HealthChecksAndPreflightsUseNoRate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t)
-		n := w.add("n1", echo, func(c *Config) { c.Clients = &ClientLimits{Rate: "1/day"} })
-		w.serve(n, 7)
+		w := gatetest.NewWorld(t)
+		n := w.Add("n1", gatetest.Echo, func(c *gate.Config) { c.Clients = &gate.ClientLimits{Rate: "1/day"} })
+		w.Serve(n, 7)
 		for _, completion := range []int{http.StatusOK, http.StatusTooManyRequests} {
-			health, _ := ask(t, n, "GET", "/health", "")
-			preflight, _ := ask(t, n, "OPTIONS", chatPath, "", "Access-Control-Request-Method", "POST")
-			res, _ := ask(t, n, "POST", chatPath, "{}")
+			health, _ := gatetest.Ask(t, n, "GET", "/health", "")
+			preflight, _ := gatetest.Ask(t, n, "OPTIONS", gatetest.ChatPath, "", "Access-Control-Request-Method", "POST")
+			res, _ := gatetest.Ask(t, n, "POST", gatetest.ChatPath, "{}")
 			if health.StatusCode != http.StatusOK || preflight.StatusCode != http.StatusOK || res.StatusCode != completion {
 				t.Errorf("health check: %s, preflight: %s, completion: %s, want %d", health.Status, preflight.Status, res.Status, completion)
 			}
 		}
-		if res, _ := ask(t, n, "OPTIONS", chatPath, "{}", "Access-Control-Request-Method", "POST"); res.StatusCode != http.StatusTooManyRequests {
+		if res, _ := gatetest.Ask(t, n, "OPTIONS", gatetest.ChatPath, "{}", "Access-Control-Request-Method", "POST"); res.StatusCode != http.StatusTooManyRequests {
 			t.Errorf("a preflight with a body: %s", res.Status)
+		}
+	})
+}
+
+// Requests count as soon as the gate works on them.
+func TestRequests_CountedAtOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := gatetest.NewPausing()
+		w := gatetest.NewWorld(t)
+		n := w.Add("n1", gatetest.Echo, p.In, func(cfg *gate.Config) { cfg.Limits.Requests = 1 })
+		n.ConnectInstance(t)
+		w.Serve(n, 7)
+		first, second := gatetest.Visit(t, n), gatetest.Visit(t, n)
+		p.Next.Store(1)
+		first.Send(gatetest.RawRequest("GET", "/1", ""))
+		<-p.Here
+		second.Send(gatetest.RawRequest("GET", "/2", ""))
+		res, err := http.ReadResponse(second.Reader, nil)
+		close(p.Onward)
+		if err != nil || res.StatusCode != http.StatusServiceUnavailable {
+			t.Errorf("a request too many: %v, %v", res, err)
+		}
+		first.Receives("GET", "GET /1 0")
+	})
+}
+
+// A request is one, however many attempts it takes.
+func TestRequests_SecondAttempt(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var calls atomic.Int64
+		w := gatetest.NewWorld(t)
+		n := w.Add("n1", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if calls.Add(1) == 1 {
+				panic(http.ErrAbortHandler)
+			}
+			gatetest.Echo(w, r)
+		}), func(cfg *gate.Config) { cfg.Limits.Requests = 1 })
+		w.Serve(n, 7)
+		v := gatetest.Visit(t, n)
+		v.Send(gatetest.RawRequest("GET", "/", ""))
+		v.Receives("GET", "GET / 0")
+	})
+}
+
+// Orders to a model server, such as Demote, are not for clients; who means the API of the node learns where that is.
+func TestGate_IsNotTheAPI(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := gatetest.NewWorld(t)
+		n := w.Add("n1", gatetest.Tell("n1", nil))
+		w.Serve(n, 7)
+		conn := gatetest.DialGRPC(t, n)
+		for _, method := range []string{"/hastate.v1.InstanceService/Demote", "/hastate.v1.ClusterService/Status", "/chat/hastate.v1.InstanceService/Demote"} {
+			err := conn.Invoke(t.Context(), method, &healthpb.HealthCheckRequest{}, &healthpb.HealthCheckResponse{})
+			if status.Code(err) != codes.InvalidArgument || !strings.Contains(err.Error(), "this port is the gate") {
+				t.Errorf("%s: %v", method, err)
+			}
+			if res, text := gatetest.Ask(t, n, http.MethodPost, method, ""); res.StatusCode != http.StatusBadRequest || !strings.Contains(text, "this port is the gate") {
+				t.Errorf("%s over HTTP/1.1: %d %s", method, res.StatusCode, text)
+			}
+		}
+	})
+}
+
+func TestRequests_Limit(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := gatetest.NewWorld(t)
+		n := w.Add("n1", gatetest.Streaming(nil), func(c *gate.Config) { c.Limits.Requests = 1 })
+		w.Serve(n, 7)
+		gatetest.OpenStream(t, n)
+		if res, text := gatetest.Ask(t, n, "POST", "/", ""); res.StatusCode != 503 || !strings.Contains(text, "too many requests in progress") {
+			t.Errorf("%d %q", res.StatusCode, text)
+		}
+	})
+}
+
+func TestClientLimits_DailyQuota(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := gatetest.NewWorld(t)
+		n := w.Add("n1", gatetest.Echo, func(c *gate.Config) { c.Clients = &gate.ClientLimits{Rate: "1/day"} })
+		w.Serve(n, 7)
+		gatetest.Ask(t, n, "POST", gatetest.ChatPath, "{}")
+		res, _ := gatetest.Ask(t, n, "POST", gatetest.ChatPath, "{}", "Origin", "https://app.example.org")
+		if h := res.Header; res.StatusCode != http.StatusTooManyRequests || h.Get(protocol.HeaderShouldRetry) != "false" || h.Get("Access-Control-Allow-Origin") != "*" {
+			t.Errorf("%d %v", res.StatusCode, h)
+		}
+		if res, _ := gatetest.Ask(t, n, "GET", "/v1/models", ""); res.StatusCode != http.StatusOK {
+			t.Errorf("listing models: %d", res.StatusCode)
 		}
 	})
 }

@@ -1,68 +1,52 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package gate
+package gate_test
 
 import (
 	"fmt"
+	"io"
 	"net/http"
-	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 	"testing/synctest"
 
+	"github.com/hastate/hastate/gate"
+	"github.com/hastate/hastate/gate/internal/gatetest"
 	"github.com/hastate/hastate/gate/internal/protocol"
 )
-
-func withKeys(t *testing.T) func(*Config) {
-	t.Helper()
-	path := filepath.Join(t.TempDir(), "keys")
-	if err := os.WriteFile(path, []byte("web: k1\nweb: k2\nci: k3\n"), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	return func(c *Config) {
-		var err error
-		if c.APIKeys, err = OpenAPIKeys(path); err != nil {
-			t.Fatal(err)
-		}
-		for i := range c.Instances {
-			c.Instances[i].Authorization = func() string { return "Bearer server" }
-		}
-	}
-}
 
 func TestAPIKeys(t *testing.T) {
 	server := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		fmt.Fprintf(w, "[%s|%s|%s]", r.Header.Get("Authorization"), r.Header.Get("X-Api-Key"), r.Header.Get(protocol.HeaderClient))
 	})
-	twoSteps(t, server, func(t *testing.T, _, entry *node) { //nolint:thelper // the body of the test
+	gatetest.TwoSteps(t, server, func(t *testing.T, _, entry *gatetest.Node) { //nolint:thelper // the body of the test
 		for _, c := range []struct {
 			method, path, header, value, want string
 			status                            int
 		}{
-			{"POST", chatPath, "Authorization", "bearer k1", "[Bearer server||web]", 200},
-			{"POST", chatPath, "Authorization", "Bearer k2", "rate_limit", 429},
+			{"POST", gatetest.ChatPath, "Authorization", "bearer k1", "[Bearer server||web]", 200},
+			{"POST", gatetest.ChatPath, "Authorization", "Bearer k2", "rate_limit", 429},
 			{"POST", "/v1/messages", "X-Api-Key", "k3", "[Bearer server||ci]", 200},
 			{"POST", "/v1/messages", "X-Api-Key", "k4", "authentication_error", 401},
-			{"POST", chatPath, "Authorization", "Bearer server", "invalid_api_key", 401},
+			{"POST", gatetest.ChatPath, "Authorization", "Bearer server", "invalid_api_key", 401},
 			{"GET", "/v1/models", protocol.HeaderClient, "web", "invalid_api_key", 401},
 			{"GET", "/health", protocol.HeaderClient, "web", "[||]", 200},
-			{"OPTIONS", chatPath, "Access-Control-Request-Method", "POST", "[||]", 200},
+			{"OPTIONS", gatetest.ChatPath, "Access-Control-Request-Method", "POST", "[||]", 200},
 		} {
-			if res, text := ask(t, entry, c.method, c.path, "", c.header, c.value); res.StatusCode != c.status || !strings.Contains(text, c.want) {
+			if res, text := gatetest.Ask(t, entry, c.method, c.path, "", c.header, c.value); res.StatusCode != c.status || !strings.Contains(text, c.want) {
 				t.Errorf("%v: %d %s", c, res.StatusCode, text)
 			}
 		}
-	}, withKeys(t), func(c *Config) { c.Clients = &ClientLimits{Rate: "1/day"} })
+	}, gatetest.WithKeys(t), func(c *gate.Config) { c.Clients = &gate.ClientLimits{Rate: "1/day"} })
 }
 
 func TestAPIKeys_PrecedeHoldingAndFallback(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t)
-		url := w.add("n2", echo).instance.URL
-		entry := w.add("n1", nil, withKeys(t), func(c *Config) { c.Fallback = &Fallback{Targets: []string{url}} })
+		w := gatetest.NewWorld(t)
+		url := w.Add("n2", gatetest.Echo).Instance.URL
+		entry := w.Add("n1", nil, gatetest.WithKeys(t), func(c *gate.Config) { c.Fallback = &gate.Fallback{Targets: []string{url}} })
 		for key, want := range map[string]int{"k1": 200, "wrong": 401} {
-			if res, text := ask(t, entry, "POST", chatPath, "{}", "X-Api-Key", key); res.StatusCode != want {
+			if res, text := gatetest.Ask(t, entry, "POST", gatetest.ChatPath, "{}", "X-Api-Key", key); res.StatusCode != want {
 				t.Errorf("%s: %d %s", key, res.StatusCode, text)
 			}
 		}
@@ -75,22 +59,42 @@ func TestProtect_UnguardedAndDeniedPaths(t *testing.T) {
 			w.WriteHeader(http.StatusUnauthorized)
 		}
 	})
-	twoSteps(t, vllm, func(t *testing.T, _, entry *node) { //nolint:thelper // the body of the test
+	gatetest.TwoSteps(t, vllm, func(t *testing.T, _, entry *gatetest.Node) { //nolint:thelper // the body of the test
 		for request, want := range map[string]int{"/invocations key": 200, "/invocations no": 401, "/score no": 401, "/v2/embed key": 200, "/pooling key": 403} {
 			path, key, _ := strings.Cut(request, " ")
-			if res, text := ask(t, entry, "POST", path, "{}", "Authorization", "Bearer "+key); res.StatusCode != want {
+			if res, text := gatetest.Ask(t, entry, "POST", path, "{}", "Authorization", "Bearer "+key); res.StatusCode != want {
 				t.Errorf("%s: %d %s", request, res.StatusCode, text)
 			}
 		}
-	}, func(c *Config) { c.Protect, c.DenyPaths = true, []string{"/pooling"} })
+	}, func(c *gate.Config) { c.Protect, c.DenyPaths = true, []string{"/pooling"} })
 }
 
 func TestProtect_DenyListAlone(t *testing.T) {
-	twoSteps(t, echo, func(t *testing.T, _, entry *node) { //nolint:thelper // the body of the test
+	gatetest.TwoSteps(t, gatetest.Echo, func(t *testing.T, _, entry *gatetest.Node) { //nolint:thelper // the body of the test
 		for path, want := range map[string]int{"/app/run": 200, "/sleep": 403, "/sleep/": 403, "/a/../sleep": 403, "/%73leep": 403} {
-			if res, text := ask(t, entry, "POST", path, "{}"); res.StatusCode != want {
+			if res, text := gatetest.Ask(t, entry, "POST", path, "{}"); res.StatusCode != want {
 				t.Errorf("%s: %d %s", path, res.StatusCode, text)
 			}
 		}
-	}, func(c *Config) { c.Protect, c.AllowPaths, c.DenyPaths = true, []string{"/**"}, []string{"/sleep"} })
+	}, func(c *gate.Config) { c.Protect, c.AllowPaths, c.DenyPaths = true, []string{"/**"}, []string{"/sleep"} })
+}
+
+func TestAPIKeys_WebPageNeedsNone(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		server := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { _, _ = io.WriteString(w, r.Header.Get("Authorization")) })
+		for kind, pageStatus := range map[string]int{"llamacpp": 200, "vllm": 401, "": 401} {
+			w := gatetest.NewWorld(t)
+			w.Serve(w.Add("n1", server, gatetest.WithKeys(t)), 7)
+			entry := w.Add("n2", nil, gatetest.WithKeys(t), gatetest.OfKind(kind))
+			for request, want := range map[string]int{
+				"GET /": pageStatus, "GET /bundle.js?v=1": pageStatus, "GET /_app/immutable/bundle.1.js": pageStatus,
+				"GET /props": 401, "GET /_app/../props": 401, "GET /_app/%2e%2e/props": 401, "POST /": 401, "POST " + gatetest.ChatPath: 401,
+			} {
+				method, path, _ := strings.Cut(request, " ")
+				if res, text := gatetest.Ask(t, entry, method, path, ""); res.StatusCode != want || want == 200 && text != "" {
+					t.Errorf("%s, %s: got %d %q, want %d and no key at the server", kind, request, res.StatusCode, text, want)
+				}
+			}
+		}
+	})
 }

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package gate
+package gate_test
 
 import (
 	"bytes"
@@ -13,6 +13,10 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/hastate/hastate/gate"
+	"github.com/hastate/hastate/gate/internal/gatetest"
+	"github.com/hastate/hastate/internal/testutil/metrictest"
 )
 
 func TestAppGate_RoutesWaitingRequestsAgain(t *testing.T) {
@@ -33,33 +37,33 @@ func TestAppGate_RoutesWaitingRequestsAgain(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				w, routes := newWorld(t), []Route{{Model: "chat", Group: "new", ServedModel: "new-model"}}
-				n := w.add("n1", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				w, routes := gatetest.NewWorld(t), []gate.Route{{Model: "chat", Group: "new", ServedModel: "new-model"}}
+				n := w.Add("n1", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 					body, _ := io.ReadAll(r.Body)
 					_, _ = fmt.Fprintf(w, "got %s", body)
-				}), func(c *Config) { c.Routes, c.Instances[0].Group = routes, "new" })
-				w.serve(n, 1)
-				table := func(routes []Route) *AppTable {
-					return (&AppTable{Node: n.id, Quorum: true, Settings: Settings{Routes: routes, Limits: Limits{HoldTime: time.Hour}}, RoutingTable: RoutingTable{
-						Groups: map[string]GroupRouting{"old": {Primary: Primary{Exists: true}}, "new": {Primary: Primary{Exists: true, Node: n.id, Epoch: 1}}},
-						Peers:  map[string]Peer{n.id: {Address: n.address, Pass: n.gate.Pass()}},
+				}), func(c *gate.Config) { c.Routes, c.Instances[0].Group = routes, "new" })
+				w.Serve(n, 1)
+				table := func(routes []gate.Route) *gate.AppTable {
+					return (&gate.AppTable{Node: n.ID, Quorum: true, Settings: gate.Settings{Routes: routes, Limits: gate.Limits{HoldTime: time.Hour}}, RoutingTable: gate.RoutingTable{
+						Groups: map[string]gate.GroupRouting{"old": {Primary: gate.Primary{Exists: true}}, "new": {Primary: gate.Primary{Exists: true, Node: n.ID, Epoch: 1}}},
+						Peers:  map[string]gate.Peer{n.ID: {Address: n.Address, Pass: n.Gate.Pass()}},
 					}}).WithPasses("laptop", time.Now().Add(time.Hour))
 				}
 				app, address := runAppGate(t)
-				if err := app.Follow(table([]Route{{Model: "chat", Group: "old", ServedModel: c.alias}})); err != nil {
+				if err := app.Follow(table([]gate.Route{{Model: "chat", Group: "old", ServedModel: c.alias}})); err != nil {
 					t.Fatal(err)
 				}
-				old := app.current.Load()
+				old := app.Current()
 				if c.lookedUp {
-					old.lookups.set(lookupKey{"old", "chat"}, false)
+					old.RememberAlias("old", "chat")
 				}
 				response := make(chan string, 1)
 				go func() {
-					_, text, err := tryAsk(t, &node{address: address}, "POST", "/v1/completions", c.body, "Content-Type", "application/json", "Content-Encoding", c.encoding)
+					_, text, err := gatetest.TryAsk(t, &gatetest.Node{Address: address}, "POST", "/v1/completions", c.body, "Content-Type", "application/json", "Content-Encoding", c.encoding)
 					response <- fmt.Sprint(text, err)
 				}()
-				until(t, func() error {
-					if old.requests.Load() == 0 || (c.alias == "" || c.lookedUp) && old.client.Held() == 0 {
+				gatetest.Until(t, func() error {
+					if gauge(t, old, "requests") == 0 || (c.alias == "" || c.lookedUp) && gauge(t, old, "held_requests") == 0 {
 						return io.ErrNoProgress
 					}
 					return nil
@@ -70,8 +74,8 @@ func TestAppGate_RoutesWaitingRequestsAgain(t *testing.T) {
 				if got := <-response; !strings.HasPrefix(got, `got {"model":"new-model","prompt":"p"}`) {
 					t.Errorf("the client has %s", got)
 				}
-				until(t, func() error {
-					if left := old.requests.Load() + old.client.Held() + old.shared.Kept.Load(); left != 0 {
+				gatetest.Until(t, func() error {
+					if left := gauge(t, old, "requests") + gauge(t, old, "held_requests") + gauge(t, old, "kept_bytes"); left != 0 {
 						return fmt.Errorf("the old gate still counts %d requests or bytes", left)
 					}
 					return nil
@@ -81,16 +85,26 @@ func TestAppGate_RoutesWaitingRequestsAgain(t *testing.T) {
 	}
 }
 
-func runAppGate(t *testing.T) (app *AppGate, address string) {
+func runAppGate(t *testing.T) (app *gate.AppGate, address string) {
 	t.Helper()
-	app, err := NewAppGate(AppConfig{ID: "app"})
+	app, err := gate.NewAppGate(gate.AppConfig{ID: "app"})
 	if err != nil {
 		t.Fatal(err)
 	}
-	l := listen(t)
+	l := gatetest.Listen(t)
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
 	go func() { done <- app.Run(ctx, l) }()
 	t.Cleanup(func() { cancel(); <-done })
 	return app, l.Addr().String()
+}
+
+// gauge reads one of a gate's gauges that has no labels.
+func gauge(t *testing.T, g *gate.Gate, name string) int64 {
+	t.Helper()
+	value, ok := metrictest.Scrape(t, g.Collectors()...)["hastate_gate_"+name]
+	if !ok {
+		t.Fatalf("the gate has no gauge %s", name)
+	}
+	return int64(value)
 }

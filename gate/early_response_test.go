@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package gate
+package gate_test
 
 import (
 	"context"
@@ -15,6 +15,9 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/hastate/hastate/gate"
+	"github.com/hastate/hastate/gate/internal/gatetest"
 )
 
 // stalled is a connection that takes the beginning of a request, and no more until it is closed.
@@ -45,15 +48,15 @@ func (c *stalled) Close() error {
 func TestEarlyAnswer_NextRequest(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		full := make(chan struct{})
-		w := newWorld(t)
-		n := w.add("n1", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w := gatetest.NewWorld(t)
+		n := w.Add("n1", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			if r.URL.Path == "/early" {
 				<-full
 				w.Header().Set("Connection", "close") // else net/http reads the rest first
 			}
 			_, _ = io.WriteString(w, "ok")
 		}))
-		transport, first := n.gate.server.Transports.HTTP1.Transport, true
+		transport, first := n.ServerSide.Transports.HTTP1.Transport, true
 		dial := transport.DialContext
 		transport.DialContext = func(ctx context.Context, network, address string) (net.Conn, error) {
 			conn, err := dial(ctx, network, address)
@@ -64,14 +67,14 @@ func TestEarlyAnswer_NextRequest(t *testing.T) {
 			closed := make(chan struct{})
 			return &stalled{Conn: conn, full: full, closed: closed, close: sync.OnceFunc(func() { close(closed) })}, nil
 		}
-		w.serve(n, 7)
-		v := visit(t, n)
+		w.Serve(n, 7)
+		v := gatetest.Visit(t, n)
 		const size, rest = 20000, 100
-		v.send("POST /early HTTP/1.1\r\nHost: h\r\nTE: trailers\r\nContent-Length: 20000\r\n\r\n" + strings.Repeat("x", size-rest))
-		res := v.receives("POST", "ok")
+		v.Send("POST /early HTTP/1.1\r\nHost: h\r\nTE: trailers\r\nContent-Length: 20000\r\n\r\n" + strings.Repeat("x", size-rest))
+		res := v.Receives("POST", "ok")
 		// It comes when the handler is over, or is refused.
-		_, _ = io.WriteString(v.conn, strings.Repeat("x", rest)+"POST /next HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n0\r\n\r\n")
-		if more, _ := io.ReadAll(v.in); !res.Close || len(more) > 0 {
+		_, _ = io.WriteString(v.Conn, strings.Repeat("x", rest)+"POST /next HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n0\r\n\r\n")
+		if more, _ := io.ReadAll(v.Reader); !res.Close || len(more) > 0 {
 			t.Errorf("the client may send more: %v, and gets %q", res.Header, more)
 		}
 	})
@@ -80,17 +83,17 @@ func TestEarlyAnswer_NextRequest(t *testing.T) {
 // A client that has its answer, and never sends the rest of its request, does not keep the connection.
 func TestEarlyAnswer_RestNeverComes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t)
-		n := w.add("n1", http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w := gatetest.NewWorld(t)
+		n := w.Add("n1", http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 			w.Header().Set("Connection", "close")
 			_, _ = io.WriteString(w, "ok")
-		}), func(cfg *Config) { cfg.Limits.Slow = 100 * time.Millisecond })
-		w.serve(n, 7)
+		}), func(cfg *gate.Config) { cfg.Limits.Slow = 100 * time.Millisecond })
+		w.Serve(n, 7)
 		for _, odd := range []string{"", "TE: trailers\r\n"} { // by one way to net/http, and the other
-			v := visit(t, n)
-			v.send("POST / HTTP/1.1\r\nHost: h\r\n" + odd + "Content-Length: 20000\r\n\r\nx")
-			v.receives("POST", "ok")
-			if _, err := v.in.ReadByte(); os.IsTimeout(err) {
+			v := gatetest.Visit(t, n)
+			v.Send("POST / HTTP/1.1\r\nHost: h\r\n" + odd + "Content-Length: 20000\r\n\r\nx")
+			v.Receives("POST", "ok")
+			if _, err := v.Reader.ReadByte(); os.IsTimeout(err) {
 				t.Errorf("after %q the gate waits on", odd)
 			}
 		}
@@ -114,19 +117,19 @@ func TestEarlyAnswer_ReachesUploader(t *testing.T) {
 			_, _ = io.Copy(io.Discard, buffered)
 		}
 	})
-	w := newWorld(t)
-	primary := w.add("n1", server)
-	w.serve(primary, 7)
+	w := gatetest.NewWorld(t)
+	primary := w.Add("n1", server)
+	w.Serve(primary, 7)
 	var clients sync.WaitGroup
 	defer clients.Wait()
-	for _, entry := range []*node{primary, w.add("n2", nil)} {
-		for path, want := range map[string]int{"/discards": 401, "/resets": 401, ownAPI + "Refused": 400} {
-			v := visit(t, entry)
+	for _, entry := range []*gatetest.Node{primary, w.Add("n2", nil)} {
+		for path, want := range map[string]int{"/discards": 401, "/resets": 401, gate.OwnAPI + "Refused": 400} {
+			v := gatetest.Visit(t, entry)
 			clients.Go(func() {
-				_, sendErr := io.Copy(v.conn, io.MultiReader(
+				_, sendErr := io.Copy(v.Conn, io.MultiReader(
 					strings.NewReader(fmt.Sprintf("POST %s HTTP/1.1\r\nHost: h\r\nContent-Length: %d\r\n\r\n", path, len(upload))), strings.NewReader(upload)))
-				if res, err := http.ReadResponse(v.in, nil); sendErr != nil || err != nil || res.StatusCode != want {
-					t.Errorf("%s through %s: sending: %v; response: %v, %v", path, entry.id, sendErr, res, err)
+				if res, err := http.ReadResponse(v.Reader, nil); sendErr != nil || err != nil || res.StatusCode != want {
+					t.Errorf("%s through %s: sending: %v; response: %v, %v", path, entry.ID, sendErr, res, err)
 				}
 			})
 		}

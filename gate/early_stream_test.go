@@ -25,7 +25,7 @@ func TestLateError_KeepsShouldRetry(t *testing.T) {
 	} {
 		client := httptest.NewRecorder()
 		client.Header().Set(protocol.HeaderShouldRetry, c.header)
-		w := newReply(client, httptest.NewRequestWithContext(t.Context(), http.MethodPost, chatPath, nil), newWorld(t).add("n1", nil).gate)
+		w := newReply(client, httptest.NewRequestWithContext(t.Context(), http.MethodPost, "/v1/chat/completions", nil), newIdleGate(t, Config{}))
 		w.early = &earlyStream{body: []byte(`{"error":{"message":"the reason"}}`)}
 		w.lateHeader(c.status)
 		w.reportLateError(dialect.Chat)

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package gate
+package gate_test
 
 import (
 	"io"
@@ -13,13 +13,16 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/health"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
+
+	"github.com/hastate/hastate/gate"
+	"github.com/hastate/hastate/gate/internal/gatetest"
 )
 
 func TestGRPCAddress(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		http1 := newServer(t, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "over HTTP") }))
+		http1 := gatetest.NewServer(t, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "over HTTP") }))
 		defer http1.Close()
-		listener := listen(t)
+		listener := gatetest.Listen(t)
 		server := grpc.NewServer()
 		healthpb.RegisterHealthServer(server, health.NewServer())
 		go func() { _ = server.Serve(listener) }()
@@ -30,19 +33,19 @@ func TestGRPCAddress(t *testing.T) {
 			"":                       "did not respond to gRPC on this port: check --instance-grpc-address",
 			"127.0.0.1:1":            "accepts no connections on its gRPC port",
 		} {
-			w := newWorld(t)
-			w.serve(w.add("n1", http.NotFoundHandler(), func(c *Config) {
+			w := gatetest.NewWorld(t)
+			w.Serve(w.Add("n1", http.NotFoundHandler(), func(c *gate.Config) {
 				c.Instances[0].Address, c.Instances[0].GRPCAddress = http1.Listener.Addr().String(), address
 			}), 7)
-			entry := w.add("n2", nil, func(c *Config) {
+			entry := w.Add("n2", nil, func(c *gate.Config) {
 				if wantError != "" {
 					c.Limits.HoldTime = time.Second
 				}
 			})
-			if _, got, err := tryAsk(t, entry, "GET", "/", ""); got != "over HTTP" {
+			if _, got, err := gatetest.TryAsk(t, entry, "GET", "/", ""); got != "over HTTP" {
 				t.Errorf("gRPC address %q: HTTP got %q, %v", address, got, err)
 			}
-			_, err := grpcClient(t, entry).Check(t.Context(), &healthpb.HealthCheckRequest{})
+			_, err := gatetest.HealthClient(t, entry).Check(t.Context(), &healthpb.HealthCheckRequest{})
 			if (err == nil) != (wantError == "") || err != nil && !strings.Contains(err.Error(), wantError) {
 				t.Errorf("gRPC address %q: got %v, want %q", address, err, wantError)
 			}

@@ -1,17 +1,21 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package gate
+package gate_test
 
 import (
 	"fmt"
+	"log/slog"
 	"net/http"
 	"net/netip"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"testing/synctest"
 
+	"github.com/hastate/hastate/gate"
+	"github.com/hastate/hastate/gate/internal/gatetest"
 	"github.com/hastate/hastate/gate/internal/protocol"
-	"github.com/hastate/hastate/gate/resume"
 )
 
 // echoHeaders responds with the Host and the named headers of the request, separated by '|'.
@@ -39,18 +43,18 @@ func TestTrustedProxies(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				trust := func(cfg *Config) {
+				trust := func(cfg *gate.Config) {
 					if c.trusted != "" {
 						cfg.TrustedProxies = []netip.Prefix{netip.MustParsePrefix(c.trusted)}
 					}
 				}
-				w := newWorld(t)
-				primary := w.add("n1", echoHeaders("X-Forwarded-For", "X-Forwarded-Proto", "X-Forwarded-Host", "X-Forwarded-Port", "Forwarded"), trust)
-				w.serve(primary, 7)
-				for _, n := range []*node{primary, w.add("n2", nil, trust)} {
-					want := strings.ReplaceAll("GATE|"+c.want, "GATE", n.address)
-					if _, got := ask(t, n, "GET", "/", "", c.headers...); got != want {
-						t.Errorf("through %s: got %q, want %q", n.id, got, want)
+				w := gatetest.NewWorld(t)
+				primary := w.Add("n1", echoHeaders("X-Forwarded-For", "X-Forwarded-Proto", "X-Forwarded-Host", "X-Forwarded-Port", "Forwarded"), trust)
+				w.Serve(primary, 7)
+				for _, n := range []*gatetest.Node{primary, w.Add("n2", nil, trust)} {
+					want := strings.ReplaceAll("GATE|"+c.want, "GATE", n.Address)
+					if _, got := gatetest.Ask(t, n, "GET", "/", "", c.headers...); got != want {
+						t.Errorf("through %s: got %q, want %q", n.ID, got, want)
 					}
 				}
 			})
@@ -59,28 +63,28 @@ func TestTrustedProxies(t *testing.T) {
 }
 
 func TestRewriteHost(t *testing.T) {
-	none, setting := func(*Config) {}, func(cfg *Config) { cfg.RewriteHost = true }
+	none, setting := func(*gate.Config) {}, func(cfg *gate.Config) { cfg.RewriteHost = true }
 	for _, c := range []struct {
 		name           string
-		primary, entry func(*Config)
+		primary, entry func(*gate.Config)
 		rewritten      bool
 	}{
 		{"off", none, none, false},
 		{"at the primary's gate", setting, none, true},
 		{"at the entry gate", none, setting, true},
-		{"for the instance", func(cfg *Config) { cfg.Instances[0].RewriteHost = true }, none, true},
+		{"for the instance", func(cfg *gate.Config) { cfg.Instances[0].RewriteHost = true }, none, true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				w := newWorld(t)
-				primary, entry := w.add("n1", echoHeaders("X-Forwarded-Host", protocol.HeaderRewriteHost), c.primary), w.add("n2", nil, c.entry)
-				w.serve(primary, 7)
-				host := entry.address
+				w := gatetest.NewWorld(t)
+				primary, entry := w.Add("n1", echoHeaders("X-Forwarded-Host", protocol.HeaderRewriteHost), c.primary), w.Add("n2", nil, c.entry)
+				w.Serve(primary, 7)
+				host := entry.Address
 				if c.rewritten {
-					host = primary.instance.Listener.Addr().String()
+					host = primary.Instance.Listener.Addr().String()
 				}
-				if _, got := ask(t, entry, "GET", "/", "", protocol.HeaderRewriteHost, "1"); got != host+"|"+entry.address+"|" {
-					t.Errorf("got %q, want Host %s and X-Forwarded-Host %s", got, host, entry.address)
+				if _, got := gatetest.Ask(t, entry, "GET", "/", "", protocol.HeaderRewriteHost, "1"); got != host+"|"+entry.Address+"|" {
+					t.Errorf("got %q, want Host %s and X-Forwarded-Host %s", got, host, entry.Address)
 				}
 			})
 		})
@@ -90,39 +94,88 @@ func TestRewriteHost(t *testing.T) {
 // TestRewriteHost_SameOrigin: with another Host the server would refuse the request as cross-origin.
 func TestRewriteHost_SameOrigin(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t)
-		primary := w.add("n1", echoHeaders("Origin"), func(cfg *Config) { cfg.Instances[0].RewriteHost = true })
-		entry := w.add("n2", nil)
-		w.serve(primary, 7)
+		w := gatetest.NewWorld(t)
+		primary := w.Add("n1", echoHeaders("Origin"), func(cfg *gate.Config) { cfg.Instances[0].RewriteHost = true })
+		entry := w.Add("n2", nil)
+		w.Serve(primary, 7)
 		for origin, host := range map[string]string{
-			"http://" + entry.address: entry.address,
-			"http://app.example.org":  primary.instance.Listener.Addr().String(),
+			"http://" + entry.Address: entry.Address,
+			"http://app.example.org":  primary.Instance.Listener.Addr().String(),
 		} {
-			if _, got := ask(t, entry, "GET", "/", "", "Origin", origin); got != host+"|"+origin {
+			if _, got := gatetest.Ask(t, entry, "GET", "/", "", "Origin", origin); got != host+"|"+origin {
 				t.Errorf("got %q, want Host %s and Origin %s", got, host, origin)
 			}
 		}
 	})
 }
 
-func TestSettings_DefaultResume(t *testing.T) {
-	s := Settings{Resume: resume.Same}
-	if got, _ := s.route("", "h", "/"); got.Resume != resume.Same {
-		t.Errorf("without routes: %q", got.Resume)
-	}
-	s.Routes = []Route{{Path: "/own", Resume: resume.Any}, {Path: "/unset"}}
-	for path, want := range map[string]resume.Mode{"/own": resume.Any, "/unset": resume.Same, "/other": resume.Same} {
-		if got, _ := s.route("", "h", path); got.Resume != want {
-			t.Errorf("%s: got %q, want %q", path, got.Resume, want)
+func TestRequestID(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		log, err := os.Create(filepath.Join(t.TempDir(), "log"))
+		if err != nil {
+			t.Fatal(err)
 		}
-	}
+		t.Cleanup(func() { _ = log.Close() })
+		logged := func(c *gate.Config) {
+			c.AccessLog, c.Protect, c.Logger = true, true, slog.New(slog.NewTextHandler(log, nil))
+		}
+		w := gatetest.NewWorld(t)
+		w.Serve(w.Add("n1", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if r.URL.Path == "/version" {
+				w.Header().Set(protocol.HeaderPublicID, "from-server")
+			}
+		}), logged), 7)
+		entry := w.Add("n2", nil, logged)
+		for _, c := range []struct {
+			path, sent, want string
+			gates            int64
+		}{
+			{"/health", "", "req_", 2},
+			{"/health", "from-client", "from-client", 2},
+			{"/version", "other", "from-server", 2},
+			{"/health", "two words", "req_", 2},
+			{"/health", strings.Repeat("x", gate.MaxRequestID+1), "req_", 2},
+			{"/refused", "", "req_", 1},
+		} {
+			res, _ := gatetest.Ask(t, entry, "GET", c.path, "", protocol.HeaderPublicID, c.sent)
+			ids := res.Header.Values(protocol.HeaderPublicID)
+			if len(ids) != 1 || !strings.HasPrefix(ids[0], c.want) {
+				t.Fatalf("%+v: got %q", c, ids)
+			}
+			gatetest.Until(t, gatetest.Equals("log lines with "+ids[0], func() int64 {
+				text, _ := os.ReadFile(log.Name())
+				return int64(strings.Count(string(text), "request_id="+ids[0]+" "))
+			}, c.gates))
+		}
+	})
 }
 
-func TestSettings_InvalidOptions(t *testing.T) {
-	err := Settings{Resume: "often", TrustedProxies: []netip.Prefix{{}}}.Validate()
-	for _, want := range []string{`resume mode "often"`, "trusted proxy 0"} {
-		if !strings.Contains(fmt.Sprint(err), want) {
-			t.Errorf("%v does not mention %s", err, want)
+// Nobody but a gate can say what X-HA- headers say.
+func TestStrangers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := gatetest.NewWorld(t)
+		shown := make(chan http.Header, 1)
+		n := w.Add("n1", http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { shown <- r.Header }))
+		entry := w.Add("n2", nil)
+		w.Serve(n, 7)
+		for _, at := range []*gatetest.Node{n, entry} {
+			if res, text := gatetest.Ask(t, at, "GET", "/", "", "X-HA-Epoch", "8", "X_HA_Epoch", "8", "x-ha-other", "1", "X-Forwarded-Proto", "gopher", "X-Forwarded-For", "1.2.3.4"); res.StatusCode != http.StatusOK {
+				t.Fatalf("%d %q", res.StatusCode, text)
+			}
+			h := <-shown
+			for name, values := range h {
+				if protocol.IsGateHeader(name) && name != protocol.HeaderEpoch && name != protocol.HeaderGroup && name != protocol.HeaderRequestID || len(values) != 1 {
+					t.Errorf("the instance is shown %s: %q", name, values)
+				}
+			}
+			if h.Get(protocol.HeaderEpoch) != "7" || h.Get("X-Forwarded-Proto") != "http" || h.Get("X-Forwarded-For") != "1.2.3.4, 127.0.0.1" || h.Get("X-Forwarded-Host") != at.Address {
+				t.Errorf("the instance is shown %v", h)
+			}
 		}
-	}
+		// With a wrong pass nothing is believed, and nothing done.
+		res, _ := gatetest.Ask(t, n, "GET", "/", "", "X-HA-Pass", "guess", "X-HA-Epoch", "7", "X-HA-Group", "default")
+		if res.Header.Get(protocol.HeaderOutcome) != protocol.OutcomeNotStarted || len(shown) != 0 {
+			t.Errorf("a wrong pass: %d %v", res.StatusCode, res.Header)
+		}
+	})
 }

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package gate
+package gate_test
 
 import (
 	"bytes"
@@ -18,7 +18,8 @@ import (
 
 	"github.com/klauspost/compress/zstd"
 
-	"github.com/hastate/hastate/client"
+	"github.com/hastate/hastate/gate"
+	"github.com/hastate/hastate/gate/internal/gatetest"
 	"github.com/hastate/hastate/gate/internal/jsonscan"
 	"github.com/hastate/hastate/gate/internal/protocol"
 )
@@ -50,19 +51,6 @@ var describeRequest = http.HandlerFunc(func(w http.ResponseWriter, r *http.Reque
 	}
 })
 
-// withStore makes the default route store responses. The store is unreachable, which only requests that use it notice.
-func withStore(t testing.TB) func(*Config) {
-	t.Helper()
-	return func(c *Config) {
-		var err error
-		if c.Client, err = client.Dial(client.Options{Endpoints: []string{quietAddress}}); err != nil {
-			t.Fatal(err)
-		}
-		c.StoreResponses = true
-		t.Cleanup(func() { c.Client.Close() })
-	}
-}
-
 func TestInspect_GateAndServerAgreeOnTheModel(t *testing.T) {
 	const large, limit = `{"model":"large"}`, 200_000
 	pad := `"x":"` + strings.Repeat("x", 2*limit) + `"`
@@ -70,7 +58,7 @@ func TestInspect_GateAndServerAgreeOnTheModel(t *testing.T) {
 		return "--b\r\nContent-Disposition: form-data; name=\"model\"\r\n\r\n" + model + "\r\n"
 	}
 	const form, encoding = "Content-Type:multipart/form-data; boundary=b", "Content-Encoding:"
-	twoSteps(t, describeRequest, func(t *testing.T, _, entry *node) { //nolint:thelper // the body of the test
+	gatetest.TwoSteps(t, describeRequest, func(t *testing.T, _, entry *gatetest.Node) { //nolint:thelper // the body of the test
 		for name, c := range map[string]struct{ header, body, want string }{
 			"gzip":                   {encoding + "gzip", compress("gzip", large), "200 group=b encoding= bytes=17"},
 			"deflate":                {encoding + "deflate", compress("deflate", large), "200 group=b encoding= bytes=17"},
@@ -106,15 +94,15 @@ func TestInspect_GateAndServerAgreeOnTheModel(t *testing.T) {
 			if c.header != "" {
 				header = strings.SplitN(c.header, ":", 2)
 			}
-			if res, text := ask(t, entry, "POST", chatPath, c.body, header...); fmt.Sprint(res.StatusCode) != status || !strings.Contains(text, want) {
+			if res, text := gatetest.Ask(t, entry, "POST", gatetest.ChatPath, c.body, header...); fmt.Sprint(res.StatusCode) != status || !strings.Contains(text, want) {
 				t.Errorf("%s: %d %s, want %s", name, res.StatusCode, text, c.want)
 			}
 		}
-		if res, text := ask(t, entry, "GET", "/v1/realtime?model=small&model=large", ""); res.StatusCode != http.StatusBadRequest {
+		if res, text := gatetest.Ask(t, entry, "GET", "/v1/realtime?model=small&model=large", ""); res.StatusCode != http.StatusBadRequest {
 			t.Errorf("twice in a query: %d %s", res.StatusCode, text)
 		}
-	}, func(c *Config) {
-		c.Routes, c.Limits.KeptBody = []Route{{Model: "small", Group: "default"}, {Model: "large", Group: "b"}}, limit
+	}, func(c *gate.Config) {
+		c.Routes, c.Limits.KeptBody = []gate.Route{{Model: "small", Group: "default"}, {Model: "large", Group: "b"}}, limit
 		c.Group = "default"
 		for _, in := range c.Instances {
 			in.Group = "b"
@@ -125,8 +113,8 @@ func TestInspect_GateAndServerAgreeOnTheModel(t *testing.T) {
 
 func TestInspect_UnreadableBodyGoesToThePrimaryUnchanged(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		nodes := newPool(t, BalanceSpread, func(_ string, w http.ResponseWriter, r *http.Request) { describeRequest(w, r) })
-		res, text := ask(t, nodes[1], "POST", chatPath, "????", "Content-Encoding", "br")
+		nodes := gatetest.NewPool(t, gate.BalanceSpread, func(_ string, w http.ResponseWriter, r *http.Request) { describeRequest(w, r) })
+		res, text := gatetest.Ask(t, nodes[1], "POST", gatetest.ChatPath, "????", "Content-Encoding", "br")
 		if want := "group=default encoding=br bytes=4"; text != want || res.Header.Get(protocol.HeaderEpoch) != "7" {
 			t.Errorf("%q with headers %v, want %q from the primary", text, res.Header, want)
 		}
@@ -135,10 +123,10 @@ func TestInspect_UnreadableBodyGoesToThePrimaryUnchanged(t *testing.T) {
 
 func TestInspect_BodyLimitAppliesToTheContent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t)
-		n := w.add("n1", describeRequest, inferenceGroup, func(c *Config) { c.Clients = &ClientLimits{BodyBytes: 1000} })
-		w.serve(n, 7)
-		if res, text := ask(t, n, "POST", chatPath, compress("gzip", strings.Repeat(" ", 1001)), "Content-Encoding", "gzip"); res.StatusCode != http.StatusRequestEntityTooLarge {
+		w := gatetest.NewWorld(t)
+		n := w.Add("n1", describeRequest, gatetest.InferenceGroup, func(c *gate.Config) { c.Clients = &gate.ClientLimits{BodyBytes: 1000} })
+		w.Serve(n, 7)
+		if res, text := gatetest.Ask(t, n, "POST", gatetest.ChatPath, compress("gzip", strings.Repeat(" ", 1001)), "Content-Encoding", "gzip"); res.StatusCode != http.StatusRequestEntityTooLarge {
 			t.Errorf("%d %s", res.StatusCode, text)
 		}
 	})
@@ -146,10 +134,10 @@ func TestInspect_BodyLimitAppliesToTheContent(t *testing.T) {
 
 func TestInspect_SessionRequestsAreNotBalanced(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		nodes := newPool(t, BalanceSpread, nil)
-		for _, path := range []string{"/generate", chatPath} {
+		nodes := gatetest.NewPool(t, gate.BalanceSpread, nil)
+		for _, path := range []string{"/generate", gatetest.ChatPath} {
 			for i := range 10 {
-				res, _ := ask(t, nodes[1], "POST", path, fmt.Sprintf(`{"text":"t%d","messages":[{"role":"user","content":"t%[1]d"}],"session_params":{"id":"s1"}}`, i))
+				res, _ := gatetest.Ask(t, nodes[1], "POST", path, fmt.Sprintf(`{"text":"t%d","messages":[{"role":"user","content":"t%[1]d"}],"session_params":{"id":"s1"}}`, i))
 				if res.Header.Get(protocol.HeaderEpoch) != "7" {
 					t.Fatalf("%s went to %s, not to the primary", path, res.Header.Get(protocol.HeaderServer))
 				}
@@ -162,17 +150,17 @@ func TestInspect_SessionRequestsAreNotBalanced(t *testing.T) {
 func TestInspect_DeepJSONFromServersAndPeers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		deep := `{"choices":` + nested(400_000) + `}`
-		w := newWorld(t)
-		n := w.add("n1", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			respond(w, r, "text/event-stream", "data: "+deep+"\n\n"+lastChunks)
-		}), inferenceGroup)
-		w.serve(n, 7)
+		w := gatetest.NewWorld(t)
+		n := w.Add("n1", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			gatetest.Respond(w, r, "text/event-stream", "data: "+deep+"\n\n"+gatetest.LastChunks)
+		}), gatetest.InferenceGroup)
+		w.Serve(n, 7)
 		for name, header := range map[string][]string{
 			"client": nil,
-			"peer":   {protocol.HeaderPass, n.gate.Pass(), protocol.HeaderGroup, "default", protocol.HeaderEpoch, "7", protocol.HeaderWarm, "1"},
+			"peer":   {protocol.HeaderPass, n.Gate.Pass(), protocol.HeaderGroup, "default", protocol.HeaderEpoch, "7", protocol.HeaderWarm, "1"},
 		} {
 			body := map[string]string{"client": "{}", "peer": `{"messages":` + nested(8e6) + `}`}[name]
-			if res, text := ask(t, n, "POST", chatPath, body, header...); res.StatusCode != http.StatusOK || !strings.Contains(text, deep) {
+			if res, text := gatetest.Ask(t, n, "POST", gatetest.ChatPath, body, header...); res.StatusCode != http.StatusOK || !strings.Contains(text, deep) {
 				t.Errorf("%s: %d %.200s", name, res.StatusCode, text)
 			}
 		}
@@ -187,10 +175,10 @@ func TestKeptBytes_BoundHeldRequests(t *testing.T) {
 		runtime.ReadMemStats(&m)
 		return int64(m.HeapAlloc)
 	}
-	for name, routes := range map[string][]Route{"plain": nil, "by model": {{Model: "m"}}} {
+	for name, routes := range map[string][]gate.Route{"plain": nil, "by model": {{Model: "m"}}} {
 		t.Run(name, func(t *testing.T) {
 			const budget, n = 4 << 20, 60
-			entry := newWorld(t).add("n1", nil, func(c *Config) { c.Limits.KeptBytes, c.Limits.KeptBody, c.Routes = budget, 3<<20, routes })
+			entry := gatetest.NewWorld(t).Add("n1", nil, func(c *gate.Config) { c.Limits.KeptBytes, c.Limits.KeptBody, c.Routes = budget, 3<<20, routes })
 			large := `{"model":"m","x":"` + strings.Repeat("x", 5<<19) + `"}`
 			before := heap()
 			var clients sync.WaitGroup
@@ -199,15 +187,15 @@ func TestKeptBytes_BoundHeldRequests(t *testing.T) {
 			defer cancel()
 			for i := range int64(n + 1) {
 				body := map[bool]string{true: large, false: `{"model":"m"}`}[i < n]
-				req, _ := http.NewRequestWithContext(ctx, "POST", "http://"+entry.address+chatPath, strings.NewReader(body))
-				c := browser(t)
+				req, _ := http.NewRequestWithContext(ctx, "POST", "http://"+entry.Address+gatetest.ChatPath, strings.NewReader(body))
+				c := gatetest.Browser(t)
 				clients.Go(func() {
 					if res, err := c.Do(req); err == nil {
 						res.Body.Close()
 						t.Errorf("request %d of %d bytes was not held: %s", i, len(body), res.Status)
 					}
 				})
-				until(t, equals("held requests", entry.gate.client.Held, i+1))
+				gatetest.Until(t, gatetest.Equals("held requests", entry.Held, i+1))
 			}
 			if grown := heap() - before; grown > 5*budget {
 				t.Errorf("the heap grew by %d MiB", grown>>20)
@@ -216,34 +204,17 @@ func TestKeptBytes_BoundHeldRequests(t *testing.T) {
 	}
 }
 
-func TestLimits_FollowTheMemoryLimit(t *testing.T) {
-	for name, c := range map[string]struct {
-		given    Limits
-		memory   int64
-		kept     int64
-		requests int
-	}{
-		"no limit": {Limits{}, 1<<63 - 1, 512 << 20, 16384},
-		"small":    {Limits{}, 768 << 20, 192 << 20, 2048},
-		"explicit": {Limits{KeptBytes: 1 << 30, Requests: 9000}, 768 << 20, 1 << 30, 9000},
-	} {
-		if l := c.given.within(c.memory); l.KeptBytes != c.kept || l.Requests != c.requests {
-			t.Errorf("%s: %d bytes and %d requests, want %d and %d", name, l.KeptBytes, l.Requests, c.kept, c.requests)
-		}
-	}
-}
-
 func TestProtect_StoredResponsesAreNoException(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t)
-		n := w.add("n1", tell("n1", nil), withStore(t), func(c *Config) { c.Protect, c.DenyPaths = true, []string{"DELETE:/v1/responses/*"} })
-		w.serve(n, 7)
+		w := gatetest.NewWorld(t)
+		n := w.Add("n1", gatetest.Tell("n1", nil), gatetest.WithStore(t), func(c *gate.Config) { c.Protect, c.DenyPaths = true, []string{"DELETE:/v1/responses/*"} })
+		w.Serve(n, 7)
 		for request, want := range map[string]int{
 			"DELETE /v1/responses/x": 403, "DELETE /v1/responses/x/": 403, "DELETE /v1//responses/x": 403, "DELETE /responses/x": 403,
 			"DELETE /v1/responses/x%3B": 403, "POST /sleep/../v1/responses": 403, "GET /v1/responses/x": 404, "GET /responses/x": 404,
 		} {
 			method, path, _ := strings.Cut(request, " ")
-			if res, text := ask(t, n, method, path, map[string]string{"POST": `{"store":false}`}[method]); res.StatusCode != want {
+			if res, text := gatetest.Ask(t, n, method, path, map[string]string{"POST": `{"store":false}`}[method]); res.StatusCode != want {
 				t.Errorf("%s: %d %.160s, want %d", request, res.StatusCode, text, want)
 			}
 		}
@@ -253,19 +224,21 @@ func TestProtect_StoredResponsesAreNoException(t *testing.T) {
 func TestStoredResponses_CopiesCountAgainstTheBuffer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const budget = 1 << 20
-		w := newWorld(t)
-		n := w.add("n1", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { respond(w, r, "application/json", `{"output":[]}`) }),
-			withStore(t), func(c *Config) { c.Limits.KeptBytes = budget })
-		w.serve(n, 7)
+		w := gatetest.NewWorld(t)
+		n := w.Add("n1", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			gatetest.Respond(w, r, "application/json", `{"output":[]}`)
+		}),
+			gatetest.WithStore(t), func(c *gate.Config) { c.Limits.KeptBytes = budget })
+		w.Serve(n, 7)
 		for _, c := range []struct{ others, size, want int64 }{
 			{0, budget / 6, 200}, {0, budget / 4, 413}, {0, budget * 2 / 9, 413}, {budget / 2, budget / 6, 503}, {budget, budget / 6, 503}, {budget, 1000, 200},
 		} {
-			n.gate.shared.Kept.Add(c.others)
-			res, text := ask(t, n, "POST", "/v1/responses", `{"store":false,"input":"`+strings.Repeat("x", int(c.size))+`"}`)
-			if n.gate.shared.Kept.Add(-c.others); int64(res.StatusCode) != c.want {
+			n.Shared.Kept.Add(c.others)
+			res, text := gatetest.Ask(t, n, "POST", "/v1/responses", `{"store":false,"input":"`+strings.Repeat("x", int(c.size))+`"}`)
+			if n.Shared.Kept.Add(-c.others); int64(res.StatusCode) != c.want {
 				t.Errorf("%+v: %d %s", c, res.StatusCode, text)
 			}
-			until(t, equals("kept bytes", n.gate.shared.Kept.Load, 0))
+			gatetest.Until(t, gatetest.Equals("kept bytes", n.Shared.Kept.Load, 0))
 		}
 	})
 }

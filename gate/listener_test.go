@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package gate
+package gate_test
 
 import (
 	"crypto/tls"
@@ -13,21 +13,24 @@ import (
 	"syscall"
 	"testing"
 	"testing/synctest"
+
+	"github.com/hastate/hastate/gate"
+	"github.com/hastate/hastate/gate/internal/gatetest"
 )
 
 // When no connection is left, answers end theirs: clients that ask without a pause would keep all others out.
 func TestConnections_TakeTurns(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t)
-		n := w.add("n1", echo, func(cfg *Config) { cfg.connections = 1 })
-		w.serve(n, 7)
-		busy, next := visit(t, n), visit(t, n)
-		next.send(rawRequest("GET", "/next", ""))
+		w := gatetest.NewWorld(t)
+		n := w.Add("n1", gatetest.Echo, func(cfg *gate.Config) { cfg.SetConnections(1) })
+		w.Serve(n, 7)
+		busy, next := gatetest.Visit(t, n), gatetest.Visit(t, n)
+		next.Send(gatetest.RawRequest("GET", "/next", ""))
 		for last := false; !last; { // the deadline of the connection ends it
-			busy.send(rawRequest("GET", "/", ""))
-			last = busy.receives("GET", "GET / 0").Close
+			busy.Send(gatetest.RawRequest("GET", "/", ""))
+			last = busy.Receives("GET", "GET / 0").Close
 		}
-		next.receives("GET", "GET /next 0")
+		next.Receives("GET", "GET /next 0")
 	})
 }
 
@@ -42,16 +45,16 @@ func TestConnections_IdleGiveWay(t *testing.T) {
 	}{{"HTTP/1.1", false, false}, {"HTTP/2", false, true}, {"TLS", true, false}, {"TLS, HTTP/2", true, true}} {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				w := newWorld(t)
-				n := w.add("n1", tell("n1", nil), func(cfg *Config) {
-					cfg.connections = 4
+				w := gatetest.NewWorld(t)
+				n := w.Add("n1", gatetest.Tell("n1", nil), func(cfg *gate.Config) {
+					cfg.SetConnections(4)
 					if c.secure {
 						cfg.TLS = &tls.Config{Certificates: certificates}
 					}
 				})
-				w.serve(n, 7)
+				w.Serve(n, 7)
 				for range 9 {
-					client, protocols, scheme := browser(t), new(http.Protocols), "http://"
+					client, protocols, scheme := gatetest.Browser(t), new(http.Protocols), "http://"
 					protocols.SetHTTP1(!c.two)
 					protocols.SetHTTP2(c.two && c.secure)
 					protocols.SetUnencryptedHTTP2(c.two && !c.secure)
@@ -60,7 +63,7 @@ func TestConnections_IdleGiveWay(t *testing.T) {
 					if c.secure {
 						scheme, transport.TLSClientConfig = "https://", &tls.Config{InsecureSkipVerify: true}
 					}
-					res, err := client.Post(scheme+n.address+"/", "text/plain", http.NoBody)
+					res, err := client.Post(scheme+n.Address+"/", "text/plain", http.NoBody)
 					if err != nil {
 						t.Fatal(err)
 					}
@@ -96,11 +99,11 @@ func (l *failingListener) Accept() (net.Conn, error) {
 
 func TestRun_SurvivesAcceptErrors(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t)
-		w.listens = func(l net.Listener) net.Listener { return &failingListener{l, 3} }
-		n := w.add("n1", echo)
-		w.serve(n, 7)
-		if got := raw(t, n, "GET / HTTP/1.0\r\n\r\n"); !strings.HasSuffix(got, "GET / 0") {
+		w := gatetest.NewWorld(t)
+		w.WrapListener = func(l net.Listener) net.Listener { return &failingListener{l, 3} }
+		n := w.Add("n1", gatetest.Echo)
+		w.Serve(n, 7)
+		if got := gatetest.AskRaw(t, n, "GET / HTTP/1.0\r\n\r\n"); !strings.HasSuffix(got, "GET / 0") {
 			t.Errorf("got %q", got)
 		}
 	})

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package gate
+package gate_test
 
 import (
 	"fmt"
@@ -15,6 +15,8 @@ import (
 
 	"github.com/tidwall/gjson"
 
+	"github.com/hastate/hastate/gate"
+	"github.com/hastate/hastate/gate/internal/gatetest"
 	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
@@ -38,13 +40,13 @@ func (s *listingServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 }
 
 // fleetRoutes are what hactl init writes for the names base, a and b*.
-func fleetRoutes(c *Config) {
-	c.Routes = []Route{{Model: "base"}, {Model: "a", ServedModel: "base"}, {Model: "b*", ServedModel: "base"}}
+func fleetRoutes(c *gate.Config) {
+	c.Routes = []gate.Route{{Model: "base"}, {Model: "a", ServedModel: "base"}, {Model: "b*", ServedModel: "base"}}
 }
 
-func modelAtServer(t *testing.T, entry *node, model string, headers ...string) string {
+func modelAtServer(t *testing.T, entry *gatetest.Node, model string, headers ...string) string {
 	t.Helper()
-	res, got := ask(t, entry, http.MethodPost, "/v1/embeddings", fmt.Sprintf(`{"model":%q}`, model), headers...)
+	res, got := gatetest.Ask(t, entry, http.MethodPost, "/v1/embeddings", fmt.Sprintf(`{"model":%q}`, model), headers...)
 	if res.StatusCode != http.StatusOK {
 		return fmt.Sprint(res.StatusCode)
 	}
@@ -52,7 +54,7 @@ func modelAtServer(t *testing.T, entry *node, model string, headers ...string) s
 }
 
 func TestAlias_ListedNamesAreUnchanged(t *testing.T) {
-	twoSteps(t, &listingServer{}, func(t *testing.T, _, entry *node) { //nolint:thelper // the body of the test
+	gatetest.TwoSteps(t, &listingServer{}, func(t *testing.T, _, entry *gatetest.Node) { //nolint:thelper // the body of the test
 		for model, want := range map[string]string{
 			"a": "a", "b-tag": "b-tag", "b-second": "b-second", "base:a": "base:a", "unrouted": "unrouted",
 			"b-alias": "base", "base:other": "base", strings.Repeat("b", 1000): "base", "unknown": "404",
@@ -61,7 +63,7 @@ func TestAlias_ListedNamesAreUnchanged(t *testing.T) {
 				t.Errorf("%.20s: got %.20s, want %s", model, got, want)
 			}
 		}
-		if _, text := ask(t, entry, http.MethodGet, "/v1/models", ""); !strings.HasPrefix(gjson.Get(text, "data.#.id").Raw, `["base","a","b-tag:latest","unrouted"`) {
+		if _, text := gatetest.Ask(t, entry, http.MethodGet, "/v1/models", ""); !strings.HasPrefix(gjson.Get(text, "data.#.id").Raw, `["base","a","b-tag:latest","unrouted"`) {
 			t.Errorf("the list is %s", text)
 		}
 	}, fleetRoutes)
@@ -69,7 +71,7 @@ func TestAlias_ListedNamesAreUnchanged(t *testing.T) {
 
 func TestAlias_AdapterThatIsLoadedLater(t *testing.T) {
 	server := &listingServer{}
-	twoSteps(t, server, func(t *testing.T, _, entry *node) { //nolint:thelper // the body of the test
+	gatetest.TwoSteps(t, server, func(t *testing.T, _, entry *gatetest.Node) { //nolint:thelper // the body of the test
 		server.adapter.Store("")
 		if got := modelAtServer(t, entry, "b-seen"); got != "base" {
 			t.Errorf("before the adapter is loaded, the server got %s", got)
@@ -81,7 +83,7 @@ func TestAlias_AdapterThatIsLoadedLater(t *testing.T) {
 		}
 		server.adapter.Store("b-seen")
 		wait.Elapse(time.Second) // the gate remembers an alias for that long
-		until(t, func() error {
+		gatetest.Until(t, func() error {
 			if got := modelAtServer(t, entry, "b-seen"); got != "b-seen" {
 				return fmt.Errorf("the server got %s", got)
 			}
@@ -91,7 +93,7 @@ func TestAlias_AdapterThatIsLoadedLater(t *testing.T) {
 }
 
 func TestAlias_WrongKeyDoesNotMakeAnAlias(t *testing.T) {
-	twoSteps(t, &listingServer{key: "Bearer right"}, func(t *testing.T, _, entry *node) { //nolint:thelper // the body of the test
+	gatetest.TwoSteps(t, &listingServer{key: "Bearer right"}, func(t *testing.T, _, entry *gatetest.Node) { //nolint:thelper // the body of the test
 		for _, c := range [][2]string{{"Bearer wrong", "401"}, {"Bearer right", "a"}} {
 			if got := modelAtServer(t, entry, "a", "Authorization", c[0]); got != c[1] {
 				t.Errorf("with %s: got %s, want %s", c[0], got, c[1])
@@ -102,20 +104,20 @@ func TestAlias_WrongKeyDoesNotMakeAnAlias(t *testing.T) {
 
 func TestAlias_AdapterWhileThereIsNoPrimary(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t)
-		primary, entry := w.add("n1", &listingServer{}, fleetRoutes), w.add("n2", nil, fleetRoutes)
+		w := gatetest.NewWorld(t)
+		primary, entry := w.Add("n1", &listingServer{}, fleetRoutes), w.Add("n2", nil, fleetRoutes)
 		got := make(chan string, 1)
 		go func() {
-			_, text, err := tryAsk(t, entry, http.MethodPost, "/v1/embeddings", `{"model":"a"}`)
+			_, text, err := gatetest.TryAsk(t, entry, http.MethodPost, "/v1/embeddings", `{"model":"a"}`)
 			got <- fmt.Sprint(text, err)
 		}()
-		until(t, func() error {
-			if entry.gate.requests.Load() == 0 {
+		gatetest.Until(t, func() error {
+			if entry.Requests() == 0 {
 				return io.ErrNoProgress
 			}
 			return nil
 		})
-		w.serve(primary, 7)
+		w.Serve(primary, 7)
 		if model := <-got; model != "a<nil>" {
 			t.Errorf("the server got %s", model)
 		}
@@ -123,46 +125,46 @@ func TestAlias_AdapterWhileThereIsNoPrimary(t *testing.T) {
 }
 
 func TestAlias_OwnNameKeepsTheLimitsOfItsAlias(t *testing.T) {
-	twoSteps(t, &listingServer{}, func(t *testing.T, _, entry *node) { //nolint:thelper // the body of the test
+	gatetest.TwoSteps(t, &listingServer{}, func(t *testing.T, _, entry *gatetest.Node) { //nolint:thelper // the body of the test
 		if got := modelAtServer(t, entry, "base") + " " + modelAtServer(t, entry, "base"); got != "base 429" {
 			t.Errorf("got %s", got)
 		}
-	}, func(c *Config) {
-		c.Routes = []Route{{Model: "free", ServedModel: "a"}, {Model: "scarce", ServedModel: "base", Clients: &ClientLimits{Rate: "1/day"}}}
+	}, func(c *gate.Config) {
+		c.Routes = []gate.Route{{Model: "free", ServedModel: "a"}, {Model: "scarce", ServedModel: "base", Clients: &gate.ClientLimits{Rate: "1/day"}}}
 	})
 }
 
 func TestAlias_WildcardDoesNotLiftAnotherRoutesLimits(t *testing.T) {
-	limits := &ClientLimits{Rate: "1/day"}
-	for model, scarce := range map[string]Route{
+	limits := &gate.ClientLimits{Rate: "1/day"}
+	for model, scarce := range map[string]gate.Route{
 		"a":      {Model: "scarce", ServedModel: "a", Clients: limits},
 		"base:a": {Model: "a", ServedModel: "base", Clients: limits},
 	} {
 		t.Run(model, func(t *testing.T) {
-			twoSteps(t, &listingServer{}, func(t *testing.T, _, entry *node) { //nolint:thelper // the body of the test
+			gatetest.TwoSteps(t, &listingServer{}, func(t *testing.T, _, entry *gatetest.Node) { //nolint:thelper // the body of the test
 				got := []string{modelAtServer(t, entry, model), modelAtServer(t, entry, model), modelAtServer(t, entry, "other")}
 				if want := []string{model, "429", "base"}; !slices.Equal(got, want) {
 					t.Errorf("got %q, want %q", got, want)
 				}
-			}, func(c *Config) { c.Routes = []Route{scarce, {ServedModel: "base"}} })
+			}, func(c *gate.Config) { c.Routes = []gate.Route{scarce, {ServedModel: "base"}} })
 		})
 	}
 }
 
 func TestAlias_ModelOfAnotherHostStaysThere(t *testing.T) {
-	for want, public := range map[string]Route{"404": {Model: "base"}, "base": {ServedModel: "base"}} {
+	for want, public := range map[string]gate.Route{"404": {Model: "base"}, "base": {ServedModel: "base"}} {
 		t.Run(want, func(t *testing.T) {
-			twoSteps(t, &listingServer{}, func(t *testing.T, _, entry *node) { //nolint:thelper // the body of the test
+			gatetest.TwoSteps(t, &listingServer{}, func(t *testing.T, _, entry *gatetest.Node) { //nolint:thelper // the body of the test
 				for model, want := range map[string]string{"a": want, "base:a": want, "b-tag": want, "unrouted": "unrouted"} {
 					if got := modelAtServer(t, entry, model); got != want {
 						t.Errorf("%s: got %s, want %s", model, got, want)
 					}
 				}
-				if _, text := ask(t, entry, http.MethodGet, "/v1/models", ""); public.Model != "" && strings.Contains(text, `"a"`) {
+				if _, text := gatetest.Ask(t, entry, http.MethodGet, "/v1/models", ""); public.Model != "" && strings.Contains(text, `"a"`) {
 					t.Errorf("the list is %s", text)
 				}
-			}, func(c *Config) {
-				c.Routes = []Route{{Host: "staff.example.org", Model: "a"}, {Path: "/paid", ServedModel: "b-tag"}, public}
+			}, func(c *gate.Config) {
+				c.Routes = []gate.Route{{Host: "staff.example.org", Model: "a"}, {Path: "/paid", ServedModel: "b-tag"}, public}
 			})
 		})
 	}

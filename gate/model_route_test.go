@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package gate
+package gate_test
 
 import (
 	"fmt"
@@ -11,6 +11,8 @@ import (
 
 	"github.com/tidwall/gjson"
 
+	"github.com/hastate/hastate/gate"
+	"github.com/hastate/hastate/gate/internal/gatetest"
 	"github.com/hastate/hastate/gate/internal/protocol"
 )
 
@@ -19,31 +21,31 @@ func TestRoute_ByModel(t *testing.T) {
 		n, _ := io.Copy(io.Discard, r.Body)
 		fmt.Fprintf(w, `{"group":%q,"bytes":%d,"data":[{"id":"qwen-%[3]s"}],"models":[{"name":"qwen-%[3]s"}]}`, r.Header.Get(protocol.HeaderGroup), n, r.Header.Get(protocol.HeaderGroup))
 	})
-	twoSteps(t, server, func(t *testing.T, _, entry *node) { //nolint:thelper // the body of the test
+	gatetest.TwoSteps(t, server, func(t *testing.T, _, entry *gatetest.Node) { //nolint:thelper // the body of the test
 		const form = "--b\r\nContent-Disposition: form-data; name=\"model\"\r\n\r\nqwen\r\n--b--\r\n"
 		for _, c := range []struct {
 			request, body, field, want string
 			status                     int
 		}{
 			{"POST /api/chat", `{"model":"llama:latest"}`, "group", "default", 200},
-			{"POST " + chatPath, `{"x":"` + strings.Repeat("x", 1e5) + `","model":"qwen3"}`, "[group,bytes]", `["other",100024]`, 200},
+			{"POST " + gatetest.ChatPath, `{"x":"` + strings.Repeat("x", 1e5) + `","model":"qwen3"}`, "[group,bytes]", `["other",100024]`, 200},
 			{"POST /v1/audio/transcriptions", form, "group", "other", 200},
 			{"GET /v1/models/qwen3", "", "group", "other", 200},
-			{"POST " + chatPath, `{}`, "group", "default", 200},
+			{"POST " + gatetest.ChatPath, `{}`, "group", "default", 200},
 			{"POST /sleep", `{}`, "code", "403", 403},
-			{"POST " + chatPath, `{"model":"gpt"}`, "error.code", "model_not_found", 404},
+			{"POST " + gatetest.ChatPath, `{"model":"gpt"}`, "error.code", "model_not_found", 404},
 			{"POST /v1/messages", `{"model":"gpt"}`, "error.type", "not_found_error", 404},
 			{"GET /v1/models", "", "data.#.id", `["qwen-other","llama"]`, 200},
 			{"GET /api/tags", "", "models.#.name", `["qwen-other","llama"]`, 200},
 		} {
 			method, path, _ := strings.Cut(c.request, " ")
-			res, text := ask(t, entry, method, path, c.body, "Content-Type", map[string]string{form: "multipart/form-data; boundary=b"}[c.body])
+			res, text := gatetest.Ask(t, entry, method, path, c.body, "Content-Type", map[string]string{form: "multipart/form-data; boundary=b"}[c.body])
 			if res.StatusCode != c.status || gjson.Get(text, c.field).String() != c.want {
 				t.Errorf("%s %.30s: %d %s", c.request, c.body, res.StatusCode, text)
 			}
 		}
-	}, func(c *Config) {
-		c.Routes = []Route{{Model: "qwen*", Group: "other"}, {Model: "llama", Protect: true}}
+	}, func(c *gate.Config) {
+		c.Routes = []gate.Route{{Model: "qwen*", Group: "other"}, {Model: "llama", Protect: true}}
 		for _, in := range c.Instances {
 			in.Group = "other"
 			c.Instances = append(c.Instances, in)
@@ -52,17 +54,17 @@ func TestRoute_ByModel(t *testing.T) {
 }
 
 func TestModelRoute_OtherInferenceEndpoints(t *testing.T) {
-	twoSteps(t, echo, func(t *testing.T, _, entry *node) { //nolint:thelper // the body of the test
+	gatetest.TwoSteps(t, gatetest.Echo, func(t *testing.T, _, entry *gatetest.Node) { //nolint:thelper // the body of the test
 		for path, unknown := range map[string]int{"/v1/images/generations": 404, "/v1/moderations": 404, "/invocations": 404, "/v1/realtime": 404, "/api/pull": 200} {
 			for model, want := range map[string]int{"llama": 200, "other": unknown} {
 				method, target, body := "POST", path, `{"model":"`+model+`"}`
 				if path == "/v1/realtime" {
 					method, target, body = "GET", path+"?model="+model, ""
 				}
-				if res, text := ask(t, entry, method, target, body, "Content-Type", "application/json"); res.StatusCode != want {
+				if res, text := gatetest.Ask(t, entry, method, target, body, "Content-Type", "application/json"); res.StatusCode != want {
 					t.Errorf("%s for %s: %s %s", path, model, res.Status, text)
 				}
 			}
 		}
-	}, func(c *Config) { c.Routes = []Route{{Model: "llama"}} })
+	}, func(c *gate.Config) { c.Routes = []gate.Route{{Model: "llama"}} })
 }

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package gate
+package gate_test
 
 import (
 	"bytes"
@@ -14,27 +14,17 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"golang.org/x/net/http2"
+	"golang.org/x/net/http2/hpack"
 	"google.golang.org/grpc/codes"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/status"
 
+	"github.com/hastate/hastate/gate"
 	"github.com/hastate/hastate/gate/internal/buffer"
+	"github.com/hastate/hastate/gate/internal/gatetest"
+	"github.com/hastate/hastate/gate/internal/protocol"
 )
-
-// h2cClient speaks HTTP/2 without TLS.
-func h2cClient(t *testing.T) *http.Client {
-	t.Helper()
-	client, protocols := browser(t), new(http.Protocols)
-	protocols.SetUnencryptedHTTP2(true)
-	client.Transport.(*http.Transport).Protocols = protocols
-	return client
-}
-
-func grpcClient(t *testing.T, n *node) healthpb.HealthClient {
-	t.Helper()
-	conn := dialGRPC(t, n)
-	return healthpb.NewHealthClient(conn)
-}
 
 var echoTarget = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 	_, _ = io.Copy(io.Discard, r.Body)
@@ -42,34 +32,34 @@ var echoTarget = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 })
 
 func TestTarget_Unchanged(t *testing.T) {
-	twoSteps(t, echoTarget, func(t *testing.T, _, entry *node) {
+	gatetest.TwoSteps(t, echoTarget, func(t *testing.T, _, entry *gatetest.Node) {
 		t.Helper()
-		v := visit(t, entry)
+		v := gatetest.Visit(t, entry)
 		for _, target := range []string{
 			"/e?z=1&prompt=a%20cat;%20a%20dog&a=2", "/e?q=100%&b=%zz", "/e?", "/e?a|b=\"c\"+é",
 			"/org%2Fm|x", "/%41%2f", "/a/../b/./c//d", "//a//b%2F", "/é{x}", "/a;v=1",
 		} {
 			for _, size := range []int{0, buffer.SmallBody + 1} {
-				v.send(rawRequest("POST", target, strings.Repeat("x", size)))
-				v.receives("POST", target)
+				v.Send(gatetest.RawRequest("POST", target, strings.Repeat("x", size)))
+				v.Receives("POST", target)
 			}
 		}
 		// net/http cannot send this one as it is, but its meaning stays.
-		v.send(rawRequest("GET", "//a%2Fb|c", "") + rawRequest("GET", "http://h/a%2F|?b;c", ""))
-		v.receives("GET", "//a%2Fb%7Cc")
-		v.receives("GET", "/a%2F|?b;c")
+		v.Send(gatetest.RawRequest("GET", "//a%2Fb|c", "") + gatetest.RawRequest("GET", "http://h/a%2F|?b;c", ""))
+		v.Receives("GET", "//a%2Fb%7Cc")
+		v.Receives("GET", "/a%2F|?b;c")
 	})
 }
 
 func TestTarget_StrippedKeepsEncoding(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t)
-		n := w.add("n1", echoTarget, func(c *Config) { c.Routes = []Route{{Path: "/chat", StripPath: true}} })
-		w.serve(n, 7)
-		v := visit(t, n)
+		w := gatetest.NewWorld(t)
+		n := w.Add("n1", echoTarget, func(c *gate.Config) { c.Routes = []gate.Route{{Path: "/chat", StripPath: true}} })
+		w.Serve(n, 7)
+		v := gatetest.Visit(t, n)
 		for target, want := range map[string]string{"/chat/a%2F|?b;c": "/a%2F|?b;c", "/%63hat/a%2Fb": "/a%2Fb", "/chat%2Fa": "/a", "/%63hat": "/"} {
-			v.send(rawRequest("GET", target, ""))
-			v.receives("GET", want)
+			v.Send(gatetest.RawRequest("GET", target, ""))
+			v.Receives("GET", want)
 		}
 	})
 }
@@ -77,10 +67,10 @@ func TestTarget_StrippedKeepsEncoding(t *testing.T) {
 // A space in an HTTP/2 path would split the HTTP/1.1 request line.
 func TestTarget_SpaceIsRefused(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		in := newCanned(t, okay)
-		n := in.before(t)
+		in := gatetest.NewCanned(t, gatetest.CannedOK)
+		n := in.BehindGate(t)
 		for _, target := range []string{"/a b", "/a?b c"} {
-			res, err := h2cClient(t).Do(&http.Request{URL: &url.URL{Scheme: "http", Host: n.address, Opaque: target}})
+			res, err := gatetest.H2CClient(t).Do(&http.Request{URL: &url.URL{Scheme: "http", Host: n.Address, Opaque: target}})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -93,13 +83,13 @@ func TestTarget_SpaceIsRefused(t *testing.T) {
 }
 
 func TestFraming_DoubtClosesConnection(t *testing.T) {
-	twoSteps(t, echo, func(t *testing.T, _, entry *node) {
+	gatetest.TwoSteps(t, gatetest.Echo, func(t *testing.T, _, entry *gatetest.Node) {
 		t.Helper()
 		for _, first := range []string{
 			"POST / HTTP/1.1\r\nHost: h\r\nContent-Length: 3\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nhi\r\n0\r\n\r\n",
 			"POST / HTTP/1.0\r\nHost: h\r\nConnection: keep-alive\r\nTransfer-Encoding: chunked\r\n\r\n",
 		} {
-			got := raw(t, entry, first+"GET /second HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n")
+			got := gatetest.AskRaw(t, entry, first+"GET /second HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n")
 			if !strings.Contains(got, " 200 OK") || strings.Contains(got, "/second") {
 				t.Errorf("%q is answered %q", first, got)
 			}
@@ -109,9 +99,9 @@ func TestFraming_DoubtClosesConnection(t *testing.T) {
 
 func TestResponse_NothingInvented(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		n := newCanned(t, "HTTP/1.1 200 OK\r\nContent-Length: 6\r\n\r\n<html>").before(t)
-		for _, client := range []*http.Client{browser(t), h2cClient(t)} {
-			res, err := client.Get("http://" + n.address)
+		n := gatetest.NewCanned(t, "HTTP/1.1 200 OK\r\nContent-Length: 6\r\n\r\n<html>").BehindGate(t)
+		for _, client := range []*http.Client{gatetest.Browser(t), gatetest.H2CClient(t)} {
+			res, err := client.Get("http://" + n.Address)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -131,12 +121,12 @@ func TestHTTP10(t *testing.T) {
 		fmt.Fprintf(w, "%s|%s|%s", r.Host, r.Header.Get("Upgrade"), body)
 		w.Header().Set("Sum", "7")
 	})
-	twoSteps(t, handler, func(t *testing.T, primary, entry *node) {
+	gatetest.TwoSteps(t, handler, func(t *testing.T, primary, entry *gatetest.Node) {
 		t.Helper()
-		got := raw(t, entry, "POST / HTTP/1.0\r\nExpect: 100-continue\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nContent-Length: 2\r\n\r\nhi")
+		got := gatetest.AskRaw(t, entry, "POST / HTTP/1.0\r\nExpect: 100-continue\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nContent-Length: 2\r\n\r\nhi")
 		head, body, _ := strings.Cut(got, "\r\n\r\n")
 		if !strings.HasPrefix(head, "HTTP/1.0 200 ") || strings.Contains(head, "Trailer") || strings.Contains(head, "Transfer-Encoding") ||
-			body != primary.instance.Listener.Addr().String()+"||hi" {
+			body != primary.Instance.Listener.Addr().String()+"||hi" {
 			t.Errorf("got %q", got)
 		}
 	})
@@ -144,9 +134,9 @@ func TestHTTP10(t *testing.T) {
 
 // HTTP/1.0 has no chunks, so a normal close would make a cut response look complete.
 func TestHTTP10_CutResponseResets(t *testing.T) {
-	v := visit(t, newCanned(t, "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n4\r\nhalf\r\n"+hangUp).before(t))
-	v.send("GET / HTTP/1.0\r\n\r\n")
-	if got, err := io.ReadAll(v.in); !errors.Is(err, syscall.ECONNRESET) {
+	v := gatetest.Visit(t, gatetest.NewCanned(t, "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n4\r\nhalf\r\n"+gatetest.HangUp).BehindGate(t))
+	v.Send("GET / HTTP/1.0\r\n\r\n")
+	if got, err := io.ReadAll(v.Reader); !errors.Is(err, syscall.ECONNRESET) {
 		t.Errorf("%q ends with %v", got, err)
 	}
 }
@@ -161,9 +151,9 @@ func TestReservedFields_InTrailersAndHints(t *testing.T) {
 		w.Header().Set("X-Ha-Outcome", "999")
 		w.Header().Set(http.TrailerPrefix+"X-Ha-Epoch", "999")
 	})
-	twoSteps(t, handler, func(t *testing.T, _, entry *node) {
+	gatetest.TwoSteps(t, handler, func(t *testing.T, _, entry *gatetest.Node) {
 		t.Helper()
-		got := raw(t, entry, "POST / HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\nTrailer: X-HA-Epoch, Sum\r\n\r\n"+
+		got := gatetest.AskRaw(t, entry, "POST / HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\nTrailer: X-HA-Epoch, Sum\r\n\r\n"+
 			"2\r\nhi\r\n0\r\nX-HA-Epoch: 999\r\nX-HA-Group: 999\r\nX-Forwarded-For: 999\r\nSum: 7\r\n\r\n")
 		if !strings.Contains(got, "map[Sum:[7]]") || !strings.Contains(got, " 103 ") || strings.Contains(got, "999") {
 			t.Errorf("got %q", got)
@@ -172,12 +162,12 @@ func TestReservedFields_InTrailersAndHints(t *testing.T) {
 }
 
 func TestGRPCWeb_IsOrdinaryHTTP(t *testing.T) {
-	twoSteps(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, r.Proto) }), func(t *testing.T, _, entry *node) {
+	gatetest.TwoSteps(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, r.Proto) }), func(t *testing.T, _, entry *gatetest.Node) {
 		t.Helper()
 		for kind, want := range map[string]string{
 			"application/grpc-web+proto": "HTTP/1.1", "application/grpc-web-text": "HTTP/1.1", "application/grpc+proto": "HTTP/2.0",
 		} {
-			res, err := h2cClient(t).Post("http://"+entry.address+"/pkg.Svc/M", kind, bytes.NewReader([]byte{0}))
+			res, err := gatetest.H2CClient(t).Post("http://"+entry.Address+"/pkg.Svc/M", kind, bytes.NewReader([]byte{0}))
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -214,19 +204,86 @@ func TestMetrics_GRPCFailures(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				w := newWorld(t)
-				n := w.add("n1", c.server, func(c *Config) { c.Limits.HoldTime = 1 })
+				w := gatetest.NewWorld(t)
+				n := w.Add("n1", c.server, func(c *gate.Config) { c.Limits.HoldTime = 1 })
 				if c.server != nil {
-					w.serve(n, 7)
+					w.Serve(n, 7)
 				}
-				if _, err := grpcClient(t, n).Check(t.Context(), &healthpb.HealthCheckRequest{}); status.Code(err) != c.code {
+				if _, err := gatetest.HealthClient(t, n).Check(t.Context(), &healthpb.HealthCheckRequest{}); status.Code(err) != c.code {
 					t.Errorf("got %v, want %v", err, c.code)
 				}
-				n.stop() // all is counted then
-				if got, want := n.totals(t, "hastate_gate_requests_total"), "default "+c.counted+": 1"; got != want {
+				n.Stop() // all is counted then
+				if got, want := n.Totals("hastate_gate_requests_total"), "default "+c.counted+": 1"; got != want {
 					t.Errorf("counted as %q, want %q", got, want)
 				}
 			})
 		})
 	}
+}
+
+// A method of HTTP/2 is a text. It must not become the request line of HTTP/1.1.
+func TestMethod_OfHTTP2(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := gatetest.NewCanned(t, gatetest.CannedOK)
+		conn, err := gatetest.Dial(c.BehindGate(t).Address)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer conn.Close()
+		var headers bytes.Buffer
+		e := hpack.NewEncoder(&headers)
+		for _, h := range [][2]string{{":method", "GET /admin HTTP/1.1 "}, {":scheme", "http"}, {":authority", "a"}, {":path", "/public"}} {
+			_ = e.WriteField(hpack.HeaderField{Name: h[0], Value: h[1]})
+		}
+		_, _ = io.WriteString(conn, http2.ClientPreface)
+		f := http2.NewFramer(conn, conn)
+		_ = f.WriteSettings()
+		_ = f.WriteHeaders(http2.HeadersFrameParam{StreamID: 1, BlockFragment: headers.Bytes(), EndStream: true, EndHeaders: true})
+		for { // until the answer, or the end of the stream
+			frame, err := f.ReadFrame()
+			if err != nil {
+				t.Fatal(err)
+			}
+			if frame.Header().StreamID == 1 {
+				break
+			}
+		}
+		if c.Accepted() > 0 {
+			t.Error("it was sent to the server")
+		}
+	})
+}
+
+// Who only says that it is a gate cannot keep requests open over HTTP/2.
+func TestStranger_EndlessBody(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := gatetest.NewWorld(t)
+		n := w.Add("n1", gatetest.Tell("n1", nil))
+		w.Serve(n, 7)
+		body, sender := io.Pipe()
+		defer sender.Close()
+		r, err := http.NewRequestWithContext(t.Context(), http.MethodPost, "http://"+n.Address, body)
+		if err != nil {
+			t.Fatal(err)
+		}
+		r.Header.Set(protocol.HeaderPass, "x")
+		client := gatetest.Browser(t)
+		protocols := new(http.Protocols)
+		protocols.SetUnencryptedHTTP2(true)
+		client.Transport.(*http.Transport).Protocols = protocols
+		res, err := client.Do(r)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer res.Body.Close()
+		if res.StatusCode != http.StatusServiceUnavailable || res.Header.Get(protocol.HeaderOutcome) != protocol.OutcomeNotStarted {
+			t.Errorf("it is answered %d %v", res.StatusCode, res.Header)
+		}
+		gatetest.Until(t, func() error {
+			if n := n.Requests(); n != 0 {
+				return fmt.Errorf("%d requests are under way", n)
+			}
+			return nil
+		})
+	})
 }

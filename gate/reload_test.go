@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package gate
+package gate_test
 
 import (
 	"context"
@@ -14,21 +14,19 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/hastate/hastate/gate"
+	"github.com/hastate/hastate/gate/internal/gatetest"
 	"github.com/hastate/hastate/gate/internal/protocol"
 )
 
 // addReloadable starts a node whose gate has a Reloader.
-func (w *world) addReloadable(id string, handler http.Handler, change ...func(*Config)) (*node, *Reloader) {
-	w.t.Helper()
-	var r *Reloader
-	w.beforeRun = func(g *Gate) { r = NewReloader(g) }
-	defer func() { w.beforeRun = nil }()
-	n := w.add(id, handler, append([]func(*Config){inferenceGroup, func(c *Config) {
+func addReloadable(w *gatetest.World, id string, handler http.Handler, change ...func(*gate.Config)) (*gatetest.Node, *gate.Reloader) {
+	n := w.Add(id, handler, append([]func(*gate.Config){gatetest.InferenceGroup, func(c *gate.Config) {
 		c.Candidates, c.Members = c.Cluster.Standbys, c.Cluster.Standbys
 		c.Quorum, c.Model = func() bool { return true }, func(_, _ string) string { return "v1" }
 		c.Instances[0].AwaitLease = func(context.Context, uint64) bool { return false }
 	}}, change...)...)
-	return n, r
+	return n, gate.NewReloader(n.Gate)
 }
 
 func shortDrain(string) time.Duration { return 50 * time.Millisecond }
@@ -40,26 +38,26 @@ func TestQuiesce_SparesWhatCannotBeSentAgain(t *testing.T) {
 		path, body string
 		// lost is how many servers have failed with the request.
 		lost    int
-		limits  Limits
+		limits  gate.Limits
 		allowed bool
 	}{
-		"inference":               {path: chatPath, body: "{}", allowed: true},
-		"larger than kept_body":   {path: chatPath, body: large, limits: Limits{KeptBody: 64 << 10}},
-		"larger than kept_bytes":  {path: chatPath, body: large, limits: Limits{KeptBytes: 64 << 10}},
+		"inference":               {path: gatetest.ChatPath, body: "{}", allowed: true},
+		"larger than kept_body":   {path: gatetest.ChatPath, body: large, limits: gate.Limits{KeptBody: 64 << 10}},
+		"larger than kept_bytes":  {path: gatetest.ChatPath, body: large, limits: gate.Limits{KeptBytes: 64 << 10}},
 		"bound to its server":     {path: "/v1/responses", body: `{"previous_response_id":"r"}`},
 		"not inference":           {path: "/job", body: "{}"},
-		"its retry has been used": {path: chatPath, body: "{}", lost: 1},
+		"its retry has been used": {path: gatetest.ChatPath, body: "{}", lost: 1},
 	} {
 		for _, entry := range []string{"n1", "n2"} {
 			t.Run(name+" through "+entry, func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
-					w, arrived, finish, crashes := newWorld(t), make(chan struct{}), make(chan struct{}), make(chan struct{}, c.lost)
-					limit := func(cfg *Config) {
+					w, arrived, finish, crashes := gatetest.NewWorld(t), make(chan struct{}), make(chan struct{}), make(chan struct{}, c.lost)
+					limit := func(cfg *gate.Config) {
 						if cfg.Node == entry {
 							cfg.Limits = c.limits
 						}
 					}
-					first, reloader := w.addReloadable("n1", http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+					first, reloader := addReloadable(w, "n1", http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 						if _, _ = io.Copy(io.Discard, r.Body); r.URL.Path != c.path {
 							return
 						}
@@ -74,13 +72,13 @@ func TestQuiesce_SparesWhatCannotBeSentAgain(t *testing.T) {
 						case <-r.Context().Done():
 						}
 					}), limit)
-					second := w.add("n2", echo, inferenceGroup, limit)
-					w.setStandbys("n2")
-					w.serve(first, 7)
+					second := w.Add("n2", gatetest.Echo, gatetest.InferenceGroup, limit)
+					w.SetStandbys("n2")
+					w.Serve(first, 7)
 					var client sync.WaitGroup
 					defer client.Wait()
 					client.Go(func() {
-						if res, text, err := tryAsk(t, w.nodes[entry], "POST", c.path, c.body); err != nil || res.StatusCode != http.StatusOK {
+						if res, text, err := gatetest.TryAsk(t, w.Node(entry), "POST", c.path, c.body); err != nil || res.StatusCode != http.StatusOK {
 							t.Errorf("the client got %v: %s", err, text)
 						}
 					})
@@ -90,7 +88,7 @@ func TestQuiesce_SparesWhatCannotBeSentAgain(t *testing.T) {
 						t.Errorf("Quiesce returned %v", err)
 					}
 					if err == nil {
-						w.serve(second, 8)
+						w.Serve(second, 8)
 					} else {
 						close(finish)
 					}
@@ -102,15 +100,15 @@ func TestQuiesce_SparesWhatCannotBeSentAgain(t *testing.T) {
 
 func TestQuiesce_ServesAgainAfterARefusal(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w, mux := newWorld(t), http.NewServeMux()
-		mux.Handle("/", echo)
+		w, mux := gatetest.NewWorld(t), http.NewServeMux()
+		mux.Handle("/", gatetest.Echo)
 		mux.HandleFunc("/job", func(w http.ResponseWriter, r *http.Request) {
-			respond(w, r, "text/plain", "started")
+			gatetest.Respond(w, r, "text/plain", "started")
 			<-r.Context().Done()
 		})
-		n, reloader := w.addReloadable("n1", mux, shortHold)
-		w.serve(n, 7)
-		job, err := browser(t).Get("http://" + n.address + "/job")
+		n, reloader := addReloadable(w, "n1", mux, gatetest.ShortHold)
+		w.Serve(n, 7)
+		job, err := gatetest.Browser(t).Get("http://" + n.Address + "/job")
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -119,10 +117,10 @@ func TestQuiesce_ServesAgainAfterARefusal(t *testing.T) {
 			if err := reloader.Quiesce(t.Context(), shortDrain, force); (err == nil) != force {
 				t.Errorf("force %v: Quiesce returned %v", force, err)
 			}
-			if res, _ := ask(t, n, "POST", "/", "x"); (res.StatusCode == http.StatusOK) == force {
+			if res, _ := gatetest.Ask(t, n, "POST", "/", "x"); (res.StatusCode == http.StatusOK) == force {
 				t.Errorf("force %v: a new request got %s", force, res.Status)
 			}
-			if report := n.gate.server.Server("default").Report(); report.Accepting == force {
+			if report := n.Server().Report(); report.Accepting == force {
 				t.Errorf("force %v: the server reports %+v", force, report)
 			}
 		}
@@ -131,54 +129,54 @@ func TestQuiesce_ServesAgainAfterARefusal(t *testing.T) {
 
 func TestRetire_AHeldRequestReachesTheServerThroughTheSuccessor(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t)
-		old, retiring := w.addReloadable("n1", tell("the old gate's server", nil))
-		w.serve(old, 7)
+		w := gatetest.NewWorld(t)
+		old, retiring := addReloadable(w, "n1", gatetest.Tell("the old gate's server", nil))
+		w.Serve(old, 7)
 		if err := retiring.Quiesce(t.Context(), shortDrain, false); err != nil {
 			t.Fatal(err)
 		}
-		client := visit(t, old)
-		client.send(rawRequest("POST", "/", "x"))
-		until(t, equals("held", old.gate.client.Held, 1))
+		client := gatetest.Visit(t, old)
+		client.Send(gatetest.RawRequest("POST", "/", "x"))
+		gatetest.Until(t, gatetest.Equals("held", old.Held, 1))
 		retiring.Follow(retiring.Table([]string{"default"}, nil))
 
-		next, successor := w.addReloadable("n1", tell("n1", nil))
-		w.serve(next, 9)
-		table := successor.Table([]string{"default"}, map[string]Peer{"n1": {Address: next.address, Pass: next.gate.Pass()}})
-		if err := retiring.Retire(t.Context(), func() *RoutingTable { return table }); err != nil {
+		next, successor := addReloadable(w, "n1", gatetest.Tell("n1", nil))
+		w.Serve(next, 9)
+		table := successor.Table([]string{"default"}, map[string]gate.Peer{"n1": {Address: next.Address, Pass: next.Gate.Pass()}})
+		if err := retiring.Retire(t.Context(), func() *gate.RoutingTable { return table }); err != nil {
 			t.Error(err)
 		}
-		client.receives("POST", "n1 epoch=9 group=default x")
+		client.Receives("POST", "n1 epoch=9 group=default x")
 	})
 }
 
 // A draining primary cannot ask a retiring gate, which has given up its port.
 func TestRetire_StreamsLeaveADrainingPrimary(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t)
-		primary, quiescing := w.addReloadable("n1", newHalfway(t, 12))
-		standby, _ := w.addReloadable("n2", newHalfway(t, 0))
-		entry, retiring := w.addReloadable("n3", echo)
-		w.setStandbys("n2")
-		w.serve(primary, 7)
-		follow := func(p Primary) {
-			table := retiring.Table([]string{"default"}, map[string]Peer{
-				"n1": {Address: primary.address, Pass: primary.gate.Pass()}, "n2": {Address: standby.address, Pass: standby.gate.Pass()},
+		w := gatetest.NewWorld(t)
+		primary, quiescing := addReloadable(w, "n1", gatetest.NewHalfway(t, 12))
+		standby, _ := addReloadable(w, "n2", gatetest.NewHalfway(t, 0))
+		entry, retiring := addReloadable(w, "n3", gatetest.Echo)
+		w.SetStandbys("n2")
+		w.Serve(primary, 7)
+		follow := func(p gate.Primary) {
+			table := retiring.Table([]string{"default"}, map[string]gate.Peer{
+				"n1": {Address: primary.Address, Pass: primary.Gate.Pass()}, "n2": {Address: standby.Address, Pass: standby.Gate.Pass()},
 			})
 			routing := table.Groups["default"]
 			routing.Primary = p
 			table.Groups["default"] = routing
 			retiring.Follow(table)
 		}
-		got, err := interrupted(t, entry, chatPath, completion(chatPath, ""), func() {
-			until(t, equals("movable streams", func() int64 { return int64(primary.drain().AskToMove(t.Context(), "n3", protocol.DrainCount)) }, 1))
-			follow(Primary{Node: "n1", Epoch: 7, Exists: true})
-			w.hang("n3")
-			if err := quiescing.Quiesce(t.Context(), func(string) time.Duration { return patienceOfTests }, false); err != nil {
+		got, err := gatetest.Interrupted(t, entry, gatetest.ChatPath, gatetest.Completion(gatetest.ChatPath, ""), func() {
+			gatetest.Until(t, gatetest.Equals("movable streams", func() int64 { return int64(primary.Server().AskToMove(t.Context(), "n3", protocol.DrainCount)) }, 1))
+			follow(gate.Primary{Node: "n1", Epoch: 7, Exists: true})
+			w.Hang("n3")
+			if err := quiescing.Quiesce(t.Context(), func(string) time.Duration { return gatetest.Patience }, false); err != nil {
 				t.Error(err)
 			}
-			w.serve(standby, 9)
-			follow(Primary{Node: "n2", Epoch: 9, Exists: true})
+			w.Serve(standby, 9)
+			follow(gate.Primary{Node: "n2", Epoch: 9, Exists: true})
 		})
 		if err != nil || !strings.HasSuffix(got, "data: [DONE]\n\n") {
 			t.Errorf("%v after %s", err, got)
@@ -188,22 +186,22 @@ func TestRetire_StreamsLeaveADrainingPrimary(t *testing.T) {
 
 func TestRoutingTable_SurvivesJSON(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t)
-		n, r := w.addReloadable("n1", echo)
-		w.setStandbys("n2")
-		w.serve(n, 7)
-		peer := Peer{Address: "host:1", Pass: "pass", Certificate: "\xff\x00\x80"}
-		encoded, err := json.Marshal(r.Table([]string{"default"}, map[string]Peer{"n2": peer}))
-		table := new(RoutingTable)
+		w := gatetest.NewWorld(t)
+		n, r := addReloadable(w, "n1", gatetest.Echo)
+		w.SetStandbys("n2")
+		w.Serve(n, 7)
+		peer := gate.Peer{Address: "host:1", Pass: "pass", Certificate: "\xff\x00\x80"}
+		encoded, err := json.Marshal(r.Table([]string{"default"}, map[string]gate.Peer{"n2": peer}))
+		table := new(gate.RoutingTable)
 		if err != nil || json.Unmarshal(encoded, table) != nil {
 			t.Fatalf("%v: %s", err, encoded)
 		}
 		r.Follow(table)
-		w.setStandbys()
-		cfg := n.gate.shared.Cluster
+		w.SetStandbys()
+		cfg := n.Shared.Cluster
 		known, _ := cfg.Peer("n2")
-		got := []any{Peer(known), cfg.Primary("default").Node, cfg.Standbys("default"), cfg.Members("default"), cfg.Model("default", "n2"), cfg.Inference("default")}
-		if want := []any{peer, "n1" + successorSuffix, []string{"n2"}, []string{"n2"}, "v1", true}; !reflect.DeepEqual(got, want) {
+		got := []any{gate.Peer(known), cfg.Primary("default").Node, cfg.Standbys("default"), cfg.Members("default"), cfg.Model("default", "n2"), cfg.Inference("default")}
+		if want := []any{peer, "n1" + gate.SuccessorSuffix, []string{"n2"}, []string{"n2"}, "v1", true}; !reflect.DeepEqual(got, want) {
 			t.Errorf("got %q, want %q", got, want)
 		}
 	})

@@ -1,12 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package gate
+package gate_test
 
 import (
 	"fmt"
 	"io"
 	"net/http"
-	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"strings"
@@ -15,6 +14,8 @@ import (
 
 	"github.com/tidwall/gjson"
 
+	"github.com/hastate/hastate/gate"
+	"github.com/hastate/hastate/gate/internal/gatetest"
 	"github.com/hastate/hastate/gate/internal/responses"
 )
 
@@ -36,11 +37,11 @@ var storingServer = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request
 func TestOwner_OfResponsesThatTheServerStores(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const limit = 50_000
-		w := newWorld(t)
-		cluster := func(c *Config) { c.ClusterID, c.Limits.KeptBody = func() string { return "c1" }, limit }
-		first, second := w.add("n1", storingServer, withKeys(t), cluster), w.add("n2", nil, withKeys(t), cluster)
-		w.serve(first, 7)
-		_, text := ask(t, first, "POST", "/v1/responses", "{}", "X-Api-Key", "k1")
+		w := gatetest.NewWorld(t)
+		cluster := func(c *gate.Config) { c.ClusterID, c.Limits.KeptBody = func() string { return "c1" }, limit }
+		first, second := w.Add("n1", storingServer, gatetest.WithKeys(t), cluster), w.Add("n2", nil, gatetest.WithKeys(t), cluster)
+		w.Serve(first, 7)
+		_, text := gatetest.Ask(t, first, "POST", "/v1/responses", "{}", "X-Api-Key", "k1")
 		id := gjson.Get(text, "id").Str
 		if !strings.HasPrefix(id, "resp_1_") {
 			t.Fatalf("the ID is not signed: %s", text)
@@ -73,20 +74,20 @@ func TestOwner_OfResponsesThatTheServerStores(t *testing.T) {
 			fill := strings.NewReplacer("ID", id).Replace
 			method, path, _ := strings.Cut(fill(c.request), " ")
 			// k2 is another key with the owner's name, and the second gate has never seen the ID.
-			if res, text := ask(t, second, method, path, fill(c.body), "X-Api-Key", "k2"); res.StatusCode != c.owner || !strings.Contains(text, fill(c.want)) {
+			if res, text := gatetest.Ask(t, second, method, path, fill(c.body), "X-Api-Key", "k2"); res.StatusCode != c.owner || !strings.Contains(text, fill(c.want)) {
 				t.Errorf("the owner's %s %.80s: %d %s", c.request, c.body, res.StatusCode, text)
 			}
-			if res, text := ask(t, second, method, path, fill(c.body), "X-Api-Key", "k3"); res.StatusCode != c.other || c.other == 200 && strings.Contains(text, id) {
+			if res, text := gatetest.Ask(t, second, method, path, fill(c.body), "X-Api-Key", "k3"); res.StatusCode != c.other || c.other == 200 && strings.Contains(text, id) {
 				t.Errorf("another key's %s %.80s: %d %s", c.request, c.body, res.StatusCode, text)
 			}
 		}
 		for _, header := range []string{"Content-Encoding", "X-Body-Compressed"} {
 			compressed := compress("zstd", `{"previous_response_id":"resp_1"}`)
-			if res, text := ask(t, second, "POST", "/v1/responses", compressed, "X-Api-Key", "k3", header, "zstd"); res.StatusCode != http.StatusNotFound {
+			if res, text := gatetest.Ask(t, second, "POST", "/v1/responses", compressed, "X-Api-Key", "k3", header, "zstd"); res.StatusCode != http.StatusNotFound {
 				t.Errorf("%s: %d %s", header, res.StatusCode, text)
 			}
 		}
-		if res, text := ask(t, second, "GET", "/v1/responses", "", "X-Api-Key", "k3", "Connection", "Upgrade", "Upgrade", "websocket"); res.StatusCode != http.StatusUpgradeRequired {
+		if res, text := gatetest.Ask(t, second, "GET", "/v1/responses", "", "X-Api-Key", "k3", "Connection", "Upgrade", "Upgrade", "websocket"); res.StatusCode != http.StatusUpgradeRequired {
 			t.Errorf("WebSocket: %d %s", res.StatusCode, text)
 		}
 	})
@@ -99,24 +100,24 @@ func TestOwner_NothingChangesWithNothingToProtect(t *testing.T) {
 			t.Fatal(err)
 		}
 		signed := gjson.GetBytes(responses.Signer{Secret: "c1", Key: "web"}.Response([]byte(`{"id":"resp_1"}`), true), "id").Str
-		for name, change := range map[string]func(*Config){
-			"no keys":                   func(*Config) {},
-			"one name":                  func(c *Config) { c.APIKeys, _ = OpenAPIKeys(oneName) },
-			"the server stores nothing": func(c *Config) { withKeys(t)(c); c.Instances[0].Kind = "ollama" },
+		for name, change := range map[string]func(*gate.Config){
+			"no keys":                   func(*gate.Config) {},
+			"one name":                  func(c *gate.Config) { c.APIKeys, _ = gate.OpenAPIKeys(oneName) },
+			"the server stores nothing": func(c *gate.Config) { gatetest.WithKeys(t)(c); c.Instances[0].Kind = "ollama" },
 		} {
-			w := newWorld(t)
-			n := w.add("n1", storingServer, change, func(c *Config) { c.ClusterID = func() string { return "c1" } })
-			w.serve(n, 7)
+			w := gatetest.NewWorld(t)
+			n := w.Add("n1", storingServer, change, func(c *gate.Config) { c.ClusterID = func() string { return "c1" } })
+			w.Serve(n, 7)
 			ids := []string{"resp_1"}
 			if name != "no keys" {
 				ids = append(ids, signed) // from a time when there was
 			}
 			for _, id := range ids {
-				if _, text := ask(t, n, "GET", "/v1/responses/"+id, "", "X-Api-Key", "k1"); !strings.Contains(text, `"id":"resp_1","previous_response_id":"","saw":"/v1/responses/resp_1 "`) {
+				if _, text := gatetest.Ask(t, n, "GET", "/v1/responses/"+id, "", "X-Api-Key", "k1"); !strings.Contains(text, `"id":"resp_1","previous_response_id":"","saw":"/v1/responses/resp_1 "`) {
 					t.Errorf("%s: GET %s: %s", name, id, text)
 				}
 				body := `{"request_id":"a","conversation":"b","previous_response_id":"` + id + `"}`
-				if _, text := ask(t, n, "POST", "/v1/responses", body, "X-Api-Key", "k1"); !strings.Contains(text, `"id":"resp_1","previous_response_id":"resp_1"`) {
+				if _, text := gatetest.Ask(t, n, "POST", "/v1/responses", body, "X-Api-Key", "k1"); !strings.Contains(text, `"id":"resp_1","previous_response_id":"resp_1"`) {
 					t.Errorf("%s: POST %s: %s", name, id, text)
 				}
 			}
@@ -124,26 +125,12 @@ func TestOwner_NothingChangesWithNothingToProtect(t *testing.T) {
 	})
 }
 
-// Removing an ID's signature moves the fields behind it.
-func TestOwner_LaterChecksReadTheChangedBody(t *testing.T) {
-	g := newWorld(t).add("n1", nil, withKeys(t), func(c *Config) { c.Balance, c.ClusterID = BalanceSpread, func() string { return "c1" } }).gate
-	signer := responses.Signer{Secret: "c1", Key: g.cfg.APIKeys.file.Name("k1")}
-	signed := gjson.GetBytes(signer.Response([]byte(`{"id":"resp_1"}`), true), "id").Str
-	r := httptest.NewRequestWithContext(t.Context(), "POST", "/v1/responses", strings.NewReader(`{"Previous_Response_Id":"`+signed+`","priority":7}`))
-	r.Header.Set("X-Api-Key", "k1")
-	x, r := g.open(httptest.NewRecorder(), r, nil)
-	defer g.done(x, r, true, true)
-	if f := (&checker{Gate: g, x: x, r: r}).run(); f != nil || x.Info.Priority != 7 {
-		t.Errorf("priority %d: %v", x.Info.Priority, f)
-	}
-}
-
 func TestOwner_AnAliasThatLooksLikeTheResponsesAPI(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t)
-		n := w.add("n1", storingServer, withKeys(t), func(c *Config) { c.Routes = []Route{{Model: "*", ServedModel: "m"}} })
-		w.serve(n, 7)
-		if res, text := ask(t, n, "GET", "/v1/models/a/v1/responses", "", "X-Api-Key", "k1"); res.StatusCode != http.StatusOK {
+		w := gatetest.NewWorld(t)
+		n := w.Add("n1", storingServer, gatetest.WithKeys(t), func(c *gate.Config) { c.Routes = []gate.Route{{Model: "*", ServedModel: "m"}} })
+		w.Serve(n, 7)
+		if res, text := gatetest.Ask(t, n, "GET", "/v1/models/a/v1/responses", "", "X-Api-Key", "k1"); res.StatusCode != http.StatusOK {
 			t.Errorf("%s: %s", res.Status, text)
 		}
 	})

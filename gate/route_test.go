@@ -3,14 +3,13 @@
 package gate
 
 import (
-	"crypto/tls"
 	"net/http/httptest"
 	"net/url"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/hastate/hastate/gate/internal/protocol"
+	"github.com/hastate/hastate/gate/resume"
 )
 
 func TestRoute(t *testing.T) {
@@ -64,7 +63,7 @@ func TestGate_Groups(t *testing.T) {
 		{name: "routes", beside: []Instance{chat}, routes: []Route{{Path: "/e", Group: "embed"}, {Path: "/c"}, {Path: "/f", Group: "embed"}}, want: "chat embed"},
 		{name: "a route for all", beside: []Instance{chat}, routes: []Route{{Path: "/", Group: "embed"}, {Group: "never"}}, want: "embed"},
 	} {
-		g, err := New(Config{Node: "n1", Cluster: view{}, Instances: c.beside, Settings: Settings{Group: c.group, Routes: c.routes}})
+		g, err := New(Config{Node: "n1", Cluster: emptyCluster{}, Instances: c.beside, Settings: Settings{Group: c.group, Routes: c.routes}})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -91,23 +90,15 @@ func TestStrip(t *testing.T) {
 	}
 }
 
-func TestSettings_Validate(t *testing.T) {
-	for want, s := range map[string]Settings{
-		"hold time is negative":      {Limits: Limits{HoldTime: -time.Second}},
-		"must begin with /":          {Routes: []Route{{Path: "chat"}}},
-		"omit the scheme":            {Routes: []Route{{Host: "http://h"}}},
-		"strips its path prefix":     {Routes: []Route{{StripPath: true}}},
-		"use auto, always":           {Routes: []Route{{Resume: "often"}}},
-		"at most 1000":               {Routes: make([]Route, 1001)},
-		"TLS without a certificate":  {TLS: &tls.Config{}},
-		"group of route 0 is longer": {Routes: []Route{{Group: strings.Repeat("g", 200)}}},
-		"kept body is negative: o":   {Limits: Limits{KeptBody: -1}},
-	} {
-		if err := s.Validate(); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%v, want %q", err, want)
-		}
+func TestSettings_DefaultResume(t *testing.T) {
+	s := Settings{Resume: resume.Same}
+	if got, _ := s.route("", "h", "/"); got.Resume != resume.Same {
+		t.Errorf("without routes: %q", got.Resume)
 	}
-	if err := (Settings{}).Validate(); err != nil {
-		t.Error(err)
+	s.Routes = []Route{{Path: "/own", Resume: resume.Any}, {Path: "/unset"}}
+	for path, want := range map[string]resume.Mode{"/own": resume.Any, "/unset": resume.Same, "/other": resume.Same} {
+		if got, _ := s.route("", "h", path); got.Resume != want {
+			t.Errorf("%s: got %q, want %q", path, got.Resume, want)
+		}
 	}
 }

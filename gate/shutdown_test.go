@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package gate
+package gate_test
 
 import (
 	"bufio"
@@ -12,97 +12,25 @@ import (
 	"net"
 	"net/http"
 	"os"
-	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"golang.org/x/net/http2"
+
+	"github.com/hastate/hastate/gate"
+	"github.com/hastate/hastate/gate/internal/gatetest"
 )
 
-// TestHold_ForNobody: a request is not carried out when its client has left, whether it has a body or not.
-func TestHold_ForNobody(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t)
-		n1 := w.add("n1", tell("n1", nil))
-		for _, content := range []string{"", `{"prompt":"x"}`} {
-			ctx, leave := context.WithCancel(t.Context())
-			req, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://"+n1.address+"/", strings.NewReader(content))
-			if err != nil {
-				t.Fatal(err)
-			}
-			gone := make(chan error, 1)
-			client := browser(t)
-			go func() {
-				_, err := client.Do(req)
-				gone <- err
-			}()
-			held := func(want int64) func() error {
-				return func() error {
-					if n := n1.gate.client.Held(); n != want {
-						return fmt.Errorf("%d are held, not %d", n, want)
-					}
-					return nil
-				}
-			}
-			until(t, held(1))
-			leave()
-			if err := <-gone; !errors.Is(err, context.Canceled) {
-				t.Fatal(err)
-			}
-			until(t, held(0))
-		}
-	})
-}
-
-// TestAnswerThatEndsWithItsConnection does not look whole when it is not known to be.
-func TestAnswerThatEndsWithItsConnection(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t)
-		l := listen(t)
-		defer l.Close()
-		done := make(chan struct{})
-		go func() {
-			defer close(done)
-			c, err := l.Accept()
-			if err != nil {
-				return
-			}
-			defer c.Close()
-			_, _ = http.ReadRequest(bufio.NewReader(c))
-			fmt.Fprint(c, "HTTP/1.0 200 OK\r\nContent-Type: text/event-stream\r\n\r\ndata: half\n\n")
-		}()
-		n1 := w.add("n1", tell("n1", nil), func(c *Config) { c.Instances[0].Address = l.Addr().String() })
-		w.serve(n1, 7)
-		res, text, err := tryAsk(t, n1, "GET", "/", "")
-		if err != nil || text != "data: half\n\n" || len(res.TransferEncoding) != 0 || !res.Close {
-			t.Errorf("%q, %v, %v: an end that proves nothing became one of chunks", text, res.TransferEncoding, err)
-		}
-		<-done
-	})
-}
-
-// takeOver is a server that speaks WebSocket, or what looks like it, and says what it is told.
-var takeOver = http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-	c, b, err := http.NewResponseController(w).Hijack()
-	if err != nil {
-		return
-	}
-	defer c.Close()
-	fmt.Fprint(b, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n")
-	_ = b.Flush()
-	_, _ = io.Copy(c, b)
-})
-
 // webSocket is a client of takeOver behind another gate.
-func webSocket(t *testing.T) (entry *node, c net.Conn, r *bufio.Reader) {
+func webSocket(t *testing.T) (entry *gatetest.Node, c net.Conn, r *bufio.Reader) {
 	t.Helper()
-	w := newWorld(t)
-	n1 := w.add("n1", takeOver)
-	entry = w.add("n2", nil)
-	w.serve(n1, 7)
-	c, err := dial(entry.address)
+	w := gatetest.NewWorld(t)
+	n1 := w.Add("n1", gatetest.TakeOver)
+	entry = w.Add("n2", nil)
+	w.Serve(n1, 7)
+	c, err := gatetest.Dial(entry.Address)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -120,7 +48,7 @@ func webSocket(t *testing.T) (entry *node, c net.Conn, r *bufio.Reader) {
 func TestRun_EndsWhatWasTakenOver(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		entry, c, r := webSocket(t)
-		entry.stop()
+		entry.Stop()
 		_ = c.SetReadDeadline(time.Now().Add(20 * time.Second))
 		if _, err := io.Copy(io.Discard, r); errors.Is(err, os.ErrDeadlineExceeded) {
 			t.Error("it is still open")
@@ -134,11 +62,11 @@ func TestShutdown_WebSocket(t *testing.T) {
 		entry, c, _ := webSocket(t)
 		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 		defer cancel()
-		if err := entry.gate.Shutdown(ctx); !errors.Is(err, context.DeadlineExceeded) {
+		if err := entry.Gate.Shutdown(ctx); !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("while one is open: %v", err)
 		}
 		_ = c.Close()
-		if err := entry.gate.Shutdown(t.Context()); err != nil {
+		if err := entry.Gate.Shutdown(t.Context()); err != nil {
 			t.Error(err)
 		}
 	})
@@ -153,34 +81,34 @@ func TestShutdown_LastCall(t *testing.T) {
 	}{{"plain", "/", "POST / 1", false}, {"lent to net/http", "/%34", "POST /4 1", false}, {"TLS", "/", "POST / 1", true}} {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				w := newWorld(t)
-				n := w.add("n1", echo, func(cfg *Config) {
-					cfg.lastCall = patienceOfTests
+				w := gatetest.NewWorld(t)
+				n := w.Add("n1", gatetest.Echo, func(cfg *gate.Config) {
+					cfg.SetLastCall(gatetest.Patience)
 					if c.secure {
 						cfg.TLS = &tls.Config{Certificates: []tls.Certificate{cert}, MinVersion: tls.VersionTLS12}
 					}
 				})
-				w.serve(n, 7)
-				v := visit(t, n)
+				w.Serve(n, 7)
+				v := gatetest.Visit(t, n)
 				if c.secure {
-					v.conn = tls.Client(v.conn, &tls.Config{InsecureSkipVerify: true, MinVersion: tls.VersionTLS12})
-					v.in = bufio.NewReader(v.conn)
+					v.Conn = tls.Client(v.Conn, &tls.Config{InsecureSkipVerify: true, MinVersion: tls.VersionTLS12})
+					v.Reader = bufio.NewReader(v.Conn)
 				}
-				v.send(rawRequest("POST", c.path, "1"))
-				v.receives("POST", c.answer)
+				v.Send(gatetest.RawRequest("POST", c.path, "1"))
+				v.Receives("POST", c.answer)
 				ended := make(chan error, 1)
-				go func() { ended <- n.gate.Shutdown(context.Background()) }()
-				until(t, func() error {
-					if conn, err := dial(n.address); err == nil {
+				go func() { ended <- n.Gate.Shutdown(context.Background()) }()
+				gatetest.Until(t, func() error {
+					if conn, err := gatetest.Dial(n.Address); err == nil {
 						return errors.Join(errors.New("it takes connections"), conn.Close())
 					}
 					return nil
 				})
-				v.send(rawRequest("POST", c.path, "2"))
-				if res := v.receives("POST", c.answer); !res.Close {
+				v.Send(gatetest.RawRequest("POST", c.path, "2"))
+				if res := v.Receives("POST", c.answer); !res.Close {
 					t.Error("the client may send more")
 				}
-				_ = v.conn.Close()
+				_ = v.Conn.Close()
 				if err := <-ended; err != nil {
 					t.Error(err)
 				}
@@ -193,21 +121,21 @@ func TestShutdown_LastCall(t *testing.T) {
 func TestShutdown_HTTP2(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		begun, more := make(chan struct{}), make(chan struct{})
-		w := newWorld(t)
-		n := w.add("n1", http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
+		w := gatetest.NewWorld(t)
+		n := w.Add("n1", http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
 			close(begun)
 			<-more
 		}))
-		w.serve(n, 7)
-		busy := visit(t, n)
-		busy.send(rawRequest("GET", "/", ""))
+		w.Serve(n, 7)
+		busy := gatetest.Visit(t, n)
+		busy.Send(gatetest.RawRequest("GET", "/", ""))
 		<-begun
-		conn, err := dial(n.address)
+		conn, err := gatetest.Dial(n.Address)
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer conn.Close()
-		_ = conn.SetDeadline(time.Now().Add(patienceOfTests))
+		_ = conn.SetDeadline(time.Now().Add(gatetest.Patience))
 		_, _ = io.WriteString(conn, http2.ClientPreface)
 		f := http2.NewFramer(conn, conn)
 		_ = f.WriteSettings()
@@ -221,14 +149,14 @@ func TestShutdown_HTTP2(t *testing.T) {
 			switch frame.Header().Type {
 			case http2.FrameSettings:
 				if s := frame.(*http2.SettingsFrame); !s.IsAck() { // the connection is that of net/http
-					go func() { ended <- n.gate.Shutdown(context.Background()) }()
+					go func() { ended <- n.Gate.Shutdown(context.Background()) }()
 				}
 			case http2.FrameGoAway:
 				told = true
 			}
 		}
 		close(more)
-		busy.receives("GET", "")
+		busy.Receives("GET", "")
 		_ = conn.Close()
 		if err := <-ended; err != nil {
 			t.Error(err)
@@ -243,8 +171,8 @@ func TestShutdown_NextRequest(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				var calls atomic.Int64
 				begun, more := make(chan struct{}, 9), make(chan struct{})
-				w := newWorld(t)
-				n := w.add("n1", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				w := gatetest.NewWorld(t)
+				n := w.Add("n1", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 					if calls.Add(1) > 1 {
 						begun <- struct{}{}
 						<-more
@@ -254,20 +182,20 @@ func TestShutdown_NextRequest(t *testing.T) {
 						_ = http.NewResponseController(w).Flush()
 					}
 				}))
-				w.serve(n, 7)
-				v := visitAgain(t, n)
-				v.send(rawRequest("POST", path, "") + rawRequest("POST", path, ""))
+				w.Serve(n, 7)
+				v := gatetest.VisitAgain(t, n)
+				v.Send(gatetest.RawRequest("POST", path, "") + gatetest.RawRequest("POST", path, ""))
 				<-begun
 				ended := make(chan error, 1)
-				go func() { ended <- n.gate.Shutdown(context.Background()) }()
-				until(t, func() error {
-					if !n.gate.front.Stopping.Load() {
+				go func() { ended <- n.Gate.Shutdown(context.Background()) }()
+				gatetest.Until(t, func() error {
+					if !n.Gate.Stopping() {
 						return errors.New("it has not begun to end")
 					}
 					return nil
 				})
 				close(more)
-				if res := v.receives("POST", "done"); !res.Close {
+				if res := v.Receives("POST", "done"); !res.Close {
 					t.Error("the client may send more")
 				}
 				if err := <-ended; err != nil || calls.Load() != 2 {
@@ -282,8 +210,8 @@ func TestShutdown_NextRequest(t *testing.T) {
 func TestShutdown_IdleAndBusy(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		begun, more := make(chan struct{}), make(chan struct{})
-		w := newWorld(t)
-		n := w.add("n1", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w := gatetest.NewWorld(t)
+		n := w.Add("n1", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			if r.URL.Path != "/" {
 				begun <- struct{}{}
 				<-more
@@ -293,18 +221,18 @@ func TestShutdown_IdleAndBusy(t *testing.T) {
 				_ = http.NewResponseController(w).Flush()
 			}
 		}))
-		connect(t, n.gate.server.Transports, n.instance.Listener.Addr().String())
-		w.serve(n, 7)
-		idle, busy, chunks := visit(t, n), visit(t, n), visit(t, n)
-		idle.send(rawRequest("GET", "/", ""))
-		idle.receives("GET", "done")
-		busy.send(rawRequest("GET", "/long", ""))
-		chunks.send(rawRequest("GET", "/chunks", ""))
+		n.ConnectInstance(t)
+		w.Serve(n, 7)
+		idle, busy, chunks := gatetest.Visit(t, n), gatetest.Visit(t, n), gatetest.Visit(t, n)
+		idle.Send(gatetest.RawRequest("GET", "/", ""))
+		idle.Receives("GET", "done")
+		busy.Send(gatetest.RawRequest("GET", "/long", ""))
+		chunks.Send(gatetest.RawRequest("GET", "/chunks", ""))
 		<-begun
 		<-begun
 		ended := make(chan error, 1)
-		go func() { ended <- n.gate.Shutdown(context.Background()) }()
-		if _, err := idle.in.ReadByte(); err == nil {
+		go func() { ended <- n.Gate.Shutdown(context.Background()) }()
+		if _, err := idle.Reader.ReadByte(); err == nil {
 			t.Error("an idle connection gets more")
 		}
 		select {
@@ -313,8 +241,8 @@ func TestShutdown_IdleAndBusy(t *testing.T) {
 		default:
 		}
 		close(more)
-		for _, v := range []*visitor{busy, chunks} {
-			if res := v.receives("GET", "done"); !res.Close {
+		for _, v := range []*gatetest.Visitor{busy, chunks} {
+			if res := v.Receives("GET", "done"); !res.Close {
 				t.Error("the client may send more")
 			}
 		}
@@ -327,30 +255,30 @@ func TestShutdown_IdleAndBusy(t *testing.T) {
 // A gate that ends does not wait for the answer to a request that it was about to send.
 func TestRun_EndsBeforeRequestIsSent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p, answer := newPausing(), make(chan struct{})
-		w := newWorld(t)
-		n := w.add("n1", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		p, answer := gatetest.NewPausing(), make(chan struct{})
+		w := gatetest.NewWorld(t)
+		n := w.Add("n1", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			if r.URL.Path == "/long" {
 				<-answer
 			}
 			_, _ = io.WriteString(w, "done")
-		}), p.in)
-		w.serve(n, 7)
-		v := visit(t, n)
-		v.send(rawRequest("GET", "/", ""))
-		v.receives("GET", "done")
-		p.next.Store(1)
-		v.send(rawRequest("GET", "/long", ""))
-		<-p.here
+		}), p.In)
+		w.Serve(n, 7)
+		v := gatetest.Visit(t, n)
+		v.Send(gatetest.RawRequest("GET", "/", ""))
+		v.Receives("GET", "done")
+		p.Next.Store(1)
+		v.Send(gatetest.RawRequest("GET", "/long", ""))
+		<-p.Here
 		ended := make(chan struct{})
-		go func() { n.stop(); close(ended) }()
-		if _, err := v.in.ReadByte(); err == nil {
+		go func() { n.Stop(); close(ended) }()
+		if _, err := v.Reader.ReadByte(); err == nil {
 			t.Error("the client gets more")
 		}
-		close(p.onward)
+		close(p.Onward)
 		select {
 		case <-ended:
-		case <-time.After(patienceOfTests):
+		case <-time.After(gatetest.Patience):
 			t.Error("the gate waits for an answer that nobody gets")
 		}
 		close(answer)
@@ -362,22 +290,22 @@ func TestRun_EndsBeforeRequestIsSent(t *testing.T) {
 func TestRun_EndsWhatRuns(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		begun := make(chan struct{})
-		w := newWorld(t)
-		n := w.add("n1", http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		w := gatetest.NewWorld(t)
+		n := w.Add("n1", http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 			begun <- struct{}{}
 			<-r.Context().Done()
 		}))
-		connect(t, n.gate.server.Transports, n.instance.Listener.Addr().String())
-		w.serve(n, 7)
-		visit(t, n).send(rawRequest("POST", "/", ""))
+		n.ConnectInstance(t)
+		w.Serve(n, 7)
+		gatetest.Visit(t, n).Send(gatetest.RawRequest("POST", "/", ""))
 		<-begun
 		ended := make(chan struct{})
-		go func() { n.stop(); close(ended) }()
+		go func() { n.Stop(); close(ended) }()
 		select {
 		case <-ended:
-		case <-time.After(patienceOfTests):
+		case <-time.After(gatetest.Patience):
 			t.Error("it waits")
-			n.instance.CloseClientConnections()
+			n.Instance.CloseClientConnections()
 			<-ended
 		}
 	})

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package gate
+package gate_test
 
 import (
 	"bufio"
@@ -22,6 +22,7 @@ import (
 	"google.golang.org/grpc/reflection"
 	reflectionpb "google.golang.org/grpc/reflection/grpc_reflection_v1"
 
+	"github.com/hastate/hastate/gate/internal/gatetest"
 	"github.com/hastate/hastate/gate/internal/upstream"
 	"github.com/hastate/hastate/internal/testutil/wait"
 )
@@ -39,16 +40,16 @@ func TestStream_BothWays(t *testing.T) {
 			_ = control.Flush()
 		}
 	})
-	twoSteps(t, echo, func(t *testing.T, _, entry *node) {
+	gatetest.TwoSteps(t, echo, func(t *testing.T, _, entry *gatetest.Node) {
 		t.Helper()
 		for _, two := range []bool{false, true} {
 			protocols := new(http.Protocols)
 			protocols.SetHTTP1(!two)
 			protocols.SetUnencryptedHTTP2(two)
-			transport := &http.Transport{DialContext: dialContext, Protocols: protocols}
+			transport := &http.Transport{DialContext: gatetest.DialContext, Protocols: protocols}
 			defer transport.CloseIdleConnections()
 			body, send := io.Pipe()
-			req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, "http://"+entry.address+"/", body)
+			req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, "http://"+entry.Address+"/", body)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -56,7 +57,7 @@ func TestStream_BothWays(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			next := lines(t, res.Body)
+			next := gatetest.Lines(res.Body)
 			for i := range 5 {
 				fmt.Fprintf(send, "%d\n", i)
 				if got, want := next(), fmt.Sprintf("data: %d", i); got != want {
@@ -94,9 +95,9 @@ func TestWebSocket(t *testing.T) {
 			_, _ = io.WriteString(conn, "echo "+line)
 		}
 	})
-	twoSteps(t, handler, func(t *testing.T, primary, entry *node) {
+	gatetest.TwoSteps(t, handler, func(t *testing.T, primary, entry *gatetest.Node) {
 		t.Helper()
-		conn, err := dial(entry.address)
+		conn, err := gatetest.Dial(entry.Address)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -114,7 +115,7 @@ func TestWebSocket(t *testing.T) {
 			}
 		}
 		// With the lease the connection ends, too.
-		primary.hold(0, true)
+		primary.Hold(0, true)
 		if got, err := in.ReadString('\n'); err == nil {
 			t.Errorf("after the end of the lease: %q", got)
 		}
@@ -123,11 +124,11 @@ func TestWebSocket(t *testing.T) {
 
 // A call that says how long it is needs HTTP/2 all the same.
 func TestGRPC_WithLength(t *testing.T) {
-	twoSteps(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { _, _ = io.WriteString(w, r.Proto) }), func(t *testing.T, _, entry *node) {
+	gatetest.TwoSteps(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { _, _ = io.WriteString(w, r.Proto) }), func(t *testing.T, _, entry *gatetest.Node) {
 		t.Helper()
 		transport := upstream.ForServers().HTTP2
 		defer transport.CloseIdleConnections()
-		req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, "http://"+entry.address, strings.NewReader("x"))
+		req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, "http://"+entry.Address, strings.NewReader("x"))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -144,7 +145,7 @@ func TestGRPC_WithLength(t *testing.T) {
 }
 
 func TestGRPC(t *testing.T) {
-	eachStep(t, func(t *testing.T, step step) {
+	gatetest.EachStep(t, func(t *testing.T, step gatetest.Step) {
 		t.Helper()
 		server := grpc.NewServer(grpc.UnaryInterceptor(func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
 			seen, _ := metadata.FromIncomingContext(ctx)
@@ -153,8 +154,8 @@ func TestGRPC(t *testing.T) {
 		}))
 		healthpb.RegisterHealthServer(server, health.NewServer())
 		reflection.Register(server)
-		primary, entry := step.start(t, server)
-		conn := dialGRPC(t, entry)
+		primary, entry := step.Start(t, server)
+		conn := gatetest.DialGRPC(t, entry)
 		var trailer metadata.MD
 		checks := healthpb.NewHealthClient(conn)
 		if r, err := checks.Check(t.Context(), &healthpb.HealthCheckRequest{}, grpc.Trailer(&trailer)); err != nil || r.GetStatus() != healthpb.HealthCheckResponse_SERVING {
@@ -180,7 +181,7 @@ func TestGRPC(t *testing.T) {
 			}
 		}
 		// A stream that is cut ends with an error, not with a status of its own.
-		primary.hold(0, true)
+		primary.Hold(0, true)
 		if _, err := stream.Recv(); err == nil || errors.Is(err, io.EOF) {
 			t.Errorf("after the end of the lease: %v", err)
 		}
@@ -204,14 +205,14 @@ func TestGRPC_ClientTakesNothing(t *testing.T) {
 			sent.Add(int64(n))
 		}
 	})
-	twoSteps(t, handler, func(t *testing.T, _, entry *node) {
+	gatetest.TwoSteps(t, handler, func(t *testing.T, _, entry *gatetest.Node) {
 		t.Helper()
 		sent.Store(0)
-		client := browser(t)
+		client := gatetest.Browser(t)
 		transport := client.Transport.(*http.Transport)
 		transport.Protocols, transport.HTTP2 = new(http.Protocols), &http.HTTP2Config{MaxReceiveBufferPerStream: 1}
 		transport.Protocols.SetUnencryptedHTTP2(true)
-		r, err := http.NewRequestWithContext(t.Context(), http.MethodPost, "http://"+entry.address, strings.NewReader("12345"))
+		r, err := http.NewRequestWithContext(t.Context(), http.MethodPost, "http://"+entry.Address, strings.NewReader("12345"))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -221,7 +222,7 @@ func TestGRPC_ClientTakesNothing(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer res.Body.Close()
-		until(t, func() error {
+		gatetest.Until(t, func() error {
 			if sent.Load() < 256<<10 {
 				return errors.New("it has not begun")
 			}
@@ -250,14 +251,14 @@ func TestGRPC_ServerReadsNothing(t *testing.T) {
 		}
 		_, _ = io.Copy(w, r.Body)
 	})
-	twoSteps(t, handler, func(t *testing.T, _, entry *node) {
+	gatetest.TwoSteps(t, handler, func(t *testing.T, _, entry *gatetest.Node) {
 		t.Helper()
 		call := func(path string, body io.Reader) (*http.Response, error) {
-			client := browser(t)
+			client := gatetest.Browser(t)
 			transport := client.Transport.(*http.Transport)
 			transport.Protocols = new(http.Protocols)
 			transport.Protocols.SetUnencryptedHTTP2(true)
-			r, err := http.NewRequestWithContext(t.Context(), http.MethodPost, "http://"+entry.address+path, body)
+			r, err := http.NewRequestWithContext(t.Context(), http.MethodPost, "http://"+entry.Address+path, body)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -313,14 +314,14 @@ func TestTrailers_BothWays(t *testing.T) {
 		w.Header().Set("Announced", r.Trailer.Get("Sum"))
 		w.Header().Set(http.TrailerPrefix+"Surprise", "yes")
 	})
-	twoSteps(t, handler, func(t *testing.T, _, entry *node) {
+	gatetest.TwoSteps(t, handler, func(t *testing.T, _, entry *gatetest.Node) {
 		t.Helper()
-		req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, "http://"+entry.address, io.MultiReader(strings.NewReader("some"), strings.NewReader("thing")))
+		req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, "http://"+entry.Address, io.MultiReader(strings.NewReader("some"), strings.NewReader("thing")))
 		if err != nil {
 			t.Fatal(err)
 		}
 		req.Trailer = http.Header{"Sum": {"42"}}
-		res, err := browser(t).Do(req)
+		res, err := gatetest.Browser(t).Do(req)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -334,22 +335,37 @@ func TestTrailers_BothWays(t *testing.T) {
 	})
 }
 
-// A stream that has said its last event is whole, even if its primary is lost before it has ended the answer.
-func TestStream_LostAfterItsLastEvent(t *testing.T) {
-	handler := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		w.Header().Set("Content-Type", "text/event-stream")
-		for _, part := range []string{"data: a\n\ndata: [DO", "NE]\n\n"} {
-			_, _ = io.WriteString(w, part)
-			_ = http.NewResponseController(w).Flush()
-		}
-		panic(http.ErrAbortHandler)
-	})
-	twoSteps(t, handler, func(t *testing.T, _, entry *node) {
+// A client gets the headers of an answer when they are there, whatever its body waits for, and its length only once.
+func TestHeadersFirst(t *testing.T) {
+	gatetest.EachStep(t, func(t *testing.T, step gatetest.Step) {
 		t.Helper()
-		for range 2 { // the first makes the connection
-			if _, text, err := tryAsk(t, entry, "POST", chatPath, "x"); err != nil || text != "data: a\n\ndata: [DONE]\n\n" {
-				t.Errorf("%q, %v", text, err)
+		more := make(chan struct{})
+		handler := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			w.Header().Set("Content-Length", "4")
+			_ = http.NewResponseController(w).Flush()
+			select {
+			case <-more:
+			case <-r.Context().Done():
 			}
+			_, _ = io.WriteString(w, "late")
+		})
+		_, entry := step.Start(t, handler)
+		v := gatetest.Visit(t, entry)
+		v.Send(gatetest.RawRequest("GET", "/", ""))
+		lengths := 0
+		for line := ""; line != "\r\n"; {
+			var err error
+			if line, err = v.Reader.ReadString('\n'); err != nil {
+				t.Fatal(err)
+			}
+			if strings.HasPrefix(line, "Content-Length:") {
+				lengths++
+			}
+		}
+		more <- struct{}{}
+		text := make([]byte, 4)
+		if _, err := io.ReadFull(v.Reader, text); err != nil || string(text) != "late" || lengths != 1 {
+			t.Errorf("%q, %v, after %d lengths", text, err, lengths)
 		}
 	})
 }

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package gate
+package gate_test
 
 import (
 	"fmt"
@@ -14,13 +14,15 @@ import (
 	sdk "go.opentelemetry.io/otel/sdk/trace"
 	"go.opentelemetry.io/otel/sdk/trace/tracetest"
 
+	"github.com/hastate/hastate/gate"
+	"github.com/hastate/hastate/gate/internal/gatetest"
 	"github.com/hastate/hastate/gate/internal/protocol"
 )
 
 // traced has a gate make spans, which the recorder keeps.
-func traced(to *tracetest.SpanRecorder, sampler sdk.Sampler) func(*Config) {
+func traced(to *tracetest.SpanRecorder, sampler sdk.Sampler) func(*gate.Config) {
 	provider := sdk.NewTracerProvider(sdk.WithSpanProcessor(to), sdk.WithSampler(sampler))
-	return func(c *Config) { c.Tracer = provider.Tracer("test") }
+	return func(c *gate.Config) { c.Tracer = provider.Tracer("test") }
 }
 
 const (
@@ -48,7 +50,7 @@ func attributes(s sdk.ReadOnlySpan) map[string]string {
 // ended waits for so many spans.
 func ended(t *testing.T, spans *tracetest.SpanRecorder, n int) []sdk.ReadOnlySpan {
 	t.Helper()
-	until(t, func() error {
+	gatetest.Until(t, func() error {
 		if got := len(spans.Ended()); got != n {
 			return fmt.Errorf("%d spans have ended, not %d", got, n)
 		}
@@ -59,13 +61,13 @@ func ended(t *testing.T, spans *tracetest.SpanRecorder, n int) []sdk.ReadOnlySpa
 
 func TestTrace_TwoGates(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w, got, spans := newWorld(t), make(parents, 1), tracetest.NewSpanRecorder()
-		primary := w.add("n1", got, traced(spans, sdk.ParentBased(sdk.AlwaysSample())))
-		entry := w.add("n2", nil, traced(spans, sdk.ParentBased(sdk.AlwaysSample())))
-		connect(t, primary.gate.server.Transports, primary.instance.Listener.Addr().String())
-		connect(t, entry.gate.shared.Peers.Transports, "n1")
-		w.serve(primary, 7)
-		ask(t, entry, "POST", "/v1/completions?key=secret", "{}", "Traceparent", clientParent, "Tracestate", "vendor=1")
+		w, got, spans := gatetest.NewWorld(t), make(parents, 1), tracetest.NewSpanRecorder()
+		primary := w.Add("n1", got, traced(spans, sdk.ParentBased(sdk.AlwaysSample())))
+		entry := w.Add("n2", nil, traced(spans, sdk.ParentBased(sdk.AlwaysSample())))
+		primary.ConnectInstance(t)
+		entry.ConnectPeer(t, "n1")
+		w.Serve(primary, 7)
+		gatetest.Ask(t, entry, "POST", "/v1/completions?key=secret", "{}", "Traceparent", clientParent, "Tracestate", "vendor=1")
 		all := ended(t, spans, 4)
 		// From the client to the instance each span has the one before as its parent.
 		parent, byParent := strings.Split(clientParent, "-")[2], map[string]sdk.ReadOnlySpan{}
@@ -104,22 +106,22 @@ func TestTrace_TwoGates(t *testing.T) {
 
 func TestTrace_Held(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w, spans := newWorld(t), tracetest.NewSpanRecorder()
-		n := w.add("n1", make(parents, 1), traced(spans, sdk.AlwaysSample()))
+		w, spans := gatetest.NewWorld(t), tracetest.NewSpanRecorder()
+		n := w.Add("n1", make(parents, 1), traced(spans, sdk.AlwaysSample()))
 		done := make(chan struct{})
 		go func() {
 			defer close(done)
-			if _, _, err := tryAsk(t, n, "GET", "/", ""); err != nil {
+			if _, _, err := gatetest.TryAsk(t, n, "GET", "/", ""); err != nil {
 				t.Errorf("ask: %v", err)
 			}
 		}()
-		until(t, func() error {
-			if n.gate.client.Held() == 0 {
+		gatetest.Until(t, func() error {
+			if n.Held() == 0 {
 				return fmt.Errorf("nothing is held")
 			}
 			return nil
 		})
-		w.serve(n, 3)
+		w.Serve(n, 3)
 		<-done
 		all := ended(t, spans, 3)
 		wait, request := all[0], all[2]
@@ -134,10 +136,10 @@ func TestTrace_Held(t *testing.T) {
 
 func TestTrace_Failure(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w, spans := newWorld(t), tracetest.NewSpanRecorder()
-		n := w.add("n1", http.HandlerFunc(func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }), traced(spans, sdk.AlwaysSample()))
-		w.serve(n, 3)
-		ask(t, n, "POST", "/", "{}")
+		w, spans := gatetest.NewWorld(t), tracetest.NewSpanRecorder()
+		n := w.Add("n1", http.HandlerFunc(func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }), traced(spans, sdk.AlwaysSample()))
+		w.Serve(n, 3)
+		gatetest.Ask(t, n, "POST", "/", "{}")
 		all := ended(t, spans, 2)
 		if s := all[0]; s.Status().Code != codes.Error || attributes(s)["hastate.outcome"] != protocol.OutcomeUnknown {
 			t.Errorf("the attempt ended with %v %v", s.Status(), attributes(s))
@@ -152,15 +154,15 @@ func TestTrace_Failure(t *testing.T) {
 // wish not to be recorded if somebody does.
 func TestTrace_NotOurs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w, got, spans := newWorld(t), make(parents, 1), tracetest.NewSpanRecorder()
-		off := w.add("n1", got)
-		w.serve(off, 3)
-		ask(t, off, "GET", "/", "", "Traceparent", clientParent, "Tracestate", "vendor=1")
+		w, got, spans := gatetest.NewWorld(t), make(parents, 1), tracetest.NewSpanRecorder()
+		off := w.Add("n1", got)
+		w.Serve(off, 3)
+		gatetest.Ask(t, off, "GET", "/", "", "Traceparent", clientParent, "Tracestate", "vendor=1")
 		if seen := <-got; seen != [2]string{clientParent, "vendor=1"} {
 			t.Errorf("without a tracer the instance got %q", seen)
 		}
-		on := w.add("n2", nil, traced(spans, sdk.ParentBased(sdk.AlwaysSample())))
-		ask(t, on, "GET", "/", "", "Traceparent", strings.TrimSuffix(clientParent, "01")+"00")
+		on := w.Add("n2", nil, traced(spans, sdk.ParentBased(sdk.AlwaysSample())))
+		gatetest.Ask(t, on, "GET", "/", "", "Traceparent", strings.TrimSuffix(clientParent, "01")+"00")
 		if seen := <-got; !strings.HasPrefix(seen[0], "00-"+clientTrace) || !strings.HasSuffix(seen[0], "-00") {
 			t.Errorf("the instance got %q for a trace that is not recorded", seen)
 		}

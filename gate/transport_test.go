@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package gate
+package gate_test
 
 import (
 	"fmt"
@@ -10,11 +10,11 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-	"sync"
 	"testing"
 	"testing/synctest"
 
 	"github.com/hastate/hastate/gate/internal/buffer"
+	"github.com/hastate/hastate/gate/internal/gatetest"
 	"github.com/hastate/hastate/gate/internal/protocol"
 )
 
@@ -36,20 +36,20 @@ func TestTransports_Agree(t *testing.T) {
 		"chunks":                   head + chunked + "2\r\nok\r\n2\r\nay\r\n0\r\n\r\n",
 		"long chunks":              head + chunked + "2710\r\n" + long + "\r\n0\r\n\r\n",
 		"a trailer":                head + "Trailer: Sum\r\n" + chunked + "2\r\nok\r\n0\r\nSum: 7\r\n\r\n",
-		"until it is closed":       head + "\r\nsome" + hangUp,
+		"until it is closed":       head + "\r\nsome" + gatetest.HangUp,
 		"the last one":             head + "Connection: close\r\nContent-Length: 2\r\n\r\nok",
 		"the last one, long":       head + "Connection: close\r\nContent-Length: 10000\r\n\r\n" + long,
-		"more than was asked for":  head + "Content-Length: 2\r\n\r\nok" + okay,
-		"more after a long one":    head + "Content-Length: 10000\r\n\r\n" + long + okay,
+		"more than was asked for":  head + "Content-Length: 2\r\n\r\nok" + gatetest.CannedOK,
+		"more after a long one":    head + "Content-Length: 10000\r\n\r\n" + long + gatetest.CannedOK,
 		"events":                   events + "9\r\ndata: a\n\n\r\n0\r\n\r\n",
-		"events break off":         events + "9\r\ndata: a\n\n\r\n" + hangUp,
-		"a length breaks off":      head + "Content-Length: 9\r\n\r\nok" + hangUp,
-		"chunks break off":         head + chunked + "2\r\nok\r\n" + hangUp,
-		"headers break off":        head + hangUp,
-		"nothing":                  "" + hangUp,
-		"another protocol":         "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n" + hangUp,
-		"a status that is none":    "HTTP/1.1 099 Odd\r\nContent-Length: 0\r\n\r\n" + hangUp,
-		"HTTP/1.0":                 "HTTP/1.0 200 OK\r\nContent-Type: text/plain\r\nContent-Length: 2\r\n\r\nok" + hangUp,
+		"events break off":         events + "9\r\ndata: a\n\n\r\n" + gatetest.HangUp,
+		"a length breaks off":      head + "Content-Length: 9\r\n\r\nok" + gatetest.HangUp,
+		"chunks break off":         head + chunked + "2\r\nok\r\n" + gatetest.HangUp,
+		"headers break off":        head + gatetest.HangUp,
+		"nothing":                  "" + gatetest.HangUp,
+		"another protocol":         "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n" + gatetest.HangUp,
+		"a status that is none":    "HTTP/1.1 099 Odd\r\nContent-Length: 0\r\n\r\n" + gatetest.HangUp,
+		"HTTP/1.0":                 "HTTP/1.0 200 OK\r\nContent-Type: text/plain\r\nContent-Length: 2\r\n\r\nok" + gatetest.HangUp,
 		"headers for one hop":      head + "Connection: Hop\r\nHop: a\r\nKeep-Alive: 5\r\nX-Ha-Epoch: 9\r\nx_ha_outcome: unknown\r\nContent-Length: 2\r\n\r\nok",
 		"a date":                   head + "Date: today\r\nContent-Length: 2\r\n\r\nok",
 		"a date, and a long one":   head + "Date: today\r\nContent-Length: 10000\r\n\r\n" + long,
@@ -78,21 +78,21 @@ var timestamps = regexp.MustCompile(` *created_timestamp:\{[^}]*\}`)
 // oneWay asks an instance two times over one connection, and tells all that is seen of it.
 func oneWay(t *testing.T, answer string, beside, small bool) string {
 	t.Helper()
-	in := newCanned(t, answer, okay)
-	n := in.before(t)
+	in := gatetest.NewCanned(t, answer, gatetest.CannedOK)
+	n := in.BehindGate(t)
 	entry := n
 	if !beside {
-		entry = n.w.add("n2", nil)
+		entry = n.World.Add("n2", nil)
 	}
 	content := "x"
 	if !small {
 		content = strings.Repeat("x", buffer.SmallBody+1)
 	}
 	var seen strings.Builder
-	v := visit(t, entry)
+	v := gatetest.Visit(t, entry)
 	for _, path := range []string{"/1", "/2"} {
-		v.send(rawRequest("POST", path, content))
-		res, err := http.ReadResponse(v.in, &http.Request{Method: "POST"})
+		v.Send(gatetest.RawRequest("POST", path, content))
+		res, err := http.ReadResponse(v.Reader, &http.Request{Method: "POST"})
 		if err != nil {
 			fmt.Fprintln(&seen, err)
 			break
@@ -108,80 +108,30 @@ func oneWay(t *testing.T, answer string, beside, small bool) string {
 			break
 		}
 	}
-	for _, n := range []*node{entry, n} {
-		n.stop()
-		figures := n.figures(t)
+	for _, n := range []*gatetest.Node{entry, n} {
+		n.Stop()
+		figures := n.Figures()
 		for _, name := range slices.Sorted(maps.Keys(figures)) {
 			if !strings.Contains(figures[name], "histogram:") { // durations differ from run to run
 				fmt.Fprintln(&seen, name, timestamps.ReplaceAllString(figures[name], ""))
 			}
 		}
 	}
-	fmt.Fprintln(&seen, n.gate.Tally("default", 7), strings.ReplaceAll(in.requests(), content, "x"))
+	fmt.Fprintln(&seen, n.Gate.Tally("default", 7), strings.ReplaceAll(in.Requests(), content, "x"))
 	return seen.String()
 }
 
 func TestTransports_IgnoreProxyEnvironment(t *testing.T) {
-	eachStep(t, func(t *testing.T, step step) {
+	gatetest.EachStep(t, func(t *testing.T, step gatetest.Step) {
 		t.Helper()
-		proxy := newCanned(t, other)
-		t.Setenv("HTTP_PROXY", "http://"+proxy.address)
+		proxy := gatetest.NewCanned(t, gatetest.CannedOther)
+		t.Setenv("HTTP_PROXY", "http://"+proxy.Address)
 		t.Setenv("NO_PROXY", "")
-		_, entry := step.start(t, echo)
+		_, entry := step.Start(t, gatetest.Echo)
 		for _, size := range []int{1, buffer.SmallBody + 1} {
-			if _, text := ask(t, entry, "POST", "/", strings.Repeat("x", size)); text != fmt.Sprint("POST / ", size) {
-				t.Errorf("got %q; the proxy saw %q", text, proxy.requests())
+			if _, text := gatetest.Ask(t, entry, "POST", "/", strings.Repeat("x", size)); text != fmt.Sprint("POST / ", size) {
+				t.Errorf("got %q; the proxy saw %q", text, proxy.Requests())
 			}
 		}
 	})
-}
-
-// After nodes exchange addresses, a pooled connection may lead to the gate of another node.
-func TestPeer_WrongGateIsRedialed(t *testing.T) {
-	for _, c := range []struct {
-		kind string
-		size int
-	}{{"text/plain", 1}, {"text/plain", buffer.SmallBody + 1}, {"application/grpc", 5}} {
-		for _, release := range []string{"this", "0.1.0"} {
-			t.Run(fmt.Sprint(c, release), func(t *testing.T) {
-				synctest.Test(t, func(t *testing.T) {
-					// Release 0.1.0 refuses the pass and keeps the connection.
-					old := newUnstartedServer(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-						_, _ = io.Copy(io.Discard, r.Body)
-						w.Header().Set(protocol.HeaderOutcome, protocol.OutcomeNotStarted)
-						w.Header().Set(protocol.HeaderReason, "node n3 does not know this gate: it was restarted, or the request is not from a cluster member")
-						w.WriteHeader(http.StatusServiceUnavailable)
-					}))
-					old.Config.Protocols = new(http.Protocols)
-					old.Config.Protocols.SetHTTP1(true)
-					old.Config.Protocols.SetUnencryptedHTTP2(true)
-					old.Start()
-					defer old.Close()
-					w := newWorld(t)
-					entry, primary, wrong := w.add("n1", nil), w.add("n2", echo), w.add("n3", nil).address
-					if release != "this" {
-						wrong = old.Listener.Addr().String()
-					}
-					w.peers = map[string]Peer{"n2": {Address: wrong, Pass: primary.gate.Pass()}}
-					w.serve(primary, 7)
-					var corrected sync.WaitGroup
-					defer corrected.Wait()
-					corrected.Go(func() {
-						until(t, equals("held", entry.gate.client.Held, 1))
-						w.mu.Lock()
-						defer w.mu.Unlock()
-						w.peers = nil
-					})
-					res, err := h2cClient(t).Post("http://"+entry.address, c.kind, strings.NewReader(strings.Repeat("x", c.size)))
-					if err != nil {
-						t.Fatal(err)
-					}
-					defer res.Body.Close()
-					if text, err := io.ReadAll(res.Body); string(text) != fmt.Sprint("POST / ", c.size) {
-						t.Errorf("%d %q, %v", res.StatusCode, text, err)
-					}
-				})
-			})
-		}
-	}
 }

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package gate
+package gate_test
 
 import (
 	"errors"
@@ -8,9 +8,10 @@ import (
 	"io"
 	"net/http"
 	"strings"
-	"sync"
 	"testing"
 	"testing/synctest"
+
+	"github.com/hastate/hastate/gate/internal/gatetest"
 )
 
 // answerHeaders is http.Transport's limit for response headers.
@@ -22,30 +23,28 @@ func TestUpstream_Connections(t *testing.T) {
 		answers []string
 		seen    string
 	}{
-		"kept":                     {[]string{okay, okay, okay}, "1:/0x 1:/1x 1:/2x"},
-		"chunks":                   {[]string{"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n", okay, okay}, "1:/0x 1:/1x 1:/2x"},
-		"after a hint":             {[]string{"HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\n" + okay, okay, okay}, "1:/0x 1:/1x 1:/2x"},
-		"closed while it was idle": {[]string{okay}, "1:/0x 2:/1x 3:/2x"},
-		"closed as announced":      {[]string{"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 2\r\n\r\nok", other}, "1:/0x 2:/1x 3:/2x"},
-		"an answer too many":       {[]string{okay + other, other}, "1:/0x 2:/1x 3:/2x"},
+		"kept":                     {[]string{gatetest.CannedOK, gatetest.CannedOK, gatetest.CannedOK}, "1:/0x 1:/1x 1:/2x"},
+		"chunks":                   {[]string{"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n", gatetest.CannedOK, gatetest.CannedOK}, "1:/0x 1:/1x 1:/2x"},
+		"after a hint":             {[]string{"HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\n" + gatetest.CannedOK, gatetest.CannedOK, gatetest.CannedOK}, "1:/0x 1:/1x 1:/2x"},
+		"closed while it was idle": {[]string{gatetest.CannedOK}, "1:/0x 2:/1x 3:/2x"},
+		"closed as announced":      {[]string{"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 2\r\n\r\nok", gatetest.CannedOther}, "1:/0x 2:/1x 3:/2x"},
+		"an answer too many":       {[]string{gatetest.CannedOK + gatetest.CannedOther, gatetest.CannedOther}, "1:/0x 2:/1x 3:/2x"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			in := newCanned(t, c.answers...)
-			n := in.before(t)
+			in := gatetest.NewCanned(t, c.answers...)
+			n := in.BehindGate(t)
 			for i := range 3 {
-				if res, text := ask(t, n, "POST", fmt.Sprintf("/%d", i), "x"); res.StatusCode != http.StatusOK || text != "ok" {
+				if res, text := gatetest.Ask(t, n, "POST", fmt.Sprintf("/%d", i), "x"); res.StatusCode != http.StatusOK || text != "ok" {
 					t.Errorf("request %d: %d %q", i, res.StatusCode, text)
 				}
-				until(t, func() error { // the next request must not overtake the end of the connection
-					in.mu.Lock()
-					defer in.mu.Unlock()
-					if len(c.answers) == 1 && in.closed <= i {
+				gatetest.Until(t, func() error { // the next request must not overtake the end of the connection
+					if len(c.answers) == 1 && in.Closed() <= i {
 						return errors.New("the instance has not closed the connection")
 					}
 					return nil
 				})
 			}
-			if got := in.requests(); got != c.seen {
+			if got := in.Requests(); got != c.seen {
 				t.Errorf("the instance has seen %s, not %s", got, c.seen)
 			}
 		})
@@ -69,8 +68,8 @@ func TestUpstream_Answers(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				n := newCanned(t, c.answer).before(t)
-				if res, text := ask(t, n, c.method, "/", ""); res.StatusCode != c.code || !strings.Contains(text, c.text) {
+				n := gatetest.NewCanned(t, c.answer).BehindGate(t)
+				if res, text := gatetest.Ask(t, n, c.method, "/", ""); res.StatusCode != c.code || !strings.Contains(text, c.text) {
 					t.Errorf("%d %q", res.StatusCode, text)
 				}
 			})
@@ -81,54 +80,29 @@ func TestUpstream_Answers(t *testing.T) {
 // A connection that is cut in the middle of an answer is not used again.
 func TestUpstream_Cut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		in := newCanned(t, "HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nso", other)
-		n := in.before(t)
+		in := gatetest.NewCanned(t, "HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nso", gatetest.CannedOther)
+		n := in.BehindGate(t)
 		for i, path := range []string{"/first", "/second"} {
-			n.w.serve(n, uint64(7+2*i))
-			res, err := browser(t).Get("http://" + n.address + path)
+			n.World.Serve(n, uint64(7+2*i))
+			res, err := gatetest.Browser(t).Get("http://" + n.Address + path)
 			if err != nil {
 				t.Fatal(err)
 			}
-			n.w.serve(nil, uint64(8+2*i))
+			n.World.Serve(nil, uint64(8+2*i))
 			if text, err := io.ReadAll(res.Body); err == nil {
 				t.Errorf("%q is whole", text)
 			}
 			res.Body.Close()
 		}
-		if got := in.requests(); got != "1:/first 2:/second" {
+		if got := in.Requests(); got != "1:/first 2:/second" {
 			t.Errorf("the instance has seen %s", got)
-		}
-	})
-}
-
-// A request that is cut just when its answer comes has none: the lease of whoever gave it may be over.
-func TestUpstream_CutBeforeTheAnswer(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		for _, answer := range []string{okay, "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n"} {
-			for _, again := range []bool{false, true} {
-				answers, visits := []string{answer}, visit
-				if again {
-					answers, visits = []string{okay, answer}, visitAgain
-				}
-				n := newCanned(t, answers...).before(t)
-				b := n.gate.server.Server("default")
-				v := visits(t, n)
-				b.Holds = func(uint64) bool {
-					n.gate.RoleChanged("default", true)
-					return true
-				}
-				v.send(rawRequest("POST", "/", ""))
-				if res, err := http.ReadResponse(v.in, nil); err != nil || res.StatusCode != http.StatusBadGateway {
-					t.Errorf("again %v: %v, %v", again, res, err)
-				}
-			}
 		}
 	})
 }
 
 // What an instance has sent of an answer is not kept back until the rest comes, also if it has said how long it is.
 func TestAnswerInParts(t *testing.T) {
-	eachStep(t, func(t *testing.T, step step) {
+	gatetest.EachStep(t, func(t *testing.T, step gatetest.Step) {
 		t.Helper()
 		more := make(chan struct{}, 2)
 		handler := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -141,8 +115,8 @@ func TestAnswerInParts(t *testing.T) {
 			}
 			_, _ = io.WriteString(w, "rest")
 		})
-		_, entry := step.start(t, handler)
-		res, err := browser(t).Get("http://" + entry.address)
+		_, entry := step.Start(t, handler)
+		res, err := gatetest.Browser(t).Get("http://" + entry.Address)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -159,38 +133,10 @@ func TestAnswerInParts(t *testing.T) {
 // The limit for the headers of an answer is none for its body.
 func TestUpstream_LargeAnswer(t *testing.T) {
 	large := make([]byte, answerHeaders+1)
-	twoSteps(t, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write(large) }), func(t *testing.T, _, entry *node) {
+	gatetest.TwoSteps(t, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write(large) }), func(t *testing.T, _, entry *gatetest.Node) {
 		t.Helper()
-		if _, text := ask(t, entry, "GET", "/", ""); len(text) != len(large) {
+		if _, text := gatetest.Ask(t, entry, "GET", "/", ""); len(text) != len(large) {
 			t.Errorf("%d bytes", len(text))
 		}
-	})
-}
-
-// Buffers of bodies are used again, but not while another attempt may still read them.
-func TestBody_BuffersAreNotMixed(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var seen sync.Map
-		w := newWorld(t)
-		n := w.add("n1", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			body, _ := io.ReadAll(r.Body)
-			if _, second := seen.LoadOrStore(string(body), true); !second {
-				panic(http.ErrAbortHandler)
-			}
-			_, _ = w.Write(body)
-		}), retryAtOnce)
-		w.serve(n, 7)
-		var all sync.WaitGroup
-		for i := range 8 {
-			all.Go(func() {
-				for size := 10_000; size < 400_000; size *= 3 {
-					want := strings.Repeat(string(rune('a'+i)), size)
-					if _, text, err := tryAsk(t, n, "PUT", "/", want); err != nil || text != want {
-						t.Errorf("%d bytes of %q: another answer, of %d bytes, %v", size, want[:1], len(text), err)
-					}
-				}
-			})
-		}
-		all.Wait()
 	})
 }

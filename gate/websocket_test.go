@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package gate
+package gate_test
 
 import (
 	"errors"
@@ -12,13 +12,15 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/hastate/hastate/gate/internal/gatetest"
 )
 
 // talk begins a WebSocket at a gate. The instance does with it what it is told.
-func talk(t *testing.T, beside bool, do func(net.Conn)) (primary *node, v *visitor) {
+func talk(t *testing.T, beside bool, do func(net.Conn)) (primary *gatetest.Node, v *gatetest.Visitor) {
 	t.Helper()
-	w := newWorld(t)
-	primary = w.add("n1", http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+	w := gatetest.NewWorld(t)
+	primary = w.Add("n1", http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		c, _, err := http.NewResponseController(w).Hijack()
 		if err != nil {
 			return
@@ -29,22 +31,15 @@ func talk(t *testing.T, beside bool, do func(net.Conn)) (primary *node, v *visit
 	}))
 	entry := primary
 	if !beside {
-		entry = w.add("n2", nil)
+		entry = w.Add("n2", nil)
 	}
-	w.serve(primary, 7)
-	v = visit(t, entry)
-	v.send("GET / HTTP/1.1\r\nHost: h\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n")
-	if res, err := http.ReadResponse(v.in, nil); err != nil || res.StatusCode != http.StatusSwitchingProtocols {
+	w.Serve(primary, 7)
+	v = gatetest.Visit(t, entry)
+	v.Send("GET / HTTP/1.1\r\nHost: h\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n")
+	if res, err := http.ReadResponse(v.Reader, nil); err != nil || res.StatusCode != http.StatusSwitchingProtocols {
 		t.Fatal(res, err)
 	}
 	return primary, v
-}
-
-func (n *node) rests() error {
-	if running := n.gate.Running("default"); running > 0 {
-		return fmt.Errorf("%d requests run at the instance", running)
-	}
-	return nil
 }
 
 // A WebSocket that its instance has ended is over, also if the client does not close it: a switchover would wait for it.
@@ -53,10 +48,10 @@ func TestWebSocket_EndedByInstance(t *testing.T) {
 		t.Run(fmt.Sprintf("beside %v", beside), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				primary, v := talk(t, beside, func(c net.Conn) { _, _ = io.WriteString(c, "bye") })
-				if text, err := io.ReadAll(v.in); err != nil || string(text) != "bye" {
+				if text, err := io.ReadAll(v.Reader); err != nil || string(text) != "bye" {
 					t.Errorf("the client has got %q, %v", text, err)
 				}
-				until(t, primary.rests)
+				gatetest.Until(t, primary.Rests)
 			})
 		})
 	}
@@ -78,7 +73,7 @@ func TestWebSocket_StalledClient(t *testing.T) {
 			_, _ = io.Copy(io.Discard, c)
 		})
 		<-stalled
-		primary.hold(0, true)
-		until(t, primary.rests)
+		primary.Hold(0, true)
+		gatetest.Until(t, primary.Rests)
 	})
 }

@@ -1,0 +1,74 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package clientside_test
+
+import (
+	"fmt"
+	"net/http"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+
+	"github.com/hastate/hastate/gate"
+	"github.com/hastate/hastate/gate/internal/gatetest"
+	"github.com/hastate/hastate/gate/internal/protocol"
+)
+
+func TestBalance_AHealthyServersErrorIsTriedOnceElsewhere(t *testing.T) {
+	for name, c := range map[string]struct {
+		broken       string
+		status, want int
+	}{
+		"local server":   {"n1", 500, 200},
+		"another server": {"n2", 502, 200},
+		"overloaded":     {"n3", 503, 200},
+		"all servers":    {"n1 n2 n3", 503, 503},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				var failures atomic.Int64
+				nodes := gatetest.NewPool(t, gate.BalanceSpread, func(id string, w http.ResponseWriter, r *http.Request) {
+					if r.URL.Path == gatetest.ChatPath && strings.Contains(c.broken, id) {
+						failures.Add(1)
+						http.Error(w, "its own words", c.status)
+					}
+				})
+				const requests = 12
+				for i := range requests {
+					res, text := gatetest.Ask(t, nodes[0], "POST", gatetest.ChatPath, fmt.Sprintf(`{"messages":[{"role":"user","content":"%d"}]}`, i))
+					if res.StatusCode != c.want || c.want != 200 && text != "its own words\n" || res.Header.Get(protocol.HeaderShouldRetry) != "" {
+						t.Fatalf("%d %v %s", res.StatusCode, res.Header, text)
+					}
+				}
+				if n := failures.Load(); n == 0 || c.want != 200 && n != 2*requests {
+					t.Errorf("%d requests met %d errors", requests, n)
+				}
+			})
+		})
+	}
+}
+
+func TestBalance_AContinuationLeavesAServerThatOnlyReturnsErrors(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := gatetest.NewWorld(t)
+		w.SetStandbys("n2", "n3")
+		spill := func(c *gate.Config) {
+			c.Balance = gate.BalanceSpill
+			gatetest.SetProbeTimeout(c, gatetest.Patience)
+		}
+		first := gatetest.NewHalfway(t, 12)
+		entry := w.Add("n1", first, spill)
+		w.Add("n2", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if r.Method == http.MethodPost {
+				w.WriteHeader(http.StatusInternalServerError)
+			}
+		}), spill)
+		w.Add("n3", gatetest.NewHalfway(t, 0), spill)
+		w.Serve(entry, 7)
+		gatetest.Until(t, gatetest.Equals("servers", func() int64 { return int64(len(entry.Pool())) }, 3))
+		if got, err := gatetest.Interrupted(t, entry, gatetest.TextPath, gatetest.Completion(gatetest.TextPath, `,"temperature":0`), func() { close(first.Die) }); err != nil || !strings.Contains(got, "[DONE]") {
+			t.Errorf("%v after %q", err, got)
+		}
+	})
+}

@@ -1,0 +1,81 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package clientside_test
+
+import (
+	"bufio"
+	"io"
+	"net/http"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/hastate/hastate/gate"
+	"github.com/hastate/hastate/gate/internal/gatetest"
+	"github.com/hastate/hastate/gate/resume"
+)
+
+func TestHold_WhileAServerStarts(t *testing.T) {
+	const stream, event = `{"model":"m","stream":true,"prompt":"p"}`, "data: {\"choices\":[{\"text\":\"hi\",\"finish_reason\":\"stop\"}]}\n\ndata: [DONE]\n\n"
+	for name, c := range map[string]struct {
+		// status is the server's, or 0 if it never comes.
+		status int
+		want   string
+	}{
+		"it serves":       {http.StatusOK, event},
+		"it refuses":      {http.StatusBadRequest, `status 400: the prompt is too long`},
+		"its start fails": {0, `status 503: no response from the primary`},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				w := gatetest.NewWorld(t)
+				n := w.Add("n1", http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+					if c.status != http.StatusOK {
+						http.Error(w, `{"error":{"message":"the prompt is too long"}}`, c.status)
+						return
+					}
+					w.Header().Set("Content-Type", "text/event-stream")
+					_ = http.NewResponseController(w).Flush()
+					_, _ = io.WriteString(w, event)
+				}), func(c *gate.Config) { c.Limits, c.Resume = gate.Limits{HoldTime: time.Second}, resume.Always })
+				w.SetPrimary(gate.Primary{Exists: true, Starting: true})
+				plain := make(chan int, 1)
+				go func() {
+					res, _, err := gatetest.TryAsk(t, n, "POST", "/v1/completions", `{"model":"m","prompt":"p"}`)
+					if err != nil {
+						t.Error(err)
+						res = &http.Response{}
+					}
+					plain <- res.StatusCode
+				}()
+				req, _ := http.NewRequestWithContext(t.Context(), "POST", "http://"+n.Address+"/v1/completions", strings.NewReader(stream))
+				res, err := gatetest.Browser(t).Do(req)
+				if err != nil {
+					t.Fatal(err)
+				}
+				defer res.Body.Close()
+				body := bufio.NewReader(res.Body)
+				for range 2 { // two keep-alives take longer than the hold time; a blank line would fail OpenAI's Go SDK
+					if line, err := body.ReadString('\n'); err != nil || line[0] != ':' {
+						t.Fatalf("%s: %q, %v", res.Status, line, err)
+					}
+				}
+				want := c.status
+				if c.status == 0 {
+					want = http.StatusServiceUnavailable
+					w.SetPrimary(gate.Primary{Exists: true})
+				} else {
+					w.Serve(n, 1)
+				}
+				rest, err := io.ReadAll(body)
+				if text := string(rest); err != nil || !strings.Contains(text, c.want) || c.status != http.StatusOK && !strings.Contains(text, `data: {"error"`) {
+					t.Errorf("%q, %v, want %q", text, err, c.want)
+				}
+				if got := <-plain; got != want {
+					t.Errorf("a request that is not streamed got %d, want %d", got, want)
+				}
+			})
+		})
+	}
+}

@@ -1,0 +1,24 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package gate
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/hastate/hastate/gate/internal/exchange"
+	"github.com/hastate/hastate/gate/internal/usage"
+)
+
+func TestTokens_BoundsTheModelLabels(t *testing.T) {
+	m, x := newTokenMetrics(), &request{Exchange: new(exchange.Exchange)}
+	x.KeyName, x.tokens = "team", usage.Counts{Input: 1}
+	for i := range 3 * maxModelLabels {
+		x.Info.ModelName = fmt.Sprint("\xff", i)
+		m.count(x)
+	}
+	if !m.DeleteLabelValues("", "other", "team", "input") || len(m.models) != maxModelLabels || m.label("\xff0") != "?0" || m.label(strings.Repeat("x", 1e4)) != "other" {
+		t.Errorf("the labels are %v", m.models)
+	}
+}
