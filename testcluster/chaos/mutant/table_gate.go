@@ -12,7 +12,7 @@ var gateMutants = []Mutant{
 		Changes:   []Change{{File: "gate/internal/serverside/visit.go", Old: `if !v.LeaseEnded() ||`, New: `if true ||`}},
 		Guarantee: "G1", Check: Fence, Gates: true, Faults: "quorum-blip", Limit: time.Minute,
 		How:      "A client of the primary's gate receives tokens while no node has a lease.",
-		UnitTest: "./gate TestLeaseOver_WhileSuspended",
+		UnitTest: "./gate/internal/serverside TestLeaseOver_WhileSuspended",
 	},
 	{
 		Name:      "gate-fence-kills",
@@ -28,7 +28,7 @@ var gateMutants = []Mutant{
 		Changes:   []Change{{File: "gate/internal/clientside/resume.go", Old: `if whole {`, New: `if whole || lost != nil {`}},
 		Guarantee: "G5", Check: Stream, Gates: true, Faults: "crash-engine", Limit: time.Minute,
 		How:      "A client receives part of the text and no error.",
-		UnitTest: "./gate TestResume",
+		UnitTest: "./gate/internal/clientside TestResume",
 	},
 	{
 		Name:      "balanced-not-retried",
@@ -36,7 +36,7 @@ var gateMutants = []Mutant{
 		Changes:   []Change{{File: "gate/internal/clientside/retry.go", Old: `|| x.repeatable())`, New: `|| !balanced && x.repeatable())`}},
 		Guarantee: "G5", Check: Availability, Init: true, Faults: "crash-engine", Limit: time.Minute,
 		How:      "A request that has no output yet fails although two servers are healthy.",
-		UnitTest: "./gate TestCrashGuard_RefusesAfterTheThirdCrashAtAnyGate",
+		UnitTest: "./gate/internal/serverside TestCrashGuard_RefusesAfterTheThirdCrashAtAnyGate",
 	},
 	{
 		Name:      "tool-call-not-buffered",
@@ -44,7 +44,7 @@ var gateMutants = []Mutant{
 		Changes:   []Change{{File: "gate/internal/clientside/resume.go", Old: `x.Resume == resume.Always,`, New: `false,`}},
 		Guarantee: "G5", Check: Availability, Init: true, Faults: "crash-engine", Limit: time.Minute,
 		How:      "A client receives half a tool call, and then an error.",
-		UnitTest: "./gate TestResend",
+		UnitTest: "./gate/internal/clientside TestResend",
 	},
 	{
 		Name:      "reload-cuts-requests",
