@@ -90,7 +90,7 @@ func checkGateKeys(t *testing.T, httpClient *http.Client, address string) {
 	}
 }
 
-// checkRecordedKeys compares the cluster's record with the fleet's directory, as 'hactl apply' does.
+// checkRecordedKeys compares the cluster's record with the directory, as 'hactl apply' does.
 func checkRecordedKeys(t *testing.T, address, dir string) {
 	t.Helper()
 	_, err := pki.Init(dir, 2*365*24*time.Hour)
