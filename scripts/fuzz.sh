@@ -41,12 +41,16 @@ idle() {
 }
 
 targets=0 total=0 failed=
+# shellcheck disable=SC2086 # one argument each
 for package in $(go list $packages); do
 	dir=$(go list -find -f '{{.Dir}}' "$package")
 	sed -n 's/^func \(Fuzz[^(]*\)(.*/\1/p' "$dir"/*_test.go 2>/dev/null | grep -qE "$pattern" || continue
 	# One binary for all targets, because linking takes longer than a short run.
-	go test -c -vet=off -ldflags=-w -fuzz . -o "$log.test" "$package" && names=$(cd "$dir" && "$log.test" -test.list '^Fuzz') ||
-		{ failed="$failed $package"; continue; }
+	if ! go test -c -vet=off -ldflags=-w -fuzz . -o "$log.test" "$package" ||
+		! names=$(cd "$dir" && "$log.test" -test.list '^Fuzz'); then
+		failed="$failed $package"
+		continue
+	fi
 	for name in $(echo "$names" | grep '^Fuzz' | grep -E "$pattern"); do
 		# Making an input smaller is bounded: by default it may take a minute each, in
 		# which nothing is tried.

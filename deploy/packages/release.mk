@@ -25,9 +25,9 @@ image: ## the container image for this machine's architecture; IMAGE, CONTAINER_
 cross: ## check that hactl and hanode compile for macOS and Windows; TARGETS="windows/amd64"
 	scripts/cross-compile.sh $(TARGETS)
 
-check-release: $(TOOLS)/actionlint-$(ACTIONLINT_VERSION) ## lint the workflow, release scripts and systemd units; needs shellcheck and systemd
+check-release: $(TOOLS)/actionlint-$(ACTIONLINT_VERSION) ## lint the workflow, all shell scripts and the systemd units; needs shellcheck and systemd
 	$(TOOLS)/actionlint .github/workflows/*.yaml
-	shellcheck deploy/packages/*.sh deploy/container/*.sh testcluster/systemd/*.sh scripts/cross-compile.sh scripts/ci-packages.sh
+	git ls-files -z '*.sh' .ci/run ':!bench' | xargs -0 shellcheck
 	deploy/packages/check-units.sh
 
 test-install: ## after make dist: the demo from the .deb, from the tarball and after go install
