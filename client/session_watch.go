@@ -111,9 +111,10 @@ type sessionWatch struct {
 	// sessions: else a node that cannot keep up would list them again and again.
 	resting bool
 	back    retry.Backoff
-	// waiting are the bytes of events that came and were not handled. open are those that the
-	// node may still send.
-	waiting, open int64
+	// waiting is the size of the events that have arrived and are not handled yet.
+	waiting int64
+	// open is how many bytes of events the node may still send.
+	open int64
 }
 
 // waitingChange is a change and what it takes of the window.

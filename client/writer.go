@@ -96,12 +96,13 @@ type item struct {
 
 	gen *generation // nil until it is numbered
 	seq uint64
-	// maybe: it may have been applied. maybeBefore: by an attempt before the
-	// newest one.
-	maybe, maybeBefore bool
-	over               bool // an outcome was given
-	reopens            int
-	back               retry.Backoff // between attempts that found a full queue
+	// maybe is set if the item may have been applied.
+	maybe bool
+	// maybeBefore is set if an attempt before the newest one may have applied it.
+	maybeBefore bool
+	over        bool // an outcome was given
+	reopens     int
+	back        retry.Backoff // between attempts that found a full queue
 }
 
 type outcome struct {

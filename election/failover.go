@@ -118,7 +118,8 @@ func Decide(v GroupView) Decision {
 	d := Decision{Do: Elect, Kind: KindOf(g, "", v.Want), Reason: electReason(g, v.Want)}
 	// A hold is for failovers that repeat, and a planned stop is none.
 	stopped := g.GetPhase() == pb.GroupPhase_GROUP_PHASE_VACANT && planned(g.GetReleaseReason())
-	if v.Want != WantForced && (g.GetPaused() || g.GetHeld() && !v.Unserved && !v.HoldTimedOut && !stopped) {
+	held := g.GetHeld() && !v.Unserved && !v.HoldTimedOut && !stopped
+	if v.Want != WantForced && (g.GetPaused() || held) {
 		d.OnlyLastHolder = true
 		d.Kind = pb.TransitionKind_TRANSITION_KIND_REGRANT
 		if LastHolder(g) == "" {

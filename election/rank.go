@@ -46,8 +46,10 @@ type Candidate struct {
 	// Impaired is why it would not serve clients although it may be ready, or empty.
 	Impaired string
 	// FailedBefore is set if it failed nearly all requests as a primary and has not recovered
-	// since. HasServed is set if it has served requests in the current epoch.
-	FailedBefore, HasServed bool
+	// since.
+	FailedBefore bool
+	// HasServed is set if it has served requests in the current epoch.
+	HasServed bool
 }
 
 // Suspended reports whether the candidate is a standby that its node has put to sleep or stopped.
@@ -75,9 +77,10 @@ type Preference struct {
 	// OtherDigests will do as well while a rollout moves the group from one to another;
 	// the desired one is preferred.
 	OtherDigests []string
-	// NewestIndex is the newest applied index known, MaxLag how far a candidate
-	// may be behind it (0: no limit).
-	NewestIndex, MaxLag uint64
+	// NewestIndex is the newest applied index known.
+	NewestIndex uint64
+	// MaxLag is how far a candidate may be behind NewestIndex. 0 means no limit.
+	MaxLag uint64
 	// Failed is the node whose instance had the group last and has failed: started anew, it comes
 	// after those that can do as well. Empty: none.
 	Failed string

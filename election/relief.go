@@ -37,8 +37,11 @@ type ReliefView struct {
 	Primary Candidate
 	Ranked  []Candidate
 	// Asleep is since when the leader has seen the primary asleep, or without a model, under its
-	// epoch, Last when it has replaced one of the group for that, 0 if never.
-	Asleep, Last, Now clock.Instant
+	// epoch.
+	Asleep clock.Instant
+	// Last is when the leader last replaced a primary of the group for that, or 0.
+	Last clock.Instant
+	Now  clock.Instant
 }
 
 // Relieve returns who takes over from a primary that fails its clients, empty if nobody does now.
@@ -77,10 +80,8 @@ func ReplaceImpaired(g *pb.Group, primary Candidate, ranked []Candidate) string 
 	}
 	for _, c := range ranked {
 		usable := c.State == pb.InstanceState_INSTANCE_STATE_READY || c.Suspended()
-		if usable &&
-			c.NodeID != primary.NodeID &&
-			c.Impaired == "" &&
-			(!c.FailedBefore || primary.HasServed || !primary.FailedBefore) {
+		noBetter := c.FailedBefore && primary.FailedBefore && !primary.HasServed
+		if usable && c.NodeID != primary.NodeID && c.Impaired == "" && !noBetter {
 			return c.NodeID
 		}
 	}

@@ -56,8 +56,10 @@ func (m *Machine) EraseDeleted(ctx context.Context) error {
 type erasure struct {
 	// firstClean is the first block of the journal that was written after the erasure began.
 	firstClean uint64
-	// The free pages from offset up to end are still to be zeroed.
-	offset, end int64
+	// offset is where the free pages begin that are still to be zeroed.
+	offset int64
+	// end is where they end.
+	end int64
 }
 
 // errBusy makes repeatStep try again after eraseRetry.

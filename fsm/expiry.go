@@ -66,10 +66,12 @@ type idle struct {
 	// was last seen to change.
 	version uint64
 	ttl     time.Duration
-	// due is when it may expire. at is where it is queued: never later than due,
-	// and moved only when it comes up, so that a write costs no sorting.
-	due, at clock.Instant
-	place   int
+	// due is when it may expire.
+	due clock.Instant
+	// at is where it is queued. It is never later than due, and moves only when it comes up, so
+	// that a write costs no sorting.
+	at    clock.Instant
+	place int
 }
 
 // NewExpiry returns the Machine's Expiry, switched off. A Machine has one: a

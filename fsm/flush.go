@@ -20,8 +20,10 @@ import (
 // meta record that says which log entries are included.
 type batch struct {
 	layer *layer
-	// before is what is known of the file's sessions, journal what this flush makes of it.
-	before, journal *journal
+	// before is what is known of the file's sessions.
+	before *journal
+	// journal is what this flush makes of it.
+	journal *journal
 	// entries of the index that the layer and the file refer to.
 	entries entries
 	clients map[uint64][]byte // nil bytes: removed.

@@ -38,8 +38,10 @@ type entry struct {
 	next uint32
 	// mortal: the session has a time to live.
 	mortal bool
-	// ordered: order has the entry. waiting: fresh has it.
-	ordered, waiting bool
+	// ordered is set if order has the entry.
+	ordered bool
+	// waiting is set if fresh has the entry.
+	waiting bool
 }
 
 // entries are given out by number, from 1 on. They do not move: who has this slice can use those
@@ -64,9 +66,11 @@ type index struct {
 	// shards find the entries, by the highest bits of the hash: nothing is applied while one grows.
 	shards [shards]shard
 	entries
-	// used numbers were given; free is the first of those that were given back.
-	used, free uint32
-	names      names
+	// used counts the numbers that were given out.
+	used uint32
+	// free is the first of those that were given back.
+	free  uint32
+	names names
 	// mortals is how many sessions have a time to live.
 	mortals int
 	// clearMarkers is how many session IDs start with ClearMarkerPrefix.

@@ -30,26 +30,8 @@ func inspect(tx *bolt.Tx, read *readBlocks) (contents, error) {
 		return c, err
 	}
 	var found tally
-	for t, name := range bucketNames {
-		if state.Table(t) == state.TableSessions && c.meta.version >= headsVersion ||
-			state.Table(t) == state.TableRollouts && c.meta.version < rolloutsVersion ||
-			state.Table(t) == state.TableCluster && c.meta.version < newestVersion {
-			continue
-		}
-		err := eachKey(tx, name, func(k, v []byte) error {
-			if state.Table(t) == state.TableSessions &&
-				c.meta.version == 5 &&
-				string(k) >= string(numberBytes(c.meta.nextBlock)) {
-				return nil
-			}
-			found.add(v)
-			if _, err := unsealed(state.Table(t), string(k), v); err != nil {
-				return err
-			}
-			c.counts.Add(state.Table(t), string(k), 1)
-			return nil
-		})
-		if err != nil {
+	for t := range bucketNames {
+		if err := c.inspectTable(tx, state.Table(t), &found); err != nil {
 			return c, err
 		}
 	}
@@ -91,6 +73,30 @@ func inspect(tx *bolt.Tx, read *readBlocks) (contents, error) {
 		c.meta.tally = found
 	}
 	return c, c.meta.complete(found)
+}
+
+// inspectTable checks and counts the records of a table, if the file's version has it.
+func (c *contents) inspectTable(tx *bolt.Tx, table state.Table, found *tally) error {
+	version := c.meta.version
+	switch {
+	case table == state.TableSessions && version >= headsVersion: // see inspectSessions
+		return nil
+	case table == state.TableRollouts && version < rolloutsVersion:
+		return nil
+	case table == state.TableCluster && version < newestVersion:
+		return nil
+	}
+	return eachKey(tx, bucketNames[table], func(k, v []byte) error {
+		if table == state.TableSessions && version == 5 && string(k) >= string(numberBytes(c.meta.nextBlock)) {
+			return nil
+		}
+		found.add(v)
+		if _, err := unsealed(table, string(k), v); err != nil {
+			return err
+		}
+		c.counts.Add(table, string(k), 1)
+		return nil
+	})
 }
 
 // inspectSessions makes the index of the sessions.

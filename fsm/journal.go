@@ -28,8 +28,10 @@ type journal struct {
 	// are doomed bytes.
 	swept  uint64
 	doomed int64
-	// bytes are those of all blocks in the file, live those of the records that count.
-	bytes, live int64
+	// bytes is the size of all blocks in the file.
+	bytes int64
+	// live is the size of the records that count.
+	live int64
 	// survivors are the records of the blocks from swept on and below surveyed that counted when
 	// the index was looked through for them, in the order of the file. No others there can count: a
 	// session only ever moves to a new block. Their memory is not written to.
@@ -83,7 +85,7 @@ func (p place) copyFrom(b, number, block []byte, key string) (more, rec []byte, 
 	if p.bytes >= manyPages {
 		willNeed(all)
 	}
-	more = append(b, all...) //nolint:gocritic // b says where it begins
+	more = append(b, all...) // b says where it begins
 	rec, err = p.check(more[len(b):], number, key)
 	return more, rec, err
 }

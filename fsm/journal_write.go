@@ -31,9 +31,10 @@ const (
 // journalWriter adds to the sessions of a file, in one transaction or several: what they write
 // counts when the meta record says so.
 type journalWriter struct {
-	// before is what others read the file with, until next has taken its place: what it refers to
-	// must stay.
-	before, next *journal
+	// before is what others read the file with, until next has replaced it. What it refers to must
+	// stay.
+	before *journal
+	next   *journal
 	// index is written by others meanwhile, who hold a lock that excludes this one. Without it,
 	// only the places of its entries and where the sealed layer has them are used, which nobody
 	// else changes.
@@ -49,13 +50,17 @@ type journalWriter struct {
 	// bucket of the current transaction.
 	bucket *bolt.Bucket
 	tally  *tally
-	// block is being filled, and heads with what it has. Its number is next.next.
-	block, heads []byte
-	number       [8]byte // room for that, as checksums take it
+	// block is being filled. Its number is next.next.
+	block []byte
+	// heads gets the heads of what block has.
+	heads  []byte
+	number [8]byte // room for that, as checksums take it
 	// layerBytes is about how much is to be written: a small flush needs no room for a whole block.
 	layerBytes int
-	// taken are the blocks that bolt has until the commit, free those that it had before.
-	taken, free [][]byte
+	// taken are the blocks that bolt holds until the commit.
+	taken [][]byte
+	// free are the blocks that it held before.
+	free [][]byte
 	// written counts the bytes of the records that were added since the last sweep.
 	written int64
 	// sweepBelow: blocks with a lower number are swept even if the file is small enough.

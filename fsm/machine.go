@@ -76,9 +76,14 @@ type Options struct {
 
 	// commit stands in for bolt's Commit in tests.
 	commit func(*bolt.DB, *bolt.Tx) error
-	// slack is journalSlack, flushStep is how many bytes of sessions one transaction writes, and
-	// quickBytes and shrinkBytes the constants; less in tests.
-	slack, flushStep, quickBytes, shrinkBytes int64
+	// slack is journalSlack. Tests lower it, and the following fields.
+	slack int64
+	// flushStep is how many bytes of sessions one transaction writes.
+	flushStep int64
+	// quickBytes is the constant of that name.
+	quickBytes int64
+	// shrinkBytes is the constant of that name.
+	shrinkBytes int64
 }
 
 func (o *Options) fill() error {

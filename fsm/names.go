@@ -24,8 +24,10 @@ type names struct {
 	chunks []string
 	// last is the chunk that is being filled.
 	last *strings.Builder
-	// bytes are those of all strings, dead those of the ones that were dropped.
-	bytes, dead int
+	// bytes is the size of all strings.
+	bytes int
+	// dead is the size of those that were dropped.
+	dead int
 }
 
 func (x *names) get(r nameRef) string {

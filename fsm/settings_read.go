@@ -59,8 +59,10 @@ const defaultAuditPage, maxAuditPage = 100, 1000
 
 // AuditQuery selects a page of the audit trail. A zero field does not filter.
 type AuditQuery struct {
-	// SinceUnixMs is inclusive, UntilUnixMs exclusive.
-	SinceUnixMs, UntilUnixMs int64
+	// SinceUnixMs is inclusive.
+	SinceUnixMs int64
+	// UntilUnixMs is exclusive.
+	UntilUnixMs int64
 	// Who must equal the caller's name.
 	Who string
 	// Before selects entries with a lower number.

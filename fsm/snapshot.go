@@ -18,10 +18,12 @@ import (
 // StateStream is the state file as it was at one log entry. Others go on
 // writing while it is read; it must be closed.
 type StateStream struct {
-	// Index and Term are of the newest log entry that the state includes.
-	Index, Term uint64
-	Revision    uint64
-	ClusterID   string
+	// Index is that of the newest log entry that the state includes.
+	Index uint64
+	// Term is that entry's term.
+	Term      uint64
+	Revision  uint64
+	ClusterID string
 	// Size is exactly how many bytes WriteTo writes.
 	Size int64
 	// Room is asked now and then while the state is copied, and ends that by an error; nil: nobody

@@ -74,10 +74,16 @@ type Config struct {
 	// Standby is what the server does while another instance is the primary; empty: StandbyHot.
 	Standby Standby
 
-	// Model and Metrics are for presets: see preset.Config.
-	Model, Metrics string
-	// CAFile, ServerName and KeyFile are for presets and KindHTTP: see preset.Config.
-	CAFile, ServerName, KeyFile string
+	// Model is for presets: see preset.Config.
+	Model string
+	// Metrics is for presets too.
+	Metrics string
+	// CAFile is for presets and KindHTTP: see preset.Config.
+	CAFile string
+	// ServerName is for the same kinds as CAFile.
+	ServerName string
+	// KeyFile is for the same kinds as CAFile.
+	KeyFile string
 	// Stall and Canary are for presets: they say when an engine that hangs is FAILED.
 	Stall  Stall
 	Canary Canary
@@ -102,10 +108,13 @@ type Config struct {
 
 // Stall is for how long an engine may make no step; 0: that of verdict.Defaults.
 type Stall struct {
-	// Decode holds while all requests that it has are being answered, Prefill if it may be reading
-	// a prompt, Idle for a canary in an engine that has nothing else to do (with Canary.Blind 0 is
-	// verdict.BlindIdle).
-	Decode, Prefill, Idle time.Duration
+	// Decode applies while the engine generates tokens for all of its requests.
+	Decode time.Duration
+	// Prefill applies if it may be reading a prompt.
+	Prefill time.Duration
+	// Idle applies to a canary in an engine that has nothing else to do. With Canary.Blind, 0 means
+	// verdict.BlindIdle.
+	Idle time.Duration
 }
 
 // Canary says when an idle engine is given a unit of work of our own.

@@ -50,9 +50,11 @@ func (a *attached) unlessBusy(ctx context.Context, needSteps bool, canary func(c
 		a.abandoned.Add(1)
 	}
 	now := a.activity.Load()
-	if abandoned && errors.Is(context.Cause(call), preset.ErrBusy) ||
-		// The server's own timeout.
-		!abandoned && !needSteps && errors.Is(err, context.DeadlineExceeded) && now != nil && now.Busy {
+	if abandoned && errors.Is(context.Cause(call), preset.ErrBusy) {
+		return preset.ErrBusy
+	}
+	serverTimedOut := !abandoned && errors.Is(err, context.DeadlineExceeded)
+	if serverTimedOut && !needSteps && now != nil && now.Busy {
 		return preset.ErrBusy
 	}
 	a.tested.Store(&err)
@@ -68,10 +70,8 @@ func (a *attached) awaitBusy(ctx context.Context, needSteps bool) bool {
 	var last *verdict.Activity
 	for retry.Sleep(ctx, a.cfg.Interval) == nil {
 		now := a.activity.Load()
-		if now != nil &&
-			last != nil &&
-			now.Busy &&
-			(now.Advances > last.Advances || !needSteps && !time.Now().Before(half)) {
+		busy := now != nil && last != nil && now.Busy
+		if busy && (now.Advances > last.Advances || (!needSteps && !time.Now().Before(half))) {
 			return true
 		}
 		last = now

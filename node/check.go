@@ -53,10 +53,8 @@ func (c Config) portClashes() []error {
 		for _, b := range listeners[:i] {
 			hostA, portA, _ := net.SplitHostPort(a.address) // an empty address has no port
 			hostB, portB, _ := net.SplitHostPort(b.address)
-			if portA != "" &&
-				portA != "0" &&
-				portA == portB &&
-				(hostA == hostB || unspecified(hostA) || unspecified(hostB)) {
+			samePort := portA != "" && portA != "0" && portA == portB
+			if samePort && (hostA == hostB || unspecified(hostA) || unspecified(hostB)) {
 				errs = append(errs, fmt.Errorf("%s address %q and %s address %q use the same port: change one",
 					b.name, b.address, a.name, a.address))
 			}

@@ -74,10 +74,12 @@ type Config struct {
 	// Backup schedules backups, and S3 says how s3:// locations are reached.
 	Backup BackupConfig
 	S3     S3Config
-	// ServerTLS and ClientTLS secure the gRPC port and the connections to other
-	// nodes; nil: plaintext, which is refused off loopback without AllowPlaintext.
-	ServerTLS, ClientTLS credentials.TransportCredentials
-	AllowPlaintext       bool
+	// ServerTLS secures the gRPC port. Nil means plaintext, which is refused off loopback without
+	// AllowPlaintext.
+	ServerTLS credentials.TransportCredentials
+	// ClientTLS secures the connections to other nodes. Nil means the same as for ServerTLS.
+	ClientTLS      credentials.TransportCredentials
+	AllowPlaintext bool
 	// Certificates are those whose files are read again while the node runs.
 	Certificates []*Certificate
 	// Version is reported to people and to other nodes.

@@ -231,7 +231,9 @@ func (n *Node) openProbes() error {
 		HealthyPeer: n.healthyPeer, Servers: map[string]instance.Config{},
 	}
 	if n.gate != nil {
-		cfg.Collectors, cfg.Gate, cfg.VirtualAddress = n.gate.Collectors(), n.gate.Check, n.virtualAddress
+		cfg.Collectors = n.gate.Collectors()
+		cfg.Gate = n.gate.Check
+		cfg.VirtualAddress = n.virtualAddress
 	}
 	for _, in := range n.cfg.Instances {
 		cfg.Servers[in.Group] = in.Attach

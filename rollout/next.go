@@ -41,9 +41,12 @@ type View struct {
 	// Instances are all of the group. One whose node does not answer has the state
 	// UNSPECIFIED.
 	Instances []election.Candidate
-	// InPhase and InStep are the time since the phase and the newest step began,
-	// InEpoch since the group was granted last.
-	InPhase, InStep, InEpoch time.Duration
+	// InPhase is the time since the phase began.
+	InPhase time.Duration
+	// InStep is the time since the newest step began.
+	InStep time.Duration
+	// InEpoch is the time since the group was last granted.
+	InEpoch time.Duration
 	// Unserved is for how long nobody has served, as far as the leader has seen: see Serves. 0
 	// while somebody does.
 	Unserved time.Duration

@@ -46,9 +46,12 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 // Stream is the state as of one moment, ready to be written out.
 type Stream struct {
-	// Index and Term of the last log entry that the state includes, and its
-	// revision.
-	Index, Term, Revision uint64
+	// Index is that of the last log entry that the state includes.
+	Index uint64
+	// Term is that entry's term.
+	Term uint64
+	// Revision is the state's revision.
+	Revision uint64
 	// Size is how many bytes Body writes.
 	Size      int64
 	ClusterID string

@@ -72,8 +72,10 @@ type Store struct {
 	records []*record
 	// broken is why no snapshot is taken any more. Guarded by mu.
 	broken error
-	// sequence and order are the newest ones in use. Guarded by mu.
-	sequence, order uint64
+	// sequence is the newest one in use. Guarded by mu.
+	sequence uint64
+	// order is also the newest one in use. Guarded by mu.
+	order uint64
 }
 
 var _ raft.SnapshotStore = (*Store)(nil)

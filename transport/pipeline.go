@@ -119,7 +119,7 @@ func (l *pipeline) AppendEntries(
 	early := len(rest.Entries) < len(args.Entries)
 	// While an entry is unanswered nothing else is left out: raft waits for answers by sending,
 	// when it hands over leadership.
-	if l.ctx.Err() != nil || !l.p.t.opts.Serving() || !early && l.has.Load() < l.told.last || l.isNews(rest) {
+	if l.ctx.Err() != nil || !l.p.t.opts.Serving() || (!early && l.has.Load() < l.told.last) || l.isNews(rest) {
 		if err := l.transmit(f); err != nil {
 			return nil, err
 		}

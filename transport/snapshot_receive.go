@@ -142,8 +142,10 @@ type snapshotReader struct {
 	ctx   context.Context // of the stream
 	stop  context.Context // of the transport
 	parts <-chan snapshotPart
-	// idle is how long a part may take, silence how long the sender may not be heard meanwhile.
-	idle, silence time.Duration
+	// idle is how long a part may take.
+	idle time.Duration
+	// silence is how long the sender may be silent meanwhile.
+	silence time.Duration
 	// heard is when the sender has sent something else last.
 	heard func() time.Time
 	left  int64  // announced and not yet received

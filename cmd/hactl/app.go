@@ -42,8 +42,10 @@ const (
 // app is one run of hactl: the streams and the flags that all commands share.
 type app struct {
 	in io.Reader
-	// out and err escape what is written to them; see escaper.
-	out, err io.Writer
+	// out escapes what is written to it; see escaper.
+	out io.Writer
+	// err does the same for standard error.
+	err io.Writer
 	// raw is standard output without escaping, for values and archives. It is nil on a terminal.
 	raw     io.Writer
 	format  string

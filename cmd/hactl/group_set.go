@@ -180,8 +180,9 @@ func (s groupSettings) change(flags *pflag.FlagSet, p *pb.GroupPolicy) error {
 		*to = uint32(d.Milliseconds())
 	}
 	short("lease", s.ttl, &p.TtlMs)
-	if flags.Changed("lease") && p.TtlMs != 0 && p.TtlMs < hastate.MinTTLMillis ||
-		s.ttl > 0 && s.ttl < time.Millisecond {
+	tooShort := flags.Changed("lease") && p.TtlMs != 0 && p.TtlMs < hastate.MinTTLMillis
+	roundsToZero := s.ttl > 0 && s.ttl < time.Millisecond
+	if tooShort || roundsToZero {
 		errs = append(errs, usagef("--lease %v is below %v", s.ttl, hastate.MinTTLMillis*time.Millisecond))
 	}
 	short("drain", s.drain, &p.DrainMs)

@@ -31,9 +31,10 @@ type request struct {
 	chat bool
 	// usage: the client wants to know at the end what the answer has cost.
 	usage bool
-	// once is why no server makes the same answer again, bound why none can go on from the text
-	// alone; empty: it can be done.
-	once, bound string
+	// once is why no server makes the same response again, or empty.
+	once string
+	// bound is why no server can continue from the text alone, or empty.
+	bound string
 }
 
 // read looks at a request. The error is why its answer cannot be followed at all.

@@ -42,11 +42,18 @@ type Stream struct {
 	text   []byte
 	pieces int
 	blank  int
-	// id and created are those of the first server, as JSON.
-	id, created string
-	// begun: the client has got something; finished: the reason of the end; counted: what the
-	// answer has cost; done: all.
-	begun, finished, counted, done bool
+	// id is that of the first server, as JSON.
+	id string
+	// created is also the first server's.
+	created string
+	// begun is set once the client has received something.
+	begun bool
+	// finished is set once it has received the finish reason.
+	finished bool
+	// counted is set once it has received the token counts.
+	counted bool
+	// done is set once it has received everything.
+	done bool
 	// odd is why nothing can follow but what this very server sends; empty: nothing is in the way.
 	odd string
 	// raw: its events are not looked at any more.
@@ -54,15 +61,21 @@ type Stream struct {
 	// differs: the present server has made something else than the client has.
 	differs bool
 
-	// later: this is not the first server. silent: the client has got nothing new of it yet.
-	later, silent bool
+	// later is set if this is not the first server.
+	later bool
+	// silent is set while the client has received nothing new from this server.
+	silent bool
 	// overlap is the space at the end of text that the server was not shown. It may make that
 	// again.
 	overlap string
-	// prefixBytes and prefixTokens measure the text that the present server was asked to continue.
-	prefixBytes, prefixTokens int
-	// partial is an event that is not whole, out what the client gets.
-	partial, out []byte
+	// prefixBytes is the size of the text that the current server was asked to continue.
+	prefixBytes int
+	// prefixTokens counts that text's tokens.
+	prefixTokens int
+	// partial is an event that is not complete yet.
+	partial []byte
+	// out is what the client gets.
+	out []byte
 }
 
 // track is one text of an answer.

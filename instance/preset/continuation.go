@@ -64,7 +64,8 @@ func checkResume(ctx context.Context, kind string, s Server, look Look) (*pb.Res
 	if s, ok := s.(*ollama); ok {
 		_, models, _ := s.memory(ctx) // the probe reports a server that does not respond
 		m, _ := find(models, s.model())
-		fields["model"], fields["options"] = cmp.Or(m.Name, s.model()), s.asRequested(ctx, m).options(map[string]any{})
+		fields["model"] = cmp.Or(m.Name, s.model())
+		fields["options"] = s.asRequested(ctx, m).options(map[string]any{})
 	}
 	if fields["model"] == nil && len(look.Models) > 0 {
 		fields["model"] = cmp.Or(c.cfg.Model, look.Models[0].GetName())

@@ -80,7 +80,9 @@ func readSample(line []byte, want []series) error {
 	if len(line) == 0 || line[0] == '#' {
 		return nil
 	}
-	if c := line[0]; c != '_' && c != ':' && (c < 'A' || c > 'Z') && (c < 'a' || c > 'z') {
+	first := line[0]
+	isLetter := (first >= 'A' && first <= 'Z') || (first >= 'a' && first <= 'z')
+	if !isLetter && first != '_' && first != ':' {
 		return fmt.Errorf("%w: a line begins with %q", errNoText, line[:min(len(line), 20)])
 	}
 	for i := range want {

@@ -119,8 +119,10 @@ type Progress struct {
 	// Reading changes whenever a part of a long prompt has been read, if Steps does not; 0: the
 	// server does not show it.
 	Reading uint64
-	// Running are requests that the engine works on, Queued those that wait for it.
-	Running, Queued uint32
+	// Running counts the requests that the engine works on.
+	Running uint32
+	// Queued counts the requests that wait for it.
+	Queued uint32
 	// Turnover grows whenever a request has taken the place of another, however that one
 	// ended; it may grow at other times, too. 0: the server does not show it. With it a new prompt
 	// behind the same number of requests is noticed: without, it has to be taken for granted, and a
@@ -152,8 +154,10 @@ type Config struct {
 	Model string
 	// Metrics is the URL of the counters if they are not where the preset says.
 	Metrics string
-	// CAFile is who signed the server's certificate, and ServerName whom it has to be for: see TLS.
-	CAFile, ServerName string
+	// CAFile has the CA that signed the server's certificate: see TLS.
+	CAFile string
+	// ServerName is the name that the certificate must be valid for.
+	ServerName string
 	// KeyFile has the API key that the server asks for; empty: it asks for none.
 	KeyFile string
 	// Timeout bounds calls whose context has no deadline; 0: 10 s.

@@ -117,7 +117,8 @@ func (s *Services) problems(st *pb.StatusResponse, there surroundings) []string 
 		if there.cuts.involve(m.GetNodeId()) || lost[m.GetNodeId()] {
 			continue
 		}
-		by, cause := there.missedBy[m.GetNodeId()], s.cfg.SilenceCause(m.GetNodeId())
+		by := there.missedBy[m.GetNodeId()]
+		cause := s.cfg.SilenceCause(m.GetNodeId())
 		if by != "" && cause != "" {
 			add("member %s at %s does not respond to %s: %s", m.GetNodeId(), m.GetAddress(), by, cause)
 		} else if by != "" && len(there.responses[m.GetNodeId()].GetProblems()) > 0 {

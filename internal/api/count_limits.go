@@ -143,8 +143,10 @@ func (t *tally) add(p countPlan, message []byte) {
 type wireField struct {
 	number protowire.Number
 	kind   protowire.Type
-	// value excludes the tag and the length prefix; whole includes them.
-	value, whole []byte
+	// value excludes the tag and the length prefix.
+	value []byte
+	// whole includes them.
+	whole []byte
 	// err alone is set if the rest of the message is malformed.
 	err error
 }

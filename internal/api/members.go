@@ -67,9 +67,10 @@ type surroundings struct {
 	// missedBy is as members has it.
 	missedBy map[string]string
 	drains   []*pb.Drain
-	// problems are what other nodes say is wrong with them, silent those that seem to be there and
-	// have not said.
-	problems, silent []string
+	// problems are what other nodes report about themselves.
+	problems []string
+	// silent are the nodes that seem to be up, but have not responded.
+	silent []string
 	// candidates are the instances of the nodes that have answered.
 	candidates canvasses
 	// backups says which of the nodes that responded have backup settings.

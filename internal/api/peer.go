@@ -109,11 +109,11 @@ func (x *peerServer) Drains(ctx context.Context, req *pb.DrainsRequest) (*pb.Dra
 		x.s.checkRoutes(ctx)
 	}
 	all := x.s.cfg.Holders.Drains()
-	all.Problems, all.Candidates = x.s.ownProblems(), x.s.ownCandidates(ctx)
-	all.Traffic, all.Members, all.AppGates = x.s.cfg.Traffic(), linkView(
-		x.s.cfg.NodeID,
-		x.s.cfg.Membership.Members(),
-	), x.s.cfg.AppGates()
+	all.Problems = x.s.ownProblems()
+	all.Candidates = x.s.ownCandidates(ctx)
+	all.Traffic = x.s.cfg.Traffic()
+	all.Members = linkView(x.s.cfg.NodeID, x.s.cfg.Membership.Members())
+	all.AppGates = x.s.cfg.AppGates()
 	return all, nil
 }
 

@@ -47,15 +47,19 @@ type pipeline struct {
 	// when the stream ends.
 	mu   sync.Mutex
 	room *sync.Cond
-	// open and bytes count the items whose results the sender has not taken, and these.
-	open, bytes int
+	// open counts the items whose results the sender has not taken.
+	open int
+	// bytes is the size of those results.
+	bytes int
 	// out are the results that the sender has not taken, replyBytes how long they are.
 	out        []replies
 	replyBytes int
 	// reads wait for the next confirmation of the leader.
 	reads []pipelineRead
-	// closed: the client sends no more. aborted: nor does it listen.
-	closed, aborted bool
+	// closed is set once the client sends no more.
+	closed bool
+	// aborted is set if it does not receive either.
+	aborted bool
 	// reader has room for one token: there is something to read, or the end.
 	reader chan struct{}
 }

@@ -45,8 +45,10 @@ func (b *buffer) free() {
 // replies are the results of one PipelineResponse, encoded.
 type replies struct {
 	*buffer
-	// items is how many they answer, and size what those were counted as.
-	items, size int
+	// items is how many items they respond to.
+	items int
+	// size is the size that those items were counted as.
+	size int
 }
 
 // answer is the result of operations. settled: an error is that of all attempts.

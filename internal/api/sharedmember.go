@@ -12,10 +12,14 @@ type sharedMember struct {
 	window int64
 	// told is up to which revision the client knows that it is complete.
 	told uint64
-	// begun: the client knows that changes follow. due: it is to be told how far the watch is.
-	begun, due bool
-	// queued: it is in ready, or late. ended: it is no longer among the watches.
-	queued, ended bool
+	// begun is set once the client knows that changes follow.
+	begun bool
+	// due is set if the client is to be told how far the watch is.
+	due bool
+	// queued is set while it is in ready or in late.
+	queued bool
+	// ended is set once it is no longer among the watches.
+	ended bool
 }
 
 // What comes after tell.

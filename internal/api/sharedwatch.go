@@ -44,9 +44,10 @@ type sharedWatch struct {
 	// watches by id, and by topic.
 	watches map[uint64]*sharedMember
 	topics  map[*topic]map[*sharedMember]struct{}
-	// ready may have something to be told, in the order in which it is their turn. late are
-	// behind their topics.
-	ready, late []*sharedMember
+	// ready are the members that may have something to be told, in the order of their turns.
+	ready []*sharedMember
+	// late are the members that are behind their topics.
+	late []*sharedMember
 	// maxLater is maxLaterChanges.
 	maxLater int
 }

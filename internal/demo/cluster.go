@@ -67,9 +67,11 @@ type cluster struct {
 	// appGate is the gate beside the client, if there is one.
 	appGate    *proc.Process
 	appGateURL string
-	// streamed counts the tokens through a gate, and resumes their changes of primary.
-	streamed, resumes atomic.Int32
-	streamEnded       atomic.Bool
+	// streamed counts the tokens through a gate.
+	streamed atomic.Int32
+	// resumes counts their changes of primary.
+	resumes     atomic.Int32
+	streamEnded atomic.Bool
 }
 
 func (c *cluster) say(format string, args ...any) {

@@ -9,8 +9,10 @@ type HiddenAborts struct {
 	Path string
 	// Enabled starts the name of a metric that exists whenever the counters are on.
 	Enabled string
-	// Aborted counts aborts, in the samples that have AbortedLabel.
-	Aborted, AbortedLabel string
+	// Aborted counts aborts.
+	Aborted string
+	// AbortedLabel selects the samples of Aborted that do.
+	AbortedLabel string
 	// CountsDisconnects is set if Aborted also counts the aborts of single requests, as when a
 	// client disconnects.
 	CountsDisconnects bool
@@ -22,9 +24,10 @@ type HiddenAborts struct {
 	Calls string
 	// CallBytes starts the sample that sums the sizes of their bodies, if there is one.
 	CallBytes string
-	// Ended counts finished and aborted responses, if there is such a metric. StreamLabel selects
-	// the streams in it and in Finished.
-	Ended, StreamLabel string
+	// Ended counts finished and aborted responses, if there is such a metric.
+	Ended string
+	// StreamLabel selects the streams in Ended and in Finished.
+	StreamLabel string
 	// StatePath responds with 503 while the server aborts requests.
 	StatePath string
 }

@@ -10,7 +10,8 @@ import (
 // GRPCPort describes a server that has gRPC on a port of its own.
 type GRPCPort struct {
 	// Port is the default, which is assumed while the server has its default HTTPPort.
-	Port, HTTPPort string
+	Port     string
+	HTTPPort string
 	// Flag changes the port.
 	Flag string
 }

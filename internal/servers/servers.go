@@ -61,10 +61,12 @@ type Init struct {
 	MetricsFlag string
 	// LoopbackFlag closes a port that is public by default.
 	LoopbackFlag string
-	// AbortFlag makes aborted responses visible. It is added, with its value, to a command that
-	// has one of Launchers: the words after which all arguments go to the server. Every version in
-	// use must take a flag that is added, because init cannot tell which one the hosts have.
-	AbortFlag, Launchers []string
+	// AbortFlag makes aborted responses visible. It is added, with its value, to a command that has
+	// one of Launchers. Every version in use must take a flag that is added, because init cannot
+	// tell which one the hosts have.
+	AbortFlag []string
+	// Launchers are the words after which all arguments go to the server.
+	Launchers []string
 	// RetiredFlag is what release 0.4.0 added although older servers do not take it.
 	RetiredFlag []string
 	// RetiredFlagHarms is set if such a server starts, and gives the flag another meaning.
@@ -80,9 +82,10 @@ type Init struct {
 	RendezvousFlag string
 	// Vulkan is set if the server may find GPUs that CUDA_VISIBLE_DEVICES does not hide.
 	Vulkan bool
-	// CacheDir is where the server's image keeps what makes a second start faster, unless
-	// CacheVariable is set.
-	CacheDir, CacheVariable string
+	// CacheDir is where the server's image keeps what makes a second start faster.
+	CacheDir string
+	// CacheVariable overrides CacheDir if it is set.
+	CacheVariable string
 	// ImagePort is the port of the server's image, if that is not the preset's.
 	ImagePort string
 	// MemoryFlag limits a server that by default takes most of a GPU's memory.

@@ -60,8 +60,10 @@ type Env struct {
 // records, kept so that a limit costs no scan.
 type Counts struct {
 	Tables [TableCount]int
-	// Sessions and instances have no entry for a group without any.
-	Sessions, instances map[string]int
+	// Sessions has no entry for a group without any.
+	Sessions map[string]int
+	// instances has none either.
+	instances map[string]int
 }
 
 // NewCounts returns the counts of an empty state.
@@ -146,8 +148,10 @@ type State struct {
 	Pending int
 	// Renewed: the entry renewed a lease, which makes no event.
 	Renewed bool
-	// Opened and Forgotten are the writers that the entry made and removed.
-	Opened, Forgotten []uint64
+	// Opened are the writers that the entry made.
+	Opened []uint64
+	// Forgotten are the writers that it removed.
+	Forgotten []uint64
 	// Aged: the entry moved the age.
 	Aged bool
 	// Leaped: the entry advanced the revision without events.

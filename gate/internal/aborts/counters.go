@@ -30,17 +30,21 @@ const (
 type reading struct {
 	began time.Time
 	ended time.Time
-	// counts is set if the server exports the counters, and gone if it refused or reset the
-	// connection.
-	counts, gone bool
+	// counts is set if the server exports the counters.
+	counts bool
+	// gone is set if the server refused or reset the connection.
+	gone bool
 	// timeouts is how many readings in a row have timed out, including this one.
 	timeouts int
 	aborted  float64
 	// finished is negative if the server does not export that counter.
 	finished float64
-	// calls and callBytes describe the calls of the abort endpoint. cutStreams counts the streams
-	// that ended unfinished.
-	calls, callBytes, cutStreams float64
+	// calls counts the calls of the abort endpoint.
+	calls float64
+	// callBytes is the size of those calls.
+	callBytes float64
+	// cutStreams counts the streams that ended unfinished.
+	cutStreams float64
 
 	next atomic.Pointer[reading]
 }

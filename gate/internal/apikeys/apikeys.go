@@ -34,8 +34,10 @@ type File struct {
 	policies atomic.Pointer[map[string]*Policy]
 	problem  atomic.Pointer[string]
 	warnings atomic.Pointer[[]string]
-	// seen is the content at the last read, and applied is the content of names.
-	seen, applied []byte
+	// seen is the content at the last read.
+	seen []byte
+	// applied is the content from which names was made.
+	applied []byte
 }
 
 // Open reads a file with at least one key. Errors never quote the file.

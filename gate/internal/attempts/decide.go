@@ -111,8 +111,10 @@ type State struct {
 	LastTry bool
 	// Alternative is set if another server could take the request without a long wait.
 	Alternative bool
-	// Racing is set if a second attempt is running, and Spare if this is that attempt.
-	Racing, Spare bool
+	// Racing is set if a second attempt is running.
+	Racing bool
+	// Spare is set if this is that second attempt.
+	Spare bool
 	// MayDetach is set if the request may finish on a former primary.
 	MayDetach bool
 	// SurvivesDemotion is set if the local server keeps working on its requests when it is demoted.

@@ -10,8 +10,10 @@ const clientMemory = time.Hour
 // Clients remembers whether several clients have sent requests lately. The caller synchronizes it.
 type Clients struct {
 	last any
-	// lastAt is when that client was seen, and otherAt when another was.
-	lastAt, otherAt time.Time
+	// lastAt is when that client was seen.
+	lastAt time.Time
+	// otherAt is when another client was seen.
+	otherAt time.Time
 }
 
 // Note records a request of a client, which must be comparable.

@@ -13,8 +13,10 @@ const (
 
 // Work is what a server and its gate have seen of the engine.
 type Work struct {
-	// Steps is the engine's counter, or 0 if it has none. Parts counts the parts of its responses.
-	Steps, Parts uint64
+	// Steps is the engine's counter, or 0 if it has none.
+	Steps uint64
+	// Parts counts the parts of its responses.
+	Parts uint64
 	// Busy is set if the engine reports requests, and Still is then for how long none of its
 	// counters has changed.
 	Busy  bool
@@ -27,8 +29,10 @@ type Work struct {
 type Stall struct {
 	steps uint64
 	parts uint64
-	// moved is when those last changed, and since is when the current stall began, or zero.
-	moved, since time.Time
+	// moved is when those last changed.
+	moved time.Time
+	// since is when the current stall began, or zero.
+	since time.Time
 	// patience replaces stallTime until forget.
 	patience time.Duration
 	forget   time.Time

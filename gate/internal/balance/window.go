@@ -19,14 +19,19 @@ type Window struct {
 	// Size is 0 while there is no limit. The zero Window has none until the server has been full.
 	Size int
 
-	// probed is set if the caller calls Probe, and wasFull once the server has been full.
-	probed, wasFull bool
+	// probed is set if the caller calls Probe.
+	probed bool
+	// wasFull is set once the server has been full.
+	wasFull bool
 	// settled is set from when the server is full until it takes more requests.
 	settled bool
 	// lastProbe is more current than a health check.
-	lastProbe, last reading
-	// peak is the highest load since the last sample, and admitted counts the requests since then.
-	peak, admitted int
+	lastProbe reading
+	last      reading
+	// peak is the highest load since the last sample.
+	peak int
+	// admitted counts the requests since the last sample.
+	admitted int
 }
 
 // reading is what a server has reported.

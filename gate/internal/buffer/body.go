@@ -26,32 +26,41 @@ var ErrNotKept = errors.New("the request body is too large to buffer for a retry
 // Once an attempt has started, only the atomic fields and the methods may be used.
 type Body struct {
 	Source io.Reader
-	// Length is the declared length, or at most 0 if it is unknown. MaxBody is how much may be
-	// kept.
-	Length, MaxBody int64
+	// Length is the declared length, or at most 0 if it is unknown.
+	Length int64
+	// MaxBody is how much may be kept.
+	MaxBody int64
 	// InUse is what all requests keep. This body may raise it to MaxInUse, and gets Floor in any
 	// case.
 	InUse    *atomic.Int64
 	MaxInUse int64
 	Floor    int64
-	// Ended is set at the end of Source, released when no other attempt will come, and lost when
-	// Kept is permanently incomplete.
-	Ended, released, lost atomic.Bool
-	// failed is set if Source returned an error, and tooLarge if that is about the client's limit.
-	failed, tooLarge atomic.Bool
+	// Ended is set at the end of Source.
+	Ended atomic.Bool
+	// released is set when no other attempt will come.
+	released atomic.Bool
+	// lost is set when Kept is permanently incomplete.
+	lost atomic.Bool
+	// failed is set if Source returned an error.
+	failed atomic.Bool
+	// tooLarge is set if that error is about the client's limit.
+	tooLarge atomic.Bool
 	// Refusal is set if the gate itself has refused the content.
 	Refusal atomic.Pointer[protocol.Failure]
-	// Size is this body's part of InUse, and buffered is len(Kept).
-	Size, buffered atomic.Int64
-	newest         atomic.Pointer[reader]
+	// Size is this body's part of InUse.
+	Size atomic.Int64
+	// buffered is len(Kept).
+	buffered atomic.Int64
+	newest   atomic.Pointer[reader]
 
 	// mu guards the fields below. It is held while Source is read: an abandoned attempt may still
 	// be reading, and what it gets is for the next one.
 	mu   sync.Mutex
 	Kept []byte
 	// Lent is set if others may still read Kept after the request, so the buffer cannot be reused.
+	Lent bool
 	// Once is set if Kept is to be freed as soon as one attempt has sent it.
-	Lent, Once bool
+	Once bool
 	// BytesRead is how much Source has returned, and err how it ended.
 	BytesRead int64
 	err       error

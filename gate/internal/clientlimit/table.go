@@ -65,8 +65,9 @@ func (c *Client) ID() any { return c.id }
 // Refusal is why a request was not admitted.
 type Refusal struct {
 	// Limit is rate or concurrent.
-	Limit, Reason string
-	RetryAfter    time.Duration
+	Limit      string
+	Reason     string
+	RetryAfter time.Duration
 }
 
 // New validates cfg and returns an empty table.

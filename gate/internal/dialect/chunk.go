@@ -131,8 +131,10 @@ type chunkWriter struct {
 	first    string
 	latest   string
 	switched bool
-	// tokens and characters measure the output that the current server got as input.
-	tokens, characters int
+	// tokens measures the output that the current server got as input.
+	tokens int
+	// characters is the length of that output.
+	characters int
 }
 
 func (w *chunkWriter) Write(e *Event, data string) (before, after string) {

@@ -77,7 +77,8 @@ func (r *Request) detourSupport(s prefill.Support) prefill.Support {
 // Conversion returns "" unless a server continues this request's text only as a chat request. The
 // result is then equal for requests with the same kinds of content, which convert equally well.
 func (r *Request) Conversion(s prefill.Support) string {
-	if !s.Text || !r.usesTags(s) || r.Dialect == Chat || r.Dialect == Responses && s.Server == prefill.VLLM {
+	native := r.Dialect == Chat || (r.Dialect == Responses && s.Server == prefill.VLLM)
+	if !s.Text || !r.usesTags(s) || native {
 		return ""
 	}
 	return r.suffix + " " + r.content().kinds

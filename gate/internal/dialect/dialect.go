@@ -25,8 +25,10 @@ type Dialect struct {
 	// Input names the request fields that grow with a conversation, in the order the model reads
 	// them.
 	Input []string
-	// Limit is the field that limits generated tokens. It is in the object named Options, if any.
-	Options, Limit string
+	// Options names the object that has Limit, if there is one.
+	Options string
+	// Limit is the field that limits generated tokens.
+	Limit string
 	// Stores is set if a server keeps responses unless the request says "store": false.
 	Stores bool
 

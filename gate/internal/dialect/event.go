@@ -97,12 +97,16 @@ type Event struct {
 	FromOllama bool
 	// Ping is set for keep-alives and progress reports, which are not part of the response.
 	Ping bool
-	// Open is set if more events must follow. Filler is set if only the event's deltas matter.
-	Open, Filler bool
+	// Open is set if more events must follow.
+	Open bool
+	// Filler is set if only the event's deltas matter.
+	Filler bool
 	// Tokens is the server's count of its output so far, or 0 if the event has none.
 	Tokens int
-	// Finish marks the end of the output, and Truncated an end at the token limit.
-	Finish, Truncated bool
+	// Finish marks the end of the output.
+	Finish bool
+	// Truncated marks an end at the token limit.
+	Truncated bool
 	// Done marks the last event.
 	Done bool
 	// Error is the message of an error event. Fault is set if another server may succeed, and
@@ -163,8 +167,10 @@ func (e *Event) fail(detail gjson.Result) bool {
 
 // Obstacle is why a response could not survive its server.
 type Obstacle struct {
-	// Cause is one of the constants below, for metrics. Detail is for the client.
-	Cause, Detail string
+	// Cause is one of the constants below, for metrics.
+	Cause string
+	// Detail is for the client.
+	Detail string
 }
 
 func (o *Obstacle) Error() string { return o.Detail }

@@ -16,8 +16,10 @@ import (
 type finalMessage struct {
 	exists bool
 	text   string
-	// continued is set by continue_final_message, and incomplete by the status of a Responses item.
-	continued, incomplete bool
+	// continued is set by continue_final_message.
+	continued bool
+	// incomplete is set by the status of a Responses item.
+	incomplete bool
 }
 
 // checkConversation requires a list to which assistant output can be added.

@@ -21,13 +21,18 @@ import (
 type Request struct {
 	*Dialect
 	Body []byte
-	// Unsupported rules out replay and continuation, and ReplayOnly rules out continuation.
-	Unsupported, ReplayOnly *Obstacle
+	// Unsupported rules out replay and continuation.
+	Unsupported *Obstacle
+	// ReplayOnly rules out continuation.
+	ReplayOnly *Obstacle
 	// Deterministic is set if another server may generate the same response.
 	Deterministic bool
-	// JSON is set if the text is constrained to JSON, Tools if the model may call tools, and
-	// Multiple if the stream interleaves several responses.
-	JSON, Tools, Multiple bool
+	// JSON is set if the text is constrained to JSON.
+	JSON bool
+	// Tools is set if the model may call tools.
+	Tools bool
+	// Multiple is set if the stream interleaves several responses.
+	Multiple bool
 	// ProbeFields are the fields for prefill.Probe. It is empty if no probe is needed.
 	ProbeFields string
 	// StopLag is how many characters vLLM withholds because of the stop strings.
@@ -49,8 +54,10 @@ type Request struct {
 	oneChoice bool
 	// wantsUsage is set if the client asked for a usage chunk.
 	wantsUsage bool
-	// input and tools are those parts of Body.
-	input, tools string
+	// input is the part of Body that has the input.
+	input string
+	// tools is the part that has the tools.
+	tools string
 	// content scans the input when it is first called.
 	content func() content
 	// values are the top-level fields. They are kept only during Parse.

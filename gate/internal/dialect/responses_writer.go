@@ -17,11 +17,13 @@ import (
 type responsesWriter struct {
 	// delta is the data of the client's latest delta event, until its item is done.
 	delta string
-	// response is the object in response.created, and last is the data of the latest event.
-	response, last string
-	items          []*outputItem
-	switched       bool
-	tokens         int
+	// response is the object in response.created.
+	response string
+	// last is the data of the latest event.
+	last     string
+	items    []*outputItem
+	switched bool
+	tokens   int
 	// renumbers is set from the first Switch or KeepAlive on. sequence is then the latest number.
 	renumbers bool
 	sequence  int64
@@ -31,9 +33,11 @@ type outputItem struct {
 	kind  string
 	id    string
 	index int
-	// raw is the item as the client last saw it, and deltaType the type of its delta events.
-	raw, deltaType string
-	open           bool
+	// raw is the item as the client last saw it.
+	raw string
+	// deltaType is the type of its delta events.
+	deltaType string
+	open      bool
 	// inherited is set if an earlier server began the item. Only then is text kept.
 	inherited bool
 	text      []byte

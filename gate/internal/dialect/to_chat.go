@@ -44,9 +44,10 @@ func chatStyles(server prefill.Server) []chatStyle {
 
 // content describes a request's input and tools.
 type content struct {
-	// media is set for images and the like, and specialTools for tools that are not converted for
-	// vLLM.
-	media, specialTools bool
+	// media is set for images and the like.
+	media bool
+	// specialTools is set for tools that are not converted for vLLM.
+	specialTools bool
 	// turnReasoning is set if the input has reasoning that no later message from the user follows.
 	turnReasoning bool
 	// kinds lists the roles and types that occur.

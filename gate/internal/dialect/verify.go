@@ -21,7 +21,8 @@ var changedPrompt = &Obstacle{
 // addition is what a continuation appends to the original prompt.
 type addition struct {
 	// before is the end of the original prompt.
-	before, text string
+	before string
+	text   string
 	// tokens is 0 on llama.cpp, which renders only text.
 	tokens int
 }

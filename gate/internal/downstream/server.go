@@ -41,9 +41,11 @@ type Server struct {
 	Address     *vip.Address
 	Connections int
 
-	// Stopping is set by Shutdown, and Full while no more connections are accepted.
-	Stopping, Full atomic.Bool
-	listener       atomic.Pointer[listener]
+	// Stopping is set by Shutdown.
+	Stopping atomic.Bool
+	// Full is set while no more connections are accepted.
+	Full     atomic.Bool
+	listener atomic.Pointer[listener]
 }
 
 // NewHTTP returns a server without read and write timeouts, because streams may last.

@@ -46,8 +46,10 @@ func View(data []byte) gjson.Result {
 type Field struct {
 	Name  []byte
 	Value []byte
-	// Offset and End locate the whole value in the document. White space may precede End.
-	Offset, End int
+	// Offset is where the whole value begins in the document.
+	Offset int
+	// End is where it ends. White space may precede it.
+	End int
 }
 
 // Scanner follows the structure of a document without validating it. It stops at the end of the
@@ -55,8 +57,10 @@ type Field struct {
 type Scanner struct {
 	// OnField is called at the end of each Field, unless it is nil. Its error ends the scan.
 	OnField func(Field) error
-	// Object is set if the document starts as an object, and Wide if it may be UTF-16 or UTF-32.
-	Object, Wide bool
+	// Object is set if the document starts as an object.
+	Object bool
+	// Wide is set if the document may be UTF-16 or UTF-32.
+	Wide bool
 
 	depth    int
 	offset   int

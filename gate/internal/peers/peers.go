@@ -63,9 +63,12 @@ type report struct {
 	changed time.Time
 	// took is how long the last two successful polls took.
 	took [2]time.Duration
-	// answered is when the last successful poll began, and missed when the last failed one did.
+	// answered is when the last successful poll began.
+	answered time.Time
+	// missed is when the last failed poll began.
+	missed time.Time
 	// troubled is when the last poll ended that failed or took much longer than usual.
-	answered, missed, troubled time.Time
+	troubled time.Time
 }
 
 // roundTrip is the usual time of a poll, or 0 if that is unknown.
@@ -101,9 +104,11 @@ func (r *report) store(fetched balance.Report, err error) {
 type call struct {
 	// done is nil unless a request is in flight, and is closed when that ends.
 	done chan struct{}
-	// began is that of the latest request. ended and err are those of the last one that has ended.
-	began, ended time.Time
-	err          error
+	// began is when the latest request began.
+	began time.Time
+	// ended is when a request last ended, and err is its result.
+	ended time.Time
+	err   error
 }
 
 // New returns an empty set, which must be closed.
@@ -155,7 +160,9 @@ func (s *Set) start(c *call, interval time.Duration, do func() (store func() err
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		close(c.done)
-		c.done, c.ended, c.err = nil, time.Now(), store()
+		c.done = nil
+		c.ended = time.Now()
+		c.err = store()
 	})
 	return true
 }

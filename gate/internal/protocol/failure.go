@@ -11,11 +11,12 @@ import (
 // Failure is why a request got no response from a model server.
 type Failure struct {
 	Status int
-	// Started is set if the server may have run some of the request, and Final if waiting would not
-	// help.
-	Started, Final bool
-	Reason         string
-	Cause          error
+	// Started is set if the server may have run some of the request.
+	Started bool
+	// Final is set if waiting would not help.
+	Final  bool
+	Reason string
+	Cause  error
 	// Code replaces the error code in the OpenAI API, unless it is empty.
 	Code string
 	// Refusal tells the other gate to do more than retry. It may be empty.

@@ -60,8 +60,10 @@ const HeaderPublicID, HeaderShouldRetry = "X-Request-Id", "X-Should-Retry"
 
 // Endpoint is a request that a gate serves itself, at any path.
 type Endpoint struct {
-	// Header selects the endpoint, and Since is the release that introduced it.
-	Header, Since string
+	// Header selects the endpoint.
+	Header string
+	// Since is the release that introduced it.
+	Since string
 	// ForApps is set if application gates may call it too.
 	ForApps bool
 }

@@ -53,8 +53,10 @@ var ErrLateReference = errors.New("the request names a stored response, and was 
 type value struct {
 	raw    string
 	offset int
-	// repeated is set if the field occurs again, and exact if it is spelled as in the API.
-	repeated, exact bool
+	// repeated is set if the field occurs again.
+	repeated bool
+	// exact is set if the field is spelled as in the API.
+	exact bool
 }
 
 func (v value) parsed() gjson.Result { return gjson.Parse(v.raw) }

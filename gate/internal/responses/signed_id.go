@@ -18,9 +18,10 @@ const signatureBytes = 10
 // server as one, so a client gets each ID with a signature, which the gate checks and removes
 // again.
 type Signer struct {
-	// Secret is the same at every gate, and unknown to clients. Key is the name of the client's
-	// key.
-	Secret, Key string
+	// Secret is the same at every gate, and unknown to clients.
+	Secret string
+	// Key is the name of the client's key.
+	Key string
 }
 
 func (s Signer) sign(id string) string {

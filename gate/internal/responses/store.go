@@ -64,9 +64,11 @@ func notFound(id string) error {
 
 // Owner is who may see a response.
 type Owner struct {
-	// Key is the name of a key that the gate has verified. Without one, Credential is what the
-	// client sent. Clients can make those up, so they share one quota.
-	Key, Credential string
+	// Key is the name of a key that the gate has verified.
+	Key string
+	// Credential is what the client sent, if there is no Key. Clients can make those up, so they
+	// share one quota.
+	Credential string
 }
 
 // Caller is an Owner's request.

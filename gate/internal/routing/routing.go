@@ -235,10 +235,12 @@ func (v *View) Table(groups []string, peers map[string]Peer, self, alias string)
 	for _, group := range groups {
 		p := v.Primary(group)
 		models := map[string]string{alias: v.Model(group, self)}
-		p.Node, p.Holder = rename(p.Node), rename(p.Holder)
+		p.Node = rename(p.Node)
+		p.Holder = rename(p.Holder)
 		for node, peer := range peers {
 			peer.Certificate = hex.EncodeToString([]byte(peer.Certificate))
-			t.Peers[rename(node)], models[rename(node)] = peer, v.Model(group, node)
+			t.Peers[rename(node)] = peer
+			models[rename(node)] = v.Model(group, node)
 		}
 		t.Groups[group] = Group{
 			Primary:    p,

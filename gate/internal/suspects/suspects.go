@@ -41,8 +41,10 @@ type Record struct {
 	Nodes   []string
 	Refused bool
 	Expires time.Time
-	// Group and Key are for status. They are set only at the gate that saw the last crash.
-	Group, Key string
+	// Group is for status. It is set only at the gate that saw the last crash.
+	Group string
+	// Key is set together with Group.
+	Key string
 }
 
 // Level returns how much speaks against the request.

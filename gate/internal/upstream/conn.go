@@ -121,8 +121,9 @@ type socket struct {
 	raw     syscall.RawConn
 	mu      sync.Mutex
 	changed sync.Cond
-	// waiting: the socket was empty, and nothing was taken from it since.
-	waiting, closed bool
+	// waiting is set if the socket was empty, and nothing has been read from it since.
+	waiting bool
+	closed  bool
 	// paused makes Read time out at once, which TLS survives. It belongs to the reader.
 	paused bool
 }

@@ -45,8 +45,9 @@ var errRefused = errors.New("refused")
 type member struct {
 	address string
 	// seed is set if it is from the bundle, and is therefore never forgotten.
-	seed, watched bool
-	tried         time.Time
+	seed    bool
+	watched bool
+	tried   time.Time
 	// err is why the last watch ended, until another succeeds.
 	err error
 	// table and client are set while it responds. changed is when the table arrived.

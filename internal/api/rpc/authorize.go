@@ -63,11 +63,10 @@ func (c *Caller) authorize(ctx context.Context, m *Method) error {
 // catchUp brings this node's policy up to date before it authorizes an administrative change, and
 // authorizes again. A node that is behind would otherwise forward a revoked caller's request.
 func (c *Caller) catchUp(ctx context.Context, m *Method) error {
-	if c == nil ||
-		!m.Mutates ||
-		!m.Audited ||
-		Forwarded(ctx) ||
-		c.s.cfg.Policy.FeatureLevel() < feature.Level2 && !c.s.hasNodeRole() {
+	if c == nil || !m.Mutates || !m.Audited || Forwarded(ctx) {
+		return nil
+	}
+	if c.s.cfg.Policy.FeatureLevel() < feature.Level2 && !c.s.hasNodeRole() {
 		return nil
 	}
 	if err := c.s.cfg.API.CatchUp(ctx); err != nil {

@@ -37,8 +37,10 @@ type Caller struct {
 
 	// node is the node ID that the connection has proved for all methods, or nil.
 	node atomic.Pointer[string]
-	// first guards the registration with the server, linger the delayed close.
-	first, linger sync.Once
+	// first guards the registration with the server.
+	first sync.Once
+	// linger guards the delayed close.
+	linger sync.Once
 	// closed is guarded by callers.mu.
 	closed bool
 }

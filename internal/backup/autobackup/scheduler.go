@@ -44,8 +44,10 @@ type Scheduler struct {
 	log    *slog.Logger
 	// requests carries the reply channels of "hactl backup now".
 	requests chan chan<- outcome
-	// triggered asks for a backup, and deleted for a check of the store.
-	triggered, deleted chan struct{}
+	// triggered asks for a backup.
+	triggered chan struct{}
+	// deleted asks for a check of the store.
+	deleted chan struct{}
 
 	mu     sync.Mutex
 	status status

@@ -38,11 +38,13 @@ type status struct {
 	access      error
 	accessSince time.Time
 
-	// started is zero between attempts. moved is when the attempt last made progress.
-	started, moved time.Time
-	step           string
-	done           int64
-	total          int64
+	// started is zero between attempts.
+	started time.Time
+	// moved is when the attempt last made progress.
+	moved time.Time
+	step  string
+	done  int64
+	total int64
 
 	taken     int
 	unchanged int

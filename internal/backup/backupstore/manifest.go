@@ -107,10 +107,9 @@ func (s *Store) List(ctx context.Context, clusterID string) ([]Backup, error) {
 		name, isManifest := strings.CutSuffix(object, manifestSuffix)
 		size, stored := sizes[name]
 		b, ok := parseName(name)
-		if !ok ||
-			isManifest && stored ||
-			clusterID != "" && b.ClusterID != clusterID ||
-			s.only != "" && name != s.only {
+		otherCluster := clusterID != "" && b.ClusterID != clusterID
+		otherName := s.only != "" && name != s.only
+		if !ok || (isManifest && stored) || otherCluster || otherName {
 			continue
 		}
 		if b, err = s.readManifest(ctx, b); err != nil {

@@ -40,11 +40,12 @@ type Restorer struct {
 	// BackupTo is where this node writes backups, and so where an earlier restore may have
 	// continued.
 	BackupTo string
-	// ClusterID, Ignore and IfExists are as in node.RestoreConfig.
-	ClusterID, Ignore string
-	IfExists          bool
-	NodeID            string
-	Version           string
+	// ClusterID is as in node.RestoreConfig, and so are the next two fields.
+	ClusterID string
+	Ignore    string
+	IfExists  bool
+	NodeID    string
+	Version   string
 	// MutualTLS is whether this node can enforce roles and revocations.
 	MutualTLS bool
 	Dir       *datadir.Dir

@@ -14,8 +14,10 @@ import (
 
 // Options are what Run needs besides the plan, which must be written.
 type Options struct {
-	// Hanode is the program, and Listen the address of the application gate.
-	Hanode, Listen string
+	// Hanode is the program.
+	Hanode string
+	// Listen is the address of the application gate.
+	Listen string
 	// Context is the name of hactl's context.
 	Context string
 	Out     io.Writer

@@ -66,7 +66,9 @@ func (m *Membership) awaitAnswers(ctx context.Context, conf raft.Configuration) 
 	term, _ := m.cfg.Barrier()
 	m.mu.Lock()
 	if m.lookedTerm != term {
-		m.lookedTerm, m.lookedAt, m.leadingSince = term, time.Now(), m.cfg.Clock.Now()
+		m.lookedTerm = term
+		m.lookedAt = time.Now()
+		m.leadingSince = m.cfg.Clock.Now()
 	}
 	left := 2*m.cfg.Heartbeat - time.Since(m.lookedAt)
 	m.mu.Unlock()

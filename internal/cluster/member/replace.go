@@ -82,7 +82,11 @@ func (m *Membership) removeDeadVoter(ctx context.Context, p *plan) error {
 	for _, id := range p.voters(m.cfg.ID, "") {
 		by := p.replacementOf(id)
 		gone := m.goneFor(id)
-		if by == "" || gone < m.cfg.DeadVoterTimeout || by != m.cfg.ID && !m.caughtUp(by) || m.holdsLease(id) {
+		if by == "" || gone < m.cfg.DeadVoterTimeout {
+			continue
+		}
+		caughtUp := by == m.cfg.ID || m.caughtUp(by)
+		if !caughtUp || m.holdsLease(id) {
 			continue
 		}
 		if err := m.mayLoseVoter(p, id, false); err != nil {

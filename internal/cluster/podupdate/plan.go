@@ -17,8 +17,10 @@ type pod struct {
 	uid      string
 	outdated bool
 	running  bool
-	// available: it has been ready for minReadySeconds.
-	ready, available, neverReady bool
+	ready    bool
+	// available is set if it has been ready for minReadySeconds.
+	available  bool
+	neverReady bool
 
 	reachable   bool
 	voter       bool

@@ -84,10 +84,12 @@ func (n *Node) Inspect(ctx context.Context, req *pb.InspectRequest) (*pb.Inspect
 		}
 	}
 	_, leader := n.Raft.LeaderWithID()
-	resp.LeaderId, resp.Term, resp.Node, resp.FeatureLevel = string(
-		leader,
-	), n.Raft.CurrentTerm(), n.position(), n.featureLevel()
-	resp.Generation, resp.Recovered = n.Generation.Current(), n.Generation.Recovered()
+	resp.LeaderId = string(leader)
+	resp.Term = n.Raft.CurrentTerm()
+	resp.Node = n.position()
+	resp.FeatureLevel = n.featureLevel()
+	resp.Generation = n.Generation.Current()
+	resp.Recovered = n.Generation.Recovered()
 	for _, s := range n.Raft.GetConfiguration().Configuration().Servers {
 		resp.Members = append(resp.Members, &pb.InspectResponse_Member{
 			NodeId:  string(s.ID),

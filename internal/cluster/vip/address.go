@@ -47,9 +47,10 @@ type Address struct {
 	conns    map[*connection]struct{}
 	accepted uint64
 	arrived  chan struct{}
-	// used is when the address last had a connection on this host, and inherited when it had one
-	// in a process from before a reload.
-	used, inherited time.Time
+	// used is when the address last had a connection on this host.
+	used time.Time
+	// inherited is when it had one in a process from before a reload.
+	inherited time.Time
 	// reports are the connections of other gates, by process.
 	reports map[string]*report
 	stop    stopState

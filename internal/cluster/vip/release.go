@@ -40,9 +40,10 @@ const (
 
 type stopState struct {
 	phase phase
-	// early counts the running requests from before the stop, and running all that end by
-	// themselves.
-	early, running int
+	// early counts the running requests from before the stop.
+	early int
+	// running counts all requests that end by themselves.
+	running int
 	// released is closed in that phase.
 	released chan struct{}
 }

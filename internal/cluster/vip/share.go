@@ -60,7 +60,8 @@ func (a *Address) watch(ctx context.Context, send Send) {
 	running := map[string]context.CancelFunc{}
 	warning := rate.Sometimes{Interval: time.Hour}
 	for ; ctx.Err() == nil; _ = retry.Sleep(ctx, interval) {
-		ip, peers := *a.ip.Load(), a.peers()
+		ip := *a.ip.Load()
+		peers := a.peers()
 		if orphans := a.update(ip); len(orphans) > 0 {
 			if err := a.host.reset(netip.AddrPortFrom(ip, a.port), orphans); err != nil {
 				warning.Do(func() {

@@ -67,9 +67,11 @@ type BatcherConfig struct {
 	Enqueue time.Duration
 	// Drain bounds the wait for entries in flight when Run ends; 0: 5 s.
 	Drain time.Duration
-	// QueueCommands and QueueBytes bound the queue; 0: the defaults.
-	QueueCommands, QueueBytes int
-	Logger                    *slog.Logger
+	// QueueCommands bounds the commands in the queue. 0 selects the default.
+	QueueCommands int
+	// QueueBytes bounds their size. 0 selects the default.
+	QueueBytes int
+	Logger     *slog.Logger
 }
 
 func (c *BatcherConfig) complete() error {
@@ -113,10 +115,11 @@ type Batcher struct {
 	flights map[*flight]struct{}
 	// slowCommit is when the last entry that took longer than SlowCommit was answered.
 	slowCommit time.Time
-	// refusedFirst and refusedLast are the ends of the newest run of entries that
-	// Raft refused because leadership is being handed over; zero if the newest
-	// entry was not refused.
-	refusedFirst, refusedLast time.Time
+	// refusedFirst begins the newest run of entries that Raft refused because leadership is being
+	// handed over. It is zero if the newest entry was not refused.
+	refusedFirst time.Time
+	// refusedLast ends that run.
+	refusedLast time.Time
 }
 
 // flight is one entry under way.

@@ -52,13 +52,17 @@ type NodeConfig struct {
 	Address func(raft.ServerID) string
 	// Timeout of a proposal without a deadline; 0: DefaultTimeout.
 	Timeout time.Duration
-	// QueueCommands and QueueBytes bound what waits to be sent, Outstanding what
-	// was sent and is not answered; 0: the defaults.
-	QueueCommands, QueueBytes, Outstanding int
-	// Dial bounds the opening of a stream, Grace the time for which the stream to
-	// a former leader may still answer; 0: 1 s and 500 ms.
-	Dial, Grace time.Duration
-	Logger      *slog.Logger
+	// QueueCommands bounds the commands that wait to be sent. 0 selects the default.
+	QueueCommands int
+	// QueueBytes bounds their size. 0 selects the default.
+	QueueBytes int
+	// Outstanding bounds what was sent and has no response yet. 0 selects the default.
+	Outstanding int
+	// Dial bounds the opening of a stream. 0 means 1 s.
+	Dial time.Duration
+	// Grace is how long the stream to a former leader may still respond. 0 means 500 ms.
+	Grace  time.Duration
+	Logger *slog.Logger
 }
 
 func (c *NodeConfig) complete() error {

@@ -26,8 +26,10 @@ type pace struct {
 	writers int
 	// round is how long an entry takes, smoothed.
 	round time.Duration
-	// vain counts waits in a row for company that did not come. rest entries go without.
-	vain, rest int
+	// vain counts the waits in a row in which no other command came.
+	vain int
+	// rest is how many entries go without a wait.
+	rest int
 }
 
 // landed notes that an entry was answered, and how many commands wait.

@@ -27,11 +27,15 @@ type queue struct {
 	mu     sync.Mutex
 	items  []*item
 	leases []*item
-	// bytes is the size of both, urgent how many of the leases are.
-	bytes, urgent int
-	// called is how many items, and calledBytes how many bytes, make ready tell.
-	called, calledBytes int
-	closed              bool
+	// bytes is the size of both.
+	bytes int
+	// urgent is how many of the leases are urgent.
+	urgent int
+	// called is the number of items at which ready is signaled.
+	called int
+	// calledBytes is the size at which it is.
+	calledBytes int
+	closed      bool
 }
 
 func newQueue(name string, maxItems, maxBytes int) *queue {

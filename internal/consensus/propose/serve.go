@@ -44,8 +44,10 @@ type served struct {
 	// not taken.
 	open int
 	out  []*pb.ForwardResponse_Item
-	// closed: the other side sends no more. aborted: nor does it listen.
-	closed, aborted bool
+	// closed is set once the other side sends no more.
+	closed bool
+	// aborted is set if it does not receive either.
+	aborted bool
 }
 
 // receive proposes what comes in; nil when the other side has closed its half.

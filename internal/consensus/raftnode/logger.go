@@ -50,8 +50,10 @@ type raftSink struct {
 
 // repeat is a line that was said, and how often it was left unsaid since.
 type repeat struct {
-	// at is when it was said, and last when raft said it, be it passed on or not.
-	at, last time.Time
+	// at is when the message was last logged.
+	at time.Time
+	// last is when raft last reported it, logged or not.
+	last time.Time
 	// pause is how long it stays unsaid.
 	pause  time.Duration
 	unsaid int

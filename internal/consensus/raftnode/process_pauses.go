@@ -17,8 +17,10 @@ const tellStandstills = 10 * time.Minute
 // the rest belongs to the watchdog.
 type standstills struct {
 	count atomic.Uint64
-	// looked and told are the last look, and when the log last said something; 0: never.
-	looked, told clock.Instant
+	// looked is the time of the last check, or 0.
+	looked clock.Instant
+	// told is when a pause was last logged, or 0.
+	told clock.Instant
 	// untold are those that the log has not said, and longest is the longest of them.
 	untold  int
 	longest time.Duration

@@ -19,7 +19,9 @@ type quorumLoss struct {
 
 // checkQuorum notes the time if this node is a candidate to which no majority responds.
 func (n *Node) checkQuorum() {
-	q, now, grace := &n.quorumLoss, n.cfg.Clock.Now(), n.cfg.Profile.Heartbeat/2
+	q := &n.quorumLoss
+	now := n.cfg.Clock.Now()
+	grace := n.cfg.Profile.Heartbeat / 2
 	switch {
 	case n.Raft.State() != raft.Candidate:
 		q.candidateSince = 0

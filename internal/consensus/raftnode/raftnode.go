@@ -115,7 +115,10 @@ func Open(cfg Config) (_ *Node, err error) {
 	o.Heartbeat = cfg.Profile.Heartbeat
 	o.Quiet = cfg.Profile.Quiet
 	o.Election = cfg.Profile.Heartbeat
-	o.Serving, o.BeforePreVote, o.Logger, o.Clock = n.participates, n.beforePreVote, n.log, cfg.Clock
+	o.Serving = n.participates
+	o.BeforePreVote = n.beforePreVote
+	o.Logger = n.log
+	o.Clock = cfg.Clock
 	o.Refuse = cfg.StorageFailure
 	n.Transport, err = transport.New(o)
 	if err != nil {

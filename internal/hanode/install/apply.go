@@ -242,7 +242,8 @@ func (a applier) rollBack(ctx context.Context, previous hostState, touched []Uni
 		}
 		_, err := a.activate(uninterrupted, unit, previous.Units[unit], false)
 		old, saved := previous.Files[unit.configFile()]
-		if err == nil && inCluster && unit != HostUnit && saved && old == nil {
+		isNewServer := unit != HostUnit && saved && old == nil
+		if err == nil && inCluster && isNewServer {
 			err = a.removeServers(uninterrupted, []Unit{unit})
 		}
 		errs = append(errs, unit.explain(err))

@@ -62,7 +62,8 @@ func (h *history) add(st *pb.StatusResponse, now time.Time) {
 	}
 	byGroup := map[string][]sample{}
 	for _, g := range st.GetGroups() {
-		old, s := h.byGroup[g.GetName()], sampleOf(g, st, now)
+		old := h.byGroup[g.GetName()]
+		s := sampleOf(g, st, now)
 		s.changed = len(old) > 0 && old[len(old)-1].epoch != 0 && s.epoch > old[len(old)-1].epoch
 		byGroup[g.GetName()] = append(slices.DeleteFunc(old, func(s sample) bool { return now.Sub(s.at) > plotted }), s)
 	}

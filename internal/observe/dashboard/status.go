@@ -38,8 +38,10 @@ type statusView struct {
 	// Hosts is set for a fleet. ClientGates then leaves out the idle gates of its servers' nodes.
 	Hosts       []*describe.Host
 	ClientGates []*pb.GateStatus
-	// ListedAppGates get a line each, and HealthyAppGates share one.
-	ListedAppGates, HealthyAppGates []*pb.AppGateStatus
+	// ListedAppGates get a line each.
+	ListedAppGates []*pb.AppGateStatus
+	// HealthyAppGates share one line.
+	HealthyAppGates []*pb.AppGateStatus
 }
 
 // Requests sums the last minute's requests of the gates that have reported.

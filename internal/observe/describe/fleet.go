@@ -29,10 +29,13 @@ type Pool struct {
 // Server is a model server and its load.
 type Server struct {
 	*pb.Instance
+	Host string
 	// Name is its node's ID, without the host in front.
-	Host, Name string
-	// Status is Serving, "standby", "unreachable", or the instance's state. Why may explain it.
-	Status, Why string
+	Name string
+	// Status is Serving, "standby", "unreachable", or the instance's state.
+	Status string
+	// Why may explain Status.
+	Why string
 	// Load is nil if its node reported none. Share is its part of the last minute's requests, or
 	// "-".
 	Load  *pb.ServerLoad

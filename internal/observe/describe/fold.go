@@ -15,9 +15,8 @@ const maxListedServers, maxListedAppGates = 16, 8
 // healthy ones, which share one.
 func SplitServers(p Pool, st *pb.StatusResponse) (listed, healthy []Server) {
 	for _, s := range p.Servers {
-		if len(st.GetInstances()) > maxListedServers &&
-			s.Why == "" &&
-			(s.Status == Serving || s.Status == "standby" && !p.Balanced) {
+		asExpected := s.Status == Serving || (s.Status == "standby" && !p.Balanced)
+		if len(st.GetInstances()) > maxListedServers && s.Why == "" && asExpected {
 			healthy = append(healthy, s)
 		} else {
 			listed = append(listed, s)

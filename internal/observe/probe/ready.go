@@ -26,10 +26,8 @@ func (s *Server) probeReady(w http.ResponseWriter, r *http.Request) {
 			return
 		}
 	}
-	if !p.OK &&
-		(budget || query.Get("gate") == "true") &&
-		s.cfg.Gate != nil &&
-		s.cfg.Gate(r.Context(), query.Get("group")) == nil {
+	gateCounts := budget || query.Get("gate") == "true"
+	if !p.OK && gateCounts && s.cfg.Gate != nil && s.cfg.Gate(r.Context(), query.Get("group")) == nil {
 		p.OK = true
 		p.Reason = "only the gate can serve: " + p.Reason
 	}

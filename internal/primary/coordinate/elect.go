@@ -44,9 +44,14 @@ func (e *noneError) Error() string {
 // choice says how a primary is looked for.
 type choice struct {
 	want election.Want
-	// only restricts the choice to one node, never leaves one out, first puts
-	// one first if it is READY, last is for election.PutLast; empty: none.
-	only, never, first, last string
+	// only restricts the choice to one node, unless it is empty.
+	only string
+	// never leaves one node out.
+	never string
+	// first puts one node first if it is READY.
+	first string
+	// last is the node for election.PutLast.
+	last string
 	// force also takes what is not hot.
 	force bool
 	// lastResort also takes impaired instances.
@@ -55,15 +60,19 @@ type choice struct {
 	regrant bool
 	// patient waits for a lease however long it runs.
 	patient bool
-	// reason and by are for the history; empty: what Decide says, and who noticed.
-	reason, by string
+	// reason is for the history. If it is empty, what Decide says is recorded.
+	reason string
+	// by is for the history too. If it is empty, the node that noticed is recorded.
+	by string
 	// since is when an operator has asked for it: a group that had no holder before has waited for
 	// that; 0: nobody has.
 	since clock.Instant
 	// ailing is since when the holder has been in trouble, by its own account; 0: not known.
 	ailing clock.Instant
-	// automatic is set if no order is being carried out. clusterFault is that of the Grant.
-	automatic, clusterFault bool
+	// automatic is set if no order is being carried out.
+	automatic bool
+	// clusterFault is that of the Grant.
+	clusterFault bool
 	// holderSurvived is that of the Grant.
 	holderSurvived bool
 }
@@ -231,8 +240,9 @@ func (c *Coordinator) grant(
 			kind = pb.TransitionKind_TRANSITION_KIND_REGRANT
 		}
 	}
-	if (g.GetPaused() || g.GetHeld()) && kind == pb.TransitionKind_TRANSITION_KIND_FAILOVER ||
-		g.GetPaused() && kind == pb.TransitionKind_TRANSITION_KIND_SWITCHOVER {
+	failoverBarred := kind == pb.TransitionKind_TRANSITION_KIND_FAILOVER && (g.GetPaused() || g.GetHeld())
+	switchoverBarred := kind == pb.TransitionKind_TRANSITION_KIND_SWITCHOVER && g.GetPaused()
+	if failoverBarred || switchoverBarred {
 		// The state machine takes no automatic failover now; an order led to this one, or nobody
 		// has served.
 		kind = pb.TransitionKind_TRANSITION_KIND_FORCED
@@ -246,9 +256,8 @@ func (c *Coordinator) grant(
 	// decided before one, but neither what follows a planned stop nor a forced one: it would differ
 	// from those of older nodes.
 	latest, _ := c.cfg.State.Group(g.GetName())
-	if ch.want == election.WantNone &&
-		kind != pb.TransitionKind_TRANSITION_KIND_REGRANT &&
-		(latest.GetPaused() || latest.GetHeld() && !g.GetHeld()) {
+	barred := latest.GetPaused() || (latest.GetHeld() && !g.GetHeld())
+	if ch.want == election.WantNone && kind != pb.TransitionKind_TRANSITION_KIND_REGRANT && barred {
 		return 0, fmt.Errorf("%w: the group is now paused or held", errMoved)
 	}
 	if !c.cfg.Promises.Close(g) {

@@ -25,10 +25,10 @@ func (c *Coordinator) ReplaceImpaired(group string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	s := c.standing(group)
-	if s.busy != nil ||
-		s.order != nil ||
-		c.ctx == nil ||
-		s.relieved != 0 && c.cfg.Clock.Now().Sub(s.relieved) < impairedPause {
+	if s.busy != nil || s.order != nil || c.ctx == nil {
+		return
+	}
+	if s.relieved != 0 && c.cfg.Clock.Now().Sub(s.relieved) < impairedPause {
 		return
 	}
 	c.attempt(s, func(ctx context.Context) {

@@ -123,7 +123,9 @@ func (c *Coordinator) viewRollout(ctx context.Context, r *pb.Rollout, seen *memo
 	}
 	v.Unserved = now.Sub(seen.served)
 	since := func(index uint64) time.Duration { return max(0, now.Sub(c.storedAt(index))) }
-	v.InPhase, v.InStep, v.InEpoch = since(r.GetPhaseIndex()), since(r.GetStepIndex()), since(g.GetEpoch())
+	v.InPhase = since(r.GetPhaseIndex())
+	v.InStep = since(r.GetStepIndex())
+	v.InEpoch = since(g.GetEpoch())
 	return v
 }
 

@@ -134,8 +134,10 @@ func (m *Monitor) Describe(group string, r *pb.CanvassResponse) {
 type watch struct {
 	digest   string
 	restarts int
-	// impaired is when the primary was first found impaired, and canary when it last got one.
-	impaired, canary time.Time
+	// impaired is when the primary was first found impaired.
+	impaired time.Time
+	// canary is when it last got a canary request.
+	canary time.Time
 	// outage is the epoch for which the availability record may have an open outage, or 0.
 	outage   uint64
 	recorded bool
@@ -196,7 +198,8 @@ func (m *Monitor) check(ctx context.Context, group string, w *watch) {
 	if ago := time.Since(w.impaired); ago >= settleTime {
 		if !w.recorded || w.outage != g.GetEpoch() {
 			report.AgoMs = clock.Millis(ago)
-			w.outage, w.recorded = g.GetEpoch(), m.Record(ctx, report)
+			w.outage = g.GetEpoch()
+			w.recorded = m.Record(ctx, report)
 		}
 		m.Replace(ctx, group)
 	}

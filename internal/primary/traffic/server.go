@@ -132,9 +132,11 @@ func (s *Server) Reset() {
 
 // Health is what the responses of a server show.
 type Health struct {
-	// Failed of Requests have failed since Since. They are zero unless nearly all requests fail.
-	Failed, Requests int
-	Since            time.Time
+	// Failed counts the failed requests since Since. It is zero unless nearly all requests fail.
+	Failed int
+	// Requests counts all requests since then, and is zero when Failed is.
+	Requests int
+	Since    time.Time
 	// AtFault is set if these failures are the server's fault.
 	AtFault bool
 	// Blamed is the last failure that was the server's fault, or zero if it has recovered.

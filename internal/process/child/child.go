@@ -140,9 +140,11 @@ type Child struct {
 	fresh bool
 	// leaving: there is no next start.
 	leaving bool
-	// spent is the processor time of all former lives, shown what was said last: it does not
-	// go back when a process ends that nobody waits for.
-	spent, shown time.Duration
+	// spent is the processor time of all former lives.
+	spent time.Duration
+	// shown is the processor time that was last reported. It does not go back when a process ends
+	// that is not waited for.
+	shown time.Duration
 	// upLife is the last life that came up.
 	upLife  uint64
 	startup Startup
@@ -150,9 +152,10 @@ type Child struct {
 	endTurn func()
 	// flagDropped is set once the server has rejected a retired flag.
 	flagDropped bool
-	// began is when the current life did, and downSince when the server was last up; zero while it
-	// is.
-	began, downSince time.Time
+	// began is when the current life began.
+	began time.Time
+	// downSince is when the server was last up, or zero while it is.
+	downSince time.Time
 	// lastStart is how long the last successful start took. startFailed is set if one has failed
 	// since.
 	lastStart   time.Duration

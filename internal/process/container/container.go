@@ -23,10 +23,11 @@ type Run struct {
 	// Args are the words after the image.
 	Args []string
 
-	// client is the command before "run", which selects the daemon. head is the command before the
-	// image.
-	client, head []string
-	options      []option
+	// client is the command before "run", which selects the daemon.
+	client []string
+	// head is the command before the image.
+	head    []string
+	options []option
 }
 
 type option struct{ name, value string }

@@ -44,12 +44,15 @@ const (
 type Process struct {
 	// Executable is the path by which the first process was started, with its symbolic links.
 	Executable string
-	// inherited are the files of the previous process that are not in use yet. kept go to the next
-	// one.
-	inherited, kept map[string]*os.File
-	// previous is nil in the first process, and children in all others.
-	previous, children *os.File
-	current            int
+	// inherited are the files of the previous process that are not in use yet.
+	inherited map[string]*os.File
+	// kept are the files that go to the next process.
+	kept map[string]*os.File
+	// previous is the link to the previous process, and nil in the first one.
+	previous *os.File
+	// children is nil in all processes but the first.
+	children *os.File
+	current  int
 }
 
 type message struct {

@@ -32,23 +32,34 @@ const (
 // Support is what one server continues with one model. The zero value is nothing.
 type Support struct {
 	Server Server
-	// Text, Reasoning and TextAfterReasoning are where a message can be continued.
-	Text, Reasoning, TextAfterReasoning bool
+	// Text is set if a message can be continued in its text.
+	Text bool
+	// Reasoning is set if it can be continued in its reasoning.
+	Reasoning bool
+	// TextAfterReasoning is set if it can be continued in text that follows reasoning.
+	TextAfterReasoning bool
 	// KeepsSpace is set if trailing white space reaches the model.
 	KeepsSpace bool
-	// Open and Close are what the template puts before and after reasoning. Open is empty if the
-	// prompt already ends with it, and both are if the template renders no reasoning.
-	Open, Close string
+	// Open is what the template puts before reasoning. It is empty if the prompt already ends with
+	// it, or if the template renders no reasoning.
+	Open string
+	// Close is what the template puts after reasoning, or empty if it renders none.
+	Close string
 	// Opener is the end of a prompt that the template omits before a message, which must then begin
 	// with it.
 	Opener string
 	// LosesPrompt is set if the template changes any conversation when a message follows it.
-	// LosesSystem is set if it does so with a system prompt, and LosesTools if it does with tools.
-	LosesPrompt, LosesSystem, LosesTools bool
+	LosesPrompt bool
+	// LosesSystem is set if it does so with a system prompt.
+	LosesSystem bool
+	// LosesTools is set if it does so with tools.
+	LosesTools bool
 	// NeedsReasoning is set if the template keeps the prompt only before a message with reasoning,
-	// as GLM-4.7's does. LosesReasoning is set if it drops the reasoning of the turn's earlier tool
-	// calls, as gpt-oss's does.
-	NeedsReasoning, LosesReasoning bool
+	// as GLM-4.7's does.
+	NeedsReasoning bool
+	// LosesReasoning is set if it drops the reasoning of the turn's earlier tool calls, as
+	// gpt-oss's does.
+	LosesReasoning bool
 	// StartsNewTurn is set if llama.cpp continues a final message only with continue_final_message.
 	StartsNewTurn bool
 	// OtherPrompt is set by a caller that has to convert its request to chat, if that changes the

@@ -80,7 +80,8 @@ func (s *Support) comparePrompts(start, withText string, render func(c sample, l
 		original := render(c, nil)
 		return original != "" && !Keeps(render(c, message(reasoning, s.Opener+sampleText)), original)
 	}
-	s.LosesSystem, s.LosesTools = loses(sample{system: true}), loses(sample{tools: true})
+	s.LosesSystem = loses(sample{system: true})
+	s.LosesTools = loses(sample{tools: true})
 	if !s.LosesTools && loses(sample{tools: true, called: true, thought: "Earlier thought"}) {
 		s.LosesTools = loses(sample{tools: true, called: true})
 		s.LosesReasoning = !s.LosesTools

@@ -60,8 +60,10 @@ const (
 type children struct {
 	file *file
 	all  []child
-	// asked and looked are how many of them are dealt with.
-	asked, looked int
+	// asked is how many of them have been asked for.
+	asked int
+	// looked is how many have been checked.
+	looked int
 }
 
 type child struct {

@@ -37,8 +37,9 @@ type VisitValue func(bucket, key []byte, v Value) error
 // Value is where a value is. It can be read during the call that gets it.
 type Value struct {
 	page page
-	// end is that of the value in the page.
-	end, size int64
+	// end is where the value ends in the page.
+	end  int64
+	size int64
 	// ends is told how much was read.
 	ends *int64
 }

@@ -25,8 +25,12 @@ const (
 type Migrated struct {
 	From Kind
 	To   Kind
-	// First and Last are the entries of the log, Entries how many there are.
-	First, Last, Entries uint64
+	// First is the index of the log's first entry.
+	First uint64
+	// Last is the index of its last entry.
+	Last uint64
+	// Entries is how many entries it has.
+	Entries uint64
 }
 
 // Migrate rewrites the log of a data folder that no node runs on as another kind. The

@@ -100,8 +100,10 @@ type Store struct {
 	tail tail
 	// volume knows how large the log is. Guarded by mu.
 	volume volume
-	// base and baseTerm are the newest snapshot of this node. Guarded by mu.
-	base, baseTerm uint64
+	// base is the index of this node's newest snapshot. Guarded by mu.
+	base uint64
+	// baseTerm is that snapshot's term. Guarded by mu.
+	baseTerm uint64
 	// joint is the entry at which a received snapshot meets a log that goes on above
 	// it; 0 if there is none. Compaction leaves it. Guarded by mu.
 	joint uint64

@@ -12,8 +12,10 @@ type volume struct {
 	// marks rise. All entries up to the index of one have had total bytes, since the
 	// log was opened.
 	marks []volumeMark
-	// total is of all entries, dropped of those that were removed from the front.
-	total, dropped int64
+	// total is the size of all entries.
+	total int64
+	// dropped is the size of those that were removed from the front.
+	dropped int64
 }
 
 type volumeMark struct {

@@ -62,8 +62,10 @@ type header struct {
 
 // end is how far a segment goes.
 type end struct {
-	// sectors and appends of the segment that are whole.
-	sectors, appends uint32
+	// sectors counts the segment's sectors that are whole.
+	sectors uint32
+	// appends counts its appends that are whole.
+	appends uint32
 }
 
 // eachRecord calls visit for every record of an append, with its offset in the body.
@@ -183,8 +185,9 @@ func decodeHeader(c *cursor) header {
 	for range c.count(maxRuns) {
 		r := indexset.Run{First: c.uint64(), Last: c.uint64()}
 		n := len(h.stored)
-		if c.err == nil &&
-			(r.First == 0 || r.Last < r.First || r.Last == math.MaxUint64 || n > 0 && r.First <= h.stored[n-1].Last+1) {
+		invalid := r.First == 0 || r.Last < r.First || r.Last == math.MaxUint64
+		touchesPrevious := n > 0 && r.First <= h.stored[n-1].Last+1
+		if c.err == nil && (invalid || touchesPrevious) {
 			c.err = errors.New("the indexes in a header are out of order")
 		}
 		h.stored = append(h.stored, r)

@@ -15,9 +15,14 @@ import (
 // location is where an entry lies.
 type location struct {
 	in *segment
-	// position and number are those of its append, offset that of its record within
-	// the payload of the append, length that of the record.
-	position, number, offset, length uint32
+	// position is that of the record's append.
+	position uint32
+	// number is that append's number.
+	number uint32
+	// offset is where the record begins in the append's payload.
+	offset uint32
+	// length is that of the record.
+	length uint32
 	// term and kind are those of the entry.
 	term uint64
 	kind raft.LogType
