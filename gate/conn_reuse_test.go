@@ -23,6 +23,7 @@ import (
 
 // After a long answer, what is too much is still in the socket, not in the buffer of the transport.
 func TestSurplus_AfterLongAnswer(t *testing.T) {
+	// This uses real sockets, because the gate peeks into the socket for the surplus.
 	t.Parallel()
 	l := gatetest.Listen(t)
 	defer l.Close()
@@ -92,6 +93,7 @@ func TestReuse_NotAfterStreamWithKeepAlive(t *testing.T) {
 // What a server sends beyond an answer is not the answer to the next client, not even if that asks before the transport has
 // seen it.
 func TestSurplus(t *testing.T) {
+	// This uses real sockets, because the gate peeks into the socket for the surplus.
 	s := httptest.NewTLSServer(http.NotFoundHandler())
 	certificates, roots := s.TLS.Certificates, s.Client().Transport.(*http.Transport).TLSClientConfig.RootCAs
 	s.Close()

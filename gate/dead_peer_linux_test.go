@@ -67,6 +67,7 @@ const longBody = 4 << 20
 
 // A long request does not wait for a quarter of an hour for a standby whose host is lost.
 func TestSilence_LostHost(t *testing.T) {
+	// This uses real sockets, because the gate asks the kernel what was acknowledged.
 	entry, _, told := atStandby(t, func(c net.Conn) { vanish(t, c) })
 	gatetest.Until(t, func() error {
 		entry.Shared.Peers.CloseSilent(300 * time.Millisecond)

@@ -102,6 +102,7 @@ func TestEarlyAnswer_RestNeverComes(t *testing.T) {
 
 // A client that sends its whole upload before it reads still gets a response that came early.
 func TestEarlyAnswer_ReachesUploader(t *testing.T) {
+	// This uses real sockets, because the in-memory network has no resets.
 	t.Parallel()
 	const refusal = "HTTP/1.1 401 Unauthorized\r\nConnection: close\r\nContent-Length: 9\r\n\r\nwrong key"
 	upload := strings.Repeat("x", 24<<20) // more than the sockets buffer

@@ -168,6 +168,7 @@ func TestInspect_DeepJSONFromServersAndPeers(t *testing.T) {
 }
 
 func TestKeptBytes_BoundHeldRequests(t *testing.T) {
+	// This uses real sockets, because the buffers of the in-memory network would be on the heap.
 	heap := func() int64 {
 		var m runtime.MemStats
 		runtime.GC()

@@ -134,6 +134,7 @@ func TestHTTP10(t *testing.T) {
 
 // HTTP/1.0 has no chunks, so a normal close would make a cut response look complete.
 func TestHTTP10_CutResponseResets(t *testing.T) {
+	// This uses real sockets, because the in-memory network has no resets.
 	v := gatetest.Visit(t, gatetest.NewCanned(t, "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n4\r\nhalf\r\n"+gatetest.HangUp).BehindGate(t))
 	v.Send("GET / HTTP/1.0\r\n\r\n")
 	if got, err := io.ReadAll(v.Reader); !errors.Is(err, syscall.ECONNRESET) {

@@ -23,7 +23,7 @@ import (
 	"github.com/hastate/hastate/gate/internal/gatetest"
 )
 
-// webSocket is a client of takeOver behind another gate.
+// webSocket is a client of gatetest.TakeOver behind another gate.
 func webSocket(t *testing.T) (entry *gatetest.Node, c net.Conn, r *bufio.Reader) {
 	t.Helper()
 	w := gatetest.NewWorld(t)

@@ -228,7 +228,7 @@ func TestGRPC_ClientTakesNothing(t *testing.T) {
 			}
 			return nil
 		})
-		for last := int64(-1); last != sent.Load(); { // a busy machine may stop too soon, which does no harm
+		for last := int64(-1); last != sent.Load(); {
 			last = sent.Load()
 			wait.Holds(t, 50*time.Millisecond, func() error {
 				if sent.Load() >= answer {
@@ -286,7 +286,7 @@ func TestGRPC_ServerReadsNothing(t *testing.T) {
 				}
 			}
 		})
-		for last := int64(-1); last != taken.Load() || last < 256<<10; { // until nobody takes any more; a busy machine may stop too soon
+		for last := int64(-1); last != taken.Load() || last < 256<<10; { // until nobody takes any more
 			last = taken.Load()
 			wait.Holds(t, 50*time.Millisecond, func() error {
 				if ended.Load() {

@@ -60,6 +60,7 @@ func askGRPC(t *testing.T, n *gatetest.Node) string {
 
 // TestInstanceTLS: the certificate is checked, and what a client sends to be let in reaches the server.
 func TestInstanceTLS(t *testing.T) {
+	// This uses real sockets, because the gate reads TLS records through its own socket type.
 	w := gatetest.NewWorld(t)
 	handler := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		_, _ = io.WriteString(w, r.Proto+" "+r.Header.Get("Authorization")) // the client may have gone
@@ -86,7 +87,6 @@ func TestInstanceTLS(t *testing.T) {
 	}
 }
 
-// Between gates that serve TLS each is known by its certificate.
 // certificate is one that nobody has signed.
 func certificate() tls.Certificate {
 	pair := httptest.NewUnstartedServer(nil)
@@ -95,7 +95,9 @@ func certificate() tls.Certificate {
 	return pair.TLS.Certificates[0]
 }
 
+// Between gates that serve TLS each is known by its certificate.
 func TestTLS(t *testing.T) {
+	// This uses real sockets, because the gate reads TLS records through its own socket type.
 	cert := certificate()
 	secure := func(c *gate.Config) {
 		c.TLS = &tls.Config{Certificates: []tls.Certificate{cert}, MinVersion: tls.VersionTLS12}

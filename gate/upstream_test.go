@@ -19,6 +19,7 @@ const answerHeaders = 10 << 20
 
 // Requests share a connection as long as it is as it should be.
 func TestUpstream_Connections(t *testing.T) {
+	// This uses real sockets, because the gate peeks into the socket before it reuses one.
 	for name, c := range map[string]struct {
 		answers []string
 		seen    string

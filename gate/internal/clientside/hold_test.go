@@ -208,6 +208,7 @@ func TestHold_ANodeThatStopsAnswers503(t *testing.T) {
 }
 
 func TestHold_ClientLeftDuringUpload(t *testing.T) {
+	// This uses real sockets, because the gate polls the socket of a held upload.
 	const head = "POST / HTTP/1.1\r\nHost: h\r\n"
 	large := strings.Repeat("x", 3<<20)
 	for name, text := range map[string]string{
@@ -229,6 +230,7 @@ func TestHold_ClientLeftDuringUpload(t *testing.T) {
 
 // What the gate reads of a held upload to watch its client still reaches the server, also past KeptBody.
 func TestHold_UploadStaysComplete(t *testing.T) {
+	// This uses real sockets, because the gate polls the socket of a held upload.
 	w := gatetest.NewWorld(t)
 	n := w.Add("n1", gatetest.Echo, func(c *gate.Config) { c.Limits.KeptBody = 10_000 })
 	v := gatetest.Visit(t, n)

@@ -13,9 +13,9 @@ import (
 	"github.com/hastate/hastate/gate"
 )
 
-// RunWithAllFeatures is the body of a TestAllFeatures. It repeats other tests on gates that also route
-// by model, store responses, and have a full buffer. None of that may change the outcome of a small
-// request.
+// RunWithAllFeatures is the body of a TestAllFeatures. It repeats other tests on gates that also
+// route by model, store responses, and have a full buffer. None of that may change the outcome of a
+// small request.
 func RunWithAllFeatures(t *testing.T, tests ...func(*testing.T)) {
 	t.Helper()
 	for _, test := range tests {

@@ -25,8 +25,8 @@ const (
 	HangUp = "\x00"
 )
 
-// Canned is a server that answers the requests of each connection with fixed texts, in order, and then
-// closes it.
+// Canned is a server that answers the requests of each connection with fixed texts, in order, and
+// then closes it.
 type Canned struct {
 	Address string
 	// TLS makes it speak TLS, unless it is nil.

@@ -66,7 +66,8 @@ func Ask(t *testing.T, n *Node, method, path, content string, headers ...string)
 	return res, text
 }
 
-// TryAsk is Ask for a request that may fail. It also returns the beginning of a response that breaks off.
+// TryAsk is Ask for a request that may fail. It also returns the beginning of a response that
+// breaks off.
 func TryAsk(t *testing.T, n *Node, method, path, content string, headers ...string) (*http.Response, string, error) {
 	t.Helper()
 	req, err := http.NewRequestWithContext(t.Context(), method, "http://"+n.Address+path, strings.NewReader(content))
@@ -85,7 +86,8 @@ func TryAsk(t *testing.T, n *Node, method, path, content string, headers ...stri
 	return res, string(text), err
 }
 
-// OpenStream requests a stream from the Streaming handler, and reads its first line. next is as in Lines.
+// OpenStream requests a stream from the Streaming handler, and reads its first line. next is as in
+// Lines.
 func OpenStream(t *testing.T, n *Node) (res *http.Response, next func() string) {
 	t.Helper()
 	target := "http://" + n.Address + ChatPath
@@ -105,7 +107,8 @@ func OpenStream(t *testing.T, n *Node) (res *http.Response, next func() string) 
 	return res, next
 }
 
-// Lines returns a function that reads the next line. After the last one, it returns "end: " and the error.
+// Lines returns a function that reads the next line. After the last one, it returns "end: " and the
+// error.
 func Lines(r io.Reader) func() string {
 	scanner := bufio.NewScanner(r)
 	return func() string {

@@ -25,7 +25,8 @@ const (
 // Poison is the chat request that crashes servers in the tests of the crash guard.
 const Poison = `{"messages":[{"role":"user","content":"secret poison"}]}`
 
-// Completion returns a request for a stream of 40 tokens. more has further fields, each after a comma.
+// Completion returns a request for a stream of 40 tokens. more has further fields, each after a
+// comma.
 func Completion(path, more string) string {
 	input := `"prompt":"hello"`
 	if path == ChatPath {
@@ -37,13 +38,14 @@ func Completion(path, more string) string {
 var (
 	// identity matches the fields that differ from one response to the next.
 	identity = regexp.MustCompile(`"(created|id)":("[^"]*"|[0-9]+)`)
-	// keepAliveChunk matches what the gate adds to a stream whose next server takes seconds to respond.
+	// keepAliveChunk matches what the gate adds to a stream whose next server takes seconds to
+	// respond.
 	keepAliveChunk = regexp.MustCompile(
 		`data: \{.*"choices":\[\{"index":0,("delta":\{("content":"")?\}|"text":""),"finish_reason":null\}\]\}\n\n`)
 )
 
-// Normalize removes a stream's ID, its time and its keep-alives, so that it can be compared with another.
-// The ID and the time must not change within the stream.
+// Normalize removes a stream's ID, its time and its keep-alives, so that it can be compared with
+// another. The ID and the time must not change within the stream.
 func Normalize(t *testing.T, stream string) string {
 	t.Helper()
 	fields := map[string]bool{}

@@ -4,7 +4,8 @@
 // import it.
 //
 // A test makes a World, adds a Node for each gate, tells the World which one serves, and sends
-// requests with Ask or a Visitor. A node's model server is an http.Handler, such as Echo or Halfway.
+// requests with Ask or a Visitor. A node's model server is an http.Handler, such as Echo or
+// Halfway.
 //
 // Inside synctest.Test, all of this runs in fake time on the in-memory network. Make the channels
 // that the test waits on inside it too, and do not block on a sync.Mutex: either mistake stops fake

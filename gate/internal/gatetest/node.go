@@ -29,7 +29,8 @@ type Node struct {
 	Address string
 	// Instance is the model server, or nil.
 	Instance *httptest.Server
-	// Stop ends the gate, and fails the test if the gate still counts a request. It may be called again.
+	// Stop ends the gate, and fails the test if the gate still counts a request. It may be called
+	// again.
 	Stop func()
 
 	metrics *prometheus.Registry

@@ -50,8 +50,8 @@ func SetProbeTimeout(c *gate.Config, timeout time.Duration) {
 	c.Cluster.(*view).probeTimeout = timeout
 }
 
-// WithKeys requires API keys: k1 and k2 have the name web, and k3 has the name ci. The instances get
-// the key "server".
+// WithKeys requires API keys: k1 and k2 have the name web, and k3 has the name ci. The instances
+// get the key "server".
 func WithKeys(t *testing.T) func(*gate.Config) {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "keys")

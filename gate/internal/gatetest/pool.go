@@ -12,8 +12,8 @@ import (
 	"github.com/hastate/hastate/gate/internal/balance"
 )
 
-// NewPool starts the primary n1 and the standbys n2 and n3, which report a capacity of 2 each. It returns
-// when each gate knows all three. serve handles their requests, and may be nil.
+// NewPool starts the primary n1 and the standbys n2 and n3, which report a capacity of 2 each. It
+// returns when each gate knows all three. serve handles their requests, and may be nil.
 func NewPool(
 	t *testing.T,
 	mode gate.Balance,

@@ -37,7 +37,8 @@ func EachStep(t *testing.T, test func(t *testing.T, step Step)) {
 	}
 }
 
-// Start returns the primary n1, which serves under epoch 7, and the node whose gate the client uses.
+// Start returns the primary n1, which serves under epoch 7, and the node whose gate the client
+// uses.
 func (s Step) Start(t *testing.T, handler http.Handler, change ...func(*gate.Config)) (primary, entry *Node) {
 	t.Helper()
 	w := NewWorld(t)

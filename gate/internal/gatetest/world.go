@@ -39,7 +39,8 @@ type World struct {
 func NewWorld(t testing.TB) *World {
 	t.Helper()
 	if wait.InBubble() {
-		// Fake time stops when a test ends, and net/http sleeps for half a second after a bad request.
+		// Fake time stops when a test ends, and net/http sleeps for half a second after a bad
+		// request.
 		t.Cleanup(func() { wait.Elapse(time.Second) })
 	}
 	return &World{
@@ -51,7 +52,8 @@ func NewWorld(t testing.TB) *World {
 	}
 }
 
-// Add starts a node, which ends with the test. It has a gate, and an instance unless handler is nil.
+// Add starts a node, which ends with the test. It has a gate, and an instance unless handler is
+// nil.
 func (w *World) Add(id string, handler http.Handler, change ...func(*gate.Config)) *Node {
 	w.t.Helper()
 	n := &Node{World: w, ID: id, ready: true}
@@ -87,7 +89,8 @@ func (w *World) All() []*Node {
 	return slices.Collect(maps.Values(w.nodes))
 }
 
-// Serve gives a node the lease, ends all other leases, and tells every gate. With nil, nobody serves.
+// Serve gives a node the lease, ends all other leases, and tells every gate. With nil, nobody
+// serves.
 func (w *World) Serve(n *Node, epoch uint64) {
 	for _, other := range w.All() {
 		if other != n {
