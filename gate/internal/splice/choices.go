@@ -13,78 +13,131 @@ import (
 // A response with n above 1 has a Stream for each choice, which sees that choice as the only one.
 // The first server feeds them all. After a failure, they finish in turn, each with its own request.
 
-func unfinished(s *Stream) bool { return !s.Finished() }
+func unfinished(choice *Stream) bool { return !choice.Finished() }
 
 // receiveChoice hands an event to the stream of its choice.
 func (s *Stream) receiveChoice(framed []byte) error {
-	if s.server.later {
-		c := s.choices[s.turn]
-		err := s.inChoice(s.turn, func() error { return c.receive(framed) })
-		if err == nil && (c.Finished() || c.server.counts) {
-			return ErrNextStep
-		}
-		return err
+	if s.server.resumes {
+		return s.receiveCurrentChoice(framed)
 	}
+
+	// A chunk with one known choice goes to that choice's stream, renumbered as the first.
 	start, end := s.request.Data(framed)
 	data := string(framed[start:end])
-	count, i := dialect.ChoiceIn(data)
-	if count == 1 && i >= 0 && i < len(s.choices) {
-		s.opening = cmp.Or(s.opening, data)
-		return s.inChoice(i, func() error {
-			return s.choices[i].accept(slices.Concat(framed[:start], []byte(dialect.WithChoice(data, 0)), framed[end:]))
+	count, index := dialect.ChoiceIn(data)
+	if count == 1 && index >= 0 && index < len(s.choices) {
+		s.firstEvent = cmp.Or(s.firstEvent, data)
+		return s.inChoice(index, func() error {
+			renumbered := []byte(dialect.WithChoice(data, 0))
+			return s.choices[index].accept(slices.Concat(framed[:start], renumbered, framed[end:]))
 		})
 	}
-	if e := s.request.Decode(data); count > 0 || e.Done || e.Opaque != nil {
+
+	// Any other event belongs to the response as a whole. If it is the last one, or has output of
+	// no single choice, it must not overtake what the choices hold.
+	decoded := s.request.Decode(data)
+	if count > 0 || decoded.Done || decoded.Opaque != nil {
 		s.flushChoices()
-		if !e.Done {
-			s.choices = nil // they cannot be told apart
+		if !decoded.Done {
+			s.choices = nil // they can no longer be told apart
 		}
 	}
 	return s.accept(framed)
 }
 
-// flushChoices delivers what the choices hold.
-func (s *Stream) flushChoices() {
-	for i, c := range s.choices {
-		_ = s.inChoice(i, c.flush) // it fails only for a later server
+// receiveCurrentChoice handles an event of a later server, which generates only one choice.
+func (s *Stream) receiveCurrentChoice(framed []byte) error {
+	choice := s.choices[s.currentChoice]
+	err := s.inChoice(s.currentChoice, func() error { return choice.receive(framed) })
+	if err != nil {
+		return err
 	}
+	if choice.Finished() || choice.server.onlyCounts {
+		return ErrNextStep
+	}
+	return nil
 }
 
 // inChoice runs a step of a choice's stream, and passes its chunks on to the client.
-func (s *Stream) inChoice(i int, step func() error) error {
-	c := s.choices[i]
-	c.out = nil
+func (s *Stream) inChoice(index int, step func() error) error {
+	choice := s.choices[index]
+	choice.out = nil
 	err := step()
-	for n := s.request.EventEnd(c.out); n > 0; n = s.request.EventEnd(c.out) {
-		start, end := s.request.Data(c.out[:n])
-		data := string(c.out[start:end])
-		if count, _ := dialect.ChoiceIn(data); count > 0 || c.done && err == nil && s.request.Decode(data).Error != "" {
-			_ = s.flush() // it holds no output, so it cannot fail
-			_, data = s.writer.Write(&dialect.Event{Open: true}, dialect.WithChoice(data, i))
-			s.out = append(append(append(s.out, c.out[:start]...), data...), c.out[end:n]...)
-			s.done = s.done || count == 0
+
+	// The client gets the choice's chunks, and an error event that has ended its stream. Its other
+	// events would speak for the whole response.
+	choiceIsDone := choice.done && err == nil
+	for {
+		length := s.request.EventEnd(choice.out)
+		if length == 0 {
+			break
 		}
-		c.out = c.out[n:]
+		framed := choice.out[:length]
+		choice.out = choice.out[length:]
+
+		start, end := s.request.Data(framed)
+		data := string(framed[start:end])
+		count, _ := dialect.ChoiceIn(data)
+		isError := count == 0 && choiceIsDone && s.request.Decode(data).Error != ""
+		if count > 0 || isError {
+			s.writeChoice(framed[:start], dialect.WithChoice(data, index), framed[end:])
+		}
+		if isError {
+			s.done = true
+		}
 	}
-	c.out = nil
+	choice.out = nil
+
+	// The state of the response is the sum of its choices.
 	s.tokens = 0
-	for _, other := range s.choices {
-		s.tokens += other.tokens
+	for _, each := range s.choices {
+		s.tokens += each.tokens
 	}
-	s.delivered.any = s.delivered.any || c.delivered.any || c.Finished()
-	s.server.fresh = s.server.fresh || c.server.fresh
+	s.delivered.hasOutput = s.delivered.hasOutput || choice.delivered.hasOutput || choice.Finished()
+	s.server.contributed = s.server.contributed || choice.server.contributed
 	s.finished = !slices.ContainsFunc(s.choices, unfinished)
 	return err
 }
 
-// endChoices closes the choices that are at their token limit.
+// writeChoice appends a choice's event to s.out, after the events that the response itself holds.
+func (s *Stream) writeChoice(head []byte, data string, tail []byte) {
+	_ = s.flush() // it holds no output, so it cannot fail
+	_, data = s.writer.Write(&dialect.Event{Open: true}, data)
+	s.out = append(s.out, head...)
+	s.out = append(s.out, data...)
+	s.out = append(s.out, tail...)
+}
+
+// flushChoices delivers what the choices hold.
+func (s *Stream) flushChoices() {
+	for index, choice := range s.choices {
+		_ = s.inChoice(index, choice.flush) // it fails only for a later server
+	}
+}
+
+// unblockChoices is Unblocked for each choice.
+func (s *Stream) unblockChoices() string {
+	s.out = s.out[:0]
+	for index, choice := range s.choices {
+		_ = s.inChoice(index, func() error {
+			choice.Unblocked() // inChoice takes the events from choice.out
+			return nil
+		})
+	}
+	return string(s.out)
+}
+
+// endChoices completes the last token of each choice, and closes those at their token limit.
 func (s *Stream) endChoices() {
-	for i, c := range s.choices {
-		_ = s.inChoice(i, c.completeToken) // if it fails, so does the continuation
-		if unfinished(c) && (c.server.counts || c.atLimit()) {
-			_ = s.inChoice(i, func() error {
-				c.out = []byte(c.Close(nil))
-				c.finished = true
+	for index, choice := range s.choices {
+		_ = s.inChoice(index, choice.completeToken) // if it fails, so does the continuation
+		if choice.Finished() {
+			continue
+		}
+		if choice.server.onlyCounts || choice.atLimit() {
+			_ = s.inChoice(index, func() error {
+				choice.out = []byte(choice.Close(nil))
+				choice.finished = true
 				return nil
 			})
 		}
@@ -93,24 +146,27 @@ func (s *Stream) endChoices() {
 
 // nextChoice is Next for the first choice that has not finished.
 func (s *Stream) nextChoice(post prefill.Post) ([]byte, error) {
-	s.turn = slices.IndexFunc(s.choices, unfinished)
-	if s.turn < 0 {
+	s.currentChoice = slices.IndexFunc(s.choices, unfinished)
+	if s.currentChoice < 0 {
 		return nil, limitReached
 	}
-	c := s.choices[s.turn]
-	body, err := c.Next(post)
-	s.server.path = c.server.path
-	s.server.restarting = c.server.restarting
+	choice := s.choices[s.currentChoice]
+	body, err := choice.Next(post)
+	s.server.path = choice.server.path
+	s.server.restarting = choice.server.restarting
 	s.writer.Switch(dialect.Prefix{})
-	return dialect.ForChoice(body, s.turn), err
+	return dialect.ForChoice(body, s.currentChoice), err
 }
 
-// firstObstacle returns the first result of check for an unfinished choice that is not nil.
-func (s *Stream) firstObstacle(check func(*Stream) *dialect.Obstacle) (o *dialect.Obstacle) {
-	for _, c := range s.choices {
-		if o == nil && unfinished(c) {
-			o = check(c)
+// firstChoiceObstacle returns the first obstacle that check finds in an unfinished choice, or nil.
+func (s *Stream) firstChoiceObstacle(check func(*Stream) *dialect.Obstacle) *dialect.Obstacle {
+	for _, choice := range s.choices {
+		if choice.Finished() {
+			continue
+		}
+		if obstacle := check(choice); obstacle != nil {
+			return obstacle
 		}
 	}
-	return o
+	return nil
 }

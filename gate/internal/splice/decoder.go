@@ -17,35 +17,66 @@ const maxMisses = 16
 // decoder decodes a server's events. Most differ from the previous one only in their token, and
 // comparing the rest is much cheaper than parsing it again.
 type decoder struct {
-	// pattern is the meaning of an event with one delta, whose text was between before and after.
+	// pattern is an earlier event with one delta.
 	pattern dialect.Event
 	delta   dialect.Delta
-	before  string
-	after   string
-	misses  int
+	// before is that event's data up to the delta's text, or "" if there is no pattern yet.
+	before string
+	// after is its data from the end of that text.
+	after string
+	// misses counts the attempts to make a pattern since one last matched.
+	misses int
 }
 
+// decode returns the meaning of an event's data.
 func (d *decoder) decode(api *dialect.Dialect, data string) dialect.Event {
-	if rest, ok := strings.CutPrefix(data, d.before); ok && d.before != "" {
-		if text, ok := strings.CutSuffix(rest, d.after); ok && text != "" && !strings.ContainsFunc(text, needsEscape) {
-			e := d.pattern
-			d.delta.Text = text
-			d.misses = 0
-			e.Deltas = []dialect.Delta{d.delta}
-			return e
-		}
+	if text, ok := d.match(data); ok {
+		d.misses = 0
+		d.delta.Text = text
+		decoded := d.pattern
+		decoded.Deltas = []dialect.Delta{d.delta}
+		return decoded
 	}
-	e := api.Decode(data)
-	if e.Filler && len(e.Deltas) == 1 && d.misses < maxMisses {
+
+	decoded := api.Decode(data)
+	if decoded.Filler && len(decoded.Deltas) == 1 && d.misses < maxMisses {
 		d.misses++
-		if value := gjson.Get(data, e.Deltas[0].Path); value.Index > 0 && value.Str == e.Deltas[0].Text {
-			d.delta = e.Deltas[0]
-			d.pattern = e
-			d.before = data[:value.Index+1]
-			d.after = data[value.Index+len(value.Raw)-1:]
-		}
+		d.setPattern(decoded, data)
 	}
-	return e
+	return decoded
 }
 
+// match returns the delta's text if data differs from the pattern only in that, and the text needs
+// no unescaping.
+func (d *decoder) match(data string) (text string, ok bool) {
+	if d.before == "" {
+		return "", false
+	}
+	rest, ok := strings.CutPrefix(data, d.before)
+	if !ok {
+		return "", false
+	}
+	text, ok = strings.CutSuffix(rest, d.after)
+	if !ok || text == "" || strings.ContainsFunc(text, needsEscape) {
+		return "", false
+	}
+	return text, true
+}
+
+// setPattern makes an event with one delta the pattern, if its text can be located in data.
+func (d *decoder) setPattern(decoded dialect.Event, data string) {
+	delta := decoded.Deltas[0]
+	value := gjson.Get(data, delta.Path)
+	located := value.Index > 0 && value.Str == delta.Text
+	if !located {
+		return
+	}
+	d.pattern = decoded
+	d.delta = delta
+	// The quotes around the text belong to the pattern.
+	d.before = data[:value.Index+1]
+	d.after = data[value.Index+len(value.Raw)-1:]
+}
+
+// needsEscape reports whether a JSON string cannot contain a character as it is.
 func needsEscape(r rune) bool { return r < ' ' || r == '"' || r == '\\' }

@@ -10,18 +10,24 @@ func (s *Stream) Fork() *Stream {
 	fork := *s
 	fork.writer = s.request.NewWriter(s.request)
 	fork.out = nil
+
 	fork.tracks = make(map[string]*track, len(s.tracks))
-	for name, t := range s.tracks {
-		copied := *t // text only grows, so it can be shared
+	for name, recorded := range s.tracks {
+		copied := *recorded // its text only grows, so the bytes can be shared
 		fork.tracks[name] = &copied
 	}
-	if e, _ := s.tokenRest(); e != nil { // End would deliver it
-		d := e.lastDelta()
-		fork.tracks[d.Track].text = append(slices.Clip(fork.tracks[d.Track].text), d.Text[:e.cut]...)
+
+	// End would deliver the rest of the client's last token. Clip makes append copy the shared
+	// text.
+	if rest, _ := s.tokenRest(); rest != nil {
+		delta := rest.lastDelta()
+		copied := fork.tracks[delta.Track]
+		copied.text = append(slices.Clip(copied.text), delta.Text[:rest.cut]...)
 	}
+
 	fork.choices = nil
-	for _, c := range s.choices {
-		fork.choices = append(fork.choices, c.Fork())
+	for _, choice := range s.choices {
+		fork.choices = append(fork.choices, choice.Fork())
 	}
 	return &fork
 }

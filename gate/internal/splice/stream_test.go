@@ -136,7 +136,7 @@ func checkLive(t *testing.T, c scenario, sent, got []byte) {
 		end = bytes.LastIndexByte(sent, '\n')
 	}
 	server, client := assemble(string(sent[:end+1])), assemble(string(got))
-	if server.text == "" && trimSpace(client.reasoning) != trimSpace(server.reasoning) || c.mayFail == "" && trimSpace(client.text) != trimSpace(server.text) {
+	if server.text == "" && trimTrailingSpace(client.reasoning) != trimTrailingSpace(server.reasoning) || c.mayFail == "" && trimTrailingSpace(client.text) != trimTrailingSpace(server.text) {
 		t.Fatalf("the client has %s of %s", client.summary(), server.summary())
 	}
 }
@@ -191,11 +191,11 @@ func cutAnywhere(t *testing.T, post prefill.Post, c scenario, policy Policy, kee
 		if !whole {
 			checkLive(t, c, original[:cut], got)
 			rest, err := resume(s, post, c.path, random, keepAlives)
-			if o, ok := errors.AsType[*dialect.Obstacle](err); ok && !policy.Hold && o.Cause == c.mayFail && (!c.continuesReasoning || s.delivered.text || s.delivered.tool) {
+			if o, ok := errors.AsType[*dialect.Obstacle](err); ok && !policy.Hold && o.Cause == c.mayFail && (!c.continuesReasoning || s.delivered.hasText || s.delivered.hasTool) {
 				continue
 			} else if got = append(got, rest...); err != nil {
 				t.Fatalf("cut at %d: %v after\n%s", cut, err, got)
-			} else if c.continuesReasoning && s.delivered.reasoning && s.server.later && !s.continued && !s.server.counts {
+			} else if c.continuesReasoning && s.delivered.hasReasoning && s.server.resumes && !s.continued && !s.server.onlyCounts {
 				t.Fatalf("cut at %d: the response started over", cut)
 			}
 		}
@@ -216,7 +216,7 @@ func cutAnywhere(t *testing.T, post prefill.Post, c scenario, policy Policy, kee
 			t.Fatalf("cut at %d: %d input tokens, want %d\n%s", cut, result.inputTokens, want.inputTokens, got)
 		}
 		surplus := int64(0)
-		if s.Uncounted() && s.delivered.tool && s.delivered.ollama {
+		if s.Uncounted() && s.delivered.hasTool && s.delivered.fromOllama {
 			surplus = want.outputTokens / 5 // the call's tokens are estimated from its length
 		}
 		deficit := int64(3)

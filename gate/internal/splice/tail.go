@@ -3,7 +3,6 @@
 package splice
 
 import (
-	"cmp"
 	"slices"
 	"strings"
 	"unicode"
@@ -21,7 +20,7 @@ import (
 const (
 	// maxTail is how many events with output wait for a cut point at most.
 	maxTail = 16
-	// tailContext is how much text before a place decides whether it is a cut point.
+	// tailContext is how many bytes before a place decide whether it is a cut point.
 	tailContext = dialect.MaxStopStart
 	// noCut is the cut of an event without a cut point.
 	noCut = -1
@@ -29,99 +28,140 @@ const (
 
 // tail follows the end of the text or reasoning that a server has sent.
 type tail struct {
-	track  string
+	// track names the track of the latest delta.
+	track string
+	// recent is the end of that track, up to tailContext bytes.
 	recent string
 	// tokenEnds are the distances in characters from the end of recent to the ends of later tokens.
 	tokenEnds []int
 	// holdsWord is set if an event with more than white space waits for a cut point.
 	holdsWord bool
-	// straddles is set if the client's output ends inside a token. The first held output completes
-	// it.
-	straddles bool
+	// endsInsideToken is set if the client's output ends inside a token. The first held output
+	// completes that token.
+	endsInsideToken bool
 }
 
 // lastDelta returns the text or reasoning with which an event ends, or nil.
 func (e *event) lastDelta() *dialect.Delta {
-	n := len(e.Deltas)
-	if n > 0 && !e.Tool && (e.Deltas[n-1].Track == dialect.Text || e.Deltas[n-1].Track == dialect.Reasoning) {
-		return &e.Deltas[n-1]
+	if len(e.Deltas) == 0 || e.Tool {
+		return nil
 	}
-	return nil
+	last := &e.Deltas[len(e.Deltas)-1]
+	if !isContinuable(last.Track) {
+		return nil
+	}
+	return last
 }
 
-func (e *event) endsAtCut() bool { return e.lastDelta() == nil || e.cut == len(e.lastDelta().Text) }
+// endsAtCut reports whether an event ends at a cut point, or with output that needs none.
+func (e *event) endsAtCut() bool {
+	last := e.lastDelta()
+	return last == nil || e.cut == len(last.Text)
+}
 
 // lag returns how many characters the current server's events are behind its tokens. vLLM withholds
 // one less than the longest stop string has, so each of its events shows where a later token ends.
 func (s *Stream) lag() int {
-	if s.support.Server != prefill.VLLM && !s.policy.VLLM {
+	isVLLM := s.support.Server == prefill.VLLM || s.policy.VLLM
+	if !isVLLM {
 		return 0
 	}
-	if c := s.server.converter; c != nil && c.Reasoning != "" {
-		return s.server.lag
+	if converter := s.server.converter; converter != nil && converter.Reasoning != "" {
+		return s.server.stopLag
 	}
 	return s.request.StopLag
 }
 
-// findCut returns the last cut point in the last delta of the latest event.
-func (s *Stream) findCut(e *event) int {
-	d := e.lastDelta()
-	t := &s.server.tail
-	lag := s.lag()
-	if d == nil {
+// findCut returns the offset of the last cut point in the latest event's last delta, or noCut. It
+// also advances the server's tail past that delta.
+func (s *Stream) findCut(latest *event) int {
+	delta := latest.lastDelta()
+	if delta == nil {
 		return noCut
 	}
-	if s.released ||
-		s.policy.ReplayOnly ||
-		cmp.Or(
-			s.request.Unsupported,
-			s.request.ReplayOnly,
-			s.server.received.opaque,
-			s.server.received.replayOnly,
-		) != nil {
-		return len(d.Text) // it will not be continued
+	if s.released || s.neverContinues(&s.server.received) {
+		return len(delta.Text) // output that will not be continued need not wait
 	}
-	if t.track != d.Track {
-		delivered := s.tracks[d.Track].text
-		t.track = d.Track
-		t.recent = string(delivered[max(0, len(delivered)-tailContext):])
-		t.tokenEnds = nil
+
+	tail := &s.server.tail
+	if tail.track != delta.Track {
+		delivered := s.tracks[delta.Track].text
+		tail.track = delta.Track
+		tail.recent = string(delivered[max(0, len(delivered)-tailContext):])
+		tail.tokenEnds = nil
 	}
-	text := t.recent + d.Text
-	start := len(t.recent)
-	t.recent = text[max(0, len(text)-tailContext):]
-	if lag == 0 {
-		space := len(text) - len(trimSpace(text))
-		isWord := trimSpace(d.Text) != ""
-		// One space is the end of a token, but a template may drop it. Two may be one token or two.
-		waits := !isWord ||
-			!t.holdsWord && (space > 1 || space == 1 && s.support.Text && !s.request.Support(s.support).KeepsSpace)
-		if waits || s.request.SplitsStop(text) {
-			t.holdsWord = t.holdsWord || isWord
-			return noCut
+	text := tail.recent + delta.Text
+	tail.recent = text[max(0, len(text)-tailContext):]
+
+	if lag := s.lag(); lag != 0 {
+		return s.findCutWithLag(text, delta.Text, lag)
+	}
+	return s.findCutAtEnd(text, delta.Text)
+}
+
+// findCutAtEnd is findCut for a server whose events end where tokens end, so that only the end of
+// an event can be a cut point. text is the track's recent text, and ends with the event's piece.
+func (s *Stream) findCutAtEnd(text, piece string) int {
+	if isBlank(piece) {
+		return noCut
+	}
+	// Trailing white space delays a word only until the next word arrives.
+	tail := &s.server.tail
+	waitsForSpace := !tail.holdsWord && s.endsInUnsafeSpace(text)
+	if waitsForSpace || s.request.SplitsStop(text) {
+		tail.holdsWord = true
+		return noCut
+	}
+	return len(piece)
+}
+
+// endsInUnsafeSpace reports whether text ends in white space that the next server may read as other
+// tokens.
+func (s *Stream) endsInUnsafeSpace(text string) bool {
+	spaces := len(text) - len(trimTrailingSpace(text))
+	if spaces == 1 {
+		// One space is the end of a token, but a template may drop it.
+		return s.support.Text && !s.keepsSpace()
+	}
+	return spaces > 1 // two may be one token or two
+}
+
+// findCutWithLag is findCut for a server whose events are lag characters behind its tokens, so that
+// a cut point can be anywhere in an event. text is the track's recent text, and ends with the
+// event's piece.
+func (s *Stream) findCutWithLag(text, piece string, lag int) int {
+	start := len(text) - len(piece)
+	cut := noCut
+	characters := 0
+	for offset := range piece {
+		if s.isCutPoint(text[:start+offset], piece[offset:], characters) {
+			cut = offset
 		}
-		return len(d.Text)
-	}
-	cut, characters := noCut, 0
-	consider := func(at int) {
-		before := text[:start+at]
-		if (slices.Contains(t.tokenEnds, characters) || endsWord(before, d.Text[at:])) &&
-			before != "" &&
-			trimSpace(before) == before &&
-			!s.request.SplitsStop(before) {
-			cut = at
-		}
-	}
-	for at := range d.Text {
-		consider(at)
 		characters++
 	}
-	consider(len(d.Text))
-	for i := range t.tokenEnds {
-		t.tokenEnds[i] -= characters
+	if s.isCutPoint(text, "", characters) {
+		cut = len(piece)
 	}
-	t.tokenEnds = append(slices.DeleteFunc(t.tokenEnds, func(distance int) bool { return distance < 0 }), lag)
+
+	// Measure the known token ends from the end of this event, and add the one that it shows.
+	tail := &s.server.tail
+	for i := range tail.tokenEnds {
+		tail.tokenEnds[i] -= characters
+	}
+	tail.tokenEnds = slices.DeleteFunc(tail.tokenEnds, func(distance int) bool { return distance < 0 })
+	tail.tokenEnds = append(tail.tokenEnds, lag)
 	return cut
+}
+
+// isCutPoint reports whether the place between two texts is a cut point. distance is how many
+// characters of the latest delta precede it.
+func (s *Stream) isCutPoint(before, after string, distance int) bool {
+	endsToken := slices.Contains(s.server.tail.tokenEnds, distance) || endsWord(before, after)
+	if !endsToken || before == "" {
+		return false
+	}
+	endsInSpace := trimTrailingSpace(before) != before
+	return !endsInSpace && !s.request.SplitsStop(before)
 }
 
 // endsWord reports whether every common tokenizer ends a token between two texts. It serves where
@@ -129,55 +169,67 @@ func (s *Stream) findCut(e *event) int {
 func endsWord(before, after string) bool {
 	last, _ := utf8.DecodeLastRuneInString(before)
 	next, _ := utf8.DecodeRuneInString(after)
-	return next == ' ' ||
-		unicode.IsLetter(last) && (unicode.IsSpace(next) || unicode.IsPunct(next) && !strings.ContainsRune("'’_", next))
+	if next == ' ' {
+		return true
+	}
+	// An apostrophe or an underscore may be part of the word.
+	separates := unicode.IsSpace(next) || (unicode.IsPunct(next) && !strings.ContainsRune("'’_", next))
+	return unicode.IsLetter(last) && separates
 }
 
-// flushToCut delivers those of the first n held events that precede the last cut point among them.
-func (s *Stream) flushToCut(n int) error {
-	held := s.server.held[:n]
-	ready := 0
-	waiting := 0
-	// End follows the latest event with output.
-	straddles := s.server.tail.straddles
-	end := 0
+// flushToCut delivers those of the first count held events that precede the last cut point among
+// them. Events are delivered unchanged, so one with a cut point inside it stays held.
+func (s *Stream) flushToCut(count int) error {
+	held := s.server.held[:count]
+	ready := 0       // how many events can be delivered
+	waiting := 0     // how many events with output follow those
+	afterOutput := 0 // the index after the previous event with output
+	endsInsideToken := s.server.tail.endsInsideToken
 	for i := range held {
 		e := &held[i]
 		if !e.hasOutput() {
 			continue
 		}
-		if e.endsAtCut() {
+		switch {
+		case e.endsAtCut():
 			ready = i + 1
-			straddles = false
 			waiting = 0
-		} else {
+			endsInsideToken = false
+		case e.cut != noCut:
+			// The output before this event can go. If the server is lost, completeToken delivers
+			// this one up to its cut point.
+			ready = afterOutput
+			waiting = 1
+			endsInsideToken = e.cut > 0 && (afterOutput > 0 || endsInsideToken)
+		default:
 			waiting++
-			if e.cut != noCut {
-				ready = end
-				straddles = e.cut > 0 && (end > 0 || straddles)
-				waiting = 1
-			}
 		}
-		end = i + 1
+		afterOutput = i + 1
 	}
+
+	// Deliver everything if no output waits, or if too much does.
 	if waiting == 0 || waiting > maxTail {
-		ready, straddles = n, false
+		ready = count
+		endsInsideToken = false
 	}
+
 	err := s.flushFirst(ready)
-	s.server.tail.straddles = straddles
-	s.server.tailEvents = n - ready
+	s.server.tail.endsInsideToken = endsInsideToken
+	s.server.tailEvents = count - ready
 	return err
 }
 
-// flushWords delivers the text that waits for a cut point, once other output shows that it has
-// ended.
-func (s *Stream) flushWords(latest *event) error {
-	ready, track := 0, ""
-	if d := latest.lastDelta(); d != nil {
-		track = d.Track
+// flushEndedTrack delivers the text or reasoning that waits for a cut point, if the latest event
+// shows that it has ended by having output on another track.
+func (s *Stream) flushEndedTrack(latest *event) error {
+	currentTrack := ""
+	if delta := latest.lastDelta(); delta != nil {
+		currentTrack = delta.Track
 	}
+	ready := 0
 	for i := range s.server.held[:s.server.tailEvents] {
-		if d := s.server.held[i].lastDelta(); d != nil && d.Track != track && trimSpace(d.Text) != "" {
+		delta := s.server.held[i].lastDelta()
+		if delta != nil && delta.Track != currentTrack && !isBlank(delta.Text) {
 			ready = i + 1
 		}
 	}
@@ -185,23 +237,23 @@ func (s *Stream) flushWords(latest *event) error {
 }
 
 // tokenRest returns the held event whose start completes the client's last token, and its index. It
-// is nil if the client's output ends at a cut point.
+// returns nil if the client's output ends at a cut point.
 func (s *Stream) tokenRest() (*event, int) {
-	i := slices.IndexFunc(s.server.held, func(e event) bool { return e.hasOutput() })
-	if !s.server.tail.straddles || i < 0 {
+	index := slices.IndexFunc(s.server.held, hasOutput)
+	if !s.server.tail.endsInsideToken || index < 0 {
 		return nil, 0
 	}
-	return &s.server.held[i], i
+	return &s.server.held[index], index
 }
 
 // completeToken delivers the rest of the client's last token, after the server was lost.
 func (s *Stream) completeToken() error {
-	e, i := s.tokenRest()
-	if e == nil {
+	rest, index := s.tokenRest()
+	if rest == nil {
 		return nil
 	}
-	d := e.lastDelta()
-	d.Text = d.Text[:e.cut]
-	e.data = d.ReplaceText(e.data, d.Text)
-	return s.flushFirst(i + 1)
+	delta := rest.lastDelta()
+	delta.Text = delta.Text[:rest.cut]
+	rest.data = delta.ReplaceText(rest.data, delta.Text)
+	return s.flushFirst(index + 1)
 }
