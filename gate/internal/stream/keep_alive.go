@@ -11,16 +11,17 @@ import (
 const keepAliveInterval = 3 * time.Second
 
 // keepAlive is the timer of a stream that the gate itself may keep silent. It writes to the client
-// directly, because the request's goroutine is then blocked in Read.
+// directly, because the request's goroutine is then blocked in Read. Stream.mu guards it.
 type keepAlive struct {
 	// timer is nil until StartKeepAlives, and after stop.
 	timer *time.Timer
 	// due is when the next keep-alive is sent.
 	due time.Time
-	// idle is set while the request's goroutine is in Read, and so does not write.
-	idle bool
+	// readerWaits is set while the request's goroutine waits in Read, and so does not write.
+	readerWaits bool
 }
 
+// postpone starts a new interval. It leaves the timer alone, which resets itself if it fires early.
 func (k *keepAlive) postpone() {
 	if k.timer != nil {
 		k.due = time.Now().Add(keepAliveInterval)
@@ -35,35 +36,40 @@ func (k *keepAlive) stop() {
 }
 
 // StartKeepAlives makes the stream send the result of events whenever it is silent between two
-// events.
-func (e *Stream) StartKeepAlives(events func() string) {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	k := &e.keepAlive
-	if k.timer != nil {
+// events. Later calls do nothing.
+func (s *Stream) StartKeepAlives(events func() string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.keepAlive.timer != nil {
 		return
 	}
-	k.timer = time.AfterFunc(keepAliveInterval, func() {
-		e.mu.Lock()
-		defer e.mu.Unlock()
-		defer func() { // as net/http does for a handler
-			if p := recover(); p != nil {
-				e.err = fmt.Errorf("panic in a keep-alive: %v", p)
-			}
-		}()
-		if k.timer == nil || e.err != nil {
-			return
+	s.keepAlive.timer = time.AfterFunc(keepAliveInterval, func() { s.onKeepAliveTimer(events) })
+	s.keepAlive.postpone()
+}
+
+// onKeepAliveTimer sends a keep-alive if one is due, and resets the timer.
+func (s *Stream) onKeepAliveTimer(events func() string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	// A panic ends this stream and not the process, as net/http arranges for a handler.
+	defer func() {
+		if value := recover(); value != nil {
+			s.err = fmt.Errorf("panic in a keep-alive: %v", value)
 		}
-		if !time.Now().Before(k.due) {
-			if k.idle && e.sent == 0 {
-				e.deliverAll([]byte(events()))
-				_ = e.write(e.out[e.read:]) // if the client is gone, its request is canceled
-				e.out = nil
-				e.read = 0
-			}
-			k.postpone()
+	}()
+	if s.keepAlive.timer == nil || s.err != nil {
+		return
+	}
+
+	if !time.Now().Before(s.keepAlive.due) {
+		betweenEvents := s.partSent == 0
+		if s.keepAlive.readerWaits && betweenEvents {
+			s.deliverAll([]byte(events()))
+			_ = s.write(s.out[s.outRead:]) // if the client is gone, its request is canceled
+			s.out = nil
+			s.outRead = 0
 		}
-		k.timer.Reset(time.Until(k.due))
-	})
-	k.postpone()
+		s.keepAlive.postpone()
+	}
+	s.keepAlive.timer.Reset(time.Until(s.keepAlive.due))
 }

@@ -1,7 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package stream splits a streamed response into events, once, and passes each through a list of
-// steps.
 package stream
 
 import (
@@ -24,44 +22,10 @@ import (
 // maxHeldEvent limits how much of an incomplete event is held back. A longer event skips the steps.
 const maxHeldEvent = 8 << 20
 
-// Event is an event on its way to the client. Its bytes are valid only during a step.
-type Event struct {
-	// Raw is empty at the end of the stream, and if a step has dropped the event with *e = Event{}.
-	Raw []byte
-	// start and end locate the data in Raw.
-	start, end int
-	// Sent is how many bytes the client got while the event was incomplete.
-	Sent int
-}
-
-// Data returns the event's first data line or its NDJSON line, without surrounding space.
-func (e *Event) Data() []byte { return e.Raw[e.start:e.end] }
-
-// SetData replaces what Data returns.
-func (e *Event) SetData(data []byte) {
-	if string(data) != string(e.Data()) {
-		e.Raw = slices.Concat(e.Raw[:e.start], data, e.Raw[e.end:])
-		e.end = e.start + len(data)
-	}
-}
-
-// Step inspects or changes an event. It also gets empty events, to flush what it holds. A step that
-// changes data needs Stream.RewriteLimit. After an error the client gets the event as it is, and
-// the stream ends.
-type Step func(e *Event) error
-
-// Rewriting returns a step that replaces the data of each event.
-func Rewriting(rewrite func(data []byte) []byte) Step {
-	return func(e *Event) error {
-		e.SetData(rewrite(e.Data()))
-		return nil
-	}
-}
-
 // Resumer makes a stream outlive its server.
 type Resumer interface {
-	// Receive returns the client's events for one of the server. An error ends that server's
-	// stream.
+	// Receive takes an event from the server and returns the events for the client. An error ends
+	// that server's stream.
 	Receive(event []byte) ([]byte, error)
 	// PassThrough gives up resumption, and returns the held events.
 	PassThrough() ([]byte, error)
@@ -70,6 +34,7 @@ type Resumer interface {
 	// ServerEnded returns nil once it has called SetSource with the next server's response, and
 	// otherwise the error that ends the stream. rest is the last server's incomplete event.
 	ServerEnded(lost error, rest []byte) error
+	// Close is called when the stream is closed.
 	Close()
 }
 
@@ -82,287 +47,362 @@ type Stream struct {
 	Resumer Resumer
 	Steps   []Step
 	// RewriteLimit, unless it is 0, makes every event pass the steps whole: a longer one ends the
-	// stream. With WholeEvents alone, an event over maxHeldEvent skips the steps.
+	// stream.
 	RewriteLimit int64
-	WholeEvents  bool
+	// WholeEvents makes events up to maxHeldEvent pass the steps whole. A longer one skips them.
+	WholeEvents bool
 
 	framing dialect.Framing
 	// write sends bytes to the client at once.
 	write func([]byte) error
-	// body is the current server's response. checkAbort is for its events, and may be nil.
-	body       io.ReadCloser
+	// body is the current server's response.
+	body io.ReadCloser
+	// checkAbort inspects that server's events. It is nil if they need no check.
 	checkAbort aborts.Check
 	splitter   sse.Splitter
-	// lost is how body ended, until that has been handled.
-	lost error
+	// bodyErr is how body ended, until Read has handled that.
+	bodyErr error
 
 	// mu guards Steps and the fields below, which the keep-alive timer uses. It is taken before the
 	// Resumer's locks.
 	mu iolock.Mutex
-	// ending is the first step, or nil if the stream cannot carry an error.
+	// ending provides the first step. It is nil if the stream cannot carry an error, or has ended.
 	ending *ending
-	event  Event
-	// sent is how much of the incomplete event was forwarded. oversized is set once an event was
-	// too long.
-	sent      int
+	// event is the one that is passing the steps. It is a field to save an allocation per event.
+	event Event
+	// partSent is how many bytes of splitter.Rest, the incomplete event, were forwarded.
+	partSent int
+	// oversized is set once an event was too long. Later events bypass the Resumer.
 	oversized bool
-	// out[read:] is ready for the client, and err follows it.
-	out       []byte
-	read      int
+	// out has the bytes for the client.
+	out []byte
+	// outRead is how many of them Read has returned.
+	outRead int
+	// err is what Read returns after out. No event is delivered once it is set.
 	err       error
 	keepAlive keepAlive
 }
 
 // New returns nil unless res is a stream that the gate can read. The request's body must not have
-// been released.
-func New(x *exchange.Exchange, res *http.Response, write func([]byte) error) *Stream {
-	framing := dialect.SSE
-	kind := res.Header.Get("Content-Type")
-	if strings.HasPrefix(kind, "application/x-ndjson") {
+// been released. write sends keep-alives to the client.
+func New(request *exchange.Exchange, res *http.Response, write func([]byte) error) *Stream {
+	var framing dialect.Framing
+	contentType := res.Header.Get("Content-Type")
+	switch {
+	case strings.HasPrefix(contentType, "application/x-ndjson"):
 		framing = dialect.NDJSON
-	} else if !strings.HasPrefix(kind, "text/event-stream") {
+	case strings.HasPrefix(contentType, "text/event-stream"):
+		framing = dialect.SSE
+	default:
 		return nil
 	}
 	if res.Header.Get("Content-Encoding") != "" || res.StatusCode == http.StatusSwitchingProtocols {
 		return nil
 	}
-	return newStream(x, apiOf(x, res), framing, res, write)
+	return newStream(request, apiOf(request, res), framing, res, write)
 }
 
 func newStream(
-	x *exchange.Exchange,
-	a api,
+	request *exchange.Exchange,
+	format api,
 	framing dialect.Framing,
 	res *http.Response,
 	write func([]byte) error,
 ) *Stream {
-	e := &Stream{framing: framing, write: write, splitter: sse.Splitter{End: framing.EventEnd}}
-	e.SetSource(res)
-	if a.dialect != nil || a.generic {
-		e.ending = &ending{api: a, x: x, stream: e}
-		e.Steps = append(e.Steps, e.ending.observe)
+	s := &Stream{framing: framing, write: write, splitter: sse.Splitter{End: framing.EventEnd}}
+	s.SetSource(res)
+	canCarryError := format.dialect != nil || format.generic
+	if canCarryError {
+		s.ending = &ending{api: format, request: request, stream: s}
+		s.Steps = append(s.Steps, s.ending.observe)
 	}
-	return e
+	return s
 }
 
 // Source returns the current server's response body.
-func (e *Stream) Source() io.ReadCloser { return e.body }
-
-// Unread is how many bytes wait for the client. Only the Resumer's Receive and PassThrough may call
-// it.
-func (e *Stream) Unread() int { return len(e.out) }
+func (s *Stream) Source() io.ReadCloser { return s.body }
 
 // SetSource makes a server's response the source of further events.
-func (e *Stream) SetSource(res *http.Response) {
-	e.body, e.checkAbort, e.splitter.Rest = res.Body, aborts.CheckOf(res), nil
+func (s *Stream) SetSource(res *http.Response) {
+	s.body = res.Body
+	s.checkAbort = aborts.CheckOf(res)
+	s.splitter.Rest = nil
 }
+
+// Unread returns how many bytes wait for the client. It needs mu, so only the Resumer's Receive and
+// PassThrough may call it.
+func (s *Stream) Unread() int { return len(s.out) }
 
 // Read implements io.Reader. For a resumable stream, it waits for the next server.
-func (e *Stream) Read(p []byte) (int, error) {
-	for len(p) > 0 {
-		if n, err := e.take(p); n > 0 || err != nil {
+func (s *Stream) Read(p []byte) (int, error) {
+	if len(p) == 0 {
+		return 0, nil
+	}
+	for {
+		n, err := s.takeOutput(p)
+		if n > 0 || err != nil {
 			return n, err
 		}
-		if lost := e.lost; lost != nil {
-			e.lost = nil
-			e.endServer(lost)
+
+		// The end of a body is handled only after the client has the events before it.
+		if bodyErr := s.bodyErr; bodyErr != nil {
+			s.bodyErr = nil
+			s.endServer(bodyErr)
 			continue
 		}
-		n, err := e.body.Read(p)
-		e.lost = cmp.Or(e.splitter.Split(p[:n], e.receive), err)
-		if e.Resumer != nil && e.Resumer.Moved() {
-			e.lost = exchange.ErrMoved
-		} else if len(e.splitter.Rest) > 0 {
-			e.forwardPart()
-		}
+		s.readBody(p)
 	}
-	return 0, nil
 }
 
-// take moves output to p. Without any, the reader goes on to wait, and keep-alives may be sent
-// meanwhile.
-func (e *Stream) take(p []byte) (int, error) {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	n := copy(p, e.out[e.read:])
-	e.read += n
-	if e.read == len(e.out) {
-		e.out = e.out[:0]
-		e.read = 0
-		if cap(e.out) > 2*buffer.CopyBytes {
-			e.out = nil // it has carried held output
+// takeOutput moves output to p. If there is none, it returns the stream's error. Without that
+// either, the reader goes on to wait, and keep-alives may be sent meanwhile.
+func (s *Stream) takeOutput(p []byte) (int, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	n := copy(p, s.out[s.outRead:])
+	s.outRead += n
+	if s.outRead == len(s.out) {
+		s.out = s.out[:0]
+		s.outRead = 0
+		if cap(s.out) > 2*buffer.CopyBytes {
+			s.out = nil // free a buffer that has grown to carry held output
 		}
 	}
-	e.keepAlive.idle = n == 0 && e.err == nil
+
+	s.keepAlive.readerWaits = n == 0 && s.err == nil
 	if n > 0 {
 		return n, nil
 	}
-	return 0, e.err
+	return 0, s.err
 }
 
-// receive handles a server's event. An error ends that server's stream.
-func (e *Stream) receive(event []byte) (lost error) {
-	if e.checkAbort != nil && !e.midEvent() {
-		if event, lost = e.checkAbort(event); len(event) == 0 {
-			return lost
+// readBody reads once from the current server into scratch, and handles the events that arrive.
+func (s *Stream) readBody(scratch []byte) {
+	n, readErr := s.body.Read(scratch)
+	eventErr := s.splitter.Split(scratch[:n], s.receive)
+	s.bodyErr = cmp.Or(eventErr, readErr)
+
+	if s.Resumer != nil && s.Resumer.Moved() {
+		s.bodyErr = exchange.ErrMoved
+		return
+	}
+	if len(s.splitter.Rest) > 0 {
+		s.forwardPart()
+	}
+}
+
+// receive handles a server's complete event. An error ends that server's stream.
+func (s *Stream) receive(event []byte) error {
+	// The check may replace or drop the event, so it skips one that the client has part of.
+	var abortErr error
+	if s.checkAbort != nil && !s.midEvent() {
+		event, abortErr = s.checkAbort(event)
+		if len(event) == 0 {
+			return abortErr
 		}
 	}
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	if e.Resumer == nil || e.oversized {
-		e.deliver(event)
-		return cmp.Or(e.err, lost)
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.Resumer == nil || s.oversized {
+		s.deliver(event)
+		return cmp.Or(s.err, abortErr)
 	}
-	events, err := e.Resumer.Receive(event)
+	events, resumerErr := s.Resumer.Receive(event)
 	if string(events) == string(event) {
-		e.deliver(event)
+		s.deliver(event) // the usual case needs no second split
 	} else {
-		e.deliverAll(events)
+		s.deliverAll(events)
 	}
-	return cmp.Or(e.err, err, lost)
+	return cmp.Or(s.err, resumerErr, abortErr)
 }
 
 // midEvent reports whether the client has part of the current event.
-func (e *Stream) midEvent() bool {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	return e.sent > 0
+func (s *Stream) midEvent() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.partSent > 0
 }
 
 // forwardPart passes an incomplete event on if it is too long, or if nothing needs it whole.
-func (e *Stream) forwardPart() {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	rest := e.splitter.Rest
-	tooLong := int64(len(rest)) > cmp.Or(e.RewriteLimit, maxHeldEvent)
-	switch {
-	case tooLong && e.RewriteLimit > 0:
-		e.end(fmt.Errorf("an event exceeds %d bytes (gate.limits.kept_body)", e.RewriteLimit))
+func (s *Stream) forwardPart() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	part := s.splitter.Rest
+	tooLong := int64(len(part)) > cmp.Or(s.RewriteLimit, maxHeldEvent)
+	if !tooLong && s.partSent == 0 && s.needsWholeEvents() {
 		return
-	case tooLong && e.Resumer != nil && !e.oversized:
-		events, err := e.Resumer.PassThrough()
-		e.deliverAll(events)
-		if err != nil {
-			e.end(err)
+	}
+	if tooLong {
+		if err := s.allowOversized(); err != nil {
+			s.end(err)
 			return
 		}
-	case !tooLong &&
-		e.sent == 0 &&
-		(e.RewriteLimit > 0 || e.WholeEvents || e.ending != nil && e.ending.needsWholeEvents()):
-		return
 	}
-	if e.sent == 0 {
-		e.deliver(nil)
+
+	// What the steps hold must precede the first part of the event.
+	if s.partSent == 0 {
+		s.flushSteps()
 	}
-	e.out = append(e.out, rest[e.sent:]...)
+	s.out = append(s.out, part[s.partSent:]...)
+
+	// Keep only enough of an oversized event to find its end.
 	if tooLong {
-		e.splitter.Rest = slices.Clone(rest[len(rest)-sse.Overlap:])
-		e.oversized = true
-		if e.ending != nil {
-			e.ending.last = nil
+		s.splitter.Rest = slices.Clone(part[len(part)-sse.Overlap:])
+		s.oversized = true
+		if s.ending != nil {
+			s.ending.last = nil
 		}
 	}
-	e.sent = len(e.splitter.Rest)
+	s.partSent = len(s.splitter.Rest)
 }
 
-// deliver passes one event through the steps. Without an event, steps give up what they hold. It
-// needs mu.
-func (e *Stream) deliver(raw []byte) {
-	if e.err != nil {
+// needsWholeEvents reports whether a step or the client's API needs complete events. It needs mu.
+func (s *Stream) needsWholeEvents() bool {
+	if s.RewriteLimit > 0 || s.WholeEvents {
+		return true
+	}
+	return s.ending != nil && s.ending.needsWholeEvents()
+}
+
+// allowOversized prepares for an event that is too long to hold, or returns why the stream cannot
+// forward it. It needs mu.
+func (s *Stream) allowOversized() error {
+	if s.RewriteLimit > 0 {
+		return fmt.Errorf("an event exceeds %d bytes (gate.limits.kept_body)", s.RewriteLimit)
+	}
+	if s.Resumer == nil || s.oversized {
+		return nil
+	}
+	held, err := s.Resumer.PassThrough()
+	s.deliverAll(held)
+	return err
+}
+
+// deliver passes one event through the steps, and appends the result to out. It needs mu.
+func (s *Stream) deliver(raw []byte) {
+	if s.err != nil {
 		return
 	}
-	event := &e.event
-	*event = Event{Raw: raw, Sent: e.sent}
-	e.sent = 0
-	event.start, event.end = e.framing.Data(raw)
-	for _, step := range e.Steps {
-		e.err = step(event)
-		if e.err != nil {
+	event := &s.event
+	*event = Event{Raw: raw, Sent: s.partSent}
+	event.start, event.end = s.framing.Data(raw)
+	s.partSent = 0
+
+	for _, step := range s.Steps {
+		s.err = step(event)
+		if s.err != nil {
 			break
 		}
 	}
-	e.out = append(e.out, event.Raw[min(event.Sent, len(event.Raw)):]...)
+
+	unsent := event.Raw[min(event.Sent, len(event.Raw)):]
+	s.out = append(s.out, unsent...)
+	// Only data postpones a keep-alive, because clients may not count a comment as activity.
 	if event.end > event.start {
-		e.keepAlive.postpone() // clients may not count a server's comments
+		s.keepAlive.postpone()
 	}
 	event.Raw = nil
-	if errors.Is(e.err, exchange.ErrAborted) {
-		e.err = nil
-		e.end(exchange.ErrAborted)
+
+	// An abort is reported with an error event, which end can deliver only while err is unset.
+	if errors.Is(s.err, exchange.ErrAborted) {
+		s.err = nil
+		s.end(exchange.ErrAborted)
 	}
 }
+
+// flushSteps passes an empty event through the steps, so that they give up what they hold. It needs
+// mu.
+func (s *Stream) flushSteps() { s.deliver(nil) }
 
 // deliverAll delivers events that the gate has written or held. It needs mu.
-func (e *Stream) deliverAll(events []byte) {
+func (s *Stream) deliverAll(events []byte) {
 	for len(events) > 0 {
-		n := cmp.Or(e.framing.EventEnd(events), len(events))
-		e.deliver(events[:n])
-		events = events[n:]
+		length := s.framing.EventEnd(events)
+		if length == 0 {
+			length = len(events) // the gate's comments have no terminator
+		}
+		s.deliver(events[:length])
+		events = events[length:]
 	}
 }
 
-// Send delivers the events that produce returns. No keep-alive comes between the two.
-func (e *Stream) Send(produce func() []byte) {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	e.deliverAll(produce())
+// Send delivers the events that produce returns. No keep-alive comes between producing and
+// delivering them.
+func (s *Stream) Send(produce func() []byte) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.deliverAll(produce())
 }
 
-// endServer handles the end of a server's stream.
-func (e *Stream) endServer(lost error) {
-	if e.Resumer != nil {
+// endServer handles the end of a server's stream. The client's stream ends too, unless the Resumer
+// finds another server.
+func (s *Stream) endServer(err error) {
+	if s.Resumer != nil {
 		var rest []byte
-		if !e.oversized {
-			rest = e.splitter.Rest
-			e.splitter.Rest = nil
+		if !s.oversized {
+			rest = s.splitter.Rest
+			s.splitter.Rest = nil
 		}
-		if lost = e.Resumer.ServerEnded(lost, rest); lost == nil {
+		// This may take long. It runs without mu, so that keep-alives continue.
+		err = s.Resumer.ServerEnded(err, rest)
+		if err == nil {
 			return
 		}
 	}
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	e.end(lost)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.end(err)
 }
 
 // end ends the stream, with an error event if it is cut. The read error follows that event, so the
 // HTTP response is aborted as well. It needs mu.
-func (e *Stream) end(err error) {
-	rest := e.splitter.Rest
-	midEvent := e.sent > 0
-	clean := errors.Is(err, io.EOF)
+func (s *Stream) end(cause error) {
+	rest := s.splitter.Rest
+	midEvent := s.partSent > 0
+
+	// The events decide whether the stream is complete, however its connection has ended.
 	var report []byte
-	if e.ending != nil {
-		start, end := e.framing.Data(rest)
-		report, err = e.ending.finish(err, rest[start:end], midEvent)
+	readErr := cause
+	if s.ending != nil {
+		start, end := s.framing.Data(rest)
+		report, readErr = s.ending.finish(cause, rest[start:end], midEvent)
 	}
-	switch {
-	case e.err != nil:
-	case clean && errors.Is(err, io.EOF) && len(rest) > 0:
-		e.deliver(rest)
-	case len(report) > 0 && midEvent:
-		e.out = append(e.out, e.framing.Terminator()...)
-		e.sent = 0
+
+	// After a clean end, the client gets the incomplete event as it is. After a cut, a part that it
+	// already has is terminated, so that it does not swallow the report.
+	if s.err == nil {
+		clean := errors.Is(cause, io.EOF) && errors.Is(readErr, io.EOF)
+		switch {
+		case clean && len(rest) > 0:
+			s.deliver(rest)
+		case len(report) > 0 && midEvent:
+			s.out = append(s.out, s.framing.Terminator()...)
+			s.partSent = 0
+		}
 	}
-	if e.ending != nil {
-		e.Steps = e.Steps[1:] // the report is not the server's
+
+	// The report skips the ending's own step, which is for the server's events.
+	if s.ending != nil {
+		s.Steps = s.Steps[1:]
 	}
-	if e.sent == 0 {
-		e.deliverAll(report)
-		e.deliver(nil)
+	if s.partSent == 0 {
+		s.deliverAll(report)
+		s.flushSteps()
 	}
-	e.err = cmp.Or(e.err, err)
-	e.ending = nil
+	s.err = cmp.Or(s.err, readErr)
+	s.ending = nil
 }
 
 // Close implements io.Closer.
-func (e *Stream) Close() error {
-	e.mu.Lock()
-	e.keepAlive.stop()
-	e.err = cmp.Or(e.err, io.ErrClosedPipe)
-	e.mu.Unlock()
-	if e.Resumer != nil {
-		e.Resumer.Close()
+func (s *Stream) Close() error {
+	s.mu.Lock()
+	s.keepAlive.stop()
+	s.err = cmp.Or(s.err, io.ErrClosedPipe)
+	s.mu.Unlock()
+
+	if s.Resumer != nil {
+		s.Resumer.Close()
 	}
-	return e.body.Close()
+	return s.body.Close()
 }
