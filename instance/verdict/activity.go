@@ -15,16 +15,20 @@ type Activity struct {
 // Activity returns the server's activity. probing is the number of canaries in flight that the
 // judge has not sent.
 func (j *Judge) Activity(probing int) Activity {
-	canaries := probing + int(j.ghosts)
-	if j.running || j.doubt != nil {
+	canaries := probing + int(j.canary.abandoned)
+	if j.canary.outstanding() {
 		canaries++
 	}
-	work := int(requests(j.read)) > canaries
-	if j.read.Hidden && requests(j.read) == 1 {
+
+	latest := j.counters.latest
+	hasClientWork := int(requests(latest)) > canaries
+	if latest.Hidden && requests(latest) == 1 {
 		// That may be a guess about an engine that shows no counters during a step. A hung idle
 		// engine looks the same, so a gate must have seen the request.
-		work = j.offered
+		hasClientWork = j.gate.waited
 	}
-	healthy := j.Verdict().State == pb.InstanceState_INSTANCE_STATE_READY && j.unread == "" && !j.erred && !j.suspect()
-	return Activity{Busy: work && healthy, Advances: j.advances}
+
+	ready := j.Verdict().State == pb.InstanceState_INSTANCE_STATE_READY
+	healthy := ready && j.counters.readError == "" && !j.canary.gotError && !j.suspectsStall()
+	return Activity{Busy: hasClientWork && healthy, Advances: j.counters.advances}
 }

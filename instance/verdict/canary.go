@@ -13,213 +13,263 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// canaries are what is known of them. Times are those of Judge.watched.
-type canaries struct {
-	// unable is why the server can run none; empty if it can.
-	unable string
-	// due is when the next one may be sent.
-	due time.Duration
-	// running: one is under way, since begun. foul: the engine had other work meanwhile, or
-	// made a step, so that a failure proves nothing.
-	running, foul bool
-	begun         time.Duration
-	// beside is set if the engine already had other work when the canary was sent.
-	beside bool
-	// stepTaken is set once a step was seen after the canary was sent.
-	stepTaken bool
-	// missed is when one last ended without success.
-	missed time.Duration
-	// erred is set if one got an error response and no request has succeeded since.
-	erred bool
-	// ended is when the newest one had ended. doubt is its error if it timed out; the next reading
-	// of the counters says whether that counts.
-	ended time.Duration
-	doubt error
-	// failures in a row, since the one that began at failing. hidden: meanwhile other work may have
-	// been under way that nobody could see.
-	failures    int
-	failing     time.Duration
-	hidden      bool
-	canaryError string
-	// barred is why the server lets no canary in; empty: it does.
-	barred string
-	// ghosts are canaries that were given up and that the engine may still count as its work.
-	ghosts uint32
-}
-
 // retryUnsupported is the number of canary intervals after which a server that could run no canary
 // is tried again. It may have another model by then.
 const retryUnsupported = 30
 
-// tries reports whether canaries are sent at all.
-func (j *Judge) tries() bool { return j.unable == "" && j.limits.CanaryEvery > 0 }
+// canaryState is what is known about canaries. Times are those of Judge.watched.
+type canaryState struct {
+	// unsupported is why the server can run no canary, or "" if it can.
+	unsupported string
+	// keyError is why the server rejected the latest canary's API key, or "" if it did not.
+	keyError string
+	// due is when the next canary may be sent.
+	due time.Duration
 
-// blind reports whether canaries are sent although the server does not show its work.
-func (j *Judge) blind() bool { return j.limits.Blind && j.uncounted }
+	// running is set while a canary is in flight.
+	running bool
+	// sentAt is when the latest canary was sent.
+	sentAt time.Duration
+	// sentBesideWork is set if the engine was not known to be idle then.
+	sentBesideWork bool
+	// sawOtherWork is set if the engine has had other work since, so that a timeout proves nothing.
+	sawOtherWork bool
+	// sawStep is set once a step was seen after the canary was sent.
+	sawStep bool
+	// endedAt is when the latest canary ended.
+	endedAt time.Duration
+	// missedAt is when a canary last ended without success, unless it was canceled.
+	missedAt time.Duration
+	// pendingTimeout is the latest canary's error if it timed out, until the next reading of the
+	// counters shows whether that is a failure.
+	pendingTimeout error
+	// abandoned counts the canaries that were given up, and that the engine may still show as work.
+	abandoned uint32
 
-// again is when the next canary is due after one that proved nothing good: each has Limits.Idle to
-// itself.
-func (j *Judge) again() time.Duration { return max(j.watched, j.begun+j.limits.Idle) }
-
-// fresh reports whether the newest reading of the counters is recent.
-func (j *Judge) fresh() bool {
-	return j.counted && j.unread == "" && j.watched-j.readAt <= MinReadings*j.limits.Interval
+	// gotError is set if a canary got an error response, and nothing has succeeded since.
+	gotError bool
+	// timedOut is set if a canary sent to an idle engine timed out, and nothing has succeeded
+	// since.
+	timedOut bool
+	// failures counts the consecutive canaries that have failed.
+	failures int
+	// failingSince is when the first of them was sent.
+	failingSince time.Duration
+	// firstError is the error of the first of them.
+	firstError string
+	// hiddenWork is set if the engine may have had work meanwhile that its counters do not show.
+	hiddenWork bool
 }
 
+// outstanding reports whether a canary is in flight, or its timeout has yet to be evaluated.
+func (c *canaryState) outstanding() bool { return c.running || c.pendingTimeout != nil }
+
+// sendsCanaries reports whether canaries are enabled, and the server can run them.
+func (j *Judge) sendsCanaries() bool { return j.canary.unsupported == "" && j.limits.CanaryEvery > 0 }
+
+// blind reports whether canaries are sent although the server does not show its work.
+func (j *Judge) blind() bool { return j.limits.Blind && j.counters.unsupported }
+
 // idle reports whether the engine shows no work but abandoned canaries.
-func (j *Judge) idle() bool { return j.fresh() && requests(j.read) <= j.ghosts }
+func (j *Judge) idle() bool {
+	return j.hasRecentReading() && requests(j.counters.latest) <= j.canary.abandoned
+}
+
+// scheduleRetry sets when the next canary is due after one that did not pass. Canaries begin at
+// least Limits.Idle apart.
+func (j *Judge) scheduleRetry() { j.canary.due = max(j.watched, j.canary.sentAt+j.limits.Idle) }
 
 // WantsCanary reports whether a canary is to be sent now. An idle engine gets one when no request
 // has succeeded for a while. A busy engine gets one only if it is under suspicion: it has stalled,
-// completes nothing, or has answered a canary with an error.
+// completes nothing, or has responded to a canary with an error.
 func (j *Judge) WantsCanary() bool {
-	if j.limits.CanaryEvery <= 0 || j.running || j.doubt != nil || !works(j.state) {
+	if j.limits.CanaryEvery <= 0 || j.canary.outstanding() || !servesRequests(j.state) {
 		return false
 	}
-	if j.unable != "" && j.watched-j.ended < retryUnsupported*j.limits.CanaryEvery {
+	sinceLast := j.watched - j.canary.endedAt
+	if j.canary.unsupported != "" && sinceLast < retryUnsupported*j.limits.CanaryEvery {
 		return false
 	}
-	recheck := j.failure.cause != CauseNone && j.watched >= j.ended+j.limits.Idle
-	switch {
-	case j.unread == "" && j.suspect() && (!j.confirmed() || recheck):
+
+	// A FAILED engine keeps getting canaries, to notice its recovery.
+	recheckDue := j.failure.cause != CauseNone && sinceLast >= j.limits.Idle
+
+	// A stall is confirmed with a canary, even while the server drains.
+	stalled := j.counters.readError == "" && j.suspectsStall()
+	if stalled && (!j.stallConfirmed() || recheckDue) {
 		return true
-	case j.state != pb.InstanceState_INSTANCE_STATE_READY:
-		return false
-	case j.idle() || j.blind() || j.erred:
-		return j.watched >= j.due || recheck
 	}
-	return j.fresh() && j.still < j.limits.Idle && j.overdue() && j.watched-j.ended >= j.limits.Prefill
+	if j.state != pb.InstanceState_INSTANCE_STATE_READY {
+		return false
+	}
+
+	if j.idle() || j.blind() || j.canary.gotError {
+		return j.watched >= j.canary.due || recheckDue
+	}
+
+	// An engine that makes steps but completes nothing gets one canary per Limits.Prefill.
+	makesSteps := j.hasRecentReading() && j.stall.length < j.limits.Idle
+	return makesSteps && j.completionOverdue() && sinceLast >= j.limits.Prefill
 }
 
-// CanarySent learns that a canary is on its way.
+// CanarySent records that a canary is in flight.
 func (j *Judge) CanarySent(now time.Time) {
 	j.Pass(now)
-	j.running = true
-	j.foul = false
-	j.begun = j.watched
-	j.beside = !j.idle() && !j.blind()
-	j.stepTaken = false
-	if j.suspect() && !j.confirming {
-		j.confirming = true
-		j.stalledWith = requests(j.read)
+	j.canary.running = true
+	j.canary.sentAt = j.watched
+	j.canary.sentBesideWork = !j.idle() && !j.blind()
+	j.canary.sawOtherWork = false
+	j.canary.sawStep = false
+
+	if j.suspectsStall() && !j.stall.confirming {
+		j.stall.confirming = true
+		j.stall.requests = requests(j.counters.latest)
 	}
 }
 
-// CanaryEnded learns how the canary ended. An error that matches context.DeadlineExceeded says
-// that it was given up after Limits.Idle; one that matches preset.ErrUnsupported, that the
-// server can run none; one that matches preset.ErrBusy or preset.ErrKey proves nothing. Any other
-// error counts as a failure, whatever the counters show.
+// CanaryEnded records how the canary ended. An error that matches context.DeadlineExceeded means
+// that it was given up after Limits.Idle, and preset.ErrUnsupported that the server can run none.
+// context.Canceled, preset.ErrBusy and preset.ErrKey prove nothing. Any other error counts as a
+// failure, whatever the counters show.
 func (j *Judge) CanaryEnded(now time.Time, err error) {
 	j.Pass(now)
-	if !j.running {
-		return // it was for a process that has ended
+	if !j.canary.running {
+		return // it was for a process that has exited
 	}
-	j.running = false
-	j.ended = j.watched
-	j.barred = ""
+	j.canary.running = false
+	j.canary.endedAt = j.watched
+	j.canary.keyError = ""
 	if err != nil && !errors.Is(err, context.Canceled) {
-		j.missed = j.watched
+		j.canary.missedAt = j.watched
 	}
+
 	switch {
 	case err == nil:
-		if j.failure.cause != CauseSaid {
-			j.failure = failure{}
-		}
-		if j.confirming && j.beside {
-			j.bypassed = j.watched
-		}
-		j.unable = ""
-		j.warm = true
-		j.alive()
+		j.canaryPassed()
 	case errors.Is(err, preset.ErrUnsupported):
 		j.CanaryUnsupported(err)
 	case errors.Is(err, preset.ErrKey):
-		j.barred = err.Error()
-		j.due = j.again()
+		j.canary.keyError = err.Error()
+		j.scheduleRetry()
 	case errors.Is(err, context.Canceled), errors.Is(err, preset.ErrBusy):
-		j.due = j.again()
-	case !errors.Is(err, context.DeadlineExceeded):
-		j.unable = ""
-		j.erred = true
-		j.canaryFailed(j.watched, err)
-	case j.beside, j.blind() && j.foul:
-		j.due = j.again()
-	case j.blind():
-		j.canaryFailed(j.watched, err)
+		j.scheduleRetry()
+	case errors.Is(err, context.DeadlineExceeded):
+		j.canaryTimedOut(err)
 	default:
-		j.doubt = err
-		j.timedOut = true
+		j.canary.unsupported = ""
+		j.canary.gotError = true
+		j.canaryFailed(j.watched, err)
 	}
 }
 
-// CanaryUnsupported learns why the server can run no canary, for example from a promotion. The
+// canaryPassed records a successful canary. It ends any failure but one that the server reports
+// itself.
+func (j *Judge) canaryPassed() {
+	if j.failure.cause != CauseSaid {
+		j.failure = failure{}
+	}
+	if j.stall.confirming && j.canary.sentBesideWork {
+		j.stall.bypassedAt = j.watched
+	}
+	j.canary.unsupported = ""
+	j.warm = true
+	j.noteSuccess()
+}
+
+// canaryTimedOut records a timeout, which is a failure only if the engine had no other work.
+func (j *Judge) canaryTimedOut(err error) {
+	switch {
+	case j.canary.sentBesideWork, j.blind() && j.canary.sawOtherWork:
+		j.scheduleRetry()
+	case j.blind():
+		j.canaryFailed(j.watched, err) // there are no counters to wait for
+	default:
+		// Other work may have arrived since the last reading, so the next one decides.
+		j.canary.pendingTimeout = err
+		j.canary.timedOut = true
+	}
+}
+
+// CanaryUnsupported records why the server can run no canary, for example from a promotion. The
 // verdict shows that as a warning.
 func (j *Judge) CanaryUnsupported(err error) {
-	j.unable = strings.TrimPrefix(err.Error(), preset.ErrUnsupported.Error()+": ")
-	j.ended = j.watched
-	j.failures = 0
-	j.erred = false
-	j.timedOut = false
-	j.slow = false // no canary can end that
+	j.canary.unsupported = strings.TrimPrefix(err.Error(), preset.ErrUnsupported.Error()+": ")
+	j.canary.endedAt = j.watched
+	j.canary.failures = 0
+	j.canary.gotError = false
+	j.canary.timedOut = false
+	j.slow = false // no canary could end the warm-up
 }
 
-// Abandoned learns that others have given up so many canaries.
-func (j *Judge) Abandoned(n uint32) { j.ghosts += n }
+// Abandoned records that the caller has given up n canaries that the judge has not sent.
+func (j *Judge) Abandoned(n uint32) { j.canary.abandoned += n }
 
-// settle looks with a new reading, which began when until had been watched, whether canaries
-// had the engine for themselves.
-func (j *Judge) settle(until time.Duration, p preset.Progress) {
-	j.hidden = j.hidden || p.Hidden
-	if j.running {
-		j.foul = j.foul || requests(p) > j.ghosts+1
+// checkCanary uses a reading that began at askedAt to tell whether the latest canary had the engine
+// to itself. If it had and timed out, it has failed.
+func (j *Judge) checkCanary(askedAt time.Duration, reading preset.Progress) {
+	canary := &j.canary
+	inEngine := requests(reading)
+	if reading.Hidden {
+		canary.hiddenWork = true
+	}
+
+	// While a canary is in flight, any request beyond it and the abandoned ones is other work.
+	if canary.running {
+		if inEngine > canary.abandoned+1 {
+			canary.sawOtherWork = true
+		}
 		return
 	}
-	if j.doubt == nil || until < j.ended {
-		j.ghosts = min(j.ghosts, requests(p))
+
+	// Only a reading that began after a timeout can decide about it.
+	if canary.pendingTimeout == nil || askedAt < canary.endedAt {
+		canary.abandoned = min(canary.abandoned, inEngine)
 		return
 	}
-	err := j.doubt
-	j.doubt = nil
-	j.ghosts = min(j.ghosts+1, requests(p))
-	if j.foul || requests(p) > j.ghosts {
-		j.due = j.again()
+
+	timeout := canary.pendingTimeout
+	canary.pendingTimeout = nil
+	canary.abandoned = min(canary.abandoned+1, inEngine)
+	if canary.sawOtherWork || inEngine > canary.abandoned {
+		j.scheduleRetry()
 		return
 	}
-	j.canaryFailed(until, err)
+	j.canaryFailed(askedAt, timeout)
 }
 
-// canaryFailed counts a canary that got an error, or timed out in an idle engine; until is what
-// had been watched when that was certain.
-func (j *Judge) canaryFailed(until time.Duration, err error) {
-	j.due = j.again()
-	if j.failures == 0 {
-		j.canaryError = err.Error()
-		j.failing = j.begun
+// canaryFailed counts a canary that got an error, or timed out in an idle engine, as was certain at
+// failedAt. It fails the server once enough canaries have failed for long enough.
+func (j *Judge) canaryFailed(failedAt time.Duration, err error) {
+	canary := &j.canary
+	j.scheduleRetry()
+	if canary.failures == 0 {
+		canary.firstError = err.Error()
+		canary.failingSince = canary.sentAt
 	}
-	j.failures++
-	least := j.limits.Unanswered()
-	what := ""
-	// Only a canary that timed out may have waited behind a prompt.
+	canary.failures++
+
+	// Only a canary that timed out may have waited behind a prompt that the counters do not show.
+	minDuration := j.limits.Unanswered()
 	timedOut := errors.Is(err, context.DeadlineExceeded)
 	if timedOut {
 		j.noteSlow()
+		if canary.hiddenWork {
+			minDuration = max(minDuration, j.limits.Prefill)
+		}
 	}
-	if timedOut && j.hidden {
-		least = max(least, j.limits.Prefill)
-	}
-	if timedOut && (j.hidden || j.blind()) {
-		what = ", " + overPrompt
-	}
-	if j.failures < j.limits.Canaries || until-j.failing < least {
+	if canary.failures < j.limits.Canaries || failedAt-canary.failingSince < minDuration {
 		return
 	}
-	while := "and no request succeeded"
-	if timedOut && !j.erred {
-		while = "with no other requests visible"
+
+	circumstance := "and no request succeeded"
+	if timedOut && !canary.gotError {
+		circumstance = "with no other requests visible"
 	}
-	j.fail(
-		CauseCanary,
-		fmt.Sprintf("%d consecutive canaries failed %s, over at least %v%s: %s",
-			j.limits.Canaries, while, least, what, j.canaryError),
-	)
+	promptNote := ""
+	if timedOut && (canary.hiddenWork || j.blind()) {
+		promptNote = ", " + overPrompt
+	}
+	reason := fmt.Sprintf("%d consecutive canaries failed %s, over at least %v%s: %s",
+		j.limits.Canaries, circumstance, minDuration, promptNote, canary.firstError)
+	j.fail(CauseCanary, reason)
 }

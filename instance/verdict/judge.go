@@ -12,60 +12,83 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// Judge learns what is seen of one server. It is for one goroutine.
+// Judge collects the observations of one server. It is not safe for concurrent use.
 type Judge struct {
 	limits Limits
 
-	// now is the newest time that it was told, watched the time until then in which somebody
-	// looked.
-	now     time.Time
+	// now is the latest time that the judge was given.
+	now time.Time
+	// watched is the judge's clock: how long the server has been observed, without the gaps in
+	// which the caller was paused. All other points in time in this package are values of this
+	// clock.
 	watched time.Duration
 
-	// state is the newest that the server has said of itself, but for FAILED; DOWN before the
-	// first word of a process. said is what it gave as the reason.
+	// state is the latest that the server has reported, except for FAILED. It is DOWN until a
+	// process has first responded.
 	state pb.InstanceState
-	said  string
-	// refused: its port refuses connections; why says how.
-	refused bool
-	why     string
-	// silent looks in a row went unanswered, mute of them since the counters were read last;
-	// silence is the evidence of the first. claims in a row said that it has
-	// failed, without a step between them; claim is what the first said, empty if the newest look
-	// says otherwise.
-	silent, mute, claims int
-	silence              string
-	claim                string
-	// spoke is what had been watched when the server answered anything last.
-	spoke time.Duration
-	// proven is what had been watched when the engine last showed that it works.
-	proven time.Duration
-	// succeeded is what had been watched when a request or a canary last succeeded.
-	succeeded time.Duration
-	// warm is set once a request or a canary is known to have succeeded in this process. Until
-	// then, slow is set from the first timeout, which was at slowSince.
-	warm, slow bool
-	slowSince  time.Duration
+	// stateReason is the reason or the warning that came with it.
+	stateReason string
+	// respondedAt is when the server last responded to anything.
+	respondedAt time.Duration
+	// provenAt is when the engine last showed that it works.
+	provenAt time.Duration
+	// succeededAt is when a request or a canary last succeeded.
+	succeededAt time.Duration
 
-	work
-	backlog
-	canaries
-	// failure is found, and stands until the engine has shown that it works.
+	// warm is set once a request or a canary is known to have succeeded in this process.
+	warm bool
+	// slow is set from the first timeout or stall. It matters only until the process is warm.
+	slow bool
+	// slowSince is when slow was set.
+	slowSince time.Duration
+
+	probes   probeState
+	counters counterState
+	gate     gateState
+	stall    stallState
+	canary   canaryState
+	// failure stands until the engine has shown that it works.
 	failure failure
 }
 
-// failure is a verdict that was reached; the zero one is none.
+// probeState is what the latest health probes have found wrong.
+type probeState struct {
+	// refused is set if the server's port refuses connections.
+	refused       bool
+	refusedReason string
+
+	// unanswered counts the consecutive probes without a response.
+	unanswered int
+	// unansweredReason is the error of the first of them.
+	unansweredReason string
+	// silent counts those of them since the server last showed its counters.
+	silent int
+
+	// failureReports counts the consecutive probes in which the server reported failure, without a
+	// step between them.
+	failureReports int
+	// reportedFailure is the reason in the first report, or "" if the server reports none any more.
+	reportedFailure string
+}
+
+// failure is why the server is FAILED. The zero value means that it is not.
 type failure struct {
 	cause  Cause
 	reason string
 }
 
-// New returns a judge who has seen nothing. l is to be valid, with its defaults.
-func New(l Limits) *Judge {
-	return &Judge{limits: l, state: pb.InstanceState_INSTANCE_STATE_DOWN, canaries: canaries{due: l.CanaryEvery}}
+// New returns a judge that has observed nothing. The limits must be valid, and have their defaults
+// filled in.
+func New(limits Limits) *Judge {
+	return &Judge{
+		limits: limits,
+		state:  pb.InstanceState_INSTANCE_STATE_DOWN,
+		canary: canaryState{due: limits.CanaryEvery},
+	}
 }
 
-// Pass lets time pass. It is to be called once an interval, whatever else is learnt: a gap
-// in which nobody looked counts as two intervals at most.
+// Pass advances the judge's clock. Call it once per interval, even if there is nothing else to
+// report: a longer gap counts as two intervals at most.
 func (j *Judge) Pass(now time.Time) {
 	if j.now.IsZero() {
 		j.now = now
@@ -76,111 +99,126 @@ func (j *Judge) Pass(now time.Time) {
 	}
 }
 
-// before is what had been watched at t, a time shortly before now; rather less than more.
-func (j *Judge) before(t time.Time) time.Duration { return j.watched - max(j.now.Sub(t), 0) }
+// watchedAt converts a time shortly before now to the judge's clock. It errs on the early side.
+func (j *Judge) watchedAt(when time.Time) time.Duration {
+	age := max(j.now.Sub(when), 0)
+	return j.watched - age
+}
 
-// restarted forgets what was learnt of a former process.
-func (j *Judge) restarted() {
+// forgetProcess forgets what was observed of a process that has exited.
+func (j *Judge) forgetProcess() {
 	*j = Judge{
-		limits: j.limits, now: j.now, watched: j.watched, state: pb.InstanceState_INSTANCE_STATE_DOWN,
-		canaries: canaries{due: j.watched + j.limits.CanaryEvery}, proven: j.watched, succeeded: j.watched,
+		limits:      j.limits,
+		now:         j.now,
+		watched:     j.watched,
+		state:       pb.InstanceState_INSTANCE_STATE_DOWN,
+		provenAt:    j.watched,
+		succeededAt: j.watched,
+		canary:      canaryState{due: j.watched + j.limits.CanaryEvery},
 	}
 }
 
-// Look learns the answer to a look.
-func (j *Judge) Look(now time.Time, l preset.Look) {
+// Look records the result of a health probe.
+func (j *Judge) Look(now time.Time, look preset.Look) {
 	j.Pass(now)
-	const down, failed = pb.InstanceState_INSTANCE_STATE_DOWN, pb.InstanceState_INSTANCE_STATE_FAILED
-	reach := l.Reach
-	if reach == preset.Answered && (l.State == down || l.State == pb.InstanceState_INSTANCE_STATE_UNSPECIFIED) {
-		reach = preset.Silent // no server that answers is down
-	}
+
+	// A server that responds cannot be DOWN, so a response without a better state counts as none.
+	hasState := look.State != pb.InstanceState_INSTANCE_STATE_DOWN &&
+		look.State != pb.InstanceState_INSTANCE_STATE_UNSPECIFIED
+	unanswered := look.Reach == preset.Silent || (look.Reach == preset.Answered && !hasState)
+
 	switch {
-	case reach == preset.Refused:
-		j.restarted()
-		j.refused = true
-		j.why = l.Reason
-	case l.NeedsKey && j.state != down:
-		// It turns this node away, not its clients: the key in the file may have changed before the
-		// server's. It stands as it did.
-		j.heard()
-		j.said = l.Reason
-	case reach == preset.Silent:
-		j.refused = false
-		if j.silent == 0 {
-			j.silence = l.Reason
-		}
-		j.silent++
-		j.mute++
-	case l.State == failed:
-		j.claimed(l.Reason)
+	case look.Reach == preset.Refused:
+		j.forgetProcess()
+		j.probes.refused = true
+		j.probes.refusedReason = look.Reason
+	case look.NeedsKey && j.state != pb.InstanceState_INSTANCE_STATE_DOWN:
+		// The server rejects this node, not its clients: the API key in the file may have changed
+		// before the server's. So its state stays.
+		j.noteResponse()
+		j.stateReason = look.Reason
+	case unanswered:
+		j.noteNoResponse(look.Reason)
+	case look.State == pb.InstanceState_INSTANCE_STATE_FAILED:
+		j.noteReportedFailure(look.Reason)
 	default:
-		j.answered(l)
+		j.noteReportedState(look)
 	}
 }
 
-// heard: the server has answered a look.
-func (j *Judge) heard() {
-	j.refused = false
-	j.silent = 0
-	j.mute = 0
-	j.spoke = j.watched
+// noteResponse records that the server has responded to a probe.
+func (j *Judge) noteResponse() {
+	j.probes.refused = false
+	j.probes.unanswered = 0
+	j.probes.silent = 0
+	j.respondedAt = j.watched
 }
 
-// claimed learns that the server says that it has failed.
-func (j *Judge) claimed(reason string) {
-	j.heard()
+// noteNoResponse records a probe that went unanswered.
+func (j *Judge) noteNoResponse(reason string) {
+	j.probes.refused = false
+	if j.probes.unanswered == 0 {
+		j.probes.unansweredReason = reason
+	}
+	j.probes.unanswered++
+	j.probes.silent++
+}
+
+// noteReportedFailure records a probe in which the server says that it has failed.
+func (j *Judge) noteReportedFailure(reason string) {
+	j.noteResponse()
 	if j.state == pb.InstanceState_INSTANCE_STATE_DOWN {
-		j.state = pb.InstanceState_INSTANCE_STATE_LIVE // it runs, and has shown no more
+		j.state = pb.InstanceState_INSTANCE_STATE_LIVE // it runs, but has shown no more than that
 	}
-	if j.claim == "" {
-		j.claim = reason
+
+	if j.probes.reportedFailure == "" {
+		j.probes.reportedFailure = reason
 	}
-	j.claims++
-	if j.claims >= j.limits.Looks {
-		j.fail(
-			CauseSaid,
-			fmt.Sprintf("the model server reported failure in %d consecutive health checks: %s",
-				j.limits.Looks, reason),
-		)
+	j.probes.failureReports++
+	if j.probes.failureReports >= j.limits.Looks {
+		const format = "the model server reported failure in %d consecutive health checks: %s"
+		j.fail(CauseSaid, fmt.Sprintf(format, j.limits.Looks, reason))
 	}
 }
 
-// answered learns how the server stands by its own word.
-func (j *Judge) answered(l preset.Look) {
-	j.heard()
-	j.claims = 0
-	j.claim = ""
+// noteReportedState records a probe in which the server reports any state but FAILED.
+func (j *Judge) noteReportedState(look preset.Look) {
+	j.noteResponse()
+	j.probes.failureReports = 0
+	j.probes.reportedFailure = ""
 	if j.failure.cause == CauseSaid {
 		j.failure = failure{}
 	}
-	if works(l.State) != works(j.state) {
-		// It has loaded a model, or went to sleep: there is no stall to go on with.
+
+	// If the server has loaded a model or gone to sleep, earlier stalls and failures are obsolete.
+	if servesRequests(look.State) != servesRequests(j.state) {
 		j.failure = failure{}
-		j.alive()
+		j.noteSuccess()
 	}
-	j.state = l.State
-	j.said = l.Reason
-	if l.State == pb.InstanceState_INSTANCE_STATE_READY {
-		j.said = l.Warning
+
+	j.state = look.State
+	j.stateReason = look.Reason
+	if look.State == pb.InstanceState_INSTANCE_STATE_READY {
+		j.stateReason = look.Warning
 	}
 }
 
-// works reports whether an engine in a state is to get on with the work that it has.
-func works(s pb.InstanceState) bool {
-	return s == pb.InstanceState_INSTANCE_STATE_READY || s == pb.InstanceState_INSTANCE_STATE_DRAINING
+// servesRequests reports whether an engine in a state is expected to make progress on its requests.
+func servesRequests(state pb.InstanceState) bool {
+	return state == pb.InstanceState_INSTANCE_STATE_READY || state == pb.InstanceState_INSTANCE_STATE_DRAINING
 }
 
-// Tested learns how a canary ended that the judge has not sent, such as that of a promotion.
+// Tested records the result of a canary that the judge has not sent, such as that of a promotion.
 func (j *Judge) Tested(err error) {
-	if err == nil {
+	switch {
+	case err == nil:
 		j.warm = true
-	} else if errors.Is(err, context.DeadlineExceeded) {
+	case errors.Is(err, context.DeadlineExceeded):
 		j.noteSlow()
 	}
 }
 
-// noteSlow notes that a request has timed out.
+// noteSlow records that a request has timed out or stalled.
 func (j *Judge) noteSlow() {
 	if !j.slow {
 		j.slow = true
@@ -188,31 +226,31 @@ func (j *Judge) noteSlow() {
 	}
 }
 
-// warming reports whether the process may still be compiling kernels for its first request.
-func (j *Judge) warming() bool {
-	return !j.warm &&
-		j.slow &&
-		!j.erred &&
-		j.failure.cause != CauseSaid &&
-		works(j.state) &&
-		j.watched-j.slowSince < firstSuccess
+// warmingUp reports whether the process may still be compiling kernels for its first request.
+func (j *Judge) warmingUp() bool {
+	firstRequestIsSlow := !j.warm && j.slow
+	withinTimeout := j.watched-j.slowSince < warmUpTimeout
+	// Compiling explains a delay, but not an error.
+	reportedError := j.canary.gotError || j.failure.cause == CauseSaid
+	return firstRequestIsSlow && withinTimeout && !reportedError && servesRequests(j.state)
 }
 
-// fail reaches a verdict; the first one stands.
-func (j *Judge) fail(c Cause, reason string) {
+// fail makes the server FAILED. If it already is, the first cause stands.
+func (j *Judge) fail(cause Cause, reason string) {
 	if j.failure.cause == CauseNone {
-		j.failure = failure{cause: c, reason: reason}
+		j.failure = failure{cause: cause, reason: reason}
 	}
 }
 
-// alive notes that the engine has shown that it works.
-func (j *Judge) alive() {
+// noteSuccess restarts the stall clock and the canaries, as after a request that has succeeded. It
+// leaves j.failure to the caller.
+func (j *Judge) noteSuccess() {
 	j.endStall()
-	j.proven = j.watched
-	j.succeeded = j.watched
-	j.failures = 0
-	j.hidden = false
-	j.erred = false
-	j.timedOut = false
-	j.due = j.watched + j.limits.CanaryEvery
+	j.provenAt = j.watched
+	j.succeededAt = j.watched
+	j.canary.failures = 0
+	j.canary.hiddenWork = false
+	j.canary.gotError = false
+	j.canary.timedOut = false
+	j.canary.due = j.watched + j.limits.CanaryEvery
 }

@@ -72,7 +72,7 @@ func neverWhileItSteps(t *rapid.T, states []pb.InstanceState, patience map[Cause
 			j.Pass(now)
 			j.Look(now, preset.Look{Reach: reach, State: state, Reason: "r"})
 			if reach != preset.Refused {
-				if p.Steps != j.read.Steps && requests(p) > 1 {
+				if p.Steps != j.counters.latest.Steps && requests(p) > 1 {
 					stepped = now
 				}
 				j.Progress(asked, now, p, nil)
@@ -155,7 +155,7 @@ func (s *scene) run(d time.Duration, outcome error, reading func() preset.Progre
 		case s.WantsCanary():
 			s.CanarySent(s.at)
 			sent++
-		case s.running && (!errors.Is(outcome, context.DeadlineExceeded) || s.watched-s.begun >= quick.Idle):
+		case s.canary.running && (!errors.Is(outcome, context.DeadlineExceeded) || s.watched-s.canary.sentAt >= quick.Idle):
 			s.CanaryEnded(s.at, outcome)
 		}
 	}

@@ -9,184 +9,232 @@ import (
 	"github.com/hastate/hastate/instance/preset"
 )
 
-// work is what the counters have shown. Times are those of Judge.watched.
-type work struct {
-	// read is the newest reading, at readAt; counted: there is one.
-	read    preset.Progress
-	readAt  time.Duration
-	counted bool
-	// unread is why the counters cannot be read, empty if they can.
-	unread string
-	// uncounted: the server shows none.
-	uncounted bool
-	// since is when the engine showed life, or had nothing to do, last; still is for how long
-	// the steps have certainly stood still after that.
-	since, still time.Duration
-	// prompt: all that the engine has may be prompts that it reads.
-	prompt bool
-	// parts is the newest count of Served.
-	parts uint64
-	// gated is set once there is such a count.
-	gated bool
+// counterState is what the engine's counters have shown. Times are those of Judge.watched.
+type counterState struct {
+	// hasReading is set once the counters have been read.
+	hasReading bool
+	// latest is the latest reading.
+	latest preset.Progress
+	// readAt is when that reading arrived.
+	readAt time.Duration
+	// readError is why the counters cannot be read, or "" if they can.
+	readError string
+	// unsupported is set if the server has no counters.
+	unsupported bool
 	// advances counts the readings that showed a step, or a part of a prompt read.
 	advances uint64
-	// offered is set if a gate has waited for a response since the engine last showed no work.
-	offered bool
+	// queueMovedAt is when the queue was last empty, or a request last left it.
+	queueMovedAt time.Duration
 }
 
-// requests are those that the engine has.
-func requests(p preset.Progress) uint32 { return p.Running + p.Queued }
+// gateState is what a gate has seen of the server's responses.
+type gateState struct {
+	// reported is set once Served has been called.
+	reported bool
+	// parts is the latest count of response parts.
+	parts uint64
+	// waited is set if the gate has waited for a response since the engine last showed no work.
+	waited bool
+}
 
-// Progress learns a reading of the counters that began at asked, or err why there is none.
-func (j *Judge) Progress(asked, now time.Time, p preset.Progress, err error) {
+// requests returns how many requests the engine has, running or queued.
+func requests(reading preset.Progress) uint32 { return reading.Running + reading.Queued }
+
+// hasRecentReading reports whether the counters can be read, and the latest reading is recent.
+func (j *Judge) hasRecentReading() bool {
+	return j.counters.readError == "" && !j.readingIsStale()
+}
+
+// readingIsStale reports whether there has been no reading for several intervals, or none at all.
+func (j *Judge) readingIsStale() bool {
+	return !j.counters.hasReading || j.watched-j.counters.readAt > MinReadings*j.limits.Interval
+}
+
+// Progress records a reading of the counters that began at asked, or the error that prevented it.
+func (j *Judge) Progress(asked, now time.Time, reading preset.Progress, err error) {
 	j.Pass(now)
-	if err == nil {
-		j.unread = ""
-		j.uncounted = false
-		if !p.Aside { // what shows its counters is not silent
-			j.mute = 0
-			j.spoke = j.watched
-		}
-		j.learn(j.before(asked), p)
+	if err != nil {
+		j.noteReadError(err)
 		return
 	}
-	if none := errors.Is(err, preset.ErrUnsupported); j.unread == "" || none != j.uncounted {
-		// The first one: others differ in a port, and say the same.
-		j.unread = err.Error()
-		j.uncounted = none
+	j.counters.readError = ""
+	j.counters.unsupported = false
+
+	// A server that shows its counters is not silent, unless another process serves them.
+	if !reading.Aside {
+		j.probes.silent = 0
+		j.respondedAt = j.watched
+	}
+	j.noteReading(j.watchedAt(asked), reading)
+}
+
+// noteReadError records why the counters cannot be read. It keeps the first error of a kind,
+// because later ones differ in details such as a port, and would change the verdict's reason each
+// time.
+func (j *Judge) noteReadError(err error) {
+	unsupported := errors.Is(err, preset.ErrUnsupported)
+	if j.counters.readError == "" || unsupported != j.counters.unsupported {
+		j.counters.readError = err.Error()
+		j.counters.unsupported = unsupported
 	}
 }
 
-// learn compares a reading with the one before. until is what had been watched when it
-// began: until then at least the steps have stood still, if they are the same.
-func (j *Judge) learn(until time.Duration, p preset.Progress) {
-	last := j.read
-	first := !j.counted
-	if p.InStep && !first {
-		// One that had nothing to do is given a canary.
-		p.Running = last.Running
-		p.Queued = last.Queued
+// noteReading takes a reading that began at askedAt. If it shows no step, the engine has certainly
+// stalled until then, but not necessarily until now.
+func (j *Judge) noteReading(askedAt time.Duration, reading preset.Progress) {
+	previous := j.counters.latest
+	first := !j.counters.hasReading
+	if reading.InStep && !first {
+		// The request counts are a guess, so keep the previous ones. An engine that was idle then
+		// still gets its canary.
+		reading.Running = previous.Running
+		reading.Queued = previous.Queued
 	}
-	restarted := p.Steps < last.Steps || p.Turnover < last.Turnover
-	stepped := p.Steps > last.Steps
-	// Only a step changes it: an engine that hangs shows what it did before.
-	read := p.Reading != last.Reading
-	// Only while the engine has the same requests as at its last step is none of them certain to be
-	// a prompt: one that was read beside others may be left alone when those end.
-	changed := p.Turnover != last.Turnover ||
-		p.Running != last.Running ||
-		p.Queued != last.Queued ||
-		stepped && p.Turnover == 0
-	changed = changed && (stepped || !j.onlyCanaryAdded(p))
-	j.read = p
-	j.counted = true
-	j.readAt = j.watched
-	j.warm = j.warm || p.Completed > 0 || first && p.Steps > 0
+	j.counters.latest = reading
+	j.counters.hasReading = true
+	j.counters.readAt = j.watched
+
+	// Compare the requests before recording progress, which forgets the stall's confirming canary.
+	mayHaveNewPrompt := first || j.requestsChanged(previous, reading)
+	if first {
+		j.noteFirstReading(reading)
+	} else {
+		j.noteChanges(previous, reading)
+	}
+	if mayHaveNewPrompt {
+		j.stall.mayBePrompt = true
+	}
+
+	if reading.Completed > 0 {
+		j.warm = true
+	}
+	if advanced(previous, reading) {
+		j.counters.advances++
+	}
+	if requests(reading) == 0 {
+		j.gate.waited = false
+	}
+	j.trackQueue(previous, reading)
+
+	j.checkCanary(askedAt, reading)
+	j.checkStall(askedAt, reading)
+}
+
+// advanced reports whether the engine has made a step or read a part of a prompt between two
+// readings. An engine that hangs keeps showing the same values.
+func advanced(previous, reading preset.Progress) bool {
+	return reading.Steps > previous.Steps || reading.Reading != previous.Reading
+}
+
+// requestsChanged reports whether the engine may have other requests than at the previous reading.
+// It may then be reading a prompt. That holds for fewer requests too: a prompt that was read beside
+// others may be left alone when those end.
+func (j *Judge) requestsChanged(previous, reading preset.Progress) bool {
+	countsChanged := reading.Turnover != previous.Turnover ||
+		reading.Running != previous.Running ||
+		reading.Queued != previous.Queued
+	if reading.Steps > previous.Steps {
+		// Without a turnover counter, any step may have replaced one request with another.
+		return countsChanged || reading.Turnover == 0
+	}
+	return countsChanged && !j.onlyCanaryAdded(reading)
+}
+
+// noteFirstReading starts the clocks at a process's first reading.
+func (j *Judge) noteFirstReading(reading preset.Progress) {
+	if reading.Steps > 0 {
+		j.warm = true // the process has worked before it was watched
+	}
+	j.noteSuccess()
+}
+
+// noteChanges records the progress that the engine has made between two readings, if any.
+func (j *Judge) noteChanges(previous, reading preset.Progress) {
+	restarted := reading.Steps < previous.Steps || reading.Turnover < previous.Turnover
+	stepped := reading.Steps > previous.Steps
 	switch {
-	case first:
-		j.alive()
-	case restarted || p.Completed > last.Completed:
-		j.moved()
-		j.prompt = restarted || !stepped
-	case stepped || read:
-		j.advanced(j.hasOtherWork(p))
-		j.prompt = !stepped
+	case restarted || reading.Completed > previous.Completed:
+		j.noteOutput()
+		j.stall.mayBePrompt = restarted || !stepped
+	case advanced(previous, reading):
+		forClient := j.stepMayBeForClient(reading)
+		j.canary.sawStep = true
+		j.noteStep(forClient)
+		j.stall.mayBePrompt = !stepped
 	}
-	if stepped || read {
-		j.advances++
-	}
-	j.offered = j.offered && requests(p) > 0
-	j.trackQueue(last, p)
-	j.prompt = j.prompt || first || changed
-	j.settle(until, p)
-	if requests(p) == 0 || !works(j.state) {
-		j.endStall()
-		j.prompt = true
-		j.bypassed = 0
-		if !j.tries() && j.failure.cause != CauseSaid {
-			j.failure = failure{} // without canaries nobody could find out that it works again
-		}
-		return
-	}
-	j.still = max(until-j.since, 0)
-	j.checkStall(p)
 }
 
-// Served learns what somebody sees who brings the server its requests. parts grows with each part
-// of an answer that its model has made: that is as good as a step. busy: such an answer, or more of
-// it, is waited for, so that a canary may wait, too. The counters of a server that shows all its
-// work say more than that, and are all that counts.
+// Served records what a gate sees of the server's responses. parts grows with each part of a
+// response that the model has generated, which is as good as a step. busy is set while the gate
+// waits for such a response or for more of it, so that a canary may have to wait too. For a server
+// whose counters show all of its work, only those count as progress.
 func (j *Judge) Served(now time.Time, parts uint64, busy bool) {
 	j.Pass(now)
-	more := parts != j.parts
-	// The first count includes earlier processes.
-	j.warm = j.warm || more && j.gated
-	j.gated = true
-	j.parts = parts
-	j.offered = j.offered || busy
-	if !j.uncounted && !j.read.Hidden {
+	hasNewOutput := parts != j.gate.parts
+	if hasNewOutput && j.gate.reported { // the first count includes earlier processes
+		j.warm = true
+	}
+	j.gate.reported = true
+	j.gate.parts = parts
+	if busy {
+		j.gate.waited = true
+	}
+
+	countersShowAllWork := !j.counters.unsupported && !j.counters.latest.Hidden
+	if countersShowAllWork {
 		return
 	}
-	if more {
-		j.moved()
+	if hasNewOutput {
+		j.noteOutput()
 	}
-	j.hidden = j.hidden || busy && j.running
+	if busy && j.canary.running {
+		j.canary.hiddenWork = true
+	}
 }
 
-// moved notes that the engine has produced output for a client.
-func (j *Judge) moved() {
+// noteOutput records that the engine has produced output for a client, which ends any failure.
+func (j *Judge) noteOutput() {
 	j.failure = failure{}
-	j.claims = 0
-	j.foul = true
-	j.ghosts = 0
-	j.alive()
+	j.probes.failureReports = 0
+	j.canary.sawOtherWork = true
+	j.canary.abandoned = 0
+	j.noteSuccess()
 }
 
-// hasOtherWork reports whether the step in a reading may have been for a client. A canary that is
-// alone in the engine accounts for one step.
-func (j *Judge) hasOtherWork(p preset.Progress) bool {
-	own := j.running && !j.beside && !j.stepTaken && j.ghosts == 0 && requests(p) == 1
-	j.stepTaken = true
-	return p.Hidden || requests(p) > 0 && !own
-}
-
-// advanced notes a step, which proves less than output: an engine may count a step that fails, or
-// whose result never reaches the client. Unless the engine may have other work, the step may be a
-// canary's own, so it does not excuse that canary. No step excuses an error response.
-func (j *Judge) advanced(otherWork bool) {
-	j.endStall()
-	if otherWork {
-		j.foul = true
-		j.ghosts = 0
-		j.slow = false
+// stepMayBeForClient reports whether the step in a reading may have been for a client. A canary
+// that is alone in the engine accounts for one step.
+func (j *Judge) stepMayBeForClient(reading preset.Progress) bool {
+	if reading.Hidden {
+		return true
 	}
-	probing := j.running || j.doubt != nil || j.failures > 0
+	canary := &j.canary
+	canaryIsAlone := canary.running && !canary.sentBesideWork && canary.abandoned == 0 && requests(reading) == 1
+	isCanaryStep := canaryIsAlone && !canary.sawStep
+	return requests(reading) > 0 && !isCanaryStep
+}
+
+// noteStep records a step, which proves less than output: an engine may count a step that fails, or
+// whose result never reaches the client. forClient is unset if the step can only be a canary's.
+func (j *Judge) noteStep(forClient bool) {
+	// Any step ends a stall.
+	j.endStall()
 	if j.failure.cause == CauseDecode || j.failure.cause == CausePrefill {
 		j.failure = failure{}
 	}
-	if !j.erred && (otherWork || !probing) {
-		j.failure = failure{}
-		j.claims = 0
-		j.failures = 0
-		j.hidden = false
-		j.proven = j.watched
+	if forClient {
+		j.canary.sawOtherWork = true
+		j.canary.abandoned = 0
+		j.slow = false
 	}
-}
 
-// endStall restarts the stall clock.
-func (j *Judge) endStall() {
-	j.since = j.watched
-	j.still = 0
-	j.confirming = false
-}
-
-// stalls reports whether the engine has work that it is to get on with.
-func (j *Judge) stalls() bool { return j.counted && requests(j.read) > 0 && works(j.state) }
-
-// bears is for how long its steps may stand still.
-func (j *Judge) bears() time.Duration {
-	if j.prompt {
-		return j.limits.Prefill
+	// No step excuses an error response, and a canary's own step does not excuse its timeout.
+	probing := j.canary.outstanding() || j.canary.failures > 0
+	if j.canary.gotError || (probing && !forClient) {
+		return
 	}
-	return j.limits.Decode
+	j.failure = failure{}
+	j.probes.failureReports = 0
+	j.canary.failures = 0
+	j.canary.hiddenWork = false
+	j.provenAt = j.watched
 }

@@ -58,7 +58,7 @@ func TestJudge_ConfirmingCanaryKeepsTheLimit(t *testing.T) {
 	s.reads(p, quick.Interval)
 	p.Steps++
 	s.run(quick.Decode+4*quick.Interval, context.DeadlineExceeded, func() preset.Progress {
-		if s.running {
+		if s.canary.running {
 			p.Queued, p.Turnover = 1, 3
 		}
 		return p
@@ -80,7 +80,7 @@ func TestJudge_StepsExcuseNoError(t *testing.T) {
 			if MayBePrompt(s.Verdict().Reason) {
 				t.Errorf("an error response is taken for a long prompt: %s", s.Verdict().Reason)
 			}
-			s.run(2*quick.Interval, broken, stepping(preset.Progress{Steps: s.read.Steps, Completed: 9}, true))
+			s.run(2*quick.Interval, broken, stepping(preset.Progress{Steps: s.counters.latest.Steps, Completed: 9}, true))
 			s.want(t, stReady, "")
 		})
 	}
@@ -92,9 +92,9 @@ func TestJudge_OwnStepsAreNoSignOfLife(t *testing.T) {
 		t.Run(fmt.Sprint(shown, " running"), func(t *testing.T) {
 			s, p := newScene(), preset.Progress{Steps: 9}
 			s.run(quick.CanaryEvery+2*quick.Unanswered(), context.DeadlineExceeded, func() preset.Progress {
-				if p.Running = 0; s.running {
+				if p.Running = 0; s.canary.running {
 					p.Running = shown
-					if s.watched == s.begun {
+					if s.watched == s.canary.sentAt {
 						p.Steps++
 					}
 				}

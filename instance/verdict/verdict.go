@@ -15,143 +15,167 @@ type Cause string
 
 // The causes. Those from CauseDecode on make a server FAILED.
 const (
-	// CauseNone: it stands as it says itself.
+	// CauseNone means that nothing was found wrong with the server.
 	CauseNone Cause = ""
-	// CauseSilent: it does not answer, or has not yet.
+	// CauseSilent means that the server does not respond, or has not yet.
 	CauseSilent Cause = "silent"
-	// CauseRefused: its port refuses connections.
+	// CauseRefused means that its port refuses connections.
 	CauseRefused Cause = "refused"
-	// CauseDecode: the steps stood still while requests were answered.
+	// CauseDecode means that the engine stalled while it was generating responses.
 	CauseDecode Cause = "decode"
-	// CausePrefill: the steps stood still for longer than a prompt may take.
+	// CausePrefill means that the engine stalled for longer than a prompt may take.
 	CausePrefill Cause = "prefill"
-	// CauseCanary: canaries got errors, or timed out in an idle engine.
+	// CauseCanary means that canaries got errors, or timed out in an idle engine.
 	CauseCanary Cause = "canary"
-	// CauseSaid: the server says so itself.
+	// CauseSaid means that the server itself reports failure.
 	CauseSaid Cause = "said"
 )
 
-// overPrompt is in the reason of each verdict that a long prompt would have led to, too. It is in
-// the history of clusters: another text would not be recognised there.
+// overPrompt is in the reason of each verdict that a long prompt could also have caused. Do not
+// change it: clusters have it in their history, where MayBePrompt must recognize it.
 const overPrompt = "longer than a prompt may take"
 
-// MayBePrompt reports whether the reason of a verdict, or a text that has it, leaves open that the
-// engine reads a long prompt.
+// MayBePrompt reports whether the reason of a verdict, or a text that contains it, leaves open that
+// the engine is only reading a long prompt.
 func MayBePrompt(reason string) bool { return strings.Contains(reason, overPrompt) }
 
-// Verdict is how a server stands.
+// Verdict is the decision about a server's health.
 type Verdict struct {
 	State pb.InstanceState
 	Cause Cause
-	// Reason is why, for people: empty if there is nothing to say. It does not change with each
-	// reading, so that it can be written to the log when it does.
+	// Reason explains the state to an operator, and is empty if there is nothing to say. It does
+	// not change with each reading, so it can be logged whenever it does.
 	Reason   string
 	Evidence Evidence
 }
 
-// Evidence is a verdict in numbers, as of the newest reading.
+// Evidence is a verdict in numbers, as of the latest reading.
 type Evidence struct {
-	Steps   uint64
+	// Steps is the engine's step counter.
+	Steps uint64
+	// Running is the number of requests that the engine works on.
 	Running uint32
-	Queued  uint32
+	// Queued is the number of requests that wait for it.
+	Queued uint32
 	// Hidden is preset.Progress.Hidden.
 	Hidden bool
-	// Still is for how long the steps have stood still while there was work, and Limit how long
-	// they may; both are 0 if there is none.
-	Still, Limit time.Duration
-	// Silent is for how long a server that is DOWN by CauseSilent has owed an answer, 0 if it never
-	// gave one; of one that has FAILED by CauseCanary, since when nothing has shown that it works.
+	// Still is how long the engine has had work and made no step, or 0 if it has no work.
+	Still time.Duration
+	// Limit is how long that may last, or 0 if the engine has no work.
+	Limit time.Duration
+	// Silent is, for CauseSilent, how long a response has been overdue, or 0 if the server never
+	// gave one. For CauseCanary, it is how long nothing has shown that the engine works.
 	Silent time.Duration
-	// Canaries that have failed in a row, and Looks that went unanswered.
-	Canaries, Looks int
+	// Canaries is the number of consecutive canaries that have failed.
+	Canaries int
+	// Looks is the number of consecutive health probes that went unanswered.
+	Looks int
 }
 
-// Verdict is how the server stands after all that was learnt.
+// Verdict returns the decision that follows from all observations so far.
 func (j *Judge) Verdict() Verdict {
-	v := Verdict{State: j.state, Evidence: j.evidence()}
-	const down, failed = pb.InstanceState_INSTANCE_STATE_DOWN, pb.InstanceState_INSTANCE_STATE_FAILED
+	verdict := Verdict{State: j.state, Evidence: j.evidence()}
 	switch {
-	case j.refused:
-		v.State = down
-		v.Cause = CauseRefused
-		v.Reason = j.why
-	case j.state == down: // it has never answered
-		v.Cause = CauseSilent
-		v.Reason = "no response yet"
-		if j.silent > 0 {
-			v.Reason += ": " + j.silence
+	case j.probes.refused:
+		verdict.State = pb.InstanceState_INSTANCE_STATE_DOWN
+		verdict.Cause = CauseRefused
+		verdict.Reason = j.probes.refusedReason
+
+	case j.state == pb.InstanceState_INSTANCE_STATE_DOWN: // it has never responded
+		verdict.Cause = CauseSilent
+		verdict.Reason = "no response yet"
+		if j.probes.unanswered > 0 {
+			verdict.Reason += ": " + j.probes.unansweredReason
 		}
-	case j.mute >= j.limits.Looks:
-		v.State = down
-		v.Cause = CauseSilent
-		v.Reason = fmt.Sprintf("no response to %d consecutive health checks: %s", j.limits.Looks, j.silence)
-		v.Evidence.Silent = max(j.watched-j.spoke-j.limits.Interval, 0)
-	case j.warming():
-		v.State = pb.InstanceState_INSTANCE_STATE_LOADING
-		v.Reason = fmt.Sprintf("its first request has not finished, and gets %v to compile kernels", firstSuccess)
+
+	case j.probes.silent >= j.limits.Looks:
+		verdict.State = pb.InstanceState_INSTANCE_STATE_DOWN
+		verdict.Cause = CauseSilent
+		verdict.Reason = fmt.Sprintf("no response to %d consecutive health checks: %s",
+			j.limits.Looks, j.probes.unansweredReason)
+		// The next response was due one interval after the last.
+		verdict.Evidence.Silent = max(j.watched-j.respondedAt-j.limits.Interval, 0)
+
+	case j.warmingUp(): // this hides a failure that a slow first request has caused
+		verdict.State = pb.InstanceState_INSTANCE_STATE_LOADING
+		verdict.Reason = fmt.Sprintf("its first request has not finished, and gets %v to compile kernels",
+			warmUpTimeout)
+
 	case j.failure.cause != CauseNone:
-		v.State = failed
-		v.Cause = j.failure.cause
-		v.Reason = j.failure.reason
-		if v.Cause == CauseCanary {
-			v.Evidence.Silent = j.watched - j.proven
+		verdict.State = pb.InstanceState_INSTANCE_STATE_FAILED
+		verdict.Cause = j.failure.cause
+		verdict.Reason = j.failure.reason
+		if verdict.Cause == CauseCanary {
+			verdict.Evidence.Silent = j.watched - j.provenAt
 		}
+
 	default:
-		v.Reason = j.worry()
+		verdict.Reason = strings.Join(j.warnings(), "; ")
 	}
-	return v
+	return verdict
 }
 
+// evidence returns the numbers that do not depend on the verdict's cause.
 func (j *Judge) evidence() Evidence {
-	e := Evidence{
-		Steps: j.read.Steps, Running: j.read.Running, Queued: j.read.Queued, Hidden: j.read.Hidden,
-		Canaries: j.failures, Looks: j.silent,
+	latest := j.counters.latest
+	evidence := Evidence{
+		Steps:    latest.Steps,
+		Running:  latest.Running,
+		Queued:   latest.Queued,
+		Hidden:   latest.Hidden,
+		Canaries: j.canary.failures,
+		Looks:    j.probes.unanswered,
 	}
-	if j.stalls() {
-		e.Still = j.still
-		e.Limit = j.bears()
+	if j.expectsSteps() {
+		evidence.Still = j.stall.length
+		evidence.Limit = j.stallLimit()
 	}
-	return e
+	return evidence
 }
 
-// worry is what people should know of a server that stands as it says.
-func (j *Judge) worry() string {
-	var all []string
-	add := func(format string, args ...any) { all = append(all, fmt.Sprintf(format, args...)) }
-	if j.said != "" {
-		add("%s", j.said)
+// warnings returns what an operator should know about a server that is in the state that it
+// reports.
+func (j *Judge) warnings() []string {
+	var warnings []string
+
+	// These come from the health probes.
+	if j.stateReason != "" {
+		warnings = append(warnings, j.stateReason)
 	}
-	if j.silent > 1 {
-		add("no response to health checks: %s", j.silence)
+	if j.probes.unanswered > 1 {
+		warnings = append(warnings, "no response to health checks: "+j.probes.unansweredReason)
 	}
-	if j.claim != "" {
-		add("the model server reports failure: %s", j.claim)
+	if j.probes.reportedFailure != "" {
+		warnings = append(warnings, "the model server reports failure: "+j.probes.reportedFailure)
 	}
-	if !works(j.state) {
-		return strings.Join(all, "; ")
+	if !servesRequests(j.state) {
+		return warnings
 	}
-	// A single reading that fails is not worth a word.
-	if j.unread != "" && (!j.counted || j.watched-j.readAt > MinReadings*j.limits.Interval) {
+
+	// The others concern hang detection. A single reading that fails is not worth a warning.
+	if j.counters.readError != "" && j.readingIsStale() {
 		if j.blind() {
-			add("hang detection relies on canaries only: %s", j.unread)
+			warnings = append(warnings, "hang detection relies on canaries only: "+j.counters.readError)
 		} else {
-			add("hang detection is unavailable: %s", j.unread)
+			warnings = append(warnings, "hang detection is unavailable: "+j.counters.readError)
 		}
 	}
-	if j.unable != "" {
-		add("no canary: %s", j.unable)
+	if j.canary.unsupported != "" {
+		warnings = append(warnings, "no canary: "+j.canary.unsupported)
 	}
-	if w := j.backlogWarning(); w != "" {
-		add("%s", w)
+	if backlog := j.backlogWarning(); backlog != "" {
+		warnings = append(warnings, backlog)
 	}
-	if j.barred != "" {
-		add("hang detection is unavailable while idle: %s", j.barred)
+	if j.canary.keyError != "" {
+		warnings = append(warnings, "hang detection is unavailable while idle: "+j.canary.keyError)
 	}
-	if j.stalls() && j.still >= j.bears()/2 && j.bypassed == 0 {
-		add("no progress for half of the %v stall timeout, with requests in progress", j.bears())
+	halfStalled := j.expectsSteps() && j.stall.length >= j.stallLimit()/2
+	if halfStalled && j.stall.bypassedAt == 0 {
+		const format = "no progress for half of the %v stall timeout, with requests in progress"
+		warnings = append(warnings, fmt.Sprintf(format, j.stallLimit()))
 	}
-	if j.failures > 0 {
-		add("a canary failed: %s", j.canaryError)
+	if j.canary.failures > 0 {
+		warnings = append(warnings, "a canary failed: "+j.canary.firstError)
 	}
-	return strings.Join(all, "; ")
+	return warnings
 }
