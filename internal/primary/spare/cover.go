@@ -10,49 +10,26 @@ import (
 )
 
 // Uncovered returns, for each group that has spares, the losses of one or two hosts that could
-// leave it without a server. hosts has the host of each node.
-func Uncovered(instances []*pb.Instance, known []*pb.Spare, hosts map[string]string) map[string][]string {
-	spares := map[string][]*pb.Spare{}
-	servers := map[string][]string{}
-	all := map[string]bool{}
-	for _, s := range known {
-		all[hosts[s.GetNodeId()]] = true
-		spares[s.GetGroup()] = append(spares[s.GetGroup()], s)
-	}
-	for _, in := range instances {
-		if host := hosts[in.GetNodeId()]; !Is(in) && in.GetState() == pb.InstanceState_INSTANCE_STATE_READY {
-			all[host] = true
-			servers[in.GetGroup()] = append(servers[in.GetGroup()], host)
-		}
-	}
-	// exposed returns the groups for which the spares may not be enough.
-	exposed := func(lost ...string) (groups []string) {
-		var needs [][]*pb.Spare
-		for group, own := range spares {
-			if slices.ContainsFunc(servers[group], func(host string) bool { return !slices.Contains(lost, host) }) {
-				continue
-			}
-			groups = append(groups, group)
-			needs = append(needs, slices.DeleteFunc(slices.Clone(own), func(s *pb.Spare) bool {
-				return s.GetLastStartMs() == 0 || s.GetFailure() != "" || slices.Contains(lost, hosts[s.GetNodeId()])
-			}))
-		}
-		return competing(groups, needs)
-	}
+// leave it without a server. A loss is written as "a" or "a and b". hosts has the host of each
+// node.
+func Uncovered(instances []*pb.Instance, spares []*pb.Spare, hosts map[string]string) map[string][]string {
+	layout := newPlacement(instances, spares, hosts)
 	uncovered := map[string][]string{}
-	names := slices.Sorted(maps.Keys(all))
-	alone := map[string][]string{}
-	for _, host := range names {
-		alone[host] = exposed(host)
-		for _, group := range alone[host] {
+
+	exposedByHost := map[string][]string{}
+	for _, host := range layout.hosts {
+		exposedByHost[host] = layout.exposedGroups(host)
+		for _, group := range exposedByHost[host] {
 			uncovered[group] = append(uncovered[group], host)
 		}
 	}
-	for i, a := range names {
-		for _, b := range names[i+1:] {
-			for _, group := range exposed(a, b) {
-				if !slices.Contains(alone[a], group) && !slices.Contains(alone[b], group) {
-					uncovered[group] = append(uncovered[group], a+" and "+b)
+
+	// A pair is listed only if neither of its hosts is enough alone.
+	for i, first := range layout.hosts {
+		for _, second := range layout.hosts[i+1:] {
+			for _, group := range layout.exposedGroups(first, second) {
+				if !slices.Contains(exposedByHost[first], group) && !slices.Contains(exposedByHost[second], group) {
+					uncovered[group] = append(uncovered[group], first+" and "+second)
 				}
 			}
 		}
@@ -60,30 +37,106 @@ func Uncovered(instances []*pb.Instance, known []*pb.Spare, hosts map[string]str
 	return uncovered
 }
 
-// competing returns the groups that the others could leave without any of their spares. A spare
-// that serves is never moved, so the order of the losses decides, and this assumes the worst.
-func competing(groups []string, spares [][]*pb.Spare) (exposed []string) {
-	for i, own := range spares {
-		// Each other group takes one spare, and with it at most so many of these.
-		blocked := 0
-		contested := map[*pb.Spare]bool{}
-		for _, others := range slices.Delete(slices.Clone(spares), i, i+1) {
-			most := 0
-			for _, other := range others {
-				n := 0
-				for _, s := range own {
-					if Overlap(s, other) && s.GetNeed() != noServer {
-						n++
-						contested[s] = true
-					}
-				}
-				most = max(most, n)
-			}
-			blocked += most
+// placement says on which hosts the servers and spares are.
+type placement struct {
+	// hosts are those with a ready server or a spare, sorted.
+	hosts []string
+	// hostOfNode has the host of each node.
+	hostOfNode map[string]string
+	// serverHosts has, for each group, the hosts of its ready servers that are not spares.
+	serverHosts map[string][]string
+	// spares has the spares of each group that has any.
+	spares map[string][]*pb.Spare
+}
+
+func newPlacement(instances []*pb.Instance, spares []*pb.Spare, hostOfNode map[string]string) placement {
+	layout := placement{
+		hostOfNode:  hostOfNode,
+		serverHosts: map[string][]string{},
+		spares:      map[string][]*pb.Spare{},
+	}
+	hosts := map[string]bool{}
+	for _, spare := range spares {
+		group := spare.GetGroup()
+		hosts[hostOfNode[spare.GetNodeId()]] = true
+		layout.spares[group] = append(layout.spares[group], spare)
+	}
+	for _, record := range instances {
+		if Is(record) || record.GetState() != pb.InstanceState_INSTANCE_STATE_READY {
+			continue
 		}
-		if min(blocked, len(contested)) == len(own) {
-			exposed = append(exposed, groups[i])
+		group := record.GetGroup()
+		host := hostOfNode[record.GetNodeId()]
+		hosts[host] = true
+		layout.serverHosts[group] = append(layout.serverHosts[group], host)
+	}
+	layout.hosts = slices.Sorted(maps.Keys(hosts))
+	return layout
+}
+
+// exposedGroups returns the groups for which the spares may not be enough after the loss of hosts.
+func (p placement) exposedGroups(lost ...string) []string {
+	survives := func(host string) bool { return !slices.Contains(lost, host) }
+
+	// The groups that have lost all their servers compete for the spares that still work.
+	usable := map[string][]*pb.Spare{}
+	for group, spares := range p.spares {
+		if slices.ContainsFunc(p.serverHosts[group], survives) {
+			continue
+		}
+		var working []*pb.Spare
+		for _, spare := range spares {
+			tested := spare.GetLastStartMs() != 0 && spare.GetFailure() == ""
+			if tested && survives(p.hostOfNode[spare.GetNodeId()]) {
+				working = append(working, spare)
+			}
+		}
+		usable[group] = working
+	}
+
+	var exposed []string
+	for group := range usable {
+		if mayLoseAllSpares(group, usable) {
+			exposed = append(exposed, group)
 		}
 	}
 	return exposed
+}
+
+// mayLoseAllSpares reports whether the other groups in usable could take the GPUs of all of a
+// group's spares. A spare that serves is never moved, so the order of the losses decides, and this
+// assumes the worst.
+func mayLoseAllSpares(group string, usable map[string][]*pb.Spare) bool {
+	own := usable[group]
+	blocked := 0
+	contested := map[*pb.Spare]bool{}
+	for otherGroup, rivals := range usable {
+		if otherGroup == group {
+			continue
+		}
+		// The other group starts one of its spares: assume the one that blocks the most.
+		most := 0
+		for _, rival := range rivals {
+			victims := blockedBy(rival, own)
+			most = max(most, len(victims))
+			for _, spare := range victims {
+				contested[spare] = true
+			}
+		}
+		blocked += most
+	}
+	// The sum may count a spare once for each group, so the number of distinct spares caps it.
+	return min(blocked, len(contested)) == len(own)
+}
+
+// blockedBy returns those of spares that cannot start while rival has its GPUs. One that already
+// has the greatest need keeps them.
+func blockedBy(rival *pb.Spare, spares []*pb.Spare) []*pb.Spare {
+	var blocked []*pb.Spare
+	for _, spare := range spares {
+		if Overlap(spare, rival) && spare.GetNeed() != noServer {
+			blocked = append(blocked, spare)
+		}
+	}
+	return blocked
 }

@@ -34,24 +34,29 @@ func (c *Controller) Describe(to chan<- *prometheus.Desc) {
 
 // Collect implements prometheus.Collector.
 func (c *Controller) Collect(to chan<- prometheus.Metric) {
+	for _, metric := range c.metrics() {
+		to <- metric
+	}
+}
+
+// metrics returns a snapshot, so that Collect does not hold mu while it sends.
+func (c *Controller) metrics() []prometheus.Metric {
 	c.mu.Lock()
-	all := []prometheus.Metric{
-		prometheus.MustNewConstMetric(
-			startDesc,
-			prometheus.GaugeValue,
-			float64(c.shown.GetLastStartMs())/1000,
-			c.cfg.Group,
-		),
-	}
+	defer c.mu.Unlock()
+	group := c.cfg.Group
+	startSeconds := float64(c.published.GetLastStartMs()) / 1000
+	metrics := []prometheus.Metric{prometheus.MustNewConstMetric(startDesc, prometheus.GaugeValue, startSeconds, group)}
+
 	for _, state := range states {
-		current := map[bool]float64{true: 1}[state == c.shown.GetState()]
-		all = append(all, prometheus.MustNewConstMetric(stateDesc, prometheus.GaugeValue, current, c.cfg.Group, state),
-			prometheus.MustNewConstMetric(
-				movesDesc, prometheus.CounterValue, float64(c.counts[state]), c.cfg.Group, state,
-			))
+		current := 0.0
+		if state == c.published.GetState() {
+			current = 1
+		}
+		moves := float64(c.moveCounts[state])
+		metrics = append(metrics,
+			prometheus.MustNewConstMetric(stateDesc, prometheus.GaugeValue, current, group, state),
+			prometheus.MustNewConstMetric(movesDesc, prometheus.CounterValue, moves, group, state),
+		)
 	}
-	c.mu.Unlock()
-	for _, m := range all {
-		to <- m
-	}
+	return metrics
 }

@@ -16,18 +16,21 @@ import (
 const (
 	// ReportInterval is how often a node tells a group's spares that requests are waiting.
 	ReportInterval = time.Second
-	// pollInterval is the least time between two polls of a node, and pollTimeout the limit of
-	// each.
-	pollInterval, pollTimeout = 500 * time.Millisecond, 3 * time.Second
-	// silenceTime is how late the response to a poll may be, before its node counts as silent.
+	// queueReportTTL is how long such a report counts. It lasts until the next one is overdue.
+	queueReportTTL = 3 * ReportInterval / 2
+	// pollInterval is the least time between two polls of a node.
+	pollInterval = 500 * time.Millisecond
+	// pollTimeout limits each poll.
+	pollTimeout = 3 * time.Second
+	// silenceTime is how late the response to a poll may be before its node counts as silent.
 	silenceTime = time.Second
 )
 
-// Cluster is what a spare's node knows without asking.
+// Cluster is what a spare's node knows without polling others.
 type Cluster struct {
 	// View has only Current, Model and Rollout.
 	View
-	// Instances are the records of all groups.
+	// Instances are the records of all groups. The observer changes the slice.
 	Instances []*pb.Instance
 	// Primary is the node that serves the spare's group and renews its lease on time, or "".
 	Primary string
@@ -35,34 +38,56 @@ type Cluster struct {
 
 // Observer builds a spare's View. It polls other nodes only while something is happening.
 type Observer struct {
-	NodeID  string
-	Group   string
+	NodeID string
+	Group  string
+	// Cluster returns what the node knows at the moment.
 	Cluster func() Cluster
 	// Answers reports whether a node is in contact with the cluster.
 	Answers func(node string) bool
+	// Canvass polls a node for the state of its instance.
 	Canvass func(ctx context.Context, node string, req *pb.CanvassRequest) (*pb.CanvassResponse, error)
 
 	// queuedAt is when requests last waited, in Unix nanoseconds.
 	queuedAt atomic.Int64
 
-	mu    sync.Mutex // guards all below, and what is in them
-	polls map[string]*poll
+	// mu guards the fields below, and the peers' fields.
+	mu sync.Mutex
+	// peers are the nodes that are being polled, by ID.
+	peers map[string]*peer
 	view  View
 }
 
-// poll is what is known of another node's instance.
-type poll struct {
+// peer is what the polls of a node have shown about its instance.
+type peer struct {
+	// response is the latest, or nil if there has been none.
 	response *pb.CanvassResponse
-	running  bool
-	// began is that of the last poll, unanswered that of the first without a response, and down
-	// when the server was first seen so.
-	began, unanswered, down time.Time
+	// polling is set while a poll is in flight.
+	polling bool
+	// polledAt is when the latest poll began.
+	polledAt time.Time
+	// unansweredSince is when the first poll after the latest response began, or zero.
+	unansweredSince time.Time
+	// downSince is when its server was first seen to be down, or zero while it is up.
+	downSince time.Time
+}
+
+// silent reports whether the node's response is overdue.
+func (p *peer) silent(now time.Time) bool {
+	return !p.unansweredSince.IsZero() && now.Sub(p.unansweredSince) >= silenceTime
+}
+
+// currentResponse returns the node's latest response, or nil if it is silent or has not responded.
+func (p *peer) currentResponse(now time.Time) *pb.CanvassResponse {
+	if p.silent(now) {
+		return nil
+	}
+	return p.response
 }
 
 // NoteQueue records that requests of the group are waiting somewhere.
 func (o *Observer) NoteQueue() { o.queuedAt.Store(time.Now().UnixNano()) }
 
-// View returns the latest one.
+// View returns the latest view.
 func (o *Observer) View() View {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -71,129 +96,175 @@ func (o *Observer) View() View {
 
 // Run keeps the view current until ctx ends. self returns the spare's own status.
 func (o *Observer) Run(ctx context.Context, self func() *pb.Spare) {
-	var polling sync.WaitGroup
-	defer polling.Wait()
-	for ok := true; ok; ok = retry.Sleep(ctx, tick/2) == nil {
-		o.refresh(ctx, &polling, o.Cluster(), self())
+	var polls sync.WaitGroup
+	defer polls.Wait()
+	for {
+		o.refresh(ctx, &polls, o.Cluster(), self())
+		if err := retry.Sleep(ctx, tick/2); err != nil {
+			return
+		}
 	}
 }
 
-func (o *Observer) refresh(ctx context.Context, polling *sync.WaitGroup, c Cluster, self *pb.Spare) {
+// refresh builds a new view, and starts the polls that are due. Their responses go into later
+// views.
+func (o *Observer) refresh(ctx context.Context, polls *sync.WaitGroup, cluster Cluster, self *pb.Spare) {
 	now := time.Now()
-	v := c.View
-	v.Queued = now.UnixNano()-o.queuedAt.Load() < int64(3*ReportInterval/2)
-	records := slices.DeleteFunc(c.Instances, func(in *pb.Instance) bool { return in.GetGroup() != o.Group && !Is(in) })
-	calm := !v.Queued &&
-		c.Primary != "" &&
-		self.GetState() == StandingBy &&
-		self.GetRivalNeed() == noNeed &&
-		!self.GetTrialDue() &&
-		!slices.ContainsFunc(records, func(in *pb.Instance) bool {
-			if Is(in) {
-				return StateOf(in) != StandingBy
-			}
-			return in.GetState() != pb.InstanceState_INSTANCE_STATE_READY || !o.Answers(in.GetNodeId())
-		})
+	view := cluster.View
+	view.Queued = now.UnixNano()-o.queuedAt.Load() < int64(queueReportTTL)
+
+	// Only the group's own instances matter, and the spares of any group.
+	records := slices.DeleteFunc(cluster.Instances, func(record *pb.Instance) bool {
+		return record.GetGroup() != o.Group && !Is(record)
+	})
+	calm := !view.Queued && cluster.Primary != "" && atRest(self) && !slices.ContainsFunc(records, o.needsAttention)
+
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	known := o.polls
-	o.polls = map[string]*poll{}
-	for _, in := range records {
-		node := in.GetNodeId()
-		own := in.GetGroup() == o.Group
-		if calm {
-			if !Is(in) {
-				v.Servers = append(v.Servers, Server{Node: node})
+	previous := o.peers
+	o.peers = map[string]*peer{}
+
+	// While all is calm, the records are enough: every server is up, and no spare has a claim.
+	if calm {
+		for _, record := range records {
+			if !Is(record) {
+				view.Servers = append(view.Servers, Server{Node: record.GetNodeId()})
 			}
-			continue
 		}
-		p := known[node]
-		if p == nil {
-			p = &poll{}
-		}
-		o.polls[node] = p
-		o.poll(ctx, polling, in, p, now)
-		r := p.response
-		silent := !p.unanswered.IsZero() && now.Sub(p.unanswered) >= silenceTime
-		if silent {
-			r = nil
-		} else if r == nil && Is(in) {
-			v.Current = false // the other spares must have their say first
-		}
-		if own {
-			v.Running += int(r.GetRequestsRunning())
-		}
-		switch {
-		case node == o.NodeID:
-		case r.GetSpare() != nil:
-			v.Spares = append(v.Spares, r.GetSpare())
-		case Is(in) && own && StateOf(in) == Serving && (node == c.Primary || c.Primary != "" && o.Answers(node)):
-			// Only the link to it is down.
-			v.Spares = append(v.Spares, &pb.Spare{Group: o.Group, NodeId: node, State: Serving, Need: lostServer})
-		case own && !Is(in) && in.GetState() != pb.InstanceState_INSTANCE_STATE_WARM: // elections wake a cold standby
-			v.Servers = append(v.Servers, o.judge(in, p, r, silent, c.Primary, now))
-		}
-	}
-	o.view = v
-}
-
-// judge returns the state of a server. r is nil if its node has not responded.
-func (o *Observer) judge(
-	in *pb.Instance,
-	p *poll,
-	r *pb.CanvassResponse,
-	silent bool,
-	primary string,
-	now time.Time,
-) Server {
-	s := Server{Node: in.GetNodeId()}
-	state := in.GetState()
-	if r != nil {
-		state = r.GetState()
-	}
-	// If only this node misses it, the fault may be in the link between them.
-	missed := silent && s.Node != primary && (primary == "" || !o.Answers(s.Node))
-	if !missed &&
-		(state == pb.InstanceState_INSTANCE_STATE_READY ||
-			state == pb.InstanceState_INSTANCE_STATE_LIVE && s.Node == primary) {
-		p.down = time.Time{}
-		return s
-	}
-	if p.down.IsZero() {
-		p.down = now
-		if missed {
-			p.down = p.unanswered
-		}
-	}
-	s.Down = max(1, now.Sub(p.down))
-	s.Restarting = r.GetRestarting()
-	if s.Restarting { //nolint:gosec // durations
-		s.Down = max(s.Down, time.Duration(r.GetDownMs())*time.Millisecond)
-		s.LastStart = time.Duration(r.GetLastStartMs()) * time.Millisecond
-	}
-	return s
-}
-
-// poll asks an instance's node if that is due. It needs mu.
-func (o *Observer) poll(ctx context.Context, polling *sync.WaitGroup, in *pb.Instance, p *poll, now time.Time) {
-	if p.running || now.Sub(p.began) < pollInterval {
+		o.view = view
 		return
 	}
-	p.running = true
-	p.began = now
-	if p.unanswered.IsZero() {
-		p.unanswered = now
+
+	for _, record := range records {
+		polled := previous[record.GetNodeId()]
+		if polled == nil {
+			polled = &peer{}
+		}
+		o.peers[record.GetNodeId()] = polled
+		o.pollIfDue(ctx, polls, record, polled, now)
+		o.addToView(&view, record, polled, cluster.Primary, now)
 	}
-	polling.Go(func() {
+	o.view = view
+}
+
+// atRest reports whether a spare stands by, without a rival's claim and without a trial to run.
+func atRest(self *pb.Spare) bool {
+	return self.GetState() == StandingBy && self.GetRivalNeed() == noNeed && !self.GetTrialDue()
+}
+
+// needsAttention reports whether a record is a reason to poll: it is that of a spare that does not
+// stand by, or of a server that is not ready or out of contact.
+func (o *Observer) needsAttention(record *pb.Instance) bool {
+	if Is(record) {
+		return StateOf(record) != StandingBy
+	}
+	return record.GetState() != pb.InstanceState_INSTANCE_STATE_READY || !o.Answers(record.GetNodeId())
+}
+
+// addToView adds what is known about one instance to a view. It needs mu.
+func (o *Observer) addToView(view *View, record *pb.Instance, polled *peer, primary string, now time.Time) {
+	node := record.GetNodeId()
+	inGroup := record.GetGroup() == o.Group
+	response := polled.currentResponse(now)
+
+	// No decision is made until each spare has responded, or has had the time to.
+	if Is(record) && response == nil && !polled.silent(now) {
+		view.Current = false
+	}
+	if inGroup {
+		view.Running += int(response.GetRequestsRunning())
+	}
+	if node == o.NodeID {
+		return
+	}
+
+	switch {
+	case response.GetSpare() != nil:
+		view.Spares = append(view.Spares, response.GetSpare())
+	case inGroup && Is(record):
+		// A spare that serves counts without a response, if only the link to it is down.
+		if StateOf(record) == Serving && o.seenByCluster(node, primary) {
+			view.Spares = append(view.Spares, &pb.Spare{Group: o.Group, NodeId: node, State: Serving, Need: lostServer})
+		}
+	case inGroup:
+		// A cold or sleeping standby is not a lost server: an election wakes it.
+		if record.GetState() != pb.InstanceState_INSTANCE_STATE_WARM {
+			view.Servers = append(view.Servers, o.serverState(record, polled, primary, now))
+		}
+	}
+}
+
+// seenByCluster reports whether a node is known to be alive although it may not respond to this
+// one: it is the primary, or the group has a primary and the node is in contact with the cluster.
+func (o *Observer) seenByCluster(node, primary string) bool {
+	return node == primary || (primary != "" && o.Answers(node))
+}
+
+// serverState returns the state of one of the group's servers, and tracks since when it is down. It
+// needs mu.
+func (o *Observer) serverState(record *pb.Instance, polled *peer, primary string, now time.Time) Server {
+	server := Server{Node: record.GetNodeId()}
+	response := polled.currentResponse(now)
+	state := record.GetState()
+	if response != nil {
+		state = response.GetState() // it is newer than the record
+	}
+
+	// If only this node misses the server, the fault may be in the link between them.
+	unreachable := polled.silent(now) && !o.seenByCluster(server.Node, primary)
+	serves := state == pb.InstanceState_INSTANCE_STATE_READY ||
+		(state == pb.InstanceState_INSTANCE_STATE_LIVE && server.Node == primary)
+	if serves && !unreachable {
+		polled.downSince = time.Time{}
+		return server
+	}
+
+	if polled.downSince.IsZero() {
+		polled.downSince = now
+		if unreachable {
+			polled.downSince = polled.unansweredSince
+		}
+	}
+	server.Down = max(time.Nanosecond, now.Sub(polled.downSince)) // 0 would mean that it serves
+
+	// A node that restarts its server may have seen it go down earlier.
+	server.Restarting = response.GetRestarting()
+	if server.Restarting {
+		server.Down = max(server.Down, fromMillis(response.GetDownMs()))
+		server.LastStart = fromMillis(response.GetLastStartMs())
+	}
+	return server
+}
+
+// pollIfDue polls an instance's node in the background, unless a poll is in flight or too recent.
+// It needs mu.
+func (o *Observer) pollIfDue(
+	ctx context.Context,
+	polls *sync.WaitGroup,
+	record *pb.Instance,
+	polled *peer,
+	now time.Time,
+) {
+	if polled.polling || now.Sub(polled.polledAt) < pollInterval {
+		return
+	}
+	polled.polling = true
+	polled.polledAt = now
+	if polled.unansweredSince.IsZero() {
+		polled.unansweredSince = now
+	}
+
+	polls.Go(func() {
 		ctx, cancel := context.WithTimeout(ctx, pollTimeout)
 		defer cancel()
-		r, err := o.Canvass(ctx, in.GetNodeId(), &pb.CanvassRequest{Group: in.GetGroup()})
+		response, err := o.Canvass(ctx, record.GetNodeId(), &pb.CanvassRequest{Group: record.GetGroup()})
+
 		o.mu.Lock()
 		defer o.mu.Unlock()
-		p.running = false
+		polled.polling = false
 		if err == nil {
-			p.response = r
-			p.unanswered = time.Time{}
+			polled.response = response
+			polled.unansweredSince = time.Time{}
 		}
 	})
 }

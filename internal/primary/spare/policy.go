@@ -10,59 +10,59 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
+// The needs, from the least to the greatest. A greater need takes a GPU from a lesser one, and
+// every need above trial makes the spare serve.
 const (
-	noNeed, trial, settling    = pb.SpareNeed_SPARE_NEED_UNSPECIFIED, pb.SpareNeed_SPARE_NEED_TRIAL, pb.SpareNeed_SPARE_NEED_SETTLING
-	load, lostServer, noServer = pb.SpareNeed_SPARE_NEED_LOAD, pb.SpareNeed_SPARE_NEED_LOST_SERVER, pb.SpareNeed_SPARE_NEED_NO_SERVER
+	noNeed     = pb.SpareNeed_SPARE_NEED_UNSPECIFIED
+	trial      = pb.SpareNeed_SPARE_NEED_TRIAL
+	settling   = pb.SpareNeed_SPARE_NEED_SETTLING
+	load       = pb.SpareNeed_SPARE_NEED_LOAD
+	lostServer = pb.SpareNeed_SPARE_NEED_LOST_SERVER
+	noServer   = pb.SpareNeed_SPARE_NEED_NO_SERVER
 )
 
 const (
-	// A server counts as lost after lastGrace if it was its group's last, and otherwise after
-	// grace.
-	lastGrace, grace = time.Second, 10 * time.Second
 	// settleTime is how long a spare stays after the server that it replaced is back.
 	settleTime = 30 * time.Second
-	// Requests must have queued for as long as a start takes, within these bounds.
-	minQueued, maxQueued = 15 * time.Second, 45 * time.Second
-	// A spare that has joined under load stays for minStay, and until it has been unneeded for
-	// quietTime.
-	minStay, quietTime = 15 * time.Minute, 5 * time.Minute
-	// startSlack is how much the times of two starts may differ by chance, besides a part of their
-	// length.
-	startSlack = 2 * time.Second
+	// maxElapsed limits how much of the time between two decisions counts.
+	maxElapsed = 5 * time.Second
 )
 
-// Server is one of the group's servers that is no spare.
+// Server is one of the group's servers that is not a spare.
 type Server struct {
 	Node string
-	// Down is for how long it has not served, or 0 if it does.
+	// Down is how long it has not served, or 0 if it does.
 	Down time.Duration
-	// Restarting is set while its node is starting it. LastStart is how long that took before, or 0.
+	// Restarting is set while its node is starting it.
 	Restarting bool
-	LastStart  time.Duration
+	// LastStart is how long its previous start took, or 0. It is set only with Restarting.
+	LastStart time.Duration
 }
 
-// View is what a spare knows of its cluster.
+// View is what a spare knows about its cluster.
 type View struct {
-	// Current is unset without a quorum. The rest may be wrong then.
+	// Current is unset without a quorum, and while another spare's first response is pending. The
+	// rest may be wrong then.
 	Current bool
 	Servers []Server
-	// Spares are all others that respond, of any group.
+	// Spares are all other spares that respond, of any group.
 	Spares []*pb.Spare
-	// Queued is set if the group's requests wait for a place, and Running counts those at its
-	// servers.
-	Queued  bool
+	// Queued is set if requests of the group are waiting in a queue.
+	Queued bool
+	// Running counts the requests at the group's servers.
 	Running int
-	// Model is the version that a start would load, or nil. Rollout is set while the group changes
-	// it.
-	Model   *pb.ModelRef
+	// Model is the version that a start would load, or nil.
+	Model *pb.ModelRef
+	// Rollout is set while the group changes that version.
 	Rollout bool
 }
 
 // Decision is what a spare should do.
 type Decision struct {
-	// Need is its claim to its GPUs, and Why explains that. It is to be awake if there is one.
+	// Need is the spare's claim to its GPUs. Its server is to be awake if there is one.
 	Need pb.SpareNeed
-	Why  string
+	// Why explains the need.
+	Why string
 	// Rival is the other spare with the best claim to one of its GPUs, or nil.
 	Rival *pb.Spare
 	// Awaited is a server that will be ready sooner than the spare could, while the group has no
@@ -72,206 +72,170 @@ type Decision struct {
 
 // Policy makes one spare's decisions. It reads no clock and does no I/O.
 type Policy struct {
+	// last is the previous decision.
 	last Decision
-	at   time.Time
-	// queued grows while requests wait, and shrinks while none do.
-	queued time.Duration
-	// seats is how many requests each server had when they last waited, or 0.
-	seats float64
-	// Its need lasts until then after a loss, and after load.
-	settlingUntil, loadUntil time.Time
+	// decidedAt is the time of the previous call of Decide.
+	decidedAt time.Time
+	// settlingUntil is when the spare may leave after the server that it replaced is back.
+	settlingUntil time.Time
+
+	// queuedFor grows while requests wait, and shrinks while none do.
+	queuedFor time.Duration
+	// serverCapacity is how many requests each server ran when requests last waited, or 0.
+	serverCapacity float64
+	// loadUntil is when the need because of load ends.
+	loadUntil time.Time
 }
 
-// Resume is for a spare that is found awake after a reload, and has forgotten why.
+// Resume is for a spare that is found awake after a reload. The reason for that is no longer known,
+// so the spare stays as it would for load.
 func (p *Policy) Resume(now time.Time) {
 	p.loadUntil = now.Add(quietTime)
 	p.last = Decision{Need: load, Why: "it was awake before its node was reloaded"}
 }
 
-// Decide is to be called about once a second or more often. mayStart is unset during the pause
-// after a failed start.
-func (p *Policy) Decide(now time.Time, self *pb.Spare, v View, mayStart bool) Decision {
-	elapsed := min(now.Sub(p.at), 5*time.Second)
-	p.at = now
-	if !v.Current {
-		// What serves keeps serving, and nothing new begins.
+// Decide returns what the spare with the status self should do. Call it about once a second or more
+// often. mayStart is unset during the backoff after a failed start.
+func (p *Policy) Decide(now time.Time, self *pb.Spare, view View, mayStart bool) Decision {
+	elapsed := min(now.Sub(p.decidedAt), maxElapsed)
+	p.decidedAt = now
+
+	// Without a current view, what serves keeps serving, and nothing new begins.
+	if !view.Current {
 		p.last.Awaited = ""
-		if !mayStart || !self.GetHolds() && p.last.Need <= trial {
+		uncommitted := !self.GetHolds() && p.last.Need <= trial
+		if !mayStart || uncommitted {
 			p.last.Need = noNeed
 		}
 		return p.last
 	}
-	var d Decision
-	ahead := sparesAhead(self, v.Spares)
-	d.Need, d.Why, d.Awaited = needForLoss(self, v.Servers, ahead)
-	if d.Need != noNeed {
-		p.queued = 0
-		p.loadUntil = (time.Time{})
-		if self.GetState() == Serving {
-			p.settlingUntil = now.Add(settleTime)
-		}
-	} else if p.needForLoad(now, elapsed, self, v, ahead) {
-		d.Need = load
-		d.Why = "requests have queued"
-	} else if self.GetState() == Serving &&
-		p.last.Need >= settling &&
-		p.last.Need != load &&
-		(now.Before(p.settlingUntil) || p.queued > 0) {
-		d.Need = settling
-		d.Why = "its group's servers have only just returned"
-	} else if self.GetTrialDue() && !v.Rollout {
-		d.Need = trial
-		d.Why = "a trial start"
-	}
-	for _, other := range v.Spares {
-		if Overlap(self, other) &&
-			(other.GetNeed() != noNeed || other.GetHolds()) &&
-			(d.Rival == nil || compareClaims(other, d.Rival) > 0) {
-			d.Rival = other
-		}
-	}
-	claim := &pb.Spare{Need: d.Need, Holds: self.GetHolds(), NodeId: self.GetNodeId()}
-	if !mayStart || d.Rival != nil && compareClaims(d.Rival, claim) > 0 {
-		d.Need = noNeed
+
+	decision := p.ownNeed(now, elapsed, self, view)
+
+	// The spare gives up its need during a backoff, and for a rival with a better claim.
+	decision.Rival = bestRival(self, view.Spares)
+	claim := &pb.Spare{Need: decision.Need, Holds: self.GetHolds(), NodeId: self.GetNodeId()}
+	yields := decision.Rival != nil && compareClaims(decision.Rival, claim) > 0
+	if !mayStart || yields {
+		decision.Need = noNeed
 		p.loadUntil = time.Time{}
 		p.settlingUntil = time.Time{}
 	}
-	p.last = d
-	return d
+
+	p.last = decision
+	return decision
 }
 
-// compareClaims is positive if a has the better claim. At equal need, the GPU stays where it is.
-func compareClaims(a, b *pb.Spare) int {
-	return cmp.Or(cmp.Compare(a.GetNeed(), b.GetNeed()), compareBools(a.GetHolds(), b.GetHolds()),
-		cmp.Compare(b.GetNodeId(), a.GetNodeId()))
-}
+// ownNeed returns a decision with the spare's greatest need, without regard to rivals.
+func (p *Policy) ownNeed(now time.Time, elapsed time.Duration, self *pb.Spare, view View) Decision {
+	ahead := sparesAhead(self, view.Spares)
 
-func compareBools(a, b bool) int {
-	value := map[bool]int{true: 1}
-	return value[a] - value[b]
-}
-
-// engaged reports whether a spare serves its group, or is on its way there.
-func engaged(s *pb.Spare) bool { return s.GetNeed() > trial }
-
-// sparesAhead returns the group's spares that come before self, in order. All of them compute the
-// same order.
-func sparesAhead(self *pb.Spare, all []*pb.Spare) (ahead []*pb.Spare) {
-	order := func(a, b *pb.Spare) int {
-		return cmp.Or(
-			compareBools(b.GetState() == Serving, a.GetState() == Serving),
-			compareBools(engaged(b), engaged(a)),
-			compareBools(a.GetLastStartMs() == 0, b.GetLastStartMs() == 0),
-			cmp.Compare(a.GetRivalNeed(), b.GetRivalNeed()),
-			cmp.Compare(a.GetLastStartMs(), b.GetLastStartMs()),
-			cmp.Compare(a.GetNodeId(), b.GetNodeId()))
+	// A loss comes first, and explains any queue that there is.
+	decision := decideForLoss(self, view.Servers, ahead)
+	if decision.Need != noNeed {
+		p.queuedFor = 0
+		p.loadUntil = time.Time{}
+		if self.GetState() == Serving {
+			p.settlingUntil = now.Add(settleTime)
+		}
+		return decision
 	}
-	for _, s := range all {
-		if s.GetGroup() == self.GetGroup() && s.GetFailure() == "" && order(s, self) < 0 {
-			ahead = append(ahead, s)
+
+	p.trackLoad(now, elapsed, self, view, ahead)
+	switch {
+	case now.Before(p.loadUntil):
+		decision.Need = load
+		decision.Why = "requests have queued"
+	case p.isSettling(now, self):
+		decision.Need = settling
+		decision.Why = "its group's servers have only just returned"
+	case self.GetTrialDue() && !view.Rollout:
+		decision.Need = trial
+		decision.Why = "a trial start"
+	}
+	return decision
+}
+
+// isSettling reports whether a spare that serves because of a loss stays although that is over. It
+// stays for settleTime, and beyond that while requests have recently queued.
+func (p *Policy) isSettling(now time.Time, self *pb.Spare) bool {
+	servesForLoss := self.GetState() == Serving && p.last.Need >= settling && p.last.Need != load
+	return servesForLoss && (now.Before(p.settlingUntil) || p.queuedFor > 0)
+}
+
+// bestRival returns the spare with the best claim among those that need or hold one of self's GPUs,
+// or nil.
+func bestRival(self *pb.Spare, others []*pb.Spare) *pb.Spare {
+	var best *pb.Spare
+	for _, other := range others {
+		hasClaim := other.GetNeed() != noNeed || other.GetHolds()
+		if !hasClaim || !Overlap(self, other) {
+			continue
+		}
+		if best == nil || compareClaims(other, best) > 0 {
+			best = other
 		}
 	}
-	slices.SortFunc(ahead, order)
+	return best
+}
+
+// compareClaims is positive if a has the better claim. At equal need, the GPU stays where it is. If
+// neither holds it, the lower node ID wins.
+func compareClaims(a, b *pb.Spare) int {
+	return cmp.Or(
+		cmp.Compare(a.GetNeed(), b.GetNeed()),
+		compareBools(a.GetHolds(), b.GetHolds()),
+		cmp.Compare(b.GetNodeId(), a.GetNodeId()),
+	)
+}
+
+// compareBools orders false before true.
+func compareBools(a, b bool) int {
+	switch {
+	case a == b:
+		return 0
+	case a:
+		return 1
+	}
+	return -1
+}
+
+// sparesAhead returns the group's spares that are to be used before self, in that order. It leaves
+// out those whose last start has failed.
+func sparesAhead(self *pb.Spare, others []*pb.Spare) []*pb.Spare {
+	var ahead []*pb.Spare
+	for _, other := range others {
+		usable := other.GetGroup() == self.GetGroup() && other.GetFailure() == ""
+		if usable && compareOrderOfUse(other, self) < 0 {
+			ahead = append(ahead, other)
+		}
+	}
+	slices.SortFunc(ahead, compareOrderOfUse)
 	return ahead
 }
 
-// comes reports whether another spare can answer a need.
-func comes(s *pb.Spare, need pb.SpareNeed) bool { return engaged(s) || s.GetRivalNeed() < need }
-
-// needForLoss returns what is left of the group's losses once the spares ahead have answered them.
-func needForLoss(self *pb.Spare, servers []Server, ahead []*pb.Spare) (need pb.SpareNeed, why, awaited string) {
-	ownStart := time.Duration(self.GetLastStartMs()) * time.Millisecond //nolint:gosec // a duration
-	patience, left := lastGrace, 0
-	if slices.ContainsFunc(servers, func(s Server) bool { return s.Down == 0 }) {
-		patience = grace
-	}
-	var lost []string
-	for _, s := range servers {
-		switch {
-		case s.Down == 0:
-			left++
-		case engaged(self) || self.GetState() == Leaving: // it stays until that server is well
-			lost = append(lost, s.Node)
-		case s.Down < patience:
-			left++
-		case s.Restarting && s.readySooner(ownStart):
-			left++
-			if patience == lastGrace {
-				awaited = s.Node
-			}
-		default:
-			lost = append(lost, s.Node)
-		}
-	}
-	missing := len(lost)
-	current := func() pb.SpareNeed {
-		if left == 0 {
-			return noServer
-		}
-		if missing > 0 {
-			return lostServer
-		}
-		return noNeed
-	}
-	for _, s := range ahead {
-		if need := current(); need != noNeed && comes(s, need) {
-			left++
-			missing--
-		}
-	}
-	need = current()
-	if len(lost) == 0 {
-		return need, "its group has no other server", awaited
-	}
-	return need, "it replaces " + lost[max(0, len(lost)-max(1, missing))], awaited
+// compareOrderOfUse is negative if a group uses spare a before spare b. All of its spares compute
+// the same order, so they agree without negotiating.
+func compareOrderOfUse(a, b *pb.Spare) int {
+	return cmp.Or(
+		compareBools(b.GetState() == Serving, a.GetState() == Serving), // first, one that serves
+		compareBools(engaged(b), engaged(a)),                           // or is about to
+		compareBools(a.GetLastStartMs() == 0, b.GetLastStartMs() == 0), // then one that is tested
+		cmp.Compare(a.GetRivalNeed(), b.GetRivalNeed()),                // whose GPUs are needed less
+		cmp.Compare(a.GetLastStartMs(), b.GetLastStartMs()),            // and that starts faster
+		cmp.Compare(a.GetNodeId(), b.GetNodeId()),
+	)
 }
 
-// readySooner reports whether a restart is on time, and would end before a spare's start or about
-// then.
-func (s Server) readySooner(spareStart time.Duration) bool {
-	usual := cmp.Or(s.LastStart, spareStart)
-	if usual == 0 { // a new fleet, where the spare's trial comes first
-		return true
-	}
-	return s.Down < usual+usual/2+2*startSlack && usual-s.Down < spareStart+spareStart/5+startSlack
+// engaged reports whether a spare serves its group, or is on its way there.
+func engaged(spare *pb.Spare) bool { return spare.GetNeed() > trial }
+
+// canMeet reports whether another spare can meet a need: it is engaged, or would win its GPUs.
+func canMeet(spare *pb.Spare, need pb.SpareNeed) bool {
+	return engaged(spare) || spare.GetRivalNeed() < need
 }
 
-// needForLoad reports whether the group is too busy for its servers and the spares ahead.
-func (p *Policy) needForLoad(now time.Time, elapsed time.Duration, self *pb.Spare, v View, ahead []*pb.Spare) bool {
-	others := len(v.Servers)
-	first := true
-	helpComes := false
-	for _, s := range ahead {
-		if s.GetState() == Serving {
-			others++
-		} else if comes(s, load) {
-			first = false
-			helpComes = helpComes || engaged(s)
-		}
-	}
-	//nolint:gosec // a duration
-	threshold := min(max(time.Duration(self.GetLastStartMs())*time.Millisecond, minQueued), maxQueued)
-	switch {
-	case helpComes:
-		p.queued = 0
-	case v.Queued:
-		p.queued = min(p.queued+elapsed, threshold)
-		serving := others
-		if self.GetState() == Serving {
-			serving++
-		}
-		p.seats = float64(v.Running) / float64(max(1, serving))
-	default:
-		p.queued = max(p.queued-elapsed, 0)
-	}
-	switch {
-	case now.Before(p.loadUntil):
-		quiet := now.Add(quietTime)
-		if quiet.After(p.loadUntil) && (v.Queued || p.seats > 0 && float64(v.Running) > p.seats*float64(others)) {
-			p.loadUntil = quiet
-		}
-	case first && p.queued == threshold:
-		p.loadUntil = now.Add(minStay)
-	}
-	return now.Before(p.loadUntil)
+// fromMillis converts a duration from the API.
+func fromMillis(millis uint64) time.Duration {
+	return time.Duration(millis) * time.Millisecond //nolint:gosec // a duration
 }

@@ -1,10 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package spare runs a model server on spare GPUs while its group needs it.
-//
-// Each spare is the instance of its own node, and decides for itself (Policy) from what the other
-// nodes report. Locks on the host keep the spares of one GPU apart, so a wrong or late decision
-// costs only time.
 package spare
 
 import (
@@ -19,17 +14,24 @@ import (
 // The values of pb.Spare.State. They are also in the reasons of instance records, which later
 // releases read.
 const (
-	// Untested has not completed a start. Testing has, and is in another trial.
-	Untested, Testing = "untested", "testing"
-	StandingBy        = "standing by"
+	// Untested has not completed a start.
+	Untested = "untested"
+	// Testing has completed one, and is in another trial.
+	Testing = "testing"
+	// StandingBy can start when it is needed.
+	StandingBy = "standing by"
 	// Unavailable cannot have its GPUs, because a group without another server has them.
 	Unavailable = "unavailable"
-	// Waiting is for its GPUs, or for another server that will be ready sooner.
-	Waiting  = "waiting"
+	// Waiting waits for its GPUs, or for another server that will be ready sooner.
+	Waiting = "waiting"
+	// Starting is getting ready to serve.
 	Starting = "starting"
-	Serving  = "serving"
-	Leaving  = "leaving"
-	Failed   = "failed"
+	// Serving takes requests.
+	Serving = "serving"
+	// Leaving drains its requests.
+	Leaving = "leaving"
+	// Failed means that its last start has failed.
+	Failed = "failed"
 )
 
 var states = []string{Untested, Testing, StandingBy, Unavailable, Waiting, Starting, Serving, Leaving, Failed}
@@ -44,23 +46,29 @@ const (
 // StepsBack reports whether the recorded reason of a switchover is ReasonStepsBack.
 func StepsBack(reason string) bool { return strings.HasSuffix(reason, ReasonStepsBack) }
 
-// Is reports whether an instance is a spare.
-func Is(in *pb.Instance) bool { return StateOf(in) != "" }
+// Describe returns the reason of a spare's instance. StateOf parses it.
+func Describe(spare *pb.Spare) string {
+	return instance.ReasonSpare + spare.GetGpus() + ": " + spare.GetState() + ": " + spare.GetReason()
+}
 
 // StateOf returns the state in the record of a spare, or "" for another instance.
-func StateOf(in *pb.Instance) string {
-	rest, ok := strings.CutPrefix(in.GetReason(), instance.ReasonSpare)
+func StateOf(record *pb.Instance) string {
+	description, ok := strings.CutPrefix(record.GetReason(), instance.ReasonSpare)
 	if !ok {
 		return ""
 	}
-	_, rest, _ = strings.Cut(rest, ": ")
-	state, _, _ := strings.Cut(rest, ": ")
+	// The description is "GPUs: state: reason".
+	_, afterGPUs, _ := strings.Cut(description, ": ")
+	state, _, _ := strings.Cut(afterGPUs, ": ")
 	return state
 }
 
+// Is reports whether an instance is a spare.
+func Is(record *pb.Instance) bool { return StateOf(record) != "" }
+
 // Rests reports whether an instance is a spare that does not serve.
-func Rests(in *pb.Instance) bool {
-	return Is(in) && in.GetState() == pb.InstanceState_INSTANCE_STATE_WARM
+func Rests(record *pb.Instance) bool {
+	return Is(record) && record.GetState() == pb.InstanceState_INSTANCE_STATE_WARM
 }
 
 // Covers reports whether a spare in this state can be counted on after a loss.
@@ -69,20 +77,21 @@ func Covers(state string) bool { return state != Untested && state != Unavailabl
 // Expects reports whether a spare in this state knows that its group is about to get a server.
 func Expects(state string) bool { return state == Waiting || state == Starting }
 
-// Describe returns the reason of a spare's instance.
-func Describe(s *pb.Spare) string {
-	return instance.ReasonSpare + s.GetGpus() + ": " + s.GetState() + ": " + s.GetReason()
-}
-
-// All returns the spares in a status.
-func All(st *pb.StatusResponse) (all []*pb.Spare) {
-	for _, standbys := range st.GetStandbys() {
-		all = append(all, standbys.GetSpares()...)
+// All returns the spares of all groups in a cluster's status.
+func All(status *pb.StatusResponse) []*pb.Spare {
+	var spares []*pb.Spare
+	for _, standbys := range status.GetStandbys() {
+		spares = append(spares, standbys.GetSpares()...)
 	}
-	return all
+	return spares
 }
 
 // Overlap reports whether two spares share a GPU.
 func Overlap(a, b *pb.Spare) bool {
-	return slices.ContainsFunc(a.GetLocks(), func(lock string) bool { return slices.Contains(b.GetLocks(), lock) })
+	for _, lock := range a.GetLocks() {
+		if slices.Contains(b.GetLocks(), lock) {
+			return true
+		}
+	}
+	return false
 }

@@ -1,0 +1,202 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package spare
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/hastate/hastate/instance"
+	"github.com/hastate/hastate/internal/base/clock"
+	"github.com/hastate/hastate/internal/base/input"
+	"github.com/hastate/hastate/internal/base/retry"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+// maxMoves is how many changes of its state a spare remembers.
+const maxMoves = 100
+
+// Status returns what the spare is doing, and why.
+func (c *Controller) Status() *pb.Spare {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return proto.CloneOf(c.published)
+}
+
+// Moves returns the latest changes of the spare's state, oldest first.
+func (c *Controller) Moves() []*pb.SpareMove {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return slices.Clone(c.moves)
+}
+
+// Watch implements instance.Instance. Only one call may run at a time.
+func (c *Controller) Watch(ctx context.Context, report func(instance.Status)) error {
+	defer func() {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.report = nil
+	}()
+	return c.Instance.Watch(ctx, func(status instance.Status) {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.status = status
+		c.report = report
+		c.reportInstance()
+		retry.Wake(c.statusArrived)
+	})
+}
+
+// serverStatus returns the latest status of the server itself.
+func (c *Controller) serverStatus() instance.Status {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.status
+}
+
+// reportInstance passes the server's status to the caller of Watch, with the spare's state as its
+// reason. It needs mu.
+func (c *Controller) reportInstance() {
+	status := c.status
+	reason := Describe(c.published)
+	if c.phase == serving || c.phase == draining {
+		if status.Reason != "" {
+			reason += "; " + status.Reason
+		}
+	} else {
+		// Outside of service, the server appears as a sleeping standby, whatever it is doing.
+		status = instance.Status{
+			State:   pb.InstanceState_INSTANCE_STATE_WARM,
+			Role:    pb.Role_ROLE_STANDBY,
+			Epoch:   status.Epoch,
+			Model:   status.Model,
+			Started: status.Started,
+		}
+	}
+	status.Reason = input.RecordText(reason)
+	if c.report != nil {
+		c.report(status)
+	}
+}
+
+// publish updates the status that others see, and reports it if its description has changed. It
+// needs mu.
+func (c *Controller) publish() {
+	before := c.published
+	c.published = c.currentStatus()
+	if Describe(before) == Describe(c.published) {
+		return
+	}
+	if c.published.GetState() != before.GetState() {
+		c.recordMove(c.published)
+	}
+	c.reportInstance()
+}
+
+// recordMove stores, counts and logs the change to a status with a new state. It needs mu.
+func (c *Controller) recordMove(status *pb.Spare) {
+	state := status.GetState()
+	move := &pb.SpareMove{
+		Group:  c.cfg.Group,
+		NodeId: c.cfg.NodeID,
+		UnixMs: time.Now().UnixMilli(),
+		State:  state,
+		Reason: status.GetReason(),
+	}
+	if len(c.moves) == maxMoves {
+		c.moves = c.moves[1:]
+	}
+	c.moves = append(c.moves, move)
+	c.moveCounts[state]++
+	c.cfg.Logger.Info("spare: "+state, "group", c.cfg.Group, "gpus", status.GetGpus(), "reason", status.GetReason())
+}
+
+// currentStatus builds the spare's status from the controller's state. It needs mu.
+func (c *Controller) currentStatus() *pb.Spare {
+	holds, runs := c.cfg.Process.Occupancy()
+	retryDue := c.failure != "" && c.backoffEnded()
+	status := &pb.Spare{
+		Group:     c.cfg.Group,
+		NodeId:    c.cfg.NodeID,
+		Need:      c.decision.Need,
+		RivalNeed: c.decision.Rival.GetNeed(),
+		Holds:     holds,
+		Asleep:    runs && !holds,
+		TrialDue:  c.trialDue || retryDue,
+		Failure:   c.failure,
+	}
+	status.Gpus, status.Locks = c.cfg.Process.GPUs()
+	if took, _ := c.lastStart(runs); took > 0 {
+		status.LastStartMs = max(1, clock.Millis(took)) // 0 would mean that it has never started
+	}
+	status.State, status.Reason = c.stateAndReason(runs)
+	return status
+}
+
+// lastStart returns how long the kind of start took that the server would need next, or 0, and the
+// name of that kind. runs says whether its process runs. It needs mu.
+func (c *Controller) lastStart(runs bool) (took time.Duration, kind string) {
+	if runs && c.wakeUp > 0 {
+		return c.wakeUp, "wake-up"
+	}
+	return c.coldStart, "start"
+}
+
+// stateAndReason returns the spare's state, and its explanation for an operator. runs says whether
+// the server's process runs. It needs mu.
+func (c *Controller) stateAndReason(runs bool) (state, reason string) {
+	decision := c.decision
+	rival := decision.Rival
+	rivalHasGPU := "group " + rival.GetGroup() + " has the GPU"
+	took, kind := c.lastStart(runs)
+
+	switch {
+	// The server has requests.
+	case c.phase == serving:
+		return Serving, decision.Why
+	case c.phase == draining && !runs:
+		return Leaving, "its model server has exited"
+	case c.phase == draining && rival != nil:
+		return Leaving, "group " + rival.GetGroup() + " needs the GPU"
+	case c.phase == draining:
+		return Leaving, "it is no longer needed"
+
+	// A failure shows until a start succeeds.
+	case c.failure != "":
+		return Failed, c.failure
+
+	// The group is about to get a server.
+	case decision.Need > trial && c.phase == starting:
+		return Starting, decision.Why
+	case decision.Need > trial:
+		return Waiting, decision.Why + ", as soon as the GPU is free"
+	case decision.Awaited != "":
+		return Waiting, decision.Awaited + " is starting, and should be ready sooner"
+
+	// The spare is in reserve.
+	case rival.GetNeed() == noServer:
+		return Unavailable, rivalHasGPU + ", and no other server"
+	case took == 0:
+		return Untested, "it counts once its first start has succeeded"
+	case decision.Need == trial:
+		return Testing, decision.Why
+	}
+
+	reason = fmt.Sprintf("its last %s took %v", kind, roundForDisplay(took))
+	if engaged(rival) {
+		reason += "; " + rivalHasGPU + ", but would yield"
+	}
+	return StandingBy, reason
+}
+
+// roundForDisplay rounds to tenths of a second, or to milliseconds if that would give 0.
+func roundForDisplay(took time.Duration) time.Duration {
+	if rounded := took.Round(100 * time.Millisecond); rounded != 0 {
+		return rounded
+	}
+	return took.Round(time.Millisecond)
+}
