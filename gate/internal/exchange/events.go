@@ -56,63 +56,95 @@ type Event struct {
 	Successors []string
 	// CanContinue replaces Successors for a balanced request. It reports whether some server can
 	// continue a stream of that version.
-	CanContinue func(x *Exchange, version string) bool
-	// SurvivesDemotion is the local server's. DryRun returns the action without applying it.
-	SurvivesDemotion, DryRun bool
+	CanContinue func(request *Exchange, version string) bool
+	// SurvivesDemotion is set if the local server keeps working on its requests when it is demoted.
+	SurvivesDemotion bool
+	// DryRun makes Apply return the action without applying it.
+	DryRun bool
 }
 
-// State returns what is known about an attempt without its Owner.
-func (e Event) State(a *Attempt) attempts.State {
+// State returns what is known about an attempt without asking its Owner, which adds the rest.
+func (e Event) State(attempt *Attempt) attempts.State {
 	return attempts.State{
-		Kind: a.Kind(), MayDetach: a.Request.MayDetach, SurvivesDemotion: e.SurvivesDemotion,
-		Alternative: e.Alternative != nil && e.Alternative(a.Request) || len(e.Successors) > 0 || e.CanContinue != nil,
+		Kind:             attempt.Kind(),
+		MayDetach:        attempt.Request.MayDetach,
+		SurvivesDemotion: e.SurvivesDemotion,
+		Alternative:      e.hasAlternative(attempt.Request),
 	}
 }
 
-// Apply decides about an attempt, and detaches or cancels it. If the response cannot outlive the
-// attempt, the request is canceled too, because it may be blocked on its client. The watcher starts
-// a race itself.
-func (e Event) Apply(a *Attempt, state attempts.State, endsResponse bool) (_ attempts.Action, canceled bool) {
-	if !a.Active() {
+// hasAlternative reports whether the event knows of another server that might take a request.
+func (e Event) hasAlternative(request *Exchange) bool {
+	if e.Alternative != nil && e.Alternative(request) {
+		return true
+	}
+	return len(e.Successors) > 0 || e.CanContinue != nil
+}
+
+// Apply decides what the event means for an attempt, and detaches or cancels the attempt. It does
+// not start a race, which is left to the watcher.
+//
+// endsResponse is set if the response cannot outlive the attempt. The request is then canceled with
+// the attempt, because it may be blocked on its client.
+func (e Event) Apply(attempt *Attempt, state attempts.State, endsResponse bool) (_ attempts.Action, canceled bool) {
+	if !attempt.Active() {
 		return attempts.Keep, false
 	}
 	action := attempts.Decide(e.Event, state)
-	canceled = !e.DryRun && (action == attempts.Move || action == attempts.Cut)
-	if cause := Causes[e.Event]; canceled && a.Cancel(cause) && endsResponse {
-		a.Request.Cancel(cause)
-	} else if action == attempts.Detach && !e.DryRun {
-		a.Request.Config.Attempts.Detach(a)
+	if e.DryRun {
+		return action, false
 	}
-	return action, canceled
+
+	switch action {
+	case attempts.Move, attempts.Cut:
+		cause := Causes[e.Event]
+		wasRunning := attempt.Cancel(cause)
+		if wasRunning && endsResponse {
+			attempt.Request.Cancel(cause)
+		}
+		return action, true
+	case attempts.Detach:
+		attempt.Request.Config.Attempts.Detach(attempt)
+	}
+	return action, false
 }
 
-// Actions counts attempts by what an event did with them.
+// Actions counts attempts by what an event did with them. The index is an attempts.Action.
 type Actions [attempts.Cut + 1]int
 
 // Canceled counts the attempts that were moved or cut.
-func (c Actions) Canceled() int { return c[attempts.Move] + c[attempts.Cut] }
+func (a Actions) Canceled() int { return a[attempts.Move] + a[attempts.Cut] }
 
 // Movable counts the attempts that have moved, or can in a moment.
-func (c Actions) Movable() int { return c[attempts.Move] + c[attempts.Postpone] }
+func (a Actions) Movable() int { return a[attempts.Move] + a[attempts.Postpone] }
 
 // Raise applies an event to all attempts at a server. It does not wait for them to end.
-func (t *Table) Raise(server attempts.Server, e Event) (counts Actions) {
-	for _, a := range t.At(server) {
-		counts[a.Request.Owner.Handle(a, e)]++
+func (t *Table) Raise(server attempts.Server, event Event) Actions {
+	var counts Actions
+	for _, attempt := range t.At(server) {
+		action := attempt.Request.Owner.Handle(attempt, event)
+		counts[action]++
 	}
 	return counts
 }
 
-// DrainEvent returns the event for an action of protocol.HeaderDrain. Any ready standby may be the
-// next primary.
+// DrainEvent returns the event for a draining primary's request. action is a value of
+// protocol.HeaderDrain. Any action but the two that move streams only counts them.
 func (c *Config) DrainEvent(group, action string) Event {
-	e := Event{Event: attempts.Draining, DryRun: action != protocol.DrainMove && action != protocol.DrainMoveAtRisk}
-	if action == protocol.DrainMoveAtRisk {
-		e.Event = attempts.DrainingSlowly
+	event := Event{Event: attempts.Draining}
+	switch action {
+	case protocol.DrainMove:
+		// Every stream that can move does so.
+	case protocol.DrainMoveAtRisk:
+		event.Event = attempts.DrainingSlowly
+	default:
+		event.DryRun = true
 	}
+
+	// Any ready standby may be the next primary.
 	for _, node := range c.Cluster.Standbys(group) {
-		e.Successors = append(e.Successors, c.Cluster.Model(group, node))
+		event.Successors = append(event.Successors, c.Cluster.Model(group, node))
 	}
-	e.Successors = slices.Compact(e.Successors)
-	return e
+	event.Successors = slices.Compact(event.Successors)
+	return event
 }

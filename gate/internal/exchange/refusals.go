@@ -13,75 +13,82 @@ import (
 	"github.com/hastate/hastate/gate/internal/upstream"
 )
 
-// Reject counts a refusal and makes it final.
-func (x *Exchange) Reject(reason string, f *protocol.Failure) *protocol.Failure {
-	x.Config.Rejections.WithLabelValues(x.Label(), reason).Inc()
-	f.Final = true
-	return f
+// Reject counts a refusal under the metric label reason, and returns its failure, marked as final.
+func (e *Exchange) Reject(reason string, failure *protocol.Failure) *protocol.Failure {
+	e.Config.Rejections.WithLabelValues(e.Label(), reason).Inc()
+	failure.Final = true
+	return failure
 }
 
 // TooLarge refuses a body that exceeds MaxBody.
-func (x *Exchange) TooLarge() *protocol.Failure {
-	return x.Reject("body", &protocol.Failure{
+func (e *Exchange) TooLarge() *protocol.Failure {
+	return e.Reject("body", &protocol.Failure{
 		Status: http.StatusRequestEntityTooLarge,
-		Reason: fmt.Sprintf("the request body exceeds the limit of %d bytes", x.MaxBody),
+		Reason: fmt.Sprintf("the request body exceeds the limit of %d bytes", e.MaxBody),
 	})
 }
 
 // Unauthorized refuses a request without a valid key.
-func (x *Exchange) Unauthorized() *protocol.Failure {
-	return x.Reject("key", &protocol.Failure{
+func (e *Exchange) Unauthorized() *protocol.Failure {
+	return e.Reject("key", &protocol.Failure{
 		Status: http.StatusUnauthorized,
 		Reason: "the API key is missing or invalid",
 	})
 }
 
-// CheckServerKey keeps a client without the server's key from the routes on which vLLM checks none.
-// It asks the server of an attempt, which may have several keys, on a route that is guarded.
-func (x *Exchange) CheckServerKey(req *http.Request, channel func(*http.Request) upstream.Channel) *protocol.Failure {
-	if !x.Protect || x.KeyName != "" || !inference.Unguarded(req.Method, req.URL.Path) {
+// CheckServerKey refuses a client without the model server's API key on the endpoints where vLLM
+// checks none. The server may have several keys, so the gate lets it judge: it requests an endpoint
+// that the server does guard. channel returns the channel to the server of the attempt req.
+func (e *Exchange) CheckServerKey(req *http.Request, channel func(*http.Request) upstream.Channel) *protocol.Failure {
+	hasGateKey := e.KeyName != ""
+	if !e.Protect || hasGateKey || !inference.Unguarded(req.Method, req.URL.Path) {
 		return nil
 	}
 	status, _, err := channel(req).Do(req.Context(), upstream.RenderTimeout, http.MethodGet, "/v1/models", nil)
-	switch {
-	case err != nil:
+	if err != nil {
 		return protocol.UnavailableIf(true, "cannot check the API key: "+err.Error())
-	case status == http.StatusUnauthorized:
-		return x.Unauthorized()
+	}
+	if status == http.StatusUnauthorized {
+		return e.Unauthorized()
 	}
 	return nil
 }
 
-// CheckCrashes refuses a request that has crashed three servers. Otherwise it identifies the
-// request in toGate, unless that is nil.
-func (x *Exchange) CheckCrashes(toGate http.Header) *protocol.Failure {
-	if x.Digest == "" {
+// CheckCrashes refuses a request that has crashed three servers. Otherwise it adds the request's
+// digest to toGate, the headers of an attempt at another gate. toGate is nil for a local attempt.
+func (e *Exchange) CheckCrashes(toGate http.Header) *protocol.Failure {
+	if e.Digest == "" {
 		return nil
 	}
-	switch r := x.Config.Suspects.Get(x.Digest, time.Now()); {
-	case r.Refused && x.Trusted():
-		return protocol.Refuse(protocol.RefusedSuspect+r.Encode(time.Now()), "the request has crashed model servers")
-	case r.Refused:
-		return x.Reject("crash", &protocol.Failure{
-			Status: http.StatusBadRequest,
-			Code:   "request_crashes_server",
-			Reason: fmt.Sprintf(
-				"this request has crashed the model server three times, and is refused for another %v: "+
-					"change it, or have the operator check the server's logs",
-				time.Until(r.Expires).Round(time.Second)),
-		})
-	case toGate != nil:
-		toGate.Set(protocol.HeaderDigest, x.Digest+";"+strconv.Itoa(int(r.Level())))
+	record := e.Config.Suspects.Get(e.Digest, time.Now())
+	if !record.Refused {
+		if toGate != nil {
+			toGate.Set(protocol.HeaderDigest, e.Digest+";"+strconv.Itoa(int(record.Level())))
+		}
+		return nil
 	}
-	return nil
+
+	// Another member's gate gets the record, so that it can refuse the client itself.
+	if e.Trusted() {
+		refusal := protocol.RefusedSuspect + record.Encode(time.Now())
+		return protocol.Refuse(refusal, "the request has crashed model servers")
+	}
+	return e.Reject("crash", &protocol.Failure{
+		Status: http.StatusBadRequest,
+		Code:   "request_crashes_server",
+		Reason: fmt.Sprintf(
+			"this request has crashed the model server three times, and is refused for another %v: "+
+				"change it, or have the operator check the server's logs",
+			time.Until(record.Expires).Round(time.Second)),
+	})
 }
 
-// MaxKept is how full the gate's buffer may get with the request's body. On a route with client
-// limits, half of it is reserved for clients with few requests in progress.
-func (x *Exchange) MaxKept() int64 {
-	const few = 16
-	if x.Client != nil && x.Client.Running() > few {
-		return x.Config.Limits.KeptBytes / 2
+// MaxKept returns how full the gate's buffer may get with the request's body. On a route with
+// client limits, half of the buffer is reserved for clients with few requests in progress.
+func (e *Exchange) MaxKept() int64 {
+	const fewRequests = 16
+	if e.Client != nil && e.Client.Running() > fewRequests {
+		return e.Config.Limits.KeptBytes / 2
 	}
-	return x.Config.Limits.KeptBytes
+	return e.Config.Limits.KeptBytes
 }

@@ -9,6 +9,7 @@ import (
 	"net/netip"
 	"sync"
 
+	"github.com/hastate/hastate/gate/internal/buffer"
 	"github.com/hastate/hastate/gate/internal/clientlimit"
 	"github.com/hastate/hastate/internal/primary/traffic"
 )
@@ -21,36 +22,56 @@ type Sample struct {
 	client netip.Addr
 	// readOnly is set if the request changes no state, so that it should succeed if it did before.
 	readOnly bool
+	// ReadCloser is the unread part of the request body, which Read adds to the hash.
 	io.ReadCloser
+
 	// mu guards hash: the transport may still be reading the body when the response ends.
-	mu   sync.Mutex
+	mu sync.Mutex
+	// hash is the fingerprint of the request so far.
 	hash maphash.Hash
 }
 
-// BeginSample starts to hash a request that may reach a local server.
-func (x *Exchange) BeginSample(server *traffic.Server, r *http.Request) {
-	s := &Sample{
+// BeginSample sets e.Sample for a request that may reach a local server, and starts to compute the
+// request's fingerprint.
+func (e *Exchange) BeginSample(server *traffic.Server, req *http.Request) {
+	sample := &Sample{
 		server:   server,
-		client:   clientlimit.Address(r, x.Config.TrustedProxies, x.Trusted()),
-		readOnly: x.Info.RunsModel || r.Method == http.MethodGet,
+		client:   clientlimit.Address(req, e.Config.TrustedProxies, e.Trusted()),
+		readOnly: e.Info.RunsModel || req.Method == http.MethodGet,
 	}
-	s.hash.SetSeed(fingerprintSeed)
-	h := r.Header
-	maphash.WriteComparable(&s.hash, [...]string{
-		r.Method, x.Info.ServerPath, r.URL.RawQuery, h.Get("Content-Type"), h.Get("Content-Encoding"), h.Get("Accept"),
-		h.Get("Authorization"), h.Get("Cookie"),
+	sample.hash.SetSeed(fingerprintSeed)
+	maphash.WriteComparable(&sample.hash, [...]string{
+		req.Method,
+		e.Info.ServerPath,
+		req.URL.RawQuery,
+		req.Header.Get("Content-Type"),
+		req.Header.Get("Content-Encoding"),
+		req.Header.Get("Accept"),
+		req.Header.Get("Authorization"),
+		req.Header.Get("Cookie"),
 	})
-	if b := x.Body; s.readOnly && b != nil { // the checks have read some or all of it
-		_, _ = s.hash.Write(b.Kept) // it never fails
-		s.ReadCloser = io.NopCloser(b.Source)
-		b.Source = s
-	} else if s.readOnly && r.ContentLength != 0 && r.Body != nil {
-		s.ReadCloser = r.Body
-		r.Body = s
+	if sample.readOnly {
+		sample.hashBody(e.Body, req)
 	}
-	x.Sample = s
+	e.Sample = sample
 }
 
+// hashBody makes the request body pass through the sample. buffered is nil unless the checks have
+// read some or all of the body.
+func (s *Sample) hashBody(buffered *buffer.Body, req *http.Request) {
+	if buffered != nil {
+		_, _ = s.hash.Write(buffered.Kept) // it never fails
+		s.ReadCloser = io.NopCloser(buffered.Source)
+		buffered.Source = s
+		return
+	}
+	if req.ContentLength != 0 && req.Body != nil {
+		s.ReadCloser = req.Body
+		req.Body = s
+	}
+}
+
+// Read reads from the request body, and adds the bytes to the fingerprint.
 func (s *Sample) Read(p []byte) (int, error) {
 	n, err := s.ReadCloser.Read(p)
 	s.mu.Lock()
@@ -59,16 +80,16 @@ func (s *Sample) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// Record notes how an attempt ended. s may be nil.
+// Record adds the result of an attempt to the local server's traffic. s may be nil.
 func (s *Sample) Record(epoch uint64, failed bool) {
 	if s == nil {
 		return
 	}
-	a := traffic.Attempt{Epoch: epoch, Client: s.client, Failed: failed}
+	attempt := traffic.Attempt{Epoch: epoch, Client: s.client, Failed: failed}
 	if s.readOnly {
 		s.mu.Lock()
-		a.Fingerprint = s.hash.Sum64()
+		attempt.Fingerprint = s.hash.Sum64()
 		s.mu.Unlock()
 	}
-	s.server.Record(a)
+	s.server.Record(attempt)
 }

@@ -22,39 +22,48 @@ import (
 type Spans struct {
 	tracer trace.Tracer
 	// ctx has the span of the request.
-	ctx context.Context
+	ctx     context.Context
+	request trace.Span
 	// attempt is nil between attempts.
-	request, attempt trace.Span
+	attempt trace.Span
 }
 
 // The attributes that no convention of OpenTelemetry names.
 const (
-	attrGroup, attrNode, attrEpoch = "hastate.group", "hastate.node", "hastate.epoch"
+	attrGroup = "hastate.group"
+	attrNode  = "hastate.node"
+	attrEpoch = "hastate.epoch"
 	// attrOutcome is a value of protocol.HeaderOutcome, or "answered".
-	attrOutcome, attrReason = "hastate.outcome", "hastate.reason"
+	attrOutcome = "hastate.outcome"
+	attrReason  = "hastate.reason"
 	// attrHeld is in seconds.
-	attrHeld, attrRetries = "hastate.held", "hastate.retries"
+	attrHeld    = "hastate.held"
+	attrRetries = "hastate.retries"
 )
 
-// BeginSpans starts the span of a request. It returns nil if tracer is nil.
-func BeginSpans(tracer trace.Tracer, r *http.Request, group string) *Spans {
+// BeginSpans starts the span of a request, below the span that its client's headers name. It
+// returns nil if tracer is nil.
+func BeginSpans(tracer trace.Tracer, req *http.Request, group string) *Spans {
 	if tracer == nil {
 		return nil
 	}
-	s := &Spans{tracer: tracer}
-	client := propagation.TraceContext{}.Extract(r.Context(), propagation.HeaderCarrier(r.Header))
-	s.ctx, s.request = tracer.Start(client, spanName(r.Method), trace.WithSpanKind(trace.SpanKindServer))
-	if s.request.IsRecording() { // the query is left out, because it may hold secrets
-		s.request.SetAttributes(
-			attribute.String("http.request.method", r.Method), attribute.String("url.path", r.URL.Path),
-			attribute.String("server.address", r.Host),
-			attribute.String("client.address", routing.HostOf(r.RemoteAddr)), attribute.String(attrGroup, group),
+	parent := propagation.TraceContext{}.Extract(req.Context(), propagation.HeaderCarrier(req.Header))
+	ctx, span := tracer.Start(parent, spanName(req.Method), trace.WithSpanKind(trace.SpanKindServer))
+	if span.IsRecording() {
+		// The query is left out, because it may hold secrets.
+		span.SetAttributes(
+			attribute.String("http.request.method", req.Method),
+			attribute.String("url.path", req.URL.Path),
+			attribute.String("server.address", req.Host),
+			attribute.String("client.address", routing.HostOf(req.RemoteAddr)),
+			attribute.String(attrGroup, group),
 		)
 	}
-	return s
+	return &Spans{tracer: tracer, ctx: ctx, request: span}
 }
 
-// spanName is the method. Clients cannot make up new names.
+// spanName returns a standard method as it is, and "HTTP" for any other, so that clients cannot
+// make up span names.
 func spanName(method string) string {
 	switch method {
 	case http.MethodGet, http.MethodHead, http.MethodPost, http.MethodPut, http.MethodPatch, http.MethodDelete,
@@ -77,26 +86,32 @@ func (s *Spans) BeginAttempt(node string, epoch uint64, req *http.Request) {
 			s.attempt.SetAttributes(attribute.String(attrEpoch, strconv.FormatUint(epoch, 10)))
 		}
 	}
-	req.Header.Del("Tracestate") // it belongs to the parent that is replaced
+
+	// The attempt becomes the parent in the headers, so the client's trace state no longer applies.
+	req.Header.Del("Tracestate")
 	propagation.TraceContext{}.Inject(ctx, propagation.HeaderCarrier(req.Header))
 }
 
+// answered records in the span of the current attempt that its response has begun.
 func (s *Spans) answered(res *http.Response, epoch uint64) {
 	if s == nil || !s.attempt.IsRecording() {
 		return
 	}
 	s.attempt.AddEvent("the answer begins")
-	s.attempt.SetAttributes(attribute.String(attrOutcome, "answered"),
-		attribute.Int("http.response.status_code", res.StatusCode))
+	s.attempt.SetAttributes(
+		attribute.String(attrOutcome, "answered"),
+		attribute.Int("http.response.status_code", res.StatusCode),
+	)
 	if epoch != 0 {
 		s.request.SetAttributes(attribute.String(attrEpoch, strconv.FormatUint(epoch, 10)))
 	}
 }
 
-func (s *Spans) failed(f *protocol.Failure) {
+// failed marks the span of the current attempt as failed.
+func (s *Spans) failed(failure *protocol.Failure) {
 	if s != nil && s.attempt != nil {
-		s.attempt.SetAttributes(attribute.String(attrOutcome, f.Outcome()))
-		s.attempt.SetStatus(codes.Error, f.Reason)
+		s.attempt.SetAttributes(attribute.String(attrOutcome, failure.Outcome()))
+		s.attempt.SetStatus(codes.Error, failure.Reason)
 	}
 }
 
@@ -111,35 +126,35 @@ func (s *Spans) EndAttempt() {
 // Hold starts the span of a wait for a primary. The caller ends it.
 func (s *Spans) Hold(why *protocol.Failure) trace.Span {
 	if s == nil {
-		return trace.SpanFromContext(context.Background()) // it does nothing
+		return trace.SpanFromContext(context.Background()) // a span that records nothing
 	}
 	_, span := s.tracer.Start(s.ctx, "wait for a primary")
 	span.SetAttributes(attribute.String(attrReason, why.Reason))
 	return span
 }
 
-// End ends the span of the request.
-func (s *Spans) End(r *Result, o Outcome) {
+// End records the result in the span of the request, and ends that span.
+func (s *Spans) End(result *Result, outcome Outcome) {
 	if s == nil {
 		return
 	}
 	defer s.request.End()
 	s.request.SetAttributes(
-		attribute.Int("http.response.status_code", o.Code),
-		attribute.Float64(attrHeld, r.Held.Seconds()),
-		attribute.Int(attrRetries, r.Retries),
+		attribute.Int("http.response.status_code", outcome.Code),
+		attribute.Float64(attrHeld, result.Held.Seconds()),
+		attribute.Int(attrRetries, result.Retries),
 	)
-	if r.Node != "" {
-		s.request.SetAttributes(attribute.String(attrNode, r.Node))
+	if result.Node != "" {
+		s.request.SetAttributes(attribute.String(attrNode, result.Node))
 	}
-	if o.Broken() {
+	if outcome.Broken() {
 		s.request.SetStatus(codes.Error, "response aborted")
-	} else if o.Code >= http.StatusInternalServerError {
+	} else if outcome.Code >= http.StatusInternalServerError {
 		s.request.SetStatus(codes.Error, "")
 	}
 }
 
-// TraceID returns "" unless the request is sampled.
+// TraceID returns the ID of the request's trace, or "" if the request is not sampled.
 func (s *Spans) TraceID() string {
 	if s == nil || !s.request.SpanContext().IsSampled() {
 		return ""

@@ -1,0 +1,139 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package exchange
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"io"
+	"net/http"
+	"strconv"
+	"strings"
+	"time"
+
+	"google.golang.org/grpc/codes"
+
+	"github.com/hastate/hastate/gate/internal/attempts"
+	"github.com/hastate/hastate/gate/internal/protocol"
+	"github.com/hastate/hastate/gate/internal/upstream"
+)
+
+// CheckStatus returns a failure for a response whose status cannot be passed on, and closes its
+// body. The only valid status below 200 is a protocol switch that the request has asked for.
+func CheckStatus(req *http.Request, res *http.Response) *protocol.Failure {
+	if res.StatusCode >= http.StatusOK {
+		return nil
+	}
+	if res.StatusCode == http.StatusSwitchingProtocols && req.Header.Get("Upgrade") != "" {
+		return nil
+	}
+	_ = res.Body.Close()
+	return upstream.Failure(errors.New("invalid status or unrequested protocol switch"))
+}
+
+// Accept prepares the response of an attempt at a node for the client, and records it in the
+// Result. ctx is the attempt's.
+func (e *Exchange) Accept(ctx context.Context, attempt *Attempt, node string, res *http.Response) {
+	// A client that saw a successful response before 100 Continue would never send its body.
+	successful := res.StatusCode < http.StatusMultipleChoices
+	e.Upload.Resolve(successful)
+
+	if e.GRPC {
+		// HTTP/2 does not notice a cancellation while it waits for more of the request, and neither
+		// does Close.
+		body := res.Body
+		context.AfterFunc(ctx, func() { _ = body.Close() })
+		res.Body = &endingBody{ReadCloser: body, attempt: attempt}
+	}
+
+	e.Result.Node = node
+	e.Result.Status = res.StatusCode
+	e.Result.Fallback = ""
+	e.Spans.answered(res, attempt.Epoch)
+
+	// Replace the headers that gates use among themselves with those for the client.
+	protocol.DropGateHeaders(res.Header)
+	protocol.DropGateHeaders(res.Trailer)
+	if attempt.Epoch != 0 {
+		res.Header.Set(protocol.HeaderEpoch, strconv.FormatUint(attempt.Epoch, 10))
+	} else if attempt.Kind() == attempts.Balanced {
+		res.Header.Set(protocol.HeaderServer, node)
+	}
+
+	// The watcher needs to know when another gate, or the local server of a pool, sends nothing.
+	remote := attempt.Server.Node != ""
+	if remote || attempt.Kind() == attempts.Balanced {
+		SetReader(res, &watchedReader{Reader: res.Body, attempt: attempt})
+	}
+}
+
+// SetReader makes a response's body read from reader. The body of a WebSocket stays writable.
+func SetReader(res *http.Response, reader io.Reader) {
+	if socket, ok := res.Body.(io.WriteCloser); ok {
+		res.Body = struct {
+			io.Reader
+			io.WriteCloser
+		}{reader, socket}
+		return
+	}
+	res.Body = struct {
+		io.Reader
+		io.Closer
+	}{reader, res.Body}
+}
+
+// endingBody is a response body that ends its attempt when it is closed.
+type endingBody struct {
+	io.ReadCloser
+	attempt *Attempt
+}
+
+func (b *endingBody) Close() error {
+	b.attempt.End()
+	return b.ReadCloser.Close()
+}
+
+// watchedReader marks its attempt as waiting for the server during each read.
+type watchedReader struct {
+	io.Reader
+	attempt *Attempt
+}
+
+func (w *watchedReader) Read(p []byte) (int, error) {
+	w.attempt.BeginWait(time.Now())
+	defer w.attempt.EndWait()
+	return w.Reader.Read(p)
+}
+
+// IsJSON reports whether a response is a JSON document.
+func IsJSON(res *http.Response) bool {
+	return strings.HasPrefix(res.Header.Get("Content-Type"), "application/json")
+}
+
+// GRPCStatus returns the status in a response's headers or trailers, or "".
+func GRPCStatus(header http.Header) string {
+	return cmp.Or(header.Get("Grpc-Status"), header.Get(http.TrailerPrefix+"Grpc-Status"))
+}
+
+// httpStatusOf maps gRPC status codes to HTTP, as google/rpc/code.proto does.
+var httpStatusOf = [...]int{200, 499, 500, 400, 504, 404, 409, 403, 429, 400, 409, 400, 501, 500, 503, 500, 401}
+
+// Code returns the HTTP status for metrics, traces and the access log. gRPC reports failures under
+// status 200, so its own status is translated.
+func (e *Exchange) Code(status int, header http.Header) int {
+	grpcStatus := GRPCStatus(header)
+	if status != http.StatusOK || grpcStatus == "" {
+		return status
+	}
+	code, err := strconv.ParseUint(grpcStatus, 10, 32)
+	if err != nil || code >= uint64(len(httpStatusOf)) {
+		return http.StatusInternalServerError
+	}
+
+	// If no server has responded, Aborted is the gate's own report that the server was lost.
+	if e.Result.Status == 0 && codes.Code(code) == codes.Aborted {
+		return http.StatusBadGateway
+	}
+	return httpStatusOf[code]
+}

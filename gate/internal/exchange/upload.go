@@ -1,0 +1,65 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package exchange
+
+import (
+	"net/http"
+	"sync"
+
+	"github.com/hastate/hastate/gate/internal/buffer"
+	"github.com/hastate/hastate/gate/internal/downstream"
+)
+
+// Upload is the state of the client's side of a request body.
+type Upload struct {
+	// Conn is nil unless the request came over HTTP/1 through the gate's listener.
+	Conn *downstream.Conn
+	// HasBody is set if the request has a body and came over HTTP/1.
+	HasBody bool
+	// Expects is set if the client waits for 100 Continue.
+	Expects bool
+	// Continue sends 100 Continue. It may be nil.
+	Continue func()
+	resolved sync.Once
+}
+
+// Resolve decides whether a client that waits for 100 Continue is asked for its body. Only the
+// first call has an effect.
+func (u *Upload) Resolve(ask bool) {
+	if u.Continue == nil {
+		return
+	}
+	u.resolved.Do(func() {
+		if ask {
+			u.Continue()
+		}
+	})
+}
+
+// Unread reports whether an HTTP/1 request has a body that was not read to its end.
+func (e *Exchange) Unread() bool {
+	return e.Upload.HasBody && (e.Body == nil || !e.Body.Ended.Load())
+}
+
+// ClientLeft reports whether the client of an unread request has disconnected. net/http notices
+// that only after the body. A FIN queues behind the upload, so what has arrived is read and kept.
+func (e *Exchange) ClientLeft() bool {
+	for e.Upload.Conn != nil && e.Unread() {
+		readable, closed := e.Upload.Conn.Poll()
+		if closed {
+			return true
+		}
+		if !readable || !e.Body.ReadMore() {
+			return false
+		}
+	}
+	return false
+}
+
+// ReadSmallBody reads a small body before the first attempt, so that no switchover waits for a slow
+// client.
+func (e *Exchange) ReadSmallBody(out *http.Request) {
+	if !e.Upload.Expects && out.ContentLength <= buffer.SmallBody {
+		e.Body.ReadAhead(out.ContentLength)
+	}
+}
