@@ -7,7 +7,6 @@ import (
 	"context"
 	"errors"
 	"net/http"
-	"slices"
 	"strconv"
 	"sync"
 	"time"
@@ -23,119 +22,152 @@ import (
 // This file has what an application gate does differently from a member's, because it has no
 // secrets and no inbound port.
 
-// AwaitReports polls all servers. Until a new gate has their reports, every request would go to the
-// primary.
+// PollAll starts to ask the members of all pools for the reports that AwaitReports waits for.
+func (g *Gate) PollAll() {
+	for _, pool := range g.pools {
+		pool.poll(0, 0)
+	}
+}
+
+// AwaitReports waits for the polls that PollAll has started, for at most protocol.PollTimeout.
+// Until a new gate has their reports, every request would go to the primary.
 func (g *Gate) AwaitReports(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, protocol.PollTimeout)
 	defer cancel()
-	for _, p := range g.pools {
-		for _, node := range p.members() {
-			_ = retry.Poll(ctx, time.Millisecond, func() bool {
-				return !p.gates.Polling(node, p.group) || p.silent(node) && len(p.servers()) > 0
-			})
+	for _, pool := range g.pools {
+		for _, node := range pool.members() {
+			_ = retry.Poll(ctx, time.Millisecond, func() bool { return !pool.awaitsReport(node) })
 		}
 	}
 }
 
-// PollAll starts to ask for the reports that AwaitReports waits for.
-func (g *Gate) PollAll() {
-	for _, p := range g.pools {
-		p.poll(0, 0)
+// awaitsReport reports whether a poll of a node is in flight and worth waiting for. That of a
+// silent node is not, once some server accepts requests.
+func (p *pool) awaitsReport(node string) bool {
+	if !p.gates.Polling(node, p.group) {
+		return false
 	}
+	return !p.silent(node) || len(p.servers()) == 0
 }
 
-// FollowDrains moves streams off a draining primary, which has no way to call this gate, until ctx
-// ends.
+// FollowDrains moves streams off draining primaries until ctx ends. A primary has no way to call an
+// application gate, so the gate polls each one at which it has attempts.
 func (g *Gate) FollowDrains(ctx context.Context) {
-	var polls sync.WaitGroup
-	defer polls.Wait()
-	var polling sync.Map // of attempts.Server
+	var followers sync.WaitGroup
+	defer followers.Wait()
+	var followed sync.Map // the keys are the attempts.Server for which followDrain is running
+
 	retry.Every(ctx, protocol.AppDrainPoll, func() {
 		for _, server := range g.cfg.Attempts.Servers() {
 			if g.cfg.Attempts.Count(server).Leased == 0 {
 				continue
 			}
-			if _, busy := polling.LoadOrStore(server, true); !busy {
-				polls.Go(func() {
-					g.followDrain(ctx, server)
-					polling.Delete(server)
-				})
+			if _, running := followed.LoadOrStore(server, true); running {
+				continue
 			}
+			followers.Go(func() {
+				g.followDrain(ctx, server)
+				followed.Delete(server)
+			})
 		}
 	})
 }
 
-// followDrain returns when the server does not drain, or does not respond.
+// followDrain asks a primary what its drain wants of this gate's streams, and does that. Each
+// request tells the primary how many could move after the last one. It returns when the server does
+// not drain, or does not respond.
 func (g *Gate) followDrain(ctx context.Context, server attempts.Server) {
 	movable := 0
 	for {
-		status, action, err := g.cfg.Peers.Endpoint(
-			server.Node, server.Group, protocol.HeaderDrain, strconv.Itoa(movable),
-		).Get(ctx, "/")
+		endpoint := g.cfg.Peers.Endpoint(server.Node, server.Group, protocol.HeaderDrain, strconv.Itoa(movable))
+		status, action, err := endpoint.Get(ctx, "/")
 		if err != nil || status != http.StatusOK || len(action) == 0 {
 			return
 		}
-		movable = g.cfg.Attempts.Raise(server, g.cfg.DrainEvent(server.Group, string(action))).Movable()
+		event := g.cfg.DrainEvent(server.Group, string(action))
+		movable = g.cfg.Attempts.Raise(server, event).Movable()
 		if retry.Sleep(ctx, protocol.MovePoll) != nil {
 			return
 		}
 	}
 }
 
-// relayFallback lets a member serve a request that may go to the fallback URL.
+// relayFallback makes an attempt at the fallback URL through a member's gate, because only members
+// have the URL's key.
 func (g *Gate) relayFallback(
 	ctx context.Context,
-	x *call,
-	t target,
+	call *call,
+	dest target,
 	out *http.Request,
 ) (*http.Response, *protocol.Failure) {
-	members := g.members()
-	i := slices.IndexFunc(members, func(node string) bool {
-		return g.gates.Check(ctx, node, protocol.ReportTimeout) == nil
-	})
-	if i < 0 {
-		return nil, protocol.UnavailableIf(true, "no member can be reached, and only members may use the fallback URL")
+	member, found := g.reachableMember(ctx)
+	if !found {
+		return nil, unavailable("no member can be reached, and only members may use the fallback URL")
 	}
-	req, f := g.request(ctx, x, target{node: members[i]}, out)
-	if f != nil {
-		return nil, f
+
+	req, failure := g.buildRequest(ctx, call, target{node: member}, out)
+	if failure != nil {
+		return nil, failure
 	}
 	req.Header.Set(protocol.HeaderRelay, protocol.RelayRequest)
-	if !x.Named {
-		req.Header.Del(protocol.HeaderGroup) // a group that has no server yet exists only for its routes
+	if !call.Named {
+		// Let the member's routes choose the group. A group that has no server yet exists only
+		// for its routes.
+		req.Header.Del(protocol.HeaderGroup)
 	}
+
 	res, err := g.cfg.Peers.HTTP1.RoundTrip(req)
 	if err != nil {
 		return nil, upstream.Failure(err)
 	}
 	if res.Header.Get(protocol.HeaderOutcome) != "" {
-		_ = res.Body.Close() // there is none
+		_ = res.Body.Close() // the report of a failure has no body
 		return nil, protocol.ReadFailure(res.Header)
 	}
+
+	// Keep the member's word on which target has served, because it may have found a primary.
 	servedBy := res.Header[protocol.HeaderFallback]
-	f = g.accept(ctx, x, t, res, nil)
-	res.Header[protocol.HeaderFallback] = servedBy // the member may have found a primary
-	return res, f
+	failure = g.accept(ctx, call, dest, res, nil)
+	res.Header[protocol.HeaderFallback] = servedBy
+	return res, failure
+}
+
+// reachableMember returns the first member whose gate answers a probe.
+func (g *Gate) reachableMember(ctx context.Context) (node string, found bool) {
+	for _, member := range g.members() {
+		if err := g.gates.Check(ctx, member, protocol.ReportTimeout); err == nil {
+			return member, true
+		}
+	}
+	return "", false
 }
 
 // RemoteStore returns the function with which a request uses the members' response store. It tries
-// them in turn until ctx ends.
-func (g *Gate) RemoteStore(x *exchange.Exchange, out *http.Request) responses.Remote {
+// them in turn until one responds or ctx ends.
+func (g *Gate) RemoteStore(request *exchange.Exchange, out *http.Request) responses.Remote {
 	return func(ctx context.Context, step string, body []byte) ([]byte, error) {
 		for failures := 0; ; failures++ {
 			members := g.members()
-			data, err := g.askMember(ctx, members[failures%len(members)], x.Group, out, step, body)
-			if _, refused := errors.AsType[*responses.Error](err); err == nil || refused {
-				x.Copies.Add(len(data))
+			member := members[failures%len(members)]
+			data, err := g.askMember(ctx, member, request.Group, out, step, body)
+
+			// The store's refusal is final, because all members share the store.
+			_, refused := errors.AsType[*responses.Error](err)
+			if err == nil || refused {
+				request.Copies.Add(len(data))
 				return data, err
 			}
-			if waited := retry.Sleep(ctx, retry.Delay(failures, firstPause, lastPause/4)); waited != nil {
-				return nil, errors.Join(waited, errors.New(err.Error()))
+
+			delay := retry.Delay(failures, firstPause, lastPause/4)
+			if ctxErr := retry.Sleep(ctx, delay); ctxErr != nil {
+				return nil, errors.Join(ctxErr, errors.New(err.Error()))
 			}
 		}
 	}
 }
 
+// askMember has a member run one step of the response store for the client's request out. The error
+// is a *responses.Error if the member has refused. Any other is worth a try at the next member.
 func (g *Gate) askMember(
 	ctx context.Context,
 	node, group string,
@@ -143,21 +175,24 @@ func (g *Gate) askMember(
 	step string,
 	body []byte,
 ) ([]byte, error) {
-	const timeout = 3 * time.Second     // plus a second per megabyte
 	peer, _ := g.cfg.Cluster.Peer(node) // the dial fails if it is unknown
-	c := g.sideChannel(target{}, out)
-	c.Address = upstream.PoolName(peer, node)
-	c.Limit = responses.MaxRemoteBytes + g.cfg.Limits.KeptBody
-	c.Header.Set(protocol.HeaderPass, peer.Pass)
-	c.Header.Set(protocol.HeaderGroup, group)
-	c.Header.Set(protocol.HeaderRelay, step)
-	res, data, err := c.Send(ctx, timeout+time.Duration(len(body))*time.Microsecond, out.Method, out.URL.Path, body)
+	channel := g.sideChannel(target{}, out)
+	channel.Address = upstream.PoolName(peer, node)
+	channel.Limit = responses.MaxRemoteBytes + g.cfg.Limits.KeptBody
+	channel.Header.Set(protocol.HeaderPass, peer.Pass)
+	channel.Header.Set(protocol.HeaderGroup, group)
+	channel.Header.Set(protocol.HeaderRelay, step)
+
+	// Allow three seconds, and one more per megabyte.
+	timeout := 3*time.Second + time.Duration(len(body))*time.Microsecond
+	res, data, err := channel.Send(ctx, timeout, out.Method, out.URL.Path, body)
 	if err != nil || res.StatusCode == http.StatusOK {
 		return data, err
 	}
+
 	reason := cmp.Or(res.Header.Get(protocol.HeaderReason), res.Status)
-	if res.StatusCode != http.StatusServiceUnavailable {
-		return nil, &responses.Error{Status: res.StatusCode, Message: reason}
+	if res.StatusCode == http.StatusServiceUnavailable {
+		return nil, errors.New(reason)
 	}
-	return nil, errors.New(cmp.Or(res.Header.Get(protocol.HeaderReason), res.Status))
+	return nil, &responses.Error{Status: res.StatusCode, Message: reason}
 }

@@ -3,17 +3,14 @@
 package clientside
 
 import (
-	"cmp"
 	"crypto/rand"
 	"encoding/hex"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/hastate/hastate/gate/internal/balance"
 	"github.com/hastate/hastate/gate/internal/exchange"
 	"github.com/hastate/hastate/gate/internal/protocol"
-	"github.com/hastate/hastate/gate/internal/routing"
 )
 
 const (
@@ -26,125 +23,93 @@ const (
 )
 
 // The values of balanceState.choice.
-const choiceFirst, choiceOverflow, choiceQueued = "first", "overflow", "queued"
+const (
+	choiceFirst    = "first"    // the request's first choice
+	choiceOverflow = "overflow" // a later choice, because the first was full
+	choiceQueued   = "queued"   // all servers were full
+)
 
 // balanceState is what a balanced request remembers between attempts.
 type balanceState struct {
+	// Placement is what the gate of the current target is told.
 	protocol.Placement
+	// key determines the order in which the request prefers the servers.
 	key balance.Key
 	// full are the nodes that have refused the request for lack of room.
 	full []string
-	// choice is the metric label of the current target.
+	// choice says why the request has its current target. It is a metric label.
 	choice string
 }
 
-// allowBalancing lets a client's request go to any server.
-func (g *Gate) allowBalancing(x *call) {
-	if x.Info.MayStore && g.MayStore(x.Group) {
-		return // the next turn will look for it on the primary
+// allowBalancing lets a client's request go to any server of its pool.
+func (g *Gate) allowBalancing(call *call) {
+	// A response that may be stored must be on the primary, where the next turn looks for it.
+	if call.Info.MayStore && g.MayStore(call.Group) {
+		return
 	}
-	x.Idempotent = true
-	x.balanced = &balanceState{}
-	x.fallback = cmp.Or(x.fallback, &fallbackState{})
-	if x.Info.Generates {
-		x.balanced.key = x.Info.Conversation
-		if x.Length >= minCachedPrompt {
-			x.balanced.Conversation = hex.EncodeToString(x.balanced.key[:8])
-		}
-	} else {
-		_, _ = rand.Read(x.balanced.key[:]) // it never fails
+	state := &balanceState{}
+	call.Idempotent = true
+	call.balanced = state
+	if call.fallback == nil {
+		call.fallback = &fallbackState{}
+	}
+
+	// The turns of a conversation prefer the same server, which may have their prompt cached. Other
+	// requests get a random order.
+	if !call.Info.Generates {
+		_, _ = rand.Read(state.key[:]) // it never fails
+		return
+	}
+	state.key = call.Info.Conversation
+	if call.Length >= minCachedPrompt {
+		state.Conversation = hex.EncodeToString(state.key[:8])
 	}
 }
 
 // chooseBalanced returns the best server that has not refused or failed the request, and sets its
-// placement.
-func (g *Gate) chooseBalanced(x *call) (target, bool) {
-	p := g.pools[x.Group]
-	p.used.Store(time.Now().UnixNano())
-	servers := p.candidates(x, p.places(x))
-	if len(servers) == 0 || x.Fallback != nil && p.isLost(servers[0]) {
+// placement. It reports false if there is none.
+func (g *Gate) chooseBalanced(call *call) (target, bool) {
+	pool := g.pools[call.Group]
+	pool.lastUsed.Store(time.Now().UnixNano())
+	servers := pool.candidates(call, pool.serversFor(call))
+	if len(servers) == 0 {
 		return target{}, false
 	}
-	return g.assign(x, x.balanced.place(servers, x.Balance), servers), true
+	// A server whose gate is lost is worth trying only on a route without a fallback.
+	if call.Fallback != nil && pool.isLost(servers[0]) {
+		return target{}, false
+	}
+	node := call.balanced.pick(servers, call.Balance)
+	return g.assign(call, node, servers), true
 }
 
-// usable reduces all of the pool's servers to those that may get a request. It does not change the
-// request.
-func (p *pool) usable(x *call, servers []balance.Server) []balance.Server {
-	return slices.DeleteFunc(p.fitting(x, servers), func(s balance.Server) bool {
-		return x.fallback.avoids(p.target(s.Node))
-	})
-}
+// assign completes a request's placement at a node, and returns the target. servers are the
+// request's candidates, the best first.
+func (g *Gate) assign(call *call, node string, servers []balance.Server) target {
+	state := call.balanced
+	state.Model = g.cfg.Cluster.Model(call.Group, node)
+	state.WantsLoad = len(servers) > smallPool
 
-// candidates is usable with the best server first.
-func (p *pool) candidates(x *call, servers []balance.Server) []balance.Server {
-	servers = p.usable(x, servers)
-	if x.Balance == exchange.BalanceSpread && x.NeedsSlot() {
-		balance.Spread(servers, x.balanced.key)
-		if x.balanced.Conversation == "" {
-			balance.Even(servers)
-		}
-	} else {
-		balance.Spill(servers)
-	}
-	if len(x.fallback.failed) == 0 {
-		return servers
-	}
-	// The other servers of a host are likely to fail with the first.
-	failures := map[string]int{}
-	for t := range x.fallback.failed {
-		failures[p.host(t.name(p.cfg.Node))]++
-	}
-	delete(failures, "")
-	slices.SortStableFunc(servers, func(a, b balance.Server) int {
-		return failures[p.host(a.Node)] - failures[p.host(b.Node)]
-	})
-	// After two failures, the cause may be this host's network.
-	i := slices.IndexFunc(servers, func(s balance.Server) bool { return s.Node == p.cfg.Node })
-	if i > 0 && len(x.fallback.failed) > 1 {
-		if _, failed := x.fallback.failed[p.target(p.cfg.Node)]; !failed {
-			servers[0], servers[i] = servers[i], servers[0]
+	// The best of the other servers is the one whose cache is worth warming.
+	state.Second = ""
+	for _, server := range servers {
+		if server.Node != node {
+			state.Second = server.Node
+			break
 		}
 	}
-	return servers
+	return g.pools[call.Group].target(node)
 }
 
-// host returns the host in the address of a node's gate, or "".
-func (p *pool) host(node string) string {
-	peer, _ := p.cfg.Cluster.Peer(node)
-	return routing.HostOf(peer.Address)
-}
-
-// assign completes the placement for a node, which is one of the ordered servers.
-func (g *Gate) assign(x *call, node string, servers []balance.Server) target {
-	s := x.balanced
-	s.Model = g.cfg.Cluster.Model(x.Group, node)
-	s.Second = ""
-	s.WantsLoad = len(servers) > smallPool
-	if i := slices.IndexFunc(servers, func(other balance.Server) bool { return other.Node != node }); i >= 0 {
-		s.Second = servers[i].Node
-	}
-	return g.pools[x.Group].target(node)
-}
-
-// place picks one of the ordered servers, and sets Limit and choice. If that is choiceQueued, all
-// are full.
-func (s *balanceState) place(servers []balance.Server, mode string) string {
+// pick returns the first of the ordered servers that may have room, and sets Limit and choice. If
+// all are full, it returns the first one, and choice is choiceQueued. mode is Policy.Balance.
+func (s *balanceState) pick(servers []balance.Server, mode string) string {
 	s.choice = choiceFirst
 	for i, server := range servers {
-		s.Limit = server.Capacity
-		if mode == exchange.BalanceSpread && s.Conversation != "" {
-			s.Limit = balance.Limit(servers, server)
-		} else if mode == exchange.BalanceSpread { // the least loaded server comes first
-			s.Limit = 0
-		}
-		if server.Window > 0 && (s.Limit == 0 || server.Window < s.Limit) {
-			s.Limit = server.Window
-		}
-		// A report is a moment old, so a server that was just full may have room now.
-		mayFit := server.Running < s.Limit ||
-			(server.Running == s.Limit || s.Conversation != "") && len(s.full) < maxGuesses
-		if !slices.Contains(s.full, server.Node) && (i == 0 && s.Conversation != "" || s.Limit == 0 || mayFit) {
+		s.Limit = s.limitAt(server, servers, mode)
+		// A conversation always asks its first choice, which may have its prompt cached.
+		isHome := i == 0 && s.Conversation != ""
+		if !slices.Contains(s.full, server.Node) && (isHome || s.mayFit(server)) {
 			return server.Node
 		}
 		s.choice = choiceOverflow
@@ -154,100 +119,44 @@ func (s *balanceState) place(servers []balance.Server, mode string) string {
 	return servers[0].Node
 }
 
-// overflows reports whether an attempt failed only because its server is full, and notes that.
-func (x *call) overflows(node string, f *protocol.Failure) bool {
-	if !x.at.balanced || f.Refusal != protocol.RefusedFull {
-		return false
+// limitAt returns the number of running requests at which a server should refuse this one, or 0 for
+// no limit.
+func (s *balanceState) limitAt(server balance.Server, all []balance.Server, mode string) int {
+	var limit int
+	switch {
+	case mode != exchange.BalanceSpread:
+		limit = server.Capacity
+	case s.Conversation != "":
+		limit = balance.Limit(all, server)
+	default:
+		// The least loaded server comes first, so the next one would be no better.
 	}
-	if !slices.Contains(x.balanced.full, node) {
-		x.balanced.full = append(x.balanced.full, node)
+	if server.Window > 0 && (limit == 0 || server.Window < limit) {
+		return server.Window
 	}
-	return true
+	return limit
 }
 
-// fitting returns those of the servers that can serve a request, in the same order. It may modify
-// the slice.
-func (p *pool) fitting(x *call, all []balance.Server) []balance.Server {
-	only := func(fits func(balance.Server) bool) {
-		all = slices.DeleteFunc(all, func(s balance.Server) bool { return !fits(s) })
+// mayFit reports whether a server may have room below s.Limit.
+func (s *balanceState) mayFit(server balance.Server) bool {
+	if s.Limit == 0 || server.Running < s.Limit {
+		return true
 	}
-	// prefer narrows the servers unless that leaves none. The request then gets a server's own
-	// response.
-	prefer := func(fits func(balance.Server) bool) {
-		if slices.ContainsFunc(all, func(s balance.Server) bool {
-			return fits(s) && !x.fallback.avoids(p.target(s.Node))
-		}) {
-			only(fits)
-		}
-	}
-	if x.needsOneVersion() {
-		version := p.primaryVersion(all)
-		only(func(s balance.Server) bool { return p.version(s.Node) == version })
-	} else if stream := x.stream; stream != nil && stream.stream.Delivered() {
-		prefer(func(s balance.Server) bool { return p.version(s.Node) == stream.model })
-	}
-	only(x.refusals.allow)
-	if x.Info.ModelName != "" &&
-		slices.ContainsFunc(all, func(s balance.Server) bool { return s.Lists(x.Info.ModelName) }) {
-		prefer(func(s balance.Server) bool { return !s.Lacks(x.Info.ModelName) })
-	}
-	if x.races != nil && x.races.Active() {
-		only(func(s balance.Server) bool {
-			return !s.Stalled && !p.silent(s.Node) && s.Node != x.racesNode
-		})
-		// The other servers of a host are likely to hang with the first.
-		prefer(func(s balance.Server) bool { return p.host(s.Node) != p.host(x.racesNode) })
-	}
-	if version := p.upgraded.Get(x.balanced.key); version != "" {
-		prefer(func(s balance.Server) bool { return s.Incoming && p.version(s.Node) == version })
-	}
-	if x.Info.Generates && twoVersions(all) {
-		// All gates agree on a conversation's first choice, and a rollout upgrades that server
-		// once.
-		incoming := balance.First(all, x.balanced.key).Incoming
-		prefer(func(s balance.Server) bool { return s.Incoming == incoming })
-	}
-	return all
+	// A report is a moment old, so a server that was just full may have room now. A conversation
+	// also asks a server that was above its limit.
+	worthGuessing := server.Running == s.Limit || s.Conversation != ""
+	return worthGuessing && len(s.full) < maxGuesses
 }
 
-// twoVersions reports whether a rollout has reached some of the servers, but not all.
-func twoVersions(all []balance.Server) bool {
-	return slices.ContainsFunc(all, func(s balance.Server) bool { return s.Incoming != all[0].Incoming })
+// noteFull records that a node has refused the request for lack of room.
+func (s *balanceState) noteFull(node string) {
+	if !slices.Contains(s.full, node) {
+		s.full = append(s.full, node)
+	}
 }
 
-// needsOneVersion reports whether a client may compare a request's result with others, as with
-// vectors and scores.
-func (x *call) needsOneVersion() bool {
-	return x.Info.ModelSpecific ||
-		x.GRPC ||
-		strings.HasSuffix(x.Info.ServerPath, "/infer") ||
-		strings.HasPrefix(x.Info.ServerPath, "/predictions/")
-}
-
-// primaryVersion returns the version of the primary, or of the servers that could replace it.
-func (p *pool) primaryVersion(all []balance.Server) string {
-	inRollout := func(s balance.Server) bool { return s.Incoming || p.version(s.Node) != p.version(all[0].Node) }
-	if len(all) > 0 && !slices.ContainsFunc(all, inRollout) {
-		return p.version(all[0].Node)
-	}
-	primary := p.cfg.Cluster.Primary(p.group)
-	for _, node := range append([]string{primary.Node, primary.Holder}, p.cfg.Cluster.Candidates(p.group)...) {
-		if node != "" && !unknownModel(p.version(node)) {
-			return p.version(node)
-		}
-	}
-	return ""
-}
-
-// canContinue returns a function that reports whether one of others could take a stream from the
-// server with that report.
-func (p *pool) canContinue(
-	from balance.Report,
-	others []balance.Server,
-) func(x *exchange.Exchange, version string) bool {
-	return func(x *exchange.Exchange, version string) bool {
-		return slices.ContainsFunc(others, func(s balance.Server) bool {
-			return p.version(s.Node) == version && (!from.Lists(x.Info.ModelName) || !s.Lacks(x.Info.ModelName))
-		})
-	}
+// refusedAsFull reports whether the latest attempt failed only because its server in the pool is
+// full.
+func (c *call) refusedAsFull(failure *protocol.Failure) bool {
+	return c.target.balanced && failure.Refusal == protocol.RefusedFull
 }

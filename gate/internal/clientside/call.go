@@ -15,229 +15,280 @@ import (
 	"github.com/hastate/hastate/gate/internal/serverside"
 )
 
-// call is a client's request, with what its attempts need to remember.
+// call is a client's request, with what its attempts need to remember. It implements
+// exchange.Owner.
 type call struct {
 	*exchange.Exchange
-	g *Gate
+	gate *Gate
 	// out is the request that each attempt starts from.
 	out *http.Request
 	// resends is set if the route and the endpoint allow sending the request again.
 	resends bool
-	// parsed returns the request for its stream. It may be nil.
+	// parsed returns the parsed request, which its stream needs. It may be nil.
 	parsed func() *dialect.Request
-	// fallback is set if a server without the lease may serve the request, and balanced if a pool
-	// does.
+	// fallback is nil unless a server without the lease may serve the request.
 	fallback *fallbackState
+	// balanced is nil unless a pool serves the request. fallback is then set too.
 	balanced *balanceState
 
-	// A second attempt uses the budget and the history of its original.
-	budget   attempts.Budget
-	history  history
+	// budget decides whether the request may run again. A second attempt uses its parent's.
+	budget attempts.Budget
+	// history has the failed attempts, for the log. A second attempt uses its parent's.
+	history history
+	// pause is the latest pause before a retry at the same target. hold doubles it.
 	pause    time.Duration
 	refusals refusals
 	// faultyNode had the last lost attempt. It must pass a health check before a retry.
 	faultyNode string
 
-	// at is the target of the latest attempt, and by that of the latest response. visit and served
-	// are their local visits, or nil.
-	at, by       target
-	visit        *serverside.Visit
-	served       *serverside.Visit
+	// target is where the latest attempt went.
+	target target
+	// visit is the latest attempt's visit to the local server, or nil if it went elsewhere.
+	visit *serverside.Visit
+	// servedBy is the target of the latest response.
+	servedBy target
+	// servedVisit is the visit of the latest response, or nil if that came from elsewhere.
+	servedVisit  *serverside.Visit
 	attemptBegan time.Time
-	// noted is set once the history has the attempt's failure.
-	noted bool
-	// place is the attempt's slot in its pool. firstAttempt saves an allocation.
-	place        place
+	// failureNoted is set once the history has the failure of the latest attempt.
+	failureNoted bool
+	// place is the attempt's place in its pool.
+	place place
+	// firstAttempt is the memory for the first attempt. It saves an allocation.
 	firstAttempt exchange.Attempt
 	// prefetched is the response that a second attempt has for the current one, or nil.
 	prefetched *prefetched
-	// In a second attempt, parent is the client's call, and races is the first attempt, at
-	// racesNode.
-	parent    *call
-	races     *exchange.Attempt
-	racesNode string
+
+	// parent is nil unless this call belongs to a second attempt. It is then the client's call.
+	parent *call
+	// rival is the attempt that a second attempt races.
+	rival *exchange.Attempt
+	// rivalNode is the node at which rival runs.
+	rivalNode string
 
 	// mu guards the fields below. The request's goroutine reads them without it.
 	mu sync.Mutex
-	// attempt is the latest one, or nil. lastTry is set if the loss of its server would use up the
-	// retries.
+	// attempt is the latest attempt, or nil.
 	attempt *exchange.Attempt
+	// lastTry is set if the loss of that attempt's server would use up the retries.
 	lastTry bool
-	// stream is set if the response can outlive its attempt.
-	stream   *resumable
-	second   *secondAttempt
+	// stream is nil unless the response can outlive its attempt.
+	stream *resumable
+	// second races the latest attempt, or is nil.
+	second *secondAttempt
+	// nextRace is the earliest time for another second attempt.
 	nextRace time.Time
 }
 
-// callOf returns nil unless this half serves the request.
-func callOf(x *exchange.Exchange) *call {
-	c, _ := x.Owner.(*call)
-	return c
+// callOf returns the call of a request, or nil if this half does not serve it.
+func callOf(request *exchange.Exchange) *call {
+	owner, _ := request.Owner.(*call)
+	return owner
 }
 
-// begin starts the next attempt, and admits it if the target is local. The caller ends it if that
-// fails.
-func (x *call) begin(ctx context.Context, t target, method string) (_ context.Context, f *protocol.Failure) {
-	a := &x.firstAttempt
-	adopted := x.prefetched
-	if adopted != nil {
-		a = adopted.attempt
-		ctx = adopted.ctx
-	} else {
-		if x.attempt != nil {
-			a = new(exchange.Attempt)
-		}
-		a.Request = x.original().Exchange
-		a.Server = attempts.Server{Group: x.Group, Node: t.node}
-		a.Epoch = t.epoch
-		a.Slot = x.NeedsSlot()
-		a.Failover.Lost = t.silent
-		ctx = a.Start(ctx, t.kind())
-		x.visit = nil
+// beginAttempt starts the next attempt and returns its context. If the target is local, the server
+// must admit the attempt. The caller ends the attempt even if that fails.
+func (c *call) beginAttempt(ctx context.Context, dest target, method string) (context.Context, *protocol.Failure) {
+	// A second attempt that has won its race is already running, and is in the table.
+	if adopted := c.prefetched; adopted != nil {
+		c.setAttempt(adopted.attempt, dest)
+		return adopted.ctx, nil
 	}
-	x.mu.Lock()
-	x.attempt = a
-	x.at = t
-	x.attemptBegan = time.Now()
-	x.noted = false
-	x.lastTry = x.allowance().LastTry(x.balanced != nil)
-	x.mu.Unlock()
+
+	attempt := &c.firstAttempt
+	if c.attempt != nil {
+		attempt = new(exchange.Attempt)
+	}
+	attempt.Request = c.original().Exchange
+	attempt.Server = attempts.Server{Group: c.Group, Node: dest.node}
+	attempt.Epoch = dest.epoch
+	attempt.Slot = c.NeedsSlot()
+	attempt.Failover.Lost = dest.silent
+	ctx = attempt.Start(ctx, dest.kind())
+	c.visit = nil
+	c.setAttempt(attempt, dest)
+
+	// Add the attempt to the table, where events find it. Enter does that for a local server.
+	var failure *protocol.Failure
 	switch {
-	case adopted != nil, t.fallback == exchange.FallbackURL: // no event concerns the URL
-	case t.local == nil:
-		x.Config.Attempts.Add(a)
-	case t.balanced:
-		x.visit, f = t.local.Enter(a, new(x.balanced.Placement), method)
+	case dest.isURL():
+		// No event concerns the URL.
+	case dest.local == nil:
+		c.Config.Attempts.Add(attempt)
+	case dest.balanced:
+		placement := c.balanced.Placement
+		c.visit, failure = dest.local.Enter(attempt, &placement, method)
 	default:
-		x.visit, f = t.local.Enter(a, nil, method)
+		c.visit, failure = dest.local.Enter(attempt, nil, method)
 	}
-	return ctx, f
+	return ctx, failure
 }
 
-// take accepts the response of the current attempt, unless that was canceled. s is the stream that
-// the response starts or continues. If it is nil, no other attempt can follow.
-func (x *call) take(s *resumable) error {
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	err := x.attempt.Cause()
-	if err == nil {
-		x.Answered.Store(true)
-	}
-	if err == nil && x.stream != s { // a continuation writes nothing: the request's goroutine may be reading the field
-		x.stream = s
-	}
-	return err
+// setAttempt makes an attempt the current one.
+func (c *call) setAttempt(attempt *exchange.Attempt, dest target) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.attempt = attempt
+	c.target = dest
+	c.attemptBegan = time.Now()
+	c.failureNoted = false
+	c.lastTry = c.allowance().LastTry(c.balanced != nil)
 }
 
-// End implements exchange.Owner.
-func (x *call) End() {
-	x.Spans.EndAttempt()
-	x.visit.End()
-	if x.attempt != nil {
-		x.mu.Lock() // newSecondAttempt reads the request's state while its attempt is active
-		x.attempt.End()
-		x.mu.Unlock()
-		x.Config.Attempts.Remove(x.attempt)
+// commitResponse marks the request as answered by its current attempt. If an event has canceled the
+// attempt, it returns the cause instead. stream is the one that the response starts or continues.
+// If it is nil, no other attempt can follow.
+func (c *call) commitResponse(stream *resumable) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if err := c.attempt.Cause(); err != nil {
+		return err
 	}
-	x.discardPrefetched()
-	if p := x.place; p.pool != nil {
-		x.place = place{}
-		p.pool.release(p.node, p.responded)
+	c.Answered.Store(true)
+
+	// A continuation must not write the field, because the request's goroutine may be reading it.
+	if c.stream != stream {
+		c.stream = stream
+	}
+	return nil
+}
+
+// End ends the current attempt, and returns its place in the pool. It implements exchange.Owner.
+func (c *call) End() {
+	c.Spans.EndAttempt()
+	c.visit.End()
+	if c.attempt != nil {
+		// newSecondAttempt holds mu while it reads the state of a request whose attempt is active.
+		c.mu.Lock()
+		c.attempt.End()
+		c.mu.Unlock()
+		c.Config.Attempts.Remove(c.attempt)
+	}
+	c.discardPrefetched()
+	if taken := c.place; taken.pool != nil {
+		c.place = place{}
+		taken.pool.release(taken.node, taken.responded)
 	}
 }
 
-// Cause implements exchange.Owner.
-func (x *call) Cause() error {
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	if x.attempt == nil {
+// Cause returns the error with which an event canceled the latest attempt, or nil. It implements
+// exchange.Owner.
+func (c *call) Cause() error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.attempt == nil {
 		return nil
 	}
-	return x.attempt.Cause()
+	return c.attempt.Cause()
 }
 
-// Handle implements exchange.Owner.
-func (x *call) Handle(a *exchange.Attempt, e exchange.Event) attempts.Action {
-	state := e.State(a)
-	state.Alternative = state.Alternative || e.Event == attempts.LeasePaused && x.fallback != nil
-	var planned *resumable
-	if e.Planned() { // no more output may be delivered between the decision and the move
+// Handle applies an event to one of the request's attempts, given what the request could do without
+// that attempt. It implements exchange.Owner.
+func (c *call) Handle(attempt *exchange.Attempt, event exchange.Event) attempts.Action {
+	state := event.State(attempt)
+	if event.Event == attempts.LeasePaused && c.fallback != nil {
+		state.Alternative = true // the request needs no lease
+	}
+
+	// A planned move also locks the stream, so that no output is delivered between the decision and
+	// the move.
+	var lockedStream *resumable
+	if event.Planned() {
 		var unlock func()
-		planned, unlock = x.lockWithStream()
+		lockedStream, unlock = c.lockWithStream()
 		defer unlock()
 	} else {
-		x.mu.Lock()
-		defer x.mu.Unlock()
+		c.mu.Lock()
+		defer c.mu.Unlock()
 	}
-	current := a == x.attempt
+
+	// Add what the request could do if the attempt were canceled.
+	current := attempt == c.attempt
 	switch {
-	case !a.Active():
-	case !current: // a second attempt, which the request can do without
+	case !attempt.Active():
+		// Apply leaves it alone.
+	case !current:
+		// This is a second attempt, which the request can do without.
 		state.Recovery = attempts.Resend
 		state.Spare = true
-	case planned != nil:
-		if e.CanContinue != nil && e.CanContinue(x.Exchange, planned.model) {
-			e.Successors = []string{planned.model}
+	case lockedStream != nil:
+		if event.CanContinue != nil && event.CanContinue(c.Exchange, lockedStream.model) {
+			event.Successors = []string{lockedStream.model}
 		}
-		state.Recovery = planned.plannedRecovery(e.Successors)
+		state.Recovery = lockedStream.plannedRecovery(event.Successors)
 	default:
-		state.Recovery, state.Racing = x.recovery(), x.racing()
-		state.LastTry = x.lastTry && !x.at.silent // a silent target is probed before it gets anything
+		state.Recovery = c.recovery()
+		state.Racing = c.racing()
+		// A silent target is probed before it gets the request, so even the last try may leave it.
+		state.LastTry = c.lastTry && !c.target.silent
 	}
-	action, canceled := e.Apply(a, state, current && x.Answered.Load() && x.stream == nil)
-	if canceled && current && planned != nil {
-		planned.active = false
+
+	endsResponse := current && c.Answered.Load() && c.stream == nil
+	action, canceled := event.Apply(attempt, state, endsResponse)
+	if canceled && current && lockedStream != nil {
+		lockedStream.active = false
 	}
 	return action
 }
 
-// recovery is what the request can do if it loses its server now. It needs mu.
-func (x *call) recovery() attempts.Recovery {
+// recovery returns what the request can do if it loses its server now. The caller holds mu.
+func (c *call) recovery() attempts.Recovery {
 	switch {
-	case x.stream != nil && !x.stream.exposed.Load():
+	case c.stream != nil && !c.stream.unprotected.Load():
 		return attempts.Resume
-	case x.Answered.Load(), !x.resendable():
+	case c.Answered.Load() || !c.resendable():
 		return attempts.None
-	case x.resends && x.Info.Streams:
+	case c.resends && c.Info.Streams:
 		return attempts.Requeue
+	default:
+		return attempts.Resend
 	}
-	return attempts.Resend
 }
 
 // resendable reports whether the request could go to another server.
-func (x *call) resendable() bool {
-	return x.Body.Replayable() && (x.Idempotent || x.resends && !x.Info.Pinned)
+func (c *call) resendable() bool {
+	if !c.Body.Replayable() {
+		return false
+	}
+	return c.Idempotent || (c.resends && !c.Info.Pinned)
 }
 
-// Attempted implements exchange.Owner.
-func (x *call) Attempted() bool { return x.attempt != nil }
+// Attempted reports whether any server was tried. It implements exchange.Owner.
+func (c *call) Attempted() bool { return c.attempt != nil }
 
-// Record implements exchange.Owner.
-func (x *call) Record(o exchange.Outcome) {
-	x.visit.Ending(o)
-	x.End()
-	x.served.Record(o)
-	m := &x.g.metrics
-	r := &x.Result
-	group := x.Label()
-	if r.Held > 0 {
-		m.hold.WithLabelValues(group).Observe(r.Held.Seconds())
+// Record ends the last attempt, and counts and logs how the request ended. It implements
+// exchange.Owner.
+func (c *call) Record(outcome exchange.Outcome) {
+	c.visit.Ending(outcome)
+	c.End()
+	c.servedVisit.Record(outcome)
+
+	metrics := &c.gate.metrics
+	group := c.Label()
+	if c.Result.Held > 0 {
+		metrics.hold.WithLabelValues(group).Observe(c.Result.Held.Seconds())
 	}
-	if r.Queued > 0 {
-		m.wait.WithLabelValues(group).Observe(r.Queued.Seconds())
+	if c.Result.Queued > 0 {
+		metrics.wait.WithLabelValues(group).Observe(c.Result.Queued.Seconds())
 	}
-	if o.Broken() && r.NotResumed != "" {
-		m.resumes.WithLabelValues(group, resumeRefused).Inc()
+	if outcome.Broken() && c.Result.NotResumed != "" {
+		metrics.resumes.WithLabelValues(group, resumeRefused).Inc()
 	}
-	x.logAttempts(o)
+	c.logAttempts(outcome)
 }
 
 // Exhausted reports whether a request has failed with so many servers that it may be the cause.
-func Exhausted(x *exchange.Exchange) bool { return callOf(x) != nil && callOf(x).exhausted() }
+func Exhausted(request *exchange.Exchange) bool {
+	call := callOf(request)
+	return call != nil && call.exhausted()
+}
 
 // PrimaryLost reports whether the primary that got a request is no longer known to serve.
 func PrimaryLost(request *exchange.Exchange) bool {
-	x := callOf(request)
-	p := request.Config.Cluster.Primary(request.Group)
-	return x != nil && x.at.epoch != 0 && (x.visit.LeaseEnded() || p.Node == "" || p.Epoch != x.at.epoch)
+	call := callOf(request)
+	primary := request.Config.Cluster.Primary(request.Group)
+	if call == nil || call.target.epoch == 0 {
+		return false // the request did not go to a primary
+	}
+	return call.visit.LeaseEnded() || primary.Node == "" || primary.Epoch != call.target.epoch
 }

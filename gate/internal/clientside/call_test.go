@@ -40,7 +40,11 @@ func (c *cluster) Peer(node string) (routing.Peer, bool) {
 }
 
 func configOf(c *cluster) *exchange.Config {
-	cfg := &exchange.Config{Node: "entry", Cluster: &routing.View{Live: routing.Live{Cluster: c}}, Limits: exchange.Limits{Held: 1, HoldTime: time.Minute}}
+	cfg := &exchange.Config{
+		Node:    "entry",
+		Cluster: &routing.View{Live: routing.Live{Cluster: c}},
+		Limits:  exchange.Limits{Held: 1, HoldTime: time.Minute},
+	}
 	cfg.Peers = upstream.NewPeers(cfg.Node, c)
 	return cfg
 }
@@ -49,47 +53,54 @@ func configOf(c *cluster) *exchange.Config {
 func newCall(t *testing.T, c *cluster, instances ...serverside.Instance) *call {
 	t.Helper()
 	cfg := configOf(c)
-	x := &call{Exchange: &exchange.Exchange{Config: cfg, Role: exchange.Client}, g: New(cfg, serverside.New(cfg, instances, warm.Limits{}, nil), nil)}
-	x.Owner = x
-	t.Cleanup(func() { x.End(); x.g.Close(); x.g.server.Close() })
-	return x
+	serverSide := serverside.New(cfg, instances, warm.Limits{}, nil)
+	request := &call{Exchange: &exchange.Exchange{Config: cfg, Role: exchange.Client}, gate: New(cfg, serverSide, nil)}
+	request.Owner = request
+	t.Cleanup(func() {
+		request.End()
+		request.gate.Close()
+		serverSide.Close()
+	})
+	return request
 }
 
 func TestCheck_AbandonsAReplacedPrimary(t *testing.T) {
 	for _, silent := range []bool{true, false} {
 		c := &cluster{primary: routing.Primary{Node: "n1", Epoch: 7, Exists: true, Silent: silent}}
-		x, now := newCall(t, c), time.Now()
-		_, _ = x.begin(t.Context(), target{node: "n1", epoch: 7}, http.MethodGet)
-		x.attempt.BeginWait(sockets.Past)
-		x.g.Check(now)
+		request := newCall(t, c)
+		now := time.Now()
+		_, _ = request.beginAttempt(t.Context(), target{node: "n1", epoch: 7}, http.MethodGet)
+		request.attempt.BeginWait(sockets.Past)
+		request.gate.Check(now)
 		c.primary = routing.Primary{Epoch: 7, Exists: true} // it has released its lease, or that has expired
-		x.g.Check(now)
+		request.gate.Check(now)
 		c.primary = routing.Primary{Node: "n2", Epoch: 8, Exists: true}
-		x.g.Check(now)
-		if cut := x.Cause() != nil; cut != silent {
+		request.gate.Check(now)
+		if cut := request.Cause() != nil; cut != silent {
 			t.Errorf("silent %v: it is cut at once: %v", silent, cut)
 		}
-		if x.g.Check(now.Add(handoverTime)); x.Cause() == nil {
+		request.gate.Check(now.Add(handoverTime))
+		if request.Cause() == nil {
 			t.Errorf("silent %v: it is never cut", silent)
 		}
 	}
 }
 
 func TestFallback_TheURLIsNotUsedForASwitchover(t *testing.T) {
-	x := newCall(t, &cluster{primary: routing.Primary{Exists: true}})
-	x.Fallback = &exchange.Fallback{Targets: []string{"http://127.0.0.1:1"}}
-	x.allowFallback(httptest.NewRequestWithContext(t.Context(), http.MethodPost, "/v1/completions", nil))
-	if got, f := x.g.choose(x); f == nil {
+	request := newCall(t, &cluster{primary: routing.Primary{Exists: true}})
+	request.Fallback = &exchange.Fallback{Targets: []string{"http://127.0.0.1:1"}}
+	request.allowFallback(httptest.NewRequestWithContext(t.Context(), http.MethodPost, "/v1/completions", nil))
+	if got, failure := request.gate.choose(request); failure == nil {
 		t.Errorf("while a standby takes over: %+v", got)
 	}
-	x.budget.Hold(urlDelay)
-	if got, _ := x.g.choose(x); got.fallback != exchange.FallbackURL {
+	request.budget.Hold(urlDelay)
+	if got, _ := request.gate.choose(request); got.fallback != exchange.FallbackURL {
 		t.Errorf("after the delay: %+v", got)
 	}
 }
 
 func TestFallback_TheURLIsABaseURLAsSDKsTakeIt(t *testing.T) {
-	for _, test := range [][3]string{
+	for _, test := range []struct{ base, path, want string }{
 		{"http://v1", "/v1/completions", "http://v1/v1/completions"},
 		{"https://h/v1/", "/v1/completions", "https://h/v1/completions"},
 		{"https://h/vllm", "/v1/completions", "https://h/vllm/v1/completions"},
@@ -100,8 +111,10 @@ func TestFallback_TheURLIsABaseURLAsSDKsTakeIt(t *testing.T) {
 		{"https://h/v1", "/v1/messages", "https://h/v1/messages"},
 		{"https://h/v1/account/anthropic", "/v1/messages", "https://h/v1/account/anthropic/v1/messages"},
 	} {
-		if got := joinURL(test[0], test[1]); got != test[2] || ValidateFallbackURL(test[0]) != nil {
-			t.Errorf("%s with %s is %s, want %s (%v)", test[0], test[1], got, test[2], ValidateFallbackURL(test[0]))
+		got := joinURL(test.base, test.path)
+		err := ValidateFallbackURL(test.base)
+		if got != test.want || err != nil {
+			t.Errorf("%s with %s is %s, want %s (%v)", test.base, test.path, got, test.want, err)
 		}
 	}
 	for _, endpoint := range []string{"https://h/v1/chat/completions", "https://h/v1/messages/", "https://h/api/chat"} {
@@ -116,7 +129,8 @@ func TestFallback_AURLThatNeverRespondsTimesOut(t *testing.T) {
 		client, server := net.Pipe()
 		go func() { _, _ = io.Copy(io.Discard, server) }()
 		transport := newURLTransport()
-		transport.Proxy, transport.DialContext = nil, func(context.Context, string, string) (net.Conn, error) { return client, nil }
+		transport.Proxy = nil
+		transport.DialContext = func(context.Context, string, string) (net.Conn, error) { return client, nil }
 		req, _ := http.NewRequestWithContext(t.Context(), http.MethodPost, "http://fallback.invalid", http.NoBody)
 		began := time.Now()
 		res, err := transport.RoundTrip(req)
@@ -131,37 +145,42 @@ func TestFallback_AURLThatNeverRespondsTimesOut(t *testing.T) {
 
 // While a probe is renewed, streams can use the old result.
 func TestPrefillProbes_KeepTheExpiredResult(t *testing.T) {
-	probes, want := &prefillProbes{byKey: map[prefillKey]*prefillProbe{}}, prefill.Support{Text: true}
+	probes := &prefillProbes{byKey: map[prefillKey]*prefillProbe{}}
+	want := prefill.Support{Text: true}
 	defer probes.close()
-	start := func() *prefillProbe {
-		return probes.start(prefillKey{}, 0, func() upstream.Channel { return upstream.Channel{} }, func(context.Context, upstream.Channel) (prefill.Support, error) { return want, nil })
-	}
-	first := start()
+	open := func() upstream.Channel { return upstream.Channel{} }
+	run := func(context.Context, upstream.Channel) (prefill.Support, error) { return want, nil }
+
+	first := probes.start(prefillKey{}, 0, open, run)
 	<-first.done
-	if second := start(); second == first || first.expired.Text || second.expired != want {
+	second := probes.start(prefillKey{}, 0, open, run)
+	if second == first || first.expired.Text || second.expired != want {
 		t.Errorf("the probes have %+v and %+v", first.expired, second.expired)
 	}
 }
 
-// A request avoids a server that has just lost it. That pause must not send it to a primary whose engine hangs.
+// A request avoids a server that has just lost it. That pause must not send it to a primary
+// whose engine hangs.
 func TestChoose_WaitsForAWorkingServer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		x := newCall(t, &cluster{primary: routing.Primary{Node: "hung", Epoch: 7, Exists: true}})
+		request := newCall(t, &cluster{primary: routing.Primary{Node: "hung", Epoch: 7, Exists: true}})
 		gates := peers.New(peers.Transport{Report: func(_ context.Context, node, _ string) (balance.Report, error) {
 			return balance.Report{Accepting: true, Weight: 1, Stalled: node == "hung"}, nil
 		}})
 		defer gates.Close()
-		p := &pool{cfg: x.Config, gates: gates, queue: newQueue()}
-		x.g.pools[""], x.balanced, x.fallback = p, &balanceState{}, &fallbackState{}
+		p := &pool{cfg: request.Config, gates: gates, queue: newQueue()}
+		request.gate.pools[""] = p
+		request.balanced = &balanceState{}
+		request.fallback = &fallbackState{}
 		p.poll(0, 0)
 		synctest.Wait()
-		x.fallback.avoid(p.target("standby"))
-		if got, f := x.g.choose(x); f == nil {
+		request.fallback.avoid(p.target("standby"))
+		if got, failure := request.gate.choose(request); failure == nil {
 			t.Errorf("during the pause: %+v", got)
 		}
 		wait.Elapse(Cooldown)
-		if got, f := x.g.choose(x); f != nil || got != p.target("standby") {
-			t.Errorf("after the pause: %+v, %v", got, f)
+		if got, failure := request.gate.choose(request); failure != nil || got != p.target("standby") {
+			t.Errorf("after the pause: %+v, %v", got, failure)
 		}
 	})
 }

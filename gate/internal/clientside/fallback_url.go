@@ -40,21 +40,26 @@ var (
 	urlResponseHeaders = []string{"Content-Type", "Content-Encoding", "Content-Length", "Cache-Control"}
 )
 
-// ValidateFallbackURL does not quote the URL, which may contain a secret.
+// ValidateFallbackURL checks that text is the base URL of an API. Its errors do not quote the URL,
+// which may contain a secret.
 func ValidateFallbackURL(text string) error {
-	switch u, err := url.Parse(text); {
-	case err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Hostname() == "":
+	parsed, err := url.Parse(text)
+	isHTTP := err == nil && (parsed.Scheme == "http" || parsed.Scheme == "https")
+	if !isHTTP || parsed.Hostname() == "" {
 		return errors.New("invalid URL: write it as https://api.example.org/v1")
-	case u.User != nil || u.RawQuery != "" || u.Fragment != "":
+	}
+	if parsed.User != nil || parsed.RawQuery != "" || parsed.Fragment != "" {
 		return errors.New("the URL must not contain credentials, a query or a fragment: put the key in an API key file")
-	case namesEndpoint(strings.TrimSuffix(u.Path, "/")):
+	}
+	if namesEndpoint(strings.TrimSuffix(parsed.Path, "/")) {
 		return errors.New("the URL names an endpoint, but the gate appends the request's path: " +
 			"write the base URL, such as https://api.example.org/v1")
 	}
 	return nil
 }
 
-// namesEndpoint reports whether a URL's path was copied from a provider's example request.
+// namesEndpoint reports whether a URL's path is that of an endpoint, as when it was copied from a
+// provider's example request.
 func namesEndpoint(path string) bool {
 	return dialect.Lookup(http.MethodPost, path).Generates || strings.HasSuffix(path, "/embeddings")
 }
@@ -71,15 +76,21 @@ var (
 // OpenAI SDK takes, which includes the API version.
 func joinURL(base, path string) string {
 	base = strings.TrimSuffix(base, "/")
-	switch endpoint, isV1 := strings.CutPrefix(path, "/v1/"); {
-	case !apiVersion.MatchString(base), slices.Contains(unversioned, path):
+	if !apiVersion.MatchString(base) || slices.Contains(unversioned, path) {
 		return base + path
-	case isV1 && !strings.HasPrefix(endpoint, "messages"): // an Anthropic SDK appends the version itself
+	}
+
+	// The version in base replaces that of an OpenAI endpoint.
+	endpoint, isV1 := strings.CutPrefix(path, "/v1/")
+	if isV1 && !strings.HasPrefix(endpoint, "messages") {
 		return base + "/" + endpoint
 	}
+
+	// Other paths are relative to the root. An Anthropic SDK, too, appends the version itself.
 	return strings.TrimSuffix(base, "/v1") + path
 }
 
+// newURLTransport returns the transport for requests to fallback URLs.
 func newURLTransport() *http.Transport {
 	dial := func(ctx context.Context, _, address string) (net.Conn, error) {
 		return sockets.Dial(ctx, &net.Dialer{Timeout: upstream.DialTimeout}, address)
@@ -99,47 +110,53 @@ func newURLTransport() *http.Transport {
 // for a primary.
 func (g *Gate) sendToURL(
 	ctx context.Context,
-	x *call,
-	t target,
+	call *call,
+	dest target,
 	out *http.Request,
 ) (*http.Response, *protocol.Failure) {
-	req, err := urlRequest(ctx, x, out)
+	req, err := urlRequest(ctx, call, out)
 	if err != nil {
-		return nil, protocol.UnavailableIf(true, "the request cannot be sent to the fallback URL: "+err.Error())
+		return nil, unavailable("the request cannot be sent to the fallback URL: " + err.Error())
 	}
-	res, err := g.external.RoundTrip(req)
-	if err == nil && !isForClient(res.StatusCode) {
+
+	res, err := g.urlTransport.RoundTrip(req)
+	if err != nil {
+		failure := g.urlFailed(ctx, call, req, err)
+		failure.Started = upstream.Failure(err).Started
+		return nil, failure
+	}
+	if !isForClient(res.StatusCode) {
 		_ = res.Body.Close() // it may quote the operator's key
-		err = errors.New("status " + res.Status)
+		return nil, g.urlFailed(ctx, call, req, errors.New("status "+res.Status))
 	}
-	if err != nil {
-		if ctx.Err() == nil {
-			g.urlWarning.Do(func() {
-				g.cfg.Log.Warn("request to the fallback URL failed",
-					"group", x.Group,
-					"host", req.URL.Host,
-					"error", err)
-			})
-		}
-		return nil, &protocol.Failure{
-			Status:  http.StatusBadGateway,
-			Started: res == nil && upstream.Failure(err).Started,
-			Reason:  "the fallback URL failed",
-			Cause:   err,
-		}
-	}
+
 	res.Header = CopyHeaders(res.Header, urlResponseHeaders)
 	res.Trailer = nil
-	return res, g.accept(ctx, x, t, res, nil)
+	return res, g.accept(ctx, call, dest, res, nil)
+}
+
+// urlFailed returns the failure of an attempt at the fallback URL. It logs err at a limited rate,
+// unless the attempt was canceled.
+func (g *Gate) urlFailed(ctx context.Context, call *call, req *http.Request, err error) *protocol.Failure {
+	if ctx.Err() == nil {
+		g.urlWarning.Do(func() {
+			g.cfg.Log.Warn("request to the fallback URL failed",
+				"group", call.Group,
+				"host", req.URL.Host,
+				"error", err)
+		})
+	}
+	return &protocol.Failure{Status: http.StatusBadGateway, Reason: "the fallback URL failed", Cause: err}
 }
 
 // isForClient reports whether a status of the fallback URL is a result or the client's own error.
 func isForClient(status int) bool {
-	return status/100 == 2 ||
-		slices.Contains(
-			[]int{http.StatusBadRequest, http.StatusRequestEntityTooLarge, http.StatusUnprocessableEntity},
-			status,
-		)
+	switch status {
+	case http.StatusBadRequest, http.StatusRequestEntityTooLarge, http.StatusUnprocessableEntity:
+		return true
+	default:
+		return status >= 200 && status <= 299
+	}
 }
 
 // CopyHeaders returns the headers with the given names.
@@ -153,46 +170,63 @@ func CopyHeaders(from http.Header, names []string) http.Header {
 	return to
 }
 
-// urlRequest builds a request from the client's path and body. It omits the query, which may hold a
-// key.
-func urlRequest(ctx context.Context, x *call, out *http.Request) (*http.Request, error) {
+// urlRequest builds the request for the fallback URL from the client's path and body. It omits the
+// query, which may hold a key.
+func urlRequest(ctx context.Context, call *call, out *http.Request) (*http.Request, error) {
 	path := (&url.URL{Path: out.URL.Path}).EscapedPath()
-	req, err := http.NewRequestWithContext(ctx, out.Method, joinURL(x.Fallback.URL(), path), http.NoBody)
+	req, err := http.NewRequestWithContext(ctx, out.Method, joinURL(call.Fallback.URL(), path), http.NoBody)
 	if err != nil {
 		return nil, err
 	}
+
 	req.Header = CopyHeaders(out.Header, urlRequestHeaders)
 	req.Header.Set("Via", viaFallback)
-	if x.Fallback.Authorization != nil {
-		authorization := x.Fallback.Authorization()
+	if call.Fallback.Authorization != nil {
+		authorization := call.Fallback.Authorization()
 		req.Header.Set("Authorization", authorization)
-		if x.Info.Dialect == dialect.Messages {
+		if call.Info.Dialect == dialect.Messages {
+			// Anthropic's API takes the key in a header of its own.
 			req.Header.Set("X-Api-Key", strings.TrimPrefix(authorization, "Bearer "))
 		}
 	}
-	if x.Body == nil {
+
+	if call.Body == nil {
 		return req, nil
 	}
-	// The whole body is buffered first, so the request can still go to a primary if the URL fails.
-	for !x.Body.Ended.Load() && x.Body.ReadMore() {
-	}
-	body, ok := x.Body.Whole(out.ContentLength)
-	if !ok {
-		return nil, buffer.ErrNotKept
-	}
-	if x.Fallback.Model != "" {
-		if body, err = withModel(body, x.Fallback.Model); err != nil {
-			return nil, err
-		}
-	} else if x.Alias != "" { // Route.ServedModel is a name of this cluster's servers
-		body = reqinfo.WithModel(out.Header.Get("Content-Type"), body, x.Alias)
+	body, err := urlBody(call, out)
+	if err != nil {
+		return nil, err
 	}
 	req.Body = io.NopCloser(bytes.NewReader(body))
 	req.ContentLength = int64(len(body))
 	return req, nil
 }
 
-// withModel sets the model of a JSON request.
+// urlBody returns the client's body, with the model name that the fallback URL should get.
+func urlBody(call *call, out *http.Request) ([]byte, error) {
+	// The whole body is buffered first, so the request can still go to a primary if the URL fails.
+	for !call.Body.Ended.Load() {
+		if !call.Body.ReadMore() {
+			break
+		}
+	}
+	body, whole := call.Body.Whole(out.ContentLength)
+	if !whole {
+		return nil, buffer.ErrNotKept
+	}
+
+	switch {
+	case call.Fallback.Model != "":
+		return withModel(body, call.Fallback.Model)
+	case call.Alias != "":
+		// Restore the client's name, because only this cluster's servers know Route.ServedModel.
+		return reqinfo.WithModel(out.Header.Get("Content-Type"), body, call.Alias), nil
+	default:
+		return body, nil
+	}
+}
+
+// withModel returns a JSON request with another model name.
 func withModel(body []byte, model string) ([]byte, error) {
 	var fields map[string]json.RawMessage
 	if json.Unmarshal(body, &fields) != nil || fields == nil {

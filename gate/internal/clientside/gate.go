@@ -1,7 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package clientside is the half of a gate that works for clients. It chooses a server, holds and
-// queues requests, retries and races them, and resumes their streams.
 package clientside
 
 import (
@@ -26,149 +24,155 @@ import (
 	"github.com/hastate/hastate/gate/internal/upstream"
 )
 
-// Gate has what outlives a request.
+// Gate is the client side of a gate. It has the state that outlives a request.
 type Gate struct {
-	cfg    *exchange.Config
-	server *serverside.Gate
+	cfg *exchange.Config
+	// serverSide is the other half of this gate, which has the local model servers.
+	serverSide *serverside.Gate
 	// gates is what is known about the other gates.
 	gates *peers.Set
+	// pools has the pool of each balanced group. The map does not change.
 	pools map[string]*pool
 	// members lists the gates that an application gate may relay through.
 	members func() []string
 	metrics metrics
-	// external carries requests to fallback URLs. urlWarning limits how often their failures are
-	// logged.
-	external   *http.Transport
+	// urlTransport carries requests to fallback URLs.
+	urlTransport *http.Transport
+	// urlWarning limits how often the failures of fallback URLs are logged.
 	urlWarning rate.Sometimes
 	prefills   prefillProbes
 	// forcedUsage has a bool for each group that ProbeUsage has checked.
 	forcedUsage sync.Map
 	// background has the goroutines of second attempts and of parseAhead.
 	background sync.WaitGroup
-	// held counts the requests that wait for a primary. holdMu serializes increments.
-	held   atomic.Int64
+	// held counts the requests that wait for a primary.
+	held atomic.Int64
+	// holdMu serializes the increments of held, so that it never exceeds its limit.
 	holdMu sync.Mutex
-	// turn selects the next standby.
-	turn atomic.Uint64
+	// standbyTurn rotates requests among the standbys.
+	standbyTurn atomic.Uint64
 }
 
-// New does no I/O. members is needed only by an application gate.
-func New(cfg *exchange.Config, server *serverside.Gate, members func() []string) *Gate {
+// New returns the client side of a gate. It does no I/O. Only an application gate needs members.
+func New(cfg *exchange.Config, serverSide *serverside.Gate, members func() []string) *Gate {
 	g := &Gate{
-		cfg:        cfg,
-		server:     server,
-		members:    members,
-		external:   newURLTransport(),
-		urlWarning: rate.Sometimes{Interval: time.Minute},
+		cfg:          cfg,
+		serverSide:   serverSide,
+		members:      members,
+		urlTransport: newURLTransport(),
+		urlWarning:   rate.Sometimes{Interval: time.Minute},
 	}
 	g.prefills.byKey = map[prefillKey]*prefillProbe{}
 	g.gates = peers.New(peers.Transport{Probe: cfg.Peers.Probe, Report: g.fetchReport})
-	g.pools = newPools(cfg, server, g.gates)
+	g.pools = newPools(cfg, serverSide, g.gates)
 	g.initMetrics()
 	return g
 }
 
-// Close follows the last request.
+// Close ends the background work. Call it after the last request has ended.
 func (g *Gate) Close() {
 	g.background.Wait()
 	g.prefills.close()
-	g.external.CloseIdleConnections()
+	g.urlTransport.CloseIdleConnections()
 	g.gates.Close()
 }
 
-// Held is how many requests wait for a primary.
+// Held returns how many requests wait for a primary.
 func (g *Gate) Held() int64 { return g.held.Load() }
 
 // Pool returns the servers over which a group is balanced, and whether it is.
 func (g *Gate) Pool(group string) (_ []balance.Server, balanced bool) {
-	if p := g.pools[group]; p != nil {
-		return p.servers(), true
+	if pool := g.pools[group]; pool != nil {
+		return pool.servers(), true
 	}
 	return nil, false
 }
 
-// Queued is how many requests wait for a place in a group's pool, and whether it has one.
+// Queued returns how many requests wait for a place in a group's pool, and whether it has one.
 func (g *Gate) Queued(group string) (_ int, balanced bool) {
-	if p := g.pools[group]; p != nil {
-		return p.queue.length(), true
+	if pool := g.pools[group]; pool != nil {
+		return pool.queue.length(), true
 	}
 	return 0, false
 }
 
-// Mixed returns a function that reports whether a group's pool serves adapters, or nil without a
-// pool.
+// Mixed returns a function that reports whether a group's pool serves adapters. It returns nil if
+// the group has no pool.
 func (g *Gate) Mixed(group string) func() bool {
-	p := g.pools[group]
-	if p == nil {
+	pool := g.pools[group]
+	if pool == nil {
 		return nil
 	}
 	return func() bool {
-		p.poll(reportInterval, busyInterval(reportInterval, len(p.members())))
-		return balance.AnyMixed(p.servers())
+		longest := busyInterval(reportInterval, len(pool.members()))
+		pool.poll(reportInterval, longest)
+		return balance.AnyMixed(pool.servers())
 	}
 }
 
 // MayStore reports whether a server of a group might keep a response for a later request.
 func (g *Gate) MayStore(group string) bool {
-	pool, _ := g.Pool(group)
-	return len(pool) == 0 || slices.ContainsFunc(pool, func(s balance.Server) bool { return !s.StoresNothing })
-}
-
-// Problems returns what an operator should fix about the pools.
-func (g *Gate) Problems() (lines []string) {
-	for _, p := range g.pools {
-		lines = append(lines, p.problems()...)
+	servers, _ := g.Pool(group)
+	if len(servers) == 0 {
+		return true // no report rules it out
 	}
-	return lines
+	return slices.ContainsFunc(servers, func(s balance.Server) bool { return !s.StoresNothing })
 }
 
-// Ready returns why a request for a group could not be forwarded now, or nil.
+// Ready returns nil if a request for a group could be forwarded now: to its pool, to a fallback
+// target, or to its primary. Otherwise it returns the reason.
 func (g *Gate) Ready(ctx context.Context, group string) error {
-	if p := g.pools[group]; p != nil && p.reachable() {
+	if pool := g.pools[group]; pool != nil && pool.reachable() {
 		return nil
 	}
-	for _, r := range g.cfg.Routes {
-		if r.Group == group && r.Fallback != nil {
-			if _, usable := g.fallbackTarget(&r, nil, true, true); usable {
-				return nil
-			}
+	for _, route := range g.cfg.Routes {
+		if route.Group != group || route.Fallback == nil {
+			continue
+		}
+		if _, usable := g.fallbackTarget(&route, nil, urlTerms{allowed: true, overdue: true}); usable {
+			return nil
 		}
 	}
 	_, err := g.CheckPrimary(ctx, group)
 	return err
 }
 
-// CheckPrimary fails unless a group's primary is local, or its gate responds.
+// CheckPrimary returns an error unless a group's primary is local, or its gate responds.
 func (g *Gate) CheckPrimary(ctx context.Context, group string) (local bool, _ error) {
-	t, f := g.choosePrimary(group, false)
-	if f != nil {
-		return false, f
+	const namedByClient = false
+	primary, failure := g.choosePrimary(group, namedByClient)
+	if failure != nil {
+		return false, failure
 	}
-	if t.local != nil {
+	if primary.local != nil {
 		return true, nil
 	}
-	if err := g.gates.Check(ctx, t.node, upstream.DialTimeout); err != nil {
-		return false, fmt.Errorf("the gate of the primary %s is unreachable: %w", t.node, err)
+	if err := g.gates.Check(ctx, primary.node, upstream.DialTimeout); err != nil {
+		return false, fmt.Errorf("the gate of the primary %s is unreachable: %w", primary.node, err)
 	}
 	return false, nil
 }
 
 // fetchReport asks another gate about its model server.
-func (g *Gate) fetchReport(ctx context.Context, node, group string) (report balance.Report, err error) {
-	_, body, err := g.cfg.Peers.Endpoint(node, group, protocol.HeaderReport, "1").Do(
-		ctx,
-		max(protocol.PollTimeout, g.cfg.ProbeTimeout),
-		http.MethodGet,
-		"/",
-		nil,
-	)
-	if f, ok := errors.AsType[*protocol.Failure](err); ok && f.Started && errors.Is(err, context.DeadlineExceeded) {
-		g.cfg.Peers.HTTP1.CloseIdleConnections() // this host may have a new address, which no old connection survives
+func (g *Gate) fetchReport(ctx context.Context, node, group string) (balance.Report, error) {
+	endpoint := g.cfg.Peers.Endpoint(node, group, protocol.HeaderReport, "1")
+	timeout := max(protocol.PollTimeout, g.cfg.ProbeTimeout)
+	_, body, err := endpoint.Do(ctx, timeout, http.MethodGet, "/", nil)
+
+	// If a request that was sent times out, this host may have a new address. No old connection
+	// survives that.
+	failure, ok := errors.AsType[*protocol.Failure](err)
+	if ok && failure.Started && errors.Is(err, context.DeadlineExceeded) {
+		g.cfg.Peers.HTTP1.CloseIdleConnections()
 	}
+
+	var report balance.Report
 	if jsonscan.TooDeep(body) {
-		err = jsonscan.ErrTooDeep
-	} else if err == nil {
-		err = json.Unmarshal(body, &report)
+		return report, jsonscan.ErrTooDeep
 	}
+	if err != nil {
+		return report, err
+	}
+	err = json.Unmarshal(body, &report)
 	return report, err
 }

@@ -24,78 +24,109 @@ var (
 // maxLoggedAttempts bounds the failed attempts that are logged for one request.
 const maxLoggedAttempts = 16
 
-// history is what went wrong with a request at its client's gate. Both of its attempts may add to
-// it.
+// history is what went wrong with a request, for the log of its client's gate.
 type history struct {
-	mu    sync.Mutex
-	steps []failedAttempt
+	// mu guards the fields below, because a second attempt adds to them too.
+	mu       sync.Mutex
+	failures []failedAttempt
 	// moved is set once an attempt has ended that a server may have begun.
 	moved bool
 }
 
+// failedAttempt is an entry of a history.
 type failedAttempt struct {
 	server string
 	cause  string
-	// ran is how long the attempt took, and waited how long the request was held or queued
-	// afterward.
-	ran, waited time.Duration
+	// ran is how long the attempt took.
+	ran time.Duration
+	// waited is how long the request was held or queued afterward.
+	waited time.Duration
 }
 
-// noteFailure adds the current attempt at t to the history. Repeated refusals are one step.
-func (g *Gate) noteFailure(x *call, t target, cause string, started bool) {
-	step := failedAttempt{server: "no server"}
-	s := &x.original().history
-	x.noted = true
-	if t.balanced {
+// noteFailure adds the current attempt to the request's history. dest is the zero target if there
+// was no server to try. started is set if the server may have begun the attempt.
+func (g *Gate) noteFailure(call *call, dest target, cause string, started bool) {
+	call.failureNoted = true
+	if dest.balanced {
 		cause = strings.Replace(cause, "primary", "server", 1)
 	}
-	step.cause, _, _ = strings.Cut(cause, ": ")
-	if t != (target{}) { // the rest may be a server's message, which can quote the request
-		step.server = t.name(g.cfg.Node)
-		step.ran = time.Since(x.attemptBegan)
+	// What follows the colon may be a server's message, which can quote the request.
+	cause, _, _ = strings.Cut(cause, ": ")
+
+	entry := failedAttempt{server: "no server", cause: cause}
+	if dest != (target{}) {
+		entry.server = dest.name(g.cfg.Node)
+		entry.ran = time.Since(call.attemptBegan)
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	repeated := slices.ContainsFunc(s.steps, func(old failedAttempt) bool {
-		return old.server == step.server && old.cause == step.cause
+	call.original().history.add(entry, started)
+}
+
+// add appends an entry. Repeated refusals by one server for the same cause are one entry.
+func (h *history) add(entry failedAttempt, started bool) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	repeated := slices.ContainsFunc(h.failures, func(old failedAttempt) bool {
+		return old.server == entry.server && old.cause == entry.cause
 	})
-	s.moved = s.moved || started
-	if len(s.steps) < maxLoggedAttempts && (started || !repeated) {
-		s.steps = append(s.steps, step)
+	if started {
+		h.moved = true
+	}
+	if len(h.failures) < maxLoggedAttempts && (started || !repeated) {
+		h.failures = append(h.failures, entry)
 	}
 }
 
-func (s *history) noteWait(d time.Duration) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if len(s.steps) > 0 {
-		s.steps[len(s.steps)-1].waited += d
+// noteWait adds to the time that the request has waited after its latest failure.
+func (h *history) noteWait(waited time.Duration) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if len(h.failures) > 0 {
+		h.failures[len(h.failures)-1].waited += waited
 	}
 }
 
-// logAttempts logs a request that has failed, moved or been resumed.
-func (x *call) logAttempts(o exchange.Outcome) {
-	s := &x.history
-	r := &x.Result
-	failed := o.Broken() || o.Code >= http.StatusInternalServerError || r.Fault != nil
-	if o.Broken() && !x.noted && !x.Slow.Load() && r.Fault == nil { // a response that could not be resumed
-		x.g.noteFailure(x, x.at, cmp.Or(x.Cause(), errStreamLost).Error(), true)
+// describe returns the failed attempts as one line. The caller holds mu.
+func (h *history) describe() string {
+	parts := make([]string, len(h.failures))
+	for i, entry := range h.failures {
+		parts[i] = fmt.Sprintf("%s: %s (ran %v, then waited %v)",
+			entry.server, entry.cause, entry.ran.Round(time.Millisecond), entry.waited.Round(time.Millisecond))
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if x.Info.HealthCheck || !failed && !s.moved {
+	return strings.Join(parts, "; ")
+}
+
+// logAttempts logs a request that has failed, moved or been resumed. It skips health checks.
+func (c *call) logAttempts(outcome exchange.Outcome) {
+	result := &c.Result
+
+	// A response that was cut and could not be resumed is not in the history yet.
+	serverLost := outcome.Broken() && !c.Slow.Load() && result.Fault == nil
+	if serverLost && !c.failureNoted {
+		const started = true
+		cause := cmp.Or(c.Cause(), errStreamLost)
+		c.gate.noteFailure(c, c.target, cause.Error(), started)
+	}
+
+	c.history.mu.Lock()
+	defer c.history.mu.Unlock()
+	failed := outcome.Broken() || outcome.Code >= http.StatusInternalServerError || result.Fault != nil
+	if c.Info.HealthCheck || (!failed && !c.history.moved) {
 		return
 	}
-	steps := make([]string, len(s.steps))
-	for i, step := range s.steps {
-		steps[i] = fmt.Sprintf("%s: %s (ran %v, then waited %v)",
-			step.server, step.cause, step.ran.Round(time.Millisecond), step.waited.Round(time.Millisecond))
-	}
-	log := x.Log(o).With("group",
-		x.Group, "path", x.Info.CleanPath, "key_name", x.KeyName, "code", o.Code, "broken", o.Broken(),
-		"attempts", strings.Join(steps, "; "), "answered_by", r.Node, "held", r.Held, "queued", r.Queued, "duration",
-		time.Since(x.Began))
-	if reason, _, _ := strings.Cut(r.NotResumed, ": "); reason != "" {
+
+	log := c.Log(outcome).With(
+		"group", c.Group,
+		"path", c.Info.CleanPath,
+		"key_name", c.KeyName,
+		"code", outcome.Code,
+		"broken", outcome.Broken(),
+		"attempts", c.history.describe(),
+		"answered_by", result.Node,
+		"held", result.Held,
+		"queued", result.Queued,
+		"duration", time.Since(c.Began),
+	)
+	if reason, _, _ := strings.Cut(result.NotResumed, ": "); reason != "" {
 		log = log.With("not_resumed", reason)
 	}
 	if failed {
@@ -106,6 +137,7 @@ func (x *call) logAttempts(o exchange.Outcome) {
 }
 
 // Record logs a client's request that ended before either half got it.
-func (g *Gate) Record(x *exchange.Exchange, o exchange.Outcome) {
-	(&call{Exchange: x, g: g}).logAttempts(o)
+func (g *Gate) Record(request *exchange.Exchange, outcome exchange.Outcome) {
+	unsent := &call{Exchange: request, gate: g}
+	unsent.logAttempts(outcome)
 }

@@ -11,145 +11,206 @@ import (
 )
 
 // The pause between two attempts at the same primary doubles from firstPause to lastPause.
-const firstPause, lastPause = 5 * time.Millisecond, time.Second
+const (
+	firstPause = 5 * time.Millisecond
+	lastPause  = time.Second
+)
 
-// pollClient is how often a held request with an unread body checks that its client is still there.
-const pollClient = 100 * time.Millisecond
+// holdPoll is how often a held request checks for what nothing signals: that the client of an
+// unread body has left, or that the loss of quorum has made a fallback target usable.
+const holdPoll = 100 * time.Millisecond
+
+// heldRequest is a request that waits for a target after a failure.
+type heldRequest struct {
+	call *call
+	// failed is the target that has just failed, or the zero target if there was none.
+	failed target
+	// failure is the reason for the wait. The client gets it if the wait times out.
+	failure *protocol.Failure
+	// charged is the time up to which the wait has been charged to the request's budget.
+	charged time.Time
+}
 
 // hold keeps a request until another attempt is worthwhile: at another target than the one that has
-// just failed, or at the same after a pause. f explains a timeout.
-func (g *Gate) hold(ctx context.Context, x *call, failed target, f *protocol.Failure) error {
-	limits := g.cfg.Limits
+// just failed, or at the same after a pause. It returns an error if the request must end instead.
+func (g *Gate) hold(ctx context.Context, call *call, failed target, failure *protocol.Failure) error {
+	holdTime := g.cfg.Limits.HoldTime
 	began := time.Now()
-	g.awaitsStart(x)
-	left := x.allowance()
-	if x.fallback != nil {
-		x.fallback.avoid(failed)
-		x.mu.Lock()
-		racing := x.racing()
-		x.mu.Unlock()
-		if racing { // its second attempt may have the response already
-			return nil
+	g.extendHoldIfStarting(call)
+	allowance := call.allowance()
+
+	// A request that needs no lease does not wait if a pool or a fallback target can take it.
+	if call.fallback != nil {
+		call.fallback.avoid(failed)
+		call.mu.Lock()
+		racing := call.racing()
+		call.mu.Unlock()
+		if racing {
+			return nil // its second attempt may have the response already
 		}
-		if left.Held >= limits.HoldTime {
-			return holdTimeout(f, limits.HoldTime)
+		if allowance.Held >= holdTime {
+			return holdTimeout(failure, holdTime)
 		}
-		if t, none := g.choose(x); none == nil && (t.fallback != "" || t.balanced) {
+		dest, noTarget := g.choose(call)
+		if noTarget == nil && (dest.fallback != "" || dest.balanced) {
 			return nil
 		}
 	}
-	if !left.MayWait() {
-		return x.giveUp(f)
+
+	// Take one of the places for held requests.
+	if !allowance.MayWait() {
+		return call.giveUp(failure)
 	}
-	if refusal := g.startHolding(x, f); refusal != nil {
+	if refusal := g.startHolding(call, failure); refusal != nil {
 		return refusal
 	}
-	defer g.held.Add(-1)
-	if x.Client != nil {
-		defer x.Client.Dequeue()
-	}
-	defer x.Spans.Hold(f).End()
-	counted := began
-	count := func() {
-		x.budget.Hold(time.Since(counted))
-		counted = time.Now()
-	}
+	defer g.stopHolding(call)
+
+	// Wait, and record for how long.
+	span := call.Spans.Hold(failure)
+	defer span.End()
+	held := heldRequest{call: call, failed: failed, failure: failure, charged: began}
 	defer func() {
-		count()
-		x.Result.Held += time.Since(began)
-		x.history.noteWait(time.Since(began))
+		held.charge()
+		call.Result.Held += time.Since(began)
+		call.history.noteWait(time.Since(began))
 	}()
-	x.pause = min(max(2*x.pause, firstPause), lastPause)
-	pause := time.NewTimer(x.pause)
-	end := time.NewTimer(limits.HoldTime - left.Held)
+	return g.awaitTarget(ctx, &held, holdTime-allowance.Held)
+}
+
+// awaitTarget returns nil once a held request has a target to try. It returns an error if timeLeft
+// runs out, the client leaves, or the request is to start over with newer routes.
+func (g *Gate) awaitTarget(ctx context.Context, held *heldRequest, timeLeft time.Duration) error {
+	call := held.call
+	holdTime := g.cfg.Limits.HoldTime
+
+	call.pause = min(max(2*call.pause, firstPause), lastPause)
+	pause := time.NewTimer(call.pause)
 	defer pause.Stop()
-	defer end.Stop()
+	deadline := time.NewTimer(timeLeft)
+	defer deadline.Stop()
 	var poll <-chan time.Time
-	if x.Unread() || x.fallback != nil { // nothing signals a lost quorum
-		ticker := time.NewTicker(pollClient)
+	if call.Unread() || call.fallback != nil {
+		ticker := time.NewTicker(holdPoll)
 		defer ticker.Stop()
 		poll = ticker.C
 	}
-	starts := time.NewTicker(min(queueCheck, limits.HoldTime/2+1))
-	defer starts.Stop()
-	for rested := false; ; count() {
-		if x.ClientLeft() {
-			x.Cancel(context.Canceled)
+	startCheck := time.NewTicker(min(queueCheck, holdTime/2+1))
+	defer startCheck.Stop()
+
+	pauseOver := false
+	for {
+		if call.ClientLeft() {
+			call.Cancel(context.Canceled)
 			return context.Canceled
 		}
-		if rerouted := x.Rerouted(); rerouted != nil && !f.Started && x.stream == nil && x.parent == nil {
+		mayStartOver := !held.failure.Started && call.stream == nil && call.parent == nil
+		if rerouted := call.Rerouted(); rerouted != nil && mayStartOver {
 			return rerouted
 		}
-		changed := g.cfg.Cluster.Changed()
-		roles := g.cfg.Cluster.RolesChanged()
-		t, none := g.choose(x)
-		// A server that failed in the pool needs the same pause as the primary.
-		same := t == failed || failed.balanced && t.name(g.cfg.Node) == failed.name(g.cfg.Node)
-		if none == nil && (rested || !same) {
+
+		// Get the channels before choosing, so that no change in between is missed.
+		clusterChanged := g.cfg.Cluster.Changed()
+		rolesChanged := g.cfg.Cluster.RolesChanged()
+		dest, noTarget := g.choose(call)
+		if noTarget == nil && (pauseOver || !held.needsPause(dest, g.cfg.Node)) {
 			return nil
 		}
+
 		select {
-		case <-changed:
-		case <-roles:
+		case <-clusterChanged:
+		case <-rolesChanged:
 		case <-poll:
-		case <-starts.C:
-			if g.awaitsStart(x) {
-				counted = time.Now()
-				end.Reset(limits.HoldTime)
+		case <-startCheck.C:
+			if g.extendHoldIfStarting(call) {
+				held.charged = time.Now()
+				deadline.Reset(holdTime)
 			}
 		case <-pause.C:
-			rested = true
-		case <-end.C:
-			return holdTimeout(f, limits.HoldTime)
+			pauseOver = true
+		case <-deadline.C:
+			return holdTimeout(held.failure, holdTime)
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		}
+		held.charge()
 	}
 }
 
-// awaitsStart reports whether a server of the request's group is being started. The hold time then
-// restarts, and a client that has waited that long gets keep-alives.
-func (g *Gate) awaitsStart(x *call) bool {
-	starting := g.cfg.Cluster.Primary(x.Group).Starting
-	if starting {
-		x.budget.Served()
+// needsPause reports whether dest is the target that has just failed. A server that failed as a
+// member of the pool needs the same pause when it is chosen as the primary. self is this node.
+func (h *heldRequest) needsPause(dest target, self string) bool {
+	if h.failed.balanced {
+		return dest.name(self) == h.failed.name(self)
 	}
-	if x.KeepAlive != nil && x.parent == nil && x.stream == nil {
-		x.KeepAlive(starting && time.Since(x.Began) >= g.cfg.Limits.HoldTime)
+	return dest == h.failed
+}
+
+// charge adds the time since the last charge to the hold time that the request has used.
+func (h *heldRequest) charge() {
+	h.call.budget.Hold(time.Since(h.charged))
+	h.charged = time.Now()
+}
+
+// extendHoldIfStarting restarts a request's hold time if a server of its group is being started,
+// and reports whether one is. It also keeps the client's connection alive. The response headers are
+// sent for that only if the client has waited for a whole hold time while a server is starting.
+func (g *Gate) extendHoldIfStarting(call *call) bool {
+	starting := g.cfg.Cluster.Primary(call.Group).Starting
+	if starting {
+		call.budget.Served()
+	}
+	if call.KeepAlive != nil && call.parent == nil && call.stream == nil {
+		mayBeginResponse := starting && time.Since(call.Began) >= g.cfg.Limits.HoldTime
+		call.KeepAlive(mayBeginResponse)
 	}
 	return starting
 }
 
 // startHolding counts a request as held, or refuses it. A refused request is never counted, not
 // even briefly: a flood of them would take the places of other clients.
-func (g *Gate) startHolding(x *call, f *protocol.Failure) *protocol.Failure {
+func (g *Gate) startHolding(call *call, failure *protocol.Failure) *protocol.Failure {
 	const anonymousShare = 8 // requests without a key may fill an eighth of the places
 	g.holdMu.Lock()
 	defer g.holdMu.Unlock()
+
 	held := g.held.Load() + 1
 	limit := int64(g.cfg.Limits.Held)
-	if held > limit || g.cfg.HasKeys && x.KeyName == "" && held > limit/anonymousShare {
+	anonymous := g.cfg.HasKeys && call.KeyName == ""
+	if held > limit || (anonymous && held > limit/anonymousShare) {
 		return &protocol.Failure{
 			Status:  http.StatusServiceUnavailable,
-			Started: f.Started,
-			Reason:  f.Reason + ", and too many requests are already waiting",
+			Started: failure.Started,
+			Reason:  failure.Reason + ", and too many requests are already waiting",
 		}
 	}
-	if x.Client != nil && !x.Client.Enqueue(limit-held+1) {
-		return x.Reject("held", &protocol.Failure{
-			Status: http.StatusTooManyRequests, Started: f.Started, RetryAfter: time.Second,
-			Reason: f.Reason + ", and this client already has its share of the waiting requests",
+
+	freePlaces := limit - held + 1
+	if call.Client != nil && !call.Client.Enqueue(freePlaces) {
+		return call.Reject("held", &protocol.Failure{
+			Status:     http.StatusTooManyRequests,
+			Started:    failure.Started,
+			RetryAfter: time.Second,
+			Reason:     failure.Reason + ", and this client already has its share of the waiting requests",
 		})
 	}
 	g.held.Add(1)
 	return nil
 }
 
-// holdTimeout is the failure of a request that has waited for the whole hold time.
-func holdTimeout(f *protocol.Failure, holdTime time.Duration) *protocol.Failure {
+// stopHolding returns the place that startHolding has given a request.
+func (g *Gate) stopHolding(call *call) {
+	if call.Client != nil {
+		call.Client.Dequeue()
+	}
+	g.held.Add(-1)
+}
+
+// holdTimeout returns the failure of a request that has waited for the whole hold time.
+func holdTimeout(failure *protocol.Failure, holdTime time.Duration) *protocol.Failure {
 	return &protocol.Failure{
 		Status:  http.StatusServiceUnavailable,
-		Started: f.Started,
-		Reason:  f.Reason + "; timed out after waiting " + holdTime.String(),
+		Started: failure.Started,
+		Reason:  failure.Reason + "; timed out after waiting " + holdTime.String(),
 	}
 }

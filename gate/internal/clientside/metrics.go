@@ -3,13 +3,12 @@
 package clientside
 
 import (
-	"cmp"
-
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/hastate/hastate/gate/internal/exchange"
 )
 
+// metrics are the metrics of this half. initMetrics has their descriptions.
 type metrics struct {
 	resumes   *prometheus.CounterVec
 	fallbacks *prometheus.CounterVec
@@ -17,39 +16,35 @@ type metrics struct {
 	races     *prometheus.CounterVec
 	hold      *prometheus.HistogramVec
 	wait      *prometheus.HistogramVec
-	all       []prometheus.Collector
+	// all has the vectors above, and the collectors that read the gate's state.
+	all []prometheus.Collector
 }
 
 // Collectors returns the metrics of this half.
 func (g *Gate) Collectors() []prometheus.Collector { return g.metrics.all }
 
+// initMetrics creates the metrics. The pools must exist.
 func (g *Gate) initMetrics() {
 	m := &g.metrics
-	counter := func(name, help string, labels ...string) *prometheus.CounterVec {
-		return prometheus.NewCounterVec(
-			prometheus.CounterOpts{Name: name, Help: help},
-			append([]string{"group"}, labels...),
-		)
-	}
-	m.resumes = counter(
+	m.resumes = newGroupCounter(
 		"hastate_gate_resumes_total",
 		"Streams on routes with resume that lost their primary: resumed by the next primary, refused, or failed.",
 		"result",
 	)
-	m.fallbacks = counter(
+	m.fallbacks = newGroupCounter(
 		"hastate_gate_fallbacks_total",
 		"Attempts at a fallback target (standby, local or url), by result: served or failed.",
 		"target",
 		"result",
 	)
-	m.balanced = counter(
+	m.balanced = newGroupCounter(
 		"hastate_gate_balanced_total",
 		"Balanced requests by the node that served them, and why: "+
 			"first (choice), overflow (that was full) or queued (all were full).",
 		"server",
 		"choice",
 	)
-	m.races = counter(
+	m.races = newGroupCounter(
 		"hastate_gate_races_total",
 		"Second attempts for requests on a silent host, by whether their response was used or discarded.",
 		"result",
@@ -65,6 +60,16 @@ func (g *Gate) initMetrics() {
 			"Requests that did not wait are not counted.",
 		Buckets: []float64{.025, .1, .25, .5, 1, 2.5, 5, 10, 30, 60, 300},
 	}, []string{"group"})
+
+	heldRequests := prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+		Name: "hastate_gate_held_requests",
+		Help: "Requests waiting for a primary.",
+	}, func() float64 { return float64(g.Held()) })
+	polls := prometheus.NewCounterFunc(prometheus.CounterOpts{
+		Name: "hastate_gate_polls_total",
+		Help: "Requests to other gates for their load or for a sign of life.",
+	}, func() float64 { return float64(g.gates.Sent()) })
+
 	m.all = []prometheus.Collector{
 		m.resumes,
 		m.fallbacks,
@@ -73,29 +78,40 @@ func (g *Gate) initMetrics() {
 		m.hold,
 		m.wait,
 		queueLengths(g.pools),
-		prometheus.NewGaugeFunc(
-			prometheus.GaugeOpts{Name: "hastate_gate_held_requests", Help: "Requests waiting for a primary."},
-			func() float64 { return float64(g.Held()) },
-		),
-		prometheus.NewCounterFunc(prometheus.CounterOpts{
-			Name: "hastate_gate_polls_total", Help: "Requests to other gates for their load or for a sign of life.",
-		}, func() float64 { return float64(g.gates.Sent()) }),
+		heldRequests,
+		polls,
 	}
-	for _, r := range g.cfg.Routes { // alerts on rate() and increase() would miss the first outage without these zeros
-		m.hold.WithLabelValues(r.Group)
-		if r.Balance != "" {
-			m.wait.WithLabelValues(r.Group)
-		}
-		for _, name := range cmp.Or(r.Fallback, new(exchange.Fallback)).Targets {
-			if name == r.Fallback.URL() {
-				name = exchange.FallbackURL
-			}
-			m.fallbacks.WithLabelValues(r.Group, name, "served")
-			m.fallbacks.WithLabelValues(r.Group, name, "failed")
-		}
+	for _, route := range g.cfg.Routes {
+		m.addZeros(route)
 	}
 }
 
+// newGroupCounter returns a counter whose first label is the group.
+func newGroupCounter(name, help string, labels ...string) *prometheus.CounterVec {
+	labels = append([]string{"group"}, labels...)
+	return prometheus.NewCounterVec(prometheus.CounterOpts{Name: name, Help: help}, labels)
+}
+
+// addZeros creates the series of a route before their first event. Without them, alerts on rate()
+// and increase() would miss the first outage.
+func (m *metrics) addZeros(route exchange.Policy) {
+	m.hold.WithLabelValues(route.Group)
+	if route.Balance != "" {
+		m.wait.WithLabelValues(route.Group)
+	}
+	if route.Fallback == nil {
+		return
+	}
+	for _, kind := range route.Fallback.Targets {
+		if kind == route.Fallback.URL() {
+			kind = exchange.FallbackURL
+		}
+		m.fallbacks.WithLabelValues(route.Group, kind, "served")
+		m.fallbacks.WithLabelValues(route.Group, kind, "failed")
+	}
+}
+
+// queueLengths is a prometheus.Collector for the length of each pool's queue.
 type queueLengths map[string]*pool
 
 var queueLength = prometheus.NewDesc(
@@ -105,10 +121,13 @@ var queueLength = prometheus.NewDesc(
 	nil,
 )
 
-func (queueLengths) Describe(to chan<- *prometheus.Desc) { to <- queueLength }
+// Describe implements prometheus.Collector.
+func (q queueLengths) Describe(to chan<- *prometheus.Desc) { to <- queueLength }
 
-func (pools queueLengths) Collect(to chan<- prometheus.Metric) {
-	for group, p := range pools {
-		to <- prometheus.MustNewConstMetric(queueLength, prometheus.GaugeValue, float64(p.queue.length()), group)
+// Collect implements prometheus.Collector.
+func (q queueLengths) Collect(to chan<- prometheus.Metric) {
+	for group, pool := range q {
+		length := float64(pool.queue.length())
+		to <- prometheus.MustNewConstMetric(queueLength, prometheus.GaugeValue, length, group)
 	}
 }

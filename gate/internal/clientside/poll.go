@@ -11,18 +11,26 @@ import (
 	"github.com/hastate/hastate/gate/internal/protocol"
 )
 
-// In a small pool, a gate polls each member at reportInterval, at queuedInterval while it has a
-// queue, and at idleInterval once it has had no request for that long. The intervals grow with the
-// pool, so that a gate's polls per second do not. A member is polled sooner if it changes, refuses
-// a request or stalls.
+// The intervals at which a gate polls each member of a small pool. They grow with the pool, so that
+// a gate's polls per second do not. A member is polled sooner if it changes, refuses a request or
+// stalls.
 const (
-	queuedInterval, reportInterval, idleInterval = 50 * time.Millisecond, 250 * time.Millisecond, 5 * time.Second
+	// queuedInterval applies while requests wait in the gate's queue.
+	queuedInterval = 50 * time.Millisecond
+	// reportInterval applies while the gate has requests for the pool.
+	reportInterval = 250 * time.Millisecond
+	// idleInterval applies once the gate has had no request for that long.
+	idleInterval = 5 * time.Second
 	// statusInterval is the longest interval at a gate that reports the pool's problems.
 	statusInterval = 15 * time.Second
-	// In a pool of more than smallPool members, a gate starts at most maxPolls at a time, and only
-	// one while it is idle. It uses a member before it has polled it, and responses bring it the
-	// load.
-	smallPool, maxPolls = 16, 8
+)
+
+const (
+	// smallPool is the size up to which a gate polls all members at once. In a larger pool, it uses
+	// a member before it has polled it, and learns the load from responses.
+	smallPool = 16
+	// maxPolls is how many polls of a larger pool a gate starts at a time. An idle gate starts one.
+	maxPolls = 8
 )
 
 // busyInterval scales queuedInterval or reportInterval to a number of members.
@@ -35,34 +43,41 @@ func quietInterval(members int) time.Duration {
 	return idleInterval * time.Duration(max(1, members-1))
 }
 
-// poll asks the members for reports that are older than shortest, or up to longest if they do not
-// change.
+// poll calls pollMember for the members. In a large pool, it starts only one poll.
 func (p *pool) poll(shortest, longest time.Duration) {
 	p.sweep(p.members(), 1, func(node string) bool { return p.pollMember(node, shortest, longest) })
 }
 
-// sweep calls poll for each member. In a large pool it stops after so many polls have started, and
-// the next sweep goes on there.
-func (p *pool) sweep(members []string, most int, poll func(node string) (started bool)) {
-	from := int(p.cursor.Load())
+// sweep calls poll for each member. In a large pool it stops after limit polls have started, and
+// the next sweep continues there.
+func (p *pool) sweep(members []string, limit int, poll func(node string) (started bool)) {
+	first := int(p.cursor.Load())
+	started := 0
 	for i := range members {
-		if poll(members[(from+i)%len(members)]) {
-			most--
+		index := (first + i) % len(members)
+		if poll(members[index]) {
+			started++
 		}
-		if most == 0 && len(members) > smallPool {
-			p.cursor.Store(int64((from + i + 1) % len(members)))
+		if started == limit && len(members) > smallPool {
+			p.cursor.Store(int64((index + 1) % len(members)))
 			return
 		}
 	}
 }
 
+// pollMember asks another node for its report in the background, if that is due. The interval grows
+// from shortest to longest while only the load in the report changes.
 func (p *pool) pollMember(node string, shortest, longest time.Duration) (started bool) {
-	return node != p.cfg.Node && p.gates.Poll(node, p.group, shortest, longest)
+	if node == p.cfg.Node {
+		return false
+	}
+	return p.gates.Poll(node, p.group, shortest, longest)
 }
 
-// inUse reports whether this gate has had a request for the pool lately.
+// inUse reports whether this gate has had a request for the pool lately, or has one queued.
 func (p *pool) inUse(now time.Time) bool {
-	return now.UnixNano()-p.used.Load() < int64(idleInterval) || p.queue.length() > 0
+	idleFor := time.Duration(now.UnixNano() - p.lastUsed.Load())
+	return idleFor < idleInterval || p.queue.length() > 0
 }
 
 // refresh is the watcher's round: it serves the queue, polls the members, and updates the average
@@ -74,85 +89,103 @@ func (p *pool) refresh(now time.Time) (active bool) {
 		p.poll(queuedInterval, busyInterval(queuedInterval, len(p.known)))
 		p.dispatch()
 	}
+
+	// The rest runs at reportInterval. An idle gate of a large pool waits longer, unless it is the
+	// one that reports the pool's problems.
+	interval := reportInterval
+	if len(p.known) > smallPool && !active && !p.localIsFirst {
+		interval = idleInterval
+	}
 	elapsed := now.Sub(p.refreshed)
-	if elapsed < reportInterval || elapsed < idleInterval && len(p.known) > smallPool && !active && !p.first {
+	if elapsed < interval {
 		return active
 	}
 	p.refreshed = now
+
 	servers := p.servers()
 	p.pollRound(servers, active)
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.load += (float64(balance.Load(servers)+queued) - p.load) * min(elapsed, 2*reportInterval).Seconds() /
-		loadWindow.Seconds()
+	p.updateAverageLoad(balance.Load(servers)+queued, elapsed)
 	return active
 }
 
-// pollRound starts the regular polls that are due.
+// updateAverageLoad adds a sample to the exponential moving average. elapsed is the time since the
+// last one. It is capped, so that one sample after a long gap does not replace the average.
+func (p *pool) updateAverageLoad(load int, elapsed time.Duration) {
+	step := min(elapsed, 2*reportInterval)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.averageLoad += (float64(load) - p.averageLoad) * step.Seconds() / loadWindow.Seconds()
+}
+
+// pollRound starts the regular polls that are due. active is set if this gate is using the pool.
 func (p *pool) pollRound(servers []balance.Server, active bool) {
-	const early = reportInterval / 2 // or a poll would miss its round
+	// A poll is due a little early, or it would just miss its round.
+	const early = reportInterval / 2
 	members := p.members()
-	base := idleInterval
-	scaled := quietInterval(len(members))
-	most := 1
-	p.first = p.rank(servers) == 0
-	if active || p.first && balance.Load(servers) > 0 {
-		base = reportInterval - early
-		scaled = busyInterval(reportInterval, len(members)) - early
-		most = maxPolls
-	} else if p.first {
-		scaled = min(scaled, statusInterval)
-		most = maxPolls
+	p.localIsFirst = p.localIndex(servers) == 0
+
+	// Choose the longest intervals. That of a healthy member grows with the pool, and that of a
+	// troubled one does not. The first server's gate stays informed even without requests of its
+	// own, because it reports the pool's problems.
+	troubledInterval := idleInterval
+	healthyInterval := quietInterval(len(members))
+	limit := 1
+	switch {
+	case active || (p.localIsFirst && balance.Load(servers) > 0):
+		troubledInterval = reportInterval - early
+		healthyInterval = busyInterval(reportInterval, len(members)) - early
+		limit = maxPolls
+	case p.localIsFirst:
+		healthyInterval = min(healthyInterval, statusInterval)
+		limit = maxPolls
 	}
+
+	p.updateKnown(members)
+	p.sweep(members, limit, func(node string) bool {
+		report := p.gates.Report(node, p.group)
+		if report.Accepting && !report.Stalled && !p.silent(node) {
+			return p.pollMember(node, early, healthyInterval)
+		}
+		return p.pollMember(node, early, troubledInterval)
+	})
+}
+
+// updateKnown records the members and their versions. One that is new or has a new version is
+// polled at the shortest interval again.
+func (p *pool) updateKnown(members []string) {
 	known := make(map[string]string, len(members))
 	for _, node := range members {
 		known[node] = p.version(node)
-		if version, ok := p.known[node]; !ok || version != known[node] {
+		previous, wasMember := p.known[node]
+		if !wasMember || previous != known[node] {
 			p.gates.ExpectChange(node, p.group)
 		}
 	}
 	p.known = known
-	p.sweep(members, most, func(node string) bool {
-		if r := p.gates.Report(node, p.group); r.Accepting && !r.Stalled && !p.silent(node) {
-			return p.pollMember(node, early, scaled)
-		}
-		return p.pollMember(node, early, base)
-	})
 }
 
-// pollRunning polls a server at which this gate has attempts, if the regular polls are not enough:
-// one of the attempts gets no data, or the server has left the pool. Only the watcher calls it.
+// pollRunning polls a server at which this gate has attempts. It does so more often if one of the
+// attempts gets no data, or if the server has left the pool and so gets no regular polls. Only the
+// watcher calls it.
 func (p *pool) pollRunning(node string, running []*exchange.Attempt, now time.Time) {
-	_, member := p.known[node]
-	if !member ||
-		slices.ContainsFunc(running, func(a *exchange.Attempt) bool { return a.Waited(now, reportInterval) }) {
-		p.pollMember(node, reportInterval, reportInterval)
-	} else {
-		p.pollMember(node, reportInterval, busyInterval(reportInterval, len(p.known)))
+	_, isMember := p.known[node]
+	anyWaiting := slices.ContainsFunc(running, func(a *exchange.Attempt) bool { return a.Waited(now, reportInterval) })
+	longest := busyInterval(reportInterval, len(p.known))
+	if !isMember || anyWaiting {
+		longest = reportInterval
 	}
+	p.pollMember(node, reportInterval, longest)
 }
 
 // reachable reports whether some server accepts requests. It keeps one report current for the next
 // call, or all of them while a member is out of service.
 func (p *pool) reachable() bool {
 	servers := slices.DeleteFunc(p.servers(), p.isLost)
-	if len(servers) > 0 && len(servers) == len(p.members()) {
+	allInService := len(servers) > 0 && len(servers) == len(p.members())
+	if allInService {
 		p.pollMember(servers[0].Node, protocol.ReportTimeout, protocol.ReportTimeout)
 	} else {
 		p.poll(protocol.ReportTimeout, protocol.ReportTimeout)
 	}
 	return len(servers) > 0
-}
-
-// rank is the position of this node among the servers, or -1.
-func (p *pool) rank(servers []balance.Server) int {
-	return slices.IndexFunc(servers, func(s balance.Server) bool { return s.Node == p.cfg.Node })
-}
-
-// reportsStatus reports whether this gate lists the pool's problems, which are the same at every
-// gate. The first server's gate does, and so does a gate without a server while its reports are
-// current.
-func (p *pool) reportsStatus(servers []balance.Server) bool {
-	rank := p.rank(servers)
-	return rank == 0 || rank < 0 && (p.inUse(time.Now()) || quietInterval(len(p.members())) <= statusInterval)
 }

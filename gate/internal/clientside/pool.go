@@ -4,11 +4,8 @@ package clientside
 
 import (
 	"cmp"
-	"fmt"
-	"math"
 	"math/rand/v2"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -17,6 +14,7 @@ import (
 	"github.com/hastate/hastate/gate/internal/exchange"
 	"github.com/hastate/hastate/gate/internal/peers"
 	"github.com/hastate/hastate/gate/internal/protocol"
+	"github.com/hastate/hastate/gate/internal/routing"
 	"github.com/hastate/hastate/gate/internal/serverside"
 )
 
@@ -34,50 +32,70 @@ type pool struct {
 	group string
 	// local is nil unless this node has a server of the group.
 	local *serverside.Server
+	// gates polls the other members, and has their reports.
 	gates *peers.Set
 	// spills is set if a route has BalanceSpill.
 	spills bool
 	queue  queue
-	// used is when a request last chose a server, in Unix nanoseconds.
-	used atomic.Int64
+	// lastUsed is when a request last chose a server, in Unix nanoseconds.
+	lastUsed atomic.Int64
 	// upgraded are the conversations that the version of a rollout has served.
 	upgraded balance.Versions
 	// cursor is where the next sweep of a large pool begins.
 	cursor atomic.Int64
-	// refreshed, first and known belong to the watcher. first is set if this node had the first
-	// server at that time, and known has the members with their versions.
-	first     bool
-	refreshed time.Time
-	known     map[string]string
 
-	// mu guards load, the average number of running requests.
-	mu   sync.Mutex
-	load float64
+	// Only the watcher uses the next three fields.
+
+	// refreshed is the time of the latest round of polls.
+	refreshed time.Time
+	// localIsFirst is set if this node had the first server at that time.
+	localIsFirst bool
+	// known has the members at that time, with their model versions.
+	known map[string]string
+
+	// mu guards averageLoad.
+	mu sync.Mutex
+	// averageLoad is the moving average of the number of running and queued requests.
+	averageLoad float64
 }
 
-func newPools(cfg *exchange.Config, server *serverside.Gate, gates *peers.Set) map[string]*pool {
+// newPools returns a pool for each group that a route balances.
+func newPools(cfg *exchange.Config, serverSide *serverside.Gate, gates *peers.Set) map[string]*pool {
 	pools := map[string]*pool{}
-	for _, r := range cfg.Routes {
-		if r.Balance != "" && pools[r.Group] == nil {
-			pools[r.Group] = &pool{
+	for _, route := range cfg.Routes {
+		if route.Balance == "" {
+			continue
+		}
+		groupPool := pools[route.Group]
+		if groupPool == nil {
+			groupPool = &pool{
 				cfg:   cfg,
-				group: r.Group,
-				local: server.Server(r.Group),
+				group: route.Group,
+				local: serverSide.Server(route.Group),
 				gates: gates,
 				queue: newQueue(),
 			}
-			pools[r.Group].cursor.Store(int64(rand.Int32())) //nolint:gosec // it spreads the gates
+			groupPool.cursor.Store(int64(rand.Int32())) //nolint:gosec // it only spreads the gates' polls
+			pools[route.Group] = groupPool
 		}
-		if r.Balance == exchange.BalanceSpill {
-			pools[r.Group].spills = true
+		if route.Balance == exchange.BalanceSpill {
+			groupPool.spills = true
 		}
 	}
 	return pools
 }
 
+// members returns the nodes of the pool, whether or not they accept requests.
 func (p *pool) members() []string { return p.cfg.Cluster.Members(p.group) }
 
+// version returns the model version of a node's server.
 func (p *pool) version(node string) string { return p.cfg.Cluster.Model(p.group, node) }
+
+// host returns the host in the address of a node's gate, or "".
+func (p *pool) host(node string) string {
+	peer, _ := p.cfg.Cluster.Peer(node)
+	return routing.HostOf(peer.Address)
+}
 
 // target returns the target for a member of the pool.
 func (p *pool) target(node string) target {
@@ -95,49 +113,29 @@ func (p *pool) report(node string) balance.Report {
 	return p.gates.Report(node, p.group)
 }
 
-// silent reports whether another node's gate is late with its report.
-func (p *pool) silent(node string) bool {
-	return p.gates.Silent(node, p.group, cmp.Or(p.cfg.ProbeTimeout, silenceTime))
-}
-
-// lost reports whether another node's gate has failed to send its report.
-func (p *pool) lost(node string) bool {
-	return p.gates.Silent(node, p.group, max(protocol.ReportTimeout, p.cfg.ProbeTimeout))
-}
-
-func (p *pool) isLost(s balance.Server) bool { return p.lost(s.Node) }
-
-// shunsStalled reports whether a node's engine has stalled while another server works.
-func (p *pool) shunsStalled(node string) bool {
-	return p.report(node).Stalled &&
-		slices.ContainsFunc(p.servers(), func(s balance.Server) bool { return !s.Stalled && !p.silent(s.Node) })
-}
-
-// confirmSilence reports whether a silent gate is at fault, and not this host's link. One of others
-// must show that.
-func (p *pool) confirmSilence(node string, others []balance.Server) bool {
-	other := others[max(0, slices.IndexFunc(others, func(s balance.Server) bool {
-		return p.host(s.Node) != p.host(node)
-	}))].Node
-	p.pollMember(other, queuedInterval, queuedInterval)
-	return p.rank(others) >= 0 || p.gates.SilentBeside(node, other, p.group, cmp.Or(p.cfg.ProbeTimeout, silenceTime))
-}
-
 // servers returns the members that accept requests, in priority order. It leaves out silent and
 // stalled ones, unless all are.
-func (p *pool) servers() (servers []balance.Server) {
-	var troubled []balance.Server
+func (p *pool) servers() []balance.Server {
 	members := p.members()
-	servers = make([]balance.Server, 0, len(members))
+	servers := make([]balance.Server, 0, len(members))
+	var troubled []balance.Server
 	for _, node := range members {
-		s := balance.Server{Node: node, Report: p.report(node)}
-		if len(members) > smallPool && !s.Accepting && node != p.cfg.Node && !p.gates.Known(node, p.group) {
-			s.Report = balance.Assumed() // if that is wrong, it refuses the request and is polled
+		server := balance.Server{Node: node, Report: p.report(node)}
+
+		// A member of a large pool is used before its first poll. If it does not accept requests,
+		// it refuses one and is then polled.
+		mayAssume := len(members) > smallPool && !server.Accepting && node != p.cfg.Node
+		if mayAssume && !p.gates.Known(node, p.group) {
+			server.Report = balance.Assumed()
 		}
-		if s.Accepting && (s.Stalled || p.silent(node)) {
-			troubled = append(troubled, s)
-		} else if s.Accepting {
-			servers = append(servers, s)
+
+		if !server.Accepting {
+			continue
+		}
+		if p.isWorking(server) {
+			servers = append(servers, server)
+		} else {
+			troubled = append(troubled, server)
 		}
 	}
 	if len(servers) == 0 {
@@ -147,62 +145,54 @@ func (p *pool) servers() (servers []balance.Server) {
 	return servers
 }
 
-// problems are what an operator should fix.
-func (p *pool) problems() (lines []string) {
-	servers := p.servers()
-	group := p.group
-	if p.local.Report().Stalled {
-		lines = append(lines, fmt.Sprintf("the engine of group %s on %s makes no progress, "+
-			"so its requests go to other servers if there are any: check its log",
-			group, p.cfg.Node))
-	}
-	if !p.reportsStatus(servers) {
-		return lines
-	}
-	for i, s := range servers {
-		if s.Degraded != "" {
-			lines = append(lines, fmt.Sprintf("the model server of group %s on %s %s, and gets less traffic: "+
-				"check that host, or lower its --instance-weight",
-				group, s.Node, s.Degraded))
-		}
-		if p.spills && s.Capacity == 0 && i < len(servers)-1 {
-			lines = append(lines, fmt.Sprintf("the model server of group %s on %s reports no capacity, "+
-				"so requests may never spill over: set --instance-capacity there",
-				group, s.Node))
-		}
-	}
-	p.mu.Lock()
-	load := int(math.Round(p.load))
-	p.mu.Unlock()
-	if largest, left, ok := balance.Reserve(servers); ok && load > left {
-		lines = append(lines, fmt.Sprintf("group %s averages %d concurrent requests, "+
-			"but has capacity for %d if %s is lost: add a server or reduce the load",
-			group, load, left, largest))
-	}
-	return lines
+// localIndex returns the position of this node among the servers, or -1.
+func (p *pool) localIndex(servers []balance.Server) int { return indexOfNode(servers, p.cfg.Node) }
+
+// indexOfNode returns the position of a node among the servers, or -1.
+func indexOfNode(servers []balance.Server, node string) int {
+	return slices.IndexFunc(servers, func(s balance.Server) bool { return s.Node == node })
 }
 
-// warnings names the differences between the group's servers that cost it capacity. They are the
-// same at every gate.
-func (p *pool) warnings() (lines []string) {
-	all := p.servers()
-	members := p.members()
-	if len(all) == 0 || !p.reportsStatus(all) {
-		return nil
-	}
-	for _, difference := range balance.Differences(all) {
-		lines = append(lines, fmt.Sprintf("group %s has %s: configure all of them alike", p.group, difference))
-	}
-	for _, node := range p.cfg.Cluster.Standbys(p.group) {
-		own := p.version(node)
-		common := p.version(all[0].Node)
-		if own != common && !slices.Contains(members, node) {
-			lines = append(lines, fmt.Sprintf("the model server of group %s on %s gets no requests, "+
-				"because it has model %.100q and the pool has %.100q: "+
-				"load that model there, or give the server a --group of its own",
-				p.group, node,
-				strings.TrimSuffix(own, ":"), strings.TrimSuffix(common, ":")))
+// silent reports whether another node's gate is late with its report.
+func (p *pool) silent(node string) bool {
+	return p.gates.Silent(node, p.group, cmp.Or(p.cfg.ProbeTimeout, silenceTime))
+}
+
+// lost reports whether another node's gate has failed to send its report. It is silent with a
+// longer timeout.
+func (p *pool) lost(node string) bool {
+	return p.gates.Silent(node, p.group, max(protocol.ReportTimeout, p.cfg.ProbeTimeout))
+}
+
+// isLost is lost for a server.
+func (p *pool) isLost(server balance.Server) bool { return p.lost(server.Node) }
+
+// isWorking reports whether a server's engine makes progress, and its gate is not silent.
+func (p *pool) isWorking(server balance.Server) bool {
+	return !server.Stalled && !p.silent(server.Node)
+}
+
+// shunsStalled reports whether a node's engine has stalled while another server works.
+func (p *pool) shunsStalled(node string) bool {
+	return p.report(node).Stalled && slices.ContainsFunc(p.servers(), p.isWorking)
+}
+
+// confirmSilence reports whether a request may leave a silent node for one of others, which must
+// not be empty. The fault may be this host's link instead. That does not matter if the local server
+// is among the others. Otherwise a witness must have answered its polls meanwhile.
+func (p *pool) confirmSilence(node string, others []balance.Server) bool {
+	// Prefer a witness on another host than the silent node.
+	witness := others[0].Node
+	for _, other := range others {
+		if p.host(other.Node) != p.host(node) {
+			witness = other.Node
+			break
 		}
 	}
-	return lines
+	p.pollMember(witness, queuedInterval, queuedInterval)
+
+	if p.localIndex(others) >= 0 {
+		return true
+	}
+	return p.gates.SilentBeside(node, witness, p.group, cmp.Or(p.cfg.ProbeTimeout, silenceTime))
 }

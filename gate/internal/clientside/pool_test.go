@@ -36,7 +36,8 @@ func newPolledPool(t *testing.T, size int) *polledPool {
 		return balance.Report{Accepting: !p.draining.Load(), Weight: 1, Window: 1, Running: int(p.polls.Add(1))}, nil
 	}})
 	t.Cleanup(func() {
-		if gates.Close(); gates.Sent() != p.polls.Load() {
+		gates.Close()
+		if gates.Sent() != p.polls.Load() {
 			t.Errorf("%d of %d polls were counted", gates.Sent(), p.polls.Load())
 		}
 	})
@@ -67,7 +68,7 @@ func TestPool_PollsDoNotGrowWithSize(t *testing.T) {
 	}{
 		"idle":          {time.Second, 0.4, func(*pool) {}},
 		"health checks": {time.Second, 1.4, func(p *pool) { p.reachable() }},
-		"requests":      {reportInterval, 8, func(p *pool) { p.used.Store(time.Now().UnixNano()) }},
+		"requests":      {reportInterval, 8, func(p *pool) { p.lastUsed.Store(time.Now().UnixNano()) }},
 		"streams": {reportInterval, 8, func(p *pool) {
 			for _, node := range p.members() {
 				p.pollRunning(node, nil, time.Now())
@@ -90,7 +91,8 @@ func TestPool_PollsDoNotGrowWithSize(t *testing.T) {
 	}
 }
 
-// The first polls of a gate, and those while no server accepts requests, are not spared by a long interval.
+// The first polls of a gate, and those while no server accepts requests, are not spared by a long
+// interval.
 func TestPool_PollsDoNotGrowAtTheStartOrInAnOutage(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
@@ -99,12 +101,13 @@ func TestPool_PollsDoNotGrowAtTheStartOrInAnOutage(t *testing.T) {
 	}{
 		"idle":          {0.3, func(*pool) {}},
 		"health checks": {4.3, func(p *pool) { p.reachable() }},
-		"requests":      {4 * maxPolls, func(p *pool) { p.used.Store(time.Now().UnixNano()) }},
+		"requests":      {4 * maxPolls, func(p *pool) { p.lastUsed.Store(time.Now().UnixNano()) }},
 	} {
 		for _, outage := range []bool{false, true} {
 			synctest.Test(t, func(t *testing.T) {
 				p := newPolledPool(t, 128)
-				if p.draining.Store(outage); len(p.servers()) != 128 {
+				p.draining.Store(outage)
+				if len(p.servers()) != 128 {
 					t.Errorf("a new gate would use %d servers", len(p.servers()))
 				}
 				if got := p.run(20*time.Second, reportInterval, c.each); got == 0 || got > c.most {
@@ -119,7 +122,7 @@ func TestPool_PollsSoonAfterChange(t *testing.T) {
 	t.Parallel()
 	for name, change := range map[string]func(*polledPool){
 		"refusal":     func(p *polledPool) { p.release("0", false) },
-		"request":     func(p *polledPool) { p.used.Store(time.Now().UnixNano()) },
+		"request":     func(p *polledPool) { p.lastUsed.Store(time.Now().UnixNano()) },
 		"new version": func(p *polledPool) { p.cfg.Cluster.Live.Model = func(_, _ string) string { return "v2" } },
 		"return":      func(p *polledPool) { delete(p.known, "0") },
 		"stall": func(p *polledPool) {
@@ -137,7 +140,8 @@ func TestPool_PollsSoonAfterChange(t *testing.T) {
 			p.run(100*time.Second, time.Second, func(*pool) {})
 			p.draining.Store(true)
 			change(p)
-			if p.run(reportInterval, reportInterval, func(*pool) {}); p.report("0").Accepting {
+			p.run(reportInterval, reportInterval, func(*pool) {})
+			if p.report("0").Accepting {
 				t.Errorf("%s: the report is out of date", name)
 			}
 		})
@@ -152,7 +156,11 @@ func TestBalance_FullPoolIsNotSearched(t *testing.T) {
 	}
 	servers[20].Running = 3
 	var s balanceState
-	for node := s.place(servers, exchange.BalanceSpill); s.choice != choiceQueued; node = s.place(servers, exchange.BalanceSpill) {
+	for {
+		node := s.pick(servers, exchange.BalanceSpill)
+		if s.choice == choiceQueued {
+			break
+		}
 		s.full = append(s.full, node)
 	}
 	if len(s.full) != 4 || s.full[3] != "20" {
@@ -163,17 +171,25 @@ func TestBalance_FullPoolIsNotSearched(t *testing.T) {
 func TestBalance_ResponsesUpdateTheLoadInALargePool(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
-		size         int
-		load         string
-		running, own int
-	}{{smallPool + 1, "7 3", 7, 3}, {smallPool, "7 3", 1, 0}, {smallPool + 1, "", 1, 0}, {smallPool + 1, "7", 1, 0}} {
+		size    int
+		load    string
+		running int
+		own     int
+	}{
+		{smallPool + 1, "7 3", 7, 3},
+		{smallPool, "7 3", 1, 0},
+		{smallPool + 1, "", 1, 0},
+		{smallPool + 1, "7", 1, 0},
+	} {
 		synctest.Test(t, func(t *testing.T) {
-			p, x := newPolledPool(t, c.size), &call{Exchange: new(exchange.Exchange)}
+			p := newPolledPool(t, c.size)
+			request := &call{Exchange: new(exchange.Exchange)}
 			g := &Gate{cfg: p.cfg, gates: p.gates, pools: map[string]*pool{"": p.pool}}
 			p.pollMember("0", 0, 0)
 			synctest.Wait()
-			x.balanced = &balanceState{}
-			if g.assign(x, "0", make([]balance.Server, c.size)); x.balanced.WantsLoad {
+			request.balanced = &balanceState{}
+			g.assign(request, "0", make([]balance.Server, c.size))
+			if request.balanced.WantsLoad {
 				g.noteLoad("0", "", c.load)
 			}
 			if r := p.report("0"); r.Running != c.running || r.Own != c.own {
@@ -183,7 +199,8 @@ func TestBalance_ResponsesUpdateTheLoadInALargePool(t *testing.T) {
 	}
 }
 
-// A gate that has never seen a conversation must keep it on the version that another gate has given it.
+// A gate that has never seen a conversation must keep it on the version that another gate has
+// given it.
 func TestFit_AllGatesGiveAConversationTheSameVersion(t *testing.T) {
 	fresh := func() *pool { return &pool{cfg: configOf(new(cluster))} }
 	pool := []balance.Server{{Node: "n1"}, {Node: "n2"}, {Node: "n3"}, {Node: "n4"}}
@@ -191,15 +208,20 @@ func TestFit_AllGatesGiveAConversationTheSameVersion(t *testing.T) {
 		upgraded := map[byte]bool{}
 		for step := range len(pool) + 1 {
 			for i := range pool {
-				pool[i].Weight, pool[i].Incoming = 1, i >= len(pool)-step
+				pool[i].Weight = 1
+				pool[i].Incoming = i >= len(pool)-step
 			}
 			for conversation := range byte(64) {
-				x := &call{Exchange: new(exchange.Exchange)}
-				x.Balance, x.Info.Generates, x.fallback, x.balanced = mode, true, &fallbackState{}, &balanceState{key: balance.Key{conversation}}
-				servers := fresh().candidates(x, slices.Clone(pool))
-				if twoVersions(servers) || upgraded[conversation] && !servers[0].Incoming {
+				request := &call{Exchange: new(exchange.Exchange)}
+				request.Balance = mode
+				request.Info.Generates = true
+				request.fallback = &fallbackState{}
+				request.balanced = &balanceState{key: balance.Key{conversation}}
+				servers := fresh().candidates(request, slices.Clone(pool))
+				if twoVersions(servers) || (upgraded[conversation] && !servers[0].Incoming) {
 					t.Fatalf("%s, step %d: conversation %d may go to %v", mode, step, conversation, servers)
-				} else if servers[0].Incoming {
+				}
+				if servers[0].Incoming {
 					upgraded[conversation] = true
 				}
 			}
@@ -212,12 +234,14 @@ func TestFit_AllGatesGiveAConversationTheSameVersion(t *testing.T) {
 
 func TestBalance_RetriesPreferAnotherHost(t *testing.T) {
 	gates := map[string]routing.Peer{"a1": {Address: "a:1"}, "a2": {Address: "a:2"}, "b1": {Address: "b:1"}}
-	p, x := &pool{cfg: configOf(&cluster{peers: gates})}, &call{Exchange: new(exchange.Exchange)}
-	x.balanced = &balanceState{}
-	x.fallback = &fallbackState{}
-	x.fallback.avoid(p.target("a1"))
-	got := p.candidates(x, []balance.Server{{Node: "a2"}, {Node: "b1"}})
-	if want := []balance.Server{{Node: "b1"}, {Node: "a2"}}; !slices.EqualFunc(got, want, func(a, b balance.Server) bool { return a.Node == b.Node }) {
+	p := &pool{cfg: configOf(&cluster{peers: gates})}
+	request := &call{Exchange: new(exchange.Exchange)}
+	request.balanced = &balanceState{}
+	request.fallback = &fallbackState{}
+	request.fallback.avoid(p.target("a1"))
+	got := p.candidates(request, []balance.Server{{Node: "a2"}, {Node: "b1"}})
+	want := []balance.Server{{Node: "b1"}, {Node: "a2"}}
+	if !slices.EqualFunc(got, want, func(a, b balance.Server) bool { return a.Node == b.Node }) {
 		t.Errorf("got %v", got)
 	}
 }

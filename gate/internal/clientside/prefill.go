@@ -3,31 +3,25 @@
 package clientside
 
 import (
-	"bytes"
 	"context"
 	"crypto/sha256"
 	"errors"
-	"fmt"
 	"maps"
 	"net/http"
-	"slices"
 	"sync"
 	"time"
 
 	"github.com/hastate/hastate/gate/internal/dialect"
-	"github.com/hastate/hastate/gate/internal/exchange"
-	"github.com/hastate/hastate/gate/internal/jsonscan"
 	"github.com/hastate/hastate/gate/internal/upstream"
-	"github.com/hastate/hastate/gate/internal/usage"
 	"github.com/hastate/hastate/gate/resume"
 	"github.com/hastate/hastate/internal/servers/prefill"
 )
 
 const (
-	// prefillTTL is how long a probe serves new streams. A continuation asks for a recent one.
+	// prefillTTL is how long a probe serves new streams.
 	prefillTTL = 5 * time.Minute
-	// recentPrefill is shorter than a server's restart, and long enough that the streams of one
-	// failure share a probe.
+	// recentPrefill is how long a probe serves continuations. It is shorter than a server's
+	// restart, and long enough that the streams of one failure share a probe.
 	recentPrefill = 20 * time.Second
 	// conversionTimeout bounds how long text waits for the check of its request's conversion.
 	conversionTimeout = 2 * time.Second
@@ -35,25 +29,32 @@ const (
 	maxPrefillProbes = 256
 )
 
-// prefillProbes caches what servers can continue. Concurrent streams share a probe.
+// prefillProbes runs and caches the probes that show what a server can continue. Concurrent streams
+// share a probe.
 type prefillProbes struct {
+	// running has the goroutines of the probes.
 	running sync.WaitGroup
+
 	// mu guards the fields below.
 	mu     sync.Mutex
 	byKey  map[prefillKey]*prefillProbe
 	closed bool
 }
 
+// prefillKey has all that the result of a probe depends on.
 type prefillKey struct {
-	group  string
-	node   string
-	model  string
-	epoch  uint64
+	group string
+	node  string
+	model string
+	epoch uint64
+	// fields is the hash of the request's fields that the probe includes.
 	fields [sha256.Size]byte
-	// always is set for streams with resume.Always, which survive on any server.
+	// always is set for streams with resume.Always. They survive on any server, so their probes
+	// cause no warning.
 	always bool
 }
 
+// prefillProbe is one probe, which may still be running.
 type prefillProbe struct {
 	key    prefillKey
 	began  time.Time
@@ -66,6 +67,7 @@ type prefillProbe struct {
 	err     error
 }
 
+// finished reports whether support and err may be read.
 func (p *prefillProbe) finished() bool {
 	select {
 	case <-p.done:
@@ -75,6 +77,15 @@ func (p *prefillProbe) finished() bool {
 	}
 }
 
+// reusable reports whether the probe is still running, or has succeeded and began within maxAge.
+func (p *prefillProbe) reusable(maxAge time.Duration) bool {
+	if !p.finished() {
+		return true
+	}
+	return p.err == nil && time.Since(p.began) < maxAge
+}
+
+// wait returns the result of the probe, or the cause of ctx if that ends first.
 func (p *prefillProbe) wait(ctx context.Context) (prefill.Support, error) {
 	select {
 	case <-p.done:
@@ -84,180 +95,128 @@ func (p *prefillProbe) wait(ctx context.Context) (prefill.Support, error) {
 	}
 }
 
-// probePrefill returns a probe of the server at t that is running, or succeeded within maxAge. req
-// is the request of an attempt there. It does not block.
-func (g *Gate) probePrefill(x *call, t target, req *http.Request, fields string, maxAge time.Duration) *prefillProbe {
-	group := x.Group
-	node := t.name(g.cfg.Node)
+// probePrefill returns a probe of the server at dest that is running, or succeeded within maxAge.
+// req is the request of an attempt there. It does not block.
+func (g *Gate) probePrefill(
+	call *call,
+	dest target,
+	req *http.Request,
+	fields string,
+	maxAge time.Duration,
+) *prefillProbe {
+	node := dest.name(g.cfg.Node)
 	key := prefillKey{
-		group, node, g.cfg.Cluster.Model(group, node), t.epoch, sha256.Sum256([]byte(fields)),
-		x.Resume == resume.Always,
+		group:  call.Group,
+		node:   node,
+		model:  g.cfg.Cluster.Model(call.Group, node),
+		epoch:  dest.epoch,
+		fields: sha256.Sum256([]byte(fields)),
+		always: call.Resume == resume.Always,
 	}
-	return g.prefills.start(
-		key,
-		maxAge,
-		func() upstream.Channel { return g.sideChannel(t, req) },
-		func(ctx context.Context, server upstream.Channel) (prefill.Support, error) {
-			return prefill.Probe(server.Poster(ctx), fields)
-		},
-	)
+	open := func() upstream.Channel { return g.sideChannel(dest, req) }
+	run := func(ctx context.Context, server upstream.Channel) (prefill.Support, error) {
+		return prefill.Probe(server.Poster(ctx), fields)
+	}
+	return g.prefills.start(key, maxAge, open, run)
 }
 
-// checkConversion follows a finished probe with one that shows whether that server keeps the prompt
-// of requests like r when they are converted to chat. It returns nil if r needs no conversion. It
-// does not block.
-func (c *prefillProbes) checkConversion(
+// checkConversion follows the finished probe first with a second one. That shows whether the server
+// keeps the prompt of such a request when it is converted to chat. It returns nil if the request
+// needs no conversion. It does not block.
+func (p *prefillProbes) checkConversion(
 	first *prefillProbe,
 	open func() upstream.Channel,
-	r *dialect.Request,
+	request *dialect.Request,
 ) *prefillProbe {
-	key := first.key
 	support := first.support
-	kinds := r.Conversion(support)
-	if kinds == "" {
+	contentKinds := request.Conversion(support)
+	if contentKinds == "" {
 		return nil
 	}
-	key.fields = sha256.Sum256([]byte(r.ProbeFields + kinds))
-	return c.start(key, prefillTTL, open, func(ctx context.Context, server upstream.Channel) (prefill.Support, error) {
+
+	// Requests with the same kinds of content convert equally well, and share the probe.
+	key := first.key
+	key.fields = sha256.Sum256([]byte(request.ProbeFields + contentKinds))
+	run := func(ctx context.Context, server upstream.Channel) (prefill.Support, error) {
 		ctx, cancel := context.WithTimeout(ctx, conversionTimeout)
 		defer cancel()
-		// A busy server is assumed to pass. Every continuation is checked again.
-		support.OtherPrompt = dialect.IsObstacle(r.CheckConversion(support, server.Poster(ctx)))
+		// A server that is too busy to respond is assumed to pass. Every continuation is checked
+		// again.
+		err := request.CheckConversion(support, server.Poster(ctx))
+		support.OtherPrompt = dialect.IsObstacle(err)
 		return support, nil
-	})
+	}
+	return p.start(key, prefillTTL, open, run)
 }
 
-// start runs a probe in the background, unless one with that key is running or succeeded within
-// maxAge.
-func (c *prefillProbes) start(
+// start returns the probe for a key. Unless the cached one is reusable, it calls open for a channel
+// to the server, and then run in the background.
+func (p *prefillProbes) start(
 	key prefillKey,
 	maxAge time.Duration,
 	open func() upstream.Channel,
 	run func(context.Context, upstream.Channel) (prefill.Support, error),
 ) *prefillProbe {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	old := c.byKey[key]
-	if old != nil && (!old.finished() || old.err == nil && time.Since(old.began) < maxAge) {
-		return old
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	cached := p.byKey[key]
+	if cached != nil && cached.reusable(maxAge) {
+		return cached
 	}
-	if len(c.byKey) >= maxPrefillProbes {
-		maps.DeleteFunc(c.byKey, func(_ prefillKey, p *prefillProbe) bool { return p.finished() })
+
+	// A full cache keeps only the probes that are running.
+	if len(p.byKey) >= maxPrefillProbes {
+		maps.DeleteFunc(p.byKey, func(_ prefillKey, other *prefillProbe) bool { return other.finished() })
 	}
-	p := &prefillProbe{key: key, began: time.Now(), done: make(chan struct{})}
-	if old != nil && old.err == nil {
-		p.expired = old.support
+
+	probe := &prefillProbe{key: key, began: time.Now(), done: make(chan struct{})}
+	if cached != nil && cached.err == nil {
+		probe.expired = cached.support
 	}
-	if c.closed || len(c.byKey) >= maxPrefillProbes {
-		p.err = errors.New("the gate is stopping, or too many checks are running")
-		close(p.done)
-		return p
+	if p.closed || len(p.byKey) >= maxPrefillProbes {
+		probe.err = errors.New("the gate is stopping, or too many checks are running")
+		close(probe.done)
+		return probe
 	}
-	ctx, cancel := context.WithCancel(context.Background()) // it outlives the request
+
+	// The probe outlives the request that has started it.
+	ctx, cancel := context.WithCancel(context.Background())
 	server := open()
-	p.cancel = cancel
-	c.byKey[key] = p
-	c.running.Go(func() {
-		defer close(p.done)
+	probe.cancel = cancel
+	p.byKey[key] = probe
+	p.running.Go(func() {
+		defer close(probe.done)
 		defer cancel()
-		p.support, p.err = run(ctx, server)
+		probe.support, probe.err = run(ctx, server)
 	})
-	return p
+	return probe
 }
 
-func (c *prefillProbes) close() {
-	defer c.running.Wait()
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.closed = true
-	for _, p := range c.byKey {
-		p.cancel()
-	}
-}
-
-// Warnings names the requests that crash servers, the differences within pools, and the servers
-// that cannot continue a response.
-func (g *Gate) Warnings() []string {
+// latestByServer returns the latest successful probe of each server, without those of streams that
+// survive on any server. Its keys have only group, node and model.
+func (p *prefillProbes) latestByServer() map[prefillKey]*prefillProbe {
+	p.mu.Lock()
+	defer p.mu.Unlock()
 	latest := map[prefillKey]*prefillProbe{}
-	g.prefills.mu.Lock()
-	for key, p := range g.prefills.byKey {
+	for key, probe := range p.byKey {
+		if key.always || !probe.finished() || probe.err != nil {
+			continue
+		}
 		server := prefillKey{group: key.group, node: key.node, model: key.model}
-		if !key.always &&
-			p.finished() &&
-			p.err == nil &&
-			(latest[server] == nil || p.began.After(latest[server].began)) {
-			latest[server] = p
+		if latest[server] == nil || probe.began.After(latest[server].began) {
+			latest[server] = probe
 		}
 	}
-	g.prefills.mu.Unlock()
-	lines := g.cfg.Suspects.Warnings(time.Now())
-	for _, p := range g.pools {
-		lines = append(lines, p.warnings()...)
-	}
-	for server, p := range latest {
-		if !p.support.Text && server.model == g.cfg.Cluster.Model(server.group, server.node) {
-			lines = append(
-				lines,
-				fmt.Sprintf("gate %s: streams of group %s on %s need --gate-resume always to survive a failover: %s",
-					g.cfg.Node, server.group, server.node, p.support),
-			)
-		}
-	}
-	slices.Sort(lines)
-	return lines
+	return latest
 }
 
-// usageProbeWait bounds how long a group's first probe may delay the end of a stream, counted from
-// the probe's start.
-const usageProbeWait = time.Second
-
-// ProbeUsage returns a function that reports whether the group's servers send the usage chunk
-// unasked. A stream for which the gate has asked cannot show that, so it requests one token without
-// that option, in the background. sent is the request of the current attempt.
-func (g *Gate) ProbeUsage(client context.Context, x *exchange.Exchange, sent *http.Request) (forced func() bool) {
-	if !g.cfg.Cluster.Kind(x.Group).MayForceUsage() || x.Result.Fallback == exchange.FallbackURL {
-		return func() bool { return false }
+// close cancels the running probes and waits for them. Later probes fail at once.
+func (p *prefillProbes) close() {
+	p.mu.Lock()
+	p.closed = true
+	for _, probe := range p.byKey {
+		probe.cancel()
 	}
-	group := x.Group
-	path := x.Info.ServerPath
-	model := x.Info.ModelName
-	chat := x.Info.Dialect == dialect.Chat
-	open := func() upstream.Channel {
-		if c := callOf(x); c != nil {
-			return g.sideChannel(c.by, sent)
-		}
-		return g.server.Channel(sent)
-	}
-	// It shares the cache of the other probes. With always set, it causes no warning.
-	probe := g.prefills.start(
-		prefillKey{group: group, always: true},
-		prefillTTL,
-		open,
-		func(ctx context.Context, server upstream.Channel) (prefill.Support, error) {
-			request := map[string]any{"model": model, "stream": true, "max_tokens": 1}
-			if chat {
-				request["messages"] = []map[string]string{{"role": "user", "content": "Hello"}}
-			} else {
-				request["prompt"] = "Hello"
-			}
-			status, stream, err := server.Poster(ctx)(path, jsonscan.Line(request))
-			if err == nil && status == http.StatusOK {
-				hasUsage := false
-				for line := range bytes.Lines(stream) {
-					hasUsage = hasUsage || new(usage.Counts).Event(bytes.TrimPrefix(line, []byte("data:")))
-				}
-				g.forcedUsage.Store(group, hasUsage)
-			}
-			return prefill.Support{}, err
-		},
-	)
-	return func() bool {
-		if _, known := g.forcedUsage.Load(group); !known {
-			ctx, cancel := context.WithDeadline(client, probe.began.Add(usageProbeWait))
-			defer cancel()
-			_, _ = probe.wait(ctx) // without a result, the chunk is dropped
-		}
-		hasUsage, _ := g.forcedUsage.Load(group)
-		return hasUsage == true
-	}
+	p.mu.Unlock()
+	p.running.Wait()
 }

@@ -3,66 +3,59 @@
 package clientside
 
 import (
-	"bufio"
 	"context"
-	"crypto/sha256"
 	"errors"
-	"io"
 	"maps"
 	"net/http"
 	"time"
 
 	"github.com/hastate/hastate/gate/internal/exchange"
 	"github.com/hastate/hastate/gate/internal/protocol"
-	"github.com/hastate/hastate/gate/internal/upstream"
 )
 
 // raceRetry is the time between two tries to start a second attempt.
 const raceRetry = 250 * time.Millisecond
 
 // secondAttempt races the first attempt of a request whose host is silent or whose engine has
-// stalled. It has a call of its own, which gets as far as the first byte of a response. If the
-// first attempt has delivered nothing by then, the first is canceled, and the request's usual retry
-// finds the response already there.
+// stalled. It gets as far as the first byte of a response. If the first attempt has delivered
+// nothing by then, the first is canceled, and the request's usual retry finds the response already
+// there.
 type secondAttempt struct {
-	x *call
-	// first is the attempt that it races, which has waited since waitingSince with that stream.
-	first        *exchange.Attempt
+	// call is the second attempt's own. Its parent is the client's call.
+	call *call
+	// first is the attempt that it races.
+	first *exchange.Attempt
+	// waitingSince identifies the wait that first was in when the race began.
 	waitingSince int64
-	stream       *resumable
+	// stream is the one that the client's call had when the race began, or nil.
+	stream *resumable
 	// cause is what is wrong with the first attempt.
 	cause error
-	// mayWait lets it queue, with priority, when all servers are full.
+	// mayWait lets the second attempt queue, with priority, when all servers are full.
 	mayWait bool
 
 	ctx    context.Context
 	cancel context.CancelFunc
-	// won passes x to the request. Otherwise lost is closed.
-	won, lost chan struct{}
+	// won is unbuffered. A send on it hands call over to the request's goroutine.
+	won chan struct{}
+	// lost is closed if the second attempt ends in any other way.
+	lost chan struct{}
 }
 
 // movedError cancels an attempt that has lost a race. Like any move, that does not count as a lost
 // server.
 type movedError struct{ error }
 
-// Is implements errors.Is.
+// Is makes errors.Is treat the error as exchange.ErrMoved.
 func (movedError) Is(target error) bool { return target == exchange.ErrMoved }
 
-// prefetched is the response that a second attempt got, with its table entry and context.
-type prefetched struct {
-	attempt *exchange.Attempt
-	ctx     context.Context
-	res     *http.Response
-	digest  [sha256.Size]byte
-}
-
-// racing reports whether a second attempt may still win. It needs mu.
-func (x *call) racing() bool {
-	if x.second == nil {
+// racing reports whether a second attempt may still win. The caller holds mu.
+func (c *call) racing() bool {
+	if c.second == nil {
 		return false
 	}
 	select {
-	case <-x.second.lost:
+	case <-c.second.lost:
 		return false
 	default:
 		return true
@@ -70,259 +63,279 @@ func (x *call) racing() bool {
 }
 
 // lockWithStream locks the call and its stream, and returns the stream, which may be nil.
-func (x *call) lockWithStream() (_ *resumable, unlock func()) {
+func (c *call) lockWithStream() (_ *resumable, unlock func()) {
 	for {
-		x.mu.Lock()
-		s := x.stream
-		if s == nil {
-			return nil, x.mu.Unlock
+		c.mu.Lock()
+		stream := c.stream
+		if stream == nil {
+			return nil, c.mu.Unlock
 		}
-		x.mu.Unlock()
-		s.mu.Lock()
-		x.mu.Lock()
-		if x.stream == s {
-			return s, func() {
-				x.mu.Unlock()
-				s.mu.Unlock()
-			}
+
+		// The stream's lock must be taken first. Start over if the stream changes meanwhile.
+		c.mu.Unlock()
+		stream.mu.Lock()
+		c.mu.Lock()
+		unlockBoth := func() {
+			c.mu.Unlock()
+			stream.mu.Unlock()
 		}
-		x.mu.Unlock()
-		s.mu.Unlock()
+		if c.stream == stream {
+			return stream, unlockBoth
+		}
+		unlockBoth()
 	}
 }
 
-// stalled reports whether a is the request's attempt and has delivered nothing since a time. It
-// needs lockWithStream.
-func (x *call) stalled(a *exchange.Attempt, since int64) bool {
-	reading := x.stream != nil && x.stream.active || !x.Answered.Load()
-	return a == x.attempt && a.Active() && since != 0 && a.WaitingSince() == since && reading
+// stillWaiting reports whether attempt is the request's current one, and has delivered nothing
+// since its wait began at since. The caller holds the locks of lockWithStream.
+func (c *call) stillWaiting(attempt *exchange.Attempt, since int64) bool {
+	// Another attempt can take over only before the response, or in a stream that is being read.
+	replaceable := (c.stream != nil && c.stream.active) || !c.Answered.Load()
+	if !replaceable || attempt != c.attempt || !attempt.Active() {
+		return false
+	}
+	return since != 0 && attempt.WaitingSince() == since
 }
 
-// newSecondAttempt returns a second attempt for a stalled attempt, or nil if it may have none now.
-// A stream that has all of its output needs none, and its attempt is canceled: the gate writes the
-// closing events itself.
-func newSecondAttempt(a *exchange.Attempt, self string, now time.Time, cause error, mayWait bool) *secondAttempt {
-	x := callOf(a.Request)
-	since := a.WaitingSince()
-	s, unlock := x.lockWithStream()
+// newSecondAttempt returns a second attempt that races first, or nil if the request may have none
+// now. cause is what is wrong with first. The caller runs the second attempt.
+func (g *Gate) newSecondAttempt(first *exchange.Attempt, now time.Time, cause error, mayWait bool) *secondAttempt {
+	const balanced = true // only balanced requests race
+	parent := callOf(first.Request)
+	since := first.WaitingSince()
+	stream, unlock := parent.lockWithStream()
 	defer unlock()
-	if x.second != nil || x.allowance().LastTry(true) || now.Before(x.nextRace) || !x.stalled(a, since) {
+
+	if parent.second != nil || now.Before(parent.nextRace) {
 		return nil
 	}
-	if s != nil && s.stream.Finished() {
-		s.active = false
-		a.Cancel(movedError{cause})
+	if parent.allowance().LastTry(balanced) || !parent.stillWaiting(first, since) {
 		return nil
 	}
-	placed := *x.balanced
-	placed.full = nil
-	placed.Waited = false
-	y := &call{Exchange: x.Copy(), g: x.g}
-	y.parent = x
-	y.Body = x.Body
-	y.resends = x.resends
-	y.out = x.out
-	y.balanced = &placed
-	y.fallback = &fallbackState{failed: maps.Clone(x.fallback.failed)}
-	y.refusals = x.refusals
-	y.racesNode = x.at.name(self)
-	y.races = a
-	y.fallback.avoid(x.at)
-	if s != nil {
-		y.stream = &resumable{g: s.g, x: y, request: s.request, stream: s.stream.Fork(), model: s.model}
+
+	// A stream that has all of its output needs no server: the gate writes the closing events.
+	if stream != nil && stream.splicer.Finished() {
+		stream.active = false
+		first.Cancel(movedError{cause})
+		return nil
 	}
-	r := &secondAttempt{
-		x:            y,
-		first:        a,
+
+	second := &secondAttempt{
+		call:         parent.fork(g.cfg.Node),
+		first:        first,
 		waitingSince: since,
-		stream:       s,
+		stream:       stream,
 		cause:        cause,
 		mayWait:      mayWait,
 		won:          make(chan struct{}),
 		lost:         make(chan struct{}),
 	}
-	r.ctx, r.cancel = context.WithCancel(x.out.Context())
-	x.second = r
-	x.nextRace = now.Add(raceRetry)
-	return r
+	second.ctx, second.cancel = context.WithCancel(parent.out.Context())
+	parent.second = second
+	parent.nextRace = now.Add(raceRetry)
+	return second
 }
 
-// run returns when the request has adopted the second attempt, or the first has won.
-func (r *secondAttempt) run(g *Gate) {
-	y := r.x
-	x := r.x.parent
-	defer y.Copies.Release()
-	f := r.send(g)
-	failed := f != nil && f.Started && r.ctx.Err() == nil
-	sent := f == nil || f.Started || f.Final
-	if sent && !failed && errors.Is(r.cause, exchange.ErrStalled) {
-		x.budget.SpendStall(time.Now())
+// fork returns the call for a second attempt that races the current one. It shares the request
+// body, and has its own copy of what an attempt changes. self is this node. The caller holds the
+// locks of lockWithStream.
+func (c *call) fork(self string) *call {
+	balanced := *c.balanced
+	balanced.full = nil
+	balanced.Waited = false
+
+	child := &call{
+		Exchange:  c.Copy(),
+		gate:      c.gate,
+		out:       c.out,
+		resends:   c.resends,
+		fallback:  &fallbackState{failed: maps.Clone(c.fallback.failed)},
+		balanced:  &balanced,
+		refusals:  c.refusals,
+		parent:    c,
+		rival:     c.attempt,
+		rivalNode: c.target.name(self),
 	}
-	if f == nil {
-		r.finishRace()
-		select {
-		case r.won <- struct{}{}:
-			g.metrics.races.WithLabelValues(y.Group, "used").Inc()
-			return
-		case <-r.ctx.Done():
+	child.Body = c.Body
+	child.fallback.avoid(c.target)
+	if stream := c.stream; stream != nil {
+		child.stream = &resumable{
+			gate:    stream.gate,
+			call:    child,
+			request: stream.request,
+			splicer: stream.splicer.Fork(),
+			model:   stream.model,
 		}
-	} else if failed {
-		g.noteFailure(y, y.at, f.Reason, true)
-		g.recordLoss(y, f.Cause, false)
 	}
-	y.End()
-	r.cancel()
-	if sent {
-		g.metrics.races.WithLabelValues(y.Group, "discarded").Inc()
-	}
-	x.mu.Lock()
-	if x.second == r && (f == nil || !f.Final) { // another may try
-		x.second = nil
-	}
-	x.mu.Unlock()
-	close(r.lost)
+	return child
 }
 
-// send returns nil when the second attempt has a response. It needs a place like any request, so
-// that an overloaded pool gets no extra load.
-func (r *secondAttempt) send(g *Gate) (f *protocol.Failure) {
-	defer func() { // as net/http does for a handler
-		if p := recover(); p != nil {
-			g.cfg.Log.Error("panic in a second attempt", "group", r.x.Group, "error", p)
-			f = &protocol.Failure{Final: true}
+// run makes the second attempt. It returns when the request has adopted it, or when it has lost.
+func (s *secondAttempt) run(gate *Gate) {
+	call := s.call
+	parent := call.parent
+	defer call.Copies.Release()
+
+	failure := s.send(gate)
+	reachedServer := failure == nil || failure.Started || failure.Final
+	serverLost := failure != nil && failure.Started && s.ctx.Err() == nil
+
+	// The stall may be a long prompt, which would stall each server that gets it. The budget limits
+	// how often the request is raced for that.
+	if reachedServer && !serverLost && errors.Is(s.cause, exchange.ErrStalled) {
+		parent.budget.SpendStall(time.Now())
+	}
+
+	// With a response, end the race. Either the request adopts the response, or ctx is canceled.
+	if failure == nil {
+		s.finishRace()
+		select {
+		case s.won <- struct{}{}:
+			gate.metrics.races.WithLabelValues(call.Group, "used").Inc()
+			return
+		case <-s.ctx.Done():
+		}
+	}
+
+	// The second attempt has failed or lost the race.
+	if serverLost {
+		gate.noteFailure(call, call.target, failure.Reason, failure.Started)
+		gate.recordLoss(call, failure.Cause, noNewOutput)
+	}
+	call.End()
+	s.cancel()
+	if reachedServer {
+		gate.metrics.races.WithLabelValues(call.Group, "discarded").Inc()
+	}
+
+	// Make way for another second attempt, unless that would fail in the same way.
+	mayTryAgain := failure == nil || !failure.Final
+	parent.mu.Lock()
+	if parent.second == s && mayTryAgain {
+		parent.second = nil
+	}
+	parent.mu.Unlock()
+	close(s.lost)
+}
+
+// send returns nil when the second attempt has a response, which is then in call.prefetched. It
+// needs a place like any request, so that an overloaded pool gets no extra load.
+func (s *secondAttempt) send(gate *Gate) (failure *protocol.Failure) {
+	call := s.call
+	// A panic ends only this attempt, as net/http does for a handler.
+	defer func() {
+		if recovered := recover(); recovered != nil {
+			gate.cfg.Log.Error("panic in a second attempt", "group", call.Group, "error", recovered)
+			failure = &protocol.Failure{Final: true}
 		}
 	}()
-	y := r.x
-	p := g.pools[r.x.Group]
-	out := r.x.out.WithContext(r.ctx)
-	noPlace := &protocol.Failure{}
+
+	out := call.out.WithContext(s.ctx)
 	for {
-		t, ok := g.chooseBalanced(y)
+		dest, ok := s.takePlace(gate, out)
 		if !ok {
-			return noPlace
+			return &protocol.Failure{} // neither started nor final
 		}
-		if !p.tryPlace(y, t) {
-			if !r.mayWait {
-				return noPlace
-			}
-			server, _ := p.await(y, out)
-			if server.Node == "" {
-				return noPlace
-			}
-			t = p.occupy(g, y, server)
+		_, failure = gate.try(call, dest, out) //nolint:bodyclose // it is in call.prefetched
+		if failure == nil || !call.refusedAsFull(failure) {
+			return failure
 		}
-		//nolint:bodyclose // it is in y.prefetched
-		if _, f = g.try(y, t, out); f == nil || !y.overflows(t.name(g.cfg.Node), f) {
-			return f
-		}
+		call.balanced.noteFull(dest.name(gate.cfg.Node))
 	}
 }
 
-// finishRace cancels the first attempt, unless it has produced output; then it cancels the second.
-func (r *secondAttempt) finishRace() {
-	x := r.x.parent
-	s, unlock := x.lockWithStream()
+// takePlace returns the target at which the second attempt has a place, or false if it gets none.
+func (s *secondAttempt) takePlace(gate *Gate, out *http.Request) (target, bool) {
+	pool := gate.pools[s.call.Group]
+	dest, ok := gate.chooseBalanced(s.call)
+	if !ok {
+		return target{}, false
+	}
+	if pool.tryPlace(s.call, dest) {
+		return dest, true
+	}
+	if !s.mayWait {
+		return target{}, false
+	}
+	server, _ := pool.awaitPlace(s.call, out)
+	if server.Node == "" {
+		return target{}, false
+	}
+	return gate.occupy(s.call, pool, server), true
+}
+
+// finishRace decides the race once the second attempt has a response. It cancels the first attempt
+// if that is still waiting, and otherwise the second.
+func (s *secondAttempt) finishRace() {
+	parent := s.call.parent
+	stream, unlock := parent.lockWithStream()
 	defer unlock()
-	if x.second != r || s != r.stream || !x.stalled(r.first, r.waitingSince) {
-		x.dropSecond(r.first)
+
+	unchanged := parent.second == s && stream == s.stream
+	if !unchanged || !parent.stillWaiting(s.first, s.waitingSince) {
+		parent.dropSecond(s.first)
 		return
 	}
-	if s != nil {
-		s.active = false
+	if stream != nil {
+		stream.active = false // the first server's output must not reach the client anymore
 	}
-	r.first.Cancel(movedError{r.cause})
+	s.first.Cancel(movedError{s.cause})
 }
 
-// dropSecond cancels the second attempt of an attempt that is still running. It needs mu.
-func (x *call) dropSecond(a *exchange.Attempt) {
-	if r := x.second; r != nil && r.first == a && a.Active() {
-		r.cancel()
-		x.second = nil
+// dropSecond cancels the second attempt that races first. It does nothing if first has ended,
+// because the request then needs the second attempt. The caller holds mu.
+func (c *call) dropSecond(first *exchange.Attempt) {
+	if c.second != nil && c.second.first == first && first.Active() {
+		c.second.cancel()
+		c.second = nil
 	}
 }
 
-// checkRace cancels the second attempt if the first has delivered something, or its server has
-// recovered.
-func checkRace(a *exchange.Attempt, trouble bool) {
-	x := callOf(a.Request)
-	if x == nil {
+// checkRace cancels the second attempt that races first, if first has delivered something or its
+// server is no longer in trouble.
+func checkRace(first *exchange.Attempt, inTrouble bool) {
+	call := callOf(first.Request)
+	if call == nil {
 		return
 	}
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	if x.second != nil && (!trouble || a.WaitingSince() != x.second.waitingSince) {
-		x.dropSecond(a)
+	call.mu.Lock()
+	defer call.mu.Unlock()
+	if call.second == nil {
+		return
+	}
+	delivered := first.WaitingSince() != call.second.waitingSince
+	if delivered || !inTrouble {
+		call.dropSecond(first)
 	}
 }
 
-// adoptSecond waits for the second attempt after the first has failed, and makes it the request's
-// next one. ok is false if there is none, or it has failed too and a third may follow.
-func (x *call) adoptSecond() (_ target, _ *protocol.Failure, ok bool) {
-	x.mu.Lock()
-	r := x.second
-	x.second = nil
-	x.mu.Unlock()
-	if r == nil {
+// adoptSecond waits for the second attempt after the first has failed. It returns its target if it
+// has won, or a failure if it has failed too and no attempt may follow. Otherwise decided is false,
+// and the caller chooses a target as usual.
+func (c *call) adoptSecond() (_ target, _ *protocol.Failure, decided bool) {
+	c.mu.Lock()
+	second := c.second
+	c.second = nil
+	c.mu.Unlock()
+	if second == nil {
 		return target{}, nil, false
 	}
-	y := r.x
+
 	select {
-	case <-r.won:
-		*x.balanced = *y.balanced
-		x.place = y.place
-		x.visit = y.visit
-		x.prefetched = y.prefetched
-		return y.at, nil, true
-	case <-r.lost:
-		return target{}, &protocol.Failure{
-			Status: http.StatusBadGateway,
-			Final:  true,
-			Reason: "the second attempt failed too",
-		}, !x.allowance().MayRun(true)
+	case <-second.won:
+		winner := second.call
+		*c.balanced = *winner.balanced
+		c.place = winner.place
+		c.visit = winner.visit
+		c.prefetched = winner.prefetched
+		return winner.target, nil, true
+	case <-second.lost:
 	}
-}
 
-// prefetch waits for the first byte of a second attempt's response.
-func (x *call) prefetch(req *http.Request, res *http.Response) *protocol.Failure {
-	x.prefetched = &prefetched{attempt: x.attempt, ctx: req.Context(), res: res, digest: x.digest(req)}
-	if res.StatusCode != http.StatusOK {
-		return &protocol.Failure{Final: true, Reason: "the model server responded with status " + res.Status}
+	const balanced = true // only balanced requests race
+	if c.allowance().MayRun(balanced) {
+		return target{}, nil, false
 	}
-	body := bufio.NewReaderSize(res.Body, 1)
-	exchange.SetReader(res, body)
-	if _, err := body.Peek(1); err != nil && res.ContentLength != 0 {
-		return upstream.Failure(err)
-	}
-	return nil
-}
-
-// takePrefetched returns the second attempt's response, if there is one and its request was the
-// same as req.
-func (x *call) takePrefetched(req *http.Request) *http.Response {
-	p := x.prefetched
-	if p == nil || p.digest != x.digest(req) {
-		x.discardPrefetched()
-		return nil
-	}
-	x.prefetched = nil
-	return p.res
-}
-
-func (x *call) discardPrefetched() {
-	if x.prefetched != nil {
-		_ = x.prefetched.res.Body.Close() // it is not wanted
-		x.prefetched = nil
-	}
-}
-
-// digest identifies a request that resumes a stream. It is zero for the client's own request.
-func (x *call) digest(req *http.Request) (sum [sha256.Size]byte) {
-	if x.stream == nil {
-		return sum
-	}
-	h := sha256.New()
-	body, _ := req.GetBody() // see replaceBody
-	_, _ = io.WriteString(h, req.URL.Path+"\n")
-	_, _ = io.Copy(h, body)
-	return [sha256.Size]byte(h.Sum(nil))
+	failure := &protocol.Failure{Status: http.StatusBadGateway, Final: true, Reason: "the second attempt failed too"}
+	return target{}, failure, true
 }

@@ -3,7 +3,6 @@
 package clientside
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"net"
@@ -23,107 +22,127 @@ import (
 // connections for that long, and then reset them.
 const Cooldown = 500 * time.Millisecond
 
-// original returns the client's call, which has the budget and the history also for a second
-// attempt.
-func (x *call) original() *call { return cmp.Or(x.parent, x) }
+// noNewOutput tells recordLoss that the client got nothing from the lost attempt.
+const noNewOutput = false
 
-func (x *call) allowance() attempts.Allowance { return x.original().budget.State() }
+// classify decides whether a client's request may be sent again, may go to a fallback target, and
+// may be balanced.
+func (g *Gate) classify(call *call, out *http.Request) {
+	info := &call.Info
+	if !info.Repeatable || out.Header.Get("Upgrade") != "" {
+		return
+	}
+	resumeEnabled := call.Resume != resume.Off && call.Resume != resume.Never
 
-// exhausted reports whether the request has failed with so many servers that it may be the cause.
-func (x *call) exhausted() bool { return !x.allowance().MayRun(false) }
+	// A request that depends on its server's state stays there. One that is pinned only because its
+	// body has not been read may still be sent again: see repeatable.
+	if info.Pinned && (info.Kept || info.MayStore) {
+		obstacle := usesState
+		if !info.Kept {
+			obstacle = bodyNotKept
+		}
+		if resumeEnabled {
+			call.Result.Unprotected = obstacle
+			call.Result.NotResumed = obstacle.Detail
+		}
+		return
+	}
 
-// recordLoss records the loss of an attempt that a server may have begun, and reports whether
-// another may follow. broken is the error of its connection, or nil if the server or its gate has
-// reported the failure.
-func (g *Gate) recordLoss(x *call, broken error, output bool) bool {
-	budget := &x.original().budget
-	balanced := x.balanced != nil
-	if cut := x.Cause(); cut != nil && !errors.Is(cut, exchange.ErrUnresponsive) {
-		broken = nil
+	call.resends = resumeEnabled && out.Method == http.MethodPost
+	if call.Fallback != nil && info.Stateless {
+		call.allowFallback(out)
 	}
-	// Between gates, the network may be at fault. A timeout is no evidence against the request.
-	remote := broken != nil && balanced && x.at.local == nil
-	timeout, _ := errors.AsType[net.Error](broken)
-	crash := !remote || !errors.Is(broken, net.ErrClosed) && (timeout == nil || !timeout.Timeout())
-	budget.Lose(attempts.Loss{Crash: crash, Ran: time.Since(x.attemptBegan), Output: output})
-	x.visit.Lost()
-	x.pause = x.Config.Cooldown / 2
-	if x.resends { // hold doubles the pause
-		x.faultyNode = x.at.name(g.cfg.Node)
+	if call.Balance != "" && info.Stateless && !info.Pinned {
+		g.allowBalancing(call)
 	}
-	if remote && crash && x.exhausted() && !g.serverDown(x) {
-		budget.Excuse()
-	}
-	return budget.State().MayRun(balanced) && (output || x.repeatable())
 }
 
-// serverDown reports whether the remote server of a lost attempt is known to have failed.
-func (g *Gate) serverDown(x *call) bool {
-	ctx, cancel := context.WithTimeout(x.out.Context(), min(upstream.DialTimeout, g.cfg.Limits.HoldTime))
+// repeatable reports whether a request that has reached a server may go to another.
+func (c *call) repeatable() bool {
+	if c.Idempotent {
+		return true
+	}
+	if !c.resends {
+		return false
+	}
+	// A server cannot have run a request whose body is incomplete.
+	_, whole := c.Body.Whole(c.Length)
+	return !whole || !c.Info.Pinned
+}
+
+// original returns the client's call, which has the budget and the history. That is c itself,
+// unless c belongs to a second attempt.
+func (c *call) original() *call {
+	if c.parent != nil {
+		return c.parent
+	}
+	return c
+}
+
+// allowance returns what the request's retry budget still allows.
+func (c *call) allowance() attempts.Allowance { return c.original().budget.State() }
+
+// exhausted reports whether the request has failed with so many servers that it may be the cause.
+// It applies the stricter limit of an unbalanced request to all.
+func (c *call) exhausted() bool { return !c.allowance().MayRun(false) }
+
+// recordLoss records the loss of an attempt that a server may have begun, and reports whether
+// another may follow. connErr is the error of its connection, or nil if the server or its gate has
+// reported the failure. newOutput is set if the client got output from the attempt.
+func (g *Gate) recordLoss(call *call, connErr error, newOutput bool) bool {
+	budget := &call.original().budget
+	balanced := call.balanced != nil
+
+	// If an event canceled the attempt, the connection's error says nothing about the network. The
+	// exception is an event that says that the host is unresponsive.
+	if cause := call.Cause(); cause != nil && !errors.Is(cause, exchange.ErrUnresponsive) {
+		connErr = nil
+	}
+
+	// A loss counts as a crash that the request may have caused. Between the gates of a pool, the
+	// network may be at fault instead, and a timeout is no evidence against the request.
+	mayBeNetwork := connErr != nil && balanced && call.target.local == nil
+	crash := !mayBeNetwork || !closedOrTimedOut(connErr)
+	budget.Lose(attempts.Loss{Crash: crash, Ran: time.Since(call.attemptBegan), Output: newOutput})
+	call.visit.Lost()
+
+	call.pause = call.Config.Cooldown / 2 // hold doubles it
+	if call.resends {
+		call.faultyNode = call.target.name(g.cfg.Node)
+	}
+
+	// Before the request is blamed for such a loss, check that the server has really failed.
+	if mayBeNetwork && crash && call.exhausted() && !g.serverDown(call) {
+		budget.Excuse()
+	}
+	return budget.State().MayRun(balanced) && (newOutput || call.repeatable())
+}
+
+// closedOrTimedOut reports whether a connection timed out or was closed by this gate.
+func closedOrTimedOut(err error) bool {
+	if errors.Is(err, net.ErrClosed) {
+		return true
+	}
+	netErr, ok := errors.AsType[net.Error](err)
+	return ok && netErr.Timeout()
+}
+
+// serverDown reports whether the remote server of a lost attempt is known to have failed. It
+// repeats a health check for as long as the network fails, and reports false if that times out.
+func (g *Gate) serverDown(call *call) bool {
+	ctx, cancel := context.WithTimeout(call.out.Context(), min(upstream.DialTimeout, g.cfg.Limits.HoldTime))
 	defer cancel()
-	channel := g.cfg.Peers.ToServer(x.at.node, x.Group)
-	for backoff := (retry.Backoff{First: firstPause, Max: 100 * time.Millisecond, Jitter: true}); ; {
+	channel := g.cfg.Peers.ToServer(call.target.node, call.Group)
+	backoff := retry.Backoff{First: firstPause, Max: 100 * time.Millisecond, Jitter: true}
+	for {
 		status, _, err := channel.Get(ctx, "/health")
-		if _, network := errors.AsType[*protocol.Failure](err); !network || neterr.Refused(err) {
+		_, networkFailed := errors.AsType[*protocol.Failure](err)
+		// A refused connection is an answer too: the host is there, and its gate is not.
+		if !networkFailed || neterr.Refused(err) {
 			return status == 0 || status >= http.StatusInternalServerError
 		}
 		if backoff.Wait(ctx) != nil {
 			return false
 		}
 	}
-}
-
-// classify decides whether a client's request may run twice, and on a fallback target.
-func (g *Gate) classify(x *call, out *http.Request) {
-	if !x.Info.Repeatable || out.Header.Get("Upgrade") != "" {
-		return
-	}
-	enabled := x.Resume != resume.Off && x.Resume != resume.Never
-	if x.Info.Pinned && (x.Info.Kept || x.Info.MayStore) {
-		o := usesState
-		if !x.Info.Kept {
-			o = bodyNotKept
-		}
-		if enabled {
-			x.Result.Unprotected = o
-			x.Result.NotResumed = o.Detail
-		}
-		return
-	}
-	x.resends = enabled && out.Method == http.MethodPost
-	if x.Fallback != nil && x.Info.Stateless {
-		x.allowFallback(out)
-	}
-	if x.Balance != "" && x.Info.Stateless && !x.Info.Pinned {
-		g.allowBalancing(x)
-	}
-}
-
-// repeatable reports whether a request that reached a server may go to another.
-func (x *call) repeatable() bool {
-	if x.Idempotent || !x.resends {
-		return x.Idempotent
-	}
-	_, whole := x.Body.Whole(x.Length)
-	return !whole || !x.Info.Pinned // a server cannot have run an incomplete request
-}
-
-// beforeSend checks a server that has failed the request before, and builds the request that
-// resumes a stream.
-func (g *Gate) beforeSend(x *call, t target, req *http.Request) *protocol.Failure {
-	toPeer := req.Header
-	if t.local != nil {
-		toPeer = nil
-	}
-	if f := x.CheckCrashes(toPeer); f != nil {
-		return f
-	}
-	failedBefore := x.faultyNode == t.name(g.cfg.Node) || t.balanced && !x.fallback.failed[t].IsZero()
-	if failedBefore && g.sideChannel(t, req).Health(req.Context()) >= http.StatusInternalServerError {
-		return protocol.UnavailableIf(true, "the model server's engine has failed")
-	}
-	if x.stream != nil {
-		return x.stream.prepare(t, req)
-	}
-	return x.CheckServerKey(req, func(req *http.Request) upstream.Channel { return g.sideChannel(t, req) })
 }

@@ -3,199 +3,197 @@
 package clientside
 
 import (
-	"bytes"
-	"errors"
 	"fmt"
 	"io"
 	"net/http"
 	"slices"
 	"strconv"
-	"sync/atomic"
 
 	"github.com/tidwall/gjson"
 
 	"github.com/hastate/hastate/gate/internal/balance"
-	"github.com/hastate/hastate/gate/internal/buffer"
 	"github.com/hastate/hastate/gate/internal/dialect"
 	"github.com/hastate/hastate/gate/internal/exchange"
 	"github.com/hastate/hastate/gate/internal/protocol"
 	"github.com/hastate/hastate/gate/internal/upstream"
 )
 
-// screenResponse fails an attempt whose response is worth another: an error of a dead engine, a
-// body that is cut before the client has any of it, or the part that an aborted request has left.
-func (g *Gate) screenResponse(x *call, t target, res *http.Response) *protocol.Failure {
+// screenResponse fails an attempt whose response is worth another try: an error that another server
+// of the pool may not repeat, an error of a dead engine, a body that is cut before the client has
+// any of it, or the partial output of an aborted request.
+func (g *Gate) screenResponse(call *call, dest target, res *http.Response) *protocol.Failure {
+	// The health check costs a request, so it runs only if a step needs it, and at most once.
 	var checked, dead bool
 	engineFailed := func() bool {
-		dead = dead || !checked && g.engineFailed(x, t, res)
-		checked = true
+		if !checked {
+			dead = g.engineFailed(call, dest, res)
+			checked = true
+		}
 		return dead
 	}
-	if f := g.pools[x.Group].screen(x, t, res, engineFailed); f != nil {
-		return f
+
+	if dest.balanced {
+		if failure := g.pools[call.Group].screen(call, dest, res, engineFailed); failure != nil {
+			return failure
+		}
 	}
-	switch status := res.StatusCode; {
-	case !x.resends || x.GRPC || x.stream != nil:
-	case !x.Body.Replayable():
-		x.Result.Unprotected = bodyNotKept
-	case isServerError(status):
-		if x.lastTry {
+	if call.resends && !call.GRPC && call.stream == nil {
+		if failure := g.screenForResend(call, res, engineFailed); failure != nil {
+			return failure
+		}
+	}
+	return g.screenAborted(call, res)
+}
+
+// screenForResend fails the attempt of a request that may be sent again, if its engine has died or
+// its response is cut before the client would have any use for it.
+func (g *Gate) screenForResend(call *call, res *http.Response, engineFailed func() bool) *protocol.Failure {
+	if !call.Body.Replayable() {
+		call.Result.Unprotected = bodyNotKept
+		return nil
+	}
+
+	if isServerError(res.StatusCode) {
+		if call.lastTry {
+			// The gate has used up the retries, so the client's SDK must not add its own.
 			res.Header.Set(protocol.HeaderShouldRetry, "false")
-		} else if x.repeatable() && engineFailed() {
+			return nil
+		}
+		if call.repeatable() && engineFailed() {
 			return &protocol.Failure{
 				Status:  http.StatusBadGateway,
 				Started: true,
-				Reason:  "the model server responded with status " + strconv.Itoa(status),
+				Reason:  "the model server responded with status " + strconv.Itoa(res.StatusCode),
 			}
 		}
-	case status == http.StatusOK && (!x.Info.Generates || !x.Info.Dialect.Frames(res)):
-		if err := g.readAhead(x, res); err != nil {
+		return nil
+	}
+
+	// A stream of events is not read ahead, because it can be resumed.
+	if res.StatusCode == http.StatusOK && !call.isEventStream(res) {
+		if err := g.readAhead(call, res); err != nil {
 			return upstream.Failure(err)
 		}
 	}
-	if !x.Info.RunsModel || x.Info.ModelSpecific || res.StatusCode != http.StatusOK {
+	return nil
+}
+
+// isEventStream reports whether a response is a stream of generated output in the request's API.
+func (c *call) isEventStream(res *http.Response) bool {
+	return c.Info.Generates && c.Info.Dialect.Frames(res)
+}
+
+// screenAborted fails an attempt whose server has aborted the request, and yet has returned the
+// partial output in a JSON document with status 200.
+func (g *Gate) screenAborted(call *call, res *http.Response) *protocol.Failure {
+	if !call.Info.RunsModel || call.Info.ModelSpecific || res.StatusCode != http.StatusOK {
 		return nil
 	}
+
+	// Read the document, unless screenForResend has. This read does not serve a retry, so it must
+	// not change whether the request counts as protected.
 	_, buffered := res.Body.(*bufferedBody)
-	if !buffered && (x.Info.Generates || x.Info.MayGenerate) && exchange.IsJSON(res) && res.ContentLength > 0 {
-		unprotected := x.Result.Unprotected // the request is not retried in any case
-		err := g.readAhead(x, res)
-		x.Result.Unprotected = unprotected
+	mayHaveOutput := call.Info.Generates || call.Info.MayGenerate
+	if !buffered && mayHaveOutput && exchange.IsJSON(res) && res.ContentLength > 0 {
+		unprotected := call.Result.Unprotected
+		err := g.readAhead(call, res)
+		call.Result.Unprotected = unprotected
 		if err != nil {
 			return upstream.Failure(err)
 		}
 	}
-	if b, ok := res.Body.(*bufferedBody); ok && b.whole && dialect.Aborted(b.head.Bytes()) {
+
+	body, buffered := res.Body.(*bufferedBody)
+	if buffered && body.whole && dialect.Aborted(body.head.Bytes()) {
 		return &protocol.Failure{Status: http.StatusBadGateway, Started: true, Reason: exchange.ErrAborted.Error()}
 	}
 	return nil
 }
 
-// engineFailed tells a dead engine from a healthy server's error or overload, which the client
-// gets.
-func (g *Gate) engineFailed(x *call, t target, res *http.Response) bool {
-	health := g.sideChannel(t, res.Request).Health(res.Request.Context())
-	// Ollama has no health route, and responds with 500 when its runner dies.
-	unknown := health != http.StatusOK &&
-		res.StatusCode != http.StatusServiceUnavailable &&
-		(x.Info.Generates || x.Info.ModelSpecific)
-	return health >= http.StatusInternalServerError || unknown
-}
-
-// readAhead buffers a JSON document, which is useless in part, or else the first part of a body.
-func (g *Gate) readAhead(x *call, res *http.Response) error {
-	limit := int64(1)
-	obstacle := unreadable
-	if exchange.IsJSON(res) && (res.ContentLength >= 0 || x.Info.Generates || x.Info.ModelSpecific) {
-		limit = g.cfg.Limits.KeptBody
-		obstacle = tooLong
+// engineFailed checks the health of a server that has responded with a server error. It reports
+// whether the engine is dead. The client gets a healthy server's error or overload as it is.
+func (g *Gate) engineFailed(call *call, dest target, res *http.Response) bool {
+	health := g.sideChannel(dest, res.Request).Health(res.Request.Context())
+	if health == http.StatusOK {
+		return false
 	}
-	b := &bufferedBody{rest: res.Body, budget: &g.cfg.Kept}
-	res.Body = b
-	chunk := copyBuffers.Get()
-	defer copyBuffers.Put(chunk)
-	for b.size < limit && (b.size < buffer.FreeReservation || g.cfg.Kept.Load() < g.cfg.Limits.KeptBytes) {
-		n, err := b.rest.Read(chunk)
-		b.head.Write(chunk[:n])
-		b.size += int64(n)
-		g.cfg.Kept.Add(int64(n))
-		if errors.Is(err, io.EOF) {
-			b.whole = true
-			return nil
-		}
-		if err != nil {
-			return err
-		}
+	if health >= http.StatusInternalServerError {
+		return true
 	}
-	x.Result.Unprotected = obstacle
-	return nil
-}
 
-// bufferedBody is a response body whose first size bytes were read ahead and count against budget.
-type bufferedBody struct {
-	head   bytes.Buffer
-	rest   io.ReadCloser
-	size   int64
-	budget *atomic.Int64
-	// whole is set if head has all of the body.
-	whole bool
+	// The check was inconclusive. Ollama has no health route, and responds with 500 when its runner
+	// dies, so an error of a request for the engine counts, unless it is an overload.
+	usesEngine := call.Info.Generates || call.Info.ModelSpecific
+	return usesEngine && res.StatusCode != http.StatusServiceUnavailable
 }
-
-func (b *bufferedBody) Read(p []byte) (int, error) {
-	if b.head.Len() > 0 {
-		return b.head.Read(p)
-	}
-	return b.rest.Read(p)
-}
-
-func (b *bufferedBody) Close() error {
-	b.budget.Add(-b.size)
-	b.size = 0
-	return b.rest.Close()
-}
-
-// copyBuffers are for readAhead.
-var copyBuffers buffer.CopyPool
 
 // refusals are the error responses that a balanced request got since its last success.
 type refusals struct {
-	// nodes are those that it is not sent to again.
+	// nodes are those that the request is not sent to again.
 	nodes []string
-	// context is the largest context length of a server that has called it invalid.
-	context int
-	// serverError is set once one of them has responded with a server error.
+	// contextLength is the largest context length of a server that has called the request invalid.
+	contextLength int
+	// serverError is set once one of the nodes has responded with a server error.
 	serverError bool
 }
 
 // allow reports whether a server may still accept the request.
-func (r *refusals) allow(s balance.Server) bool {
-	return !slices.Contains(r.nodes, s.Node) && (r.context == 0 || s.Context > r.context)
+func (r *refusals) allow(server balance.Server) bool {
+	if slices.Contains(r.nodes, server.Node) {
+		return false
+	}
+	return r.contextLength == 0 || server.Context > r.contextLength
 }
 
 // screen fails a balanced attempt whose error response another server may not repeat. A server
 // error gets one more try. That of a dead engine is left to the caller, which counts the server as
 // lost.
-func (p *pool) screen(x *call, t target, res *http.Response, engineFailed func() bool) *protocol.Failure {
-	if !t.balanced {
-		return nil
-	}
-	node := t.name(p.cfg.Node)
-	before := x.refusals
+func (p *pool) screen(call *call, dest target, res *http.Response, engineFailed func() bool) *protocol.Failure {
+	node := dest.name(p.cfg.Node)
 	report := p.report(node)
-	switch status := res.StatusCode; {
-	case status == http.StatusOK:
-		x.refusals = (refusals{})
-		if report.Incoming && x.Info.Generates {
-			p.upgraded.Set(x.balanced.key, p.version(node))
+	status := res.StatusCode
+	if status == http.StatusOK {
+		call.refusals = refusals{}
+		// A conversation that has had the version of a rollout stays on it.
+		if report.Incoming && call.Info.Generates {
+			p.upgraded.Set(call.balanced.key, p.version(node))
 		}
 		return nil
-	case status == http.StatusNotFound && x.Info.ModelName != "":
-		x.refusals.nodes = append(before.nodes, node)
-	case status == http.StatusBadRequest && report.Context > 0 && x.NeedsSlot():
-		x.refusals.context = report.Context // servers do not agree on how to say that a prompt is too long
+	}
+
+	// Note which servers the response rules out.
+	before := call.refusals
+	switch {
+	case status == http.StatusNotFound && call.Info.ModelName != "":
+		// Another server may have the model.
+		call.refusals.nodes = append(before.nodes, node)
+	case status == http.StatusBadRequest && report.Context > 0 && call.NeedsSlot():
+		// Servers do not agree on how to say that a prompt is too long, so any 400 may mean that.
+		call.refusals.contextLength = report.Context
 	case isServerError(status) && !before.serverError:
-		x.refusals.nodes = append(before.nodes, node)
-		x.refusals.serverError = true
+		call.refusals.nodes = append(before.nodes, node)
+		call.refusals.serverError = true
 	default:
 		return nil
 	}
-	usable := func(s balance.Server) bool { return !x.fallback.avoids(p.target(s.Node)) }
-	if !x.Body.Replayable() ||
-		!slices.ContainsFunc(p.fitting(x, p.servers()), usable) ||
-		isServerError(res.StatusCode) && engineFailed() {
-		x.refusals = before
+
+	// Take the note back if this is no case for a retry at another server.
+	canRetry := call.Body.Replayable() && len(p.usable(call, p.servers())) > 0
+	if !canRetry || (isServerError(status) && engineFailed()) {
+		call.refusals = before
 		return nil
 	}
-	if isServerError(res.StatusCode) {
-		x.visit.Discarded(res) // another gate counts its own server's errors
+
+	if isServerError(status) {
+		call.visit.Discarded(res) // only for the local server: another gate counts its own errors
 	}
-	return protocol.UnavailableIf(true, "the model server responded with status "+strconv.Itoa(res.StatusCode))
+	return unavailable("the model server responded with status " + strconv.Itoa(status))
 }
 
 // statusWithReason describes an error response, and consumes its body.
 func statusWithReason(res *http.Response) string {
 	const maxBody = 4 << 10
-	body, _ := io.ReadAll(io.LimitReader(res.Body, maxBody)) // a part may do
+	body, _ := io.ReadAll(io.LimitReader(res.Body, maxBody)) // a part may have the message
 	status := "status " + strconv.Itoa(res.StatusCode)
 	for _, field := range gjson.GetManyBytes(body, "error.message", "error", "message", "detail") {
 		if field.Str != "" {
@@ -205,6 +203,7 @@ func statusWithReason(res *http.Response) string {
 	return status
 }
 
+// isServerError reports whether a status is one with which a failed engine may respond.
 func isServerError(status int) bool {
 	return status == http.StatusInternalServerError ||
 		status == http.StatusBadGateway ||

@@ -8,14 +8,15 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/gate/internal/attempts"
-	"github.com/hastate/hastate/gate/internal/balance"
 	"github.com/hastate/hastate/gate/internal/exchange"
 	"github.com/hastate/hastate/gate/internal/protocol"
 )
 
 const (
-	// The watcher runs at fastWatch while a request may have another server to go to.
-	slowWatch, fastWatch = 250 * time.Millisecond, 20 * time.Millisecond
+	// fastWatch is the watcher's interval while a request may have another server to go to.
+	fastWatch = 20 * time.Millisecond
+	// slowWatch is its interval at other times.
+	slowWatch = 250 * time.Millisecond
 	// stallTime is how long an attempt must have waited for another gate before that gate is
 	// suspected.
 	stallTime = time.Second
@@ -32,88 +33,109 @@ const (
 // again. A host that is lost or hung does not close its connections, so nothing else would end the
 // attempts there. The loop that calls it is the watcher, which never waits for another gate.
 func (g *Gate) Check(now time.Time) time.Duration {
-	urgent := false
-	for _, p := range g.pools {
-		urgent = p.refresh(now) || urgent
+	interval := slowWatch
+	for _, pool := range g.pools {
+		active := pool.refresh(now)
+		if active {
+			interval = fastWatch
+		}
 	}
-	for _, r := range g.cfg.Routes {
-		if r.Fallback == nil {
+
+	// On a route with a fallback, probe an overdue primary. primaryUnresponsive reads the result.
+	for _, route := range g.cfg.Routes {
+		if route.Fallback == nil {
 			continue
 		}
-		if p := g.cfg.Cluster.Primary(r.Group); p.Silent {
-			g.gates.Watch(p.Node, 0)
+		interval = fastWatch
+		if primary := g.cfg.Cluster.Primary(route.Group); primary.Silent {
+			g.gates.Watch(primary.Node, 0)
 		}
-		urgent = true
 	}
+
+	// Check each server at which attempts are running.
 	for _, server := range g.cfg.Attempts.Servers() {
 		running := g.cfg.Attempts.At(server)
 		count := g.cfg.Attempts.Count(server)
-		if server.Node != "" {
+		remote := server.Node != ""
+		if remote {
 			g.checkGate(server.Node, running, now)
-			if count.Leased > 0 {
-				g.checkPrimary(server, running, now)
-			}
 		}
-		if p := g.pools[server.Group]; p != nil && count.Balanced > 0 {
-			urgent = true
-			g.checkMember(p, server, running, now)
+		if remote && count.Leased > 0 {
+			g.checkPrimary(server, running, now)
+		}
+		if pool := g.pools[server.Group]; pool != nil && count.Balanced > 0 {
+			interval = fastWatch
+			g.checkMember(pool, server, running, now)
 		}
 	}
-	if urgent {
-		return fastWatch
-	}
-	return slowWatch
+	return interval
 }
 
-// raiseIfWaited applies an event to the attempts that have waited for another gate for at least d.
-func (g *Gate) raiseIfWaited(running []*exchange.Attempt, now time.Time, d time.Duration, e exchange.Event) {
-	for _, a := range running {
-		if a.Waited(now, d) {
-			a.Request.Owner.Handle(a, e)
+// raiseIfWaited applies an event to the attempts that have waited for their server for at least
+// minWait.
+func raiseIfWaited(running []*exchange.Attempt, now time.Time, minWait time.Duration, event exchange.Event) {
+	for _, attempt := range running {
+		if attempt.Waited(now, minWait) {
+			attempt.Request.Owner.Handle(attempt, event)
 		}
 	}
 }
 
-// checkGate probes a gate at which attempts have stalled that neither a lease nor a race would end.
+// checkGate probes another gate if an attempt that depends on the probe has stalled there. It
+// raises Unreachable if the probe has failed.
 func (g *Gate) checkGate(node string, running []*exchange.Attempt, now time.Time) {
-	mayLeave := func(a *exchange.Attempt) bool {
-		return a.Kind() == attempts.Unleased || a.Kind() == attempts.Balanced && a.Request.Fallback != nil
+	anyStalled := slices.ContainsFunc(running, func(attempt *exchange.Attempt) bool {
+		return dependsOnProbe(attempt) && attempt.Waited(now, stallTime)
+	})
+	if !anyStalled {
+		return
 	}
-	if slices.ContainsFunc(running, func(a *exchange.Attempt) bool { return mayLeave(a) && a.Waited(now, stallTime) }) {
-		g.gates.Watch(node, stallTime)
-		if g.gates.Unreachable(node) {
-			g.raiseIfWaited(running, now, stallTime, exchange.Event{
-				Event:       attempts.Unreachable,
-				Alternative: g.hasFallback(),
-			})
-		}
+	g.gates.Watch(node, stallTime)
+	if g.gates.Unreachable(node) {
+		event := exchange.Event{Event: attempts.Unreachable, Alternative: g.fallbackCheck()}
+		raiseIfWaited(running, now, stallTime, event)
+	}
+}
+
+// dependsOnProbe reports whether an attempt may need a failed probe to leave its server. The end of
+// a lease ends a leased attempt. A race ends a balanced one, but cannot lead to a fallback target.
+func dependsOnProbe(attempt *exchange.Attempt) bool {
+	switch attempt.Kind() {
+	case attempts.Unleased:
+		return true
+	case attempts.Balanced:
+		return attempt.Request.Fallback != nil
+	default:
+		return false
 	}
 }
 
 // checkPrimary compares the leased attempts at another node with the group's current primary.
 func (g *Gate) checkPrimary(server attempts.Server, running []*exchange.Attempt, now time.Time) {
-	p := g.cfg.Cluster.Primary(server.Group)
-	for _, a := range running {
-		// A node that is granted the group again continues its paused responses, or cuts them
-		// itself.
-		if f := &a.Failover; a.Epoch >= p.Epoch || server.Node == p.Holder {
-			// While there is no primary, the old one may have released its lease. What was known
-			// still holds.
-			f.Lost = p.Silent || f.Lost && p.Node == ""
-		} else if a.Kind() == attempts.Leased {
-			f.Replaced = cmp.Or(f.Replaced, now)
-			if !f.Lost {
-				a.Request.Owner.Handle(a, exchange.Event{Event: attempts.Replaced})
-			}
-			if a.Waited(now, stallTime) && (f.Lost || now.Sub(f.Replaced) >= handoverTime) {
-				a.Request.Owner.Handle(a, exchange.Event{Event: attempts.Abandoned})
-			}
+	primary := g.cfg.Cluster.Primary(server.Group)
+	for _, attempt := range running {
+		// A node that is granted the group again is not replaced. It continues its paused
+		// responses, or cuts them itself.
+		replaced := attempt.Epoch < primary.Epoch && server.Node != primary.Holder
+		if replaced {
+			checkReplaced(attempt, now)
+			continue
 		}
+		// While there is no primary, the old one may have released its lease. What was known about
+		// it still holds.
+		stillLost := attempt.Failover.Lost && primary.Node == ""
+		attempt.Failover.Lost = primary.Silent || stillLost
 	}
-	if p.Silent && p.Node == server.Node && g.primaryUnresponsive(p.Node) {
-		g.raiseIfWaited(running, now, 0, exchange.Event{Event: attempts.Overdue, Alternative: g.hasFallback()})
+
+	// Requests that have a fallback leave an overdue primary before it is replaced.
+	if primary.Silent && primary.Node == server.Node && g.primaryUnresponsive(primary.Node) {
+		event := exchange.Event{Event: attempts.Overdue, Alternative: g.fallbackCheck()}
+		raiseIfWaited(running, now, 0, event)
 	}
-	if g.cfg.Stopping.Load() { // without its port, this gate gets no draining primary's request to move streams
+
+	// A draining primary cannot ask a stopping gate to move its streams, because the gate's port is
+	// closed. So the gate polls for the drain.
+	if g.cfg.Stopping.Load() {
 		g.gates.Poll(server.Node, server.Group, protocol.MoveGrace, protocol.MoveGrace)
 		if g.gates.Report(server.Node, server.Group).Draining {
 			g.cfg.Attempts.Raise(server, g.cfg.DrainEvent(server.Group, protocol.DrainMove))
@@ -121,67 +143,124 @@ func (g *Gate) checkPrimary(server attempts.Server, running []*exchange.Attempt,
 	}
 }
 
-// hasFallback returns a function that reports whether a fallback target could take a request now.
-func (g *Gate) hasFallback() func(*exchange.Exchange) bool {
-	type query struct {
-		fallback *exchange.Fallback
-		url      bool
+// checkReplaced raises the events for a leased attempt at a primary that has been replaced.
+func checkReplaced(attempt *exchange.Attempt, now time.Time) {
+	if attempt.Kind() != attempts.Leased {
+		return
 	}
-	usable := map[query]bool{}
-	return func(request *exchange.Exchange) bool {
-		x := callOf(request)
-		if x.Fallback == nil || x.fallback == nil {
-			return false
-		}
-		q := query{x.Fallback, x.fallback.url.Load() && !x.Answered.Load()}
-		if _, known := usable[q]; !known {
-			_, usable[q] = g.fallbackTarget(&x.Policy, nil, q.url, true)
-		}
-		return usable[q]
+	failover := &attempt.Failover
+	if failover.Replaced.IsZero() {
+		failover.Replaced = now
+	}
+
+	// A primary that has handed over in good order may finish some requests without its lease.
+	if !failover.Lost {
+		attempt.Request.Owner.Handle(attempt, exchange.Event{Event: attempts.Replaced})
+	}
+
+	// Stop waiting for a primary that was lost, or that has had enough time to send the rest.
+	nothingExpected := failover.Lost || now.Sub(failover.Replaced) >= handoverTime
+	if nothingExpected && attempt.Waited(now, stallTime) {
+		attempt.Request.Owner.Handle(attempt, exchange.Event{Event: attempts.Abandoned})
 	}
 }
 
-// checkMember acts on the report of a server with balanced attempts.
-func (g *Gate) checkMember(p *pool, server attempts.Server, running []*exchange.Attempt, now time.Time) {
-	silent := p.silent(server.Node)
-	report := p.report(cmp.Or(server.Node, p.cfg.Node))
+// fallbackCheck returns a function that reports whether a fallback target could take a request now.
+// The function caches its answers, because an event asks about many similar requests.
+func (g *Gate) fallbackCheck() func(*exchange.Exchange) bool {
+	type cacheKey struct {
+		fallback   *exchange.Fallback
+		urlAllowed bool
+	}
+	cache := map[cacheKey]bool{}
+
+	return func(request *exchange.Exchange) bool {
+		call := callOf(request)
+		if call.Fallback == nil || call.fallback == nil {
+			return false
+		}
+		urlAllowed := call.fallback.urlAllowed.Load() && !call.Answered.Load()
+		key := cacheKey{fallback: call.Fallback, urlAllowed: urlAllowed}
+		usable, cached := cache[key]
+		if !cached {
+			_, usable = g.fallbackTarget(&call.Policy, nil, urlTerms{allowed: urlAllowed, overdue: true})
+			cache[key] = usable
+		}
+		return usable
+	}
+}
+
+// checkMember acts on the report of a server with balanced attempts. It races them if the server is
+// silent or stalled, and moves them if it is draining.
+func (g *Gate) checkMember(pool *pool, server attempts.Server, running []*exchange.Attempt, now time.Time) {
+	silent := pool.silent(server.Node)
+	report := pool.report(cmp.Or(server.Node, pool.cfg.Node))
 	if server.Node != "" {
-		p.pollRunning(server.Node, running, now)
+		pool.pollRunning(server.Node, running, now)
 	}
-	for _, a := range running {
-		checkRace(a, silent || report.Stalled || !report.Accepting)
+
+	// End the races that are no longer needed.
+	inTrouble := silent || report.Stalled || !report.Accepting
+	for _, attempt := range running {
+		checkRace(attempt, inTrouble)
 	}
+
+	// An attempt leaves only a server that is silent, stalled or draining, for one that works.
 	if !silent && !report.Stalled && !report.Draining {
 		return
 	}
-	others := slices.DeleteFunc(p.servers(), func(s balance.Server) bool { return p.silent(s.Node) || s.Stalled })
+	others := only(pool.servers(), pool.isWorking)
+	if len(others) == 0 {
+		return
+	}
+
 	switch {
-	case len(others) == 0:
-	case silent && p.confirmSilence(server.Node, others):
-		g.race(running, now, attempts.Silent, p.lost(server.Node), p.hasRoom(others))
-	case !silent && report.Stalled:
-		g.race(running, now, attempts.Stalled, true, true)
-	case !silent:
-		g.cfg.Attempts.Raise(server, exchange.Event{
-			Event:       attempts.Withdrawing,
-			CanContinue: p.canContinue(report, others),
-		})
+	case silent:
+		// While the gate is only late, second attempts take only free places. Once it is lost, they
+		// may queue.
+		if pool.confirmSilence(server.Node, others) {
+			terms := raceTerms{mayWait: pool.lost(server.Node), hasRoom: pool.hasRoom(others)}
+			g.race(running, now, attempts.Silent, terms)
+		}
+	case report.Stalled:
+		g.race(running, now, attempts.Stalled, raceTerms{mayWait: true})
+	default:
+		event := exchange.Event{Event: attempts.Withdrawing, CanContinue: pool.canContinue(report, others)}
+		g.cfg.Attempts.Raise(server, event)
 	}
 }
 
-// race starts second attempts for the requests of this gate's clients. They queue for a place if
-// mayWait is set, and otherwise need room.
-func (g *Gate) race(running []*exchange.Attempt, now time.Time, why attempts.Event, mayWait, room bool) {
-	e := exchange.Event{Event: why, Alternative: func(request *exchange.Exchange) bool {
-		x := callOf(request)
-		return x != nil && (mayWait || room) && (why != attempts.Stalled || x.allowance().MayRaceStall(now))
-	}}
-	for _, a := range running {
-		if !a.Waited(now, silenceTime) || a.Request.Owner.Handle(a, e) != attempts.Race {
+// raceTerms says how second attempts can get a place in the pool.
+type raceTerms struct {
+	// mayWait is set if they may queue for a place.
+	mayWait bool
+	// hasRoom is set if a place is free now.
+	hasRoom bool
+}
+
+// race starts second attempts for those requests of this gate's clients that wait for a server. why
+// is attempts.Silent or attempts.Stalled.
+func (g *Gate) race(running []*exchange.Attempt, now time.Time, why attempts.Event, terms raceTerms) {
+	canGetPlace := terms.mayWait || terms.hasRoom
+	mayRace := func(request *exchange.Exchange) bool {
+		call := callOf(request)
+		if call == nil || !canGetPlace {
+			return false
+		}
+		return why != attempts.Stalled || call.allowance().MayRaceStall(now)
+	}
+	event := exchange.Event{Event: why, Alternative: mayRace}
+
+	for _, attempt := range running {
+		if !attempt.Waited(now, silenceTime) {
 			continue
 		}
-		if r := newSecondAttempt(a, g.cfg.Node, now, exchange.Causes[why], mayWait); r != nil {
-			g.background.Go(func() { r.run(g) })
+		action := attempt.Request.Owner.Handle(attempt, event)
+		if action != attempts.Race {
+			continue
+		}
+		if second := g.newSecondAttempt(attempt, now, exchange.Causes[why], terms.mayWait); second != nil {
+			g.background.Go(func() { second.run(g) })
 		}
 	}
 }

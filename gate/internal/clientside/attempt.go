@@ -1,0 +1,313 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package clientside
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/hastate/hastate/gate/internal/exchange"
+	"github.com/hastate/hastate/gate/internal/protocol"
+	"github.com/hastate/hastate/gate/internal/suspects"
+	"github.com/hastate/hastate/gate/internal/upstream"
+)
+
+// try makes one attempt at a target. If it returns a failure, the attempt has ended.
+func (g *Gate) try(call *call, dest target, out *http.Request) (*http.Response, *protocol.Failure) {
+	ctx, failure := call.beginAttempt(out.Context(), dest, out.Method)
+	if failure != nil {
+		call.End()
+		return nil, failure
+	}
+
+	res, failure := g.runAttempt(ctx, call, dest, out)
+	if failure == nil {
+		return res, nil
+	}
+
+	if dest.fallback != "" {
+		g.metrics.fallbacks.WithLabelValues(call.Label(), dest.fallback, "failed").Inc()
+	}
+	failure, byServer := call.Explain(ctx, failure)
+	call.visit.Failed(failure, byServer)
+	call.End()
+	return nil, failure
+}
+
+// runAttempt sends the request of an attempt that has begun, and checks and accepts the response.
+func (g *Gate) runAttempt(
+	ctx context.Context,
+	call *call,
+	dest target,
+	out *http.Request,
+) (*http.Response, *protocol.Failure) {
+	if dest.isURL() {
+		// The URL must get no trace headers, so they go to a request that is never sent.
+		unsent := &http.Request{Method: out.Method, Header: http.Header{}}
+		call.Spans.BeginAttempt(dest.name(g.cfg.Node), 0, unsent)
+		if g.cfg.IsApp {
+			return g.relayFallback(ctx, call, dest, out)
+		}
+		return g.sendToURL(ctx, call, dest, out)
+	}
+
+	req, failure := g.buildRequest(ctx, call, dest, out)
+	if failure != nil {
+		return nil, failure
+	}
+	call.Spans.BeginAttempt(dest.name(g.cfg.Node), dest.epoch, req)
+	defer call.attempt.EndWait() // send begins the wait
+	res, failure := g.send(call, dest, req)
+	if failure != nil {
+		return nil, failure
+	}
+
+	// A second attempt stops here. The client's call checks the response if it adopts it.
+	if call.parent != nil {
+		return res, call.prefetch(req, res)
+	}
+
+	stream, failure := g.checkResponse(ctx, call, dest, res)
+	if failure != nil {
+		_ = res.Body.Close()
+		return nil, failure
+	}
+	return res, g.accept(ctx, call, dest, res, stream)
+}
+
+// checkResponse returns a failure if a response must not go to the client. Otherwise it returns the
+// resumable stream that the response starts or continues, or nil.
+func (g *Gate) checkResponse(
+	ctx context.Context,
+	call *call,
+	dest target,
+	res *http.Response,
+) (*resumable, *protocol.Failure) {
+	if failure := g.screenResponse(call, dest, res); failure != nil {
+		return nil, failure
+	}
+	if failure := call.visit.CheckLease(ctx); failure != nil {
+		return nil, failure
+	}
+	return g.streamOf(call, dest, res)
+}
+
+// buildRequest returns the request of an attempt at the local server or at another gate.
+func (g *Gate) buildRequest(
+	ctx context.Context,
+	call *call,
+	dest target,
+	out *http.Request,
+) (*http.Request, *protocol.Failure) {
+	// A stream that is being resumed supplies its own body in beforeSend.
+	withBody := call.stream == nil
+	req, failure := call.NewRequest(ctx, out, dest.epoch, withBody)
+	if failure != nil {
+		return nil, failure
+	}
+	if dest.local != nil {
+		call.visit.Address(req)
+		return req, nil
+	}
+
+	peer, known := g.cfg.Cluster.Peer(dest.node)
+	if !known {
+		return nil, unavailable("the gate of node " + dest.node + " is not known: start it with --gate-listen")
+	}
+	req.URL.Host = upstream.PoolName(peer, dest.node)
+	req.Header.Set(protocol.HeaderPass, peer.Pass)
+	g.setGateHeaders(req.Header, call, dest)
+
+	// A body that may be too long to keep is not sent until the other gate takes the request.
+	unknownLength := out.ContentLength < 0 && !call.GRPC
+	if out.ContentLength > g.cfg.Limits.KeptBody || unknownLength {
+		req.Header.Set("Expect", "100-continue")
+	}
+	return req, nil
+}
+
+// setGateHeaders adds the headers that tell another gate how to treat an attempt.
+func (g *Gate) setGateHeaders(header http.Header, call *call, dest target) {
+	if dest.balanced {
+		header.Set(protocol.HeaderBalance, call.balanced.Encode(g.cfg.Node))
+	}
+	if dest.fallback != "" {
+		header.Set(protocol.HeaderFallback, dest.fallback)
+	}
+
+	// In a drain, a request either finishes on the former primary, or is moved by this gate. The
+	// other gate must then know which gate to ask.
+	if call.MayDetach {
+		header.Set(protocol.HeaderDetach, "1")
+	} else if call.resends && call.Info.Generates {
+		header.Set(protocol.HeaderOrigin, g.cfg.Node)
+	}
+
+	// The other gate must not hand back a request that this one cannot send again.
+	mayBeHandedBack := call.resends || dest.balanced
+	if mayBeHandedBack && (call.lastTry || !call.resendable()) {
+		header.Set(protocol.HeaderLastTry, "1")
+	}
+
+	if call.Warm {
+		header.Set(protocol.HeaderWarm, "1")
+	}
+	if call.RewriteHost {
+		header.Set(protocol.HeaderRewriteHost, "1")
+	}
+}
+
+// send returns a model server's response to the request of an attempt.
+func (g *Gate) send(call *call, dest target, req *http.Request) (*http.Response, *protocol.Failure) {
+	if dest.local == nil {
+		if err := g.checkPeer(req.Context(), call.attempt, dest); err != nil {
+			return nil, upstream.Failure(err)
+		}
+	}
+	call.attempt.BeginWait(time.Now())
+	if failure := g.beforeSend(call, dest, req); failure != nil {
+		return nil, failure
+	}
+
+	// A second attempt may have sent the same request already.
+	if res := call.takePrefetched(req); res != nil {
+		return res, nil
+	}
+
+	g.parseAhead(call)
+	if dest.local != nil {
+		return call.visit.Send(req)
+	}
+	return g.sendToGate(call, dest.node, req)
+}
+
+// beforeSend runs the last checks of an attempt. For a stream that is being resumed, it also gives
+// req its body.
+func (g *Gate) beforeSend(call *call, dest target, req *http.Request) *protocol.Failure {
+	var toGate http.Header
+	if dest.local == nil {
+		toGate = req.Header
+	}
+	if failure := call.CheckCrashes(toGate); failure != nil {
+		return failure
+	}
+
+	// A server that has failed this request must pass a health check before it gets it again.
+	failedInPool := dest.balanced && !call.fallback.failed[dest].IsZero()
+	if failedInPool || call.faultyNode == dest.name(g.cfg.Node) {
+		health := g.sideChannel(dest, req).Health(req.Context())
+		if health >= http.StatusInternalServerError {
+			return unavailable("the model server's engine has failed")
+		}
+	}
+
+	if call.stream != nil {
+		return call.stream.prepare(dest, req)
+	}
+	return call.CheckServerKey(req, func(req *http.Request) upstream.Channel { return g.sideChannel(dest, req) })
+}
+
+// sendToGate sends a request to the gate of another node. It returns the response of the model
+// server there, or the failure that the gate reports in its place.
+func (g *Gate) sendToGate(call *call, node string, req *http.Request) (*http.Response, *protocol.Failure) {
+	if g.cfg.IsApp {
+		req.Header.Set(protocol.HeaderPrefilled, strconv.Itoa(call.stream.prefilled()))
+	}
+	res, err := g.cfg.Peers.For(call.GRPC).RoundTrip(req)
+	if err != nil {
+		return nil, upstream.Failure(err)
+	}
+	if res.Header.Get(protocol.HeaderOutcome) == "" {
+		return res, exchange.CheckStatus(req, res)
+	}
+
+	// The gate reports a failure, in headers without a body.
+	_ = res.Body.Close()
+	failure := protocol.ReadFailure(res.Header)
+	record, isSuspect := strings.CutPrefix(failure.Refusal, protocol.RefusedSuspect)
+	switch {
+	case isSuspect:
+		// The request has crashed servers. With the record, this gate refuses it from now on.
+		g.cfg.Suspects.Put(suspects.Decode(record, time.Now()), time.Now())
+	case g.cfg.IsApp && strings.Contains(failure.Reason, protocol.ReasonUnknownGate):
+		failure.Reason = "node " + node +
+			" runs hastate 0.3.0 or older, which does not support application gates: upgrade it"
+	}
+
+	// If the pass was refused, the connection may lead to another node's gate. Release 0.1.0 keeps
+	// it open, so this gate closes its connections.
+	if failure.Refusal == protocol.RefusedPass && !res.Close {
+		g.cfg.Peers.Close()
+	}
+	return nil, failure
+}
+
+// accept makes a response the client's, unless its attempt was canceled. No other attempt follows,
+// unless stream is set.
+func (g *Gate) accept(
+	ctx context.Context,
+	call *call,
+	dest target,
+	res *http.Response,
+	stream *resumable,
+) *protocol.Failure {
+	if err := call.commitResponse(stream); err != nil {
+		_ = res.Body.Close()
+		return upstream.Failure(err)
+	}
+	call.servedBy = dest
+	call.servedVisit = call.visit
+
+	// Read the other gate's headers before Accept removes them.
+	call.Result.RefusedByMember = dest.local == nil && res.Header.Get(protocol.HeaderRefusal) == protocol.RefusedClient
+	load := res.Header.Get(protocol.HeaderLoad)
+	if dest.local != nil {
+		call.visit.Accept(ctx, res)
+	} else {
+		call.Accept(ctx, call.attempt, dest.name(g.cfg.Node), res)
+		if dest.balanced && call.balanced.WantsLoad {
+			g.noteLoad(dest.node, call.Group, load)
+		}
+	}
+
+	call.Result.Fallback = dest.fallback
+	switch {
+	case dest.fallback != "":
+		res.Header.Set(protocol.HeaderFallback, dest.fallback)
+		g.metrics.fallbacks.WithLabelValues(call.Label(), dest.fallback, "served").Inc()
+	case dest.balanced:
+		// If the stream moves later, its search for a place starts over.
+		call.balanced.full = nil
+		call.balanced.Waited = false
+		call.place.responded = true
+		if call.NeedsSlot() {
+			g.metrics.balanced.WithLabelValues(call.Group, call.Result.Node, call.balanced.choice).Inc()
+		}
+	}
+	return nil
+}
+
+// noteLoad updates a server's report with load, a value of protocol.HeaderLoad.
+func (g *Gate) noteLoad(node, group, load string) {
+	var running, own int
+	if _, err := fmt.Sscan(load, &running, &own); err == nil {
+		g.gates.SetLoad(node, group, running, own)
+	}
+}
+
+// sideChannel returns a channel to the server of an attempt, for the gate's own requests such as
+// health checks and probes.
+func (g *Gate) sideChannel(dest target, attempt *http.Request) upstream.Channel {
+	channel := g.serverSide.Channel(attempt)
+	if dest.local == nil {
+		channel.Through = g.cfg.Peers.HTTP1
+	}
+	return channel
+}
+
+// unavailable returns the failure of an attempt that no server has started. It may be retried.
+func unavailable(reason string) *protocol.Failure { return protocol.UnavailableIf(true, reason) }

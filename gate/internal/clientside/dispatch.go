@@ -1,0 +1,175 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package clientside
+
+import (
+	"slices"
+	"time"
+
+	"github.com/hastate/hastate/gate/internal/balance"
+	"github.com/hastate/hastate/gate/internal/exchange"
+)
+
+// release returns a request's place at a node. If the request had a response, the next one gets the
+// place at once. Otherwise the server may have refused it, and the watcher tries again with a new
+// report.
+func (p *pool) release(node string, responded bool) {
+	queue := &p.queue
+	queue.mu.Lock()
+	queue.sent[node]--
+	if queue.sent[node] == 0 {
+		delete(queue.sent, node)
+	}
+	if responded {
+		queue.pace[node] = queue.pace[node].Add(time.Now())
+	}
+	anyWaiting := queue.waiting.Len() > 0
+	queue.mu.Unlock()
+
+	if !responded {
+		p.pollMember(node, queuedInterval, queuedInterval)
+		return
+	}
+	if anyWaiting {
+		p.dispatch()
+	}
+}
+
+// dispatch gives places to waiting requests, in three rounds.
+func (p *pool) dispatch() {
+	servers := p.servers()
+	if i := p.localIndex(servers); i >= 0 {
+		servers[i].Report = p.local.ReportTo(exchange.LocalGate)
+	}
+	p.queue.mu.Lock()
+	defer p.queue.mu.Unlock()
+	p.adjustReports(servers)
+
+	// First, fill the free places.
+	anyTicket := func(*ticket) bool { return true }
+	hasFreePlace := func(s balance.Server) bool { return s.Running < s.Window }
+	p.grant(servers, anyTicket, hasFreePlace)
+
+	// Then use the servers without a window, and the places that other gates owe this one.
+	p.grant(servers, anyTicket, func(s balance.Server) bool {
+		return s.Window == 0 || balance.BelowShare(p.queue.sent[s.Node], s.Others, s.Window)
+	})
+
+	// Last, a request with a higher priority passes its client's others even at a full server,
+	// whose scheduler knows priorities too. It does so only at servers that no other gate uses.
+	for i := range servers {
+		servers[i].Window = servers[i].Ceiling()
+	}
+	p.grant(servers, p.queue.waiting.Overtakes, func(s balance.Server) bool {
+		return s.Others == 0 && hasFreePlace(s)
+	})
+}
+
+// grant gives the waiting requests that are eligible places at the servers that are open, and adds
+// them to the load in servers. The caller holds queue.mu.
+func (p *pool) grant(servers []balance.Server, eligible func(*ticket) bool, open func(balance.Server) bool) {
+	canBePlaced := func(t *ticket) bool {
+		if !eligible(t) {
+			return false
+		}
+		usable := p.usable(t.call, slices.Clone(servers))
+		return slices.ContainsFunc(usable, open)
+	}
+	homeIsOpen := func(t *ticket) bool {
+		return slices.ContainsFunc(servers, func(s balance.Server) bool { return s.Node == t.home && open(s) })
+	}
+
+	for slices.ContainsFunc(servers, open) {
+		next, ok := p.queue.waiting.Pop(canBePlaced, homeIsOpen)
+		if !ok {
+			return
+		}
+
+		candidates := p.candidates(next.call, slices.Clone(servers))
+		choices := only(candidates, open)
+		if len(choices) == 0 {
+			// Its servers have changed since canBePlaced, so it must choose again.
+			next.granted <- balance.Server{}
+			continue
+		}
+		server := choices[0]
+		if server.Window == 0 && next.call.balanced.Conversation != "" {
+			// The request will wait in the server's own queue.
+			server = balance.Queue(choices, next.call.balanced.key)
+		}
+
+		p.queue.sent[server.Node]++
+		servers[indexOfNode(servers, server.Node)].Running++
+		next.granted <- server
+	}
+}
+
+// hasRoom reports whether one of the servers has a free place that no request waits for.
+func (p *pool) hasRoom(servers []balance.Server) bool {
+	p.queue.mu.Lock()
+	defer p.queue.mu.Unlock()
+	p.adjustReports(servers)
+	if p.queue.waiting.Len() > 0 {
+		return false
+	}
+	return slices.ContainsFunc(servers, func(s balance.Server) bool { return s.Window == 0 || s.Running < s.Window })
+}
+
+// serversFor returns the servers with the loads and windows that apply to a request. It also notes
+// the request's client as one that competes for the pool.
+func (p *pool) serversFor(call *call) []balance.Server {
+	servers := p.servers()
+	p.queue.mu.Lock()
+	defer p.queue.mu.Unlock()
+	if call.parent == nil && call.NeedsSlot() && call.Info.RunsModel {
+		p.queue.clients.Note(call.queueKey(call.out, p.cfg), time.Now())
+	}
+	p.adjustReports(servers)
+	return servers
+}
+
+// adjustReports brings the loads in the servers' reports up to date, and sets the windows that
+// apply to this gate. The caller holds queue.mu.
+func (p *pool) adjustReports(servers []balance.Server) {
+	now := time.Now()
+	competing := p.queue.clients.Several(now) ||
+		slices.ContainsFunc(servers, func(s balance.Server) bool { return s.Shared })
+	mixed := balance.AnyMixed(servers)
+
+	for i := range servers {
+		server := &servers[i]
+
+		// Replace this gate's part of the reported load with its current count. The local server's
+		// report may not say what that part is.
+		sent := p.queue.sent[server.Node]
+		if server.Node != p.cfg.Node || server.Own > 0 {
+			server.Running += sent - server.Own
+		} else {
+			server.Running = max(server.Running, sent)
+		}
+
+		// A learned window applies only while clients compete. Otherwise the server's own queue is
+		// as fair, and never leaves it idle.
+		if server.Window == 0 || mixed || (server.Learned && !competing) {
+			server.Window = 0
+			continue
+		}
+		server.Window += p.placesInTransit(server, now)
+	}
+}
+
+// placesInTransit returns how many places to add to a server's window for the network's delay. The
+// caller holds queue.mu.
+func (p *pool) placesInTransit(server *balance.Server, now time.Time) int {
+	// A place is empty while its response and the next request are in transit.
+	roundTrip := p.gates.RoundTrip(server.Node, p.group).Seconds()
+	places := p.queue.pace[server.Node].PerSecond(now) * 2 * roundTrip
+
+	// While its capacity is unknown, the server has no queue, and each round of its window's slow
+	// start takes round trips.
+	if server.Learned && server.Capacity == 0 {
+		delayShare := min(1, roundTrip/reportInterval.Seconds())
+		places = max(places, float64(server.Window)*delayShare)
+	}
+	return int(places)
+}

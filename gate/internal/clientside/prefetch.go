@@ -1,0 +1,80 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package clientside
+
+import (
+	"bufio"
+	"context"
+	"crypto/sha256"
+	"io"
+	"net/http"
+
+	"github.com/hastate/hastate/gate/internal/exchange"
+	"github.com/hastate/hastate/gate/internal/protocol"
+	"github.com/hastate/hastate/gate/internal/upstream"
+)
+
+// prefetched is the response that a second attempt got, until the client's call takes it.
+type prefetched struct {
+	// attempt is the second attempt's entry in the table.
+	attempt *exchange.Attempt
+	// ctx is the context of that attempt.
+	ctx context.Context
+	res *http.Response
+	// digest is the requestDigest of the request that res answers.
+	digest [sha256.Size]byte
+}
+
+// prefetch keeps the response of a second attempt, and waits for its first byte. Only a response
+// with status 200 can win the race.
+func (c *call) prefetch(req *http.Request, res *http.Response) *protocol.Failure {
+	// It is stored first, so that End closes it after a failure.
+	c.prefetched = &prefetched{attempt: c.attempt, ctx: req.Context(), res: res, digest: c.requestDigest(req)}
+	if res.StatusCode != http.StatusOK {
+		return &protocol.Failure{Final: true, Reason: "the model server responded with status " + res.Status}
+	}
+
+	body := bufio.NewReaderSize(res.Body, 1)
+	exchange.SetReader(res, body)
+	if _, err := body.Peek(1); err != nil && res.ContentLength != 0 {
+		return upstream.Failure(err)
+	}
+	return nil
+}
+
+// takePrefetched returns the second attempt's response, if there is one and its request was the
+// same as req. It discards a response to another request.
+func (c *call) takePrefetched(req *http.Request) *http.Response {
+	if c.prefetched == nil {
+		return nil
+	}
+	if c.prefetched.digest != c.requestDigest(req) {
+		c.discardPrefetched()
+		return nil
+	}
+	res := c.prefetched.res
+	c.prefetched = nil
+	return res
+}
+
+// discardPrefetched closes the second attempt's response, if there is one.
+func (c *call) discardPrefetched() {
+	if c.prefetched != nil {
+		_ = c.prefetched.res.Body.Close() // it is not wanted
+		c.prefetched = nil
+	}
+}
+
+// requestDigest identifies a request that resumes a stream. It is zero for the client's own
+// request.
+func (c *call) requestDigest(req *http.Request) [sha256.Size]byte {
+	if c.stream == nil {
+		return [sha256.Size]byte{}
+	}
+	// The body is in memory (see replaceBody), so none of these calls fails.
+	hash := sha256.New()
+	body, _ := req.GetBody()
+	_, _ = io.WriteString(hash, req.URL.Path+"\n")
+	_, _ = io.Copy(hash, body)
+	return [sha256.Size]byte(hash.Sum(nil))
+}

@@ -1,0 +1,344 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package clientside
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"io"
+	"net/http"
+	"net/url"
+
+	"github.com/hastate/hastate/gate/internal/dialect"
+	"github.com/hastate/hastate/gate/internal/exchange"
+	"github.com/hastate/hastate/gate/internal/protocol"
+	"github.com/hastate/hastate/gate/internal/splice"
+	"github.com/hastate/hastate/internal/servers/prefill"
+)
+
+// The results of a stream that has lost its server, as metric labels.
+const (
+	resumeDone    = "resumed"
+	resumeRefused = "refused"
+	resumeFailed  = "failed"
+)
+
+// reasonTooManyLosses precedes the last failure of a stream that has used up its retries.
+const reasonTooManyLosses = "too many model servers failed while serving this request: "
+
+// ServerEnded handles the end of the current server's stream. It returns nil once the next server
+// has responded, and otherwise the error that ends the response. lost is the error that ended the
+// server's stream, and rest is its incomplete event.
+func (r *resumable) ServerEnded(lost error, rest []byte) error {
+	if r.end != nil {
+		return r.end
+	}
+	r.end = r.switchServer(lost, rest)
+	if r.end != nil {
+		event := r.serverErrorEvent()
+		r.sendEvents(func() []byte { return []byte(event) })
+	}
+	return r.end
+}
+
+// switchServer finds the next server after the current one's stream has ended. An error ends the
+// response, and is io.EOF if that is complete.
+func (r *resumable) switchServer(lost error, rest []byte) error {
+	call := r.call
+	r.setActive(false)
+	if err := call.out.Context().Err(); err != nil {
+		return err
+	}
+
+	// Send the client what is left of this server's output. It may complete the response.
+	var whole bool
+	r.sendEvents(func() (events []byte) {
+		cleanEnd := errors.Is(lost, io.EOF)
+		events, whole = r.splicer.End(rest, cleanEnd)
+		return events
+	})
+	if whole {
+		if r.splicer.Uncounted() {
+			// The closing events report the usage, for which a server must count the input.
+			counted := r.countInput(lost)
+			r.sendEvents(func() []byte { return []byte(r.splicer.Close(counted)) })
+		}
+		return io.EOF
+	}
+
+	// Give up if the output cannot be continued. An obstacle of the last server does not count,
+	// because the next one may do better.
+	if obstacle := r.splicer.Obstacle(); obstacle != nil && obstacle.Cause != dialect.CauseServer {
+		call.Result.NotResumed = r.splicer.Refusal(obstacle).Error()
+		return &protocol.Failure{Reason: call.Result.NotResumed}
+	}
+
+	err := r.reconnect(lost)
+	if err != nil && r.contextFull {
+		// The output has reached its limit, so the splicer can now close the response.
+		r.contextFull = false
+		return r.switchServer(splice.ErrNextStep, nil)
+	}
+	if err != nil {
+		return r.resumptionFailed(err)
+	}
+	r.setActive(true)
+	if !errors.Is(lost, splice.ErrNextStep) {
+		r.announceResumed()
+	}
+	return nil
+}
+
+// announceResumed counts a resumed stream. If a fallback target continues it, a comment tells the
+// client, because the headers were sent long ago.
+func (r *resumable) announceResumed() {
+	fallback := r.call.servedBy.fallback
+	if fallback != "" && r.call.Info.Dialect.Framing == dialect.SSE {
+		comment := dialect.Comment(protocol.HeaderFallback + ": " + fallback)
+		r.sendEvents(func() []byte { return []byte(comment) })
+	}
+	r.gate.metrics.resumes.WithLabelValues(r.call.Label(), resumeDone).Inc()
+}
+
+// sendEvents sends the client the events that produce returns. produce runs with mu held.
+func (r *resumable) sendEvents(produce func() []byte) {
+	r.events.Send(func() []byte {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		return produce()
+	})
+}
+
+// serverErrorEvent returns the error event with which a healthy server ended a stream that is not
+// resumed, or "". The error concerns the request, so the client gets it as it would without the
+// gate.
+func (r *resumable) serverErrorEvent() string {
+	call := r.call
+	fault := call.Result.Fault
+	if fault == nil || fault.Event == "" || errors.Is(r.end, io.EOF) {
+		return ""
+	}
+	health := r.gate.sideChannel(call.servedBy, r.sent).Health(call.out.Context())
+	if health != http.StatusOK {
+		return ""
+	}
+	return fault.Event
+}
+
+// reconnect makes the next server's response the stream's source. lost is the error that ended the
+// last server's stream. If that is splice.ErrNextStep, no server has failed: the splicer needs
+// another request.
+func (r *resumable) reconnect(lost error) error {
+	call := r.call
+	interrupted := !errors.Is(lost, splice.ErrNextStep)
+	if interrupted {
+		if err := r.countLoss(lost); err != nil {
+			return err
+		}
+	}
+
+	// End the last attempt, and keep the client's connection alive until the next one responds.
+	r.events.StartKeepAlives(r.keepAlive)
+	_ = r.events.Source().Close() // nothing more is read from it
+	lastVisit := call.servedVisit
+	canceledByEvent := call.Cause() != nil
+	call.End()
+	r.probe = nil
+	call.pause = call.Config.Cooldown / 2 // hold doubles it
+
+	// Find a server as for any retry. beforeSend calls prepare for the body of each attempt.
+	if interrupted {
+		call.Result.Retries++
+		failure := &protocol.Failure{Reason: lost.Error()}
+		if err := r.gate.hold(call.out.Context(), call, call.target, failure); err != nil {
+			return err
+		}
+	}
+	res, err := r.gate.reachServer(call, call.out) //nolint:bodyclose // see Stream.Close
+	if err != nil {
+		return err
+	}
+	r.events.SetSource(res)
+
+	// The request goes on, so a stream that broke by itself counts as an error of its server.
+	if interrupted && !canceledByEvent {
+		const byServer = true
+		lastVisit.Failed(nil, byServer)
+	}
+	return nil
+}
+
+// countLoss records how the current server's stream has ended. It returns an error if no other
+// server may get the request.
+func (r *resumable) countLoss(lost error) error {
+	const started = true
+	call := r.call
+	cause := cmp.Or(call.Cause(), errStreamLost)
+	connErr := lost
+	if call.Result.Fault != nil {
+		// The server has reported the failure, so its connection is not at fault.
+		cause = errStreamFault
+		connErr = nil
+	}
+	r.gate.noteFailure(call, call.target, cause.Error(), started)
+
+	// A move does not count against the retries.
+	if errors.Is(connErr, exchange.ErrMoved) || errors.Is(cause, exchange.ErrMoved) {
+		return nil
+	}
+	mayRetry := r.gate.recordLoss(call, connErr, r.splicer.Fresh())
+	if mayRetry {
+		return nil
+	}
+	if call.Result.Fault != nil {
+		return errors.New("the request has failed too often")
+	}
+	call.Result.GaveUp = true
+	return errors.New(reasonTooManyLosses + lost.Error())
+}
+
+// countInput returns the next server's response to the CountRequest, or nil. The client has all of
+// the output, so a failure costs it only the count.
+func (r *resumable) countInput(lost error) []byte {
+	cfg := r.gate.cfg
+	var response []byte
+	err := r.reconnect(lost)
+	if err == nil {
+		response, err = io.ReadAll(io.LimitReader(r.events.Source(), cfg.Limits.KeptBody))
+	}
+	if err != nil {
+		cfg.Log.Debug("cannot count the input tokens of a completed stream", "group", r.call.Group, "error", err)
+	}
+	return response
+}
+
+// prepare gives req the body with which the server at dest resumes the stream.
+func (r *resumable) prepare(dest target, req *http.Request) *protocol.Failure {
+	gate := r.gate
+	call := r.call
+	ctx := req.Context()
+
+	// If the output is complete, the server only has to count tokens.
+	if r.splicer.Uncounted() {
+		r.changeWithServer(gate.sideChannel(dest, req).Poster(ctx), r.splicer.CountOutput)
+		r.replaceBody(req, r.request.CountRequest())
+		return nil
+	}
+
+	// Another model version cannot continue the output. It can only start over.
+	model := gate.cfg.Cluster.Model(call.Group, dest.name(gate.cfg.Node))
+	sameModel := !r.splicer.Delivered() || unknownModel(r.model) || r.model == model
+	if !sameModel && unknownModel(model) {
+		// This may be a failed primary, which keeps its lease until it is fenced.
+		return unavailable("the next primary's model server is not ready")
+	}
+	if !sameModel && !r.splicer.Restartable() {
+		return r.refuse("the next primary has another model version")
+	}
+
+	// Find out what this server can continue.
+	if fields := r.splicer.ProbeFields(); fields != "" && r.splicer.Delivered() {
+		support, err := gate.probePrefill(call, dest, req, fields, recentPrefill).wait(ctx)
+		if err != nil {
+			return unavailable("cannot verify that the next primary continues responses: " + err.Error())
+		}
+		r.splicer.SetSupport(support)
+	}
+
+	// Build the request. An obstacle is permanent, and any other error is worth another attempt.
+	body, err := r.nextBody(sameModel, gate.sideChannel(dest, req).Poster(ctx))
+	if obstacle, permanent := errors.AsType[*dialect.Obstacle](err); permanent {
+		call.Result.Unprotected = cmp.Or(call.Result.Unprotected, obstacle)
+		return r.refuse(err.Error())
+	}
+	if err != nil {
+		return unavailable(err.Error())
+	}
+	if path := r.splicer.Path(); path != "" {
+		req.URL = &url.URL{Scheme: req.URL.Scheme, Host: req.URL.Host, Path: path}
+	}
+	if r.splicer.Restarted() {
+		call.Result.Restarted = true
+		r.model = model
+	}
+	r.replaceBody(req, body)
+	return nil
+}
+
+// refuse records why the stream cannot be resumed, and returns the final failure.
+func (r *resumable) refuse(reason string) *protocol.Failure {
+	r.call.Result.NotResumed = reason
+	return &protocol.Failure{Status: http.StatusBadGateway, Final: true, Reason: reason}
+}
+
+// nextBody returns the body of the next server's request. It continues the output if that server
+// has the same model, and otherwise starts over. post reaches that server.
+func (r *resumable) nextBody(sameModel bool, post prefill.Post) (body []byte, err error) {
+	r.changeWithServer(post, func(post prefill.Post) {
+		if sameModel {
+			body, err = r.splicer.Next(post)
+		} else {
+			body = r.splicer.Restart()
+		}
+	})
+	return body, err
+}
+
+// changeWithServer runs a change of the splicer that may send requests to a server with post. It
+// holds mu except during those requests, so that keep-alives continue meanwhile.
+func (r *resumable) changeWithServer(post prefill.Post, change func(prefill.Post)) {
+	postUnlocked := func(path string, body []byte) (int, []byte, error) {
+		r.mu.Unlock()
+		defer r.mu.Lock()
+		return post(path, body)
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	change(postUnlocked)
+}
+
+// replaceBody makes req send body in place of the client's. The body counts against the gate's
+// buffer, in place of the previous continuation.
+func (r *resumable) replaceBody(req *http.Request, body []byte) {
+	r.call.Copies.Add(len(body) - r.continuationSize)
+	r.continuationSize = len(body)
+
+	req.ContentLength = int64(len(body))
+	req.TransferEncoding = nil
+	req.Trailer = nil
+	req.GetBody = func() (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(body)), nil }
+	req.Body, _ = req.GetBody() // it never fails
+}
+
+// continuationRefused returns the failure for a response that should have continued the stream, but
+// is not a stream. It consumes the body.
+func (r *resumable) continuationRefused(res *http.Response) *protocol.Failure {
+	status := res.StatusCode
+	reason := statusWithReason(res)
+	r.mu.Lock()
+	r.contextFull = status == http.StatusBadRequest && r.splicer.EndsIfFull(reason)
+	r.mu.Unlock()
+
+	failure := &protocol.Failure{Status: http.StatusBadGateway, Reason: "the next primary responded with " + reason}
+	switch {
+	case status == http.StatusServiceUnavailable || status == http.StatusTooManyRequests:
+		// The server is busy, and has not started the request.
+	case status >= http.StatusInternalServerError:
+		failure.Started = true
+	default:
+		failure.Final = true
+	}
+	return failure
+}
+
+// resumptionFailed returns the error that ends a stream for which resumption was tried. It counts
+// the failure, unless the client has left or call.Record will count the stream as refused.
+func (r *resumable) resumptionFailed(err error) error {
+	call := r.call
+	if call.out.Context().Err() == nil && call.Result.NotResumed == "" {
+		r.gate.metrics.resumes.WithLabelValues(call.Label(), resumeFailed).Inc()
+	}
+	// The failure does not wrap err, which may be io.EOF and would then look like a clean end.
+	return &protocol.Failure{Reason: err.Error()}
+}
