@@ -2,8 +2,12 @@
 
 // Package resume names the ways in which a gate lets running requests survive their server.
 //
-// Mode is a supported API, as part of node.Config. The rest of this package is kept for
-// compatibility only: Stream behaves as in release 0.2.0, and the gate does not use it.
+// Mode and its constants are a supported API, as part of node.Config. They are all in this file.
+//
+// The rest of the package is deprecated: Stream, New, Completion, ErrGivenUp and ErrDiffers. It is
+// the engine with which release 0.2.0 resumed streams, and stays unchanged so that programs that
+// import it still compile. The gate does not use it, so a change here has no effect on a gate. The
+// gate's own engine is in gate/internal/splice and gate/internal/dialect.
 package resume
 
 import (

@@ -23,6 +23,9 @@ const maxStop = 1 << 10
 
 // Completion reports whether a path is that of a call whose answer Stream can follow. To make such
 // an answer twice has no effect but its cost.
+//
+// Deprecated: The gate does not use Completion. Set a Mode in gate.Settings, and the gate resumes
+// streams itself.
 func Completion(path string) bool { return strings.HasSuffix(path, textPath) }
 
 // request is what a client has asked.

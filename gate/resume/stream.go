@@ -16,11 +16,15 @@ import (
 	"github.com/hastate/hastate/gate/internal/sse"
 )
 
-// What Feed says of a server.
+// The errors of Stream.Feed.
 var (
 	// ErrGivenUp: it has ended its answer by itself before that was whole. Another may do better.
+	//
+	// Deprecated: Only Stream returns this error, and the gate does not use Stream.
 	ErrGivenUp = errors.New("the primary aborted the request")
 	// ErrDiffers: it does not answer what the client already has. There is no way on.
+	//
+	// Deprecated: Only Stream returns this error, and the gate does not use Stream.
 	ErrDiffers = errors.New("the next primary generated a different response, so the stream cannot be continued")
 )
 
@@ -33,6 +37,9 @@ const (
 
 // Stream is a streamed answer as its client sees it, whichever servers make it. It is not safe for
 // concurrent use.
+//
+// Deprecated: The gate does not use Stream. Set a Mode in gate.Settings, and the gate resumes
+// streams itself.
 type Stream struct {
 	asked request
 	// tracks are the texts of the answer by their names: content, reasoning_content and so on.
@@ -90,6 +97,9 @@ type track struct {
 
 // New begins with a request. The error says why its answer could not go on at another server. The
 // request must not be changed later.
+//
+// Deprecated: The gate does not use Stream. Set a Mode in gate.Settings, and the gate resumes
+// streams itself.
 func New(mode Mode, path string, body []byte) (*Stream, error) {
 	asked, err := read(mode, path, body)
 	if err != nil {
@@ -101,6 +111,8 @@ func New(mode Mode, path string, body []byte) (*Stream, error) {
 // Feed takes what a server sends, in parts of any size, and returns what the client gets: whole
 // events only. That is valid until the next call. After an error the server has nothing more to
 // say.
+//
+// Deprecated: See Stream.
 func (s *Stream) Feed(p []byte) ([]byte, error) {
 	if s.raw {
 		return p, nil
@@ -177,13 +189,19 @@ func (s *Stream) event(e []byte) error {
 }
 
 // Whole reports whether the client has the whole answer if its server ends now in good order.
+//
+// Deprecated: See Stream.
 func (s *Stream) Whole() bool { return s.done || s.finished || s.raw }
 
 // Fresh reports whether the client has got anything of the answer from the present server.
+//
+// Deprecated: See Stream.
 func (s *Stream) Fresh() bool { return !s.silent && len(s.tracks) > 0 }
 
 // Rest is what makes an answer whole that its server has left after the last word; false: more is
 // missing.
+//
+// Deprecated: See Stream.
 func (s *Stream) Rest() ([]byte, bool) {
 	switch {
 	case s.done:
@@ -195,9 +213,13 @@ func (s *Stream) Rest() ([]byte, bool) {
 }
 
 // Kept is how many bytes of the answer are kept.
+//
+// Deprecated: See Stream.
 func (s *Stream) Kept() int { return cap(s.text) }
 
 // Forget gives them back. The answer can then only be made again.
+//
+// Deprecated: See Stream.
 func (s *Stream) Forget() {
 	s.text = nil
 	if s.asked.bound == "" {
@@ -207,6 +229,8 @@ func (s *Stream) Forget() {
 
 // Next is the request for the next server, once the present one is lost. The error says why there
 // can be none.
+//
+// Deprecated: See Stream.
 func (s *Stream) Next() ([]byte, error) {
 	s.partial = s.partial[:0]
 	s.later = true
