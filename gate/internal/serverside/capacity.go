@@ -20,75 +20,97 @@ import (
 const (
 	// capacityInterval is how often a server is asked for its capacity, which a restart may change.
 	capacityInterval = 30 * time.Second
+	// readinessInterval is how often watchCapacity checks whether the server is ready.
+	readinessInterval = 250 * time.Millisecond
 	// probePause gives a server the time to schedule the requests that it has just been sent.
 	probePause = 40 * time.Millisecond
 )
 
-// capacity is how many requests the server runs at once, or 0 if that is unknown. A server without
-// fixed slots is full while it has a queue.
-func (b *Server) capacity() int {
-	retry.Wake(b.capacityWanted)
-	limit := cmp.Or(b.Capacity, int(b.reportedCapacity.Load()))
-	if b.Capacity > 0 || limit > 0 && servers.Of(b.Kind).Capacity.Fixed {
-		return limit
+// declaredCapacity returns the configured capacity, or else the one that the server reports, or 0.
+func (s *Server) declaredCapacity() int {
+	return cmp.Or(s.Capacity, int(s.reportedCapacity.Load()))
+}
+
+// capacity returns how many requests the server runs at once, or 0 if that is unknown. The first
+// call starts the polling in watchCapacity.
+func (s *Server) capacity() int {
+	retry.Wake(s.capacityWanted)
+
+	declared := s.declaredCapacity()
+	fixed := s.Capacity > 0 || (declared > 0 && servers.Of(s.Kind).Capacity.Fixed)
+	if fixed {
+		return declared
 	}
-	if s := b.status(); s.Queued > 0 && s.Running > 0 {
-		return s.Running
+
+	// A server without fixed slots is full while it has a queue.
+	if status := s.status(); status.Queued > 0 && status.Running > 0 {
+		return status.Running
 	}
-	return limit
+	return declared
 }
 
 // watchCapacity asks the server what balancing needs to know, from the first time that a gate
 // balances over it until ctx ends.
-func (b *Server) watchCapacity(ctx context.Context) {
+func (s *Server) watchCapacity(ctx context.Context) {
 	select {
 	case <-ctx.Done():
 		return
-	case <-b.capacityWanted:
+	case <-s.capacityWanted:
 	}
-	var next time.Time
-	storeKnown, capacityKnown := false, false
-	for pause := time.Duration(0); retry.Sleep(ctx, pause) == nil; pause = 250 * time.Millisecond {
-		if !b.Ready() { // it may come back with other settings
-			next = time.Time{}
+
+	var (
+		nextPoll      time.Time
+		storeKnown    bool
+		capacityKnown bool
+	)
+	for pause := time.Duration(0); retry.Sleep(ctx, pause) == nil; pause = readinessInterval {
+		// A server that is not ready may come back with other settings.
+		if !s.Ready() {
+			nextPoll = time.Time{}
 			storeKnown = false
 			capacityKnown = false
-			b.storesNothing.Store(false)
+			s.storesNothing.Store(false)
 			continue
 		}
-		if time.Now().Before(next) {
+		if time.Now().Before(nextPoll) {
 			continue
 		}
-		next = time.Now().Add(capacityInterval)
-		c := b.channel()
-		storeKnown = storeKnown || b.detectStore(ctx, c)
-		b.detectOffer(ctx, c)
-		if b.Capacity == 0 && !capacityKnown {
-			capacityKnown = b.detectCapacity(ctx, c) && servers.Of(b.Kind).Capacity.Once
+		nextPoll = time.Now().Add(capacityInterval)
+
+		channel := s.channel()
+		if !storeKnown {
+			storeKnown = s.detectStore(ctx, channel)
+		}
+		s.detectOffer(ctx, channel)
+		if s.Capacity == 0 && !capacityKnown {
+			responded := s.detectCapacity(ctx, channel)
+			capacityKnown = responded && servers.Of(s.Kind).Capacity.Once // others are asked at each poll
 		}
 	}
 }
 
-func (b *Server) detectCapacity(ctx context.Context, c upstream.Channel) bool {
-	capacity := servers.Of(b.Kind).Capacity
+// detectCapacity asks the server for its capacity, and reports whether it got one.
+func (s *Server) detectCapacity(ctx context.Context, channel upstream.Channel) bool {
+	capacity := servers.Of(s.Kind).Capacity
 	for _, path := range capacity.Paths {
-		status, body, err := c.Do(ctx, upstream.DialTimeout, http.MethodGet, path, nil)
+		status, body, err := channel.Do(ctx, upstream.DialTimeout, http.MethodGet, path, nil)
 		if err == nil && status == http.StatusOK {
-			b.reportedCapacity.Store(capacity.Read(gjson.ParseBytes(body)))
+			s.reportedCapacity.Store(capacity.Read(gjson.ParseBytes(body)))
 			return true
 		}
 	}
 	return false
 }
 
-// detectOffer asks the server for its models. It keeps what it knows if there is no list.
-func (b *Server) detectOffer(ctx context.Context, c upstream.Channel) {
-	if !servers.Of(b.Kind).OpenAI {
+// detectOffer asks the server for its models. If it gets no list, the previous one stays.
+func (s *Server) detectOffer(ctx context.Context, channel upstream.Channel) {
+	if !servers.Of(s.Kind).OpenAI {
 		return
 	}
-	status, body, err := c.Do(ctx, upstream.DialTimeout, http.MethodGet, "/v1/models", nil)
+	status, body, err := channel.Do(ctx, upstream.DialTimeout, http.MethodGet, "/v1/models", nil)
 	if err == nil && status == http.StatusOK {
-		b.offer.Store(new(balance.ReadOffer(body)))
+		offer := balance.ReadOffer(body)
+		s.offer.Store(&offer)
 	}
 }
 
@@ -98,49 +120,46 @@ const storeProbe = `{"input":"probe","store":true,"background":true,"previous_re
 
 // detectStore finds out whether the server ignores "store" in Responses requests. It returns false
 // if it got no response.
-func (b *Server) detectStore(ctx context.Context, c upstream.Channel) bool {
-	kind := servers.Of(b.Kind)
-	if kind.StoreVariable == "" {
-		b.storesNothing.Store(kind.StoresNothing)
+func (s *Server) detectStore(ctx context.Context, channel upstream.Channel) bool {
+	kind := servers.Of(s.Kind)
+	if kind.StoreVariable == "" { // it does not depend on the server's settings
+		s.storesNothing.Store(kind.StoresNothing)
 		return true
 	}
-	c.Header.Set("Content-Type", "application/json")
-	status, body, err := c.Do(ctx, upstream.DialTimeout, http.MethodPost, "/v1/responses", []byte(storeProbe))
-	b.storesNothing.Store(status == http.StatusBadRequest && bytes.Contains(body, []byte(kind.StoreVariable)))
-	return err == nil
-}
 
-// channel returns a channel to the server for the gate's own requests.
-func (b *Server) channel() upstream.Channel {
-	c := upstream.Channel{Through: b.g.Transports.HTTP1, Address: b.Address, Header: http.Header{}, Limit: 32 << 20}
-	b.authorize(c.Header)
-	return c
+	channel.Header.Set("Content-Type", "application/json")
+	status, body, err := channel.Do(ctx, upstream.DialTimeout, http.MethodPost, "/v1/responses", []byte(storeProbe))
+	storeIsOff := status == http.StatusBadRequest && bytes.Contains(body, []byte(kind.StoreVariable))
+	s.storesNothing.Store(storeIsOff)
+	return err == nil
 }
 
 // probeLoad asks the server for its load while its window may be too small, until ctx ends. With
 // health checks alone, a burst would wait for seconds beside a server that has room for it.
-func (b *Server) probeLoad(ctx context.Context) {
-	capacity := servers.Of(b.Kind).Capacity
+func (s *Server) probeLoad(ctx context.Context) {
+	capacity := servers.Of(s.Kind).Capacity
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-b.slots.probeWanted:
+		case <-s.slots.probeWanted:
 		}
 		if retry.Sleep(ctx, probePause) != nil {
 			return
 		}
-		status, body, err := b.channel().Get(ctx, capacity.LoadPath)
+
+		status, body, err := s.channel().Get(ctx, capacity.LoadPath)
 		if err != nil || status >= http.StatusInternalServerError {
 			continue // health checks deal with it
 		}
 		running, queued := capacity.ReadLoad(body)
-		b.slots.mu.Lock()
+
+		s.slots.mu.Lock()
 		if running < 0 || queued < 0 { // its metrics are off, so nothing would justify a limit
-			b.slots.window = balance.Window{}
+			s.slots.window = balance.Window{}
 		} else {
-			b.slots.window.Probe(time.Now(), running, queued)
+			s.slots.window.Probe(time.Now(), running, queued)
 		}
-		b.slots.mu.Unlock()
+		s.slots.mu.Unlock()
 	}
 }

@@ -18,51 +18,103 @@ import (
 // it.
 const crashGrace = 2 * time.Second
 
+// noteIfAlone records whether an admitted attempt is the only one at the server. Lost needs that to
+// blame a crash on the request.
+func (v *Visit) noteIfAlone() {
+	if v.request.Info.SkipsEngine || v.request.Length == 0 {
+		return
+	}
+	entered := v.server.entered.Add(1)
+	count := v.server.Count()
+	alone := count.Leased+count.Balanced+count.Unleased == 1
+	if alone && time.Now().UnixNano() > v.server.crashGraceUntil.Load() {
+		v.aloneSince = entered
+	}
+}
+
+// Ending tells the crash guard how a request ends whose last visit is v. It precedes End, which
+// lets the next request in. v may be nil.
+func (v *Visit) Ending(outcome exchange.Outcome) {
+	if v == nil {
+		return
+	}
+	status := v.request.Result.Status
+	clientAtFault := !outcome.Waiting || v.request.Slow.Load()
+	failed := !outcome.Complete || status == 0 || status >= http.StatusInternalServerError
+
+	switch {
+	case failed && !clientAtFault:
+		v.Lost()
+	case outcome.Complete && status/100 == 2:
+		v.clearCrashes()
+	}
+}
+
 // Lost records a crash against a request whose attempt has failed, if that ran alone on the server:
 // nothing else shows that a request is the cause. The gates at the group's other servers are told,
 // and any other gate learns it from their refusals. v may be nil.
 func (v *Visit) Lost() {
-	if v == nil || v.x.Digest == "" {
+	if v == nil || v.request.Digest == "" {
 		return
 	}
-	cut := v.attempt.Cause()
-	alone := v.aloneSince
-	cfg := v.b.g.cfg
-	b := v.b
+	server := v.server
+	cause := v.attempt.Cause()
+	aloneSince := v.aloneSince
+
+	// Blame this attempt at most once, and none that begins while the server may already be dead.
 	v.aloneSince = 0
-	b.crashGraceUntil.Store(time.Now().Add(crashGrace).UnixNano())
-	if alone == 0 || b.entered.Load() != alone || cut != nil && !errors.Is(cut, exchange.ErrServerFailed) {
+	server.crashGraceUntil.Store(time.Now().Add(crashGrace).UnixNano())
+
+	ranAlone := aloneSince != 0 && server.entered.Load() == aloneSince
+	canceledForOtherReason := cause != nil && !errors.Is(cause, exchange.ErrServerFailed)
+	if !ranAlone || canceledForOtherReason {
 		return
 	}
-	b.g.crashChecks.Go(func() { // no retry waits for the health check
-		if cut != nil || b.channel().CheckHealth(context.Background()) >= http.StatusInternalServerError {
-			r := cfg.Suspects.Get(v.x.Digest, time.Now()).With(cfg.Node, time.Now())
-			r.Group = b.Group
-			r.Key = v.x.KeyName
-			b.publish(r, r.Nodes)
+
+	// Confirm the crash in the background, so that no retry waits for the health check.
+	server.gate.crashChecks.Go(func() {
+		knownToHaveFailed := cause != nil
+		if knownToHaveFailed || server.channel().CheckHealth(context.Background()) >= http.StatusInternalServerError {
+			v.recordCrash()
 		}
 	})
 }
 
+// recordCrash adds this node to those whose server the request has crashed.
+func (v *Visit) recordCrash() {
+	cfg := v.server.gate.cfg
+	record := cfg.Suspects.Get(v.request.Digest, time.Now()).With(cfg.Node, time.Now())
+	record.Group = v.server.Group
+	record.Key = v.request.KeyName
+	v.server.publish(record, record.Nodes)
+}
+
 // clearCrashes erases the record of a request that has succeeded.
 func (v *Visit) clearCrashes() {
-	if old := v.b.g.cfg.Suspects.Get(v.x.Digest, time.Now()); len(old.Nodes) > 0 {
-		v.b.g.crashChecks.Go(func() { v.b.publish(suspects.Record{ID: old.ID}, old.Nodes) })
+	gate := v.server.gate
+	old := gate.cfg.Suspects.Get(v.request.Digest, time.Now())
+	if len(old.Nodes) == 0 {
+		return
 	}
+	gate.crashChecks.Go(func() { v.server.publish(suspects.Record{ID: old.ID}, old.Nodes) })
 }
 
 // publish stores a record, and sends it to the given nodes and to those of the group's ready
 // servers.
-func (b *Server) publish(r suspects.Record, nodes []string) {
-	cfg := b.g.cfg
-	cfg.Suspects.Put(r, time.Now())
-	nodes = slices.Concat(nodes, cfg.Cluster.Standbys(b.Group), []string{cfg.Cluster.Primary(b.Group).Node})
-	for _, node := range slices.Compact(slices.Sorted(slices.Values(nodes))) {
-		if node != "" && node != cfg.Node {
-			channel := cfg.Peers.Endpoint(node, b.Group, protocol.HeaderSuspect, r.Encode(time.Now()))
-			b.g.crashChecks.Go(func() {
-				_, _, _ = channel.Do(context.Background(), protocol.ReportTimeout, http.MethodGet, "/", nil)
-			})
+func (s *Server) publish(record suspects.Record, nodes []string) {
+	cfg := s.gate.cfg
+	cfg.Suspects.Put(record, time.Now())
+
+	recipients := slices.Concat(nodes, cfg.Cluster.Standbys(s.Group))
+	recipients = append(recipients, cfg.Cluster.Primary(s.Group).Node)
+	slices.Sort(recipients)
+	for _, node := range slices.Compact(recipients) {
+		if node == "" || node == cfg.Node {
+			continue
 		}
+		channel := cfg.Peers.Endpoint(node, s.Group, protocol.HeaderSuspect, record.Encode(time.Now()))
+		s.gate.crashChecks.Go(func() {
+			_, _, _ = channel.Do(context.Background(), protocol.ReportTimeout, http.MethodGet, "/", nil)
+		})
 	}
 }

@@ -22,51 +22,75 @@ import (
 const lastMove = time.Second
 
 // Drain waits until a demotion would end no request, or ctx ends. Only the client's gate knows
-// whether a stream can be continued, so it asks those gates to move theirs.
-func (b *Server) Drain(ctx context.Context) error {
+// whether a stream can be continued, so Drain asks those gates to move theirs.
+func (s *Server) Drain(ctx context.Context) error {
 	var mover sync.WaitGroup
 	defer mover.Wait()
-	moving, cancel := context.WithCancel(ctx)
+	moveCtx, cancel := context.WithCancel(ctx)
 	defer cancel()
+
+	// Let short responses finish, and then keep asking for the others to move.
 	mover.Go(func() {
-		for pause := protocol.MoveGrace; retry.Sleep(moving, pause) == nil; pause = protocol.MovePoll {
-			b.MoveStreams(moving)
+		pause := protocol.MoveGrace
+		for retry.Sleep(moveCtx, pause) == nil {
+			s.MoveStreams(moveCtx)
+			pause = protocol.MovePoll
 		}
 	})
-	return b.g.cfg.Attempts.Wait(ctx, b.key(), func(c attempts.Count) bool {
-		return c.Leased == 0 && (b.SurvivesDemotion || c.Balanced == 0)
+
+	return s.gate.cfg.Attempts.Wait(ctx, s.key(), func(count attempts.Count) bool {
+		return count.Leased == 0 && (s.SurvivesDemotion || count.Balanced == 0)
 	})
 }
 
 // MoveStreams moves the streams that gain from it. A moved stream waits for the end of the drain,
-// so while an unmovable request prolongs that, streams run on for as long as they safely can.
-func (b *Server) MoveStreams(ctx context.Context) {
-	running := map[string]int{}
-	for _, a := range b.g.cfg.Attempts.At(b.key()) {
-		switch x := a.Request; {
-		case a.Kind() != attempts.Leased, !a.Active():
-		case x.FromGate():
-			running[x.From.Origin]++
-		default:
-			running[x.Config.Node]++
-		}
+// so while an unmovable request prolongs that, streams run on for as long as they safely can. The
+// deadline of ctx is the drain timeout.
+func (s *Server) MoveStreams(ctx context.Context) {
+	byOrigin := s.leasedByOrigin()
+	deadline, hasDeadline := ctx.Deadline()
+	left := time.Until(deadline)
+
+	// Move all streams if the time is nearly up, or if that ends the drain.
+	lastChance := hasDeadline && left <= lastMove
+	if lastChance || s.askAll(ctx, byOrigin, protocol.DrainCount) {
+		s.askAll(ctx, byOrigin, protocol.DrainMove)
+		return
 	}
-	deadline, limited := ctx.Deadline()
-	switch left := time.Until(deadline); {
-	case limited && left <= lastMove, b.askAll(ctx, running, protocol.DrainCount):
-		b.askAll(ctx, running, protocol.DrainMove)
-	case limited && left <= b.g.cfg.Limits.HoldTime/2: // the other half is for the promotion
-		b.askAll(ctx, running, protocol.DrainMoveAtRisk)
+
+	// Move those that may not stay movable, once their hold time would outlast the drain. Half of
+	// the hold time is left for the promotion.
+	if hasDeadline && left <= s.gate.cfg.Limits.HoldTime/2 {
+		s.askAll(ctx, byOrigin, protocol.DrainMoveAtRisk)
 	}
 }
 
-// askAll takes the number of requests by their origin, and reports whether all are movable.
-func (b *Server) askAll(ctx context.Context, running map[string]int, action string) bool {
+// leasedByOrigin counts the active attempts under the lease by their client's gate. A gate that
+// cannot be asked to move them has the name "".
+func (s *Server) leasedByOrigin() map[string]int {
+	byOrigin := map[string]int{}
+	for _, attempt := range s.runningAttempts() {
+		if attempt.Kind() != attempts.Leased || !attempt.Active() {
+			continue
+		}
+		request := attempt.Request
+		if request.FromGate() {
+			byOrigin[request.From.Origin]++
+		} else {
+			byOrigin[request.Config.Node]++
+		}
+	}
+	return byOrigin
+}
+
+// askAll sends a drain action to each gate in byOrigin, and reports whether they can move all of
+// their requests.
+func (s *Server) askAll(ctx context.Context, byOrigin map[string]int, action string) (allMovable bool) {
 	var asking sync.WaitGroup
 	var unmovable atomic.Bool
-	for origin, n := range running {
+	for origin, running := range byOrigin {
 		asking.Go(func() {
-			if origin == "" || b.AskToMove(ctx, origin, action) < n {
+			if origin == "" || s.AskToMove(ctx, origin, action) < running {
 				unmovable.Store(true)
 			}
 		})
@@ -75,62 +99,75 @@ func (b *Server) askAll(ctx context.Context, running map[string]int, action stri
 	return !unmovable.Load()
 }
 
-// AskToMove returns how many of its streams at this server a gate can move, or 0 if it does not
-// respond.
-func (b *Server) AskToMove(ctx context.Context, gate, action string) (movable int) {
-	cfg := b.g.cfg
+// AskToMove sends a drain action to a gate. It returns how many of its streams at this server that
+// gate can move, or 0 if it does not respond.
+func (s *Server) AskToMove(ctx context.Context, gate, action string) (movable int) {
+	cfg := s.gate.cfg
 	if gate == cfg.Node {
-		return b.Raise(cfg.DrainEvent(b.Group, action)).Movable()
+		return s.Raise(cfg.DrainEvent(s.Group, action)).Movable()
 	}
 	if strings.HasPrefix(gate, protocol.AppPrefix) {
-		return b.g.appDrains.ask(attempts.Server{Group: b.Group, Node: gate}, action)
+		return s.gate.appDrains.ask(attempts.Server{Group: s.Group, Node: gate}, action)
 	}
-	channel := cfg.Peers.ToServer(gate, b.Group) // only gates that have this endpoint name themselves as an origin
+
+	// Only gates that have this endpoint name themselves as an origin.
+	channel := cfg.Peers.ToServer(gate, s.Group)
 	channel.Header.Set(protocol.HeaderDrain, action)
 	res, _, err := channel.Send(ctx, upstream.DialTimeout, http.MethodGet, "/", nil)
-	if err == nil {
-		movable, _ = strconv.Atoi(res.Header.Get(protocol.HeaderDrain))
+	if err != nil {
+		return 0
 	}
+	movable, _ = strconv.Atoi(res.Header.Get(protocol.HeaderDrain))
 	return movable
 }
 
 // awaitBalanced waits until the server has no balanced attempts.
-func (b *Server) awaitBalanced(ctx context.Context) error {
-	return b.g.cfg.Attempts.Wait(ctx, b.key(), func(c attempts.Count) bool { return c.Balanced == 0 })
+func (s *Server) awaitBalanced(ctx context.Context) error {
+	return s.gate.cfg.Attempts.Wait(ctx, s.key(), func(count attempts.Count) bool { return count.Balanced == 0 })
+}
+
+// awaitIdle waits at most timeout until the server has no attempts of any kind.
+func (s *Server) awaitIdle(ctx context.Context, timeout time.Duration) error {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	return s.gate.cfg.Attempts.Wait(ctx, s.key(), func(count attempts.Count) bool { return count == attempts.Count{} })
 }
 
 // Cordon keeps new balanced requests away until restore is called. It waits until the running ones
 // have finished or ctx ends.
-func (b *Server) Cordon(ctx context.Context) (restore func()) {
-	b.slots.cordoned.Add(1)
-	_ = b.awaitBalanced(ctx) // the rest keep running
-	return func() { b.slots.cordoned.Add(-1) }
+func (s *Server) Cordon(ctx context.Context) (restore func()) {
+	s.slots.cordoned.Add(1)
+	_ = s.awaitBalanced(ctx) // the rest keep running
+	return func() { s.slots.cordoned.Add(-1) }
 }
 
-// Withdraw is Cordon, but the running requests move, and are cut when ctx ends.
-func (b *Server) Withdraw(ctx context.Context) (restore func()) {
-	b.slots.withdrawn.Add(1)
-	if b.awaitBalanced(ctx) != nil {
-		b.Raise(exchange.Event{Event: attempts.WithdrawalExpired})
+// Withdraw keeps new balanced requests away until restore is called. The server reports that it is
+// draining, so that gates move the running ones. Those that are left when ctx ends are cut.
+func (s *Server) Withdraw(ctx context.Context) (restore func()) {
+	s.slots.withdrawn.Add(1)
+	if s.awaitBalanced(ctx) != nil {
+		s.Raise(exchange.Event{Event: attempts.WithdrawalExpired})
 	}
-	return func() { b.slots.withdrawn.Add(-1) }
+	return func() { s.slots.withdrawn.Add(-1) }
 }
 
-// Vacate is Withdraw for as long as it takes, and cuts nothing. From patience on, requests that can
-// be sent again do not wait for their end while hurry reports true.
-func (b *Server) Vacate(ctx context.Context, patience time.Duration, hurry func() bool) error {
-	b.slots.withdrawn.Add(1)
-	defer b.slots.withdrawn.Add(-1)
-	for ; ; patience = time.Second {
-		limited, cancel := context.WithTimeout(ctx, patience)
-		err := b.g.cfg.Attempts.Wait(limited, b.key(), func(c attempts.Count) bool { return c == attempts.Count{} })
-		cancel()
+// Vacate withdraws the server until it has no requests or ctx ends, and cuts none. After patience
+// it calls hurry once a second. While that reports true, requests that can be sent again move at
+// once.
+func (s *Server) Vacate(ctx context.Context, patience time.Duration, hurry func() bool) error {
+	s.slots.withdrawn.Add(1)
+	defer s.slots.withdrawn.Add(-1)
+
+	timeout := patience
+	for {
+		err := s.awaitIdle(ctx, timeout)
 		if err == nil || ctx.Err() != nil {
 			return err
 		}
 		if hurry() {
-			b.Raise(exchange.Event{Event: attempts.Yielding})
+			s.Raise(exchange.Event{Event: attempts.Yielding})
 		}
+		timeout = time.Second
 	}
 }
 
@@ -138,80 +175,30 @@ func (b *Server) Vacate(ctx context.Context, patience time.Duration, hurry func(
 // returns how many requests a reload would still cut.
 func (g *Gate) Quiesce(ctx context.Context, timeout func(group string) time.Duration) (stuck int64, restore func()) {
 	var drains sync.WaitGroup
-	var cut atomic.Int64
+	var wouldCut atomic.Int64
 	g.quiesced.Store(true)
-	for group, b := range g.servers {
-		b.slots.withdrawn.Add(1)
+	for group, server := range g.servers {
+		server.slots.withdrawn.Add(1)
 		drains.Go(func() {
 			ctx, cancel := context.WithTimeout(ctx, timeout(group))
 			defer cancel()
-			// What is left is counted below.
-			_ = b.Drain(ctx)
-			_ = b.awaitBalanced(ctx)
-			cut.Add(int64(b.Raise(exchange.Event{Event: attempts.Reloading, DryRun: true})[attempts.Cut]))
+
+			// A timeout needs no handling, because the dry run counts what is left.
+			_ = server.Drain(ctx)
+			_ = server.awaitBalanced(ctx)
+			actions := server.Raise(exchange.Event{Event: attempts.Reloading, DryRun: true})
+			wouldCut.Add(int64(actions[attempts.Cut]))
 		})
 	}
 	drains.Wait()
-	return cut.Load(), func() {
-		for _, b := range g.servers {
-			b.slots.withdrawn.Add(-1)
-		}
-		g.quiesced.Store(false)
-		g.cfg.Cluster.Notify()
+	return wouldCut.Load(), g.endQuiesce
+}
+
+// endQuiesce returns the servers to service, and wakes the held requests.
+func (g *Gate) endQuiesce() {
+	for _, server := range g.servers {
+		server.slots.withdrawn.Add(-1)
 	}
-}
-
-// appDrains is where a drain leaves its questions for application gates. It cannot call them, so
-// they poll.
-type appDrains struct {
-	mu sync.Mutex
-	// byGate has an application gate's name in Node.
-	byGate map[attempts.Server]*appDrain
-}
-
-type appDrain struct {
-	// asked is when the drain last asked for each action.
-	asked map[string]time.Time
-	// movable is the application gate's latest answer.
-	movable int
-}
-
-// action returns the strongest action that the drain still asks for, or "".
-func (d *appDrain) action() string {
-	for _, action := range []string{protocol.DrainMove, protocol.DrainMoveAtRisk, protocol.DrainCount} {
-		if d != nil && time.Since(d.asked[action]) < 2*protocol.AppDrainPoll {
-			return action
-		}
-	}
-	return ""
-}
-
-// ask returns how many streams an application gate could move when it last polled.
-func (s *appDrains) ask(key attempts.Server, action string) int {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.byGate[key].action() == "" {
-		current := map[attempts.Server]*appDrain{key: {asked: map[string]time.Time{}}}
-		for other, d := range s.byGate {
-			if d.action() != "" {
-				current[other] = d
-			}
-		}
-		s.byGate = current
-	}
-	s.byGate[key].asked[action] = time.Now()
-	return s.byGate[key].movable
-}
-
-// PollDrain records how many streams an application gate can move, and returns what a drain asks of
-// it, or "".
-func (g *Gate) PollDrain(group, gate string, movable int) (action string) {
-	s := &g.appDrains
-	key := attempts.Server{Group: group, Node: gate}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if d := s.byGate[key]; d != nil {
-		d.movable = movable
-	}
-	return s.byGate[key].action()
+	g.quiesced.Store(false)
+	g.cfg.Cluster.Notify()
 }

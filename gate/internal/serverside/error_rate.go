@@ -4,131 +4,152 @@ package serverside
 
 import (
 	"bufio"
-	"bytes"
 	"net/http"
 	"regexp"
-	"slices"
 	"sync"
 
-	"github.com/hastate/hastate/gate/internal/attempts"
 	"github.com/hastate/hastate/gate/internal/exchange"
 	"github.com/hastate/hastate/gate/internal/protocol"
 )
 
-// Tally counts the attempts that an instance got as the primary or in a pool. Failed are those with
-// a 5xx or its gRPC equivalent, and those that the server broke off. A client that leaves and a
-// lease that ends cause no failure.
-type Tally struct{ Requests, Failed uint64 }
+// Tally counts the attempts that an instance got as the primary or in a pool.
+type Tally struct {
+	Requests uint64
+	// Failed counts those with a 5xx or its gRPC equivalent, and those that the server broke off. A
+	// client that leaves and a lease that ends cause no failure.
+	Failed uint64
+}
 
 // tally is a Tally since a log index: that of a step of a rollout, or that of the newest grant.
 type tally struct {
+	// mu guards the fields below.
 	mu    sync.Mutex
 	since uint64
 	Tally
 }
 
-// begin restarts the count at a newer index. It reports false for an older one. It needs mu.
-func (t *tally) begin(since uint64) bool {
-	if since > t.since {
-		t.since = since
+// restartAt restarts the count if index is newer than its start. The caller holds mu.
+func (t *tally) restartAt(index uint64) {
+	if index > t.since {
+		t.since = index
 		t.Tally = Tally{}
 	}
-	return since == t.since
 }
 
 // Tally returns the count since a log index. A newer index restarts the count, and an older one
 // gets zero.
-func (b *Server) Tally(since uint64) Tally {
-	b.tally.mu.Lock()
-	defer b.tally.mu.Unlock()
-	if !b.tally.begin(since) {
+func (s *Server) Tally(since uint64) Tally {
+	s.tally.mu.Lock()
+	defer s.tally.mu.Unlock()
+	s.tally.restartAt(since)
+	if since < s.tally.since {
 		return Tally{}
 	}
-	return b.tally.Tally
+	return s.tally.Tally
 }
 
-// count adds the attempt to the tally. If conclusive is set, it also shows whether the server
-// works.
-func (v *Visit) count(failed, conclusive bool) {
+// attemptResult is how an attempt counts in the error rate.
+type attemptResult struct {
+	failed bool
+	// conclusive is set if the attempt shows whether the server works. A client's error and load
+	// shedding do not.
+	conclusive bool
+}
+
+// count adds the attempt to the tally, and a conclusive one at the primary to the request's sample.
+func (v *Visit) count(result attemptResult) {
+	balanced := v.placement != nil
 	epoch := v.attempt.Epoch
-	if v.placement == nil && epoch == 0 {
-		return // it was asked as a standby
+	if !balanced && epoch == 0 {
+		return // the server was asked as a standby
 	}
-	if own, primary := v.b.Lease(); primary && v.placement != nil {
-		epoch = own
+
+	// A balanced attempt has no epoch. At the primary it counts for the current lease.
+	if leaseEpoch, isPrimary := v.server.Lease(); isPrimary && balanced {
+		epoch = leaseEpoch
 	}
-	if epoch != 0 && conclusive {
-		v.x.Sample.Record(epoch, failed)
+	if epoch != 0 && result.conclusive {
+		v.request.Sample.Record(epoch, result.failed)
 	}
-	t := &v.b.tally
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.begin(epoch)
-	t.Requests++
-	if failed {
-		t.Failed++
+
+	tally := &v.server.tally
+	tally.mu.Lock()
+	defer tally.mu.Unlock()
+	tally.restartAt(epoch)
+	tally.Requests++
+	if result.failed {
+		tally.Failed++
 	}
 }
 
-// Failed records an attempt that got no usable response, or whose response broke off. v may be nil.
-func (v *Visit) Failed(f *protocol.Failure, byServer bool) {
-	if v != nil && byServer {
-		v.count(true, true)
-	} else if v != nil && !f.Started {
-		v.aloneSince = 0
-	}
-}
-
-// Discarded records a server error that the client does not get, because another server is tried. v
-// may be nil.
-func (v *Visit) Discarded(res *http.Response) {
-	if v != nil && !v.badInput {
-		v.measure(res)
-		// Load shedding does not show that the server is broken.
-		v.count(true, res.StatusCode != http.StatusServiceUnavailable)
-	}
-}
-
-// Ending tells the crash guard how a request ends whose last visit is v. It precedes End, which
-// lets the next request in. v may be nil.
-func (v *Visit) Ending(o exchange.Outcome) {
+// Failed records an attempt that got no usable response, or whose response broke off. byServer says
+// whether the server is at fault. v may be nil.
+func (v *Visit) Failed(failure *protocol.Failure, byServer bool) {
 	if v == nil {
 		return
 	}
-	status := v.x.Result.Status
-	if o.Waiting && !v.x.Slow.Load() && (!o.Complete || status == 0 || status >= http.StatusInternalServerError) {
-		v.Lost()
-	} else if o.Complete && status/100 == 2 {
-		v.clearCrashes()
+	switch {
+	case byServer:
+		v.count(attemptResult{failed: true, conclusive: true})
+	case !failure.Started:
+		v.aloneSince = 0 // a request that the server never saw cannot have crashed it
 	}
+}
+
+// Discarded records a server error that the client does not get, because another server is tried.
+// v may be nil.
+func (v *Visit) Discarded(res *http.Response) {
+	if v == nil || v.badInput {
+		return
+	}
+	v.measure(res)
+	shedding := res.StatusCode == http.StatusServiceUnavailable
+	v.count(attemptResult{failed: true, conclusive: !shedding})
 }
 
 // Record counts the response that v has given a request. It follows End. v may be nil.
-func (v *Visit) Record(o exchange.Outcome) {
+func (v *Visit) Record(outcome exchange.Outcome) {
 	if v == nil {
 		return
 	}
-	status := v.x.Result.Status
-	x := v.x
-	switch path := x.Info.ServerPath; {
-	case status == 0 || x.Slow.Load() || x.Owner.Cause() != nil || x.Body.Broken():
-	case path == "/health_generate" || path == "/health":
-		// Gates send these after each 5xx, which would halve the error rate.
-	case v.badInput && status >= http.StatusInternalServerError:
-		v.count(false, false) // like a 4xx
-	default:
-		// In gRPC: UNKNOWN, which most servers use for an exception, INTERNAL, UNAVAILABLE and
-		// DATA_LOSS.
-		failed := o.Broken() ||
-			status >= http.StatusInternalServerError ||
-			slices.Contains([]string{"2", "13", "14", "15"}, exchange.GRPCStatus(o.Header))
-		code := x.Code(status, o.Header)
-		others := v.b.Count()
-		shedding := code == http.StatusServiceUnavailable && others.Leased+others.Balanced > 0
-		if failed || !x.Info.SkipsEngine { // a server that fails all inference still counts tokens
-			v.count(failed, code/100 != 4 && !shedding)
-		}
+	request := v.request
+	status := request.Result.Status
+
+	// Skip a request that has no response, or that its client or an event has ended.
+	if status == 0 || request.Slow.Load() || request.Owner.Cause() != nil || request.Body.Broken() {
+		return
 	}
+	// Gates send a health check after each 5xx, which would halve the error rate.
+	if path := request.Info.ServerPath; path == "/health_generate" || path == "/health" {
+		return
+	}
+	// A 5xx that the request has caused counts like a 4xx.
+	if v.badInput && status >= http.StatusInternalServerError {
+		v.count(attemptResult{failed: false, conclusive: false})
+		return
+	}
+
+	failed := outcome.Broken() || status >= http.StatusInternalServerError || isGRPCServerError(outcome.Header)
+	if !failed && request.Info.SkipsEngine {
+		return // a server that fails all inference still counts tokens
+	}
+	code := request.Code(status, outcome.Header)
+	clientError := code/100 == 4
+	others := v.server.Count()
+	shedding := code == http.StatusServiceUnavailable && others.Leased+others.Balanced > 0
+	v.count(attemptResult{failed: failed, conclusive: !clientError && !shedding})
+}
+
+// isGRPCServerError reports whether a response has the gRPC equivalent of a 5xx.
+func isGRPCServerError(header http.Header) bool {
+	switch exchange.GRPCStatus(header) {
+	case "2", // UNKNOWN, which most servers use for an exception
+		"13", // INTERNAL
+		"14", // UNAVAILABLE
+		"15": // DATA_LOSS
+		return true
+	}
+	return false
 }
 
 // inputError matches the errors that llama.cpp and Ollama report with status 500 although the
@@ -145,46 +166,16 @@ var inputError = regexp.MustCompile(
 // about the server.
 func isBadInput(res *http.Response) bool {
 	const maxError = 64 << 10 // some quote the request
+	if res.StatusCode == http.StatusNotImplemented {
+		return true
+	}
 	if res.StatusCode != http.StatusInternalServerError || res.ContentLength <= 0 || res.ContentLength > maxError {
-		return res.StatusCode == http.StatusNotImplemented
+		return false
 	}
-	whole := bufio.NewReaderSize(res.Body, int(res.ContentLength))
-	text, err := whole.Peek(int(res.ContentLength))
-	exchange.SetReader(res, whole)
+
+	// Peek at the body, so that the client still gets it.
+	buffered := bufio.NewReaderSize(res.Body, int(res.ContentLength))
+	text, err := buffered.Peek(int(res.ContentLength))
+	exchange.SetReader(res, buffered)
 	return err == nil && inputError.Match(text)
-}
-
-// Pulse returns a count that grows with the engine's output, and whether a request waits for more
-// of it.
-func (b *Server) Pulse() (parts uint64, busy bool) {
-	busy = slices.ContainsFunc(b.g.cfg.Attempts.At(b.key()), func(a *exchange.Attempt) bool {
-		return a.Kind() != attempts.Unleased && a.Request.Info.RunsModel
-	})
-	return b.parts.Load(), busy || b.warming.Busy() // a canary that waits behind warming is no failure
-}
-
-var (
-	// withoutEngine begin the keep-alives and errors that a server sends even while its engine
-	// hangs.
-	withoutEngine = [][]byte{
-		[]byte(":"), []byte("event: ping"), []byte("event: error"), []byte(`data: {"error`), []byte("data: [DONE]"),
-		[]byte(`{"error`),
-	}
-	// loaded ends Ollama's response to a request without a prompt, which clients send to keep the
-	// model in memory.
-	loaded = []byte(`"done_reason":"load"`)
-)
-
-// noteProgress counts a part of a response, unless a hung engine could have sent it.
-func (b *Server) noteProgress(part []byte) {
-	const end = 64
-	if len(part) == 0 || bytes.Contains(part[max(len(part)-end, 0):], loaded) {
-		return
-	}
-	for _, l := range withoutEngine {
-		if bytes.HasPrefix(part, l) {
-			return
-		}
-	}
-	b.parts.Add(1)
 }

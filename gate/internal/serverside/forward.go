@@ -20,117 +20,142 @@ type call struct {
 	attempt exchange.Attempt
 	// visit is nil if the server was not offered the request.
 	visit *Visit
-	// mu orders events and the start of the response.
+	// mu orders events and the start of the response, so that an event sees whether Answered is
+	// set.
 	mu sync.Mutex
 }
 
 // Forward serves another gate's request. That gate decides what follows a failure.
-func (g *Gate) Forward(x *exchange.Exchange, out *http.Request) (*http.Response, error) {
-	c := &call{Exchange: x}
-	x.Owner = c
-	if x.From.Placement != nil {
-		x.Body.ReadAll() // a refusal during the upload would look like a lost connection
+func (g *Gate) Forward(request *exchange.Exchange, out *http.Request) (*http.Response, error) {
+	c := &call{Exchange: request}
+	request.Owner = c
+
+	// A balanced request may be refused, which during the upload would look like a lost connection.
+	if request.From.Placement != nil {
+		request.Body.ReadAll()
 	}
-	x.ReadSmallBody(out)
-	res, f := g.forward(c, out)
+	request.ReadSmallBody(out)
+
+	res, failure := g.runAttempt(c, out)
 	switch {
-	case f == nil:
+	case failure == nil:
 		return res, nil
 	case out.Context().Err() != nil:
 		return nil, out.Context().Err()
-	case x.Slow.Load():
+	case request.Slow.Load():
 		return nil, exchange.ErrSlow
 	}
-	return nil, f
+	return nil, failure
 }
 
-func (g *Gate) forward(c *call, out *http.Request) (*http.Response, *protocol.Failure) {
-	b := g.servers[c.Group]
-	a := &c.attempt
-	kind, f := g.kindFor(c.Exchange, b)
-	if f != nil {
-		return nil, f
+// runAttempt admits and sends a call's only attempt.
+func (g *Gate) runAttempt(c *call, out *http.Request) (*http.Response, *protocol.Failure) {
+	server := g.servers[c.Group]
+	kind, failure := g.kindFor(c.Exchange, server)
+	if failure != nil {
+		return nil, failure
 	}
-	a.Request = c.Exchange
-	a.Server = b.key()
-	a.Slot = c.NeedsSlot()
+
+	// Start the attempt, and admit it.
+	attempt := &c.attempt
+	attempt.Request = c.Exchange
+	attempt.Server = server.key()
+	attempt.Slot = c.NeedsSlot()
 	if kind == attempts.Leased {
-		a.Epoch = c.From.Epoch
+		attempt.Epoch = c.From.Epoch
 	}
-	ctx := a.Start(out.Context(), kind)
-	c.visit, f = b.Enter(a, c.From.Placement, out.Method)
-	if f != nil {
+	ctx := attempt.Start(out.Context(), kind)
+	c.visit, failure = server.Enter(attempt, c.From.Placement, out.Method)
+	if failure != nil {
 		c.End()
-		return nil, f
+		return nil, failure
 	}
-	res, f := c.send(ctx, out)
-	if f != nil {
-		f, byServer := c.Explain(ctx, f)
-		c.visit.Failed(f, byServer)
+
+	// Send it, and wait for the response to begin.
+	res, failure := c.send(ctx, out)
+	if failure != nil {
+		explained, byServer := c.Explain(ctx, failure)
+		c.visit.Failed(explained, byServer)
 		c.End()
-		return nil, f
+		return nil, explained
 	}
 	c.visit.Accept(ctx, res)
 	return res, nil
 }
 
-// kindFor checks that the local server, which may be nil, can serve a request as its sender
-// expects.
-func (g *Gate) kindFor(x *exchange.Exchange, b *Server) (attempts.Kind, *protocol.Failure) {
-	if b != nil && x.From.Placement != nil {
+// kindFor returns the kind of attempt that a request's sender asks for, and a failure if the local
+// server cannot serve that. server may be nil.
+func (g *Gate) kindFor(request *exchange.Exchange, server *Server) (attempts.Kind, *protocol.Failure) {
+	sender := &request.From
+	if server != nil && sender.Placement != nil {
 		return attempts.Balanced, nil
 	}
-	if x.From.Epoch == 0 {
-		ready := b != nil && !x.From.AsFallback && b.Ready() || x.From.AsFallback && b.AcceptsFallback()
+
+	if sender.Epoch == 0 {
+		var ready bool
+		if sender.AsFallback {
+			ready = server.AcceptsFallback()
+		} else {
+			ready = server != nil && server.Ready()
+		}
 		return attempts.Unleased, protocol.UnavailableIf(!ready, "the model server of node "+g.cfg.Node+" is not ready")
 	}
-	epoch, ok := b.Epoch(g.cfg.Cluster.Primary(x.Group))
-	return attempts.Leased, protocol.UnavailableIf(
-		!ok || epoch != x.From.Epoch,
-		"node "+g.cfg.Node+" does not hold the epoch of the request",
-	)
+
+	epoch, ok := server.Epoch(g.cfg.Cluster.Primary(request.Group))
+	holdsEpoch := ok && epoch == sender.Epoch
+	failure := protocol.UnavailableIf(!holdsEpoch, "node "+g.cfg.Node+" does not hold the epoch of the request")
+	return attempts.Leased, failure
 }
 
+// send sends the admitted attempt, and returns the response once its headers have arrived.
 func (c *call) send(ctx context.Context, out *http.Request) (*http.Response, *protocol.Failure) {
-	a := &c.attempt
-	req, f := c.NewRequest(ctx, out, a.Epoch, true)
-	if f != nil {
-		return nil, f
+	const withBody = true
+	attempt := &c.attempt
+	req, failure := c.NewRequest(ctx, out, attempt.Epoch, withBody)
+	if failure != nil {
+		return nil, failure
 	}
 	c.visit.Address(req)
-	c.Spans.BeginAttempt(c.Config.Node, a.Epoch, req)
-	a.BeginWait(time.Now())
-	defer a.EndWait()
-	if f := c.CheckServerKey(req, c.visit.b.g.Channel); f != nil {
-		return nil, f
+	c.Spans.BeginAttempt(c.Config.Node, attempt.Epoch, req)
+
+	attempt.BeginWait(time.Now())
+	defer attempt.EndWait()
+	if failure := c.CheckServerKey(req, c.visit.server.gate.Channel); failure != nil {
+		return nil, failure
 	}
-	res, f := c.visit.Send(req)
-	if f != nil {
-		return nil, f
+	res, failure := c.visit.Send(req)
+	if failure != nil {
+		return nil, failure
 	}
-	if f = c.visit.CheckLease(ctx); f == nil {
-		c.mu.Lock()
-		defer c.mu.Unlock()
-		if a.Cause() == nil {
-			c.Answered.Store(true)
-			return res, nil
-		}
-		f = upstream.Failure(a.Cause())
+
+	// The response is used only if its lease still holds, and no event has canceled the attempt.
+	if failure := c.visit.CheckLease(ctx); failure != nil {
+		_ = res.Body.Close()
+		return nil, failure
 	}
-	_ = res.Body.Close()
-	return nil, f
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if attempt.Cause() != nil {
+		failure = upstream.Failure(attempt.Cause())
+		_ = res.Body.Close()
+		return nil, failure
+	}
+	c.Answered.Store(true)
+	return res, nil
 }
 
-// Handle implements exchange.Owner.
-func (c *call) Handle(a *exchange.Attempt, e exchange.Event) attempts.Action {
-	state := e.State(a)
+// Handle implements exchange.Owner. The only recovery that this half knows of is that the sender
+// repeats a request whose response has not begun.
+func (c *call) Handle(attempt *exchange.Attempt, event exchange.Event) attempts.Action {
+	state := event.State(attempt)
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	state.Recovery = attempts.None
 	if c.From.Resends && !c.Answered.Load() {
 		state.Recovery = attempts.Resend
 	}
-	action, _ := e.Apply(a, state, c.Answered.Load())
+	action, _ := event.Apply(attempt, state, c.Answered.Load())
 	return action
 }
 
@@ -141,10 +166,10 @@ func (c *call) Cause() error { return c.attempt.Cause() }
 func (c *call) Attempted() bool { return c.visit != nil }
 
 // Record implements exchange.Owner.
-func (c *call) Record(o exchange.Outcome) {
-	c.visit.Ending(o)
+func (c *call) Record(outcome exchange.Outcome) {
+	c.visit.Ending(outcome)
 	c.End()
-	c.visit.Record(o)
+	c.visit.Record(outcome)
 }
 
 // End implements exchange.Owner.

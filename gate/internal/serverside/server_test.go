@@ -30,15 +30,18 @@ func TestStall_CoarseCountersNeedAStream(t *testing.T) {
 		"that count, and a stream that has stopped": {true, true, true},
 	} {
 		status := func() InstanceStatus { return InstanceStatus{Steps: 7, Coarse: c.coarse} }
-		b, x, now := newServer(Instance{Status: status}), &exchange.Exchange{}, time.Now()
-		x.Info.RunsModel, x.Info.Streams = true, c.stream
-		x.Answered.Store(c.stream)
-		a := &exchange.Attempt{Request: x}
-		a.Start(t.Context(), attempts.Balanced)
-		a.BeginWait(now)
-		b.observeWork([]*exchange.Attempt{a}, now)
-		b.observeWork([]*exchange.Attempt{a}, now.Add(time.Minute))
-		if got := b.stalled(now.Add(time.Minute), status(), 0); got != c.want {
+		server := newServer(Instance{Status: status})
+		now := time.Now()
+		request := &exchange.Exchange{}
+		request.Info.RunsModel = true
+		request.Info.Streams = c.stream
+		request.Answered.Store(c.stream)
+		attempt := &exchange.Attempt{Request: request}
+		attempt.Start(t.Context(), attempts.Balanced)
+		attempt.BeginWait(now)
+		server.observeWork([]*exchange.Attempt{attempt}, now)
+		server.observeWork([]*exchange.Attempt{attempt}, now.Add(time.Minute))
+		if got := server.observeStall(now.Add(time.Minute), status(), 0); got != c.want {
 			t.Errorf("%s: stalled %v", name, got)
 		}
 	}
@@ -69,13 +72,19 @@ func TestCapacity_ByServerKind(t *testing.T) {
 		"setting":                {"vllm", "/", "", 9, 1, 9},
 	} {
 		t.Run(name, func(t *testing.T) {
-			server := http.NewServeMux()
-			server.HandleFunc(c.path, func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, c.body) })
-			running := httptest.NewServer(server)
+			mux := http.NewServeMux()
+			mux.HandleFunc(c.path, func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, c.body) })
+			running := httptest.NewServer(mux)
 			defer running.Close()
-			b := newServer(Instance{Address: running.Listener.Addr().String(), Kind: c.kind, Capacity: c.setting, Status: func() InstanceStatus { return InstanceStatus{Running: 3, Queued: c.queued} }})
-			if b.detectCapacity(t.Context(), b.channel()); b.capacity() != c.want {
-				t.Errorf("capacity %d, want %d", b.capacity(), c.want)
+			server := newServer(Instance{
+				Address:  running.Listener.Addr().String(),
+				Kind:     c.kind,
+				Capacity: c.setting,
+				Status:   func() InstanceStatus { return InstanceStatus{Running: 3, Queued: c.queued} },
+			})
+			server.detectCapacity(t.Context(), server.channel())
+			if server.capacity() != c.want {
+				t.Errorf("capacity %d, want %d", server.capacity(), c.want)
 			}
 		})
 	}
@@ -98,10 +107,10 @@ func TestCapacity_SGLangIsAskedOncePerStart(t *testing.T) {
 		transport := &http.Transport{}
 		transport.RegisterProtocol("http", &asked)
 		in := Instance{Kind: "sglang", Address: "127.0.0.1:1", Ready: ready.Load}
-		b := newServer(in)
-		b.g.Transports.HTTP1.Transport = transport
-		b.capacity()
-		go b.watchCapacity(t.Context())
+		server := newServer(in)
+		server.gate.Transports.HTTP1.Transport = transport
+		server.capacity()
+		go server.watchCapacity(t.Context())
 		for start := range int64(2) {
 			ready.Store(true)
 			wait.Elapse(5 * capacityInterval)

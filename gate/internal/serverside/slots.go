@@ -3,10 +3,6 @@
 package serverside
 
 import (
-	"bytes"
-	"cmp"
-	"io"
-	"net/http"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -17,153 +13,174 @@ import (
 	"github.com/hastate/hastate/gate/internal/protocol"
 	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/servers"
-	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 // slots is the state with which the local server admits and measures balanced requests from all
 // gates.
 type slots struct {
-	// cordoned and withdrawn count the calls of Cordon and Withdraw that are in effect.
-	cordoned, withdrawn atomic.Int64
-	// probeWanted wakes probeLoad.
+	// cordoned counts the calls of Cordon that are in effect.
+	cordoned atomic.Int64
+	// withdrawn counts the calls of Withdraw, Vacate and Quiesce that are in effect.
+	withdrawn atomic.Int64
+	// probeWanted wakes probeLoad. It is nil for a server that is not probed.
 	probeWanted chan struct{}
 
 	// mu guards the fields below, and serializes admissions.
-	mu       sync.Mutex
-	meter    balance.Meter
+	mu sync.Mutex
+	// meter measures how fast the server responds, and how often it fails.
+	meter balance.Meter
+	// overflow remembers the conversations that the server has refused.
 	overflow balance.Overflow
-	window   balance.Window
-	stall    balance.Stall
+	// window learns the server's capacity from its queue.
+	window balance.Window
+	// stall detects an engine that makes no progress.
+	stall balance.Stall
 	// oneStep is the rate of responses that take a single batch, such as embeddings.
 	oneStep balance.Rate
 	// senders are the gates that have sent requests.
 	senders balance.Clients
-	// mixed is when it last had requests for several models.
-	mixed time.Time
+	// lastMixed is when the server last had requests for several models.
+	lastMixed time.Time
 }
 
-const (
-	// mixedMemory is how long a server's counts may still include requests for another model.
-	mixedMemory = 5 * time.Second
-	// stepTime is how early a request must reach vLLM or SGLang so that it does not miss their next
-	// batch.
-	stepTime = 400 * time.Millisecond
-)
+// mixedMemory is how long a server's counts may still include requests for another model.
+const mixedMemory = 5 * time.Second
 
-// queueShowsLimit reports whether a queue at the server means that it is full. A request that waits
-// for an adapter is in the queue too, and others pass it. It needs mu.
-func (s *slots) queueShowsLimit(now time.Time) bool { return now.Sub(s.mixed) > mixedMemory }
-
-func newSlots(in Instance) slots {
-	if in.Capacity > 0 || servers.Of(in.Kind).Capacity.LoadPath == "" {
+// newSlots gives a slow start to a server whose capacity must be learned, and whose load can be
+// probed.
+func newSlots(instance Instance) slots {
+	if instance.Capacity > 0 || servers.Of(instance.Kind).Capacity.LoadPath == "" {
 		return slots{}
 	}
 	return slots{probeWanted: make(chan struct{}, 1), window: balance.SlowStart()}
 }
 
-// demoting reports whether a demotion that would end the server's requests is in progress.
-func (b *Server) demoting() bool {
-	return !b.SurvivesDemotion && b.Available != nil && !b.Available()
+// queueShowsLimit reports whether a queue at the server means that it is full. A request that waits
+// for an adapter is in the queue too, and others pass it. The caller holds mu.
+func (s *slots) queueShowsLimit(now time.Time) bool { return now.Sub(s.lastMixed) > mixedMemory }
+
+// takeSlot admits a balanced attempt.
+func (v *Visit) takeSlot() *protocol.Failure {
+	server := v.server
+	capacity := server.capacity()
+	running, ok := v.enterIfRoom()
+	if !ok {
+		return protocol.Refuse(protocol.RefusedFull, protocol.ReasonFull)
+	}
+
+	server.updateWindow(time.Now())
+	if capacity == 0 || running < capacity {
+		v.began = time.Now()
+	}
+	if v.request.NeedsSlot() {
+		v.resumeWarming = server.warming.Yield()
+	}
+
+	// These checks follow the entry in the table, so that a drain either sees the attempt or has
+	// it refused here.
+	otherModel := server.Status != nil && server.Status().Model != v.placement.Model
+	draining := server.slots.cordoned.Load() > 0 || server.slots.withdrawn.Load() > 0 || server.demoting()
+	return protocol.UnavailableIf(
+		draining || !server.Ready() || otherModel,
+		"the model server is draining or not ready",
+	)
 }
 
-// Report describes the local server. b may be nil.
-func (b *Server) Report() balance.Report {
-	if b == nil {
-		return balance.Report{}
+// enterIfRoom adds a balanced attempt to the table unless the server is full. running is the
+// server's load without this attempt.
+func (v *Visit) enterIfRoom() (running int, ok bool) {
+	server := v.server
+	request := v.request
+	server.slots.mu.Lock()
+	defer server.slots.mu.Unlock()
+
+	running = server.Count().Load()
+	if request.NeedsSlot() {
+		if request.Info.RunsModel {
+			server.slots.senders.Note(request.SenderName(), time.Now())
+		}
+		if !server.hasRoom(request.SenderName(), v.placement, running) {
+			return running, false
+		}
 	}
-	now := time.Now()
-	status := b.status()
-	r := balance.Report{
-		Running:       b.Count().Load(),
-		Capacity:      b.capacity(),
-		Weight:        cmp.Or(b.Weight, 1),
-		StoresNothing: b.storesNothing.Load(),
-	}
-	r.Draining = b.demoting() || status.Isolated || b.slots.withdrawn.Load() > 0
-	r.Accepting = b.Ready() && !r.Draining && b.slots.cordoned.Load() == 0
-	b.describe(&r)
-	b.slots.mu.Lock()
-	defer b.slots.mu.Unlock()
-	r.Pace = b.slots.meter.Pace(now)
-	r.Window = cmp.Or(b.Capacity, int(b.reportedCapacity.Load()))
-	r.Stalled = b.stalled(now, status, 0)
-	r.Shared = b.slots.senders.Besides(exchange.LocalGate, now)
-	kind := servers.Of(b.Kind).Capacity
-	fixed := b.Capacity > 0 || r.Window > 0 && kind.Fixed
-	if learned := b.slots.window.Size; !b.slots.queueShowsLimit(now) && (!fixed || kind.LoadPath != "") {
-		r.Capacity = 0
-		r.Window = 0
-		r.Mixed = true
-	} else if !fixed && learned > 0 && (r.Window == 0 || learned < r.Window) {
-		r.Window = learned
-		r.Learned = true
-	} else if r.Window > 0 && kind.LoadPath != "" {
-		r.Window += min(r.Window, int(b.slots.oneStep.PerSecond(now)*stepTime.Seconds()))
-	}
-	return r
+	request.Config.Attempts.Add(v.attempt)
+	server.slots.window.Admit()
+	return running, true
 }
 
-// revertingPenalty divides the weight of a server whose version is being rolled back.
-const revertingPenalty = 8
+// hasRoom reports whether the server has room for a gate's request. The caller holds slots.mu.
+func (s *Server) hasRoom(gate string, placement *protocol.Placement, running int) bool {
+	if !placement.Waited {
+		return s.slots.overflow.Admit(placement.Conversation, running, placement.Limit)
+	}
 
-// describe adds to a report what the server can serve.
-func (b *Server) describe(r *balance.Report) {
-	if offer := b.offer.Load(); offer != nil {
-		r.Offer = *offer
+	// A request that has waited in its gate's queue takes any free place. It also enters a full
+	// server if its gate has less than its share of that.
+	if placement.Limit == 0 || running < placement.Limit {
+		return true
 	}
-	s := b.status()
-	r.Incoming = s.Incoming
-	if s.Reverting {
-		r.Weight /= revertingPenalty
-	}
+	_, own, others := s.loadFrom(gate)
+	return balance.BelowShare(own, others, placement.Limit)
 }
 
-// stalled reports whether the engine has stopped. waited is the longest wait of a request. It needs
-// slots.mu.
-func (b *Server) stalled(now time.Time, s InstanceStatus, waited time.Duration) bool {
-	if s.Failed {
-		s.Steps = 0
+// LimitApp sets the placement of an application gate's request so that it cannot pass those that
+// wait at other gates. It refuses the request if the server is far beyond full. s may be nil.
+//
+// mixed reports whether the pool has adapters, and so no windows. It is nil without a pool.
+func (s *Server) LimitApp(request *exchange.Exchange, mixed func() bool) *protocol.Failure {
+	report := s.Report()
+	placement := request.From.Placement
+
+	// A learned window applies only while gates compete, and no window applies with adapters. mixed
+	// polls the pool, so it is called only for a full server.
+	if report.Window > 0 && mixed != nil && placement != nil {
+		uncontested := report.Learned && !s.sharedWith(request.From.Origin)
+		full := report.Running >= report.Window
+		if uncontested || (full && mixed()) {
+			report.Window = 0
+		}
 	}
-	return b.slots.stall.Observe(now, balance.Work{
-		Steps:  s.Steps,
-		Parts:  b.parts.Load(),
-		Busy:   s.Running+s.Queued > 0,
-		Still:  s.Still,
-		Waited: waited,
-	})
+
+	switch {
+	case placement == nil: // the request supports another, which has a place already
+		placement = new(protocol.Placement)
+		if s != nil {
+			placement.Model = s.status().Model
+		}
+	case report.Window > 0 && placement.Limit <= 0:
+		placement.Limit = report.Window
+	}
+	placement.Gate = request.From.Origin
+	request.From.Placement = placement
+
+	// Each gate gets its share of a full server, and an application gate can pose as many.
+	if request.NeedsSlot() && report.Window > 0 && report.Running >= report.Ceiling() {
+		return protocol.Refuse(protocol.RefusedFull, protocol.ReasonFull)
+	}
+	return nil
 }
 
-// ReportTo is Report with the part of the load that a gate has sent. b may be nil.
-func (b *Server) ReportTo(gate string) balance.Report {
-	r := b.Report()
-	if b != nil {
-		r.Running, r.Own, r.Others = b.loadFrom(gate)
-		r.Shared = b.sharedWith(gate)
-	}
-	return r
-}
-
-// sharedWith reports whether any other gate than that one has sent requests lately.
-func (b *Server) sharedWith(gate string) bool {
-	b.slots.mu.Lock()
-	defer b.slots.mu.Unlock()
-	return b.slots.senders.Besides(gate, time.Now())
+// sharedWith reports whether a gate other than the given one has sent requests lately.
+func (s *Server) sharedWith(gate string) bool {
+	s.slots.mu.Lock()
+	defer s.slots.mu.Unlock()
+	return s.slots.senders.Besides(gate, time.Now())
 }
 
 // loadFrom counts the requests that use the server's capacity, those of them from a gate, and the
 // other gates that have some. All requests under the lease or from older gates count as one gate's.
-func (b *Server) loadFrom(gate string) (all, own, others int) {
+func (s *Server) loadFrom(gate string) (all, own, others int) {
 	byGate := map[string]int{}
-	for _, a := range b.g.cfg.Attempts.At(b.key()) {
-		switch kind := a.Kind(); {
+	for _, attempt := range s.runningAttempts() {
+		kind := attempt.Kind()
+		switch {
 		case kind == attempts.Leased:
 			byGate[""]++
-		case kind == attempts.Unleased, !a.Slot:
-			continue
-		default:
-			byGate[a.Request.SenderName()]++
+			all++
+		case kind != attempts.Unleased && attempt.Slot:
+			byGate[attempt.Request.SenderName()]++
+			all++
 		}
-		all++
 	}
 	own = byGate[gate]
 	delete(byGate, gate)
@@ -171,154 +188,87 @@ func (b *Server) loadFrom(gate string) (all, own, others int) {
 }
 
 // observeWork updates the stall detector and the window from the running attempts.
-func (b *Server) observeWork(running []*exchange.Attempt, now time.Time) {
-	status := b.status()
-	model := ""
-	mixed := false
-	waited := time.Duration(0)
-	for _, a := range running {
-		if x := a.Request; x.Info.RunsModel {
-			model = cmp.Or(model, x.Info.ModelName)
-			mixed = mixed || x.Info.ModelName != model && x.Info.ModelName != ""
-			since := a.WaitingSince()
-			if since != 0 && a.Kind() == attempts.Balanced && (!status.Coarse || x.Info.Streams && x.Answered.Load()) {
-				waited = max(waited, now.Sub(time.Unix(0, since)))
-			}
-		}
-	}
-	b.slots.mu.Lock()
-	b.stalled(now, status, waited)
+func (s *Server) observeWork(running []*exchange.Attempt, now time.Time) {
+	status := s.status()
+	mixed := namesSeveralModels(running)
+	waited := longestWait(running, status, now)
+
+	s.slots.mu.Lock()
+	s.observeStall(now, status, waited)
 	if mixed {
-		b.slots.mixed = now
+		s.slots.lastMixed = now
 	}
-	b.slots.mu.Unlock()
-	b.observe(now)
+	s.slots.mu.Unlock()
+
+	s.updateWindow(now)
 }
 
-// observe updates the server's window.
-func (b *Server) observe(now time.Time) {
-	status := b.status()
-	b.slots.mu.Lock()
-	defer b.slots.mu.Unlock()
-	if !b.slots.queueShowsLimit(now) {
-		return
-	}
-	count := b.Count()
-	b.slots.window.Observe(now, status.Running, status.Queued, count.Load())
-	if count.Slots > 0 && b.slots.window.WantsProbe(count.Load()) {
-		retry.Wake(b.slots.probeWanted)
-	}
-}
-
-// admits reports whether the server has room for a gate's request. It needs slots.mu.
-func (b *Server) admits(gate string, p *protocol.Placement, running int) bool {
-	if !p.Waited {
-		return b.slots.overflow.Admit(p.Conversation, running, p.Limit)
-	}
-	if p.Limit == 0 || running < p.Limit {
-		return true
-	}
-	_, own, others := b.loadFrom(gate)
-	return balance.BelowShare(own, others, p.Limit)
-}
-
-// LimitApp keeps an application gate's request from passing those that wait at other gates. mixed
-// reports whether the pool has adapters, and so no windows. mixed is nil without a pool. b may be
-// nil.
-func (b *Server) LimitApp(x *exchange.Exchange, mixed func() bool) *protocol.Failure {
-	report := b.Report()
-	p := x.From.Placement
-	if report.Window > 0 &&
-		mixed != nil &&
-		p != nil &&
-		(report.Learned && !b.sharedWith(x.From.Origin) || report.Running >= report.Window && mixed()) {
-		report.Window = 0
-	}
-	if p == nil { // it belongs to a request that has a place already
-		p = new(protocol.Placement)
-		if b != nil {
-			p.Model = b.status().Model
+// namesSeveralModels reports whether the attempts that run a model name more than one, as they do
+// with adapters.
+func namesSeveralModels(running []*exchange.Attempt) bool {
+	first := ""
+	for _, attempt := range running {
+		info := &attempt.Request.Info
+		if !info.RunsModel || info.ModelName == "" {
+			continue
 		}
-	} else if report.Window > 0 && p.Limit <= 0 {
-		p.Limit = report.Window
+		if first == "" {
+			first = info.ModelName
+		}
+		if info.ModelName != first {
+			return true
+		}
 	}
-	p.Gate = x.From.Origin
-	x.From.Placement = p
-	// Each gate gets its share of a full server, and an application gate can pose as many.
-	if x.NeedsSlot() && report.Window > 0 && report.Running >= report.Ceiling() {
-		return protocol.Refuse(protocol.RefusedFull, protocol.ReasonFull)
-	}
-	return nil
+	return false
 }
 
-// Load describes the server for status.
-func (b *Server) Load(member bool) *pb.ServerLoad {
-	sent := b.Count().Load()
-	report := b.Report()
-	waiting := waitingOf(sent, b.status())
-	return &pb.ServerLoad{
-		Running:  uint32(sent - waiting),
-		Waiting:  uint32(waiting),
-		Requests: b.recent.Sum(),
-		InPool:   member && report.Accepting && !report.Stalled,
+// longestWait returns the longest time for which a balanced attempt has been waiting for the
+// engine's output.
+func longestWait(running []*exchange.Attempt, status InstanceStatus, now time.Time) time.Duration {
+	var longest time.Duration
+	for _, attempt := range running {
+		request := attempt.Request
+		since := attempt.WaitingSince()
+		if !request.Info.RunsModel || since == 0 || attempt.Kind() != attempts.Balanced {
+			continue
+		}
+		// With coarse counters, only a stream that has begun can show a stall.
+		streaming := request.Info.Streams && request.Answered.Load()
+		if streaming || !status.Coarse {
+			longest = max(longest, now.Sub(time.Unix(0, since)))
+		}
 	}
+	return longest
 }
 
-// waitingOf estimates how many of the requests at a server wait there. The server's own figures are
-// as old as its last health check, and requests that have ended since then have made room.
-func waitingOf(sent int, last InstanceStatus) int {
-	return max(0, min(last.Queued, sent-max(1, last.Running)))
+// observeStall updates the stall detector, and reports whether the engine has stopped. waited is
+// the longest wait of a request. The caller holds slots.mu.
+func (s *Server) observeStall(now time.Time, status InstanceStatus, waited time.Duration) (stalled bool) {
+	if status.Failed {
+		status.Steps = 0
+	}
+	return s.slots.stall.Observe(now, balance.Work{
+		Steps:  status.Steps,
+		Parts:  s.parts.Load(),
+		Busy:   status.Running+status.Queued > 0,
+		Still:  status.Still,
+		Waited: waited,
+	})
 }
 
-// measure records the server's pace from a response.
-func (v *Visit) measure(res *http.Response) {
-	s := &v.b.slots
-	info := &v.x.Info
-	now := time.Now()
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if res.StatusCode == http.StatusInternalServerError && !v.badInput {
-		s.meter.Failures.Add(now, 0)
-	}
-	if res.StatusCode != http.StatusOK {
+// updateWindow gives the window the latest health check, and starts a probe if the window may be
+// too small.
+func (s *Server) updateWindow(now time.Time) {
+	status := s.status()
+	s.slots.mu.Lock()
+	defer s.slots.mu.Unlock()
+	if !s.slots.queueShowsLimit(now) {
 		return
 	}
-	s.meter.Failures = nil
-	if info.Generates && info.Dialect.Frames(res) {
-		exchange.SetReader(res, &pacedStream{Reader: res.Body, slots: s})
-	} else if !v.began.IsZero() {
-		s.meter.Responses.Add(now, now.Sub(v.began))
-	}
-	if !info.Generates {
-		s.oneStep = s.oneStep.Add(now)
-	}
-}
 
-// pacedStream measures the wait for a stream's events. The time of a slow client does not count.
-type pacedStream struct {
-	io.Reader
-	slots   *slots
-	waited  time.Duration
-	longest time.Duration
-	events  int
-}
-
-func (p *pacedStream) Read(buffer []byte) (int, error) {
-	const minEvents, maxEvents = 8, 64 // per sample
-	began := time.Now()
-	n, err := p.Reader.Read(buffer)
-	wait := time.Since(began)
-	p.waited += wait
-	p.longest = max(p.longest, wait)
-	p.events += bytes.Count(buffer[:n], []byte("}\n"))
-	if p.events >= maxEvents || p.events >= minEvents && err != nil {
-		p.slots.mu.Lock()
-		defer p.slots.mu.Unlock()
-		// The longest wait is for the queue and the prompt.
-		p.slots.meter.Events.Add(time.Now(), (p.waited-p.longest)/time.Duration(p.events-1))
-		p.waited = 0
-		p.longest = 0
-		p.events = 0
+	count := s.Count()
+	s.slots.window.Observe(now, status.Running, status.Queued, count.Load())
+	if count.Slots > 0 && s.slots.window.WantsProbe(count.Load()) {
+		retry.Wake(s.slots.probeWanted)
 	}
-	return n, err
 }

@@ -14,136 +14,95 @@ import (
 	"github.com/hastate/hastate/gate/internal/buffer"
 	"github.com/hastate/hastate/gate/internal/exchange"
 	"github.com/hastate/hastate/gate/internal/protocol"
-	"github.com/hastate/hastate/gate/internal/routing"
 	"github.com/hastate/hastate/gate/internal/upstream"
 )
 
 // Visit is one attempt at a local server, for this gate's client or for another gate. Its methods
 // are called in this order: Address, Send, CheckLease, Accept or Failed, and End.
 type Visit struct {
-	b       *Server
-	x       *exchange.Exchange
+	server  *Server
+	request *exchange.Exchange
 	attempt *exchange.Attempt
 	// placement is nil unless the attempt is balanced.
 	placement *protocol.Placement
-	// began is when the attempt was admitted, or zero if the server was full.
+	// began is when a balanced attempt was admitted. It is zero if the server was full, so that the
+	// wait in its queue does not count as its response time.
 	began time.Time
 	// aloneSince is Server.entered at the start, or 0 unless this was the server's only attempt.
 	aloneSince uint64
 	// badInput is set if the response is a 5xx that the request has caused.
 	badInput bool
-	// resumeWarming may be nil.
+	// resumeWarming lets the server take warming requests again. It may be nil.
 	resumeWarming func()
 }
 
-// Epoch returns the lease under which the server takes new requests. b may be nil. If the group has
-// a newer epoch, that was granted to another node, and the lease is over whatever this node's clock
-// says.
-func (b *Server) Epoch(p routing.Primary) (uint64, bool) {
-	if b == nil {
-		return 0, false
-	}
-	epoch, ok := b.Lease()
-	return epoch, ok && epoch >= p.Epoch
-}
-
-// Enter adds a started attempt to the table, and admits it. The caller ends the visit even if that
-// fails.
-func (b *Server) Enter(
-	a *exchange.Attempt,
+// Enter adds a started attempt to the table, and admits it. placement is nil unless the attempt is
+// balanced. The caller ends the visit even if Enter fails.
+func (s *Server) Enter(
+	attempt *exchange.Attempt,
 	placement *protocol.Placement,
 	method string,
-) (v *Visit, f *protocol.Failure) {
-	v = &Visit{b: b, x: a.Request, attempt: a, placement: placement}
-	if placement != nil {
-		f = v.takeSlot()
-	} else {
-		b.g.cfg.Attempts.Add(a)
-		if a.Epoch != 0 { // the lease is checked afterward, so that no request slips in behind a cut
-			epoch, ok := b.Lease()
-			f = protocol.UnavailableIf(!ok || epoch != a.Epoch, "the primary's lease has just expired")
-		} else if method == http.MethodPost {
-			v.resumeWarming = b.warming.Yield()
-		}
+) (*Visit, *protocol.Failure) {
+	visit := &Visit{server: s, request: attempt.Request, attempt: attempt, placement: placement}
+	if failure := visit.admit(method); failure != nil {
+		return visit, failure
 	}
-	if f == nil && !v.x.Info.SkipsEngine && v.x.Length != 0 {
-		entered := b.entered.Add(1)
-		n := b.Count()
-		if n.Leased+n.Balanced+n.Unleased == 1 && time.Now().UnixNano() > b.crashGraceUntil.Load() {
-			v.aloneSince = entered
-		}
-	}
-	return v, f
+	visit.noteIfAlone()
+	return visit, nil
 }
 
-// takeSlot admits a balanced attempt.
-func (v *Visit) takeSlot() *protocol.Failure {
-	b := v.b
-	x := v.x
-	capacity := b.capacity()
-	s := &b.slots
-	s.mu.Lock()
-	running := b.Count().Load()
-	if x.NeedsSlot() && x.Info.RunsModel {
-		s.senders.Note(x.SenderName(), time.Now())
+// admit applies the rule for the attempt's kind: balanced, leased or unleased.
+func (v *Visit) admit(method string) *protocol.Failure {
+	if v.placement != nil {
+		return v.takeSlot()
 	}
-	if x.NeedsSlot() && !b.admits(x.SenderName(), v.placement, running) {
-		s.mu.Unlock()
-		return protocol.Refuse(protocol.RefusedFull, protocol.ReasonFull)
+
+	// The attempt enters the table before the lease is checked, so that it cannot miss the event
+	// that ends the lease.
+	v.server.gate.cfg.Attempts.Add(v.attempt)
+	if v.attempt.Epoch != 0 {
+		epoch, ok := v.server.Lease()
+		return protocol.UnavailableIf(!ok || epoch != v.attempt.Epoch, "the primary's lease has just expired")
 	}
-	x.Config.Attempts.Add(v.attempt)
-	s.window.Admit()
-	s.mu.Unlock()
-	b.observe(time.Now())
-	if capacity == 0 || running < capacity {
-		v.began = time.Now()
+
+	// A client's request to a standby takes precedence over warming.
+	if method == http.MethodPost {
+		v.resumeWarming = v.server.warming.Yield()
 	}
-	if x.NeedsSlot() {
-		v.resumeWarming = b.warming.Yield()
-	}
-	// These checks come last, so that no request slips in behind a drain.
-	otherModel := b.Status != nil && b.Status().Model != v.placement.Model
-	return protocol.UnavailableIf(
-		s.cordoned.Load() > 0 || s.withdrawn.Load() > 0 || b.demoting() || !b.Ready() || otherModel,
-		"the model server is draining or not ready",
-	)
+	return nil
 }
 
 // Address directs a request to the server.
 func (v *Visit) Address(req *http.Request) {
-	req.URL.Host = v.b.Address
-	if v.x.KeyName != "" {
-		v.b.authorize(req.Header)
+	req.URL.Host = v.server.Address
+	if v.request.KeyName != "" { // the gate has removed the client's key
+		v.server.authorize(req.Header)
 	}
+
 	// Servers recognize a browser's same-origin request by comparing Origin with Host.
 	_, origin, _ := strings.Cut(req.Header.Get("Origin"), "://")
-	if v.x.RewriteHost || v.b.RewriteHost && (origin == "" || origin != req.Host) {
-		req.Host = v.b.Address
+	sameOrigin := origin != "" && origin == req.Host
+	if v.request.RewriteHost || (v.server.RewriteHost && !sameOrigin) {
+		req.Host = v.server.Address
 	}
 }
 
-// Channel returns a channel to a local server for the gate's own requests beside an attempt.
-func (g *Gate) Channel(attempt *http.Request) upstream.Channel {
-	return upstream.Channel{
-		Through: g.Transports.HTTP1,
-		Limit:   g.cfg.Limits.KeptBody,
-		Checks:  &g.cfg.HealthChecks,
-	}.ForAttempt(attempt)
-}
-
-// Send returns the server's response, in which a hidden abort becomes explicit.
+// Send sends the request and returns the server's response, in which a hidden abort becomes
+// explicit.
 func (v *Visit) Send(req *http.Request) (*http.Response, *protocol.Failure) {
 	const metricsTimeout = 5 * time.Second // bounds how long the check for an abort delays a response
-	if req.Body != nil && (v.x.GRPC || req.ContentLength < 0 || req.ContentLength > buffer.SmallBody) {
-		req.Body = &leasedBody{ReadCloser: req.Body, v: v, ctx: req.Context()}
+	gate := v.server.gate
+
+	// A streamed or large upload may outlast the lease.
+	longUpload := v.request.GRPC || req.ContentLength < 0 || req.ContentLength > buffer.SmallBody
+	if req.Body != nil && longUpload {
+		req.Body = &leasedBody{ReadCloser: req.Body, visit: v, ctx: req.Context()}
 	}
-	res, err := v.b.aborts.RoundTrip(
-		v.b.g.Transports.For(v.x.GRPC),
-		req,
-		func(ctx context.Context, path string) (int, []byte, error) {
-			return v.b.g.Channel(req).Do(ctx, metricsTimeout, http.MethodGet, path, nil)
-		},
-	)
+
+	getMetrics := func(ctx context.Context, path string) (int, []byte, error) {
+		return gate.Channel(req).Do(ctx, metricsTimeout, http.MethodGet, path, nil)
+	}
+	res, err := v.server.aborts.RoundTrip(gate.Transports.For(v.request.GRPC), req, getMetrics)
 	if err != nil {
 		return nil, upstream.Failure(err)
 	}
@@ -162,35 +121,50 @@ func (v *Visit) CheckLease(ctx context.Context) *protocol.Failure {
 
 // Accept makes a response the client's. What concerns its events belongs in package stream.
 func (v *Visit) Accept(ctx context.Context, res *http.Response) {
-	b := v.b
-	x := v.x
-	if res.Request.URL.Path == x.Info.ServerPath { // a continuation in another API is no prompt to warm with
+	request := v.request
+	balanced := v.placement != nil
+
+	// Feed warming and the server's statistics. A continuation in another API has another path, and
+	// is no prompt to warm with.
+	if res.Request.URL.Path == request.Info.ServerPath {
 		v.offerWarming(res)
 	}
-	// Monitoring and the probes of gates do not count for the server's share.
-	forClient := v.placement != nil || v.attempt.Epoch != 0 || x.From.AsFallback || !x.FromGate()
-	if forClient && !x.Info.SkipsEngine && (x.Role&(exchange.App|exchange.Relay) == 0 || x.From.Prefilled != "") {
-		b.recent.Add()
+	if v.countsForShare() {
+		v.server.recent.Add()
 	}
-	if v.placement != nil && x.Info.RunsModel {
+	if balanced && request.Info.RunsModel {
 		v.measure(res)
 	}
-	x.Accept(ctx, v.attempt, x.Config.Node, res)
-	if x.FromGate() && v.placement != nil && v.placement.WantsLoad {
-		running, own, _ := b.loadFrom(x.SenderName())
+
+	// Replace the headers of gates.
+	request.Accept(ctx, v.attempt, request.Config.Node, res)
+	if request.FromGate() && balanced && v.placement.WantsLoad {
+		running, own, _ := v.server.loadFrom(request.SenderName())
 		res.Header.Set(protocol.HeaderLoad, fmt.Sprint(running, own))
 	}
+
+	// Make the body end with the lease. That of a WebSocket must stay writable.
 	body := &leasedBody{
 		ReadCloser: res.Body,
-		v:          v,
+		visit:      v,
 		ctx:        ctx,
-		showsWork:  x.Info.RunsModel && res.StatusCode < http.StatusMultipleChoices,
+		showsWork:  request.Info.RunsModel && res.StatusCode < http.StatusMultipleChoices,
 	}
 	if socket, ok := res.Body.(io.Writer); ok {
-		res.Body = leasedSocket{body, socket}
+		res.Body = leasedSocket{leasedBody: body, socket: socket}
 	} else {
 		res.Body = body
 	}
+}
+
+// countsForShare reports whether the attempt counts for the server's share of the traffic in
+// status. Monitoring and the probes of gates do not.
+func (v *Visit) countsForShare() bool {
+	request := v.request
+	forClient := v.placement != nil || v.attempt.Epoch != 0 || request.From.AsFallback || !request.FromGate()
+	fromAppGate := request.Role&(exchange.App|exchange.Relay) != 0
+	appGateProbe := fromAppGate && request.From.Prefilled == ""
+	return forClient && !request.Info.SkipsEngine && !appGateProbe
 }
 
 // End lets warming continue. v may be nil.
@@ -203,7 +177,7 @@ func (v *Visit) End() {
 
 // LeaseEnded reports whether the attempt's lease has ended. v may be nil.
 func (v *Visit) LeaseEnded() bool {
-	return v != nil && v.attempt.Epoch != 0 && !v.b.Holds(v.attempt.Epoch)
+	return v != nil && v.attempt.Epoch != 0 && !v.server.Holds(v.attempt.Epoch)
 }
 
 // fenced reports whether the attempt has permanently lost its lease. It blocks while the attempt is
@@ -212,38 +186,41 @@ func (v *Visit) fenced(ctx context.Context) bool {
 	if !v.LeaseEnded() || v.attempt.Kind() != attempts.Leased {
 		return false
 	}
-	return !v.b.AwaitLease(ctx, v.attempt.Epoch)
+	return !v.server.AwaitLease(ctx, v.attempt.Epoch)
 }
 
 // leasedBody ends a request or response body with the lease. Later input would reach a paused
 // server, and later output may be from a replaced primary.
 type leasedBody struct {
 	io.ReadCloser
-	v   *Visit
-	ctx context.Context
+	visit *Visit
+	ctx   context.Context
 	// showsWork is set if the engine produces the body.
 	showsWork bool
 }
 
+// Read implements io.Reader. It checks the lease after the read, which may have blocked past the
+// lease's end.
 func (l *leasedBody) Read(p []byte) (int, error) {
 	n, err := l.ReadCloser.Read(p)
-	if l.v.fenced(l.ctx) {
+	if l.visit.fenced(l.ctx) {
 		return 0, exchange.ErrLeaseOver
 	}
 	if l.showsWork {
-		l.v.b.noteProgress(p[:n])
+		l.visit.server.noteProgress(p[:n])
 	}
 	return n, err
 }
 
-// leasedSocket does the same for both directions of a WebSocket.
+// leasedSocket ends both directions of a WebSocket with the lease.
 type leasedSocket struct {
 	*leasedBody
 	socket io.Writer
 }
 
+// Write implements io.Writer.
 func (l leasedSocket) Write(p []byte) (int, error) {
-	if l.v.fenced(l.ctx) {
+	if l.visit.fenced(l.ctx) {
 		return 0, exchange.ErrLeaseOver
 	}
 	return l.socket.Write(p)

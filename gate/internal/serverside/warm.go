@@ -28,68 +28,93 @@ func (g *Gate) successor(group string) string {
 		return ""
 	}
 	for _, node := range g.cfg.Cluster.Candidates(group) {
-		if _, ok := g.cfg.Cluster.Peer(node); ok && node != g.cfg.Node {
+		if _, hasGate := g.cfg.Cluster.Peer(node); hasGate && node != g.cfg.Node {
 			return node
 		}
 	}
 	return ""
 }
 
-// offerWarming queues a request that the local primary has accepted. It runs when the response
-// begins, so that the standby reads a long prompt while the primary still streams its answer.
+// offerWarming queues a request that the local server has accepted. It runs when the response
+// begins, so that the standby reads a long prompt while this server still streams its answer.
 func (v *Visit) offerWarming(res *http.Response) {
-	x := v.x
-	req := res.Request
-	second := ""
+	request := v.request
+	warmer := v.server.gate.Warmer
+
+	// A balanced request warms its conversation's next choice, and a leased one the successor.
+	nextChoice := ""
 	if v.placement != nil {
-		second = v.placement.Second
+		nextChoice = v.placement.Second
 	}
-	if !x.Warm || v.attempt.Epoch == 0 && second == "" || res.StatusCode != http.StatusOK || !x.Info.Generates {
+	hasTarget := v.attempt.Epoch != 0 || nextChoice != ""
+	generated := res.StatusCode == http.StatusOK && request.Info.Generates
+	if !request.Warm || !hasTarget || !generated {
 		return
 	}
-	if body, ok := x.Body.Whole(x.Length); !ok {
-		v.b.g.Warmer.Unbuffered(x.Group)
-	} else if !x.Info.Pinned {
-		r := warm.Request{Group: x.Group, Node: second, URL: req.URL, Host: req.Host, Header: req.Header, Body: body}
-		if r.Host == v.b.Address {
-			r.Host = "" // the standby's model server has another address
-		}
-		v.b.g.Warmer.Offer(r)
+
+	body, whole := request.Body.Whole(request.Length)
+	if !whole {
+		warmer.Unbuffered(request.Group)
+		return
 	}
+	if request.Info.Pinned {
+		return
+	}
+
+	sent := res.Request
+	prompt := warm.Request{
+		Group:  request.Group,
+		Node:   nextChoice,
+		URL:    sent.URL,
+		Host:   sent.Host,
+		Header: sent.Header,
+		Body:   body,
+	}
+	if prompt.Host == v.server.Address {
+		prompt.Host = "" // the standby's model server has another address
+	}
+	warmer.Offer(prompt)
 }
 
 // sendWarming sends a warming request to the gate of a standby.
-func (g *Gate) sendWarming(ctx context.Context, node string, r warm.Request) error {
-	primary := g.cfg.Cluster.Primary(r.Group)
-	peer, ok := g.cfg.Cluster.Peer(node)
-	if !ok || r.Node == "" && primary.Node != g.cfg.Node {
+func (g *Gate) sendWarming(ctx context.Context, node string, prompt warm.Request) error {
+	primary := g.cfg.Cluster.Primary(prompt.Group)
+	peer, hasGate := g.cfg.Cluster.Peer(node)
+	balanced := prompt.Node != ""
+	if !hasGate || (!balanced && primary.Node != g.cfg.Node) {
 		return warm.ErrRefused
 	}
-	client := r.Header.Get(protocol.HeaderClient)
-	protocol.DropGateHeaders(r.Header)
-	if client != "" {
-		r.Header.Set(protocol.HeaderClient, client)
-		r.Header.Del("Authorization") // the standby's gate adds its own server's key
+
+	// Replace the headers of gates, but keep the name of the client's key.
+	header := prompt.Header
+	keyName := header.Get(protocol.HeaderClient)
+	protocol.DropGateHeaders(header)
+	if keyName != "" {
+		header.Set(protocol.HeaderClient, keyName)
+		header.Del("Authorization") // the standby's gate adds its own server's key
 	}
-	r.Header.Set(protocol.HeaderPass, peer.Pass)
-	r.Header.Set(protocol.HeaderGroup, r.Group)
-	r.Header.Set(protocol.HeaderWarming, strconv.FormatUint(primary.Epoch, 10))
-	if r.Node != "" {
-		r.Header.Set(protocol.HeaderBalance, "1")
+	header.Set(protocol.HeaderPass, peer.Pass)
+	header.Set(protocol.HeaderGroup, prompt.Group)
+	header.Set(protocol.HeaderWarming, strconv.FormatUint(primary.Epoch, 10))
+	if balanced {
+		header.Set(protocol.HeaderBalance, "1")
 	}
-	if r.Host == "" {
-		r.Header.Set(protocol.HeaderRewriteHost, "1")
+	if prompt.Host == "" {
+		header.Set(protocol.HeaderRewriteHost, "1")
 	}
-	res, err := postWarming(ctx, g.cfg.Peers.HTTP1, node, r)
-	switch {
-	case err != nil:
+
+	res, err := postWarming(ctx, g.cfg.Peers.HTTP1, node, prompt)
+	if err != nil {
 		return err
-	case res.Header.Get(protocol.HeaderOutcome) == protocol.OutcomeNotStarted:
+	}
+	switch res.Header.Get(protocol.HeaderOutcome) {
+	case "":
+		return warmingStatus(res)
+	case protocol.OutcomeNotStarted:
 		return warm.ErrRefused
-	case res.Header.Get(protocol.HeaderOutcome) != "":
+	default:
 		return errors.New(res.Header.Get(protocol.HeaderReason))
 	}
-	return warmingStatus(res)
 }
 
 // ServeWarming serves a warming request from another gate. No limit, log, trace or error rate sees
@@ -97,18 +122,20 @@ func (g *Gate) sendWarming(ctx context.Context, node string, r warm.Request) err
 func (g *Gate) ServeWarming(w http.ResponseWriter, r *http.Request) {
 	g.warmings.Add(1)
 	defer g.warmings.Add(-1)
+
 	if err := g.warmInstance(r); err != nil {
-		(&protocol.Failure{
+		failure := &protocol.Failure{
 			Status:  http.StatusServiceUnavailable,
 			Started: !errors.Is(err, warm.ErrRefused),
 			Reason:  err.Error(),
-		}).Write(w)
+		}
+		failure.Write(w)
 	}
 }
 
 // warmInstance passes a warming request to the local standby.
 func (g *Gate) warmInstance(r *http.Request) error {
-	// The whole body is read first: net/http notices a canceled request only after that.
+	// Read the whole body first: net/http notices a canceled request only after that.
 	kept := &buffer.Body{
 		Source:   r.Body,
 		Length:   r.ContentLength,
@@ -124,85 +151,115 @@ func (g *Gate) warmInstance(r *http.Request) error {
 		return errors.New("the request body is truncated or too large for the standby's gate: " +
 			"see kept_body and kept_bytes in gate.limits")
 	}
+
+	// Refuse it if the server is not available, or has a primary's work to do.
 	group := r.Header.Get(protocol.HeaderGroup)
 	epoch, _ := strconv.ParseUint(r.Header.Get(protocol.HeaderWarming), 10, 64) // 0 is older than any epoch
-	b := g.servers[group]
 	balanced := r.Header.Get(protocol.HeaderBalance) != ""
-	if !b.AcceptsFallback() || g.granted(b, epoch, balanced) || b.Count().Leased > 0 {
+	server := g.servers[group]
+	if !server.AcceptsFallback() || server.granted(epoch, balanced) || server.Count().Leased > 0 {
 		return warm.ErrRefused
 	}
-	out := warm.Request{URL: r.URL, Host: r.Host, Header: r.Header.Clone(), Body: body}
+
+	// Build the request for the server.
+	prompt := warm.Request{URL: r.URL, Host: r.Host, Header: r.Header.Clone(), Body: body}
 	if r.Header.Get(protocol.HeaderRewriteHost) != "" {
-		out.Host = ""
+		prompt.Host = ""
 	}
-	protocol.DropGateHeaders(out.Header)
-	out.Header.Set(protocol.HeaderGroup, group)
+	protocol.DropGateHeaders(prompt.Header)
+	prompt.Header.Set(protocol.HeaderGroup, group)
 	if r.Header.Get(protocol.HeaderClient) != "" {
-		b.authorize(out.Header)
+		server.authorize(prompt.Header)
 	}
 
+	// Send it, and cancel it if a lease is granted meanwhile.
 	var watcher sync.WaitGroup
 	defer watcher.Wait()
 	ctx, cancel := context.WithCancelCause(r.Context())
 	defer cancel(nil)
 	watcher.Go(func() {
-		g.awaitGrant(ctx, b, epoch, balanced)
+		server.awaitGrant(ctx, epoch, balanced)
 		cancel(warm.ErrRefused)
 	})
-	return b.warming.Do(ctx, func(ctx context.Context) error {
-		res, err := postWarming(ctx, g.Transports.HTTP1, b.Address, out)
-		if err == nil {
-			err = warmingStatus(res)
-		}
-		if err == nil {
-			b.parts.Add(1) // canaries that waited behind it must not add up to a failure
-			if b.Warmed != nil {
-				b.Warmed()
-			}
-		}
-		return err
-	})
+	return server.warming.Do(ctx, func(ctx context.Context) error { return server.runPrompt(ctx, prompt) })
 }
 
-// granted reports whether the local instance has a lease, or any node was granted one after epoch.
-// A grant precedes the promotion, whose canary must not wait behind a warming request.
-// On a balanced route the primary is warmed like any server.
-func (g *Gate) granted(b *Server, epoch uint64, balanced bool) bool {
-	_, primary := b.Lease()
-	return primary && !balanced || g.cfg.Cluster.Primary(b.Group).Epoch > epoch
+// runPrompt has the server process a warming request.
+func (s *Server) runPrompt(ctx context.Context, prompt warm.Request) error {
+	res, err := postWarming(ctx, s.gate.Transports.HTTP1, s.Address, prompt)
+	if err != nil {
+		return err
+	}
+	if err := warmingStatus(res); err != nil {
+		return err
+	}
+
+	// Count it as progress, or the canaries that waited behind it could add up to a failure.
+	s.parts.Add(1)
+	if s.Warmed != nil {
+		s.Warmed()
+	}
+	return nil
+}
+
+// granted reports whether the server has a lease, or any node was granted one after epoch. A grant
+// precedes the promotion, whose canary must not wait behind a warming request. On a balanced route
+// the server's own lease does not count, because the primary is warmed like any server.
+func (s *Server) granted(epoch uint64, balanced bool) bool {
+	_, isPrimary := s.Lease()
+	if isPrimary && !balanced {
+		return true
+	}
+	return s.gate.cfg.Cluster.Primary(s.Group).Epoch > epoch
 }
 
 // awaitGrant returns when granted is true or ctx ends.
-func (g *Gate) awaitGrant(ctx context.Context, b *Server, epoch uint64, balanced bool) {
+func (s *Server) awaitGrant(ctx context.Context, epoch uint64, balanced bool) {
+	cluster := s.gate.cfg.Cluster
 	for ctx.Err() == nil {
-		cluster := g.cfg.Cluster.Changed()
-		roles := g.cfg.Cluster.RolesChanged()
-		if g.granted(b, epoch, balanced) {
+		// Get the channels before the check, so that no change is missed.
+		clusterChanged := cluster.Changed()
+		rolesChanged := cluster.RolesChanged()
+		if s.granted(epoch, balanced) {
 			return
 		}
 		select {
-		case <-cluster:
-		case <-roles:
+		case <-clusterChanged:
+		case <-rolesChanged:
 		case <-ctx.Done():
 		}
 	}
 }
 
 // postWarming sends a warming request to host and discards the response body.
-func postWarming(ctx context.Context, through http.RoundTripper, host string, r warm.Request) (*http.Response, error) {
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "", bytes.NewReader(r.Body))
+func postWarming(
+	ctx context.Context,
+	transport http.RoundTripper,
+	host string,
+	prompt warm.Request,
+) (*http.Response, error) {
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "", bytes.NewReader(prompt.Body))
 	if err != nil {
 		return nil, fmt.Errorf("create the warming request: %w", err)
 	}
-	req.URL = &url.URL{Scheme: "http", Host: host, Path: r.URL.Path, RawPath: r.URL.RawPath, RawQuery: r.URL.RawQuery}
-	req.Host = cmp.Or(r.Host, host)
-	req.Header = r.Header
-	res, err := through.RoundTrip(req)
+	req.URL = &url.URL{
+		Scheme:   "http",
+		Host:     host,
+		Path:     prompt.URL.Path,
+		RawPath:  prompt.URL.RawPath,
+		RawQuery: prompt.URL.RawQuery,
+	}
+	req.Host = cmp.Or(prompt.Host, host)
+	req.Header = prompt.Header
+
+	res, err := transport.RoundTrip(req)
 	if err != nil {
 		return nil, fmt.Errorf("send the warming request: %w", err)
 	}
-	_, err = io.Copy(io.Discard, io.LimitReader(res.Body, maxWarmingResponse))
-	if err = errors.Join(err, res.Body.Close()); err != nil {
+
+	_, readErr := io.Copy(io.Discard, io.LimitReader(res.Body, maxWarmingResponse))
+	closeErr := res.Body.Close()
+	if err := errors.Join(readErr, closeErr); err != nil {
 		return nil, fmt.Errorf("read the warming response: %w", err)
 	}
 	return res, nil

@@ -1,0 +1,87 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package serverside
+
+import (
+	"bytes"
+	"io"
+	"net/http"
+	"time"
+
+	"github.com/hastate/hastate/gate/internal/exchange"
+)
+
+// measure records the server's pace from a response, so that gates can tell if it is much slower
+// than its peers or keeps failing.
+func (v *Visit) measure(res *http.Response) {
+	slots := &v.server.slots
+	info := &v.request.Info
+	now := time.Now()
+	slots.mu.Lock()
+	defer slots.mu.Unlock()
+
+	// Count the failures since the last success.
+	if res.StatusCode == http.StatusInternalServerError && !v.badInput {
+		slots.meter.Failures.Add(now, 0)
+	}
+	if res.StatusCode != http.StatusOK {
+		return
+	}
+	slots.meter.Failures = nil
+
+	// Time a stream by its events, and any other response as a whole.
+	if info.Generates && info.Dialect.Frames(res) {
+		exchange.SetReader(res, &pacedStream{Reader: res.Body, slots: slots})
+	} else if !v.began.IsZero() {
+		slots.meter.Responses.Add(now, now.Sub(v.began))
+	}
+	if !info.Generates {
+		slots.oneStep = slots.oneStep.Add(now)
+	}
+}
+
+// pacedStream measures the wait for a stream's events. The time of a slow client does not count.
+type pacedStream struct {
+	io.Reader
+	slots *slots
+	// waited is the time that the reads of the current sample have taken.
+	waited time.Duration
+	// longest is the longest of those reads.
+	longest time.Duration
+	// events counts the events in the current sample.
+	events int
+}
+
+// Read implements io.Reader.
+func (p *pacedStream) Read(buffer []byte) (int, error) {
+	const (
+		fullSample = 64 // events
+		minSample  = 8  // events, at the end of the stream
+	)
+	began := time.Now()
+	n, err := p.Reader.Read(buffer)
+	wait := time.Since(began)
+
+	p.waited += wait
+	p.longest = max(p.longest, wait)
+	p.events += bytes.Count(buffer[:n], []byte("}\n"))
+
+	ended := err != nil
+	if p.events >= fullSample || (ended && p.events >= minSample) {
+		p.recordSample()
+	}
+	return n, err
+}
+
+// recordSample records the mean time between events, and starts the next sample. It leaves out the
+// longest wait, which is for the queue and the prompt.
+func (p *pacedStream) recordSample() {
+	p.slots.mu.Lock()
+	defer p.slots.mu.Unlock()
+	perEvent := (p.waited - p.longest) / time.Duration(p.events-1)
+	p.slots.meter.Events.Add(time.Now(), perEvent)
+
+	p.waited = 0
+	p.longest = 0
+	p.events = 0
+}

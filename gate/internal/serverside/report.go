@@ -1,0 +1,118 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package serverside
+
+import (
+	"cmp"
+	"time"
+
+	"github.com/hastate/hastate/gate/internal/balance"
+	"github.com/hastate/hastate/gate/internal/exchange"
+	"github.com/hastate/hastate/internal/servers"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+const (
+	// stepTime is how early a request must reach vLLM or SGLang so that it does not miss their next
+	// batch.
+	stepTime = 400 * time.Millisecond
+	// revertingPenalty divides the weight of a server whose version is being rolled back.
+	revertingPenalty = 8
+)
+
+// Report describes the local server to the gates that balance over it. s may be nil.
+func (s *Server) Report() balance.Report {
+	if s == nil {
+		return balance.Report{}
+	}
+	now := time.Now()
+	status := s.status()
+
+	report := balance.Report{
+		Running:       s.Count().Load(),
+		Capacity:      s.capacity(),
+		Weight:        cmp.Or(s.Weight, 1),
+		StoresNothing: s.storesNothing.Load(),
+	}
+	report.Draining = s.demoting() || status.Isolated || s.slots.withdrawn.Load() > 0
+	report.Accepting = s.Ready() && !report.Draining && s.slots.cordoned.Load() == 0
+	s.addModels(&report)
+
+	// Add the measurements.
+	s.slots.mu.Lock()
+	defer s.slots.mu.Unlock()
+	report.Pace = s.slots.meter.Pace(now)
+	report.Window = s.declaredCapacity()
+	report.Stalled = s.observeStall(now, status, 0)
+	report.Shared = s.slots.senders.Besides(exchange.LocalGate, now)
+	s.adjustWindow(&report, now)
+	return report
+}
+
+// addModels adds to a report what the server can serve, and its part in a rollout.
+func (s *Server) addModels(report *balance.Report) {
+	if offer := s.offer.Load(); offer != nil {
+		report.Offer = *offer
+	}
+	status := s.status()
+	report.Incoming = status.Incoming
+	if status.Reverting {
+		report.Weight /= revertingPenalty
+	}
+}
+
+// adjustWindow corrects a report's window, which is the declared capacity, by what the gate has
+// observed. The caller holds slots.mu.
+func (s *Server) adjustWindow(report *balance.Report, now time.Time) {
+	kind := servers.Of(s.Kind).Capacity
+	reportsLoad := kind.LoadPath != ""
+	fixed := s.Capacity > 0 || (report.Window > 0 && kind.Fixed)
+	learned := s.slots.window.Size
+	learnedIsTighter := learned > 0 && (report.Window == 0 || learned < report.Window)
+
+	switch {
+	case !s.slots.queueShowsLimit(now) && (!fixed || reportsLoad):
+		// Requests may be waiting for an adapter, so the server's limit is unknown.
+		report.Capacity = 0
+		report.Window = 0
+		report.Mixed = true
+	case !fixed && learnedIsTighter:
+		report.Window = learned
+		report.Learned = true
+	case report.Window > 0 && reportsLoad:
+		// Requests that take a single batch must be at the server before that batch starts. Allow
+		// for them, up to twice the window.
+		nextBatch := int(s.slots.oneStep.PerSecond(now) * stepTime.Seconds())
+		report.Window += min(report.Window, nextBatch)
+	}
+}
+
+// ReportTo is Report with the part of the load that a gate has sent. s may be nil.
+func (s *Server) ReportTo(gate string) balance.Report {
+	report := s.Report()
+	if s != nil {
+		report.Running, report.Own, report.Others = s.loadFrom(gate)
+		report.Shared = s.sharedWith(gate)
+	}
+	return report
+}
+
+// Load describes the server for status. member says whether its group is balanced over it.
+func (s *Server) Load(member bool) *pb.ServerLoad {
+	sent := s.Count().Load()
+	report := s.Report()
+	waiting := waitingOf(sent, s.status())
+	return &pb.ServerLoad{
+		Running:  uint32(sent - waiting),
+		Waiting:  uint32(waiting),
+		Requests: s.recent.Sum(),
+		InPool:   member && report.Accepting && !report.Stalled,
+	}
+}
+
+// waitingOf estimates how many of the requests at a server wait there. The server's own figures are
+// as old as its last health check, and requests that have ended since then have made room.
+func waitingOf(sent int, last InstanceStatus) int {
+	notRunning := sent - max(1, last.Running)
+	return max(0, min(last.Queued, notRunning))
+}
