@@ -14,12 +14,44 @@ import (
 	"github.com/hastate/hastate/gate/internal/protocol"
 )
 
-func (l *ClientLimits) newTable(s *Settings) (*clientlimit.Table, error) {
+// admission has the path rules and the client limits of all routes. Its maps do not change.
+type admission struct {
+	// clients has the counts for each set of limits. Routes that point to the same one share them.
+	clients map[*ClientLimits]*clientlimit.Table
+	// support has separate counts for the support requests of application gates.
+	support map[*ClientLimits]*clientlimit.Table
+	// allowed is Settings.AllowPaths.
+	allowed inference.Rules
+	// denied is Settings.DenyPaths.
+	denied inference.Rules
+}
+
+// newAdmission ignores errors, because Validate has accepted the settings.
+func newAdmission(settings *Settings) admission {
+	a := admission{
+		clients: map[*ClientLimits]*clientlimit.Table{},
+		support: map[*ClientLimits]*clientlimit.Table{},
+	}
+	a.allowed, _ = inference.Parse(settings.AllowPaths...)
+	a.denied, _ = inference.Parse(settings.DenyPaths...)
+	for _, route := range settings.allRoutes() {
+		if limits := route.Clients; limits != nil {
+			a.clients[limits], _ = limits.newTable(settings)
+			a.support[limits], _ = supportLimits(limits).newTable(settings)
+		}
+	}
+	return a
+}
+
+// newTable returns the table that enforces the limits, or why they are invalid.
+func (l *ClientLimits) newTable(settings *Settings) (*clientlimit.Table, error) {
 	if l.BodyBytes < 0 {
 		return nil, errors.New("the body size must not be negative: omit it for no limit")
 	}
+
+	// With API keys, authenticate has replaced a client's key with its name in this header.
 	key := l.Key
-	if s.APIKeys != nil && (key == "" || clientlimit.IsAPIKey(key)) {
+	if settings.APIKeys != nil && (key == "" || clientlimit.IsAPIKey(key)) {
 		key = "header:" + protocol.HeaderClient
 	}
 	return clientlimit.New(clientlimit.Config{
@@ -27,106 +59,130 @@ func (l *ClientLimits) newTable(s *Settings) (*clientlimit.Table, error) {
 		Rate:       l.Rate,
 		Burst:      l.Burst,
 		Concurrent: l.Concurrent,
-		Trusted:    s.TrustedProxies,
+		Trusted:    settings.TrustedProxies,
 	})
 }
 
-// admission is the state of the checks that a client's request passes before it is forwarded.
-type admission struct {
-	clients map[*ClientLimits]*clientlimit.Table
-	// support has the tables for the support requests of application gates.
-	support map[*ClientLimits]*clientlimit.Table
-	allowed inference.Rules
-	denied  inference.Rules
-}
-
-// newAdmission expects settings that are valid.
-func newAdmission(s *Settings) admission {
-	a := admission{clients: map[*ClientLimits]*clientlimit.Table{}, support: map[*ClientLimits]*clientlimit.Table{}}
-	a.allowed, _ = inference.Parse(s.AllowPaths...)
-	a.denied, _ = inference.Parse(s.DenyPaths...)
-	for _, r := range s.allRoutes() {
-		if r.Clients != nil {
-			a.clients[r.Clients], _ = r.Clients.newTable(s)
-			a.support[r.Clients], _ = supportLimits(r.Clients).newTable(s)
-		}
-	}
-	return a
-}
-
-func (a admission) countClients() (n int64) {
+// countClients returns how many clients the limits of all routes track.
+func (a admission) countClients() int64 {
+	var total int64
 	for _, table := range a.clients {
-		n += int64(table.Len())
+		total += int64(table.Len())
 	}
-	return n
+	return total
 }
 
-// admit applies the route's path rule and client limits.
-func (s *checker) admit() *protocol.Failure {
-	g := s.Gate
-	x := s.x
-	r := s.r
-	x.stored = s.storedCall()
-	if reason := g.admission.forbids(x, r.Method); reason != "" {
-		return x.Reject("path", &protocol.Failure{Status: http.StatusForbidden, Reason: reason})
+// admit applies the route's path rules and client limits. It also directs a request to the response
+// store, whose paths a protected route allows.
+func (c *checker) admit() *protocol.Failure {
+	call := c.x
+	call.stored = c.storedCall()
+	if reason := c.admission.forbids(call, c.r.Method); reason != "" {
+		return call.Reject("path", &protocol.Failure{Status: http.StatusForbidden, Reason: reason})
 	}
-	if x.stored != nil {
-		x.setServerPath(r.Method, x.Info.CleanPath)
-		x.transport = x.stored
+	if call.stored != nil {
+		call.setServerPath(c.r.Method, call.Info.CleanPath)
+		call.transport = call.stored
 	}
-	if x.route.Clients == nil {
+
+	if call.route.Clients == nil {
 		return nil
 	}
-	clients := g.admission.clients[x.route.Clients]
-	if x.app != nil && x.app.support {
-		clients = g.admission.support[x.route.Clients]
-		x.route.Clients = supportLimits(x.route.Clients)
+	return c.admitClient()
+}
+
+// admitClient applies the client limits of a route that has some.
+func (c *checker) admitClient() *protocol.Failure {
+	call := c.x
+	table := c.admission.clients[call.route.Clients]
+	if call.isSupport() {
+		table = c.admission.support[call.route.Clients]
+		call.route.Clients = supportLimits(call.route.Clients)
 	}
-	x.MaxBody = x.route.Clients.BodyBytes
-	switch limit := x.MaxBody; {
-	case limit > 0 && (x.Length > limit || x.Body != nil && x.Body.BytesRead > limit):
-		return x.TooLarge()
-	case limit > 0 && x.Length < 0 && x.Body != nil:
-		x.Body.Source = http.MaxBytesReader(nil, io.NopCloser(x.Body.Source), limit-x.Body.BytesRead)
-	case limit > 0 && x.Length < 0:
-		r.Body = http.MaxBytesReader(nil, r.Body, limit)
+
+	call.MaxBody = call.route.Clients.BodyBytes
+	if failure := c.limitBody(); failure != nil {
+		return failure
 	}
+
+	// Count the request against the client's rate and concurrency.
 	var refusal *clientlimit.Refusal
-	if isPreflight(r) || x.Info.Unrated {
-		x.Client, refusal = clients.AdmitUnrated(r)
+	if isPreflight(c.r) || call.Info.Unrated {
+		call.Client, refusal = table.AdmitUnrated(c.r)
 	} else {
-		x.Client, refusal = clients.Admit(r, x.Began)
+		call.Client, refusal = table.Admit(c.r, call.Began)
 	}
 	if refusal != nil {
-		return x.Reject(refusal.Limit, &protocol.Failure{
-			Status:     http.StatusTooManyRequests,
-			Reason:     refusal.Reason,
-			RetryAfter: refusal.RetryAfter,
-		})
+		return call.rejectOverLimit(refusal)
 	}
-	if b := x.Body; b != nil { // it was read before its route and its client's share were known
-		b.MaxInUse = x.MaxKept()
-		b.Once = b.BytesRead > buffer.SmallBody &&
-			b.MaxInUse < g.cfg.Limits.KeptBytes &&
-			g.shared.Kept.Load() > b.MaxInUse
+
+	// Routing by model has read the body before the client's share of the buffer was known. If the
+	// buffer is beyond that share, a large body is sent once and not kept for a retry.
+	if body := call.Body; body != nil {
+		share := call.MaxKept()
+		overShare := share < c.cfg.Limits.KeptBytes && c.shared.Kept.Load() > share
+		body.MaxInUse = share
+		body.Once = overShare && body.BytesRead > buffer.SmallBody
 	}
 	return nil
+}
+
+// limitBody refuses a body that is known to exceed the client's limit. A body of unknown length
+// fails when it is read past the limit.
+func (c *checker) limitBody() *protocol.Failure {
+	call := c.x
+	limit := call.MaxBody
+	body := call.Body // nil unless an earlier check has begun to read it
+	if limit <= 0 {
+		return nil
+	}
+	if call.Length > limit || (body != nil && body.BytesRead > limit) {
+		return call.TooLarge()
+	}
+	if call.Length >= 0 {
+		return nil
+	}
+
+	if body != nil {
+		body.Source = http.MaxBytesReader(nil, io.NopCloser(body.Source), limit-body.BytesRead)
+	} else {
+		c.r.Body = http.MaxBytesReader(nil, c.r.Body, limit)
+	}
+	return nil
+}
+
+// rejectOverLimit counts a client limit's refusal, and returns it as a 429.
+func (call *request) rejectOverLimit(refusal *clientlimit.Refusal) *protocol.Failure {
+	return call.Reject(refusal.Limit, &protocol.Failure{
+		Status:     http.StatusTooManyRequests,
+		Reason:     refusal.Reason,
+		RetryAfter: refusal.RetryAfter,
+	})
 }
 
 // storeRequests are what a protected route passes to the gate's response store, besides inference.
 var storeRequests, _ = inference.Parse("DELETE:/v1/responses/*", "DELETE:/responses/*", "GET:/responses/**")
 
 // forbids returns why a protected route refuses a request, or "".
-func (a admission) forbids(x *request, method string) string {
-	path := x.Info.ServerPath
-	stored := x.stored != nil
-	bare := strings.TrimPrefix(path, "/v1") // the store has both spellings, and a rule for one denies the other
+func (a admission) forbids(call *request, method string) string {
+	if !call.Protect {
+		return ""
+	}
+	path := call.Info.ServerPath
+	allowed := inference.Allowed(method, path, a.allowed)
+	denied := a.denied.Denies(method, path)
+
+	// The store has its paths with and without /v1, and a rule that denies one denies both.
+	if call.stored != nil {
+		bare := strings.TrimPrefix(path, "/v1")
+		allowed = allowed || inference.Allowed(method, path, storeRequests)
+		denied = denied || a.denied.Denies(method, bare) || a.denied.Denies(method, "/v1"+bare)
+	}
+
 	switch {
-	case !x.Protect:
-	case !inference.Allowed(method, path, a.allowed) && (!stored || !inference.Allowed(method, path, storeRequests)):
+	case !allowed:
 		return "this gate passes only inference requests (see --gate-protect and --gate-allow-paths)"
-	case a.denied.Denies(method, path),
-		stored && (a.denied.Denies(method, bare) || a.denied.Denies(method, "/v1"+bare)):
+	case denied:
 		return "this gate denies the path (see --gate-deny-paths)"
 	}
 	return ""

@@ -22,6 +22,15 @@ import (
 // keyHeaders are where OpenAI, Anthropic and Azure OpenAI clients send their key.
 var keyHeaders = []string{"Authorization", "X-Api-Key", "Api-Key"}
 
+// keyIn returns the key in the value of one of the keyHeaders, without a scheme such as "Bearer".
+func keyIn(value string) string {
+	words := strings.Fields(value)
+	if len(words) == 0 {
+		return ""
+	}
+	return words[len(words)-1]
+}
+
 // APIKeys are the named keys of one gate's clients. The running gate reloads their file.
 type APIKeys struct{ file *apikeys.File }
 
@@ -43,60 +52,12 @@ func (k *APIKeys) Warnings() []string {
 	return k.file.Warnings()
 }
 
+// problem returns what an operator should fix about the file, or "". k may be nil.
 func (k *APIKeys) problem() string {
 	if k == nil {
 		return ""
 	}
 	return k.file.Problem()
-}
-
-// reload reads the file each second until ctx ends. A change takes two reads. k may be nil.
-func (k *APIKeys) reload(ctx context.Context, log *slog.Logger) {
-	if k != nil {
-		retry.Every(ctx, time.Second, func() {
-			before := k.problem()
-			k.file.Reload()
-			if k.problem() != before && k.problem() != "" {
-				log.Warn("check the API keys file", "problem", k.problem())
-			}
-		})
-	}
-}
-
-// authenticate replaces a client's key with its name. Health checks, CORS preflights and a
-// server's web page need no key, because load balancers and browsers send none.
-func (s *checker) authenticate() *protocol.Failure {
-	g := s.Gate
-	x := s.x
-	r := s.r
-	if g.cfg.APIKeys == nil {
-		return nil
-	}
-	for _, header := range keyHeaders {
-		if words := strings.Fields(r.Header.Get(header)); len(words) > 0 && x.KeyName == "" {
-			x.KeyName = s.keyName(words[len(words)-1])
-		}
-		r.Header.Del(header)
-	}
-	r.Header.Set(protocol.HeaderClient, x.KeyName) // for the client limits
-	empty := r.ContentLength == 0 && r.Method != http.MethodPost && r.Header.Get("Upgrade") == ""
-	if x.KeyName != "" ||
-		empty &&
-			(isPreflight(r) ||
-				x.Info.HealthCheck ||
-				inference.WebPage(r.Method, x.Info.ServerPath) && g.shared.Cluster.Kind(x.Group).WebPage) {
-		return nil
-	}
-	return x.Unauthorized()
-}
-
-// keyName returns "" for a key that is unknown or was removed.
-func (s *checker) keyName(key string) string {
-	name := s.cfg.APIKeys.file.Name(key)
-	if name != "" && s.cfg.KeyRemoved != nil && s.cfg.KeyRemoved(s.r.Context(), key) {
-		return ""
-	}
-	return name
 }
 
 // policy returns nil if the keys of a name have no options. k may be nil.
@@ -107,46 +68,115 @@ func (k *APIKeys) policy(name string) *apikeys.Policy {
 	return k.file.Policy(name)
 }
 
-// checkKeyGroups limits a request, and the list of models, to the groups of its key. A request that
-// names no model goes to the first of them, unless the key may use the default.
-func (s *checker) checkKeyGroups() *protocol.Failure {
-	policy := s.cfg.APIKeys.policy(s.x.KeyName)
-	x := s.x
-	if policy == nil || x.Info.HealthCheck {
+// reload reads the file each second until ctx ends, and logs each new problem. A change takes two
+// reads. k may be nil.
+func (k *APIKeys) reload(ctx context.Context, log *slog.Logger) {
+	if k == nil {
+		return
+	}
+	retry.Every(ctx, time.Second, func() {
+		before := k.problem()
+		k.file.Reload()
+		if problem := k.problem(); problem != "" && problem != before {
+			log.Warn("check the API keys file", "problem", problem)
+		}
+	})
+}
+
+// authenticate replaces a client's key with its name, and refuses a request that lacks a valid one.
+func (c *checker) authenticate() *protocol.Failure {
+	if c.cfg.APIKeys == nil {
 		return nil
 	}
-	x.byModel = slices.DeleteFunc(slices.Clone(x.byModel), func(r Route) bool { return !policy.Allows(r.Group) })
-	switch {
-	case policy.Allows(x.Group):
-	case x.Info.ModelName == "" && (x.app == nil || x.app.alias == "") && len(x.byModel) > 0:
-		x.setRoute(x.byModel[0], s.r)
-	default:
-		return x.Reject("key", &protocol.Failure{
-			Status: http.StatusForbidden,
-			Reason: "this API key may not use that model: see /v1/models",
-		})
+	call := c.x
+	header := c.r.Header
+
+	// Use the first valid key, and remove all of them: the server gets its own.
+	for _, name := range keyHeaders {
+		if key := keyIn(header.Get(name)); key != "" && call.KeyName == "" {
+			call.KeyName = c.keyName(key)
+		}
+		header.Del(name)
+	}
+	header.Set(protocol.HeaderClient, call.KeyName) // for the client limits
+
+	if call.KeyName == "" && c.needsKey() {
+		return call.Unauthorized()
 	}
 	return nil
 }
 
-// admitKey applies the key's own limits, besides those of the route.
-func (s *checker) admitKey() *protocol.Failure {
-	policy := s.cfg.APIKeys.policy(s.x.KeyName)
-	x := s.x
-	if policy == nil || policy.Limits == nil || x.Info.Unrated || x.app != nil && x.app.support {
+// needsKey reports whether the request must have an API key. Health checks, CORS preflights and a
+// server's web page need none, because load balancers and browsers send none.
+func (c *checker) needsKey() bool {
+	call := c.x
+	r := c.r
+	mayCarryInput := r.ContentLength != 0 || r.Method == http.MethodPost || isUpgrade(r)
+	if mayCarryInput {
+		return true
+	}
+	if isPreflight(r) || call.Info.HealthCheck {
+		return false
+	}
+	webPage := inference.WebPage(r.Method, call.Info.ServerPath) && c.shared.Cluster.Kind(call.Group).WebPage
+	return !webPage
+}
+
+// keyName returns the name of a key, or "" if the key is unknown or was removed.
+func (c *checker) keyName(key string) string {
+	name := c.cfg.APIKeys.file.Name(key)
+	if name != "" && c.cfg.KeyRemoved != nil && c.cfg.KeyRemoved(c.r.Context(), key) {
+		return ""
+	}
+	return name
+}
+
+// checkKeyGroups limits a request, and the list of models, to the groups of its key.
+func (c *checker) checkKeyGroups() *protocol.Failure {
+	call := c.x
+	policy := c.cfg.APIKeys.policy(call.KeyName)
+	if policy == nil || call.Info.HealthCheck {
 		return nil
 	}
+
+	forbidden := func(route Route) bool { return !policy.Allows(route.Group) }
+	call.byModel = slices.DeleteFunc(slices.Clone(call.byModel), forbidden)
+	if policy.Allows(call.Group) {
+		return nil
+	}
+
+	// A request that names no model goes to the first group that the key may use.
+	namesModel := call.Info.ModelName != "" || call.hasAppAlias()
+	if !namesModel && len(call.byModel) > 0 {
+		call.setRoute(call.byModel[0], c.r)
+		return nil
+	}
+	return call.Reject("key", &protocol.Failure{
+		Status: http.StatusForbidden,
+		Reason: "this API key may not use that model: see /v1/models",
+	})
+}
+
+// admitKey applies the key's own limits, besides those of the route.
+func (c *checker) admitKey() *protocol.Failure {
+	call := c.x
+	policy := c.cfg.APIKeys.policy(call.KeyName)
+	if policy == nil || policy.Limits == nil {
+		return nil
+	}
+	if call.Info.Unrated || call.isSupport() {
+		return nil
+	}
+
 	var refusal *clientlimit.Refusal
-	x.keyClient, refusal = policy.Limits.Admit(s.r, x.Began)
+	call.keyClient, refusal = policy.Limits.Admit(c.r, call.Began)
 	if refusal == nil {
 		return nil
 	}
-	if x.Client != nil {
-		x.Client.Refund()
+
+	// The route's limits have admitted the request, and a refused one must not use up their rate.
+	if call.Client != nil {
+		call.Client.Refund()
 	}
-	return x.Reject(refusal.Limit, &protocol.Failure{
-		Status:     http.StatusTooManyRequests,
-		Reason:     refusal.Reason,
-		RetryAfter: refusal.RetryAfter,
-	})
+	return call.rejectOverLimit(refusal)
 }

@@ -27,61 +27,87 @@ import (
 // maxAppText bounds the names that an application gate chooses.
 const maxAppText = 64
 
+// shorten cuts a name that is not trusted to maxAppText bytes.
+func shorten(text string) string { return text[:min(len(text), maxAppText)] }
+
 // appRequest is what a request from an application gate says about itself.
 type appRequest struct {
 	// name identifies the process among the gates that share a server. Only the certificate in it
 	// is verified.
 	name string
 	// group is the one that the application gate's routes have selected.
-	group, alias, relay string
+	group string
+	// alias is the model that the client named, if the application gate has renamed it.
+	alias string
+	// relay is protocol.RelayRequest or a step of the response store. It is empty if the
+	// application gate has chosen the local server.
+	relay string
 	// refusal is set if the pass is not accepted.
 	refusal *protocol.Failure
-	// support is set for a request that a gate needs in order to serve another: see isSupport.
+	// support is set for a request that a gate needs in order to serve another: see detectSupport.
 	support bool
 }
 
-// appRequestOf returns nil unless r has an application gate's pass. It restores the path that the
-// client asked for.
-func appRequestOf(c *Config, ownPass string, r *http.Request) *appRequest {
-	pass := r.Header.Get(protocol.HeaderPass)
-	claim, ok := strings.CutPrefix(pass, protocol.AppPrefix)
-	if !ok {
+// isSupport reports whether the request is a support request of an application gate.
+func (call *request) isSupport() bool { return call.app != nil && call.app.support }
+
+// hasAppAlias reports whether an application gate has renamed the request's model.
+func (call *request) hasAppAlias() bool { return call.app != nil && call.app.alias != "" }
+
+// appRequestOf returns nil unless r has an application gate's pass. It verifies the pass, and
+// restores the path that the client asked for.
+func appRequestOf(cfg *Config, ownPass string, r *http.Request) *appRequest {
+	header := r.Header
+	pass := header.Get(protocol.HeaderPass)
+	claim, isAppPass := strings.CutPrefix(pass, protocol.AppPrefix)
+	if !isAppPass {
 		return nil
 	}
+
+	// The claim is CERTIFICATE/EXPIRY/MAC.
 	certificate, rest, _ := strings.Cut(claim, "/")
-	text, _, _ := strings.Cut(rest, "/")
-	expires, _ := strconv.ParseInt(text, 10, 64)
-	h := r.Header
-	v := &appRequest{
-		group: h.Get(protocol.HeaderGroup),
-		alias: h.Get(protocol.HeaderAlias),
-		relay: h.Get(protocol.HeaderRelay),
+	expiryText, _, _ := strings.Cut(rest, "/")
+	expires, _ := strconv.ParseInt(expiryText, 10, 64) // a malformed one fails the comparison below
+	expectedPass := protocol.AppPass(ownPass, certificate, expires)
+
+	app := &appRequest{
+		name:  protocol.AppPrefix + certificate + "/" + shorten(header.Get(protocol.HeaderOrigin)),
+		group: header.Get(protocol.HeaderGroup),
+		alias: header.Get(protocol.HeaderAlias),
+		relay: header.Get(protocol.HeaderRelay),
 	}
-	v.name = protocol.AppPrefix + certificate + "/" + shorten(h.Get(protocol.HeaderOrigin))
 	switch {
-	case !hmac.Equal([]byte(pass), []byte(protocol.AppPass(ownPass, certificate, expires))):
-		v.refusal = protocol.Refuse(protocol.RefusedPass,
-			"node "+c.Node+" has restarted since the application gate got its pass")
+	case !hmac.Equal([]byte(pass), []byte(expectedPass)):
+		app.refusal = protocol.Refuse(protocol.RefusedPass,
+			"node "+cfg.Node+" has restarted since the application gate got its pass")
 	case time.Now().Unix() > expires: // after a long sleep, the next table has a new one
-		v.refusal = protocol.Refuse(protocol.RefusedPass,
+		app.refusal = protocol.Refuse(protocol.RefusedPass,
 			"the application gate's pass has expired: check its certificate and its log")
-	case c.Revoked != nil && c.Revoked(certificate):
-		v.refusal = &protocol.Failure{
+	case cfg.Revoked != nil && cfg.Revoked(certificate):
+		app.refusal = &protocol.Failure{
 			Status: http.StatusForbidden,
 			Final:  true,
 			Reason: "the application gate's certificate " + certificate + " is revoked",
 		}
 	}
-	if prefix := strings.TrimSuffix(h.Get(protocol.HeaderPrefix), "/"); strings.HasPrefix(prefix, "/") {
-		r.URL.Path = prefix + r.URL.Path
-		if r.URL.RawPath != "" {
-			r.URL.RawPath = (&url.URL{Path: prefix}).EscapedPath() + r.URL.RawPath
-		}
-	}
-	return v
+
+	restorePrefix(r)
+	return app
 }
 
-func shorten(text string) string { return text[:min(len(text), maxAppText)] }
+// restorePrefix puts back the path prefix that an application gate has stripped, so that this gate
+// finds the same route.
+func restorePrefix(r *http.Request) {
+	prefix := strings.TrimSuffix(r.Header.Get(protocol.HeaderPrefix), "/")
+	if !strings.HasPrefix(prefix, "/") {
+		return
+	}
+	r.URL.Path = prefix + r.URL.Path
+	if r.URL.RawPath != "" {
+		prefixURL := url.URL{Path: prefix}
+		r.URL.RawPath = prefixURL.EscapedPath() + r.URL.RawPath
+	}
+}
 
 // supportRequests are what a gate asks a server in order to check it, or to continue a response.
 var supportRequests, _ = inference.Parse(
@@ -103,108 +129,157 @@ func supportLimits(route *ClientLimits) *ClientLimits {
 	return &ClientLimits{Key: route.Key, Rate: "100/s", Burst: 1000, Concurrent: 256}
 }
 
-// isSupport reports whether an application gate's request generates no output that a client could
-// use.
-func (s *checker) isSupport() (bool, *protocol.Failure) {
-	x := s.x
-	method := s.r.Method
-	if step := x.app.relay; step == responses.StepBegin || step == responses.StepCommit {
-		if s.responses == nil ||
-			method != http.MethodPost ||
-			x.Info.CleanPath != "/v1/responses" && x.Info.CleanPath != "/responses" {
-			return false, s.routesDiffer("stores no responses at this path")
+// detectSupport reports whether an application gate's request is a support request: one that
+// generates no output that a client could use.
+func (c *checker) detectSupport() (bool, *protocol.Failure) {
+	call := c.x
+	isPost := c.r.Method == http.MethodPost
+
+	// The steps of the response store run no model.
+	if step := call.app.relay; step == responses.StepBegin || step == responses.StepCommit {
+		atStorePath := call.Info.CleanPath == "/v1/responses" || call.Info.CleanPath == "/responses"
+		if c.responses == nil || !isPost || !atStorePath {
+			return false, c.routesDiffer("stores no responses at this path")
 		}
 		return true, nil
 	}
-	if method != http.MethodPost || x.Info.ServerPath != "/api/chat" || x.Length <= 0 || x.Length > buffer.SmallBody {
-		return supportRequests.Denies(method, x.Info.ServerPath), nil
+
+	// Ollama renders a prompt at its chat path, so only the body shows what the request is.
+	smallBody := call.Length > 0 && call.Length <= buffer.SmallBody
+	if isPost && call.Info.ServerPath == "/api/chat" && smallBody {
+		if failure := c.readBody(nil); failure != nil {
+			return false, failure
+		}
+		body, _ := call.Body.Whole(call.Length)
+		return isRenderOnly(body), nil
 	}
-	if f := s.readBody(nil); f != nil {
-		return false, f
-	}
-	var probe struct { // Ollama reads its requests with the same package
+
+	listed := supportRequests.Denies(c.r.Method, call.Info.ServerPath) // it reports whether a rule matches
+	return listed, nil
+}
+
+// isRenderOnly reports whether an Ollama chat request only renders its prompt. It uses
+// encoding/json, as Ollama does, so that both read the body alike.
+func isRenderOnly(body []byte) bool {
+	var chat struct {
 		RenderOnly bool           `json:"_debug_render_only"`
 		Options    map[string]any `json:"options"`
 	}
-	data, _ := x.Body.Whole(x.Length)
-	return json.Unmarshal(data, &probe) == nil && probe.RenderOnly && probe.Options["num_predict"] == 1.0, nil
+	if err := json.Unmarshal(body, &chat); err != nil {
+		return false
+	}
+	return chat.RenderOnly && chat.Options["num_predict"] == 1.0
 }
 
-// routeLikeApp is routeByModel, and also checks that this gate's routes lead to the application
-// gate's group.
-func (s *checker) routeLikeApp() (f *protocol.Failure) {
-	app := s.x.app
-	x := s.x
-	if i := routeFor(x.byModel, app.alias); app.alias != "" && i >= 0 && x.byModel[i].ServedModel != "" {
-		x.setRoute(x.byModel[i], s.r) // renameModel enforces its model
-		x.Alias = app.alias
-	} else if f = s.routeByModel(); f != nil {
-		return f
+// routeLikeApp is routeByModel for an application gate's request. It also checks that this gate's
+// routes lead to the same group as that gate's.
+func (c *checker) routeLikeApp() *protocol.Failure {
+	call := c.x
+	app := call.app
+
+	// If the application gate has renamed the model, the alias selects the route. renameModel then
+	// enforces that route's model.
+	i := routeFor(call.byModel, app.alias)
+	if app.alias != "" && i >= 0 && call.byModel[i].ServedModel != "" {
+		call.setRoute(call.byModel[i], c.r)
+		call.Alias = app.alias
+	} else if failure := c.routeByModel(); failure != nil {
+		return failure
 	}
-	app.support, f = s.isSupport()
-	if f != nil {
-		return f
+
+	support, failure := c.detectSupport()
+	if failure != nil {
+		return failure
 	}
-	if app.group != "" && x.Group != app.group && !s.routeSupport() {
-		return s.routesDiffer(fmt.Sprintf("routes the request to group %q", x.Group))
+	app.support = support
+
+	if app.group != "" && call.Group != app.group {
+		if routed := c.routeFollowUp(); !routed {
+			return c.routesDiffer(fmt.Sprintf("routes the request to group %q", call.Group))
+		}
 	}
-	if x.Role == exchange.App { // that gate merges the lists of models, and restores the alias
-		x.byModel = nil
-		x.Alias = ""
+
+	// An application gate that chooses the server also merges the lists of models, and restores the
+	// alias.
+	if call.Role == exchange.App {
+		call.byModel = nil
+		call.Alias = ""
 	}
 	return nil
 }
 
-// routeSupport finds the route of a request that follows a client's to its group, but has another
-// path.
-func (s *checker) routeSupport() bool {
-	x := s.x
-	continues := x.Info.ServerPath == "/v1/completions" || x.Info.ServerPath == "/v1/chat/completions"
-	for _, r := range s.cfg.allRoutes() {
-		generates := r.Model == "" &&
-			r.Path != "" &&
-			slices.ContainsFunc([]string{"/v1/chat/completions", "/v1/responses", "/v1/messages"},
-				func(path string) bool { return fitsPath(r.Path, path) })
-		if r.Group == x.app.group &&
-			fitsHost(r.Host, routing.HostOf(s.r.Host)) &&
-			!r.StripPath &&
-			(x.app.support || continues && generates) {
-			r.Protect = r.Protect || s.cfg.Protect
-			x.setRoute(r, s.r)
-			return slices.Contains(s.Groups(), r.Group) && (x.app.support || x.Info.Generates)
+// routeFollowUp routes a support request or a continuation. Such a request follows a client's to
+// its group, but has another path, which may match another route. It reports whether the request
+// may go to the application gate's group.
+func (c *checker) routeFollowUp() bool {
+	call := c.x
+	support := call.app.support
+	mayContinue := call.Info.ServerPath == "/v1/completions" || call.Info.ServerPath == "/v1/chat/completions"
+	host := routing.HostOf(c.r.Host)
+
+	for _, route := range c.cfg.allRoutes() {
+		if route.Group != call.app.group || !fitsHost(route.Host, host) || route.StripPath {
+			continue
+		}
+		if support || (mayContinue && route.selectsChatByPath()) {
+			route.Protect = route.Protect || c.cfg.Protect
+			call.setRoute(route, c.r)
+			reachable := slices.Contains(c.Groups(), route.Group)
+			return reachable && (support || call.Info.Generates)
 		}
 	}
 	return false
 }
 
+// selectsChatByPath reports whether a route takes the requests of a chat API by their path,
+// whatever their model.
+func (r Route) selectsChatByPath() bool {
+	if r.Model != "" || r.Path == "" {
+		return false
+	}
+	return fitsPath(r.Path, "/v1/chat/completions") ||
+		fitsPath(r.Path, "/v1/responses") ||
+		fitsPath(r.Path, "/v1/messages")
+}
+
 // routesDiffer returns a failure that the application gate retries: another member may agree with
 // its routes, and this one may in a moment.
-func (s *checker) routesDiffer(what string) *protocol.Failure {
-	return protocol.UnavailableIf(true, "node "+s.cfg.Node+" "+what+
+func (c *checker) routesDiffer(what string) *protocol.Failure {
+	return unavailable("node " + c.cfg.Node + " " + what +
 		", unlike the member whose routes the application gate has: give all nodes the same gate settings")
 }
 
 // checkTarget reads how an application gate wants the local server to be used, and allows only what
 // the route does. Without a lease, that is no more than this gate would do for a client.
-func (s *checker) checkTarget() *protocol.Failure {
-	x := s.x
-	h := s.r.Header
-	mixed := s.client.Mixed(x.Group)
-	stateless := x.Info.Stateless && !x.Info.Pinned
-	fallsBack := stateless && x.Fallback != nil && slices.Contains(x.Fallback.Targets, FallbackStandby)
-	x.From = senderOf(h)
-	x.MayDetach = fallsBack && h.Get(protocol.HeaderDetach) != ""
-	x.From.Origin = x.app.name
-	x.From.Resends = h.Get(protocol.HeaderLastTry) == ""
-	switch p := x.From.Placement; {
-	case p == nil && (x.From.Epoch != 0 || x.Standbys || fallsBack && x.From.AsFallback):
-		return nil
-	case p == nil && x.app.support && (mixed != nil || x.Fallback != nil):
-		return nil
-	case !stateless || x.Balance == "":
-		return s.routesDiffer("allows this request only at the primary")
-	case p != nil:
-		p.Conversation = shorten(p.Conversation)
+func (c *checker) checkTarget() *protocol.Failure {
+	call := c.x
+	header := c.r.Header
+	poolIsMixed := c.client.Mixed(call.Group) // nil if the group has no pool
+	stateless := call.Info.Stateless && !call.Info.Pinned
+	mayFallBack := stateless && call.Fallback != nil && slices.Contains(call.Fallback.Targets, FallbackStandby)
+
+	call.From = senderOf(header)
+	call.From.Origin = call.app.name
+	call.From.Resends = header.Get(protocol.HeaderLastTry) == ""
+	call.MayDetach = mayFallBack && header.Get(protocol.HeaderDetach) != ""
+	placement := call.From.Placement
+
+	// A request that is not balanced needs the lease, or a route that lets it use another server.
+	if placement == nil {
+		leased := call.From.Epoch != 0
+		asFallback := mayFallBack && call.From.AsFallback
+		supportsUnleased := call.app.support && (poolIsMixed != nil || call.Fallback != nil)
+		if leased || call.Standbys || asFallback || supportsUnleased {
+			return nil
+		}
 	}
-	return s.server.Server(x.Group).LimitApp(x.Exchange, mixed)
+
+	// Any other request counts as balanced.
+	if !stateless || call.Balance == "" {
+		return c.routesDiffer("allows this request only at the primary")
+	}
+	if placement != nil {
+		placement.Conversation = shorten(placement.Conversation)
+	}
+	return c.server.Server(call.Group).LimitApp(call.Exchange, poolIsMixed)
 }

@@ -3,7 +3,6 @@
 package gate
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -28,10 +27,13 @@ import (
 // AppConfig is what an AppGate needs besides the members' tables.
 type AppConfig struct {
 	// ID tells this process from other application gates.
-	ID        string
-	Logger    *slog.Logger
+	ID string
+	// Logger may be nil.
+	Logger *slog.Logger
+	// AccessLog writes a line for each request.
 	AccessLog bool
-	Traffic   *traffic.Meter
+	// Traffic receives the outcomes of requests. It may be nil.
+	Traffic *traffic.Meter
 }
 
 // AppGate is a gate beside an application. It is no member, and routes by the tables that Follow
@@ -44,31 +46,32 @@ type AppGate struct {
 	cfg   AppConfig
 	front *downstream.Server
 	view  routing.View
+	// table is the latest one that Follow got.
 	table atomic.Pointer[AppTable]
-	// current is set before ready is closed.
-	current  atomic.Pointer[Gate]
-	ready    chan struct{}
+	// current is the Gate for the latest valid settings. It is set before ready is closed.
+	current atomic.Pointer[Gate]
+	// ready is closed once the first Gate can serve.
+	ready chan struct{}
+	// requests counts those in progress at all Gates, and those that wait for ready.
 	requests atomic.Int64
 
-	// ctx ends with Run, and running has the goroutines of the gates.
-	ctx     context.Context
-	cancel  context.CancelFunc
+	// ctx ends with Run.
+	ctx    context.Context
+	cancel context.CancelFunc
+	// running has the goroutines of the Gates.
 	running sync.WaitGroup
-	// mu serializes Follow and the end of Run.
+	// mu serializes Follow and the end of Run, so that no goroutine starts while Run waits.
 	mu sync.Mutex
 }
 
-// NewAppGate does no I/O. The caller must call Run.
+// NewAppGate returns an application gate without routes. It does no I/O. The caller must call Run.
 func NewAppGate(cfg AppConfig) (*AppGate, error) {
 	if cfg.ID == "" {
 		return nil, fmt.Errorf("%w: an application gate needs an ID", hastate.ErrInvalid)
 	}
 	a := &AppGate{cfg: cfg, ready: make(chan struct{})}
-	a.front = newFront(
-		a,
-		&Config{Settings: Settings{Limits: DefaultLimits}, Logger: cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))},
-		a.requests.Load,
-	)
+	portConfig := &Config{Settings: Settings{Limits: DefaultLimits}, Logger: loggerOrDiscard(cfg.Logger)}
+	a.front = newFront(a, portConfig, a.requests.Load)
 	a.ctx, a.cancel = context.WithCancel(context.Background())
 	return a, nil
 }
@@ -77,76 +80,119 @@ func NewAppGate(cfg AppConfig) (*AppGate, error) {
 func (a *AppGate) Follow(t *AppTable) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	old := a.table.Swap(t)
+
+	// The view of the cluster changes in place. Only new settings need a new Gate.
+	previous := a.table.Swap(t)
 	a.view.Follow(t.internal(), t.Quorum)
-	if a.ctx.Err() != nil || old != nil && reflect.DeepEqual(old.Settings, t.Settings) {
+	stopped := a.ctx.Err() != nil
+	if stopped || (previous != nil && reflect.DeepEqual(previous.Settings, t.Settings)) {
 		return nil
 	}
+
 	cfg := Config{Settings: t.Settings, Node: a.cfg.ID, Logger: a.cfg.Logger, Traffic: a.cfg.Traffic, app: a}
 	cfg.AccessLog = a.cfg.AccessLog
-	g, err := assemble(cfg, &a.view)
+	gate, err := assemble(cfg, &a.view)
 	if err != nil {
 		return err
 	}
-	g.front = a.front
-	g.client.PollAll()
-	if previous := a.current.Swap(g); previous != nil {
-		previous.shared.Replaced.Store(true)
+	a.start(gate)
+	return nil
+}
+
+// start makes a Gate the current one, and runs it until it is replaced and idle. The caller holds
+// mu.
+func (a *AppGate) start(gate *Gate) {
+	gate.front = a.front
+	gate.client.PollAll()
+
+	if previous := a.current.Swap(gate); previous != nil {
+		previous.shared.Replaced.Store(true) // its waiting requests start over here
 	} else {
+		// The first Gate takes requests once it knows its servers.
 		a.running.Go(func() {
-			g.client.AwaitReports(a.ctx)
+			gate.client.AwaitReports(a.ctx)
 			close(a.ready)
 		})
 	}
+
 	ctx, cancel := context.WithCancel(a.ctx)
-	a.running.Go(func() { g.work(ctx) })
-	a.running.Go(func() { g.client.FollowDrains(ctx) })
+	a.running.Go(func() { gate.runBackground(ctx) })
+	a.running.Go(func() { gate.client.FollowDrains(ctx) })
 	a.running.Go(func() {
 		defer cancel()
-		// The second round is for a request that had chosen this gate, and not yet entered it.
-		for unused := 0; unused < 2 && retry.Sleep(ctx, time.Second) == nil; unused++ {
-			if a.current.Load() == g || g.requests.Load() > 0 {
-				unused = -1
-			}
-		}
+		a.awaitUnused(ctx, gate)
 	})
-	return nil
+}
+
+// awaitUnused returns when a Gate has been replaced and has no requests, or ctx ends. It needs two
+// such checks in a row, because a request may have chosen the Gate and not yet entered it.
+func (a *AppGate) awaitUnused(ctx context.Context, gate *Gate) {
+	unusedChecks := 0
+	for unusedChecks < 2 {
+		if retry.Sleep(ctx, time.Second) != nil {
+			return
+		}
+		if a.current.Load() == gate || gate.requests.Load() > 0 {
+			unusedChecks = 0
+		} else {
+			unusedChecks++
+		}
+	}
 }
 
 // members returns the nodes that have a gate, first the one whose table is in use.
 func (a *AppGate) members() []string {
-	t := a.table.Load()
-	others := slices.DeleteFunc(slices.Sorted(maps.Keys(t.Peers)), func(node string) bool { return node == t.Node })
-	return append([]string{t.Node}, others...)
+	table := a.table.Load()
+	nodes := []string{table.Node}
+	for _, node := range slices.Sorted(maps.Keys(table.Peers)) {
+		if node != table.Node {
+			nodes = append(nodes, node)
+		}
+	}
+	return nodes
 }
 
 // ServeHTTP implements http.Handler. It holds requests until a member has responded.
 func (a *AppGate) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	a.requests.Add(1)
 	defer a.requests.Add(-1)
-	select {
-	case <-a.ready:
-	default:
-		ctx, cancel := context.WithTimeout(r.Context(), DefaultLimits.HoldTime)
-		defer cancel()
-		select {
-		case <-a.ready:
-		case <-ctx.Done():
-			writeFailure(w, r, new(exchange.Exchange), &protocol.Failure{
-				Status: http.StatusServiceUnavailable,
-				Code:   "no_routes",
-				Reason: "the application gate has not reached any member of its cluster yet: see its log",
-			})
-			return
-		}
+
+	if !a.awaitReady(r.Context()) {
+		writeFailure(w, r, new(exchange.Exchange), &protocol.Failure{
+			Status: http.StatusServiceUnavailable,
+			Code:   "no_routes",
+			Reason: "the application gate has not reached any member of its cluster yet: see its log",
+		})
+		return
 	}
-	h := a.current.Load().serve(w, r, handover{})
-	for h != nil {
-		h = a.current.Load().serve(w, h.request, *h)
+
+	// A request that is still waiting when the settings change starts over at the new Gate.
+	next := a.current.Load().serve(w, r, handover{})
+	for next != nil {
+		next = a.current.Load().serve(w, next.request, *next)
 	}
 }
 
-// Run serves until ctx ends; then it cuts what still runs and waits for it.
+// awaitReady reports whether the first Gate can serve. It waits for that up to the default hold
+// time.
+func (a *AppGate) awaitReady(ctx context.Context) bool {
+	select {
+	case <-a.ready: // the usual case needs no timer
+		return true
+	default:
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, DefaultLimits.HoldTime)
+	defer cancel()
+	select {
+	case <-a.ready:
+		return true
+	case <-ctx.Done():
+		return false
+	}
+}
+
+// Run serves until ctx ends. It then cuts the requests that still run, and waits for them.
 func (a *AppGate) Run(ctx context.Context, l net.Listener) error {
 	defer a.running.Wait()
 	defer func() {
@@ -157,7 +203,8 @@ func (a *AppGate) Run(ctx context.Context, l net.Listener) error {
 	return a.front.Run(ctx, l)
 }
 
-// Shutdown is Gate.Shutdown.
+// Shutdown takes no more connections and waits until all requests have ended, or ctx has.
 func (a *AppGate) Shutdown(ctx context.Context) error {
-	return a.front.Shutdown(ctx, downstream.LastCall, false)
+	const reloading = false
+	return a.front.Shutdown(ctx, downstream.LastCall, reloading)
 }

@@ -16,32 +16,36 @@ const maxHandovers = 3
 type handover struct {
 	// request is as the client sent it, with the body in memory.
 	request *http.Request
-	id      string
+	// id is the request's ID, which stays the same.
+	id string
 	// early is nil unless the client has the response's headers already.
 	early *earlyStream
+	// count is how often the request has been handed over.
 	count int
 }
 
 // takeOver continues what earlier gates have begun. from is zero at the first one.
-func (x *request) takeOver(from handover) {
-	x.MayReroute = x.Config.IsApp && from.count < maxHandovers
+func (call *request) takeOver(from handover) {
+	call.MayReroute = call.Config.IsApp && from.count < maxHandovers
 	if from.count > 0 {
-		x.ID = from.id
-		x.reply.early = from.early
-		x.Upload.HasBody = false
+		call.ID = from.id
+		call.reply.early = from.early
+		call.Upload.HasBody = false // nothing of it is left on the connection
 	}
 }
 
-// handOver undoes the checks' changes to the query and the body.
-func (x *request) handOver(original *http.Request, query string, from handover) *handover {
-	body := x.sentBody
-	if !x.replaced {
-		body, _ = x.Body.Whole(x.Length) // see Rerouted
+// handOver returns the request for the next gate. It undoes the checks' changes to the query and
+// the body.
+func (call *request) handOver(original *http.Request, originalQuery string, from handover) *handover {
+	body := call.originalBody
+	if !call.bodyReplaced {
+		body, _ = call.Body.Whole(call.Length) // Exchange.Rerouted requires a whole body
 	}
-	r := original.Clone(original.Context())
-	r.URL.RawQuery = query
-	r.Body = io.NopCloser(bytes.NewReader(body))
-	r.ContentLength = int64(len(body))
-	r.Header.Del("Expect")
-	return &handover{request: r, id: x.ID, early: x.reply.early, count: from.count + 1}
+
+	next := original.Clone(original.Context())
+	next.URL.RawQuery = originalQuery
+	next.Body = io.NopCloser(bytes.NewReader(body))
+	next.ContentLength = int64(len(body))
+	next.Header.Del("Expect")
+	return &handover{request: next, id: call.ID, early: call.reply.early, count: from.count + 1}
 }

@@ -21,49 +21,25 @@ type AppTable struct {
 	RoutingTable
 	// Settings have no keys, key hashes or fallback URLs.
 	Settings Settings
-	// Node is the member. HasServer is set if it has a model server, whose requests its Settings
-	// govern.
-	Node      string
+	// Node is the member.
+	Node string
+	// HasServer is set if the member has a model server, whose requests its Settings govern.
 	HasServer bool
-	Quorum    bool
+	// Quorum is set if the member is in contact with a quorum.
+	Quorum bool
 }
 
 // AppTable returns this gate's routes. peers must include this gate. The result has their secrets:
 // see WithPasses.
 func (r *Reloader) AppTable(groups []string, peers map[string]Peer) *AppTable {
-	c := &r.g.cfg
-	view := r.g.shared.Cluster
-	t := &AppTable{
-		RoutingTable: *r.g.table(groups, peers, c.Node),
-		Node:         c.Node,
-		HasServer:    len(c.Instances) > 0,
-		Quorum:       view.Quorum(),
+	cfg := &r.gate.cfg
+	return &AppTable{
+		RoutingTable: *r.gate.table(groups, peers, cfg.Node),
+		Settings:     cfg.forApp(),
+		Node:         cfg.Node,
+		HasServer:    len(cfg.Instances) > 0,
+		Quorum:       r.gate.shared.Cluster.Quorum(),
 	}
-	t.Settings = Settings{
-		Group:             c.Group,
-		Routes:            slices.Clone(c.Routes),
-		Resume:            c.Resume,
-		Warm:              c.Warm,
-		Balance:           c.Balance,
-		StoreResponses:    c.StoreResponses,
-		Fallback:          c.Fallback.forApp(),
-		Protect:           c.Protect,
-		AllowPaths:        c.AllowPaths,
-		DenyPaths:         c.DenyPaths,
-		IgnoreGroupHeader: c.IgnoreGroupHeader,
-		Limits:            c.Limits,
-	}
-	// They follow each process's memory.
-	t.Settings.Limits.Requests = 0
-	t.Settings.Limits.KeptBytes = 0
-	if c.Clients != nil || len(c.Routes) == 0 {
-		t.Settings.Clients = c.Clients.forApp(c.APIKeys != nil)
-	}
-	for i, route := range c.Routes {
-		t.Settings.Routes[i].Fallback = route.Fallback.forApp()
-		t.Settings.Routes[i].Clients = route.Clients.forApp(c.APIKeys != nil)
-	}
-	return t
 }
 
 // WithPasses returns a copy in which the gates' secrets are replaced by passes for one certificate.
@@ -77,10 +53,48 @@ func (t *AppTable) WithPasses(certificate string, expires time.Time) *AppTable {
 	return &out
 }
 
-// forApp returns the fallback of a gate that has no server and no secrets. f may be nil.
+// forApp returns the settings that an application gate needs in order to route like this gate.
+func (s *Settings) forApp() Settings {
+	out := Settings{
+		Group:             s.Group,
+		Routes:            slices.Clone(s.Routes),
+		Resume:            s.Resume,
+		Warm:              s.Warm,
+		Balance:           s.Balance,
+		StoreResponses:    s.StoreResponses,
+		Fallback:          s.Fallback.forApp(),
+		Protect:           s.Protect,
+		AllowPaths:        s.AllowPaths,
+		DenyPaths:         s.DenyPaths,
+		IgnoreGroupHeader: s.IgnoreGroupHeader,
+		Limits:            s.Limits,
+	}
+
+	// These two limits follow each process's own memory.
+	out.Limits.Requests = 0
+	out.Limits.KeptBytes = 0
+
+	// With routes, the default route gets no limits that it did not have. Validate refuses them if
+	// a route matches every request.
+	hasKeys := s.APIKeys != nil
+	if s.Clients != nil || len(s.Routes) == 0 {
+		out.Clients = s.Clients.forApp(hasKeys)
+	}
+	for i, route := range s.Routes {
+		out.Routes[i].Fallback = route.Fallback.forApp()
+		out.Routes[i].Clients = route.Clients.forApp(hasKeys)
+	}
+	return out
+}
+
+// forApp returns the fallback of a gate that has no server and no secrets, or nil if no target is
+// left. f may be nil.
 func (f *Fallback) forApp() *Fallback {
+	if f == nil {
+		return nil
+	}
 	var out Fallback
-	if f != nil && slices.Contains(f.Targets, FallbackStandby) {
+	if slices.Contains(f.Targets, FallbackStandby) {
 		out.Targets = append(out.Targets, FallbackStandby)
 	}
 	if f.URL() != "" {
@@ -93,10 +107,11 @@ func (f *Fallback) forApp() *Fallback {
 	return &out
 }
 
-// forApp returns the limits of a gate that cannot look up the names of keys, and so tells clients
-// apart by the keys themselves. They then also take turns in its queue. l may be nil.
-func (l *ClientLimits) forApp(keys bool) *ClientLimits {
-	if !keys {
+// forApp returns the limits for an application gate. That cannot look up the names of API keys, so
+// it tells clients apart by the keys themselves. They then also take turns in its queue. l may be
+// nil.
+func (l *ClientLimits) forApp(hasKeys bool) *ClientLimits {
+	if !hasKeys {
 		return l
 	}
 	var out ClientLimits

@@ -17,19 +17,7 @@ import (
 	"github.com/hastate/hastate/gate/internal/reqinfo"
 )
 
-// roleOf trusts a member's pass provisionally: checkPass refuses a wrong one.
-func roleOf(r *http.Request, app *appRequest) exchange.Role {
-	switch {
-	case app != nil && app.relay != "" && app.refusal == nil:
-		return exchange.Relay
-	case app != nil:
-		return exchange.App
-	case r.Header.Get(protocol.HeaderPass) != "":
-		return exchange.Member
-	}
-	return exchange.Client
-}
-
+// Sets of roles, for the table of checks.
 const (
 	apps      = exchange.App | exchange.Relay
 	untrusted = exchange.Client | apps
@@ -63,7 +51,9 @@ var checks = []struct {
 // checker is the state of one request's checks.
 type checker struct {
 	*Gate
+	// x is the gate's state for the request.
 	x *request
+	// r is the request as it arrived. Checks may change its headers, query and body.
 	r *http.Request
 	// fields has what was read of the body so far. It is nil until readBody.
 	fields *reqinfo.Fields
@@ -75,40 +65,50 @@ type checker struct {
 	leaveAddress func()
 }
 
-func (s *checker) run() *protocol.Failure {
+// run runs the checks for the request's role, and returns the first failure.
+func (c *checker) run() *protocol.Failure {
+	call := c.x
 	for _, check := range checks {
-		if check.roles&s.x.Role != 0 {
-			if f := check.run(s); f != nil {
-				return f
-			}
+		if check.roles&call.Role == 0 {
+			continue
+		}
+		if failure := check.run(c); failure != nil {
+			return failure
 		}
 	}
 	return nil
 }
 
 // checkPass verifies that a request is from the gate that it claims to be from.
-func (s *checker) checkPass() *protocol.Failure {
-	if s.x.app != nil {
-		return s.x.app.refusal
+func (c *checker) checkPass() *protocol.Failure {
+	call := c.x
+	if call.app != nil {
+		return call.app.refusal // appRequestOf has verified the pass
 	}
-	if !s.hasPass(s.r) {
+	if !c.hasPass(c.r) {
 		return protocol.Refuse(protocol.RefusedPass,
-			"node "+s.cfg.Node+" "+protocol.ReasonUnknownGate+
+			"node "+c.cfg.Node+" "+protocol.ReasonUnknownGate+
 				": it was restarted, or the request is not from a cluster member")
 	}
-	s.x.KeyName = s.r.Header.Get(protocol.HeaderClient)
+
+	// The member has authenticated the client.
+	call.KeyName = c.r.Header.Get(protocol.HeaderClient)
 	return nil
 }
 
 // ownAPI is in the path of each call of hastate's own services, which an instance would obey.
 const ownAPI = "/hastate.v1."
 
-// checkRequestLine refuses what no route accepts.
-func (s *checker) checkRequestLine() *protocol.Failure {
-	r := s.r
-	if up := r.Header.Get("Upgrade"); up != "" && (!strings.EqualFold(up, "websocket") || !r.ProtoAtLeast(1, 1)) {
-		r.Header.Del("Upgrade") // a connection that became h2c would carry requests past this gate
+// checkRequestLine refuses what no route accepts, and any request beyond Limits.Requests.
+func (c *checker) checkRequestLine() *protocol.Failure {
+	r := c.r
+
+	// Only WebSocket may upgrade. A connection that became h2c would carry requests past this gate.
+	webSocket := strings.EqualFold(r.Header.Get("Upgrade"), "websocket") && r.ProtoAtLeast(1, 1)
+	if isUpgrade(r) && !webSocket {
+		r.Header.Del("Upgrade")
 	}
+
 	switch {
 	case !httpguts.ValidHeaderFieldName(r.Method): // over HTTP/2 it could hold a whole request line
 		return protocol.BadRequest(errors.New("the method is malformed"))
@@ -120,40 +120,46 @@ func (s *checker) checkRequestLine() *protocol.Failure {
 		))
 	case r.Method == http.MethodConnect:
 		return &protocol.Failure{Status: http.StatusMethodNotAllowed, Reason: "the gate does not support CONNECT"}
+	case c.requests.Load() > int64(c.cfg.Limits.Requests):
+		return unavailable("too many requests in progress at this node")
 	}
-	return protocol.UnavailableIf(
-		s.requests.Load() > int64(s.cfg.Limits.Requests),
-		"too many requests in progress at this node",
-	)
+	return nil
 }
 
 // checkAddress keeps a request from starting on a virtual address that is about to move.
-func (s *checker) checkAddress() *protocol.Failure {
-	ok := true
-	if conn := downstream.ConnOf(s.r); conn != nil {
-		s.leaveAddress, ok = s.cfg.VirtualAddress.Admit(s.r.Context(), conn, s.r.Header.Get("Upgrade") != "")
+func (c *checker) checkAddress() *protocol.Failure {
+	conn := downstream.ConnOf(c.r)
+	if conn == nil {
+		return nil
 	}
-	if ok {
+	leave, admitted := c.cfg.VirtualAddress.Admit(c.r.Context(), conn, isUpgrade(c.r))
+	c.leaveAddress = leave
+	if admitted {
 		return nil
 	}
 	return &protocol.Failure{
 		Status: http.StatusServiceUnavailable,
 		Code:   "address_moving",
-		Reason: "node " + s.cfg.Node +
+		Reason: "node " + c.cfg.Node +
 			" is stopping, and its address moves to another host: the request was not processed, try again",
 	}
 }
 
-// checkCrashes identifies a request that runs the model, and refuses it if it has crashed servers.
-func (s *checker) checkCrashes() *protocol.Failure {
-	x := s.x
-	if x.Trusted() { // a continuation has another body than the client's
-		x.Digest, _, _ = strings.Cut(s.r.Header.Get(protocol.HeaderDigest), ";")
-	} else if x.Info.Kept && (x.Info.RunsModel || x.Info.ModelSpecific) && x.Body != nil {
-		body, _ := x.Body.Whole(x.Length)
-		digest := xxhash.NewWithSeed(xxhash.Sum64String(x.Group + x.Info.CleanPath))
+// checkCrashes identifies a request that runs the model by a digest, and refuses it if it has
+// crashed servers.
+func (c *checker) checkCrashes() *protocol.Failure {
+	call := c.x
+	usesModel := call.Info.RunsModel || call.Info.ModelSpecific
+	switch {
+	case call.Trusted():
+		// The member's digest counts, because a continuation has another body than the client's.
+		call.Digest, _, _ = strings.Cut(c.r.Header.Get(protocol.HeaderDigest), ";")
+	case usesModel && call.Info.Kept && call.Body != nil:
+		body, _ := call.Body.Whole(call.Length)
+		seed := xxhash.Sum64String(call.Group + call.Info.CleanPath)
+		digest := xxhash.NewWithSeed(seed)
 		_, _ = digest.Write(body) // it never fails
-		x.Digest = strconv.FormatUint(digest.Sum64(), 16)
+		call.Digest = strconv.FormatUint(digest.Sum64(), 16)
 	}
-	return x.CheckCrashes(nil)
+	return call.CheckCrashes(nil)
 }

@@ -36,16 +36,25 @@ type RoutingTable struct {
 
 // GroupRouting is the part of a RoutingTable for one group.
 type GroupRouting struct {
-	Primary    Primary
-	Standbys   []string
+	// Primary is the result of Cluster.Primary.
+	Primary Primary
+	// Standbys is the result of Cluster.Standbys.
+	Standbys []string
+	// Candidates is the result of Config.Candidates.
 	Candidates []string
-	Members    []string
-	Models     map[string]string
-	Inference  bool
-	Kind       string `json:",omitempty"`
+	// Members is the result of Config.Members.
+	Members []string
+	// Models has the result of Config.Model by node.
+	Models map[string]string
+	// Inference is the result of Config.Inference.
+	Inference bool
+	// Kind is the result of Config.Kind.
+	Kind string `json:",omitempty"`
 }
 
-// liveCluster implements routing.Cluster.
+// The rest of this file converts between these released types and those of package routing.
+
+// liveCluster makes a Cluster a routing.Cluster.
 type liveCluster struct{ Cluster }
 
 func (c liveCluster) Primary(group string) routing.Primary {
@@ -53,53 +62,60 @@ func (c liveCluster) Primary(group string) routing.Primary {
 }
 
 func (c liveCluster) Peer(node string) (routing.Peer, bool) {
-	p, ok := c.Cluster.Peer(node)
-	return routing.Peer(p), ok
+	peer, ok := c.Cluster.Peer(node)
+	return routing.Peer(peer), ok
 }
-
-func convert[From, To any](from map[string]From, each func(From) To) map[string]To {
-	to := make(map[string]To, len(from))
-	for name, value := range from {
-		to[name] = each(value)
-	}
-	return to
-}
-
-func internalPeer(p Peer) routing.Peer { return routing.Peer(p) }
 
 // internal returns the table for a routing.View.
 func (t *RoutingTable) internal() *routing.Table {
 	return &routing.Table{
-		Peers: convert(t.Peers, internalPeer),
-		Groups: convert(t.Groups, func(g GroupRouting) routing.Group {
-			return routing.Group{
-				Primary:    routing.Primary(g.Primary),
-				Standbys:   g.Standbys,
-				Candidates: g.Candidates,
-				Members:    g.Members,
-				Models:     g.Models,
-				Inference:  g.Inference,
-				Kind:       g.Kind,
-			}
-		}),
+		Peers:  mapValues(t.Peers, internalPeer),
+		Groups: mapValues(t.Groups, internalGroup),
 	}
 }
 
-// table copies the gate's view. In the copy, its node is called alias.
-func (g *Gate) table(groups []string, peers map[string]Peer, alias string) *RoutingTable {
-	t := g.shared.Cluster.Table(groups, convert(peers, internalPeer), g.cfg.Node, alias)
+// table copies the gate's view of some groups. In the copy, the gate's own node is called ownName.
+func (g *Gate) table(groups []string, peers map[string]Peer, ownName string) *RoutingTable {
+	table := g.shared.Cluster.Table(groups, mapValues(peers, internalPeer), g.cfg.Node, ownName)
 	return &RoutingTable{
-		Peers: convert(t.Peers, func(p routing.Peer) Peer { return Peer(p) }),
-		Groups: convert(t.Groups, func(g routing.Group) GroupRouting {
-			return GroupRouting{
-				Primary:    Primary(g.Primary),
-				Standbys:   g.Standbys,
-				Candidates: g.Candidates,
-				Members:    g.Members,
-				Models:     g.Models,
-				Inference:  g.Inference,
-				Kind:       g.Kind,
-			}
-		}),
+		Peers:  mapValues(table.Peers, publicPeer),
+		Groups: mapValues(table.Groups, publicGroup),
+	}
+}
+
+// mapValues returns a map with the same keys and converted values.
+func mapValues[From, To any](from map[string]From, convert func(From) To) map[string]To {
+	to := make(map[string]To, len(from))
+	for name, value := range from {
+		to[name] = convert(value)
+	}
+	return to
+}
+
+func internalPeer(peer Peer) routing.Peer { return routing.Peer(peer) }
+
+func publicPeer(peer routing.Peer) Peer { return Peer(peer) }
+
+func internalGroup(group GroupRouting) routing.Group {
+	return routing.Group{
+		Primary:    routing.Primary(group.Primary),
+		Standbys:   group.Standbys,
+		Candidates: group.Candidates,
+		Members:    group.Members,
+		Models:     group.Models,
+		Inference:  group.Inference,
+		Kind:       group.Kind,
+	}
+}
+
+func publicGroup(group routing.Group) GroupRouting {
+	return GroupRouting{
+		Primary:    Primary(group.Primary),
+		Standbys:   group.Standbys,
+		Candidates: group.Candidates,
+		Members:    group.Members,
+		Models:     group.Models,
+		Inference:  group.Inference,
+		Kind:       group.Kind,
 	}
 }

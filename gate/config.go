@@ -36,12 +36,14 @@ type Settings struct {
 	Warm bool
 	// Balance is that of the default route.
 	Balance Balance
-	// Fallback and Clients are those of the default route. Routes do not inherit them.
+	// Fallback is that of the default route. Routes do not inherit it.
 	Fallback *Fallback
-	Clients  *ClientLimits
-	// StoreResponses is that of the default route. Responses has the limits for all routes.
+	// Clients are the client limits of the default route. Routes do not inherit them.
+	Clients *ClientLimits
+	// StoreResponses is that of the default route.
 	StoreResponses bool
-	Responses      ResponseLimits
+	// Responses bounds the stored responses of all routes.
+	Responses ResponseLimits
 	// Protect turns on Route.Protect for every route.
 	Protect bool
 	// AllowPaths are more requests that protected routes pass, as "[METHOD:]/path". In the path, *
@@ -62,7 +64,8 @@ type Settings struct {
 	// RewriteHost sends the model server its own address as Host. The client's Host is in
 	// X-Forwarded-Host.
 	RewriteHost bool
-	Limits      Limits
+	// Limits bound what all clients together can make the gate do.
+	Limits Limits
 	// AccessLog writes a line for each request.
 	AccessLog bool
 	// TLS turns on TLS, unless it is nil. It needs a certificate in Certificates.
@@ -177,10 +180,11 @@ type ResponseLimits struct {
 type Warming struct {
 	// MinBytes is the size of the smallest request worth sending. The default is 2 KiB.
 	MinBytes int64
-	// QueueBytes and Queue bound the size and number of waiting prompts. The defaults are 32 MiB,
-	// at most a quarter of Limits.KeptBytes, and 256.
+	// QueueBytes bounds the total size of waiting prompts. The default is 32 MiB, and at most a
+	// quarter of Limits.KeptBytes.
 	QueueBytes int64
-	Queue      int
+	// Queue bounds the number of waiting prompts. The default is 256.
+	Queue int
 	// Concurrency is how many warming requests run at once. The default is 1.
 	Concurrency int
 }
@@ -190,16 +194,21 @@ type Warming struct {
 type Limits struct {
 	// Requests limits those in progress, including held ones.
 	Requests int
-	// Held is how many requests wait for a primary at once, HoldTime how long each may. Held also
-	// bounds the queue of each balanced group, in which requests wait without a time limit.
-	Held     int
+	// Held is how many requests may wait for a primary at once. It also bounds the queue of each
+	// balanced group.
+	Held int
+	// HoldTime is how long a request may wait for a primary. In the queue of a balanced group, it
+	// waits without a time limit.
 	HoldTime time.Duration
-	// KeptBytes is the memory for all buffered requests and output, with their copies. KeptBody is
-	// the largest body that is buffered for a second attempt. A longer one is sent once.
-	KeptBytes, KeptBody int64
-	// HeaderBytes bounds the headers of a request, HeaderTime the time that they take.
+	// KeptBytes is the memory for all buffered requests and output, with their copies.
+	KeptBytes int64
+	// KeptBody is the largest body that is buffered for a second attempt. A longer one is sent
+	// once.
+	KeptBody int64
+	// HeaderBytes bounds the size of a request's headers.
 	HeaderBytes int
-	HeaderTime  time.Duration
+	// HeaderTime is how long a client may take to send them.
+	HeaderTime time.Duration
 	// Slow is how long a client may stall its upload, or read nothing of its response. A pause of
 	// the server does not count.
 	Slow time.Duration
@@ -207,41 +216,52 @@ type Limits struct {
 	Idle time.Duration
 }
 
-// DefaultLimits are used for zero fields. HoldTime is longer than a switchover drains unless told
-// otherwise.
+// DefaultLimits are used for zero fields. HoldTime is longer than a switchover's default drain
+// timeout.
 var DefaultLimits = Limits{
-	Requests: 16384, Held: 4096, HoldTime: 30 * time.Second, KeptBytes: 512 << 20, KeptBody: 32 << 20,
-	HeaderBytes: 64 << 10, HeaderTime: 10 * time.Second, Slow: time.Minute, Idle: 2 * time.Minute,
+	Requests:    16384,
+	Held:        4096,
+	HoldTime:    30 * time.Second,
+	KeptBytes:   512 << 20,
+	KeptBody:    32 << 20,
+	HeaderBytes: 64 << 10,
+	HeaderTime:  10 * time.Second,
+	Slow:        time.Minute,
+	Idle:        2 * time.Minute,
 }
 
 // requestMemory is about what a streamed request needs outside KeptBytes: connections, stacks and
 // copy buffers.
 const requestMemory = 128 << 10
 
-// withDefaults fills zero fields.
-func (l Limits) withDefaults() Limits { return l.within(debug.SetMemoryLimit(-1)) }
+// withDefaults fills zero fields for this process's memory limit.
+func (l Limits) withDefaults() Limits {
+	memory := debug.SetMemoryLimit(-1) // a negative value only reads the limit
+	return l.within(memory)
+}
 
 // within fills zero fields for a process with that much memory. Buffers may use a quarter of it,
 // and requests a third. The rest is for the node's state and for garbage.
 func (l Limits) within(memory int64) Limits {
-	d := DefaultLimits
-	d.KeptBytes = min(d.KeptBytes, memory/4)
-	d.Requests = int(min(int64(d.Requests), memory/3/requestMemory))
-	l.Requests = cmp.Or(l.Requests, d.Requests)
-	l.Held = cmp.Or(l.Held, d.Held)
-	l.HoldTime = cmp.Or(l.HoldTime, d.HoldTime)
-	l.KeptBytes = cmp.Or(l.KeptBytes, d.KeptBytes)
-	l.KeptBody = cmp.Or(l.KeptBody, d.KeptBody)
-	l.HeaderBytes = cmp.Or(l.HeaderBytes, d.HeaderBytes)
-	l.HeaderTime = cmp.Or(l.HeaderTime, d.HeaderTime)
-	l.Slow = cmp.Or(l.Slow, d.Slow)
-	l.Idle = cmp.Or(l.Idle, d.Idle)
+	defaults := DefaultLimits
+	defaults.KeptBytes = min(defaults.KeptBytes, memory/4)
+	defaults.Requests = int(min(int64(defaults.Requests), memory/3/requestMemory))
+
+	l.Requests = cmp.Or(l.Requests, defaults.Requests)
+	l.Held = cmp.Or(l.Held, defaults.Held)
+	l.HoldTime = cmp.Or(l.HoldTime, defaults.HoldTime)
+	l.KeptBytes = cmp.Or(l.KeptBytes, defaults.KeptBytes)
+	l.KeptBody = cmp.Or(l.KeptBody, defaults.KeptBody)
+	l.HeaderBytes = cmp.Or(l.HeaderBytes, defaults.HeaderBytes)
+	l.HeaderTime = cmp.Or(l.HeaderTime, defaults.HeaderTime)
+	l.Slow = cmp.Or(l.Slow, defaults.Slow)
+	l.Idle = cmp.Or(l.Idle, defaults.Idle)
 	return l
 }
 
 // StoresResponses reports whether any route stores responses, and so needs Config.Client.
 func (s *Settings) StoresResponses() bool {
-	return slices.ContainsFunc(s.allRoutes(), func(r Route) bool { return r.StoreResponses })
+	return slices.ContainsFunc(s.allRoutes(), func(route Route) bool { return route.StoreResponses })
 }
 
 // Config is what a Gate needs. Only Node and Cluster are required.
@@ -249,12 +269,14 @@ type Config struct {
 	Settings
 	// Client is where routes store responses. It may be nil if none does.
 	Client *client.Client
-	// Node is the id of this node.
-	Node    string
+	// Node is the ID of this node.
+	Node string
+	// Cluster is what this node knows about the others.
 	Cluster Cluster
-	// Instances are those beside this node, at most one per group.
+	// Instances are the local model servers, at most one per group.
 	Instances []Instance
-	Logger    *slog.Logger
+	// Logger may be nil.
+	Logger *slog.Logger
 	// Candidates returns the ready standbys of a group that could replace its primary and have the
 	// same model, best first. It must not block. If it is nil, Cluster.Standbys is used.
 	Candidates func(group string) []string
@@ -292,9 +314,10 @@ type Config struct {
 	app *AppGate
 	// connections limits those of clients in tests. 0 is the default.
 	connections int
-	// lastCall and cooldown replace their defaults unless they are 0. Only tests and Retire set
-	// them.
-	lastCall, cooldown time.Duration
+	// lastCall replaces downstream.LastCall unless it is 0. Only tests and Retire set it.
+	lastCall time.Duration
+	// cooldown replaces clientside.Cooldown in tests, unless it is 0.
+	cooldown time.Duration
 	// probeTimeout replaces the timeouts of fallback probes in tests.
 	probeTimeout time.Duration
 }

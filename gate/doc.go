@@ -42,9 +42,29 @@
 //
 // # Layout
 //
-// This package has the API, the checks that each role must pass (checks.go) and the assembly. Below
-// it, internal/clientside works for clients, internal/serverside stands before the local servers,
-// and internal/protocol is what gates say to each other.
+// This package has the API, the checks that each role must pass, and the assembly. Below it,
+// internal/clientside works for clients, internal/serverside stands before the local servers, and
+// internal/protocol is what gates say to each other. Start reading at Gate.ServeHTTP.
+//
+//   - gate.go, config.go, validate.go: the Gate and its settings
+//   - cluster.go, instance.go, reload.go: what the node provides, and what it calls
+//   - serve.go, request.go, endpoints.go: the path of a request, and calls between gates
+//   - checks.go: the table of all checks, and those of the request line
+//   - api_keys.go, admission.go, inspect.go: authentication, limits, and what a body says
+//   - route.go, model_*.go: routes, aliases and lists of models
+//   - upload.go, body.go: reading and buffering a request's body
+//   - rewrite.go: what changes in a request and in its response
+//   - reply.go, early_stream.go, error_response.go: writing to the client
+//   - stored_responses.go, response_owner.go: the Responses API
+//   - metrics.go, tokens.go: metrics and the access log
+//   - app_*.go: the AppGate, and a member's checks of its requests
+//
+// # Concurrency
+//
+// A Gate's settings never change. A request's checks and its response run on the goroutine of its
+// HTTP handler, so its state needs no lock, except what timers, events and the upload share with
+// that goroutine. Gate.Run starts the background tasks, and a loop that has both halves check their
+// attempts. The node reports changes of a lease from its own goroutines: see Gate.RoleChanged.
 //
 // # API
 //

@@ -13,6 +13,7 @@ import (
 	"github.com/tidwall/gjson"
 
 	"github.com/hastate/hastate/gate/internal/dialect"
+	"github.com/hastate/hastate/gate/internal/exchange"
 	"github.com/hastate/hastate/gate/internal/protocol"
 )
 
@@ -27,30 +28,64 @@ const (
 // earlyStream is a response whose headers the gate has sent itself, to keep a client waiting for a
 // server that is starting. An error can then only be an event.
 type earlyStream struct {
+	// lastSent is the time of the last keep-alive.
 	lastSent time.Time
-	// failed is set if the real response is no stream. body then collects it.
+	// failed is set if the real response is no stream.
 	failed bool
-	body   []byte
+	// body is the start of such a response, for the error event.
+	body []byte
 }
 
-// keepAlive implements exchange.Exchange.KeepAlive.
-func (w *reply) keepAlive(begin bool) {
-	if w.early == nil && begin {
-		w.Header().Set("Content-Type", "text/event-stream")
-		w.Header().Set("Cache-Control", "no-cache")
-		w.Header().Set("X-Accel-Buffering", "no") // for nginx
-		w.WriteHeader(http.StatusOK)
-		w.Header().Del("Content-Type") // for that of the real response
-		w.early = &earlyStream{}
-		w.code = 0
-	}
-	if w.early != nil && time.Since(w.early.lastSent) >= earlyKeepAlive {
-		w.early.lastSent = time.Now()
-		w.sendEvent((&dialect.Request{Dialect: requestOf(w.request.Context()).Info.Dialect}).KeepAlive())
-	}
+// collect keeps a part of a failed response, up to maxLateError in all.
+func (e *earlyStream) collect(part []byte) {
+	room := maxLateError - len(e.body)
+	e.body = append(e.body, part[:min(len(part), room)]...)
 }
 
-// sendEvent writes what is not the server's output. If the client is gone, its request is canceled.
+// mayStreamEarly reports whether the gate may send the headers of a stream before a server has
+// responded. It may not for a browser, which needs the server's CORS headers, or for another gate,
+// which needs the status.
+func (call *request) mayStreamEarly(r *http.Request) bool {
+	info := &call.Info
+	wantsEvents := info.Streams && info.Dialect != nil && info.Dialect.Framing == dialect.SSE
+	return wantsEvents && call.Role == exchange.Client && r.Header.Get("Origin") == ""
+}
+
+// isEventStream reports whether a response with these headers has server-sent events.
+func isEventStream(header http.Header) bool {
+	return strings.HasPrefix(header.Get("Content-Type"), "text/event-stream")
+}
+
+// keepAlive implements exchange.Exchange.KeepAlive. Unless mayBegin is set, it only keeps up an
+// early stream that has begun.
+func (w *reply) keepAlive(mayBegin bool) {
+	if w.early == nil && mayBegin {
+		w.beginEarlyStream()
+	}
+	if w.early == nil || time.Since(w.early.lastSent) < earlyKeepAlive {
+		return
+	}
+	w.early.lastSent = time.Now()
+	api := &dialect.Request{Dialect: requestOf(w.request.Context()).Info.Dialect}
+	w.sendEvent(api.KeepAlive())
+}
+
+// beginEarlyStream writes the headers of a successful stream.
+func (w *reply) beginEarlyStream() {
+	header := w.Header()
+	header.Set("Content-Type", "text/event-stream")
+	header.Set("Cache-Control", "no-cache")
+	header.Set("X-Accel-Buffering", "no") // for nginx
+	w.WriteHeader(http.StatusOK)
+
+	// lateHeader needs the real response's type and status.
+	w.Header().Del("Content-Type")
+	w.code = 0
+	w.early = &earlyStream{}
+}
+
+// sendEvent writes what is not the server's output. It ignores errors: if the client is gone, its
+// request is canceled.
 func (w *reply) sendEvent(event string) {
 	w.stall.begin()
 	_, _ = io.WriteString(w.ResponseWriter, event)
@@ -58,23 +93,31 @@ func (w *reply) sendEvent(event string) {
 	_ = w.FlushError()
 }
 
-// lateHeader takes the real response's status.
+// lateHeader records the real response's status, which an early stream can no longer send.
 func (w *reply) lateHeader(code int) {
-	if code >= http.StatusOK {
-		w.early.failed = code != http.StatusOK ||
-			!strings.HasPrefix(w.Header().Get("Content-Type"), "text/event-stream")
-		w.code = code
-	}
-}
-
-// reportLateError ends an early stream whose real response was an error.
-func (w *reply) reportLateError(d *dialect.Dialect) {
-	if w.early == nil || !w.early.failed || d == nil {
+	if code < http.StatusOK {
 		return
 	}
+	w.early.failed = code != http.StatusOK || !isEventStream(w.Header())
+	w.code = code
+}
+
+// reportLateError ends an early stream with an error event if the real response was an error.
+func (w *reply) reportLateError(api *dialect.Dialect) {
+	if w.early == nil || !w.early.failed || api == nil {
+		return
+	}
+
+	// Servers differ in where they put the message.
 	body := gjson.ParseBytes(w.early.body)
-	text := cmp.Or(body.Get("error.message").Str, body.Get("message").Str, body.Get("error").Str, string(w.early.body))
-	event := d.ErrorEvent(fmt.Sprintf("status %d: %s", w.code, text), nil)
+	message := cmp.Or(
+		body.Get("error.message").Str,
+		body.Get("message").Str,
+		body.Get("error").Str,
+		string(w.early.body),
+	)
+
+	event := api.ErrorEvent(fmt.Sprintf("status %d: %s", w.code, message), nil)
 	if w.code == http.StatusBadGateway && w.Header().Get(protocol.HeaderShouldRetry) == "false" {
 		event = dialect.WithoutRetry(event)
 	}

@@ -23,106 +23,156 @@ import (
 // codeGone is the status in logs and metrics of a request whose client has left.
 const codeGone = 499
 
-// fail responds to a request that has no response from a model server.
+// unavailable returns the 503 of a request that did not start.
+func unavailable(reason string) *protocol.Failure {
+	return &protocol.Failure{Status: http.StatusServiceUnavailable, Reason: reason}
+}
+
+// fail responds to a request that has no response from a model server. It panics with
+// http.ErrAbortHandler if the client has left.
 func (g *Gate) fail(w http.ResponseWriter, r *http.Request, err error) {
-	x := requestOf(r.Context())
-	reply := w.(*reply)
-	var f *protocol.Failure
-	switch {
-	case x.Body != nil && x.Body.Refusal.Load() != nil: // the server got an incomplete request
-		f = x.Body.Refusal.Load()
-	case errors.As(err, &f):
-		x.rerouted = x.MayReroute && f.Code == exchange.CodeRerouted
-		if x.rerouted {
-			return
-		}
-	case x.Slow.Load():
-		f = &protocol.Failure{Status: http.StatusRequestTimeout, Reason: exchange.ErrSlow.Error()}
-	case errors.Is(err, context.Canceled):
-		reply.code = codeGone
-		panic(http.ErrAbortHandler) // the client has left
-	case x.Result.Status != 0: // the reverse proxy cannot pass the response on, such as an unrequested upgrade
-		f = &protocol.Failure{Status: http.StatusBadGateway, Started: true, Reason: err.Error()}
-	default: // such as the cause with which the node stops
-		f = &protocol.Failure{
-			Status:  http.StatusServiceUnavailable,
-			Started: x.Owner != nil && x.Owner.Attempted(),
-			Reason:  err.Error(),
-		}
+	call := requestOf(r.Context())
+	failure, clientLeft := call.failureFor(err)
+	if clientLeft {
+		call.reply.code = codeGone
+		panic(http.ErrAbortHandler)
 	}
-	x.Upload.Resolve(false)
-	h := w.Header()
-	if x.app != nil && (!x.FromGate() || f.Status < http.StatusInternalServerError) {
-		if f.Status < http.StatusInternalServerError {
-			h.Set(protocol.HeaderRefusal, protocol.RefusedClient)
-		}
-		h.Set(protocol.HeaderReason, f.Reason)
-	} else if x.FromGate() {
-		f.Write(w)
+	if call.MayReroute && failure.Code == exchange.CodeRerouted {
+		call.rerouted = true // the next gate responds
 		return
 	}
-	h.Set("Cache-Control", "no-store")
-	if f.Status == http.StatusServiceUnavailable || f.Status == http.StatusTooManyRequests {
-		h.Set("Retry-After", strconv.Itoa(max(1, int(math.Ceil(f.RetryAfter.Seconds())))))
+
+	// A client that waits for 100 Continue need not send its body anymore.
+	const askForBody = false
+	call.Upload.Resolve(askForBody)
+
+	// A gate that has chosen this server gets the failure in headers, and decides what follows. But
+	// an application gate passes a 4xx on to its client, so that needs the client's format.
+	header := w.Header()
+	refusesAppClient := call.app != nil && failure.Status < http.StatusInternalServerError
+	if call.FromGate() && !refusesAppClient {
+		failure.Write(w)
+		return
 	}
+	if refusesAppClient {
+		header.Set(protocol.HeaderRefusal, protocol.RefusedClient)
+	}
+	if call.app != nil {
+		header.Set(protocol.HeaderReason, failure.Reason)
+	}
+
+	call.setFailureHeaders(header, r, failure)
+	writeFailure(w, r, call.Exchange, failure)
+}
+
+// failureFor returns the failure that explains an error of the checks or of the reverse proxy,
+// unless the client has left.
+func (call *request) failureFor(err error) (failure *protocol.Failure, clientLeft bool) {
+	switch {
+	case call.Body != nil && call.Body.Refusal.Load() != nil:
+		// The gate has aborted the upload, so err only says that the server got an incomplete
+		// request.
+		return call.Body.Refusal.Load(), false
+	case errors.As(err, &failure):
+		return failure, false
+	case call.Slow.Load():
+		return &protocol.Failure{Status: http.StatusRequestTimeout, Reason: exchange.ErrSlow.Error()}, false
+	case errors.Is(err, context.Canceled):
+		return nil, true
+	case call.Result.Status != 0:
+		// The reverse proxy cannot pass the response on, such as an unrequested upgrade.
+		return &protocol.Failure{Status: http.StatusBadGateway, Started: true, Reason: err.Error()}, false
+	default:
+		// For example, err is the cause with which the node stops.
+		failure = unavailable(err.Error())
+		failure.Started = call.Owner != nil && call.Owner.Attempted()
+		return failure, false
+	}
+}
+
+// setFailureHeaders tells a client whether and when to retry.
+func (call *request) setFailureHeaders(header http.Header, r *http.Request, failure *protocol.Failure) {
+	limited := failure.Status == http.StatusTooManyRequests
+	unauthorized := failure.Status == http.StatusUnauthorized
+
+	header.Set("Cache-Control", "no-store")
+	if limited || failure.Status == http.StatusServiceUnavailable {
+		seconds := int(math.Ceil(failure.RetryAfter.Seconds()))
+		header.Set("Retry-After", strconv.Itoa(max(1, seconds)))
+	}
+
 	// SDKs sleep for all of Retry-After, and would carry a request that crashes servers to the next
 	// one.
-	if f.RetryAfter > time.Minute || clientside.Exhausted(x.Exchange) {
-		h.Set(protocol.HeaderShouldRetry, "false")
+	if failure.RetryAfter > time.Minute || clientside.Exhausted(call.Exchange) {
+		header.Set(protocol.HeaderShouldRetry, "false")
 	}
-	if f.Status == http.StatusUnauthorized {
-		h.Set("WWW-Authenticate", "Bearer")
+	if unauthorized {
+		header.Set("WWW-Authenticate", "Bearer")
 	}
-	if r.Header.Get("Origin") != "" && (f.Status == http.StatusTooManyRequests || f.Status == http.StatusUnauthorized) {
-		h.Set("Access-Control-Allow-Origin", "*") // or a browser reports only a network error
-		h.Set("Access-Control-Expose-Headers", "Retry-After, "+protocol.HeaderShouldRetry)
+
+	// Without CORS headers, a browser reports only a network error.
+	if r.Header.Get("Origin") != "" && (limited || unauthorized) {
+		header.Set("Access-Control-Allow-Origin", "*")
+		header.Set("Access-Control-Expose-Headers", "Retry-After, "+protocol.HeaderShouldRetry)
 	}
-	writeFailure(w, r, x.Exchange, f)
 }
 
 // writeFailure uses the error format that the client expects: that of gRPC, or of its HTTP API.
-func writeFailure(w http.ResponseWriter, r *http.Request, x *exchange.Exchange, f *protocol.Failure) {
-	text := fmt.Sprintf("no response from the primary of group %q: %s", x.Group, f.Reason)
-	if f.Status < http.StatusInternalServerError {
-		text = fmt.Sprintf("group %q: %s", x.Group, f.Reason) // the client's doing, not the primary's
-	}
-	switch {
-	case f.Code != "":
-		text = f.Reason
-	case f.Started:
-		text += ": the request may have had an effect, retry only if it is idempotent"
-	case f.Status == http.StatusServiceUnavailable:
-		text += ": the request was not processed, try again"
-	}
-	h := w.Header()
-	if x.GRPC {
-		// The status is in the headers when nothing else follows.
-		h.Set("Content-Type", "application/grpc")
-		h.Set("Grpc-Status", strconv.Itoa(int(grpcCode(f))))
-		h.Set("Grpc-Message", url.PathEscape(text))
+func writeFailure(w http.ResponseWriter, r *http.Request, call *exchange.Exchange, failure *protocol.Failure) {
+	message := failureMessage(call.Group, failure)
+	header := w.Header()
+
+	// gRPC has its status in the headers when nothing else follows.
+	if call.GRPC {
+		header.Set("Content-Type", "application/grpc")
+		header.Set("Grpc-Status", strconv.Itoa(int(grpcCode(failure))))
+		header.Set("Grpc-Message", url.PathEscape(message))
 		w.WriteHeader(http.StatusOK)
 		return
 	}
-	h.Set("Content-Type", "application/json")
-	w.WriteHeader(f.Status)
-	// The client may have left.
-	_, _ = w.Write(dialect.WithErrorCode(dialect.ErrorBody(r.URL.Path, f.Status, text), f.Code))
+
+	header.Set("Content-Type", "application/json")
+	w.WriteHeader(failure.Status)
+	body := dialect.ErrorBody(r.URL.Path, failure.Status, message)
+	_, _ = w.Write(dialect.WithErrorCode(body, failure.Code)) // the client may have left
 }
 
-// grpcCode is UNAVAILABLE, which clients retry by themselves, only if the request did not start.
-func grpcCode(f *protocol.Failure) codes.Code {
+// failureMessage returns the text for the client, which says whether a retry is safe. A failure
+// with a Code has its whole text in Reason.
+func failureMessage(group string, failure *protocol.Failure) string {
+	if failure.Code != "" {
+		return failure.Reason
+	}
+
+	message := fmt.Sprintf("no response from the primary of group %q: %s", group, failure.Reason)
+	if failure.Status < http.StatusInternalServerError { // the client is at fault, not the primary
+		message = fmt.Sprintf("group %q: %s", group, failure.Reason)
+	}
 	switch {
-	case f.Started:
+	case failure.Started:
+		message += ": the request may have had an effect, retry only if it is idempotent"
+	case failure.Status == http.StatusServiceUnavailable:
+		message += ": the request was not processed, try again"
+	}
+	return message
+}
+
+// grpcCode returns a failure's gRPC status. It is UNAVAILABLE, which clients retry by themselves,
+// only if the request did not start.
+func grpcCode(failure *protocol.Failure) codes.Code {
+	if failure.Started {
 		return codes.Aborted
-	case f.Status == http.StatusUnauthorized:
+	}
+	switch failure.Status {
+	case http.StatusUnauthorized:
 		return codes.Unauthenticated
-	case f.Status == http.StatusForbidden:
+	case http.StatusForbidden:
 		return codes.PermissionDenied
-	case f.Status == http.StatusTooManyRequests || f.Status == http.StatusRequestEntityTooLarge:
+	case http.StatusTooManyRequests, http.StatusRequestEntityTooLarge:
 		return codes.ResourceExhausted
-	case f.Status == http.StatusNotFound:
+	case http.StatusNotFound:
 		return codes.NotFound
-	case f.Status == http.StatusServiceUnavailable || f.Status == http.StatusBadGateway:
+	case http.StatusServiceUnavailable, http.StatusBadGateway:
 		return codes.Unavailable
 	}
 	return codes.InvalidArgument

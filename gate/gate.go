@@ -35,31 +35,42 @@ import (
 
 // Gate forwards requests. It is an http.Handler; Run serves it.
 type Gate struct {
-	cfg  Config
-	log  *slog.Logger
+	cfg Config
+	log *slog.Logger
+	// pass is the secret by which this gate recognizes the gates of other members.
 	pass string
-	// client and server are the two halves, and shared is what both use.
-	client    *clientside.Gate
-	server    *serverside.Gate
-	shared    *exchange.Config
-	front     *downstream.Server
+
+	// client is the half that chooses a server for a client's request, and retries it.
+	client *clientside.Gate
+	// server is the half in front of the local model servers.
+	server *serverside.Gate
+	// shared has the settings and the state that both halves use.
+	shared *exchange.Config
+
+	// front serves the gate's port. The gates of an AppGate share one.
+	front *downstream.Server
+	// proxy copies requests and responses. Its transport is Gate.RoundTrip.
 	proxy     *httputil.ReverseProxy
 	metrics   *metrics
 	admission admission
 	lookups   modelLookups
-	// responses is nil unless a route stores them here.
+	// responses is nil unless a route stores responses at this gate.
 	responses *responses.Store
-	// requests are those in progress, without calls of endpoints.
+	// requests counts those in progress, without calls of protocol.Endpoints.
 	requests atomic.Int64
 }
 
-// New checks the configuration; it does no I/O.
+// New checks the configuration and returns a gate. It does no I/O.
 func New(cfg Config) (*Gate, error) {
 	if cfg.Node == "" || cfg.Cluster == nil {
-		return nil, fmt.Errorf("%w: %w",
-			hastate.ErrInvalid, cmp.Or(cfg.Validate(), errors.New("a gate needs a node ID and a view of the cluster")))
+		err := cfg.Validate()
+		if err == nil {
+			err = errors.New("a gate needs a node ID and a view of the cluster")
+		}
+		return nil, fmt.Errorf("%w: %w", hastate.ErrInvalid, err)
 	}
-	g, err := assemble(cfg, &routing.View{Live: routing.Live{
+
+	view := &routing.View{Live: routing.Live{
 		Cluster:    liveCluster{cfg.Cluster},
 		Candidates: cfg.Candidates,
 		Members:    cfg.Members,
@@ -67,11 +78,13 @@ func New(cfg Config) (*Gate, error) {
 		Inference:  cfg.Inference,
 		Kind:       cfg.Kind,
 		Model:      cfg.Model,
-	}})
+	}}
+	g, err := assemble(cfg, view)
 	if err != nil {
 		return nil, err
 	}
 	g.front = newFront(g, &g.cfg, g.requests.Load)
+
 	if rig, ok := cfg.Cluster.(testRig); ok {
 		rig.Assembled(g.shared, g.client, g.server)
 	}
@@ -85,53 +98,32 @@ type testRig interface {
 }
 
 // assemble builds a gate without its HTTP server, front.
-func assemble(cfg Config, view *routing.View) (g *Gate, err error) {
+func assemble(cfg Config, view *routing.View) (*Gate, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, fmt.Errorf("%w: %w", hastate.ErrInvalid, err)
 	}
-	cfg.Limits, cfg.Group, cfg.Logger = cfg.Limits.withDefaults(), groupOf(cfg), cmp.Or(
-		cfg.Logger,
-		slog.New(slog.DiscardHandler),
-	)
-	l := cfg.Limits
-	w := cfg.Warming
-	g = &Gate{cfg: cfg, log: cfg.Logger, pass: rand.Text(), shared: &exchange.Config{
-		Node:           cfg.Node,
-		Cluster:        view,
-		Peers:          upstream.NewPeers(cfg.Node, view),
-		Log:            cfg.Logger,
-		TrustedProxies: cfg.TrustedProxies,
-		Limits: exchange.Limits{
-			Held:      l.Held,
-			HoldTime:  l.HoldTime,
-			KeptBytes: l.KeptBytes,
-			KeptBody:  l.KeptBody,
-		},
-		HasKeys:      cfg.APIKeys != nil,
-		IsApp:        cfg.app != nil,
-		Cooldown:     cmp.Or(cfg.cooldown, clientside.Cooldown),
-		ProbeTimeout: cfg.probeTimeout,
-	}}
-	for _, r := range cfg.allRoutes() {
-		g.shared.Routes = append(g.shared.Routes, r.policy())
-	}
-	g.responses, err = openResponses(&g.cfg)
+
+	// Fill in the defaults.
+	cfg.Limits = cfg.Limits.withDefaults()
+	cfg.Group = groupOf(cfg)
+	cfg.Logger = loggerOrDiscard(cfg.Logger)
+
+	g := &Gate{cfg: cfg, log: cfg.Logger, pass: rand.Text(), shared: newShared(&cfg, view)}
+	store, err := openResponses(&g.cfg)
 	if err != nil {
 		return nil, err
 	}
-	queueBytes := cmp.Or(w.QueueBytes, min(warm.DefaultLimits.QueueBytes, l.KeptBytes/4))
-	g.server = serverside.New(
-		g.shared,
-		internalInstances(cfg.Instances),
-		warm.Limits{MinBytes: w.MinBytes, Queue: w.Queue, QueueBytes: queueBytes, Concurrency: w.Concurrency},
-		g.overloaded,
-	)
+	g.responses = store
+
+	// Build the halves, and then the metrics and the status that read them.
+	g.server = serverside.New(g.shared, internalInstances(cfg.Instances), warmingLimits(&cfg), g.overloaded)
 	g.client = clientside.New(g.shared, g.server, cfg.app.members)
 	g.admission = newAdmission(&g.cfg.Settings)
 	g.metrics = newMetrics(g)
 	if cfg.Traffic != nil {
 		cfg.Traffic.SetLoad(g.loads)
 	}
+
 	g.proxy = &httputil.ReverseProxy{
 		Transport:      g,
 		Rewrite:        g.rewrite,
@@ -144,7 +136,51 @@ func assemble(cfg Config, view *routing.View) (g *Gate, err error) {
 	return g, nil
 }
 
-// newFront returns the server for a gate's port.
+func loggerOrDiscard(logger *slog.Logger) *slog.Logger {
+	if logger == nil {
+		return slog.New(slog.DiscardHandler)
+	}
+	return logger
+}
+
+// newShared returns what both halves use. cfg has its defaults.
+func newShared(cfg *Config, view *routing.View) *exchange.Config {
+	shared := &exchange.Config{
+		Node:           cfg.Node,
+		Cluster:        view,
+		Peers:          upstream.NewPeers(cfg.Node, view),
+		Log:            cfg.Logger,
+		TrustedProxies: cfg.TrustedProxies,
+		Limits: exchange.Limits{
+			Held:      cfg.Limits.Held,
+			HoldTime:  cfg.Limits.HoldTime,
+			KeptBytes: cfg.Limits.KeptBytes,
+			KeptBody:  cfg.Limits.KeptBody,
+		},
+		HasKeys:      cfg.APIKeys != nil,
+		IsApp:        cfg.app != nil,
+		Cooldown:     cmp.Or(cfg.cooldown, clientside.Cooldown),
+		ProbeTimeout: cfg.probeTimeout,
+	}
+	for _, route := range cfg.allRoutes() {
+		shared.Routes = append(shared.Routes, route.policy())
+	}
+	return shared
+}
+
+// warmingLimits converts Settings.Warming. By default, waiting prompts may use at most a quarter of
+// the gate's buffer.
+func warmingLimits(cfg *Config) warm.Limits {
+	defaultQueueBytes := min(warm.DefaultLimits.QueueBytes, cfg.Limits.KeptBytes/4)
+	return warm.Limits{
+		MinBytes:    cfg.Warming.MinBytes,
+		Queue:       cfg.Warming.Queue,
+		QueueBytes:  cmp.Or(cfg.Warming.QueueBytes, defaultQueueBytes),
+		Concurrency: cfg.Warming.Concurrency,
+	}
+}
+
+// newFront returns the server for a gate's port. requests counts those in progress.
 func newFront(handler http.Handler, cfg *Config, requests func() int64) *downstream.Server {
 	server := downstream.NewHTTP(handler, cfg.Limits.Idle, cfg.Logger)
 	server.TLSConfig = cfg.TLS
@@ -159,7 +195,8 @@ func newFront(handler http.Handler, cfg *Config, requests func() int64) *downstr
 	}
 }
 
-// overloaded reports whether the gate has used up half of its requests or of its body buffer.
+// overloaded reports whether the gate has used up half of its requests, half of its body buffer, or
+// its connections.
 func (g *Gate) overloaded() bool {
 	return g.requests.Load() > int64(g.cfg.Limits.Requests+1)/2 ||
 		g.shared.Kept.Load() > g.cfg.Limits.KeptBytes/2 ||
@@ -169,7 +206,7 @@ func (g *Gate) overloaded() bool {
 // Pass is the secret by which this gate recognizes others. Only the cluster's members may know it.
 func (g *Gate) Pass() string { return g.pass }
 
-// Certificate is the SHA-256 of the certificate that is served, empty if none is.
+// Certificate returns the SHA-256 of the gate's certificate as raw bytes, or "" without TLS.
 func (g *Gate) Certificate() string {
 	if g.cfg.TLS == nil {
 		return ""
@@ -178,26 +215,34 @@ func (g *Gate) Certificate() string {
 	return string(sum[:])
 }
 
-// Run serves until ctx ends; then it cuts what still runs and waits for it.
+// Run serves until ctx ends. It then cuts the requests that still run, and waits for them.
 func (g *Gate) Run(ctx context.Context, l net.Listener) error {
 	var background sync.WaitGroup
 	defer background.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	background.Go(func() { g.work(ctx) })
+
+	background.Go(func() { g.runBackground(ctx) })
 	return g.front.Run(ctx, l)
 }
 
-// work runs the background tasks until ctx ends, and then closes the gate's own connections.
-func (g *Gate) work(ctx context.Context) {
+// runBackground runs the background tasks until ctx ends, and then closes the gate's own
+// connections.
+func (g *Gate) runBackground(ctx context.Context) {
 	var tasks sync.WaitGroup
 	tasks.Go(func() { g.server.Run(ctx) })
 	tasks.Go(func() { g.shared.Peers.Run(ctx) })
 	tasks.Go(func() { g.cfg.VirtualAddress.Run(ctx, g.sendClients) })
 	tasks.Go(func() { g.cfg.APIKeys.reload(ctx, g.log) })
-	for pause := 20 * time.Millisecond; retry.Sleep(ctx, pause) == nil; pause = g.client.Check(time.Now()) {
+
+	// Turn the state of servers and of other gates into events. The client side says when the next
+	// check is due.
+	pause := 20 * time.Millisecond
+	for retry.Sleep(ctx, pause) == nil {
 		g.server.Check(time.Now())
+		pause = g.client.Check(time.Now())
 	}
+
 	// The clients' connections are being closed, so their requests end in a moment.
 	retry.PollFor(context.WithoutCancel(ctx), upstream.DialTimeout, time.Millisecond, func() bool {
 		return g.requests.Load() <= 0
@@ -211,7 +256,9 @@ func (g *Gate) work(ctx context.Context) {
 // Shutdown takes no more connections and waits until all requests have ended, or ctx has.
 func (g *Gate) Shutdown(ctx context.Context) error {
 	g.shared.Stopping.Store(true)
-	return g.front.Shutdown(ctx, cmp.Or(g.cfg.lastCall, downstream.LastCall), g.shared.Cluster.Following())
+	lastCall := cmp.Or(g.cfg.lastCall, downstream.LastCall)
+	reloading := g.shared.Cluster.Following()
+	return g.front.Shutdown(ctx, lastCall, reloading)
 }
 
 // Check returns why a request for a group could not be forwarded now, or nil if the primary or a
@@ -220,10 +267,15 @@ func (g *Gate) Check(ctx context.Context, group string) error {
 	if g.front.Stopping.Load() {
 		return errors.New("the gate is shutting down")
 	}
-	if r, byModel := g.cfg.route("", "", "/"); group == "" && byModel != nil {
-		group = r.Group
+
+	// With routes by model, the default is the group that a request without a model would get.
+	if group == "" {
+		group = g.cfg.Group
+		if route, byModel := g.cfg.route("", "", "/"); byModel != nil {
+			group = route.Group
+		}
 	}
-	return g.client.Ready(ctx, cmp.Or(group, g.cfg.Group))
+	return g.client.Ready(ctx, group)
 }
 
 // ReachesRemotePrimary reports whether the primary of the default group is on another node, and

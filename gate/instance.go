@@ -15,11 +15,14 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// Instance is a model server beside this node.
+// Instance is a local model server.
 type Instance struct {
+	// Group is the group that it belongs to.
 	Group string
-	// Address is the host:port for requests. GRPCAddress is that for gRPC calls, if it differs.
-	Address, GRPCAddress string
+	// Address is the host:port for requests.
+	Address string
+	// GRPCAddress is the host:port for gRPC calls, if that differs.
+	GRPCAddress string
 	// TLS is nil if the server speaks plaintext.
 	TLS *tls.Config
 	// RewriteHost is Settings.RewriteHost for this instance alone, except for same-origin browser
@@ -28,13 +31,14 @@ type Instance struct {
 	// Authorization returns the header that replaces a key of Settings.APIKeys. It may be nil, or
 	// return "".
 	Authorization func() string
-	// Capacity is how many requests it runs at once. If it is 0, the gate asks a server whose Kind,
-	// the name of its preset, can tell.
+	// Capacity is how many requests it runs at once. If it is 0, the gate asks the server, if one
+	// of its Kind can tell.
 	Capacity int
-	Kind     string
+	// Kind is the name of its preset.
+	Kind string
 	// Weight is its relative share of conversations with BalanceSpread. The default is 1.
 	Weight float64
-	// Status must not block, and may be nil.
+	// Status returns the results of its health checks. It must not block, and may be nil.
 	Status func() InstanceStatus
 	// SurvivesDemotion is set if a demotion leaves its running requests alone.
 	SurvivesDemotion bool
@@ -63,30 +67,32 @@ type (
 	Tally serverside.Tally
 )
 
-func internalInstances(instances []Instance) (all []serverside.Instance) {
-	for _, in := range instances {
-		b := serverside.Instance{
-			Group:            in.Group,
-			Address:          in.Address,
-			GRPCAddress:      in.GRPCAddress,
-			Kind:             in.Kind,
-			TLS:              in.TLS,
-			RewriteHost:      in.RewriteHost,
-			SurvivesDemotion: in.SurvivesDemotion,
-			Authorization:    in.Authorization,
-			Capacity:         in.Capacity,
-			Weight:           in.Weight,
-			Lease:            in.Lease,
-			Holds:            in.Holds,
-			AwaitLease:       in.AwaitLease,
-			Ready:            in.Ready,
-			Available:        in.Available,
-			Warmed:           in.Warmed,
+// internalInstances converts the released type to that of package serverside.
+func internalInstances(instances []Instance) []serverside.Instance {
+	var all []serverside.Instance
+	for _, instance := range instances {
+		converted := serverside.Instance{
+			Group:            instance.Group,
+			Address:          instance.Address,
+			GRPCAddress:      instance.GRPCAddress,
+			Kind:             instance.Kind,
+			TLS:              instance.TLS,
+			RewriteHost:      instance.RewriteHost,
+			SurvivesDemotion: instance.SurvivesDemotion,
+			Authorization:    instance.Authorization,
+			Capacity:         instance.Capacity,
+			Weight:           instance.Weight,
+			Lease:            instance.Lease,
+			Holds:            instance.Holds,
+			AwaitLease:       instance.AwaitLease,
+			Ready:            instance.Ready,
+			Available:        instance.Available,
+			Warmed:           instance.Warmed,
 		}
-		if in.Status != nil {
-			b.Status = func() serverside.InstanceStatus { return serverside.InstanceStatus(in.Status()) }
+		if instance.Status != nil {
+			converted.Status = func() serverside.InstanceStatus { return serverside.InstanceStatus(instance.Status()) }
 		}
-		all = append(all, b)
+		all = append(all, converted)
 	}
 	return all
 }
@@ -103,31 +109,36 @@ func (g *Gate) RoleChanged(group string, over bool) {
 // Paused is to be called in place of RoleChanged when the lease of a group has lapsed but may
 // return. It cuts only the requests that can move to a fallback. It does not block.
 func (g *Gate) Paused(group string) {
-	if b := g.server.Server(group); b != nil {
-		b.Raise(exchange.Event{Event: attempts.LeasePaused})
+	if server := g.server.Server(group); server != nil {
+		server.Raise(exchange.Event{Event: attempts.LeasePaused})
 		g.PrimaryChanged()
 	}
 }
 
-// PrimaryChanged makes held requests look for the primary again. It is for changes that
+// PrimaryChanged makes held requests check for a primary again. It is for changes that
 // Cluster.Changed does not signal, and does not block.
 func (g *Gate) PrimaryChanged() { g.shared.Cluster.Notify() }
 
-// Cut ends what still runs at a group's local instance when a planned change of the primary waits
-// no longer. It does not block.
+// Cut aborts the requests that still run at a group's local instance when the drain timeout of a
+// switchover has passed. It does not block.
 func (g *Gate) Cut(group string) {
 	g.abort(group, attempts.DrainExpired, "drain timeout exceeded; aborting running requests")
 }
 
-func (g *Gate) abort(group string, e attempts.Event, message string) {
-	if b := g.server.Server(group); b != nil {
-		if n := b.Raise(exchange.Event{Event: e}).Canceled(); n > 0 {
-			g.log.Warn(message, "group", group, "requests", n)
-		}
+// abort applies an event to the attempts at a group's local instance, and logs message if that
+// cancels any.
+func (g *Gate) abort(group string, event attempts.Event, message string) {
+	server := g.server.Server(group)
+	if server == nil {
+		return
+	}
+	actions := server.Raise(exchange.Event{Event: event})
+	if canceled := actions.Canceled(); canceled > 0 {
+		g.log.Warn(message, "group", group, "requests", canceled)
 	}
 }
 
-// Running is how many requests run under the lease of a group's local instance.
+// Running returns how many requests run under the lease of a group's local instance.
 func (g *Gate) Running(group string) int {
 	return g.shared.Attempts.Count(attempts.Server{Group: group}).Leased
 }
@@ -135,10 +146,12 @@ func (g *Gate) Running(group string) int {
 // Drained waits until a demotion of a group's local instance would end no request, or ctx ends. It
 // is for the time in which Lease allows no new ones.
 func (g *Gate) Drained(ctx context.Context, group string) error {
-	if b := g.server.Server(group); b != nil {
-		if err := b.Drain(ctx); err != nil {
-			return fmt.Errorf("wait for running requests of group %s: %w", group, err)
-		}
+	server := g.server.Server(group)
+	if server == nil {
+		return nil
+	}
+	if err := server.Drain(ctx); err != nil {
+		return fmt.Errorf("wait for running requests of group %s: %w", group, err)
 	}
 	return nil
 }
@@ -146,8 +159,8 @@ func (g *Gate) Drained(ctx context.Context, group string) error {
 // Cordon keeps new balanced requests from the local instance of a group until restore is called. It
 // waits until the running ones have finished or ctx ends, and neither moves nor cuts them.
 func (g *Gate) Cordon(ctx context.Context, group string) (restore func()) {
-	if b := g.server.Server(group); b != nil {
-		return b.Cordon(ctx)
+	if server := g.server.Server(group); server != nil {
+		return server.Cordon(ctx)
 	}
 	return func() {}
 }
@@ -155,8 +168,8 @@ func (g *Gate) Cordon(ctx context.Context, group string) (restore func()) {
 // Withdraw keeps balanced requests from the local instance of a group until restore is called. It
 // waits for the running ones to finish or move, and cuts them when ctx ends.
 func (g *Gate) Withdraw(ctx context.Context, group string) (restore func()) {
-	if b := g.server.Server(group); b != nil {
-		return b.Withdraw(ctx)
+	if server := g.server.Server(group); server != nil {
+		return server.Withdraw(ctx)
 	}
 	return func() {}
 }
@@ -165,8 +178,8 @@ func (g *Gate) Withdraw(ctx context.Context, group string) (restore func()) {
 // finished or moved, or ctx ends. It fails none. After patience, and while hurry reports true,
 // those that can start over elsewhere do so.
 func (g *Gate) Vacate(ctx context.Context, group string, patience time.Duration, hurry func() bool) error {
-	if b := g.server.Server(group); b != nil {
-		return b.Vacate(ctx, patience, hurry)
+	if server := g.server.Server(group); server != nil {
+		return server.Vacate(ctx, patience, hurry)
 	}
 	return nil
 }
@@ -175,8 +188,8 @@ func (g *Gate) Vacate(ctx context.Context, group string, patience time.Duration,
 // since its latest grant if that is newer. A newer index restarts the count, and an older one gets
 // zero.
 func (g *Gate) Tally(group string, since uint64) Tally {
-	if b := g.server.Server(group); b != nil {
-		return Tally(b.Tally(since))
+	if server := g.server.Server(group); server != nil {
+		return Tally(server.Tally(since))
 	}
 	return Tally{}
 }
@@ -184,29 +197,33 @@ func (g *Gate) Tally(group string, since uint64) Tally {
 // Pulse shows whether a group's local instance works. parts grows with its engine's output, and
 // busy is set while a client waits for such output.
 func (g *Gate) Pulse(group string) (parts uint64, busy bool) {
-	if b := g.server.Server(group); b != nil {
-		return b.Pulse()
+	if server := g.server.Server(group); server != nil {
+		return server.Pulse()
 	}
 	return 0, false
 }
 
-// loads describes the queues and the local servers for status.
+// loads describes each group that has a queue or a local server, for status.
 func (g *Gate) loads() (loads []*pb.GroupLoad) {
 	var groups []string
-	for _, r := range g.shared.Routes {
-		groups = append(groups, r.Group)
+	for _, route := range g.shared.Routes {
+		groups = append(groups, route.Group)
 	}
-	for _, in := range g.cfg.Instances {
-		groups = append(groups, in.Group)
+	for _, instance := range g.cfg.Instances {
+		groups = append(groups, instance.Group)
 	}
 	slices.Sort(groups)
+
 	for _, group := range slices.Compact(groups) {
 		queued, balanced := g.client.Queued(group)
-		load := &pb.GroupLoad{Group: group, Balanced: balanced, Queued: uint32(queued)}
-		if b := g.server.Server(group); b != nil {
-			load.Server = b.Load(balanced && slices.Contains(g.shared.Cluster.Members(group), g.cfg.Node))
-		} else if !balanced {
+		server := g.server.Server(group)
+		if server == nil && !balanced {
 			continue
+		}
+		load := &pb.GroupLoad{Group: group, Balanced: balanced, Queued: uint32(queued)}
+		if server != nil {
+			inPool := balanced && slices.Contains(g.shared.Cluster.Members(group), g.cfg.Node)
+			load.Server = server.Load(inPool)
 		}
 		loads = append(loads, load)
 	}

@@ -11,10 +11,10 @@ import (
 
 	"github.com/tidwall/gjson"
 
-	"github.com/hastate/hastate/gate/internal/exchange"
 	"github.com/hastate/hastate/gate/internal/jsonscan"
 	"github.com/hastate/hastate/gate/internal/protocol"
 	"github.com/hastate/hastate/gate/internal/reqinfo"
+	"github.com/hastate/hastate/gate/internal/stream"
 	"github.com/hastate/hastate/internal/base/retry"
 )
 
@@ -23,159 +23,203 @@ const lookupPause = 50 * time.Millisecond
 
 // renameModel puts Route.ServedModel in place of the model that a request names, if that is an
 // alias.
-func (s *checker) renameModel() *protocol.Failure {
-	x := s.x
-	r := s.r
-	if x.route.ServedModel == "" || x.GRPC {
+func (c *checker) renameModel() *protocol.Failure {
+	call := c.x
+	served := call.route.ServedModel
+	if served == "" || call.GRPC {
 		return nil
 	}
-	model, f := s.findModel()
-	if model == "" || model == x.route.ServedModel {
-		return f
+
+	model, failure := c.findModel()
+	if failure != nil {
+		return failure
 	}
-	if alias, f := s.isAlias(model); !alias {
-		return f
+	if model == "" || model == served {
+		return nil
 	}
-	x.Alias = model
-	x.Info.ModelName = x.route.ServedModel
-	r.Header.Del("Accept-Encoding") // the response is rewritten
-	if x.Body == nil {              // the name is in the URL
-		if query := r.URL.Query(); query.Has("model") {
-			query.Set("model", x.route.ServedModel)
-			r.URL.RawQuery = query.Encode()
+	alias, failure := c.isAlias(model)
+	if failure != nil || !alias {
+		return failure
+	}
+
+	call.Alias = model
+	call.Info.ModelName = served
+	c.r.Header.Del("Accept-Encoding") // the response is rewritten
+
+	// If findModel has not read the body, the name is in the URL.
+	if call.Body == nil {
+		if query := c.r.URL.Query(); query.Has("model") {
+			query.Set("model", served)
+			c.r.URL.RawQuery = query.Encode()
 		}
 		return nil
 	}
-	if f := s.readBody(nil); f != nil {
-		return f
-	}
-	data, whole := x.Body.Whole(x.Length)
-	if !whole {
-		return s.notBuffered(x.Body, "a request for a model alias")
-	}
-	data = reqinfo.WithModel(r.Header.Get("Content-Type"), data, x.route.ServedModel)
-	if x.Info.ServerPath == ollamaShow {
-		data = reqinfo.WithString(data, "name", x.route.ServedModel)
-	}
-	return s.replaceAndScan(data)
+	return c.renameInBody(served)
 }
 
-// isAlias reports whether the route's servers do not list a name. If they have never said, the
-// request waits as it would for a primary: a wrong guess would let the base model answer for an
-// adapter.
-func (s *checker) isAlias(model string) (bool, *protocol.Failure) {
-	x := s.x
-	if x.app != nil && x.app.alias != "" {
-		return true, nil // the alias has selected the route, so the body must not name another route's model
+// renameInBody replaces the model in the request's body.
+func (c *checker) renameInBody(served string) *protocol.Failure {
+	call := c.x
+	if failure := c.readBody(nil); failure != nil {
+		return failure
 	}
-	if s.reserved(x, x.Group, model) {
+	body, whole := call.Body.Whole(call.Length)
+	if !whole {
+		return c.notBuffered(call.Body, "a request for a model alias")
+	}
+
+	body = reqinfo.WithModel(c.r.Header.Get("Content-Type"), body, served)
+	if call.Info.ServerPath == ollamaShow {
+		body = reqinfo.WithString(body, "name", served)
+	}
+	return c.replaceAndScan(body)
+}
+
+// isAlias reports whether a name is an alias on the request's route, which it is unless the route's
+// servers list it.
+func (c *checker) isAlias(model string) (bool, *protocol.Failure) {
+	call := c.x
+
+	// A client must not reach another route's model by its name: neither in the body of a request
+	// that an application gate's alias has routed, nor from another host or path.
+	if call.hasAppAlias() || c.reservedElsewhere(call, call.Group, model) {
 		return true, nil
 	}
-	since := x.Began
+
+	// Until a server has listed its models, wait as for a primary. A wrong guess would let the base
+	// model answer for an adapter.
+	waitingSince := call.Began
 	for {
-		if listed, sure := s.serverLists(x.route, model); sure || x.Fallback != nil {
+		listed, sure := c.serverLists(call.route, model)
+		if sure || call.Fallback != nil {
 			return !listed, nil
 		}
-		if f := x.Rerouted(); f != nil {
-			return false, f
+		if failure := call.Rerouted(); failure != nil {
+			return false, failure
 		}
-		if s.shared.Cluster.Primary(x.Group).Starting {
-			since = time.Now()
+		if c.shared.Cluster.Primary(call.Group).Starting {
+			waitingSince = time.Now() // the hold time does not run while a server starts
 		}
-		if time.Since(since) >= s.cfg.Limits.HoldTime {
+		if time.Since(waitingSince) >= c.cfg.Limits.HoldTime {
 			break
 		}
-		if err := retry.Sleep(s.r.Context(), lookupPause); err != nil {
-			return false, protocol.UnavailableIf(true, err.Error())
+		if err := retry.Sleep(c.r.Context(), lookupPause); err != nil {
+			return false, unavailable(err.Error())
 		}
 	}
-	if s.shared.Cluster.Primary(x.Group).Node == "" {
-		return false, protocol.UnavailableIf(
-			true,
-			"there is no primary; timed out after waiting "+s.cfg.Limits.HoldTime.String(),
-		)
+
+	if c.shared.Cluster.Primary(call.Group).Node == "" {
+		return false, unavailable("there is no primary; timed out after waiting " + c.cfg.Limits.HoldTime.String())
 	}
-	s.lookups.set(lookupKey{x.Group, model}, false) // its server never responds with a list
+
+	// The primary never responds with a list. Remember that, so that the next request does not
+	// wait.
+	const listed = false
+	c.lookups.set(lookupKey{group: call.Group, model: model}, listed)
 	return true, nil
 }
 
 // restoreAlias makes a document name the model that the client asked for. Agents compare the two,
 // and look up the context size and the prices by it.
-func (x *request) restoreAlias(res *http.Response) {
-	if x.Alias != "" &&
-		res.StatusCode == http.StatusOK &&
-		res.Header.Get("Content-Encoding") == "" &&
-		exchange.IsJSON(res) {
-		res.Header.Del("Content-Length")
-		res.Body = newRenamedDocument(res.Body, bytes.TrimSpace(jsonscan.Line(x.Alias)))
-		res.ContentLength = -1
+func (call *request) restoreAlias(res *http.Response) {
+	if call.Alias == "" || !isPlainDocument(res) {
+		return
 	}
+	res.Header.Del("Content-Length")
+	res.ContentLength = -1
+	res.Body = newRenamedDocument(res.Body, call.quotedAlias())
 }
 
-// withAlias returns a function that does the same for the data of an event.
-func (x *request) withAlias() func(data []byte) []byte {
-	name := bytes.TrimSpace(jsonscan.Line(x.Alias))
-	return func(data []byte) []byte {
+// aliasStep returns the stream step that does for each event what restoreAlias does for a document.
+func (call *request) aliasStep() stream.Step {
+	alias := call.quotedAlias()
+	return stream.Rewriting(func(data []byte) []byte {
+		// The Responses and Messages APIs have the model in a nested object.
 		for _, path := range []string{"model", "response.model", "message.model"} {
-			if old := jsonscan.View(data).Get(path); old.Type == gjson.String && old.Index > 0 {
-				return slices.Concat(data[:old.Index], name, data[old.Index+len(old.Raw):])
+			model := jsonscan.View(data).Get(path)
+			if model.Type == gjson.String && model.Index > 0 {
+				end := model.Index + len(model.Raw)
+				return slices.Concat(data[:model.Index], alias, data[end:])
 			}
 		}
 		return data
-	}
+	})
 }
 
-// renamedDocument replaces the top-level model of a JSON document. It does not buffer the
-// document, because a batch of embeddings can have hundreds of megabytes.
+// quotedAlias returns the alias as a JSON string.
+func (call *request) quotedAlias() []byte { return bytes.TrimSpace(jsonscan.Line(call.Alias)) }
+
+// renamedDocument replaces the top-level model of a JSON document. It does not buffer the document,
+// because a batch of embeddings can have hundreds of megabytes.
 type renamedDocument struct {
 	io.ReadCloser
+	// name is the new value, as a JSON string.
+	name    []byte
 	scanner jsonscan.Scanner
-	// held is what was read and not yet returned. It starts at offset in the document, and err
-	// follows it.
-	held    []byte
-	offset  int
-	err     error
-	renamed bool
+	// held is what was read and not yet returned.
+	held []byte
+	// offset is where held starts in the document.
+	offset int
+	// err is the error that follows held.
+	err error
+	// done is set once the model was replaced, or the scanner has given up.
+	done bool
 }
 
-func newRenamedDocument(src io.ReadCloser, name []byte) *renamedDocument {
-	d := &renamedDocument{ReadCloser: src}
-	d.scanner.OnField = func(f jsonscan.Field) error {
-		at := f.Offset - d.offset
-		if !d.renamed &&
-			at >= 0 &&
-			string(f.Name) == `"model"` &&
-			len(f.Value) < jsonscan.MaxToken &&
-			bytes.HasPrefix(f.Value, []byte(`"`)) {
-			d.held = slices.Replace(d.held, at, at+len(f.Value), name...)
-			d.renamed = true
-		}
-		return nil
-	}
+func newRenamedDocument(source io.ReadCloser, name []byte) *renamedDocument {
+	d := &renamedDocument{ReadCloser: source, name: name}
+	d.scanner.OnField = d.replaceModel
 	return d
 }
 
+// replaceModel is the scanner's callback. It replaces the first model that is a string and is still
+// held.
+func (d *renamedDocument) replaceModel(field jsonscan.Field) error {
+	if d.done || string(field.Name) != `"model"` {
+		return nil
+	}
+	start := field.Offset - d.offset
+	wholeString := len(field.Value) < jsonscan.MaxToken && bytes.HasPrefix(field.Value, []byte(`"`))
+	if start >= 0 && wholeString {
+		d.held = slices.Replace(d.held, start, start+len(field.Value), d.name...)
+		d.done = true
+	}
+	return nil
+}
+
+// Read implements io.Reader.
 func (d *renamedDocument) Read(p []byte) (int, error) {
-	const lookBack = 2 * jsonscan.MaxToken // the scanner reports a field at its end
-	for !d.renamed && d.err == nil && len(d.held) <= lookBack {
+	// The scanner reports a field at its end, so this much is held back while it searches.
+	const lookBack = 2 * jsonscan.MaxToken
+
+	// Read and scan until there is something to return.
+	for d.searching() && len(d.held) <= lookBack {
 		n, err := d.ReadCloser.Read(p)
 		d.held = append(d.held, p[:n]...)
 		d.err = err
 		if d.scanner.Scan(p[:n]) != nil {
-			d.renamed = true // it is nested too deeply, and passes unchanged
+			d.done = true // the document is nested too deeply, and passes unchanged
 		}
 	}
-	ready := d.held
-	switch {
-	case len(ready) == 0 && d.err != nil:
-		return 0, d.err
-	case len(ready) == 0:
+
+	// With nothing held, the search is over and the rest passes through.
+	if len(d.held) == 0 {
+		if d.err != nil {
+			return 0, d.err
+		}
 		return d.ReadCloser.Read(p)
-	case !d.renamed && d.err == nil:
+	}
+
+	ready := d.held
+	if d.searching() {
 		ready = ready[:len(ready)-lookBack]
 	}
 	n := copy(p, ready)
-	d.held = d.held[:copy(d.held, d.held[n:])]
+	left := copy(d.held, d.held[n:])
+	d.held = d.held[:left]
 	d.offset += n
 	return n, nil
 }
+
+// searching reports whether the model may still follow.
+func (d *renamedDocument) searching() bool { return !d.done && d.err == nil }

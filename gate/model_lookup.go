@@ -8,7 +8,6 @@ import (
 	"net/http"
 	"net/http/httputil"
 	"net/url"
-	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -16,7 +15,6 @@ import (
 	"github.com/tidwall/gjson"
 	"golang.org/x/sync/singleflight"
 
-	"github.com/hastate/hastate/gate/internal/balance"
 	"github.com/hastate/hastate/gate/internal/exchange"
 	"github.com/hastate/hastate/gate/internal/reqinfo"
 )
@@ -28,116 +26,171 @@ const (
 	// refreshTimeout is how long a request waits to refresh a lookup, before it uses the old
 	// result.
 	refreshTimeout = 500 * time.Millisecond
-	// maxLookups and maxModelBytes bound the cache, whose keys the clients choose.
-	maxLookups, maxModelBytes = 4096, 512
+	// maxLookups bounds the cache, whose keys the clients choose.
+	maxLookups = 4096
+	// maxModelBytes is the length of the longest name that is looked up and cached.
+	maxModelBytes = 512
 )
 
 // modelLookups caches whether a group's servers list a model name.
 type modelLookups struct {
+	// fetches merges concurrent requests for a list.
 	fetches singleflight.Group
+	// mu guards results.
 	mu      sync.Mutex
 	results map[lookupKey]lookupResult
 }
 
-type lookupKey struct{ group, model string }
+type lookupKey struct {
+	group string
+	model string
+}
 
 type lookupResult struct {
 	listed bool
-	at     time.Time
+	// at is the time of the lookup.
+	at time.Time
 }
 
-func (l *modelLookups) get(key lookupKey) (result lookupResult, known bool) {
+// get returns the last result for a key, however old it is.
+func (l *modelLookups) get(key lookupKey) (result lookupResult, cached bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	result, known = l.results[key]
-	return result, known
+	result, cached = l.results[key]
+	return result, cached
 }
 
+// set records a result. It empties a cache that is full.
 func (l *modelLookups) set(key lookupKey, listed bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.results == nil || len(l.results) >= maxLookups {
 		l.results = map[lookupKey]lookupResult{}
 	}
-	l.results[lookupKey{key.group, strings.Clone(key.model)}] = lookupResult{listed, time.Now()}
+	key.model = strings.Clone(key.model) // the cache must not keep a request's memory alive
+	l.results[key] = lookupResult{listed: listed, at: time.Now()}
 }
 
 // serverLists reports whether a server of a route's group lists a model. sure is false if no server
 // has said.
-func (s *checker) serverLists(r Route, model string) (listed, sure bool) {
-	key := lookupKey{r.Group, model}
+func (c *checker) serverLists(route Route, model string) (listed, sure bool) {
 	if len(model) > maxModelBytes {
 		return false, true
 	}
-	pooled, _ := s.client.Pool(r.Group)
-	// They have not reported theirs.
-	pooled = slices.DeleteFunc(pooled, func(server balance.Server) bool { return server.Models == "" })
-	if slices.ContainsFunc(pooled, func(server balance.Server) bool { return server.Lists(model) }) {
-		return true, true // the primary may lack an adapter that was loaded elsewhere
+
+	// The reports of a pool come first: the primary may lack an adapter that was loaded elsewhere.
+	listedInPool, poolReported := c.poolLists(route.Group, model)
+	if listedInPool {
+		return true, true
 	}
-	last, known := s.lookups.get(key)
-	if time.Since(last.at) < lookupTTL || s.shared.Cluster.Primary(r.Group).Node == "" {
-		return last.listed, known || len(pooled) > 0
+
+	// Use the cache if it is fresh, or if there is no primary to ask.
+	key := lookupKey{group: route.Group, model: model}
+	last, cached := c.lookups.get(key)
+	known := cached || poolReported
+	if time.Since(last.at) < lookupTTL || c.shared.Cluster.Primary(route.Group).Node == "" {
+		return last.listed, known
 	}
+
+	// Ask the group. If that brings no list, the last result stays.
 	timeout := listTimeout
-	if known {
+	if cached {
 		timeout = refreshTimeout
 	}
-	switch list := s.sharedList(r, timeout); {
+	list := c.sharedList(route, timeout)
+	noResponse := list.status == 0 || list.status == http.StatusServiceUnavailable
+	listed = last.listed
+	switch {
 	case list.status == http.StatusOK:
-		last.listed = listsModel(list.body, model)
+		listed = listsModel(list.body, model)
 	case list.refused():
-		return last.listed, true // the server will refuse the request too, and other clients learn nothing from that
-	case (list.status == 0 || list.status == http.StatusServiceUnavailable) && !known && len(pooled) == 0:
+		// The server will refuse the request too. That says nothing for other clients, so it is not
+		// cached.
+		return listed, true
+	case noResponse && !known:
 		return false, false
 	}
-	s.lookups.set(key, last.listed)
-	return last.listed, true
+	c.lookups.set(key, listed)
+	return listed, true
 }
 
-// sharedList fetches a group's /v1/models with the client's credentials. Concurrent requests share
-// the fetch.
-func (s *checker) sharedList(r Route, timeout time.Duration) groupList {
-	header := http.Header{}
-	for _, name := range keyHeaders {
-		if value := s.r.Header.Get(name); value != "" {
-			header.Set(name, value)
+// poolLists reports whether a server of a group's pool lists a model, and whether any has reported
+// its models.
+func (c *checker) poolLists(group, model string) (listed, reported bool) {
+	pool, _ := c.client.Pool(group)
+	for _, server := range pool {
+		if server.Models == "" {
+			continue
+		}
+		reported = true
+		if server.Lists(model) {
+			return true, true
 		}
 	}
-	shared, _, _ := s.lookups.fetches.Do(fmt.Sprint(r.Group, header), func() (any, error) {
-		const path = "/v1/models"
-		x := &request{pathChanged: true, Exchange: &exchange.Exchange{
-			Config:      s.shared,
-			Role:        exchange.Client,
-			Began:       time.Now(),
-			Idempotent:  true,
-			RewriteHost: s.x.RewriteHost,
-			KeyName:     s.x.KeyName,
-			Info:        reqinfo.New(http.MethodGet, path, false),
-		}}
-		x.route = r
-		ctx, cancel := context.WithTimeout(
-			context.WithValue(context.WithoutCancel(s.r.Context()), requestKey{}, x),
-			timeout,
-		)
-		defer cancel()
-		out := (&http.Request{Method: http.MethodGet, URL: &url.URL{}, Host: s.r.Host, Header: header}).WithContext(ctx)
-		s.rewrite(&httputil.ProxyRequest{In: s.r.WithContext(ctx), Out: out})
-		out.URL.RawQuery = ""
-		out.Trailer = nil
-		return s.fetchList(x, r, out), nil
+	return false, reported
+}
+
+// sharedList fetches a group's /v1/models with the client's credentials. Concurrent requests with
+// the same credentials share the fetch.
+func (c *checker) sharedList(route Route, timeout time.Duration) groupList {
+	credentials := http.Header{}
+	for _, name := range keyHeaders {
+		if value := c.r.Header.Get(name); value != "" {
+			credentials.Set(name, value)
+		}
+	}
+
+	key := fmt.Sprint(route.Group, credentials)
+	result, _, _ := c.lookups.fetches.Do(key, func() (any, error) {
+		return c.fetchModels(route, credentials, timeout), nil
 	})
-	list, _ := shared.(groupList)
+	list, _ := result.(groupList)
 	return list
 }
 
-// listsModel reports whether a response to GET /v1/models has a name. llama.cpp lists further names
-// as aliases, and SGLang selects an adapter as BASE:ADAPTER.
+// fetchModels sends GET /v1/models as if it came from the client. It goes on if the client leaves,
+// because other requests may wait for the result.
+func (c *checker) fetchModels(route Route, credentials http.Header, timeout time.Duration) groupList {
+	const hasBody = false
+	call := c.x
+	lookup := &request{route: route, pathChanged: true, Exchange: &exchange.Exchange{
+		Config:      c.shared,
+		Role:        exchange.Client,
+		Began:       time.Now(),
+		Idempotent:  true,
+		RewriteHost: call.RewriteHost,
+		KeyName:     call.KeyName,
+		Info:        reqinfo.New(http.MethodGet, "/v1/models", hasBody),
+	}}
+
+	ctx := context.WithoutCancel(c.r.Context())
+	ctx = context.WithValue(ctx, requestKey{}, lookup)
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+
+	// Give it the path and the headers of a forwarded request, without the client's query and
+	// trailers.
+	out := &http.Request{Method: http.MethodGet, URL: &url.URL{}, Host: c.r.Host, Header: credentials}
+	out = out.WithContext(ctx)
+	c.rewrite(&httputil.ProxyRequest{In: c.r.WithContext(ctx), Out: out})
+	out.URL.RawQuery = ""
+	out.Trailer = nil
+	return c.fetchList(lookup, route, out)
+}
+
+// listsModel reports whether a response to GET /v1/models has a name.
 func listsModel(list []byte, model string) bool {
+	// llama.cpp lists further names as aliases.
+	const idsAndAliases = `[data.#.id,data.#.aliases]|@flatten:{"deep":true}`
 	names := map[string]bool{}
-	for _, name := range gjson.GetBytes(list, "[data.#.id,data.#.aliases]|@flatten:{\"deep\":true}").Array() {
-		names[strings.TrimSuffix(name.Str, ":latest")] = true
+	for _, name := range gjson.GetBytes(list, idsAndAliases).Array() {
+		names[withoutDefaultTag(name.Str)] = true
 	}
+	if names[withoutDefaultTag(model)] {
+		return true
+	}
+
+	// SGLang selects an adapter as BASE:ADAPTER.
 	base, adapter, _ := strings.Cut(model, ":")
-	return names[strings.TrimSuffix(model, ":latest")] || adapter != "" && names[base] && names[adapter]
+	return adapter != "" && names[base] && names[adapter]
 }

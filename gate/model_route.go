@@ -25,22 +25,35 @@ const (
 	ollamaShow = "/api/show"
 )
 
-// fitsModel reports whether a route's Model matches a name. Ollama's default tag is optional.
-func fitsModel(want, name string) bool {
-	if prefix, ok := strings.CutSuffix(want, "*"); ok || want == "" {
-		return strings.HasPrefix(name, prefix)
+// withoutDefaultTag removes Ollama's default tag, which is optional, from a model's name.
+func withoutDefaultTag(model string) string { return strings.TrimSuffix(model, ":latest") }
+
+// fitsModel reports whether a route's Model matches a name.
+func fitsModel(pattern, model string) bool {
+	if pattern == "" {
+		return true
 	}
-	return strings.TrimSuffix(want, ":latest") == strings.TrimSuffix(name, ":latest")
+	if prefix, wildcard := strings.CutSuffix(pattern, "*"); wildcard {
+		return strings.HasPrefix(model, prefix)
+	}
+	return withoutDefaultTag(pattern) == withoutDefaultTag(model)
 }
 
 // routeFor returns the index of the first route that matches a model, or -1.
 func routeFor(routes []Route, model string) int {
-	return slices.IndexFunc(routes, func(r Route) bool { return fitsModel(r.Model, model) })
+	return slices.IndexFunc(routes, func(route Route) bool { return fitsModel(route.Model, model) })
 }
 
 // serves reports whether a model is the one behind a route's aliases.
 func (r Route) serves(model string) bool {
 	return r.ServedModel != "" && fitsModel(r.ServedModel, model)
+}
+
+// names reports whether a route names a model, in ServedModel or in Model. A Model that matches
+// everything names none.
+func (r Route) names(model string) bool {
+	matchesAll := r.Model == "" || r.Model == "*"
+	return r.serves(model) || (!matchesAll && fitsModel(r.Model, model))
 }
 
 // adapterOf returns ADAPTER for SGLang's BASE:ADAPTER, and any other name unchanged.
@@ -51,135 +64,187 @@ func adapterOf(model string) string {
 	return model
 }
 
-// ownRoute returns the route of r's group that is meant for a model, or else r. A client must not
-// escape that route's limits with the server's own name for the model.
-func ownRoute(routes []Route, r Route, model string) Route {
-	if r.serves(model) {
-		return r
+// ownRoute returns the route of the same group that is meant for a model, or else the matched one.
+// A client must not escape that route's limits with the server's own name for the model.
+func ownRoute(routes []Route, matched Route, model string) Route {
+	if matched.serves(model) {
+		return matched
 	}
-	adapter := adapterOf(model)
-	for _, meant := range []func(Route) bool{
-		func(o Route) bool { return o.serves(model) },
-		func(o Route) bool { return adapter != model && (o.serves(adapter) || o.Model == adapter) },
-	} {
-		if i := slices.IndexFunc(routes, func(o Route) bool { return o.Group == r.Group && meant(o) }); i >= 0 {
-			return routes[i]
+	for _, route := range routes {
+		if route.Group == matched.Group && route.serves(model) {
+			return route
 		}
 	}
-	return r
+
+	// For BASE:ADAPTER, look for the adapter's route.
+	adapter := adapterOf(model)
+	if adapter == model {
+		return matched
+	}
+	for _, route := range routes {
+		if route.Group == matched.Group && (route.serves(adapter) || route.Model == adapter) {
+			return route
+		}
+	}
+	return matched
 }
 
-// reserved reports whether only routes for other hosts or paths name a model of a group.
-func (g *Gate) reserved(x *request, group, model string) bool {
-	names := func(r Route) bool {
-		fits := func(name string) bool {
-			return r.serves(name) || strings.TrimSuffix(r.Model, "*") != "" && fitsModel(r.Model, name)
-		}
-		return cmp.Or(r.Group, g.cfg.Group) == group && (fits(model) || fits(adapterOf(model)))
+// reservedElsewhere reports whether only routes for other hosts or paths than the request's name a
+// model of a group.
+func (g *Gate) reservedElsewhere(call *request, group, model string) bool {
+	namesModel := func(route Route) bool {
+		inGroup := cmp.Or(route.Group, g.cfg.Group) == group
+		return inGroup && (route.names(model) || route.names(adapterOf(model)))
 	}
-	return !names(x.route) && !slices.ContainsFunc(x.byModel, names) && slices.ContainsFunc(g.cfg.Routes, names)
+	if namesModel(call.route) || slices.ContainsFunc(call.byModel, namesModel) {
+		return false
+	}
+	return slices.ContainsFunc(g.cfg.Routes, namesModel)
 }
 
 // routeByModel selects among the routes that differ by model, if the request names one.
-func (s *checker) routeByModel() *protocol.Failure {
-	x := s.x
-	if len(x.byModel) == 0 || x.GRPC {
+func (c *checker) routeByModel() *protocol.Failure {
+	call := c.x
+	if len(call.byModel) == 0 || call.GRPC {
 		return nil
 	}
-	model, f := s.findModel()
-	if model == "" {
-		return f
+	model, failure := c.findModel()
+	if failure != nil || model == "" {
+		return failure
 	}
-	if i := routeFor(x.byModel, model); i >= 0 && x.byModel[i].ServedModel != "" {
-		x.setRoute(ownRoute(x.byModel, x.byModel[i], model), s.r)
-	} else if i >= 0 {
-		x.setRoute(x.byModel[i], s.r)
-	} else if r, ok := s.routeByListing(model); ok {
-		x.setRoute(r, s.r)
-	} else {
-		return x.Reject("model", &protocol.Failure{
+
+	route, found := c.selectRoute(model)
+	if !found {
+		return call.Reject("model", &protocol.Failure{
 			Status: http.StatusNotFound,
 			Reason: fmt.Sprintf("model %.200q not found: see /v1/models", model),
 			Code:   "model_not_found",
 		})
 	}
-	x.Info.ModelName = model
+	call.setRoute(route, c.r)
+	call.Info.ModelName = model
 	return nil
+}
+
+// selectRoute returns the route that matches a model, or else one to a group that lists it.
+func (c *checker) selectRoute(model string) (_ Route, found bool) {
+	call := c.x
+	i := routeFor(call.byModel, model)
+	if i < 0 {
+		return c.routeByListing(model)
+	}
+	route := call.byModel[i]
+	if route.ServedModel != "" {
+		route = ownRoute(call.byModel, route, model)
+	}
+	return route, true
 }
 
 // routeByListing returns a route to the first group that lists a model which no route names, such
 // as an adapter.
-func (s *checker) routeByListing(model string) (Route, bool) {
-	var routes []Route // one of each group, with limits if it has any
-	for _, r := range s.x.byModel {
-		if i := slices.IndexFunc(routes, func(o Route) bool { return o.Group == r.Group }); i < 0 {
-			routes = append(routes, r)
-		} else if r.Clients != nil && routes[i].Clients == nil {
-			routes[i] = r
-		}
-	}
+func (c *checker) routeByListing(model string) (_ Route, found bool) {
+	call := c.x
+	routes := onePerGroup(call.byModel)
+
+	// Ask all groups at the same time.
 	listed := make([]bool, len(routes))
 	var lookups sync.WaitGroup
-	for i, r := range routes {
-		if !s.reserved(s.x, r.Group, model) {
-			lookups.Go(func() { listed[i], _ = s.serverLists(r, model) })
+	for i, route := range routes {
+		if !c.reservedElsewhere(call, route.Group, model) {
+			lookups.Go(func() { listed[i], _ = c.serverLists(route, model) })
 		}
 	}
 	lookups.Wait()
-	i := slices.Index(listed, true)
-	if i < 0 {
+
+	first := slices.Index(listed, true)
+	if first < 0 {
 		return Route{}, false
 	}
-	r := ownRoute(s.x.byModel, routes[i], model)
-	r.ServedModel = ""
-	return r, true
+	route := ownRoute(call.byModel, routes[first], model)
+	route.ServedModel = "" // the server knows the name, so it is no alias
+	return route, true
+}
+
+// onePerGroup returns one route of each group: the first with client limits, or else the first.
+func onePerGroup(routes []Route) []Route {
+	var chosen []Route
+	for _, route := range routes {
+		i := slices.IndexFunc(chosen, func(other Route) bool { return other.Group == route.Group })
+		switch {
+		case i < 0:
+			chosen = append(chosen, route)
+		case route.Clients != nil && chosen[i].Clients == nil:
+			chosen[i] = route
+		}
+	}
+	return chosen
 }
 
 // findModel returns the model that a request names in its path, its query or its body, or "".
-func (s *checker) findModel() (model string, _ *protocol.Failure) {
-	x := s.x
-	r := s.r
-	if model, ok := strings.CutPrefix(x.Info.ServerPath, modelPath); ok {
+func (c *checker) findModel() (string, *protocol.Failure) {
+	call := c.x
+	if model, inPath := strings.CutPrefix(call.Info.ServerPath, modelPath); inPath {
 		return model, nil
 	}
-	var err error
-	if x.Info.ServerPath == "/v1/realtime" && r.URL.Query().Has("model") {
-		if model, err = reqinfo.OneModel(r.URL.Query()["model"]); err != nil {
+
+	if call.Info.ServerPath == "/v1/realtime" && c.r.URL.Query().Has("model") {
+		model, err := reqinfo.OneModel(c.r.URL.Query()["model"])
+		if err != nil {
 			return "", protocol.BadRequest(err)
 		}
 		return model, nil
 	}
-	if !x.mayNameModel(r) {
+
+	if !call.mayNameModel(c.r) {
 		return "", nil
 	}
-	missing := func() bool {
-		model, err = s.fields.Model(r.Header.Get("Content-Type"), x.Body.Kept)
-		if model == "" && x.Info.ServerPath == ollamaShow {
-			model = gjson.GetBytes(x.Body.Kept, "name").Str
-		}
+	return c.readModel()
+}
+
+// readModel reads the body at least up to its model, and returns that, or "" if it has none.
+func (c *checker) readModel() (string, *protocol.Failure) {
+	call := c.x
+	needsMore := func() bool {
+		model, err := c.bufferedModel()
 		return model == "" && err == nil
 	}
-	switch f := s.readBody(missing); {
-	case f != nil:
-		return "", f
-	case s.unreadable != nil:
-		return "", s.unreadable
-	case missing() && !x.Body.Ended.Load():
-		return "", s.notBuffered(x.Body, "the part of a request before its model")
-	case err != nil:
+	if failure := c.readBody(needsMore); failure != nil {
+		return "", failure
+	}
+	if c.unreadable != nil {
+		return "", c.unreadable
+	}
+
+	model, err := c.bufferedModel()
+	if err != nil {
 		return "", protocol.BadRequest(err)
+	}
+	if model == "" && !call.Body.Ended.Load() {
+		return "", c.notBuffered(call.Body, "the part of a request before its model")
 	}
 	return model, nil
 }
 
+// bufferedModel returns the model in the part of the body that has been read, or "".
+func (c *checker) bufferedModel() (string, error) {
+	call := c.x
+	model, err := c.fields.Model(c.r.Header.Get("Content-Type"), call.Body.Kept)
+	if model == "" && call.Info.ServerPath == ollamaShow {
+		model = gjson.GetBytes(call.Body.Kept, "name").Str
+	}
+	return model, err
+}
+
 // mayNameModel reports whether a request's body may select a route. File uploads and administrative
 // requests do not.
-func (x *request) mayNameModel(r *http.Request) bool {
-	path := x.Info.ServerPath
+func (call *request) mayNameModel(r *http.Request) bool {
+	if r.Method != http.MethodPost || r.ContentLength == 0 {
+		return false
+	}
+	path := call.Info.ServerPath
+	if call.Info.Repeatable || call.Info.Dialect == dialect.Responses || strings.HasPrefix(path, "/v1/images/") {
+		return true
+	}
 	isJSON := strings.HasPrefix(r.Header.Get("Content-Type"), "application/json")
-	other := strings.HasPrefix(path, "/v1/images/") ||
-		isJSON && (strings.HasPrefix(path, "/v1/") || path == "/invocations")
-	return r.Method == http.MethodPost &&
-		r.ContentLength != 0 &&
-		(x.Info.Repeatable || x.Info.Dialect == dialect.Responses || other)
+	return isJSON && (strings.HasPrefix(path, "/v1/") || path == "/invocations")
 }

@@ -5,12 +5,10 @@ package gate
 import (
 	"context"
 	"fmt"
-	"net/http"
 	"sync"
 	"time"
 
 	"github.com/hastate/hastate/gate/internal/protocol"
-	"github.com/hastate/hastate/gate/internal/upstream"
 	"github.com/hastate/hastate/internal/base/retry"
 )
 
@@ -23,32 +21,33 @@ const (
 )
 
 // Reloader lets a gate outlive its node, to finish its requests while another process takes over.
-type Reloader struct{ g *Gate }
+type Reloader struct{ gate *Gate }
 
 // NewReloader returns the Reloader of a gate.
-func NewReloader(g *Gate) *Reloader { return &Reloader{g} }
+func NewReloader(g *Gate) *Reloader { return &Reloader{gate: g} }
 
 // Table returns the routes for a retiring gate of this node. peers must include this gate, unless
 // it is the one that retires.
 func (r *Reloader) Table(groups []string, peers map[string]Peer) *RoutingTable {
-	return r.g.table(groups, peers, r.g.cfg.Node+successorSuffix)
+	return r.gate.table(groups, peers, r.gate.cfg.Node+successorSuffix)
 }
 
 // Follow makes the gate route by t. It never again uses its node, or sends requests to the local
 // instances.
 func (r *Reloader) Follow(t *RoutingTable) {
-	r.g.shared.Stopping.Store(true)
-	r.g.shared.Cluster.Follow(t.internal(), true)
+	const quorum = true // a RoutingTable does not say
+	r.gate.shared.Stopping.Store(true)
+	r.gate.shared.Cluster.Follow(t.internal(), quorum)
 }
 
 // Retiring reports whether Follow was called.
-func (r *Reloader) Retiring() bool { return r.g.shared.Cluster.Following() }
+func (r *Reloader) Retiring() bool { return r.gate.shared.Cluster.Following() }
 
 // Quiesce keeps new requests from the local instances, and waits for the running ones to finish or
 // move. If a handover would still cut some, it returns the instances to service and fails, unless
 // force is set.
 func (r *Reloader) Quiesce(ctx context.Context, timeout func(group string) time.Duration, force bool) error {
-	stuck, restore := r.g.server.Quiesce(ctx, timeout)
+	stuck, restore := r.gate.server.Quiesce(ctx, timeout)
 	if force || stuck == 0 {
 		return nil
 	}
@@ -56,34 +55,22 @@ func (r *Reloader) Quiesce(ctx context.Context, timeout func(group string) time.
 	return fmt.Errorf("running requests (%d) did not finish or move to another server within the drain timeout", stuck)
 }
 
-// Retire is Gate.Shutdown after Follow. Meanwhile it polls routes, which may return nil.
+// Retire is Gate.Shutdown after Follow. Meanwhile it polls routes, which may return nil, so that
+// the remaining requests follow changes in the cluster.
 func (r *Reloader) Retire(ctx context.Context, routes func() *RoutingTable) error {
 	var polls sync.WaitGroup
 	defer polls.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+
 	polls.Go(func() {
 		retry.Every(ctx, protocol.MovePoll, func() {
-			if t := routes(); t != nil {
-				r.Follow(t)
+			if table := routes(); table != nil {
+				r.Follow(table)
 			}
 		})
 	})
-	r.g.cfg.lastCall = reloadLastCall
-	return r.g.Shutdown(ctx)
-}
 
-// sendClients implements vip.Send. This node's own name stands for the process that replaces this
-// one.
-func (g *Gate) sendClients(ctx context.Context, node string, message []byte) error {
-	if node == g.cfg.Node {
-		node += successorSuffix
-	}
-	status, body, err := g.shared.Peers.Endpoint(node, g.cfg.Group, protocol.HeaderAddressClients, "1").Do(
-		ctx, upstream.DialTimeout, http.MethodPost, "/", message,
-	)
-	if err == nil && status != http.StatusOK {
-		err = fmt.Errorf("status %d: %s", status, body)
-	}
-	return err
+	r.gate.cfg.lastCall = reloadLastCall
+	return r.gate.Shutdown(ctx)
 }

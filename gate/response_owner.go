@@ -4,11 +4,9 @@ package gate
 
 import (
 	"net/http"
-	"strings"
 	"sync"
 
 	"github.com/hastate/hastate/gate/internal/protocol"
-	"github.com/hastate/hastate/gate/internal/reqinfo"
 	"github.com/hastate/hastate/gate/internal/responses"
 	"github.com/hastate/hastate/gate/internal/stream"
 	"github.com/hastate/hastate/internal/servers"
@@ -17,126 +15,144 @@ import (
 // checkOwner keeps a key from the responses that a model server stores for other keys. It replaces
 // the signed IDs in a request with the server's, and sets the transport that signs those in the
 // response.
-func (s *checker) checkOwner() *protocol.Failure {
-	x := s.x
-	id, ok := x.Info.ResponseID(s.r.Method)
-	switch {
-	case !ok || x.KeyName == "" || x.stored != nil || s.r.Method == http.MethodOptions:
+func (c *checker) checkOwner() *protocol.Failure {
+	call := c.x
+	pathID, isResponsesAPI := call.Info.ResponseID(c.r.Method)
+	if !isResponsesAPI || c.r.Method == http.MethodOptions {
 		return nil
-	case !s.cfg.APIKeys.file.HasOther(x.KeyName) || s.storesNothing():
-		return s.unsign(id)
-	case s.r.Header.Get("Upgrade") != "":
+	}
+	// A request without a key has no owner, and the gate's own store checks owners itself.
+	if call.KeyName == "" || call.stored != nil {
+		return nil
+	}
+	if !c.cfg.APIKeys.file.HasOther(call.KeyName) || c.storesNothing() {
+		return c.unsign(pathID)
+	}
+	if isUpgrade(c.r) {
 		return &protocol.Failure{
 			Status: http.StatusUpgradeRequired,
 			Reason: "with client keys, the Responses API is available only over HTTP, not WebSocket",
 		}
 	}
-	signs := &signingTransport{gate: s.Gate, x: x, stored: true}
-	if id != "" {
-		serverID, f := signs.verify(id)
-		if f != nil {
-			return f
+
+	signing := &signingTransport{gate: c.Gate, call: call, signsOwnID: true}
+	switch {
+	case pathID != "": // the request is about a stored response
+		serverID, failure := signing.verify(pathID)
+		if failure != nil {
+			return failure
 		}
-		x.setServerPath(s.r.Method, x.Info.WithResponseID(id, serverID))
-	} else if x.Length != 0 {
-		previous, f := s.checkPrevious(signs)
-		signs.stored = !s.fields.StoreOff()
-		if f != nil || !signs.stored && !previous {
-			return f
+		call.setServerPath(c.r.Method, call.Info.WithResponseID(pathID, serverID))
+
+	case call.Length != 0: // the request creates a response, which may follow a stored one
+		hasPrevious, failure := c.checkPrevious(signing)
+		if failure != nil {
+			return failure
+		}
+		signing.signsOwnID = !c.fields.StoreOff()
+		if !signing.signsOwnID && !hasPrevious {
+			return nil // the response has no ID to sign
 		}
 	}
-	x.transport = signs
+	call.transport = signing
 	return nil
 }
 
 // storesNothing reports whether the servers of the request's group are known to keep no responses.
-func (s *checker) storesNothing() bool {
-	if b := s.server.Server(s.x.Group); b != nil && servers.Of(b.Kind).StoresNothing {
+func (c *checker) storesNothing() bool {
+	call := c.x
+	if local := c.server.Server(call.Group); local != nil && servers.Of(local.Kind).StoresNothing {
 		return true
 	}
-	return !s.client.MayStore(s.x.Group)
+	return !c.client.MayStore(call.Group)
 }
 
-// unsign is checkOwner where there is nothing to protect. It refuses nothing and signs nothing, but
-// still understands the IDs that were signed while there was. id is that in the path.
-func (s *checker) unsign(id string) *protocol.Failure {
-	x := s.x
-	signs := &signingTransport{gate: s.Gate, x: s.x}
-	if serverID, invalid := signs.verify(id); invalid == nil {
-		x.setServerPath(s.r.Method, x.Info.WithResponseID(id, serverID))
+// unsign is checkOwner where there is nothing to protect. It refuses no ID and signs none, but
+// still understands the IDs that were signed while there was. pathID may be empty.
+func (c *checker) unsign(pathID string) *protocol.Failure {
+	call := c.x
+	signing := &signingTransport{gate: c.Gate, call: call}
+
+	// Replace a signed ID in the path.
+	if serverID, invalid := signing.verify(pathID); invalid == nil {
+		call.setServerPath(c.r.Method, call.Info.WithResponseID(pathID, serverID))
 	}
-	if id != "" || x.Length == 0 {
+	if pathID != "" || call.Length == 0 {
 		return nil
 	}
-	if f := s.readBody(nil); f != nil {
-		return f
+
+	// Replace a signed previous_response_id in the body.
+	if failure := c.readBody(nil); failure != nil {
+		return failure
 	}
-	serverID, invalid := signs.verify(s.fields.Previous())
-	if data, whole := x.Body.Whole(x.Length); whole && invalid == nil {
-		return s.replaceAndScan(s.fields.WithPrevious(data, serverID))
+	serverID, invalid := signing.verify(c.fields.Previous())
+	body, whole := call.Body.Whole(call.Length)
+	if !whole || invalid != nil {
+		return nil
 	}
-	return nil
+	return c.replaceAndScan(c.fields.WithPrevious(body, serverID))
 }
 
-// checkPrevious verifies the body's previous_response_id, and reports whether it has one.
-func (s *checker) checkPrevious(signs *signingTransport) (bool, *protocol.Failure) {
-	x := s.x
-	if f := s.readBody(func() bool { return x.Body.BytesRead == 0 }); f != nil {
-		return false, f
+// checkPrevious verifies the body's previous_response_id, and replaces it with the server's ID.
+func (c *checker) checkPrevious(signing *signingTransport) (hasPrevious bool, _ *protocol.Failure) {
+	call := c.x
+
+	// Read at least the start of a body that is too large for the buffer.
+	nothingRead := func() bool { return call.Body.BytesRead == 0 }
+	if failure := c.readBody(nothingRead); failure != nil {
+		return false, failure
 	}
-	if s.unreadable != nil {
-		return false, s.unreadable
+	if c.unreadable != nil {
+		return false, c.unreadable
 	}
-	id := s.fields.Previous()
-	if err := s.fields.CheckReferences(); err != nil {
+	signedID := c.fields.Previous()
+	if err := c.fields.CheckReferences(); err != nil {
 		return false, protocol.BadRequest(err)
 	}
-	if id == "" {
-		s.fields.ForbidReferences()
+
+	// An ID in the unread rest would reach the server unverified, so it must abort the upload.
+	if signedID == "" {
+		c.fields.ForbidReferences()
 		return false, nil
 	}
-	serverID, f := signs.verify(id)
-	if f != nil {
-		return false, f
-	}
-	data, whole := x.Body.Whole(x.Length)
-	if !whole {
-		return false, s.notBuffered(x.Body, "a request that names a stored response")
-	}
-	return true, s.replaceAndScan(s.fields.WithPrevious(data, serverID))
-}
 
-// setServerPath sends a request to another path than its client wrote.
-func (x *request) setServerPath(method, path string) {
-	model := x.Info.ModelName
-	x.Info = reqinfo.New(method, path, x.Length != 0)
-	x.pathChanged = true
-	x.Info.ModelName = model
+	serverID, failure := signing.verify(signedID)
+	if failure != nil {
+		return false, failure
+	}
+	body, whole := call.Body.Whole(call.Length)
+	if !whole {
+		return false, c.notBuffered(call.Body, "a request that names a stored response")
+	}
+	return true, c.replaceAndScan(c.fields.WithPrevious(body, serverID))
 }
 
 // signingTransport signs the IDs in a response of the Responses API.
 type signingTransport struct {
 	gate *Gate
-	x    *request
-	// stored is false if the response's own ID must not be signed, because the client may have
-	// chosen it.
-	stored bool
+	call *request
+	// signsOwnID is false if the response is not stored. Its own ID must then not be signed,
+	// because the client may have chosen it.
+	signsOwnID bool
 }
 
+// signer returns the signer for the request's key. Its Secret is empty until the node has joined
+// its cluster.
 func (t *signingTransport) signer() responses.Signer {
 	secret := t.gate.pass
 	if t.gate.cfg.ClusterID != nil {
 		secret = t.gate.cfg.ClusterID()
 	}
-	return responses.Signer{Secret: secret, Key: t.x.KeyName}
+	return responses.Signer{Secret: secret, Key: t.call.KeyName}
 }
 
-func (t *signingTransport) verify(id string) (string, *protocol.Failure) {
+// verify returns the server's ID for one that was signed for the request's key.
+func (t *signingTransport) verify(signedID string) (string, *protocol.Failure) {
 	signer := t.signer()
 	if signer.Secret == "" {
-		return "", protocol.UnavailableIf(true, "this node has not joined its cluster yet")
+		return "", unavailable("this node has not joined its cluster yet")
 	}
-	serverID, err := signer.Verify(id)
+	serverID, err := signer.Verify(signedID)
 	if err != nil {
 		return "", &protocol.Failure{Status: http.StatusNotFound, Reason: err.Error()}
 	}
@@ -145,21 +161,26 @@ func (t *signingTransport) verify(id string) (string, *protocol.Failure) {
 
 // RoundTrip implements http.RoundTripper.
 func (t *signingTransport) RoundTrip(out *http.Request) (*http.Response, error) {
-	out.Header.Del("Accept-Encoding")
-	// The node may join its cluster while the request waits.
+	out.Header.Del("Accept-Encoding") // the response is rewritten
+
+	// Get the signer at its first use, because the node may join its cluster while the request
+	// waits.
 	signer := sync.OnceValue(t.signer)
-	limit := t.gate.cfg.Limits.KeptBody
-	t.x.rewriteIDs = stream.Rewriting(func(data []byte) []byte { return signer().Event(data, t.stored) })
+
+	// A stream is signed event by event.
+	t.call.rewriteIDs = stream.Rewriting(func(data []byte) []byte { return signer().Event(data, t.signsOwnID) })
 	res, err := t.gate.RoundTrip(out)
-	if err != nil ||
-		res.StatusCode != http.StatusOK ||
-		out.Method == http.MethodHead ||
-		strings.HasPrefix(res.Header.Get("Content-Type"), "text/event-stream") {
+	if err != nil {
 		return res, err
 	}
-	data, err := t.x.readResponse(res, limit)
+	if res.StatusCode != http.StatusOK || out.Method == http.MethodHead || isEventStream(res.Header) {
+		return res, nil
+	}
+
+	// A document is signed as a whole.
+	document, err := t.call.readResponse(res, t.gate.cfg.Limits.KeptBody)
 	if err != nil {
 		return nil, err
 	}
-	return withBody(res, signer().Response(data, t.stored)), nil
+	return withBody(res, signer().Response(document, t.signsOwnID)), nil
 }

@@ -3,8 +3,6 @@
 package gate
 
 import (
-	"cmp"
-	"crypto/rand"
 	"maps"
 	"net/http"
 	"net/http/httputil"
@@ -16,78 +14,99 @@ import (
 	"golang.org/x/net/http/httpguts"
 
 	"github.com/hastate/hastate/gate/internal/clientside"
+	"github.com/hastate/hastate/gate/internal/exchange"
 	"github.com/hastate/hastate/gate/internal/protocol"
 	"github.com/hastate/hastate/gate/internal/routing"
 	"github.com/hastate/hastate/gate/internal/stream"
 )
 
 // rewrite makes the request from which each attempt starts.
-func (g *Gate) rewrite(p *httputil.ProxyRequest) {
-	x := requestOf(p.In.Context())
-	h := p.Out.Header
-	protocol.DropGateHeaders(h)
-	if x.KeyName != "" {
-		h.Set(protocol.HeaderClient, x.KeyName)
+func (g *Gate) rewrite(proxied *httputil.ProxyRequest) {
+	in := proxied.In
+	out := proxied.Out
+	call := requestOf(in.Context())
+
+	// Replace the sender's gate headers with this gate's.
+	protocol.DropGateHeaders(out.Header)
+	if call.KeyName != "" {
+		out.Header.Set(protocol.HeaderClient, call.KeyName)
 	}
 	if g.shared.IsApp { // the member needs these to find the same route
-		h.Set(protocol.HeaderOrigin, g.cfg.Node)
-		if x.route.StripPath {
-			h.Set(protocol.HeaderPrefix, x.route.Path)
+		out.Header.Set(protocol.HeaderOrigin, g.cfg.Node)
+		if call.route.StripPath {
+			out.Header.Set(protocol.HeaderPrefix, call.route.Path)
 		}
-		if x.Alias != "" {
-			h.Set(protocol.HeaderAlias, x.Alias)
+		if call.Alias != "" {
+			out.Header.Set(protocol.HeaderAlias, call.Alias)
 		}
 	}
-	g.cfg.forwarded(p.In, h, x.Trusted())
-	h.Del("Expect")            // the client gets 100 Continue when its body is read
-	dropReserved(p.In.Trailer) // the announced names; upload.Read drops the values
-	p.Out.Trailer = p.In.Trailer
-	// The reverse proxy drops what it cannot parse.
-	p.Out.URL.Opaque = ""
-	p.Out.URL.RawQuery = p.In.URL.RawQuery
-	if x.pathChanged {
-		p.Out.URL.Path = x.Info.ServerPath
-		p.Out.URL.RawPath = ""
-	} else if x.route.StripPath {
-		strip(p.Out.URL, x.route.Path)
+	g.cfg.setForwarded(in, out.Header, call.Trusted())
+	out.Header.Del("Expect") // the client gets 100 Continue when its body is read
+
+	// Share the map of trailers, which so far has only the announced names. upload.Read drops the
+	// reserved ones again when the values arrive.
+	dropReserved(in.Trailer)
+	out.Trailer = in.Trailer
+
+	// Set the path and the query. The reverse proxy has dropped what it cannot parse of the query.
+	out.URL.Opaque = ""
+	out.URL.RawQuery = in.URL.RawQuery
+	if call.pathChanged {
+		out.URL.Path = call.Info.ServerPath
+		out.URL.RawPath = ""
+	} else if call.route.StripPath {
+		strip(out.URL, call.route.Path)
 	}
-	keepPath(p.Out.URL)
-	x.describeBody(p.Out)
+	keepPath(out.URL)
+
+	call.setBodyHeaders(out)
 }
 
 // rewriteResponse lists what happens to a response on its way to the client. A stream's events pass
 // the steps in this order. It runs at each gate on the path, so a step that must run once needs
-// !x.FromGate().
-func (g *Gate) rewriteResponse(x *request, res *http.Response) {
-	x.sentBody = nil
-	e := stream.New(x.Exchange, res, x.reply.writeNow)
-	if !clientside.Resume(x.Exchange, e) {
-		x.Body.Release()
+// !call.FromGate().
+func (g *Gate) rewriteResponse(call *request, res *http.Response) {
+	// From here on, only a stream that can be resumed needs the request's body.
+	call.originalBody = nil
+	events := stream.New(call.Exchange, res, call.reply.writeNow)
+	if resumable := clientside.Resume(call.Exchange, events); !resumable {
+		call.Body.Release()
 	}
-	if e == nil {
-		x.readUsage(res)
-		x.restoreAlias(res)
+
+	if events == nil { // the response is no stream
+		call.readUsage(res)
+		call.restoreAlias(res)
 		return
 	}
+
 	if res.StatusCode == http.StatusOK {
-		if x.Alias != "" {
-			e.Steps = append(e.Steps, stream.Rewriting(x.withAlias()))
-			e.RewriteLimit = g.cfg.Limits.KeptBody
+		if call.Alias != "" {
+			events.Steps = append(events.Steps, call.aliasStep())
+			events.RewriteLimit = g.cfg.Limits.KeptBody
 		}
-		if x.rewriteIDs != nil {
-			e.Steps = append(e.Steps, x.rewriteIDs)
-			e.RewriteLimit = g.cfg.Limits.KeptBody
+		if call.rewriteIDs != nil {
+			events.Steps = append(events.Steps, call.rewriteIDs)
+			events.RewriteLimit = g.cfg.Limits.KeptBody
 		}
-		if x.countsTokens() { // it joins and drops events, so add new steps above
-			e.Steps = append(e.Steps, g.usageStep(x, res))
+		if call.countsTokens() { // it joins and drops events, so add new steps above
+			events.Steps = append(events.Steps, g.usageStep(call, res))
 		}
 	}
-	res.Body = e
-	e.WholeEvents = e.WholeEvents || x.hideUsage
-	if e.RewriteLimit > 0 || e.WholeEvents {
+	res.Body = events
+	if call.hideUsage {
+		events.WholeEvents = true
+	}
+
+	// A stream whose events may change has no known length.
+	if events.RewriteLimit > 0 || events.WholeEvents {
 		res.Header.Del("Content-Length")
 		res.ContentLength = -1
 	}
+}
+
+// isPlainDocument reports whether a response is a success in JSON that is not compressed.
+func isPlainDocument(res *http.Response) bool {
+	return res.StatusCode == http.StatusOK && res.Header.Get("Content-Encoding") == "" && exchange.IsJSON(res)
 }
 
 // keepUnframed keeps a response that ends with its connection in that form for HTTP/1 clients. In
@@ -106,77 +125,91 @@ func dropReserved(trailer http.Header) {
 	})
 }
 
+// dropGateTrailers removes the trailers of a response that a client could mistake for a gate's.
+func dropGateTrailers(header http.Header) {
+	for name := range header {
+		if trailer, ok := strings.CutPrefix(name, http.TrailerPrefix); ok && protocol.IsGateHeader(trailer) {
+			delete(header, name)
+		}
+	}
+}
+
+// isForwarded reports whether a header is one with which proxies describe a client.
 func isForwarded(name string) bool {
 	return name == "Forwarded" || protocol.HasNamePrefix(name, "x-forwarded-")
 }
 
-// forwarded sets the headers that tell the instance who the client is. The reverse proxy has
-// already removed the four standard ones from out.
-func (s *Settings) forwarded(in *http.Request, out http.Header, peer bool) {
-	trusted := peer || s.trusts(in.RemoteAddr)
-	for name, values := range in.Header {
-		switch {
-		case !isForwarded(name):
-		case httpguts.HeaderValuesContainsToken(in.Header["Connection"], name): // hop-by-hop
-		case trusted, len(s.TrustedProxies) == 0 && name == "X-Forwarded-For":
-			out[name] = values
-		case len(s.TrustedProxies) > 0:
-			delete(out, name)
-		}
-	}
-	if peer {
+// setForwarded sets the headers that tell the instance who the client is.
+func (s *Settings) setForwarded(in *http.Request, out http.Header, fromMember bool) {
+	trusted := fromMember || s.trustsProxy(in.RemoteAddr)
+	s.copyForwarded(in.Header, out, trusted)
+	if fromMember {
 		return // the first gate has set them
 	}
-	client := routing.HostOf(in.RemoteAddr)
-	if before := strings.Join(out["X-Forwarded-For"], ", "); before != "" {
-		client = before + ", " + client
+
+	// Add the sender to the chain, and fill in what no proxy before it has said.
+	chain := routing.HostOf(in.RemoteAddr)
+	if earlier := strings.Join(out["X-Forwarded-For"], ", "); earlier != "" {
+		chain = earlier + ", " + chain
 	}
-	out.Set("X-Forwarded-For", client)
+	out.Set("X-Forwarded-For", chain)
 	if out.Get("X-Forwarded-Host") == "" && in.Host != "" {
 		out.Set("X-Forwarded-Host", in.Host)
 	}
 	if out.Get("X-Forwarded-Proto") == "" {
-		out.Set("X-Forwarded-Proto", map[bool]string{false: "http", true: "https"}[in.TLS != nil])
+		scheme := "http"
+		if in.TLS != nil {
+			scheme = "https"
+		}
+		out.Set("X-Forwarded-Proto", scheme)
 	}
 }
 
-// trusts reports whether a client's host:port is within TrustedProxies.
-func (s *Settings) trusts(remote string) bool {
-	addr, _ := netip.ParseAddrPort(remote) // no prefix contains the zero address
-	return slices.ContainsFunc(s.TrustedProxies, func(p netip.Prefix) bool {
-		return p.Contains(addr.Addr().Unmap().WithZone(""))
-	})
+// copyForwarded decides which of the sender's Forwarded and X-Forwarded-* headers pass. The reverse
+// proxy has already removed the four standard ones from out, and left the others.
+func (s *Settings) copyForwarded(in, out http.Header, trusted bool) {
+	for name, values := range in {
+		if !isForwarded(name) {
+			continue
+		}
+		if hopByHop := httpguts.HeaderValuesContainsToken(in["Connection"], name); hopByHop {
+			continue
+		}
+		switch {
+		case trusted:
+			out[name] = values
+		case len(s.TrustedProxies) > 0: // and the sender is not among them
+			delete(out, name)
+		case name == "X-Forwarded-For": // without such a list, any sender's chain goes on
+			out[name] = values
+		}
+	}
+}
+
+// trustsProxy reports whether a sender's host:port is within TrustedProxies.
+func (s *Settings) trustsProxy(remote string) bool {
+	addrPort, _ := netip.ParseAddrPort(remote) // no prefix contains the zero address
+	addr := addrPort.Addr().Unmap().WithZone("")
+	return slices.ContainsFunc(s.TrustedProxies, func(prefix netip.Prefix) bool { return prefix.Contains(addr) })
 }
 
 // keepPath makes net/http send the path as the client wrote it. It would otherwise decode and
 // re-encode all of a path that has one unusual character, which turns %2F into a slash.
 func keepPath(u *url.URL) {
-	switch {
-	case u.RawPath == "" || u.RawPath == u.EscapedPath():
-	case strings.HasPrefix(u.RawPath, "//"): // as Opaque it would be sent as an authority
-		segments := strings.Split(u.RawPath, "/")
-		for i, s := range segments {
-			s, _ = url.PathUnescape(s) // net/http has validated it
-			segments[i] = url.PathEscape(s)
-		}
-		u.RawPath = strings.Join(segments, "/")
-	default:
-		u.Opaque = u.RawPath
+	if u.RawPath == "" || u.RawPath == u.EscapedPath() {
+		return
 	}
-}
+	if !strings.HasPrefix(u.RawPath, "//") {
+		u.Opaque = u.RawPath // net/http sends that as it is
+		return
+	}
 
-const maxRequestID = 128
-
-// requestID returns the ID that another gate or the client has given a request, or a new one.
-func requestID(h http.Header) string {
-	id := h.Get(protocol.HeaderPublicID)
-	if h.Get(protocol.HeaderPass) != "" {
-		id = cmp.Or(h.Get(protocol.HeaderRequestID), id)
+	// As Opaque, this path would be sent as an authority. Encode each segment so that net/http
+	// accepts it as RawPath.
+	segments := strings.Split(u.RawPath, "/")
+	for i, segment := range segments {
+		decoded, _ := url.PathUnescape(segment) // net/http has validated it
+		segments[i] = url.PathEscape(decoded)
 	}
-	if id == "" ||
-		len(id) > maxRequestID ||
-		strings.ContainsFunc(id, func(r rune) bool { return r <= ' ' || r > '~' }) {
-		return "req_" + rand.Text()
-	}
-	return id
+	u.RawPath = strings.Join(segments, "/")
 }

@@ -4,7 +4,6 @@ package gate
 
 import (
 	"cmp"
-	"net/http"
 	"net/url"
 	"path"
 	"slices"
@@ -12,7 +11,6 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/gate/internal/exchange"
-	"github.com/hastate/hastate/gate/internal/reqinfo"
 	"github.com/hastate/hastate/gate/internal/routing"
 )
 
@@ -27,16 +25,18 @@ func groupOf(cfg Config) string {
 // Groups are those that requests can reach without naming one, sorted.
 func (g *Gate) Groups() []string {
 	groups := []string{}
-	all := false
-	for _, t := range g.cfg.Routes {
-		groups = append(groups, cmp.Or(t.Group, g.cfg.Group))
-		anywhere := t.Host == "" && strings.Trim(t.Path, "/") == ""
-		all = all || anywhere
-		if anywhere && t.Model == "" {
-			break // no request reaches the others, or the default route
+	defaultReachable := true
+	for _, route := range g.cfg.Routes {
+		groups = append(groups, cmp.Or(route.Group, g.cfg.Group))
+		if !route.matchesAnyURL() {
+			continue
+		}
+		defaultReachable = false
+		if route.Model == "" {
+			break // no request reaches the later routes
 		}
 	}
-	if !all {
+	if defaultReachable {
 		groups = append(groups, g.cfg.Group)
 	}
 	slices.Sort(groups)
@@ -44,36 +44,50 @@ func (g *Gate) Groups() []string {
 }
 
 // route finds the first route that matches a request. If the client has named a group, only that
-// group's routes match. If the request's model matters, byModel has the routes that routeByModel
-// selects from.
-func (s *Settings) route(named, host, asked string) (r Route, byModel []Route) {
+// group's routes match.
+//
+// If the request's model matters, byModel has the routes that routeByModel selects from, and the
+// first result is the route for a request that names no model.
+func (s *Settings) route(namedGroup, host, requestPath string) (_ Route, byModel []Route) {
 	if len(s.Routes) == 0 {
-		return s.defaultRoute(named), nil
+		return s.defaultRoute(namedGroup), nil
 	}
 	host = routing.HostOf(host)
-	clean := path.Clean("/" + asked)
-	for _, t := range s.Routes {
-		t.Group = cmp.Or(t.Group, s.Group)
-		t.Resume = cmp.Or(t.Resume, s.Resume)
-		t.Protect = t.Protect || s.Protect
-		switch {
-		case named != "" && named != t.Group, !fitsHost(t.Host, host), !fitsPath(t.Path, clean):
-		case t.Model != "":
-			byModel = append(byModel, t)
-		case byModel == nil:
-			return t, nil
-		default:
-			return t, append(byModel, t)
+	cleanPath := path.Clean("/" + requestPath)
+
+	// Collect the matching routes, up to the first one that takes any model.
+	for _, route := range s.Routes {
+		route.Group = cmp.Or(route.Group, s.Group)
+		route.Resume = cmp.Or(route.Resume, s.Resume)
+		route.Protect = route.Protect || s.Protect
+
+		otherGroup := namedGroup != "" && namedGroup != route.Group
+		if otherGroup || !fitsHost(route.Host, host) || !fitsPath(route.Path, cleanPath) {
+			continue
+		}
+		if route.Model == "" && byModel == nil {
+			return route, nil
+		}
+		byModel = append(byModel, route)
+		if route.Model == "" {
+			return route, byModel
 		}
 	}
 	if byModel == nil {
-		return s.defaultRoute(named), nil
+		return s.defaultRoute(namedGroup), nil
 	}
-	// The default route would let a request escape its route's limits by omitting the model.
-	return byModel[max(0, slices.IndexFunc(byModel, func(t Route) bool { return t.Group == s.Group }))], byModel
+
+	// All of them name a model. A request without one takes the first to the default group, or else
+	// the first. The default route would let it escape its route's limits by omitting the model.
+	for _, route := range byModel {
+		if route.Group == s.Group {
+			return route, byModel
+		}
+	}
+	return byModel[0], byModel
 }
 
-// allRoutes returns the configured routes followed by the default route.
+// allRoutes returns the configured routes followed by the default route, each with its group.
 func (s *Settings) allRoutes() []Route {
 	routes := append(slices.Clone(s.Routes), s.defaultRoute(""))
 	for i := range routes {
@@ -82,60 +96,34 @@ func (s *Settings) allRoutes() []Route {
 	return routes
 }
 
-// defaultRoute is the route of a request that matches none. A client that names another group does
-// not get the options that were chosen for Settings.Group, and does not escape the restrictions on
-// that group's routes.
-func (s *Settings) defaultRoute(named string) Route {
-	r := Route{Group: cmp.Or(named, s.Group), Resume: s.Resume, Clients: s.Clients, Protect: s.Protect}
-	if r.Group == s.Group {
-		r.StoreResponses = s.StoreResponses
-		r.Warm = s.Warm
-		r.Fallback = s.Fallback
-		r.Balance = s.Balance
-		return r
+// defaultRoute is the route of a request that matches none.
+func (s *Settings) defaultRoute(namedGroup string) Route {
+	route := Route{Group: cmp.Or(namedGroup, s.Group), Resume: s.Resume, Clients: s.Clients, Protect: s.Protect}
+	if route.Group == s.Group {
+		route.StoreResponses = s.StoreResponses
+		route.Warm = s.Warm
+		route.Fallback = s.Fallback
+		route.Balance = s.Balance
+		return route
 	}
-	for _, t := range s.Routes {
-		if t.Group == r.Group {
-			r.Clients = cmp.Or(r.Clients, t.Clients)
-			r.Protect = r.Protect || t.Protect
+
+	// A client that names another group does not get the options that were chosen for
+	// Settings.Group, and does not escape the restrictions on that group's routes.
+	for _, configured := range s.Routes {
+		if configured.Group == route.Group {
+			route.Clients = cmp.Or(route.Clients, configured.Clients)
+			route.Protect = route.Protect || configured.Protect
 		}
 	}
-	return r
+	return route
 }
 
-func fitsHost(want, host string) bool {
-	want = strings.ToLower(want)
-	if below, ok := strings.CutPrefix(want, "*"); ok {
-		return strings.HasSuffix(host, below) && len(host) > len(below)
-	}
-	return want == "" || want == host
+// matchesAnyURL reports whether the route has neither a host nor a path.
+func (r Route) matchesAnyURL() bool {
+	return r.Host == "" && strings.Trim(r.Path, "/") == ""
 }
 
-func fitsPath(want, clean string) bool {
-	want = strings.TrimSuffix(want, "/")
-	rest, ok := strings.CutPrefix(clean, want)
-	return ok && (rest == "" || rest[0] == '/')
-}
-
-// strip takes a prefix off a path, if the path as it was written has it. The rest keeps its
-// encoding.
-func strip(u *url.URL, prefix string) {
-	prefix = strings.TrimSuffix(prefix, "/")
-	if !fitsPath(prefix, u.Path) {
-		return
-	}
-	raw := cmp.Or(u.RawPath, u.EscapedPath())
-	for range len(prefix) + 1 { // and the slash after it
-		if strings.HasPrefix(raw, "%") {
-			raw = raw[len("%2F"):]
-		} else if raw != "" {
-			raw = raw[1:]
-		}
-	}
-	u.Path = cmp.Or(u.Path[len(prefix):], "/")
-	u.RawPath = "/" + raw
-}
-
+// policy returns the part of the route that the halves act on.
 func (r Route) policy() exchange.Policy {
 	return exchange.Policy{
 		Group:    r.Group,
@@ -148,11 +136,39 @@ func (r Route) policy() exchange.Policy {
 	}
 }
 
-// setRoute gives a request its route, and reads its request line accordingly.
-func (x *request) setRoute(route Route, r *http.Request) {
-	u := *r.URL
-	if route.StripPath {
-		strip(&u, route.Path)
+// fitsHost reports whether a route's Host matches a host name in lower case.
+func fitsHost(pattern, host string) bool {
+	pattern = strings.ToLower(pattern)
+	if suffix, wildcard := strings.CutPrefix(pattern, "*"); wildcard {
+		return strings.HasSuffix(host, suffix) && len(host) > len(suffix)
 	}
-	x.route, x.Policy, x.Info = route, route.policy(), reqinfo.New(r.Method, u.Path, r.ContentLength != 0)
+	return pattern == "" || pattern == host
+}
+
+// fitsPath reports whether a path begins with the whole segments of prefix.
+func fitsPath(prefix, requestPath string) bool {
+	prefix = strings.TrimSuffix(prefix, "/")
+	rest, ok := strings.CutPrefix(requestPath, prefix)
+	return ok && (rest == "" || rest[0] == '/')
+}
+
+// strip takes a prefix off a path, if the path as it was written has it. The rest keeps its
+// encoding.
+func strip(u *url.URL, prefix string) {
+	prefix = strings.TrimSuffix(prefix, "/")
+	if !fitsPath(prefix, u.Path) {
+		return
+	}
+
+	// Skip the prefix and the slash after it in the encoded path, where any byte may be an escape.
+	raw := cmp.Or(u.RawPath, u.EscapedPath())
+	for range len(prefix) + 1 {
+		if strings.HasPrefix(raw, "%") {
+			raw = raw[len("%2F"):]
+		} else if raw != "" {
+			raw = raw[1:]
+		}
+	}
+	u.Path = cmp.Or(u.Path[len(prefix):], "/")
+	u.RawPath = "/" + raw
 }

@@ -23,74 +23,114 @@ import (
 	"github.com/hastate/hastate/gate/internal/stream"
 )
 
-// openResponses returns nil if no route stores responses, or members do it for this gate.
-func openResponses(c *Config) (*responses.Store, error) {
-	if !c.StoresResponses() || c.app != nil {
+// The defaults of ResponseLimits.
+const (
+	defaultResponseTTL   = 30 * 24 * time.Hour
+	defaultResponseQuota = 1 << 30
+)
+
+// openResponses returns the response store. That is nil if no route stores responses, or members do
+// it for this gate.
+func openResponses(cfg *Config) (*responses.Store, error) {
+	if !cfg.StoresResponses() || cfg.app != nil {
 		return nil, nil
 	}
-	if c.Client == nil {
+	if cfg.Client == nil {
 		return nil, fmt.Errorf("%w: gate: storing responses needs a Client", hastate.ErrInvalid)
 	}
-	return responses.New(c.Client, cmp.Or(c.Responses.TTL, 30*24*time.Hour), cmp.Or(c.Responses.Quota, 1<<30)), nil
+	ttl := cmp.Or(cfg.Responses.TTL, defaultResponseTTL)
+	quota := cmp.Or(cfg.Responses.Quota, defaultResponseQuota)
+	return responses.New(cfg.Client, ttl, quota), nil
 }
 
 // storedCall is a request that uses the response store. It wraps the stateless request, which can
 // therefore be resumed, warmed and balanced like any other.
 type storedCall struct {
-	*Gate
-	x *request
-	// id is empty if the request creates a response.
+	gate *Gate
+	call *request
+	// id is the response in the request's path. It is empty if the request creates one.
 	id    string
 	owner responses.Owner
 }
 
 // storedCall returns nil unless the request is for the response store.
-func (s *checker) storedCall() *storedCall {
-	x := s.x
-	method := s.r.Method
-	rest, found := strings.CutPrefix(strings.TrimPrefix(x.Info.CleanPath, "/v1"), "/responses")
-	id, hasID := strings.CutPrefix(rest, "/")
-	creates := rest == "" && method == http.MethodPost && x.route.StoreResponses
-	if x.app != nil { // an application gate sends Begin and Commit as separate requests
-		creates = x.app.support && x.app.relay != protocol.RelayRequest && rest == ""
-	}
-	// A request for an ID names no model, so it may not get the route that stored it.
-	names := hasID &&
-		(method == http.MethodGet || method == http.MethodDelete) &&
-		(x.route.StoreResponses || strings.HasPrefix(id, responses.IDPrefix))
-	stores := s.responses != nil || s.cfg.app != nil && found && s.cfg.StoresResponses()
-	if !stores || x.FromGate() || !found || !creates && !names {
+func (c *checker) storedCall() *storedCall {
+	call := c.x
+	rest, atStorePath := strings.CutPrefix(strings.TrimPrefix(call.Info.CleanPath, "/v1"), "/responses")
+	if !atStorePath || call.FromGate() {
 		return nil
 	}
-	call := &storedCall{Gate: s.Gate, x: x, id: id, owner: responses.Owner{Key: x.KeyName}}
-	for _, header := range keyHeaders { // they are gone if the gate has verified the key
-		if words := strings.Fields(s.r.Header.Get(header)); len(words) > 0 {
-			call.owner.Credential = cmp.Or(call.owner.Credential, words[len(words)-1])
+	// An application gate uses the members' store.
+	hasStore := c.responses != nil || (c.cfg.app != nil && c.cfg.StoresResponses())
+	if !hasStore {
+		return nil
+	}
+
+	id, hasID := strings.CutPrefix(rest, "/")
+	creates := rest == "" && c.createsStored()
+	accesses := hasID && c.accessesStored(id)
+	if !creates && !accesses {
+		return nil
+	}
+
+	// The owner is the name of a key that the gate has verified and removed, or else the client's
+	// first credential.
+	owner := responses.Owner{Key: call.KeyName}
+	for _, name := range keyHeaders {
+		if owner.Credential == "" {
+			owner.Credential = keyIn(c.r.Header.Get(name))
 		}
 	}
-	return call
+	return &storedCall{gate: c.Gate, call: call, id: id, owner: owner}
 }
 
-// caller lets the store count its memory against the gate's buffer.
+// createsStored reports whether a request for /responses creates a response in the gate's store.
+func (c *checker) createsStored() bool {
+	call := c.x
+	if call.app != nil { // an application gate sends Begin and Commit as separate requests
+		return call.app.support && call.app.relay != protocol.RelayRequest
+	}
+	return c.r.Method == http.MethodPost && call.route.StoreResponses
+}
+
+// accessesStored reports whether a request for /responses/ID reads or deletes a response in the
+// gate's store.
+func (c *checker) accessesStored(id string) bool {
+	call := c.x
+	if c.r.Method != http.MethodGet && c.r.Method != http.MethodDelete {
+		return false
+	}
+	// Such a request names no model, so it may get another route than the one that stored the ID.
+	return call.route.StoreResponses || strings.HasPrefix(id, responses.IDPrefix)
+}
+
+// caller describes the request to the store.
 func (s *storedCall) caller() responses.Caller {
-	return responses.Caller{Owner: s.owner, Reserve: func(n int) error {
-		if s.x.Answered.Load() { // the model has run
-			s.x.Copies.Add(n)
-			return nil
-		}
-		most := s.cfg.Limits.KeptBytes
-		if s.x.Body != nil {
-			most -= s.x.Body.Size.Load()
-		}
-		return s.x.Copies.Reserve(n, s.x.MaxKept(), most)
-	}}
+	return responses.Caller{Owner: s.owner, Reserve: s.reserve}
+}
+
+// reserve counts memory of the store against the gate's buffer. Once the model has run, it refuses
+// nothing.
+func (s *storedCall) reserve(size int) error {
+	call := s.call
+	if call.Answered.Load() {
+		call.Copies.Add(size)
+		return nil
+	}
+	most := s.gate.cfg.Limits.KeptBytes
+	if call.Body != nil {
+		most -= call.Body.Size.Load()
+	}
+	return call.Copies.Reserve(size, call.MaxKept(), most)
 }
 
 // RoundTrip implements http.RoundTripper.
 func (s *storedCall) RoundTrip(out *http.Request) (*http.Response, error) {
-	if s.id == "" && s.x.app == nil {
+	if s.id == "" && s.call.app == nil {
 		return s.create(out)
 	}
+
+	// No other request runs a model.
 	if strings.Contains(s.id, "/") || out.URL.Query().Get("stream") == "true" {
 		return nil, &protocol.Failure{
 			Status: http.StatusBadRequest,
@@ -99,95 +139,134 @@ func (s *storedCall) RoundTrip(out *http.Request) (*http.Response, error) {
 	}
 	ctx, cancel := s.withTimeout(out)
 	defer cancel()
-	data, err := s.call(ctx, out)
+	document, err := s.askStore(ctx, out)
 	if err != nil {
-		return nil, storeFailure(err, false)
+		return nil, storeFailure(err, beforeModel)
 	}
-	s.x.Copies.Release()
-	s.x.Copies.Add(len(data))
+
+	// Of the store's memory, only the document is left.
+	s.call.Copies.Release()
+	s.call.Copies.Add(len(document))
 	header := http.Header{"Content-Type": {"application/json"}, "Cache-Control": {"no-store"}}
-	return withBody(&http.Response{StatusCode: http.StatusOK, Header: header}, data), nil
+	return withBody(&http.Response{StatusCode: http.StatusOK, Header: header}, document), nil
 }
 
-// call serves a request that runs no model.
-func (s *storedCall) call(ctx context.Context, out *http.Request) ([]byte, error) {
+// askStore serves a request that runs no model, and returns the body of its response.
+func (s *storedCall) askStore(ctx context.Context, out *http.Request) ([]byte, error) {
+	call := s.call
+	store := s.gate.responses
 	switch {
-	case s.cfg.app != nil:
-		return s.client.RemoteStore(s.x.Exchange, out)(ctx, protocol.RelayRequest, nil)
-	case s.id == "":
-		body, _ := s.x.Body.Whole(s.x.Length) // see inspect
-		return s.responses.Serve(ctx, s.caller(), s.x.app.relay, body)
+	case s.gate.cfg.app != nil: // this is an application gate, and a member has the store
+		askMember := s.gate.client.RemoteStore(call.Exchange, out)
+		return askMember(ctx, protocol.RelayRequest, nil)
+	case s.id == "": // an application gate begins or commits a response
+		body, _ := call.Body.Whole(call.Length) // inspect has required all of it
+		return store.Serve(ctx, s.caller(), call.app.relay, body)
 	case out.Method == http.MethodDelete:
-		return s.responses.Delete(ctx, s.caller(), s.id)
+		return store.Delete(ctx, s.caller(), s.id)
+	default:
+		return store.Get(ctx, s.caller(), s.id)
 	}
-	return s.responses.Get(ctx, s.caller(), s.id)
 }
 
 // withTimeout lets a request wait as long for a quorum as for a primary.
 func (s *storedCall) withTimeout(out *http.Request) (context.Context, context.CancelFunc) {
-	return context.WithTimeout(out.Context(), s.cfg.Limits.HoldTime)
+	return context.WithTimeout(out.Context(), s.gate.cfg.Limits.HoldTime)
 }
 
+// create sends a request to a model server with its history, and stores the response.
 func (s *storedCall) create(out *http.Request) (*http.Response, error) {
-	turn, err := s.expand(out)
+	turn, err := s.addHistory(out)
 	if err != nil {
 		return nil, err
 	}
-	s.x.rewriteIDs = s.storeStep(out, turn)
-	res, err := s.Gate.RoundTrip(out)
-	if err != nil ||
-		res.StatusCode != http.StatusOK ||
-		strings.HasPrefix(res.Header.Get("Content-Type"), "text/event-stream") {
+
+	// A stream is stored as its events pass.
+	s.call.rewriteIDs = s.storeStep(out, turn)
+	res, err := s.gate.RoundTrip(out)
+	if err != nil || res.StatusCode != http.StatusOK || isEventStream(res.Header) {
 		return res, err
 	}
-	data, err := s.x.readResponse(res, s.cfg.Limits.KeptBody)
+
+	// A document is stored before the client gets it.
+	document, err := s.call.readResponse(res, s.gate.cfg.Limits.KeptBody)
 	if err != nil {
 		return nil, err
 	}
 	ctx, cancel := s.withTimeout(out)
 	defer cancel()
-	if data, err = turn.Finish(ctx, data); err != nil {
-		return nil, storeFailure(err, true)
+	document, err = turn.Finish(ctx, document)
+	if err != nil {
+		return nil, storeFailure(err, afterModel)
 	}
-	return withBody(res, data), nil
+	return withBody(res, document), nil
 }
 
-// expand replaces a request's body with one that has its history.
-func (s *storedCall) expand(out *http.Request) (*responses.Turn, error) {
-	x := s.x
-	data, _ := x.Body.Whole(x.Length) // see inspect
+// addHistory begins a turn in the store, and replaces the request's body with one that has its
+// history.
+func (s *storedCall) addHistory(out *http.Request) (*responses.Turn, error) {
+	call := s.call
+	body, _ := call.Body.Whole(call.Length) // inspect has required all of it
 	ctx, cancel := s.withTimeout(out)
 	defer cancel()
-	begin := s.responses.Begin
-	if s.cfg.app != nil {
-		begin = s.client.RemoteStore(s.x.Exchange, out).Begin
+
+	begin := s.gate.responses.Begin
+	if s.gate.cfg.app != nil {
+		begin = s.gate.client.RemoteStore(call.Exchange, out).Begin
 	}
-	turn, data, err := begin(ctx, s.caller(), data)
+	turn, expanded, err := begin(ctx, s.caller(), body)
 	if err != nil {
-		return nil, storeFailure(err, false)
+		return nil, storeFailure(err, beforeModel)
 	}
-	x.replaceBody(buffer.Whole(data, &s.shared.Kept))
-	x.Copies.Release()
-	x.Copies.Add(turn.Memory())
-	x.describeBody(out)
-	out.Header.Del("Accept-Encoding")
+
+	// Replace the body. Of the store's memory, only the turn is left.
+	call.replaceBody(buffer.Whole(expanded, &s.gate.shared.Kept))
+	call.Copies.Release()
+	call.Copies.Add(turn.Memory())
+	call.setBodyHeaders(out)
+	out.Header.Del("Accept-Encoding") // the response is rewritten
+
+	// Classify the request again, because it no longer refers to a stored response.
 	var fields reqinfo.Fields
-	if err := fields.Scan(data); err != nil {
+	if err := fields.Scan(expanded); err != nil {
 		return nil, protocol.BadRequest(err)
 	}
-	x.describe(out.Header, data, &fields)
+	call.describe(out.Header, expanded, &fields)
 	return turn, nil
+}
+
+// storeStep returns the step for a streamed response. It holds the final event until the response
+// is committed.
+func (s *storedCall) storeStep(out *http.Request, turn *responses.Turn) stream.Step {
+	return func(event *stream.Event) error {
+		if len(event.Data()) == 0 {
+			return nil
+		}
+		ctx, cancel := s.withTimeout(out)
+		defer cancel()
+
+		data, err := turn.Event(ctx, event.Data())
+		if err != nil {
+			err = storeFailure(err, afterModel)
+			event.Raw = dialect.Responses.ErrorEvent("the response was not stored: "+err.Error(), event.Data())
+			return err
+		}
+		event.SetData(data)
+		return nil
+	}
 }
 
 // readResponse reads a response that the gate rewrites, and ends its attempt: losing the server no
 // longer matters.
-func (x *request) readResponse(res *http.Response, limit int64) ([]byte, error) {
+func (call *request) readResponse(res *http.Response, limit int64) ([]byte, error) {
 	data, err := io.ReadAll(io.LimitReader(res.Body, limit+1))
-	_ = res.Body.Close() // it was read
-	if x.Owner != nil {  // the gate describes an alias itself
-		x.Owner.End()
+	_ = res.Body.Close() // only the read's error matters
+
+	// The gate's own description of an alias has no attempt.
+	if call.Owner != nil {
+		call.Owner.End()
 	}
-	x.Copies.Add(2 * len(data)) // with the rewritten one
+	call.Copies.Add(2 * len(data)) // the original and the rewritten one
 	if int64(len(data)) > limit {
 		return nil, &protocol.Failure{
 			Status:  http.StatusBadGateway,
@@ -198,6 +277,7 @@ func (x *request) readResponse(res *http.Response, limit int64) ([]byte, error) 
 	return data, err
 }
 
+// withBody sets a response's body and length, and returns the response.
 func withBody(res *http.Response, data []byte) *http.Response {
 	res.Body = io.NopCloser(bytes.NewReader(data))
 	res.ContentLength = int64(len(data))
@@ -205,12 +285,20 @@ func withBody(res *http.Response, data []byte) *http.Response {
 	return res
 }
 
-// storeFailure explains an error of the store. started is set if the model has run.
-func storeFailure(err error, started bool) error {
+// storePhase says whether the model has run when the store is used.
+type storePhase int
+
+const (
+	beforeModel storePhase = iota
+	afterModel
+)
+
+// storeFailure turns an error of the store into the failure that the client gets.
+func storeFailure(err error, phase storePhase) error {
 	if refusal, ok := errors.AsType[*responses.Error](err); ok {
 		return &protocol.Failure{Status: refusal.Status, Reason: refusal.Message}
 	}
-	if _, ok := errors.AsType[*protocol.Failure](err); ok || errors.Is(err, context.Canceled) {
+	if _, isFailure := errors.AsType[*protocol.Failure](err); isFailure || errors.Is(err, context.Canceled) {
 		return err
 	}
 	if errors.Is(err, hastate.ErrLimit) || errors.Is(err, hastate.ErrPrecondition) {
@@ -221,28 +309,8 @@ func storeFailure(err error, started bool) error {
 	}
 	return &protocol.Failure{
 		Status:  http.StatusServiceUnavailable,
-		Started: started || errors.Is(err, hastate.ErrOutcomeUnknown),
+		Started: phase == afterModel || errors.Is(err, hastate.ErrOutcomeUnknown),
 		Cause:   err,
 		Reason:  "the response store is unavailable, because this node cannot reach a quorum",
-	}
-}
-
-// storeStep returns the step for a streamed response. It holds the final event until the response
-// is committed.
-func (s *storedCall) storeStep(out *http.Request, turn *responses.Turn) stream.Step {
-	return func(e *stream.Event) error {
-		if len(e.Data()) == 0 {
-			return nil
-		}
-		ctx, cancel := s.withTimeout(out)
-		defer cancel()
-		data, err := turn.Event(ctx, e.Data())
-		if err != nil {
-			err = storeFailure(err, true)
-			e.Raw = dialect.Responses.ErrorEvent("the response was not stored: "+err.Error(), e.Data())
-			return err
-		}
-		e.SetData(data)
-		return nil
 	}
 }

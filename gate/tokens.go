@@ -27,106 +27,130 @@ import (
 const maxModelLabels = 64
 
 // askForUsage changes a request whose stream would otherwise have no token counts.
-func (s *checker) askForUsage() *protocol.Failure {
-	x := s.x
-	if !x.Info.Streams ||
-		x.Info.Dialect != dialect.Chat && x.Info.Dialect != dialect.Completions ||
-		!s.shared.Cluster.Kind(x.Group).UsageOnRequest {
+func (c *checker) askForUsage() *protocol.Failure {
+	call := c.x
+	isCompletion := call.Info.Dialect == dialect.Chat || call.Info.Dialect == dialect.Completions
+	if !call.Info.Streams || !isCompletion || !c.shared.Cluster.Kind(call.Group).UsageOnRequest {
 		return nil
 	}
-	data, _ := x.Body.Whole(x.Length) // Streams is set only for a whole body
-	if data = s.fields.WithUsage(data); data != nil && int64(len(data)) <= s.cfg.Limits.KeptBody {
-		x.replaceBody(buffer.Whole(data, &s.shared.Kept))
-		x.hideUsage = true
-		s.r.Header.Del("Accept-Encoding") // the response is rewritten
+
+	body, _ := call.Body.Whole(call.Length) // Streams is set only for a whole body
+	changed := c.fields.WithUsage(body)
+	if changed == nil || int64(len(changed)) > c.cfg.Limits.KeptBody {
+		return nil
 	}
+	call.replaceBody(buffer.Whole(changed, &c.shared.Kept))
+	call.hideUsage = true
+	c.r.Header.Del("Accept-Encoding") // the response is rewritten
 	return nil
 }
 
-func (x *request) countsTokens() bool {
-	return !x.Trusted() && !x.Info.SkipsEngine && (x.Info.RunsModel || x.Info.ModelSpecific)
+// countsTokens reports whether this gate counts the tokens of the request's response.
+func (call *request) countsTokens() bool {
+	usesModel := call.Info.RunsModel || call.Info.ModelSpecific
+	return usesModel && !call.Info.SkipsEngine && !call.Trusted()
 }
 
-// readUsage makes a response that is not streamed fill x.tokens.
-func (x *request) readUsage(res *http.Response) {
-	if x.countsTokens() &&
-		res.StatusCode == http.StatusOK &&
-		res.Header.Get("Content-Encoding") == "" &&
-		exchange.IsJSON(res) {
-		res.Body = x.tokens.Document(res.Body)
+// readUsage makes a response that is not streamed fill call.tokens as it is read.
+func (call *request) readUsage(res *http.Response) {
+	if call.countsTokens() && isPlainDocument(res) {
+		res.Body = call.tokens.Document(res.Body)
 	}
 }
 
-// usageStep returns the step that fills x.tokens. After a failover it sees the joined stream. It
+// usageStep returns the step that fills call.tokens. After a failover it sees the joined stream. It
 // drops a usage chunk that only the gate has asked for, whose empty choices would break some
 // clients. It must be the last step, because it may join two events.
-func (g *Gate) usageStep(x *request, res *http.Response) stream.Step {
-	// finish is a chunk with a finish_reason. It waits for the next event, because vLLM has moved
-	// its system_fingerprint to the usage chunk.
-	var finish []byte
-	var forced func() bool
-	if x.hideUsage {
-		forced = g.client.ProbeUsage(x.reply.request.Context(), x.Exchange, res.Request)
+func (g *Gate) usageStep(call *request, res *http.Response) stream.Step {
+	// heldFinish is a chunk with a finish_reason. It waits for the next event, because vLLM has
+	// moved its system_fingerprint to the usage chunk.
+	var heldFinish []byte
+	// sentUnasked reports whether the server would send the usage chunk in any case.
+	var sentUnasked func() bool
+	if call.hideUsage {
+		sentUnasked = g.client.ProbeUsage(call.reply.request.Context(), call.Exchange, res.Request)
 	}
-	return func(e *stream.Event) error {
-		isUsage := x.tokens.Event(e.Data())
-		held := finish
-		if !x.hideUsage || e.Sent > 0 {
+
+	return func(event *stream.Event) error {
+		isUsage := call.tokens.Event(event.Data())
+		if !call.hideUsage || event.Sent > 0 { // an event that the client has a part of must stay
 			return nil
 		}
-		finish = nil
-		if isUsage && !forced() {
-			held = usage.CopyFingerprint(held, e.Data())
-			*e = stream.Event{}
-		} else if usage.AwaitsFingerprint(e.Data()) {
-			finish = bytes.Clone(e.Raw)
-			*e = stream.Event{}
+
+		// Drop the usage chunk, or hold back the chunk before it.
+		previous := heldFinish
+		heldFinish = nil
+		switch {
+		case isUsage && !sentUnasked():
+			previous = usage.CopyFingerprint(previous, event.Data())
+			*event = stream.Event{}
+		case usage.AwaitsFingerprint(event.Data()):
+			heldFinish = bytes.Clone(event.Raw)
+			*event = stream.Event{}
 		}
-		if held != nil {
-			e.Raw = append(held, e.Raw...)
+
+		// Send the chunk that was held back in front of this event.
+		if previous != nil {
+			event.Raw = append(previous, event.Raw...)
 		}
 		return nil
 	}
 }
 
-// correctAppTokens makes the attempts of an application gate count as one response.
-func (x *request) correctAppTokens(broken bool) {
-	if x.Role != exchange.App || !x.Info.Generates {
+// correctAppTokens makes the attempts of an application gate count as one response. broken is set
+// if this attempt's response was cut.
+func (call *request) correctAppTokens(broken bool) {
+	if call.Role != exchange.App || !call.Info.Generates {
 		return
 	}
-	prefilled, err := strconv.ParseInt(x.From.Prefilled, 10, 64)
-	if isProbe := err != nil && x.tokens.Output <= 1; isProbe || broken || x.tokens.Output == 0 {
-		x.tokens = usage.Counts{}
+
+	// Only the attempt that finishes a response counts. The application gate's own probes have no
+	// HeaderPrefilled, and generate at most one token.
+	prefilled, err := strconv.ParseInt(call.From.Prefilled, 10, 64)
+	isProbe := err != nil && call.tokens.Output <= 1
+	if isProbe || broken || call.tokens.Output == 0 {
+		call.tokens = usage.Counts{}
 		return
 	}
-	prefilled = min(max(prefilled, 0), x.tokens.Input)
-	x.tokens = usage.Counts{Input: x.tokens.Input - prefilled, Output: x.tokens.Output + prefilled}
+
+	// What earlier servers have generated was input for this one, and is output for the client.
+	prefilled = min(max(prefilled, 0), call.tokens.Input)
+	call.tokens = usage.Counts{Input: call.tokens.Input - prefilled, Output: call.tokens.Output + prefilled}
 }
 
+// tokenMetrics counts tokens by group, model, key and type.
 type tokenMetrics struct {
 	*prometheus.CounterVec
-	mu     sync.Mutex
+	// mu guards models.
+	mu sync.Mutex
+	// models are the names that have a label of their own.
 	models map[string]bool
 }
 
 func newTokenMetrics() *tokenMetrics {
-	return &tokenMetrics{models: map[string]bool{}, CounterVec: prometheus.NewCounterVec(prometheus.CounterOpts{
+	opts := prometheus.CounterOpts{
 		Name: "hastate_gate_tokens_total",
 		Help: "Tokens that model servers reported, by the name of the client's key and by type: " +
 			"input (including cached tokens) or output. Sum it over all nodes.",
-	}, []string{"group", "model", "key", "type"})}
+	}
+	return &tokenMetrics{
+		CounterVec: prometheus.NewCounterVec(opts, []string{"group", "model", "key", "type"}),
+		models:     map[string]bool{},
+	}
 }
 
-func (m *tokenMetrics) count(x *request) {
-	if x.tokens == (usage.Counts{}) {
+// count adds a request's tokens. The group stands for the model of a request that names none.
+func (m *tokenMetrics) count(call *request) {
+	if call.tokens == (usage.Counts{}) {
 		return
 	}
-	model := m.label(cmp.Or(x.Info.ModelName, x.Group))
-	key := strings.ToValidUTF8(x.KeyName, "?")
-	m.WithLabelValues(x.Group, model, key, "input").Add(float64(x.tokens.Input))
-	m.WithLabelValues(x.Group, model, key, "output").Add(float64(x.tokens.Output))
+	model := m.label(cmp.Or(call.Info.ModelName, call.Group))
+	key := strings.ToValidUTF8(call.KeyName, "?")
+	m.WithLabelValues(call.Group, model, key, "input").Add(float64(call.tokens.Input))
+	m.WithLabelValues(call.Group, model, key, "output").Add(float64(call.tokens.Output))
 }
 
+// label returns the label for a model. After maxModelLabels different names, new ones get "other".
 func (m *tokenMetrics) label(model string) string {
 	model = strings.ToValidUTF8(shorten(model), "?")
 	m.mu.Lock()

@@ -17,69 +17,26 @@ import (
 // maxRoutes bounds the list, which each request searches.
 const maxRoutes = 1000
 
-// Validate checks what can be checked without I/O; every error says what to do.
+// Validate checks what can be checked without I/O. It returns all errors, and each says what to do.
 func (s Settings) Validate() error {
-	var errs []error
-	l := s.Limits.withDefaults()
-	for name, value := range map[string]int64{
-		"requests":            int64(l.Requests),
-		"held":                int64(l.Held),
-		"hold time":           int64(l.HoldTime),
-		"kept bytes":          l.KeptBytes,
-		"kept body":           l.KeptBody,
-		"header bytes":        int64(l.HeaderBytes),
-		"header time":         int64(l.HeaderTime),
-		"slow":                int64(l.Slow),
-		"idle":                int64(l.Idle),
-		"warming min bytes":   s.Warming.MinBytes,
-		"warming queue bytes": s.Warming.QueueBytes,
-		"warming queue":       int64(s.Warming.Queue),
-		"warming concurrency": int64(s.Warming.Concurrency),
-	} {
-		if value < 0 {
-			errs = append(errs, fmt.Errorf("gate: %s is negative: omit it to use the default", name))
-		}
-	}
+	errs := s.validateLimits()
+
 	if len(s.Routes) > maxRoutes {
 		errs = append(errs, fmt.Errorf("gate: %d routes: at most %d are allowed", len(s.Routes), maxRoutes))
 	}
-	for i, r := range s.Routes {
-		if r.Path != "" && !strings.HasPrefix(r.Path, "/") {
-			errs = append(errs,
-				fmt.Errorf("gate: path %q of route %d must begin with /: write it as clients request it", r.Path, i))
-		}
-		if r.Host != "" && strings.ContainsAny(r.Host, ":/ ") {
-			errs = append(errs,
-				fmt.Errorf("gate: host %q of route %d is not a host name: omit the scheme, port and path", r.Host, i))
-		}
-		if r.StripPath && strings.Trim(r.Path, "/") == "" {
-			errs = append(errs, fmt.Errorf("gate: route %d strips its path prefix but has no path: set one", i))
-		}
-		if !r.Resume.Valid() {
-			errs = append(errs, fmt.Errorf(
-				"gate: unknown resume mode %q in route %d: use auto, always, off, same or any, or leave it out",
-				r.Resume, i,
-			))
-		}
-		if r.Standbys && r.Warm {
-			errs = append(errs, fmt.Errorf(
-				"gate: route %d has both standbys and warm: warming needs requests that the primary serves",
-				i,
-			))
-		}
-		if len(r.Group) > hastate.MaxNameBytes {
-			errs = append(errs, fmt.Errorf("gate: group of route %d is longer than %d bytes", i, hastate.MaxNameBytes))
-		}
+	for i, route := range s.Routes {
+		errs = append(errs, route.validate(i)...)
 	}
+
 	if !s.Resume.Valid() {
 		errs = append(errs,
 			fmt.Errorf("gate: unknown resume mode %q: use auto, always, off, same or any, or leave it out", s.Resume))
 	}
-	for i, p := range s.TrustedProxies {
-		if !p.IsValid() || p.Addr().Is4In6() {
+	for i, prefix := range s.TrustedProxies {
+		if !prefix.IsValid() || prefix.Addr().Is4In6() {
 			errs = append(errs, fmt.Errorf(
 				"gate: trusted proxy %d (%s) is not an IPv4 or IPv6 CIDR range: write it as 10.0.0.0/8 or fd00::/8",
-				i, p,
+				i, prefix,
 			))
 		}
 	}
@@ -89,7 +46,118 @@ func (s Settings) Validate() error {
 	if s.TLS != nil && len(s.TLS.Certificates) == 0 {
 		errs = append(errs, errors.New("gate: TLS without a certificate: specify a certificate and key"))
 	}
-	return errors.Join(append(errs, s.validateOptions())...)
+
+	errs = append(errs, s.validateOptions())
+	return errors.Join(errs...)
+}
+
+// validateLimits returns an error for each negative field of Limits and Warming.
+func (s *Settings) validateLimits() []error {
+	limits := s.Limits.withDefaults()
+	values := map[string]int64{
+		"requests":            int64(limits.Requests),
+		"held":                int64(limits.Held),
+		"hold time":           int64(limits.HoldTime),
+		"kept bytes":          limits.KeptBytes,
+		"kept body":           limits.KeptBody,
+		"header bytes":        int64(limits.HeaderBytes),
+		"header time":         int64(limits.HeaderTime),
+		"slow":                int64(limits.Slow),
+		"idle":                int64(limits.Idle),
+		"warming min bytes":   s.Warming.MinBytes,
+		"warming queue bytes": s.Warming.QueueBytes,
+		"warming queue":       int64(s.Warming.Queue),
+		"warming concurrency": int64(s.Warming.Concurrency),
+	}
+
+	var errs []error
+	for name, value := range values {
+		if value < 0 {
+			errs = append(errs, fmt.Errorf("gate: %s is negative: omit it to use the default", name))
+		}
+	}
+	return errs
+}
+
+// validate checks the fields that only a configured route has. i is its index, for the messages.
+func (r Route) validate(i int) []error {
+	var errs []error
+	if r.Path != "" && !strings.HasPrefix(r.Path, "/") {
+		errs = append(errs,
+			fmt.Errorf("gate: path %q of route %d must begin with /: write it as clients request it", r.Path, i))
+	}
+	if strings.ContainsAny(r.Host, ":/ ") {
+		errs = append(errs,
+			fmt.Errorf("gate: host %q of route %d is not a host name: omit the scheme, port and path", r.Host, i))
+	}
+	if r.StripPath && strings.Trim(r.Path, "/") == "" {
+		errs = append(errs, fmt.Errorf("gate: route %d strips its path prefix but has no path: set one", i))
+	}
+	if !r.Resume.Valid() {
+		errs = append(errs, fmt.Errorf(
+			"gate: unknown resume mode %q in route %d: use auto, always, off, same or any, or leave it out",
+			r.Resume, i,
+		))
+	}
+	if r.Standbys && r.Warm {
+		errs = append(errs,
+			fmt.Errorf("gate: route %d has both standbys and warm: warming needs requests that the primary serves", i))
+	}
+	if len(r.Group) > hastate.MaxNameBytes {
+		errs = append(errs, fmt.Errorf("gate: group of route %d is longer than %d bytes", i, hastate.MaxNameBytes))
+	}
+	return errs
+}
+
+// validateOptions checks the response store, the path rules, and the options of each route,
+// including the default route.
+func (s *Settings) validateOptions() error {
+	errs := []error{s.validateResponses()}
+
+	defaultHasOptions := s.Warm || s.StoreResponses || s.Balance != "" || s.Fallback != nil
+	defaultHasLimits := s.Clients != nil
+	anyProtected := false
+	for i, route := range s.allRoutes() {
+		name := fmt.Sprint("route ", i)
+		isDefault := i == len(s.Routes)
+		if isDefault {
+			name = "the default route"
+		}
+
+		hidesDefault := !isDefault && route.matchesAnyURL()
+		if hidesDefault && (defaultHasOptions || defaultHasLimits) {
+			errs = append(errs, fmt.Errorf("gate: %s matches every request, so balance, warm, store_responses, "+
+				"fallback and client limits of the default route have no effect: set them in %[1]s",
+				name))
+		}
+		errs = append(errs, s.validateRouteOptions(route, name)...)
+		anyProtected = anyProtected || route.Protect
+	}
+
+	errs = append(errs,
+		validatePaths("allowed", s.AllowPaths, anyProtected),
+		validatePaths("denied", s.DenyPaths, anyProtected))
+	return errors.Join(errs...)
+}
+
+// validateRouteOptions checks a route's choice of server and model, its fallback and its client
+// limits.
+func (s *Settings) validateRouteOptions(route Route, name string) []error {
+	var errs []error
+	if err := route.validateChoice(); err != nil {
+		errs = append(errs, fmt.Errorf("gate: %s: %w", name, err))
+	}
+	if route.Fallback != nil {
+		if err := route.Fallback.validate(); err != nil {
+			errs = append(errs, fmt.Errorf("gate: fallback of %s: %w", name, err))
+		}
+	}
+	if route.Clients != nil {
+		if _, err := route.Clients.newTable(s); err != nil {
+			errs = append(errs, fmt.Errorf("gate: client limits of %s: %w", name, err))
+		}
+	}
+	return errs
 }
 
 // validateChoice checks the options that select a group's server or a model.
@@ -109,54 +177,26 @@ func (r Route) validateChoice() error {
 	return nil
 }
 
-// validateOptions checks the fallback, client limits and path rule of each route.
-func (s *Settings) validateOptions() error {
-	errs := []error{s.validateResponses()}
-	protected := false
-	for i, r := range s.allRoutes() {
-		name := fmt.Sprint("route ", i)
-		if i == len(s.Routes) {
-			name = "the default route"
-		} else if r.Host == "" &&
-			strings.Trim(r.Path, "/") == "" &&
-			(s.Warm || s.StoreResponses || s.Balance != "" || s.Fallback != nil || s.Clients != nil) {
-			errs = append(errs, fmt.Errorf("gate: %s matches every request, so balance, warm, store_responses, "+
-				"fallback and client limits of the default route have no effect: set them in %[1]s",
-				name))
-		}
-		if err := r.validateChoice(); err != nil {
-			errs = append(errs, fmt.Errorf("gate: %s: %w", name, err))
-		}
-		if r.Fallback != nil {
-			if err := r.Fallback.validate(); err != nil {
-				errs = append(errs, fmt.Errorf("gate: fallback of %s: %w", name, err))
-			}
-		}
-		if r.Clients != nil {
-			if _, err := r.Clients.newTable(s); err != nil {
-				errs = append(errs, fmt.Errorf("gate: client limits of %s: %w", name, err))
-			}
-		}
-		protected = protected || r.Protect
+// validatePaths checks AllowPaths or DenyPaths, which apply only to protected routes. kind names
+// the list in the messages.
+func validatePaths(kind string, paths []string, anyProtected bool) error {
+	if _, err := inference.Parse(paths...); err != nil {
+		return fmt.Errorf("gate: %s paths: %w", kind, err)
 	}
-	for kind, paths := range map[string][]string{"allowed": s.AllowPaths, "denied": s.DenyPaths} {
-		if _, err := inference.Parse(paths...); err != nil {
-			errs = append(errs, fmt.Errorf("gate: %s paths: %w", kind, err))
-		} else if len(paths) > 0 && !protected {
-			errs = append(errs,
-				fmt.Errorf("gate: %s paths have no effect without protect: turn it on, or remove them", kind))
-		}
+	if len(paths) > 0 && !anyProtected {
+		return fmt.Errorf("gate: %s paths have no effect without protect: turn it on, or remove them", kind)
 	}
-	return errors.Join(errs...)
+	return nil
 }
 
+// validateResponses checks the limits of the response store.
 func (s *Settings) validateResponses() error {
 	const maxTTL = 10 * 365 * 24 * time.Hour
-	l := s.Responses
-	if l.TTL < 0 || l.TTL > maxTTL || l.Quota < 0 {
+	limits := s.Responses
+	if limits.TTL < 0 || limits.TTL > maxTTL || limits.Quota < 0 {
 		return errors.New("gate: the responses TTL must be between 0 and 10 years, and the quota must not be negative")
 	}
-	if l != (ResponseLimits{}) && !s.StoresResponses() {
+	if limits != (ResponseLimits{}) && !s.StoresResponses() {
 		return errors.New(
 			"gate: the responses TTL and quota have no effect without store_responses: turn it on, or remove them",
 		)
@@ -164,20 +204,24 @@ func (s *Settings) validateResponses() error {
 	return nil
 }
 
+// validate checks a fallback's targets, and that its other fields have a URL to apply to.
 func (f *Fallback) validate() error {
-	for i, name := range f.Targets {
+	for i, target := range f.Targets {
+		isURL := strings.Contains(target, "://")
 		switch {
-		case strings.Contains(name, "://") && i < len(f.Targets)-1:
+		case isURL && i < len(f.Targets)-1:
 			return errors.New("a URL is the last resort: list at most one, at the end")
-		case strings.Contains(name, "://"):
-			return clientside.ValidateFallbackURL(name)
-		case name != FallbackStandby && name != FallbackLocal:
+		case isURL:
+			return clientside.ValidateFallbackURL(target)
+		case target != FallbackStandby && target != FallbackLocal:
 			return fmt.Errorf("unknown target %q: use %s, %s or a URL such as https://api.example.org/v1",
-				name, FallbackStandby, FallbackLocal)
-		case slices.Contains(f.Targets[:i], name):
-			return fmt.Errorf("%s is listed twice", name)
+				target, FallbackStandby, FallbackLocal)
+		case slices.Contains(f.Targets[:i], target):
+			return fmt.Errorf("%s is listed twice", target)
 		}
 	}
+
+	// No target is a URL.
 	if f.Authorization != nil || f.Model != "" {
 		return errors.New("an API key or model name needs a URL among the targets")
 	}
