@@ -19,22 +19,22 @@ import (
 )
 
 const (
-	// defaultBareAfter is for how long a primary must have run without a model until it is told to
-	// load it. Some servers load it with the next request, and a request with other options may be
-	// having it loaded anew just now.
+	// defaultBareAfter is how long a primary may run without a model until it is told to load it.
+	// Some servers load the model with the next request, and a request with other options may be
+	// reloading it just now.
 	defaultBareAfter = 30 * time.Second
-	// bareLoad is how long that may take, in times of that: whoever has a model serves better by
-	// then.
-	bareLoad = 20
-	// bareTries is how many loads in a row must fail: another program may have taken what the first
-	// one needed.
+	// bareLoadFactor times Config.BareAfter is how long that load may take. After that, an instance
+	// that has the model is the better primary.
+	bareLoadFactor = 20
+	// bareTries is how many loads in a row must fail. Another process may have held the resources
+	// that the first one needed.
 	bareTries = 3
-	// bareRest is for how long a primary that could load its model is not asked again, whoever
-	// unloads it.
+	// bareRest is how long a primary that has loaded its model is not asked again, even if the
+	// model is unloaded.
 	bareRest = 10 * time.Minute
 )
 
-// evUnable: a primary without a model was told to load it, and could not.
+// evUnable reports that a primary without a model was told to load it, and could not.
 type evUnable struct {
 	epoch uint64
 	why   string
@@ -47,72 +47,78 @@ func (e evUnable) apply(m *machine, _ clock.Instant) {
 	before := m.hold.unable
 	m.hold.unable = "the model server cannot load its model: " + e.why
 	if m.hold.unable == before {
-		return // it is tried again and again while no other takes over
+		return // warn once, although the load is retried until another instance takes over
 	}
 	m.warnf("epoch %d: the primary has no model, and %s", e.epoch, m.hold.unable)
 }
 
-// unable is why a primary that runs without a model is of no use, empty if it may load it with the
-// next request.
-func (m *machine) unable() string {
+// whyUnable returns why a primary without a model is of no use. It is empty if the next request may
+// still load the model.
+func (m *machine) whyUnable() string {
 	if m.phase != phaseServing {
 		return ""
 	}
 	return m.hold.unable
 }
 
-// bare reports whether the instance is the primary and has no model. During a rollout another node
-// may be about to take over.
-func bare(s Snapshot) bool {
-	return s.Phase == phaseServing.String() &&
-		s.Status.State == pb.InstanceState_INSTANCE_STATE_LIVE &&
-		len(s.Status.Models) == 0 &&
-		!rollout.Active(s.Rollout)
+// bare reports whether the instance is a primary without a model. It is false during a rollout,
+// when another node may be about to take over.
+func bare(snap Snapshot) bool {
+	return snap.in(phaseServing) &&
+		snap.Status.State == pb.InstanceState_INSTANCE_STATE_LIVE &&
+		len(snap.Status.Models) == 0 &&
+		!rollout.Active(snap.Rollout)
 }
 
-// tryBare finds out whether a primary without a model can still load it, if somebody is there who
-// could take over. One whose model was unloaded, as it was idle, looks the same as one that fails
-// each request.
+// tryBare tests whether a primary without a model can still load it, if another instance could take
+// over. Without the test, a server that has unloaded an idle model looks the same as one that fails
+// every request.
 func (l *loop) tryBare(ctx context.Context) {
 	for {
 		select {
-		case <-l.bared:
+		case <-l.becameBare:
 		case <-ctx.Done():
 			return
 		}
+
+		// Give the server time to load the model by itself.
 		limited, cancel := context.WithTimeout(ctx, l.cfg.BareAfter)
-		over := l.until(limited, func(s Snapshot) bool { return !bare(s) })
+		resolved := l.awaitSnapshot(limited, func(snap Snapshot) bool { return !bare(snap) })
 		cancel()
-		if !over && l.replaceable() && l.loadBare(ctx, l.Status().Epoch) {
+		if resolved || !l.replaceable() {
+			continue
+		}
+		if loaded := l.loadBare(ctx, l.Status().Epoch); loaded {
 			_ = retry.Sleep(ctx, bareRest)
 		}
 	}
 }
 
-// replaceable reports whether another instance would take over. Who has paused the group may have
-// unloaded the model to work on the host.
+// replaceable reports whether another instance would take over.
 func (l *loop) replaceable() bool {
-	g, _ := l.cfg.State.Group(l.cfg.Group)
-	return !g.GetPaused() &&
-		!g.GetHeld() &&
-		slices.ContainsFunc(l.cfg.State.Instances(l.cfg.Group), func(i *pb.Instance) bool {
-			return i.GetNodeId() != l.cfg.NodeID && ready(i)
-		})
+	// An operator who has paused the group may have unloaded the model to work on the host.
+	group, _ := l.cfg.State.Group(l.cfg.Group)
+	if group.GetPaused() || group.GetHeld() {
+		return false
+	}
+	return slices.ContainsFunc(l.cfg.State.Instances(l.cfg.Group), func(record *pb.Instance) bool {
+		return record.GetNodeId() != l.cfg.NodeID && ready(record)
+	})
 }
 
-// loadBare has the primary load its model and reports whether it could. That it cannot is said when
-// it is certain.
+// loadBare has the primary load its model, and reports whether it did. It sends evUnable only once
+// it is certain that the server cannot.
 func (l *loop) loadBare(ctx context.Context, epoch uint64) bool {
 	for tries := 1; ; tries++ {
 		err := l.loadOnce(ctx, epoch)
-		tooLong := errors.Is(err, errTooLong)
+		tooLong := errors.Is(err, errLoadTimeout)
 		switch {
 		case err == nil:
 			return true
 		case !tooLong && !provesUnable(err):
 			return false
 		case tooLong || tries == bareTries:
-			l.tell(ctx, evUnable{epoch: epoch, why: hastate.Reason(err)})
+			l.send(ctx, evUnable{epoch: epoch, why: hastate.Reason(err)})
 			return false
 		}
 		if retry.Sleep(ctx, firstLoadRetry) != nil {
@@ -121,34 +127,43 @@ func (l *loop) loadBare(ctx context.Context, epoch uint64) bool {
 	}
 }
 
-var errTooLong = errors.New("model load timeout")
+var errLoadTimeout = errors.New("model load timeout")
 
-// provesUnable reports whether a load has failed for a reason that lies with the server, and not as
-// it waits behind requests.
+// provesUnable reports whether a load has failed because the server cannot load the model, and not,
+// for example, because it waited behind requests.
 func provesUnable(err error) bool {
-	return !slices.ContainsFunc([]error{
-		errOther, context.Canceled, context.DeadlineExceeded, hastate.ErrOutcomeUnknown, preset.ErrBusy, preset.ErrKey,
+	inconclusive := []error{
+		errLoadObsolete,
+		context.Canceled,
+		context.DeadlineExceeded,
+		hastate.ErrOutcomeUnknown,
+		preset.ErrBusy,
+		preset.ErrKey,
 		instance.ErrWhichModel,
-	}, func(no error) bool { return errors.Is(err, no) })
+	}
+	return !slices.ContainsFunc(inconclusive, func(target error) bool { return errors.Is(err, target) })
 }
 
+// loadOnce makes one attempt to load the primary's model, for as long as it serves under epoch.
 func (l *loop) loadOnce(ctx context.Context, epoch uint64) error {
-	limit := bareLoad * l.cfg.BareAfter
-	ctx, cancel := context.WithTimeoutCause(ctx, limit, fmt.Errorf("%w: not loaded after %v", errTooLong, limit))
+	limit := bareLoadFactor * l.cfg.BareAfter
+	ctx, cancel := context.WithTimeoutCause(ctx, limit, fmt.Errorf("%w: not loaded after %v", errLoadTimeout, limit))
 	defer cancel()
 	select {
-	case l.loading <- struct{}{}:
-		defer func() { <-l.loading }()
+	case l.loadSlot <- struct{}{}:
+		defer func() { <-l.loadSlot }()
 	case <-ctx.Done():
 		return fmt.Errorf("wait for another load: %w", ctx.Err())
 	}
-	err := l.load(ctx, l.Status().Wanted, func(s Snapshot) bool {
-		return s.Phase == phaseServing.String() && s.Epoch == epoch
+
+	err := l.load(ctx, l.Status().Wanted, func(snap Snapshot) bool {
+		return snap.in(phaseServing) && snap.Epoch == epoch
 	})
 	if errors.Is(err, preset.ErrUnsupported) {
-		err = l.cfg.Instance.Canary(ctx) // nobody can tell it to load one: does it answer all the same?
+		// The server cannot be told to load a model, so test whether it answers anyway.
+		err = l.cfg.Instance.Canary(ctx)
 	}
-	if cause := context.Cause(ctx); err != nil && errors.Is(cause, errTooLong) {
+	if cause := context.Cause(ctx); err != nil && errors.Is(cause, errLoadTimeout) {
 		return cause
 	}
 	return err

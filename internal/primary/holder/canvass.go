@@ -14,55 +14,74 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// Canvass says how the instance stands as a candidate: as it was seen last, or as it is now, if
-// that is asked for.
+// Canvass describes the instance as a candidate. It uses the last status, and also probes the
+// instance if the request asks for that.
 func (h *Holder) Canvass(ctx context.Context, req *pb.CanvassRequest) *pb.CanvassResponse {
-	trouble := ""
-	if limit := time.Duration(req.GetProbeMs()) * time.Millisecond; limit != 0 && h.mayProbe() {
-		trouble = probe(ctx, limit, h.cfg.Instance.Probe)
-		limit = time.Duration(req.GetCanaryMs()) * time.Millisecond
-		if limit != 0 && trouble == "" {
-			if trouble = probe(ctx, limit, h.cfg.Instance.Canary); trouble != "" {
-				trouble = "the model server reports ready, but a canary failed: " + trouble
-			}
-		}
-	}
-	s := h.Status()
+	probeFailure := h.probeFor(ctx, req)
+	snap := h.Status()
 	applied, _ := h.cfg.State.Applied()
-	reason := cmp.Or(s.Unable, s.Lacks, s.Status.Reason)
-	switch {
-	case !s.Known:
-		reason = "no health report yet"
-	case trouble != "":
-		s.Status.State = pb.InstanceState_INSTANCE_STATE_DOWN
-		reason = trouble
-	case s.Stopping &&
-		(s.Status.State == pb.InstanceState_INSTANCE_STATE_LIVE ||
-			s.Status.State == pb.InstanceState_INSTANCE_STATE_WARM):
-		// It hands over by itself, and not as its clients had nothing of it.
-		s.Status.State = pb.InstanceState_INSTANCE_STATE_DRAINING
-		reason = "the node is stopping"
-	case s.Ailing != 0 && s.Status.State == pb.InstanceState_INSTANCE_STATE_READY:
-		reason = s.Reason // over which it gives up its lease, although nothing is known against it
+	state, reason := snap.candidateState(probeFailure)
+	var ailing time.Duration
+	if snap.Ailing != 0 {
+		ailing = h.cfg.Clock.Now().Sub(snap.Ailing)
 	}
-	ailing := time.Duration(0)
-	if s.Ailing != 0 {
-		ailing = h.cfg.Clock.Now().Sub(s.Ailing)
-	}
-	unwilling := s.unwilling(h.cfg.Clock.Now())
-	return h.describeStandby(&pb.CanvassResponse{
+	unwilling := snap.unwilling(h.cfg.Clock.Now())
+	resp := &pb.CanvassResponse{
 		Present:         true,
 		AilingMs:        clock.Millis(ailing),
-		RunningMs:       clock.Millis(h.cfg.Clock.Now().Sub(h.began)),
-		State:           s.Status.State,
+		RunningMs:       clock.Millis(h.cfg.Clock.Now().Sub(h.startedAt)),
+		State:           state,
 		Reason:          input.RecordText(reason),
-		ModelDigest:     s.Status.Model.GetDigest(),
+		ModelDigest:     snap.Status.Model.GetDigest(),
 		AppliedIndex:    applied,
-		Load:            s.Status.InFlight + s.Status.Queued,
+		Load:            snap.Status.InFlight + snap.Status.Queued,
 		Tags:            h.cfg.Tags,
 		Unwilling:       unwilling != "",
 		UnwillingReason: input.RecordText(unwilling),
-	}, s)
+	}
+	h.describeStandby(resp, snap)
+	return resp
+}
+
+// probeFor runs the probe and the canary that a canvass asks for. It returns why one of them
+// failed, or empty.
+func (h *Holder) probeFor(ctx context.Context, req *pb.CanvassRequest) string {
+	probeLimit := time.Duration(req.GetProbeMs()) * time.Millisecond
+	if probeLimit == 0 || !h.mayProbe() {
+		return ""
+	}
+	if failure := probe(ctx, probeLimit, h.cfg.Instance.Probe); failure != "" {
+		return failure
+	}
+
+	canaryLimit := time.Duration(req.GetCanaryMs()) * time.Millisecond
+	if canaryLimit == 0 {
+		return ""
+	}
+	if failure := probe(ctx, canaryLimit, h.cfg.Instance.Canary); failure != "" {
+		return "the model server reports ready, but a canary failed: " + failure
+	}
+	return ""
+}
+
+// candidateState returns the state that a canvass reports, and its reason.
+func (s Snapshot) candidateState(probeFailure string) (pb.InstanceState, string) {
+	state := s.Status.State
+	runsUnready := state == pb.InstanceState_INSTANCE_STATE_LIVE || state == pb.InstanceState_INSTANCE_STATE_WARM
+	switch {
+	case !s.Known:
+		return state, "no health report yet"
+	case probeFailure != "":
+		return pb.InstanceState_INSTANCE_STATE_DOWN, probeFailure
+	case s.Stopping && runsUnready:
+		// The node hands over by itself. The leader must not replace it as a primary that does not
+		// serve its clients.
+		return pb.InstanceState_INSTANCE_STATE_DRAINING, "the node is stopping"
+	case s.Ailing != 0 && s.isReady():
+		// The instance looks healthy, so report why its lease is being given up.
+		return state, s.Reason
+	}
+	return state, cmp.Or(s.Unable, s.Lacks, s.Status.Reason)
 }
 
 // Reasons for which a node refuses a nomination.
@@ -86,7 +105,7 @@ func (s Snapshot) unwilling(now clock.Instant) string {
 	return ""
 }
 
-// probe says why the model server does not do what it is asked for, nothing if it does.
+// probe runs one check of the model server with a timeout. It returns why it failed, or empty.
 func probe(ctx context.Context, limit time.Duration, ask func(context.Context) error) string {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()

@@ -42,9 +42,15 @@ func TestRolloutWaitsForBalancedRequests(t *testing.T) {
 	older, newer := &pb.ModelRef{Name: "m", Digest: "sha256:a"}, &pb.ModelRef{Name: "m", Digest: "sha256:b"}
 	order := func(l *leaselog.Log, model *pb.ModelRef) {
 		l.SetRollout(&pb.Rollout{
-			Group: "g", Number: 1, Phase: pb.RolloutPhase_ROLLOUT_PHASE_RUNNING, Target: newer, Previous: older,
-			Plan:      &pb.RolloutPlan{StepMs: 600_000, WholeMs: 7_200_000},
-			Instances: []*pb.RolloutInstance{{NodeId: "n1", Desired: model, State: pb.RolloutInstanceState_ROLLOUT_INSTANCE_STATE_LOADING}},
+			Group:    "g",
+			Number:   1,
+			Phase:    pb.RolloutPhase_ROLLOUT_PHASE_RUNNING,
+			Target:   newer,
+			Previous: older,
+			Plan:     &pb.RolloutPlan{StepMs: 600_000, WholeMs: 7_200_000},
+			Instances: []*pb.RolloutInstance{
+				{NodeId: "n1", Desired: model, State: pb.RolloutInstanceState_ROLLOUT_INSTANCE_STATE_LOADING},
+			},
 		})
 	}
 	for name, c := range map[string]struct {
@@ -64,8 +70,17 @@ func TestRolloutWaitsForBalancedRequests(t *testing.T) {
 			wait.Elapse(time.Minute)
 			c.afterAMinute(l)
 			wait.Elapse(5 * time.Minute)
-			if got := time.Duration(stream.cordoned.Load()).Round(time.Second); got != c.cordoned || stream.withdrawn.Load() != c.withdrawn {
-				t.Errorf("%s: cordoned for %v, withdrawn %v, want %v and %v", name, got, stream.withdrawn.Load(), c.cordoned, c.withdrawn)
+			if got := time.Duration(stream.cordoned.Load()).
+				Round(time.Second); got != c.cordoned ||
+				stream.withdrawn.Load() != c.withdrawn {
+				t.Errorf(
+					"%s: cordoned for %v, withdrawn %v, want %v and %v",
+					name,
+					got,
+					stream.withdrawn.Load(),
+					c.cordoned,
+					c.withdrawn,
+				)
 			}
 		})
 	}

@@ -11,30 +11,30 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// drain lets the instance finish its work under the lease, which goes on being
-// renewed, and then ends it. to may be empty.
-func (m *machine) drain(now clock.Instant, limit time.Duration, reason, to string) {
+// drain lets the instance finish its work for at most limit, and then ends the lease. The lease is
+// renewed meanwhile. successor may be empty.
+func (m *machine) drain(now clock.Instant, limit time.Duration, reason, successor string) {
 	if m.phase != phaseServing || limit <= 0 {
-		m.abort(now, reason, m.fence.release)
+		m.abort(now, reason)
 		return
 	}
-	f := &m.fence
 	m.phase = phaseDraining
-	f.since = min(f.since, now)
-	f.reason = reason
-	f.begun = now
-	f.end = now.Add(limit)
-	f.to = to
+	m.fence.since = min(m.fence.since, now)
+	m.fence.reason = reason
+	m.fence.drainStart = now
+	m.fence.drainEnd = now.Add(limit)
+	m.fence.successor = successor
 	m.setRole(RoleDraining)
 	m.logf("epoch %d: draining the instance for at most %v: %s", m.lease.Epoch(), limit, reason)
+
+	// With a gate, wait for its requests before the instance is told anything.
 	if !m.gated {
-		m.finish(now)
+		m.scheduleDrainDemote(now)
 		return
 	}
-	m.calls++
-	f.call = m.calls
-	f.waiting = true
-	m.do(actAwaitIdle{call: m.calls, limit: limit})
+	m.fence.call = m.nextCall()
+	m.fence.awaitingGate = true
+	m.emit(actAwaitIdle{call: m.fence.call, limit: limit})
 }
 
 // minShutdownDrain is the least time that a server gets for its requests when it shuts down by
@@ -45,66 +45,76 @@ const minShutdownDrain = 20 * time.Second
 // followShutdown lets a server that is shutting down finish its requests, and then releases the
 // lease.
 func (m *machine) followShutdown(now clock.Instant) {
-	limit := time.Duration(min(m.rec.GetPolicy().GetDrainMs(), hastate.MaxDrainMillis)) * time.Millisecond
+	limit := time.Duration(min(m.record.GetPolicy().GetDrainMs(), hastate.MaxDrainMillis)) * time.Millisecond
 	m.fence.release = true
 	m.drain(now, max(limit, minShutdownDrain), reasonShutdown, "")
 }
 
 const reasonShutdown = "the model server is shutting down"
 
-// finish has the instance end what it still does.
-func (m *machine) finish(now clock.Instant) {
+// scheduleDrainDemote schedules the Demote that tells the instance to finish its work.
+func (m *machine) scheduleDrainDemote(now clock.Instant) {
 	m.fence.demoteAt = now
 	if m.hold.promoting {
-		m.do(actCancelPromote{}) // Demote follows when it has returned
+		m.emit(actCancelPromote{}) // Demote follows when it has returned
 		m.fence.demoteAt = now.Add(m.hold.margin)
 	}
 }
 
-// apply goes on when the gate has nothing more to do, or may wait no longer.
+// apply continues a drain once the gate has no request left, or the drain's time is up.
 func (e evIdle) apply(m *machine, now clock.Instant) {
-	if f := &m.fence; f.waiting && e.call == f.call {
-		f.waiting = false
-		f.idle = e.idle
-		m.finish(now)
+	if !m.fence.awaitingGate || e.call != m.fence.call {
+		return
 	}
+	m.fence.awaitingGate = false
+	m.fence.gateIdle = e.idle
+	m.scheduleDrainDemote(now)
 }
 
-// apply takes a drain back while only the gate waits. An instance that was told to end its work
-// never acts under that epoch again.
+// apply cancels a drain that is still waiting for the gate.
 func (e evCancelDrain) apply(m *machine, now clock.Instant) {
-	f := &m.fence
-	no := func(format string, args ...any) {
-		m.do(actAnswer{id: e.id, response: &pb.CancelDrainResponse{Reason: fmt.Sprintf(format, args...)}})
+	if why := m.whyDrainIsFinal(now, e.epoch); why != "" {
+		m.emit(actAnswer{id: e.id, response: &pb.CancelDrainResponse{Reason: why}})
+		return
 	}
+
+	// Fail the waiting Fence requests, and answer the operator.
+	for _, id := range m.fence.waiters {
+		m.emit(actAnswer{id: id, response: &pb.FenceResponse{Reason: reasonCancelled}})
+	}
+	m.emit(actAnswer{id: e.id, response: &pb.CancelDrainResponse{Serves: true}})
+	m.emit(actStopWaiting{})
+	m.logf("epoch %d continues: %s", m.lease.Epoch(), reasonCancelled)
+
+	// Serve again. The result of a Serving proposal was ignored if it came during the drain.
+	m.fence = freshFence()
+	m.phase = phaseServing
+	m.hold.announcing = false
+	if !m.hold.announced {
+		m.hold.announceAt = now
+	}
+	m.setRole(RolePrimary)
+}
+
+// whyDrainIsFinal returns why the drain of an epoch cannot be canceled, or empty if it can. An
+// instance that was told to finish its work never acts under that epoch again.
+func (m *machine) whyDrainIsFinal(now clock.Instant, epoch uint64) string {
 	switch {
-	case m.phase != phaseDraining || e.epoch != m.lease.Epoch():
-		no("%s is not draining under epoch %d", m.node, e.epoch)
+	case m.phase != phaseDraining || epoch != m.lease.Epoch():
+		return fmt.Sprintf("%s is not draining under epoch %d", m.node, epoch)
 	case m.stopping:
-		no("the node is stopping")
-	case f.reason == reasonShutdown:
-		no(reasonShutdown)
+		return "the node is stopping"
+	case m.fence.reason == reasonShutdown:
+		return reasonShutdown
 	case now >= m.lease.FenceAt(m.hold.margin):
-		no("the primary's lease is expiring")
-	case !f.waiting && !m.gated:
-		no("%s has no gate (--gate-listen), so its model server was told to drain immediately", m.node)
-	case !f.waiting:
-		no("the requests on %s have finished, and its model server is already being told to drain", m.node)
-	default:
-		for _, id := range f.waiters {
-			m.do(actAnswer{id: id, response: &pb.FenceResponse{Reason: reasonCancelled}})
-		}
-		m.do(actAnswer{id: e.id, response: &pb.CancelDrainResponse{Serves: true}})
-		m.do(actStopWaiting{})
-		m.logf("epoch %d continues: %s", m.lease.Epoch(), reasonCancelled)
-		m.fence = freshFence()
-		m.phase = phaseServing
-		m.hold.serving = false
-		if !m.hold.served {
-			m.hold.serveAt = now
-		}
-		m.setRole(RolePrimary)
+		return "the primary's lease is expiring"
+	case !m.fence.awaitingGate && !m.gated:
+		return fmt.Sprintf("%s has no gate (--gate-listen), so its model server was told to drain immediately", m.node)
+	case !m.fence.awaitingGate:
+		return fmt.Sprintf(
+			"the requests on %s have finished, and its model server is already being told to drain", m.node)
 	}
+	return ""
 }
 
 const reasonCancelled = "an operator canceled the switchover"
@@ -112,58 +122,64 @@ const reasonCancelled = "an operator canceled the switchover"
 // maxCancelled is how many cancelled switchovers a holder remembers.
 const maxCancelled = 10
 
-// noteCancelled keeps what the history shows of a switchover that was cancelled. The log has no
-// record of it: nothing was granted, and older nodes would not know one.
-func (h *Holder) noteCancelled(d *pb.Drain, epoch uint64, now time.Time) {
-	t := &pb.Transition{
+// noteCancelled keeps a canceled switchover for the history. The log has no record of it, because
+// nothing was granted, and older nodes would not understand such a record.
+func (h *Holder) noteCancelled(drain *pb.Drain, epoch uint64, now time.Time) {
+	transition := &pb.Transition{
 		Group:       h.cfg.Group,
 		Kind:        pb.TransitionKind_TRANSITION_KIND_SWITCHOVER,
 		Outcome:     pb.TransitionOutcome_TRANSITION_OUTCOME_CANCELLED,
 		From:        h.cfg.NodeID,
-		To:          d.GetTo(),
+		To:          drain.GetTo(),
 		EpochBefore: epoch,
 		Epoch:       epoch,
-		Reason:      d.GetReason(),
+		Reason:      drain.GetReason(),
 		EndedUnixMs: now.UnixMilli(),
-		GrantMs:     d.GetForMs(),
+		GrantMs:     drain.GetForMs(),
 		Detail:      reasonCancelled,
 	}
-	if h.cfg.Spare { // it may have done so itself
-		t.Detail = "the switchover was canceled"
+	if h.cfg.Spare {
+		// A spare may cancel a switchover itself, without an operator.
+		transition.Detail = "the switchover was canceled"
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.cancelled = append([]*pb.Transition{t}, h.cancelled[:min(len(h.cancelled), maxCancelled-1)]...)
+	kept := h.cancelled[:min(len(h.cancelled), maxCancelled-1)]
+	h.cancelled = append([]*pb.Transition{transition}, kept...)
 }
 
-// Cancelled are the newest switchovers from here that were cancelled, the last one first. Nobody
-// may change them.
+// Cancelled returns the latest canceled switchovers away from this node, newest first. The caller
+// must not change them.
 func (h *Holder) Cancelled() []*pb.Transition {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.cancelled
 }
 
+// tickDraining tells the instance to drain when that is due, and keeps its lease timer running.
 func (m *machine) tickDraining(now clock.Instant) {
-	f := &m.fence
-	if now >= f.demoteAt && !f.demoting {
-		left := max(f.end.Sub(now), time.Millisecond)
+	if now >= m.fence.demoteAt && !m.fence.demoting {
+		left := max(m.fence.drainEnd.Sub(now), time.Millisecond)
 		m.demote(pb.DemoteMode_DEMOTE_MODE_DRAIN, left, left+m.hold.margin)
 	}
-	if (f.demoting || f.waiting) && now >= m.hold.touchAt && !m.hold.promoting {
-		// An instance that counts the lease itself would cut off its work at the end
-		// of what it has counted. A Demote that such a repetition may have overtaken
-		// proves nothing: another one follows it.
-		f.clean = false
-		m.tickTouch(now)
+
+	// An instance with a lease timer would cut its work when that expires. But the refresh may
+	// overtake the Demote, which then proves nothing and is followed by another.
+	if m.mayRefreshWhileDraining() && now >= m.hold.refreshAt {
+		m.fence.conclusive = false
+		m.tickRefresh(now)
 	}
 }
 
-// drained ends a lease whose instance has finished its work.
-func (m *machine) drained(now clock.Instant) {
-	m.lease = m.lease.Ended()
-	m.over = max(m.over, m.lease.Epoch())
-	m.setRole(RoleStandby)
-	m.ended = m.fence.reason
-	m.silenced(now)
+// mayRefreshWhileDraining reports whether a drain is waiting for the gate or for the instance, with
+// no Promote call in flight.
+func (m *machine) mayRefreshWhileDraining() bool {
+	return (m.fence.demoting || m.fence.awaitingGate) && !m.hold.promoting
+}
+
+// endDrained ends a lease whose instance has finished its work.
+func (m *machine) endDrained(now clock.Instant) {
+	m.endLease()
+	m.endReason = m.fence.reason
+	m.markSilenced(now)
 }

@@ -17,7 +17,10 @@ import (
 // take the drain back, and never after.
 func TestMachineDrainBehindAGate(t *testing.T) {
 	ask := func(id uint64, drain uint32) evFence {
-		return evFence{id: id, req: &pb.FenceRequest{Group: "g", Epoch: 5, DrainMs: drain, Reason: "operator: kernel", To: "n2"}}
+		return evFence{
+			id:  id,
+			req: &pb.FenceRequest{Group: "g", Epoch: 5, DrainMs: drain, Reason: "operator: kernel", To: "n2"},
+		}
 	}
 	for _, c := range []struct {
 		name string
@@ -72,15 +75,15 @@ func TestMachineDrainBehindAGate(t *testing.T) {
 		}},
 		{"its lease is counted by the instance", func(s *script) {
 			s.expect(90*ms, evInfo{info: Info{Capabilities: []pb.Capability{pb.Capability_CAPABILITY_LEASE}}}, "touch")
-			s.do(95*ms, evPromoted{epoch: 5, touch: true, until: at(1000 * ms)})
+			s.do(95*ms, evPromoted{epoch: 5, refresh: true, timerEnd: at(1000 * ms)})
 			s.do(100*ms, ask(1, 5000))
 			s.expect(210*ms, evTimer{}, "renew")
-			s.do(900*ms, evRenewed{epoch: 5, q: at(800 * ms), outcome: accepted})
-			s.do(910*ms, evPromoted{epoch: 5, touch: true, until: at(1800 * ms)})
+			s.do(900*ms, evRenewed{epoch: 5, leaseStart: at(800 * ms), outcome: accepted})
+			s.do(910*ms, evPromoted{epoch: 5, refresh: true, timerEnd: at(1800 * ms)})
 			s.do(920*ms, evCancelDrain{id: 2, epoch: 5})
 			s.do(1100*ms, evTimer{}) // what it had counted when it began to drain is over
 			if s.m.phase != phaseServing {
-				s.t.Fatalf("it is %v: %s", s.m.phase, s.m.ended)
+				s.t.Fatalf("it is %v: %s", s.m.phase, s.m.endReason)
 			}
 		}},
 	} {
@@ -88,7 +91,7 @@ func TestMachineDrainBehindAGate(t *testing.T) {
 			s := newScript(t, false)
 			s.m.gated = true
 			s.serve()
-			s.do(40*ms, evRenewed{epoch: 5, q: at(0), outcome: accepted})
+			s.do(40*ms, evRenewed{epoch: 5, leaseStart: at(0), outcome: accepted})
 			c.run(s)
 		})
 	}
@@ -102,7 +105,11 @@ func TestMachineCancelledBeforeItWasAnnounced(t *testing.T) {
 	s.expect(0, evNominate{id: 1, req: &pb.NominateRequest{Group: "g", Nomination: 7}}, "consent=true")
 	s.expect(10*ms, s.grant(5, 7), "STANDBY 5, promote 5")
 	s.expect(20*ms, evPromoted{epoch: 5}, "PRIMARY 5, serve")
-	s.expect(30*ms, evFence{id: 2, req: &pb.FenceRequest{Group: "g", Epoch: 5, DrainMs: 5000}}, "DRAINING 5, await idle")
+	s.expect(
+		30*ms,
+		evFence{id: 2, req: &pb.FenceRequest{Group: "g", Epoch: 5, DrainMs: 5000}},
+		"DRAINING 5, await idle",
+	)
 	s.expect(40*ms, evServed{epoch: 5}, "")
 	s.expect(50*ms, evCancelDrain{id: 3, epoch: 5}, "fenced=false, serves=true, stop waiting, PRIMARY 5, serve")
 }
@@ -132,14 +139,20 @@ func releaseOf(t *testing.T, s *script, at clock.Instant) (*pb.Release, *pb.Fenc
 func TestMachineDrainNobodyWaits(t *testing.T) {
 	s := newScript(t, false)
 	s.serve()
-	s.do(100*ms, evFence{id: 1, req: &pb.FenceRequest{Group: "g", Epoch: 5, DrainMs: 5000, Reason: strings.Repeat("why ", 64)}})
-	s.do(110*ms, evForgone{id: 1})
+	s.do(
+		100*ms,
+		evFence{id: 1, req: &pb.FenceRequest{Group: "g", Epoch: 5, DrainMs: 5000, Reason: strings.Repeat("why ", 64)}},
+	)
+	s.do(110*ms, evFenceAbandoned{id: 1})
 	if got := s.do(300*ms, evDemoted{epoch: 5, call: s.m.fence.call}); got != "STANDBY 5, release 5" {
 		t.Fatalf("after the drain: %s", got)
 	}
 	s = newScript(t, false)
 	s.serve()
-	s.do(100*ms, evFence{id: 1, req: &pb.FenceRequest{Group: "g", Epoch: 5, DrainMs: 5000, Reason: strings.Repeat("why ", 64)}})
+	s.do(
+		100*ms,
+		evFence{id: 1, req: &pb.FenceRequest{Group: "g", Epoch: 5, DrainMs: 5000, Reason: strings.Repeat("why ", 64)}},
+	)
 	cmd, _ := releaseOf(t, s, at(300*ms))
 	if why := cmd.GetReason(); !strings.HasSuffix(why, election.NoHandover) || len(why) > hastate.MaxTextBytes {
 		t.Errorf("released for %q", why)
@@ -153,9 +166,14 @@ func TestMachineDrainServerEnds(t *testing.T) {
 	s.m.gated = true
 	s.serve()
 	s.do(100*ms, evFence{id: 1, req: &pb.FenceRequest{Group: "g", Epoch: 5, DrainMs: 5000, Reason: "operator: kernel"}})
-	s.expect(200*ms, evStatus{status: Status{State: pb.InstanceState_INSTANCE_STATE_DOWN, Reason: "signal 9"}}, "STANDBY 5, stop waiting, demote 5 ABORT")
+	s.expect(
+		200*ms,
+		evStatus{status: Status{State: pb.InstanceState_INSTANCE_STATE_DOWN, Reason: "signal 9"}},
+		"STANDBY 5, stop waiting, demote 5 ABORT",
+	)
 	cmd, told := releaseOf(t, s, at(210*ms))
-	if want := "the instance is down: signal 9"; !told.GetFenced() || told.GetReason() != want || cmd.GetReason() != want {
+	if want := "the instance is down: signal 9"; !told.GetFenced() || told.GetReason() != want ||
+		cmd.GetReason() != want {
 		t.Errorf("told %v, released for %q, want %q", told, cmd.GetReason(), want)
 	}
 	if cmd.GetDetectMs() < 100 {
@@ -168,7 +186,8 @@ func TestCancelledIsBounded(t *testing.T) {
 	for epoch := range uint64(maxCancelled + 3) {
 		h.noteCancelled(nil, epoch, time.Now())
 	}
-	if all := h.Cancelled(); len(all) != maxCancelled || all[0].GetEpoch() != maxCancelled+2 || all[maxCancelled-1].GetEpoch() != 3 {
+	if all := h.Cancelled(); len(all) != maxCancelled || all[0].GetEpoch() != maxCancelled+2 ||
+		all[maxCancelled-1].GetEpoch() != 3 {
 		t.Errorf("it remembers %v", all)
 	}
 }

@@ -11,20 +11,20 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// event is something that happened. apply changes the machine and appends the
-// actions that follow at once; what follows from the time is for tick.
+// event is an input of the machine. Its apply method changes the machine and emits the actions that
+// follow at once. Whatever depends on a deadline is left to tick.
 type event interface {
 	apply(m *machine, now clock.Instant)
 }
 
-// errLapsed: the lease had run out when the loop was about to call Promote.
+// errLapsed reports that the lease had expired when the loop was about to call Promote.
 var errLapsed = errors.New("the lease has expired")
 
 // outcome is how a proposal ended.
 type outcome int
 
 const (
-	// unknown: it may or may not be in the log. It proves nothing.
+	// unknown: the proposal may or may not be in the log.
 	unknown outcome = iota
 	// accepted: it is committed and has taken effect.
 	accepted
@@ -33,90 +33,99 @@ const (
 )
 
 type (
-	// evTimer: the time of wake has come.
+	// evTimer reports that the time of nextWake has come.
 	evTimer struct{}
-	// evInfo: the instance said what it can.
+	// evInfo carries the instance's description of itself.
 	evInfo struct{ info Info }
-	// evStatus: the instance stands so.
+	// evStatus carries a new status of the instance.
 	evStatus struct{ status Status }
-	// evLoadFailed: the instance could not be brought to a model, and why.
-	evLoadFailed struct{ digest, why string }
-	// evRecord: the group's record, from the own log or from Granted. It is
-	// committed.
+	// evLoadFailed reports that the instance could not load a model.
+	evLoadFailed struct {
+		digest string
+		why    string
+	}
+	// evRecord carries a committed record of the group, from the local state or from Granted.
 	evRecord struct{ group *pb.Group }
-	// evNominate: a leader asks for consent. The event's time is q.
+	// evNominate is a leader's request for consent. A lease would count from the event's time.
 	evNominate struct {
 		id  uint64
 		req *pb.NominateRequest
 	}
-	// evFence: a leader asks the holder to give up.
+	// evFence is a leader's request to give up the lease.
 	evFence struct {
 		id  uint64
 		req *pb.FenceRequest
 	}
-	// evForgone: nobody waits for the answer to an evFence any more.
-	evForgone struct{ id uint64 }
-	// evCancelDrain: an operator wants the holder to go on serving.
-	evCancelDrain struct{ id, epoch uint64 }
-	// evIdle: the wait for requests number call has ended; idle: because there are none.
+	// evFenceAbandoned reports that the sender of an evFence has stopped waiting.
+	evFenceAbandoned struct{ id uint64 }
+	// evCancelDrain is an operator's request to keep serving.
+	evCancelDrain struct {
+		id    uint64
+		epoch uint64
+	}
+	// evIdle is the result of actAwaitIdle.
 	evIdle struct {
 		call int
+		// idle is set if the wait ended because no request is left.
 		idle bool
 	}
-	// evHandoff: this node stops in good order.
+	// evHandoff is the node's request to give up the lease for a graceful stop.
 	evHandoff struct {
 		id     uint64
 		drain  time.Duration
 		reason string
 	}
-	// evStop: this process ends.
+	// evStop reports that Run's context has ended.
 	evStop struct{}
-	// evRenewed: a renewal of epoch, with q read before it was sent, has ended.
+	// evRenewed is the result of actRenew.
 	evRenewed struct {
-		epoch         uint64
-		newest        uint64
-		q             clock.Instant
+		epoch uint64
+		// newest is the group's newest epoch, according to the log's result.
+		newest uint64
+		// leaseStart was read before the renewal was sent.
+		leaseStart    clock.Instant
 		outcome       outcome
 		afterFailsafe bool
 	}
-	// evPromoted: a Promote call has returned.
+	// evPromoted is the result of actPromote.
 	evPromoted struct {
 		epoch uint64
 		model *pb.ModelRef
 		err   error
-		// touch: it was a repetition for an instance that counts the lease itself.
-		touch bool
-		// until is the end of the lease that the instance was told.
-		until clock.Instant
-		// late: too little of the lease was left to call the instance.
+		// refresh is actPromote.refresh.
+		refresh bool
+		// timerEnd is the end of the lease as the instance was told it.
+		timerEnd clock.Instant
+		// late is set if too little of the lease was left to call the instance.
 		late bool
 	}
-	// evDemoted: the Demote call number call has returned.
+	// evDemoted is the result of actDemote.
 	evDemoted struct {
 		epoch uint64
 		call  int
 		err   error
 	}
-	// evKilled: the fence of last resort has returned.
+	// evKilled is the result of actKill.
 	evKilled struct {
 		epoch uint64
 		call  int
 		err   error
 	}
-	// evServed: a Serving proposal has ended.
+	// evServed is the result of actServe.
 	evServed struct {
-		epoch   uint64
+		epoch uint64
+		// newest is the group's newest epoch, according to the log's result.
 		newest  uint64
 		outcome outcome
 	}
-	// evReleased: a Release proposal has ended.
+	// evReleased is the result of actRelease.
 	evReleased struct {
 		epoch   uint64
 		outcome outcome
 	}
 )
 
-// action is what the loop is to do. Its result comes back as an event.
+// action is an output of the machine, which the loop performs. A result comes back as an event.
 type action any
 
 type (
@@ -125,14 +134,16 @@ type (
 		role  Role
 		lease election.Lease
 	}
-	// actRenew proposes a renewal. q was read when the event was.
+	// actRenew proposes a renewal. The lease will count from leaseStart, the time of the step.
 	actRenew struct {
 		epoch         uint64
-		q             clock.Instant
+		leaseStart    clock.Instant
 		timeout       time.Duration
 		afterFailsafe bool
-		// paused and resumedAgo are those of RenewBatch.Item.
-		paused, resumedAgo time.Duration
+		// paused is RenewBatch.Item.PausedMs.
+		paused time.Duration
+		// resumedAgo is RenewBatch.Item.ResumedAgoMs.
+		resumedAgo time.Duration
 	}
 	// actPromote calls Promote if lease is valid at that moment.
 	actPromote struct {
@@ -140,9 +151,10 @@ type (
 		margin  time.Duration
 		model   *pb.ModelRef
 		timeout time.Duration
-		touch   bool
+		// refresh is set if the call only extends the lease timer of a promoted instance.
+		refresh bool
 	}
-	// actCancelPromote ends the Promote call that is under way.
+	// actCancelPromote cancels the Promote call in flight.
 	actCancelPromote struct{}
 	// actAwaitIdle waits until the gate has no request left.
 	actAwaitIdle struct {
@@ -151,18 +163,17 @@ type (
 	}
 	// actStopWaiting ends that wait.
 	actStopWaiting struct{}
-	// actDemote calls Demote and ends any earlier Demote call.
+	// actDemote calls Demote and cancels any earlier Demote call.
 	actDemote struct {
 		epoch uint64
 		call  int
 		mode  pb.DemoteMode
-		// idle: the gate has seen the last request end. If not, a drain cuts what it has.
+		// idle is set if the gate has seen its last request end. Otherwise a drain cuts the rest.
 		idle     bool
 		deadline time.Duration
 		timeout  time.Duration
 	}
-	// actKill calls the fence of last resort. call is a number if that cleans up, 0 if a lease
-	// ends.
+	// actKill calls Config.Kill. Its call is 0 at the end of a lease, and a number in a cleanup.
 	actKill struct {
 		epoch   uint64
 		call    int
@@ -186,7 +197,7 @@ type (
 		id       uint64
 		response any
 	}
-	// actLog is for people.
+	// actLog writes a line to the node's log.
 	actLog struct {
 		warn bool
 		text string

@@ -10,116 +10,124 @@ import (
 	"github.com/hastate/hastate/internal/base/clock"
 )
 
-// failsafe is the state of the failsafe renewals of one lease.
+// failsafe is the state of one lease's failsafe renewals. They extend the lease without the log,
+// because every voter promises not to grant the group.
 type failsafe struct {
+	// asking is set while a request to the voters is in flight.
 	asking  bool
 	retryAt clock.Instant
 	// active is set from a failsafe renewal until a renewal that reports it has committed.
 	active bool
 	// err is why the last attempt failed.
 	err error
-	// paused is the total length of the pauses that failsafe renewals have ended, the last at
-	// resumed.
-	paused  time.Duration
+	// paused is the total length of the pauses that failsafe renewals have ended.
+	paused time.Duration
+	// resumed is when the last of those pauses ended.
 	resumed clock.Instant
 }
 
 // report adds the failsafe renewals to a renewal in the log, for the availability record.
-func (f failsafe) report(a actRenew) actRenew {
-	a.afterFailsafe = f.active
+func (f failsafe) report(act actRenew) actRenew {
+	act.afterFailsafe = f.active
 	if f.paused > 0 {
-		a.paused = f.paused
-		a.resumedAgo = a.q.Sub(f.resumed)
+		act.paused = f.paused
+		act.resumedAgo = act.leaseStart.Sub(f.resumed)
 	}
-	return a
+	return act
 }
 
-// actFailsafe asks the voters for promises. They count from q if they arrive before deadline.
+// actFailsafe asks the voters for promises. They extend the lease from leaseStart if they all
+// arrive before deadline.
 type actFailsafe struct {
-	lease    election.Lease
-	q        clock.Instant
-	deadline clock.Instant
-	timeout  time.Duration
-	// paused and resumedAgo are as in actRenew.
-	paused, resumedAgo time.Duration
+	lease      election.Lease
+	leaseStart clock.Instant
+	deadline   clock.Instant
+	timeout    time.Duration
+	paused     time.Duration // as in actRenew
+	resumedAgo time.Duration // as in actRenew
 }
 
 // evFailsafe is the result of actFailsafe.
 type evFailsafe struct {
-	epoch    uint64
-	q        clock.Instant
-	deadline clock.Instant
-	err      error
+	epoch      uint64
+	leaseStart clock.Instant
+	deadline   clock.Instant
+	err        error
 }
 
-// failsafeAt is when the voters are asked next: once half of the lease has passed without a
-// renewal. A primary that the log has not announced gets none, so that another one can be.
+// failsafeAt returns when the voters are asked next: once half of the lease has passed without a
+// renewal.
 func (m *machine) failsafeAt() clock.Instant {
-	if !m.hasFailsafe || !m.hold.served || m.hold.failsafe.asking || m.phase == phasePaused && !m.pause.revivable {
+	// A primary that the log has not announced gets no failsafe renewal, so that another can be.
+	if !m.hasFailsafe || !m.hold.announced || m.hold.failsafe.asking {
 		return never
 	}
-	return max(m.lease.ValidUntil().Add(-m.lease.TTL()/2), m.hold.failsafe.retryAt)
+	if m.phase == phasePaused && !m.pause.revivable {
+		return never
+	}
+	halfway := m.lease.ValidUntil().Add(-m.lease.TTL() / 2)
+	return max(halfway, m.hold.failsafe.retryAt)
 }
 
+// tickFailsafe asks the voters for promises when that is due.
 func (m *machine) tickFailsafe(now clock.Instant) {
 	if now < m.failsafeAt() {
 		return
 	}
-	a := actFailsafe{
-		lease:    m.lease,
-		q:        now,
-		deadline: m.lease.ValidUntil(),
-		timeout:  m.lease.FenceAt(m.hold.margin).Sub(now),
+	act := actFailsafe{
+		lease:      m.lease,
+		leaseStart: now,
+		deadline:   m.lease.ValidUntil(),
+		timeout:    m.lease.FenceAt(m.hold.margin).Sub(now),
 	}
 	if m.phase == phasePaused {
-		a.deadline = now.Add(m.hold.call)
-		a.timeout = m.hold.call
+		// The lease has lapsed, so its end is no deadline any more.
+		act.deadline = now.Add(m.hold.callTimeout)
+		act.timeout = m.hold.callTimeout
 	}
-	if f := m.hold.failsafe; f.paused > 0 {
-		a.paused = f.paused
-		a.resumedAgo = now.Sub(f.resumed)
+	if m.hold.failsafe.paused > 0 {
+		act.paused = m.hold.failsafe.paused
+		act.resumedAgo = now.Sub(m.hold.failsafe.resumed)
 	}
 	m.hold.failsafe.asking = true
-	m.do(a)
+	m.emit(act)
 }
 
+// apply extends the lease if every voter has promised in time, and revives it if it is paused.
 func (e evFailsafe) apply(m *machine, now clock.Instant) {
-	if !m.held() && m.phase != phasePaused || e.epoch != m.lease.Epoch() {
+	renewable := m.held() || m.phase == phasePaused
+	if !renewable || e.epoch != m.lease.Epoch() {
 		return
 	}
-	h := &m.hold
-	f := &m.hold.failsafe
 	if e.err == nil && now >= e.deadline {
 		e.err = context.DeadlineExceeded
 	}
-	f.asking = false
-	f.err = e.err
+	m.hold.failsafe.asking = false
+	m.hold.failsafe.err = e.err
 	if e.err != nil {
-		f.retryAt = now.Add(h.renew / 4)
+		m.hold.failsafe.retryAt = now.Add(m.hold.renewEvery / 4)
 		return
 	}
-	if !f.active {
+
+	if !m.hold.failsafe.active {
 		m.warnf("epoch %d: renewals do not commit in time; keeping the lease by failsafe renewals", e.epoch)
 	}
-	m.lease = m.lease.Renewed(e.epoch, e.q)
-	f.active = true
+	m.lease = m.lease.Renewed(e.epoch, e.leaseStart)
+	m.hold.failsafe.active = true
 	if m.phase == phasePaused {
-		f.paused += now.Sub(m.fence.since)
-		f.resumed = now
+		m.hold.failsafe.paused += now.Sub(m.fence.since)
+		m.hold.failsafe.resumed = now
 		m.revive()
 	}
-	if h.counted() {
-		h.touchAt = min(h.touchAt, now)
+	if m.hold.hasTimer() {
+		m.hold.refreshAt = min(m.hold.refreshAt, now)
 	}
 }
 
-func (l *loop) askVoters(a actFailsafe) {
-	l.call(a.timeout, func(ctx context.Context) event {
-		return evFailsafe{
-			epoch:    a.lease.Epoch(),
-			q:        a.q,
-			deadline: a.deadline,
-			err:      l.cfg.Failsafe(ctx, a.lease, a.deadline, a.paused, a.resumedAgo),
-		}
+// askVoters performs an actFailsafe.
+func (l *loop) askVoters(act actFailsafe) {
+	l.background(act.timeout, func(ctx context.Context) event {
+		err := l.cfg.Failsafe(ctx, act.lease, act.deadline, act.paused, act.resumedAgo)
+		return evFailsafe{epoch: act.lease.Epoch(), leaseStart: act.leaseStart, deadline: act.deadline, err: err}
 	})
 }

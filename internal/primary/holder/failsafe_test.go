@@ -17,7 +17,7 @@ func TestMachineFailsafe(t *testing.T) {
 	asks := func(d time.Duration) bool {
 		for _, a := range s.m.step(at(d), evTimer{}) {
 			if f, ok := a.(actFailsafe); ok {
-				return f.q == at(d)
+				return f.leaseStart == at(d)
 			}
 		}
 		return false
@@ -26,10 +26,10 @@ func TestMachineFailsafe(t *testing.T) {
 		t.Fatal("the voters are not asked once, after half of the lease")
 	}
 	want := at(600 * ms).Add(election.HolderTTL(1200 * ms))
-	s.do(900*ms, evFailsafe{epoch: 5, q: at(600 * ms), deadline: at(time.Second)})
-	s.do(920*ms, evFailsafe{epoch: 5, q: at(700 * ms), deadline: at(920 * ms)})
-	s.do(950*ms, evFailsafe{epoch: 4, q: at(900 * ms), deadline: never})
-	s.do(1300*ms, evFailsafe{epoch: 5, q: at(1200 * ms), err: errors.New("refused")})
+	s.do(900*ms, evFailsafe{epoch: 5, leaseStart: at(600 * ms), deadline: at(time.Second)})
+	s.do(920*ms, evFailsafe{epoch: 5, leaseStart: at(700 * ms), deadline: at(920 * ms)})
+	s.do(950*ms, evFailsafe{epoch: 4, leaseStart: at(900 * ms), deadline: never})
+	s.do(1300*ms, evFailsafe{epoch: 5, leaseStart: at(1200 * ms), err: errors.New("refused")})
 	if got := s.m.lease.ValidUntil(); got != want {
 		t.Errorf("the lease is off by %v", got.Sub(want))
 	}

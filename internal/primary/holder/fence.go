@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/hastate/hastate"
@@ -15,347 +16,451 @@ import (
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/input"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/primary/eligibility"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// abort ends the lease here and now and begins to silence the instance. The gate
-// is told first. release: the epoch is then released in the log.
-func (m *machine) abort(now clock.Instant, reason string, release bool) {
-	h := &m.hold
-	f := &m.fence
-	draining := m.phase == phaseDraining
-	if m.phase == phasePromoting { // nobody has served since the grant
-		f.since = min(f.since, h.took)
+// abort ends the lease at once and begins to silence the instance. The gate is told first.
+func (m *machine) abort(now clock.Instant, reason string) {
+	wasDraining := m.phase == phaseDraining
+	planned := wasDraining && reason == m.fence.reason
+	if m.phase == phasePromoting {
+		// No instance has served since the grant.
+		m.fence.since = min(m.fence.since, m.hold.takenAt)
 	}
-	drained := draining && reason == f.reason
-	m.lease = m.lease.Ended()
-	m.over = max(m.over, m.lease.Epoch())
-	m.setRole(RoleStandby)
+
+	// Stop acting under the epoch.
+	m.endLease()
 	m.phase = phaseFencing
-	f.since = min(f.since, now.Add(-m.ailing()))
-	f.release = f.release || release
-	if f.reason == "" || draining {
-		f.reason = reason
+	if m.fence.awaitingGate {
+		// The role STANDBY cuts the gate's requests.
+		m.fence.awaitingGate = false
+		m.emit(actStopWaiting{})
 	}
-	if f.waiting {
-		f.waiting = false
-		m.do(actStopWaiting{}) // the role has cut what the gate had
+
+	// Record since when and why.
+	m.fence.since = min(m.fence.since, now.Add(-m.ailingFor()))
+	if m.fence.reason == "" || wasDraining {
+		m.fence.reason = reason
 	}
-	m.ended = f.reason
-	if drained {
-		m.logf("epoch %d is ending: %s", m.lease.Epoch(), f.reason)
+	m.endReason = m.fence.reason
+	if planned {
+		m.logf("epoch %d is ending: %s", m.lease.Epoch(), m.fence.reason)
 	} else {
-		m.warnf("epoch %d is ending: %s", m.lease.Epoch(), f.reason)
+		m.warnf("epoch %d is ending: %s", m.lease.Epoch(), m.fence.reason)
 	}
-	if !h.touched || m.gone(now) {
-		m.silenced(now)
+
+	// An instance that was never promoted, or whose process is gone, is silent already.
+	if !m.hold.mayBePromoted || m.gone(now) {
+		m.markSilenced(now)
 		return
 	}
-	f.demoting = false // an earlier one, which drains, is not waited for
-	f.demoteAt = now
-	if h.promoting {
-		// A Promote and a Demote that overtake each other could leave the instance
-		// promoted: wait a moment for the cancelled call to return.
-		m.do(actCancelPromote{})
-		f.demoteAt = now.Add(h.margin / 4)
+	m.scheduleSilencing(now)
+}
+
+// abortAndRelease is abort, and has the epoch released as soon as the instance is silent.
+func (m *machine) abortAndRelease(now clock.Instant, reason string) {
+	m.fence.release = true
+	m.abort(now, reason)
+}
+
+// abortRefused aborts after the log has refused a proposal under the current epoch. It asks for a
+// release only if that is still the group's newest epoch.
+func (m *machine) abortRefused(now clock.Instant, newest uint64, reason string) {
+	if newest == m.lease.Epoch() {
+		m.fence.release = true
+	}
+	m.abort(now, reason)
+}
+
+// endLease makes the lease invalid for good, and takes the role back from the gate.
+func (m *machine) endLease() {
+	m.lease = m.lease.Ended()
+	m.endedEpoch = max(m.endedEpoch, m.lease.Epoch())
+	m.setRole(RoleStandby)
+}
+
+// scheduleSilencing decides when the instance is demoted, and when it is killed.
+func (m *machine) scheduleSilencing(now clock.Instant) {
+	m.fence.demoting = false // do not wait for an earlier Demote that drains
+	m.fence.demoteAt = now
+	if m.hold.promoting {
+		// A Promote that overtakes the Demote would leave the instance promoted. Wait a moment
+		// for the canceled call to return.
+		m.emit(actCancelPromote{})
+		m.fence.demoteAt = now.Add(m.hold.margin / 4)
+	}
+
+	if !m.mayKill() {
+		return
 	}
 	switch {
-	case !m.mayKill():
 	case m.gateFences:
-		f.killAt = now // to restart it: Demote succeeds without reaching the server
-	case f.sick:
-		f.killAt = now.Add(h.margin / 2)
+		// The kill is there to restart the server. Demote succeeds without reaching it.
+		m.fence.killAt = now
+	case m.fence.unhealthy:
+		m.fence.killAt = now.Add(m.hold.margin / 2)
 	default:
-		// The others wait for the end of the lease anyway: until then a slow
-		// instance may obey.
-		f.killAt = max(now.Add(h.margin/2), m.lease.FenceAt(h.margin/2))
+		// The leader waits for the lease to expire anyway, so a slow instance has until then.
+		m.fence.killAt = max(now.Add(m.hold.margin/2), m.lease.FenceAt(m.hold.margin/2))
 	}
 }
 
 // mayKill reports whether the instance may be killed at the end of the current lease. If the gate
 // is the fence, only an instance that lost the lease because it failed or stopped responding may.
 func (m *machine) mayKill() bool {
+	if !m.canKill {
+		return false
+	}
+	if !m.gateFences {
+		return true
+	}
 	failed := m.status.State == pb.InstanceState_INSTANCE_STATE_FAILED ||
 		m.status.State == pb.InstanceState_INSTANCE_STATE_DOWN
-	return m.canKill && (!m.gateFences || m.fence.sick && failed)
+	return m.fence.unhealthy && failed
 }
 
+// demote calls Demote for the current epoch.
 func (m *machine) demote(mode pb.DemoteMode, deadline, timeout time.Duration) {
-	m.calls++
-	m.fence.call = m.calls
+	m.fence.call = m.nextCall()
 	m.fence.demoting = true
 	m.fence.demoteAt = never
-	m.fence.clean = !m.hold.promoting
-	m.do(actDemote{
+	m.fence.conclusive = !m.hold.promoting
+	m.emit(actDemote{
 		epoch:    m.lease.Epoch(),
-		call:     m.calls,
+		call:     m.fence.call,
 		mode:     mode,
-		idle:     m.fence.idle,
+		idle:     m.fence.gateIdle,
 		deadline: deadline,
 		timeout:  timeout,
 	})
 }
 
-// gone reports whether the process that may have been promoted is certainly gone.
-// A report that is about as old as the end of a Promote call proves nothing: the
-// call may have reached a process that came after.
+// gone reports whether the process that may have been promoted is certainly gone. A report from
+// around the end of a Promote call proves nothing, because the call may have reached a new process.
 func (m *machine) gone(now clock.Instant) bool {
-	return m.status.Gone && !m.hold.promoting && now > m.hold.promoteEnd.Add(goneSettle)
+	return m.status.Gone && !m.hold.promoting && now > m.hold.promoteReturnedAt.Add(goneSettle)
 }
 
+// tickFencing demotes and kills the instance when those are due, until it is silent.
 func (m *machine) tickFencing(now clock.Instant) {
-	f := &m.fence
 	if m.gone(now) {
-		m.silenced(now)
+		m.markSilenced(now)
 		return
 	}
-	if now >= f.demoteAt && !f.demoting {
+
+	if now >= m.fence.demoteAt && !m.fence.demoting {
 		limit := m.hold.margin
-		if f.tries > 0 {
-			// It is late already. An instance that takes longer than the margin would
-			// never be silenced, and never be a candidate again.
+		if m.fence.tries > 0 {
+			// A retry is late already, so it gets more time. Otherwise an instance that needs
+			// longer than the margin would never be silenced, and never be a candidate again.
 			limit = max(limit, m.profile.Lease)
 		}
 		m.demote(pb.DemoteMode_DEMOTE_MODE_ABORT, limit, limit)
 	}
-	if now >= f.killAt && !f.killing {
-		f.killing = true
-		f.killAt = never
+
+	if now >= m.fence.killAt && !m.fence.killing {
+		m.fence.killing = true
+		m.fence.killAt = never
 		if m.gateFences {
 			m.warnf("epoch %d: killing the failed model server", m.lease.Epoch())
 		} else {
 			m.warnf("epoch %d: demote failed; killing the model server", m.lease.Epoch())
 		}
-		m.do(actKill{epoch: m.lease.Epoch(), reason: f.reason, timeout: max(m.hold.margin, time.Second)})
+		m.emit(actKill{epoch: m.lease.Epoch(), reason: m.fence.reason, timeout: max(m.hold.margin, time.Second)})
 	}
 }
 
-// promoteReturned goes on when the last Promote call under the epoch is out of
-// the way. That the process was seen to be gone is not enough then: the call may
-// have reached the one that came after it.
+// promoteReturned has the instance demoted after the last Promote call of an ended epoch has
+// returned, unless a conclusive Demote is in flight. A Demote that was sent before the return
+// proves nothing. Nor does a report that the process is gone: the call may have reached its
+// successor.
 func (m *machine) promoteReturned(now clock.Instant) {
-	// A Demote that was sent before Promote returned proves nothing.
-	if f := &m.fence; !f.demoting || !f.clean {
-		f.demoting = false
-		f.demoteAt = now
+	if m.fence.demoting && m.fence.conclusive {
+		return
 	}
+	m.fence.demoting = false
+	m.fence.demoteAt = now
 }
 
-// apply goes on after Demote.
+// apply handles the result of a Demote call.
 func (e evDemoted) apply(m *machine, now clock.Instant) {
-	if e.call == m.clean.call {
-		m.cleaned(now, e)
+	if e.call == m.cleanup.call {
+		m.afterCleanupDemote(now, e)
 		return
 	}
-	f := &m.fence
-	if e.epoch != m.lease.Epoch() || e.call != f.call || !f.demoting {
-		return
+	if e.epoch != m.lease.Epoch() || e.call != m.fence.call || !m.fence.demoting {
+		return // the call is outdated
 	}
-	f.demoting = false
-	if newer, ok := newestOf(e.err); ok {
-		// It is silent under this epoch, but who promoted it under a newer one?
-		e.err = nil
-		defer m.soil(newer)
+	m.fence.demoting = false
+
+	// An instance that refuses the epoch as stale is silent under it.
+	err := e.err
+	newerEpoch, stale := refusedAsStale(err)
+	if stale {
+		err = nil
 	}
 	switch m.phase {
 	case phaseDraining:
-		if e.err != nil {
-			m.abort(now, f.reason, f.release)
-			m.warnf("epoch %d: the instance could not drain: %v", e.epoch, e.err)
-			return
-		}
-		if !f.clean {
-			m.abort(now, f.reason, f.release) // Promote may have overtaken Demote
-			return
-		}
-		m.drained(now)
+		m.afterDrainDemote(now, err)
 	case phaseFencing:
-		switch {
-		case e.err != nil:
-			m.demoteErr = e.err
-			f.demoteAt = now.Add(retry.Delay(f.tries, firstRetry, lastRetry))
-			f.tries++
-			if f.tries == 1 {
-				m.warnf("epoch %d: demote failed: %v", e.epoch, e.err)
-			}
-			if m.mayKill() && (f.sick || onlyKill(e.err)) {
-				f.killAt = min(f.killAt, now)
-			}
-		case f.clean:
-			m.silenced(now)
-		case !m.hold.promoting:
-			f.demoteAt = now
-		}
+		m.afterFencingDemote(now, err)
+	}
+
+	// It may still be promoted under the newer epoch, though. This comes last, because markSilenced
+	// clears the need for a cleanup.
+	if stale {
+		m.markUnclean(newerEpoch)
 	}
 }
 
-// onlyKill reports whether an instance has said that it cannot be demoted otherwise.
-func onlyKill(err error) bool { return errors.Is(err, preset.ErrUnsupported) }
+// afterDrainDemote ends the lease once the instance has drained or has failed to.
+func (m *machine) afterDrainDemote(now clock.Instant, err error) {
+	switch {
+	case err != nil:
+		m.abort(now, m.fence.reason)
+		m.warnf("epoch %d: the instance could not drain: %v", m.lease.Epoch(), err)
+	case !m.fence.conclusive:
+		// A Promote may have overtaken the Demote, so the instance is demoted again.
+		m.abort(now, m.fence.reason)
+	default:
+		m.endDrained(now)
+	}
+}
 
-// apply goes on after the fence of last resort.
+// afterFencingDemote marks the instance as silent, or schedules the next attempt to silence it.
+func (m *machine) afterFencingDemote(now clock.Instant, err error) {
+	switch {
+	case err != nil:
+		m.demoteErr = err
+		m.fence.demoteAt = now.Add(retry.Delay(m.fence.tries, firstRetry, lastRetry))
+		m.fence.tries++
+		if m.fence.tries == 1 {
+			m.warnf("epoch %d: demote failed: %v", m.lease.Epoch(), err)
+		}
+		retryIsFutile := m.fence.unhealthy || demoteUnsupported(err)
+		if m.mayKill() && retryIsFutile {
+			m.fence.killAt = min(m.fence.killAt, now)
+		}
+	case m.fence.conclusive:
+		m.markSilenced(now)
+	case !m.hold.promoting:
+		// A Promote may have overtaken the Demote, and has returned since. If it were still in
+		// flight, promoteReturned would schedule the next Demote.
+		m.fence.demoteAt = now
+	}
+}
+
+// demoteUnsupported reports whether Demote failed because only a kill can silence the instance.
+func demoteUnsupported(err error) bool { return errors.Is(err, preset.ErrUnsupported) }
+
+// apply handles the result of a kill, and retries one that failed.
 func (e evKilled) apply(m *machine, now clock.Instant) {
-	f := &m.fence
-	if m.clean.killing && e.call == m.clean.call {
-		m.cleanKilled(now, e.err)
+	if m.cleanup.killing && e.call == m.cleanup.call {
+		m.afterCleanupKill(now, e.err)
 		return
 	}
 	if e.epoch != m.lease.Epoch() || m.phase != phaseFencing {
 		return
 	}
-	f.killing = false
+	m.fence.killing = false
 	if e.err == nil {
-		m.silenced(now)
+		m.markSilenced(now)
 		return
 	}
 	m.warnf("epoch %d: cannot kill the model server: %v", e.epoch, e.err)
-	f.tries++
-	f.killAt = now.Add(retry.Delay(f.tries, firstRetry, lastRetry))
+	m.fence.tries++
+	m.fence.killAt = now.Add(retry.Delay(m.fence.tries, firstRetry, lastRetry))
 }
 
-// silenced: the lease is over and the instance does nothing under its epoch.
-func (m *machine) silenced(now clock.Instant) {
-	f := &m.fence
+// markSilenced records that the instance does no more work under the ended epoch. Only now may a
+// Fence be confirmed, or the epoch be released.
+func (m *machine) markSilenced(now clock.Instant) {
 	m.phase = phaseFenced
-	m.clean.needed = false
-	m.silent = max(m.silent, m.lease.Epoch())
-	f.demoteAt = never
-	f.killAt = never
-	lost := ""
-	if f.sick {
-		lost = input.RecordText(f.reason)
+	m.cleanup.needed = false
+	m.silencedEpoch = max(m.silencedEpoch, m.lease.Epoch())
+	m.fence.demoteAt = never
+	m.fence.killAt = never
+
+	// Confirm the waiting Fence requests, with the instance's failure if there was one.
+	failure := ""
+	if m.fence.unhealthy {
+		failure = input.RecordText(m.fence.reason)
 	}
-	for _, id := range f.waiters {
-		m.do(actAnswer{id: id, response: &pb.FenceResponse{Fenced: true, Reason: lost}})
+	for _, id := range m.fence.waiters {
+		m.emit(actAnswer{id: id, response: &pb.FenceResponse{Fenced: true, Reason: failure}})
 	}
-	asked := len(f.waiters) > 0
-	f.waiters = nil
+	leaderWaits := len(m.fence.waiters) > 0
+	m.fence.waiters = nil
 	m.logf("epoch %d is fenced", m.lease.Epoch())
+
+	// A leader that waits for the fence hands the lease over itself. None may be waiting, for
+	// example after a leader change.
 	switch {
-	case f.inLog:
+	case m.fence.superseded:
 		m.toIdle()
-	case f.release || !asked: // nobody is there to hand over, as when the leader has changed
-		f.releaseAt = now
+	case m.fence.release || !leaderWaits:
+		m.fence.releaseAt = now
 	default:
-		f.releaseAt = now.Add(handoverWait)
+		m.fence.releaseAt = now.Add(handoverWait)
 	}
 }
 
+// tickFenced proposes the Release when it is due.
 func (m *machine) tickFenced(now clock.Instant) {
-	f := &m.fence
-	if now < f.releaseAt || f.releasing {
+	if now < m.fence.releaseAt || m.fence.releasing {
 		return
 	}
-	f.releasing = true
-	reason := input.RecordText(f.reason)
-	if !f.release && !f.sick {
+	m.fence.releasing = true
+	reason := input.RecordText(m.fence.reason)
+	expectedHandover := !m.fence.release && !m.fence.unhealthy
+	if expectedHandover {
 		reason = input.Clean(reason, hastate.MaxTextBytes-len(election.NoHandover)) + election.NoHandover
 	}
-	m.do(actRelease{timeout: m.hold.call, cmd: &pb.Release{
-		Group: m.group, Holder: m.node, Epoch: m.lease.Epoch(), Reason: reason, PromoteFailed: f.promoteFailed,
-		DetectMs: clock.Millis(now.Sub(f.since)),
-	}})
+	release := &pb.Release{
+		Group:         m.group,
+		Holder:        m.node,
+		Epoch:         m.lease.Epoch(),
+		Reason:        reason,
+		PromoteFailed: m.fence.promoteFailed,
+		DetectMs:      clock.Millis(now.Sub(m.fence.since)),
+	}
+	m.emit(actRelease{timeout: m.hold.callTimeout, cmd: release})
 }
 
-// apply goes on after a Release proposal.
+// apply handles the result of a Release proposal, and retries it if the outcome is unknown.
 func (e evReleased) apply(m *machine, now clock.Instant) {
 	if m.phase != phaseFenced || e.epoch != m.lease.Epoch() {
 		return
 	}
-	f := &m.fence
-	f.releasing = false
+	m.fence.releasing = false
 	if e.outcome != unknown {
 		m.toIdle()
 		return
 	}
-	f.tries++
-	f.releaseAt = now.Add(retry.Delay(f.tries, firstRetry, lastRetry))
+	m.fence.tries++
+	m.fence.releaseAt = now.Add(retry.Delay(m.fence.tries, firstRetry, lastRetry))
 }
 
-// toIdle: the log knows that the epoch is over.
+// toIdle finishes an epoch that is over in the log, and answers the waiting handoffs.
 func (m *machine) toIdle() {
 	m.phase = phaseIdle
 	m.lease = m.lease.Ended()
 	for _, id := range m.handoffs {
-		m.do(actAnswer{id: id})
+		m.emit(actAnswer{id: id})
 	}
 	m.handoffs = nil
 }
 
-// apply answers a Fence, at once or when the instance is silent.
+// apply answers a Fence request, at once or when the instance is silent.
 func (e evFence) apply(m *machine, now clock.Instant) {
-	epoch := e.req.GetEpoch()
-	f := &m.fence
-	no := func(format string, args ...any) {
-		m.do(actAnswer{id: e.id, response: &pb.FenceResponse{Reason: fmt.Sprintf(format, args...)}})
+	refuse := func(format string, args ...any) {
+		m.emit(actAnswer{id: e.id, response: &pb.FenceResponse{Reason: fmt.Sprintf(format, args...)}})
 	}
+	epoch := e.req.GetEpoch()
 	if epoch != 0 && epoch == m.pause.epoch {
 		m.cutPaused(now)
 	}
 	switch {
-	case epoch != 0 && epoch == m.silent:
-		m.do(actAnswer{id: e.id, response: &pb.FenceResponse{Fenced: true}})
+	case epoch != 0 && epoch == m.silencedEpoch:
+		m.emit(actAnswer{id: e.id, response: &pb.FenceResponse{Fenced: true}})
 	case epoch == 0 || epoch != m.lease.Epoch() || m.phase == phaseIdle:
-		no("this node does not hold epoch %d; its latest epoch is %d", epoch, m.lease.Epoch())
-	case len(f.waiters) >= maxWaiters:
-		no("%d requests to fence epoch %d are already waiting", len(f.waiters), epoch)
+		refuse("this node does not hold epoch %d; its latest epoch is %d", epoch, m.lease.Epoch())
+	case len(m.fence.waiters) >= maxWaiters:
+		refuse("%d requests to fence epoch %d are already waiting", len(m.fence.waiters), epoch)
 	default:
-		f.waiters = append(f.waiters, e.id)
-		reason := cmp.Or(e.req.GetReason(), "fenced by request of the leader")
-		limit := time.Duration(e.req.GetDrainMs()) * time.Millisecond
-		switch {
-		case m.phase == phaseDraining && limit == 0:
-			m.abort(now, reason, f.release)
-		case m.phase == phaseDraining:
-			f.release = false // as for a node that stops: who asks hands over
-		case m.phase == phaseFencing:
-		default:
-			m.drain(now, limit, reason, e.req.GetTo())
-		}
+		m.fence.waiters = append(m.fence.waiters, e.id)
+		m.fenceOnRequest(now, e.req)
 	}
 }
 
-// apply forgets who waited for an answer. What was begun goes on.
-func (e evForgone) apply(m *machine, _ clock.Instant) {
+// fenceOnRequest begins to end the lease as the leader asks, unless it is ending already.
+func (m *machine) fenceOnRequest(now clock.Instant, req *pb.FenceRequest) {
+	reason := cmp.Or(req.GetReason(), "fenced by request of the leader")
+	drainLimit := time.Duration(req.GetDrainMs()) * time.Millisecond
+	switch {
+	case m.phase == phaseDraining && drainLimit == 0:
+		m.abort(now, reason)
+	case m.phase == phaseDraining:
+		// The drain continues. Even if it began for a stop of this node, the leader now hands over.
+		m.fence.release = false
+	case m.phase == phaseFencing:
+		// The instance is being silenced already.
+	default:
+		m.drain(now, drainLimit, reason, req.GetTo())
+	}
+}
+
+// apply forgets a Fence request whose caller has stopped waiting. The fencing continues.
+func (e evFenceAbandoned) apply(m *machine, _ clock.Instant) {
 	if i := slices.Index(m.fence.waiters, e.id); i >= 0 {
 		m.fence.waiters = slices.Delete(m.fence.waiters, i, i+1)
-		m.do(actAnswer{id: e.id, response: &pb.FenceResponse{Reason: "the caller stopped waiting"}})
+		m.emit(actAnswer{id: e.id, response: &pb.FenceResponse{Reason: "the caller stopped waiting"}})
 	}
 }
 
-// apply gives up the lease in good order, and for good.
+// apply drains and releases the lease. The node takes no other.
 func (e evHandoff) apply(m *machine, now clock.Instant) {
 	m.stopping = true
-	m.leaving = e.reason
+	m.stopReason = e.reason
 	if m.phase == phaseIdle || len(m.handoffs) >= maxWaiters {
-		m.do(actAnswer{id: e.id})
+		m.emit(actAnswer{id: e.id})
 		return
 	}
 	m.handoffs = append(m.handoffs, e.id)
+
+	// In any other phase the lease is ending already. If the leader has asked for that, it hands
+	// over, and a Release would get in its way.
 	if m.phase == phasePromoting || m.phase == phaseServing {
 		m.fence.release = true
 		m.drain(now, e.drain, e.reason, "")
-	} // else it ends already; a leader that has asked for that hands over, and a Release would come in its way
+	}
 }
 
-// apply gives up the lease at once, and for good.
+// apply gives up the lease without a drain. The node takes no other.
 func (evStop) apply(m *machine, now clock.Instant) {
 	m.stopping = true
 	m.fence.release = true
 	switch {
 	case m.held():
-		m.abort(now, cmp.Or(m.leaving, election.ReasonEnded), true)
+		m.abortAndRelease(now, cmp.Or(m.stopReason, election.ReasonEnded))
 	case m.phase == phaseFenced:
 		m.fence.releaseAt = min(m.fence.releaseAt, now)
 	}
 }
 
+// isFenced reports whether the instance has refused an epoch as stale.
 func isFenced(err error) bool { return errors.Is(err, hastate.ErrFenced) }
 
-// newestOf is the newest epoch that a server that refuses an older one knows.
-func newestOf(err error) (uint64, bool) {
+// refusedAsStale reports whether the instance has refused an epoch as stale. It also returns the
+// newest epoch that the instance knows, or 0 if the error does not say.
+func refusedAsStale(err error) (newest uint64, stale bool) {
 	var fenced *hastate.FencedError
 	if !errors.As(err, &fenced) {
 		return 0, isFenced(err)
 	}
 	return fenced.NewestEpoch, true
+}
+
+// mustDemote reports whether the instance may still serve under an epoch that is over.
+func (m *machine) mustDemote() bool {
+	return m.phase == phaseFencing || (m.phase == phaseIdle && m.cleanup.needed)
+}
+
+// whyUnfenced returns the remedy and the cause if the instance refuses nominations because Demote
+// has failed, and empty otherwise. The remedy comes first, because the text may be truncated.
+func (m *machine) whyUnfenced() string {
+	if m.demoteErr == nil || !m.mustDemote() {
+		return ""
+	}
+	remedy := "demote failed and is retried; fix the model server or its demote hook: "
+	cause := hastate.Reason(m.demoteErr)
+	if demoteUnsupported(m.demoteErr) {
+		remedy = "use --gate-listen with --instance-fence gate, set a demote hook, " +
+			"or start it with 'hanode run -- CMD': "
+		if _, lacks, ok := strings.Cut(cause, preset.ErrUnsupported.Error()+": "); ok {
+			cause = lacks // what the server lacks comes last, and would not fit otherwise
+		}
+	}
+	return input.RecordText(eligibility.Unfenced + remedy + cause)
 }

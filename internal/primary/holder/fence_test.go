@@ -22,7 +22,7 @@ func gateFenced(t *testing.T) *script {
 func (s *script) failDemotes(from time.Duration, err error) string {
 	var all []string
 	for d := from; d < from+time.Minute; d += time.Second {
-		all = append(all, s.do(d, evTimer{}), s.do(d, evDemoted{epoch: 5, call: s.m.calls, err: err}))
+		all = append(all, s.do(d, evTimer{}), s.do(d, evDemoted{epoch: 5, call: s.m.lastCall, err: err}))
 	}
 	return strings.Join(all, ", ")
 }
@@ -37,7 +37,11 @@ func TestGateFence_HealthyServerIsNotKilled(t *testing.T) {
 		if got := s.do(2*time.Second, end); got != "STANDBY 5, demote 5 ABORT" {
 			t.Errorf("%s: %q", name, got)
 		}
-		if got := s.failDemotes(2*time.Second, errors.New("hook failed")); strings.Contains(got, "kill") || strings.Contains(got, "release") {
+		if got := s.failDemotes(
+			2*time.Second,
+			errors.New("hook failed"),
+		); strings.Contains(got, "kill") ||
+			strings.Contains(got, "release") {
 			t.Errorf("%s, after failed demotes: %q", name, got)
 		}
 	}
@@ -45,8 +49,12 @@ func TestGateFence_HealthyServerIsNotKilled(t *testing.T) {
 
 func TestGateFence_StandbyIsNotKilled(t *testing.T) {
 	s := gateFenced(t)
-	s.m.soil(5)
-	if got := s.failDemotes(0, errors.New("hook failed")); strings.Contains(got, "kill") || !strings.Contains(got, "demote") {
+	s.m.markUnclean(5)
+	if got := s.failDemotes(
+		0,
+		errors.New("hook failed"),
+	); strings.Contains(got, "kill") ||
+		!strings.Contains(got, "demote") {
 		t.Errorf("got %q", got)
 	}
 }
@@ -57,6 +65,6 @@ func TestGateFence_FailedServerIsKilled(t *testing.T) {
 		s.serve()
 		s.expect(40*ms, evStatus{status: Status{State: state}}, "STANDBY 5, demote 5 ABORT, kill")
 		// The failover does not wait for the process to exit.
-		s.expect(41*ms, evDemoted{epoch: 5, call: s.m.calls}, "release 5")
+		s.expect(41*ms, evDemoted{epoch: 5, call: s.m.lastCall}, "release 5")
 	}
 }

@@ -5,71 +5,151 @@ package holder
 import (
 	"context"
 
+	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/base/clock"
+	"github.com/hastate/hastate/internal/base/input"
 	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/base/timeralign"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// evLooked is what the state of this node said. The loop does not look by itself: to
-// look may take as long as a disk hangs, because an entry that is being applied may have
-// to be read, and a lease must be ended meanwhile.
-type evLooked struct {
-	// at is an instant before the look.
+// evStateRead carries what the local state says about the group. The loop does not read the state
+// itself. A read may have to wait for an entry that is being applied, for as long as a disk hangs,
+// and a lease must be able to end meanwhile.
+type evStateRead struct {
+	// at is an instant before the read.
 	at clock.Instant
-	// group is nil if there is none.
+	// group is nil if the group does not exist.
 	group *pb.Group
-	// own is the record of this node's instance, nil if there is none.
+	// own is the record of this node's instance, or nil if there is none.
 	own *pb.Instance
-	// rollout is the newest of the group, nil if it had none.
+	// rollout is the group's newest rollout, or nil if it has had none.
 	rollout *pb.Rollout
-	// lost is why the group's former primary was, if this node holds it because of that and there
-	// was no calm period since.
-	lost string
+	// previousFailure is why the previous primary failed, if this node got the lease in that
+	// failover and there was no calm period since.
+	previousFailure string
 }
 
-func (e evLooked) apply(m *machine, now clock.Instant) {
+// apply stores what was read, and handles the group's record if it has changed.
+func (e evStateRead) apply(m *machine, now clock.Instant) {
 	m.rollout = e.rollout
-	m.lost = e.lost
-	r := m.rec
-	if e.group != nil && (r == nil || r.GetRevision() != e.group.GetRevision() || r.GetEpoch() != e.group.GetEpoch()) {
+	m.previousFailure = e.previousFailure
+	unchanged := m.record != nil &&
+		m.record.GetRevision() == e.group.GetRevision() &&
+		m.record.GetEpoch() == e.group.GetEpoch()
+	if e.group != nil && !unchanged {
 		evRecord{group: e.group}.apply(m, now)
 	}
 }
 
-// follow brings what the log says to the loop, on every change of its group and once in checkEvery,
-// until ctx ends.
-func (l *loop) follow(ctx context.Context) {
+// followState sends the local state to the loop on every change of the group, and at least once in
+// checkEvery, until ctx ends.
+func (l *loop) followState(ctx context.Context) {
 	for {
 		changed := l.cfg.State.ChangedIn(l.cfg.Group)
-		if !l.tell(ctx, l.look()) || retry.SleepOrWake(ctx, timeralign.In(checkEvery), changed) != nil {
+		if !l.send(ctx, l.readState()) {
+			return
+		}
+		if retry.SleepOrWake(ctx, timeralign.In(checkEvery), changed) != nil {
 			return
 		}
 	}
 }
 
-func (h *Holder) look() evLooked {
-	e := evLooked{at: h.cfg.Clock.Now()}
-	// In this order: the entry that ends a rollout also says what is desired from then on.
-	e.rollout, _ = h.cfg.State.Rollout(h.cfg.Group)
-	e.group, _ = h.cfg.State.Group(h.cfg.Group)
-	e.lost = h.lost(e.group)
-	for _, i := range h.cfg.State.Instances(h.cfg.Group) {
-		if i.GetNodeId() == h.cfg.NodeID {
-			e.own = i
+// readState reads what the machine needs of the local state. It may block.
+func (h *Holder) readState() evStateRead {
+	read := evStateRead{at: h.cfg.Clock.Now()}
+	// Read the rollout first: the entry that ends it also sets the group's desired model.
+	read.rollout, _ = h.cfg.State.Rollout(h.cfg.Group)
+	read.group, _ = h.cfg.State.Group(h.cfg.Group)
+	read.previousFailure = h.previousFailure(read.group)
+	for _, record := range h.cfg.State.Instances(h.cfg.Group) {
+		if record.GetNodeId() == h.cfg.NodeID {
+			read.own = record
 		}
 	}
-	return e
+	return read
 }
 
-func (h *Holder) lost(g *pb.Group) string {
-	if g.GetHolder() != h.cfg.NodeID || g.GetFailoversSinceCalm() == 0 {
+// previousFailure returns the value of evStateRead.previousFailure.
+func (h *Holder) previousFailure(group *pb.Group) string {
+	if group.GetHolder() != h.cfg.NodeID || group.GetFailoversSinceCalm() == 0 {
 		return ""
 	}
-	for _, t := range h.cfg.State.History(h.cfg.Group, 1) {
-		if t.GetEpoch() == g.GetEpoch() && t.GetKind() == pb.TransitionKind_TRANSITION_KIND_FAILOVER {
-			return t.GetReason()
+	for _, transition := range h.cfg.State.History(h.cfg.Group, 1) {
+		isFailover := transition.GetKind() == pb.TransitionKind_TRANSITION_KIND_FAILOVER
+		if isFailover && transition.GetEpoch() == group.GetEpoch() {
+			return transition.GetReason()
 		}
 	}
 	return ""
+}
+
+// watchInstance sends the instance's status to the loop until ctx ends. After three failed watches
+// in a row, it reports the instance as down.
+func (l *loop) watchInstance(ctx context.Context) {
+	for tries := 0; ctx.Err() == nil; tries++ {
+		err := l.cfg.Instance.Watch(ctx, func(status Status) {
+			tries = 0
+			l.send(ctx, evStatus{status: status})
+		})
+		if ctx.Err() != nil {
+			return
+		}
+		l.log.Warn("the instance's status watch stopped", "error", err)
+		if tries >= 2 {
+			l.send(ctx, evStatus{
+				status: Status{
+					State:  pb.InstanceState_INSTANCE_STATE_DOWN,
+					Reason: input.RecordText("cannot watch the instance: " + hastate.Reason(err)),
+				},
+			})
+		}
+		if retry.Sleep(ctx, retry.Delay(tries, firstRetry, lastRetry)) != nil {
+			return
+		}
+	}
+}
+
+// keepInfo fetches the instance's description each time that it has come up, until ctx ends.
+func (l *loop) keepInfo(ctx context.Context) {
+	wasUp := false
+	fetched := false
+	tries := 0
+	for ctx.Err() == nil {
+		snap, changed := l.watchSnapshot()
+		up := snap.Known && snap.Status.State != pb.InstanceState_INSTANCE_STATE_DOWN
+		if up && !wasUp {
+			fetched = false
+			tries = 0
+		}
+		wasUp = up
+
+		if up && !fetched {
+			fetched = l.fetchInfo(ctx)
+			if !fetched {
+				if retry.Sleep(ctx, retry.Delay(tries, firstRetry, lastRetry)) != nil {
+					return
+				}
+				tries++
+				continue
+			}
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+		}
+	}
+}
+
+// fetchInfo sends the instance's description to the loop, and reports whether it could.
+func (l *loop) fetchInfo(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
+	defer cancel()
+	info, err := l.cfg.Instance.Info(ctx)
+	if err != nil {
+		l.log.Debug("cannot get the instance's description", "error", err)
+		return false
+	}
+	return l.send(ctx, evInfo{info: info})
 }

@@ -69,7 +69,11 @@ func TestMachinePromotion(t *testing.T) {
 	})
 	t.Run("success comes when the lease is over", func(t *testing.T) {
 		s := start(t)
-		if got := s.do(1188*ms, evPromoted{epoch: 2000}); strings.Contains(got, "PRIMARY") || strings.Contains(got, "serve") {
+		if got := s.do(
+			1188*ms,
+			evPromoted{epoch: 2000},
+		); strings.Contains(got, "PRIMARY") ||
+			strings.Contains(got, "serve") {
 			t.Fatalf("acted without a lease: %q", got)
 		}
 	})
@@ -77,7 +81,9 @@ func TestMachinePromotion(t *testing.T) {
 		s := newScript(t, false)
 		s.do(0, nominate(7))
 		s.do(10*ms, s.record(func(g *pb.Group) {
-			g.Phase, g.Holder, g.Epoch, g.Nomination, g.DesiredModel = pb.GroupPhase_GROUP_PHASE_GRANTED, "n1", 2000, 7, &pb.ModelRef{Digest: "sha256:b"}
+			g.Phase, g.Holder, g.Epoch, g.Nomination, g.DesiredModel = pb.GroupPhase_GROUP_PHASE_GRANTED, "n1", 2000, 7, &pb.ModelRef{
+				Digest: "sha256:b",
+			}
 		}))
 		s.expect(20*ms, evPromoted{epoch: 2000, model: &pb.ModelRef{Digest: "sha256:a"}}, "demote 2000 ABORT")
 		s.expect(30*ms, evDemoted{epoch: 2000, call: s.m.fence.call}, "release 2000 failed")
@@ -93,16 +99,16 @@ func TestMachinePromotion(t *testing.T) {
 		s := start(t)
 		s.do(15*ms, evInfo{info: Info{Capabilities: []pb.Capability{pb.Capability_CAPABILITY_LEASE}}})
 		s.expect(20*ms, evPromoted{epoch: 2000}, "PRIMARY 2000, serve, touch")
-		s.expect(30*ms, evPromoted{epoch: 2000, touch: true, until: at(1038 * ms)}, "")
+		s.expect(30*ms, evPromoted{epoch: 2000, refresh: true, timerEnd: at(1038 * ms)}, "")
 		s.do(210*ms, evTimer{})
-		s.expect(215*ms, evRenewed{epoch: 2000, q: at(210 * ms), outcome: accepted}, "touch")
-		s.expect(220*ms, evPromoted{epoch: 2000, touch: true, err: errors.New("unreachable")}, "")
-		if w := s.m.wake(); w > at(320*ms) {
+		s.expect(215*ms, evRenewed{epoch: 2000, leaseStart: at(210 * ms), outcome: accepted}, "touch")
+		s.expect(220*ms, evPromoted{epoch: 2000, refresh: true, err: errors.New("unreachable")}, "")
+		if w := s.m.nextWake(); w > at(320*ms) {
 			t.Fatalf("it tries again at %v", w)
 		}
 		s.expect(320*ms, evTimer{}, "touch")
-		s.expect(330*ms, evPromoted{epoch: 2000, touch: true, err: errors.New("unreachable")}, "")
-		s.do(900*ms, evRenewed{epoch: 2000, q: at(900 * ms), outcome: accepted})
+		s.expect(330*ms, evPromoted{epoch: 2000, refresh: true, err: errors.New("unreachable")}, "")
+		s.do(900*ms, evRenewed{epoch: 2000, leaseStart: at(900 * ms), outcome: accepted})
 		// It has not been told of the renewals: by now it has stopped by itself.
 		got := s.do(1038*ms, evTimer{})
 		if !strings.Contains(got, "STANDBY 2000") {
@@ -112,10 +118,10 @@ func TestMachinePromotion(t *testing.T) {
 	t.Run("an instance that was told of the whole lease is told again when that is renewed", func(t *testing.T) {
 		s := start(t)
 		s.do(15*ms, evInfo{info: Info{Capabilities: []pb.Capability{pb.Capability_CAPABILITY_LEASE}}})
-		s.expect(20*ms, evPromoted{epoch: 2000, until: at(1000 * ms)}, "PRIMARY 2000, serve")
+		s.expect(20*ms, evPromoted{epoch: 2000, timerEnd: at(1000 * ms)}, "PRIMARY 2000, serve")
 		s.expect(199*ms, evServed{epoch: 2000, outcome: accepted}, "")
 		s.expect(200*ms, evTimer{}, "renew") // the consent, at 0, was as good as a renewal
-		s.expect(205*ms, evRenewed{epoch: 2000, q: at(200 * ms), outcome: accepted}, "touch")
+		s.expect(205*ms, evRenewed{epoch: 2000, leaseStart: at(200 * ms), outcome: accepted}, "touch")
 	})
 	t.Run("an instance is not believed to count for longer than it was told", func(t *testing.T) {
 		for name, c := range map[string]struct{ until, end time.Duration }{
@@ -124,8 +130,8 @@ func TestMachinePromotion(t *testing.T) {
 		} {
 			s := start(t)
 			s.do(15*ms, evInfo{info: Info{Capabilities: []pb.Capability{pb.Capability_CAPABILITY_LEASE}}})
-			s.expect(20*ms, evPromoted{epoch: 2000, until: at(c.until)}, "PRIMARY 2000, serve, touch")
-			s.do(30*ms, evPromoted{epoch: 2000, touch: true, err: errors.New("unreachable")})
+			s.expect(20*ms, evPromoted{epoch: 2000, timerEnd: at(c.until)}, "PRIMARY 2000, serve, touch")
+			s.do(30*ms, evPromoted{epoch: 2000, refresh: true, err: errors.New("unreachable")})
 			if got := s.do(c.end-ms, evTimer{}); strings.Contains(got, "STANDBY") {
 				t.Errorf("%s: given up too early: %q", name, got)
 			}
@@ -138,29 +144,37 @@ func TestMachinePromotion(t *testing.T) {
 		s := start(t)
 		s.do(15*ms, evInfo{info: Info{Capabilities: []pb.Capability{pb.Capability_CAPABILITY_LEASE}}})
 		s.expect(20*ms, evPromoted{epoch: 2000}, "PRIMARY 2000, serve, touch")
-		s.do(30*ms, evPromoted{epoch: 2000, touch: true, until: at(1038 * ms)})
+		s.do(30*ms, evPromoted{epoch: 2000, refresh: true, timerEnd: at(1038 * ms)})
 		for d := 40 * ms; d < 1000*ms; d += 40 * ms { // nothing is renewed: it would be told the same
 			if got := s.do(d, evTimer{}); strings.Contains(got, "touch") {
 				t.Fatalf("at %v: %q", d, got)
 			}
 		}
-		s.expect(1037*ms, evRenewed{epoch: 2000, q: at(400 * ms), outcome: accepted}, "renew, touch")
-		s.expect(1038*ms, evPromoted{epoch: 2000, touch: true, until: at(1438 * ms)}, "")
+		s.expect(1037*ms, evRenewed{epoch: 2000, leaseStart: at(400 * ms), outcome: accepted}, "renew, touch")
+		s.expect(1038*ms, evPromoted{epoch: 2000, refresh: true, timerEnd: at(1438 * ms)}, "")
 	})
 	t.Run("the process that was told again may be another one", func(t *testing.T) {
 		s := start(t)
 		s.do(15*ms, evInfo{info: Info{Capabilities: []pb.Capability{pb.Capability_CAPABILITY_LEASE}}})
 		s.expect(20*ms, evPromoted{epoch: 2000}, "PRIMARY 2000, serve, touch")
-		s.expect(25*ms, evStatus{status: Status{State: pb.InstanceState_INSTANCE_STATE_DOWN, Gone: true}}, "STANDBY 2000, cancel")
+		s.expect(
+			25*ms,
+			evStatus{status: Status{State: pb.InstanceState_INSTANCE_STATE_DOWN, Gone: true}},
+			"STANDBY 2000, cancel",
+		)
 		// It was, and it serves.
-		s.expect(30*ms, evPromoted{epoch: 2000, touch: true}, "demote 2000 ABORT")
+		s.expect(30*ms, evPromoted{epoch: 2000, refresh: true}, "demote 2000 ABORT")
 		s.expect(40*ms, evDemoted{epoch: 2000, call: s.m.fence.call}, "release 2000")
 	})
 	t.Run("it refuses the epoch", func(t *testing.T) {
 		s := start(t)
 		s.do(15*ms, evInfo{info: Info{Capabilities: []pb.Capability{pb.Capability_CAPABILITY_LEASE}}})
 		s.do(20*ms, evPromoted{epoch: 2000})
-		s.expect(30*ms, evPromoted{epoch: 2000, touch: true, err: &hastate.FencedError{}}, "STANDBY 2000, demote 2000 ABORT")
+		s.expect(
+			30*ms,
+			evPromoted{epoch: 2000, refresh: true, err: &hastate.FencedError{}},
+			"STANDBY 2000, demote 2000 ABORT",
+		)
 	})
 }
 
@@ -178,7 +192,11 @@ func TestMachineGrants(t *testing.T) {
 	t.Run("another node's", func(t *testing.T) {
 		s := newScript(t, false)
 		s.do(0, nominate(7))
-		s.expect(10*ms, s.record(func(g *pb.Group) { g.Phase, g.Holder, g.Epoch = pb.GroupPhase_GROUP_PHASE_GRANTED, "n2", 5 }), "")
+		s.expect(
+			10*ms,
+			s.record(func(g *pb.Group) { g.Phase, g.Holder, g.Epoch = pb.GroupPhase_GROUP_PHASE_GRANTED, "n2", 5 }),
+			"",
+		)
 	})
 	t.Run("too late", func(t *testing.T) {
 		s := newScript(t, false)
@@ -203,7 +221,9 @@ func TestMachineGrants(t *testing.T) {
 	})
 	t.Run("an older record changes nothing", func(t *testing.T) {
 		s := newScript(t, false)
-		old := s.record(func(g *pb.Group) { g.Phase, g.Epoch, g.LastHolder = pb.GroupPhase_GROUP_PHASE_VACANT, 4, "n2" })
+		old := s.record(
+			func(g *pb.Group) { g.Phase, g.Epoch, g.LastHolder = pb.GroupPhase_GROUP_PHASE_VACANT, 4, "n2" },
+		)
 		s.do(0, nominate(7))
 		s.do(10*ms, s.grant(2000, 7))
 		s.expect(20*ms, old, "")
@@ -244,16 +264,20 @@ func TestMachineCleansUp(t *testing.T) {
 		s := start(t, ready)
 		s.expect(0, other(s), "demote 9 ABORT")
 		s.expect(10*ms, nominate(1), "consent=false")
-		s.expect(20*ms, evDemoted{epoch: 9, call: s.m.clean.call, err: errors.New("busy")}, "")
+		s.expect(20*ms, evDemoted{epoch: 9, call: s.m.cleanup.call, err: errors.New("busy")}, "")
 		s.expect(40*ms, evTimer{}, "demote 1000 ABORT")
-		s.expect(50*ms, evDemoted{epoch: 1000, call: s.m.clean.call}, "")
+		s.expect(50*ms, evDemoted{epoch: 1000, call: s.m.cleanup.call}, "")
 		s.expect(60*ms, nominate(1), "consent=true")
 	})
 	t.Run("it knows a newer epoch than the state that is found", func(t *testing.T) {
 		s := start(t, ready)
 		s.do(0, other(s))
-		s.expect(10*ms, evDemoted{epoch: 9, call: s.m.clean.call, err: &hastate.FencedError{Epoch: 9, NewestEpoch: 12}}, "demote 12 ABORT")
-		s.expect(20*ms, evDemoted{epoch: 12, call: s.m.clean.call}, "")
+		s.expect(
+			10*ms,
+			evDemoted{epoch: 9, call: s.m.cleanup.call, err: &hastate.FencedError{Epoch: 9, NewestEpoch: 12}},
+			"demote 12 ABORT",
+		)
+		s.expect(20*ms, evDemoted{epoch: 12, call: s.m.cleanup.call}, "")
 		s.expect(30*ms, nominate(1), "consent=true")
 	})
 	t.Run("it says that it is a standby", func(t *testing.T) {
@@ -286,17 +310,17 @@ func TestMachineCleansUp(t *testing.T) {
 	t.Run("it does not become a standby, and is killed", func(t *testing.T) {
 		s := newScript(t, true)
 		s.expect(0, evPromoted{epoch: 1500}, "demote 1500 ABORT")
-		hung := func() evDemoted { return evDemoted{epoch: 1500, call: s.m.clean.call, err: errors.New("hung")} }
+		hung := func() evDemoted { return evDemoted{epoch: 1500, call: s.m.cleanup.call, err: errors.New("hung")} }
 		s.expect(1000*ms, hung(), "")
 		s.expect(2000*ms, evTimer{}, "demote 1500 ABORT")
 		s.expect(3000*ms, hung(), "")
 		s.expect(4000*ms, evTimer{}, "demote 1500 ABORT")
 		s.expect(5000*ms, hung(), "kill")
 		s.expect(5010*ms, nominate(8), "consent=false")
-		s.expect(5020*ms, evKilled{epoch: 1500, call: s.m.clean.call, err: errors.New("no")}, "")
+		s.expect(5020*ms, evKilled{epoch: 1500, call: s.m.cleanup.call, err: errors.New("no")}, "")
 		s.expect(6000*ms, evTimer{}, "demote 1500 ABORT")
-		s.expect(6010*ms, evDemoted{epoch: 1500, call: s.m.clean.call, err: preset.ErrUnsupported}, "kill")
-		s.expect(6020*ms, evKilled{epoch: 1500, call: s.m.clean.call}, "")
+		s.expect(6010*ms, evDemoted{epoch: 1500, call: s.m.cleanup.call, err: preset.ErrUnsupported}, "kill")
+		s.expect(6020*ms, evKilled{epoch: 1500, call: s.m.cleanup.call}, "")
 		s.expect(6030*ms, nominate(9), "consent=true")
 	})
 	// soiled has consented, and then learns that its instance may be promoted.
@@ -310,12 +334,16 @@ func TestMachineCleansUp(t *testing.T) {
 	t.Run("Promote does not overtake the Demote that cleans up", func(t *testing.T) {
 		s := soiled(t)
 		s.expect(20*ms, s.grant(2000, 7), "")
-		s.expect(30*ms, evDemoted{epoch: 1500, call: s.m.clean.call}, "STANDBY 2000, promote 2000")
+		s.expect(30*ms, evDemoted{epoch: 1500, call: s.m.cleanup.call}, "STANDBY 2000, promote 2000")
 	})
 	t.Run("a grant that comes too late is not released before", func(t *testing.T) {
 		s := soiled(t)
 		s.expect(20*ms, s.grant(2000, 7), "")
-		s.expect(1100*ms, evDemoted{epoch: 1500, call: s.m.clean.call, err: errors.New("busy")}, "STANDBY 2000, demote 2000 ABORT")
+		s.expect(
+			1100*ms,
+			evDemoted{epoch: 1500, call: s.m.cleanup.call, err: errors.New("busy")},
+			"STANDBY 2000, demote 2000 ABORT",
+		)
 		s.expect(1110*ms, evDemoted{epoch: 2000, call: s.m.fence.call}, "release 2000")
 	})
 }
@@ -339,7 +367,12 @@ func TestMachineConsent(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			s := newScript(t, false)
 			if c.req.Epoch != 0 {
-				s.do(0, s.record(func(g *pb.Group) { g.Epoch, g.Holder, g.Phase = 3, "n2", pb.GroupPhase_GROUP_PHASE_SERVING }))
+				s.do(
+					0,
+					s.record(
+						func(g *pb.Group) { g.Epoch, g.Holder, g.Phase = 3, "n2", pb.GroupPhase_GROUP_PHASE_SERVING },
+					),
+				)
 			}
 			s.do(0, evStatus{status: c.status})
 			s.expect(10*ms, evNominate{req: c.req}, fmt.Sprintf("consent=%t", c.want))

@@ -6,49 +6,46 @@ import (
 	"github.com/hastate/hastate/internal/base/clock"
 )
 
-// LeaseChange is told when a lease begins, when it is renewed, and when the
-// instance has been confirmed silent after it. The time in which a holder counts
-// its lease as valid, and in which its instance may act, is from From to Until of
-// the last one of an epoch, whatever the phase: Promote is an act too.
+// LeaseChange reports that a lease has begun or was renewed, or that the instance is confirmed
+// silent after it. The instance may act from From to Until of an epoch's last change. That covers
+// every phase, because Promote is an act too.
 type LeaseChange struct {
 	Group string
 	Epoch uint64
-	// From is when the committed grant was taken up, by the holder's clock: the
-	// first instant at which it acts under the epoch. 0 in an Ended that is about an
-	// epoch of a former process of this node.
+	// From is when the holder took up the committed grant, by its own clock. It first acts under
+	// the epoch then. It is 0 for the end of an epoch that a former process of this node held.
 	From clock.Instant
-	// Until is the end of the lease if nothing more is renewed. With Ended it is an
-	// instant, no earlier than the confirmation, at which the instance was silent,
-	// which may be later than the end of the lease.
+	// Until is when the lease expires unless it is renewed. With Ended, it is an instant at which
+	// the instance was silent, no earlier than the confirmation. That may be after the lease
+	// expired.
 	Until clock.Instant
 	Ended bool
 }
 
-// tellHeld tells of a lease that has begun or was renewed.
+// tellHeld calls OnLease if a lease has begun or was renewed.
 func (l *loop) tellHeld() {
-	m := l.m
+	m := l.machine
 	if !m.held() {
 		return
 	}
-	c := LeaseChange{Group: l.cfg.Group, Epoch: m.lease.Epoch(), From: m.hold.took, Until: m.lease.ValidUntil()}
-	if c != l.told {
-		l.told = c
-		l.cfg.OnLease(c)
+	change := LeaseChange{Group: l.cfg.Group, Epoch: m.lease.Epoch(), From: m.hold.takenAt, Until: m.lease.ValidUntil()}
+	if change != l.toldLease {
+		l.toldLease = change
+		l.cfg.OnLease(change)
 	}
 }
 
-// tellEnded tells of a lease after which the instance was silenced. An abort alone
-// is not told: until the instance is silent it may act for as long as the lease
-// would have lasted.
+// tellEnded calls OnLease if the instance has been silenced after a lease. An abort alone is not
+// reported: until the instance is silent, it may act for as long as the lease would have lasted.
 func (l *loop) tellEnded(now clock.Instant) {
-	epoch := l.m.silent
-	if epoch == l.silent {
+	epoch := l.machine.silencedEpoch
+	if epoch == l.toldSilenced {
 		return
 	}
-	l.silent = epoch
-	c := LeaseChange{Group: l.cfg.Group, Epoch: epoch, Until: now, Ended: true}
-	if l.told.Epoch == epoch {
-		c.From = l.told.From
+	l.toldSilenced = epoch
+	change := LeaseChange{Group: l.cfg.Group, Epoch: epoch, Until: now, Ended: true}
+	if l.toldLease.Epoch == epoch {
+		change.From = l.toldLease.From
 	}
-	l.cfg.OnLease(c)
+	l.cfg.OnLease(change)
 }

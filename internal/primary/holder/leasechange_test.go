@@ -78,7 +78,8 @@ func TestHolderTellsItsLease(t *testing.T) {
 	epoch := s.grant(7)
 	s.phase(serving)
 	first := told.get()[0]
-	if first.Epoch != epoch || first.Group != "g" || first.From < before || first.Until <= first.From || first.Ended || atPromote == 0 {
+	if first.Epoch != epoch || first.Group != "g" || first.From < before || first.Until <= first.From || first.Ended ||
+		atPromote == 0 {
 		t.Fatalf("began with %+v, %d told when Promote was called", first, atPromote)
 	}
 	renewed := told.wait(t, "a renewal", func(l holder.LeaseChange) bool { return l.Until > first.Until })

@@ -52,7 +52,13 @@ type stand struct {
 	roles []holder.Role
 }
 
-func newStand(tb testing.TB, p election.Profile, l *leaselog.Log, s *holdertest.Server, edit func(*holder.Config)) *stand {
+func newStand(
+	tb testing.TB,
+	p election.Profile,
+	l *leaselog.Log,
+	s *holdertest.Server,
+	edit func(*holder.Config),
+) *stand {
 	tb.Helper()
 	if l == nil {
 		l = leaselog.NewLog(wait.Clock())
@@ -62,7 +68,14 @@ func newStand(tb testing.TB, p election.Profile, l *leaselog.Log, s *holdertest.
 	}
 	st := &stand{tb: tb, log: l, server: s}
 	cfg := holder.Config{
-		NodeID: "n1", Group: "g", Instance: s, Address: "10.0.0.1:8000", Profile: p, State: l, Proposer: l.Node("n1"), Clock: wait.Clock(),
+		NodeID:   "n1",
+		Group:    "g",
+		Instance: s,
+		Address:  "10.0.0.1:8000",
+		Profile:  p,
+		State:    l,
+		Proposer: l.Node("n1"),
+		Clock:    wait.Clock(),
 		OnRole: func(r holder.Role) {
 			st.mu.Lock()
 			defer st.mu.Unlock()
@@ -113,12 +126,20 @@ func (s *stand) grant(nomination uint64) uint64 {
 	s.tb.Helper()
 	s.ready()
 	g, _ := s.log.Group("g")
-	r := s.h.Nominate(context.Background(), &pb.NominateRequest{Group: "g", Nomination: nomination, Epoch: g.GetEpoch()})
+	r := s.h.Nominate(
+		context.Background(),
+		&pb.NominateRequest{Group: "g", Nomination: nomination, Epoch: g.GetEpoch()},
+	)
 	if !r.GetConsent() {
 		s.tb.Fatalf("no consent: %s", r.GetReason())
 	}
 	res := s.log.Commit(&pb.Command{Op: &pb.Command_Grant{Grant: &pb.Grant{
-		Group: "g", Holder: "n1", TtlMs: 3000, IfEpoch: g.GetEpoch(), IfLastRenew: g.GetLastRenew(), Nomination: nomination,
+		Group:       "g",
+		Holder:      "n1",
+		TtlMs:       3000,
+		IfEpoch:     g.GetEpoch(),
+		IfLastRenew: g.GetLastRenew(),
+		Nomination:  nomination,
 	}}})
 	if res.GetCode() != pb.ResultCode_RESULT_CODE_OK {
 		s.tb.Fatalf("grant: %v", res)
@@ -131,7 +152,13 @@ func (s *stand) phase(want pb.GroupPhase) *pb.Group {
 	var g *pb.Group
 	wait.Until(s.tb, patience, func() error {
 		if g, _ = s.log.Group("g"); g.GetPhase() != want {
-			return fmt.Errorf("the group is %v (%s), want %v; holder %+v", g.GetPhase(), g.GetReleaseReason(), want, s.h.Status())
+			return fmt.Errorf(
+				"the group is %v (%s), want %v; holder %+v",
+				g.GetPhase(),
+				g.GetReleaseReason(),
+				want,
+				s.h.Status(),
+			)
 		}
 		return nil
 	})
@@ -171,7 +198,10 @@ func TestHolderServesAndRenews(t *testing.T) {
 	if s.server.Promoted() != 0 {
 		t.Fatal("the server still serves")
 	}
-	if r := s.h.Nominate(context.Background(), &pb.NominateRequest{Group: "g", Nomination: 8, Epoch: epoch}); r.GetConsent() {
+	if r := s.h.Nominate(
+		context.Background(),
+		&pb.NominateRequest{Group: "g", Nomination: 8, Epoch: epoch},
+	); r.GetConsent() {
 		t.Fatal("a stopped holder consents")
 	}
 }
@@ -245,7 +275,10 @@ func TestHolderFailedPromotion(t *testing.T) {
 	if !s.h.Canvass(context.Background(), nil).GetUnwilling() {
 		t.Fatal("it is willing at once")
 	}
-	if r := s.h.Nominate(context.Background(), &pb.NominateRequest{Group: "g", Nomination: 8, Epoch: epoch}); r.GetConsent() {
+	if r := s.h.Nominate(
+		context.Background(),
+		&pb.NominateRequest{Group: "g", Nomination: 8, Epoch: epoch},
+	); r.GetConsent() {
 		t.Fatal("it consents at once")
 	}
 }

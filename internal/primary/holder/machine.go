@@ -12,40 +12,43 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// Limits of one machine.
+// Limits and timeouts of the machine.
 const (
-	// maxConsents bounds the nominations that are remembered; a grant for a
-	// forgotten one is released, not taken up.
+	// maxConsents bounds the nominations that are remembered. A grant for a forgotten one is
+	// released, not taken up.
 	maxConsents = 8
-	// maxRenewals bounds the renewals under way.
+	// maxRenewals bounds the renewals in flight.
 	maxRenewals = 8
-	// maxWaiters bounds the Fence requests, and the handoffs, that wait.
+	// maxWaiters bounds the waiting Fence requests, and the waiting handoffs.
 	maxWaiters = 16
-	// handoverWait is how long a holder that was asked to fence itself waits for
-	// the Handover before it releases.
+	// handoverWait is how long a holder that was asked to fence itself waits for the leader's
+	// Handover before it releases the lease.
 	handoverWait = 2 * time.Second
 	// DefaultPromoteTimeout is for groups whose policy has none.
 	DefaultPromoteTimeout = 10 * time.Second
-	// goneSettle is for how long after a Promote call a report that the process is
-	// gone is not relied on.
+	// goneSettle is how long after a Promote call a report that the process is gone is not trusted.
 	goneSettle = time.Second
 
-	firstRetry, lastRetry     = 20 * time.Millisecond, time.Second
-	firstBackoff, lastBackoff = time.Second, 30 * time.Second
+	// firstRetry and lastRetry bound the delay before a failed call is retried.
+	firstRetry = 20 * time.Millisecond
+	lastRetry  = time.Second
+	// firstBackoff and lastBackoff bound the back-off after a failed promotion.
+	firstBackoff = time.Second
+	lastBackoff  = 30 * time.Second
 )
 
 // never is later than every instant.
 const never = clock.Instant(math.MaxInt64)
 
-// phase is where the holder stands with the epoch of its lease.
+// phase is the stage that the current lease has reached.
 type phase int
 
 const (
-	// phaseIdle: there is no epoch that anything is to be done about.
+	// phaseIdle: there is no lease, and no epoch is left to fence or release.
 	phaseIdle phase = iota
-	// phasePromoting: the lease is held, Promote is under way.
+	// phasePromoting: the lease is held, and Promote is in flight.
 	phasePromoting
-	// phaseServing: the lease is held and the instance promoted.
+	// phaseServing: the lease is held and the instance is promoted.
 	phaseServing
 	// phaseDraining: the lease is held, the instance finishes its work.
 	phaseDraining
@@ -63,169 +66,235 @@ func (p phase) String() string {
 	return [...]string{"idle", "promoting", "serving", "draining", "fencing", "fenced", "paused"}[p]
 }
 
-// consent is an answered nomination.
+// consent is a nomination that this process has agreed to.
 type consent struct {
 	number uint64
-	// q was read before the answer.
-	q      clock.Instant
+	// leaseStart was read before the response was sent. A lease that is granted counts from it.
+	leaseStart clock.Instant
+	// forced is set if the leader forces the grant, even to an instance with the wrong model.
 	forced bool
-	// lapsed is the epoch that the grant directly follows if that merely lapsed, or 0.
+	// lapsed is the epoch just before the grant, if its lease merely lapsed. Otherwise it is 0.
 	lapsed uint64
 }
 
-// machine decides. It is driven by one goroutine.
+// machine makes the decisions about the lease. It does no I/O and reads no clock, and one
+// goroutine drives it.
 type machine struct {
+	// The configuration, which does not change.
+
 	node    string
 	group   string
 	profile election.Profile
-	// canKill: there is a fence of last resort.
+	// canKill is set if there is a Config.Kill.
 	canKill bool
-	// gated: the gate beside the instance is waited for before that is told to drain.
+	// gated is set if there is a local gate. A drain waits for its requests before it calls Demote.
 	gated bool
-	// gateFences: the gate is the fence, and only an instance that has failed is killed.
+	// gateFences is set if the gate is the fence. Then only a failed instance is killed.
 	gateFences bool
-	// hasFailsafe, maxPause, demoteAborts and diskTrouble: see Config.
+	// hasFailsafe is set if there is a Config.Failsafe.
 	hasFailsafe  bool
-	maxPause     time.Duration
-	demoteAborts bool
-	diskTrouble  func() bool
-	// moved: see Config.Moved.
-	moved bool
-	// pace is how long after a renewal the next one is due, for an interval; nil: so long.
+	maxPause     time.Duration // Config.MaxPause
+	demoteAborts bool          // Config.DemoteAborts
+	diskTrouble  func() bool   // Config.DiskTrouble
+	moved        bool          // Config.Moved
+	// pace adjusts the interval until the next renewal. It may be nil.
 	pace func(interval time.Duration) time.Duration
+
+	// What is known about the instance.
 
 	info   Info
 	status Status
-	known  bool
-	// unloaded is the model that the instance could not be brought to last.
-	unloaded evLoadFailed
-	// rec is the newest record of the group that was seen; nil before the first.
-	rec *pb.Group
-	// rollout is the newest of the group that was seen; nil if it had none.
-	rollout *pb.Rollout
-	// lost is why the former primary was: see evLooked.
-	lost     string
-	consents []consent
-	stopping bool
-	// leaving is why the node stops in good order; empty: it does not.
-	leaving string
-	// failures counts failed promotions since one succeeded, ownFailures those of them since the
-	// instance was down last.
-	failures, ownFailures int
-	unwillingUntil        clock.Instant
-	// backoffCause is the failure that started the back-off. promoteErr: see Snapshot.PromoteError.
-	backoffCause, promoteErr string
-	restarts                 int
-	// wakeErr is why a suspended standby could not be woken, until it is READY. wasReady is set
-	// once it has been.
-	wakeErr  string
+	// known is set once the instance has reported a status.
+	known bool
+	// wasReady is set once the instance has been READY.
 	wasReady bool
+	// restarts counts how often the instance came back after it was down.
+	restarts int
+	// loadFailure is the last failure to load a model.
+	loadFailure evLoadFailed
+	// wakeErr is why a suspended standby could not be woken. It is cleared when it is READY.
+	wakeErr string
 
-	// lease is the current one; the zero Lease when idle and before the first.
-	lease election.Lease
-	phase phase
-	hold  hold
-	fence fence
-	clean cleaning
-	pause pause
-	// demoteErr is the error of the last Demote while the instance still has to be demoted.
+	// What is known from the log.
+
+	// record is the newest record of the group that was seen, or nil before the first.
+	record *pb.Group
+	// rollout is the group's newest rollout, or nil if it has had none.
+	rollout *pb.Rollout
+	// previousFailure is evStateRead.previousFailure.
+	previousFailure string
+
+	// What decides about a nomination.
+
+	consents []consent
+	// stopping is set once the node takes no more leases.
+	stopping bool
+	// stopReason is the reason that Handoff gave, or empty if it was not called.
+	stopReason string
+	// failures counts the failed promotions since the last successful one.
+	failures int
+	// ownFailures counts those of them since the instance was last down.
+	ownFailures int
+	// unwillingUntil is the end of the back-off after a failed promotion.
+	unwillingUntil clock.Instant
+	// backoffCause is the failure that started the back-off.
+	backoffCause string
+	// promoteErr is for Snapshot.PromoteError.
+	promoteErr string
+
+	// The current lease, and what earlier ones have left.
+
+	// lease is the current or last lease. It is the zero Lease before the first.
+	lease   election.Lease
+	phase   phase
+	role    Role
+	hold    hold
+	fence   fence
+	cleanup cleanup
+	pause   pause
+	// demoteErr is the error of the last Demote, while the instance still has to be demoted.
 	demoteErr error
-	// over is the newest epoch that this process will not act under (again).
-	over uint64
-	// silent is the newest epoch that was held here and whose instance was
-	// silenced after.
-	silent uint64
-	// handoffs wait until nothing is held any more.
+	// endedEpoch is the newest epoch that this process will not act under any more.
+	endedEpoch uint64
+	// silencedEpoch is the newest epoch of this node after which the instance was silenced.
+	silencedEpoch uint64
+	// handoffs are the IDs of the Handoff requests that wait for phaseIdle.
 	handoffs []uint64
-	// ended is why the last lease ended, for people.
-	ended string
-	role  Role
-	calls int
-	out   []action
+	// endReason is why the last lease ended, for status.
+	endReason string
+
+	// lastCall is the number of the newest call. A result with an outdated number is ignored.
+	lastCall int
+	// actions collects the result of the current step.
+	actions []action
 }
 
-// hold is what belongs to one lease, from the grant to idle.
+// hold is the state of one lease, from its grant until the machine is idle again.
 type hold struct {
-	renew  time.Duration
+	renewEvery time.Duration
+	// margin is how long before the lease expires the holder begins to fence the instance.
 	margin time.Duration
-	call   time.Duration
+	// callTimeout bounds a proposal, or a refresh of the instance's lease timer.
+	callTimeout time.Duration
+	// forced is consent.forced.
 	forced bool
-	// took is when the grant was taken up.
-	took clock.Instant
-	// touched: Promote was called under this epoch, or may have been by a former
-	// process.
-	touched bool
-	// promoting: a Promote call has not returned.
+	// takenAt is when the grant was taken up.
+	takenAt clock.Instant
+
+	// mayBePromoted is set if Promote was called under this epoch, or if a former process may have
+	// called it.
+	mayBePromoted bool
+	// promoting is set while a Promote call is in flight.
 	promoting bool
-	// promoteEnd is when the last Promote call returned.
-	promoteEnd clock.Instant
-	renewals   int
-	nextRenew  clock.Instant
-	failsafe   failsafe
-	// asked is the model that Promote was called with, promoted what is served.
-	asked     *pb.ModelRef
-	promoted  *pb.ModelRef
-	promoteMS uint64
-	// promotedAt is when the first Promote had returned.
+	// promoteReturnedAt is when the last Promote call returned.
+	promoteReturnedAt clock.Instant
+	// promotedAt is when the first Promote call returned.
 	promotedAt clock.Instant
-	// Serving record: on its way, in the log, when to propose it again.
-	serving, served bool
-	serveAt         clock.Instant
-	serveTries      int
-	// For instances that count the lease themselves.
-	touchAt, countsUntil clock.Instant
-	// What the instance has reported since it was promoted.
-	sawReady, sawEpoch bool
-	// unable: see machine.unable.
-	unable       string
+	// promoteMS is the time from takenAt to promotedAt.
+	promoteMS uint64
+	// askedModel is the model that Promote was called with.
+	askedModel *pb.ModelRef
+	// servedModel is the model that Promote returned.
+	servedModel *pb.ModelRef
+
+	renewalsInFlight int
+	nextRenew        clock.Instant
+	failsafe         failsafe
+
+	// announcing is set while a Serving proposal is in flight.
+	announcing bool
+	// announced is set once the log has the Serving record.
+	announced bool
+	// announceAt is when Serving is proposed next.
+	announceAt    clock.Instant
+	announceTries int
+
+	// timerEnd is when the instance's own lease timer expires, or never if it has none.
+	timerEnd clock.Instant
+	// refreshAt is when Promote is repeated to extend that timer.
+	refreshAt clock.Instant
+
+	// sawReady is set once the instance has reported READY since its promotion.
+	sawReady bool
+	// sawEpoch is set once the instance has reported this epoch since its promotion.
+	sawEpoch bool
+	// unable is why the primary cannot load its model. See machine.whyUnable.
+	unable string
+	// loadingSince is when the primary began to report LOADING, or never. See machine.observe.
 	loadingSince clock.Instant
-	// spareEnd is when an instance is ended that is spared; never: it is not.
-	spareEnd clock.Instant
+	// graceEnd is the end of a failed instance's grace period, or never if it has none.
+	graceEnd clock.Instant
 }
 
-// fence is how the current lease is brought to its end.
+// fence is the state of ending the current lease: draining, silencing and releasing.
 type fence struct {
 	reason string
-	// since is the first sign of trouble.
+	// since is when the trouble or the drain began.
 	since clock.Instant
-	// release: the holder releases as soon as the instance is silent. Otherwise
-	// the epoch waits for a Handover first.
-	release, promoteFailed bool
-	// sick: it is the instance that is in trouble, so it is not given much time.
-	sick bool
-	// begun is when it began to drain, end when running work is cut, to who is said to take over.
-	begun, end clock.Instant
-	to         string
-	// waiting: the gate is waited for, in the wait number call, and the instance was told nothing.
-	// idle: that has ended well.
-	waiting, idle bool
-	// inLog: the log has moved past the epoch; there is nothing to release.
-	inLog bool
-	// call is the number of the newest Demote call or wait; demoting: it has not
-	// returned; clean: no Promote call was under way when it was sent.
-	call      int
-	demoting  bool
-	clean     bool
-	demoteAt  clock.Instant
-	killAt    clock.Instant
-	killing   bool
-	tries     int
-	releaseAt clock.Instant
-	releasing bool
-	waiters   []uint64
+	// release is set if the holder releases the epoch as soon as the instance is silent. Otherwise
+	// it first waits for the leader's Handover.
+	release bool
+	// promoteFailed is set if a failed promotion ends the lease.
+	promoteFailed bool
+	// unhealthy is set if the instance's own trouble ends the lease. It is then killed sooner.
+	unhealthy bool
+	// superseded is set if the log has moved past the epoch, so that there is nothing to release.
+	superseded bool
+	// waiters are the IDs of the Fence requests that wait until the instance is silent.
+	waiters []uint64
+
+	drainStart clock.Instant
+	// drainEnd is when the requests that still run are cut.
+	drainEnd clock.Instant
+	// successor is the node that is to take over, if the leader has named one.
+	successor string
+	// awaitingGate is set while a drain waits for the gate's requests. The instance has been told
+	// nothing yet.
+	awaitingGate bool
+	// gateIdle is set if that wait ended because the last request did.
+	gateIdle bool
+
+	// call is the number of the newest Demote call, or of the wait for the gate.
+	call int
+	// demoting is set while that Demote call is in flight.
+	demoting bool
+	// conclusive is set if no Promote call can overtake that Demote, so that its success proves
+	// that the instance is silent.
+	conclusive bool
+	demoteAt   clock.Instant
+	killAt     clock.Instant
+	killing    bool
+	releaseAt  clock.Instant
+	releasing  bool
+	// tries counts the failed attempts to demote, kill and release.
+	tries int
 }
 
-func newMachine(node, group string, p election.Profile, canKill bool) *machine {
+func newMachine(node, group string, profile election.Profile, canKill bool) *machine {
 	return &machine{
-		node: node, group: group, profile: p, canKill: canKill, hold: freshHold(p, p.Lease), fence: freshFence(),
-		clean: cleaning{needed: true, start: true},
+		node:    node,
+		group:   group,
+		profile: profile,
+		canKill: canKill,
+		hold:    freshHold(profile, profile.Lease),
+		fence:   freshFence(),
+		// A former process of this node may have left the instance promoted.
+		cleanup: cleanup{needed: true, startupOnly: true},
 	}
 }
 
-func freshHold(p election.Profile, ttl time.Duration) hold {
+// freshHold returns the state of a new lease of length ttl, with nothing scheduled.
+func freshHold(profile election.Profile, ttl time.Duration) hold {
 	return hold{
-		renew: min(p.Renew, ttl/4), margin: min(p.FenceMargin, ttl/4), call: ttl / 3,
-		nextRenew: never, serveAt: never, touchAt: never, countsUntil: never, loadingSince: never, spareEnd: never,
+		renewEvery:   min(profile.Renew, ttl/4),
+		margin:       min(profile.FenceMargin, ttl/4),
+		callTimeout:  ttl / 3,
+		nextRenew:    never,
+		announceAt:   never,
+		refreshAt:    never,
+		timerEnd:     never,
+		loadingSince: never,
+		graceEnd:     never,
 	}
 }
 
@@ -233,46 +302,52 @@ func freshFence() fence {
 	return fence{demoteAt: never, killAt: never, releaseAt: never, since: never}
 }
 
-// step takes one event and everything that the time now calls for.
+// step applies one event, does whatever is due at now, and returns the resulting actions.
 func (m *machine) step(now clock.Instant, ev event) []action {
-	m.out = nil
+	m.actions = nil
 	ev.apply(m, now)
 	m.tick(now)
-	return m.out
+	return m.actions
 }
 
-// held reports whether the lease counts as held: it is renewed, and its end is
-// watched.
+// held reports whether the holder has a lease that it renews and whose expiry it watches.
 func (m *machine) held() bool {
 	return m.phase == phasePromoting || m.phase == phaseServing || m.phase == phaseDraining
 }
 
-// quiet reports whether nothing is left to be done.
-func (m *machine) quiet() bool { return m.phase == phaseIdle && len(m.handoffs) == 0 }
+// finished reports whether nothing is left to do, so that a stopping loop may return.
+func (m *machine) finished() bool { return m.phase == phaseIdle && len(m.handoffs) == 0 }
 
-// tick does what is due. Each step may bring the machine into the next phase, so
-// the order is that of a lease's life.
+// tick does what is due. Each step may move the machine to the next phase, so the steps are in the
+// order of a lease's life.
 func (m *machine) tick(now clock.Instant) {
-	m.reconsider(now)
+	// Begin a lease, and keep it until it lapses.
+	m.takeUpGrant(now)
 	if m.held() && now >= m.lease.FenceAt(m.hold.margin) {
 		m.lapse(now)
 	}
 	if m.held() {
 		m.tickHeld(now)
 	}
+
+	// End a pause, or try to revive its lease.
 	m.tickPause(now)
 	if m.phase == phasePaused {
 		m.tickFailsafe(now)
 	}
+
+	// Silence the instance, then release the epoch.
 	if m.phase == phaseFencing {
 		m.tickFencing(now)
 	}
 	if m.phase == phaseFenced {
 		m.tickFenced(now)
 	}
-	m.reconsider(now)
+
+	// The machine may have become idle above, with the next grant already waiting.
+	m.takeUpGrant(now)
 	if m.phase == phaseIdle {
-		m.tickCleaning(now)
+		m.tickCleanup(now)
 	}
 	m.tickPause(now)
 	if !m.mustDemote() {
@@ -280,100 +355,39 @@ func (m *machine) tick(now clock.Instant) {
 	}
 }
 
+// tickHeld does what is due while the lease is held.
 func (m *machine) tickHeld(now clock.Instant) {
-	h := &m.hold
-	if now >= h.nextRenew && h.renewals < maxRenewals {
-		h.renewals++
-		interval := h.renew
-		if h.renewals > 1 {
-			interval /= 2 // The one before is unanswered: it may have gone to a leader that is no more.
-		}
-		if m.pace != nil {
-			interval = m.pace(interval)
-		}
-		h.nextRenew = now.Add(interval)
-		// It counts, from q, for as long as the lease lasts without it. One that is sent shortly
-		// before that end is given more time: those before it may extend the lease meanwhile.
-		timeout := max(m.lease.FenceAt(h.margin).Sub(now), h.call)
-		m.do(h.failsafe.report(actRenew{epoch: m.lease.Epoch(), q: now, timeout: timeout}))
-	}
+	m.tickRenew(now)
 	m.tickFailsafe(now)
-	m.tickSpared(now)
-	if !m.held() {
-		return
-	}
-	if m.phase == phaseDraining {
+	m.tickGracePeriod(now)
+
+	// The end of a grace period may have ended the lease.
+	switch m.phase {
+	case phaseDraining:
 		m.tickDraining(now)
+	case phaseServing:
+		m.tickServing(now)
 	}
-	if m.phase != phaseServing {
-		return
-	}
-	if why := m.stuckLoading(now); why != "" {
-		m.fence.sick = true
-		m.abort(now, why, true)
-		return
-	}
-	if now >= h.countsUntil {
-		m.fence.sick = true
-		m.abort(now, "the instance's lease timer expired: no Promote renewal reached the instance", true)
-		return
-	}
-	if now >= h.serveAt && !h.serving {
-		h.serving = true
-		h.serveAt = never
-		m.do(actServe{lease: m.lease, timeout: h.call, cmd: &pb.Serving{
-			Group: m.group, Holder: m.node, Epoch: m.lease.Epoch(), PromoteMs: h.promoteMS, Model: cutModel(h.promoted),
-			ServeMs: clock.Millis(now.Sub(h.promotedAt)),
-		}})
-	}
-	m.tickTouch(now)
 }
 
-// wake is when step wants to be called again, at the latest.
-func (m *machine) wake() clock.Instant {
-	h := &m.hold
-	f := &m.fence
+// nextWake returns the latest time at which step must be called again. It mirrors the deadlines
+// that tick checks.
+func (m *machine) nextWake() clock.Instant {
 	at := never
 	switch m.phase {
 	case phaseIdle:
-		if m.clean.needed && m.clean.epoch > 0 && m.clean.call == 0 {
-			at = m.clean.at
+		if m.cleanup.pending() && m.cleanup.call == 0 {
+			at = m.cleanup.retryAt
 		}
 	case phasePromoting, phaseServing, phaseDraining:
-		at = min(m.lease.FenceAt(h.margin), h.spareEnd, m.failsafeAt())
-		if h.renewals < maxRenewals {
-			at = min(at, h.nextRenew)
-		}
-		if m.phase == phaseDraining && !f.demoting {
-			at = min(at, f.demoteAt)
-		}
-		if m.phase == phaseDraining && (f.demoting || f.waiting) && !h.promoting {
-			at = min(at, h.touchAt)
-		}
-		if m.phase == phaseServing {
-			at = min(at, h.countsUntil, m.loadingEnd())
-			if !h.serving {
-				at = min(at, h.serveAt)
-			}
-			if !h.promoting {
-				at = min(at, h.touchAt)
-			}
-		}
+		at = m.nextWakeHeld()
 	case phasePaused:
 		at = m.failsafeAt()
 	case phaseFencing:
-		if !f.demoting {
-			at = min(at, f.demoteAt)
-		}
-		if !f.killing {
-			at = min(at, f.killAt)
-		}
-		if m.status.Gone && !h.promoting {
-			at = min(at, h.promoteEnd.Add(goneSettle+1))
-		}
+		at = m.nextWakeFencing()
 	case phaseFenced:
-		if !f.releasing {
-			at = f.releaseAt
+		if !m.fence.releasing {
+			at = m.fence.releaseAt
 		}
 	}
 	if m.pause.epoch != 0 {
@@ -382,22 +396,75 @@ func (m *machine) wake() clock.Instant {
 	return at
 }
 
-func (m *machine) do(a action) { m.out = append(m.out, a) }
-
-func (m *machine) setRole(k RoleKind) {
-	r := Role{Kind: k, Epoch: m.lease.Epoch(), Paused: m.pause.followRole(k, m.lease.Epoch())}
-	if r == m.role {
-		return
+// nextWakeHeld returns the next deadline while the lease is held.
+func (m *machine) nextWakeHeld() clock.Instant {
+	at := min(m.lease.FenceAt(m.hold.margin), m.hold.graceEnd, m.failsafeAt())
+	if m.hold.renewalsInFlight < maxRenewals {
+		at = min(at, m.hold.nextRenew)
 	}
-	m.role = r
-	m.do(actRole{role: r, lease: m.lease})
+	switch m.phase {
+	case phaseDraining:
+		if !m.fence.demoting {
+			at = min(at, m.fence.demoteAt)
+		}
+		if m.mayRefreshWhileDraining() {
+			at = min(at, m.hold.refreshAt)
+		}
+	case phaseServing:
+		at = min(at, m.hold.timerEnd, m.loadingEnd())
+		if !m.hold.announcing {
+			at = min(at, m.hold.announceAt)
+		}
+		if !m.hold.promoting {
+			at = min(at, m.hold.refreshAt)
+		}
+	}
+	return at
 }
 
-// logf is for what people want to know.
+// nextWakeFencing returns the next deadline while the instance is being silenced.
+func (m *machine) nextWakeFencing() clock.Instant {
+	at := never
+	if !m.fence.demoting {
+		at = min(at, m.fence.demoteAt)
+	}
+	if !m.fence.killing {
+		at = min(at, m.fence.killAt)
+	}
+	if m.status.Gone && !m.hold.promoting {
+		// This is the first instant at which gone trusts the report.
+		at = min(at, m.hold.promoteReturnedAt.Add(goneSettle+1))
+	}
+	return at
+}
+
+// emit adds an action to the result of the current step.
+func (m *machine) emit(act action) { m.actions = append(m.actions, act) }
+
+// nextCall returns the number for a new call.
+func (m *machine) nextCall() int {
+	m.lastCall++
+	return m.lastCall
+}
+
+// setRole changes the role under the current epoch, and has it published if it is new.
+func (m *machine) setRole(kind RoleKind) {
+	paused := m.pause.followRole(kind, m.lease.Epoch())
+	role := Role{Kind: kind, Epoch: m.lease.Epoch(), Paused: paused}
+	if role == m.role {
+		return
+	}
+	m.role = role
+	m.emit(actRole{role: role, lease: m.lease})
+}
+
+// logf has the loop write a line to the node's log.
 func (m *machine) logf(format string, args ...any) {
-	m.do(actLog{text: fmt.Sprintf(format, args...)})
+	m.emit(actLog{text: fmt.Sprintf(format, args...)})
 }
 
 func (m *machine) warnf(format string, args ...any) {
-	m.do(actLog{warn: true, text: fmt.Sprintf(format, args...)})
+	m.emit(actLog{warn: true, text: fmt.Sprintf(format, args...)})
 }
+
+func (evTimer) apply(*machine, clock.Instant) {}

@@ -42,7 +42,7 @@ func profile() election.Profile {
 func newScript(t *testing.T, canKill bool) *script {
 	t.Helper()
 	s := &script{t: t, m: newMachine("n1", "g", profile(), canKill)}
-	s.m.clean.needed = false // no former process has left anything
+	s.m.cleanup.needed = false // no former process has left anything
 	s.do(0, evStatus{status: Status{State: pb.InstanceState_INSTANCE_STATE_READY}})
 	return s
 }
@@ -66,7 +66,7 @@ func describe(a action) string {
 	case actRenew:
 		return "renew"
 	case actPromote:
-		if a.touch {
+		if a.refresh {
 			return "touch"
 		}
 		return fmt.Sprintf("promote %d", a.lease.Epoch())
@@ -132,7 +132,7 @@ func nominate(n uint64) evNominate {
 	return evNominate{id: n, req: &pb.NominateRequest{Group: "g", Nomination: n, Epoch: 1000}}
 }
 
-// serve brings the machine to SERVING under epoch 5, with q at 0.
+// serve brings the machine to SERVING under epoch 5, with leaseStart at 0.
 func (s *script) serve() {
 	s.t.Helper()
 	s.expect(0, evNominate{id: 1, req: &pb.NominateRequest{Group: "g", Nomination: 7}}, "consent=true")
@@ -153,7 +153,7 @@ func TestMachineServes(t *testing.T) {
 	if s.m.lease.ValidUntil() != before {
 		t.Fatal("a renewal that has not committed has extended the lease")
 	}
-	s.expect(300*ms, evRenewed{epoch: 5, q: at(210 * ms), outcome: accepted}, "")
+	s.expect(300*ms, evRenewed{epoch: 5, leaseStart: at(210 * ms), outcome: accepted}, "")
 	if got, want := s.m.lease.ValidUntil(), at(210*ms).Add(election.HolderTTL(1200*ms)); got != want {
 		t.Fatalf("valid until %v, want %v", got, want)
 	}
@@ -180,13 +180,13 @@ func TestMachineRenewsThroughAStall(t *testing.T) {
 	if !reflect.DeepEqual(sent, want) {
 		t.Fatalf("renewals and their deadlines: %v, want %v", sent, want)
 	}
-	s.expect(1037*ms, evRenewed{epoch: 5, q: at(200 * ms), outcome: accepted}, "renew")
+	s.expect(1037*ms, evRenewed{epoch: 5, leaseStart: at(200 * ms), outcome: accepted}, "renew")
 	if got := s.m.lease.ValidUntil(); got != at(200*ms).Add(election.HolderTTL(1200*ms)) {
 		t.Fatalf("the lease is valid until %v", got)
 	}
 }
 
-// Each case brings a serving holder into a situation; times are from q = 0, so
+// Each case brings a serving holder into a situation; times are from leaseStart = 0, so
 // that the lease of 1,200 ms is to be fenced at 1,188-150 = 1,038 ms.
 func TestMachineLosesLease(t *testing.T) {
 	failed := Status{State: pb.InstanceState_INSTANCE_STATE_FAILED}
@@ -197,9 +197,9 @@ func TestMachineLosesLease(t *testing.T) {
 	}{
 		{"no renewal commits", false, func(s *script) {
 			s.do(1000*ms, evTimer{})
-			s.expect(1037*ms, evRenewed{epoch: 5, q: at(1000 * ms), outcome: unknown}, "")
+			s.expect(1037*ms, evRenewed{epoch: 5, leaseStart: at(1000 * ms), outcome: unknown}, "")
 			s.expect(1038*ms, evTimer{}, "STANDBY 5, demote 5 ABORT")
-			s.expect(1040*ms, evRenewed{epoch: 5, q: at(1000 * ms), outcome: accepted}, "")
+			s.expect(1040*ms, evRenewed{epoch: 5, leaseStart: at(1000 * ms), outcome: accepted}, "")
 			if s.m.lease.ValidAt(at(1040 * ms)) {
 				s.t.Fatal("a lease that was ended here is valid again")
 			}
@@ -226,7 +226,7 @@ func TestMachineLosesLease(t *testing.T) {
 			s.expect(1115*ms, evDemoted{epoch: 5, call: s.m.fence.call}, "release 5")
 		}},
 		{"process gone", true, func(s *script) {
-			s.do(1000*ms, evRenewed{epoch: 5, q: at(1000 * ms), outcome: accepted})
+			s.do(1000*ms, evRenewed{epoch: 5, leaseStart: at(1000 * ms), outcome: accepted})
 			s.expect(1100*ms, evStatus{status: Status{State: pb.InstanceState_INSTANCE_STATE_DOWN, Gone: true}}, "STANDBY 5, release 5")
 		}},
 		{"process gone, but Promote has just returned", true, func(s *script) {
@@ -252,28 +252,28 @@ func TestMachineLosesLease(t *testing.T) {
 		{"the former primary was ended for a long prompt, maybe", false, func(s *script) {
 			const prompt = "its engine made no step for 2m0s, longer than a prompt may take"
 			stuck := Status{State: pb.InstanceState_INSTANCE_STATE_FAILED, Reason: prompt}
-			s.do(90*ms, evLooked{lost: "the instance has failed: " + prompt})
+			s.do(90*ms, evStateRead{previousFailure: "the instance has failed: " + prompt})
 			s.expect(100*ms, evStatus{status: stuck}, "")
 			s.do(110*ms, evStatus{status: Status{State: pb.InstanceState_INSTANCE_STATE_READY}})
 			s.expect(120*ms, evStatus{status: stuck}, "")
-			s.do(130*ms, evLooked{}) // a calm period, or an operator, has ended that
+			s.do(130*ms, evStateRead{}) // a calm period, or an operator, has ended that
 			s.expect(140*ms, evStatus{status: stuck}, "STANDBY 5, demote 5 ABORT")
 		}},
 		{"the same, and it has hung as well", false, func(s *script) {
 			const prompt = "its engine made no step for 2m0s, longer than a prompt may take"
-			s.do(90*ms, evLooked{lost: prompt})
+			s.do(90*ms, evStateRead{previousFailure: prompt})
 			s.expect(100*ms, evStatus{status: Status{State: pb.InstanceState_INSTANCE_STATE_FAILED, Reason: prompt}}, "")
-			if got := s.m.hold.spareEnd.Sub(at(100 * ms)); got != spareTime {
+			if got := s.m.hold.graceEnd.Sub(at(100 * ms)); got != gracePeriod {
 				s.t.Errorf("it gets %v more", got)
 			}
-			s.m.hold.spareEnd = at(150 * ms) // before the lease ends
-			if s.m.wake() > at(150*ms) {
+			s.m.hold.graceEnd = at(150 * ms) // before the lease ends
+			if s.m.nextWake() > at(150*ms) {
 				s.t.Error("nobody looks then")
 			}
 			s.expect(150*ms, evTimer{}, "STANDBY 5, demote 5 ABORT")
 		}},
 		{"another failure than that of the former primary", false, func(s *script) {
-			s.do(90*ms, evLooked{lost: "its engine made no step for 2m0s, longer than a prompt may take"})
+			s.do(90*ms, evStateRead{previousFailure: "its engine made no step for 2m0s, longer than a prompt may take"})
 			s.expect(100*ms, evStatus{status: failed}, "STANDBY 5, demote 5 ABORT")
 		}},
 		{"revoked", false, func(s *script) {
@@ -316,7 +316,7 @@ func TestMachineLosesLease(t *testing.T) {
 			s.expect(100*ms, evStop{}, "STANDBY 5, demote 5 ABORT")
 			s.expect(110*ms, evDemoted{epoch: 5, call: s.m.fence.call}, "release 5")
 			s.expect(120*ms, evReleased{epoch: 5, outcome: accepted}, "")
-			if !s.m.quiet() {
+			if !s.m.finished() {
 				s.t.Fatal("something is left to do")
 			}
 			s.expect(130*ms, nominate(9), "consent=false")
@@ -325,7 +325,7 @@ func TestMachineLosesLease(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			s := newScript(t, c.canKill)
 			s.serve()
-			s.do(40*ms, evRenewed{epoch: 5, q: at(0), outcome: accepted})
+			s.do(40*ms, evRenewed{epoch: 5, leaseStart: at(0), outcome: accepted})
 			c.run(s)
 		})
 	}
@@ -347,7 +347,7 @@ func TestMachineReleaseTellsSinceWhen(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			s := newScript(t, false)
 			s.serve()
-			s.do(40*ms, evRenewed{epoch: 5, q: at(0), outcome: accepted})
+			s.do(40*ms, evRenewed{epoch: 5, leaseStart: at(0), outcome: accepted})
 			s.do(100*ms, evStatus{status: c.status})
 			for _, a := range s.m.step(at(110*ms), evDemoted{epoch: 5, call: s.m.fence.call}) {
 				if r, ok := a.(actRelease); ok {
@@ -372,7 +372,7 @@ func TestMachineFence(t *testing.T) {
 	}{
 		{"drain, and it ends when it is done", func(s *script) {
 			s.expect(100*ms, ask(1, 5, 5000), "DRAINING 5, demote 5 DRAIN")
-			s.do(1000*ms, evRenewed{epoch: 5, q: at(1000 * ms), outcome: accepted})
+			s.do(1000*ms, evRenewed{epoch: 5, leaseStart: at(1000 * ms), outcome: accepted})
 			s.expect(1100*ms, evStatus{status: Status{State: pb.InstanceState_INSTANCE_STATE_DRAINING}}, "")
 			// It is no failure: the leader hands over, and nothing is released before.
 			s.expect(1110*ms, evStatus{status: Status{State: pb.InstanceState_INSTANCE_STATE_DOWN, Gone: true}}, "STANDBY 5, fenced=true")
@@ -381,7 +381,7 @@ func TestMachineFence(t *testing.T) {
 		{"drain, renewed meanwhile, then handed over", func(s *script) {
 			s.expect(100*ms, ask(1, 5, 5000), "DRAINING 5, demote 5 DRAIN")
 			s.expect(210*ms, evTimer{}, "renew")
-			s.expect(220*ms, evRenewed{epoch: 5, q: at(210 * ms), outcome: accepted}, "")
+			s.expect(220*ms, evRenewed{epoch: 5, leaseStart: at(210 * ms), outcome: accepted}, "")
 			s.expect(300*ms, evDemoted{epoch: 5, call: s.m.fence.call}, "STANDBY 5, fenced=true")
 			if s.m.lease.ValidAt(at(300 * ms)) {
 				s.t.Fatal("the lease is valid although its holder said that it is fenced")
@@ -433,16 +433,16 @@ func TestMachineFence(t *testing.T) {
 			s.do(210*ms, evTimer{})
 			s.expect(250*ms, evTimer{}, "demote 5 DRAIN")
 			s.expect(260*ms, evDemoted{epoch: 5, call: s.m.fence.call}, "STANDBY 5, cancel")
-			s.expect(270*ms, evPromoted{epoch: 5, touch: true}, "demote 5 ABORT")
+			s.expect(270*ms, evPromoted{epoch: 5, refresh: true}, "demote 5 ABORT")
 			s.expect(280*ms, evDemoted{epoch: 5, call: s.m.fence.call}, "fenced=true")
 		}},
 		{"an instance that counts the lease is told of it while it drains", func(s *script) {
 			s.expect(90*ms, evInfo{info: Info{Capabilities: []pb.Capability{pb.Capability_CAPABILITY_LEASE}}}, "touch")
-			s.expect(95*ms, evPromoted{epoch: 5, touch: true}, "")
+			s.expect(95*ms, evPromoted{epoch: 5, refresh: true}, "")
 			s.expect(100*ms, ask(1, 5, 5000), "DRAINING 5, demote 5 DRAIN")
 			s.expect(210*ms, evTimer{}, "renew")
-			s.expect(290*ms, evRenewed{epoch: 5, q: at(210 * ms), outcome: accepted}, "touch")
-			s.expect(300*ms, evPromoted{epoch: 5, touch: true}, "")
+			s.expect(290*ms, evRenewed{epoch: 5, leaseStart: at(210 * ms), outcome: accepted}, "touch")
+			s.expect(300*ms, evPromoted{epoch: 5, refresh: true}, "")
 			// The repeated Promote may have come after the Demote: once more.
 			s.expect(350*ms, evDemoted{epoch: 5, call: s.m.fence.call}, "STANDBY 5, demote 5 ABORT")
 			s.expect(360*ms, evDemoted{epoch: 5, call: s.m.fence.call}, "fenced=true")
@@ -480,7 +480,7 @@ func TestMachineFence(t *testing.T) {
 		{"handoff in a switchover whose leader is lost", func(s *script) {
 			s.do(100*ms, ask(1, 5, 5000))
 			s.do(110*ms, evHandoff{id: 3, drain: time.Second, reason: election.ReasonStopping})
-			s.do(115*ms, evForgone{id: 1})
+			s.do(115*ms, evFenceAbandoned{id: 1})
 			s.expect(120*ms, evDemoted{epoch: 5, call: s.m.fence.call}, "STANDBY 5, release 5")
 		}},
 		{"the end comes before the handoff", func(s *script) {
@@ -494,7 +494,7 @@ func TestMachineFence(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			s := newScript(t, false)
 			s.serve()
-			s.do(40*ms, evRenewed{epoch: 5, q: at(0), outcome: accepted})
+			s.do(40*ms, evRenewed{epoch: 5, leaseStart: at(0), outcome: accepted})
 			c.run(s)
 		})
 	}
@@ -512,7 +512,11 @@ func TestMachineServerThatRefusesAfterARestart(t *testing.T) {
 	s.expect(4*time.Second, evTimer{}, "demote 9 ABORT")
 	lost.call = s.m.fence.call
 	s.expect(4*time.Second, lost, "")
-	s.expect(4*time.Second+ms, evStatus{status: Status{State: pb.InstanceState_INSTANCE_STATE_LOADING}}, "demote 9 ABORT")
+	s.expect(
+		4*time.Second+ms,
+		evStatus{status: Status{State: pb.InstanceState_INSTANCE_STATE_LOADING}},
+		"demote 9 ABORT",
+	)
 	s.expect(4*time.Second+2*ms, evDemoted{epoch: 9, call: s.m.fence.call}, "release 9")
 }
 
@@ -520,12 +524,16 @@ func TestMachineServerThatRefusesAfterARestart(t *testing.T) {
 // attempts before were apart.
 func TestMachineCleansAtOnce(t *testing.T) {
 	s := newScript(t, false)
-	s.m.clean.needed, s.m.clean.start = true, true
+	s.m.cleanup.needed, s.m.cleanup.startupOnly = true, true
 	s.do(0, evStatus{status: Status{State: pb.InstanceState_INSTANCE_STATE_DOWN, Reason: "connection refused"}})
-	s.expect(0, s.record(func(g *pb.Group) { g.Phase, g.Holder, g.Epoch = pb.GroupPhase_GROUP_PHASE_SERVING, "n2", 9 }), "demote 9 ABORT")
-	s.expect(ms, evDemoted{epoch: 9, call: s.m.clean.call, err: errors.New("connection refused")}, "")
+	s.expect(
+		0,
+		s.record(func(g *pb.Group) { g.Phase, g.Holder, g.Epoch = pb.GroupPhase_GROUP_PHASE_SERVING, "n2", 9 }),
+		"demote 9 ABORT",
+	)
+	s.expect(ms, evDemoted{epoch: 9, call: s.m.cleanup.call, err: errors.New("connection refused")}, "")
 	s.expect(2*ms, evStatus{status: Status{State: pb.InstanceState_INSTANCE_STATE_READY}}, "demote 9 ABORT")
-	s.expect(3*ms, evDemoted{epoch: 9, call: s.m.clean.call}, "")
+	s.expect(3*ms, evDemoted{epoch: 9, call: s.m.cleanup.call}, "")
 	if s.m.unclean(9) {
 		t.Error("it is still unclean")
 	}
@@ -536,7 +544,7 @@ func TestFreshHold_LeavesTimeForAnElection(t *testing.T) {
 	for _, p := range election.Profiles() {
 		for ttl := p.Lease * 3 / 4; ttl <= 2*p.Lease; ttl += p.Lease / 24 {
 			h := freshHold(p, ttl)
-			latest := h.renew
+			latest := h.renewEvery
 			if latest >= 2*timeralign.Step { // see pace
 				latest += timeralign.Step / 2
 			}

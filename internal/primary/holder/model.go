@@ -15,141 +15,160 @@ import (
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/input"
 	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/internal/servers"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/rollout"
 )
 
 const (
-	// settleTime is how long an instance that was loaded may take until it says so.
+	// settleTime is how long the status may take to show the result of a load or a suspension.
 	settleTime = 30 * time.Second
-	// firstLoadRetry, lastLoadRetry bound the pause after a load that failed.
-	firstLoadRetry, lastLoadRetry = time.Second, 5 * time.Minute
+	// firstLoadRetry and lastLoadRetry bound the delay after a failed load.
+	firstLoadRetry = time.Second
+	lastLoadRetry  = 5 * time.Minute
 )
 
-// asks is the model that the instance is promoted with: the one that it has, if that will do
-// because of a rollout.
-func (m *machine) asks() *pb.ModelRef {
-	for _, ref := range rollout.Fit(m.rec, m.rollout) {
+// promotionModel returns the model that the instance is promoted with. That is the group's desired
+// model, unless a rollout allows the one that the instance has.
+func (m *machine) promotionModel() *pb.ModelRef {
+	for _, ref := range rollout.Fit(m.record, m.rollout) {
 		if ref.GetDigest() == m.status.Model.GetDigest() {
 			return ref
 		}
 	}
-	return m.rec.GetDesiredModel()
+	return m.record.GetDesiredModel()
 }
 
-func (e evLoadFailed) apply(m *machine, _ clock.Instant) { m.unloaded = e }
+func (e evLoadFailed) apply(m *machine, _ clock.Instant) { m.loadFailure = e }
 
-// lacks is why the instance does not have the model that it should, empty if it has or if that is
-// under way.
-func (m *machine) lacks() string {
+// whyLacksModel returns why the instance does not have its wanted model. It is empty unless a load
+// of that model has failed.
+func (m *machine) whyLacksModel() string {
 	has := m.status.Model.GetDigest()
-	want := rollout.Wanted(m.rec, m.rollout, m.node, has).GetDigest()
-	if want == "" || want == has || want != m.unloaded.digest {
+	want := rollout.Wanted(m.record, m.rollout, m.node, has).GetDigest()
+	if want == "" || want == has || want != m.loadFailure.digest {
 		return ""
 	}
-	return m.unloaded.why
+	return m.loadFailure.why
 }
 
-// wanted is the model that the instance should have, nil if any will do.
-func (h *Holder) wanted(s Snapshot) *pb.ModelRef {
-	r, _ := h.cfg.State.Rollout(h.cfg.Group) // before the group, as in look
-	g, _ := h.cfg.State.Group(h.cfg.Group)
-	return rollout.Wanted(g, r, h.cfg.NodeID, s.Status.Model.GetDigest())
+// wantedModel is the model that the instance should have, nil if any will do.
+func (h *Holder) wantedModel(snap Snapshot) *pb.ModelRef {
+	current, _ := h.cfg.State.Rollout(h.cfg.Group) // before the group, as in readState
+	group, _ := h.cfg.State.Group(h.cfg.Group)
+	return rollout.Wanted(group, current, h.cfg.NodeID, snap.Status.Model.GetDigest())
 }
 
-// order is what a rollout has decided about the instance, nil if nothing.
-func (h *Holder) order(s Snapshot) *pb.RolloutInstance {
-	if !rollout.Active(s.Rollout) {
+// rolloutOrder returns what an active rollout has decided about the instance, or nil.
+func (h *Holder) rolloutOrder(snap Snapshot) *pb.RolloutInstance {
+	if !rollout.Active(snap.Rollout) {
 		return nil
 	}
-	return rollout.Instance(s.Rollout, h.cfg.NodeID)
+	return rollout.Instance(snap.Rollout, h.cfg.NodeID)
 }
 
-// toLoad is the model that the instance is to be told to load now, nil if none. Nothing is
-// loaded at an instance that has the group, or may have work of it left.
-func (h *Holder) toLoad(s Snapshot) *pb.ModelRef {
-	want := s.Wanted
-	order := h.order(s)
-	if want.GetDigest() == "" || s.Phase != phaseIdle.String() || s.Stopping || s.Unclean || !s.Known ||
-		order.GetState() == pb.RolloutInstanceState_ROLLOUT_INSTANCE_STATE_FAILED {
+// modelToLoad returns the model that the instance should be told to load now, or nil.
+func (h *Holder) modelToLoad(snap Snapshot) *pb.ModelRef {
+	want := snap.Wanted.GetDigest()
+	order := h.rolloutOrder(snap).GetState()
+	if want == "" || !snap.isIdleStandby() || order == pb.RolloutInstanceState_ROLLOUT_INSTANCE_STATE_FAILED {
 		return nil
 	}
-	if h.cfg.Clock.Now() < s.PromisedUntil {
+	if h.cfg.Clock.Now() < snap.PromisedUntil {
 		return nil // it may be the primary in a moment, with the model that it has
 	}
-	if h.cfg.Spare && s.Status.State == pb.InstanceState_INSTANCE_STATE_WARM {
+	state := snap.Status.State
+	if h.cfg.Spare && state == pb.InstanceState_INSTANCE_STATE_WARM {
 		return nil // its next start is with the wanted model
 	}
-	started := s.Status.Started.GetDigest()
-	has := cmp.Or(s.Status.Model.GetDigest(), started)
-	if s.Lacks != "" &&
-		s.Status.State != pb.InstanceState_INSTANCE_STATE_FAILED &&
-		rollout.Enough(s.Rollout, has, want.GetDigest()) {
+
+	// After a failed load, a working instance keeps a model that will do.
+	has := cmp.Or(snap.Status.Model.GetDigest(), snap.Status.Started.GetDigest())
+	loadFailed := snap.Lacks != ""
+	if loadFailed && state != pb.InstanceState_INSTANCE_STATE_FAILED && rollout.Enough(snap.Rollout, has, want) {
 		return nil
 	}
-	told := order.GetState() == pb.RolloutInstanceState_ROLLOUT_INSTANCE_STATE_LOADING
-	// A cold standby is started once to learn which model it has.
-	if has == "" && !told && !s.NeverRan && s.Status.State != pb.InstanceState_INSTANCE_STATE_LIVE {
-		return nil // it does not say what it has: that may be the right one
+
+	// An instance that does not name its model may have the right one. But a LIVE one has none, and
+	// a cold standby is started once to learn which it has.
+	ordered := order == pb.RolloutInstanceState_ROLLOUT_INSTANCE_STATE_LOADING
+	mayHaveIt := has == "" && !snap.NeverRan && state != pb.InstanceState_INSTANCE_STATE_LIVE
+	if mayHaveIt && !ordered {
+		return nil
 	}
-	if h.cfg.Current != nil && !h.cfg.Current() {
-		return nil // what is wanted may be another one by now
+	if !h.stateIsCurrent() {
+		return nil // the group may want another model by now
 	}
-	loads := false
-	switch other := has != want.GetDigest(); s.Status.State {
+
+	needsLoad := false
+	wrongModel := has != want
+	switch state {
 	case pb.InstanceState_INSTANCE_STATE_READY:
-		loads = other
-	case pb.InstanceState_INSTANCE_STATE_WARM: // who lets it sleep wants it to
-		loads = other || told
+		needsLoad = wrongModel
+	case pb.InstanceState_INSTANCE_STATE_WARM:
+		// It was put to sleep on purpose. With the right model, only a rollout wakes it.
+		needsLoad = wrongModel || ordered
 	case pb.InstanceState_INSTANCE_STATE_LIVE:
-		loads = true
-	case pb.InstanceState_INSTANCE_STATE_DOWN, pb.InstanceState_INSTANCE_STATE_FAILED,
+		needsLoad = true
+	case pb.InstanceState_INSTANCE_STATE_DOWN,
+		pb.InstanceState_INSTANCE_STATE_FAILED,
 		pb.InstanceState_INSTANCE_STATE_LOADING:
-		loads = other && started != "" // with what it was started with it may never be ready
+		// It may never become ready with the model that it was started with.
+		needsLoad = wrongModel && snap.Status.Started.GetDigest() != ""
 	}
-	if !loads {
+	if !needsLoad {
 		return nil
 	}
-	return want
+	return snap.Wanted
 }
 
-// keepModel brings the instance to the model that it should have, whenever it has another
-// one: after it was started anew, and when it is its turn in a rollout. Until then it is no
-// candidate.
+// isIdleStandby reports whether the instance has reported its status, holds no lease, has no work
+// left of one, and belongs to a node that is not stopping.
+func (s Snapshot) isIdleStandby() bool {
+	return s.Known && s.in(phaseIdle) && !s.Unclean && !s.Stopping
+}
+
+// keepModel loads the wanted model whenever the instance has another: after a restart, and at its
+// turn in a rollout. Until then the instance is no candidate.
 func (l *loop) keepModel(ctx context.Context) {
 	tries := 0
 	for ctx.Err() == nil {
-		s, news := l.watchSnapshot()
-		want := l.toLoad(s)
+		snap, changed := l.watchSnapshot()
+		want := l.modelToLoad(snap)
 		if want == nil {
 			select {
-			case <-news:
+			case <-changed:
 			case <-ctx.Done():
 			}
 			continue
 		}
-		err := l.bring(ctx, want)
-		if err == nil || errors.Is(err, errOther) || ctx.Err() != nil {
+
+		err := l.switchModel(ctx, want)
+		if err == nil || errors.Is(err, errLoadObsolete) || ctx.Err() != nil {
 			tries = 0
 			continue
 		}
+
+		// The load has failed.
 		l.log.Warn("cannot load the desired model", "model", want.GetDigest(), "error", err)
-		l.tell(ctx, evLoadFailed{digest: want.GetDigest(), why: hastate.Reason(err)})
-		// A rollout waits for whoever has to start it anew, as long as its steps may take.
-		if !errors.Is(err, instance.ErrRestart) && l.refuse(ctx, want, err) {
-			continue
+		l.send(ctx, evLoadFailed{digest: want.GetDigest(), why: hastate.Reason(err)})
+		// A rollout is not told if the server needs a restart. It waits for one until its step
+		// times out.
+		if !errors.Is(err, instance.ErrRestart) {
+			if rolloutWaited := l.refuseModel(ctx, want, err); rolloutWaited {
+				continue
+			}
 		}
+
+		// Back off. Only a change of the wanted model ends the wait early.
 		limited, cancel := context.WithTimeout(ctx, retry.Delay(tries, firstLoadRetry, lastLoadRetry))
-		// Whatever becomes of the instance.
-		l.until(limited, func(s Snapshot) bool { return s.Wanted.GetDigest() != want.GetDigest() })
+		l.awaitSnapshot(limited, func(snap Snapshot) bool { return snap.Wanted.GetDigest() != want.GetDigest() })
 		cancel()
 		tries++
 	}
 }
 
-// errOther: the instance should not have that model any more, or has other things to do.
-var errOther = errors.New("the instance no longer needs this model, or is busy")
+// errLoadObsolete ends a load because another model is wanted, or the instance has other work.
+var errLoadObsolete = errors.New("the instance no longer needs this model, or is busy")
 
 // BalancedRequests is implemented by Requests that also reach the instance while it is a standby.
 type BalancedRequests interface {
@@ -164,172 +183,141 @@ type BalancedRequests interface {
 // continues only on its own version, so moved streams would pile up on that version's last server,
 // and be cut there. It uses at most half of the rollout's time, and none while the group has no
 // primary.
-func (l *loop) cordon(ctx context.Context, balanced BalancedRequests, stays func(Snapshot) bool) (restore func()) {
-	r := l.Status().Rollout
-	if !rollout.Active(r) {
+func (l *loop) cordon(
+	ctx context.Context,
+	balanced BalancedRequests,
+	stillNeeded func(Snapshot) bool,
+) (restore func()) {
+	current := l.Status().Rollout
+	if !rollout.Active(current) {
 		return func() {}
 	}
-	step := time.Duration(r.GetPlan().GetStepMs()) * time.Millisecond
-	share := time.Duration(r.GetPlan().GetWholeMs()) * time.Millisecond /
-		time.Duration(max(1, len(l.cfg.State.Instances(l.cfg.Group))))
-	var watch sync.WaitGroup
-	defer watch.Wait()
-	ctx, cancel := context.WithTimeout(ctx, min(step, share)/2)
+	stepLimit := time.Duration(current.GetPlan().GetStepMs()) * time.Millisecond
+	wholeLimit := time.Duration(current.GetPlan().GetWholeMs()) * time.Millisecond
+	instances := max(1, len(l.cfg.State.Instances(l.cfg.Group)))
+	share := wholeLimit / time.Duration(instances)
+
+	// Stop waiting as soon as the load is obsolete, or the group has no primary.
+	var watcher sync.WaitGroup
+	defer watcher.Wait()
+	ctx, cancel := context.WithTimeout(ctx, min(stepLimit, share)/2)
 	defer cancel()
-	watch.Go(func() {
+	watcher.Go(func() {
 		defer cancel()
-		l.until(ctx, func(s Snapshot) bool {
-			g, _ := l.cfg.State.Group(l.cfg.Group)
-			return !stays(s) || g.GetHolder() == ""
+		l.awaitSnapshot(ctx, func(snap Snapshot) bool {
+			group, _ := l.cfg.State.Group(l.cfg.Group)
+			return !stillNeeded(snap) || group.GetHolder() == ""
 		})
 	})
 	return balanced.Cordon(ctx)
 }
 
-// bring loads a model and waits until the instance is ready with it.
-func (l *loop) bring(ctx context.Context, want *pb.ModelRef) error {
-	limit := instance.DefaultLoadTimeout
-	r := l.Status().Rollout
-	if r.GetTarget().GetDigest() == want.GetDigest() || r.GetPrevious().GetDigest() == want.GetDigest() {
-		limit = max(limit, time.Duration(r.GetPlan().GetStepMs())*time.Millisecond)
-	}
-	ctx, cancel := context.WithTimeout(ctx, limit)
+// switchModel loads a model and waits until the instance is ready with it.
+func (l *loop) switchModel(ctx context.Context, want *pb.ModelRef) error {
+	ctx, cancel := context.WithTimeout(ctx, loadTimeout(l.Status().Rollout, want))
 	defer cancel()
 	select {
-	case l.loading <- struct{}{}:
-		defer func() { <-l.loading }()
+	case l.loadSlot <- struct{}{}:
+		defer func() { <-l.loadSlot }()
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	stays := func(s Snapshot) bool {
-		return s.Wanted.GetDigest() == want.GetDigest() && s.Phase == phaseIdle.String() && !s.Stopping
+	stillNeeded := func(snap Snapshot) bool {
+		return snap.Wanted.GetDigest() == want.GetDigest() && snap.in(phaseIdle) && !snap.Stopping
 	}
+
+	// Take balanced requests off the instance until the load is over.
 	if balanced, ok := l.cfg.Requests.(BalancedRequests); ok {
-		defer l.cordon(ctx, balanced, stays)()
-		if !stays(l.Status()) {
-			return errOther
+		uncordon := l.cordon(ctx, balanced, stillNeeded)
+		defer uncordon()
+		if !stillNeeded(l.Status()) {
+			return errLoadObsolete
 		}
-		g, _ := l.cfg.State.Group(l.cfg.Group)
-		defer balanced.Withdraw(ctx,
-			time.Duration(cmp.Or(g.GetPolicy().GetDrainMs(), hastate.DefaultDrainMillis))*time.Millisecond)()
+		group, _ := l.cfg.State.Group(l.cfg.Group)
+		drainMS := cmp.Or(group.GetPolicy().GetDrainMs(), hastate.DefaultDrainMillis)
+		readmit := balanced.Withdraw(ctx, time.Duration(drainMS)*time.Millisecond)
+		defer readmit()
 	}
-	if l.toLoad(l.Status()).GetDigest() != want.GetDigest() {
-		return errOther // whoever had the turn before has done it
+
+	if l.modelToLoad(l.Status()).GetDigest() != want.GetDigest() {
+		return errLoadObsolete // the previous owner of the load slot may have loaded it
 	}
 	l.log.Info("loading a model", "model", want.GetDigest(), "version", want.GetVersion())
-	if err := l.load(ctx, want, stays); err != nil {
+	if err := l.load(ctx, want, stillNeeded); err != nil {
 		return err
 	}
-	return l.settled(want, stays)
+	return l.awaitModel(want, stillNeeded)
 }
 
-// load has the instance load a model, and ends that with errOther when it does not stay as it was.
-// The caller has the turn.
-func (h *Holder) load(ctx context.Context, want *pb.ModelRef, stays func(Snapshot) bool) error {
+// loadTimeout returns how long a model may take to load. A rollout may allow its models more time.
+func loadTimeout(current *pb.Rollout, model *pb.ModelRef) time.Duration {
+	digest := model.GetDigest()
+	if digest != current.GetTarget().GetDigest() && digest != current.GetPrevious().GetDigest() {
+		return instance.DefaultLoadTimeout
+	}
+	return max(instance.DefaultLoadTimeout, time.Duration(current.GetPlan().GetStepMs())*time.Millisecond)
+}
+
+// load has the instance load a model. It cancels the load and returns errLoadObsolete as soon as
+// stillNeeded is false for a snapshot. The caller holds the load slot.
+func (h *Holder) load(ctx context.Context, want *pb.ModelRef, stillNeeded func(Snapshot) bool) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	loaded := make(chan error, 1)
 	go func() {
 		loaded <- h.cfg.Instance.Load(ctx, want)
-		cancel()
+		cancel() // ends the wait below
 	}()
-	other := h.until(ctx, func(s Snapshot) bool { return !stays(s) })
+	obsolete := h.awaitSnapshot(ctx, func(snap Snapshot) bool { return !stillNeeded(snap) })
 	cancel()
-	if err := <-loaded; !other {
-		return err
+	err := <-loaded
+	if obsolete {
+		return errLoadObsolete
 	}
-	return errOther
+	return err
 }
 
-// free reports whether the instance has no lease, and no work of one, that a load would disturb.
-func free(s Snapshot) bool {
-	return (s.Phase == phaseIdle.String() || s.Phase == phaseFenced.String()) && !s.Stopping
+// freeToLoad reports whether the instance has no lease, and no work of one, that a load would
+// disturb.
+func freeToLoad(snap Snapshot) bool {
+	return (snap.in(phaseIdle) || snap.in(phaseFenced)) && !snap.Stopping
 }
 
-// makeReady brings an instance that may be nominated to READY, with the model that the group wants,
-// if it can be told to. The caller has the turn.
-func (h *Holder) makeReady() error {
-	s := h.Status()
-	if !h.preparable(s) {
-		return nil // whoever had the turn before has done it
-	}
-	want := h.wanted(s)
-	ctx, cancel := context.WithTimeout(h.ctx, instance.DefaultLoadTimeout)
-	defer cancel()
-	err := h.load(ctx, want, func(s Snapshot) bool { return free(s) && h.wanted(s).GetDigest() == want.GetDigest() })
-	if errors.Is(err, servers.ErrNotPulled) {
-		return err // a promotion would fail, and count toward flap protection
-	}
-	if errors.Is(err, hastate.ErrPrecondition) {
-		return nil // it cannot be told to; Promote has to do it
-	}
-	if err != nil {
-		if !errors.Is(err, errOther) { // maybe nobody waits any more
-			h.log.Warn("the instance was nominated but could not be made ready",
-				"model", want.GetDigest(),
-				"error", err)
-		}
-		return err
-	}
-	ctx, cancel = context.WithTimeout(h.ctx, settleTime)
-	defer cancel()
-	if !h.until(ctx, func(now Snapshot) bool {
-		s = now
-		return !h.preparable(s)
-	}) {
-		return fmt.Errorf("the model was loaded, but the instance is %s: %w", stateName(s.Status.State), ctx.Err())
-	}
-	return nil
-}
-
-// settled waits until the instance says that it is ready with a model.
-func (l *loop) settled(want *pb.ModelRef, stays func(Snapshot) bool) error {
+// awaitModel waits until the instance reports READY with the model that it has just loaded.
+func (l *loop) awaitModel(want *pb.ModelRef, stillNeeded func(Snapshot) bool) error {
 	ctx, cancel := context.WithTimeout(l.ctx, settleTime)
 	defer cancel()
 	var last Snapshot
-	ended := l.until(ctx, func(s Snapshot) bool {
-		last = s
-		return !stays(s) ||
-			s.Status.State == pb.InstanceState_INSTANCE_STATE_READY && s.Status.Model.GetDigest() == want.GetDigest()
+	inTime := l.awaitSnapshot(ctx, func(snap Snapshot) bool {
+		last = snap
+		hasModel := snap.isReady() && snap.Status.Model.GetDigest() == want.GetDigest()
+		return hasModel || !stillNeeded(snap)
 	})
-	switch {
-	case !ended:
+	if !inTime {
 		return fmt.Errorf("%w: the model was loaded, but the instance is %s with model %q after %v",
 			hastate.ErrPrecondition,
 			stateName(last.Status.State), cmp.Or(last.Status.Model.GetDigest(), "unknown"), settleTime)
-	case !stays(last):
-		return errOther
+	}
+	if !stillNeeded(last) {
+		return errLoadObsolete
 	}
 	return nil
 }
 
-// until waits for a snapshot and reports false if ctx ended before.
-func (h *Holder) until(ctx context.Context, fits func(Snapshot) bool) bool {
-	for {
-		s, news := h.watchSnapshot()
-		if fits(s) {
-			return true
-		}
-		select {
-		case <-news:
-		case <-ctx.Done():
-			return false
-		}
-	}
-}
-
-// refuse tells the rollout that waits for the instance why it waits in vain, and reports
-// whether there is one.
-func (l *loop) refuse(ctx context.Context, want *pb.ModelRef, why error) bool {
-	s := l.Status()
-	o := l.order(s)
-	if o.GetState() != pb.RolloutInstanceState_ROLLOUT_INSTANCE_STATE_LOADING ||
-		o.GetDesired().GetDigest() != want.GetDigest() {
+// refuseModel tells a rollout that waits for the instance to load a model why it cannot. It reports
+// whether there is such a rollout.
+func (l *loop) refuseModel(ctx context.Context, want *pb.ModelRef, why error) bool {
+	snap := l.Status()
+	order := l.rolloutOrder(snap)
+	if order.GetState() != pb.RolloutInstanceState_ROLLOUT_INSTANCE_STATE_LOADING ||
+		order.GetDesired().GetDigest() != want.GetDigest() {
 		return false
 	}
+
+	// Propose the refusal until the log has a result for it.
 	cmd := &pb.Command{Op: &pb.Command_RefuseModel{RefuseModel: &pb.RefuseModel{
 		Group:  l.cfg.Group,
-		Number: s.Rollout.GetNumber(),
+		Number: snap.Rollout.GetNumber(),
 		NodeId: l.cfg.NodeID,
 		Digest: want.GetDigest(),
 		Reason: input.RecordText(hastate.Reason(why)),
@@ -338,16 +326,19 @@ func (l *loop) refuse(ctx context.Context, want *pb.ModelRef, why error) bool {
 		limited, cancel := context.WithTimeout(ctx, reportTimeout)
 		_, err := l.cfg.Proposer.Propose(limited, cmd)
 		cancel()
-		if err == nil { // applied, or refused because nobody waits any more
-			break
+		if err == nil {
+			break // applied, or rejected because the rollout no longer waits
 		}
 		if retry.Sleep(ctx, retry.Delay(tries, firstRetry, lastRetry)) != nil {
 			break
 		}
 	}
-	// It is in the log: wait until it is known here, or the instance would be told again.
+
+	// Wait until the local state has the refusal. Otherwise keepModel would load the model again.
 	limited, cancel := context.WithTimeout(ctx, settleTime)
 	defer cancel()
-	l.until(limited, func(now Snapshot) bool { return now.Rollout.GetRevision() != s.Rollout.GetRevision() })
+	l.awaitSnapshot(limited, func(latest Snapshot) bool {
+		return latest.Rollout.GetRevision() != snap.Rollout.GetRevision()
+	})
 	return true
 }

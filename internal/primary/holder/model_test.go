@@ -167,19 +167,34 @@ func TestNothingIsLoadedBeforeAGrant(t *testing.T) {
 	st.ready()
 	g, _ := l.Group("g")
 	began := time.Now()
-	if r := st.h.Nominate(t.Context(), &pb.NominateRequest{Group: "g", Nomination: 1, Epoch: g.GetEpoch()}); !r.GetConsent() {
+	if r := st.h.Nominate(
+		t.Context(),
+		&pb.NominateRequest{Group: "g", Nomination: 1, Epoch: g.GetEpoch()},
+	); !r.GetConsent() {
 		t.Fatal(r)
 	}
 	l.Change("g", func(g *pb.Group) { g.DesiredModel = &pb.ModelRef{Name: "m", Version: "1", Digest: "sha256:b"} })
 	if after := (<-loaded).Sub(began); after < election.Fast.Lease {
-		t.Errorf("it loads another model %v after its consent, which may be taken up for %v", after, election.Fast.Lease)
+		t.Errorf(
+			"it loads another model %v after its consent, which may be taken up for %v",
+			after,
+			election.Fast.Lease,
+		)
 	}
 }
 
 // A rollout waits for a server that somebody has to start anew, and is told at once of one that fails.
 func TestRolloutWaitsForARestart(t *testing.T) {
 	t.Parallel()
-	older, newer := &pb.ModelRef{Name: "m", Version: "1", Digest: "sha256:a"}, &pb.ModelRef{Name: "m", Version: "2", Digest: "sha256:b"}
+	older, newer := &pb.ModelRef{
+		Name:    "m",
+		Version: "1",
+		Digest:  "sha256:a",
+	}, &pb.ModelRef{
+		Name:    "m",
+		Version: "2",
+		Digest:  "sha256:b",
+	}
 	l, s := leaselog.NewLog(wait.Clock()), holdertest.NewServer()
 	l.Change("g", func(g *pb.Group) { g.DesiredModel = older })
 	var asked atomic.Int32
@@ -196,8 +211,14 @@ func TestRolloutWaitsForARestart(t *testing.T) {
 		return errors.New("out of memory")
 	})
 	l.SetRollout(&pb.Rollout{
-		Group: "g", Number: 1, Phase: pb.RolloutPhase_ROLLOUT_PHASE_RUNNING, Target: newer, Previous: older,
-		Instances: []*pb.RolloutInstance{{NodeId: "n1", Desired: newer, State: pb.RolloutInstanceState_ROLLOUT_INSTANCE_STATE_LOADING}},
+		Group:    "g",
+		Number:   1,
+		Phase:    pb.RolloutPhase_ROLLOUT_PHASE_RUNNING,
+		Target:   newer,
+		Previous: older,
+		Instances: []*pb.RolloutInstance{
+			{NodeId: "n1", Desired: newer, State: pb.RolloutInstanceState_ROLLOUT_INSTANCE_STATE_LOADING},
+		},
 	})
 	newStand(t, slow(), l, s, nil)
 	var refused *pb.RefuseModel
@@ -218,7 +239,15 @@ func TestRolloutWaitsForARestart(t *testing.T) {
 // failed: it would never get up with either.
 func TestLoadPausesWhileStartedAnew(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		older, newer := &pb.ModelRef{Name: "m", Version: "1", Digest: "sha256:a"}, &pb.ModelRef{Name: "m", Version: "2", Digest: "sha256:b"}
+		older, newer := &pb.ModelRef{
+			Name:    "m",
+			Version: "1",
+			Digest:  "sha256:a",
+		}, &pb.ModelRef{
+			Name:    "m",
+			Version: "2",
+			Digest:  "sha256:b",
+		}
 		l, s := leaselog.NewLog(wait.Clock()), holdertest.NewServer()
 		starts := func(m *pb.ModelRef) {
 			s.Set(func(st *holder.Status) {
@@ -244,7 +273,15 @@ func TestLoadPausesWhileStartedAnew(t *testing.T) {
 // Why a model could not be loaded is in the instance's record for as long as that model is wanted, and missing.
 func TestRecordSaysWhatItLacks(t *testing.T) {
 	t.Parallel()
-	older, newer := &pb.ModelRef{Name: "m", Version: "1", Digest: "sha256:a"}, &pb.ModelRef{Name: "m", Version: "2", Digest: "sha256:b"}
+	older, newer := &pb.ModelRef{
+		Name:    "m",
+		Version: "1",
+		Digest:  "sha256:a",
+	}, &pb.ModelRef{
+		Name:    "m",
+		Version: "2",
+		Digest:  "sha256:b",
+	}
 	l, s := leaselog.NewLog(wait.Clock()), holdertest.NewServer()
 	s.Set(func(st *holder.Status) { st.Model = older })
 	s.On(nil, nil, func() error { return errors.New("out of memory") })

@@ -10,87 +10,98 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-func (l *loop) promote(a actPromote) {
-	timeout := a.timeout
-	end := a.lease.FenceAt(a.margin)
-	if a.touch {
-		// Late news of a lease that has ended since must not reach the instance.
-		timeout = min(timeout, max(end.Sub(l.cfg.Clock.Now()), 0))
+// promote calls Promote in the background.
+func (l *loop) promote(act actPromote) {
+	timeout := act.timeout
+	if act.refresh {
+		// A delayed refresh must not reach the instance after the lease has ended.
+		left := act.lease.FenceAt(act.margin).Sub(l.cfg.Clock.Now())
+		timeout = min(timeout, max(left, 0))
 	}
-	l.cancelPromote = l.call(timeout, func(ctx context.Context) event {
-		ev := evPromoted{epoch: a.lease.Epoch(), touch: a.touch}
-		// Before our own clock is read: so the server's lease, counted from this reading,
-		// ends before ours does, however long the order is under way and whether or not
-		// this process is there when it arrives.
-		reading, age, err := l.readClock(ctx, a)
-		now := l.cfg.Clock.Now()
-		left := end.Sub(now)
-		counted := min(age, oldestReading(a))
-		lease := left + counted
-		ev.until = end.Add(counted - age)
-		switch {
-		case !a.lease.ValidAt(now) || left < time.Millisecond:
-			ev.err = errLapsed
-			return ev
-		case err != nil:
-			ev.err = err
-			return ev
-		case lease <= age: // by that reading the lease is over
-			ev.late = true
-			ev.err = fmt.Errorf(
-				"cannot read the instance's clock in time: the latest reading is %v old, and the lease has %v left",
-				age.Round(time.Millisecond), left.Round(time.Millisecond),
-			)
-			return ev
-		}
-		ev.model, ev.err = l.cfg.Instance.Promote(ctx, Promotion{
-			Group: l.cfg.Group,
-			Epoch: ev.epoch,
-			Lease: lease,
-			Clock: reading,
-			Model: a.model,
-		})
-		return ev
+	l.cancelPromote = l.background(timeout, func(ctx context.Context) event {
+		return l.callPromote(ctx, act)
 	})
 }
 
-// readClock reads the server's clock. To wait for a newer reading takes of the lease; half of what
-// is left is for the order.
-func (l *loop) readClock(ctx context.Context, a actPromote) (reading uint64, age time.Duration, err error) {
-	left := a.lease.FenceAt(a.margin).Sub(l.cfg.Clock.Now())
-	ctx, cancel := context.WithTimeout(ctx, max(left, 0)/2)
-	defer cancel()
-	return l.cfg.Instance.Clock(ctx, oldestReading(a))
+// callPromote tells the instance how long its lease lasts from a reading of its own clock, if the
+// lease is still valid.
+func (l *loop) callPromote(ctx context.Context, act actPromote) evPromoted {
+	// The server's clock is read before ours. Its lease counts from that reading, so it ends before
+	// ours does, however long the call is delayed, and even if this process has exited by then.
+	reading, age, err := l.readClock(ctx, act)
+	now := l.cfg.Clock.Now()
+
+	// The server's lease is what is left of ours, plus the time that has passed since the reading.
+	end := act.lease.FenceAt(act.margin)
+	left := end.Sub(now)
+	creditedAge := min(age, maxReadingAge(act))
+	serverLease := left + creditedAge
+
+	ev := evPromoted{epoch: act.lease.Epoch(), refresh: act.refresh, timerEnd: end.Add(creditedAge - age)}
+	switch {
+	case !act.lease.ValidAt(now) || left < time.Millisecond:
+		ev.err = errLapsed
+	case err != nil:
+		ev.err = err
+	case serverLease <= age:
+		// Counted from so old a reading, the server's lease would be over already.
+		ev.late = true
+		ev.err = fmt.Errorf(
+			"cannot read the instance's clock in time: the latest reading is %v old, and the lease has %v left",
+			age.Round(time.Millisecond), left.Round(time.Millisecond),
+		)
+	default:
+		ev.model, ev.err = l.cfg.Instance.Promote(ctx, Promotion{
+			Group: l.cfg.Group,
+			Epoch: ev.epoch,
+			Lease: serverLease,
+			Clock: reading,
+			Model: act.model,
+		})
+	}
+	return ev
 }
 
-// readAhead reads the server's clock while the grant that was consented to is on its way:
-// the promotion then need not wait for it.
-func (l *loop) readAhead() {
-	l.call(l.cfg.Profile.Renew, func(ctx context.Context) event {
+// readClock reads the server's clock. It waits for a fresh reading for at most half of the
+// remaining lease, which leaves the other half for Promote.
+func (l *loop) readClock(ctx context.Context, act actPromote) (reading uint64, age time.Duration, err error) {
+	left := act.lease.FenceAt(act.margin).Sub(l.cfg.Clock.Now())
+	ctx, cancel := context.WithTimeout(ctx, max(left, 0)/2)
+	defer cancel()
+	return l.cfg.Instance.Clock(ctx, maxReadingAge(act))
+}
+
+// prefetchClock reads the server's clock between a consent and its grant, so that the promotion
+// need not wait for a reading.
+func (l *loop) prefetchClock() {
+	l.background(l.cfg.Profile.Renew, func(ctx context.Context) event {
 		_, _, _ = l.cfg.Instance.Clock(ctx, l.cfg.Profile.Lease/4) // the promotion asks again if it is too old
 		return evTimer{}
 	})
 }
 
-// oldestReading is how old a reading of the server's clock may be. The time since then is added to
-// what is left of the lease, which the server counts from the reading: it passes on both clocks.
-// They may go at different rates, so that an older one is asked for anew, or counts as if it had
-// this age. The answer to each Promote brings one, which is new enough for the next renewal.
-func oldestReading(a actPromote) time.Duration { return a.lease.TTL() / 2 }
+// maxReadingAge is the most of a clock reading's age that is added to the server's lease. That time
+// passes on both clocks, which may run at different rates. So an older reading is requested again,
+// or is credited with only this age. Each Promote response brings a reading that is fresh enough
+// for the next refresh.
+func maxReadingAge(act actPromote) time.Duration { return act.lease.TTL() / 2 }
 
-func (l *loop) demote(a actDemote) {
+// demote cancels any earlier Demote call, and makes a new one in the background.
+func (l *loop) demote(act actDemote) {
 	l.cancelDemote()
-	if l.cfg.Requests != nil && a.mode == pb.DemoteMode_DEMOTE_MODE_DRAIN && !a.idle {
-		l.cfg.Requests.Cut() // the server may end an answer as if it were whole: the client must see that it is not
+	if l.cfg.Requests != nil && act.mode == pb.DemoteMode_DEMOTE_MODE_DRAIN && !act.idle {
+		// The drain's time is up. The server may end an aborted response as if it were complete, so
+		// the gate cuts it first, which the client can see.
+		l.cfg.Requests.Cut()
 	}
-	l.cancelDemote = l.call(a.timeout, func(ctx context.Context) event {
+	l.cancelDemote = l.background(act.timeout, func(ctx context.Context) event {
 		err := l.cfg.Instance.Demote(ctx, Demotion{
 			Group:    l.cfg.Group,
-			Epoch:    a.epoch,
-			Mode:     a.mode,
-			Deadline: a.deadline,
-			Idle:     a.idle,
+			Epoch:    act.epoch,
+			Mode:     act.mode,
+			Deadline: act.deadline,
+			Idle:     act.idle,
 		})
-		return evDemoted{epoch: a.epoch, call: a.call, err: err}
+		return evDemoted{epoch: act.epoch, call: act.call, err: err}
 	})
 }

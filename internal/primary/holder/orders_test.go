@@ -52,7 +52,13 @@ func TestHolderReadsTheServersClockFirst(t *testing.T) {
 		longest := election.HolderTTL(slow().Lease) - slow().FenceMargin - pause
 		for i, p := range server.Promotions() {
 			if p.Clock == 0 || p.Lease > longest {
-				t.Errorf("order %d: %v from the reading %d, more than %v: the holder read its own clock first", i, p.Lease, p.Clock, longest)
+				t.Errorf(
+					"order %d: %v from the reading %d, more than %v: the holder read its own clock first",
+					i,
+					p.Lease,
+					p.Clock,
+					longest,
+				)
 			}
 		}
 	})

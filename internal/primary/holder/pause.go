@@ -16,9 +16,11 @@ import (
 type pause struct {
 	// first is the oldest epoch whose requests are still alive, or 0 if none are.
 	first uint64
-	// epoch is the one that lapsed, or 0 if nothing is paused. The pause ends at until.
+	// epoch is the one that lapsed, or 0 if nothing is paused.
 	epoch uint64
+	// until is when the paused requests are cut.
 	until clock.Instant
+	// model is the digest of the model that the requests began with.
 	model string
 	// next is the epoch under which the requests continue once the instance is promoted.
 	next uint64
@@ -27,30 +29,37 @@ type pause struct {
 	revivable bool
 }
 
-// lapse stops serving under a lease that could not be renewed. An instance that counts the lease
-// itself aborts its work now, so its requests cannot pause.
+// lapse stops serving under a lease that could not be renewed, and pauses its requests if it can.
 func (m *machine) lapse(now clock.Instant) {
 	if err := m.hold.failsafe.err; err != nil {
 		m.warnf("epoch %d: the failsafe renewal failed: %v", m.lease.Epoch(), err)
 	}
-	if m.maxPause > 0 && m.phase == phaseServing && !m.hold.counted() {
-		m.pause = pause{
-			first: m.pause.first,
-			epoch: m.lease.Epoch(),
-			until: now.Add(m.maxPause),
-			model: m.status.Model.GetDigest(),
-		}
-		m.pause.revivable = m.hold.failsafe.active || m.diskTrouble != nil && m.diskTrouble()
-		if m.pause.revivable || m.demoteAborts {
-			m.phase = phasePaused
-			m.fence.since = now
-			m.ended = election.ReasonNotRenewed
-			m.setRole(RoleStandby)
-			m.warnf("epoch %d is paused: %s", m.lease.Epoch(), m.ended)
-			return
-		}
+
+	// An instance with a lease timer aborts its work now, so its requests cannot pause.
+	canPause := m.maxPause > 0 && m.phase == phaseServing && !m.hold.hasTimer()
+	if !canPause {
+		m.abortAndRelease(now, election.ReasonNotRenewed)
+		return
 	}
-	m.abort(now, election.ReasonNotRenewed, true)
+	m.pause = pause{
+		first:     m.pause.first,
+		epoch:     m.lease.Epoch(),
+		until:     now.Add(m.maxPause),
+		model:     m.status.Model.GetDigest(),
+		revivable: m.hold.failsafe.active || (m.diskTrouble != nil && m.diskTrouble()),
+	}
+
+	// If the epoch cannot be revived and Demote leaves the requests alone, release the epoch now.
+	// The requests stay paused for the next grant.
+	if !m.pause.revivable && !m.demoteAborts {
+		m.abortAndRelease(now, election.ReasonNotRenewed)
+		return
+	}
+	m.phase = phasePaused
+	m.fence.since = now
+	m.endReason = election.ReasonNotRenewed
+	m.setRole(RoleStandby)
+	m.warnf("epoch %d is paused: %s", m.lease.Epoch(), m.endReason)
 }
 
 // revive leaves phasePaused under the same epoch.
@@ -63,8 +72,8 @@ func (m *machine) revive() {
 
 // regranted reports whether the group's record is a grant under which paused requests continue.
 func (m *machine) regranted() bool {
-	return m.rec.GetHolder() == m.node && slices.ContainsFunc(m.consents, func(c consent) bool {
-		return c.number == m.rec.GetNomination() && c.lapsed == m.pause.epoch
+	return m.record.GetHolder() == m.node && slices.ContainsFunc(m.consents, func(c consent) bool {
+		return c.number == m.record.GetNomination() && c.lapsed == m.pause.epoch
 	})
 }
 
@@ -73,32 +82,46 @@ func (m *machine) cutPaused(now clock.Instant) {
 	m.pause = pause{}
 	m.setRole(m.role.Kind)
 	if m.phase == phasePaused {
-		m.abort(now, election.ReasonNotRenewed, true)
+		m.abortAndRelease(now, election.ReasonNotRenewed)
 	}
 }
 
 // tickPause cuts paused requests that can no longer continue.
 func (m *machine) tickPause(now clock.Instant) {
-	p := m.pause
-	switch {
-	case p.epoch == 0:
-	case now >= p.until, m.stopping, m.rec.GetRevoked(), m.trouble() != "",
-		m.status.State != pb.InstanceState_INSTANCE_STATE_READY, m.status.Model.GetDigest() != p.model,
-		m.rec.GetEpoch() > p.epoch && m.rec.GetHolder() != m.node,
-		m.lease.Epoch() != p.epoch && (m.lease.Epoch() != p.next || !m.held()):
+	if m.pause.epoch != 0 && m.pauseIsOver(now) {
 		m.cutPaused(now)
 	}
 }
 
+// pauseIsOver reports whether the paused requests can no longer continue.
+func (m *machine) pauseIsOver(now clock.Instant) bool {
+	if now >= m.pause.until || m.stopping || m.record.GetRevoked() {
+		return true
+	}
+
+	// The instance must have stayed ready, with the same model.
+	isReady := m.status.State == pb.InstanceState_INSTANCE_STATE_READY
+	if m.trouble() != "" || !isReady || m.status.Model.GetDigest() != m.pause.model {
+		return true
+	}
+
+	// The only other lease may be the one that continues the requests, and it must still be held.
+	if m.record.GetEpoch() > m.pause.epoch && m.record.GetHolder() != m.node {
+		return true
+	}
+	holdsNext := m.lease.Epoch() == m.pause.next && m.held()
+	return m.lease.Epoch() != m.pause.epoch && !holdsNext
+}
+
 // followRole keeps the pause in step with a new role, and reports whether requests are paused.
-func (p *pause) followRole(k RoleKind, epoch uint64) bool {
+func (p *pause) followRole(kind RoleKind, epoch uint64) bool {
 	switch {
-	case k == RoleStandby && p.epoch == 0:
-		p.first = 0
-	case k == RolePrimary && p.first == 0:
+	case kind == RoleStandby && p.epoch == 0:
+		p.first = 0 // nothing is paused, so the gate cuts all requests
+	case kind == RolePrimary && p.first == 0:
 		p.first = epoch
-	case k == RolePrimary:
-		*p = pause{first: p.first}
+	case kind == RolePrimary:
+		*p = pause{first: p.first} // any paused requests continue
 	}
 	return p.epoch != 0
 }
@@ -112,15 +135,15 @@ func (s Snapshot) continues(epoch uint64) bool {
 // it.
 func (h *Holder) AwaitLease(ctx context.Context, epoch uint64) bool {
 	for {
-		s, news := h.watchSnapshot()
-		if held := h.Holds(epoch); held || !s.continues(epoch) {
+		snap, changed := h.watchSnapshot()
+		if held := h.Holds(epoch); held || !snap.continues(epoch) {
 			return held
 		}
 		select {
-		case <-news:
+		case <-changed:
 		case <-ctx.Done():
 			return false
-		case <-h.exit:
+		case <-h.exited:
 			return false
 		}
 	}

@@ -69,8 +69,14 @@ func TestMachinePause_PutsOffTheDemotion(t *testing.T) {
 			s.serve()
 			s.expect(lapsed, evTimer{}, "STANDBY 5")
 			end(s)
-			if want := name == "regrant"; (s.m.pause.first == 5) != want || s.m.fence.demoting == want || s.m.role.Paused {
-				t.Errorf("requests continue from epoch %d; demoting: %v; role: %+v", s.m.pause.first, s.m.fence.demoting, s.m.role)
+			if want := name == "regrant"; (s.m.pause.first == 5) != want || s.m.fence.demoting == want ||
+				s.m.role.Paused {
+				t.Errorf(
+					"requests continue from epoch %d; demoting: %v; role: %+v",
+					s.m.pause.first,
+					s.m.fence.demoting,
+					s.m.role,
+				)
 			}
 		})
 	}
@@ -80,7 +86,7 @@ func TestMachinePause_NotIfTheInstanceCountsTheLease(t *testing.T) {
 	s := newScript(t, false)
 	s.m.maxPause, s.m.demoteAborts = time.Minute, true
 	s.serve()
-	s.m.hold.countsUntil = at(time.Second)
+	s.m.hold.timerEnd = at(time.Second)
 	if s.expect(2*time.Second, evTimer{}, "STANDBY 5, demote 5 ABORT"); s.m.role.Paused {
 		t.Error("requests wait for work that the instance has aborted")
 	}

@@ -18,10 +18,13 @@ const pullCheck = 3 * time.Second
 
 // needsPreload reports whether the instance is a standby without its configured model. A group's
 // desired model is left to keepModel. In a paused group, the operator may have unloaded the model.
-func (h *Holder) needsPreload(s Snapshot) bool {
-	g, _ := h.cfg.State.Group(h.cfg.Group)
-	return s.Known && s.Status.State == pb.InstanceState_INSTANCE_STATE_LIVE && free(s) && !s.Unclean &&
-		s.Wanted == nil && !g.GetPaused() && (h.cfg.Current == nil || h.cfg.Current())
+func (h *Holder) needsPreload(snap Snapshot) bool {
+	group, _ := h.cfg.State.Group(h.cfg.Group)
+	hasNoModel := snap.Known && snap.Status.State == pb.InstanceState_INSTANCE_STATE_LIVE
+	if !hasNoModel || !freeToLoad(snap) || snap.Unclean {
+		return false
+	}
+	return snap.Wanted == nil && !group.GetPaused() && h.stateIsCurrent()
 }
 
 // keepPreloaded loads the configured model on a hot standby, so that it serves balanced requests
@@ -30,12 +33,13 @@ func (l *loop) keepPreloaded(ctx context.Context) {
 	backoff := retry.Backoff{First: firstLoadRetry, Max: lastLoadRetry}
 	wait := standbyCheck
 	for retry.Sleep(ctx, wait) == nil {
-		switch err := l.preload(ctx); {
-		case err == nil, errors.Is(err, errOther), ctx.Err() != nil:
+		err := l.preload(ctx)
+		switch {
+		case err == nil, errors.Is(err, errLoadObsolete), ctx.Err() != nil:
 			wait = firstLoadRetry
 			backoff.Reset()
-		case errors.Is(err, servers.ErrNotPulled): // status says so
-			wait = pullCheck
+		case errors.Is(err, servers.ErrNotPulled):
+			wait = pullCheck // no warning, because status reports it
 		default:
 			wait = backoff.Next()
 			l.log.Warn("cannot load the standby's model", "error", err, "retry_in", wait.Round(time.Millisecond))
@@ -43,17 +47,18 @@ func (l *loop) keepPreloaded(ctx context.Context) {
 	}
 }
 
+// preload loads the server's configured model, if that is needed and no other load is in progress.
 func (l *loop) preload(ctx context.Context) error {
 	if !l.needsPreload(l.Status()) {
 		return nil
 	}
 	select {
-	case l.loading <- struct{}{}:
-		defer func() { <-l.loading }()
+	case l.loadSlot <- struct{}{}:
+		defer func() { <-l.loadSlot }()
 	default:
 		return nil // a nomination is loading it
 	}
 	ctx, cancel := context.WithTimeout(ctx, instance.DefaultLoadTimeout)
 	defer cancel()
-	return l.load(ctx, nil, func(s Snapshot) bool { return !s.Stopping && s.Wanted == nil })
+	return l.load(ctx, nil, func(snap Snapshot) bool { return !snap.Stopping && snap.Wanted == nil })
 }

@@ -25,7 +25,13 @@ func TestPromoteError_LastsUntilResolved(t *testing.T) {
 	} {
 		f := &failing{script: newScript(t, false)}
 		f.fails(0, false)
-		if why := f.m.refusal(at(ms), &pb.NominateRequest{Nomination: 9, Epoch: f.epoch}); !strings.HasSuffix(why, ": out of memory") {
+		if why := f.m.refusal(
+			at(ms),
+			&pb.NominateRequest{Nomination: 9, Epoch: f.epoch},
+		); !strings.HasSuffix(
+			why,
+			": out of memory",
+		) {
 			t.Errorf("%s: the back-off reason is %q", name, why)
 		}
 		if !f.consents(time.Minute) || f.m.promoteErr != "out of memory" {

@@ -3,47 +3,50 @@
 package holder
 
 import (
+	"cmp"
+	"context"
 	"time"
 
 	"google.golang.org/protobuf/proto"
 
 	"github.com/hastate/hastate/internal/base/clock"
+	"github.com/hastate/hastate/internal/base/input"
 	"github.com/hastate/hastate/internal/base/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 // The pace of reports to the log.
 const (
-	// reportEvery bounds reports of changes, but those to and from READY.
+	// reportEvery is the least time between two reports. A change to or from READY does not wait.
 	reportEvery = 50 * time.Millisecond
-	// reasonEvery bounds reports of which only the text is new.
+	// reasonEvery is the least time before a report that changes only the reason.
 	reasonEvery = time.Second
-	// checkEvery is how often the log is compared with what was reported.
+	// checkEvery is how often the log's record is compared with what was reported.
 	checkEvery = time.Second
 )
 
-// reporter decides when the instance's record is written to the log. Like the
-// machine it is pure.
+// reporter decides when the instance's record is written to the log. Like the machine, it is pure.
 type reporter struct {
-	// want is how the instance stands, nil before it is known.
+	// want is the record that the log should have, or nil before the instance's first status.
 	want *pb.Instance
-	// there is what the log is known to have, nil if unknown.
-	there *pb.Instance
-	// sent is under way; nil if nothing is.
-	sent   *pb.Instance
-	sentAt clock.Instant
-	// tries counts failures in a row, notBefore ends their back-off.
-	tries     int
+	// stored is the record that the log is known to have, or nil if that is unknown.
+	stored *pb.Instance
+	// inFlight is the record that is being proposed, or nil.
+	inFlight *pb.Instance
+	sentAt   clock.Instant
+	// tries counts the failed reports in a row.
+	tries int
+	// notBefore is the end of the back-off after them.
 	notBefore clock.Instant
 	nextCheck clock.Instant
 }
 
-// at is when want is to be sent; never if nothing is to be.
-func (r *reporter) at() clock.Instant {
-	if r.want == nil || r.sent != nil {
+// nextAt returns when the next report is due, or never.
+func (r *reporter) nextAt() clock.Instant {
+	if r.want == nil || r.inFlight != nil {
 		return never
 	}
-	switch pace := reportPace(r.want, r.there); pace {
+	switch pace := reportPace(r.want, r.stored); pace {
 	case nothingNew:
 		return never
 	case 0:
@@ -53,66 +56,124 @@ func (r *reporter) at() clock.Instant {
 	}
 }
 
-// nothingNew is the pace of what need not be sent.
+// nothingNew is the result of reportPace for a record that need not be sent.
 const nothingNew time.Duration = -1
 
-// reportPace is how long after the last report a record is sent in place of the one that is there.
-func reportPace(want, there *pb.Instance) time.Duration {
+// reportPace returns how long after the last report want may be sent to replace stored.
+func reportPace(want, stored *pb.Instance) time.Duration {
 	switch {
-	case there == nil:
+	case stored == nil:
 		return 0
-	case proto.Equal(want, there):
+	case proto.Equal(want, stored):
 		return nothingNew
-	case ready(there) != ready(want):
+	case ready(stored) != ready(want):
 		return 0
 	}
 	alike := proto.Clone(want).(*pb.Instance)
-	alike.Reason = there.GetReason()
-	if proto.Equal(alike, there) {
+	alike.Reason = stored.GetReason()
+	if proto.Equal(alike, stored) {
 		return reasonEvery
 	}
 	return reportEvery
 }
 
-// due returns what is to be sent now, nil if nothing is.
+// due returns the record to send now and marks it as in flight. It returns nil if none is due.
 func (r *reporter) due(now clock.Instant) *pb.Instance {
-	if now < r.at() || r.want == nil {
+	if now < r.nextAt() || r.want == nil {
 		return nil
 	}
-	r.sent = r.want
+	r.inFlight = r.want
 	r.sentAt = now
-	return r.sent
+	return r.inFlight
 }
 
-// done goes on after a report.
+// done records the result of the report in flight.
 func (r *reporter) done(now clock.Instant, ok bool) {
 	if !ok {
-		r.sent = nil
+		r.inFlight = nil
 		r.notBefore = now.Add(retry.Delay(r.tries, firstRetry, lastRetry))
 		r.tries++
 		return
 	}
-	r.there = r.sent
-	r.sent = nil
+	r.stored = r.inFlight
+	r.inFlight = nil
 	r.tries = 0
 	r.notBefore = 0
 	r.nextCheck = now.Add(checkEvery)
 }
 
-// check compares with what the log had at an instant: a report of unknown outcome may
-// have overtaken a newer one, and somebody may have removed the record. found may be nil.
+// check takes the record that the log had at an instant, which may be nil, as the stored one. A
+// report of unknown outcome may have overtaken a newer one, or the record may have been removed.
 func (r *reporter) check(at clock.Instant, found *pb.Instance) {
-	if r.there == nil || r.sent != nil || at < r.nextCheck {
+	if r.stored == nil || r.inFlight != nil || at < r.nextCheck {
 		return
 	}
 	r.nextCheck = at.Add(checkEvery)
 	if found == nil {
-		r.there = nil
+		r.stored = nil
 		return
 	}
 	found = proto.Clone(found).(*pb.Instance)
 	found.Revision = 0
-	r.there = found
+	r.stored = found
 }
 
-func ready(i *pb.Instance) bool { return i.GetState() == pb.InstanceState_INSTANCE_STATE_READY }
+func ready(record *pb.Instance) bool {
+	return record.GetState() == pb.InstanceState_INSTANCE_STATE_READY
+}
+
+// evReported is the result of a report of the instance's record. It is for the reporter alone.
+type evReported struct{ ok bool }
+
+func (evReported) apply(*machine, clock.Instant) {}
+
+// reportDue writes the instance's record to the log if that is due.
+func (l *loop) reportDue() {
+	record := l.report.due(l.cfg.Clock.Now())
+	if record == nil {
+		return
+	}
+	l.background(reportTimeout, func(ctx context.Context) event {
+		report := &pb.ReportInstance{Instance: record}
+		result, err := l.cfg.Proposer.Propose(ctx, &pb.Command{Op: &pb.Command_ReportInstance{ReportInstance: report}})
+		return evReported{ok: err == nil && result.GetCode() == pb.ResultCode_RESULT_CODE_OK}
+	})
+}
+
+// instanceRecord returns the record that the log should have of the instance, or nil before its
+// first status.
+func (l *loop) instanceRecord() *pb.Instance {
+	m := l.machine
+	if !m.known {
+		return nil
+	}
+	engine := m.info.Engine
+	if m.info.EngineVersion != "" {
+		engine += " " + m.info.EngineVersion
+	}
+	state := m.status.State
+	if state == pb.InstanceState_INSTANCE_STATE_UNSPECIFIED {
+		state = pb.InstanceState_INSTANCE_STATE_DOWN
+	}
+
+	// What the holder knows against the instance takes precedence over the instance's own reason.
+	reason := cmp.Or(m.whyUnable(), m.whyLacksModel(), m.status.Reason)
+	if state == pb.InstanceState_INSTANCE_STATE_READY {
+		reason = cmp.Or(m.whyUnfenced(), reason)
+	}
+	if m.held() && m.inGracePeriod() {
+		reason = reasonGracePeriod + ": " + m.status.Reason
+	}
+
+	record := &pb.Instance{
+		Group:   l.cfg.Group,
+		NodeId:  l.cfg.NodeID,
+		Address: l.cfg.Address,
+		State:   state,
+		Reason:  input.RecordText(reason),
+		Model:   sanitizeModel(m.status.Model),
+		Tags:    l.cfg.Tags,
+		Engine:  input.RecordText(engine),
+	}
+	return proto.Clone(record).(*pb.Instance)
+}

@@ -15,7 +15,7 @@ func TestReporter(t *testing.T) {
 	}
 	const warm, live, ready = pb.InstanceState_INSTANCE_STATE_WARM, pb.InstanceState_INSTANCE_STATE_LIVE, pb.InstanceState_INSTANCE_STATE_READY
 	r := &reporter{}
-	if r.at() != never {
+	if r.nextAt() != never {
 		t.Fatal("reports what is not known")
 	}
 	send := func(d time.Duration, want bool) {

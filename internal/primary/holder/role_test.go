@@ -21,20 +21,23 @@ func TestPublishRole_LeaseSeemedOver(t *testing.T) {
 	c := &settable{now: clock.Instant(time.Hour)}
 	var told []Role
 	l := &loop{
-		Holder: &Holder{news: make(chan struct{}), cfg: Config{
-			Profile: election.Lan, Clock: c, OnRole: func(r Role) { told = append(told, r) }, OnLease: func(LeaseChange) {},
+		Holder: &Holder{changed: make(chan struct{}), cfg: Config{
+			Profile: election.Lan,
+			Clock:   c,
+			OnRole:  func(r Role) { told = append(told, r) },
+			OnLease: func(LeaseChange) {},
 		}},
-		m: newMachine("n", "g", profile(), false),
+		machine: newMachine("n", "g", profile(), false),
 	}
 	want := Role{Kind: RolePrimary, Epoch: 5}
-	l.m.phase, l.m.role = phaseServing, want
-	l.m.lease = election.NewLease("g", 5, time.Second, c.now.Add(-2*time.Second))
-	l.m.hold.served, l.m.hold.renewals = true, maxRenewals
-	l.publishRole(l.m.role, l.m.lease)
+	l.machine.phase, l.machine.role = phaseServing, want
+	l.machine.lease = election.NewLease("g", 5, time.Second, c.now.Add(-2*time.Second))
+	l.machine.hold.announced, l.machine.hold.renewalsInFlight = true, maxRenewals
+	l.publishRole(l.machine.role, l.machine.lease)
 	if len(told) > 0 {
 		t.Fatalf("told %v after the end of the lease", told)
 	}
-	l.step(evRenewed{epoch: 5, q: c.now, outcome: accepted})
+	l.step(evRenewed{epoch: 5, leaseStart: c.now, outcome: accepted})
 	l.cancelPromote, l.cancelDemote = func() {}, func() {}
 	if len(told) != 1 || told[0] != want {
 		t.Fatalf("told %v, want %v", told, want)
@@ -44,7 +47,10 @@ func TestPublishRole_LeaseSeemedOver(t *testing.T) {
 // TestHolds: what was begun under a lease may be answered while the instance drains, and not after the lease.
 func TestHolds(t *testing.T) {
 	c := &settable{now: clock.Instant(time.Hour)}
-	h := &Holder{cfg: Config{Clock: c}, snap: Snapshot{Epoch: 5, Role: Role{Kind: RoleDraining, Epoch: 5}, ValidUntil: c.now.Add(time.Second)}}
+	h := &Holder{
+		cfg:  Config{Clock: c},
+		snap: Snapshot{Epoch: 5, Role: Role{Kind: RoleDraining, Epoch: 5}, ValidUntil: c.now.Add(time.Second)},
+	}
 	if _, primary := h.Primary(); primary || !h.Holds(5) || h.Holds(4) {
 		t.Errorf("while it drains: primary %t, holds 5 %t, holds 4 %t", primary, h.Holds(5), h.Holds(4))
 	}

@@ -15,10 +15,10 @@ func (h *Holder) Join() {
 // Rest undoes Join, unless the spare has the lease or may be about to get it. It reports whether it
 // did.
 func (h *Holder) Rest() bool {
-	g, _ := h.cfg.State.Group(h.cfg.Group)
+	group, _ := h.cfg.State.Group(h.cfg.Group)
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if free(h.snap) && !h.reserved(g) && h.cfg.Clock.Now() >= h.snap.PromisedUntil {
+	if freeToLoad(h.snap) && !h.reserved(group) && h.cfg.Clock.Now() >= h.snap.PromisedUntil {
 		h.standby.suspending = true
 	}
 	return h.standby.suspending

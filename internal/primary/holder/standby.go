@@ -29,12 +29,12 @@ const (
 )
 
 // standby is the state of a sleeping or cold standby. Holder.mu guards it.
-//
 // An instance is woken before it consents to a nomination, so no lease runs while it starts. It is
 // suspended only while another instance serves, so an election or a quorum loss never suspends it.
 type standby struct {
-	// A nomination keeps the instance awake until reservedUntil, while the group has reservedEpoch.
+	// reservedUntil is until when a nomination keeps the instance awake.
 	reservedUntil clock.Instant
+	// reservedEpoch is the group's epoch at that nomination. A newer epoch ends the reservation.
 	reservedEpoch uint64
 	// unneededSince is 0 while the instance has to stay awake.
 	unneededSince clock.Instant
@@ -52,9 +52,9 @@ type wake struct {
 	digest string
 	// trial marks a start that no nomination waits for: see TryServer.
 	trial bool
+	done  chan struct{}
 	// err is set before done is closed.
-	done chan struct{}
-	err  error
+	err error
 }
 
 // evWakeFailed makes the instance back off, so that the next candidate is tried.
@@ -71,9 +71,7 @@ func (e evWakeFailed) apply(m *machine, now clock.Instant) {
 func (h *Holder) Awake() bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return h.snap.Status.State == pb.InstanceState_INSTANCE_STATE_READY &&
-		!h.standby.suspending &&
-		h.standby.unneededSince == 0
+	return h.snap.isReady() && !h.standby.suspending && h.standby.unneededSince == 0
 }
 
 // StandbyMode is the configured mode.
@@ -83,7 +81,7 @@ func (h *Holder) StandbyMode() instance.Standby { return h.cfg.Standby }
 func (h *Holder) mayProbe() bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return h.snap.Status.State == pb.InstanceState_INSTANCE_STATE_READY && !h.standby.suspending
+	return h.snap.isReady() && !h.standby.suspending
 }
 
 // NoteWarmed records that the instance has just answered a cache warming request. Elections prefer
@@ -96,29 +94,31 @@ func (h *Holder) NoteWarmed() {
 }
 
 // describeStandby adds the standby mode and the cache warmth to a canvass response.
-func (h *Holder) describeStandby(r *pb.CanvassResponse, s Snapshot) *pb.CanvassResponse {
+func (h *Holder) describeStandby(resp *pb.CanvassResponse, snap Snapshot) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.warmedAt != 0 {
-		r.WarmedMs = max(clock.Millis(h.cfg.Clock.Now().Sub(h.warmedAt)), 1)
+		age := h.cfg.Clock.Now().Sub(h.warmedAt)
+		resp.WarmedMs = max(clock.Millis(age), 1) // 0 would mean not warmed
 	}
 	if h.cfg.Standby.Suspends() {
-		r.StandbyMode = string(h.cfg.Standby)
+		resp.StandbyMode = string(h.cfg.Standby)
 	}
 	if h.cfg.Spare && h.standby.suspending {
-		r.Unwilling = true
-		r.UnwillingReason = cmp.Or(r.GetUnwillingReason(), reasonResting)
+		resp.Unwilling = true
+		resp.UnwillingReason = cmp.Or(resp.GetUnwillingReason(), reasonResting)
 	}
+
 	// A server that is starting or stopping looks down, but remains a candidate.
-	w := h.standby.wake
-	if !s.Stopping && (h.standby.suspending || w != nil && s.Status.State != pb.InstanceState_INSTANCE_STATE_READY) {
-		r.State = pb.InstanceState_INSTANCE_STATE_WARM
-		r.Waking = w != nil
-		if w != nil {
-			r.ModelDigest = cmp.Or(r.GetModelDigest(), w.digest)
+	wakeUp := h.standby.wake
+	starting := wakeUp != nil && !snap.isReady()
+	if !snap.Stopping && (h.standby.suspending || starting) {
+		resp.State = pb.InstanceState_INSTANCE_STATE_WARM
+		resp.Waking = wakeUp != nil
+		if wakeUp != nil {
+			resp.ModelDigest = cmp.Or(resp.GetModelDigest(), wakeUp.digest)
 		}
 	}
-	return r
 }
 
 // wakeFor keeps the instance awake for a nomination, and wakes it if the leader asks for that. It
@@ -127,70 +127,80 @@ func (h *Holder) wakeFor(ctx context.Context, req *pb.NominateRequest) *pb.Nomin
 	if !h.cfg.Standby.Suspends() {
 		return nil
 	}
-	w, why := h.reserve(req)
+	wakeUp, why := h.reserve(req)
 	if why != "" {
 		return &pb.NominateResponse{Reason: why}
 	}
-	if w == nil {
+	if wakeUp == nil {
 		return nil
 	}
+
+	// Wait for the wake-up, but leave time for the response to reach the leader before its timeout.
 	end, _ := ctx.Deadline() // Nominate sets one
-	// The leader needs the answer before its own timeout.
-	_ = retry.SleepOrWake(ctx, time.Until(end)*3/4, w.done)
+	_ = retry.SleepOrWake(ctx, time.Until(end)*3/4, wakeUp.done)
 	select {
-	case <-w.done:
+	case <-wakeUp.done:
 	default:
 		return &pb.NominateResponse{Waking: true, Reason: "its model server is still waking or starting"}
 	}
-	if w.err != nil {
-		return &pb.NominateResponse{Reason: input.RecordText(hastate.Reason(w.err))}
+	if wakeUp.err != nil {
+		return &pb.NominateResponse{Reason: input.RecordText(hastate.Reason(wakeUp.err))}
 	}
-	h.reserve(req) // the time counts from now
+	h.reserve(req) // restart the reservation now that the instance is awake
 	return nil
 }
 
 // reserve updates the reservation. It returns the wake-up to wait for, or a refusal, or neither.
-func (h *Holder) reserve(req *pb.NominateRequest) (w *wake, refusal string) {
-	g, _ := h.cfg.State.Group(h.cfg.Group)
-	p := g.GetPolicy()
+func (h *Holder) reserve(req *pb.NominateRequest) (wakeUp *wake, refusal string) {
+	group, _ := h.cfg.State.Group(h.cfg.Group)
 	now := h.cfg.Clock.Now()
-	timeouts := time.Duration(p.GetDrainMs())*time.Millisecond +
-		2*time.Duration(p.GetPromoteTimeoutMs())*time.Millisecond
+	drainTimeout := time.Duration(group.GetPolicy().GetDrainMs()) * time.Millisecond
+	promoteTimeout := time.Duration(group.GetPolicy().GetPromoteTimeoutMs()) * time.Millisecond
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	b := &h.standby
-	s := h.snap
+	snap := h.snap
+	suspended := h.standby.suspending || snap.Status.State == pb.InstanceState_INSTANCE_STATE_WARM
+
+	// These nominations reserve nothing.
 	switch {
 	case req.GetWithdraw():
-		b.reservedUntil = 0
+		h.standby.reservedUntil = 0
 		return nil, "the nomination was withdrawn"
-	case req.GetEpoch() < g.GetEpoch():
-		return nil, fmt.Sprintf("the node already knows epoch %d, but the leader sees %d", g.GetEpoch(), req.GetEpoch())
-	case h.cfg.Spare && (b.suspending || s.Status.State == pb.InstanceState_INSTANCE_STATE_WARM):
+	case req.GetEpoch() < group.GetEpoch():
+		return nil, fmt.Sprintf("the node already knows epoch %d, but the leader sees %d",
+			group.GetEpoch(), req.GetEpoch())
+	case h.cfg.Spare && suspended:
 		return nil, reasonResting
 	}
-	b.reservedUntil = now.Add(timeouts + reserveSlack)
-	b.reservedEpoch = req.GetEpoch()
-	b.unneededSince = 0
-	switch unwilling := s.unwilling(now); {
-	case !free(s), !b.suspending && b.wake == nil && s.Status.State != pb.InstanceState_INSTANCE_STATE_WARM:
+
+	// Keep the instance awake for as long as a switchover to it may take.
+	h.standby.reservedUntil = now.Add(drainTimeout + 2*promoteTimeout + reserveSlack)
+	h.standby.reservedEpoch = req.GetEpoch()
+	h.standby.unneededSince = 0
+
+	// Wake it if it needs that and the leader asks for it.
+	awake := !suspended && h.standby.wake == nil
+	unwilling := snap.unwilling(now)
+	switch {
+	case awake || !freeToLoad(snap):
 		return nil, ""
-	case !req.GetPrepare() && b.suspending:
+	case !req.GetPrepare() && h.standby.suspending:
 		return nil, "its instance is being suspended"
 	case !req.GetPrepare():
 		return nil, ""
 	case unwilling != "" && !req.GetForce():
 		return nil, unwilling
-	case b.wake == nil:
-		b.wake = &wake{digest: s.Status.Model.GetDigest(), done: make(chan struct{})}
+	}
+	if h.standby.wake == nil {
+		h.standby.wake = &wake{digest: snap.Status.Model.GetDigest(), done: make(chan struct{})}
 		retry.Wake(h.wakeRequested)
 	}
-	return b.wake, ""
+	return h.standby.wake, ""
 }
 
 // reserved reports whether a nomination still needs the instance. h.mu must be held.
-func (h *Holder) reserved(g *pb.Group) bool {
-	return h.cfg.Clock.Now() < h.standby.reservedUntil && g.GetEpoch() <= h.standby.reservedEpoch
+func (h *Holder) reserved(group *pb.Group) bool {
+	return h.cfg.Clock.Now() < h.standby.reservedUntil && group.GetEpoch() <= h.standby.reservedEpoch
 }
 
 // keepStandby suspends and wakes the instance until ctx ends.
@@ -199,15 +209,19 @@ func (l *loop) keepStandby(ctx context.Context) {
 	backoff := retry.Backoff{First: firstLoadRetry, Max: lastLoadRetry}
 	for retry.SleepOrWake(ctx, standbyCheck, l.wakeRequested) == nil {
 		l.mu.Lock()
-		w := l.standby.wake
+		wakeUp := l.standby.wake
 		l.mu.Unlock()
-		if w != nil {
-			w.err = l.resume(ctx)
+		if wakeUp != nil {
+			wakeUp.err = l.resume(ctx)
 			l.mu.Lock()
 			l.standby.wake = nil
 			l.mu.Unlock()
-			close(w.done)
-		} else if suspended, err := l.suspend(ctx, notBefore); err != nil && ctx.Err() == nil {
+			close(wakeUp.done)
+			continue
+		}
+
+		suspended, err := l.suspend(ctx, notBefore)
+		if err != nil && ctx.Err() == nil {
 			l.log.Warn("cannot suspend the standby", "mode", l.cfg.Standby, "error", err)
 			notBefore = l.cfg.Clock.Now().Add(backoff.Next())
 		} else if suspended {
@@ -221,43 +235,49 @@ func (l *loop) resume(ctx context.Context) error {
 	limited, cancel := context.WithTimeout(ctx, instance.DefaultLoadTimeout)
 	defer cancel()
 	select {
-	case l.loading <- struct{}{}:
-		defer func() { <-l.loading }()
+	case l.loadSlot <- struct{}{}:
+		defer func() { <-l.loadSlot }()
 	case <-limited.Done():
 		return fmt.Errorf("%w: the instance is still loading a model", limited.Err())
 	}
-	isReady := func(s Snapshot) bool { return s.Status.State == pb.InstanceState_INSTANCE_STATE_READY }
-	if isReady(l.Status()) {
+	if l.Status().isReady() {
 		return nil
 	}
 	l.log.Info("waking the standby", "mode", l.cfg.Standby)
+
 	// A start can be abandoned. A wake-up cannot: the state of the engine would be unknown.
-	err := l.load(limited, l.wanted(l.Status()), func(s Snapshot) bool {
-		g, _ := l.cfg.State.Group(l.cfg.Group)
+	stillNeeded := func(snap Snapshot) bool {
+		group, _ := l.cfg.State.Group(l.cfg.Group)
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		return free(s) && (l.cfg.Standby == instance.StandbySleep || l.reserved(g) || l.standby.wake.trial)
-	})
+		if !freeToLoad(snap) {
+			return false
+		}
+		return l.cfg.Standby == instance.StandbySleep || l.reserved(group) || l.standby.wake.trial
+	}
+	err := l.load(limited, l.wantedModel(l.Status()), stillNeeded)
 	if err == nil {
 		settle, cancel := context.WithTimeout(ctx, settleTime)
 		defer cancel()
-		if !l.until(settle, isReady) {
+		if !l.awaitSnapshot(settle, Snapshot.isReady) {
 			err = fmt.Errorf("the instance is %s after %v", stateName(l.Status().Status.State), settleTime)
 		}
 	}
-	if err == nil || errors.Is(err, errOther) || ctx.Err() != nil {
+	if err == nil || errors.Is(err, errLoadObsolete) || ctx.Err() != nil {
 		return err
 	}
+
+	// The instance is at fault, so have it back off.
 	why := "cannot wake the standby: " + hastate.Reason(err)
-	l.tell(ctx, evWakeFailed{why: why})
+	l.send(ctx, evWakeFailed{why: why})
 	return errors.New(why)
 }
 
 // suspend puts the instance to sleep or stops it if that is due, and reports whether it did.
 func (l *loop) suspend(ctx context.Context, notBefore clock.Instant) (bool, error) {
 	select {
-	case l.loading <- struct{}{}:
-		defer func() { <-l.loading }()
+	case l.loadSlot <- struct{}{}:
+		defer func() { <-l.loadSlot }()
 	default:
 		return false, nil // a model is being loaded
 	}
@@ -270,15 +290,19 @@ func (l *loop) suspend(ctx context.Context, notBefore clock.Instant) (bool, erro
 		l.standby.suspending = false
 		l.standby.unneededSince = 0
 	}()
+
 	l.log.Info("suspending the standby", "mode", l.cfg.Standby)
 	limited, cancel := context.WithTimeout(ctx, instance.DefaultLoadTimeout)
 	defer cancel()
 	if err := l.cfg.Suspender.Suspend(limited); err != nil {
 		return false, err
 	}
+
+	// Wait until the status shows the result.
 	settle, cancel := context.WithTimeout(ctx, settleTime)
 	defer cancel()
-	if !l.until(settle, func(s Snapshot) bool { return !l.occupiesAccelerator(s.Status) }) {
+	freed := func(snap Snapshot) bool { return !l.occupiesAccelerator(snap.Status) }
+	if !l.awaitSnapshot(settle, freed) {
 		return false, fmt.Errorf("the instance is still %s after %v", stateName(l.Status().Status.State), settleTime)
 	}
 	return true, nil
@@ -287,34 +311,49 @@ func (l *loop) suspend(ctx context.Context, notBefore clock.Instant) (bool, erro
 // beginSuspend reports whether the instance has been unneeded for long enough. From then on no
 // nomination gets consent without a wake-up.
 func (h *Holder) beginSuspend(notBefore clock.Instant) bool {
-	r, _ := h.cfg.State.Rollout(h.cfg.Group)
-	g, _ := h.cfg.State.Group(h.cfg.Group)
-	served := g.GetPhase() == pb.GroupPhase_GROUP_PHASE_SERVING && g.GetHolder() != h.cfg.NodeID && !g.GetRevoked() &&
-		(h.cfg.Current == nil || h.cfg.Current())
+	current, _ := h.cfg.State.Rollout(h.cfg.Group)
+	group, _ := h.cfg.State.Group(h.cfg.Group)
+	anotherServes := h.anotherServes(group)
 	now := h.cfg.Clock.Now()
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	b := &h.standby
-	s := h.snap
+	snap := h.snap
+
 	// A rollout has to see the instance work, and may need it for a rollback.
-	if !served || rollout.Active(r) || h.reserved(g) || b.wake != nil || now < s.PromisedUntil ||
-		!s.Known || s.Phase != phaseIdle.String() || s.Stopping || s.Unclean || !h.occupiesAccelerator(s.Status) {
-		b.unneededSince = 0
+	needed := !anotherServes || rollout.Active(current) || h.nominated(group, now)
+	if needed || !snap.isIdleStandby() || !h.occupiesAccelerator(snap.Status) {
+		h.standby.unneededSince = 0
 		return false
 	}
-	b.unneededSince = cmp.Or(b.unneededSince, now)
-	idle := now.Sub(b.unneededSince)
+	if h.standby.unneededSince == 0 {
+		h.standby.unneededSince = now
+	}
+
 	// Fallback requests that were admitted earlier get time to finish.
-	busy := s.Status.InFlight+s.Status.Queued > 0 && idle < reserveSlack
-	b.suspending = idle >= suspendAfter && !busy && now >= notBefore
-	return b.suspending
+	unneededFor := now.Sub(h.standby.unneededSince)
+	busy := snap.Status.InFlight+snap.Status.Queued > 0 && unneededFor < reserveSlack
+	h.standby.suspending = unneededFor >= suspendAfter && !busy && now >= notBefore
+	return h.standby.suspending
+}
+
+// anotherServes reports whether another node is the group's primary, according to a current state.
+func (h *Holder) anotherServes(group *pb.Group) bool {
+	serving := group.GetPhase() == pb.GroupPhase_GROUP_PHASE_SERVING && !group.GetRevoked()
+	return serving && group.GetHolder() != h.cfg.NodeID && h.stateIsCurrent()
+}
+
+// nominated reports whether the instance is reserved, being woken or waiting for a grant. h.mu must
+// be held.
+func (h *Holder) nominated(group *pb.Group, now clock.Instant) bool {
+	return h.reserved(group) || h.standby.wake != nil || now < h.snap.PromisedUntil
 }
 
 // occupiesAccelerator reports whether suspending the instance would free anything. A crash loop is
 // left alone, so that status keeps showing it.
-func (h *Holder) occupiesAccelerator(s Status) bool {
+func (h *Holder) occupiesAccelerator(status Status) bool {
 	if h.cfg.Standby == instance.StandbySleep {
-		return s.State == pb.InstanceState_INSTANCE_STATE_READY
+		return status.State == pb.InstanceState_INSTANCE_STATE_READY
 	}
-	return !s.Stopped && (!s.Gone || s.State != pb.InstanceState_INSTANCE_STATE_FAILED)
+	crashLoops := status.Gone && status.State == pb.InstanceState_INSTANCE_STATE_FAILED
+	return !status.Stopped && !crashLoops
 }

@@ -16,7 +16,7 @@ import (
 // refuses long texts and control characters.
 func TestTextsFitTheLog(t *testing.T) {
 	long := "CUDA error:\n\tat load\r\n" + strings.Repeat("\u00e4", hastate.MaxTextBytes)
-	m := cutModel(&pb.ModelRef{Name: long, Version: long, Digest: long})
+	m := sanitizeModel(&pb.ModelRef{Name: long, Version: long, Digest: long})
 	for _, c := range []struct {
 		text  string
 		limit int
@@ -26,7 +26,8 @@ func TestTextsFitTheLog(t *testing.T) {
 		{m.GetVersion(), hastate.MaxNameBytes},
 		{m.GetDigest(), hastate.MaxTextBytes},
 	} {
-		if len(c.text) > c.limit || strings.ContainsFunc(c.text, unicode.IsControl) || strings.ToValidUTF8(c.text, "?") != c.text {
+		if len(c.text) > c.limit || strings.ContainsFunc(c.text, unicode.IsControl) ||
+			strings.ToValidUTF8(c.text, "?") != c.text {
 			t.Errorf("%d bytes, %d are allowed: %q", len(c.text), c.limit, c.text)
 		}
 		if !strings.HasPrefix(c.text, "CUDA error:  at load  ") {
@@ -36,7 +37,7 @@ func TestTextsFitTheLog(t *testing.T) {
 	if !strings.HasSuffix(input.RecordText(long), "…") || input.RecordText("no answer") != "no answer" {
 		t.Errorf("it does not show whether it was cut: %q", input.RecordText(long))
 	}
-	if cutModel(nil) != nil {
+	if sanitizeModel(nil) != nil {
 		t.Error("a server that names no model names one")
 	}
 }
@@ -45,23 +46,23 @@ func TestTextsFitTheLog(t *testing.T) {
 func TestLacks_IsOfNow(t *testing.T) {
 	s := newScript(t, false)
 	want := &pb.ModelRef{Name: "m", Version: "1", Digest: "sha256:a"}
-	s.m.rec = &pb.Group{Name: "g", DesiredModel: want}
+	s.m.record = &pb.Group{Name: "g", DesiredModel: want}
 	s.do(0, evLoadFailed{digest: want.GetDigest(), why: "out of memory"})
-	if why := s.m.lacks(); why != "out of memory" {
+	if why := s.m.whyLacksModel(); why != "out of memory" {
 		t.Fatalf("it says %q", why)
 	}
 	s.do(0, evStatus{status: Status{State: pb.InstanceState_INSTANCE_STATE_READY, Model: want}})
 	s.do(0, evStatus{status: Status{State: pb.InstanceState_INSTANCE_STATE_LIVE}})
-	if why := s.m.lacks(); why != "" {
+	if why := s.m.whyLacksModel(); why != "" {
 		t.Errorf("it was started anew, and says %q", why)
 	}
 	s.do(0, evLoadFailed{digest: "sha256:b", why: "not found"})
-	if why := s.m.lacks(); why != "" {
+	if why := s.m.whyLacksModel(); why != "" {
 		t.Errorf("another model is wanted by now, and it says %q", why)
 	}
 	s.do(0, evStatus{status: Status{State: pb.InstanceState_INSTANCE_STATE_READY, Model: want}})
 	s.do(0, evLoadFailed{digest: want.GetDigest(), why: "no answer in time"})
-	if why := s.m.lacks(); why != "" {
+	if why := s.m.whyLacksModel(); why != "" {
 		t.Errorf("it has the model, and says %q", why)
 	}
 }

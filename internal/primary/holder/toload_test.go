@@ -21,7 +21,15 @@ func TestToLoad(t *testing.T) {
 		back    = pb.RolloutPhase_ROLLOUT_PHASE_ROLLED_BACK
 		givenUp = pb.RolloutPhase_ROLLOUT_PHASE_FAILED
 	)
-	older, newer := &pb.ModelRef{Name: "m", Version: "1", Digest: "sha256:a"}, &pb.ModelRef{Name: "m", Version: "2", Digest: "sha256:b"}
+	older, newer := &pb.ModelRef{
+		Name:    "m",
+		Version: "1",
+		Digest:  "sha256:a",
+	}, &pb.ModelRef{
+		Name:    "m",
+		Version: "2",
+		Digest:  "sha256:b",
+	}
 	for _, c := range []struct {
 		name         string
 		state        pb.InstanceState
@@ -46,8 +54,12 @@ func TestToLoad(t *testing.T) {
 		{name: "and another one is wanted now", state: ready, has: newer, wants: &pb.ModelRef{Digest: "sha256:c"}, phase: givenUp, lacks: "no file", loads: true},
 	} {
 		h := &Holder{cfg: Config{Clock: clock.Boot{}, NodeID: "n1"}}
-		got := h.toLoad(Snapshot{
-			Known: true, Phase: phaseIdle.String(), Wanted: cmp.Or(c.wants, older), Lacks: c.lacks, Status: Status{State: c.state, Model: c.has, Started: c.started},
+		got := h.modelToLoad(Snapshot{
+			Known:   true,
+			Phase:   phaseIdle.String(),
+			Wanted:  cmp.Or(c.wants, older),
+			Lacks:   c.lacks,
+			Status:  Status{State: c.state, Model: c.has, Started: c.started},
 			Rollout: &pb.Rollout{Phase: c.phase, Target: newer, Previous: older},
 		})
 		if (got != nil) != c.loads {

@@ -11,53 +11,66 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// apply looks whether the instance can still do what it is held for.
+// apply stores the instance's status, and ends the lease if the instance can no longer serve.
 func (e evStatus) apply(m *machine, now clock.Instant) {
 	const down = pb.InstanceState_INSTANCE_STATE_DOWN
-	back := m.known && m.status.State == down && e.status.State != down
+	cameBack := m.known && m.status.State == down && e.status.State != down
 	m.status = e.status
 	m.known = true
+
+	// Forget the failures that this status disproves.
 	if e.status.State == pb.InstanceState_INSTANCE_STATE_READY {
 		m.wakeErr = ""
 		m.wasReady = true
 	}
-	if e.status.Model.GetDigest() == m.unloaded.digest {
-		m.unloaded = evLoadFailed{} // it has it after all
+	if e.status.Model.GetDigest() == m.loadFailure.digest {
+		m.loadFailure = evLoadFailed{}
 	}
-	if back {
-		m.comeBack(now)
+	if cameBack {
+		m.noteRestart(now)
 	}
-	m.clean.epoch = max(m.clean.epoch, e.status.Epoch)
-	switch m.phase {
-	case phasePromoting, phaseServing, phaseDraining:
-		m.observe(now)
-		if m.phase == phaseDraining && m.fence.demoting && m.gone(now) {
-			m.drained(now) // it has ended because it was told to
-			return
-		}
-		if why := m.trouble(); why != "" {
-			if m.phase == phasePromoting {
-				m.backOff(now, why) // that it is down may be known before the call has failed
-			}
-			m.fence.sick = true
-			// Who waits for the end of a drain hands over sooner than it is released.
-			m.abort(now, why, len(m.fence.waiters) == 0)
-		} else if m.phase == phaseServing &&
-			m.hold.sawReady &&
-			e.status.State == pb.InstanceState_INSTANCE_STATE_DRAINING {
-			m.followShutdown(now)
-		}
-	case phaseFencing:
-		if m.gone(now) {
-			m.silenced(now)
-		}
+
+	m.cleanup.epoch = max(m.cleanup.epoch, e.status.Epoch)
+	switch {
+	case m.held():
+		m.checkHealth(now)
+	case m.phase == phaseFencing && m.gone(now):
+		m.markSilenced(now)
 	}
 }
 
-// comeBack: what the instance could not be told while it was down it is told at once. Nor does it
-// back off for long over what another process has failed, unless that ended at its first failure:
-// one that ends in each promotion would be tried again and again.
-func (m *machine) comeBack(now clock.Instant) {
+// checkHealth ends a held lease if the instance's new status calls for that.
+func (m *machine) checkHealth(now clock.Instant) {
+	m.observe(now)
+	if m.phase == phaseDraining && m.fence.demoting && m.gone(now) {
+		m.endDrained(now) // the process has exited because it was told to
+		return
+	}
+
+	if why := m.trouble(); why != "" {
+		if m.phase == phasePromoting {
+			m.backOff(now, why) // the status may arrive before the Promote call fails
+		}
+		m.fence.unhealthy = true
+		// A leader that waits for the end of a drain hands over sooner than a Release would.
+		if len(m.fence.waiters) == 0 {
+			m.fence.release = true
+		}
+		m.abort(now, why)
+		return
+	}
+
+	shutsDown := m.hold.sawReady && m.status.State == pb.InstanceState_INSTANCE_STATE_DRAINING
+	if m.phase == phaseServing && shutsDown {
+		m.followShutdown(now)
+	}
+}
+
+// noteRestart gives an instance that was down a fresh start.
+func (m *machine) noteRestart(now clock.Instant) {
+	// The new process does not back off for long over the failures of the old one. The exception is
+	// a process that exited at its first failure: one that crashes in each promotion would be tried
+	// again and again.
 	if m.ownFailures > 1 {
 		m.unwillingUntil = min(m.unwillingUntil, now.Add(firstBackoff))
 	}
@@ -65,124 +78,123 @@ func (m *machine) comeBack(now clock.Instant) {
 	m.demoteErr = nil
 	m.promoteErr = ""
 	m.restarts++
-	m.clean.at = min(m.clean.at, now)
-	m.clean.tries = 0
+
+	// Retry at once any Demote that could not reach the instance while it was down.
+	m.cleanup.retryAt = min(m.cleanup.retryAt, now)
+	m.cleanup.tries = 0
 	if m.phase == phaseFencing && !m.fence.demoting {
 		m.fence.demoteAt = min(m.fence.demoteAt, now)
 	}
 }
 
-// observe notes what the instance has shown since it was promoted.
+// observe records what a serving instance has reported since its promotion.
 func (m *machine) observe(now clock.Instant) {
-	h := &m.hold
-	s := m.status
 	if m.phase != phaseServing {
 		return
 	}
-	h.sawReady = h.sawReady || s.State == pb.InstanceState_INSTANCE_STATE_READY
-	if s.State != pb.InstanceState_INSTANCE_STATE_LIVE {
-		h.unable = ""
+	if m.status.State == pb.InstanceState_INSTANCE_STATE_READY {
+		m.hold.sawReady = true
 	}
-	h.sawEpoch = h.sawEpoch || s.Epoch == m.lease.Epoch()
+	if m.status.State != pb.InstanceState_INSTANCE_STATE_LIVE {
+		m.hold.unable = ""
+	}
+	if m.status.Epoch == m.lease.Epoch() {
+		m.hold.sawEpoch = true
+	}
+
+	// Time a primary that is LOADING, unless it only adds a model to those that it serves.
+	loading := m.status.State == pb.InstanceState_INSTANCE_STATE_LOADING
+	hasModels := m.hold.sawReady && len(m.status.Models) > 0
 	switch {
-	case s.State != pb.InstanceState_INSTANCE_STATE_LOADING, h.sawReady && len(s.Models) > 0: // or it loads one more
-		h.loadingSince = never
-	case h.loadingSince == never:
-		h.loadingSince = now
+	case !loading || hasModels:
+		m.hold.loadingSince = never
+	case m.hold.loadingSince == never:
+		m.hold.loadingSince = now
 	}
 }
 
-// trouble is why the instance cannot go on under the lease, empty if it can.
+// trouble returns why the instance cannot serve under the lease, or empty if it can.
 func (m *machine) trouble() string {
-	s := m.status
-	serving := m.phase == phaseServing
-	why := func(text string) string {
-		if s.Reason != "" {
-			return text + ": " + s.Reason
+	status := m.status
+	withReason := func(text string) string {
+		if status.Reason != "" {
+			return text + ": " + status.Reason
 		}
 		return text
 	}
+	serving := m.phase == phaseServing
+	// A server that is LOADING but still has models is only adding one.
+	loadsFromScratch := status.State == pb.InstanceState_INSTANCE_STATE_LOADING && len(status.Models) == 0
 	switch {
 	case !m.known:
 		return ""
-	case s.Gone:
-		return why("the instance's process is gone")
-	case s.State == pb.InstanceState_INSTANCE_STATE_FAILED && !m.spared():
-		return why("the instance has failed")
-	case s.State == pb.InstanceState_INSTANCE_STATE_DOWN:
-		return why("the instance is down")
-	case s.Epoch > m.lease.Epoch():
-		return fmt.Sprintf("the instance has seen epoch %d", s.Epoch)
-	case serving && m.hold.sawReady && s.State == pb.InstanceState_INSTANCE_STATE_LOADING && len(s.Models) == 0:
-		// See observe.
-		return why("the instance was restarted")
-	case serving && m.hold.sawEpoch && s.Epoch != m.lease.Epoch():
-		return why("the instance has lost its epoch: it was restarted")
+	case status.Gone:
+		return withReason("the instance's process is gone")
+	case status.State == pb.InstanceState_INSTANCE_STATE_FAILED && !m.inGracePeriod():
+		return withReason("the instance has failed")
+	case status.State == pb.InstanceState_INSTANCE_STATE_DOWN:
+		return withReason("the instance is down")
+	case status.Epoch > m.lease.Epoch():
+		return fmt.Sprintf("the instance has seen epoch %d", status.Epoch)
+	case serving && m.hold.sawReady && loadsFromScratch:
+		return withReason("the instance was restarted")
+	case serving && m.hold.sawEpoch && status.Epoch != m.lease.Epoch():
+		return withReason("the instance has lost its epoch: it was restarted")
 	}
 	return ""
 }
 
-// ailing is for how long the instance had been in trouble when that was certain, 0 if it is not the
-// instance that ends the lease: its clients have waited since.
-func (m *machine) ailing() time.Duration {
-	switch s := m.status; {
-	case !m.fence.sick || s.Gone:
+// ailingFor returns how long the instance had been in trouble, and its clients had waited, when its
+// failure became certain. It is 0 if the lease ends for another reason.
+func (m *machine) ailingFor() time.Duration {
+	switch status := m.status; {
+	case !m.fence.unhealthy || status.Gone:
 		return 0
-	case s.State == pb.InstanceState_INSTANCE_STATE_DOWN:
-		return s.Silent
-	case s.State == pb.InstanceState_INSTANCE_STATE_FAILED:
-		return max(s.Still, s.Silent)
+	case status.State == pb.InstanceState_INSTANCE_STATE_DOWN:
+		return status.Silent
+	case status.State == pb.InstanceState_INSTANCE_STATE_FAILED:
+		return max(status.Still, status.Silent)
 	}
 	return 0
 }
 
-// spareTime is how much longer an instance may stand still that is spared: twice as long again as
-// by default.
-const spareTime = 4 * time.Minute
+// gracePeriod is how much longer a stalled engine gets if it may be processing a long prompt. It is
+// twice the default of --instance-stall-prefill.
+const gracePeriod = 4 * time.Minute
 
-var reasonSpared = fmt.Sprintf("the model server may be processing the prompt that stalled the previous primary, "+
+var reasonGracePeriod = fmt.Sprintf("the model server may be processing the prompt that stalled the previous primary, "+
 	"and gets %v more, or until 'hactl group resume'",
-	spareTime)
+	gracePeriod)
 
-// tickSpared ends an instance that was spared for long enough: two engines may hang in a row, too.
-func (m *machine) tickSpared(now clock.Instant) {
-	h := &m.hold
+// tickGracePeriod starts the grace period, and ends the lease when it is over: two engines in a row
+// may really hang.
+func (m *machine) tickGracePeriod(now clock.Instant) {
 	switch {
-	case !m.spared():
-		h.spareEnd = never
-	case h.spareEnd == never:
-		h.spareEnd = now.Add(spareTime)
-		m.warnf("epoch %d continues: %s: %s", m.lease.Epoch(), reasonSpared, m.status.Reason)
-	case now >= h.spareEnd:
-		m.fence.sick = true
-		m.abort(
-			now,
-			fmt.Sprintf("the instance has failed, even after a grace period of %v: %s", spareTime, m.status.Reason),
-			true,
-		)
+	case !m.inGracePeriod():
+		m.hold.graceEnd = never
+	case m.hold.graceEnd == never:
+		m.hold.graceEnd = now.Add(gracePeriod)
+		m.warnf("epoch %d continues: %s: %s", m.lease.Epoch(), reasonGracePeriod, m.status.Reason)
+	case now >= m.hold.graceEnd:
+		m.fence.unhealthy = true
+		why := fmt.Sprintf("the instance has failed, even after a grace period of %v: %s", gracePeriod, m.status.Reason)
+		m.abortAndRelease(now, why)
 	}
 }
 
-// spared reports whether the instance has failed in a way in which a long prompt would look the
-// same, as the primary before it had: clients repeat their prompts, and one after the other would
-// be ended for the same work.
-func (m *machine) spared() bool {
-	return m.status.State == pb.InstanceState_INSTANCE_STATE_FAILED && !m.status.Gone &&
-		verdict.MayBePrompt(m.status.Reason) && verdict.MayBePrompt(m.lost)
+// inGracePeriod reports whether both this instance and the previous primary have failed in a way
+// that a long prompt would explain. Clients repeat their prompts, so the same prompt would
+// otherwise fail one primary after the other.
+func (m *machine) inGracePeriod() bool {
+	stalled := m.status.State == pb.InstanceState_INSTANCE_STATE_FAILED && !m.status.Gone
+	return stalled && verdict.MayBePrompt(m.status.Reason) && verdict.MayBePrompt(m.previousFailure)
 }
 
-// loadingEnd is until when a primary may report LOADING if it has not been
-// READY since it was promoted: the report may be older than the promotion.
+// loadingEnd returns until when a new primary may report LOADING. It gets one lease of time,
+// because the report may be older than its promotion.
 func (m *machine) loadingEnd() clock.Instant {
 	if m.hold.loadingSince == never {
 		return never
 	}
 	return m.hold.loadingSince.Add(m.lease.TTL())
-}
-
-func (m *machine) stuckLoading(now clock.Instant) string {
-	if now < m.loadingEnd() {
-		return ""
-	}
-	return "the instance did not become ready after its promotion"
 }

@@ -11,33 +11,32 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// Instance is the model server beside this node. Every call is given a context
-// with a deadline, but for Watch.
+// Instance is the local model server. Every call except Watch gets a context with a deadline.
 type Instance interface {
 	Info(ctx context.Context) (Info, error)
-	// Watch blocks until ctx ends; it reports at once and on every change.
+	// Watch reports the status at once and on every change. It blocks until ctx ends.
 	Watch(ctx context.Context, report func(Status)) error
 	// Probe asks the server whether it is READY now. An error says why it is not.
 	Probe(ctx context.Context) error
-	// Canary has the server do a small unit of work; nil also if it can be asked for none.
+	// Canary has the server do a small unit of work. It also returns nil if there is no way to.
 	Canary(ctx context.Context) error
-	// Clock is a reading of the server's own clock and its age, at most maxAge if that
-	// can be had before ctx ends; 0 if the server shows none. An error: it could not be
-	// asked whether it shows one.
+	// Clock returns a reading of the server's own clock, and its age. The age is at most maxAge if
+	// such a reading arrives before ctx ends. The reading is 0 if the server exposes no clock. An
+	// error means that it is unknown whether it does.
 	Clock(ctx context.Context, maxAge time.Duration) (reading uint64, age time.Duration, err error)
-	// Load brings a model into memory. ErrPrecondition if the server cannot.
+	// Load brings a model into memory. It returns ErrPrecondition if the server cannot.
 	Load(ctx context.Context, model *pb.ModelRef) error
-	// Promote returns what is served, nil if the server does not say.
+	// Promote makes the server the primary. It returns the model served, or nil if that is unknown.
 	Promote(ctx context.Context, p Promotion) (*pb.ModelRef, error)
-	// Demote: after a success the server does no more work under the epoch.
+	// Demote makes the server a standby. After a success it does no more work under the epoch.
 	Demote(ctx context.Context, d Demotion) error
 }
 
-// What passes between a holder and its instance is the instance package's.
+// These types of package instance pass between a holder and its instance.
 type (
-	// Info is what a server says of itself.
+	// Info is a server's description of itself.
 	Info = instance.Info
-	// Status is how an instance stands.
+	// Status is the state of an instance.
 	Status = instance.Status
 	// Promotion is the order to become the primary.
 	Promotion = instance.Promotion
@@ -45,13 +44,12 @@ type (
 	Demotion = instance.Demotion
 )
 
-// Requests are those of clients that the instance has got as the primary through the gate beside
-// it.
+// Requests are the client requests that the local gate has forwarded to the instance as the
+// primary.
 type Requests interface {
-	// Running is how many there are.
+	// Running returns their number.
 	Running() int
-	// Drained waits until there are none, or ctx ends. It is for the time in which the gate admits
-	// no new ones.
+	// Drained waits until there are none, or ctx ends. It is called while the gate admits no more.
 	Drained(ctx context.Context) error
 	// Cut ends them. It does not wait.
 	Cut()
@@ -69,13 +67,12 @@ type State interface {
 	History(group string, limit int) []*pb.Transition
 	Applied() (index, term uint64)
 	// ChangedIn is closed at the next change of the group, of its instances or of its rollout;
-	// renewals may be left out. It is to be got before looking.
+	// renewals may be left out. Call it before reading the state, so that no change is missed.
 	ChangedIn(group string) <-chan struct{}
 }
 
-// Proposer brings a command to the log. An error says that the outcome is
-// unknown or that nothing was done; a Result with another code than OK is no
-// error.
+// Proposer submits a command to the log. An error means that the outcome is unknown, or that
+// nothing was done. A Result with a code other than OK is not an error.
 type Proposer interface {
 	Propose(ctx context.Context, cmd *pb.Command) (*pb.Result, error)
 }
@@ -84,15 +81,15 @@ type Proposer interface {
 type RoleKind int
 
 const (
-	// RoleStandby: forward nothing to it.
+	// RoleStandby means that the gate forwards nothing to the instance.
 	RoleStandby RoleKind = iota
-	// RolePrimary: forward, as long as Primary says so.
+	// RolePrimary means that the gate forwards requests while Holder.Primary allows it.
 	RolePrimary
-	// RoleDraining: it finishes what it has, new requests are held.
+	// RoleDraining means that the instance finishes its requests, and the gate holds new ones.
 	RoleDraining
 )
 
-// String is for logs and for people.
+// String returns the role as logs and status spell it.
 func (k RoleKind) String() string {
 	return [...]string{"STANDBY", "PRIMARY", "DRAINING"}[k]
 }
@@ -105,46 +102,44 @@ type Role struct {
 	Paused bool
 }
 
-// Snapshot is what is known of the holder, for /primary and for people.
+// Snapshot is the holder's published state, for the gate, /primary and status.
 type Snapshot struct {
 	Group  string
 	NodeID string
-	// Phase is idle, promoting, serving, draining, fencing or fenced.
+	// Phase is idle, promoting, serving, draining, fencing, fenced or paused.
 	Phase string
 	Role  Role
-	// Epoch is the one held or last held here, 0 if none.
+	// Epoch is the one held or last held here, or 0 if there was none.
 	Epoch uint64
 	// FirstEpoch is the oldest epoch whose requests are still alive, or 0 if none are.
 	FirstEpoch uint64
 	// Failsafe is set while failsafe renewals keep the lease.
 	Failsafe bool
-	// ValidUntil is the end of the lease if nothing is renewed; 0 if none is
-	// held. It can be compared on this machine only.
+	// ValidUntil is when the lease expires unless it is renewed, or 0 if none is held. It is
+	// meaningful only on this host.
 	ValidUntil clock.Instant
-	// Known: the instance has reported a status.
+	// Known is set once the instance has reported a Status.
 	Known  bool
 	Status Status
 	// NeverRan marks a cold standby that has not been READY since the node started.
 	NeverRan bool
-	// Guarded: the instance's work ends with the lease also if this process stands still: it counts
-	// the lease itself, or a keeper does, or it is fenced by the gate, which stands still too.
+	// Guarded is set if the instance's work ends with the lease even while this process is stalled.
+	// The instance or its keeper times the lease, or the fence is the gate, which stalls too.
 	Guarded bool
-	// Wanted is the model that the instance should have, nil if any will do.
+	// Wanted is the model that the instance should have, or nil if any will do.
 	Wanted *pb.ModelRef
-	// Lacks is why it does not have that, empty if it has or if that is under way.
+	// Lacks is why the instance does not have that model. It is empty unless a load has failed.
 	Lacks string
-	// Unable is why an instance that is the primary and has no model cannot load it, empty if it
-	// may.
+	// Unable is why a primary without a model cannot load it. It is empty if it may be able to.
 	Unable string
-	// Rollout is the newest of the group, nil if it had none.
+	// Rollout is the group's newest rollout, or nil if it has had none.
 	Rollout *pb.Rollout
-	// Stopping: the node gives up leases and takes no more.
+	// Stopping is set once the node gives up its lease and takes no more.
 	Stopping bool
-	// Unclean: the instance may still serve under an older epoch; it is being
-	// demoted and is no candidate until that is done.
+	// Unclean is set if the instance may still serve under an older epoch. It is no candidate until
+	// it has been demoted.
 	Unclean bool
-	// Unfenced is the cause and the remedy if Demote has failed, so that it is no candidate; else
-	// empty.
+	// Unfenced has the cause and the remedy if the instance is no candidate because Demote fails.
 	Unfenced string
 	// UnwillingUntil is the end of the back-off after failed promotions.
 	UnwillingUntil clock.Instant
@@ -155,21 +150,30 @@ type Snapshot struct {
 	PromoteError string
 	// Restarts counts how often the instance came back after it was down.
 	Restarts int
-	// PromisedUntil is until when a grant may come that this node has consented to.
+	// PromisedUntil is until when a grant may arrive that this node has consented to.
 	PromisedUntil clock.Instant
-	// Reason is why the last lease ended, for people.
+	// Reason is why the last lease ended.
 	Reason string
-	// Ailing is since when the instance has been in the trouble over which the lease is given up, 0
-	// if it is not.
+	// Ailing is when the trouble began over which the lease is being given up, or 0.
 	Ailing clock.Instant
 	// Drain is set while the instance drains.
 	Drain *Drain
 }
 
-// Drain is how an instance finishes its work under a lease that is to end.
+// in reports whether the holder is in the given phase.
+func (s Snapshot) in(phase phase) bool { return s.Phase == phase.String() }
+
+// isReady reports whether the instance is READY.
+func (s Snapshot) isReady() bool { return s.Status.State == pb.InstanceState_INSTANCE_STATE_READY }
+
+// Drain describes an instance that is finishing its work before its lease ends.
 type Drain struct {
-	// Since is when it began, End when what still runs is cut.
-	Since, End clock.Instant
-	// To is who takes over, empty if that is not known yet; Reason is for people.
-	To, Reason string
+	// Since is when the drain began.
+	Since clock.Instant
+	// End is when the requests that still run are cut.
+	End clock.Instant
+	// To is the node that takes over, or empty if that is not known yet.
+	To string
+	// Reason is why the instance drains.
+	Reason string
 }

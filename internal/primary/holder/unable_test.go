@@ -22,8 +22,8 @@ func TestMachineUnable_SaysItOnce(t *testing.T) {
 				said++
 			}
 		}
-		if said != want || s.m.unable() == "" {
-			t.Errorf("%s: said %d times, want %d; it is unable: %q", why, said, want, s.m.unable())
+		if said != want || s.m.whyUnable() == "" {
+			t.Errorf("%s: said %d times, want %d; it is unable: %q", why, said, want, s.m.whyUnable())
 		}
 	}
 	stands(pb.InstanceState_INSTANCE_STATE_LIVE)

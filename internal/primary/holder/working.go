@@ -20,24 +20,26 @@ func (h *Holder) TryServer() {
 	now := h.cfg.Clock.Now()
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	s := h.snap
-	b := &h.standby
+	snap := h.snap
+	if h.cfg.Spare || !freeToLoad(snap) || h.standby.wake != nil || now < h.standby.nextTrial {
+		return
+	}
 	switch {
-	case h.cfg.Spare || !free(s) || b.wake != nil || now < b.nextTrial:
-	case s.NeverRan:
-		b.nextTrial = now.Add(trialInterval)
-		b.wake = &wake{trial: true, digest: s.Status.Model.GetDigest(), done: make(chan struct{})}
+	case snap.NeverRan:
+		h.standby.nextTrial = now.Add(trialInterval)
+		h.standby.wake = &wake{trial: true, digest: snap.Status.Model.GetDigest(), done: make(chan struct{})}
 		retry.Wake(h.wakeRequested)
-	case s.Status.State == pb.InstanceState_INSTANCE_STATE_LIVE:
+	case snap.Status.State == pb.InstanceState_INSTANCE_STATE_LIVE:
 		select {
-		case h.loading <- struct{}{}:
-			b.nextTrial = now.Add(trialInterval)
-			go func() { // ends with the holder's context
-				defer func() { <-h.loading }()
-				_ = h.makeReady() // it logs a failure, and the server stays LIVE
-			}()
+		case h.loadSlot <- struct{}{}:
 		default:
+			return // another load is in progress
 		}
+		h.standby.nextTrial = now.Add(trialInterval)
+		go func() { // ends with the holder's context
+			defer func() { <-h.loadSlot }()
+			_ = h.makeReady() // it logs a failure, and the server stays LIVE
+		}()
 	}
 }
 
@@ -47,22 +49,22 @@ func (h *Holder) WhyNotWorking() string {
 	now := h.cfg.Clock.Now()
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	s := h.snap
+	snap := h.snap
 	state := h.snap.Status.State
+	asleep := state == pb.InstanceState_INSTANCE_STATE_WARM && h.cfg.Standby.Suspends()
+	wakesOnDemand := asleep || h.standby.suspending || h.standby.wake != nil
 	switch {
-	case !s.Known:
+	case !snap.Known:
 		return "the model server has not responded yet"
-	case state == pb.InstanceState_INSTANCE_STATE_READY && s.Phase == phaseServing.String():
+	case snap.isReady() && snap.in(phaseServing):
 		return ""
-	case state == pb.InstanceState_INSTANCE_STATE_READY && now >= s.UnwillingUntil:
+	case snap.isReady() && now >= snap.UnwillingUntil:
 		// A failed promotion counts only during its backoff: the model may have been downloading
 		// then.
-		return cmp.Or(s.Unfenced, s.Lacks)
-	case state == pb.InstanceState_INSTANCE_STATE_READY, state == pb.InstanceState_INSTANCE_STATE_LIVE,
-		h.standby.suspending, h.standby.wake != nil,
-		state == pb.InstanceState_INSTANCE_STATE_WARM && h.cfg.Standby.Suspends():
-		return cmp.Or(s.PromoteError, s.Unfenced, s.Lacks)
+		return cmp.Or(snap.Unfenced, snap.Lacks)
+	case snap.isReady(), state == pb.InstanceState_INSTANCE_STATE_LIVE, wakesOnDemand:
+		return cmp.Or(snap.PromoteError, snap.Unfenced, snap.Lacks)
 	default:
-		return "the model server is " + stateName(state) + ": " + s.Status.Reason
+		return "the model server is " + stateName(state) + ": " + snap.Status.Reason
 	}
 }

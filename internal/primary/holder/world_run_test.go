@@ -23,7 +23,15 @@ const calm, all = 91, 100
 // number below its argument.
 func (w *world) live(steps int, pick func(int) int) error {
 	w.elect(0)
-	w.append(&pb.Command{Op: &pb.Command_ReportInstance{ReportInstance: &pb.ReportInstance{Instance: &pb.Instance{Group: "g", NodeId: "n0"}}}}, nil, nil)
+	w.append(
+		&pb.Command{
+			Op: &pb.Command_ReportInstance{
+				ReportInstance: &pb.ReportInstance{Instance: &pb.Instance{Group: "g", NodeId: "n0"}},
+			},
+		},
+		nil,
+		nil,
+	)
 	for range steps {
 		w.happen(pick)
 		if err := w.check(); err != nil {
@@ -97,7 +105,7 @@ func (w *world) pass(d time.Duration, pick func(int) int) {
 		if pick(5) == 0 {
 			continue
 		}
-		for i := 0; n.m.wake() <= n.clock(); i++ {
+		for i := 0; n.m.nextWake() <= n.clock(); i++ {
 			n.step(evTimer{})
 			if i > 100 {
 				panic(fmt.Sprintf("%s wants to be woken for ever: %+v", n.name(), *n.m))
@@ -116,7 +124,7 @@ func (w *world) passUntilGrantable(paused *member) {
 		}
 		w.now += time.Millisecond
 		for _, o := range w.nodes {
-			if o != paused && o.m.wake() <= o.clock() {
+			if o != paused && o.m.nextWake() <= o.clock() {
 				o.step(evTimer{})
 			}
 		}

@@ -178,7 +178,7 @@ func (n *member) propose(cmd *pb.Command, done func(*pb.Result), lost func()) {
 func (n *member) act(a action) {
 	switch a := a.(type) {
 	case actRenew:
-		ev := evRenewed{epoch: a.epoch, q: a.q}
+		ev := evRenewed{epoch: a.epoch, leaseStart: a.leaseStart}
 		n.propose(&pb.Command{Op: &pb.Command_Renew{Renew: &pb.RenewBatch{
 			Holder: n.name(), Items: []*pb.RenewBatch_Item{{Group: "g", Epoch: a.epoch}},
 		}}}, func(r *pb.Result) {
@@ -210,11 +210,20 @@ func (n *member) act(a action) {
 	case actDemote:
 		n.send(func() {
 			if a.epoch < n.newest {
-				n.step(evDemoted{epoch: a.epoch, call: a.call, err: &hastate.FencedError{Epoch: a.epoch, NewestEpoch: n.newest}})
+				n.step(
+					evDemoted{
+						epoch: a.epoch,
+						call:  a.call,
+						err:   &hastate.FencedError{Epoch: a.epoch, NewestEpoch: n.newest},
+					},
+				)
 				return
 			}
 			n.promoted, n.newest = 0, a.epoch
-			n.back(evDemoted{epoch: a.epoch, call: a.call}, evDemoted{epoch: a.epoch, call: a.call, err: errors.New("lost")})
+			n.back(
+				evDemoted{epoch: a.epoch, call: a.call},
+				evDemoted{epoch: a.epoch, call: a.call, err: errors.New("lost")},
+			)
 		}, func() { n.step(evDemoted{epoch: a.epoch, call: a.call, err: errors.New("lost")}) })
 	case actKill:
 		n.kills++
@@ -229,7 +238,7 @@ func (n *member) act(a action) {
 // process of it, but never after it has returned, nor after a kill.
 func (n *member) callPromote(a actPromote) {
 	kills := n.kills
-	ev := evPromoted{epoch: a.lease.Epoch(), touch: a.touch, until: a.lease.FenceAt(a.margin)}
+	ev := evPromoted{epoch: a.lease.Epoch(), refresh: a.refresh, timerEnd: a.lease.FenceAt(a.margin)}
 	failed := ev
 	failed.err = errors.New("lost")
 	if !a.lease.ValidAt(n.clock()) {
@@ -253,7 +262,7 @@ func (n *member) die() {
 // answer goes back to the leader that asked.
 func (n *member) answer(a actAnswer) {
 	if r, ok := a.response.(*pb.FenceResponse); ok && r.GetFenced() {
-		n.silent = max(n.silent, n.m.silent)
+		n.silent = max(n.silent, n.m.silencedEpoch)
 	}
 	if reply := n.w.questions[a.id]; reply != nil {
 		delete(n.w.questions, a.id)
@@ -351,7 +360,12 @@ func (w *world) view() (*member, *pb.Group) {
 }
 
 func (w *world) mayGrant(n *member, g *pb.Group) bool {
-	v := election.GroupView{Group: g, Now: n.clock(), Slack: w.profile.GrantSlack, Leader: election.LeaderView{BarrierApplied: true}}
+	v := election.GroupView{
+		Group:  g,
+		Now:    n.clock(),
+		Slack:  w.profile.GrantSlack,
+		Leader: election.LeaderView{BarrierApplied: true},
+	}
 	if i := int(g.GetLastRenew()); i > 0 {
 		v.Leader.RenewStoredAt = n.storedAt[i-1]
 	}
@@ -388,7 +402,12 @@ func (w *world) findPrimary(to int) {
 	}
 	w.nominate(n, to, g, func(number uint64) *pb.Command {
 		return &pb.Command{Op: &pb.Command_Grant{Grant: &pb.Grant{
-			Group: "g", Holder: w.nodes[to].name(), TtlMs: 1200, IfEpoch: g.GetEpoch(), IfLastRenew: g.GetLastRenew(), Nomination: number,
+			Group:       "g",
+			Holder:      w.nodes[to].name(),
+			TtlMs:       1200,
+			IfEpoch:     g.GetEpoch(),
+			IfLastRenew: g.GetLastRenew(),
+			Nomination:  number,
 		}}}
 	})
 }
@@ -408,7 +427,12 @@ func (w *world) switchover(to int, drain uint32) {
 		}
 		w.nominate(n, to, g, func(number uint64) *pb.Command {
 			return &pb.Command{Op: &pb.Command_Handover{Handover: &pb.Handover{
-				Group: "g", From: g.GetHolder(), IfEpoch: g.GetEpoch(), To: w.nodes[to].name(), TtlMs: 1200, Nomination: number,
+				Group:      "g",
+				From:       g.GetHolder(),
+				IfEpoch:    g.GetEpoch(),
+				To:         w.nodes[to].name(),
+				TtlMs:      1200,
+				Nomination: number,
 			}}}
 		})
 	})
@@ -431,7 +455,12 @@ func (w *world) check() error {
 			holders = append(holders, fmt.Sprintf("the former server of %s under epoch %d", n.name(), n.left.Epoch()))
 		}
 		if n.promoted != 0 && n.promoted <= n.silent {
-			return fmt.Errorf("%s has given epoch %d away, but its server is promoted under %d", n.name(), n.silent, n.promoted)
+			return fmt.Errorf(
+				"%s has given epoch %d away, but its server is promoted under %d",
+				n.name(),
+				n.silent,
+				n.promoted,
+			)
 		}
 	}
 	if len(holders) > 1 {

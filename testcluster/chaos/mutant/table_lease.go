@@ -83,13 +83,13 @@ var holderMutants = []Mutant{
 		Name: "lease-renewed-when-sent",
 		What: "The holder counts a renewal, and tells its instance of it, when it sends it, not when it has committed: cut off from the log it never lets go.",
 		Changes: []Change{{
-			File: "internal/primary/holder/machine.go",
-			Old:  `		m.do(h.failsafe.report(actRenew{epoch: m.lease.Epoch(), q: now, timeout: timeout}))`,
-			New: `		m.lease = m.lease.Renewed(m.lease.Epoch(), now)
-		if h.counted() {
-			h.touchAt = min(h.touchAt, now)
-		}
-		m.do(h.failsafe.report(actRenew{epoch: m.lease.Epoch(), q: now, timeout: timeout}))`,
+			File: "internal/primary/holder/renew.go",
+			Old:  `	m.emit(m.hold.failsafe.report(renewal))`,
+			New: `	m.lease = m.lease.Renewed(m.lease.Epoch(), now)
+	if m.hold.hasTimer() {
+		m.hold.refreshAt = min(m.hold.refreshAt, now)
+	}
+	m.emit(m.hold.failsafe.report(renewal))`,
 		}},
 		Guarantee: "G1", Check: OnePrimary, Faults: "cut-primary", Limit: 2 * time.Minute,
 		How:      "cut-primary for longer than the lease: the old holder's lease goes on while another is granted.",
@@ -109,22 +109,22 @@ var holderMutants = []Mutant{
 			},
 			{
 				File: "internal/primary/holder/machine.go",
-				Old:  `		at = min(m.lease.FenceAt(h.margin), h.spareEnd, m.failsafeAt())`,
-				New:  `		at = h.spareEnd`,
+				Old:  `	at := min(m.lease.FenceAt(m.hold.margin), m.hold.graceEnd, m.failsafeAt())`,
+				New:  `	at := m.hold.graceEnd`,
 			},
 			{
 				File: "internal/primary/holder/holder.go",
-				Old:  `	return s.Role.Epoch, s.Role.Kind == RolePrimary && h.cfg.Clock.Now() < s.ValidUntil`,
-				New:  `	return s.Role.Epoch, s.Role.Kind == RolePrimary`,
+				Old:  `	return snap.Role.Epoch, snap.Role.Kind == RolePrimary && h.cfg.Clock.Now() < snap.ValidUntil`,
+				New:  `	return snap.Role.Epoch, snap.Role.Kind == RolePrimary`,
 			},
 			{
 				File: "internal/primary/holder/holder.go",
-				Old:  `	return (s.Epoch == epoch || s.continues(epoch) && s.Role.Kind != RoleStandby) && h.cfg.Clock.Now() < s.ValidUntil`,
-				New:  `	return (s.Epoch == epoch || s.continues(epoch) && s.Role.Kind != RoleStandby)`,
+				Old:  `	return (snap.Epoch == epoch || continued) && h.cfg.Clock.Now() < snap.ValidUntil`,
+				New:  `	return snap.Epoch == epoch || continued`,
 			},
 			{ // which ends the lease of an instance that counts it a little later
-				File: "internal/primary/holder/machine.go",
-				Old:  `	if now >= h.countsUntil {`,
+				File: "internal/primary/holder/promote.go",
+				Old:  `	if now >= m.hold.timerEnd {`,
 				New:  `	if false {`,
 			},
 		},
@@ -137,19 +137,21 @@ var holderMutants = []Mutant{
 		What: "A node that was restarted takes up the lease that its state says it holds, and counts it from now.",
 		Changes: []Change{{
 			File: "internal/primary/holder/grant.go",
-			Old: `	if i < 0 || g.GetNomination() == 0 {
-		// Granted to a former process of this node, or forgotten. It is never acted
-		// under: silence whatever the instance still does and give it back.
-		m.lease = election.NewLease(m.group, g.GetEpoch(), ttl, 0)
-		m.hold.touched = true
-		m.hold.promoteEnd = now
-		m.abort(now, "the node was restarted", true)
+			Old: `	if index < 0 || grant.GetNomination() == 0 {
+		// A former process of this node consented, or the consent was forgotten. Silence whatever
+		// the instance still does, and give the epoch back.
+		m.lease = election.NewLease(m.group, grant.GetEpoch(), ttl, 0)
+		m.hold.mayBePromoted = true
+		m.hold.promoteReturnedAt = now
+		m.abortAndRelease(now, "the node was restarted")
 		return
 	}
-	c := m.consents[i]`,
-			New: `	c := consent{number: g.GetNomination(), q: now}
-	if i >= 0 {
-		c = m.consents[i]
+
+	// The lease counts from the consent, not from the arrival of the grant.
+	given := m.consents[index]`,
+			New: `	given := consent{number: grant.GetNomination(), leaseStart: now}
+	if index >= 0 {
+		given = m.consents[index]
 	}`,
 		}},
 		Guarantee: "G1", Check: OnePrimary, Faults: "kill-node,restart-node,crash-loop", Limit: 3 * time.Minute,
@@ -161,14 +163,14 @@ var holderMutants = []Mutant{
 		What: "The holder counts its lease from when it hears of the commit, not from before it asked: a late answer makes the lease longer than the leader waits.",
 		Changes: []Change{
 			{
-				File: "internal/primary/holder/grant.go",
-				Old:  `		m.lease = m.lease.Renewed(e.epoch, e.q)`,
+				File: "internal/primary/holder/renew.go",
+				Old:  `		m.lease = m.lease.Renewed(e.epoch, e.leaseStart)`,
 				New:  `		m.lease = m.lease.Renewed(e.epoch, now)`,
 			},
 			{
 				File: "internal/primary/holder/grant.go",
-				Old:  `	m.lease = election.NewLease(m.group, g.GetEpoch(), ttl, c.q)`,
-				New:  `	m.lease = election.NewLease(m.group, g.GetEpoch(), ttl, now)`,
+				Old:  `	m.lease = election.NewLease(m.group, grant.GetEpoch(), ttl, given.leaseStart)`,
+				New:  `	m.lease = election.NewLease(m.group, grant.GetEpoch(), ttl, now)`,
 			},
 		},
 		Guarantee: "G1", Check: OnePrimary, Faults: "late-answers-then-cut", Limit: 2 * time.Minute,
@@ -180,8 +182,8 @@ var holderMutants = []Mutant{
 		What: "A Promote does not say what the server's clock showed: the server counts its lease from when the order comes, however late.",
 		Changes: []Change{{
 			File: "internal/primary/holder/orders.go",
-			Old:  `		reading, age, err := l.readClock(ctx, a)`,
-			New:  `		reading, age, err := uint64(0), time.Duration(0), ctx.Err()`,
+			Old:  `	reading, age, err := l.readClock(ctx, act)`,
+			New:  `	reading, age, err := uint64(0), time.Duration(0), ctx.Err()`,
 		}},
 		Guarantee: "G1", Check: OnePrimary, Faults: "late-promote", Limit: 3 * time.Minute,
 		How:      "late-promote: the model server is stopped with a renewal in its socket and its node is killed. When it goes on, another has been granted, and it serves for a lease under the old epoch.",
@@ -213,8 +215,8 @@ var holderMutants = []Mutant{
 		What: "The holder releases the group without waiting until its instance is silent: the next primary serves while the former one still does.",
 		Changes: []Change{{
 			File: "internal/primary/holder/fence.go",
-			Old:  `	if !h.touched || m.gone(now) {`,
-			New:  `	if h.touched || m.gone(now) || !h.touched {`,
+			Old:  `	if !m.hold.mayBePromoted || m.gone(now) {`,
+			New:  `	if m.hold.mayBePromoted || m.gone(now) || !m.hold.mayBePromoted {`,
 		}},
 		Guarantee: "G1", Check: OnePrimary, Faults: "failover-force,cut-primary", Limit: 3 * time.Minute,
 		How:      "failover-force: the former primary's model server was never told, and says that it serves under the old epoch after one of the new epoch has served. The load must still ask it.",

@@ -147,12 +147,10 @@ var modelMutants = []Mutant{
 		Name: "failed-promotion-announced",
 		What: "A promotion that failed or timed out counts as one that succeeded: a primary is announced that does not serve.",
 		Changes: []Change{{
-			File: "internal/primary/holder/grant.go",
-			Old: `	h := &m.hold
-	err := e.err
+			File: "internal/primary/holder/promote.go",
+			Old: `	err := e.err
 	if errors.Is(err, errLapsed) {`,
-			New: `	h := &m.hold
-	err := error(nil)
+			New: `	err := error(nil)
 	if errors.Is(e.err, errLapsed) {`,
 		}},
 		Guarantee: "G7", Check: Promotion, Faults: "model-refuse,model-crash-on-promote,model-slow-promote", Limit: 2 * time.Minute,

@@ -1,0 +1,128 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package holder
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/base/clock"
+	"github.com/hastate/hastate/internal/base/timeralign"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+// tickRenew sends a renewal if one is due.
+func (m *machine) tickRenew(now clock.Instant) {
+	if now < m.hold.nextRenew || m.hold.renewalsInFlight >= maxRenewals {
+		return
+	}
+	m.hold.renewalsInFlight++
+	interval := m.hold.renewEvery
+	if m.hold.renewalsInFlight > 1 {
+		// The previous renewal is unanswered. It may have gone to a leader that is gone.
+		interval /= 2
+	}
+	if m.pace != nil {
+		interval = m.pace(interval)
+	}
+	m.hold.nextRenew = now.Add(interval)
+
+	// The renewal is useful for as long as the lease lasts without it. One that is sent shortly
+	// before that end gets more time, because earlier renewals may extend the lease meanwhile.
+	timeout := max(m.lease.FenceAt(m.hold.margin).Sub(now), m.hold.callTimeout)
+	renewal := actRenew{epoch: m.lease.Epoch(), leaseStart: now, timeout: timeout}
+	m.emit(m.hold.failsafe.report(renewal))
+}
+
+// pace moves a renewal to just before the next instant at which the leader would send its followers
+// an append anyway, so that the renewal serves as that append. A short interval is kept exactly.
+func pace(interval time.Duration) time.Duration {
+	const early = 4 * time.Millisecond
+	if interval < 2*timeralign.Step {
+		return interval
+	}
+	return timeralign.In(interval+early) - early
+}
+
+// apply handles the result of a renewal. Only one that has committed extends the lease.
+func (e evRenewed) apply(m *machine, now clock.Instant) {
+	if e.epoch != m.lease.Epoch() {
+		return
+	}
+	m.hold.renewalsInFlight--
+	if !m.held() {
+		return
+	}
+	switch e.outcome {
+	case accepted:
+		m.lease = m.lease.Renewed(e.epoch, e.leaseStart)
+		if e.afterFailsafe {
+			m.hold.failsafe.active = false
+		}
+		m.hold.failsafe.err = nil
+		if m.hold.hasTimer() {
+			// Tell the instance at once. After a slow renewal, its timer may be about to expire.
+			m.hold.refreshAt = min(m.hold.refreshAt, now)
+		}
+	case refused:
+		m.abortRefused(now, e.newest, fmt.Sprintf("epoch %d is not renewed by the log", e.epoch))
+	case unknown:
+		// There was no leader, or it has changed. Try again sooner.
+		m.hold.nextRenew = min(m.hold.nextRenew, now.Add(m.hold.renewEvery/4))
+	}
+}
+
+// hasTimer reports whether the instance times the lease itself, and stops when that expires.
+func (h *hold) hasTimer() bool { return h.timerEnd != never }
+
+// apply stores the instance's description, which may arrive after its promotion.
+func (e evInfo) apply(m *machine, now clock.Instant) {
+	m.info = e.info
+	m.beginRefresh(now, never)
+}
+
+// beginRefresh starts to track the lease timer of a serving instance that has one. timerEnd is the
+// latest time at which that timer is assumed to expire, or never if that is unknown.
+func (m *machine) beginRefresh(now, timerEnd clock.Instant) {
+	if m.phase != phaseServing || m.hold.hasTimer() || !m.info.Has(pb.Capability_CAPABILITY_LEASE) {
+		return
+	}
+	fenceAt := m.lease.FenceAt(m.hold.margin)
+	m.hold.timerEnd = min(timerEnd, fenceAt)
+
+	// The timer started with the first Promote call, which may be long ago. If the lease was
+	// renewed since, the instance is told at once.
+	if timerEnd == never || fenceAt.Sub(timerEnd) > m.hold.renewEvery/2 {
+		m.hold.refreshAt = now
+	}
+}
+
+// tickRefresh repeats Promote to extend the instance's lease timer. That is due after each renewal,
+// and after a refresh that failed.
+func (m *machine) tickRefresh(now clock.Instant) {
+	if now < m.hold.refreshAt || m.hold.promoting {
+		return
+	}
+	m.hold.promoting = true
+	m.hold.refreshAt = never
+	m.emit(actPromote{
+		lease:   m.lease,
+		margin:  m.hold.margin,
+		model:   m.hold.askedModel,
+		timeout: m.hold.callTimeout,
+		refresh: true,
+	})
+}
+
+// afterRefresh handles the result of a repeated Promote.
+func (m *machine) afterRefresh(now clock.Instant, e evPromoted) {
+	switch {
+	case e.err == nil:
+		m.hold.timerEnd = max(m.hold.timerEnd, e.timerEnd)
+	case isFenced(e.err):
+		m.abortAndRelease(now, "the instance refuses the epoch: "+hastate.Reason(e.err))
+	default:
+		m.hold.refreshAt = min(m.hold.refreshAt, now.Add(m.hold.renewEvery/2))
+	}
+}
