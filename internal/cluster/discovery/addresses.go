@@ -45,7 +45,7 @@ func (d *Discovery) AddressOf(id raft.ServerID) string {
 func (d *Discovery) noteAddress(id, address string, admission uint64) bool {
 	news, err := d.identity.Learn(id, address, admission)
 	if err != nil {
-		d.full.Do(func() { d.log.Warn("cannot record the address of a peer", "error", err) })
+		d.warnFull.Do(func() { d.log.Warn("cannot record the address of a peer", "error", err) })
 	}
 	return news
 }
@@ -57,24 +57,24 @@ func (d *Discovery) forget(id string) {
 	d.cfg.OnForget(id)
 	d.silences.Delete(id)
 	d.mu.Lock()
-	delete(d.progress, id)
+	delete(d.peers, id)
 	delete(d.directories, id)
 	delete(d.standIns.failed, id)
 	d.mu.Unlock()
 	d.warnUnsaved(d.identity.Forget(id))
 }
 
-// forgetStrangers drops the addresses of nodes that were removed while this one did not look. It
+// forgetNonMembers drops the addresses of nodes that were removed while this one did not look. It
 // reports whether it could tell who belongs here: a node that is behind could need those whom it
 // does not know yet.
-func (d *Discovery) forgetStrangers() bool {
+func (d *Discovery) forgetNonMembers() bool {
 	if ready, _ := d.cfg.Ready(); !ready {
 		return false
 	}
 	servers := d.raft.GetConfiguration().Configuration().Servers
 	strangers := d.identity.Addresses()
-	for _, s := range servers {
-		delete(strangers, string(s.ID))
+	for _, server := range servers {
+		delete(strangers, string(server.ID))
 	}
 	for id := range strangers {
 		if d.hasRecord(id) {
@@ -90,9 +90,9 @@ func (d *Discovery) forgetStrangers() bool {
 // before (recorded, by node). One that has moved tells of it itself, and its record changes only
 // when there is a leader again. So the records that are found at start replace no known address
 // either.
-func (d *Discovery) learnRecord(recorded map[string]string, m *pb.Member, atStart bool) {
-	id := m.GetNodeId()
-	address := m.GetAddress()
+func (d *Discovery) learnRecord(recorded map[string]string, record *pb.Member, atStart bool) {
+	id := record.GetNodeId()
+	address := record.GetAddress()
 	_, known := d.identity.Address(id)
 	stale := known && (atStart || recorded[id] == address)
 	recorded[id] = address
@@ -112,9 +112,9 @@ func (d *Discovery) FollowMembers(ctx context.Context) error {
 		changed := d.machine.Changed()
 		before := members
 		members = map[string]bool{}
-		for _, m := range d.machine.Members() {
-			members[m.GetNodeId()] = true
-			d.learnRecord(recorded, m, atStart)
+		for _, record := range d.machine.Members() {
+			members[record.GetNodeId()] = true
+			d.learnRecord(recorded, record, atStart)
 		}
 		if len(members) == 0 { // a halted state shows none, but the gate still needs their addresses
 			members = before
@@ -125,8 +125,8 @@ func (d *Discovery) FollowMembers(ctx context.Context) error {
 			}
 		}
 		var later <-chan time.Time
-		if !d.forgetStrangers() {
-			later = time.After(timeralign.In(strangerInterval))
+		if !d.forgetNonMembers() {
+			later = time.After(timeralign.In(recheckInterval))
 		}
 		if cluster := d.machine.ClusterID(); cluster != "" {
 			if err := d.identity.Pin(cluster); err != nil {
@@ -140,11 +140,11 @@ func (d *Discovery) FollowMembers(ctx context.Context) error {
 			greeted = members
 		}
 		d.warnUnsaved(d.identity.Save())
-		if d.roster().spoke() {
+		if d.roster().isSpoke() {
 			// Each renewal is a change, and a pass reads every record. The directory has the urgent
 			// news.
 			changed = nil
-			later = time.After(timeralign.In(2 * strangerInterval))
+			later = time.After(timeralign.In(2 * recheckInterval))
 		}
 		select {
 		case <-ctx.Done():

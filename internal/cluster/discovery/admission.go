@@ -20,12 +20,12 @@ type admission struct {
 	mu sync.Mutex
 	// admitted never goes back.
 	admitted bool
-	// empty are other nodes that want to begin a cluster and said, when this
+	// emptyFounders are other nodes that want to begin a cluster and said, when this
 	// process asked them, that they have no data.
-	empty map[string]bool
+	emptyFounders map[string]bool
 }
 
-func (a *admission) is() bool {
+func (a *admission) isAdmitted() bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.admitted
@@ -37,29 +37,29 @@ func (a *admission) admit() {
 	a.admitted = true
 }
 
-// met notes an empty node and reports whether this admits us: whether all that
+// noteEmptyFounder notes an empty node and reports whether this admits us: whether all that
 // are expected have been met.
-func (a *admission) met(id string, expect int) bool {
+func (a *admission) noteEmptyFounder(id string, expect int) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.admitted || expect == 0 || len(a.empty) >= expect {
+	if a.admitted || expect == 0 || len(a.emptyFounders) >= expect {
 		return false
 	}
-	if a.empty == nil {
-		a.empty = map[string]bool{}
+	if a.emptyFounders == nil {
+		a.emptyFounders = map[string]bool{}
 	}
-	a.empty[id] = true
-	a.admitted = len(a.empty)+1 >= expect
+	a.emptyFounders[id] = true
+	a.admitted = len(a.emptyFounders)+1 >= expect
 	return a.admitted
 }
 
-// knows drops from known the nodes that do not count yet: a cluster is begun when
+// dropUnmet drops from known the nodes that do not count yet: a cluster is begun when
 // every node knows every other, and then all must have been admitted.
-func (a *admission) knows(known map[string]string) {
+func (a *admission) dropUnmet(known map[string]string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if !a.admitted {
-		maps.DeleteFunc(known, func(id, _ string) bool { return !a.empty[id] })
+		maps.DeleteFunc(known, func(id, _ string) bool { return !a.emptyFounders[id] })
 	}
 }
 
@@ -73,7 +73,7 @@ func (d *Discovery) CheckSuspended() error {
 
 // CheckAdmitted refuses a Raft request to a node that has no data and that no cluster has admitted.
 func (d *Discovery) CheckAdmitted() error {
-	if d.admission.is() {
+	if d.admission.isAdmitted() {
 		return nil
 	}
 	return status.Errorf(codes.Unavailable, "node %s has no data and has not been admitted to a cluster yet",

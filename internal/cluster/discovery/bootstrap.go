@@ -26,14 +26,14 @@ func (d *Discovery) bootstrap(
 	trouble string,
 ) (string, error) {
 	ids := []string{d.cfg.NodeID}
-	for id, a := range answers {
-		if a.GetBootstrapExpect() == 0 {
+	for id, answer := range answers {
+		if answer.GetBootstrapExpect() == 0 {
 			continue // it waits to join, it does not begin
 		}
-		if int(a.GetBootstrapExpect()) != d.cfg.BootstrapExpect {
+		if int(answer.GetBootstrapExpect()) != d.cfg.BootstrapExpect {
 			return "", fmt.Errorf(
 				"%w: node %s expects %d nodes, this one %d: give all nodes the same --bootstrap-expect",
-				hastate.ErrPrecondition, id, a.GetBootstrapExpect(), d.cfg.BootstrapExpect,
+				hastate.ErrPrecondition, id, answer.GetBootstrapExpect(), d.cfg.BootstrapExpect,
 			)
 		}
 		ids = append(ids, id)
@@ -51,15 +51,15 @@ func (d *Discovery) bootstrap(
 	if why := d.restoreMismatch(ids, answers); why != "" {
 		return why, nil
 	}
-	for id, a := range answers {
+	for id, answer := range answers {
 		for _, other := range ids {
-			if _, knows := a.GetKnown()[other]; !knows && a.GetBootstrapExpect() > 0 {
+			if _, knows := answer.GetKnown()[other]; !knows && answer.GetBootstrapExpect() > 0 {
 				return fmt.Sprintf("node %s has not discovered node %s yet", id, other), nil
 			}
 		}
 	}
-	for id, a := range answers {
-		for other := range a.GetKnown() {
+	for id, answer := range answers {
+		for other := range answer.GetKnown() {
 			if _, answered := answers[other]; !answered && other != d.cfg.NodeID {
 				// It may begin a cluster with some of the same nodes.
 				return fmt.Sprintf("node %s also discovered node %s, which does not respond to this node%s",
@@ -71,9 +71,9 @@ func (d *Discovery) bootstrap(
 		return waitingFor(answers[ids[0]]), nil
 	}
 	if d.cfg.Restore != nil {
-		return d.beginRestored(ctx, ids, answers)
+		return d.bootstrapRestored(ctx, ids, answers)
 	}
-	return "", d.begin(ids)
+	return "", d.bootstrapEmpty(ids)
 }
 
 func newClusterID() string {
@@ -82,26 +82,26 @@ func newClusterID() string {
 	return hex.EncodeToString(raw[:])
 }
 
-// voters is the first configuration of a cluster.
-func voters(ids []string) (c raft.Configuration) {
+// firstConfiguration is the first configuration of a cluster.
+func firstConfiguration(ids []string) (configuration raft.Configuration) {
 	for _, id := range ids {
-		c.Servers = append(c.Servers, raft.Server{
+		configuration.Servers = append(configuration.Servers, raft.Server{
 			Suffrage: raft.Voter,
 			ID:       raft.ServerID(id),
 			Address:  raft.ServerAddress(id),
 		})
 	}
-	return c
+	return configuration
 }
 
-// begin writes the first configuration. The cluster id is on disk before it.
-func (d *Discovery) begin(ids []string) error {
+// bootstrapEmpty writes the first configuration. The cluster id is on disk before it.
+func (d *Discovery) bootstrapEmpty(ids []string) error {
 	if d.identity.ClusterID() == "" {
 		if err := d.identity.Pin(newClusterID()); err != nil {
 			return err
 		}
 	}
-	if err := d.raft.BootstrapCluster(voters(ids)).Error(); err != nil && !errors.Is(err, raft.ErrCantBootstrap) {
+	if err := d.raft.BootstrapCluster(firstConfiguration(ids)).Error(); err != nil && !errors.Is(err, raft.ErrCantBootstrap) {
 		return fmt.Errorf("bootstrap the cluster: %w", err)
 	}
 	d.admission.admit()

@@ -30,40 +30,40 @@ const (
 type roster struct {
 	voters   []string
 	replicas []string
-	// votes is set if this node is a voter, and star if replicas learn of each other from a
+	// isVoter is set if this node is a voter, and star if replicas learn of each other from a
 	// directory.
-	votes, star bool
+	isVoter, star bool
 }
 
-func (d *Discovery) rosterOf(c raft.Configuration) (r roster) {
+func (d *Discovery) rosterOf(configuration raft.Configuration) (nodes roster) {
 	replicas := 0
-	for _, s := range c.Servers {
-		id := string(s.ID)
-		voter := s.Suffrage == raft.Voter
+	for _, server := range configuration.Servers {
+		id := string(server.ID)
+		voter := server.Suffrage == raft.Voter
 		if !voter {
 			replicas++
 		}
 		switch {
 		case id == d.cfg.NodeID:
-			r.votes = voter
+			nodes.isVoter = voter
 		case voter:
-			r.voters = append(r.voters, id)
+			nodes.voters = append(nodes.voters, id)
 		default:
-			r.replicas = append(r.replicas, id)
+			nodes.replicas = append(nodes.replicas, id)
 		}
 	}
-	r.star = replicas > fewReplicas
-	return r
+	nodes.star = replicas > fewReplicas
+	return nodes
 }
 
 // roster is of the applied configuration.
 func (d *Discovery) roster() roster {
-	c, _ := d.machine.Configuration()
-	return d.rosterOf(c)
+	configuration, _ := d.machine.Configuration()
+	return d.rosterOf(configuration)
 }
 
-// spoke reports whether this node is a replica in a star.
-func (r roster) spoke() bool { return r.star && !r.votes }
+// isSpoke reports whether this node is a replica in a star.
+func (r roster) isSpoke() bool { return r.star && !r.isVoter }
 
 func (r roster) all() []string { return slices.Concat(r.voters, r.replicas) }
 
@@ -72,20 +72,20 @@ func (r roster) all() []string { return slices.Concat(r.voters, r.replicas) }
 // respond, if any do. ok is false if this node must ask every member itself, because the cluster is
 // small or its voters are too old to relay. votes is whether this node is a voter.
 func (d *Discovery) Hubs() (ids []string, votes, ok bool) {
-	r := d.roster()
-	ids, ok = d.hubs(r)
+	nodes := d.roster()
+	ids, ok = d.hubs(nodes)
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	silent := func(id string) bool { return time.Since(d.progress[id].reached) > heardWithin }
-	if heard := slices.DeleteFunc(slices.Clone(ids), silent); r.spoke() && len(heard) > 0 {
+	silent := func(id string) bool { return time.Since(d.peers[id].reachedAt) > heardWithin }
+	if heard := slices.DeleteFunc(slices.Clone(ids), silent); nodes.isSpoke() && len(heard) > 0 {
 		ids = heard
 	}
-	return ids, r.votes, ok
+	return ids, nodes.isVoter, ok
 }
 
-func (d *Discovery) hubs(r roster) ([]string, bool) {
-	if !r.spoke() {
-		return r.voters, r.star
+func (d *Discovery) hubs(nodes roster) ([]string, bool) {
+	if !nodes.isSpoke() {
+		return nodes.voters, nodes.star
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -93,37 +93,37 @@ func (d *Discovery) hubs(r roster) ([]string, bool) {
 		d.spokeSince = time.Now()
 	}
 	heard := false
-	for _, id := range r.voters {
+	for _, id := range nodes.voters {
 		// Only a response counts: a voter's own greetings carry no directory.
-		if p := d.progress[id]; time.Since(p.reached) <= heardWithin {
+		if peer := d.peers[id]; time.Since(peer.reachedAt) <= heardWithin {
 			heard = true
-			if p.readsDirectory {
-				return r.voters, true
+			if peer.readsDirectory {
+				return nodes.voters, true
 			}
 		}
 	}
 	if heard || time.Since(d.spokeSince) <= heardWithin {
-		return r.voters, !heard
+		return nodes.voters, !heard
 	}
-	return slices.Concat(r.voters, d.chooseStandIns(r)), true
+	return slices.Concat(nodes.voters, d.chooseStandIns(nodes)), true
 }
 
 // chooseStandIns returns the first replicas that have not failed lately, in an order that is the
 // same on all nodes and does not follow the hosts. It needs mu.
-func (d *Discovery) chooseStandIns(r roster) []string {
-	if !slices.Equal(d.standIns.of, r.replicas) {
-		order := append(slices.Clone(r.replicas), d.cfg.NodeID)
+func (d *Discovery) chooseStandIns(nodes roster) []string {
+	if !slices.Equal(d.standIns.replicas, nodes.replicas) {
+		order := append(slices.Clone(nodes.replicas), d.cfg.NodeID)
 		slices.SortFunc(order, func(a, b string) int {
 			x := sha256.Sum256([]byte(a))
 			y := sha256.Sum256([]byte(b))
 			return bytes.Compare(x[:], y[:])
 		})
-		d.standIns.of = r.replicas
+		d.standIns.replicas = nodes.replicas
 		d.standIns.order = order
 	}
 	var chosen []string
 	for _, id := range d.standIns.order {
-		if f := d.standIns.failed[id]; len(chosen) < standIns && (f == nil || time.Now().After(f.until)) {
+		if failure := d.standIns.failed[id]; len(chosen) < standIns && (failure == nil || time.Now().After(failure.until)) {
 			chosen = append(chosen, id)
 		}
 	}
@@ -132,7 +132,7 @@ func (d *Discovery) chooseStandIns(r roster) []string {
 
 // standInState has the order of the replicas in of, and those that did not respond as stand-ins.
 type standInState struct {
-	of     []string
+	replicas     []string
 	order  []string
 	failed map[string]*failedStandIn
 }
@@ -154,50 +154,50 @@ func (d *Discovery) noteStandIn(id string, responded bool) {
 		delete(d.standIns.failed, id)
 		return
 	}
-	f := d.standIns.failed[id]
-	if f == nil {
-		f = &failedStandIn{backoff: retry.Backoff{First: 8 * time.Second, Max: time.Minute, Jitter: true}}
-		d.standIns.failed[id] = f
+	failure := d.standIns.failed[id]
+	if failure == nil {
+		failure = &failedStandIn{backoff: retry.Backoff{First: 8 * time.Second, Max: time.Minute, Jitter: true}}
+		d.standIns.failed[id] = failure
 	}
-	f.until = time.Now().Add(f.backoff.Next())
+	failure.until = time.Now().Add(failure.backoff.Next())
 }
 
 // greetedLately reports whether a voter's round may skip a replica, because the two have just heard
 // of each other.
-func (d *Discovery) greetedLately(r roster, id string) bool {
+func (d *Discovery) greetedLately(nodes roster, id string) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	p := d.progress[id]
-	return r.star &&
-		r.votes &&
-		p.readsDirectory &&
-		time.Since(p.at) <= heardWithin &&
-		time.Since(p.reached) < greetBackEvery &&
-		!slices.Contains(r.voters, id)
+	peer := d.peers[id]
+	return nodes.star &&
+		nodes.isVoter &&
+		peer.readsDirectory &&
+		time.Since(peer.heardAt) <= heardWithin &&
+		time.Since(peer.reachedAt) < greetBackEvery &&
+		!slices.Contains(nodes.voters, id)
 }
 
 // reachedLately reports whether a member responds to this node's greetings. It needs mu.
-func (d *Discovery) reachedLately(r roster, id string) bool {
+func (d *Discovery) reachedLately(nodes roster, id string) bool {
 	limit := 3 * d.GreetEvery
-	if r.star && !slices.Contains(r.voters, id) {
+	if nodes.star && !slices.Contains(nodes.voters, id) {
 		limit += greetBackEvery
 	}
-	return time.Since(d.progress[id].reached) <= limit
+	return time.Since(d.peers[id].reachedAt) <= limit
 }
 
 // contacts returns the nodes that this one greets, and those of them that it asks for their
 // directory.
-func (d *Discovery) contacts(r roster) (ids, hubs []string) {
-	hubs, ok := d.hubs(r)
-	if !ok || r.votes {
-		return r.all(), nil
+func (d *Discovery) contacts(nodes roster) (ids, hubs []string) {
+	hubs, ok := d.hubs(nodes)
+	if !ok || nodes.isVoter {
+		return nodes.all(), nil
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	ids = slices.Clone(hubs)
-	for _, id := range r.replicas {
+	for _, id := range nodes.replicas {
 		// An older node learns of this node's gate in no other way.
-		if p := d.progress[id]; !p.readsDirectory && time.Since(p.at) <= 2*heardWithin && !slices.Contains(hubs, id) {
+		if peer := d.peers[id]; !peer.readsDirectory && time.Since(peer.heardAt) <= 2*heardWithin && !slices.Contains(hubs, id) {
 			ids = append(ids, id)
 		}
 	}

@@ -20,8 +20,8 @@ type entry struct {
 	address string
 	version string
 	profile string
-	// boot and admission are those of the process that said so.
-	boot            string
+	// bootID and admission are those of the process that said so.
+	bootID            string
 	admission       uint64
 	level           uint32
 	roleCertificate bool
@@ -31,50 +31,50 @@ type entry struct {
 
 type gateEntry struct{ address, pass, certificate string }
 
-func entryOf(g greeting) entry {
-	e := entry{
-		id:              g.GetNodeId(),
-		address:         g.GetAddress(),
-		version:         g.GetVersion(),
-		profile:         g.GetProfile(),
-		boot:            g.GetBootId(),
-		admission:       g.GetAdmission(),
-		level:           g.GetFeatureLevel(),
-		roleCertificate: g.GetRoleCertificate(),
-		readsDirectory:  g.GetReadsDirectory(),
+func entryOf(peer greeting) entry {
+	info := entry{
+		id:              peer.GetNodeId(),
+		address:         peer.GetAddress(),
+		version:         peer.GetVersion(),
+		profile:         peer.GetProfile(),
+		bootID:            peer.GetBootId(),
+		admission:       peer.GetAdmission(),
+		level:           peer.GetFeatureLevel(),
+		roleCertificate: peer.GetRoleCertificate(),
+		readsDirectory:  peer.GetReadsDirectory(),
 	}
-	if req, ok := g.(*pb.HelloRequest); ok {
-		e.gate = gateEntry{
+	if req, ok := peer.(*pb.HelloRequest); ok {
+		info.gate = gateEntry{
 			req.GetGate().GetAddress(),
 			req.GetGate().GetPass(),
 			string(req.GetGate().GetCertificateSha256()),
 		}
 	}
-	return e
+	return info
 }
 
 func (e entry) hello() *pb.HelloRequest {
-	h := &pb.HelloRequest{
+	req := &pb.HelloRequest{
 		NodeId:          e.id,
 		Address:         e.address,
 		Version:         e.version,
 		Profile:         e.profile,
-		BootId:          e.boot,
+		BootId:          e.bootID,
 		Admission:       e.admission,
 		FeatureLevel:    e.level,
 		RoleCertificate: e.roleCertificate,
 		ReadsDirectory:  e.readsDirectory,
 	}
 	if e.gate.address != "" {
-		h.Gate = &pb.Gate{Address: e.gate.address, Pass: e.gate.pass, CertificateSha256: []byte(e.gate.certificate)}
+		req.Gate = &pb.Gate{Address: e.gate.address, Pass: e.gate.pass, CertificateSha256: []byte(e.gate.certificate)}
 	}
-	return h
+	return req
 }
 
 // ownDirectory is the directory that this node serves. All callers of one moment share it.
 type ownDirectory struct {
 	mu      sync.Mutex
-	built   time.Time
+	builtAt   time.Time
 	changes uint64
 	entries []entry
 	full    *pb.Directory
@@ -84,53 +84,53 @@ type ownDirectory struct {
 func (o *ownDirectory) expire() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.built = time.Time{}
+	o.builtAt = time.Time{}
 }
 
 // directory returns what this node knows of the replicas, without the entries if the caller has
 // their version.
 func (d *Discovery) directory(version string) *pb.Directory {
-	o := &d.own
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	if time.Since(o.built) >= timeralign.Step {
-		next := &pb.Directory{Entries: o.full.GetEntries()}
+	own := &d.ownDirectory
+	own.mu.Lock()
+	defer own.mu.Unlock()
+	if time.Since(own.builtAt) >= timeralign.Step {
+		next := &pb.Directory{Entries: own.full.GetEntries()}
 		var entries []entry
-		for _, p := range d.replicasHeard() {
-			entries = append(entries, p.entry)
-			next.AgeMs = append(next.AgeMs, clock.Millis(time.Since(p.at)))
-			next.AppliedIndex = append(next.AppliedIndex, p.applied)
+		for _, peer := range d.replicasHeard() {
+			entries = append(entries, peer.entry)
+			next.AgeMs = append(next.AgeMs, clock.Millis(time.Since(peer.heardAt)))
+			next.AppliedIndex = append(next.AppliedIndex, peer.applied)
 		}
-		if !slices.Equal(entries, o.entries) {
-			o.entries = entries
-			o.changes++
+		if !slices.Equal(entries, own.entries) {
+			own.entries = entries
+			own.changes++
 			next.Entries = nil
-			for _, e := range entries {
-				next.Entries = append(next.Entries, e.hello())
+			for _, info := range entries {
+				next.Entries = append(next.Entries, info.hello())
 			}
 		}
-		next.Version = fmt.Sprint(d.bootID, "-", o.changes)
-		o.full = next
-		o.built = time.Now()
+		next.Version = fmt.Sprint(d.bootID, "-", own.changes)
+		own.full = next
+		own.builtAt = time.Now()
 	}
-	if version == o.full.GetVersion() {
-		return &pb.Directory{Version: version, AgeMs: o.full.GetAgeMs(), AppliedIndex: o.full.GetAppliedIndex()}
+	if version == own.full.GetVersion() {
+		return &pb.Directory{Version: version, AgeMs: own.full.GetAgeMs(), AppliedIndex: own.full.GetAppliedIndex()}
 	}
-	return o.full
+	return own.full
 }
 
 // replicasHeard returns the latest news of each replica, this node included.
-func (d *Discovery) replicasHeard() (heard []progress) {
-	r := d.roster()
-	if !r.votes {
+func (d *Discovery) replicasHeard() (heard []peerState) {
+	nodes := d.roster()
+	if !nodes.isVoter {
 		me := d.cfg.MemberHello()
-		heard = append(heard, progress{entry: entryOf(me), applied: me.GetAppliedIndex(), at: time.Now()})
+		heard = append(heard, peerState{entry: entryOf(me), applied: me.GetAppliedIndex(), heardAt: time.Now()})
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	for _, id := range r.replicas {
-		if p, ok := d.progress[id]; ok {
-			heard = append(heard, p)
+	for _, id := range nodes.replicas {
+		if peer, ok := d.peers[id]; ok {
+			heard = append(heard, peer)
 		}
 	}
 	return heard
@@ -145,9 +145,9 @@ type directoryCopy struct {
 // readDirectory takes from a hub's directory what is newer than this node's own knowledge. The ages
 // count from asked.
 func (d *Discovery) readDirectory(hub string, dir *pb.Directory, asked time.Time) {
-	for _, e := range d.mergeDirectory(hub, dir, asked) {
-		d.noteAddress(e.id, e.address, e.admission)
-		hello := e.hello()
+	for _, info := range d.mergeDirectory(hub, dir, asked) {
+		d.noteAddress(info.id, info.address, info.admission)
+		hello := info.hello()
 		hello.ClusterId = d.identity.ClusterID()
 		d.cfg.OnHello(hello)
 	}
@@ -155,9 +155,9 @@ func (d *Discovery) readDirectory(hub string, dir *pb.Directory, asked time.Time
 
 // mergeDirectory returns the entries that have changed.
 func (d *Discovery) mergeDirectory(hub string, dir *pb.Directory, asked time.Time) (changed []entry) {
-	r := d.roster()
-	isReplica := make(map[string]bool, len(r.replicas))
-	for _, id := range r.replicas {
+	nodes := d.roster()
+	isReplica := make(map[string]bool, len(nodes.replicas))
+	for _, id := range nodes.replicas {
 		isReplica[id] = true
 	}
 	d.mu.Lock()
@@ -175,26 +175,26 @@ func (d *Discovery) mergeDirectory(hub string, dir *pb.Directory, asked time.Tim
 		return nil
 	}
 	d.directories[hub] = known
-	if slices.Contains(r.voters, hub) {
+	if slices.Contains(nodes.voters, hub) {
 		d.voterDirectoryAt = time.Now()
 	}
 	const oldest = 365 * 24 * time.Hour // so that no age overflows
-	for i, e := range known.entries {
+	for i, info := range known.entries {
 		//nolint:gosec // bounded
 		at := asked.Add(-time.Duration(min(dir.GetAgeMs()[i], clock.Millis(oldest))) * time.Millisecond)
-		before := d.progress[e.id]
-		if !isReplica[e.id] || !at.After(before.at) || e.admission < before.admission {
+		before := d.peers[info.id]
+		if !isReplica[info.id] || !at.After(before.heardAt) || info.admission < before.admission {
 			continue
 		}
-		if e != before.entry || !before.relayed {
-			changed = append(changed, e)
+		if info != before.entry || !before.relayed {
+			changed = append(changed, info)
 		}
-		d.progress[e.id] = progress{
-			entry:   e,
+		d.peers[info.id] = peerState{
+			entry:   info,
 			applied: dir.GetAppliedIndex()[i],
-			at:      at,
+			heardAt:      at,
 			relayed: true,
-			reached: before.reached,
+			reachedAt: before.reachedAt,
 		}
 	}
 	return changed

@@ -39,9 +39,9 @@ func TestContacts_WithOlderNodes(t *testing.T) {
 		{[]string{"v1", "r3"}, []string{"v1", "v2", "r3"}},
 		{r.voters, r.all()},
 	} {
-		d := &Discovery{progress: map[string]progress{}}
+		d := &Discovery{peers: map[string]peerState{}}
 		for _, id := range r.all() {
-			d.progress[id] = progress{entry: entry{readsDirectory: !slices.Contains(c.old, id)}, at: time.Now().Add(time.Hour), reached: time.Now().Add(time.Hour)}
+			d.peers[id] = peerState{entry: entry{readsDirectory: !slices.Contains(c.old, id)}, heardAt: time.Now().Add(time.Hour), reachedAt: time.Now().Add(time.Hour)}
 		}
 		if got, _ := d.contacts(r); !slices.Equal(got, c.want) {
 			t.Errorf("with old nodes %q, a replica greets %q, want %q", c.old, got, c.want)
@@ -51,8 +51,8 @@ func TestContacts_WithOlderNodes(t *testing.T) {
 
 func TestHubs_StandInForVotersThatOnlyGreet(t *testing.T) {
 	r := roster{voters: []string{"v1"}, replicas: []string{"r1", "r2", "r3", "r4", "r5"}, star: true}
-	greets := progress{entry: entry{readsDirectory: true}, at: time.Now().Add(time.Hour)}
-	d := &Discovery{progress: map[string]progress{"v1": greets}, spokeSince: time.Now().Add(-time.Hour)}
+	greets := peerState{entry: entry{readsDirectory: true}, heardAt: time.Now().Add(time.Hour)}
+	d := &Discovery{peers: map[string]peerState{"v1": greets}, spokeSince: time.Now().Add(-time.Hour)}
 	if got, ok := d.hubs(r); !ok || len(got) <= len(r.voters) {
 		t.Errorf("the hubs are %q (%t), want stand-ins too", got, ok)
 	}

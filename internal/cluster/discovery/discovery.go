@@ -79,8 +79,8 @@ type Discovery struct {
 	// foundIndex is how far the log, or the state, went then.
 	foundIndex uint64
 	admission  admission
-	// running is when Enter started. It belongs to that goroutine.
-	running    time.Time
+	// enteredAt is when Enter started. It belongs to that goroutine.
+	enteredAt    time.Time
 	existing   existingClusters
 	foreign    foreignNodes
 	silences   silences
@@ -91,16 +91,16 @@ type Discovery struct {
 	peerRestores atomic.Bool
 	// lookupHost resolves a name to its IP addresses.
 	lookupHost func(ctx context.Context, host string) ([]string, error)
-	// full says once that there is no room for another address.
-	full sync.Once
+	// warnFull says once that there is no room for another address.
+	warnFull sync.Once
 
-	own   ownDirectory
+	ownDirectory   ownDirectory
 	conns searchConns
 
 	// mu guards the fields below.
 	mu          sync.Mutex
 	joinProblem string
-	progress    map[string]progress
+	peers    map[string]peerState
 	// directories are by hub. voterDirectoryAt is when a voter's last arrived.
 	directories      map[string]directoryCopy
 	voterDirectoryAt time.Time
@@ -108,10 +108,10 @@ type Discovery struct {
 	// spokeSince is when this node first found itself a replica in a star. The voters get time to
 	// respond from then.
 	spokeSince time.Time
-	// due has the arguments of GreetSoon. announce is set by announceGate, last at announced.
-	due       map[string]bool
+	// greetNow has the arguments of GreetSoon. announce is set by announceGate, last at announced.
+	greetNow       map[string]bool
 	announce  bool
-	announced time.Time
+	announcedAt time.Time
 }
 
 // New precedes the start of Raft, which calls Suspended. All other methods need Bind first.
@@ -128,7 +128,7 @@ func New(cfg Config) *Discovery {
 		GreetEvery:  ExchangeInterval,
 		GreetDue:    make(chan struct{}, 1),
 		lookupHost:  net.DefaultResolver.LookupHost,
-		progress:    map[string]progress{},
+		peers:    map[string]peerState{},
 		directories: map[string]directoryCopy{},
 		standIns:    standInState{failed: map[string]*failedStandIn{}},
 	}

@@ -23,35 +23,35 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// progress is the latest news of another node.
-type progress struct {
+// peerState is the latest news of another node.
+type peerState struct {
 	entry
 	applied uint64
-	at      time.Time
+	heardAt      time.Time
 	// relayed is set if the news is from a directory.
 	relayed bool
-	// reached is when it last responded over the transport, at the address that this node has for
+	// reachedAt is when it last responded over the transport, at the address that this node has for
 	// it.
-	reached time.Time
+	reachedAt time.Time
 }
 
-// noteProgress reports whether the greeting replaces a known gate.
-func (d *Discovery) noteProgress(g greeting) (newGate bool) {
-	e := entryOf(g)
+// notePeer reports whether the greeting replaces a known gate.
+func (d *Discovery) notePeer(peer greeting) (newGate bool) {
+	info := entryOf(peer)
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	before, known := d.progress[e.id]
-	if !known && len(d.progress) >= datadir.MaxAddresses {
+	before, known := d.peers[info.id]
+	if !known && len(d.peers) >= datadir.MaxAddresses {
 		return false
 	}
-	if e.gate.address == "" { // only a member's request has it
-		e.gate = before.gate
+	if info.gate.address == "" { // only a member's request has it
+		info.gate = before.gate
 	}
-	if e.boot != before.boot { // the new process does not know the gate here
-		before.reached = time.Time{}
+	if info.bootID != before.bootID { // the new process does not know the gate here
+		before.reachedAt = time.Time{}
 	}
-	d.progress[e.id] = progress{entry: e, applied: g.GetAppliedIndex(), at: time.Now(), reached: before.reached}
-	return before.gate.address != "" && before.gate != e.gate
+	d.peers[info.id] = peerState{entry: info, applied: peer.GetAppliedIndex(), heardAt: time.Now(), reachedAt: before.reachedAt}
+	return before.gate.address != "" && before.gate != info.gate
 }
 
 // standInDelay is how much longer relayed news may take without the voters: the replicas must first
@@ -62,15 +62,15 @@ const standInDelay = heardWithin + 2*ExchangeInterval
 func (d *Discovery) Seen(id raft.ServerID) (member.Seen, bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	p, ok := d.progress[string(id)]
+	peer, ok := d.peers[string(id)]
 	seen := member.Seen{
-		Applied:         p.applied,
-		Version:         p.version,
-		FeatureLevel:    p.level,
-		RoleCertificate: p.roleCertificate,
-		Age:             time.Since(p.at),
+		Applied:         peer.applied,
+		Version:         peer.version,
+		FeatureLevel:    peer.level,
+		RoleCertificate: peer.roleCertificate,
+		Age:             time.Since(peer.heardAt),
 	}
-	if p.relayed && time.Since(d.voterDirectoryAt) > ExchangeInterval*3/2 {
+	if peer.relayed && time.Since(d.voterDirectoryAt) > ExchangeInterval*3/2 {
 		seen.Grace = standInDelay
 	}
 	return seen, ok
@@ -102,23 +102,23 @@ func (d *Discovery) Exchange(ctx context.Context) error {
 			round.Reset(timeralign.In(d.GreetEvery))
 		}
 		d.mu.Lock()
-		due := d.due
+		due := d.greetNow
 		announce := d.announce
-		d.due = nil
+		d.greetNow = nil
 		d.announce = false
 		d.mu.Unlock()
 		if d.Suspended() {
 			continue // its peers would learn this address for the ID
 		}
-		r := d.roster()
-		ids, hubs := d.contacts(r)
+		nodes := d.roster()
+		ids, hubs := d.contacts(nodes)
 		for _, id := range ids {
-			if urgent := announce || due[id] || due[""]; !urgent && (!regular || d.greetedLately(r, id)) {
+			if urgent := announce || due[id] || due[""]; !urgent && (!regular || d.greetedLately(nodes, id)) {
 				continue
 			}
 			greetings.TryGo(func() error {
 				hub := slices.Contains(hubs, id)
-				if responded := d.exchangeWith(ctx, id, hub, announce); hub && !slices.Contains(r.voters, id) {
+				if responded := d.exchangeWith(ctx, id, hub, announce); hub && !slices.Contains(nodes.voters, id) {
 					d.noteStandIn(id, responded)
 				}
 				return nil
@@ -130,10 +130,10 @@ func (d *Discovery) Exchange(ctx context.Context) error {
 // GreetSoon greets a node now if it is a contact, or all contacts if id is empty.
 func (d *Discovery) GreetSoon(id string) {
 	d.mu.Lock()
-	if d.due == nil {
-		d.due = map[string]bool{}
+	if d.greetNow == nil {
+		d.greetNow = map[string]bool{}
 	}
-	d.due[id] = true
+	d.greetNow[id] = true
 	d.mu.Unlock()
 	retry.Wake(d.GreetDue)
 }
@@ -142,15 +142,15 @@ func (d *Discovery) GreetSoon(id string) {
 // gates cannot reach a replaced gate until they have. When many gates change, the regular rounds
 // carry most of the news.
 func (d *Discovery) announceGate() {
-	d.own.expire()
+	d.ownDirectory.expire()
 	if d.raft.State() != raft.Leader || !d.roster().star {
 		return
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if time.Since(d.announced) >= ExchangeInterval/2 {
+	if time.Since(d.announcedAt) >= ExchangeInterval/2 {
 		d.announce = true
-		d.announced = time.Now()
+		d.announcedAt = time.Now()
 		retry.Wake(d.GreetDue)
 	}
 }
@@ -182,7 +182,7 @@ func (d *Discovery) exchangeWith(ctx context.Context, id string, hub, announce b
 	if hub && reply.GetDirectory() != nil {
 		d.readDirectory(id, reply.GetDirectory(), asked)
 	}
-	d.noteProgress(reply)
+	d.notePeer(reply)
 	d.noteReached(id)
 	return true
 }
@@ -190,9 +190,9 @@ func (d *Discovery) exchangeWith(ctx context.Context, id string, hub, announce b
 func (d *Discovery) noteReached(id string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if p, known := d.progress[id]; known {
-		p.reached = time.Now()
-		d.progress[id] = p
+	if peer, known := d.peers[id]; known {
+		peer.reachedAt = time.Now()
+		d.peers[id] = peer
 	}
 }
 
@@ -228,8 +228,8 @@ func (d *Discovery) OtherProfiles() []string {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	var lines []string
-	for _, id := range slices.Sorted(maps.Keys(d.progress)) {
-		if theirs := d.progress[id].profile; theirs != "" && theirs != d.cfg.Profile {
+	for _, id := range slices.Sorted(maps.Keys(d.peers)) {
+		if theirs := d.peers[id].profile; theirs != "" && theirs != d.cfg.Profile {
 			lines = append(lines, fmt.Sprintf(
 				"node %s has the profile %q, this one %q: give all nodes the same --profile",
 				id, theirs, d.cfg.Profile,
@@ -252,5 +252,5 @@ func (d *Discovery) client(id string) (pb.PeerServiceClient, error) {
 func (d *Discovery) Peers() int {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return len(d.progress)
+	return len(d.peers)
 }

@@ -88,13 +88,13 @@ func foreignClusterIn(err error) (string, bool) {
 }
 
 // noteForeignAt reports that an address at which this node expects a peer leads to another cluster.
-func (d *Discovery) noteForeignAt(e endpoint, cluster string) {
+func (d *Discovery) noteForeignAt(target endpoint, cluster string) {
 	what, fix := "a former address of a member", "no action is needed once all members have started"
-	if slices.Contains(d.cfg.Join, e.address) {
+	if slices.Contains(d.cfg.Join, target.address) {
 		what, fix = "a --join address", "remove the address from --join"
 	}
-	for _, m := range d.machine.Members() {
-		if id := m.GetNodeId(); m.GetAddress() == e.address && id != d.cfg.NodeID {
+	for _, record := range d.machine.Members() {
+		if id := record.GetNodeId(); record.GetAddress() == target.address && id != d.cfg.NodeID {
 			what = "the address of member " + id
 			fix = fmt.Sprintf("if %s lost its disk and bootstrapped that cluster, stop it now, "+
 				"as it may serve a second primary; otherwise start %s elsewhere, or remove the member",
@@ -102,19 +102,19 @@ func (d *Discovery) noteForeignAt(e endpoint, cluster string) {
 		}
 	}
 	d.noteForeign(
-		e.String(),
-		fmt.Sprintf("%s, %s, responds as a node of another cluster (%.64q) and is ignored: %s", e, what, cluster, fix),
+		target.String(),
+		fmt.Sprintf("%s, %s, responds as a node of another cluster (%.64q) and is ignored: %s", target, what, cluster, fix),
 	)
 }
 
 // noteForeignCaller reports that another cluster expects one of its nodes at this node's address.
-func (d *Discovery) noteForeignCaller(g greeting) {
+func (d *Discovery) noteForeignCaller(peer greeting) {
 	d.noteForeign(
-		"from "+g.GetClusterId(),
+		"from "+peer.GetClusterId(),
 		fmt.Sprintf("node %.64q at %.256q of another cluster (%.64q) expects a peer at this address and is refused: "+
 			"check its --join list and members; "+
 			"if this node was one of them and bootstrapped again on an empty disk, stop it",
-			g.GetNodeId(), g.GetAddress(), g.GetClusterId()),
+			peer.GetNodeId(), peer.GetAddress(), peer.GetClusterId()),
 	)
 }
 

@@ -26,30 +26,30 @@ func (d *Discovery) CheckMember() error {
 
 // checkGeneration returns an error for a node that must not be treated as a peer because of a
 // recovery. It suspends this node if the other knows of a recovery that left this one out.
-func (d *Discovery) checkGeneration(g greeting) error {
+func (d *Discovery) checkGeneration(peer greeting) error {
 	own := d.cfg.Generation
-	if mine := d.identity.ClusterID(); mine != "" && g.GetClusterId() == mine {
-		removed, err := own.Hear(g.GetRecovered())
+	if mine := d.identity.ClusterID(); mine != "" && peer.GetClusterId() == mine {
+		removed, err := own.Hear(peer.GetRecovered())
 		if removed {
 			d.log.Error("this node stops voting and serving, and keeps its data", "reason", removedAdvice)
 		}
 		if err != nil {
 			d.log.Warn("cannot record that this node was removed; it is kept in memory", "error", err)
 		}
-		if g.GetGeneration() < own.Recovered() && !own.Removed() && g.GetNodeId() != "" {
+		if peer.GetGeneration() < own.Recovered() && !own.Removed() && peer.GetNodeId() != "" {
 			d.noteForeign(
-				"former "+g.GetNodeId(),
+				"former "+peer.GetNodeId(),
 				fmt.Sprintf("former member %.64q at %.256q, which 'hactl recover' removed, is running and is refused: "+
-					"to rejoin, stop it, move its data directory aside, and start it with --join", g.GetNodeId(),
-					g.GetAddress()),
+					"to rejoin, stop it, move its data directory aside, and start it with --join", peer.GetNodeId(),
+					peer.GetAddress()),
 			)
 		}
-		if g.GetGeneration() != own.Current() {
+		if peer.GetGeneration() != own.Current() {
 			return errGeneration
 		}
-		d.foreign.clear("former " + g.GetNodeId()) // it has rejoined
+		d.foreign.clear("former " + peer.GetNodeId()) // it has rejoined
 	}
-	if g.GetRecovered() > g.GetGeneration() {
+	if peer.GetRecovered() > peer.GetGeneration() {
 		return errGeneration
 	}
 	return nil

@@ -47,17 +47,17 @@ func (d *Discovery) CertificateChanged() {
 func (d *Discovery) CheckHandshakes(ctx context.Context) error {
 	first := rand.IntN(handshakeRounds) //nolint:gosec // so that the replicas do not all check one voter at once
 	for round := first; retry.SleepOrWake(ctx, timeralign.In(handshakeEvery), d.handshakes.due) == nil; round++ {
-		r := d.roster()
-		members := r.all()
-		if r.spoke() {
-			members = r.voters
+		nodes := d.roster()
+		members := nodes.all()
+		if nodes.isSpoke() {
+			members = nodes.voters
 		}
 		var checks sync.WaitGroup
 		for i, member := range members {
 			id := raft.ServerID(member)
 			checked, _ := d.handshakes.checked.Load(id)
 			_, rejected := d.handshakes.rejected.Load(id)
-			inTurn := !r.star || r.votes && i < len(r.voters) || (round+i)%handshakeRounds == 0
+			inTurn := !nodes.star || nodes.isVoter && i < len(nodes.voters) || (round+i)%handshakeRounds == 0
 			if (checked != d.handshakes.changes.Load() || rejected || inTurn) && !d.Suspended() {
 				checks.Go(func() { d.checkHandshake(ctx, id) })
 			}

@@ -39,14 +39,14 @@ type greeting interface {
 }
 
 // meet remembers what a node says of itself, and reports whether it is believed.
-func (d *Discovery) meet(g greeting) bool {
-	if !d.believes(g) {
+func (d *Discovery) meet(peer greeting) bool {
+	if !d.trusts(peer) {
 		return false
 	}
-	if d.noteAddress(g.GetNodeId(), g.GetAddress(), g.GetAdmission()) {
+	if d.noteAddress(peer.GetNodeId(), peer.GetAddress(), peer.GetAdmission()) {
 		d.warnUnsaved(d.identity.Save())
 	}
-	if d.noteProgress(g) {
+	if d.notePeer(peer) {
 		d.announceGate()
 	}
 	return true
@@ -62,10 +62,10 @@ func (d *Discovery) warnUnsaved(err error) {
 
 // checkReplaced refuses a node that was removed, and whose id another one has since. With its old
 // data it would be a second voter of that id. One that is not in the cluster yet has no number.
-func (d *Discovery) checkReplaced(g greeting) error {
+func (d *Discovery) checkReplaced(peer greeting) error {
 	cluster := d.identity.ClusterID()
-	id := g.GetNodeId()
-	if newest := d.identity.Admission(id); cluster != "" && g.GetClusterId() == cluster && g.GetAdmission() < newest {
+	id := peer.GetNodeId()
+	if newest := d.identity.Admission(id); cluster != "" && peer.GetClusterId() == cluster && peer.GetAdmission() < newest {
 		return fmt.Errorf("%w: node id %q is in use by another node, which was admitted after this one was removed: "+
 			"stop this one; to add its host again, start a node with a new id and a new --data-dir",
 			hastate.ErrAlreadyExists, id)
@@ -77,56 +77,56 @@ func (d *Discovery) checkReplaced(g greeting) error {
 // been started from an older copy of its data: it has forgotten what it acknowledged. Only those
 // notice that have heard from it before and have run since, and what it does until it has asked
 // them is done.
-func (d *Discovery) checkReturned(g greeting) error {
-	if err := d.checkReplaced(g); err != nil {
+func (d *Discovery) checkReturned(peer greeting) error {
+	if err := d.checkReplaced(peer); err != nil {
 		return err
 	}
 	d.mu.Lock()
-	before := d.progress[g.GetNodeId()]
+	before := d.peers[peer.GetNodeId()]
 	d.mu.Unlock()
-	restarted := before.boot != g.GetBootId() && before.admission == g.GetAdmission() && g.GetClusterId() != ""
-	if found := g.GetFoundIndex(); restarted && found > 0 && found < before.applied {
+	restarted := before.bootID != peer.GetBootId() && before.admission == peer.GetAdmission() && peer.GetClusterId() != ""
+	if found := peer.GetFoundIndex(); restarted && found > 0 && found < before.applied {
 		return fmt.Errorf("%w: node %q had applied log entry %d, but was started with data only up to %d, "+
 			"probably an older copy: start it with its current data directory; if that is lost, replace the member",
-			hastate.ErrAlreadyExists, g.GetNodeId(), before.applied, found)
+			hastate.ErrAlreadyExists, peer.GetNodeId(), before.applied, found)
 	}
 	return nil
 }
 
-// believes reports whether what a node says of itself is remembered. Once there is a
+// trusts reports whether what a node says of itself is remembered. Once there is a
 // cluster, one that is not known to belong to it cannot say where a member is: a new
 // node that was given a member's id by mistake would cut the member off. It is
 // remembered when a leader has taken it in. Nor is one remembered that was removed.
-func (d *Discovery) believes(g greeting) bool {
+func (d *Discovery) trusts(peer greeting) bool {
 	mine := d.identity.ClusterID()
 	if mine == "" {
 		// A whole fleet may be waiting to join. The founders must all reach each node that one of
 		// them knows.
-		_, known := d.identity.Address(g.GetNodeId())
-		waits := g.GetClusterId() == "" && g.GetBootstrapExpect() == 0
+		_, known := d.identity.Address(peer.GetNodeId())
+		waits := peer.GetClusterId() == "" && peer.GetBootstrapExpect() == 0
 		return !waits || known || d.cfg.BootstrapExpect > 0 && d.Peers() < d.cfg.BootstrapExpect
 	}
 	servers := d.raft.GetConfiguration().Configuration().Servers
-	if g.GetClusterId() == mine {
+	if peer.GetClusterId() == mine {
 		// Who has just been taken in knows nobody before it has the log.
-		return len(servers) == 0 || d.belongs(g.GetNodeId(), servers)
+		return len(servers) == 0 || d.belongs(peer.GetNodeId(), servers)
 	}
 	// A voter of the first configuration that has not got the log yet.
-	return !d.hasRecord(g.GetNodeId()) && contains(servers, g.GetNodeId())
+	return !d.hasRecord(peer.GetNodeId()) && hasServer(servers, peer.GetNodeId())
 }
 
 // belongs reports whether a node is a member, or about to be one: the record comes first.
 // The configuration is that of the log, which is newer than that of the state after a start.
 func (d *Discovery) belongs(id string, servers []raft.Server) bool {
-	return contains(servers, id) || d.hasRecord(id)
+	return hasServer(servers, id) || d.hasRecord(id)
 }
 
 func (d *Discovery) hasRecord(id string) bool {
-	return slices.ContainsFunc(d.machine.Members(), func(m *pb.Member) bool { return m.GetNodeId() == id })
+	return slices.ContainsFunc(d.machine.Members(), func(record *pb.Member) bool { return record.GetNodeId() == id })
 }
 
-func contains(servers []raft.Server, id string) bool {
-	return slices.ContainsFunc(servers, func(s raft.Server) bool { return string(s.ID) == id })
+func hasServer(servers []raft.Server, id string) bool {
+	return slices.ContainsFunc(servers, func(server raft.Server) bool { return string(server.ID) == id })
 }
 
 // Introduce is what this node says of itself.
@@ -147,7 +147,7 @@ func (d *Discovery) Introduce() *pb.HelloRequest {
 func (d *Discovery) Hello(ctx context.Context, req *pb.HelloRequest) (*pb.HelloResponse, error) {
 	// First: a node of another cluster may have our id, and an address that was one of this
 	// cluster's. It must not end for that.
-	if err := d.checkStranger(req); err != nil {
+	if err := d.checkSameCluster(req); err != nil {
 		return nil, err
 	}
 	if d.checkGeneration(req) != nil {
@@ -191,7 +191,7 @@ func (d *Discovery) Hello(ctx context.Context, req *pb.HelloRequest) (*pb.HelloR
 		if err := d.checkReturned(req); err != nil {
 			return nil, err
 		}
-		if d.concerns(ctx, req) && d.meet(req) {
+		if d.meantForThisNode(ctx, req) && d.meet(req) {
 			d.cfg.OnHello(req)
 			directory = d.answerMember(ctx, req)
 		}
@@ -202,15 +202,15 @@ func (d *Discovery) Hello(ctx context.Context, req *pb.HelloRequest) (*pb.HelloR
 	// does, once a second.
 	if _, _, to := transport.Incoming(ctx); to == "" {
 		known = d.identity.Addresses()
-		if r := d.rosterOf(d.raft.GetConfiguration().Configuration()); r.star {
-			maps.DeleteFunc(known, func(id, _ string) bool { return !slices.Contains(r.voters, id) })
+		if nodes := d.rosterOf(d.raft.GetConfiguration().Configuration()); nodes.star {
+			maps.DeleteFunc(known, func(id, _ string) bool { return !slices.Contains(nodes.voters, id) })
 		}
 	}
 	if moved {
 		// It has moved, or it is another node with the same id: then it has to find that one.
 		known[req.GetNodeId()] = before
 	}
-	d.admission.knows(known)
+	d.admission.dropUnmet(known)
 	known[d.cfg.NodeID] = d.cfg.Advertise
 	leaderAddress, leaderID := d.Leader()
 	return &pb.HelloResponse{
@@ -245,7 +245,7 @@ func (d *Discovery) answerMember(ctx context.Context, req *pb.HelloRequest) *pb.
 	if to == "" || req.GetClusterId() == "" || req.GetClusterId() != d.identity.ClusterID() {
 		return nil
 	}
-	if req.GetDirectoryChanged() && d.roster().spoke() {
+	if req.GetDirectoryChanged() && d.roster().isSpoke() {
 		d.GreetSoon(req.GetNodeId())
 	}
 	if !req.GetWantDirectory() {
@@ -254,10 +254,10 @@ func (d *Discovery) answerMember(ctx context.Context, req *pb.HelloRequest) *pb.
 	return d.directory(req.GetDirectoryVersion())
 }
 
-// concerns reports whether a Hello is meant for this node. A cluster that searches for a lost
+// meantForThisNode reports whether a Hello is meant for this node. A cluster that searches for a lost
 // member also calls whichever new node has its address now, and must not recruit that one. A
 // cluster that calls this node by its ID has it as a member, which rules out bootstrapping.
-func (d *Discovery) concerns(ctx context.Context, req *pb.HelloRequest) bool {
+func (d *Discovery) meantForThisNode(ctx context.Context, req *pb.HelloRequest) bool {
 	if d.identity.ClusterID() != "" || req.GetClusterId() == "" {
 		return true
 	}
@@ -268,8 +268,8 @@ func (d *Discovery) concerns(ctx context.Context, req *pb.HelloRequest) bool {
 	return true
 }
 
-// checkStranger refuses a node that says it is of another cluster.
-func (d *Discovery) checkStranger(req *pb.HelloRequest) error {
+// checkSameCluster refuses a node that says it is of another cluster.
+func (d *Discovery) checkSameCluster(req *pb.HelloRequest) error {
 	mine := d.identity.ClusterID()
 	if mine != "" && req.GetClusterId() != "" && req.GetClusterId() != mine {
 		d.noteForeignCaller(req)

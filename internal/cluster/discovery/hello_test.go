@@ -132,7 +132,7 @@ func TestLearnRecord_OfOneThatHasMoved(t *testing.T) {
 func inCluster(t *testing.T) testNode {
 	t.Helper()
 	n := opens(t, single(t.TempDir()))
-	if err := n.begin([]string{"n1", "n2", "n3"}); err != nil {
+	if err := n.bootstrapEmpty([]string{"n1", "n2", "n3"}); err != nil {
 		t.Fatal(err)
 	}
 	return n
@@ -154,8 +154,8 @@ func TestHello_OfTheRemoved(t *testing.T) {
 	if _, err := n.heard(t, "n2", "n2:1", 0); err != nil {
 		t.Fatal(err)
 	}
-	if known := n.identity.Addresses(); len(known) != 1 || known["n2"] != "n2:1" || len(n.progress) != 1 {
-		t.Fatalf("%d addresses are remembered, and how far %d have got", len(known), len(n.progress))
+	if known := n.identity.Addresses(); len(known) != 1 || known["n2"] != "n2:1" || len(n.peers) != 1 {
+		t.Fatalf("%d addresses are remembered, and how far %d have got", len(known), len(n.peers))
 	}
 }
 
@@ -175,7 +175,7 @@ func TestLearn_NoRoom(t *testing.T) {
 // The founders must reach every node that they know, which a whole fleet of waiting nodes would prevent.
 func TestHello_FoundersRememberFewWaitingNodes(t *testing.T) {
 	n := openNode(t)
-	for i := range 2 * maxJoin {
+	for i := range 2 * maxSurveyAddresses {
 		if _, err := n.Hello(t.Context(), &pb.HelloRequest{NodeId: fmt.Sprintf("x%d", i), Address: "x:1", BootId: "b"}); err != nil {
 			t.Fatal(err)
 		}
@@ -189,7 +189,7 @@ func TestHello_FoundersRememberFewWaitingNodes(t *testing.T) {
 func TestHello_OfAReplacedNode(t *testing.T) {
 	cfg := single(t.TempDir())
 	n := opens(t, cfg)
-	if err := n.begin([]string{"n1", "n2", "n3"}); err != nil {
+	if err := n.bootstrapEmpty([]string{"n1", "n2", "n3"}); err != nil {
 		t.Fatal(err)
 	}
 	where := func(want string) {
@@ -233,7 +233,7 @@ func TestJoinExisting_StaysAdmitted(t *testing.T) {
 	cfg := config{Config{NodeID: "n2", BootstrapExpect: 3}, t.TempDir()}
 	n := opens(t, cfg)
 	for _, other := range []string{"n1", "n3"} {
-		if n.admission.met(other, 3) {
+		if n.admission.noteEmptyFounder(other, 3) {
 			if err := n.identity.SetAdmitted(); err != nil {
 				t.Fatal(err)
 			}
@@ -244,7 +244,7 @@ func TestJoinExisting_StaysAdmitted(t *testing.T) {
 		t.Fatalf("%q, %v", why, err)
 	}
 	n.close()
-	if n = opens(t, cfg); !n.admission.is() {
+	if n = opens(t, cfg); !n.admission.isAdmitted() {
 		t.Fatal("after a restart it is taken for a voter that has lost its data")
 	}
 }
@@ -266,7 +266,7 @@ func TestFollowMembers_ForgetsStrangers(t *testing.T) {
 	if _, err := n.identity.Learn("n9", "n9:1", 0); err != nil {
 		t.Fatal(err)
 	}
-	n.noteProgress(&pb.HelloRequest{NodeId: "n9"})
+	n.notePeer(&pb.HelloRequest{NodeId: "n9"})
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
 	go func() { done <- n.FollowMembers(ctx) }()

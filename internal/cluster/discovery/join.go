@@ -30,17 +30,17 @@ const (
 	joinInterval, maxJoinInterval = 100 * time.Millisecond, 2 * time.Second
 	// helloTimeout bounds one question to one address.
 	helloTimeout = time.Second
-	// founderPatience is how many rounds a node that begins a cluster with others
+	// founderWaitRounds is how many rounds a node that begins a cluster with others
 	// waits to be called before it asks to join.
-	founderPatience = 20
+	founderWaitRounds = 20
 	// joinTimeout bounds one request to be taken in.
 	joinTimeout = 10 * time.Second
-	// complainEvery is how often the log says at first why the node is in no cluster.
-	complainEvery, maxComplainEvery = 5 * time.Second, 10 * time.Minute
-	// strangerInterval is the time between two looks whether there is a leader.
-	strangerInterval = time.Second
-	// maxJoin bounds the join list, with what its members know.
-	maxJoin = 64
+	// warnEvery is how often the log says at first why the node is in no cluster.
+	warnEvery, maxWarnEvery = 5 * time.Second, 10 * time.Minute
+	// recheckInterval is the time between two looks whether there is a leader.
+	recheckInterval = time.Second
+	// maxSurveyAddresses bounds the join list, with what its members know.
+	maxSurveyAddresses = 64
 )
 
 // hasState says whether this node has ever had a Raft log.
@@ -53,9 +53,9 @@ func (d *Discovery) Enter(ctx context.Context) error {
 	d.conns.reset(true)
 	defer d.conns.reset(false)
 	backoff := retry.Backoff{First: 2 * joinInterval, Max: maxJoinInterval, Jitter: true}
-	d.running = time.Now()
+	d.enteredAt = time.Now()
 	var complained time.Time
-	said, silence := "", complainEvery
+	said, silence := "", warnEvery
 	for round := 0; ; round++ {
 		if d.hasState() {
 			return d.rediscover(ctx)
@@ -66,13 +66,13 @@ func (d *Discovery) Enter(ctx context.Context) error {
 			return err
 		}
 		if why != said {
-			silence = complainEvery
+			silence = warnEvery
 		}
-		if why != "" && time.Since(complained) > silence && time.Since(d.running) > maxJoinInterval {
+		if why != "" && time.Since(complained) > silence && time.Since(d.enteredAt) > maxJoinInterval {
 			// It may wait for days.
 			complained = time.Now()
 			said = why
-			silence = retry.Delay(1, silence, maxComplainEvery)
+			silence = retry.Delay(1, silence, maxWarnEvery)
 			d.log.Warn("not in a cluster yet", "reason", why)
 		}
 		d.setJoinProblem(why)
@@ -89,31 +89,31 @@ func (d *Discovery) Enter(ctx context.Context) error {
 
 // enterOnce is one round: it returns why this node is not in yet.
 func (d *Discovery) enterOnce(ctx context.Context, round int) (string, error) {
-	s, err := d.askAround(ctx)
+	result, err := d.runSurvey(ctx)
 	if err != nil {
 		return "", err
 	}
-	if s.conflict != nil {
-		return "", fmt.Errorf("%w: %s", hastate.ErrAlreadyExists, s.conflict.reason)
+	if result.conflict != nil {
+		return "", fmt.Errorf("%w: %s", hastate.ErrAlreadyExists, result.conflict.reason)
 	}
-	if len(s.joinClusters) > 1 {
+	if len(result.joinClusters) > 1 {
 		return fmt.Sprintf(
 			"the join addresses %q belong to different clusters: leave only those of one cluster in --join",
-			slices.Sorted(maps.Values(s.joinClusters)),
+			slices.Sorted(maps.Values(result.joinClusters)),
 		), nil
 	}
-	answers := s.answers
-	trouble := s.trouble()
-	for _, a := range answers {
-		if !a.GetHasState() || a.GetClusterId() == "" {
+	answers := result.answers
+	trouble := result.trouble()
+	for _, answer := range answers {
+		if !answer.GetHasState() || answer.GetClusterId() == "" {
 			continue
 		}
-		if d.cfg.BootstrapExpect > 0 && d.admission.is() && round < founderPatience {
+		if d.cfg.BootstrapExpect > 0 && d.admission.isAdmitted() && round < founderWaitRounds {
 			// One of those that begin together has done so, with this node among the
 			// voters: the leader will call.
 			return "waiting to be contacted by the leader of the new cluster", nil
 		}
-		return d.joinExisting(ctx, a)
+		return d.joinExisting(ctx, answer)
 	}
 	if d.cfg.BootstrapExpect > 0 {
 		if why := d.whyNotBootstrap(); why != "" {
@@ -173,8 +173,8 @@ func isNotLeader(err error) bool {
 	return errors.Is(err, hastate.ErrNotLeader) || errors.Is(err, hastate.ErrNoLeader)
 }
 
-// sayAlone says that no leader is known, and why, as far as that is.
-func (d *Discovery) sayAlone(why string) {
+// warnNoLeader says that no leader is known, and why, as far as that is.
+func (d *Discovery) warnNoLeader(why string) {
 	var more []any
 	if silent := d.silentVoters(); len(silent) > 0 {
 		more = append(more, "silent", silent)
@@ -189,12 +189,12 @@ func (d *Discovery) sayAlone(why string) {
 func (d *Discovery) silentVoters() []string {
 	var silent []string
 	configuration, _ := d.machine.Configuration()
-	for _, s := range configuration.Servers {
-		at, ok := d.transport.LastAnswered(s.ID)
-		if s.Suffrage == raft.Voter &&
-			string(s.ID) != d.cfg.NodeID &&
-			(!ok || d.cfg.Clock.Now().Sub(at) > 2*strangerInterval) {
-			silent = append(silent, string(s.ID))
+	for _, server := range configuration.Servers {
+		at, ok := d.transport.LastAnswered(server.ID)
+		if server.Suffrage == raft.Voter &&
+			string(server.ID) != d.cfg.NodeID &&
+			(!ok || d.cfg.Clock.Now().Sub(at) > 2*recheckInterval) {
+			silent = append(silent, string(server.ID))
 		}
 	}
 	return silent
@@ -211,7 +211,7 @@ func (d *Discovery) askToJoin(ctx context.Context, address string) (reply *pb.Jo
 			NodeId:       d.cfg.NodeID,
 			Address:      d.cfg.Advertise,
 			Replica:      d.cfg.Replica,
-			Empty:        !d.hasState() && !d.admission.is(),
+			Empty:        !d.hasState() && !d.admission.isAdmitted(),
 			Version:      d.cfg.Version,
 			Admission:    d.identity.Admission(d.cfg.NodeID),
 			FeatureLevel: feature.Highest,
@@ -224,15 +224,15 @@ func (d *Discovery) askToJoin(ctx context.Context, address string) (reply *pb.Jo
 // membership gives each admission its number.
 type membership struct {
 	*member.Membership
-	d *Discovery
+	discovery *Discovery
 }
 
 // Join implements api.Membership.
 func (m membership) Join(ctx context.Context, req *pb.JoinRequest) (*pb.JoinResponse, error) {
 	if !req.GetEmpty() {
-		err := m.d.checkReplaced(&pb.HelloRequest{
+		err := m.discovery.checkReplaced(&pb.HelloRequest{
 			NodeId:    req.GetNodeId(),
-			ClusterId: m.d.identity.ClusterID(),
+			ClusterId: m.discovery.identity.ClusterID(),
 			Admission: req.GetAdmission(),
 		})
 		if err != nil {
@@ -242,8 +242,8 @@ func (m membership) Join(ctx context.Context, req *pb.JoinRequest) (*pb.JoinResp
 	reply, err := m.Membership.Join(ctx, req)
 	if err == nil {
 		// What took it in is applied here, and came after all that was done about its id before.
-		reply.Admission, _ = m.d.machine.Applied()
-		reply.Generation = m.d.cfg.Generation.Current()
+		reply.Admission, _ = m.discovery.machine.Applied()
+		reply.Generation = m.discovery.cfg.Generation.Current()
 	}
 	return reply, err
 }

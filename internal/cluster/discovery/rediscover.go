@@ -16,7 +16,7 @@ import (
 )
 
 // maxSurveyInterval is the longest time between two searches for a member that does not respond.
-const maxSurveyInterval = 4 * strangerInterval
+const maxSurveyInterval = 4 * recheckInterval
 
 // conflict is a claim that this process must not act under its node ID: another process has the
 // ID, or the data directory is older than what the node has acknowledged.
@@ -37,19 +37,19 @@ func (d *Discovery) Suspension() string {
 
 // Conflict is Suspension for a conflict over this node's ID alone.
 func (d *Discovery) Conflict() string {
-	if c := d.conflict.Load(); c != nil {
-		return fmt.Sprintf("suspended, with its data kept, for as long as %s reports: %s", c.at, c.reason)
+	if claim := d.conflict.Load(); claim != nil {
+		return fmt.Sprintf("suspended, with its data kept, for as long as %s reports: %s", claim.at, claim.reason)
 	}
 	return ""
 }
 
-func (d *Discovery) setConflict(c *conflict) {
-	switch before := d.conflict.Swap(c); {
-	case c != nil && before == nil:
+func (d *Discovery) setConflict(claim *conflict) {
+	switch before := d.conflict.Swap(claim); {
+	case claim != nil && before == nil:
 		d.log.Error("node ID conflict: this node stops voting and serving until it is resolved, and keeps its data",
-			"reported_by", c.at.String(),
-			"reason", c.reason)
-	case c == nil && before != nil:
+			"reported_by", claim.at.String(),
+			"reason", claim.reason)
+	case claim == nil && before != nil:
 		d.log.Info("node ID conflict resolved: this node resumes voting and serving")
 	}
 }
@@ -63,28 +63,28 @@ func (d *Discovery) rediscover(ctx context.Context) error {
 		return err
 	}
 	var due time.Time
-	backoff := retry.Backoff{First: strangerInterval, Max: maxSurveyInterval}
+	backoff := retry.Backoff{First: recheckInterval, Max: maxSurveyInterval}
 	alone := 0
-	for retry.Sleep(ctx, timeralign.In(strangerInterval)) == nil {
+	for retry.Sleep(ctx, timeralign.In(recheckInterval)) == nil {
 		alone++
 		if _, leader := d.Leader(); leader != "" {
 			alone = 0
 			d.setJoinProblem("")
 		}
-		r := d.rosterOf(d.raft.GetConfiguration().Configuration())
-		backoff.Jitter = r.star // a few nodes make no burst
+		nodes := d.rosterOf(d.raft.GetConfiguration().Configuration())
+		backoff.Jitter = nodes.star // a few nodes make no burst
 		var err error
 		switch leaderless := alone > 1 || d.conflict.Load() != nil; { // an election takes less than one interval
-		case !leaderless && !d.missesMember(r) && len(d.foreign.problems(d.cfg.Clock.Now())) == 0:
+		case !leaderless && !d.missesMember(nodes) && len(d.foreign.problems(d.cfg.Clock.Now())) == 0:
 			due = time.Time{}
 			backoff.Reset()
 			d.conns.reset(true)
-		case leaderless && (!r.spoke() || alone <= 3 || time.Now().After(due)):
+		case leaderless && (!nodes.isSpoke() || alone <= 3 || time.Now().After(due)):
 			// A quorum needs the voters to find each other.
 			due = time.Now().Add(backoff.Next())
 			err = d.searchForLeader(ctx, alone == 3)
 		case !leaderless && time.Now().After(due):
-			due = time.Now().Add(backoff.Next() - strangerInterval/2)
+			due = time.Now().Add(backoff.Next() - recheckInterval/2)
 			// A node that follows a leader is the one that the cluster counts on, whoever else has
 			// its ID.
 			_, err = d.search(ctx, false)
@@ -97,28 +97,28 @@ func (d *Discovery) rediscover(ctx context.Context) error {
 }
 
 // missesMember reports whether a member that this node greets has not responded lately.
-func (d *Discovery) missesMember(r roster) bool {
-	ids := r.voters
-	if !r.spoke() {
-		ids = r.all()
+func (d *Discovery) missesMember(nodes roster) bool {
+	ids := nodes.voters
+	if !nodes.isSpoke() {
+		ids = nodes.all()
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return slices.ContainsFunc(ids, func(id string) bool { return !d.reachedLately(r, id) })
+	return slices.ContainsFunc(ids, func(id string) bool { return !d.reachedLately(nodes, id) })
 }
 
-// needNotAsk returns the addresses of the members that respond, except for a star's voters and a
+// addressesToSkip returns the addresses of the members that respond, except for a star's voters and a
 // few, who may know where the others are. They are the same few each time, so that their
 // connections are reused.
-func (d *Discovery) needNotAsk() (addresses []string) {
+func (d *Discovery) addressesToSkip() (addresses []string) {
 	known := d.identity.Addresses()
-	r := d.roster()
+	nodes := d.roster()
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for id, address := range known {
-		if d.reachedLately(r, id) &&
+		if d.reachedLately(nodes, id) &&
 			!slices.Contains(d.cfg.Join, address) &&
-			(!r.star || !slices.Contains(r.voters, id)) {
+			(!nodes.star || !slices.Contains(nodes.voters, id)) {
 			addresses = append(addresses, address)
 		}
 	}
@@ -136,32 +136,32 @@ func (d *Discovery) search(ctx context.Context, yield bool) (*survey, error) {
 	}
 	var skip []string
 	if !yield || d.roster().star {
-		skip = d.needNotAsk()
+		skip = d.addressesToSkip()
 	}
-	s, err := d.askAround(ctx, skip...)
+	result, err := d.runSurvey(ctx, skip...)
 	// Silence resolves no conflict, unless there is no other member to ask.
 	sole := len(d.raft.GetConfiguration().Configuration().Servers) == 1
-	if err == nil && yield && (s.conflict != nil || len(s.answers) > 0 || sole) {
-		d.setConflict(s.conflict)
+	if err == nil && yield && (result.conflict != nil || len(result.answers) > 0 || sole) {
+		d.setConflict(result.conflict)
 	}
-	return s, err
+	return result, err
 }
 
 // searchForLeader is for a node without a leader. It asks the leader that the others follow
 // whether this node is a member, and reports a refusal as a problem.
 func (d *Discovery) searchForLeader(ctx context.Context, log bool) error {
-	s, err := d.search(ctx, true)
+	result, err := d.search(ctx, true)
 	if err != nil || d.conflict.Load() != nil {
 		return err
 	}
 	why := ""
-	for _, a := range s.answers {
-		if a.GetClusterId() == "" || a.GetLeaderAddress() == "" || a.GetLeaderId() == d.cfg.NodeID {
+	for _, answer := range result.answers {
+		if answer.GetClusterId() == "" || answer.GetLeaderAddress() == "" || answer.GetLeaderId() == d.cfg.NodeID {
 			continue
 		}
 		// The leader's address may have passed to another cluster, unless the leader has just
 		// responded.
-		leader, responded := s.answers[a.GetLeaderId()]
+		leader, responded := result.answers[answer.GetLeaderId()]
 		if !responded {
 			continue
 		}
@@ -174,7 +174,7 @@ func (d *Discovery) searchForLeader(ctx context.Context, log bool) error {
 	}
 	d.setJoinProblem(why)
 	if log {
-		d.sayAlone(why)
+		d.warnNoLeader(why)
 	}
 	return nil
 }

@@ -71,9 +71,9 @@ func waitingFor(founder *pb.HelloResponse) string {
 	return "waiting for node " + founder.GetNodeId() + " to bootstrap the cluster"
 }
 
-// beginRestored is begin with a backup in place of the first log entry. No other node has a Raft
+// bootstrapRestored is begin with a backup in place of the first log entry. No other node has a Raft
 // configuration until it receives that state, so every leader there will ever be has it.
-func (d *Discovery) beginRestored(
+func (d *Discovery) bootstrapRestored(
 	ctx context.Context,
 	ids []string,
 	answers map[string]*pb.HelloResponse,
@@ -92,7 +92,7 @@ func (d *Discovery) beginRestored(
 	restored, err := d.cfg.Restore(
 		transport.Outgoing(ctx, "", raft.ServerID(d.cfg.NodeID), ""),
 		first,
-		voters(ids),
+		firstConfiguration(ids),
 		founders,
 		d.setJoinProblem,
 	)
@@ -100,7 +100,7 @@ func (d *Discovery) beginRestored(
 		return err.Error(), nil //nolint:nilerr // the node waits
 	}
 	if !restored {
-		return "", d.begin(ids)
+		return "", d.bootstrapEmpty(ids)
 	}
 	d.admission.admit()
 	d.log.Info("bootstrapped a new cluster", "cluster", first.GetClusterId(), "voters", ids)

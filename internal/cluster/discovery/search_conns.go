@@ -16,7 +16,7 @@ import (
 // A search's connection is used for about connLife, since its name may lead elsewhere by then, and
 // for connPatience without a response. That is longer than a call's timeout, so that a TLS
 // handshake with an overloaded node can finish.
-const connLife, connPatience = time.Minute, 5 * time.Second
+const connLife, connSilenceLimit = time.Minute, 5 * time.Second
 
 // searchConns keeps the connections of repeated searches open.
 type searchConns struct {
@@ -32,46 +32,46 @@ type searchConn struct {
 }
 
 // call runs one RPC over a connection to an endpoint.
-func (d *Discovery) call(e endpoint, rpc func(*grpc.ClientConn) error) error {
-	c := d.conns.take(e)
+func (d *Discovery) call(target endpoint, rpc func(*grpc.ClientConn) error) error {
+	search := d.conns.take(target)
 	began := time.Now()
-	if c == nil {
-		conn, err := d.dialEndpoint(e)
+	if search == nil {
+		conn, err := d.dialEndpoint(target)
 		if err != nil {
 			return err
 		}
 		life := retry.Backoff{First: connLife, Max: connLife, Jitter: true}
-		c = &searchConn{ClientConn: conn, expires: began.Add(life.Next())}
+		search = &searchConn{ClientConn: conn, expires: began.Add(life.Next())}
 	}
-	err := rpc(c.ClientConn)
+	err := rpc(search.ClientConn)
 	timedOut := status.Code(err) == codes.DeadlineExceeded
 	if !timedOut {
-		c.silentSince = time.Time{}
-	} else if c.silentSince.IsZero() {
-		c.silentSince = began
+		search.silentSince = time.Time{}
+	} else if search.silentSince.IsZero() {
+		search.silentSince = began
 	}
-	keep := err == nil || isNotLeader(err) || timedOut && time.Since(c.silentSince) < connPatience
-	if !keep || time.Now().After(c.expires) || !d.conns.put(e, c) {
-		_ = c.Close() // it was open
+	keep := err == nil || isNotLeader(err) || timedOut && time.Since(search.silentSince) < connSilenceLimit
+	if !keep || time.Now().After(search.expires) || !d.conns.put(target, search) {
+		_ = search.Close() // it was open
 	}
 	return err
 }
 
-func (s *searchConns) take(e endpoint) *searchConn {
+func (s *searchConns) take(target endpoint) *searchConn {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	c := s.idle[e]
-	delete(s.idle, e)
-	return c
+	search := s.idle[target]
+	delete(s.idle, target)
+	return search
 }
 
-func (s *searchConns) put(e endpoint, c *searchConn) bool {
+func (s *searchConns) put(target endpoint, search *searchConn) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.idle == nil || s.idle[e] != nil || len(s.idle) >= maxJoin {
+	if s.idle == nil || s.idle[target] != nil || len(s.idle) >= maxSurveyAddresses {
 		return false
 	}
-	s.idle[e] = c
+	s.idle[target] = search
 	return true
 }
 
@@ -79,8 +79,8 @@ func (s *searchConns) put(e endpoint, c *searchConn) bool {
 func (s *searchConns) reset(keep bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, c := range s.idle {
-		_ = c.Close() // it was open
+	for _, search := range s.idle {
+		_ = search.Close() // it was open
 	}
 	s.idle = nil
 	if keep {

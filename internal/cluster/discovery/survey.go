@@ -64,33 +64,33 @@ func (s *survey) trouble() string {
 	return " (" + strings.Join(s.troubles, "; ") + ")"
 }
 
-// askAround says hello to the join list, to the addresses known for members, and to the nodes
+// runSurvey says hello to the join list, to the addresses known for members, and to the nodes
 // that the responses name. It learns where each responder is. It leaves out the addresses in skip.
 // The error is a local one.
-func (d *Discovery) askAround(ctx context.Context, skip ...string) (*survey, error) {
-	s := &survey{answers: map[string]*pb.HelloResponse{}, joinClusters: map[string]string{}}
+func (d *Discovery) runSurvey(ctx context.Context, skip ...string) (*survey, error) {
+	result := &survey{answers: map[string]*pb.HelloResponse{}, joinClusters: map[string]string{}}
 	asked := map[string]bool{d.cfg.Advertise: true}
 	next := slices.Concat(d.cfg.Join, d.memberAddresses())
 	for len(next) > 0 {
 		var wave []string
 		for _, address := range next {
-			if !asked[address] && !slices.Contains(skip, address) && len(asked) < maxJoin {
+			if !asked[address] && !slices.Contains(skip, address) && len(asked) < maxSurveyAddresses {
 				asked[address] = true
 				wave = append(wave, address)
 			}
 		}
 		next = nil
-		for _, r := range d.helloAll(ctx, wave) {
-			usable, err := d.consider(s, r)
+		for _, resp := range d.helloAll(ctx, wave) {
+			usable, err := d.addResponse(result, resp)
 			if err != nil {
 				return nil, err
 			}
 			if usable {
-				next = append(next, d.leadsIn(r.hello)...)
+				next = append(next, d.leadsIn(resp.hello)...)
 			}
 		}
 	}
-	return s, nil
+	return result, nil
 }
 
 // leadsIn returns the addresses in a response that a survey asks next. A new node that only joins
@@ -110,17 +110,17 @@ func (d *Discovery) leadsIn(hello *pb.HelloResponse) []string {
 func (d *Discovery) memberAddresses() (addresses []string) {
 	known := d.identity.Addresses()
 	recorded := map[string]string{}
-	for _, m := range d.machine.Members() {
-		recorded[m.GetNodeId()] = m.GetAddress()
+	for _, record := range d.machine.Members() {
+		recorded[record.GetNodeId()] = record.GetAddress()
 	}
-	r := d.rosterOf(d.raft.GetConfiguration().Configuration())
-	if !r.star {
+	nodes := d.rosterOf(d.raft.GetConfiguration().Configuration())
+	if !nodes.star {
 		return slices.Concat(slices.Sorted(maps.Values(known)), slices.Sorted(maps.Values(recorded)))
 	}
-	ids, _ := d.hubs(r)
-	if r.votes {
-		rand.Shuffle(len(r.replicas), func(i, j int) { r.replicas[i], r.replicas[j] = r.replicas[j], r.replicas[i] })
-		ids = r.all()
+	ids, _ := d.hubs(nodes)
+	if nodes.isVoter {
+		rand.Shuffle(len(nodes.replicas), func(i, j int) { nodes.replicas[i], nodes.replicas[j] = nodes.replicas[j], nodes.replicas[i] })
+		ids = nodes.all()
 	}
 	for _, id := range ids {
 		addresses = append(addresses, known[id], recorded[id])
@@ -128,28 +128,28 @@ func (d *Discovery) memberAddresses() (addresses []string) {
 	return slices.DeleteFunc(addresses, func(address string) bool { return address == "" })
 }
 
-// consider adds a response to a survey and reports whether it is from a possible peer.
-func (d *Discovery) consider(s *survey, r response) (bool, error) {
-	if c := d.conflictIn(r); c != nil {
-		if s.conflict == nil {
-			s.conflict = c
+// addResponse adds a response to a survey and reports whether it is from a possible peer.
+func (d *Discovery) addResponse(result *survey, resp response) (bool, error) {
+	if claim := d.conflictIn(resp); claim != nil {
+		if result.conflict == nil {
+			result.conflict = claim
 		}
 		return false, nil
 	}
-	if r.err == nil && r.hello.GetNodeId() == d.cfg.NodeID {
+	if resp.err == nil && resp.hello.GetNodeId() == d.cfg.NodeID {
 		return false, nil // this process, at another of its addresses
 	}
-	if why := d.unusable(s, r); why != "" {
-		s.troubles = append(s.troubles, fmt.Sprintf("%s: %s", r.endpoint, why))
+	if why := d.whyUnusable(result, resp); why != "" {
+		result.troubles = append(result.troubles, fmt.Sprintf("%s: %s", resp.endpoint, why))
 		return false, nil
 	}
-	reply := r.hello
-	s.answers[reply.GetNodeId()] = reply
+	reply := resp.hello
+	result.answers[reply.GetNodeId()] = reply
 	d.existing.note(reply.GetNodeId(), reply.GetClusterId(), reply.GetHasState())
 	if !reply.GetHasState() &&
 		reply.GetBootstrapExpect() > 0 &&
 		d.foundsWith(reply) &&
-		d.admission.met(reply.GetNodeId(), d.cfg.BootstrapExpect) {
+		d.admission.noteEmptyFounder(reply.GetNodeId(), d.cfg.BootstrapExpect) {
 		if err := d.identity.SetAdmitted(); err != nil {
 			return false, err
 		}
@@ -158,26 +158,26 @@ func (d *Discovery) consider(s *survey, r response) (bool, error) {
 	return true, nil
 }
 
-// unusable says why a response is not that of a possible peer, empty if it is.
-func (d *Discovery) unusable(s *survey, r response) string {
-	if cluster, foreign := foreignClusterIn(r.err); foreign {
-		d.noteForeignAt(r.endpoint, cluster)
+// whyUnusable says why a response is not that of a possible peer, empty if it is.
+func (d *Discovery) whyUnusable(result *survey, resp response) string {
+	if cluster, foreign := foreignClusterIn(resp.err); foreign {
+		d.noteForeignAt(resp.endpoint, cluster)
 		return "a node of another cluster runs there"
 	}
-	if r.err != nil {
-		return remoteText(r.err)
+	if resp.err != nil {
+		return remoteText(resp.err)
 	}
-	if d.checkReturned(r.hello) != nil {
-		return fmt.Sprintf("a former node %s, or one with older data, runs there", r.hello.GetNodeId())
+	if d.checkReturned(resp.hello) != nil {
+		return fmt.Sprintf("a former node %s, or one with older data, runs there", resp.hello.GetNodeId())
 	}
-	d.foreign.clear(r.String())
+	d.foreign.clear(resp.String())
 	// A node without a cluster is refused by none. The join list says which one is meant: a
 	// learned address may belong to another cluster by now. Its responses come first in a survey.
-	switch cluster := r.hello.GetClusterId(); {
+	switch cluster := resp.hello.GetClusterId(); {
 	case cluster == "":
-	case slices.Contains(d.cfg.Join, r.address):
-		s.joinClusters[cluster] = r.String()
-	case len(s.joinClusters) > 0 && s.joinClusters[cluster] == "":
+	case slices.Contains(d.cfg.Join, resp.address):
+		result.joinClusters[cluster] = resp.String()
+	case len(result.joinClusters) > 0 && result.joinClusters[cluster] == "":
 		return "a node of another cluster runs there"
 	}
 	return ""
@@ -191,8 +191,8 @@ func (d *Discovery) helloAll(ctx context.Context, addresses []string) []response
 		asking.Go(func() {
 			endpoints := d.endpointsOf(ctx, address)
 			responses[i] = make([]response, len(endpoints))
-			for j, e := range endpoints {
-				asking.Go(func() { responses[i][j] = d.helloAt(ctx, e) })
+			for j, target := range endpoints {
+				asking.Go(func() { responses[i][j] = d.helloAt(ctx, target) })
 			}
 		})
 	}
@@ -233,13 +233,13 @@ func (d *Discovery) HelloTo(ctx context.Context, address string) (*pb.HelloRespo
 	return d.hello(ctx, conn)
 }
 
-func (d *Discovery) helloAt(ctx context.Context, e endpoint) response {
-	r := response{endpoint: e}
-	r.err = d.call(e, func(conn *grpc.ClientConn) (err error) {
-		r.hello, err = d.hello(ctx, conn)
+func (d *Discovery) helloAt(ctx context.Context, target endpoint) response {
+	resp := response{endpoint: target}
+	resp.err = d.call(target, func(conn *grpc.ClientConn) (err error) {
+		resp.hello, err = d.hello(ctx, conn)
 		return err
 	})
-	return r
+	return resp
 }
 
 func (d *Discovery) hello(ctx context.Context, conn *grpc.ClientConn) (*pb.HelloResponse, error) {
@@ -258,40 +258,40 @@ func (d *Discovery) Dial(address string) (*grpc.ClientConn, error) {
 }
 
 // dialEndpoint connects directly: HTTPS_PROXY is for traffic that leaves the cluster.
-func (d *Discovery) dialEndpoint(e endpoint) (*grpc.ClientConn, error) {
+func (d *Discovery) dialEndpoint(target endpoint) (*grpc.ClientConn, error) {
 	opts := d.cfg.Dial
-	host, _, err := net.SplitHostPort(e.address)
+	host, _, err := net.SplitHostPort(target.address)
 	if opts == nil && !d.cfg.AllowPlaintext && (err != nil || !input.Loopback(host)) {
 		return nil, fmt.Errorf(
 			"%w: %s is not loopback and there is no TLS: configure certificates, or allow plaintext explicitly",
-			hastate.ErrInvalid, e.address,
+			hastate.ErrInvalid, target.address,
 		)
 	}
 	if opts == nil {
 		opts = []grpc.DialOption{grpc.WithTransportCredentials(insecure.NewCredentials())}
 	}
 	dial := func(ctx context.Context, _ string) (net.Conn, error) {
-		return sockets.Dial(ctx, &net.Dialer{}, e.dial)
+		return sockets.Dial(ctx, &net.Dialer{}, target.dial)
 	}
-	conn, err := grpc.NewClient("passthrough:///"+e.address,
+	conn, err := grpc.NewClient("passthrough:///"+target.address,
 		append(opts, grpc.WithNoProxy(), grpc.WithContextDialer(dial))...)
 	if err != nil {
-		return nil, fmt.Errorf("dial %s: %w", e, err)
+		return nil, fmt.Errorf("dial %s: %w", target, err)
 	}
 	return conn, nil
 }
 
 // conflictIn returns the claim in a response that this process must not act under its ID.
-func (d *Discovery) conflictIn(r response) *conflict {
+func (d *Discovery) conflictIn(resp response) *conflict {
 	switch {
-	case status.Code(r.err) == codes.AlreadyExists:
-		return &conflict{at: r.endpoint, reason: remoteText(r.err)}
-	case r.err == nil && r.hello.GetNodeId() == d.cfg.NodeID && r.hello.GetBootId() != d.bootID:
+	case status.Code(resp.err) == codes.AlreadyExists:
+		return &conflict{at: resp.endpoint, reason: remoteText(resp.err)}
+	case resp.err == nil && resp.hello.GetNodeId() == d.cfg.NodeID && resp.hello.GetBootId() != d.bootID:
 		return &conflict{
-			at: r.endpoint,
+			at: resp.endpoint,
 			reason: fmt.Sprintf(
 				"node id %q is in use by a running node at %s: give this one its own id, or stop the other",
-				d.cfg.NodeID, r.address,
+				d.cfg.NodeID, resp.address,
 			),
 		}
 	}

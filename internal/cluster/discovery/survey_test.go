@@ -32,7 +32,7 @@ func TestAskAround_EveryAddressOfAName(t *testing.T) {
 		return []string{"127.0.0.2", "127.0.0.1", "127.0.0.3"}, nil
 	}
 	wait.Until(t, time.Minute, func() error {
-		s, err := n.askAround(t.Context())
+		s, err := n.runSurvey(t.Context())
 		if err != nil || s.answers["n3"] == nil || len(s.troubles) != 2 {
 			return fmt.Errorf("%+v, %w", s, err)
 		}
@@ -135,9 +135,9 @@ func TestSearch_AsksFewOfTheMembersThatRespond(t *testing.T) {
 	for i := range 40 {
 		id := fmt.Sprint("n", i)
 		n.noteAddress(id, fmt.Sprint("127.0.0.1:", 100+i), 0)
-		n.progress[id] = progress{reached: time.Now().Add(time.Hour)}
+		n.peers[id] = peerState{reachedAt: time.Now().Add(time.Hour)}
 	}
-	if skip := n.needNotAsk(); len(skip) != 36 || slices.Contains(skip, "127.0.0.1:1") {
+	if skip := n.addressesToSkip(); len(skip) != 36 || slices.Contains(skip, "127.0.0.1:1") {
 		t.Errorf("it leaves out %v, want all but four and the lost one", skip)
 	}
 }
