@@ -94,6 +94,7 @@ func hashAfterCrash(t *testing.T, m *Machine) [32]byte {
 }
 
 func TestEraseDeleted(t *testing.T) {
+	t.Parallel()
 	m := withSecrets(t)
 	// What a crash leaves: a temporary file, and pages behind the last one that was committed.
 	file, err := os.OpenFile(m.opts.Path, os.O_WRONLY|os.O_APPEND, 0)
@@ -125,6 +126,7 @@ func TestEraseDeleted_EmptyAndClosed(t *testing.T) {
 }
 
 func TestEraseDeleted_WhileServing(t *testing.T) {
+	t.Parallel()
 	m := withSecrets(t)
 	ctx, cancel := context.WithCancel(t.Context())
 	var others sync.WaitGroup
@@ -156,6 +158,7 @@ func TestEraseDeleted_WhileServing(t *testing.T) {
 
 // An erasure can stop after any flush, and a node that restarts then can finish it.
 func TestEraseDeleted_Interrupted(t *testing.T) {
+	t.Parallel()
 	m := withSecrets(t)
 	hash := hashOf(t, m)
 	var crashed []string
@@ -180,6 +183,7 @@ func TestEraseDeleted_Interrupted(t *testing.T) {
 }
 
 func TestEraseDeleted_WaitsForStreams(t *testing.T) {
+	t.Parallel()
 	m := withSecrets(t)
 	hash := hashOf(t, m)
 	stream, err := m.BeginStream()

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/hastate/hastate"
 	fake "github.com/hastate/hastate/examples/fakeengine/engine"
@@ -63,6 +64,7 @@ func waitStatus(t *testing.T, at *Member, askOthers bool, ok func(*pb.StatusResp
 		st, err := client.Status(within(t), &pb.StatusRequest{AskOthers: askOthers})
 		if err == nil && (len(st.GetStandbys()) != 1 || !ok(st)) {
 			err = fmt.Errorf("problems %q, standbys %v, quorum %v", st.GetProblems(), st.GetStandbys(), st.GetQuorum())
+			wait.Elapse(20 * time.Millisecond) // a status request costs too much CPU for a tighter loop
 		}
 		return err
 	})

@@ -11,14 +11,16 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/hastate/hastate/internal/testutil/memdir"
 )
 
 const firstInit = "--dir prod --hosts a.test,b.test --witness w.test --preset llamacpp"
 
 func inEmptyDir(t *testing.T) {
 	t.Helper()
-	t.Setenv("HACTL_CONFIG", filepath.Join(t.TempDir(), "config.yaml"))
-	t.Chdir(t.TempDir())
+	t.Setenv("HACTL_CONFIG", filepath.Join(memdir.New(t), "config.yaml"))
+	t.Chdir(memdir.New(t))
 }
 
 // runInit returns the output of init, and all files in the working directory afterward.

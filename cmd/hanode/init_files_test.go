@@ -18,6 +18,7 @@ import (
 	"github.com/hastate/hastate/internal/hanode/config"
 	"github.com/hastate/hastate/internal/hanode/install"
 	"github.com/hastate/hastate/internal/servers"
+	"github.com/hastate/hastate/internal/testutil/memdir"
 )
 
 var (
@@ -86,7 +87,7 @@ func TestInit_WhateverItWritesIsAccepted(t *testing.T) {
 	accepted, dir := 0, ""
 	for i := range 200 {
 		if i%60 == 0 {
-			dir = t.TempDir()
+			dir = memdir.New(t)
 		}
 		text := "hosts: " + one("GPU1.test", "['::1']", "127.0.0.2") + some("", "vip: 192.0.2.1/24", "profile: WAN", "access_log: yes",
 			"backup_to: "+one("/mnt/b", "/mnt/a b", "/var/lib/hanode/../hanode/b", "file:///mnt/b"), "keys: {a.b: client-key-x, owner: 0123456789abcdef+/=}",

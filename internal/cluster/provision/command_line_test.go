@@ -5,6 +5,8 @@ package provision
 import (
 	"strings"
 	"testing"
+
+	"github.com/hastate/hastate/internal/testutil/memdir"
 )
 
 func TestCommand_AsPasted(t *testing.T) {
@@ -29,15 +31,15 @@ func TestCommand_AsPasted(t *testing.T) {
 		`vllm serve /m --limit '{"image": 2}'`:          `write "command: |"`,
 		"\nvllm serve /m\n--limit '{\"image\": 2}'":     `write "command: |"`,
 	} {
-		expect(t, planError(t, t.TempDir(), file(command)), "line 6: ", want)
+		expect(t, planError(t, memdir.New(t), file(command)), "line 6: ", want)
 	}
 	for command, want := range map[string]string{
 		"|\nsource /opt/bin/activate\nvllm serve /m":      `begins with "source"`,
 		"|\nconda activate vllm\nvllm serve /m":           `begins with "conda activate"`,
 		"|\n# first\nexport HF_TOKEN=hush\nvllm serve /m": "put variables into env",
 	} {
-		expect(t, printed(apply(t, t.TempDir(), file(command))), want, "!hush")
+		expect(t, printed(apply(t, memdir.New(t), file(command))), want, "!hush")
 	}
-	expect(t, printed(apply(t, t.TempDir(), file("[vllm, serve, /m, --api-key hush]"))), "--api-key and its value are one argument", "!hush")
-	expect(t, planError(t, t.TempDir(), file("vllm serve /m")+"    gpus: 0,1\n"), "[0+1] one server on two GPUs")
+	expect(t, printed(apply(t, memdir.New(t), file("[vllm, serve, /m, --api-key hush]"))), "--api-key and its value are one argument", "!hush")
+	expect(t, planError(t, memdir.New(t), file("vllm serve /m")+"    gpus: 0,1\n"), "[0+1] one server on two GPUs")
 }

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+
+	"github.com/hastate/hastate/internal/testutil/memdir"
 )
 
 func TestServerCommand_OfTheFlags(t *testing.T) {
@@ -59,7 +61,7 @@ func TestServerCommand_GetsItsPortAndGPUs(t *testing.T) {
 		{"llamacpp", "llama-server --models-dir /d", cuda + "llama-server --models-dir /d --port 7302", "7302"},
 		{"llamacpp", "docker run --net=host --gpus={gpu} llama.cpp:server -v", "docker run --net=host --gpus=\"device=2,3\" llama.cpp:server -v --port 7302 --host 127.0.0.1 --alias m", "7302"},
 	} {
-		s := apply(t, t.TempDir(), "hosts: a\nmodels:\n  m:\n    gpus: [2+3]\n    preset: "+c.preset+"\n    command: |\n      "+c.command).layout.hosts[0].servers[0]
+		s := apply(t, memdir.New(t), "hosts: a\nmodels:\n  m:\n    gpus: [2+3]\n    preset: "+c.preset+"\n    command: |\n      "+c.command).layout.hosts[0].servers[0]
 		if s.line() != c.want || s.Target != "http://127.0.0.1:"+c.port {
 			t.Errorf("%s becomes\n%s at %s, want\n%s", c.command, s.line(), s.Target, c.want)
 		}
@@ -95,7 +97,7 @@ func TestServerCommand_KeysAndWarnings(t *testing.T) {
 		`preset: triton, command: "tritonserver --http-port {port}", replicas: 2`:                {"collide on the gRPC port"},
 		`preset: sglang, command: "start --port {port} --enable-dp-attention", gpus: [1+2, 3+4]`: {"its own --dist-init-addr"},
 	} {
-		dir := t.TempDir()
+		dir := memdir.New(t)
 		p := apply(t, dir, "hosts: a\nmodels: {m: {"+model+"}}")
 		server := "a/" + p.layout.hosts[0].servers[0].Name
 		expect(t, fmt.Sprint(get(dir, server+"/hanode.yaml"), get(dir, server+"/node.env"), p.Warnings, p.Changes), want...)
@@ -103,7 +105,7 @@ func TestServerCommand_KeysAndWarnings(t *testing.T) {
 }
 
 func TestServerCommand_FromRelease040(t *testing.T) {
-	dir := t.TempDir()
+	dir := memdir.New(t)
 	const file = `hosts: [a, b]
 models:
   v: {preset: vllm, command: vllm serve /m}

@@ -12,6 +12,7 @@ import (
 	"github.com/hastate/hastate/internal/security/auth"
 	"github.com/hastate/hastate/internal/security/clientkeys"
 	"github.com/hastate/hastate/internal/security/pki"
+	"github.com/hastate/hastate/internal/testutil/memdir"
 )
 
 const keyA, keyB = "Zm9vYmFy/0JhcjEy+zQ1Ng==", "sk-5f0c2a9be47d41c8a3"
@@ -26,7 +27,7 @@ func planError(t *testing.T, dir, text string) string {
 func printed(p *Plan) string { return fmt.Sprint(p.Changes, p.Warnings) }
 
 func TestKeys_ReferencesAndOptions(t *testing.T) {
-	dir := t.TempDir()
+	dir := memdir.New(t)
 	t.Setenv("CI_KEY", keyA+"\n")
 	put(t, dir, "web.txt", "\ufeff"+keyB+"\r\n")
 	apply(t, dir, twoModels)
@@ -54,7 +55,7 @@ func TestKeys_ReferencesAndOptions(t *testing.T) {
 }
 
 func TestKeys_APathIsNeverAKey(t *testing.T) {
-	dir := t.TempDir()
+	dir := memdir.New(t)
 	put(t, dir, "TheKeyOfTheApplication", keyA)
 	for _, item := range []string{
 		"prod/client-key-app", "client-key-app.txt", "client_key_openwebui", "Client-Key-Openwebui", "os.environ/APP_API_KEY", "OPENWEBUI_API_KEY",
@@ -72,7 +73,7 @@ func TestKeys_APathIsNeverAKey(t *testing.T) {
 }
 
 func TestSecrets_AreNotPrintedOrWrittenBack(t *testing.T) {
-	dir := t.TempDir()
+	dir := memdir.New(t)
 	t.Setenv("TOKEN", "hf_first{port}")
 	put(t, dir, "password", "it's secret\n")
 	text := strings.Replace(twoModels, "    gpus:", "    env: {HF_TOKEN: {env: TOKEN}, OTHER: '${TOKEN}'}\n    per_host: {b: {env: {PASSWORD: {file: password}}}}\n    gpus:", 1)
@@ -88,11 +89,11 @@ func TestSecrets_AreNotPrintedOrWrittenBack(t *testing.T) {
 	expect(t, get(dir, "c/chat-gpu0/node.env"), "s secret")
 
 	t.Setenv("TOKEN", "")
-	expect(t, planError(t, t.TempDir(), text), "line 8: models.chat.env.HF_TOKEN: the variable TOKEN is empty")
+	expect(t, planError(t, memdir.New(t), text), "line 8: models.chat.env.HF_TOKEN: the variable TOKEN is empty")
 }
 
 func TestGateTLS(t *testing.T) {
-	dir, company := t.TempDir(), t.TempDir()
+	dir, company := memdir.New(t), memdir.New(t)
 	if _, err := pki.Init(company, 10*year); err != nil {
 		t.Fatal(err)
 	}
@@ -116,7 +117,7 @@ func TestGateTLS(t *testing.T) {
 }
 
 func TestGateBundle_ListsTheCurrentHosts(t *testing.T) {
-	dir := t.TempDir()
+	dir := memdir.New(t)
 	apply(t, dir, twoModels)
 	cert := get(dir, "app-gate/gate.pem")
 	put(t, dir, "app-gate/gate.yaml", get(dir, "app-gate/gate.yaml")+"access_log: true\n")

@@ -15,6 +15,7 @@ import (
 	"github.com/hastate/hastate/internal/cluster/revision"
 	"github.com/hastate/hastate/internal/security/auth"
 	"github.com/hastate/hastate/internal/security/pki"
+	"github.com/hastate/hastate/internal/testutil/memdir"
 )
 
 const twoModels = `hosts: [a, b]
@@ -75,7 +76,7 @@ func ids(hosts []Host) (list string) {
 }
 
 func TestPlan_DerivesNodesAndRoutes(t *testing.T) {
-	dir := t.TempDir()
+	dir := memdir.New(t)
 	if p := apply(t, dir, twoModels); len(p.Warnings) > 0 || ids(p.Install) != "abw" {
 		t.Errorf("warnings %q, install %v", p.Warnings, p.Install)
 	}
@@ -91,7 +92,7 @@ func TestPlan_DerivesNodesAndRoutes(t *testing.T) {
 }
 
 func TestPlan_AChangeMovesNothingElse(t *testing.T) {
-	dir := t.TempDir()
+	dir := memdir.New(t)
 	apply(t, dir, twoModels)
 	before := get(dir, "a/chat-gpu2/hanode.yaml") + get(dir, "a/embed-gpu3/hanode.yaml") + get(dir, "a/chat-gpu2/a-chat-gpu2.pem")
 	if p := apply(t, dir, twoModels); len(p.Changes)+len(p.Install) > 0 {
@@ -120,13 +121,13 @@ func TestPlan_WarnsAboutGPUs(t *testing.T) {
 		{"-tp 2", "[2+3]", "model chat: it shares GPU 3 with model embed"},
 		{"--gpu-memory-utilization 0.6", "[3]", "!GPU"},
 	} {
-		p := apply(t, t.TempDir(), strings.NewReplacer("/m", "/m "+c.flags, "[0, 1, 2]", c.gpus).Replace(twoModels))
+		p := apply(t, memdir.New(t), strings.NewReplacer("/m", "/m "+c.flags, "[0, 1, 2]", c.gpus).Replace(twoModels))
 		expect(t, strings.Join(p.Warnings, "\n"), c.want)
 	}
 }
 
 func TestPlan_AtMostFiveVoters(t *testing.T) {
-	dir := t.TempDir()
+	dir := memdir.New(t)
 	voters := func(hosts string) (p *Plan, list string) {
 		p = apply(t, dir, "hosts: ["+hosts+"]\nwitness: w\nmodels: {default: {preset: ollama}}")
 		for _, h := range p.Hosts {
@@ -147,7 +148,7 @@ func TestPlan_AtMostFiveVoters(t *testing.T) {
 }
 
 func TestPlan_ServersByURL(t *testing.T) {
-	dir := t.TempDir()
+	dir := memdir.New(t)
 	put(t, dir, "key", "server-secret\n")
 	const file = "hosts: [a, b, c]\nmodels: {m: {preset: vllm, api_key_file: key, urls: [%s]}}"
 	apply(t, dir, fmt.Sprintf(file, "http://x:1/v1, http://c:1, https://y"))
@@ -157,7 +158,7 @@ func TestPlan_ServersByURL(t *testing.T) {
 }
 
 func TestPlan_KeyRotation(t *testing.T) {
-	dir := t.TempDir()
+	dir := memdir.New(t)
 	const file = "hosts: a\nmodels: {default: {preset: ollama}}\n"
 	apply(t, dir, file)
 	first := get(dir, ClientKeyFile)
@@ -173,7 +174,7 @@ func TestPlan_KeyRotation(t *testing.T) {
 }
 
 func TestPlan_EditsByHand(t *testing.T) {
-	dir := t.TempDir()
+	dir := memdir.New(t)
 	const file, config = "hosts: [a]\nmodels: {default: {preset: llamacpp, command: llama-server -m /old}}\n", "a/hanode.yaml"
 	apply(t, dir, file)
 	put(t, dir, config, strings.ReplaceAll(strings.Replace(get(dir, config), "  warm: true", "  warm: false", 1)+"nice: 5\n", "\n", "\r\n"))
@@ -196,7 +197,7 @@ func TestPlan_EditsByHand(t *testing.T) {
 }
 
 func TestPlan_FlagsEditTheFile(t *testing.T) {
-	dir := t.TempDir()
+	dir := memdir.New(t)
 	apply(t, dir, "# mine\n"+strings.NewReplacer("gpus: [3]", "hosts: [b]", "[0, 1, 2]", "[0]\n    per_host: {b: {gpus: [7]}}").Replace(twoModels))
 	p := run(t, Request{Dir: dir, Hosts: []string{"c"}, Replace: "b"})
 	expect(t, get(dir, FleetFile), "# mine", "hosts: [a, c]")
@@ -211,7 +212,7 @@ func TestPlan_FlagsEditTheFile(t *testing.T) {
 }
 
 func TestPlan_DeletedDirectoryDropsAnUnlistedHost(t *testing.T) {
-	dir := t.TempDir()
+	dir := memdir.New(t)
 	run(t, Request{Dir: dir, Hosts: []string{"a", "b", "c"}, Settings: Settings{Preset: "ollama"}})
 	for _, c := range []struct{ listed, want string }{{"d", "abcd"}, {"a b d", "abd"}} {
 		if err := os.RemoveAll(filepath.Join(dir, "c")); err != nil {
@@ -224,7 +225,7 @@ func TestPlan_DeletedDirectoryDropsAnUnlistedHost(t *testing.T) {
 }
 
 func TestPlan_RenewsCertificates(t *testing.T) {
-	dir := t.TempDir()
+	dir := memdir.New(t)
 	const file = "hosts: [a, b]\nmodels: {default: {preset: ollama}}\n"
 	apply(t, dir, file)
 	_, err := pki.Issue(dir, pki.Request{Name: "a", Role: auth.Node, ValidFor: time.Hour, Replace: true, OutDir: filepath.Join(dir, "a")})
@@ -243,7 +244,7 @@ func TestPlan_RenewsCertificates(t *testing.T) {
 }
 
 func TestPlan_Revisions(t *testing.T) {
-	dir, older := t.TempDir(), t.TempDir()
+	dir, older := memdir.New(t), memdir.New(t)
 	revisionOf := func(p *Plan) revision.Revision {
 		r, err := p.Revision()
 		if err != nil {
@@ -279,7 +280,7 @@ func TestPlan_Revisions(t *testing.T) {
 }
 
 func TestPlan_KeepsStepsUntilTheyAreConfirmed(t *testing.T) {
-	dir := t.TempDir()
+	dir := memdir.New(t)
 	apply(t, dir, twoModels)
 	changed := strings.NewReplacer("[a, b]", "[a, c]", "  chat:", "  talk:").Replace(twoModels)
 	order := ids(apply(t, dir, changed).Install)
@@ -300,7 +301,7 @@ func TestPlan_KeepsStepsUntilTheyAreConfirmed(t *testing.T) {
 }
 
 func TestPlan_FinishesAnInterruptedWrite(t *testing.T) {
-	dir := t.TempDir()
+	dir := memdir.New(t)
 	apply(t, dir, twoModels)
 	put(t, dir, FleetFile, strings.Replace(twoModels, "[a, b]", "[a, z]", 1)+"keys: {new: [client-key-new]}\n")
 	p, _ := NewPlan(Request{Dir: dir})
@@ -315,7 +316,7 @@ func TestPlan_FinishesAnInterruptedWrite(t *testing.T) {
 }
 
 func TestCompare_OrdersAnInterruptedExchange(t *testing.T) {
-	dir := t.TempDir()
+	dir := memdir.New(t)
 	filesOf := func(p *Plan) map[string]Files {
 		all := map[string]Files{}
 		for _, h := range p.Hosts {
@@ -375,7 +376,7 @@ func TestPlan_ErrorsNameTheLine(t *testing.T) {
 		{"gpus: [0, 1, 2]", "replicas: 0", "line 8: models.chat.replicas:"},
 		{"gpus: [0, 1, 2]", "replicas: 98", "more than 98 servers"},
 	} {
-		dir := t.TempDir()
+		dir := memdir.New(t)
 		put(t, dir, FleetFile, strings.Replace(twoModels, c.from, c.to, 1))
 		_, err := NewPlan(Request{Dir: dir})
 		expect(t, fmt.Sprint(err), FleetFile+": line ", c.want)
@@ -384,7 +385,7 @@ func TestPlan_ErrorsNameTheLine(t *testing.T) {
 
 func TestLoopbackHosts_GetDifferentServerPorts(t *testing.T) {
 	const file = "hosts: [127.0.0.11, 127.0.0.12]\nwitness: 127.0.0.13\nmodels:\n  a: {preset: llamacpp, command: /bin/llama-server}\n"
-	dir := t.TempDir()
+	dir := memdir.New(t)
 	apply(t, dir, file)
 	apply(t, dir, file+"  b: {preset: llamacpp, command: /bin/llama-server}\n")
 	for server, port := range map[string]string{"127.0.0.11/a-1": "7302", "127.0.0.12/a-1": "7303", "127.0.0.11/b-1": "7304", "127.0.0.12/b-1": "7305"} {
@@ -393,7 +394,7 @@ func TestLoopbackHosts_GetDifferentServerPorts(t *testing.T) {
 }
 
 func TestLoopbackHosts_KeepTheUsualPortsForExistingServers(t *testing.T) {
-	dir := t.TempDir()
+	dir := memdir.New(t)
 	apply(t, dir, "hosts: [127.0.0.11, 127.0.0.12]\nwitness: 127.0.0.13\nmodels:\n  a: {preset: vllm, urls: ['http://127.0.0.11:8000', 'http://127.0.0.12:8000']}\n")
 	expect(t, get(dir, "127.0.0.12/a-127-0-0-12-8000/hanode.yaml"), "127.0.0.12:7102")
 }

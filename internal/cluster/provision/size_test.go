@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/hastate/hastate/internal/storage/datadir"
+	"github.com/hastate/hastate/internal/testutil/memdir"
 )
 
 func TestMaxNodes_IsWhatANodeCanKnow(t *testing.T) {
@@ -26,7 +27,7 @@ func TestPlan_Size(t *testing.T) {
 		for i := range hosts {
 			list = append(list, fmt.Sprint("10.0.0.", i+1))
 		}
-		dir := t.TempDir()
+		dir := memdir.New(t)
 		put(t, dir, FleetFile, "hosts: ["+strings.Join(list, ", ")+"]\nmodels:\n  chat:\n    preset: vllm\n"+
 			"    command: /opt/vllm serve /srv/m\n    gpus: [0, 1, 2, 3, 4, 5, 6, 7]\n")
 		got := ""

@@ -5,6 +5,8 @@ package provision
 import (
 	"strings"
 	"testing"
+
+	"github.com/hastate/hastate/internal/testutil/memdir"
 )
 
 func TestSpares(t *testing.T) {
@@ -13,7 +15,7 @@ func TestSpares(t *testing.T) {
 		return "  " + name + ": {preset: vllm, command: /opt/vllm serve m, hosts: 10.0.0.1, " + keys + "}\n"
 	}
 	plan := func(text string) (*Plan, error) {
-		dir := t.TempDir()
+		dir := memdir.New(t)
 		put(t, dir, FleetFile, head+text)
 		return NewPlan(Request{Dir: dir})
 	}

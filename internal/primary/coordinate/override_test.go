@@ -324,21 +324,23 @@ func TestFailoverOfAnEpochThatIsOver(t *testing.T) {
 }
 
 func TestSwitchoverCancelledWhenThereIsNone(t *testing.T) {
-	cl := newCluster(t, "n1", "n2")
-	cl.lead(1)
-	cl.serves("n1")
-	if err := cl.c.CancelSwitchover(t.Context(), "nosuch"); !errors.Is(err, hastate.ErrNotFound) {
-		t.Errorf("of no group: %v", err)
-	}
-	cl.isolate("n1", true)
-	if err := cl.c.CancelSwitchover(t.Context(), "g"); err == nil || errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), "n1 did not confirm") {
-		t.Errorf("of a primary that cannot be asked: %v", err)
-	}
-	cl.isolate("n1", false)
-	cl.log.Change("g", func(g *pb.Group) { g.Phase, g.Holder, g.LastHolder, g.Paused = vacant, "", "n9", true })
-	if err := cl.c.CancelSwitchover(t.Context(), "g"); !errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), "there is no primary now") {
-		t.Errorf("of a group without a primary: %v", err)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		cl := newCluster(t, "n1", "n2")
+		cl.lead(1)
+		cl.serves("n1")
+		if err := cl.c.CancelSwitchover(t.Context(), "nosuch"); !errors.Is(err, hastate.ErrNotFound) {
+			t.Errorf("of no group: %v", err)
+		}
+		cl.isolate("n1", true)
+		if err := cl.c.CancelSwitchover(t.Context(), "g"); err == nil || errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), "n1 did not confirm") {
+			t.Errorf("of a primary that cannot be asked: %v", err)
+		}
+		cl.isolate("n1", false)
+		cl.log.Change("g", func(g *pb.Group) { g.Phase, g.Holder, g.LastHolder, g.Paused = vacant, "", "n9", true })
+		if err := cl.c.CancelSwitchover(t.Context(), "g"); !errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), "there is no primary now") {
+			t.Errorf("of a group without a primary: %v", err)
+		}
+	})
 }
 
 // A rollout would begin the same switchover again, unless it is paused.

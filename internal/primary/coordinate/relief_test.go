@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/internal/primary/holder"
@@ -51,34 +52,35 @@ func TestPrimaryWithoutAModel(t *testing.T) {
 
 // A node that stops hands over by itself, also if its server has no model just then.
 func TestPrimaryWithoutAModel_Stops(t *testing.T) {
-	t.Parallel()
-	cl := newCluster(t, "n1", "n2")
-	cl.lead(1)
-	cl.serves("n1")
-	n1 := cl.nodes["n1"]
-	n1.stream.begin()
-	ended := make(chan error, 1)
-	go func() { ended <- n1.h.Handoff(t.Context(), patience, election.ReasonStopping) }()
-	wait.Until(t, patience, func() error {
-		if n1.h.Draining() == nil {
-			return errors.New("it does not drain")
+	synctest.Test(t, func(t *testing.T) {
+		cl := newCluster(t, "n1", "n2")
+		cl.lead(1)
+		cl.serves("n1")
+		n1 := cl.nodes["n1"]
+		n1.stream.begin()
+		ended := make(chan error, 1)
+		go func() { ended <- n1.h.Handoff(t.Context(), patience, election.ReasonStopping) }()
+		wait.Until(t, patience, func() error {
+			if n1.h.Draining() == nil {
+				return errors.New("it does not drain")
+			}
+			return nil
+		})
+		cl.server("n1").Set(set(pb.InstanceState_INSTANCE_STATE_LIVE))
+		before := cl.canvasses.Load()
+		wait.Until(t, patience, func() error {
+			if cl.canvasses.Load() < before+4 {
+				return errors.New("the leader has not looked at it often enough")
+			}
+			return nil
+		})
+		close(n1.stream.ended())
+		if err := <-ended; err != nil {
+			t.Error(err)
 		}
-		return nil
-	})
-	cl.server("n1").Set(set(pb.InstanceState_INSTANCE_STATE_LIVE))
-	before := cl.canvasses.Load()
-	wait.Until(t, patience, func() error {
-		if cl.canvasses.Load() < before+4 {
-			return errors.New("the leader has not looked at it often enough")
+		cl.serves("n2")
+		if tr := cl.newest(); tr.GetReason() != election.ReasonStopping {
+			t.Errorf("history says %v", tr)
 		}
-		return nil
 	})
-	close(n1.stream.ended())
-	if err := <-ended; err != nil {
-		t.Error(err)
-	}
-	cl.serves("n2")
-	if tr := cl.newest(); tr.GetReason() != election.ReasonStopping {
-		t.Errorf("history says %v", tr)
-	}
 }

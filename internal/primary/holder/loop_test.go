@@ -324,6 +324,7 @@ func TestHolderGivesBackWhatItHeldBeforeARestart(t *testing.T) {
 
 // What a former process held on another host cannot be silenced from here: that lease is not given back, nor said to be fenced.
 func TestHolderAfterAMove(t *testing.T) {
+	t.Parallel()
 	s := newStand(t, slow(), nil, nil, nil)
 	epoch := s.grant(7)
 	s.phase(serving)

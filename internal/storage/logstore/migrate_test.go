@@ -114,6 +114,7 @@ func TestMigrate_Interrupted(t *testing.T) {
 			}, false},
 		} {
 			t.Run(string(kind)+" "+name+", and back", func(t *testing.T) {
+				t.Parallel()
 				dir, want := folder(t, kind)
 				c.stop(t, dir)
 				// The old kind is wanted after all: there may be nothing to do.
@@ -123,6 +124,7 @@ func TestMigrate_Interrupted(t *testing.T) {
 				holds(t, dir, kind, want)
 			})
 			t.Run(string(kind)+" "+name, func(t *testing.T) {
+				t.Parallel()
 				dir, want := folder(t, kind)
 				c.stop(t, dir)
 				switch found, err := Find(dir); {
