@@ -25,7 +25,7 @@ BIN ?= bin
 build: ## hanode, hactl and the example text server into bin/
 	go build -buildvcs=auto -ldflags '-X github.com/hastate/hastate/internal/base/build.checkout=$(CHECKOUT)' -o $(BIN)/ ./cmd/hanode ./cmd/hactl ./examples/textserver
 
-test: ## all tests, uncached
+test: ## the tests to run before each commit, uncached; HASTATE_TEST_AMOUNT=ci runs as many seeds as CI
 	go test -count=1 ./...
 
 .PHONY: test-release
@@ -33,13 +33,16 @@ PARTS ?= quick processes race servers weights applications deployment packages k
 test-release: ## as root: all that a release needs, in parts that each install what they need; PARTS="race servers"
 	@for part in $(PARTS); do echo "== $$part" && .ci/run $$part || exit; done
 
-exhaustive: ## the full runs of the tests that otherwise run a sample; ARGS=-v
+exhaustive: ## the seeded and scale tests with larger amounts than in CI; ARGS=-v
 	@scripts/exhaustive.sh $(ARGS)
 
-race: ## all tests under the race detector
+race: export HASTATE_TEST_AMOUNT := ci
+race: ## the tests of make test, with CI's amounts, and those of the rigs, under the race detector
 	go test -race -count=1 -timeout 30m ./...
+	scripts/process-tier.sh -race -timeout 30m -skip '^Test(Hanode|Steady)$$'
 
-process: ## the tests that start real processes
+process: ## the tests that start real processes, compile programs or test the rigs
+	scripts/process-tier.sh
 	go test -count=1 -tags process -timeout 15m ./testcluster/process/...
 
 PRESETS ?= all
@@ -195,8 +198,10 @@ fuzz: ## every fuzz target for FUZZTIME, PARALLEL inputs at a time (FUZZ, PKG: o
 	@FUZZTIME='$(FUZZTIME)' PARALLEL='$(PARALLEL)' FUZZ='$(FUZZ)' PKG='$(PKG)' scripts/fuzz.sh
 
 N ?= 20
-flaky: ## the cluster tests N times
+flaky: export HASTATE_TEST_AMOUNT := ci
+flaky: ## the tests of the cluster and the rigs N times
 	go test -count=$(N) -failfast ./testcluster/... ./node/...
+	scripts/process-tier.sh -count=$(N) -failfast -skip '^Test(Hanode|Steady)$$'
 
 tools: $(TOOLS)/golangci-lint-$(GOLANGCI_VERSION) $(TOOLS)/buf-$(BUF_VERSION)
 

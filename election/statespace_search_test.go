@@ -9,6 +9,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/hastate/hastate/internal/testutil/exhaustive"
 )
 
 // step is one action of a model: what happens, and to whom. Its meaning is the
@@ -163,19 +165,20 @@ func refute(t *testing.T, f found, want string) {
 }
 
 // hold fails the test if a model violates anything, or is not done with limit
-// states. The race detector makes the search ten times slower and finds nothing in
-// it: it gets the beginning only.
+// states. The sample searches only the first states. So does the race detector,
+// which makes the search ten times slower and finds nothing in it.
 func hold[S comparable](t *testing.T, m model[S], limit int) found {
 	t.Helper()
 	begun := time.Now()
-	if raceEnabled {
+	partial := raceEnabled || exhaustive.Sampling()
+	if partial {
 		limit = 20_000
 	}
 	f := explore(m, limit)
 	if f.broken != "" {
 		t.Fatalf("%s after %d states:\n%s", f.broken, f.states, strings.Join(f.trace, "\n"))
 	}
-	if !f.exhausted && !raceEnabled {
+	if !f.exhausted && !partial {
 		t.Fatalf("%d states and no end: the bounds are too wide", f.states)
 	}
 	t.Logf("%d states, depth %d, exhausted %v, %v", f.states, f.depth, f.exhausted, time.Since(begun).Round(time.Millisecond))

@@ -19,9 +19,10 @@ import (
 	bolt "go.etcd.io/bbolt"
 
 	"github.com/hastate/hastate/internal/state"
+	"github.com/hastate/hastate/internal/testutil/exhaustive"
 )
 
-var exhaustive = flag.Bool("exhaustive", false, "flip every single bit of a state file, which takes minutes")
+var everyBit = flag.Bool("exhaustive", false, "flip every single bit of a state file, which takes minutes")
 
 // memoryDir is a directory in memory where there is one: these tests write much
 // and do not care for the disk.
@@ -142,15 +143,18 @@ func TestAFlippedBitIsNeverServed(t *testing.T) {
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
 	rnd := rand.New(rand.NewPCG(seed, 0))
+	oneIn := exhaustive.Sample(8, 1)
 	for at := range good {
 		// The beginning of a page is where the structure is.
 		switch offset := at % os.Getpagesize(); {
-		case *exhaustive:
+		case *everyBit:
 			for bit := range 8 {
 				flip(at, bit)
 			}
 		case offset >= 8 && offset < 80, rnd.IntN(100) == 0:
-			flip(at, rnd.IntN(8))
+			if rnd.IntN(oneIn) == 0 {
+				flip(at, rnd.IntN(8))
+			}
 		}
 	}
 	t.Logf("%d bytes: refused %d, unharmed %d", len(good), refused, unharmed)

@@ -1,7 +1,8 @@
 #!/bin/sh
 # SPDX-License-Identifier: Apache-2.0
-# exhaustive.sh [GO TEST FLAGS]: runs in full the tests that by default run a sample. These are the tests that call
-# internal/testutil/exhaustive; if a helper calls it, all tests of the helper's file, or of its package if the file has none.
+# exhaustive.sh [GO TEST FLAGS]: runs the tests that have an exhaustive amount. These are the tests that call
+# exhaustive.Pick or exhaustive.Enabled. If a helper calls one, they are all tests of the helper's
+# file, or of its package if the file has none.
 set -eu
 cd "$(dirname "$0")/.."
 files=$(find . -path ./bin -prune -o -name '*_test.go' -exec grep -lE 'exhaustive\.(Pick|Enabled)' {} + | sort)
@@ -16,4 +17,4 @@ tests=$(for file in $files; do
 done)
 packages=$(for file in $files; do dirname "$file"; done | sort -u)
 # shellcheck disable=SC2086 # one argument each
-HASTATE_EXHAUSTIVE=1 exec go test -count=1 -timeout 15m -run "^($(echo "$tests" | sort -u | paste -sd '|' -))\$" "$@" $packages
+HASTATE_TEST_AMOUNT=exhaustive exec go test -count=1 -timeout 15m -run "^($(echo "$tests" | sort -u | paste -sd '|' -))\$" "$@" $packages

@@ -16,6 +16,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/hastate/hastate/internal/storage/logstore"
+	"github.com/hastate/hastate/internal/testutil/exhaustive"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	"github.com/hastate/hastate/node"
 )
@@ -141,7 +142,7 @@ func testDamage(t *testing.T, kind logstore.Kind) {
 		{file: "snapshots/*.meta", what: "cut off", do: truncate(20)},
 		{file: "snapshots/*.meta", what: "bits flipped", do: flip(r, 1)},
 	}
-	for n := range 8 {
+	for n := range exhaustive.Sample(2, 8) {
 		cases = append(cases,
 			damage{file: log, what: "bits flipped", do: flip(r, 1<<n), sometimes: true},
 			damage{file: "state.db", what: "bits flipped", do: flip(r, 1<<n), sometimes: true})

@@ -13,6 +13,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/hastate/hastate/internal/testutil/exhaustive"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	"github.com/hastate/hastate/node"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -115,7 +116,8 @@ func TestImpaired_EquallyBadServersAreTriedOnce(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		f := newFailingServers(t)
-		f.send(11*60, "/bad", 2) // longer than the quarantine
+		minutes := exhaustive.Sample(2, 11) // 11 outlast the quarantine
+		f.send(minutes*60, "/bad", 2)
 		if n := replacements(t, f.Cluster); n != 2 {
 			t.Errorf("%d replacements, want 2", n)
 		}

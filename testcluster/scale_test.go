@@ -248,9 +248,28 @@ func measureMedian(t *testing.T, nodes, runs int) map[string]wireLoad {
 
 func TestScale_WorkDoesNotGrowWithTheCluster(t *testing.T) {
 	t.Parallel()
+	// The sample is one run each of two small clusters. A run may be an outlier, so if the sample
+	// shows growth, the regular measurement decides.
+	if exhaustive.Sampling() {
+		few := measureFleet(t, 9, 4)
+		many := measureFleet(t, 12, 6)
+		if len(findGrowth(t, "9 and 12 nodes", few, many)) == 0 {
+			return
+		}
+	}
+
 	const small = 12
 	large := exhaustive.Pick(18, 144)
-	few, many := measureMedian(t, small, 3), measureMedian(t, large, exhaustive.Pick(3, 1)) // 144 nodes take minutes
+	few := measureMedian(t, small, 3)
+	many := measureMedian(t, large, exhaustive.Pick(3, 1)) // 144 nodes take minutes
+	if growth := findGrowth(t, fmt.Sprintf("%d and %d nodes", small, large), few, many); len(growth) > 0 {
+		t.Errorf("these grow with the cluster: %q", growth)
+	}
+}
+
+// findGrowth logs the loads of a small and a large cluster, and returns the names of those that grow.
+func findGrowth(t *testing.T, sizes string, few, many map[string]wireLoad) []string {
+	t.Helper()
 	var lines, growth []string
 	for _, name := range slices.Sorted(maps.Keys(few)) {
 		a, b := few[name], many[name]
@@ -262,8 +281,6 @@ func TestScale_WorkDoesNotGrowWithTheCluster(t *testing.T) {
 			growth = append(growth, name)
 		}
 	}
-	t.Logf("in 10 s, with %d and %d nodes:\n%s", small, large, strings.Join(lines, "\n"))
-	if len(growth) > 0 {
-		t.Errorf("these grow with the cluster: %q", growth)
-	}
+	t.Logf("in 10 s, with %s:\n%s", sizes, strings.Join(lines, "\n"))
+	return growth
 }

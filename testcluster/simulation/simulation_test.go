@@ -19,7 +19,7 @@ import (
 
 var (
 	firstSeed  = flag.Uint64("seed", 1, "the first seed")
-	seedCount  = flag.Uint64("seeds", exhaustive.Pick[uint64](40, 400), "the number of seeds")
+	seedCount  = flag.Uint64("seeds", exhaustive.Sample(5, exhaustive.Pick[uint64](40, 400)), "the number of seeds")
 	everything = flag.Bool("everything", false, "print all events of a failing seed, and the gates' logs")
 )
 

@@ -18,9 +18,10 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/storage/boltfile"
+	"github.com/hastate/hastate/internal/testutil/exhaustive"
 )
 
-var exhaustive = flag.Bool("exhaustive", false, "flip every single bit of a log file, which takes minutes")
+var everyBit = flag.Bool("exhaustive", false, "flip every single bit of a log file, which takes minutes")
 
 // contents is all that a store answers.
 func contents(t testing.TB, s *Store) string {
@@ -129,14 +130,17 @@ func TestAFlippedBitNeverChangesHistory(t *testing.T) {
 			t.Errorf("bit %d of byte %d of page %d changes the log and is not noticed", bit, at%os.Getpagesize(), at/os.Getpagesize())
 		}
 	}
+	oneIn := exhaustive.Sample(4, 1)
 	for at := range good {
 		switch offset := at % os.Getpagesize(); {
-		case *exhaustive:
+		case *everyBit:
 			for bit := range 8 {
 				flip(at, bit)
 			}
 		case offset >= 8 && offset < 32, at < 2*os.Getpagesize() && offset < 80, rnd.IntN(100) == 0:
-			flip(at, rnd.IntN(8))
+			if rnd.IntN(oneIn) == 0 {
+				flip(at, rnd.IntN(8))
+			}
 		}
 	}
 	t.Logf("%d bytes: refused %d, unharmed %d, an older log %d", len(good), refused, unharmed, older)

@@ -3,6 +3,7 @@
 package logstore
 
 import (
+	"flag"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -14,9 +15,17 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/hastate/hastate/internal/base/clock"
+	"github.com/hastate/hastate/internal/testutil/exhaustive"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) {
+	if exhaustive.Sampling() {
+		if err := flag.Set("rapid.checks", "20"); err != nil { // the default is 100
+			panic(err)
+		}
+	}
+	goleak.VerifyTestMain(m)
+}
 
 // bench is a store on a clock that stands until it is moved.
 type bench struct {

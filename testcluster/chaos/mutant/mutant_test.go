@@ -14,6 +14,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/hastate/hastate/internal/testutil/exhaustive"
 )
 
 // refute is off by default: it builds and runs a test for each mutant.
@@ -79,10 +81,9 @@ func root(t *testing.T) string {
 	return dir
 }
 
-// Every mutant still mutates, into something that can be compiled.
+// Every mutant still matches the source. TestMutantsCompile, in the process tier, checks the result.
 func TestMutantsAreUpToDate(t *testing.T) {
 	dir := root(t)
-	s := listSources(t, dir)
 	for _, m := range List() {
 		t.Run(m.Name, func(t *testing.T) {
 			changed, err := m.apply(dir)
@@ -100,9 +101,6 @@ func TestMutantsAreUpToDate(t *testing.T) {
 				if err != nil || string(before) == text {
 					t.Errorf("%s: nothing changed, %v", file, err)
 				}
-			}
-			if err := s.check(changed); err != nil {
-				t.Error(err)
 			}
 		})
 	}
@@ -191,6 +189,7 @@ func TestRefute(t *testing.T) {
 	if !*refute {
 		t.Skip("takes minutes: run it with -refute -timeout 60m when a mutant, or what it mutates, has changed")
 	}
+	t.Setenv(exhaustive.Variable, "ci") // a sample may miss a mutant
 	dir := root(t)
 	for _, m := range List() {
 		if m.Assumption != "" {

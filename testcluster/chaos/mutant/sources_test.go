@@ -1,5 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
+//go:build process
+
 package mutant
 
 import (
@@ -17,6 +19,22 @@ import (
 	"strings"
 	"testing"
 )
+
+func TestMutantsCompile(t *testing.T) {
+	dir := root(t)
+	s := listSources(t, dir)
+	for _, m := range List() {
+		t.Run(m.Name, func(t *testing.T) {
+			changed, err := m.apply(dir)
+			if err != nil {
+				t.Fatal(err)
+			}
+			if err := s.check(changed); err != nil {
+				t.Error(err)
+			}
+		})
+	}
+}
 
 // sources are the packages that mutants change, and what they import as it was compiled. To check types with that takes a moment
 // for each mutant; to build each takes minutes.
