@@ -135,7 +135,7 @@ func (l *loop) run(ctx context.Context) {
 	}
 }
 
-// abandonLease leaves the instance a standby when the loop must stop before the lease is released.
+// abandonLease publishes the role STANDBY when the loop must stop before the lease is released.
 func (l *loop) abandonLease() {
 	lease := l.machine.lease
 	if l.cfg.Clock.Now() < lease.ValidUntil() {
