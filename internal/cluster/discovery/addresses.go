@@ -40,19 +40,19 @@ func (d *Discovery) AddressOf(id raft.ServerID) string {
 	return address
 }
 
-// noteAddress remembers where a node is and its admission, in memory, and reports whether either is
-// news. That there is no room for it is no reason to end.
+// noteAddress keeps a node's address and admission number in memory, and reports whether either is
+// new. A full address table is logged, and is not fatal.
 func (d *Discovery) noteAddress(id, address string, admission uint64) bool {
-	news, err := d.identity.Learn(id, address, admission)
+	changed, err := d.identity.Learn(id, address, admission)
 	if err != nil {
 		d.warnFull.Do(func() { d.log.Warn("cannot record the address of a peer", "error", err) })
 	}
-	return news
+	return changed
 }
 
-// forget drops all that is kept of a node that has left.
+// forget drops everything that is known of a node that has left.
 func (d *Discovery) forget(id string) {
-	// An append that waits for it would wait for a long time.
+	// Disconnect, or an append to that node could block for a long time.
 	d.transport.Disconnect(raft.ServerAddress(id))
 	d.cfg.OnForget(id)
 	d.silences.Delete(id)
@@ -64,19 +64,19 @@ func (d *Discovery) forget(id string) {
 	d.warnUnsaved(d.identity.Forget(id))
 }
 
-// forgetNonMembers drops the addresses of nodes that were removed while this one did not look. It
-// reports whether it could tell who belongs here: a node that is behind could need those whom it
-// does not know yet.
+// forgetNonMembers drops the addresses of nodes whose removal this one has missed. It reports false
+// and does nothing while this node is behind, because it may need members that it does not know
+// yet.
 func (d *Discovery) forgetNonMembers() bool {
 	if ready, _ := d.cfg.Ready(); !ready {
 		return false
 	}
 	servers := d.raft.GetConfiguration().Configuration().Servers
-	strangers := d.identity.Addresses()
+	others := d.identity.Addresses()
 	for _, server := range servers {
-		delete(strangers, string(server.ID))
+		delete(others, string(server.ID))
 	}
-	for id := range strangers {
+	for id := range others {
 		if d.hasRecord(id) {
 			continue
 		}
@@ -86,14 +86,15 @@ func (d *Discovery) forgetNonMembers() bool {
 	return true
 }
 
-// learnRecord remembers where a node is by its record, unless the record says what it had said
-// before (recorded, by node). One that has moved tells of it itself, and its record changes only
-// when there is a leader again. So the records that are found at start replace no known address
-// either.
+// learnRecord takes a member's address from its record. recorded has the address in each member's
+// previous record, and is updated.
 func (d *Discovery) learnRecord(recorded map[string]string, record *pb.Member, atStart bool) {
 	id := record.GetNodeId()
 	address := record.GetAddress()
 	_, known := d.identity.Address(id)
+	// A node that has moved announces that itself, but its record changes only once there is a
+	// leader. So neither an unchanged record nor one that is found at start replaces a known
+	// address.
 	stale := known && (atStart || recorded[id] == address)
 	recorded[id] = address
 	if !stale && d.noteAddress(id, address, 0) {
@@ -101,56 +102,73 @@ func (d *Discovery) learnRecord(recorded map[string]string, record *pb.Member, a
 	}
 }
 
-// FollowMembers keeps the addresses on disk in step with the member records, so
-// that a whole cluster can restart, and lets go of nodes that were removed.
+// FollowMembers keeps the addresses on disk in step with the member records until ctx ends, so that
+// a whole cluster can restart. It also forgets the nodes that were removed.
 func (d *Discovery) FollowMembers(ctx context.Context) error {
-	members := map[string]bool{}
-	greeted := members // as this node knew its cluster
 	defer func() { d.warnUnsaved(d.identity.Save()) }()
+	var members, greeted map[string]bool
 	recorded := map[string]string{}
 	for atStart := true; ; atStart = false {
 		changed := d.machine.Changed()
-		before := members
-		members = map[string]bool{}
-		for _, record := range d.machine.Members() {
-			members[record.GetNodeId()] = true
-			d.learnRecord(recorded, record, atStart)
+		members = d.syncMembers(members, recorded, atStart)
+		var recheck <-chan time.Time
+		if done := d.forgetNonMembers(); !done {
+			recheck = time.After(timeralign.In(recheckInterval))
 		}
-		if len(members) == 0 { // a halted state shows none, but the gate still needs their addresses
-			members = before
-		}
-		for id := range before {
-			if !members[id] && id != d.cfg.NodeID {
-				d.forget(id)
-			}
-		}
-		var later <-chan time.Time
-		if !d.forgetNonMembers() {
-			later = time.After(timeralign.In(recheckInterval))
-		}
+
+		// Once the cluster's ID is known, greet each new member. The two nodes may not know each
+		// other's gates.
 		if cluster := d.machine.ClusterID(); cluster != "" {
 			if err := d.identity.Pin(cluster); err != nil {
 				return err
 			}
 			for id := range members {
 				if !greeted[id] {
-					d.GreetSoon(id) // it may not know the gate here, nor this node its gate
+					d.GreetSoon(id)
 				}
 			}
 			greeted = members
 		}
 		d.warnUnsaved(d.identity.Save())
+
+		// A spoke polls instead, because each renewal is a change and a pass reads every record.
+		// The directory brings it the urgent news.
 		if d.roster().isSpoke() {
-			// Each renewal is a change, and a pass reads every record. The directory has the urgent
-			// news.
 			changed = nil
-			later = time.After(timeralign.In(2 * recheckInterval))
+			recheck = time.After(timeralign.In(2 * recheckInterval))
 		}
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-changed:
-		case <-later:
+		case <-recheck:
 		}
+	}
+}
+
+// syncMembers learns the addresses in the member records, and forgets the nodes in before that have
+// no record any more. It returns the IDs of the current members. See learnRecord for the rest.
+func (d *Discovery) syncMembers(before map[string]bool, recorded map[string]string, atStart bool) map[string]bool {
+	members := map[string]bool{}
+	for _, record := range d.machine.Members() {
+		members[record.GetNodeId()] = true
+		d.learnRecord(recorded, record, atStart)
+	}
+	if len(members) == 0 {
+		return before // a halted state shows no members, but the gate still needs their addresses
+	}
+	for id := range before {
+		if !members[id] && id != d.cfg.NodeID {
+			d.forget(id)
+		}
+	}
+	return members
+}
+
+// warnUnsaved logs a failure to write what was learned about a peer to node.json. It is still in
+// memory, and a peer that moves must not make a node with a full disk exit.
+func (d *Discovery) warnUnsaved(err error) {
+	if err != nil {
+		d.log.Warn("cannot save the list of peers; it is kept in memory", "error", err)
 	}
 }

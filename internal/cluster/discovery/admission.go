@@ -10,18 +10,16 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// admission decides whether this node takes part in Raft. A node without data
-// does only once it is known that nobody relies on what it may have had: a voter
-// whose disk was emptied would vote again in a term in which it has voted, and a
-// majority may have counted on entries that it no longer has. So a cluster must
-// have taken it in, or it must begin one with others that have no data either.
+// admission decides whether this node takes part in Raft. A node without data may be a voter whose
+// disk was emptied. It would vote twice in a term, and a quorum may have relied on entries that it
+// no longer has. So a cluster must admit it first, or it must bootstrap one with other nodes that
+// have no data either.
 type admission struct {
-	// mu guards all below.
+	// mu guards the fields below.
 	mu sync.Mutex
-	// admitted never goes back.
+	// admitted is never cleared.
 	admitted bool
-	// emptyFounders are other nodes that want to begin a cluster and said, when this
-	// process asked them, that they have no data.
+	// emptyFounders are the other founders that have told this process that they have no data.
 	emptyFounders map[string]bool
 }
 
@@ -37,8 +35,8 @@ func (a *admission) admit() {
 	a.admitted = true
 }
 
-// noteEmptyFounder notes an empty node and reports whether this admits us: whether all that
-// are expected have been met.
+// noteEmptyFounder records a founder without data. It reports whether that was the last of the
+// expected ones, which admits this node.
 func (a *admission) noteEmptyFounder(id string, expect int) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -53,22 +51,15 @@ func (a *admission) noteEmptyFounder(id string, expect int) bool {
 	return a.admitted
 }
 
-// dropUnmet drops from known the nodes that do not count yet: a cluster is begun when
-// every node knows every other, and then all must have been admitted.
+// dropUnmet removes from known the nodes that were not met as empty founders, unless this node is
+// admitted. A cluster is bootstrapped once every founder reports that it knows every other, and by
+// then all of them must be admitted.
 func (a *admission) dropUnmet(known map[string]string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if !a.admitted {
 		maps.DeleteFunc(known, func(id, _ string) bool { return !a.emptyFounders[id] })
 	}
-}
-
-// CheckSuspended refuses a request that acts on a suspended node.
-func (d *Discovery) CheckSuspended() error {
-	if why := d.Suspension(); why != "" {
-		return status.Errorf(codes.Unavailable, "node %s is %s", d.cfg.NodeID, why)
-	}
-	return nil
 }
 
 // CheckAdmitted refuses a Raft request to a node that has no data and that no cluster has admitted.

@@ -17,21 +17,52 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// bootstrap begins the cluster once exactly the expected nodes see each other.
-// Only the one with the smallest id writes the first configuration: there can be
-// no two first configurations. The others wait for its Raft messages.
+// bootstrap starts a new cluster once exactly the expected founders see each other. Until then it
+// returns why it waits, with trouble appended where that helps. Only the founder with the smallest
+// ID writes the first configuration, so that there cannot be two. The others wait for its Raft
+// messages.
 func (d *Discovery) bootstrap(
 	ctx context.Context,
 	answers map[string]*pb.HelloResponse,
 	trouble string,
 ) (string, error) {
+	founders, err := d.foundersIn(answers)
+	if err != nil {
+		return "", err
+	}
+
+	// Wait until all founders are there and agree.
+	if len(founders) < d.cfg.BootstrapExpect {
+		return fmt.Sprintf("%d of %d expected nodes discovered: %s%s",
+			len(founders), d.cfg.BootstrapExpect, strings.Join(founders, ", "), trouble), nil
+	}
+	if why := d.restoreMismatch(founders, answers); why != "" {
+		return why, nil
+	}
+	if why := d.viewMismatch(founders, answers, trouble); why != "" {
+		return why, nil
+	}
+
+	if first := founders[0]; first != d.cfg.NodeID {
+		return waitingFor(answers[first]), nil
+	}
+	if d.cfg.Restore != nil {
+		return d.bootstrapRestored(ctx, founders, answers)
+	}
+	return "", d.bootstrapEmpty(founders)
+}
+
+// foundersIn returns the sorted IDs of this node and the founders among the answers. It fails if
+// they expect different cluster sizes, or if there are too many of them.
+func (d *Discovery) foundersIn(answers map[string]*pb.HelloResponse) ([]string, error) {
 	ids := []string{d.cfg.NodeID}
 	for id, answer := range answers {
-		if answer.GetBootstrapExpect() == 0 {
-			continue // it waits to join, it does not begin
+		expect := int(answer.GetBootstrapExpect())
+		if expect == 0 {
+			continue // it only waits to join
 		}
-		if int(answer.GetBootstrapExpect()) != d.cfg.BootstrapExpect {
-			return "", fmt.Errorf(
+		if expect != d.cfg.BootstrapExpect {
+			return nil, fmt.Errorf(
 				"%w: node %s expects %d nodes, this one %d: give all nodes the same --bootstrap-expect",
 				hastate.ErrPrecondition, id, answer.GetBootstrapExpect(), d.cfg.BootstrapExpect,
 			)
@@ -40,40 +71,38 @@ func (d *Discovery) bootstrap(
 	}
 	slices.Sort(ids)
 	if len(ids) > d.cfg.BootstrapExpect {
-		return "", fmt.Errorf("%w: %d nodes (%s) are trying to bootstrap a cluster of %d: "+
+		return nil, fmt.Errorf("%w: %d nodes (%s) are trying to bootstrap a cluster of %d: "+
 			"start the extra nodes with --join and without --bootstrap-expect",
 			hastate.ErrPrecondition, len(ids), strings.Join(ids, ", "), d.cfg.BootstrapExpect)
 	}
-	if len(ids) < d.cfg.BootstrapExpect {
-		return fmt.Sprintf("%d of %d expected nodes discovered: %s%s",
-			len(ids), d.cfg.BootstrapExpect, strings.Join(ids, ", "), trouble), nil
-	}
-	if why := d.restoreMismatch(ids, answers); why != "" {
-		return why, nil
-	}
+	return ids, nil
+}
+
+// viewMismatch says how another node's view of its peers differs from this node's, or returns
+// empty.
+func (d *Discovery) viewMismatch(founders []string, answers map[string]*pb.HelloResponse, trouble string) string {
+	// Each founder must know all the others.
 	for id, answer := range answers {
-		for _, other := range ids {
-			if _, knows := answer.GetKnown()[other]; !knows && answer.GetBootstrapExpect() > 0 {
-				return fmt.Sprintf("node %s has not discovered node %s yet", id, other), nil
+		if answer.GetBootstrapExpect() == 0 {
+			continue
+		}
+		for _, other := range founders {
+			if _, knows := answer.GetKnown()[other]; !knows {
+				return fmt.Sprintf("node %s has not discovered node %s yet", id, other)
 			}
 		}
 	}
+
+	// A node that only others can reach may bootstrap a cluster with some of the same founders.
 	for id, answer := range answers {
 		for other := range answer.GetKnown() {
 			if _, answered := answers[other]; !answered && other != d.cfg.NodeID {
-				// It may begin a cluster with some of the same nodes.
 				return fmt.Sprintf("node %s also discovered node %s, which does not respond to this node%s",
-					id, other, trouble), nil
+					id, other, trouble)
 			}
 		}
 	}
-	if ids[0] != d.cfg.NodeID {
-		return waitingFor(answers[ids[0]]), nil
-	}
-	if d.cfg.Restore != nil {
-		return d.bootstrapRestored(ctx, ids, answers)
-	}
-	return "", d.bootstrapEmpty(ids)
+	return ""
 }
 
 func newClusterID() string {
@@ -82,7 +111,7 @@ func newClusterID() string {
 	return hex.EncodeToString(raw[:])
 }
 
-// firstConfiguration is the first configuration of a cluster.
+// firstConfiguration returns a Raft configuration in which the given nodes are the voters.
 func firstConfiguration(ids []string) (configuration raft.Configuration) {
 	for _, id := range ids {
 		configuration.Servers = append(configuration.Servers, raft.Server{
@@ -94,14 +123,15 @@ func firstConfiguration(ids []string) (configuration raft.Configuration) {
 	return configuration
 }
 
-// bootstrapEmpty writes the first configuration. The cluster id is on disk before it.
+// bootstrapEmpty saves a new cluster ID, and then writes the first configuration.
 func (d *Discovery) bootstrapEmpty(ids []string) error {
 	if d.identity.ClusterID() == "" {
 		if err := d.identity.Pin(newClusterID()); err != nil {
 			return err
 		}
 	}
-	if err := d.raft.BootstrapCluster(firstConfiguration(ids)).Error(); err != nil && !errors.Is(err, raft.ErrCantBootstrap) {
+	err := d.raft.BootstrapCluster(firstConfiguration(ids)).Error()
+	if err != nil && !errors.Is(err, raft.ErrCantBootstrap) {
 		return fmt.Errorf("bootstrap the cluster: %w", err)
 	}
 	d.admission.admit()

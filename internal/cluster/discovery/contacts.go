@@ -30,9 +30,10 @@ const (
 type roster struct {
 	voters   []string
 	replicas []string
-	// isVoter is set if this node is a voter, and star if replicas learn of each other from a
-	// directory.
-	isVoter, star bool
+	// isVoter is set if this node is a voter.
+	isVoter bool
+	// star is set if there are so many replicas that they learn of each other from a directory.
+	star bool
 }
 
 func (d *Discovery) rosterOf(configuration raft.Configuration) (nodes roster) {
@@ -56,16 +57,24 @@ func (d *Discovery) rosterOf(configuration raft.Configuration) (nodes roster) {
 	return nodes
 }
 
-// roster is of the applied configuration.
+// roster returns the roster of the applied configuration.
 func (d *Discovery) roster() roster {
 	configuration, _ := d.machine.Configuration()
 	return d.rosterOf(configuration)
+}
+
+// latestRoster returns the roster of the log's latest configuration, which may not be applied yet.
+func (d *Discovery) latestRoster() roster {
+	return d.rosterOf(d.raft.GetConfiguration().Configuration())
 }
 
 // isSpoke reports whether this node is a replica in a star.
 func (r roster) isSpoke() bool { return r.star && !r.isVoter }
 
 func (r roster) all() []string { return slices.Concat(r.voters, r.replicas) }
+
+// hasVoter reports whether id is one of the other voters.
+func (r roster) hasVoter(id string) bool { return slices.Contains(r.voters, id) }
 
 // Hubs returns the nodes that tell this one about the rest of a large cluster: the other voters,
 // and for a replica that reaches none of them, the stand-ins. A replica gets only those that
@@ -77,13 +86,15 @@ func (d *Discovery) Hubs() (ids []string, votes, ok bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	silent := func(id string) bool { return time.Since(d.peers[id].reachedAt) > heardWithin }
-	if heard := slices.DeleteFunc(slices.Clone(ids), silent); nodes.isSpoke() && len(heard) > 0 {
+	heard := slices.DeleteFunc(slices.Clone(ids), silent)
+	if nodes.isSpoke() && len(heard) > 0 {
 		ids = heard
 	}
 	return ids, nodes.isVoter, ok
 }
 
-func (d *Discovery) hubs(nodes roster) ([]string, bool) {
+// hubs is Hubs without leaving out the nodes that do not respond.
+func (d *Discovery) hubs(nodes roster) (ids []string, ok bool) {
 	if !nodes.isSpoke() {
 		return nodes.voters, nodes.star
 	}
@@ -92,51 +103,69 @@ func (d *Discovery) hubs(nodes roster) ([]string, bool) {
 	if d.spokeSince.IsZero() {
 		d.spokeSince = time.Now()
 	}
-	heard := false
+
+	// Only a response counts, because a voter's own greetings carry no directory.
+	voterResponds := false
 	for _, id := range nodes.voters {
-		// Only a response counts: a voter's own greetings carry no directory.
-		if peer := d.peers[id]; time.Since(peer.reachedAt) <= heardWithin {
-			heard = true
-			if peer.readsDirectory {
-				return nodes.voters, true
-			}
+		voter := d.peers[id]
+		if time.Since(voter.reachedAt) > heardWithin {
+			continue
 		}
+		if voter.readsDirectory {
+			return nodes.voters, true
+		}
+		voterResponds = true
 	}
-	if heard || time.Since(d.spokeSince) <= heardWithin {
-		return nodes.voters, !heard
+	if voterResponds {
+		return nodes.voters, false // those that respond are too old to serve a directory
+	}
+
+	// No voter responds. Turn to the stand-ins once the voters have had time to.
+	if time.Since(d.spokeSince) <= heardWithin {
+		return nodes.voters, true
 	}
 	return slices.Concat(nodes.voters, d.chooseStandIns(nodes)), true
 }
 
 // chooseStandIns returns the first replicas that have not failed lately, in an order that is the
-// same on all nodes and does not follow the hosts. It needs mu.
+// same on all nodes and does not follow the hosts. d.mu must be held.
 func (d *Discovery) chooseStandIns(nodes roster) []string {
 	if !slices.Equal(d.standIns.replicas, nodes.replicas) {
 		order := append(slices.Clone(nodes.replicas), d.cfg.NodeID)
 		slices.SortFunc(order, func(a, b string) int {
-			x := sha256.Sum256([]byte(a))
-			y := sha256.Sum256([]byte(b))
-			return bytes.Compare(x[:], y[:])
+			hashA := sha256.Sum256([]byte(a))
+			hashB := sha256.Sum256([]byte(b))
+			return bytes.Compare(hashA[:], hashB[:])
 		})
 		d.standIns.replicas = nodes.replicas
 		d.standIns.order = order
 	}
+
 	var chosen []string
 	for _, id := range d.standIns.order {
-		if failure := d.standIns.failed[id]; len(chosen) < standIns && (failure == nil || time.Now().After(failure.until)) {
+		if len(chosen) == standIns {
+			break
+		}
+		failure := d.standIns.failed[id]
+		if failure == nil || time.Now().After(failure.until) {
 			chosen = append(chosen, id)
 		}
 	}
+	// This node may be one of the stand-ins, but it does not greet itself.
 	return slices.DeleteFunc(chosen, func(id string) bool { return id == d.cfg.NodeID })
 }
 
-// standInState has the order of the replicas in of, and those that did not respond as stand-ins.
+// standInState is what a spoke keeps to choose its stand-ins.
 type standInState struct {
-	replicas     []string
-	order  []string
+	// replicas are the other replicas for which order was computed.
+	replicas []string
+	// order has those replicas and this node, sorted by the hash of their IDs.
+	order []string
+	// failed has the replicas that did not respond as stand-ins.
 	failed map[string]*failedStandIn
 }
 
+// failedStandIn is the back-off of a stand-in that did not respond.
 type failedStandIn struct {
 	backoff retry.Backoff
 	until   time.Time
@@ -168,19 +197,18 @@ func (d *Discovery) greetedLately(nodes roster, id string) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	peer := d.peers[id]
-	return nodes.star &&
-		nodes.isVoter &&
-		peer.readsDirectory &&
-		time.Since(peer.heardAt) <= heardWithin &&
-		time.Since(peer.reachedAt) < greetBackEvery &&
-		!slices.Contains(nodes.voters, id)
+	hubToSpoke := nodes.star && nodes.isVoter && !nodes.hasVoter(id)
+	if !hubToSpoke || !peer.readsDirectory {
+		return false
+	}
+	return time.Since(peer.heardAt) <= heardWithin && time.Since(peer.reachedAt) < greetBackEvery
 }
 
-// reachedLately reports whether a member responds to this node's greetings. It needs mu.
+// reachedLately reports whether a member responds to this node's greetings. d.mu must be held.
 func (d *Discovery) reachedLately(nodes roster, id string) bool {
 	limit := 3 * d.GreetEvery
-	if nodes.star && !slices.Contains(nodes.voters, id) {
-		limit += greetBackEvery
+	if nodes.star && !nodes.hasVoter(id) {
+		limit += greetBackEvery // it is greeted less often
 	}
 	return time.Since(d.peers[id].reachedAt) <= limit
 }
@@ -196,8 +224,10 @@ func (d *Discovery) contacts(nodes roster) (ids, hubs []string) {
 	defer d.mu.Unlock()
 	ids = slices.Clone(hubs)
 	for _, id := range nodes.replicas {
-		// An older node learns of this node's gate in no other way.
-		if peer := d.peers[id]; !peer.readsDirectory && time.Since(peer.heardAt) <= 2*heardWithin && !slices.Contains(hubs, id) {
+		// A replica that is too old to read a directory learns of this node's gate in no other way.
+		peer := d.peers[id]
+		needsGreeting := !peer.readsDirectory && time.Since(peer.heardAt) <= 2*heardWithin
+		if needsGreeting && !slices.Contains(hubs, id) {
 			ids = append(ids, id)
 		}
 	}

@@ -14,14 +14,15 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// entry is what a node says of itself that rarely changes.
+// entry is the part of a node's greeting that rarely changes. It is comparable.
 type entry struct {
 	id      string
 	address string
 	version string
 	profile string
-	// bootID and admission are those of the process that said so.
-	bootID            string
+	// bootID identifies the process that sent the greeting.
+	bootID string
+	// admission is that process's admission number.
 	admission       uint64
 	level           uint32
 	roleCertificate bool
@@ -29,7 +30,12 @@ type entry struct {
 	gate            gateEntry
 }
 
-type gateEntry struct{ address, pass, certificate string }
+// gateEntry is a pb.Gate in comparable form.
+type gateEntry struct {
+	address     string
+	pass        string
+	certificate string
+}
 
 func entryOf(peer greeting) entry {
 	info := entry{
@@ -37,7 +43,7 @@ func entryOf(peer greeting) entry {
 		address:         peer.GetAddress(),
 		version:         peer.GetVersion(),
 		profile:         peer.GetProfile(),
-		bootID:            peer.GetBootId(),
+		bootID:          peer.GetBootId(),
 		admission:       peer.GetAdmission(),
 		level:           peer.GetFeatureLevel(),
 		roleCertificate: peer.GetRoleCertificate(),
@@ -45,14 +51,15 @@ func entryOf(peer greeting) entry {
 	}
 	if req, ok := peer.(*pb.HelloRequest); ok {
 		info.gate = gateEntry{
-			req.GetGate().GetAddress(),
-			req.GetGate().GetPass(),
-			string(req.GetGate().GetCertificateSha256()),
+			address:     req.GetGate().GetAddress(),
+			pass:        req.GetGate().GetPass(),
+			certificate: string(req.GetGate().GetCertificateSha256()),
 		}
 	}
 	return info
 }
 
+// hello is the inverse of entryOf.
 func (e entry) hello() *pb.HelloRequest {
 	req := &pb.HelloRequest{
 		NodeId:          e.id,
@@ -71,13 +78,17 @@ func (e entry) hello() *pb.HelloRequest {
 	return req
 }
 
-// ownDirectory is the directory that this node serves. All callers of one moment share it.
+// ownDirectory caches the directory that this node serves, so that callers at about the same time
+// share it.
 type ownDirectory struct {
+	// mu guards the fields below.
 	mu      sync.Mutex
-	builtAt   time.Time
+	builtAt time.Time
+	// changes counts the changes of entries. It is part of the directory's version.
 	changes uint64
 	entries []entry
-	full    *pb.Directory
+	// full is the directory with its entries. It is replaced, and never modified.
+	full *pb.Directory
 }
 
 // expire makes the next caller build the directory again.
@@ -94,29 +105,35 @@ func (d *Discovery) directory(version string) *pb.Directory {
 	own.mu.Lock()
 	defer own.mu.Unlock()
 	if time.Since(own.builtAt) >= timeralign.Step {
-		next := &pb.Directory{Entries: own.full.GetEntries()}
-		var entries []entry
-		for _, peer := range d.replicasHeard() {
-			entries = append(entries, peer.entry)
-			next.AgeMs = append(next.AgeMs, clock.Millis(time.Since(peer.heardAt)))
-			next.AppliedIndex = append(next.AppliedIndex, peer.applied)
-		}
-		if !slices.Equal(entries, own.entries) {
-			own.entries = entries
-			own.changes++
-			next.Entries = nil
-			for _, info := range entries {
-				next.Entries = append(next.Entries, info.hello())
-			}
-		}
-		next.Version = fmt.Sprint(d.bootID, "-", own.changes)
-		own.full = next
-		own.builtAt = time.Now()
+		own.rebuild(d.bootID, d.replicasHeard())
 	}
 	if version == own.full.GetVersion() {
 		return &pb.Directory{Version: version, AgeMs: own.full.GetAgeMs(), AppliedIndex: own.full.GetAppliedIndex()}
 	}
 	return own.full
+}
+
+// rebuild replaces the cached directory. Its version changes only with its entries, not with their
+// ages and indexes. o.mu must be held.
+func (o *ownDirectory) rebuild(bootID string, replicas []peerState) {
+	next := &pb.Directory{Entries: o.full.GetEntries()}
+	var entries []entry
+	for _, replica := range replicas {
+		entries = append(entries, replica.entry)
+		next.AgeMs = append(next.AgeMs, clock.Millis(time.Since(replica.heardAt)))
+		next.AppliedIndex = append(next.AppliedIndex, replica.applied)
+	}
+	if !slices.Equal(entries, o.entries) {
+		o.entries = entries
+		o.changes++
+		next.Entries = nil
+		for _, info := range entries {
+			next.Entries = append(next.Entries, info.hello())
+		}
+	}
+	next.Version = fmt.Sprint(bootID, "-", o.changes)
+	o.full = next
+	o.builtAt = time.Now()
 }
 
 // replicasHeard returns the latest news of each replica, this node included.
@@ -153,7 +170,7 @@ func (d *Discovery) readDirectory(hub string, dir *pb.Directory, asked time.Time
 	}
 }
 
-// mergeDirectory returns the entries that have changed.
+// mergeDirectory updates d.peers from a hub's directory, and returns the entries that have changed.
 func (d *Discovery) mergeDirectory(hub string, dir *pb.Directory, asked time.Time) (changed []entry) {
 	nodes := d.roster()
 	isReplica := make(map[string]bool, len(nodes.replicas))
@@ -162,40 +179,53 @@ func (d *Discovery) mergeDirectory(hub string, dir *pb.Directory, asked time.Tim
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	known := d.directories[hub]
-	if known.version != dir.GetVersion() {
-		known = directoryCopy{version: dir.GetVersion()}
-		for _, hello := range dir.GetEntries() {
-			known.entries = append(known.entries, entryOf(hello))
-		}
-	}
-	n := len(known.entries)
-	if n > datadir.MaxAddresses+1 || n != len(dir.GetAgeMs()) || n != len(dir.GetAppliedIndex()) {
-		delete(d.directories, hub) // two responses have crossed, so ask for the entries again
+	entries, ok := d.storeDirectory(hub, dir)
+	if !ok {
 		return nil
 	}
-	d.directories[hub] = known
-	if slices.Contains(nodes.voters, hub) {
+	if nodes.hasVoter(hub) {
 		d.voterDirectoryAt = time.Now()
 	}
+
 	const oldest = 365 * 24 * time.Hour // so that no age overflows
-	for i, info := range known.entries {
-		//nolint:gosec // bounded
-		at := asked.Add(-time.Duration(min(dir.GetAgeMs()[i], clock.Millis(oldest))) * time.Millisecond)
+	for i, info := range entries {
+		ageMS := min(dir.GetAgeMs()[i], clock.Millis(oldest))
+		heardAt := asked.Add(-time.Duration(ageMS) * time.Millisecond) //nolint:gosec // bounded
 		before := d.peers[info.id]
-		if !isReplica[info.id] || !at.After(before.heardAt) || info.admission < before.admission {
+		isNewer := heardAt.After(before.heardAt) && info.admission >= before.admission
+		if !isReplica[info.id] || !isNewer {
 			continue
 		}
 		if info != before.entry || !before.relayed {
 			changed = append(changed, info)
 		}
 		d.peers[info.id] = peerState{
-			entry:   info,
-			applied: dir.GetAppliedIndex()[i],
-			heardAt:      at,
-			relayed: true,
+			entry:     info,
+			applied:   dir.GetAppliedIndex()[i],
+			heardAt:   heardAt,
+			relayed:   true,
 			reachedAt: before.reachedAt,
 		}
 	}
 	return changed
+}
+
+// storeDirectory returns the entries of a hub's directory. A response has them only if their
+// version is new, so they are kept. ok is false if they do not match the response. d.mu must be
+// held.
+func (d *Discovery) storeDirectory(hub string, dir *pb.Directory) (entries []entry, ok bool) {
+	stored := d.directories[hub]
+	if stored.version != dir.GetVersion() {
+		stored = directoryCopy{version: dir.GetVersion()}
+		for _, hello := range dir.GetEntries() {
+			stored.entries = append(stored.entries, entryOf(hello))
+		}
+	}
+	count := len(stored.entries)
+	if count > datadir.MaxAddresses+1 || count != len(dir.GetAgeMs()) || count != len(dir.GetAppliedIndex()) {
+		delete(d.directories, hub) // two responses have crossed, so ask for the entries again
+		return nil, false
+	}
+	d.directories[hub] = stored
+	return stored.entries, true
 }

@@ -23,8 +23,13 @@ func TestHello_OnlyMembersGetTheDirectory(t *testing.T) {
 		from, cluster, to string
 		gets              bool
 	}{{"n2", cluster, "n1", true}, {"removed", cluster, "n1", false}, {"n2", "", "n1", false}, {"n2", cluster, "", false}} {
-		md, _ := metadata.FromOutgoingContext(transport.Outgoing(t.Context(), c.cluster, raft.ServerID(c.from), raft.ServerID(c.to)))
-		reply, err := n.Hello(metadata.NewIncomingContext(t.Context(), md), &pb.HelloRequest{NodeId: c.from, ClusterId: c.cluster, BootId: "b", WantDirectory: true})
+		md, _ := metadata.FromOutgoingContext(
+			transport.Outgoing(t.Context(), c.cluster, raft.ServerID(c.from), raft.ServerID(c.to)),
+		)
+		reply, err := n.Hello(
+			metadata.NewIncomingContext(t.Context(), md),
+			&pb.HelloRequest{NodeId: c.from, ClusterId: c.cluster, BootId: "b", WantDirectory: true},
+		)
 		if err != nil || (reply.GetDirectory() != nil) != c.gets {
 			t.Errorf("%+v: %v, %v", c, reply.GetDirectory(), err)
 		}
@@ -41,7 +46,11 @@ func TestContacts_WithOlderNodes(t *testing.T) {
 	} {
 		d := &Discovery{peers: map[string]peerState{}}
 		for _, id := range r.all() {
-			d.peers[id] = peerState{entry: entry{readsDirectory: !slices.Contains(c.old, id)}, heardAt: time.Now().Add(time.Hour), reachedAt: time.Now().Add(time.Hour)}
+			d.peers[id] = peerState{
+				entry:     entry{readsDirectory: !slices.Contains(c.old, id)},
+				heardAt:   time.Now().Add(time.Hour),
+				reachedAt: time.Now().Add(time.Hour),
+			}
 		}
 		if got, _ := d.contacts(r); !slices.Equal(got, c.want) {
 			t.Errorf("with old nodes %q, a replica greets %q, want %q", c.old, got, c.want)

@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package discovery finds a node's cluster and keeps track of its peers. It bootstraps or joins,
-// decides whether a node without data may take part in Raft, exchanges Hello messages, follows
-// peers that change their address, and suspends a node whose ID is in use elsewhere.
 package discovery
 
 import (
@@ -38,7 +35,7 @@ type Config struct {
 	Join            []string
 	Replica         bool
 	AllowPlaintext  bool
-	// Restore, if set, makes a new cluster begin from a backup.
+	// Restore, if set, makes a new cluster start from a backup.
 	Restore RestoreFunc
 	// RoleCertificate is whether this node's certificate has the node role.
 	RoleCertificate bool
@@ -53,8 +50,9 @@ type Config struct {
 	Answers func(raft.ServerID) bool
 	// MemberHello is Introduce plus what only members may know.
 	MemberHello func() *pb.HelloRequest
-	// OnHello receives each accepted Hello, and OnForget the ID of each node that has left.
-	OnHello  func(*pb.HelloRequest)
+	// OnHello receives each accepted Hello.
+	OnHello func(*pb.HelloRequest)
+	// OnForget receives the ID of each node that has left.
 	OnForget func(id string)
 	Clock    clock.Clock
 	Logger   *slog.Logger
@@ -62,59 +60,65 @@ type Config struct {
 
 // Discovery is what one node knows about the others.
 type Discovery struct {
-	// Exchange greets its contacts every GreetEvery, which may be changed before it runs, and when
-	// GreetDue has a signal: see GreetSoon.
+	// GreetEvery is how often Exchange greets the contacts. It may be changed before Exchange runs.
 	GreetEvery time.Duration
-	GreetDue   chan struct{}
+	// GreetDue wakes Exchange between two rounds. See GreetSoon.
+	GreetDue chan struct{}
 
-	cfg       Config
-	log       *slog.Logger
+	cfg Config
+	log *slog.Logger
+	// bootID tells this process from others with the same node ID.
 	bootID    string
 	identity  *datadir.Identity
 	machine   *fsm.Machine
 	raft      *raft.Raft
 	transport *transport.Transport
-	// hadState: there was a Raft log, or a snapshot, when the node opened.
+	// hadState is set if the node had a Raft log or a snapshot when it opened.
 	hadState bool
-	// foundIndex is how far the log, or the state, went then.
+	// foundIndex is the last index of the log or the state at that time.
 	foundIndex uint64
 	admission  admission
-	// enteredAt is when Enter started. It belongs to that goroutine.
-	enteredAt    time.Time
+	// enteredAt is when Enter started. Only that goroutine uses it.
+	enteredAt  time.Time
 	existing   existingClusters
 	foreign    foreignNodes
 	silences   silences
 	handshakes handshakes
-	// conflict is why this node is suspended, nil if it is not.
+	// conflict is why this node is suspended, or nil.
 	conflict atomic.Pointer[conflict]
-	// peerRestores: a founder without data had --restore-from.
+	// peerRestores is set once a founder without data has reported --restore-from.
 	peerRestores atomic.Bool
 	// lookupHost resolves a name to its IP addresses.
 	lookupHost func(ctx context.Context, host string) ([]string, error)
-	// warnFull says once that there is no room for another address.
+	// warnFull warns once that there is no room for another address.
 	warnFull sync.Once
 
-	ownDirectory   ownDirectory
-	conns searchConns
+	ownDirectory ownDirectory
+	conns        searchConns
 
 	// mu guards the fields below.
 	mu          sync.Mutex
 	joinProblem string
-	peers    map[string]peerState
-	// directories are by hub. voterDirectoryAt is when a voter's last arrived.
-	directories      map[string]directoryCopy
+	// peers has the latest news of each other node, by ID.
+	peers map[string]peerState
+	// directories has the last directory of each hub, by ID.
+	directories map[string]directoryCopy
+	// voterDirectoryAt is when a directory last arrived from a voter.
 	voterDirectoryAt time.Time
 	standIns         standInState
 	// spokeSince is when this node first found itself a replica in a star. The voters get time to
 	// respond from then.
 	spokeSince time.Time
-	// greetNow has the arguments of GreetSoon. announce is set by announceGate, last at announced.
-	greetNow       map[string]bool
-	announce  bool
+	// greetNow has the IDs that GreetSoon was called with since the last round.
+	greetNow map[string]bool
+	// announce is set if the next round tells all contacts that the directory has changed.
+	announce bool
+	// announcedAt is when announceGate last set announce.
 	announcedAt time.Time
 }
 
-// New precedes the start of Raft, which calls Suspended. All other methods need Bind first.
+// New returns a Discovery before Raft starts, because Raft calls Suspended. All other methods need
+// Bind first.
 func New(cfg Config) *Discovery {
 	var boot [8]byte
 	_, _ = rand.Read(boot[:]) // it never fails
@@ -128,7 +132,7 @@ func New(cfg Config) *Discovery {
 		GreetEvery:  ExchangeInterval,
 		GreetDue:    make(chan struct{}, 1),
 		lookupHost:  net.DefaultResolver.LookupHost,
-		peers:    map[string]peerState{},
+		peers:       map[string]peerState{},
 		directories: map[string]directoryCopy{},
 		standIns:    standInState{failed: map[string]*failedStandIn{}},
 	}
@@ -147,17 +151,19 @@ func (d *Discovery) Bind(r *raft.Raft, t *transport.Transport) {
 	d.foundIndex = max(applied, r.LastIndex())
 }
 
-// Suspended reports whether this node must take no part in Raft: see Suspension.
-func (d *Discovery) Suspended() bool { return d.conflict.Load() != nil || d.cfg.Generation.Removed() }
-
 // Problems has a line for a failed join, a suspension, each rejected handshake and each node of
 // another cluster.
 func (d *Discovery) Problems() []string {
-	own := slices.DeleteFunc([]string{d.JoinProblem(), d.Suspension()}, func(why string) bool { return why == "" })
+	own := nonEmpty(d.JoinProblem(), d.Suspension())
 	return slices.Concat(own, d.handshakeProblems(), d.foreign.problems(d.cfg.Clock.Now()))
 }
 
-// setJoinProblem notes why this node is in no cluster, empty when it is.
+// nonEmpty removes the empty strings from values, in place, and returns the rest.
+func nonEmpty(values ...string) []string {
+	return slices.DeleteFunc(values, func(value string) bool { return value == "" })
+}
+
+// setJoinProblem records why this node is in no cluster. The text is empty once it is in one.
 func (d *Discovery) setJoinProblem(text string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -80,15 +80,31 @@ func openNode(t *testing.T) testNode {
 
 func opens(t *testing.T, c config) testNode {
 	t.Helper()
-	c.Listen, c.Advertise, c.Profile, c.Clock, c.Logger = "127.0.0.1:0", "self:1", election.Lan.Name, clock.Boot{}, slog.New(slog.DiscardHandler)
+	c.Listen, c.Advertise, c.Profile, c.Clock, c.Logger = "127.0.0.1:0", "self:1", election.Lan.Name, clock.Boot{}, slog.New(
+		slog.DiscardHandler,
+	)
 	c.Ready, c.OnHello, c.OnForget = func() (bool, string) { return true, "" }, func(*pb.HelloRequest) {}, func(string) {}
 	var err error
-	if c.Dir, err = datadir.Open(datadir.Config{Path: c.path, NodeID: c.NodeID, Clock: c.Clock, Logger: c.Logger, Halt: func(err error) { t.Error(err) }}); err != nil {
+	if c.Dir, err = datadir.Open(
+		datadir.Config{
+			Path:   c.path,
+			NodeID: c.NodeID,
+			Clock:  c.Clock,
+			Logger: c.Logger,
+			Halt:   func(err error) { t.Error(err) },
+		},
+	); err != nil {
 		t.Fatal(err)
 	}
 	d := New(c.Config)
 	r, err := raftnode.Open(raftnode.Config{
-		NodeID: c.NodeID, Dir: c.Dir, Profile: election.Lan, Snapshot: raftnode.SnapshotPolicy{Interval: time.Hour}, Suspended: d.Suspended, Clock: c.Clock, Logger: c.Logger,
+		NodeID:    c.NodeID,
+		Dir:       c.Dir,
+		Profile:   election.Lan,
+		Snapshot:  raftnode.SnapshotPolicy{Interval: time.Hour},
+		Suspended: d.Suspended,
+		Clock:     c.Clock,
+		Logger:    c.Logger,
 	})
 	if err != nil {
 		t.Fatal(err)

@@ -66,7 +66,8 @@ func (d *Discovery) whyNotBootstrap() string {
 	}
 	// No cluster can know a port that the kernel has just chosen.
 	_, port, _ := net.SplitHostPort(d.cfg.Listen)
-	if d.cfg.BootstrapExpect == 1 && port != "0" && time.Since(d.enteredAt) < soloBootstrapDelay {
+	mayBeCalled := port != "0"
+	if d.cfg.BootstrapExpect == 1 && mayBeCalled && time.Since(d.enteredAt) < soloBootstrapDelay {
 		return "listening for an existing cluster before bootstrapping a new one"
 	}
 	return ""

@@ -45,7 +45,7 @@ func (f *foreignNodes) note(key, problem string, now clock.Instant) bool {
 	if f.seen == nil {
 		f.seen = map[string]sighting{}
 	}
-	f.seen[key] = sighting{problem, now}
+	f.seen[key] = sighting{problem: problem, at: now}
 	return !known
 }
 
@@ -72,7 +72,7 @@ func (f *foreignNodes) problems(now clock.Instant) []string {
 	return lines
 }
 
-// foreignRefusal matches the error of checkStranger, which release 0.1.0 words the same way.
+// foreignRefusal matches the error of checkSameCluster, which release 0.1.0 words the same way.
 var foreignRefusal = regexp.MustCompile(`belongs to cluster \S+, this is cluster ([^\s:]+)`)
 
 // foreignClusterIn returns the cluster of a node that has refused a Hello as another cluster's.
@@ -89,22 +89,25 @@ func foreignClusterIn(err error) (string, bool) {
 
 // noteForeignAt reports that an address at which this node expects a peer leads to another cluster.
 func (d *Discovery) noteForeignAt(target endpoint, cluster string) {
-	what, fix := "a former address of a member", "no action is needed once all members have started"
+	// The advice depends on where this node got the address from.
+	what := "a former address of a member"
+	fix := "no action is needed once all members have started"
 	if slices.Contains(d.cfg.Join, target.address) {
-		what, fix = "a --join address", "remove the address from --join"
+		what = "a --join address"
+		fix = "remove the address from --join"
 	}
 	for _, record := range d.machine.Members() {
-		if id := record.GetNodeId(); record.GetAddress() == target.address && id != d.cfg.NodeID {
+		id := record.GetNodeId()
+		if record.GetAddress() == target.address && id != d.cfg.NodeID {
 			what = "the address of member " + id
 			fix = fmt.Sprintf("if %s lost its disk and bootstrapped that cluster, stop it now, "+
 				"as it may serve a second primary; otherwise start %s elsewhere, or remove the member",
 				id, id)
 		}
 	}
-	d.noteForeign(
-		target.String(),
-		fmt.Sprintf("%s, %s, responds as a node of another cluster (%.64q) and is ignored: %s", target, what, cluster, fix),
-	)
+	problem := fmt.Sprintf("%s, %s, responds as a node of another cluster (%.64q) and is ignored: %s",
+		target, what, cluster, fix)
+	d.noteForeign(target.String(), problem)
 }
 
 // noteForeignCaller reports that another cluster expects one of its nodes at this node's address.
@@ -118,6 +121,7 @@ func (d *Discovery) noteForeignCaller(peer greeting) {
 	)
 }
 
+// noteForeign records a problem for status, and logs it if it is new.
 func (d *Discovery) noteForeign(key, problem string) {
 	if d.foreign.note(key, problem, d.cfg.Clock.Now()) {
 		d.log.Warn("found a node of another cluster; this node keeps running", "problem", problem)

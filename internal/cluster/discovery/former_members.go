@@ -27,30 +27,38 @@ func (d *Discovery) CheckMember() error {
 // checkGeneration returns an error for a node that must not be treated as a peer because of a
 // recovery. It suspends this node if the other knows of a recovery that left this one out.
 func (d *Discovery) checkGeneration(peer greeting) error {
-	own := d.cfg.Generation
-	if mine := d.identity.ClusterID(); mine != "" && peer.GetClusterId() == mine {
-		removed, err := own.Hear(peer.GetRecovered())
-		if removed {
-			d.log.Error("this node stops voting and serving, and keeps its data", "reason", removedAdvice)
-		}
-		if err != nil {
-			d.log.Warn("cannot record that this node was removed; it is kept in memory", "error", err)
-		}
-		if peer.GetGeneration() < own.Recovered() && !own.Removed() && peer.GetNodeId() != "" {
-			d.noteForeign(
-				"former "+peer.GetNodeId(),
-				fmt.Sprintf("former member %.64q at %.256q, which 'hactl recover' removed, is running and is refused: "+
-					"to rejoin, stop it, move its data directory aside, and start it with --join", peer.GetNodeId(),
-					peer.GetAddress()),
-			)
-		}
-		if peer.GetGeneration() != own.Current() {
+	cluster := d.identity.ClusterID()
+	if cluster != "" && peer.GetClusterId() == cluster {
+		d.learnOfRecovery(peer)
+		if peer.GetGeneration() != d.cfg.Generation.Current() {
 			return errGeneration
 		}
 		d.foreign.clear("former " + peer.GetNodeId()) // it has rejoined
 	}
 	if peer.GetRecovered() > peer.GetGeneration() {
-		return errGeneration
+		return errGeneration // the peer knows that a recovery has removed it
 	}
 	return nil
+}
+
+// learnOfRecovery compares generations with a node of the same cluster, and reports whichever of
+// the two a recovery has removed.
+func (d *Discovery) learnOfRecovery(peer greeting) {
+	own := d.cfg.Generation
+	removed, err := own.Hear(peer.GetRecovered())
+	if removed {
+		d.log.Error("this node stops voting and serving, and keeps its data", "reason", removedAdvice)
+	}
+	if err != nil {
+		d.log.Warn("cannot record that this node was removed; it is kept in memory", "error", err)
+	}
+
+	peerRemoved := peer.GetGeneration() < own.Recovered() && !own.Removed()
+	if peerRemoved && peer.GetNodeId() != "" {
+		problem := fmt.Sprintf(
+			"former member %.64q at %.256q, which 'hactl recover' removed, is running and is refused: "+
+				"to rejoin, stop it, move its data directory aside, and start it with --join",
+			peer.GetNodeId(), peer.GetAddress())
+		d.noteForeign("former "+peer.GetNodeId(), problem)
+	}
 }

@@ -19,9 +19,13 @@ import (
 	"github.com/hastate/hastate/transport"
 )
 
-// handshakeEvery is how often a new connection to each member is tried. In a star, replicas do not
-// check each other, and a replica and a voter check each other once in handshakeRounds.
-const handshakeEvery, handshakeRounds = 5 * time.Second, 12
+const (
+	// handshakeEvery is how often a new connection to each member is tried.
+	handshakeEvery = 5 * time.Second
+	// handshakeRounds is how many of those rounds pass between two checks of a replica and a voter
+	// in a star. Its replicas do not check each other.
+	handshakeRounds = 12
+)
 
 // handshakes has what the last new connections to the members have shown.
 type handshakes struct {
@@ -31,7 +35,8 @@ type handshakes struct {
 	checked sync.Map
 	// changes counts the changes of this node's certificate.
 	changes atomic.Int64
-	due     chan struct{}
+	// due wakes CheckHandshakes before its next round.
+	due chan struct{}
 }
 
 // CertificateChanged shows this node's new certificate to the members at once.
@@ -45,33 +50,41 @@ func (d *Discovery) CertificateChanged() {
 // the certificates they were made with, so only a new one shows whether two nodes still trust each
 // other. It also tells the member's revocation guard which certificate this node uses now.
 func (d *Discovery) CheckHandshakes(ctx context.Context) error {
-	first := rand.IntN(handshakeRounds) //nolint:gosec // so that the replicas do not all check one voter at once
-	for round := first; retry.SleepOrWake(ctx, timeralign.In(handshakeEvery), d.handshakes.due) == nil; round++ {
-		nodes := d.roster()
-		members := nodes.all()
-		if nodes.isSpoke() {
-			members = nodes.voters
-		}
-		var checks sync.WaitGroup
-		for i, member := range members {
-			id := raft.ServerID(member)
-			checked, _ := d.handshakes.checked.Load(id)
-			_, rejected := d.handshakes.rejected.Load(id)
-			inTurn := !nodes.star || nodes.isVoter && i < len(nodes.voters) || (round+i)%handshakeRounds == 0
-			if (checked != d.handshakes.changes.Load() || rejected || inTurn) && !d.Suspended() {
-				checks.Go(func() { d.checkHandshake(ctx, id) })
-			}
-		}
-		checks.Wait()
+	// Start at a random round, so that the replicas do not all check one voter at once.
+	round := rand.IntN(handshakeRounds) //nolint:gosec // not a secret
+	for retry.SleepOrWake(ctx, timeralign.In(handshakeEvery), d.handshakes.due) == nil {
+		d.checkHandshakeRound(ctx, round)
+		round++
 	}
 	return nil
 }
 
+// checkHandshakeRound checks the members that are due in a round, and waits for the results.
+func (d *Discovery) checkHandshakeRound(ctx context.Context, round int) {
+	nodes := d.roster()
+	members := nodes.all()
+	if nodes.isSpoke() {
+		members = nodes.voters
+	}
+	var checks sync.WaitGroup
+	for i, member := range members {
+		id := raft.ServerID(member)
+		checked, _ := d.handshakes.checked.Load(id)
+		_, rejected := d.handshakes.rejected.Load(id)
+		newCertificate := checked != d.handshakes.changes.Load() // or it was never checked
+		betweenVoters := nodes.isVoter && i < len(nodes.voters)
+		inTurn := !nodes.star || betweenVoters || (round+i)%handshakeRounds == 0
+		if (newCertificate || rejected || inTurn) && !d.Suspended() {
+			checks.Go(func() { d.checkHandshake(ctx, id) })
+		}
+	}
+	checks.Wait()
+}
+
+// checkHandshake opens a new connection to a member, and records whether TLS was rejected.
 func (d *Discovery) checkHandshake(ctx context.Context, id raft.ServerID) {
-	ctx, cancel := context.WithTimeout(
-		transport.Outgoing(ctx, d.identity.ClusterID(), raft.ServerID(d.cfg.NodeID), id),
-		2*helloTimeout,
-	)
+	ctx = transport.Outgoing(ctx, d.identity.ClusterID(), raft.ServerID(d.cfg.NodeID), id)
+	ctx, cancel := context.WithTimeout(ctx, 2*helloTimeout)
 	defer cancel()
 	d.handshakes.checked.Store(id, d.handshakes.changes.Load())
 	conn, err := d.DialMember(id)
@@ -79,16 +92,21 @@ func (d *Discovery) checkHandshake(ctx context.Context, id raft.ServerID) {
 		return
 	}
 	defer func() { _ = conn.Close() }()
+
 	// In TLS 1.3, a client learns that it was rejected only when it reads a response.
 	_, err = healthpb.NewHealthClient(conn).Check(ctx, &healthpb.HealthCheckRequest{})
 	if err == nil {
 		d.handshakes.rejected.Delete(id)
-	} else if cause := neterr.RejectedHandshake(err); cause != "" {
-		if _, known := d.handshakes.rejected.Swap(id, cause); !known {
-			d.log.Error("new TLS connections to a member fail: fix the certificates before any node restarts",
-				"member", id,
-				"error", cause)
-		}
+		return
+	}
+	cause := neterr.RejectedHandshake(err)
+	if cause == "" {
+		return // other errors say nothing about the certificates
+	}
+	if _, known := d.handshakes.rejected.Swap(id, cause); !known {
+		d.log.Error("new TLS connections to a member fail: fix the certificates before any node restarts",
+			"member", id,
+			"error", cause)
 	}
 }
 

@@ -24,7 +24,10 @@ import (
 func TestJoinExisting_WhileTheClusterBegins(t *testing.T) {
 	n := openNode(t)
 	var answer func() (*pb.JoinResponse, error)
-	seen := &pb.HelloResponse{NodeId: "n1", Address: servePeer(t, peerThat{join: func() (*pb.JoinResponse, error) { return answer() }})}
+	seen := &pb.HelloResponse{
+		NodeId:  "n1",
+		Address: servePeer(t, peerThat{join: func() (*pb.JoinResponse, error) { return answer() }}),
+	}
 
 	if err := n.identity.Pin("c1"); err != nil { // by the leader's first append
 		t.Fatal(err)
@@ -58,7 +61,10 @@ func TestHello_OfAStranger(t *testing.T) {
 	n := openNode(t)
 	hello := func(id, address, cluster string) {
 		t.Helper()
-		if _, err := n.Hello(t.Context(), &pb.HelloRequest{NodeId: id, Address: address, ClusterId: cluster, BootId: "b"}); err != nil {
+		if _, err := n.Hello(
+			t.Context(),
+			&pb.HelloRequest{NodeId: id, Address: address, ClusterId: cluster, BootId: "b"},
+		); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -89,7 +95,10 @@ func TestHello_OfAStranger(t *testing.T) {
 func TestHello_OfItsTwin(t *testing.T) {
 	n := openNode(t)
 	for cluster, want := range map[string]codes.Code{"": codes.AlreadyExists, "c1": codes.Unavailable} {
-		_, err := n.Hello(t.Context(), &pb.HelloRequest{NodeId: n.cfg.NodeID, Address: "twin:1", ClusterId: cluster, BootId: "b"})
+		_, err := n.Hello(
+			t.Context(),
+			&pb.HelloRequest{NodeId: n.cfg.NodeID, Address: "twin:1", ClusterId: cluster, BootId: "b"},
+		)
 		if got := status.Code(hastate.ToStatus(err)); got != want {
 			t.Errorf("one of cluster %q is told %v, want %v: %v", cluster, got, want, err)
 		}
@@ -99,7 +108,10 @@ func TestHello_OfItsTwin(t *testing.T) {
 // A node of another cluster may have our id: it has found an address that was once one of ours, and goes on elsewhere.
 func TestHello_OfANamesake(t *testing.T) {
 	n := inCluster(t)
-	_, err := n.Hello(t.Context(), &pb.HelloRequest{NodeId: n.cfg.NodeID, Address: "there:1", ClusterId: "another", BootId: "b"})
+	_, err := n.Hello(
+		t.Context(),
+		&pb.HelloRequest{NodeId: n.cfg.NodeID, Address: "there:1", ClusterId: "another", BootId: "b"},
+	)
 	if got := status.Code(hastate.ToStatus(err)); got != codes.FailedPrecondition {
 		t.Errorf("it is told %v: %v", got, err)
 	}
@@ -140,7 +152,17 @@ func inCluster(t *testing.T) testNode {
 
 func (n testNode) heard(t *testing.T, id, address string, admission uint64) (*pb.HelloResponse, error) {
 	t.Helper()
-	return n.Hello(t.Context(), &pb.HelloRequest{NodeId: id, Address: address, ClusterId: n.identity.ClusterID(), BootId: "b", Admission: admission, Profile: "wan"})
+	return n.Hello(
+		t.Context(),
+		&pb.HelloRequest{
+			NodeId:    id,
+			Address:   address,
+			ClusterId: n.identity.ClusterID(),
+			BootId:    "b",
+			Admission: admission,
+			Profile:   "wan",
+		},
+	)
 }
 
 // Those that were removed go on saying hello. They must not fill the table of addresses.
@@ -163,7 +185,10 @@ func TestHello_OfTheRemoved(t *testing.T) {
 func TestLearn_NoRoom(t *testing.T) {
 	n := openNode(t)
 	for i := range datadir.MaxAddresses + 1 {
-		if _, err := n.Hello(t.Context(), &pb.HelloRequest{NodeId: fmt.Sprintf("x%d", i), Address: "x:1", BootId: "b", BootstrapExpect: 3}); err != nil {
+		if _, err := n.Hello(
+			t.Context(),
+			&pb.HelloRequest{NodeId: fmt.Sprintf("x%d", i), Address: "x:1", BootId: "b", BootstrapExpect: 3},
+		); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -176,7 +201,10 @@ func TestLearn_NoRoom(t *testing.T) {
 func TestHello_FoundersRememberFewWaitingNodes(t *testing.T) {
 	n := openNode(t)
 	for i := range 2 * maxSurveyAddresses {
-		if _, err := n.Hello(t.Context(), &pb.HelloRequest{NodeId: fmt.Sprintf("x%d", i), Address: "x:1", BootId: "b"}); err != nil {
+		if _, err := n.Hello(
+			t.Context(),
+			&pb.HelloRequest{NodeId: fmt.Sprintf("x%d", i), Address: "x:1", BootId: "b"},
+		); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -213,7 +241,8 @@ func TestHello_OfAReplacedNode(t *testing.T) {
 			if _, err := n.heard(t, "n3", "old:1", admission); !errors.Is(err, hastate.ErrAlreadyExists) {
 				t.Errorf("admission %d after 7: %v", admission, err)
 			}
-			_, err := n.Membership(nil).Join(t.Context(), &pb.JoinRequest{NodeId: "n3", Address: "old:1", Admission: admission})
+			_, err := n.Membership(nil).
+				Join(t.Context(), &pb.JoinRequest{NodeId: "n3", Address: "old:1", Admission: admission})
 			if !errors.Is(err, hastate.ErrAlreadyExists) {
 				t.Errorf("join with admission %d after 7: %v", admission, err)
 			}
@@ -239,7 +268,15 @@ func TestJoinExisting_StaysAdmitted(t *testing.T) {
 			}
 		}
 	}
-	seen := &pb.HelloResponse{NodeId: "n1", Address: servePeer(t, peerThat{join: func() (*pb.JoinResponse, error) { return &pb.JoinResponse{ClusterId: "c1", Admission: 5}, nil }})}
+	seen := &pb.HelloResponse{
+		NodeId: "n1",
+		Address: servePeer(
+			t,
+			peerThat{
+				join: func() (*pb.JoinResponse, error) { return &pb.JoinResponse{ClusterId: "c1", Admission: 5}, nil },
+			},
+		),
+	}
 	if why, err := n.joinExisting(t.Context(), seen); err != nil || why == "" {
 		t.Fatalf("%q, %v", why, err)
 	}
@@ -255,7 +292,13 @@ func TestProblems_OtherProfile(t *testing.T) {
 	if _, err := n.heard(t, "n2", "n2:1", 0); err != nil {
 		t.Fatal(err)
 	}
-	if got := strings.Join(n.OtherProfiles(), "; "); !strings.Contains(got, `node n2 has the profile "wan", this one "lan"`) {
+	if got := strings.Join(
+		n.OtherProfiles(),
+		"; ",
+	); !strings.Contains(
+		got,
+		`node n2 has the profile "wan", this one "lan"`,
+	) {
 		t.Errorf("problems %q", got)
 	}
 }
@@ -288,7 +331,13 @@ func TestHello_WithOlderData(t *testing.T) {
 	n := inCluster(t)
 	hello := func(boot string, applied, last, admission uint64) error {
 		_, err := n.Hello(t.Context(), &pb.HelloRequest{
-			NodeId: "n2", Address: "n2:1", ClusterId: n.identity.ClusterID(), BootId: boot, AppliedIndex: applied, FoundIndex: last, Admission: admission,
+			NodeId:       "n2",
+			Address:      "n2:1",
+			ClusterId:    n.identity.ClusterID(),
+			BootId:       boot,
+			AppliedIndex: applied,
+			FoundIndex:   last,
+			Admission:    admission,
 		})
 		return err
 	}
@@ -308,7 +357,13 @@ func TestHello_WithOlderData(t *testing.T) {
 		{what: "an older version", boot: "d", applied: 20},
 		{what: "a new node with its id", boot: "e", applied: 1, last: 1, admission: 15},
 	} {
-		if err := hello(step.boot, step.applied, step.last, step.admission); errors.Is(err, hastate.ErrAlreadyExists) != step.refused || !step.refused && err != nil {
+		if err := hello(
+			step.boot,
+			step.applied,
+			step.last,
+			step.admission,
+		); errors.Is(err, hastate.ErrAlreadyExists) != step.refused ||
+			!step.refused && err != nil {
 			t.Errorf("%s: %v", step.what, err)
 		}
 	}

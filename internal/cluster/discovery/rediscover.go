@@ -4,96 +4,89 @@ package discovery
 
 import (
 	"context"
-	"fmt"
 	"slices"
 	"time"
 
+	"github.com/hashicorp/raft"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/base/timeralign"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 // maxSurveyInterval is the longest time between two searches for a member that does not respond.
 const maxSurveyInterval = 4 * recheckInterval
 
-// conflict is a claim that this process must not act under its node ID: another process has the
-// ID, or the data directory is older than what the node has acknowledged.
-type conflict struct {
-	// at is the endpoint that made the claim.
-	at     endpoint
-	reason string
-}
-
-// Suspension says why this node takes no part in Raft, empty if it does. A node with data does
-// not exit over a conflict, since the claim may be wrong or pass. It must not vote either.
-func (d *Discovery) Suspension() string {
-	if d.cfg.Generation.Removed() {
-		return "suspended, with its data kept: " + removedAdvice
-	}
-	return d.Conflict()
-}
-
-// Conflict is Suspension for a conflict over this node's ID alone.
-func (d *Discovery) Conflict() string {
-	if claim := d.conflict.Load(); claim != nil {
-		return fmt.Sprintf("suspended, with its data kept, for as long as %s reports: %s", claim.at, claim.reason)
-	}
-	return ""
-}
-
-func (d *Discovery) setConflict(claim *conflict) {
-	switch before := d.conflict.Swap(claim); {
-	case claim != nil && before == nil:
-		d.log.Error("node ID conflict: this node stops voting and serving until it is resolved, and keeps its data",
-			"reported_by", claim.at.String(),
-			"reason", claim.reason)
-	case claim == nil && before != nil:
-		d.log.Info("node ID conflict resolved: this node resumes voting and serving")
-	}
-}
-
 // rediscover keeps a node with data in contact with its cluster until ctx ends. It announces the
-// node's address at start, and searches while a leader or a member is missing:
-// any of them may have moved. Nothing that a peer responds makes it return.
+// node's address at start, and searches while a leader or a member is missing, because any of them
+// may have moved. No response of a peer makes it return.
 func (d *Discovery) rediscover(ctx context.Context) error {
 	d.setJoinProblem("")
-	if _, err := d.search(ctx, true); err != nil {
+	if _, err := d.search(ctx, yieldToClaims); err != nil {
 		return err
 	}
-	var due time.Time
-	backoff := retry.Backoff{First: recheckInterval, Max: maxSurveyInterval}
-	alone := 0
+	schedule := searchSchedule{backoff: retry.Backoff{First: recheckInterval, Max: maxSurveyInterval}}
 	for retry.Sleep(ctx, timeralign.In(recheckInterval)) == nil {
-		alone++
-		if _, leader := d.Leader(); leader != "" {
-			alone = 0
-			d.setJoinProblem("")
-		}
-		nodes := d.rosterOf(d.raft.GetConfiguration().Configuration())
-		backoff.Jitter = nodes.star // a few nodes make no burst
-		var err error
-		switch leaderless := alone > 1 || d.conflict.Load() != nil; { // an election takes less than one interval
-		case !leaderless && !d.missesMember(nodes) && len(d.foreign.problems(d.cfg.Clock.Now())) == 0:
-			due = time.Time{}
-			backoff.Reset()
-			d.conns.reset(true)
-		case leaderless && (!nodes.isSpoke() || alone <= 3 || time.Now().After(due)):
-			// A quorum needs the voters to find each other.
-			due = time.Now().Add(backoff.Next())
-			err = d.searchForLeader(ctx, alone == 3)
-		case !leaderless && time.Now().After(due):
-			due = time.Now().Add(backoff.Next() - recheckInterval/2)
-			// A node that follows a leader is the one that the cluster counts on, whoever else has
-			// its ID.
-			_, err = d.search(ctx, false)
-		}
-		if err != nil {
+		if err := d.searchIfDue(ctx, &schedule); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// searchSchedule is the state of rediscover between two checks.
+type searchSchedule struct {
+	// leaderlessChecks counts the checks in a row that found no leader.
+	leaderlessChecks int
+	// due is when the back-off allows the next search.
+	due     time.Time
+	backoff retry.Backoff
+}
+
+// eagerChecks is how many checks without a leader pass before the node warns, and before a spoke
+// begins to back off.
+const eagerChecks = 3
+
+// searchIfDue checks whether the leader or a member is missing, and searches if that is due.
+func (d *Discovery) searchIfDue(ctx context.Context, schedule *searchSchedule) error {
+	schedule.leaderlessChecks++
+	if _, leader := d.Leader(); leader != "" {
+		schedule.leaderlessChecks = 0
+		d.setJoinProblem("")
+	}
+	nodes := d.latestRoster()
+	schedule.backoff.Jitter = nodes.star // a few nodes make no burst
+
+	// One check without a leader means nothing, because an election takes less than one interval.
+	if schedule.leaderlessChecks > 1 || d.conflict.Load() != nil {
+		// Only a spoke backs off. A quorum needs the voters to find each other.
+		backsOff := nodes.isSpoke() && schedule.leaderlessChecks > eagerChecks
+		if backsOff && !time.Now().After(schedule.due) {
+			return nil
+		}
+		schedule.due = time.Now().Add(schedule.backoff.Next())
+		warn := schedule.leaderlessChecks == eagerChecks
+		return d.searchForLeader(ctx, warn)
+	}
+
+	// If nothing is wrong, start over and close the connections of earlier searches.
+	if !d.missesMember(nodes) && len(d.foreign.problems(d.cfg.Clock.Now())) == 0 {
+		schedule.due = time.Time{}
+		schedule.backoff.Reset()
+		d.conns.startKeeping()
+		return nil
+	}
+
+	// Search for the missing member. A node that follows a leader is the one that the cluster
+	// relies on, so it ignores any other claim to its ID.
+	if !time.Now().After(schedule.due) {
+		return nil
+	}
+	schedule.due = time.Now().Add(schedule.backoff.Next() - recheckInterval/2)
+	_, err := d.search(ctx, ignoreClaims)
+	return err
 }
 
 // missesMember reports whether a member that this node greets has not responded lately.
@@ -107,18 +100,17 @@ func (d *Discovery) missesMember(nodes roster) bool {
 	return slices.ContainsFunc(ids, func(id string) bool { return !d.reachedLately(nodes, id) })
 }
 
-// addressesToSkip returns the addresses of the members that respond, except for a star's voters and a
-// few, who may know where the others are. They are the same few each time, so that their
-// connections are reused.
+// addressesToSkip returns the addresses that a survey need not ask: those of members that respond
+// anyway. The join list, a star's voters and a few others are still asked, because they may know
+// where the missing nodes are. They are the same few each time, so that connections are reused.
 func (d *Discovery) addressesToSkip() (addresses []string) {
 	known := d.identity.Addresses()
 	nodes := d.roster()
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for id, address := range known {
-		if d.reachedLately(nodes, id) &&
-			!slices.Contains(d.cfg.Join, address) &&
-			(!nodes.star || !slices.Contains(nodes.voters, id)) {
+		alwaysAsked := slices.Contains(d.cfg.Join, address) || (nodes.star && nodes.hasVoter(id))
+		if d.reachedLately(nodes, id) && !alwaysAsked {
 			addresses = append(addresses, address)
 		}
 	}
@@ -127,54 +119,102 @@ func (d *Discovery) addressesToSkip() (addresses []string) {
 	return addresses[min(sample, len(addresses)):]
 }
 
-// search runs a survey and, if yield is set, suspends or resumes this node by its result.
+// These are the values of search's argument yield.
+const (
+	yieldToClaims = true
+	ignoreClaims  = false
+)
+
+// search runs a survey. If yield is set, it suspends or resumes this node according to the claims
+// against its ID.
 func (d *Discovery) search(ctx context.Context, yield bool) (*survey, error) {
-	before := d.conflict.Load()
-	// While the claim stands no other node is asked: it would learn this address for the ID.
-	if before != nil && d.conflictIn(d.helloAt(ctx, before.at)) != nil {
-		return &survey{}, nil
+	// While a claim stands, no other node is asked, because it would learn this address for the ID.
+	if claim := d.conflict.Load(); claim != nil {
+		resp := d.helloAt(ctx, claim.at)
+		if d.conflictIn(resp) != nil {
+			return &survey{}, nil
+		}
 	}
+
 	var skip []string
 	if !yield || d.roster().star {
 		skip = d.addressesToSkip()
 	}
 	result, err := d.runSurvey(ctx, skip...)
+	if err != nil || !yield {
+		return result, err
+	}
+
 	// Silence resolves no conflict, unless there is no other member to ask.
-	sole := len(d.raft.GetConfiguration().Configuration().Servers) == 1
-	if err == nil && yield && (result.conflict != nil || len(result.answers) > 0 || sole) {
+	soleMember := len(d.raft.GetConfiguration().Configuration().Servers) == 1
+	if result.conflict != nil || len(result.answers) > 0 || soleMember {
 		d.setConflict(result.conflict)
 	}
-	return result, err
+	return result, nil
 }
 
-// searchForLeader is for a node without a leader. It asks the leader that the others follow
-// whether this node is a member, and reports a refusal as a problem.
-func (d *Discovery) searchForLeader(ctx context.Context, log bool) error {
-	result, err := d.search(ctx, true)
+// searchForLeader searches for a node that has no leader. If the other nodes have one that refuses
+// this node as a member, that becomes the join problem.
+func (d *Discovery) searchForLeader(ctx context.Context, warn bool) error {
+	result, err := d.search(ctx, yieldToClaims)
 	if err != nil || d.conflict.Load() != nil {
 		return err
 	}
+
 	why := ""
+	if leader := d.leaderIn(result); leader != nil {
+		_, err := d.askToJoin(ctx, leader.GetAddress())
+		code := status.Code(err)
+		refused := code == codes.AlreadyExists || code == codes.FailedPrecondition
+		if refused && !isNotLeader(err) {
+			why = remoteText(err)
+		}
+	}
+	d.setJoinProblem(why)
+	if warn {
+		d.warnNoLeader(why)
+	}
+	return nil
+}
+
+// leaderIn returns the response of a leader that another node follows, or nil. A leader that has
+// not responded itself does not count, because its address may have passed to another cluster.
+func (d *Discovery) leaderIn(result *survey) *pb.HelloResponse {
 	for _, answer := range result.answers {
 		if answer.GetClusterId() == "" || answer.GetLeaderAddress() == "" || answer.GetLeaderId() == d.cfg.NodeID {
 			continue
 		}
-		// The leader's address may have passed to another cluster, unless the leader has just
-		// responded.
-		leader, responded := result.answers[answer.GetLeaderId()]
-		if !responded {
-			continue
+		if leader, responded := result.answers[answer.GetLeaderId()]; responded {
+			return leader
 		}
-		_, err := d.askToJoin(ctx, leader.GetAddress())
-		code := status.Code(err)
-		if (code == codes.AlreadyExists || code == codes.FailedPrecondition) && !isNotLeader(err) {
-			why = remoteText(err)
-		}
-		break
-	}
-	d.setJoinProblem(why)
-	if log {
-		d.warnNoLeader(why)
 	}
 	return nil
+}
+
+// warnNoLeader logs that no leader is known, with the silent voters and the reason, if any.
+func (d *Discovery) warnNoLeader(why string) {
+	var more []any
+	if silent := d.silentVoters(); len(silent) > 0 {
+		more = append(more, "silent", silent)
+	}
+	if why != "" {
+		more = append(more, "reason", why)
+	}
+	d.log.Warn("no leader is known", more...)
+}
+
+// silentVoters returns the other voters that have not responded to this node lately.
+func (d *Discovery) silentVoters() []string {
+	var silent []string
+	configuration, _ := d.machine.Configuration()
+	for _, server := range configuration.Servers {
+		if server.Suffrage != raft.Voter || string(server.ID) == d.cfg.NodeID {
+			continue
+		}
+		at, answered := d.transport.LastAnswered(server.ID)
+		if !answered || d.cfg.Clock.Now().Sub(at) > 2*recheckInterval {
+			silent = append(silent, string(server.ID))
+		}
+	}
+	return silent
 }

@@ -6,12 +6,10 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"net/url"
 	"slices"
 	"strings"
 
 	"github.com/hashicorp/raft"
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -34,14 +32,15 @@ type RestoreFunc func(
 // CheckRestored refuses a client's request while this node waits for a state that is being
 // restored.
 func (d *Discovery) CheckRestored() error {
-	if d.cfg.Restore == nil && !d.peerRestores.Load() || d.machine.ClusterID() != "" {
+	restoring := d.cfg.Restore != nil || d.peerRestores.Load()
+	if !restoring || d.machine.ClusterID() != "" {
 		return nil
 	}
 	return status.Errorf(codes.Unavailable, "node %s has no state yet: %s",
 		d.cfg.NodeID, cmp.Or(d.JoinProblem(), "waiting for the leader to send it"))
 }
 
-// foundsWith reports whether this node would begin a cluster with another. A node that restores
+// foundsWith reports whether this node would bootstrap a cluster with another. A node that restores
 // must not count one that does not: release 0.1.0 would not notice the difference, and start empty.
 func (d *Discovery) foundsWith(peer *pb.HelloResponse) bool {
 	if peer.GetRestores() {
@@ -53,7 +52,7 @@ func (d *Discovery) foundsWith(peer *pb.HelloResponse) bool {
 // restoreMismatch says why founders that disagree about restoring must wait, empty if they agree.
 func (d *Discovery) restoreMismatch(ids []string, answers map[string]*pb.HelloResponse) string {
 	without := slices.DeleteFunc(slices.Clone(ids), func(id string) bool {
-		return answers[id].GetRestores() || id == d.cfg.NodeID && d.cfg.Restore != nil
+		return answers[id].GetRestores() || (id == d.cfg.NodeID && d.cfg.Restore != nil)
 	})
 	if len(without) == 0 || len(without) == len(ids) {
 		return ""
@@ -71,13 +70,14 @@ func waitingFor(founder *pb.HelloResponse) string {
 	return "waiting for node " + founder.GetNodeId() + " to bootstrap the cluster"
 }
 
-// bootstrapRestored is begin with a backup in place of the first log entry. No other node has a Raft
-// configuration until it receives that state, so every leader there will ever be has it.
+// bootstrapRestored is bootstrapEmpty with a backup in place of the first log entry. No other node
+// has a Raft configuration until it receives that state, so every future leader has it.
 func (d *Discovery) bootstrapRestored(
 	ctx context.Context,
 	ids []string,
 	answers map[string]*pb.HelloResponse,
 ) (string, error) {
+	// Connect to the other founders. The cluster starts at the lowest feature level of any of them.
 	first := &pb.InitCluster{ClusterId: cmp.Or(d.identity.ClusterID(), newClusterID()), FeatureLevel: feature.Highest}
 	founders := map[string]pb.BackupPeerServiceClient{}
 	for _, id := range ids[1:] { // this node is the first
@@ -89,13 +89,9 @@ func (d *Discovery) bootstrapRestored(
 		defer func() { _ = conn.Close() }()
 		founders[id] = pb.NewBackupPeerServiceClient(conn)
 	}
-	restored, err := d.cfg.Restore(
-		transport.Outgoing(ctx, "", raft.ServerID(d.cfg.NodeID), ""),
-		first,
-		firstConfiguration(ids),
-		founders,
-		d.setJoinProblem,
-	)
+
+	ctx = transport.Outgoing(ctx, "", raft.ServerID(d.cfg.NodeID), "")
+	restored, err := d.cfg.Restore(ctx, first, firstConfiguration(ids), founders, d.setJoinProblem)
 	if err != nil {
 		return err.Error(), nil //nolint:nilerr // the node waits
 	}
@@ -105,17 +101,4 @@ func (d *Discovery) bootstrapRestored(
 	d.admission.admit()
 	d.log.Info("bootstrapped a new cluster", "cluster", first.GetClusterId(), "voters", ids)
 	return "", d.identity.Pin(first.GetClusterId())
-}
-
-// DialMember opens a new connection to a member.
-func (d *Discovery) DialMember(id raft.ServerID) (*grpc.ClientConn, error) {
-	return d.dialNode(string(id), d.AddressOf(id))
-}
-
-// dialNode is Dial that verifies a certificate against the node's ID, as the Raft transport does.
-func (d *Discovery) dialNode(id, address string) (*grpc.ClientConn, error) {
-	if d.cfg.Dial == nil {
-		return d.Dial(address)
-	}
-	return d.dialEndpoint(endpoint{address: url.PathEscape(id), dial: address})
 }

@@ -13,77 +13,93 @@ import (
 	"github.com/hastate/hastate/internal/base/retry"
 )
 
-// A search's connection is used for about connLife, since its name may lead elsewhere by then, and
-// for connPatience without a response. That is longer than a call's timeout, so that a TLS
-// handshake with an overloaded node can finish.
-const connLife, connSilenceLimit = time.Minute, 5 * time.Second
+const (
+	// connLife is about how long a connection is used. Its name may lead elsewhere by then.
+	connLife = time.Minute
+	// connSilenceLimit is how long it is kept without a response. That is longer than a call's
+	// timeout, so that a TLS handshake with an overloaded node can finish.
+	connSilenceLimit = 5 * time.Second
+)
 
 // searchConns keeps the connections of repeated searches open.
 type searchConns struct {
 	mu sync.Mutex
-	// idle is nil unless Enter is running.
+	// idle is guarded by mu. It is nil unless Enter is running.
 	idle map[endpoint]*searchConn
 }
 
 type searchConn struct {
 	*grpc.ClientConn
-	// expires is the end of its life, and silentSince is zero if its last call got a response.
-	expires, silentSince time.Time
+	expires time.Time
+	// silentSince is when its calls began to time out. It is zero if the last one did not.
+	silentSince time.Time
 }
 
-// call runs one RPC over a connection to an endpoint.
+// call runs one RPC over a connection to an endpoint. It reuses a kept connection if there is one.
 func (d *Discovery) call(target endpoint, rpc func(*grpc.ClientConn) error) error {
-	search := d.conns.take(target)
+	cached := d.conns.take(target)
 	began := time.Now()
-	if search == nil {
+	if cached == nil {
 		conn, err := d.dialEndpoint(target)
 		if err != nil {
 			return err
 		}
 		life := retry.Backoff{First: connLife, Max: connLife, Jitter: true}
-		search = &searchConn{ClientConn: conn, expires: began.Add(life.Next())}
+		cached = &searchConn{ClientConn: conn, expires: began.Add(life.Next())}
 	}
-	err := rpc(search.ClientConn)
+
+	err := rpc(cached.ClientConn)
 	timedOut := status.Code(err) == codes.DeadlineExceeded
 	if !timedOut {
-		search.silentSince = time.Time{}
-	} else if search.silentSince.IsZero() {
-		search.silentSince = began
+		cached.silentSince = time.Time{}
+	} else if cached.silentSince.IsZero() {
+		cached.silentSince = began
 	}
-	keep := err == nil || isNotLeader(err) || timedOut && time.Since(search.silentSince) < connSilenceLimit
-	if !keep || time.Now().After(search.expires) || !d.conns.put(target, search) {
-		_ = search.Close() // it was open
+
+	// Keep the connection if it works, or may still be completing its handshake.
+	works := err == nil || isNotLeader(err)
+	mayStillWork := timedOut && time.Since(cached.silentSince) < connSilenceLimit
+	kept := false
+	if (works || mayStillWork) && !time.Now().After(cached.expires) {
+		kept = d.conns.put(target, cached)
+	}
+	if !kept {
+		_ = cached.Close() // it was open
 	}
 	return err
 }
 
+// take removes and returns the idle connection to an endpoint, or nil.
 func (s *searchConns) take(target endpoint) *searchConn {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	search := s.idle[target]
+	cached := s.idle[target]
 	delete(s.idle, target)
-	return search
+	return cached
 }
 
-func (s *searchConns) put(target endpoint, search *searchConn) bool {
+// put keeps a connection for the next call, and reports whether it could.
+func (s *searchConns) put(target endpoint, cached *searchConn) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.idle == nil || s.idle[target] != nil || len(s.idle) >= maxSurveyAddresses {
 		return false
 	}
-	s.idle[target] = search
+	s.idle[target] = cached
 	return true
 }
 
-// reset closes all connections, and sets whether later ones are kept.
-func (s *searchConns) reset(keep bool) {
+// startKeeping closes all idle connections, and keeps later ones.
+func (s *searchConns) startKeeping() { s.replace(map[endpoint]*searchConn{}) }
+
+// stopKeeping closes all idle connections, and keeps no more.
+func (s *searchConns) stopKeeping() { s.replace(nil) }
+
+func (s *searchConns) replace(idle map[endpoint]*searchConn) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, search := range s.idle {
-		_ = search.Close() // it was open
+	for _, cached := range s.idle {
+		_ = cached.Close() // it was open
 	}
-	s.idle = nil
-	if keep {
-		s.idle = map[endpoint]*searchConn{}
-	}
+	s.idle = idle
 }

@@ -7,36 +7,15 @@ import (
 	"fmt"
 	"maps"
 	"math/rand/v2"
-	"net"
 	"slices"
 	"strings"
 	"sync"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/status"
 
-	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/base/input"
-	"github.com/hastate/hastate/internal/base/sockets"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
-
-// endpoint is one IP address behind a configured or learned address.
-type endpoint struct {
-	// address is the host:port as it was given. A TLS certificate is verified against it.
-	address string
-	// dial is where to connect; the same as address unless a name has several IP addresses.
-	dial string
-}
-
-func (e endpoint) String() string {
-	if e.dial == e.address {
-		return e.address
-	}
-	return e.address + " (" + e.dial + ")"
-}
 
 // response is the outcome of a Hello to one endpoint.
 type response struct {
@@ -51,7 +30,8 @@ type survey struct {
 	answers map[string]*pb.HelloResponse
 	// joinClusters maps the clusters that answered at the join addresses to one such address.
 	joinClusters map[string]string
-	troubles     []string
+	// troubles has a line for each endpoint that gave no usable answer.
+	troubles []string
 	// conflict is the first claim that another process is the rightful node with this ID.
 	conflict *conflict
 }
@@ -64,14 +44,15 @@ func (s *survey) trouble() string {
 	return " (" + strings.Join(s.troubles, "; ") + ")"
 }
 
-// runSurvey says hello to the join list, to the addresses known for members, and to the nodes
-// that the responses name. It learns where each responder is. It leaves out the addresses in skip.
-// The error is a local one.
+// runSurvey sends a Hello to the join list, to the members' known addresses, and to the nodes that
+// the responses name, but not to the addresses in skip. It learns where each responder is. An error
+// is a local one: a peer's error is part of the result.
 func (d *Discovery) runSurvey(ctx context.Context, skip ...string) (*survey, error) {
 	result := &survey{answers: map[string]*pb.HelloResponse{}, joinClusters: map[string]string{}}
 	asked := map[string]bool{d.cfg.Advertise: true}
 	next := slices.Concat(d.cfg.Join, d.memberAddresses())
 	for len(next) > 0 {
+		// Each wave asks the addresses that the previous one has found.
 		var wave []string
 		for _, address := range next {
 			if !asked[address] && !slices.Contains(skip, address) && len(asked) < maxSurveyAddresses {
@@ -98,9 +79,9 @@ func (d *Discovery) runSurvey(ctx context.Context, skip ...string) (*survey, err
 // ID. A whole fleet would otherwise call the first few that joined.
 func (d *Discovery) leadsIn(hello *pb.HelloResponse) []string {
 	founding := hello.GetBootstrapExpect() > 0 && !hello.GetHasState()
-	if d.cfg.BootstrapExpect == 0 && !d.hasState() && (founding || hello.GetLeaderAddress() != "") {
-		return slices.DeleteFunc([]string{hello.GetKnown()[d.cfg.NodeID], hello.GetLeaderAddress()},
-			func(address string) bool { return address == "" })
+	onlyJoins := d.cfg.BootstrapExpect == 0 && !d.hasState()
+	if onlyJoins && (founding || hello.GetLeaderAddress() != "") {
+		return nonEmpty(hello.GetKnown()[d.cfg.NodeID], hello.GetLeaderAddress())
 	}
 	return slices.Sorted(maps.Values(hello.GetKnown()))
 }
@@ -113,19 +94,24 @@ func (d *Discovery) memberAddresses() (addresses []string) {
 	for _, record := range d.machine.Members() {
 		recorded[record.GetNodeId()] = record.GetAddress()
 	}
-	nodes := d.rosterOf(d.raft.GetConfiguration().Configuration())
+	nodes := d.latestRoster()
 	if !nodes.star {
-		return slices.Concat(slices.Sorted(maps.Values(known)), slices.Sorted(maps.Values(recorded)))
+		knownSorted := slices.Sorted(maps.Values(known))
+		recordedSorted := slices.Sorted(maps.Values(recorded))
+		return slices.Concat(knownSorted, recordedSorted)
 	}
+
 	ids, _ := d.hubs(nodes)
 	if nodes.isVoter {
-		rand.Shuffle(len(nodes.replicas), func(i, j int) { nodes.replicas[i], nodes.replicas[j] = nodes.replicas[j], nodes.replicas[i] })
-		ids = nodes.all()
+		// A survey may not reach all replicas, so each one takes them in another order.
+		replicas := nodes.replicas
+		rand.Shuffle(len(replicas), func(i, j int) { replicas[i], replicas[j] = replicas[j], replicas[i] })
+		ids = slices.Concat(nodes.voters, replicas)
 	}
 	for _, id := range ids {
 		addresses = append(addresses, known[id], recorded[id])
 	}
-	return slices.DeleteFunc(addresses, func(address string) bool { return address == "" })
+	return nonEmpty(addresses...)
 }
 
 // addResponse adds a response to a survey and reports whether it is from a possible peer.
@@ -143,19 +129,28 @@ func (d *Discovery) addResponse(result *survey, resp response) (bool, error) {
 		result.troubles = append(result.troubles, fmt.Sprintf("%s: %s", resp.endpoint, why))
 		return false, nil
 	}
+
 	reply := resp.hello
 	result.answers[reply.GetNodeId()] = reply
 	d.existing.note(reply.GetNodeId(), reply.GetClusterId(), reply.GetHasState())
-	if !reply.GetHasState() &&
-		reply.GetBootstrapExpect() > 0 &&
-		d.foundsWith(reply) &&
-		d.admission.noteEmptyFounder(reply.GetNodeId(), d.cfg.BootstrapExpect) {
-		if err := d.identity.SetAdmitted(); err != nil {
-			return false, err
-		}
+	if err := d.countFounder(reply); err != nil {
+		return false, err
 	}
 	d.meet(reply)
 	return true, nil
+}
+
+// countFounder counts a response toward this node's admission if it is from a founder without data,
+// and saves the admission once all of them have responded.
+func (d *Discovery) countFounder(reply *pb.HelloResponse) error {
+	isEmptyFounder := !reply.GetHasState() && reply.GetBootstrapExpect() > 0
+	if !isEmptyFounder || !d.foundsWith(reply) {
+		return nil
+	}
+	if admitted := d.admission.noteEmptyFounder(reply.GetNodeId(), d.cfg.BootstrapExpect); !admitted {
+		return nil
+	}
+	return d.identity.SetAdmitted()
 }
 
 // whyUnusable says why a response is not that of a possible peer, empty if it is.
@@ -171,10 +166,13 @@ func (d *Discovery) whyUnusable(result *survey, resp response) string {
 		return fmt.Sprintf("a former node %s, or one with older data, runs there", resp.hello.GetNodeId())
 	}
 	d.foreign.clear(resp.String())
-	// A node without a cluster is refused by none. The join list says which one is meant: a
-	// learned address may belong to another cluster by now. Its responses come first in a survey.
-	switch cluster := resp.hello.GetClusterId(); {
+
+	// No cluster refuses a node that has none yet, so the join list decides which one is meant. A
+	// learned address may belong to another cluster by now. The join list's responses come first.
+	cluster := resp.hello.GetClusterId()
+	switch {
 	case cluster == "":
+		// The responder has no cluster either.
 	case slices.Contains(d.cfg.Join, resp.address):
 		result.joinClusters[cluster] = resp.String()
 	case len(result.joinClusters) > 0 && result.joinClusters[cluster] == "":
@@ -200,30 +198,7 @@ func (d *Discovery) helloAll(ctx context.Context, addresses []string) []response
 	return slices.Concat(responses...)
 }
 
-// maxEndpoints bounds the IP addresses that are tried for one name.
-const maxEndpoints = 32
-
-// endpointsOf resolves an address. If that fails, so does the dial, and reports the cause.
-func (d *Discovery) endpointsOf(ctx context.Context, address string) []endpoint {
-	ctx, cancel := context.WithTimeout(ctx, helloTimeout)
-	defer cancel()
-	var ips []string
-	host, port, err := net.SplitHostPort(address)
-	if err == nil {
-		ips, err = d.lookupHost(ctx, host)
-	}
-	if err != nil || len(ips) < 2 {
-		return []endpoint{{address, address}}
-	}
-	slices.Sort(ips)
-	var endpoints []endpoint
-	for _, ip := range ips[:min(len(ips), maxEndpoints)] {
-		endpoints = append(endpoints, endpoint{address, net.JoinHostPort(ip, port)})
-	}
-	return endpoints
-}
-
-// HelloTo asks one address with a connection of its own: nothing is known yet of who is there.
+// HelloTo sends a Hello to an address over a new connection, since the node there is unknown.
 func (d *Discovery) HelloTo(ctx context.Context, address string) (*pb.HelloResponse, error) {
 	conn, err := d.Dial(address)
 	if err != nil {
@@ -242,6 +217,7 @@ func (d *Discovery) helloAt(ctx context.Context, target endpoint) response {
 	return resp
 }
 
+// hello sends a survey's Hello. It fails if a recovery has separated the two nodes.
 func (d *Discovery) hello(ctx context.Context, conn *grpc.ClientConn) (*pb.HelloResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, helloTimeout)
 	defer cancel()
@@ -250,52 +226,6 @@ func (d *Discovery) hello(ctx context.Context, conn *grpc.ClientConn) (*pb.Hello
 		err = d.checkGeneration(hello)
 	}
 	return hello, err
-}
-
-// Dial opens a connection to an address, which the caller closes.
-func (d *Discovery) Dial(address string) (*grpc.ClientConn, error) {
-	return d.dialEndpoint(endpoint{address, address})
-}
-
-// dialEndpoint connects directly: HTTPS_PROXY is for traffic that leaves the cluster.
-func (d *Discovery) dialEndpoint(target endpoint) (*grpc.ClientConn, error) {
-	opts := d.cfg.Dial
-	host, _, err := net.SplitHostPort(target.address)
-	if opts == nil && !d.cfg.AllowPlaintext && (err != nil || !input.Loopback(host)) {
-		return nil, fmt.Errorf(
-			"%w: %s is not loopback and there is no TLS: configure certificates, or allow plaintext explicitly",
-			hastate.ErrInvalid, target.address,
-		)
-	}
-	if opts == nil {
-		opts = []grpc.DialOption{grpc.WithTransportCredentials(insecure.NewCredentials())}
-	}
-	dial := func(ctx context.Context, _ string) (net.Conn, error) {
-		return sockets.Dial(ctx, &net.Dialer{}, target.dial)
-	}
-	conn, err := grpc.NewClient("passthrough:///"+target.address,
-		append(opts, grpc.WithNoProxy(), grpc.WithContextDialer(dial))...)
-	if err != nil {
-		return nil, fmt.Errorf("dial %s: %w", target, err)
-	}
-	return conn, nil
-}
-
-// conflictIn returns the claim in a response that this process must not act under its ID.
-func (d *Discovery) conflictIn(resp response) *conflict {
-	switch {
-	case status.Code(resp.err) == codes.AlreadyExists:
-		return &conflict{at: resp.endpoint, reason: remoteText(resp.err)}
-	case resp.err == nil && resp.hello.GetNodeId() == d.cfg.NodeID && resp.hello.GetBootId() != d.bootID:
-		return &conflict{
-			at: resp.endpoint,
-			reason: fmt.Sprintf(
-				"node id %q is in use by a running node at %s: give this one its own id, or stop the other",
-				d.cfg.NodeID, resp.address,
-			),
-		}
-	}
-	return nil
 }
 
 // discardAdvice is how release 0.1.0 starts to tell a peer to delete its data.

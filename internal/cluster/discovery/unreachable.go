@@ -3,7 +3,6 @@
 package discovery
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"regexp"
@@ -37,28 +36,40 @@ var (
 
 // SilenceCause is the last known cause of a member not answering, or empty.
 func (d *Discovery) SilenceCause(id string) string {
-	v, _ := d.silences.Load(id)
-	if s, ok := v.(silenceNote); ok && d.cfg.Clock.Now().Sub(s.at) <= silenceTTL {
-		return s.cause
+	stored, _ := d.silences.Load(id)
+	note, ok := stored.(silenceNote)
+	if ok && d.cfg.Clock.Now().Sub(note.at) <= silenceTTL {
+		return note.cause
 	}
 	return ""
 }
 
 // diagnoseSilence records what the outcome of a Hello shows about a member.
 func (d *Discovery) diagnoseSilence(ctx context.Context, id string, reply *pb.HelloResponse, err error) {
-	cause := ""
-	if err != nil {
-		cause = causeOfSilence(id, d.AddressOf(raft.ServerID(id)), err)
-	} else if refused := d.checkReturned(reply); refused != nil {
-		cause = cmp.Or(d.suspensionOf(ctx, id), fmt.Sprintf("its responses are ignored: %v", refused))
-	} else if !d.cfg.Answers(raft.ServerID(id)) {
-		cause = d.suspensionOf(ctx, id)
-	}
-	if cause != "" {
-		d.silences.Store(id, silenceNote{cause, d.cfg.Clock.Now()})
-	} else if err == nil {
+	cause := d.causeInOutcome(ctx, id, reply, err)
+	switch {
+	case cause != "":
+		d.silences.Store(id, silenceNote{cause: cause, at: d.cfg.Clock.Now()})
+	case err == nil:
 		d.silences.Delete(id)
 	}
+}
+
+// causeInOutcome returns why a member does not take part, as far as the outcome of a Hello shows.
+func (d *Discovery) causeInOutcome(ctx context.Context, id string, reply *pb.HelloResponse, err error) string {
+	if err != nil {
+		return causeOfSilence(id, d.AddressOf(raft.ServerID(id)), err)
+	}
+	if refused := d.checkReturned(reply); refused != nil {
+		if suspension := d.suspensionOf(ctx, id); suspension != "" {
+			return suspension
+		}
+		return fmt.Sprintf("its responses are ignored: %v", refused)
+	}
+	if !d.cfg.Answers(raft.ServerID(id)) {
+		return d.suspensionOf(ctx, id)
+	}
+	return ""
 }
 
 // suspensionOf asks a member why it is suspended: such a node answers a Hello, but refuses a

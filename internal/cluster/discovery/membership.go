@@ -1,0 +1,46 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package discovery
+
+import (
+	"context"
+
+	"github.com/hastate/hastate/internal/api"
+	"github.com/hastate/hastate/internal/cluster/member"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+// membership wraps the leader's Join. It refuses a replaced node, and numbers each admission.
+type membership struct {
+	*member.Membership
+	discovery *Discovery
+}
+
+// Join implements api.Membership.
+func (m membership) Join(ctx context.Context, req *pb.JoinRequest) (*pb.JoinResponse, error) {
+	if !req.GetEmpty() {
+		err := m.discovery.checkReplaced(&pb.HelloRequest{
+			NodeId:    req.GetNodeId(),
+			ClusterId: m.discovery.identity.ClusterID(),
+			Admission: req.GetAdmission(),
+		})
+		if err != nil {
+			return nil, err
+		}
+	}
+	reply, err := m.Membership.Join(ctx, req)
+	if err != nil {
+		return reply, err
+	}
+
+	// The applied index serves as the admission number. It includes this admission, so it is higher
+	// than any earlier number for the same ID.
+	reply.Admission, _ = m.discovery.machine.Applied()
+	reply.Generation = m.discovery.cfg.Generation.Current()
+	return reply, nil
+}
+
+// Membership wraps the leader's side of a join.
+func (d *Discovery) Membership(inner *member.Membership) api.Membership {
+	return membership{Membership: inner, discovery: d}
+}
