@@ -49,7 +49,7 @@ var gateMutants = []Mutant{
 	{
 		Name:      "reload-cuts-requests",
 		What:      "After a reload, the old gate does not finish its requests.",
-		Changes:   []Change{{File: "gate/reload.go", Old: `return r.g.Shutdown(ctx)`, New: `cancel(); return r.g.Shutdown(ctx)`}},
+		Changes:   []Change{{File: "gate/reload.go", Old: `return r.gate.Shutdown(ctx)`, New: `cancel(); return r.gate.Shutdown(ctx)`}},
 		Guarantee: "G5", Check: Availability, Init: true, Faults: "reload", Limit: time.Minute,
 		How:      "Requests that began at the reloading node's gate fail.",
 		UnitTest: "./gate TestRetire_AHeldRequestReachesTheServerThroughTheSuccessor",
