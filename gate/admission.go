@@ -75,7 +75,7 @@ func (a admission) countClients() int64 {
 // admit applies the route's path rules and client limits. It also directs a request to the response
 // store, whose paths a protected route allows.
 func (c *checker) admit() *protocol.Failure {
-	call := c.x
+	call := c.call
 	call.stored = c.storedCall()
 	if reason := c.admission.forbids(call, c.r.Method); reason != "" {
 		return call.Reject("path", &protocol.Failure{Status: http.StatusForbidden, Reason: reason})
@@ -93,7 +93,7 @@ func (c *checker) admit() *protocol.Failure {
 
 // admitClient applies the client limits of a route that has some.
 func (c *checker) admitClient() *protocol.Failure {
-	call := c.x
+	call := c.call
 	table := c.admission.clients[call.route.Clients]
 	if call.isSupport() {
 		table = c.admission.support[call.route.Clients]
@@ -130,7 +130,7 @@ func (c *checker) admitClient() *protocol.Failure {
 // limitBody refuses a body that is known to exceed the client's limit. A body of unknown length
 // fails when it is read past the limit.
 func (c *checker) limitBody() *protocol.Failure {
-	call := c.x
+	call := c.call
 	limit := call.MaxBody
 	body := call.Body // nil unless an earlier check has begun to read it
 	if limit <= 0 {

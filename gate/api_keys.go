@@ -88,7 +88,7 @@ func (c *checker) authenticate() *protocol.Failure {
 	if c.cfg.APIKeys == nil {
 		return nil
 	}
-	call := c.x
+	call := c.call
 	header := c.r.Header
 
 	// Use the first valid key, and remove all of them: the server gets its own.
@@ -109,7 +109,7 @@ func (c *checker) authenticate() *protocol.Failure {
 // needsKey reports whether the request must have an API key. Health checks, CORS preflights and a
 // server's web page need none, because load balancers and browsers send none.
 func (c *checker) needsKey() bool {
-	call := c.x
+	call := c.call
 	r := c.r
 	mayCarryInput := r.ContentLength != 0 || r.Method == http.MethodPost || isUpgrade(r)
 	if mayCarryInput {
@@ -133,7 +133,7 @@ func (c *checker) keyName(key string) string {
 
 // checkKeyGroups limits a request, and the list of models, to the groups of its key.
 func (c *checker) checkKeyGroups() *protocol.Failure {
-	call := c.x
+	call := c.call
 	policy := c.cfg.APIKeys.policy(call.KeyName)
 	if policy == nil || call.Info.HealthCheck {
 		return nil
@@ -159,7 +159,7 @@ func (c *checker) checkKeyGroups() *protocol.Failure {
 
 // admitKey applies the key's own limits, besides those of the route.
 func (c *checker) admitKey() *protocol.Failure {
-	call := c.x
+	call := c.call
 	policy := c.cfg.APIKeys.policy(call.KeyName)
 	if policy == nil || policy.Limits == nil {
 		return nil

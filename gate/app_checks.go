@@ -132,7 +132,7 @@ func supportLimits(route *ClientLimits) *ClientLimits {
 // detectSupport reports whether an application gate's request is a support request: one that
 // generates no output that a client could use.
 func (c *checker) detectSupport() (bool, *protocol.Failure) {
-	call := c.x
+	call := c.call
 	isPost := c.r.Method == http.MethodPost
 
 	// The steps of the response store run no model.
@@ -174,7 +174,7 @@ func isRenderOnly(body []byte) bool {
 // routeLikeApp is routeByModel for an application gate's request. It also checks that this gate's
 // routes lead to the same group as that gate's.
 func (c *checker) routeLikeApp() *protocol.Failure {
-	call := c.x
+	call := c.call
 	app := call.app
 
 	// If the application gate has renamed the model, the alias selects the route. renameModel then
@@ -212,7 +212,7 @@ func (c *checker) routeLikeApp() *protocol.Failure {
 // its group, but has another path, which may match another route. It reports whether the request
 // may go to the application gate's group.
 func (c *checker) routeFollowUp() bool {
-	call := c.x
+	call := c.call
 	support := call.app.support
 	mayContinue := call.Info.ServerPath == "/v1/completions" || call.Info.ServerPath == "/v1/chat/completions"
 	host := routing.HostOf(c.r.Host)
@@ -252,7 +252,7 @@ func (c *checker) routesDiffer(what string) *protocol.Failure {
 // checkTarget reads how an application gate wants the local server to be used, and allows only what
 // the route does. Without a lease, that is no more than this gate would do for a client.
 func (c *checker) checkTarget() *protocol.Failure {
-	call := c.x
+	call := c.call
 	header := c.r.Header
 	poolIsMixed := c.client.Mixed(call.Group) // nil if the group has no pool
 	stateless := call.Info.Stateless && !call.Info.Pinned

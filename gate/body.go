@@ -19,7 +19,7 @@ import (
 // be nil, returns true. It decompresses the body, and sets fields and unreadable. It may be called
 // again.
 func (c *checker) readBody(needsMore func() bool) *protocol.Failure {
-	call := c.x
+	call := c.call
 	compressed := !call.bodyReplaced && !call.GRPC && reqinfo.Encoding(c.r.Header) != ""
 
 	// The first call sets up the buffer. A compressed body is scanned when it is decompressed.
@@ -99,7 +99,7 @@ func (call *request) uploadFailure() *protocol.Failure {
 
 // newBody returns a buffer for a body that the checks read. length is -1 if it is unknown.
 func (c *checker) newBody(source io.Reader, length int64) *buffer.Body {
-	call := c.x
+	call := c.call
 	return &buffer.Body{
 		Source:   source,
 		Length:   length,
@@ -114,7 +114,7 @@ func (c *checker) newBody(source io.Reader, length int64) *buffer.Body {
 // decompress replaces a compressed body with its content, which the model server then gets too. If
 // that is not possible it sets unreadable.
 func (c *checker) decompress() *protocol.Failure {
-	call := c.x
+	call := c.call
 	compressed, whole := call.Body.Whole(call.Length)
 	if !whole || call.Trusted() { // if a member's body is still compressed, the member has tried
 		c.unreadable = c.notBuffered(call.Body, "a compressed request")
@@ -168,7 +168,7 @@ func (call *request) replaceBody(body *buffer.Body) {
 // replaceAndScan is replaceBody for a check. It scans the new body, because later checks use the
 // offsets of its fields.
 func (c *checker) replaceAndScan(data []byte) *protocol.Failure {
-	call := c.x
+	call := c.call
 	body := buffer.Whole(data, &c.shared.Kept)
 	body.Once = call.Body.Once
 	call.replaceBody(body)
@@ -239,7 +239,7 @@ func (s *scannedBody) Read(p []byte) (int, error) {
 		return n, err
 	}
 
-	call := s.checker.x
+	call := s.checker.call
 	switch {
 	case call.Trusted():
 		// The client's gate has not inspected the body, and would send it again if it were refused.

@@ -51,8 +51,8 @@ var checks = []struct {
 // checker is the state of one request's checks.
 type checker struct {
 	*Gate
-	// x is the gate's state for the request.
-	x *request
+	// call is the gate's state for the request.
+	call *request
 	// r is the request as it arrived. Checks may change its headers, query and body.
 	r *http.Request
 	// fields has what was read of the body so far. It is nil until readBody.
@@ -67,7 +67,7 @@ type checker struct {
 
 // run runs the checks for the request's role, and returns the first failure.
 func (c *checker) run() *protocol.Failure {
-	call := c.x
+	call := c.call
 	for _, check := range checks {
 		if check.roles&call.Role == 0 {
 			continue
@@ -81,7 +81,7 @@ func (c *checker) run() *protocol.Failure {
 
 // checkPass verifies that a request is from the gate that it claims to be from.
 func (c *checker) checkPass() *protocol.Failure {
-	call := c.x
+	call := c.call
 	if call.app != nil {
 		return call.app.refusal // appRequestOf has verified the pass
 	}
@@ -148,7 +148,7 @@ func (c *checker) checkAddress() *protocol.Failure {
 // checkCrashes identifies a request that runs the model by a digest, and refuses it if it has
 // crashed servers.
 func (c *checker) checkCrashes() *protocol.Failure {
-	call := c.x
+	call := c.call
 	usesModel := call.Info.RunsModel || call.Info.ModelSpecific
 	switch {
 	case call.Trusted():

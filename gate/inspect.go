@@ -12,7 +12,7 @@ import (
 
 // inspect completes the request's Info. It reads the body only if the route acts on its content.
 func (c *checker) inspect() *protocol.Failure {
-	call := c.x
+	call := c.call
 	c.defaultResumeMode()
 	if call.Length == 0 {
 		return nil
@@ -57,7 +57,7 @@ func (c *checker) inspect() *protocol.Failure {
 // defaultResumeMode sets resume.Auto for a repeatable request whose route has no mode, if the route
 // is balanced or its group has inference servers. For a member's request, the member resumes.
 func (c *checker) defaultResumeMode() {
-	call := c.x
+	call := c.call
 	if call.Trusted() || !call.Info.Repeatable || call.Resume != resume.Off {
 		return
 	}
@@ -69,7 +69,7 @@ func (c *checker) defaultResumeMode() {
 // wantsBody reports whether the body is worth reading before the first attempt: the request may go
 // to another server than the primary, or warm one.
 func (c *checker) wantsBody() bool {
-	call := c.x
+	call := c.call
 	gateAwaitsContinue := call.FromGate() && call.Upload.Expects
 	if isUpgrade(c.r) || gateAwaitsContinue {
 		return false

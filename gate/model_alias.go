@@ -24,7 +24,7 @@ const lookupPause = 50 * time.Millisecond
 // renameModel puts Route.ServedModel in place of the model that a request names, if that is an
 // alias.
 func (c *checker) renameModel() *protocol.Failure {
-	call := c.x
+	call := c.call
 	served := call.route.ServedModel
 	if served == "" || call.GRPC {
 		return nil
@@ -59,7 +59,7 @@ func (c *checker) renameModel() *protocol.Failure {
 
 // renameInBody replaces the model in the request's body.
 func (c *checker) renameInBody(served string) *protocol.Failure {
-	call := c.x
+	call := c.call
 	if failure := c.readBody(nil); failure != nil {
 		return failure
 	}
@@ -78,7 +78,7 @@ func (c *checker) renameInBody(served string) *protocol.Failure {
 // isAlias reports whether a name is an alias on the request's route, which it is unless the route's
 // servers list it.
 func (c *checker) isAlias(model string) (bool, *protocol.Failure) {
-	call := c.x
+	call := c.call
 
 	// A client must not reach another route's model by its name: neither in the body of a request
 	// that an application gate's alias has routed, nor from another host or path.

@@ -152,7 +152,7 @@ func (c *checker) sharedList(route Route, timeout time.Duration) groupList {
 // because other requests may wait for the result.
 func (c *checker) fetchModels(route Route, credentials http.Header, timeout time.Duration) groupList {
 	const hasBody = false
-	call := c.x
+	call := c.call
 	lookup := &request{route: route, pathChanged: true, Exchange: &exchange.Exchange{
 		Config:      c.shared,
 		Role:        exchange.Client,

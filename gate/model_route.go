@@ -104,7 +104,7 @@ func (g *Gate) reservedElsewhere(call *request, group, model string) bool {
 
 // routeByModel selects among the routes that differ by model, if the request names one.
 func (c *checker) routeByModel() *protocol.Failure {
-	call := c.x
+	call := c.call
 	if len(call.byModel) == 0 || call.GRPC {
 		return nil
 	}
@@ -128,7 +128,7 @@ func (c *checker) routeByModel() *protocol.Failure {
 
 // selectRoute returns the route that matches a model, or else one to a group that lists it.
 func (c *checker) selectRoute(model string) (_ Route, found bool) {
-	call := c.x
+	call := c.call
 	i := routeFor(call.byModel, model)
 	if i < 0 {
 		return c.routeByListing(model)
@@ -143,7 +143,7 @@ func (c *checker) selectRoute(model string) (_ Route, found bool) {
 // routeByListing returns a route to the first group that lists a model which no route names, such
 // as an adapter.
 func (c *checker) routeByListing(model string) (_ Route, found bool) {
-	call := c.x
+	call := c.call
 	routes := onePerGroup(call.byModel)
 
 	// Ask all groups at the same time.
@@ -182,7 +182,7 @@ func onePerGroup(routes []Route) []Route {
 
 // findModel returns the model that a request names in its path, its query or its body, or "".
 func (c *checker) findModel() (string, *protocol.Failure) {
-	call := c.x
+	call := c.call
 	if model, inPath := strings.CutPrefix(call.Info.ServerPath, modelPath); inPath {
 		return model, nil
 	}
@@ -203,7 +203,7 @@ func (c *checker) findModel() (string, *protocol.Failure) {
 
 // readModel reads the body at least up to its model, and returns that, or "" if it has none.
 func (c *checker) readModel() (string, *protocol.Failure) {
-	call := c.x
+	call := c.call
 	needsMore := func() bool {
 		model, err := c.bufferedModel()
 		return model == "" && err == nil
@@ -227,7 +227,7 @@ func (c *checker) readModel() (string, *protocol.Failure) {
 
 // bufferedModel returns the model in the part of the body that has been read, or "".
 func (c *checker) bufferedModel() (string, error) {
-	call := c.x
+	call := c.call
 	model, err := c.fields.Model(c.r.Header.Get("Content-Type"), call.Body.Kept)
 	if model == "" && call.Info.ServerPath == ollamaShow {
 		model = gjson.GetBytes(call.Body.Kept, "name").Str

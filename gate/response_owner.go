@@ -16,7 +16,7 @@ import (
 // the signed IDs in a request with the server's, and sets the transport that signs those in the
 // response.
 func (c *checker) checkOwner() *protocol.Failure {
-	call := c.x
+	call := c.call
 	pathID, isResponsesAPI := call.Info.ResponseID(c.r.Method)
 	if !isResponsesAPI || c.r.Method == http.MethodOptions {
 		return nil
@@ -60,7 +60,7 @@ func (c *checker) checkOwner() *protocol.Failure {
 
 // storesNothing reports whether the servers of the request's group are known to keep no responses.
 func (c *checker) storesNothing() bool {
-	call := c.x
+	call := c.call
 	if local := c.server.Server(call.Group); local != nil && servers.Of(local.Kind).StoresNothing {
 		return true
 	}
@@ -70,7 +70,7 @@ func (c *checker) storesNothing() bool {
 // unsign is checkOwner where there is nothing to protect. It refuses no ID and signs none, but
 // still understands the IDs that were signed while there was. pathID may be empty.
 func (c *checker) unsign(pathID string) *protocol.Failure {
-	call := c.x
+	call := c.call
 	signing := &signingTransport{gate: c.Gate, call: call}
 
 	// Replace a signed ID in the path.
@@ -95,7 +95,7 @@ func (c *checker) unsign(pathID string) *protocol.Failure {
 
 // checkPrevious verifies the body's previous_response_id, and replaces it with the server's ID.
 func (c *checker) checkPrevious(signing *signingTransport) (hasPrevious bool, _ *protocol.Failure) {
-	call := c.x
+	call := c.call
 
 	// Read at least the start of a body that is too large for the buffer.
 	nothingRead := func() bool { return call.Body.BytesRead == 0 }

@@ -42,7 +42,7 @@ func (g *Gate) serve(w http.ResponseWriter, original *http.Request, from handove
 		g.done(call, r, complete, clientWaiting)
 	}()
 
-	check := &checker{Gate: g, x: call, r: r, leaveAddress: func() {}}
+	check := &checker{Gate: g, call: call, r: r, leaveAddress: func() {}}
 	defer func() { check.leaveAddress() }() // checkAddress replaces the function
 	if failure := check.run(); failure != nil {
 		g.fail(call.reply, r, failure)

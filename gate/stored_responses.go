@@ -55,7 +55,7 @@ type storedCall struct {
 
 // storedCall returns nil unless the request is for the response store.
 func (c *checker) storedCall() *storedCall {
-	call := c.x
+	call := c.call
 	rest, atStorePath := strings.CutPrefix(strings.TrimPrefix(call.Info.CleanPath, "/v1"), "/responses")
 	if !atStorePath || call.FromGate() {
 		return nil
@@ -86,7 +86,7 @@ func (c *checker) storedCall() *storedCall {
 
 // createsStored reports whether a request for /responses creates a response in the gate's store.
 func (c *checker) createsStored() bool {
-	call := c.x
+	call := c.call
 	if call.app != nil { // an application gate sends Begin and Commit as separate requests
 		return call.app.support && call.app.relay != protocol.RelayRequest
 	}
@@ -96,7 +96,7 @@ func (c *checker) createsStored() bool {
 // accessesStored reports whether a request for /responses/ID reads or deletes a response in the
 // gate's store.
 func (c *checker) accessesStored(id string) bool {
-	call := c.x
+	call := c.call
 	if c.r.Method != http.MethodGet && c.r.Method != http.MethodDelete {
 		return false
 	}

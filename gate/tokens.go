@@ -28,7 +28,7 @@ const maxModelLabels = 64
 
 // askForUsage changes a request whose stream would otherwise have no token counts.
 func (c *checker) askForUsage() *protocol.Failure {
-	call := c.x
+	call := c.call
 	isCompletion := call.Info.Dialect == dialect.Chat || call.Info.Dialect == dialect.Completions
 	if !call.Info.Streams || !isCompletion || !c.shared.Cluster.Kind(call.Group).UsageOnRequest {
 		return nil

@@ -6,11 +6,11 @@ import (
 	"bufio"
 	"io"
 	"net/http"
+	"strings"
 	"sync/atomic"
 	"testing"
 
 	"github.com/hastate/hastate/examples/fakeengine/engine"
-	"github.com/hastate/hastate/gate/resume"
 )
 
 // Halfway is a fake vLLM that hangs in the middle of an event of its first completion.
@@ -41,7 +41,7 @@ func NewHalfway(t testing.TB, events int) *Halfway {
 
 // ServeHTTP relays a request to the engine.
 func (h *Halfway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	isFirst := resume.Completion(r.URL.Path) && h.completions.Add(1) == 1
+	isFirst := strings.HasSuffix(r.URL.Path, "/completions") && h.completions.Add(1) == 1
 	hangs := isFirst && h.events > 0
 
 	req, err := http.NewRequestWithContext(r.Context(), r.Method, h.Engine.URL()+r.URL.Path, r.Body)
