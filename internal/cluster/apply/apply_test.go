@@ -19,15 +19,24 @@ import (
 // The tests on real hosts are in testcluster/process: make test-apply.
 
 func TestScripts_PassThroughAnyLoginShell(t *testing.T) {
-	for _, script := range []string{asRoot, inspectScript, installScript, packageScript, reloadScript, removeScript} {
-		if strings.ContainsAny(script, "'!\n") || strings.Contains(script, `\\`) {
-			t.Errorf("single quotes do not protect this in sh, fish and csh: %s", script)
+	for _, script := range []string{asRootScript, inspectScript, installScript, packageScript, reloadScript, removeScript} {
+		// Splitting at the quotes leaves the quoted words at the odd positions.
+		for i, part := range strings.Split(remoteCommand([]string{"sh", "-c", script}), "'") {
+			if i%2 == 0 && !slices.Contains([]string{"sh -c ", " sh ", " ", ""}, part) {
+				t.Errorf("this is outside of the quotes: %s", part)
+			}
+			if strings.ContainsAny(part, "!\n") || strings.Contains(part, `\\`) || strings.HasSuffix(part, `\`) {
+				t.Errorf("single quotes do not protect this in sh, fish and csh: %s", part)
+			}
+			if len(part) > 1000 {
+				t.Errorf("this word may be too long for csh: %s", part)
+			}
 		}
 	}
 }
 
 func TestParseInspection(t *testing.T) {
-	installed := provision.Files{"/etc/hanode/ca.pem": "ca", "/etc/hanode/m-1/node.env": "A=1\n\nB=2", keepalivedPath: "vrrp"}
+	installed := provision.Files{"/etc/hanode/ca.pem": "ca", "/etc/hanode/m-1/node.env": "A=1\n\nB=2", "/etc/keepalived/keepalived.conf": "vrrp"}
 	facts, files, err := parseInspection("welcome\n\n" + factsBegin + "\nversion hanode v1\nactive\n\n" + string(archive(installed)))
 	if want := (provision.Files{"ca.pem": "ca", "m-1/node.env": "A=1\n\nB=2", provision.KeepalivedFile: "vrrp"}); err != nil || facts["version"] != "hanode v1" || !maps.Equal(files, want) {
 		t.Errorf("%v, %v, %v", facts, files, err)
@@ -42,7 +51,7 @@ func TestParseInspection(t *testing.T) {
 	}
 }
 
-func TestCanSpare(t *testing.T) {
+func TestCheckSafeToStop(t *testing.T) {
 	for _, c := range []struct{ voters, down, servers, restarts, want string }{
 		{"abc", "", "ab", "a", ""},
 		{"a", "", "a", "a", ""},
@@ -60,13 +69,13 @@ func TestCanSpare(t *testing.T) {
 				st.Instances = append(st.Instances, &pb.Instance{NodeId: id, Group: "m", State: pb.InstanceState_INSTANCE_STATE_READY})
 			}
 		}
-		if err := canSpare(st, "a", strings.Split(c.restarts, ""), false); strings.TrimSuffix(fmt.Sprint(err), "<nil>") != c.want {
+		if err := checkSafeToStop(st, "a", strings.Split(c.restarts, ""), false); strings.TrimSuffix(fmt.Sprint(err), "<nil>") != c.want {
 			t.Errorf("%+v: %v", c, err)
 		}
 	}
 }
 
-func TestCanSpare_SparesAndLeavingHosts(t *testing.T) {
+func TestCheckSafeToStop_SparesAndLeavingHosts(t *testing.T) {
 	const ready, warm, down = pb.InstanceState_INSTANCE_STATE_READY, pb.InstanceState_INSTANCE_STATE_WARM, pb.InstanceState_INSTANCE_STATE_UNSPECIFIED
 	for name, c := range map[string]struct {
 		// a and b are servers, and s is a spare.
@@ -93,7 +102,7 @@ func TestCanSpare_SparesAndLeavingHosts(t *testing.T) {
 		for _, in := range st.GetInstances() {
 			st.Members = append(st.Members, &pb.Member{NodeId: in.GetNodeId(), Reachable: true})
 		}
-		if err := canSpare(st, "host", strings.Split(c.stops, ""), c.leaves); (err == nil) != (c.refusal == "") || !strings.Contains(fmt.Sprint(err), c.refusal) {
+		if err := checkSafeToStop(st, "host", strings.Split(c.stops, ""), c.leaves); (err == nil) != (c.refusal == "") || !strings.Contains(fmt.Sprint(err), c.refusal) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
@@ -135,7 +144,7 @@ func TestDifferences_Spares(t *testing.T) {
 			installed[h.ID] = wanted
 		}
 		var got []string
-		for _, step := range r.differences() {
+		for _, step := range r.installSteps() {
 			got = append(got, step.Target+": "+step.Summary)
 		}
 		if !slices.Equal(got, c.want) {
@@ -160,7 +169,7 @@ func TestRemovals_EmptyHostLosesTheServersThatLeftTheFile(t *testing.T) {
 	} {
 		r := &Run{Options: Options{Plan: plan}, status: &pb.StatusResponse{Members: []*pb.Member{c.member}}}
 		r.hosts = []*host{{Host: plan.Hosts[0], wanted: provision.Files{}}}
-		if lost, _, err := r.removals(); err != nil || (len(lost) == 1) != c.removed {
+		if lost, _, err := r.removalSteps(); err != nil || (len(lost) == 1) != c.removed {
 			t.Errorf("%s: %d steps, %v", name, len(lost), err)
 		}
 	}

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"slices"
 	"time"
 
 	"google.golang.org/grpc"
@@ -16,7 +15,6 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
-	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/cluster/revision"
 	"github.com/hastate/hastate/internal/security/auth"
@@ -24,48 +22,82 @@ import (
 )
 
 const (
-	// callTimeout allows for an election.
+	// callTimeout limits one RPC, and allows for an election.
 	callTimeout = 30 * time.Second
 	// settleTimeout is how long the cluster may take to form, or to be ready for the next step.
 	settleTimeout = 2 * time.Minute
-	pollEvery     = 500 * time.Millisecond
+	// recoveryTimeout is how long a step waits for a failure elsewhere to pass.
+	recoveryTimeout = 30 * time.Second
+	pollEvery       = 500 * time.Millisecond
+	// reportEvery is how often a run that is waiting says why.
+	reportEvery = 10 * time.Second
 )
 
-// cluster is the admin's connection.
+// cluster is a connection with the admin's certificate.
 type cluster struct{ *client.Client }
 
-// dial goes through ssh if no endpoint accepts a direct connection.
+// connected reports whether the cluster has responded.
+func (r *Run) connected() bool { return r.cluster.Client != nil }
+
+// connect dials the cluster, and reads its revision and its status. It retries until the timeout,
+// and with a timeout of zero tries once.
+func (r *Run) connect(ctx context.Context, timeout time.Duration) error {
+	conn, err := r.dial(ctx)
+	if err != nil {
+		return err
+	}
+	err = r.retryFor(ctx, timeout, func() (err error) {
+		r.recorded, err = conn.revision(ctx)
+		if err != nil {
+			return err
+		}
+		r.status, err = conn.status(ctx)
+		return err
+	})
+	if err != nil {
+		return errors.Join(err, conn.Close())
+	}
+	r.cluster = conn
+	return nil
+}
+
+// dial returns a client for all hosts. It goes through ssh if none accepts a direct connection.
 func (r *Run) dial(ctx context.Context) (cluster, error) {
-	secure, err := r.TLS()
+	tlsConfig, err := r.TLS()
 	if err != nil {
 		return cluster{}, err
 	}
-	o := client.Options{
+	options := client.Options{
 		Name:        "hactl apply",
-		DialOptions: []grpc.DialOption{grpc.WithTransportCredentials(credentials.NewTLS(secure))},
+		DialOptions: []grpc.DialOption{grpc.WithTransportCredentials(credentials.NewTLS(tlsConfig))},
 	}
-	for _, h := range slices.Concat(r.hosts, r.leaving) {
-		o.Endpoints = append(o.Endpoints, h.Endpoint())
+	for _, h := range r.allHosts() {
+		options.Endpoints = append(options.Endpoints, h.Endpoint())
 	}
-	if !anyAccepts(ctx, o.Endpoints) {
-		throughSSH(&o)
+	if !anyAccepts(ctx, options.Endpoints) {
+		throughSSH(&options)
 	}
-	c, err := client.Dial(o)
-	return cluster{c}, err
+	conn, err := client.Dial(options)
+	return cluster{conn}, err
 }
 
-// throughSSH gives each connection time for a login, which takes seconds through a jump host. Calls
-// still try other endpoints meanwhile.
-func throughSSH(o *client.Options) {
-	o.DialOptions = append(o.DialOptions, grpc.WithContextDialer(tunnel), grpc.WithConnectParams(grpc.ConnectParams{
+// throughSSH makes a client connect through ssh tunnels.
+func throughSSH(options *client.Options) {
+	// Each connection gets time for a login, which takes seconds through a jump host. Calls still
+	// try other endpoints meanwhile.
+	params := grpc.ConnectParams{
 		Backoff:           backoff.Config{BaseDelay: pollEvery, Multiplier: 2, Jitter: 0.2, MaxDelay: 3 * time.Second},
 		MinConnectTimeout: callTimeout,
-	}))
-	for i, endpoint := range o.Endpoints {
-		o.Endpoints[i] = "passthrough:///" + endpoint // the name may resolve only there
+	}
+	options.DialOptions = append(options.DialOptions, grpc.WithContextDialer(tunnel), grpc.WithConnectParams(params))
+
+	// gRPC must not resolve the names, which may be known only behind the jump host.
+	for i, endpoint := range options.Endpoints {
+		options.Endpoints[i] = "passthrough:///" + endpoint
 	}
 }
 
+// anyAccepts reports whether at least one endpoint accepts a TCP connection.
 func anyAccepts(ctx context.Context, endpoints []string) bool {
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
 	defer cancel()
@@ -73,43 +105,51 @@ func anyAccepts(ctx context.Context, endpoints []string) bool {
 	for _, endpoint := range endpoints {
 		go func() {
 			conn, err := new(net.Dialer).DialContext(ctx, "tcp", endpoint)
-			accepted <- err == nil && conn.Close() == nil
+			if err == nil {
+				err = conn.Close()
+			}
+			accepted <- err == nil
 		}()
 	}
-	return slices.ContainsFunc(endpoints, func(string) bool { return <-accepted })
+	for range endpoints {
+		if <-accepted {
+			return true
+		}
+	}
+	return false
 }
 
-// call makes an RPC that is safe to repeat.
-func call[Service, Req, Res any](ctx context.Context, c cluster, service func(grpc.ClientConnInterface) Service,
-	method func(Service, context.Context, Req, ...grpc.CallOption) (Res, error), req Req,
-) (res Res, err error) {
+// call makes an RPC that is safe to repeat. newService is the constructor of a generated client,
+// and method is one of that client's methods.
+func call[Service, Request, Response any](
+	ctx context.Context,
+	c cluster,
+	newService func(grpc.ClientConnInterface) Service,
+	method func(Service, context.Context, Request, ...grpc.CallOption) (Response, error),
+	request Request,
+) (response Response, err error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	err = c.Call(ctx, client.Repeatable, func(ctx context.Context, conn grpc.ClientConnInterface) (err error) {
-		res, err = method(service(conn), ctx, req)
+		response, err = method(newService(conn), ctx, request)
 		return err
 	})
-	return res, err
+	return response, err
 }
 
 func (c cluster) status(ctx context.Context) (*pb.StatusResponse, error) {
 	return call(ctx, c, pb.NewClusterServiceClient, pb.ClusterServiceClient.Status, &pb.StatusRequest{AskOthers: true})
 }
 
-// get needs a quorum. It returns nil for a record that does not exist.
+// get returns a session of auth.FleetGroup, or nil if it does not exist. It needs a quorum.
 func (c cluster) get(ctx context.Context, id string) (*pb.Session, error) {
-	res, err := call(ctx, c, pb.NewSessionServiceClient, pb.SessionServiceClient.Get, &pb.GetRequest{
-		Group: auth.FleetGroup,
-		Id:    id,
-	})
-	if errors.Is(err, hastate.ErrNotFound) {
-		err = nil
-	}
-	return res.GetSession(), err
+	request := &pb.GetRequest{Group: auth.FleetGroup, Id: id}
+	response, err := call(ctx, c, pb.NewSessionServiceClient, pb.SessionServiceClient.Get, request)
+	return response.GetSession(), ignoreNotFound(err)
 }
 
-// swap replaces a record that get has returned, unless it has changed since.
-func (c cluster) swap(ctx context.Context, old, next *pb.Session) error {
+// compareAndSwap replaces a session that get has returned, unless it has changed since.
+func (c cluster) compareAndSwap(ctx context.Context, old, next *pb.Session) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	_, err := c.Sessions(auth.FleetGroup).Put(ctx, &pb.PutRequest{
@@ -120,25 +160,35 @@ func (c cluster) swap(ctx context.Context, old, next *pb.Session) error {
 	return err
 }
 
+// revision returns the revision that the last run has recorded.
 func (c cluster) revision(ctx context.Context) (revision.Revision, error) {
 	record, err := c.get(ctx, revision.Session)
 	return revision.Parse(record.GetValue()), err
 }
 
-func (c cluster) setRevision(ctx context.Context, r revision.Revision) error {
+func (c cluster) setRevision(ctx context.Context, next revision.Revision) error {
 	old, err := c.get(ctx, revision.Session)
 	if err != nil {
 		return err
 	}
-	return c.swap(ctx, old, &pb.Session{Id: revision.Session, Value: r.Encode()})
+	return c.compareAndSwap(ctx, old, &pb.Session{Id: revision.Session, Value: next.Encode()})
 }
 
-// settle repeats try until it succeeds, and reports what it waits for.
-func (r *Run) settle(ctx context.Context, limit time.Duration, try func() error) (err error) {
-	reported := time.Now()
-	retry.PollFor(ctx, limit, pollEvery, func() bool {
-		if err = try(); err != nil && time.Since(reported) > 10*time.Second {
-			reported = time.Now()
+func ignoreNotFound(err error) error {
+	if errors.Is(err, hastate.ErrNotFound) {
+		return nil
+	}
+	return err
+}
+
+// retryFor repeats try until it succeeds, permission is denied, or the timeout passes. It returns
+// the last error, and meanwhile reports what it is waiting for.
+func (r *Run) retryFor(ctx context.Context, timeout time.Duration, try func() error) (err error) {
+	lastReport := time.Now()
+	retry.PollFor(ctx, timeout, pollEvery, func() bool {
+		err = try()
+		if err != nil && time.Since(lastReport) > reportEvery {
+			lastReport = time.Now()
 			r.report("waiting: " + hastate.Reason(err))
 		}
 		return err == nil || auth.Denied(err)
@@ -149,84 +199,47 @@ func (r *Run) settle(ctx context.Context, limit time.Duration, try func() error)
 	return err
 }
 
-// await waits until the cluster has a leader, and its status passes a check.
-func (r *Run) await(ctx context.Context, limit time.Duration, check func(*pb.StatusResponse) error) error {
-	if r.cluster.Client == nil {
+// awaitStatus waits until the cluster has a leader and its status passes a check, and keeps that
+// status in r.status. It holds r.mu during the check. Without a cluster, it returns nil at once.
+func (r *Run) awaitStatus(ctx context.Context, timeout time.Duration, check func(*pb.StatusResponse) error) error {
+	if !r.connected() {
 		return nil
 	}
-	return r.settle(ctx, limit, func() error {
-		st, err := r.cluster.status(ctx)
+	return r.retryFor(ctx, timeout, func() error {
+		status, err := r.cluster.status(ctx)
 		if err != nil {
 			return err
 		}
-		if st.GetLeaderId() == "" {
+		if status.GetLeaderId() == "" {
 			return hastate.ErrNoLeader
 		}
 		r.mu.Lock()
 		defer r.mu.Unlock()
-		r.status = st
-		return check(st)
+		r.status = status
+		return check(status)
 	})
 }
 
-func member(st *pb.StatusResponse, id string) *pb.Member {
-	for _, m := range st.GetMembers() {
-		if m.GetNodeId() == id {
-			return m
+// findMember returns the member with a node ID, or nil.
+func findMember(status *pb.StatusResponse, id string) *pb.Member {
+	for _, member := range status.GetMembers() {
+		if member.GetNodeId() == id {
+			return member
 		}
 	}
 	return nil
 }
 
-// joined returns an error unless the nodes are members that respond.
-func joined(st *pb.StatusResponse, nodes []string) error {
+func isVoter(member *pb.Member) bool { return member.GetRole() == pb.MemberRole_MEMBER_ROLE_VOTER }
+
+// checkJoined returns an error unless each node is a reachable member that is not waiting for its
+// vote.
+func checkJoined(status *pb.StatusResponse, nodes []string) error {
 	for _, id := range nodes {
-		if m := member(st, id); !m.GetReachable() || m.GetPromoteWhenCaughtUp() {
+		member := findMember(status, id)
+		if !member.GetReachable() || member.GetPromoteWhenCaughtUp() {
 			return fmt.Errorf("the node %s has not joined the cluster: "+
-				"check the ports between the hosts, and 'journalctl -u \"hanode*\"' there",
-				id)
-		}
-	}
-	return nil
-}
-
-// canSpare returns an error if a failure elsewhere has left a host's vote, or one of these model
-// servers, indispensable. What has no redundancy by design can always be spared. An install
-// restarts the servers one at a time, and a host that leaves stops them together.
-func canSpare(st *pb.StatusResponse, hostID string, servers []string, together bool) error {
-	voters := 0
-	down := []string{}
-	for _, m := range st.GetMembers() {
-		if m.GetRole() != pb.MemberRole_MEMBER_ROLE_VOTER {
-			continue
-		}
-		voters++
-		if !m.GetReachable() && m.GetNodeId() != hostID {
-			down = append(down, m.GetNodeId())
-		}
-	}
-	m := member(st, hostID)
-	if len(down) > 0 &&
-		m.GetRole() == pb.MemberRole_MEMBER_ROLE_VOTER &&
-		m.GetReachable() &&
-		voters-len(down)-1 <= voters/2 {
-		return fmt.Errorf("the quorum needs this host while %s is down", down[0])
-	}
-	for _, g := range st.GetGroups() {
-		var ready, broken []string
-		for _, in := range st.GetInstances() {
-			switch {
-			case in.GetGroup() != g.GetName(), instance.Suspended(in) != "":
-			case member(st, in.GetNodeId()).GetReachable() && in.GetState() == pb.InstanceState_INSTANCE_STATE_READY:
-				ready = append(ready, in.GetNodeId())
-			default:
-				broken = append(broken, in.GetNodeId())
-			}
-		}
-		stays := slices.ContainsFunc(ready, func(id string) bool { return !slices.Contains(servers, id) })
-		if !stays && len(broken) > 0 && (len(ready) == 1 || together && len(ready) > 1) {
-			return fmt.Errorf("%s is the last ready server of %s while %s is not ready",
-				ready[len(ready)-1], g.GetName(), broken[0])
+				"check the ports between the hosts, and 'journalctl -u \"hanode*\"' there", id)
 		}
 	}
 	return nil

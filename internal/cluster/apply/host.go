@@ -5,7 +5,6 @@ package apply
 import (
 	"archive/tar"
 	"bytes"
-	"cmp"
 	"context"
 	"encoding/pem"
 	"errors"
@@ -20,125 +19,113 @@ import (
 	"github.com/hastate/hastate/internal/cluster/revision"
 )
 
-const (
-	stagingDir = "/run/hastate-apply"
-	// hostLock is held during a change, so that the next run waits for one that an interrupted run
-	// has left.
-	hostLock = "/run/hastate-apply.lock"
-	// packageNote has the SHA-256 and the version of the last package that was installed and put to
-	// use.
-	packageNote    = "/var/cache/hastate-package"
-	keepalivedPath = "/etc/keepalived/keepalived.conf"
-	factsBegin     = "hastate-facts"
-	inspectTimeout = 3 * time.Minute
-)
-
-// inspectScript prints facts, an empty line, and an archive of the installed files.
-const inspectScript = `echo ` + factsBegin + `; echo version $(hanode version 2>/dev/null); echo package $(cat ` +
-	packageNote + ` 2>/dev/null); ` +
-	`echo active $(systemctl list-units --plain --no-legend --state=active,reloading "hanode*" keepalived.service |` +
-	` cut -d" " -f1); ` +
-	`if [ -e /run/hanode-install ] || [ -e /run/hanode-rollback.json ]; then echo busy yes; fi; flock -n ` + hostLock +
-	` true || echo busy yes; ` +
-	`grep -qs cluster_id /var/lib/hanode/node.json && echo member yes; echo; ` +
-	`[ -d /etc/hanode ] || exit 0; tar -chPf - /etc/hanode $(grep -ls "hactl init" ` + keepalivedPath +
-	`); [ $? -le 1 ]`
-
-// Scripts that change a host. Their input goes to stagingDir, which only root can read. What must
-// not be interrupted writes to a file, so that a lost connection does not end it.
-const (
-	stage   = `set -e; d=` + stagingDir + `; trap "rm -rf $d" EXIT; rm -rf $d; mkdir -m 700 $d; `
-	quietly = ` >$d/log 2>&1 || { cat $d/log; exit 1; }; `
-
-	// installScript takes the flags of "hanode install".
-	installScript = stage + `tar -xmf - -C $d; hanode install "$@" $d; [ -e $d/keepalived.conf ] || { ` + dropAddress +
-		`}`
-	dropAddress = `if grep -qs "hactl init" ` + keepalivedPath + `; then systemctl -q disable --now keepalived; mv ` +
-		keepalivedPath + ` ` + keepalivedPath + `.removed; fi; `
-
-	// packageScript takes the file's SHA-256 and the package manager's command.
-	packageScript = stage +
-		`cat >$d/package; sum=$1; shift; echo "$sum  $d/package" | sha256sum -c --quiet; "$@" $d/package` + quietly +
-		`if systemctl -q is-active hanode; then hanode install --upgrade; fi; echo $sum $(hanode version) >` +
-		packageNote
-	reloadScript = `hanode install --upgrade`
-
-	// removeScript takes the flags of "hanode install --remove". It moves data and configuration
-	// aside, so that the host can join again.
-	removeScript = stage + `if systemctl -q is-active hanode; then hanode install --remove "$@"` + quietly +
-		`fi; systemctl -q disable --now hanode; ` +
-		`systemctl stop "hanode@*"; ` + dropAddress +
-		`for data in /var/lib/hanode /var/lib/hanode-servers; do if [ -n "$(ls $data 2>/dev/null)" ]; then ` +
-		`to=$data.removed-$(date +%s); mkdir -m 700 $to; mv $data/* $to; echo "its data is now in $to"; fi; done; ` +
-		`[ -n "$(ls /etc/hanode)" ] || exit 0; to=/var/backups/hanode/removed-$(date +%s); umask 077; mkdir -p $to; ` +
-		`mv /etc/hanode/* $to; echo "its configuration is now in $to"`
-)
+const inspectTimeout = 3 * time.Minute
 
 // host is a machine, and what the inspection has found there.
 type host struct {
 	provision.Host
 	shell
-	// err is why it could not be inspected.
-	err   error
+	// inspectErr is why the host could not be inspected. Once the inspection of all hosts has
+	// passed, it can only mean that ssh did not reach the host.
+	inspectErr error
+	// facts are the values that inspectScript printed, by name.
 	facts map[string]string
-	// installed is empty before the first install.
-	installed, wanted provision.Files
+	// installed has the files on the host. It is nil before the first install.
+	installed provision.Files
+	// wanted has the host's files in the directory. It is nil if the host has left the fleet file.
+	wanted provision.Files
 }
 
+// inspect reads the host's facts and installed files, or sets inspectErr.
 func (h *host) inspect(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, inspectTimeout)
 	defer cancel()
 	var output bytes.Buffer
-	h.err = h.run(ctx, []string{"sh", "-c", inspectScript}, nil, &output, func(string) {})
-	if h.err == nil {
-		h.facts, h.installed, h.err = parseInspection(output.String())
+	ignore := func(string) {}
+	h.inspectErr = h.run(ctx, []string{"sh", "-c", inspectScript}, nil, &output, ignore)
+	if h.inspectErr == nil {
+		h.facts, h.installed, h.inspectErr = parseInspection(output.String())
 	}
 }
 
+// parseInspection parses the output of inspectScript.
 func parseInspection(output string) (facts map[string]string, files provision.Files, err error) {
-	_, output, found := strings.Cut(output, factsBegin+"\n") // a login script may print something first
+	// A login script may print something before the marker.
+	_, output, found := strings.Cut(output, factsBegin+"\n")
 	if !found {
 		return nil, nil, errors.New("ssh did not run the command: check for a ForceCommand or a restricted shell")
 	}
-	head, archive, _ := strings.Cut(output, "\n\n")
+	factLines, tarData, _ := strings.Cut(output, "\n\n")
+
 	facts = map[string]string{}
-	files = provision.Files{}
-	for _, line := range strings.Split(head, "\n") {
+	for line := range strings.SplitSeq(factLines, "\n") {
 		name, value, _ := strings.Cut(line, " ")
 		facts[name] = value
 	}
-	reader := tar.NewReader(strings.NewReader(archive))
-	for {
-		header, err := reader.Next()
-		if errors.Is(err, io.EOF) {
-			break
-		}
-		data, readErr := io.ReadAll(reader)
-		if err = cmp.Or(err, readErr); err != nil {
-			return nil, nil, fmt.Errorf("read the installed files: %w", err)
-		}
-		files[strings.TrimPrefix(strings.TrimPrefix(header.Name, "/etc/hanode/"), "/etc/keepalived/")] = string(data)
+
+	files, err = readInstalledFiles(tarData)
+	if err != nil {
+		return nil, nil, fmt.Errorf("read the installed files: %w", err)
 	}
-	if files["ca.pem"] == "" { // it has only the package's sample
-		files = nil
+	// Without a CA, the host has only the package's sample configuration.
+	if files["ca.pem"] == "" {
+		return facts, nil, nil
 	}
 	return facts, files, nil
 }
 
+// readInstalledFiles returns the files in a tar archive, by their names in a host's directory.
+func readInstalledFiles(tarData string) (provision.Files, error) {
+	files := provision.Files{}
+	reader := tar.NewReader(strings.NewReader(tarData))
+	for {
+		header, err := reader.Next()
+		if errors.Is(err, io.EOF) {
+			return files, nil
+		}
+		if err != nil {
+			return nil, err
+		}
+		data, err := io.ReadAll(reader)
+		if err != nil {
+			return nil, err
+		}
+		name := strings.TrimPrefix(header.Name, "/etc/hanode/")
+		name = strings.TrimPrefix(name, "/etc/keepalived/")
+		files[name] = string(data)
+	}
+}
+
+// unreachable reports whether the host could not be inspected.
+func (h *host) unreachable() bool { return h.inspectErr != nil }
+
+// inFile reports whether the fleet file has the host.
+func (h *host) inFile() bool { return h.wanted != nil }
+
+// active reports whether a systemd service is running or reloading.
 func (h *host) active(unit string) bool {
 	return slices.Contains(strings.Fields(h.facts["active"]), unit+".service")
 }
 
+// running reports whether the host's own node runs.
 func (h *host) running() bool { return h.active("hanode") }
 
+// busy reports whether an earlier change is unfinished.
+func (h *host) busy() bool { return h.facts["busy"] != "" }
+
+// hasClusterData reports whether the data directory of the host's own node belongs to a cluster.
+func (h *host) hasClusterData() bool { return h.facts["member"] != "" }
+
+// version returns that of the installed hanode binary, or "" if there is none.
 func (h *host) version() string { return strings.TrimPrefix(h.facts["version"], "hanode ") }
 
+// revision returns that of the installed files.
 func (h *host) revision() revision.Revision {
 	return revision.Parse([]byte(h.installed[revision.File]))
 }
 
-// stopped returns the units that should run, and do not.
-func (h *host) stopped() []string {
+// stoppedUnits returns the units that should run, and do not.
+func (h *host) stoppedUnits() []string {
 	units := []string{"hanode"}
 	for _, name := range h.installed.Servers() {
 		units = append(units, "hanode@"+name)
@@ -149,20 +136,31 @@ func (h *host) stopped() []string {
 	return slices.DeleteFunc(units, h.active)
 }
 
-// trusts reports whether the host's installation shares a CA with a bundle.
+// trusts reports whether the host's installation shares a CA with a PEM bundle.
 func (h *host) trusts(bundle string) bool {
-	for block, rest := pem.Decode([]byte(h.installed["ca.pem"])); block != nil; block, rest = pem.Decode(rest) {
-		for other, more := pem.Decode([]byte(bundle)); other != nil; other, more = pem.Decode(more) {
-			if bytes.Equal(block.Bytes, other.Bytes) {
-				return true
-			}
+	offered := pemBlocks(bundle)
+	for _, installed := range pemBlocks(h.installed["ca.pem"]) {
+		if slices.Contains(offered, installed) {
+			return true
 		}
 	}
 	return false
 }
 
-// change runs one of the scripts above. No argument comes from a file.
+// pemBlocks returns the decoded content of each block.
+func pemBlocks(text string) (blocks []string) {
+	block, rest := pem.Decode([]byte(text))
+	for block != nil {
+		blocks = append(blocks, string(block.Bytes))
+		block, rest = pem.Decode(rest)
+	}
+	return blocks
+}
+
+// change runs a script while it holds hostLock. Anything that comes from the operator's files
+// belongs in stdin, because other users of the host can see the arguments.
 func (h *host) change(ctx context.Context, report func(string), script string, stdin []byte, args ...string) error {
+	// With -o, the processes that the script starts do not inherit the lock.
 	program := append([]string{"flock", "-o", hostLock, "sh", "-c", script, "sh"}, args...)
 	err := h.run(ctx, program, stdin, nil, func(line string) { report(h.Address + ": " + line) })
 	if failed, ok := errors.AsType[*commandError](err); ok {
@@ -171,13 +169,15 @@ func (h *host) change(ctx context.Context, report func(string), script string, s
 	return err
 }
 
+// archive packs files as the input of installScript.
 func archive(files provision.Files) []byte {
+	// The writer's errors are ignored, because it writes to memory.
 	var data bytes.Buffer
-	w := tar.NewWriter(&data)
+	writer := tar.NewWriter(&data)
 	for _, name := range slices.Sorted(maps.Keys(files)) {
-		_ = w.WriteHeader(&tar.Header{Name: name, Mode: 0o600, Size: int64(len(files[name]))}) // it writes to memory
-		_, _ = io.WriteString(w, files[name])
+		_ = writer.WriteHeader(&tar.Header{Name: name, Mode: 0o600, Size: int64(len(files[name]))})
+		_, _ = io.WriteString(writer, files[name])
 	}
-	_ = w.Close()
+	_ = writer.Close()
 	return data.Bytes()
 }

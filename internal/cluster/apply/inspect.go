@@ -1,20 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package apply makes a fleet match its directory: it compares the directory with what the hosts
-// and the cluster have now, and runs "hanode install" over ssh. It keeps no progress, so any run
-// finishes an interrupted one.
 package apply
 
 import (
 	"context"
-	"crypto/tls"
 	"errors"
 	"fmt"
 	"maps"
 	"os"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -22,153 +17,129 @@ import (
 	"github.com/hastate/hastate/internal/cluster/provision"
 	"github.com/hastate/hastate/internal/cluster/revision"
 	"github.com/hastate/hastate/internal/security/auth"
-	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// maxConnections stays below sshd's default MaxStartups, for a jump host.
-const maxConnections = 8
-
-// Options are those of one run.
-type Options struct {
-	Plan *provision.Plan
-	// Write writes the plan.
-	Write func() error
-	// TLS returns the admin's settings. For a new directory, it is called after Write.
-	TLS func() (*tls.Config, error)
-	// Package may be nil.
-	Package *Package
-	// Force accepts risks to availability, and Overwrite the loss of changes that the directory
-	// does not have.
-	Force, Overwrite bool
-	// Operator is who the cluster names to others.
-	Operator string
-	// Password asks for the sudo password of a host. It is nil without a terminal.
-	Password func(host string) (string, error)
-	// Progress gets one line at a time.
-	Progress func(line string)
-}
-
-// Error is a failure, with what to do about it.
-type Error struct {
-	Cause  error
-	Advice string
-}
-
-func (e Error) Error() string { return e.Cause.Error() }
-func (e Error) Unwrap() error { return e.Cause }
-
-// Run is an inspected fleet.
-type Run struct {
-	Options
-	// Steps is empty if nothing differs.
-	Steps []Step
-	// Revision is that of the directory.
-	Revision revision.Revision
-	// Starts is set if there was no working cluster.
-	Starts bool
-
-	// leaving has the hosts that are no longer in the file.
-	hosts, leaving []*host
-	// cluster has no client, and status is nil, until the cluster has responded.
-	cluster cluster
-	status  *pb.StatusResponse
-	stored  revision.Revision
-	lock    *lock
-	cancel  context.CancelCauseFunc
-	written bool
-	// mu guards Progress and status while several hosts start.
-	mu sync.Mutex
-}
+// passwordTries is how many sudo passwords are tried on one host.
+const passwordTries = 3
 
 // Inspect plans a run, and changes nothing. The caller must close the run, even after an error.
-func Inspect(ctx context.Context, o Options) (r *Run, err error) {
-	r = &Run{Options: o}
-	for _, h := range o.Plan.Hosts {
-		wanted, err := o.Plan.HostFiles(h)
-		if err != nil {
-			return r, err
-		}
-		r.hosts = append(r.hosts, &host{Host: h, shell: shell{address: h.Address}, wanted: wanted})
+func Inspect(ctx context.Context, options Options) (r *Run, err error) {
+	r = &Run{Options: options}
+	if err := r.listHosts(); err != nil {
+		return r, err
 	}
-	for _, h := range o.Plan.AllSteps().Leaving {
-		if r.host(h.ID) == nil {
-			r.leaving = append(r.leaving, &host{Host: h.Host, shell: shell{address: h.Address}})
-		}
-	}
-	r.Revision, err = o.Plan.Revision()
+	r.Revision, err = r.Plan.Revision()
 	if err != nil {
 		return r, err
 	}
-	for _, stage := range []func(context.Context) error{r.inspectHosts, r.inspectCluster, r.checkHistory, r.plan} {
-		if err := stage(ctx); err != nil {
-			return r, err
+	if err := r.inspectHosts(ctx); err != nil {
+		return r, err
+	}
+	if err := r.checkCAs(); err != nil {
+		return r, err
+	}
+	if err := r.inspectCluster(ctx); err != nil {
+		return r, err
+	}
+	if err := r.checkHistory(); err != nil {
+		return r, err
+	}
+	return r, r.planSteps(ctx)
+}
+
+// listHosts fills r.hosts and r.leaving from the plan.
+func (r *Run) listHosts() error {
+	for _, h := range r.Plan.Hosts {
+		wanted, err := r.Plan.HostFiles(h)
+		if err != nil {
+			return err
 		}
+		r.hosts = append(r.hosts, &host{Host: h, shell: shell{address: h.Address}, wanted: wanted})
 	}
-	return r, nil
-}
-
-// Close releases the lock and the connection.
-func (r *Run) Close(ctx context.Context) {
-	if r.lock != nil {
-		r.lock.release(ctx)
-	}
-	if r.cluster.Client != nil {
-		_ = r.cluster.Close()
-	}
-}
-
-func (r *Run) host(id string) *host {
-	for _, h := range slices.Concat(r.hosts, r.leaving) {
-		if h.ID == id {
-			return h
+	for _, h := range r.Plan.AllSteps().Leaving {
+		if r.host(h.ID) == nil {
+			r.leaving = append(r.leaving, &host{Host: h.Host, shell: shell{address: h.Address}})
 		}
 	}
 	return nil
 }
 
-func (r *Run) report(line string) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.Progress(line)
-}
-
-// inspectHosts first tries all hosts at once, without questions.
+// inspectHosts inspects every host. A host that ssh does not reach is not an error yet, because the
+// run may be able to do without it.
 func (r *Run) inspectHosts(ctx context.Context) error {
-	all := slices.Concat(r.hosts, r.leaving)
+	// Try all hosts at once, without prompts.
 	var group errgroup.Group
 	group.SetLimit(maxConnections)
-	for _, h := range all {
+	for _, h := range r.allHosts() {
 		group.Go(func() error {
 			h.inspect(ctx)
 			return nil
 		})
 	}
 	_ = group.Wait() // each host has its own error
-	password := ""
-	for _, h := range all {
-		if err := r.authenticate(ctx, h, &password); err != nil {
+
+	// Retry the hosts that need the operator's input, one at a time.
+	lastPassword := ""
+	for _, h := range r.allHosts() {
+		if err := r.inspectWithPrompts(ctx, h, &lastPassword); err != nil {
 			return err
 		}
-		if h.err != nil && exitCode(h.err) != exitSSH {
+		if h.inspectErr != nil && exitCode(h.inspectErr) != exitSSH {
 			return Error{
-				fmt.Errorf("inspect %s: %w", h.Address, h.err),
-				"nothing was done: apply needs ssh, and root or sudo on each host; " +
+				Cause: fmt.Errorf("inspect %s: %w", h.Address, h.inspectErr),
+				Advice: "nothing was done: apply needs ssh, and root or sudo on each host; " +
 					"without a terminal, sudo must not need a password",
 			}
 		}
 	}
+	return nil
+}
+
+// inspectWithPrompts repeats an inspection that failed for lack of the operator's input. It lets
+// ssh prompt, and asks for the sudo password unless the one from the last host works.
+func (r *Run) inspectWithPrompts(ctx context.Context, h *host, lastPassword *string) (err error) {
+	if r.Password == nil {
+		return nil
+	}
+
+	// A prompt cannot help if ssh did not even connect.
+	loginFailed := exitCode(h.inspectErr) == exitSSH && !strings.Contains(h.inspectErr.Error(), "connect to host")
+	if loginFailed {
+		h.prompts = true
+		h.inspect(ctx)
+	}
+
+	for try := range passwordTries {
+		if exitCode(h.inspectErr) != exitNeedsPassword {
+			break
+		}
+		if try > 0 || *lastPassword == "" {
+			*lastPassword, err = r.Password(h.Address)
+			if err != nil {
+				return err
+			}
+		}
+		h.password = *lastPassword
+		h.inspect(ctx)
+	}
+	return nil
+}
+
+// checkCAs keeps the run from changing a host that belongs to another cluster.
+func (r *Run) checkCAs() error {
 	ca, _ := os.ReadFile(r.Plan.Path("ca.pem")) // a new directory has none
 	for _, h := range r.hosts {
 		if h.installed != nil && !h.trusts(string(ca)+h.wanted["ca.pem"]) {
 			return Error{
-				fmt.Errorf("%s belongs to a cluster with another CA than this directory's", h.Address),
-				"nothing was done: use that cluster's directory; " +
+				Cause: fmt.Errorf("%s belongs to a cluster with another CA than this directory's", h.Address),
+				Advice: "nothing was done: use that cluster's directory; " +
 					"if it is lost, see 'If the directory is lost' in docs/production.md",
 			}
 		}
 	}
+	// A leaving host with another CA already has a new use. Treat it as empty, to leave it alone.
 	for _, h := range r.leaving {
-		if h.installed != nil && !h.trusts(string(ca)) { // the machine has a new use
+		if h.installed != nil && !h.trusts(string(ca)) {
 			h.installed = nil
 			h.facts = nil
 		}
@@ -176,128 +147,115 @@ func (r *Run) inspectHosts(ctx context.Context) error {
 	return nil
 }
 
-// authenticate lets ssh ask its questions, and asks for the sudo password unless the last one
-// works.
-func (r *Run) authenticate(ctx context.Context, h *host, password *string) (err error) {
-	if r.Password == nil {
+// inspectCluster connects to the cluster. The run goes on without one if there is none yet, or if
+// starting the stopped hosts may bring it back.
+func (r *Run) inspectCluster(ctx context.Context) error {
+	var connectErr error
+	if r.clusterMayExist() {
+		connectErr = r.connectOnce(ctx)
+		if connectErr == nil || auth.Denied(connectErr) || ctx.Err() != nil {
+			return connectErr
+		}
+	}
+
+	r.Starts = true
+	if r.Force {
 		return nil
 	}
-	if exitCode(h.err) == exitSSH && !strings.Contains(h.err.Error(), "connect to host") {
-		h.prompts = true
-		h.inspect(ctx)
+	if err := r.Unreachable(); err != nil {
+		return err
 	}
-	for try := 0; try < 3 && exitCode(h.err) == exitNeedsPassword; try++ {
-		if try > 0 || *password == "" {
-			*password, err = r.Password(h.Address)
-			if err != nil {
-				return err
-			}
-		}
-		h.password = *password
-		h.inspect(ctx)
-	}
-	return nil
-}
-
-// inspectCluster does without the cluster if there is none yet, or if starting hosts may bring it
-// back.
-func (r *Run) inspectCluster(ctx context.Context) error {
-	all := slices.Concat(r.hosts, r.leaving)
-	_, missing := os.Stat(r.Plan.Path("ca.pem"))
-	var err error
-	if missing == nil &&
-		slices.ContainsFunc(all, func(h *host) bool { return h.err != nil || h.running() && h.facts["member"] != "" }) {
-		connecting := ctx
-		stopped := slices.DeleteFunc(slices.Clone(all), func(h *host) bool { return h.err != nil || h.running() })
-		if 2*len(stopped) >= len(all) && len(r.leaving) == 0 {
-			var cancel func() // a first install has probably failed
-			connecting, cancel = context.WithTimeout(ctx, callTimeout/4)
-			defer cancel()
-		}
-		if err = r.connect(connecting, 0); err == nil || auth.Denied(err) || ctx.Err() != nil {
-			return err
-		}
-	}
-	r.Starts = true
-	switch {
-	case r.Force:
-	case r.Unreachable() != nil:
-		return r.Unreachable()
-	case err != nil && !slices.ContainsFunc(r.hosts, func(h *host) bool { return !h.running() }):
+	hasHostsToStart := slices.ContainsFunc(r.hosts, func(h *host) bool { return !h.running() })
+	if connectErr != nil && !hasHostsToStart {
 		return Error{
-			fmt.Errorf("the cluster does not respond: %w", err),
-			"nothing was done: see 'hactl status'; if this change is the fix, add --force",
+			Cause:  fmt.Errorf("the cluster does not respond: %w", connectErr),
+			Advice: "nothing was done: see 'hactl status'; if this change is the fix, add --force",
 		}
 	}
 	return nil
 }
 
-func (r *Run) connect(ctx context.Context, patience time.Duration) error {
-	c, err := r.dial(ctx)
-	if err != nil {
-		return err
+// clusterMayExist reports whether the directory has a CA, and some host may be running a member.
+func (r *Run) clusterMayExist() bool {
+	if _, err := os.Stat(r.Plan.Path("ca.pem")); err != nil {
+		return false
 	}
-	err = r.settle(ctx, patience, func() (err error) {
-		r.stored, err = c.revision(ctx)
-		if err == nil {
-			r.status, err = c.status(ctx)
-		}
-		return err
+	return slices.ContainsFunc(r.allHosts(), func(h *host) bool {
+		return h.unreachable() || (h.running() && h.hasClusterData())
 	})
-	if err != nil {
-		return errors.Join(err, c.Close())
+}
+
+// connectOnce makes one attempt to connect. It gives up early if at least half of the hosts are
+// stopped and none is leaving, which probably means that a first install has failed.
+func (r *Run) connectOnce(ctx context.Context) error {
+	stopped := 0
+	for _, h := range r.hosts {
+		if !h.unreachable() && !h.running() {
+			stopped++
+		}
 	}
-	r.cluster = c
-	return nil
+	if len(r.leaving) == 0 && 2*stopped >= len(r.hosts) {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, callTimeout/4)
+		defer cancel()
+	}
+	return r.connect(ctx, 0)
 }
 
 // Unreachable returns an error if ssh cannot reach a host of the file.
 func (r *Run) Unreachable() error {
 	var errs []error
 	for _, h := range r.hosts {
-		if h.err != nil {
-			errs = append(errs, fmt.Errorf("%s is unreachable: %w", h.Address, h.err))
+		if h.unreachable() {
+			errs = append(errs, fmt.Errorf("%s is unreachable: %w", h.Address, h.inspectErr))
 		}
 	}
 	if errs == nil {
 		return nil
 	}
 	return Error{
-		errors.Join(errs...),
-		"run apply again when ssh reaches it; if the host is lost, replace it in " + provision.FleetFile,
+		Cause:  errors.Join(errs...),
+		Advice: "run apply again when ssh reaches it; if the host is lost, replace it in " + provision.FleetFile,
 	}
 }
 
-// checkHistory refuses a directory that does not descend from what the cluster and each host have,
-// unless it has the same files.
-func (r *Run) checkHistory(context.Context) (err error) {
-	seen := []revision.Revision{r.stored}
-	where := []string{"the cluster"}
+// checkHistory refuses a directory that does not descend from the revisions of the cluster and of
+// each host, because it would undo another operator's change. With Overwrite, or if the directory
+// has the same files as the newest of them, it supersedes those revisions instead.
+func (r *Run) checkHistory() (err error) {
+	revisions := []revision.Revision{r.recorded}
+	places := []string{"the cluster"}
 	for _, h := range r.hosts {
-		seen = append(seen, h.revision())
-		where = append(where, h.Address)
+		revisions = append(revisions, h.revision())
+		places = append(places, h.Address)
 	}
-	same := maps.Equal(revision.Newest(seen...).Hosts, r.Revision.Hosts)
-	for i, other := range seen {
-		if other.Number == 0 || r.Plan.Knows(other) {
+	sameFiles := maps.Equal(revision.Newest(revisions...).Hosts, r.Revision.Hosts)
+
+	for i, found := range revisions {
+		if found.Number == 0 || r.Plan.Knows(found) {
 			continue
 		}
-		if same || r.Overwrite {
-			r.Plan.Supersede(other)
-			continue
+		if !sameFiles && !r.Overwrite {
+			r.Steps = r.installSteps() // they show the operator what would be undone
+			return divergedError(found, places[i])
 		}
-		origin := ""
-		if other.By != "" {
-			origin = fmt.Sprintf(", which %s applied at %s", other.By, other.At.Format(time.RFC3339))
-		}
-		r.Steps = r.differences()
-		return Error{
-			fmt.Errorf("this directory is older than the fleet, or has diverged: it lacks revision %d of %s%s",
-				other.Number, where[i], origin),
-			"nothing was done: get the directory that was applied last, and make your change there; " +
-				"to undo the other changes, add --overwrite",
-		}
+		r.Plan.Supersede(found)
 	}
+
+	// Superseding a revision may have raised the directory's number.
 	r.Revision, err = r.Plan.Revision()
 	return err
+}
+
+func divergedError(missing revision.Revision, place string) error {
+	origin := ""
+	if missing.By != "" {
+		origin = fmt.Sprintf(", which %s applied at %s", missing.By, missing.At.Format(time.RFC3339))
+	}
+	return Error{
+		Cause: fmt.Errorf("this directory is older than the fleet, or has diverged: it lacks revision %d of %s%s",
+			missing.Number, place, origin),
+		Advice: "nothing was done: get the directory that was applied last, and make your change there; " +
+			"to undo the other changes, add --overwrite",
+	}
 }

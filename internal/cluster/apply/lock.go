@@ -17,70 +17,97 @@ import (
 )
 
 const (
+	// lockSession is the ID of the lock's session in auth.FleetGroup.
 	lockSession = "lock"
-	// The holder writes the lock again and again. One that stays the same for abandonedAfter is
-	// taken over.
-	renewEvery, abandonedAfter = 2 * time.Second, 10 * time.Second
+	// renewEvery is how often the holder rewrites the lock, which gives it a new revision.
+	renewEvery = 2 * time.Second
+	// abandonedAfter is how long a lock must stay unchanged before another run takes it over.
+	abandonedAfter = 10 * time.Second
 )
 
 var errLocked = errors.New("another apply is running")
 
-// lock keeps other operators from applying.
+// lock keeps other operators from applying at the same time.
 type lock struct {
 	cluster
 	operator string
-	token    string
-	mu       sync.Mutex // one renewal at a time
-	stop     func()
+	// token is random, and tells this run's lock from that of another run.
+	token string
+	// mu serializes renewals, which would otherwise conflict with each other.
+	mu sync.Mutex
+	// stopRenewing stops the background renewals, and waits for the last one.
+	stopRenewing func()
 }
 
-// acquire calls lost if another run takes the lock over.
-func acquire(ctx context.Context, c cluster, operator string, report func(string), lost func(error)) (*lock, error) {
-	held, err := c.get(ctx, lockSession)
-	if held != nil {
-		report(fmt.Sprintf("%s has the lock; waiting up to %v to see whether that run has ended",
-			held.GetOwner(), abandonedAfter))
-	}
-	since := time.Now()
-	for err == nil && held != nil && time.Since(since) < abandonedAfter {
-		before := held.GetRevision()
-		_ = retry.Sleep(ctx, pollEvery) // get returns the error
-		if held, err = c.get(ctx, lockSession); held != nil && held.GetRevision() != before {
-			return nil, fmt.Errorf("%w, by %s", errLocked, held.GetOwner())
-		}
-	}
+// acquireLock takes the lock, and renews it in the background until it is released. It calls lost
+// if another run takes the lock over.
+func acquireLock(
+	ctx context.Context, conn cluster, operator string, report func(string), lost func(error),
+) (*lock, error) {
+	abandoned, err := awaitAbandonedLock(ctx, conn, report)
 	if err != nil {
 		return nil, err
 	}
-	l := &lock{cluster: c, operator: operator, token: rand.Text()}
-	err = l.write(ctx, held)
+
+	l := &lock{cluster: conn, operator: operator, token: rand.Text()}
+	err = l.write(ctx, abandoned)
 	if errors.Is(err, hastate.ErrConflict) {
 		return nil, errLocked
 	}
 	if err != nil {
 		return nil, err
 	}
-	renewing, cancel := context.WithCancel(ctx)
+	l.startRenewing(ctx, lost)
+	return l, nil
+}
+
+// awaitAbandonedLock watches an existing lock, and returns it if it stays unchanged. It returns nil
+// if there is no lock or it is released, and errLocked if its holder renews it.
+func awaitAbandonedLock(ctx context.Context, conn cluster, report func(string)) (*pb.Session, error) {
+	held, err := conn.get(ctx, lockSession)
+	if held == nil || err != nil {
+		return nil, err
+	}
+	report(fmt.Sprintf("%s has the lock; waiting up to %v to see whether that run has ended",
+		held.GetOwner(), abandonedAfter))
+
+	firstRevision := held.GetRevision()
+	start := time.Now()
+	for time.Since(start) < abandonedAfter {
+		_ = retry.Sleep(ctx, pollEvery) // if ctx is canceled, get returns the error
+		held, err = conn.get(ctx, lockSession)
+		if held == nil || err != nil {
+			return nil, err
+		}
+		if held.GetRevision() != firstRevision {
+			return nil, fmt.Errorf("%w, by %s", errLocked, held.GetOwner())
+		}
+	}
+	return held, nil
+}
+
+func (l *lock) startRenewing(ctx context.Context, lost func(error)) {
+	ctx, cancel := context.WithCancel(ctx)
 	var renewer sync.WaitGroup
 	renewer.Go(func() {
-		for retry.Sleep(renewing, renewEvery) == nil {
-			if err := l.renew(renewing); errors.Is(err, errLocked) {
+		for retry.Sleep(ctx, renewEvery) == nil {
+			if err := l.renew(ctx); errors.Is(err, errLocked) {
 				lost(err)
 			}
 		}
 	})
-	l.stop = func() {
+	l.stopRenewing = func() {
 		cancel()
 		renewer.Wait()
 	}
-	return l, nil
 }
 
+// write replaces old, which may be nil, with this run's lock.
 func (l *lock) write(ctx context.Context, old *pb.Session) error {
-	return l.swap(ctx, old, &pb.Session{Id: lockSession, Owner: l.operator, Value: []byte(l.token)})
+	return l.compareAndSwap(ctx, old, &pb.Session{Id: lockSession, Owner: l.operator, Value: []byte(l.token)})
 }
 
-// renew returns nil only if the lock is still this run's.
+// renew rewrites the lock. It returns nil only if the lock is still this run's.
 func (l *lock) renew(ctx context.Context) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -94,15 +121,16 @@ func (l *lock) renew(ctx context.Context) error {
 	return l.write(ctx, held)
 }
 
-// release leaves a lock that it cannot delete to be taken over.
+// release deletes the lock, even if ctx is canceled. It ignores errors, because the next run takes
+// over a lock that is left behind.
 func (l *lock) release(ctx context.Context) {
-	l.stop()
+	l.stopRenewing()
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), abandonedAfter/2)
 	defer cancel()
-	if held, _ := l.get(ctx, lockSession); string(held.GetValue()) == l.token {
-		_, _ = l.Sessions(auth.FleetGroup).Delete(ctx, &pb.DeleteRequest{
-			Id:         lockSession,
-			IfRevision: held.GetRevision(),
-		})
+	held, _ := l.get(ctx, lockSession)
+	if string(held.GetValue()) != l.token {
+		return
 	}
+	request := &pb.DeleteRequest{Id: lockSession, IfRevision: held.GetRevision()}
+	_, _ = l.Sessions(auth.FleetGroup).Delete(ctx, request)
 }

@@ -3,20 +3,13 @@
 package apply
 
 import (
-	"cmp"
 	"context"
-	"crypto/sha256"
 	"errors"
 	"fmt"
-	"maps"
-	"net"
-	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 
 	"github.com/hastate/hastate/internal/cluster/provision"
-	"github.com/hastate/hastate/internal/security/pki"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -30,123 +23,138 @@ type Step struct {
 	Changes []provision.Change `json:"changes,omitempty"`
 	Done    bool               `json:"done"`
 
-	// host is set if the step brings it up to date. do is nil for what Do does first.
+	// host is the one that a start, an upgrade or an install brings up to date, and otherwise nil.
 	host *host
-	do   func(context.Context) error
+	// do carries the step out. It is nil for write and record, which Run.begin does.
+	do func(context.Context) error
 }
 
+// The values of Step.Action.
 const (
-	actionStart, actionUpgrade, actionInstall = "start", "upgrade", "install"
-	actionWrite, actionRecord, actionRemove   = "write", "record", "remove"
+	actionWrite   = "write"
+	actionRecord  = "record"
+	actionStart   = "start"
+	actionUpgrade = "upgrade"
+	actionInstall = "install"
+	actionPromote = "promote"
+	actionRemove  = "remove"
+	actionRevoke  = "revoke"
+	actionDelete  = "delete"
 )
 
-// Package is the hastate package.
-type Package struct {
-	name    string
-	sum     string
-	data    []byte
-	command []string
-}
-
-// ReadPackage reads a .deb or an .rpm.
-func ReadPackage(path string) (*Package, error) {
-	command := map[string][]string{
-		".deb": {"dpkg", "--force-confold", "-i"},
-		".rpm": {"rpm", "-U", "--replacepkgs", "--oldpackage"},
-	}[filepath.Ext(path)]
-	if command == nil {
-		return nil, fmt.Errorf("%s is not a .deb or an .rpm", path)
-	}
-	data, err := os.ReadFile(path)
-	return &Package{filepath.Base(path), fmt.Sprintf("%x", sha256.Sum256(data)), data, command}, err
-}
-
-func (r *Run) needsPackage(h *host) bool {
-	return r.Package != nil && h.facts["package"] != r.Package.sum+" "+h.facts["version"]
-}
-
-// plan orders the steps. Lost hosts go first and new ones next, which restores the redundancy that
-// the other steps need. Upgrades precede installs, whose files may need the new version.
-func (r *Run) plan(ctx context.Context) error {
-	lost, leaving, err := r.removals()
+// planSteps sets r.Steps. Lost hosts are removed first and new ones started next, which restores
+// the redundancy that the other steps need. Upgrades precede installs, whose files may need the new
+// version.
+func (r *Run) planSteps(ctx context.Context) error {
+	lost, leaving, err := r.removalSteps()
 	if err != nil {
 		return err
 	}
-	var starts, upgrades []Step
-	for _, h := range r.hosts {
-		switch {
-		case h.err != nil && member(r.status, h.ID) == nil && !r.Force: // the other steps count on a new host
-			return r.Unreachable()
-		case h.err != nil:
-		case h.version() == "" && r.Package == nil:
-			return Error{
-				fmt.Errorf("%s does not have hastate", h.Address),
-				"nothing was done: add --package with the .deb or .rpm, or install it there",
-			}
-		case !h.running():
-			starts = append(starts, r.startStep(h))
-		case r.needsPackage(h):
-			upgrades = append(upgrades, r.upgradeStep(h, "install "+r.Package.name+" over "+h.version()+", and reload"))
-		case slices.ContainsFunc(r.Plan.Nodes(h.Host), func(id string) bool {
-			m := member(r.status, id)
-			return m.GetReachable() && m.GetVersion() != "" && m.GetVersion() != h.version()
-		}):
-			upgrades = append(upgrades, r.upgradeStep(h, "reload, to use the installed "+h.version()))
-		}
+	starts, upgrades, err := r.startAndUpgradeSteps()
+	if err != nil {
+		return err
 	}
-	rank := func(s Step) int {
-		return slices.Index([]bool{s.host.facts["busy"] != "", s.host.ID != r.status.GetLeaderId(), true}, true)
-	}
-	slices.SortStableFunc(upgrades, func(a, b Step) int { return rank(a) - rank(b) })
-	first, err := r.firstSteps(ctx)
-	last, lastErr := r.lastSteps(ctx)
-	r.Steps = slices.Concat(first, lost, starts, upgrades, r.differences(), r.promotions(), leaving, last)
-	return errors.Join(err, lastErr)
+	first, firstErr := r.firstSteps(ctx)
+	cleanup, cleanupErr := r.cleanupSteps(ctx)
+	r.Steps = slices.Concat(first, lost, starts, upgrades, r.installSteps(), r.promotionSteps(), leaving, cleanup)
+	return errors.Join(firstErr, cleanupErr)
 }
 
-// firstSteps describe what Do does before it touches a host.
+// firstSteps describes what Do does before it changes a host: it writes the directory, and records
+// the revision and the removed client keys in the cluster.
 func (r *Run) firstSteps(ctx context.Context) (steps []Step, err error) {
-	own := slices.DeleteFunc(slices.Clone(r.Plan.Changes), func(c provision.Change) bool {
-		id, _, _ := strings.Cut(c.Paths[0], "/")
-		return r.host(id) != nil // the hosts' steps have those
-	})
 	if len(r.Plan.Changes) > 0 {
-		steps = append(steps, Step{
-			Action:  actionWrite,
-			Target:  r.Plan.Path(),
-			Summary: "write the hosts' files",
-			Changes: own,
-		})
+		steps = append(steps, r.writeStep())
 	}
-	record := Step{
-		Action:  actionRecord,
-		Target:  "cluster",
-		Summary: fmt.Sprintf("record revision %d", r.Revision.Number),
-	}
+
+	summary := fmt.Sprintf("record revision %d", r.Revision.Number)
 	keysDiffer := false
-	if r.cluster.Client != nil {
+	if r.connected() {
 		keys, err := r.compareKeys(ctx)
 		if err != nil {
 			return nil, err
 		}
 		keysDiffer = !keys.Empty()
 		if len(keys.Removed) > 0 {
-			record.Summary += ", and refuse the removed keys of " + strings.Join(keys.Removed, ", ") + " at once"
+			summary += ", and refuse the removed keys of " + strings.Join(keys.Removed, ", ") + " at once"
 		}
 	}
-	if keysDiffer || r.stored.ID() != r.Revision.ID() || len(r.stored.Pending) > 0 {
-		steps = append(steps, record)
+	if keysDiffer || r.recorded.ID() != r.Revision.ID() || len(r.recorded.Pending) > 0 {
+		steps = append(steps, Step{Action: actionRecord, Target: "cluster", Summary: summary})
 	}
 	return steps, nil
 }
 
+// writeStep lists only the changes outside the hosts' directories. Each host's step shows its own.
+func (r *Run) writeStep() Step {
+	step := Step{Action: actionWrite, Target: r.Plan.Path(), Summary: "write the hosts' files"}
+	step.Changes = slices.DeleteFunc(slices.Clone(r.Plan.Changes), func(change provision.Change) bool {
+		topDir, _, _ := strings.Cut(change.Paths[0], "/")
+		return r.host(topDir) != nil
+	})
+	return step
+}
+
+// startAndUpgradeSteps returns the steps for the hosts that are not running, and for those that run
+// another version than they should.
+func (r *Run) startAndUpgradeSteps() (starts, upgrades []Step, err error) {
+	for _, h := range r.hosts {
+		if h.unreachable() {
+			// A member can be skipped, but the other steps count on a new host.
+			isNew := findMember(r.status, h.ID) == nil
+			if isNew && !r.Force {
+				return nil, nil, r.Unreachable()
+			}
+			continue
+		}
+		switch {
+		case h.version() == "" && r.Package == nil:
+			return nil, nil, Error{
+				Cause:  fmt.Errorf("%s does not have hastate", h.Address),
+				Advice: "nothing was done: add --package with the .deb or .rpm, or install it there",
+			}
+		case !h.running():
+			starts = append(starts, r.startStep(h))
+		case r.needsPackage(h):
+			upgrades = append(upgrades, r.upgradeStep(h, "install "+r.Package.name+" over "+h.version()+", and reload"))
+		case r.runsOtherVersion(h):
+			upgrades = append(upgrades, r.upgradeStep(h, "reload, to use the installed "+h.version()))
+		}
+	}
+	slices.SortStableFunc(upgrades, func(a, b Step) int { return r.upgradeRank(a.host) - r.upgradeRank(b.host) })
+	return starts, upgrades, nil
+}
+
+// runsOtherVersion reports whether one of a host's nodes runs another version than is installed.
+func (r *Run) runsOtherVersion(h *host) bool {
+	return slices.ContainsFunc(r.Plan.Nodes(h.Host), func(id string) bool {
+		member := findMember(r.status, id)
+		return member.GetReachable() && member.GetVersion() != "" && member.GetVersion() != h.version()
+	})
+}
+
+// upgradeRank puts a host with an unfinished change first, and the leader last.
+func (r *Run) upgradeRank(h *host) int {
+	switch {
+	case h.busy():
+		return 0
+	case h.ID != r.status.GetLeaderId():
+		return 1
+	}
+	return 2
+}
+
+// startStep installs a host whose node is not running, which starts it.
 func (r *Run) startStep(h *host) Step {
-	step := Step{Action: actionStart, Target: h.Address, Summary: "first install", host: h}
+	step := Step{Action: actionStart, Target: h.Address, host: h}
 	if h.installed != nil {
-		step.Changes = provision.Compare(h.Host, h.installed, h.wanted).Changes
 		step.Summary = "install, and start its stopped node"
-	} else if servers := h.wanted.Servers(); len(servers) > 0 {
-		step.Summary += ", with the servers " + strings.Join(servers, ", ")
+		step.Changes = provision.Compare(h.Host, h.installed, h.wanted).Changes
+	} else {
+		step.Summary = "first install"
+		if servers := h.wanted.Servers(); len(servers) > 0 {
+			step.Summary += ", with the servers " + strings.Join(servers, ", ")
+		}
 	}
 	step.do = func(ctx context.Context) error {
 		if r.needsPackage(h) {
@@ -159,202 +167,135 @@ func (r *Run) startStep(h *host) Step {
 	return step
 }
 
+// upgradeStep reloads a host's nodes with a new binary. Their model servers keep running.
 func (r *Run) upgradeStep(h *host, summary string) Step {
-	return Step{
-		Action:  actionUpgrade,
-		Target:  h.Address,
-		Summary: summary,
-		host:    h,
-		do: func(ctx context.Context) error {
-			if err := r.spare(ctx, h, nil); err != nil {
-				return err
-			}
-			if r.needsPackage(h) {
-				return r.installPackage(ctx, h)
-			}
-			return h.change(ctx, r.report, reloadScript, nil)
-		},
+	step := Step{Action: actionUpgrade, Target: h.Address, Summary: summary, host: h}
+	step.do = func(ctx context.Context) error {
+		if err := r.awaitSafeToStop(ctx, h, nil); err != nil {
+			return err
+		}
+		if r.needsPackage(h) {
+			return r.installPackage(ctx, h)
+		}
+		return h.change(ctx, r.report, reloadScript, nil)
 	}
+	return step
 }
 
-// differences returns the installs of the running hosts. Those that are in the middle of one, or
-// partly down, go first.
-func (r *Run) differences() (steps []Step) {
-	var order []provision.Host
+// installSteps returns the installs of the running hosts, in an order that keeps each model
+// available. Hosts that are in the middle of a change, or partly down, go first.
+func (r *Run) installSteps() []Step {
+	var outdated []provision.Host
 	differences := map[string]provision.Difference{}
 	installed := map[string]provision.Files{}
-	summaries := map[string]string{}
-	urgent := map[string]bool{}
 	for _, h := range r.hosts {
 		if !h.running() {
 			continue
 		}
-		d := provision.Compare(h.Host, h.installed, h.wanted)
-		want := r.Revision.Hosts[h.ID]
-		differences[h.ID] = d
+		differences[h.ID] = provision.Compare(h.Host, h.installed, h.wanted)
 		installed[h.ID] = h.installed
-		switch runs := r.status.GetFleet().GetHostDigests()[h.ID]; {
-		case h.facts["busy"] != "":
-			summaries[h.ID] = "finish an interrupted change"
-			urgent[h.ID] = true
-		case len(h.stopped()) > 0:
-			summaries[h.ID] = "install, and start " + strings.Join(h.stopped(), ", ")
-			urgent[h.ID] = true
-		case len(d.Interrupted) > 0:
-			summaries[h.ID] = "install, which stops or restarts the servers of " +
-				strings.Join(slices.Compact(d.Interrupted), ", ")
-		case len(d.Changes) > 0, h.revision().Own() != want, runs != "" && runs != want:
-			summaries[h.ID] = "install, and reload"
-		default:
-			continue
-		}
-		order = append(order, h.Host)
-	}
-	provision.Order(order, differences, installed)
-	for _, first := range []bool{true, false} {
-		for _, next := range order {
-			h := r.host(next.ID)
-			d := differences[next.ID]
-			if urgent[h.ID] == first {
-				steps = append(steps, Step{
-					Action:  actionInstall,
-					Target:  h.Address,
-					Summary: summaries[h.ID],
-					Changes: d.Changes,
-					host:    h,
-					do: func(ctx context.Context) error {
-						// Its servers may be the replacements.
-						if err := r.Unreachable(); err != nil && len(d.Lost) > 0 && !r.Force {
-							return err
-						}
-						if err := r.spare(ctx, h, d.Interrupted); err != nil {
-							return err
-						}
-						return r.install(ctx, h)
-					},
-				})
-			}
+		if r.installSummary(h, differences[h.ID]) != "" {
+			outdated = append(outdated, h.Host)
 		}
 	}
-	return steps
+	provision.Order(outdated, differences, installed)
+
+	var urgent, others []Step
+	for _, next := range outdated {
+		h := r.host(next.ID)
+		step := r.installStep(h, differences[h.ID])
+		if h.busy() || len(h.stoppedUnits()) > 0 {
+			urgent = append(urgent, step)
+		} else {
+			others = append(others, step)
+		}
+	}
+	return append(urgent, others...)
 }
 
-// removals returns the steps for the hosts that are gone, and for those that have to be stopped.
-func (r *Run) removals() (lost, leaving []Step, err error) {
-	members := map[string][]string{}
-	for _, gone := range r.Plan.AllSteps().Leaving {
-		for _, id := range gone.Nodes {
-			// The ID may now be that of a new host at the same address.
-			if (r.status == nil || member(r.status, id) != nil) &&
-				(r.host(gone.ID).wanted == nil || !slices.Contains(r.Plan.Nodes(gone.Host), id)) {
-				members[gone.ID] = append(members[gone.ID], id)
-			}
-		}
-		if h := r.host(gone.ID); members[h.ID] == nil && h.wanted == nil && h.installed != nil {
-			members[h.ID] = []string{}
-		}
+// installSummary says what an install would do to a running host. It is empty if none is needed.
+func (r *Run) installSummary(h *host, difference provision.Difference) string {
+	// The digest of the installed files, and the one that the running node reports, must both be
+	// that of the directory.
+	wantedDigest := r.Revision.Hosts[h.ID]
+	reportedDigest := r.status.GetFleet().GetHostDigests()[h.ID]
+	digestDiffers := h.revision().Own() != wantedDigest || (reportedDigest != "" && reportedDigest != wantedDigest)
+
+	stopped := h.stoppedUnits()
+	switch {
+	case h.busy():
+		return "finish an interrupted change"
+	case len(stopped) > 0:
+		return "install, and start " + strings.Join(stopped, ", ")
+	case len(difference.Interrupted) > 0:
+		nodes := slices.Compact(slices.Clone(difference.Interrupted))
+		return "install, which stops or restarts the servers of " + strings.Join(nodes, ", ")
+	case len(difference.Changes) > 0 || digestDiffers:
+		return "install, and reload"
 	}
-	for _, h := range r.hosts {
-		if h.err != nil || h.running() || h.facts["member"] != "" {
-			continue
-		}
-		// A member that has lost its data can only join as a new one. The file may no longer have
-		// its server.
-		for _, m := range r.status.GetMembers() {
-			id := m.GetNodeId()
-			address, _, _ := net.SplitHostPort(m.GetAddress())
-			own := slices.Contains(r.Plan.Nodes(h.Host), id) || address == h.Address && strings.HasPrefix(id, h.ID+"-")
-			if own && !m.GetReachable() && !slices.Contains(members[h.ID], id) {
-				members[h.ID] = append(members[h.ID], id)
-			}
-		}
-	}
-	for _, id := range slices.Sorted(maps.Keys(members)) {
-		h := r.host(id)
-		nodes := members[id]
-		step := Step{
-			Action:  actionRemove,
-			Target:  h.Address,
-			Summary: "stop its nodes, and remove them from the cluster",
-			do:      func(ctx context.Context) error { return r.remove(ctx, h, nodes) },
-		}
-		alive := slices.ContainsFunc(nodes, func(id string) bool { return member(r.status, id).GetReachable() })
-		switch {
-		case h.wanted == nil && h.running():
-			leaving = append(leaving, step)
-		case alive && h.wanted != nil: // its install removes them
-		case alive && !r.Force:
-			return nil, nil, Error{
-				fmt.Errorf("%s is to leave and is still running, but cannot be stopped: %w",
-					h.Address, cmp.Or(h.err, errors.New("systemd does not run it"))),
-				"nothing was done: fix ssh or turn the host off, or add --force",
-			}
-		default:
-			step.Summary = "its nodes are gone: remove them from the cluster"
-			lost = append(lost, step)
-		}
-	}
-	return lost, leaving, nil
+	return ""
 }
 
-func (r *Run) promotions() (steps []Step) {
+// installStep installs the files of a running host.
+func (r *Run) installStep(h *host, difference provision.Difference) Step {
+	step := Step{
+		Action:  actionInstall,
+		Target:  h.Address,
+		Summary: r.installSummary(h, difference),
+		Changes: difference.Changes,
+		host:    h,
+	}
+	step.do = func(ctx context.Context) error {
+		// An unreachable host may be the one that is to replace the servers which this host loses.
+		if len(difference.Lost) > 0 && !r.Force {
+			if err := r.Unreachable(); err != nil {
+				return err
+			}
+		}
+		if err := r.awaitSafeToStop(ctx, h, difference.Interrupted); err != nil {
+			return err
+		}
+		return r.install(ctx, h)
+	}
+	return step
+}
+
+// install sends a host its files, and runs "hanode install".
+func (r *Run) install(ctx context.Context, h *host) error {
+	// h.wanted is from before the directory was written, so it lacks the new certificates.
+	files, err := r.Plan.HostFiles(h.Host)
+	if err != nil {
+		return err
+	}
+	// A first install is not forced, so that it refuses to replace what was set up by hand.
+	force := h.installed != nil || r.Force
+	return h.change(ctx, r.report, installScript, archive(files), fmt.Sprint("--force=", force))
+}
+
+// promotionSteps returns the steps for the hosts that should have a vote, and do not.
+func (r *Run) promotionSteps() (steps []Step) {
 	for _, h := range r.Plan.AllSteps().Promote {
-		if member(r.status, h.ID).GetRole() != pb.MemberRole_MEMBER_ROLE_VOTER {
-			steps = append(steps, Step{
-				Action:  "promote",
-				Target:  h.Address,
-				Summary: "give it a vote",
-				do:      func(ctx context.Context) error { return r.promote(ctx, h.ID) },
-			})
+		if isVoter(findMember(r.status, h.ID)) {
+			continue
 		}
+		steps = append(steps, Step{
+			Action:  actionPromote,
+			Target:  h.Address,
+			Summary: "give it a vote",
+			do:      func(ctx context.Context) error { return r.promote(ctx, h.ID) },
+		})
 	}
 	return steps
 }
 
-// lastSteps revoke the certificates of the removed hosts, and delete the groups of the removed
-// models.
-func (r *Run) lastSteps(ctx context.Context) (steps []Step, err error) {
-	all := r.Plan.AllSteps()
-	var revoked *pb.ListRevokedResponse
-	if len(all.Leaving) > 0 && r.cluster.Client != nil {
-		revoked, err = call(
-			ctx,
-			r.cluster,
-			pb.NewAuthServiceClient,
-			pb.AuthServiceClient.ListRevoked,
-			&pb.ListRevokedRequest{},
-		)
-		if err != nil {
-			return nil, err
+// promote makes a node a voter, and retries until the cluster accepts that.
+func (r *Run) promote(ctx context.Context, id string) error {
+	return r.awaitStatus(ctx, settleTimeout, func(status *pb.StatusResponse) error {
+		if isVoter(findMember(status, id)) {
+			return nil
 		}
-	}
-	for _, h := range all.Leaving {
-		paths := slices.DeleteFunc(slices.Clone(h.Certificates), func(path string) bool {
-			cert, err := pki.Read(path) // Write may have yet to move it there
-			return err == nil &&
-				slices.ContainsFunc(revoked.GetCertificates(), func(c *pb.RevokedCertificate) bool {
-					return c.GetId() == cert.ID
-				})
-		})
-		if len(paths) > 0 {
-			steps = append(steps, Step{
-				Action:  "revoke",
-				Target:  h.Address,
-				Summary: "revoke the old host's certificates",
-				do:      func(ctx context.Context) error { return r.revoke(ctx, paths) },
-			})
-		}
-	}
-	for _, name := range all.DeadGroups {
-		if r.status == nil ||
-			slices.ContainsFunc(r.status.GetGroups(), func(g *pb.Group) bool { return g.GetName() == name }) {
-			steps = append(steps, Step{
-				Action:  "delete",
-				Target:  name,
-				Summary: "delete the group of the removed model",
-				do:      func(ctx context.Context) error { return r.deleteGroup(ctx, name) },
-			})
-		}
-	}
-	return steps, nil
+		request := &pb.PromoteMemberRequest{NodeId: id}
+		_, err := call(ctx, r.cluster, pb.NewClusterServiceClient, pb.ClusterServiceClient.PromoteMember, request)
+		return err
+	})
 }

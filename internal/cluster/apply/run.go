@@ -7,7 +7,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -15,84 +14,133 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/cluster/revision"
 	"github.com/hastate/hastate/internal/security/clientkeys"
-	"github.com/hastate/hastate/internal/security/pki"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// spareTimeout is how long a step waits for a failure elsewhere to pass.
-const spareTimeout = 30 * time.Second
-
-// Do carries the steps out, and stops at the first that fails. It returns the problems that status
-// then shows.
+// Do carries the steps out, and stops at the first that fails. It returns the problems that the
+// cluster's status shows afterward.
 func (r *Run) Do(ctx context.Context) (problems []string, err error) {
 	ctx, r.cancel = context.WithCancelCause(ctx)
 	defer r.cancel(nil)
-	if r.cluster.Client != nil {
+
+	if r.connected() {
 		err = r.begin(ctx)
-	} else if err = r.write(); err == nil {
+	} else {
 		err = r.beginWithoutCluster(ctx)
-	}
-	for i := 0; i < len(r.Steps) && err == nil; i++ {
-		if step := &r.Steps[i]; step.Action == actionStart {
-			err = r.startHosts(ctx)
-		} else if step.do != nil && !step.Done {
-			err = r.doStep(ctx, step)
-		}
-		if err == nil && r.lock != nil && r.Steps[i].host != nil {
-			err = r.record(ctx)
-		}
-	}
-	if err == nil && r.lock == nil { // with Force
-		err = r.join(ctx)
 	}
 	if err != nil {
 		return nil, err
 	}
-	if err := r.Unreachable(); err != nil {
+	if err := r.doSteps(ctx); err != nil {
 		return nil, err
 	}
-	// A model that its operator has yet to pull or to start is no failure of this run.
-	_ = r.await(ctx, spareTimeout, func(st *pb.StatusResponse) error {
-		if len(st.GetProblems()) > 0 && r.changesHosts() {
-			return errors.New(st.GetProblems()[0])
-		}
-		return nil
-	})
-	if hosts := r.status.GetFleet().GetDifferingHosts(); len(hosts) > 0 && r.changesHosts() {
-		return nil, Error{
-			fmt.Errorf("%s did not take the new configuration", strings.Join(hosts, ", ")),
-			"see 'journalctl -u hanode' there, and run apply again",
+
+	// With Force, all steps may have run without a cluster. The revision must still be recorded.
+	if r.lock == nil {
+		if err := r.connectAndBegin(ctx); err != nil {
+			return nil, err
 		}
 	}
-	return r.status.GetProblems(), cmp.Or(context.Cause(ctx), r.Plan.Confirm())
+	if err := r.verify(ctx); err != nil {
+		return nil, err
+	}
+
+	// The steps are done, so they are confirmed even if the run has been canceled since.
+	canceled := context.Cause(ctx)
+	confirmErr := r.Plan.Confirm()
+	return r.status.GetProblems(), cmp.Or(canceled, confirmErr)
 }
 
-func (r *Run) changesHosts() bool {
-	return slices.ContainsFunc(r.Steps, func(s Step) bool { return s.host != nil })
+// begin takes the lock, and does the steps write and record.
+func (r *Run) begin(ctx context.Context) (err error) {
+	r.lock, err = acquireLock(ctx, r.cluster, r.Operator, r.report, r.cancel)
+	if errors.Is(err, errLocked) {
+		return Error{Cause: err, Advice: "wait until it has finished, and get its directory"}
+	}
+	if err != nil {
+		return err
+	}
+
+	// The plan was made without the lock, so another run may have come in between.
+	current, err := r.cluster.revision(ctx)
+	if err != nil {
+		return err
+	}
+	if current.ID() != r.recorded.ID() {
+		return Error{
+			Cause:  fmt.Errorf("%s has applied revision %d since this plan was made", current.By, current.Number),
+			Advice: "run apply again",
+		}
+	}
+
+	if err := r.recordKeys(ctx); err != nil {
+		return err
+	}
+	// The directory is written before the revision is recorded, so it is never behind the cluster.
+	if err := r.writeDirectory(); err != nil {
+		return err
+	}
+	return r.recordRevision(ctx)
 }
 
-func (r *Run) write() (err error) {
+// beginWithoutCluster starts the hosts that are not running, which forms the cluster or restores
+// its quorum, and then begins.
+func (r *Run) beginWithoutCluster(ctx context.Context) error {
+	if err := r.writeDirectory(); err != nil {
+		return err
+	}
+	if err := r.startHosts(ctx); err != nil {
+		return err
+	}
+	// With Force, the remaining changes to the hosts may be what brings the cluster back.
+	hostsRemain := slices.ContainsFunc(r.Steps, func(step Step) bool { return step.host != nil && !step.Done })
+	if r.Force && hostsRemain {
+		return nil
+	}
+	return r.connectAndBegin(ctx)
+}
+
+// connectAndBegin waits for a cluster that did not respond to the inspection, and then begins.
+func (r *Run) connectAndBegin(ctx context.Context) error {
+	if err := r.connect(ctx, settleTimeout); err != nil {
+		return Error{
+			Cause:  fmt.Errorf("the hosts are installed, but their cluster does not respond: %w", err),
+			Advice: "check that the hosts reach each other's ports, and see 'hactl status'; then run apply again",
+		}
+	}
+	if err := r.checkHistory(); err != nil {
+		return err
+	}
+	return r.begin(ctx)
+}
+
+// writeDirectory writes the plan. A second call only writes the revision, whose number checkHistory
+// may have raised since.
+func (r *Run) writeDirectory() (err error) {
 	if r.written {
-		err = r.Plan.WriteRevision() // checkHistory may have raised its number
+		err = r.Plan.WriteRevision()
 	} else {
 		err = r.Write()
 	}
 	r.written = err == nil
-	if r.written {
-		r.Revision, err = r.Plan.Revision()
-		r.markDone(actionWrite)
+	if err != nil {
+		return err
 	}
+	r.Revision, err = r.Plan.Revision()
+	r.markDone(actionWrite)
 	return err
 }
 
+// markDone marks the first step with an action as done, if there is one.
 func (r *Run) markDone(action string) {
-	if i := slices.IndexFunc(r.Steps, func(s Step) bool { return s.Action == action }); i >= 0 {
+	if i := slices.IndexFunc(r.Steps, func(step Step) bool { return step.Action == action }); i >= 0 {
 		r.Steps[i].Done = true
 	}
 }
 
+// compareKeys returns how the client keys in the file differ from the cluster's record of them.
 func (r *Run) compareKeys(ctx context.Context) (clientkeys.Change, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
@@ -100,277 +148,176 @@ func (r *Run) compareKeys(ctx context.Context) (clientkeys.Change, error) {
 	return clientkeys.Compare(ctx, r.cluster.Client, current, earlier)
 }
 
-// begin takes the lock. The directory is written before the revision is recorded, so it is never
-// behind the cluster.
-func (r *Run) begin(ctx context.Context) (err error) {
-	r.lock, err = acquire(ctx, r.cluster, r.Operator, r.report, r.cancel)
-	if errors.Is(err, errLocked) {
-		return Error{err, "wait until it has finished, and get its directory"}
-	}
+// recordKeys updates the cluster's record of the client keys, so that all gates refuse a removed
+// key before their hosts get the new files.
+func (r *Run) recordKeys(ctx context.Context) error {
+	change, err := r.compareKeys(ctx)
 	if err != nil {
 		return err
 	}
-	if now, err := r.cluster.revision(ctx); err != nil {
-		return err
-	} else if now.ID() != r.stored.ID() {
-		return Error{
-			fmt.Errorf("%s has applied revision %d since this plan was made", now.By, now.Number),
-			"run apply again",
-		}
-	}
-	keys, err := r.compareKeys(ctx)
-	if err == nil {
-		recording, cancel := context.WithTimeout(ctx, callTimeout)
-		defer cancel()
-		err = keys.Record(recording, r.cluster.Client)
-	}
-	if err == nil {
-		err = r.write()
-	}
-	if err == nil {
-		err = r.record(ctx)
-	}
-	return err
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	return change.Record(ctx, r.cluster.Client)
 }
 
-// beginWithoutCluster starts the hosts that are not running, which forms the cluster or restores
-// its quorum.
-func (r *Run) beginWithoutCluster(ctx context.Context) error {
-	err := r.startHosts(ctx)
-	if err != nil || r.Force && slices.ContainsFunc(r.Steps, func(s Step) bool { return s.host != nil && !s.Done }) {
-		return err
-	}
-	return r.join(ctx)
-}
-
-// join begins with a cluster that did not respond to the inspection.
-func (r *Run) join(ctx context.Context) error {
-	if err := r.connect(ctx, settleTimeout); err != nil {
-		return Error{
-			fmt.Errorf("the hosts are installed, but their cluster does not respond: %w", err),
-			"check that the hosts reach each other's ports, and see 'hactl status'; then run apply again",
-		}
-	}
-	if err := r.checkHistory(ctx); err != nil {
-		return err
-	}
-	return r.begin(ctx)
-}
-
-// record stores the revision, with the hosts that do not have it yet.
-func (r *Run) record(ctx context.Context) error {
+// recordRevision stores the revision in the cluster, with the hosts that do not have it yet.
+func (r *Run) recordRevision(ctx context.Context) error {
 	next := r.Revision
 	next.By = r.Operator
 	next.At = time.Now().UTC()
-	if r.stored.ID() == next.ID() {
-		next.By = r.stored.By
-		next.At = r.stored.At
+	// A run that only finishes another keeps that run's operator and time.
+	if r.recorded.ID() == next.ID() {
+		next.By = r.recorded.By
+		next.At = r.recorded.At
 	}
 	for _, h := range r.hosts {
-		unknown := h.err != nil && (r.stored.Hosts[h.ID] != next.Hosts[h.ID] || slices.Contains(r.stored.Pending, h.ID))
-		if unknown ||
-			slices.ContainsFunc(r.Steps, func(s Step) bool {
-				return s.host == h && !s.Done && s.Action != actionUpgrade
-			}) {
+		if r.isPending(h, next) {
 			next.Pending = append(next.Pending, h.ID)
 		}
 	}
-	err := r.settle(ctx, settleTimeout, func() error { return r.cluster.setRevision(ctx, next) })
-	if err == nil {
-		r.markDone(actionRecord)
+
+	err := r.retryFor(ctx, settleTimeout, func() error { return r.cluster.setRevision(ctx, next) })
+	if err != nil {
+		return err
 	}
-	return err
+	r.markDone(actionRecord)
+	return nil
 }
 
-// startHosts works on several hosts at once, because they serve nobody yet.
+// isPending reports whether a host has yet to get its files of a revision.
+func (r *Run) isPending(h *host, next revision.Revision) bool {
+	// An unreachable host has no steps, so only the last record shows what it lacks.
+	if h.unreachable() {
+		filesChanged := r.recorded.Hosts[h.ID] != next.Hosts[h.ID]
+		return filesChanged || slices.Contains(r.recorded.Pending, h.ID)
+	}
+	return slices.ContainsFunc(r.Steps, func(step Step) bool {
+		return step.host == h && !step.Done && step.Action != actionUpgrade
+	})
+}
+
+// doSteps does the remaining steps in order.
+func (r *Run) doSteps(ctx context.Context) error {
+	for i := range r.Steps {
+		step := &r.Steps[i]
+		var err error
+		switch {
+		case step.Action == actionStart:
+			err = r.startHosts(ctx)
+		case step.do != nil && !step.Done:
+			err = r.doStep(ctx, step)
+		}
+		if err != nil {
+			return err
+		}
+
+		// Keep the cluster's list of pending hosts current, in case the run is interrupted.
+		if r.lock != nil && step.host != nil {
+			if err := r.recordRevision(ctx); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// startHosts does all remaining start steps. It works on several hosts at once, because they serve
+// no clients yet. After a failure, it begins no further host.
 func (r *Run) startHosts(ctx context.Context) error {
 	var group errgroup.Group
-	var failed atomic.Bool
 	group.SetLimit(maxConnections)
+	// The prompts of several ssh processes would get mixed up on the terminal.
 	if slices.ContainsFunc(r.hosts, func(h *host) bool { return h.prompts }) {
 		group.SetLimit(1)
 	}
+
+	var failed atomic.Bool
 	for i := range r.Steps {
-		if step := &r.Steps[i]; step.Action == actionStart && !step.Done {
-			group.Go(func() (err error) {
-				if !failed.Load() {
-					err = r.doStep(ctx, step)
-					failed.CompareAndSwap(false, err != nil)
-				}
-				return err
-			})
+		step := &r.Steps[i]
+		if step.Action != actionStart || step.Done {
+			continue
 		}
+		group.Go(func() error {
+			if failed.Load() {
+				return nil
+			}
+			err := r.doStep(ctx, step)
+			if err != nil {
+				failed.Store(true)
+			}
+			return err
+		})
 	}
 	return group.Wait()
 }
 
-func (r *Run) doStep(ctx context.Context, step *Step) (err error) {
-	if r.lock != nil {
-		err = r.settle(ctx, settleTimeout, func() error { return r.lock.renew(ctx) })
-	} else if step.host == nil {
-		err = r.join(ctx)
-	}
+// doStep does one step, and marks it as done. Its error names the step, and always has advice.
+func (r *Run) doStep(ctx context.Context, step *Step) error {
+	err := r.tryStep(ctx, step)
 	if err == nil {
-		r.report(step.Target + ": " + step.Summary)
-		err = step.do(ctx)
-	}
-	if err == nil && step.host != nil {
-		err = r.await(ctx, settleTimeout, func(st *pb.StatusResponse) error {
-			if step.Action == actionUpgrade { // its servers may be yet to come
-				return joined(st, []string{step.host.ID})
-			}
-			return joined(st, r.Plan.Nodes(step.host.Host))
-		})
-	}
-	step.Done = err == nil
-	if step.Done {
+		step.Done = true
 		return nil
 	}
-	failure := Error{Advice: "fix that, and run apply again: it continues from here"}
-	_ = errors.As(err, &failure)
-	return Error{fmt.Errorf("%s %s: %w", step.Action, step.Target, err), failure.Advice}
+	advice := "fix that, and run apply again: it continues from here"
+	if failure, ok := errors.AsType[Error](err); ok {
+		advice = failure.Advice
+	}
+	return Error{Cause: fmt.Errorf("%s %s: %w", step.Action, step.Target, err), Advice: advice}
 }
 
-// spare waits until the fleet can do without a host's vote and these servers for a moment.
-func (r *Run) spare(ctx context.Context, h *host, servers []string) error {
-	if r.Force {
+// tryStep makes sure of the lock, does the step, and waits for its host's nodes to join.
+func (r *Run) tryStep(ctx context.Context, step *Step) (err error) {
+	switch {
+	case r.lock != nil:
+		err = r.retryFor(ctx, settleTimeout, func() error { return r.lock.renew(ctx) })
+	case step.host == nil: // only a start, an upgrade or an install works without the cluster
+		err = r.connectAndBegin(ctx)
+	}
+	if err != nil {
+		return err
+	}
+
+	r.report(step.Target + ": " + step.Summary)
+	if err := step.do(ctx); err != nil {
+		return err
+	}
+	if step.host == nil {
 		return nil
 	}
-	err := r.await(ctx, spareTimeout, func(st *pb.StatusResponse) error {
-		return canSpare(st, h.ID, servers, h.wanted == nil)
+
+	nodes := r.Plan.Nodes(step.host.Host)
+	// An upgrade precedes the install that adds the nodes of new servers.
+	if step.Action == actionUpgrade {
+		nodes = []string{step.host.ID}
+	}
+	return r.awaitStatus(ctx, settleTimeout, func(status *pb.StatusResponse) error {
+		return checkJoined(status, nodes)
 	})
-	if err != nil {
+}
+
+// verify returns an error unless all hosts were reached and run their new configuration. It also
+// refreshes r.status.
+func (r *Run) verify(ctx context.Context) error {
+	if err := r.Unreachable(); err != nil {
+		return err
+	}
+	changedHosts := slices.ContainsFunc(r.Steps, func(step Step) bool { return step.host != nil })
+
+	// Give the problems that a change causes time to clear. One that remains does not fail the run:
+	// it may be a model that the operator has yet to pull or to start.
+	_ = r.awaitStatus(ctx, recoveryTimeout, func(status *pb.StatusResponse) error {
+		if changedHosts && len(status.GetProblems()) > 0 {
+			return errors.New(status.GetProblems()[0])
+		}
+		return nil
+	})
+
+	differing := r.status.GetFleet().GetDifferingHosts()
+	if changedHosts && len(differing) > 0 {
 		return Error{
-			err,
-			"run apply again when that is repaired or replaced in the file, or add --force to accept an interruption",
+			Cause:  fmt.Errorf("%s did not take the new configuration", strings.Join(differing, ", ")),
+			Advice: "see 'journalctl -u hanode' there, and run apply again",
 		}
 	}
 	return nil
-}
-
-func (r *Run) installPackage(ctx context.Context, h *host) error {
-	return h.change(ctx, r.report, packageScript, r.Package.data,
-		append([]string{r.Package.sum}, r.Package.command...)...)
-}
-
-// install lets a first install refuse to replace what someone has set up by hand.
-func (r *Run) install(ctx context.Context, h *host) error {
-	files, err := r.Plan.HostFiles(h.Host)
-	if err != nil {
-		return err
-	}
-	return h.change(ctx, r.report, installScript, archive(files), fmt.Sprint("--force=", h.installed != nil || r.Force))
-}
-
-func (r *Run) remove(ctx context.Context, h *host, nodes []string) error {
-	if h.wanted == nil && h.installed != nil {
-		if h.running() && !r.Force {
-			if err := cmp.Or(r.Unreachable(), r.spare(ctx, h, nodes), r.keepsRedundancy(h)); err != nil {
-				return err
-			}
-		}
-		if err := h.change(ctx, r.report, removeScript, nil, fmt.Sprint("--force=", r.Force)); err != nil {
-			return err
-		}
-	}
-	for _, id := range nodes {
-		err := r.settle(ctx, spareTimeout, func() error {
-			_, err := call(ctx, r.cluster, pb.NewClusterServiceClient, pb.ClusterServiceClient.RemoveMember,
-				&pb.RemoveMemberRequest{NodeId: id, Force: true})
-			return unlessMissing(err)
-		})
-		if err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// keepsRedundancy anticipates a refusal of "hanode install --remove", which comes after it has
-// stopped the servers.
-func (r *Run) keepsRedundancy(h *host) error {
-	if r.status.GetQuorum().GetVoters() == 3 && member(r.status, h.ID).GetRole() == pb.MemberRole_MEMBER_ROLE_VOTER {
-		return Error{
-			errors.New("two voters would remain, so one failure would lose the quorum"),
-			"add a host or a witness to the file, or add --force",
-		}
-	}
-	return nil
-}
-
-func unlessMissing(err error) error {
-	if errors.Is(err, hastate.ErrNotFound) {
-		return nil
-	}
-	return err
-}
-
-func (r *Run) promote(ctx context.Context, id string) error {
-	return r.await(ctx, settleTimeout, func(st *pb.StatusResponse) error {
-		if member(st, id).GetRole() == pb.MemberRole_MEMBER_ROLE_VOTER {
-			return nil
-		}
-		_, err := call(
-			ctx,
-			r.cluster,
-			pb.NewClusterServiceClient,
-			pb.ClusterServiceClient.PromoteMember,
-			&pb.PromoteMemberRequest{NodeId: id},
-		)
-		return err
-	})
-}
-
-func (r *Run) revoke(ctx context.Context, paths []string) error {
-	for _, path := range paths {
-		cert, err := pki.Read(path)
-		if errors.Is(err, fs.ErrNotExist) {
-			r.report("warning: " + path + " is missing, so it cannot be revoked")
-			continue
-		}
-		if err != nil {
-			return err
-		}
-		// A member at the same address may not have been seen with its new one.
-		err = r.settle(ctx, spareTimeout, func() error {
-			_, err := call(ctx, r.cluster, pb.NewAuthServiceClient, pb.AuthServiceClient.Revoke, &pb.RevokeRequest{
-				CertificateId: cert.ID,
-				Name:          cert.Name,
-			})
-			return err
-		})
-		if err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// deleteGroup waits for the last lease to end. It never deletes an application's sessions.
-func (r *Run) deleteGroup(ctx context.Context, name string) error {
-	page, err := call(ctx, r.cluster, pb.NewSessionServiceClient, pb.SessionServiceClient.List, &pb.ListRequest{
-		Group:    name,
-		PageSize: 1,
-		KeysOnly: true,
-	})
-	if err != nil {
-		return err
-	}
-	if len(page.GetSessions()) > 0 {
-		r.report(fmt.Sprintf(
-			"warning: group %s has sessions, so it stays: 'hactl group delete %[1]s --sessions' deletes both",
-			name,
-		))
-		return nil
-	}
-	return r.settle(ctx, spareTimeout, func() error {
-		_, err := call(
-			ctx,
-			r.cluster,
-			pb.NewGroupServiceClient,
-			pb.GroupServiceClient.DeleteGroup,
-			&pb.DeleteGroupRequest{Group: name},
-		)
-		return unlessMissing(err)
-	})
 }

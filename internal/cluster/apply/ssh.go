@@ -4,7 +4,6 @@ package apply
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -16,59 +15,33 @@ import (
 	"time"
 )
 
-// asRoot runs its arguments as root. The first line of its input is the sudo password, which may be
-// empty. Like every script here it is a constant, and one line without single quotes, so that any
-// login shell passes it on.
-const asRoot = `IFS= read -r p; if [ "$(id -u)" = 0 ]; then exec "$@"; elif sudo -n true 2>/dev/null; ` +
-	`then exec sudo -n "$@"; ` +
-	`elif [ -z "$p" ]; then sudo -n true; [ $? = 127 ] && exit 1; exit 77; fi; printf "%s\n` +
-	`" "$p" | sudo -S -p "" true || exit 77; ` +
-	`{ printf "%s\n" "$p"; cat; } | sudo -k -S -p "" "$@"`
-
 const (
-	exitNeedsPassword, exitSSH = 77, 255
-	// causeLines is how much of a failed command's output its error has.
+	// exitNeedsPassword is the exit code of asRootScript if the sudo password is missing or wrong.
+	exitNeedsPassword = 77
+	// exitSSH is the exit code of ssh if it has failed itself, and not the remote command.
+	exitSSH = 255
+	// causeLines is how many lines of a failed command's output its error has.
 	causeLines = 20
 )
 
-// sshOptions end a connection to a host that has gone silent.
+// sshOptions turn off the terminal, and close a connection to a host that has gone silent.
 var sshOptions = []string{
-	"-T", "-o", "ConnectTimeout=15", "-o", "ServerAliveInterval=10", "-o", "ServerAliveCountMax=6",
+	"-T",
+	"-o", "ConnectTimeout=15",
+	"-o", "ServerAliveInterval=10",
+	"-o", "ServerAliveCountMax=6",
 }
 
-// shell runs scripts on one host, through the system's ssh.
+// shell runs programs on one host, through the system's ssh.
 type shell struct {
-	address  string
+	address string
+	// password is for sudo. It is empty unless the host has asked for one.
 	password string
-	// prompts is set if ssh may ask the operator something.
+	// prompts is set if ssh may prompt the operator, such as for a passphrase.
 	prompts bool
 }
 
-// commandError is a script or a connection that has failed.
-type commandError struct {
-	code   int
-	output []string
-}
-
-func (e *commandError) Error() string {
-	return cmp.Or(strings.Join(e.output, "\n"), fmt.Sprintf("exit code %d", e.code))
-}
-
-// dropProgress leaves out what hanode printed before its error.
-func (e *commandError) dropProgress() {
-	e.output = e.output[max(0, slices.IndexFunc(e.output, func(line string) bool {
-		return strings.HasPrefix(line, "hanode: ")
-	})):]
-}
-
-func exitCode(err error) int {
-	var failed *commandError
-	if errors.As(err, &failed) {
-		return failed.code
-	}
-	return 0
-}
-
+// command returns a call of ssh with these arguments.
 func (s *shell) command(ctx context.Context, args ...string) *exec.Cmd {
 	if !s.prompts {
 		args = append([]string{"-o", "BatchMode=yes"}, args...)
@@ -78,11 +51,13 @@ func (s *shell) command(ctx context.Context, args ...string) *exec.Cmd {
 	return cmd
 }
 
-// run runs a program as root. report gets each line of its errors, and of its output if stdout is
-// nil.
+// run runs a program as root. report gets each line of its standard error, and also of its standard
+// output if stdout is nil.
 func (s *shell) run(ctx context.Context, program []string, stdin []byte, stdout io.Writer, report func(string)) error {
-	cmd := s.command(ctx, "--", s.address, "sh -c '"+asRoot+"' sh '"+strings.Join(program, "' '")+"'")
+	asRoot := append([]string{"sh", "-c", asRootScript, "sh"}, program...)
 	output := &lineWriter{report: report}
+
+	cmd := s.command(ctx, "--", s.address, remoteCommand(asRoot))
 	cmd.Stdin = io.MultiReader(strings.NewReader(s.password+"\n"), bytes.NewReader(stdin))
 	cmd.Stdout = stdout
 	cmd.Stderr = output
@@ -90,58 +65,137 @@ func (s *shell) run(ctx context.Context, program []string, stdin []byte, stdout 
 		cmd.Stdout = output
 	}
 	err := cmd.Run()
-	_, _ = output.Write([]byte("\n"))
+	output.flush()
+
 	var exited *exec.ExitError
 	switch {
 	case ctx.Err() != nil:
 		return context.Cause(ctx)
 	case errors.As(err, &exited):
-		return &commandError{exited.ExitCode(), output.last}
-	case errors.Is(err, exec.ErrWaitDelay):
+		return &commandError{code: exited.ExitCode(), output: output.last}
+	case errors.Is(err, exec.ErrWaitDelay): // ssh succeeded, and only its pipes were still open
 		return nil
 	}
 	return err
 }
 
-// lineWriter reports lines, and keeps the last ones.
+// loginShellEscaper replaces the characters that single quotes do not protect in every login shell
+// with the octal escapes of "printf %b". csh rejects a newline and expands "!", and fish interprets
+// a backslash before a quote or another backslash.
+var loginShellEscaper = strings.NewReplacer(
+	"'", `\0047`,
+	"\n", `\0012`,
+	"!", `\0041`,
+	`\`, `\0134`,
+)
+
+// remoteCommand returns a command line that makes any login shell run a program with exactly these
+// arguments. sshd passes the line to the user's shell, which may be csh or fish, and those have
+// quoting rules of their own. So the program is quoted for sh, and that text is escaped for the
+// login shell. On the host, sh undoes the escapes and runs the text.
+func remoteCommand(program []string) string {
+	forSh := "exec"
+	for _, argument := range program {
+		forSh += " '" + strings.ReplaceAll(argument, "'", `'\''`) + "'"
+	}
+
+	// Each line becomes a word of its own, because csh limits the length of a word.
+	command := `sh -c 'eval "$(printf %b "$@")"' sh`
+	for line := range strings.Lines(forSh) {
+		command += " '" + loginShellEscaper.Replace(line) + "'"
+	}
+	return command
+}
+
+// commandError is the failure of a remote program, or of ssh itself.
+type commandError struct {
+	code int
+	// output has the last lines that were printed.
+	output []string
+}
+
+func (e *commandError) Error() string {
+	if len(e.output) == 0 {
+		return fmt.Sprintf("exit code %d", e.code)
+	}
+	return strings.Join(e.output, "\n")
+}
+
+// dropProgress removes the lines that hanode printed before its error.
+func (e *commandError) dropProgress() {
+	for i, line := range e.output {
+		if strings.HasPrefix(line, "hanode: ") {
+			e.output = e.output[i:]
+			return
+		}
+	}
+}
+
+// exitCode returns the code of a commandError, and 0 for any other error.
+func exitCode(err error) int {
+	var failed *commandError
+	if errors.As(err, &failed) {
+		return failed.code
+	}
+	return 0
+}
+
+// lineWriter reports each line of a command's output, and keeps the last ones for its error.
 type lineWriter struct {
-	report  func(string)
+	report func(string)
+	// partial is the start of a line whose end has not been written yet.
 	partial string
-	last    []string
+	// last has up to causeLines lines.
+	last []string
 }
 
 func (w *lineWriter) Write(data []byte) (int, error) {
 	lines := strings.Split(w.partial+string(data), "\n")
 	for _, line := range lines[:len(lines)-1] {
-		// "hanode install" asks to remove the copy, which installScript does.
-		line = strings.TrimRight(line, "\r ")
-		if line != "" && !strings.HasPrefix(line, stagingDir+" has private keys") {
-			w.last = append(w.last[max(0, len(w.last)+1-causeLines):], line)
-			w.report(line)
-		}
+		w.add(line)
 	}
 	w.partial = lines[len(lines)-1]
 	return len(data), nil
 }
 
-// tunnel connects to a port through its own host's ssh, for an operator behind a jump host.
-// ssh ends with the connection.
+// flush reports a last line that has no newline.
+func (w *lineWriter) flush() {
+	w.add(w.partial)
+	w.partial = ""
+}
+
+func (w *lineWriter) add(line string) {
+	line = strings.TrimRight(line, "\r ")
+	// "hanode install" tells the operator to delete the copy of the files, but installScript does.
+	isCleanupAdvice := strings.HasPrefix(line, stagingDir+" has private keys")
+	if line == "" || isCleanupAdvice {
+		return
+	}
+	if len(w.last) == causeLines {
+		w.last = w.last[1:]
+	}
+	w.last = append(w.last, line)
+	w.report(line)
+}
+
+// tunnel connects to an endpoint through ssh to that endpoint's host, for an operator behind a jump
+// host. ssh exits when the connection is closed.
 func tunnel(_ context.Context, endpoint string) (net.Conn, error) {
 	address, _, err := net.SplitHostPort(endpoint)
 	if err != nil {
 		return nil, err
 	}
-	near, far := net.Pipe()
-	cmd := (&shell{}).command(context.Background(), "-W", endpoint, "--", address)
-	cmd.Stdin = far
-	cmd.Stdout = far
+	conn, sshEnd := net.Pipe()
+	cmd := new(shell).command(context.Background(), "-W", endpoint, "--", address)
+	cmd.Stdin = sshEnd
+	cmd.Stdout = sshEnd
 	if err := cmd.Start(); err != nil {
 		return nil, err
 	}
 	go func() {
-		_, _ = cmd.Process.Wait() // cmd.Wait would first wait for the next write to near
-		_ = far.Close()
+		_, _ = cmd.Process.Wait() // cmd.Wait would first wait for the next write to conn
+		_ = sshEnd.Close()
 		_ = cmd.Wait()
 	}()
-	return near, nil
+	return conn, nil
 }

@@ -1,0 +1,109 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package apply
+
+import (
+	"context"
+	"crypto/tls"
+	"slices"
+	"sync"
+
+	"github.com/hastate/hastate/internal/cluster/provision"
+	"github.com/hastate/hastate/internal/cluster/revision"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+// maxConnections limits the hosts that are worked on at once. It stays below sshd's default
+// MaxStartups, because all connections may go through one jump host.
+const maxConnections = 8
+
+// Options configure one run.
+type Options struct {
+	Plan *provision.Plan
+	// Write writes Plan to the directory.
+	Write func() error
+	// TLS returns the admin's TLS settings. For a new directory, it is called after Write.
+	TLS func() (*tls.Config, error)
+	// Package is installed on the hosts that do not have it yet. It may be nil.
+	Package *Package
+	// Force accepts risks to availability.
+	Force bool
+	// Overwrite accepts the loss of changes that the fleet has and the directory does not.
+	Overwrite bool
+	// Operator is the name that other operators see in the lock and in the revision.
+	Operator string
+	// Password asks for the sudo password of a host. It is nil without a terminal.
+	Password func(host string) (string, error)
+	// Progress gets one line at a time.
+	Progress func(line string)
+}
+
+// Error is a failure, with advice for the operator.
+type Error struct {
+	Cause  error
+	Advice string
+}
+
+func (e Error) Error() string { return e.Cause.Error() }
+func (e Error) Unwrap() error { return e.Cause }
+
+// Run is an inspected fleet, with the steps that would make it match the directory.
+type Run struct {
+	Options
+	// Steps is empty if nothing differs.
+	Steps []Step
+	// Revision is the directory's revision.
+	Revision revision.Revision
+	// Starts is set if the inspection found no working cluster.
+	Starts bool
+
+	// hosts are those in the fleet file.
+	hosts []*host
+	// leaving are the hosts that are no longer in the file.
+	leaving []*host
+	// cluster has no client until the cluster has responded.
+	cluster cluster
+	// recorded is the revision that the cluster had when it first responded.
+	recorded revision.Revision
+	// lock is nil until Do has taken it.
+	lock *lock
+	// cancel stops Do.
+	cancel context.CancelCauseFunc
+	// written is set once the directory has been written.
+	written bool
+
+	// mu guards status, and serializes the calls of Progress, while several hosts start at once.
+	mu sync.Mutex
+	// status is the cluster's latest. It is nil until the cluster has responded.
+	status *pb.StatusResponse
+}
+
+// Close releases the lock and the connection.
+func (r *Run) Close(ctx context.Context) {
+	if r.lock != nil {
+		r.lock.release(ctx)
+	}
+	if r.connected() {
+		_ = r.cluster.Close()
+	}
+}
+
+// allHosts returns the hosts in the file, and then those that are leaving.
+func (r *Run) allHosts() []*host { return slices.Concat(r.hosts, r.leaving) }
+
+// host returns the host with an ID, or nil.
+func (r *Run) host(id string) *host {
+	for _, h := range r.allHosts() {
+		if h.ID == id {
+			return h
+		}
+	}
+	return nil
+}
+
+// report shows the operator one line of progress.
+func (r *Run) report(line string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.Progress(line)
+}

@@ -1,0 +1,97 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package apply
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/hastate/hastate/instance"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+// awaitSafeToStop waits until the fleet can do without a host's vote, and without the model servers
+// of these nodes.
+func (r *Run) awaitSafeToStop(ctx context.Context, h *host, servers []string) error {
+	if r.Force {
+		return nil
+	}
+	// An install restarts the servers one at a time, but a host that leaves stops them together.
+	together := !h.inFile()
+	err := r.awaitStatus(ctx, recoveryTimeout, func(status *pb.StatusResponse) error {
+		return checkSafeToStop(status, h.ID, servers, together)
+	})
+	if err != nil {
+		return Error{
+			Cause: err,
+			Advice: "run apply again when that is repaired or replaced in the file, " +
+				"or add --force to accept an interruption",
+		}
+	}
+	return nil
+}
+
+// checkSafeToStop returns an error if a failure elsewhere has made a host's vote, or one of these
+// model servers, indispensable. What has no redundancy by design may always be stopped, because
+// waiting would not help.
+func checkSafeToStop(status *pb.StatusResponse, hostID string, servers []string, together bool) error {
+	if err := checkQuorumWithout(status, hostID); err != nil {
+		return err
+	}
+	for _, group := range status.GetGroups() {
+		ready, broken := serversOfGroup(status, group.GetName())
+		if len(broken) == 0 || len(ready) == 0 {
+			continue
+		}
+		anotherStays := slices.ContainsFunc(ready, func(id string) bool { return !slices.Contains(servers, id) })
+		restartInTurn := len(ready) > 1 && !together
+		if !anotherStays && !restartInTurn {
+			return fmt.Errorf("%s is the last ready server of %s while %s is not ready",
+				ready[len(ready)-1], group.GetName(), broken[0])
+		}
+	}
+	return nil
+}
+
+// checkQuorumWithout returns an error if another voter is down, and the quorum needs this host.
+func checkQuorumWithout(status *pb.StatusResponse, hostID string) error {
+	own := findMember(status, hostID)
+	if !isVoter(own) || !own.GetReachable() {
+		return nil
+	}
+
+	voters := 0
+	var down []string
+	for _, member := range status.GetMembers() {
+		if !isVoter(member) {
+			continue
+		}
+		voters++
+		if !member.GetReachable() && member.GetNodeId() != hostID {
+			down = append(down, member.GetNodeId())
+		}
+	}
+	remaining := voters - len(down) - 1
+	if len(down) > 0 && remaining <= voters/2 {
+		return fmt.Errorf("the quorum needs this host while %s is down", down[0])
+	}
+	return nil
+}
+
+// serversOfGroup returns the node IDs of a group's servers. One that is suspended, such as a spare
+// that stands by, is neither ready nor broken.
+func serversOfGroup(status *pb.StatusResponse, group string) (ready, broken []string) {
+	for _, server := range status.GetInstances() {
+		if server.GetGroup() != group || instance.Suspended(server) != "" {
+			continue
+		}
+		id := server.GetNodeId()
+		if findMember(status, id).GetReachable() && server.GetState() == pb.InstanceState_INSTANCE_STATE_READY {
+			ready = append(ready, id)
+		} else {
+			broken = append(broken, id)
+		}
+	}
+	return ready, broken
+}

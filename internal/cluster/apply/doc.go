@@ -1,0 +1,41 @@
+// SPDX-License-Identifier: Apache-2.0
+
+// Package apply implements "hactl apply": it makes a fleet match its directory.
+//
+// Package provision says which files each host should have. This package compares them with what
+// the hosts and the cluster have now, and runs "hanode install" over ssh where they differ. It
+// stores no progress. Every run derives its steps from what it finds, so any run finishes an
+// interrupted one.
+//
+// # A run
+//
+// [Inspect] returns a [Run] with a list of [Step] values, and changes nothing:
+//
+//  1. It reads each host's installed files, version and units over ssh (inspect.go, host.go).
+//  2. It reads the cluster's status and its recorded revision, if there is a cluster (cluster.go).
+//  3. It refuses a directory that is older than the fleet (inspect.go).
+//  4. It derives the steps, and orders them so that the models stay available (plan.go). Those for
+//     hosts and models that have left the file are in removal.go.
+//
+// The caller shows the steps to the operator, and calls [Run.Do] (run.go):
+//
+//  1. It takes the lock in the cluster, which keeps other operators out (lock.go).
+//  2. It records the removed client keys, writes the directory, and records the new revision.
+//  3. It runs the steps in order. Before a step interrupts a host, it waits until the quorum and
+//     the models can do without that host (availability.go).
+//
+// If no cluster responds, Do first writes the directory and starts the stopped hosts. That forms
+// the cluster or restores its quorum, and only then can it take the lock.
+//
+// # Commands on a host
+//
+// Everything that runs on a host is a POSIX shell script in the scripts directory (scripts.go).
+// ssh.go runs one as root through the system's ssh. The script travels on the command line, encoded
+// so that any login shell passes it on. The sudo password and the files travel on standard input.
+//
+// # Goroutines
+//
+// A run is sequential, with three exceptions. Hosts are inspected in parallel, and each goroutine
+// writes only its own host. Stopped hosts are started in parallel, and Run.mu guards what those
+// goroutines share. One goroutine renews the lock, and cancels Do if another run takes it over.
+package apply

@@ -1,0 +1,5 @@
+#!/bin/sh
+# SPDX-License-Identifier: Apache-2.0
+# Reloads the nodes, so that they run the version that is already installed.
+
+hanode install --upgrade
