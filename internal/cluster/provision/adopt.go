@@ -17,191 +17,255 @@ import (
 	"github.com/hastate/hastate/internal/base/input"
 )
 
-// oldHost is what adoption reads of a ConfigFile.
-type oldHost struct {
-	ID              string `yaml:"node_id"`
-	Listen          string
-	Advertise       string
-	Profile         string
+// oldConfig has the keys that are read from the ConfigFile of an earlier release.
+type oldConfig struct {
+	ID        string `yaml:"node_id"`
+	Listen    string
+	Advertise string
+	Profile   string
+	// Join is a list, unless the operator has changed it.
 	Join            any
 	BootstrapExpect int `yaml:"bootstrap_expect"`
 	Replica         bool
-	Instances       []struct{ Target, Version string }
-	Child           struct{ Command []string }
+	Instances       []struct {
+		Target  string
+		Version string
+	}
+	Child struct{ Command []string }
 }
 
-// adopt returns the file that describes a directory of release 0.3.0, and sets the state of the
-// last run to what that file generates. Whatever else the hosts' files have is then an edit by
-// hand.
-func (p *Plan) adopt(settingsText []byte) (text []byte, err error) {
-	var s Settings
-	if err := input.DecodeYAML(settingsText, &s); err != nil {
+// adopt returns a FleetFile that describes a directory of release 0.3.0, and sets p.before to what
+// that file generates. Whatever else the hosts' files have then counts as an edit by hand.
+func (p *Plan) adopt(settingsText []byte) (fleetText []byte, err error) {
+	var settings Settings
+	if err := input.DecodeYAML(settingsText, &settings); err != nil {
 		return nil, fmt.Errorf("%s: %w", p.Path(stateFile), err)
 	}
-	p.before = state{Recipient: s.Recipient, Hosts: map[string]hostRecord{}}
-	plain, configs, err := p.readOldHosts(s)
+	p.before = state{Recipient: settings.Recipient, Hosts: map[string]hostRecord{}}
+	fromSettings, configs, err := p.readOldHosts(settings)
 	if err != nil {
 		return nil, err
 	}
-	// The operator has edited the hosts' files since, so they are more current than the settings.
-	text = p.withEdits(plain, configs).text()
-	l, err := newLayout(p.Path(FleetFile), text, p.before)
+
+	// The operator may have edited the hosts' files, so they are more current than the settings.
+	// Fall back to the settings if those edits do not make a valid file.
+	fleetText = p.withEdits(fromSettings, configs).text()
+	adopted, err := newLayout(p.Path(FleetFile), fleetText, p.before)
 	if err != nil {
-		text = plain.text()
-		if l, err = newLayout("", text, p.before); err != nil {
-			return nil, fmt.Errorf("%s: %w", p.Path(stateFile), err)
-		}
+		fleetText = fromSettings.text()
+		adopted, err = newLayout("", fleetText, p.before)
 	}
-	if !slices.Equal(l.Models[hastate.DefaultGroup].Command, s.Command) {
-		p.Warnings = append(p.Warnings, fmt.Sprintf(
-			"%s has the server's command of the hosts, which differs from that in %s",
-			FleetFile, stateFile,
-		))
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", p.Path(stateFile), err)
 	}
-	exposed := func(h *placedHost) bool { return h.ownServer() != nil && h.ownServer().exposure() != "" }
-	if slices.ContainsFunc(l.hosts, exposed) { // new hosts must listen as the others do
-		m := l.Models[hastate.DefaultGroup]
-		m.AllowExposed = true
-		l.Models[hastate.DefaultGroup] = m
-		text = l.text()
+
+	model := adopted.Models[hastate.DefaultGroup]
+	if !slices.Equal(model.Command, settings.Command) {
+		p.warnf("%s has the server's command of the hosts, which differs from that in %s", FleetFile, stateFile)
 	}
-	p.next = state{Recipient: s.Recipient, KeyFiles: map[string]string{}}
-	if err := p.render(l, "keepalived-0.3.0.conf.tmpl"); err != nil {
+	// The servers of new hosts must listen as the existing ones do.
+	if slices.ContainsFunc(adopted.hosts, (*placedHost).exposesOwnServer) {
+		model.AllowExposed = true
+		adopted.Models[hastate.DefaultGroup] = model
+		fleetText = adopted.text()
+	}
+
+	// Generate the files with that release's template, and take them as those of the last run.
+	p.next = state{Recipient: settings.Recipient, KeyFiles: map[string]string{}}
+	if err := p.render(adopted, "keepalived-0.3.0.conf.tmpl"); err != nil {
 		return nil, err
 	}
 	p.before = p.next
-	p.writes[p.unusedName(stateFile)] = string(settingsText)
-	return text, nil
+
+	_, backup := p.retiredNames(stateFile)
+	p.writes[backup] = string(settingsText)
+	return fleetText, nil
 }
 
-// readOldHosts records the hosts that have a directory, and returns the file that the settings
-// stand for.
-func (p *Plan) readOldHosts(s Settings) (f File, configs []oldHost, err error) {
+func (h *placedHost) exposesOwnServer() bool {
+	own := h.ownServer()
+	return own != nil && own.exposure() != ""
+}
+
+// readOldHosts adds the hosts that have a directory to p.before. It returns the file that the
+// settings stand for, and the configuration of each item of that file's Hosts.
+func (p *Plan) readOldHosts(settings Settings) (file File, configs []oldConfig, err error) {
 	entries, err := os.ReadDir(p.dir)
 	if err != nil {
-		return f, nil, err
+		return File{}, nil, err
 	}
-	addresses := map[bool][]string{}
+
+	request := Request{Settings: settings}
 	for _, entry := range entries {
+		if !p.has(entry.Name(), ConfigFile) {
+			continue
+		}
 		path := p.Path(entry.Name(), ConfigFile)
-		c := oldHost{}
-		if !exists(path) {
+		config, address, err := readOldConfig(path)
+		if err != nil {
+			return File{}, nil, fmt.Errorf("%s: %w", path, err)
+		}
+		// A directory with another name than its node is a copy.
+		if config.ID != entry.Name() {
 			continue
 		}
-		data, err := os.ReadFile(path)
-		err = cmp.Or(err, yaml.Unmarshal(input.Text(data), &c))
-		address, _, addressErr := net.SplitHostPort(cmp.Or(c.Advertise, c.Listen))
-		if err = cmp.Or(err, addressErr); err != nil {
-			return f, nil, fmt.Errorf("%s: %w", path, err)
-		}
-		if c.ID != entry.Name() { // it is a copy
-			continue
-		}
-		if h, _ := parseHost(address); h.ID != c.ID {
-			p.Warnings = append(p.Warnings, fmt.Sprintf(
+		// The file derives a node's ID from its address, and the ID must not change.
+		if host, _ := parseHost(address); host.ID != config.ID {
+			p.warnf(
 				"%s names the node %s by its ID, although it has moved to %s: use that address in the commands below",
-				FleetFile, c.ID, address,
-			))
-			address = c.ID
+				FleetFile, config.ID, address)
+			address = config.ID
 		}
-		record := hostRecord{
-			Voter:           !c.Replica,
-			Join:            []string{},
-			BootstrapExpect: c.BootstrapExpect,
-			Verbatim:        c.Child.Command,
-		}
-		if items, ok := c.Join.([]any); ok {
-			for _, item := range items {
-				record.Join = append(record.Join, fmt.Sprint(item))
-			}
-		}
-		witness := len(c.Instances) == 0
-		p.before.Hosts[c.ID] = record
-		addresses[witness] = append(addresses[witness], address)
-		if !witness {
-			configs = append(configs, c)
+
+		p.before.Hosts[config.ID] = config.record()
+		if len(config.Instances) == 0 {
+			request.Witnesses = append(request.Witnesses, address)
+		} else {
+			request.Hosts = append(request.Hosts, address)
+			configs = append(configs, config)
 		}
 	}
+
 	if len(configs) == 0 {
-		return f, nil, fmt.Errorf(
-			"%s has no directory of a host with a model server: put them back, or use another --dir",
-			p.dir,
-		)
+		return File{}, nil, fmt.Errorf(
+			"%s has no directory of a host with a model server: put them back, or use another --dir", p.dir)
 	}
-	return Request{Settings: s, Hosts: addresses[false], Witnesses: addresses[true]}.file(), configs, nil
+	return request.file(), configs, nil
 }
 
-// withEdits takes the profile, the keys, and each server's command, target and variables from the
-// hosts.
-func (p *Plan) withEdits(f File, configs []oldHost) File {
-	m := f.Models[hastate.DefaultGroup]
+// readOldConfig returns a host's configuration, and the address that it advertises.
+func readOldConfig(path string) (config oldConfig, address string, err error) {
+	data, err := os.ReadFile(path)
+	if err != nil {
+		return config, "", err
+	}
+	if err := yaml.Unmarshal(input.Text(data), &config); err != nil {
+		return config, "", err
+	}
+	address, _, err = net.SplitHostPort(cmp.Or(config.Advertise, config.Listen))
+	return config, address, err
+}
+
+// record returns the state that keeps a host as it is configured.
+func (c oldConfig) record() hostRecord {
+	record := hostRecord{
+		Voter:           !c.Replica,
+		Join:            []string{}, // nil would mark a new host
+		BootstrapExpect: c.BootstrapExpect,
+		Verbatim:        c.Child.Command,
+	}
+	endpoints, _ := c.Join.([]any)
+	for _, endpoint := range endpoints {
+		record.Join = append(record.Join, fmt.Sprint(endpoint))
+	}
+	return record
+}
+
+// withEdits returns the file with the profile, the keys, and each server's command, target and
+// variables as they are in the hosts' directories. The first host sets the values for all, and the
+// others get overrides where they differ.
+func (p *Plan) withEdits(file File, configs []oldConfig) File {
 	first := configs[0]
-	f.Profile = first.Profile
-	m.Command = first.Child.Command
-	m.Version = first.Instances[0].Version
-	m.PerHost = map[string]Placement{}
-	variables := func(c oldHost) map[string]string {
-		env := map[string]string{}
-		for _, pair := range p.readPairs(c.ID, envFile, "=") {
-			if plainValue.MatchString(pair[1]) && len(c.Child.Command) > 0 && !strings.HasPrefix(pair[0], "HANODE_") {
-				env[pair[0]] = pair[1]
-			}
+	model := file.Models[hastate.DefaultGroup]
+	model.Command = first.Child.Command
+	model.Version = first.Instances[0].Version
+
+	// The model gets the variables that are the same on all hosts.
+	model.Env = p.readOldVariables(first)
+	for _, config := range configs {
+		own := p.readOldVariables(config)
+		maps.DeleteFunc(model.Env, func(name, value string) bool {
+			ownValue, ok := own[name]
+			return !ok || ownValue != value
+		})
+	}
+
+	model.PerHost = map[string]Placement{}
+	for i, config := range configs {
+		override := oldOverride(model, config, p.readOldVariables(config))
+		if len(override.Command) > 0 || len(override.Env) > 0 || override.Target != "" {
+			model.PerHost[file.Hosts[i]] = override
 		}
+	}
+
+	file.Profile = first.Profile
+	file.Models = map[string]Model{hastate.DefaultGroup: model}
+	file.Keys = p.readOldKeys(first.ID)
+	return file
+}
+
+// oldOverride returns how a host's server, whose variables are env, differs from the model.
+func oldOverride(model Model, config oldConfig, env variables) Placement {
+	override := Placement{Env: maps.Clone(env)}
+	for name := range model.Env {
+		delete(override.Env, name)
+	}
+	if !slices.Equal(config.Child.Command, model.Command) {
+		override.Command = config.Child.Command
+	}
+
+	// The target needs an override only if it is not the one that the command leads to.
+	derived := server{Model: Model{
+		Preset:  model.Preset,
+		Command: config.Child.Command,
+		Env:     env,
+		Target:  model.Target,
+		Version: model.Version,
+	}}
+	const adopted = true
+	_ = derived.complete(adopted) // newLayout finds the same error
+	if target := config.Instances[0].Target; target != derived.Target {
+		override.Target = target
+	}
+	return override
+}
+
+// readOldVariables returns the variables of a host's server. It leaves out hanode's own, and values
+// with quotes or other special characters.
+func (p *Plan) readOldVariables(config oldConfig) variables {
+	env := variables{}
+	if len(config.Child.Command) == 0 {
 		return env
 	}
-	m.Env = variables(first)
-	for _, c := range configs {
-		own := variables(c)
-		maps.DeleteFunc(m.Env, func(name, value string) bool {
-			other, ok := own[name]
-			return !ok || other != value
-		})
-	}
-	for i, c := range configs {
-		own := Placement{Env: variables(c)}
-		maps.DeleteFunc(own.Env, func(name, _ string) bool {
-			_, shared := m.Env[name]
-			return shared
-		})
-		if !slices.Equal(c.Child.Command, m.Command) {
-			own.Command = c.Child.Command
-		}
-		derived := server{
-			Model: Model{
-				Preset:  m.Preset,
-				Command: c.Child.Command,
-				Env:     variables(c),
-				Target:  m.Target,
-				Version: m.Version,
-			},
-		}
-		_ = derived.complete(true)
-		if derived.Target != c.Instances[0].Target {
-			own.Target = c.Instances[0].Target
-		}
-		if len(own.Command)+len(own.Env)+len(own.Target) > 0 {
-			m.PerHost[f.Hosts[i]] = own
+	for _, pair := range readPairs(p.Path(config.ID, envFile), "=") {
+		if plainValue.MatchString(pair.value) && !strings.HasPrefix(pair.name, "HANODE_") {
+			env[pair.name] = pair.value
 		}
 	}
-	f.Models = map[string]Model{hastate.DefaultGroup: m}
-	f.Keys = map[string]clientEntry{}
-	inFile, _ := os.ReadFile(p.Path(ClientKeyFile)) // the operator may have moved it away
-	for _, pair := range p.readPairs(first.ID, gateKeysFile, ": ") {
-		if pair[1] == strings.TrimSpace(string(inFile)) {
-			f.Keys[pair[0]] = f.Keys[pair[0]].with(ClientKeyFile)
-		} else if keyText.MatchString(pair[1]) && len(pair[1]) >= minKeyLength {
-			f.Keys[pair[0]] = f.Keys[pair[0]].with(pair[1])
-		}
-	}
-	return f
+	return env
 }
 
-// readPairs returns the names and values in a host's file, which may be missing.
-func (p *Plan) readPairs(host, name, separator string) (pairs [][2]string) {
-	data, _ := os.ReadFile(p.Path(host, name))
-	for _, line := range lines(string(data)) {
-		if name, value, ok := strings.Cut(line, separator); ok && keyName.MatchString(name) {
-			pairs = append(pairs, [2]string{name, value})
+// readOldKeys returns the client keys of a host's gate. The key in ClientKeyFile becomes a
+// reference to that file.
+func (p *Plan) readOldKeys(hostID string) map[string]clientEntry {
+	data, _ := os.ReadFile(p.Path(ClientKeyFile)) // the operator may have moved it away
+	keyInFile := strings.TrimSpace(string(data))
+
+	entries := map[string]clientEntry{}
+	for _, pair := range readPairs(p.Path(hostID, gateKeysFile), ": ") {
+		switch {
+		case pair.value == keyInFile:
+			entries[pair.name] = entries[pair.name].with(ClientKeyFile)
+		case keyText.MatchString(pair.value) && len(pair.value) >= minKeyLength:
+			entries[pair.name] = entries[pair.name].with(pair.value)
+		}
+	}
+	return entries
+}
+
+// pair is one line of an envFile or a gateKeysFile.
+type pair struct {
+	name  string
+	value string
+}
+
+// readPairs returns the lines that have a name, the separator and a value. The file may be missing.
+func readPairs(path, separator string) (pairs []pair) {
+	data, _ := os.ReadFile(path)
+	for _, line := range splitLines(string(data)) {
+		name, value, found := strings.Cut(line, separator)
+		if found && keyName.MatchString(name) {
+			pairs = append(pairs, pair{name: name, value: value})
 		}
 	}
 	return pairs

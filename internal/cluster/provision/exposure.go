@@ -12,67 +12,105 @@ import (
 	"github.com/hastate/hastate/internal/base/input"
 )
 
-// hostArgument matches the flags and variables that set a server's listen address, also inside a
-// shell command.
-var hostArgument = regexp.MustCompile(`(?:^|\s)((?:--host|--hostname|--http-address|--grpc-address)[= ]|(?:OLLAMA|` +
-	`LLAMA_ARG|MLSERVER)_HOST=)["']?(?:https?://)?([^\s"']*)`)
+const bypassWarning = "so clients can bypass the gate and its keys"
 
-// portMapping is the value of a container's --publish.
-type portMapping struct{ text, address, outer, inner string }
+// hostArgument matches a flag or a variable that sets a server's listen address, even inside a
+// shell command. Its first group is the name with its separator, and its second the address.
+var hostArgument = regexp.MustCompile(`(?:^|\s)` +
+	`((?:--host|--hostname|--http-address|--grpc-address)[= ]|(?:OLLAMA|LLAMA_ARG|MLSERVER)_HOST=)` +
+	`["']?(?:https?://)?([^\s"']*)`)
 
+// publishArgument matches [[ADDRESS:]HOST_PORT:]CONTAINER_PORT[/PROTOCOL].
 var publishArgument = regexp.MustCompile(`^(?:(?:\[?(.*?)\]?:)?([^:]*):)?([^:/]*)(?:/\w+)?$`)
 
-func (s *server) published() (list []portMapping) {
-	for _, value := range s.run.Values("-p", "--publish") {
-		if m := publishArgument.FindStringSubmatch(value); m != nil {
-			list = append(list, portMapping{value, m[1], m[2], m[3]})
-		}
-	}
-	return list
+// portMapping is a value of a container's --publish.
+type portMapping struct {
+	// text is the whole value.
+	text          string
+	address       string
+	hostPort      string
+	containerPort string
 }
 
-// exposure says how the server's command lets clients bypass the gate, or is empty.
+// portMappings returns the ports that the server's container publishes.
+func (s *server) portMappings() (mappings []portMapping) {
+	for _, value := range s.container.Values("-p", "--publish") {
+		match := publishArgument.FindStringSubmatch(value)
+		if match == nil {
+			continue
+		}
+		mappings = append(mappings, portMapping{
+			text:          value,
+			address:       match[1],
+			hostPort:      match[2],
+			containerPort: match[3],
+		})
+	}
+	return mappings
+}
+
+// exposure returns a warning if the server's command lets clients bypass the gate, or "".
 func (s *server) exposure() string {
-	const bypass = "so clients can bypass the gate and its keys"
-	if s.bridged() { // inside the container, the server must listen on all interfaces
-		for _, p := range s.published() {
-			if !input.Loopback(p.address) {
-				return fmt.Sprintf(
-					"with \"-p %s\" the server listens beyond loopback, %s: remove it, or begin it with 127.0.0.1",
-					p.text, bypass,
-				)
-			}
+	// Inside a container, the server must listen on all interfaces. Only what is published matters.
+	if s.bridged() {
+		return s.publishedExposure()
+	}
+
+	// loopbackFlag is needed to keep the server on loopback, or is empty if that is its default.
+	loopbackFlag := s.kind.LoopbackFlag
+	if s.container != nil { // images make their servers listen on all interfaces
+		loopbackFlag = cmp.Or(loopbackFlag, s.kind.AddressVariable, "--host")
+	}
+
+	hasLoopbackFlag := false
+	for _, match := range hostArgument.FindAllStringSubmatch(s.line(), -1) {
+		flag := match[1]
+		address := match[2]
+		if !input.Loopback(hostOf(address)) {
+			return fmt.Sprintf("with %q the server listens beyond loopback, %s: use 127.0.0.1",
+				flag+address, bypassWarning)
 		}
-		options := s.Command[:len(s.Command)-len(s.run.Args)]
-		if hasFlag(options, "-P") || hasFlag(options, "--publish-all") {
-			return "with --publish-all the server listens beyond loopback, " + bypass + ": remove it"
+		if strings.TrimRight(flag, "= ") == loopbackFlag {
+			hasLoopbackFlag = true
 		}
+	}
+	if len(s.Command) == 0 || loopbackFlag == "" || hasLoopbackFlag {
 		return ""
 	}
-	line := s.line()
-	flag := s.kind.LoopbackFlag
-	if s.run != nil { // images make their servers listen on all interfaces
-		flag = cmp.Or(flag, s.kind.AddressVariable, "--host")
+
+	if s.container != nil || !s.hidesFlags() {
+		return fmt.Sprintf("the server listens on all interfaces by default, %s: add %s 127.0.0.1 to its command",
+			bypassWarning, loopbackFlag)
 	}
-	closed := len(s.Command) == 0 || flag == ""
-	for _, m := range hostArgument.FindAllStringSubmatch(line, -1) {
-		host, _, err := net.SplitHostPort(m[2])
-		if err != nil {
-			host = strings.Trim(m[2], "[]")
-		}
-		if !input.Loopback(host) {
-			return fmt.Sprintf("with %q the server listens beyond loopback, %s: use 127.0.0.1", m[1]+m[2], bypass)
-		}
-		closed = closed || strings.TrimRight(m[1], "= ") == flag
-	}
-	switch hidden := s.run == nil && s.hidesFlags(); {
-	case closed || hidden && s.Verbatim:
+	// With verbatim, the operator has confirmed the hidden flags.
+	if s.Verbatim {
 		return ""
-	case hidden:
-		return fmt.Sprintf("init cannot see where the server listens, "+
-			"and without %s 127.0.0.1 clients can bypass the gate and its keys: %s",
-			flag, confirmAdvice)
 	}
-	return fmt.Sprintf("the server listens on all interfaces by default, %s: add %s 127.0.0.1 to its command",
-		bypass, flag)
+	return fmt.Sprintf("init cannot see where the server listens, "+
+		"and without %s 127.0.0.1 clients can bypass the gate and its keys: %s", loopbackFlag, confirmAdvice)
+}
+
+// publishedExposure returns a warning if a container publishes a port beyond loopback, or "".
+func (s *server) publishedExposure() string {
+	for _, mapping := range s.portMappings() {
+		if !input.Loopback(mapping.address) {
+			return fmt.Sprintf(
+				"with \"-p %s\" the server listens beyond loopback, %s: remove it, or begin it with 127.0.0.1",
+				mapping.text, bypassWarning)
+		}
+	}
+	options := s.Command[:len(s.Command)-len(s.container.Args)]
+	if hasFlag(options, "-P") || hasFlag(options, "--publish-all") {
+		return "with --publish-all the server listens beyond loopback, " + bypassWarning + ": remove it"
+	}
+	return ""
+}
+
+// hostOf returns the host of an address that may have a port.
+func hostOf(address string) string {
+	host, _, err := net.SplitHostPort(address)
+	if err != nil {
+		return strings.Trim(address, "[]")
+	}
+	return host
 }

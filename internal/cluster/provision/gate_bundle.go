@@ -3,7 +3,6 @@
 package provision
 
 import (
-	"cmp"
 	"fmt"
 	"os"
 	"path"
@@ -12,7 +11,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/hastate/hastate/internal/base/fsutil"
 	"github.com/hastate/hastate/internal/security/auth"
@@ -20,10 +18,11 @@ import (
 )
 
 const (
-	// GateBundleDir is the directory that "hanode gate" takes, and GateBundleURL is where that gate
-	// listens.
-	GateBundleDir, GateBundleURL = "app-gate", "http://" + gateBundleListen
-	gateBundleListen             = "127.0.0.1:7080"
+	// GateBundleDir is the directory that "hanode gate" takes on an application's host.
+	GateBundleDir = "app-gate"
+	// GateBundleURL is where that gate listens.
+	GateBundleURL    = "http://" + gateBundleListen
+	gateBundleListen = "127.0.0.1:7080"
 )
 
 const gateBundleConfig = `# Written by "hactl init". Copy this directory to an application's host, and run "hanode gate DIRECTORY" there.
@@ -39,61 +38,90 @@ members: [%s]
 tls: {cert: gate.pem, key: gate.key, ca: ca.pem}
 `
 
-// generatedMembers matches the line of gateBundleConfig, unless it was edited to have other ports
-// or another form.
-var generatedMembers = regexp.MustCompile(`(?m)^members: \[((?:"[^"]+:` + strconv.Itoa(grpcPorts) + `"(?:, )?)+)\]`)
+// generatedMembers matches the members in gateBundleConfig, unless they were edited to have other
+// ports or another form. Its group is the text between the brackets.
+var generatedMembers = regexp.MustCompile(`(?m)^members: \[((?:"[^"]+:` + strconv.Itoa(grpcBasePort) + `"(?:, )?)+)\]`)
 
-func quoteAll(endpoints []string) string {
-	quoted := make([]string, len(endpoints))
-	for i, endpoint := range endpoints {
-		quoted[i] = strconv.Quote(endpoint)
+// quotedEndpoints returns the members for gateBundleConfig.
+func (p *Plan) quotedEndpoints() string {
+	var quoted []string
+	for _, endpoint := range p.Endpoints() {
+		quoted = append(quoted, strconv.Quote(endpoint))
 	}
 	return strings.Join(quoted, ", ")
+}
+
+// planGateCertificate retires a bundle whose certificate expires soon, so that Write makes a new
+// one. Without the CA's key, Write cannot.
+func (p *Plan) planGateCertificate() {
+	if !p.has("ca.key") {
+		return
+	}
+	if !p.has(GateBundleDir) {
+		p.note(GateBundleDir, "written, with a new certificate")
+		return
+	}
+	cert, err := pki.Read(p.Path(GateBundleDir, "gate.pem"))
+	if err == nil && needsRenewal(cert, p.readCA()) {
+		p.retire(GateBundleDir, "renewed, so copy it to the applications' hosts again")
+	}
 }
 
 // planGateMembers keeps the members of an existing bundle current.
 func (p *Plan) planGateMembers() {
 	name := path.Join(GateBundleDir, "gate.yaml")
 	data, err := os.ReadFile(p.Path(name))
-	if err != nil || slices.ContainsFunc(p.moves, func(move [2]string) bool { return move[0] == GateBundleDir }) {
+	retired := slices.ContainsFunc(p.moves, func(m move) bool { return m.from == GateBundleDir })
+	if err != nil || retired {
 		return // Write makes a new one, if it can
 	}
+
 	text := string(data)
-	members := quoteAll(p.Endpoints())
-	if at := generatedMembers.FindStringSubmatchIndex(text); at == nil && len(p.Leaving) > 0 {
-		p.Warnings = append(p.Warnings, fmt.Sprintf(
-			"the members in %s were edited by hand: make sure that they are still hosts of the cluster",
-			p.Path(name),
-		))
-	} else if at != nil && text[at[2]:at[3]] != members {
-		p.writes[name] = text[:at[2]] + members + text[at[3]:]
+	match := generatedMembers.FindStringSubmatchIndex(text)
+	if match == nil {
+		if len(p.Leaving) > 0 {
+			p.warnf("the members in %s were edited by hand: make sure that they are still hosts of the cluster",
+				p.Path(name))
+		}
+		return
+	}
+
+	start := match[2]
+	end := match[3]
+	if members := p.quotedEndpoints(); text[start:end] != members {
+		p.writes[name] = text[:start] + members + text[end:]
 		p.note(name, "new members, so copy it to the applications' hosts again; a running gate needs no restart")
 	}
 }
 
-// writeGateBundle writes GateBundleDir, unless that exists or dir has no CA key. endpoints are the
-// members' gRPC addresses.
-func writeGateBundle(dir string, endpoints []string) (written bool, err error) {
-	bundle := filepath.Join(dir, GateBundleDir)
-	_, missing := os.Lstat(bundle)
-	if _, noKey := os.Stat(filepath.Join(dir, "ca.key")); missing == nil || noKey != nil {
-		return false, nil
+// writeGateBundle writes GateBundleDir, unless it exists or the CA's key is missing.
+func (p *Plan) writeGateBundle() error {
+	_, keyErr := os.Stat(p.Path("ca.key"))
+	if p.has(GateBundleDir) || keyErr != nil {
+		return nil
 	}
-	ca, err := os.ReadFile(filepath.Join(dir, "ca.pem"))
+	ca, err := os.ReadFile(p.Path("ca.pem"))
 	if err != nil {
-		return false, err
+		return err
 	}
-	draft, err := os.MkdirTemp(dir, "."+GateBundleDir) // an interrupted run leaves no incomplete bundle
+
+	// Fill a temporary directory, so that an interrupted run leaves no incomplete bundle.
+	draft, err := os.MkdirTemp(p.dir, "."+GateBundleDir)
 	if err != nil {
-		return false, err
+		return err
 	}
 	defer func() { _ = os.RemoveAll(draft) }()
-	_, err = pki.Issue(dir, pki.Request{Name: "gate", Role: auth.Gate, ValidFor: 365 * 24 * time.Hour, OutDir: draft})
-	err = cmp.Or(err, fsutil.WriteFile(filepath.Join(draft, "ca.pem"), ca),
-		fsutil.WriteFile(filepath.Join(draft, "gate.yaml"),
-			fmt.Appendf(nil, gateBundleConfig, gateBundleListen, quoteAll(endpoints))))
-	if err == nil {
-		err = os.Rename(draft, bundle)
+
+	request := pki.Request{Name: "gate", Role: auth.Gate, ValidFor: year, OutDir: draft}
+	if _, err := pki.Issue(p.dir, request); err != nil {
+		return err
 	}
-	return err == nil, err
+	if err := fsutil.WriteFile(filepath.Join(draft, "ca.pem"), ca); err != nil {
+		return err
+	}
+	config := fmt.Appendf(nil, gateBundleConfig, gateBundleListen, p.quotedEndpoints())
+	if err := fsutil.WriteFile(filepath.Join(draft, "gate.yaml"), config); err != nil {
+		return err
+	}
+	return os.Rename(draft, p.Path(GateBundleDir))
 }

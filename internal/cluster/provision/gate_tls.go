@@ -3,10 +3,8 @@
 package provision
 
 import (
-	"cmp"
 	"crypto/x509"
 	"fmt"
-	"slices"
 	"strings"
 	"time"
 
@@ -14,23 +12,28 @@ import (
 )
 
 // The copies of File.GateTLS in a host's directory. No host's own certificate can have these names.
-const gateCertFile, gateKeyFile = "gate.tls-cert", "gate.tls-key"
+const (
+	gateCertFile = "gate.tls-cert"
+	gateKeyFile  = "gate.tls-key"
+)
 
-// gateTLS are the files with the certificate that clients see, in place of one from the cluster's
-// CA.
+// gateTLS has the paths of a certificate that clients see in place of one from the cluster's CA.
 type gateTLS struct {
 	Cert string `yaml:"cert"`
 	Key  string `yaml:"key"`
 }
 
-// read returns the files for a host's directory, or none.
+// read returns the files for a host's directory, or none. A relative path starts at dir.
 func (t gateTLS) read(dir string) (map[string]string, error) {
 	if t.Cert == "" {
 		return nil, nil
 	}
 	cert, err := input.ReadPEM(userPath(dir, t.Cert))
-	key, keyErr := input.ReadPEM(userPath(dir, t.Key))
-	if err = cmp.Or(err, keyErr); err != nil {
+	if err != nil {
+		return nil, err
+	}
+	key, err := input.ReadPEM(userPath(dir, t.Key))
+	if err != nil {
 		return nil, err
 	}
 	if _, err := input.KeyPair(cert, key); err != nil {
@@ -42,26 +45,31 @@ func (t gateTLS) read(dir string) (map[string]string, error) {
 // gateCertificate returns the certificate of File.GateTLS, or nil.
 func (p *Plan) gateCertificate() *x509.Certificate {
 	files := p.layout.hosts[0].Files
-	pair, _ := input.KeyPair([]byte(files[gateCertFile]), []byte(files[gateKeyFile])) // read has checked them
-	return pair.Leaf
+	keyPair, _ := input.KeyPair([]byte(files[gateCertFile]), []byte(files[gateKeyFile])) // read has checked them
+	return keyPair.Leaf
 }
 
 // gateName returns the name under which clients can verify the gate at an address.
 func (p *Plan) gateName(address string) string {
-	if cert := p.gateCertificate(); cert != nil && cert.VerifyHostname(address) != nil {
-		i := slices.IndexFunc(cert.DNSNames, func(name string) bool { return !strings.Contains(name, "*") })
-		if i >= 0 {
-			return cert.DNSNames[i]
+	cert := p.gateCertificate()
+	if cert == nil || cert.VerifyHostname(address) == nil {
+		return address
+	}
+	for _, name := range cert.DNSNames {
+		if !strings.Contains(name, "*") {
+			return name
 		}
 	}
 	return address
 }
 
-// warnOfGateExpiry warns, because no run can renew that certificate.
+// warnOfGateExpiry warns before the certificate of File.GateTLS expires, because no run can renew
+// it.
 func (p *Plan) warnOfGateExpiry() {
 	const soon = 14 * 24 * time.Hour
-	if cert := p.gateCertificate(); cert != nil && time.Until(cert.NotAfter) < soon {
-		p.Warnings = append(p.Warnings, fmt.Sprintf("the certificate of gate_tls is valid only until %s: renew %s",
-			cert.NotAfter.Format(time.DateOnly), p.GateTLS.Cert))
+	cert := p.gateCertificate()
+	if cert != nil && time.Until(cert.NotAfter) < soon {
+		p.warnf("the certificate of gate_tls is valid only until %s: renew %s",
+			cert.NotAfter.Format(time.DateOnly), p.GateTLS.Cert)
 	}
 }

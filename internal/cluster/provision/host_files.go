@@ -30,21 +30,19 @@ func (f Files) Servers() []string {
 	return list.Servers
 }
 
-// Endpoint is the gRPC address of the host's own node.
-func (h Host) Endpoint() string { return h.endpoint(grpcPorts) }
-
-// Nodes returns the IDs of a host's nodes.
-func (p *Plan) Nodes(h Host) []string {
-	ids := []string{h.ID}
-	for _, name := range p.serverDirs(h) {
-		ids = append(ids, h.nodeID(name))
+// Nodes returns the IDs of a host's nodes, with the host's own first.
+func (p *Plan) Nodes(host Host) []string {
+	ids := []string{host.ID}
+	for _, name := range p.serverDirs(host) {
+		ids = append(ids, host.nodeID(name))
 	}
 	return ids
 }
 
-func (p *Plan) serverDirs(h Host) (names []string) {
-	for name, s := range p.next.Hosts[h.ID].Servers {
-		if s.Slot > 0 {
+// serverDirs returns the sorted names of a host's servers that have their own node and directory.
+func (p *Plan) serverDirs(host Host) (names []string) {
+	for name, record := range p.next.Hosts[host.ID].Servers {
+		if record.hasOwnNode() {
 			names = append(names, name)
 		}
 	}
@@ -53,135 +51,149 @@ func (p *Plan) serverDirs(h Host) (names []string) {
 }
 
 // HostFiles returns what "hanode install" takes from a host's directory, as it is after Write.
-func (p *Plan) HostFiles(h Host) (Files, error) {
+// Before Write, a certificate or a key that is yet to be issued has a placeholder as its content.
+func (p *Plan) HostFiles(host Host) (Files, error) {
 	files := Files{"ca.pem": notIssued}
-	for _, dir := range append(p.serverDirs(h), "") {
-		entries, err := os.ReadDir(p.Path(h.ID, dir))
-		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+	const hostDir = ""
+	for _, dir := range append(p.serverDirs(host), hostDir) {
+		if err := p.readHostDir(host, dir, files); err != nil {
 			return nil, err
 		}
-		for _, entry := range entries {
-			if entry.IsDir() || strings.HasPrefix(entry.Name(), ".") {
-				continue
-			}
-			data, err := os.ReadFile(p.Path(h.ID, dir, entry.Name()))
-			if err != nil {
-				return nil, err
-			}
-			files[path.Join(dir, entry.Name())] = string(data)
+	}
+	if !p.written {
+		p.previewWrite(host, files)
+	}
+	return files, nil
+}
+
+// readHostDir adds the files directly in a subdirectory of a host's directory, except hidden ones.
+// The subdirectory may be missing.
+func (p *Plan) readHostDir(host Host, dir string, files Files) error {
+	entries, err := os.ReadDir(p.Path(host.ID, dir))
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	for _, entry := range entries {
+		if entry.IsDir() || strings.HasPrefix(entry.Name(), ".") {
+			continue
 		}
+		data, err := os.ReadFile(p.Path(host.ID, dir, entry.Name()))
+		if err != nil {
+			return err
+		}
+		files[path.Join(dir, entry.Name())] = string(data)
 	}
-	if p.written {
-		return files, nil
-	}
+	return nil
+}
+
+// previewWrite applies the planned moves, writes and certificates to a host's files in memory.
+func (p *Plan) previewWrite(host Host, files Files) {
 	for _, move := range p.moves {
 		maps.DeleteFunc(files, func(name, _ string) bool {
-			return name != "ca.pem" && strings.HasPrefix(path.Join(h.ID, name)+"/", move[0]+"/")
+			movesAway := strings.HasPrefix(path.Join(host.ID, name)+"/", move.from+"/")
+			return movesAway && name != "ca.pem" // Write copies the CA back
 		})
 	}
-	for name, text := range p.writes {
-		if name, ok := strings.CutPrefix(name, h.ID+"/"); ok {
+	for target, text := range p.writes {
+		if name, ok := strings.CutPrefix(target, host.ID+"/"); ok {
 			files[name] = text
 		}
 	}
-	for _, c := range p.certificates {
-		if name, ok := strings.CutPrefix(filepath.Join(c.OutDir, c.Name), p.Path(h.ID)+string(filepath.Separator)); ok {
+	hostDir := p.Path(host.ID) + string(filepath.Separator)
+	for _, request := range p.certificates {
+		if name, ok := strings.CutPrefix(filepath.Join(request.OutDir, request.Name), hostDir); ok {
 			files[filepath.ToSlash(name)+".pem"] = notIssued
 			files[filepath.ToSlash(name)+".key"] = notIssued
 		}
 	}
-	return files, nil
 }
 
 // Difference is what an install would do to a host.
 type Difference struct {
 	// Changes have paths in the host's directory, and no secrets.
 	Changes []Change
-	// Gained and Lost are the names of servers.
-	Gained, Lost []string
-	// Interrupted are the nodes whose model servers stop or restart.
+	// Gained are the names of the new servers.
+	Gained []string
+	// Lost are the names of the removed servers.
+	Lost []string
+	// Interrupted are the IDs of the nodes whose model servers stop or restart.
 	Interrupted []string
 }
 
 // Compare returns how the wanted files of a host differ from the installed ones.
-func Compare(h Host, installed, wanted Files) (d Difference) {
-	missingIn := func(all, other []string) []string {
-		return slices.DeleteFunc(all, func(name string) bool { return slices.Contains(other, name) })
+func Compare(host Host, installed, wanted Files) Difference {
+	d := Difference{
+		Gained: serversOnlyIn(wanted, installed),
+		Lost:   serversOnlyIn(installed, wanted),
 	}
-	d.Gained, d.Lost = missingIn(
-		wanted.Servers(),
-		installed.Servers(),
-	), missingIn(installed.Servers(), wanted.Servers())
-	note := func(name string, lines ...string) { d.Changes = withChange(d.Changes, name, lines) }
 	for _, name := range d.Gained {
-		note(name, "new server")
+		d.note(name, "new server")
 	}
 	for _, name := range d.Lost {
-		note(name, "removed server")
-		d.Interrupted = append(d.Interrupted, h.nodeID(name))
+		d.note(name, "removed server")
+		d.Interrupted = append(d.Interrupted, host.nodeID(name))
 	}
 	if installed[KeepalivedFile] != "" && wanted[KeepalivedFile] == "" {
-		note(KeepalivedFile, "removed")
+		d.note(KeepalivedFile, "removed")
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(wanted)) {
-		from := lines(installed[name])
-		to := lines(wanted[name])
-		node := h.ID
-		if name == KeepalivedFile {
-			from = withoutInterface(from)
-			to = withoutInterface(to)
-		}
-		dir := path.Dir(name)
-		if slices.Contains(d.Gained, dir) {
-			continue
-		}
-		if dir != "." {
-			node = h.nodeID(dir)
-		}
-		switch base := path.Base(name); {
-		case name == revision.File, name == ServersFile, slices.Equal(from, to):
-		case len(from) == 0 && base != envFile:
-			note(name, "new file")
-		case base == ConfigFile, base == envFile, name == KeepalivedFile, name == gateKeysFile:
-			note(name, describeChange(name, from, to)...)
-			if base == envFile || !slices.Equal(withCommandOf(from, to), from) {
-				d.Interrupted = append(d.Interrupted, node)
-			}
-		default:
-			note(name, "replaced")
+		isBookkeeping := name == revision.File || name == ServersFile
+		ofNewServer := slices.Contains(d.Gained, path.Dir(name))
+		if !isBookkeeping && !ofNewServer {
+			d.compareFile(host, name, splitLines(installed[name]), splitLines(wanted[name]))
 		}
 	}
 	return d
 }
 
-// withoutInterface drops the lines that "hanode install" completes.
+// serversOnlyIn returns the names of the servers that files has, and other does not.
+func serversOnlyIn(files, other Files) []string {
+	otherServers := other.Servers()
+	return slices.DeleteFunc(files.Servers(), func(name string) bool { return slices.Contains(otherServers, name) })
+}
+
+func (d *Difference) note(name string, lines ...string) {
+	d.Changes = withChange(d.Changes, name, lines)
+}
+
+// compareFile adds the change of one file, if it has any.
+func (d *Difference) compareFile(host Host, name string, installed, wanted []string) {
+	if name == KeepalivedFile {
+		installed = withoutInterface(installed)
+		wanted = withoutInterface(wanted)
+	}
+	if slices.Equal(installed, wanted) {
+		return
+	}
+
+	base := path.Base(name)
+	// A new envFile is shown by its variables, like a change, because it restarts the server.
+	if len(installed) == 0 && base != envFile {
+		d.note(name, "new file")
+		return
+	}
+	showsLines := base == ConfigFile || base == envFile || name == KeepalivedFile || name == gateKeysFile
+	if !showsLines {
+		d.note(name, "replaced")
+		return
+	}
+	d.note(name, describeChange(name, installed, wanted)...)
+
+	// A server restarts if its variables or its command change.
+	commandChanges := !slices.Equal(withCommandOf(installed, wanted), installed)
+	if base == envFile || commandChanges {
+		nodeID := host.ID
+		if dir := path.Dir(name); dir != "." {
+			nodeID = host.nodeID(dir)
+		}
+		d.Interrupted = append(d.Interrupted, nodeID)
+	}
+}
+
+// withoutInterface drops the lines of a KeepalivedFile that "hanode install" completes.
 func withoutInterface(config []string) []string {
 	return slices.DeleteFunc(config, func(line string) bool {
 		return strings.HasPrefix(strings.TrimSpace(line), "interface ")
 	})
-}
-
-// Order sorts hosts as Outcome.Install is sorted, by what is installed on all hosts now.
-func Order(hosts []Host, differences map[string]Difference, installed map[string]Files) {
-	ranks := map[string]int{}
-	last := ""
-	elsewhere := false
-	for _, h := range hosts {
-		d := differences[h.ID]
-		ranks[h.ID] = rankOf(len(d.Gained) > 0 || len(installed[h.ID]) == 0, len(d.Lost) > 0)
-		if ranks[h.ID] == exchanges {
-			elsewhere = last != ""
-			last = h.ID
-		}
-	}
-	for _, files := range installed { // an interrupted run has been there
-		elsewhere = elsewhere ||
-			slices.ContainsFunc(files.Servers(), func(name string) bool {
-				return slices.Contains(differences[last].Gained, name)
-			})
-	}
-	if elsewhere {
-		ranks[last] = loses
-	}
-	slices.SortStableFunc(hosts, func(a, b Host) int { return ranks[a.ID] - ranks[b.ID] })
 }

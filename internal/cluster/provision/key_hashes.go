@@ -14,13 +14,18 @@ func (p *Plan) ClientKeys() (current, earlier clientkeys.Set) {
 	return p.next.clientKeys(), p.before.clientKeys()
 }
 
-func (s state) clientKeys() clientkeys.Set {
+// clientKeys returns the hash and the name of each key in the hosts' generated key files.
+func (s *state) clientKeys() clientkeys.Set {
 	set := clientkeys.Set{}
-	for _, h := range s.Hosts {
-		for _, line := range lines(h.Files[gateKeysFile]) {
-			if words := strings.Fields(line); len(words) > 1 && words[0] != "#" {
-				set[clientkeys.Hash(words[1])] = strings.TrimSuffix(words[0], ":")
+	for _, host := range s.Hosts {
+		for _, line := range splitLines(host.Files[gateKeysFile]) {
+			// A line is a comment, or NAME: KEY and its options.
+			words := strings.Fields(line)
+			if len(words) < 2 || words[0] == "#" {
+				continue
 			}
+			name := strings.TrimSuffix(words[0], ":")
+			set[clientkeys.Hash(words[1])] = name
 		}
 	}
 	return set

@@ -3,8 +3,6 @@
 package provision
 
 import (
-	"bytes"
-	"cmp"
 	"crypto/rand"
 	"errors"
 	"fmt"
@@ -16,7 +14,6 @@ import (
 	"strconv"
 	"strings"
 
-	"filippo.io/age"
 	"go.yaml.in/yaml/v3"
 
 	"github.com/hastate/hastate/internal/base/input"
@@ -25,38 +22,54 @@ import (
 
 const (
 	keysHeader = "# One NAME: KEY per line, the same on all hosts.\n"
-	// defaultKeyName is the name of ClientKeyFile's key in a file without keys.
+	// defaultKeyName is the name of ClientKeyFile's key if FleetFile lists no keys.
 	defaultKeyName = "default"
 	minKeyLength   = 16
 )
 
 var (
-	// keyFileName matches an item of File.Keys that names a file in the directory.
+	// keyFileName matches the name of a key file in the directory, which init fills if it is new.
 	keyFileName = regexp.MustCompile(`^` + ClientKeyFile + `(?:-[\w-]+)?$`)
-	keyName     = regexp.MustCompile(`^\w[\w.@+-]{0,127}$`)
+	// keyName matches the name of a client.
+	keyName = regexp.MustCompile(`^\w[\w.@+-]{0,127}$`)
 	// keyOptions matches what clientEntry.options returns.
 	keyOptions = regexp.MustCompile(`(?: (?:groups|rate|concurrent)=\S+)+$`)
-	keyText    = regexp.MustCompile(`^\w[\w.+/=~-]*$`)
+	// keyText matches a key itself.
+	keyText = regexp.MustCompile(`^\w[\w.+/=~-]*$`)
 )
 
-// clientEntry is the value of one name in File.Keys. Env and File stand for one more item of Keys.
+// referencePattern matches a text that was probably meant to say where a key is. A random key in
+// base64 may have slashes, but it has capitals and none of . _ and -.
+var referencePattern = regexp.MustCompile(strings.Join([]string{
+	`(?i:^client[-_.]?keys?(?:[-_.][a-z]+\d{0,4})*$)`,     // a misspelled key file
+	`(?i:\.(?:txt|key|pem|json|ya?ml|env|secret|token)$)`, // a file name
+	`(?i:^(?:os\.|process\.)?env(?:iron)?[./:]|^file:)`,   // another tool's reference
+	`^[$~./]|\\`,                          // a variable with $, or a path by its first character or a backslash
+	`/.*[._-]|[._-].*/|^[^A-Z]*/[^A-Z]*$`, // a relative path
+	`^[A-Z]+\d?(?:_[A-Z]*\d?)+$`,          // a variable's name
+}, "|"))
+
+// clientEntry is the value of one name in File.Keys.
 type clientEntry struct {
-	Keys       keyList  `yaml:"keys,omitempty"`
-	Env        string   `yaml:"env,omitempty"`
-	File       string   `yaml:"file,omitempty"`
+	Keys keyList `yaml:"keys,omitempty"`
+	// Env is short for one more item of Keys, which is in that variable.
+	Env string `yaml:"env,omitempty"`
+	// File is short for one more item of Keys, which is in that file.
+	File string `yaml:"file,omitempty"`
+	// Models are the groups that the client may use. If it is empty, the client may use all.
 	Models     []string `yaml:"models,omitempty" input:"list"`
 	Rate       string   `yaml:"rate,omitempty"`
 	Concurrent int      `yaml:"concurrent,omitempty"`
 }
 
-// DecodeForm implements input.SeveralForms.
-func (c *clientEntry) DecodeForm(n *yaml.Node, decode func(*yaml.Node, any)) error {
-	type plain clientEntry
-	if n.Kind != yaml.MappingNode {
-		decode(n, &c.Keys)
+// DecodeForm implements input.SeveralForms. An entry is a mapping, or only its keys.
+func (c *clientEntry) DecodeForm(node *yaml.Node, decode func(*yaml.Node, any)) error {
+	if node.Kind != yaml.MappingNode {
+		decode(node, &c.Keys)
 		return nil
 	}
-	decode(n, (*plain)(c))
+	type plain clientEntry
+	decode(node, (*plain)(c))
 	if c.Env != "" {
 		c.Keys = append(c.Keys, secret{Env: c.Env})
 	}
@@ -66,37 +79,42 @@ func (c *clientEntry) DecodeForm(n *yaml.Node, decode func(*yaml.Node, any)) err
 	return nil
 }
 
-// MarshalYAML implements yaml.Marshaler, for the keys that are adopted from a directory of release
-// 0.3.0.
+// MarshalYAML implements yaml.Marshaler. Only entries that are adopted from a directory of release
+// 0.3.0 are written, and those have nothing but keys.
 func (c clientEntry) MarshalYAML() (any, error) { return c.Keys, nil }
 
-// with returns the entry with one more item.
+// with returns the entry with one more item, which is a key or ClientKeyFile. A key that looks like
+// a reference is written as {value: KEY}.
 func (c clientEntry) with(item string) clientEntry {
-	c.Keys = append(c.Keys, secret{Value: item, bare: item == ClientKeyFile || !referencePattern.MatchString(item)})
+	bare := item == ClientKeyFile || !referencePattern.MatchString(item)
+	c.Keys = append(c.Keys, secret{Value: item, bare: bare})
 	return c
 }
 
+// keyList has the keys of one client.
 type keyList []secret
 
-// DecodeForm implements input.SeveralForms.
-func (l *keyList) DecodeForm(n *yaml.Node, decode func(*yaml.Node, any)) error {
-	switch n.Kind {
+// DecodeForm implements input.SeveralForms. The list is a text, one secret, or a list of secrets.
+func (l *keyList) DecodeForm(node *yaml.Node, decode func(*yaml.Node, any)) error {
+	switch node.Kind {
 	case yaml.ScalarNode:
-		for _, item := range input.List(n.Value) {
+		for _, item := range input.List(node.Value) {
 			*l = append(*l, secret{Value: item, bare: true})
 		}
 	case yaml.MappingNode:
-		*l = keyList{{}}
-		decode(n, &(*l)[0])
+		var only secret
+		decode(node, &only)
+		*l = keyList{only}
 	default:
-		decode(n, (*[]secret)(l))
+		decode(node, (*[]secret)(l))
 	}
 	return nil
 }
 
-// options returns what follows each of the entry's keys in the gates' key file.
+// options checks the entry's limits, and returns the text that follows each of its keys in
+// gateKeysFile.
 func (c clientEntry) options(l *layout, at position) (text string, err error) {
-	if at.key("models").node != nil && len(c.Models) == 0 {
+	if at.key("models").present() && len(c.Models) == 0 {
 		return "", at.key("models").errorf("the list is empty: remove it to allow all models, or remove the key")
 	}
 	for i, group := range c.Models {
@@ -108,13 +126,15 @@ func (c clientEntry) options(l *layout, at position) (text string, err error) {
 	if len(c.Models) > 0 {
 		text = " groups=" + strings.Join(c.Models, ",")
 	}
+
 	if c.Rate != "" {
 		if _, _, err := input.Rate(c.Rate); err != nil {
 			return "", at.key("rate").errorf("%w", err)
 		}
 		text += " rate=" + strings.Join(strings.Fields(c.Rate), "")
 	}
-	if at.key("concurrent").node != nil && c.Concurrent < 1 {
+
+	if at.key("concurrent").present() && c.Concurrent < 1 {
 		return "", at.key("concurrent").errorf("use 1 or more, or remove it for no limit")
 	}
 	if c.Concurrent > 0 {
@@ -123,19 +143,20 @@ func (c clientEntry) options(l *layout, at position) (text string, err error) {
 	return text, nil
 }
 
-// clientKeys returns the gates' key file. It generates the keys whose files have never existed.
-func (p *Plan) clientKeys(l *layout) (string, error) {
+// gateKeys returns the content of gateKeysFile, and sets p.KeyFile.
+func (p *Plan) gateKeys(l *layout) (string, error) {
 	entries := l.Keys
-	owners := map[string]string{}
-	text := keysHeader
-	inUse := p.before.clientKeys()
 	if len(entries) == 0 {
 		entries = map[string]clientEntry{defaultKeyName: clientEntry{}.with(ClientKeyFile)}
 	}
+
 	p.KeyFile = ""
+	text := keysHeader
+	inUse := p.before.clientKeys()
+	clientOfKey := map[string]string{}
 	for _, name := range slices.Sorted(maps.Keys(entries)) {
-		at := l.root.key("keys").key(name)
 		entry := entries[name]
+		at := l.root.key("keys").key(name)
 		if !keyName.MatchString(name) || len(entry.Keys) == 0 {
 			return "", at.errorf("write a one-word name and its keys, such as app: [%s-app] or app: {env: APP_KEY}",
 				ClientKeyFile)
@@ -144,104 +165,99 @@ func (p *Plan) clientKeys(l *layout) (string, error) {
 		if err != nil {
 			return "", err
 		}
-		if at.key("keys").node != nil {
+		if at.key("keys").present() {
 			at = at.key("keys")
 		}
+
 		for i, item := range entry.Keys {
-			key, err := p.readKey(name, item, inUse, len(entry.Models) > 0)
+			key, file, err := p.readKey(name, item, inUse)
 			if err != nil {
 				return "", at.item(i).errorf("%w", err)
 			}
-			if owners[key] != "" {
-				return "", at.item(i).errorf("this key is already listed for %s", owners[key])
+			if other := clientOfKey[key]; other != "" {
+				return "", at.item(i).errorf("this key is already listed for %s", other)
 			}
-			owners[key] = name
-			text = text + name + ": " + key + options + "\n"
+			clientOfKey[key] = name
+			text += name + ": " + key + options + "\n"
+			p.offerKeyFile(file, entry)
 		}
 	}
-	if old := p.before.KeyFiles[ClientKeyFile]; old != "" && owners[old] == "" && p.next.KeyFiles[ClientKeyFile] == "" {
-		p.Warnings = append(p.Warnings, fmt.Sprintf("the key in %s will stop working: to keep it, add %s: [%s] to keys",
-			p.Path(ClientKeyFile), defaultKeyName, ClientKeyFile))
-	}
+
+	p.warnOfDroppedDefaultKey(clientOfKey)
 	return text, nil
 }
 
-// readKey returns the key that an item stands for.
-func (p *Plan) readKey(name string, item secret, inUse clientkeys.Set, restricted bool) (key string, err error) {
+// offerKeyFile makes a file, if there is one, p.KeyFile. It prefers a key that may use all models.
+func (p *Plan) offerKeyFile(file string, entry clientEntry) {
+	if file != "" && (p.KeyFile == "" || len(entry.Models) == 0) {
+		p.KeyFile = userPath(p.dir, file)
+	}
+}
+
+// warnOfDroppedDefaultKey warns if the gates lose the key of ClientKeyFile. That happens as soon as
+// the operator lists other keys, and not this one.
+func (p *Plan) warnOfDroppedDefaultKey(clientOfKey map[string]string) {
+	oldKey := p.before.KeyFiles[ClientKeyFile]
+	stillListed := clientOfKey[oldKey] != "" || p.next.KeyFiles[ClientKeyFile] != ""
+	if oldKey != "" && !stillListed {
+		p.warnf("the key in %s will stop working: to keep it, add %s: [%s] to keys",
+			p.Path(ClientKeyFile), defaultKeyName, ClientKeyFile)
+	}
+}
+
+// readKey returns the key that one of a client's items stands for, and the file that it comes from,
+// if any. inUse has the keys of the last run.
+func (p *Plan) readKey(client string, item secret, inUse clientkeys.Set) (key, file string, err error) {
 	const advice = "write {file: PATH} or {env: NAME}, or {value: KEY} if it is the key itself"
-	generated := item.bare && keyFileName.MatchString(item.Value)
 	switch {
-	case generated:
-		key, err = p.keyInFile(item.Value)
-		item.File = item.Value
-	case !item.bare || !p.looksLikeReference(item.Value):
-		key, err = item.read(p.dir)
-		key = strings.TrimSpace(key)
-	case inUse[clientkeys.Hash(item.Value)] != "": // release 0.4.0 took it for a key, and clients may send it
-		p.Warnings = append(p.Warnings, fmt.Sprintf(
-			"a key of %s looks like a path or a variable, but that text itself is the key, and can be guessed: %s",
-			name, advice,
-		))
+	case item.bare && keyFileName.MatchString(item.Value):
+		file = item.Value
+		key, err = p.readOrGenerateKey(file)
+	case item.bare && p.looksLikeReference(item.Value):
+		if inUse[clientkeys.Hash(item.Value)] == "" {
+			return "", "", errors.New("this looks like a path or a variable: " + advice)
+		}
+		// Release 0.4.0 took the text for a key, and clients may be sending it.
+		p.warnf("a key of %s looks like a path or a variable, but that text itself is the key, and can be guessed: %s",
+			client, advice)
 		key = item.Value
 	default:
-		return "", errors.New("this looks like a path or a variable: " + advice)
+		file = item.File
+		key, err = item.read(p.dir)
+		key = strings.TrimSpace(key)
 	}
-	if item.File != "" && (p.KeyFile == "" || !restricted) {
-		p.KeyFile = userPath(p.dir, item.File)
+	if err != nil {
+		return "", "", err
 	}
-	if err == nil && (!keyText.MatchString(key) || len(key) < minKeyLength && item.File != ClientKeyFile) {
-		err = fmt.Errorf(
+
+	tooShort := len(key) < minKeyLength && file != ClientKeyFile
+	if tooShort || !keyText.MatchString(key) {
+		return "", "", fmt.Errorf(
 			"use a key of at least %d letters and digits, or a file named %s-NAME, which init fills if it is new",
-			minKeyLength, ClientKeyFile,
-		)
+			minKeyLength, ClientKeyFile)
 	}
-	return key, err
+	return key, file, nil
 }
 
-// referencePattern matches a misspelled key file, a file name, a path, a variable, and other tools'
-// references. A random key in base64 may have slashes, but it has capitals and none of . _ and -.
-var referencePattern = regexp.MustCompile(`(?i:^client[-_.]?keys?(?:[-_.][a-z]+\d{0,4})*$|\.(?:txt|key|pem|json|` +
-	`ya?ml|env|secret|token)$|^(?:os\.|process\.)?env(?:iron)?[./:]|^file:)` +
-	`|^[$~./]|\\|/.*[._-]|[._-].*/|^[^A-Z]*/[^A-Z]*$|^[A-Z]+\d?(?:_[A-Z]*\d?)+$`)
-
-func (p *Plan) looksLikeReference(item string) bool {
-	return referencePattern.MatchString(item) || item != "" && exists(p.Path(item))
+// looksLikeReference reports whether a text was probably not meant to be the key itself.
+func (p *Plan) looksLikeReference(text string) bool {
+	return referencePattern.MatchString(text) || (text != "" && p.has(text))
 }
 
-func (p *Plan) keyInFile(name string) (string, error) {
+// readOrGenerateKey returns the key in one of the directory's key files, and records it in the next
+// state. It generates a key only if the file has never existed.
+func (p *Plan) readOrGenerateKey(name string) (string, error) {
 	data, err := os.ReadFile(p.Path(name))
 	switch {
 	case err == nil:
 		p.next.KeyFiles[name] = strings.TrimSpace(string(input.Text(data)))
 	case !errors.Is(err, fs.ErrNotExist):
 		return "", err
-	case p.before.KeyFiles[name] != "":
+	case p.before.KeyFiles[name] != "": // the operator has moved the file away
 		p.next.KeyFiles[name] = p.before.KeyFiles[name]
 	case p.next.KeyFiles[name] == "":
 		p.next.KeyFiles[name] = "ha-" + rand.Text()
 		p.writes[name] = p.next.KeyFiles[name] + "\n"
 	}
 	return p.next.KeyFiles[name], nil
-}
-
-// backupRecipient returns the public key of the backup identity, which it generates if there has
-// never been one.
-func (p *Plan) backupRecipient() (string, error) {
-	if p.next.Recipient != "" {
-		return p.next.Recipient, nil
-	}
-	data, err := os.ReadFile(p.Path(IdentityFile))
-	if errors.Is(err, fs.ErrNotExist) {
-		var identity *age.X25519Identity
-		if identity, err = age.GenerateX25519Identity(); err == nil {
-			p.writes[IdentityFile] = identity.String() + "\n"
-			data = []byte(identity.String())
-		}
-	}
-	for _, word := range bytes.Fields(input.Text(data)) {
-		if identity, err := age.ParseX25519Identity(string(word)); err == nil {
-			return identity.Recipient().String(), nil
-		}
-	}
-	return "", fmt.Errorf("%s: %w", p.Path(IdentityFile), cmp.Or(err, errors.New("it has no age X25519 private key")))
 }

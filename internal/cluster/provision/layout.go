@@ -4,9 +4,7 @@ package provision
 
 import (
 	"cmp"
-	"fmt"
 	"maps"
-	"net"
 	"net/url"
 	"regexp"
 	"slices"
@@ -14,84 +12,27 @@ import (
 	"strings"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/base/input"
-	"github.com/hastate/hastate/internal/process/container"
 	"github.com/hastate/hastate/internal/servers"
 )
 
-// A node's ports are these plus its slot. Slot 0 is the host's own node.
-const (
-	grpcPorts, httpPorts, serverPorts, gatePorts = 7001, 7101, 7301, 8443
-	maxSlot                                      = 98
-	maxVoters                                    = 5
-	// Each slot also has a range for the ports that its server derives.
-	rendezvousPorts, rendezvousRange = 20000, 32
-)
+// maxVoters is how many hosts get a vote. The others are replicas.
+const maxVoters = 5
 
-// stateVersion is the format of stateFile. That of release 0.3.0 has no version, and is Settings.
-const stateVersion = 2
-
-// state is what later runs need, so that a change in the file moves nothing else.
-type state struct {
-	Version int `yaml:"version"`
-	// Revision is 0 in the state of release 0.4.0, which ignores this field.
-	Revision int `yaml:"revision,omitempty"`
-	// Recipient is the public key of the backup identity.
-	Recipient string `yaml:"backup_recipient,omitempty"`
-	// KeyFiles are the contents of the clients' key files, which the operator may move away.
-	KeyFiles map[string]string     `yaml:"key_files,omitempty"`
-	Hosts    map[string]hostRecord `yaml:"hosts"`
-	// History has the IDs of this directory's revision, and of those that it descends from.
-	History     []string    `yaml:"history,flow,omitempty"`
-	Unconfirmed unconfirmed `yaml:"unconfirmed,omitempty"`
-	// Formed is set once "hactl apply" has seen the cluster.
-	Formed bool `yaml:"formed,omitempty"`
+// layout says where everything in a file runs.
+type layout struct {
+	File
+	// root is the position of the whole file.
+	root position
+	// groups are the keys of Models, in the order of the file.
+	groups []string
+	// hosts has File.Hosts and then File.Witness, in the order of the file.
+	hosts []*placedHost
+	// routes are in the order in which a gate tries them.
+	routes []route
 }
 
-type hostRecord struct {
-	Host  `yaml:",inline"`
-	Voter bool `yaml:"voter"`
-	// Join and BootstrapExpect are fixed when the host is added.
-	Join            []string `yaml:"join,flow"`
-	BootstrapExpect int      `yaml:"bootstrap_expect,omitempty"`
-	// Verbatim is a command of release 0.3.0, which gets no further flags until it changes.
-	Verbatim []string                `yaml:"verbatim,flow,omitempty"`
-	LastSlot int                     `yaml:"last_slot,omitempty"`
-	Servers  map[string]serverRecord `yaml:"servers,omitempty"`
-	// Files are as they were generated, without the operator's edits.
-	Files map[string]string `yaml:"files"`
-}
-
-type serverRecord struct {
-	Group string `yaml:"group"`
-	Slot  int    `yaml:"slot"`
-	// Released is a command of release 0.4.0, which keeps its retired flag until it changes.
-	Released []string `yaml:"released,flow,omitempty"`
-}
-
-// server is one model server.
-type server struct {
-	// Model has this server's own Command, Env and Target.
-	Model
-	serverRecord
-	// Name is that of its unit and its directory, unless its slot is 0.
-	Name   string
-	Remote bool
-
-	gpus      string
-	served    string
-	port      int
-	kind      servers.Init
-	run       *container.Run
-	added     []string
-	notes     []string
-	commandAt position
-	targetAt  position
-	// spareAt is nil unless the server is a spare.
-	spareAt *position
-}
-
-// placedHost is a host with its servers.
+// placedHost is a host with its servers. Its record starts as that of the last run, and becomes
+// that of this run.
 type placedHost struct {
 	hostRecord
 	servers []*server
@@ -99,385 +40,324 @@ type placedHost struct {
 
 // route is one of the gate's routes.
 type route struct {
-	Name   string
+	// Name is the model name that clients send, or a pattern that ends in *.
+	Name string
+	// Served is the name that the servers get. If it is empty, they get the client's.
 	Served string
 	Group  string
 	Model
 }
 
-// layout is where everything in a file runs.
-type layout struct {
-	File
-	root   position
-	groups []string
-	hosts  []*placedHost
-	routes []route
-}
-
 // newLayout places the hosts and servers of a file, and keeps what earlier runs have decided.
-func newLayout(name string, text []byte, before state) (l *layout, err error) {
-	l = &layout{}
-	l.File, l.root, err = parseFile(name, text)
+// fileName is for errors, and is empty if flags have set the values.
+func newLayout(fileName string, text []byte, before state) (*layout, error) {
+	file, root, err := parseFile(fileName, text)
 	if err != nil {
 		return nil, err
 	}
-	l.groups = l.File.groups(l.root)
+	l := &layout{File: file, root: root, groups: file.groups(root)}
+
 	if err := l.placeHosts(before); err != nil {
 		return nil, err
 	}
+	l.assignVotes(before)
 	for _, group := range l.groups {
 		if err := l.placeModel(group); err != nil {
 			return nil, err
 		}
 	}
-	// The first matching route wins, so exact names come first, then the longest patterns.
-	rank := func(r route) int {
-		if strings.HasSuffix(r.Name, "*") {
-			return maxFileBytes - len(r.Name)
-		}
-		return 0
-	}
-	slices.SortStableFunc(l.routes, func(a, b route) int { return rank(a) - rank(b) })
-	ids := map[string]bool{}
-	for _, h := range l.hosts {
-		ids[h.ID] = true
-	}
-	for _, h := range l.hosts {
-		for _, other := range l.hosts {
-			if input.Loopback(h.Address) && input.Loopback(other.Address) && h.hasNewServer() {
-				h.LastSlot = max(h.LastSlot, other.LastSlot) // they are one machine, so their servers share its ports
-			}
-		}
-		if err := cmp.Or(h.checkSpares(), h.assignPorts(ids)); err != nil {
-			return nil, err
-		}
+	slices.SortStableFunc(l.routes, func(a, b route) int { return a.rank() - b.rank() })
+	if err := l.completeServers(); err != nil {
+		return nil, err
 	}
 	return l, nil
 }
 
+// rank orders routes. The first match wins, so exact names come first, then the longest patterns.
+func (r route) rank() int {
+	if strings.HasSuffix(r.Name, "*") {
+		return maxFileBytes - len(r.Name)
+	}
+	return 0
+}
+
+// host returns the host that a name or an address stands for in any spelling, or nil.
 func (l *layout) host(text string) *placedHost {
-	h, _ := parseHost(text)
-	if i := slices.IndexFunc(l.hosts, func(o *placedHost) bool { return o.ID == h.ID }); i >= 0 {
-		return l.hosts[i]
+	wanted, _ := parseHost(text) // an invalid one has no ID, so it matches no host
+	for _, host := range l.hosts {
+		if host.ID == wanted.ID {
+			return host
+		}
 	}
 	return nil
 }
 
+// placeHosts fills l.hosts.
 func (l *layout) placeHosts(before state) error {
 	for i, text := range slices.Concat(l.Hosts, l.Witness) {
-		h, err := parseHost(text)
+		witness := i >= len(l.Hosts)
 		at := l.root.key("hosts").item(i)
-		h.Witness = i >= len(l.Hosts)
-		if h.Witness {
+		if witness {
 			at = l.root.key("witness").item(i - len(l.Hosts))
 		}
+
+		host, err := parseHost(text)
 		switch {
 		case err != nil:
 			return at.errorf("%w", err)
 		case l.host(text) != nil:
-			return at.errorf("host %s is listed twice", h.Address)
-		case h.Address == l.vip().String():
+			return at.errorf("host %s is listed twice", host.Address)
+		case host.Address == l.vip().String():
 			return l.root.key("vip").errorf("%s is a host's own address: use a free one", l.VIP)
 		}
-		l.hosts = append(l.hosts, &placedHost{hostRecord: before.Hosts[h.ID]})
-		l.hosts[i].Host = h
-	}
-	// Voters stay. A free vote goes to a witness, then to a new host, which needs no promotion.
-	rank := func(h *placedHost) int {
-		return slices.Index([]bool{h.Voter, h.Witness, h.Join == nil, true}, true)
-	}
-	var join []string
-	for i, h := range slices.SortedStableFunc(slices.Values(l.hosts), func(a, b *placedHost) int {
-		return rank(a) - rank(b)
-	}) {
-		h.Voter = h.Voter || i < maxVoters
-		if h.Voter {
-			join = append(join, h.endpoint(grpcPorts))
-		}
-	}
-	slices.Sort(join)
-	for _, h := range l.hosts {
-		if h.Join == nil {
-			h.Join = join
-		}
-		if h.Voter && before.Hosts == nil {
-			h.BootstrapExpect = len(join)
-		}
+
+		record := before.Hosts[host.ID]
+		record.Host = host
+		record.Witness = witness
+		l.hosts = append(l.hosts, &placedHost{hostRecord: record})
 	}
 	return nil
 }
 
+// assignVotes chooses the voters, and tells each new host how to find them.
+func (l *layout) assignVotes(before state) {
+	candidates := slices.Clone(l.hosts)
+	slices.SortStableFunc(candidates, func(a, b *placedHost) int { return a.voteRank() - b.voteRank() })
+
+	var voters []string
+	for i, host := range candidates {
+		if i < maxVoters {
+			host.Voter = true
+		}
+		if host.Voter {
+			voters = append(voters, host.Endpoint())
+		}
+	}
+	slices.Sort(voters)
+
+	firstRun := before.Hosts == nil
+	for _, host := range l.hosts {
+		if host.Join == nil {
+			host.Join = voters
+		}
+		if host.Voter && firstRun {
+			host.BootstrapExpect = len(voters)
+		}
+	}
+}
+
+// voteRank orders the candidates for a vote. Voters keep theirs. A free vote goes to a witness, and
+// then to a new host, which needs no promotion.
+func (h *placedHost) voteRank() int {
+	isNew := h.Join == nil
+	switch {
+	case h.Voter:
+		return 0
+	case h.Witness:
+		return 1
+	case isNew:
+		return 2
+	}
+	return 3
+}
+
 // placeModel adds a model's routes and servers.
 func (l *layout) placeModel(group string) error {
-	m := l.Models[group]
+	model := l.Models[group]
 	at := l.root.key("models").key(group)
 	served, err := l.addRoutes(group, at)
 	if err != nil {
 		return err
 	}
-	hosts := l.hosts[:len(l.Hosts)]
-	overrides := map[*placedHost]string{}
-	if len(m.Hosts) > 0 {
-		hosts = nil
-	}
-	for i, text := range m.Hosts {
-		if h := l.host(text); h == nil || h.Witness && len(m.URLs) == 0 || slices.Contains(hosts, h) {
-			return at.key("hosts").item(i).errorf("%s is not in the hosts at the top of the file, or is listed twice",
-				text)
-		}
-		hosts = append(hosts, l.host(text))
-	}
-	spares, err := l.spareHosts(m, at.key("spares"))
+
+	// Resolve the hosts that the model's keys name.
+	hosts, err := l.modelHosts(model, at.key("hosts"))
 	if err != nil {
 		return err
 	}
-	for _, text := range slices.Sorted(maps.Keys(m.PerHost)) {
-		if h := l.host(text); !slices.Contains(hosts, h) && spares[h] == "" || overrides[h] != "" {
-			return at.key("per_host").key(text).errorf("it is not one of this model's hosts, or is listed twice")
-		}
-		overrides[l.host(text)] = text
+	spareKeys, err := l.spareHosts(model, at.key("spares"))
+	if err != nil {
+		return err
 	}
-	base := server{Model: m, serverRecord: serverRecord{Group: group}, served: served}
-	if len(m.URLs) > 0 {
-		placeURLs(base, hosts, at)
+	overrideKeys := map[*placedHost]string{}
+	for _, key := range slices.Sorted(maps.Keys(model.PerHost)) {
+		host := l.host(key)
+		runsModel := slices.Contains(hosts, host) || spareKeys[host] != ""
+		if !runsModel || overrideKeys[host] != "" {
+			return at.key("per_host").key(key).errorf("it is not one of this model's hosts, or is listed twice")
+		}
+		overrideKeys[host] = key
+	}
+
+	// Each server starts as a copy of base.
+	base := server{Model: model, serverRecord: serverRecord{Group: group}, served: served}
+	if len(model.URLs) > 0 {
+		placeURLs(base, hosts, at.key("urls"))
 		return nil
 	}
-	for _, h := range hosts {
-		h.placeReplicas(base, overrides[h], at, "")
+	for _, host := range hosts {
+		host.placeReplicas(base.withOverrides(overrideKeys[host], at))
 	}
-	for h, key := range spares {
-		h.placeReplicas(base, overrides[h], at, key)
+	for host, key := range spareKeys {
+		spare := base.withOverrides(overrideKeys[host], at)
+		spare.GPUs = model.Spares[key]
+		spare.Replicas = 0
+		spare.spareAt = new(at.key("spares").key(key))
+		host.placeReplicas(spare)
 	}
 	return nil
 }
 
-// addRoutes returns the name that the model's servers get, or "" if they get the client's.
-func (l *layout) addRoutes(group string, at position) (served string, err error) {
-	m := l.Models[group]
-	names := m.Names
-	if len(names) == 0 && group == hastate.DefaultGroup {
-		names = []string{"*"}
-	} else {
-		if len(names) == 0 {
-			names = []string{group}
-		}
-		served = cmp.Or(m.Model, m.commandName(), m.baseName(append(slices.Clone(names), group, group+"-base")...))
+// modelHosts returns the hosts that a model lists, or by default all except the witnesses.
+func (l *layout) modelHosts(model Model, at position) (hosts []*placedHost, err error) {
+	if len(model.Hosts) == 0 {
+		return l.hosts[:len(l.Hosts)], nil
 	}
-	if rolloutPlaceholder.MatchString(served) ||
-		served != "" && (!modelName.MatchString(served) || strings.Contains(served, "*")) {
+	for i, text := range model.Hosts {
+		host := l.host(text)
+		// A witness runs no server, but it may watch servers that run elsewhere.
+		usable := host != nil && (!host.Witness || len(model.URLs) > 0)
+		if !usable || slices.Contains(hosts, host) {
+			return nil, at.item(i).errorf("%s is not in the hosts at the top of the file, or is listed twice", text)
+		}
+		hosts = append(hosts, host)
+	}
+	return hosts, nil
+}
+
+// addRoutes adds a route for each of a model's names. It returns the name that the model's servers
+// get, or "" if they get the client's.
+func (l *layout) addRoutes(group string, at position) (served string, err error) {
+	model := l.Models[group]
+	names, served := model.routeNames(group)
+	isFixedName := modelName.MatchString(served) &&
+		!strings.Contains(served, "*") &&
+		!rolloutPlaceholder.MatchString(served)
+	if served != "" && !isFixedName {
 		return "", at.errorf("the server's name for the model is %q: use a fixed name without spaces", served)
 	}
+
 	for i, name := range names {
-		bare := strings.TrimSuffix(name, ":latest")
-		j := slices.IndexFunc(l.routes, func(r route) bool { return strings.TrimSuffix(r.Name, ":latest") == bare })
-		if j >= 0 {
-			return "", at.key("names").item(i).errorf("%q is already a name of the model %s", name, l.routes[j].Group)
+		for _, other := range l.routes {
+			// A name means the same with and without Ollama's default tag.
+			if strings.TrimSuffix(other.Name, ":latest") == strings.TrimSuffix(name, ":latest") {
+				return "", at.key("names").item(i).errorf("%q is already a name of the model %s", name, other.Group)
+			}
 		}
-		l.routes = append(l.routes, route{Name: name, Served: served, Group: group, Model: m})
+		l.routes = append(l.routes, route{Name: name, Served: served, Group: group, Model: model})
 	}
 	return served, nil
 }
 
+// withOverrides returns a copy of a server with the values under one key of PerHost. at is the
+// position of the model.
+func (s *server) withOverrides(hostKey string, at position) server {
+	placement := s.placementOn(hostKey)
+	result := *s
+	result.Command = placement.Command
+	result.Env = placement.Env
+	result.GPUs = placement.GPUs
+	result.Replicas = placement.Replicas
+	result.Target = placement.Target
+
+	// An error points to the override if there is one.
+	positionOf := func(key string) position {
+		if override := at.key("per_host").key(hostKey).key(key); override.present() {
+			return override
+		}
+		return at.key(key)
+	}
+	result.commandAt = positionOf("command")
+	result.targetAt = positionOf("target")
+	return result
+}
+
+// placeReplicas adds a copy of base for each item of its GPUs, or for each of its replicas.
+func (h *placedHost) placeReplicas(base server) {
+	gpuSets := slices.Sorted(slices.Values(base.GPUs))
+	for i := range max(1, base.Replicas, len(gpuSets)) {
+		replica := base
+		replica.Env = maps.Clone(base.Env)
+		replica.Name = base.Group + "-" + strconv.Itoa(i+1)
+		if len(gpuSets) > 0 {
+			replica.gpus = gpuSets[i]
+			replica.Name = replica.nameAfterGPU()
+		}
+		h.servers = append(h.servers, &replica)
+	}
+}
+
+// nameAfterGPU names a server after its first GPU, so that it keeps its name when another server is
+// removed. A UUID is shortened.
+func (s *server) nameAfterGPU() string {
+	gpu, _, _ := strings.Cut(strings.TrimPrefix(s.gpus, "GPU"), ",")
+	gpu = gpu[:min(len(gpu), len("MIG-01234567"))]
+	if s.isSpare() {
+		return s.Group + "-spare" + gpu
+	}
+	return s.Group + "-gpu" + gpu
+}
+
 var notInName = regexp.MustCompile(`[^A-Za-z0-9]+`)
 
-// placeReplicas names a server after its GPUs, so that it stays the same when another one is
-// removed. With a key of Spares, it places those instead.
-func (h *placedHost) placeReplicas(base server, override string, at position, spares string) {
-	p := base.on(override)
-	own := at.key("per_host").key(override)
-	kind := "-gpu"
-	if spares != "" {
-		p.GPUs = base.Spares[spares]
-		p.Replicas = 0
-		kind = "-spare"
-		base.spareAt = new(at.key("spares").key(spares))
-	}
-	base.commandAt, base.targetAt = at.key("command"), at.key("target")
-	if own.key("command").node != nil {
-		base.commandAt = own.key("command")
-	}
-	if own.key("target").node != nil {
-		base.targetAt = own.key("target")
-	}
-	for i := range max(1, p.Replicas, len(p.GPUs)) {
-		s := base
-		s.Name = s.Group + "-" + strconv.Itoa(i+1)
-		s.Command = p.Command
-		s.Env = maps.Clone(p.Env)
-		s.Target = p.Target
-		if len(p.GPUs) > 0 {
-			s.gpus = slices.Sorted(slices.Values(p.GPUs))[i]
-			first, _, _ := strings.Cut(strings.TrimPrefix(s.gpus, "GPU"), ",")
-			s.Name = s.Group + kind + first[:min(len(first), len("MIG-01234567"))]
-		}
-		h.servers = append(h.servers, &s)
-	}
-}
-
-// placeURLs gives each existing server a node: where it has one, on its own host, or else on the
-// host that watches the fewest.
+// placeURLs chooses a host to watch each server that already runs. at is the position of the URLs.
 func placeURLs(base server, hosts []*placedHost, at position) {
 	for i, text := range base.URLs {
-		s := base
-		s.Target, s.Remote, s.commandAt, s.targetAt = text, true, at.key("urls").item(i), at.key("urls").item(i)
-		u, err := url.Parse(servers.Target(s.Preset, text))
+		target, err := url.Parse(servers.Target(base.Preset, text))
 		if err != nil {
-			u = &url.URL{} // checkTarget reports it
+			target = &url.URL{} // checkTarget reports it
 		}
-		s.Name = s.Group + "-" + strings.Trim(notInName.ReplaceAllString(u.Host, "-"), "-")
-		rank := func(h *placedHost) (watched int) {
-			names := map[string]bool{}
-			for name, record := range h.Servers {
-				names[name] = record.Group == s.Group
-			}
-			for _, other := range h.servers {
-				names[other.Name] = other.Group == s.Group
-			}
-			for _, inGroup := range names {
-				watched += map[bool]int{true: 1}[inGroup]
-			}
-			return maxSlot*2*
-				slices.Index([]bool{names[s.Name], strings.EqualFold(h.Address, u.Hostname()), true}, true) +
-				watched
-		}
-		h := slices.MinFunc(hosts, func(a, b *placedHost) int { return rank(a) - rank(b) })
-		h.servers = append(h.servers, &s)
+
+		remote := base
+		remote.Name = base.Group + "-" + strings.Trim(notInName.ReplaceAllString(target.Host, "-"), "-")
+		remote.Target = text
+		remote.Remote = true
+		remote.commandAt = at.item(i)
+		remote.targetAt = at.item(i)
+
+		best := slices.MinFunc(hosts, func(a, b *placedHost) int {
+			return cmp.Compare(a.watchRank(&remote, target.Hostname()), b.watchRank(&remote, target.Hostname()))
+		})
+		best.servers = append(best.servers, &remote)
 	}
 }
 
-// hasNewServer reports whether a server needs a port. One that is given by its URL has its own.
-func (h *placedHost) hasNewServer() bool {
-	return slices.ContainsFunc(h.servers, func(s *server) bool {
-		_, known := h.Servers[s.Name]
-		return !known && !s.Remote
-	})
+// watchRank orders the hosts that could watch a remote server. The host that already does comes
+// first, then the host that the server runs on, and then the one that watches the fewest servers of
+// the same group.
+func (h *placedHost) watchRank(remote *server, hostname string) int {
+	// Count the servers of the last run, and those that this run has placed so far.
+	groupOf := map[string]string{}
+	for name, record := range h.Servers {
+		groupOf[name] = record.Group
+	}
+	for _, placed := range h.servers {
+		groupOf[placed.Name] = placed.Group
+	}
+	watched := 0
+	for _, group := range groupOf {
+		if group == remote.Group {
+			watched++
+		}
+	}
+
+	const tier = 2 * maxSlot // it outweighs the count
+	switch {
+	case groupOf[remote.Name] == remote.Group:
+		return watched
+	case strings.EqualFold(h.Address, hostname):
+		return tier + watched
+	}
+	return 2*tier + watched
 }
 
-// assignPorts gives each server a slot, and completes it. A new server gets the slot after the
-// last one given out, so it never meets a member that is still being removed.
-func (h *placedHost) assignPorts(ids map[string]bool) error {
-	before := h.Servers
-	taken := map[int]bool{}
-	h.Servers = map[string]serverRecord{}
-	for _, record := range before {
-		taken[record.Slot] = true
-	}
-	ports := map[int]string{grpcPorts: "hanode", httpPorts: "hanode", gatePorts: "hanode"}
-	for _, s := range h.servers {
-		// As in release 0.3.0, the first server of the default group runs in the host's own node.
-		s.Slot = before[s.Name].Slot
-		if s.Group == hastate.DefaultGroup && !s.Remote && h.ownServer() == s {
-			s.Slot = 0
-			h.Servers[s.Name] = s.serverRecord
-			continue
-		}
-		for tries := 0; s.Slot == 0; tries++ {
-			if tries == maxSlot {
-				return s.commandAt.errorf("host %s would have more than %d servers", h.Address, maxSlot)
-			}
-			h.LastSlot = h.LastSlot%maxSlot + 1
-			if !taken[h.LastSlot] {
-				s.Slot = h.LastSlot
-				taken[h.LastSlot] = true
-			}
-		}
-		id := strings.ToLower(h.nodeID(s.Name))
-		if ids[id] || len(id) > hastate.MaxNameBytes {
-			return s.commandAt.errorf(
-				"the node ID %s is not unique, or is longer than %d bytes: list each server once, or rename the model",
-				id, hastate.MaxNameBytes,
-			)
-		}
-		ids[id] = true
-		h.Servers[s.Name] = s.serverRecord
-		ports[grpcPorts+s.Slot] = "hanode"
-		ports[httpPorts+s.Slot] = "hanode"
-		ports[gatePorts+s.Slot] = "hanode"
-	}
-	for _, s := range h.servers {
-		s.Released = before[s.Name].Released
-		if err := s.complete(s.Slot == 0 && s.served == "" && slices.Equal(s.Command, h.Verbatim)); err != nil {
-			return err
-		}
-		h.Servers[s.Name] = s.serverRecord
-		if s.Remote {
-			continue
-		}
-		user := ports[s.port]
-		if user != "" && s.bridged() {
-			return s.commandAt.errorf(
-				"on %s, %s already has the port %d: remove -p, and init gives each container its own",
-				h.Address, user, s.port,
-			)
-		}
-		if user != "" {
-			return s.commandAt.errorf("on %s, %s already has the port %d: write {port} in place of the server's port",
-				h.Address, user, s.port)
-		}
-		ports[s.port] = s.Name
-		if s.run != nil && len(s.run.Values("--name")) > 0 {
-			name := "container " + s.run.Values("--name")[0] + " on " + h.ID
-			if ids[name] {
-				return s.commandAt.errorf("several servers would have the %s: remove --name", name)
-			}
-			ids[name] = true
-		}
-	}
-	return nil
-}
-
-// ownServer returns the server that runs in the host's own node, or nil.
+// ownServer returns the server that runs in the host's own node, or nil. As in release 0.3.0, that
+// is the first server of the default group.
 func (h *placedHost) ownServer() *server {
-	i := slices.IndexFunc(h.servers, func(s *server) bool {
-		return s.Group == hastate.DefaultGroup && !s.Remote && s.spareAt == nil
-	})
-	if i >= 0 {
-		return h.servers[i]
+	for _, s := range h.servers {
+		if s.Group == hastate.DefaultGroup && !s.Remote && !s.isSpare() {
+			return s
+		}
 	}
 	return nil
-}
-
-func (h Host) nodeID(server string) string { return h.ID + "-" + server }
-
-func (h Host) endpoint(port int) string { return net.JoinHostPort(h.Address, strconv.Itoa(port)) }
-
-// warnings returns those about the whole layout.
-func (l *layout) warnings() (warnings []string) {
-	hostsOf := map[string][]string{}
-	voters := 0
-	for _, h := range l.hosts {
-		if h.Voter {
-			voters++
-		}
-		for _, s := range h.servers {
-			hostsOf[s.Group] = slices.Compact(append(hostsOf[s.Group], h.Address))
-			for _, warning := range slices.Concat(
-				s.warnings(),
-				s.gpuWarnings(h.servers),
-				s.spareWarnings(h.servers),
-				s.portWarnings(h.servers),
-			) {
-				if len(l.groups) > 1 {
-					warning = "model " + s.Group + ": " + warning
-				}
-				if !slices.Contains(warnings, warning) {
-					warnings = append(warnings, warning)
-				}
-			}
-		}
-	}
-	if voters < 3 || len(l.Hosts) < 2 {
-		return append(warnings,
-			"this cluster cannot survive the loss of a host: "+
-				"that takes two --hosts, and a third one or a --witness for the quorum")
-	}
-	for _, group := range l.groups {
-		if len(hostsOf[group]) == 1 {
-			warnings = append(warnings, fmt.Sprintf(
-				"model %s runs only on %s, and cannot survive the loss of that host",
-				group, hostsOf[group][0],
-			))
-		}
-	}
-	return warnings
 }

@@ -41,6 +41,11 @@ func get(dir, name string) string {
 	return string(data)
 }
 
+func exists(path string) bool {
+	_, err := os.Lstat(path)
+	return err == nil
+}
+
 func run(t *testing.T, r Request) *Plan {
 	t.Helper()
 	p, err := NewPlan(r)

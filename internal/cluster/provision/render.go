@@ -3,11 +3,9 @@
 package provision
 
 import (
-	"cmp"
 	"embed"
 	"fmt"
 	"maps"
-	"net"
 	"os"
 	"path"
 	"regexp"
@@ -18,17 +16,15 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
-	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/instance/preset"
 	"github.com/hastate/hastate/internal/base/input"
-	"github.com/hastate/hastate/internal/servers"
 )
 
 //go:embed *.tmpl
-var templates embed.FS
+var templateFiles embed.FS
 
-// ServerList is the content of ServersFile. It tells "hanode install" which subdirectories count,
-// because copying a host's directory over an older copy leaves those of removed servers in place.
+// ServerList is the content of ServersFile. It tells "hanode install" which subdirectories are
+// current, because copying a host's directory over an older copy leaves those of removed servers.
 type ServerList struct {
 	Version int      `yaml:"version"`
 	Servers []string `yaml:"servers"`
@@ -40,176 +36,201 @@ const ServerListVersion = 1
 // renderer generates the files of the hosts.
 type renderer struct {
 	*layout
-	dir                string
-	recipient          string
-	clientKeys         string
-	credentials        []byte
+	// dir is where the relative paths in FleetFile start.
+	dir       string
+	templates *template.Template
+	// keepalivedTemplate is the name of the template for KeepalivedFile.
 	keepalivedTemplate string
+	// recipient is the public key that backups are encrypted to.
+	recipient string
+	// gateKeys is the content of gateKeysFile.
+	gateKeys string
+	// credentials is the content of credentialsFile, or nil.
+	credentials []byte
+	// gateTLSFiles are the copies of File.GateTLS, by name.
+	gateTLSFiles map[string]string
 }
 
-// render replaces the files of each host.
-func (r renderer) render() error {
-	parsed := template.Must(template.New("").Funcs(template.FuncMap{"quote": quote}).ParseFS(templates, "*.tmpl"))
-	gateFiles, err := r.GateTLS.read(r.dir)
-	if err != nil {
-		return r.root.key("gate_tls").errorf("%w", err)
+// render generates the files of a layout's hosts, and records the hosts in the next state.
+func (p *Plan) render(l *layout, keepalivedTemplate string) (err error) {
+	functions := template.FuncMap{"quote": quoteYAML}
+	r := renderer{
+		layout:             l,
+		dir:                p.dir,
+		templates:          template.Must(template.New("").Funcs(functions).ParseFS(templateFiles, "*.tmpl")),
+		keepalivedTemplate: keepalivedTemplate,
+		credentials:        p.credentials,
 	}
-	for _, h := range r.hosts {
-		files := map[string]string{gateKeysFile: r.clientKeys}
-		list := ServerList{Version: ServerListVersion}
-		execute := func(name, template string, s *server) error {
-			var text strings.Builder
-			err := parsed.ExecuteTemplate(&text, template, r.templateData(h, s))
-			files[name] = text.String()
-			return err
-		}
-		err := execute(ConfigFile, ConfigFile+".tmpl", h.ownServer())
-		if r.VIP != "" {
-			err = cmp.Or(err, execute(KeepalivedFile, r.keepalivedTemplate, nil))
-		}
-		if r.credentials != nil {
-			files[credentialsFile] = string(r.credentials)
-		}
-		// A file that is no longer needed stays, empty, so that it replaces the installed one.
-		for _, name := range []string{envFile, gateCertFile, gateKeyFile} {
-			if _, had := h.Files[name]; had {
-				files[name] = ""
-			}
-		}
-		maps.Copy(files, gateFiles)
-		for _, s := range h.servers {
-			dir := ""
-			if s.Slot > 0 {
-				dir = s.Name
-				list.Servers = append(list.Servers, s.Name)
-				err = cmp.Or(err, execute(path.Join(dir, ConfigFile), ConfigFile+".tmpl", s))
-			}
-			if s.Slot > 0 || len(s.Env) > 0 {
-				env, envErr := r.readVariables(h, s)
-				files[path.Join(dir, envFile)] = environmentFile(env)
-				err = cmp.Or(err, envErr)
-			}
-			err = cmp.Or(err, r.copyServerFiles(s, dir, files))
-		}
-		if _, had := h.Files[ServersFile]; had || len(list.Servers) > 0 {
-			text, marshalErr := yaml.Marshal(list)
-			files[ServersFile] = "# Written by `hactl init`: the hanode@ units of this host.\n" + string(text)
-			err = cmp.Or(err, marshalErr)
-		}
-		h.Files = files
+
+	// Read or generate the secrets that all hosts share.
+	r.gateKeys, err = p.gateKeys(l)
+	if err != nil {
+		return err
+	}
+	if l.BackupTo != "" {
+		p.next.Recipient, err = p.backupRecipient()
 		if err != nil {
 			return err
+		}
+	}
+	r.recipient = p.next.Recipient
+	r.gateTLSFiles, err = l.GateTLS.read(p.dir)
+	if err != nil {
+		return l.root.key("gate_tls").errorf("%w", err)
+	}
+
+	p.next.Version = stateVersion
+	p.next.Revision = stateRevision
+	p.next.Hosts = map[string]hostRecord{}
+	for _, host := range l.hosts {
+		host.Files, err = r.renderHost(host)
+		if err != nil {
+			return err
+		}
+		p.next.Hosts[host.ID] = host.hostRecord
+	}
+	return nil
+}
+
+// renderHost returns a host's files. host.Files must still be those of the last run.
+func (r renderer) renderHost(host *placedHost) (files Files, err error) {
+	files = Files{gateKeysFile: r.gateKeys}
+	files[ConfigFile], err = r.execute(ConfigFile+".tmpl", host, host.ownServer())
+	if err != nil {
+		return nil, err
+	}
+	if r.VIP != "" {
+		files[KeepalivedFile], err = r.execute(r.keepalivedTemplate, host, nil)
+		if err != nil {
+			return nil, err
+		}
+	}
+	if r.credentials != nil {
+		files[credentialsFile] = string(r.credentials)
+	}
+
+	// A file that is no longer needed stays, empty, so that it replaces the installed one.
+	for _, name := range []string{envFile, gateCertFile, gateKeyFile} {
+		if _, had := host.Files[name]; had {
+			files[name] = ""
+		}
+	}
+	maps.Copy(files, r.gateTLSFiles)
+
+	list := ServerList{Version: ServerListVersion}
+	for _, s := range host.servers {
+		if err := r.renderServer(host, s, files); err != nil {
+			return nil, err
+		}
+		if s.hasOwnNode() {
+			list.Servers = append(list.Servers, s.Name)
+		}
+	}
+	if _, had := host.Files[ServersFile]; had || len(list.Servers) > 0 {
+		text, err := yaml.Marshal(list)
+		if err != nil {
+			return nil, err
+		}
+		files[ServersFile] = "# Written by `hactl init`: the hanode@ units of this host.\n" + string(text)
+	}
+	return files, nil
+}
+
+// renderServer adds a server's files to those of its host. They are in a subdirectory if the server
+// has its own node.
+func (r renderer) renderServer(host *placedHost, s *server, files Files) (err error) {
+	dir := ""
+	if s.hasOwnNode() {
+		dir = s.Name
+		files[path.Join(dir, ConfigFile)], err = r.execute(ConfigFile+".tmpl", host, s)
+		if err != nil {
+			return err
+		}
+	}
+	if s.hasOwnNode() || len(s.Env) > 0 {
+		env, err := r.readVariables(host, s)
+		if err != nil {
+			return err
+		}
+		files[path.Join(dir, envFile)] = environmentFile(env)
+	}
+
+	// Copy the operator's files that the node needs to reach its server.
+	at := r.root.key("models").key(s.Group)
+	if s.APIKeyFile != "" {
+		files[path.Join(dir, "server-key")], err = readServerKey(userPath(r.dir, s.APIKeyFile))
+		if err != nil {
+			return at.key("api_key_file").errorf("%w", err)
+		}
+	}
+	if s.CAFile != "" {
+		files[path.Join(dir, "server-ca.pem")], err = readServerCA(userPath(r.dir, s.CAFile))
+		if err != nil {
+			return at.key("ca_file").errorf("%w", err)
 		}
 	}
 	return nil
 }
 
+// execute runs a template for the node of a server, or with nil for the host's own node.
+func (r renderer) execute(templateName string, host *placedHost, s *server) (string, error) {
+	var text strings.Builder
+	err := r.templates.ExecuteTemplate(&text, templateName, r.templateData(host, s))
+	return text.String(), err
+}
+
+// readServerKey returns the content of an api_key_file, if a node would accept it.
+func readServerKey(path string) (string, error) {
+	data, err := os.ReadFile(path)
+	if err != nil {
+		return "", err
+	}
+	_, err = preset.OpenKey(path)
+	return string(input.Text(data)), err
+}
+
+// readServerCA returns the content of a ca_file, if a node would accept it.
+func readServerCA(path string) (string, error) {
+	data, err := os.ReadFile(path)
+	if err != nil {
+		return "", err
+	}
+	_, err = preset.TLS(path, "", "")
+	return string(input.Text(data)), err
+}
+
 // readVariables returns a server's variables, with the texts that their references stand for.
-func (r renderer) readVariables(h *placedHost, s *server) (env map[string]string, err error) {
-	env = map[string]string{}
+func (r renderer) readVariables(host *placedHost, s *server) (map[string]string, error) {
+	env := map[string]string{}
 	for _, name := range slices.Sorted(maps.Keys(s.Env)) {
-		env[name], err = secretOf(s.Env[name]).read(r.dir)
-		if err == nil {
-			continue
+		value, err := secretOf(s.Env[name]).read(r.dir)
+		if err != nil {
+			return nil, r.variablePosition(host, s, name).errorf("%w", err)
 		}
-		at := r.root.key("models").key(s.Group)
-		for host, own := range s.PerHost {
-			if r.host(host) == h && own.Env[name] != "" {
-				at = at.key("per_host").key(host)
-			}
-		}
-		return nil, at.key("env").key(name).errorf("%w", err)
+		env[name] = value
 	}
 	return env, nil
 }
 
-// copyServerFiles adds the operator's files that a node needs to reach its server.
-func (r renderer) copyServerFiles(s *server, dir string, files map[string]string) error {
-	for _, file := range []struct{ key, from, to string }{
-		{"api_key_file", s.APIKeyFile, "server-key"},
-		{"ca_file", s.CAFile, "server-ca.pem"},
-	} {
-		if file.from == "" {
-			continue
+// variablePosition returns where a server's variable is set: under per_host, or for the model.
+func (r renderer) variablePosition(host *placedHost, s *server, name string) position {
+	at := r.root.key("models").key(s.Group)
+	for hostKey, override := range s.PerHost {
+		if r.host(hostKey) == host && override.Env[name] != "" {
+			return at.key("per_host").key(hostKey).key("env").key(name)
 		}
-		file.from = userPath(r.dir, file.from)
-		data, err := os.ReadFile(file.from)
-		if err == nil && file.key == "ca_file" {
-			_, err = preset.TLS(file.from, "", "")
-		} else if err == nil {
-			_, err = preset.OpenKey(file.from)
-		}
-		if err != nil {
-			return r.root.key("models").key(s.Group).key(file.key).errorf("%w", err)
-		}
-		files[path.Join(dir, file.to)] = string(input.Text(data))
 	}
-	return nil
+	return at.key("env").key(name)
 }
 
-// templateData describes the node of a server, or with nil the host's own node.
-func (r renderer) templateData(h *placedHost, s *server) map[string]any {
-	bind := h.Address
-	slot := 0
-	if net.ParseIP(bind) == nil {
-		bind = "" // many hosts resolve their own name to a loopback address
-	}
-	data := map[string]any{
-		"Host":        h,
-		"File":        r.File,
-		"Server":      s,
-		"ID":          h.ID,
-		"DataDir":     dataDir,
-		"Up":          "",
-		"Recipient":   r.recipient,
-		"Credentials": r.credentials != nil,
-	}
-	if s != nil && s.Slot > 0 {
-		slot = s.Slot
-		data["ID"] = h.nodeID(s.Name)
-		data["DataDir"] = path.Join(ServerDataDir, s.Name)
-		data["Up"] = "../"
-	}
-	listen := func(host string, port int) string { return net.JoinHostPort(host, strconv.Itoa(port+slot)) }
-	data["Own"] = slot == 0
-	data["Advertise"] = h.endpoint(grpcPorts + slot)
-	data["Listen"], data["HTTP"], data["Gate"] = listen(bind, grpcPorts), listen(bind, httpPorts), listen(
-		bind,
-		gatePorts,
-	)
-	if r.VIP != "" && slot == 0 {
-		data["Gate"], data["Health"] = listen("", gatePorts), listen(cmp.Or(bind, "127.0.0.1"), httpPorts)
-		data["VIP"] = r.vip()
-		data["RouterID"] = cmp.Or(r.vip().As16()[15], 255)
-	}
-	if m := r.Models[r.groups[0]]; len(r.groups) == 1 && r.groups[0] == hastate.DefaultGroup && len(m.Names) == 0 {
-		data["Only"] = m
-	} else {
-		data["Routes"] = r.routes
-		data["Group"] = r.groups[0]
-		if _, ok := r.Models[hastate.DefaultGroup]; ok {
-			data["Group"] = hastate.DefaultGroup
-		}
-	}
-	paths := slices.Clone(r.AllowPaths)
-	for _, group := range r.groups {
-		kind := servers.Of(r.Models[group].Preset).Init
-		if kind.CustomRoutes && !slices.Contains(paths, kind.ProbePath) {
-			paths = append(paths, kind.ProbePath)
-		}
-	}
-	data["AllowPaths"] = paths
-	data["BlindCanary"] = s != nil && s.kind.BlindCanary
-	return data
-}
-
+// plainValue matches a variable's value that needs no quotes.
 var plainValue = regexp.MustCompile(`^[\w./:,=@+-]*$`)
 
-// environmentFile writes variables as systemd reads them.
-func environmentFile(variables map[string]string) string {
+// environmentFile returns variables in the form of systemd's EnvironmentFile.
+func environmentFile(env map[string]string) string {
 	var text strings.Builder
-	for _, name := range slices.Sorted(maps.Keys(variables)) {
-		value := variables[name]
+	for _, name := range slices.Sorted(maps.Keys(env)) {
+		value := env[name]
 		if !plainValue.MatchString(value) {
 			value = "'" + strings.ReplaceAll(value, "'", `'"'"'`) + "'"
 		}
@@ -218,15 +239,18 @@ func environmentFile(variables map[string]string) string {
 	return text.String()
 }
 
-// quote writes a string as YAML, whose double-quoted form has all of Go's escapes.
-func quote(text string) string {
+// plainScalar matches a text whose characters need no quotes in YAML.
+var plainScalar = regexp.MustCompile(`^[\w/-][\w./:=-]*\w$`)
+
+// quoteYAML returns a string as a YAML scalar, with quotes only where they are needed.
+func quoteYAML(text string) string {
 	if plainScalar.MatchString(text) {
-		var value any
-		if yaml.Unmarshal([]byte(text), &value) == nil && value == text {
+		// Without quotes, a text such as 8000 or true would not be read as a string.
+		var decoded any
+		err := yaml.Unmarshal([]byte(text), &decoded)
+		if err == nil && decoded == text {
 			return text
 		}
 	}
-	return strconv.Quote(text)
+	return strconv.Quote(text) // YAML's double-quoted form has all of Go's escapes
 }
-
-var plainScalar = regexp.MustCompile(`^[\w/-][\w./:=-]*\w$`)

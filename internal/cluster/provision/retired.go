@@ -10,50 +10,50 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// stateRevision counts the changes in what the same file generates.
-const stateRevision = 1
+// Release 0.4.0 added a flag to some commands that is now retired, because older servers do not
+// take it. This file keeps that change from restarting servers or conflicting with edits.
 
-// noteReleasedCommands records the commands in the state of release 0.4.0.
-func (st *state) noteReleasedCommands() {
-	if st.Revision > 0 {
+// noteReleasedCommands sets each server's Released, if the state is from release 0.4.0.
+func (s *state) noteReleasedCommands() {
+	if s.Revision > 0 {
 		return
 	}
-	for _, h := range st.Hosts {
-		for name, record := range h.Servers {
+	for _, host := range s.Hosts {
+		for name, record := range host.Servers {
 			file := ConfigFile
-			config := oldHost{}
-			if record.Slot > 0 {
+			if record.hasOwnNode() {
 				file = path.Join(name, ConfigFile)
 			}
-			_ = yaml.Unmarshal([]byte(h.Files[file]), &config) // without a command, no flag is kept
+			var config oldConfig
+			_ = yaml.Unmarshal([]byte(host.Files[file]), &config) // without a command, no flag is kept
 			record.Released = config.Child.Command
-			h.Servers[name] = record
+			host.Servers[name] = record
 		}
 	}
 }
 
-// keepRetiredFlag spares a server of release 0.4.0 a restart. hanode leaves the flag out if the
-// server rejects it.
+// keepRetiredFlag adds the retired flag if the command is otherwise still that of release 0.4.0, so
+// that the server needs no restart. hanode leaves the flag out if the server rejects it.
 func (s *server) keepRetiredFlag() {
-	if len(s.kind.RetiredFlag) == 0 ||
-		s.kind.RetiredFlagHarms ||
-		!s.takesFlags() ||
-		s.hasAnyFlag(s.kind.RetiredFlag[0]) ||
-		!slices.Equal(s.Released, slices.Concat(s.Command, s.kind.RetiredFlag)) {
-		s.Released = nil
+	flag := s.kind.RetiredFlag
+	harmless := len(flag) > 0 && !s.kind.RetiredFlagHarms
+	canAdd := harmless && s.takesFlags() && !s.hasAnyFlag(flag[0])
+	if canAdd && slices.Equal(s.Released, slices.Concat(s.Command, flag)) {
+		s.addFlags(flag...)
 		return
 	}
-	s.addFlags(s.kind.RetiredFlag...)
+	s.Released = nil
 }
 
-// withCommandOf returns a configuration with the server's command of another.
+// withCommandOf returns the lines of a ConfigFile with the server's command of another, if both
+// have one.
 func withCommandOf(config, other []string) []string {
 	isCommand := func(line string) bool { return strings.HasPrefix(line, "  command: ") }
 	config = slices.Clone(config)
-	i := slices.IndexFunc(config, isCommand)
-	j := slices.IndexFunc(other, isCommand)
-	if i >= 0 && j >= 0 {
-		config[i] = other[j]
+	own := slices.IndexFunc(config, isCommand)
+	others := slices.IndexFunc(other, isCommand)
+	if own >= 0 && others >= 0 {
+		config[own] = other[others]
 	}
 	return config
 }

@@ -8,7 +8,6 @@ import (
 	"io"
 	"os"
 	"path/filepath"
-	"regexp"
 	"strings"
 
 	"go.yaml.in/yaml/v3"
@@ -16,35 +15,50 @@ import (
 	"github.com/hastate/hastate/internal/base/input"
 )
 
-// secret is a text in FleetFile, or says where to find it. Errors never quote the text.
+// secret is a text in FleetFile, or a reference that says where to find it. At most one of its
+// exported fields is set. Errors never quote the text.
 type secret struct {
+	// Value is the text itself.
 	Value string `yaml:"value,omitempty"`
-	Env   string `yaml:"env,omitempty"`
-	File  string `yaml:"file,omitempty"`
-	// bare is set if Value was written without its key.
+	// Env is the name of a variable on the machine where hactl runs.
+	Env string `yaml:"env,omitempty"`
+	// File is the path of a file on that machine.
+	File string `yaml:"file,omitempty"`
+	// bare is set if Value was written as TEXT, and not as {value: TEXT}.
 	bare bool
 }
 
-// DecodeForm implements input.SeveralForms.
-func (s *secret) DecodeForm(n *yaml.Node, decode func(*yaml.Node, any)) error {
-	s.bare = n.Kind == yaml.ScalarNode
+// DecodeForm implements input.SeveralForms. A secret is a text, or a mapping with one key.
+func (s *secret) DecodeForm(node *yaml.Node, decode func(*yaml.Node, any)) error {
+	s.bare = node.Kind == yaml.ScalarNode
 	if s.bare {
-		decode(n, &s.Value)
+		decode(node, &s.Value)
 		return nil
 	}
-	if n.Kind != yaml.MappingNode || len(n.Content) != 2 || n.Content[1].Value == "" && n.Content[1].Alias == nil {
+	if !hasOneValue(node) {
 		return errors.New("write a text, {env: NAME} or {file: PATH}, and quote a text that starts with [ or {")
 	}
+
 	var written struct {
 		Value string `yaml:"value"`
 		Env   string `yaml:"env"`
 		File  string `yaml:"file"`
 	}
-	decode(n, &written)
+	decode(node, &written)
 	s.Value = written.Value
 	s.Env = written.Env
 	s.File = written.File
 	return nil
+}
+
+// hasOneValue reports whether a node is a mapping with one key, whose value is a text that is not
+// empty, or an alias.
+func hasOneValue(node *yaml.Node) bool {
+	if node.Kind != yaml.MappingNode || len(node.Content) != 2 {
+		return false
+	}
+	value := node.Content[1]
+	return value.Value != "" || value.Alias != nil
 }
 
 // MarshalYAML implements yaml.Marshaler.
@@ -57,29 +71,51 @@ func (s secret) MarshalYAML() (any, error) {
 }
 
 // read returns the text. A relative path starts at dir.
-func (s secret) read(dir string) (text string, err error) {
+func (s secret) read(dir string) (string, error) {
 	switch {
-	case s.Env != "" && !variableName.MatchString(s.Env):
-		return "", errors.New("write only the variable's name after env, without $")
 	case s.Env != "":
-		if text = os.Getenv(s.Env); text == "" {
-			return "", fmt.Errorf("the variable %s is empty or not set where hactl runs", s.Env)
-		}
+		return readSecretVariable(s.Env)
 	case s.File != "":
-		data, err := readUserFile(dir, s.File)
-		if err != nil {
-			return "", err
-		}
-		if text = strings.TrimSpace(string(data)); text == "" || strings.Contains(text, "\x00") {
-			return "", fmt.Errorf("%s is empty, or is not text", s.File)
-		}
-	default:
-		text = s.Value
+		return readSecretFile(dir, s.File)
+	}
+	return s.Value, nil
+}
+
+func readSecretVariable(name string) (string, error) {
+	if !variableName.MatchString(name) {
+		return "", errors.New("write only the variable's name after env, without $")
+	}
+	text := os.Getenv(name)
+	if text == "" {
+		return "", fmt.Errorf("the variable %s is empty or not set where hactl runs", name)
 	}
 	return text, nil
 }
 
-// userPath returns the path of a file that FleetFile names.
+// readSecretFile returns a file's text, without the white space around it.
+func readSecretFile(dir, name string) (string, error) {
+	file, err := os.Open(userPath(dir, name))
+	if err != nil {
+		return "", err
+	}
+	defer func() { _ = file.Close() }()
+
+	data, err := io.ReadAll(io.LimitReader(file, maxFileBytes+1))
+	if len(data) > maxFileBytes {
+		return "", fmt.Errorf("%s is larger than %d bytes", file.Name(), maxFileBytes)
+	}
+	if err != nil {
+		return "", err
+	}
+	text := strings.TrimSpace(string(input.Text(data)))
+	if text == "" || strings.Contains(text, "\x00") {
+		return "", fmt.Errorf("%s is empty, or is not text", name)
+	}
+	return text, nil
+}
+
+// userPath returns the path of a file that FleetFile names. A relative path starts at dir, and ~/
+// at the operator's home directory.
 func userPath(dir, name string) string {
 	if rest, ok := strings.CutPrefix(name, "~/"); ok {
 		if home, err := os.UserHomeDir(); err == nil {
@@ -92,25 +128,16 @@ func userPath(dir, name string) string {
 	return filepath.Join(dir, name)
 }
 
-func readUserFile(dir, name string) ([]byte, error) {
-	file, err := os.Open(userPath(dir, name))
-	if err != nil {
-		return nil, err
-	}
-	defer func() { _ = file.Close() }()
-	data, err := io.ReadAll(io.LimitReader(file, maxFileBytes+1))
-	if len(data) > maxFileBytes {
-		return nil, fmt.Errorf("%s is larger than %d bytes", file.Name(), maxFileBytes)
-	}
-	return input.Text(data), err
-}
-
-// variables are a server's. A reference stays one until the server's envFile is written, so that no
-// message and no edit of FleetFile can reveal its text. See secretOf.
+// variables is a server's environment. A reference is not resolved until the server's envFile is
+// generated, so that no message and no edit of FleetFile can reveal its text. Until then its value
+// is one of the prefixes below, and the name that it refers to.
 type variables map[string]string
 
-// These prefixes mark a reference among variables. A real value has no NUL.
-const envReference, fileReference = "\x00env:", "\x00file:"
+// These prefixes mark a reference. They cannot begin a real value, which has no NUL.
+const (
+	envReference  = "\x00env:"
+	fileReference = "\x00file:"
+)
 
 // secretOf decodes a value of variables.
 func secretOf(value string) secret {
@@ -123,18 +150,24 @@ func secretOf(value string) secret {
 	return secret{Value: value, bare: true}
 }
 
-// DecodeForm implements input.SeveralForms.
-func (v *variables) DecodeForm(n *yaml.Node, decode func(*yaml.Node, any)) error {
+// variableValue encodes a secret as a value of variables.
+func (s secret) variableValue() string {
+	switch {
+	case s.Env != "":
+		return envReference + s.Env
+	case s.File != "":
+		return fileReference + s.File
+	}
+	return s.Value
+}
+
+// DecodeForm implements input.SeveralForms. Each value is a secret.
+func (v *variables) DecodeForm(node *yaml.Node, decode func(*yaml.Node, any)) error {
 	var written map[string]secret
-	decode(n, &written)
+	decode(node, &written)
 	*v = variables{}
-	for name, s := range written {
-		(*v)[name] = s.Value
-		if s.Env != "" {
-			(*v)[name] = envReference + s.Env
-		} else if s.File != "" {
-			(*v)[name] = fileReference + s.File
-		}
+	for name, value := range written {
+		(*v)[name] = value.variableValue()
 	}
 	return nil
 }
@@ -146,28 +179,4 @@ func (v variables) MarshalYAML() (any, error) {
 		written[name] = secretOf(value)
 	}
 	return written, nil
-}
-
-// secretInCommand matches a flag or a variable whose name suggests a secret, and then its value or
-// values.
-var secretInCommand = regexp.MustCompile(`(?i)((?:(?:\b|_|api)(?:key|token|secret|password)|-hft)"?(?:=|` +
-	`,? +))("(?:[^"\\]|\\.)*"|[^\s,\]]+)((?:, [^-"\s][^\s,\]]*|, "[^-](?:[^"\\]|\\.)*")*)`)
-
-// urlCredentials matches the user and the password of a URL.
-var urlCredentials = regexp.MustCompile(`://[^/\s"]+@`)
-
-// hideSecrets hides the credentials of URLs in a line of a ConfigFile, and keys and tokens in the
-// server's command.
-func hideSecrets(line string) string {
-	line = urlCredentials.ReplaceAllString(line, "://(hidden)@")
-	if !strings.HasPrefix(strings.TrimSpace(line), "command:") {
-		return line
-	}
-	return secretInCommand.ReplaceAllStringFunc(line, func(match string) string {
-		m := secretInCommand.FindStringSubmatch(match)
-		if strings.HasSuffix(m[1], "=") { // only a flag takes several values
-			return m[1] + "(hidden)" + m[3]
-		}
-		return m[1] + "(hidden)"
-	})
 }

@@ -24,73 +24,91 @@ func (m *Model) normalizeSpares(at position) error {
 	return nil
 }
 
-// spareHosts returns the key in Spares of each host that has some of a model's spare GPUs.
-func (l *layout) spareHosts(m Model, at position) (map[*placedHost]string, error) {
+// spareHosts returns the hosts that have spare GPUs for a model, each with its key in Spares.
+func (l *layout) spareHosts(model Model, at position) (map[*placedHost]string, error) {
 	keys := map[*placedHost]string{}
-	for _, text := range slices.Sorted(maps.Keys(m.Spares)) {
-		if h := l.host(text); h == nil || h.Witness || keys[h] != "" {
-			return nil, at.key(text).errorf("it is not in the hosts at the top of the file, or is listed twice")
+	for _, key := range slices.Sorted(maps.Keys(model.Spares)) {
+		host := l.host(key)
+		if host == nil || host.Witness || keys[host] != "" {
+			return nil, at.key(key).errorf("it is not in the hosts at the top of the file, or is listed twice")
 		}
-		keys[l.host(text)] = text
+		keys[host] = key
 	}
 	return keys, nil
 }
 
-// checkSpares refuses a spare whose GPU something else could use at the same time.
+// checkSpares refuses a spare whose GPU another server could use at the same time.
 func (h *placedHost) checkSpares() error {
-	isNumber := func(gpu string) bool { return !strings.Contains(gpu, "-") }
-	for _, s := range h.servers {
-		if s.spareAt == nil {
+	for _, spare := range h.servers {
+		if !spare.isSpare() {
 			continue
 		}
-		own := s.SpareGPUs()
 		for _, other := range h.servers {
-			for gpu := range strings.FieldsFuncSeq(other.gpus, func(r rune) bool { return r == ',' }) {
-				if other.spareAt == nil && slices.Contains(own, gpu) {
-					return s.spareAt.errorf(
-						"GPU %s of %s runs model %s: choose a free one, or give that model other hosts or gpus",
-						gpu, h.Address, other.Group,
-					)
-				}
-				if isNumber(gpu) != isNumber(own[0]) {
-					return s.spareAt.errorf(
-						"%s and %s could be the same GPU: on a host with spares, use only numbers or only UUIDs",
-						own[0], gpu,
-					)
-				}
+			if err := h.checkSpareAgainst(spare, other); err != nil {
+				return err
 			}
 		}
 	}
 	return nil
 }
 
-// spareWarnings names the neighbors that could be on a spare's GPUs.
-func (s *server) spareWarnings(neighbors []*server) (list []string) {
-	for _, other := range neighbors {
-		if s.spareAt != nil && other.gpus == "" && !other.Remote {
-			list = append(list, fmt.Sprintf(
-				"model %s runs beside its spare GPU %s, and may use that GPU too: give that model hosts or gpus",
-				other.Group, s.gpus,
-			))
+// checkSpareAgainst compares a spare's GPUs with those of one server, which may be that spare.
+func (h *placedHost) checkSpareAgainst(spare, other *server) error {
+	if other.gpus == "" {
+		return nil
+	}
+	spareGPUs := spare.SpareGPUs()
+	for gpu := range strings.SplitSeq(other.gpus, ",") {
+		// Spares may share a GPU, because a lock on the host lets only one of them run.
+		if !other.isSpare() && slices.Contains(spareGPUs, gpu) {
+			return spare.spareAt.errorf(
+				"GPU %s of %s runs model %s: choose a free one, or give that model other hosts or gpus",
+				gpu, h.Address, other.Group)
+		}
+		if isUUID(gpu) != isUUID(spareGPUs[0]) {
+			return spare.spareAt.errorf(
+				"%s and %s could be the same GPU: on a host with spares, use only numbers or only UUIDs",
+				spareGPUs[0], gpu)
 		}
 	}
-	return list
+	return nil
 }
 
-// SpareGPUs is for the template. It is nil unless the server is a spare.
+func isUUID(gpu string) bool { return strings.Contains(gpu, "-") }
+
+// spareWarnings names the neighbors that are not confined to GPUs, and so could use a spare's.
+func (s *server) spareWarnings(neighbors []*server) (warnings []string) {
+	if !s.isSpare() {
+		return nil
+	}
+	for _, other := range neighbors {
+		if other.gpus == "" && !other.Remote {
+			warnings = append(warnings, fmt.Sprintf(
+				"model %s runs beside its spare GPU %s, and may use that GPU too: give that model hosts or gpus",
+				other.Group, s.gpus))
+		}
+	}
+	return warnings
+}
+
+// SpareGPUs returns the GPUs of a spare, and nil for any other server.
 func (s *server) SpareGPUs() []string {
-	if s.spareAt == nil {
+	if !s.isSpare() {
 		return nil
 	}
 	return strings.Split(s.gpus, ",")
 }
 
-// Standby is for the template: a spare sleeps if its command and variables allow that.
+// Standby returns the sleep mode for a spare whose command and variables allow it, or "".
 func (s *server) Standby() instance.Standby {
-	words := strings.Fields(s.line())
-	lacks := func(word string) bool { return !slices.Contains(words, word) && !hasFlag(s.Command, word) }
-	if s.spareAt == nil || len(s.kind.SleepNeeds) == 0 || slices.ContainsFunc(s.kind.SleepNeeds, lacks) {
+	if !s.isSpare() || len(s.kind.SleepNeeds) == 0 {
 		return ""
+	}
+	words := strings.Fields(s.line())
+	for _, need := range s.kind.SleepNeeds {
+		if !slices.Contains(words, need) && !s.hasAnyFlag(need) {
+			return ""
+		}
 	}
 	return instance.StandbySleep
 }

@@ -10,14 +10,15 @@ import (
 // targetsFile lists the nodes for Prometheus's file_sd_configs.
 const targetsFile = "prometheus-targets.yaml"
 
+// metricsTargets returns the content of targetsFile.
 func (l *layout) metricsTargets() string {
 	var text strings.Builder
 	text.WriteString("# Do not edit: each run of `hactl init` replaces this file.\n- targets:\n")
-	for _, h := range l.hosts {
-		fmt.Fprintf(&text, "    - %q\n", h.endpoint(httpPorts))
-		for _, s := range h.servers {
-			if s.Slot > 0 {
-				fmt.Fprintf(&text, "    - %q # %s\n", h.endpoint(httpPorts+s.Slot), s.Name)
+	for _, host := range l.hosts {
+		fmt.Fprintf(&text, "    - %q\n", host.endpoint(httpBasePort))
+		for _, s := range host.servers {
+			if s.hasOwnNode() {
+				fmt.Fprintf(&text, "    - %q # %s\n", host.endpoint(httpBasePort+s.Slot), s.Name)
 			}
 		}
 	}

@@ -1,0 +1,300 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package provision
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"net/url"
+	"os"
+	"path"
+	"path/filepath"
+	"slices"
+	"strings"
+)
+
+// compare finds the differences between the directory and the generated files. It plans what Write
+// does, and fills p.Hosts and p.Outcome. It continues after an error, to report all conflicts.
+func (p *Plan) compare() error {
+	if _, ok := p.writes[FleetFile]; ok {
+		p.note(FleetFile, "written")
+	}
+	p.findDeadGroups()
+	p.findLeavingHosts()
+
+	var errs []error
+	var edited []string
+	ranks := map[string]installRank{}
+	for _, host := range p.layout.hosts {
+		operationsBefore := p.countOperations()
+		before := p.addHost(host)
+		ranks[host.ID] = p.compareServers(host, before)
+		p.compareVirtualAddress(host, before)
+
+		hostEdits, fileErrs := p.compareFiles(host, before)
+		edited = append(edited, hostEdits...)
+		errs = append(errs, fileErrs...)
+		errs = append(errs, p.planNodeCertificates(host))
+
+		if p.countOperations() > operationsBefore {
+			p.Install = append(p.Install, host.Host)
+		} else if p.changedByHand(host.Host) {
+			p.Install = append(p.Install, host.Host)
+			p.note(host.ID, "changed since the last run")
+		}
+	}
+	if len(edited) > 0 {
+		p.warnf("edits by hand are kept, but new hosts and servers get only what is in %s: %s",
+			FleetFile, strings.Join(edited, ", "))
+	}
+
+	// These files belong to no host.
+	p.planGateCertificate()
+	p.planGateMembers()
+	p.warnOfGateExpiry()
+	p.planAdminCertificate()
+
+	p.orderInstalls(ranks)
+	p.findEarlierSteps()
+	p.recordUnconfirmed()
+	return errors.Join(errs...)
+}
+
+// countOperations returns how many things are planned for Write so far.
+func (p *Plan) countOperations() int { return len(p.writes) + len(p.moves) + len(p.certificates) }
+
+// findDeadGroups sets p.DeadGroups to the groups that had servers, and are no longer in the file.
+func (p *Plan) findDeadGroups() {
+	for _, host := range p.before.Hosts {
+		for _, s := range host.Servers {
+			_, stays := p.Models[s.Group]
+			if !stays && !slices.Contains(p.DeadGroups, s.Group) {
+				p.DeadGroups = append(p.DeadGroups, s.Group)
+			}
+		}
+	}
+	slices.Sort(p.DeadGroups)
+}
+
+// findLeavingHosts sets p.Leaving, and retires those hosts' directories.
+func (p *Plan) findLeavingHosts() {
+	for _, id := range slices.Sorted(maps.Keys(p.before.Hosts)) {
+		_, inFile := p.next.Hosts[id]
+		if inFile && id != p.replaced {
+			continue
+		}
+
+		host := p.before.Hosts[id]
+		retiredDir := p.retire(id, "removed host")
+		leaving := LeavingHost{Host: host.Host, Replaced: id == p.replaced}
+		for _, name := range slices.Sorted(maps.Keys(host.Servers)) {
+			if host.Servers[name].hasOwnNode() {
+				nodeID := host.nodeID(name)
+				leaving.Nodes = append(leaving.Nodes, nodeID)
+				leaving.Certificates = append(leaving.Certificates, filepath.Join(retiredDir, name, nodeID+".pem"))
+			}
+		}
+		leaving.Nodes = append(leaving.Nodes, id)
+		leaving.Certificates = append(leaving.Certificates, filepath.Join(retiredDir, id+".pem"))
+		p.Leaving = append(p.Leaving, leaving)
+
+		// The cluster bootstraps only when all of its first voters have started.
+		if host.BootstrapExpect > 0 && !leaving.Replaced && !p.before.Formed {
+			p.warnf("a cluster that has never started would wait for %s: "+
+				"only in that case, start over in a new directory with a copy of %s", host.Address, FleetFile)
+		}
+	}
+}
+
+// addHost adds a host to p.Hosts, and to p.Added or p.Promote if it is new or gets a vote. It
+// returns the host's record of the last run, which is empty for a new host.
+func (p *Plan) addHost(host *placedHost) hostRecord {
+	p.Hosts = append(p.Hosts, host.Host)
+	before, known := p.before.Hosts[host.ID]
+	if !known || host.ID == p.replaced {
+		p.Added = append(p.Added, host.Host)
+		return hostRecord{}
+	}
+	if host.Voter && !before.Voter {
+		p.Promote = append(p.Promote, host.Host)
+	}
+	return before
+}
+
+// compareServers notes the servers that a host gains, retires the directories of those that it
+// loses, and returns its rank.
+func (p *Plan) compareServers(host *placedHost, before hostRecord) installRank {
+	gains := false
+	if before.Files == nil {
+		gains = true
+		p.note(host.ID, "new host")
+	}
+	for _, s := range host.servers {
+		old, known := before.Servers[s.Name]
+		if !known || old.Slot != s.Slot {
+			gains = true
+			p.note(host.ID, s.describeAsNew())
+		}
+	}
+
+	loses := false
+	for _, name := range slices.Sorted(maps.Keys(before.Servers)) {
+		hadOwnNode := before.Servers[name].hasOwnNode()
+		now, stays := host.Servers[name]
+		movedToHostNode := stays && hadOwnNode && !now.hasOwnNode()
+		if stays && !movedToHostNode {
+			continue
+		}
+		loses = true
+		if hadOwnNode {
+			p.retire(path.Join(host.ID, name), "removed server")
+		}
+	}
+	return rankOf(gains, loses)
+}
+
+// describeAsNew says where a new server listens, and which flags its command has gained.
+func (s *server) describeAsNew() string {
+	target, _ := url.Parse(s.Target) // checkTarget has parsed it
+	text := fmt.Sprintf("new server %s at %s", s.Name, target.Redacted())
+	if s.hasOwnNode() && len(s.addedFlags) > 0 {
+		text += ", with " + strings.Join(s.addedFlags, " ")
+	}
+	return text
+}
+
+// compareVirtualAddress retires a host's KeepalivedFile if the file no longer has a vip.
+func (p *Plan) compareVirtualAddress(host *placedHost, before hostRecord) {
+	if _, had := before.Files[KeepalivedFile]; !had || p.VIP != "" {
+		return
+	}
+	p.retire(path.Join(host.ID, KeepalivedFile), "removed")
+	p.warnf("if you install %s by hand, "+
+		"first delete any old copy of its directory there, and run 'systemctl disable --now keepalived'", host.Address)
+}
+
+// compareFiles plans the writes of a host's generated files. It returns the places that were edited
+// by hand.
+func (p *Plan) compareFiles(host *placedHost, before hostRecord) (edited []string, errs []error) {
+	for _, name := range slices.Sorted(maps.Keys(host.Files)) {
+		editedLine, err := p.compareFile(host, name, before)
+		if err != nil {
+			errs = append(errs, err)
+		}
+		if editedLine > 0 {
+			edited = append(edited, fmt.Sprintf("%s (line %d)", p.Path(host.ID, name), editedLine))
+		}
+	}
+
+	// An envFile that was not generated is the operator's own.
+	_, generated := host.Files[envFile]
+	if !generated && host.ID != p.replaced && p.has(host.ID, envFile) {
+		edited = append(edited, p.Path(host.ID, envFile))
+	}
+	return edited, errs
+}
+
+// compareFile plans the write of one generated file, with the operator's edits. It returns the
+// number of the first edited line, or 0.
+func (p *Plan) compareFile(host *placedHost, name string, before hostRecord) (editedLine int, err error) {
+	if name == gateKeysFile && before.Files == nil {
+		if existing := p.firstExistingHost(); existing != nil {
+			return p.inheritKeys(host, existing)
+		}
+	}
+
+	target := path.Join(host.ID, name)
+	data, err := os.ReadFile(p.Path(target))
+	// The file of a replaced host moves away with its directory.
+	if errors.Is(err, fs.ErrNotExist) || host.ID == p.replaced {
+		p.planMissingFile(host, name, before)
+		return 0, nil
+	}
+	if err != nil {
+		return 0, err
+	}
+
+	existing := splitLines(string(data))
+	result := p.mergeFile(host, name, before.Files[name], existing)
+	if result.conflict {
+		return 0, fmt.Errorf("%s: line %d was edited by hand, and this change would lose that: "+
+			"put the edit into %s, or move the file away to have it written again",
+			p.Path(target), result.editedLine, FleetFile)
+	}
+	if !slices.Equal(result.lines, existing) {
+		p.writes[target] = result.content(host.Files[name])
+		if name != ServersFile { // compareServers describes its changes
+			p.note(target, describeChange(name, existing, result.lines)...)
+		}
+	}
+	return result.editedLine, nil
+}
+
+// planMissingFile plans the write of a generated file that the directory does not have.
+func (p *Plan) planMissingFile(host *placedHost, name string, before hostRecord) {
+	target := path.Join(host.ID, name)
+	p.writes[target] = host.Files[name]
+
+	if lastGenerated, had := before.Files[name]; had {
+		change := describeChange(name, splitLines(lastGenerated), splitLines(host.Files[name]))
+		p.note(target, append([]string{"written again"}, change...)...)
+		return
+	}
+	// compareServers has already described a new host, and the files of a new server.
+	alreadyDescribed := before.Files == nil || path.Dir(name) != "." || name == ServersFile
+	if !alreadyDescribed {
+		p.note(target, "new file")
+	}
+}
+
+// firstExistingHost returns a host that had files before this run and keeps them, or nil.
+func (p *Plan) firstExistingHost() *placedHost {
+	for _, host := range p.layout.hosts {
+		if host.ID != p.replaced && p.before.Hosts[host.ID].Files != nil {
+			return host
+		}
+	}
+	return nil
+}
+
+// inheritKeys plans a new host's gateKeysFile, with the edits that an existing host has in its own.
+// Clients must be able to use the same keys at each host, including those added by hand.
+func (p *Plan) inheritKeys(host, existing *placedHost) (editedLine int, err error) {
+	target := path.Join(host.ID, gateKeysFile)
+	generated := host.Files[gateKeysFile]
+	data, err := os.ReadFile(p.Path(existing.ID, gateKeysFile))
+	if errors.Is(err, fs.ErrNotExist) {
+		p.writes[target] = generated
+		return 0, nil
+	}
+	if err != nil {
+		return 0, err
+	}
+
+	// A conflict is reported for the existing host's file, and fails the run.
+	lastGenerated := p.before.Hosts[existing.ID].Files[gateKeysFile]
+	result := p.mergeFile(host, gateKeysFile, lastGenerated, splitLines(string(data)))
+	p.writes[target] = result.content(generated)
+	return result.editedLine, nil
+}
+
+// mergeFile merges a host's generated file with the edits that existing has since lastGenerated.
+func (p *Plan) mergeFile(host *placedHost, name, lastGenerated string, existing []string) merged {
+	before := splitLines(lastGenerated)
+	after := splitLines(host.Files[name])
+	result := merge(name, before, existing, after)
+	if !result.conflict || p.before.Revision != 0 {
+		return result
+	}
+
+	// This release may generate another command from the same FleetFile than release 0.4.0 did.
+	// That must not block the run, so an edited command wins.
+	result = merge(name, withCommandOf(before, after), existing, after)
+	if !result.conflict {
+		p.warnf("%s keeps the command that was edited by hand, and not the one that %s now gives",
+			p.Path(host.ID, name), FleetFile)
+	}
+	return result
+}

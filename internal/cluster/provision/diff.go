@@ -1,0 +1,130 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package provision
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/hastate/hastate/internal/base/input"
+)
+
+// splitLines returns the lines of a text without their ends, which may be LF or CRLF.
+func splitLines(text string) []string {
+	text = string(input.Text([]byte(text)))
+	text = strings.ReplaceAll(text, "\r\n", "\n")
+	if text == "" {
+		return nil
+	}
+	return strings.Split(strings.TrimSuffix(text, "\n"), "\n")
+}
+
+// hunk is one difference between an old and a new text. It replaces old[start:end] with lines.
+type hunk struct {
+	start int
+	end   int
+	lines []string
+	// lineNumber is where lines begins in the new text, counted from 1.
+	lineNumber int
+}
+
+// overlaps reports whether two hunks of the same old text touch the same place.
+func (h hunk) overlaps(other hunk) bool {
+	return h.start == other.start || (h.start < other.end && other.start < h.end)
+}
+
+// includes reports whether h makes the other change, and at most adds lines after it.
+func (h hunk) includes(other hunk) bool {
+	if h.start != other.start || h.end != other.end {
+		return false
+	}
+	// Only a deletion includes a deletion.
+	if len(other.lines) == 0 {
+		return len(h.lines) == 0
+	}
+	return len(h.lines) >= len(other.lines) && slices.Equal(h.lines[:len(other.lines)], other.lines)
+}
+
+// linePair has the index of a line in the old text, and of one in the new text.
+type linePair struct {
+	from int
+	to   int
+}
+
+// diff returns the hunks that turn one text into another. Like a patience diff, it aligns the texts
+// at the lines that occur once in each. What differs between two such anchors is one hunk.
+func diff(from, to []string) (hunks []hunk) {
+	endOfTexts := linePair{from: len(from), to: len(to)}
+	start := linePair{}
+	for _, anchor := range append(anchors(from, to), endOfTexts) {
+		if h, differs := hunkBetween(from, to, start, anchor); differs {
+			hunks = append(hunks, h)
+		}
+		start = linePair{from: anchor.from + 1, to: anchor.to + 1}
+	}
+	return hunks
+}
+
+// hunkBetween compares the lines from start up to end, and leaves out the equal ones at both edges.
+func hunkBetween(from, to []string, start, end linePair) (h hunk, differs bool) {
+	for start.from < end.from && start.to < end.to && from[start.from] == to[start.to] {
+		start.from++
+		start.to++
+	}
+	for start.from < end.from && start.to < end.to && from[end.from-1] == to[end.to-1] {
+		end.from--
+		end.to--
+	}
+	h = hunk{start: start.from, end: end.from, lines: to[start.to:end.to], lineNumber: start.to + 1}
+	return h, start != end
+}
+
+// anchors returns the longest sequence of lines that occur once in each text, and in the same order
+// in both. A line that has moved is therefore left out.
+func anchors(from, to []string) (pairs []linePair) {
+	// This is the usual search for a longest increasing subsequence. tails[n] is the last link of
+	// the chain of n lines that ends earliest in the new text. tails[0] is the empty chain.
+	type link struct {
+		linePair
+		previous *link
+	}
+	tails := []*link{{linePair: linePair{to: -1}}}
+
+	inFrom := uniqueLines(from)
+	inTo := uniqueLines(to)
+	for i, line := range from {
+		_, onceInFrom := inFrom[line]
+		j, onceInTo := inTo[line]
+		if !onceInFrom || !onceInTo {
+			continue
+		}
+		length, _ := slices.BinarySearchFunc(tails, j, func(tail *link, j int) int { return tail.to - j })
+		extended := &link{linePair: linePair{from: i, to: j}, previous: tails[length-1]}
+		if length == len(tails) {
+			tails = append(tails, extended)
+		} else {
+			tails[length] = extended
+		}
+	}
+
+	for last := tails[len(tails)-1]; last.previous != nil; last = last.previous {
+		pairs = append(pairs, last.linePair)
+	}
+	slices.Reverse(pairs)
+	return pairs
+}
+
+// uniqueLines returns the index of each line that occurs only once.
+func uniqueLines(text []string) map[string]int {
+	counts := map[string]int{}
+	for _, line := range text {
+		counts[line]++
+	}
+	indexes := map[string]int{}
+	for i, line := range text {
+		if counts[line] == 1 {
+			indexes[line] = i
+		}
+	}
+	return indexes
+}

@@ -1,0 +1,74 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package provision
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+
+	"go.yaml.in/yaml/v3"
+)
+
+// position is the place of a value in FleetFile. It gives an error its line and its key.
+type position struct {
+	// file is empty if flags have set the values. Errors then name the flag.
+	file string
+	// path has the keys that lead to the value, joined by dots.
+	path string
+	// line is that of the value or, if it is missing, of the closest parent that exists.
+	line int
+	// node is nil if the value is missing.
+	node *yaml.Node
+}
+
+// present reports whether the file has the value, even as an empty one.
+func (p position) present() bool { return p.node != nil }
+
+// key returns the position of a mapping's value.
+func (p position) key(name string) position {
+	child := position{file: p.file, path: strings.TrimPrefix(p.path+"."+name, "."), line: p.line}
+	if !p.present() {
+		return child
+	}
+
+	// Decoding resolves aliases and merge keys.
+	var values map[string]yaml.Node
+	if err := p.node.Decode(&values); err != nil {
+		return child
+	}
+	if value, ok := values[name]; ok {
+		child.node = cmp.Or(value.Alias, &value)
+		child.line = value.Line
+	}
+
+	// Prefer the key's own line, because a nested value starts on a later one.
+	for i := 0; i < len(p.node.Content); i += 2 {
+		if key := p.node.Content[i]; key.Value == name {
+			child.line = key.Line
+		}
+	}
+	return child
+}
+
+// item returns the position of a list, with the line of one of its items.
+func (p position) item(i int) position {
+	if p.present() && i < len(p.node.Content) {
+		p.line = p.node.Content[i].Line
+	}
+	return p
+}
+
+// errorf returns an error that begins with the position.
+func (p position) errorf(format string, args ...any) error {
+	err := fmt.Errorf(format, args...)
+	if p.file != "" {
+		return fmt.Errorf("%s: line %d: %s: %w", p.file, p.line, p.path, err)
+	}
+
+	// A flag is named like its key, except that the command follows the flags.
+	lastKey := p.path[strings.LastIndex(p.path, ".")+1:]
+	flag := "--" + strings.ReplaceAll(lastKey, "_", "-")
+	flag = strings.Replace(flag, "--command", "the server's command", 1)
+	return fmt.Errorf("%s: %w", flag, err)
+}
