@@ -19,7 +19,8 @@ func TestEmbedding_FromAnotherModule(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// In a workspace, the build needs no network, and reuses the packages that were compiled for this test.
+	// In a workspace, the build needs no network, and reuses the packages that were compiled
+	// for this test.
 	dir, version := t.TempDir(), regexp.MustCompile(`(?m)^go .*\n`).Find(readFile(t, "../go.mod"))
 	writes(t, filepath.Join(dir, "go.mod"), []byte("module example.com/embedder\n"), version)
 	writes(t, filepath.Join(dir, "go.work"), version, fmt.Appendf(nil, "use .\nuse %q\n", root))

@@ -267,7 +267,7 @@ func TestScale_WorkDoesNotGrowWithTheCluster(t *testing.T) {
 	}
 }
 
-// findGrowth logs the loads of a small and a large cluster, and returns the names of those that grow.
+// findGrowth logs the loads of a small and a large cluster, and names those that grow.
 func findGrowth(t *testing.T, sizes string, few, many map[string]wireLoad) []string {
 	t.Helper()
 	var lines, growth []string

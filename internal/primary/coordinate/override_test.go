@@ -332,12 +332,15 @@ func TestSwitchoverCancelledWhenThereIsNone(t *testing.T) {
 			t.Errorf("of no group: %v", err)
 		}
 		cl.isolate("n1", true)
-		if err := cl.c.CancelSwitchover(t.Context(), "g"); err == nil || errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), "n1 did not confirm") {
+		err := cl.c.CancelSwitchover(t.Context(), "g")
+		if err == nil || errors.Is(err, hastate.ErrPrecondition) ||
+			!strings.Contains(err.Error(), "n1 did not confirm") {
 			t.Errorf("of a primary that cannot be asked: %v", err)
 		}
 		cl.isolate("n1", false)
 		cl.log.Change("g", func(g *pb.Group) { g.Phase, g.Holder, g.LastHolder, g.Paused = vacant, "", "n9", true })
-		if err := cl.c.CancelSwitchover(t.Context(), "g"); !errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), "there is no primary now") {
+		err = cl.c.CancelSwitchover(t.Context(), "g")
+		if !errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), "there is no primary now") {
 			t.Errorf("of a group without a primary: %v", err)
 		}
 	})

@@ -81,7 +81,7 @@ func root(t *testing.T) string {
 	return dir
 }
 
-// Every mutant still matches the source. TestMutantsCompile, in the process tier, checks the result.
+// Every mutant still matches the source. TestMutantsCompile (process tier) checks the result.
 func TestMutantsAreUpToDate(t *testing.T) {
 	dir := root(t)
 	for _, m := range List() {
