@@ -13,6 +13,8 @@ import (
 	"testing"
 
 	"github.com/rogpeppe/go-internal/txtar"
+
+	"github.com/hastate/hastate/internal/testutil/memdir"
 )
 
 // accepted has an archive for each release. Its text lists command lines that the release accepted,
@@ -67,7 +69,7 @@ func ReplayAccepted(t *testing.T, program string, run func(args ...string) (code
 
 func replay(t *testing.T, archive *txtar.Archive, line string, run func(...string) (int, string, string)) {
 	t.Helper()
-	dir := t.TempDir()
+	dir := memdir.New(t)
 	t.Chdir(dir)
 	t.Setenv("HACTL_CONFIG", filepath.Join(dir, "contexts.yaml"))
 	check(t, txtar.Write(archive, dir))

@@ -3,6 +3,7 @@
 package compat
 
 import (
+	"compress/gzip"
 	"context"
 	"errors"
 	"flag"
@@ -197,8 +198,21 @@ func expected[T any, M interface {
 // unpack extracts a fixture into a new directory.
 func unpack(t *testing.T, release, name string) string {
 	t.Helper()
+	compressed, err := os.Open(filepath.Join("testdata", release, name+".tar.gz"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer compressed.Close()
+	// The fixtures are mostly zeros, which Go decompresses much faster than the gzip command.
+	archive, err := gzip.NewReader(compressed)
+	if err != nil {
+		t.Fatalf("decompress %s: %v", name, err)
+	}
+
 	dir := t.TempDir()
-	if out, err := exec.CommandContext(t.Context(), "tar", "-xzf", filepath.Join("testdata", release, name+".tar.gz"), "-C", dir).CombinedOutput(); err != nil {
+	tar := exec.CommandContext(t.Context(), "tar", "-xf", "-", "-C", dir)
+	tar.Stdin = archive
+	if out, err := tar.CombinedOutput(); err != nil {
 		t.Fatalf("extract %s: %v: %s", name, err, out)
 	}
 	return dir
