@@ -88,7 +88,8 @@ func TestSentinels_ThereAndBack(t *testing.T) {
 			}
 			back := hastate.FromStatus(got)
 			for _, sentinel := range sentinels {
-				if is, want := errors.Is(back, sentinel), errors.Is(tc.want, sentinel); is != want {
+				is, want := errors.Is(back, sentinel), errors.Is(tc.want, sentinel)
+				if is != want {
 					t.Errorf("errors.Is(%v, %v) = %v, want %v", back, sentinel, is, want)
 				}
 			}
@@ -134,7 +135,8 @@ func TestTypedErrors_ThereAndBack(t *testing.T) {
 				t.Errorf("came back as %#v, want %#v", back, tc.err)
 			}
 			for _, sentinel := range sentinels {
-				if is, want := errors.Is(back, sentinel), errors.Is(tc.is, sentinel); is != want {
+				is, want := errors.Is(back, sentinel), errors.Is(tc.is, sentinel)
+				if is != want {
 					t.Errorf("errors.Is(%v, %v) = %v, want %v", back, sentinel, is, want)
 				}
 			}
@@ -219,7 +221,8 @@ func TestFromResult(t *testing.T) {
 		})
 	}
 	for code := range pb.ResultCode_name {
-		if err := hastate.FromResult(&pb.Result{Code: pb.ResultCode(code)}, "g", 3); (err == nil) != (code == int32(pb.ResultCode_RESULT_CODE_OK)) {
+		err := hastate.FromResult(&pb.Result{Code: pb.ResultCode(code)}, "g", 3)
+		if (err == nil) != (code == int32(pb.ResultCode_RESULT_CODE_OK)) {
 			t.Errorf("code %d gives %v", code, err)
 		}
 	}

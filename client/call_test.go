@@ -124,7 +124,8 @@ func TestCall_ALeaderIsHeardOfByAnyAnswer(t *testing.T) {
 		n.server.Stop()
 		ctx, cancel = context.WithTimeout(t.Context(), 200*time.Millisecond)
 		defer cancel()
-		if _, err := s.Get(ctx, "a", 0); errors.Is(err, hastate.ErrNoLeader) || !errors.Is(err, context.DeadlineExceeded) {
+		_, err = s.Get(ctx, "a", 0)
+		if errors.Is(err, hastate.ErrNoLeader) || !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("got %v, want only a passed deadline", err)
 		}
 	})

@@ -230,7 +230,8 @@ func (n *fakeNode) block(ctx context.Context) error {
 	if wrong != nil {
 		return wrong
 	}
-	if meant := metadata.ValueFromIncomingContext(ctx, hastate.ClusterMetadata); len(meant) > 0 && meant[0] != n.cluster.id {
+	meant := metadata.ValueFromIncomingContext(ctx, hastate.ClusterMetadata)
+	if len(meant) > 0 && meant[0] != n.cluster.id {
 		return hastate.ToStatus(&hastate.OtherClusterError{NodeID: n.id, ClusterID: n.cluster.id, Meant: meant[0]})
 	}
 	if !hung {

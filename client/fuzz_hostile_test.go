@@ -108,7 +108,8 @@ func FuzzHostileNode(f *testing.F) {
 		if codeOf(code) == codes.OK && h.calls.Load() > before+3 {
 			t.Fatalf("a list of the same page was asked for %d times", h.calls.Load()-before)
 		}
-		if p, err := c.Primary(ctx, "g"); err == nil && !p.Serving() || err != nil && errors.Is(err, client.ErrNoPrimary) && p.Serving() {
+		p, err := c.Primary(ctx, "g")
+		if err == nil && !p.Serving() || err != nil && errors.Is(err, client.ErrNoPrimary) && p.Serving() {
 			t.Fatalf("%+v and %v", p, err)
 		}
 	})

@@ -30,7 +30,8 @@ func TestPool_RedialsANameOfAnotherCluster(t *testing.T) {
 		}
 		p.blame(before, &hastate.OtherClusterError{NodeID: "x1", ClusterID: "c2", Meant: "c1"})
 		now, _ := p.best()
-		if closed := before.conn.GetState() == connectivity.Shutdown; closed != redials || (now != before) != redials || now.addr != addr {
+		closed := before.conn.GetState() == connectivity.Shutdown
+		if closed != redials || (now != before) != redials || now.addr != addr {
 			t.Errorf("%s: closed %v, replaced %v", addr, closed, now != before)
 		}
 		if err := p.close(); err != nil {

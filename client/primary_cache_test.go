@@ -67,7 +67,10 @@ func calmClient(t *testing.T) (node calm, c *Client, clock *atomic.Int64, stop f
 	pb.RegisterGroupServiceServer(server, node)
 	served := make(chan error, 1)
 	go func() { served <- server.Serve(listener) }()
-	stop = sync.OnceFunc(func() { server.Stop(); <-served })
+	stop = sync.OnceFunc(func() {
+		server.Stop()
+		<-served
+	})
 	t.Cleanup(stop)
 	if c, err = Dial(Options{Endpoints: []string{listener.Addr().String()}}); err != nil {
 		t.Fatal(err)

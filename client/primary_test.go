@@ -202,7 +202,8 @@ func TestClient_Primary_NoLeader(t *testing.T) {
 	defer cancel()
 	attempts := 0
 	callErr = c.Call(ctx, client.Repeatable, func(context.Context, grpc.ClientConnInterface) error {
-		if attempts++; attempts == 3 {
+		attempts++
+		if attempts == 3 {
 			cancel()
 		}
 		return hastate.ToStatus(hastate.ErrNoLeader)
@@ -425,7 +426,8 @@ func TestClient_WatchGroups_StartsAnewWhenCutInTheCurrentState(t *testing.T) {
 	n := startNode(t, "n1", newFakeCluster("c1"))
 	var asked []uint64 // by one stream at a time
 	n.set(bend{watch: func(req *pb.WatchRequest, s grpc.ServerStreamingServer[pb.WatchResponse]) error {
-		switch asked = append(asked, req.GetAfterRevision()); len(asked) {
+		asked = append(asked, req.GetAfterRevision())
+		switch len(asked) {
 		case 1:
 			return s.Send(&pb.WatchResponse{Group: &pb.Group{Name: "g", Revision: 50}})
 		case 2:

@@ -136,7 +136,8 @@ func TestRefusal_WatchesGoOn(t *testing.T) {
 	next(t, ch, func(p client.Primary) bool { return p.Epoch == 8 })
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
-	if _, err := pb.NewClusterServiceClient(conn).Status(ctx, &pb.StatusRequest{OnlyLeader: true}, grpc.WaitForReady(true)); err != nil {
+	_, err = pb.NewClusterServiceClient(conn).Status(ctx, &pb.StatusRequest{OnlyLeader: true}, grpc.WaitForReady(true))
+	if err != nil {
 		t.Errorf("the channel does not find the primary: %v", err)
 	}
 }

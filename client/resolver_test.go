@@ -124,7 +124,8 @@ func TestClient_ResolverBuilder_NothingKnown(t *testing.T) {
 			defer conn.Close()
 			ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 			defer cancel()
-			if _, err := pb.NewClusterServiceClient(conn).Status(ctx, &pb.StatusRequest{}); status.Code(err) != codes.Unavailable {
+			_, err = pb.NewClusterServiceClient(conn).Status(ctx, &pb.StatusRequest{})
+			if status.Code(err) != codes.Unavailable {
 				t.Errorf("got %v", err)
 			}
 		})

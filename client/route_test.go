@@ -118,7 +118,8 @@ func TestSessions_ReadWithoutANumber(t *testing.T) {
 	s := dial(t, client.Options{}, n).Sessions("g")
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	if _, err := s.Go(ctx, &pb.SessionOp{Op: &pb.SessionOp_Put{Put: &pb.PutRequest{Session: &pb.Session{Id: "b"}}}}); err != nil {
+	_, err := s.Go(ctx, &pb.SessionOp{Op: &pb.SessionOp_Put{Put: &pb.PutRequest{Session: &pb.Session{Id: "b"}}}})
+	if err != nil {
 		t.Fatal(err)
 	}
 	for range 20 {

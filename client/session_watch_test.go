@@ -168,7 +168,8 @@ func TestSessions_Watch_Shared(t *testing.T) {
 		}
 	}
 	wait.Until(t, 10*time.Second, func() error {
-		if begun, ended := n.called("SharedWatch"), n.called("SharedWatchEnd"); begun != 1 || ended != 1 {
+		begun, ended := n.called("SharedWatch"), n.called("SharedWatchEnd")
+		if begun != 1 || ended != 1 {
 			return fmt.Errorf("%d streams, of which %d have ended", begun, ended)
 		}
 		return nil

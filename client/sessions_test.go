@@ -288,7 +288,8 @@ func TestSessions_GoWithoutWait(t *testing.T) {
 		}
 	}
 	wait.Until(t, 10*time.Second, func() error {
-		if done, kept := len(cluster.appliedOps()), ctx.watches.Load(); done < len(ids) || kept > 0 {
+		done, kept := len(cluster.appliedOps()), ctx.watches.Load()
+		if done < len(ids) || kept > 0 {
 			return fmt.Errorf("%d are done, the context keeps %d", done, kept)
 		}
 		return nil

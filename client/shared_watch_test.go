@@ -40,7 +40,8 @@ func TestSharedWatches_FailedDoNotComeBack(t *testing.T) {
 		if begun {
 			s.next()
 		}
-		if err := s.receive([]*pb.SharedWatchNotice{{Ids: []uint64{all[0].id}, Code: uint32(codes.ResourceExhausted)}}); err != nil {
+		err := s.receive([]*pb.SharedWatchNotice{{Ids: []uint64{all[0].id}, Code: uint32(codes.ResourceExhausted)}})
+		if err != nil {
 			t.Fatal(err)
 		}
 		if _, err := all[0].take(nil); status.Code(err) != codes.ResourceExhausted {

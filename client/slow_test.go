@@ -33,7 +33,8 @@ func TestWatch_SlowNodesGetMoreTime(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 		defer cancel()
 		c := dial(t, client.Options{AttemptTimeout: attempt}, n1, n2)
-		if err := c.WatchGroups(ctx, nil, 0, func(*pb.WatchResponse) error { return errEnough }); !errors.Is(err, errEnough) {
+		err := c.WatchGroups(ctx, nil, 0, func(*pb.WatchResponse) error { return errEnough })
+		if !errors.Is(err, errEnough) {
 			t.Errorf("got %v", err)
 		}
 	})

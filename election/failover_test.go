@@ -54,34 +54,89 @@ func TestDecide(t *testing.T) {
 	}{
 		{"the lease runs", func(*GroupView) {}, runs},
 		{"granted, the lease runs", func(v *GroupView) { v.Group.Phase = granted }, runs},
-		{"no barrier", func(v *GroupView) { left(v); v.Leader.BarrierApplied = false }, Decision{Wait: UntilChange, Reason: "the barrier of this term is not applied yet"}},
+		{"no barrier", func(v *GroupView) {
+			left(v)
+			v.Leader.BarrierApplied = false
+		}, Decision{Wait: UntilChange, Reason: "the barrier of this term is not applied yet"}},
 		{"no group", func(v *GroupView) { v.Group = nil }, Decision{Wait: UntilChange, Reason: "there is no such group"}},
 		{"the view's phase and length are those of the group", func(v *GroupView) { v.Leader.Phase, v.Leader.TTL = vacant, 1 }, runs},
 
 		{"lease expired", lost, Decision{Do: Elect, Kind: failover, Reason: "lease expired"}},
-		{"lease of a revoked group expired", func(v *GroupView) { lost(v); v.Group.Revoked = true }, Decision{Do: Elect, Kind: failover, Reason: "lease expired"}},
+		{"lease of a revoked group expired", func(v *GroupView) {
+			lost(v)
+			v.Group.Revoked = true
+		}, Decision{Do: Elect, Kind: failover, Reason: "lease expired"}},
 		{"released", left, Decision{Do: Elect, Kind: failover, Reason: "process exited"}},
-		{"released, no reason", func(v *GroupView) { left(v); v.Group.ReleaseReason = "" }, Decision{Do: Elect, Kind: failover, Reason: "vacant"}},
+		{"released, no reason", func(v *GroupView) {
+			left(v)
+			v.Group.ReleaseReason = ""
+		}, Decision{Do: Elect, Kind: failover, Reason: "vacant"}},
 		{"never held", never, Decision{Do: Elect, Kind: initial, Reason: "first primary"}},
-		{"back-off", func(v *GroupView) { left(v); v.NextTry = v.Now + 7 }, Decision{Wait: 7, Reason: "backing off: no candidate was found"}},
-		{"back-off over", func(v *GroupView) { left(v); v.NextTry = v.Now }, Decision{Do: Elect, Kind: failover, Reason: "process exited"}},
+		{"back-off", func(v *GroupView) {
+			left(v)
+			v.NextTry = v.Now + 7
+		}, Decision{Wait: 7, Reason: "backing off: no candidate was found"}},
+		{"back-off over", func(v *GroupView) {
+			left(v)
+			v.NextTry = v.Now
+		}, Decision{Do: Elect, Kind: failover, Reason: "process exited"}},
 
-		{"paused", func(v *GroupView) { lost(v); v.Group.Paused = true }, Decision{Do: Elect, OnlyLastHolder: true, Kind: regrant, Reason: "lease expired"}},
-		{"held", func(v *GroupView) { left(v); v.Group.Held = true }, Decision{Do: Elect, OnlyLastHolder: true, Kind: regrant, Reason: "process exited"}},
-		{"held, and not served since", func(v *GroupView) { left(v); v.Group.Held, v.Unserved = true, true }, Decision{Do: Elect, Kind: failover, Reason: "process exited"}},
-		{"paused, and not served since", func(v *GroupView) { left(v); v.Group.Held, v.Group.Paused, v.Unserved = true, true, true }, Decision{Do: Elect, OnlyLastHolder: true, Kind: regrant, Reason: "process exited"}},
+		{"paused", func(v *GroupView) {
+			lost(v)
+			v.Group.Paused = true
+		}, Decision{Do: Elect, OnlyLastHolder: true, Kind: regrant, Reason: "lease expired"}},
+		{"held", func(v *GroupView) {
+			left(v)
+			v.Group.Held = true
+		}, Decision{Do: Elect, OnlyLastHolder: true, Kind: regrant, Reason: "process exited"}},
+		{"held, and not served since", func(v *GroupView) {
+			left(v)
+			v.Group.Held, v.Unserved = true, true
+		}, Decision{Do: Elect, Kind: failover, Reason: "process exited"}},
+		{"paused, and not served since", func(v *GroupView) {
+			left(v)
+			v.Group.Held, v.Group.Paused, v.Unserved = true, true, true
+		}, Decision{Do: Elect, OnlyLastHolder: true, Kind: regrant, Reason: "process exited"}},
 		{"paused, the lease runs", func(v *GroupView) { v.Group.Paused = true }, runs},
-		{"paused, back-off", func(v *GroupView) { left(v); v.Group.Paused = true; v.NextTry = v.Now + 7 }, Decision{Wait: 7, Reason: "backing off: no candidate was found"}},
-		{"paused, never held", func(v *GroupView) { never(v); v.Group.Paused, v.Group.PauseReason = true, "upgrade" }, Decision{Wait: UntilChange, Reason: "paused: upgrade, and it has no previous primary"}},
-		{"paused without a reason, never held", func(v *GroupView) { never(v); v.Group.Paused = true }, Decision{Wait: UntilChange, Reason: "paused, and it has no previous primary"}},
-		{"held, never held before", func(v *GroupView) { never(v); v.Group.Held = true }, Decision{Wait: UntilChange, Reason: "held after repeated failovers, and it has no previous primary"}},
+		{"paused, back-off", func(v *GroupView) {
+			left(v)
+			v.Group.Paused = true
+			v.NextTry = v.Now + 7
+		}, Decision{Wait: 7, Reason: "backing off: no candidate was found"}},
+		{"paused, never held", func(v *GroupView) {
+			never(v)
+			v.Group.Paused, v.Group.PauseReason = true, "upgrade"
+		}, Decision{Wait: UntilChange, Reason: "paused: upgrade, and it has no previous primary"}},
+		{"paused without a reason, never held", func(v *GroupView) {
+			never(v)
+			v.Group.Paused = true
+		}, Decision{Wait: UntilChange, Reason: "paused, and it has no previous primary"}},
+		{"held, never held before", func(v *GroupView) {
+			never(v)
+			v.Group.Held = true
+		}, Decision{Wait: UntilChange, Reason: "held after repeated failovers, and it has no previous primary"}},
 
 		{"ordered, the lease runs", func(v *GroupView) { v.Want = WantForced }, runs},
-		{"ordered", func(v *GroupView) { left(v); v.Want = WantFailover }, Decision{Do: Elect, Kind: forced, Reason: "ordered by an operator"}},
-		{"ordered but paused", func(v *GroupView) { left(v); v.Want, v.Group.Paused = WantFailover, true }, Decision{Do: Elect, OnlyLastHolder: true, Kind: regrant, Reason: "ordered by an operator"}},
-		{"forced though paused", func(v *GroupView) { lost(v); v.Want, v.Group.Paused = WantForced, true }, Decision{Do: Elect, Kind: forced, Reason: "ordered by an operator"}},
-		{"forced though held", func(v *GroupView) { left(v); v.Want, v.Group.Held = WantForced, true }, Decision{Do: Elect, Kind: forced, Reason: "ordered by an operator"}},
-		{"forced, never held, paused", func(v *GroupView) { never(v); v.Want, v.Group.Paused = WantForced, true }, Decision{Do: Elect, Kind: initial, Reason: "ordered by an operator"}},
+		{"ordered", func(v *GroupView) {
+			left(v)
+			v.Want = WantFailover
+		}, Decision{Do: Elect, Kind: forced, Reason: "ordered by an operator"}},
+		{"ordered but paused", func(v *GroupView) {
+			left(v)
+			v.Want, v.Group.Paused = WantFailover, true
+		}, Decision{Do: Elect, OnlyLastHolder: true, Kind: regrant, Reason: "ordered by an operator"}},
+		{"forced though paused", func(v *GroupView) {
+			lost(v)
+			v.Want, v.Group.Paused = WantForced, true
+		}, Decision{Do: Elect, Kind: forced, Reason: "ordered by an operator"}},
+		{"forced though held", func(v *GroupView) {
+			left(v)
+			v.Want, v.Group.Held = WantForced, true
+		}, Decision{Do: Elect, Kind: forced, Reason: "ordered by an operator"}},
+		{"forced, never held, paused", func(v *GroupView) {
+			never(v)
+			v.Want, v.Group.Paused = WantForced, true
+		}, Decision{Do: Elect, Kind: initial, Reason: "ordered by an operator"}},
 	} {
 		v := servingView()
 		c.change(&v)
@@ -216,7 +271,8 @@ func TestDecide_WaitExact(t *testing.T) {
 			t.Fatalf("%+v", d)
 		}
 		if d.Do == Elect {
-			if w, ok := LeaseWait(LeaderView{true, v.Group.Phase, time.Duration(v.Group.TtlMs) * time.Millisecond, v.Leader.RenewStoredAt}, v.Now, v.Slack); !ok || w > 0 || !v.Leader.BarrierApplied {
+			w, ok := LeaseWait(LeaderView{true, v.Group.Phase, time.Duration(v.Group.TtlMs) * time.Millisecond, v.Leader.RenewStoredAt}, v.Now, v.Slack)
+			if !ok || w > 0 || !v.Leader.BarrierApplied {
 				t.Fatalf("elects, but there are %v to wait: %+v", w, d)
 			}
 		}

@@ -82,7 +82,8 @@ func TestLease_ValidAt(t *testing.T) {
 	if got := l.ValidUntil(); got != end {
 		t.Errorf("ValidUntil = %d, want %d", got, end)
 	}
-	if got, want := l.FenceAt(150*time.Millisecond), end.Add(-150*time.Millisecond); got != want {
+	got, want := l.FenceAt(150*time.Millisecond), end.Add(-150*time.Millisecond)
+	if got != want {
 		t.Errorf("FenceAt = %d, want %d", got, want)
 	}
 	if l.Group() != "g" || l.Epoch() != 7 || l.TTL() != time.Second || l.Over() || !l.Ended().Over() {
@@ -142,7 +143,8 @@ func TestLease_NeverShorter(t *testing.T) {
 			q := start.Add(time.Duration(ms) * time.Millisecond)
 			before := l.ValidUntil()
 			l = l.Renewed(7, q)
-			if newest = max(newest, q); l.ValidUntil() < before || l.ValidUntil() != newest.Add(HolderTTL(time.Second)) {
+			newest = max(newest, q)
+			if l.ValidUntil() < before || l.ValidUntil() != newest.Add(HolderTTL(time.Second)) {
 				t.Fatalf("valid until %d, was %d, newest reading %d", l.ValidUntil(), before, newest)
 			}
 		}

@@ -18,7 +18,8 @@ func TestProfiles_Valid(t *testing.T) {
 			t.Errorf("ProfileByName(%q) = %+v, %v", p.Name, got, err)
 		}
 	}
-	if _, err := ProfileByName("lunar"); err == nil || !strings.Contains(err.Error(), "fast, lan or wan") || !strings.Contains(err.Error(), "lunar") {
+	_, err := ProfileByName("lunar")
+	if err == nil || !strings.Contains(err.Error(), "fast, lan or wan") || !strings.Contains(err.Error(), "lunar") {
 		t.Errorf("an unknown name: %v", err)
 	}
 }
@@ -84,7 +85,8 @@ func TestProfile_Validate_Range(t *testing.T) {
 		for _, d := range []time.Duration{0, -1, time.Hour + 1, math.MaxInt64, math.MinInt64} {
 			p := Lan
 			change(&p, d)
-			if err := p.Validate(); err == nil || !strings.Contains(err.Error(), name+" "+d.String()+" must be more than 0") {
+			err := p.Validate()
+			if err == nil || !strings.Contains(err.Error(), name+" "+d.String()+" must be more than 0") {
 				t.Errorf("%s %v: %v", name, d, err)
 			}
 		}

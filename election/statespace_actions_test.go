@@ -129,7 +129,8 @@ func (c *config) replicate(s *state, i, j uint8) (ok bool, broken string) {
 	}
 	same := true
 	for k := range a.n {
-		if same = same && k < b.n && a.log[k] == b.log[k]; !same {
+		same = same && k < b.n && a.log[k] == b.log[k]
+		if !same {
 			b.log[k], b.age[k] = a.log[k], 0
 		}
 	}

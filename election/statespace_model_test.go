@@ -275,7 +275,8 @@ func (c *config) tick(s *state) {
 			older(&n.q, c.stale)
 		}
 		if n.consent > 0 {
-			if older(&n.consent, 1+c.stale); n.consent == 1+c.stale {
+			older(&n.consent, 1+c.stale)
+			if n.consent == 1+c.stale {
 				// A lease that began with it would be over.
 				n.consent = 0
 				s.forget(entryGrant, uint8(i), 1)
@@ -285,7 +286,8 @@ func (c *config) tick(s *state) {
 			if n.slot[k] == 0 {
 				continue
 			}
-			if n.slot[k]++; n.slot[k]&slotAge >= c.stale {
+			n.slot[k]++
+			if n.slot[k]&slotAge >= c.stale {
 				// Its q is of no use any more: the holder has given it up.
 				s.free(i, k)
 			}

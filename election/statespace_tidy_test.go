@@ -21,7 +21,8 @@ func (s *state) newestLog() *node {
 	best := &s.node[0]
 	for i := range s.node {
 		n := &s.node[i]
-		if a, b := n.log[n.n-1].term, best.log[best.n-1].term; a > b || a == b && n.n > best.n {
+		a, b := n.log[n.n-1].term, best.log[best.n-1].term
+		if a > b || a == b && n.n > best.n {
 			best = n
 		}
 	}
@@ -54,7 +55,8 @@ func (c *config) tidyRaft(s *state, i int, renew uint8) {
 // tidyLeader drops a nomination that cannot lead to a grant any more.
 func (c *config) tidyLeader(s *state, i int) {
 	n := &s.node[i]
-	if to := n.pending; to == 0 || n.leads && s.node[to-1].consent > 0 && s.node[to-1].nominator == uint8(i) && c.grantable(n) {
+	to := n.pending
+	if to == 0 || n.leads && s.node[to-1].consent > 0 && s.node[to-1].nominator == uint8(i) && c.grantable(n) {
 		return
 	}
 	n.pending, n.ifEpoch, n.ifRenew, n.handover = 0, 0, 0, false

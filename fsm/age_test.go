@@ -22,7 +22,8 @@ func cmdAge(from, add uint64) *pb.Command {
 // grow makes the state older by at least some time.
 func grow(t tb, m *Machine, d time.Duration) {
 	t.Helper()
-	for end := m.state.Age + uint64(d.Milliseconds()); m.state.Age < end; {
+	end := m.state.Age + uint64(d.Milliseconds())
+	for m.state.Age < end {
 		must(t, m, cmdAge(m.state.Age, state.AgeStepMillis))
 	}
 }

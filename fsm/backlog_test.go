@@ -19,8 +19,11 @@ func TestBacklog(t *testing.T) {
 			if push || dropped == pushed {
 				pushed++
 				b.push(&state.Event{Revision: pushed})
-			} else if dropped++; b.drop() != dropped {
-				t.Fatalf("another than %d was dropped", dropped)
+			} else {
+				dropped++
+				if b.drop() != dropped {
+					t.Fatalf("another than %d was dropped", dropped)
+				}
 			}
 			if b.n != int(pushed-dropped) || b.bytes != b.n*eventOverhead {
 				t.Fatalf("%d events of %d bytes, want %d", b.n, b.bytes, pushed-dropped)

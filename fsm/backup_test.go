@@ -128,7 +128,8 @@ func TestRebasedKeepsEpochsGrowing(t *testing.T) {
 		t.Errorf("vacant: %v", g)
 	}
 	live.Phase, live.Holder = serving, "n1"
-	if g := rebased(archived, live, at, 30, 77); g.GetEpoch() != 40 || g.GetHolder() != "n1" || !g.GetRevoked() || g.GetReleaseReason() != restoredReason || g.GetReleasedUnixMs() != 77 {
+	g := rebased(archived, live, at, 30, 77)
+	if g.GetEpoch() != 40 || g.GetHolder() != "n1" || !g.GetRevoked() || g.GetReleaseReason() != restoredReason || g.GetReleasedUnixMs() != 77 {
 		t.Errorf("held: %v", g)
 	}
 	if g := rebased(archived, nil, at, 5, 77); g.GetEpoch() != 50 || g.GetTtlMs() != 10 || g.GetLastRenew() != 100 || g.GetRevision() != 9 {

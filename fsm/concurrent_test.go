@@ -56,7 +56,8 @@ func TestConcurrentUse(t *testing.T) {
 	loop(func() error {
 		events, err := f.Next(ctx)
 		for _, ev := range events {
-			if after++; ev.Revision != after {
+			after++
+			if ev.Revision != after {
 				return fmt.Errorf("event of revision %d, want %d", ev.Revision, after)
 			}
 			if m.Revision() < after {

@@ -103,7 +103,8 @@ func examineLater(path string) error {
 		return err
 	}
 	err = db.View(func(tx *bolt.Tx) (err error) {
-		for next := uint64(0); next < found.unchecked && err == nil; {
+		next := uint64(0)
+		for next < found.unchecked && err == nil {
 			next, err = checkBlocks(tx.Bucket(bucketNames[state.TableSessions]), next, found.unchecked)
 		}
 		return err

@@ -35,7 +35,8 @@ func TestRetriesAreAnsweredNotApplied(t *testing.T) {
 			t.Errorf("retry: %v, want %v", r, first)
 		}
 		// Now it would succeed; the first attempt did not, so neither must this.
-		if r := apply(t, m, with(c, 2, 0, sessions(opPut(&pb.PutRequest{IfAbsent: true, Session: &pb.Session{Group: "g", Id: "s"}})))); !proto.Equal(r, refused) {
+		r := apply(t, m, with(c, 2, 0, sessions(opPut(&pb.PutRequest{IfAbsent: true, Session: &pb.Session{Group: "g", Id: "s"}}))))
+		if !proto.Equal(r, refused) {
 			t.Errorf("retry of a refusal: %v, want %v", r, refused)
 		}
 		if m.Revision() != revision {

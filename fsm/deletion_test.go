@@ -58,7 +58,8 @@ func TestDeleteGroup_Refused(t *testing.T) {
 	}
 	refused := func(why string) {
 		t.Helper()
-		if r := want(t, apply(t, m, cmdDeleteGroup("g", 2, 2)), codePrecondition); r.GetMessage() != "group g has "+why {
+		r := want(t, apply(t, m, cmdDeleteGroup("g", 2, 2)), codePrecondition)
+		if r.GetMessage() != "group g has "+why {
 			t.Errorf("it says %q, want that it has %s", r.GetMessage(), why)
 		}
 	}

@@ -151,7 +151,8 @@ func TestEraseDeleted_WhileServing(t *testing.T) {
 		}
 	}
 	flush(t, m)
-	if err, left := <-erased, secretsOnDisk(t, m); err != nil || left != 0 || hashAfterCrash(t, m) != hashOf(t, m) {
+	err, left := <-erased, secretsOnDisk(t, m)
+	if err != nil || left != 0 || hashAfterCrash(t, m) != hashOf(t, m) {
 		t.Errorf("error %v, %d markers left, or the file differs from the state", err, left)
 	}
 }

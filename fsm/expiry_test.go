@@ -162,10 +162,12 @@ func TestExpiryEndsWithItsTerm(t *testing.T) {
 	must(t, m, putTTL("a", time.Hour), putTTL("b", time.Hour))
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	if x.Reset(ctx, 0); len(x.sessions) > 0 {
+	x.Reset(ctx, 0)
+	if len(x.sessions) > 0 {
 		t.Errorf("%d sessions were read after the term", len(x.sessions))
 	}
-	if x.Reset(t.Context(), 0); len(x.sessions) != 2 {
+	x.Reset(t.Context(), 0)
+	if len(x.sessions) != 2 {
 		t.Errorf("%d sessions are tracked in the next term, want 2", len(x.sessions))
 	}
 }

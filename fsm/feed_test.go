@@ -33,7 +33,8 @@ func readAll(t tb, f *Feed, from, to uint64) []Event {
 			t.Fatalf("next: %v", err)
 		}
 		for _, ev := range events {
-			if from++; ev.Revision != from {
+			from++
+			if ev.Revision != from {
 				t.Fatalf("revision %d, want %d", ev.Revision, from)
 			}
 		}
@@ -143,7 +144,8 @@ func TestSlowReadersAreToldAndBlockNobody(t *testing.T) {
 				must(t, m, put("g", "s", strings.Repeat("x", i)))
 			}
 			var compacted *hastate.CompactedError
-			if _, err := f.Next(context.Background()); !errors.As(err, &compacted) || compacted.Newest != 100 || compacted.Oldest < 50 {
+			_, err := f.Next(context.Background())
+			if !errors.As(err, &compacted) || compacted.Newest != 100 || compacted.Oldest < 50 {
 				t.Fatalf("next: %v", err)
 			}
 			m.ring.mu.Lock()
@@ -193,7 +195,8 @@ func TestSubscribeGroups(t *testing.T) {
 		}
 		events = append(events, some...)
 	}
-	if last := len(events) - 1; events[last].Revision != granted || events[last].Transition == nil || events[0].Session != nil {
+	last := len(events) - 1
+	if events[last].Revision != granted || events[last].Transition == nil || events[0].Session != nil {
 		t.Errorf("got %v", events)
 	}
 	// It may also begin where others may not any more.

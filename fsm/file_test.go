@@ -120,7 +120,8 @@ func TestOpenRefusesDamage(t *testing.T) {
 		"zeroes":         append(append([]byte(nil), good[:2*page]...), make([]byte, len(good)-2*page)...),
 	}
 	meta := append([]byte(nil), good...)
-	for at := 0; ; {
+	at := 0
+	for {
 		i := strings.Index(string(meta[at:]), metaMagic)
 		if i < 0 {
 			break
@@ -177,10 +178,12 @@ func TestOpenOptions(t *testing.T) {
 	if _, err := Open(Options{}); !errors.Is(err, hastate.ErrInvalid) {
 		t.Errorf("no path: %v", err)
 	}
-	if _, err := Open(Options{Path: filepath.Join(t.TempDir(), "missing", "state.db")}); !errors.Is(err, os.ErrNotExist) {
+	_, err := Open(Options{Path: filepath.Join(t.TempDir(), "missing", "state.db")})
+	if !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("no directory: %v", err)
 	}
-	if _, err := Open(Options{Path: filepath.Join(t.TempDir(), "s"), FlushBytes: -1}); !errors.Is(err, hastate.ErrInvalid) {
+	_, err = Open(Options{Path: filepath.Join(t.TempDir(), "s"), FlushBytes: -1})
+	if !errors.Is(err, hastate.ErrInvalid) {
 		t.Errorf("negative size: %v", err)
 	}
 }

@@ -98,7 +98,8 @@ func TestAppendSession(t *testing.T) {
 		for id, exists := range map[string]bool{"plain": true, "empty": true, "labelled": true, "deleted": false, "never": false} {
 			x, _, _ := m.Session("g", id)
 			want, _ := proto.MarshalOptions{Deterministic: true}.MarshalAppend([]byte("before"), x)
-			if got, found, err := m.AppendSession(room, "g", id); err != nil || found != exists || !bytes.Equal(got, want) {
+			got, found, err := m.AppendSession(room, "g", id)
+			if err != nil || found != exists || !bytes.Equal(got, want) {
 				t.Errorf("%s, %s: %q, %v, %v, want %q", id, where, got, found, err, want)
 			}
 		}

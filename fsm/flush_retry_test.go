@@ -23,7 +23,8 @@ func TestFlush_IsRetriedUnlessItsMetaPageWasWritten(t *testing.T) {
 	options.Retry, options.Halt = retrier.Do, func(error) {}
 	left, end := -1, (*bolt.Tx).Rollback
 	options.commit = func(_ *bolt.DB, tx *bolt.Tx) error {
-		if left--; left == 0 {
+		left--
+		if left == 0 {
 			return errors.Join(syscall.ENOSPC, end(tx))
 		}
 		return tx.Commit()

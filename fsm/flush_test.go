@@ -138,8 +138,14 @@ func (s *sink) Live(index uint64) error {
 	s.live <- index
 	return s.failLive
 }
-func (s *sink) Close() error  { s.closed = true; return s.failClose }
-func (s *sink) Cancel() error { s.cancelled = true; return nil }
+func (s *sink) Close() error {
+	s.closed = true
+	return s.failClose
+}
+func (s *sink) Cancel() error {
+	s.cancelled = true
+	return nil
+}
 
 // TestNothingCountsBeforeTheCommit holds a commit up: neither Flushed nor a
 // snapshot may be ahead of it.
@@ -247,12 +253,14 @@ func TestFlushByBytesAndByTime(t *testing.T) {
 func TestLeasesWaitForAFlush(t *testing.T) {
 	m := open(t, quiet(filepath.Join(t.TempDir(), "state.db")))
 	defer func() { closeMachine(t, m) }()
-	if must(t, m, put("g", "s", "v")); m.isIdle() {
+	must(t, m, put("g", "s", "v"))
+	if m.isIdle() {
 		t.Error("a session waits")
 	}
 	flush(t, m)
 	renew := &pb.Command{Op: &pb.Command_Renew{Renew: &pb.RenewBatch{Holder: "n1"}}}
-	if must(t, m, renew); !m.isIdle() {
+	must(t, m, renew)
+	if !m.isIdle() {
 		t.Error("a renewal does not wait")
 	}
 	for range idleEntries {
@@ -314,7 +322,8 @@ func TestApplyWaitsForASlowDisk(t *testing.T) {
 	held.Store(false)
 	close(release)
 	<-done
-	if flush(t, m); m.Behind() {
+	flush(t, m)
+	if m.Behind() {
 		t.Error("it is behind with nothing to flush")
 	}
 	closeMachine(t, m)

@@ -44,7 +44,8 @@ func (m mapKV) ReadSession(n uint32) *pb.Session {
 }
 
 func (m mapKV) SetSession(n uint32, key string, x *pb.Session) {
-	if m.index.write(n, key, x); x == nil {
+	m.index.write(n, key, x)
+	if x == nil {
 		m.Delete(state.TableSessions, key)
 		return
 	}

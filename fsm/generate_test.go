@@ -101,7 +101,8 @@ func (g *generator) ops() []*pb.SessionOp {
 		switch rapid.IntRange(0, 4).Draw(g.t, "op") {
 		case 0:
 			p := &pb.PutRequest{Session: &pb.Session{Group: group, Id: id, Value: value, Epoch: epoch, TtlMs: ttl, Owner: g.pick("owner", nodeNames)}}
-			if p.IfAbsent = !g.often("any"); !p.IfAbsent && rapid.Bool().Draw(g.t, "compare") {
+			p.IfAbsent = !g.often("any")
+			if !p.IfAbsent && rapid.Bool().Draw(g.t, "compare") {
 				p.IfRevision = g.near("revision", cur.rev)
 			}
 			out = append(out, opPut(p))

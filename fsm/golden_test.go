@@ -151,7 +151,8 @@ func goldenRecords(t *testing.T) map[string][]byte {
 	block := &journalWriter{next: &journal{next: 6}, others: map[uint32]uint32{}}
 	n, deleted := x.add("g\x00s"), x.add("g\x00t")
 	block.entries = x.entries
-	if err := errors.Join(block.put(n, []byte("g\x00s"), out["session"]), block.put(deleted, []byte("g\x00t"), nil)); err != nil {
+	err := errors.Join(block.put(n, []byte("g\x00s"), out["session"]), block.put(deleted, []byte("g\x00t"), nil))
+	if err != nil {
 		t.Fatal(err)
 	}
 	out["block 6 of the sessions"] = sealed(state.TableSessions, string(numberBytes(6)), appendHeads(block.block, numberBytes(6), block.heads))

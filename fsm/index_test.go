@@ -115,7 +115,8 @@ func TestIndex(t *testing.T) {
 					}
 				}
 				var found []string
-				for next := uint32(1); next != 0; {
+				next := uint32(1)
+				for next != 0 {
 					var some []string
 					some, next = x.mortalAfter(next, 7)
 					found = append(found, some...)

@@ -172,7 +172,8 @@ func BenchmarkSweep(b *testing.B) {
 				cmds := make([]*pb.Command, perFlush)
 				for i := range cmds {
 					id := written % sessions
-					if written++; written > sessions && order == "random" {
+					written++
+					if written > sessions && order == "random" {
 						id = rand.IntN(sessions)
 					}
 					cmds[i] = put("g", fmt.Sprintf("session-%07d", id), value)

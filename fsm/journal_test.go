@@ -36,7 +36,8 @@ func listed(t *testing.T, m *Machine) map[string]string {
 		}
 		for _, x := range page.Sessions {
 			all[x.GetId()] = string(x.GetValue())
-			if one, found, err := m.Session("g", x.GetId()); !found || err != nil || string(one.GetValue()) != all[x.GetId()] {
+			one, found, err := m.Session("g", x.GetId())
+			if !found || err != nil || string(one.GetValue()) != all[x.GetId()] {
 				t.Fatalf("session %s: %v %v %v", x.GetId(), one, found, err)
 			}
 		}
@@ -192,7 +193,8 @@ func TestAFlushThatDidNotEndDoesNotCount(t *testing.T) {
 	broken.Halt = func(error) {}
 	var left int
 	broken.commit = func(_ *bolt.DB, tx *bolt.Tx) error {
-		if left--; left < 0 {
+		left--
+		if left < 0 {
 			return errors.Join(errors.New("the power went"), tx.Rollback())
 		}
 		return tx.Commit()
@@ -277,7 +279,8 @@ func TestJournalKeepsUp(t *testing.T) {
 		for _, p := range w.placed {
 			x.at(p.n).place = p.place
 		}
-		if j = next; j.bytes > 3*j.live {
+		j = next
+		if j.bytes > 3*j.live {
 			t.Fatalf("the file has %d MiB, of which %d count", j.bytes>>20, j.live>>20)
 		}
 	}

@@ -53,7 +53,8 @@ func (m *model) apply(index uint64, c *pb.Command) string {
 	id := c.GetRequest()
 	var cl *modelClient
 	if id != nil {
-		switch cl = m.clients[id.GetClient()]; {
+		cl = m.clients[id.GetClient()]
+		switch {
 		case id.GetClient() == 0, id.GetAckedBelow() > id.GetSeq():
 			return "INVALID"
 		case cl == nil:

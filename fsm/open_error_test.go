@@ -13,7 +13,8 @@ func TestOpenError_HostIsNotCorruption(t *testing.T) {
 	for errno, corrupt := range map[syscall.Errno]bool{
 		syscall.EACCES: false, syscall.ENOSPC: false, syscall.EROFS: false, syscall.EMFILE: false, syscall.ENOMEM: false, syscall.EIO: true,
 	} {
-		if err := openError("state.db", &fs.PathError{Op: "open", Path: "state.db", Err: errno}); errors.Is(err, ErrDamaged) != corrupt {
+		err := openError("state.db", &fs.PathError{Op: "open", Path: "state.db", Err: errno})
+		if errors.Is(err, ErrDamaged) != corrupt {
 			t.Errorf("%v: %v", errno, err)
 		}
 	}

@@ -129,7 +129,8 @@ func TestSameLogGivesSameHash(t *testing.T) {
 			if k := rapid.IntRange(0, 12).Draw(t, "disturbance"); k < 4 {
 				rough.disturb(k)
 			}
-			if a, b := hashOf(t, calm.m), hashOf(t, rough.m); a != b {
+			a, b := hashOf(t, calm.m), hashOf(t, rough.m)
+			if a != b {
 				t.Fatalf("after entry %d the hashes differ: %x, %x", index, a, b)
 			}
 		}

@@ -30,7 +30,10 @@ type archive struct {
 }
 
 func (a *archive) Header() *pb.ArchiveHeader { return a.header }
-func (a *archive) Close() error              { a.closed = true; return nil }
+func (a *archive) Close() error {
+	a.closed = true
+	return nil
+}
 
 // wrapped is what Raft puts around a snapshot.
 type wrapped struct{ io.ReadCloser }
@@ -326,7 +329,10 @@ type plainSink struct {
 
 func (s *plainSink) ID() string    { return "1" }
 func (s *plainSink) Cancel() error { return nil }
-func (s *plainSink) Close() error  { s.closed = true; return nil }
+func (s *plainSink) Close() error {
+	s.closed = true
+	return nil
+}
 
 func TestPersistIntoAPlainSink(t *testing.T) {
 	from := fullMachine(t)

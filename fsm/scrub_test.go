@@ -48,7 +48,8 @@ func TestScrub(t *testing.T) {
 	if x, _, err := m.Session("g", "bad"); !errors.Is(err, ErrDamaged) {
 		t.Errorf("%v, %v", x, err)
 	}
-	if err := <-halted; !errors.Is(err, ErrDamaged) || !strings.Contains(err.Error(), path) || !strings.Contains(err.Error(), adviceDamaged) {
+	err = <-halted
+	if !errors.Is(err, ErrDamaged) || !strings.Contains(err.Error(), path) || !strings.Contains(err.Error(), adviceDamaged) {
 		t.Error(err)
 	}
 	_ = m.Close()
@@ -146,7 +147,8 @@ func TestUnreadableIsDamaged(t *testing.T) {
 	}
 	defer s.Close()
 	defer s.file.Close()
-	if s.file, err = os.Open(t.TempDir()); err != nil { // no read of a folder succeeds
+	s.file, err = os.Open(t.TempDir())
+	if err != nil { // no read of a folder succeeds
 		t.Fatal(err)
 	}
 	if _, err := s.WriteTo(io.Discard); !errors.Is(err, ErrDamaged) || !errors.Is(err, syscall.EISDIR) {
@@ -184,7 +186,8 @@ func TestNothingDamagedIsHandedOn(t *testing.T) {
 			} else {
 				s.at.tally.records++
 			}
-			if _, err := s.WriteTo(io.Discard); !errors.Is(err, ErrDamaged) || !strings.Contains(err.Error(), adviceDamaged) {
+			_, err = s.WriteTo(io.Discard)
+			if !errors.Is(err, ErrDamaged) || !strings.Contains(err.Error(), adviceDamaged) {
 				t.Errorf("it is handed on: %v", err)
 			}
 			select {
@@ -205,7 +208,8 @@ func TestNothingDamagedIsMoved(t *testing.T) {
 	w := &journalWriter{next: &journal{next: 6}, others: map[uint32]uint32{}, index: x, lock: &sync.Mutex{}}
 	n := x.add("s")
 	w.entries = x.entries
-	if err := w.set(w.placing(n), "s", &pb.Session{Revision: 1, CreateRevision: 1, Value: []byte("value")}); err != nil {
+	err := w.set(w.placing(n), "s", &pb.Session{Revision: 1, CreateRevision: 1, Value: []byte("value")})
+	if err != nil {
 		t.Fatal(err)
 	}
 	number := numberBytes(6)

@@ -45,7 +45,8 @@ func TestLevel1_RefusesNewCommands(t *testing.T) {
 	before := hashOf(t, m)
 	must(t, m, raiseLevel(0), raiseLevel(1))
 	for _, cmd := range level2Commands() {
-		if err := m.CheckCommand(cmd); !errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), "hactl cluster upgrade") {
+		err := m.CheckCommand(cmd)
+		if !errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), "hactl cluster upgrade") {
 			t.Errorf("CheckCommand(%v) = %v", cmd, err)
 		}
 		want(t, apply(t, m, cmd), pb.ResultCode_RESULT_CODE_PRECONDITION)
@@ -80,7 +81,8 @@ func TestLevel2_SurvivesRestartAndSnapshot(t *testing.T) {
 		}
 		before, settings, changed := hashOf(t, m), m.SettingsChanged(), m.Changed()
 		index = must(t, m, cmd).GetIndex()
-		if wake := cmd.GetAppendAudit() == nil; fired(settings) != wake || fired(changed) != wake || hashOf(t, m) == before || m.isIdle() {
+		wake := cmd.GetAppendAudit() == nil
+		if fired(settings) != wake || fired(changed) != wake || hashOf(t, m) == before || m.isIdle() {
 			t.Errorf("%v: wrong notification, same hash, or flush deferred", cmd)
 		}
 	}
@@ -138,7 +140,8 @@ func TestRestoreBackup_KeepsSettingsAndAudit(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			h, data := backup(cmds...)
 			level1 := newMachine(t)
-			if err := level1.Rehearse(bytes.NewReader(data), h); errors.Is(err, hastate.ErrPrecondition) != (name != "level 1") {
+			err := level1.Rehearse(bytes.NewReader(data), h)
+			if errors.Is(err, hastate.ErrPrecondition) != (name != "level 1") {
 				t.Errorf("rehearse at level 1: %v", err)
 			}
 			m := newMachine(t)
@@ -148,7 +151,8 @@ func TestRestoreBackup_KeepsSettingsAndAudit(t *testing.T) {
 				t.Fatal(err)
 			}
 			checkLevel2State(t, m, index)
-			if _, found, _ := m.Session("g", "s"); !found || m.CertificateRevoked("old") != (name == "another cluster") {
+			_, found, _ := m.Session("g", "s")
+			if !found || m.CertificateRevoked("old") != (name == "another cluster") {
 				t.Errorf("session found: %v, revoked: %v", found, m.RevokedCertificates())
 			}
 		})

@@ -16,7 +16,8 @@ func TestShard(t *testing.T) {
 		cellOf := func(i int) cell { return cell{uint32(hashes[i]), uint32(i + 1)} }
 		for _, i := range rapid.SliceOfN(rapid.IntRange(0, len(hashes)-1), 50, 200).Draw(t, "toggled") {
 			c := cellOf(i)
-			if there[c] = !there[c]; there[c] {
+			there[c] = !there[c]
+			if there[c] {
 				s.add(c)
 			} else {
 				s.remove(c)

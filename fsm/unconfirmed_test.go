@@ -44,7 +44,8 @@ func TestExpiryOfWritersThatConfirmNothing(t *testing.T) {
 	for _, client := range silent {
 		want(t, write(client, 2, 0), codeExpired)
 	}
-	if kept := m.state.Clients[good].AnsweredBytes + m.state.Clients[small].AnsweredBytes; kept != m.state.AnsweredBytes {
+	kept := m.state.Clients[good].AnsweredBytes + m.state.Clients[small].AnsweredBytes
+	if kept != m.state.AnsweredBytes {
 		t.Errorf("%d bytes are counted, %d are kept", m.state.AnsweredBytes, kept)
 	}
 }

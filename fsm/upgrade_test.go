@@ -99,7 +99,8 @@ func TestAFileOfFormat1IsRead(t *testing.T) {
 	m := open(t, quiet(path))
 	must(t, m, put("g", "s", "v"))
 	closeMachine(t, m)
-	if found, err := inspectFile(path, math.MaxInt64); err != nil || found.meta.version != formatVersion || found.meta.tally.records == 0 || found.counts.Sessions["g"] != 201 {
+	found, err := inspectFile(path, math.MaxInt64)
+	if err != nil || found.meta.version != formatVersion || found.meta.tally.records == 0 || found.counts.Sessions["g"] != 201 {
 		t.Fatalf("%+v %v", found.meta, err)
 	}
 }
@@ -148,7 +149,8 @@ func TestFormat8Fixture(t *testing.T) {
 	m := open(t, quiet(path))
 	checkLevel2State(t, m, 5)
 	sum := hashOf(t, m)
-	if got := hex.EncodeToString(sum[:]); got != "3acfce64089172bc01d60b38ea971c97082c356fd6f14f3080501c30a02cd172" || len(m.Rollouts()) != 1 {
+	got := hex.EncodeToString(sum[:])
+	if got != "3acfce64089172bc01d60b38ea971c97082c356fd6f14f3080501c30a02cd172" || len(m.Rollouts()) != 1 {
 		t.Errorf("hash %s, rollouts %v", got, m.Rollouts())
 	}
 	must(t, m, audit(&pb.AuditEntry{}))

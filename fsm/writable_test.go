@@ -90,7 +90,8 @@ func TestWritable_TheFirstFlushWaits(t *testing.T) {
 	begin := m.flushBytes()
 	must(t, m, put("g", "new", "new"))
 	flush(t, m)
-	if later := m.flushBytes(); begin != replayFactor*later || later != m.opts.FlushBytes || replayFactor >= stallFactor {
+	later := m.flushBytes()
+	if begin != replayFactor*later || later != m.opts.FlushBytes || replayFactor >= stallFactor {
 		t.Errorf("%d bytes at first, %d later", begin, later)
 	}
 }

@@ -44,7 +44,8 @@ func TestProtect_RefusesEverySpellingOfAnAdministrativePath(t *testing.T) {
 				}
 			}
 		}
-		if got := send("GET /v1/models/flush_cache", "strip"); !strings.HasPrefix(got, "HTTP/1.1 403") || calls.Load() != 0 {
+		got := send("GET /v1/models/flush_cache", "strip")
+		if !strings.HasPrefix(got, "HTTP/1.1 403") || calls.Load() != 0 {
 			t.Errorf("a path that is administrative once stripped: %.40q; the server got %d requests", got, calls.Load())
 		}
 		for _, request := range []string{"POST /v1/completions", "POST /llm/v1/chat/completions", "GET /v1/models/org%2Fmodel", "GET /metrics"} {
@@ -55,7 +56,8 @@ func TestProtect_RefusesEverySpellingOfAnAdministrativePath(t *testing.T) {
 		call := httptest.NewRequestWithContext(t.Context(), http.MethodPost, "/inference.GRPCInferenceService/RepositoryModelUnload", nil)
 		call.ProtoMajor, call.Header["Content-Type"] = 2, []string{"application/grpc"}
 		res := httptest.NewRecorder()
-		if n.Gate.ServeHTTP(res, call); res.Header().Get("Grpc-Status") != "7" {
+		n.Gate.ServeHTTP(res, call)
+		if res.Header().Get("Grpc-Status") != "7" {
 			t.Errorf("gRPC: %v, want PERMISSION_DENIED", res.Header())
 		}
 	})
@@ -72,7 +74,8 @@ func TestGroupHeader_DoesNotEscapeARoute(t *testing.T) {
 	}
 	gatetest.TwoSteps(t, gatetest.Tell("n1", nil), func(t *testing.T, _, entry *gatetest.Node) {
 		t.Helper()
-		if _, text := gatetest.Ask(t, entry, "GET", "/", "", "X-HA-Group", "other"); text != "n1 epoch=7 group=default " {
+		_, text := gatetest.Ask(t, entry, "GET", "/", "", "X-HA-Group", "other")
+		if text != "n1 epoch=7 group=default " {
 			t.Errorf("the header was not ignored: %s", text)
 		}
 	}, func(c *gate.Config) { c.IgnoreGroupHeader = true })
@@ -88,7 +91,8 @@ func TestClientLimits_RefuseInTheCallersFormat(t *testing.T) {
 				t.Errorf("first request to %s: %s", path, text)
 			}
 			res, text := gatetest.Ask(t, entry, "POST", path, "{}", "X-Api-Key", path)
-			if after := res.Header.Get("Retry-After"); res.StatusCode != http.StatusTooManyRequests || len(after) != len("86400") || !strings.Contains(text, want) {
+			after := res.Header.Get("Retry-After")
+			if res.StatusCode != http.StatusTooManyRequests || len(after) != len("86400") || !strings.Contains(text, want) {
 				t.Errorf("second request to %s: %s, Retry-After %q, %s", path, res.Status, after, text)
 			}
 		}
@@ -102,7 +106,8 @@ func TestClientLimits_BodySize(t *testing.T) {
 			"Content-Length: 4\r\n\r\n1234": "200", "Content-Length: 5\r\n\r\n12345": "413",
 			"Transfer-Encoding: chunked\r\n\r\n4\r\n1234\r\n0\r\n\r\n": "200", "Transfer-Encoding: chunked\r\n\r\n5\r\n12345\r\n0\r\n\r\n": "413",
 		} {
-			if got := gatetest.AskRaw(t, entry, "POST / HTTP/1.1\r\nHost: h\r\nConnection: close\r\n"+body); !strings.HasPrefix(got, "HTTP/1.1 "+want) {
+			got := gatetest.AskRaw(t, entry, "POST / HTTP/1.1\r\nHost: h\r\nConnection: close\r\n"+body)
+			if !strings.HasPrefix(got, "HTTP/1.1 "+want) {
 				t.Errorf("%q: %.40q, want %s", body, got, want)
 			}
 		}
@@ -118,7 +123,8 @@ func TestClientLimits_AFloodDuringAFailoverRefusesNoOtherClient(t *testing.T) {
 			codes := make(chan int, count)
 			for range count {
 				go func() {
-					if res, _, err := gatetest.TryAsk(t, n, "POST", gatetest.ChatPath, "{}", "Authorization", "Bearer "+key); err != nil {
+					res, _, err := gatetest.TryAsk(t, n, "POST", gatetest.ChatPath, "{}", "Authorization", "Bearer "+key)
+					if err != nil {
 						codes <- 0
 					} else {
 						codes <- res.StatusCode
@@ -195,7 +201,8 @@ func TestClientLimits_HealthChecksAndPreflightsUseNoRate(t *testing.T) {
 				t.Errorf("health check: %s, preflight: %s, completion: %s, want %d", health.Status, preflight.Status, res.Status, completion)
 			}
 		}
-		if res, _ := gatetest.Ask(t, n, "OPTIONS", gatetest.ChatPath, "{}", "Access-Control-Request-Method", "POST"); res.StatusCode != http.StatusTooManyRequests {
+		res, _ := gatetest.Ask(t, n, "OPTIONS", gatetest.ChatPath, "{}", "Access-Control-Request-Method", "POST")
+		if res.StatusCode != http.StatusTooManyRequests {
 			t.Errorf("a preflight with a body: %s", res.Status)
 		}
 	})
@@ -253,7 +260,8 @@ func TestGate_IsNotTheAPI(t *testing.T) {
 			if status.Code(err) != codes.InvalidArgument || !strings.Contains(err.Error(), "this port is the gate") {
 				t.Errorf("%s: %v", method, err)
 			}
-			if res, text := gatetest.Ask(t, n, http.MethodPost, method, ""); res.StatusCode != http.StatusBadRequest || !strings.Contains(text, "this port is the gate") {
+			res, text := gatetest.Ask(t, n, http.MethodPost, method, "")
+			if res.StatusCode != http.StatusBadRequest || !strings.Contains(text, "this port is the gate") {
 				t.Errorf("%s over HTTP/1.1: %d %s", method, res.StatusCode, text)
 			}
 		}
@@ -266,7 +274,8 @@ func TestRequests_Limit(t *testing.T) {
 		n := w.Add("n1", gatetest.Streaming(nil), func(c *gate.Config) { c.Limits.Requests = 1 })
 		w.Serve(n, 7)
 		gatetest.OpenStream(t, n)
-		if res, text := gatetest.Ask(t, n, "POST", "/", ""); res.StatusCode != 503 || !strings.Contains(text, "too many requests in progress") {
+		res, text := gatetest.Ask(t, n, "POST", "/", "")
+		if res.StatusCode != 503 || !strings.Contains(text, "too many requests in progress") {
 			t.Errorf("%d %q", res.StatusCode, text)
 		}
 	})
@@ -279,7 +288,8 @@ func TestClientLimits_DailyQuota(t *testing.T) {
 		w.Serve(n, 7)
 		gatetest.Ask(t, n, "POST", gatetest.ChatPath, "{}")
 		res, _ := gatetest.Ask(t, n, "POST", gatetest.ChatPath, "{}", "Origin", "https://app.example.org")
-		if h := res.Header; res.StatusCode != http.StatusTooManyRequests || h.Get(protocol.HeaderShouldRetry) != "false" || h.Get("Access-Control-Allow-Origin") != "*" {
+		h := res.Header
+		if res.StatusCode != http.StatusTooManyRequests || h.Get(protocol.HeaderShouldRetry) != "false" || h.Get("Access-Control-Allow-Origin") != "*" {
 			t.Errorf("%d %v", res.StatusCode, h)
 		}
 		if res, _ := gatetest.Ask(t, n, "GET", "/v1/models", ""); res.StatusCode != http.StatusOK {

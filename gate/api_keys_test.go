@@ -33,7 +33,8 @@ func TestAPIKeys(t *testing.T) {
 			{"GET", "/health", protocol.HeaderClient, "web", "[||]", 200},
 			{"OPTIONS", gatetest.ChatPath, "Access-Control-Request-Method", "POST", "[||]", 200},
 		} {
-			if res, text := gatetest.Ask(t, entry, c.method, c.path, "", c.header, c.value); res.StatusCode != c.status || !strings.Contains(text, c.want) {
+			res, text := gatetest.Ask(t, entry, c.method, c.path, "", c.header, c.value)
+			if res.StatusCode != c.status || !strings.Contains(text, c.want) {
 				t.Errorf("%v: %d %s", c, res.StatusCode, text)
 			}
 		}
@@ -46,7 +47,8 @@ func TestAPIKeys_PrecedeHoldingAndFallback(t *testing.T) {
 		url := w.Add("n2", gatetest.Echo).Instance.URL
 		entry := w.Add("n1", nil, gatetest.WithKeys(t), func(c *gate.Config) { c.Fallback = &gate.Fallback{Targets: []string{url}} })
 		for key, want := range map[string]int{"k1": 200, "wrong": 401} {
-			if res, text := gatetest.Ask(t, entry, "POST", gatetest.ChatPath, "{}", "X-Api-Key", key); res.StatusCode != want {
+			res, text := gatetest.Ask(t, entry, "POST", gatetest.ChatPath, "{}", "X-Api-Key", key)
+			if res.StatusCode != want {
 				t.Errorf("%s: %d %s", key, res.StatusCode, text)
 			}
 		}
@@ -62,7 +64,8 @@ func TestProtect_UnguardedAndDeniedPaths(t *testing.T) {
 	gatetest.TwoSteps(t, vllm, func(t *testing.T, _, entry *gatetest.Node) { //nolint:thelper // the body of the test
 		for request, want := range map[string]int{"/invocations key": 200, "/invocations no": 401, "/score no": 401, "/v2/embed key": 200, "/pooling key": 403} {
 			path, key, _ := strings.Cut(request, " ")
-			if res, text := gatetest.Ask(t, entry, "POST", path, "{}", "Authorization", "Bearer "+key); res.StatusCode != want {
+			res, text := gatetest.Ask(t, entry, "POST", path, "{}", "Authorization", "Bearer "+key)
+			if res.StatusCode != want {
 				t.Errorf("%s: %d %s", request, res.StatusCode, text)
 			}
 		}
@@ -91,7 +94,8 @@ func TestAPIKeys_WebPageNeedsNone(t *testing.T) {
 				"GET /props": 401, "GET /_app/../props": 401, "GET /_app/%2e%2e/props": 401, "POST /": 401, "POST " + gatetest.ChatPath: 401,
 			} {
 				method, path, _ := strings.Cut(request, " ")
-				if res, text := gatetest.Ask(t, entry, method, path, ""); res.StatusCode != want || want == 200 && text != "" {
+				res, text := gatetest.Ask(t, entry, method, path, "")
+				if res.StatusCode != want || want == 200 && text != "" {
 					t.Errorf("%s, %s: got %d %q, want %d and no key at the server", kind, request, res.StatusCode, text, want)
 				}
 			}

@@ -50,7 +50,8 @@ func TestAppGate_RoutesWaitingRequestsAgain(t *testing.T) {
 					}}).WithPasses("laptop", time.Now().Add(time.Hour))
 				}
 				app, address := runAppGate(t)
-				if err := app.Follow(table([]gate.Route{{Model: "chat", Group: "old", ServedModel: c.alias}})); err != nil {
+				err := app.Follow(table([]gate.Route{{Model: "chat", Group: "old", ServedModel: c.alias}}))
+				if err != nil {
 					t.Fatal(err)
 				}
 				old := app.Current()
@@ -75,7 +76,8 @@ func TestAppGate_RoutesWaitingRequestsAgain(t *testing.T) {
 					t.Errorf("the client has %s", got)
 				}
 				gatetest.Until(t, func() error {
-					if left := gauge(t, old, "requests") + gauge(t, old, "held_requests") + gauge(t, old, "kept_bytes"); left != 0 {
+					left := gauge(t, old, "requests") + gauge(t, old, "held_requests") + gauge(t, old, "kept_bytes")
+					if left != 0 {
 						return fmt.Errorf("the old gate still counts %d requests or bytes", left)
 					}
 					return nil
@@ -95,7 +97,10 @@ func runAppGate(t *testing.T) (app *gate.AppGate, address string) {
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
 	go func() { done <- app.Run(ctx, l) }()
-	t.Cleanup(func() { cancel(); <-done })
+	t.Cleanup(func() {
+		cancel()
+		<-done
+	})
 	return app, l.Addr().String()
 }
 

@@ -100,7 +100,8 @@ func TestHeaderTime_Trickle(t *testing.T) {
 			v := gatetest.Visit(t, n)
 			v.Send(begin)
 			over := false
-			for end := time.Now().Add(3 * time.Second); !over && time.Now().Before(end); {
+			end := time.Now().Add(3 * time.Second)
+			for !over && time.Now().Before(end) {
 				_, _ = io.WriteString(v.Conn, more)
 				_ = v.Conn.SetReadDeadline(time.Now().Add(50 * time.Millisecond))
 				_, err := v.Reader.ReadByte()
@@ -138,7 +139,8 @@ func TestHeaderBytes(t *testing.T) {
 		n := w.Add("n1", gatetest.Echo, func(cfg *gate.Config) { cfg.Limits.HeaderBytes = 1 })
 		n.ConnectInstance(t)
 		w.Serve(n, 7)
-		if got := gatetest.AskRaw(t, n, "GET / HTTP/1.1\r\nHost: h\r\nA: "+strings.Repeat("x", 6000)+"\r\n\r\n"); !strings.HasPrefix(got, "HTTP/1.1 431") {
+		got := gatetest.AskRaw(t, n, "GET / HTTP/1.1\r\nHost: h\r\nA: "+strings.Repeat("x", 6000)+"\r\n\r\n")
+		if !strings.HasPrefix(got, "HTTP/1.1 431") {
 			t.Errorf("%.100q", got)
 		}
 	})

@@ -52,7 +52,8 @@ func TestSmuggling(t *testing.T) {
 				t.Errorf("%s: the instance has seen %s", name, s)
 			}
 		}
-		if got := gatetest.AskRaw(t, n, "GET / HTTP/1.1\r\nHost: h\r\nBig: "+strings.Repeat("x", 80<<10)+"\r\n\r\n"); !strings.HasPrefix(got, "HTTP/1.1 431") {
+		got := gatetest.AskRaw(t, n, "GET / HTTP/1.1\r\nHost: h\r\nBig: "+strings.Repeat("x", 80<<10)+"\r\n\r\n")
+		if !strings.HasPrefix(got, "HTTP/1.1 431") {
 			t.Errorf("oversized headers: %.100q", got)
 		}
 		if got := gatetest.AskRaw(t, n, "CONNECT h:1 HTTP/1.1\r\nHost: h:1\r\nConnection: close\r\n\r\n"); !strings.HasPrefix(got, "HTTP/1.1 405") {
@@ -109,7 +110,8 @@ func TestSlow(t *testing.T) {
 		if _, text := gatetest.Ask(t, n, "GET", "/pause", ""); text != "xxx" {
 			t.Errorf("an answer with pauses: %q", text)
 		}
-		if got := gatetest.AskRaw(t, n, "POST / HTTP/1.1\r\nHost: h\r\nContent-Length: 10\r\n\r\nfive."); !strings.HasPrefix(got, "HTTP/1.1 408") || !strings.Contains(got, "Connection: close") {
+		got := gatetest.AskRaw(t, n, "POST / HTTP/1.1\r\nHost: h\r\nContent-Length: 10\r\n\r\nfive.")
+		if !strings.HasPrefix(got, "HTTP/1.1 408") || !strings.Contains(got, "Connection: close") {
 			t.Errorf("half a body: %q", got)
 		}
 		conn, err := gatetest.Dial(n.Address)

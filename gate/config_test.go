@@ -26,7 +26,8 @@ func TestRouteOptions_AreValidated(t *testing.T) {
 		"without protect":                 {AllowPaths: []string{"/a"}},
 		"invalid path pattern":            {Protect: true, AllowPaths: []string{"a"}},
 	} {
-		if err := s.Validate(); err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "secret") {
+		err := s.Validate()
+		if err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "secret") {
 			t.Errorf("got %v, want %q", err, want)
 		}
 	}

@@ -52,7 +52,10 @@ func atStandby(t *testing.T, before func(net.Conn)) (entry *gatetest.Node, stand
 	before(standby)
 	var client sync.WaitGroup
 	t.Cleanup(client.Wait)
-	t.Cleanup(func() { v.Conn.Close(); standby.Close() })
+	t.Cleanup(func() {
+		v.Conn.Close()
+		standby.Close()
+	})
 	client.Go(func() { _, _ = io.WriteString(v.Conn, strings.Repeat("x", longBody)) })
 	line := make(chan string, 1)
 	client.Go(func() {

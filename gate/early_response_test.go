@@ -129,7 +129,8 @@ func TestEarlyAnswer_ReachesUploader(t *testing.T) {
 			clients.Go(func() {
 				_, sendErr := io.Copy(v.Conn, io.MultiReader(
 					strings.NewReader(fmt.Sprintf("POST %s HTTP/1.1\r\nHost: h\r\nContent-Length: %d\r\n\r\n", path, len(upload))), strings.NewReader(upload)))
-				if res, err := http.ReadResponse(v.Reader, nil); sendErr != nil || err != nil || res.StatusCode != want {
+				res, err := http.ReadResponse(v.Reader, nil)
+				if sendErr != nil || err != nil || res.StatusCode != want {
 					t.Errorf("%s through %s: sending: %v; response: %v, %v", path, entry.ID, sendErr, res, err)
 				}
 			})

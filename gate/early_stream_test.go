@@ -29,7 +29,8 @@ func TestLateError_KeepsShouldRetry(t *testing.T) {
 		w.early = &earlyStream{body: []byte(`{"error":{"message":"the reason"}}`)}
 		w.lateHeader(c.status)
 		w.reportLateError(dialect.Chat)
-		if event := client.Body.String(); !strings.Contains(event, "the reason") || strings.Contains(event, `"should_retry":false`) != c.marked {
+		event := client.Body.String()
+		if !strings.Contains(event, "the reason") || strings.Contains(event, `"should_retry":false`) != c.marked {
 			t.Errorf("%+v: %q", c, event)
 		}
 	}

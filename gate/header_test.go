@@ -83,7 +83,8 @@ func TestRewriteHost(t *testing.T) {
 				if c.rewritten {
 					host = primary.Instance.Listener.Addr().String()
 				}
-				if _, got := gatetest.Ask(t, entry, "GET", "/", "", protocol.HeaderRewriteHost, "1"); got != host+"|"+entry.Address+"|" {
+				_, got := gatetest.Ask(t, entry, "GET", "/", "", protocol.HeaderRewriteHost, "1")
+				if got != host+"|"+entry.Address+"|" {
 					t.Errorf("got %q, want Host %s and X-Forwarded-Host %s", got, host, entry.Address)
 				}
 			})
@@ -159,7 +160,8 @@ func TestStrangers(t *testing.T) {
 		entry := w.Add("n2", nil)
 		w.Serve(n, 7)
 		for _, at := range []*gatetest.Node{n, entry} {
-			if res, text := gatetest.Ask(t, at, "GET", "/", "", "X-HA-Epoch", "8", "X_HA_Epoch", "8", "x-ha-other", "1", "X-Forwarded-Proto", "gopher", "X-Forwarded-For", "1.2.3.4"); res.StatusCode != http.StatusOK {
+			res, text := gatetest.Ask(t, at, "GET", "/", "", "X-HA-Epoch", "8", "X_HA_Epoch", "8", "x-ha-other", "1", "X-Forwarded-Proto", "gopher", "X-Forwarded-For", "1.2.3.4")
+			if res.StatusCode != http.StatusOK {
 				t.Fatalf("%d %q", res.StatusCode, text)
 			}
 			h := <-shown

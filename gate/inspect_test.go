@@ -94,11 +94,13 @@ func TestInspect_GateAndServerAgreeOnTheModel(t *testing.T) {
 			if c.header != "" {
 				header = strings.SplitN(c.header, ":", 2)
 			}
-			if res, text := gatetest.Ask(t, entry, "POST", gatetest.ChatPath, c.body, header...); fmt.Sprint(res.StatusCode) != status || !strings.Contains(text, want) {
+			res, text := gatetest.Ask(t, entry, "POST", gatetest.ChatPath, c.body, header...)
+			if fmt.Sprint(res.StatusCode) != status || !strings.Contains(text, want) {
 				t.Errorf("%s: %d %s, want %s", name, res.StatusCode, text, c.want)
 			}
 		}
-		if res, text := gatetest.Ask(t, entry, "GET", "/v1/realtime?model=small&model=large", ""); res.StatusCode != http.StatusBadRequest {
+		res, text := gatetest.Ask(t, entry, "GET", "/v1/realtime?model=small&model=large", "")
+		if res.StatusCode != http.StatusBadRequest {
 			t.Errorf("twice in a query: %d %s", res.StatusCode, text)
 		}
 	}, func(c *gate.Config) {
@@ -126,7 +128,8 @@ func TestInspect_BodyLimitAppliesToTheContent(t *testing.T) {
 		w := gatetest.NewWorld(t)
 		n := w.Add("n1", describeRequest, gatetest.InferenceGroup, func(c *gate.Config) { c.Clients = &gate.ClientLimits{BodyBytes: 1000} })
 		w.Serve(n, 7)
-		if res, text := gatetest.Ask(t, n, "POST", gatetest.ChatPath, compress("gzip", strings.Repeat(" ", 1001)), "Content-Encoding", "gzip"); res.StatusCode != http.StatusRequestEntityTooLarge {
+		res, text := gatetest.Ask(t, n, "POST", gatetest.ChatPath, compress("gzip", strings.Repeat(" ", 1001)), "Content-Encoding", "gzip")
+		if res.StatusCode != http.StatusRequestEntityTooLarge {
 			t.Errorf("%d %s", res.StatusCode, text)
 		}
 	})
@@ -160,7 +163,8 @@ func TestInspect_DeepJSONFromServersAndPeers(t *testing.T) {
 			"peer":   {protocol.HeaderPass, n.Gate.Pass(), protocol.HeaderGroup, "default", protocol.HeaderEpoch, "7", protocol.HeaderWarm, "1"},
 		} {
 			body := map[string]string{"client": "{}", "peer": `{"messages":` + nested(8e6) + `}`}[name]
-			if res, text := gatetest.Ask(t, n, "POST", gatetest.ChatPath, body, header...); res.StatusCode != http.StatusOK || !strings.Contains(text, deep) {
+			res, text := gatetest.Ask(t, n, "POST", gatetest.ChatPath, body, header...)
+			if res.StatusCode != http.StatusOK || !strings.Contains(text, deep) {
 				t.Errorf("%s: %d %.200s", name, res.StatusCode, text)
 			}
 		}
@@ -215,7 +219,8 @@ func TestProtect_StoredResponsesAreNoException(t *testing.T) {
 			"DELETE /v1/responses/x%3B": 403, "POST /sleep/../v1/responses": 403, "GET /v1/responses/x": 404, "GET /responses/x": 404,
 		} {
 			method, path, _ := strings.Cut(request, " ")
-			if res, text := gatetest.Ask(t, n, method, path, map[string]string{"POST": `{"store":false}`}[method]); res.StatusCode != want {
+			res, text := gatetest.Ask(t, n, method, path, map[string]string{"POST": `{"store":false}`}[method])
+			if res.StatusCode != want {
 				t.Errorf("%s: %d %.160s, want %d", request, res.StatusCode, text, want)
 			}
 		}
@@ -236,7 +241,8 @@ func TestStoredResponses_CopiesCountAgainstTheBuffer(t *testing.T) {
 		} {
 			n.Shared.Kept.Add(c.others)
 			res, text := gatetest.Ask(t, n, "POST", "/v1/responses", `{"store":false,"input":"`+strings.Repeat("x", int(c.size))+`"}`)
-			if n.Shared.Kept.Add(-c.others); int64(res.StatusCode) != c.want {
+			n.Shared.Kept.Add(-c.others)
+			if int64(res.StatusCode) != c.want {
 				t.Errorf("%+v: %d %s", c, res.StatusCode, text)
 			}
 			gatetest.Until(t, gatetest.Equals("kept bytes", n.Shared.Kept.Load, 0))

@@ -26,7 +26,8 @@ func TestConnections_TakeTurns(t *testing.T) {
 		w.Serve(n, 7)
 		busy, next := gatetest.Visit(t, n), gatetest.Visit(t, n)
 		next.Send(gatetest.RawRequest("GET", "/next", ""))
-		for last := false; !last; { // the deadline of the connection ends it
+		last := false
+		for !last { // the deadline of the connection ends it
 			busy.Send(gatetest.RawRequest("GET", "/", ""))
 			last = busy.Receives("GET", "GET / 0").Close
 		}
@@ -87,7 +88,8 @@ type failingListener struct {
 }
 
 func (l *failingListener) Accept() (net.Conn, error) {
-	if l.fails--; l.fails >= 0 {
+	l.fails--
+	if l.fails >= 0 {
 		return nil, &net.OpError{Op: "accept", Err: os.NewSyscallError("accept4", syscall.EMFILE)}
 	}
 	conn, err := l.Listener.Accept()

@@ -56,7 +56,8 @@ func TestMetrics_FirstByteAndHeld(t *testing.T) {
 			`hastate_gate_held_seconds_count{group="default"}`:       1,
 		})
 		sum := func(name string) float64 { return samples["hastate_gate_"+name+`_seconds_sum{group="default"}`] }
-		if held, first, whole := sum("held"), sum("first_byte"), sum("request"); held <= 0 || first < held || whole < first {
+		held, first, whole := sum("held"), sum("first_byte"), sum("request")
+		if held <= 0 || first < held || whole < first {
 			t.Errorf("held %v s, first byte %v s, whole request %v s: want increasing times", held, first, whole)
 		}
 	})
@@ -75,11 +76,13 @@ func TestLogAndMetrics(t *testing.T) {
 		gatetest.Ask(t, n1, "POST", "/", "", "X-HA-Group", "default")
 		entry.Stop() // all is counted then
 		n1.Stop()
-		if text := log.String(); !strings.Contains(text, "path=/v1/completions ") || !strings.Contains(text, "method=HEAD ") || !strings.Contains(text, "code=200") || strings.Count(text, "answered_by=n1") != 2 || strings.Contains(text, "secret") {
+		text := log.String()
+		if !strings.Contains(text, "path=/v1/completions ") || !strings.Contains(text, "method=HEAD ") || !strings.Contains(text, "code=200") || strings.Count(text, "answered_by=n1") != 2 || strings.Contains(text, "secret") {
 			t.Errorf("the log says %q", text)
 		}
 		for _, values := range []map[string]string{entry.Figures(), n1.Figures()} {
-			if got := values["hastate_gate_requests_total"]; !strings.Contains(got, `value:"200"`) || !strings.Contains(got, `value:"default"`) {
+			got := values["hastate_gate_requests_total"]
+			if !strings.Contains(got, `value:"200"`) || !strings.Contains(got, `value:"default"`) {
 				t.Errorf("requests: %s of %v", got, values)
 			}
 		}

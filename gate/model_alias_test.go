@@ -61,7 +61,8 @@ func TestAlias_ResponseHasTheClientsName(t *testing.T) {
 	})
 	gatetest.TwoSteps(t, server, func(t *testing.T, _, entry *gatetest.Node) { //nolint:thelper // the body of the test
 		for path, c := range cases {
-			if _, got := gatetest.Ask(t, entry, "POST", path, `{"model":"gpt-4o-mini"}`); got != strings.ReplaceAll(c[1], "NAME", "gpt-4o-mini") {
+			_, got := gatetest.Ask(t, entry, "POST", path, `{"model":"gpt-4o-mini"}`)
+			if got != strings.ReplaceAll(c[1], "NAME", "gpt-4o-mini") {
 				t.Errorf("%s: ...%s", path, got[max(0, len(got)-200):])
 			}
 		}
@@ -83,7 +84,8 @@ func TestAlias_Lists(t *testing.T) {
 			{"/v1/models/gpt-4", "[id,max_model_len]", `["gpt-4",9]`},
 			{"/v1/models/old", "id", "old"},
 		} {
-			if res, text := gatetest.Ask(t, entry, "GET", c[0], ""); res.StatusCode != http.StatusOK || gjson.Get(text, c[1]).String() != c[2] {
+			res, text := gatetest.Ask(t, entry, "GET", c[0], "")
+			if res.StatusCode != http.StatusOK || gjson.Get(text, c[1]).String() != c[2] {
 				t.Errorf("%s: %s %s", c[0], res.Status, text)
 			}
 		}

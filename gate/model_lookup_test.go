@@ -63,7 +63,8 @@ func TestAlias_ListedNamesAreUnchanged(t *testing.T) {
 				t.Errorf("%.20s: got %.20s, want %s", model, got, want)
 			}
 		}
-		if _, text := gatetest.Ask(t, entry, http.MethodGet, "/v1/models", ""); !strings.HasPrefix(gjson.Get(text, "data.#.id").Raw, `["base","a","b-tag:latest","unrouted"`) {
+		_, text := gatetest.Ask(t, entry, http.MethodGet, "/v1/models", "")
+		if !strings.HasPrefix(gjson.Get(text, "data.#.id").Raw, `["base","a","b-tag:latest","unrouted"`) {
 			t.Errorf("the list is %s", text)
 		}
 	}, fleetRoutes)
@@ -77,7 +78,8 @@ func TestAlias_AdapterThatIsLoadedLater(t *testing.T) {
 			t.Errorf("before the adapter is loaded, the server got %s", got)
 		}
 		for _, name := range []string{"b-new", "new"} {
-			if server.adapter.Store(name); modelAtServer(t, entry, name) != name {
+			server.adapter.Store(name)
+			if modelAtServer(t, entry, name) != name {
 				t.Errorf("the first request for %s did not reach it", name)
 			}
 		}
@@ -160,7 +162,8 @@ func TestAlias_ModelOfAnotherHostStaysThere(t *testing.T) {
 						t.Errorf("%s: got %s, want %s", model, got, want)
 					}
 				}
-				if _, text := gatetest.Ask(t, entry, http.MethodGet, "/v1/models", ""); public.Model != "" && strings.Contains(text, `"a"`) {
+				_, text := gatetest.Ask(t, entry, http.MethodGet, "/v1/models", "")
+				if public.Model != "" && strings.Contains(text, `"a"`) {
 					t.Errorf("the list is %s", text)
 				}
 			}, func(c *gate.Config) {

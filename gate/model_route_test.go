@@ -61,7 +61,8 @@ func TestModelRoute_OtherInferenceEndpoints(t *testing.T) {
 				if path == "/v1/realtime" {
 					method, target, body = "GET", path+"?model="+model, ""
 				}
-				if res, text := gatetest.Ask(t, entry, method, target, body, "Content-Type", "application/json"); res.StatusCode != want {
+				res, text := gatetest.Ask(t, entry, method, target, body, "Content-Type", "application/json")
+				if res.StatusCode != want {
 					t.Errorf("%s for %s: %s %s", path, model, res.Status, text)
 				}
 			}

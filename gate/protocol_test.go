@@ -210,11 +210,13 @@ func TestMetrics_GRPCFailures(t *testing.T) {
 				if c.server != nil {
 					w.Serve(n, 7)
 				}
-				if _, err := gatetest.HealthClient(t, n).Check(t.Context(), &healthpb.HealthCheckRequest{}); status.Code(err) != c.code {
+				_, err := gatetest.HealthClient(t, n).Check(t.Context(), &healthpb.HealthCheckRequest{})
+				if status.Code(err) != c.code {
 					t.Errorf("got %v, want %v", err, c.code)
 				}
 				n.Stop() // all is counted then
-				if got, want := n.Totals("hastate_gate_requests_total"), "default "+c.counted+": 1"; got != want {
+				got, want := n.Totals("hastate_gate_requests_total"), "default "+c.counted+": 1"
+				if got != want {
 					t.Errorf("counted as %q, want %q", got, want)
 				}
 			})

@@ -58,7 +58,8 @@ func TestQuiesce_SparesWhatCannotBeSentAgain(t *testing.T) {
 						}
 					}
 					first, reloader := addReloadable(w, "n1", http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
-						if _, _ = io.Copy(io.Discard, r.Body); r.URL.Path != c.path {
+						_, _ = io.Copy(io.Discard, r.Body)
+						if r.URL.Path != c.path {
 							return
 						}
 						select {
@@ -78,7 +79,8 @@ func TestQuiesce_SparesWhatCannotBeSentAgain(t *testing.T) {
 					var client sync.WaitGroup
 					defer client.Wait()
 					client.Go(func() {
-						if res, text, err := gatetest.TryAsk(t, w.Node(entry), "POST", c.path, c.body); err != nil || res.StatusCode != http.StatusOK {
+						res, text, err := gatetest.TryAsk(t, w.Node(entry), "POST", c.path, c.body)
+						if err != nil || res.StatusCode != http.StatusOK {
 							t.Errorf("the client got %v: %s", err, text)
 						}
 					})
@@ -172,7 +174,8 @@ func TestRetire_StreamsLeaveADrainingPrimary(t *testing.T) {
 			gatetest.Until(t, gatetest.Equals("movable streams", func() int64 { return int64(primary.Server().AskToMove(t.Context(), "n3", protocol.DrainCount)) }, 1))
 			follow(gate.Primary{Node: "n1", Epoch: 7, Exists: true})
 			w.Hang("n3")
-			if err := quiescing.Quiesce(t.Context(), func(string) time.Duration { return gatetest.Patience }, false); err != nil {
+			err := quiescing.Quiesce(t.Context(), func(string) time.Duration { return gatetest.Patience }, false)
+			if err != nil {
 				t.Error(err)
 			}
 			w.Serve(standby, 9)
@@ -201,7 +204,8 @@ func TestRoutingTable_SurvivesJSON(t *testing.T) {
 		cfg := n.Shared.Cluster
 		known, _ := cfg.Peer("n2")
 		got := []any{gate.Peer(known), cfg.Primary("default").Node, cfg.Standbys("default"), cfg.Members("default"), cfg.Model("default", "n2"), cfg.Inference("default")}
-		if want := []any{peer, "n1" + gate.SuccessorSuffix, []string{"n2"}, []string{"n2"}, "v1", true}; !reflect.DeepEqual(got, want) {
+		want := []any{peer, "n1" + gate.SuccessorSuffix, []string{"n2"}, []string{"n2"}, "v1", true}
+		if !reflect.DeepEqual(got, want) {
 			t.Errorf("got %q, want %q", got, want)
 		}
 	})

@@ -27,7 +27,8 @@ var storingServer = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request
 	}
 	previous := gjson.GetBytes(body, "previous_response_id").Str
 	response := fmt.Sprintf(`{"id":"resp_1","previous_response_id":%q,"saw":"%s %s","output":[]}`, previous, r.URL.Path, previous)
-	if w.Header().Set("Content-Type", "application/json"); gjson.GetBytes(body, "stream").Bool() {
+	w.Header().Set("Content-Type", "application/json")
+	if gjson.GetBytes(body, "stream").Bool() {
 		w.Header().Set("Content-Type", "text/event-stream")
 		response = `data: {"type":"response.completed","response":` + response + "}\n\n"
 	}
@@ -74,7 +75,8 @@ func TestOwner_OfResponsesThatTheServerStores(t *testing.T) {
 			fill := strings.NewReplacer("ID", id).Replace
 			method, path, _ := strings.Cut(fill(c.request), " ")
 			// k2 is another key with the owner's name, and the second gate has never seen the ID.
-			if res, text := gatetest.Ask(t, second, method, path, fill(c.body), "X-Api-Key", "k2"); res.StatusCode != c.owner || !strings.Contains(text, fill(c.want)) {
+			res, text := gatetest.Ask(t, second, method, path, fill(c.body), "X-Api-Key", "k2")
+			if res.StatusCode != c.owner || !strings.Contains(text, fill(c.want)) {
 				t.Errorf("the owner's %s %.80s: %d %s", c.request, c.body, res.StatusCode, text)
 			}
 			if res, text := gatetest.Ask(t, second, method, path, fill(c.body), "X-Api-Key", "k3"); res.StatusCode != c.other || c.other == 200 && strings.Contains(text, id) {
@@ -83,7 +85,8 @@ func TestOwner_OfResponsesThatTheServerStores(t *testing.T) {
 		}
 		for _, header := range []string{"Content-Encoding", "X-Body-Compressed"} {
 			compressed := compress("zstd", `{"previous_response_id":"resp_1"}`)
-			if res, text := gatetest.Ask(t, second, "POST", "/v1/responses", compressed, "X-Api-Key", "k3", header, "zstd"); res.StatusCode != http.StatusNotFound {
+			res, text := gatetest.Ask(t, second, "POST", "/v1/responses", compressed, "X-Api-Key", "k3", header, "zstd")
+			if res.StatusCode != http.StatusNotFound {
 				t.Errorf("%s: %d %s", header, res.StatusCode, text)
 			}
 		}
@@ -101,9 +104,12 @@ func TestOwner_NothingChangesWithNothingToProtect(t *testing.T) {
 		}
 		signed := gjson.GetBytes(responses.Signer{Secret: "c1", Key: "web"}.Response([]byte(`{"id":"resp_1"}`), true), "id").Str
 		for name, change := range map[string]func(*gate.Config){
-			"no keys":                   func(*gate.Config) {},
-			"one name":                  func(c *gate.Config) { c.APIKeys, _ = gate.OpenAPIKeys(oneName) },
-			"the server stores nothing": func(c *gate.Config) { gatetest.WithKeys(t)(c); c.Instances[0].Kind = "ollama" },
+			"no keys":  func(*gate.Config) {},
+			"one name": func(c *gate.Config) { c.APIKeys, _ = gate.OpenAPIKeys(oneName) },
+			"the server stores nothing": func(c *gate.Config) {
+				gatetest.WithKeys(t)(c)
+				c.Instances[0].Kind = "ollama"
+			},
 		} {
 			w := gatetest.NewWorld(t)
 			n := w.Add("n1", storingServer, change, func(c *gate.Config) { c.ClusterID = func() string { return "c1" } })
@@ -113,7 +119,8 @@ func TestOwner_NothingChangesWithNothingToProtect(t *testing.T) {
 				ids = append(ids, signed) // from a time when there was
 			}
 			for _, id := range ids {
-				if _, text := gatetest.Ask(t, n, "GET", "/v1/responses/"+id, "", "X-Api-Key", "k1"); !strings.Contains(text, `"id":"resp_1","previous_response_id":"","saw":"/v1/responses/resp_1 "`) {
+				_, text := gatetest.Ask(t, n, "GET", "/v1/responses/"+id, "", "X-Api-Key", "k1")
+				if !strings.Contains(text, `"id":"resp_1","previous_response_id":"","saw":"/v1/responses/resp_1 "`) {
 					t.Errorf("%s: GET %s: %s", name, id, text)
 				}
 				body := `{"request_id":"a","conversation":"b","previous_response_id":"` + id + `"}`
@@ -130,7 +137,8 @@ func TestOwner_AnAliasThatLooksLikeTheResponsesAPI(t *testing.T) {
 		w := gatetest.NewWorld(t)
 		n := w.Add("n1", storingServer, gatetest.WithKeys(t), func(c *gate.Config) { c.Routes = []gate.Route{{Model: "*", ServedModel: "m"}} })
 		w.Serve(n, 7)
-		if res, text := gatetest.Ask(t, n, "GET", "/v1/models/a/v1/responses", "", "X-Api-Key", "k1"); res.StatusCode != http.StatusOK {
+		res, text := gatetest.Ask(t, n, "GET", "/v1/models/a/v1/responses", "", "X-Api-Key", "k1")
+		if res.StatusCode != http.StatusOK {
 			t.Errorf("%s: %s", res.Status, text)
 		}
 	})

@@ -40,7 +40,8 @@ func TestRoute(t *testing.T) {
 		if c.named != "" {
 			r.Header.Set("X-HA-Group", c.named)
 		}
-		if got, _ := s.route(r.Header.Get(protocol.HeaderGroup), r.Host, r.URL.Path); got.Group != c.group || got.Standbys != c.standbys {
+		got, _ := s.route(r.Header.Get(protocol.HeaderGroup), r.Host, r.URL.Path)
+		if got.Group != c.group || got.Standbys != c.standbys {
 			t.Errorf("%s %s: %+v", c.url, c.named, got)
 		}
 	}
@@ -84,7 +85,8 @@ func TestStrip(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if strip(u, "/chat/"); u.EscapedPath() != want {
+		strip(u, "/chat/")
+		if u.EscapedPath() != want {
 			t.Errorf("%s becomes %s, want %s", from, u.EscapedPath(), want)
 		}
 	}

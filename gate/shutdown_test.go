@@ -140,7 +140,8 @@ func TestShutdown_HTTP2(t *testing.T) {
 		f := http2.NewFramer(conn, conn)
 		_ = f.WriteSettings()
 		ended := make(chan error, 1)
-		for told := false; !told; {
+		told := false
+		for !told {
 			frame, err := f.ReadFrame()
 			if err != nil {
 				t.Error(err)
@@ -271,7 +272,10 @@ func TestRun_EndsBeforeRequestIsSent(t *testing.T) {
 		v.Send(gatetest.RawRequest("GET", "/long", ""))
 		<-p.Here
 		ended := make(chan struct{})
-		go func() { n.Stop(); close(ended) }()
+		go func() {
+			n.Stop()
+			close(ended)
+		}()
 		if _, err := v.Reader.ReadByte(); err == nil {
 			t.Error("the client gets more")
 		}
@@ -300,7 +304,10 @@ func TestRun_EndsWhatRuns(t *testing.T) {
 		gatetest.Visit(t, n).Send(gatetest.RawRequest("POST", "/", ""))
 		<-begun
 		ended := make(chan struct{})
-		go func() { n.Stop(); close(ended) }()
+		go func() {
+			n.Stop()
+			close(ended)
+		}()
 		select {
 		case <-ended:
 		case <-time.After(gatetest.Patience):

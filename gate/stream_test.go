@@ -35,7 +35,8 @@ func TestStream_BothWays(t *testing.T) {
 		_ = control.EnableFullDuplex()
 		w.Header().Set("Content-Type", "text/event-stream")
 		_ = control.Flush()
-		for in := bufio.NewScanner(r.Body); in.Scan(); {
+		in := bufio.NewScanner(r.Body)
+		for in.Scan() {
 			fmt.Fprintf(w, "data: %s\n", in.Text())
 			_ = control.Flush()
 		}
@@ -60,7 +61,8 @@ func TestStream_BothWays(t *testing.T) {
 			next := gatetest.Lines(res.Body)
 			for i := range 5 {
 				fmt.Fprintf(send, "%d\n", i)
-				if got, want := next(), fmt.Sprintf("data: %d", i); got != want {
+				got, want := next(), fmt.Sprintf("data: %d", i)
+				if got != want {
 					t.Fatalf("HTTP/2 %v: got %q, want %q", two, got, want)
 				}
 			}
@@ -158,14 +160,16 @@ func TestGRPC(t *testing.T) {
 		conn := gatetest.DialGRPC(t, entry)
 		var trailer metadata.MD
 		checks := healthpb.NewHealthClient(conn)
-		if r, err := checks.Check(t.Context(), &healthpb.HealthCheckRequest{}, grpc.Trailer(&trailer)); err != nil || r.GetStatus() != healthpb.HealthCheckResponse_SERVING {
+		r, err := checks.Check(t.Context(), &healthpb.HealthCheckRequest{}, grpc.Trailer(&trailer))
+		if err != nil || r.GetStatus() != healthpb.HealthCheckResponse_SERVING {
 			t.Fatalf("%v, %v", r, err)
 		}
 		if got := trailer.Get("epoch-seen"); len(got) != 1 || got[0] != "7" {
 			t.Errorf("trailer %v", trailer)
 		}
 		// An error is a status alone, without a message.
-		if _, err := checks.Check(t.Context(), &healthpb.HealthCheckRequest{Service: "none"}); err == nil || !strings.Contains(err.Error(), "unknown service") {
+		_, err = checks.Check(t.Context(), &healthpb.HealthCheckRequest{Service: "none"})
+		if err == nil || !strings.Contains(err.Error(), "unknown service") {
 			t.Errorf("status of an unknown service: %v", err)
 		}
 		stream, err := reflectionpb.NewServerReflectionClient(conn).ServerReflectionInfo(t.Context())
@@ -173,7 +177,8 @@ func TestGRPC(t *testing.T) {
 			t.Fatal(err)
 		}
 		for range 3 {
-			if err := stream.Send(&reflectionpb.ServerReflectionRequest{MessageRequest: &reflectionpb.ServerReflectionRequest_ListServices{}}); err != nil {
+			err := stream.Send(&reflectionpb.ServerReflectionRequest{MessageRequest: &reflectionpb.ServerReflectionRequest_ListServices{}})
+			if err != nil {
 				t.Fatal(err)
 			}
 			if r, err := stream.Recv(); err != nil || len(r.GetListServicesResponse().GetService()) == 0 {
@@ -197,7 +202,8 @@ func TestGRPC_ClientTakesNothing(t *testing.T) {
 		// The proxy must flush the headers before its write blocks, or their mutex stops fake time.
 		_ = http.NewResponseController(w).Flush()
 		wait.Elapse(time.Millisecond)
-		for sent.Store(0); sent.Load() < answer; {
+		sent.Store(0)
+		for sent.Load() < answer {
 			n, err := w.Write(make([]byte, 16<<10))
 			if err != nil {
 				return
@@ -228,7 +234,8 @@ func TestGRPC_ClientTakesNothing(t *testing.T) {
 			}
 			return nil
 		})
-		for last := int64(-1); last != sent.Load(); {
+		last := int64(-1)
+		for last != sent.Load() {
 			last = sent.Load()
 			wait.Holds(t, 50*time.Millisecond, func() error {
 				if sent.Load() >= answer {
@@ -281,12 +288,14 @@ func TestGRPC_ServerReadsNothing(t *testing.T) {
 			defer ended.Store(true)
 			for {
 				n, err := sender.Write(make([]byte, 16<<10))
-				if taken.Add(int64(n)); err != nil {
+				taken.Add(int64(n))
+				if err != nil {
 					return
 				}
 			}
 		})
-		for last := int64(-1); last != taken.Load() || last < 256<<10; { // until nobody takes any more
+		last := int64(-1)
+		for last != taken.Load() || last < 256<<10 { // until nobody takes any more
 			last = taken.Load()
 			wait.Holds(t, 50*time.Millisecond, func() error {
 				if ended.Load() {
@@ -353,7 +362,8 @@ func TestHeadersFirst(t *testing.T) {
 		v := gatetest.Visit(t, entry)
 		v.Send(gatetest.RawRequest("GET", "/", ""))
 		lengths := 0
-		for line := ""; line != "\r\n"; {
+		line := ""
+		for line != "\r\n" {
 			var err error
 			if line, err = v.Reader.ReadString('\n'); err != nil {
 				t.Fatal(err)

@@ -70,7 +70,8 @@ func TestInstanceTLS(t *testing.T) {
 	})
 	n := addSecure(t, w, "n1", "example.com", handler)
 	w.Serve(n, 3)
-	if _, text := gatetest.Ask(t, n, "GET", "/", "", "Authorization", "Bearer client"); text != "HTTP/1.1 Bearer client" {
+	_, text := gatetest.Ask(t, n, "GET", "/", "", "Authorization", "Bearer client")
+	if text != "HTTP/1.1 Bearer client" {
 		t.Errorf("the server saw %q", text)
 	}
 	if _, text := gatetest.Ask(t, n, "POST", "/", "{}", "Authorization", "Bearer client"); text != "HTTP/1.1 Bearer client" {

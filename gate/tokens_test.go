@@ -28,7 +28,8 @@ func TestTokens_AsksForUsage(t *testing.T) {
 			`{"stream":true,"stream_options":{"continuous_usage_stats":true}}`: false,
 			`{"stream":false}`:                                                 false,
 		} {
-			if _, got := gatetest.Ask(t, entry, "POST", gatetest.ChatPath, body); changed && got != asked || !changed && got != body {
+			_, got := gatetest.Ask(t, entry, "POST", gatetest.ChatPath, body)
+			if changed && got != asked || !changed && got != body {
 				t.Errorf("for %s, the server got %s", body, got)
 			}
 		}

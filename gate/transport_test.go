@@ -129,7 +129,8 @@ func TestTransports_IgnoreProxyEnvironment(t *testing.T) {
 		t.Setenv("NO_PROXY", "")
 		_, entry := step.Start(t, gatetest.Echo)
 		for _, size := range []int{1, buffer.SmallBody + 1} {
-			if _, text := gatetest.Ask(t, entry, "POST", "/", strings.Repeat("x", size)); text != fmt.Sprint("POST / ", size) {
+			_, text := gatetest.Ask(t, entry, "POST", "/", strings.Repeat("x", size))
+			if text != fmt.Sprint("POST / ", size) {
 				t.Errorf("got %q; the proxy saw %q", text, proxy.Requests())
 			}
 		}

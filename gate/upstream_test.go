@@ -35,7 +35,8 @@ func TestUpstream_Connections(t *testing.T) {
 			in := gatetest.NewCanned(t, c.answers...)
 			n := in.BehindGate(t)
 			for i := range 3 {
-				if res, text := gatetest.Ask(t, n, "POST", fmt.Sprintf("/%d", i), "x"); res.StatusCode != http.StatusOK || text != "ok" {
+				res, text := gatetest.Ask(t, n, "POST", fmt.Sprintf("/%d", i), "x")
+				if res.StatusCode != http.StatusOK || text != "ok" {
 					t.Errorf("request %d: %d %q", i, res.StatusCode, text)
 				}
 				gatetest.Until(t, func() error { // the next request must not overtake the end of the connection
@@ -70,7 +71,8 @@ func TestUpstream_Answers(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				n := gatetest.NewCanned(t, c.answer).BehindGate(t)
-				if res, text := gatetest.Ask(t, n, c.method, "/", ""); res.StatusCode != c.code || !strings.Contains(text, c.text) {
+				res, text := gatetest.Ask(t, n, c.method, "/", "")
+				if res.StatusCode != c.code || !strings.Contains(text, c.text) {
 					t.Errorf("%d %q", res.StatusCode, text)
 				}
 			})

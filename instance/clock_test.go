@@ -46,7 +46,8 @@ func TestGRPC_Clock(t *testing.T) {
 			return &pb.PromoteResponse{ClockUs: 300}, nil
 		}
 	})
-	if _, err := in.Promote(within(t, patience), instance.Promotion{Epoch: 5, Lease: time.Second, Clock: 123}); err != nil {
+	_, err := in.Promote(within(t, patience), instance.Promotion{Epoch: 5, Lease: time.Second, Clock: 123})
+	if err != nil {
 		t.Fatal(err)
 	}
 	if told != 123 {
@@ -74,7 +75,8 @@ func TestGRPC_ClockOfAServerWithoutOne(t *testing.T) {
 		t.Fatalf("a reading of %d, %v", got, err)
 	}
 	// Whether a server shows none is not known before it was asked.
-	if got, _, err := open(t, instance.Config{Kind: "grpc", Target: addr}).Clock(within(t, patience), time.Second); got != 0 || err == nil {
+	got, _, err := open(t, instance.Config{Kind: "grpc", Target: addr}).Clock(within(t, patience), time.Second)
+	if got != 0 || err == nil {
 		t.Fatalf("a reading of %d, %v", got, err)
 	}
 }

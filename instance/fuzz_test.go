@@ -27,7 +27,8 @@ func wantText(t *testing.T, s string, maximum int) {
 func wantStatus(t *testing.T, st Status) {
 	t.Helper()
 	wantText(t, st.Reason, hastate.MaxTextBytes)
-	if _, known := pb.InstanceState_name[int32(st.State)]; !known || st.State == pb.InstanceState_INSTANCE_STATE_UNSPECIFIED {
+	_, known := pb.InstanceState_name[int32(st.State)]
+	if !known || st.State == pb.InstanceState_INSTANCE_STATE_UNSPECIFIED {
 		t.Fatalf("state %d", st.State)
 	}
 	if len(st.Models) > maxModels {

@@ -254,10 +254,11 @@ func TestGRPC_Demote(t *testing.T) {
 		return nil, ctx.Err()
 	}
 	f.set(func(f *fake) { f.demote = hang })
-	if err := inTime(t, nil, func(look time.Duration) error {
+	err := inTime(t, nil, func(look time.Duration) error {
 		in = open(t, instance.Config{Kind: "grpc", Target: addr, Timeout: look / 2})
 		return in.Demote(within(t, patience), d)
-	}); err != nil {
+	})
+	if err != nil {
 		t.Fatalf("it hung but its status is a standby's: %v", err)
 	}
 	f.set(func(f *fake) {

@@ -48,7 +48,10 @@ func TestGRPC_Watch(t *testing.T) {
 	})
 	t.Run("reports each interval", func(t *testing.T) {
 		w := startWatch(t, open(t, instance.Config{Kind: "grpc", Target: closedPort}))
-		w.until(t, "many reports", func(instance.Status) bool { _, n := w.last(); return n > 10 })
+		w.until(t, "many reports", func(instance.Status) bool {
+			_, n := w.last()
+			return n > 10
+		})
 	})
 	t.Run("killed and started again", func(t *testing.T) {
 		addr, stop := serve(t, "127.0.0.1:0", newFake(), nil)
@@ -189,7 +192,10 @@ func TestGRPC_WatchFlood(t *testing.T) {
 	addr, _ := serve(t, "127.0.0.1:0", flood{newFake()}, nil)
 	begin := time.Now()
 	w := startWatch(t, open(t, instance.Config{Kind: "grpc", Target: addr, Interval: time.Minute}))
-	w.until(t, "often", func(instance.Status) bool { _, got := w.last(); return got > n })
+	w.until(t, "often", func(instance.Status) bool {
+		_, got := w.last()
+		return got > n
+	})
 	if took := time.Since(begin); took < n*time.Millisecond/2 {
 		t.Errorf("%d statuses were taken in %v", n, took)
 	}

@@ -38,7 +38,8 @@ func TestPreset_ModelWithoutCanary(t *testing.T) {
 	w.until(t, "ready with a warning", func(st instance.Status) bool {
 		return st.State == ready && strings.Contains(st.Reason, "no canary: it only transcribes")
 	})
-	if err := in.Demote(ctx, instance.Demotion{Epoch: 5, Mode: pb.DemoteMode_DEMOTE_MODE_DRAIN, Deadline: patience}); err != nil {
+	err := in.Demote(ctx, instance.Demotion{Epoch: 5, Mode: pb.DemoteMode_DEMOTE_MODE_DRAIN, Deadline: patience})
+	if err != nil {
 		t.Fatalf("an idle server would be killed in a switchover: %v", err)
 	}
 }

@@ -71,7 +71,8 @@ func TestPreset_LoadsOnDemand(t *testing.T) {
 
 	// A model that the group names is still loaded and verified.
 	_, err := in.Promote(ctx, instance.Promotion{Epoch: 7, Model: &pb.ModelRef{Name: "n"}})
-	if wantIs(t, err, hastate.ErrPrecondition); e.count("load n") != 1 {
+	wantIs(t, err, hastate.ErrPrecondition)
+	if e.count("load n") != 1 {
 		t.Error("the group's model was not loaded")
 	}
 }

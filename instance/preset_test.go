@@ -164,7 +164,8 @@ func TestPreset_Watch(t *testing.T) {
 			e.progress, e.hung["canary"] = preset.Progress{Steps: 100, Completed: 1, Running: 3, Queued: 1}, true
 		})
 		w.until(t, "failed", isFailed("no progress for 400ms, longer than a prompt may take, with 3 requests running and 1 queued"))
-		if st, _ := w.last(); st.Cause != "prefill" || st.Still < 400*time.Millisecond || st.InFlight != 3 || st.Queued != 1 || st.Steps != 100 {
+		st, _ := w.last()
+		if st.Cause != "prefill" || st.Still < 400*time.Millisecond || st.InFlight != 3 || st.Queued != 1 || st.Steps != 100 {
 			t.Fatalf("%+v is no evidence", st)
 		}
 		e.set(func(e *engine) { e.progress.Steps++ })
@@ -354,7 +355,8 @@ func TestPreset_Demote(t *testing.T) {
 		t.Fatal(err)
 	}
 	e.set(func(e *engine) { e.progress.Running = 1 })
-	if err := in.Demote(ctx, instance.Demotion{Epoch: 7, Mode: pb.DemoteMode_DEMOTE_MODE_DRAIN, Deadline: 20 * time.Millisecond}); err != nil {
+	err = in.Demote(ctx, instance.Demotion{Epoch: 7, Mode: pb.DemoteMode_DEMOTE_MODE_DRAIN, Deadline: 20 * time.Millisecond})
+	if err != nil {
 		t.Fatal(err)
 	}
 
@@ -404,7 +406,8 @@ func TestPreset_DemoteIdler(t *testing.T) {
 	e.blind, e.silence = preset.ErrUnsupported, preset.ErrUnsupported
 	i := &idler{engine: e, idle: 5}
 	in := attach(t, e, func(c *instance.Config) { c.Server, c.Killable = i, true })
-	if err := in.Demote(within(t, patience), instance.Demotion{Epoch: 8, Mode: pb.DemoteMode_DEMOTE_MODE_DRAIN, Deadline: time.Hour}); err != nil {
+	err := in.Demote(within(t, patience), instance.Demotion{Epoch: 8, Mode: pb.DemoteMode_DEMOTE_MODE_DRAIN, Deadline: time.Hour})
+	if err != nil {
 		t.Fatal(err)
 	}
 	if n := i.asked.Load(); n < i.idle {

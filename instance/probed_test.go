@@ -205,7 +205,8 @@ func TestHooks_Told(t *testing.T) {
 		return string(b)
 	}
 	model := &pb.ModelRef{Name: "m", Version: "1", Digest: digestA}
-	if _, err := in.Promote(context.Background(), instance.Promotion{Group: "g", Epoch: 5, Lease: time.Second, Model: model}); err != nil {
+	_, err := in.Promote(context.Background(), instance.Promotion{Group: "g", Epoch: 5, Lease: time.Second, Model: model})
+	if err != nil {
 		t.Fatal(err)
 	}
 	want := "promote g 5 1000  0 m 1 " + digestA + "\n" +

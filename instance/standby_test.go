@@ -70,7 +70,10 @@ func watchSleeper(t *testing.T, s sleeper) (in instance.Instance, last func() in
 	var status atomic.Pointer[instance.Status]
 	go func() { _ = in.Watch(t.Context(), func(st instance.Status) { status.Store(&st) }) }()
 	wait.Elapse(time.Second)
-	return in, func() instance.Status { wait.Elapse(time.Second); return *status.Load() }
+	return in, func() instance.Status {
+		wait.Elapse(time.Second)
+		return *status.Load()
+	}
 }
 
 func TestStandby_SleepIsNotDisturbed(t *testing.T) {
@@ -81,13 +84,15 @@ func TestStandby_SleepIsNotDisturbed(t *testing.T) {
 			t.Fatal(err)
 		}
 		wait.Elapse(10 * time.Minute)
-		if st := last(); st.State != warm || st.Reason != instance.ReasonAsleep || s.count("canary")+s.count("wake") > 0 {
+		st := last()
+		if st.State != warm || st.Reason != instance.ReasonAsleep || s.count("canary")+s.count("wake") > 0 {
 			t.Fatalf("%+v after %d canaries and %d wake-ups", st, s.count("canary"), s.count("wake"))
 		}
 		if err := in.Load(t.Context(), nil); err != nil || last().State != ready {
 			t.Fatalf("wake-up: %v, %+v", err, last())
 		}
-		if wait.Elapse(time.Minute); s.count("canary") == 0 {
+		wait.Elapse(time.Minute)
+		if s.count("canary") == 0 {
 			t.Error("canaries did not resume")
 		}
 	})
@@ -97,7 +102,8 @@ func TestStandby_RefusedSleepIsReported(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		in, last := watchSleeper(t, sleeper{engine: newEngine(), refusal: errors.New("sleep mode is off")})
 		err := in.(instance.Suspender).Suspend(t.Context())
-		if st := last(); err == nil || st.State != ready || !strings.Contains(st.Reason, "stays awake: sleep mode is off") {
+		st := last()
+		if err == nil || st.State != ready || !strings.Contains(st.Reason, "stays awake: sleep mode is off") {
 			t.Fatalf("got %v, %+v", err, st)
 		}
 	})

@@ -71,7 +71,8 @@ func TestView(t *testing.T) {
 		v := &view{interval: 10 * time.Millisecond, failAfter: 5, bySilence: true}
 		now := time.Now()
 		v.take(ready, now)
-		if st := watched(v, now, 35*time.Millisecond); st.State != stReady || !strings.Contains(st.Reason, "silent for 35ms") {
+		st := watched(v, now, 35*time.Millisecond)
+		if st.State != stReady || !strings.Contains(st.Reason, "silent for 35ms") {
 			t.Fatalf("status is %+v", st)
 		}
 		if st := watched(v, now.Add(35*time.Millisecond), 16*time.Millisecond); st.State != stDown || st.Gone || st.Silent != 41*time.Millisecond {

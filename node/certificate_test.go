@@ -373,7 +373,8 @@ func TestCertificate_OfTheGate(t *testing.T) {
 		if !state.PeerCertificates[0].Equal(want.cert) || state.NegotiatedProtocol != protocols[0] {
 			t.Errorf("certificate %v with %q", state.PeerCertificates[0].SerialNumber, state.NegotiatedProtocol)
 		}
-		if sum := sha256.Sum256(want.cert.Raw); !bytes.Equal(n.helloToMember().GetGate().GetCertificateSha256(), sum[:]) {
+		sum := sha256.Sum256(want.cert.Raw)
+		if !bytes.Equal(n.helloToMember().GetGate().GetCertificateSha256(), sum[:]) {
 			t.Error("the hash is of another certificate")
 		}
 	}

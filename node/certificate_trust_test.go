@@ -74,7 +74,8 @@ func TestCertificate_ReportsRejection(t *testing.T) {
 		if !says(log.String(), test.node) {
 			t.Errorf("%s: log %q, want %q", name, log.String(), test.node)
 		}
-		if got := strings.Join(opens(t, cfg).Problems(), "\n"); strings.Contains(got, "tls certificate") != (test.node != "") || !strings.Contains(got, test.node) {
+		got := strings.Join(opens(t, cfg).Problems(), "\n")
+		if strings.Contains(got, "tls certificate") != (test.node != "") || !strings.Contains(got, test.node) {
 			t.Errorf("%s: problems %q, want %q", name, got, test.node)
 		}
 		if got := strings.Join(open(test.cert, false).Problems(), "\n"); !says(got, test.gate) {

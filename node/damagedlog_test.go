@@ -32,7 +32,8 @@ func TestOpen_RaftFindsDamage(t *testing.T) {
 		t.Fatal(err)
 	}
 	for i := range uint64(24) { // more than is read at once
-		if err := logs.StoreLog(&raft.Log{Index: i + 1, Term: 1, Type: raft.LogNoop, Data: make([]byte, 4<<20)}); err != nil {
+		err := logs.StoreLog(&raft.Log{Index: i + 1, Term: 1, Type: raft.LogNoop, Data: make([]byte, 4<<20)})
+		if err != nil {
 			t.Fatal(err)
 		}
 	}

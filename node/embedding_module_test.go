@@ -29,7 +29,8 @@ func TestEmbedding_FromAnotherModule(t *testing.T) {
 	writes(t, filepath.Join(dir, "node.pem"), cert.certPEM(), cert.keyPEM(t))
 	cmd := exec.CommandContext(t.Context(), "go", "run", ".", dir)
 	cmd.Dir, cmd.Env = dir, append(os.Environ(), "GOPROXY=off", "GOWORK="+filepath.Join(dir, "go.work"))
-	if out, err := cmd.CombinedOutput(); err != nil || string(out) != "held the lease; migrated from bolt to segments\n" {
+	out, err := cmd.CombinedOutput()
+	if err != nil || string(out) != "held the lease; migrated from bolt to segments\n" {
 		t.Errorf("%v: %s", err, out)
 	}
 }

@@ -146,19 +146,23 @@ func TestFolder_MovedWhileItRuns(t *testing.T) {
 	if shown() {
 		t.Error("the folder is there")
 	}
-	if move(dir, dir+".old"); !shown() {
+	move(dir, dir+".old")
+	if !shown() {
 		t.Error("it was moved away")
 	}
-	if move(dir+".old", dir); shown() {
+	move(dir+".old", dir)
+	if shown() {
 		t.Error("it is there again")
 	}
 	if err := os.Remove(filepath.Join(dir, "LOCK")); err != nil {
 		t.Fatal(err)
 	}
-	if n.dir.CheckPresent(); shown() {
+	n.dir.CheckPresent()
+	if shown() {
 		t.Error("only its LOCK was removed")
 	}
-	if move(filepath.Join(dir, datadir.StateFile), dir+".state"); !shown() {
+	move(filepath.Join(dir, datadir.StateFile), dir+".state")
+	if !shown() {
 		t.Error("it was emptied")
 	}
 }
@@ -203,7 +207,8 @@ func TestRun_StopsAlthoughTheDiskHangs(t *testing.T) {
 	var stalled *StalledError
 	ctx, cancel := context.WithTimeout(t.Context(), cfg.Profile.Stall)
 	defer cancel()
-	if err := n.Run(ctx); !errors.As(err, &stalled) || stalled.What != "a Raft log write" || stalled.For < cfg.Profile.Stall {
+	err := n.Run(ctx)
+	if !errors.As(err, &stalled) || stalled.What != "a Raft log write" || stalled.For < cfg.Profile.Stall {
 		t.Errorf("Run returned %v", err)
 	}
 }

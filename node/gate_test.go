@@ -81,11 +81,13 @@ func TestGate_StandbysThatAnswer(t *testing.T) {
 	})
 	for _, id := range []string{"n1", "n2"} {
 		in := &pb.Instance{Group: "reads", NodeId: id, Address: "127.0.0.1:1", State: pb.InstanceState_INSTANCE_STATE_READY}
-		if _, err := n.proposer.Propose(ctx, &pb.Command{Op: &pb.Command_ReportInstance{ReportInstance: &pb.ReportInstance{Instance: in}}}); err != nil {
+		_, err := n.proposer.Propose(ctx, &pb.Command{Op: &pb.Command_ReportInstance{ReportInstance: &pb.ReportInstance{Instance: in}}})
+		if err != nil {
 			t.Fatal(err)
 		}
 	}
-	if got := (groupsSeen{n}).Standbys("reads"); len(n.machine.Instances("reads")) != 2 || !slices.Equal(got, []string{"n1"}) {
+	got := (groupsSeen{n}).Standbys("reads")
+	if len(n.machine.Instances("reads")) != 2 || !slices.Equal(got, []string{"n1"}) {
 		t.Errorf("reads go to %v", got)
 	}
 	cancel()

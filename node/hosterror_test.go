@@ -59,8 +59,11 @@ func TestOpen_PermissionDenied(t *testing.T) {
 			withoutOverride(t, func() { n, err = Open(cfg) })
 			if err == nil {
 				closes(t, n)
-			} else if refusals++; !strings.Contains(err.Error(), "chown") || strings.Contains(err.Error(), "damaged") || strings.Contains(err.Error(), "is corrupt") || strings.Contains(err.Error(), " away") {
-				t.Errorf("%s: %v", path, err)
+			} else {
+				refusals++
+				if !strings.Contains(err.Error(), "chown") || strings.Contains(err.Error(), "damaged") || strings.Contains(err.Error(), "is corrupt") || strings.Contains(err.Error(), " away") {
+					t.Errorf("%s: %v", path, err)
+				}
 			}
 			return os.Chmod(path, info.Mode())
 		})

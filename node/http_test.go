@@ -80,7 +80,8 @@ func TestHTTP_Probes(t *testing.T) {
 		t.Fatalf("livez: %+v", got)
 	}
 	probe(t, m, "/readyz", true, "ready")
-	if got := probe(t, m, "/primary", true, "this instance is the primary"); got.Epoch != epoch || got.Role != "PRIMARY" || got.Group != "default" {
+	got := probe(t, m, "/primary", true, "this instance is the primary")
+	if got.Epoch != epoch || got.Role != "PRIMARY" || got.Group != "default" {
 		t.Fatalf("primary: %+v", got)
 	}
 	probe(t, m, "/standby", false, "this instance is the primary")

@@ -48,7 +48,8 @@ func TestJoin_AfterAPrimary(t *testing.T) {
 			}
 		}
 	}
-	if err := join("n9"); status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), "may still be the primary of group n9") {
+	err := join("n9")
+	if status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), "may still be the primary of group n9") {
 		t.Errorf("with a minute left: %v", err)
 	}
 	wait.Until(t, time.Minute, func() error { return join("n8") })

@@ -22,7 +22,11 @@ func TestOptionalTasks_DoNotAffectTheNode(t *testing.T) {
 	endTerm := make(chan error)
 	n.tasks.Add(tasks.NodeOptional, "audit", func(context.Context) error { panic("bug") })
 	hanging := make(chan struct{}, 8)
-	n.tasks.Add(tasks.LeaderOptional, "backup", func(context.Context) error { hanging <- struct{}{}; <-release; return nil })
+	n.tasks.Add(tasks.LeaderOptional, "backup", func(context.Context) error {
+		hanging <- struct{}{}
+		<-release
+		return nil
+	})
 	n.tasks.Add(tasks.LeaderCritical, "end of term", func(ctx context.Context) error {
 		select {
 		case err := <-endTerm:

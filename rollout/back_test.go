@@ -24,7 +24,8 @@ func TestNext_BackWhileNobodyServes(t *testing.T) {
 	w.steer(pb.RolloutOrder_ROLLOUT_ORDER_ROLL_BACK)
 	steps := func(after time.Duration) string {
 		w.now, w.steps = w.now+after, nil
-		for more := true; more; {
+		more := true
+		for more {
 			_, more = w.step()
 		}
 		return strings.Join(w.steps, ", ")
@@ -68,7 +69,8 @@ func TestNext_NobodyServes(t *testing.T) {
 			t.Fatalf("at once: %v", d)
 		}
 		w.now += 15 * time.Second
-		if d := rollout.Next(w.view()); (d.Step == rollout.GoBack) == hosts || !hosts && d.Reason != "no primary is serving, and n2 is down" {
+		d := rollout.Next(w.view())
+		if (d.Step == rollout.GoBack) == hosts || !hosts && d.Reason != "no primary is serving, and n2 is down" {
 			t.Errorf("hosts started anew: %v, then %v", hosts, d)
 		}
 	}

@@ -31,7 +31,8 @@ func TestNext_ErrorsOfABakingStandby(t *testing.T) {
 	} {
 		v := w.view()
 		v.StandbyTraffic, v.Baseline = map[string]rollout.Traffic{c.node: {Requests: 1000, Failed: c.failed}}, rollout.Traffic{Requests: 1000, Failed: c.baseline}
-		if d := rollout.Next(v); !strings.Contains(d.Reason, c.want) || (d.Step == rollout.GoBack) == (c.want == "baking") {
+		d := rollout.Next(v)
+		if !strings.Contains(d.Reason, c.want) || (d.Step == rollout.GoBack) == (c.want == "baking") {
 			t.Errorf("%s: %v", name, d)
 		}
 	}

@@ -108,7 +108,8 @@ func TestNext_Order(t *testing.T) {
 			}
 			w.start(c.plan)
 			r := w.run()
-			if got := strings.Join(w.steps, ", "); got != c.want || r.GetPhase() != c.end || w.group().GetHolder() != c.primary || w.now != c.duration {
+			got := strings.Join(w.steps, ", ")
+			if got != c.want || r.GetPhase() != c.end || w.group().GetHolder() != c.primary || w.now != c.duration {
 				t.Errorf("%s\nwant %s\n%v of %s after %v: %s", got, c.want, r.GetPhase(), w.group().GetHolder(), w.now, r.GetReason())
 			}
 			if c.broken != "" && r.GetReason() != c.broken+": the canary failed" {
@@ -140,7 +141,8 @@ func TestNext_TooManyErrors(t *testing.T) {
 		t.Fatalf("what is allowed leads to %v", d)
 	}
 	w.traffic.Failed++
-	if d := rollout.Next(w.view()); d.Step != rollout.GoBack || !strings.Contains(d.Reason, "n2 failed 11 of 1000 requests") {
+	d := rollout.Next(w.view())
+	if d.Step != rollout.GoBack || !strings.Contains(d.Reason, "n2 failed 11 of 1000 requests") {
 		t.Fatalf("%v", d)
 	}
 	w.traffic = rollout.Traffic{Requests: 2, Failed: 2} // more than 10 of 1000, whatever comes next
@@ -182,14 +184,16 @@ func TestBakeLeft(t *testing.T) {
 		if d, more := w.step(); more {
 			left := rollout.BakeLeft(w.view())
 			shown = append(shown, fmt.Sprintf("%v %v", d.Step, left)[len("ROLLOUT_STEP_"):])
-			if w.now += 20 * time.Second; left > 0 && rollout.BakeLeft(w.view()) != 40*time.Second {
+			w.now += 20 * time.Second
+			if left > 0 && rollout.BakeLeft(w.view()) != 40*time.Second {
 				t.Errorf("20s after %v: %v", shown, rollout.BakeLeft(w.view()))
 			}
 			continue
 		}
 		w.pass()
 	}
-	if got := strings.Join(shown, ", "); got != "TAKE 0s, PASS 1m0s, TAKE 0s, PASS 1m0s, SWITCH 1m0s, TAKE 0s, PASS 1m0s, END 0s" {
+	got := strings.Join(shown, ", ")
+	if got != "TAKE 0s, PASS 1m0s, TAKE 0s, PASS 1m0s, SWITCH 1m0s, TAKE 0s, PASS 1m0s, END 0s" {
 		t.Error(got)
 	}
 }

@@ -186,7 +186,8 @@ func (w *world) nodesAct() {
 		order := rollout.Instance(r, id)
 		stuck := rollout.Active(r) && order.GetState() == pb.RolloutInstanceState_ROLLOUT_INSTANCE_STATE_FAILED
 		if s.state == stateReady && s.digest != want && want != "" && id != g.GetHolder() && !stuck {
-			if s.state, s.loading = stateLoad, want; w.anew {
+			s.state, s.loading = stateLoad, want
+			if w.anew {
 				s.state = stateDown
 			}
 		}

@@ -103,7 +103,8 @@ func TestADamagedArchiveNeverEndsWell(t *testing.T) {
 	good := archive(t, 5, 2, false, strings.Repeat("state ", 50))
 	check := func(name string, a []byte) {
 		t.Helper()
-		if _, err := Inspect(bytes.NewReader(a)); !errors.Is(err, hastate.ErrInvalid) && !errors.Is(err, hastate.ErrPrecondition) {
+		_, err := Inspect(bytes.NewReader(a))
+		if !errors.Is(err, hastate.ErrInvalid) && !errors.Is(err, hastate.ErrPrecondition) {
 			t.Fatalf("%s: %v", name, err)
 		}
 	}
@@ -158,10 +159,12 @@ func TestWriteArchiveRefusesWhatDoesNotFit(t *testing.T) {
 			t.Errorf("a state of %d bytes passed for 3", len(data))
 		}
 	}
-	if _, err := WriteArchive(io.Discard, &pb.ArchiveHeader{Format: 2}, strings.NewReader("")); !errors.Is(err, hastate.ErrInvalid) {
+	_, err := WriteArchive(io.Discard, &pb.ArchiveHeader{Format: 2}, strings.NewReader(""))
+	if !errors.Is(err, hastate.ErrInvalid) {
 		t.Error(err)
 	}
-	if _, err := WriteArchive(io.Discard, &pb.ArchiveHeader{Format: 1, Version: strings.Repeat("v", maxHeaderBytes)}, strings.NewReader("")); !errors.Is(err, hastate.ErrLimit) {
+	_, err = WriteArchive(io.Discard, &pb.ArchiveHeader{Format: 1, Version: strings.Repeat("v", maxHeaderBytes)}, strings.NewReader(""))
+	if !errors.Is(err, hastate.ErrLimit) {
 		t.Error(err)
 	}
 	if _, err := WriteArchive(failing{}, h, strings.NewReader("abc")); !errors.Is(err, io.ErrShortWrite) {

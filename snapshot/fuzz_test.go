@@ -86,7 +86,8 @@ func FuzzReceive(f *testing.F) {
 		old := live(t, s, 4, 1)
 		before := files(t, s)
 		sink := begin(t, s, 10, 2)
-		for rest := data; len(rest) > 0; {
+		rest := data
+		for len(rest) > 0 {
 			n := min(len(rest), int(piece)+1)
 			if _, err := sink.Write(rest[:n]); err != nil {
 				t.Fatal(err)
@@ -147,8 +148,9 @@ func FuzzSnapshotFolder(f *testing.F) {
 		m[int(atMeta)%len(m)] ^= xMeta
 		d[int(atData)%len(d)] ^= xData
 		d = d[:len(d)-int(cut)%len(d)]
-		if err := errors.Join(os.Mkdir(dir, 0o700), os.WriteFile(filepath.Join(dir, id+metaSuffix), m, 0o600),
-			os.WriteFile(filepath.Join(dir, id+dataSuffix), d, 0o600)); err != nil {
+		err := errors.Join(os.Mkdir(dir, 0o700), os.WriteFile(filepath.Join(dir, id+metaSuffix), m, 0o600),
+			os.WriteFile(filepath.Join(dir, id+dataSuffix), d, 0o600))
+		if err != nil {
 			t.Fatal(err)
 		}
 		s, err := Open(options(dir, &state{index: 4}))
@@ -171,7 +173,8 @@ func FuzzSnapshotFolder(f *testing.F) {
 		}
 		defer rc.Close()
 		h = rc.(*Archive).Header()
-		if state, err := io.ReadAll(rc); err == nil && (string(state) != came || h.GetIndex() != 12 || h.GetTerm() != 3) {
+		state, err := io.ReadAll(rc)
+		if err == nil && (string(state) != came || h.GetIndex() != 12 || h.GetTerm() != 3) {
 			t.Fatalf("read %q of %v", state, h)
 		}
 	})

@@ -89,7 +89,8 @@ func (m *machine) BeginStream() (Stream, error) {
 func (m *machine) Restore(rc io.ReadCloser) error {
 	defer rc.Close()
 	var h *pb.ArchiveHeader
-	for inner := rc; h == nil; {
+	inner := rc
+	for h == nil {
 		if a, ok := inner.(*Archive); ok {
 			h = a.Header()
 		} else {
@@ -192,7 +193,8 @@ func memoryDir(t testing.TB) string {
 func (p *peer) open() {
 	p.t.Helper()
 	var err error
-	if p.log, err = logstore.Open(logstore.Options{Path: filepath.Join(p.dir, "log.db")}); err != nil {
+	p.log, err = logstore.Open(logstore.Options{Path: filepath.Join(p.dir, "log.db")})
+	if err != nil {
 		p.t.Fatal(err)
 	}
 	o := Options{Dir: filepath.Join(p.dir, "snapshots"), Source: p.sm}

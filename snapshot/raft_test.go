@@ -78,10 +78,12 @@ func TestRaftRestoresABackup(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := p.raft.Restore(RestoreMeta(info, info.Header.GetClusterId(), time.Now()), bytes.NewReader(bad), 10*time.Second); err == nil || !strings.Contains(err.Error(), "corrupt") {
+	err = p.raft.Restore(RestoreMeta(info, info.Header.GetClusterId(), time.Now()), bytes.NewReader(bad), 10*time.Second)
+	if err == nil || !strings.Contains(err.Error(), "corrupt") {
 		t.Fatal(err)
 	}
-	if err := p.raft.Restore(RestoreMeta(info, info.Header.GetClusterId(), time.Now()), io.LimitReader(bytes.NewReader(backup), 40), 10*time.Second); err == nil {
+	err = p.raft.Restore(RestoreMeta(info, info.Header.GetClusterId(), time.Now()), io.LimitReader(bytes.NewReader(backup), 40), 10*time.Second)
+	if err == nil {
 		t.Fatal("a truncated backup was restored")
 	}
 	if n := len(p.sm.values()); n != 30 || p.sm.restored != 0 {

@@ -89,7 +89,8 @@ func TestAReceivedSnapshotIsPendingUntilItIsRestored(t *testing.T) {
 		if _, _, ok := s.Pending(); ok {
 			t.Fatal("still pending")
 		}
-		if got := files(t, s); slices.ContainsFunc(got, func(n string) bool { return strings.HasSuffix(n, dataSuffix) }) {
+		got := files(t, s)
+		if slices.ContainsFunc(got, func(n string) bool { return strings.HasSuffix(n, dataSuffix) }) {
 			t.Fatalf("the data is still there: %v", got)
 		}
 		if got := ids(t, s); got[0] != id {
@@ -258,7 +259,8 @@ func TestAStateThatGoesLessFarThanOursIsRefused(t *testing.T) {
 		t.Fatal(got, files(t, s))
 	}
 	// One of a later term: ours never was the cluster's, and nothing but a person may be able to help.
-	if _, err := receive(t, s, 10, 3, archive(t, 19, 3, false, "x")); !errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), hastate.AdviceLost) {
+	_, err := receive(t, s, 10, 3, archive(t, 19, 3, false, "x"))
+	if !errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), hastate.AdviceLost) {
 		t.Fatal(err)
 	}
 }
@@ -317,7 +319,8 @@ func TestABackupGetsTheIndexOfItsSnapshot(t *testing.T) {
 	if _, rc, err = s.Open(id); err != nil {
 		t.Fatal(err)
 	}
-	if h := rc.(*Archive).Header(); h.GetIndex() != 42 || h.GetTerm() != 5 || !h.GetBackup() || h.GetStateBytes() != 15 {
+	h := rc.(*Archive).Header()
+	if h.GetIndex() != 42 || h.GetTerm() != 5 || !h.GetBackup() || h.GetStateBytes() != 15 {
 		t.Fatal(h)
 	}
 	if data, err := io.ReadAll(rc); string(data) != "from the backup" || err != nil {

@@ -39,7 +39,8 @@ func TestAStateThatCannotBeTakenOverIsRefused(t *testing.T) {
 		}
 		s := openStore(t, o)
 		old := live(t, s, 4, 1)
-		if _, err := receive(t, s, 10, 2, archive(t, 10, 2, false, came)); !errors.Is(err, syscall.ENOSPC) || asked != refuses+1 {
+		_, err := receive(t, s, 10, 2, archive(t, 10, 2, false, came))
+		if !errors.Is(err, syscall.ENOSPC) || asked != refuses+1 {
 			t.Errorf("question %d: %v", asked, err)
 		}
 		if got := files(t, s); !slices.Equal(got, []string{old + metaSuffix}) {

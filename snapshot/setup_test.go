@@ -33,7 +33,10 @@ type body struct {
 	end func()
 }
 
-func (b *body) Close() error { b.end(); return nil }
+func (b *body) Close() error {
+	b.end()
+	return nil
+}
 
 func (s *state) BeginStream() (Stream, error) {
 	if s.fail != nil {

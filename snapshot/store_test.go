@@ -128,7 +128,8 @@ func TestAClosedStreamEndsWithoutBeingRead(t *testing.T) {
 func TestASinkTakesOneKindAndEndsOnce(t *testing.T) {
 	s := openStore(t, options("", &state{}))
 	sink := begin(t, s, 1, 1)
-	if first, second := sink.Close(), sink.Close(); first == nil || !errors.Is(second, first) {
+	first, second := sink.Close(), sink.Close()
+	if first == nil || !errors.Is(second, first) {
 		t.Errorf("an empty sink closed with %v, then %v", first, second)
 	}
 	sink = begin(t, s, 1, 1)

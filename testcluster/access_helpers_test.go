@@ -61,7 +61,8 @@ func (ca testCA) load(name string) tls.Certificate {
 // issue makes a certificate as 'hactl cert issue' does.
 func (ca testCA) issue(name string, role auth.Role, groups ...string) tls.Certificate {
 	ca.t.Helper()
-	if _, err := pki.Issue(ca.dir, pki.Request{Name: name, Role: role, Groups: groups, ValidFor: time.Hour, Replace: true}); err != nil {
+	_, err := pki.Issue(ca.dir, pki.Request{Name: name, Role: role, Groups: groups, ValidFor: time.Hour, Replace: true})
+	if err != nil {
 		ca.t.Fatal(err)
 	}
 	return ca.load(name)
@@ -85,9 +86,10 @@ func (ca testCA) sign(name, uri string, usage ...x509.ExtKeyUsage) tls.Certifica
 	}
 	der, certErr := x509.CreateCertificate(rand.Reader, template, parent.Leaf, key.Public(), parent.PrivateKey)
 	keyDER, keyErr := x509.MarshalPKCS8PrivateKey(key)
-	if err := errors.Join(certErr, keyErr,
+	err = errors.Join(certErr, keyErr,
 		os.WriteFile(files.Cert, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), 0o600),
-		os.WriteFile(files.Key, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: keyDER}), 0o600)); err != nil {
+		os.WriteFile(files.Key, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: keyDER}), 0o600))
+	if err != nil {
 		ca.t.Fatal(err)
 	}
 	return ca.load(name)

@@ -243,7 +243,8 @@ func TestAccess_Matrix(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newSecureCluster(t)
 		methods := registeredMethods(t, c.dial(c.WaitLeader(), c.admin))
-		if got, want := slices.Sorted(maps.Keys(methods)), slices.Sorted(maps.Keys(mayCall)); !slices.Equal(got, want) {
+		got, want := slices.Sorted(maps.Keys(methods)), slices.Sorted(maps.Keys(mayCall))
+		if !slices.Equal(got, want) {
 			t.Fatalf("mayCall must list exactly the registered methods:\n%q\nbut it lists:\n%q", got, want)
 		}
 		certs := map[string]tls.Certificate{
@@ -283,7 +284,8 @@ func (c *secureCluster) checkAccess(k accessCase, methods map[string]protoreflec
 			err = callOnce(ctx, conn, method, harmlessRequest(method, k.enforced))
 			// For backups, a follower redirects a caller that it has authorized.
 			redirected := strings.Contains(name, "v1.Backup") && errors.Is(hastate.FromStatus(err), hastate.ErrNotLeader)
-			if code := status.Code(err); k.who != "other-ca" && !redirected && (code == codes.Unavailable || code == codes.Aborted) {
+			code := status.Code(err)
+			if k.who != "other-ca" && !redirected && (code == codes.Unavailable || code == codes.Aborted) {
 				return fmt.Errorf("%s: %w", name, err)
 			}
 			return nil

@@ -42,8 +42,9 @@ func TestAccess_SeededBugs(t *testing.T) {
 			}
 			mutated, overlay := filepath.Join(t.TempDir(), "mutated.go"), filepath.Join(t.TempDir(), "overlay.json")
 			replace, err := json.Marshal(map[string]any{"Replace": map[string]string{path: mutated}})
-			if err := errors.Join(err, os.WriteFile(overlay, replace, 0o600),
-				os.WriteFile(mutated, []byte(strings.Replace(string(source), bug.old, bug.new, 1)), 0o600)); err != nil {
+			err = errors.Join(err, os.WriteFile(overlay, replace, 0o600),
+				os.WriteFile(mutated, []byte(strings.Replace(string(source), bug.old, bug.new, 1)), 0o600))
+			if err != nil {
 				t.Fatal(err)
 			}
 			out, err := exec.CommandContext(t.Context(), "go", "test", "-count=1", "-overlay", overlay, "-run", "^TestAccess_Matrix$", ".").CombinedOutput()

@@ -98,12 +98,13 @@ func TestAccess_Enforce(t *testing.T) {
 		if _, err := admin.Sessions("").Put(within(t), &pb.PutRequest{Session: &pb.Session{Id: "s"}}); err != nil {
 			t.Error(err)
 		}
-		if err := admin.Call(within(t), client.Repeatable, func(ctx context.Context, cc grpc.ClientConnInterface) (err error) {
+		err = admin.Call(within(t), client.Repeatable, func(ctx context.Context, cc grpc.ClientConnInterface) (err error) {
 			if _, err = pb.NewClusterServiceClient(cc).ListMembers(ctx, &pb.ListMembersRequest{}); err == nil {
 				st, err = pb.NewClusterServiceClient(cc).Status(ctx, &pb.StatusRequest{})
 			}
 			return err
-		}); err != nil || len(st.GetWarnings()) > 0 {
+		})
+		if err != nil || len(st.GetWarnings()) > 0 {
 			t.Errorf("warnings %q, error %v", st.GetWarnings(), err)
 		}
 	})
@@ -171,13 +172,16 @@ func TestAccess_Revoke(t *testing.T) {
 		wantStatus(t, "a malformed ID", err, codes.InvalidArgument, "32 lowercase hex digits")
 
 		list, err := service.ListRevoked(within(t), &pb.ListRevokedRequest{})
-		if got := list.GetCertificates(); err != nil || len(got) != 1 || got[0].GetId() != auth.CertID(app.Leaf) || got[0].GetRevokedBy() != "admin" {
+		got := list.GetCertificates()
+		if err != nil || len(got) != 1 || got[0].GetId() != auth.CertID(app.Leaf) || got[0].GetRevokedBy() != "admin" {
 			t.Errorf("revoked: %v, %v", got, err)
 		}
-		if _, err := service.Unrevoke(within(t), &pb.UnrevokeRequest{CertificateId: auth.CertID(app.Leaf)}); err != nil {
+		_, err = service.Unrevoke(within(t), &pb.UnrevokeRequest{CertificateId: auth.CertID(app.Leaf)})
+		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := c.client(app, leader.Config().Listen).Sessions("").Put(within(t), &pb.PutRequest{Session: &pb.Session{Id: "s"}}); err != nil {
+		_, err = c.client(app, leader.Config().Listen).Sessions("").Put(within(t), &pb.PutRequest{Session: &pb.Session{Id: "s"}})
+		if err != nil {
 			t.Errorf("after the revocation was undone: %v", err)
 		}
 	})
@@ -204,7 +208,8 @@ func TestAccess_RevokedAtStaleNode(t *testing.T) {
 		})
 		groups := pb.NewGroupServiceClient(c.dial(stale, thief))
 		_, err := groups.Configure(within(t), &pb.ConfigureRequest{Group: "stolen"})
-		if _, exists := c.WaitLeader(c.Others(stale)...).Node().Machine().Group("stolen"); exists || status.Code(err) != codes.Unavailable {
+		_, exists := c.WaitLeader(c.Others(stale)...).Node().Machine().Group("stolen")
+		if exists || status.Code(err) != codes.Unavailable {
 			t.Errorf("the group exists: %v; the call returned %v", exists, err)
 		}
 	})
@@ -241,7 +246,8 @@ func TestAccess_PeerIdentity(t *testing.T) {
 			if _, err := peer.ReadIndex(ctx, &pb.ReadIndexRequest{}); auth.Denied(err) == k.readIndex {
 				t.Errorf("%s: ReadIndex: %v", k.name, err)
 			}
-			if _, err := pb.NewRaftServiceClient(conn).RequestPreVote(ctx, &pb.RequestPreVoteRequest{}); auth.Denied(err) == k.readIndex {
+			_, err := pb.NewRaftServiceClient(conn).RequestPreVote(ctx, &pb.RequestPreVoteRequest{})
+			if auth.Denied(err) == k.readIndex {
 				t.Errorf("%s: RequestPreVote: %v", k.name, err)
 			}
 			if _, err := peer.Join(ctx, &pb.JoinRequest{NodeId: "n7"}); !auth.Denied(err) {
@@ -257,13 +263,15 @@ func TestAccess_GroupLimits(t *testing.T) {
 		c := newSecureCluster(t)
 		admin := c.client(c.admin, c.Endpoints()...)
 		for _, group := range []string{"mine", "theirs"} {
-			if err := admin.Call(within(t), client.Repeatable, func(ctx context.Context, cc grpc.ClientConnInterface) error {
+			err := admin.Call(within(t), client.Repeatable, func(ctx context.Context, cc grpc.ClientConnInterface) error {
 				_, err := pb.NewGroupServiceClient(cc).Configure(ctx, &pb.ConfigureRequest{Group: group})
 				return err
-			}); err != nil {
+			})
+			if err != nil {
 				t.Fatal(err)
 			}
-			if _, err := admin.Sessions(group).Put(within(t), &pb.PutRequest{Session: &pb.Session{Id: "s", Value: []byte(group)}}); err != nil {
+			_, err = admin.Sessions(group).Put(within(t), &pb.PutRequest{Session: &pb.Session{Id: "s", Value: []byte(group)}})
+			if err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -278,7 +286,8 @@ func TestAccess_GroupLimits(t *testing.T) {
 		_, err = pb.NewClusterServiceClient(conn).Status(within(t), &pb.StatusRequest{AskOthers: true})
 		wantStatus(t, "the full status", err, codes.PermissionDenied, "needs the role reader")
 		watch, err := groups.Watch(within(t), &pb.WatchRequest{})
-		for event := (&pb.WatchResponse{}); !event.GetHeartbeat(); {
+		event := (&pb.WatchResponse{})
+		for !event.GetHeartbeat() {
 			if err == nil {
 				event, err = watch.Recv()
 			}
@@ -319,7 +328,8 @@ func checkPipelineLimits(t *testing.T, sessions pb.SessionServiceClient) {
 	} {
 		k.item.Id = 1
 		reply := &pb.PipelineResponse{}
-		for err = pipeline.Send(&pb.PipelineRequest{Items: []*pb.PipelineItem{k.item}}); err == nil && len(reply.GetResults()) == 0; {
+		err = pipeline.Send(&pb.PipelineRequest{Items: []*pb.PipelineItem{k.item}})
+		for err == nil && len(reply.GetResults()) == 0 {
 			reply, err = pipeline.Recv()
 		}
 		if err != nil || codes.Code(reply.GetResults()[0].GetCode()) != k.want {
@@ -363,7 +373,8 @@ func TestAccess_AuditedOnce(t *testing.T) {
 		var err error
 		wait.Until(t, Patience, func() error {
 			// A follower that cannot confirm its access policy in time refuses, without an audit entry, and clients retry.
-			if _, err = service.PromoteMember(ctx, &pb.PromoteMemberRequest{NodeId: "nobody"}); status.Code(err) == codes.Unavailable {
+			_, err = service.PromoteMember(ctx, &pb.PromoteMemberRequest{NodeId: "nobody"})
+			if status.Code(err) == codes.Unavailable {
 				return err
 			}
 			return nil
@@ -380,7 +391,8 @@ func TestAccess_AuditedOnce(t *testing.T) {
 			for _, e := range entries {
 				got = append(got, e.GetWho()+" "+e.GetAction()+" "+e.GetNode())
 			}
-			if slices.Sort(got); !slices.Equal(got, want) {
+			slices.Sort(got)
+			if !slices.Equal(got, want) {
 				return fmt.Errorf("got %q, want %q", got, want)
 			}
 			return nil

@@ -78,7 +78,10 @@ func TestAddresses_ForeignClusterAtAPeersAddress(t *testing.T) {
 		c := New(t, Options{NoInstances: true})
 		recorded(t, c)
 		lost, stays, restarted := c.Members[0], c.Members[1], c.Members[2]
-		reports := func(m *Member) { t.Helper(); reports(t, m, "another cluster") }
+		reports := func(m *Member) {
+			t.Helper()
+			reports(t, m, "another cluster")
+		}
 		lost.Crash()
 		other := New(t, Options{Nodes: 1, Prefix: "x", NoInstances: true, Configure: func(cfg *node.Config) {
 			cfg.Listen, cfg.Join = lost.Config().Listen, nil

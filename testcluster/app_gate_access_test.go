@@ -91,7 +91,8 @@ func (c *guardedCluster) send(to *Member, path, body string, status int, want st
 	before, peer := c.reached.Load(), c.table.Peers[to.ID]
 	headers = append(headers, "X-Ha-Pass: "+peer.Pass, "X-Ha-Group: default", "Content-Type: application/json")
 	code, header, got := fetch(c.t, "POST", "http://"+peer.Address+path, body, headers...)
-	if got += header.Get("X-Ha-Reason"); code != status || !strings.Contains(got, want) || (c.reached.Load() > before) != (status == http.StatusOK) {
+	got += header.Get("X-Ha-Reason")
+	if code != status || !strings.Contains(got, want) || (c.reached.Load() > before) != (status == http.StatusOK) {
 		c.t.Errorf("%s %s %q: got %d %s after %d requests at servers, want %d %s", path, body, headers, code, got, c.reached.Load()-before, status, want)
 	}
 }
@@ -171,7 +172,8 @@ func TestAppGate_Revocation(t *testing.T) {
 		ask(401, "API key")
 		c.revoke(c.cert)
 		ask(403, "is revoked", withKey)
-		if err := startAppGate(c.t, cert.Mutual(), c.Endpoints()...).wait(); err == nil || !strings.Contains(err.Error(), "is revoked") {
+		err = startAppGate(c.t, cert.Mutual(), c.Endpoints()...).wait()
+		if err == nil || !strings.Contains(err.Error(), "is revoked") {
 			c.t.Errorf("a revoked gate starts with %v", err)
 		}
 	})

@@ -46,7 +46,10 @@ func startAppGate(t *testing.T, creds credentials.TransportCredentials, members 
 	cfg := appgate.Config{Name: "laptop", Members: members, Credentials: creds, Logger: slog.New(slog.NewTextHandler(t.Output(), nil)), StopTimeout: time.Minute}
 	go func() { done <- appgate.Run(ctx, cfg, l) }()
 	g := appGate{l.Addr().String(), stop, sync.OnceValue(func() error { return <-done })}
-	t.Cleanup(func() { stop(); _ = g.wait() })
+	t.Cleanup(func() {
+		stop()
+		_ = g.wait()
+	})
 	return g
 }
 
@@ -84,7 +87,8 @@ func (c *appCluster) underLoad(fault func()) uint64 {
 	for i := range 8 {
 		clients.Go(func() {
 			for round := 0; !over.Load(); round++ {
-				if err := c.ask(within(c.t), client, c.gate.address, fmt.Sprint("question ", i, " ", round), new(atomic.Int64)); err != nil {
+				err := c.ask(within(c.t), client, c.gate.address, fmt.Sprint("question ", i, " ", round), new(atomic.Int64))
+				if err != nil {
 					c.t.Errorf("client %d, round %d: %v", i, round, err)
 					return
 				}
@@ -126,7 +130,10 @@ func TestAppGate_ServesAndStartsWithoutAQuorum(t *testing.T) {
 	withAppGate(t, gate.BalanceSpread, func(c *appCluster) {
 		c.expectLeaseLoss()
 		all, members := c.Running(), c.Endpoints()
-		c.underLoad(func() { all[0].Crash(); all[1].Crash() }) // with the only member in its bundle
+		c.underLoad(func() {
+			all[0].Crash()
+			all[1].Crash()
+		}) // with the only member in its bundle
 		all[2].Crash()
 		all[2].Start()
 		c.gate = startAppGate(c.t, insecure.NewCredentials(), members...)
@@ -165,7 +172,8 @@ func TestAppGate_IsListedAndCounted(t *testing.T) {
 		}
 		wait.Elapse(3 * time.Second)
 		for _, m := range c.Running() {
-			if gates := listed(m); len(gates) != 1 || gates[0].GetName() != "laptop" || gates[0].GetTraffic().GetRequests().GetServed() != served {
+			gates := listed(m)
+			if len(gates) != 1 || gates[0].GetName() != "laptop" || gates[0].GetTraffic().GetRequests().GetServed() != served {
 				c.t.Errorf("%s lists %v, want one gate with %d requests", m.ID, gates, served)
 			}
 		}
@@ -177,7 +185,8 @@ func TestAppGate_IsListedAndCounted(t *testing.T) {
 		succeeds(c.t)(nil, c.gate.wait())
 		wait.Elapse(3 * time.Second)
 		report, err := pb.NewAvailabilityServiceClient(dial(c.t, c.WaitLeader())).GetAvailability(within(c.t), &pb.GetAvailabilityRequest{})
-		if counts := report.GetRequests().GetCounts(); err != nil || counts.GetServed() != served+1 || counts.GetFailed() > 0 || len(listed(c.WaitLeader())) > 0 {
+		counts := report.GetRequests().GetCounts()
+		if err != nil || counts.GetServed() != served+1 || counts.GetFailed() > 0 || len(listed(c.WaitLeader())) > 0 {
 			c.t.Errorf("got %v, %v and gates %v; want %d served and no gate", counts, err, listed(c.WaitLeader()), served+1)
 		}
 	})
@@ -232,7 +241,10 @@ func TestAppGate_StoresResponses(t *testing.T) {
 			func() {
 				var crashed sync.WaitGroup
 				defer crashed.Wait()
-				crashed.Go(func() { wait.Elapse(500 * time.Millisecond); m.Crash() })
+				crashed.Go(func() {
+					wait.Elapse(500 * time.Millisecond)
+					m.Crash()
+				})
 				id = call("POST", "", next(id, `"input":"slow"`), s.key, 200, "a A b B")
 			}()
 			m.Start()
@@ -253,7 +265,8 @@ func TestAppGate_ExplainsAnOldCluster(t *testing.T) {
 		old := grpc.NewServer()
 		go func() { _ = old.Serve(l) }()
 		defer old.Stop()
-		if err := startAppGate(t, insecure.NewCredentials(), l.Addr().String(), newAddress(t)).wait(); err == nil || !strings.Contains(err.Error(), "0.3.0 or older") {
+		err = startAppGate(t, insecure.NewCredentials(), l.Addr().String(), newAddress(t)).wait()
+		if err == nil || !strings.Contains(err.Error(), "0.3.0 or older") {
 			t.Errorf("got %v", err)
 		}
 	})
@@ -265,7 +278,8 @@ func TestAppGate_BalancesItsFirstRequests(t *testing.T) {
 		client := httpClient(c.t)
 		for i := range 6 { // as many as the servers have room for
 			clients.Go(func() {
-				if err := c.ask(within(c.t), client, c.gate.address, fmt.Sprint("burst ", i), new(atomic.Int64)); err != nil {
+				err := c.ask(within(c.t), client, c.gate.address, fmt.Sprint("burst ", i), new(atomic.Int64))
+				if err != nil {
 					c.t.Error(err)
 				}
 			})

@@ -46,7 +46,8 @@ func underBalancedLoad(t *testing.T, mode resume.Mode, fault func(c *Cluster, s 
 	for i := range 6 {
 		clients.Go(func() {
 			for round := 0; !over.Load(); round++ {
-				if err := s.ask(within(t), client, entry, fmt.Sprint("question ", i, " ", round), new(atomic.Int64)); err != nil {
+				err := s.ask(within(t), client, entry, fmt.Sprint("question ", i, " ", round), new(atomic.Int64))
+				if err != nil {
 					t.Errorf("client %d, round %d: %v", i, round, err)
 					return
 				}
@@ -94,7 +95,8 @@ func TestBalance_StatusNamesSlowServerAndMissingReserve(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		underBalancedLoad(t, resume.Auto, func(_ *Cluster, s *engines, primary, standby *Member) {
-			if err := s.all[standby.ID].SetFault(fake.Fault{TokensPerSecond: 10}); err != nil || len(primary.Node().Problems()) > 0 {
+			err := s.all[standby.ID].SetFault(fake.Fault{TokensPerSecond: 10})
+			if err != nil || len(primary.Node().Problems()) > 0 {
 				t.Error(err, primary.Node().Problems())
 			}
 			wait.Elapse(45 * time.Second)
@@ -124,7 +126,8 @@ func TestBalance_SpillsByPriorityAndMovesAtAStop(t *testing.T) {
 		var running atomic.Int64
 		done, entry := make(chan error, 1), c.Member("n1").Node().GateAddress()
 		go func() { done <- s.ask(within(t), httpClient(t), entry, "question", &running) }()
-		if wait.Elapse(5 * time.Second); running.Load() != 1 {
+		wait.Elapse(5 * time.Second)
+		if running.Load() != 1 {
 			t.Error("the request is not on the slow server with the highest priority")
 		}
 		began := time.Now()

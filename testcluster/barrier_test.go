@@ -115,7 +115,8 @@ func (s *scene) leadWithoutCommit(next, third *Member) bool {
 	})
 	term := r.CurrentTerm()
 	conns := []*Member{next, third}
-	for end := time.Now().Add(lan.Lease + lan.Lease/4); time.Now().Before(end); {
+	end := time.Now().Add(lan.Lease + lan.Lease/4)
+	for time.Now().Before(end) {
 		for _, m := range conns {
 			ctx, cancel := context.WithTimeout(s.t.Context(), lan.Heartbeat/2)
 			got, err := read(ctx, dial(s.t, m), s.key)

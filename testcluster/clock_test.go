@@ -56,7 +56,8 @@ func TestClock_WallSetBack(t *testing.T) {
 		revision := leader.Node().Machine().Revision()
 		const ttl = 3 * time.Second
 		since := time.Now()
-		if _, err := sessions.Put(within(t), &pb.PutRequest{Session: &pb.Session{Id: "mortal", TtlMs: uint64(ttl.Milliseconds())}}); err != nil {
+		_, err := sessions.Put(within(t), &pb.PutRequest{Session: &pb.Session{Id: "mortal", TtlMs: uint64(ttl.Milliseconds())}})
+		if err != nil {
 			t.Fatal(err)
 		}
 		put(t, leader, "s", "before")
@@ -89,7 +90,8 @@ func TestClock_WallSetBack(t *testing.T) {
 		if !stampsFell || len(history) < 3 {
 			t.Fatalf("the wall clock of the grants did not go back: %v", history)
 		}
-		if tr := transition(t, second, next); tr.GetDetectMs() > uint64(Patience.Milliseconds()) || tr.GetGrantMs() > uint64(Patience.Milliseconds()) {
+		tr := transition(t, second, next)
+		if tr.GetDetectMs() > uint64(Patience.Milliseconds()) || tr.GetGrantMs() > uint64(Patience.Milliseconds()) {
 			t.Fatalf("durations were measured on the wall clock: %v", tr)
 		}
 	})

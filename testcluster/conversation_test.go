@@ -91,7 +91,8 @@ func TestConversation_Layout1(t *testing.T) {
 		}
 		for _, damage := range [][3]string{{"conv-data/G1/0000", "", "overwritten"}, {"conv/fixture", `{"version":2}`, "upgrade"}, {"conv/fixture", "x", "not a conversation"}} {
 			ok(s.Put(ctx, &pb.PutRequest{Session: &pb.Session{Id: damage[0], Value: []byte(damage[1])}}))
-			if _, err := chat.Items(ctx); !errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), damage[2]) {
+			_, err := chat.Items(ctx)
+			if !errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), damage[2]) {
 				t.Errorf("%q: %v", damage, err)
 			}
 		}
@@ -191,7 +192,8 @@ func TestConversation_ConcurrentAppendsSurviveTheLeader(t *testing.T) {
 					t.Errorf("length %d: %v", n, err)
 					return
 				}
-				if want[n-1] = item; n == 1 {
+				want[n-1] = item
+				if n == 1 {
 					leader.Crash()
 				}
 			})
@@ -239,7 +241,8 @@ func TestConversation_ReplaceTail(t *testing.T) {
 			return len(items) - 1, [][]byte{a}
 		}))
 		for keep, want := range map[int]error{-1: hastate.ErrInvalid, 4: hastate.ErrInvalid, 1: hastate.ErrLimit} {
-			if err := chat.ReplaceTail(ctx, func([][]byte) (int, [][]byte) { return keep, [][]byte{b} }); !errors.Is(err, want) {
+			err := chat.ReplaceTail(ctx, func([][]byte) (int, [][]byte) { return keep, [][]byte{b} })
+			if !errors.Is(err, want) {
 				t.Errorf("keep %d: got %v, want %v", keep, err, want)
 			}
 		}

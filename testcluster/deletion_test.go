@@ -19,7 +19,8 @@ import (
 // serves waits until a group has a primary under an epoch above, as a watch of it says.
 func serves(t *testing.T, told <-chan client.Primary, above uint64) client.Primary {
 	t.Helper()
-	for ctx := within(t); ; {
+	ctx := within(t)
+	for {
 		select {
 		case p := <-told:
 			if p.Serving() && p.Epoch > above {
@@ -73,7 +74,8 @@ func TestDeleteGroup(t *testing.T) {
 		third.Config().Instances[0].Group = hastate.DefaultGroup
 		third.Start()
 		c.WaitReady()
-		if _, err := pb.NewSessionServiceClient(conn).Put(within(t), &pb.PutRequest{Session: &pb.Session{Group: side, Id: "s"}}); err != nil {
+		_, err = pb.NewSessionServiceClient(conn).Put(within(t), &pb.PutRequest{Session: &pb.Session{Group: side, Id: "s"}})
+		if err != nil {
 			t.Fatal(err)
 		}
 		refused(false, "has sessions")

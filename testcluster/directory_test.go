@@ -34,7 +34,8 @@ func (f *fleet) serve(members ...*Member) {
 	f.t.Helper()
 	client := httpClient(f.t)
 	for _, m := range members {
-		if err := f.ask(within(f.t), client, m.Node().GateAddress(), "question for "+m.ID, new(atomic.Int64)); err != nil {
+		err := f.ask(within(f.t), client, m.Node().GateAddress(), "question for "+m.ID, new(atomic.Int64))
+		if err != nil {
 			f.t.Fatalf("through %s: %v", m.ID, err)
 		}
 	}

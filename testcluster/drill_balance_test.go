@@ -40,12 +40,14 @@ func TestDrill_IsolationMovesBalancedStreams(t *testing.T) {
 		var running atomic.Int64
 		done := make(chan error, 1)
 		go func() { done <- s.ask(within(t), httpClient(t), gatesOf(c.Others(primary))[0], "question", &running) }()
-		if wait.Elapse(3 * time.Second); running.Load() != 1 {
+		wait.Elapse(3 * time.Second)
+		if running.Load() != 1 {
 			t.Fatal("the stream is not on the slow primary")
 		}
 		c.expectLeaseLoss()
 		began := time.Now()
-		if _, err := pb.NewDrillServiceClient(dial(t, primary)).StartDrill(within(t), &pb.StartDrillRequest{Fault: pb.DrillFault_DRILL_FAULT_ISOLATE_NODE}); err != nil {
+		_, err = pb.NewDrillServiceClient(dial(t, primary)).StartDrill(within(t), &pb.StartDrillRequest{Fault: pb.DrillFault_DRILL_FAULT_ISOLATE_NODE})
+		if err != nil {
 			t.Fatal(err)
 		}
 		if err := <-done; err != nil || time.Since(began) > 5*time.Second {

@@ -32,7 +32,8 @@ func TestFailover_ModelServerKilled(t *testing.T) {
 		if second == first {
 			t.Fatalf("the dead instance of %s is primary again", first.ID)
 		}
-		if tr := replaced(t, second, epoch); tr.GetKind() != pb.TransitionKind_TRANSITION_KIND_FAILOVER || tr.GetFrom() != first.ID || tr.GetReason() == "" {
+		tr := replaced(t, second, epoch)
+		if tr.GetKind() != pb.TransitionKind_TRANSITION_KIND_FAILOVER || tr.GetFrom() != first.ID || tr.GetReason() == "" {
 			t.Fatalf("history says %v", tr)
 		}
 		if tr := transition(t, second, next); tr.GetTo() != second.ID || tr.GetOutcome() != pb.TransitionOutcome_TRANSITION_OUTCOME_SERVING {
@@ -54,7 +55,8 @@ func TestFailover_HostOfLeaderAndPrimaryLost(t *testing.T) {
 		first.Crash()
 		first.Instance.Kill()
 		second, next := c.WaitPrimary(epoch)
-		if tr := replaced(t, second, epoch); tr.GetFrom() != first.ID || tr.GetKind() != pb.TransitionKind_TRANSITION_KIND_FAILOVER {
+		tr := replaced(t, second, epoch)
+		if tr.GetFrom() != first.ID || tr.GetKind() != pb.TransitionKind_TRANSITION_KIND_FAILOVER {
 			t.Fatalf("history says %v", tr)
 		}
 		// The lost host comes back as a standby and catches up.
@@ -88,7 +90,8 @@ func TestStop_HandsOver(t *testing.T) {
 		if !strings.Contains(tr.GetReason(), "node stopping") || tr.GetDetectedBy() != first.ID || tr.GetFrom() != first.ID {
 			t.Fatalf("history says %v", tr)
 		}
-		if g, _ := second.Node().Machine().Group(hastate.DefaultGroup); tr.GetKind() != pb.TransitionKind_TRANSITION_KIND_SWITCHOVER || g.GetFailoversSinceCalm() != 0 {
+		g, _ := second.Node().Machine().Group(hastate.DefaultGroup)
+		if tr.GetKind() != pb.TransitionKind_TRANSITION_KIND_SWITCHOVER || g.GetFailoversSinceCalm() != 0 {
 			t.Fatalf("a planned stop counts as a failover: %v, %v", tr, g)
 		}
 		if offered == 0 {

@@ -19,7 +19,10 @@ func TestStop_GateFinishesItsStreams(t *testing.T) {
 	for timeout, whole := range map[time.Duration]bool{time.Minute: true, 20 * time.Second: false} {
 		synctest.Test(t, func(t *testing.T) {
 			s := &textServers{tb: t, events: 30, pause: time.Second, servers: map[string]*httptest.Server{}}
-			c := New(t, Options{Configure: func(cfg *node.Config) { s.configure(cfg); cfg.Gate.StopTimeout = timeout }})
+			c := New(t, Options{Configure: func(cfg *node.Config) {
+				s.configure(cfg)
+				cfg.Gate.StopTimeout = timeout
+			}})
 			c.WaitReady()
 			primary, _ := c.WaitPrimary(0)
 			entry := c.Others(primary)[0]

@@ -203,7 +203,8 @@ func TestGate_SwitchoverCancelled(t *testing.T) {
 		s.waitGates(t, gates)
 		other := c.Others(first)[0]
 		groups := pb.NewGroupServiceClient(dial(t, other))
-		if _, err := groups.Configure(within(t), &pb.ConfigureRequest{Policy: &pb.GroupPolicy{DrainMs: 60_000}}); err != nil {
+		_, err := groups.Configure(within(t), &pb.ConfigureRequest{Policy: &pb.GroupPolicy{DrainMs: 60_000}})
+		if err != nil {
 			t.Fatal(err)
 		}
 		client := httpClient(t)
@@ -222,7 +223,8 @@ func TestGate_SwitchoverCancelled(t *testing.T) {
 		cluster := pb.NewClusterServiceClient(dial(t, other))
 		wait.Until(t, Patience, func() error {
 			st, err := cluster.Status(within(t), &pb.StatusRequest{AskOthers: true})
-			if d := st.GetDrains(); err != nil || len(d) != 1 || d[0].GetNodeId() != first.ID || d[0].GetTo() != other.ID || d[0].GetRequests() != 1 {
+			d := st.GetDrains()
+			if err != nil || len(d) != 1 || d[0].GetNodeId() != first.ID || d[0].GetTo() != other.ID || d[0].GetRequests() != 1 {
 				return fmt.Errorf("drains: %v, %w", d, err)
 			}
 			return nil
@@ -261,7 +263,8 @@ func stopDrains(t *testing.T, drain, want uint32) {
 	gate, other := first.Node().GateAddress(), c.Others(first)[0]
 	s.waitGates(t, []string{gate})
 	groups := pb.NewGroupServiceClient(dial(t, other))
-	if _, err := groups.Configure(within(t), &pb.ConfigureRequest{Policy: &pb.GroupPolicy{DrainMs: drain}}); err != nil {
+	_, err := groups.Configure(within(t), &pb.ConfigureRequest{Policy: &pb.GroupPolicy{DrainMs: drain}})
+	if err != nil {
 		t.Fatal(err)
 	}
 	wait.Until(t, Patience, func() error {
@@ -281,7 +284,10 @@ func stopDrains(t *testing.T, drain, want uint32) {
 		}
 		return nil
 	})
-	go func() { defer close(stopped); first.Stop() }()
+	go func() {
+		defer close(stopped)
+		first.Stop()
+	}()
 	cluster := pb.NewClusterServiceClient(dial(t, other))
 	var seen *pb.Drain
 	wait.Until(t, Patience, func() error {

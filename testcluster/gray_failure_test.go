@@ -141,7 +141,8 @@ func TestFailsafe_AllDisks(t *testing.T) {
 				}
 				stays(t, c.Cluster, c.holder, c.epoch)
 				report, err := pb.NewAvailabilityServiceClient(dial(t, c.holder)).GetAvailability(within(t), &pb.GetAvailabilityRequest{})
-				if totals := report.GetTotals(); err != nil || totals.GetUnplannedDownMs() != 0 || totals.GetUpMs() < 22_000 {
+				totals := report.GetTotals()
+				if err != nil || totals.GetUnplannedDownMs() != 0 || totals.GetUpMs() < 22_000 {
 					t.Errorf("availability: %v, %v", totals, err)
 				}
 			})
@@ -157,7 +158,8 @@ func TestFailsafe_LeaderKeepsItsPromise(t *testing.T) {
 		wait.Elapse(10 * time.Second)
 		stays(t, c.Cluster, c.holder, c.epoch)
 		c.expectLeaseLoss()
-		if _, err := pb.NewGroupServiceClient(dial(t, c.standby)).Failover(within(t), &pb.FailoverRequest{}); err != nil {
+		_, err := pb.NewGroupServiceClient(dial(t, c.standby)).Failover(within(t), &pb.FailoverRequest{})
+		if err != nil {
 			t.Fatal(err)
 		}
 		if err := <-c.stream(c.holder); err != nil {
@@ -216,12 +218,14 @@ func TestPause_RelaysNothingAndEnds(t *testing.T) {
 	withGrayCluster(t, func(t *testing.T, c *grayCluster) { //nolint:thelper // the body of the test
 		done := c.stream(c.holder)
 		c.isolate(c.Members...)
-		if wait.Elapse(25 * time.Second); len(done) > 0 {
+		wait.Elapse(25 * time.Second)
+		if len(done) > 0 {
 			t.Fatalf("the stream ended during the pause: %v", <-done)
 		}
 		c.wantProbe(c.standby, "/gate", http.StatusServiceUnavailable)
 		c.wantProbe(c.standby, "/readyz?gate=true", http.StatusServiceUnavailable)
-		if wait.Elapse(10 * time.Second); len(done) == 0 || <-done == nil {
+		wait.Elapse(10 * time.Second)
+		if len(done) == 0 || <-done == nil {
 			t.Error("the stream was not cut after the hold time")
 		}
 	})
@@ -236,7 +240,8 @@ func TestPause_EndsWithAnotherPrimary(t *testing.T) {
 		c.isolate(c.holder)
 		c.WaitPrimary(c.epoch, c.leader, c.standby)
 		c.heal()
-		if wait.Elapse(3 * time.Second); len(done) == 0 || <-done == nil {
+		wait.Elapse(3 * time.Second)
+		if len(done) == 0 || <-done == nil {
 			t.Error("the stream was not cut")
 		}
 		if g := c.group(); g.GetFailoversSinceCalm() != 0 {
@@ -258,7 +263,8 @@ func TestLapse_ARepeatedlyFailingHolderYields(t *testing.T) {
 			})
 			c.heal()
 			var got *Member
-			if got, c.epoch = c.WaitPrimary(c.epoch); got != want {
+			got, c.epoch = c.WaitPrimary(c.epoch)
+			if got != want {
 				t.Fatalf("%s is the primary, want %s", got.ID, want.ID)
 			}
 			stays(t, c.Cluster, got, c.epoch)
@@ -268,7 +274,8 @@ func TestLapse_ARepeatedlyFailingHolderYields(t *testing.T) {
 
 func TestHold_FailsOverInTheEnd(t *testing.T) {
 	withGrayCluster(t, func(t *testing.T, c *grayCluster) { //nolint:thelper // the body of the test
-		if _, err := pb.NewGroupServiceClient(dial(t, c.leader)).Configure(within(t), &pb.ConfigureRequest{Policy: &pb.GroupPolicy{MaxFailovers: 1}}); err != nil {
+		_, err := pb.NewGroupServiceClient(dial(t, c.leader)).Configure(within(t), &pb.ConfigureRequest{Policy: &pb.GroupPolicy{MaxFailovers: 1}})
+		if err != nil {
 			t.Fatal(err)
 		}
 		c.isolate(c.holder)
@@ -276,7 +283,8 @@ func TestHold_FailsOverInTheEnd(t *testing.T) {
 		c.heal()
 		stays(t, c.Cluster, second, epoch)
 		second.Crash()
-		if wait.Elapse(15 * time.Second); !c.group().GetHeld() || c.group().GetEpoch() != epoch {
+		wait.Elapse(15 * time.Second)
+		if !c.group().GetHeld() || c.group().GetEpoch() != epoch {
 			t.Errorf("the group is not held: %v", c.group())
 		}
 		c.WaitPrimary(epoch)
@@ -295,7 +303,8 @@ func TestSlowDisk_LeaderHandsOver(t *testing.T) {
 		for _, m := range c.Members {
 			m.Log.Slow(170 * time.Millisecond)
 		}
-		if wait.Elapse(20 * time.Second); next.Node().Raft().CurrentTerm() != term {
+		wait.Elapse(20 * time.Second)
+		if next.Node().Raft().CurrentTerm() != term {
 			t.Error("leadership moves although all disks are slow")
 		}
 		stays(t, c.Cluster, c.holder, c.epoch)
@@ -307,7 +316,8 @@ func TestCrashLoop_LeavesTheElectionToOthers(t *testing.T) {
 		for range 8 {
 			c.leader.Crash()
 			c.leader.Start()
-			if wait.Elapse(200 * time.Millisecond); c.leader.Node().Raft().State() == raft.Leader {
+			wait.Elapse(200 * time.Millisecond)
+			if c.leader.Node().Raft().State() == raft.Leader {
 				t.Fatal("the restarted node leads")
 			}
 		}

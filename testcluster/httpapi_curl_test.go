@@ -42,7 +42,8 @@ func TestHTTPAPI_AsCurlUsersExpect(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := New(t, Options{Configure: func(c *node.Config) {
-			if c.APIListen, c.Gate.Listen = newAddress(t), newAddress(t); c.NodeID != "n1" {
+			c.APIListen, c.Gate.Listen = newAddress(t), newAddress(t)
+			if c.NodeID != "n1" {
 				c.Instances = nil
 			} else {
 				c.Instances[0].Address = newAddress(t)
@@ -85,14 +86,16 @@ func TestHTTPAPI_AsCurlUsersExpect(t *testing.T) {
 			{"GET", "/groups/default/primary", "", "", 200, "PHASE_SERVING"},
 		} {
 			status, header, body := fetch(t, step.method, api+step.path, step.body, strings.Replace(step.header, "TAG", tag, 1))
-			if tag = cmp.Or(header.Get("ETag"), tag); status != step.status || !strings.Contains(body, step.want) {
+			tag = cmp.Or(header.Get("ETag"), tag)
+			if status != step.status || !strings.Contains(body, step.want) {
 				t.Errorf("%+v: got %d %s", step, status, body)
 			}
 		}
 		primary.Crash()
 		wait.Elapse(20 * time.Second)
 		for _, path := range []string{"/groups/default/primary", "/groups/default", "/groups", "/status", "/watch"} {
-			if _, _, body := fetch(t, "GET", api+path, ""); strings.Contains(body, "PHASE_SERVING") || !strings.Contains(body, "PHASE_VACANT") {
+			_, _, body := fetch(t, "GET", api+path, "")
+			if strings.Contains(body, "PHASE_SERVING") || !strings.Contains(body, "PHASE_VACANT") {
 				t.Errorf("%s without a primary: %s", path, body)
 			}
 		}

@@ -121,7 +121,8 @@ func TestHTTPAPIHasTheAccessRulesOfGRPC(t *testing.T) {
 			t.Fatalf("first line of the watch: %q, %v", line, err)
 		}
 		c.revoke(readerCert)
-		if _, _ = io.Copy(io.Discard, lines); ctx.Err() != nil {
+		_, _ = io.Copy(io.Discard, lines)
+		if ctx.Err() != nil {
 			t.Error("the watch of a revoked certificate goes on")
 		}
 		reader.until("GET", "/v1/status", "", 403, "message", "is revoked")

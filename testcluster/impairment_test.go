@@ -71,7 +71,8 @@ func replacements(t *testing.T, c *Cluster) (n int) {
 	}
 	for _, tr := range history.GetTransitions() {
 		if strings.Contains(tr.GetReason(), "does not serve clients") {
-			if n++; history.GetOutages()[tr.GetNumber()].GetDownMs() < 3000 {
+			n++
+			if history.GetOutages()[tr.GetNumber()].GetDownMs() < 3000 {
 				t.Errorf("%v has no matching outage in %v", tr, history.GetOutages())
 			}
 		}
@@ -93,7 +94,8 @@ func TestImpaired_FailingPrimaryIsReplaced(t *testing.T) {
 		})
 		wait.Elapse(3 * time.Second)
 		r, err := pb.NewAvailabilityServiceClient(dial(t, f.Members[0])).GetAvailability(within(t), &pb.GetAvailabilityRequest{})
-		if got := r.GetRequests().GetCounts(); err != nil || got.GetServed() != f.statuses[200] || got.GetServerErrors() != f.statuses[500] {
+		got := r.GetRequests().GetCounts()
+		if err != nil || got.GetServed() != f.statuses[200] || got.GetServerErrors() != f.statuses[500] {
 			t.Errorf("reported %v, %v; the client got %v", got, err, f.statuses)
 		}
 	})
@@ -199,7 +201,8 @@ func TestAvailability_CountsFailuresWithoutQuorum(t *testing.T) {
 		f.Network.Heal()
 		wait.Elapse(20 * time.Second)
 		r, err := pb.NewAvailabilityServiceClient(dial(t, f.Members[0])).GetAvailability(within(t), &pb.GetAvailabilityRequest{})
-		if got := r.GetRequests().GetCounts(); err != nil || got.GetFailed() != 3 || got.GetServed() != 0 || f.statuses[503] != 2 {
+		got := r.GetRequests().GetCounts()
+		if err != nil || got.GetFailed() != 3 || got.GetServed() != 0 || f.statuses[503] != 2 {
 			t.Errorf("reported %v, %v; the client got %v", got, err, f.statuses)
 		}
 	})

@@ -103,7 +103,8 @@ func TestPause_WithADemoteHook(t *testing.T) {
 		c.isolate(c.holder)
 		c.WaitPrimary(c.epoch, c.leader, c.standby)
 		c.heal()
-		if wait.Elapse(3 * time.Second); calls.Load() != 1 {
+		wait.Elapse(3 * time.Second)
+		if calls.Load() != 1 {
 			t.Errorf("the replaced primary was demoted %d times", calls.Load())
 		}
 	}, func(cfg *node.Config) {

@@ -32,7 +32,8 @@ func TestLostData_APartOfTheFolder(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				c := New(t, Options{NoInstances: true, Configure: func(c *node.Config) {
 					c.Snapshot = node.SnapshotPolicy{Interval: 20 * time.Millisecond, Threshold: 5, Trailing: 5}
-					if c.LogStore = logstore.Bolt; name == "raft.seg" {
+					c.LogStore = logstore.Bolt
+					if name == "raft.seg" {
 						c.LogStore = logstore.Segments
 					}
 				}})
@@ -52,7 +53,8 @@ func TestLostData_APartOfTheFolder(t *testing.T) {
 					if first, err := victim.Node().FirstLogIndex(); err != nil || first < 2 {
 						return fmt.Errorf("the log of %s begins with %d: %w", victim.ID, first, err)
 					}
-					if a, b := victim.Node().Machine().Revision(), leader.Node().Machine().Revision(); a < b {
+					a, b := victim.Node().Machine().Revision(), leader.Node().Machine().Revision()
+					if a < b {
 						return fmt.Errorf("%s is at revision %d of %d", victim.ID, a, b)
 					}
 					return nil
@@ -120,7 +122,8 @@ func olderLog(t *testing.T, kind logstore.Kind, before func(*node.Node) error) {
 	if err := errors.Join(os.Rename(log, newest), os.Rename(older, log)); err != nil {
 		t.Fatal(err)
 	}
-	if err := victim.TryStart(); !errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), "the log "+filepath.Base(log)) || !strings.Contains(err.Error(), "is older than the other files") {
+	err := victim.TryStart()
+	if !errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), "the log "+filepath.Base(log)) || !strings.Contains(err.Error(), "is older than the other files") {
 		t.Fatalf("started with an older log: %v", err)
 	}
 	if err := errors.Join(os.RemoveAll(log), os.Rename(newest, log)); err != nil {
@@ -159,7 +162,8 @@ func TestLostData_ALogOfAnOlderTerm(t *testing.T) {
 		if err := errors.Join(os.Rename(log, newest), os.Rename(older, log)); err != nil {
 			t.Fatal(err)
 		}
-		if err := victim.TryStart(); !errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), filepath.Base(log)) {
+		err := victim.TryStart()
+		if !errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), filepath.Base(log)) {
 			t.Fatalf("started with a log of an older term: %v", err)
 		}
 		if err := errors.Join(os.RemoveAll(log), os.Rename(newest, log)); err != nil {
@@ -212,7 +216,8 @@ func TestLostData_AnOlderFolder(t *testing.T) {
 			return nil
 		})
 		vote := &pb.RequestVoteRequest{Term: 99}
-		if _, err := pb.NewRaftServiceClient(dial(t, victim)).RequestVote(within(t), vote); err == nil || !strings.Contains(err.Error(), "suspended") {
+		_, err := pb.NewRaftServiceClient(dial(t, victim)).RequestVote(within(t), vote)
+		if err == nil || !strings.Contains(err.Error(), "suspended") {
 			t.Fatalf("a request for its vote: %v", err)
 		}
 		for _, m := range []*Member{leader, victim} {
@@ -252,7 +257,8 @@ func TestLostData_TheWholeDisk(t *testing.T) {
 			return nil
 		})
 		c.Network.Isolate(raft.ServerID(behind.ID))
-		if _, err := c.Client().Sessions(hastate.DefaultGroup).Put(within(t), &pb.PutRequest{Session: &pb.Session{Id: "s"}}); err != nil {
+		_, err := c.Client().Sessions(hastate.DefaultGroup).Put(within(t), &pb.PutRequest{Session: &pb.Session{Id: "s"}})
+		if err != nil {
 			t.Fatal(err)
 		}
 		acknowledged := leader.Node().Machine().Revision()
@@ -282,12 +288,14 @@ func TestLostData_TheWholeDisk(t *testing.T) {
 			return nil
 		})
 		// It says what to do, and once that is done it is a member again.
-		if err := lost.Wait(); !errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), "member remove") {
+		err = lost.Wait()
+		if !errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), "member remove") {
 			t.Fatalf("%s ended with: %v", lost.ID, err)
 		}
 		lost.Crash()
 		cluster := pb.NewClusterServiceClient(dial(t, c.WaitLeader(leader, behind)))
-		if _, err := cluster.RemoveMember(within(t), &pb.RemoveMemberRequest{NodeId: lost.ID, Force: true}); err != nil {
+		_, err = cluster.RemoveMember(within(t), &pb.RemoveMemberRequest{NodeId: lost.ID, Force: true})
+		if err != nil {
 			t.Fatal(err)
 		}
 		if err := os.RemoveAll(lost.Config().DataDir); err != nil {
@@ -321,7 +329,8 @@ func TestTermCannotBeSaved(t *testing.T) {
 			t.Logf("transfer: %v", err) // its barrier may have found the broken node first
 		}
 		waitProblem(t, broken, syscall.EIO.Error())
-		if got, newest := broken.Node().Raft().CurrentTerm(), c.WaitLeader(leader, others[1]).Node().Raft().CurrentTerm(); got >= newest {
+		got, newest := broken.Node().Raft().CurrentTerm(), c.WaitLeader(leader, others[1]).Node().Raft().CurrentTerm()
+		if got >= newest {
 			t.Errorf("it took term %d without saving it", got)
 		}
 		broken.Crash()

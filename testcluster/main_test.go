@@ -118,7 +118,8 @@ func makePrimary(t *testing.T, c *Cluster, to *Member) uint64 {
 	if holder == to {
 		return epoch
 	}
-	if _, err := pb.NewGroupServiceClient(dial(t, to)).Switchover(within(t), &pb.SwitchoverRequest{To: to.ID, Reason: "test"}); err != nil {
+	_, err := pb.NewGroupServiceClient(dial(t, to)).Switchover(within(t), &pb.SwitchoverRequest{To: to.ID, Reason: "test"})
+	if err != nil {
 		t.Fatalf("switchover to %s: %v", to.ID, err)
 	}
 	_, epoch = c.WaitPrimary(epoch)

@@ -335,7 +335,8 @@ func TestMember_Refusals(t *testing.T) {
 		_, err := pb.NewClusterServiceClient(dial(t, c.WaitLeader(c.Members[:3]...))).AddMember(within(t), &pb.AddMemberRequest{
 			NodeId: stranger.ID, Address: stranger.Config().Listen,
 		})
-		if err = hastate.FromStatus(err); !errors.Is(err, hastate.ErrPrecondition) && !errors.Is(err, hastate.ErrAlreadyExists) {
+		err = hastate.FromStatus(err)
+		if !errors.Is(err, hastate.ErrPrecondition) && !errors.Is(err, hastate.ErrAlreadyExists) {
 			t.Fatalf("add a node of another cluster: %v", err)
 		}
 	})

@@ -87,7 +87,8 @@ func TestSwitchover_TargetFrozen(t *testing.T) {
 		if err == nil {
 			t.Fatalf("%s has taken over", frozen.ID)
 		}
-		if _, err := groups.Failover(within(t), &pb.FailoverRequest{To: frozen.ID, Reason: "to a frozen server"}); err == nil {
+		_, err = groups.Failover(within(t), &pb.FailoverRequest{To: frozen.ID, Reason: "to a frozen server"})
+		if err == nil {
 			t.Fatalf("%s has taken over by force", frozen.ID)
 		}
 		ordered(t, c, func(*Member, uint64) error {
@@ -113,7 +114,8 @@ func TestFailoverOrdered(t *testing.T) {
 			if err != nil {
 				return err
 			}
-			if tr := reply.GetTransition(); tr.GetKind() != pb.TransitionKind_TRANSITION_KIND_FORCED || tr.GetTo() == first.ID {
+			tr := reply.GetTransition()
+			if tr.GetKind() != pb.TransitionKind_TRANSITION_KIND_FORCED || tr.GetTo() == first.ID {
 				t.Fatalf("transition %v", tr)
 			}
 			c.WaitPrimary(epoch)
@@ -271,7 +273,8 @@ func TestSwitchover_TargetMissesPolls(t *testing.T) {
 		epoch := makePrimary(t, c, first)
 		makeLead(t, c, first)
 		late.Store(1000)
-		if err := switchoverError(t, pb.NewGroupServiceClient(dial(t, first)), "n3"); err == nil || !strings.Contains(err.Error(), "does not respond") {
+		err := switchoverError(t, pb.NewGroupServiceClient(dial(t, first)), "n3")
+		if err == nil || !strings.Contains(err.Error(), "does not respond") {
 			t.Fatalf("a switchover to a node that never responds: %v", err)
 		}
 		stays(t, c, first, epoch)

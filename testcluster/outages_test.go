@@ -106,7 +106,8 @@ func TestOutages_LossDuringFailsafeRenewals(t *testing.T) {
 				if returns {
 					down += c.downtime(35 * time.Second) // it gives up and releases the lease
 				}
-				if c.heal(); !returns {
+				c.heal()
+				if !returns {
 					c.isolate(c.holder)
 				}
 				c.wantOutages(noQuorum, pause, down+c.downtime(10*time.Second))
@@ -121,7 +122,10 @@ func TestOutages_ShortQuorumLoss(t *testing.T) {
 	for name, fault := range map[string]func(*grayCluster) func(){
 		"the primary and the leader are lost": func(c *grayCluster) func() {
 			c.isolate(c.holder, c.leader)
-			return func() { c.heal(); c.isolate(c.holder) }
+			return func() {
+				c.heal()
+				c.isolate(c.holder)
+			}
 		},
 		"the primary is lost while a follower is off": func(c *grayCluster) func() {
 			c.standby.Crash()
@@ -161,7 +165,8 @@ func TestOutages_Ongoing(t *testing.T) {
 		c.isolate(c.holder)
 		wait.Elapse(10 * time.Second)
 		history, err := groups.History(within(t), &pb.HistoryRequest{Limit: 1})
-		if got := history.GetOtherOutages(); len(got) != 1 || !got[0].GetOngoing() || got[0].GetCause() != nodeLost || got[0].GetDownMs()/1000 != 10 {
+		got := history.GetOtherOutages()
+		if len(got) != 1 || !got[0].GetOngoing() || got[0].GetCause() != nodeLost || got[0].GetDownMs()/1000 != 10 {
 			t.Errorf("got %v, %v", history, err)
 		}
 	})
@@ -199,7 +204,8 @@ func TestOutages_AuditCatchesUpAfterAnIsolation(t *testing.T) {
 		if got := strings.Join(c.leader.Node().Problems(), "; "); got != "" {
 			t.Errorf("problems: %s", got)
 		}
-		if entries, _ := c.leader.Node().Machine().Audit(fsm.AuditQuery{}); strings.Count(fmt.Sprint(entries), "/Pause") != want {
+		entries, _ := c.leader.Node().Machine().Audit(fsm.AuditQuery{})
+		if strings.Count(fmt.Sprint(entries), "/Pause") != want {
 			t.Errorf("audit trail after %v: %v", err, entries)
 		}
 	})

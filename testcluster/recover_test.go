@@ -141,7 +141,8 @@ func TestRecover_TwoOfThree(t *testing.T) {
 		awaitProblem(t, survivor, "which 'hactl recover' removed")
 		vote := &pb.RequestVoteRequest{Term: 1 << 60, LeadershipTransfer: true}
 		ctx := transport.Outgoing(within(t), process.Machine().ClusterID(), raftID(lost[0]), raftID(survivor))
-		if _, err := pb.NewRaftServiceClient(dial(t, survivor)).RequestVote(ctx, vote); err == nil || !strings.Contains(err.Error(), "has separated it") {
+		_, err = pb.NewRaftServiceClient(dial(t, survivor)).RequestVote(ctx, vote)
+		if err == nil || !strings.Contains(err.Error(), "has separated it") {
 			t.Errorf("a former member's request with a higher term: %v", err)
 		}
 		if now := process.Raft().CurrentTerm(); now != term || survivor.Node() != process {

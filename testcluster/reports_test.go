@@ -157,7 +157,8 @@ func TestReports_PauseWithoutDisks(t *testing.T) {
 		c.heal()
 		wait.Elapse(10 * time.Second)
 		r := availabilityAt(t, c.holder)
-		if total := r.GetTotals(); total.GetUnplannedOutages() != 1 || total.GetUnplannedDownMs() < 2800 || total.GetUnplannedDownMs() > 5000 ||
+		total := r.GetTotals()
+		if total.GetUnplannedOutages() != 1 || total.GetUnplannedDownMs() < 2800 || total.GetUnplannedDownMs() > 5000 ||
 			r.GetOutages()[0].GetCause() != pb.OutageCause_OUTAGE_CAUSE_NO_QUORUM {
 			t.Errorf("outages: %v", r.GetOutages())
 		}

@@ -52,7 +52,8 @@ func TestStatus_WarnsOfUnverifiedServer(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if text, err := io.ReadAll(res.Body); errors.Join(err, res.Body.Close()) != nil || res.StatusCode != http.StatusOK {
+		text, err := io.ReadAll(res.Body)
+		if errors.Join(err, res.Body.Close()) != nil || res.StatusCode != http.StatusOK {
 			t.Fatalf("%s: %s, %v", res.Status, text, err)
 		}
 		waitStatus(t, primary, true, func(st *pb.StatusResponse) bool {

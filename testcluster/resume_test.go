@@ -40,7 +40,10 @@ func (s *engines) configure(c *node.Config) {
 	if err := e.Start(); err != nil {
 		s.tb.Fatal(err)
 	}
-	s.tb.Cleanup(func() { e.Kill(); <-e.Done() })
+	s.tb.Cleanup(func() {
+		e.Kill()
+		<-e.Done()
+	})
 	<-e.Loaded()
 	s.all[c.NodeID] = e
 	c.Gate.Listen = newAddress(s.tb)
@@ -71,7 +74,8 @@ func (s *engines) ask(ctx context.Context, client *http.Client, gate, prompt str
 			continue
 		}
 		var c struct{ Choices []struct{ Text string } }
-		if last = data; json.Unmarshal([]byte(data), &c) == nil && len(c.Choices) == 1 {
+		last = data
+		if json.Unmarshal([]byte(data), &c) == nil && len(c.Choices) == 1 {
 			if got.Len() == 0 {
 				running.Add(1)
 				defer running.Add(-1)
@@ -118,7 +122,8 @@ func resumeAfterHostLost(t *testing.T, mode resume.Mode) {
 	for i := range clients {
 		wg.Go(func() {
 			for round := 0; !over.Load(); round++ {
-				if err := s.ask(ctx, client, gates[i%len(gates)], fmt.Sprint("question ", i, " ", round), &running); err != nil {
+				err := s.ask(ctx, client, gates[i%len(gates)], fmt.Sprint("question ", i, " ", round), &running)
+				if err != nil {
 					failed <- fmt.Errorf("client %d, round %d: %w", i, round, err)
 					return
 				}

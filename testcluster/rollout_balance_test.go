@@ -43,7 +43,8 @@ func newBusyPool(t *testing.T, size int) (_ *busyPool, stop func()) {
 	for i := range size * slots * 7 / 10 {
 		clients.Go(func() {
 			for round := 0; !over.Load(); round++ {
-				if err := p.engines.ask(within(t), client, entry, fmt.Sprint("question ", i, " ", round), new(atomic.Int64)); err != nil {
+				err := p.engines.ask(within(t), client, entry, fmt.Sprint("question ", i, " ", round), new(atomic.Int64))
+				if err != nil {
 					t.Errorf("client %d, round %d: %v", i, round, err)
 					return
 				}
@@ -51,7 +52,10 @@ func newBusyPool(t *testing.T, size int) (_ *busyPool, stop func()) {
 			}
 		})
 	}
-	return p, func() { over.Store(true); clients.Wait() }
+	return p, func() {
+		over.Store(true)
+		clients.Wait()
+	}
 }
 
 // slowLoads makes each load take a while, and calls loaded before it ends. It returns when the rollout has ended.
@@ -95,7 +99,8 @@ func TestBalance_RolloutKeepsTheThroughput(t *testing.T) {
 		usual := rate(func() { wait.Elapse(6 * time.Second) })
 		rolling := rate(func() {
 			r := p.slowLoads(func() {
-				if err := startRollout(t, p.Client(), version(2), &pb.RolloutPlan{BakeMs: 2000, MaxErrorPermille: 10}); err != nil {
+				err := startRollout(t, p.Client(), version(2), &pb.RolloutPlan{BakeMs: 2000, MaxErrorPermille: 10})
+				if err != nil {
 					t.Fatal(err)
 				}
 			}, func(*Member) {})
@@ -103,7 +108,8 @@ func TestBalance_RolloutKeepsTheThroughput(t *testing.T) {
 				t.Errorf("the rollout is %v", r)
 			}
 		})
-		if t.Logf("%.1f requests/s before the rollout, %.1f during it", usual, rolling); rolling < 0.9*usual {
+		t.Logf("%.1f requests/s before the rollout, %.1f during it", usual, rolling)
+		if rolling < 0.9*usual {
 			t.Error("the throughput fell by more than a tenth")
 		}
 	})
@@ -116,7 +122,8 @@ func TestBalance_ErrorsOfTheFirstUpgradedServerRollBack(t *testing.T) {
 		defer stop()
 		var upgraded []string
 		r := p.slowLoads(func() {
-			if err := startRollout(t, p.Client(), version(2), &pb.RolloutPlan{BakeMs: 60_000, MaxErrorPermille: 10}); err != nil {
+			err := startRollout(t, p.Client(), version(2), &pb.RolloutPlan{BakeMs: 60_000, MaxErrorPermille: 10})
+			if err != nil {
 				t.Fatal(err)
 			}
 		}, func(m *Member) {
@@ -144,7 +151,10 @@ func TestElection_PrefersTheLastPrimarysModel(t *testing.T) {
 			if err := e.Start(); err != nil {
 				t.Fatal(err)
 			}
-			t.Cleanup(func() { e.Kill(); <-e.Done() })
+			t.Cleanup(func() {
+				e.Kill()
+				<-e.Done()
+			})
 			<-e.Loaded()
 			all[c.NodeID], c.Gate.Listen = e, newAddress(t)
 			c.Instances[0] = node.InstanceConfig{Address: strings.TrimPrefix(e.URL(), "http://"), Tags: &pb.InstanceTags{Priority: priority}, Attach: instance.Config{Kind: "vllm", Target: e.URL()}}

@@ -64,14 +64,19 @@ type countedConn struct {
 }
 
 func (c *countedConn) Write(p []byte) (int, error) {
-	for rest := p; len(rest) > 0; {
+	rest := p
+	for len(rest) > 0 {
 		if n := min(c.skip, len(rest)); n > 0 {
 			c.skip, rest = c.skip-n, rest[n:]
-		} else if c.header, rest = append(c.header, rest[0]), rest[1:]; len(c.header) == 9 {
-			if c.skip = int(c.header[0])<<16 | int(c.header[1])<<8 | int(c.header[2]); c.header[3] == 0 && c.skip > 0 {
-				c.w.messages.Add(1)
+		} else {
+			c.header, rest = append(c.header, rest[0]), rest[1:]
+			if len(c.header) == 9 {
+				c.skip = int(c.header[0])<<16 | int(c.header[1])<<8 | int(c.header[2])
+				if c.header[3] == 0 && c.skip > 0 {
+					c.w.messages.Add(1)
+				}
+				c.header = c.header[:0]
 			}
-			c.header = c.header[:0]
 		}
 	}
 	return c.Conn.Write(p)
@@ -163,7 +168,10 @@ func (f *fleet) checkJoined() {
 func (f *fleet) followers(n int) (wires []*wire) {
 	ctx, stop := context.WithCancel(context.Background())
 	var running sync.WaitGroup
-	f.t.Cleanup(func() { stop(); running.Wait() })
+	f.t.Cleanup(func() {
+		stop()
+		running.Wait()
+	})
 	for range n {
 		l, err := sockets.Listen("127.0.0.1:0")
 		succeeds(f.t)(nil, err)

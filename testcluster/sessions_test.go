@@ -72,7 +72,8 @@ func (f *follower) wander(ctx context.Context, c *Cluster, conns []pb.SessionSer
 		if err != nil {
 			return err
 		}
-		for n := 0; n < 5; {
+		n := 0
+		for n < 5 {
 			reply, err := stream.Recv()
 			if ctx.Err() != nil {
 				return nil
@@ -112,7 +113,10 @@ func TestSessions_WatchOverLeaderChanges(t *testing.T) {
 		var wandering, staying follower
 		ctx, cancel := context.WithCancel(t.Context())
 		var watching sync.WaitGroup
-		defer func() { cancel(); watching.Wait() }()
+		defer func() {
+			cancel()
+			watching.Wait()
+		}()
 		watching.Go(func() {
 			if err := wandering.wander(ctx, c, conns); err != nil {
 				t.Error(err)
@@ -138,7 +142,8 @@ func TestSessions_WatchOverLeaderChanges(t *testing.T) {
 			t.Helper()
 			for range n {
 				id := fmt.Sprintf("w-%03d", len(written))
-				if _, err := cl.Sessions("").Put(within(t), &pb.PutRequest{Session: &pb.Session{Id: id}, IfAbsent: true}); err != nil {
+				_, err := cl.Sessions("").Put(within(t), &pb.PutRequest{Session: &pb.Session{Id: id}, IfAbsent: true})
+				if err != nil {
 					t.Fatal(err)
 				}
 				written = append(written, id)
@@ -173,7 +178,10 @@ func TestSessions_ManyWatchesOverALoss(t *testing.T) {
 		cl := c.Client()
 		ctx, cancel := context.WithCancel(t.Context())
 		var watching sync.WaitGroup
-		defer func() { cancel(); watching.Wait() }()
+		defer func() {
+			cancel()
+			watching.Wait()
+		}()
 		followers := make([]follower, watches)
 		for i := range followers {
 			watching.Go(func() {
@@ -194,7 +202,8 @@ func TestSessions_ManyWatchesOverALoss(t *testing.T) {
 		written := make([][]string, kinds)
 		for n := range writes {
 			id := fmt.Sprintf("k%d-%03d", n%kinds, n)
-			if _, err := cl.Sessions("").Put(within(t), &pb.PutRequest{Session: &pb.Session{Id: id}, IfAbsent: true}); err != nil {
+			_, err := cl.Sessions("").Put(within(t), &pb.PutRequest{Session: &pb.Session{Id: id}, IfAbsent: true})
+			if err != nil {
 				t.Fatal(err)
 			}
 			written[n%kinds] = append(written[n%kinds], id)
@@ -304,7 +313,8 @@ func TestSessions_AppliedOnceThoughTheAnswerIsLost(t *testing.T) {
 		var applied *pb.Session
 		wait.Until(t, Patience, func() error {
 			s, found, err := leader.Node().Machine().Session(hastate.DefaultGroup, "s")
-			if applied = s; err != nil || !found {
+			applied = s
+			if err != nil || !found {
 				return fmt.Errorf("the write is not applied: %w", err)
 			}
 			return nil
@@ -432,13 +442,22 @@ func TestSessions_Limits(t *testing.T) {
 			return func() error { return f(within(t)) }
 		}
 		putOf := func(r *pb.PutRequest) func() error {
-			return do(func(ctx context.Context) error { _, err := api.Put(ctx, r); return err })
+			return do(func(ctx context.Context) error {
+				_, err := api.Put(ctx, r)
+				return err
+			})
 		}
 		get := func(r *pb.GetRequest) func() error {
-			return do(func(ctx context.Context) error { _, err := api.Get(ctx, r); return err })
+			return do(func(ctx context.Context) error {
+				_, err := api.Get(ctx, r)
+				return err
+			})
 		}
 		batch := func(ops []*pb.SessionOp) func() error {
-			return do(func(ctx context.Context) error { _, err := api.Batch(ctx, &pb.BatchRequest{Ops: ops}); return err })
+			return do(func(ctx context.Context) error {
+				_, err := api.Batch(ctx, &pb.BatchRequest{Ops: ops})
+				return err
+			})
 		}
 		for _, test := range []struct {
 			name string
@@ -484,7 +503,8 @@ func TestSessions_Limits(t *testing.T) {
 		if err := batch(ops)(); !errors.Is(hastate.FromStatus(err), hastate.ErrConflict) {
 			t.Errorf("a batch with a conflict: %v", err)
 		}
-		if got, err := api.Get(within(t), &pb.GetRequest{Id: "b-0"}); err != nil || len(got.GetSession().GetValue()) != 0 {
+		got, err := api.Get(within(t), &pb.GetRequest{Id: "b-0"})
+		if err != nil || len(got.GetSession().GetValue()) != 0 {
 			t.Errorf("part of a refused batch was done: %v, %v", got, err)
 		}
 	})
@@ -529,7 +549,8 @@ func TestSessions_PipelineOverLeaderChange(t *testing.T) {
 			send(i, i+1)
 		}
 		send(n + 1)
-		if err := stream.Send(&pb.PipelineRequest{Items: []*pb.PipelineItem{{Id: n + 2, Ops: []*pb.SessionOp{{}}}}}); err != nil {
+		err = stream.Send(&pb.PipelineRequest{Items: []*pb.PipelineItem{{Id: n + 2, Ops: []*pb.SessionOp{{}}}}})
+		if err != nil {
 			t.Fatal(err)
 		}
 		moved := make(chan struct{})

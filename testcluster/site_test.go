@@ -68,7 +68,8 @@ func TestSite(t *testing.T) {
 			}
 			return nil
 		})
-		if _, err := groups.Configure(ctx, &pb.ConfigureRequest{Policy: &pb.GroupPolicy{OffSiteFailover: true}}); err != nil {
+		_, err := groups.Configure(ctx, &pb.ConfigureRequest{Policy: &pb.GroupPolicy{OffSiteFailover: true}})
+		if err != nil {
 			t.Fatal(err)
 		}
 		if primary, _ := c.WaitPrimary(epoch); primary != r1 {

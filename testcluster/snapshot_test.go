@@ -173,9 +173,11 @@ func TestSnapshot_LeadsWhileNothingIsWritten(t *testing.T) {
 		behind.Crash()
 		writeUntilCompacted(t, leader, index+100)
 		others := c.Running()
-		for written := leader.Node().Raft().LastIndex(); ; { // elections only, until there is a snapshot of them
+		written := leader.Node().Raft().LastIndex()
+		for { // elections only, until there is a snapshot of them
 			leader = c.WaitLeader()
-			if s, err := strconv.ParseUint(leader.Node().Raft().Stats()["last_snapshot_index"], 10, 64); err != nil || s > written {
+			s, err := strconv.ParseUint(leader.Node().Raft().Stats()["last_snapshot_index"], 10, 64)
+			if err != nil || s > written {
 				break
 			}
 			makeLead(t, c, c.Others(leader)[0])
@@ -395,7 +397,8 @@ func TestArchive_SaveAndRestore(t *testing.T) {
 				t.Fatalf("after the restore %s is %q, %v, want %q", id, got, err, want)
 			}
 		}
-		if _, err := sessions.Get(within(t), "new", pb.ReadLevel_READ_LEVEL_LINEARIZABLE); !errors.Is(err, hastate.ErrNotFound) {
+		_, err = sessions.Get(within(t), "new", pb.ReadLevel_READ_LEVEL_LINEARIZABLE)
+		if !errors.Is(err, hastate.ErrNotFound) {
 			t.Fatalf("what was written after the backup: %v", err)
 		}
 		// Who held the lease is waited out; the monitor sees that no two overlap.
@@ -529,7 +532,8 @@ func TestArchive_ThatCannotBeRestored(t *testing.T) {
 		if _, err := snapshot.WriteArchive(&bad, r.Header(), bytes.NewReader(state)); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := restore(t, leader, bad.Bytes()); !errors.Is(err, hastate.ErrInvalid) || !strings.Contains(err.Error(), "nothing was changed") {
+		_, err = restore(t, leader, bad.Bytes())
+		if !errors.Is(err, hastate.ErrInvalid) || !strings.Contains(err.Error(), "nothing was changed") {
 			t.Errorf("restore: %v", err)
 		}
 		if got, err := read(within(t), dial(t, leader), "s"); err != nil || got != "saved" {
@@ -565,7 +569,8 @@ func TestArchive_OneAtATime(t *testing.T) {
 		// The second restore must wait for the first one's file. Sent earlier, it could start first and get the other refused.
 		wait.Until(t, Patience, func() error {
 			for _, m := range c.Members {
-				if _, err := os.Stat(filepath.Join(m.Config().DataDir, datadir.UploadFile)); err == nil || len(ended) > 0 {
+				_, err := os.Stat(filepath.Join(m.Config().DataDir, datadir.UploadFile))
+				if err == nil || len(ended) > 0 {
 					return nil
 				}
 			}

@@ -72,7 +72,8 @@ func TestStorageFailure_KeepsServing(t *testing.T) {
 						t.Errorf("status: %v, %v", status.GetProblems(), err)
 					}
 					c.expectLeaseLoss()
-					if _, err := pb.NewGroupServiceClient(other).Failover(within(t), &pb.FailoverRequest{}); err != nil {
+					_, err = pb.NewGroupServiceClient(other).Failover(within(t), &pb.FailoverRequest{})
+					if err != nil {
 						t.Fatal(err)
 					}
 					if err := <-c.stream(m); err != nil {
@@ -101,13 +102,15 @@ func TestStorageFailure_WaitsForTheDisk(t *testing.T) {
 		waitProblem(t, c.standby, "until its disk works")
 		c.holder.Crash()
 		wait.Elapse(time.Minute)
-		if c.wantProbe(c.standby, "/livez", http.StatusOK); wantsReload(c.standby) {
+		c.wantProbe(c.standby, "/livez", http.StatusOK)
+		if wantsReload(c.standby) {
 			t.Error("the node asks for a reload while writes fail")
 		}
 		if err := os.Remove(obstacle); err != nil {
 			t.Fatal(err)
 		}
-		if wait.Elapse(6 * time.Second); !wantsReload(c.standby) {
+		wait.Elapse(6 * time.Second)
+		if !wantsReload(c.standby) {
 			t.Error("the node does not ask for a reload")
 		}
 		wait.Elapse(15 * time.Second) // nothing reloads it here

@@ -200,10 +200,11 @@ func TestStoredResponses_PurgeQuotaAndExpiry(t *testing.T) {
 		id = s.create(id, `"input":"branch"`, 200, "")
 		admin := s.Client()
 		time.AfterFunc(time.Second/2, func() {
-			if err := admin.Call(t.Context(), client.Once, func(ctx context.Context, cc grpc.ClientConnInterface) error {
+			err := admin.Call(t.Context(), client.Once, func(ctx context.Context, cc grpc.ClientConnInterface) error {
 				_, err := pb.NewErasureServiceClient(cc).PurgeSessions(ctx, &pb.PurgeSessionsRequest{Selector: []string{"user=42"}})
 				return err
-			}); err != nil {
+			})
+			if err != nil {
 				t.Error(err)
 			}
 		})
@@ -237,7 +238,8 @@ func TestStoredResponses_NoQuorum(t *testing.T) {
 			m.Crash()
 		}
 		wait.Elapse(10 * time.Second)
-		if got := s.call("POST", "/v1/responses", `{"input":"b","stream":true}`, 200, "was not stored"); strings.Contains(got, "response.completed") {
+		got := s.call("POST", "/v1/responses", `{"input":"b","stream":true}`, 200, "was not stored")
+		if strings.Contains(got, "response.completed") {
 			t.Errorf("completed without a commit: %s", got)
 		}
 		s.create("", `"input":"b"`, 503, "quorum")
@@ -259,7 +261,8 @@ func TestStoredResponses_DeleteRemovesData(t *testing.T) {
 		wantStored := func(want string) {
 			t.Helper()
 			got := regexp.MustCompile(`\b(TEXT\d|SLOW)\b`).FindAllString(fmt.Sprint(storedSessions(t, sessions)), -1)
-			if slices.Sort(got); strings.Join(slices.Compact(got), " ") != want {
+			slices.Sort(got)
+			if strings.Join(slices.Compact(got), " ") != want {
 				t.Fatalf("stored: %v, want %s", got, want)
 			}
 		}

@@ -51,7 +51,8 @@ func TestTokens_AResumedResponseCountsOnce(t *testing.T) {
 					return body
 				}
 				input := gjson.Get(ask(""), "usage.prompt_tokens").Int()
-				if body := ask(`,"stream":true,"stream_options":{"include_usage":true}`); !strings.Contains(body, `"completion_tokens":60`) {
+				body := ask(`,"stream":true,"stream_options":{"include_usage":true}`)
+				if !strings.Contains(body, `"completion_tokens":60`) {
 					c.t.Errorf("the usage that the client asked for is missing: %s", body)
 				}
 				stream := make(chan string, 1)
@@ -64,7 +65,8 @@ func TestTokens_AResumedResponseCountsOnce(t *testing.T) {
 				}
 				wait.Elapse(time.Second)
 				const slack = 15 // the fake engine counts its input by length, and so overcounts the earlier output
-				if got := c.tokens(); input < 200 || got["input"] < 3*input || got["input"] > 3*input+slack || got["output"] != 3*60 {
+				got := c.tokens()
+				if input < 200 || got["input"] < 3*input || got["input"] > 3*input+slack || got["output"] != 3*60 {
 					c.t.Errorf("counted %v for three responses of %d and 60 tokens", got, input)
 				}
 			})
@@ -78,7 +80,8 @@ func TestStatus_ShowsTheLoad(t *testing.T) {
 		c.underLoad(func() {     // eight clients, and three servers with two slots each
 			wait.Elapse(1500 * time.Millisecond)
 			p := c.pool()
-			if got, want := p.Summary(), "3 of 3 serving, 2 waiting at gates"; got != want {
+			got, want := p.Summary(), "3 of 3 serving, 2 waiting at gates"
+			if got != want {
 				c.t.Errorf("got %q, want %q", got, want)
 			}
 			for _, s := range p.Servers {

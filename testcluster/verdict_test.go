@@ -32,7 +32,8 @@ type engine struct {
 func (e *engine) set(hangs bool) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if e.hangs = hangs; !hangs {
+	e.hangs = hangs
+	if !hangs {
 		e.steps = 0
 	}
 }

@@ -167,10 +167,12 @@ func (c *cluster) start(id raft.ServerID, l net.Listener, addresses map[raft.Ser
 	conf.Logger, conf.NoLegacyTelemetry = hclog.NewNullLogger(), true
 	node.transport = t
 	snapshots := raft.NewInmemSnapshotStore()
-	if err := raft.BootstrapCluster(conf, node.log, node.log, snapshots, t, raft.Configuration{Servers: servers}); err != nil {
+	err = raft.BootstrapCluster(conf, node.log, node.log, snapshots, t, raft.Configuration{Servers: servers})
+	if err != nil {
 		c.tb.Fatal(err)
 	}
-	if node.Raft, err = raft.NewRaft(conf, node.fsm, node.log, node.log, snapshots, t); err != nil {
+	node.Raft, err = raft.NewRaft(conf, node.fsm, node.log, node.log, snapshots, t)
+	if err != nil {
 		c.tb.Fatal(err)
 	}
 	t.Bind(node.Raft)

@@ -218,7 +218,8 @@ func TestCodecRefusesUnknownAndMissing(t *testing.T) {
 	if err := checkConfiguration([]byte("no msgpack")); err == nil {
 		t.Error("bytes that are no configuration were accepted")
 	}
-	if err := checkConfiguration(raft.EncodeConfiguration(raft.Configuration{Servers: []raft.Server{{ID: "a", Address: "a"}}})); err != nil {
+	err := checkConfiguration(raft.EncodeConfiguration(raft.Configuration{Servers: []raft.Server{{ID: "a", Address: "a"}}}))
+	if err != nil {
 		t.Error(err)
 	}
 }

@@ -90,8 +90,14 @@ func TestCommitted_NotInALaterTerm(t *testing.T) {
 // What nobody waits for is told with the next append, unless a follower does wait for it.
 func TestCommitted_InPassing(t *testing.T) {
 	for name, wanted := range map[string]func(a *Transport, commit func()){
-		"wanted after": func(a *Transport, commit func()) { commit(); a.Wanted(7) },
-		"and before":   func(a *Transport, commit func()) { a.Wanted(7); commit() },
+		"wanted after": func(a *Transport, commit func()) {
+			commit()
+			a.Wanted(7)
+		},
+		"and before": func(a *Transport, commit func()) {
+			a.Wanted(7)
+			commit()
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			a, _, l, commits := toldOf(t)

@@ -25,16 +25,28 @@ func (w *writer) configure(follower raft.ServerSuffrage, replicas int) {
 
 func TestGather_OnlyForReplicasInABurst(t *testing.T) {
 	now := &clock.Fake{}
-	burst := func(w *writer) { w.configure(raft.Nonvoter, 20); w.configure(raft.Nonvoter, 21) }
+	burst := func(w *writer) {
+		w.configure(raft.Nonvoter, 20)
+		w.configure(raft.Nonvoter, 21)
+	}
 	for name, c := range map[string]struct {
 		before  func(*writer)
 		gathers bool
 	}{
-		"a burst":         {burst, true},
-		"one join":        {func(w *writer) { w.configure(raft.Nonvoter, 20) }, false},
-		"a small cluster": {func(w *writer) { w.configure(raft.Nonvoter, 3); w.configure(raft.Nonvoter, 4) }, false},
-		"a voter":         {func(w *writer) { burst(w); w.configure(raft.Voter, 21) }, false},
-		"after a burst":   {func(w *writer) { burst(w); now.Advance(burstQuiets*w.opts.Quiet + time.Second) }, false},
+		"a burst":  {burst, true},
+		"one join": {func(w *writer) { w.configure(raft.Nonvoter, 20) }, false},
+		"a small cluster": {func(w *writer) {
+			w.configure(raft.Nonvoter, 3)
+			w.configure(raft.Nonvoter, 4)
+		}, false},
+		"a voter": {func(w *writer) {
+			burst(w)
+			w.configure(raft.Voter, 21)
+		}, false},
+		"after a burst": {func(w *writer) {
+			burst(w)
+			now.Advance(burstQuiets*w.opts.Quiet + time.Second)
+		}, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

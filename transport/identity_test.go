@@ -86,13 +86,15 @@ func TestClusterIsChecked(t *testing.T) {
 				return
 			}
 			wait.Until(t, long, func() error { // a call may also fail on the connection that a refusal has closed
-				if err := a.AppendEntries("n2", "n2", heartbeatOf("n1", 5), &raft.AppendEntriesResponse{}); !refused(err) {
+				err := a.AppendEntries("n2", "n2", heartbeatOf("n1", 5), &raft.AppendEntriesResponse{})
+				if !refused(err) {
 					return fmt.Errorf("heartbeat: %w", err)
 				}
 				return nil
 			})
 			// Nor does anything else of Raft get through.
-			if err := a.AppendEntries("n2", "n2", appendOf("n1", 5, 1, 1), &raft.AppendEntriesResponse{}); !errors.Is(err, errAway) && !refused(err) {
+			err = a.AppendEntries("n2", "n2", appendOf("n1", 5, 1, 1), &raft.AppendEntriesResponse{})
+			if !errors.Is(err, errAway) && !refused(err) {
 				t.Errorf("append: %v", err)
 			}
 			if l, err := a.AppendEntriesPipeline("n2", "n2"); err == nil {
@@ -101,7 +103,8 @@ func TestClusterIsChecked(t *testing.T) {
 					t.Error(err)
 				}
 			}
-			if err := a.InstallSnapshot("n2", "n2", &raft.InstallSnapshotRequest{RPCHeader: header("n1")}, &raft.InstallSnapshotResponse{}, strings.NewReader("")); err == nil {
+			err = a.InstallSnapshot("n2", "n2", &raft.InstallSnapshotRequest{RPCHeader: header("n1")}, &raft.InstallSnapshotResponse{}, strings.NewReader(""))
+			if err == nil {
 				t.Errorf("snapshot: %v", err)
 			}
 		})
@@ -145,7 +148,8 @@ func TestPeerCallsCarryIdentity(t *testing.T) {
 		return err
 	}
 	hello := pb.PeerService_Hello_FullMethodName
-	if err := call(Outgoing(context.Background(), "c1", "n1", "n2"), hello); err != nil || cluster != "c1" || from != "n1" || to != "n2" {
+	err := call(Outgoing(context.Background(), "c1", "n1", "n2"), hello)
+	if err != nil || cluster != "c1" || from != "n1" || to != "n2" {
 		t.Errorf("%v: %q %q %q", err, cluster, from, to)
 	}
 	if err := call(Outgoing(context.Background(), "", "n1", ""), hello); err != nil || cluster != "" || to != "" {
@@ -163,7 +167,8 @@ func TestPeerCallsCarryIdentity(t *testing.T) {
 	}
 	// What came from another node is not passed on.
 	ctx := Outgoing(Outgoing(context.Background(), "c9", "n8", "n9"), "", "n1", "")
-	if md, _ := metadata.FromOutgoingContext(ctx); len(md.Get(mdCluster)) != 0 || len(md.Get(mdTo)) != 0 || len(md.Get(mdFrom)) != 1 {
+	md, _ := metadata.FromOutgoingContext(ctx)
+	if len(md.Get(mdCluster)) != 0 || len(md.Get(mdTo)) != 0 || len(md.Get(mdFrom)) != 1 {
 		t.Errorf("metadata %v", md)
 	}
 }

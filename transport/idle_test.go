@@ -206,9 +206,10 @@ func TestIdle_HeartbeatsWait(t *testing.T) {
 	}
 	at, ok := l.a.QuorumSentAt(5, []raft.ServerID{"n1", "n2"})
 	if at < t0 { // the machine was too busy for appends, so that the heartbeat had gone: Raft's next one
-		if err := returns(t, "the next heartbeat", func() error {
+		err := returns(t, "the next heartbeat", func() error {
 			return l.a.AppendEntries("n2", "n2", heartbeatOf("n1", 5), &raft.AppendEntriesResponse{})
-		}); err != nil {
+		})
+		if err != nil {
 			t.Fatal(err)
 		}
 		at, ok = l.a.QuorumSentAt(5, []raft.ServerID{"n1", "n2"})
@@ -240,9 +241,10 @@ func TestIdle_HeartbeatsTakeOver(t *testing.T) {
 		l.sent(KindPipeline, 2)
 		held := l.net.HoldResponses("n1", "n2", KindPipeline)
 		defer held.Release()
-		if err := returns(t, "the heartbeat", func() error {
+		err := returns(t, "the heartbeat", func() error {
 			return l.a.AppendEntries("n2", "n2", heartbeatOf("n1", 5), &raft.AppendEntriesResponse{})
-		}); err != nil {
+		})
+		if err != nil {
 			t.Fatal(err)
 		}
 	})
@@ -254,7 +256,8 @@ func TestIdle_HeartbeatsTakeOver(t *testing.T) {
 			rpc.Respond(&raft.AppendEntriesResponse{Term: r.Term, Success: isHeartbeat(r)}, nil)
 		})
 		for _, r := range []*raft.AppendEntriesRequest{appendOf("n1", 5, 7, 1), heartbeatOf("n1", 5), heartbeatOf("n1", 5)} {
-			if err := returns(t, "the call", func() error { return a.AppendEntries("n2", "n2", r, &raft.AppendEntriesResponse{}) }); err != nil {
+			err := returns(t, "the call", func() error { return a.AppendEntries("n2", "n2", r, &raft.AppendEntriesResponse{}) })
+			if err != nil {
 				t.Fatal(err)
 			}
 		}

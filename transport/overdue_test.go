@@ -178,7 +178,8 @@ func sender(t *testing.T, a *Transport, to raft.ServerID) func(index uint64) {
 			RPCHeader: header(a.opts.ID), Term: 1, PrevLogEntry: index, PrevLogTerm: 1,
 			Entries: []*raft.Log{{Index: index + 1, Term: 1, Data: []byte("x")}},
 		}
-		for begun := time.Now(); time.Since(begun) < 2*patience; {
+		begun := time.Now()
+		for time.Since(begun) < 2*patience {
 			p, err := a.AppendEntriesPipeline(to, raft.ServerAddress(to))
 			if errors.Is(err, raft.ErrPipelineReplicationNotSupported) {
 				if err := a.AppendEntries(to, raft.ServerAddress(to), args, &raft.AppendEntriesResponse{}); err == nil {

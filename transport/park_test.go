@@ -40,7 +40,8 @@ func TestAppendWaitsForThePeer(t *testing.T) {
 			case "the peer calls":
 				// Each call makes the append try once; the connection may need more.
 				wait.Until(t, long, func() error {
-					if err := b.AppendEntries("n1", "n1", heartbeatOf("n2", 5), &raft.AppendEntriesResponse{}); err != nil {
+					err := b.AppendEntries("n1", "n1", heartbeatOf("n2", 5), &raft.AppendEntriesResponse{})
+					if err != nil {
 						return err
 					}
 					if len(done) == 0 {
@@ -130,7 +131,8 @@ func TestOldTermIsNotSent(t *testing.T) {
 	a := m.add(t, "n1", func(o *Options) { o.Fault = net })
 	answer(t, m.add(t, "n2", nil), accept)
 	(&fakeRaft{state: raft.Leader, term: 6}).bind(a)
-	if err := a.AppendEntries("n2", "n2", appendOf("n1", 5, 1, 1), &raft.AppendEntriesResponse{}); !errors.Is(err, ErrNotLeading) {
+	err := a.AppendEntries("n2", "n2", appendOf("n1", 5, 1, 1), &raft.AppendEntriesResponse{})
+	if !errors.Is(err, ErrNotLeading) {
 		t.Error(err)
 	}
 	if n := net.Sent("n1", "n2", KindAppend); n != 0 {

@@ -22,7 +22,8 @@ import (
 )
 
 func TestOptionsAreChecked(t *testing.T) {
-	if _, err := New(Options{}); err == nil || !strings.Contains(err.Error(), "ID") || !strings.Contains(err.Error(), "Resolve") {
+	_, err := New(Options{})
+	if err == nil || !strings.Contains(err.Error(), "ID") || !strings.Contains(err.Error(), "Resolve") {
 		t.Errorf("empty options: %v", err)
 	}
 	resolve := func(id raft.ServerID) (string, error) { return string(id), nil }
@@ -41,13 +42,15 @@ func TestHeartbeatsGoToTheConsumer(t *testing.T) {
 	b.SetHeartbeatHandler(func(raft.RPC) { t.Error("the heartbeat handler was called") })
 	var got atomic.Int32
 	answer(t, b, func(rpc raft.RPC) {
-		if r := rpc.Command.(*raft.AppendEntriesRequest); isHeartbeat(r) && string(r.Addr) == "n1" && string(r.Leader) == "n1" {
+		r := rpc.Command.(*raft.AppendEntriesRequest)
+		if isHeartbeat(r) && string(r.Addr) == "n1" && string(r.Leader) == "n1" {
 			got.Add(1)
 		}
 		accept(rpc)
 	})
 	var resp raft.AppendEntriesResponse
-	if err := a.AppendEntries("n2", "n2", heartbeatOf("n1", 5), &resp); err != nil || !resp.Success || resp.Term != 5 || got.Load() != 1 {
+	err := a.AppendEntries("n2", "n2", heartbeatOf("n1", 5), &resp)
+	if err != nil || !resp.Success || resp.Term != 5 || got.Load() != 1 {
 		t.Fatalf("%+v, %v, %d heartbeats", resp, err, got.Load())
 	}
 }
@@ -57,14 +60,17 @@ func TestVotesAndTimeoutNow(t *testing.T) {
 	a, b := m.add(t, "n1", nil), m.add(t, "n2", nil)
 	answer(t, b, accept)
 	var vote raft.RequestVoteResponse
-	if err := a.RequestVote("n2", "n2", &raft.RequestVoteRequest{RPCHeader: header("n1"), Term: 7}, &vote); err != nil || !vote.Granted || vote.Term != 7 {
+	err := a.RequestVote("n2", "n2", &raft.RequestVoteRequest{RPCHeader: header("n1"), Term: 7}, &vote)
+	if err != nil || !vote.Granted || vote.Term != 7 {
 		t.Errorf("%+v, %v", vote, err)
 	}
 	var pre raft.RequestPreVoteResponse
-	if err := a.RequestPreVote("n2", "n2", &raft.RequestPreVoteRequest{RPCHeader: header("n1"), Term: 7}, &pre); err != nil || !pre.Granted || pre.Term != 7 {
+	err = a.RequestPreVote("n2", "n2", &raft.RequestPreVoteRequest{RPCHeader: header("n1"), Term: 7}, &pre)
+	if err != nil || !pre.Granted || pre.Term != 7 {
 		t.Errorf("%+v, %v", pre, err)
 	}
-	if err := a.TimeoutNow("n2", "n2", &raft.TimeoutNowRequest{RPCHeader: header("n1")}, &raft.TimeoutNowResponse{}); err != nil {
+	err = a.TimeoutNow("n2", "n2", &raft.TimeoutNowRequest{RPCHeader: header("n1")}, &raft.TimeoutNowResponse{})
+	if err != nil {
 		t.Error(err)
 	}
 }
@@ -185,7 +191,8 @@ func TestBadRequestsAreRefused(t *testing.T) {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), long)
 	defer cancel()
-	if _, err := pb.NewRaftServiceClient(conn).Heartbeat(ctx, &pb.HeartbeatRequest{}); status.Code(err) != codes.InvalidArgument {
+	_, err = pb.NewRaftServiceClient(conn).Heartbeat(ctx, &pb.HeartbeatRequest{})
+	if status.Code(err) != codes.InvalidArgument {
 		t.Errorf("a heartbeat without a header: %v", err)
 	}
 }
@@ -199,7 +206,8 @@ func TestResponseOfAnotherNode(t *testing.T) {
 		rpc.Respond(&raft.AppendEntriesResponse{RPCHeader: header("n3"), Term: 5, Success: true}, nil)
 	})
 	for _, r := range []*raft.AppendEntriesRequest{heartbeatOf("n1", 5), appendOf("n1", 5, 1, 1)} {
-		if err := a.AppendEntries("n2", "n2", r, &raft.AppendEntriesResponse{}); !errors.Is(err, hastate.ErrPrecondition) {
+		err := a.AppendEntries("n2", "n2", r, &raft.AppendEntriesResponse{})
+		if !errors.Is(err, hastate.ErrPrecondition) {
 			t.Error(err)
 		}
 	}
@@ -225,16 +233,20 @@ func TestNotServing(t *testing.T) {
 	if _, err := l.AppendEntries(appendOf("n1", 5, 1, 1), &raft.AppendEntriesResponse{}); !errors.Is(err, errWithheld) {
 		t.Error(err)
 	}
-	if err := a.AppendEntries("n2", "n2", heartbeatOf("n1", 5), &raft.AppendEntriesResponse{}); !errors.Is(err, errWithheld) {
+	err := a.AppendEntries("n2", "n2", heartbeatOf("n1", 5), &raft.AppendEntriesResponse{})
+	if !errors.Is(err, errWithheld) {
 		t.Error(err)
 	}
-	if err := a.RequestVote("n2", "n2", &raft.RequestVoteRequest{}, &raft.RequestVoteResponse{}); !errors.Is(err, errWithheld) {
+	err = a.RequestVote("n2", "n2", &raft.RequestVoteRequest{}, &raft.RequestVoteResponse{})
+	if !errors.Is(err, errWithheld) {
 		t.Error(err)
 	}
-	if err := a.RequestPreVote("n2", "n2", &raft.RequestPreVoteRequest{}, &raft.RequestPreVoteResponse{}); !errors.Is(err, errWithheld) {
+	err = a.RequestPreVote("n2", "n2", &raft.RequestPreVoteRequest{}, &raft.RequestPreVoteResponse{})
+	if !errors.Is(err, errWithheld) {
 		t.Error(err)
 	}
-	if err := a.InstallSnapshot("n2", "n2", &raft.InstallSnapshotRequest{}, &raft.InstallSnapshotResponse{}, nil); !errors.Is(err, errWithheld) {
+	err = a.InstallSnapshot("n2", "n2", &raft.InstallSnapshotRequest{}, &raft.InstallSnapshotResponse{}, nil)
+	if !errors.Is(err, errWithheld) {
 		t.Error(err)
 	}
 	if err := a.AppendEntries("n2", "n2", appendOf("n1", 5, 1, 1), &raft.AppendEntriesResponse{}); err == nil {

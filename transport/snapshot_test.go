@@ -85,7 +85,8 @@ func TestInstallSnapshot(t *testing.T) {
 				(&fakeRaft{state: raft.Leader, term: 5}).bind(a)
 				data := bytes.Repeat([]byte("0123456"), size/7+1)[:size]
 				var resp raft.InstallSnapshotResponse
-				if err := a.InstallSnapshot("n2", "n2", snapshotOf(size), &resp, reader(data)); err != nil || !resp.Success || resp.Term != 5 {
+				err := a.InstallSnapshot("n2", "n2", snapshotOf(size), &resp, reader(data))
+				if err != nil || !resp.Success || resp.Term != 5 {
 					t.Fatalf("%+v, %v", resp, err)
 				}
 				if !bytes.Equal(got.Bytes(), data) {
@@ -111,14 +112,16 @@ func TestCatchingUpEnds(t *testing.T) {
 			answer(t, b, afterHeartbeat(install(new(bytes.Buffer))))
 			leader := &fakeRaft{state: raft.Leader, term: 5}
 			leader.bind(a)
-			if err := a.InstallSnapshot("n2", "n2", snapshotOf(1), new(raft.InstallSnapshotResponse), strings.NewReader("x")); err != nil {
+			err := a.InstallSnapshot("n2", "n2", snapshotOf(1), new(raft.InstallSnapshotResponse), strings.NewReader("x"))
+			if err != nil {
 				t.Fatal(err)
 			}
 			p, err := a.peer("n2")
 			if err != nil || !a.CatchingUp() {
 				t.Fatalf("after a snapshot, the peer is not catching up: %v", err)
 			}
-			if end(leader, p); a.CatchingUp() {
+			end(leader, p)
+			if a.CatchingUp() {
 				t.Error("the peer is still catching up")
 			}
 		})
@@ -167,7 +170,10 @@ type closer struct {
 	closed chan struct{}
 }
 
-func (c closer) Close() error { close(c.closed); return nil }
+func (c closer) Close() error {
+	close(c.closed)
+	return nil
+}
 
 // Raft waits for a peer that is away, like with an append, but not with an open snapshot: that is made anew.
 func TestSnapshotWaitsForThePeer(t *testing.T) {
@@ -285,7 +291,8 @@ func TestSnapshotReaderHasAnIdleTimeout(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := stream.Send(&pb.InstallSnapshotRequest{Part: &pb.InstallSnapshotRequest_Header{Header: snapshotRequestToProto(snapshotOf(10))}}); err != nil {
+	err = stream.Send(&pb.InstallSnapshotRequest{Part: &pb.InstallSnapshotRequest_Header{Header: snapshotRequestToProto(snapshotOf(10))}})
+	if err != nil {
 		t.Fatal(err)
 	}
 	if err := stream.Send(chunk("abc")); err != nil {
@@ -324,7 +331,8 @@ func TestSnapshotReaderGivesUpALostSender(t *testing.T) {
 		var sending sync.WaitGroup
 		sending.Go(func() {
 			data := io.MultiReader(io.LimitReader(endless{}, MaxChunkBytes), stuck{release})
-			if err := a.InstallSnapshot("n2", "n2", snapshotOf(2*MaxChunkBytes), &raft.InstallSnapshotResponse{}, data); err == nil {
+			err := a.InstallSnapshot("n2", "n2", snapshotOf(2*MaxChunkBytes), &raft.InstallSnapshotResponse{}, data)
+			if err == nil {
 				t.Error("half of a snapshot was installed")
 			}
 		})
@@ -345,7 +353,10 @@ func TestSnapshotReaderGivesUpALostSender(t *testing.T) {
 // stuck is a disk that gives nothing until it is released.
 type stuck struct{ release <-chan struct{} }
 
-func (s stuck) Read([]byte) (int, error) { <-s.release; return 0, io.ErrUnexpectedEOF }
+func (s stuck) Read([]byte) (int, error) {
+	<-s.release
+	return 0, io.ErrUnexpectedEOF
+}
 
 // The deadline is on progress: a snapshot may take longer in all.
 func TestSnapshotDeadlineIsOnProgress(t *testing.T) {
@@ -362,7 +373,8 @@ func TestSnapshotDeadlineIsOnProgress(t *testing.T) {
 		began := time.Now()
 		var resp raft.InstallSnapshotResponse
 		data := io.LimitReader(endless{}, 40*MaxChunkBytes)
-		if err := a.InstallSnapshot("n2", "n2", snapshotOf(40*MaxChunkBytes), &resp, data); err != nil || !resp.Success {
+		err := a.InstallSnapshot("n2", "n2", snapshotOf(40*MaxChunkBytes), &resp, data)
+		if err != nil || !resp.Success {
 			t.Fatalf("%+v, %v", resp, err)
 		}
 		if took := time.Since(began); took < idle {
@@ -379,7 +391,8 @@ func (endless) Read(b []byte) (int, error) { return len(b), nil }
 type pauses struct{ n int }
 
 func (p *pauses) Write(b []byte) (int, error) {
-	if p.n += len(b); p.n >= 1<<20 {
+	p.n += len(b)
+	if p.n >= 1<<20 {
 		p.n = 0
 		wait.Elapse(200 * time.Millisecond)
 	}

@@ -88,7 +88,8 @@ func askSlowPeer(t *testing.T) {
 	a := m.add(t, "n1", func(o *Options) { o.DialContext, o.Heartbeat = w.dial(m), time.Second })
 	waiting := make(chan raft.RPC, 2)
 	answer(t, m.add(t, "n2", nil), func(rpc raft.RPC) {
-		if waiting <- rpc; len(waiting) == 2 { // it was asked again: both are answered
+		waiting <- rpc
+		if len(waiting) == 2 { // it was asked again: both are answered
 			for range 2 {
 				held := <-waiting
 				held.Respond(&raft.RequestVoteResponse{RPCHeader: header("n2"), Term: 7, Granted: true}, nil)
@@ -96,7 +97,8 @@ func askSlowPeer(t *testing.T) {
 		}
 	})
 	var r raft.RequestVoteResponse
-	if err := a.RequestVote("n2", "n2", &raft.RequestVoteRequest{RPCHeader: header("n1"), Term: 7}, &r); err != nil || !r.Granted {
+	err := a.RequestVote("n2", "n2", &raft.RequestVoteRequest{RPCHeader: header("n1"), Term: 7}, &r)
+	if err != nil || !r.Granted {
 		t.Fatalf("%+v, %v", r, err)
 	}
 	if n := w.count(); n > connCount {

@@ -64,7 +64,8 @@ func TestClusterUpgrade(t *testing.T) {
 		var cluster fakeLevels
 		cluster.level.Store(tc.before)
 		code, stdout, stderr := runHere(t, nil, append([]string{"cluster", "upgrade", "--endpoints", cluster.serve(t)}, strings.Fields(tc.args)...)...)
-		if level := cluster.level.Load(); code != tc.code || level != tc.after || !strings.Contains(stdout+stderr, tc.want) {
+		level := cluster.level.Load()
+		if code != tc.code || level != tc.after || !strings.Contains(stdout+stderr, tc.want) {
 			t.Errorf("%q at level %d: exit code %d, level %d, %s%s", tc.args, tc.before, code, level, stdout, stderr)
 		}
 	}

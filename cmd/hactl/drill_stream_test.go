@@ -48,7 +48,8 @@ func TestDrill_Stream(t *testing.T) {
 		}))
 		defer gate.Close()
 		ca := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: gate.Certificate().Raw})
-		if err := cmp.Or(os.WriteFile("ca.pem", ca, 0o600), os.WriteFile("key", []byte("secret\r\n"), 0o600)); err != nil {
+		err := cmp.Or(os.WriteFile("ca.pem", ca, 0o600), os.WriteFile("key", []byte("secret\r\n"), 0o600))
+		if err != nil {
 			t.Fatal(err)
 		}
 		p, err := (&app{target: target{TLSCA: "ca.pem"}}).newProber(drillOptions{probe: gate.URL + "/v1/chat/completions", keyFile: "key"})
@@ -59,7 +60,8 @@ func TestDrill_Stream(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, failure := judgeDrill(&pb.GetDrillResponse{}, new(stop()), 0); !strings.Contains(failure, want) || (failure == "") != (want == "") {
+		_, failure := judgeDrill(&pb.GetDrillResponse{}, new(stop()), 0)
+		if !strings.Contains(failure, want) || (failure == "") != (want == "") {
 			t.Errorf("ending %q: got %q, want %q", ending, failure, want)
 		}
 		if _, err := p.start(t.Context(), "idle"); err == nil || !strings.Contains(err.Error(), "would hit no stream") {

@@ -24,7 +24,8 @@ func TestDrill_Usage(t *testing.T) {
 	} {
 		var stderr strings.Builder
 		args = append([]string{"drill", "--endpoints", "unix:" + t.TempDir() + "/none"}, args...)
-		if code := run(t.Context(), args, strings.NewReader(""), io.Discard, &stderr); code != exitUsage || !strings.Contains(stderr.String(), want) {
+		code := run(t.Context(), args, strings.NewReader(""), io.Discard, &stderr)
+		if code != exitUsage || !strings.Contains(stderr.String(), want) {
 			t.Errorf("%q: exit code %d: %s", args, code, &stderr)
 		}
 	}

@@ -154,7 +154,8 @@ func TestFirstStatus(t *testing.T) {
 			t.Fatal(err)
 		}
 		a.options.AttemptTimeout = time.Minute
-		if from, st := a.firstStatus(t.Context(), tc.forAny, tc.forLeader); from != tc.want || (st == nil) != (tc.want == "") {
+		from, st := a.firstStatus(t.Context(), tc.forAny, tc.forLeader)
+		if from != tc.want || (st == nil) != (tc.want == "") {
 			t.Errorf("%v: %q has answered with %v", tc.endpoints, from, st)
 		}
 	}

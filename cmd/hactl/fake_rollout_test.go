@@ -75,7 +75,8 @@ func (n *fakeNode) SteerRollout(_ context.Context, req *pb.SteerRolloutRequest) 
 		return nil, n.trouble("missing")
 	}
 	n.rollout.Paused = req.GetOrder() == pb.RolloutOrder_ROLLOUT_ORDER_PAUSE
-	if n.rollout.Reason, n.rollout.PauseReason = req.GetReason(), ""; n.rollout.GetPaused() {
+	n.rollout.Reason, n.rollout.PauseReason = req.GetReason(), ""
+	if n.rollout.GetPaused() {
 		n.rollout.Reason, n.rollout.PauseReason = "", req.GetReason()
 	}
 	return &pb.SteerRolloutResponse{Header: n.header(), Rollout: proto.CloneOf(n.rollout)}, nil

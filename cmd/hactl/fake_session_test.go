@@ -135,10 +135,11 @@ func (n *fakeNode) SharedWatch(stream grpc.BidiStreamingServer[pb.SharedWatchReq
 		return err
 	}
 	ids := []uint64{req.GetBegin()[0].GetId()}
-	if err := stream.Send(&pb.SharedWatchResponse{Header: n.header(), Notices: []*pb.SharedWatchNotice{
+	err = stream.Send(&pb.SharedWatchResponse{Header: n.header(), Notices: []*pb.SharedWatchNotice{
 		{Ids: ids, Revision: 71, Event: &pb.SessionEvent{Revision: 71, Session: &pb.Session{Group: "chat", Id: "a", Owner: "n1", Value: []byte("xyz"), Revision: 71}}},
 		{Ids: ids, Revision: 72, Event: &pb.SessionEvent{Revision: 72, Session: &pb.Session{Group: "chat", Id: "a"}, Deleted: true, Expired: true}},
-	}}); err != nil {
+	}})
+	if err != nil {
 		return err
 	}
 	<-stream.Context().Done()

@@ -296,7 +296,8 @@ func (n *fakeNode) Configure(_ context.Context, req *pb.ConfigureRequest) (*pb.C
 		n.group.DesiredModel = req.GetDesiredModel()
 	}
 	g, made := proto.CloneOf(n.group), n.trouble(req.GetGroup())
-	if g.Name = req.GetGroup(); errors.Is(hastate.FromStatus(made), hastate.ErrNotFound) {
+	g.Name = req.GetGroup()
+	if errors.Is(hastate.FromStatus(made), hastate.ErrNotFound) {
 		made = nil
 	}
 	return &pb.ConfigureResponse{Header: n.header(), Group: g}, made

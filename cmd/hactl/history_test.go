@@ -27,7 +27,8 @@ func TestHistory_Cancelled(t *testing.T) {
 	}
 	lines := strings.Split(out.String(), "\n")
 	want := "- 2023-11-14T22:13:20.000Z switchover cancelled n1 n2 20 42s operator: kernel; an operator canceled the switchover"
-	if got := strings.Join(strings.Fields(lines[2]), " "); got != want || !strings.HasPrefix(lines[1], "3 ") || !strings.HasPrefix(lines[3], "2 ") {
+	got := strings.Join(strings.Fields(lines[2]), " ")
+	if got != want || !strings.HasPrefix(lines[1], "3 ") || !strings.HasPrefix(lines[3], "2 ") {
 		t.Errorf("%s", out.String())
 	}
 	if got := describe.History(resp, 3); len(got) != 3 || got[1].GetNumber() != 0 {
@@ -52,7 +53,8 @@ func TestHistory_OutagesWithoutAGrant(t *testing.T) {
 		"# ", "- 1970-01-01T00:00:08.000Z outage ongoing - - - 5s no primary is serving [node_lost]", "2 ",
 		"- 1970-01-01T00:00:02.000Z outage ended - - - 3s ended without a new grant [no_quorum]", "1 ",
 	} {
-		if got := strings.Join(strings.Fields(strings.Split(out.String(), "\n")[i]), " "); !strings.HasPrefix(got, want) {
+		got := strings.Join(strings.Fields(strings.Split(out.String(), "\n")[i]), " ")
+		if !strings.HasPrefix(got, want) {
 			t.Errorf("got %q, want %q", got, want)
 		}
 	}

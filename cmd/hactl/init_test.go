@@ -44,7 +44,8 @@ func runInit(t *testing.T, wantCode int, args string) (output string, files map[
 
 func TestInit_Settings(t *testing.T) {
 	inEmptyDir(t)
-	if err := os.WriteFile("aws", []byte("[default]\naws_access_key_id=test\naws_secret_access_key=test\n"), 0o600); err != nil {
+	err := os.WriteFile("aws", []byte("[default]\naws_access_key_id=test\naws_secret_access_key=test\n"), 0o600)
+	if err != nil {
 		t.Fatal(err)
 	}
 	out, files := runInit(t, exitOK, firstInit+" --backup-to s3://bucket/x --s3-endpoint http://127.0.0.1:1 --s3-credentials-file aws -- A=1 llama-server")
@@ -66,10 +67,12 @@ func TestInit_Settings(t *testing.T) {
 	if !strings.Contains(out, "still prod. To switch, run: hactl context use prod-2\n") {
 		t.Errorf("want a notice that the context has not changed:\n%s", out)
 	}
-	if config := files["other/prod/a.test/hanode.yaml"]; strings.Contains(config, "balance") || !strings.Contains(config, "resume: always") {
+	config := files["other/prod/a.test/hanode.yaml"]
+	if strings.Contains(config, "balance") || !strings.Contains(config, "resume: always") {
 		t.Errorf("with --single-primary:\n%s", config)
 	}
-	if cfg, err := loadConfig(); err != nil || cfg.Current != "prod" || strings.Contains(cfg.Contexts["prod"].TLSCA, "other") || !cfg.Contexts["prod-2"].usesTLS() {
+	cfg, err := loadConfig()
+	if err != nil || cfg.Current != "prod" || strings.Contains(cfg.Contexts["prod"].TLSCA, "other") || !cfg.Contexts["prod-2"].usesTLS() {
 		t.Errorf("the second cluster needs its own context: %+v, %v", cfg, err)
 	}
 }
@@ -93,7 +96,8 @@ func TestInit_Again(t *testing.T) {
 		}
 	}
 	for _, dir := range []string{"prod/b.test/", "prod/c.test/"} {
-		if config := files[dir+"hanode.yaml"]; strings.Contains(config, "bootstrap_expect") || !strings.Contains(config, "llama-server") ||
+		config := files[dir+"hanode.yaml"]
+		if strings.Contains(config, "bootstrap_expect") || !strings.Contains(config, "llama-server") ||
 			!strings.Contains(config, "age1") || !strings.Contains(files[dir+"client-keys"], first["prod/client-key"]) {
 			t.Errorf("%s must join, with the settings and key of the first run:\n%s", dir, config)
 		}
@@ -102,7 +106,8 @@ func TestInit_Again(t *testing.T) {
 		t.Errorf("steps of a replacement:\n%s", out)
 	}
 	runInit(t, exitOK, "--dir prod --replace a.test")
-	if cfg, _ := loadConfig(); !slices.Equal(cfg.Contexts["prod"].Endpoints, []string{"b.test:7001", "c.test:7001", "w.test:7001"}) {
+	cfg, _ := loadConfig()
+	if !slices.Equal(cfg.Contexts["prod"].Endpoints, []string{"b.test:7001", "c.test:7001", "w.test:7001"}) {
 		t.Errorf("contexts: %+v", cfg)
 	}
 }
@@ -125,7 +130,8 @@ func TestInit_ExposedServer(t *testing.T) {
 		"-- server {version}":                                  "warning: {name}",
 	} {
 		inEmptyDir(t)
-		if out, files := runInit(t, exitOK, firstInit+" "+args); !strings.Contains(out+files["prod/a.test/hanode.yaml"], want) {
+		out, files := runInit(t, exitOK, firstInit+" "+args)
+		if !strings.Contains(out+files["prod/a.test/hanode.yaml"], want) {
 			t.Errorf("%s: want %q in: %s%s", args, want, out, files["prod/a.test/hanode.yaml"])
 		}
 	}
@@ -172,7 +178,8 @@ func TestInit_FromTheFile(t *testing.T) {
 	edit("hosts: [a, b, d]\n" + strings.Replace(chat, "secret-1", "secret-2", 1))
 	first["prod/fleet.yaml"] = ""
 	out, files := runInit(t, exitOK, "--dir prod --dry-run")
-	if files["prod/fleet.yaml"] = ""; !maps.Equal(files, first) || strings.Contains(out, "secret") || strings.Contains(out, "scp") {
+	files["prod/fleet.yaml"] = ""
+	if !maps.Equal(files, first) || strings.Contains(out, "secret") || strings.Contains(out, "scp") {
 		t.Errorf("a dry run wrote files, or printed a secret or a command:\n%s", out)
 	}
 	expect(out, "a/old-1: removed server", "-     - {model: old,", "- HF_TOKEN=(hidden)\n+ HF_TOKEN=(hidden)\n", "Nothing was written")

@@ -22,7 +22,8 @@ func TestInputForms(t *testing.T) {
 		{"member add n4 127.0.0.1:7004/ -o json", `"127.0.0.1:7004"`},
 		{"preset show Llama.cpp", "llamacpp"},
 	} {
-		if code, stdout, stderr := runHere(t, nil, strings.Fields(test[0])...); code != exitOK || !strings.Contains(stdout, test[1]) {
+		code, stdout, stderr := runHere(t, nil, strings.Fields(test[0])...)
+		if code != exitOK || !strings.Contains(stdout, test[1]) {
 			t.Errorf("hactl %s: exit %d, want %q in %s%s", test[0], code, test[1], stdout, stderr)
 		}
 	}
@@ -80,7 +81,8 @@ func TestContextList_WarnsOfUnknownCurrent(t *testing.T) {
 	if err := (config{Current: "Prod", Contexts: map[string]target{"prod": {}}}).save(); err != nil {
 		t.Fatal(err)
 	}
-	if code, _, stderr := runHere(t, nil, "context", "list"); code != exitOK || !strings.Contains(stderr, `"Prod" does not exist`) {
+	code, _, stderr := runHere(t, nil, "context", "list")
+	if code != exitOK || !strings.Contains(stderr, `"Prod" does not exist`) {
 		t.Errorf("exit %d, stderr %q", code, stderr)
 	}
 }

@@ -42,7 +42,8 @@ type suite struct{ m *testing.M }
 
 func (s suite) Run() int {
 	home, err := os.MkdirTemp("", "hactl-home-")
-	if err = errors.Join(err, os.Setenv("HOME", home), os.Unsetenv("HACTL_CONFIG"), os.Unsetenv("XDG_CONFIG_HOME"), flag.Set("test.parallel", "6")); err != nil {
+	err = errors.Join(err, os.Setenv("HOME", home), os.Unsetenv("HACTL_CONFIG"), os.Unsetenv("XDG_CONFIG_HOME"), flag.Set("test.parallel", "6"))
+	if err != nil {
 		panic(err)
 	}
 	memnet.Install()

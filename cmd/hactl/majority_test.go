@@ -38,7 +38,8 @@ func TestMajority_Lost(t *testing.T) {
 		running.Go(func() {
 			var out, errs bytes.Buffer
 			code := run(t.Context(), append(strings.Fields(c.args), "--endpoints", addr), strings.NewReader(""), &out, &errs)
-			if text := errs.String(); code != exitNoLeader || !strings.Contains(text, "the quorum is lost: of 3 voters n2 and n3 do not answer n1\nnext: "+c.next+"start n2 and n3") {
+			text := errs.String()
+			if code != exitNoLeader || !strings.Contains(text, "the quorum is lost: of 3 voters n2 and n3 do not answer n1\nnext: "+c.next+"start n2 and n3") {
 				t.Errorf("%s: exit code %d, %s", c.args, code, text)
 			}
 			if !strings.Contains(out.String(), c.shows) || c.shows == "" && out.Len() > 0 {
@@ -48,7 +49,8 @@ func TestMajority_Lost(t *testing.T) {
 	}
 	running.Wait()
 	for _, args := range [][]string{{"history", "chat"}, {"member", "list"}} {
-		if code, out, errs := runHere(t, nil, append(args, "--local", "--endpoints", addr)...); code != 0 || !strings.Contains(out, "n2") {
+		code, out, errs := runHere(t, nil, append(args, "--local", "--endpoints", addr)...)
+		if code != 0 || !strings.Contains(out, "n2") {
 			t.Errorf("%v --local: exit code %d, %s %s", args, code, out, errs)
 		}
 	}
@@ -119,7 +121,8 @@ func TestEndpoints_Wrong(t *testing.T) {
 		{"nonsense", "is not host:port", exitUsage},
 	} {
 		for _, args := range [][]string{{"status"}, {"watch"}} {
-			if code, _, errs := runHere(t, nil, append(args, "--endpoints", c.endpoint)...); code != c.code || !strings.Contains(errs, c.says) {
+			code, _, errs := runHere(t, nil, append(args, "--endpoints", c.endpoint)...)
+			if code != c.code || !strings.Contains(errs, c.says) {
 				t.Errorf("%v at %s: exit code %d, %s", args, c.endpoint, code, errs)
 			}
 		}

@@ -67,7 +67,10 @@ func TestMemberRetire(t *testing.T) {
 		changes, says string
 	}{
 		"demotes all before it removes any": {
-			args: "n4 n5 --yes", prepare: func(f *fakeMembers) { stop(f.list[3]); stop(f.list[4]) },
+			args: "n4 n5 --yes", prepare: func(f *fakeMembers) {
+				stop(f.list[3])
+				stop(f.list[4])
+			},
 			changes: "demote n4, demote n5, remove n4, remove n5",
 		},
 		"demote only": {
@@ -124,7 +127,8 @@ func TestMemberRetire(t *testing.T) {
 			code, _, stderr := runHere(t, nil, append([]string{"--endpoints", listener.Addr().String(), "member", "retire"}, strings.Fields(c.args)...)...)
 			server.Stop()
 			serving.Wait()
-			if changes := strings.Join(f.changes, ", "); code != c.code || changes != c.changes || !strings.Contains(stderr, c.says) {
+			changes := strings.Join(f.changes, ", ")
+			if code != c.code || changes != c.changes || !strings.Contains(stderr, c.says) {
 				t.Errorf("exit code %d, changes %q, stderr %q; want %d, %q, %q", code, changes, stderr, c.code, c.changes, c.says)
 			}
 		})

@@ -31,10 +31,12 @@ func TestPresetListAndShow(t *testing.T) {
 		}
 	}
 	var all []preset.Preset
-	if code, out, _ = hactl(t, "preset", "list", "-o", "json"); code != exitOK || json.Unmarshal([]byte(out), &all) != nil || len(all) != len(preset.Names()) {
+	code, out, _ = hactl(t, "preset", "list", "-o", "json")
+	if code != exitOK || json.Unmarshal([]byte(out), &all) != nil || len(all) != len(preset.Names()) {
 		t.Errorf("code %d:\n%s", code, out)
 	}
-	if code, out, _ = hactl(t, "preset", "show", "vllm"); code != exitOK || !strings.Contains(out, "START WITH  --enable-sleep-mode: for --instance-standby sleep") || !strings.Contains(out, "TRAP") {
+	code, out, _ = hactl(t, "preset", "show", "vllm")
+	if code != exitOK || !strings.Contains(out, "START WITH  --enable-sleep-mode: for --instance-standby sleep") || !strings.Contains(out, "TRAP") {
 		t.Errorf("code %d:\n%s", code, out)
 	}
 	if code, _, text := hactl(t, "preset", "show", "vlm"); code != exitFailed || !strings.Contains(text, "use one of vllm") || !strings.Contains(text, "next: see hactl preset list") {
@@ -97,13 +99,16 @@ func TestPresetTest(t *testing.T) {
 		}
 	}
 	var found examined
-	if code, out, _ = hactl(t, "preset", "test", s.URL, "--preset", "vllm", "-o", "json"); code != exitOK || json.Unmarshal([]byte(out), &found) != nil || found.Preset != "vllm" || len(found.Findings) != 7 {
+	code, out, _ = hactl(t, "preset", "test", s.URL, "--preset", "vllm", "-o", "json")
+	if code != exitOK || json.Unmarshal([]byte(out), &found) != nil || found.Preset != "vllm" || len(found.Findings) != 7 {
 		t.Errorf("code %d:\n%s", code, out)
 	}
-	if code, out, text = hactl(t, "preset", "test", s.URL, "--preset", "sglang"); code != exitFailed || !strings.Contains(text, "preset vllm, not sglang") {
+	code, out, text = hactl(t, "preset", "test", s.URL, "--preset", "sglang")
+	if code != exitFailed || !strings.Contains(text, "preset vllm, not sglang") {
 		t.Errorf("code %d:\n%s%s", code, out, text)
 	}
-	if code, _, text = hactl(t, "preset", "test", "http://127.0.0.1:1"); code != exitFailed || !strings.Contains(text, "connection refused: check") {
+	code, _, text = hactl(t, "preset", "test", "http://127.0.0.1:1")
+	if code != exitFailed || !strings.Contains(text, "connection refused: check") {
 		t.Errorf("code %d: %s", code, text)
 	}
 }

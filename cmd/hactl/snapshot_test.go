@@ -45,7 +45,8 @@ func TestSnapshotSave_WithoutALeader(t *testing.T) {
 	node.archive, node.leaderless = newArchive(), true
 	at := node.serve(t)
 	path := filepath.Join(t.TempDir(), "archive")
-	if code, _, stderr := runHere(t, strings.NewReader(""), "snapshot", "save", path, "--timeout", "3s", "--endpoints", at); code != exitNoLeader {
+	code, _, stderr := runHere(t, strings.NewReader(""), "snapshot", "save", path, "--timeout", "3s", "--endpoints", at)
+	if code != exitNoLeader {
 		t.Errorf("exit code %d: %s", code, stderr)
 	}
 	if code, _, stderr := runHere(t, strings.NewReader(""), "snapshot", "save", path, "--local", "--endpoints", at); code != exitOK {

@@ -33,7 +33,8 @@ func TestSwitchover_SaysWhatItWaitsFor(t *testing.T) {
 	var out bytes.Buffer
 	errs := &heard{said: n.drained}
 	code := run(t.Context(), []string{"switchover", "slow", "--timeout", "20s", "--endpoints", n.serve(t)}, strings.NewReader(""), &out, errs)
-	if want := "waiting for n1 to finish its requests: the drain timeout is 5s, then they are aborted\n"; code != 0 || errs.String() != want {
+	want := "waiting for n1 to finish its requests: the drain timeout is 5s, then they are aborted\n"
+	if code != 0 || errs.String() != want {
 		t.Errorf("exit %d, it said %q, not %q:\n%s", code, errs.String(), want, out.String())
 	}
 }
@@ -145,7 +146,8 @@ func TestStatus_ShowsADrain(t *testing.T) {
 		t.Fatal(err)
 	}
 	lines := strings.Split(out.String(), "\n")
-	if want := "for 42s, 3 requests left, to n2 within 18s: operator: kernel"; !strings.Contains(lines[1], "draining  n1") || !strings.HasSuffix(lines[1], want) {
+	want := "for 42s, 3 requests left, to n2 within 18s: operator: kernel"
+	if !strings.Contains(lines[1], "draining  n1") || !strings.HasSuffix(lines[1], want) {
 		t.Errorf("%s, want %q", lines[1], want)
 	}
 	if !strings.Contains(lines[2], "serving   n1") {

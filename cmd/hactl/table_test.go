@@ -61,14 +61,16 @@ func TestTable_FitsTheTerminal(t *testing.T) {
 			outputs[width] = out.String()
 			for line := range strings.Lines(out.String()) {
 				line = strings.TrimSuffix(line, "\n")
-				if n := utf8.RuneCountInString(line); width > 0 && n > width && strings.Contains(strings.TrimSpace(line), " ") {
+				n := utf8.RuneCountInString(line)
+				if width > 0 && n > width && strings.Contains(strings.TrimSpace(line), " ") {
 					t.Errorf("%s: %d columns on a terminal of %d: %s", name, n, width, line)
 				}
 			}
 		}
 		whole := strings.Join(strings.Fields(outputs[80]), " ")
 		for _, reason := range []string{long.GetProblems()[0], long.GetInstances()[1].GetReason(), night[0].GetDetail(), moved.GetRollout().GetReason(), moved.GetInstances()[0].GetReason()} {
-			if reason = strings.TrimSpace(reason); strings.Contains(outputs[0], reason) && !strings.Contains(whole, reason) {
+			reason = strings.TrimSpace(reason)
+			if strings.Contains(outputs[0], reason) && !strings.Contains(whole, reason) {
 				t.Errorf("%s: a part of %q is lost:\n%s", name, reason, outputs[80])
 			}
 		}

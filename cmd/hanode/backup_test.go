@@ -27,11 +27,13 @@ func TestCheck_Backups(t *testing.T) {
 		t.Errorf("an endpoint without a scheme: %v", err)
 	}
 	o.Backup.To, o.S3.Endpoint = "bucket/prefix", "http://127.0.0.1:1"
-	if err := checkOptions(t.Context(), o, io.Discard); err == nil || !strings.Contains(err.Error(), "is a local directory") {
+	err := checkOptions(t.Context(), o, io.Discard)
+	if err == nil || !strings.Contains(err.Error(), "is a local directory") {
 		t.Errorf("a bucket without s3://: %v", err)
 	}
 	o.Backup.To, o.S3.Endpoint = "~/backups", ""
-	if err := checkOptions(t.Context(), o, io.Discard); err == nil || !strings.Contains(err.Error(), "give the full path") {
+	err = checkOptions(t.Context(), o, io.Discard)
+	if err == nil || !strings.Contains(err.Error(), "give the full path") {
 		t.Errorf("an unexpanded ~: %v", err)
 	}
 	if made, _ := os.ReadDir(dir); len(made) > 0 {

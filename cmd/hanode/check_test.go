@@ -91,7 +91,8 @@ func TestConfigCheck(t *testing.T) {
 		}
 	}
 	t.Setenv("OTEL_TRACES_EXPORTER", "zipkin")
-	if code, _, stderr := hanode(append(base, "--instance-demote=true")...); code != exitUsage || !strings.Contains(stderr, "OTEL_TRACES_EXPORTER") {
+	code, _, stderr := hanode(append(base, "--instance-demote=true")...)
+	if code != exitUsage || !strings.Contains(stderr, "OTEL_TRACES_EXPORTER") {
 		t.Errorf("unknown trace exporter: exit %d, %s", code, stderr)
 	}
 	if made, err := os.ReadDir(dir); err != nil || len(made) > 0 {

@@ -19,7 +19,8 @@ func TestCopyBinaries(t *testing.T) {
 		names []string
 	}{{from, []string{"hanode"}}, {from, []string{"hactl", "hanode"}}, {to, []string{"hactl", "hanode"}}} {
 		for _, name := range step.names {
-			if err := os.WriteFile(filepath.Join(step.dir, name), []byte(strings.Repeat(name, i+1)), 0o700); err != nil {
+			err := os.WriteFile(filepath.Join(step.dir, name), []byte(strings.Repeat(name, i+1)), 0o700)
+			if err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -34,7 +35,8 @@ func TestCopyBinaries(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if data, _ := os.ReadFile(filepath.Join(to, name)); string(data) != strings.Repeat(name, i+1) || info.Mode() != 0o755 {
+			data, _ := os.ReadFile(filepath.Join(to, name))
+			if string(data) != strings.Repeat(name, i+1) || info.Mode() != 0o755 {
 				t.Errorf("step %d: %s has %q and mode %v", i, name, data, info.Mode())
 			}
 		}
@@ -47,7 +49,8 @@ func TestCopy_BadArguments(t *testing.T) {
 			t.Errorf("%q: exit %d, %s", args, code, stderr)
 		}
 	}
-	if code, _, stderr := hanode("copy", os.DevNull); code != exitFailed || !strings.Contains(stderr, "not a directory") {
+	code, _, stderr := hanode("copy", os.DevNull)
+	if code != exitFailed || !strings.Contains(stderr, "not a directory") {
 		t.Errorf("copy into a file: exit %d, %s", code, stderr)
 	}
 }

@@ -16,7 +16,8 @@ import (
 
 func TestConfigCheck_IncludesEnvFile(t *testing.T) {
 	file := writeConfig(t, []byte("node_id: n1\ndata_dir: /var/lib/hanode\nbootstrap_expect: 1\n"))
-	if err := os.WriteFile(filepath.Join(filepath.Dir(file), config.EnvFile), []byte("HANODE_PROFILE=wan\nHF_TOKEN=secret # mine\n"), 0o600); err != nil {
+	err := os.WriteFile(filepath.Join(filepath.Dir(file), config.EnvFile), []byte("HANODE_PROFILE=wan\nHF_TOKEN=secret # mine\n"), 0o600)
+	if err != nil {
 		t.Fatal(err)
 	}
 	code, stdout, stderr := hanode("config", "check", "-c", file, "--print")
@@ -28,12 +29,14 @@ func TestConfigCheck_IncludesEnvFile(t *testing.T) {
 
 func TestRun_AppliesEnvFile(t *testing.T) {
 	file := writeConfig(t, []byte("node_id: n1\nbootstrap_expect: 1\nlisten: 127.0.0.1:0\nhttp_listen: ''\n"))
-	if err := os.WriteFile(filepath.Join(filepath.Dir(file), config.EnvFile), []byte("HF_HOME=/srv/secret\n"), 0o600); err != nil {
+	err := os.WriteFile(filepath.Join(filepath.Dir(file), config.EnvFile), []byte("HF_HOME=/srv/secret\n"), 0o600)
+	if err != nil {
 		t.Fatal(err)
 	}
 	t.Setenv("HF_HOME", "/from/the/shell")
 	t.Setenv("HANODE_DATA_DIR", filepath.Join(file, "unusable"))
-	if _, _, stderr := hanode("run", "-c", file); !strings.Contains(stderr, "node.env sets HF_HOME\n") || strings.Contains(stderr, "secret") {
+	_, _, stderr := hanode("run", "-c", file)
+	if !strings.Contains(stderr, "node.env sets HF_HOME\n") || strings.Contains(stderr, "secret") {
 		t.Errorf("want the variable's name, and not its value: %s", stderr)
 	}
 	defer config.ApplyEnvFile(filepath.Join(filepath.Dir(file), config.EnvFile), io.Discard)()

@@ -40,7 +40,8 @@ func TestUnknownVariables(t *testing.T) {
 	}
 	t.Setenv("HANODE_NODEID", "n1")
 	_, _, stderr := hanode("run")
-	if first, rest, _ := strings.Cut(stderr, "\n"); !strings.HasPrefix(first, "hanode: warning: HANODE_NODEID is") || !strings.Contains(rest, "node id is missing") {
+	first, rest, _ := strings.Cut(stderr, "\n")
+	if !strings.HasPrefix(first, "hanode: warning: HANODE_NODEID is") || !strings.Contains(rest, "node id is missing") {
 		t.Errorf("%s", stderr)
 	}
 }

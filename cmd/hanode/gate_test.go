@@ -35,11 +35,13 @@ func TestGateOptions_ReachTheGate(t *testing.T) {
 			t.Fatal(err)
 		}
 		cfg, err := config.NodeConfig(o.Normalized(), io.Discard)
-		if g := cfg.Gate; err != nil || g.Resume != resume.Same || !g.RewriteHost || fmt.Sprint(g.TrustedProxies) != "[10.0.0.0/8 192.0.2.1/32 ::1/128]" {
+		g := cfg.Gate
+		if err != nil || g.Resume != resume.Same || !g.RewriteHost || fmt.Sprint(g.TrustedProxies) != "[10.0.0.0/8 192.0.2.1/32 ::1/128]" {
 			t.Errorf("%s: %+v, %v", source, g, err)
 		}
 	}
-	if code, _, stderr := hanode("config", "check", "--gate-trusted-proxies=lb.example.org"); code != exitUsage || !strings.Contains(stderr, "is not a CIDR range") {
+	code, _, stderr := hanode("config", "check", "--gate-trusted-proxies=lb.example.org")
+	if code != exitUsage || !strings.Contains(stderr, "is not a CIDR range") {
 		t.Errorf("a host name as a trusted proxy: exit %d, %s", code, stderr)
 	}
 }
@@ -53,7 +55,8 @@ func TestInstanceFence(t *testing.T) {
 		"--gate-listen=127.0.0.1:0 --instance-fence=wall": "wall",
 		"--instance-fence=gate":                           "has no gate",
 	} {
-		if code, _, stderr := hanode(append(base, strings.Fields(args)...)...); (code == exitOK) != (want == "") || !strings.Contains(stderr, want) {
+		code, _, stderr := hanode(append(base, strings.Fields(args)...)...)
+		if (code == exitOK) != (want == "") || !strings.Contains(stderr, want) {
 			t.Errorf("%s: exit %d, stderr %q, want %q", args, code, stderr, want)
 		}
 	}
@@ -80,7 +83,8 @@ func TestGateOptions_FallbackLimitsAndProtection(t *testing.T) {
 		}
 		r := append(c.Routes, gate.Route{Fallback: c.Fallback, Clients: c.Clients, Protect: c.Protect})[0]
 		got := fmt.Sprintln(r.Fallback.Targets, r.Fallback.Model, r.Fallback.Authorization(), *r.Clients, r.Protect, c.IgnoreGroupHeader, c.AllowPaths)
-		if want := "[standby https://a.example/V1] m Bearer secret {api-key 5/day 2 3 1024} true true [/a GET:/b]\n"; got != want {
+		want := "[standby https://a.example/V1] m Bearer secret {api-key 5/day 2 3 1024} true true [/a GET:/b]\n"
+		if got != want {
 			t.Errorf("%q: got %swant %s", file, got, want)
 		}
 	}
@@ -88,7 +92,8 @@ func TestGateOptions_FallbackLimitsAndProtection(t *testing.T) {
 		"--gate-fallback=spare": "unknown target", "--gate-fallback=http://a.example": "has no TLS", "--gate-client-rate=5": "invalid rate",
 		"--gate-fallback-key-file=" + key + ".missing": "API key",
 	} {
-		if code, _, stderr := hanode("config", "check", "--gate-listen=127.0.0.1:0", flag); code != exitUsage || !strings.Contains(stderr, want) {
+		code, _, stderr := hanode("config", "check", "--gate-listen=127.0.0.1:0", flag)
+		if code != exitUsage || !strings.Contains(stderr, want) {
 			t.Errorf("%s: exit %d, %s", flag, code, stderr)
 		}
 	}

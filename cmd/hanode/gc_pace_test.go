@@ -34,7 +34,8 @@ func TestPaceCollector(t *testing.T) {
 		wait.Until(t, 10*time.Second, func() error {
 			runtime.GC()
 			sample := []metrics.Sample{{Name: "/gc/gogc:percent"}}
-			if metrics.Read(sample); !wanted(sample[0].Value.Uint64()) {
+			metrics.Read(sample)
+			if !wanted(sample[0].Value.Uint64()) {
 				return fmt.Errorf("it is %d %%", sample[0].Value.Uint64())
 			}
 			return nil

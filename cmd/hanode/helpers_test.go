@@ -37,5 +37,8 @@ func load(t *testing.T, file string, env map[string]string, args ...string) (con
 	if err := fs.Parse(args); err != nil {
 		t.Fatal(err)
 	}
-	return config.Load(path, func(name string) (string, bool) { v, ok := env[name]; return v, ok }, fs)
+	return config.Load(path, func(name string) (string, bool) {
+		v, ok := env[name]
+		return v, ok
+	}, fs)
 }

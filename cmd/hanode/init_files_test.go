@@ -29,7 +29,8 @@ var (
 // initAndCheck returns false if init refuses the file. Otherwise hanode must accept each node's files.
 func initAndCheck(t *testing.T, dir, text string) bool {
 	t.Helper()
-	if err := cmp.Or(os.WriteFile(filepath.Join(dir, provision.FleetFile), []byte(text), 0o600), os.WriteFile(filepath.Join(dir, "key"), []byte("k\n"), 0o600)); err != nil {
+	err := cmp.Or(os.WriteFile(filepath.Join(dir, provision.FleetFile), []byte(text), 0o600), os.WriteFile(filepath.Join(dir, "key"), []byte("k\n"), 0o600))
+	if err != nil {
 		t.Fatal(err)
 	}
 	plan, err := provision.NewPlan(provision.Request{Dir: dir})
@@ -38,7 +39,8 @@ func initAndCheck(t *testing.T, dir, text string) bool {
 			t.Errorf("the error names no line: %v\n%s", err, text)
 		}
 		return false
-	} else if err := plan.Write(); err != nil {
+	}
+	if err := plan.Write(); err != nil {
 		t.Fatal(err)
 	}
 	for _, h := range plan.Hosts {
@@ -105,7 +107,8 @@ func TestInit_WhateverItWritesIsAccepted(t *testing.T) {
 			accepted++
 		}
 	}
-	if t.Logf("init accepted %d files", accepted); accepted < 30 {
+	t.Logf("init accepted %d files", accepted)
+	if accepted < 30 {
 		t.Error("that is too few to show anything")
 	}
 }
@@ -124,7 +127,8 @@ func TestInit_FilesInTheManual(t *testing.T) {
 func TestInit_VariablesArriveUnchanged(t *testing.T) {
 	dir := t.TempDir()
 	initAndCheck(t, dir, "hosts: a\nmodels: {m: {preset: ollama, command: 'true', env: {A: \"it's \\\"$HOME\\\" # \\\\\\n \"}}}")
-	if got, err := config.ReadEnvFile(filepath.Join(dir, "a", "m-1", config.EnvFile), io.Discard); got["A"] != "it's \"$HOME\" # \\\n " {
+	got, err := config.ReadEnvFile(filepath.Join(dir, "a", "m-1", config.EnvFile), io.Discard)
+	if got["A"] != "it's \"$HOME\" # \\\n " {
 		t.Errorf("got %q, %v", got, err)
 	}
 }

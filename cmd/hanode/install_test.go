@@ -40,7 +40,8 @@ func TestInitConfig_IsValid(t *testing.T) {
 			if code, _, stderr := hanode("config", "check", "-c", file); code != exitOK || stderr != "" {
 				t.Errorf("%s on %s: %s", name, h.ID, stderr)
 			}
-			if err := config.ReadFile(file, &o); err != nil || !h.Witness && (!slices.Equal(o.Child.Command, command) || o.Instances[0].Target != "http://127.0.0.1:9000") {
+			err := config.ReadFile(file, &o)
+			if err != nil || !h.Witness && (!slices.Equal(o.Child.Command, command) || o.Instances[0].Target != "http://127.0.0.1:9000") {
 				t.Errorf("%s on %s: %q, %+v, %v", name, h.ID, o.Child.Command, o.Instances, err)
 			}
 		}
@@ -60,7 +61,8 @@ func TestInstall_Refused(t *testing.T) {
 		"~/model is relative":  dir("true", "--model", "~/model"),
 		"bin/vllm is relative": dir("venv/bin/vllm", "serve", "org/model"),
 	} {
-		if _, err := install.NewPlan(t.Context(), dir, checkOptions, io.Discard); err == nil || !strings.Contains(err.Error(), want) {
+		_, err := install.NewPlan(t.Context(), dir, checkOptions, io.Discard)
+		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want %q", err, want)
 		}
 	}

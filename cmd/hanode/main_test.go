@@ -83,7 +83,8 @@ func TestRun_TargetWithoutURL(t *testing.T) {
 	code, stdout, stderr := hanode("run", "--node-id", "n1", "--data-dir", t.TempDir(), "--listen", "127.0.0.1:0", "--http-listen", "", "--bootstrap-expect", "1",
 		"--instance-kind", "vllm", "--instance-target", "127.0.0.1:8000", "--instance-address", "127.0.0.1:8000")
 	first, _, _ := strings.Cut(stderr, "\n")
-	if want := `hanode: instance 0: preset vllm: target "127.0.0.1:8000" is not a URL like http://127.0.0.1:8000`; code != exitUsage || stdout != "" || first != want {
+	want := `hanode: instance 0: preset vllm: target "127.0.0.1:8000" is not a URL like http://127.0.0.1:8000`
+	if code != exitUsage || stdout != "" || first != want {
 		t.Errorf("exit %d, stdout %q, stderr %q", code, stdout, stderr)
 	}
 }
@@ -129,7 +130,8 @@ func TestRun_Hangup(t *testing.T) {
 	}
 	var said strings.Builder
 	stderr := onWrite(func(text string) {
-		if said.WriteString(text); strings.Contains(text, "stopping: ") {
+		said.WriteString(text)
+		if strings.Contains(text, "stopping: ") {
 			hangup() // a terminal may send it twice
 		}
 	})

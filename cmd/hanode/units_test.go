@@ -65,7 +65,8 @@ func TestUnits_TemplateHasTheSameSettings(t *testing.T) {
 		}
 		return regexp.MustCompile(`(?m)^(#|Description=|After=keepalived|\w+=CAP_NET_RAW$).*\n|(-servers)?/%i| hanode\.service$`).ReplaceAllString(string(unit), "")
 	}
-	if plain, template := settings("hanode.service"), settings("hanode@.service"); plain != template {
+	plain, template := settings("hanode.service"), settings("hanode@.service")
+	if plain != template {
 		t.Errorf("hanode.service has\n%s\nbut hanode@.service has\n%s", plain, template)
 	}
 }

@@ -57,7 +57,8 @@ func TestNew_AllowList(t *testing.T) {
 		`"max_tokens":5,"max_tokens":500`: "twice",
 	} {
 		for _, mode := range []Mode{Same, Any} {
-			if _, err := New(mode, chatPath, []byte(`{"messages":[],"temperature":0,`+extra+`}`)); err == nil || !strings.Contains(err.Error(), want) {
+			_, err := New(mode, chatPath, []byte(`{"messages":[],"temperature":0,`+extra+`}`))
+			if err == nil || !strings.Contains(err.Error(), want) {
 				t.Errorf("%s with %s: %v, want %s", mode, extra, err, want)
 			}
 		}
@@ -158,7 +159,8 @@ func TestNext_UnknownEvents(t *testing.T) {
 		`{"choices":[{"index":0,"message":{"content":" a"}}]}`,
 		`{"choices":[{"index":0,"text":" a"},{"index":1,"text":" b"}]}`,
 	} {
-		if next, err := received(t, textPath, `,"max_tokens":9,"temperature":0`, "data: "+event+"\n\n").Next(); err == nil {
+		next, err := received(t, textPath, `,"max_tokens":9,"temperature":0`, "data: "+event+"\n\n").Next()
+		if err == nil {
 			t.Errorf("after %s: resumed with %s", event, next)
 		}
 	}

@@ -262,7 +262,8 @@ func TestAny_GoesOn(t *testing.T) {
 				var words []string
 				made := 0
 				for _, token := range tokens {
-					if made += len(token); made > len(has) {
+					made += len(token)
+					if made > len(has) {
 						words = append(words, token[max(0, len(token)-(made-len(has))):])
 					}
 				}
@@ -352,7 +353,8 @@ func TestFeed_Errors(t *testing.T) {
 	if _, err := s.Next(); err != nil {
 		t.Fatal(err)
 	}
-	if got, err := feed(s, "data: "+`{"error":{"message":"too many tokens","code":400}}`+"\n\n", 1000); err == nil || got != "" {
+	got, err := feed(s, "data: "+`{"error":{"message":"too many tokens","code":400}}`+"\n\n", 1000)
+	if err == nil || got != "" {
 		t.Errorf("a later server that finds the request wrong: %v, %q", err, got)
 	}
 }

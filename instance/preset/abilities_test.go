@@ -74,7 +74,8 @@ func TestLook_SGLangShutsDown(t *testing.T) {
 	s.Look(soon(t))
 	f.change(unavailable)
 	for range 2 {
-		if l := s.Look(soon(t)); l.State != pb.InstanceState_INSTANCE_STATE_DRAINING || modelText(l.Models) != "llama:v7" {
+		l := s.Look(soon(t))
+		if l.State != pb.InstanceState_INSTANCE_STATE_DRAINING || modelText(l.Models) != "llama:v7" {
 			t.Errorf("after it was ready: %+v", l)
 		}
 	}

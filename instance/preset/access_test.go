@@ -110,7 +110,8 @@ func TestKey_WrongFile(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
-	if _, err := Open("grpc-health", Config{Target: "h:1", KeyFile: filepath.Join(dir, "none")}); !errors.Is(err, hastate.ErrInvalid) {
+	_, err := Open("grpc-health", Config{Target: "h:1", KeyFile: filepath.Join(dir, "none")})
+	if !errors.Is(err, hastate.ErrInvalid) {
 		t.Errorf("no file: %v", err)
 	}
 }
@@ -134,7 +135,8 @@ func TestKey_GRPC(t *testing.T) {
 		t.Errorf("the server got the key %q", key)
 	}
 	keep(t, file, "s3cret") // the server repeats it
-	if look := open(t, "grpc-health", Config{Target: listen(t, s), KeyFile: file}).Look(soon(t)); !strings.Contains(look.Reason, "[the API key] is wrong") {
+	look := open(t, "grpc-health", Config{Target: listen(t, s), KeyFile: file}).Look(soon(t))
+	if !strings.Contains(look.Reason, "[the API key] is wrong") {
 		t.Errorf("the reason is %q", look.Reason)
 	}
 }
@@ -167,7 +169,8 @@ func TestTLS_ServerName(t *testing.T) {
 	s := httptest.NewTLSServer(&fake{answers: vllmFake, missing: fastAPI})
 	defer s.Close()
 	ca := keep(t, filepath.Join(t.TempDir(), "ca.pem"), string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: s.Certificate().Raw})))
-	if look := open(t, "vllm", Config{Target: s.URL, CAFile: ca, ServerName: "example.com"}).Look(soon(t)); look.State != ready {
+	look := open(t, "vllm", Config{Target: s.URL, CAFile: ca, ServerName: "example.com"}).Look(soon(t))
+	if look.State != ready {
 		t.Errorf("got %+v", look)
 	}
 }

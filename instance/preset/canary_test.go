@@ -115,10 +115,12 @@ func TestCanary_RemembersRoute(t *testing.T) {
 
 func TestOllama_LoadsEmbeddingModel(t *testing.T) {
 	f := &fake{answers: kept(ollamaFake, map[string]reply{"POST /api/generate": noGenerate, "POST /api/embed": ok(`{}`)})}
-	if err := open(t, "ollama", Config{Target: serve(t, f)}).Load(soon(t), &pb.ModelRef{Name: "qwen2.5:0.5b"}); err != nil {
+	err := open(t, "ollama", Config{Target: serve(t, f)}).Load(soon(t), &pb.ModelRef{Name: "qwen2.5:0.5b"})
+	if err != nil {
 		t.Fatal(err)
 	}
-	if got, want := f.body("POST /api/embed"), `{"keep_alive":-1,"model":"qwen2.5:0.5b"}`; got != want {
+	got, want := f.body("POST /api/embed"), `{"keep_alive":-1,"model":"qwen2.5:0.5b"}`
+	if got != want {
 		t.Errorf("got %s, want %s", got, want)
 	}
 }
@@ -143,7 +145,8 @@ func TestOllama_CanaryWithCappedContext(t *testing.T) {
 		}}
 		s := open(t, "ollama", Config{Target: serve(t, f)})
 		err := errors.Join(s.Canary(soon(t)), s.Canary(soon(t)))
-		if body := f.body("POST /api/generate"); err != nil || strings.Contains(body, "num_ctx") != c.sendsContext || f.count("POST /api/show") != 1 {
+		body := f.body("POST /api/generate")
+		if err != nil || strings.Contains(body, "num_ctx") != c.sendsContext || f.count("POST /api/show") != 1 {
 			t.Errorf("%+v: sent %s after %d requests for the model's details: %v", c, body, f.count("POST /api/show"), err)
 		}
 	}

@@ -47,7 +47,8 @@ func TestExec(t *testing.T) {
 			t.Errorf("%s: got %+v, want %q", c.text, look, c.reason)
 		}
 	}
-	if look := open(t, "exec", Config{Target: "/nowhere/look"}).Look(soon(t)); look.Reach != Silent || !strings.Contains(look.Reason, "start the command") {
+	look := open(t, "exec", Config{Target: "/nowhere/look"}).Look(soon(t))
+	if look.Reach != Silent || !strings.Contains(look.Reason, "start the command") {
 		t.Errorf("no such command: got %+v", look)
 	}
 }

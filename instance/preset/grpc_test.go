@@ -29,7 +29,10 @@ func listen(t *testing.T, s *grpc.Server) string {
 	}
 	var served sync.WaitGroup
 	served.Go(func() { _ = s.Serve(l) })
-	t.Cleanup(func() { s.Stop(); served.Wait() })
+	t.Cleanup(func() {
+		s.Stop()
+		served.Wait()
+	})
 	return l.Addr().String()
 }
 
@@ -65,7 +68,8 @@ func TestGRPCHealth(t *testing.T) {
 	if name, _, err := Recognise(soon(t), Config{Target: addr}); name != "grpc-health" || err != nil {
 		t.Errorf("recognised as %s, %v", name, err)
 	}
-	if look := open(t, "grpc-health", Config{Target: listen(t, grpc.NewServer())}).Look(soon(t)); !strings.Contains(look.Reason, "no health service") {
+	look := open(t, "grpc-health", Config{Target: listen(t, grpc.NewServer())}).Look(soon(t))
+	if !strings.Contains(look.Reason, "no health service") {
 		t.Errorf("without the service: got %+v", look)
 	}
 }
@@ -144,7 +148,8 @@ func TestOIPOverGRPC(t *testing.T) {
 	o.mu.Lock()
 	o.answers["RepositoryIndex"] = []byte{0xff}
 	o.mu.Unlock()
-	if look := open(t, "oip", Config{Target: addr}).Look(soon(t)); look.State != ready || !strings.Contains(look.Warning, "cannot list") {
+	look := open(t, "oip", Config{Target: addr}).Look(soon(t))
+	if look.State != ready || !strings.Contains(look.Warning, "cannot list") {
 		t.Errorf("garbage: got %+v", look)
 	}
 }

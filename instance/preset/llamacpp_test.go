@@ -88,7 +88,8 @@ func TestLlama_Router(t *testing.T) {
 	if err := s.Silence(soon(t)); err != nil {
 		t.Errorf("nothing is loaded: %v", err)
 	}
-	if err := s.Wake(soon(t)); err != nil || f.body("POST /v1/completions") != `{"max_tokens":1,"model":"b","prompt":"a","temperature":0}` {
+	err := s.Wake(soon(t))
+	if err != nil || f.body("POST /v1/completions") != `{"max_tokens":1,"model":"b","prompt":"a","temperature":0}` {
 		t.Errorf("it asks %s: %v", f.body("POST /v1/completions"), err)
 	}
 	if err := s.Load(soon(t), &pb.ModelRef{Name: "b"}); err != nil {

@@ -65,7 +65,8 @@ func BenchmarkReadMetrics(b *testing.B) {
 
 func TestReadMetrics_PageAsJSONString(t *testing.T) {
 	want := []series{{name: "llamacpp:n_decode_total"}}
-	if err := readMetrics(strings.NewReader(`"# TYPE llamacpp:n_decode_total counter\nllamacpp:n_decode_total 7\n"`), want); err != nil || want[0].sum != 7 {
+	err := readMetrics(strings.NewReader(`"# TYPE llamacpp:n_decode_total counter\nllamacpp:n_decode_total 7\n"`), want)
+	if err != nil || want[0].sum != 7 {
 		t.Errorf("%+v, %v", want, err)
 	}
 }

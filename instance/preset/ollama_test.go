@@ -175,7 +175,10 @@ func TestOllama_Idle(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			at := time.Now()
-			f := fakeOllama(func(request string) time.Time { at = at.Add(c.moves(request)); return at })
+			f := fakeOllama(func(request string) time.Time {
+				at = at.Add(c.moves(request))
+				return at
+			})
 			idle, err := open(t, "ollama", Config{Target: serve(t, f)}).(Idler).Idle(soon(t))
 			if err != nil || idle != c.idle {
 				t.Errorf("got %v, %v, want %v", idle, err, c.idle)

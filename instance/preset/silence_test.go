@@ -30,7 +30,8 @@ func TestSilenceOfVLLM(t *testing.T) {
 	paused := 0
 	f.on = func(request string) {
 		if strings.HasPrefix(request, "POST /pause") {
-			if paused++; paused == 2 { // what was running ends a little later
+			paused++
+			if paused == 2 { // what was running ends a little later
 				f.answers["GET /metrics"] = vllmWork(0)
 			}
 		}
@@ -111,7 +112,8 @@ func TestSleepAndWake(t *testing.T) {
 	f.mu.Lock()
 	f.on = nil // a server without --enable-sleep-mode says yes and does nothing
 	f.mu.Unlock()
-	if err := s.Sleep(soon(t)); !errors.Is(err, ErrUnsupported) || !strings.Contains(err.Error(), "--enable-sleep-mode") {
+	err := s.Sleep(soon(t))
+	if !errors.Is(err, ErrUnsupported) || !strings.Contains(err.Error(), "--enable-sleep-mode") {
 		t.Errorf("got %v", err)
 	}
 }

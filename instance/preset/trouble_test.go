@@ -95,7 +95,8 @@ func TestTLS(t *testing.T) {
 	s.StartTLS()
 	t.Cleanup(s.Close)
 	ca := filepath.Join(t.TempDir(), "ca.pem")
-	if err := os.WriteFile(ca, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: s.Certificate().Raw}), 0o600); err != nil {
+	err := os.WriteFile(ca, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: s.Certificate().Raw}), 0o600)
+	if err != nil {
 		t.Fatal(err)
 	}
 	plain := serve(t, &fake{answers: vllmFake})
@@ -115,7 +116,8 @@ func TestTLS(t *testing.T) {
 			t.Errorf("%s: got %+v, want %q", c.name, look, c.text)
 		}
 	}
-	if _, err := Open("vllm", Config{Target: s.URL, CAFile: filepath.Join(t.TempDir(), "none")}); !errors.Is(err, hastate.ErrInvalid) {
+	_, err = Open("vllm", Config{Target: s.URL, CAFile: filepath.Join(t.TempDir(), "none")})
+	if !errors.Is(err, hastate.ErrInvalid) {
 		t.Errorf("no such file: got %v", err)
 	}
 }

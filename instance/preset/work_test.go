@@ -166,7 +166,8 @@ func progressOfHungEngine(t *testing.T) {
 		f = &fake{answers: map[string]reply{"GET /metrics": ok(idle), "GET /is_sleeping": map[string]reply{
 			"hangs": hangs, "sleeps": ok(`{"is_sleeping":true}`), "has no development mode": fastAPI,
 		}[answer]}}
-		if got, err := offline(t, "vllm", f).Progress(briefly(t)); err != nil || got != (Progress{Steps: 9, Running: want, InStep: want > 0}) {
+		got, err := offline(t, "vllm", f).Progress(briefly(t))
+		if err != nil || got != (Progress{Steps: 9, Running: want, InStep: want > 0}) {
 			t.Errorf("vllm %s: got %+v, %v; want %d running", answer, got, err, want)
 		}
 	}
@@ -251,7 +252,8 @@ func TestNudge(t *testing.T) {
 // An engine that has fallen asleep since the last look would not survive a canary.
 func TestCanaryOfSleepingEngine(t *testing.T) {
 	f := &fake{answers: kept(vllmFake, map[string]reply{"GET /is_sleeping": ok(`{"is_sleeping":true}`), "POST /v1/completions": ok(`{}`)})}
-	if err := open(t, "vllm", Config{Target: serve(t, f)}).Canary(soon(t)); !errors.Is(err, hastate.ErrPrecondition) || f.got("POST /v1/completions") {
+	err := open(t, "vllm", Config{Target: serve(t, f)}).Canary(soon(t))
+	if !errors.Is(err, hastate.ErrPrecondition) || f.got("POST /v1/completions") {
 		t.Errorf("got %v after %v", err, f.asked)
 	}
 }

@@ -135,7 +135,8 @@ func (s *scene) looks(l preset.Look, n int) {
 
 // reads shows the same counters for a time.
 func (s *scene) reads(p preset.Progress, d time.Duration) {
-	for end := s.at.Add(d); s.at.Before(end); {
+	end := s.at.Add(d)
+	for s.at.Before(end) {
 		asked, now := s.next()
 		s.Progress(asked, now, p, nil)
 	}
@@ -149,7 +150,8 @@ func (s *scene) hangs(p preset.Progress, d time.Duration) {
 // run takes a reading in each interval, and returns how many canaries were sent. Each ends with
 // outcome: after Limits.Idle if that is a timeout, else after one reading.
 func (s *scene) run(d time.Duration, outcome error, reading func() preset.Progress) (sent int) {
-	for end := s.at.Add(d); s.at.Before(end); {
+	end := s.at.Add(d)
+	for s.at.Before(end) {
 		s.reads(reading(), quick.Interval)
 		switch {
 		case s.WantsCanary():
@@ -199,7 +201,8 @@ func TestJudge_Silence(t *testing.T) {
 	s.want(t, stReady, "no response to health checks")
 	s.looks(silent, 1)
 	s.want(t, stDown, "no response to 3 consecutive health checks: no answer")
-	if got, want := s.Verdict().Evidence.Silent, time.Duration(quick.Looks-1)*quick.Interval; got != want {
+	got, want := s.Verdict().Evidence.Silent, time.Duration(quick.Looks-1)*quick.Interval
+	if got != want {
 		t.Errorf("silent for %v, want %v: from when the first look was due", got, want)
 	}
 	// What shows its counters lives, however long its health URL takes.
@@ -299,7 +302,8 @@ func TestJudge_Canaries(t *testing.T) {
 			s.trial(t, broken, idle, with(1), idle)
 		}
 		s.want(t, stFailed, "3 consecutive canaries failed")
-		if got, want := s.Verdict().Evidence.Silent, s.at.Sub(proven); got != want {
+		got, want := s.Verdict().Evidence.Silent, s.at.Sub(proven)
+		if got != want {
 			t.Fatalf("nothing has shown for %v that it works, want %v", got, want)
 		}
 	})

@@ -16,7 +16,8 @@ func steady(p preset.Progress) func() preset.Progress { return func() preset.Pro
 // stepping makes a step before each reading. With completes, a request also succeeds.
 func stepping(p preset.Progress, completes bool) func() preset.Progress {
 	return func() preset.Progress {
-		if p.Steps++; completes {
+		p.Steps++
+		if completes {
 			p.Completed++
 		}
 		return p
@@ -92,7 +93,8 @@ func TestJudge_OwnStepsAreNoSignOfLife(t *testing.T) {
 		t.Run(fmt.Sprint(shown, " running"), func(t *testing.T) {
 			s, p := newScene(), preset.Progress{Steps: 9}
 			s.run(quick.CanaryEvery+2*quick.Unanswered(), context.DeadlineExceeded, func() preset.Progress {
-				if p.Running = 0; s.canary.running {
+				p.Running = 0
+				if s.canary.running {
 					p.Running = shown
 					if s.watched == s.canary.sentAt {
 						p.Steps++
@@ -141,7 +143,8 @@ func TestJudge_WarnsWhenNothingCompletes(t *testing.T) {
 
 func TestJudge_UnsupportedCanaryIsRetried(t *testing.T) {
 	s, idle := newScene(), steady(preset.Progress{Steps: 9})
-	if sent := s.run(retryUnsupported*quick.CanaryEvery, fmt.Errorf("%w: it only transcribes", preset.ErrUnsupported), idle); sent != 1 {
+	sent := s.run(retryUnsupported*quick.CanaryEvery, fmt.Errorf("%w: it only transcribes", preset.ErrUnsupported), idle)
+	if sent != 1 {
 		t.Errorf("%d canaries, want 1", sent)
 	}
 	s.want(t, stReady, "no canary: it only transcribes")

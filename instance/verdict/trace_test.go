@@ -60,13 +60,15 @@ func readTrace(t *testing.T, path string) []engine {
 	defer f.Close()
 	now := engine{look: "silent", canary: "ok", metrics: true, seen: true}
 	var all []engine
-	for sc := bufio.NewScanner(f); sc.Scan(); {
+	sc := bufio.NewScanner(f)
+	for sc.Scan() {
 		line, _, _ := strings.Cut(sc.Text(), "#")
 		words := strings.Fields(line)
 		if len(words) == 0 {
 			continue
 		}
-		if now.at, err = time.ParseDuration(words[0]); err != nil {
+		now.at, err = time.ParseDuration(words[0])
+		if err != nil {
 			t.Fatal(path, err)
 		}
 		now.setSteps, now.want = false, ""

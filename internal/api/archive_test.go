@@ -123,7 +123,8 @@ func TestArchive_StallsOnItsWay(t *testing.T) {
 	if err := s.Send(&pb.RestoreSnapshotRequest{Chunk: []byte("begun")}); err != nil {
 		t.Fatal(err)
 	}
-	if err := s.RecvMsg(&pb.RestoreSnapshotResponse{}); err == nil || !strings.Contains(err.Error(), "transfer stalled") {
+	err = s.RecvMsg(&pb.RestoreSnapshotResponse{})
+	if err == nil || !strings.Contains(err.Error(), "transfer stalled") {
 		t.Errorf("the caller is told %v", err)
 	}
 }

@@ -106,7 +106,8 @@ func TestSharedWatch_OfABusyGroup(t *testing.T) {
 			more = 0 // its client is slow
 		}
 		r.window += more
-		if err := w.request(&pb.SharedWatchRequest{More: []*pb.SharedWatchMore{{Bytes: uint64(more)}}}, batch); err != nil {
+		err := w.request(&pb.SharedWatchRequest{More: []*pb.SharedWatchMore{{Bytes: uint64(more)}}}, batch)
+		if err != nil {
 			t.Fatal(err)
 		}
 		if rounds < 60 {
@@ -138,7 +139,8 @@ func (s *busyStream) Send(m *pb.WatchSessionsResponse) error {
 		if e.GetRevision() <= s.known[id] {
 			s.t.Errorf("told of %v after revision %d", e, s.known[id])
 		}
-		if s.known[id] = e.GetRevision(); e.GetDeleted() {
+		s.known[id] = e.GetRevision()
+		if e.GetDeleted() {
 			delete(s.known, id)
 		}
 	}
@@ -206,7 +208,8 @@ func TestSharedWatch_KeepsSoMuchForLater(t *testing.T) {
 	}
 	b := newSharedBatch()
 	w.shed(b)
-	if ended := b.notices(); len(ended) != 1 || ended[0].GetIds()[0] != 2 || codes.Code(ended[0].GetCode()) != codes.OutOfRange || w.watches[2] != nil {
+	ended := b.notices()
+	if len(ended) != 1 || ended[0].GetIds()[0] != 2 || codes.Code(ended[0].GetCode()) != codes.OutOfRange || w.watches[2] != nil {
 		t.Errorf("of watches that keep 4, 5 and 6 changes, where 10 are allowed, these end: %v", ended)
 	}
 }

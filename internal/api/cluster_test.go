@@ -58,7 +58,8 @@ func TestCluster_StatusOnlyLeader(t *testing.T) {
 	if res.GetHeader().GetNodeId() != "n1" || res.GetLeaderId() != "n1" || res.GetLeaderAddress() == "" {
 		t.Errorf("got %v", res)
 	}
-	if res.Header, res.LeaderId, res.LeaderAddress = nil, "", ""; !proto.Equal(res, &pb.StatusResponse{}) {
+	res.Header, res.LeaderId, res.LeaderAddress = nil, "", ""
+	if !proto.Equal(res, &pb.StatusResponse{}) {
 		t.Errorf("also got %v", res)
 	}
 }
@@ -129,7 +130,8 @@ func TestCluster_Members(t *testing.T) {
 	if err != nil || len(res.GetMembers()) != 2 {
 		t.Fatalf("%v, %v", res, err)
 	}
-	if added, err := c.AddMember(t.Context(), &pb.AddMemberRequest{NodeId: "n4", Address: "h:1", Replica: true}); err != nil || added.GetMember().GetNodeId() != "n4" {
+	added, err := c.AddMember(t.Context(), &pb.AddMemberRequest{NodeId: "n4", Address: "h:1", Replica: true})
+	if err != nil || added.GetMember().GetNodeId() != "n4" {
 		t.Fatalf("%v, %v", added, err)
 	}
 	leader.lock(func() {
@@ -210,7 +212,8 @@ func TestCluster_Snapshots(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		for rest := chunk; len(rest) > 0; {
+		rest := chunk
+		for len(rest) > 0 {
 			n := min(len(rest), maxChunk)
 			if s.Send(&pb.RestoreSnapshotRequest{Chunk: rest[:n]}) != nil {
 				break
@@ -248,7 +251,8 @@ func TestModel(t *testing.T) {
 	_, err = c.Register(t.Context(), &pb.RegisterRequest{})
 	wantIs(t, err, hastate.ErrInvalid)
 	for _, req := range []*pb.GetModelRequest{{Name: "m", Version: "1"}, {Name: "m", Alias: "champion"}} {
-		if res, err := c.GetModel(t.Context(), req); err != nil || !slices.Equal(res.GetAliases(), []string{"champion"}) {
+		res, err := c.GetModel(t.Context(), req)
+		if err != nil || !slices.Equal(res.GetAliases(), []string{"champion"}) {
 			t.Fatalf("%v, %v", res, err)
 		}
 	}
@@ -256,7 +260,8 @@ func TestModel(t *testing.T) {
 	wantIs(t, err, hastate.ErrInvalid)
 	_, err = c.GetModel(t.Context(), &pb.GetModelRequest{Name: "m", Alias: "none"})
 	wantIs(t, err, hastate.ErrNotFound)
-	if res, err := c.SetAlias(t.Context(), &pb.SetAliasRequest{Name: "m", Alias: "champion", Version: "1"}); err != nil || res.GetAlias().GetVersion() != "1" {
+	res, err := c.SetAlias(t.Context(), &pb.SetAliasRequest{Name: "m", Alias: "champion", Version: "1"})
+	if err != nil || res.GetAlias().GetVersion() != "1" {
 		t.Fatalf("%v, %v", res, err)
 	}
 	if _, err := c.DeleteAlias(t.Context(), &pb.DeleteAliasRequest{Name: "m", Alias: "x"}); err != nil {
@@ -317,7 +322,8 @@ func TestPeer(t *testing.T) {
 	if res, err := c.Hello(t.Context(), &pb.HelloRequest{}); err != nil || res.GetNodeId() != "n1" {
 		t.Fatalf("%v, %v", res, err)
 	}
-	if res, err := c.Join(t.Context(), &pb.JoinRequest{NodeId: "n4", Address: "h:1"}); err != nil || res.GetClusterId() != "c1" {
+	res, err := c.Join(t.Context(), &pb.JoinRequest{NodeId: "n4", Address: "h:1"})
+	if err != nil || res.GetClusterId() != "c1" {
 		t.Fatalf("%v, %v", res, err)
 	}
 	r.lock(func() { r.rstate, r.leader = raft.Follower, "n2" })
@@ -366,7 +372,10 @@ func TestHealth(t *testing.T) {
 	is("", up)
 	r.lock(func() { r.leader, r.commit = "n1", 1000 })
 	is(HealthReady, down)
-	r.change(func(uint64) Event { r.applied = 900; return Event{} })
+	r.change(func(uint64) Event {
+		r.applied = 900
+		return Event{}
+	})
 	is(HealthReady, up)
 }
 
@@ -406,7 +415,8 @@ func TestCluster_StatusOfAPausedRollout(t *testing.T) {
 			}
 		})
 		res, err := pb.NewClusterServiceClient(r.conn).Status(t.Context(), &pb.StatusRequest{})
-		if all := strings.Join(res.GetProblems(), "\n"); err != nil || !strings.Contains(all, "group default: its rollout to m:2 "+c.want) {
+		all := strings.Join(res.GetProblems(), "\n")
+		if err != nil || !strings.Contains(all, "group default: its rollout to m:2 "+c.want) {
 			t.Errorf("%v: %s", err, all)
 		}
 	}

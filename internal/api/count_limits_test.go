@@ -137,7 +137,8 @@ func TestLimitsComeBeforeDecoding(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			for err = stream.SendMsg(verbatim(c.request)); err == nil; {
+			err = stream.SendMsg(verbatim(c.request))
+			for err == nil {
 				err = stream.RecvMsg(&emptypb.Empty{})
 			}
 			runtime.ReadMemStats(&after)
@@ -179,7 +180,8 @@ func TestPipeline_AnItemOverALimitFailsAlone(t *testing.T) {
 		}
 		for _, r := range res.GetResults() {
 			text, ok := want[r.GetId()]
-			if refused := text != ""; !ok || !strings.Contains(r.GetMessage(), text) || r.GetSettled() != refused || (r.GetCode() != uint32(codes.OK)) != refused {
+			refused := text != ""
+			if !ok || !strings.Contains(r.GetMessage(), text) || r.GetSettled() != refused || (r.GetCode() != uint32(codes.OK)) != refused {
 				t.Errorf("got %v, want %q", r, text)
 			}
 			delete(want, r.GetId())
@@ -198,7 +200,8 @@ func FuzzCountPlan(f *testing.F) {
 			return
 		}
 		for i, op := range batch.GetOps() {
-			if s := op.GetPut().GetSession(); i >= hastate.MaxBatchOps || max(len(s.GetLabels()), len(s.GetPointers())) > hastate.MaxMapEntries {
+			s := op.GetPut().GetSession()
+			if i >= hastate.MaxBatchOps || max(len(s.GetLabels()), len(s.GetPointers())) > hastate.MaxMapEntries {
 				t.Fatalf("operation %d passed: %v", i, op)
 			}
 		}

@@ -30,7 +30,8 @@ func deletable(t *testing.T) *rig {
 func TestDeleteGroup_Commands(t *testing.T) {
 	r := deletable(t)
 	c := pb.NewGroupServiceClient(r.conn)
-	if _, err := c.DeleteGroup(t.Context(), &pb.DeleteGroupRequest{Group: "caht", Sessions: true, Request: &pb.RequestId{Client: 1, Seq: 2}}); err != nil {
+	_, err := c.DeleteGroup(t.Context(), &pb.DeleteGroupRequest{Group: "caht", Sessions: true, Request: &pb.RequestId{Client: 1, Seq: 2}})
+	if err != nil {
 		t.Fatal(err)
 	}
 	want := []*pb.Command{
@@ -52,10 +53,13 @@ func TestDeleteGroup_Commands(t *testing.T) {
 func TestDeleteGroup_Refused(t *testing.T) {
 	instanceAt := func(r *rig, node string) { r.instances = []*pb.Instance{{Group: "caht", NodeId: node}} }
 	for why, change := range map[string]func(*rig){
-		"use --sessions":                    func(*rig) {},
-		"n9 may still be the primary":       func(r *rig) { r.stored = r.clock.Now() },
-		"hactl rollout abort caht":          func(r *rig) { r.rollout = &pb.Rollout{Group: "caht", Phase: pb.RolloutPhase_ROLLOUT_PHASE_RUNNING} },
-		"has an instance at n1: start":      func(r *rig) { instanceAt(r, "n1"); r.holders = map[string]Holder{"caht": &fakeHolder{}} },
+		"use --sessions":              func(*rig) {},
+		"n9 may still be the primary": func(r *rig) { r.stored = r.clock.Now() },
+		"hactl rollout abort caht":    func(r *rig) { r.rollout = &pb.Rollout{Group: "caht", Phase: pb.RolloutPhase_ROLLOUT_PHASE_RUNNING} },
+		"has an instance at n1: start": func(r *rig) {
+			instanceAt(r, "n1")
+			r.holders = map[string]Holder{"caht": &fakeHolder{}}
+		},
 		"hactl member remove n2":            func(r *rig) { instanceAt(r, "n2") },
 		"even the default group":            nil,
 		"group \"nope\" does not exist: it": nil,
@@ -74,7 +78,8 @@ func TestDeleteGroup_Refused(t *testing.T) {
 			req.Group, is = "", hastate.ErrInvalid
 		}
 		_, err := pb.NewGroupServiceClient(r.conn).DeleteGroup(t.Context(), req)
-		if wantIs(t, err, is); !strings.Contains(err.Error(), why) {
+		wantIs(t, err, is)
+		if !strings.Contains(err.Error(), why) {
 			t.Errorf("%q: %v", why, err)
 		}
 		if len(r.commands) > 0 {
@@ -110,7 +115,8 @@ func TestWatch_DeletedGroup(t *testing.T) {
 		delete(r.groups, "default")
 		return Event{Group: &pb.Group{Name: "default", Phase: pb.GroupPhase_GROUP_PHASE_VACANT, Epoch: 40, Revision: rev}, Removed: true}
 	})
-	if got := nextChange(t, w); !got.GetDeleted() || got.GetPrimary().GetEpoch() != 40 || got.GetPrimary().GetNodeId() != "" {
+	got := nextChange(t, w)
+	if !got.GetDeleted() || got.GetPrimary().GetEpoch() != 40 || got.GetPrimary().GetNodeId() != "" {
 		t.Errorf("the deletion is told as %v", got)
 	}
 }

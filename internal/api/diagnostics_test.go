@@ -31,7 +31,8 @@ func statusOfThree(t *testing.T, leader raft.ServerID, change func(*Config)) (st
 
 func TestStatus_NoLeaderNoEligibleStandby(t *testing.T) {
 	st, problems := statusOfThree(t, "", func(*Config) {})
-	if s := st.GetStandbys()[0]; s.GetEligible() != 0 || len(s.GetEligibleNodes()) != 0 || len(s.GetIneligible()) != 2 ||
+	s := st.GetStandbys()[0]
+	if s.GetEligible() != 0 || len(s.GetEligibleNodes()) != 0 || len(s.GetIneligible()) != 2 ||
 		strings.Count(problems, "take over") != 1 || !strings.Contains(problems, "while no leader is known") {
 		t.Errorf("%v\n%s", s, problems)
 	}

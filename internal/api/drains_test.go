@@ -35,7 +35,8 @@ func TestCluster_StatusDrains(t *testing.T) {
 		t.Errorf("drains %v", d)
 	}
 	// Clients that look for a node ask while others hang: these are left alone then.
-	if own, err := pb.NewClusterServiceClient(asked.conn).Status(t.Context(), &pb.StatusRequest{}); err != nil || len(own.GetDrains()) != 1 {
+	own, err := pb.NewClusterServiceClient(asked.conn).Status(t.Context(), &pb.StatusRequest{})
+	if err != nil || len(own.GetDrains()) != 1 {
 		t.Errorf("without a question to others: %v, %v", own.GetDrains(), err)
 	}
 	// Groups say the same.
@@ -109,7 +110,8 @@ func TestCluster_StatusNoLeaderOnce(t *testing.T) {
 		asked.conns = map[raft.ServerID]*grpc.ClientConn{"n2": beside.conn}
 	})
 	st, err := pb.NewClusterServiceClient(asked.conn).Status(t.Context(), &pb.StatusRequest{AskOthers: true})
-	if lines := st.GetProblems(); err != nil || len(lines) != 1 || !strings.Contains(lines[0], "no leader is known to n1") {
+	lines := st.GetProblems()
+	if err != nil || len(lines) != 1 || !strings.Contains(lines[0], "no leader is known to n1") {
 		t.Errorf("problems %q, %v", lines, err)
 	}
 }
@@ -123,7 +125,8 @@ func TestCluster_StatusRemoved(t *testing.T) {
 			r.members = []*pb.Member{{NodeId: "n1", Reachable: true}, {NodeId: "n2", Reachable: answers}}
 		})
 		st, err := pb.NewClusterServiceClient(r.conn).Status(t.Context(), &pb.StatusRequest{})
-		if lines := st.GetProblems(); err != nil || !strings.HasPrefix(lines[len(lines)-1], want) || answers && lines[len(lines)-1] != want || lines[0] != "n1: it was removed" {
+		lines := st.GetProblems()
+		if err != nil || !strings.HasPrefix(lines[len(lines)-1], want) || answers && lines[len(lines)-1] != want || lines[0] != "n1: it was removed" {
 			t.Errorf("n2 answers %v: problems %q, %v", answers, lines, err)
 		}
 	}

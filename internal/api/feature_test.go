@@ -42,7 +42,8 @@ func TestRequireLevel(t *testing.T) {
 	}
 	wantIs(t, require(&laggingNode{applied: 1, committed: 1, err: hastate.ErrNoLeader}), hastate.ErrNoLeader)
 	err := require(&laggingNode{applied: 1, committed: 1})
-	if wantIs(t, err, hastate.ErrPrecondition); !strings.Contains(err.Error(), "hactl cluster upgrade") {
+	wantIs(t, err, hastate.ErrPrecondition)
+	if !strings.Contains(err.Error(), "hactl cluster upgrade") {
 		t.Error(err)
 	}
 }

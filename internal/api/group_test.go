@@ -83,10 +83,12 @@ func TestGroup_GetPrimary(t *testing.T) {
 	if p.GetNodeId() != "n2" || p.GetAddress() != "addr:2" || p.GetEpoch() != 40 || p.GetModel().GetName() != "m" {
 		t.Fatalf("primary %v", p)
 	}
-	if want := uint32((election.HolderTTL(time.Second) - 300*time.Millisecond).Milliseconds()); p.GetValidForMs() != want {
+	want := uint32((election.HolderTTL(time.Second) - 300*time.Millisecond).Milliseconds())
+	if p.GetValidForMs() != want {
 		t.Fatalf("valid for %d ms, want %d", p.GetValidForMs(), want)
 	}
-	if h := res.GetHeader(); h.GetClusterId() != "c1" || h.GetNodeId() != "n1" || h.GetTerm() != 7 || h.GetRevision() != 2 {
+	h := res.GetHeader()
+	if h.GetClusterId() != "c1" || h.GetNodeId() != "n1" || h.GetTerm() != 7 || h.GetRevision() != 2 {
 		t.Fatalf("header %v", h)
 	}
 	if res.GetStaleness() != nil || r.reads != 2 {
@@ -285,7 +287,8 @@ func TestGroup_MoveIsForwardedOnce(t *testing.T) {
 	if _, err = c.Failover(t.Context(), &pb.FailoverRequest{Force: true}); err != nil {
 		t.Fatal(err)
 	}
-	if _, err = c.Failover(t.Context(), &pb.FailoverRequest{To: "n3", Reason: "why", IfEpoch: proto.Uint64(0)}); err != nil {
+	_, err = c.Failover(t.Context(), &pb.FailoverRequest{To: "n3", Reason: "why", IfEpoch: proto.Uint64(0)})
+	if err != nil {
 		t.Fatal(err)
 	}
 	leader.lock(func() {

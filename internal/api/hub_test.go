@@ -127,7 +127,10 @@ func TestHub_OneMessageForAll(t *testing.T) {
 	state := newFakeState()
 	x := hubsOf(state, 3)
 	encodings := 0
-	x.encode = func(e *pb.SessionEvent) (grpccodec.Message, error) { encodings++; return grpccodec.Encode(e) }
+	x.encode = func(e *pb.SessionEvent) (grpccodec.Message, error) {
+		encodings++
+		return grpccodec.Encode(e)
+	}
 	for i := range 10 {
 		s, err := x.subscribe("g", []string{"", "s"}[i%2], 0, nil)
 		if err != nil {
@@ -153,7 +156,11 @@ func TestBeats(t *testing.T) {
 	made := 0
 	get := func(groups string, seen uint64) {
 		t.Helper()
-		if _, err := b.get(beatName{groups: groups, seen: seen}, func() (grpccodec.Message, error) { made++; return grpccodec.Message("x"), nil }); err != nil {
+		_, err := b.get(beatName{groups: groups, seen: seen}, func() (grpccodec.Message, error) {
+			made++
+			return grpccodec.Message("x"), nil
+		})
+		if err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -198,7 +205,8 @@ func TestHub_AnEarHearsOfItsTopics(t *testing.T) {
 	if topics := by.take(); len(topics) != 1 {
 		t.Errorf("heard of %v", topics)
 	}
-	if s.close(); len(s.topic.ears) != 0 {
+	s.close()
+	if len(s.topic.ears) != 0 {
 		t.Error("the ear of a reader that has gone is told on")
 	}
 	state.replace(&pb.Group{Name: "g"})

@@ -213,7 +213,8 @@ func TestMachine_WatchBesideManySessions(t *testing.T) {
 	if got := nextChange(t, w); got.GetRevision() != configured || got.GetGroup().GetPolicy().GetMaxLag() != 3 {
 		t.Errorf("resumed with %v", got)
 	}
-	for reached := uint64(0); reached < newest; {
+	reached := uint64(0)
+	for reached < newest {
 		beat, err := w.Recv()
 		if err != nil {
 			t.Fatal(err)

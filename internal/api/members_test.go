@@ -25,10 +25,12 @@ func TestCluster_MissedByTheLeader(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if m := st.GetMembers()[2]; m.GetReachable() || m.GetLastContactMs() != 700 || !st.GetMembers()[1].GetReachable() || !asked.members[2].GetReachable() {
+	m := st.GetMembers()[2]
+	if m.GetReachable() || m.GetLastContactMs() != 700 || !st.GetMembers()[1].GetReachable() || !asked.members[2].GetReachable() {
 		t.Errorf("members %v", st.GetMembers())
 	}
-	if all := strings.Join(st.GetProblems(), "\n"); !strings.Contains(all, "n3 at  does not respond to n1:") || strings.Contains(all, "n2 at") {
+	all := strings.Join(st.GetProblems(), "\n")
+	if !strings.Contains(all, "n3 at  does not respond to n1:") || strings.Contains(all, "n2 at") {
 		t.Errorf("problems:\n%s", all)
 	}
 	one, err := pb.NewGroupServiceClient(asked.conn).GetGroup(t.Context(), &pb.GetGroupRequest{})

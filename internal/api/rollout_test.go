@@ -42,7 +42,8 @@ func TestStartRollout_MixedVersions(t *testing.T) {
 			return apply(cmd)
 		}
 	})
-	if _, err := pb.NewModelServiceClient(r.conn).StartRollout(t.Context(), &pb.StartRolloutRequest{Target: versionOf("2")}); err != nil {
+	_, err := pb.NewModelServiceClient(r.conn).StartRollout(t.Context(), &pb.StartRolloutRequest{Target: versionOf("2")})
+	if err != nil {
 		t.Error(err)
 	}
 }
@@ -280,7 +281,8 @@ func TestAbortRollout_ThatIsDone(t *testing.T) {
 		r.rollout = &pb.Rollout{Group: "default", Phase: pb.RolloutPhase_ROLLOUT_PHASE_DONE, Target: versionOf("2"), Previous: versionOf("1")}
 	})
 	order := pb.RolloutOrder_ROLLOUT_ORDER_ABORT
-	if _, err := pb.NewModelServiceClient(r.conn).SteerRollout(t.Context(), &pb.SteerRolloutRequest{Order: order}); err != nil {
+	_, err := pb.NewModelServiceClient(r.conn).SteerRollout(t.Context(), &pb.SteerRolloutRequest{Order: order})
+	if err != nil {
 		t.Fatal(err)
 	}
 	if got := r.commands[0].GetSteerRollout().GetOrder(); got != order {

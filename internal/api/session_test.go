@@ -29,10 +29,12 @@ func TestSession_Writes(t *testing.T) {
 	r := newRig(t, "n1")
 	c := pb.NewSessionServiceClient(r.conn)
 	id := &pb.RequestId{Client: 1, Seq: 1}
-	if res, err := c.Put(t.Context(), &pb.PutRequest{Request: id, Session: &pb.Session{Id: "s"}}); err != nil || res.GetRevision() != 8 || res.GetHeader() == nil {
+	res, err := c.Put(t.Context(), &pb.PutRequest{Request: id, Session: &pb.Session{Id: "s"}})
+	if err != nil || res.GetRevision() != 8 || res.GetHeader() == nil {
 		t.Fatalf("%v, %v", res, err)
 	}
-	if _, err := c.Append(t.Context(), &pb.AppendRequest{Request: id, Group: "g", Id: "s", Data: []byte("x")}); err != nil {
+	_, err = c.Append(t.Context(), &pb.AppendRequest{Request: id, Group: "g", Id: "s", Data: []byte("x")})
+	if err != nil {
 		t.Fatal(err)
 	}
 	if _, err := c.Delete(t.Context(), &pb.DeleteRequest{Request: id, Id: "s"}); err != nil {
@@ -127,7 +129,8 @@ func TestSession_GetAndList(t *testing.T) {
 		for _, s := range res.GetSessions() {
 			ids = append(ids, s.GetId())
 		}
-		if req.PageToken = res.GetNextPageToken(); req.PageToken == "" {
+		req.PageToken = res.GetNextPageToken()
+		if req.PageToken == "" {
 			break
 		}
 	}
@@ -311,7 +314,8 @@ func TestSession_PipelineReadsOfANodeBehind(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := p.Send(&pb.PipelineRequest{Items: []*pb.PipelineItem{{Id: 1, Get: &pb.GetRequest{Id: "a"}}}}); err != nil {
+	err = p.Send(&pb.PipelineRequest{Items: []*pb.PipelineItem{{Id: 1, Get: &pb.GetRequest{Id: "a"}}}})
+	if err != nil {
 		t.Fatal(err)
 	}
 	res, err := p.Recv()
@@ -341,7 +345,8 @@ func TestSession_PipelineReadsShare(t *testing.T) {
 	send := func(level pb.ReadLevel, ids ...uint64) {
 		t.Helper()
 		for _, id := range ids {
-			if err := p.Send(&pb.PipelineRequest{Items: []*pb.PipelineItem{{Id: id, Get: &pb.GetRequest{Id: "a", Level: level}}}}); err != nil {
+			err := p.Send(&pb.PipelineRequest{Items: []*pb.PipelineItem{{Id: id, Get: &pb.GetRequest{Id: "a", Level: level}}}})
+			if err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -354,7 +359,8 @@ func TestSession_PipelineReadsShare(t *testing.T) {
 		t.Fatalf("before anything was confirmed: %v, %v", res, err)
 	}
 	close(release)
-	for got := 0; got < 4; {
+	got := 0
+	for got < 4 {
 		res, err := p.Recv()
 		if err != nil {
 			t.Fatal(err)
@@ -383,7 +389,8 @@ func TestSession_PipelineReadsAreBounded(t *testing.T) {
 				x.found(pipelineRead{id: i, size: size, get: &pb.GetRequest{Group: "default", Id: "a"}}, nil)
 			}
 		}()
-		for got := 0; got < reads; {
+		got := 0
+		for got < reads {
 			synctest.Wait()
 			messages, _ := x.take()
 			waited := 0
@@ -407,7 +414,8 @@ func TestSession_PipelineReadsAreBounded(t *testing.T) {
 func TestRefusal_AnyText(t *testing.T) {
 	var got pb.PipelineResponse
 	err := proto.Unmarshal(refusal(7, status.Error(codes.Internal, "file a\xffb"), true), &got)
-	if r := got.GetResults(); err != nil || len(r) != 1 || r[0].GetId() != 7 || !r[0].GetSettled() || !strings.Contains(r[0].GetMessage(), "file a\uFFFDb") {
+	r := got.GetResults()
+	if err != nil || len(r) != 1 || r[0].GetId() != 7 || !r[0].GetSettled() || !strings.Contains(r[0].GetMessage(), "file a\uFFFDb") {
 		t.Errorf("%v, %v", &got, err)
 	}
 }

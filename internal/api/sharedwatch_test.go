@@ -203,7 +203,8 @@ func TestSharedWatch_AWatchEndsAlone(t *testing.T) {
 	if got := ends(t, stream, 1); got[1] != codes.OutOfRange {
 		t.Fatalf("ended: %v", got)
 	}
-	if err := stream.Send(&pb.SharedWatchRequest{Begin: []*pb.SharedWatchBegin{{Id: 4, Watch: &pb.WatchSessionsRequest{Group: "/"}}, {Id: 5}}}); err != nil {
+	err := stream.Send(&pb.SharedWatchRequest{Begin: []*pb.SharedWatchBegin{{Id: 4, Watch: &pb.WatchSessionsRequest{Group: "/"}}, {Id: 5}}})
+	if err != nil {
 		t.Fatal(err)
 	}
 	if got := ends(t, stream, 2); got[4] != codes.InvalidArgument || got[5] != codes.InvalidArgument {
@@ -220,7 +221,8 @@ func TestSharedWatch_AWatchEndsAlone(t *testing.T) {
 	}
 	r.services.hubs.now.mu.Unlock()
 	r.compact()
-	if err := stream.Send(&pb.SharedWatchRequest{More: []*pb.SharedWatchMore{{Id: 2, Bytes: 1}, {Id: 77, Bytes: 1}}}); err != nil {
+	err = stream.Send(&pb.SharedWatchRequest{More: []*pb.SharedWatchMore{{Id: 2, Bytes: 1}, {Id: 77, Bytes: 1}}})
+	if err != nil {
 		t.Fatal(err)
 	}
 	if got := ends(t, stream, 1); got[2] != codes.OutOfRange {
@@ -231,7 +233,8 @@ func TestSharedWatch_AWatchEndsAlone(t *testing.T) {
 	if got := ends(t, stream, 1); got[0] != codes.OutOfRange {
 		t.Fatalf("ended: %v", got)
 	}
-	if err := stream.Send(&pb.SharedWatchRequest{Begin: []*pb.SharedWatchBegin{{Window: 1 << 20, Watch: &pb.WatchSessionsRequest{Prefix: "s"}}}}); err != nil {
+	err = stream.Send(&pb.SharedWatchRequest{Begin: []*pb.SharedWatchBegin{{Window: 1 << 20, Watch: &pb.WatchSessionsRequest{Prefix: "s"}}}})
+	if err != nil {
 		t.Fatal(err)
 	}
 	if resp, err := stream.Recv(); err != nil || resp.GetNotices()[0].GetEvent().GetRevision() != 10 {
@@ -251,7 +254,8 @@ func TestSharedWatch_Ends(t *testing.T) {
 		return err
 	}
 	twice := shared(t, r, &reader{})
-	if err := twice.Send(&pb.SharedWatchRequest{Begin: []*pb.SharedWatchBegin{{Watch: &pb.WatchSessionsRequest{}}}}); err != nil {
+	err := twice.Send(&pb.SharedWatchRequest{Begin: []*pb.SharedWatchBegin{{Watch: &pb.WatchSessionsRequest{}}}})
+	if err != nil {
 		t.Fatal(err)
 	}
 	wantIs(t, drain(twice), hastate.ErrInvalid)
@@ -278,7 +282,8 @@ func TestSharedWatch_Limit(t *testing.T) {
 	if err := begin(maxSharedWatches); !errors.Is(err, hastate.ErrLimit) {
 		t.Fatalf("one too many: %v", err)
 	}
-	if err := first(w.request(&pb.SharedWatchRequest{End: []uint64{7, 7}}, newSharedBatch()), begin(maxSharedWatches)); err != nil {
+	err := first(w.request(&pb.SharedWatchRequest{End: []uint64{7, 7}}, newSharedBatch()), begin(maxSharedWatches))
+	if err != nil {
 		t.Fatal(err)
 	}
 }

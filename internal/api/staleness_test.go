@@ -125,7 +125,10 @@ func TestStaleness_CountsFromBeforeTheRead(t *testing.T) {
 			t.Errorf("%s: it stood still for an hour: %v", name, s)
 		}
 		known()
-		during(func() { r.clock.Advance(time.Hour); known() })
+		during(func() {
+			r.clock.Advance(time.Hour)
+			known()
+		})
 		if s := local(); s.GetLeaderContactMs() < uint64(time.Hour.Milliseconds()) {
 			t.Errorf("%s: it was confirmed after it had read its state: %v", name, s)
 		}

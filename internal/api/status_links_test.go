@@ -55,7 +55,8 @@ func TestCluster_StatusWaitsLongerForManyMembers(t *testing.T) {
 	}
 	defer conn.Close()
 	asked.lock(func() { asked.members, asked.conns = largeCluster(144), map[raft.ServerID]*grpc.ClientConn{"n6": conn} })
-	if _, err := pb.NewClusterServiceClient(asked.conn).Status(t.Context(), &pb.StatusRequest{AskOthers: true}); err != nil {
+	_, err = pb.NewClusterServiceClient(asked.conn).Status(t.Context(), &pb.StatusRequest{AskOthers: true})
+	if err != nil {
 		t.Fatal(err)
 	}
 	if got := <-left; got < 3*peerPatience {

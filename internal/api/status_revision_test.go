@@ -16,7 +16,10 @@ func TestCompareRevisions(t *testing.T) {
 	second := revision.Revision{Number: 2, Hosts: map[string]string{"a": "a2", "b": "b2", "c": "c1"}}
 	pending, smaller := second, revision.Revision{Number: 3, Hosts: map[string]string{"a": "a1"}}
 	pending.Pending = []string{"a", "b"}
-	on := func(host string, r revision.Revision) revision.Revision { r.Host = host; return r }
+	on := func(host string, r revision.Revision) revision.Revision {
+		r.Host = host
+		return r
+	}
 	for name, c := range map[string]struct {
 		stored  revision.Revision
 		running running
@@ -33,7 +36,8 @@ func TestCompareRevisions(t *testing.T) {
 	} {
 		res := &pb.StatusResponse{}
 		compareRevisions(res, c.stored, c.running)
-		if lines := append(res.GetProblems(), res.GetWarnings()...); len(lines) != min(1, len(c.want)) || !strings.HasPrefix(strings.Join(lines, ""), c.want) {
+		lines := append(res.GetProblems(), res.GetWarnings()...)
+		if len(lines) != min(1, len(c.want)) || !strings.HasPrefix(strings.Join(lines, ""), c.want) {
 			t.Errorf("%s: got %q, want %q", name, lines, c.want)
 		}
 	}
@@ -43,7 +47,8 @@ func TestAdviceNamesTheFleetFile(t *testing.T) {
 	res := &pb.StatusResponse{LeaderId: "a", Members: []*pb.Member{{NodeId: "a", Role: pb.MemberRole_MEMBER_ROLE_VOTER}, {NodeId: "b"}}}
 	addBackupSettings(res, map[string]bool{"a": false, "b": true})
 	compareRevisions(res, revision.Revision{Number: 1}, nil)
-	if text := strings.Join(append(res.GetProblems(), res.GetWarnings()...), "\n"); strings.Contains(text, "--") || !strings.Contains(text, "backup_to in fleet.yaml") {
+	text := strings.Join(append(res.GetProblems(), res.GetWarnings()...), "\n")
+	if strings.Contains(text, "--") || !strings.Contains(text, "backup_to in fleet.yaml") {
 		t.Error(text)
 	}
 }

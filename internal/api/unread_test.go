@@ -28,7 +28,8 @@ type manyResults struct {
 }
 
 func (m *manyResults) RecvMsg(into any) error {
-	if m.left--; m.left < 0 {
+	m.left--
+	if m.left < 0 {
 		<-m.ctx.Done()
 		return m.ctx.Err()
 	}

@@ -150,7 +150,8 @@ func TestWatch_HeartbeatOfANodeThatWasBehind(t *testing.T) {
 	}
 	early := beat(r.Revision() + 1)
 	r.putGroup(&pb.Group{Name: "new"}, nil)
-	if now := beat(0); now.GetRevision() != early.GetRevision() || len(now.GetPrimaries()) != len(early.GetPrimaries())+1 {
+	now := beat(0)
+	if now.GetRevision() != early.GetRevision() || len(now.GetPrimaries()) != len(early.GetPrimaries())+1 {
 		t.Errorf("before the group was there %v, then %v", early, now)
 	}
 }

@@ -36,7 +36,8 @@ func TestSpacious(t *testing.T) {
 func TestNotRestored(t *testing.T) {
 	a := &Archives{Config: Config{NotLeader: func() error { return &hastate.NotLeaderError{} }}}
 	archive := &begun{Reader: endless{}}
-	if err := a.notRestored(raft.ErrNotLeader, archive.read.Load()); !errors.Is(err, hastate.ErrNoLeader) && !errors.Is(err, hastate.ErrNotLeader) {
+	err := a.notRestored(raft.ErrNotLeader, archive.read.Load())
+	if !errors.Is(err, hastate.ErrNoLeader) && !errors.Is(err, hastate.ErrNotLeader) {
 		t.Errorf("before Raft has read it: %v", err)
 	}
 	if _, err := archive.Read(make([]byte, 1)); err != nil {

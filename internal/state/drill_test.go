@@ -21,7 +21,8 @@ func TestDrill(t *testing.T) {
 	}
 	expect := func(group, reason string, failovers uint32) {
 		t.Helper()
-		if got, n := m.History(group, 1)[0].GetReason(), groupOf(t, m, group).GetFailoversSinceCalm(); got != reason || n != failovers {
+		got, n := m.History(group, 1)[0].GetReason(), groupOf(t, m, group).GetFailoversSinceCalm()
+		if got != reason || n != failovers {
 			t.Errorf("group %s: reason %q and %d failovers, want %q and %d", group, got, n, reason, failovers)
 		}
 	}

@@ -31,7 +31,8 @@ func TestModels(t *testing.T) {
 	want(t, apply(t, m, setAlias("m", "champion", "2", "2")), codeConflict)
 	want(t, apply(t, m, setAlias("m", "candidate", "2", "1")), codeConflict)
 	must(t, m, setAlias("m", "champion", "2", "1"))
-	if v, found := m.ModelByAlias("m", "champion"); !found || v.GetRef().GetDigest() != digestB || v.GetCreatedUnixMs() == 0 {
+	v, found := m.ModelByAlias("m", "champion")
+	if !found || v.GetRef().GetDigest() != digestB || v.GetCreatedUnixMs() == 0 {
 		t.Errorf("champion: %v", v)
 	}
 	if v, a := m.Models("m"); len(v) != 2 || len(a) != 1 {
@@ -52,7 +53,8 @@ func TestConfigureGroup(t *testing.T) {
 	m := newMachine(t)
 	must(t, m, configure("g", nil))
 	g := groupOf(t, m, "g")
-	if p := g.GetPolicy(); g.GetPhase() != vacant || p.GetMaxFailovers() != 10 || p.GetCalmMs() != 600_000 || p.GetDrainMs() != 10_000 || p.GetPromoteTimeoutMs() != 10_000 {
+	p := g.GetPolicy()
+	if g.GetPhase() != vacant || p.GetMaxFailovers() != 10 || p.GetCalmMs() != 600_000 || p.GetDrainMs() != 10_000 || p.GetPromoteTimeoutMs() != 10_000 {
 		t.Errorf("defaults: %v", g)
 	}
 	must(t, m, configure("g", &pb.GroupPolicy{TtlMs: 600, MaxFailovers: 0, DrainMs: 5}))
@@ -113,7 +115,8 @@ func TestInstances(t *testing.T) {
 		"no group": {NodeId: "n", State: 1},
 		"no state": {Group: "g", NodeId: "n"},
 	} {
-		if r := apply(t, m, &pb.Command{Op: &pb.Command_ReportInstance{ReportInstance: &pb.ReportInstance{Instance: in}}}); r.GetCode() != codeInvalid {
+		r := apply(t, m, &pb.Command{Op: &pb.Command_ReportInstance{ReportInstance: &pb.ReportInstance{Instance: in}}})
+		if r.GetCode() != codeInvalid {
 			t.Errorf("%s: %v", name, r)
 		}
 	}
@@ -160,7 +163,8 @@ func TestInterfaces(t *testing.T) {
 func TestConfigure_NewGroup(t *testing.T) {
 	m := newMachine(t)
 	must(t, m, configure("g", &pb.GroupPolicy{MaxLag: 7}))
-	if p := groupOf(t, m, "g").GetPolicy(); p.GetMaxLag() != 7 || p.GetMaxFailovers() != defaultMaxFailovers || p.GetCalmMs() != defaultCalmMillis ||
+	p := groupOf(t, m, "g").GetPolicy()
+	if p.GetMaxLag() != 7 || p.GetMaxFailovers() != defaultMaxFailovers || p.GetCalmMs() != defaultCalmMillis ||
 		p.GetDrainMs() != hastate.DefaultDrainMillis || p.GetPromoteTimeoutMs() != defaultPromoteMillis {
 		t.Errorf("policy of a new group: %v", p)
 	}

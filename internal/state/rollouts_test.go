@@ -65,7 +65,8 @@ func TestStartRollout(t *testing.T) {
 		r.GetPlan().GetMaxUnavailable() != 1 || r.GetPlan().GetStepMs() == 0 || r.GetPlan().GetWholeMs() == 0 || r.GetPhaseIndex() != r.GetNumber() {
 		t.Errorf("%v", r)
 	}
-	if again := want(t, apply(t, m, cmdStart("g", "2")), codePrecondition); !strings.Contains(again.GetMessage(), "under way") {
+	again := want(t, apply(t, m, cmdStart("g", "2")), codePrecondition)
+	if !strings.Contains(again.GetMessage(), "under way") {
 		t.Errorf("%v", again)
 	}
 	want(t, apply(t, m, wantModel("g", "2")), codePrecondition) // not beside the rollout
@@ -79,7 +80,8 @@ func TestStartRollout_PreviousIsWhatServes(t *testing.T) {
 	in.GetReportInstance().GetInstance().Model = &pb.ModelRef{Name: "m", Version: "1", Digest: digestA}
 	must(t, m, in, wantModel("g", "2"), cmdGrant(&pb.Grant{Group: "g", Holder: "n1"}))
 	must(t, m, cmdStart("g", "2"))
-	if r := rolloutOf(t, m); r.GetPrevious().GetDigest() != digestA || groupOf(t, m, "g").GetDesiredModel().GetDigest() != digestA {
+	r := rolloutOf(t, m)
+	if r.GetPrevious().GetDigest() != digestA || groupOf(t, m, "g").GetDesiredModel().GetDigest() != digestA {
 		t.Errorf("%v", r)
 	}
 }
@@ -111,7 +113,8 @@ func TestAdvanceRollout(t *testing.T) {
 	// Taken back when all is done, and given up.
 	want(t, apply(t, m, cmdSteer("g", abort)), codePrecondition)
 	must(t, m, cmdSteer("g", rollBack))
-	if r := rolloutOf(t, m); r.GetPhase() != rolloutRollingBack || r.GetReason() != "operator: because" || r.GetEndedUnixMs() != 0 {
+	r := rolloutOf(t, m)
+	if r.GetPhase() != rolloutRollingBack || r.GetReason() != "operator: because" || r.GetEndedUnixMs() != 0 {
 		t.Errorf("%v", r)
 	}
 	want(t, advance(t, m, back, ""), codePrecondition)
@@ -155,7 +158,8 @@ func TestSteerRollout_EachPhase(t *testing.T) {
 				want(t, advance(t, m, s, "n2"), codeOK)
 			}
 			before := rolloutOf(t, m)
-			if got := apply(t, m, cmdSteer("g", o)); got.GetCode() != c.want[i] || got.GetCode() != codeOK && got.GetMessage() == "" {
+			got := apply(t, m, cmdSteer("g", o))
+			if got.GetCode() != c.want[i] || got.GetCode() != codeOK && got.GetMessage() == "" {
 				t.Errorf("%s, %v: %v", c.name, o, got)
 			}
 			if c.want[i] != codeOK && !proto.Equal(before, rolloutOf(t, m)) {
@@ -216,7 +220,8 @@ func TestRefuseModel(t *testing.T) {
 	want(t, apply(t, m, refuse(number, "n2", digestA)), codePrecondition)
 	want(t, apply(t, m, refuse(number, "n1", digestB)), codePrecondition)
 	must(t, m, refuse(number, "n2", digestB))
-	if i := rolloutOf(t, m).GetInstances()[0]; i.GetState() != pb.RolloutInstanceState_ROLLOUT_INSTANCE_STATE_FAILED || i.GetReason() != "no memory" {
+	i := rolloutOf(t, m).GetInstances()[0]
+	if i.GetState() != pb.RolloutInstanceState_ROLLOUT_INSTANCE_STATE_FAILED || i.GetReason() != "no memory" {
 		t.Errorf("%v", i)
 	}
 	want(t, apply(t, m, refuse(number, "n2", digestB)), codePrecondition)

@@ -69,7 +69,8 @@ func TestPut(t *testing.T) {
 	conflict := func(p *pb.PutRequest, revision uint64) {
 		t.Helper()
 		p.Session = &pb.Session{Group: "g", Id: "s", Value: []byte("other")}
-		if r := want(t, apply(t, m, sessions(opPut(p))), codeConflict); r.GetCurrentRevision() != revision || r.GetConflictKey() != "g/s" {
+		r := want(t, apply(t, m, sessions(opPut(p))), codeConflict)
+		if r.GetCurrentRevision() != revision || r.GetConflictKey() != "g/s" {
 			t.Errorf("conflict %v", r)
 		}
 	}
@@ -100,7 +101,8 @@ func TestAppend(t *testing.T) {
 	}
 	state := func(base uint64, value string) {
 		t.Helper()
-		if x, _, _ := m.Session("g", "s"); x.GetBaseOffset() != base || string(x.GetValue()) != value || x.GetTtlMs() != 9 {
+		x, _, _ := m.Session("g", "s")
+		if x.GetBaseOffset() != base || string(x.GetValue()) != value || x.GetTtlMs() != 9 {
 			t.Errorf("session %v; want %q from %d", x, value, base)
 		}
 	}
@@ -122,7 +124,8 @@ func TestAppend(t *testing.T) {
 		offset uint64
 		data   string
 	}{{0, "help!"}, {3, "low"}, {6, "x"}, {4, "x"}} {
-		if r := want(t, do(bad.offset, bad.data, 0), codeConflict); r.GetCurrentOffset() != 5 || r.GetCurrentRevision() != revision {
+		r := want(t, do(bad.offset, bad.data, 0), codeConflict)
+		if r.GetCurrentOffset() != 5 || r.GetCurrentRevision() != revision {
 			t.Errorf("append at %d: %v", bad.offset, r)
 		}
 	}
@@ -158,7 +161,8 @@ func TestTouch(t *testing.T) {
 	must(t, m, put("g", "s", "v"))
 	revision := m.Revision()
 	must(t, m, sessions(opTouch(&pb.TouchRequest{Group: "g", Id: "s", TtlMs: 7})), sessions(opTouch(&pb.TouchRequest{Group: "g", Id: "s"})))
-	if x, _, _ := m.Session("g", "s"); x.GetRevision() != revision+2 || x.GetTtlMs() != 7 || string(x.GetValue()) != "v" || x.GetCreateRevision() != revision {
+	x, _, _ := m.Session("g", "s")
+	if x.GetRevision() != revision+2 || x.GetTtlMs() != 7 || string(x.GetValue()) != "v" || x.GetCreateRevision() != revision {
 		t.Errorf("session %v", x)
 	}
 }

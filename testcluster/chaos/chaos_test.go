@@ -95,7 +95,8 @@ func TestDraw_Repeats(t *testing.T) {
 		}
 		return strings.Join(all, " ")
 	}
-	if first, second := kinds(7), kinds(7); first != second {
+	first, second := kinds(7), kinds(7)
+	if first != second {
 		t.Error("one seed, two runs")
 	}
 	if kinds(7) == kinds(8) {
@@ -135,7 +136,8 @@ func TestObserved(t *testing.T) {
 		{Began: at(30), Whole: at(40)},
 		{Began: at(50), Whole: at(70), Spared: []string{"b"}},
 	}
-	if got, want := observed(faults, []string{"a", "b"}, at(0), at(100)), 80*time.Second; got != want { // a: 70 s, b: 90 s
+	got, want := observed(faults, []string{"a", "b"}, at(0), at(100)), 80*time.Second
+	if got != want { // a: 70 s, b: 90 s
 		t.Errorf("got %v, want %v", got, want)
 	}
 }
@@ -196,7 +198,8 @@ func TestHistory_Keep(t *testing.T) {
 func TestAddRound(t *testing.T) {
 	r := report{Faults: map[string]*kindReport{}}
 	r.addRound(record.Fault{Kind: "x+y", NotInjected: []string{"y"}}, nil, nil, nil, 0)
-	if x, y := r.Faults["x"], r.Faults["y"]; x.NotInjected != 0 || y.NotInjected != 1 || y.Count != 1 {
+	x, y := r.Faults["x"], r.Faults["y"]
+	if x.NotInjected != 0 || y.NotInjected != 1 || y.Count != 1 {
 		t.Errorf("x %+v, y %+v", x, y)
 	}
 }
@@ -246,7 +249,8 @@ func TestParse(t *testing.T) {
 			t.Errorf("%s was taken", bad)
 		}
 	}
-	if o, err := parse(strings.Fields("-root=false -seed 7 -faults kill-node,switchover -nodes 5")); err != nil || o.seed != 7 || o.nodes != 5 {
+	o, err := parse(strings.Fields("-root=false -seed 7 -faults kill-node,switchover -nodes 5"))
+	if err != nil || o.seed != 7 || o.nodes != 5 {
 		t.Errorf("%+v, %v", o, err)
 	}
 	for args, disks := range map[string]bool{"": true, "-disks=false": false, "-faults none": false, "-faults none -disks": true} {

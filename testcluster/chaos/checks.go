@@ -169,7 +169,8 @@ func (r *run) checkLeases(ops []record.Op, proof check.ProofInput) error {
 		return err
 	}
 	r.report.Served = len(served)
-	if proof.Leases, proof.Served, proof.Promotions = leases, served, promotions; !r.broken() {
+	proof.Leases, proof.Served, proof.Promotions = leases, served, promotions
+	if !r.broken() {
 		r.add(check.Proof(proof))
 	}
 	led, err := leaders(filepath.Join(r.dir, "logs"))

@@ -203,7 +203,8 @@ func (d *draw) one(from []fault) fault {
 	}
 	n := d.IntN(total)
 	for _, f := range from {
-		if n -= f.weight; n < 0 {
+		n -= f.weight
+		if n < 0 {
 			return f
 		}
 	}

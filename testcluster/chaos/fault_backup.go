@@ -86,11 +86,14 @@ func (s *stage) restoreBackup(ctx context.Context, archive []byte) error {
 		if err != nil {
 			return err
 		}
-		for rest := archive; len(rest) > 0; {
+		rest := archive
+		for len(rest) > 0 {
 			n := min(len(rest), backupChunk)
-			if err := stream.Send(&pb.RestoreSnapshotRequest{Chunk: rest[:n]}); errors.Is(err, io.EOF) {
+			err := stream.Send(&pb.RestoreSnapshotRequest{Chunk: rest[:n]})
+			if errors.Is(err, io.EOF) {
 				break // it was answered before its end
-			} else if err != nil {
+			}
+			if err != nil {
 				return err
 			}
 			rest = rest[n:]

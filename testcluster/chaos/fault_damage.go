@@ -56,7 +56,8 @@ func layoutOf(f *os.File) (layout, error) {
 		return layout{}, err
 	}
 	l := layout{keys: map[string][]string{}}
-	if l.used, err = boltfile.Size(f, info.Size()); err != nil {
+	l.used, err = boltfile.Size(f, info.Size())
+	if err != nil {
 		return l, fmt.Errorf("look for the used part of %s: %w", f.Name(), err)
 	}
 	first, err := read(f, boltHead, boltMeta)
@@ -84,7 +85,8 @@ func layoutOf(f *os.File) (layout, error) {
 		if err != nil {
 			return l, err
 		}
-		if kind, n := binary.NativeEndian.Uint16(head[8:]), binary.NativeEndian.Uint16(head[10:]); kind == boltLeaf && n > 0 {
+		kind, n := binary.NativeEndian.Uint16(head[8:]), binary.NativeEndian.Uint16(head[10:])
+		if kind == boltLeaf && n > 0 {
 			l.leaves = append(l.leaves, at)
 		}
 	}

@@ -226,7 +226,8 @@ func (s *stage) startOrReplace(ctx context.Context, h *rig.Host) error {
 			s.ended = append(s.ended, exited{id: h.NodeID(), code: p.ExitCode(), tail: lastLines(p.Tail(), 12)})
 			return s.replace(ctx, h)
 		}
-		if st, err := s.status(timed, h, false); err == nil && st.GetLeaderId() != "" && st.GetAppliedIndex() >= st.GetCommitIndex() {
+		st, err := s.status(timed, h, false)
+		if err == nil && st.GetLeaderId() != "" && st.GetAppliedIndex() >= st.GetCommitIndex() {
 			s.say("  %s goes on with its damaged file", h.NodeID())
 			return nil
 		}

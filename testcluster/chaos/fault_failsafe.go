@@ -46,7 +46,8 @@ const stallLog, resumeLog = `{"stall_log":true}`, `{"stall_log":false}`
 func (s *stage) makeLeader(ctx context.Context, h *rig.Host) error {
 	if h == nil {
 		return errNobody
-	} else if s.leader(ctx) == h {
+	}
+	if s.leader(ctx) == h {
 		return nil
 	}
 	return s.order(ctx, 5*time.Second, func(ctx context.Context, cc grpc.ClientConnInterface) error {

@@ -55,7 +55,8 @@ func TestFlip_NewestEntries(t *testing.T) {
 		if err := os.WriteFile(path, whole, 0o600); err != nil {
 			t.Fatal(err)
 		}
-		if what := flipped(t, path, round); !strings.HasSuffix(what, "of what the newest log entries write are flipped") {
+		what := flipped(t, path, round)
+		if !strings.HasSuffix(what, "of what the newest log entries write are flipped") {
 			continue
 		}
 		hit++

@@ -167,7 +167,8 @@ func deafLeader(ctx context.Context, s *stage, d *draw) (broken, error) {
 	b := broken{what: fmt.Sprintf("the leader %s hears nothing", h.NodeID()), hold: d.above()}
 	these, others := s.sides(one(h))
 	// With a delay, more entries are in flight at the cut.
-	if err := errors.Join(s.between(these, others, rig.Policy{Delay: d.lease / 16}), retry.Sleep(ctx, d.lease/4)); err != nil {
+	err := errors.Join(s.between(these, others, rig.Policy{Delay: d.lease / 16}), retry.Sleep(ctx, d.lease/4))
+	if err != nil {
 		return b, err
 	}
 	return b, s.between(others, these, rig.Policy{Cut: true})

@@ -41,7 +41,8 @@ const (
 // patiently repeats an order of a group that is refused because candidates back off:
 // the cluster is whole, and yet it may say so for a while.
 func (s *stage) patiently(ctx context.Context, group string, order func() error) error {
-	for until := time.Now().Add(longestBackoff); ; {
+	until := time.Now().Add(longestBackoff)
+	for {
 		before := s.epoch(ctx, group)
 		err := order()
 		if err == nil || !repeatable(err, before, s.epoch(ctx, group)) || time.Now().After(until) {
@@ -101,7 +102,8 @@ func switchovers(ctx context.Context, s *stage, d *draw) (broken, error) {
 		var errs []error
 		for i := range n {
 			group := d.group(s)
-			if err := s.patiently(ctx, group, func() error { return s.switchover(ctx, group, "", moveTimeout) }); err != nil {
+			err := s.patiently(ctx, group, func() error { return s.switchover(ctx, group, "", moveTimeout) })
+			if err != nil {
 				errs = append(errs, fmt.Errorf("switchover %d, of %s: %w", i+1, group, err))
 			}
 		}

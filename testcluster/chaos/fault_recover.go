@@ -52,7 +52,8 @@ func loseQuorum(ctx context.Context, s *stage, d *draw) (broken, error) {
 			return b, err
 		}
 	}
-	if err := s.until(ctx, func(ctx context.Context) error { return s.recoverUnlessDone(ctx, coordinator, survivors) }); err != nil {
+	err = s.until(ctx, func(ctx context.Context) error { return s.recoverUnlessDone(ctx, coordinator, survivors) })
+	if err != nil {
 		return b, fmt.Errorf("recover: %s", err.Error()) // no cause excuses it
 	}
 	return b, s.bringBack(ctx, d, lost)

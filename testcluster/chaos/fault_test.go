@@ -315,7 +315,10 @@ func TestAskWhile(t *testing.T) {
 		"no answer":            {[]error{first, first, last}, last},
 	} {
 		asked := 0
-		err := askWhile(func() bool { return asked < len(c.answers) }, func() error { asked++; return c.answers[asked-1] })
+		err := askWhile(func() bool { return asked < len(c.answers) }, func() error {
+			asked++
+			return c.answers[asked-1]
+		})
 		if !errors.Is(err, c.want) || asked != len(c.answers) {
 			t.Errorf("%s: %v after %d questions", name, err, asked)
 		}
@@ -387,7 +390,8 @@ func TestAdd(t *testing.T) {
 		r.violate("history", "number %d", i)
 	}
 	r.violate("one-primary", "two leases")
-	if n := len(r.report.Violations); n != maxViolations+1 || r.report.Violations[n-1].Check != "one-primary" || r.report.Found != 101 {
+	n := len(r.report.Violations)
+	if n != maxViolations+1 || r.report.Violations[n-1].Check != "one-primary" || r.report.Found != 101 {
 		t.Errorf("%d of %d violations are told, the last one is %v", n, r.report.Found, r.report.Violations[n-1])
 	}
 }

@@ -48,7 +48,8 @@ func main() {
 		if err != nil {
 			fmt.Fprintln(os.Stderr, "chaos:", err)
 		}
-		if inside = entered; !inside {
+		inside = entered
+		if !inside {
 			os.Exit(code)
 		}
 	}
@@ -80,7 +81,8 @@ func dispatch(ctx context.Context, args []string, inside bool) int {
 	case "model":
 		if err = model.Run(ctx, args[1:], os.Stderr); errors.Is(err, model.ErrCrashed) {
 			return model.CrashCode
-		} else if errors.Is(err, model.ErrStopped) {
+		}
+		if errors.Is(err, model.ErrStopped) {
 			return model.StopCode
 		}
 	case "engine":
@@ -169,10 +171,12 @@ func parse(args []string) (options, error) {
 	if err := fs.Parse(args); err != nil {
 		return o, err
 	}
-	if o.init = o.init || o.appGate; o.appGate && o.faults == "all" {
+	o.init = o.init || o.appGate
+	if o.appGate && o.faults == "all" {
 		o.faults = hostFamily
 	}
-	if o.root, o.gates = *root, o.gates || o.init; o.gates {
+	o.root, o.gates = *root, o.gates || o.init
+	if o.gates {
 		o.groups = 1
 	}
 	given := false

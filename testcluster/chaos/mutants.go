@@ -147,7 +147,8 @@ func (o hunt) one(ctx context.Context, m mutant.Mutant, dir string, seed uint64)
 	if err != nil {
 		return result, err
 	}
-	if result, err = verdict(result, out, code, count); err != nil || !result.Caught || !slices.Contains(noisy, result.Check) {
+	result, err = verdict(result, out, code, count)
+	if err != nil || !result.Caught || !slices.Contains(noisy, result.Check) {
 		return result, err
 	}
 	span := time.Duration(max(result.Seconds, 10) * float64(time.Second))

@@ -71,10 +71,12 @@ func runAll(ctx context.Context, o options) (report, error) {
 		Faults: map[string]*kindReport{}, Violations: []record.Violation{},
 	}}
 	var err error
-	if r.dir, err = os.MkdirTemp(o.dir, "hastate-chaos-"); err != nil {
+	r.dir, err = os.MkdirTemp(o.dir, "hastate-chaos-")
+	if err != nil {
 		return r.report, fmt.Errorf("make the folder of the run: %w", err)
 	}
-	if r.images, err = os.MkdirTemp(o.images, "hastate-chaos-disks-"); err != nil {
+	r.images, err = os.MkdirTemp(o.images, "hastate-chaos-disks-")
+	if err != nil {
 		return r.report, fmt.Errorf("make the folder of the disks: %w", err)
 	}
 	err = errors.Join(r.all(ctx), os.RemoveAll(r.images))
@@ -94,10 +96,12 @@ func (r *run) all(ctx context.Context) (err error) {
 		return err
 	}
 	r.draw = newDraw(r.o.seed, profile.Lease)
-	if r.faults, r.report.SkippedNoRoot, err = chosen(r.o.faults, r.o.root); err != nil {
+	r.faults, r.report.SkippedNoRoot, err = chosen(r.o.faults, r.o.root)
+	if err != nil {
 		return err
 	}
-	if r.faults, err = applicable(r.faults, r.o.gates); err != nil {
+	r.faults, err = applicable(r.faults, r.o.gates)
+	if err != nil {
 		return err
 	}
 	r.leaks, r.history.newLeader = leaks{}, map[int]time.Duration{}
@@ -105,11 +109,13 @@ func (r *run) all(ctx context.Context) (err error) {
 	if err := os.MkdirAll(filepath.Join(r.dir, "records"), 0o755); err != nil { //nolint:gosec // for people to look at
 		return err
 	}
-	if r.written, err = record.NewFile[record.Fault](filepath.Join(r.dir, "records", "faults.jsonl")); err != nil {
+	r.written, err = record.NewFile[record.Fault](filepath.Join(r.dir, "records", "faults.jsonl"))
+	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, r.written.Close()) }()
-	if r.stage, err = openStage(ctx, r.o, r.dir, r.images, r.say); err != nil {
+	r.stage, err = openStage(ctx, r.o, r.dir, r.images, r.say)
+	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, r.stage.close()) }()
@@ -125,7 +131,8 @@ func (r *run) all(ctx context.Context) (err error) {
 	r.countElections(ctx) // from here on
 	r.began = time.Now()
 	fmt.Fprintf(os.Stderr, "chaos: seed %d, folder %s\n", r.o.seed, r.dir) // also if it is killed
-	for more := true; more && err == nil && ctx.Err() == nil; {
+	more := true
+	for more && err == nil && ctx.Err() == nil {
 		more, err = r.chapter(ctx)
 	}
 	r.report.Seconds = time.Since(r.began).Round(time.Millisecond).Seconds()
@@ -244,7 +251,8 @@ func (r *run) round(ctx context.Context) error {
 	}
 	f.Whole = clock.Boot{}.Now()
 	f.LostGates, f.LostNodes = lostGates()
-	if f.WholeEpochs, err = r.stage.epochs(ctx); err != nil && ctx.Err() == nil {
+	f.WholeEpochs, err = r.stage.epochs(ctx)
+	if err != nil && ctx.Err() == nil {
 		return fmt.Errorf("round %d (%s): after it was whole: %w", f.Round, f.What, err)
 	}
 	r.history.faults = append(r.history.faults, f)
@@ -383,7 +391,8 @@ func (r *run) add(found []record.Violation) {
 		r.ended = r.ended || slices.Contains(r.o.until, "any") || slices.Contains(r.o.until, v.Check)
 		r.report.Found++
 		r.say("VIOLATION %s: %s", v.Check, v.Text)
-		if r.told[v.Check]++; r.told[v.Check] <= maxViolations {
+		r.told[v.Check]++
+		if r.told[v.Check] <= maxViolations {
 			r.report.Violations = append(r.report.Violations, v)
 		}
 	}

@@ -81,11 +81,13 @@ func openStage(ctx context.Context, o options, dir, images string, say func(stri
 	if o.gates {
 		layout.Groups, layout.Engine, layout.EngineGroup = nil, []string{o.self, "engine"}, s.groups[0]
 	}
-	if s.rig, err = rig.Open(ctx, layout); err != nil {
+	s.rig, err = rig.Open(ctx, layout)
+	if err != nil {
 		return nil, fmt.Errorf("make the hosts: %w", err)
 	}
 	if o.gates {
-		if s.tls, err = s.rig.InitTLS(); err != nil {
+		s.tls, err = s.rig.InitTLS()
+		if err != nil {
 			return nil, errors.Join(err, s.rig.Close())
 		}
 	}
@@ -97,9 +99,10 @@ func openStage(ctx context.Context, o options, dir, images string, say func(stri
 		s.downed[h] = true
 		s.starts[h] = rig.NodeStart{Expect: o.nodes, Join: endpoints, WatchdogOff: o.watchdogOff}
 	}
-	if s.client, err = client.Dial(client.Options{
+	s.client, err = client.Dial(client.Options{
 		Endpoints: s.rig.Endpoints(), DialOptions: s.dial(), AttemptTimeout: 500 * time.Millisecond, Name: "chaos",
-	}); err != nil {
+	})
+	if err != nil {
 		return nil, errors.Join(err, s.rig.Close())
 	}
 	return s, nil

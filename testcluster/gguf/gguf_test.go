@@ -75,7 +75,8 @@ func TestEncoder_Layout(t *testing.T) { checkLayout(t, Encoder(7)) }
 func checkLayout(t *testing.T, b []byte) {
 	t.Helper()
 	r := reader{t, bytes.NewReader(b)}
-	if magic, v := number[[4]byte](r), number[uint32](r); string(magic[:]) != "GGUF" || v != 3 {
+	magic, v := number[[4]byte](r), number[uint32](r)
+	if string(magic[:]) != "GGUF" || v != 3 {
 		t.Fatalf("%q, version %d", magic, v)
 	}
 	tensors, values := number[uint64](r), number[uint64](r)
@@ -97,7 +98,8 @@ func checkLayout(t *testing.T, b []byte) {
 			shape[i] = number[uint64](r)
 			size *= shape[i]
 		}
-		if kind, offset := number[uint32](r), number[uint64](r); kind != 0 || offset != uint64(aligned(int(end))) {
+		kind, offset := number[uint32](r), number[uint64](r)
+		if kind != 0 || offset != uint64(aligned(int(end))) {
 			t.Errorf("%s: kind %d at %d, the one before ends at %d", name, kind, offset, end)
 		} else {
 			end = offset + size

@@ -27,11 +27,14 @@ func render(t *testing.T, flags string) manifests {
 	t.Helper()
 	out := run(t, "helm", append([]string{"template", "llm", chart, "--namespace", "ai"}, strings.Fields(flags)...)...)
 	all := manifests{}
-	for decoder := yaml.NewDecoder(strings.NewReader(out)); ; {
+	decoder := yaml.NewDecoder(strings.NewReader(out))
+	for {
 		var object any
-		if err := decoder.Decode(&object); errors.Is(err, io.EOF) {
+		err := decoder.Decode(&object)
+		if errors.Is(err, io.EOF) {
 			return all
-		} else if err != nil {
+		}
+		if err != nil {
 			t.Fatal(err)
 		}
 		all[fmt.Sprintf("%v/%v", dig(object, "kind"), dig(object, "metadata.name"))] = object

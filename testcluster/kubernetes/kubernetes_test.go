@@ -88,7 +88,8 @@ func (r *release) installChart(t *testing.T, dir string, args ...string) {
 
 func wantSession(t *testing.T) {
 	t.Helper()
-	if got := run(t, "kubectl", hactl("session", "get", "kept", "--value")...); !strings.Contains(got, "written before the first restart") {
+	got := run(t, "kubectl", hactl("session", "get", "kept", "--value")...)
+	if !strings.Contains(got, "written before the first restart") {
 		t.Errorf("the session is %q", got)
 	}
 }
@@ -204,7 +205,8 @@ func customResources(t *testing.T) {
 	run(t, "kubectl", "create", "-f", os.Getenv("WORK")+"/state/crds")
 	run(t, "kubectl", "wait", "--for", "condition=Established", "crd", "--all")
 	objects := run(t, "helm", "template", "vllm", chart, "-f", chart+"/values-vllm.yaml", "--set", "tls.mode=certManager,serviceMonitor.enabled=true")
-	if out, err := try(t, objects, "kubectl", "create", "--dry-run=server", "--validate=strict", "-f", "-"); err != nil {
+	out, err := try(t, objects, "kubectl", "create", "--dry-run=server", "--validate=strict", "-f", "-")
+	if err != nil {
 		t.Error(err)
 	} else if strings.Count(out, "cert-manager.io/") != 4 || !strings.Contains(out, "servicemonitor") {
 		t.Errorf("validated only:\n%s", out)

@@ -73,7 +73,8 @@ func (r *release) underLoad(t *testing.T, step func()) {
 				mu.Lock()
 				done, slowest = done+1, max(slowest, time.Since(start))
 				if err != nil {
-					if failed++; failed <= 5 {
+					failed++
+					if failed <= 5 {
 						t.Errorf("request of %s failed after %v: %v", start.Format("15:04:05.000"), time.Since(start), err)
 					}
 				}

@@ -87,7 +87,8 @@ func (r *release) settled(t *testing.T, n int) (primary string) {
 		want = append(want, "llm-witness-0")
 	}
 	eventually(t, func() error {
-		if ready := pods(t, `.status.conditions[?(@.type=="Ready")].status`); !slices.Equal(ready, slices.Repeat([]string{"True"}, n)) {
+		ready := pods(t, `.status.conditions[?(@.type=="Ready")].status`)
+		if !slices.Equal(ready, slices.Repeat([]string{"True"}, n)) {
 			return fmt.Errorf("pods are ready: %v", ready)
 		}
 		var status pb.StatusResponse
@@ -111,7 +112,8 @@ func (r *release) settled(t *testing.T, n int) (primary string) {
 		primary = status.GetGroups()[0].GetHolder()
 		return complete(t.Context(), newClient(false), r.url)
 	})
-	if restarts := pods(t, ".status.containerStatuses[0].restartCount"); !slices.Equal(restarts, slices.Repeat([]string{"0"}, n)) {
+	restarts := pods(t, ".status.containerStatuses[0].restartCount")
+	if !slices.Equal(restarts, slices.Repeat([]string{"0"}, n)) {
 		t.Errorf("containers were restarted: %v", restarts)
 	}
 	return primary

@@ -63,7 +63,8 @@ func crashServer(t *testing.T, pod string) {
 	t.Helper()
 	ip := run(t, "kubectl", "get", "pod", pod, "-o", "jsonpath={.status.podIP}")
 	// The server may exit before it responds.
-	if res, err := http.Post("http://"+ip+":8099/fault", "application/json", strings.NewReader(`{"crash": true}`)); err == nil {
+	res, err := http.Post("http://"+ip+":8099/fault", "application/json", strings.NewReader(`{"crash": true}`))
+	if err == nil {
 		res.Body.Close()
 	}
 }
@@ -144,13 +145,15 @@ func (r *release) fromRelease(t *testing.T) {
 		upgrade(t, "--set", "image.repository=localhost/hastate,models.size=1Gi,persistence.size=5Gi")
 		r.settled(t, 3)
 	})
-	if got := pods(t, ".spec.initContainers[0].image"); !slices.Equal(got, slices.Repeat([]string{"localhost/hastate:test"}, 3)) {
+	got := pods(t, ".spec.initContainers[0].image")
+	if !slices.Equal(got, slices.Repeat([]string{"localhost/hastate:test"}, 3)) {
 		t.Errorf("the images are %v", got)
 	}
 	run(t, "kubectl", "get", "deployment/llm-updater", "pvc/llm-0-models")
 	wantClaimsKept(t)
 	wantSession(t)
-	if _, err := try(t, "", "helm", "upgrade", "llm", chart, "--reuse-values", "--set", "fullnameOverride=other"); err == nil || !strings.Contains(err.Error(), "cannot change") {
+	_, err := try(t, "", "helm", "upgrade", "llm", chart, "--reuse-values", "--set", "fullnameOverride=other")
+	if err == nil || !strings.Contains(err.Error(), "cannot change") {
 		t.Errorf("renaming the release: %v", err)
 	}
 }

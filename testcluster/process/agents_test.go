@@ -80,7 +80,10 @@ func TestAgentConversations(t *testing.T) {
 		relay.stalled.Clear()
 		relay.armed.Store(true)
 		write(strconv.Itoa(round), nil)
-		awaitAgents("requests at their cut", func(name string) bool { _, stalled := relay.stalled.Load(name); return stalled })
+		awaitAgents("requests at their cut", func(name string) bool {
+			_, stalled := relay.stalled.Load(name)
+			return stalled
+		})
 		if round%2 == 1 && c.leader() != primary { // these kills also take the Raft leader
 			ha.ok("leader", "transfer", "--to", primary.id)
 		}

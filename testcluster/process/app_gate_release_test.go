@@ -59,7 +59,8 @@ func testMixedAppGate(t *testing.T, with release) {
 				t.Errorf("after the loss of its server, the stream has %q, want %q", got, want)
 			}
 			f.key = "a-wrong-key-0123456789"
-			if _, err := f.send(t, http.MethodPost, url, `{"model":"gpt-4o","prompt":"hello"}`); err == nil || !strings.Contains(err.Error(), "401") { //nolint:bodyclose // it fails
+			_, err := f.send(t, http.MethodPost, url, `{"model":"gpt-4o","prompt":"hello"}`)
+			if err == nil || !strings.Contains(err.Error(), "401") { //nolint:bodyclose // it fails
 				t.Errorf("with a wrong key: %v", err)
 			}
 		})

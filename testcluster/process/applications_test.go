@@ -57,7 +57,8 @@ func agentLlama(t *testing.T) []string {
 	dir := t.TempDir()
 	model, program := filepath.Join(dir, "agent.gguf"), filepath.Join(dir, "llama-server")
 	script := fmt.Sprintf("#!/bin/sh\necho $$ >\"$SCRIPT_DIR/pid\"\nHOME='%s' exec '%s' \"$@\"\n", dir, *llamaServerPath)
-	if err := errors.Join(os.WriteFile(model, gguf.Agent(), 0o600), os.WriteFile(program, []byte(script), 0o700)); err != nil {
+	err := errors.Join(os.WriteFile(model, gguf.Agent(), 0o600), os.WriteFile(program, []byte(script), 0o700))
+	if err != nil {
 		t.Fatal(err)
 	}
 	return []string{
@@ -136,7 +137,8 @@ func (s applicationScene) play(t *testing.T, c *initCluster, relays map[scripted
 	if s.cut != "" {
 		defer keepStepping(t, c.servers)() // the first application may wait for seconds at its cut
 		stalled := func() int64 { return plans[c.servers[0]].stalled.Load() + plans[c.servers[1]].stalled.Load() }
-		if pollFor(applicationTimeout, func() bool { return stalled()+ended.Load() >= int64(len(runs)) }); stalled() != int64(len(runs)) {
+		pollFor(applicationTimeout, func() bool { return stalled()+ended.Load() >= int64(len(runs)) })
+		if stalled() != int64(len(runs)) {
 			t.Errorf("%d of %d applications reached the cut", stalled(), len(runs))
 		}
 		for _, relay := range relays {
@@ -177,9 +179,11 @@ func (r applicationRun) check(a application, gateLog func() string) error {
 	output := strings.ToLower(r.output)
 	if r.err != nil {
 		return r.err
-	} else if got := strings.ToLower(r.written); got != passage("arg")+"\n" {
+	}
+	if got := strings.ToLower(r.written); got != passage("arg")+"\n" {
 		return fmt.Errorf("its tool wrote %q", got)
-	} else if text := complaint.FindString(output); text != "" {
+	}
+	if text := complaint.FindString(output); text != "" {
 		return fmt.Errorf("it reported %s", text)
 	}
 	missing := map[string]bool{passage("thought"): !a.hidesReasoning, passage("intro"): true, passage("arg"): true, passage("text"): true}

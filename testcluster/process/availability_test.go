@@ -138,7 +138,8 @@ func TestAvailabilityAgreesWithAProber(t *testing.T) {
 		least, most := p.downtime(from, to)
 		t.Logf("%s: reported %v, probed %v to %v, lease %v: %v", outage.name, reported, least, most, lease, r.GetCauses())
 		// A busy machine may add outages of its own.
-		if slack := lease * time.Duration(len(r.GetOutages())); slack == 0 || reported < least-slack || reported > most+slack {
+		slack := lease * time.Duration(len(r.GetOutages()))
+		if slack == 0 || reported < least-slack || reported > most+slack {
 			t.Errorf("%s: the report disagrees with the prober: %v", outage.name, r)
 		}
 		if outage.noQuorum && !slices.ContainsFunc(r.GetCauses(), func(c *pb.CauseTotal) bool { return c.GetCause() == pb.OutageCause_OUTAGE_CAUSE_NO_QUORUM }) {
@@ -174,7 +175,8 @@ func (c *cluster) agreedAvailability(from, to time.Time) (first *pb.GetAvailabil
 			if err != nil {
 				return err
 			}
-			if r.Header = nil; i == 0 {
+			r.Header = nil
+			if i == 0 {
 				first = r
 			}
 			if r.GetUntilUnixMs() != req.GetUntilUnixMs() || !proto.Equal(r, first) {

@@ -37,7 +37,8 @@ func TestBackups_Scale(t *testing.T) {
 	c := newCluster(t, options{dirs: onDisk(t), models: true, nodeArgs: func(string) []string {
 		return append(m.flags(), "--backup-to", m.location("scale"), "--backup-every", "0 0 1 1 *", "--backup-recipients", recipient)
 	}})
-	for done := 0; done < *backupSessions; {
+	done := 0
+	for done < *backupSessions {
 		var ops []*pb.SessionOp
 		for ; len(ops) < 128 && done < *backupSessions; done++ {
 			value := make([]byte, 256)

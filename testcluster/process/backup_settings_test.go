@@ -42,7 +42,8 @@ func TestBackups_MissingSettingsAndRestoreAudit(t *testing.T) {
 	follower := hactl{t, []string{"--endpoints", c.host("n3").grpc}}
 	eventually(t, "a restore", func() error { return exitError(follower.run("snapshot", "restore", archive, "--yes")) })
 	eventually(t, "the audit entry to name the archive", func() error {
-		if r := h.run("audit", "-o", "json"); !strings.Contains(r.stdout, "cluster_id="+status.GetHeader().GetClusterId()+" index=") {
+		r := h.run("audit", "-o", "json")
+		if !strings.Contains(r.stdout, "cluster_id="+status.GetHeader().GetClusterId()+" index=") {
 			return fmt.Errorf("%v", r)
 		}
 		return nil

@@ -61,7 +61,8 @@ func (h hactl) backupSays(text string, args ...string) {
 // holds checks the value of a session.
 func (c *cluster) holds(id, want string) {
 	c.t.Helper()
-	if got, err := c.client.Sessions("").Get(within(c.t), id, pb.ReadLevel_READ_LEVEL_UNSPECIFIED); string(got.GetValue()) != want {
+	got, err := c.client.Sessions("").Get(within(c.t), id, pb.ReadLevel_READ_LEVEL_UNSPECIFIED)
+	if string(got.GetValue()) != want {
 		c.t.Fatalf("session %s is %q (%v), want %q", id, got.GetValue(), err, want)
 	}
 }
@@ -97,7 +98,8 @@ func newBackupRig(t *testing.T) *backupRig {
 	var recipient string
 	recipient, r.identity = newAgeKey(t)
 	var err error
-	if r.store, err = backupstore.Open(backupstore.Config{Location: r.minio.location("prod"), Endpoint: target.String(), Region: s3Region}); err != nil {
+	r.store, err = backupstore.Open(backupstore.Config{Location: r.minio.location("prod"), Endpoint: target.String(), Region: s3Region})
+	if err != nil {
 		t.Fatal(err)
 	}
 	r.cluster = newCluster(t, options{models: true, nodeArgs: func(string) []string {
@@ -139,7 +141,8 @@ func (r *backupRig) settled(revision uint64) (list []backupstore.Backup) {
 func (r *backupRig) idle(revision uint64) (b backupstore.Backup) {
 	r.t.Helper()
 	eventually(r.t, "a skipped backup", func() error {
-		if b = r.settled(revision)[0]; !b.Current.After(b.Created) {
+		b = r.settled(revision)[0]
+		if !b.Current.After(b.Created) {
 			return fmt.Errorf("the newest is %+v", b)
 		}
 		return nil
@@ -149,7 +152,8 @@ func (r *backupRig) idle(revision uint64) (b backupstore.Backup) {
 
 func (r *backupRig) overwrite(name string, content []byte) {
 	r.t.Helper()
-	if _, err := r.minio.client.PutObject(within(r.t), s3Bucket, "prod/"+name, bytes.NewReader(content), int64(len(content)), minio.PutObjectOptions{}); err != nil {
+	_, err := r.minio.client.PutObject(within(r.t), s3Bucket, "prod/"+name, bytes.NewReader(content), int64(len(content)), minio.PutObjectOptions{})
+	if err != nil {
 		r.t.Fatal(err)
 	}
 }
@@ -170,7 +174,8 @@ func TestBackups_MinIO(t *testing.T) {
 	r.hactl.says([]string{"good", ".snap.zst.age"}, "backup", "list")
 	r.hactl.backupSays("checksum ok", "verify")
 	r.restoresPastCorruptNewest()
-	if _, err := r.minio.client.StatObject(within(t), s3Bucket, "prod/hastate-notes.txt", minio.StatObjectOptions{}); err != nil {
+	_, err := r.minio.client.StatObject(within(t), s3Bucket, "prod/hastate-notes.txt", minio.StatObjectOptions{})
+	if err != nil {
 		t.Errorf("the foreign object: %v", err)
 	}
 	if strings.Contains(r.tails(), s3Secret) {
@@ -291,7 +296,8 @@ func (r *backupRig) restoresPastCorruptNewest() {
 	r.hactl.says([]string{list[0].Name}, append([]string{"backup", "list"}, from...)...)
 	var report struct{ Backups []struct{ OK bool } }
 	got := r.hactl.run(with(r.identity, "verify", "--all", "-o", "json")...)
-	if err := json.Unmarshal([]byte(got.stdout), &report); err != nil || got.code != 1 || report.Backups[0].OK || !report.Backups[len(report.Backups)-1].OK {
+	err = json.Unmarshal([]byte(got.stdout), &report)
+	if err != nil || got.code != 1 || report.Backups[0].OK || !report.Backups[len(report.Backups)-1].OK {
 		r.t.Fatalf("%v: %v", err, got)
 	}
 	for _, h := range r.hosts {
@@ -348,7 +354,8 @@ func TestBackups_Directory(t *testing.T) {
 		t.Fatal(got)
 	}
 	c.holds("kept", "before")
-	if err := os.WriteFile(filepath.Join(dir, "hastate-20200101T000000.000Z-predecessor-1-00000000.snap.zst"), nil, 0o600); err != nil {
+	err := os.WriteFile(filepath.Join(dir, "hastate-20200101T000000.000Z-predecessor-1-00000000.snap.zst"), nil, 0o600)
+	if err != nil {
 		t.Fatal(err)
 	}
 	h.backupSays(name+": ok", "verify", "--all")

@@ -47,7 +47,8 @@ func endsWithLease(t *testing.T, machine *atomic.Int64, server int) {
 		}
 		return nil
 	})
-	if late, lost := alive.Sub(end), time.Duration(machine.Load()-before); late > lost {
+	late, lost := alive.Sub(end), time.Duration(machine.Load()-before)
+	if late > lost {
 		t.Errorf("the server lived %v after the end of its lease, the machine was %v late", late, lost)
 	}
 }
@@ -80,7 +81,10 @@ func TestChild(t *testing.T) {
 		return ids
 	}
 	machine := wait.Lateness(t)
-	newest := func(h *host) int { ids := pids(h); return ids[len(ids)-1] }
+	newest := func(h *host) int {
+		ids := pids(h)
+		return ids[len(ids)-1]
+	}
 	c.ready(3)
 	h, epoch := c.serving(0)
 

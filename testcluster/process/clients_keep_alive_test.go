@@ -45,7 +45,8 @@ func (k *keepAliveTap) Unwrap() http.ResponseWriter { return k.ResponseWriter }
 // pause keeps the server silent until the client has got something that the server did not send.
 func (k *keepAliveTap) pause() {
 	delivered := time.Now().Add(2 * time.Second).UnixNano() // the server's earlier events have passed by then
-	if pollFor(patience, func() bool { return k.wrote.Load() > delivered }); k.wrote.Load() > delivered {
+	pollFor(patience, func() bool { return k.wrote.Load() > delivered })
+	if k.wrote.Load() > delivered {
 		k.pauses.Add(1)
 	}
 }
@@ -78,7 +79,8 @@ func TestClientsKeepAlives(t *testing.T) {
 					tap := &keepAliveTap{}
 					taps.Store(t.Name(), tap)
 					output := runThroughTap(t, tap, c.gates[c.but(primary)[0].id], program, api)
-					if got := strings.ToLower(strings.Join(explainWords.FindAllString(output, -1), " ")) + " "; got != want.String() {
+					got := strings.ToLower(strings.Join(explainWords.FindAllString(output, -1), " ")) + " "
+					if got != want.String() {
 						t.Errorf("the SDK assembled %s", output)
 					}
 					if n := tap.pauses.Load(); n != 3 {

@@ -109,7 +109,8 @@ func TestDemo_Interrupted(t *testing.T) {
 			p := s.start("--fault", "kill-host")
 			logs(t, p.Tail, text)
 			send(t, p, syscall.SIGINT)
-			if code := ended(t, p); code != exitFailed || !strings.Contains(p.Tail(), "interrupted") || strings.Contains(p.Tail(), "context") {
+			code := ended(t, p)
+			if code != exitFailed || !strings.Contains(p.Tail(), "interrupted") || strings.Contains(p.Tail(), "context") {
 				t.Errorf("exit code %d:\n%s", code, p.Tail())
 			}
 		})

@@ -98,7 +98,8 @@ func fullDisk(t *testing.T, leads bool) {
 	l.progress(20)
 	free := fill(t, filepath.Dir(full.dir))
 	eventually(t, "a log write to fail", func() error {
-		if tail := full.node.Tail(); !strings.Contains(tail, "no space left on device") || !strings.Contains(tail, "storage is stalled") {
+		tail := full.node.Tail()
+		if !strings.Contains(tail, "no space left on device") || !strings.Contains(tail, "storage is stalled") {
 			return errors.New(tail)
 		}
 		return nil
@@ -146,7 +147,8 @@ func startLoad(t *testing.T, c *cluster) *load {
 	for i := range loadWriters {
 		id := fmt.Sprintf("load-%d", i)
 		l.done.Go(func() {
-			for seq := uint64(1); ctx.Err() == nil; {
+			seq := uint64(1)
+			for ctx.Err() == nil {
 				_, err := c.client.Sessions("").Put(ctx, &pb.PutRequest{Session: &pb.Session{Id: id, Value: value, BaseOffset: seq}})
 				if err != nil {
 					continue // it may have been applied: the same number again does no harm

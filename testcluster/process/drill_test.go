@@ -40,7 +40,8 @@ func runDrill(h hactl, args ...string) (r result) {
 func newestDrill(t *testing.T, at *host, ok func(*pb.Drill) bool) (resp *pb.GetDrillResponse) {
 	t.Helper()
 	eventually(t, "the drill's record", func() (err error) {
-		if resp, err = pb.NewDrillServiceClient(at.conn).GetDrill(within(t), &pb.GetDrillRequest{}); err == nil && !ok(resp.GetDrill()) {
+		resp, err = pb.NewDrillServiceClient(at.conn).GetDrill(within(t), &pb.GetDrillRequest{})
+		if err == nil && !ok(resp.GetDrill()) {
 			err = fmt.Errorf("it is %v", resp)
 		}
 		return err
@@ -76,7 +77,8 @@ func TestDrill(t *testing.T) {
 			}
 			t.Log(r.stdout)
 			// No gate may reach the isolated primary while its lease runs out.
-			if takeover := number(t, at(report, "drill", "takeover_ms")); fault == "isolate-node" && number(t, report["gap_ms"]) < min(takeover, 1000)/4 {
+			takeover := number(t, at(report, "drill", "takeover_ms"))
+			if fault == "isolate-node" && number(t, report["gap_ms"]) < min(takeover, 1000)/4 {
 				t.Errorf("the gap is much shorter than the takeover: %v", r)
 			}
 			reason, _ := at(report, "transition", "reason").(string)
@@ -85,7 +87,8 @@ func TestDrill(t *testing.T) {
 			}
 			h.says([]string{"drill: " + fault}, "history")
 			eventually(t, "the audit entry", func() error {
-				if r := h.run("audit", "-o", "wide"); !strings.Contains(r.stdout, strings.ToUpper(strings.ReplaceAll(fault, "-", "_"))+" if_epoch") {
+				r := h.run("audit", "-o", "wide")
+				if !strings.Contains(r.stdout, strings.ToUpper(strings.ReplaceAll(fault, "-", "_"))+" if_epoch") {
 					return errors.New(r.String())
 				}
 				return nil
@@ -109,7 +112,8 @@ func TestDrill(t *testing.T) {
 				p = start(t, proc.Spec{Name: "hactl", Path: hactlPath, Args: append([]string{"drill", "--yes", "--fault", "isolate-node"}, flags...)})
 			}
 			primary, _ := c.as(t).serving(0)
-			if d = newestDrill(t, c.but(primary)[0], func(*pb.Drill) bool { return true }).GetDrill(); d.GetId() == before {
+			d = newestDrill(t, c.but(primary)[0], func(*pb.Drill) bool { return true }).GetDrill()
+			if d.GetId() == before {
 				return errors.New(p.Tail())
 			}
 			return nil
@@ -122,7 +126,8 @@ func TestDrill(t *testing.T) {
 	t.Run("hactl dies", func(t *testing.T) {
 		d := isolate(t)
 		// The isolated node answers only once the fault has ended.
-		if end := newestDrill(t, c.host(d.GetNodeId()), (*pb.Drill).GetDone).GetDrill(); end.GetId() != d.GetId() || end.GetFailure() != "" {
+		end := newestDrill(t, c.host(d.GetNodeId()), (*pb.Drill).GetDone).GetDrill()
+		if end.GetId() != d.GetId() || end.GetFailure() != "" {
 			t.Errorf("drill %d ended as %v", d.GetId(), end)
 		}
 	})
@@ -136,7 +141,8 @@ func TestDrill(t *testing.T) {
 		}
 		refusedWith(hactl{t, flags}, "switchover", "another drill")
 		c.as(t).startNode(node)
-		if end := newestDrill(t, c.but(node)[0], (*pb.Drill).GetDone).GetDrill(); !strings.Contains(end.GetFailure(), "interrupted") {
+		end := newestDrill(t, c.but(node)[0], (*pb.Drill).GetDone).GetDrill()
+		if !strings.Contains(end.GetFailure(), "interrupted") {
 			t.Errorf("the drill ended as %v", end)
 		}
 	})
@@ -187,7 +193,8 @@ func TestDrill_Refused(t *testing.T) {
 		}
 	}
 	eventually(t, "no record of a drill", func() error {
-		if resp, err := pb.NewDrillServiceClient(primary.conn).GetDrill(within(t), &pb.GetDrillRequest{}); !errors.Is(hastate.FromStatus(err), hastate.ErrNotFound) {
+		resp, err := pb.NewDrillServiceClient(primary.conn).GetDrill(within(t), &pb.GetDrillRequest{})
+		if !errors.Is(hastate.FromStatus(err), hastate.ErrNotFound) {
 			return fmt.Errorf("got %v, %w", resp, err)
 		}
 		return nil

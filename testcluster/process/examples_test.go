@@ -161,7 +161,8 @@ func TestExamples_AreWhole(t *testing.T) {
 			t.Errorf("%s has no gate", unit)
 		}
 		args := append(append([]string{"run"}, flags...), "--data-dir", cert, "--", enginePath)
-		if r := runProgram(t, variables, hanodePath, args...); r.code != exitFailed || strings.Contains(r.stderr, "warning") || !strings.Contains(r.stderr, cert) {
+		r := runProgram(t, variables, hanodePath, args...)
+		if r.code != exitFailed || strings.Contains(r.stderr, "warning") || !strings.Contains(r.stderr, cert) {
 			t.Errorf("%s: %v", unit, r)
 		}
 	}

@@ -201,7 +201,8 @@ func hactlSessions(t *testing.T, c *cluster, h hactl) {
 	}
 	lines := strings.Split(strings.TrimSpace(h.ok("session", "watch", "--count", "2", "-o", "json", "--after", fmt.Sprint(int(number(t, revision))-1), "--prefix", "b")), "\n")
 	var event map[string]any
-	if err := json.Unmarshal([]byte(lines[0]), &event); err != nil || len(lines) != 2 || at(event, "session", "id") != "b" {
+	err := json.Unmarshal([]byte(lines[0]), &event)
+	if err != nil || len(lines) != 2 || at(event, "session", "id") != "b" {
 		t.Errorf("watch: %v: %q", err, lines)
 	}
 	h.fails(2, []string{"delete 2 sessions", "--yes"}, "session", "delete", "--prefix", "b")
@@ -256,7 +257,8 @@ func hactlMoves(t *testing.T, c *cluster, h hactl) {
 	h.fails(1, []string{`"nosuch" has no instance`, "name one of n1, n2, n3"}, "switchover", "--to", "nosuch")
 	h.fails(1, []string{`"nosuch" has no instance`}, "failover", "--to", "nosuch", "--yes")
 	h.fails(2, []string{"not confirmed", "--yes"}, "failover")
-	if got := at(h.json("failover", "--yes", "--reason", "a test"), "transition", "kind"); got != "TRANSITION_KIND_FORCED" && got != "TRANSITION_KIND_FAILOVER" {
+	got := at(h.json("failover", "--yes", "--reason", "a test"), "transition", "kind")
+	if got != "TRANSITION_KIND_FORCED" && got != "TRANSITION_KIND_FAILOVER" {
 		t.Errorf("the kind is %v", got)
 	}
 	c.serving(next)
@@ -316,7 +318,8 @@ func hactlMembers(t *testing.T, c *cluster, h hactl) {
 	role := func(want string) {
 		t.Helper()
 		eventually(t, "n4 to be "+want, func() error {
-			if out := h.ok("member", "list"); !strings.Contains(strings.Join(strings.Fields(out), " "), "n4 "+addr+" "+want+" no yes") {
+			out := h.ok("member", "list")
+			if !strings.Contains(strings.Join(strings.Fields(out), " "), "n4 "+addr+" "+want+" no yes") {
 				return errors.New(out)
 			}
 			return nil
@@ -351,7 +354,8 @@ func hactlMembers(t *testing.T, c *cluster, h hactl) {
 		return nil
 	})
 	eventually(t, "n5 to be a voter", func() error {
-		if out := strings.Join(strings.Fields(h.ok("member", "list")), " "); !strings.Contains(out, "n5 "+fresh+" voter no yes") {
+		out := strings.Join(strings.Fields(h.ok("member", "list")), " ")
+		if !strings.Contains(out, "n5 "+fresh+" voter no yes") {
 			return fmt.Errorf("%s\n%s", out, n5.Tail())
 		}
 		return nil
@@ -434,7 +438,8 @@ func hactlWithoutLeader(t *testing.T, c *cluster, h hactl) {
 	})
 	kill(t, c.hosts[1].node, c.hosts[2].node)
 	eventually(t, "no leader", func() error {
-		if r := alone.run("status"); r.code != 3 || !strings.Contains(r.stdout, "n1") || !strings.Contains(r.stderr, "quorum") {
+		r := alone.run("status")
+		if r.code != 3 || !strings.Contains(r.stdout, "n1") || !strings.Contains(r.stderr, "quorum") {
 			return fmt.Errorf("%v", r)
 		}
 		return nil

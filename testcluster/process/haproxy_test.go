@@ -29,7 +29,8 @@ func TestHAProxy(t *testing.T) {
 	c := newCluster(t, options{models: true})
 	front := addresses(t, 1)[0]
 	config := filepath.Join(t.TempDir(), "haproxy.cfg")
-	if err := os.WriteFile(config, []byte(c.balanced(read(t, filepath.Join(examples, "balancers/haproxy.cfg")), front)), 0o600); err != nil {
+	err := os.WriteFile(config, []byte(c.balanced(read(t, filepath.Join(examples, "balancers/haproxy.cfg")), front)), 0o600)
+	if err != nil {
 		t.Fatal(err)
 	}
 	balancer := start(t, proc.Spec{Name: "haproxy", Path: haproxy, Args: []string{"-db", "-f", config}})
@@ -53,7 +54,10 @@ func TestHAProxy(t *testing.T) {
 	}{
 		{"model server killed", func(h *host) { kill(t, h.model) }, func(h *host) { c.startModel(h) }},
 		{"node killed", func(h *host) { kill(t, h.node) }, func(h *host) { c.startNode(h) }},
-		{"host killed", func(h *host) { kill(t, h.node, h.model) }, func(h *host) { c.startModel(h); c.startNode(h) }},
+		{"host killed", func(h *host) { kill(t, h.node, h.model) }, func(h *host) {
+			c.startModel(h)
+			c.startNode(h)
+		}},
 	}
 	var noticed []time.Duration
 	busy := 0
@@ -73,7 +77,8 @@ func TestHAProxy(t *testing.T) {
 				continue
 			}
 			// On a machine that is busy enough the lease is lost without our doing.
-			if busy++; c.changed(epoch) && busy < failovers {
+			busy++
+			if c.changed(epoch) && busy < failovers {
 				epoch, n = c.follows(front), -1
 				continue
 			}

@@ -204,14 +204,16 @@ func newCluster(t *testing.T, o options) *cluster {
 		if o.nodeArgs != nil {
 			h.nodeArgs = o.nodeArgs(h.id)
 		}
-		if h.dir = memdir.New(t); i < len(o.dirs) {
+		h.dir = memdir.New(t)
+		if i < len(o.dirs) {
 			h.dir = o.dirs[i]
 		}
 		h.conn = dial(t, h.grpc, o.dial...)
 		c.hosts = append(c.hosts, h)
 	}
 	var err error
-	if c.client, err = client.Dial(client.Options{Endpoints: c.endpoints(), Name: "process test", DialOptions: o.dial}); err != nil {
+	c.client, err = client.Dial(client.Options{Endpoints: c.endpoints(), Name: "process test", DialOptions: o.dial})
+	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {

@@ -59,7 +59,8 @@ kill $(jobs -p); wait`
 	out := runScript(t, strings.ReplaceAll(script, "127.0.0.1", host), "-eu", "PATH="+filepath.Dir(hanodePath)+":"+os.Getenv("PATH"))
 
 	var responses []gjson.Result
-	for decoder := json.NewDecoder(strings.NewReader(out)); ; {
+	decoder := json.NewDecoder(strings.NewReader(out))
+	for {
 		var response json.RawMessage
 		if decoder.Decode(&response) != nil {
 			break

@@ -73,7 +73,8 @@ func startInitCluster(t *testing.T, settings, preset string, command []string, p
 		if err == nil && settings == defaultSettings {
 			config, err = withDefaults(config, command)
 		}
-		if err = errors.Join(err, os.WriteFile(path, []byte(strings.ReplaceAll(string(config), "127.0.0.1", address)), 0o600)); err != nil {
+		err = errors.Join(err, os.WriteFile(path, []byte(strings.ReplaceAll(string(config), "127.0.0.1", address)), 0o600))
+		if err != nil {
 			t.Fatal(err)
 		}
 		// With the long lease of wan, the test's own load causes no second failover.
@@ -123,7 +124,8 @@ func keptLog(t *testing.T, name string) *os.File {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
-		if _ = file.Close(); t.Failed() {
+		_ = file.Close()
+		if t.Failed() {
 			t.Logf("the output of %s is in %s", name, strings.TrimPrefix(file.Name(), "../../"))
 		}
 	})
@@ -143,7 +145,8 @@ func (c *initCluster) settle(t *testing.T) (primary scriptedHost) {
 			}
 		}
 		standby := c.servers[1]
-		if primary = c.servers[0]; is(primary, "primary") != nil {
+		primary = c.servers[0]
+		if is(primary, "primary") != nil {
 			primary, standby = standby, primary
 		}
 		return errors.Join(is(primary, "primary"), is(standby, "standby"))

@@ -42,7 +42,8 @@ func TestLeakedConnections(t *testing.T) {
 		defer func() { _ = conn.Close() }()
 		_, err = io.WriteString(conn, http2.ClientPreface)
 		frames := http2.NewFramer(conn, conn)
-		if err = errors.Join(err, frames.WriteSettings(), conn.SetReadDeadline(time.Now().Add(10*time.Second))); err == nil {
+		err = errors.Join(err, frames.WriteSettings(), conn.SetReadDeadline(time.Now().Add(10*time.Second)))
+		if err == nil {
 			_, err = frames.ReadFrame()
 		}
 		if err != nil {

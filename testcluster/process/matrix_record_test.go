@@ -49,7 +49,8 @@ func recordServer(t *testing.T, server scriptedServer, version string, command [
 		pid := h.pid(t)
 		cells := interruptAll(t, client, holdAll(t, client, h, []scriptedHost{h}), func(matrixCase) bool { return false }, func() {
 			scene.Before = recordStatus(t, h, server.statusPaths)
-			if h.inject(t, fault); fault.stalls { // the requests would wait forever
+			h.inject(t, fault)
+			if fault.stalls { // the requests would wait forever
 				scene.After = recordStatus(t, h, server.statusPaths)
 				kill(t, process)
 			}
@@ -114,7 +115,8 @@ func (p *recordingProxy) relay(w http.ResponseWriter, r *http.Request, name stri
 	defer func() {
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		if exchange.Broken = err != nil; p.exchanges == nil {
+		exchange.Broken = err != nil
+		if p.exchanges == nil {
 			p.exchanges = map[string]recording.Exchange{}
 		}
 		p.exchanges[name] = exchange
@@ -137,7 +139,8 @@ func (p *recordingProxy) relay(w http.ResponseWriter, r *http.Request, name stri
 	exchange.Status, exchange.ContentType = res.StatusCode, res.Header.Get("Content-Type")
 	maps.Copy(w.Header(), res.Header)
 	w.WriteHeader(res.StatusCode)
-	for buffer := make([]byte, 1<<16); err == nil; {
+	buffer := make([]byte, 1<<16)
+	for err == nil {
 		var n int
 		n, err = res.Body.Read(buffer)
 		exchange.Body += string(buffer[:n])

@@ -59,7 +59,10 @@ func testMatrix(t *testing.T, server scriptedServer) {
 					awaitLive := func(mc matrixCase) bool {
 						return mc.mustBeLive() && !exceptions.list(settings, mc.Name, fault.name, "buffered")
 					}
-					cells := interruptAll(t, client, tags, awaitLive, func() { rest(); primary.inject(t, fault) }, primary, fault)
+					cells := interruptAll(t, client, tags, awaitLive, func() {
+						rest()
+						primary.inject(t, fault)
+					}, primary, fault)
 					for i, mc := range client.cases {
 						for _, problem := range mc.problems(settings, fault.name, cells[i]) {
 							if !exceptions.list(settings, mc.Name, fault.name, problem) {
@@ -95,19 +98,24 @@ func keepStepping(t *testing.T, servers []scriptedHost) (stop func()) {
 	var senders sync.WaitGroup
 	for _, h := range servers {
 		senders.Go(func() {
-			for tick := time.Tick(time.Second); ; {
+			tick := time.Tick(time.Second)
+			for {
 				select {
 				case <-done:
 					return
 				case <-tick:
-					if err := h.post(t, `/v1/completions {"model": "`+realModel+`", "prompt": "Hello", "max_tokens": 2}`); err != nil {
+					err := h.post(t, `/v1/completions {"model": "`+realModel+`", "prompt": "Hello", "max_tokens": 2}`)
+					if err != nil {
 						t.Logf("%s generates nothing: %v", h.address, err)
 					}
 				}
 			}
 		})
 	}
-	stop = sync.OnceFunc(func() { close(done); senders.Wait() })
+	stop = sync.OnceFunc(func() {
+		close(done)
+		senders.Wait()
+	})
 	t.Cleanup(stop)
 	return stop
 }
@@ -145,7 +153,8 @@ func holdAll(t *testing.T, client *matrixClient, victim scriptedHost, servers []
 		h.release()
 	}
 	for tag, name := range elsewhere {
-		if pollFor(patience, func() bool { return client.cell(tag).result != "" }); client.cell(tag).result != resultExact {
+		pollFor(patience, func() bool { return client.cell(tag).result != "" })
+		if client.cell(tag).result != resultExact {
 			t.Errorf("%s, undisturbed on the other server: %+v", name, client.cell(tag))
 		}
 	}
@@ -168,7 +177,8 @@ func interruptAll(t *testing.T, client *matrixClient, tags []string, awaitLive f
 	pollFor(liveWait, all(func(mc matrixCase, c cell) bool { return c.live || mc.Output == "" }))
 	cells := make([]cell, len(tags))
 	for i, tag := range tags {
-		if cells[i] = client.cell(tag); cells[i].result != "" {
+		cells[i] = client.cell(tag)
+		if cells[i].result != "" {
 			t.Fatalf("%s ended before the fault: %+v", client.cases[i].Name, cells[i])
 		}
 	}
@@ -190,7 +200,8 @@ func interruptAll(t *testing.T, client *matrixClient, tags []string, awaitLive f
 func pollFor(timeout time.Duration, done func() bool) {
 	tick := time.NewTicker(50 * time.Millisecond)
 	defer tick.Stop()
-	for deadline := time.Now().Add(timeout); !done() && time.Now().Before(deadline); {
+	deadline := time.Now().Add(timeout)
+	for !done() && time.Now().Before(deadline) {
 		<-tick.C
 	}
 }
@@ -253,10 +264,12 @@ func (m matrixTable) String() string {
 		live, results := 0, ""
 		for _, column := range m.columns {
 			result := column[i].result
-			if counts[result]++; result == "wrong" || result == "stuck" {
+			counts[result]++
+			if result == "wrong" || result == "stuck" {
 				result = strings.ToUpper(result)
 			}
-			if results += "\t" + result; column[i].live {
+			results += "\t" + result
+			if column[i].live {
 				live++
 			}
 		}

@@ -46,7 +46,8 @@ func startMinIO(t *testing.T) *s3Server {
 	}
 	m := &s3Server{t: t, dir: t.TempDir(), address: addresses(t, 1)[0]}
 	var err error
-	if m.client, err = minio.New(m.address, &minio.Options{Creds: credentials.NewStaticV4(s3Key, s3Secret, ""), Region: s3Region, MaxRetries: 1}); err != nil {
+	m.client, err = minio.New(m.address, &minio.Options{Creds: credentials.NewStaticV4(s3Key, s3Secret, ""), Region: s3Region, MaxRetries: 1})
+	if err != nil {
 		t.Fatal(err)
 	}
 	m.start()

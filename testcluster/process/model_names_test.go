@@ -26,7 +26,8 @@ func TestLlamaAdapter(t *testing.T) {
 	dir, api := t.TempDir(), addresses(t, 1)[0]
 	model, adapter, presets := filepath.Join(dir, "tiny.gguf"), filepath.Join(dir, "adapter.gguf"), filepath.Join(dir, "presets.ini")
 	ini := fmt.Sprintf("[base]\nmodel = %[1]s\n[tuned]\nmodel = %[1]s\nlora = %[2]s\n[unnamed]\nmodel = %[1]s\nlora = %[2]s\n", model, adapter)
-	if err := errors.Join(os.WriteFile(model, gguf.Tiny(1), 0o600), os.WriteFile(adapter, gguf.Adapter(1), 0o600), os.WriteFile(presets, []byte(ini), 0o600)); err != nil {
+	err := errors.Join(os.WriteFile(model, gguf.Tiny(1), 0o600), os.WriteFile(adapter, gguf.Adapter(1), 0o600), os.WriteFile(presets, []byte(ini), 0o600))
+	if err != nil {
 		t.Fatal(err)
 	}
 	_, port, _ := net.SplitHostPort(api)
@@ -48,14 +49,16 @@ func TestOllamaModels(t *testing.T) {
 	other := t.TempDir()
 	createModel(t, other, gguf.Tiny(2))
 	manifests := "manifests/registry.ollama.ai/library/" + realModel
-	if err := errors.Join(os.Rename(filepath.Join(other, manifests, realTag), filepath.Join(store, manifests, "v2")), moveBlobs(other, store)); err != nil {
+	err := errors.Join(os.Rename(filepath.Join(other, manifests, realTag), filepath.Join(store, manifests, "v2")), moveBlobs(other, store))
+	if err != nil {
 		t.Fatal(err)
 	}
 	f := initFleet(t, hactlPath, 1, fmt.Sprintf("{chat: {preset: ollama, model: %q, names: ['%s*', gpt-4o], target: 'http://%s', command: [%q, serve]}}", first, realModel, api, *ollamaPath))
 	f.startNodes(t, hanodePath, append(environment(store), "OLLAMA_HOST="+api)...)
 	gates := f.bothGates(t)
 	f.expectModels(t, gates, api, map[string]string{first: first, second: second, "gpt-4o": first, realModel + ":none": first}, first, second)
-	if err := expectOK(t.Context(), http.MethodPost, "http://"+api+"/api/copy", fmt.Sprintf(`{"source":%q,"destination":%q}`, second, later)); err != nil {
+	err = expectOK(t.Context(), http.MethodPost, "http://"+api+"/api/copy", fmt.Sprintf(`{"source":%q,"destination":%q}`, second, later))
+	if err != nil {
 		t.Fatal(err)
 	}
 	f.expectModels(t, gates, api, map[string]string{later: later}, first, later)

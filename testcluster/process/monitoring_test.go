@@ -102,7 +102,8 @@ func dashboardQueries(t *testing.T) (queries []string) {
 			Targets     []struct{ Expr string }
 		}
 	}
-	if err := json.Unmarshal([]byte(read(t, monitoringDir+"grafana-dashboard.json")), &dashboard); err != nil || len(dashboard.Panels) == 0 {
+	err := json.Unmarshal([]byte(read(t, monitoringDir+"grafana-dashboard.json")), &dashboard)
+	if err != nil || len(dashboard.Panels) == 0 {
 		t.Fatalf("the dashboard has no panels: %v", err)
 	}
 	for _, panel := range dashboard.Panels {

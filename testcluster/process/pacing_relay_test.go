@@ -47,7 +47,8 @@ func newPacingRelay(t *testing.T, upstream string) *pacingRelay {
 	proxy.Transport, proxy.ErrorLog = &http.Transport{DisableKeepAlives: true}, log.New(io.Discard, "", 0)
 	proxy.ErrorHandler = func(http.ResponseWriter, *http.Request, error) { panic(http.ErrAbortHandler) }
 	proxy.ModifyResponse = func(res *http.Response) error {
-		if plan := r.plan.Load(); plan != nil && strings.HasPrefix(res.Header.Get("Content-Type"), "text/event-stream") {
+		plan := r.plan.Load()
+		if plan != nil && strings.HasPrefix(res.Header.Get("Content-Type"), "text/event-stream") {
 			res.Body = &pacedStream{Closer: res.Body, lines: bufio.NewReader(res.Body), plan: plan, gone: res.Request.Context().Done(), seen: map[string]bool{}}
 		}
 		return nil
@@ -92,9 +93,11 @@ func (s *pacedStream) next() error {
 	}
 	for !bytes.HasSuffix(s.event, []byte("\n\n")) {
 		line, err := s.lines.ReadBytes('\n')
-		if s.event = append(s.event, line...); err != nil && len(s.event) == 0 {
+		s.event = append(s.event, line...)
+		if err != nil && len(s.event) == 0 {
 			return err
-		} else if err != nil {
+		}
+		if err != nil {
 			break
 		}
 	}

@@ -140,13 +140,17 @@ func TestProduction_ApplyInterrupted(t *testing.T) {
 	s.converge("")
 	load := s.chatLoad()
 	round := 0
-	change := func() { round++; s.beginRound(round) }
+	change := func() {
+		round++
+		s.beginRound(round)
+	}
 
 	change()
 	began := time.Now()
 	s.expect(op, applyNow+" >first 2>&1 & until grep -q reloading first; do sleep 0.1; done; "+applyNow+" && exit 9; wait $!", 0, "another apply is running, by op@host9")
 	whole := time.Since(began)
-	for kills := 0; kills < 10; {
+	kills := 0
+	for kills < 10 {
 		change()
 		after := rand.N(whole)
 		// In odd rounds its ssh lives on.
@@ -154,7 +158,9 @@ func TestProduction_ApplyInterrupted(t *testing.T) {
 		if r.code == 0 { // it was faster
 			whole = after
 			continue
-		} else if kills++; r.code != 128+9 {
+		}
+		kills++
+		if r.code != 128+9 {
 			t.Fatal(r, s.on(op, "cat killed"))
 		}
 		t.Logf("killed after %v at: %s", after.Round(time.Millisecond), s.on(op, "tail -n 1 killed"))

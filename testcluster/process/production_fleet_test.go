@@ -194,7 +194,10 @@ func (s *site) newFleetLoad() *fleetLoad {
 	ctx, cancel := context.WithCancel(s.t.Context())
 	l := &fleetLoad{site: s, post: s.newPost(), ctx: ctx, counts: map[string]*atomic.Int64{}}
 	l.key.Store(s.on(operatorHost, "cat prod/client-key"))
-	l.stop = func() { cancel(); l.running.Wait() }
+	l.stop = func() {
+		cancel()
+		l.running.Wait()
+	}
 	s.t.Cleanup(l.stop)
 	return l
 }

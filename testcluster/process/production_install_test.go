@@ -130,7 +130,8 @@ func rebootAndPurge(s *site) {
 	s.reboot(1)
 	s.awaitHealthy()
 	s.expect(1, "echo mine >/etc/hanode/identity; dpkg --purge hastate", 0, "kept /var/lib/hanode", "kept /etc/hanode/identity")
-	if left := s.on(1, "find /etc/hanode /etc/keepalived/keepalived.conf "+dropIns+" -type f 2>/dev/null || true; ps -eo comm | grep -E 'hanode|keepalived|fakeengine' || true"); left != "/etc/hanode/identity" {
+	left := s.on(1, "find /etc/hanode /etc/keepalived/keepalived.conf "+dropIns+" -type f 2>/dev/null || true; ps -eo comm | grep -E 'hanode|keepalived|fakeengine' || true")
+	if left != "/etc/hanode/identity" {
 		s.t.Errorf("after the purge: %s", left)
 	}
 }

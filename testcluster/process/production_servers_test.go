@@ -83,7 +83,8 @@ func vllmOnHosts(t *testing.T) hostedServer {
 	}
 	plugin, _ := filepath.Abs("../scripted")
 	model, python := filepath.Join(t.TempDir(), "model"), filepath.Join(*vllmEnv, "bin/python")
-	if r := runProgram(t, nil, "sh", "-c", `"$0" "$1/make_model.py" "$2" && chmod -R a+rX "$2"`, python, plugin, model); r.code != 0 {
+	r := runProgram(t, nil, "sh", "-c", `"$0" "$1/make_model.py" "$2" && chmod -R a+rX "$2"`, python, plugin, model)
+	if r.code != 0 {
 		t.Fatal(r)
 	}
 	// An environment cannot move, and it or its Python may be in a home directory.
@@ -127,7 +128,10 @@ func (s *site) followPage(server hostedServer, current bool) {
 		configure, _, _ := strings.Cut(page.configure, "-- /opt/")
 		page.configure = strings.Replace(configure, "--preset llamacpp", server.flags, 1) + "-- " + server.command
 	}
-	onServers := func(script string) { s.on(1, script+"\n:"); s.on(2, script+"\n:") }
+	onServers := func(script string) {
+		s.on(1, script+"\n:")
+		s.on(2, script+"\n:")
+	}
 	onServers(server.setup)
 	if !current {
 		onServers(strings.ReplaceAll(server.pull, "/srv/ollama", "/var/cache/hanode/ollama") + "\ninstall -d -o hanode -g hanode /var/cache/hanode")
@@ -236,7 +240,10 @@ func (s *site) stream() (stop func()) {
 		}
 		s.t.Logf("%d streams, %d failed", n, failed)
 	}()
-	stop = func() { cancel(); <-done }
+	stop = func() {
+		cancel()
+		<-done
+	}
 	s.t.Cleanup(stop)
 	return stop
 }

@@ -144,11 +144,13 @@ func (s *site) expect(host int, script string, code int, want ...string) {
 // await repeats a script until it prints want.
 func (s *site) await(host int, script, want string) {
 	s.t.Helper()
-	for deadline := time.Now().Add(s.patience); ; {
+	deadline := time.Now().Add(s.patience)
+	for {
 		r := s.try(host, "sleep 0.3; "+script)
 		if strings.Contains(r.stdout, want) {
 			return
-		} else if time.Now().After(deadline) {
+		}
+		if time.Now().After(deadline) {
 			s.t.Fatalf("want %q: %v", want, r)
 		}
 	}
@@ -228,14 +230,19 @@ func (s *site) relay(host int, stalled *atomic.Int32) {
 		if err != nil {
 			return
 		}
-		go func() { _, _ = io.Copy(server, gate); server.Close() }()
-		for buffer := make([]byte, 1<<16); ; {
+		go func() {
+			_, _ = io.Copy(server, gate)
+			server.Close()
+		}()
+		buffer := make([]byte, 1<<16)
+		for {
 			n, err := server.Read(buffer)
 			if err != nil {
 				return
 			}
 			part := buffer[:n]
-			if at := bytes.Index(bytes.ToLower(part), []byte(" arg5")); at >= 0 && stalled.CompareAndSwap(0, int32(host)) {
+			at := bytes.Index(bytes.ToLower(part), []byte(" arg5"))
+			if at >= 0 && stalled.CompareAndSwap(0, int32(host)) {
 				_, _ = gate.Write(part[:at])
 				<-s.t.Context().Done()
 				return

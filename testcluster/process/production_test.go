@@ -56,7 +56,8 @@ func TestProduction_Page(t *testing.T) {
 	t.Log(s.on(op, page.install))
 	s.awaitHealthy()
 	s.await(witnessHost, "ip address", "10.0.0.100")
-	if log := s.on(witnessHost, "journalctl -u keepalived"); strings.Contains(log, "Line ") || strings.Contains(log, "SECURITY") {
+	log := s.on(witnessHost, "journalctl -u keepalived")
+	if strings.Contains(log, "Line ") || strings.Contains(log, "SECURITY") {
 		t.Errorf("keepalived objects to its configuration:\n%s", log)
 	}
 	s.await(op, "hactl backup verify --backup-identity-file prod/backup-identity", ".age: ok")
@@ -80,7 +81,8 @@ func TestProduction_Page(t *testing.T) {
 	for i := range 24 {
 		want = append(want, fmt.Sprint([]string{"intro", "arg"}[i/12], i%12+1))
 	}
-	if r := <-client; r.code != 0 || !strings.EqualFold(strings.Join(strings.Fields(r.stdout), " "), strings.Join(want, " ")) {
+	r := <-client
+	if r.code != 0 || !strings.EqualFold(strings.Join(strings.Fields(r.stdout), " "), strings.Join(want, " ")) {
 		t.Fatalf("the tool call did not survive: %v", r)
 	}
 

@@ -78,7 +78,8 @@ func testPurge(t *testing.T, c *cluster) {
 	// A member that is down is named, and erases when it is back.
 	down := c.but(c.leader())[0]
 	kill(t, down.node)
-	if r := hactl(1, "session", "purge", "--label", "user=43", "--wait"); !strings.Contains(r.stderr, down.id+" is down") {
+	r := hactl(1, "session", "purge", "--label", "user=43", "--wait")
+	if !strings.Contains(r.stderr, down.id+" is down") {
 		t.Errorf("%v", r)
 	}
 	c.startNode(down)

@@ -167,7 +167,8 @@ func (r *realServers) speak(ctx context.Context, h *host, tokens int, begun chan
 		if len(lines.Bytes()) == 0 {
 			continue
 		}
-		if s.err = r.read(&s, lines.Bytes()); s.err != nil {
+		s.err = r.read(&s, lines.Bytes())
+		if s.err != nil {
 			return s
 		}
 		if s.pieces == 0 && begun != nil {
@@ -175,7 +176,8 @@ func (r *realServers) speak(ctx context.Context, h *host, tokens int, begun chan
 		}
 		s.pieces++
 	}
-	if s.err = lines.Err(); s.err == nil && !s.done {
+	s.err = lines.Err()
+	if s.err == nil && !s.done {
 		s.err = io.ErrUnexpectedEOF
 	}
 	return s

@@ -25,7 +25,8 @@ func TestHactlRecover(t *testing.T) {
 		kill(t, l.node, l.model)
 	}
 	eventually(t, "a plan", func() error {
-		if r := h.run("recover", "--dry-run"); r.code != 0 || !strings.Contains(r.stdout, survivor.id+" has the newest log") {
+		r := h.run("recover", "--dry-run")
+		if r.code != 0 || !strings.Contains(r.stdout, survivor.id+" has the newest log") {
 			return fmt.Errorf("%v", r)
 		}
 		return nil
@@ -40,7 +41,8 @@ func TestHactlRecover(t *testing.T) {
 	if plan := h.json("recover", "--yes"); plan["recovered"] != true || at(plan, "voters", 0) != survivor.id {
 		t.Errorf("recovery: %v", plan)
 	}
-	if primary, _ := c.serving(before + 1e10); primary != survivor || !survivor.node.Running() || !survivor.model.Running() {
+	primary, _ := c.serving(before + 1e10)
+	if primary != survivor || !survivor.node.Running() || !survivor.model.Running() {
 		t.Errorf("the primary is %s, or a process of %s has ended", primary.id, survivor.id)
 	}
 	h.says([]string{"5 bytes"}, "session", "get", "kept")

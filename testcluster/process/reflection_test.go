@@ -111,7 +111,8 @@ func dynamicCall(t *testing.T, c *cluster) {
 	}
 	want, epoch := c.serves()
 	reply := dynamicpb.NewMessage(method.Output())
-	if err := conn.Invoke(within(t), "/hastate.v1.GroupService/GetPrimary", dynamicpb.NewMessage(method.Input()), reply); err != nil {
+	err = conn.Invoke(within(t), "/hastate.v1.GroupService/GetPrimary", dynamicpb.NewMessage(method.Input()), reply)
+	if err != nil {
 		t.Fatal(err)
 	}
 	primary := reply.Get(method.Output().Fields().ByName("primary")).Message()

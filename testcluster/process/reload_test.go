@@ -121,7 +121,11 @@ func (r reloadable) load(t *testing.T, lengths ...int) (stop func()) {
 	var clients sync.WaitGroup
 	var stopped atomic.Bool
 	var completed atomic.Int64
-	stop = sync.OnceFunc(func() { stopped.Store(true); clients.Wait(); t.Logf("%d complete streams", completed.Load()) })
+	stop = sync.OnceFunc(func() {
+		stopped.Store(true)
+		clients.Wait()
+		t.Logf("%d complete streams", completed.Load())
+	})
 	t.Cleanup(stop)
 	for _, h := range r.hosts {
 		for _, tokens := range lengths {
@@ -160,7 +164,8 @@ func TestReload_RollingUpgradeUnderLoad(t *testing.T) {
 				t.Errorf("the model servers were %s and are %s", before, after)
 			}
 			eventually(t, "only the new binary", func() error {
-				if old, current := reloadedFrom(binaries[0]), reloadedFrom(binaries[1]); len(old) > 0 || len(current) != len(r.hosts) {
+				old, current := reloadedFrom(binaries[0]), reloadedFrom(binaries[1])
+				if len(old) > 0 || len(current) != len(r.hosts) {
 					return fmt.Errorf("old %v, new %v", old, current)
 				}
 				return nil
@@ -172,7 +177,8 @@ func TestReload_RollingUpgradeUnderLoad(t *testing.T) {
 					t.Errorf("exit code %d after %v", code, signal)
 				}
 				eventually(t, "nothing left after "+signal.String(), func() error {
-					if servers, nodes := r.processes(h), reloadedFrom(binaries[1]); len(servers) > 0 || len(nodes) != 2-i {
+					servers, nodes := r.processes(h), reloadedFrom(binaries[1])
+					if len(servers) > 0 || len(nodes) != 2-i {
 						return fmt.Errorf("servers %v, nodes %v", servers, nodes)
 					}
 					return nil

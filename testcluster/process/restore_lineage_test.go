@@ -85,7 +85,8 @@ func TestRestoreFrom_FollowsTheLine(t *testing.T) {
 	saveOn("n1", "empty start")
 	h.ok("session", "purge", "--label", "user=42")
 	h.awaitOutput("user=42", "audit", "-o", "json")
-	if r := h.run("backup", "restore", "--cluster", first, "--yes"); r.code != 0 || !strings.Contains(r.stderr, "user=42") {
+	r := h.run("backup", "restore", "--cluster", first, "--yes")
+	if r.code != 0 || !strings.Contains(r.stderr, "user=42") {
 		t.Fatalf("want a restore that names the purge: %v", r)
 	}
 	holds("fourth") // from the directory of n2
@@ -105,7 +106,8 @@ func TestBackup_SeesTheStoresOfFollowers(t *testing.T) {
 	h := hactl{t, append(ca.flagsOf("admin"), "--endpoints", strings.Join(c.endpoints(), ","))}
 	follower := c.but(c.leader())[0]
 	const foreign = "cb9bfba6fcee4a2b"
-	if err := os.CopyFS(filepath.Join(dir, follower.id), os.DirFS("../../internal/backup/restore/testdata/level3")); err != nil {
+	err := os.CopyFS(filepath.Join(dir, follower.id), os.DirFS("../../internal/backup/restore/testdata/level3"))
+	if err != nil {
 		t.Fatal(err)
 	}
 	h.ok("backup", "now")
@@ -116,7 +118,8 @@ func TestBackup_SeesTheStoresOfFollowers(t *testing.T) {
 		t.Errorf("after the deletion: %s", out)
 	}
 	kill(t, follower.node)
-	if r := h.run("backup", "list"); r.code != 0 || !strings.Contains(r.stderr, "cannot list the store of node "+follower.id) {
+	r := h.run("backup", "list")
+	if r.code != 0 || !strings.Contains(r.stderr, "cannot list the store of node "+follower.id) {
 		t.Errorf("want a warning: %v", r)
 	}
 }

@@ -212,7 +212,10 @@ func (d *disaster) waiting(reason string) {
 func (d *disaster) probeGates() (wait func()) {
 	ctx, cancel := context.WithTimeout(d.t.Context(), 3*patience)
 	var probers sync.WaitGroup
-	d.t.Cleanup(func() { cancel(); probers.Wait() })
+	d.t.Cleanup(func() {
+		cancel()
+		probers.Wait()
+	})
 	lost := d.epoch
 	for id, gate := range d.gates {
 		probers.Go(func() {

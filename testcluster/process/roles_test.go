@@ -44,7 +44,8 @@ func newRoleAuthority(t *testing.T) *authority {
 // issueRole writes, or overwrites, the certificate of name.
 func (a *authority) issueRole(name string, role auth.Role, groups ...string) {
 	a.t.Helper()
-	if _, err := pki.Issue(a.dir, pki.Request{Name: name, Role: role, Groups: groups, ValidFor: time.Hour, Replace: true}); err != nil {
+	_, err := pki.Issue(a.dir, pki.Request{Name: name, Role: role, Groups: groups, ValidFor: time.Hour, Replace: true})
+	if err != nil {
 		a.t.Fatal(err)
 	}
 }
@@ -170,7 +171,8 @@ func TestUpgradeToRoles(t *testing.T) {
 			load.progresses("the upgrade of " + h.id + ", with the leader " + next.id)
 		}
 	}
-	if r := runProgram(t, nil, filepath.Join(release, "hactl"), append([]string{"snapshot", "save", filepath.Join(t.TempDir(), "by-release")}, legacy.flags...)...); r.code != 0 {
+	r := runProgram(t, nil, filepath.Join(release, "hactl"), append([]string{"snapshot", "save", filepath.Join(t.TempDir(), "by-release")}, legacy.flags...)...)
+	if r.code != 0 {
 		t.Error(r)
 	}
 	if out := legacy.ok("status"); !strings.Contains(out, "warning: certificates without a role") {
@@ -194,7 +196,8 @@ func TestUpgradeToRoles(t *testing.T) {
 		t.Errorf("without a role: %v", r)
 	}
 	eventually(t, "a healthy cluster", func() error {
-		if r := admin.run("status"); r.code != 0 || strings.Contains(r.stdout, "warning:") || !strings.Contains(r.stdout, "3 of 3 reachable") {
+		r := admin.run("status")
+		if r.code != 0 || strings.Contains(r.stdout, "warning:") || !strings.Contains(r.stdout, "3 of 3 reachable") {
 			return fmt.Errorf("%v", r)
 		}
 		return nil
@@ -280,7 +283,8 @@ func TestRoles_Hactl(t *testing.T) {
 				t.Errorf("as %s: %v", step.denied, r)
 			}
 		}
-		if r := all.with(ca.flagsOf(step.allowed)...).run(args...); r.code != 0 || !strings.Contains(r.stdout, step.output) {
+		r := all.with(ca.flagsOf(step.allowed)...).run(args...)
+		if r.code != 0 || !strings.Contains(r.stdout, step.output) {
 			t.Errorf("as %s: %v", step.allowed, r)
 		}
 	}

@@ -143,7 +143,8 @@ func testFounders(t *testing.T, release string) {
 	kill(t, n3.node)
 	n3.program = filepath.Join(release, "hanode")
 	u.startNode(n3)
-	if code, out := ended(t, n3.node), n3.node.Tail(); code == 0 || !strings.Contains(out, "newer") || strings.Contains(out, "panic") {
+	code, out := ended(t, n3.node), n3.node.Tail()
+	if code == 0 || !strings.Contains(out, "newer") || strings.Contains(out, "panic") {
 		t.Errorf("the old binary exited with code %d:\n%s", code, out)
 	}
 	n3.program = hanodePath
@@ -196,7 +197,8 @@ func (u *upgrade) awaitSnapshots() {
 		}
 		before := list()
 		eventually(u.t, "a snapshot on "+h.id, func() error {
-			if now := list(); !slices.ContainsFunc(now, func(name string) bool { return !slices.Contains(before, name) }) {
+			now := list()
+			if !slices.ContainsFunc(now, func(name string) bool { return !slices.Contains(before, name) }) {
 				return fmt.Errorf("only %v", now)
 			}
 			return nil
@@ -218,7 +220,8 @@ func (u *upgrade) awaitStatus(want string) {
 	u.t.Helper()
 	for _, h := range u.hosts {
 		eventually(u.t, fmt.Sprintf("%q in the status of %s", want, h.id), func() error {
-			if r := runProgram(u.t, nil, hactlPath, "status", "--endpoints", h.grpc); r.code != 0 || !strings.Contains(r.stdout, want) {
+			r := runProgram(u.t, nil, hactlPath, "status", "--endpoints", h.grpc)
+			if r.code != 0 || !strings.Contains(r.stdout, want) {
 				return fmt.Errorf("%v", r)
 			}
 			return nil
@@ -258,7 +261,8 @@ func (u *upgrade) checkOldBinaryRefusesData(old string, h *host) {
 	}
 	h.program = old
 	u.startNode(h)
-	if code, out := ended(u.t, h.node), h.node.Tail(); code == 0 || !strings.Contains(out, "state file has a newer format") || strings.Contains(out, "panic") {
+	code, out := ended(u.t, h.node), h.node.Tail()
+	if code == 0 || !strings.Contains(out, "state file has a newer format") || strings.Contains(out, "panic") {
 		u.t.Errorf("the old binary exited with code %d:\n%s", code, out)
 	}
 	if after, err := os.ReadFile(filepath.Join(h.dir, "state.db")); err != nil || string(after) != string(before) {

@@ -173,13 +173,14 @@ func (s *servers) ask(t *testing.T, h *host, prompt string, limit int) (over <-c
 func (s *servers) instances(t *testing.T) map[string]*pb.Instance {
 	t.Helper()
 	found := map[string]*pb.Instance{}
-	if err := s.client.Call(within(t), client.Repeatable, func(ctx context.Context, cc grpc.ClientConnInterface) error {
+	err := s.client.Call(within(t), client.Repeatable, func(ctx context.Context, cc grpc.ClientConnInterface) error {
 		reply, err := pb.NewGroupServiceClient(cc).ListGroups(ctx, &pb.ListGroupsRequest{})
 		for _, in := range reply.GetInstances() {
 			found[in.GetNodeId()] = in
 		}
 		return err
-	}); err != nil {
+	})
+	if err != nil {
 		t.Fatal(err)
 	}
 	return found
@@ -237,7 +238,7 @@ func (s *servers) replaced(t *testing.T, h *host, epoch uint64, begun time.Time,
 func (s *servers) ended(t *testing.T, epoch uint64) string {
 	t.Helper()
 	var reason string
-	if err := s.client.Call(within(t), client.Repeatable, func(ctx context.Context, cc grpc.ClientConnInterface) error {
+	err := s.client.Call(within(t), client.Repeatable, func(ctx context.Context, cc grpc.ClientConnInterface) error {
 		reply, err := pb.NewGroupServiceClient(cc).History(ctx, &pb.HistoryRequest{})
 		for _, tr := range reply.GetTransitions() { // newest first
 			if tr.GetEpoch() > epoch {
@@ -245,7 +246,8 @@ func (s *servers) ended(t *testing.T, epoch uint64) string {
 			}
 		}
 		return err
-	}); err != nil {
+	})
+	if err != nil {
 		t.Fatal(err)
 	}
 	return reason

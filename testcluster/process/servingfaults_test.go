@@ -120,7 +120,8 @@ func (s *servers) saturate(t *testing.T) string {
 		return s.stays(t, h, epoch, ready, d)
 	}
 	d = byCanary + detour
-	for end := time.Now().Add(d); time.Now().Before(end); {
+	end := time.Now().Add(d)
+	for time.Now().Before(end) {
 		s.inject(t, h, object{"saturated": true})
 		s.steady(t, h, ready, wave)
 		s.inject(t, h, object{"saturated": false})
@@ -209,7 +210,8 @@ func (s *servers) putToSleep(t *testing.T, h *host) {
 		}
 		_ = resp.Body.Close() // it has worked
 		in := s.instances(t)[h.id]
-		if seen++; in.GetState() != s.asleep {
+		seen++
+		if in.GetState() != s.asleep {
 			seen = 0
 		}
 		if seen < enough {

@@ -106,7 +106,8 @@ func TestSpareChaos(t *testing.T) {
 		if fault.harmless {
 			l.finish(t)
 		}
-		if l.stop(); fault.reloads { // the process that the test knows is now only the node's parent
+		l.stop()
+		if fault.reloads { // the process that the test knows is now only the node's parent
 			send(t, f.nodes[f.spareNode(first)], syscall.SIGTERM)
 			ended(t, f.nodes[f.spareNode(first)])
 			f.startHost(3)

@@ -118,11 +118,11 @@ func (f *spareFleet) awaitSpare(model, state string) (s *pb.Spare) {
 	f.t.Helper()
 	eventuallyWithin(f.t, 2*patience, "the spare of "+model+" to be "+state, func() error {
 		f.pass(250 * time.Millisecond) // each look is a process
-		if _, spares := f.spares(); spares[model].GetState() != state {
+		_, spares := f.spares()
+		if spares[model].GetState() != state {
 			return fmt.Errorf("it is %v", spares[model])
-		} else {
-			s = spares[model]
 		}
+		s = spares[model]
 		return nil
 	})
 	return s
@@ -162,7 +162,10 @@ type streamLoad struct {
 func (f *spareFleet) stream(model string, clients, tokens int) *streamLoad {
 	ctx, cancel := context.WithCancel(f.t.Context())
 	var running sync.WaitGroup
-	l := &streamLoad{stop: func() { cancel(); running.Wait() }}
+	l := &streamLoad{stop: func() {
+		cancel()
+		running.Wait()
+	}}
 	f.t.Cleanup(l.stop)
 	body := fmt.Sprintf(`{"model":%q,"prompt":"Once upon a time","max_tokens":%d,"temperature":0,"stream":true}`, model, tokens)
 	for range clients {
@@ -234,7 +237,8 @@ func (l *streamLoad) await(t *testing.T, more int) {
 // finish stops the clients, and fails the test if a request has failed.
 func (l *streamLoad) finish(t *testing.T) {
 	t.Helper()
-	if l.stop(); len(l.failures) > 0 {
+	l.stop()
+	if len(l.failures) > 0 {
 		t.Errorf("%d requests failed and %d succeeded; the first: %v", len(l.failures), l.complete, l.failures[0])
 	}
 }

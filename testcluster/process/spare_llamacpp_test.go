@@ -35,7 +35,8 @@ type slowLines struct {
 
 func (s *slowLines) Read(p []byte) (n int, err error) {
 	if len(s.rest) == 0 {
-		if s.rest, err = s.lines.ReadBytes('\n'); len(s.rest) > 1 {
+		s.rest, err = s.lines.ReadBytes('\n')
+		if len(s.rest) > 1 {
 			_ = retry.Sleep(context.Background(), 50*time.Millisecond) // a GPU's step
 		} else if len(s.rest) == 0 {
 			return 0, err
@@ -87,7 +88,8 @@ func TestSpareWithLlamaCpp(t *testing.T) {
 			t.Errorf("status lacks %q", want)
 		}
 	}
-	if r := f.hactl("drill", "b", "--fault", "start-spares"); r.code != 0 || !strings.Contains(r.stdout, "standing by") {
+	r := f.hactl("drill", "b", "--fault", "start-spares")
+	if r.code != 0 || !strings.Contains(r.stdout, "standing by") {
 		t.Error(r)
 	}
 

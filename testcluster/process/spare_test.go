@@ -47,10 +47,12 @@ exec "$@"`
 	if err := os.WriteFile(broken, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if r := f.hactl("drill", "b", "--fault", "start-spares"); r.code != 1 || !strings.Contains(r.stderr, "no such device") {
+	r := f.hactl("drill", "b", "--fault", "start-spares")
+	if r.code != 1 || !strings.Contains(r.stderr, "no such device") {
 		t.Error(r)
 	}
-	if status := f.hactl("status").stdout; !strings.Contains(status, "losing "+f.at[1]+" leaves b without a server") || !strings.Contains(status, "group b: no standby could take over") {
+	status := f.hactl("status").stdout
+	if !strings.Contains(status, "losing "+f.at[1]+" leaves b without a server") || !strings.Contains(status, "group b: no standby could take over") {
 		t.Errorf("status counts a spare that does not start:\n%s", status)
 	}
 	if err := os.Remove(broken); err != nil {

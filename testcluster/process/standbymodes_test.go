@@ -38,7 +38,8 @@ func suspendedStandbys(t *testing.T, r *realServers, mode instance.Standby, abov
 		}
 		return nil
 	})
-	if got, want := ctl.ok("status"), fmt.Sprintf("2 of 2 eligible (%s: %s, ", r.but(primary)[0].id, mode); !strings.Contains(got, want) {
+	got, want := ctl.ok("status"), fmt.Sprintf("2 of 2 eligible (%s: %s, ", r.but(primary)[0].id, mode)
+	if !strings.Contains(got, want) {
 		t.Errorf("status lacks %q:\n%s", want, got)
 	}
 	return primary, epoch
@@ -103,7 +104,8 @@ func TestColdStandbyFailsToStart(t *testing.T) {
 	if err := os.WriteFile(broken, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if err := r.switchOver(t); err == nil || !strings.Contains(err.Error(), "exited during startup: terminated with exit code 3") {
+	err := r.switchOver(t)
+	if err == nil || !strings.Contains(err.Error(), "exited during startup: terminated with exit code 3") {
 		t.Fatalf("got %v, want the exit code", err)
 	}
 	if _, now := r.primary(t, primary, 0); now != epoch {
@@ -112,7 +114,8 @@ func TestColdStandbyFailsToStart(t *testing.T) {
 	standby := r.but(primary)[0]
 	eventually(t, "a stopped standby whose failure is in status", func() error {
 		st, err := standby.status(within(t))
-		if in := r.instances(t)[standby.id]; instance.Suspended(in) == "" || !strings.Contains(fmt.Sprint(st.GetProblems()), "exit code 3") {
+		in := r.instances(t)[standby.id]
+		if instance.Suspended(in) == "" || !strings.Contains(fmt.Sprint(st.GetProblems()), "exit code 3") {
 			return fmt.Errorf("%v, %v, %w", in, st.GetProblems(), err)
 		}
 		return nil
@@ -134,7 +137,8 @@ func TestColdStandbyRollout(t *testing.T) {
 		eventually(t, "a primary and two cold standbys with "+version, func() error {
 			primary, _ := s.primary(t, s.hosts[0], 0)
 			for id, in := range s.instances(t) {
-				if m := in.GetModel(); m.GetVersion() != version || m.GetDigest() == "" || (instance.Suspended(in) == "") != (id == primary.id) {
+				m := in.GetModel()
+				if m.GetVersion() != version || m.GetDigest() == "" || (instance.Suspended(in) == "") != (id == primary.id) {
 					return fmt.Errorf("%v", in)
 				}
 			}

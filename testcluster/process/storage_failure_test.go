@@ -21,7 +21,8 @@ func TestStorageFailure_RejoinsUnderLoad(t *testing.T) {
 	before, stop := r.pids(t), r.load(t, 20)
 	says := func(want string, args ...string) {
 		eventually(t, want, func() error {
-			if got := runProgram(t, nil, hactlPath, append(args, "--endpoints", h.grpc, "--timeout", "2s")...); !strings.Contains(got.stdout+got.stderr, want) {
+			got := runProgram(t, nil, hactlPath, append(args, "--endpoints", h.grpc, "--timeout", "2s")...)
+			if !strings.Contains(got.stdout+got.stderr, want) {
 				return fmt.Errorf("hactl %v: %v", args, got)
 			}
 			return nil
@@ -42,7 +43,8 @@ func TestStorageFailure_RejoinsUnderLoad(t *testing.T) {
 	}
 	eventually(t, "a read of the corrupt session", func() error {
 		err := replace(value, strings.ToUpper(value))
-		if got := runProgram(t, nil, hactlPath, "session", "get", "s", "--local", "--endpoints", h.grpc, "--timeout", "2s"); got.code == 0 {
+		got := runProgram(t, nil, hactlPath, "session", "get", "s", "--local", "--endpoints", h.grpc, "--timeout", "2s")
+		if got.code == 0 {
 			return fmt.Errorf("not flushed yet: %v", got)
 		}
 		return err
@@ -53,7 +55,8 @@ func TestStorageFailure_RejoinsUnderLoad(t *testing.T) {
 	}
 	says(value, "session", "get", "s", "--local", "--value")
 	r.waitWhole(t, 0)
-	if stop(); r.pids(t) != before {
+	stop()
+	if r.pids(t) != before {
 		t.Error("a model server was restarted")
 	}
 }

@@ -35,7 +35,8 @@ var (
 func gateConfig(resume string) string {
 	if *trafficHotStandby {
 		return fmt.Sprintf("gate: {warming: {min_bytes: 1}, routes: [{resume: %q, warm: true, fallback: [standby, local]}]}", resume)
-	} else if resume != "" {
+	}
+	if resume != "" {
 		return fmt.Sprintf("gate: {routes: [{resume: %q}]}", resume)
 	}
 	return ""

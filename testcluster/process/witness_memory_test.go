@@ -103,7 +103,8 @@ func (l memoryLoad) run(t *testing.T, gate string, server *memoryServer) map[str
 			}
 		}()
 	}
-	for tick := time.Tick(50 * time.Millisecond); int(server.started.Load())+len(results) < l.requests && ctx.Err() == nil; {
+	tick := time.Tick(50 * time.Millisecond)
+	for int(server.started.Load())+len(results) < l.requests && ctx.Err() == nil {
 		<-tick
 	}
 	close(release)
@@ -121,7 +122,8 @@ func TestWitnessMemory(t *testing.T) {
 	const limit = 1 << 30
 	t.Setenv("GOMEMLIMIT", strconv.Itoa(limit/10*9))
 	config := t.TempDir() + "/node.yaml"
-	if err := os.WriteFile(config, []byte("gate: {routes: [{model: m, resume: always, balance: spread, store_responses: true}]}"), 0o600); err != nil {
+	err := os.WriteFile(config, []byte("gate: {routes: [{model: m, resume: always, balance: spread, store_responses: true}]}"), 0o600)
+	if err != nil {
 		t.Fatal(err)
 	}
 	server, gates := &memoryServer{}, addresses(t, 3)

@@ -54,7 +54,8 @@ func (r *run) runClients(a access) {
 			workers.Go(func() {
 				r.sleepUntil(c.start)
 				for id := range jobs {
-					if r.sleepUntil(r.now() + r.thinks[id]); !r.call(through, c, id) && !r.jobs[id].fatal {
+					r.sleepUntil(r.now() + r.thinks[id])
+					if !r.call(through, c, id) && !r.jobs[id].fatal {
 						r.sleepUntil(r.now() + r.engine.restart + resubmitAfter)
 						r.call(through, c, id)
 					}
@@ -109,7 +110,8 @@ func (r *run) send(through http.RoundTripper, key string, id int, firstToken *ti
 		}
 		return gjson.GetBytes(all, "choices.0.message.content").Str, err
 	}
-	for lines := bufio.NewScanner(res.Body); lines.Scan(); {
+	lines := bufio.NewScanner(res.Body)
+	for lines.Scan() {
 		switch data, _ := strings.CutPrefix(lines.Text(), "data: "); {
 		case data == "[DONE]":
 			_, _ = io.Copy(io.Discard, res.Body)
@@ -117,7 +119,8 @@ func (r *run) send(through http.RoundTripper, key string, id int, firstToken *ti
 		case strings.HasPrefix(data, `{"error"`):
 			return text, errors.New(gjson.Get(data, "error.message").Str)
 		case strings.HasPrefix(data, "{"):
-			if text += gjson.Get(data, "choices.0.delta.content").Str; text != "" && *firstToken == 0 {
+			text += gjson.Get(data, "choices.0.delta.content").Str
+			if text != "" && *firstToken == 0 {
 				*firstToken = r.now()
 			}
 		}
@@ -189,7 +192,8 @@ func (d *direct) transport(site int) http.RoundTripper {
 				context.AfterFunc(req.Context(), release)
 				return res, nil
 			}
-			if release(); backoff > s || retry.Sleep(req.Context(), backoff) != nil {
+			release()
+			if backoff > s || retry.Sleep(req.Context(), backoff) != nil {
 				return nil, err
 			}
 		}

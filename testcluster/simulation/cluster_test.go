@@ -143,11 +143,17 @@ func (n *node) startGate() {
 		Model: func(_, name string) string { return get(c, &c.find(name).status).Model },
 	}
 	if n.server >= 0 {
-		lease := func() (uint64, bool) { p := get(c, &c.primary); return p.Epoch, p.Node == n.name }
+		lease := func() (uint64, bool) {
+			p := get(c, &c.primary)
+			return p.Epoch, p.Node == n.name
+		}
 		in := gate.Instance{
 			Group: group, Address: c.engines[n.server].address.String(), Kind: "vllm", SurvivesDemotion: true,
 			Status: func() gate.InstanceStatus { return get(c, &n.status) }, Ready: func() bool { return !get(c, &n.status).Failed && n.inPool() },
-			Lease: lease, Holds: func(epoch uint64) bool { own, ok := lease(); return ok && own == epoch },
+			Lease: lease, Holds: func(epoch uint64) bool {
+				own, ok := lease()
+				return ok && own == epoch
+			},
 			AwaitLease: func(context.Context, uint64) bool { return false },
 		}
 		if c.engine.declared {
@@ -187,7 +193,11 @@ func (n *node) checkHealth() {
 		status.Incoming, last = status.Model != "m:v1", g
 		set := n.update
 		if old := get(n.cluster, &n.status); old.Failed == status.Failed && old.Model == status.Model {
-			set = func(do func()) { n.state.Lock(); do(); n.state.Unlock() }
+			set = func(do func()) {
+				n.state.Lock()
+				do()
+				n.state.Unlock()
+			}
 		}
 		set(func() { n.status = status })
 	}

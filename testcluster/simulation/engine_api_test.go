@@ -34,7 +34,8 @@ func (q *engineRequest) text() (text string) {
 	var ids []int
 	if json.Unmarshal(q.Prompt, &text) == nil {
 		return text
-	} else if json.Unmarshal(q.Prompt, &ids) == nil {
+	}
+	if json.Unmarshal(q.Prompt, &ids) == nil {
 		return detokenize(ids)
 	}
 	for _, m := range q.Messages {
@@ -151,7 +152,8 @@ func (e *engine) generate(w http.ResponseWriter, r *http.Request, q *engineReque
 		fmt.Fprintf(w, `{"id":"c","choices":[{"index":0,"message":{"role":"assistant","content":%q},"finish_reason":"stop"}],%s}`, words(first, last), usage)
 		return
 	}
-	if event("", `"stop"`); q.Options.Usage {
+	event("", `"stop"`)
+	if q.Options.Usage {
 		fmt.Fprintf(w, `data: {"id":"c","choices":[],%s}`+"\n\n", usage)
 	}
 	fmt.Fprint(w, "data: [DONE]\n\n")

@@ -81,7 +81,8 @@ func (e *engine) start(address string) {
 	server := &http.Server{Handler: e}
 	e.change(func() {
 		e.http, e.since, e.gauges = server, time.Now(), []gauges{{steps: 1}} // the step is that of a health check
-		if e.cached = map[int]bool{0: true}; e.address == nil {
+		e.cached = map[int]bool{0: true}
+		if e.address == nil {
 			e.address = l.Addr()
 		}
 	})
@@ -144,10 +145,12 @@ func (e *engine) schedule() (takes time.Duration, busy bool) {
 			return false
 		}
 		e.running = append(e.running, q)
-		if e.run.started(q.id, e.name); !e.cached[q.conversation] {
+		e.run.started(q.id, e.name)
+		if !e.cached[q.conversation] {
 			q.unread, e.cached[q.conversation] = promptSteps, true
 		}
-		if takes += q.blocks; q.blocks > 0 {
+		takes += q.blocks
+		if q.blocks > 0 {
 			e.stopped = time.Now()
 		}
 		if q.fatal {
@@ -174,7 +177,8 @@ func (e *engine) finishStep() {
 		e.stopped, e.since = time.Time{}, time.Now()
 	}
 	e.running = slices.DeleteFunc(e.running, func(q *sequence) bool {
-		if q.unread--; q.unread < 0 && !q.fatal {
+		q.unread--
+		if q.unread < 0 && !q.fatal {
 			q.left--
 			q.progress <- struct{}{}
 			e.run.produced()

@@ -150,12 +150,14 @@ func judge(gated, twin *run, repeat func(variant uint64) (gated, twin *run)) []v
 
 func compareSpeed(gated, twins []*run) (all []violation) {
 	sc := gated[0].scenario
-	if ratio := float64(mean(twins, (*run).timeForTokens)) / float64(mean(gated, (*run).timeForTokens)); ratio < minThroughput {
+	ratio := float64(mean(twins, (*run).timeForTokens)) / float64(mean(gated, (*run).timeForTokens))
+	if ratio < minThroughput {
 		all = append(all, violation{"low throughput", fmt.Sprintf("%.2f of the twin's", ratio), -1})
 	}
 	for name, urgentOnly := range map[string]bool{"requests": false, "urgent requests": true} {
 		wait := func(r *run) time.Duration { return r.meanWait(urgentOnly) }
-		if got, direct := mean(gated, wait), mean(twins, wait); sc.lone() && got > direct+direct/10+4*sc.sites[sc.clients[0].site].delay {
+		got, direct := mean(gated, wait), mean(twins, wait)
+		if sc.lone() && got > direct+direct/10+4*sc.sites[sc.clients[0].site].delay {
 			all = append(all, violation{"a lone client waited longer", fmt.Sprintf("its %s took %v on average, and %v directly", name, got, direct), -1})
 		}
 	}

@@ -48,7 +48,8 @@ func TestLargePool_FirstTokensAreAsFastAsInASmallOne(t *testing.T) {
 			servers, len(waits), waits[len(waits)/2], waits[len(waits)*9/10], waits[len(waits)*99/100])
 		return waits[len(waits)*99/100]
 	}
-	if small, large := p99(8), p99(exhaustive.Pick(24, 128)); large > small*3/2 {
+	small, large := p99(8), p99(exhaustive.Pick(24, 128))
+	if large > small*3/2 {
 		t.Errorf("%v is more than 1.5 times %v", large, small)
 	}
 }

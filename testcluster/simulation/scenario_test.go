@@ -126,7 +126,8 @@ func draw(seed uint64) *scenario {
 func (sc *scenario) add(d dice, c client, n int, j job) {
 	for i := range n {
 		own := j
-		if own.client = len(sc.clients); j.tokens > 1 {
+		own.client = len(sc.clients)
+		if j.tokens > 1 {
 			own.tokens += d.IntN(j.tokens)
 		}
 		if j.conversation > 0 {

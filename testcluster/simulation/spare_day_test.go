@@ -57,7 +57,8 @@ func TestSpare_DoesNotFlapInADayAtCapacity(t *testing.T) {
 					}
 				}
 				decision := m.policy.Decide(time.Unix(int64(now), 0), m.self, v, true)
-				switch m.self.Need = decision.Need; {
+				m.self.Need = decision.Need
+				switch {
 				case decision.Need == pb.SpareNeed_SPARE_NEED_UNSPECIFIED:
 					m.self.State, m.self.Holds = spare.StandingBy, false
 				case !m.self.GetHolds() && !decision.Rival.GetHolds():
@@ -67,7 +68,8 @@ func TestSpare_DoesNotFlapInADayAtCapacity(t *testing.T) {
 				}
 			}
 		}
-		if most = max(most, len(starts)); len(starts) == 0 {
+		most = max(most, len(starts))
+		if len(starts) == 0 {
 			t.Errorf("seed %d: the spare never started", seed)
 		}
 		for i := 1; i < len(starts); i++ {

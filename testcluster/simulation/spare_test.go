@@ -35,7 +35,8 @@ type sparePlan struct {
 // drawWithSpares returns a scenario, and its twin without the spares.
 func drawWithSpares(seed uint64) (sc, twin *scenario) {
 	d := dice{rand.New(rand.NewPCG(seed, 1))}
-	for sc = draw(seed); sc.jobs[len(sc.jobs)-1].fatal || slices.ContainsFunc(sc.faults, func(f fault) bool { return f.kind == rollout }); {
+	sc = draw(seed)
+	for sc.jobs[len(sc.jobs)-1].fatal || slices.ContainsFunc(sc.faults, func(f fault) bool { return f.kind == rollout }) {
 		sc = draw(d.Uint64())
 	}
 	if d.chance(60) {
@@ -97,7 +98,8 @@ func (p *spareServer) Acquire(ctx context.Context) error {
 	return retry.Poll(ctx, 50*ms, func() (taken bool) {
 		p.state.Lock()
 		defer p.state.Unlock()
-		if taken = p.gpu.holder == nil; taken {
+		taken = p.gpu.holder == nil
+		if taken {
 			p.gpu.holder = p
 		}
 		return taken
@@ -149,7 +151,8 @@ func (p *spareServer) Watch(ctx context.Context, report func(instance.Status)) e
 }
 
 func (p *spareServer) setJoined(joined bool) {
-	if p.update(func() { p.joined = joined }); p.node != nil {
+	p.update(func() { p.joined = joined })
+	if p.node != nil {
 		e := p.engines[p.node.server]
 		e.change(func() { e.draining, e.since = !joined, time.Now() })
 	}
@@ -209,7 +212,8 @@ func (c *cluster) runSpares() {
 		c.tasks.Go(func() { p.controller.Run(c.ctx, c.spares.start) })
 		c.tasks.Go(func() {
 			_ = p.controller.Watch(c.ctx, func(s instance.Status) {
-				if old := get(c, &p.record); !get(c, &c.noQuorum) && (old.GetState() != s.State || old.GetReason() != s.Reason) {
+				old := get(c, &p.record)
+				if !get(c, &c.noQuorum) && (old.GetState() != s.State || old.GetReason() != s.Reason) {
 					c.note(-1, "%s: %s", p.name, s.Reason)
 					c.update(func() { p.record = &pb.Instance{Group: p.group, NodeId: p.name, State: s.State, Reason: s.Reason} })
 				}
@@ -297,7 +301,8 @@ func (c *cluster) canvass(ctx context.Context, name string, _ *pb.CanvassRequest
 	}
 	if n := c.find(name); n != nil {
 		status := get(c, &n.status)
-		if r.RequestsRunning = uint32(status.Running); status.Failed {
+		r.RequestsRunning = uint32(status.Running)
+		if status.Failed {
 			r.State, r.Restarting, r.LastStartMs = pb.InstanceState_INSTANCE_STATE_DOWN, true, uint64(c.engine.restart.Milliseconds())
 		}
 	}
@@ -345,7 +350,10 @@ func TestSimulation_Spares(t *testing.T) {
 			var c *cluster
 			var twin *run
 			synctest.Test(t, func(*testing.T) {
-				execute(sc, 0, func(r *run) access { c = openCluster(r, keysFile).(*cluster); return c })
+				execute(sc, 0, func(r *run) access {
+					c = openCluster(r, keysFile).(*cluster)
+					return c
+				})
 			})
 			synctest.Test(t, func(*testing.T) { twin = execute(without, 0, openDirect) })
 			if slices.ContainsFunc(c.story, func(l line) bool { return l.text == "starts on "+serverName(len(without.hosts)) }) {

@@ -33,7 +33,8 @@ func startLoad(ctx context.Context, c *client.Client) *load {
 			for ctx.Err() == nil {
 				value := make([]byte, valueBytes)
 				binary.BigEndian.PutUint32(value, uint32(len(l.acked[w])+1)) //nolint:gosec // a few minutes of writes
-				if _, err := c.Sessions(group).Put(ctx, &pb.PutRequest{Session: &pb.Session{Id: sessionID(w), Value: value}}); err == nil {
+				_, err := c.Sessions(group).Put(ctx, &pb.PutRequest{Session: &pb.Session{Id: sessionID(w), Value: value}})
+				if err == nil {
 					l.acked[w] = append(l.acked[w], time.Now())
 				}
 			}

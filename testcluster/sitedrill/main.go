@@ -65,7 +65,8 @@ func run() (err error) {
 	if d.rounds < 1 || d.phase <= 0 {
 		return errors.New("-rounds and -phase must be positive")
 	}
-	if d.bin, err = filepath.Abs(d.bin); err != nil {
+	d.bin, err = filepath.Abs(d.bin)
+	if err != nil {
 		return err
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
@@ -82,16 +83,18 @@ func run() (err error) {
 		}
 	}()
 	policy := node.DefaultSnapshotPolicy // The rig's own is far smaller.
-	if d.rig, err = rig.Open(ctx, rig.Options{
+	d.rig, err = rig.Open(ctx, rig.Options{
 		Hosts: voters + replicas, Voters: voters, Groups: []string{group}, Dir: dir, Root: true, Folders: true,
 		Hanode: filepath.Join(d.bin, "hanode"), Model: []string{filepath.Join(d.bin, "chaos"), "model"},
 		NodeArgs: strings.Fields(fmt.Sprintf("--snapshot-interval %v --snapshot-threshold %d --snapshot-trailing %d", policy.Interval, policy.Threshold, policy.Trailing)),
-	}); err != nil {
+	})
+	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, d.rig.Close()) }()
 	d.main, d.remote = d.rig.Hosts()[:voters], d.rig.Hosts()[voters:]
-	if d.client, err = client.Dial(client.Options{Endpoints: d.rig.Endpoints(), AllowPlaintext: true}); err != nil {
+	d.client, err = client.Dial(client.Options{Endpoints: d.rig.Endpoints(), AllowPlaintext: true})
+	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, d.client.Close()) }()

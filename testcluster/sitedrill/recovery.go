@@ -57,7 +57,8 @@ func (d *drill) moveBack(ctx context.Context) error {
 		if err := h.Wipe(ctx); err != nil {
 			return err
 		}
-		if err := h.Start(rig.NodeStart{Join: d.rig.Endpoints(), Replica: true, Args: []string{"--zone", "main"}}); err != nil {
+		err := h.Start(rig.NodeStart{Join: d.rig.Endpoints(), Replica: true, Args: []string{"--zone", "main"}})
+		if err != nil {
 			return err
 		}
 	}

@@ -26,7 +26,8 @@ func awaitStatus(ctx context.Context, h *rig.Host, askOthers bool, wanted func(*
 	err = until(ctx, func() error {
 		ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 		defer cancel()
-		if st, err = pb.NewClusterServiceClient(conn).Status(ctx, &pb.StatusRequest{AskOthers: askOthers}); err == nil && !wanted(st) {
+		st, err = pb.NewClusterServiceClient(conn).Status(ctx, &pb.StatusRequest{AskOthers: askOthers})
+		if err == nil && !wanted(st) {
 			return fmt.Errorf("timeout waiting for %s: problems %q, replicas %v", h.NodeID(), st.GetProblems(), st.GetReplicas())
 		}
 		return err

@@ -35,7 +35,8 @@ func startCluster(ctx context.Context, o options, dir string) (*cluster, error) 
 		return nil, err
 	}
 	c := &cluster{o: o, dir: dir, procs: make([]*proc.Process, nodes), endpoints: all[:nodes], web: all[nodes:]}
-	if c.client, err = client.Dial(client.Options{Endpoints: c.endpoints, Name: "soak"}); err != nil {
+	c.client, err = client.Dial(client.Options{Endpoints: c.endpoints, Name: "soak"})
+	if err != nil {
 		return nil, err
 	}
 	for i := range nodes {
@@ -43,7 +44,8 @@ func startCluster(ctx context.Context, o options, dir string) (*cluster, error) 
 			return nil, errors.Join(err, c.stop())
 		}
 	}
-	if _, err := c.client.Sessions(hastate.DefaultGroup).Put(ctx, &pb.PutRequest{Session: &pb.Session{Id: "started"}}); err != nil {
+	_, err = c.client.Sessions(hastate.DefaultGroup).Put(ctx, &pb.PutRequest{Session: &pb.Session{Id: "started"}})
+	if err != nil {
 		return nil, errors.Join(fmt.Errorf("wait for the cluster: %w\n%s", err, c.tails()), c.stop())
 	}
 	return c, nil

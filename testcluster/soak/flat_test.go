@@ -44,7 +44,8 @@ func TestSample_Metrics(t *testing.T) {
 	const text = "# HELP go_goroutines Some.\ngo_goroutines 46\ngo_memstats_next_gc_bytes 4.194304e+06\n" +
 		"process_open_fds 17\nprocess_resident_memory_bytes 2.097152e+07\nprocess_virtual_memory_bytes 7e+10\n"
 	var s sample
-	if err := s.metrics(strings.NewReader(text)); err != nil || s != (sample{Goroutines: 46, HeapMiB: 4, Files: 17, ResidentMiB: 20}) {
+	err := s.metrics(strings.NewReader(text))
+	if err != nil || s != (sample{Goroutines: 46, HeapMiB: 4, Files: 17, ResidentMiB: 20}) {
 		t.Errorf("%v: %+v", err, s)
 	}
 	// A metric that is renamed would look flat.

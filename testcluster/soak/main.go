@@ -67,7 +67,8 @@ type options struct {
 // build builds hanode into a folder.
 func build(ctx context.Context, dir string) (string, error) {
 	path := filepath.Join(dir, "hanode")
-	if out, err := exec.CommandContext(ctx, "go", "build", "-o", path, "github.com/hastate/hastate/cmd/hanode").CombinedOutput(); err != nil {
+	out, err := exec.CommandContext(ctx, "go", "build", "-o", path, "github.com/hastate/hastate/cmd/hanode").CombinedOutput()
+	if err != nil {
 		return "", fmt.Errorf("build hanode: %w: %s", err, out)
 	}
 	return path, nil

@@ -75,7 +75,10 @@ func startMix(ctx context.Context, c *cluster, rate int) *mix {
 		}
 	})
 	m.done.Go(func() {
-		err := s.Watch(ctx, "", 0, func(client.SessionChange) error { m.watched.Add(1); return nil })
+		err := s.Watch(ctx, "", 0, func(client.SessionChange) error {
+			m.watched.Add(1)
+			return nil
+		})
 		if ctx.Err() == nil {
 			m.fail(fmt.Errorf("the watch ended by itself: %w", err))
 		}

@@ -48,7 +48,8 @@ type steadyReport struct {
 // judged by what there is.
 func runSteady(ctx context.Context, o options, dir string) (r steadyReport, err error) {
 	if o.hanode == "" {
-		if o.hanode, err = build(ctx, dir); err != nil {
+		o.hanode, err = build(ctx, dir)
+		if err != nil {
 			return r, err
 		}
 	}
@@ -90,7 +91,8 @@ func (c *cluster) observe(ctx context.Context, m *mix, r *steadyReport) error {
 	moves := time.NewTicker(max(c.o.steady/movesPerRun, 2*time.Second))
 	defer moves.Stop()
 	began := time.Now()
-	for turn := 0; ; {
+	turn := 0
+	for {
 		select {
 		case <-ctx.Done():
 			return nil

@@ -129,7 +129,8 @@ func judgeStream(q *Question, body io.Reader) (Outcome, error) {
 	var half error
 	for lines.Scan() {
 		data, ok := bytes.CutPrefix(lines.Bytes(), []byte("data:"))
-		switch data = bytes.TrimSpace(data); {
+		data = bytes.TrimSpace(data)
+		switch {
 		case len(lines.Bytes()) == 0 || told != "" || string(lines.Bytes()) == ": keep-alive" || bytes.HasPrefix(lines.Bytes(), []byte(": X-Ha-Fallback: ")):
 			continue
 		case half != nil && !bytes.Contains(data, []byte(`"error"`)):

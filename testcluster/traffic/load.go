@@ -89,7 +89,8 @@ func (l *Load) sendShort(ctx, sending context.Context) {
 	tick := time.NewTicker(tickTime)
 	defer tick.Stop()
 	begun := time.Now()
-	for sent := 0; ; {
+	sent := 0
+	for {
 		select {
 		case <-sending.Done():
 			return

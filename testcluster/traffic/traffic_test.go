@@ -128,7 +128,8 @@ func TestLoad_Rate(t *testing.T) {
 	l.Phase("answered")
 	close(open)
 	phases := l.Stop()
-	if p := phases[1]; p.Sum(Whole) < 50 || p.Total() != p.Sum(Whole) || phases[0].Total() != 0 || int64(p.Total()) != l.ids.Load() {
+	p := phases[1]
+	if p.Sum(Whole) < 50 || p.Total() != p.Sum(Whole) || phases[0].Total() != 0 || int64(p.Total()) != l.ids.Load() {
 		t.Errorf("%v %v", phases[0].Short, p.Short)
 	}
 	if text := Table(phases); !strings.Contains(text, "answered") {

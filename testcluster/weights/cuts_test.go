@@ -130,7 +130,8 @@ func newScene(s server, a api, turns, stops []string) *scene {
 		request["system"], request["messages"] = system, messages[1:]
 	case a.path == "/v1/responses":
 		for _, m := range messages[1:] {
-			if m["type"] = "message"; m["role"] == "assistant" {
+			m["type"] = "message"
+			if m["role"] == "assistant" {
 				m["content"], m["id"], m["status"] = []object{{"type": "output_text", "text": m["content"], "annotations": []object{}}}, "msg_1", "completed"
 			}
 		}
@@ -158,9 +159,11 @@ func newScene(s server, a api, turns, stops []string) *scene {
 
 // outputIn returns the output that a continuation has as input.
 func (s *scene) outputIn(body string) string {
-	if prompt := gjson.Get(body, "prompt"); prompt.IsArray() {
+	prompt := gjson.Get(body, "prompt")
+	if prompt.IsArray() {
 		return s.detokenize(ids(prompt)[s.promptTokens:])
-	} else if prompt.Exists() {
+	}
+	if prompt.Exists() {
 		return strings.TrimPrefix(prompt.Str, s.prompt)
 	}
 	last := gjson.Get(body, "[messages,input].0.@reverse.0")
@@ -197,7 +200,8 @@ func (s *scene) cutAfter(r *relay, n int) (result, detail string, continued bool
 	var rest answer
 	got := r.ask(s.path, s.body, &cut{first: first, next: func(path, body string) response {
 		output := s.outputIn(body)
-		if continued = continued || output != ""; output == "" {
+		continued = continued || output != ""
+		if output == "" {
 			return s.own(path, body)
 		}
 		tokens := s.tokenize(s.prompt + output)
@@ -236,7 +240,8 @@ func (s *scene) places() (places []int) {
 	for i, end := range s.ends {
 		piece := s.text[start:end]
 		hard := len(places) < 2 || i+1 == s.lastText() || strings.TrimRightFunc(piece, unicode.IsSpace) != piece || len(piece) > utf8.RuneCountInString(piece) || s.name == vllm && i%3 == 0
-		if start = end; piece != "" && (*all || hard && (len(places) < sample || i+1 == s.lastText())) {
+		start = end
+		if piece != "" && (*all || hard && (len(places) < sample || i+1 == s.lastText())) {
 			places = append(places, i+1)
 		}
 	}
@@ -306,7 +311,8 @@ func TestCuts(t *testing.T) {
 					}
 					t.Run(text.name+strings.ReplaceAll(a.path, "/", "-"), func(t *testing.T) {
 						plain := newScene(s, a, text.turns, nil)
-						if plain.cutEverywhere(t, r, sum); a.stop != "" {
+						plain.cutEverywhere(t, r, sum)
+						if a.stop != "" {
 							characters := []rune(plain.text)
 							end := string(characters[len(characters)*4/5:]) // it spans several tokens, and ends the response
 							stops := []string{"\n\n\n", end}

@@ -61,7 +61,8 @@ func read(res response) (a answer) {
 		a.finish = cmp.Or(first("choices.0.finish_reason", "delta.stop_reason", "done_reason", "stop_type").Str, a.finish)
 		a.finish = strings.Replace(a.finish, "stop_sequence", "end_turn", 1) // SGLang does not tell them apart, but the gate does
 		a.failure = cmp.Or(a.failure, e.Get("error").Raw)
-		if n := first("usage.prompt_tokens", "usage.input_tokens", "message.usage.input_tokens", "response.usage.input_tokens", "prompt_eval_count", "tokens_evaluated").Int(); n > 0 {
+		n := first("usage.prompt_tokens", "usage.input_tokens", "message.usage.input_tokens", "response.usage.input_tokens", "prompt_eval_count", "tokens_evaluated").Int()
+		if n > 0 {
 			a.input = int(n + first("usage.cache_read_input_tokens", "message.usage.cache_read_input_tokens").Int())
 		}
 		a.output = cmp.Or(int(first("usage.completion_tokens", "usage.output_tokens", "response.usage.output_tokens", "eval_count", "tokens_predicted").Int()), a.output)
@@ -137,7 +138,10 @@ func startRelay(t *testing.T, kind string, server post, mode resume.Mode) *relay
 	ctx, stop := context.WithCancel(context.Background())
 	var running sync.WaitGroup
 	running.Go(func() { _ = g.Run(ctx, listener) })
-	t.Cleanup(func() { stop(); running.Wait() })
+	t.Cleanup(func() {
+		stop()
+		running.Wait()
+	})
 	r.url = "http://" + listener.Addr().String()
 	return r
 }

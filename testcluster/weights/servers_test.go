@@ -66,7 +66,8 @@ func isTested(name string) bool {
 func send(method, url, body string, header ...string) (response, error) {
 	req := must(http.NewRequest(method, url, strings.NewReader(body))) //nolint:noctx // the test has a timeout
 	req.Header.Set("Content-Type", "application/json")
-	if req.Close = true; len(header) > 0 {
+	req.Close = true
+	if len(header) > 0 {
 		req.Header.Set(header[0], header[1])
 	}
 	res, err := http.DefaultClient.Do(req)
@@ -89,7 +90,8 @@ func run(t *testing.T, port, healthPath string, spec proc.Spec) post {
 		_ = server.Stop(10 * time.Second) // it may have exited
 		_ = syscall.Kill(-server.Pid(), syscall.SIGKILL)
 	})
-	for poll := time.Tick(100 * time.Millisecond); ; {
+	poll := time.Tick(100 * time.Millisecond)
+	for {
 		if res, _ := send(http.MethodGet, url+healthPath, ""); res.Status == http.StatusOK {
 			break
 		}
@@ -131,9 +133,10 @@ func startOllama(t *testing.T) post {
 	file := must(os.ReadFile(filepath.Join(*weightsDir, "model.gguf")))
 	digest := fmt.Sprintf("sha256:%x", sha256.Sum256(file))
 	server("/api/blobs/"+digest, string(file))
-	if res := server("/api/create", encode(object{
+	res := server("/api/create", encode(object{
 		"model": model, "files": object{"model.gguf": digest}, "template": ollamaTemplate, "parameters": object{"num_thread": 1, "num_ctx": 1024, "repeat_penalty": 1}, "stream": false,
-	})); res.Status != http.StatusOK {
+	}))
+	if res.Status != http.StatusOK {
 		t.Fatal(res)
 	}
 	return server
@@ -179,7 +182,8 @@ func open(t *testing.T, name string) server {
 	file, responses := filepath.Join("testdata", name+".json.gz"), map[string]response{}
 	var own, reference post
 	if *weightsDir == "" {
-		if err := json.NewDecoder(must(gzip.NewReader(bytes.NewReader(must(os.ReadFile(file)))))).Decode(&responses); err != nil {
+		err := json.NewDecoder(must(gzip.NewReader(bytes.NewReader(must(os.ReadFile(file)))))).Decode(&responses)
+		if err != nil {
 			t.Fatal(err)
 		}
 		own = func(path, body string) response {
@@ -195,7 +199,8 @@ func open(t *testing.T, name string) server {
 		t.Cleanup(func() {
 			var packed bytes.Buffer
 			w := must(gzip.NewWriterLevel(&packed, gzip.BestCompression))
-			if err := errors.Join(json.NewEncoder(w).Encode(responses), w.Close(), os.WriteFile(file, packed.Bytes(), 0o600)); err != nil {
+			err := errors.Join(json.NewEncoder(w).Encode(responses), w.Close(), os.WriteFile(file, packed.Bytes(), 0o600))
+			if err != nil {
 				t.Error(err)
 			}
 		})

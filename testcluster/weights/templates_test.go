@@ -102,7 +102,8 @@ func checkTemplate(t *testing.T, name string, s post) (results []string) {
 		reasons := strings.Contains(c.kind, "reasoning")
 		if prompt == "" || reasons && !opens && !strings.Contains(render(name, s, strings.Replace(body, question, question+`,{"role":"assistant","content":"A","reasoning_content":"B","reasoning":"B"}`, 1)), "<think>") {
 			continue // the template has no such responses
-		} else if reasons && opens {
+		}
+		if reasons && opens {
 			output = strings.TrimPrefix(output, "<think>\n")
 		}
 		next := ""
@@ -134,7 +135,8 @@ func checkTemplate(t *testing.T, name string, s post) (results []string) {
 		for try := 0; try < 4 && (next == "" || next == prompt); try++ {
 			next = continuation(t, r, name, body, prompt, "Easy.", "One, two")
 		}
-		if results = append(results, "parsed reasoning and tools"); next != want {
+		results = append(results, "parsed reasoning and tools")
+		if next != want {
 			t.Errorf("after parsed reasoning, the prompt is %q, want %q", next, want)
 		}
 	}

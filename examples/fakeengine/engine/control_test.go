@@ -25,7 +25,8 @@ func TestLatencyAndPace(t *testing.T) {
 	begin = time.Now()
 	want(t, http.MethodPost, e.URL()+"/v1/chat/completions", chat("hello", n, false), http.StatusOK, "")
 	// The first token comes with the prompt.
-	if took, least := time.Since(begin), late+(n-1)*time.Second/rate-maxLag; took < least {
+	took, least := time.Since(begin), late+(n-1)*time.Second/rate-maxLag
+	if took < least {
 		t.Errorf("%d tokens took %v, not %v", n, took, least)
 	}
 }

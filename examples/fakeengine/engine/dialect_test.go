@@ -111,7 +111,8 @@ func TestDialects(t *testing.T) {
 			} else if e.MetricsURL() != "" {
 				t.Errorf("it has metrics: name one")
 			}
-			if got := e.Requests(); got.Finished != len(got.Requests) || got.Requests[0].Epoch != "7" || got.Requests[0].RequestID != "r1" || got.Requests[0].Tokens != limit {
+			got := e.Requests()
+			if got.Finished != len(got.Requests) || got.Requests[0].Epoch != "7" || got.Requests[0].RequestID != "r1" || got.Requests[0].Tokens != limit {
 				t.Errorf("it remembers %+v", got)
 			}
 		})
@@ -182,7 +183,8 @@ func TestOpenAI_GoesOn(t *testing.T) {
 				ask[k] = v
 			}
 			r := want(t, http.MethodPost, e.URL()+"/v1/chat/completions", ask, http.StatusOK, "")
-			if got, _, _ := read(t, strings.NewReader(r.body), field("choices", 0, "message", "content")); got != strings.Join(whole[first:], "") {
+			got, _, _ := read(t, strings.NewReader(r.body), field("choices", 0, "message", "content"))
+			if got != strings.Join(whole[first:], "") {
 				t.Errorf("%q does not go on with it", got)
 			}
 			ask["stream"] = true
@@ -212,7 +214,8 @@ func TestLoading(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			e := begin(t, Config{Dialect: name, Fault: Fault{LoadTime: Duration(time.Hour)}})
 			if says.status == 0 {
-				if r, err := call(t.Context(), http.MethodGet, e.URL()+says.path, nil); err == nil || !strings.Contains(err.Error(), "refused") {
+				r, err := call(t.Context(), http.MethodGet, e.URL()+says.path, nil)
+				if err == nil || !strings.Contains(err.Error(), "refused") {
 					t.Fatalf("%+v, %v", r, err)
 				}
 				return

@@ -26,7 +26,10 @@ func background(t *testing.T, e *Engine, path string, body any) {
 		defer close(done)
 		_, _ = call(ctx, http.MethodPost, e.URL()+path, body) // it may end in any way
 	}()
-	t.Cleanup(func() { cancel(); <-done })
+	t.Cleanup(func() {
+		cancel()
+		<-done
+	})
 }
 
 // begun waits until the engine has so many requests.
@@ -361,7 +364,8 @@ func TestOllama_Load(t *testing.T) {
 	want(t, http.MethodPost, generate, object{"model": "b"}, http.StatusOK, `"done_reason":"load"`)
 	want(t, http.MethodGet, e.URL()+"/api/ps", nil, http.StatusOK, `"digest":"sha256:wrong"`)
 	want(t, http.MethodPost, generate, object{"model": "b", "keep_alive": 0}, http.StatusOK, `"done_reason":"unload"`)
-	if r := want(t, http.MethodGet, e.URL()+"/api/ps", nil, http.StatusOK, `"name":"a"`); strings.Contains(r.body, `"name":"b"`) {
+	r := want(t, http.MethodGet, e.URL()+"/api/ps", nil, http.StatusOK, `"name":"a"`)
+	if strings.Contains(r.body, `"name":"b"`) {
 		t.Error(r.body)
 	}
 	want(t, http.MethodPost, generate, object{"model": "c"}, http.StatusNotFound, "not found")
@@ -399,7 +403,8 @@ func TestOllama_Loading(t *testing.T) {
 	<-e.Loaded()
 	silent(t, http.MethodPost, e.URL()+"/api/generate", load)
 	wait.Until(t, patience, func() error { // who has asked for it is gone
-		if r, err := call(t.Context(), http.MethodGet, e.URL()+"/api/ps", nil); err != nil || r.body != "{\"models\":[]}\n" {
+		r, err := call(t.Context(), http.MethodGet, e.URL()+"/api/ps", nil)
+		if err != nil || r.body != "{\"models\":[]}\n" {
 			return fmt.Errorf("%q, %w", r.body, err)
 		}
 		return nil

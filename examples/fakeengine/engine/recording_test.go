@@ -151,7 +151,8 @@ func ending(e recording.Exchange) string {
 func compareNames(t *testing.T, what string, got, recorded recording.Exchange) {
 	t.Helper()
 	known := namesIn(recorded.Body)
-	if invented := slices.DeleteFunc(namesIn(got.Body), func(name string) bool { return slices.Contains(known, name) }); len(invented) > 0 {
+	invented := slices.DeleteFunc(namesIn(got.Body), func(name string) bool { return slices.Contains(known, name) })
+	if len(invented) > 0 {
 		t.Errorf("%s: the real server has no %q", what, invented)
 	}
 }

@@ -47,7 +47,8 @@ func TestScheduler_Chunks(t *testing.T) {
 	} {
 		st, _ := s.next()
 		s.finish(st, 0)
-		if got := s.tally(); got.Parts != want.Parts || got.Cached != want.Cached || got.Prefills != want.Prefills || got.Prompt != want.Prompt {
+		got := s.tally()
+		if got.Parts != want.Parts || got.Cached != want.Cached || got.Prefills != want.Prefills || got.Prompt != want.Prompt {
 			t.Fatalf("got %+v, want %+v", got, want)
 		}
 	}
@@ -108,7 +109,8 @@ func TestText(t *testing.T) {
 		t.Error("another model says the same")
 	}
 	seeded := func(seed uint64) string { return strings.Join(say("m", before, sampling{seed: seed, limit: 40}), "") }
-	if one, again := seeded(1), seeded(1); one != again || one == seeded(2) {
+	one, again := seeded(1), seeded(1)
+	if one != again || one == seeded(2) {
 		t.Error("the text is not that of the seed")
 	}
 	if n := len(say("m", before, sampling{greedy: true})); n < 1 || n > longest {

@@ -134,7 +134,8 @@ func TestPrepare_ClientAhead(t *testing.T) {
 			t.Fatalf("%+v", a)
 		}
 	}
-	if _, err := store.Append(ctx, Append{Group: "default", ID: "s", Offset: uint64(len(data)), Data: []byte{recordToken, 9}, Epoch: 5}); err != nil {
+	_, err = store.Append(ctx, Append{Group: "default", ID: "s", Offset: uint64(len(data)), Data: []byte{recordToken, 9}, Epoch: 5})
+	if err != nil {
 		t.Fatal(err)
 	}
 	if _, err := s.prepare(ctx, term, q); err == nil {

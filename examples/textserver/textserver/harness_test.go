@@ -204,7 +204,8 @@ func (s *stream) tokens(want []string, from, n int, epoch uint64) {
 		if i == from {
 			role = "assistant"
 		}
-		if got := p.Choices[0].Delta; got.Content != want[i] || got.Role != role && got.Role != "" || *p.HA != (position{i, epoch}) {
+		got := p.Choices[0].Delta
+		if got.Content != want[i] || got.Role != role && got.Role != "" || *p.HA != (position{i, epoch}) {
 			s.t.Fatalf("token %d is %+v %+v, want %q under epoch %d", i, got, p.HA, want[i], epoch)
 		}
 	}

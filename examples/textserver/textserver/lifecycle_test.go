@@ -103,7 +103,8 @@ func TestDemote(t *testing.T) {
 		s.promote(5, 0)
 		st := s.stream(long, HeaderSession, "s")
 		st.tokens(tokens, 0, 3, 5)
-		if _, err := s.node.Demote(ctx, &pb.DemoteRequest{Epoch: 5, Mode: pb.DemoteMode_DEMOTE_MODE_DRAIN, DeadlineMs: 20}); err != nil {
+		_, err := s.node.Demote(ctx, &pb.DemoteRequest{Epoch: 5, Mode: pb.DemoteMode_DEMOTE_MODE_DRAIN, DeadlineMs: 20})
+		if err != nil {
 			t.Fatal(err)
 		}
 		st.cut(tokens, 3, "not_primary")
@@ -328,7 +329,8 @@ func TestParse(t *testing.T) {
 		t.Fatalf("%+v %v", cfg, err)
 	}
 	var help bytes.Buffer
-	if _, err := Parse([]string{"-h"}, &help); !errors.Is(err, flag.ErrHelp) || !strings.Contains(help.String(), "token-delay") {
+	_, err = Parse([]string{"-h"}, &help)
+	if !errors.Is(err, flag.ErrHelp) || !strings.Contains(help.String(), "token-delay") {
 		t.Fatal(err, help.String())
 	}
 	for _, args := range [][]string{
@@ -338,10 +340,12 @@ func TestParse(t *testing.T) {
 			t.Errorf("%v: %v", args, err)
 		}
 	}
-	if _, err := Open(Config{HTTP: "127.0.0.1:0", GRPC: "127.0.0.1:0", Hastate: []string{"10.0.0.1:1"}}); !errors.Is(err, hastate.ErrInvalid) {
+	_, err = Open(Config{HTTP: "127.0.0.1:0", GRPC: "127.0.0.1:0", Hastate: []string{"10.0.0.1:1"}})
+	if !errors.Is(err, hastate.ErrInvalid) {
 		t.Error(err)
 	}
-	if _, err := Open(Config{HTTP: "127.0.0.1:0", GRPC: "127.0.0.1:0", Store: NewMemoryStore(), Hastate: []string{"127.0.0.1:1"}}); !errors.Is(err, hastate.ErrInvalid) {
+	_, err = Open(Config{HTTP: "127.0.0.1:0", GRPC: "127.0.0.1:0", Store: NewMemoryStore(), Hastate: []string{"127.0.0.1:1"}})
+	if !errors.Is(err, hastate.ErrInvalid) {
 		t.Error(err)
 	}
 }

@@ -166,7 +166,8 @@ func FuzzDecodeStream(f *testing.F) {
 		for _, token := range got.tokens {
 			again = appendRecord(again, recordToken, []byte(token))
 		}
-		if back, err := decodeStream(Stream{Data: again}); err != nil || back.turn != got.turn || !slices.Equal(back.tokens, got.tokens) {
+		back, err := decodeStream(Stream{Data: again})
+		if err != nil || back.turn != got.turn || !slices.Equal(back.tokens, got.tokens) {
 			t.Fatalf("%+v was read back as %+v, %v", got, back, err)
 		}
 	})

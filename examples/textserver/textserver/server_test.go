@@ -42,7 +42,8 @@ func TestChat_StreamAndWhole(t *testing.T) {
 	b := body(n, false)
 	b["user"], b["messages"] = "a", []map[string]any{{"role": "user", "content": []map[string]any{{"type": "text", "text": story}, {"type": "image_url"}}}}
 	resp = s.post("/v1/chat/completions", b, HeaderReceived, "38")
-	if err := json.NewDecoder(resp.Body).Decode(&c); err != nil || c.Choices[0].Message.Content != tokens[38]+tokens[39] {
+	err := json.NewDecoder(resp.Body).Decode(&c)
+	if err != nil || c.Choices[0].Message.Content != tokens[38]+tokens[39] {
 		t.Fatalf("%+v %v", c, err)
 	}
 }

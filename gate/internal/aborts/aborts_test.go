@@ -52,7 +52,8 @@ func (s *server) get(ctx context.Context, path string) (int, []byte, error) {
 	case path != "/metrics":
 		return http.StatusOK, nil, s.err
 	}
-	if s.scrapes++; s.noCounters {
+	s.scrapes++
+	if s.noCounters {
 		return http.StatusNotFound, nil, s.err
 	}
 	return http.StatusOK, fmt.Appendf(nil, `# TYPE vllm:request_success_total counter
@@ -83,7 +84,8 @@ func send(t *testing.T, d *Detector, s *server, path, body string, during func()
 		during()
 		wait.Elapse(time.Millisecond)
 		res := &http.Response{StatusCode: http.StatusOK, Header: http.Header{"Content-Type": {"application/json"}}, ContentLength: int64(len(body))}
-		if res.Body = io.NopCloser(iotest.OneByteReader(strings.NewReader(body))); strings.HasPrefix(body, "data:") {
+		res.Body = io.NopCloser(iotest.OneByteReader(strings.NewReader(body)))
+		if strings.HasPrefix(body, "data:") {
 			res.Header["Content-Type"], res.ContentLength = []string{"text/event-stream"}, -1
 		}
 		return res
@@ -148,24 +150,35 @@ func TestEvidence(t *testing.T) {
 		during     func(*server)
 		aborted    string
 	}{
-		"finished":                  {during: func(s *server) { s.finished++ }},
-		"counted as aborted":        {during: func(s *server) { s.aborted++ }, aborted: "vllm sglang"},
-		"finished, another aborted": {during: func(s *server) { s.aborted += 4; s.finished++ }, aborted: "vllm"}, // vLLM counts only aborts of all requests
-		"not counted as finished":   {during: func(*server) {}, aborted: "vllm"},                                 // SGLang does not count a stream of one output
-		"only a canary finished":    {during: func(s *server) { s.canaries++ }, aborted: "vllm"},
-		"stopped":                   {during: func(s *server) { s.err = errors.New("connection refused") }, aborted: "vllm sglang"},
-		"slow metrics":              {during: func(s *server) { s.err = context.DeadlineExceeded }},
-		"slow metrics, paused":      {during: func(s *server) { s.err, s.paused = context.DeadlineExceeded, true }, aborted: "vllm sglang"},
-		"another finished, paused":  {during: func(s *server) { s.aborted++; s.finished++; s.paused = true }, aborted: "vllm sglang"},
-		"finished while draining":   {during: func(s *server) { s.finished++; s.paused = true }},
-		"no counters":               {noCounters: true, during: func(*server) {}},
-		"no counters, paused":       {noCounters: true, during: func(s *server) { s.paused = true }, aborted: "vllm"},
+		"finished":           {during: func(s *server) { s.finished++ }},
+		"counted as aborted": {during: func(s *server) { s.aborted++ }, aborted: "vllm sglang"},
+		"finished, another aborted": {during: func(s *server) {
+			s.aborted += 4
+			s.finished++
+		}, aborted: "vllm"}, // vLLM counts only aborts of all requests
+		"not counted as finished": {during: func(*server) {}, aborted: "vllm"}, // SGLang does not count a stream of one output
+		"only a canary finished":  {during: func(s *server) { s.canaries++ }, aborted: "vllm"},
+		"stopped":                 {during: func(s *server) { s.err = errors.New("connection refused") }, aborted: "vllm sglang"},
+		"slow metrics":            {during: func(s *server) { s.err = context.DeadlineExceeded }},
+		"slow metrics, paused":    {during: func(s *server) { s.err, s.paused = context.DeadlineExceeded, true }, aborted: "vllm sglang"},
+		"another finished, paused": {during: func(s *server) {
+			s.aborted++
+			s.finished++
+			s.paused = true
+		}, aborted: "vllm sglang"},
+		"finished while draining": {during: func(s *server) {
+			s.finished++
+			s.paused = true
+		}},
+		"no counters":         {noCounters: true, during: func(*server) {}},
+		"no counters, paused": {noCounters: true, during: func(s *server) { s.paused = true }, aborted: "vllm"},
 	} {
 		for kind, bodies := range endings {
 			for _, body := range bodies {
 				synctest.Test(t, func(t *testing.T) {
 					s := &server{aborted: 3, finished: 5, noCounters: c.noCounters}
-					if got := wasAborted(t, New(kind), s, body, func() { c.during(s) }); got != strings.Contains(c.aborted, kind) {
+					got := wasAborted(t, New(kind), s, body, func() { c.during(s) })
+					if got != strings.Contains(c.aborted, kind) {
 						t.Errorf("%s on %s: aborted is %v for %s", name, kind, got, body)
 					}
 				})
@@ -203,13 +216,14 @@ func TestBusyServer(t *testing.T) {
 	for finishes, want := range []bool{true, false} {
 		synctest.Test(t, func(t *testing.T) {
 			d, s := New("sglang"), new(server)
-			if got := wasAborted(t, d, s, endTurn, func() {
+			got := wasAborted(t, d, s, endTurn, func() {
 				if wasAborted(t, d, s, endTurn, func() { s.finished++ }) {
 					t.Error("the other response counts as aborted")
 				}
 				wait.Elapse(endingDelay)
 				s.aborted, s.finished = 1, s.finished+finishes
-			}); got != want {
+			})
+			if got != want {
 				t.Errorf("with %d more finished: aborted is %v", finishes, got)
 			}
 		})
@@ -238,16 +252,18 @@ func TestAbortCalls(t *testing.T) {
 			body := map[string]string{"vllm": fmt.Sprintf(completed, ""), "sglang": endTurn}[c.kind]
 			call := func() { s.calls, s.callBytes, s.aborted, s.cut = c.calls, c.callBytes, c.aborted, c.cut }
 			wasAborted(t, d, s, body, func() { s.finished++ })
-			if wait.Elapse(time.Millisecond); c.earlier {
+			wait.Elapse(time.Millisecond)
+			if c.earlier {
 				call()
 			}
-			if got := wasAborted(t, d, s, body, func() {
+			got := wasAborted(t, d, s, body, func() {
 				wait.Elapse(maxBaselineAge / 3)
 				s.mu.Lock()
 				defer s.mu.Unlock()
 				call()
 				s.finished, s.canaries = s.finished+3, 3
-			}); got != c.want {
+			})
+			if got != c.want {
 				t.Errorf("%s: aborted is %v", name, got)
 			}
 		})
@@ -276,13 +292,14 @@ func TestAbortCallDuringSlowStep(t *testing.T) {
 				defer s.mu.Unlock()
 				f(s)
 			}
-			if got := wasAborted(t, New("sglang"), s, endTurn, func() {
+			got := wasAborted(t, New("sglang"), s, endTurn, func() {
 				apply(maxBaselineAge/3, func(s *server) { s.calls, s.aborted = 1, 1 })
 				wait.Elapse(4 * maxBaselineAge)
 				for _, f := range c.changes {
 					apply(maxBaselineAge, f)
 				}
-			}); got != c.want {
+			})
+			if got != c.want {
 				t.Errorf("%s: aborted is %v", name, got)
 			}
 		})
@@ -353,7 +370,8 @@ func TestSilentResponse(t *testing.T) {
 				t.Errorf("%s passed as complete", body)
 			}
 			scrapes := s.scrapes
-			if wait.Elapse(time.Minute); s.scrapes != scrapes {
+			wait.Elapse(time.Minute)
+			if s.scrapes != scrapes {
 				t.Error("the readings continue after the response")
 			}
 		})
@@ -368,7 +386,8 @@ func TestRecordedAbortCalls(t *testing.T) {
 			return New(kind).scrape(t.Context(), get, new(reading))
 		}
 		for fault, scene := range recording.Load(t, kind).Scenes {
-			if got := read(scene.After["/metrics"]).abortedAllSince(read(scene.Before["/metrics"])); got != (fault == "abort") {
+			got := read(scene.After["/metrics"]).abortedAllSince(read(scene.Before["/metrics"]))
+			if got != (fault == "abort") {
 				t.Errorf("%s, %s: all aborted is %v", kind, fault, got)
 			}
 		}

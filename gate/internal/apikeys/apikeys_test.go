@@ -20,7 +20,8 @@ func write(t *testing.T, path, content string) string {
 func TestOpen(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "keys")
 	for _, content := range []string{"web: sk-1==", "\ufeff# keys\r\n\r\nweb = \"sk-1==\" # new\r\nweb old\r\n", "web\tsk-1==\rci:x", "web=sk-1=="} {
-		if f, err := Open(write(t, path, content)); err != nil || f.Name("sk-1==") != "web" || f.Name("sk-1") != "" || f.Name("") != "" {
+		f, err := Open(write(t, path, content))
+		if err != nil || f.Name("sk-1==") != "web" || f.Name("sk-1") != "" || f.Name("") != "" {
 			t.Errorf("%q: %v", content, err)
 		}
 	}
@@ -41,7 +42,8 @@ func TestOpen_NotesAndShortKeys(t *testing.T) {
 		if err != nil {
 			t.Fatalf("%q: %v", note, err)
 		}
-		if w := f.Warnings(); len(*f.names.Load()) != 1 || f.Name(key) != "web" || len(w) != 1 || !strings.Contains(w[0], "line 1: this looks like a title") {
+		w := f.Warnings()
+		if len(*f.names.Load()) != 1 || f.Name(key) != "web" || len(w) != 1 || !strings.Contains(w[0], "line 1: this looks like a title") {
 			t.Errorf("%q: %d keys, warnings %q", note, len(*f.names.Load()), w)
 		}
 	}
@@ -72,7 +74,8 @@ func TestReload(t *testing.T) {
 		problem       bool
 	}{{"b: k", "a", false}, {"b: key", "a", false}, {"b: key", "b", false}, {"bad", "b", false}, {"bad", "b", true}, {"", "b", false}, {"", "", true}} {
 		write(t, path, step.content)
-		if f.Reload(); f.Name("key") != step.name || (f.Problem() != "") != step.problem {
+		f.Reload()
+		if f.Name("key") != step.name || (f.Problem() != "") != step.problem {
 			t.Errorf("step %d: name %q, problem %q", i, f.Name("key"), f.Problem())
 		}
 	}
@@ -91,11 +94,13 @@ func TestPolicy(t *testing.T) {
 	}
 	write(t, path, limited+"web k3 concurrent=1")
 	f.Reload()
-	if f.Reload(); f.Policy("ci") != p || f.Policy("web") == nil {
+	f.Reload()
+	if f.Policy("ci") != p || f.Policy("web") == nil {
 		t.Error("a reload must keep the counts of ci, and limit web")
 	}
 	for _, options := range []string{"models=a", "groups=", "groups=a,", "groups=a, b", "rate=5", "concurrent=0", "rate=1/s rate=2/s", "groups=a\nci: other groups=b"} {
-		if _, err := Open(write(t, path, "ci: secret "+options)); err == nil || strings.Contains(err.Error(), "secret") {
+		_, err := Open(write(t, path, "ci: secret "+options))
+		if err == nil || strings.Contains(err.Error(), "secret") {
 			t.Errorf("%q: %v", options, err)
 		}
 	}

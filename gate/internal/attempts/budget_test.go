@@ -46,7 +46,8 @@ func TestBudget_LastTryAndExcuse(t *testing.T) {
 	if !b.State().LastTry(true) {
 		t.Error("the third server is not the last")
 	}
-	if b.Excuse(); b.State().LastTry(true) || !b.State().MayWait() {
+	b.Excuse()
+	if b.State().LastTry(true) || !b.State().MayWait() {
 		t.Error("an excused loss counts as a crash")
 	}
 }
@@ -58,7 +59,8 @@ func TestBudget_EachLossHasItsOwnHoldTime(t *testing.T) {
 	if held := b.State().Held; held != 2*time.Second {
 		t.Errorf("held %v", held)
 	}
-	if b.Lose(Loss{}); b.State().Held != 0 {
+	b.Lose(Loss{})
+	if b.State().Held != 0 {
 		t.Errorf("held %v after a loss", b.State().Held)
 	}
 }
@@ -69,7 +71,8 @@ func TestBudget_OneSpareAttemptForAStall(t *testing.T) {
 	if !b.State().MayRaceStall(now) {
 		t.Error("there is no spare attempt")
 	}
-	if b.SpendStall(now); b.State().MayRaceStall(now.Add(time.Minute)) || !b.State().MayRaceStall(now.Add(stallInterval)) {
+	b.SpendStall(now)
+	if b.State().MayRaceStall(now.Add(time.Minute)) || !b.State().MayRaceStall(now.Add(stallInterval)) {
 		t.Error("a prompt may get a second spare attempt, or a later hang gets none")
 	}
 }

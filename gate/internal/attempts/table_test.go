@@ -21,7 +21,8 @@ func TestTable_CountsByServerAndKind(t *testing.T) {
 	leased, remote := add(server, Leased, true), add(Server{"g", "n2"}, Leased, true)
 	add(server, Balanced, true)
 	add(server, Balanced, false)
-	if got, want := table.Count(server), (Count{Leased: 1, Balanced: 2, Slots: 1}); got != want {
+	got, want := table.Count(server), (Count{Leased: 1, Balanced: 2, Slots: 1})
+	if got != want {
 		t.Errorf("got %+v, want %+v", got, want)
 	}
 	table.Detach(leased)
@@ -51,7 +52,8 @@ func TestTable_WaitEndsWithTheLastAttempt(t *testing.T) {
 		go func() { done <- table.Wait(t.Context(), Server{}, func(c Count) bool { return c.Leased == 0 }) }()
 		for i, a := range running {
 			table.Remove(a)
-			if synctest.Wait(); len(done) != i {
+			synctest.Wait()
+			if len(done) != i {
 				t.Errorf("%d results after %d removals", len(done), i+1)
 			}
 		}
@@ -68,7 +70,8 @@ func TestAttempt_KeepsTheFirstCauseBeforeItsEnd(t *testing.T) {
 		t.Errorf("cause %v, of the context %v", canceled.Cause(), context.Cause(ctx))
 	}
 	ended.Start(t.Context(), Leased)
-	if ended.End(); ended.Cancel(first) || ended.Cause() != nil {
+	ended.End()
+	if ended.Cancel(first) || ended.Cause() != nil {
 		t.Error("an attempt was canceled after its end")
 	}
 }

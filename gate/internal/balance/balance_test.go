@@ -24,7 +24,8 @@ func TestSpread(t *testing.T) {
 		rest := slices.DeleteFunc(slices.Clone(all), isB)
 		Spread(all, key)
 		Spread(rest, key)
-		if got[all[0].Node]++; !slices.Equal(rest, slices.DeleteFunc(all, isB)) {
+		got[all[0].Node]++
+		if !slices.Equal(rest, slices.DeleteFunc(all, isB)) {
 			t.Fatal("the loss of one server reorders the others")
 		}
 	}
@@ -39,7 +40,8 @@ func TestQueue_BoundsOneHotConversation(t *testing.T) {
 	servers := three(Report{Capacity: 4, Running: 4}, Report{Capacity: 4, Running: 4}, Report{Capacity: 4, Running: 4})
 	for range 48 {
 		s := &servers[slices.Index(servers, Queue(servers, Key{}))]
-		if s.Running++; s.Running > 26 {
+		s.Running++
+		if s.Running > 26 {
 			t.Fatalf("unbalanced: %v", servers)
 		}
 	}
@@ -58,7 +60,8 @@ func TestMarkDegraded(t *testing.T) {
 		"excused by weight": {three(slow, Report{Pace: fast.Pace, Weight: 3}, Report{}), false},
 		"all fail":          {three(failing, failing, failing), false},
 	} {
-		if Spill(c.servers); (c.servers[2].Node == "a") != c.want {
+		Spill(c.servers)
+		if (c.servers[2].Node == "a") != c.want {
 			t.Errorf("%s: %v", name, c.servers)
 		}
 	}

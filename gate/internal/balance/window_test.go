@@ -88,7 +88,8 @@ func TestWindow_DoublesForShortRequestsButNotForABusyFrontEnd(t *testing.T) {
 		for range admitted {
 			w.Admit()
 		}
-		if w.Observe(time.Now(), 1, 0, initialWindow); w.Size != want {
+		w.Observe(time.Now(), 1, 0, initialWindow)
+		if w.Size != want {
 			t.Errorf("after %d requests: size %d, want %d", admitted, w.Size, want)
 		}
 	}
@@ -98,7 +99,8 @@ func TestWindow_DoublesForShortRequestsButNotForABusyFrontEnd(t *testing.T) {
 func TestWindow_OneLowReadingDoesNotStarveTheServer(t *testing.T) {
 	w, now := Window{Size: 23}, time.Now()
 	w.Observe(now, 20, 2, 23)
-	if w.Observe(now.Add(windowSample), 17, 1, 23); w.Size != 21 {
+	w.Observe(now.Add(windowSample), 17, 1, 23)
+	if w.Size != 21 {
 		t.Errorf("size %d for a server that runs 20", w.Size)
 	}
 }

@@ -37,7 +37,8 @@ func TestRate_RefillsAndSaysWhen(t *testing.T) {
 		c.Done()
 	}
 	for passed := time.Duration(0); passed < 6*time.Hour; passed += time.Hour { // refusals cost nothing
-		if _, refusal := limits.Admit(r, now.Add(passed)); refusal == nil || refusal.RetryAfter.Round(time.Second) != 6*time.Hour-passed {
+		_, refusal := limits.Admit(r, now.Add(passed))
+		if refusal == nil || refusal.RetryAfter.Round(time.Second) != 6*time.Hour-passed {
 			t.Fatalf("after %v: %+v", passed, refusal)
 		}
 	}
@@ -52,7 +53,8 @@ func TestConcurrent_CountsUntilDone(t *testing.T) {
 	if _, refusal := limits.Admit(r, now); refusal == nil || refusal.Limit != "concurrent" {
 		t.Errorf("second request: %+v", refusal)
 	}
-	if c.Done(); limits.Len() != 0 {
+	c.Done()
+	if limits.Len() != 0 {
 		t.Error("an idle client without a rate is remembered")
 	}
 }
@@ -87,11 +89,15 @@ func TestIdentify(t *testing.T) {
 
 func TestTable_IsBoundedAndKeepsActiveClients(t *testing.T) {
 	limits, now := table(t, Config{Key: "api-key", Rate: "1/day"}), time.Now()
-	admit := func(key string) *Client { c, _ := limits.Admit(from("", "X-Api-Key", key), now); return c }
+	admit := func(key string) *Client {
+		c, _ := limits.Admit(from("", "X-Api-Key", key), now)
+		return c
+	}
 	admit("running")
 	admit("retrying").Done()
 	for i := range maxIdle + 100 {
-		if admit(strconv.Itoa(i)).Done(); i%1000 == 0 && admit("retrying") != nil {
+		admit(strconv.Itoa(i)).Done()
+		if i%1000 == 0 && admit("retrying") != nil {
 			t.Fatal("a client that keeps retrying got a new bucket")
 		}
 	}

@@ -88,7 +88,8 @@ func TestAbort_OtherPaths(t *testing.T) {
 				gatetest.Respond(w, r, c.contentType, c.body)
 			}), gatetest.InferenceGroup)
 			w.Serve(n, 7)
-			if _, got, _ := gatetest.TryAsk(t, n, "POST", c.path, "{}"); !strings.Contains(got, "the model server aborted the request") {
+			_, got, _ := gatetest.TryAsk(t, n, "POST", c.path, "{}")
+			if !strings.Contains(got, "the model server aborted the request") {
 				t.Errorf("%s: %s", c.path, got)
 			}
 		}
@@ -105,7 +106,8 @@ func TestAbort_PausedServer(t *testing.T) {
 		}), gatetest.InferenceGroup)
 		mux.HandleFunc("/health", func(http.ResponseWriter, *http.Request) {})
 		mux.HandleFunc("/health_generate", func(rw http.ResponseWriter, _ *http.Request) {
-			if rw.WriteHeader(http.StatusServiceUnavailable); checks.Add(1) == 3 {
+			rw.WriteHeader(http.StatusServiceUnavailable)
+			if checks.Add(1) == 3 {
 				w.Serve(next, 9)
 			}
 		})
@@ -114,7 +116,8 @@ func TestAbort_PausedServer(t *testing.T) {
 			gatetest.Respond(w, r, "text/event-stream", abortChunks)
 		})
 		w.Serve(w.Add("n1", mux), 7)
-		if _, got, err := gatetest.TryAsk(t, next, "POST", gatetest.ChatPath, `{"messages":[]}`); err != nil || got != gatetest.LastChunks || calls.Load() != 1 {
+		_, got, err := gatetest.TryAsk(t, next, "POST", gatetest.ChatPath, `{"messages":[]}`)
+		if err != nil || got != gatetest.LastChunks || calls.Load() != 1 {
 			t.Errorf("%d calls, %v after %s", calls.Load(), err, got)
 		}
 	})

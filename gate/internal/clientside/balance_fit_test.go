@@ -65,7 +65,8 @@ func TestFit_ServersDiffer(t *testing.T) {
 		} {
 			for i := range 8 {
 				res, text := gatetest.Ask(t, nodes[0], "POST", gatetest.ChatPath, chatWith(c.model, i)+strings.Repeat(" ", c.padding))
-				if server := res.Header.Get(protocol.HeaderServer); res.StatusCode != c.status || c.server != "" && server != c.server || !strings.Contains(text, c.text) {
+				server := res.Header.Get(protocol.HeaderServer)
+				if res.StatusCode != c.status || c.server != "" && server != c.server || !strings.Contains(text, c.text) {
 					t.Fatalf("%+v: %d %q from %s", c, res.StatusCode, text, server)
 				}
 			}
@@ -91,7 +92,8 @@ func TestFit_StatusNamesAServerOutsideThePool(t *testing.T) {
 			c.Model = func(_, node string) string { return map[string]string{"n1": "chat:", "n2": "embed:"}[node] }
 		})
 		w.Serve(n, 7)
-		if got := strings.Join(n.Gate.Warnings(), "\n"); !strings.Contains(got, `on n2 gets no requests, because it has model "embed" and the pool has "chat"`) {
+		got := strings.Join(n.Gate.Warnings(), "\n")
+		if !strings.Contains(got, `on n2 gets no requests, because it has model "embed" and the pool has "chat"`) {
 			t.Error(got)
 		}
 	})
@@ -119,7 +121,8 @@ func TestFit_BothVersionsServe(t *testing.T) {
 		for i := range 18 {
 			homes[i] = serverOf(t, entry, i)
 			used[homes[i]] = true
-			if res, _ := gatetest.Ask(t, entry, "POST", "/v1/embeddings", chatWith("m", i)); res.Header.Get(protocol.HeaderServer) == "n3" {
+			res, _ := gatetest.Ask(t, entry, "POST", "/v1/embeddings", chatWith("m", i))
+			if res.Header.Get(protocol.HeaderServer) == "n3" {
 				t.Fatal("embeddings came from two versions")
 			}
 		}
@@ -167,7 +170,8 @@ func TestFit_AStreamContinuesOnItsOwnVersion(t *testing.T) {
 		w.Add("n3", gatetest.NewHalfway(t, 0), spill, upgraded("n2"))
 		w.Serve(old, 7)
 		gatetest.UntilReports(t, old, 3, func(balance.Server) bool { return true })
-		if got, err := gatetest.Interrupted(t, old, gatetest.TextPath, gatetest.Completion(gatetest.TextPath, `,"temperature":0`), func() { close(first.Die) }); err != nil || !strings.Contains(got, "[DONE]") {
+		got, err := gatetest.Interrupted(t, old, gatetest.TextPath, gatetest.Completion(gatetest.TextPath, `,"temperature":0`), func() { close(first.Die) })
+		if err != nil || !strings.Contains(got, "[DONE]") {
 			t.Errorf("%v after %q", err, got)
 		}
 	})

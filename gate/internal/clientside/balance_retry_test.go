@@ -67,7 +67,8 @@ func TestBalance_AContinuationLeavesAServerThatOnlyReturnsErrors(t *testing.T) {
 		w.Add("n3", gatetest.NewHalfway(t, 0), spill)
 		w.Serve(entry, 7)
 		gatetest.Until(t, gatetest.Equals("servers", func() int64 { return int64(len(entry.Pool())) }, 3))
-		if got, err := gatetest.Interrupted(t, entry, gatetest.TextPath, gatetest.Completion(gatetest.TextPath, `,"temperature":0`), func() { close(first.Die) }); err != nil || !strings.Contains(got, "[DONE]") {
+		got, err := gatetest.Interrupted(t, entry, gatetest.TextPath, gatetest.Completion(gatetest.TextPath, `,"temperature":0`), func() { close(first.Die) })
+		if err != nil || !strings.Contains(got, "[DONE]") {
 			t.Errorf("%v after %q", err, got)
 		}
 	})

@@ -42,7 +42,8 @@ func TestBalance_Spread(t *testing.T) {
 		}
 		for request, balanced := range map[string]bool{`/v1/responses {"store":false}`: true, "/v1/responses {}": true, `/v1/responses {"previous_response_id":"a"}`: false, "/sleep {}": false, `/v2/models/m/infer {"sequence_id":1}`: false} {
 			path, body, _ := strings.Cut(request, " ")
-			if res, _ := gatetest.Ask(t, nodes[1], "POST", path, body); (res.Header.Get(protocol.HeaderEpoch) != "7") != balanced {
+			res, _ := gatetest.Ask(t, nodes[1], "POST", path, body)
+			if (res.Header.Get(protocol.HeaderEpoch) != "7") != balanced {
 				t.Errorf("%s: %v", request, res.Header)
 			}
 		}
@@ -68,7 +69,8 @@ func TestBalance_SpillAndWithdraw(t *testing.T) {
 		defer close(release)
 		for i, want := range []string{"n1", "n1", "n2", "n2", "n3", "n3"} {
 			clients.Go(func() {
-				if res, text, err := gatetest.TryAsk(t, nodes[i%3], "POST", "/v1/embeddings", strings.Repeat(" ", 1e6)); err != nil || res.StatusCode != http.StatusOK {
+				res, text, err := gatetest.TryAsk(t, nodes[i%3], "POST", "/v1/embeddings", strings.Repeat(" ", 1e6))
+				if err != nil || res.StatusCode != http.StatusOK {
 					t.Error(err, text)
 				}
 			})
@@ -79,7 +81,8 @@ func TestBalance_SpillAndWithdraw(t *testing.T) {
 		expired, cancel := context.WithCancel(t.Context())
 		cancel()
 		nodes[1].Gate.Withdraw(expired, "default")
-		if a, b := <-arrived, <-arrived; a == "n2" || b == "n2" {
+		a, b := <-arrived, <-arrived
+		if a == "n2" || b == "n2" {
 			t.Error("a withdrawn server got a request")
 		}
 	})
@@ -89,7 +92,8 @@ func TestBalance_WarmsTheSecondChoice(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var warmed sync.Map
 		nodes := gatetest.NewPool(t, gate.BalanceSpread, func(id string, _ http.ResponseWriter, r *http.Request) {
-			if body, _ := io.ReadAll(r.Body); strings.Contains(string(body), `"max_tokens":1`) && r.Header.Get("Authorization") == "Bearer server" {
+			body, _ := io.ReadAll(r.Body)
+			if strings.Contains(string(body), `"max_tokens":1`) && r.Header.Get("Authorization") == "Bearer server" {
 				warmed.LoadOrStore("first", id)
 			}
 		}, gatetest.WithKeys(t), func(c *gate.Config) { c.Warm = true })
@@ -126,7 +130,8 @@ func TestBalance_ResponsesStayOnAPrimaryThatMayStoreThem(t *testing.T) {
 				})
 				for body, balanced := range map[string]bool{"{}": storeOff, `{"store":false}`: true} {
 					gatetest.Until(t, func() error {
-						if res, _ := gatetest.Ask(t, nodes[1], "POST", "/v1/responses", body); (res.Header.Get(protocol.HeaderServer) != "") != balanced {
+						res, _ := gatetest.Ask(t, nodes[1], "POST", "/v1/responses", body)
+						if (res.Header.Get(protocol.HeaderServer) != "") != balanced {
 							return fmt.Errorf("%s: %v", body, res.Header)
 						}
 						return nil
@@ -157,7 +162,8 @@ func TestBalance_LeavesAHungHost(t *testing.T) {
 			}
 		})
 		for !hung.Load() {
-			if res, text := gatetest.Ask(t, nodes[1], "POST", "/v1/embeddings", "{}"); res.StatusCode != http.StatusOK || res.Header.Get(protocol.HeaderServer) == "n1" {
+			res, text := gatetest.Ask(t, nodes[1], "POST", "/v1/embeddings", "{}")
+			if res.StatusCode != http.StatusOK || res.Header.Get(protocol.HeaderServer) == "n1" {
 				t.Fatal(res.Status, res.Header, text)
 			}
 		}

@@ -105,7 +105,8 @@ func TestResume_OtherPromptIsBuffered(t *testing.T) {
 			if err != nil || strings.Count(got, "One") != 1 || !strings.Contains(got, "message_stop") {
 				t.Fatalf("%v after %s", err, got)
 			}
-			if text, _ := os.ReadFile(log.Name()); !strings.Contains(string(text), `text_buffered="the server renders a different prompt`) {
+			text, _ := os.ReadFile(log.Name())
+			if !strings.Contains(string(text), `text_buffered="the server renders a different prompt`) {
 				return fmt.Errorf("the log has no reason: %s", text)
 			}
 			return nil
@@ -134,7 +135,8 @@ func TestResume_Choices(t *testing.T) {
 		}), gatetest.InferenceGroup), 7)
 		entry := w.Add("n2", nil, gatetest.InferenceGroup)
 		_, got, err := gatetest.TryAsk(t, entry, "POST", gatetest.TextPath, `{"stream":true,"prompt":"Q","max_tokens":9,"n":4}`)
-		if metrics := resumes(entry); err != nil || strings.ReplaceAll(got, `data: {"choices":[{"index":0,"text":"","finish_reason":null}]}`+"\n\n", "") != first+rest+done || metrics != "resumed 1" {
+		metrics := resumes(entry)
+		if err != nil || strings.ReplaceAll(got, `data: {"choices":[{"index":0,"text":"","finish_reason":null}]}`+"\n\n", "") != first+rest+done || metrics != "resumed 1" {
 			t.Errorf("%v and the metrics %q after %s", err, metrics, got)
 		}
 	})

@@ -47,7 +47,8 @@ func TestFallback_StandbyServesWhileThePrimaryRefusesConnections(t *testing.T) {
 		w.Serve(n1, 7)
 		w.SetStandbys("dead", "n2")
 		dead.Stop()
-		if res, text := gatetest.Ask(t, n3, "POST", gatetest.ChatPath, "{}"); res.Header.Get(protocol.HeaderFallback) != "" || text != "n1 epoch=7 group=default {}" {
+		res, text := gatetest.Ask(t, n3, "POST", gatetest.ChatPath, "{}")
+		if res.Header.Get(protocol.HeaderFallback) != "" || text != "n1 epoch=7 group=default {}" {
 			t.Errorf("with a healthy primary: %s %v", text, res.Header)
 		}
 		n1.Instance.Close()
@@ -73,11 +74,13 @@ func TestFallback_IsOnlyForStatelessRequestsOnItsRoute(t *testing.T) {
 		gatetest.Ask(t, entry, "POST", gatetest.ChatPath, "{}") // the standby is being fenced
 		available.Store(true)
 		for _, path := range []string{"/sleep", "/v1/responses", "/fenced" + gatetest.ChatPath} {
-			if res, _ := gatetest.Ask(t, entry, "POST", path, `{"previous_response_id":"r"}`, protocol.HeaderFallback, gate.FallbackStandby); res.StatusCode != http.StatusServiceUnavailable {
+			res, _ := gatetest.Ask(t, entry, "POST", path, `{"previous_response_id":"r"}`, protocol.HeaderFallback, gate.FallbackStandby)
+			if res.StatusCode != http.StatusServiceUnavailable {
 				t.Errorf("%s: %s", path, res.Status)
 			}
 		}
-		if gatetest.Ask(t, entry, "POST", gatetest.ChatPath, "{}", protocol.HeaderGroup, "other"); calls.Load() != 0 {
+		gatetest.Ask(t, entry, "POST", gatetest.ChatPath, "{}", protocol.HeaderGroup, "other")
+		if calls.Load() != 0 {
 			t.Errorf("the standby got %d requests", calls.Load())
 		}
 		wantFallback(t, entry, gate.FallbackStandby, "n2")
@@ -90,7 +93,10 @@ func TestFallback_LocalServesOnlyWithoutAQuorum(t *testing.T) {
 		w := gatetest.NewWorld(t)
 		n := w.Add("n1", gatetest.Tell("n1", nil), fallBackTo(gate.FallbackLocal), func(c *gate.Config) { c.Quorum = func() bool { return !lost.Load() } })
 		done := make(chan struct{})
-		go func() { defer close(done); wantFallback(t, n, gate.FallbackLocal, "n1") }()
+		go func() {
+			defer close(done)
+			wantFallback(t, n, gate.FallbackLocal, "n1")
+		}()
 		gatetest.Until(t, func() error {
 			if n.Held() != 1 {
 				return errors.New("the request is not held")
@@ -107,7 +113,8 @@ func TestFallback_AnswersHealthChecksWithoutAQuorum(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := gatetest.NewWorld(t).Add("n1", gatetest.Tell("n1", nil), fallBackTo(gate.FallbackLocal), gatetest.ShortHold, func(c *gate.Config) { c.Quorum = func() bool { return false } })
 		for method, path := range map[string]string{"GET": "/health", "HEAD": "/"} {
-			if res, _ := gatetest.Ask(t, n, method, path, ""); res.StatusCode != http.StatusOK || res.Header.Get(protocol.HeaderFallback) != gate.FallbackLocal {
+			res, _ := gatetest.Ask(t, n, method, path, "")
+			if res.StatusCode != http.StatusOK || res.Header.Get(protocol.HeaderFallback) != gate.FallbackLocal {
 				t.Errorf("%s %s: %s with %v", method, path, res.Status, res.Header)
 			}
 		}
@@ -166,7 +173,8 @@ func TestFallback_ARequestRunsOnAtMostTwoServers(t *testing.T) {
 		w.Add("n3", crash)
 		w.Serve(n1, 7)
 		w.SetStandbys("n2", "n3")
-		if res, text := gatetest.Ask(t, n1, "POST", gatetest.ChatPath, "{}"); res.StatusCode != http.StatusBadGateway || calls.Load() != 2 {
+		res, text := gatetest.Ask(t, n1, "POST", gatetest.ChatPath, "{}")
+		if res.StatusCode != http.StatusBadGateway || calls.Load() != 2 {
 			t.Errorf("%s after %d servers: %s", res.Status, calls.Load(), text)
 		}
 	})
@@ -210,7 +218,8 @@ func TestFallback_TheURLGetsNothingOfTheClientButItsRequest(t *testing.T) {
 				t.Errorf("%.200s with %v", text, res.Header)
 			}
 		}
-		if res, _ := gatetest.Ask(t, n, "POST", gatetest.TextPath, "{}", "Via", "1.1 hastate-fallback"); res.StatusCode != http.StatusServiceUnavailable {
+		res, _ := gatetest.Ask(t, n, "POST", gatetest.TextPath, "{}", "Via", "1.1 hastate-fallback")
+		if res.StatusCode != http.StatusServiceUnavailable {
 			t.Errorf("another gate's fallback request was passed on: %s", res.Status)
 		}
 	})
@@ -227,7 +236,8 @@ func TestFallback_AfterTheURLFailsTheRequestWaitsForAPrimary(t *testing.T) {
 		}))
 		defer remote.Close()
 		n := w.Add("n1", gatetest.Tell("n1", nil), fallBackTo(remote.URL))
-		if _, text := gatetest.Ask(t, n, "POST", gatetest.TextPath, "{}"); text != "n1 epoch=7 group=default {}" || calls.Load() != 1 {
+		_, text := gatetest.Ask(t, n, "POST", gatetest.TextPath, "{}")
+		if text != "n1 epoch=7 group=default {}" || calls.Load() != 1 {
 			t.Errorf("%q after %d requests to the URL", text, calls.Load())
 		}
 	})

@@ -45,7 +45,8 @@ func TestForward_ClientHasLeft(t *testing.T) {
 			return nil
 		})
 		n.Stop() // all is counted then
-		if got := n.Figures()["hastate_gate_requests_total"]; !strings.Contains(got, `value:"499"`) || calls.Load() != 2 {
+		got := n.Figures()["hastate_gate_requests_total"]
+		if !strings.Contains(got, `value:"499"`) || calls.Load() != 2 {
 			t.Errorf("%s, the instance has got %d requests", got, calls.Load())
 		}
 	})

@@ -55,7 +55,8 @@ func TestStory_OneIDIsInEachAttemptAndInTheLog(t *testing.T) {
 					}
 					w.Header().Set("Content-Type", "text/event-stream")
 					_ = http.NewResponseController(w).Flush()
-					if ids <- r.Header.Get(protocol.HeaderRequestID); len(ids) <= c.failures {
+					ids <- r.Header.Get(protocol.HeaderRequestID)
+					if len(ids) <= c.failures {
 						fmt.Fprint(w, `data: {"error":{"message":"EngineCore encountered an issue: secret","type":"InternalServerError","code":500}}`+"\n\n")
 					} else {
 						fmt.Fprint(w, gatetest.LastChunks)
@@ -105,7 +106,8 @@ func TestStory_AClientThatLeavesHasNotMoved(t *testing.T) {
 		ctx, leave := context.WithCancel(t.Context())
 		defer leave()
 		nodes := gatetest.NewPool(t, gate.BalanceSpill, func(_ string, _ http.ResponseWriter, r *http.Request) {
-			if _, _ = io.Copy(io.Discard, r.Body); r.URL.Path == "/v1/embeddings" {
+			_, _ = io.Copy(io.Discard, r.Body)
+			if r.URL.Path == "/v1/embeddings" {
 				leave()
 				<-r.Context().Done()
 			}
@@ -126,7 +128,8 @@ func TestStory_LeavesOutAServersMessage(t *testing.T) {
 		nodes := gatetest.NewPool(t, gate.BalanceSpill, func(id string, w http.ResponseWriter, r *http.Request) {
 			if body, _ := io.ReadAll(r.Body); !strings.Contains(string(body), "secret") {
 				return
-			} else if id != "n1" {
+			}
+			if id != "n1" {
 				http.Error(w, `{"error":{"message":"cannot parse 'secret'"}}`, http.StatusUnprocessableEntity)
 				return
 			}
@@ -137,7 +140,8 @@ func TestStory_LeavesOutAServersMessage(t *testing.T) {
 		}, func(c *gate.Config) { c.Logger, c.Resume = slog.New(slog.NewTextHandler(log, nil)), resume.Same })
 		_, _, _ = gatetest.TryAsk(t, nodes[2], "POST", gatetest.ChatPath, `{"stream":true,"temperature":0,"messages":[{"role":"user","content":"secret"}]}`)
 		gatetest.Until(t, gatetest.Equals("requests", nodes[2].Requests, 0))
-		if got := log.String(); strings.Contains(got, "secret") || !strings.Contains(got, ": the next server responded with status 422 (") {
+		got := log.String()
+		if strings.Contains(got, "secret") || !strings.Contains(got, ": the next server responded with status 422 (") {
 			t.Errorf("log: %s", got)
 		}
 	})

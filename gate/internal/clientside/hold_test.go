@@ -58,7 +58,8 @@ func TestHold_NoSuchGroup(t *testing.T) {
 		w := gatetest.NewWorld(t)
 		n := w.Add("n1", nil, func(c *gate.Config) { c.Group, c.Limits = "chatt", gate.Limits{HoldTime: time.Millisecond} })
 		w.See("n1", gate.Primary{})
-		if res, text := gatetest.Ask(t, n, "GET", "/", ""); res.StatusCode != 503 || !strings.Contains(text, `group \"chatt\": no node has a model server of this group`) {
+		res, text := gatetest.Ask(t, n, "GET", "/", "")
+		if res.StatusCode != 503 || !strings.Contains(text, `group \"chatt\": no node has a model server of this group`) {
 			t.Errorf("%d %s", res.StatusCode, text)
 		}
 	})
@@ -82,7 +83,8 @@ func TestHold_CountLimit(t *testing.T) {
 		})
 		res, text := gatetest.Ask(t, n, "POST", "/v2/models/m/infer", "")
 		var plain struct{ Error string }
-		if err := json.Unmarshal([]byte(text), &plain); err != nil || res.StatusCode != 503 || res.Header.Get("Retry-After") == "" || !strings.Contains(plain.Error, "too many requests are already waiting") {
+		err := json.Unmarshal([]byte(text), &plain)
+		if err != nil || res.StatusCode != 503 || res.Header.Get("Retry-After") == "" || !strings.Contains(plain.Error, "too many requests are already waiting") {
 			t.Errorf("beyond the count: %d %v %q, %v", res.StatusCode, res.Header, text, err)
 		}
 		w.Serve(n, 7)
@@ -101,7 +103,8 @@ func TestHold_Limits(t *testing.T) {
 		var openAI struct {
 			Error struct{ Message, Type, Code string }
 		}
-		if body, ok := strings.CutPrefix(got, "5031"); !ok || json.Unmarshal([]byte(body), &openAI) != nil || !strings.Contains(openAI.Error.Message, "the request was not processed, try again") || openAI.Error.Type != "server_error" {
+		body, ok := strings.CutPrefix(got, "5031")
+		if !ok || json.Unmarshal([]byte(body), &openAI) != nil || !strings.Contains(openAI.Error.Message, "the request was not processed, try again") || openAI.Error.Type != "server_error" {
 			t.Errorf("beyond the time: %q", got)
 		}
 		conn := gatetest.DialGRPC(t, n)
@@ -201,7 +204,8 @@ func TestHold_ANodeThatStopsAnswers503(t *testing.T) {
 			return nil
 		})
 		stop(errors.New("the log is corrupt"))
-		if <-done; res.Code != http.StatusServiceUnavailable || !strings.Contains(res.Body.String(), "try again") {
+		<-done
+		if res.Code != http.StatusServiceUnavailable || !strings.Contains(res.Body.String(), "try again") {
 			t.Errorf("%d %s", res.Code, res.Body)
 		}
 	})

@@ -20,7 +20,8 @@ func TestWarnings_DoNotAdviseWhatIsSet(t *testing.T) {
 			})
 			w.Serve(w.Add("n1", mux), 7)
 			entry := w.Add("n2", nil, gatetest.InferenceGroup, gatetest.WithResume(mode))
-			if _, _, err := gatetest.TryAsk(t, entry, "POST", gatetest.ChatPath, `{"messages":[],"stream":true}`); err != nil {
+			_, _, err := gatetest.TryAsk(t, entry, "POST", gatetest.ChatPath, `{"messages":[],"stream":true}`)
+			if err != nil {
 				t.Fatal(err)
 			}
 			gatetest.Until(t, gatetest.Equals("requests", entry.Requests, 0))

@@ -44,7 +44,10 @@ func newFullPool(t *testing.T, change ...func(*gate.Config)) *fullPool {
 		case <-r.Context().Done():
 		}
 	}, append(change, gatetest.WithKeys(t))...)
-	t.Cleanup(func() { close(p.finish); p.Wait() })
+	t.Cleanup(func() {
+		close(p.finish)
+		p.Wait()
+	})
 	for range 6 {
 		p.Send(t.Context(), p.nodes[1], "k1", "batch")
 		<-p.arrived
@@ -87,7 +90,8 @@ func TestQueue_KeysTakeTurns(t *testing.T) {
 				t.Error(res.Status)
 			}
 		}
-		if got, want := strings.Join(order, " "), "batch other batch other batch batch"; got != want {
+		got, want := strings.Join(order, " "), "batch other batch other batch batch"
+		if got != want {
 			t.Errorf("got %q, want %q", got, want)
 		}
 	})
@@ -161,7 +165,8 @@ func TestCordon_RequestsFinishInPlace(t *testing.T) {
 		if served["n1"] != 2 {
 			t.Errorf("responses by server: %v", served)
 		}
-		if restore(); !p.nodes[0].Server().Report().Accepting {
+		restore()
+		if !p.nodes[0].Server().Report().Accepting {
 			t.Error("the server stays cordoned")
 		}
 	})

@@ -257,7 +257,8 @@ func TestCrashGuard_ASecondAttemptIsRefusedToo(t *testing.T) {
 			return nil
 		})
 		first.respond <- struct{}{}
-		if client.Receives("POST", "n1"); len(second.arrived) > 0 {
+		client.Receives("POST", "n1")
+		if len(second.arrived) > 0 {
 			t.Error("the last healthy server ran the request")
 		}
 	})

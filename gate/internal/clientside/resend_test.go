@@ -33,7 +33,8 @@ func TestTools_BindOnlyIfTheServerMayAct(t *testing.T) {
 			var calls atomic.Int64
 			mux, w := http.NewServeMux(), gatetest.NewWorld(t)
 			mux.HandleFunc("/v1/responses", func(w http.ResponseWriter, r *http.Request) {
-				if gatetest.Respond(w, r, "application/json", "{"); calls.Add(1) == 1 {
+				gatetest.Respond(w, r, "application/json", "{")
+				if calls.Add(1) == 1 {
 					panic(http.ErrAbortHandler)
 				}
 				_, _ = io.WriteString(w, "}")
@@ -75,7 +76,8 @@ func TestResend(t *testing.T) {
 				var calls atomic.Int64
 				mux, w := http.NewServeMux(), gatetest.NewWorld(t)
 				mux.HandleFunc(c.path, func(w http.ResponseWriter, r *http.Request) {
-					if gatetest.Respond(w, r, c.contentType, c.part); calls.Add(1) == 1 {
+					gatetest.Respond(w, r, c.contentType, c.part)
+					if calls.Add(1) == 1 {
 						panic(http.ErrAbortHandler)
 					}
 					_, _ = io.WriteString(w, c.rest)
@@ -119,11 +121,15 @@ func TestResend_ServerError(t *testing.T) {
 					} else if r.URL.Path != "/health" {
 						calls.Add(1)
 						rw.WriteHeader(http.StatusInternalServerError)
-					} else if rw.WriteHeader(c.health); checks.Add(1) == 3 && c.health == http.StatusServiceUnavailable {
-						w.Serve(next, 9)
+					} else {
+						rw.WriteHeader(c.health)
+						if checks.Add(1) == 3 && c.health == http.StatusServiceUnavailable {
+							w.Serve(next, 9)
+						}
 					}
 				})), 7)
-				if res, text := gatetest.Ask(t, next, "POST", gatetest.ChatPath, "{}"); res.StatusCode != c.want || calls.Load() != c.calls || res.Header.Get(protocol.HeaderShouldRetry) != c.shouldRetry {
+				res, text := gatetest.Ask(t, next, "POST", gatetest.ChatPath, "{}")
+				if res.StatusCode != c.want || calls.Load() != c.calls || res.Header.Get(protocol.HeaderShouldRetry) != c.shouldRetry {
 					t.Errorf("%d calls: %d %v %s", calls.Load(), res.StatusCode, res.Header, text)
 				}
 			})

@@ -100,7 +100,8 @@ func TestResume_AnyTail(t *testing.T) {
 			t.Fatal(err)
 		}
 		// Half a character has no text yet: if that was the last piece, it is made again.
-		if pieces := strings.Count(gatetest.Normalize(t, got), `"content":`); pieces != 41 && pieces != 42 || !strings.HasSuffix(got, "data: [DONE]\n\n") {
+		pieces := strings.Count(gatetest.Normalize(t, got), `"content":`)
+		if pieces != 41 && pieces != 42 || !strings.HasSuffix(got, "data: [DONE]\n\n") {
 			t.Errorf("%d pieces, not 1 and 40 tokens: %s", pieces, got)
 		}
 		if all := other.Engine.Requests().Requests; len(all) != 1 || strings.HasSuffix(all[0].Prompt, "<|assistant|>") {
@@ -128,7 +129,8 @@ func TestResume_Refused(t *testing.T) {
 				old, next := w.Add("n1", server, gatetest.WithResume(resume.Same), func(c *gate.Config) { c.Limits.KeptBody = 5000 }), w.Add("n2", other)
 				w.Serve(old, 7)
 				got, err := gatetest.Interrupted(t, old, gatetest.ChatPath, gatetest.Completion(gatetest.ChatPath, c.more), func() { w.Serve(next, 9) })
-				if last := got[strings.LastIndex(got, "data: "):]; err == nil || strings.Contains(got, "other words") || !strings.Contains(last, c.why) {
+				last := got[strings.LastIndex(got, "data: "):]
+				if err == nil || strings.Contains(got, "other words") || !strings.Contains(last, c.why) {
 					t.Errorf("%v after %q", err, last)
 				}
 				gatetest.Until(t, func() error {
@@ -153,7 +155,8 @@ func TestResume_Unanswered(t *testing.T) {
 					return
 				}
 				now := time.Now().UnixNano()
-				if before := last.Swap(now); before != 0 && r.URL.Path == gatetest.ChatPath && now-before < int64(clientside.Cooldown/2) {
+				before := last.Swap(now)
+				if before != 0 && r.URL.Path == gatetest.ChatPath && now-before < int64(clientside.Cooldown/2) {
 					t.Error("it is sent at once to the primary that was lost with it: a host that goes down would break it again")
 				}
 				_, _ = io.Copy(io.Discard, r.Body)
@@ -164,7 +167,8 @@ func TestResume_Unanswered(t *testing.T) {
 			w := gatetest.NewWorld(t)
 			n1 := w.Add("n1", handler, gatetest.WithResume(resume.Same))
 			w.Serve(n1, 7)
-			if res, text := gatetest.Ask(t, n1, "POST", gatetest.ChatPath, gatetest.Completion(gatetest.ChatPath, "")); res.StatusCode != want || calls.Load() != 2 {
+			res, text := gatetest.Ask(t, n1, "POST", gatetest.ChatPath, gatetest.Completion(gatetest.ChatPath, ""))
+			if res.StatusCode != want || calls.Load() != 2 {
 				t.Errorf("after %d crashes: %d %q, %d calls", crashes, res.StatusCode, text, calls.Load())
 			}
 			calls.Store(0)
@@ -219,7 +223,10 @@ func TestResume_ModelUnknownForAMoment(t *testing.T) {
 				return "m:1"
 			}
 		})
-		got, err := gatetest.Interrupted(t, entry, gatetest.ChatPath, gatetest.Completion(gatetest.ChatPath, ""), func() { crashed.Store(true); close(server.Die) })
+		got, err := gatetest.Interrupted(t, entry, gatetest.ChatPath, gatetest.Completion(gatetest.ChatPath, ""), func() {
+			crashed.Store(true)
+			close(server.Die)
+		})
 		if err != nil || !strings.HasSuffix(got, "data: [DONE]\n\n") {
 			t.Errorf("%v after %s", err, got)
 		}
@@ -233,7 +240,8 @@ func TestResume_ErrorHasTheServersReason(t *testing.T) {
 			http.Error(w, `{"error":{"message":"the prompt is too long"}}`, http.StatusBadRequest)
 		}), gatetest.InferenceGroup)
 		w.Serve(w.Add("n1", gatetest.NewHalfway(t, 12)), 7)
-		if got, _ := gatetest.Interrupted(t, next, gatetest.TextPath, gatetest.Completion(gatetest.TextPath, `,"temperature":0`), func() { w.Serve(next, 9) }); !strings.Contains(got, "status 400: the prompt is too long") {
+		got, _ := gatetest.Interrupted(t, next, gatetest.TextPath, gatetest.Completion(gatetest.TextPath, `,"temperature":0`), func() { w.Serve(next, 9) })
+		if !strings.Contains(got, "status 400: the prompt is too long") {
 			t.Error(got)
 		}
 	})
@@ -294,7 +302,8 @@ func TestResume_CompletesUsage(t *testing.T) {
 				if body, _ := io.ReadAll(r.Body); !strings.Contains(string(body), `"max_tokens":1,`) {
 					gatetest.Respond(w, r, "text/event-stream", gatetest.TextChunk+gatetest.TextChunk+finish)
 					panic(http.ErrAbortHandler)
-				} else if status != http.StatusOK {
+				}
+				if status != http.StatusOK {
 					w.WriteHeader(status)
 					return
 				}

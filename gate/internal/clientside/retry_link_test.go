@@ -86,7 +86,8 @@ func TestBalance_FailingLinksAreNoCrashes(t *testing.T) {
 				w.Serve(primary, 7)
 				gatetest.Until(t, gatetest.Equals("servers", func() int64 { return int64(len(entry.Pool())) }, 3))
 				_, text, err := gatetest.TryAsk(t, entry, http.MethodPost, gatetest.TextPath, gatetest.Completion(gatetest.TextPath, `,"temperature":0`))
-				if served := err == nil && strings.Contains(text, "[DONE]"); served != (c.health == http.StatusOK) || lost.Load() != 3 {
+				served := err == nil && strings.Contains(text, "[DONE]")
+				if served != (c.health == http.StatusOK) || lost.Load() != 3 {
 					t.Errorf("%d lost attempts, then %v after %q", lost.Load(), err, text)
 				}
 			})
@@ -117,7 +118,8 @@ func TestBalance_LinkFailuresAreLimited(t *testing.T) {
 		w.Serve(w.Add("n1", remote, spill), 7)
 		entry := w.Add("witness", nil, spill)
 		gatetest.Until(t, gatetest.Equals("servers", func() int64 { return int64(len(entry.Pool())) }, 9))
-		if res, text := gatetest.Ask(t, entry, http.MethodPost, gatetest.TextPath, gatetest.Completion(gatetest.TextPath, "")); res.StatusCode != http.StatusBadGateway || lost.Load() != 8 {
+		res, text := gatetest.Ask(t, entry, http.MethodPost, gatetest.TextPath, gatetest.Completion(gatetest.TextPath, ""))
+		if res.StatusCode != http.StatusBadGateway || lost.Load() != 8 {
 			t.Errorf("%s after %d attempts: %s", res.Status, lost.Load(), text)
 		}
 	})

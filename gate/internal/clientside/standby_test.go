@@ -104,7 +104,8 @@ func TestStandbysRoute_LeavesHungStandby(t *testing.T) {
 				w := gatetest.NewWorld(t)
 				w.Add("n1", http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 					_, _ = io.Copy(io.Discard, r.Body)
-					if arrived.Store(true); hung == "host" {
+					arrived.Store(true)
+					if hung == "host" {
 						w.Hang("n1")
 					}
 					<-r.Context().Done()
@@ -114,7 +115,8 @@ func TestStandbysRoute_LeavesHungStandby(t *testing.T) {
 				primary := w.Add("n2", gatetest.Echo, gatetest.InferenceGroup, func(c *gate.Config) { c.Routes = []gate.Route{{Standbys: true}} })
 				w.SetStandbys("n1")
 				w.Serve(primary, 7)
-				if res, text := gatetest.Ask(t, primary, "POST", "/v1/embeddings", "{}"); res.StatusCode != http.StatusOK || !arrived.Load() {
+				res, text := gatetest.Ask(t, primary, "POST", "/v1/embeddings", "{}")
+				if res.StatusCode != http.StatusOK || !arrived.Load() {
 					t.Errorf("%s: %s", res.Status, text)
 				}
 			})

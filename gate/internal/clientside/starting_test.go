@@ -69,7 +69,8 @@ func TestHold_WhileAServerStarts(t *testing.T) {
 					w.Serve(n, 1)
 				}
 				rest, err := io.ReadAll(body)
-				if text := string(rest); err != nil || !strings.Contains(text, c.want) || c.status != http.StatusOK && !strings.Contains(text, `data: {"error"`) {
+				text := string(rest)
+				if err != nil || !strings.Contains(text, c.want) || c.status != http.StatusOK && !strings.Contains(text, `data: {"error"`) {
 					t.Errorf("%q, %v, want %q", text, err, c.want)
 				}
 				if got := <-plain; got != want {

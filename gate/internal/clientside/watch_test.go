@@ -65,7 +65,8 @@ func TestReplaced_WhileConnecting(t *testing.T) {
 				w.See("n3", gate.Primary{Node: "n2", Epoch: 8, Exists: true})
 				w.Serve(n2, 8)
 				<-done
-				if text := answer.Body.String(); answer.Code != http.StatusOK || !strings.HasPrefix(text, "n2 epoch=8 group=default ") {
+				text := answer.Body.String()
+				if answer.Code != http.StatusOK || !strings.HasPrefix(text, "n2 epoch=8 group=default ") {
 					t.Errorf("%d %v: %s", answer.Code, answer.Header(), text)
 				}
 			})
@@ -169,7 +170,8 @@ func replaced(t *testing.T, free int) {
 	if r := <-results["/begun"]; r.err == nil {
 		t.Errorf("a begun answer ends as if it were whole: %+v", r)
 	}
-	if r := <-results["/silent"]; r.code != http.StatusBadGateway || !strings.Contains(r.text, "may have had an effect") {
+	r := <-results["/silent"]
+	if r.code != http.StatusBadGateway || !strings.Contains(r.text, "may have had an effect") {
 		t.Errorf("a request without an answer: %+v", r)
 	}
 	if r := <-results["/again"]; !strings.HasPrefix(r.text, "n2 epoch=9") {
@@ -185,7 +187,8 @@ func TestSilentHost_Answers(t *testing.T) {
 		w.Serve(primary, 7)
 		w.See("n2", gate.Primary{Node: "n1", Epoch: 7, Exists: true, Silent: true})
 		for range 2 {
-			if _, text := gatetest.Ask(t, entry, "POST", "/", "x"); text != "n1 epoch=7 group=default x" || entry.Held() > 0 {
+			_, text := gatetest.Ask(t, entry, "POST", "/", "x")
+			if text != "n1 epoch=7 group=default x" || entry.Held() > 0 {
 				t.Error(text)
 			}
 		}

@@ -72,11 +72,13 @@ func TestCloseIdle_KeepsConnectionsInUse(t *testing.T) {
 	for range 3 {
 		stateChanged(conn, http.StateActive)
 		stateChanged(conn, http.StateIdle)
-		if l.closeIdle(); closed {
+		l.closeIdle()
+		if closed {
 			t.Fatal("it is closed right after a request")
 		}
 	}
-	if l.closeIdle(); !closed {
+	l.closeIdle()
+	if !closed {
 		t.Error("it stays open without a request")
 	}
 }
@@ -92,7 +94,8 @@ func TestShutdown_AReloadKeepsTheConnectionOfALongResponse(t *testing.T) {
 		s := &Server{HTTP: new(http.Server), Requests: func() int64 { return max(0, int64(time.Minute-time.Since(began))) }}
 		clients.slots <- struct{}{}
 		s.listener.Store(clients)
-		if err := s.Shutdown(t.Context(), 10*time.Second, true); err != nil || time.Since(began).Round(time.Second) != 70*time.Second {
+		err := s.Shutdown(t.Context(), 10*time.Second, true)
+		if err != nil || time.Since(began).Round(time.Second) != 70*time.Second {
 			t.Errorf("connections are closed after %v: %v", time.Since(began), err)
 		}
 	})

@@ -39,7 +39,8 @@ func TestPop_UrgentItemsAndThenClientsInTurn(t *testing.T) {
 	if !q.Remove("a3") || q.Remove("a1") {
 		t.Error("Remove is wrong about what is queued")
 	}
-	if got, want := popAll(&q, always, never), "u a2 c1 b2 a4 b3"; got != want || q.Len() != 0 {
+	got, want := popAll(&q, always, never), "u a2 c1 b2 a4 b3"
+	if got != want || q.Len() != 0 {
 		t.Errorf("got %q, want %q; %d left", got, want, q.Len())
 	}
 }
@@ -70,14 +71,16 @@ func TestPop_SkipsUnusableItems(t *testing.T) {
 func TestPop_APreferenceDelaysTheFirstItemOnlySoLong(t *testing.T) {
 	var q Queue[string]
 	push(&q, "a0"+strings.Repeat(" a+", lookahead+1), 100)
-	if got, want := popAll(&q, always, func(item string) bool { return item == "a+" }), strings.Repeat("a+ ", lookahead)+"a0 a+"; got != want {
+	got, want := popAll(&q, always, func(item string) bool { return item == "a+" }), strings.Repeat("a+ ", lookahead)+"a0 a+"
+	if got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
 
 func TestPush_AFullQueueDropsFromTheLongestLine(t *testing.T) {
 	var q Queue[string]
-	if got, want := fmt.Sprint(push(&q, "a1 a2 a3 a4 b1 b2", 3)), "[a4 a3 b2]"; got != want || q.Len() != 3 {
+	got, want := fmt.Sprint(push(&q, "a1 a2 a3 a4 b1 b2", 3)), "[a4 a3 b2]"
+	if got != want || q.Len() != 3 {
 		t.Errorf("dropped %s, want %s; %d left", got, want, q.Len())
 	}
 }
@@ -88,11 +91,13 @@ func TestRank_OrdersOnlyAClientsOwnItems(t *testing.T) {
 	if !q.Overtakes("a5x") || q.Overtakes("a9") {
 		t.Error("the urgent item does not overtake, or the last one does")
 	}
-	if q.PushUrgent("a9r"); !q.Overtakes("a5x") {
+	q.PushUrgent("a9r")
+	if !q.Overtakes("a5x") {
 		t.Error("an item that a full server has refused keeps the urgent one back")
 	}
 	q.Remove("a9r")
-	if push(&q, "b1 b0", 10); q.Overtakes("b0") {
+	push(&q, "b1 b0", 10)
+	if q.Overtakes("b0") {
 		t.Error("an item overtakes while another client waits")
 	}
 	var order []string

@@ -77,10 +77,12 @@ func TestCheck_ACallersTimeoutIsNoFailedProbe(t *testing.T) {
 			t.Error("the gate counts as responsive")
 		}
 		results <- errors.New("refused")
-		if synctest.Wait(); !s.Unreachable("n1") {
+		synctest.Wait()
+		if !s.Unreachable("n1") {
 			t.Error("the failure is not recorded")
 		}
-		if wait.Elapse(failureTTL); s.Unreachable("n1") {
+		wait.Elapse(failureTTL)
+		if s.Unreachable("n1") {
 			t.Error("the failure does not expire")
 		}
 	})
@@ -94,7 +96,8 @@ func TestPoll_KeepsTheLastResult(t *testing.T) {
 			results <- err
 			synctest.Wait()
 			s.Poll("n1", "g", time.Second, time.Second) // too early
-			if r, silent := s.Report("n1", "g"), s.Silent("n1", "g", time.Hour); r.Accepting == errors.Is(err, syscall.ECONNREFUSED) || silent != (err != nil) {
+			r, silent := s.Report("n1", "g"), s.Silent("n1", "g", time.Hour)
+			if r.Accepting == errors.Is(err, syscall.ECONNREFUSED) || silent != (err != nil) {
 				t.Errorf("after %v: %+v, silent %v", err, r, silent)
 			}
 			wait.Elapse(time.Second)

@@ -59,7 +59,8 @@ func TestSetPlacement_ReadsTheScannedFields(t *testing.T) {
 	}
 	first := place(`{"messages":[{"role":"user","content":"a"}],"stop":[{"role":"user","content":"x"}]}`)
 	later := place(`{ "priority" : -3 , "messages" : [{"role":"user","content":"a"},{"role":"assistant","content":"b"}] }`)
-	if other := place(`{"messages":[{"role":"user","content":"b"}]}`); first.Conversation != later.Conversation || first.Conversation == other.Conversation || later.Priority != -3 {
+	other := place(`{"messages":[{"role":"user","content":"b"}]}`)
+	if first.Conversation != later.Conversation || first.Conversation == other.Conversation || later.Priority != -3 {
 		t.Errorf("got %+v, %+v and %+v", first, later, other)
 	}
 }

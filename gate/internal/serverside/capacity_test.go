@@ -44,7 +44,8 @@ func TestCapacity_TheFirstBurstWaitsAtTheGate(t *testing.T) {
 					<-r.Context().Done()
 				})
 				n := w.Add("n1", server, func(cfg *gate.Config) { cfg.Balance, cfg.Instances[0].Kind = gate.BalanceSpread, c.kind }, gatetest.WithKeys(t))
-				if w.Serve(n, 7); !c.lone {
+				w.Serve(n, 7)
+				if !c.lone {
 					gatetest.Ask(t, n, "POST", gatetest.ChatPath, "{}", "X-Api-Key", "k3")
 				}
 				ctx, leave := context.WithCancel(t.Context())

@@ -41,7 +41,8 @@ func newCrashingPool(t *testing.T, change ...func(*gate.Config)) *crashingPool {
 			p.crashes.Add(1)
 			p.down.Store(id, true)
 			panic(http.ErrAbortHandler)
-		} else if strings.HasPrefix(r.URL.Path, "/health") {
+		}
+		if strings.HasPrefix(r.URL.Path, "/health") {
 			if _, crashed := p.down.Load(id); crashed && !p.cured.Load() {
 				w.WriteHeader(http.StatusServiceUnavailable)
 			}
@@ -97,7 +98,8 @@ func TestCrashGuard_RefusesAfterTheThirdCrashAtAnyGate(t *testing.T) {
 			p.send(t, entry, gatetest.Poison, http.StatusBadRequest, "request_crashes_server", 3)
 			p.send(t, entry, `{"messages":[]}`, http.StatusOK, "", 3)
 		}
-		if got := strings.Join(p.warnings(), "\n"); !strings.Contains(got, `key "web" that crashed three`) || strings.Contains(got, "secret") {
+		got := strings.Join(p.warnings(), "\n")
+		if !strings.Contains(got, `key "web" that crashed three`) || strings.Contains(got, "secret") {
 			t.Errorf("warnings: %s", got)
 		}
 	})
@@ -159,7 +161,8 @@ func TestCrashGuard_AClientThatLeavesCrashesNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		arrived := make(chan struct{})
 		nodes := gatetest.NewPool(t, gate.BalanceSpread, func(_ string, _ http.ResponseWriter, r *http.Request) {
-			if _, _ = io.Copy(io.Discard, r.Body); r.URL.Path == "/v1/embeddings" {
+			_, _ = io.Copy(io.Discard, r.Body)
+			if r.URL.Path == "/v1/embeddings" {
 				arrived <- struct{}{}
 				<-r.Context().Done()
 			}
@@ -200,7 +203,8 @@ func TestCrashGuard_WithoutBalancing(t *testing.T) {
 			}
 			if _, crashed := down.Load(r.Context().Value(http.LocalAddrContextKey).(net.Addr).String()); !crashed {
 				return
-			} else if r.URL.Path != gatetest.ChatPath { // a health check has found the crash
+			}
+			if r.URL.Path != gatetest.ChatPath { // a health check has found the crash
 				n := crashes.Load()
 				w.Serve(nodes[n%2], uint64(7+n))
 			}

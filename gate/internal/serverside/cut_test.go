@@ -35,7 +35,8 @@ func endless(working *atomic.Int64) http.HandlerFunc {
 			_ = control.Flush()
 		case r.URL.Path == gatetest.ChatPath: // fills the buffers of a client that does not read
 			w.Header().Set("Content-Type", "text/event-stream")
-			for event := []byte(": " + strings.Repeat("x", 8<<10) + "\n\n"); ; {
+			event := []byte(": " + strings.Repeat("x", 8<<10) + "\n\n")
+			for {
 				if _, err := w.Write(event); err != nil {
 					return
 				}
@@ -49,8 +50,11 @@ func endless(working *atomic.Int64) http.HandlerFunc {
 // The gate may be the only fence of a primary, so a cut must reach the server whatever the clients do.
 func TestCut_CancelsEveryUpstreamRequest(t *testing.T) {
 	for name, cut := range map[string]func(*gatetest.Node){
-		"lease lost":    func(n *gatetest.Node) { n.Hold(0, true) },
-		"drain timeout": func(n *gatetest.Node) { n.Hold(0, false); n.Gate.Cut("default") },
+		"lease lost": func(n *gatetest.Node) { n.Hold(0, true) },
+		"drain timeout": func(n *gatetest.Node) {
+			n.Hold(0, false)
+			n.Gate.Cut("default")
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -69,7 +73,8 @@ func TestCut_CancelsEveryUpstreamRequest(t *testing.T) {
 				for _, text := range requests {
 					gatetest.Visit(t, n).Send(text)
 				}
-				if _, err := gatetest.HealthClient(t, n).Watch(t.Context(), &healthpb.HealthCheckRequest{}); err != nil {
+				_, err := gatetest.HealthClient(t, n).Watch(t.Context(), &healthpb.HealthCheckRequest{})
+				if err != nil {
 					t.Fatal(err)
 				}
 				gatetest.Until(t, gatetest.Equals("requests at the server", working.Load, int64(len(requests)+1)))
@@ -96,7 +101,8 @@ func TestCut_StalledClientDoesNotDelayDrain(t *testing.T) {
 		n.Gate.Cut("default")
 		n.StartAttempt(t, gatetest.LocalServer)
 		gatetest.Until(t, gatetest.Equals("running", func() int64 { return int64(n.Gate.Running("default")) }, 1))
-		if n.ServerSide.Check(time.Now().Add(time.Hour)); b.Count().Leased != 1 {
+		n.ServerSide.Check(time.Now().Add(time.Hour))
+		if b.Count().Leased != 1 {
 			t.Error("a request that was not cut is forgotten")
 		}
 	})

@@ -99,7 +99,8 @@ func TestDrain_MovesQueuedStream(t *testing.T) {
 		var client sync.WaitGroup
 		defer client.Wait()
 		client.Go(func() {
-			if _, got, err := gatetest.TryAsk(t, next, "POST", gatetest.ChatPath, gatetest.Completion(gatetest.ChatPath, "")); err != nil || got != gatetest.TextChunk+gatetest.LastChunks {
+			_, got, err := gatetest.TryAsk(t, next, "POST", gatetest.ChatPath, gatetest.Completion(gatetest.ChatPath, ""))
+			if err != nil || got != gatetest.TextChunk+gatetest.LastChunks {
 				t.Errorf("%v after %s", err, got)
 			}
 		})

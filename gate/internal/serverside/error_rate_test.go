@@ -68,7 +68,8 @@ func TestTally(t *testing.T) {
 			case "/flood":
 				begin(w)
 				begun <- struct{}{}
-				for more := make([]byte, 1<<20); r.Context().Err() == nil; {
+				more := make([]byte, 1<<20)
+				for r.Context().Err() == nil {
 					_, _ = w.Write(more)
 				}
 			}
@@ -133,7 +134,8 @@ func TestTally_CutBeforeItsAnswer(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if text, err := io.ReadAll(res.Body); err != nil || !strings.Contains(string(text), exchange.ErrLeaseOver.Error()) {
+		text, err := io.ReadAll(res.Body)
+		if err != nil || !strings.Contains(string(text), exchange.ErrLeaseOver.Error()) {
 			t.Errorf("%q, %v", text, err)
 		}
 		primary.Stop() // all is counted then
@@ -184,7 +186,8 @@ func TestTally_GRPC(t *testing.T) {
 		var want gate.Tally
 		for _, c := range []codes.Code{codes.OK, codes.NotFound, codes.Internal, codes.Unknown, codes.InvalidArgument} {
 			code.Store(uint32(c))
-			if err := conn.Invoke(t.Context(), "/test.Model/Check", &healthpb.HealthCheckRequest{}, &healthpb.HealthCheckResponse{}); status.Code(err) != c {
+			err := conn.Invoke(t.Context(), "/test.Model/Check", &healthpb.HealthCheckRequest{}, &healthpb.HealthCheckResponse{})
+			if status.Code(err) != c {
 				t.Fatalf("%v, not %v", err, c)
 			}
 			want.Requests++
@@ -210,7 +213,8 @@ func TestHealthChecks_DoNotHideFailures(t *testing.T) {
 		entry := w.Add("n2", nil, gatetest.InferenceGroup)
 		for range requests {
 			for _, path := range []string{"/v1/messages/count_tokens", "/v1/completions"} {
-				if _, _, err := gatetest.TryAsk(t, entry, http.MethodPost, path, `{"prompt":"a"}`, "Content-Type", "application/json"); err != nil {
+				_, _, err := gatetest.TryAsk(t, entry, http.MethodPost, path, `{"prompt":"a"}`, "Content-Type", "application/json")
+				if err != nil {
 					t.Fatal(err)
 				}
 			}
@@ -237,7 +241,8 @@ func TestBadInput_DoesNotBlameTheServer(t *testing.T) {
 		var want gate.Tally
 		send := func(status int, message string) {
 			body := fmt.Sprintf(`{"error":{"message":%q}}`, message)
-			if res, got := gatetest.Ask(t, entry, http.MethodPost, fmt.Sprint("/v1/embeddings?", status), body); res.StatusCode != status || got != body {
+			res, got := gatetest.Ask(t, entry, http.MethodPost, fmt.Sprint("/v1/embeddings?", status), body)
+			if res.StatusCode != status || got != body {
 				t.Errorf("got %s %s, want %d %s", res.Status, got, status, body)
 			}
 			want.Requests++
@@ -283,7 +288,8 @@ func TestTally_Resumed(t *testing.T) {
 		n := w.Add("n1", h, gatetest.WithResume(resume.Same))
 		n.ConnectInstance(t)
 		w.Serve(n, 7)
-		if text, err := gatetest.Interrupted(t, n, gatetest.ChatPath, gatetest.Completion(gatetest.ChatPath, `,"temperature":0`), func() { close(h.Die) }); err != nil || !strings.Contains(text, "[DONE]") {
+		text, err := gatetest.Interrupted(t, n, gatetest.ChatPath, gatetest.Completion(gatetest.ChatPath, `,"temperature":0`), func() { close(h.Die) })
+		if err != nil || !strings.Contains(text, "[DONE]") {
 			t.Fatal(err, text)
 		}
 		awaitTally(t, n, 7, gate.Tally{Requests: 2, Failed: 1})

@@ -57,7 +57,8 @@ func TestEpoch_StaleIsRefused(t *testing.T) {
 				t.Errorf("%s: an instance has got a request with a stale epoch", name)
 			}
 			w.See("n3", gate.Primary{Node: "n2", Epoch: 9, Exists: true})
-			if got, want := <-answer, "n2 epoch=9 group=default "+name+"<nil>"; got != want {
+			got, want := <-answer, "n2 epoch=9 group=default "+name+"<nil>"
+			if got != want {
 				t.Errorf("%s: %q, want %q", name, got, want)
 			}
 		}
@@ -78,7 +79,8 @@ func TestLeaseOver_CutsAndCloses(t *testing.T) {
 		if err == nil {
 			t.Error("the stream ends as if it were whole")
 		}
-		if got := string(text); strings.Count(got, "data: {") != 1 || !strings.HasSuffix(got, "\n\n") || !strings.Contains(got, `{"error":{"code":"primary_unavailable"`) {
+		got := string(text)
+		if strings.Count(got, "data: {") != 1 || !strings.HasSuffix(got, "\n\n") || !strings.Contains(got, `{"error":{"code":"primary_unavailable"`) {
 			t.Errorf("the last event does not say why: %q", got[max(0, len(got)-300):])
 		}
 		if err := primary.Gate.Drained(t.Context(), "default"); err != nil {
@@ -120,7 +122,8 @@ func TestLeaseOver_WhileSuspended(t *testing.T) {
 			}()
 			<-begun
 			lapse()
-			if text := <-got; !strings.Contains(text, "the primary's lease expired") || strings.Contains(text, "stale") {
+			text := <-got
+			if !strings.Contains(text, "the primary's lease expired") || strings.Contains(text, "stale") {
 				t.Errorf("the client got %q", text)
 			}
 			primary.World.Serve(primary, epoch)
@@ -168,7 +171,8 @@ func TestForward_WorkOfOthers(t *testing.T) {
 				}
 				entry.Gate.RoleChanged("default", true)
 				close(more)
-				if got, want := v.Receives("POST", "done").Header.Get(protocol.HeaderEpoch), map[bool]string{false: "7"}[route.Standbys]; got != want {
+				got, want := v.Receives("POST", "done").Header.Get(protocol.HeaderEpoch), map[bool]string{false: "7"}[route.Standbys]
+				if got != want {
 					t.Errorf("it was answered under epoch %q, not %q", got, want)
 				}
 			})

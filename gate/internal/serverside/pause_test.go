@@ -80,7 +80,8 @@ func TestPause_WebSocket(t *testing.T) {
 				_ = c.SetDeadline(time.Now().Add(time.Minute))
 				_, _ = io.WriteString(c, "GET / HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n")
 				r := bufio.NewReader(c)
-				if res, err := http.ReadResponse(r, nil); err != nil || res.StatusCode != http.StatusSwitchingProtocols {
+				res, err := http.ReadResponse(r, nil)
+				if err != nil || res.StatusCode != http.StatusSwitchingProtocols {
 					t.Fatal(res, err)
 				}
 				n.Lapse()

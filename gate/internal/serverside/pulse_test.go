@@ -44,7 +44,8 @@ func TestPulse(t *testing.T) {
 		} {
 			for i := range 3 { // the first may find no free connection
 				before, _ := primary.Gate.Pulse("default")
-				if res, text := gatetest.Ask(t, entry, c.method, c.path, c.text, "Code", strconv.Itoa(c.code)); res.StatusCode != c.code || text != c.text {
+				res, text := gatetest.Ask(t, entry, c.method, c.path, c.text, "Code", strconv.Itoa(c.code))
+				if res.StatusCode != c.code || text != c.text {
 					t.Fatalf("%s %s: %s, %d bytes", c.method, c.path, res.Status, len(text))
 				}
 				if after, _ := primary.Gate.Pulse("default"); after > before != c.shows {

@@ -50,7 +50,8 @@ func TestForward_PeerDecides(t *testing.T) {
 		w.Serve(n, 7)
 		v := gatetest.VisitAgain(t, n)
 		v.Send("GET / HTTP/1.1\r\nHost: h\r\nX-Ha-Group: default\r\nX-Ha-Epoch: 7\r\nX-Ha-Pass: " + n.Gate.Pass() + "\r\n\r\n")
-		if res := v.Receives("GET", ""); res.Header.Get(protocol.HeaderOutcome) != protocol.OutcomeUnknown || calls.Load() != 2 {
+		res := v.Receives("GET", "")
+		if res.Header.Get(protocol.HeaderOutcome) != protocol.OutcomeUnknown || calls.Load() != 2 {
 			t.Errorf("%s, outcome %q, after %d requests", res.Status, res.Header.Get(protocol.HeaderOutcome), calls.Load()-1)
 		}
 	})

@@ -89,7 +89,8 @@ func (c *client) messages(kind string, e gjson.Result) {
 		c.starts++
 	case "content_block_start":
 		c.require(index == strconv.Itoa(len(c.open)), "a block is out of order")
-		if c.open[index] = true; e.Get("content_block.type").Str == "tool_use" {
+		c.open[index] = true
+		if e.Get("content_block.type").Str == "tool_use" {
 			c.calls++
 		}
 	case "content_block_delta", "content_block_stop":
@@ -126,7 +127,8 @@ func (c *client) responses(kind string, e gjson.Result) {
 		}
 		c.require(c.starts == 1 && output == c.reasoning+c.text, "in_progress differs from the deltas")
 	case "response.output_item.added":
-		if c.open[id] = true; e.Get("item.type").Str == "function_call" {
+		c.open[id] = true
+		if e.Get("item.type").Str == "function_call" {
 			c.calls++
 		}
 	case "response.output_item.done":

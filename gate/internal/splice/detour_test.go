@@ -147,14 +147,16 @@ func TestRestart(t *testing.T) {
 	} {
 		s := chatStream("", Policy{Hold: true}, prefill.Support{Server: prefill.Ollama, Text: true, TextAfterReasoning: true})
 		got := string(must(s.Feed(reasoningChunks("One ", "two"))))
-		if next := must(s.Next(noEndpoints)); string(next) != string(s.request.Body) || !s.Restarted() || assemble(got).reasoning != "One two" {
+		next := must(s.Next(noEndpoints))
+		if string(next) != string(s.request.Body) || !s.Restarted() || assemble(got).reasoning != "One two" {
 			t.Fatalf("the next server gets %s after %s", next, got)
 		}
 		got += string(must(s.Feed(append(reasoningChunks(c.again...), textChunk("Three")...))))
 		if client := assemble(got); client.reasoning != c.want || client.text != "Three" {
 			t.Errorf("the client has %s", client.summary())
 		}
-		if last := gjson.GetBytes(must(s.Next(noEndpoints)), "messages.0"); last.Get("reasoning").Str != c.model || last.Get("content").Str != "Three" {
+		last := gjson.GetBytes(must(s.Next(noEndpoints)), "messages.0")
+		if last.Get("reasoning").Str != c.model || last.Get("content").Str != "Three" {
 			t.Errorf("a third server continues %s", last)
 		}
 	}

@@ -26,7 +26,8 @@ func TestRequestFields_NeverTurnStreamingOff(t *testing.T) {
 		if out, err := s.Feed([]byte(openingChunk)); err != nil || !strings.Contains(string(out), "Once upon") {
 			t.Errorf("%s: the client got %q, %v", fields, out, err)
 		}
-		if o := s.Obstacle(); (o == nil) != (unprotected == "") || o != nil && !strings.Contains(o.Detail, unprotected) {
+		o := s.Obstacle()
+		if (o == nil) != (unprotected == "") || o != nil && !strings.Contains(o.Detail, unprotected) {
 			t.Errorf("%s: unprotected because of %v, want %q", fields, o, unprotected)
 		}
 		if out, _ := s.Feed([]byte(toolChunk)); len(out) > 0 {
@@ -40,7 +41,8 @@ func TestRequestFields_NeverTurnStreamingOff(t *testing.T) {
 
 func TestRequestFields_GrammarsStayBuffered(t *testing.T) {
 	for _, fields := range []string{`"grammar":"root ::= x"`, `"tool_choice":"required"`, `"response_format":{"type":"json_object"},"prompt_logprobs":1`} {
-		if out, err := chatStream(","+fields, Policy{Hold: true}, continuesAll).Feed([]byte(openingChunk)); len(out) > 0 || err != nil {
+		out, err := chatStream(","+fields, Policy{Hold: true}, continuesAll).Feed([]byte(openingChunk))
+		if len(out) > 0 || err != nil {
 			t.Errorf("%s: the client got %q, %v", fields, out, err)
 		}
 	}
@@ -65,7 +67,8 @@ func TestRepeatingModelIsContinued(t *testing.T) {
 		"verified": chatStream(`,"new_turn":true`, Policy{}, continuesAll),
 		"repeated": chatStream("", Policy{Trust: true}, prefill.Support{}),
 	} {
-		if must(s.Feed([]byte(openingChunk))); name == "repeated" {
+		must(s.Feed([]byte(openingChunk)))
+		if name == "repeated" {
 			must(s.Feed([]byte(openingChunk)))
 		}
 		must(s.Next(noEndpoints))

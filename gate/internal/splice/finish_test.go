@@ -79,7 +79,8 @@ func TestUnblocked(t *testing.T) {
 		if got := string(must(s.Feed([]byte(sent)))) + s.Unblocked(); got != "" {
 			t.Errorf("before the probe, the client has %s", got)
 		}
-		if s.SetSupport(tagged); s.Unblocked() != want {
+		s.SetSupport(tagged)
+		if s.Unblocked() != want {
 			t.Errorf("after the probe, the client lacks %q", want)
 		}
 		if got := want + string(must(s.Feed([]byte(stopChunk)))); got != sent+stopChunk {

@@ -66,7 +66,8 @@ func TestCustomToolsAreNotConverted(t *testing.T) {
 	sameCount := func(string, []byte) (int, []byte, error) {
 		return http.StatusOK, []byte(`{"count":5,"usage":{"input_tokens":5}}`), nil
 	}
-	if err := request.CheckConversion(prefill.Support{Server: prefill.SGLang, Text: true}, sameCount); !dialect.IsObstacle(err) {
+	err := request.CheckConversion(prefill.Support{Server: prefill.SGLang, Text: true}, sameCount)
+	if !dialect.IsObstacle(err) {
 		t.Errorf("got %v, want an obstacle", err)
 	}
 }
@@ -75,7 +76,8 @@ func TestCustomToolsAreNotConverted(t *testing.T) {
 func choice(stream []byte, index int) *client {
 	var own strings.Builder
 	for line := range strings.Lines(string(stream)) {
-		if i := gjson.Get(strings.TrimPrefix(line, "data: "), "choices.0.index"); !i.Exists() || i.Int() == int64(index) {
+		i := gjson.Get(strings.TrimPrefix(line, "data: "), "choices.0.index")
+		if !i.Exists() || i.Int() == int64(index) {
 			own.WriteString(line)
 		}
 	}
@@ -116,7 +118,8 @@ func cutChoices(t *testing.T, post prefill.Post, body string) {
 				t.Fatalf("choice %d is not live: %s of %s", i, have.summary(), want.summary())
 			}
 			have, want := choice(got, i), choice(original, i)
-			if want.problems = nil; ownIDs {
+			want.problems = nil
+			if ownIDs {
 				have.problems = slices.DeleteFunc(have.problems, func(p string) bool { return p == "the ID changed" })
 			}
 			if have.summary() != want.summary() || have.inputTokens != want.inputTokens || bytes.Count(got, []byte("[DONE]")) != 1 {
@@ -128,7 +131,8 @@ func cutChoices(t *testing.T, post prefill.Post, body string) {
 
 func TestChoices_OwnSeedAndWholeToolCalls(t *testing.T) {
 	s := chatStream(`,"n":2,"seed":7`, Policy{Hold: true}, continuesAll)
-	if got := must(s.Feed([]byte(strings.Replace(toolChunk, `{"delta"`, `{"index":1,"delta"`, 1) + openingChunk + stopChunk))); string(got) != openingChunk+stopChunk {
+	got := must(s.Feed([]byte(strings.Replace(toolChunk, `{"delta"`, `{"index":1,"delta"`, 1) + openingChunk + stopChunk)))
+	if string(got) != openingChunk+stopChunk {
 		t.Errorf("the client got %s", got)
 	}
 	if next := must(s.Next(noEndpoints)); string(next) != `{"messages":[],"n":1,"seed":8}` {
@@ -151,7 +155,8 @@ func TestInlineReasoning_PromptHasItsTagsOnce(t *testing.T) {
 		s := chatStream(`,"reasoning_format":"none"`, Policy{}, support)
 		must(s.Feed([]byte(textChunk(c.text))))
 		next := must(s.Next(noEndpoints))
-		if got := gjson.GetBytes(next, "[messages.0.reasoning_content,messages.0.content,continue_final_message]").Raw; got != c.want {
+		got := gjson.GetBytes(next, "[messages.0.reasoning_content,messages.0.content,continue_final_message]").Raw
+		if got != c.want {
 			t.Errorf("%q: the next server gets %s", c, next)
 		}
 	}

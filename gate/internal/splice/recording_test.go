@@ -66,7 +66,8 @@ func recorded(t testing.TB, name string) prefill.Post {
 			}
 			var packed bytes.Buffer
 			w := must(gzip.NewWriterLevel(&packed, gzip.BestCompression))
-			if err := errors.Join(json.NewEncoder(w).Encode(used), w.Close(), os.WriteFile(file, packed.Bytes(), 0o600)); err != nil {
+			err := errors.Join(json.NewEncoder(w).Encode(used), w.Close(), os.WriteFile(file, packed.Bytes(), 0o600))
+			if err != nil {
 				t.Error(err)
 			}
 		})
@@ -79,7 +80,8 @@ func recorded(t testing.TB, name string) prefill.Post {
 		mu.Unlock()
 		if !ok && live == "" {
 			panic("no recording of " + key)
-		} else if !ok {
+		}
+		if !ok {
 			req := must(http.NewRequestWithContext(t.Context(), http.MethodPost, live+path, bytes.NewReader(body)))
 			req.Header.Set("Content-Type", "application/json")
 			req.Close = true

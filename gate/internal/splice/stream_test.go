@@ -79,7 +79,8 @@ func relay(s *Stream, random *rand.Rand, stream []byte, clean, keepAlives bool) 
 		n := min(len(stream), 1+random.IntN(700))
 		var events []byte
 		events, err = s.feed(&splitter, stream[:n])
-		if out, stream = append(out, events...), stream[n:]; keepAlives && !s.done && random.IntN(3) == 0 {
+		out, stream = append(out, events...), stream[n:]
+		if keepAlives && !s.done && random.IntN(3) == 0 {
 			out = append(out, s.KeepAlive()...)
 		}
 	}
@@ -119,9 +120,11 @@ func resume(s *Stream, post prefill.Post, path string, random *rand.Rand, keepAl
 		}
 		_, stream, _ := post(cmp.Or(s.Path(), path), next)
 		events, whole, err := relay(s, random, stream, true, keepAlives)
-		if out = append(out, events...); whole {
+		out = append(out, events...)
+		if whole {
 			return out, nil
-		} else if !errors.Is(err, ErrNextStep) {
+		}
+		if !errors.Is(err, ErrNextStep) {
 			return out, cmp.Or(err, fmt.Errorf("the next server responds to %s with %s", next, stream))
 		}
 	}
@@ -152,7 +155,8 @@ func cuts(s *Stream, stream []byte, c scenario, random *rand.Rand) iter.Seq[int]
 		for cut := range len(stream) {
 			odds := lineOdds
 			if !bytes.Contains(stream[max(cut-1, 0):cut+1], []byte("\n")) {
-				if odds = exhaustive.Pick(200, 1); !s.Finished() && !s.atLimit() {
+				odds = exhaustive.Pick(200, 1)
+				if !s.Finished() && !s.atLimit() {
 					if events, whole := s.End(bytes.Clone(splitter.Rest), cut%2 == 0); len(events) == 0 && !whole {
 						odds = 0
 					}
@@ -191,9 +195,12 @@ func cutAnywhere(t *testing.T, post prefill.Post, c scenario, policy Policy, kee
 		if !whole {
 			checkLive(t, c, original[:cut], got)
 			rest, err := resume(s, post, c.path, random, keepAlives)
-			if o, ok := errors.AsType[*dialect.Obstacle](err); ok && !policy.Hold && o.Cause == c.mayFail && (!c.continuesReasoning || s.delivered.hasText || s.delivered.hasTool) {
+			o, ok := errors.AsType[*dialect.Obstacle](err)
+			if ok && !policy.Hold && o.Cause == c.mayFail && (!c.continuesReasoning || s.delivered.hasText || s.delivered.hasTool) {
 				continue
-			} else if got = append(got, rest...); err != nil {
+			}
+			got = append(got, rest...)
+			if err != nil {
 				t.Fatalf("cut at %d: %v after\n%s", cut, err, got)
 			} else if c.continuesReasoning && s.delivered.hasReasoning && s.server.resumes && !s.continued && !s.server.onlyCounts {
 				t.Fatalf("cut at %d: the response started over", cut)
@@ -227,7 +234,8 @@ func cutAnywhere(t *testing.T, post prefill.Post, c scenario, policy Policy, kee
 		if c.continuesReasoning && s.Uncounted() && s.finished {
 			deficit = want.outputTokens - 1 // only the usage was lost, and these servers' events may have many tokens
 		}
-		if missing := want.outputTokens - result.outputTokens; result.summary() != want.summary() || missing < -surplus || missing > deficit {
+		missing := want.outputTokens - result.outputTokens
+		if result.summary() != want.summary() || missing < -surplus || missing > deficit {
 			t.Fatalf("cut at %d: %d tokens are missing in\n%s, want\n%s\n%s", cut, missing, result.summary(), want.summary(), got)
 		}
 	}
@@ -261,7 +269,8 @@ func TestWrongContinuationFails(t *testing.T) {
 		s := chatStream(c.fields, Policy{Hold: c.hold}, prefill.Support{Server: prefill.LlamaCpp, Text: true})
 		must(s.Feed([]byte(c.first)))
 		must(s.Next(noEndpoints))
-		if got, err := s.Feed([]byte(c.second + stopChunk)); err == nil || !strings.Contains(err.Error(), c.want) || bytes.Contains(got, []byte(stopChunk)) {
+		got, err := s.Feed([]byte(c.second + stopChunk))
+		if err == nil || !strings.Contains(err.Error(), c.want) || bytes.Contains(got, []byte(stopChunk)) {
 			t.Errorf("%v after %s, want an error about %s", err, got, c.want)
 		}
 	}
@@ -286,7 +295,8 @@ func TestHoldLimit(t *testing.T) {
 			wait.Elapse(time.Hour)
 		}
 		more := strings.Repeat(textChunk(strings.Repeat("x", maxKept/16)), 16)
-		if got := must(s.Feed([]byte(more))); string(got) != toolChunk+toolChunk+more || s.Obstacle().Cause != dialect.CauseLimit || s.Kept() != 0 {
+		got := must(s.Feed([]byte(more)))
+		if string(got) != toolChunk+toolChunk+more || s.Obstacle().Cause != dialect.CauseLimit || s.Kept() != 0 {
 			t.Errorf("delivered %d bytes, kept %d, obstacle %v", len(got), s.Kept(), s.Obstacle())
 		}
 	})
@@ -307,7 +317,8 @@ func FuzzStream(f *testing.F) {
 		server := []prefill.Server{prefill.LlamaCpp, prefill.VLLM, prefill.SGLang}[len(second)%3]
 		s.SetSupport(prefill.Support{Server: server, Text: true, Reasoning: true, TextAfterReasoning: true, Open: "<t>", Close: "</t>"})
 		for _, stream := range [][]byte{first, second, second} {
-			if _, whole, err := relay(s, random, stream, hold, hold); whole || err != nil && !errors.Is(err, ErrNextStep) {
+			_, whole, err := relay(s, random, stream, hold, hold)
+			if whole || err != nil && !errors.Is(err, ErrNextStep) {
 				if s.Uncounted() {
 					s.Close(second)
 				}
@@ -316,7 +327,8 @@ func FuzzStream(f *testing.F) {
 			next, err := s.Next(tokenizer(1))
 			if err != nil {
 				return
-			} else if gjson.ValidBytes(body) && !gjson.ValidBytes(next) {
+			}
+			if gjson.ValidBytes(body) && !gjson.ValidBytes(next) {
 				t.Fatalf("the next request is %s", next)
 			}
 		}

@@ -94,7 +94,8 @@ func TestFinalAssistantMessage(t *testing.T) {
 		c.support.Text = true
 		s.SetSupport(c.support)
 		must(s.Feed([]byte(textChunk("B"))))
-		if next := must(s.Next(noEndpoints)); gjson.GetBytes(next, "[messages.#.role,messages.#.content]").Raw != c.want {
+		next := must(s.Next(noEndpoints))
+		if gjson.GetBytes(next, "[messages.#.role,messages.#.content]").Raw != c.want {
 			t.Errorf("server %d gets %s", c.support.Server, next)
 		}
 	}

@@ -14,7 +14,8 @@ func TestFirstEvent(t *testing.T) {
 		{"", "", ""},
 	} {
 		start, end := Data([]byte(c.stream))
-		if event, data := c.stream[:EventEnd([]byte(c.stream))], c.stream[start:end]; event != c.event || data != c.data {
+		event, data := c.stream[:EventEnd([]byte(c.stream))], c.stream[start:end]
+		if event != c.event || data != c.data {
 			t.Errorf("%q: event %q with data %q, want %q with %q", c.stream, event, data, c.event, c.data)
 		}
 	}

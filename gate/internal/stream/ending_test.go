@@ -79,7 +79,8 @@ func TestStream_LostAfterItsLastEvent(t *testing.T) {
 	gatetest.TwoSteps(t, handler, func(t *testing.T, _, entry *gatetest.Node) {
 		t.Helper()
 		for range 2 { // the first makes the connection
-			if _, text, err := gatetest.TryAsk(t, entry, "POST", gatetest.ChatPath, "x"); err != nil || text != "data: a\n\ndata: [DONE]\n\n" {
+			_, text, err := gatetest.TryAsk(t, entry, "POST", gatetest.ChatPath, "x")
+			if err != nil || text != "data: a\n\ndata: [DONE]\n\n" {
 				t.Errorf("%q, %v", text, err)
 			}
 		}

@@ -42,7 +42,8 @@ func TestKeepAlive_EventsWithData(t *testing.T) {
 					_, _ = events.Discard(len(sent))
 					old.Hold(0, true)
 				}
-				if got, err := events.ReadString('\n'); !strings.HasPrefix(got, "data: ") || !strings.Contains(got, delta+`,"finish_reason":null`) {
+				got, err := events.ReadString('\n')
+				if !strings.HasPrefix(got, "data: ") || !strings.Contains(got, delta+`,"finish_reason":null`) {
 					t.Errorf("%v after %q", err, got)
 				}
 				w.Serve(next, 9)

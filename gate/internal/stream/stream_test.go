@@ -89,7 +89,8 @@ func TestStreamError_EndMarkers(t *testing.T) {
 				t.Errorf("%s, complete, then %v: %v after %q", c.name, end, err, got)
 			}
 			for n := range len(strings.TrimSpace(c.final)) {
-				if got, err := relay(forClient(), c.format, c.event+c.final[:n], end); err == nil || got != c.event+c.want {
+				got, err := relay(forClient(), c.format, c.event+c.final[:n], end)
+				if err == nil || got != c.event+c.want {
 					t.Errorf("%s, cut at %d, then %v: %v after %q", c.name, n, end, err, got)
 				}
 			}
@@ -121,7 +122,8 @@ func TestStreamError_CleanEnd(t *testing.T) {
 // An incomplete event that was already forwarded does not swallow the error.
 func TestStreamError_AfterForwardedPart(t *testing.T) {
 	for stream, format := range map[string]*api{"data: half": formatOther, "data: " + strings.Repeat("x", maxHeldEvent): formatOpenAI} {
-		if got, err := relay(forClient(), format, stream, io.ErrClosedPipe); !errors.Is(err, io.ErrClosedPipe) || !strings.HasPrefix(got, stream+"\n\ndata: {") {
+		got, err := relay(forClient(), format, stream, io.ErrClosedPipe)
+		if !errors.Is(err, io.ErrClosedPipe) || !strings.HasPrefix(got, stream+"\n\ndata: {") {
 			t.Errorf("%.20q: %v after %q", stream, err, got[max(0, len(got)-200):])
 		}
 	}

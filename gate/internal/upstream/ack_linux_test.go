@@ -56,7 +56,8 @@ func TestCloseSilent_KeepsAReceiverWithoutRoom(t *testing.T) {
 	writer.Go(func() { _, _ = conn.Write(make([]byte, 64<<20)) })
 	wait.Until(t, time.Minute, func() (err error) {
 		_ = conn.(*socket).raw.Control(func(fd uintptr) {
-			if info, _ := unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO); info.Snd_wnd != 0 || info.Last_ack_recv == 0 {
+			info, _ := unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO)
+			if info.Snd_wnd != 0 || info.Last_ack_recv == 0 {
 				err = errors.New("there is room")
 			}
 		})

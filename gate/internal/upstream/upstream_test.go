@@ -36,7 +36,8 @@ func TestTransport_DropsAConnectionThatWasNeverUsed(t *testing.T) {
 			opened := time.Now()
 			servers.Go(func() {
 				defer server.Close()
-				if _, err := http.ReadRequest(bufio.NewReader(server)); err == nil && time.Since(opened) < 10*time.Second {
+				_, err := http.ReadRequest(bufio.NewReader(server))
+				if err == nil && time.Since(opened) < 10*time.Second {
 					_, _ = io.WriteString(server, "HTTP/1.1 204 No Content\r\n\r\n")
 				}
 			})
@@ -186,7 +187,8 @@ type brokenPipe struct {
 }
 
 func (c *brokenPipe) Write(p []byte) (int, error) {
-	if c.writes++; c.writes == 1 {
+	c.writes++
+	if c.writes == 1 {
 		return c.Conn.Write(p)
 	}
 	close(c.failed)

@@ -73,7 +73,8 @@ func TestRewrite_Headers(t *testing.T) {
 	r := request("/completion", `{"prompt":"a"}`)
 	r.Header = http.Header{"Authorization": {"k"}, "X-Tenant": {"t"}, "Idempotency-Key": {"i"}, "X-Request-Id": {"r"}, "Content-Length": {"14"}}
 	p, _ := rewrite(r)
-	if want := (http.Header{"Authorization": {"k"}, "X-Tenant": {"t"}}); !reflect.DeepEqual(p.Header, want) || len(r.Header) != 5 {
+	want := (http.Header{"Authorization": {"k"}, "X-Tenant": {"t"}})
+	if !reflect.DeepEqual(p.Header, want) || len(r.Header) != 5 {
 		t.Errorf("got %v, want %v; the client's are now %v", p.Header, want, r.Header)
 	}
 }

@@ -78,7 +78,8 @@ func (r *rig) expect(reason string, dropped float64, started ...string) {
 	synctest.Wait()
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if got := value(r.t, r.metrics.dropped.WithLabelValues("chat", reason)); got != dropped || !slices.Equal(r.started, started) {
+	got := value(r.t, r.metrics.dropped.WithLabelValues("chat", reason))
+	if got != dropped || !slices.Equal(r.started, started) {
 		r.t.Errorf("started %q and dropped %v as %s, want %q and %v", r.started, got, reason, started, dropped)
 	}
 }

@@ -38,7 +38,8 @@ func TestChooseSettings_FollowsAChangeOfModels(t *testing.T) {
 				}
 				return &member{table: table}
 			}
-			if f.chooseSettings([]*member{with(before, true), with(s.witness, false)}); f.source.Node != s.want {
+			f.chooseSettings([]*member{with(before, true), with(s.witness, false)})
+			if f.source.Node != s.want {
 				t.Errorf("%s: with the groups %q, it uses %q, want %q", name, s.groups, f.source.Node, s.want)
 			}
 		}
@@ -55,7 +56,8 @@ func TestCheckSeeds_WarnsOnceOfAnOutdatedBundle(t *testing.T) {
 		warnings int
 	}{{nil, "10.0.0.1:7001", 0}, {errRefused, "a:7001", 0}, {errRefused, "b:7001", 1}, {errRefused, "b:7001", 1}} {
 		seed.err = step.err
-		if f.checkSeeds([]string{step.member}); strings.Count(log.String(), "could not start again") != step.warnings {
+		f.checkSeeds([]string{step.member})
+		if strings.Count(log.String(), "could not start again") != step.warnings {
 			t.Errorf("step %d: %s", i, log.String())
 		}
 	}

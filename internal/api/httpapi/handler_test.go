@@ -93,7 +93,8 @@ func TestEveryPublicMethodHasARouteOrAReason(t *testing.T) {
 		}
 	}
 	for _, m := range rpc.Methods() {
-		switch verb, reason := verbs[m.Name], withoutRoute[m.Name]; {
+		verb, reason := verbs[m.Name], withoutRoute[m.Name]
+		switch {
 		case m.Audience != rpc.Public && verb != "":
 			t.Errorf("%s is not public but has a route", m.Name)
 		case m.Audience == rpc.Public && (verb == "") == (reason == ""):

@@ -114,7 +114,8 @@ func openProbe(ctx context.Context, conn *grpc.ClientConn, method string, stream
 			return time.Duration(reply.GetValue()), err
 		}
 		if stream == nil {
-			if stream, err = conn.NewStream(ctx, &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}, method); err != nil {
+			stream, err = conn.NewStream(ctx, &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}, method)
+			if err != nil {
 				return 0, err
 			}
 		}
@@ -208,7 +209,10 @@ func TestChain_Panic(t *testing.T) {
 func TestChain_RefusalReadsTheRequest(t *testing.T) {
 	s, received := NewServer(new(fakeNode).config()), false
 	defer s.Stop()
-	_, err := s.unary(t.Context(), s.method("hastate.v1.SessionService", "WithoutRow"), func(any) error { received = true; return nil }, nil)
+	_, err := s.unary(t.Context(), s.method("hastate.v1.SessionService", "WithoutRow"), func(any) error {
+		received = true
+		return nil
+	}, nil)
 	if status.Code(err) != codes.PermissionDenied || !received {
 		t.Errorf("got %v; the request was read: %v", err, received)
 	}

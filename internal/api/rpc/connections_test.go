@@ -74,12 +74,14 @@ func TestEvicting_TheSilentOnesGo(t *testing.T) {
 		t.Fatal(err)
 	}
 	leak()
-	if used, others := countOpen(fromPeer, toWatcher), countOpen(leaked...); used != 2 || others != most-3 {
+	used, others := countOpen(fromPeer, toWatcher), countOpen(leaked...)
+	if used != 2 || others != most-3 {
 		t.Errorf("%d that are in use are open, and %d others", used, others)
 	}
 	for range 5 * most {
 		leak()
-		if n := countOpen(leaked...) + countOpen(fromPeer, toWatcher); n > most || countOpen(leaked[len(leaked)-1]) != 1 {
+		n := countOpen(leaked...) + countOpen(fromPeer, toWatcher)
+		if n > most || countOpen(leaked[len(leaked)-1]) != 1 {
 			t.Fatalf("%d are open", n)
 		}
 	}

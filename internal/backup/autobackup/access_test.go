@@ -29,7 +29,8 @@ func TestCheckAccess_ReportsOnAFollower(t *testing.T) {
 			t.Fatal(err)
 		}
 		elapse(accessEvery)
-		if got, left := s.Problems(), must(os.ReadDir(w.settings.To)); got != nil || len(left) > 0 {
+		got, left := s.Problems(), must(os.ReadDir(w.settings.To))
+		if got != nil || len(left) > 0 {
 			t.Errorf("after the fix: problems %q, files %v", got, left)
 		}
 	})
@@ -46,7 +47,8 @@ func TestWarnings_UnsharedDirectory(t *testing.T) {
 		}{{0, ""}, {shareDelay + time.Second, "not visible on n3,"}} {
 			elapse(step.after)
 			s.noteUnshared(last, memberStores{listed: []string{"n2", "n3"}, holders: map[string][]string{last.Name: {"n2"}}})
-			if got := strings.Join(s.Warnings(), ""); !strings.Contains(got, step.want) || step.want == "" && got != "" {
+			got := strings.Join(s.Warnings(), "")
+			if !strings.Contains(got, step.want) || step.want == "" && got != "" {
 				t.Errorf("after %v: %q", step.after, got)
 			}
 		}

@@ -84,7 +84,10 @@ func (w *world) lead() (s *Scheduler, depose func()) {
 	ctx, cancel := context.WithCancel(w.t.Context())
 	go func() { _ = s.Run(ctx) }()
 	synctest.Wait()
-	return s, func() { cancel(); synctest.Wait() }
+	return s, func() {
+		cancel()
+		synctest.Wait()
+	}
 }
 
 func (w *world) change(after time.Duration) {
@@ -172,7 +175,8 @@ func TestRetention_RemovesOnlyItsOwn(t *testing.T) {
 			w.change(time.Hour)
 		}
 		other.has(0)
-		if list := w.list(); len(list) != 3 || list[0].Revision != 4 || list[1].Status != backupstore.Good || list[2].Status != backupstore.Unverified {
+		list := w.list()
+		if len(list) != 3 || list[0].Revision != 4 || list[1].Status != backupstore.Good || list[2].Status != backupstore.Unverified {
 			t.Errorf("left: %+v", list)
 		}
 		if files := must(os.ReadDir(w.settings.To)); len(files) != 3+2+4 {
@@ -259,7 +263,8 @@ func TestNewPlan_Refuses(t *testing.T) {
 		{Settings{To: dir, Every: "TZ=UTC"}, "cron expression"},
 		{Settings{To: dir, Every: "0 0 30 2 *"}, "no date"},
 	} {
-		if _, err := NewPlan(c.Settings, backupstore.Config{}, data); err == nil || !strings.Contains(err.Error(), c.want) {
+		_, err := NewPlan(c.Settings, backupstore.Config{}, data)
+		if err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%+v: %v, want %q", c.Settings, err, c.want)
 		}
 	}
@@ -272,7 +277,8 @@ func TestNewPlan_Refuses(t *testing.T) {
 func TestSparing_StopsBeforeTheDiskIsFull(t *testing.T) {
 	full, checks := errors.New("full"), 0
 	w := &sparing{w: io.Discard, room: func(int64) error {
-		if checks++; checks > 1 {
+		checks++
+		if checks > 1 {
 			return full
 		}
 		return nil

@@ -61,7 +61,8 @@ func TestRehearsalInTheSameStore_IsOutdatedAndReported(t *testing.T) {
 		}
 		elapse(15 * time.Second)
 		w.has(0, 0)
-		if got := s.Warnings(); len(got) != 1 || !strings.Contains(got[0], `"copy" (as of 2000-01-01T00:01:00Z, sessions: 7`) {
+		got := s.Warnings()
+		if len(got) != 1 || !strings.Contains(got[0], `"copy" (as of 2000-01-01T00:01:00Z, sessions: 7`) {
 			t.Errorf("warnings: %q", got)
 		}
 	})
@@ -82,7 +83,8 @@ func TestProbe_OnlyARunningClusterAnswers(t *testing.T) {
 		w.has(0, 0)
 		depose()
 		for _, want := range []bool{true, false} {
-			if hasLeader.Store(want); s.Probe(t.Context(), "own") != want {
+			hasLeader.Store(want)
+			if s.Probe(t.Context(), "own") != want {
 				t.Errorf("a follower that has a leader (%v) answers: %v", want, !want)
 			}
 		}

@@ -71,7 +71,8 @@ func TestS3_GoogleCloudStorage(t *testing.T) {
 		}
 	})
 	ctx := t.Context()
-	if err := errors.Join(b.put(ctx, "a", strings.NewReader("stream")), b.abort(ctx, "b"), b.remove(ctx, "b")); err != nil {
+	err := errors.Join(b.put(ctx, "a", strings.NewReader("stream")), b.abort(ctx, "b"), b.remove(ctx, "b"))
+	if err != nil {
 		t.Error(err)
 	}
 }
@@ -87,7 +88,8 @@ func TestS3_AddressingAndCredentials(t *testing.T) {
 	}
 	check := func(b *bucket, want string) {
 		t.Helper()
-		if _, err := b.list(t.Context()); (err == nil) != (want == "") || err != nil && (!strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "testsecret")) {
+		_, err := b.list(t.Context())
+		if (err == nil) != (want == "") || err != nil && (!strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "testsecret")) {
 			t.Errorf("got %v, want %q", err, want)
 		}
 	}

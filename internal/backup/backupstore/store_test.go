@@ -38,7 +38,10 @@ func archiveOf(cluster string, index uint64, second int64) []byte {
 }
 
 func put(ctx context.Context, s *Store, archive []byte) (Backup, error) {
-	return s.Put(ctx, func(w io.Writer) error { _, err := w.Write(archive); return err }, "", nil)
+	return s.Put(ctx, func(w io.Writer) error {
+		_, err := w.Write(archive)
+		return err
+	}, "", nil)
 }
 
 func newKey(t *testing.T) (recipients []string, file string) {
@@ -77,7 +80,8 @@ func TestNewest_SkipsCorruptBackupsButNotAWrongKey(t *testing.T) {
 	}
 	_, other := newKey(t)
 	for _, identity := range []string{"", other} {
-		if _, err := must(Open(Config{Location: dir, IdentityFile: identity})).Newest(ctx, "", nil, nil); !errors.Is(err, ErrKey) {
+		_, err := must(Open(Config{Location: dir, IdentityFile: identity})).Newest(ctx, "", nil, nil)
+		if !errors.Is(err, ErrKey) {
 			t.Errorf("identity %q: %v, want ErrKey", identity, err)
 		}
 	}
@@ -92,7 +96,8 @@ func TestNewest_SingleFileAndMissingDirectory(t *testing.T) {
 			t.Errorf("%s: %+v, %v", name, found, err)
 		}
 	}
-	if _, err := must(Open(Config{Location: filepath.Join(dir, "missing")})).Newest(t.Context(), "", nil, nil); err == nil || errors.Is(err, ErrNoBackup) {
+	_, err := must(Open(Config{Location: filepath.Join(dir, "missing")})).Newest(t.Context(), "", nil, nil)
+	if err == nil || errors.Is(err, ErrNoBackup) {
 		t.Errorf("a missing directory must not look empty: %v", err)
 	}
 }

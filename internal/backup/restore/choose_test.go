@@ -193,7 +193,8 @@ func TestAncestry_NameLeftOverFromTheLastRestore(t *testing.T) {
 	if _, _, err := r.ancestry(t.Context(), c, older); !errors.Is(err, errCompeting) {
 		t.Errorf("the same name again: %v", err)
 	}
-	if found, err := r.choose(catalog{{requested: true, backups: c[1].backups}}); err != nil || found[0].Name != "next" {
+	found, err := r.choose(catalog{{requested: true, backups: c[1].backups}})
+	if err != nil || found[0].Name != "next" {
 		t.Errorf("the whole store: %v, %v", found, err)
 	}
 	r.Ignore = "x, b"
@@ -206,7 +207,8 @@ func TestWithoutRecordedAncestry_Asks(t *testing.T) {
 	empty := backupstore.Backup{Name: "empty", ClusterID: "b", Index: 2, Created: time.Unix(2, 0)}
 	restored := backupstore.Backup{Name: "restored", ClusterID: "b", Index: 2 * snapshot.Leap, Created: time.Unix(3, 0)}
 	var r Restorer
-	if _, err := r.choose(catalog{{requested: true, backups: []backupstore.Backup{original, empty, restored}}}); !errors.Is(err, errCompeting) {
+	_, err := r.choose(catalog{{requested: true, backups: []backupstore.Backup{original, empty, restored}}})
+	if !errors.Is(err, errCompeting) {
 		t.Errorf("an empty start that restored its own backup: %v", err)
 	}
 	named := catalog{{requested: true, single: true, backups: []backupstore.Backup{original}}, {backups: []backupstore.Backup{restored}}}

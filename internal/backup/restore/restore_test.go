@@ -102,7 +102,8 @@ func (f *founder) restore(t *testing.T) error {
 // refuses checks that a restore fails for a reason and leaves no state. It makes the next attempt due.
 func (f *founder) refuses(t *testing.T, reason string) {
 	t.Helper()
-	if err := f.restore(t); err == nil || !strings.Contains(err.Error(), reason) || !strings.Contains(err.Error(), "without --restore-from") {
+	err := f.restore(t)
+	if err == nil || !strings.Contains(err.Error(), reason) || !strings.Contains(err.Error(), "without --restore-from") {
 		t.Errorf("got %v, want %q", err, reason)
 	}
 	if index, _ := f.Dir.State.Applied(); index != 0 {
@@ -148,7 +149,8 @@ func TestRestore_Choice(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			f := newFounder(t, t.TempDir(), filepath.Join(store(t, tc.files), tc.file))
-			if f.ClusterID = tc.cluster; tc.refusal != "" {
+			f.ClusterID = tc.cluster
+			if tc.refusal != "" {
 				f.refuses(t, tc.refusal)
 				return
 			}
@@ -174,7 +176,10 @@ func TestRestore_WaitsForTheKey(t *testing.T) {
 	s, err := backupstore.Open(backupstore.Config{Location: dir, Recipients: []string{right.Recipient().String()}})
 	must(t, err)
 	newest := archive(t, "a", 2, time.Now())
-	_, err = s.Put(t.Context(), func(w io.Writer) error { _, err := w.Write(newest); return err }, "", nil)
+	_, err = s.Put(t.Context(), func(w io.Writer) error {
+		_, err := w.Write(newest)
+		return err
+	}, "", nil)
 	must(t, err)
 
 	f := newFounder(t, t.TempDir(), dir)
@@ -228,7 +233,8 @@ func TestRestore_KeepsRolesAndAudit(t *testing.T) {
 	f.MutualTLS = true
 	must(t, f.restore(t))
 	m := f.Dir.State
-	if audit, _ := m.Audit(fsm.AuditQuery{}); !m.AuthEnforced() || !m.CertificateRevoked("stolen") || len(audit) != 2 || audit[0].GetAction() != "Startup/Restore" || audit[0].GetNumber() != 2 {
+	audit, _ := m.Audit(fsm.AuditQuery{})
+	if !m.AuthEnforced() || !m.CertificateRevoked("stolen") || len(audit) != 2 || audit[0].GetAction() != "Startup/Restore" || audit[0].GetNumber() != 2 {
 		t.Errorf("enforced: %v, revoked: %v, audit trail: %v", m.AuthEnforced(), m.RevokedCertificates(), audit)
 	}
 }
@@ -240,7 +246,8 @@ func TestLevel3Fixture(t *testing.T) {
 	f := newFounder(t, t.TempDir(), "testdata/level3")
 	c, err := f.catalog(t.Context(), nil)
 	must(t, err)
-	if s := c.backups()[0].Summary; s.GetSessions() != 2 || len(s.GetAncestors()) != 1 || s.GetAncestors()[0].GetIndex() != c.backups()[1].Index {
+	s := c.backups()[0].Summary
+	if s.GetSessions() != 2 || len(s.GetAncestors()) != 1 || s.GetAncestors()[0].GetIndex() != c.backups()[1].Index {
 		t.Errorf("summary in the manifest: %v", s)
 	}
 	must(t, f.restore(t))

@@ -31,7 +31,8 @@ func TestDescribe(t *testing.T) {
 		if tc.revision != "" {
 			info.Settings = []debug.BuildSetting{{Key: "vcs.revision", Value: tc.revision}, {Key: "vcs.modified", Value: tc.modified}}
 		}
-		if version, commit := describe(info, tc.release, tc.checkout); version != tc.wantVersion || commit != tc.wantCommit {
+		version, commit := describe(info, tc.release, tc.checkout)
+		if version != tc.wantVersion || commit != tc.wantCommit {
 			t.Errorf("%s: version %q and commit %q, want %q and %q", tc.name, version, commit, tc.wantVersion, tc.wantCommit)
 		}
 	}

@@ -47,7 +47,8 @@ func TestKeyPair_NamesEncryption(t *testing.T) {
 		{Type: "RSA PRIVATE KEY", Headers: map[string]string{"Proc-Type": "4,ENCRYPTED"}}: true,
 		{Type: "PRIVATE KEY"}: false,
 	} {
-		if _, err := KeyPair(nil, pem.EncodeToMemory(block)); err == nil || strings.Contains(err.Error(), "encrypted") != encrypted {
+		_, err := KeyPair(nil, pem.EncodeToMemory(block))
+		if err == nil || strings.Contains(err.Error(), "encrypted") != encrypted {
 			t.Errorf("%s: %v", block.Type, err)
 		}
 	}

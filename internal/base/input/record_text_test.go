@@ -11,7 +11,8 @@ import (
 
 func TestRecordText(t *testing.T) {
 	long := "no\nanswer" + strings.Repeat("ä", hastate.MaxTextBytes)
-	if got := RecordText(long); len(got) > hastate.MaxTextBytes || !strings.HasPrefix(got, "no answerä") || !strings.HasSuffix(got, "ä…") {
+	got := RecordText(long)
+	if len(got) > hastate.MaxTextBytes || !strings.HasPrefix(got, "no answerä") || !strings.HasSuffix(got, "ä…") {
 		t.Errorf("%d bytes: %q", len(got), got)
 	}
 	if got := RecordText("no\xff answer"); got != "no answer" {

@@ -71,12 +71,14 @@ func TestDecodeYAML_Refuses(t *testing.T) {
 		"items: &a [{items: *a}]":                   "contains itself",
 		"items: [" + strings.Repeat("1,", 15) + "]": "and 5 more",
 	} {
-		if err := DecodeYAML([]byte(text), new(settings)); err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "\n") {
+		err := DecodeYAML([]byte(text), new(settings))
+		if err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "\n") {
 			t.Errorf("%q: %v, want one line with %q", text, err, want)
 		}
 	}
 	var first settings
-	if err := DecodeYAML([]byte("name: a\n---\nname: b"), &first); !errors.Is(err, ErrSeveralDocuments) || first.Name != "a" {
+	err := DecodeYAML([]byte("name: a\n---\nname: b"), &first)
+	if !errors.Is(err, ErrSeveralDocuments) || first.Name != "a" {
 		t.Errorf("two documents: %+v, %v", first, err)
 	}
 }

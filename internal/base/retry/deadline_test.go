@@ -18,7 +18,8 @@ func TestDefaultTimeout(t *testing.T) {
 			if deadline, _ := ctx.Deadline(); time.Until(deadline) != want {
 				t.Errorf("the timeout is %v, want %v", time.Until(deadline), want)
 			}
-			if end(); ctx.Err() == nil || parent.Err() != nil {
+			end()
+			if ctx.Err() == nil || parent.Err() != nil {
 				t.Errorf("after cancel: %v, and for the parent: %v", ctx.Err(), parent.Err())
 			}
 		}

@@ -30,7 +30,8 @@ func TestBackoff_JitterStaysInTheUpperHalf(t *testing.T) {
 	b, seen := Backoff{First: time.Second, Max: time.Second, Jitter: true}, map[time.Duration]bool{}
 	for range 100 {
 		d := b.Next()
-		if seen[d] = true; d < time.Second/2 || d > time.Second {
+		seen[d] = true
+		if d < time.Second/2 || d > time.Second {
 			t.Fatalf("delay %v", d)
 		}
 	}
@@ -51,7 +52,8 @@ func TestSleep(t *testing.T) {
 		if err := Sleep(ctx, time.Second); err != nil || time.Since(start) != time.Second {
 			t.Errorf("slept: %v after %v", err, time.Since(start))
 		}
-		if err := Sleep(ctx, time.Hour); !errors.Is(err, context.DeadlineExceeded) || time.Since(start) != 3*time.Second {
+		err := Sleep(ctx, time.Hour)
+		if !errors.Is(err, context.DeadlineExceeded) || time.Since(start) != 3*time.Second {
 			t.Errorf("canceled: %v after %v", err, time.Since(start))
 		}
 	})
@@ -70,7 +72,10 @@ func TestPollFor(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			begin, calls := time.Now(), 0
-			got := PollFor(t.Context(), 4500*time.Millisecond, time.Second, func() bool { calls++; return calls == c.doneAt })
+			got := PollFor(t.Context(), 4500*time.Millisecond, time.Second, func() bool {
+				calls++
+				return calls == c.doneAt
+			})
 			if took := time.Since(begin); got != c.want || took != c.took {
 				t.Errorf("%s: %v after %v, want %v after %v", c.name, got, took, c.want, c.took)
 			}

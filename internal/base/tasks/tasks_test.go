@@ -35,21 +35,28 @@ func TestOptional_RestartsWithoutStoppingOthers(t *testing.T) {
 	for want, fail := range map[string]func() error{
 		`"bucket\x1b is gone"`: func() error { return errors.New("bucket\x1b is gone") },
 		"panic: bug":           func() error { panic("bug") },
-		"goroutine exited":     func() error { runtime.Goexit(); return nil },
+		"goroutine exited": func() error {
+			runtime.Goexit()
+			return nil
+		},
 	} {
 		for _, class := range []Class{NodeOptional, LeaderOptional} {
 			synctest.Test(t, func(t *testing.T) {
 				l, begin := newList(), time.Now()
 				starts := make(chan int, 16)
 				l.Add(class, "backup", func(ctx context.Context) error {
-					if starts <- int(time.Since(begin).Seconds()); len(starts) < 9 {
+					starts <- int(time.Since(begin).Seconds())
+					if len(starts) < 9 {
 						return fail()
 					}
 					return untilCanceled(ctx)
 				})
 				var stopped atomic.Int32
 				for _, critical := range []Class{NodeCritical, LeaderCritical} {
-					l.Add(critical, "critical", func(ctx context.Context) error { defer stopped.Add(1); return untilCanceled(ctx) })
+					l.Add(critical, "critical", func(ctx context.Context) error {
+						defer stopped.Add(1)
+						return untilCanceled(ctx)
+					})
 				}
 				ctx, cancel := context.WithCancel(t.Context())
 				waitNode, led := l.StartNode(ctx, func(err error) { t.Errorf("the node stops: %v", err) }), make(chan error)
@@ -81,12 +88,22 @@ func TestOptional_HangDelaysNoTerm(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l, release := newList(), make(chan struct{})
 		var calls, terms atomic.Int32
-		l.Add(LeaderOptional, "erasure", func(context.Context) error { calls.Add(1); <-release; return nil })
-		l.Add(LeaderCritical, "coordinator", func(ctx context.Context) error { terms.Add(1); return untilCanceled(ctx) })
+		l.Add(LeaderOptional, "erasure", func(context.Context) error {
+			calls.Add(1)
+			<-release
+			return nil
+		})
+		l.Add(LeaderCritical, "coordinator", func(ctx context.Context) error {
+			terms.Add(1)
+			return untilCanceled(ctx)
+		})
 		begin := time.Now()
 		for range 3 {
 			ctx, end := context.WithCancel(t.Context())
-			go func() { synctest.Wait(); end() }()
+			go func() {
+				synctest.Wait()
+				end()
+			}()
 			if err := l.RunLeader(ctx); err != nil {
 				t.Error(err)
 			}
@@ -98,7 +115,8 @@ func TestOptional_HangDelaysNoTerm(t *testing.T) {
 		wait.Elapse(stopTimeout)
 		wantProblem(t, l, `task "erasure" does not stop`)
 		close(release)
-		if wantProblem(t, l, ""); calls.Load() != 2 {
+		wantProblem(t, l, "")
+		if calls.Load() != 2 {
 			t.Errorf("%d calls: the task did not run in the current term", calls.Load())
 		}
 	})
@@ -108,12 +126,16 @@ func TestOptional_HangDoesNotBlockShutdown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l, release := newList(), make(chan struct{})
 		defer close(release)
-		l.Add(NodeOptional, "audit", func(context.Context) error { <-release; return nil })
+		l.Add(NodeOptional, "audit", func(context.Context) error {
+			<-release
+			return nil
+		})
 		ctx, cancel := context.WithCancel(t.Context())
 		waitNode, begin := l.StartNode(ctx, func(err error) { t.Error(err) }), time.Now()
 		synctest.Wait()
 		cancel()
-		if waitNode(); time.Since(begin) != stopTimeout {
+		waitNode()
+		if time.Since(begin) != stopTimeout {
 			t.Errorf("shutdown took %v", time.Since(begin))
 		}
 	})
@@ -128,7 +150,8 @@ func TestCritical_ErrorIsReported(t *testing.T) {
 		l.Add(LeaderCritical, "cluster ID", func(context.Context) error { return broken })
 		var got []error
 		l.StartNode(t.Context(), func(err error) { got = append(got, err) })()
-		if err := errors.Join(append(got, l.RunLeader(t.Context()))...); !errors.Is(err, broken) || err.Error() != "join: broken\ncluster ID: broken" {
+		err := errors.Join(append(got, l.RunLeader(t.Context()))...)
+		if !errors.Is(err, broken) || err.Error() != "join: broken\ncluster ID: broken" {
 			t.Errorf("got %q", err)
 		}
 	})

@@ -38,7 +38,8 @@ func TestScripts_PassThroughAnyLoginShell(t *testing.T) {
 func TestParseInspection(t *testing.T) {
 	installed := provision.Files{"/etc/hanode/ca.pem": "ca", "/etc/hanode/m-1/node.env": "A=1\n\nB=2", "/etc/keepalived/keepalived.conf": "vrrp"}
 	facts, files, err := parseInspection("welcome\n\n" + factsBegin + "\nversion hanode v1\nactive\n\n" + string(archive(installed)))
-	if want := (provision.Files{"ca.pem": "ca", "m-1/node.env": "A=1\n\nB=2", provision.KeepalivedFile: "vrrp"}); err != nil || facts["version"] != "hanode v1" || !maps.Equal(files, want) {
+	want := (provision.Files{"ca.pem": "ca", "m-1/node.env": "A=1\n\nB=2", provision.KeepalivedFile: "vrrp"})
+	if err != nil || facts["version"] != "hanode v1" || !maps.Equal(files, want) {
 		t.Errorf("%v, %v, %v", facts, files, err)
 	}
 	if _, files, err := parseInspection(factsBegin + "\nversion\n\n"); err != nil || files != nil {
@@ -69,7 +70,8 @@ func TestCheckSafeToStop(t *testing.T) {
 				st.Instances = append(st.Instances, &pb.Instance{NodeId: id, Group: "m", State: pb.InstanceState_INSTANCE_STATE_READY})
 			}
 		}
-		if err := checkSafeToStop(st, "a", strings.Split(c.restarts, ""), false); strings.TrimSuffix(fmt.Sprint(err), "<nil>") != c.want {
+		err := checkSafeToStop(st, "a", strings.Split(c.restarts, ""), false)
+		if strings.TrimSuffix(fmt.Sprint(err), "<nil>") != c.want {
 			t.Errorf("%+v: %v", c, err)
 		}
 	}
@@ -102,7 +104,8 @@ func TestCheckSafeToStop_SparesAndLeavingHosts(t *testing.T) {
 		for _, in := range st.GetInstances() {
 			st.Members = append(st.Members, &pb.Member{NodeId: in.GetNodeId(), Reachable: true})
 		}
-		if err := checkSafeToStop(st, "host", strings.Split(c.stops, ""), c.leaves); (err == nil) != (c.refusal == "") || !strings.Contains(fmt.Sprint(err), c.refusal) {
+		err := checkSafeToStop(st, "host", strings.Split(c.stops, ""), c.leaves)
+		if (err == nil) != (c.refusal == "") || !strings.Contains(fmt.Sprint(err), c.refusal) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
@@ -181,7 +184,8 @@ func TestCommandError_WithoutProgress(t *testing.T) {
 		"dpkg: error\ndisk full":                                "dpkg: error\ndisk full",
 	} {
 		failed := &commandError{1, strings.Split(output, "\n")}
-		if failed.dropProgress(); failed.Error() != want {
+		failed.dropProgress()
+		if failed.Error() != want {
 			t.Errorf("got %q, want %q", failed, want)
 		}
 	}

@@ -251,8 +251,9 @@ func TestInstallScript(t *testing.T) {
 			if test.wantsAddress {
 				files[provision.KeepalivedFile] = ourKeepalived
 			}
-			if _, err := h.runScript(installScript, archive(files),
-				"--force=true"); (err != nil) != (test.hanodeExit != "") {
+			_, err := h.runScript(installScript, archive(files),
+				"--force=true")
+			if (err != nil) != (test.hanodeExit != "") {
 				t.Errorf("got %v", err)
 			}
 			h.expect("calls", test.calls)

@@ -85,7 +85,7 @@ func opens(t *testing.T, c config) testNode {
 	)
 	c.Ready, c.OnHello, c.OnForget = func() (bool, string) { return true, "" }, func(*pb.HelloRequest) {}, func(string) {}
 	var err error
-	if c.Dir, err = datadir.Open(
+	c.Dir, err = datadir.Open(
 		datadir.Config{
 			Path:   c.path,
 			NodeID: c.NodeID,
@@ -93,7 +93,8 @@ func opens(t *testing.T, c config) testNode {
 			Logger: c.Logger,
 			Halt:   func(err error) { t.Error(err) },
 		},
-	); err != nil {
+	)
+	if err != nil {
 		t.Fatal(err)
 	}
 	d := New(c.Config)

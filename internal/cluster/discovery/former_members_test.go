@@ -27,9 +27,10 @@ func TestFormerMember_IsReportedUntilItRejoins(t *testing.T) {
 		problems   int
 	}{{"n3", 0, 1}, {"n4", 5, 1}, {"n3", 5, 0}} {
 		err := n.checkGeneration(&pb.HelloRequest{NodeId: step.id, ClusterId: "c1", Generation: step.generation})
-		if got := n.foreign.problems(
+		got := n.foreign.problems(
 			n.cfg.Clock.Now(),
-		); len(got) != step.problems ||
+		)
+		if len(got) != step.problems ||
 			(err == nil) != (step.generation == 5) {
 			t.Errorf("after %+v: %q, %v", step, got, err)
 		}

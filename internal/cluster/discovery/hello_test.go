@@ -61,10 +61,11 @@ func TestHello_OfAStranger(t *testing.T) {
 	n := openNode(t)
 	hello := func(id, address, cluster string) {
 		t.Helper()
-		if _, err := n.Hello(
+		_, err := n.Hello(
 			t.Context(),
 			&pb.HelloRequest{NodeId: id, Address: address, ClusterId: cluster, BootId: "b"},
-		); err != nil {
+		)
+		if err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -185,10 +186,11 @@ func TestHello_OfTheRemoved(t *testing.T) {
 func TestLearn_NoRoom(t *testing.T) {
 	n := openNode(t)
 	for i := range datadir.MaxAddresses + 1 {
-		if _, err := n.Hello(
+		_, err := n.Hello(
 			t.Context(),
 			&pb.HelloRequest{NodeId: fmt.Sprintf("x%d", i), Address: "x:1", BootId: "b", BootstrapExpect: 3},
-		); err != nil {
+		)
+		if err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -201,10 +203,11 @@ func TestLearn_NoRoom(t *testing.T) {
 func TestHello_FoundersRememberFewWaitingNodes(t *testing.T) {
 	n := openNode(t)
 	for i := range 2 * maxSurveyAddresses {
-		if _, err := n.Hello(
+		_, err := n.Hello(
 			t.Context(),
 			&pb.HelloRequest{NodeId: fmt.Sprintf("x%d", i), Address: "x:1", BootId: "b"},
-		); err != nil {
+		)
+		if err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -292,10 +295,11 @@ func TestProblems_OtherProfile(t *testing.T) {
 	if _, err := n.heard(t, "n2", "n2:1", 0); err != nil {
 		t.Fatal(err)
 	}
-	if got := strings.Join(
+	got := strings.Join(
 		n.OtherProfiles(),
 		"; ",
-	); !strings.Contains(
+	)
+	if !strings.Contains(
 		got,
 		`node n2 has the profile "wan", this one "lan"`,
 	) {
@@ -357,12 +361,13 @@ func TestHello_WithOlderData(t *testing.T) {
 		{what: "an older version", boot: "d", applied: 20},
 		{what: "a new node with its id", boot: "e", applied: 1, last: 1, admission: 15},
 	} {
-		if err := hello(
+		err := hello(
 			step.boot,
 			step.applied,
 			step.last,
 			step.admission,
-		); errors.Is(err, hastate.ErrAlreadyExists) != step.refused ||
+		)
+		if errors.Is(err, hastate.ErrAlreadyExists) != step.refused ||
 			!step.refused && err != nil {
 			t.Errorf("%s: %v", step.what, err)
 		}

@@ -55,9 +55,10 @@ func TestRemoteText_DropsAdviceToDiscardData(t *testing.T) {
 		`node id "n1" is in use by another node, which was taken in after this one had been removed: empty the data folder of this one and let it join with an id of its own`,
 		`node "n1" had applied log entry 9, and was started with data up to 5, as an older copy does: remove the node, empty the folder and let it join again`,
 	} {
-		if got := remoteText(
+		got := remoteText(
 			status.Error(codes.FailedPrecondition, text),
-		); strings.Contains(got, "empty") ||
+		)
+		if strings.Contains(got, "empty") ||
 			!strings.HasPrefix(got, "node ") {
 			t.Errorf("%q", got)
 		}
@@ -68,10 +69,11 @@ func TestEnter_JoinAddressesOfTwoClusters(t *testing.T) {
 	a, b := servePeer(t, peerThat{id: "a1", cluster: "a"}), servePeer(t, peerThat{id: "b1", cluster: "b"})
 	n := opens(t, config{Config{NodeID: "n2", Join: []string{a, b}}, t.TempDir()})
 	wait.Until(t, time.Minute, func() error {
-		if why, err := n.enterOnce(
+		why, err := n.enterOnce(
 			t.Context(),
 			0,
-		); err != nil ||
+		)
+		if err != nil ||
 			!strings.Contains(why, "belong to different clusters") {
 			return fmt.Errorf("%q, %w", why, err)
 		}

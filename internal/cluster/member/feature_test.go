@@ -38,18 +38,24 @@ func wantRefusal(t *testing.T, err error, texts ...string) {
 }
 
 func TestFound(t *testing.T) {
-	neverHeard := func(w *world) { w.silence("n3"); delete(w.seen, "n3") }
+	neverHeard := func(w *world) {
+		w.silence("n3")
+		delete(w.seen, "n3")
+	}
 	for name, tc := range map[string]struct {
 		change func(*world)
 		want   string
 		waits  time.Duration
 	}{
-		"all founders are new":    {func(*world) {}, "found c1 level=3 roles=true", 0},
-		"an existing cluster":     {func(w *world) { w.unborn = false }, "", 0},
-		"a 0.1.0 founder":         {func(w *world) { w.at[addr("n3")].FeatureLevel = 0 }, "found c1 level=0 roles=false", 0},
-		"a founder without role":  {func(w *world) { w.at[addr("n3")].RoleCertificate = false }, "found c1 level=3 roles=false", 0},
-		"a founder has crashed":   {func(w *world) { w.silence("n3") }, "found c1 level=3 roles=true", 0},
-		"a 0.1.0 one has crashed": {func(w *world) { w.seen["n3"] = Seen{}; w.silence("n3") }, "found c1 level=0 roles=false", 0},
+		"all founders are new":   {func(*world) {}, "found c1 level=3 roles=true", 0},
+		"an existing cluster":    {func(w *world) { w.unborn = false }, "", 0},
+		"a 0.1.0 founder":        {func(w *world) { w.at[addr("n3")].FeatureLevel = 0 }, "found c1 level=0 roles=false", 0},
+		"a founder without role": {func(w *world) { w.at[addr("n3")].RoleCertificate = false }, "found c1 level=3 roles=false", 0},
+		"a founder has crashed":  {func(w *world) { w.silence("n3") }, "found c1 level=3 roles=true", 0},
+		"a 0.1.0 one has crashed": {func(w *world) {
+			w.seen["n3"] = Seen{}
+			w.silence("n3")
+		}, "found c1 level=0 roles=false", 0},
 		"one is never heard from": {neverHeard, "found c1 level=0 roles=false", founderTimeout},
 		"one restarts late": {func(w *world) {
 			hello := w.at[addr("n3")]
@@ -65,7 +71,8 @@ func TestFound(t *testing.T) {
 				m := newMembership(t, w)
 				m.cfg.RoleCertificate = true
 				start := time.Now()
-				if err := m.Found(t.Context(), "c1"); err != nil || w.story() != tc.want || time.Since(start) != tc.waits {
+				err := m.Found(t.Context(), "c1")
+				if err != nil || w.story() != tc.want || time.Since(start) != tc.waits {
 					t.Errorf("did %q after %v: %v", w.story(), time.Since(start), err)
 				}
 			})
@@ -114,7 +121,8 @@ func TestUpgrade_LeadershipLostWhileAsking(t *testing.T) {
 		return w.greet(ctx, address)
 	}
 	_, err := m.Upgrade(t.Context(), &pb.UpgradeClusterRequest{})
-	if wantIs(t, err, hastate.ErrNotLeader); w.story() != "" {
+	wantIs(t, err, hastate.ErrNotLeader)
+	if w.story() != "" {
 		t.Errorf("did %q", w.story())
 	}
 }
@@ -130,11 +138,13 @@ func TestJoin_BelowTheLevel(t *testing.T) {
 		wantRefusal(t, err, fmt.Sprintf(refusal, id))
 	}
 	_, err := m.Add(t.Context(), "n4", addr("n4"), false)
-	if wantRefusal(t, err, fmt.Sprintf(refusal, "n4")); w.story() != "" {
+	wantRefusal(t, err, fmt.Sprintf(refusal, "n4"))
+	if w.story() != "" {
 		t.Errorf("did %q", w.story())
 	}
 	w.upgraded("n4")
-	if _, err := m.Join(t.Context(), &pb.JoinRequest{NodeId: "n4", Address: addr("n4"), Empty: true, FeatureLevel: feature.Level3}); err != nil {
+	_, err = m.Join(t.Context(), &pb.JoinRequest{NodeId: "n4", Address: addr("n4"), Empty: true, FeatureLevel: feature.Level3})
+	if err != nil {
 		t.Error(err)
 	}
 }
@@ -153,7 +163,8 @@ func TestJoin_RacesWithAnUpgrade(t *testing.T) {
 	m := newMembership(t, w)
 	m.cfg.Proposer = lateUpgrade{w}
 	_, err := m.Join(t.Context(), &pb.JoinRequest{NodeId: "n4", Address: addr("n4"), Empty: true})
-	if wantRefusal(t, err, "supports only feature level 1"); strings.Contains(w.story(), "nonvoter") {
+	wantRefusal(t, err, "supports only feature level 1")
+	if strings.Contains(w.story(), "nonvoter") {
 		t.Errorf("did %q", w.story())
 	}
 }
@@ -163,7 +174,8 @@ func TestFeatureLevels(t *testing.T) {
 	m := newMembership(t, w)
 	check := func(cluster, available uint32, members map[string]uint32) {
 		t.Helper()
-		if got := m.FeatureLevels(); !proto.Equal(got, &pb.FeatureLevels{Cluster: cluster, Available: available, Members: members}) {
+		got := m.FeatureLevels()
+		if !proto.Equal(got, &pb.FeatureLevels{Cluster: cluster, Available: available, Members: members}) {
 			t.Errorf("got %v", got)
 		}
 	}

@@ -31,7 +31,8 @@ func TestJoin_WhoseIDHoldsALease(t *testing.T) {
 	}
 	// The name of a host may have moved with its node, so that it says nothing when a lost replica comes back where it was.
 	for address, group := range map[string]string{"n4:2": "group a", "n5:2": "group b", "n5:1": "group b"} {
-		if err := join(address[:2], address); status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), group) {
+		err := join(address[:2], address)
+		if status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), group) {
 			t.Errorf("%s joins: %v", address, err)
 		}
 	}

@@ -89,7 +89,8 @@ func TestAdd_ReplicaThenVoter(t *testing.T) {
 		t.Fatalf("n5 is %s", got)
 	}
 	// Asked again: nothing new.
-	if again, err := m.Add(t.Context(), "n4", "n4:1", false); err != nil || again.GetRole() != pb.MemberRole_MEMBER_ROLE_VOTER {
+	again, err := m.Add(t.Context(), "n4", "n4:1", false)
+	if err != nil || again.GetRole() != pb.MemberRole_MEMBER_ROLE_VOTER {
 		t.Fatalf("%v, %v", again, err)
 	}
 }
@@ -151,7 +152,10 @@ func TestJoin(t *testing.T) {
 		t.Fatalf("the refusal does not say what to do: %v", err)
 	}
 	// One that was lost before anything is known of it.
-	w.locked(func() { delete(w.records, "n3"); delete(w.answered, "n3") })
+	w.locked(func() {
+		delete(w.records, "n3")
+		delete(w.answered, "n3")
+	})
 	wantIs(t, join("n3", "n3:1", true), hastate.ErrPrecondition)
 	// One of the first configuration that knows why it has none.
 	if err := join("n3", "n3:1", false); err != nil {
@@ -165,7 +169,10 @@ func TestJoin(t *testing.T) {
 		t.Fatalf("%v", err)
 	}
 	// The same process at a new address.
-	w.locked(func() { w.at["moved:1"] = w.at["n2:1"]; delete(w.at, "n2:1") })
+	w.locked(func() {
+		w.at["moved:1"] = w.at["n2:1"]
+		delete(w.at, "n2:1")
+	})
 	if err := join("n2", "moved:1", false); err != nil {
 		t.Fatal(err)
 	}

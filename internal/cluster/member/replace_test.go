@@ -79,7 +79,8 @@ func TestDeadVoter_IsReplaced(t *testing.T) {
 	o.after(time.Second)
 	o.wantVoters("n1", "n2", "n4")
 	const target = "RemoveDeadVoter node_id=n3 replacement=n4"
-	if want := "audit " + target + " Started, remove n3, forget n3, audit " + target + " OK"; !strings.Contains(o.story(), want) {
+	want := "audit " + target + " Started, remove n3, forget n3, audit " + target + " OK"
+	if !strings.Contains(o.story(), want) {
 		t.Errorf("got %q, want %q", o.story(), want)
 	}
 	if got := o.m.DeadVoterWarnings(); got != nil || o.records["n4"].GetReplaces() != "" {

@@ -172,7 +172,8 @@ func TestTransfer_WonByAnother(t *testing.T) {
 	} {
 		w := newWorld("n1", "n2", "n3")
 		w.transfer = func(raft.ServerID) error {
-			if w.leader = raft.ServerID(c.winner); c.winner != "n1" {
+			w.leader = raft.ServerID(c.winner)
+			if c.winner != "n1" {
 				w.state = raft.Follower
 			}
 			return nil

@@ -36,7 +36,8 @@ func TestKeys_ReferencesAndOptions(t *testing.T) {
   ci: {env: CI_KEY, models: [chat, embed], rate: 100 / min, concurrent: 4}
   web: [{file: web.txt}, {value: client_key_openwebui}]
 `)
-	if got, want := get(dir, "w/client-keys"), keysHeader+"ci: "+keyA+" groups=chat,embed rate=100/min concurrent=4\nweb: "+keyB+"\nweb: client_key_openwebui\n"; got != want {
+	got, want := get(dir, "w/client-keys"), keysHeader+"ci: "+keyA+" groups=chat,embed rate=100/min concurrent=4\nweb: "+keyB+"\nweb: client_key_openwebui\n"
+	if got != want {
 		t.Errorf("the gates get:\n%s", got)
 	}
 	expect(t, printed(p), "+ ci:(hidden) groups=chat,embed", "client-key will stop working", "!"+keyA, "!"+keyB, "!"+old)
@@ -97,7 +98,8 @@ func TestGateTLS(t *testing.T) {
 	if _, err := pki.Init(company, 10*year); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := pki.Issue(company, pki.Request{Name: "llm.example.com", Role: auth.Node, ValidFor: year / 100}); err != nil {
+	_, err := pki.Issue(company, pki.Request{Name: "llm.example.com", Role: auth.Node, ValidFor: year / 100})
+	if err != nil {
 		t.Fatal(err)
 	}
 	setting := func(key string) string {

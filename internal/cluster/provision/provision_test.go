@@ -104,7 +104,8 @@ func TestPlan_AChangeMovesNothingElse(t *testing.T) {
 		t.Errorf("the same file changes %v", p.Changes)
 	}
 	p := apply(t, dir, strings.Replace(twoModels, "[0, 1, 2]", "[2, 0]\n    per_host: {b: {gpus: [0, 1, 2, 4]}}", 1))
-	if after := get(dir, "a/chat-gpu2/hanode.yaml") + get(dir, "a/embed-gpu3/hanode.yaml") + get(dir, "a/chat-gpu2/a-chat-gpu2.pem"); after != before || ids(p.Install) != "ba" {
+	after := get(dir, "a/chat-gpu2/hanode.yaml") + get(dir, "a/embed-gpu3/hanode.yaml") + get(dir, "a/chat-gpu2/a-chat-gpu2.pem")
+	if after != before || ids(p.Install) != "ba" {
 		t.Errorf("install %v, and the other servers have:\n%s", p.Install, after)
 	}
 	expect(t, get(dir, "a/servers.yaml"), "chat-gpu2", "!chat-gpu1")
@@ -113,7 +114,8 @@ func TestPlan_AChangeMovesNothingElse(t *testing.T) {
 	apply(t, dir, twoModels)
 	expect(t, get(dir, "a/chat-gpu1/hanode.yaml"), "a:7006") // not the port of the member that may still be leaving
 
-	if p = apply(t, dir, strings.Replace(twoModels, "  chat:", "  talk:", 1)); ids(p.Install) != "awb" || !slices.Equal(p.DeadGroups, []string{"chat"}) {
+	p = apply(t, dir, strings.Replace(twoModels, "  chat:", "  talk:", 1))
+	if ids(p.Install) != "awb" || !slices.Equal(p.DeadGroups, []string{"chat"}) {
 		t.Errorf("a renamed model: install %v, dead groups %q", p.Install, p.DeadGroups)
 	}
 }
@@ -236,7 +238,8 @@ func TestPlan_RenewsCertificates(t *testing.T) {
 	_, err := pki.Issue(dir, pki.Request{Name: "a", Role: auth.Node, ValidFor: time.Hour, Replace: true, OutDir: filepath.Join(dir, "a")})
 	_, gateErr := pki.Issue(dir, pki.Request{Name: "gate", Role: auth.Gate, ValidFor: time.Hour, Replace: true, OutDir: filepath.Join(dir, GateBundleDir)})
 	p := apply(t, dir, file)
-	if cert, _ := pki.Read(p.Path(GateBundleDir, "gate.pem")); gateErr != nil || time.Until(cert.Expires) < renewBefore {
+	cert, _ := pki.Read(p.Path(GateBundleDir, "gate.pem"))
+	if gateErr != nil || time.Until(cert.Expires) < renewBefore {
 		t.Errorf("the application's gate has %+v, %v", cert, gateErr)
 	}
 	if cert, readErr := pki.Read(p.Path("a", "a.pem")); cmp.Or(err, readErr) != nil || time.Until(cert.Expires) < renewBefore || ids(p.Install) != "a" {
@@ -268,14 +271,16 @@ func TestPlan_Revisions(t *testing.T) {
 	p, _ := NewPlan(Request{Dir: dir})
 	planned := revisionOf(p)
 	p = run(t, Request{Dir: dir})
-	if second := revisionOf(p); second.ID() != planned.ID() || second.Number != 2 || !p.Knows(first) || get(dir, "w/"+revision.File) != stamp {
+	second := revisionOf(p)
+	if second.ID() != planned.ID() || second.Number != 2 || !p.Knows(first) || get(dir, "w/"+revision.File) != stamp {
 		t.Errorf("planned %s, wrote %s; the unchanged witness has %s", planned.ID(), second.ID(), get(dir, "w/"+revision.File))
 	}
 	diverged := apply(t, older, twoModels+"access_log: true\n")
 	if diverged.Knows(planned) || p.Knows(revisionOf(diverged)) {
 		t.Error("two changes to the same revision know each other")
 	}
-	if diverged.Supersede(revision.Revision{Number: 7}); revisionOf(diverged).Number != 8 {
+	diverged.Supersede(revision.Revision{Number: 7})
+	if revisionOf(diverged).Number != 8 {
 		t.Errorf("after revision 7 comes %d", revisionOf(diverged).Number)
 	}
 	put(t, dir, "w/hanode.yaml", get(dir, "w/hanode.yaml")+"nice: 5\n")
@@ -290,7 +295,8 @@ func TestPlan_KeepsStepsUntilTheyAreConfirmed(t *testing.T) {
 	changed := strings.NewReplacer("[a, b]", "[a, c]", "  chat:", "  talk:").Replace(twoModels)
 	order := ids(apply(t, dir, changed).Install)
 	p := apply(t, dir, changed)
-	if e := p.Earlier; ids(p.LastOrder()) != order || len(e.Leaving) != 1 || len(e.Leaving[0].Nodes) != 5 || !exists(e.Leaving[0].Certificates[4]) || fmt.Sprint(e.DeadGroups) != "[chat]" {
+	e := p.Earlier
+	if ids(p.LastOrder()) != order || len(e.Leaving) != 1 || len(e.Leaving[0].Nodes) != 5 || !exists(e.Leaving[0].Certificates[4]) || fmt.Sprint(e.DeadGroups) != "[chat]" {
 		t.Fatalf("order %s, then %v and %+v", order, p.LastOrder(), e)
 	}
 	p = apply(t, dir, twoModels) // what is back must not be removed, but its old certificates are revoked
@@ -310,7 +316,8 @@ func TestPlan_FinishesAnInterruptedWrite(t *testing.T) {
 	apply(t, dir, twoModels)
 	put(t, dir, FleetFile, strings.Replace(twoModels, "[a, b]", "[a, z]", 1)+"keys: {new: [client-key-new]}\n")
 	p, _ := NewPlan(Request{Dir: dir})
-	if p.writes["a/hanode.yaml/fails"] = ""; p.Write() == nil {
+	p.writes["a/hanode.yaml/fails"] = ""
+	if p.Write() == nil {
 		t.Fatal("the write was not interrupted")
 	}
 	if p = run(t, Request{Dir: dir}); !exists(p.Leaving[0].Certificates[0]) {
@@ -336,11 +343,13 @@ func TestCompare_OrdersAnInterruptedExchange(t *testing.T) {
 		var hosts []Host
 		differences := map[string]Difference{}
 		for _, h := range p.Hosts {
-			if differences[h.ID] = Compare(h, installed[h.ID], wanted[h.ID]); len(differences[h.ID].Changes) > 0 {
+			differences[h.ID] = Compare(h, installed[h.ID], wanted[h.ID])
+			if len(differences[h.ID].Changes) > 0 {
 				hosts = append(hosts, h)
 			}
 		}
-		if Order(hosts, differences, installed); ids(hosts) != want {
+		Order(hosts, differences, installed)
+		if ids(hosts) != want {
 			t.Fatalf("order %s, want %s", ids(hosts), want)
 		}
 		expect(t, fmt.Sprint(differences["b"]), "b-chat-gpu2 b-embed-gpu3]", "+ TOKEN=(hidden)", "!secret", "!PRIVATE")

@@ -119,7 +119,8 @@ func soleSurvivor(t *testing.T, index uint64) *Node {
 func TestPlan_NamesANewerBackup(t *testing.T) {
 	for index, want := range map[uint64]int{10: 2, 11: 1} {
 		resp, err := soleSurvivor(t, index).PlanRecovery(t.Context(), nil)
-		if got := resp.GetPlan().GetWarnings(); err != nil || len(got) != want || !strings.Contains(got[0], "backup continued") || want > 1 && !strings.Contains(got[1], "backup late") {
+		got := resp.GetPlan().GetWarnings()
+		if err != nil || len(got) != want || !strings.Contains(got[0], "backup continued") || want > 1 && !strings.Contains(got[1], "backup late") {
 			t.Errorf("log up to %d: %q, %v", index, got, err)
 		}
 	}

@@ -39,7 +39,8 @@ func TestInspect_MemberWithOtherTLSSettingsIsRunning(t *testing.T) {
 		"a proxy before a dead host": {proxy, credentials.NewTLS(nil), false},
 	} {
 		n := &Node{Peers: tcpPeers{credentials: tc.own}}
-		if a := n.inspectAll(t.Context(), []string{tc.server.Listener.Addr().String()}, nil)[0]; a.running() != tc.running {
+		a := n.inspectAll(t.Context(), []string{tc.server.Listener.Addr().String()}, nil)[0]
+		if a.running() != tc.running {
 			t.Errorf("%s: running is %v after %v", name, a.running(), a.err)
 		}
 		tc.server.Close()

@@ -83,7 +83,10 @@ func (c client) LocalAddr() net.Addr {
 }
 
 // pass advances the bubble's clock.
-func pass(d time.Duration) { wait.Elapse(d); synctest.Wait() }
+func pass(d time.Duration) {
+	wait.Elapse(d)
+	synctest.Wait()
+}
 
 func TestNextHolderResetsConnections(t *testing.T) {
 	for _, powerCut := range []bool{true, false} {
@@ -116,7 +119,8 @@ func TestInUse(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newHost(t, true)
 		expect := func(after time.Duration, want bool, when string) {
-			if pass(after); h.InUse() != want {
+			pass(after)
+			if h.InUse() != want {
 				t.Errorf("%s: want %t", when, want)
 			}
 		}
@@ -160,24 +164,30 @@ func TestRelease(t *testing.T) {
 			var clients sync.WaitGroup
 			for i, r := range test.requests {
 				clients.Go(func() {
-					if until(r.start); h.deferring.Load() {
+					until(r.start)
+					if h.deferring.Load() {
 						got[i] = "deferred"
 						return
 					}
 					defer h.Track(client{port: i})()
 					done, ok := h.Admit(t.Context(), client{port: i}, r.endless)
 					defer done()
-					if got[i] = "served"; !ok {
+					got[i] = "served"
+					if !ok {
 						got[i] = fmt.Sprintf("refused at %.0f", time.Since(stop).Seconds())
-					} else if until(r.end); h.Released() {
-						got[i] = "cut"
+					} else {
+						until(r.end)
+						if h.Released() {
+							got[i] = "cut"
+						}
 					}
 				})
 			}
 			until(0)
 			h.Release(t.Context(), 150*time.Second)
 			released := int(time.Since(stop).Seconds())
-			if clients.Wait(); !slices.Equal(got, test.want) || released != test.released || !h.Released() {
+			clients.Wait()
+			if !slices.Equal(got, test.want) || released != test.released || !h.Released() {
 				t.Errorf("%s: %q, released after %d s; want %q and %d s", name, got, released, test.want, test.released)
 			}
 		})
@@ -193,7 +203,8 @@ func TestRelease_WaitsForARequestFromBeforeTheFirstCheck(t *testing.T) {
 		done, _ := h.Admit(t.Context(), client{}, false)
 		running := time.AfterFunc(30*time.Second, done)
 		h.Set(virtual.Addr())
-		if h.Release(t.Context(), 150*time.Second); running.Stop() {
+		h.Release(t.Context(), 150*time.Second)
+		if running.Stop() {
 			t.Error("the address was released during the request")
 		}
 	})
@@ -205,7 +216,8 @@ func TestReceive_RefusesBadInput(t *testing.T) {
 		t.Error("a client without an IP address was accepted")
 	}
 	for i := range maxReports + 1 {
-		if err := a.Receive(strings.NewReader(fmt.Sprintf(`{"Process": "%d", "Clients": ["192.0.2.9:1"]}`, i)), false); (err != nil) != (i == maxReports) {
+		err := a.Receive(strings.NewReader(fmt.Sprintf(`{"Process": "%d", "Clients": ["192.0.2.9:1"]}`, i)), false)
+		if (err != nil) != (i == maxReports) {
 			t.Errorf("report %d: %v", i, err)
 		}
 	}

@@ -202,7 +202,8 @@ func TestNode_WhatIsSaidIsTrue(t *testing.T) {
 			}
 		}
 		// Some traffic under the new leader before the next move.
-		if _, err := nodes[0].node.Propose(ctx, &pb.Command{Request: &pb.RequestId{Client: 1}, Op: named("step").GetOp()}); err != nil {
+		_, err := nodes[0].node.Propose(ctx, &pb.Command{Request: &pb.RequestId{Client: 1}, Op: named("step").GetOp()})
+		if err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -32,7 +32,10 @@ type fakeFuture struct {
 	index uint64
 }
 
-func (f *fakeFuture) Error() error  { <-f.done; return f.err }
+func (f *fakeFuture) Error() error {
+	<-f.done
+	return f.err
+}
 func (f *fakeFuture) Response() any { return f.resp }
 func (f *fakeFuture) Index() uint64 { return f.index }
 
@@ -45,9 +48,15 @@ func (f *fakeFuture) ok() {
 	close(f.done)
 }
 
-func (f *fakeFuture) say(res *pb.Result) { f.resp = []*pb.Result{res}; close(f.done) }
+func (f *fakeFuture) say(res *pb.Result) {
+	f.resp = []*pb.Result{res}
+	close(f.done)
+}
 
-func (f *fakeFuture) fail(err error) { f.err = err; close(f.done) }
+func (f *fakeFuture) fail(err error) {
+	f.err = err
+	close(f.done)
+}
 
 // fakeRaft hands its futures to the test.
 type fakeRaft struct {
@@ -132,7 +141,10 @@ func (r *fakeRaft) answerAll(tb testing.TB) {
 			}
 		}
 	}()
-	tb.Cleanup(func() { close(stop); <-done })
+	tb.Cleanup(func() {
+		close(stop)
+		<-done
+	})
 }
 
 // runUntilCleanup runs fn with a context that ends with the test, and waits.
@@ -191,7 +203,10 @@ func (s *peerServer) Forward(stream pb.PeerService_ForwardServer) error {
 func (p *fakePeers) lose(tb testing.TB, id raft.ServerID) {
 	tb.Helper()
 	conn, err := grpc.NewClient("passthrough:///"+string(id),
-		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { <-ctx.Done(); return nil, ctx.Err() }),
+		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
+			<-ctx.Done()
+			return nil, ctx.Err()
+		}),
 		grpc.WithTransportCredentials(insecure.NewCredentials()))
 	if err != nil {
 		tb.Fatal(err)

@@ -67,7 +67,8 @@ func TestEntryLog_WholeEntriesAfterTheScan(t *testing.T) {
 	if string(early.Data) == "command" || string(later.Data) != "command" {
 		t.Errorf("%q, then %q", early.Data, later.Data)
 	}
-	if machine.Apply(&early); halted != 1 {
+	machine.Apply(&early)
+	if halted != 1 {
 		t.Error("an entry that was not read is applied")
 	}
 }

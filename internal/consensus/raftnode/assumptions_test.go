@@ -40,7 +40,8 @@ func newLibrary(t *testing.T, voters ...raft.ServerID) *library {
 	t.Helper()
 	l := &library{InmemStore: raft.NewInmemStore(), snapshots: raft.NewInmemSnapshotStore()}
 	_, l.InmemTransport = raft.NewInmemTransport("n1")
-	if err := raft.BootstrapCluster(l.config(), l.InmemStore, l.InmemStore, l.snapshots, l, configuration(voters...)); err != nil {
+	err := raft.BootstrapCluster(l.config(), l.InmemStore, l.InmemStore, l.snapshots, l, configuration(voters...))
+	if err != nil {
 		t.Fatal(err)
 	}
 	return l
@@ -86,8 +87,14 @@ func (l *library) recorded(of ...string) []string {
 
 func (l *library) Accept(_ string, _ hclog.Level, msg string, _ ...any) { l.record(msg) }
 func (l *library) SetHeartbeatHandler(func(raft.RPC))                   { l.record("SetHeartbeatHandler") }
-func (l *library) Restore(io.ReadCloser) error                          { l.record("Restore"); return nil }
-func (l *library) Apply(*raft.Log) any                                  { l.record("Apply"); return nil }
+func (l *library) Restore(io.ReadCloser) error {
+	l.record("Restore")
+	return nil
+}
+func (l *library) Apply(*raft.Log) any {
+	l.record("Apply")
+	return nil
+}
 
 func (l *library) SetUint64(key []byte, value uint64) error {
 	l.record(string(key))
@@ -129,7 +136,8 @@ func TestAssume_ReloadFiresTheTimer(t *testing.T) {
 		n := &Node{Raft: newLibrary(t, "n1").start(t)}
 		before := n.Raft.State()
 		n.fireElectionTimer(election.Lan.Heartbeat)
-		if synctest.Wait(); before != raft.Follower || n.Raft.State() != raft.Leader {
+		synctest.Wait()
+		if before != raft.Follower || n.Raft.State() != raft.Leader {
 			t.Errorf("%v, then %v", before, n.Raft.State())
 		}
 	})
@@ -146,18 +154,21 @@ func TestAssume_PreVotes(t *testing.T) {
 		}
 		granted := func() bool {
 			var answer raft.RequestPreVoteResponse
-			if err := peer.RequestPreVote("n1", "n1", &raft.RequestPreVoteRequest{RPCHeader: from("n3"), Term: 3, LastLogTerm: 2, LastLogIndex: 9}, &answer); err != nil {
+			err := peer.RequestPreVote("n1", "n1", &raft.RequestPreVoteRequest{RPCHeader: from("n3"), Term: 3, LastLogTerm: 2, LastLogIndex: 9}, &answer)
+			if err != nil {
 				t.Fatal(err)
 			}
 			return answer.Granted
 		}
-		if err := peer.AppendEntries("n1", "n1", &raft.AppendEntriesRequest{RPCHeader: from("n2"), Term: 2}, &raft.AppendEntriesResponse{}); err != nil {
+		err := peer.AppendEntries("n1", "n1", &raft.AppendEntriesRequest{RPCHeader: from("n2"), Term: 2}, &raft.AppendEntriesResponse{})
+		if err != nil {
 			t.Fatal(err)
 		}
 		if granted() {
 			t.Error("granted although there is a leader")
 		}
-		if wait.Elapse(10 * election.Lan.Heartbeat); !granted() {
+		wait.Elapse(10 * election.Lan.Heartbeat)
+		if !granted() {
 			t.Error("refused although the leader is gone")
 		}
 		for _, msg := range append(slices.Collect(maps.Keys(restless)), msgPreVoteRejected, msgHeartbeatTimeout) {
@@ -180,7 +191,8 @@ func TestAssume_ObserverIsSynchronous(t *testing.T) {
 		wait.Elapse(10 * election.Lan.Heartbeat)
 		blocked := r.State()
 		close(proceed)
-		if synctest.Wait(); blocked != raft.Candidate || r.State() != raft.Leader {
+		synctest.Wait()
+		if blocked != raft.Candidate || r.State() != raft.Leader {
 			t.Errorf("%v while the filter ran, then %v", blocked, r.State())
 		}
 	})
@@ -214,7 +226,8 @@ func TestAssumptionsAreDocumented(t *testing.T) {
 		return text
 	}
 	doc := read("doc.go")
-	if version := regexp.MustCompile(`hashicorp/raft v\S+`).FindString(read("../../../go.mod")); version == "" || !strings.Contains(doc, version+"\n") {
+	version := regexp.MustCompile(`hashicorp/raft v\S+`).FindString(read("../../../go.mod"))
+	if version == "" || !strings.Contains(doc, version+"\n") {
 		t.Errorf("review the assumptions in doc.go for %q", version)
 	}
 	named := regexp.MustCompile(`\((?:(\S+) )?(Test\w+)\)`)

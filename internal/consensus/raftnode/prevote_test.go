@@ -59,7 +59,10 @@ func TestAwaitTimeout(t *testing.T) {
 			ctx, cancel := context.WithCancel(t.Context())
 			defer cancel()
 			done := make(chan struct{})
-			go func() { defer close(done); awaitTimeout(ctx, f, heartbeat) }()
+			go func() {
+				defer close(done)
+				awaitTimeout(ctx, f, heartbeat)
+			}()
 			wait.Until(t, 10*time.Second, func() error {
 				select {
 				case <-done:
@@ -151,7 +154,8 @@ func TestAwaitElection(t *testing.T) {
 		{"this one has voted for itself", 7, false, 0},
 	} {
 		f := &fakeCandidate{term: c.term, left: 5}
-		if awaitElection(t.Context(), f, 7, func() bool { return c.first }, time.Hour); f.left != c.left {
+		awaitElection(t.Context(), f, 7, func() bool { return c.first }, time.Hour)
+		if f.left != c.left {
 			t.Errorf("%s: it would have looked %d times more, not %d", c.name, f.left, c.left)
 		}
 	}
@@ -182,16 +186,20 @@ func TestPreVotes(t *testing.T) {
 		}
 	}
 	nothing := func() {}
-	if ask(true, nil, nothing); !v.hopes("n2") {
+	ask(true, nil, nothing)
+	if !v.hopes("n2") {
 		t.Error("n2 has granted it")
 	}
-	if ask(false, nil, nothing); v.hopes("n2") {
+	ask(false, nil, nothing)
+	if v.hopes("n2") {
 		t.Error("n2 has refused")
 	}
-	if ask(false, errors.New("lost"), nothing); v.hopes("n2") {
+	ask(false, errors.New("lost"), nothing)
+	if v.hopes("n2") {
 		t.Error("n2 has not answered")
 	}
-	if ask(false, nil, func() { ask(true, nil, nothing) }); !v.hopes("n2") {
+	ask(false, nil, func() { ask(true, nil, nothing) })
+	if !v.hopes("n2") {
 		t.Error("a late answer ends the next campaign")
 	}
 }

@@ -42,7 +42,8 @@ func TestStoodStill(t *testing.T) {
 			t.Fatalf("look %d was late", i)
 		}
 	}
-	if text := said.String(); strings.Count(text, "process paused") != 2 || !strings.Contains(text, "longest=300ms times=1\n") {
+	text := said.String()
+	if strings.Count(text, "process paused") != 2 || !strings.Contains(text, "longest=300ms times=1\n") {
 		t.Errorf("the log says %s", text)
 	}
 }
@@ -62,7 +63,8 @@ func TestApart_AfterAPause(t *testing.T) {
 			// As if it had been stopped for two intervals and a half.
 			wait.Elapse(5 * interval / 2)
 			last = time.Now()
-			if looks++; looks == 4 {
+			looks++
+			if looks == 4 {
 				return enough
 			}
 			return nil

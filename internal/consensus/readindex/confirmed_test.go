@@ -32,7 +32,10 @@ func TestLeader_Confirmed(t *testing.T) {
 	want(second, true, "the answer to what was sent a second ago")
 	w.locked(func() { w.barrier = 0 })
 	want(0, false, "nothing of its own term is applied")
-	w.locked(func() { w.barrier = 3; w.state = raft.Follower })
+	w.locked(func() {
+		w.barrier = 3
+		w.state = raft.Follower
+	})
 	want(0, false, "it does not lead")
 	w.locked(func() { w.state = raft.Leader })
 	want(second, true, "it leads")

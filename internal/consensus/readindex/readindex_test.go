@@ -81,7 +81,8 @@ func TestLeader_Probes(t *testing.T) {
 			}
 			wait.Elapse(2 * probeTime)
 		}
-		if voters := []raft.ServerID{"n1", "n2", "n3"}; w.asked() != 1 || !reflect.DeepEqual(w.probed, [][]raft.ServerID{voters, voters}) {
+		voters := []raft.ServerID{"n1", "n2", "n3"}
+		if w.asked() != 1 || !reflect.DeepEqual(w.probed, [][]raft.ServerID{voters, voters}) {
 			t.Errorf("probed %v, and all were asked %d times", w.probed, w.asked())
 		}
 	})
@@ -150,8 +151,11 @@ func TestLeader_NonvoterEvidence(t *testing.T) {
 // the evidence and even if it leads again.
 func TestLeader_Deposed(t *testing.T) {
 	for name, depose := range map[string]func(w *world){
-		"follower":     func(w *world) { w.state = raft.Follower },
-		"other term":   func(w *world) { w.term = 4; w.state = raft.Follower },
+		"follower": func(w *world) { w.state = raft.Follower },
+		"other term": func(w *world) {
+			w.term = 4
+			w.state = raft.Follower
+		},
 		"leader again": func(w *world) { w.term = 5 },
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -25,7 +25,8 @@ func TestParseEnvFile(t *testing.T) {
 		{"A=\"x\nB=1", "x\nB=1", "is not closed"},
 	} {
 		variables, warnings := parseEnvFile(test.text)
-		if got := strings.Join(warnings, "\n"); variables["A"] != test.value || !strings.Contains(got, test.warning) || test.warning == "" && got != "" {
+		got := strings.Join(warnings, "\n")
+		if variables["A"] != test.value || !strings.Contains(got, test.warning) || test.warning == "" && got != "" {
 			t.Errorf("%q: value %q, warnings %q", test.text, variables["A"], got)
 		}
 	}

@@ -18,7 +18,8 @@ func TestFlags(t *testing.T) {
 	BindFlags(fs, &o, &in)
 	known := map[string]bool{}
 	for _, name := range instanceFlags {
-		if known[name] = true; fs.Lookup(name) == nil {
+		known[name] = true
+		if fs.Lookup(name) == nil {
 			t.Errorf("there is no flag %s", name)
 		}
 	}

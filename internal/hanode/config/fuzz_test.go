@@ -69,7 +69,8 @@ func FuzzOptions(f *testing.F) {
 		if err != nil {
 			return
 		}
-		if err := cfg.Validate(); err == nil && (cfg.NodeID == "" || len(cfg.NodeID) > hastate.MaxNameBytes || cfg.DataDir == "") {
+		err = cfg.Validate()
+		if err == nil && (cfg.NodeID == "" || len(cfg.NodeID) > hastate.MaxNameBytes || cfg.DataDir == "") {
 			t.Fatalf("%+v is taken for good", cfg)
 		}
 	})

@@ -48,7 +48,10 @@ func load(t *testing.T, file string, env map[string]string, args ...string) (Opt
 	if err := fs.Parse(args); err != nil {
 		t.Fatal(err)
 	}
-	return Load(path, func(name string) (string, bool) { v, ok := env[name]; return v, ok }, fs)
+	return Load(path, func(name string) (string, bool) {
+		v, ok := env[name]
+		return v, ok
+	}, fs)
 }
 
 // The sample shows every key with its default.
@@ -64,7 +67,8 @@ func TestSample_IsTheDefaults(t *testing.T) {
 	if err := yaml.Unmarshal(Sample, &doc); err != nil {
 		t.Fatal(err)
 	}
-	if got, want := keysOf(doc.Content[0]), keysOfType(reflect.TypeFor[Options]()); !slices.Equal(got, want) {
+	got, want := keysOf(doc.Content[0]), keysOfType(reflect.TypeFor[Options]())
+	if !slices.Equal(got, want) {
 		t.Errorf("the sample has the keys %v, there are %v", got, want)
 	}
 	// The example in its comments is right too, and has every key of an instance.
@@ -84,7 +88,8 @@ func TestSample_IsTheDefaults(t *testing.T) {
 		in.Canary != (Canary{want.CanaryEvery, want.Canaries, want.Blind}) {
 		t.Errorf("the example says %+v %+v, the defaults are %+v", in.Stall, in.Canary, want)
 	}
-	if in := o.Instances[0]; in.Interval != instance.DefaultInterval || in.Timeout != instance.DefaultTimeout || in.FailAfter != instance.DefaultFailAfter {
+	in := o.Instances[0]
+	if in.Interval != instance.DefaultInterval || in.Timeout != instance.DefaultTimeout || in.FailAfter != instance.DefaultFailAfter {
 		t.Errorf("the example says interval %v, timeout %v, fail_after %d, which are not the defaults", in.Interval, in.Timeout, in.FailAfter)
 	}
 	// So are the values that its comments name.
@@ -200,10 +205,12 @@ func TestLoadOptions_SeveralInstances(t *testing.T) {
 	if err != nil || len(o.Instances) != 2 || o.Instances[1].Group != "b" || o.NodeID != "n1" || o.Profile != "wan" {
 		t.Errorf("%+v, %v", o, err)
 	}
-	if _, err := load(t, file, nil, "--zone", "x"); err == nil || !strings.Contains(err.Error(), "--zone: the file has several instances") {
+	_, err = load(t, file, nil, "--zone", "x")
+	if err == nil || !strings.Contains(err.Error(), "--zone: the file has several instances") {
 		t.Errorf("a flag for one of several: %v", err)
 	}
-	if _, err := load(t, file, map[string]string{"HANODE_GROUP": "x"}); err == nil || !strings.Contains(err.Error(), "HANODE_GROUP: the file has several instances") {
+	_, err = load(t, file, map[string]string{"HANODE_GROUP": "x"})
+	if err == nil || !strings.Contains(err.Error(), "HANODE_GROUP: the file has several instances") {
 		t.Errorf("a variable for one of several: %v", err)
 	}
 }

@@ -36,11 +36,13 @@ func TestInstall_Conflicts(t *testing.T) {
 
 func TestInstall_GeneratedFiles(t *testing.T) {
 	in := installation{files: map[string][]byte{}, options: config.Options{DataDir: "/var/lib/hanode"}}
-	if err := in.addDropIns(io.Discard); err != nil || len(in.files) > 0 && !fsutil.IsFile(filepath.Join(HostUnit.dropInDir(), "install.conf")) {
+	err := in.addDropIns(io.Discard)
+	if err != nil || len(in.files) > 0 && !fsutil.IsFile(filepath.Join(HostUnit.dropInDir(), "install.conf")) {
 		t.Errorf("a witness without backups got %q, %v", in.files, err)
 	}
 	const empty = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855"
-	if got := string(manifest("1  /old key\n2  /a\n", map[string][]byte{"/a": {}, "/removed": nil})); got != "1  /old key\n"+empty+"  /a\n" {
+	got := string(manifest("1  /old key\n2  /a\n", map[string][]byte{"/a": {}, "/removed": nil}))
+	if got != "1  /old key\n"+empty+"  /a\n" {
 		t.Errorf("manifest %q", got)
 	}
 }

@@ -158,7 +158,10 @@ func (l *timeline) want(t *pb.AvailabilityTotals, up, down, unknown uint64) {
 
 func TestOutageCauses(t *testing.T) {
 	released := func(reason string) func(*timeline) {
-		return func(l *timeline) { l.release(reason, 0); l.takeOver(second) }
+		return func(l *timeline) {
+			l.release(reason, 0)
+			l.takeOver(second)
+		}
 	}
 	for _, c := range []struct {
 		name, cause string
@@ -167,10 +170,17 @@ func TestOutageCauses(t *testing.T) {
 		fault       func(*timeline)
 	}{
 		{"host killed", "NODE_LOST", false, 5 * second, func(l *timeline) { l.takeOver(5 * second) }},
-		{"host killed without a standby", "NODE_LOST", false, hour + 6*second, func(l *timeline) { l.now += 6 * second; l.checkExpiry(1); l.takeOver(hour) }},
+		{"host killed without a standby", "NODE_LOST", false, hour + 6*second, func(l *timeline) {
+			l.now += 6 * second
+			l.checkExpiry(1)
+			l.takeOver(hour)
+		}},
 		{"node ended", "NODE_LOST", false, second, released(election.ReasonEnded)},
 		{"not renewed", "NODE_LOST", false, second, released(election.ReasonNotRenewed)},
-		{"server hung while renewing", "SERVER_FAILED", false, 4 * second, func(l *timeline) { l.release("no answer", 3*second); l.takeOver(second) }},
+		{"server hung while renewing", "SERVER_FAILED", false, 4 * second, func(l *timeline) {
+			l.release("no answer", 3*second)
+			l.takeOver(second)
+		}},
 		{"all nodes off", "NO_QUORUM", false, hour - lease/2, func(l *timeline) { l.takeOver(hour) }},
 		{"renewal delayed by a lost quorum", "NO_QUORUM", false, hour + 2*second - lease/2, func(l *timeline) {
 			l.now += hour
@@ -182,9 +192,18 @@ func TestOutageCauses(t *testing.T) {
 			l.apply(&pb.Command{Op: &pb.Command_Recover{Recover: &pb.Recover{Groups: []string{"g"}, Epoch: l.group().GetLastRenew() + 1, RevisionLeap: 9}}})
 			l.takeOver(hour)
 		}},
-		{"forced", "FORCED_FAILOVER", false, second, func(l *timeline) { l.revoke("operator: now"); released("revoked")(l) }},
-		{"restore", "RESTORE", true, second, func(l *timeline) { l.revoke(state.RestoredReason); released("revoked")(l) }},
-		{"switchover", "SWITCHOVER", true, 2500, func(l *timeline) { l.handOver(2 * second); l.serving(500) }},
+		{"forced", "FORCED_FAILOVER", false, second, func(l *timeline) {
+			l.revoke("operator: now")
+			released("revoked")(l)
+		}},
+		{"restore", "RESTORE", true, second, func(l *timeline) {
+			l.revoke(state.RestoredReason)
+			released("revoked")(l)
+		}},
+		{"switchover", "SWITCHOVER", true, 2500, func(l *timeline) {
+			l.handOver(2 * second)
+			l.serving(500)
+		}},
 		{"interrupted switchover", "SWITCHOVER", true, second, released("operator" + election.NoHandover)},
 		{"shutdown", "SHUTDOWN", true, second, released(election.ReasonStopping)},
 		{"drill", "DRILL", true, 5 * second, func(l *timeline) {
@@ -217,7 +236,8 @@ func TestFailedSwitchoverIsUnplannedFromItsFailure(t *testing.T) {
 	want := &pb.AvailabilityTotals{
 		AvailabilityPercent: proto.Float64(90), UpMs: 90 * second, PlannedDownMs: second, UnplannedDownMs: 9 * second, PlannedOutages: 1, UnplannedOutages: 1,
 	}
-	if b := r.GetBudget(); !proto.Equal(r.GetTotals(), want) || r.GetMttfMs() != 90*second || r.GetMttrMs() != 9*second || b.GetAllowedMs() != second || b.GetLeftMs() != -9*second {
+	b := r.GetBudget()
+	if !proto.Equal(r.GetTotals(), want) || r.GetMttfMs() != 90*second || r.GetMttrMs() != 9*second || b.GetAllowedMs() != second || b.GetLeftMs() != -9*second {
 		t.Errorf("got %v", r)
 	}
 }
@@ -316,7 +336,8 @@ func TestFlappingStaysBoundedAndCovers400Days(t *testing.T) {
 	}
 	l.want(r.GetDays()[7].GetTotals(), flapsPerDay*second, day-flapsPerDay*second, 0)
 	l.want(l.since(l.now-100*second).GetTotals(), 50*second, 50*second, 0)
-	if widened := l.since(l.now - 1000*second); widened.GetSinceUnixMs() > l.now-2000*second || widened.GetTotals().GetUnplannedOutages() != 1000 {
+	widened := l.since(l.now - 1000*second)
+	if widened.GetSinceUnixMs() > l.now-2000*second || widened.GetTotals().GetUnplannedOutages() != 1000 {
 		t.Errorf("a period that splits a day's total starts at %d with %v", widened.GetSinceUnixMs()-l.now, widened.GetTotals())
 	}
 
@@ -359,7 +380,8 @@ func TestLevel1HasNoRecord(t *testing.T) {
 	if spans, cursor := l.m.Availability("g"); len(spans) > 0 || cursor != nil {
 		t.Errorf("level 1 has stored %v, %v", spans, cursor)
 	}
-	if _, err := l.ask(&pb.GetAvailabilityRequest{Group: "g"}); !errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), "hactl cluster upgrade") {
+	_, err := l.ask(&pb.GetAvailabilityRequest{Group: "g"})
+	if !errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), "hactl cluster upgrade") {
 		t.Errorf("at level 1: %v", err)
 	}
 	l.apply(&pb.Command{Op: &pb.Command_RaiseFeatureLevel{RaiseFeatureLevel: &pb.RaiseFeatureLevel{Level: 2}}})
@@ -392,7 +414,8 @@ func TestOnlyALocalReadWorksWithoutAQuorum(t *testing.T) {
 	noQuorum := errors.New("no quorum")
 	s := Server{State: l.m, Read: func(context.Context) error { return noQuorum }, Now: func() time.Time { return time.UnixMilli(l.now) }}
 	for level, want := range map[pb.ReadLevel]error{pb.ReadLevel_READ_LEVEL_UNSPECIFIED: noQuorum, pb.ReadLevel_READ_LEVEL_LOCAL: nil} {
-		if _, err := s.GetAvailability(t.Context(), &pb.GetAvailabilityRequest{Group: "g", Level: level}); !errors.Is(err, want) {
+		_, err := s.GetAvailability(t.Context(), &pb.GetAvailabilityRequest{Group: "g", Level: level})
+		if !errors.Is(err, want) {
 			t.Errorf("%v: got %v, want %v", level, err, want)
 		}
 	}

@@ -47,11 +47,13 @@ func TestStatus(t *testing.T) {
 			`hastate_peer_lag_seconds{peer="ahead"}`:        0,
 			`hastate_peer_lag_entries{peer="new"}`:          metrictest.Absent,
 		})
-		if metrictest.Scrape(t, s); asked != 1 {
+		metrictest.Scrape(t, s)
+		if asked != 1 {
 			t.Errorf("two scrapes at once queried the peers %d times", asked)
 		}
 		_ = retry.Sleep(t.Context(), statusTTL)
-		if metrictest.Scrape(t, s); asked != 2 {
+		metrictest.Scrape(t, s)
+		if asked != 2 {
 			t.Errorf("the peers were queried %d times, want 2", asked)
 		}
 		leads = false

@@ -80,7 +80,8 @@ func TestTimelinePanel(t *testing.T) {
 		{GrantMs: 200},
 	}})
 	shows(t, "timeline", views, "failover, failed", "2.0 s a; b detect 1.5 s grant 0 ms promote 500 ms")
-	if promote, grant := views[0].Phases[2], views[1].Phases[1]; promote.Start != 75 || promote.Width != 25 || grant.Width != 10 {
+	promote, grant := views[0].Phases[2], views[1].Phases[1]
+	if promote.Start != 75 || promote.Width != 25 || grant.Width != 10 {
 		t.Errorf("the bars are not to one scale: %+v, %+v", promote, grant)
 	}
 }
@@ -114,7 +115,8 @@ func TestAvailabilityDay(t *testing.T) {
 
 func TestCertificateExpiry(t *testing.T) {
 	for left, level := range map[time.Duration]string{30 * day: good, 3 * day: warning, -day: bad} {
-		if v := newCertificateView("", &x509.Certificate{NotBefore: time.Now().Add(-90 * day), NotAfter: time.Now().Add(left)}); v.Level != level {
+		v := newCertificateView("", &x509.Certificate{NotBefore: time.Now().Add(-90 * day), NotAfter: time.Now().Add(left)})
+		if v.Level != level {
 			t.Errorf("%v left: %s", left, v.Level)
 		}
 	}

@@ -70,7 +70,10 @@ func startNode(t *testing.T) *fakeNode {
 	pb.RegisterGroupServiceServer(n.server, n)
 	var serving sync.WaitGroup
 	serving.Go(func() { _ = n.server.Serve(l) })
-	t.Cleanup(func() { n.server.Stop(); serving.Wait() })
+	t.Cleanup(func() {
+		n.server.Stop()
+		serving.Wait()
+	})
 	return n
 }
 
@@ -114,7 +117,8 @@ func send(t *testing.T, s *Server, method, path, body string, headers ...string)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if policy := resp.Header.Get("Content-Security-Policy"); !strings.Contains(policy, "frame-ancestors 'none'") || strings.Contains(string(text), token) {
+	policy := resp.Header.Get("Content-Security-Policy")
+	if !strings.Contains(policy, "frame-ancestors 'none'") || strings.Contains(string(text), token) {
 		t.Errorf("%s has the policy %q, or reveals the token", path, policy)
 	}
 	return resp.StatusCode, string(text)
@@ -140,7 +144,8 @@ func TestGuards(t *testing.T) {
 		before := n.pauses.Load()
 		read, _ := send(t, s, http.MethodGet, "/panels/certificates", "", c.headers...)
 		write, _ := send(t, s, http.MethodPost, "/actions/pause?group=chat", "", c.headers...)
-		if paused := n.pauses.Load() > before; read != c.want || write != c.want || paused != (c.want == http.StatusOK) {
+		paused := n.pauses.Load() > before
+		if read != c.want || write != c.want || paused != (c.want == http.StatusOK) {
 			t.Errorf("%s: read %d, write %d, paused %v; want %d", name, read, write, paused, c.want)
 		}
 	}

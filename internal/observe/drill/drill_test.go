@@ -28,7 +28,8 @@ func TestIsolation_EndsAtItsLimit(t *testing.T) {
 		if err := i.Before(short, "", "", ""); err == nil || time.Since(began) != time.Second {
 			t.Errorf("a request with a deadline: %v after %v", err, time.Since(began))
 		}
-		if err := i.After(t.Context(), "", "", "", nil); !errors.Is(err, errIsolated) || time.Since(began) != time.Minute {
+		err := i.After(t.Context(), "", "", "", nil)
+		if !errors.Is(err, errIsolated) || time.Since(began) != time.Minute {
 			t.Errorf("a response: %v after %v", err, time.Since(began))
 		}
 		if err := i.Check(t.Context()); err != nil {

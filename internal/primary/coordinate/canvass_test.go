@@ -77,7 +77,8 @@ func TestCanvass_Ago(t *testing.T) {
 	c := &Coordinator{calls: make(chan struct{}, 1), cfg: Config{
 		Clock: fixed(now), Peers: answering{answer: &pb.CanvassResponse{Present: true, RunningMs: 60_000, AilingMs: 1000}}, Profile: election.Lan,
 	}}
-	if got, _ := c.canvassOne(t.Context(), "g", "n2", probe{}); got.RunsSince != now.Add(-time.Minute) || got.AilingSince != now.Add(-time.Second) {
+	got, _ := c.canvassOne(t.Context(), "g", "n2", probe{})
+	if got.RunsSince != now.Add(-time.Minute) || got.AilingSince != now.Add(-time.Second) {
 		t.Errorf("%+v", got)
 	}
 }

@@ -67,7 +67,8 @@ func TestElected_NoInstance(t *testing.T) {
 		t.Errorf("the next attempt comes after %v", wait)
 	}
 	s.instances = []*pb.Instance{{Group: "g", NodeId: "n1", Revision: 7}}
-	if c.remember(g, s.group); g.nextTry != 0 {
+	c.remember(g, s.group)
+	if g.nextTry != 0 {
 		t.Error("it has an instance now, and waits all the same")
 	}
 }

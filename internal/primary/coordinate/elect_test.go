@@ -226,7 +226,8 @@ func TestANewLeaderLetsThePrimaryServe(t *testing.T) {
 	cl.lead(1)
 	g := cl.serves("n1")
 	cl.stop()
-	if _, err := cl.c.Failover(context.Background(), &pb.FailoverRequest{Group: "g"}); !errors.Is(err, hastate.ErrNoLeader) {
+	_, err := cl.c.Failover(context.Background(), &pb.FailoverRequest{Group: "g"})
+	if !errors.Is(err, hastate.ErrNoLeader) {
 		t.Fatalf("an order after the end: %v", err)
 	}
 	cl.lead(2)
@@ -287,10 +288,11 @@ func TestConfig(t *testing.T) {
 		t.Fatalf("an empty configuration: %v", err)
 	}
 	cl := newCluster(t)
-	if _, err := coordinate.New(coordinate.Config{
+	_, err := coordinate.New(coordinate.Config{
 		NodeID: "leader", Term: 1, State: cl.log, StoredAt: cl.log.StoredAt, Proposer: cl.log.Node("leader"),
 		Peers: peers{cl}, Profile: slow(),
-	}); !errors.Is(err, hastate.ErrInvalid) {
+	})
+	if !errors.Is(err, hastate.ErrInvalid) {
 		t.Fatalf("without a counter of nominations: %v", err)
 	}
 }

@@ -59,7 +59,8 @@ func (cl *cluster) late(node string, seen *pb.Group, cmd *pb.Command) {
 	cl.tb.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
-	if r := cl.nodes[node].h.Nominate(ctx, &pb.NominateRequest{Group: "g", Nomination: lateNomination, Epoch: seen.GetEpoch(), TtlMs: 2000}); !r.GetConsent() {
+	r := cl.nodes[node].h.Nominate(ctx, &pb.NominateRequest{Group: "g", Nomination: lateNomination, Epoch: seen.GetEpoch(), TtlMs: 2000})
+	if !r.GetConsent() {
 		cl.tb.Errorf("%s does not consent: %v", node, r)
 	}
 	if r := cl.log.Commit(cmd); r.GetCode() != pb.ResultCode_RESULT_CODE_OK {
@@ -77,7 +78,10 @@ func (cl *cluster) grantedLate(seen *pb.Group) {
 	})
 	cl.mu.Lock()
 	defer cl.mu.Unlock()
-	cl.onNominate = func(string, *pb.NominateRequest) error { grant(); return nil }
+	cl.onNominate = func(string, *pb.NominateRequest) error {
+		grant()
+		return nil
+	}
 }
 
 // An operator who sees no primary may be as fast as a grant that is on its way to the log. What he wants is done then: the new primary

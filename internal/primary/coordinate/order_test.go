@@ -38,7 +38,8 @@ func TestSwitchover(t *testing.T) {
 			t.Fatalf("a switchover released: %v", cmd)
 		}
 	}
-	if tr, err = cl.c.Switchover(context.Background(), &pb.SwitchoverRequest{Group: "g"}); err != nil || tr.GetTo() != "n1" {
+	tr, err = cl.c.Switchover(context.Background(), &pb.SwitchoverRequest{Group: "g"})
+	if err != nil || tr.GetTo() != "n1" {
 		t.Fatalf("without a name: %v, %v", tr, err)
 	}
 }
@@ -157,7 +158,10 @@ func TestSwitchoverAsksOnce(t *testing.T) {
 	cl.serves("n1")
 	var asked atomic.Int32
 	cl.mu.Lock()
-	cl.onNominate = func(string, *pb.NominateRequest) error { asked.Add(1); return nil }
+	cl.onNominate = func(string, *pb.NominateRequest) error {
+		asked.Add(1)
+		return nil
+	}
 	cl.mu.Unlock()
 	begun := time.Now()
 	if _, err := cl.c.Switchover(t.Context(), &pb.SwitchoverRequest{Group: "g", To: "n2"}); err != nil {
@@ -181,7 +185,8 @@ func TestSwitchoverGoesBackIfTheTargetWithdraws(t *testing.T) {
 		var asked int
 		cl.mu.Lock()
 		cl.onNominate = func(name string, _ *pb.NominateRequest) error {
-			if asked++; name == "n2" && asked > 1 {
+			asked++
+			if name == "n2" && asked > 1 {
 				return errors.New("withdrawn")
 			}
 			return nil
@@ -371,7 +376,8 @@ func TestFailoverOfTheOnlyInstance(t *testing.T) {
 	cl := newCluster(t, "n1")
 	cl.lead(1)
 	before := cl.serves("n1")
-	if _, err := cl.c.Failover(context.Background(), &pb.FailoverRequest{Group: "g"}); !errors.Is(err, hastate.ErrPrecondition) {
+	_, err := cl.c.Failover(context.Background(), &pb.FailoverRequest{Group: "g"})
+	if !errors.Is(err, hastate.ErrPrecondition) {
 		t.Fatalf("without force: %v", err)
 	}
 	tr, err := cl.c.Failover(context.Background(), &pb.FailoverRequest{Group: "g", Force: true})

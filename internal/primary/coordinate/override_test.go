@@ -31,7 +31,8 @@ func (cl *cluster) drains(to string) <-chan error {
 		ended <- err
 	}()
 	wait.Until(cl.tb, patience, func() error {
-		if d := cl.nodes["n1"].h.Draining(); d.GetTo() != to || d.GetRequests() != 1 || d.GetReason() != "operator: kernel" {
+		d := cl.nodes["n1"].h.Draining()
+		if d.GetTo() != to || d.GetRequests() != 1 || d.GetReason() != "operator: kernel" {
 			return errors.New("it drains: " + d.String())
 		}
 		return nil
@@ -84,8 +85,14 @@ func TestSwitchoverCancelledWhileItWarms(t *testing.T) {
 		cl.serves("n1")
 		warms, goOn := make(chan struct{}), make(chan struct{})
 		cl.mu.Lock()
-		first := sync.OnceFunc(func() { close(warms); <-goOn })
-		cl.onNominate = func(string, *pb.NominateRequest) error { first(); return nil }
+		first := sync.OnceFunc(func() {
+			close(warms)
+			<-goOn
+		})
+		cl.onNominate = func(string, *pb.NominateRequest) error {
+			first()
+			return nil
+		}
 		cl.mu.Unlock()
 		ended := make(chan error, 1)
 		go func() {
@@ -98,7 +105,8 @@ func TestSwitchoverCancelledWhileItWarms(t *testing.T) {
 			t.Fatal(err)
 		}
 		_, again := cl.c.Switchover(t.Context(), &pb.SwitchoverRequest{Group: "g"}) // at once: the other one is over
-		if err := <-ended; !errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), "nothing was changed") {
+		err := <-ended
+		if !errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), "nothing was changed") {
 			t.Errorf("the switchover ended with %v", err)
 		}
 		if again != nil {
@@ -139,11 +147,13 @@ func TestForcedFailoverEndsASwitchover(t *testing.T) {
 	cl.lead(1)
 	cl.serves("n1")
 	ended := cl.drains("n3")
-	if _, err := cl.c.Failover(t.Context(), &pb.FailoverRequest{Group: "g"}); !errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), "--cancel") {
+	_, err := cl.c.Failover(t.Context(), &pb.FailoverRequest{Group: "g"})
+	if !errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), "--cancel") {
 		t.Fatalf("without force: %v", err)
 	}
 	cl.isolate("n2", true)
-	if _, err := cl.c.Failover(t.Context(), &pb.FailoverRequest{Group: "g", To: "n2", Force: true}); !errors.Is(err, hastate.ErrPrecondition) {
+	_, err = cl.c.Failover(t.Context(), &pb.FailoverRequest{Group: "g", To: "n2", Force: true})
+	if !errors.Is(err, hastate.ErrPrecondition) {
 		t.Fatalf("to one that does not answer: %v", err)
 	}
 	if cl.nodes["n1"].h.Draining() == nil {
@@ -174,7 +184,8 @@ func TestSwitchoverServerEnds(t *testing.T) {
 		t.Fatal(err)
 	}
 	cl.serves("n2")
-	if tr := cl.newest(); !strings.HasPrefix(tr.GetReason(), "operator: kernel; n1 did not finish its requests: the instance's process is gone") {
+	tr := cl.newest()
+	if !strings.HasPrefix(tr.GetReason(), "operator: kernel; n1 did not finish its requests: the instance's process is gone") {
 		t.Errorf("reason %q", tr.GetReason())
 	}
 }
@@ -291,7 +302,11 @@ func TestFailoverOfAnEpochThatIsOver(t *testing.T) {
 	seen := cl.serves("n1").GetEpoch()
 	promotes, goOn := make(chan struct{}), make(chan struct{})
 	begun := sync.OnceFunc(func() { close(promotes) })
-	cl.server("n2").On(func(context.Context) error { begun(); <-goOn; return nil }, nil, nil)
+	cl.server("n2").On(func(context.Context) error {
+		begun()
+		<-goOn
+		return nil
+	}, nil, nil)
 	ended := cl.drains("n2")
 	close(cl.nodes["n1"].stream.ended())
 	<-promotes
@@ -315,7 +330,8 @@ func TestFailoverOfAnEpochThatIsOver(t *testing.T) {
 	}
 	// Who says nothing of an epoch means whoever is primary, and who has seen this one means it.
 	cl.server("n2").On(nil, nil, nil)
-	if tr, err := cl.c.Failover(t.Context(), &pb.FailoverRequest{Group: "g", IfEpoch: &now}); err != nil || tr.GetFrom() != "n2" {
+	tr, err := cl.c.Failover(t.Context(), &pb.FailoverRequest{Group: "g", IfEpoch: &now})
+	if err != nil || tr.GetFrom() != "n2" {
 		t.Fatalf("%v, %v", tr, err)
 	}
 	if tr, err := cl.c.Failover(t.Context(), &pb.FailoverRequest{Group: "g"}); err != nil || tr.GetFrom() != "n1" {
@@ -354,7 +370,8 @@ func TestSwitchoverOfARolloutCancelled(t *testing.T) {
 	ended := cl.drains("n2")
 	r := &pb.Rollout{Group: "g", Phase: pb.RolloutPhase_ROLLOUT_PHASE_RUNNING}
 	cl.log.SetRollout(r)
-	if err := cl.c.CancelSwitchover(t.Context(), "g"); !errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), "hactl rollout pause g") {
+	err := cl.c.CancelSwitchover(t.Context(), "g")
+	if !errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), "hactl rollout pause g") {
 		t.Errorf("while the rollout goes on: %v", err)
 	}
 	if cl.nodes["n1"].h.Draining() == nil {
@@ -404,7 +421,11 @@ func TestForcedFailoverDuringAFailover(t *testing.T) {
 	cl.serves("n1")
 	promotes, goOn := make(chan struct{}), make(chan struct{})
 	begun := sync.OnceFunc(func() { close(promotes) })
-	cl.server("n2").On(func(context.Context) error { begun(); <-goOn; return nil }, nil, nil)
+	cl.server("n2").On(func(context.Context) error {
+		begun()
+		<-goOn
+		return nil
+	}, nil, nil)
 	ended := make(chan error, 1)
 	c := cl.c
 	go func() {

@@ -31,7 +31,8 @@ func TestFailover_TargetProbed(t *testing.T) {
 		if g := cl.serves("n1"); g.GetEpoch() != before.GetEpoch() || g.GetRevoked() {
 			t.Error("n1 was made to give up")
 		}
-		if tr, err := cl.c.Failover(t.Context(), &pb.FailoverRequest{Group: "g", Force: force}); err != nil || tr.GetTo() != "n3" {
+		tr, err := cl.c.Failover(t.Context(), &pb.FailoverRequest{Group: "g", Force: force})
+		if err != nil || tr.GetTo() != "n3" {
 			t.Errorf("to whoever can: %v, %v", tr, err)
 		}
 		if got := cl.server("n2").Promotions(); len(got) != 0 {
@@ -58,7 +59,8 @@ func TestFailover_TargetFailsLater(t *testing.T) {
 			cl.server("n2").On(c.promote, nil, nil)
 			cl.mu.Lock()
 			cl.onNominate = func(node string, _ *pb.NominateRequest) error {
-				if g, _ := cl.log.Group("g"); c.withdraws && node == "n2" && (g.GetRevoked() || g.GetPhase() == vacant) {
+				g, _ := cl.log.Group("g")
+				if c.withdraws && node == "n2" && (g.GetRevoked() || g.GetPhase() == vacant) {
 					return errors.New("withdrawn")
 				}
 				return nil
@@ -118,7 +120,10 @@ func TestFailover_CountsOnce(t *testing.T) {
 		cl := newCluster(t, "n1", "n2")
 		cl.lead(1)
 		cl.serves("n1")
-		cl.server("n1").On(nil, func(context.Context) error { wait.Elapse(slow().FenceMargin / 2); return nil }, nil)
+		cl.server("n1").On(nil, func(context.Context) error {
+			wait.Elapse(slow().FenceMargin / 2)
+			return nil
+		}, nil)
 		begun := time.Now()
 		tr, err := cl.c.Failover(t.Context(), &pb.FailoverRequest{Group: "g"})
 		took := uint64(time.Since(begun).Milliseconds())
@@ -126,7 +131,8 @@ func TestFailover_CountsOnce(t *testing.T) {
 			t.Fatal(err)
 		}
 		const rounding = 4 // phases, a millisecond each
-		if all := tr.GetDetectMs() + tr.GetGrantMs() + tr.GetPromoteMs() + tr.GetServeMs(); all > took+rounding || all < uint64(slow().FenceMargin.Milliseconds())/2 {
+		all := tr.GetDetectMs() + tr.GetGrantMs() + tr.GetPromoteMs() + tr.GetServeMs()
+		if all > took+rounding || all < uint64(slow().FenceMargin.Milliseconds())/2 {
 			t.Errorf("it took %d ms, and the history has %d: %v", took, all, tr)
 		}
 	})

@@ -43,7 +43,8 @@ func (s *suspendable) Suspend(context.Context) error {
 
 func (s *suspendable) suspended(st *holder.Status) {
 	st.State, st.Reason = pb.InstanceState_INSTANCE_STATE_WARM, instance.ReasonAsleep
-	if st.Stopped = s.mode == instance.StandbyCold; st.Stopped {
+	st.Stopped = s.mode == instance.StandbyCold
+	if st.Stopped {
 		st.Reason = instance.ReasonCold
 	}
 }
@@ -179,7 +180,10 @@ func TestStandby_PlannedMoveWakesItsTargetFirst(t *testing.T) {
 				cl.lead(1)
 				cl.serves("a")
 				done := make(chan error, 1)
-				go func() { _, err := move(t.Context(), cl); done <- err }()
+				go func() {
+					_, err := move(t.Context(), cl)
+					done <- err
+				}()
 				wait.Elapse(startTime - time.Second)
 				if _, ok := cl.nodes["a"].h.Primary(); !ok {
 					t.Error("the primary stopped serving before its successor was ready")

@@ -70,7 +70,8 @@ func TestCollect_OneRefusalIsEnough(t *testing.T) {
 		"deleted":               func(_, v *voter) { v.group = nil },
 	} {
 		holder, other := threeVoters()
-		if change(holder, other); holder.Collect(t.Context(), lease, lease.ValidUntil(), 0, 0) == nil {
+		change(holder, other)
+		if holder.Collect(t.Context(), lease, lease.ValidUntil(), 0, 0) == nil {
 			t.Errorf("%s: the lease was renewed", name)
 		}
 	}
@@ -78,19 +79,24 @@ func TestCollect_OneRefusalIsEnough(t *testing.T) {
 
 func TestPromise_BindsForOneLease(t *testing.T) {
 	holder, leader := threeVoters()
-	if err := holder.Collect(t.Context(), lease, lease.ValidUntil(), 0, 0); err != nil || leader.WaitFrom("g") != leader.clock.Now() {
+	err := holder.Collect(t.Context(), lease, lease.ValidUntil(), 0, 0)
+	if err != nil || leader.WaitFrom("g") != leader.clock.Now() {
 		t.Fatalf("the wait starts at %v: %v", leader.WaitFrom("g"), err)
 	}
-	if leader.clock.Advance(election.WaiterTTL(time.Second)); leader.Close(leader.group) {
+	leader.clock.Advance(election.WaiterTTL(time.Second))
+	if leader.Close(leader.group) {
 		t.Error("the leader may grant during its promise")
 	}
-	if leader.clock.Advance(1); !leader.Close(leader.group) {
+	leader.clock.Advance(1)
+	if !leader.Close(leader.group) {
 		t.Error("the leader may not grant after its promise")
 	}
-	if err := holder.Collect(t.Context(), election.NewLease("g", 6, time.Second, 0), lease.ValidUntil().Add(time.Second), 0, 0); err != nil {
+	err = holder.Collect(t.Context(), election.NewLease("g", 6, time.Second, 0), lease.ValidUntil().Add(time.Second), 0, 0)
+	if err != nil {
 		t.Errorf("the next epoch gets no promise: %v", err)
 	}
-	if leader.promoted = leader.clock.Now(); leader.WaitFrom("other") != leader.promoted {
+	leader.promoted = leader.clock.Now()
+	if leader.WaitFrom("other") != leader.promoted {
 		t.Error("a new voter does not wait")
 	}
 }
@@ -109,7 +115,8 @@ func TestCollect_AfterExpiry(t *testing.T) {
 			t.Errorf("%s: a valid lease is not renewed: %v", name, err)
 		}
 		other.clock.Advance(10200 * time.Millisecond) // 10 s on a slow clock, as a fast one counts them
-		if err := holder.Collect(t.Context(), lease, lease.ValidUntil().Add(10*time.Second), 0, 0); (err == nil) != (name == "nothing") {
+		err := holder.Collect(t.Context(), lease, lease.ValidUntil().Add(10*time.Second), 0, 0)
+		if (err == nil) != (name == "nothing") {
 			t.Errorf("%s: reviving the lease: %v", name, err)
 		}
 	}

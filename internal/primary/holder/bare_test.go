@@ -24,7 +24,10 @@ func TestBarePrimary(t *testing.T) {
 	const live, ready = pb.InstanceState_INSTANCE_STATE_LIVE, pb.InstanceState_INSTANCE_STATE_READY
 	const bareAfter = 50 * time.Millisecond
 	broken := errors.New("out of memory")
-	never := func(context.Context, int32) error { t.Error("loaded for nothing"); return broken }
+	never := func(context.Context, int32) error {
+		t.Error("loaded for nothing")
+		return broken
+	}
 	for _, c := range []struct {
 		name string
 		load func(ctx context.Context, tries int32) error

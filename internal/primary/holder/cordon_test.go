@@ -70,8 +70,9 @@ func TestRolloutWaitsForBalancedRequests(t *testing.T) {
 			wait.Elapse(time.Minute)
 			c.afterAMinute(l)
 			wait.Elapse(5 * time.Minute)
-			if got := time.Duration(stream.cordoned.Load()).
-				Round(time.Second); got != c.cordoned ||
+			got := time.Duration(stream.cordoned.Load()).
+				Round(time.Second)
+			if got != c.cordoned ||
 				stream.withdrawn.Load() != c.withdrawn {
 				t.Errorf(
 					"%s: cordoned for %v, withdrawn %v, want %v and %v",

@@ -45,7 +45,8 @@ func TestMachineDrainBehindAGate(t *testing.T) {
 		}},
 		{"cancelled when its lease is about to end", func(s *script) {
 			s.do(100*ms, ask(1, 5000))
-			if got := s.do(1100*ms, evCancelDrain{id: 2, epoch: 5}); !strings.Contains(got, "serves=false") || strings.Contains(got, "PRIMARY") {
+			got := s.do(1100*ms, evCancelDrain{id: 2, epoch: 5})
+			if !strings.Contains(got, "serves=false") || strings.Contains(got, "PRIMARY") {
 				s.t.Fatalf("after the end of its lease: %s", got)
 			}
 		}},
@@ -172,7 +173,8 @@ func TestMachineDrainServerEnds(t *testing.T) {
 		"STANDBY 5, stop waiting, demote 5 ABORT",
 	)
 	cmd, told := releaseOf(t, s, at(210*ms))
-	if want := "the instance is down: signal 9"; !told.GetFenced() || told.GetReason() != want ||
+	want := "the instance is down: signal 9"
+	if !told.GetFenced() || told.GetReason() != want ||
 		cmd.GetReason() != want {
 		t.Errorf("told %v, released for %q, want %q", told, cmd.GetReason(), want)
 	}
@@ -186,7 +188,8 @@ func TestCancelledIsBounded(t *testing.T) {
 	for epoch := range uint64(maxCancelled + 3) {
 		h.noteCancelled(nil, epoch, time.Now())
 	}
-	if all := h.Cancelled(); len(all) != maxCancelled || all[0].GetEpoch() != maxCancelled+2 ||
+	all := h.Cancelled()
+	if len(all) != maxCancelled || all[0].GetEpoch() != maxCancelled+2 ||
 		all[maxCancelled-1].GetEpoch() != 3 {
 		t.Errorf("it remembers %v", all)
 	}

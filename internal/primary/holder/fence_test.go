@@ -37,10 +37,11 @@ func TestGateFence_HealthyServerIsNotKilled(t *testing.T) {
 		if got := s.do(2*time.Second, end); got != "STANDBY 5, demote 5 ABORT" {
 			t.Errorf("%s: %q", name, got)
 		}
-		if got := s.failDemotes(
+		got := s.failDemotes(
 			2*time.Second,
 			errors.New("hook failed"),
-		); strings.Contains(got, "kill") ||
+		)
+		if strings.Contains(got, "kill") ||
 			strings.Contains(got, "release") {
 			t.Errorf("%s, after failed demotes: %q", name, got)
 		}
@@ -50,10 +51,11 @@ func TestGateFence_HealthyServerIsNotKilled(t *testing.T) {
 func TestGateFence_StandbyIsNotKilled(t *testing.T) {
 	s := gateFenced(t)
 	s.m.markUnclean(5)
-	if got := s.failDemotes(
+	got := s.failDemotes(
 		0,
 		errors.New("hook failed"),
-	); strings.Contains(got, "kill") ||
+	)
+	if strings.Contains(got, "kill") ||
 		!strings.Contains(got, "demote") {
 		t.Errorf("got %q", got)
 	}

@@ -69,10 +69,11 @@ func TestMachinePromotion(t *testing.T) {
 	})
 	t.Run("success comes when the lease is over", func(t *testing.T) {
 		s := start(t)
-		if got := s.do(
+		got := s.do(
 			1188*ms,
 			evPromoted{epoch: 2000},
-		); strings.Contains(got, "PRIMARY") ||
+		)
+		if strings.Contains(got, "PRIMARY") ||
 			strings.Contains(got, "serve") {
 			t.Fatalf("acted without a lease: %q", got)
 		}
@@ -215,7 +216,8 @@ func TestMachineGrants(t *testing.T) {
 		s.do(0, nominate(7))
 		s.do(500*ms, nominate(7))
 		s.do(510*ms, s.grant(2000, 7))
-		if got, want := s.m.lease.ValidUntil(), at(0).Add(election.HolderTTL(1200*ms)); got != want {
+		got, want := s.m.lease.ValidUntil(), at(0).Add(election.HolderTTL(1200*ms))
+		if got != want {
 			t.Fatalf("valid until %v, want %v", got, want)
 		}
 	})

@@ -57,7 +57,10 @@ func (c *changes) wait(t *testing.T, what string, fits func(holder.LeaseChange) 
 func TestHolderTellsItsLease(t *testing.T) {
 	told, server := &changes{}, holdertest.NewServer()
 	atPromote, atRelease := -1, []holder.LeaseChange(nil)
-	server.On(func(context.Context) error { atPromote = len(told.get()); return nil }, nil, nil)
+	server.On(func(context.Context) error {
+		atPromote = len(told.get())
+		return nil
+	}, nil, nil)
 	var s *stand
 	roleAtEnd := holder.RolePrimary
 	s = newStand(t, slow(), nil, server, func(c *holder.Config) {

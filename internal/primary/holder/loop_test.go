@@ -198,10 +198,11 @@ func TestHolderServesAndRenews(t *testing.T) {
 	if s.server.Promoted() != 0 {
 		t.Fatal("the server still serves")
 	}
-	if r := s.h.Nominate(
+	r := s.h.Nominate(
 		context.Background(),
 		&pb.NominateRequest{Group: "g", Nomination: 8, Epoch: epoch},
-	); r.GetConsent() {
+	)
+	if r.GetConsent() {
 		t.Fatal("a stopped holder consents")
 	}
 }
@@ -275,10 +276,11 @@ func TestHolderFailedPromotion(t *testing.T) {
 	if !s.h.Canvass(context.Background(), nil).GetUnwilling() {
 		t.Fatal("it is willing at once")
 	}
-	if r := s.h.Nominate(
+	r := s.h.Nominate(
 		context.Background(),
 		&pb.NominateRequest{Group: "g", Nomination: 8, Epoch: epoch},
-	); r.GetConsent() {
+	)
+	if r.GetConsent() {
 		t.Fatal("it consents at once")
 	}
 }

@@ -154,7 +154,8 @@ func TestMachineServes(t *testing.T) {
 		t.Fatal("a renewal that has not committed has extended the lease")
 	}
 	s.expect(300*ms, evRenewed{epoch: 5, leaseStart: at(210 * ms), outcome: accepted}, "")
-	if got, want := s.m.lease.ValidUntil(), at(210*ms).Add(election.HolderTTL(1200*ms)); got != want {
+	got, want := s.m.lease.ValidUntil(), at(210*ms).Add(election.HolderTTL(1200*ms))
+	if got != want {
 		t.Fatalf("valid until %v, want %v", got, want)
 	}
 }

@@ -25,7 +25,10 @@ import (
 func TestModelIsLoadedOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l, s := leaselog.NewLog(wait.Clock()), holdertest.NewServer()
-		s.Set(func(st *holder.Status) { st.State = pb.InstanceState_INSTANCE_STATE_LIVE; st.Model = nil })
+		s.Set(func(st *holder.Status) {
+			st.State = pb.InstanceState_INSTANCE_STATE_LIVE
+			st.Model = nil
+		})
 		var loads atomic.Int32
 		begun, goOn := make(chan struct{}), make(chan struct{})
 		s.On(nil, nil, func() error {
@@ -54,7 +57,10 @@ func TestModelIsLoadedOnce(t *testing.T) {
 func TestLoadOutlivesTheNomination(t *testing.T) {
 	t.Parallel()
 	l, s := leaselog.NewLog(wait.Clock()), holdertest.NewServer()
-	s.Set(func(st *holder.Status) { st.State = pb.InstanceState_INSTANCE_STATE_LIVE; st.Model = nil })
+	s.Set(func(st *holder.Status) {
+		st.State = pb.InstanceState_INSTANCE_STATE_LIVE
+		st.Model = nil
+	})
 	var loads atomic.Int32
 	goOn := make(chan struct{})
 	s.OnLoad(func(ctx context.Context) error {
@@ -114,7 +120,8 @@ func TestLoadEndsWithTheHolder(t *testing.T) {
 		if r := <-answered; r.GetConsent() || !loading.Load() {
 			t.Fatalf("the load has ended with the nomination: %v", r)
 		}
-		if st.stop(); loading.Load() {
+		st.stop()
+		if loading.Load() {
 			t.Error("it still loads")
 		}
 	})
@@ -125,7 +132,10 @@ func TestLoadEndsWithTheHolder(t *testing.T) {
 func TestNothingIsLoadedOnASuspicion(t *testing.T) {
 	l, s := leaselog.NewLog(wait.Clock()), holdertest.NewServer()
 	loaded := make(chan struct{}, 16)
-	s.On(nil, nil, func() error { loaded <- struct{}{}; return nil })
+	s.On(nil, nil, func() error {
+		loaded <- struct{}{}
+		return nil
+	})
 	s.Set(func(st *holder.Status) { st.Model = nil })
 	l.Change("g", func(g *pb.Group) { g.DesiredModel = &pb.ModelRef{Name: "m", Version: "1", Digest: "sha256:b"} })
 	var current atomic.Bool
@@ -161,16 +171,20 @@ func TestNothingIsLoadedBeforeAGrant(t *testing.T) {
 	t.Parallel()
 	l, s := leaselog.NewLog(wait.Clock()), holdertest.NewServer()
 	loaded := make(chan time.Time, 16)
-	s.On(nil, nil, func() error { loaded <- time.Now(); return nil })
+	s.On(nil, nil, func() error {
+		loaded <- time.Now()
+		return nil
+	})
 	s.Set(func(st *holder.Status) { st.Model = &pb.ModelRef{Name: "m", Version: "0", Digest: "sha256:a"} })
 	st := newStand(t, election.Fast, l, s, nil)
 	st.ready()
 	g, _ := l.Group("g")
 	began := time.Now()
-	if r := st.h.Nominate(
+	r := st.h.Nominate(
 		t.Context(),
 		&pb.NominateRequest{Group: "g", Nomination: 1, Epoch: g.GetEpoch()},
-	); !r.GetConsent() {
+	)
+	if !r.GetConsent() {
 		t.Fatal(r)
 	}
 	l.Change("g", func(g *pb.Group) { g.DesiredModel = &pb.ModelRef{Name: "m", Version: "1", Digest: "sha256:b"} })

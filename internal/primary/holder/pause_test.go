@@ -52,16 +52,22 @@ func TestMachinePause_PutsOffTheDemotion(t *testing.T) {
 		return s.grant(9, 8)
 	}
 	for name, end := range map[string]func(*script){
-		"regrant":          func(s *script) { s.do(lapsed, regrant(s, true)); s.do(lapsed, evPromoted{epoch: 9}) },
-		"failed promotion": func(s *script) { s.do(lapsed, regrant(s, true)); s.do(lapsed, evPromoted{epoch: 9, err: errLapsed}) },
-		"late grant":       func(s *script) { s.do(2*lapsed, regrant(s, true)) },
-		"forced grant":     func(s *script) { s.do(lapsed, regrant(s, false)) },
-		"another primary":  func(s *script) { s.do(lapsed, s.record(func(g *pb.Group) { g.Epoch, g.Holder = 7, "other" })) },
-		"revocation":       func(s *script) { s.do(lapsed, s.record(func(g *pb.Group) { g.Revoked = true })) },
-		"fence":            func(s *script) { s.do(lapsed, evFence{req: &pb.FenceRequest{Epoch: 5}}) },
-		"handoff":          func(s *script) { s.do(lapsed, evHandoff{id: 3}) },
-		"stop":             func(s *script) { s.do(lapsed, evStop{}) },
-		"timeout":          func(s *script) { s.do(lapsed+time.Minute, evTimer{}) },
+		"regrant": func(s *script) {
+			s.do(lapsed, regrant(s, true))
+			s.do(lapsed, evPromoted{epoch: 9})
+		},
+		"failed promotion": func(s *script) {
+			s.do(lapsed, regrant(s, true))
+			s.do(lapsed, evPromoted{epoch: 9, err: errLapsed})
+		},
+		"late grant":      func(s *script) { s.do(2*lapsed, regrant(s, true)) },
+		"forced grant":    func(s *script) { s.do(lapsed, regrant(s, false)) },
+		"another primary": func(s *script) { s.do(lapsed, s.record(func(g *pb.Group) { g.Epoch, g.Holder = 7, "other" })) },
+		"revocation":      func(s *script) { s.do(lapsed, s.record(func(g *pb.Group) { g.Revoked = true })) },
+		"fence":           func(s *script) { s.do(lapsed, evFence{req: &pb.FenceRequest{Epoch: 5}}) },
+		"handoff":         func(s *script) { s.do(lapsed, evHandoff{id: 3}) },
+		"stop":            func(s *script) { s.do(lapsed, evStop{}) },
+		"timeout":         func(s *script) { s.do(lapsed+time.Minute, evTimer{}) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newScript(t, false)
@@ -69,7 +75,8 @@ func TestMachinePause_PutsOffTheDemotion(t *testing.T) {
 			s.serve()
 			s.expect(lapsed, evTimer{}, "STANDBY 5")
 			end(s)
-			if want := name == "regrant"; (s.m.pause.first == 5) != want || s.m.fence.demoting == want ||
+			want := name == "regrant"
+			if (s.m.pause.first == 5) != want || s.m.fence.demoting == want ||
 				s.m.role.Paused {
 				t.Errorf(
 					"requests continue from epoch %d; demoting: %v; role: %+v",
@@ -87,7 +94,8 @@ func TestMachinePause_NotIfTheInstanceCountsTheLease(t *testing.T) {
 	s.m.maxPause, s.m.demoteAborts = time.Minute, true
 	s.serve()
 	s.m.hold.timerEnd = at(time.Second)
-	if s.expect(2*time.Second, evTimer{}, "STANDBY 5, demote 5 ABORT"); s.m.role.Paused {
+	s.expect(2*time.Second, evTimer{}, "STANDBY 5, demote 5 ABORT")
+	if s.m.role.Paused {
 		t.Error("requests wait for work that the instance has aborted")
 	}
 }

@@ -25,10 +25,11 @@ func TestPromoteError_LastsUntilResolved(t *testing.T) {
 	} {
 		f := &failing{script: newScript(t, false)}
 		f.fails(0, false)
-		if why := f.m.refusal(
+		why := f.m.refusal(
 			at(ms),
 			&pb.NominateRequest{Nomination: 9, Epoch: f.epoch},
-		); !strings.HasSuffix(
+		)
+		if !strings.HasSuffix(
 			why,
 			": out of memory",
 		) {
@@ -37,7 +38,8 @@ func TestPromoteError_LastsUntilResolved(t *testing.T) {
 		if !f.consents(time.Minute) || f.m.promoteErr != "out of memory" {
 			t.Errorf("%s: after the back-off it must be a candidate and keep the error, has %q", name, f.m.promoteErr)
 		}
-		if resolve(f); f.m.promoteErr != "" {
+		resolve(f)
+		if f.m.promoteErr != "" {
 			t.Errorf("%s: the error %q remains", name, f.m.promoteErr)
 		}
 	}
@@ -60,7 +62,8 @@ func TestPromoteError_NotTheInstancesFault(t *testing.T) {
 		}
 		f.do(0, f.grant(1, 1))
 		tc.event.epoch = 1
-		if f.do(tc.at, tc.event); f.m.promoteErr != "" {
+		f.do(tc.at, tc.event)
+		if f.m.promoteErr != "" {
 			t.Errorf("%s: the error %q is kept", name, f.m.promoteErr)
 		}
 	}

@@ -54,7 +54,8 @@ func TestHolds(t *testing.T) {
 	if _, primary := h.Primary(); primary || !h.Holds(5) || h.Holds(4) {
 		t.Errorf("while it drains: primary %t, holds 5 %t, holds 4 %t", primary, h.Holds(5), h.Holds(4))
 	}
-	if c.now = c.now.Add(time.Second); h.Holds(5) {
+	c.now = c.now.Add(time.Second)
+	if h.Holds(5) {
 		t.Error("the lease is over, and is held")
 	}
 }

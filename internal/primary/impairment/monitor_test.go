@@ -28,7 +28,8 @@ func TestDescribe_StaleStandbyIsEligibleAsSoonAsItRecovers(t *testing.T) {
 			t.Helper()
 			synctest.Wait()
 			var r pb.CanvassResponse
-			if m.Describe("g", &r); r.GetImpaired() != want {
+			m.Describe("g", &r)
+			if r.GetImpaired() != want {
 				t.Errorf("got %q, want %q", r.GetImpaired(), want)
 			}
 		}

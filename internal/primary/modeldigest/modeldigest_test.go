@@ -57,17 +57,19 @@ func TestRegistered(t *testing.T) {
 	} {
 		s := &shows{status: instance.Status{State: c.state, Model: c.shown}}
 		r := &registered{Instance: s, find: find, started: c.started}
-		if err := r.Watch(t.Context(), func(got instance.Status) {
+		err := r.Watch(t.Context(), func(got instance.Status) {
 			if !proto.Equal(got.Model, c.want) || strings.HasSuffix(got.Reason, "; ") {
 				t.Errorf("%s: it has %v, want %v, and says %q", name, got.Model, c.want, got.Reason)
 			}
 			if got.Started != nil {
 				t.Errorf("%s: it is taken for one that Load starts anew", name)
 			}
-		}); err != nil {
+		})
+		if err != nil {
 			t.Error(err)
 		}
-		if got, err := r.Promote(t.Context(), instance.Promotion{}); err != nil || c.state == ready && !proto.Equal(got, c.want) {
+		got, err := r.Promote(t.Context(), instance.Promotion{})
+		if err != nil || c.state == ready && !proto.Equal(got, c.want) {
 			t.Errorf("%s: it serves %v, %v", name, got, err)
 		}
 	}
@@ -78,11 +80,12 @@ func TestRegistered_Started(t *testing.T) {
 	known := &pb.ModelRef{Name: "llama", Version: "7", Digest: "sha256:7"}
 	s := &shows{status: instance.Status{State: pb.InstanceState_INSTANCE_STATE_DOWN, Started: &pb.ModelRef{Name: "llama", Version: "7"}}}
 	r := &registered{Instance: s, find: func(string, string) (*pb.ModelVersion, bool) { return &pb.ModelVersion{Ref: known}, true }}
-	if err := r.Watch(t.Context(), func(got instance.Status) {
+	err := r.Watch(t.Context(), func(got instance.Status) {
 		if got.Started != known || got.Model != nil {
 			t.Errorf("%+v", got)
 		}
-	}); err != nil {
+	})
+	if err != nil {
 		t.Error(err)
 	}
 }
@@ -92,7 +95,8 @@ func TestRegistered_Load(t *testing.T) {
 	known := &pb.ModelRef{Name: "llama", Version: "7", Digest: "sha256:7"}
 	s := &shows{}
 	r := &registered{Instance: s, started: known, find: func(string, string) (*pb.ModelVersion, bool) { return &pb.ModelVersion{Ref: known}, true }}
-	if err := r.Load(t.Context(), &pb.ModelRef{Name: "llama", Version: "8", Digest: "sha256:8"}); !errors.Is(err, instance.ErrRestart) || len(s.loaded) != 0 {
+	err := r.Load(t.Context(), &pb.ModelRef{Name: "llama", Version: "8", Digest: "sha256:8"})
+	if !errors.Is(err, instance.ErrRestart) || len(s.loaded) != 0 {
 		t.Errorf("%v, loaded %v", err, s.loaded)
 	}
 	if err := r.Load(t.Context(), known); err != nil || len(s.loaded) != 1 { // it may sleep

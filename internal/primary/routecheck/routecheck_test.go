@@ -27,10 +27,12 @@ func TestCheckRoute_Inconclusive(t *testing.T) {
 	defer cancel()
 	for _, last := range []routeResult{{works: true}, {failure: "i/o timeout"}} {
 		c.routes.update(r, func(result *routeResult) { *result = last })
-		if c.checkRoute(expired, r); c.routes.get(r) != (routeResult{failure: last.failure}) {
+		c.checkRoute(expired, r)
+		if c.routes.get(r) != (routeResult{failure: last.failure}) {
 			t.Errorf("out of time after %+v: %+v", last, c.routes.get(r))
 		}
-		if c.checkRoute(t.Context(), r); c.routes.get(r) != (routeResult{}) {
+		c.checkRoute(t.Context(), r)
+		if c.routes.get(r) != (routeResult{}) {
 			t.Errorf("node down after %+v: %+v", last, c.routes.get(r))
 		}
 	}
@@ -55,7 +57,8 @@ func TestDue_OnlyWorkingStandbysTakeTurns(t *testing.T) {
 		}
 	}
 	for _, r := range routes {
-		if want := max(1, map[string]int{self: rounds, primary: rounds, broken: rounds}[r.node]); checks[r.node] != want {
+		want := max(1, map[string]int{self: rounds, primary: rounds, broken: rounds}[r.node])
+		if checks[r.node] != want {
 			t.Errorf("node %s was checked %d times, want %d", r.node, checks[r.node], want)
 		}
 	}

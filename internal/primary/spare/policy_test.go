@@ -68,7 +68,8 @@ func TestDecide_Losses(t *testing.T) {
 			c.self = idleSpare("g", "s", "0")
 		}
 		var p Policy
-		if d := p.Decide(zero, c.self, View{Current: true, Servers: c.servers, Spares: c.spares}, true); d.Need != c.want || d.Awaited != c.awaited {
+		d := p.Decide(zero, c.self, View{Current: true, Servers: c.servers, Spares: c.spares}, true)
+		if d.Need != c.want || d.Awaited != c.awaited {
 			t.Errorf("%s: %+v, want %v and %q", name, d, c.want, c.awaited)
 		}
 	}
@@ -86,7 +87,8 @@ func (s *script) until(v View) (time.Duration, pb.SpareNeed) {
 	began, before := s.now, s.self.GetNeed()
 	for ; s.now.Sub(began) < time.Hour; s.now = s.now.Add(sec) {
 		need := s.Decide(s.now, s.self, v, true).Need
-		if s.self = busySpare("g", "s", "0", need); need == noNeed {
+		s.self = busySpare("g", "s", "0", need)
+		if need == noNeed {
 			s.self = idleSpare("g", "s", "0")
 		}
 		if need != before {
@@ -129,7 +131,8 @@ func TestUncovered(t *testing.T) {
 	var spares []*pb.Spare
 	add := func(group, host, gpu string) {
 		node := group + host + gpu
-		if hosts[node] = host; gpu != "" {
+		hosts[node] = host
+		if gpu != "" {
 			spares = append(spares, idleSpare(group, node, host+gpu))
 		} else {
 			instances = append(instances, &pb.Instance{Group: group, NodeId: node, State: pb.InstanceState_INSTANCE_STATE_READY})

@@ -155,7 +155,8 @@ func TestLease(t *testing.T) {
 func TestRun_EndsWhatTheServerLeaves(t *testing.T) {
 	s := run(t, escape+"while ! [ -s $DIR/escaped ]; do :; done; exit 0", func(c *Config) { c.Crashes = 1 })
 	escaped := pid(t, s.dir, "escaped")
-	if failed := s.phase(Failed, 1); !strings.Contains(failed.Reason, "crash loop, check the model server's logs, and whether its command stays in the foreground") {
+	failed := s.phase(Failed, 1)
+	if !strings.Contains(failed.Reason, "crash loop, check the model server's logs, and whether its command stays in the foreground") {
 		t.Errorf("a daemon is %+v", failed)
 	}
 	if lives(escaped) {
@@ -172,7 +173,8 @@ func TestRun_TakesNoExitCodes(t *testing.T) {
 		hooks.Go(func() {
 			for range 25 {
 				var how *exec.ExitError
-				if err := exec.CommandContext(ctx, "sh", "-c", "exit 7").Run(); !errors.As(err, &how) || how.ExitCode() != 7 {
+				err := exec.CommandContext(ctx, "sh", "-c", "exit 7").Run()
+				if !errors.As(err, &how) || how.ExitCode() != 7 {
 					t.Errorf("a hook has ended with %v", err)
 				}
 			}
@@ -283,7 +285,10 @@ func TestRun_OutputFlood(t *testing.T) {
 	r, w := io.Pipe()
 	out := asyncwriter.New(w, 1<<16)
 	s := run(t, "head -c 4000000 /dev/zero | tr '\\0' x | fold -w 99; echo done > $DIR/done; "+idle, func(c *Config) { c.Output = Lines(out, "") })
-	wait.Until(t, patience, func() error { _, err := os.Stat(s.dir + "/done"); return err })
+	wait.Until(t, patience, func() error {
+		_, err := os.Stat(s.dir + "/done")
+		return err
+	})
 	read := make(chan string)
 	go func() {
 		text, _ := io.ReadAll(r)
@@ -315,7 +320,8 @@ func TestNew_Refuses(t *testing.T) {
 // What a daemon or another host runs does not end with the process that was started here.
 func TestNew_RefusesClients(t *testing.T) {
 	for _, mayEndAll := range []bool{true, false} {
-		if err := refuseOtherUser([]string{"/usr/bin/sudo", "server"}, mayEndAll); mayEndAll != (err == nil) || err != nil && !errors.Is(err, hastate.ErrInvalid) {
+		err := refuseOtherUser([]string{"/usr/bin/sudo", "server"}, mayEndAll)
+		if mayEndAll != (err == nil) || err != nil && !errors.Is(err, hastate.ErrInvalid) {
 			t.Errorf("sudo, and the node may end processes of all users: %t: %v", mayEndAll, err)
 		}
 	}
@@ -325,7 +331,8 @@ func TestNew_RefusesClients(t *testing.T) {
 		if err := os.WriteFile(path, []byte("#!/bin/sh\n"), 0o700); err != nil { //nolint:gosec // it is a program
 			t.Fatal(err)
 		}
-		if _, err := New(Config{Command: []string{path, "run"}, Mark: dir}); fits != (err == nil) || err != nil && !errors.Is(err, hastate.ErrInvalid) {
+		_, err := New(Config{Command: []string{path, "run"}, Mark: dir})
+		if fits != (err == nil) || err != nil && !errors.Is(err, hastate.ErrInvalid) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}

@@ -72,7 +72,8 @@ func TestAttach_Load(t *testing.T) {
 		t.Errorf("it serves %v, %v", served, err)
 	}
 	// The former model is back when somebody reads why: nothing is started again then.
-	if err := in.Load(ctx, version("broken")); err == nil || !strings.Contains(err.Error(), "exit code 3") || strings.Contains(err.Error(), "restarting in") {
+	err = in.Load(ctx, version("broken"))
+	if err == nil || !strings.Contains(err.Error(), "exit code 3") || strings.Contains(err.Error(), "restarting in") {
 		t.Errorf("a model that cannot be loaded: %v", err)
 	}
 	found.until(t, "ready with 8 again", found.until(t, "gone", from, isGone), readyWith("8"))

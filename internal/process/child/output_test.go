@@ -39,7 +39,8 @@ func TestLines_ShortOnesCost(t *testing.T) {
 	if _, err := w.Write(bytes.Repeat([]byte{'\n'}, n)); err != nil {
 		t.Fatal(err)
 	}
-	if got, least := w.free.Sub(begun), n*lineCost*time.Second/maxRate; got < least {
+	got, least := w.free.Sub(begun), n*lineCost*time.Second/maxRate
+	if got < least {
 		t.Errorf("%d lines count for %v, want %v", n, got, least)
 	}
 }
@@ -60,7 +61,8 @@ func TestRotated(t *testing.T) {
 	}
 	for name, want := range map[string]string{"": "010 011", ".1": "008 009", ".3": "004 005"} {
 		text, err := os.ReadFile(path + name)
-		if got := strings.Join(strings.Fields(strings.ReplaceAll(string(text), "line ", "")), " "); err != nil || got != want {
+		got := strings.Join(strings.Fields(strings.ReplaceAll(string(text), "line ", "")), " ")
+		if err != nil || got != want {
 			t.Errorf("file %q has %q, %v, want %q", name, got, err, want)
 		}
 	}

@@ -57,7 +57,8 @@ func TestStart_InTurnOnASharedGPU(t *testing.T) {
 	}
 	waits := func(s *server) {
 		wait.Until(t, patience, func() error {
-			if state, _ := s.State(); state.Life > 0 || !strings.Contains(state.Reason, "waiting for another model server") {
+			state, _ := s.State()
+			if state.Life > 0 || !strings.Contains(state.Reason, "waiting for another model server") {
 				return fmt.Errorf("it is %+v", state)
 			}
 			return nil

@@ -21,7 +21,8 @@ func TestCrashLoop_NamesTheCause(t *testing.T) {
 		if reason := s.phase(Failed, 1).Reason; !strings.Contains(reason, "exit code 1 ("+cause+")") {
 			t.Errorf("reason %q, want the cause %q", reason, cause)
 		}
-		if got := s.Startup(); got.Up || !strings.Contains(got.Failure, cause) || !strings.Contains(strings.Join(got.Output, "\n"), cause) {
+		got := s.Startup()
+		if got.Up || !strings.Contains(got.Failure, cause) || !strings.Contains(strings.Join(got.Output, "\n"), cause) {
 			t.Errorf("startup %+v, want the cause %q", got, cause)
 		}
 	}
@@ -31,8 +32,9 @@ func TestServerEnviron_HasTheEnvironmentsPrograms(t *testing.T) {
 	dir := t.TempDir()
 	bin, link := filepath.Join(dir, "venv", "bin"), filepath.Join(dir, "link")
 	server := filepath.Join(bin, "server")
-	if err := errors.Join(os.MkdirAll(bin, 0o755), os.WriteFile(filepath.Join(dir, "venv", "pyvenv.cfg"), nil, 0o600),
-		os.Symlink("/bin/sh", filepath.Join(bin, "python")), os.WriteFile(server, nil, 0o700), os.Symlink(server, link)); err != nil {
+	err := errors.Join(os.MkdirAll(bin, 0o755), os.WriteFile(filepath.Join(dir, "venv", "pyvenv.cfg"), nil, 0o600),
+		os.Symlink("/bin/sh", filepath.Join(bin, "python")), os.WriteFile(server, nil, 0o700), os.Symlink(server, link))
+	if err != nil {
 		t.Fatal(err)
 	}
 	for _, command := range [][]string{{server}, {link}, {"env", "A=b", server, "--x=y"}, {filepath.Join(bin, "python"), "-m", "server"}} {
@@ -76,7 +78,8 @@ func TestLines_DropSuccessfulHealthChecks(t *testing.T) {
 		`INFO:     10.0.0.7:40112 - "GET /metrics HTTP/1.1" 200 OK`:                                           true,
 	} {
 		var out strings.Builder
-		if _, _ = Lines(&out, "").Write([]byte(line + "\n")); (out.Len() > 0) != kept {
+		_, _ = Lines(&out, "").Write([]byte(line + "\n"))
+		if (out.Len() > 0) != kept {
 			t.Errorf("%s: got %q", line, out.String())
 		}
 	}

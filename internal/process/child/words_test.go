@@ -31,7 +31,8 @@ func TestTexts_SpeakOfNoKeeper(t *testing.T) {
 			t.Fatal(err)
 		}
 		ast.Inspect(file, func(n ast.Node) bool {
-			if text, ok := n.(*ast.BasicLit); ok && text.Kind == token.STRING && strings.Contains(text.Value, "keeper") {
+			text, ok := n.(*ast.BasicLit)
+			if ok && text.Kind == token.STRING && strings.Contains(text.Value, "keeper") {
 				t.Errorf("%s says %s: say what it is", path, text.Value)
 			}
 			return true

@@ -26,7 +26,8 @@ func TestParse_PastedCommands(t *testing.T) {
 			continue
 		}
 		got := []string{strings.Join(r.Command("a=b"), " "), strings.Join(r.client, " "), strings.Join(r.Values("-p", "--publish"), " "), r.Image}
-		if want := []string{strings.Replace(test.command, "|", overrides, 1), test.client, test.ports, "img"}; !slices.Equal(got, want) {
+		want := []string{strings.Replace(test.command, "|", overrides, 1), test.client, test.ports, "img"}
+		if !slices.Equal(got, want) {
 			t.Errorf("got  %q\nwant %q", got, want)
 		}
 	}

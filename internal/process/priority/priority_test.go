@@ -74,7 +74,8 @@ func TestRaise(t *testing.T) {
 	if err := Normal(child.Process.Pid); err != nil {
 		t.Error(err)
 	}
-	if got, err := unix.Getpriority(unix.PRIO_PROCESS, child.Process.Pid); err != nil || offset-got != int(normal.Load()) {
+	got, err := unix.Getpriority(unix.PRIO_PROCESS, child.Process.Pid)
+	if err != nil || offset-got != int(normal.Load()) {
 		t.Errorf("the child has %d, %v", offset-got, err)
 	}
 	if err := errors.Join(in.Close(), child.Wait()); err != nil {

@@ -58,7 +58,8 @@ func TestProcess_KillsWhatDoesNotObey(t *testing.T) {
 }
 
 func TestStart_MissingProgram(t *testing.T) {
-	if _, err := Start(Spec{Name: "ghost", Path: "/nonexistent/ghost"}); err == nil || !strings.Contains(err.Error(), "start ghost") {
+	_, err := Start(Spec{Name: "ghost", Path: "/nonexistent/ghost"})
+	if err == nil || !strings.Contains(err.Error(), "start ghost") {
 		t.Fatalf("got %v", err)
 	}
 }

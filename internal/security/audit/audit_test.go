@@ -93,7 +93,8 @@ func TestRecord_OnlyChangesReachTheTrail(t *testing.T) {
 	if !proto.Equal(s.entries[0], want) {
 		t.Errorf("got %v, want %v", s.entries[0], want)
 	}
-	if text := log.String(); strings.Count(text, "msg=audit") != 4 || !strings.Contains(text, "needs admin") || strings.Contains(text, "secret") {
+	text := log.String()
+	if strings.Count(text, "msg=audit") != 4 || !strings.Contains(text, "needs admin") || strings.Contains(text, "secret") {
 		t.Errorf("log:\n%s", text)
 	}
 }

@@ -36,7 +36,8 @@ func TestStore_ReportsOnlyLastingErrors(t *testing.T) {
 				Read:      s.read,
 				HasLeader: func() bool { return c.leader },
 				Propose: func(context.Context, *pb.Command) (*pb.Result, error) {
-					if proposals++; proposals <= c.failures {
+					proposals++
+					if proposals <= c.failures {
 						return nil, broken
 					}
 					if c.want == nil {

@@ -42,7 +42,8 @@ func serverWithSession(t *testing.T, proposals int) Server {
 		Eraser: &Eraser{dir: &datadir.Dir{State: m}},
 		Read:   func(context.Context) error { return nil },
 		Propose: func(_ context.Context, cmd *pb.Command) (*pb.Result, error) {
-			if proposals--; proposals < 0 {
+			proposals--
+			if proposals < 0 {
 				return nil, hastate.ErrNoLeader
 			}
 			return apply(cmd), nil

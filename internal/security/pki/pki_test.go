@@ -44,14 +44,17 @@ func TestIssue(t *testing.T) {
 			t.Fatal(err)
 		}
 		c := first(t, dir, r.Name)
-		if p, err := auth.FromCertificate(c); err != nil || p.Role != r.Role || p.Name != r.Name || !slices.Equal(p.Groups, r.Groups) {
+		p, err := auth.FromCertificate(c)
+		if err != nil || p.Role != r.Role || p.Name != r.Name || !slices.Equal(p.Groups, r.Groups) {
 			t.Errorf("%s: principal %+v, %v", r.Name, p, err)
 		}
-		if _, err := c.Verify(x509.VerifyOptions{Roots: roots, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}}); err != nil {
+		_, err = c.Verify(x509.VerifyOptions{Roots: roots, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}})
+		if err != nil {
 			t.Errorf("%s as a client: %v", r.Name, err)
 		}
 		for _, host := range []string{r.Name, "fd00::1", "a.example", auth.ClusterDNSName, "127.0.0.1"} {
-			if _, err := c.Verify(x509.VerifyOptions{Roots: roots, DNSName: host}); (err == nil) != (r.Role == auth.Node) {
+			_, err := c.Verify(x509.VerifyOptions{Roots: roots, DNSName: host})
+			if (err == nil) != (r.Role == auth.Node) {
 				t.Errorf("%s as server %s: %v", r.Name, host, err)
 			}
 		}

@@ -45,7 +45,8 @@ func TestProbe_LostPrompt(t *testing.T) {
 			}
 			return http.StatusOK, fmt.Appendf(nil, `{"prompt":%q}`, prompt), nil
 		}, "{}")
-		if want.Server, want.Text, want.KeepsSpace = LlamaCpp, true, true; got != want {
+		want.Server, want.Text, want.KeepsSpace = LlamaCpp, true, true
+		if got != want {
 			t.Errorf("without %s: got %#v", omitted, got)
 		}
 	}
@@ -69,7 +70,8 @@ func TestProbe_LostPromptDependsOnReasoning(t *testing.T) {
 			}
 			return http.StatusOK, fmt.Appendf(nil, `{"prompt":%q}`, prompt), nil
 		}, "{}")
-		if want.Server, want.Text, want.KeepsSpace, want.TextAfterReasoning, want.Close = LlamaCpp, true, true, true, "</think>"; got != want {
+		want.Server, want.Text, want.KeepsSpace, want.TextAfterReasoning, want.Close = LlamaCpp, true, true, true, "</think>"
+		if got != want {
 			t.Errorf("got %#v, want %#v", got, want)
 		}
 	}

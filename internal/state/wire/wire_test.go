@@ -85,7 +85,8 @@ func encodesAlike(t *testing.T, m proto.Message) {
 			if got, size, err = AppendSession([]byte("x"), m); err == nil && size != len(want) {
 				t.Fatalf("%v has %d bytes, want %d", m, size, len(want))
 			}
-			if fields, err := AppendSessionFields([]byte("x"), m); (err == nil) != (wantErr == nil) || err == nil && string(fields) != "x"+string(want) {
+			fields, err := AppendSessionFields([]byte("x"), m)
+			if (err == nil) != (wantErr == nil) || err == nil && string(fields) != "x"+string(want) {
 				t.Fatalf("the fields of %v\n got %x, %v\nwant %x, %v", m, fields, err, want, wantErr)
 			}
 			want = protowire.AppendBytes([]byte("x"), want)
@@ -149,7 +150,10 @@ func changesOf(f protoreflect.FieldDescriptor) []func(protoreflect.Message) {
 			}
 		})
 	case f.IsList():
-		return append(changes, func(m protoreflect.Message) { l := m.Mutable(f).List(); l.Append(l.NewElement()) })
+		return append(changes, func(m protoreflect.Message) {
+			l := m.Mutable(f).List()
+			l.Append(l.NewElement())
+		})
 	case f.Message() != nil:
 		return append(changes, func(m protoreflect.Message) { m.Set(f, m.NewField(f)) })
 	}
@@ -267,7 +271,8 @@ func TestReset_LeavesSessions(t *testing.T) {
 		t.Fatalf("%v, without the library: %v", err, d.AllKnown())
 	}
 	last := got.Commands[len(got.Commands)-1].GetSessions().Ops[0].GetPut().Session
-	if d.Reset(); !proto.Equal(last, aSession()) {
+	d.Reset()
+	if !proto.Equal(last, aSession()) {
 		t.Errorf("after Reset: %v", last)
 	}
 }

@@ -175,7 +175,8 @@ func TestDisk_Tells(t *testing.T) {
 			continue
 		}
 		_, err = f.Write(make([]byte, 100))
-		if tells, cached := (Disk{f}).Tells(), (Disk{f}).ReadCached(make([]byte, 100), 0); err != nil || tells != cached {
+		tells, cached := (Disk{f}).Tells(), (Disk{f}).ReadCached(make([]byte, 100), 0)
+		if err != nil || tells != cached {
 			t.Errorf("%s tells: %v, of what is in memory: %v, %v", dir, tells, cached, err)
 		}
 		if err := errors.Join(f.Close(), os.Remove(f.Name())); err != nil {

@@ -32,7 +32,10 @@ func toCopy(t *testing.T, pageSize, values, most int) (*bbolt.Tx, *os.File, map[
 	db, err := bbolt.Open(path, 0o600, &bbolt.Options{PageSize: pageSize, NoFreelistSync: true, NoSync: true, InitialMmapSize: 1 << 30})
 	check(err)
 	t.Cleanup(func() { db.Close() })
-	check(db.Update(func(tx *bbolt.Tx) error { _, err := tx.CreateBucket(copiedBucket); return err }))
+	check(db.Update(func(tx *bbolt.Tx) error {
+		_, err := tx.CreateBucket(copiedBucket)
+		return err
+	}))
 	want := map[string]string{}
 	for i := range 2 * values {
 		key, gone, value := fmt.Sprintf("%06d", i), fmt.Sprintf("%06d", i-values), bytes.Repeat([]byte{byte(i)}, 1+i*700_001%most)
@@ -66,7 +69,8 @@ func copyAll(tx *bbolt.Tx, file *os.File) (copied []byte, visited map[string]str
 		part, err := c.Next()
 		if errors.Is(err, io.EOF) {
 			return copied, visited, nil
-		} else if err != nil {
+		}
+		if err != nil {
 			return nil, nil, err
 		}
 		copied = append(copied, part...)
@@ -131,7 +135,8 @@ func TestCopy_LeavesThePageCache(t *testing.T) {
 		}
 		return size
 	}
-	if evict(t, tx, file); cached() > 0 {
+	evict(t, tx, file)
+	if cached() > 0 {
 		t.Skip("this file system keeps its files in memory")
 	}
 	if _, _, err := copyAll(tx, file); err != nil || cached() > tx.Size()/2 {

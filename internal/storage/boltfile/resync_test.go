@@ -22,7 +22,10 @@ type cleanCache struct {
 func (c *cleanCache) WriteAt(p []byte, offset int64) (int, error) {
 	return copy(c.written[offset:], p), nil
 }
-func (c *cleanCache) Sync() error { c.disk = slices.Clone(c.written); return nil }
+func (c *cleanCache) Sync() error {
+	c.disk = slices.Clone(c.written)
+	return nil
+}
 
 func TestResync_AfterAFailedSync(t *testing.T) {
 	db, err := bbolt.Open(filepath.Join(t.TempDir(), "db"), 0o600, nil)

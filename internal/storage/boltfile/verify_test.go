@@ -21,7 +21,7 @@ func TestTheCheckAgreesWithBbolt(t *testing.T) {
 			rt.Fatal(err)
 		}
 		for range rapid.IntRange(0, 5).Draw(rt, "transactions") {
-			if err := db.Update(func(tx *bbolt.Tx) error {
+			err := db.Update(func(tx *bbolt.Tx) error {
 				bk, err := tx.CreateBucketIfNotExists(rapid.SliceOfN(rapid.Byte(), 1, 10).Draw(rt, "bucket"))
 				if err != nil {
 					return err
@@ -38,7 +38,8 @@ func TestTheCheckAgreesWithBbolt(t *testing.T) {
 					}
 				}
 				return nil
-			}); err != nil {
+			})
+			if err != nil {
 				rt.Fatal(err)
 			}
 		}

@@ -66,7 +66,8 @@ func TestFolder_StateIsNotedAsASnapshot(t *testing.T) {
 				t.Fatal(err)
 			}
 			entries := []*raft.Log{{Index: 1, Term: 1, Type: raft.LogConfiguration, Data: raft.EncodeConfiguration(alone)}, {Index: 2, Term: test.logTerm, Type: raft.LogCommand}}
-			if err := errors.Join(log.SetUint64([]byte("CurrentTerm"), 3), log.StoreLogs(entries), log.Close()); err != nil {
+			err = errors.Join(log.SetUint64([]byte("CurrentTerm"), 3), log.StoreLogs(entries), log.Close())
+			if err != nil {
 				t.Fatal(err)
 			}
 			d, _ := opens(t, dir)

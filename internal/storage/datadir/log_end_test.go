@@ -16,7 +16,8 @@ func TestEndOf(t *testing.T) {
 	}
 	at := time.Date(2026, 3, 1, 2, 0, 0, 0, time.UTC)
 	for i := range 5 {
-		if err := logs.StoreLog(&raft.Log{Index: uint64(i + 3), AppendedAt: at.Add(time.Duration(i) * time.Second)}); err != nil {
+		err := logs.StoreLog(&raft.Log{Index: uint64(i + 3), AppendedAt: at.Add(time.Duration(i) * time.Second)})
+		if err != nil {
 			t.Fatal(err)
 		}
 	}

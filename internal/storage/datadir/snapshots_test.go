@@ -101,7 +101,8 @@ func TestReceived_StateOfALaterVersion(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := snapshot.WriteArchive(sink, snapshot.NewHeader(s, false, time.Now(), "later"), bytes.NewReader(later)); err != nil {
+	_, err = snapshot.WriteArchive(sink, snapshot.NewHeader(s, false, time.Now(), "later"), bytes.NewReader(later))
+	if err != nil {
 		t.Fatal(err)
 	}
 	if err := sink.Close(); !errors.Is(err, fsm.ErrNewerFormat) {
@@ -120,7 +121,8 @@ func TestReceived_TooLarge(t *testing.T) {
 		t.Fatal(err)
 	}
 	header := snapshot.NewHeader(snapshot.Stream{Index: 5, Term: 1, Size: 1 << 60}, false, time.Now(), "large")
-	if _, err := snapshot.WriteArchive(sink, header, bytes.NewReader(make([]byte, 1<<20))); !errors.Is(err, hastate.ErrPrecondition) {
+	_, err = snapshot.WriteArchive(sink, header, bytes.NewReader(make([]byte, 1<<20)))
+	if !errors.Is(err, hastate.ErrPrecondition) {
 		t.Errorf("it is received: %v", err)
 	}
 	if err := sink.Cancel(); err != nil {

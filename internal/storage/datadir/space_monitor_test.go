@@ -13,7 +13,8 @@ func TestLowSpace(t *testing.T) {
 		totalMiB, freeMiB uint64
 		lines             int
 	}{{1000, 99, 1}, {1000, 100, 0}, {1e6, 511, 1}, {1e6, 512, 0}, {0, 0, 0}} {
-		if got := lowSpace("/data", &unix.Statfs_t{Frsize: 1 << 20, Blocks: c.totalMiB, Bavail: c.freeMiB}); len(got) != c.lines {
+		got := lowSpace("/data", &unix.Statfs_t{Frsize: 1 << 20, Blocks: c.totalMiB, Bavail: c.freeMiB})
+		if len(got) != c.lines {
 			t.Errorf("%+v: %q", c, got)
 		}
 	}

@@ -28,7 +28,8 @@ func TestBolt_RetriesAWriteButNotASync(t *testing.T) {
 			s := open(t, Options{Kind: Bolt, Retry: retrier, Halt: func(error) { halted = true }}).Store
 			err := s.write(func() error {
 				return s.commit(OpStore, func() error {
-					if attempts++; attempts == 1 {
+					attempts++
+					if attempts == 1 {
 						return c.failure
 					}
 					return s.disk.store(entries(1, 1, 1))

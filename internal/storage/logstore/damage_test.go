@@ -90,16 +90,35 @@ func TestADamagedFileIsRefusedWithWords(t *testing.T) {
 		damage func([]byte) []byte
 		words  string
 	}{
-		"empty":                   {func([]byte) []byte { return nil }, "the file is empty"},
-		"not bbolt":               {func([]byte) []byte { return bytes.Repeat([]byte("text\n"), 10000) }, "not a bbolt meta page"},
-		"shorter than a meta":     {func(d []byte) []byte { return d[:40] }, "no valid meta page"},
-		"truncated":               {func(d []byte) []byte { return d[:5*page] }, "truncated"},
-		"both meta pages flipped": {func(d []byte) []byte { d[40] ^= 1; d[page+40] ^= 1; return d }, "wrong checksum"},
-		"page id":                 {func(d []byte) []byte { d[leaf] ^= 4; return d }, "claims to be page"},
-		"page kind":               {func(d []byte) []byte { d[leaf+8] ^= 0x20; return d }, "neither branch nor leaf"},
-		"page overflow":           {func(d []byte) []byte { d[leaf+15] = 0x7f; return d }, "beyond the last page"},
-		"entry count":             {func(d []byte) []byte { d[leaf+11] = 0xff; return d }, "outside"},
-		"key position":            {func(d []byte) []byte { d[leaf+header+4+3] = 0x40; return d }, "the one before it ends"},
+		"empty":               {func([]byte) []byte { return nil }, "the file is empty"},
+		"not bbolt":           {func([]byte) []byte { return bytes.Repeat([]byte("text\n"), 10000) }, "not a bbolt meta page"},
+		"shorter than a meta": {func(d []byte) []byte { return d[:40] }, "no valid meta page"},
+		"truncated":           {func(d []byte) []byte { return d[:5*page] }, "truncated"},
+		"both meta pages flipped": {func(d []byte) []byte {
+			d[40] ^= 1
+			d[page+40] ^= 1
+			return d
+		}, "wrong checksum"},
+		"page id": {func(d []byte) []byte {
+			d[leaf] ^= 4
+			return d
+		}, "claims to be page"},
+		"page kind": {func(d []byte) []byte {
+			d[leaf+8] ^= 0x20
+			return d
+		}, "neither branch nor leaf"},
+		"page overflow": {func(d []byte) []byte {
+			d[leaf+15] = 0x7f
+			return d
+		}, "beyond the last page"},
+		"entry count": {func(d []byte) []byte {
+			d[leaf+11] = 0xff
+			return d
+		}, "outside"},
+		"key position": {func(d []byte) []byte {
+			d[leaf+header+4+3] = 0x40
+			return d
+		}, "the one before it ends"},
 		"keys out of order": {func(d []byte) []byte {
 			pos := leaf + header + int(binary.NativeEndian.Uint32(d[leaf+header+4:]))
 			d[pos] = 0x7f
@@ -230,9 +249,11 @@ func takeAway(t *testing.T, path, text string) {
 		if _, err := fmt.Sscanf(line, "%x-", &begin); err != nil || !strings.HasSuffix(strings.TrimSpace(line), path) {
 			continue
 		}
-		for at := bytes.Index(data, []byte(text)); at >= 0; { // older versions of the page, too
+		at := bytes.Index(data, []byte(text))
+		for at >= 0 { // older versions of the page, too
 			page := at &^ (os.Getpagesize() - 1)
-			if err := unix.Mprotect(unsafe.Slice((*byte)(unsafe.Add(unsafe.Pointer(nil), begin+uintptr(page))), os.Getpagesize()), unix.PROT_NONE); err != nil {
+			err := unix.Mprotect(unsafe.Slice((*byte)(unsafe.Add(unsafe.Pointer(nil), begin+uintptr(page))), os.Getpagesize()), unix.PROT_NONE)
+			if err != nil {
 				t.Fatal(err)
 			}
 			next := page + os.Getpagesize()

@@ -24,7 +24,8 @@ func folder(t *testing.T, kind Kind) (dir, want string) {
 	b.put(2, 320, 700) // a snapshot was installed in between
 	big := entry(2, 701)
 	big.Data, big.Extensions = bytes.Repeat([]byte("0123456789"), 200_000), []byte("x")
-	if err := errors.Join(b.StoreLog(big), b.SetUint64(voteTerm, 2), b.Set(voteCandidate, []byte("n1")), b.SetUint64([]byte("CurrentTerm"), 3)); err != nil {
+	err := errors.Join(b.StoreLog(big), b.SetUint64(voteTerm, 2), b.Set(voteCandidate, []byte("n1")), b.SetUint64([]byte("CurrentTerm"), 3))
+	if err != nil {
 		t.Fatal(err)
 	}
 	want = contents(t, b.Store)
@@ -78,7 +79,8 @@ func TestMigrate_Interrupted(t *testing.T) {
 		other := Kinds[1-i]
 		whole := func(t *testing.T, dir string) {
 			t.Helper()
-			if err := copyLog(Options{Path: PathIn(dir, kind), Kind: kind}, Options{Path: PathIn(dir, other) + newSuffix, Kind: other}); err != nil {
+			err := copyLog(Options{Path: PathIn(dir, kind), Kind: kind}, Options{Path: PathIn(dir, other) + newSuffix, Kind: other})
+			if err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -176,7 +178,8 @@ func TestMigrate_FullDisk(t *testing.T) {
 		dir, want := folder(t, from)
 		to := Kinds[1-i]
 		fresh := PathIn(dir, to) + newSuffix
-		if err := copyLog(Options{Path: PathIn(dir, from), Kind: from}, Options{Path: fresh, Kind: to, Fault: fullDisk{}}); !errors.Is(err, syscall.ENOSPC) {
+		err := copyLog(Options{Path: PathIn(dir, from), Kind: from}, Options{Path: fresh, Kind: to, Fault: fullDisk{}})
+		if !errors.Is(err, syscall.ENOSPC) {
 			t.Errorf("%s: %v", from, err)
 		}
 		if left, err := filepath.Glob(fresh + "*"); len(left) > 0 || err != nil {

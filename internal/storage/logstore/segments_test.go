@@ -40,7 +40,8 @@ func TestSegments_DamageIsFoundLater(t *testing.T) {
 		t.Fatal(err)
 	}
 	b = open(t, opts)
-	if err := <-halted; !errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), "hactl member remove") {
+	err = <-halted
+	if !errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), "hactl member remove") {
 		t.Errorf("it does not say what to do: %v", err)
 	}
 	if err := b.StoreLog(entry(1, 31)); err == nil {

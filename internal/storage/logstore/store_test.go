@@ -40,7 +40,8 @@ func TestStableValuesSurviveARestart(t *testing.T) { eachKind(t, testStableValue
 func testStableValuesSurviveARestart(t *testing.T, kind Kind) {
 	t.Helper()
 	b := open(t, Options{Kind: kind})
-	if err := errors.Join(b.SetUint64([]byte("CurrentTerm"), 7), b.Set([]byte("LastVoteCand"), []byte("n1"))); err != nil {
+	err := errors.Join(b.SetUint64([]byte("CurrentTerm"), 7), b.Set([]byte("LastVoteCand"), []byte("n1")))
+	if err != nil {
 		t.Fatal(err)
 	}
 	b.reopen()
@@ -257,7 +258,12 @@ func testAStalledWriteShowsItsAge(t *testing.T, kind Kind) {
 		t.Fatalf("stalled for %v with nothing running", d)
 	}
 	entered, release := make(chan struct{}), make(chan struct{})
-	f.set(func(string) error { close(entered); <-release; f.set(nil); return nil })
+	f.set(func(string) error {
+		close(entered)
+		<-release
+		f.set(nil)
+		return nil
+	})
 	done := make(chan error, 2)
 	go func() { done <- b.StoreLog(entry(1, 1)) }()
 	<-entered

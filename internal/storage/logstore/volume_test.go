@@ -45,7 +45,8 @@ func TestVolume_Assumed(t *testing.T) {
 	if got := v.below(25 * volumeStep); v.bytes() != 100*volumeStep || got < 1730 || got > 1750 {
 		t.Errorf("%d bytes, a quarter above %d", v.bytes(), got)
 	}
-	if v.drop(2000); v.bytes() != 0 {
+	v.drop(2000)
+	if v.bytes() != 0 {
 		t.Errorf("%d bytes are left", v.bytes())
 	}
 }

@@ -30,14 +30,16 @@ func TestLog_HoldsWhatItWasGiven(t *testing.T) {
 		}
 		m.step(t, l, rnd)
 		if i%50 == 49 {
-			if got, want := dump(t, l), m.dump(); got != want {
+			got, want := dump(t, l), m.dump()
+			if got != want {
 				t.Fatalf("after %d steps:\n%s\nwant:\n%s", i, got, want)
 			}
 		}
 		if i%100 == 99 {
 			shut(t, l)
 			l = open(t, dir)
-			if got, want := dump(t, l), m.dump(); got != want {
+			got, want := dump(t, l), m.dump()
+			if got != want {
 				t.Fatalf("after %d steps and reopening:\n%s\nwant:\n%s", i, got, want)
 			}
 		}

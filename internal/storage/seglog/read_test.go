@@ -37,7 +37,8 @@ func TestRead_Later(t *testing.T) {
 		if held {
 			l.loading.Unlock()
 		}
-		if got, want := dump(t, l), m.dump(); got != want {
+		got, want := dump(t, l), m.dump()
+		if got != want {
 			t.Fatalf("round %d:\n%s\nwant:\n%s", round, got, want)
 		}
 		shut(t, l)

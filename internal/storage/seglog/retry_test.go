@@ -41,7 +41,8 @@ func TestAppend_WaitsForTheDisk(t *testing.T) {
 		reopen(os.O_RDONLY)
 		stored := make(chan error, 1)
 		go func() { stored <- l.Store([]*raft.Log{randomEntry(rnd, 2)}) }()
-		if synctest.Wait(); len(stored) > 0 || l.retry.Failure() == nil || l.Stored().Last() != 1 {
+		synctest.Wait()
+		if len(stored) > 0 || l.retry.Failure() == nil || l.Stored().Last() != 1 {
 			t.Fatal("the failed append does not wait")
 		}
 		reopen(os.O_RDWR)

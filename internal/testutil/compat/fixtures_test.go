@@ -66,7 +66,8 @@ func testDataDirectory(t *testing.T, release string) {
 						t.Fatal(err)
 					}
 					want := expected[pb.ListGroupsResponse](t, dir, "groups").GetHeader()
-					if got := reply.GetHeader(); got.GetClusterId() != want.GetClusterId() || got.GetRevision() <= want.GetRevision() {
+					got := reply.GetHeader()
+					if got.GetClusterId() != want.GetClusterId() || got.GetRevision() <= want.GetRevision() {
 						t.Errorf("header of a new write is %v, the last one of the release was %v", got, want)
 					}
 				})

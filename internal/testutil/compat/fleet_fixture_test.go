@@ -74,7 +74,8 @@ func testFleetDirectory(t *testing.T, release string) {
 				plan, err := provision.NewPlan(provision.Request{Dir: dir, Hosts: hosts})
 				must(t, err)
 				must(t, plan.Write())
-				if warnings := strings.Join(plan.Warnings, "\n"); strings.Contains(warnings, "by hand") || len(plan.Leaving)+len(plan.DeadGroups) > 0 || len(plan.Added) != len(hosts) {
+				warnings := strings.Join(plan.Warnings, "\n")
+				if strings.Contains(warnings, "by hand") || len(plan.Leaving)+len(plan.DeadGroups) > 0 || len(plan.Added) != len(hosts) {
 					t.Errorf("added %v, leaving %v, removed models %v, warnings: %s", plan.Added, plan.Leaving, plan.DeadGroups, warnings)
 				}
 				after := essentials(t, dir)
@@ -87,7 +88,8 @@ func testFleetDirectory(t *testing.T, release string) {
 					}
 				}
 			}
-			if after := essentials(t, dir); after[want.added] == "" || after["10.0.0.4/client-keys"] != before["10.0.0.1/client-keys"] {
+			after := essentials(t, dir)
+			if after[want.added] == "" || after["10.0.0.4/client-keys"] != before["10.0.0.1/client-keys"] {
 				t.Errorf("the added host has the node %q and the keys %q", after[want.added], after["10.0.0.4/client-keys"])
 			}
 		})

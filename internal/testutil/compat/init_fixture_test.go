@@ -36,7 +36,8 @@ func TestFixture_InitDirectory(t *testing.T) {
 			t.Errorf("the added host lacks %q:\n%s", want, added)
 		}
 	}
-	if got, want := readFile(t, dir, "10.0.0.4", "client-keys"), readFile(t, dir, "10.0.0.1", "client-keys"); got != want {
+	got, want := readFile(t, dir, "10.0.0.4", "client-keys"), readFile(t, dir, "10.0.0.1", "client-keys")
+	if got != want {
 		t.Errorf("the added host has the keys %q, want %q", got, want)
 	}
 }
@@ -65,7 +66,8 @@ func TestFixture_EditedInitDirectory(t *testing.T) {
 	_, err := pki.Init(dir, 2*365*24*time.Hour)
 	must(t, err)
 	warnings := strings.Join(apply("10.0.0.4").Warnings, "\n")
-	if after := readFile(t, dir, "10.0.0.2", provision.ConfigFile); after != before || !strings.Contains(warnings, "10.0.0.2/hanode.yaml (line 4)") || strings.Contains(warnings, "10.0.0.1/") {
+	after := readFile(t, dir, "10.0.0.2", provision.ConfigFile)
+	if after != before || !strings.Contains(warnings, "10.0.0.2/hanode.yaml (line 4)") || strings.Contains(warnings, "10.0.0.1/") {
 		t.Errorf("%s\nwarnings: %s", after, warnings)
 	}
 	edit(provision.FleetFile, "", "", "  embed: {preset: llamacpp, command: llama-server --embedding}\n")

@@ -37,7 +37,8 @@ func TestFixture_Level3(t *testing.T) {
 			if served != resolutions*100*c.reports || failed != resolutions*(2*c.reports+7*(c.reports-1)) {
 				t.Errorf("%s: %d requests served, %d failed", name, served, failed)
 			}
-			if last := state.RequestReports("chat"); len(last) != 1 || last[0].GetInFlight() != 7 || last[0].GetProcess() != c.reports || last[0].GetUnixMs() == 0 {
+			last := state.RequestReports("chat")
+			if len(last) != 1 || last[0].GetInFlight() != 7 || last[0].GetProcess() != c.reports || last[0].GetUnixMs() == 0 {
 				t.Errorf("%s: last reports %v", name, last)
 			}
 			if g, _ := state.Group("chat"); state.FeatureLevel() < feature.Level3 || g.GetFailoversSinceCalm() != 0 {
@@ -76,7 +77,10 @@ func withLeader(t *testing.T, cfg node.Config, use func(*node.Node)) {
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
 	go func() { done <- n.Run(ctx) }()
-	defer func() { cancel(); must(t, errors.Join(<-done, n.Close())) }()
+	defer func() {
+		cancel()
+		must(t, errors.Join(<-done, n.Close()))
+	}()
 	wait.Until(t, time.Minute, func() error {
 		if ready, reason := n.Ready(); !ready || !n.Leading() {
 			return errors.New("the node is not a ready leader: " + reason)

@@ -72,7 +72,8 @@ func fields(t reflect.Type, tag, prefix string) []string {
 func JSON(tb testing.TB, prefix string, data []byte) []string {
 	tb.Helper()
 	var lines []string
-	for dec := json.NewDecoder(bytes.NewReader(data)); dec.More(); {
+	dec := json.NewDecoder(bytes.NewReader(data))
+	for dec.More() {
 		var value any
 		if err := dec.Decode(&value); err != nil {
 			tb.Fatalf("%s: %v in %q", prefix, err, data)

@@ -30,7 +30,8 @@ func Schema(prefix string, schema gjson.Result) []string {
 	for _, name := range schema.Get("required").Array() {
 		required = append(required, name.String())
 	}
-	if slices.Sort(required); len(required) > 0 {
+	slices.Sort(required)
+	if len(required) > 0 {
 		limits += " required=" + strings.Join(required, ",")
 	}
 	for _, kind := range schema.Get("type").Array() {

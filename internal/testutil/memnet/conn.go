@@ -85,7 +85,8 @@ func (s *stream) take(p []byte) (n int) {
 		first := &s.segments[0]
 		copied := copy(p[n:], first.data)
 		n += copied
-		if first.data = first.data[copied:]; len(first.data) == 0 {
+		first.data = first.data[copied:]
+		if len(first.data) == 0 {
 			s.segments = s.segments[1:]
 		}
 	}

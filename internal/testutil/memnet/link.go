@@ -63,7 +63,8 @@ func (l *Link) arrival(opened time.Time) time.Time {
 	for _, o := range l.Outages {
 		if sent.Before(o.From) {
 			break
-		} else if o.Resets && opened.Before(o.From) {
+		}
+		if o.Resets && opened.Before(o.From) {
 			return sent.Add(never)
 		}
 		for timeout := firstRetransmit + 2*l.Delay; sent.Before(o.To); timeout *= 2 {

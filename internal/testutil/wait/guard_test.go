@@ -95,7 +95,8 @@ func findings(t *testing.T, name, source string) (found []string) {
 				report(n, "this sleeps: use wait.Until, wait.Holds, or wait.Elapse in a synctest bubble")
 			}
 		case *ast.CallExpr:
-			if call, ok := n.Fun.(*ast.SelectorExpr); ok && (call.Sel.Name == "Skip" || call.Sel.Name == "Skipf") &&
+			call, ok := n.Fun.(*ast.SelectorExpr)
+			if ok && (call.Sel.Name == "Skip" || call.Sel.Name == "Skipf") &&
 				loadReason.MatchString(source[n.Pos()-file.FileStart:n.End()-file.FileStart]) {
 				report(n, "this skips on a busy machine: repeat the scenario, or make it independent of timing")
 			}

@@ -32,7 +32,8 @@ func delaysOver(tb testing.TB, normal time.Duration) *atomic.Int64 {
 		defer close(done)
 		tick := time.NewTicker(every)
 		defer tick.Stop()
-		for last := time.Now(); ; {
+		last := time.Now()
+		for {
 			select {
 			case <-stop:
 				return

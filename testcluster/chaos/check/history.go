@@ -104,7 +104,8 @@ func sameTransition(f *found, was, is *pb.Transition) {
 		f.add("", "group %s: transition %d was to %s with epoch %d, and is to %s with epoch %d",
 			is.GetGroup(), is.GetNumber(), was.GetTo(), was.GetEpoch(), is.GetTo(), is.GetEpoch())
 	case was.GetOutcome() == pending || is.GetOutcome() == pending:
-		if a, b := asGranted(was), asGranted(is); !proto.Equal(a, b) {
+		a, b := asGranted(was), asGranted(is)
+		if !proto.Equal(a, b) {
 			f.add("", "%s was told in two ways: {%v} and {%v}", describeTransition(is), a, b)
 		}
 	case !proto.Equal(was, is):

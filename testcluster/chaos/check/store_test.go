@@ -150,7 +150,8 @@ func (s *store) apply(op *record.Op) {
 			refuse()
 			return
 		}
-		if op.Found = exists; exists {
+		op.Found = exists
+		if exists {
 			s.revision++
 			delete(s.cells, op.Key)
 			s.tell(record.SessionEvent{Key: op.Key, Deleted: true, Revision: s.revision})
@@ -167,7 +168,8 @@ func (s *store) apply(op *record.Op) {
 			op.Revision = s.revision
 			return
 		}
-		if op.Revision = s.set(op.Key, op.Value); s.amiss(doublePut) {
+		op.Revision = s.set(op.Key, op.Value)
+		if s.amiss(doublePut) {
 			s.set(op.Key, op.Value)
 		}
 	}
@@ -207,7 +209,8 @@ func (s *store) work(client, n int, seed uint64) {
 		case 2:
 			op.Kind = record.Create
 		case 3, 4:
-			if op.Kind, op.IfRevision = record.CAS, seen[op.Key]; op.IfRevision == 0 {
+			op.Kind, op.IfRevision = record.CAS, seen[op.Key]
+			if op.IfRevision == 0 {
 				op.Kind = record.Create
 			}
 		case 5:

@@ -114,7 +114,8 @@ func (w *watcher) replay(events []record.SessionEvent) {
 			continue
 		}
 		// The current sessions come in order of id, each once.
-		if listing = listing && !e.Deleted && e.Key > lastKey; listing {
+		listing = listing && !e.Deleted && e.Key > lastKey
+		if listing {
 			lastKey = e.Key
 		} else {
 			w.change(s, e)

@@ -74,7 +74,8 @@ func TestSend_BadInput(t *testing.T) {
 		applied++
 		return nil
 	})
-	if err := Send(t.Context(), path, state{Cut: true}); err == nil || !strings.Contains(err.Error(), "nothing to cut") {
+	err := Send(t.Context(), path, state{Cut: true})
+	if err == nil || !strings.Contains(err.Error(), "nothing to cut") {
 		t.Errorf("refused by apply: %v", err)
 	}
 	for raw, want := range map[string]string{
@@ -170,7 +171,8 @@ func TestListen_WhatIsInTheWay(t *testing.T) {
 	if b, err := os.ReadFile(path); err != nil || string(b) != "precious" {
 		t.Errorf("the file: %q, %v", b, err)
 	}
-	if _, err := Listen(filepath.Join(dir, strings.Repeat("x", 120)), func(state) error { return nil }); err == nil || !strings.Contains(err.Error(), "shorter") {
+	_, err = Listen(filepath.Join(dir, strings.Repeat("x", 120)), func(state) error { return nil })
+	if err == nil || !strings.Contains(err.Error(), "shorter") {
 		t.Errorf("a long path: %v", err)
 	}
 }

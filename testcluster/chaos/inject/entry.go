@@ -33,7 +33,8 @@ func (g *entryHold) set(kind Held) {
 		close(g.open)
 		g.open = nil
 	}
-	if g.kind = kind; kind != "" {
+	g.kind = kind
+	if kind != "" {
 		g.open = make(chan struct{})
 	}
 }

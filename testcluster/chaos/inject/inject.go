@@ -64,7 +64,8 @@ func (in *Injector) install(cfg *node.Config, lookup func(string) (string, bool)
 	}
 	if path, ok := lookup(EnvLeases); ok {
 		var err error
-		if in.leases, err = openLeases(path, cfg.NodeID, shown, cfg.Logger); err != nil {
+		in.leases, err = openLeases(path, cfg.NodeID, shown, cfg.Logger)
+		if err != nil {
 			return fmt.Errorf("%s: %w", EnvLeases, err)
 		}
 		cfg.Faults.OnLease = in.leases.told
@@ -72,7 +73,8 @@ func (in *Injector) install(cfg *node.Config, lookup func(string) (string, bool)
 	if path, ok := lookup(EnvSocket); ok {
 		cfg.Faults.Network, cfg.Faults.Log, cfg.Faults.Wall, cfg.Faults.Entry = in.network, in.log, in.wall.now, in.entries.before
 		var err error
-		if in.server, err = control.Listen(path, in.Set); err != nil {
+		in.server, err = control.Listen(path, in.Set)
+		if err != nil {
 			return fmt.Errorf("%s: %w", EnvSocket, err)
 		}
 	}

@@ -52,7 +52,8 @@ func install(t *testing.T, cfg *node.Config, e env) *Injector {
 func TestInstall_Nothing(t *testing.T) {
 	var cfg node.Config
 	install(t, &cfg, nil)
-	if f := cfg.Faults; cfg.Clock != nil || f.Network != nil || f.Log != nil || f.Wall != nil || f.Entry != nil || f.OnLease != nil || f.WatchdogOff {
+	f := cfg.Faults
+	if cfg.Clock != nil || f.Network != nil || f.Log != nil || f.Wall != nil || f.Entry != nil || f.OnLease != nil || f.WatchdogOff {
 		t.Errorf("%+v", cfg)
 	}
 }
@@ -80,7 +81,8 @@ func TestInstall_BadEnvironment(t *testing.T) {
 		{EnvLeases: filepath.Join(dir, "no", "l")},
 		{EnvLeases: filepath.Join(dir, "l"), EnvSocket: filepath.Join(dir, "no", "s")},
 	} {
-		if _, err := Install(&node.Config{NodeID: "n1"}, e.lookup); err == nil || !slices.ContainsFunc(slices.Collect(maps.Keys(e)), func(k string) bool { return strings.Contains(err.Error(), k) }) {
+		_, err := Install(&node.Config{NodeID: "n1"}, e.lookup)
+		if err == nil || !slices.ContainsFunc(slices.Collect(maps.Keys(e)), func(k string) bool { return strings.Contains(err.Error(), k) }) {
 			t.Errorf("%v: %v", e, err)
 		}
 	}
@@ -184,7 +186,10 @@ func TestState_Links(t *testing.T) {
 			t.Errorf("%s: %v, want %v", what, got, want)
 		}
 	}
-	link := func(l Link) { t.Helper(); ok(t, set(State{Links: map[string]Link{"n2": l}})) }
+	link := func(l Link) {
+		t.Helper()
+		ok(t, set(State{Links: map[string]Link{"n2": l}}))
+	}
 	const short, long = 30 * time.Millisecond, time.Minute
 
 	check("whole", "n2", long, codes.OK)

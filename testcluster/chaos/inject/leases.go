@@ -56,7 +56,8 @@ func openLeases(path, nodeID string, shown clock.Scaled, log *slog.Logger) (*lea
 			l.newest[r.Group] = r
 		}
 	}
-	if l.file, err = record.NewFile[record.Lease](path); err != nil {
+	l.file, err = record.NewFile[record.Lease](path)
+	if err != nil {
 		return nil, err
 	}
 	return l, nil

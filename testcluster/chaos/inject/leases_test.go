@@ -99,7 +99,8 @@ func TestLeases_FormerProcess(t *testing.T) {
 	l.told(node.LeaseChange{Group: "g", Epoch: 7, Until: 15 * second, Ended: true})
 	l.told(node.LeaseChange{Group: "g", Epoch: 9, Until: 15 * second, Ended: true})
 	got := read(t, l, path)
-	if want := (record.Lease{Node: "n1", Group: "g", Epoch: 9, From: 10 * second, Until: 15 * second, Ended: true}); len(got) != 3 || got[2] != want {
+	want := (record.Lease{Node: "n1", Group: "g", Epoch: 9, From: 10 * second, Until: 15 * second, Ended: true})
+	if len(got) != 3 || got[2] != want {
 		t.Errorf("%+v, want %+v at the end", got, want)
 	}
 	if err := os.WriteFile(path, []byte("no\n"), 0o600); err != nil {

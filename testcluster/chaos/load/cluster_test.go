@@ -73,7 +73,8 @@ func TestLoad_RealCluster(t *testing.T) {
 	for _, v := range judge(l) {
 		t.Errorf("%+v", v)
 	}
-	if counts, _ := check.ExactlyOnce(l.Ops(0)); counts.Lost+counts.Duplicated+counts.Unread > 0 || counts.Acknowledged == 0 {
+	counts, _ := check.ExactlyOnce(l.Ops(0))
+	if counts.Lost+counts.Duplicated+counts.Unread > 0 || counts.Acknowledged == 0 {
 		t.Errorf("%+v", counts)
 	}
 	var transitions []*pb.Transition

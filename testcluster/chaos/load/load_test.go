@@ -262,7 +262,8 @@ func TestStart_Refuses(t *testing.T) {
 		"no groups": {Dir: t.TempDir()},
 		"no folder": {Groups: []string{"g"}},
 		"no client": {Groups: []string{"g"}, Dir: t.TempDir(), dial: func() (cluster, error) {
-			if dials++; dials > 4 {
+			dials++
+			if dials > 4 {
 				return nil, no
 			}
 			return newFake(nothing), nil

@@ -127,12 +127,14 @@ func (w *watcher) on(c client.SessionChange) error {
 	}
 	id := e.GetSession().GetId()
 	w.tell(record.SessionEvent{Key: id, Value: string(e.GetSession().GetValue()), Revision: e.GetRevision(), Deleted: e.GetDeleted()})
-	if w.listing = w.listing && !e.GetDeleted() && id > w.lastKey; w.listing {
+	w.listing = w.listing && !e.GetDeleted() && id > w.lastKey
+	if w.listing {
 		w.lastKey = id
 		return nil
 	}
 	w.reached.Store(e.GetRevision())
-	if w.left--; w.left <= 0 && w.resumes {
+	w.left--
+	if w.left <= 0 && w.resumes {
 		return errResume
 	}
 	return nil

@@ -80,7 +80,8 @@ func (s *server) WatchStatus(req *pb.WatchStatusRequest, stream grpc.ServerStrea
 // request changes the status. A fault may hold the next one up for longer. It
 // returns false when ctx ends.
 func (s *server) breathe(ctx context.Context, sent time.Time) bool {
-	for wait := minStatusInterval; wait > 0; {
+	wait := minStatusInterval
+	for wait > 0 {
 		f, changed := s.faults.get()
 		late := time.Until(sent.Add(time.Duration(f.StatusMS) * time.Millisecond))
 		timer := time.NewTimer(max(wait, late))
@@ -213,7 +214,8 @@ func (s *server) Demote(ctx context.Context, req *pb.DemoteRequest) (*pb.DemoteR
 	}
 	grace := time.Duration(0)
 	if req.GetMode() == pb.DemoteMode_DEMOTE_MODE_DRAIN {
-		if grace = time.Duration(req.GetDeadlineMs()) * time.Millisecond; grace == 0 {
+		grace = time.Duration(req.GetDeadlineMs()) * time.Millisecond
+		if grace == 0 {
 			grace = defaultDeadline
 		}
 	}

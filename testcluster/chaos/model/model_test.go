@@ -134,7 +134,8 @@ func TestFencing(t *testing.T) {
 	if info, err := r.GetInfo(r.within(), &pb.GetInfoRequest{}); err != nil || len(info.GetCapabilities()) != 4 {
 		t.Errorf("info %v, %v", info, err)
 	}
-	if l, err := r.Load(r.within(), &pb.LoadRequest{}); err != nil || l.GetState() != pb.InstanceState_INSTANCE_STATE_READY {
+	l, err := r.Load(r.within(), &pb.LoadRequest{})
+	if err != nil || l.GetState() != pb.InstanceState_INSTANCE_STATE_READY {
 		t.Errorf("load %v, %v", l, err)
 	}
 }

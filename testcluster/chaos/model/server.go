@@ -77,11 +77,13 @@ func run(ctx context.Context, cfg config, machine clock.Clock, ready func(grpcAd
 		cfg: cfg, faults: newFaultState(), lease: newLease(cfg.group), machine: machine,
 		shown: clock.Scaled{Rate: cfg.rate, From: machine.Now()}, life: life, crash: make(chan struct{}, 1),
 	}
-	if s.served, err = reopen[record.Served](cfg.served); err != nil {
+	s.served, err = reopen[record.Served](cfg.served)
+	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, s.served.Close()) }()
-	if s.promotions, err = reopen[record.Promotion](cfg.promotions); err != nil {
+	s.promotions, err = reopen[record.Promotion](cfg.promotions)
+	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, s.promotions.Close()) }()

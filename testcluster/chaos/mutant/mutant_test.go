@@ -127,7 +127,8 @@ func TestTableIsComplete(t *testing.T) {
 		if m.Assumption != "" {
 			continue // hanode is as it should be: no test of it fails
 		}
-		if pkg, test, ok := strings.Cut(m.UnitTest, " "); !ok || !strings.HasPrefix(pkg, "./") || !strings.HasPrefix(test, "Test") {
+		pkg, test, ok := strings.Cut(m.UnitTest, " ")
+		if !ok || !strings.HasPrefix(pkg, "./") || !strings.HasPrefix(test, "Test") {
 			t.Errorf("%s: unit test %q has not the form './package TestName'", m.Name, m.UnitTest)
 		} else if !hasTest(pkg, test) {
 			t.Errorf("%s: %s has no %s", m.Name, pkg, test)

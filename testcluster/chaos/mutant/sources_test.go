@@ -58,11 +58,14 @@ func listSources(t *testing.T, root string) *sources {
 		t.Fatal(err)
 	}
 	s, exports := &sources{packages: map[string]listed{}}, map[string]string{}
-	for in := json.NewDecoder(strings.NewReader(out)); ; {
+	in := json.NewDecoder(strings.NewReader(out))
+	for {
 		var p listed
-		if err := in.Decode(&p); errors.Is(err, io.EOF) {
+		err := in.Decode(&p)
+		if errors.Is(err, io.EOF) {
 			break
-		} else if err != nil {
+		}
+		if err != nil {
 			t.Fatal(err)
 		}
 		exports[p.ImportPath] = p.Export

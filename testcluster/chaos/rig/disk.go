@@ -65,7 +65,8 @@ func newDisk(ctx context.Context, image, folder string, mib int) (_ *disk, err e
 	if err := errors.Join(f.Truncate(int64(mib)<<20), f.Close()); err != nil {
 		return nil, fmt.Errorf("make disk: %w", err)
 	}
-	if d.loop, err = attachLoop(image); err != nil {
+	d.loop, err = attachLoop(image)
+	if err != nil {
 		return nil, err
 	}
 	if err := d.format(ctx); err != nil {
@@ -165,7 +166,8 @@ func (d *disk) fill() error {
 		return fmt.Errorf("fill disk: %w", err)
 	}
 	end, err := f.Seek(0, 2)
-	for size := int64(64 << 20); err == nil && size >= 4096; {
+	size := int64(64 << 20)
+	for err == nil && size >= 4096 {
 		switch full := unix.Fallocate(int(f.Fd()), 0, end, size); {
 		case full == nil:
 			end += size

@@ -33,7 +33,8 @@ func (r *Rig) InitTLS() (*tls.Config, error) {
 	if _, err := pki.Init(r.pkiFile(""), certificateLifetime); err != nil {
 		return nil, err
 	}
-	if _, err := pki.Issue(r.pkiFile(""), pki.Request{Name: "admin", Role: auth.Admin, ValidFor: certificateLifetime}); err != nil {
+	_, err := pki.Issue(r.pkiFile(""), pki.Request{Name: "admin", Role: auth.Admin, ValidFor: certificateLifetime})
+	if err != nil {
 		return nil, err
 	}
 	pair, err := tls.LoadX509KeyPair(r.pkiFile("admin.pem"), r.pkiFile("admin.key"))

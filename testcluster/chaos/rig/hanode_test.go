@@ -63,7 +63,8 @@ func leader(t *testing.T, hosts ...*Host) (found *Host) {
 // TestHanode runs the real program on the hosts.
 func TestHanode(t *testing.T) {
 	hanode := filepath.Join(t.TempDir(), "hanode")
-	if out, err := exec.Command("go", "build", "-tags", "chaos", "-o", hanode, "github.com/hastate/hastate/cmd/hanode").CombinedOutput(); err != nil {
+	out, err := exec.Command("go", "build", "-tags", "chaos", "-o", hanode, "github.com/hastate/hastate/cmd/hanode").CombinedOutput()
+	if err != nil {
 		t.Fatalf("%v\n%s", err, out)
 	}
 	for _, root := range []bool{false, true} {
@@ -117,7 +118,10 @@ func killAndPartition(t *testing.T, r *Rig, first *Host, root bool) {
 	if err := first.StartNode(r.Founding(first)); err != nil {
 		t.Fatal(err)
 	}
-	wait.Until(t, 20*time.Second, func() error { _, err := status(t, first); return err })
+	wait.Until(t, 20*time.Second, func() error {
+		_, err := status(t, first)
+		return err
+	})
 	t.Logf("started again and answers after %v", time.Since(began))
 	leader(t, r.Hosts()...)
 	t.Logf("follows after %v", time.Since(began))
@@ -125,7 +129,8 @@ func killAndPartition(t *testing.T, r *Rig, first *Host, root bool) {
 		return
 	}
 	for _, h := range others(r, second) {
-		if err := errors.Join(r.Link(second.Index(), h.Index()).Set(Policy{Cut: true}), r.Link(h.Index(), second.Index()).Set(Policy{Cut: true})); err != nil {
+		err := errors.Join(r.Link(second.Index(), h.Index()).Set(Policy{Cut: true}), r.Link(h.Index(), second.Index()).Set(Policy{Cut: true}))
+		if err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -50,10 +50,11 @@ func (r *Rig) must(t *testing.T, from, to int, p Policy) {
 func (r *Rig) connect(t *testing.T, from, to int) (client, server net.Conn) {
 	t.Helper()
 	var l net.Listener
-	if err := r.space(to).in(func() (err error) {
+	err := r.space(to).in(func() (err error) {
 		l, err = net.Listen("tcp", "0.0.0.0:0")
 		return err
-	}); err != nil {
+	})
+	if err != nil {
 		t.Fatal(err)
 	}
 	defer l.Close()
@@ -65,7 +66,8 @@ func (r *Rig) connect(t *testing.T, from, to int) (client, server net.Conn) {
 		}
 	}()
 	client = dial(t, r.space(from), "tcp", fmt.Sprintf("%s:%d", r.net.ends[to+1].address, l.Addr().(*net.TCPAddr).Port))
-	if server = <-accepted; server == nil {
+	server = <-accepted
+	if server == nil {
 		t.Fatal("not accepted")
 	}
 	t.Cleanup(func() { server.Close() })
@@ -80,10 +82,11 @@ func (r *Rig) datagrams(t *testing.T, a, b int) (onA, onB net.Conn) {
 		return &net.UDPAddr{IP: r.net.ends[i+1].address.AsSlice(), Port: 5000 + 10*(a+b+2) + i + 1}
 	}
 	one := func(from, to int) (conn net.Conn) {
-		if err := r.space(from).in(func() (err error) {
+		err := r.space(from).in(func() (err error) {
 			conn, err = net.DialUDP("udp", address(from), address(to))
 			return err
-		}); err != nil {
+		})
+		if err != nil {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { conn.Close() })
@@ -362,12 +365,19 @@ func BenchmarkLink_Forward(b *testing.B) {
 			}
 			var l net.Listener
 			var conn net.Conn
-			if err := n.ends[2].space.in(func() (err error) { l, err = net.Listen("tcp", "10.77.0.2:0"); return err }); err != nil {
+			err := n.ends[2].space.in(func() (err error) {
+				l, err = net.Listen("tcp", "10.77.0.2:0")
+				return err
+			})
+			if err != nil {
 				b.Fatal(err)
 			}
 			defer l.Close()
 			go echo(l)
-			if err := n.ends[1].space.in(func() (err error) { conn, err = net.Dial("tcp", l.Addr().String()); return err }); err != nil {
+			if err := n.ends[1].space.in(func() (err error) {
+				conn, err = net.Dial("tcp", l.Addr().String())
+				return err
+			}); err != nil {
 				b.Fatal(err)
 			}
 			defer conn.Close()

@@ -66,7 +66,8 @@ func (r *Rig) setLoopbackLink(from, to int, p Policy) error {
 	if h.control.links == nil {
 		h.control.links = map[int]Policy{}
 	}
-	if h.control.links[to] = p; p == (Policy{}) {
+	h.control.links[to] = p
+	if p == (Policy{}) {
 		delete(h.control.links, to)
 	}
 	return h.tellLinks(context.Background())

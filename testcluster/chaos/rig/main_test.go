@@ -157,7 +157,8 @@ func writeData(dir string) error {
 		return err
 	}
 	// As programs replace a file that forget to fsync it.
-	if err := errors.Join(os.WriteFile(filepath.Join(dir, "new"), []byte("not synced"), 0o600), os.Rename(filepath.Join(dir, "new"), filepath.Join(dir, "renamed"))); err != nil {
+	err = errors.Join(os.WriteFile(filepath.Join(dir, "new"), []byte("not synced"), 0o600), os.Rename(filepath.Join(dir, "new"), filepath.Join(dir, "renamed")))
+	if err != nil {
 		return err
 	}
 	fmt.Println("written")

@@ -118,13 +118,16 @@ func (n *network) addEnds(ctx context.Context, hub *namespace, hosts int) error 
 
 // open makes what is inside an endpoint's namespace. The thread is in it.
 func (e *endpoint) open(ctx context.Context, host bool) (err error) {
-	if e.tun, err = openTun(); err != nil {
+	e.tun, err = openTun()
+	if err != nil {
 		return err
 	}
-	if e.device, err = deviceIndex(tunName); err != nil {
+	e.device, err = deviceIndex(tunName)
+	if err != nil {
 		return err
 	}
-	if e.routes, err = openRouter(); err != nil {
+	e.routes, err = openRouter()
+	if err != nil {
 		return err
 	}
 	setup := []string{"link set " + tunName + " up"}

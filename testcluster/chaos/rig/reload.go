@@ -45,7 +45,8 @@ func reloaded(p *proc.Process) (pids []int) {
 		children, _ := os.ReadFile(list) // the thread may have exited
 		for _, child := range strings.Fields(string(children)) {
 			args, _ := os.ReadFile(filepath.Join("/proc", child, "cmdline")) //nolint:gosec // a PID from the kernel
-			if pid, err := strconv.Atoi(child); err == nil && strings.Contains(string(args), "\x00"+reload.Flag+"\x00") {
+			pid, err := strconv.Atoi(child)
+			if err == nil && strings.Contains(string(args), "\x00"+reload.Flag+"\x00") {
 				pids = append(pids, pid)
 			}
 		}

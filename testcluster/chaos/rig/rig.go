@@ -118,7 +118,8 @@ func Open(ctx context.Context, o Options) (_ *Rig, err error) {
 	if !o.Root {
 		return r, r.openLoopback()
 	}
-	if r.net, err = openNetwork(ctx, o.Hosts, o.Seed); err != nil {
+	r.net, err = openNetwork(ctx, o.Hosts, o.Seed)
+	if err != nil {
 		return nil, err
 	}
 	var folders []string
@@ -133,7 +134,8 @@ func Open(ctx context.Context, o Options) (_ *Rig, err error) {
 			}
 			continue
 		}
-		if h.disk, err = newDisk(ctx, filepath.Join(o.Images, fmt.Sprintf("h%d.img", i+1)), name, o.DiskMiB); err != nil {
+		h.disk, err = newDisk(ctx, filepath.Join(o.Images, fmt.Sprintf("h%d.img", i+1)), name, o.DiskMiB)
+		if err != nil {
 			return nil, err
 		}
 		h.data = h.disk.data

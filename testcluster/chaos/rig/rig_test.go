@@ -89,7 +89,8 @@ func TestHost_Start(t *testing.T) {
 				t.Fatal(err)
 			}
 			h.SetClockRate(1.01)
-			if err := errors.Join(h.Rename("n9"), h.Wipe(t.Context()), h.Start(NodeStart{WatchdogOff: true, Args: []string{"more"}})); err != nil {
+			err := errors.Join(h.Rename("n9"), h.Wipe(t.Context()), h.Start(NodeStart{WatchdogOff: true, Args: []string{"more"}}))
+			if err != nil {
 				t.Fatal(err)
 			}
 			printed(t, h.Node(), "--extra more]\nRATE 1.01\nLEASES "+filepath.Join(r.options.Dir, "records", "leases-n9.jsonl")+"\nWATCHDOG_OFF 1")
@@ -130,7 +131,8 @@ func TestHost_Control(t *testing.T) {
 		}
 		printed(t, h.Node(), s.told)
 	}
-	if err := h.Control(t.Context(), []byte(`{"bad":1}`)); err == nil || !strings.Contains(err.Error(), "no such field") {
+	err := h.Control(t.Context(), []byte(`{"bad":1}`))
+	if err == nil || !strings.Contains(err.Error(), "no such field") {
 		t.Errorf("a refused command: %v", err)
 	}
 	if err := h.Kill(); err != nil {
@@ -148,7 +150,8 @@ func TestHost_Control(t *testing.T) {
 		t.Fatal(err)
 	}
 	printed(t, h.Model("b"), `told {"hang":true}`)
-	if err := h.ModelControl(t.Context(), "b", []byte(`{"bad":1}`)); err == nil || !strings.Contains(err.Error(), "no such field") {
+	err = h.ModelControl(t.Context(), "b", []byte(`{"bad":1}`))
+	if err == nil || !strings.Contains(err.Error(), "no such field") {
 		t.Errorf("a refused command: %v", err)
 	}
 	if h.ModelControl(t.Context(), "a", nil) == nil || h.Control(t.Context(), []byte("no")) == nil {

@@ -93,7 +93,8 @@ func Start(ctx context.Context, gates []string, secure *tls.Config, key string) 
 					close(done)
 					if op := (*net.OpError)(nil); errors.As(err, &op) && op.Op == "dial" && secure != nil {
 						continue
-					} else if err != nil {
+					}
+					if err != nil {
 						s.Error = err.Error()
 					}
 					mu.Lock()

@@ -20,7 +20,8 @@ func TestReadEvents_LostTwice(t *testing.T) {
 		`"code":"server_error","should_retry":false`:                             false,
 	} {
 		var s record.Stream
-		if err := readEvents(strings.NewReader(`data: {"error":{`+fields+"}}\n\n"), &s); err == nil || s.LostTwice != want {
+		err := readEvents(strings.NewReader(`data: {"error":{`+fields+"}}\n\n"), &s)
+		if err == nil || s.LostTwice != want {
 			t.Errorf("%s: lost twice is %v, want %v; error %v", fields, s.LostTwice, want, err)
 		}
 	}
