@@ -36,7 +36,9 @@ func anchors(page string) (all []string) {
 
 func TestManualHasNoBrokenLinksOrOrphans(t *testing.T) {
 	var pages []string
-	for _, pattern := range []string{"README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "CHANGELOG.md", "docs/*.md", "docs/*/*.md"} {
+	for _, pattern := range []string{
+		"README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "CHANGELOG.md", "docs/*.md", "docs/*/*.md",
+	} {
 		found, _ := filepath.Glob(pattern)
 		pages = append(pages, found...)
 	}
@@ -50,7 +52,9 @@ func TestManualHasNoBrokenLinksOrOrphans(t *testing.T) {
 			}
 			if _, err := os.Stat(target); err != nil {
 				t.Errorf("%s: %v", page, err)
-			} else if m[2] != "" && strings.HasSuffix(target, ".md") && !slices.Contains(anchors(prose(t, target)), m[2]) {
+			} else if m[2] != "" &&
+				strings.HasSuffix(target, ".md") &&
+				!slices.Contains(anchors(prose(t, target)), m[2]) {
 				t.Errorf("%s: %s has no heading #%s", page, target, m[2])
 			}
 		}

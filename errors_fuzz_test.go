@@ -49,9 +49,18 @@ func matched(err error) (found []error) {
 // of one kind at most, and is of the same kind when it is passed on.
 func FuzzFromStatus(f *testing.F) {
 	for _, err := range []error{
-		&hastate.NotLeaderError{LeaderID: "n1", LeaderAddress: "a:1"}, &hastate.NotLeaderError{}, &hastate.FencedError{Group: "g", Epoch: 1, NewestEpoch: 2},
-		&hastate.OutcomeUnknownError{Reason: "r"}, &hastate.CompactedError{Oldest: 1, Newest: 2}, &hastate.LimitError{Limit: "l", Maximum: 1, Actual: 2},
-		&hastate.ConflictError{Key: "k"}, &hastate.ClientExpiredError{Client: 3}, &hastate.OtherClusterError{NodeID: "n1"}, hastate.ErrNotFound, hastate.ErrClosed, errors.New("any"),
+		&hastate.NotLeaderError{LeaderID: "n1", LeaderAddress: "a:1"},
+		&hastate.NotLeaderError{},
+		&hastate.FencedError{Group: "g", Epoch: 1, NewestEpoch: 2},
+		&hastate.OutcomeUnknownError{Reason: "r"},
+		&hastate.CompactedError{Oldest: 1, Newest: 2},
+		&hastate.LimitError{Limit: "l", Maximum: 1, Actual: 2},
+		&hastate.ConflictError{Key: "k"},
+		&hastate.ClientExpiredError{Client: 3},
+		&hastate.OtherClusterError{NodeID: "n1"},
+		hastate.ErrNotFound,
+		hastate.ErrClosed,
+		errors.New("any"),
 	} {
 		b, merr := proto.Marshal(status.Convert(hastate.ToStatus(err)).Proto())
 		if merr != nil {

@@ -41,7 +41,9 @@ func wire(t *testing.T) func(error) error {
 	go func() { served <- server.Serve(listener) }()
 	conn, err := grpc.NewClient("passthrough:///node",
 		grpc.WithTransportCredentials(insecure.NewCredentials()),
-		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return listener.DialContext(ctx) }))
+		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
+			return listener.DialContext(ctx)
+		}))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -115,15 +117,35 @@ func TestTypedErrors_ThereAndBack(t *testing.T) {
 		is   error
 		code codes.Code
 	}{
-		{&hastate.NotLeaderError{LeaderID: "n2", LeaderAddress: "10.0.0.2:7001"}, hastate.ErrNotLeader, codes.Unavailable},
+		{
+			&hastate.NotLeaderError{LeaderID: "n2", LeaderAddress: "10.0.0.2:7001"},
+			hastate.ErrNotLeader,
+			codes.Unavailable,
+		},
 		{&hastate.NotLeaderError{}, hastate.ErrNoLeader, codes.Unavailable},
-		{&hastate.FencedError{Group: "g", Epoch: 3, NewestEpoch: 9, Holder: "n1"}, hastate.ErrFenced, codes.FailedPrecondition},
+		{
+			&hastate.FencedError{Group: "g", Epoch: 3, NewestEpoch: 9, Holder: "n1"},
+			hastate.ErrFenced,
+			codes.FailedPrecondition,
+		},
 		{&hastate.OutcomeUnknownError{Reason: "leadership lost"}, hastate.ErrOutcomeUnknown, codes.Aborted},
 		{&hastate.CompactedError{Oldest: 5, Newest: 8}, hastate.ErrCompacted, codes.OutOfRange},
-		{&hastate.LimitError{Limit: "session.value_bytes", Maximum: 1, Actual: 2}, hastate.ErrLimit, codes.ResourceExhausted},
-		{&hastate.ConflictError{Key: "g/s", CurrentRevision: 4, CurrentOffset: 7, Reason: "revision"}, hastate.ErrConflict, codes.FailedPrecondition},
+		{
+			&hastate.LimitError{Limit: "session.value_bytes", Maximum: 1, Actual: 2},
+			hastate.ErrLimit,
+			codes.ResourceExhausted,
+		},
+		{
+			&hastate.ConflictError{Key: "g/s", CurrentRevision: 4, CurrentOffset: 7, Reason: "revision"},
+			hastate.ErrConflict,
+			codes.FailedPrecondition,
+		},
 		{&hastate.ClientExpiredError{Client: 12}, hastate.ErrClientExpired, codes.FailedPrecondition},
-		{&hastate.OtherClusterError{NodeID: "n1", ClusterID: "new", Meant: "old"}, hastate.ErrOtherCluster, codes.Unavailable},
+		{
+			&hastate.OtherClusterError{NodeID: "n1", ClusterID: "new", Meant: "old"},
+			hastate.ErrOtherCluster,
+			codes.Unavailable,
+		},
 	} {
 		t.Run(fmt.Sprintf("%T/%v", tc.err, tc.is), func(t *testing.T) {
 			got := send(fmt.Errorf("put session: %w", tc.err))
@@ -174,7 +196,9 @@ func TestFromStatus_KeepsWhatItDoesNotKnow(t *testing.T) {
 	if got := hastate.FromStatus(plain); !errors.Is(got, plain) {
 		t.Errorf("a plain error became %v", got)
 	}
-	for _, code := range []codes.Code{codes.Unavailable, codes.Internal, codes.PermissionDenied, codes.DeadlineExceeded, codes.OutOfRange} {
+	for _, code := range []codes.Code{
+		codes.Unavailable, codes.Internal, codes.PermissionDenied, codes.DeadlineExceeded, codes.OutOfRange,
+	} {
 		got := hastate.FromStatus(status.Error(code, "text"))
 		if status.Code(got) != code {
 			t.Errorf("%v became %v", code, status.Code(got))
@@ -194,7 +218,13 @@ func TestFromResult(t *testing.T) {
 	}{
 		{&pb.Result{Code: pb.ResultCode_RESULT_CODE_OK}, nil},
 		{
-			&pb.Result{Code: pb.ResultCode_RESULT_CODE_CONFLICT, ConflictKey: "g/s", CurrentRevision: 1, CurrentOffset: 2, Message: "m"},
+			&pb.Result{
+				Code:            pb.ResultCode_RESULT_CODE_CONFLICT,
+				ConflictKey:     "g/s",
+				CurrentRevision: 1,
+				CurrentOffset:   2,
+				Message:         "m",
+			},
 			&hastate.ConflictError{Key: "g/s", CurrentRevision: 1, CurrentOffset: 2, Reason: "m"},
 		},
 		{

@@ -22,10 +22,18 @@ func TestReason(t *testing.T) {
 		{nil, ""},
 		{hastate.ErrPrecondition, "precondition failed"},
 		{full, "out of memory"},
-		{fmt.Errorf("%w: load llama:v8: %w", hastate.ErrInvalid, fmt.Errorf("%w: %w", hastate.ErrPrecondition, full)), "load llama:v8: out of memory"},
-		{fmt.Errorf("promote n2: %w", status.Error(codes.FailedPrecondition, full.Error())), "promote n2: out of memory"},
 		{
-			errors.New(`join: connection error: desc = "transport: Error while dialing: dial tcp 127.0.0.1:1: connect: connection refused"`),
+			fmt.Errorf("%w: load llama:v8: %w",
+				hastate.ErrInvalid, fmt.Errorf("%w: %w", hastate.ErrPrecondition, full)),
+			"load llama:v8: out of memory",
+		},
+		{
+			fmt.Errorf("promote n2: %w", status.Error(codes.FailedPrecondition, full.Error())),
+			"promote n2: out of memory",
+		},
+		{
+			errors.New(`join: connection error: desc = "transport: Error while dialing: dial tcp 127.0.0.1:1: ` +
+				`connect: connection refused"`),
 			`join: "dial tcp 127.0.0.1:1: connect: connection refused"`,
 		},
 		{errors.Join(full, full), "out of memory\nout of memory"},
@@ -37,7 +45,8 @@ func TestReason(t *testing.T) {
 		}
 	}
 	// On its way through two nodes an error gathers nothing.
-	passed := hastate.FromStatus(hastate.ToStatus(fmt.Errorf("%w: at n1: %w", hastate.ErrPrecondition, hastate.FromStatus(hastate.ToStatus(full)))))
+	passed := hastate.FromStatus(hastate.ToStatus(fmt.Errorf("%w: at n1: %w",
+		hastate.ErrPrecondition, hastate.FromStatus(hastate.ToStatus(full)))))
 	if passed.Error() != "at n1: out of memory" || !errors.Is(passed, hastate.ErrPrecondition) {
 		t.Errorf("passed on twice it is %q", passed)
 	}

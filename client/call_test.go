@@ -58,7 +58,9 @@ func TestCall_DeadlineWithoutLeaderIsNoLeader(t *testing.T) {
 				ctx, cancel := context.WithTimeout(t.Context(), 700*time.Millisecond)
 				defer cancel()
 				err := do(ctx)
-				if !errors.Is(err, hastate.ErrNoLeader) || errors.Is(err, hastate.ErrOutcomeUnknown) || !errors.Is(err, context.DeadlineExceeded) {
+				if !errors.Is(err, hastate.ErrNoLeader) ||
+					errors.Is(err, hastate.ErrOutcomeUnknown) ||
+					!errors.Is(err, context.DeadlineExceeded) {
 					t.Errorf("got %v, want no leader and a passed deadline", err)
 				}
 			})

@@ -59,8 +59,9 @@ func TestSessions_FirstWriteNamesItsCluster(t *testing.T) {
 	}
 }
 
-// TestCall_ClusterBuiltAnew: a cluster has lost its majority, and its backup was restored in a new one at the same addresses. The
-// clients of the old one have to say so, and not that no leader is known, or that a write may have been done.
+// TestCall_ClusterBuiltAnew: a cluster has lost its majority, and its backup was restored in a new
+// one at the same addresses. The clients of the old one have to say so, and not that no leader is
+// known, or that a write may have been done.
 func TestCall_ClusterBuiltAnew(t *testing.T) {
 	for name, do := range map[string]func(context.Context, *client.Client) error{
 		"read": readPrimary,
@@ -100,7 +101,9 @@ func TestCall_ClusterBuiltAnew(t *testing.T) {
 				startNodeAt(t, n.addr, "n1", newFakeCluster("new"))
 				patience := 200 * time.Millisecond
 				if name == "put" {
-					patience = 1500 * time.Millisecond // longer than any back-off, so that it is sent: it must not pass for one that may be done
+					// Longer than any back-off, so that it is sent: it must not pass for one that
+					// may be done.
+					patience = 1500 * time.Millisecond
 				}
 				fails(do, patience, hastate.ErrOtherCluster)
 			})
@@ -108,14 +111,24 @@ func TestCall_ClusterBuiltAnew(t *testing.T) {
 	}
 }
 
-// TestCall_PassesOverOtherCluster: one endpoint of several belongs to another cluster by now. It refuses the call, or it is older and does
-// not look at which cluster is meant.
+// TestCall_PassesOverOtherCluster: one endpoint of several belongs to another cluster by now. It
+// refuses the call, or it is older and does not look at which cluster is meant.
 func TestCall_PassesOverOtherCluster(t *testing.T) {
 	nameless := grpc.WithChainUnaryInterceptor(
-		func(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+		func(
+			ctx context.Context,
+			method string,
+			req, reply any,
+			cc *grpc.ClientConn,
+			invoke grpc.UnaryInvoker,
+			opts ...grpc.CallOption,
+		) error {
 			return invoke(metadata.NewOutgoingContext(ctx, nil), method, req, reply, cc, opts...)
 		})
-	for name, options := range map[string]client.Options{"newer": {}, "older": {DialOptions: []grpc.DialOption{nameless}}} {
+	for name, options := range map[string]client.Options{
+		"newer": {},
+		"older": {DialOptions: []grpc.DialOption{nameless}},
+	} {
 		ours := newFakeCluster("c1")
 		n1, n2, other := startNode(t, "n1", ours), startNode(t, "n2", ours), startNode(t, "x1", newFakeCluster("c2"))
 		c := dial(t, options, n1, other, n2)

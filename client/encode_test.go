@@ -16,7 +16,19 @@ import (
 // opsOf are all kinds of operations, of a group.
 func opsOf(group string) []*pb.SessionOp {
 	return []*pb.SessionOp{
-		{Op: &pb.SessionOp_Put{Put: &pb.PutRequest{IfRevision: 7, Session: &pb.Session{Group: group, Id: "a", Value: []byte("v"), Labels: map[string]string{"k": "v"}}}}},
+		{
+			Op: &pb.SessionOp_Put{
+				Put: &pb.PutRequest{
+					IfRevision: 7,
+					Session: &pb.Session{
+						Group:  group,
+						Id:     "a",
+						Value:  []byte("v"),
+						Labels: map[string]string{"k": "v"},
+					},
+				},
+			},
+		},
 		{Op: &pb.SessionOp_Put{Put: &pb.PutRequest{Session: &pb.Session{Group: group, Id: "b"}, IfAbsent: true}}},
 		{Op: &pb.SessionOp_Append{Append: &pb.AppendRequest{Group: group, Id: "c", Offset: 3, Data: []byte("d")}}},
 		{Op: &pb.SessionOp_Delete{Delete: &pb.DeleteRequest{Group: group, Id: "d", Epoch: 4}}},

@@ -78,13 +78,23 @@ func ExampleSessions_Append() {
 
 	var offset uint64
 	for _, token := range []string{"Hello", ", world"} {
-		result, err := sessions.Append(ctx, &pb.AppendRequest{Id: "reply", Offset: offset, Data: []byte(token), Epoch: primary.Epoch})
+		result, err := sessions.Append(ctx, &pb.AppendRequest{
+			Id:     "reply",
+			Offset: offset,
+			Data:   []byte(token),
+			Epoch:  primary.Epoch,
+		})
 		must(err)
 		offset = result.GetEndOffset()
 	}
 	fmt.Println("offset:", offset)
 
-	_, err = sessions.Append(ctx, &pb.AppendRequest{Id: "reply", Offset: offset, Data: []byte("!"), Epoch: primary.Epoch - 1})
+	_, err = sessions.Append(ctx, &pb.AppendRequest{
+		Id:     "reply",
+		Offset: offset,
+		Data:   []byte("!"),
+		Epoch:  primary.Epoch - 1,
+	})
 	fmt.Println("fenced:", errors.Is(err, hastate.ErrFenced))
 	// Output:
 	// offset: 12
@@ -140,7 +150,11 @@ func ExampleClient_ResolverBuilder() {
 	defer conn.Close()
 
 	// WaitForReady makes the call wait while the group has no primary.
-	resp, err := grpc_health_v1.NewHealthClient(conn).Check(ctx, &grpc_health_v1.HealthCheckRequest{}, grpc.WaitForReady(true))
+	resp, err := grpc_health_v1.NewHealthClient(conn).Check(
+		ctx,
+		&grpc_health_v1.HealthCheckRequest{},
+		grpc.WaitForReady(true),
+	)
 	must(err)
 	fmt.Println(resp.GetStatus())
 	// Output: SERVING
@@ -178,8 +192,13 @@ func exampleCluster() (ctx context.Context, endpoints []string, stop func()) {
 	n, err := node.Open(node.Config{
 		NodeID: "n1", DataDir: dir, Listen: "127.0.0.1:0", BootstrapExpect: 1,
 		Instances: []node.InstanceConfig{{
-			Group: "chat", Address: address,
-			Attach: instance.Config{Kind: instance.KindTCP, Target: address, Hooks: instance.Hooks{Demote: []string{"true"}}},
+			Group:   "chat",
+			Address: address,
+			Attach: instance.Config{
+				Kind:   instance.KindTCP,
+				Target: address,
+				Hooks:  instance.Hooks{Demote: []string{"true"}},
+			},
 		}},
 	})
 	must(err)

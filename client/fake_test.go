@@ -104,7 +104,12 @@ func (c *fakeCluster) apply(item *pb.PipelineItem) *pb.PipelineResult {
 	result := &pb.PipelineResult{Id: item.GetId()}
 	for _, op := range item.GetOps() {
 		c.bump()
-		s := &pb.Session{Group: "g", Id: op.GetPut().GetSession().GetId(), Value: op.GetPut().GetSession().GetValue(), Revision: c.revision}
+		s := &pb.Session{
+			Group:    "g",
+			Id:       op.GetPut().GetSession().GetId(),
+			Value:    op.GetPut().GetSession().GetValue(),
+			Revision: c.revision,
+		}
 		c.sessions[s.Id] = s
 		c.events = append(c.events, &pb.SessionEvent{Revision: c.revision, Session: s})
 		c.applied = append(c.applied, s.Id)
@@ -166,18 +171,22 @@ func startNodeAt(t *testing.T, addr, id string, cluster *fakeCluster) *fakeNode 
 	listener := listen(t, addr)
 	n := &fakeNode{id: id, addr: listener.Addr().String(), cluster: cluster, calls: make(map[string]int)}
 	n.server = grpc.NewServer(
-		grpc.UnaryInterceptor(func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
-			if err := n.block(ctx); err != nil {
-				return nil, err
-			}
-			return handle(ctx, req)
-		}),
-		grpc.StreamInterceptor(func(srv any, stream grpc.ServerStream, _ *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
-			if err := n.block(stream.Context()); err != nil {
-				return err
-			}
-			return handle(srv, stream)
-		}),
+		grpc.UnaryInterceptor(
+			func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
+				if err := n.block(ctx); err != nil {
+					return nil, err
+				}
+				return handle(ctx, req)
+			},
+		),
+		grpc.StreamInterceptor(
+			func(srv any, stream grpc.ServerStream, _ *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
+				if err := n.block(stream.Context()); err != nil {
+					return err
+				}
+				return handle(srv, stream)
+			},
+		),
 	)
 	pb.RegisterClusterServiceServer(n.server, n)
 	pb.RegisterGroupServiceServer(n.server, n)
@@ -500,13 +509,23 @@ func (n *fakeNode) tellWatches(watches map[uint64]*fakeWatch) (*pb.SharedWatchRe
 		}
 		if err != nil {
 			f := failure(0, err)
-			resp.Notices = append(resp.Notices, &pb.SharedWatchNotice{Ids: []uint64{id}, Code: f.GetCode(), Message: f.GetMessage(), Details: f.GetDetails()})
+			resp.Notices = append(resp.Notices, &pb.SharedWatchNotice{
+				Ids:     []uint64{id},
+				Code:    f.GetCode(),
+				Message: f.GetMessage(),
+				Details: f.GetDetails(),
+			})
 			delete(watches, id)
 			continue
 		}
 		for _, e := range c.events {
 			if e.GetRevision() > w.after && strings.HasPrefix(e.GetSession().GetId(), w.watch.GetPrefix()) {
-				resp.Notices = append(resp.Notices, &pb.SharedWatchNotice{Ids: []uint64{id}, Event: e, Bytes: 256, Revision: e.GetRevision()})
+				resp.Notices = append(resp.Notices, &pb.SharedWatchNotice{
+					Ids:      []uint64{id},
+					Event:    e,
+					Bytes:    256,
+					Revision: e.GetRevision(),
+				})
 			}
 		}
 		if !w.begun || w.after < c.revision {
@@ -527,7 +546,8 @@ func dial(t *testing.T, opts client.Options, nodes ...*fakeNode) *client.Client 
 		opts.AttemptTimeout = 300 * time.Millisecond
 	}
 	if wait.InBubble() {
-		opts.DialOptions = append(opts.DialOptions, grpc.WithContextDialer(dialMemory), grpc.WithTransportCredentials(insecure.NewCredentials()))
+		opts.DialOptions = append(opts.DialOptions, grpc.WithContextDialer(dialMemory),
+			grpc.WithTransportCredentials(insecure.NewCredentials()))
 	}
 	c, err := client.Dial(opts)
 	if err != nil {

@@ -75,7 +75,9 @@ func FuzzHostileNode(f *testing.F) {
 		Endpoints: []string{"passthrough:///node"}, AllowPlaintext: true, AttemptTimeout: time.Second,
 		DialOptions: []grpc.DialOption{
 			grpc.WithTransportCredentials(insecure.NewCredentials()),
-			grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return lis.DialContext(ctx) }),
+			grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
+				return lis.DialContext(ctx)
+			}),
 		},
 	})
 	if err != nil {

@@ -50,7 +50,10 @@ func FuzzPipelineResult(f *testing.F) {
 // FuzzPrimary reads any two primaries that nodes may tell of: which of them is newer
 // does not depend on who is asked.
 func FuzzPrimary(f *testing.F) {
-	for _, p := range []*pb.Primary{{Group: "g", NodeId: "n1", Epoch: 3, Phase: pb.GroupPhase_GROUP_PHASE_SERVING, Address: "a:1"}, {Phase: 99}} {
+	for _, p := range []*pb.Primary{
+		{Group: "g", NodeId: "n1", Epoch: 3, Phase: pb.GroupPhase_GROUP_PHASE_SERVING, Address: "a:1"},
+		{Phase: 99},
+	} {
 		b, err := proto.Marshal(p)
 		if err != nil {
 			f.Fatal(err)

@@ -34,7 +34,8 @@ func TestDial_NoProxy(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := dial(t, client.Options{Endpoints: []string{"0.0.0.0:" + port}, AllowPlaintext: true}) // this machine, but not by a loopback address
+	// This machine, but not by a loopback address.
+	c := dial(t, client.Options{Endpoints: []string{"0.0.0.0:" + port}, AllowPlaintext: true})
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 	defer cancel()
 	if _, err := c.Primary(ctx, "g"); !errors.Is(err, client.ErrNoPrimary) {
@@ -50,7 +51,15 @@ func TestImports(t *testing.T) {
 		t.Fatal(err)
 	}
 	const ours = "github.com/hastate/hastate"
-	allowed := map[string]bool{ours: true, ours + "/client": true, ours + "/internal/security/auth": true, ours + "/internal/base/clock": true, ours + "/internal/base/retry": true, ours + "/internal/base/sockets": true, ours + "/proto/hastate/v1": true}
+	allowed := map[string]bool{
+		ours:                             true,
+		ours + "/client":                 true,
+		ours + "/internal/security/auth": true,
+		ours + "/internal/base/clock":    true,
+		ours + "/internal/base/retry":    true,
+		ours + "/internal/base/sockets":  true,
+		ours + "/proto/hastate/v1":       true,
+	}
 	for _, pkg := range strings.Fields(string(out)) {
 		if strings.HasPrefix(pkg, ours) && !allowed[pkg] {
 			t.Errorf("client imports %s", pkg)

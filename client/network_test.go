@@ -16,7 +16,8 @@ import (
 	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
-// Inside synctest.Test, fake nodes listen in memory: a goroutine that waits for a socket keeps the fake clock from advancing.
+// Inside synctest.Test, fake nodes listen in memory: a goroutine that waits for a socket keeps the
+// fake clock from advancing.
 var (
 	memoryListeners sync.Map // address -> *bufconn.Listener
 	memoryPorts     atomic.Int32

@@ -23,7 +23,13 @@ type calm struct {
 	begun, ended chan struct{}
 }
 
-var calmPrimary = &pb.Primary{Group: "g", NodeId: "n1", Epoch: 1, Phase: pb.GroupPhase_GROUP_PHASE_SERVING, ValidForMs: 3_600_000}
+var calmPrimary = &pb.Primary{
+	Group:      "g",
+	NodeId:     "n1",
+	Epoch:      1,
+	Phase:      pb.GroupPhase_GROUP_PHASE_SERVING,
+	ValidForMs: 3_600_000,
+}
 
 func (calm) GetPrimary(context.Context, *pb.GetPrimaryRequest) (*pb.GetPrimaryResponse, error) {
 	return &pb.GetPrimaryResponse{Primary: calmPrimary}, nil
@@ -97,7 +103,8 @@ func TestClient_Primary_WatchesWhileUsed(t *testing.T) {
 	}
 }
 
-// TestClient_Primary_WatchOfALostCluster: a cluster that is gone is not looked for on behalf of a cache that nobody asks.
+// TestClient_Primary_WatchOfALostCluster: a cluster that is gone is not looked for on behalf of a
+// cache that nobody asks.
 func TestClient_Primary_WatchOfALostCluster(t *testing.T) {
 	node, c, clock, stop := calmClient(t)
 	node.watched(t, c)
@@ -113,7 +120,8 @@ func TestClient_Primary_WatchOfALostCluster(t *testing.T) {
 	})
 }
 
-// TestClient_Primary_WatchesAreLimited: a client that asks for many groups keeps a stream for some of them.
+// TestClient_Primary_WatchesAreLimited: a client that asks for many groups keeps a stream for some
+// of them.
 func TestClient_Primary_WatchesAreLimited(t *testing.T) {
 	_, c, _, _ := calmClient(t)
 	c.mu.Lock()

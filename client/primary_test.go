@@ -35,7 +35,11 @@ func TestDial(t *testing.T) {
 		{"PlaintextAllowed", client.Options{Endpoints: []string{"192.0.2.1:7001"}, AllowPlaintext: true}, nil},
 		{"Loopback", client.Options{Endpoints: []string{"127.0.0.1:1", "[::1]:1", "localhost:1"}}, nil},
 		{"Negative", client.Options{Endpoints: []string{"127.0.0.1:1"}, AttemptTimeout: -1}, hastate.ErrInvalid},
-		{"LongName", client.Options{Endpoints: []string{"127.0.0.1:1"}, Name: string(make([]byte, 300))}, hastate.ErrLimit},
+		{
+			"LongName",
+			client.Options{Endpoints: []string{"127.0.0.1:1"}, Name: string(make([]byte, 300))},
+			hastate.ErrLimit,
+		},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			c, err := client.Dial(tc.opts)
@@ -111,7 +115,9 @@ func TestClient_Primary_AsksAgainWhenNoLongerValid(t *testing.T) {
 	cluster := newFakeCluster("c1")
 	n := startNode(t, "n1", cluster)
 	n.set(bend{getPrimary: func() (*pb.GetPrimaryResponse, error) {
-		return &pb.GetPrimaryResponse{Primary: &pb.Primary{Group: "g", NodeId: "n1", Epoch: 1, Phase: serving, ValidForMs: 0}}, nil
+		return &pb.GetPrimaryResponse{
+			Primary: &pb.Primary{Group: "g", NodeId: "n1", Epoch: 1, Phase: serving, ValidForMs: 0},
+		}, nil
 	}})
 	c := dial(t, client.Options{}, n)
 	for range 3 {
@@ -129,7 +135,9 @@ func TestClient_Primary_DropsStaleEpochs(t *testing.T) {
 	fresh, behind := startNode(t, "n1", cluster), startNode(t, "n2", cluster)
 	answer := func(epoch uint64) func() (*pb.GetPrimaryResponse, error) {
 		return func() (*pb.GetPrimaryResponse, error) {
-			return &pb.GetPrimaryResponse{Primary: &pb.Primary{Group: "g", NodeId: fmt.Sprint("holder", epoch), Epoch: epoch, Phase: serving}}, nil
+			return &pb.GetPrimaryResponse{
+				Primary: &pb.Primary{Group: "g", NodeId: fmt.Sprint("holder", epoch), Epoch: epoch, Phase: serving},
+			}, nil
 		}
 	}
 	fresh.set(bend{getPrimary: answer(9)})
@@ -331,7 +339,10 @@ func TestClient_WatchPrimary_DeletedMeanwhile(t *testing.T) {
 			return s.Send(beat)
 		case streams == 2:
 			beat.Revision = req.GetAfterRevision() // it is behind
-			return errors.Join(s.Send(beat), s.Send(&pb.WatchResponse{Revision: 41, Primary: &pb.Primary{Group: "g", NodeId: "n2", Epoch: 7, Phase: serving}}))
+			return errors.Join(s.Send(beat), s.Send(&pb.WatchResponse{
+				Revision: 41,
+				Primary:  &pb.Primary{Group: "g", NodeId: "n2", Epoch: 7, Phase: serving},
+			}))
 		case req.GetAfterRevision() > 0:
 			return hastate.ToStatus(&hastate.CompactedError{Oldest: 50})
 		}
@@ -420,8 +431,9 @@ func TestClient_WatchGroups_ResumesAndStartsAnewWhenCompacted(t *testing.T) {
 	}
 }
 
-// A node that has missed changes sends its current state in their place. If the stream breaks before the
-// heartbeat that follows, resuming at the old revision would deliver changes older than that state.
+// A node that has missed changes sends its current state in their place. If the stream breaks
+// before the heartbeat that follows, resuming at the old revision would deliver changes older than
+// that state.
 func TestClient_WatchGroups_StartsAnewWhenCutInTheCurrentState(t *testing.T) {
 	n := startNode(t, "n1", newFakeCluster("c1"))
 	var asked []uint64 // by one stream at a time
@@ -431,7 +443,8 @@ func TestClient_WatchGroups_StartsAnewWhenCutInTheCurrentState(t *testing.T) {
 		case 1:
 			return s.Send(&pb.WatchResponse{Group: &pb.Group{Name: "g", Revision: 50}})
 		case 2:
-			return errors.Join(s.Send(&pb.WatchResponse{Group: &pb.Group{Name: "g", Revision: 50}}), s.Send(&pb.WatchResponse{Revision: 55, Heartbeat: true}))
+			return errors.Join(s.Send(&pb.WatchResponse{Group: &pb.Group{Name: "g", Revision: 50}}),
+				s.Send(&pb.WatchResponse{Revision: 55, Heartbeat: true}))
 		}
 		return s.Send(&pb.WatchResponse{Revision: 60})
 	}})
@@ -447,11 +460,16 @@ func TestClient_WatchGroups_StartsAnewWhenCutInTheCurrentState(t *testing.T) {
 	}
 }
 
-// TestClient_WatchGroups_TellsDeletionsThatItMissed, once each: the current state, with which a watch begins anew, has none.
+// TestClient_WatchGroups_TellsDeletionsThatItMissed, once each: the current state, with which a
+// watch begins anew, has none.
 func TestClient_WatchGroups_TellsDeletionsThatItMissed(t *testing.T) {
 	n := startNode(t, "n1", newFakeCluster("c1"))
 	group := func(name string, revision uint64, deleted bool) *pb.WatchResponse {
-		return &pb.WatchResponse{Revision: revision, Group: &pb.Group{Name: name, Holder: "n1", Epoch: 5, Revision: 30}, Deleted: deleted}
+		return &pb.WatchResponse{
+			Revision: revision,
+			Group:    &pb.Group{Name: name, Holder: "n1", Epoch: 5, Revision: 30},
+			Deleted:  deleted,
+		}
 	}
 	beat := func(revision uint64, groups ...string) *pb.WatchResponse {
 		b := &pb.WatchResponse{Heartbeat: true, Revision: revision}
@@ -464,7 +482,10 @@ func TestClient_WatchGroups_TellsDeletionsThatItMissed(t *testing.T) {
 		{group("a", 0, false), group("b", 0, false), group("c", 0, false)},
 		{beat(20), beat(40, "a", "b", "c")}, // a node that is behind,
 		{beat(40)},                          // and one that is asked for what comes after 40, and is not there yet
-		{group("a", 0, false), beat(50, "a"), group("b", 51, true), group("b", 52, false), group("b", 53, true), beat(60, "a")},
+		{
+			group("a", 0, false), beat(50, "a"), group("b", 51, true), group("b", 52, false), group("b", 53, true),
+			beat(60, "a"),
+		},
 	}
 	n.set(bend{watch: func(_ *pb.WatchRequest, s grpc.ServerStreamingServer[pb.WatchResponse]) error { // one at a time
 		var sent []*pb.WatchResponse

@@ -72,13 +72,16 @@ func TestSessions_LeaveANodeThatHangs(t *testing.T) {
 	cluster := newFakeCluster("c")
 	follower, leader := startNode(t, "n1", cluster), startNode(t, "n2", cluster)
 	silent := make(chan struct{})
-	follower.set(bend{leader: leader.addr, answer: func(item *pb.PipelineItem, apply func() *pb.PipelineResult) (*pb.PipelineResult, bool) {
-		if item.GetOps()[0].GetPut().GetSession().GetId() == "held" {
-			close(silent)
-			return nil, false
-		}
-		return apply(), false
-	}})
+	follower.set(bend{
+		leader: leader.addr,
+		answer: func(item *pb.PipelineItem, apply func() *pb.PipelineResult) (*pb.PipelineResult, bool) {
+			if item.GetOps()[0].GetPut().GetSession().GetId() == "held" {
+				close(silent)
+				return nil, false
+			}
+			return apply(), false
+		},
+	})
 	// An attempt that takes long: only the move can end the stream.
 	s := dial(t, client.Options{AttemptTimeout: time.Minute}, follower).Sessions("g")
 	ctx, cancel := context.WithCancel(t.Context())
@@ -176,7 +179,10 @@ func TestSessions_TextIsUTF8(t *testing.T) {
 				if at == place {
 					name = string(f.FullName())
 					if f.IsMap() {
-						m.Mutable(f).Map().Set(protoreflect.ValueOfString("k").MapKey(), protoreflect.ValueOfString("\xff"))
+						m.Mutable(f).Map().Set(
+							protoreflect.ValueOfString("k").MapKey(),
+							protoreflect.ValueOfString("\xff"),
+						)
 					} else {
 						m.Set(f, protoreflect.ValueOfString("\xff"))
 					}

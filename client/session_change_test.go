@@ -28,7 +28,8 @@ func TestSessionWatch_SaysWhatIsComplete(t *testing.T) {
 	w := newSessionWatch("g", "", 0)
 	w.ask()
 	for _, n := range []*pb.SharedWatchNotice{
-		notice(0, 5), notice(0, 3), notice(0, 4), notice(4, 0), notice(4, 0), notice(6, 6), notice(8, 8), notice(9, 0), notice(12, 0),
+		notice(0, 5), notice(0, 3), notice(0, 4), notice(4, 0), notice(4, 0), notice(6, 6), notice(8, 8), notice(9, 0),
+		notice(12, 0),
 	} {
 		if err := w.tell(n); err != nil {
 			t.Fatal(err)
@@ -109,8 +110,8 @@ func TestSessionWatch_Overrun(t *testing.T) {
 	}
 }
 
-// TestSessionWatch_NeverGoesBack: a current session may be newer than where the changes begin. Who goes on
-// from there, at a node that is behind, would be told of an older state after it.
+// TestSessionWatch_NeverGoesBack: a current session may be newer than where the changes begin. Who
+// goes on from there, at a node that is behind, would be told of an older state after it.
 func TestSessionWatch_NeverGoesBack(t *testing.T) {
 	w := newSessionWatch("g", "", 0)
 	w.ask()

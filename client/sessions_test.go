@@ -276,7 +276,8 @@ func (c *watchedContext) AfterFunc(func()) (stop func() bool) {
 	}
 }
 
-// TestSessions_GoWithoutWait: a long-lived context keeps nothing of the operations that have ended, also if nobody waits for them.
+// TestSessions_GoWithoutWait: a long-lived context keeps nothing of the operations that have ended,
+// also if nobody waits for them.
 func TestSessions_GoWithoutWait(t *testing.T) {
 	cluster := newFakeCluster("c1")
 	s := dial(t, client.Options{}, startNode(t, "n1", cluster)).Sessions("g")
@@ -359,7 +360,9 @@ func TestSessions_Refusals(t *testing.T) {
 			return failure(item.GetId(), want), false
 		}})
 		_, err := s.Put(t.Context(), put("x"))
-		if errors.Is(err, hastate.ErrOutcomeUnknown) || hastate.ToStatus(err).Error() == "" || errors.Unwrap(err).Error() != want.Error() {
+		if errors.Is(err, hastate.ErrOutcomeUnknown) ||
+			hastate.ToStatus(err).Error() == "" ||
+			errors.Unwrap(err).Error() != want.Error() {
 			t.Errorf("got %v, want %v", err, want)
 		}
 	}
@@ -378,7 +381,11 @@ func TestSessions_FullQueueIsWaitedFor(t *testing.T) {
 	var refused atomic.Int32
 	n.set(bend{answer: func(item *pb.PipelineItem, apply func() *pb.PipelineResult) (*pb.PipelineResult, bool) {
 		if refused.Add(1) <= 30 {
-			return failure(item.GetId(), &hastate.LimitError{Limit: "propose_queue_commands", Maximum: 1, Actual: 2}), false
+			return failure(item.GetId(), &hastate.LimitError{
+				Limit:   "propose_queue_commands",
+				Maximum: 1,
+				Actual:  2,
+			}), false
 		}
 		return apply(), false
 	}})

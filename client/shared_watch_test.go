@@ -119,7 +119,9 @@ func TestSharedWatches_CompactedRests(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		compacted := []*pb.SharedWatchNotice{{Ids: []uint64{w.id}, Code: uint32(status.Code()), Details: [][]byte{detail}}}
+		compacted := []*pb.SharedWatchNotice{
+			{Ids: []uint64{w.id}, Code: uint32(status.Code()), Details: [][]byte{detail}},
+		}
 		s.next()
 		for range 5 {
 			if err := s.receive(compacted); err != nil {

@@ -69,8 +69,8 @@ func TestSessions_Watch_OneSlowAnswer(t *testing.T) {
 	})
 }
 
-// TestSessions_HungNodeAndShortDeadlines: a node takes writes and answers none, and each caller gives up before the node counts as
-// hung. The next ones must not all go there.
+// TestSessions_HungNodeAndShortDeadlines: a node takes writes and answers none, and each caller
+// gives up before the node counts as hung. The next ones must not all go there.
 func TestSessions_HungNodeAndShortDeadlines(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const attempt = time.Second

@@ -58,8 +58,16 @@ func TestDecide(t *testing.T) {
 			left(v)
 			v.Leader.BarrierApplied = false
 		}, Decision{Wait: UntilChange, Reason: "the barrier of this term is not applied yet"}},
-		{"no group", func(v *GroupView) { v.Group = nil }, Decision{Wait: UntilChange, Reason: "there is no such group"}},
-		{"the view's phase and length are those of the group", func(v *GroupView) { v.Leader.Phase, v.Leader.TTL = vacant, 1 }, runs},
+		{
+			"no group",
+			func(v *GroupView) { v.Group = nil },
+			Decision{Wait: UntilChange, Reason: "there is no such group"},
+		},
+		{
+			"the view's phase and length are those of the group",
+			func(v *GroupView) { v.Leader.Phase, v.Leader.TTL = vacant, 1 },
+			runs,
+		},
 
 		{"lease expired", lost, Decision{Do: Elect, Kind: failover, Reason: "lease expired"}},
 		{"lease of a revoked group expired", func(v *GroupView) {
@@ -156,7 +164,12 @@ func TestDecide_Calm(t *testing.T) {
 		want   Decision
 	}{
 		{"long ago", time.Hour, func(*pb.Group) {}, Decision{Do: ProposeCalm, Reason: "no failover for a calm period"}},
-		{"just over", time.Minute + 1, func(*pb.Group) {}, Decision{Do: ProposeCalm, Reason: "no failover for a calm period"}},
+		{
+			"just over",
+			time.Minute + 1,
+			func(*pb.Group) {},
+			Decision{Do: ProposeCalm, Reason: "no failover for a calm period"},
+		},
 		{"exactly", time.Minute, func(*pb.Group) {}, Decision{Wait: 1, Reason: "the lease is still valid"}},
 		{"soon", time.Minute - 100, func(*pb.Group) {}, Decision{Wait: 101, Reason: "the lease is still valid"}},
 		{"after the lease", time.Second, func(*pb.Group) {}, runs},
@@ -166,7 +179,12 @@ func TestDecide_Calm(t *testing.T) {
 		{"a calm period for ever", time.Hour, func(g *pb.Group) { g.Policy.CalmMs = math.MaxUint64 }, runs},
 		{"held waits for an operator", time.Hour, func(g *pb.Group) { g.Held = true }, runs},
 		{"nobody serves yet", time.Hour, func(g *pb.Group) { g.Phase = granted }, runs},
-		{"paused is calm too", time.Hour, func(g *pb.Group) { g.Paused = true }, Decision{Do: ProposeCalm, Reason: "no failover for a calm period"}},
+		{
+			"paused is calm too",
+			time.Hour,
+			func(g *pb.Group) { g.Paused = true },
+			Decision{Do: ProposeCalm, Reason: "no failover for a calm period"},
+		},
 	} {
 		v := servingView()
 		v.Group.FailoversSinceCalm = 2
@@ -209,7 +227,13 @@ func TestKindOf(t *testing.T) {
 		{"another after a release", free, "n2", WantNone, failover},
 		{"another after a stop", stopped, "n2", WantNone, pb.TransitionKind_TRANSITION_KIND_SWITCHOVER},
 		{"the same after a stop", stopped, "n1", WantNone, regrant},
-		{"another after a drain that a former leader wanted", drained, "n2", WantNone, pb.TransitionKind_TRANSITION_KIND_SWITCHOVER},
+		{
+			"another after a drain that a former leader wanted",
+			drained,
+			"n2",
+			WantNone,
+			pb.TransitionKind_TRANSITION_KIND_SWITCHOVER,
+		},
 		{"ordered after a stop", stopped, "n2", WantFailover, forced},
 		{"ordered", free, "n2", WantFailover, forced},
 		{"forced", held, "n2", WantForced, forced},
@@ -239,8 +263,11 @@ func drawView(t *rapid.T) GroupView {
 	}
 	v := GroupView{
 		Group: &pb.Group{
-			Phase: pb.GroupPhase(rapid.Int32Range(0, 3).Draw(t, "phase")), Epoch: rapid.Uint64Range(0, 1).Draw(t, "epoch"),
-			TtlMs: rapid.Uint32Range(0, 2000).Draw(t, "ttl"), Paused: rapid.Bool().Draw(t, "paused"), Held: rapid.Bool().Draw(t, "held"),
+			Phase:              pb.GroupPhase(rapid.Int32Range(0, 3).Draw(t, "phase")),
+			Epoch:              rapid.Uint64Range(0, 1).Draw(t, "epoch"),
+			TtlMs:              rapid.Uint32Range(0, 2000).Draw(t, "ttl"),
+			Paused:             rapid.Bool().Draw(t, "paused"),
+			Held:               rapid.Bool().Draw(t, "held"),
 			FailoversSinceCalm: rapid.Uint32Range(0, 1).Draw(t, "failovers"),
 			Policy:             &pb.GroupPolicy{CalmMs: rapid.Uint64Range(0, 2000).Draw(t, "calm")},
 		},
@@ -271,7 +298,16 @@ func TestDecide_WaitExact(t *testing.T) {
 			t.Fatalf("%+v", d)
 		}
 		if d.Do == Elect {
-			w, ok := LeaseWait(LeaderView{true, v.Group.Phase, time.Duration(v.Group.TtlMs) * time.Millisecond, v.Leader.RenewStoredAt}, v.Now, v.Slack)
+			w, ok := LeaseWait(
+				LeaderView{
+					true,
+					v.Group.Phase,
+					time.Duration(v.Group.TtlMs) * time.Millisecond,
+					v.Leader.RenewStoredAt,
+				},
+				v.Now,
+				v.Slack,
+			)
 			if !ok || w > 0 || !v.Leader.BarrierApplied {
 				t.Fatalf("elects, but there are %v to wait: %+v", w, d)
 			}

@@ -40,7 +40,13 @@ func TestLeaseWait(t *testing.T) {
 		{"vacant", view(true, vacant), start, 0, true},
 		{"no barrier", view(false, serving), end.Add(time.Hour), 0, false},
 		{"vacant, no barrier", view(false, vacant), end.Add(time.Hour), 0, false},
-		{"stored after now, as a clock that is read late", view(true, serving), start - 10, 1015*time.Millisecond + 11, true},
+		{
+			"stored after now, as a clock that is read late",
+			view(true, serving),
+			start - 10,
+			1015*time.Millisecond + 11,
+			true,
+		},
 	} {
 		wait, ok := LeaseWait(c.view, c.now, slack)
 		if wait != c.wait || ok != c.ok {

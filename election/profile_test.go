@@ -32,19 +32,39 @@ func TestProfile_Validate(t *testing.T) {
 		change func(*Profile)
 		says   []string
 	}{
-		{"heartbeat short", func(p *Profile) { p.Heartbeat, p.LeaderLease = 49*ms, 40*ms }, []string{"heartbeat 49ms", "50ms"}},
+		{
+			"heartbeat short",
+			func(p *Profile) { p.Heartbeat, p.LeaderLease = 49*ms, 40*ms },
+			[]string{"heartbeat 49ms", "50ms"},
+		},
 		{"leader lease short", func(p *Profile) { p.LeaderLease = 4 * ms }, []string{"leader lease 4ms", "5ms"}},
-		{"leader lease long", func(p *Profile) { p.LeaderLease = 331 * ms }, []string{"leader lease 331ms", "heartbeat 330ms"}},
+		{
+			"leader lease long",
+			func(p *Profile) { p.LeaderLease = 331 * ms },
+			[]string{"leader lease 331ms", "heartbeat 330ms"},
+		},
 		{"quiet short", func(p *Profile) { p.Quiet = ms - 1 }, []string{"quiet 999.999µs", "1ms"}},
 		{"quiet long", func(p *Profile) { p.Quiet = 121 * ms }, []string{"quiet 121ms", "leader lease 300ms"}},
 		{"commit short", func(p *Profile) { p.Commit = 999 * time.Microsecond }, []string{"commit 999µs", "1ms"}},
 		{"commit long", func(p *Profile) { p.Commit = 83 * ms }, []string{"commit 83ms", "heartbeat 330ms"}},
-		{"lease short", func(p *Profile) { p.Lease, p.Renew, p.FenceMargin, p.Heartbeat = 99*ms, 20*ms, 1*ms, 30*ms }, []string{"lease 99ms", "100ms"}},
+		{
+			"lease short",
+			func(p *Profile) { p.Lease, p.Renew, p.FenceMargin, p.Heartbeat = 99*ms, 20*ms, 1*ms, 30*ms },
+			[]string{"lease 99ms", "100ms"},
+		},
 		{"lease long", func(p *Profile) { p.Lease = 61 * time.Second }, []string{"lease 1m1s", "1m0s"}},
 		{"renew short", func(p *Profile) { p.Renew = 9 * ms }, []string{"renew 9ms", "10ms"}},
 		{"renew long", func(p *Profile) { p.Renew = 401 * ms }, []string{"renew 401ms", "lease 1.18s"}},
-		{"fence margin long", func(p *Profile) { p.FenceMargin = 301 * ms }, []string{"fence margin 301ms", "lease 1.18s"}},
-		{"lease shorter than an outage", func(p *Profile) { p.Heartbeat, p.Stall = 420*ms, 2*time.Second }, []string{"lease 1.18s", "heartbeats 420ms", "renew 300ms", "margin 150ms", "1.29s"}},
+		{
+			"fence margin long",
+			func(p *Profile) { p.FenceMargin = 301 * ms },
+			[]string{"fence margin 301ms", "lease 1.18s"},
+		},
+		{
+			"lease shorter than an outage",
+			func(p *Profile) { p.Heartbeat, p.Stall = 420*ms, 2*time.Second },
+			[]string{"lease 1.18s", "heartbeats 420ms", "renew 300ms", "margin 150ms", "1.29s"},
+		},
 		{"stall short", func(p *Profile) { p.Stall = 329 * ms }, []string{"stall 329ms", "heartbeat 330ms"}},
 		{"slack short", func(p *Profile) { p.GrantSlack = ms - 1 }, []string{"grant slack 999.999µs", "1ms"}},
 		{"slack long", func(p *Profile) { p.GrantSlack = 1201 * ms }, []string{"grant slack 1.201s", "lease 1.18s"}},

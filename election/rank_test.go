@@ -40,22 +40,97 @@ func TestRank_Order(t *testing.T) {
 		better, worse Candidate
 		p             Preference
 	}{
-		{"not tagged before willing", Candidate{NodeID: "b", State: live, Unwilling: true}, Candidate{NodeID: "a", State: ready, ModelDigest: "d", AppliedIndex: 100, Tags: tags(true, 9, "z")}, force},
-		{"willing before hot", Candidate{NodeID: "b", State: live}, Candidate{NodeID: "a", State: ready, ModelDigest: "d", AppliedIndex: 100, Unwilling: true}, force},
-		{"ready before warm", Candidate{NodeID: "b", State: ready}, Candidate{NodeID: "a", State: warm, Tags: tags(false, 9, "z")}, Preference{Zone: "z"}},
-		{"warm before live", Candidate{NodeID: "b", State: warm}, Candidate{NodeID: "a", State: live, Tags: tags(false, 9, "z")}, Preference{Zone: "z"}},
-		{"model before lag", Candidate{NodeID: "b", State: ready, ModelDigest: "d"}, Candidate{NodeID: "a", State: ready, AppliedIndex: 100}, force},
-		{"lag before priority", Candidate{NodeID: "b", State: ready, ModelDigest: "d", AppliedIndex: 90}, Candidate{NodeID: "a", State: ready, ModelDigest: "d", AppliedIndex: 89, Tags: tags(false, 9, "z")}, force},
-		{"lag before who has failed", Candidate{NodeID: "b", State: ready, AppliedIndex: 90}, Candidate{NodeID: "a", State: ready, AppliedIndex: 89}, Preference{MaxLag: 10, NewestIndex: 100, Failed: "b", Force: true}},
-		{"who has failed comes before priority", Candidate{NodeID: "b", State: ready}, Candidate{NodeID: "a", State: ready, Tags: tags(false, 9, "z")}, Preference{Failed: "a", Zone: "z"}},
-		{"priority before zone", Candidate{NodeID: "b", State: ready, Tags: tags(false, 2, "")}, Candidate{NodeID: "a", State: ready, Tags: tags(false, 1, "z")}, Preference{Zone: "z"}},
-		{"untagged has priority 0", Candidate{NodeID: "b", State: ready}, Candidate{NodeID: "a", State: ready, Tags: tags(false, -1, "")}, Preference{}},
-		{"zone before load", Candidate{NodeID: "b", State: ready, Load: 9, Tags: tags(false, 0, "z")}, Candidate{NodeID: "a", State: ready}, Preference{Zone: "z"}},
-		{"load before id", Candidate{NodeID: "b", State: ready, Load: 1}, Candidate{NodeID: "a", State: ready, Load: 2}, Preference{}},
+		{
+			"not tagged before willing",
+			Candidate{NodeID: "b", State: live, Unwilling: true},
+			Candidate{NodeID: "a", State: ready, ModelDigest: "d", AppliedIndex: 100, Tags: tags(true, 9, "z")},
+			force,
+		},
+		{
+			"willing before hot",
+			Candidate{NodeID: "b", State: live},
+			Candidate{NodeID: "a", State: ready, ModelDigest: "d", AppliedIndex: 100, Unwilling: true},
+			force,
+		},
+		{
+			"ready before warm",
+			Candidate{NodeID: "b", State: ready},
+			Candidate{NodeID: "a", State: warm, Tags: tags(false, 9, "z")},
+			Preference{Zone: "z"},
+		},
+		{
+			"warm before live",
+			Candidate{NodeID: "b", State: warm},
+			Candidate{NodeID: "a", State: live, Tags: tags(false, 9, "z")},
+			Preference{Zone: "z"},
+		},
+		{
+			"model before lag",
+			Candidate{NodeID: "b", State: ready, ModelDigest: "d"},
+			Candidate{NodeID: "a", State: ready, AppliedIndex: 100},
+			force,
+		},
+		{
+			"lag before priority",
+			Candidate{NodeID: "b", State: ready, ModelDigest: "d", AppliedIndex: 90},
+			Candidate{NodeID: "a", State: ready, ModelDigest: "d", AppliedIndex: 89, Tags: tags(false, 9, "z")},
+			force,
+		},
+		{
+			"lag before who has failed",
+			Candidate{NodeID: "b", State: ready, AppliedIndex: 90},
+			Candidate{NodeID: "a", State: ready, AppliedIndex: 89},
+			Preference{MaxLag: 10, NewestIndex: 100, Failed: "b", Force: true},
+		},
+		{
+			"who has failed comes before priority",
+			Candidate{NodeID: "b", State: ready},
+			Candidate{NodeID: "a", State: ready, Tags: tags(false, 9, "z")},
+			Preference{Failed: "a", Zone: "z"},
+		},
+		{
+			"priority before zone",
+			Candidate{NodeID: "b", State: ready, Tags: tags(false, 2, "")},
+			Candidate{NodeID: "a", State: ready, Tags: tags(false, 1, "z")},
+			Preference{Zone: "z"},
+		},
+		{
+			"untagged has priority 0",
+			Candidate{NodeID: "b", State: ready},
+			Candidate{NodeID: "a", State: ready, Tags: tags(false, -1, "")},
+			Preference{},
+		},
+		{
+			"zone before load",
+			Candidate{NodeID: "b", State: ready, Load: 9, Tags: tags(false, 0, "z")},
+			Candidate{NodeID: "a", State: ready},
+			Preference{Zone: "z"},
+		},
+		{
+			"load before id",
+			Candidate{NodeID: "b", State: ready, Load: 1},
+			Candidate{NodeID: "a", State: ready, Load: 2},
+			Preference{},
+		},
 		{"id", Candidate{NodeID: "a", State: ready}, Candidate{NodeID: "b", State: ready}, Preference{}},
-		{"no model desired: none is preferred", Candidate{NodeID: "a", State: ready, ModelDigest: "x"}, Candidate{NodeID: "b", State: ready}, Preference{}},
-		{"no zone preferred", Candidate{NodeID: "a", State: ready, Tags: tags(false, 0, "z")}, Candidate{NodeID: "b", State: ready}, Preference{}},
-		{"lag within the limit does not count", Candidate{NodeID: "a", State: ready, AppliedIndex: 90}, Candidate{NodeID: "b", State: ready, AppliedIndex: 100}, Preference{NewestIndex: 100, MaxLag: 10}},
+		{
+			"no model desired: none is preferred",
+			Candidate{NodeID: "a", State: ready, ModelDigest: "x"},
+			Candidate{NodeID: "b", State: ready},
+			Preference{},
+		},
+		{
+			"no zone preferred",
+			Candidate{NodeID: "a", State: ready, Tags: tags(false, 0, "z")},
+			Candidate{NodeID: "b", State: ready},
+			Preference{},
+		},
+		{
+			"lag within the limit does not count",
+			Candidate{NodeID: "a", State: ready, AppliedIndex: 90},
+			Candidate{NodeID: "b", State: ready, AppliedIndex: 100},
+			Preference{NewestIndex: 100, MaxLag: 10},
+		},
 	} {
 		for _, in := range [][]Candidate{{c.better, c.worse}, {c.worse, c.better}} {
 			got, refused := Rank(in, c.p)
@@ -75,20 +150,88 @@ func TestRank_Refusals(t *testing.T) {
 		reason string
 		forced bool // taken with Force
 	}{
-		{"down", Candidate{State: pb.InstanceState_INSTANCE_STATE_DOWN, Reason: "nothing listens"}, Preference{}, "the instance is down: nothing listens", false},
-		{"loading, no reason", Candidate{State: pb.InstanceState_INSTANCE_STATE_LOADING}, Preference{}, "the instance is loading", false},
-		{"draining", Candidate{State: pb.InstanceState_INSTANCE_STATE_DRAINING}, Preference{}, "the instance is draining", false},
-		{"failed", Candidate{State: pb.InstanceState_INSTANCE_STATE_FAILED, Reason: "hung"}, Preference{}, "the instance is failed: hung", false},
+		{
+			"down",
+			Candidate{State: pb.InstanceState_INSTANCE_STATE_DOWN, Reason: "nothing listens"},
+			Preference{},
+			"the instance is down: nothing listens",
+			false,
+		},
+		{
+			"loading, no reason",
+			Candidate{State: pb.InstanceState_INSTANCE_STATE_LOADING},
+			Preference{},
+			"the instance is loading",
+			false,
+		},
+		{
+			"draining",
+			Candidate{State: pb.InstanceState_INSTANCE_STATE_DRAINING},
+			Preference{},
+			"the instance is draining",
+			false,
+		},
+		{
+			"failed",
+			Candidate{State: pb.InstanceState_INSTANCE_STATE_FAILED, Reason: "hung"},
+			Preference{},
+			"the instance is failed: hung",
+			false,
+		},
 		{"unspecified", Candidate{}, Preference{}, "the instance is unspecified", false},
 		{"a state of a newer version", Candidate{State: 99}, Preference{}, "the instance is 99", false},
-		{"another model", Candidate{State: ready, ModelDigest: "x"}, Preference{DesiredDigest: "d"}, `the instance has model "x", the group wants "d": load that model, or change it with 'hactl group set --model'`, true},
-		{"behind", Candidate{State: ready, AppliedIndex: 89}, Preference{NewestIndex: 100, MaxLag: 10}, "the node is 11 entries behind, 10 are allowed: check its disk and network, or raise 'hactl group set --max-lag'", true},
-		{"behind, a huge limit does not overflow", Candidate{State: ready, AppliedIndex: 1}, Preference{NewestIndex: 100, MaxLag: math.MaxUint64}, "", true},
-		{"ahead of what is known", Candidate{State: ready, AppliedIndex: 101}, Preference{NewestIndex: 100, MaxLag: 10}, "", true},
+		{
+			"another model",
+			Candidate{State: ready, ModelDigest: "x"},
+			Preference{DesiredDigest: "d"},
+			`the instance has model "x", the group wants "d": ` +
+				`load that model, or change it with 'hactl group set --model'`,
+			true,
+		},
+		{
+			"behind",
+			Candidate{State: ready, AppliedIndex: 89},
+			Preference{NewestIndex: 100, MaxLag: 10},
+			"the node is 11 entries behind, 10 are allowed: " +
+				"check its disk and network, or raise 'hactl group set --max-lag'",
+			true,
+		},
+		{
+			"behind, a huge limit does not overflow",
+			Candidate{State: ready, AppliedIndex: 1},
+			Preference{NewestIndex: 100, MaxLag: math.MaxUint64},
+			"",
+			true,
+		},
+		{
+			"ahead of what is known",
+			Candidate{State: ready, AppliedIndex: 101},
+			Preference{NewestIndex: 100, MaxLag: 10},
+			"",
+			true,
+		},
 		{"no limit", Candidate{State: ready}, Preference{NewestIndex: 100}, "", true},
-		{"unwilling", Candidate{State: ready, Unwilling: true}, Preference{}, "the node is stopping, or backs off after a failed promotion", true},
-		{"tagged", Candidate{State: ready, Tags: noFailover}, Preference{}, "the instance is tagged no-failover: restart its node without --no-failover, or name it with --to", true},
-		{"unwilling, with a reason", Candidate{State: ready, Unwilling: true, UnwillingReason: "demote failed"}, Preference{}, "demote failed", true},
+		{
+			"unwilling",
+			Candidate{State: ready, Unwilling: true},
+			Preference{},
+			"the node is stopping, or backs off after a failed promotion",
+			true,
+		},
+		{
+			"tagged",
+			Candidate{State: ready, Tags: noFailover},
+			Preference{},
+			"the instance is tagged no-failover: restart its node without --no-failover, or name it with --to",
+			true,
+		},
+		{
+			"unwilling, with a reason",
+			Candidate{State: ready, Unwilling: true, UnwillingReason: "demote failed"},
+			Preference{},
+			"demote failed",
+			true,
+		},
 		{"tagged, but named", Candidate{State: ready, Tags: noFailover, NodeID: "n"}, Preference{Only: "n"}, "", true},
 		{"another was named", Candidate{State: ready}, Preference{Only: "n"}, "another node was requested", false},
 		{"live is enough", Candidate{State: live}, Preference{}, "", true},
@@ -198,7 +341,8 @@ func TestRank_Properties(t *testing.T) {
 			for j := range taken {
 				ab, ba := compare(taken[i], taken[j], p), compare(taken[j], taken[i], p)
 				if ab != -ba || (ab == 0) != (i == j) || i < j && ab >= 0 {
-					t.Fatalf("%s and %s compare as %d and %d at %d and %d", taken[i].NodeID, taken[j].NodeID, ab, ba, i, j)
+					t.Fatalf("%s and %s compare as %d and %d at %d and %d",
+						taken[i].NodeID, taken[j].NodeID, ab, ba, i, j)
 				}
 			}
 		}

@@ -17,28 +17,49 @@ func TestRelieve(t *testing.T) {
 		change func(*ReliefView)
 		want   string
 	}{
-		"it sleeps":                        {func(*ReliefView) {}, "b"},
-		"the best":                         {func(v *ReliefView) { v.Ranked = []Candidate{{NodeID: "c", State: ready}, {NodeID: "b", State: ready}} }, "c"},
-		"not for long yet":                 {func(v *ReliefView) { v.Asleep += 2 }, ""},
-		"it is not known for how long":     {func(v *ReliefView) { v.Asleep = 0 }, ""},
-		"it has been woken":                {func(v *ReliefView) { v.Primary.State = ready }, ""},
-		"it does not answer":               {func(v *ReliefView) { v.Primary = Candidate{} }, ""},
-		"another was replaced just now":    {func(v *ReliefView) { v.Last = v.Now.Add(time.Second - ReliefPause) }, ""},
-		"asleep soon after another relief": {func(v *ReliefView) { v.Last, v.Asleep = v.Now.Add(-20*time.Second), v.Now.Add(-5*time.Second) }, "b"},
-		"another was replaced long ago":    {func(v *ReliefView) { v.Last = v.Now.Add(-ReliefPause) }, "b"},
-		"no standby is ready":              {func(v *ReliefView) { v.Ranked[0].State = warm }, ""},
-		"there is no standby":              {func(v *ReliefView) { v.Ranked = nil }, ""},
-		"the standby backs off":            {func(v *ReliefView) { v.Ranked[0].Unwilling = true }, ""},
-		"automatic failover is paused":     {func(v *ReliefView) { v.Group.Paused = true }, ""},
-		"held after repeated failovers":    {func(v *ReliefView) { v.Group.Held = true }, ""},
-		"its epoch is revoked":             {func(v *ReliefView) { v.Group.Revoked = true }, ""},
-		"it is being promoted, and wakes":  {func(v *ReliefView) { v.Group.Phase = pb.GroupPhase_GROUP_PHASE_GRANTED }, ""},
-		"another has the group by now":     {func(v *ReliefView) { v.Group.Holder = "b" }, ""},
-		"it has no model":                  {func(v *ReliefView) { v.Primary.State = live }, ""},
-		"and could not load it":            {func(v *ReliefView) { v.Primary.State, v.Primary.Unwilling = live, true }, "b"},
-		"its node stops":                   {func(v *ReliefView) { v.Primary.State, v.Primary.Unwilling = ready, true }, ""},
-		"it is not its own replacement":    {func(v *ReliefView) { v.Ranked = []Candidate{{NodeID: "a", State: ready}} }, ""},
-		"the first is not ready, but next": {func(v *ReliefView) { v.Ranked = []Candidate{{NodeID: "c", State: warm}, {NodeID: "b", State: ready}} }, "b"},
+		"it sleeps": {func(*ReliefView) {}, "b"},
+		"the best": {
+			func(v *ReliefView) { v.Ranked = []Candidate{{NodeID: "c", State: ready}, {NodeID: "b", State: ready}} },
+			"c",
+		},
+		"not for long yet":              {func(v *ReliefView) { v.Asleep += 2 }, ""},
+		"it is not known for how long":  {func(v *ReliefView) { v.Asleep = 0 }, ""},
+		"it has been woken":             {func(v *ReliefView) { v.Primary.State = ready }, ""},
+		"it does not answer":            {func(v *ReliefView) { v.Primary = Candidate{} }, ""},
+		"another was replaced just now": {func(v *ReliefView) { v.Last = v.Now.Add(time.Second - ReliefPause) }, ""},
+		"asleep soon after another relief": {
+			func(v *ReliefView) { v.Last, v.Asleep = v.Now.Add(-20*time.Second), v.Now.Add(-5*time.Second) },
+			"b",
+		},
+		"another was replaced long ago": {func(v *ReliefView) { v.Last = v.Now.Add(-ReliefPause) }, "b"},
+		"no standby is ready":           {func(v *ReliefView) { v.Ranked[0].State = warm }, ""},
+		"there is no standby":           {func(v *ReliefView) { v.Ranked = nil }, ""},
+		"the standby backs off":         {func(v *ReliefView) { v.Ranked[0].Unwilling = true }, ""},
+		"automatic failover is paused":  {func(v *ReliefView) { v.Group.Paused = true }, ""},
+		"held after repeated failovers": {func(v *ReliefView) { v.Group.Held = true }, ""},
+		"its epoch is revoked":          {func(v *ReliefView) { v.Group.Revoked = true }, ""},
+		"it is being promoted, and wakes": {
+			func(v *ReliefView) { v.Group.Phase = pb.GroupPhase_GROUP_PHASE_GRANTED },
+			"",
+		},
+		"another has the group by now": {func(v *ReliefView) { v.Group.Holder = "b" }, ""},
+		"it has no model":              {func(v *ReliefView) { v.Primary.State = live }, ""},
+		"and could not load it": {
+			func(v *ReliefView) { v.Primary.State, v.Primary.Unwilling = live, true },
+			"b",
+		},
+		"its node stops": {
+			func(v *ReliefView) { v.Primary.State, v.Primary.Unwilling = ready, true },
+			"",
+		},
+		"it is not its own replacement": {
+			func(v *ReliefView) { v.Ranked = []Candidate{{NodeID: "a", State: ready}} },
+			"",
+		},
+		"the first is not ready, but next": {
+			func(v *ReliefView) { v.Ranked = []Candidate{{NodeID: "c", State: warm}, {NodeID: "b", State: ready}} },
+			"b",
+		},
 	} {
 		v := ReliefView{
 			Group:   &pb.Group{Phase: pb.GroupPhase_GROUP_PHASE_SERVING, Holder: "a"},
@@ -52,7 +73,8 @@ func TestRelieve(t *testing.T) {
 	}
 }
 
-// stuck stands for an instance that has no model and, as the primary, could not load it when it was told to.
+// stuck stands for an instance that has no model and, as the primary, could not load it when it was
+// told to.
 const stuck = pb.InstanceState_INSTANCE_STATE_FAILED
 
 // sleepers is a group whose primary is replaced when it sleeps, or is stuck, and nothing else.
@@ -96,9 +118,10 @@ func (w *sleepers) second() {
 	}
 }
 
-// TestRelieve_StateSpace: from every state that three instances can be in, if nothing else happens, a primary that sleeps, or is stuck, is
-// replaced once, by one that is ready, or never. One without a model that may yet load it stays. If somebody puts each primary to sleep, or
-// breaks it, and mends each standby they take turns no faster than once a pause; if he mends it in time, never.
+// TestRelieve_StateSpace: from every state that three instances can be in, if nothing else happens,
+// a primary that sleeps, or is stuck, is replaced once, by one that is ready, or never. One without
+// a model that may yet load it stays. If somebody puts each primary to sleep, or breaks it, and
+// mends each standby they take turns no faster than once a pause; if he mends it in time, never.
 func TestRelieve_StateSpace(t *testing.T) {
 	all := []pb.InstanceState{ready, warm, live, down, stuck}
 	const long = 10 * time.Minute
@@ -116,7 +139,10 @@ func TestRelieve_StateSpace(t *testing.T) {
 			t.Errorf("%v: %d moves, to %d", start, w.moves, w.holder)
 		}
 	}
-	for name, nap := range map[string]int{"for good": int(long / time.Second), "for a moment": int(ReliefAfter / time.Second)} {
+	for name, nap := range map[string]int{
+		"for good":     int(long / time.Second),
+		"for a moment": int(ReliefAfter / time.Second),
+	} {
 		for _, how := range []pb.InstanceState{warm, stuck} {
 			w := &sleepers{now: clock.Instant(time.Hour)}
 			for i := range int(long / time.Second) {

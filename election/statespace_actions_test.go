@@ -201,7 +201,10 @@ func (c *config) nominate(s *state, i, to uint8, handover bool) (ok bool, broken
 	s.node[to].consent, s.node[to].nominator = 1, i
 	for k := range min(s.committed, n.n) {
 		if n.log[k].term < n.term && k >= n.commit {
-			return true, fmt.Sprintf("view: leader %s of term %d decides without entry %d, which was committed before its term", name(i), n.term, k+1)
+			return true, fmt.Sprintf(
+				"view: leader %s of term %d decides without entry %d, which was committed before its term",
+				name(i), n.term, k+1,
+			)
 		}
 	}
 	return true, ""

@@ -26,7 +26,8 @@ func (c *config) grantTooEarly(s *state, n *node) string {
 			}
 		}
 		if h.epoch < g.epoch && c.valid(i, l) {
-			return fmt.Sprintf("grant: epoch %d is granted to %s while %s can still count on epoch %d", g.epoch, name(g.holder), name(uint8(i)), h.epoch)
+			return fmt.Sprintf("grant: epoch %d is granted to %s while %s can still count on epoch %d",
+				g.epoch, name(g.holder), name(uint8(i)), h.epoch)
 		}
 	}
 	return ""
@@ -53,10 +54,12 @@ func (c *config) check(s *state) string {
 	}
 	if len(holders) > 1 {
 		a, b := holders[0], holders[1]
-		return fmt.Sprintf("G1: both %s (epoch %d) and %s (epoch %d) hold a valid lease", name(a), s.node[a].epoch, name(b), s.node[b].epoch)
+		return fmt.Sprintf("G1: both %s (epoch %d) and %s (epoch %d) hold a valid lease",
+			name(a), s.node[a].epoch, name(b), s.node[b].epoch)
 	}
 	if len(holders) == 1 && s.node[holders[0]].epoch < s.newest {
-		return fmt.Sprintf("epochs: %s acts under epoch %d after epoch %d was in use", name(holders[0]), s.node[holders[0]].epoch, s.newest)
+		return fmt.Sprintf("epochs: %s acts under epoch %d after epoch %d was in use",
+			name(holders[0]), s.node[holders[0]].epoch, s.newest)
 	}
 	return ""
 }
@@ -137,7 +140,8 @@ func (c *config) tell(do step, s *state) string {
 	case doNominate:
 		return fmt.Sprintf("leader %s nominates %s (handover: %v), which reads its clock and consents", a, b, do.c == 1)
 	case doGrant:
-		return fmt.Sprintf("leader %s appends the grant to %s as entry %d, if epoch %d and last renewal %d", a, name(n.pending-1), n.n+1, n.ifEpoch, n.ifRenew)
+		return fmt.Sprintf("leader %s appends the grant to %s as entry %d, if epoch %d and last renewal %d",
+			a, name(n.pending-1), n.n+1, n.ifEpoch, n.ifRenew)
 	case doOpen:
 		return a + " hears of its grant and opens its lease"
 	case doSendRenewal:
@@ -145,7 +149,8 @@ func (c *config) tell(do step, s *state) string {
 	case doAppendRenewal:
 		return fmt.Sprintf("leader %s appends a renewal of %s as entry %d", a, b, n.n+1)
 	case doAck:
-		return fmt.Sprintf("%s is told that its renewal counts, %d ticks after it read its clock", a, n.slot[do.b]&slotAge)
+		return fmt.Sprintf("%s is told that its renewal counts, %d ticks after it read its clock",
+			a, n.slot[do.b]&slotAge)
 	case doFence:
 		return a + " fences itself"
 	default:

@@ -11,9 +11,10 @@ import (
 )
 
 // The failsafe model wraps the one in statespace_model_test.go. The first holder may also ask all
-// voters for promises, any number of times and also after its lease has expired; each request and the
-// response may be late or lost. The storage of one voter at a time may fail until it restarts.
-// C may be promoted or demoted once, and B may recover from a lost quorum. Promise makes the decisions.
+// voters for promises, any number of times and also after its lease has expired; each request and
+// the response may be late or lost. The storage of one voter at a time may fail until it restarts.
+// C may be promoted or demoted once, and B may recover from a lost quorum. Promise makes the
+// decisions.
 
 // entryConfig changes whether C votes.
 const entryConfig = entryHandover + 1
@@ -42,7 +43,8 @@ type failsafeState struct {
 	// not promised. askedNew is set if it names the second configuration.
 	asked, missing uint8
 	askedNew       bool
-	// overrunMS is that of the request, and window is the greatest age at which its response counts.
+	// overrunMS is that of the request, and window is the greatest age at which its response
+	// counts.
 	overrunMS uint16
 	window    uint8
 	// pastStale is by how many ticks the first lease is older than config.stale.
@@ -76,7 +78,11 @@ func (c *failsafeConfig) votes(n *node, i uint8) bool {
 }
 
 func (c *failsafeConfig) promise(s *failsafeState, i uint8) *Promise {
-	return &Promise{GivenAt: c.then(int(i), s.voters[i].given), ClosedAt: c.then(int(i), s.voters[i].closed), ClosedEpoch: 1}
+	return &Promise{
+		GivenAt:     c.then(int(i), s.voters[i].given),
+		ClosedAt:    c.then(int(i), s.voters[i].closed),
+		ClosedEpoch: 1,
+	}
 }
 
 // raftStep is an action of the inner model, with the failsafe's guards and effects.
@@ -142,7 +148,9 @@ func (c *failsafeConfig) ask(s *failsafeState, revive bool) bool {
 	if revive {
 		deadline = now.Add(tick)
 	}
-	s.window, s.overrunMS = uint8(deadline.Sub(now)/tick), uint16((lease.Overrun(deadline) + time.Millisecond - 1).Milliseconds())
+	s.window, s.overrunMS = uint8(deadline.Sub(now)/tick), uint16(
+		(lease.Overrun(deadline) + time.Millisecond - 1).Milliseconds(),
+	)
 	if c.bug == "an expired holder asks like a valid one" {
 		s.overrunMS = 0
 	}
@@ -182,7 +190,12 @@ func (c *failsafeConfig) failsafeStep(s *failsafeState, do step) bool {
 		case s.missing&(1<<do.a) == 0,
 			reconfigured(n, n.n) != s.askedNew && c.bug != "configurations are not compared",
 			s.recovering > 0 && do.a == nodeB && c.bug != "a recovering voter promises",
-			!c.promise(s, do.a).Give(1, time.Duration(s.overrunMS)*time.Millisecond, c.then(int(do.a), s.voters[do.a].started), c.then(int(do.a), 0)):
+			!c.promise(s, do.a).Give(
+				1,
+				time.Duration(s.overrunMS)*time.Millisecond,
+				c.then(int(do.a), s.voters[do.a].started),
+				c.then(int(do.a), 0),
+			):
 			return false
 		}
 		s.voters[do.a].given = 0
@@ -198,7 +211,11 @@ func (c *failsafeConfig) failsafeStep(s *failsafeState, do step) bool {
 		c.keep(at, h, c.lease(at, h).Renewed(1, c.then(at, q)), q)
 		s.asked = 0
 	case doReconfigure:
-		if !c.reconfigure || s.needsFailedStorage(do) || !n.barrier() || reconfigured(n, n.n) || !c.push(n, entry{kind: entryNoop}) {
+		if !c.reconfigure ||
+			s.needsFailedStorage(do) ||
+			!n.barrier() ||
+			reconfigured(n, n.n) ||
+			!c.push(n, entry{kind: entryNoop}) {
 			return false
 		}
 		n.log[n.n-1].kind = entryConfig
@@ -243,7 +260,19 @@ func (c *failsafeConfig) tidyFailsafe(s *failsafeState) {
 
 func (c *failsafeConfig) model() model[failsafeState] {
 	start := failsafeState{state: c.begin()}
-	steps := append([]step{{kind: doAsk}, {kind: doAsk, a: 1}, {kind: doAsk, b: 1}, {kind: doAsk, a: 1, b: 1}, {kind: doExtend}, {kind: doRecover}, {kind: doReconfigure}, {kind: doReconfigure, a: nodeB}}, all...)
+	steps := append(
+		[]step{
+			{kind: doAsk},
+			{kind: doAsk, a: 1},
+			{kind: doAsk, b: 1},
+			{kind: doAsk, a: 1, b: 1},
+			{kind: doExtend},
+			{kind: doRecover},
+			{kind: doReconfigure},
+			{kind: doReconfigure, a: nodeB},
+		},
+		all...,
+	)
 	for i := range uint8(nodes) {
 		start.voters[i] = voterMemory{c.stale, horizon, horizon}
 		steps = append(steps, step{kind: doPromise, a: i}, step{kind: doFailStorage, a: i})
@@ -269,7 +298,14 @@ func (c *failsafeConfig) model() model[failsafeState] {
 		if do.kind < doAsk {
 			return c.tell(do, &s.state)
 		}
-		return []string{"the holder asks for promises", name(do.a) + " promises", "the holder extends its lease", name(do.a) + " changes the vote of C", "B begins a recovery", "the storage of " + name(do.a) + " fails"}[do.kind-doAsk]
+		return []string{
+			"the holder asks for promises",
+			name(do.a) + " promises",
+			"the holder extends its lease",
+			name(do.a) + " changes the vote of C",
+			"B begins a recovery",
+			"the storage of " + name(do.a) + " fails",
+		}[do.kind-doAsk]
 	}
 	return model[failsafeState]{start: start, next: next, check: c.checkFailsafe, tell: tell}
 }

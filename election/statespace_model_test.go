@@ -198,7 +198,12 @@ type groupRecord struct {
 var phaseOf = map[bool]pb.GroupPhase{true: pb.GroupPhase_GROUP_PHASE_VACANT, false: pb.GroupPhase_GROUP_PHASE_GRANTED}
 
 func (g *groupRecord) record(ttl time.Duration) *pb.Group {
-	return &pb.Group{Phase: phaseOf[g.vacant], TtlMs: uint32(ttl.Milliseconds()), Epoch: uint64(g.epoch), LastRenew: uint64(g.renew)}
+	return &pb.Group{
+		Phase:     phaseOf[g.vacant],
+		TtlMs:     uint32(ttl.Milliseconds()),
+		Epoch:     uint64(g.epoch),
+		LastRenew: uint64(g.renew),
+	}
 }
 
 // apply is the MODEL OF THE STATE MACHINE'S RULES for Grant, Renew, Release and

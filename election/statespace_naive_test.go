@@ -254,7 +254,8 @@ func (r naive) tell(do step, s *naiveState) string {
 		return "leader " + a + " reads its clock and calls VerifyLeader"
 	case naiveAnswer:
 		if n := &s.node[do.a]; n.verify > 0 {
-			return fmt.Sprintf("the answer of %s reaches %s (its VerifyLeader was called %d ticks ago)%s", b, a, n.verify-1, succeeds[n.answer[do.b] == 2 || r.staleAcks])
+			return fmt.Sprintf("the answer of %s reaches %s (its VerifyLeader was called %d ticks ago)%s",
+				b, a, n.verify-1, succeeds[n.answer[do.b] == 2 || r.staleAcks])
 		}
 		return fmt.Sprintf("the answer of %s reaches %s", b, a)
 	case naiveStepDown:
@@ -270,7 +271,10 @@ func (r naive) tell(do step, s *naiveState) string {
 	}
 }
 
-var succeeds = map[bool]string{true: ": it succeeds, the instance of the leader is primary", false: ", which was sent before that"}
+var succeeds = map[bool]string{
+	true:  ": it succeeds, the instance of the leader is primary",
+	false: ", which was sent before that",
+}
 
 func (r naive) model() model[naiveState] {
 	return model[naiveState]{start: r.begin(), next: r.next, check: r.check, tell: r.tell}

@@ -156,7 +156,8 @@ func (x *search[S]) trace(at int, last step) []string {
 func refute(t *testing.T, f found, want string) {
 	t.Helper()
 	if f.broken == "" {
-		t.Fatalf("no counter-example in %d states (exhausted: %v): the model cannot tell this rule from the right one", f.states, f.exhausted)
+		t.Fatalf("no counter-example in %d states (exhausted: %v): the model cannot tell this rule from the right one",
+			f.states, f.exhausted)
 	}
 	t.Logf("refuted after %d states: %s\n%s", f.states, f.broken, strings.Join(f.trace, "\n"))
 	if !strings.HasPrefix(f.broken, want) {
@@ -181,6 +182,7 @@ func hold[S comparable](t *testing.T, m model[S], limit int) found {
 	if !f.exhausted && !partial {
 		t.Fatalf("%d states and no end: the bounds are too wide", f.states)
 	}
-	t.Logf("%d states, depth %d, exhausted %v, %v", f.states, f.depth, f.exhausted, time.Since(begun).Round(time.Millisecond))
+	t.Logf("%d states, depth %d, exhausted %v, %v",
+		f.states, f.depth, f.exhausted, time.Since(begun).Round(time.Millisecond))
 	return f
 }

@@ -78,7 +78,11 @@ func TestStateSpace_MutantsRefuted(t *testing.T) {
 		{"handover without fence", g1, func(c *config) { c.rules.unfencedHandover, c.handovers = true, true }},
 		{"fence is not final", g1, func(c *config) { c.rules.revive = true }},
 		{"released by others", g1, func(c *config) { c.rules.foreignRelease = true }},
-		{"holder ignores the clock rate", g1, func(c *config) { c.rules.holderRate, c.ttl = true, 299*time.Millisecond }},
+		{
+			"holder ignores the clock rate",
+			g1,
+			func(c *config) { c.rules.holderRate, c.ttl = true, 299*time.Millisecond },
+		},
 		{"leader ignores the clock rate", g1, func(c *config) { c.rules.leaderRate = true }},
 		{"restart takes entries for old", g1, func(c *config) { c.rules.restartOld, c.restarts = true, 1 }},
 	} {

@@ -61,7 +61,12 @@ func TestAge(t *testing.T) {
 	if m.state.Age != 10_700 {
 		t.Errorf("age %d", m.state.Age)
 	}
-	must(t, m, sessions(opPut(&pb.PutRequest{Session: &pb.Session{Group: "g", Id: "a", WrittenAgeMs: 5}})), putTTL("b", time.Second))
+	must(
+		t,
+		m,
+		sessions(opPut(&pb.PutRequest{Session: &pb.Session{Group: "g", Id: "a", WrittenAgeMs: 5}})),
+		putTTL("b", time.Second),
+	)
 	a, _, _ := m.Session("g", "a")
 	b, _, _ := m.Session("g", "b")
 	if a.GetWrittenAgeMs() != 0 || b.GetWrittenAgeMs() != 10_700 {
@@ -187,7 +192,8 @@ func TestExpiryOverLeadersIsNeverEarly(t *testing.T) {
 				e := x.Due(c.Now(), 10)
 				for _, id := range dueIDs(e) {
 					if at, known := written[id]; known && c.Now() < at.Add(ttl) {
-						t.Fatalf("session %s is due at %v, was written at %v", id, time.Duration(c.Now()), time.Duration(at))
+						t.Fatalf("session %s is due at %v, was written at %v",
+							id, time.Duration(c.Now()), time.Duration(at))
 					}
 				}
 				if e != nil {

@@ -11,7 +11,8 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// Values share memory, so whoever has one must never see it change: neither by what follows, nor by what was refused.
+// Values share memory, so whoever has one must never see it change: neither by what follows, nor by
+// what was refused.
 func TestAppend_ValuesStayAsTheyWere(t *testing.T) {
 	m := newMachine(t)
 	random := rand.New(rand.NewPCG(1, 2))
@@ -22,7 +23,13 @@ func TestAppend_ValuesStayAsTheyWere(t *testing.T) {
 		id := string(rune('a' + random.IntN(3)))
 		value, end := valueOf(t, m, id)
 		data := bytes.Repeat([]byte{byte(random.Uint32())}, random.IntN(20))
-		op := opAppend(&pb.AppendRequest{Group: "g", Id: id, Offset: end, Data: data, TrimBefore: end - uint64(random.IntN(len(value)+1))})
+		op := opAppend(&pb.AppendRequest{
+			Group:      "g",
+			Id:         id,
+			Offset:     end,
+			Data:       data,
+			TrimBefore: end - uint64(random.IntN(len(value)+1)),
+		})
 		expected := append(bytes.Clone(value[uint64(len(value))-(end-op.GetAppend().GetTrimBefore()):]), data...)
 		switch random.IntN(12) {
 		case 0:

@@ -44,7 +44,8 @@ func TestAudit_KeepsNewestAndPages(t *testing.T) {
 			}
 		}
 		if len(numbers) != c.count || numbers[0] != c.first || numbers[c.count-1] != c.last || pages != c.pages {
-			t.Errorf("%+v: %d entries in %d pages, from %d to %d", c.q, len(numbers), pages, numbers[0], numbers[len(numbers)-1])
+			t.Errorf("%+v: %d entries in %d pages, from %d to %d",
+				c.q, len(numbers), pages, numbers[0], numbers[len(numbers)-1])
 		}
 	}
 	if page, next := m.Audit(AuditQuery{Before: 1}); len(page) != 0 || next != 0 {

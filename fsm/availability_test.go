@@ -19,7 +19,12 @@ func TestAvailability_SurvivesRestartSnapshotAndRestore(t *testing.T) {
 	backupHeader.Backup, backupHeader.Index = true, 100
 	var epoch uint64
 	for range 2 {
-		epoch = must(t, m, cmdGrant(&pb.Grant{Group: "g", Holder: "n1", IfEpoch: epoch, IfLastRenew: lastRenewOf(m, "g")})).GetEpoch()
+		epoch = must(t, m, cmdGrant(&pb.Grant{
+			Group:       "g",
+			Holder:      "n1",
+			IfEpoch:     epoch,
+			IfLastRenew: lastRenewOf(m, "g"),
+		})).GetEpoch()
 		must(t, m, cmdServing("g", "n1", epoch, 0))
 		must(t, m, renew("n1", renewal("g", epoch)))
 	}

@@ -10,7 +10,8 @@ import (
 	"github.com/hastate/hastate/internal/state"
 )
 
-// TestBacklog: it keeps the order wherever its first event is when it grows, and nothing that was dropped.
+// TestBacklog: it keeps the order wherever its first event is when it grows, and nothing that was
+// dropped.
 func TestBacklog(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var b backlog

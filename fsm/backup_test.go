@@ -30,7 +30,10 @@ func backedUp(t *testing.T) (*pb.ArchiveHeader, []byte) {
 func liveCluster(t *testing.T) (m *Machine, lease, freed, fresh uint64) {
 	t.Helper()
 	m = newMachine(t)
-	must(t, m, initCluster("live"), setMember("n1"), openClient("w"), put("both", "s", "live"), put("both", "t", "live"))
+	must(
+		t, m, initCluster("live"), setMember("n1"), openClient("w"), put("both", "s", "live"),
+		put("both", "t", "live"),
+	)
 	for _, g := range []string{"both", "freed", "new", "idle"} {
 		must(t, m, report(g, "n1"))
 	}
@@ -129,10 +132,17 @@ func TestRebasedKeepsEpochsGrowing(t *testing.T) {
 	}
 	live.Phase, live.Holder = serving, "n1"
 	g := rebased(archived, live, at, 30, 77)
-	if g.GetEpoch() != 40 || g.GetHolder() != "n1" || !g.GetRevoked() || g.GetReleaseReason() != restoredReason || g.GetReleasedUnixMs() != 77 {
+	if g.GetEpoch() != 40 ||
+		g.GetHolder() != "n1" ||
+		!g.GetRevoked() ||
+		g.GetReleaseReason() != restoredReason ||
+		g.GetReleasedUnixMs() != 77 {
 		t.Errorf("held: %v", g)
 	}
-	if g := rebased(archived, nil, at, 5, 77); g.GetEpoch() != 50 || g.GetTtlMs() != 10 || g.GetLastRenew() != 100 || g.GetRevision() != 9 {
+	if g := rebased(archived, nil, at, 5, 77); g.GetEpoch() != 50 ||
+		g.GetTtlMs() != 10 ||
+		g.GetLastRenew() != 100 ||
+		g.GetRevision() != 9 {
 		t.Errorf("not live: %v", g)
 	}
 }

@@ -81,7 +81,12 @@ func TestConcurrentUse(t *testing.T) {
 		return snap.Persist(&plainSink{})
 	})
 	for i := range uint64(300) {
-		must(t, m, with(3, i+1, i/2, put("g", fmt.Sprintf("s%d", i%50), string(make([]byte, 500)))), putTTL("t", time.Hour))
+		must(
+			t,
+			m,
+			with(3, i+1, i/2, put("g", fmt.Sprintf("s%d", i%50), string(make([]byte, 500)))),
+			putTTL("t", time.Hour),
+		)
 	}
 	cancel()
 	others.Wait()
@@ -103,9 +108,11 @@ func BenchmarkApply(b *testing.B) {
 		e := &pb.Entry{}
 		for range perEntry {
 			seq++
-			e.Commands = append(e.Commands, with(client, seq, max(seq, 512)-511, sessions(opPut(&pb.PutRequest{Session: &pb.Session{
-				Group: "g", Id: fmt.Sprintf("session-%06d", seq*7919%ids), Value: value,
-			}}))))
+			e.Commands = append(e.Commands, with(client, seq, max(seq, 512)-511, sessions(opPut(&pb.PutRequest{
+				Session: &pb.Session{
+					Group: "g", Id: fmt.Sprintf("session-%06d", seq*7919%ids), Value: value,
+				},
+			}))))
 		}
 		data, err := proto.Marshal(e)
 		if err != nil {

@@ -74,7 +74,11 @@ func aged(t testing.TB) (file []byte, states map[string]bool) {
 	for round := range 6 {
 		for i := range 20 {
 			seq := uint64(round*20 + i + 1)
-			must(t, m, with(2, seq, seq/2, put("g", fmt.Sprintf("s%03d", i+5*round), strings.Repeat(fmt.Sprint(round), 200))))
+			must(
+				t,
+				m,
+				with(2, seq, seq/2, put("g", fmt.Sprintf("s%03d", i+5*round), strings.Repeat(fmt.Sprint(round), 200))),
+			)
 		}
 		must(t, m, sessions(opDelete(deletion("g", fmt.Sprintf("s%03d", 5*round)))))
 		flush(t, m)
@@ -136,7 +140,8 @@ func TestAFlippedBitIsNeverServed(t *testing.T) {
 			return
 		}
 		if !states[dump(t, path)] {
-			t.Errorf("bit %d of byte %d of page %d changes the state and is not noticed", bit, at%os.Getpagesize(), at/os.Getpagesize())
+			t.Errorf("bit %d of byte %d of page %d changes the state and is not noticed",
+				bit, at%os.Getpagesize(), at/os.Getpagesize())
 			return
 		}
 		unharmed++
@@ -279,7 +284,12 @@ func TestMetaOfFormat2IsRead(t *testing.T) {
 		t.Fatal(err)
 	}
 	old, err := decodeMeta(b)
-	if err != nil || old.applied != 1 || old.clusterID != "c1" || old.tally != (tally{5, 6}) || old.age != 0 || old.version != 2 {
+	if err != nil ||
+		old.applied != 1 ||
+		old.clusterID != "c1" ||
+		old.tally != (tally{5, 6}) ||
+		old.age != 0 ||
+		old.version != 2 {
 		t.Fatalf("%+v %v", old, err)
 	}
 }

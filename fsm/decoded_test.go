@@ -13,7 +13,8 @@ import (
 	"github.com/hastate/hastate/internal/state"
 )
 
-// TestInstance_IsNeverOfBefore: what was decoded of the file does not outlast a change of it, be that by a flush or by a restore.
+// TestInstance_IsNeverOfBefore: what was decoded of the file does not outlast a change of it, be
+// that by a flush or by a restore.
 func TestInstance_IsNeverOfBefore(t *testing.T) {
 	m, other := newMachine(t), newMachine(t)
 	moves := func(m *Machine, address string) {
@@ -56,7 +57,14 @@ func TestInstance_IsNeverOfBefore(t *testing.T) {
 
 func TestRollout_ReplacesCachedAbsence(t *testing.T) {
 	m := newMachine(t)
-	must(t, m, registerModel("m", "1", digestA), registerModel("m", "2", digestB), report("g", "n1"), wantModel("g", "1"))
+	must(
+		t,
+		m,
+		registerModel("m", "1", digestA),
+		registerModel("m", "2", digestB),
+		report("g", "n1"),
+		wantModel("g", "1"),
+	)
 	flush(t, m)
 	for _, group := range []string{"g", "g", "unknown"} {
 		if r, found := m.Rollout(group); found {

@@ -23,7 +23,14 @@ func TestRetriesAreAnsweredNotApplied(t *testing.T) {
 		t.Fatalf("client %d, revision %d", c, m.Revision())
 	}
 	first := must(t, m, with(c, 1, 0, put("g", "s", "1")))
-	refused := want(t, apply(t, m, with(c, 2, 0, sessions(opPut(&pb.PutRequest{IfAbsent: true, Session: &pb.Session{Group: "g", Id: "s"}})))), codeConflict)
+	refused := want(
+		t,
+		apply(t, m, with(c, 2, 0, sessions(opPut(&pb.PutRequest{
+			IfAbsent: true,
+			Session:  &pb.Session{Group: "g", Id: "s"},
+		})))),
+		codeConflict,
+	)
 	must(t, m, sessions(opDelete(&pb.DeleteRequest{Group: "g", Id: "s"})))
 	if !first.GetKept() || !refused.GetKept() {
 		t.Errorf("not kept: %v, %v", first, refused)
@@ -35,7 +42,10 @@ func TestRetriesAreAnsweredNotApplied(t *testing.T) {
 			t.Errorf("retry: %v, want %v", r, first)
 		}
 		// Now it would succeed; the first attempt did not, so neither must this.
-		r := apply(t, m, with(c, 2, 0, sessions(opPut(&pb.PutRequest{IfAbsent: true, Session: &pb.Session{Group: "g", Id: "s"}}))))
+		r := apply(t, m, with(c, 2, 0, sessions(opPut(&pb.PutRequest{
+			IfAbsent: true,
+			Session:  &pb.Session{Group: "g", Id: "s"},
+		}))))
 		if !proto.Equal(r, refused) {
 			t.Errorf("retry of a refusal: %v, want %v", r, refused)
 		}
@@ -96,7 +106,11 @@ func TestClientRecordIsProtobuf(t *testing.T) {
 	if err := proto.Unmarshal(w.Encode(), rec); err != nil {
 		t.Fatal(err)
 	}
-	if rec.GetClient() != c || rec.GetName() != "worker" || rec.GetAckedBelow() != 3 || rec.GetHighestSeq() != 9 || len(rec.GetAnswered()) != 2 {
+	if rec.GetClient() != c ||
+		rec.GetName() != "worker" ||
+		rec.GetAckedBelow() != 3 ||
+		rec.GetHighestSeq() != 9 ||
+		len(rec.GetAnswered()) != 2 {
 		t.Errorf("record %v", rec)
 	}
 	b, err := state.EncodeRecord(rec)

@@ -13,10 +13,18 @@ func TestDeleteGroup_LeavesNothing(t *testing.T) {
 	must(t, m, registerModel("m", "1", digestA), registerModel("m", "2", digestB), report("gg", "n1"))
 	must(t, m, cmdGrant(&pb.Grant{Group: "gg", Holder: "n1"}))
 	others := m.Records()
-	must(t, m, report("g", "n1"), report("g", "n2"), wantModel("g", "1"), cmdStart("g", "2"), cmdSteer("g", abort), cmdSteer("g", abort))
+	must(
+		t, m, report("g", "n1"), report("g", "n2"), wantModel("g", "1"), cmdStart("g", "2"), cmdSteer("g", abort),
+		cmdSteer("g", abort),
+	)
 	for range 3 {
 		g, _ := m.Group("g")
-		epoch := must(t, m, cmdGrant(&pb.Grant{Group: "g", Holder: "n1", IfEpoch: g.GetEpoch(), IfLastRenew: g.GetLastRenew()})).GetEpoch()
+		epoch := must(t, m, cmdGrant(&pb.Grant{
+			Group:       "g",
+			Holder:      "n1",
+			IfEpoch:     g.GetEpoch(),
+			IfLastRenew: g.GetLastRenew(),
+		})).GetEpoch()
 		must(t, m, cmdServing("g", "n1", epoch, 1))
 	}
 	flush(t, m) // what is only in the file goes, too
@@ -41,7 +49,11 @@ func TestDeleteGroup_LeavesNothing(t *testing.T) {
 		t.Error("who waits for a change of the group was not told")
 	}
 	events, err := feed.Next(t.Context())
-	if err != nil || len(events) != 1 || !events[0].Removed || events[0].Group.GetEpoch() != before.GetEpoch() || events[0].Group.GetHolder() != "" {
+	if err != nil ||
+		len(events) != 1 ||
+		!events[0].Removed ||
+		events[0].Group.GetEpoch() != before.GetEpoch() ||
+		events[0].Group.GetHolder() != "" {
 		t.Errorf("events %v, %v", events, err)
 	}
 	want(t, apply(t, m, cmdDeleteGroup("g", 0, 0)), codeNotFound)

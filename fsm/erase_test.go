@@ -40,8 +40,9 @@ func keptValue(i int) string { return strings.Repeat(fmt.Sprint("kept ", i), 200
 
 const keptSessions = 400
 
-// withSecrets returns a Machine whose file has secrets that were deleted, overwritten or trimmed, between
-// live sessions. They are too few for a regular sweep, and the last deletions are not flushed.
+// withSecrets returns a Machine whose file has secrets that were deleted, overwritten or trimmed,
+// between live sessions. They are too few for a regular sweep, and the last deletions are not
+// flushed.
 func withSecrets(t *testing.T) *Machine {
 	t.Helper()
 	m := open(t, Options{Path: filepath.Join(memoryDir(t), "state.db"), FlushInterval: time.Hour})
@@ -49,7 +50,8 @@ func withSecrets(t *testing.T) *Machine {
 	client := must(t, m, openClient("w")).GetClient()
 	value := strings.Repeat(secret, 600)
 	for i := range keptSessions {
-		must(t, m, put("kept", fmt.Sprint(i), keptValue(i)), with(client, uint64(i+1), 0, put("g", fmt.Sprint(i), value)))
+		must(t, m, put("kept", fmt.Sprint(i), keptValue(i)),
+			with(client, uint64(i+1), 0, put("g", fmt.Sprint(i), value)))
 		if i%50 == 0 {
 			flush(t, m)
 		}
@@ -61,7 +63,13 @@ func withSecrets(t *testing.T) *Machine {
 		must(t, m, []*pb.Command{
 			sessions(opDelete(deletion("g", id))),
 			put("g", id, "replaced"),
-			sessions(opAppend(&pb.AppendRequest{Group: "g", Id: id, Offset: end, Data: []byte("more"), TrimBefore: end})),
+			sessions(opAppend(&pb.AppendRequest{
+				Group:      "g",
+				Id:         id,
+				Offset:     end,
+				Data:       []byte("more"),
+				TrimBefore: end,
+			})),
 		}[i%3])
 		if i == keptSessions/2 {
 			flush(t, m)
@@ -193,7 +201,8 @@ func TestEraseDeleted_WaitsForStreams(t *testing.T) {
 	}
 	defer stream.Close()
 	var e erasure
-	err = errors.Join(m.repeatStep(t.Context(), 0, &e, m.beginErasure), m.repeatStep(t.Context(), 0, &e, m.sweepOldBlocks))
+	err = errors.Join(m.repeatStep(t.Context(), 0, &e, m.beginErasure),
+		m.repeatStep(t.Context(), 0, &e, m.sweepOldBlocks))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -206,7 +215,8 @@ func TestEraseDeleted_WaitsForStreams(t *testing.T) {
 	}
 	erase(t, m)
 
-	// Installing that snapshot during an erasure brings the secrets back, so the erasure starts again.
+	// Installing that snapshot during an erasure brings the secrets back, so the erasure starts
+	// again.
 	installed := make(chan error, 1)
 	m.opts.commit = func(_ *bolt.DB, tx *bolt.Tx) error {
 		m.opts.commit = func(_ *bolt.DB, tx *bolt.Tx) error { return tx.Commit() }

@@ -154,8 +154,8 @@ func TestExpiryIsBounded(t *testing.T) {
 	}
 }
 
-// TestExpiryEndsWithItsTerm: a node that was elected again begins to lead when the term before has ended, and does not wait until all
-// sessions were read for that.
+// TestExpiryEndsWithItsTerm: a node that was elected again begins to lead when the term before has
+// ended, and does not wait until all sessions were read for that.
 func TestExpiryEndsWithItsTerm(t *testing.T) {
 	m := newMachine(t)
 	x := NewExpiry(m, &clock.Fake{})

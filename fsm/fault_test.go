@@ -20,7 +20,8 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// unreadable makes the page of the state file that has a text fault when it is read, as one does that the disk cannot read.
+// unreadable makes the page of the state file that has a text fault when it is read, as one does
+// that the disk cannot read.
 func unreadable(t *testing.T, m *Machine, text string) {
 	t.Helper()
 	data, err := os.ReadFile(m.opts.Path)
@@ -43,14 +44,19 @@ func unreadablePage(t *testing.T, m *Machine, number int) {
 	}
 }
 
-// TestUnreadable_SaysSo: a part of the state file that the disk cannot read ends the node with words, whoever needs it. The next start
-// looks through the whole file then.
+// TestUnreadable_SaysSo: a part of the state file that the disk cannot read ends the node with
+// words, whoever needs it. The next start looks through the whole file then.
 func TestUnreadable_SaysSo(t *testing.T) {
 	session := strings.Repeat("unread ", 4096)
 	reads := readers("bad")
 	maps.Copy(reads, map[string]func(*Machine) error{
 		"append": func(m *Machine) error {
-			more := sessions(opAppend(&pb.AppendRequest{Group: "g", Id: "bad", Offset: uint64(len(session)), Data: []byte("more")}))
+			more := sessions(opAppend(&pb.AppendRequest{
+				Group:  "g",
+				Id:     "bad",
+				Offset: uint64(len(session)),
+				Data:   []byte("more"),
+			}))
 			data, err := proto.Marshal(&pb.Entry{Commands: []*pb.Command{more}})
 			if err != nil {
 				return err

@@ -47,7 +47,16 @@ func TestFeedHasEveryRevision(t *testing.T) {
 	m := newMachine(t)
 	f := subscribe(t, m, 0)
 	defer f.Close()
-	must(t, m, initCluster("c"), openClient("w"), setMember("n1"), report("g", "n1"), registerModel("m", "1", digestA), setAlias("m", "a", "1", ""))
+	must(
+		t,
+		m,
+		initCluster("c"),
+		openClient("w"),
+		setMember("n1"),
+		report("g", "n1"),
+		registerModel("m", "1", digestA),
+		setAlias("m", "a", "1", ""),
+	)
 	must(t, m, cmdGrant(&pb.Grant{Group: "g", Holder: "n1"}))
 	must(t, m, renew("n1", renewal("g", 2)))
 	must(t, m, cmdGrant(&pb.Grant{Group: "g", Holder: "n2", IfEpoch: 2, IfLastRenew: 3}))
@@ -59,7 +68,8 @@ func TestFeedHasEveryRevision(t *testing.T) {
 		case ev.Session != nil:
 			kinds = append(kinds, fmt.Sprintf("session deleted=%v", ev.Session.GetDeleted()))
 		case ev.Transition != nil:
-			kinds = append(kinds, fmt.Sprintf("transition %d %v, holder %s", ev.Transition.GetNumber(), ev.Transition.GetOutcome(), ev.Group.GetHolder()))
+			kinds = append(kinds, fmt.Sprintf("transition %d %v, holder %s",
+				ev.Transition.GetNumber(), ev.Transition.GetOutcome(), ev.Group.GetHolder()))
 		case ev.Group != nil:
 			kinds = append(kinds, "group")
 		case ev.Instance != nil:

@@ -44,8 +44,8 @@ func residentKiB(t *testing.T, path string) (kib int) {
 	return kib
 }
 
-// TestSession_SlowDisk: a session is read from a disk that does not answer for some time. Others write and flush meanwhile, and what is
-// read is as it was when it was asked for.
+// TestSession_SlowDisk: a session is read from a disk that does not answer for some time. Others
+// write and flush meanwhile, and what is read is as it was when it was asked for.
 func TestSession_SlowDisk(t *testing.T) {
 	m := newMachine(t)
 	must(t, m, put("g", "near", "v"))
@@ -88,14 +88,25 @@ func TestSession_SlowDisk(t *testing.T) {
 // TestAppendSession gives the same of a session wherever that is, and needs no memory for it.
 func TestAppendSession(t *testing.T) {
 	m := newMachine(t)
-	labelled := &pb.Session{Group: "g", Id: "labelled", Value: []byte("v"), Labels: map[string]string{"a": "1", "b": "2"}}
+	labelled := &pb.Session{
+		Group:  "g",
+		Id:     "labelled",
+		Value:  []byte("v"),
+		Labels: map[string]string{"a": "1", "b": "2"},
+	}
 	must(t, m, put("g", "plain", "old"), put("g", "deleted", "v"))
 	flush(t, m)
 	must(t, m, put("g", "plain", "new"), put("g", "empty", ""), sessions(opPut(&pb.PutRequest{Session: labelled})),
 		sessions(opDelete(&pb.DeleteRequest{Group: "g", Id: "deleted"})))
 	room := append(make([]byte, 0, 256), "before"...)
 	for _, where := range []string{"above the file", "in the file"} {
-		for id, exists := range map[string]bool{"plain": true, "empty": true, "labelled": true, "deleted": false, "never": false} {
+		for id, exists := range map[string]bool{
+			"plain":    true,
+			"empty":    true,
+			"labelled": true,
+			"deleted":  false,
+			"never":    false,
+		} {
 			x, _, _ := m.Session("g", id)
 			want, _ := proto.MarshalOptions{Deterministic: true}.MarshalAppend([]byte("before"), x)
 			got, found, err := m.AppendSession(room, "g", id)
@@ -110,7 +121,8 @@ func TestAppendSession(t *testing.T) {
 	}
 }
 
-// TestSession_AskedForAtOnce: the disk is not asked for each page of a session by itself. Where the file stays in memory it shows nothing.
+// TestSession_AskedForAtOnce: the disk is not asked for each page of a session by itself. Where the
+// file stays in memory it shows nothing.
 func TestSession_AskedForAtOnce(t *testing.T) {
 	const count, pages = 100, 12
 	path := filepath.Join(t.TempDir(), "state.db")
@@ -132,8 +144,8 @@ func TestSession_AskedForAtOnce(t *testing.T) {
 	}
 }
 
-// TestApply_ReadsAhead: while an entry is applied that appends to many sessions, nobody waits for the disk for each. Where the file stays in
-// memory it shows nothing.
+// TestApply_ReadsAhead: while an entry is applied that appends to many sessions, nobody waits for
+// the disk for each. Where the file stays in memory it shows nothing.
 func TestApply_ReadsAhead(t *testing.T) {
 	const count = 200
 	path := filepath.Join(t.TempDir(), "state.db")
@@ -143,7 +155,12 @@ func TestApply_ReadsAhead(t *testing.T) {
 	for i := range count {
 		id := fmt.Sprint(i)
 		must(t, m, put("g", id, strings.Repeat(id, 20<<10)[:20<<10]))
-		appends = append(appends, sessions(opAppend(&pb.AppendRequest{Group: "g", Id: id, Offset: 20 << 10, Data: []byte("more")})))
+		appends = append(appends, sessions(opAppend(&pb.AppendRequest{
+			Group:  "g",
+			Id:     id,
+			Offset: 20 << 10,
+			Data:   []byte("more"),
+		})))
 	}
 	flush(t, m)
 	forget(t, m)
@@ -205,7 +222,8 @@ func TestTheFileIsNotInMemory(t *testing.T) {
 	}
 }
 
-// TestSweep_OutOfMemory: the oldest blocks are those that a host drops first. Read a page at a time, they made each write cost twice as much.
+// TestSweep_OutOfMemory: the oldest blocks are those that a host drops first. Read a page at a
+// time, they made each write cost twice as much.
 func TestSweep_OutOfMemory(t *testing.T) {
 	const count, size = 100, 60 << 10
 	options := quiet(filepath.Join(t.TempDir(), "state.db"))

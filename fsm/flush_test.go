@@ -138,10 +138,12 @@ func (s *sink) Live(index uint64) error {
 	s.live <- index
 	return s.failLive
 }
+
 func (s *sink) Close() error {
 	s.closed = true
 	return s.failClose
 }
+
 func (s *sink) Cancel() error {
 	s.cancelled = true
 	return nil

@@ -95,7 +95,8 @@ func FuzzEntry(f *testing.F) {
 				t.Fatalf("the index has %v, the records are %v", got, want)
 			}
 			if tables != s.Counts.Tables || uint64(len(s.Events)) != s.Revision {
-				t.Fatalf("counts %v, records %v; revision %d, events %d", s.Counts.Tables, tables, s.Revision, len(s.Events))
+				t.Fatalf("counts %v, records %v; revision %d, events %d",
+					s.Counts.Tables, tables, s.Revision, len(s.Events))
 			}
 		}
 		if !bytes.Equal(encoded[0], encoded[1]) {
@@ -119,7 +120,15 @@ func FuzzEntry(f *testing.F) {
 }
 
 func FuzzClientRecord(f *testing.F) {
-	f.Add((&state.Writer{Number: 7, Name: "w", AckedBelow: 2, HighestSeq: 5, Answered: []state.Answer{{Seq: 2, Result: []byte{8, 1}}, {Seq: 5}}}).Encode())
+	f.Add(
+		(&state.Writer{
+			Number:     7,
+			Name:       "w",
+			AckedBelow: 2,
+			HighestSeq: 5,
+			Answered:   []state.Answer{{Seq: 2, Result: []byte{8, 1}}, {Seq: 5}},
+		}).Encode(),
+	)
 	f.Add([]byte{})
 	f.Fuzz(func(t *testing.T, data []byte) {
 		w, err := state.DecodeWriter(data)
@@ -153,7 +162,16 @@ func FuzzRecord(f *testing.F) {
 }
 
 func FuzzMeta(f *testing.F) {
-	f.Add((&meta{applied: 1, term: 2, revision: 3, clusterID: "c", configuration: []byte("x"), configurationIndex: 4}).encode())
+	f.Add(
+		(&meta{
+			applied:            1,
+			term:               2,
+			revision:           3,
+			clusterID:          "c",
+			configuration:      []byte("x"),
+			configurationIndex: 4,
+		}).encode(),
+	)
 	f.Add([]byte(metaMagic))
 	if old, err := hex.DecodeString(metaOfFormat1); err == nil {
 		f.Add(old)
@@ -208,7 +226,13 @@ func FuzzStored(f *testing.F) {
 func FuzzRestore(f *testing.F) {
 	good, states := aged(f)
 	header := func(m meta) *pb.ArchiveHeader {
-		return &pb.ArchiveHeader{ClusterId: m.clusterID, Index: m.applied, Term: m.term, Revision: m.revision, StateBytes: uint64(len(good))}
+		return &pb.ArchiveHeader{
+			ClusterId:  m.clusterID,
+			Index:      m.applied,
+			Term:       m.term,
+			Revision:   m.revision,
+			StateBytes: uint64(len(good)),
+		}
 	}
 	path := filepath.Join(memoryDir(f), "good.db")
 	if err := os.WriteFile(path, good, 0o600); err != nil {

@@ -100,7 +100,16 @@ func (g *generator) ops() []*pb.SessionOp {
 		ttl := rapid.Uint64Range(0, 2).Draw(g.t, "ttl")
 		switch rapid.IntRange(0, 4).Draw(g.t, "op") {
 		case 0:
-			p := &pb.PutRequest{Session: &pb.Session{Group: group, Id: id, Value: value, Epoch: epoch, TtlMs: ttl, Owner: g.pick("owner", nodeNames)}}
+			p := &pb.PutRequest{
+				Session: &pb.Session{
+					Group: group,
+					Id:    id,
+					Value: value,
+					Epoch: epoch,
+					TtlMs: ttl,
+					Owner: g.pick("owner", nodeNames),
+				},
+			}
 			p.IfAbsent = !g.often("any")
 			if !p.IfAbsent && rapid.Bool().Draw(g.t, "compare") {
 				p.IfRevision = g.near("revision", cur.rev)
@@ -108,13 +117,25 @@ func (g *generator) ops() []*pb.SessionOp {
 			out = append(out, opPut(p))
 		case 1, 2:
 			end := cur.base + uint64(len(cur.value))
-			a := &pb.AppendRequest{Group: group, Id: id, Data: value, Offset: g.near("offset", end), Epoch: epoch, TtlMs: ttl}
+			a := &pb.AppendRequest{
+				Group:  group,
+				Id:     id,
+				Data:   value,
+				Offset: g.near("offset", end),
+				Epoch:  epoch,
+				TtlMs:  ttl,
+			}
 			if !g.often("keep") {
 				a.TrimBefore = g.near("trim", end)
 			}
 			out = append(out, opAppend(a))
 		case 3:
-			out = append(out, opDelete(&pb.DeleteRequest{Group: group, Id: id, Epoch: epoch, IfRevision: g.near("revision", 0)}))
+			out = append(out, opDelete(&pb.DeleteRequest{
+				Group:      group,
+				Id:         id,
+				Epoch:      epoch,
+				IfRevision: g.near("revision", 0),
+			}))
 		case 4:
 			out = append(out, opTouch(&pb.TouchRequest{Group: group, Id: id, Epoch: epoch, TtlMs: ttl}))
 		}
@@ -139,7 +160,12 @@ func (g *generator) lease() *pb.Command {
 	epoch := g.near("epoch", cur.epoch)
 	switch rapid.IntRange(0, 6).Draw(g.t, "lease") {
 	case 0, 1:
-		return cmdGrant(&pb.Grant{Group: group, Holder: g.pick("to", nodeNames), IfEpoch: epoch, IfLastRenew: g.near("renew", cur.renew)})
+		return cmdGrant(&pb.Grant{
+			Group:       group,
+			Holder:      g.pick("to", nodeNames),
+			IfEpoch:     epoch,
+			IfLastRenew: g.near("renew", cur.renew),
+		})
 	case 2:
 		return renew(holder, renewal(group, epoch), renewal(g.pick("second", groupNames), epoch))
 	case 3:

@@ -104,7 +104,8 @@ var (
 	with              = statetest.With
 )
 
-// quiet options flush only when a test asks for it, in several transactions, and remove old records at once.
+// quiet options flush only when a test asks for it, in several transactions, and remove old records
+// at once.
 func quiet(path string) Options {
 	return Options{Path: path, FlushInterval: time.Hour, slack: 1, flushStep: 1000}
 }

@@ -46,7 +46,9 @@ func TestIndex(t *testing.T) {
 		want := map[string]indexed{}
 		// above has the sessions that the layer of side 0 has, and whether they were deleted there.
 		above := map[string]bool{}
-		keys := rapid.Map(rapid.IntRange(0, 40), func(n int) string { return strings.Repeat("k", 1+n%3) + fmt.Sprint(n) })
+		keys := rapid.Map(rapid.IntRange(0, 40), func(n int) string {
+			return strings.Repeat("k", 1+n%3) + fmt.Sprint(n)
+		})
 		revision := uint64(0)
 		t.Repeat(map[string]func(*rapid.T){
 			"set": func(t *rapid.T) {

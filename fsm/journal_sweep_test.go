@@ -21,7 +21,8 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// TestSweep_ASurveyLastsForSeveralFlushes, while its survivors are written again or deleted, and their entries become those of other sessions.
+// TestSweep_ASurveyLastsForSeveralFlushes, while its survivors are written again or deleted, and
+// their entries become those of other sessions.
 func TestSweep_ASurveyLastsForSeveralFlushes(t *testing.T) {
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
@@ -148,7 +149,11 @@ func TestSurvey_OfManySmallSessions(t *testing.T) {
 	const sessions, perBlock = 3 * maxSurvivors, 2000
 	x := newIndex()
 	for i, at := range rand.Perm(sessions) {
-		x.at(x.add(fmt.Sprint(i))).place = place{block: uint64(1 + at/perBlock), offset: uint32(at % perBlock), bytes: 1}
+		x.at(x.add(fmt.Sprint(i))).place = place{
+			block:  uint64(1 + at/perBlock),
+			offset: uint32(at % perBlock),
+			bytes:  1,
+		}
 	}
 	j := &journal{next: 2 + sessions/perBlock}
 	(&journalWriter{before: j, next: j, lock: &sync.Mutex{}, entries: x.entries}).survey(1)
@@ -158,8 +163,9 @@ func TestSurvey_OfManySmallSessions(t *testing.T) {
 	checkSurvivors(t, j, x)
 }
 
-// BenchmarkSweep flushes sessions of 1 KiB to a file that is as large as it gets. Written at random, a fifth of the oldest block
-// still counts; in turn, nothing does. It reports the processor time of the flushes alone.
+// BenchmarkSweep flushes sessions of 1 KiB to a file that is as large as it gets. Written at
+// random, a fifth of the oldest block still counts; in turn, nothing does. It reports the processor
+// time of the flushes alone.
 func BenchmarkSweep(b *testing.B) {
 	const sessions, perFlush = 300_000, 10_000
 	value := strings.Repeat("v", 1024)

@@ -82,7 +82,9 @@ func TestJournal(t *testing.T) {
 				continue
 			}
 			model[id] = strings.Repeat(fmt.Sprint(round), 1+rnd.IntN(300))
-			must(t, m, sessions(opPut(&pb.PutRequest{Session: &pb.Session{Group: "g", Id: id, Value: []byte(model[id]), TtlMs: rnd.Uint64N(2)}})))
+			must(t, m, sessions(opPut(&pb.PutRequest{
+				Session: &pb.Session{Group: "g", Id: id, Value: []byte(model[id]), TtlMs: rnd.Uint64N(2)},
+			})))
 		}
 		before := m.journal
 		flush(t, m)
@@ -118,7 +120,8 @@ func checkJournal(t *testing.T, m *Machine, before *journal) {
 			}
 			return eachHead(k, v, int64(len(v)), func(f *foundHead) {
 				if f.block < before.swept || f.block >= j.next {
-					t.Errorf("block %d: those below %d were swept before, the next is %d", f.block, before.swept, j.next)
+					t.Errorf("block %d: those below %d were swept before, the next is %d",
+						f.block, before.swept, j.next)
 				}
 				if f.block >= j.swept {
 					left += int64(f.bytes)
@@ -131,7 +134,8 @@ func checkJournal(t *testing.T, m *Machine, before *journal) {
 		})
 	})
 	if err != nil || bytes != j.bytes || live != j.live || doomed != j.doomed {
-		t.Errorf("the file has %d bytes, %d count and %d go next; the index says %d, %d, %d: %v", bytes, live, doomed, j.bytes, j.live, j.doomed, err)
+		t.Errorf("the file has %d bytes, %d count and %d go next; the index says %d, %d, %d: %v",
+			bytes, live, doomed, j.bytes, j.live, j.doomed, err)
 	}
 	if left > 2*live+m.opts.slack {
 		t.Errorf("%d bytes are left of which %d count", left, live)
@@ -250,7 +254,11 @@ func TestJournalKeepsUp(t *testing.T) {
 	}
 	defer db.Close()
 	const sessions = 12
-	rec, err := state.EncodeRecord(&pb.Session{Revision: 1, CreateRevision: 1, Value: make([]byte, sweepBytes/sessions+1<<20)})
+	rec, err := state.EncodeRecord(&pb.Session{
+		Revision:       1,
+		CreateRevision: 1,
+		Value:          make([]byte, sweepBytes/sessions+1<<20),
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -263,7 +271,15 @@ func TestJournalKeepsUp(t *testing.T) {
 	for range 12 {
 		next := &journal{}
 		*next = *j
-		w := &journalWriter{before: j, next: next, tally: &counted, index: x, lock: &sync.Mutex{}, entries: x.entries, others: map[uint32]uint32{}}
+		w := &journalWriter{
+			before:  j,
+			next:    next,
+			tally:   &counted,
+			index:   x,
+			lock:    &sync.Mutex{},
+			entries: x.entries,
+			others:  map[uint32]uint32{},
+		}
 		err := db.Update(func(tx *bolt.Tx) error {
 			w.in(tx)
 			for i := range sessions {
@@ -286,8 +302,9 @@ func TestJournalKeepsUp(t *testing.T) {
 	}
 }
 
-// TestFlush_WritesSessionsOnce: bbolt does not write those of one transaction again with the next. What pads a file for that is swept, sent
-// to others and read by either kind of start as other blocks are.
+// TestFlush_WritesSessionsOnce: bbolt does not write those of one transaction again with the next.
+// What pads a file for that is swept, sent to others and read by either kind of start as other
+// blocks are.
 func TestFlush_WritesSessionsOnce(t *testing.T) {
 	options := quiet(filepath.Join(memoryDir(t), "state.db"))
 	options.flushStep = 3 * padBytes
@@ -380,7 +397,18 @@ func TestASessionComesBackDuringAFlush(t *testing.T) {
 
 // TestReadHead reads what proto has written.
 func TestReadHead(t *testing.T) {
-	x := &pb.Session{Group: "g", Id: "s", Owner: "o", Value: []byte("v"), Labels: map[string]string{"a": "b"}, Epoch: 3, TtlMs: 4, Revision: 500, CreateRevision: 400, WrittenAgeMs: 7}
+	x := &pb.Session{
+		Group:          "g",
+		Id:             "s",
+		Owner:          "o",
+		Value:          []byte("v"),
+		Labels:         map[string]string{"a": "b"},
+		Epoch:          3,
+		TtlMs:          4,
+		Revision:       500,
+		CreateRevision: 400,
+		WrittenAgeMs:   7,
+	}
 	b, err := state.EncodeRecord(x)
 	if err != nil {
 		t.Fatal(err)
@@ -416,8 +444,9 @@ func BenchmarkOpen(b *testing.B) {
 	b.ReportMetric(float64(b.Elapsed().Nanoseconds())/float64(b.N)/sessions, "ns/session")
 }
 
-// BenchmarkSession reads sessions of 1 KiB in this process, from all processors: what was written lately, and what is in the file
-// alone. A node reads them encoded for the streams of its clients, and decoded for a single call.
+// BenchmarkSession reads sessions of 1 KiB in this process, from all processors: what was written
+// lately, and what is in the file alone. A node reads them encoded for the streams of its clients,
+// and decoded for a single call.
 func BenchmarkSession(b *testing.B) {
 	const sessions = 10_000
 	m := open(b, quiet(filepath.Join(b.TempDir(), "state.db")))

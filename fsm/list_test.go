@@ -9,8 +9,9 @@ import (
 	"github.com/hastate/hastate/internal/state"
 )
 
-// TestSessions_AreReadWhileOthersWrite: a page is of the moment at which it was chosen, although what it is made of is written
-// again, deleted, moved and removed from the file before it is read. Nobody waits for its end.
+// TestSessions_AreReadWhileOthersWrite: a page is of the moment at which it was chosen, although
+// what it is made of is written again, deleted, moved and removed from the file before it is read.
+// Nobody waits for its end.
 func TestSessions_AreReadWhileOthersWrite(t *testing.T) {
 	const count = 30
 	m := newMachine(t)

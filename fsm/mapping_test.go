@@ -21,8 +21,8 @@ import (
 	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
-// TestAStreamHoldsNothingUp, also if the process may have little address space: the file grows while its state is read, and what is
-// written meanwhile is applied and flushed.
+// TestAStreamHoldsNothingUp, also if the process may have little address space: the file grows
+// while its state is read, and what is written meanwhile is applied and flushed.
 func TestAStreamHoldsNothingUp(t *testing.T) {
 	const limited = "FSM_LIMITED"
 	if os.Getenv(limited) == "" {
@@ -56,7 +56,8 @@ func TestAStreamHoldsNothingUp(t *testing.T) {
 	}
 }
 
-// TestAStreamEnds also when the file outgrows its address space: bbolt then waits for all who read, and keeps others from beginning to.
+// TestAStreamEnds also when the file outgrows its address space: bbolt then waits for all who read,
+// and keeps others from beginning to.
 func TestAStreamEnds(t *testing.T) {
 	m := newMachine(t)
 	must(t, m, put("g", "s", "v"))

@@ -44,7 +44,10 @@ type modelClient struct {
 
 func newModel() *model {
 	return &model{
-		sessions: map[string]modelSession{}, groups: map[string]modelGroup{}, instances: map[string][]string{}, clients: map[uint64]*modelClient{},
+		sessions:  map[string]modelSession{},
+		groups:    map[string]modelGroup{},
+		instances: map[string][]string{},
+		clients:   map[uint64]*modelClient{},
 	}
 }
 
@@ -139,7 +142,15 @@ func (m *model) op(op *pb.SessionOp) (string, bool) {
 			return "CONFLICT", false
 		}
 		m.rev++
-		next := modelSession{rev: m.rev, created: m.rev, base: x.GetBaseOffset(), epoch: x.GetEpoch(), ttl: x.GetTtlMs(), value: string(x.GetValue()), owner: x.GetOwner()}
+		next := modelSession{
+			rev:     m.rev,
+			created: m.rev,
+			base:    x.GetBaseOffset(),
+			epoch:   x.GetEpoch(),
+			ttl:     x.GetTtlMs(),
+			value:   string(x.GetValue()),
+			owner:   x.GetOwner(),
+		}
 		if has {
 			next.created = cur.created
 		}
@@ -192,7 +203,10 @@ func (m *model) append(a *pb.AppendRequest) (string, bool) {
 	case m.fenced(a.GetGroup(), a.GetEpoch()):
 		return "FENCED", false
 	case a.GetOffset() != end:
-		if has && a.GetOffset() >= cur.base && newEnd <= end && cur.value[a.GetOffset()-cur.base:newEnd-cur.base] == string(a.GetData()) {
+		if has &&
+			a.GetOffset() >= cur.base &&
+			newEnd <= end &&
+			cur.value[a.GetOffset()-cur.base:newEnd-cur.base] == string(a.GetData()) {
 			return fmt.Sprintf("%d:%d", cur.rev, end), true
 		}
 		return "CONFLICT", false
@@ -223,7 +237,10 @@ func (m *model) lease(index uint64, c *pb.Command) string {
 			m.groups[r.GetInstance().GetGroup()] = modelGroup{phase: vacant}
 		}
 		m.rev++
-		m.instances[r.GetInstance().GetGroup()] = append(m.instances[r.GetInstance().GetGroup()], r.GetInstance().GetNodeId())
+		m.instances[r.GetInstance().GetGroup()] = append(
+			m.instances[r.GetInstance().GetGroup()],
+			r.GetInstance().GetNodeId(),
+		)
 		return "OK"
 	}
 	if r := c.GetRemoveInstance(); r != nil {
@@ -427,8 +444,14 @@ func (m *model) compare(t tb, got *Machine) {
 		g, _ := got.Group(name)
 		expect.pending = false
 		have := modelGroup{
-			phase: g.GetPhase(), holder: g.GetHolder(), epoch: g.GetEpoch(), renew: g.GetLastRenew(), revoked: g.GetRevoked(),
-			failovers: g.GetFailoversSinceCalm(), held: g.GetHeld(), transitions: g.GetTransitions(),
+			phase:       g.GetPhase(),
+			holder:      g.GetHolder(),
+			epoch:       g.GetEpoch(),
+			renew:       g.GetLastRenew(),
+			revoked:     g.GetRevoked(),
+			failovers:   g.GetFailoversSinceCalm(),
+			held:        g.GetHeld(),
+			transitions: g.GetTransitions(),
 		}
 		if have != expect {
 			t.Fatalf("group %s is %+v, want %+v", name, have, expect)

@@ -21,7 +21,8 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// TestAQuickLookFindsTheSame as one at the whole file, of blocks whose heads are longer than what is read of them at first.
+// TestAQuickLookFindsTheSame as one at the whole file, of blocks whose heads are longer than what
+// is read of them at first.
 func TestAQuickLookFindsTheSame(t *testing.T) {
 	path := filepath.Join(memoryDir(t), "state.db")
 	options := quiet(path)
@@ -49,7 +50,9 @@ func TestAQuickLookFindsTheSame(t *testing.T) {
 	if whole.unchecked != 0 || quick.unchecked != quick.meta.nextBlock {
 		t.Errorf("%d and %d blocks are left to check", whole.unchecked, quick.unchecked)
 	}
-	if !reflect.DeepEqual(quick.journal, whole.journal) || quick.counts.Sessions["g"] != 7996 || whole.counts.Sessions["g"] != 7996 {
+	if !reflect.DeepEqual(quick.journal, whole.journal) ||
+		quick.counts.Sessions["g"] != 7996 ||
+		whole.counts.Sessions["g"] != 7996 {
 		t.Errorf("%+v with %d sessions, want %+v with 7996", quick.journal, quick.counts.Sessions["g"], whole.journal)
 	}
 	if !maps.Equal(knownSessions(quick.index), knownSessions(whole.index)) {
@@ -57,8 +60,8 @@ func TestAQuickLookFindsTheSame(t *testing.T) {
 	}
 }
 
-// TestBlocksOfOtherLengths than they say, whose checksums are right: a quick look finds them, and so does one at the whole file. None
-// ends in a panic.
+// TestBlocksOfOtherLengths than they say, whose checksums are right: a quick look finds them, and
+// so does one at the whole file. None ends in a panic.
 func TestBlocksOfOtherLengths(t *testing.T) {
 	path := filepath.Join(memoryDir(t), "state.db")
 	m := open(t, quiet(path))
@@ -103,7 +106,8 @@ func TestBlocksOfOtherLengths(t *testing.T) {
 		{"a short number", first[:1], appendHeads(slices.Clip(records), first[:1], heads), ErrDamaged},
 	} {
 		err := db.Update(func(tx *bolt.Tx) error {
-			return tx.Bucket(bucketNames[state.TableSessions]).Put(c.key, sealed(state.TableSessions, string(c.key), c.value))
+			return tx.Bucket(bucketNames[state.TableSessions]).Put(c.key,
+				sealed(state.TableSessions, string(c.key), c.value))
 		})
 		if err != nil {
 			t.Fatal(err)
@@ -123,8 +127,9 @@ func TestBlocksOfOtherLengths(t *testing.T) {
 	}
 }
 
-// TestRoomForWhatTheFileCanHave: the first block may be full and all that follow have one session each. Room for as many in
-// each of them would be hundreds of megabytes at the start of a node with a thousand sessions.
+// TestRoomForWhatTheFileCanHave: the first block may be full and all that follow have one session
+// each. Room for as many in each of them would be hundreds of megabytes at the start of a node with
+// a thousand sessions.
 func TestRoomForWhatTheFileCanHave(t *testing.T) {
 	path := filepath.Join(memoryDir(t), "state.db")
 	m := open(t, Options{Path: path, FlushInterval: time.Hour})
@@ -150,7 +155,8 @@ func TestRoomForWhatTheFileCanHave(t *testing.T) {
 	}
 }
 
-// TestLargeIndex has enough sessions for all that a small index goes without: they are written over, deleted, swept, and found again by a start.
+// TestLargeIndex has enough sessions for all that a small index goes without: they are written
+// over, deleted, swept, and found again by a start.
 func TestLargeIndex(t *testing.T) {
 	const count, perEntry = 24 << 10, 512
 	options := Options{Path: filepath.Join(memoryDir(t), "state.db"), FlushInterval: time.Hour, slack: 1, quickBytes: 1}
@@ -163,7 +169,9 @@ func TestLargeIndex(t *testing.T) {
 			switch (i + round) % 7 {
 			case 3, 4: // It stays as it is.
 			case 1:
-				cmds = append(cmds, sessions(&pb.SessionOp{Op: &pb.SessionOp_Delete{Delete: &pb.DeleteRequest{Group: groupOf(i), Id: fmt.Sprint(i)}}}))
+				cmds = append(cmds, sessions(&pb.SessionOp{
+					Op: &pb.SessionOp_Delete{Delete: &pb.DeleteRequest{Group: groupOf(i), Id: fmt.Sprint(i)}},
+				}))
 				delete(want, i)
 			default:
 				want[i] = fmt.Sprint(round, i)

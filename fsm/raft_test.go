@@ -152,8 +152,8 @@ func TestEmptyEntryIsApplied(t *testing.T) {
 	}
 }
 
-// One entry has room for tens of thousands of small appends to one session, each of which makes a value of its own. They must not all be
-// in memory at once.
+// One entry has room for tens of thousands of small appends to one session, each of which makes a
+// value of its own. They must not all be in memory at once.
 func TestApply_ManyAppendsToALargeSession(t *testing.T) {
 	const appends = 1000
 	m := newMachine(t)
@@ -162,7 +162,12 @@ func TestApply_ManyAppendsToALargeSession(t *testing.T) {
 	from := m.Revision()
 	cmds := make([]*pb.Command, appends)
 	for i := range cmds {
-		cmds[i] = sessions(opAppend(&pb.AppendRequest{Group: "g", Id: "s", Offset: uint64(size + i), Data: []byte{'y'}}))
+		cmds[i] = sessions(opAppend(&pb.AppendRequest{
+			Group:  "g",
+			Id:     "s",
+			Offset: uint64(size + i),
+			Data:   []byte{'y'},
+		}))
 	}
 	must(t, m, cmds...)
 	if kept := cap(m.state.Events) * size; kept > 3*maxPending {

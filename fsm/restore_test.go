@@ -177,9 +177,12 @@ func TestFailedRestoreChangesNothing(t *testing.T) {
 		h *pb.ArchiveHeader
 		r io.Reader
 	}{
-		"read error":         {h, io.MultiReader(bytes.NewReader(data), brokenReader{checksum})},
-		"cut off":            {h, bytes.NewReader(data[:len(data)/2])},
-		"cut, header ok":     {edit(func(h *pb.ArchiveHeader) { h.StateBytes /= 2 }), bytes.NewReader(data[:len(data)/2])},
+		"read error": {h, io.MultiReader(bytes.NewReader(data), brokenReader{checksum})},
+		"cut off":    {h, bytes.NewReader(data[:len(data)/2])},
+		"cut, header ok": {
+			edit(func(h *pb.ArchiveHeader) { h.StateBytes /= 2 }),
+			bytes.NewReader(data[:len(data)/2]),
+		},
 		"empty":              {edit(func(h *pb.ArchiveHeader) { h.StateBytes = 0 }), bytes.NewReader(nil)},
 		"too long":           {h, io.MultiReader(bytes.NewReader(data), strings.NewReader("x"))},
 		"flipped bits":       {h, bytes.NewReader(flipped)},
@@ -231,7 +234,8 @@ func TestRehearse(t *testing.T) {
 	}
 }
 
-// TestDamagedStreamAfterRestore: what is found damaged in a file that was replaced is not handed on, and is no reason to stop.
+// TestDamagedStreamAfterRestore: what is found damaged in a file that was replaced is not handed
+// on, and is no reason to stop.
 func TestDamagedStreamAfterRestore(t *testing.T) {
 	m := fullMachine(t)
 	h, data := save(t, m)
@@ -369,13 +373,20 @@ func TestRestoreOfItsOwnState(t *testing.T) {
 	}
 }
 
-// TestMembers_AfterRestore: another state may have the same revision. No file stays open after streams and restores.
+// TestMembers_AfterRestore: another state may have the same revision. No file stays open after
+// streams and restores.
 func TestMembers_AfterRestore(t *testing.T) {
 	defer debug.SetGCPercent(debug.SetGCPercent(-1)) // it would close them
 	dir := t.TempDir()
 	with := func(id string) *Machine {
 		m := open(t, quiet(filepath.Join(dir, id)))
-		must(t, m, &pb.Command{Op: &pb.Command_SetMember{SetMember: &pb.SetMember{Member: &pb.Member{NodeId: id, Address: "a:1", Role: pb.MemberRole_MEMBER_ROLE_VOTER}}}})
+		must(t, m, &pb.Command{
+			Op: &pb.Command_SetMember{
+				SetMember: &pb.SetMember{
+					Member: &pb.Member{NodeId: id, Address: "a:1", Role: pb.MemberRole_MEMBER_ROLE_VOTER},
+				},
+			},
+		})
 		return m
 	}
 	m, other := with("n1"), with("n2")

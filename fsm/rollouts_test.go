@@ -38,7 +38,15 @@ const (
 func TestRolloutSurvives(t *testing.T) {
 	path := t.TempDir() + "/state.db"
 	m := open(t, quiet(path))
-	must(t, m, registerModel("m", "1", digestA), registerModel("m", "2", digestB), report("g", "n1"), wantModel("g", "1"), cmdStart("g", "2"))
+	must(
+		t,
+		m,
+		registerModel("m", "1", digestA),
+		registerModel("m", "2", digestB),
+		report("g", "n1"),
+		wantModel("g", "1"),
+		cmdStart("g", "2"),
+	)
 	want(t, advance(t, m, take, "n1"), codeOK)
 	before, hash := rolloutOf(t, m), hashOf(t, m)
 	flush(t, m)

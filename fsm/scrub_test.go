@@ -18,8 +18,8 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// TestScrub starts with a large file in which one session is damaged: the node serves the others, not that
-// one, and then stops.
+// TestScrub starts with a large file in which one session is damaged: the node serves the others,
+// not that one, and then stops.
 func TestScrub(t *testing.T) {
 	path := filepath.Join(memoryDir(t), "state.db")
 	options := quiet(path)
@@ -49,7 +49,9 @@ func TestScrub(t *testing.T) {
 		t.Errorf("%v, %v", x, err)
 	}
 	err = <-halted
-	if !errors.Is(err, ErrDamaged) || !strings.Contains(err.Error(), path) || !strings.Contains(err.Error(), adviceDamaged) {
+	if !errors.Is(err, ErrDamaged) ||
+		!strings.Contains(err.Error(), path) ||
+		!strings.Contains(err.Error(), adviceDamaged) {
 		t.Error(err)
 	}
 	_ = m.Close()
@@ -135,7 +137,8 @@ func damage(t *testing.T, path, from, to string) {
 	}
 }
 
-// TestUnreadableIsDamaged: a disk that cannot read the state file ends a stream as it ends all who read it.
+// TestUnreadableIsDamaged: a disk that cannot read the state file ends a stream as it ends all who
+// read it.
 func TestUnreadableIsDamaged(t *testing.T) {
 	options := quiet(filepath.Join(memoryDir(t), "state.db"))
 	options.Halt = func(error) {}
@@ -156,8 +159,8 @@ func TestUnreadableIsDamaged(t *testing.T) {
 	}
 }
 
-// TestNothingDamagedIsHandedOn: a stream of the state does not end well if something in the file was damaged since the start that nobody
-// has read.
+// TestNothingDamagedIsHandedOn: a stream of the state does not end well if something in the file
+// was damaged since the start that nobody has read.
 func TestNothingDamagedIsHandedOn(t *testing.T) {
 	for name, c := range map[string]struct{ from, to string }{
 		"a session": {"before", "beford"}, "another record": {"upgrade", "upgradf"}, "a record is missing": {},
@@ -230,7 +233,8 @@ func TestNothingDamagedIsMoved(t *testing.T) {
 	}
 }
 
-// TestStreamCheck_Large: what is handed on of a large file is checked while more is copied, so that nobody waits long for its end.
+// TestStreamCheck_Large: what is handed on of a large file is checked while more is copied, so that
+// nobody waits long for its end.
 func TestStreamCheck_Large(t *testing.T) {
 	options := quiet(filepath.Join(memoryDir(t), "state.db"))
 	options.Halt = func(error) {}

@@ -36,7 +36,14 @@ func TestBatchIsAtomic(t *testing.T) {
 		t.Errorf("batch: %v", r)
 	}
 	want(t, apply(t, m, sessions()), codeInvalid)
-	want(t, apply(t, m, sessions(opDelete(&pb.DeleteRequest{Group: "g", Id: "a"}), opDelete(&pb.DeleteRequest{Group: "h", Id: "a"}))), codeInvalid)
+	want(
+		t,
+		apply(t, m, sessions(opDelete(&pb.DeleteRequest{
+			Group: "g",
+			Id:    "a",
+		}), opDelete(&pb.DeleteRequest{Group: "h", Id: "a"}))),
+		codeInvalid,
+	)
 }
 
 func TestCountLimits(t *testing.T) {
@@ -64,7 +71,13 @@ func TestCountLimits(t *testing.T) {
 func TestListPages(t *testing.T) {
 	m := newMachine(t)
 	for i := range 30 {
-		must(t, m, put("g", fmt.Sprintf("u%02d", i), "v"), put("h", fmt.Sprintf("u%02d", i), "v"), put("g", fmt.Sprintf("w%02d", i), "v"))
+		must(
+			t,
+			m,
+			put("g", fmt.Sprintf("u%02d", i), "v"),
+			put("h", fmt.Sprintf("u%02d", i), "v"),
+			put("g", fmt.Sprintf("w%02d", i), "v"),
+		)
 		switch i {
 		case 10:
 			flush(t, m)

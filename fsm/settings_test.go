@@ -17,7 +17,10 @@ import (
 )
 
 func level2Commands() []*pb.Command {
-	return []*pb.Command{enforce(true), revokeCert("b"), revokeCert("a"), unrevokeCert("b"), audit(&pb.AuditEntry{Who: "ann"}), eraseDeleted()}
+	return []*pb.Command{
+		enforce(true), revokeCert("b"), revokeCert("a"), unrevokeCert("b"), audit(&pb.AuditEntry{Who: "ann"}),
+		eraseDeleted(),
+	}
 }
 
 func fileVersion(t *testing.T, path string) uint32 {
@@ -133,8 +136,13 @@ func TestRestoreBackup_KeepsSettingsAndAudit(t *testing.T) {
 		return h, data
 	}
 	for name, cmds := range map[string][]*pb.Command{
-		"level 1":         {initCluster("c")},
-		"level 2":         {initCluster("c"), raiseLevel(2), revokeCert("old"), audit(&pb.AuditEntry{}, &pb.AuditEntry{})},
+		"level 1": {initCluster("c")},
+		"level 2": {
+			initCluster("c"),
+			raiseLevel(2),
+			revokeCert("old"),
+			audit(&pb.AuditEntry{}, &pb.AuditEntry{}),
+		},
 		"another cluster": {initCluster("other"), raiseLevel(2), revokeCert("old")},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -160,7 +168,9 @@ func TestRestoreBackup_KeepsSettingsAndAudit(t *testing.T) {
 }
 
 func TestInitCluster_SetsLevelOnlyOnce(t *testing.T) {
-	found := &pb.Command{Op: &pb.Command_InitCluster{InitCluster: &pb.InitCluster{ClusterId: "c", FeatureLevel: 2, EnforceRoles: true}}}
+	found := &pb.Command{
+		Op: &pb.Command_InitCluster{InitCluster: &pb.InitCluster{ClusterId: "c", FeatureLevel: 2, EnforceRoles: true}},
+	}
 	fresh, existing := newMachine(t), newMachine(t)
 	if err := fresh.CheckCommand(found); err != nil {
 		t.Fatal(err)

@@ -8,7 +8,8 @@ import (
 	"pgregory.net/rapid"
 )
 
-// TestShard compares a shard with a map. The hashes crowd around 0, so that the probes go round the end at any size.
+// TestShard compares a shard with a map. The hashes crowd around 0, so that the probes go round the
+// end at any size.
 func TestShard(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var s shard

@@ -10,7 +10,8 @@ import (
 	"testing"
 )
 
-// TestShrink: a start gives back the room of what was deleted, and changes nothing else. Where it cannot, the file stays as it is.
+// TestShrink: a start gives back the room of what was deleted, and changes nothing else. Where it
+// cannot, the file stays as it is.
 func TestShrink(t *testing.T) {
 	options := quiet(filepath.Join(memoryDir(t), "state.db"))
 	size := func() int64 {

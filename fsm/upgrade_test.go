@@ -100,7 +100,10 @@ func TestAFileOfFormat1IsRead(t *testing.T) {
 	must(t, m, put("g", "s", "v"))
 	closeMachine(t, m)
 	found, err := inspectFile(path, math.MaxInt64)
-	if err != nil || found.meta.version != formatVersion || found.meta.tally.records == 0 || found.counts.Sessions["g"] != 201 {
+	if err != nil ||
+		found.meta.version != formatVersion ||
+		found.meta.tally.records == 0 ||
+		found.counts.Sessions["g"] != 201 {
 		t.Fatalf("%+v %v", found.meta, err)
 	}
 }
@@ -110,7 +113,15 @@ func TestAFileOfFormat1IsRead(t *testing.T) {
 func TestAFileOfFormat6IsRead(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "state.db")
 	m := open(t, quiet(path))
-	must(t, m, registerModel("m", "1", digestA), registerModel("m", "2", digestB), report("g", "n1"), wantModel("g", "1"), put("g", "s", "v"))
+	must(
+		t,
+		m,
+		registerModel("m", "1", digestA),
+		registerModel("m", "2", digestB),
+		report("g", "n1"),
+		wantModel("g", "1"),
+		put("g", "s", "v"),
+	)
 	hash := hashOf(t, m)
 	closeMachine(t, m)
 	db, err := bolt.Open(path, 0o600, nil)

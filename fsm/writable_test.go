@@ -24,8 +24,8 @@ func reopened(t *testing.T) *Machine {
 	return open(t, quiet(path))
 }
 
-// TestWritable_ReadersKeepTheirPages: what was begun before the first flush after a start does not see the pages that later ones
-// write to. bbolt knows nothing of these readers.
+// TestWritable_ReadersKeepTheirPages: what was begun before the first flush after a start does not
+// see the pages that later ones write to. bbolt knows nothing of these readers.
 func TestWritable_ReadersKeepTheirPages(t *testing.T) {
 	m := reopened(t)
 	defer closeMachine(t, m)

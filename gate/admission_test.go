@@ -27,16 +27,22 @@ func TestProtect_RefusesEverySpellingOfAnAdministrativePath(t *testing.T) {
 		var calls atomic.Int64
 		w := gatetest.NewWorld(t)
 		n := w.Add("n1", gatetest.Tell("n1", &calls), func(c *gate.Config) {
-			c.Protect, c.AllowPaths, c.Routes = true, []string{"GET:/metrics"}, []gate.Route{{Path: "/v1/models", Host: "strip", StripPath: true}, {Path: "/llm", StripPath: true}}
+			c.Protect, c.AllowPaths, c.Routes = true, []string{"GET:/metrics"}, []gate.Route{
+				{Path: "/v1/models", Host: "strip", StripPath: true},
+				{Path: "/llm", StripPath: true},
+			}
 		})
 		w.Serve(n, 7)
 		send := func(request, host string) string {
 			return gatetest.AskRaw(t, n, request+" HTTP/1.1\r\nHost: "+host+"\r\nConnection: close\r\n\r\n")
 		}
 		for _, target := range []string{
-			"/sleep", "/SLEEP", "/%73leep", "/%2573leep", "//sleep", "/sleep/", "/./sleep", "/sleep;x", "/sleep?/v1/completions", "http://h/sleep",
-			"/v1/completions/../../sleep", "/sleep/../v1/completions", "/v1/models/%2e%2e/%2E%2E/sleep", "/v1/models/..%2f..%2fsleep",
-			"/v1/models/%252e%252e/sleep", "/v1/models/..%5csleep", "/llm/sleep", "/llm/../v1/completions", "/api/pull", "/v2/repository/models/m/unload",
+			"/sleep", "/SLEEP", "/%73leep", "/%2573leep", "//sleep", "/sleep/", "/./sleep", "/sleep;x",
+			"/sleep?/v1/completions", "http://h/sleep",
+			"/v1/completions/../../sleep", "/sleep/../v1/completions", "/v1/models/%2e%2e/%2E%2E/sleep",
+			"/v1/models/..%2f..%2fsleep",
+			"/v1/models/%252e%252e/sleep", "/v1/models/..%5csleep", "/llm/sleep", "/llm/../v1/completions", "/api/pull",
+			"/v2/repository/models/m/unload",
 		} {
 			for _, method := range []string{"GET ", "POST "} {
 				if got := send(method+target, "h"); !strings.HasPrefix(got, "HTTP/1.1 403") {
@@ -46,14 +52,22 @@ func TestProtect_RefusesEverySpellingOfAnAdministrativePath(t *testing.T) {
 		}
 		got := send("GET /v1/models/flush_cache", "strip")
 		if !strings.HasPrefix(got, "HTTP/1.1 403") || calls.Load() != 0 {
-			t.Errorf("a path that is administrative once stripped: %.40q; the server got %d requests", got, calls.Load())
+			t.Errorf("a path that is administrative once stripped: %.40q; the server got %d requests",
+				got, calls.Load())
 		}
-		for _, request := range []string{"POST /v1/completions", "POST /llm/v1/chat/completions", "GET /v1/models/org%2Fmodel", "GET /metrics"} {
+		for _, request := range []string{
+			"POST /v1/completions", "POST /llm/v1/chat/completions", "GET /v1/models/org%2Fmodel", "GET /metrics",
+		} {
 			if got := send(request, "h"); !strings.HasPrefix(got, "HTTP/1.1 200") {
 				t.Errorf("%s: %.40q", request, got)
 			}
 		}
-		call := httptest.NewRequestWithContext(t.Context(), http.MethodPost, "/inference.GRPCInferenceService/RepositoryModelUnload", nil)
+		call := httptest.NewRequestWithContext(
+			t.Context(),
+			http.MethodPost,
+			"/inference.GRPCInferenceService/RepositoryModelUnload",
+			nil,
+		)
 		call.ProtoMajor, call.Header["Content-Type"] = 2, []string{"application/grpc"}
 		res := httptest.NewRecorder()
 		n.Gate.ServeHTTP(res, call)
@@ -65,7 +79,11 @@ func TestProtect_RefusesEverySpellingOfAnAdministrativePath(t *testing.T) {
 
 func TestGroupHeader_DoesNotEscapeARoute(t *testing.T) {
 	limits, fallback := &gate.ClientLimits{Rate: "1/s"}, &gate.Fallback{Targets: []string{gate.FallbackStandby}}
-	s := gate.Settings{Group: "default", Fallback: fallback, Routes: []gate.Route{{Path: "/chat", Group: "chat", Protect: true, Clients: limits}}}
+	s := gate.Settings{
+		Group:    "default",
+		Fallback: fallback,
+		Routes:   []gate.Route{{Path: "/chat", Group: "chat", Protect: true, Clients: limits}},
+	}
 	if r := s.RouteFor("chat", "h", "/sleep"); !r.Protect || r.Clients != limits || r.Fallback != nil {
 		t.Errorf("named group: %+v", r)
 	}
@@ -85,14 +103,20 @@ func TestClientLimits_RefuseInTheCallersFormat(t *testing.T) {
 	gatetest.TwoSteps(t, gatetest.Echo, func(t *testing.T, _, entry *gatetest.Node) {
 		t.Helper()
 		for path, want := range map[string]string{
-			gatetest.ChatPath: `"code":"rate_limit_exceeded"`, "/v1/messages": `"type":"rate_limit_error"},"type":"error"}`, "/api/chat": `"error":"group`,
+			gatetest.ChatPath: `"code":"rate_limit_exceeded"`,
+			"/v1/messages":    `"type":"rate_limit_error"},"type":"error"}`,
+			"/api/chat":       `"error":"group`,
 		} {
-			if res, text := gatetest.Ask(t, entry, "POST", path, "{}", "X-Api-Key", path); res.StatusCode != http.StatusOK {
+			if res, text := gatetest.Ask(
+				t, entry, "POST", path, "{}", "X-Api-Key", path,
+			); res.StatusCode != http.StatusOK {
 				t.Errorf("first request to %s: %s", path, text)
 			}
 			res, text := gatetest.Ask(t, entry, "POST", path, "{}", "X-Api-Key", path)
 			after := res.Header.Get("Retry-After")
-			if res.StatusCode != http.StatusTooManyRequests || len(after) != len("86400") || !strings.Contains(text, want) {
+			if res.StatusCode != http.StatusTooManyRequests ||
+				len(after) != len("86400") ||
+				!strings.Contains(text, want) {
 				t.Errorf("second request to %s: %s, Retry-After %q, %s", path, res.Status, after, text)
 			}
 		}
@@ -103,8 +127,10 @@ func TestClientLimits_BodySize(t *testing.T) {
 	gatetest.TwoSteps(t, gatetest.Echo, func(t *testing.T, _, entry *gatetest.Node) {
 		t.Helper()
 		for body, want := range map[string]string{
-			"Content-Length: 4\r\n\r\n1234": "200", "Content-Length: 5\r\n\r\n12345": "413",
-			"Transfer-Encoding: chunked\r\n\r\n4\r\n1234\r\n0\r\n\r\n": "200", "Transfer-Encoding: chunked\r\n\r\n5\r\n12345\r\n0\r\n\r\n": "413",
+			"Content-Length: 4\r\n\r\n1234":                             "200",
+			"Content-Length: 5\r\n\r\n12345":                            "413",
+			"Transfer-Encoding: chunked\r\n\r\n4\r\n1234\r\n0\r\n\r\n":  "200",
+			"Transfer-Encoding: chunked\r\n\r\n5\r\n12345\r\n0\r\n\r\n": "413",
 		} {
 			got := gatetest.AskRaw(t, entry, "POST / HTTP/1.1\r\nHost: h\r\nConnection: close\r\n"+body)
 			if !strings.HasPrefix(got, "HTTP/1.1 "+want) {
@@ -118,12 +144,15 @@ func TestClientLimits_AFloodDuringAFailoverRefusesNoOtherClient(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const places, flood, polite = 32, 100, 5
 		w := gatetest.NewWorld(t)
-		n := w.Add("n1", gatetest.Echo, func(c *gate.Config) { c.Limits.Held, c.Clients = places, &gate.ClientLimits{Key: "api-key"} })
+		n := w.Add("n1", gatetest.Echo, func(c *gate.Config) {
+			c.Limits.Held, c.Clients = places, &gate.ClientLimits{Key: "api-key"}
+		})
 		send := func(key string, count int) chan int {
 			codes := make(chan int, count)
 			for range count {
 				go func() {
-					res, _, err := gatetest.TryAsk(t, n, "POST", gatetest.ChatPath, "{}", "Authorization", "Bearer "+key)
+					res, _, err := gatetest.TryAsk(t, n, "POST", gatetest.ChatPath, "{}", "Authorization",
+						"Bearer "+key)
 					if err != nil {
 						codes <- 0
 					} else {
@@ -159,7 +188,9 @@ func TestClientLimits_AFloodDuringAFailoverRefusesNoOtherClient(t *testing.T) {
 		for range flood {
 			codes[<-flooder]++
 		}
-		if codes[http.StatusOK] == 0 || codes[http.StatusOK] > places/2 || codes[http.StatusOK]+codes[http.StatusTooManyRequests] != flood {
+		if codes[http.StatusOK] == 0 ||
+			codes[http.StatusOK] > places/2 ||
+			codes[http.StatusOK]+codes[http.StatusTooManyRequests] != flood {
 			t.Errorf("the flooder got %v", codes)
 		}
 	})
@@ -169,7 +200,9 @@ func TestClientLimits_AFloodLeavesRoomInTheRetryBuffer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const flood, size = 64, 2 * buffer.SmallBody
 		w := gatetest.NewWorld(t)
-		n := w.Add("n1", gatetest.Echo, func(c *gate.Config) { c.Limits.KeptBytes, c.Clients = flood*size, &gate.ClientLimits{} })
+		n := w.Add("n1", gatetest.Echo, func(c *gate.Config) {
+			c.Limits.KeptBytes, c.Clients = flood*size, &gate.ClientLimits{}
+		})
 		var clients sync.WaitGroup
 		for i := range int64(flood) {
 			clients.Go(func() { gatetest.Ask(t, n, "POST", gatetest.ChatPath, strings.Repeat("x", size)) })
@@ -195,10 +228,14 @@ func TestClientLimits_HealthChecksAndPreflightsUseNoRate(t *testing.T) {
 		w.Serve(n, 7)
 		for _, completion := range []int{http.StatusOK, http.StatusTooManyRequests} {
 			health, _ := gatetest.Ask(t, n, "GET", "/health", "")
-			preflight, _ := gatetest.Ask(t, n, "OPTIONS", gatetest.ChatPath, "", "Access-Control-Request-Method", "POST")
+			preflight, _ := gatetest.Ask(t, n, "OPTIONS", gatetest.ChatPath, "", "Access-Control-Request-Method",
+				"POST")
 			res, _ := gatetest.Ask(t, n, "POST", gatetest.ChatPath, "{}")
-			if health.StatusCode != http.StatusOK || preflight.StatusCode != http.StatusOK || res.StatusCode != completion {
-				t.Errorf("health check: %s, preflight: %s, completion: %s, want %d", health.Status, preflight.Status, res.Status, completion)
+			if health.StatusCode != http.StatusOK ||
+				preflight.StatusCode != http.StatusOK ||
+				res.StatusCode != completion {
+				t.Errorf("health check: %s, preflight: %s, completion: %s, want %d",
+					health.Status, preflight.Status, res.Status, completion)
 			}
 		}
 		res, _ := gatetest.Ask(t, n, "OPTIONS", gatetest.ChatPath, "{}", "Access-Control-Request-Method", "POST")
@@ -248,14 +285,19 @@ func TestRequests_SecondAttempt(t *testing.T) {
 	})
 }
 
-// Orders to a model server, such as Demote, are not for clients; who means the API of the node learns where that is.
+// Orders to a model server, such as Demote, are not for clients; who means the API of the node
+// learns where that is.
 func TestGate_IsNotTheAPI(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := gatetest.NewWorld(t)
 		n := w.Add("n1", gatetest.Tell("n1", nil))
 		w.Serve(n, 7)
 		conn := gatetest.DialGRPC(t, n)
-		for _, method := range []string{"/hastate.v1.InstanceService/Demote", "/hastate.v1.ClusterService/Status", "/chat/hastate.v1.InstanceService/Demote"} {
+		for _, method := range []string{
+			"/hastate.v1.InstanceService/Demote",
+			"/hastate.v1.ClusterService/Status",
+			"/chat/hastate.v1.InstanceService/Demote",
+		} {
 			err := conn.Invoke(t.Context(), method, &healthpb.HealthCheckRequest{}, &healthpb.HealthCheckResponse{})
 			if status.Code(err) != codes.InvalidArgument || !strings.Contains(err.Error(), "this port is the gate") {
 				t.Errorf("%s: %v", method, err)
@@ -289,7 +331,9 @@ func TestClientLimits_DailyQuota(t *testing.T) {
 		gatetest.Ask(t, n, "POST", gatetest.ChatPath, "{}")
 		res, _ := gatetest.Ask(t, n, "POST", gatetest.ChatPath, "{}", "Origin", "https://app.example.org")
 		h := res.Header
-		if res.StatusCode != http.StatusTooManyRequests || h.Get(protocol.HeaderShouldRetry) != "false" || h.Get("Access-Control-Allow-Origin") != "*" {
+		if res.StatusCode != http.StatusTooManyRequests ||
+			h.Get(protocol.HeaderShouldRetry) != "false" ||
+			h.Get("Access-Control-Allow-Origin") != "*" {
 			t.Errorf("%d %v", res.StatusCode, h)
 		}
 		if res, _ := gatetest.Ask(t, n, "GET", "/v1/models", ""); res.StatusCode != http.StatusOK {

@@ -17,7 +17,8 @@ import (
 
 func TestAPIKeys(t *testing.T) {
 	server := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		fmt.Fprintf(w, "[%s|%s|%s]", r.Header.Get("Authorization"), r.Header.Get("X-Api-Key"), r.Header.Get(protocol.HeaderClient))
+		fmt.Fprintf(w, "[%s|%s|%s]",
+			r.Header.Get("Authorization"), r.Header.Get("X-Api-Key"), r.Header.Get(protocol.HeaderClient))
 	})
 	gatetest.TwoSteps(t, server, func(t *testing.T, _, entry *gatetest.Node) { //nolint:thelper // the body of the test
 		for _, c := range []struct {
@@ -45,7 +46,9 @@ func TestAPIKeys_PrecedeHoldingAndFallback(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := gatetest.NewWorld(t)
 		url := w.Add("n2", gatetest.Echo).Instance.URL
-		entry := w.Add("n1", nil, gatetest.WithKeys(t), func(c *gate.Config) { c.Fallback = &gate.Fallback{Targets: []string{url}} })
+		entry := w.Add("n1", nil, gatetest.WithKeys(t), func(c *gate.Config) {
+			c.Fallback = &gate.Fallback{Targets: []string{url}}
+		})
 		for key, want := range map[string]int{"k1": 200, "wrong": 401} {
 			res, text := gatetest.Ask(t, entry, "POST", gatetest.ChatPath, "{}", "X-Api-Key", key)
 			if res.StatusCode != want {
@@ -62,7 +65,13 @@ func TestProtect_UnguardedAndDeniedPaths(t *testing.T) {
 		}
 	})
 	gatetest.TwoSteps(t, vllm, func(t *testing.T, _, entry *gatetest.Node) { //nolint:thelper // the body of the test
-		for request, want := range map[string]int{"/invocations key": 200, "/invocations no": 401, "/score no": 401, "/v2/embed key": 200, "/pooling key": 403} {
+		for request, want := range map[string]int{
+			"/invocations key": 200,
+			"/invocations no":  401,
+			"/score no":        401,
+			"/v2/embed key":    200,
+			"/pooling key":     403,
+		} {
 			path, key, _ := strings.Cut(request, " ")
 			res, text := gatetest.Ask(t, entry, "POST", path, "{}", "Authorization", "Bearer "+key)
 			if res.StatusCode != want {
@@ -73,8 +82,15 @@ func TestProtect_UnguardedAndDeniedPaths(t *testing.T) {
 }
 
 func TestProtect_DenyListAlone(t *testing.T) {
-	gatetest.TwoSteps(t, gatetest.Echo, func(t *testing.T, _, entry *gatetest.Node) { //nolint:thelper // the body of the test
-		for path, want := range map[string]int{"/app/run": 200, "/sleep": 403, "/sleep/": 403, "/a/../sleep": 403, "/%73leep": 403} {
+	//nolint:thelper // the body of the test
+	gatetest.TwoSteps(t, gatetest.Echo, func(t *testing.T, _, entry *gatetest.Node) {
+		for path, want := range map[string]int{
+			"/app/run":    200,
+			"/sleep":      403,
+			"/sleep/":     403,
+			"/a/../sleep": 403,
+			"/%73leep":    403,
+		} {
 			if res, text := gatetest.Ask(t, entry, "POST", path, "{}"); res.StatusCode != want {
 				t.Errorf("%s: %d %s", path, res.StatusCode, text)
 			}
@@ -84,19 +100,28 @@ func TestProtect_DenyListAlone(t *testing.T) {
 
 func TestAPIKeys_WebPageNeedsNone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		server := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { _, _ = io.WriteString(w, r.Header.Get("Authorization")) })
+		server := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			_, _ = io.WriteString(w, r.Header.Get("Authorization"))
+		})
 		for kind, pageStatus := range map[string]int{"llamacpp": 200, "vllm": 401, "": 401} {
 			w := gatetest.NewWorld(t)
 			w.Serve(w.Add("n1", server, gatetest.WithKeys(t)), 7)
 			entry := w.Add("n2", nil, gatetest.WithKeys(t), gatetest.OfKind(kind))
 			for request, want := range map[string]int{
-				"GET /": pageStatus, "GET /bundle.js?v=1": pageStatus, "GET /_app/immutable/bundle.1.js": pageStatus,
-				"GET /props": 401, "GET /_app/../props": 401, "GET /_app/%2e%2e/props": 401, "POST /": 401, "POST " + gatetest.ChatPath: 401,
+				"GET /":                           pageStatus,
+				"GET /bundle.js?v=1":              pageStatus,
+				"GET /_app/immutable/bundle.1.js": pageStatus,
+				"GET /props":                      401,
+				"GET /_app/../props":              401,
+				"GET /_app/%2e%2e/props":          401,
+				"POST /":                          401,
+				"POST " + gatetest.ChatPath:       401,
 			} {
 				method, path, _ := strings.Cut(request, " ")
 				res, text := gatetest.Ask(t, entry, method, path, "")
 				if res.StatusCode != want || want == 200 && text != "" {
-					t.Errorf("%s, %s: got %d %q, want %d and no key at the server", kind, request, res.StatusCode, text, want)
+					t.Errorf("%s, %s: got %d %q, want %d and no key at the server",
+						kind, request, res.StatusCode, text, want)
 				}
 			}
 		}

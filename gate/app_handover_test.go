@@ -26,7 +26,8 @@ func TestAppGate_RoutesWaitingRequestsAgain(t *testing.T) {
 	_, _ = io.WriteString(z, request)
 	_ = z.Close()
 	for name, c := range map[string]struct {
-		// alias is the old server's name for the model. With lookedUp, the gate knows that chat is an alias.
+		// alias is the old server's name for the model. With lookedUp, the gate knows that chat is
+		// an alias.
 		alias, body, encoding string
 		lookedUp              bool
 	}{
@@ -44,10 +45,18 @@ func TestAppGate_RoutesWaitingRequestsAgain(t *testing.T) {
 				}), func(c *gate.Config) { c.Routes, c.Instances[0].Group = routes, "new" })
 				w.Serve(n, 1)
 				table := func(routes []gate.Route) *gate.AppTable {
-					return (&gate.AppTable{Node: n.ID, Quorum: true, Settings: gate.Settings{Routes: routes, Limits: gate.Limits{HoldTime: time.Hour}}, RoutingTable: gate.RoutingTable{
-						Groups: map[string]gate.GroupRouting{"old": {Primary: gate.Primary{Exists: true}}, "new": {Primary: gate.Primary{Exists: true, Node: n.ID, Epoch: 1}}},
-						Peers:  map[string]gate.Peer{n.ID: {Address: n.Address, Pass: n.Gate.Pass()}},
-					}}).WithPasses("laptop", time.Now().Add(time.Hour))
+					return (&gate.AppTable{
+						Node:     n.ID,
+						Quorum:   true,
+						Settings: gate.Settings{Routes: routes, Limits: gate.Limits{HoldTime: time.Hour}},
+						RoutingTable: gate.RoutingTable{
+							Groups: map[string]gate.GroupRouting{
+								"old": {Primary: gate.Primary{Exists: true}},
+								"new": {Primary: gate.Primary{Exists: true, Node: n.ID, Epoch: 1}},
+							},
+							Peers: map[string]gate.Peer{n.ID: {Address: n.Address, Pass: n.Gate.Pass()}},
+						},
+					}).WithPasses("laptop", time.Now().Add(time.Hour))
 				}
 				app, address := runAppGate(t)
 				err := app.Follow(table([]gate.Route{{Model: "chat", Group: "old", ServedModel: c.alias}}))
@@ -60,11 +69,22 @@ func TestAppGate_RoutesWaitingRequestsAgain(t *testing.T) {
 				}
 				response := make(chan string, 1)
 				go func() {
-					_, text, err := gatetest.TryAsk(t, &gatetest.Node{Address: address}, "POST", "/v1/completions", c.body, "Content-Type", "application/json", "Content-Encoding", c.encoding)
+					_, text, err := gatetest.TryAsk(
+						t,
+						&gatetest.Node{Address: address},
+						"POST",
+						"/v1/completions",
+						c.body,
+						"Content-Type",
+						"application/json",
+						"Content-Encoding",
+						c.encoding,
+					)
 					response <- fmt.Sprint(text, err)
 				}()
 				gatetest.Until(t, func() error {
-					if gauge(t, old, "requests") == 0 || (c.alias == "" || c.lookedUp) && gauge(t, old, "held_requests") == 0 {
+					if gauge(t, old, "requests") == 0 ||
+						(c.alias == "" || c.lookedUp) && gauge(t, old, "held_requests") == 0 {
 						return io.ErrNoProgress
 					}
 					return nil

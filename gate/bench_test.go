@@ -15,14 +15,16 @@ import (
 	"github.com/hastate/hastate/gate/resume"
 )
 
-// BenchmarkLatency is a small request to the instance itself, through the gate beside it, and through two
-// gates. The p50 and p99 are of single requests.
+// BenchmarkLatency is a small request to the instance itself, through the gate beside it, and
+// through two gates. The p50 and p99 are of single requests.
 func BenchmarkLatency(b *testing.B) {
 	w := gatetest.NewWorld(b)
 	primary, other := w.Add("n1", gatetest.Tell("n1", nil)), w.Add("n2", nil)
 	w.Serve(primary, 7)
 	for _, c := range []struct{ name, url string }{
-		{"direct", primary.Instance.URL}, {"beside", "http://" + primary.Address}, {"two-gates", "http://" + other.Address},
+		{"direct", primary.Instance.URL},
+		{"beside", "http://" + primary.Address},
+		{"two-gates", "http://" + other.Address},
 	} {
 		b.Run(c.name, func(b *testing.B) {
 			client := &http.Client{Transport: &http.Transport{}}
@@ -59,14 +61,21 @@ func BenchmarkResume(b *testing.B) {
 		_, _ = io.WriteString(w, gatetest.LastChunks)
 	})
 	w.Serve(w.Add("n1", mux), 7)
-	gates := []*gatetest.Node{w.Add("off", nil, gatetest.WithResume(resume.Never)), w.Add("auto", nil, gatetest.WithResume(resume.Auto))}
+	gates := []*gatetest.Node{
+		w.Add("off", nil, gatetest.WithResume(resume.Never)),
+		w.Add("auto", nil, gatetest.WithResume(resume.Auto)),
+	}
 	client := &http.Client{Transport: &http.Transport{}}
 	defer client.CloseIdleConnections()
 	var took [2]time.Duration
 	for b.Loop() {
 		for i, n := range gates {
 			began := time.Now()
-			res, err := client.Post("http://"+n.Address+gatetest.ChatPath, "application/json", strings.NewReader(`{"messages":[]}`))
+			res, err := client.Post(
+				"http://"+n.Address+gatetest.ChatPath,
+				"application/json",
+				strings.NewReader(`{"messages":[]}`),
+			)
 			if err != nil {
 				b.Fatal(err)
 			}

@@ -31,7 +31,8 @@ func TestOwner_LaterChecksReadTheChangedBody(t *testing.T) {
 
 	signer := responses.Signer{Secret: "c1", Key: g.cfg.APIKeys.file.Name("k1")}
 	signed := gjson.GetBytes(signer.Response([]byte(`{"id":"resp_1"}`), true), "id").Str
-	r := httptest.NewRequestWithContext(t.Context(), "POST", "/v1/responses", strings.NewReader(`{"Previous_Response_Id":"`+signed+`","priority":7}`))
+	r := httptest.NewRequestWithContext(t.Context(), "POST", "/v1/responses",
+		strings.NewReader(`{"Previous_Response_Id":"`+signed+`","priority":7}`))
 	r.Header.Set("X-Api-Key", "k1")
 	x, r := g.open(httptest.NewRecorder(), r, nil)
 	defer g.done(x, r, true, true)

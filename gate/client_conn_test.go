@@ -25,7 +25,8 @@ func TestClientConn_Connection(t *testing.T) {
 		t.Helper()
 		v := gatetest.Visit(t, entry)
 		long := strings.Repeat("x", 200_000)
-		v.Send(gatetest.RawRequest("POST", "/1", "a") + gatetest.RawRequest("HEAD", "/2", "") + gatetest.RawRequest("POST", "/3", long) + gatetest.RawRequest("GET", "/%34", ""))
+		v.Send(gatetest.RawRequest("POST", "/1", "a") + gatetest.RawRequest("HEAD", "/2", "") +
+			gatetest.RawRequest("POST", "/3", long) + gatetest.RawRequest("GET", "/%34", ""))
 		v.Receives("POST", "POST /1 1")
 		v.Receives("HEAD", "")
 		v.Receives("POST", "POST /3 200000")
@@ -47,7 +48,8 @@ func TestClientConn_Connection(t *testing.T) {
 		if got := v.Receives("POST", "POST /6 4").Header.Get(protocol.HeaderEpoch); got != "9" {
 			t.Errorf("epoch %q", got)
 		}
-		v.Send(gatetest.RawRequest("POST", "/7", "") + "POST /8 HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n0\r\n\r\n")
+		v.Send(gatetest.RawRequest("POST", "/7", "") +
+			"POST /8 HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n0\r\n\r\n")
 		v.Receives("POST", "POST /7 0")
 		v.Receives("POST", "POST /8 1")
 	})
@@ -56,8 +58,11 @@ func TestClientConn_Connection(t *testing.T) {
 // What an instance says beyond its answer comes to the client, but not what is for the gate alone.
 func TestClientConn_Headers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		in := gatetest.NewCanned(t, gatetest.CannedOK, "HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\nHTTP/1.1 200 Fine\r\nTransfer-Encoding: chunked\r\nTrailer: Sum\r\n"+
-			"Connection: Hop\r\nHop: a\r\nKeep-Alive: 5\r\nX-Ha-Epoch: 99\r\nSet-Cookie: a\r\nSet-Cookie: b\r\nOdd one: a\r\n\r\n2\r\nok\r\n0\r\nSum: 7\r\n\r\n")
+		in := gatetest.NewCanned(t, gatetest.CannedOK,
+			"HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\nHTTP/1.1 200 Fine\r\nTransfer-Encoding: chunked\r\n"+
+				"Trailer: Sum\r\n"+
+				"Connection: Hop\r\nHop: a\r\nKeep-Alive: 5\r\nX-Ha-Epoch: 99\r\nSet-Cookie: a\r\nSet-Cookie: b\r\n"+
+				"Odd one: a\r\n\r\n2\r\nok\r\n0\r\nSum: 7\r\n\r\n")
 		v := gatetest.Visit(t, in.BehindGate(t))
 		v.Send(gatetest.RawRequest("POST", "/", "")) // it makes the connection
 		v.Receives("POST", "ok")
@@ -75,10 +80,16 @@ func TestClientConn_Headers(t *testing.T) {
 	})
 }
 
-// An answer that ends with its connection does so at the client, too: else the next one would be a part of it.
+// An answer that ends with its connection does so at the client, too: else the next one would be a
+// part of it.
 func TestClientConn_EndsWithTheAnswer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		in := gatetest.NewCanned(t, gatetest.CannedOK, "HTTP/1.1 200 OK\r\n\r\nsome"+gatetest.HangUp, gatetest.CannedOther)
+		in := gatetest.NewCanned(
+			t,
+			gatetest.CannedOK,
+			"HTTP/1.1 200 OK\r\n\r\nsome"+gatetest.HangUp,
+			gatetest.CannedOther,
+		)
 		v := gatetest.VisitAgain(t, in.BehindGate(t))
 		v.Send(gatetest.RawRequest("POST", "/1", "") + gatetest.RawRequest("POST", "/2", ""))
 		if res := v.Receives("POST", "some"); !res.Close || len(res.Header.Values("Date")) != 1 {
@@ -90,7 +101,8 @@ func TestClientConn_EndsWithTheAnswer(t *testing.T) {
 	})
 }
 
-// A client that sends its headers bit by bit, or nothing but empty lines, does not get more time for them than others.
+// A client that sends its headers bit by bit, or nothing but empty lines, does not get more time
+// for them than others.
 func TestHeaderTime_Trickle(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for begin, more := range map[string]string{"GET / HTTP/1.1\r\nA: ": "x", "": "\r\n"} {
@@ -118,7 +130,9 @@ func TestHeaderTime_Trickle(t *testing.T) {
 func TestHeaderTime_SecondRequest(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := gatetest.NewWorld(t)
-		n := w.Add("n1", gatetest.Echo, func(cfg *gate.Config) { cfg.Limits.HeaderTime, cfg.Limits.Idle = 100*time.Millisecond, time.Hour })
+		n := w.Add("n1", gatetest.Echo, func(cfg *gate.Config) {
+			cfg.Limits.HeaderTime, cfg.Limits.Idle = 100*time.Millisecond, time.Hour
+		})
 		w.Serve(n, 7)
 		v := gatetest.Visit(t, n)
 		_, _ = io.WriteString(v.Conn, gatetest.RawRequest("POST", "/", "five.")+"POST / HT")
@@ -164,7 +178,8 @@ func TestClientConn_LineAfterBody(t *testing.T) {
 	})
 }
 
-// An answer has a date, as RFC 9110 wants of whoever forwards it, if its instance has given it none.
+// An answer has a date, as RFC 9110 wants of whoever forwards it, if its instance has given it
+// none.
 func TestClientConn_Date(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		v := gatetest.Visit(t, gatetest.NewCanned(t, gatetest.CannedOK).BehindGate(t))
@@ -232,7 +247,8 @@ func TestClientConn_Silent(t *testing.T) {
 	}
 }
 
-// When a body stops in the middle the instance gets the rest of it, not what was in the buffer before.
+// When a body stops in the middle the instance gets the rest of it, not what was in the buffer
+// before.
 func TestClientConn_HalfBody(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := gatetest.NewWorld(t)

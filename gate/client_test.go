@@ -23,19 +23,56 @@ func TestSmuggling(t *testing.T) {
 		seen := make(chan string, 10)
 		n := w.Add("n1", http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 			body, _ := io.ReadAll(r.Body)
-			seen <- fmt.Sprintf("%s %s %d %v %q %q", r.Method, r.URL.Path, r.ContentLength, r.TransferEncoding, r.Header.Get("Folded"), body)
+			seen <- fmt.Sprintf("%s %s %d %v %q %q",
+				r.Method, r.URL.Path, r.ContentLength, r.TransferEncoding, r.Header.Get("Folded"), body)
 		}))
 		w.Serve(n, 7)
 		const hidden = "GET /hidden HTTP/1.1\r\nHost: h\r\n\r\n"
 		for name, c := range map[string]struct{ request, code, seen string }{
-			"two lengths":              {"POST / HTTP/1.1\r\nHost: h\r\nContent-Length: 5\r\nContent-Length: 6\r\nConnection: close\r\n\r\n123456", "400", ""},
-			"length with a sign":       {"POST / HTTP/1.1\r\nHost: h\r\nContent-Length: +5\r\nConnection: close\r\n\r\n12345", "400", ""},
-			"length and chunks":        {"POST / HTTP/1.1\r\nHost: h\r\nContent-Length: 3\r\nTransfer-Encoding: chunked\r\nConnection: close\r\n\r\n5\r\n12345\r\n0\r\n\r\n" + hidden, "200", `POST / -1 [chunked] "" "12345"`},
-			"unknown transfer coding":  {"POST / HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: xchunked\r\nConnection: close\r\n\r\n0\r\n\r\n" + hidden, "501", ""},
-			"space before the colon":   {"POST / HTTP/1.1\r\nHost: h\r\nContent-Length : 5\r\nConnection: close\r\n\r\n12345", "400", ""},
-			"a folded line":            {"GET / HTTP/1.1\r\nHost: h\r\nFolded: a\r\n Transfer-Encoding: chunked\r\nConnection: close\r\n\r\n", "200", `GET / 0 [] "a Transfer-Encoding: chunked" ""`},
-			"two hosts":                {"GET / HTTP/1.1\r\nHost: h\r\nHost: i\r\nConnection: close\r\n\r\n", "400", ""},
-			"another name for upgrade": {"GET / HTTP/1.1\r\nHost: h\r\nConnection: Upgrade, close\r\nUpgrade: h2c\r\n\r\n", "200", `GET / 0 [] "" ""`},
+			"two lengths": {
+				"POST / HTTP/1.1\r\nHost: h\r\nContent-Length: 5\r\nContent-Length: 6\r\n" +
+					"Connection: close\r\n\r\n123456",
+				"400",
+				"",
+			},
+			"length with a sign": {
+				"POST / HTTP/1.1\r\nHost: h\r\nContent-Length: +5\r\nConnection: close\r\n\r\n12345",
+				"400",
+				"",
+			},
+			"length and chunks": {
+				"POST / HTTP/1.1\r\nHost: h\r\nContent-Length: 3\r\nTransfer-Encoding: chunked\r\n" +
+					"Connection: close\r\n\r\n5\r\n12345\r\n0\r\n\r\n" +
+					hidden,
+				"200",
+				`POST / -1 [chunked] "" "12345"`,
+			},
+			"unknown transfer coding": {
+				"POST / HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: xchunked\r\nConnection: close\r\n\r\n0\r\n\r\n" +
+					hidden,
+				"501",
+				"",
+			},
+			"space before the colon": {
+				"POST / HTTP/1.1\r\nHost: h\r\nContent-Length : 5\r\nConnection: close\r\n\r\n12345",
+				"400",
+				"",
+			},
+			"a folded line": {
+				"GET / HTTP/1.1\r\nHost: h\r\nFolded: a\r\n Transfer-Encoding: chunked\r\nConnection: close\r\n\r\n",
+				"200",
+				`GET / 0 [] "a Transfer-Encoding: chunked" ""`,
+			},
+			"two hosts": {
+				"GET / HTTP/1.1\r\nHost: h\r\nHost: i\r\nConnection: close\r\n\r\n",
+				"400",
+				"",
+			},
+			"another name for upgrade": {
+				"GET / HTTP/1.1\r\nHost: h\r\nConnection: Upgrade, close\r\nUpgrade: h2c\r\n\r\n",
+				"200",
+				`GET / 0 [] "" ""`,
+			},
 		} {
 			got := gatetest.AskRaw(t, n, c.request)
 			if !strings.HasPrefix(got, "HTTP/1.1 "+c.code) || strings.Count(got, "HTTP/1.1 ") != 1 {
@@ -56,7 +93,8 @@ func TestSmuggling(t *testing.T) {
 		if !strings.HasPrefix(got, "HTTP/1.1 431") {
 			t.Errorf("oversized headers: %.100q", got)
 		}
-		if got := gatetest.AskRaw(t, n, "CONNECT h:1 HTTP/1.1\r\nHost: h:1\r\nConnection: close\r\n\r\n"); !strings.HasPrefix(got, "HTTP/1.1 405") {
+		if got := gatetest.AskRaw(t, n,
+			"CONNECT h:1 HTTP/1.1\r\nHost: h:1\r\nConnection: close\r\n\r\n"); !strings.HasPrefix(got, "HTTP/1.1 405") {
 			t.Errorf("CONNECT: %.100q", got)
 		}
 	})
@@ -69,7 +107,9 @@ func TestUpgrade_OnlyWebSocket(t *testing.T) {
 		seen := make(chan http.Header, 1)
 		n := w.Add("n1", http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { seen <- r.Header }))
 		w.Serve(n, 7)
-		gatetest.AskRaw(t, n, "GET / HTTP/1.1\r\nHost: h\r\nConnection: Upgrade, HTTP2-Settings, close\r\nUpgrade: h2c\r\nHTTP2-Settings: AAMAAABkAARAAAAAAAIAAAAA\r\n\r\n")
+		gatetest.AskRaw(t, n,
+			"GET / HTTP/1.1\r\nHost: h\r\nConnection: Upgrade, HTTP2-Settings, close\r\nUpgrade: h2c\r\n"+
+				"HTTP2-Settings: AAMAAABkAARAAAAAAAIAAAAA\r\n\r\n")
 		if h := <-seen; h.Get("Upgrade") != "" {
 			t.Errorf("the instance is asked for %q", h.Get("Upgrade"))
 		}
@@ -152,7 +192,8 @@ func TestClientVanishes(t *testing.T) {
 	})
 }
 
-// A client that waits before it sends a large body is told to go on when there is somebody to take it.
+// A client that waits before it sends a large body is told to go on when there is somebody to take
+// it.
 func TestExpectContinue(t *testing.T) {
 	gatetest.TwoSteps(t, gatetest.Tell("n1", nil), func(t *testing.T, primary, entry *gatetest.Node) {
 		t.Helper()

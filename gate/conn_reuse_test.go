@@ -41,7 +41,9 @@ func TestSurplus_AfterLongAnswer(t *testing.T) {
 					if _, err := http.ReadRequest(in); err != nil {
 						return
 					}
-					_, _ = io.WriteString(conn, "HTTP/1.1 200 OK\r\nContent-Length: 60000\r\n\r\n"+long+"HTTP/1.1 200 OK\r\nContent-Length: 6\r\n\r\nSECRET")
+					_, _ = io.WriteString(conn,
+						"HTTP/1.1 200 OK\r\nContent-Length: 60000\r\n\r\n"+long+
+							"HTTP/1.1 200 OK\r\nContent-Length: 6\r\n\r\nSECRET")
 				}
 			}()
 		}
@@ -52,7 +54,12 @@ func TestSurplus_AfterLongAnswer(t *testing.T) {
 	for range 4 {
 		all.Go(func() {
 			for range 500 {
-				r, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+l.Addr().String(), http.NoBody)
+				r, err := http.NewRequestWithContext(
+					t.Context(),
+					http.MethodGet,
+					"http://"+l.Addr().String(),
+					http.NoBody,
+				)
 				if err != nil {
 					t.Error(err)
 					return
@@ -75,10 +82,12 @@ func TestSurplus_AfterLongAnswer(t *testing.T) {
 	}
 }
 
-// llama-server closes its connection after a stream without saying so. Here its FIN comes only after the next request.
+// llama-server closes its connection after a stream without saying so. Here its FIN comes only
+// after the next request.
 func TestReuse_NotAfterStreamWithKeepAlive(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const stream = "HTTP/1.1 200 OK\r\nKeep-Alive: timeout=5, max=100\r\nContent-Type: text/event-stream\r\nTransfer-Encoding: chunked\r\n\r\n" +
+		const stream = "HTTP/1.1 200 OK\r\nKeep-Alive: timeout=5, max=100\r\nContent-Type: text/event-stream\r\n" +
+			"Transfer-Encoding: chunked\r\n\r\n" +
 			"e\r\ndata: [DONE]\n\n\r\n0\r\n\r\n"
 		v := gatetest.Visit(t, gatetest.NewCanned(t, stream, gatetest.HangUp).BehindGate(t))
 		for _, size := range []int{1, buffer.SmallBody + 1} {
@@ -90,8 +99,8 @@ func TestReuse_NotAfterStreamWithKeepAlive(t *testing.T) {
 	})
 }
 
-// What a server sends beyond an answer is not the answer to the next client, not even if that asks before the transport has
-// seen it.
+// What a server sends beyond an answer is not the answer to the next client, not even if that asks
+// before the transport has seen it.
 func TestSurplus(t *testing.T) {
 	// This uses real sockets, because the gate peeks into the socket for the surplus.
 	s := httptest.NewTLSServer(http.NotFoundHandler())
@@ -99,7 +108,11 @@ func TestSurplus(t *testing.T) {
 	s.Close()
 	for name, secure := range map[string]*tls.Config{"plain": nil, "TLS": {RootCAs: roots, ServerName: "example.com"}} {
 		t.Run(name, func(t *testing.T) {
-			c := gatetest.NewCanned(t, gatetest.CannedOK+"HTTP/1.1 200 OK\r\nContent-Length: 6\r\n\r\nSECRET", gatetest.CannedOK)
+			c := gatetest.NewCanned(
+				t,
+				gatetest.CannedOK+"HTTP/1.1 200 OK\r\nContent-Length: 6\r\n\r\nSECRET",
+				gatetest.CannedOK,
+			)
 			if secure != nil {
 				c.TLS.Store(&tls.Config{Certificates: certificates})
 			}
@@ -108,7 +121,12 @@ func TestSurplus(t *testing.T) {
 				cfg.Instances[0].Address, cfg.Instances[0].TLS = c.Address, secure
 			})
 			get := func(trace *httptrace.ClientTrace) string {
-				r, err := http.NewRequestWithContext(httptrace.WithClientTrace(t.Context(), trace), http.MethodGet, "http://"+c.Address, http.NoBody)
+				r, err := http.NewRequestWithContext(
+					httptrace.WithClientTrace(t.Context(), trace),
+					http.MethodGet,
+					"http://"+c.Address,
+					http.NoBody,
+				)
 				if err != nil {
 					t.Error(err)
 					return ""
@@ -128,7 +146,9 @@ func TestSurplus(t *testing.T) {
 			sent, second := make(chan struct{}), make(chan string, 1)
 			offered := func(error) { // the transport looks for more when this returns
 				go func() {
-					second <- get(&httptrace.ClientTrace{WroteRequest: func(httptrace.WroteRequestInfo) { close(sent) }})
+					second <- get(&httptrace.ClientTrace{
+						WroteRequest: func(httptrace.WroteRequestInfo) { close(sent) },
+					})
 				}()
 				select {
 				case <-sent:

@@ -27,14 +27,18 @@ func vanish(t *testing.T, conn net.Conn) {
 	}
 	drop := []unix.SockFilter{{Code: unix.BPF_RET | unix.BPF_K}}
 	gone := raw.Control(func(fd uintptr) {
-		err = unix.SetsockoptSockFprog(int(fd), unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &unix.SockFprog{Len: 1, Filter: &drop[0]})
+		err = unix.SetsockoptSockFprog(int(fd), unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &unix.SockFprog{
+			Len:    1,
+			Filter: &drop[0],
+		})
 	})
 	if gone != nil || err != nil {
 		t.Fatal(gone, err)
 	}
 }
 
-// atStandby sends a long request to a standby of which there is only the connection. It returns that, and what the client is told first.
+// atStandby sends a long request to a standby of which there is only the connection. It returns
+// that, and what the client is told first.
 func atStandby(t *testing.T, before func(net.Conn)) (entry *gatetest.Node, standby net.Conn, told <-chan string) {
 	t.Helper()
 	l := gatetest.Listen(t)

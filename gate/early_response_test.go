@@ -43,8 +43,8 @@ func (c *stalled) Close() error {
 	return c.Conn.Close()
 }
 
-// An instance may answer before it has read the request. What its client then sends of that, and the next request right behind it, must
-// not meet in net/http: that would end the node.
+// An instance may answer before it has read the request. What its client then sends of that, and
+// the next request right behind it, must not meet in net/http: that would end the node.
 func TestEarlyAnswer_NextRequest(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		full := make(chan struct{})
@@ -70,17 +70,21 @@ func TestEarlyAnswer_NextRequest(t *testing.T) {
 		w.Serve(n, 7)
 		v := gatetest.Visit(t, n)
 		const size, rest = 20000, 100
-		v.Send("POST /early HTTP/1.1\r\nHost: h\r\nTE: trailers\r\nContent-Length: 20000\r\n\r\n" + strings.Repeat("x", size-rest))
+		v.Send("POST /early HTTP/1.1\r\nHost: h\r\nTE: trailers\r\nContent-Length: 20000\r\n\r\n" +
+			strings.Repeat("x", size-rest))
 		res := v.Receives("POST", "ok")
 		// It comes when the handler is over, or is refused.
-		_, _ = io.WriteString(v.Conn, strings.Repeat("x", rest)+"POST /next HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n0\r\n\r\n")
+		_, _ = io.WriteString(v.Conn,
+			strings.Repeat("x", rest)+
+				"POST /next HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n0\r\n\r\n")
 		if more, _ := io.ReadAll(v.Reader); !res.Close || len(more) > 0 {
 			t.Errorf("the client may send more: %v, and gets %q", res.Header, more)
 		}
 	})
 }
 
-// A client that has its answer, and never sends the rest of its request, does not keep the connection.
+// A client that has its answer, and never sends the rest of its request, does not keep the
+// connection.
 func TestEarlyAnswer_RestNeverComes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := gatetest.NewWorld(t)
@@ -128,7 +132,9 @@ func TestEarlyAnswer_ReachesUploader(t *testing.T) {
 			v := gatetest.Visit(t, entry)
 			clients.Go(func() {
 				_, sendErr := io.Copy(v.Conn, io.MultiReader(
-					strings.NewReader(fmt.Sprintf("POST %s HTTP/1.1\r\nHost: h\r\nContent-Length: %d\r\n\r\n", path, len(upload))), strings.NewReader(upload)))
+					strings.NewReader(fmt.Sprintf("POST %s HTTP/1.1\r\nHost: h\r\nContent-Length: %d\r\n\r\n",
+						path, len(upload))),
+					strings.NewReader(upload)))
 				res, err := http.ReadResponse(v.Reader, nil)
 				if sendErr != nil || err != nil || res.StatusCode != want {
 					t.Errorf("%s through %s: sending: %v; response: %v, %v", path, entry.ID, sendErr, res, err)

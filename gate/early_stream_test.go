@@ -12,7 +12,8 @@ import (
 	"github.com/hastate/hastate/gate/internal/protocol"
 )
 
-// After early keep-alives the headers are gone, so the event must say that the gate gave up on the request.
+// After early keep-alives the headers are gone, so the event must say that the gate gave up on the
+// request.
 func TestLateError_KeepsShouldRetry(t *testing.T) {
 	for _, c := range []struct {
 		status int
@@ -25,7 +26,11 @@ func TestLateError_KeepsShouldRetry(t *testing.T) {
 	} {
 		client := httptest.NewRecorder()
 		client.Header().Set(protocol.HeaderShouldRetry, c.header)
-		w := newReply(client, httptest.NewRequestWithContext(t.Context(), http.MethodPost, "/v1/chat/completions", nil), newIdleGate(t, Config{}))
+		w := newReply(
+			client,
+			httptest.NewRequestWithContext(t.Context(), http.MethodPost, "/v1/chat/completions", nil),
+			newIdleGate(t, Config{}),
+		)
 		w.early = &earlyStream{body: []byte(`{"error":{"message":"the reason"}}`)}
 		w.lateHeader(c.status)
 		w.reportLateError(dialect.Chat)

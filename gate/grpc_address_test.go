@@ -20,7 +20,9 @@ import (
 
 func TestGRPCAddress(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		http1 := gatetest.NewServer(t, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "over HTTP") }))
+		http1 := gatetest.NewServer(t, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			_, _ = io.WriteString(w, "over HTTP")
+		}))
 		defer http1.Close()
 		listener := gatetest.Listen(t)
 		server := grpc.NewServer()

@@ -29,7 +29,10 @@ func echoHeaders(names ...string) http.HandlerFunc {
 }
 
 func TestTrustedProxies(t *testing.T) {
-	sent := []string{"X-Forwarded-For", "192.0.2.1", "X-Forwarded-Proto", "https", "X-Forwarded-Host", "llm.test", "X-Forwarded-Port", "443", "Forwarded", "proto=https"}
+	sent := []string{
+		"X-Forwarded-For", "192.0.2.1", "X-Forwarded-Proto", "https", "X-Forwarded-Host", "llm.test",
+		"X-Forwarded-Port", "443", "Forwarded", "proto=https",
+	}
 	for _, c := range []struct {
 		name, trusted string
 		headers       []string
@@ -37,7 +40,12 @@ func TestTrustedProxies(t *testing.T) {
 	}{
 		{"trusted", "127.0.0.0/8", sent, "192.0.2.1, 127.0.0.1|https|llm.test|443|proto=https"},
 		{"trusted without headers", "127.0.0.0/8", nil, "127.0.0.1|http|GATE||"},
-		{"trusted but hop-by-hop", "127.0.0.0/8", []string{"Connection", "forwarded", "Forwarded", "proto=https"}, "127.0.0.1|http|GATE||"},
+		{
+			"trusted but hop-by-hop",
+			"127.0.0.0/8",
+			[]string{"Connection", "forwarded", "Forwarded", "proto=https"},
+			"127.0.0.1|http|GATE||",
+		},
 		{"untrusted", "10.0.0.0/8", sent, "127.0.0.1|http|GATE||"},
 		{"no list", "", sent, "192.0.2.1, 127.0.0.1|http|GATE|443|"},
 	} {
@@ -49,7 +57,12 @@ func TestTrustedProxies(t *testing.T) {
 					}
 				}
 				w := gatetest.NewWorld(t)
-				primary := w.Add("n1", echoHeaders("X-Forwarded-For", "X-Forwarded-Proto", "X-Forwarded-Host", "X-Forwarded-Port", "Forwarded"), trust)
+				primary := w.Add(
+					"n1",
+					echoHeaders("X-Forwarded-For", "X-Forwarded-Proto", "X-Forwarded-Host", "X-Forwarded-Port",
+						"Forwarded"),
+					trust,
+				)
 				w.Serve(primary, 7)
 				for _, n := range []*gatetest.Node{primary, w.Add("n2", nil, trust)} {
 					want := strings.ReplaceAll("GATE|"+c.want, "GATE", n.Address)
@@ -77,7 +90,11 @@ func TestRewriteHost(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				w := gatetest.NewWorld(t)
-				primary, entry := w.Add("n1", echoHeaders("X-Forwarded-Host", protocol.HeaderRewriteHost), c.primary), w.Add("n2", nil, c.entry)
+				primary, entry := w.Add(
+					"n1",
+					echoHeaders("X-Forwarded-Host", protocol.HeaderRewriteHost),
+					c.primary,
+				), w.Add("n2", nil, c.entry)
 				w.Serve(primary, 7)
 				host := entry.Address
 				if c.rewritten {
@@ -92,7 +109,8 @@ func TestRewriteHost(t *testing.T) {
 	}
 }
 
-// TestRewriteHost_SameOrigin: with another Host the server would refuse the request as cross-origin.
+// TestRewriteHost_SameOrigin: with another Host the server would refuse the request as
+// cross-origin.
 func TestRewriteHost_SameOrigin(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := gatetest.NewWorld(t)
@@ -160,17 +178,27 @@ func TestStrangers(t *testing.T) {
 		entry := w.Add("n2", nil)
 		w.Serve(n, 7)
 		for _, at := range []*gatetest.Node{n, entry} {
-			res, text := gatetest.Ask(t, at, "GET", "/", "", "X-HA-Epoch", "8", "X_HA_Epoch", "8", "x-ha-other", "1", "X-Forwarded-Proto", "gopher", "X-Forwarded-For", "1.2.3.4")
+			res, text := gatetest.Ask(
+				t, at, "GET", "/", "", "X-HA-Epoch", "8", "X_HA_Epoch", "8", "x-ha-other", "1", "X-Forwarded-Proto",
+				"gopher", "X-Forwarded-For", "1.2.3.4",
+			)
 			if res.StatusCode != http.StatusOK {
 				t.Fatalf("%d %q", res.StatusCode, text)
 			}
 			h := <-shown
 			for name, values := range h {
-				if protocol.IsGateHeader(name) && name != protocol.HeaderEpoch && name != protocol.HeaderGroup && name != protocol.HeaderRequestID || len(values) != 1 {
+				if protocol.IsGateHeader(name) &&
+					name != protocol.HeaderEpoch &&
+					name != protocol.HeaderGroup &&
+					name != protocol.HeaderRequestID ||
+					len(values) != 1 {
 					t.Errorf("the instance is shown %s: %q", name, values)
 				}
 			}
-			if h.Get(protocol.HeaderEpoch) != "7" || h.Get("X-Forwarded-Proto") != "http" || h.Get("X-Forwarded-For") != "1.2.3.4, 127.0.0.1" || h.Get("X-Forwarded-Host") != at.Address {
+			if h.Get(protocol.HeaderEpoch) != "7" ||
+				h.Get("X-Forwarded-Proto") != "http" ||
+				h.Get("X-Forwarded-For") != "1.2.3.4, 127.0.0.1" ||
+				h.Get("X-Forwarded-Host") != at.Address {
 				t.Errorf("the instance is shown %v", h)
 			}
 		}

@@ -45,7 +45,9 @@ func nested(depth int) string { return strings.Repeat("[", depth) + strings.Repe
 // describeRequest responds with what the server got, if it got a whole request.
 var describeRequest = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 	if body, err := io.ReadAll(r.Body); err == nil {
-		fmt.Fprintf(w, "group=%s encoding=%s bytes=%d", r.Header.Get(protocol.HeaderGroup), r.Header.Get("Content-Encoding")+r.Header.Get("X-Body-Compressed"), len(body))
+		fmt.Fprintf(w, "group=%s encoding=%s bytes=%d",
+			r.Header.Get(protocol.HeaderGroup), r.Header.Get("Content-Encoding")+r.Header.Get("X-Body-Compressed"),
+			len(body))
 	} else {
 		panic(http.ErrAbortHandler)
 	}
@@ -58,20 +60,33 @@ func TestInspect_GateAndServerAgreeOnTheModel(t *testing.T) {
 		return "--b\r\nContent-Disposition: form-data; name=\"model\"\r\n\r\n" + model + "\r\n"
 	}
 	const form, encoding = "Content-Type:multipart/form-data; boundary=b", "Content-Encoding:"
-	gatetest.TwoSteps(t, describeRequest, func(t *testing.T, _, entry *gatetest.Node) { //nolint:thelper // the body of the test
+	//nolint:thelper // the body of the test
+	gatetest.TwoSteps(t, describeRequest, func(t *testing.T, _, entry *gatetest.Node) {
 		for name, c := range map[string]struct{ header, body, want string }{
-			"gzip":                   {encoding + "gzip", compress("gzip", large), "200 group=b encoding= bytes=17"},
-			"deflate":                {encoding + "deflate", compress("deflate", large), "200 group=b encoding= bytes=17"},
-			"zstd":                   {encoding + "ZSTD", compress("zstd", large), "200 group=b encoding= bytes=17"},
-			"unknown encoding":       {encoding + "br", "????", "415 Content-Encoding"},
-			"SGLang's header":        {"X-Body-Compressed:zstd", compress("zstd", large), "200 group=b encoding= bytes=17"},
-			"empty content":          {encoding + "gzip", compress("gzip", ""), "400 is empty"},
-			"a character set":        {encoding + "UTF-8", `{"model":"large",` + pad + `}`, "200 group=b"},
-			"plainly JSON":           {encoding + "br", large, "200 group=b encoding= bytes=17"},
-			"not what it says":       {encoding + "gzip", "????", "400 does not match"},
-			"truncated gzip":         {encoding + "gzip", compress("gzip", large)[:20], "400 does not match"},
-			"decompression bomb":     {encoding + "gzip", compress("gzip", strings.Repeat(" ", 100*limit)), "413 200000 bytes"},
-			"twice, compressed":      {encoding + "gzip", compress("gzip", `{"model":"small","model":"large"}`), "400 more than once"},
+			"gzip": {encoding + "gzip", compress("gzip", large), "200 group=b encoding= bytes=17"},
+			"deflate": {
+				encoding + "deflate", compress("deflate", large), "200 group=b encoding= bytes=17",
+			},
+			"zstd":             {encoding + "ZSTD", compress("zstd", large), "200 group=b encoding= bytes=17"},
+			"unknown encoding": {encoding + "br", "????", "415 Content-Encoding"},
+			"SGLang's header": {
+				"X-Body-Compressed:zstd", compress("zstd", large), "200 group=b encoding= bytes=17",
+			},
+			"empty content":    {encoding + "gzip", compress("gzip", ""), "400 is empty"},
+			"a character set":  {encoding + "UTF-8", `{"model":"large",` + pad + `}`, "200 group=b"},
+			"plainly JSON":     {encoding + "br", large, "200 group=b encoding= bytes=17"},
+			"not what it says": {encoding + "gzip", "????", "400 does not match"},
+			"truncated gzip":   {encoding + "gzip", compress("gzip", large)[:20], "400 does not match"},
+			"decompression bomb": {
+				encoding + "gzip",
+				compress("gzip", strings.Repeat(" ", 100*limit)),
+				"413 200000 bytes",
+			},
+			"twice, compressed": {
+				encoding + "gzip",
+				compress("gzip", `{"model":"small","model":"large"}`),
+				"400 more than once",
+			},
 			"twice":                  {"", `{"model":"small","model":"large"}`, "400 more than once"},
 			"twice, escaped":         {"", `{"model":"small","mod\u0065l":"large"}`, "400 more than once"},
 			"twice, in another case": {"", `{"model":"small","Model":"large"}`, "400 more than once"},
@@ -87,7 +102,11 @@ func TestInspect_GateAndServerAgreeOnTheModel(t *testing.T) {
 			"model past the buffer":  {"", `{` + pad + `,"model":"large"}`, "413 before its model"},
 			"deep":                   {"", `{"model":"large","x":` + nested(jsonscan.MaxDepth-1) + `}`, "200 group=b"},
 			"too deep":               {"", `{"model":"large","x":` + nested(jsonscan.MaxDepth) + `}`, "400 500 levels"},
-			"too deep, late":         {"", `{"model":"large",` + pad + `,"y":` + nested(jsonscan.MaxDepth) + `}`, "400 500 levels"},
+			"too deep, late": {
+				"",
+				`{"model":"large",` + pad + `,"y":` + nested(jsonscan.MaxDepth) + `}`,
+				"400 500 levels",
+			},
 		} {
 			status, want, _ := strings.Cut(c.want, " ")
 			var header []string
@@ -104,7 +123,10 @@ func TestInspect_GateAndServerAgreeOnTheModel(t *testing.T) {
 			t.Errorf("twice in a query: %d %s", res.StatusCode, text)
 		}
 	}, func(c *gate.Config) {
-		c.Routes, c.Limits.KeptBody = []gate.Route{{Model: "small", Group: "default"}, {Model: "large", Group: "b"}}, limit
+		c.Routes, c.Limits.KeptBody = []gate.Route{
+			{Model: "small", Group: "default"},
+			{Model: "large", Group: "b"},
+		}, limit
 		c.Group = "default"
 		for _, in := range c.Instances {
 			in.Group = "b"
@@ -115,7 +137,9 @@ func TestInspect_GateAndServerAgreeOnTheModel(t *testing.T) {
 
 func TestInspect_UnreadableBodyGoesToThePrimaryUnchanged(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		nodes := gatetest.NewPool(t, gate.BalanceSpread, func(_ string, w http.ResponseWriter, r *http.Request) { describeRequest(w, r) })
+		nodes := gatetest.NewPool(t, gate.BalanceSpread, func(_ string, w http.ResponseWriter, r *http.Request) {
+			describeRequest(w, r)
+		})
 		res, text := gatetest.Ask(t, nodes[1], "POST", gatetest.ChatPath, "????", "Content-Encoding", "br")
 		if want := "group=default encoding=br bytes=4"; text != want || res.Header.Get(protocol.HeaderEpoch) != "7" {
 			t.Errorf("%q with headers %v, want %q from the primary", text, res.Header, want)
@@ -126,9 +150,19 @@ func TestInspect_UnreadableBodyGoesToThePrimaryUnchanged(t *testing.T) {
 func TestInspect_BodyLimitAppliesToTheContent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := gatetest.NewWorld(t)
-		n := w.Add("n1", describeRequest, gatetest.InferenceGroup, func(c *gate.Config) { c.Clients = &gate.ClientLimits{BodyBytes: 1000} })
+		n := w.Add("n1", describeRequest, gatetest.InferenceGroup, func(c *gate.Config) {
+			c.Clients = &gate.ClientLimits{BodyBytes: 1000}
+		})
 		w.Serve(n, 7)
-		res, text := gatetest.Ask(t, n, "POST", gatetest.ChatPath, compress("gzip", strings.Repeat(" ", 1001)), "Content-Encoding", "gzip")
+		res, text := gatetest.Ask(
+			t,
+			n,
+			"POST",
+			gatetest.ChatPath,
+			compress("gzip", strings.Repeat(" ", 1001)),
+			"Content-Encoding",
+			"gzip",
+		)
 		if res.StatusCode != http.StatusRequestEntityTooLarge {
 			t.Errorf("%d %s", res.StatusCode, text)
 		}
@@ -140,7 +174,16 @@ func TestInspect_SessionRequestsAreNotBalanced(t *testing.T) {
 		nodes := gatetest.NewPool(t, gate.BalanceSpread, nil)
 		for _, path := range []string{"/generate", gatetest.ChatPath} {
 			for i := range 10 {
-				res, _ := gatetest.Ask(t, nodes[1], "POST", path, fmt.Sprintf(`{"text":"t%d","messages":[{"role":"user","content":"t%[1]d"}],"session_params":{"id":"s1"}}`, i))
+				res, _ := gatetest.Ask(
+					t,
+					nodes[1],
+					"POST",
+					path,
+					fmt.Sprintf(
+						`{"text":"t%d","messages":[{"role":"user","content":"t%[1]d"}],"session_params":{"id":"s1"}}`,
+						i,
+					),
+				)
 				if res.Header.Get(protocol.HeaderEpoch) != "7" {
 					t.Fatalf("%s went to %s, not to the primary", path, res.Header.Get(protocol.HeaderServer))
 				}
@@ -160,7 +203,10 @@ func TestInspect_DeepJSONFromServersAndPeers(t *testing.T) {
 		w.Serve(n, 7)
 		for name, header := range map[string][]string{
 			"client": nil,
-			"peer":   {protocol.HeaderPass, n.Gate.Pass(), protocol.HeaderGroup, "default", protocol.HeaderEpoch, "7", protocol.HeaderWarm, "1"},
+			"peer": {
+				protocol.HeaderPass, n.Gate.Pass(), protocol.HeaderGroup, "default", protocol.HeaderEpoch, "7",
+				protocol.HeaderWarm, "1",
+			},
 		} {
 			body := map[string]string{"client": "{}", "peer": `{"messages":` + nested(8e6) + `}`}[name]
 			res, text := gatetest.Ask(t, n, "POST", gatetest.ChatPath, body, header...)
@@ -183,7 +229,9 @@ func TestKeptBytes_BoundHeldRequests(t *testing.T) {
 	for name, routes := range map[string][]gate.Route{"plain": nil, "by model": {{Model: "m"}}} {
 		t.Run(name, func(t *testing.T) {
 			const budget, n = 4 << 20, 60
-			entry := gatetest.NewWorld(t).Add("n1", nil, func(c *gate.Config) { c.Limits.KeptBytes, c.Limits.KeptBody, c.Routes = budget, 3<<20, routes })
+			entry := gatetest.NewWorld(t).Add("n1", nil, func(c *gate.Config) {
+				c.Limits.KeptBytes, c.Limits.KeptBody, c.Routes = budget, 3<<20, routes
+			})
 			large := `{"model":"m","x":"` + strings.Repeat("x", 5<<19) + `"}`
 			before := heap()
 			var clients sync.WaitGroup
@@ -192,7 +240,12 @@ func TestKeptBytes_BoundHeldRequests(t *testing.T) {
 			defer cancel()
 			for i := range int64(n + 1) {
 				body := map[bool]string{true: large, false: `{"model":"m"}`}[i < n]
-				req, _ := http.NewRequestWithContext(ctx, "POST", "http://"+entry.Address+gatetest.ChatPath, strings.NewReader(body))
+				req, _ := http.NewRequestWithContext(
+					ctx,
+					"POST",
+					"http://"+entry.Address+gatetest.ChatPath,
+					strings.NewReader(body),
+				)
 				c := gatetest.Browser(t)
 				clients.Go(func() {
 					if res, err := c.Do(req); err == nil {
@@ -212,11 +265,19 @@ func TestKeptBytes_BoundHeldRequests(t *testing.T) {
 func TestProtect_StoredResponsesAreNoException(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := gatetest.NewWorld(t)
-		n := w.Add("n1", gatetest.Tell("n1", nil), gatetest.WithStore(t), func(c *gate.Config) { c.Protect, c.DenyPaths = true, []string{"DELETE:/v1/responses/*"} })
+		n := w.Add("n1", gatetest.Tell("n1", nil), gatetest.WithStore(t), func(c *gate.Config) {
+			c.Protect, c.DenyPaths = true, []string{"DELETE:/v1/responses/*"}
+		})
 		w.Serve(n, 7)
 		for request, want := range map[string]int{
-			"DELETE /v1/responses/x": 403, "DELETE /v1/responses/x/": 403, "DELETE /v1//responses/x": 403, "DELETE /responses/x": 403,
-			"DELETE /v1/responses/x%3B": 403, "POST /sleep/../v1/responses": 403, "GET /v1/responses/x": 404, "GET /responses/x": 404,
+			"DELETE /v1/responses/x":      403,
+			"DELETE /v1/responses/x/":     403,
+			"DELETE /v1//responses/x":     403,
+			"DELETE /responses/x":         403,
+			"DELETE /v1/responses/x%3B":   403,
+			"POST /sleep/../v1/responses": 403,
+			"GET /v1/responses/x":         404,
+			"GET /responses/x":            404,
 		} {
 			method, path, _ := strings.Cut(request, " ")
 			res, text := gatetest.Ask(t, n, method, path, map[string]string{"POST": `{"store":false}`}[method])
@@ -237,10 +298,16 @@ func TestStoredResponses_CopiesCountAgainstTheBuffer(t *testing.T) {
 			gatetest.WithStore(t), func(c *gate.Config) { c.Limits.KeptBytes = budget })
 		w.Serve(n, 7)
 		for _, c := range []struct{ others, size, want int64 }{
-			{0, budget / 6, 200}, {0, budget / 4, 413}, {0, budget * 2 / 9, 413}, {budget / 2, budget / 6, 503}, {budget, budget / 6, 503}, {budget, 1000, 200},
+			{0, budget / 6, 200},
+			{0, budget / 4, 413},
+			{0, budget * 2 / 9, 413},
+			{budget / 2, budget / 6, 503},
+			{budget, budget / 6, 503},
+			{budget, 1000, 200},
 		} {
 			n.Shared.Kept.Add(c.others)
-			res, text := gatetest.Ask(t, n, "POST", "/v1/responses", `{"store":false,"input":"`+strings.Repeat("x", int(c.size))+`"}`)
+			res, text := gatetest.Ask(t, n, "POST", "/v1/responses",
+				`{"store":false,"input":"`+strings.Repeat("x", int(c.size))+`"}`)
 			n.Shared.Kept.Add(-c.others)
 			if int64(res.StatusCode) != c.want {
 				t.Errorf("%+v: %d %s", c, res.StatusCode, text)

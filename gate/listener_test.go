@@ -18,7 +18,8 @@ import (
 	"github.com/hastate/hastate/gate/internal/gatetest"
 )
 
-// When no connection is left, answers end theirs: clients that ask without a pause would keep all others out.
+// When no connection is left, answers end theirs: clients that ask without a pause would keep all
+// others out.
 func TestConnections_TakeTurns(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := gatetest.NewWorld(t)
@@ -35,7 +36,8 @@ func TestConnections_TakeTurns(t *testing.T) {
 	})
 }
 
-// Who only holds connections keeps nobody out: those without a request are closed when few are left.
+// Who only holds connections keeps nobody out: those without a request are closed when few are
+// left.
 func TestConnections_IdleGiveWay(t *testing.T) {
 	s := httptest.NewTLSServer(http.NotFoundHandler())
 	certificates := s.TLS.Certificates

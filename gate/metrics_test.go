@@ -68,7 +68,9 @@ func TestLogAndMetrics(t *testing.T) {
 		var log bytes.Buffer
 		w := gatetest.NewWorld(t)
 		n1 := w.Add("n1", gatetest.Echo)
-		entry := w.Add("n2", nil, func(c *gate.Config) { c.AccessLog, c.Logger = true, slog.New(slog.NewTextHandler(&log, nil)) })
+		entry := w.Add("n2", nil, func(c *gate.Config) {
+			c.AccessLog, c.Logger = true, slog.New(slog.NewTextHandler(&log, nil))
+		})
 		w.Serve(n1, 7)
 		entry.ConnectPeer(t, "n1")
 		gatetest.Ask(t, entry, "POST", "/v1/completions?key=secret", "x", "X-HA-Group", "default")
@@ -77,7 +79,11 @@ func TestLogAndMetrics(t *testing.T) {
 		entry.Stop() // all is counted then
 		n1.Stop()
 		text := log.String()
-		if !strings.Contains(text, "path=/v1/completions ") || !strings.Contains(text, "method=HEAD ") || !strings.Contains(text, "code=200") || strings.Count(text, "answered_by=n1") != 2 || strings.Contains(text, "secret") {
+		if !strings.Contains(text, "path=/v1/completions ") ||
+			!strings.Contains(text, "method=HEAD ") ||
+			!strings.Contains(text, "code=200") ||
+			strings.Count(text, "answered_by=n1") != 2 ||
+			strings.Contains(text, "secret") {
 			t.Errorf("the log says %q", text)
 		}
 		for _, values := range []map[string]string{entry.Figures(), n1.Figures()} {
@@ -89,7 +95,8 @@ func TestLogAndMetrics(t *testing.T) {
 	})
 }
 
-// Each request is counted once, for its group and with its code, also if many come on one connection.
+// Each request is counted once, for its group and with its code, also if many come on one
+// connection.
 func TestMetrics_EachOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := gatetest.NewWorld(t)
@@ -122,7 +129,8 @@ func TestMetrics_EachOnce(t *testing.T) {
 		}
 		n.Stop() // all is counted then
 		for name, want := range map[string]string{
-			"hastate_gate_requests_total": "default 200: 7, other 200: 4", "hastate_gate_broken_total": "default: 1, other: 1",
+			"hastate_gate_requests_total": "default 200: 7, other 200: 4",
+			"hastate_gate_broken_total":   "default: 1, other: 1",
 		} {
 			if got := n.Totals(name); got != want {
 				t.Errorf("%s: %s, not %s", name, got, want)

@@ -33,7 +33,11 @@ func (s *listingServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case s.key != "" && r.Header.Get("Authorization") != s.key:
 		w.WriteHeader(http.StatusUnauthorized)
 	case r.URL.Path == "/v1/models":
-		fmt.Fprintf(w, `{"data":[{"id":"base","aliases":["b-second"]},{"id":"a"},{"id":"b-tag:latest"},{"id":"unrouted"},{"id":%q}]}`, adapter)
+		fmt.Fprintf(
+			w,
+			`{"data":[{"id":"base","aliases":["b-second"]},{"id":"a"},{"id":"b-tag:latest"},{"id":"unrouted"},{"id":%q}]}`,
+			adapter,
+		)
 	default:
 		fmt.Fprint(w, gjson.GetBytes(body, "model").Str)
 	}
@@ -46,7 +50,14 @@ func fleetRoutes(c *gate.Config) {
 
 func modelAtServer(t *testing.T, entry *gatetest.Node, model string, headers ...string) string {
 	t.Helper()
-	res, got := gatetest.Ask(t, entry, http.MethodPost, "/v1/embeddings", fmt.Sprintf(`{"model":%q}`, model), headers...)
+	res, got := gatetest.Ask(
+		t,
+		entry,
+		http.MethodPost,
+		"/v1/embeddings",
+		fmt.Sprintf(`{"model":%q}`, model),
+		headers...,
+	)
 	if res.StatusCode != http.StatusOK {
 		return fmt.Sprint(res.StatusCode)
 	}
@@ -54,7 +65,8 @@ func modelAtServer(t *testing.T, entry *gatetest.Node, model string, headers ...
 }
 
 func TestAlias_ListedNamesAreUnchanged(t *testing.T) {
-	gatetest.TwoSteps(t, &listingServer{}, func(t *testing.T, _, entry *gatetest.Node) { //nolint:thelper // the body of the test
+	//nolint:thelper // the body of the test
+	gatetest.TwoSteps(t, &listingServer{}, func(t *testing.T, _, entry *gatetest.Node) {
 		for model, want := range map[string]string{
 			"a": "a", "b-tag": "b-tag", "b-second": "b-second", "base:a": "base:a", "unrouted": "unrouted",
 			"b-alias": "base", "base:other": "base", strings.Repeat("b", 1000): "base", "unknown": "404",
@@ -95,7 +107,8 @@ func TestAlias_AdapterThatIsLoadedLater(t *testing.T) {
 }
 
 func TestAlias_WrongKeyDoesNotMakeAnAlias(t *testing.T) {
-	gatetest.TwoSteps(t, &listingServer{key: "Bearer right"}, func(t *testing.T, _, entry *gatetest.Node) { //nolint:thelper // the body of the test
+	//nolint:thelper // the body of the test
+	gatetest.TwoSteps(t, &listingServer{key: "Bearer right"}, func(t *testing.T, _, entry *gatetest.Node) {
 		for _, c := range [][2]string{{"Bearer wrong", "401"}, {"Bearer right", "a"}} {
 			if got := modelAtServer(t, entry, "a", "Authorization", c[0]); got != c[1] {
 				t.Errorf("with %s: got %s, want %s", c[0], got, c[1])
@@ -127,12 +140,16 @@ func TestAlias_AdapterWhileThereIsNoPrimary(t *testing.T) {
 }
 
 func TestAlias_OwnNameKeepsTheLimitsOfItsAlias(t *testing.T) {
-	gatetest.TwoSteps(t, &listingServer{}, func(t *testing.T, _, entry *gatetest.Node) { //nolint:thelper // the body of the test
+	//nolint:thelper // the body of the test
+	gatetest.TwoSteps(t, &listingServer{}, func(t *testing.T, _, entry *gatetest.Node) {
 		if got := modelAtServer(t, entry, "base") + " " + modelAtServer(t, entry, "base"); got != "base 429" {
 			t.Errorf("got %s", got)
 		}
 	}, func(c *gate.Config) {
-		c.Routes = []gate.Route{{Model: "free", ServedModel: "a"}, {Model: "scarce", ServedModel: "base", Clients: &gate.ClientLimits{Rate: "1/day"}}}
+		c.Routes = []gate.Route{
+			{Model: "free", ServedModel: "a"},
+			{Model: "scarce", ServedModel: "base", Clients: &gate.ClientLimits{Rate: "1/day"}},
+		}
 	})
 }
 
@@ -143,8 +160,11 @@ func TestAlias_WildcardDoesNotLiftAnotherRoutesLimits(t *testing.T) {
 		"base:a": {Model: "a", ServedModel: "base", Clients: limits},
 	} {
 		t.Run(model, func(t *testing.T) {
-			gatetest.TwoSteps(t, &listingServer{}, func(t *testing.T, _, entry *gatetest.Node) { //nolint:thelper // the body of the test
-				got := []string{modelAtServer(t, entry, model), modelAtServer(t, entry, model), modelAtServer(t, entry, "other")}
+			//nolint:thelper // the body of the test
+			gatetest.TwoSteps(t, &listingServer{}, func(t *testing.T, _, entry *gatetest.Node) {
+				got := []string{
+					modelAtServer(t, entry, model), modelAtServer(t, entry, model), modelAtServer(t, entry, "other"),
+				}
 				if want := []string{model, "429", "base"}; !slices.Equal(got, want) {
 					t.Errorf("got %q, want %q", got, want)
 				}
@@ -156,8 +176,14 @@ func TestAlias_WildcardDoesNotLiftAnotherRoutesLimits(t *testing.T) {
 func TestAlias_ModelOfAnotherHostStaysThere(t *testing.T) {
 	for want, public := range map[string]gate.Route{"404": {Model: "base"}, "base": {ServedModel: "base"}} {
 		t.Run(want, func(t *testing.T) {
-			gatetest.TwoSteps(t, &listingServer{}, func(t *testing.T, _, entry *gatetest.Node) { //nolint:thelper // the body of the test
-				for model, want := range map[string]string{"a": want, "base:a": want, "b-tag": want, "unrouted": "unrouted"} {
+			//nolint:thelper // the body of the test
+			gatetest.TwoSteps(t, &listingServer{}, func(t *testing.T, _, entry *gatetest.Node) {
+				for model, want := range map[string]string{
+					"a":        want,
+					"base:a":   want,
+					"b-tag":    want,
+					"unrouted": "unrouted",
+				} {
 					if got := modelAtServer(t, entry, model); got != want {
 						t.Errorf("%s: got %s, want %s", model, got, want)
 					}
@@ -167,7 +193,11 @@ func TestAlias_ModelOfAnotherHostStaysThere(t *testing.T) {
 					t.Errorf("the list is %s", text)
 				}
 			}, func(c *gate.Config) {
-				c.Routes = []gate.Route{{Host: "staff.example.org", Model: "a"}, {Path: "/paid", ServedModel: "b-tag"}, public}
+				c.Routes = []gate.Route{
+					{Host: "staff.example.org", Model: "a"},
+					{Path: "/paid", ServedModel: "b-tag"},
+					public,
+				}
 			})
 		})
 	}

@@ -19,7 +19,8 @@ import (
 func TestRoute_ByModel(t *testing.T) {
 	server := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		n, _ := io.Copy(io.Discard, r.Body)
-		fmt.Fprintf(w, `{"group":%q,"bytes":%d,"data":[{"id":"qwen-%[3]s"}],"models":[{"name":"qwen-%[3]s"}]}`, r.Header.Get(protocol.HeaderGroup), n, r.Header.Get(protocol.HeaderGroup))
+		fmt.Fprintf(w, `{"group":%q,"bytes":%d,"data":[{"id":"qwen-%[3]s"}],"models":[{"name":"qwen-%[3]s"}]}`,
+			r.Header.Get(protocol.HeaderGroup), n, r.Header.Get(protocol.HeaderGroup))
 	})
 	gatetest.TwoSteps(t, server, func(t *testing.T, _, entry *gatetest.Node) { //nolint:thelper // the body of the test
 		const form = "--b\r\nContent-Disposition: form-data; name=\"model\"\r\n\r\nqwen\r\n--b--\r\n"
@@ -28,7 +29,13 @@ func TestRoute_ByModel(t *testing.T) {
 			status                     int
 		}{
 			{"POST /api/chat", `{"model":"llama:latest"}`, "group", "default", 200},
-			{"POST " + gatetest.ChatPath, `{"x":"` + strings.Repeat("x", 1e5) + `","model":"qwen3"}`, "[group,bytes]", `["other",100024]`, 200},
+			{
+				"POST " + gatetest.ChatPath,
+				`{"x":"` + strings.Repeat("x", 1e5) + `","model":"qwen3"}`,
+				"[group,bytes]",
+				`["other",100024]`,
+				200,
+			},
 			{"POST /v1/audio/transcriptions", form, "group", "other", 200},
 			{"GET /v1/models/qwen3", "", "group", "other", 200},
 			{"POST " + gatetest.ChatPath, `{}`, "group", "default", 200},
@@ -39,7 +46,8 @@ func TestRoute_ByModel(t *testing.T) {
 			{"GET /api/tags", "", "models.#.name", `["qwen-other","llama"]`, 200},
 		} {
 			method, path, _ := strings.Cut(c.request, " ")
-			res, text := gatetest.Ask(t, entry, method, path, c.body, "Content-Type", map[string]string{form: "multipart/form-data; boundary=b"}[c.body])
+			res, text := gatetest.Ask(t, entry, method, path, c.body, "Content-Type",
+				map[string]string{form: "multipart/form-data; boundary=b"}[c.body])
 			if res.StatusCode != c.status || gjson.Get(text, c.field).String() != c.want {
 				t.Errorf("%s %.30s: %d %s", c.request, c.body, res.StatusCode, text)
 			}
@@ -54,8 +62,15 @@ func TestRoute_ByModel(t *testing.T) {
 }
 
 func TestModelRoute_OtherInferenceEndpoints(t *testing.T) {
-	gatetest.TwoSteps(t, gatetest.Echo, func(t *testing.T, _, entry *gatetest.Node) { //nolint:thelper // the body of the test
-		for path, unknown := range map[string]int{"/v1/images/generations": 404, "/v1/moderations": 404, "/invocations": 404, "/v1/realtime": 404, "/api/pull": 200} {
+	//nolint:thelper // the body of the test
+	gatetest.TwoSteps(t, gatetest.Echo, func(t *testing.T, _, entry *gatetest.Node) {
+		for path, unknown := range map[string]int{
+			"/v1/images/generations": 404,
+			"/v1/moderations":        404,
+			"/invocations":           404,
+			"/v1/realtime":           404,
+			"/api/pull":              200,
+		} {
 			for model, want := range map[string]int{"llama": 200, "other": unknown} {
 				method, target, body := "POST", path, `{"model":"`+model+`"}`
 				if path == "/v1/realtime" {

@@ -57,7 +57,12 @@ func TestTarget_StrippedKeepsEncoding(t *testing.T) {
 		n := w.Add("n1", echoTarget, func(c *gate.Config) { c.Routes = []gate.Route{{Path: "/chat", StripPath: true}} })
 		w.Serve(n, 7)
 		v := gatetest.Visit(t, n)
-		for target, want := range map[string]string{"/chat/a%2F|?b;c": "/a%2F|?b;c", "/%63hat/a%2Fb": "/a%2Fb", "/chat%2Fa": "/a", "/%63hat": "/"} {
+		for target, want := range map[string]string{
+			"/chat/a%2F|?b;c": "/a%2F|?b;c",
+			"/%63hat/a%2Fb":   "/a%2Fb",
+			"/chat%2Fa":       "/a",
+			"/%63hat":         "/",
+		} {
 			v.Send(gatetest.RawRequest("GET", target, ""))
 			v.Receives("GET", want)
 		}
@@ -70,7 +75,9 @@ func TestTarget_SpaceIsRefused(t *testing.T) {
 		in := gatetest.NewCanned(t, gatetest.CannedOK)
 		n := in.BehindGate(t)
 		for _, target := range []string{"/a b", "/a?b c"} {
-			res, err := gatetest.H2CClient(t).Do(&http.Request{URL: &url.URL{Scheme: "http", Host: n.Address, Opaque: target}})
+			res, err := gatetest.H2CClient(t).Do(&http.Request{
+				URL: &url.URL{Scheme: "http", Host: n.Address, Opaque: target},
+			})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -123,9 +130,13 @@ func TestHTTP10(t *testing.T) {
 	})
 	gatetest.TwoSteps(t, handler, func(t *testing.T, primary, entry *gatetest.Node) {
 		t.Helper()
-		got := gatetest.AskRaw(t, entry, "POST / HTTP/1.0\r\nExpect: 100-continue\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nContent-Length: 2\r\n\r\nhi")
+		got := gatetest.AskRaw(t, entry,
+			"POST / HTTP/1.0\r\nExpect: 100-continue\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n"+
+				"Content-Length: 2\r\n\r\nhi")
 		head, body, _ := strings.Cut(got, "\r\n\r\n")
-		if !strings.HasPrefix(head, "HTTP/1.0 200 ") || strings.Contains(head, "Trailer") || strings.Contains(head, "Transfer-Encoding") ||
+		if !strings.HasPrefix(head, "HTTP/1.0 200 ") ||
+			strings.Contains(head, "Trailer") ||
+			strings.Contains(head, "Transfer-Encoding") ||
 			body != primary.Instance.Listener.Addr().String()+"||hi" {
 			t.Errorf("got %q", got)
 		}
@@ -135,7 +146,11 @@ func TestHTTP10(t *testing.T) {
 // HTTP/1.0 has no chunks, so a normal close would make a cut response look complete.
 func TestHTTP10_CutResponseResets(t *testing.T) {
 	// This uses real sockets, because the in-memory network has no resets.
-	v := gatetest.Visit(t, gatetest.NewCanned(t, "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n4\r\nhalf\r\n"+gatetest.HangUp).BehindGate(t))
+	v := gatetest.Visit(
+		t,
+		gatetest.NewCanned(t,
+			"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n4\r\nhalf\r\n"+gatetest.HangUp).BehindGate(t),
+	)
 	v.Send("GET / HTTP/1.0\r\n\r\n")
 	if got, err := io.ReadAll(v.Reader); !errors.Is(err, syscall.ECONNRESET) {
 		t.Errorf("%q ends with %v", got, err)
@@ -154,8 +169,9 @@ func TestReservedFields_InTrailersAndHints(t *testing.T) {
 	})
 	gatetest.TwoSteps(t, handler, func(t *testing.T, _, entry *gatetest.Node) {
 		t.Helper()
-		got := gatetest.AskRaw(t, entry, "POST / HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\nTrailer: X-HA-Epoch, Sum\r\n\r\n"+
-			"2\r\nhi\r\n0\r\nX-HA-Epoch: 999\r\nX-HA-Group: 999\r\nX-Forwarded-For: 999\r\nSum: 7\r\n\r\n")
+		got := gatetest.AskRaw(t, entry,
+			"POST / HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\nTrailer: X-HA-Epoch, Sum\r\n\r\n"+
+				"2\r\nhi\r\n0\r\nX-HA-Epoch: 999\r\nX-HA-Group: 999\r\nX-Forwarded-For: 999\r\nSum: 7\r\n\r\n")
 		if !strings.Contains(got, "map[Sum:[7]]") || !strings.Contains(got, " 103 ") || strings.Contains(got, "999") {
 			t.Errorf("got %q", got)
 		}
@@ -163,22 +179,32 @@ func TestReservedFields_InTrailersAndHints(t *testing.T) {
 }
 
 func TestGRPCWeb_IsOrdinaryHTTP(t *testing.T) {
-	gatetest.TwoSteps(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, r.Proto) }), func(t *testing.T, _, entry *gatetest.Node) {
-		t.Helper()
-		for kind, want := range map[string]string{
-			"application/grpc-web+proto": "HTTP/1.1", "application/grpc-web-text": "HTTP/1.1", "application/grpc+proto": "HTTP/2.0",
-		} {
-			res, err := gatetest.H2CClient(t).Post("http://"+entry.Address+"/pkg.Svc/M", kind, bytes.NewReader([]byte{0}))
-			if err != nil {
-				t.Fatal(err)
+	gatetest.TwoSteps(
+		t,
+		http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, r.Proto) }),
+		func(t *testing.T, _, entry *gatetest.Node) {
+			t.Helper()
+			for kind, want := range map[string]string{
+				"application/grpc-web+proto": "HTTP/1.1",
+				"application/grpc-web-text":  "HTTP/1.1",
+				"application/grpc+proto":     "HTTP/2.0",
+			} {
+				res, err := gatetest.H2CClient(t).Post(
+					"http://"+entry.Address+"/pkg.Svc/M",
+					kind,
+					bytes.NewReader([]byte{0}),
+				)
+				if err != nil {
+					t.Fatal(err)
+				}
+				got, err := io.ReadAll(res.Body)
+				res.Body.Close()
+				if err != nil || string(got) != want {
+					t.Errorf("%s arrives over %q, want %s: %v", kind, got, want, err)
+				}
 			}
-			got, err := io.ReadAll(res.Body)
-			res.Body.Close()
-			if err != nil || string(got) != want {
-				t.Errorf("%s arrives over %q, want %s: %v", kind, got, want, err)
-			}
-		}
-	})
+		},
+	)
 }
 
 func TestMetrics_GRPCFailures(t *testing.T) {
@@ -200,8 +226,12 @@ func TestMetrics_GRPCFailures(t *testing.T) {
 		"server error":   {respond(trailer, "13"), codes.Internal, "500"},
 		"client error":   {respond(trailer, "3"), codes.InvalidArgument, "400"},
 		"unknown status": {respond(trailer, "99"), 99, "500"},
-		"server lost":    {func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }, codes.Aborted, "502"},
-		"no primary":     {nil, codes.Unavailable, "503"},
+		"server lost": {
+			func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) },
+			codes.Aborted,
+			"502",
+		},
+		"no primary": {nil, codes.Unavailable, "503"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -235,13 +265,23 @@ func TestMethod_OfHTTP2(t *testing.T) {
 		defer conn.Close()
 		var headers bytes.Buffer
 		e := hpack.NewEncoder(&headers)
-		for _, h := range [][2]string{{":method", "GET /admin HTTP/1.1 "}, {":scheme", "http"}, {":authority", "a"}, {":path", "/public"}} {
+		for _, h := range [][2]string{
+			{":method", "GET /admin HTTP/1.1 "},
+			{":scheme", "http"},
+			{":authority", "a"},
+			{":path", "/public"},
+		} {
 			_ = e.WriteField(hpack.HeaderField{Name: h[0], Value: h[1]})
 		}
 		_, _ = io.WriteString(conn, http2.ClientPreface)
 		f := http2.NewFramer(conn, conn)
 		_ = f.WriteSettings()
-		_ = f.WriteHeaders(http2.HeadersFrameParam{StreamID: 1, BlockFragment: headers.Bytes(), EndStream: true, EndHeaders: true})
+		_ = f.WriteHeaders(http2.HeadersFrameParam{
+			StreamID:      1,
+			BlockFragment: headers.Bytes(),
+			EndStream:     true,
+			EndHeaders:    true,
+		})
 		for { // until the answer, or the end of the stream
 			frame, err := f.ReadFrame()
 			if err != nil {
@@ -279,7 +319,8 @@ func TestStranger_EndlessBody(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer res.Body.Close()
-		if res.StatusCode != http.StatusServiceUnavailable || res.Header.Get(protocol.HeaderOutcome) != protocol.OutcomeNotStarted {
+		if res.StatusCode != http.StatusServiceUnavailable ||
+			res.Header.Get(protocol.HeaderOutcome) != protocol.OutcomeNotStarted {
 			t.Errorf("it is answered %d %v", res.StatusCode, res.Header)
 		}
 		gatetest.Until(t, func() error {

@@ -20,7 +20,12 @@ import (
 )
 
 // addReloadable starts a node whose gate has a Reloader.
-func addReloadable(w *gatetest.World, id string, handler http.Handler, change ...func(*gate.Config)) (*gatetest.Node, *gate.Reloader) {
+func addReloadable(
+	w *gatetest.World,
+	id string,
+	handler http.Handler,
+	change ...func(*gate.Config),
+) (*gatetest.Node, *gate.Reloader) {
 	n := w.Add(id, handler, append([]func(*gate.Config){gatetest.InferenceGroup, func(c *gate.Config) {
 		c.Candidates, c.Members = c.Cluster.Standbys, c.Cluster.Standbys
 		c.Quorum, c.Model = func() bool { return true }, func(_, _ string) string { return "v1" }
@@ -51,28 +56,36 @@ func TestQuiesce_SparesWhatCannotBeSentAgain(t *testing.T) {
 		for _, entry := range []string{"n1", "n2"} {
 			t.Run(name+" through "+entry, func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
-					w, arrived, finish, crashes := gatetest.NewWorld(t), make(chan struct{}), make(chan struct{}), make(chan struct{}, c.lost)
+					w, arrived, finish, crashes := gatetest.NewWorld(t), make(chan struct{}), make(chan struct{}), make(
+						chan struct{},
+						c.lost,
+					)
 					limit := func(cfg *gate.Config) {
 						if cfg.Node == entry {
 							cfg.Limits = c.limits
 						}
 					}
-					first, reloader := addReloadable(w, "n1", http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
-						_, _ = io.Copy(io.Discard, r.Body)
-						if r.URL.Path != c.path {
-							return
-						}
-						select {
-						case crashes <- struct{}{}:
-							panic(http.ErrAbortHandler)
-						default:
-							close(arrived)
-						}
-						select {
-						case <-finish:
-						case <-r.Context().Done():
-						}
-					}), limit)
+					first, reloader := addReloadable(
+						w,
+						"n1",
+						http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+							_, _ = io.Copy(io.Discard, r.Body)
+							if r.URL.Path != c.path {
+								return
+							}
+							select {
+							case crashes <- struct{}{}:
+								panic(http.ErrAbortHandler)
+							default:
+								close(arrived)
+							}
+							select {
+							case <-finish:
+							case <-r.Context().Done():
+							}
+						}),
+						limit,
+					)
 					second := w.Add("n2", gatetest.Echo, gatetest.InferenceGroup, limit)
 					w.SetStandbys("n2")
 					w.Serve(first, 7)
@@ -144,7 +157,9 @@ func TestRetire_AHeldRequestReachesTheServerThroughTheSuccessor(t *testing.T) {
 
 		next, successor := addReloadable(w, "n1", gatetest.Tell("n1", nil))
 		w.Serve(next, 9)
-		table := successor.Table([]string{"default"}, map[string]gate.Peer{"n1": {Address: next.Address, Pass: next.Gate.Pass()}})
+		table := successor.Table([]string{"default"}, map[string]gate.Peer{
+			"n1": {Address: next.Address, Pass: next.Gate.Pass()},
+		})
 		if err := retiring.Retire(t.Context(), func() *gate.RoutingTable { return table }); err != nil {
 			t.Error(err)
 		}
@@ -163,24 +178,40 @@ func TestRetire_StreamsLeaveADrainingPrimary(t *testing.T) {
 		w.Serve(primary, 7)
 		follow := func(p gate.Primary) {
 			table := retiring.Table([]string{"default"}, map[string]gate.Peer{
-				"n1": {Address: primary.Address, Pass: primary.Gate.Pass()}, "n2": {Address: standby.Address, Pass: standby.Gate.Pass()},
+				"n1": {Address: primary.Address, Pass: primary.Gate.Pass()},
+				"n2": {Address: standby.Address, Pass: standby.Gate.Pass()},
 			})
 			routing := table.Groups["default"]
 			routing.Primary = p
 			table.Groups["default"] = routing
 			retiring.Follow(table)
 		}
-		got, err := gatetest.Interrupted(t, entry, gatetest.ChatPath, gatetest.Completion(gatetest.ChatPath, ""), func() {
-			gatetest.Until(t, gatetest.Equals("movable streams", func() int64 { return int64(primary.Server().AskToMove(t.Context(), "n3", protocol.DrainCount)) }, 1))
-			follow(gate.Primary{Node: "n1", Epoch: 7, Exists: true})
-			w.Hang("n3")
-			err := quiescing.Quiesce(t.Context(), func(string) time.Duration { return gatetest.Patience }, false)
-			if err != nil {
-				t.Error(err)
-			}
-			w.Serve(standby, 9)
-			follow(gate.Primary{Node: "n2", Epoch: 9, Exists: true})
-		})
+		got, err := gatetest.Interrupted(
+			t,
+			entry,
+			gatetest.ChatPath,
+			gatetest.Completion(gatetest.ChatPath, ""),
+			func() {
+				gatetest.Until(
+					t,
+					gatetest.Equals(
+						"movable streams",
+						func() int64 {
+							return int64(primary.Server().AskToMove(t.Context(), "n3", protocol.DrainCount))
+						},
+						1,
+					),
+				)
+				follow(gate.Primary{Node: "n1", Epoch: 7, Exists: true})
+				w.Hang("n3")
+				err := quiescing.Quiesce(t.Context(), func(string) time.Duration { return gatetest.Patience }, false)
+				if err != nil {
+					t.Error(err)
+				}
+				w.Serve(standby, 9)
+				follow(gate.Primary{Node: "n2", Epoch: 9, Exists: true})
+			},
+		)
 		if err != nil || !strings.HasSuffix(got, "data: [DONE]\n\n") {
 			t.Errorf("%v after %s", err, got)
 		}
@@ -203,7 +234,10 @@ func TestRoutingTable_SurvivesJSON(t *testing.T) {
 		w.SetStandbys()
 		cfg := n.Shared.Cluster
 		known, _ := cfg.Peer("n2")
-		got := []any{gate.Peer(known), cfg.Primary("default").Node, cfg.Standbys("default"), cfg.Members("default"), cfg.Model("default", "n2"), cfg.Inference("default")}
+		got := []any{
+			gate.Peer(known), cfg.Primary("default").Node, cfg.Standbys("default"), cfg.Members("default"),
+			cfg.Model("default", "n2"), cfg.Inference("default"),
+		}
 		want := []any{peer, "n1" + gate.SuccessorSuffix, []string{"n2"}, []string{"n2"}, "v1", true}
 		if !reflect.DeepEqual(got, want) {
 			t.Errorf("got %q, want %q", got, want)

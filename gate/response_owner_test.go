@@ -26,7 +26,8 @@ var storingServer = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request
 		panic(http.ErrAbortHandler)
 	}
 	previous := gjson.GetBytes(body, "previous_response_id").Str
-	response := fmt.Sprintf(`{"id":"resp_1","previous_response_id":%q,"saw":"%s %s","output":[]}`, previous, r.URL.Path, previous)
+	response := fmt.Sprintf(`{"id":"resp_1","previous_response_id":%q,"saw":"%s %s","output":[]}`,
+		previous, r.URL.Path, previous)
 	w.Header().Set("Content-Type", "application/json")
 	if gjson.GetBytes(body, "stream").Bool() {
 		w.Header().Set("Content-Type", "text/event-stream")
@@ -40,7 +41,9 @@ func TestOwner_OfResponsesThatTheServerStores(t *testing.T) {
 		const limit = 50_000
 		w := gatetest.NewWorld(t)
 		cluster := func(c *gate.Config) { c.ClusterID, c.Limits.KeptBody = func() string { return "c1" }, limit }
-		first, second := w.Add("n1", storingServer, gatetest.WithKeys(t), cluster), w.Add("n2", nil, gatetest.WithKeys(t), cluster)
+		first, second := w.Add(
+			"n1", storingServer, gatetest.WithKeys(t), cluster,
+		), w.Add("n2", nil, gatetest.WithKeys(t), cluster)
 		w.Serve(first, 7)
 		_, text := gatetest.Ask(t, first, "POST", "/v1/responses", "{}", "X-Api-Key", "k1")
 		id := gjson.Get(text, "id").Str
@@ -56,14 +59,38 @@ func TestOwner_OfResponsesThatTheServerStores(t *testing.T) {
 			{"DELETE /v1/responses/ID", "", `"saw":"/v1/responses/resp_1 "`, 200, 404},
 			{"POST /v1/responses/ID/cancel", "", `"saw":"/v1/responses/resp_1/cancel "`, 200, 404},
 			{"GET /x/../v1//responses/ID/", "", `"saw":"/v1/responses/resp_1 "`, 200, 404},
-			{"POST /v1/responses", `{"previous_response_id" : "ID" }`, `"previous_response_id":"ID","saw":"/v1/responses resp_1"`, 200, 404},
-			{"POST /v1/responses", `{"previous_response_id":"ID","store":false}`, `"id":"resp_1","previous_response_id":"ID"`, 200, 404},
-			{"POST /v1/responses", `{"previous_response_id":"ID","stream":true}`, `"response":{"id":"ID","previous_response_id":"ID"`, 200, 404},
+			{
+				"POST /v1/responses",
+				`{"previous_response_id" : "ID" }`,
+				`"previous_response_id":"ID","saw":"/v1/responses resp_1"`,
+				200,
+				404,
+			},
+			{
+				"POST /v1/responses",
+				`{"previous_response_id":"ID","store":false}`,
+				`"id":"resp_1","previous_response_id":"ID"`,
+				200,
+				404,
+			},
+			{
+				"POST /v1/responses",
+				`{"previous_response_id":"ID","stream":true}`,
+				`"response":{"id":"ID","previous_response_id":"ID"`,
+				200,
+				404,
+			},
 			{"POST /v1/responses/input_tokens", `{"previous_response_id":"ID"}`, `input_tokens resp_1"`, 200, 404},
 			{"GET /v1/responses/resp_1", "", "not found", 404, 404},
 			{"POST /v1/responses", `{"previous_response_id":"resp_1"}`, "not found", 404, 404},
 			{"POST /v1/responses", `{"Previous_Response_I\u0044":"resp_1"}`, "not found", 404, 404},
-			{"POST /v1/responses", `{"previous_response_id":"ID","previous_response_id":"resp_1"}`, "more than once", 400, 400},
+			{
+				"POST /v1/responses",
+				`{"previous_response_id":"ID","previous_response_id":"resp_1"}`,
+				"more than once",
+				400,
+				400,
+			},
 			{"POST /v1/responses", `{"request_id":"resp_1"}`, "request_id", 400, 400},
 			{"POST /v1/responses", `{"request_id":"resp_1","store":false}`, `"id":"resp_1",`, 200, 200},
 			{"POST /v1/responses", "in an encoding that only the server knows", "JSON object", 400, 400},
@@ -79,7 +106,8 @@ func TestOwner_OfResponsesThatTheServerStores(t *testing.T) {
 			if res.StatusCode != c.owner || !strings.Contains(text, fill(c.want)) {
 				t.Errorf("the owner's %s %.80s: %d %s", c.request, c.body, res.StatusCode, text)
 			}
-			if res, text := gatetest.Ask(t, second, method, path, fill(c.body), "X-Api-Key", "k3"); res.StatusCode != c.other || c.other == 200 && strings.Contains(text, id) {
+			if res, text := gatetest.Ask(t, second, method, path, fill(c.body), "X-Api-Key",
+				"k3"); res.StatusCode != c.other || c.other == 200 && strings.Contains(text, id) {
 				t.Errorf("another key's %s %.80s: %d %s", c.request, c.body, res.StatusCode, text)
 			}
 		}
@@ -90,7 +118,9 @@ func TestOwner_OfResponsesThatTheServerStores(t *testing.T) {
 				t.Errorf("%s: %d %s", header, res.StatusCode, text)
 			}
 		}
-		if res, text := gatetest.Ask(t, second, "GET", "/v1/responses", "", "X-Api-Key", "k3", "Connection", "Upgrade", "Upgrade", "websocket"); res.StatusCode != http.StatusUpgradeRequired {
+		if res, text := gatetest.Ask(
+			t, second, "GET", "/v1/responses", "", "X-Api-Key", "k3", "Connection", "Upgrade", "Upgrade", "websocket",
+		); res.StatusCode != http.StatusUpgradeRequired {
 			t.Errorf("WebSocket: %d %s", res.StatusCode, text)
 		}
 	})
@@ -102,7 +132,8 @@ func TestOwner_NothingChangesWithNothingToProtect(t *testing.T) {
 		if err := os.WriteFile(oneName, []byte("web: k1\nweb: k2\n"), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		signed := gjson.GetBytes(responses.Signer{Secret: "c1", Key: "web"}.Response([]byte(`{"id":"resp_1"}`), true), "id").Str
+		signed := gjson.GetBytes(responses.Signer{Secret: "c1", Key: "web"}.Response([]byte(`{"id":"resp_1"}`), true),
+			"id").Str
 		for name, change := range map[string]func(*gate.Config){
 			"no keys":  func(*gate.Config) {},
 			"one name": func(c *gate.Config) { c.APIKeys, _ = gate.OpenAPIKeys(oneName) },
@@ -112,7 +143,9 @@ func TestOwner_NothingChangesWithNothingToProtect(t *testing.T) {
 			},
 		} {
 			w := gatetest.NewWorld(t)
-			n := w.Add("n1", storingServer, change, func(c *gate.Config) { c.ClusterID = func() string { return "c1" } })
+			n := w.Add("n1", storingServer, change, func(c *gate.Config) {
+				c.ClusterID = func() string { return "c1" }
+			})
 			w.Serve(n, 7)
 			ids := []string{"resp_1"}
 			if name != "no keys" {
@@ -124,7 +157,8 @@ func TestOwner_NothingChangesWithNothingToProtect(t *testing.T) {
 					t.Errorf("%s: GET %s: %s", name, id, text)
 				}
 				body := `{"request_id":"a","conversation":"b","previous_response_id":"` + id + `"}`
-				if _, text := gatetest.Ask(t, n, "POST", "/v1/responses", body, "X-Api-Key", "k1"); !strings.Contains(text, `"id":"resp_1","previous_response_id":"resp_1"`) {
+				if _, text := gatetest.Ask(t, n, "POST", "/v1/responses", body, "X-Api-Key",
+					"k1"); !strings.Contains(text, `"id":"resp_1","previous_response_id":"resp_1"`) {
 					t.Errorf("%s: POST %s: %s", name, id, text)
 				}
 			}
@@ -135,7 +169,9 @@ func TestOwner_NothingChangesWithNothingToProtect(t *testing.T) {
 func TestOwner_AnAliasThatLooksLikeTheResponsesAPI(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := gatetest.NewWorld(t)
-		n := w.Add("n1", storingServer, gatetest.WithKeys(t), func(c *gate.Config) { c.Routes = []gate.Route{{Model: "*", ServedModel: "m"}} })
+		n := w.Add("n1", storingServer, gatetest.WithKeys(t), func(c *gate.Config) {
+			c.Routes = []gate.Route{{Model: "*", ServedModel: "m"}}
+		})
 		w.Serve(n, 7)
 		res, text := gatetest.Ask(t, n, "GET", "/v1/models/a/v1/responses", "", "X-Api-Key", "k1")
 		if res.StatusCode != http.StatusOK {

@@ -61,10 +61,25 @@ func TestGate_Groups(t *testing.T) {
 		{name: "beside one", beside: []Instance{chat}, want: "chat"},
 		{name: "beside two", beside: []Instance{chat, embed}, want: "default"},
 		{name: "told", group: "images", beside: []Instance{chat}, want: "images"},
-		{name: "routes", beside: []Instance{chat}, routes: []Route{{Path: "/e", Group: "embed"}, {Path: "/c"}, {Path: "/f", Group: "embed"}}, want: "chat embed"},
-		{name: "a route for all", beside: []Instance{chat}, routes: []Route{{Path: "/", Group: "embed"}, {Group: "never"}}, want: "embed"},
+		{
+			name:   "routes",
+			beside: []Instance{chat},
+			routes: []Route{{Path: "/e", Group: "embed"}, {Path: "/c"}, {Path: "/f", Group: "embed"}},
+			want:   "chat embed",
+		},
+		{
+			name:   "a route for all",
+			beside: []Instance{chat},
+			routes: []Route{{Path: "/", Group: "embed"}, {Group: "never"}},
+			want:   "embed",
+		},
 	} {
-		g, err := New(Config{Node: "n1", Cluster: emptyCluster{}, Instances: c.beside, Settings: Settings{Group: c.group, Routes: c.routes}})
+		g, err := New(Config{
+			Node:      "n1",
+			Cluster:   emptyCluster{},
+			Instances: c.beside,
+			Settings:  Settings{Group: c.group, Routes: c.routes},
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -79,7 +94,12 @@ func TestGate_Groups(t *testing.T) {
 
 func TestStrip(t *testing.T) {
 	for from, want := range map[string]string{
-		"/chat/v1/x": "/v1/x", "/chat": "/", "/chat/": "/", "/chatter": "/chatter", "/chat/a%2Fb": "/a%2Fb", "/a/../chat/x": "/a/../chat/x",
+		"/chat/v1/x":   "/v1/x",
+		"/chat":        "/",
+		"/chat/":       "/",
+		"/chatter":     "/chatter",
+		"/chat/a%2Fb":  "/a%2Fb",
+		"/a/../chat/x": "/a/../chat/x",
 	} {
 		u, err := url.Parse(from)
 		if err != nil {

@@ -72,13 +72,18 @@ func TestShutdown_WebSocket(t *testing.T) {
 	})
 }
 
-// A client that uses its connection again just when the gate stops gets its answer, and hears that it is the last one.
+// A client that uses its connection again just when the gate stops gets its answer, and hears that
+// it is the last one.
 func TestShutdown_LastCall(t *testing.T) {
 	cert := certificate()
 	for _, c := range []struct {
 		name, path, answer string
 		secure             bool
-	}{{"plain", "/", "POST / 1", false}, {"lent to net/http", "/%34", "POST /4 1", false}, {"TLS", "/", "POST / 1", true}} {
+	}{
+		{"plain", "/", "POST / 1", false},
+		{"lent to net/http", "/%34", "POST /4 1", false},
+		{"TLS", "/", "POST / 1", true},
+	} {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				w := gatetest.NewWorld(t)
@@ -165,7 +170,8 @@ func TestShutdown_HTTP2(t *testing.T) {
 	})
 }
 
-// A client that is told that its connection ends sends its next request again on another: it must not be done here, too.
+// A client that is told that its connection ends sends its next request again on another: it must
+// not be done here, too.
 func TestShutdown_NextRequest(t *testing.T) {
 	for _, path := range []string{"/short", "/chunks"} {
 		t.Run(path, func(t *testing.T) {

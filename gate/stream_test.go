@@ -126,34 +126,42 @@ func TestWebSocket(t *testing.T) {
 
 // A call that says how long it is needs HTTP/2 all the same.
 func TestGRPC_WithLength(t *testing.T) {
-	gatetest.TwoSteps(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { _, _ = io.WriteString(w, r.Proto) }), func(t *testing.T, _, entry *gatetest.Node) {
-		t.Helper()
-		transport := upstream.ForServers().HTTP2
-		defer transport.CloseIdleConnections()
-		req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, "http://"+entry.Address, strings.NewReader("x"))
-		if err != nil {
-			t.Fatal(err)
-		}
-		req.Header.Set("Content-Type", "application/grpc")
-		res, err := transport.RoundTrip(req)
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer res.Body.Close()
-		if text, err := io.ReadAll(res.Body); err != nil || string(text) != "HTTP/2.0" {
-			t.Errorf("%q, %v", text, err)
-		}
-	})
+	gatetest.TwoSteps(
+		t,
+		http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { _, _ = io.WriteString(w, r.Proto) }),
+		func(t *testing.T, _, entry *gatetest.Node) {
+			t.Helper()
+			transport := upstream.ForServers().HTTP2
+			defer transport.CloseIdleConnections()
+			req, err := http.NewRequestWithContext(
+				t.Context(), http.MethodPost, "http://"+entry.Address, strings.NewReader("x"),
+			)
+			if err != nil {
+				t.Fatal(err)
+			}
+			req.Header.Set("Content-Type", "application/grpc")
+			res, err := transport.RoundTrip(req)
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer res.Body.Close()
+			if text, err := io.ReadAll(res.Body); err != nil || string(text) != "HTTP/2.0" {
+				t.Errorf("%q, %v", text, err)
+			}
+		},
+	)
 }
 
 func TestGRPC(t *testing.T) {
 	gatetest.EachStep(t, func(t *testing.T, step gatetest.Step) {
 		t.Helper()
-		server := grpc.NewServer(grpc.UnaryInterceptor(func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
-			seen, _ := metadata.FromIncomingContext(ctx)
-			_ = grpc.SetTrailer(ctx, metadata.Pairs("epoch-seen", strings.Join(seen.Get("x-ha-epoch"), ",")))
-			return next(ctx, req)
-		}))
+		server := grpc.NewServer(grpc.UnaryInterceptor(
+			func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
+				seen, _ := metadata.FromIncomingContext(ctx)
+				_ = grpc.SetTrailer(ctx, metadata.Pairs("epoch-seen", strings.Join(seen.Get("x-ha-epoch"), ",")))
+				return next(ctx, req)
+			},
+		))
 		healthpb.RegisterHealthServer(server, health.NewServer())
 		reflection.Register(server)
 		primary, entry := step.Start(t, server)
@@ -177,7 +185,9 @@ func TestGRPC(t *testing.T) {
 			t.Fatal(err)
 		}
 		for range 3 {
-			err := stream.Send(&reflectionpb.ServerReflectionRequest{MessageRequest: &reflectionpb.ServerReflectionRequest_ListServices{}})
+			err := stream.Send(&reflectionpb.ServerReflectionRequest{
+				MessageRequest: &reflectionpb.ServerReflectionRequest_ListServices{},
+			})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -218,7 +228,12 @@ func TestGRPC_ClientTakesNothing(t *testing.T) {
 		transport := client.Transport.(*http.Transport)
 		transport.Protocols, transport.HTTP2 = new(http.Protocols), &http.HTTP2Config{MaxReceiveBufferPerStream: 1}
 		transport.Protocols.SetUnencryptedHTTP2(true)
-		r, err := http.NewRequestWithContext(t.Context(), http.MethodPost, "http://"+entry.Address, strings.NewReader("12345"))
+		r, err := http.NewRequestWithContext(
+			t.Context(),
+			http.MethodPost,
+			"http://"+entry.Address,
+			strings.NewReader("12345"),
+		)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -247,7 +262,8 @@ func TestGRPC_ClientTakesNothing(t *testing.T) {
 	})
 }
 
-// A call of gRPC whose server does not read on, as when it works on what it has got, does not hold up those of others at the same gate.
+// A call of gRPC whose server does not read on, as when it works on what it has got, does not hold
+// up those of others at the same gate.
 func TestGRPC_ServerReadsNothing(t *testing.T) {
 	handler := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Type", "application/grpc")
@@ -325,7 +341,8 @@ func TestTrailers_BothWays(t *testing.T) {
 	})
 	gatetest.TwoSteps(t, handler, func(t *testing.T, _, entry *gatetest.Node) {
 		t.Helper()
-		req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, "http://"+entry.Address, io.MultiReader(strings.NewReader("some"), strings.NewReader("thing")))
+		req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, "http://"+entry.Address,
+			io.MultiReader(strings.NewReader("some"), strings.NewReader("thing")))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -344,7 +361,8 @@ func TestTrailers_BothWays(t *testing.T) {
 	})
 }
 
-// A client gets the headers of an answer when they are there, whatever its body waits for, and its length only once.
+// A client gets the headers of an answer when they are there, whatever its body waits for, and its
+// length only once.
 func TestHeadersFirst(t *testing.T) {
 	gatetest.EachStep(t, func(t *testing.T, step gatetest.Step) {
 		t.Helper()

@@ -40,7 +40,9 @@ func askGRPC(t *testing.T, n *gatetest.Node) string {
 	two.SetUnencryptedHTTP2(true)
 	transport := &http.Transport{DialContext: gatetest.DialContext, Protocols: two}
 	defer transport.CloseIdleConnections()
-	req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, "http://"+n.Address+"/", strings.NewReader("x"))
+	req, err := http.NewRequestWithContext(
+		t.Context(), http.MethodPost, "http://"+n.Address+"/", strings.NewReader("x"),
+	)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -58,7 +60,8 @@ func askGRPC(t *testing.T, n *gatetest.Node) string {
 	return string(text)
 }
 
-// TestInstanceTLS: the certificate is checked, and what a client sends to be let in reaches the server.
+// TestInstanceTLS: the certificate is checked, and what a client sends to be let in reaches the
+// server.
 func TestInstanceTLS(t *testing.T) {
 	// This uses real sockets, because the gate reads TLS records through its own socket type.
 	w := gatetest.NewWorld(t)
@@ -74,7 +77,8 @@ func TestInstanceTLS(t *testing.T) {
 	if text != "HTTP/1.1 Bearer client" {
 		t.Errorf("the server saw %q", text)
 	}
-	if _, text := gatetest.Ask(t, n, "POST", "/", "{}", "Authorization", "Bearer client"); text != "HTTP/1.1 Bearer client" {
+	if _, text := gatetest.Ask(t, n, "POST", "/", "{}", "Authorization",
+		"Bearer client"); text != "HTTP/1.1 Bearer client" {
 		t.Errorf("the server saw %q", text)
 	}
 	if text := askGRPC(t, n); text != "HTTP/2.0 Bearer client" {

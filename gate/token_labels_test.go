@@ -18,7 +18,10 @@ func TestTokens_BoundsTheModelLabels(t *testing.T) {
 		x.Info.ModelName = fmt.Sprint("\xff", i)
 		m.count(x)
 	}
-	if !m.DeleteLabelValues("", "other", "team", "input") || len(m.models) != maxModelLabels || m.label("\xff0") != "?0" || m.label(strings.Repeat("x", 1e4)) != "other" {
+	if !m.DeleteLabelValues("", "other", "team", "input") ||
+		len(m.models) != maxModelLabels ||
+		m.label("\xff0") != "?0" ||
+		m.label(strings.Repeat("x", 1e4)) != "other" {
 		t.Errorf("the labels are %v", m.models)
 	}
 }

@@ -43,7 +43,10 @@ func TestTokens_HidesOnlyWhatTheGateAskedFor(t *testing.T) {
 		counts  = `data: {"choices":[],"usage":{"prompt_tokens":7,"completion_tokens":3}`
 		version = `,"system_fingerprint":"v1"}` + "\n\ndata: [DONE]\n\n"
 	)
-	for forced, want := range map[bool]string{false: gatetest.TextChunk + finish + version, true: gatetest.TextChunk + finish + "}\n\n" + counts + version} {
+	for forced, want := range map[bool]string{
+		false: gatetest.TextChunk + finish + version,
+		true:  gatetest.TextChunk + finish + "}\n\n" + counts + version,
+	} {
 		var requests atomic.Int32
 		gatetest.TwoSteps(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			if r.URL.Path != gatetest.ChatPath {

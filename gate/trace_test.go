@@ -67,7 +67,8 @@ func TestTrace_TwoGates(t *testing.T) {
 		primary.ConnectInstance(t)
 		entry.ConnectPeer(t, "n1")
 		w.Serve(primary, 7)
-		gatetest.Ask(t, entry, "POST", "/v1/completions?key=secret", "{}", "Traceparent", clientParent, "Tracestate", "vendor=1")
+		gatetest.Ask(t, entry, "POST", "/v1/completions?key=secret", "{}", "Traceparent", clientParent, "Tracestate",
+			"vendor=1")
 		all := ended(t, spans, 4)
 		// From the client to the instance each span has the one before as its parent.
 		parent, byParent := strings.Split(clientParent, "-")[2], map[string]sdk.ReadOnlySpan{}
@@ -78,7 +79,13 @@ func TestTrace_TwoGates(t *testing.T) {
 			}
 		}
 		for i, want := range []map[string]string{
-			{"hastate.group": "default", "hastate.node": "n1", "hastate.epoch": "7", "http.response.status_code": "200", "url.path": "/v1/completions"},
+			{
+				"hastate.group":             "default",
+				"hastate.node":              "n1",
+				"hastate.epoch":             "7",
+				"http.response.status_code": "200",
+				"url.path":                  "/v1/completions",
+			},
 			{"hastate.node": "n1", "hastate.epoch": "7", "hastate.outcome": "answered"},
 			{"hastate.group": "default", "hastate.node": "n1", "hastate.epoch": "7"},
 			{"hastate.node": "n1", "hastate.epoch": "7", "hastate.outcome": "answered"},
@@ -125,7 +132,8 @@ func TestTrace_Held(t *testing.T) {
 		<-done
 		all := ended(t, spans, 3)
 		wait, request := all[0], all[2]
-		if wait.Name() != "wait for a primary" || attributes(wait)["hastate.reason"] != "the group has no serving primary" {
+		if wait.Name() != "wait for a primary" ||
+			attributes(wait)["hastate.reason"] != "the group has no serving primary" {
 			t.Errorf("the first span is %s %v", wait.Name(), attributes(wait))
 		}
 		if held := attributes(request)["hastate.held"]; held == "" || held == "0" {
@@ -137,7 +145,11 @@ func TestTrace_Held(t *testing.T) {
 func TestTrace_Failure(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w, spans := gatetest.NewWorld(t), tracetest.NewSpanRecorder()
-		n := w.Add("n1", http.HandlerFunc(func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }), traced(spans, sdk.AlwaysSample()))
+		n := w.Add(
+			"n1",
+			http.HandlerFunc(func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }),
+			traced(spans, sdk.AlwaysSample()),
+		)
 		w.Serve(n, 3)
 		gatetest.Ask(t, n, "POST", "/", "{}")
 		all := ended(t, spans, 2)
@@ -150,8 +162,8 @@ func TestTrace_Failure(t *testing.T) {
 	})
 }
 
-// TestTrace_NotOurs: what a client has sent for its trace reaches the instance if nobody collects traces here, and its
-// wish not to be recorded if somebody does.
+// TestTrace_NotOurs: what a client has sent for its trace reaches the instance if nobody collects
+// traces here, and its wish not to be recorded if somebody does.
 func TestTrace_NotOurs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w, got, spans := gatetest.NewWorld(t), make(parents, 1), tracetest.NewSpanRecorder()

@@ -25,32 +25,37 @@ func TestTransports_Agree(t *testing.T) {
 	const events = "HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n" + chunked
 	long := strings.Repeat("x", 10_000)
 	for name, answer := range map[string]string{
-		"short":                    head + "Content-Length: 2\r\n\r\nok",
-		"empty":                    head + "Content-Length: 0\r\n\r\n",
-		"failed":                   "HTTP/1.1 500 Oh\r\nContent-Type: text/plain\r\nContent-Length: 2\r\n\r\nno",
-		"long":                     head + "Content-Length: 10000\r\n\r\n" + long,
-		"long and failed":          "HTTP/1.1 503 Oh\r\nContent-Type: text/plain\r\nContent-Length: 10000\r\n\r\n" + long,
-		"no content":               "HTTP/1.1 204 No Content\r\n\r\n",
-		"not modified":             "HTTP/1.1 304 Not Modified\r\nEtag: a\r\n\r\n",
-		"told to go on unasked":    "HTTP/1.1 100 Continue\r\n\r\n" + head + "Content-Length: 2\r\n\r\nok",
-		"chunks":                   head + chunked + "2\r\nok\r\n2\r\nay\r\n0\r\n\r\n",
-		"long chunks":              head + chunked + "2710\r\n" + long + "\r\n0\r\n\r\n",
-		"a trailer":                head + "Trailer: Sum\r\n" + chunked + "2\r\nok\r\n0\r\nSum: 7\r\n\r\n",
-		"until it is closed":       head + "\r\nsome" + gatetest.HangUp,
-		"the last one":             head + "Connection: close\r\nContent-Length: 2\r\n\r\nok",
-		"the last one, long":       head + "Connection: close\r\nContent-Length: 10000\r\n\r\n" + long,
-		"more than was asked for":  head + "Content-Length: 2\r\n\r\nok" + gatetest.CannedOK,
-		"more after a long one":    head + "Content-Length: 10000\r\n\r\n" + long + gatetest.CannedOK,
-		"events":                   events + "9\r\ndata: a\n\n\r\n0\r\n\r\n",
-		"events break off":         events + "9\r\ndata: a\n\n\r\n" + gatetest.HangUp,
-		"a length breaks off":      head + "Content-Length: 9\r\n\r\nok" + gatetest.HangUp,
-		"chunks break off":         head + chunked + "2\r\nok\r\n" + gatetest.HangUp,
-		"headers break off":        head + gatetest.HangUp,
-		"nothing":                  "" + gatetest.HangUp,
-		"another protocol":         "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n" + gatetest.HangUp,
-		"a status that is none":    "HTTP/1.1 099 Odd\r\nContent-Length: 0\r\n\r\n" + gatetest.HangUp,
-		"HTTP/1.0":                 "HTTP/1.0 200 OK\r\nContent-Type: text/plain\r\nContent-Length: 2\r\n\r\nok" + gatetest.HangUp,
-		"headers for one hop":      head + "Connection: Hop\r\nHop: a\r\nKeep-Alive: 5\r\nX-Ha-Epoch: 9\r\nx_ha_outcome: unknown\r\nContent-Length: 2\r\n\r\nok",
+		"short":  head + "Content-Length: 2\r\n\r\nok",
+		"empty":  head + "Content-Length: 0\r\n\r\n",
+		"failed": "HTTP/1.1 500 Oh\r\nContent-Type: text/plain\r\nContent-Length: 2\r\n\r\nno",
+		"long":   head + "Content-Length: 10000\r\n\r\n" + long,
+		"long and failed": "HTTP/1.1 503 Oh\r\nContent-Type: text/plain\r\nContent-Length: 10000\r\n\r\n" +
+			long,
+		"no content":              "HTTP/1.1 204 No Content\r\n\r\n",
+		"not modified":            "HTTP/1.1 304 Not Modified\r\nEtag: a\r\n\r\n",
+		"told to go on unasked":   "HTTP/1.1 100 Continue\r\n\r\n" + head + "Content-Length: 2\r\n\r\nok",
+		"chunks":                  head + chunked + "2\r\nok\r\n2\r\nay\r\n0\r\n\r\n",
+		"long chunks":             head + chunked + "2710\r\n" + long + "\r\n0\r\n\r\n",
+		"a trailer":               head + "Trailer: Sum\r\n" + chunked + "2\r\nok\r\n0\r\nSum: 7\r\n\r\n",
+		"until it is closed":      head + "\r\nsome" + gatetest.HangUp,
+		"the last one":            head + "Connection: close\r\nContent-Length: 2\r\n\r\nok",
+		"the last one, long":      head + "Connection: close\r\nContent-Length: 10000\r\n\r\n" + long,
+		"more than was asked for": head + "Content-Length: 2\r\n\r\nok" + gatetest.CannedOK,
+		"more after a long one":   head + "Content-Length: 10000\r\n\r\n" + long + gatetest.CannedOK,
+		"events":                  events + "9\r\ndata: a\n\n\r\n0\r\n\r\n",
+		"events break off":        events + "9\r\ndata: a\n\n\r\n" + gatetest.HangUp,
+		"a length breaks off":     head + "Content-Length: 9\r\n\r\nok" + gatetest.HangUp,
+		"chunks break off":        head + chunked + "2\r\nok\r\n" + gatetest.HangUp,
+		"headers break off":       head + gatetest.HangUp,
+		"nothing":                 "" + gatetest.HangUp,
+		"another protocol": "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n" +
+			gatetest.HangUp,
+		"a status that is none": "HTTP/1.1 099 Odd\r\nContent-Length: 0\r\n\r\n" + gatetest.HangUp,
+		"HTTP/1.0": "HTTP/1.0 200 OK\r\nContent-Type: text/plain\r\nContent-Length: 2\r\n\r\nok" +
+			gatetest.HangUp,
+		"headers for one hop": head +
+			"Connection: Hop\r\nHop: a\r\nKeep-Alive: 5\r\nX-Ha-Epoch: 9\r\nx_ha_outcome: unknown\r\n" +
+			"Content-Length: 2\r\n\r\nok",
 		"a date":                   head + "Date: today\r\nContent-Length: 2\r\n\r\nok",
 		"a date, and a long one":   head + "Date: today\r\nContent-Length: 10000\r\n\r\n" + long,
 		"two lengths":              head + "Content-Length: 2\r\nContent-Length: 3\r\n\r\nok!",
@@ -64,7 +69,8 @@ func TestTransports_Agree(t *testing.T) {
 				for _, beside := range []bool{true, false} {
 					usual, plain := oneWay(t, answer, beside, false), oneWay(t, answer, beside, true)
 					if usual != plain {
-						t.Errorf("beside the instance: %v\n%.2000s\n\nbut with a small body\n%.2000s", beside, usual, plain)
+						t.Errorf("beside the instance: %v\n%.2000s\n\nbut with a small body\n%.2000s",
+							beside, usual, plain)
 					}
 				}
 			})
@@ -103,7 +109,10 @@ func oneWay(t *testing.T, answer string, beside, small bool) string {
 			res.Header.Set("Date", "now")
 		}
 		res.Header.Del(protocol.HeaderPublicID)
-		fmt.Fprintln(&seen, res.StatusCode, res.ContentLength, res.TransferEncoding, res.Close, res.Header, announced, res.Trailer, string(body), err)
+		fmt.Fprintln(
+			&seen, res.StatusCode, res.ContentLength, res.TransferEncoding, res.Close, res.Header, announced,
+			res.Trailer, string(body), err,
+		)
 		if res.Close || err != nil {
 			break
 		}

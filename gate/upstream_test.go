@@ -24,12 +24,35 @@ func TestUpstream_Connections(t *testing.T) {
 		answers []string
 		seen    string
 	}{
-		"kept":                     {[]string{gatetest.CannedOK, gatetest.CannedOK, gatetest.CannedOK}, "1:/0x 1:/1x 1:/2x"},
-		"chunks":                   {[]string{"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n", gatetest.CannedOK, gatetest.CannedOK}, "1:/0x 1:/1x 1:/2x"},
-		"after a hint":             {[]string{"HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\n" + gatetest.CannedOK, gatetest.CannedOK, gatetest.CannedOK}, "1:/0x 1:/1x 1:/2x"},
+		"kept": {
+			[]string{gatetest.CannedOK, gatetest.CannedOK, gatetest.CannedOK},
+			"1:/0x 1:/1x 1:/2x",
+		},
+		"chunks": {
+			[]string{
+				"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n",
+				gatetest.CannedOK,
+				gatetest.CannedOK,
+			},
+			"1:/0x 1:/1x 1:/2x",
+		},
+		"after a hint": {
+			[]string{
+				"HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\n" + gatetest.CannedOK,
+				gatetest.CannedOK,
+				gatetest.CannedOK,
+			},
+			"1:/0x 1:/1x 1:/2x",
+		},
 		"closed while it was idle": {[]string{gatetest.CannedOK}, "1:/0x 2:/1x 3:/2x"},
-		"closed as announced":      {[]string{"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 2\r\n\r\nok", gatetest.CannedOther}, "1:/0x 2:/1x 3:/2x"},
-		"an answer too many":       {[]string{gatetest.CannedOK + gatetest.CannedOther, gatetest.CannedOther}, "1:/0x 2:/1x 3:/2x"},
+		"closed as announced": {
+			[]string{"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 2\r\n\r\nok", gatetest.CannedOther},
+			"1:/0x 2:/1x 3:/2x",
+		},
+		"an answer too many": {
+			[]string{gatetest.CannedOK + gatetest.CannedOther, gatetest.CannedOther},
+			"1:/0x 2:/1x 3:/2x",
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			in := gatetest.NewCanned(t, c.answers...)
@@ -60,12 +83,22 @@ func TestUpstream_Answers(t *testing.T) {
 		code           int
 		text           string
 	}{
-		"no content":         {"HTTP/1.1 204 No Content\r\n\r\n", "POST", 204, ""},
-		"headers alone":      {"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\n", "HEAD", 200, ""},
-		"another protocol":   {"HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n", "POST", 502, "may have had an effect"},
-		"nothing":            {"", "POST", 502, "may have had an effect"},
-		"no HTTP":            {"hello\r\n\r\n", "POST", 502, "may have had an effect"},
-		"endless headers":    {"HTTP/1.1 200 OK\r\nA: " + strings.Repeat("x", answerHeaders) + "\r\n\r\n", "POST", 502, "may have had an effect"},
+		"no content":    {"HTTP/1.1 204 No Content\r\n\r\n", "POST", 204, ""},
+		"headers alone": {"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\n", "HEAD", 200, ""},
+		"another protocol": {
+			"HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n",
+			"POST",
+			502,
+			"may have had an effect",
+		},
+		"nothing": {"", "POST", 502, "may have had an effect"},
+		"no HTTP": {"hello\r\n\r\n", "POST", 502, "may have had an effect"},
+		"endless headers": {
+			"HTTP/1.1 200 OK\r\nA: " + strings.Repeat("x", answerHeaders) + "\r\n\r\n",
+			"POST",
+			502,
+			"may have had an effect",
+		},
 		"until it is closed": {"HTTP/1.1 200 OK\r\n\r\nsome", "POST", 200, "some"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -103,7 +136,8 @@ func TestUpstream_Cut(t *testing.T) {
 	})
 }
 
-// What an instance has sent of an answer is not kept back until the rest comes, also if it has said how long it is.
+// What an instance has sent of an answer is not kept back until the rest comes, also if it has said
+// how long it is.
 func TestAnswerInParts(t *testing.T) {
 	gatetest.EachStep(t, func(t *testing.T, step gatetest.Step) {
 		t.Helper()
@@ -136,10 +170,14 @@ func TestAnswerInParts(t *testing.T) {
 // The limit for the headers of an answer is none for its body.
 func TestUpstream_LargeAnswer(t *testing.T) {
 	large := make([]byte, answerHeaders+1)
-	gatetest.TwoSteps(t, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write(large) }), func(t *testing.T, _, entry *gatetest.Node) {
-		t.Helper()
-		if _, text := gatetest.Ask(t, entry, "GET", "/", ""); len(text) != len(large) {
-			t.Errorf("%d bytes", len(text))
-		}
-	})
+	gatetest.TwoSteps(
+		t,
+		http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write(large) }),
+		func(t *testing.T, _, entry *gatetest.Node) {
+			t.Helper()
+			if _, text := gatetest.Ask(t, entry, "GET", "/", ""); len(text) != len(large) {
+				t.Errorf("%d bytes", len(text))
+			}
+		},
+	)
 }

@@ -26,7 +26,8 @@ func talk(t *testing.T, beside bool, do func(net.Conn)) (primary *gatetest.Node,
 			return
 		}
 		defer c.Close()
-		_, _ = io.WriteString(c, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n")
+		_, _ = io.WriteString(c,
+			"HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n")
 		do(c)
 	}))
 	entry := primary
@@ -42,7 +43,8 @@ func talk(t *testing.T, beside bool, do func(net.Conn)) (primary *gatetest.Node,
 	return primary, v
 }
 
-// A WebSocket that its instance has ended is over, also if the client does not close it: a switchover would wait for it.
+// A WebSocket that its instance has ended is over, also if the client does not close it: a
+// switchover would wait for it.
 func TestWebSocket_EndedByInstance(t *testing.T) {
 	for _, beside := range []bool{true, false} {
 		t.Run(fmt.Sprintf("beside %v", beside), func(t *testing.T) {

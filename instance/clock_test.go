@@ -59,7 +59,9 @@ func TestGRPC_Clock(t *testing.T) {
 	f.set(func(f *fake) {
 		f.status = &pb.WatchStatusResponse{State: pb.InstanceState_INSTANCE_STATE_LIVE, ClockUs: 400}
 	})
-	w.until(t, "the new status", func(s instance.Status) bool { return s.State == pb.InstanceState_INSTANCE_STATE_LIVE })
+	w.until(t, "the new status", func(s instance.Status) bool {
+		return s.State == pb.InstanceState_INSTANCE_STATE_LIVE
+	})
 	is(400, time.Hour)
 }
 
@@ -119,10 +121,19 @@ func TestGRPC_ShuttingDownIsNotGone(t *testing.T) {
 	_, err = in.Promote(within(t, patience), instance.Promotion{Epoch: 6})
 	wantIs(t, err, hastate.ErrOutcomeUnknown)
 	// A node that is started only now has no such stream.
-	later := open(t, instance.Config{Kind: "grpc", Target: addr, Timeout: 100 * time.Millisecond, Interval: time.Second})
+	later := open(t, instance.Config{
+		Kind:     "grpc",
+		Target:   addr,
+		Timeout:  100 * time.Millisecond,
+		Interval: time.Second,
+	})
 	lw := startWatch(t, later)
 	lw.until(t, "down", isState(pb.InstanceState_INSTANCE_STATE_DOWN))
-	wantIs(t, later.Demote(within(t, patience), instance.Demotion{Epoch: 5, Deadline: 50 * time.Millisecond}), hastate.ErrOutcomeUnknown)
+	wantIs(
+		t,
+		later.Demote(within(t, patience), instance.Demotion{Epoch: 5, Deadline: 50 * time.Millisecond}),
+		hastate.ErrOutcomeUnknown,
+	)
 
 	close(finish)
 	if err := <-request; err != nil {
@@ -153,7 +164,12 @@ func TestGRPC_SilentThenRefusing(t *testing.T) {
 	srv, addr := graceful(t, f)
 	defer srv.Stop()
 	defer close(finish)
-	in := open(t, instance.Config{Kind: "grpc", Target: addr, Timeout: 100 * time.Millisecond, Interval: instance.MinInterval})
+	in := open(t, instance.Config{
+		Kind:     "grpc",
+		Target:   addr,
+		Timeout:  100 * time.Millisecond,
+		Interval: instance.MinInterval,
+	})
 	w := startWatch(t, in)
 	w.until(t, "ready", isState(ready))
 	conn, err := grpc.NewClient(addr, grpc.WithTransportCredentials(insecure.NewCredentials()))
@@ -168,7 +184,11 @@ func TestGRPC_SilentThenRefusing(t *testing.T) {
 	f.set(func(f *fake) { f.silent = true })
 	go srv.GracefulStop()
 	w.until(t, "refused", func(st instance.Status) bool { return strings.Contains(st.Reason, "refused") })
-	wantIs(t, in.Demote(within(t, patience), instance.Demotion{Epoch: 5, Deadline: 50 * time.Millisecond}), hastate.ErrOutcomeUnknown)
+	wantIs(
+		t,
+		in.Demote(within(t, patience), instance.Demotion{Epoch: 5, Deadline: 50 * time.Millisecond}),
+		hastate.ErrOutcomeUnknown,
+	)
 	for _, st := range w.statuses() {
 		if st.Gone {
 			t.Fatalf("nobody has seen it end: %+v", st)

@@ -115,7 +115,12 @@ func (f *fake) set(change func(*fake)) {
 // take makes the fake the primary under an epoch, as a good server would.
 func (f *fake) take(epoch uint64) {
 	f.set(func(f *fake) {
-		f.status = &pb.WatchStatusResponse{State: f.status.GetState(), Role: pb.Role_ROLE_PRIMARY, Epoch: epoch, Models: f.status.GetModels()}
+		f.status = &pb.WatchStatusResponse{
+			State:  f.status.GetState(),
+			Role:   pb.Role_ROLE_PRIMARY,
+			Epoch:  epoch,
+			Models: f.status.GetModels(),
+		}
 	})
 }
 
@@ -125,7 +130,10 @@ func (f *fake) GetInfo(context.Context, *pb.GetInfoRequest) (*pb.GetInfoResponse
 	return f.info, nil
 }
 
-func (f *fake) WatchStatus(req *pb.WatchStatusRequest, stream grpc.ServerStreamingServer[pb.WatchStatusResponse]) error {
+func (f *fake) WatchStatus(
+	req *pb.WatchStatusRequest,
+	stream grpc.ServerStreamingServer[pb.WatchStatusResponse],
+) error {
 	tick := time.NewTicker(time.Duration(req.GetIntervalMs()) * time.Millisecond)
 	defer tick.Stop()
 	for first := true; ; first = false {
@@ -172,7 +180,11 @@ func (f *fake) Demote(ctx context.Context, req *pb.DemoteRequest) (*pb.DemoteRes
 		return demote(ctx, req)
 	}
 	f.set(func(f *fake) {
-		f.status = &pb.WatchStatusResponse{State: pb.InstanceState_INSTANCE_STATE_READY, Role: pb.Role_ROLE_STANDBY, Epoch: req.GetEpoch()}
+		f.status = &pb.WatchStatusResponse{
+			State: pb.InstanceState_INSTANCE_STATE_READY,
+			Role:  pb.Role_ROLE_STANDBY,
+			Epoch: req.GetEpoch(),
+		}
 	})
 	return &pb.DemoteResponse{}, nil
 }

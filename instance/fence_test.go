@@ -22,17 +22,29 @@ func TestResolveFence(t *testing.T) {
 		upstream string
 		want     Fence
 	}{
-		"default":           {Config{Kind: "vllm", Target: target}, upstream, FenceGate},
-		"auto":              {Config{Kind: "ollama", Target: "http://LocalHost:11434/v1", Fence: FenceAuto}, "[::1]:11434", FenceGate},
+		"default": {Config{Kind: "vllm", Target: target}, upstream, FenceGate},
+		"auto": {
+			Config{Kind: "ollama", Target: "http://LocalHost:11434/v1", Fence: FenceAuto},
+			"[::1]:11434",
+			FenceGate,
+		},
 		"gRPC preset":       {Config{Kind: "oip", Target: "127.0.0.2:8001"}, upstream, FenceGate},
 		"no gate":           {Config{Kind: "vllm", Target: target}, "", FenceKill},
 		"remote target":     {Config{Kind: "vllm", Target: "http://192.0.2.1:8000"}, upstream, FenceKill},
 		"published address": {Config{Kind: "vllm", Target: target}, "gpu1.example:8000", FenceKill},
-		"demote hook":       {Config{Kind: "vllm", Target: target, Hooks: Hooks{Demote: []string{"true"}}}, upstream, FenceKill},
-		"promote hook":      {Config{Kind: "vllm", Target: target, Hooks: Hooks{Promote: []string{"true"}}}, upstream, FenceKill},
-		"kind grpc":         {Config{Kind: KindGRPC, Target: upstream}, upstream, FenceKill},
-		"explicit kill":     {Config{Kind: "vllm", Target: target, Fence: FenceKill}, upstream, FenceKill},
-		"explicit gate":     {Config{Kind: KindTCP, Target: "192.0.2.1:8000", Fence: FenceGate}, upstream, FenceGate},
+		"demote hook": {
+			Config{Kind: "vllm", Target: target, Hooks: Hooks{Demote: []string{"true"}}},
+			upstream,
+			FenceKill,
+		},
+		"promote hook": {
+			Config{Kind: "vllm", Target: target, Hooks: Hooks{Promote: []string{"true"}}},
+			upstream,
+			FenceKill,
+		},
+		"kind grpc":     {Config{Kind: KindGRPC, Target: upstream}, upstream, FenceKill},
+		"explicit kill": {Config{Kind: "vllm", Target: target, Fence: FenceKill}, upstream, FenceKill},
+		"explicit gate": {Config{Kind: KindTCP, Target: "192.0.2.1:8000", Fence: FenceGate}, upstream, FenceGate},
 	} {
 		if got := tc.cfg.ResolveFence(tc.upstream); got != tc.want {
 			t.Errorf("%s: %q, want %q", name, got, tc.want)
@@ -83,7 +95,12 @@ func TestFenceGate_Demote(t *testing.T) {
 
 func TestFenceGate_RunsDemoteHook(t *testing.T) {
 	for _, kind := range []string{"vllm", KindHTTP} {
-		in, err := Open(Config{Kind: kind, Target: "http://127.0.0.1:8000", Fence: FenceGate, Hooks: Hooks{Demote: []string{"false"}}})
+		in, err := Open(Config{
+			Kind:   kind,
+			Target: "http://127.0.0.1:8000",
+			Fence:  FenceGate,
+			Hooks:  Hooks{Demote: []string{"false"}},
+		})
 		if err != nil {
 			t.Fatal(err)
 		}

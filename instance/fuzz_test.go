@@ -45,8 +45,18 @@ func wantStatus(t *testing.T, st Status) {
 // be written to the log, and is the same when it comes again.
 func FuzzStatus(f *testing.F) {
 	for _, m := range []*pb.WatchStatusResponse{
-		{State: stReady, Role: pb.Role_ROLE_PRIMARY, Epoch: 3, Models: []*pb.ModelRef{{Name: "m", Version: "1"}}, StepsTotal: 9},
-		{State: 77, Reason: "two\nlines\x1b[2J", Models: []*pb.ModelRef{{Name: strings.Repeat("m", 300), Version: "a\tb"}}},
+		{
+			State:      stReady,
+			Role:       pb.Role_ROLE_PRIMARY,
+			Epoch:      3,
+			Models:     []*pb.ModelRef{{Name: "m", Version: "1"}},
+			StepsTotal: 9,
+		},
+		{
+			State:  77,
+			Reason: "two\nlines\x1b[2J",
+			Models: []*pb.ModelRef{{Name: strings.Repeat("m", 300), Version: "a\tb"}},
+		},
 		{State: stLive, Models: make([]*pb.ModelRef, 40)},
 	} {
 		b, err := proto.Marshal(m)
@@ -97,13 +107,20 @@ func FuzzView(f *testing.F) {
 		for ; len(steps) >= 2; steps = steps[2:] {
 			e := event{kind: eventKind(steps[0] % 4), reason: text(string(steps))}
 			if e.kind == heard {
-				e = event{kind: heard, status: statusOf(&pb.WatchStatusResponse{State: pb.InstanceState(steps[0] / 4), Reason: string(steps)})}
+				e = event{
+					kind: heard,
+					status: statusOf(&pb.WatchStatusResponse{
+						State:  pb.InstanceState(steps[0] / 4),
+						Reason: string(steps),
+					}),
+				}
 			}
 			now = now.Add(time.Duration(steps[1]) * 50 * time.Millisecond)
 			v.take(e, now)
 			st := v.status(now)
 			wantStatus(t, st)
-			if e.kind == gone && (st.State != stDown || !st.Gone) || e.kind == heard && (st.State != e.status.State || st.Gone) {
+			if e.kind == gone && (st.State != stDown || !st.Gone) ||
+				e.kind == heard && (st.State != e.status.State || st.Gone) {
 				t.Fatalf("after %+v: %+v", e, st)
 			}
 		}
@@ -134,7 +151,13 @@ func FuzzHealthAnswer(f *testing.F) {
 		_ = lis.Close()
 		<-served
 	})
-	in, err := openProbed(Config{Kind: KindHTTP, Target: "http://" + lis.Addr().String() + "/health", Timeout: 5 * time.Second, Interval: time.Second, FailAfter: 3})
+	in, err := openProbed(Config{
+		Kind:      KindHTTP,
+		Target:    "http://" + lis.Addr().String() + "/health",
+		Timeout:   5 * time.Second,
+		Interval:  time.Second,
+		FailAfter: 3,
+	})
 	if err != nil {
 		f.Fatal(err)
 	}

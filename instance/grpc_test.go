@@ -30,7 +30,10 @@ func TestGRPC_InfoAndLoad(t *testing.T) {
 	addr, _ := serve(t, "127.0.0.1:0", f, nil)
 	in := open(t, instance.Config{Kind: "grpc", Target: addr})
 	info, err := in.Info(within(t, patience))
-	if err != nil || info.Engine != "fake" || !info.Has(pb.Capability_CAPABILITY_STATUS) || info.Has(pb.Capability_CAPABILITY_LEASE) {
+	if err != nil ||
+		info.Engine != "fake" ||
+		!info.Has(pb.Capability_CAPABILITY_STATUS) ||
+		info.Has(pb.Capability_CAPABILITY_LEASE) {
 		t.Fatal(info, err)
 	}
 	if err := in.Load(context.Background(), &pb.ModelRef{Digest: digestB}); err != nil {
@@ -63,14 +66,25 @@ func TestGRPC_Promote(t *testing.T) {
 		{name: "verified", model: asked},
 		{name: "any model"},
 		{name: "wrong model in memory", model: other, want: hastate.ErrPrecondition, text: digestA},
-		{name: "wrong model in the answer", model: asked, want: hastate.ErrPrecondition, text: digestB, setup: func(f *fake) {
-			f.promote = func(_ context.Context, req *pb.PromoteRequest) (*pb.PromoteResponse, error) {
-				f.take(req.GetEpoch())
-				return &pb.PromoteResponse{Model: other}, nil
-			}
-		}},
+		{
+			name:  "wrong model in the answer",
+			model: asked,
+			want:  hastate.ErrPrecondition,
+			text:  digestB,
+			setup: func(f *fake) {
+				f.promote = func(_ context.Context, req *pb.PromoteRequest) (*pb.PromoteResponse, error) {
+					f.take(req.GetEpoch())
+					return &pb.PromoteResponse{Model: other}, nil
+				}
+			},
+		},
 		{name: "no model reported", model: other, setup: func(f *fake) { f.status.Models = nil }},
-		{name: "not ready", want: hastate.ErrPrecondition, text: "LOADING", setup: func(f *fake) { f.status.State = loading }},
+		{
+			name:  "not ready",
+			want:  hastate.ErrPrecondition,
+			text:  "LOADING",
+			setup: func(f *fake) { f.status.State = loading },
+		},
 		{name: "draining from the start", want: hastate.ErrPrecondition, text: "DRAINING", setup: func(f *fake) {
 			f.status.State = pb.InstanceState_INSTANCE_STATE_DRAINING
 		}},
@@ -102,13 +116,19 @@ func TestGRPC_Promote(t *testing.T) {
 				return nil, ctx.Err()
 			}
 		}},
-		{name: "timeout, done with the wrong model", model: other, want: hastate.ErrPrecondition, text: digestA, setup: func(f *fake) {
-			f.promote = func(ctx context.Context, req *pb.PromoteRequest) (*pb.PromoteResponse, error) {
-				f.take(req.GetEpoch())
-				<-ctx.Done()
-				return nil, ctx.Err()
-			}
-		}},
+		{
+			name:  "timeout, done with the wrong model",
+			model: other,
+			want:  hastate.ErrPrecondition,
+			text:  digestA,
+			setup: func(f *fake) {
+				f.promote = func(ctx context.Context, req *pb.PromoteRequest) (*pb.PromoteResponse, error) {
+					f.take(req.GetEpoch())
+					<-ctx.Done()
+					return nil, ctx.Err()
+				}
+			},
+		},
 		{name: "timeout, not done", want: hastate.ErrOutcomeUnknown, setup: func(f *fake) {
 			f.promote = func(ctx context.Context, _ *pb.PromoteRequest) (*pb.PromoteResponse, error) {
 				<-ctx.Done()
@@ -143,15 +163,19 @@ func TestGRPC_Promote(t *testing.T) {
 	}
 }
 
-// inTime makes a call of which a part of d is for a look at how it ended. A busy machine may not get to that, and the outcome
-// is unknown then: unless that is wanted the call is made again, with more time.
+// inTime makes a call of which a part of d is for a look at how it ended. A busy machine may not
+// get to that, and the outcome is unknown then: unless that is wanted the call is made again, with
+// more time.
 func inTime(t *testing.T, want error, call func(d time.Duration) error) error {
 	t.Helper()
 	late := wait.Stalls(t)
 	for d := time.Second; ; d *= 3 {
 		before := late.Load()
 		err := call(d)
-		if d > patience || !errors.Is(err, hastate.ErrOutcomeUnknown) || errors.Is(want, hastate.ErrOutcomeUnknown) || !wait.Stalled(t, late, before, err) {
+		if d > patience ||
+			!errors.Is(err, hastate.ErrOutcomeUnknown) ||
+			errors.Is(want, hastate.ErrOutcomeUnknown) ||
+			!wait.Stalled(t, late, before, err) {
 			return err
 		}
 	}
@@ -267,7 +291,10 @@ func TestGRPC_Demote(t *testing.T) {
 	wantIs(t, in.Demote(within(t, patience), d), hastate.ErrOutcomeUnknown)
 	f.take(5)
 	wantIs(t, in.Demote(within(t, patience), d), hastate.ErrOutcomeUnknown)
-	in, blind := open(t, instance.Config{Kind: "grpc", Target: addr}), open(t, instance.Config{Kind: "grpc", Target: addr})
+	in, blind := open(t, instance.Config{
+		Kind:   "grpc",
+		Target: addr,
+	}), open(t, instance.Config{Kind: "grpc", Target: addr})
 	startWatch(t, in).until(t, "ready", isState(ready))
 	stop()
 	if err := in.Demote(within(t, patience), d); err != nil {

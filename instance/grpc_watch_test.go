@@ -30,16 +30,24 @@ func TestGRPC_Watch(t *testing.T) {
 		addr, _ := serve(t, "127.0.0.1:0", f, nil)
 		w := startWatch(t, open(t, instance.Config{Kind: "grpc", Target: addr}))
 		w.until(t, "ready", func(st instance.Status) bool {
-			return st.State == ready && st.Steps == 7 && st.InFlight == 2 && st.Model.GetDigest() == digestA && st.Role == pb.Role_ROLE_STANDBY
+			return st.State == ready &&
+				st.Steps == 7 &&
+				st.InFlight == 2 &&
+				st.Model.GetDigest() == digestA &&
+				st.Role == pb.Role_ROLE_STANDBY
 		})
 		f.take(9)
 		w.until(t, "epoch 9", func(st instance.Status) bool { return st.Epoch == 9 && st.Role == pb.Role_ROLE_PRIMARY })
 		f.set(func(f *fake) { f.status = &pb.WatchStatusResponse{State: pb.InstanceState(99), Reason: "new"} })
-		w.until(t, "live", func(st instance.Status) bool { return st.State == live && strings.Contains(st.Reason, "99") })
+		w.until(t, "live", func(st instance.Status) bool {
+			return st.State == live && strings.Contains(st.Reason, "99")
+		})
 	})
 	t.Run("refused from the start", func(t *testing.T) {
 		w := startWatch(t, open(t, instance.Config{Kind: "grpc", Target: closedPort}))
-		w.until(t, "down", func(st instance.Status) bool { return st.State == down && strings.Contains(st.Reason, "refused") })
+		w.until(t, "down", func(st instance.Status) bool {
+			return st.State == down && strings.Contains(st.Reason, "refused")
+		})
 		for _, st := range w.statuses() {
 			if st.Gone {
 				t.Fatalf("nobody has seen it end: %+v", st)
@@ -115,10 +123,17 @@ func TestGRPC_WatchHung(t *testing.T) {
 	t.Run("falls silent and speaks again", func(t *testing.T) {
 		f := newFake()
 		addr, _ := serve(t, "127.0.0.1:0", f, nil)
-		w := startWatch(t, open(t, instance.Config{Kind: "grpc", Target: addr, FailAfter: 20, Timeout: 100 * time.Millisecond}))
+		w := startWatch(t, open(t, instance.Config{
+			Kind:      "grpc",
+			Target:    addr,
+			FailAfter: 20,
+			Timeout:   100 * time.Millisecond,
+		}))
 		w.until(t, "ready", isState(ready))
 		f.set(func(f *fake) { f.silent, f.mute = true, true })
-		w.until(t, "silent", func(st instance.Status) bool { return st.State == ready && strings.Contains(st.Reason, "silent") })
+		w.until(t, "silent", func(st instance.Status) bool {
+			return st.State == ready && strings.Contains(st.Reason, "silent")
+		})
 		w.until(t, "down", func(st instance.Status) bool {
 			return st.State == down && !st.Gone && strings.Contains(st.Reason, "silent")
 		})
@@ -162,7 +177,9 @@ func TestGRPC_WatchWithoutStatus(t *testing.T) {
 			hs.SetServingStatus("", healthpb.HealthCheckResponse_SERVING)
 			w.until(t, "ready", isState(ready))
 			hs.SetServingStatus("", healthpb.HealthCheckResponse_NOT_SERVING)
-			w.until(t, "down", func(st instance.Status) bool { return isState(down)(st) && strings.Contains(st.Reason, "NOT_SERVING") })
+			w.until(t, "down", func(st instance.Status) bool {
+				return isState(down)(st) && strings.Contains(st.Reason, "NOT_SERVING")
+			})
 			stop()
 			w.until(t, "gone", isGone)
 		})

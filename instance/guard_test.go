@@ -9,7 +9,8 @@ import (
 	"github.com/hastate/hastate/internal/process/procgroup"
 )
 
-// TestGuard_HookHangs: a hook that no signal ends holds up no call, and nobody starts another one beside it.
+// TestGuard_HookHangs: a hook that no signal ends holds up no call, and nobody starts another one
+// beside it.
 func TestGuard_HookHangs(t *testing.T) {
 	g, ended := newGuard(), make(chan struct{})
 	_, finish, err := g.promote(t.Context(), "g", 5)

@@ -46,10 +46,20 @@ func TestPreset_ModelWithoutCanary(t *testing.T) {
 
 // Each request makes a step and then fails, while the health endpoint says that all is well.
 func TestPreset_EveryRequestFails(t *testing.T) {
-	for kind, options := range map[string][]string{"vllm": nil, "tgi": nil, "triton": nil, "mlserver": nil, "llamacpp": {"metrics"}} {
+	for kind, options := range map[string][]string{
+		"vllm":     nil,
+		"tgi":      nil,
+		"triton":   nil,
+		"mlserver": nil,
+		"llamacpp": {"metrics"},
+	} {
 		t.Run(kind, func(t *testing.T) {
 			t.Parallel()
-			e := fakeengine.New(fakeengine.Config{Dialect: kind, Options: options, Fault: fakeengine.Fault{Broken: "*"}})
+			e := fakeengine.New(fakeengine.Config{
+				Dialect: kind,
+				Options: options,
+				Fault:   fakeengine.Fault{Broken: "*"},
+			})
 			if err := e.Start(); err != nil {
 				t.Fatal(err)
 			}

@@ -29,12 +29,19 @@ func TestPreset_WrongModelName(t *testing.T) {
 			t.Cleanup(e.Kill)
 			<-e.Loaded()
 			w := startWatch(t, open(t, instance.Config{
-				Kind: kind, Target: e.URL(), Metrics: e.MetricsURL(), Model: "fake-1B", Killable: true, Timeout: patience,
-				Canary: instance.Canary{Interval: 50 * time.Millisecond, Blind: true},
+				Kind:     kind,
+				Target:   e.URL(),
+				Metrics:  e.MetricsURL(),
+				Model:    "fake-1B",
+				Killable: true,
+				Timeout:  patience,
+				Canary:   instance.Canary{Interval: 50 * time.Millisecond, Blind: true},
 			}))
 			w.until(t, "a warning, and no failed canary", func(st instance.Status) bool {
-				return (st.State == ready || st.State == live) && !strings.Contains(st.Reason, "canary failed") &&
-					strings.Contains(st.Reason, `--instance-model is "fake-1B"`) && strings.Contains(st.Reason, "fake-1b")
+				return (st.State == ready || st.State == live) &&
+					!strings.Contains(st.Reason, "canary failed") &&
+					strings.Contains(st.Reason, `--instance-model is "fake-1B"`) &&
+					strings.Contains(st.Reason, "fake-1b")
 			})
 		})
 	}
@@ -55,7 +62,11 @@ func TestPreset_LoadsOnDemand(t *testing.T) {
 		t.Fatal(err)
 	}
 	wantIs(t, in.Load(ctx, nil), instance.ErrWhichModel) // which does not count against a primary
-	if err := in.Demote(ctx, instance.Demotion{Epoch: 5, Mode: pb.DemoteMode_DEMOTE_MODE_DRAIN, Deadline: patience}); err != nil {
+	if err := in.Demote(ctx, instance.Demotion{
+		Epoch:    5,
+		Mode:     pb.DemoteMode_DEMOTE_MODE_DRAIN,
+		Deadline: patience,
+	}); err != nil {
 		t.Fatalf("it would be killed in a switchover: %v", err)
 	}
 
@@ -107,7 +118,8 @@ func TestPreset_PromoteBusy(t *testing.T) {
 		name          string
 		progress      preset.Progress
 		steps, client bool
-		// after is how long the server is watched first; limit is how long a promotion may take, 0 if it must fail.
+		// after is how long the server is watched first; limit is how long a promotion may take, 0
+		// if it must fail.
 		after, limit time.Duration
 	}{
 		{name: "makes steps", progress: preset.Progress{Running: 4}, steps: true, limit: 2 * time.Second},

@@ -42,7 +42,12 @@ type engine struct {
 
 func newEngine() *engine {
 	return &engine{
-		look: preset.Look{Reach: preset.Answered, State: ready, Models: []*pb.ModelRef{{Name: "m", Digest: digestA}}, Reason: "GET /health: 200"},
+		look: preset.Look{
+			Reach:  preset.Answered,
+			State:  ready,
+			Models: []*pb.ModelRef{{Name: "m", Digest: digestA}},
+			Reason: "GET /health: 200",
+		},
 		hung: map[string]bool{},
 	}
 }
@@ -113,7 +118,9 @@ func (e *engine) Canary(ctx context.Context) error {
 }
 
 func (e *engine) Load(ctx context.Context, m *pb.ModelRef) error {
-	return e.order(ctx, "load "+m.GetName()+m.GetDigest(), &e.load, func() { e.look.State, e.look.Models = ready, []*pb.ModelRef{m} })
+	return e.order(ctx, "load "+m.GetName()+m.GetDigest(), &e.load, func() {
+		e.look.State, e.look.Models = ready, []*pb.ModelRef{m}
+	})
 }
 
 func (e *engine) Unload(context.Context, *pb.ModelRef) error { return preset.ErrUnsupported }
@@ -138,8 +145,14 @@ func (e *engine) Close() error {
 func attach(t *testing.T, e *engine, change func(*instance.Config)) instance.Instance {
 	t.Helper()
 	cfg := instance.Config{
-		Kind: "fake", Target: "fake:1", Server: e,
-		Stall:  instance.Stall{Decode: 200 * time.Millisecond, Prefill: 400 * time.Millisecond, Idle: 100 * time.Millisecond},
+		Kind:   "fake",
+		Target: "fake:1",
+		Server: e,
+		Stall: instance.Stall{
+			Decode:  200 * time.Millisecond,
+			Prefill: 400 * time.Millisecond,
+			Idle:    100 * time.Millisecond,
+		},
 		Canary: instance.Canary{Interval: 50 * time.Millisecond},
 	}
 	if change != nil {
@@ -163,9 +176,14 @@ func TestPreset_Watch(t *testing.T) {
 		e.set(func(e *engine) {
 			e.progress, e.hung["canary"] = preset.Progress{Steps: 100, Completed: 1, Running: 3, Queued: 1}, true
 		})
-		w.until(t, "failed", isFailed("no progress for 400ms, longer than a prompt may take, with 3 requests running and 1 queued"))
+		w.until(t, "failed",
+			isFailed("no progress for 400ms, longer than a prompt may take, with 3 requests running and 1 queued"))
 		st, _ := w.last()
-		if st.Cause != "prefill" || st.Still < 400*time.Millisecond || st.InFlight != 3 || st.Queued != 1 || st.Steps != 100 {
+		if st.Cause != "prefill" ||
+			st.Still < 400*time.Millisecond ||
+			st.InFlight != 3 ||
+			st.Queued != 1 ||
+			st.Steps != 100 {
 			t.Fatalf("%+v is no evidence", st)
 		}
 		e.set(func(e *engine) { e.progress.Steps++ })
@@ -202,7 +220,9 @@ func TestPreset_Watch(t *testing.T) {
 		e.blind = fmt.Errorf("%w: start it with --metrics", preset.ErrUnsupported)
 		w := startWatch(t, attach(t, e, nil))
 		w.until(t, "ready, and why that says little", func(st instance.Status) bool {
-			return isState(ready)(st) && strings.Contains(st.Reason, "hang detection is unavailable") && strings.Contains(st.Reason, "--metrics")
+			return isState(ready)(st) &&
+				strings.Contains(st.Reason, "hang detection is unavailable") &&
+				strings.Contains(st.Reason, "--metrics")
 		})
 		e.set(func(e *engine) { e.canary = errors.New("500") })
 		w = startWatch(t, attach(t, e, func(c *instance.Config) { c.Canary.Blind = true }))
@@ -245,21 +265,64 @@ func TestPreset_Promote(t *testing.T) {
 		{name: "ready", calls: "canary", digest: digestA},
 		{name: "the asked model", asked: &pb.ModelRef{Digest: digestA}, calls: "canary", digest: digestA},
 		{name: "asleep", setup: func(e *engine) { e.look.State = warm }, calls: "wake canary", digest: digestA},
-		{name: "no model in memory", setup: loadable, asked: &pb.ModelRef{Name: "n", Digest: digestB}, calls: "load n" + digestB + " canary", digest: digestB},
+		{
+			name:   "no model in memory",
+			setup:  loadable,
+			asked:  &pb.ModelRef{Name: "n", Digest: digestB},
+			calls:  "load n" + digestB + " canary",
+			digest: digestB,
+		},
 		{name: "no model in memory or asked for", setup: loadable, model: "c", calls: "load c canary"},
 		{name: "no model known", setup: loadable, want: hastate.ErrPrecondition},
-		{name: "another model", asked: &pb.ModelRef{Name: "n", Digest: digestB}, calls: "load n" + digestB + " canary", digest: digestB},
+		{
+			name:   "another model",
+			asked:  &pb.ModelRef{Name: "n", Digest: digestB},
+			calls:  "load n" + digestB + " canary",
+			digest: digestB,
+		},
 		{
 			name: "another model for good", asked: &pb.ModelRef{Name: "n", Digest: digestB}, calls: "load n" + digestB,
 			setup: func(e *engine) { e.load = preset.ErrUnsupported }, want: hastate.ErrPrecondition,
 		},
-		{name: "no digests shown", setup: func(e *engine) { e.look.Models[0].Digest = "" }, asked: &pb.ModelRef{Name: "m", Digest: digestB}, calls: "canary"},
-		{name: "a canary that fails", setup: func(e *engine) { e.canary = errors.New("500") }, calls: "canary", want: hastate.ErrPrecondition},
-		{name: "saturated", setup: func(e *engine) { e.canary = fmt.Errorf("%w: 429", preset.ErrBusy) }, calls: "canary", digest: digestA},
-		{name: "no canaries", setup: func(e *engine) { e.canary = preset.ErrUnsupported }, calls: "canary", digest: digestA},
-		{name: "refused", setup: func(e *engine) { e.look = preset.Look{Reach: preset.Refused} }, want: hastate.ErrPrecondition},
-		{name: "failed", setup: func(e *engine) { e.look.State = pb.InstanceState_INSTANCE_STATE_FAILED }, want: hastate.ErrPrecondition},
-		{name: "API key missing or rejected", setup: func(e *engine) { e.look = preset.Look{Reach: preset.Silent, NeedsKey: true} }, want: hastate.ErrPrecondition},
+		{
+			name:  "no digests shown",
+			setup: func(e *engine) { e.look.Models[0].Digest = "" },
+			asked: &pb.ModelRef{Name: "m", Digest: digestB},
+			calls: "canary",
+		},
+		{
+			name:  "a canary that fails",
+			setup: func(e *engine) { e.canary = errors.New("500") },
+			calls: "canary",
+			want:  hastate.ErrPrecondition,
+		},
+		{
+			name:   "saturated",
+			setup:  func(e *engine) { e.canary = fmt.Errorf("%w: 429", preset.ErrBusy) },
+			calls:  "canary",
+			digest: digestA,
+		},
+		{
+			name:   "no canaries",
+			setup:  func(e *engine) { e.canary = preset.ErrUnsupported },
+			calls:  "canary",
+			digest: digestA,
+		},
+		{
+			name:  "refused",
+			setup: func(e *engine) { e.look = preset.Look{Reach: preset.Refused} },
+			want:  hastate.ErrPrecondition,
+		},
+		{
+			name:  "failed",
+			setup: func(e *engine) { e.look.State = pb.InstanceState_INSTANCE_STATE_FAILED },
+			want:  hastate.ErrPrecondition,
+		},
+		{
+			name:  "API key missing or rejected",
+			setup: func(e *engine) { e.look = preset.Look{Reach: preset.Silent, NeedsKey: true} },
+			want:  hastate.ErrPrecondition,
+		},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			e := newEngine()
@@ -355,7 +418,11 @@ func TestPreset_Demote(t *testing.T) {
 		t.Fatal(err)
 	}
 	e.set(func(e *engine) { e.progress.Running = 1 })
-	err = in.Demote(ctx, instance.Demotion{Epoch: 7, Mode: pb.DemoteMode_DEMOTE_MODE_DRAIN, Deadline: 20 * time.Millisecond})
+	err = in.Demote(ctx, instance.Demotion{
+		Epoch:    7,
+		Mode:     pb.DemoteMode_DEMOTE_MODE_DRAIN,
+		Deadline: 20 * time.Millisecond,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -368,7 +435,8 @@ func TestPreset_Demote(t *testing.T) {
 	}
 	e.set(func(e *engine) { e.canary = errors.New("it hangs") })
 	wantIs(t, in.Demote(ctx, drain), preset.ErrUnsupported)
-	// One that does not show its work has none if whoever brings it says so; else it gets all of the time.
+	// One that does not show its work has none if whoever brings it says so; else it gets all of
+	// the time.
 	e.set(func(e *engine) { e.canary, e.blind = nil, preset.ErrUnsupported })
 	drain.Epoch, drain.Idle = 9, true
 	if err := in.Demote(ctx, drain); err != nil {
@@ -400,13 +468,18 @@ type idler struct {
 
 func (i *idler) Idle(context.Context) (bool, error) { return i.asked.Add(1) >= i.idle, nil }
 
-// TestPreset_DemoteIdler: a server without counters is waited for until it is idle, not until the deadline, and lives on.
+// TestPreset_DemoteIdler: a server without counters is waited for until it is idle, not until the
+// deadline, and lives on.
 func TestPreset_DemoteIdler(t *testing.T) {
 	e := newEngine()
 	e.blind, e.silence = preset.ErrUnsupported, preset.ErrUnsupported
 	i := &idler{engine: e, idle: 5}
 	in := attach(t, e, func(c *instance.Config) { c.Server, c.Killable = i, true })
-	err := in.Demote(within(t, patience), instance.Demotion{Epoch: 8, Mode: pb.DemoteMode_DEMOTE_MODE_DRAIN, Deadline: time.Hour})
+	err := in.Demote(within(t, patience), instance.Demotion{
+		Epoch:    8,
+		Mode:     pb.DemoteMode_DEMOTE_MODE_DRAIN,
+		Deadline: time.Hour,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -15,8 +15,8 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// TestProbe: a server that freezes between two looks is found out when it is asked, and so is one that has more to say than that it
-// answers.
+// TestProbe: a server that freezes between two looks is found out when it is asked, and so is one
+// that has more to say than that it answers.
 func TestProbe(t *testing.T) {
 	server := newFake()
 	at, _ := serve(t, "127.0.0.1:0", server, nil)
@@ -32,7 +32,11 @@ func TestProbe(t *testing.T) {
 			func() { server.set(func(f *fake) { f.status.State = pb.InstanceState_INSTANCE_STATE_LOADING }) },
 		},
 		"http": {
-			open(t, instance.Config{Kind: instance.KindHTTP, Target: health.url(), Hooks: instance.Hooks{Demote: []string{"true"}}}),
+			open(t, instance.Config{
+				Kind:   instance.KindHTTP,
+				Target: health.url(),
+				Hooks:  instance.Hooks{Demote: []string{"true"}},
+			}),
 			func() { health.code.Store(0) },
 			func() { health.code.Store(http.StatusServiceUnavailable) },
 		},
@@ -80,16 +84,20 @@ func TestCanary(t *testing.T) {
 	}
 }
 
-// TestCanary_NotTwice: a promotion right after a canary does not repeat it, while nobody serves, unless that has failed or something was
-// done to the server since.
+// TestCanary_NotTwice: a promotion right after a canary does not repeat it, while nobody serves,
+// unless that has failed or something was done to the server since.
 func TestCanary_NotTwice(t *testing.T) {
 	for name, c := range map[string]struct {
 		hook          []string
 		before, after func(*engine)
 		want          int
 	}{
-		"at once":        {want: 1},
-		"it failed":      {before: func(e *engine) { e.canary = errors.New("500") }, after: func(e *engine) { e.canary = nil }, want: 2},
+		"at once": {want: 1},
+		"it failed": {
+			before: func(e *engine) { e.canary = errors.New("500") },
+			after:  func(e *engine) { e.canary = nil },
+			want:   2,
+		},
 		"it fell asleep": {after: func(e *engine) { e.look.State = warm }, want: 2},
 		"with a hook":    {hook: []string{"true"}, want: 2},
 	} {
@@ -117,7 +125,8 @@ func TestCanary_NotTwice(t *testing.T) {
 	}
 }
 
-// TestCanary_GivenUp: an engine that hangs may count it as its work from then on. It is found out all the same, as one without work is.
+// TestCanary_GivenUp: an engine that hangs may count it as its work from then on. It is found out
+// all the same, as one without work is.
 func TestCanary_GivenUp(t *testing.T) {
 	e := newEngine()
 	e.hung["canary"], e.progress = true, preset.Progress{Steps: 1, Running: 1}

@@ -37,15 +37,18 @@ func startHealth(t *testing.T, addr string, code int) *healthServer {
 	if err != nil {
 		t.Fatal(err)
 	}
-	srv := &http.Server{ReadHeaderTimeout: time.Minute, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		switch code := h.code.Load(); code {
-		case 0:
-			<-r.Context().Done()
-		default:
-			w.Header().Set("Location", "/elsewhere")
-			w.WriteHeader(int(code))
-		}
-	})}
+	srv := &http.Server{
+		ReadHeaderTimeout: time.Minute,
+		Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			switch code := h.code.Load(); code {
+			case 0:
+				<-r.Context().Done()
+			default:
+				w.Header().Set("Location", "/elsewhere")
+				w.WriteHeader(int(code))
+			}
+		}),
+	}
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
@@ -93,11 +96,18 @@ func TestHTTP_Watch(t *testing.T) {
 		w := startWatch(t, open(t, instance.Config{Kind: "http", Target: h.url(), KeyFile: key, Hooks: demoted}))
 		w.until(t, "ready", isState(ready))
 		h.code.Store(401)
-		w.until(t, "still ready", func(st instance.Status) bool { return isState(ready)(st) && strings.HasPrefix(st.Reason, "GET ") })
+		w.until(t, "still ready", func(st instance.Status) bool {
+			return isState(ready)(st) && strings.HasPrefix(st.Reason, "GET ")
+		})
 	})
 	t.Run("slow looks", func(t *testing.T) {
 		h := startHealth(t, "127.0.0.1:0", 200)
-		w := startWatch(t, open(t, instance.Config{Kind: "http", Target: h.url(), Timeout: 50 * time.Millisecond, Hooks: demoted}))
+		w := startWatch(t, open(t, instance.Config{
+			Kind:    "http",
+			Target:  h.url(),
+			Timeout: 50 * time.Millisecond,
+			Hooks:   demoted,
+		}))
 		w.until(t, "ready", isState(ready))
 		h.code.Store(0)
 		w.until(t, "down", isState(down))
@@ -112,13 +122,25 @@ func TestHTTP_Watch(t *testing.T) {
 		}
 	})
 	t.Run("hung from the start", func(t *testing.T) {
-		w := startWatch(t, open(t, instance.Config{Kind: "http", Target: "http://" + deaf(t), Timeout: 50 * time.Millisecond, Hooks: demoted}))
-		w.until(t, "down by count", func(st instance.Status) bool { return isState(down)(st) && st.Reason != "no response yet" })
+		w := startWatch(t, open(t, instance.Config{
+			Kind:    "http",
+			Target:  "http://" + deaf(t),
+			Timeout: 50 * time.Millisecond,
+			Hooks:   demoted,
+		}))
+		w.until(t, "down by count", func(st instance.Status) bool {
+			return isState(down)(st) && st.Reason != "no response yet"
+		})
 	})
 	t.Run("killed between two looks", func(t *testing.T) {
 		h := startHealth(t, "127.0.0.1:0", 200)
 		// Only the kept connection can wake the look before the test gives up.
-		w := startWatch(t, open(t, instance.Config{Kind: "http", Target: h.url(), Interval: time.Minute, Hooks: demoted}))
+		w := startWatch(t, open(t, instance.Config{
+			Kind:     "http",
+			Target:   h.url(),
+			Interval: time.Minute,
+			Hooks:    demoted,
+		}))
 		w.until(t, "ready", isState(ready))
 		h.stop()
 		begin := time.Now()
@@ -143,7 +165,11 @@ func isRefusing(st instance.Status) bool {
 func TestProbed_Epochs(t *testing.T) {
 	h := startHealth(t, "127.0.0.1:0", 503)
 	allow := filepath.Join(t.TempDir(), "allow")
-	in := open(t, instance.Config{Kind: "http", Target: h.url(), Hooks: instance.Hooks{Demote: []string{"test", "-e", allow}}})
+	in := open(t, instance.Config{
+		Kind:   "http",
+		Target: h.url(),
+		Hooks:  instance.Hooks{Demote: []string{"test", "-e", allow}},
+	})
 	ctx := within(t, patience)
 	_, err := in.Promote(ctx, instance.Promotion{Epoch: 5})
 	wantIs(t, err, hastate.ErrPrecondition)
@@ -164,11 +190,15 @@ func TestProbed_Epochs(t *testing.T) {
 	wantFenced(t, err, 5)
 	// A port that refuses is no proof that the server has stopped working.
 	h.stop()
-	w.until(t, "refusing, and not a standby", func(st instance.Status) bool { return isRefusing(st) && st.Role == pb.Role_ROLE_PRIMARY })
+	w.until(t, "refusing, and not a standby", func(st instance.Status) bool {
+		return isRefusing(st) && st.Role == pb.Role_ROLE_PRIMARY
+	})
 	wantIs(t, in.Demote(ctx, instance.Demotion{Epoch: 5}), hastate.ErrPrecondition)
 	// Nor is it that of an epoch of which only the failed hook was told.
 	wantIs(t, in.Demote(ctx, instance.Demotion{Epoch: 6}), hastate.ErrPrecondition)
-	w.until(t, "nothing known", func(st instance.Status) bool { return st.Epoch == 6 && st.Role == pb.Role_ROLE_UNSPECIFIED })
+	w.until(t, "nothing known", func(st instance.Status) bool {
+		return st.Epoch == 6 && st.Role == pb.Role_ROLE_UNSPECIFIED
+	})
 	if err := os.WriteFile(allow, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -195,7 +225,10 @@ func script(t *testing.T, body string) []string {
 func TestHooks_Told(t *testing.T) {
 	h := startHealth(t, "127.0.0.1:0", 200)
 	out := filepath.Join(t.TempDir(), "out")
-	hook := script(t, `{ echo "$HANODE_ACTION $HANODE_GROUP $HANODE_EPOCH $HANODE_LEASE_MS $HANODE_MODE $HANODE_DEADLINE_MS $HANODE_MODEL_NAME $HANODE_MODEL_VERSION $HANODE_MODEL_DIGEST"; cat; } > `+out)
+	hook := script(t,
+		`{ echo "$HANODE_ACTION $HANODE_GROUP $HANODE_EPOCH $HANODE_LEASE_MS $HANODE_MODE $HANODE_DEADLINE_MS `+
+			`$HANODE_MODEL_NAME $HANODE_MODEL_VERSION $HANODE_MODEL_DIGEST"; cat; } > `+
+			out)
 	in := open(t, instance.Config{Kind: "tcp", Target: h.addr, Hooks: instance.Hooks{Promote: hook, Demote: hook}})
 	told := func() string {
 		b, err := os.ReadFile(out)
@@ -205,12 +238,18 @@ func TestHooks_Told(t *testing.T) {
 		return string(b)
 	}
 	model := &pb.ModelRef{Name: "m", Version: "1", Digest: digestA}
-	_, err := in.Promote(context.Background(), instance.Promotion{Group: "g", Epoch: 5, Lease: time.Second, Model: model})
+	_, err := in.Promote(context.Background(), instance.Promotion{
+		Group: "g",
+		Epoch: 5,
+		Lease: time.Second,
+		Model: model,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
 	want := "promote g 5 1000  0 m 1 " + digestA + "\n" +
-		`{"action":"promote","group":"g","epoch":5,"lease_ms":1000,"model":{"name":"m","version":"1","digest":"` + digestA + `"}}` + "\n"
+		`{"action":"promote","group":"g","epoch":5,"lease_ms":1000,"model":{"name":"m","version":"1","digest":"` +
+		digestA + `"}}` + "\n"
 	if got := told(); got != want {
 		t.Fatalf("told %q, want %q", got, want)
 	}
@@ -218,7 +257,8 @@ func TestHooks_Told(t *testing.T) {
 	if err := in.Demote(context.Background(), d); err != nil {
 		t.Fatal(err)
 	}
-	want = "demote default 5 0 drain 10000   \n" + `{"action":"demote","group":"default","epoch":5,"mode":"drain","deadline_ms":10000}` + "\n"
+	want = "demote default 5 0 drain 10000   \n" +
+		`{"action":"demote","group":"default","epoch":5,"mode":"drain","deadline_ms":10000}` + "\n"
 	if got := told(); got != want {
 		t.Fatalf("told %q, want %q", got, want)
 	}
@@ -238,7 +278,11 @@ func TestHooks_ExitCodes(t *testing.T) {
 	} {
 		t.Run(strconv.Itoa(tc.code), func(t *testing.T) {
 			hook := script(t, "echo because >&2; exit "+strconv.Itoa(tc.code))
-			in := open(t, instance.Config{Kind: "tcp", Target: h.addr, Hooks: instance.Hooks{Promote: hook, Demote: hook}})
+			in := open(t, instance.Config{
+				Kind:   "tcp",
+				Target: h.addr,
+				Hooks:  instance.Hooks{Promote: hook, Demote: hook},
+			})
 			check := func(err error, want string) {
 				t.Helper()
 				if want == "" && err != nil {
@@ -313,7 +357,11 @@ func TestHooks_Hang(t *testing.T) {
 	t.Run("killed at the deadline", func(t *testing.T) {
 		pids := filepath.Join(t.TempDir(), "pids")
 		reap(t, pids)
-		in := open(t, instance.Config{Kind: "tcp", Target: h.addr, Hooks: instance.Hooks{Demote: script(t, fmt.Sprintf(hangs, pids, pids, pids))}})
+		in := open(t, instance.Config{
+			Kind:   "tcp",
+			Target: h.addr,
+			Hooks:  instance.Hooks{Demote: script(t, fmt.Sprintf(hangs, pids, pids, pids))},
+		})
 		err := in.Demote(context.Background(), instance.Demotion{Epoch: 5, Deadline: 2 * time.Second})
 		wantIs(t, err, hastate.ErrOutcomeUnknown)
 		if len(err.Error()) > 5<<10 {
@@ -364,7 +412,11 @@ func TestHooks_Hang(t *testing.T) {
 		}
 	})
 	t.Run("unhealthy after the hook", func(t *testing.T) {
-		in := open(t, instance.Config{Kind: "tcp", Target: closedPort, Hooks: instance.Hooks{Promote: []string{"true"}, Demote: []string{"true"}}})
+		in := open(t, instance.Config{
+			Kind:   "tcp",
+			Target: closedPort,
+			Hooks:  instance.Hooks{Promote: []string{"true"}, Demote: []string{"true"}},
+		})
 		_, err := in.Promote(within(t, patience), instance.Promotion{Epoch: 5})
 		wantIs(t, err, hastate.ErrPrecondition)
 	})

@@ -34,8 +34,15 @@ func TestStandby_Validate(t *testing.T) {
 		{"vllm", "cold", false, "needs the model server's command"},
 		{"vllm", "warm", true, `unknown standby mode "warm"`},
 	} {
-		err := instance.Config{Kind: c.kind, Target: "http://127.0.0.1:8000", Fence: instance.FenceGate, Standby: c.mode, Killable: c.killable}.Validate()
-		if (err == nil) != (c.want == "") || err != nil && (!errors.Is(err, hastate.ErrInvalid) || !strings.Contains(err.Error(), c.want)) {
+		err := instance.Config{
+			Kind:     c.kind,
+			Target:   "http://127.0.0.1:8000",
+			Fence:    instance.FenceGate,
+			Standby:  c.mode,
+			Killable: c.killable,
+		}.Validate()
+		if (err == nil) != (c.want == "") ||
+			err != nil && (!errors.Is(err, hastate.ErrInvalid) || !strings.Contains(err.Error(), c.want)) {
 			t.Errorf("%+v: got %v", c, err)
 		}
 	}

@@ -19,7 +19,10 @@ const (
 
 func TestView(t *testing.T) {
 	ready := event{kind: heard, status: Status{State: stReady}}
-	slow, no, dead := event{kind: failed, reason: "slow"}, event{kind: unready, reason: "503"}, event{kind: gone, reason: "refused"}
+	slow, no, dead := event{
+		kind:   failed,
+		reason: "slow",
+	}, event{kind: unready, reason: "503"}, event{kind: gone, reason: "refused"}
 	key := event{kind: locked, reason: "401"}
 	for _, tc := range []struct {
 		name      string
@@ -35,7 +38,12 @@ func TestView(t *testing.T) {
 		{name: "ready", events: []event{ready}, want: stReady},
 		{name: "one slow look", events: []event{ready, slow}, want: stReady, reason: "1 of 3"},
 		{name: "two slow looks", events: []event{ready, slow, slow}, want: stReady, reason: "2 of 3"},
-		{name: "three slow looks", events: []event{ready, slow, slow, slow}, want: stDown, reason: "3 consecutive health checks"},
+		{
+			name:   "three slow looks",
+			events: []event{ready, slow, slow, slow},
+			want:   stDown,
+			reason: "3 consecutive health checks",
+		},
 		{name: "not in a row", events: []event{ready, slow, slow, ready, slow, slow}, want: stReady, reason: "2 of 3"},
 		{name: "gone at once", events: []event{ready, dead}, want: stDown, gone: true, reason: "refused"},
 		{name: "gone, then slow", events: []event{ready, dead, slow}, want: stDown, reason: "slow"},
@@ -48,11 +56,37 @@ func TestView(t *testing.T) {
 		{name: "another key after gone", events: []event{ready, dead, key}, want: stDown, reason: "401"},
 		{name: "loading again after gone", events: []event{ready, dead, no}, want: stLoading},
 		{name: "stream fresh", bySilence: true, events: []event{ready}, after: 20 * time.Millisecond, want: stReady},
-		{name: "stream broke", bySilence: true, events: []event{ready, slow, slow, slow, slow, slow}, want: stReady, reason: "retrying: slow"},
-		{name: "stream silent", bySilence: true, events: []event{ready}, after: 31 * time.Millisecond, want: stDown, reason: "silent for 31ms"},
+		{
+			name:      "stream broke",
+			bySilence: true,
+			events:    []event{ready, slow, slow, slow, slow, slow},
+			want:      stReady,
+			reason:    "retrying: slow",
+		},
+		{
+			name:      "stream silent",
+			bySilence: true,
+			events:    []event{ready},
+			after:     31 * time.Millisecond,
+			want:      stDown,
+			reason:    "silent for 31ms",
+		},
 		{name: "stream gone", bySilence: true, events: []event{ready, dead}, want: stDown, gone: true},
-		{name: "grpc not ready after ready", bySilence: true, events: []event{ready, no, no}, want: stReady, reason: "retrying: 503"},
-		{name: "grpc not ready for long after ready", bySilence: true, events: []event{ready, no, no}, after: 31 * time.Millisecond, want: stDown, reason: "503"},
+		{
+			name:      "grpc not ready after ready",
+			bySilence: true,
+			events:    []event{ready, no, no},
+			want:      stReady,
+			reason:    "retrying: 503",
+		},
+		{
+			name:      "grpc not ready for long after ready",
+			bySilence: true,
+			events:    []event{ready, no, no},
+			after:     31 * time.Millisecond,
+			want:      stDown,
+			reason:    "503",
+		},
 		{name: "grpc loading", bySilence: true, events: []event{no}, want: stLoading},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
@@ -75,7 +109,9 @@ func TestView(t *testing.T) {
 		if st.State != stReady || !strings.Contains(st.Reason, "silent for 35ms") {
 			t.Fatalf("status is %+v", st)
 		}
-		if st := watched(v, now.Add(35*time.Millisecond), 16*time.Millisecond); st.State != stDown || st.Gone || st.Silent != 41*time.Millisecond {
+		if st := watched(v, now.Add(35*time.Millisecond), 16*time.Millisecond); st.State != stDown ||
+			st.Gone ||
+			st.Silent != 41*time.Millisecond {
 			t.Fatalf("status is %+v", st)
 		}
 	})
@@ -90,8 +126,8 @@ func watched(v *view, from time.Time, d time.Duration) Status {
 	return v.status(end)
 }
 
-// TestView_StoodStill: a node that has stood still, with its server perhaps, does not take that for silent. A server that
-// says nothing after that either is.
+// TestView_StoodStill: a node that has stood still, with its server perhaps, does not take that for
+// silent. A server that says nothing after that either is.
 func TestView_StoodStill(t *testing.T) {
 	v, now := &view{interval: 10 * time.Millisecond, failAfter: 3, bySilence: true}, time.Now()
 	v.take(event{kind: heard, status: Status{State: stReady}}, now)

@@ -11,7 +11,8 @@ import (
 	"github.com/hastate/hastate/internal/api/rpc"
 )
 
-// A client that leaks connections to the API loses the oldest ones, and the next client is still answered.
+// A client that leaks connections to the API loses the oldest ones, and the next client is still
+// answered.
 func TestAPI_ConnectionLimit(t *testing.T) {
 	cfg := single(t.TempDir())
 	cfg.APIListen = "127.0.0.1:0"

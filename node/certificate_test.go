@@ -52,9 +52,14 @@ func issueFrom(t *testing.T, by *signer, serial int64, begin, end time.Duration)
 		t.Fatal(err)
 	}
 	template := &x509.Certificate{
-		SerialNumber: big.NewInt(serial), Subject: pkix.Name{SerialNumber: big.NewInt(serial).String()}, DNSNames: []string{"n1"},
-		NotBefore: time.Now().Add(begin), NotAfter: time.Now().Add(end),
-		IsCA: by == nil, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageDigitalSignature | x509.KeyUsageCertSign,
+		SerialNumber:          big.NewInt(serial),
+		Subject:               pkix.Name{SerialNumber: big.NewInt(serial).String()},
+		DNSNames:              []string{"n1"},
+		NotBefore:             time.Now().Add(begin),
+		NotAfter:              time.Now().Add(end),
+		IsCA:                  by == nil,
+		BasicConstraintsValid: true,
+		KeyUsage:              x509.KeyUsageDigitalSignature | x509.KeyUsageCertSign,
 	}
 	if by == nil {
 		by = &signer{template, key}
@@ -92,7 +97,8 @@ func writes(t *testing.T, path string, content ...[]byte) {
 
 const year = 365 * 24 * time.Hour
 
-// handshakes connects two nodes and returns the serial numbers of the certificates that the client and the server have seen.
+// handshakes connects two nodes and returns the serial numbers of the certificates that the client
+// and the server have seen.
 func handshakes(t *testing.T, client, server credentials.TransportCredentials) (byClient, byServer int64, err error) {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -143,7 +149,11 @@ func handshakes(t *testing.T, client, server credentials.TransportCredentials) (
 func renewableFiles(t *testing.T) (files CertificateFiles, ca, first, second *signer) {
 	t.Helper()
 	dir := t.TempDir()
-	files = CertificateFiles{Cert: filepath.Join(dir, "cert"), Key: filepath.Join(dir, "key"), CA: filepath.Join(dir, "ca")}
+	files = CertificateFiles{
+		Cert: filepath.Join(dir, "cert"),
+		Key:  filepath.Join(dir, "key"),
+		CA:   filepath.Join(dir, "ca"),
+	}
 	ca = issue(t, nil, 100, year)
 	first, second = issue(t, ca, 1, year), issue(t, ca, 2, year)
 	writes(t, files.Cert, first.certPEM())
@@ -172,7 +182,11 @@ func TestCertificate_IsRenewedForTheAPI(t *testing.T) {
 	roots := x509.NewCertPool()
 	roots.AddCert(ca.cert)
 	client := tls.Certificate{Certificate: [][]byte{first.cert.Raw}, PrivateKey: first.key}
-	conn, err := tls.Dial("tcp", server.Listener.Addr().String(), &tls.Config{RootCAs: roots, ServerName: "n1", Certificates: []tls.Certificate{client}})
+	conn, err := tls.Dial("tcp", server.Listener.Addr().String(), &tls.Config{
+		RootCAs:      roots,
+		ServerName:   "n1",
+		Certificates: []tls.Certificate{client},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -182,7 +196,8 @@ func TestCertificate_IsRenewedForTheAPI(t *testing.T) {
 	}
 }
 
-// New files are used without a restart, for both sides of a connection and for the authorities; what does not fit is not.
+// New files are used without a restart, for both sides of a connection and for the authorities;
+// what does not fit is not.
 func TestCertificate_IsRenewed(t *testing.T) {
 	t.Parallel()
 	files, ca, _, second := renewableFiles(t)
@@ -197,7 +212,11 @@ func TestCertificate_IsRenewed(t *testing.T) {
 		t.Fatal(err)
 	}
 	var said bytes.Buffer
-	n := &Node{cfg: Config{Certificates: []*Certificate{c}}, log: slog.New(slog.NewTextHandler(&said, nil)), discovery: &discovery.Discovery{GreetDue: make(chan struct{}, 1)}}
+	n := &Node{
+		cfg:       Config{Certificates: []*Certificate{c}},
+		log:       slog.New(slog.NewTextHandler(&said, nil)),
+		discovery: &discovery.Discovery{GreetDue: make(chan struct{}, 1)},
+	}
 	reloader := n.reloader()
 	uses := func(want int64) {
 		t.Helper()
@@ -245,7 +264,11 @@ func TestCertificate_IsRenewed(t *testing.T) {
 	// A new authority beside the old one: both are believed.
 	next := issue(t, nil, 101, year)
 	dir := t.TempDir()
-	otherFiles := CertificateFiles{Cert: filepath.Join(dir, "cert3"), Key: filepath.Join(dir, "key3"), CA: filepath.Join(dir, "both")}
+	otherFiles := CertificateFiles{
+		Cert: filepath.Join(dir, "cert3"),
+		Key:  filepath.Join(dir, "key3"),
+		CA:   filepath.Join(dir, "both"),
+	}
 	third := issue(t, next, 3, year)
 	writes(t, otherFiles.Cert, third.certPEM())
 	writes(t, otherFiles.Key, third.keyPEM(t))
@@ -266,11 +289,16 @@ func TestCertificate_IsRenewed(t *testing.T) {
 	}
 }
 
-// One that has ended is refused at the start, one that ends soon is a problem that people see. So it is with who has signed it.
+// One that has ended is refused at the start, one that ends soon is a problem that people see. So
+// it is with who has signed it.
 func TestCertificate_Ends(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	files := CertificateFiles{Cert: filepath.Join(dir, "cert"), Key: filepath.Join(dir, "key"), CA: filepath.Join(dir, "ca")}
+	files := CertificateFiles{
+		Cert: filepath.Join(dir, "cert"),
+		Key:  filepath.Join(dir, "key"),
+		CA:   filepath.Join(dir, "ca"),
+	}
 	const day = 24 * time.Hour
 	for _, test := range []struct {
 		ca, cert       time.Duration
@@ -312,7 +340,8 @@ func TestCertificate_Ends(t *testing.T) {
 	}
 }
 
-// TestCertificate_EndsSoon: that is in the log once a day, and in the metrics, also if the gate has the same file.
+// TestCertificate_EndsSoon: that is in the log once a day, and in the metrics, also if the gate has
+// the same file.
 func TestCertificate_EndsSoon(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -337,7 +366,8 @@ func TestCertificate_EndsSoon(t *testing.T) {
 	cfg.Certificates = []*Certificate{c, c}
 	shown := httptest.NewRecorder()
 	opens(t, cfg).httpServer.Handler.ServeHTTP(shown, httptest.NewRequest(http.MethodGet, "/metrics", nil))
-	want := fmt.Sprintf("hastate_certificate_expires_seconds{file=%q} %v\n", files.Cert, float64(soon.cert.NotAfter.Unix()))
+	want := fmt.Sprintf("hastate_certificate_expires_seconds{file=%q} %v\n",
+		files.Cert, float64(soon.cert.NotAfter.Unix()))
 	if !strings.Contains(shown.Body.String(), want) {
 		t.Errorf("the metrics lack %s", want)
 	}
@@ -357,14 +387,19 @@ func TestCertificate_OfTheGate(t *testing.T) {
 	}
 	cfg := single(t.TempDir())
 	cfg.Certificates = []*Certificate{c}
-	cfg.Gate = GateConfig{Listen: "127.0.0.1:0", Certificate: c, Settings: gate.Settings{TLS: c.Serving(), Limits: gate.DefaultLimits}}
+	cfg.Gate = GateConfig{
+		Listen:      "127.0.0.1:0",
+		Certificate: c,
+		Settings:    gate.Settings{TLS: c.Serving(), Limits: gate.DefaultLimits},
+	}
 	n := opens(t, cfg)
 	served := make(chan error, 1)
 	go func() { served <- n.gate.Run(t.Context(), n.gateListener) }()
 	t.Cleanup(func() { <-served })
 	shows := func(want *signer, protocols ...string) {
 		t.Helper()
-		conn, err := tls.Dial("tcp", n.GateAddress(), &tls.Config{InsecureSkipVerify: true, NextProtos: protocols}) //nolint:gosec // it is compared below
+		//nolint:gosec // it is compared below
+		conn, err := tls.Dial("tcp", n.GateAddress(), &tls.Config{InsecureSkipVerify: true, NextProtos: protocols})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -58,7 +58,11 @@ func TestCertificate_ReportsRejection(t *testing.T) {
 		"both usages": {cert: withUsage(t, good, ca, x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth)},
 		"other CA":    {cert: issue(t, issue(t, nil, 101, year), 2, year), node: "is not signed by a CA in"},
 		"server only": {cert: withUsage(t, good, ca, x509.ExtKeyUsageServerAuth), node: "usage clientAuth,"},
-		"client only": {cert: withUsage(t, good, ca, x509.ExtKeyUsageClientAuth), node: "usage serverAuth,", gate: "usage serverAuth,"},
+		"client only": {
+			cert: withUsage(t, good, ca, x509.ExtKeyUsageClientAuth),
+			node: "usage serverAuth,",
+			gate: "usage serverAuth,",
+		},
 	} {
 		says := func(text, want string) bool { return strings.Contains(text, want) && (text == "") == (want == "") }
 		c := open(test.cert, true)

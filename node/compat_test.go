@@ -80,7 +80,14 @@ func httpGet(t *testing.T, address, path string) (int, []byte) {
 func TestCompat_HTTP(t *testing.T) {
 	n := runFullNode(t)
 	var lines []string
-	for path, want := range map[string]int{"/livez": 200, "/readyz": 200, "/readyz?instances=true": 200, "/primary": 200, "/primary?group=other": 503, "/standby": 503} {
+	for path, want := range map[string]int{
+		"/livez":                 200,
+		"/readyz":                200,
+		"/readyz?instances=true": 200,
+		"/primary":               200,
+		"/primary?group=other":   503,
+		"/standby":               503,
+	} {
 		wait.Until(t, 30*time.Second, func() error {
 			code, body := httpGet(t, n.HTTPAddress(), path)
 			if code != want {
@@ -91,7 +98,10 @@ func TestCompat_HTTP(t *testing.T) {
 			return nil
 		})
 	}
-	for _, path := range []string{"/metrics", "/debug/pprof/", "/debug/pprof/heap", "/debug/pprof/profile?seconds=1", "/debug/pprof/trace?seconds=0.01"} {
+	for _, path := range []string{
+		"/metrics", "/debug/pprof/", "/debug/pprof/heap", "/debug/pprof/profile?seconds=1",
+		"/debug/pprof/trace?seconds=0.01",
+	} {
 		code, _ := httpGet(t, n.HTTPAddress(), path)
 		lines = append(lines, fmt.Sprintf("GET %s %d", path, code))
 	}

@@ -15,7 +15,8 @@ import (
 	"github.com/hastate/hastate/internal/storage/logstore"
 )
 
-// Of a large log a start reads the newest segment, and raft then all entries behind the newest snapshot: it panics if it cannot.
+// Of a large log a start reads the newest segment, and raft then all entries behind the newest
+// snapshot: it panics if it cannot.
 func TestOpen_RaftFindsDamage(t *testing.T) {
 	t.Parallel()
 	cfg := Config{NodeID: "n1", DataDir: t.TempDir(), Listen: "127.0.0.1:0", BootstrapExpect: 3}

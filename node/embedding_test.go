@@ -28,7 +28,9 @@ func readFile(t *testing.T, path string) []byte {
 func TestEmbedding_EveryField(t *testing.T) {
 	testOnly := []string{"Config.Clock", "Config.Faults"}
 	// An internal type that has an alias in this package can be named.
-	aliased := []reflect.Type{reflect.TypeFor[LogStoreKind](), reflect.TypeFor[LeaseChange](), reflect.TypeFor[Instant]()}
+	aliased := []reflect.Type{
+		reflect.TypeFor[LogStoreKind](), reflect.TypeFor[LeaseChange](), reflect.TypeFor[Instant](),
+	}
 	embedder, seen := string(readFile(t, "testdata/embedder/main.go")), map[reflect.Type]bool{}
 	var check func(path string, typ reflect.Type)
 	check = func(path string, typ reflect.Type) {
@@ -57,7 +59,9 @@ func TestEmbedding_EveryField(t *testing.T) {
 		case reflect.Struct:
 			for f := range typ.Fields() {
 				if name := path + "." + f.Name; f.IsExported() {
-					if pkg == module+"/node" && !slices.Contains(testOnly, name) && !regexp.MustCompile(`\b`+f.Name+`: `).MatchString(embedder) {
+					if pkg == module+"/node" &&
+						!slices.Contains(testOnly, name) &&
+						!regexp.MustCompile(`\b`+f.Name+`: `).MatchString(embedder) {
 						t.Errorf("testdata/embedder does not set %s", name)
 					}
 					check(name, f.Type)
@@ -70,7 +74,15 @@ func TestEmbedding_EveryField(t *testing.T) {
 
 // The comment of each importable package of the product says whether programs should use it.
 func TestPublicPackages_StateTheirSupport(t *testing.T) {
-	out, err := exec.CommandContext(t.Context(), "go", "list", "-find", "-f", `{{if and (ne .Name "main") .GoFiles}}{{.Dir}}{{end}}`, "../...").Output()
+	out, err := exec.CommandContext(
+		t.Context(),
+		"go",
+		"list",
+		"-find",
+		"-f",
+		`{{if and (ne .Name "main") .GoFiles}}{{.Dir}}{{end}}`,
+		"../...",
+	).Output()
 	if err != nil {
 		t.Fatal(err)
 	}

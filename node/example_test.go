@@ -37,7 +37,11 @@ func (s *scheduler) Promote(_ context.Context, req *pb.PromoteRequest) (*pb.Prom
 	defer s.mu.Unlock()
 	// An epoch that has been demoted never comes back.
 	if req.GetEpoch() < s.epoch || req.GetEpoch() == s.epoch && !s.primary {
-		return nil, hastate.ToStatus(&hastate.FencedError{Group: req.GetGroup(), Epoch: req.GetEpoch(), NewestEpoch: s.epoch})
+		return nil, hastate.ToStatus(&hastate.FencedError{
+			Group:       req.GetGroup(),
+			Epoch:       req.GetEpoch(),
+			NewestEpoch: s.epoch,
+		})
 	}
 	s.epoch, s.primary = req.GetEpoch(), true
 	s.once.Do(func() { close(s.started) })
@@ -48,7 +52,11 @@ func (s *scheduler) Demote(_ context.Context, req *pb.DemoteRequest) (*pb.Demote
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if req.GetEpoch() < s.epoch {
-		return nil, hastate.ToStatus(&hastate.FencedError{Group: req.GetGroup(), Epoch: req.GetEpoch(), NewestEpoch: s.epoch})
+		return nil, hastate.ToStatus(&hastate.FencedError{
+			Group:       req.GetGroup(),
+			Epoch:       req.GetEpoch(),
+			NewestEpoch: s.epoch,
+		})
 	}
 	// A real service stops its work here, and returns only when it has stopped.
 	s.epoch, s.primary = req.GetEpoch(), false

@@ -26,7 +26,9 @@ func TestFindExposed(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		cfg := Config{Instances: []InstanceConfig{{Address: fmt.Sprint("127.0.0.1:", listener.Addr().(*net.TCPAddr).Port)}}}
+		cfg := Config{
+			Instances: []InstanceConfig{{Address: fmt.Sprint("127.0.0.1:", listener.Addr().(*net.TCPAddr).Port)}},
+		}
 		if got := cfg.findExposed(); len(got) != c.want {
 			t.Errorf("%s: %q", listener.Addr(), got)
 		}

@@ -23,7 +23,8 @@ func TestConfig_Fence(t *testing.T) {
 		err := Config{
 			NodeID: "n1", DataDir: "data", Listen: "127.0.0.1:0", Gate: GateConfig{Listen: tc.gate},
 			Instances: []InstanceConfig{{
-				Address: "127.0.0.1:11434", Attach: instance.Config{Kind: "ollama", Target: "http://127.0.0.1:11434", Fence: tc.fence},
+				Address: "127.0.0.1:11434",
+				Attach:  instance.Config{Kind: "ollama", Target: "http://127.0.0.1:11434", Fence: tc.fence},
 			}},
 		}.Validate()
 		if (err == nil) != (tc.want == "") || err != nil && !strings.Contains(err.Error(), tc.want) {

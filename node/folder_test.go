@@ -76,10 +76,13 @@ func TestFolder_BelongsToOneNode(t *testing.T) {
 		t.Fatal(err)
 	}
 	for name, test := range map[string]struct{ content, say string }{
-		"empty":        {"", "is corrupt"},
-		"cut off":      {string(good[:len(good)/2]), "is corrupt"},
-		"not JSON":     {"\x00\x01", "is corrupt"},
-		"newer format": {strings.Replace(string(good), `"format": 2`, `"format": 99`, 1), "this version supports up to 2: run a newer hanode"},
+		"empty":    {"", "is corrupt"},
+		"cut off":  {string(good[:len(good)/2]), "is corrupt"},
+		"not JSON": {"\x00\x01", "is corrupt"},
+		"newer format": {
+			strings.Replace(string(good), `"format": 2`, `"format": 99`, 1),
+			"this version supports up to 2: run a newer hanode",
+		},
 	} {
 		if err := os.WriteFile(path, []byte(test.content), 0o600); err != nil {
 			t.Fatal(err)
@@ -127,7 +130,8 @@ func TestOpen_PortInUse(t *testing.T) {
 	}
 }
 
-// A folder that was moved or removed under a running node is a problem that people see while nothing is lost yet.
+// A folder that was moved or removed under a running node is a problem that people see while
+// nothing is lost yet.
 func TestFolder_MovedWhileItRuns(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "data")
@@ -181,7 +185,13 @@ func (h hangs) Before(op string) error {
 func TestProblems_DiskHangs(t *testing.T) {
 	t.Parallel()
 	disk := make(hangs)
-	n := opens(t, Config{NodeID: "n1", DataDir: t.TempDir(), Listen: "127.0.0.1:0", BootstrapExpect: 3, Faults: Faults{Log: disk}})
+	n := opens(t, Config{
+		NodeID:          "n1",
+		DataDir:         t.TempDir(),
+		Listen:          "127.0.0.1:0",
+		BootstrapExpect: 3,
+		Faults:          Faults{Log: disk},
+	})
 	var write sync.WaitGroup
 	write.Go(func() { _ = n.dir.Log.StoreLog(&raft.Log{Index: 1, Term: 1}) })
 	defer write.Wait()

@@ -18,7 +18,17 @@ import (
 // true, everything else is not found, and nothing makes the metrics grow.
 func FuzzHTTP(f *testing.F) {
 	c := single(f.TempDir())
-	c.Instances = []InstanceConfig{{Group: "g", Address: "127.0.0.1:1", Attach: instance.Config{Kind: "tcp", Target: "127.0.0.1:1", Hooks: instance.Hooks{Demote: []string{"true"}}}}}
+	c.Instances = []InstanceConfig{
+		{
+			Group:   "g",
+			Address: "127.0.0.1:1",
+			Attach: instance.Config{
+				Kind:   "tcp",
+				Target: "127.0.0.1:1",
+				Hooks:  instance.Hooks{Demote: []string{"true"}},
+			},
+		},
+	}
 	n, err := Open(c)
 	if err != nil {
 		f.Fatal(err)
@@ -41,11 +51,22 @@ func FuzzHTTP(f *testing.F) {
 		if err != nil || u.Path == "" || u.Path[0] != '/' || !token(method) {
 			return // net/http answers 400 before the handler
 		}
-		req := &http.Request{Method: method, URL: u, RequestURI: target, Header: http.Header{}, Host: "node", Proto: "HTTP/1.1", ProtoMajor: 1, ProtoMinor: 1, Body: http.NoBody}
+		req := &http.Request{
+			Method:     method,
+			URL:        u,
+			RequestURI: target,
+			Header:     http.Header{},
+			Host:       "node",
+			Proto:      "HTTP/1.1",
+			ProtoMajor: 1,
+			ProtoMinor: 1,
+			Body:       http.NoBody,
+		}
 		w := httptest.NewRecorder()
 		h.ServeHTTP(w, req.WithContext(t.Context()))
 		switch w.Code {
-		case http.StatusNotFound, http.StatusMethodNotAllowed, http.StatusMovedPermanently, http.StatusTemporaryRedirect, http.StatusBadRequest:
+		case http.StatusNotFound, http.StatusMethodNotAllowed, http.StatusMovedPermanently,
+			http.StatusTemporaryRedirect, http.StatusBadRequest:
 			return
 		case http.StatusOK, http.StatusServiceUnavailable:
 		default:

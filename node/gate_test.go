@@ -24,7 +24,10 @@ func TestGate_MissesGroups(t *testing.T) {
 	t.Parallel()
 	var logged bytes.Buffer
 	cfg := single(t.TempDir())
-	cfg.Gate, cfg.Logger = GateConfig{Listen: "127.0.0.1:0", Settings: gate.Settings{Group: "chatt"}}, slog.New(slog.NewTextHandler(&logged, &slog.HandlerOptions{Level: slog.LevelWarn}))
+	cfg.Gate, cfg.Logger = GateConfig{
+		Listen:   "127.0.0.1:0",
+		Settings: gate.Settings{Group: "chatt"},
+	}, slog.New(slog.NewTextHandler(&logged, &slog.HandlerOptions{Level: slog.LevelWarn}))
 	n := opens(t, cfg)
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
@@ -65,7 +68,8 @@ func TestGate_GroupNotKnownYet(t *testing.T) {
 	}
 }
 
-// A standby whose node does not answer gets no reads, although its record says for ever that it is ready.
+// A standby whose node does not answer gets no reads, although its record says for ever that it is
+// ready.
 func TestGate_StandbysThatAnswer(t *testing.T) {
 	t.Parallel()
 	n := opens(t, single(t.TempDir()))
@@ -80,8 +84,15 @@ func TestGate_StandbysThatAnswer(t *testing.T) {
 		return nil
 	})
 	for _, id := range []string{"n1", "n2"} {
-		in := &pb.Instance{Group: "reads", NodeId: id, Address: "127.0.0.1:1", State: pb.InstanceState_INSTANCE_STATE_READY}
-		_, err := n.proposer.Propose(ctx, &pb.Command{Op: &pb.Command_ReportInstance{ReportInstance: &pb.ReportInstance{Instance: in}}})
+		in := &pb.Instance{
+			Group:   "reads",
+			NodeId:  id,
+			Address: "127.0.0.1:1",
+			State:   pb.InstanceState_INSTANCE_STATE_READY,
+		}
+		_, err := n.proposer.Propose(ctx, &pb.Command{
+			Op: &pb.Command_ReportInstance{ReportInstance: &pb.ReportInstance{Instance: in}},
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -96,8 +107,8 @@ func TestGate_StandbysThatAnswer(t *testing.T) {
 	}
 }
 
-// Gates know each other as soon as there is a cluster, and again when one was restarted: not only when a greeting is due anyway,
-// since that is what the first request would wait for.
+// Gates know each other as soon as there is a cluster, and again when one was restarted: not only
+// when a greeting is due anyway, since that is what the first request would wait for.
 func TestGates_KnowEachOther(t *testing.T) {
 	t.Parallel()
 	at, err := proc.Addresses(3)
@@ -106,7 +117,14 @@ func TestGates_KnowEachOther(t *testing.T) {
 	}
 	nodes, stops := make([]*Node, len(at)), make([]func(), len(at))
 	start := func(i int, dir string) {
-		n, err := Open(Config{NodeID: fmt.Sprintf("n%d", i), DataDir: dir, Listen: at[i], BootstrapExpect: len(at), Join: at, Gate: GateConfig{Listen: "127.0.0.1:0"}})
+		n, err := Open(Config{
+			NodeID:          fmt.Sprintf("n%d", i),
+			DataDir:         dir,
+			Listen:          at[i],
+			BootstrapExpect: len(at),
+			Join:            at,
+			Gate:            GateConfig{Listen: "127.0.0.1:0"},
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -162,7 +180,13 @@ func TestHello_NewGateIsAnswered(t *testing.T) {
 		pass string
 		soon int
 	}{{"a", 1}, {"a", 0}, {"b", 1}} {
-		hello := &pb.HelloRequest{NodeId: "n1", Address: "127.0.0.1:1", ClusterId: "c1", BootId: "b", Gate: &pb.Gate{Address: "127.0.0.1:2", Pass: c.pass}}
+		hello := &pb.HelloRequest{
+			NodeId:    "n1",
+			Address:   "127.0.0.1:1",
+			ClusterId: "c1",
+			BootId:    "b",
+			Gate:      &pb.Gate{Address: "127.0.0.1:2", Pass: c.pass},
+		}
 		if _, err := n.Hello(t.Context(), hello); err != nil {
 			t.Fatal(err)
 		}
@@ -175,7 +199,8 @@ func TestHello_NewGateIsAnswered(t *testing.T) {
 	}
 }
 
-// Who lets the gate listen for the clients of his own host alone learns why those of other hosts get no answer.
+// Who lets the gate listen for the clients of his own host alone learns why those of other hosts
+// get no answer.
 func TestProblems_GateOfOneHost(t *testing.T) {
 	for _, c := range []struct {
 		node, gate string

@@ -61,7 +61,10 @@ func TestOpen_PermissionDenied(t *testing.T) {
 				closes(t, n)
 			} else {
 				refusals++
-				if !strings.Contains(err.Error(), "chown") || strings.Contains(err.Error(), "damaged") || strings.Contains(err.Error(), "is corrupt") || strings.Contains(err.Error(), " away") {
+				if !strings.Contains(err.Error(), "chown") ||
+					strings.Contains(err.Error(), "damaged") ||
+					strings.Contains(err.Error(), "is corrupt") ||
+					strings.Contains(err.Error(), " away") {
 					t.Errorf("%s: %v", path, err)
 				}
 			}

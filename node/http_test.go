@@ -73,7 +73,10 @@ func probe(t *testing.T, m *testcluster.Member, path string, ok bool, reason str
 
 func TestHTTP_Probes(t *testing.T) {
 	t.Parallel()
-	c := testcluster.New(t, testcluster.Options{Nodes: 1, Configure: func(c *node.Config) { c.HTTPListen = "127.0.0.1:0" }})
+	c := testcluster.New(t, testcluster.Options{
+		Nodes:     1,
+		Configure: func(c *node.Config) { c.HTTPListen = "127.0.0.1:0" },
+	})
 	m := c.Members[0]
 	_, epoch := c.WaitPrimary(0)
 	if got := probe(t, m, "/livez", true, "running"); got.Leader != m.ID {
@@ -106,7 +109,8 @@ func TestHTTP_Probes(t *testing.T) {
 	probe(t, m, "/standby", false, "failed")
 	probe(t, m, "/readyz?instances=true", false, "the model server is failed")
 	probe(t, m, "/readyz", true, "ready")
-	if code, metrics := get(t, m, "/metrics"); code != http.StatusOK || !strings.Contains(metrics, "\n"+`hastate_primary{group="default"} 0`+"\n") ||
+	if code, metrics := get(t, m, "/metrics"); code != http.StatusOK ||
+		!strings.Contains(metrics, "\n"+`hastate_primary{group="default"} 0`+"\n") ||
 		!strings.Contains(metrics, "\n"+`hastate_instance_state{cause="",group="default",state="failed"} 1`+"\n") {
 		t.Error("the metrics do not show a failed instance as such, or show it as primary")
 	}
@@ -124,13 +128,20 @@ func TestHTTP_Probes(t *testing.T) {
 // A node that follows and has applied all that it has got may still lack most of the log.
 func TestHTTP_NotReadyUntilShown(t *testing.T) {
 	t.Parallel()
-	c := testcluster.New(t, testcluster.Options{NoInstances: true, Configure: func(c *node.Config) { c.HTTPListen = "127.0.0.1:0" }})
+	c := testcluster.New(t, testcluster.Options{
+		NoInstances: true,
+		Configure:   func(c *node.Config) { c.HTTPListen = "127.0.0.1:0" },
+	})
 	leader := c.WaitLeader()
 	m := c.Others(leader)[0]
 	m.Crash()
 	var held []*transport.Held
 	for _, other := range c.Running() {
-		held = append(held, c.Network.HoldResponses(raft.ServerID(m.ID), raft.ServerID(other.ID), pb.PeerService_ReadIndex_FullMethodName))
+		held = append(held, c.Network.HoldResponses(
+			raft.ServerID(m.ID),
+			raft.ServerID(other.ID),
+			pb.PeerService_ReadIndex_FullMethodName,
+		))
 	}
 	m.Start()
 	probe(t, m, "/readyz", false, "catching up")
@@ -142,7 +153,10 @@ func TestHTTP_NotReadyUntilShown(t *testing.T) {
 
 func TestHTTP_NotReady(t *testing.T) {
 	t.Parallel()
-	c := testcluster.New(t, testcluster.Options{NoInstances: true, Configure: func(c *node.Config) { c.HTTPListen = "127.0.0.1:0" }})
+	c := testcluster.New(t, testcluster.Options{
+		NoInstances: true,
+		Configure:   func(c *node.Config) { c.HTTPListen = "127.0.0.1:0" },
+	})
 	leader := c.WaitLeader()
 	for _, m := range c.Others(leader) {
 		m.Crash()

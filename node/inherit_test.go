@@ -18,7 +18,8 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// A new node with the id of a removed primary is taken in when the lease of that is over, and not before.
+// A new node with the id of a removed primary is taken in when the lease of that is over, and not
+// before.
 func TestJoin_AfterAPrimary(t *testing.T) {
 	t.Parallel()
 	n := opens(t, single(t.TempDir()))
@@ -34,13 +35,27 @@ func TestJoin_AfterAPrimary(t *testing.T) {
 	})
 	at := map[string]string{"n8": servePeer(t, peerThat{id: "n8"}), "n9": servePeer(t, peerThat{id: "n9"})}
 	join := func(id string) error {
-		_, err := n.members.Join(ctx, &pb.JoinRequest{NodeId: id, Address: at[id], Empty: true, FeatureLevel: feature.Highest})
+		_, err := n.members.Join(ctx, &pb.JoinRequest{
+			NodeId:       id,
+			Address:      at[id],
+			Empty:        true,
+			FeatureLevel: feature.Highest,
+		})
 		return err
 	}
 	for id, ttl := range map[string]uint32{"n8": hastate.MinTTLMillis, "n9": hastate.MaxTTLMillis} {
 		for _, cmd := range []*pb.Command{
 			{Op: &pb.Command_ConfigureGroup{ConfigureGroup: &pb.ConfigureGroup{Group: id}}},
-			{Op: &pb.Command_Grant{Grant: &pb.Grant{Group: id, Holder: id, TtlMs: ttl, Kind: pb.TransitionKind_TRANSITION_KIND_INITIAL}}},
+			{
+				Op: &pb.Command_Grant{
+					Grant: &pb.Grant{
+						Group:  id,
+						Holder: id,
+						TtlMs:  ttl,
+						Kind:   pb.TransitionKind_TRANSITION_KIND_INITIAL,
+					},
+				},
+			},
 		} {
 			res, err := n.proposer.Propose(ctx, cmd)
 			if err = errors.Join(err, hastate.FromResult(res, id, 0)); err != nil {

@@ -12,8 +12,9 @@ import (
 	"github.com/hastate/hastate/internal/storage/logstore"
 )
 
-// A folder that comes from another host, or whose node has another model server by now, may belong to a primary that runs on. So it is until
-// the node has run for longer than any lease, however often it is started.
+// A folder that comes from another host, or whose node has another model server by now, may belong
+// to a primary that runs on. So it is until the node has run for longer than any lease, however
+// often it is started.
 func TestPlace(t *testing.T) {
 	t.Parallel()
 	c := single(t.TempDir())
@@ -31,7 +32,12 @@ func TestPlace(t *testing.T) {
 	const one, two = "http://127.0.0.1:8000", "http://127.0.0.1:8001"
 	starts("a", one, true) // a lost node may have had its id
 	starts("a", one, true)
-	log, err := logstore.Open(logstore.Options{Path: logstore.PathIn(c.DataDir, DefaultLogStore), Kind: DefaultLogStore, Clock: clock.Boot{}, Halt: func(err error) { t.Error(err) }})
+	log, err := logstore.Open(logstore.Options{
+		Path:  logstore.PathIn(c.DataDir, DefaultLogStore),
+		Kind:  DefaultLogStore,
+		Clock: clock.Boot{},
+		Halt:  func(err error) { t.Error(err) },
+	})
 	if err != nil {
 		t.Fatal(err)
 	}

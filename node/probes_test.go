@@ -37,7 +37,8 @@ func servesHTTP(t *testing.T, n *Node) {
 	})
 }
 
-// TestHTTP_IdleConnections: connections that never finish a request neither starve a probe nor pile up.
+// TestHTTP_IdleConnections: connections that never finish a request neither starve a probe nor pile
+// up.
 func TestHTTP_IdleConnections(t *testing.T) {
 	for name, sent := range map[string]string{"silent": "", "partial request": "GET /livez HTTP/1.1\r\n"} {
 		t.Run(name, func(t *testing.T) {
@@ -79,7 +80,8 @@ func TestHTTP_IdleConnections(t *testing.T) {
 	}
 }
 
-// TestHTTP_KeptConnections: a balancer that keeps each connection after its answer takes none from the next one who asks.
+// TestHTTP_KeptConnections: a balancer that keeps each connection after its answer takes none from
+// the next one who asks.
 func TestHTTP_KeptConnections(t *testing.T) {
 	n := opensHTTP(t)
 	servesHTTP(t, n)

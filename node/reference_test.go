@@ -23,11 +23,19 @@ const metricsIntro = "# Metrics reference\n\n" +
 	"that hanode starts. See [Monitoring](../monitoring.md) for alerts.\n\n" +
 	"| Metric | Labels | Description |\n|---|---|---|\n"
 
-// descFields matches Desc.String, the only way to read a Desc. A scrape would miss series without samples.
-var descFields = regexp.MustCompile(`fqName: "(\w+)", help: ("(?:[^"\\]|\\.)*"),.* constLabels: \{(.*?)\}, variableLabels: \{(.*?)\}`)
+// descFields matches Desc.String, the only way to read a Desc. A scrape would miss series without
+// samples.
+var descFields = regexp.MustCompile(
+	`fqName: "(\w+)", help: ("(?:[^"\\]|\\.)*"),.* constLabels: \{(.*?)\}, variableLabels: \{(.*?)\}`,
+)
 
 func TestReferenceDocs(t *testing.T) {
-	n, err := Open(Config{NodeID: "n1", DataDir: t.TempDir(), Listen: "127.0.0.1:0", Gate: GateConfig{Listen: "127.0.0.1:0"}})
+	n, err := Open(Config{
+		NodeID:  "n1",
+		DataDir: t.TempDir(),
+		Listen:  "127.0.0.1:0",
+		Gate:    GateConfig{Listen: "127.0.0.1:0"},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -59,7 +67,10 @@ func TestReferenceDocs(t *testing.T) {
 			name, _, _ := strings.Cut(label, "=")
 			labels = append(labels, "`"+name+"`")
 		}
-		rows = append(rows, fmt.Sprintf("| `%s` | %s | %s |\n", m[1], strings.Join(labels, ", "), strings.ReplaceAll(help, "|", `\|`)))
+		rows = append(
+			rows,
+			fmt.Sprintf("| `%s` | %s | %s |\n", m[1], strings.Join(labels, ", "), strings.ReplaceAll(help, "|", `\|`)),
+		)
 	}
 	slices.Sort(rows)
 	refdoc.Check(t, "../docs/reference/metrics.md", metricsIntro+strings.Join(rows, ""))

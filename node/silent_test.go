@@ -31,7 +31,8 @@ func TestRun_EndsBesideSilentConnections(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	// Connections are taken in order: when this one is answered, the others are being shaken hands with.
+	// Connections are taken in order: when this one is answered, the others are being shaken hands
+	// with.
 	cc, err := grpc.NewClient(n.listener.Addr().String(), grpc.WithTransportCredentials(insecure.NewCredentials()))
 	if err != nil {
 		t.Fatal(err)

@@ -14,7 +14,8 @@ import (
 	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
-// Optional tasks that hang or panic show in status, while the node keeps serving and leads the next term.
+// Optional tasks that hang or panic show in status, while the node keeps serving and leads the next
+// term.
 func TestOptionalTasks_DoNotAffectTheNode(t *testing.T) {
 	t.Parallel()
 	n, release := opens(t, single(t.TempDir())), make(chan struct{})
@@ -40,7 +41,10 @@ func TestOptionalTasks_DoNotAffectTheNode(t *testing.T) {
 	endTerm <- errors.New("start again")
 	wait.Until(t, time.Minute, func() error {
 		got := strings.Join(n.Problems(), "; ")
-		if n.consensus.TermsLed() < 2 || n.coordinator.Load() == nil || !strings.Contains(got, `"audit" failed`) || !strings.Contains(got, `"backup" does not stop`) {
+		if n.consensus.TermsLed() < 2 ||
+			n.coordinator.Load() == nil ||
+			!strings.Contains(got, `"audit" failed`) ||
+			!strings.Contains(got, `"backup" does not stop`) {
 			return fmt.Errorf("%d terms led, problems %q", n.consensus.TermsLed(), got)
 		}
 		return nil

@@ -12,7 +12,8 @@ import (
 	"github.com/hastate/hastate/rollout"
 )
 
-// When nobody serves all get the previous version at once. One that is ready with the new one may take over first.
+// When nobody serves all get the previous version at once. One that is ready with the new one may
+// take over first.
 func TestNext_BackWhileNobodyServes(t *testing.T) {
 	w := open(t, 3)
 	w.start(&pb.RolloutPlan{})
@@ -50,8 +51,8 @@ func TestNext_BackWhileNobodyServes(t *testing.T) {
 	}
 }
 
-// A version with which nobody serves any more goes back by itself, also without a bake time. That all hosts were started anew does not
-// speak against it.
+// A version with which nobody serves any more goes back by itself, also without a bake time. That
+// all hosts were started anew does not speak against it.
 func TestNext_NobodyServes(t *testing.T) {
 	for _, hosts := range []bool{false, true} {
 		w := open(t, 3)
@@ -89,7 +90,11 @@ func view(phase pb.RolloutPhase, n2, n3 election.Candidate, states ...pb.Rollout
 	n2.NodeID, n3.NodeID = "n2", "n3"
 	for i, s := range states {
 		if s != 0 {
-			r.Instances = append(r.Instances, &pb.RolloutInstance{NodeId: []string{"n2", "n3"}[i], Desired: rollout.Goal(r), State: s})
+			r.Instances = append(r.Instances, &pb.RolloutInstance{
+				NodeId:  []string{"n2", "n3"}[i],
+				Desired: rollout.Goal(r),
+				State:   s,
+			})
 		}
 	}
 	return rollout.View{
@@ -98,7 +103,8 @@ func view(phase pb.RolloutPhase, n2, n3 election.Candidate, states ...pb.Rollout
 	}
 }
 
-// Nobody waits for a standby that sleeps, nor on the way back for one that does not get ready, while there is another.
+// Nobody waits for a standby that sleeps, nor on the way back for one that does not get ready,
+// while there is another.
 func TestNext_GoesOnWithAnother(t *testing.T) {
 	const (
 		back    = pb.RolloutPhase_ROLLOUT_PHASE_ROLLING_BACK
@@ -116,16 +122,56 @@ func TestNext_GoesOnWithAnother(t *testing.T) {
 		inStep time.Duration
 		want   string
 	}{
-		{name: "one that is done sleeps", view: view(running, is(sleeps, newDigest), is(stateReady, oldDigest), passed), want: "TAKE n3"},
-		{name: "one that sleeps changes first", view: view(running, is(stateReady, oldDigest), is(sleeps, oldDigest)), want: "TAKE n3"},
-		{name: "one that is awake takes over", view: view(running, is(sleeps, newDigest), is(stateReady, newDigest), passed, passed), want: "SWITCH n3"},
-		{name: "all sleep", view: view(running, is(sleeps, newDigest), is(sleeps, newDigest), passed, passed), want: "SWITCH n2"},
-		{name: "one loads on the way back", view: view(back, is(stateLoad, ""), is(stateReady, newDigest), loading), inStep: 59 * time.Second, want: "UNSPECIFIED "},
-		{name: "and loads", view: view(back, is(stateLoad, ""), is(stateReady, newDigest), loading), inStep: time.Minute, want: "TAKE n3"},
-		{name: "one is gone on the way back", view: view(back, is(stateFailed, ""), is(stateReady, newDigest)), want: "TAKE n3"},
+		{
+			name: "one that is done sleeps",
+			view: view(running, is(sleeps, newDigest), is(stateReady, oldDigest), passed),
+			want: "TAKE n3",
+		},
+		{
+			name: "one that sleeps changes first",
+			view: view(running, is(stateReady, oldDigest), is(sleeps, oldDigest)),
+			want: "TAKE n3",
+		},
+		{
+			name: "one that is awake takes over",
+			view: view(running, is(sleeps, newDigest), is(stateReady, newDigest), passed, passed),
+			want: "SWITCH n3",
+		},
+		{
+			name: "all sleep",
+			view: view(running, is(sleeps, newDigest), is(sleeps, newDigest), passed, passed),
+			want: "SWITCH n2",
+		},
+		{
+			name:   "one loads on the way back",
+			view:   view(back, is(stateLoad, ""), is(stateReady, newDigest), loading),
+			inStep: 59 * time.Second,
+			want:   "UNSPECIFIED ",
+		},
+		{
+			name:   "and loads",
+			view:   view(back, is(stateLoad, ""), is(stateReady, newDigest), loading),
+			inStep: time.Minute,
+			want:   "TAKE n3",
+		},
+		{
+			name: "one is gone on the way back",
+			view: view(back, is(stateFailed, ""), is(stateReady, newDigest)),
+			want: "TAKE n3",
+		},
 		{name: "and is needed", view: view(back, is(stateFailed, ""), is(stateLoad, ""), 0, loading), want: "TAKE n2"},
-		{name: "one could not", view: view(back, is(stateLoad, ""), is(stateReady, newDigest), loading, refused), inStep: 59 * time.Second, want: "UNSPECIFIED "},
-		{name: "and the other loads", view: view(back, is(stateLoad, ""), is(stateReady, newDigest), loading, refused), inStep: time.Minute, want: "TAKE n3"},
+		{
+			name:   "one could not",
+			view:   view(back, is(stateLoad, ""), is(stateReady, newDigest), loading, refused),
+			inStep: 59 * time.Second,
+			want:   "UNSPECIFIED ",
+		},
+		{
+			name:   "and the other loads",
+			view:   view(back, is(stateLoad, ""), is(stateReady, newDigest), loading, refused),
+			inStep: time.Minute,
+			want:   "TAKE n3",
+		},
 	} {
 		c.view.InStep = c.inStep
 		d := rollout.Next(c.view)
@@ -135,8 +181,8 @@ func TestNext_GoesOnWithAnother(t *testing.T) {
 	}
 }
 
-// A switchover back that has failed takes the group from its clients each time: another standby is tried first, and the same one ever
-// less often.
+// A switchover back that has failed takes the group from its clients each time: another standby is
+// tried first, and the same one ever less often.
 func TestNext_SwitchoverBackFails(t *testing.T) {
 	old := election.Candidate{State: stateReady, ModelDigest: oldDigest}
 	for _, c := range []struct {
@@ -157,12 +203,14 @@ func TestNext_SwitchoverBackFails(t *testing.T) {
 		v := view(pb.RolloutPhase_ROLLOUT_PHASE_ROLLING_BACK, old, old)
 		v.Tried, v.Last, v.InPhase, v.InEpoch = c.tried, c.last, c.inPhase, c.inEpoch
 		if d := rollout.Next(v); d.Node != c.want || (d.Step == rollout.Switch) != (c.want != "") {
-			t.Errorf("%q could not take over, the last %v ago, %v after the beginning: %v", c.tried, c.inEpoch, c.inPhase, d)
+			t.Errorf("%q could not take over, the last %v ago, %v after the beginning: %v",
+				c.tried, c.inEpoch, c.inPhase, d)
 		}
 	}
 }
 
-// So it is with a standby that cannot get the previous model: it is down while it is told. While nobody serves that is no loss.
+// So it is with a standby that cannot get the previous model: it is down while it is told. While
+// nobody serves that is no loss.
 func TestNext_LoadBackFails(t *testing.T) {
 	const refused = pb.RolloutInstanceState_ROLLOUT_INSTANCE_STATE_FAILED
 	for _, c := range []struct {
@@ -198,7 +246,11 @@ func TestNext_LoadBackFails(t *testing.T) {
 func TestTried(t *testing.T) {
 	const served, refused = pb.TransitionOutcome_TRANSITION_OUTCOME_SERVING, pb.TransitionOutcome_TRANSITION_OUTCOME_FAILED
 	history := func(string, int) []*pb.Transition {
-		return []*pb.Transition{{To: "n1", Epoch: 9, Outcome: served}, {To: "n2", Epoch: 8, Outcome: refused}, {To: "n3", Epoch: 6, Outcome: refused}}
+		return []*pb.Transition{
+			{To: "n1", Epoch: 9, Outcome: served},
+			{To: "n2", Epoch: 8, Outcome: refused},
+			{To: "n3", Epoch: 6, Outcome: refused},
+		}
 	}
 	for phase, want := range map[pb.RolloutPhase]string{pb.RolloutPhase_ROLLOUT_PHASE_ROLLING_BACK: "n2", running: ""} {
 		if got := strings.Join(rollout.Tried(&pb.Rollout{PhaseIndex: 7, Phase: phase}, history), " "); got != want {

@@ -30,7 +30,9 @@ func TestNext_ErrorsOfABakingStandby(t *testing.T) {
 		"not upgraded yet":        {"n3", 500, 0, "baking"},
 	} {
 		v := w.view()
-		v.StandbyTraffic, v.Baseline = map[string]rollout.Traffic{c.node: {Requests: 1000, Failed: c.failed}}, rollout.Traffic{Requests: 1000, Failed: c.baseline}
+		v.StandbyTraffic, v.Baseline = map[string]rollout.Traffic{
+			c.node: {Requests: 1000, Failed: c.failed},
+		}, rollout.Traffic{Requests: 1000, Failed: c.baseline}
 		d := rollout.Next(v)
 		if !strings.Contains(d.Reason, c.want) || (d.Step == rollout.GoBack) == (c.want == "baking") {
 			t.Errorf("%s: %v", name, d)

@@ -69,33 +69,65 @@ func TestNext_Order(t *testing.T) {
 			want: "TAKE n2, PASS n2, TAKE n3, PASS n3, SWITCH n2, TAKE n1, PASS n1, END ",
 		},
 		{
-			name: "blue-green", plan: &pb.RolloutPlan{Strategy: blueGreen}, end: done, primary: "n2", duration: 2 * time.Second,
-			want: "TAKE n2, TAKE n3, PASS n2, PASS n3, SWITCH n2, TAKE n1, PASS n1, END ",
+			name:     "blue-green",
+			plan:     &pb.RolloutPlan{Strategy: blueGreen},
+			end:      done,
+			primary:  "n2",
+			duration: 2 * time.Second,
+			want:     "TAKE n2, TAKE n3, PASS n2, PASS n3, SWITCH n2, TAKE n1, PASS n1, END ",
 		},
 		{
-			name: "rolling with bake time", plan: &pb.RolloutPlan{BakeMs: 60_000}, end: done, primary: "n2", duration: 4*time.Minute + 3*time.Second,
-			want: "TAKE n2, PASS n2, TAKE n3, PASS n3, SWITCH n2, TAKE n1, PASS n1, END ",
+			name:     "rolling with bake time",
+			plan:     &pb.RolloutPlan{BakeMs: 60_000},
+			end:      done,
+			primary:  "n2",
+			duration: 4*time.Minute + 3*time.Second,
+			want:     "TAKE n2, PASS n2, TAKE n3, PASS n3, SWITCH n2, TAKE n1, PASS n1, END ",
 		},
 		{
-			name: "blue-green bakes when the primary has moved", plan: &pb.RolloutPlan{Strategy: blueGreen, BakeMs: 60_000}, end: done, primary: "n2",
+			name:     "blue-green bakes when the primary has moved",
+			plan:     &pb.RolloutPlan{Strategy: blueGreen, BakeMs: 60_000},
+			end:      done,
+			primary:  "n2",
 			duration: 2*time.Minute + 2*time.Second,
 			want:     "TAKE n2, TAKE n3, PASS n2, PASS n3, SWITCH n2, TAKE n1, PASS n1, END ",
 		},
 		{
-			name: "the canary fails on the second instance", plan: &pb.RolloutPlan{}, broken: "n3", end: rolledBack, primary: "n1", duration: 3 * time.Second,
-			want: "TAKE n2, PASS n2, TAKE n3, GO_BACK , TAKE n2, PASS n2, END ",
+			name:     "the canary fails on the second instance",
+			plan:     &pb.RolloutPlan{},
+			broken:   "n3",
+			end:      rolledBack,
+			primary:  "n1",
+			duration: 3 * time.Second,
+			want:     "TAKE n2, PASS n2, TAKE n3, GO_BACK , TAKE n2, PASS n2, END ",
 		},
 		{
-			name: "the canary fails on the former primary", plan: &pb.RolloutPlan{}, broken: "n1", end: rolledBack, primary: "n1", duration: 5 * time.Second,
-			want: "TAKE n2, PASS n2, TAKE n3, PASS n3, SWITCH n2, TAKE n1, GO_BACK , SWITCH n1, TAKE n2, PASS n2, TAKE n3, PASS n3, END ",
+			name:     "the canary fails on the former primary",
+			plan:     &pb.RolloutPlan{},
+			broken:   "n1",
+			end:      rolledBack,
+			primary:  "n1",
+			duration: 5 * time.Second,
+			want: "TAKE n2, PASS n2, TAKE n3, PASS n3, SWITCH n2, TAKE n1, GO_BACK , SWITCH n1, TAKE n2, " +
+				"PASS n2, TAKE n3, PASS n3, END ",
 		},
 		{
-			name: "a standby that is down keeps the other", plan: &pb.RolloutPlan{StepMs: 60_000}, down: "n3", end: rolledBack, primary: "n1", duration: 61 * time.Second,
-			want: "GO_BACK , END ",
+			name:     "a standby that is down keeps the other",
+			plan:     &pb.RolloutPlan{StepMs: 60_000},
+			down:     "n3",
+			end:      rolledBack,
+			primary:  "n1",
+			duration: 61 * time.Second,
+			want:     "GO_BACK , END ",
 		},
 		{
-			name: "a standby that is down is left out", plan: &pb.RolloutPlan{MaxUnavailable: 2}, down: "n3", end: done, primary: "n2", duration: 2 * time.Second,
-			want: "TAKE n2, PASS n2, SWITCH n2, TAKE n1, PASS n1, END ",
+			name:     "a standby that is down is left out",
+			plan:     &pb.RolloutPlan{MaxUnavailable: 2},
+			down:     "n3",
+			end:      done,
+			primary:  "n2",
+			duration: 2 * time.Second,
+			want:     "TAKE n2, PASS n2, SWITCH n2, TAKE n1, PASS n1, END ",
 		},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -110,7 +142,8 @@ func TestNext_Order(t *testing.T) {
 			r := w.run()
 			got := strings.Join(w.steps, ", ")
 			if got != c.want || r.GetPhase() != c.end || w.group().GetHolder() != c.primary || w.now != c.duration {
-				t.Errorf("%s\nwant %s\n%v of %s after %v: %s", got, c.want, r.GetPhase(), w.group().GetHolder(), w.now, r.GetReason())
+				t.Errorf("%s\nwant %s\n%v of %s after %v: %s",
+					got, c.want, r.GetPhase(), w.group().GetHolder(), w.now, r.GetReason())
 			}
 			if c.broken != "" && r.GetReason() != c.broken+": the canary failed" {
 				t.Errorf("the reason is %q", r.GetReason())
@@ -198,8 +231,8 @@ func TestBakeLeft(t *testing.T) {
 	}
 }
 
-// A server with one model for life is down while it is started anew: the way back has not ended before it is there, unless
-// it does not come.
+// A server with one model for life is down while it is started anew: the way back has not ended
+// before it is there, unless it does not come.
 func TestNext_BackWhileStartedAnew(t *testing.T) {
 	for _, comes := range []bool{true, false} {
 		w := open(t, 2)
@@ -224,8 +257,8 @@ func TestNext_BackWhileStartedAnew(t *testing.T) {
 	}
 }
 
-// A server that does not come up again is not waited for until there is no more time for the whole way back: the others have
-// the previous version.
+// A server that does not come up again is not waited for until there is no more time for the whole
+// way back: the others have the previous version.
 func TestNext_BackInTime(t *testing.T) {
 	w := open(t, 2)
 	w.start(&pb.RolloutPlan{StepMs: 60_000, WholeMs: 30_000})
@@ -253,8 +286,9 @@ func TestNext_BackWithoutTheSilent(t *testing.T) {
 	}
 }
 
-// On the way back, too, a failover finds a standby that is ready, whenever it comes: also where servers are down while they get
-// the previous version, and where the way back begins in the middle of that.
+// On the way back, too, a failover finds a standby that is ready, whenever it comes: also where
+// servers are down while they get the previous version, and where the way back begins in the middle
+// of that.
 func TestNext_BackOneByOne(t *testing.T) {
 	for _, c := range []struct {
 		name  string
@@ -263,7 +297,11 @@ func TestNext_BackOneByOne(t *testing.T) {
 	}{
 		{name: "done", after: 8, want: "TAKE n1, PASS n1, SWITCH n1, TAKE n2, PASS n2, TAKE n3, PASS n3, END "},
 		{name: "while the second standby is started anew", after: 3, want: "TAKE n3, PASS n3, TAKE n2, PASS n2, END "},
-		{name: "while the former primary is started anew", after: 6, want: "TAKE n1, PASS n1, SWITCH n1, TAKE n2, PASS n2, TAKE n3, PASS n3, END "},
+		{
+			name:  "while the former primary is started anew",
+			after: 6,
+			want:  "TAKE n1, PASS n1, SWITCH n1, TAKE n2, PASS n2, TAKE n3, PASS n3, END ",
+		},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			w := open(t, 3)
@@ -343,7 +381,8 @@ func (w *world) event(t *rapid.T) {
 	case 6:
 		s.broken[newDigest] = true
 	case 7: // it dies; if it was the primary, another takes over
-		s.state, s.loading = rapid.SampledFrom([]pb.InstanceState{stateDown, stateSilent, stateFailed}).Draw(t, "how"), ""
+		s.state, s.loading = rapid.SampledFrom([]pb.InstanceState{stateDown, stateSilent, stateFailed}).Draw(t,
+			"how"), ""
 		w.failover()
 	case 8: // it comes back with what it was started with
 		if s.loading == "" && (s.state == stateDown || s.state == stateSilent || s.state == stateFailed) {
@@ -352,7 +391,8 @@ func (w *world) event(t *rapid.T) {
 		w.failover()
 	case 9:
 		w.steer(rapid.SampledFrom([]pb.RolloutOrder{
-			pb.RolloutOrder_ROLLOUT_ORDER_PAUSE, pb.RolloutOrder_ROLLOUT_ORDER_RESUME, pb.RolloutOrder_ROLLOUT_ORDER_RESUME,
+			pb.RolloutOrder_ROLLOUT_ORDER_PAUSE, pb.RolloutOrder_ROLLOUT_ORDER_RESUME,
+			pb.RolloutOrder_ROLLOUT_ORDER_RESUME,
 			pb.RolloutOrder_ROLLOUT_ORDER_ABORT, pb.RolloutOrder_ROLLOUT_ORDER_ROLL_BACK,
 		}).Draw(t, "order"))
 	}

@@ -11,7 +11,8 @@ import (
 	"github.com/hastate/hastate/rollout"
 )
 
-// Whoever reads why a rollout went back reads a whole sentence, that begins with what was in the way.
+// Whoever reads why a rollout went back reads a whole sentence, that begins with what was in the
+// way.
 func TestNext_Reasons(t *testing.T) {
 	const anew = "it has to be started anew"
 	instance := func(node, digest, reason string) election.Candidate {
@@ -23,14 +24,25 @@ func TestNext_Reasons(t *testing.T) {
 		others []election.Candidate
 		want   string
 	}{
-		{loading, []election.Candidate{instance("n2", oldDigest, anew), instance("n3", oldDigest, "")}, "n2 is loading the model: " + anew},
-		{passed, []election.Candidate{instance("n2", oldDigest, anew), instance("n3", oldDigest, "")}, "n2 is reloading the model: " + anew},
+		{
+			loading,
+			[]election.Candidate{instance("n2", oldDigest, anew), instance("n3", oldDigest, "")},
+			"n2 is loading the model: " + anew,
+		},
+		{
+			passed,
+			[]election.Candidate{instance("n2", oldDigest, anew), instance("n3", oldDigest, "")},
+			"n2 is reloading the model: " + anew,
+		},
 		{passed, []election.Candidate{instance("n2", oldDigest, "")}, "n2 is reloading the model"},
 		{passed, nil, "no standby can take over with the model: there is no standby"},
 	} {
 		d := rollout.Next(rollout.View{
 			Rollout: &pb.Rollout{
-				Phase: running, Target: ref(newDigest), Previous: ref(oldDigest), Plan: &pb.RolloutPlan{StepMs: 60_000, WholeMs: 600_000},
+				Phase:     running,
+				Target:    ref(newDigest),
+				Previous:  ref(oldDigest),
+				Plan:      &pb.RolloutPlan{StepMs: 60_000, WholeMs: 600_000},
 				Instances: []*pb.RolloutInstance{{NodeId: "n2", Desired: ref(newDigest), State: c.n2}},
 			},
 			Group:     &pb.Group{Phase: pb.GroupPhase_GROUP_PHASE_SERVING, Holder: "n1"},

@@ -87,7 +87,9 @@ func newWorld(t tb, path string, n int) *world {
 		}}}})
 	}
 	for _, d := range []string{oldDigest, newDigest} {
-		w.must(&pb.Command{Op: &pb.Command_RegisterModel{RegisterModel: &pb.RegisterModel{Model: &pb.ModelVersion{Ref: ref(d)}}}})
+		w.must(&pb.Command{
+			Op: &pb.Command_RegisterModel{RegisterModel: &pb.RegisterModel{Model: &pb.ModelVersion{Ref: ref(d)}}},
+		})
 	}
 	w.grant("n1")
 	return w
@@ -135,21 +137,34 @@ func (w *world) grant(to string) {
 	w.t.Helper()
 	g := w.group()
 	w.must(&pb.Command{Op: &pb.Command_Grant{Grant: &pb.Grant{
-		Group: "g", Holder: to, TtlMs: 1000, IfEpoch: g.GetEpoch(), IfLastRenew: g.GetLastRenew(), Kind: pb.TransitionKind_TRANSITION_KIND_FORCED,
+		Group:       "g",
+		Holder:      to,
+		TtlMs:       1000,
+		IfEpoch:     g.GetEpoch(),
+		IfLastRenew: g.GetLastRenew(),
+		Kind:        pb.TransitionKind_TRANSITION_KIND_FORCED,
 	}}})
-	w.must(&pb.Command{Op: &pb.Command_Serving{Serving: &pb.Serving{Group: "g", Holder: to, Epoch: w.group().GetEpoch()}}})
+	w.must(&pb.Command{
+		Op: &pb.Command_Serving{Serving: &pb.Serving{Group: "g", Holder: to, Epoch: w.group().GetEpoch()}},
+	})
 }
 
 // vacate lets the primary give up the group.
 func (w *world) vacate() {
 	w.t.Helper()
 	g := w.group()
-	w.must(&pb.Command{Op: &pb.Command_Release{Release: &pb.Release{Group: "g", Holder: g.GetHolder(), Epoch: g.GetEpoch(), Reason: "it is down"}}})
+	w.must(&pb.Command{
+		Op: &pb.Command_Release{
+			Release: &pb.Release{Group: "g", Holder: g.GetHolder(), Epoch: g.GetEpoch(), Reason: "it is down"},
+		},
+	})
 }
 
 func (w *world) start(plan *pb.RolloutPlan) {
 	w.t.Helper()
-	w.must(&pb.Command{Op: &pb.Command_StartRollout{StartRollout: &pb.StartRollout{Group: "g", Target: ref(newDigest), Plan: plan}}})
+	w.must(&pb.Command{
+		Op: &pb.Command_StartRollout{StartRollout: &pb.StartRollout{Group: "g", Target: ref(newDigest), Plan: plan}},
+	})
 }
 
 func (w *world) steer(o pb.RolloutOrder) *pb.Result {
@@ -160,8 +175,13 @@ func (w *world) steer(o pb.RolloutOrder) *pb.Result {
 func (w *world) view() rollout.View {
 	r, g := w.rollout(), w.group()
 	v := rollout.View{
-		Rollout: r, Group: g, Traffic: w.traffic, Last: w.last,
-		InPhase: w.now - w.stored[r.GetPhaseIndex()], InStep: w.now - w.stored[r.GetStepIndex()], InEpoch: w.now - w.stored[g.GetEpoch()],
+		Rollout: r,
+		Group:   g,
+		Traffic: w.traffic,
+		Last:    w.last,
+		InPhase: w.now - w.stored[r.GetPhaseIndex()],
+		InStep:  w.now - w.stored[r.GetStepIndex()],
+		InEpoch: w.now - w.stored[g.GetEpoch()],
 	}
 	for _, id := range w.nodes {
 		s := w.servers[id]
@@ -245,7 +265,8 @@ func (w *world) check(v rollout.View, d rollout.Decision) {
 		served, ready := rollout.Serves(v), w.servers[d.Node].state == stateReady
 		switch back := r.GetPhase() != running; {
 		case g.GetHolder() == d.Node, !served && (!back || ready && v.Unserved < 15*time.Second):
-			w.t.Fatalf("%s is taken while %q has the group, and nobody has served for %v", d.Node, g.GetHolder(), v.Unserved)
+			w.t.Fatalf("%s is taken while %q has the group, and nobody has served for %v",
+				d.Node, g.GetHolder(), v.Unserved)
 		case !served, !back && r.GetPlan().GetStrategy() == blueGreen:
 			return
 		case back && !ready && primary.digest != rollout.Goal(r).GetDigest(): // it is needed, and not there anyway
@@ -258,11 +279,16 @@ func (w *world) check(v rollout.View, d rollout.Decision) {
 			if id == d.Node || s.state != stateReady {
 				out++
 			}
-			// Who has become the primary before it was done loads nothing. Who is not ready is waited for on the way back, but
-			// not for ever.
-			waited := s.state != stateFailed && s.state != stateSilent && (r.GetPhase() == running || v.InStep < time.Duration(r.GetPlan().GetStepMs())*time.Millisecond &&
-				(s.state != stateDown || v.InPhase < time.Duration(r.GetPlan().GetWholeMs())*time.Millisecond/2))
-			if id != g.GetHolder() && o.GetState() == pb.RolloutInstanceState_ROLLOUT_INSTANCE_STATE_LOADING && o.GetDesired().GetDigest() == rollout.Goal(r).GetDigest() && waited {
+			// Who has become the primary before it was done loads nothing. Who is not ready is
+			// waited for on the way back, but not for ever.
+			waited := s.state != stateFailed &&
+				s.state != stateSilent &&
+				(r.GetPhase() == running || v.InStep < time.Duration(r.GetPlan().GetStepMs())*time.Millisecond &&
+					(s.state != stateDown || v.InPhase < time.Duration(r.GetPlan().GetWholeMs())*time.Millisecond/2))
+			if id != g.GetHolder() &&
+				o.GetState() == pb.RolloutInstanceState_ROLLOUT_INSTANCE_STATE_LOADING &&
+				o.GetDesired().GetDigest() == rollout.Goal(r).GetDigest() &&
+				waited {
 				hands++
 			}
 		}

@@ -53,9 +53,15 @@ func TestWhatIsWrittenIsRead(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		data := rapid.SliceOfN(rapid.Byte(), 0, 5000).Draw(rt, "data")
 		h := &pb.ArchiveHeader{
-			Format: Format, ClusterId: rapid.String().Draw(rt, "cluster"), Index: rapid.Uint64().Draw(rt, "index"),
-			Term: rapid.Uint64().Draw(rt, "term"), Revision: rapid.Uint64().Draw(rt, "revision"), StateBytes: uint64(len(data)),
-			Backup: rapid.Bool().Draw(rt, "backup"), CreatedUnixMs: rapid.Int64().Draw(rt, "created"), Version: rapid.String().Draw(rt, "version"),
+			Format:        Format,
+			ClusterId:     rapid.String().Draw(rt, "cluster"),
+			Index:         rapid.Uint64().Draw(rt, "index"),
+			Term:          rapid.Uint64().Draw(rt, "term"),
+			Revision:      rapid.Uint64().Draw(rt, "revision"),
+			StateBytes:    uint64(len(data)),
+			Backup:        rapid.Bool().Draw(rt, "backup"),
+			CreatedUnixMs: rapid.Int64().Draw(rt, "created"),
+			Version:       rapid.String().Draw(rt, "version"),
 		}
 		a := encode(t, h, string(data))
 		r, err := NewReader(bytes.NewReader(a))
@@ -163,7 +169,11 @@ func TestWriteArchiveRefusesWhatDoesNotFit(t *testing.T) {
 	if !errors.Is(err, hastate.ErrInvalid) {
 		t.Error(err)
 	}
-	_, err = WriteArchive(io.Discard, &pb.ArchiveHeader{Format: 1, Version: strings.Repeat("v", maxHeaderBytes)}, strings.NewReader(""))
+	_, err = WriteArchive(
+		io.Discard,
+		&pb.ArchiveHeader{Format: 1, Version: strings.Repeat("v", maxHeaderBytes)},
+		strings.NewReader(""),
+	)
 	if !errors.Is(err, hastate.ErrLimit) {
 		t.Error(err)
 	}

@@ -37,7 +37,11 @@ func restore(t testing.TB, p *peer, backup []byte) error {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return p.raft.Restore(RestoreMeta(info, info.Header.GetClusterId(), time.Now()), bytes.NewReader(backup), 10*time.Second)
+	return p.raft.Restore(
+		RestoreMeta(info, info.Header.GetClusterId(), time.Now()),
+		bytes.NewReader(backup),
+		10*time.Second,
+	)
 }
 
 func TestRaftRestartsFromALiveSnapshot(t *testing.T) {
@@ -78,11 +82,19 @@ func TestRaftRestoresABackup(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	err = p.raft.Restore(RestoreMeta(info, info.Header.GetClusterId(), time.Now()), bytes.NewReader(bad), 10*time.Second)
+	err = p.raft.Restore(
+		RestoreMeta(info, info.Header.GetClusterId(), time.Now()),
+		bytes.NewReader(bad),
+		10*time.Second,
+	)
 	if err == nil || !strings.Contains(err.Error(), "corrupt") {
 		t.Fatal(err)
 	}
-	err = p.raft.Restore(RestoreMeta(info, info.Header.GetClusterId(), time.Now()), io.LimitReader(bytes.NewReader(backup), 40), 10*time.Second)
+	err = p.raft.Restore(
+		RestoreMeta(info, info.Header.GetClusterId(), time.Now()),
+		io.LimitReader(bytes.NewReader(backup), 40),
+		10*time.Second,
+	)
 	if err == nil {
 		t.Fatal("a truncated backup was restored")
 	}

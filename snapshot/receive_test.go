@@ -258,7 +258,8 @@ func TestAStateThatGoesLessFarThanOursIsRefused(t *testing.T) {
 	if got := ids(t, s); !slices.Equal(got, []string{old}) || len(files(t, s)) != 1 {
 		t.Fatal(got, files(t, s))
 	}
-	// One of a later term: ours never was the cluster's, and nothing but a person may be able to help.
+	// One of a later term: ours never was the cluster's, and nothing but a person may be able to
+	// help.
 	_, err := receive(t, s, 10, 3, archive(t, 19, 3, false, "x"))
 	if !errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), hastate.AdviceLost) {
 		t.Fatal(err)

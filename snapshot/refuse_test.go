@@ -10,8 +10,8 @@ import (
 	"testing"
 )
 
-// TestAStateThatCannotBeTakenOverIsRefused before it is durable, whatever finds that out: a look at the disk when the archive begins, one
-// when it is there, or one at the state.
+// TestAStateThatCannotBeTakenOverIsRefused before it is durable, whatever finds that out: a look at
+// the disk when the archive begins, one when it is there, or one at the state.
 func TestAStateThatCannotBeTakenOverIsRefused(t *testing.T) {
 	const came = "what came"
 	for refuses := range 3 {

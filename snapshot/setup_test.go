@@ -108,7 +108,12 @@ func (h iotestHalves) Read(p []byte) (int, error) { return h.r.Read(p[:(len(p)+1
 // archive makes one of a state of the index and term given.
 func archive(t testing.TB, index, term uint64, backup bool, data string) []byte {
 	t.Helper()
-	h := NewHeader(Stream{Index: index, Term: term, Revision: 9, Size: int64(len(data)), ClusterID: "c1"}, backup, created, "v1")
+	h := NewHeader(
+		Stream{Index: index, Term: term, Revision: 9, Size: int64(len(data)), ClusterID: "c1"},
+		backup,
+		created,
+		"v1",
+	)
 	return encode(t, h, data)
 }
 

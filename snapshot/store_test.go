@@ -206,7 +206,9 @@ func TestTwoSnapshotsAreKeptNewestFirst(t *testing.T) {
 func TestLeftoversAreRemovedAtOpen(t *testing.T) {
 	s := openStore(t, options("", &state{}))
 	id := live(t, s, 1, 1)
-	for _, name := range []string{"a" + dataSuffix + tmpSuffix, "a" + metaSuffix + tmpSuffix, "a" + dataSuffix, id + dataSuffix} {
+	for _, name := range []string{
+		"a" + dataSuffix + tmpSuffix, "a" + metaSuffix + tmpSuffix, "a" + dataSuffix, id + dataSuffix,
+	} {
 		if err := os.WriteFile(s.dir.file(name), []byte("x"), 0o600); err != nil {
 			t.Fatal(err)
 		}
@@ -256,8 +258,20 @@ func TestADamagedRecordIsRefusedWithWords(t *testing.T) {
 // TestTheRecordIsComplete: every field of it survives the file.
 func TestTheRecordIsComplete(t *testing.T) {
 	r := &record{
-		Sequence: 1, Order: 2, ID: "i", Index: 3, Term: 4, Configuration: []server{{"a", "b", 1}}, ConfigurationIndex: 5,
-		Installed: true, Received: true, Size: 6, StateIndex: 7, StateTerm: 8, Backup: true, Durable: 9,
+		Sequence:           1,
+		Order:              2,
+		ID:                 "i",
+		Index:              3,
+		Term:               4,
+		Configuration:      []server{{"a", "b", 1}},
+		ConfigurationIndex: 5,
+		Installed:          true,
+		Received:           true,
+		Size:               6,
+		StateIndex:         7,
+		StateTerm:          8,
+		Backup:             true,
+		Durable:            9,
 	}
 	for i, v := 0, reflect.ValueOf(*r); i < v.NumField(); i++ {
 		if v.Field(i).IsZero() {

@@ -46,7 +46,11 @@ func newTestCA(t *testing.T) testCA {
 }
 
 func (ca testCA) files(name string) node.CertificateFiles {
-	return node.CertificateFiles{Cert: filepath.Join(ca.dir, name+".pem"), Key: filepath.Join(ca.dir, name+".key"), CA: filepath.Join(ca.dir, "ca.pem")}
+	return node.CertificateFiles{
+		Cert: filepath.Join(ca.dir, name+".pem"),
+		Key:  filepath.Join(ca.dir, name+".key"),
+		CA:   filepath.Join(ca.dir, "ca.pem"),
+	}
 }
 
 func (ca testCA) load(name string) tls.Certificate {
@@ -110,7 +114,9 @@ func (ca testCA) dialOption(cert tls.Certificate) grpc.DialOption {
 	roots := x509.NewCertPool()
 	roots.AddCert(ca.load(pki.CAName).Leaf)
 	return grpc.WithTransportCredentials(credentials.NewTLS(&tls.Config{
-		RootCAs: roots, MinVersion: tls.VersionTLS13, GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &cert, nil },
+		RootCAs:              roots,
+		MinVersion:           tls.VersionTLS13,
+		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &cert, nil },
 	}))
 }
 
@@ -121,7 +127,8 @@ type secureCluster struct {
 	admin tls.Certificate
 }
 
-// newSecureCluster starts three nodes. Their certificates have the role node, except for those listed.
+// newSecureCluster starts three nodes. Their certificates have the role node, except for those
+// listed.
 func newSecureCluster(t *testing.T, withoutRole ...string) *secureCluster {
 	t.Helper()
 	ca := newTestCA(t)
@@ -131,7 +138,11 @@ func newSecureCluster(t *testing.T, withoutRole ...string) *secureCluster {
 	for _, id := range withoutRole {
 		ca.sign(id, "")
 	}
-	c := &secureCluster{Cluster: New(t, Options{NoInstances: true, Configure: ca.secure}), testCA: ca, admin: ca.issue("admin", auth.Admin)}
+	c := &secureCluster{
+		Cluster: New(t, Options{NoInstances: true, Configure: ca.secure}),
+		testCA:  ca,
+		admin:   ca.issue("admin", auth.Admin),
+	}
 	c.WaitLeader()
 	c.awaitPolicy(func(m *Member) bool { return m.Node().Machine().ClusterID() != "" })
 	return c
@@ -139,7 +150,12 @@ func newSecureCluster(t *testing.T, withoutRole ...string) *secureCluster {
 
 func (c *secureCluster) dial(m *Member, cert tls.Certificate) *grpc.ClientConn {
 	c.t.Helper()
-	conn, err := grpc.NewClient("passthrough:///"+m.Config().Listen, sockets.GRPCDialer(), c.dialOption(cert), grpc.WithAuthority(m.ID))
+	conn, err := grpc.NewClient(
+		"passthrough:///"+m.Config().Listen,
+		sockets.GRPCDialer(),
+		c.dialOption(cert),
+		grpc.WithAuthority(m.ID),
+	)
 	if err != nil {
 		c.t.Fatal(err)
 	}

@@ -151,7 +151,9 @@ func registeredMethods(t *testing.T, conn *grpc.ClientConn) map[string]protorefl
 	t.Helper()
 	stream, err := reflectionpb.NewServerReflectionClient(conn).ServerReflectionInfo(within(t))
 	if err == nil {
-		err = stream.Send(&reflectionpb.ServerReflectionRequest{MessageRequest: &reflectionpb.ServerReflectionRequest_ListServices{}})
+		err = stream.Send(&reflectionpb.ServerReflectionRequest{
+			MessageRequest: &reflectionpb.ServerReflectionRequest_ListServices{},
+		})
 	}
 	if err != nil {
 		t.Fatal(err)
@@ -174,7 +176,8 @@ func registeredMethods(t *testing.T, conn *grpc.ClientConn) map[string]protorefl
 	return all
 }
 
-// Every method that a node serves has exactly one row in the table of methods, and every row has a method.
+// Every method that a node serves has exactly one row in the table of methods, and every row has a
+// method.
 func TestAccess_MethodTable(t *testing.T) {
 	t.Parallel()
 	registered := registeredMethods(t, dial(t, New(t, Options{Nodes: 1, NoInstances: true}).WaitLeader()))
@@ -211,7 +214,12 @@ func harmlessRequest(method protoreflect.MethodDescriptor, enforced bool) proto.
 }
 
 // callOnce sends one request to any kind of method, and returns the status of the first reply.
-func callOnce(ctx context.Context, conn *grpc.ClientConn, method protoreflect.MethodDescriptor, req proto.Message) error {
+func callOnce(
+	ctx context.Context,
+	conn *grpc.ClientConn,
+	method protoreflect.MethodDescriptor,
+	req proto.Message,
+) error {
 	ctx, cancel := context.WithTimeout(ctx, Patience)
 	defer cancel()
 	desc := &grpc.StreamDesc{ClientStreams: method.IsStreamingClient(), ServerStreams: method.IsStreamingServer()}
@@ -237,7 +245,8 @@ type accessCase struct {
 	spoof bool
 }
 
-// TestAccess_Matrix calls every method with every kind of certificate, at the leader and at a follower.
+// TestAccess_Matrix calls every method with every kind of certificate, at the leader and at a
+// follower.
 func TestAccess_Matrix(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -248,10 +257,18 @@ func TestAccess_Matrix(t *testing.T) {
 			t.Fatalf("mayCall must list exactly the registered methods:\n%q\nbut it lists:\n%q", got, want)
 		}
 		certs := map[string]tls.Certificate{
-			"node": c.issue("n9", auth.Node), "admin": c.admin, "operator": c.issue("operator", auth.Operator), "reader": c.issue("reader", auth.Reader),
-			"app": c.issue("app", auth.App), "limited": c.issue("limited", auth.App, "other"), "legacy": c.sign("legacy", "", x509.ExtKeyUsageClientAuth),
-			"revoked": c.issue("revoked", auth.Admin), "revoked-node": c.issue("n8", auth.Node), "unknown-role": c.sign("root", "hastate://role/root"),
-			"other-ca": newTestCA(t).issue("admin", auth.Admin), "gate": c.issue("gate", auth.Gate),
+			"node":         c.issue("n9", auth.Node),
+			"admin":        c.admin,
+			"operator":     c.issue("operator", auth.Operator),
+			"reader":       c.issue("reader", auth.Reader),
+			"app":          c.issue("app", auth.App),
+			"limited":      c.issue("limited", auth.App, "other"),
+			"legacy":       c.sign("legacy", "", x509.ExtKeyUsageClientAuth),
+			"revoked":      c.issue("revoked", auth.Admin),
+			"revoked-node": c.issue("n8", auth.Node),
+			"unknown-role": c.sign("root", "hastate://role/root"),
+			"other-ca":     newTestCA(t).issue("admin", auth.Admin),
+			"gate":         c.issue("gate", auth.Gate),
 		}
 		c.revoke(certs["revoked"])
 		c.revoke(certs["revoked-node"])
@@ -278,12 +295,15 @@ func (c *secureCluster) checkAccess(k accessCase, methods map[string]protoreflec
 	// A call between nodes that passes authorization is refused next, as meant for another node.
 	ctx = transport.Outgoing(ctx, "", raft.ServerID(from), "elsewhere")
 	for name, method := range methods {
-		allowed := slices.Contains(strings.Fields(mayCall[name]), k.who) && (k.who != "legacy" || !k.enforced) && (mayCall[name] != "node" || !k.spoof)
+		allowed := slices.Contains(strings.Fields(mayCall[name]), k.who) &&
+			(k.who != "legacy" || !k.enforced) &&
+			(mayCall[name] != "node" || !k.spoof)
 		var err error
 		wait.Until(c.t, Patience, func() error { // an election or a closed connection decides nothing
 			err = callOnce(ctx, conn, method, harmlessRequest(method, k.enforced))
 			// For backups, a follower redirects a caller that it has authorized.
-			redirected := strings.Contains(name, "v1.Backup") && errors.Is(hastate.FromStatus(err), hastate.ErrNotLeader)
+			redirected := strings.Contains(name, "v1.Backup") &&
+				errors.Is(hastate.FromStatus(err), hastate.ErrNotLeader)
 			code := status.Code(err)
 			if k.who != "other-ca" && !redirected && (code == codes.Unavailable || code == codes.Aborted) {
 				return fmt.Errorf("%s: %w", name, err)
@@ -295,12 +315,16 @@ func (c *secureCluster) checkAccess(k accessCase, methods map[string]protoreflec
 		case k.who == "other-ca":
 			ok = code == codes.Unavailable // the handshake fails
 		case allowed:
-			ok = !slices.Contains([]codes.Code{codes.PermissionDenied, codes.Unimplemented, codes.DeadlineExceeded}, code)
+			ok = !slices.Contains(
+				[]codes.Code{codes.PermissionDenied, codes.Unimplemented, codes.DeadlineExceeded},
+				code,
+			)
 		default:
 			ok = code == codes.PermissionDenied && auth.Denied(err)
 		}
 		if !ok {
-			c.t.Errorf("wrong access: %s calls %s at %s (enforced %v, spoofed %v): got %v, want allowed=%v", k.who, name, k.at.ID, k.enforced, k.spoof, err, allowed)
+			c.t.Errorf("wrong access: %s calls %s at %s (enforced %v, spoofed %v): got %v, want allowed=%v",
+				k.who, name, k.at.ID, k.enforced, k.spoof, err, allowed)
 		}
 	}
 }

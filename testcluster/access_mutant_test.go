@@ -47,7 +47,9 @@ func TestAccess_SeededBugs(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			out, err := exec.CommandContext(t.Context(), "go", "test", "-count=1", "-overlay", overlay, "-run", "^TestAccess_Matrix$", ".").CombinedOutput()
+			out, err := exec.CommandContext(
+				t.Context(), "go", "test", "-count=1", "-overlay", overlay, "-run", "^TestAccess_Matrix$", ".",
+			).CombinedOutput()
 			if err == nil || !strings.Contains(string(out), bug.finding) {
 				t.Errorf("the matrix did not report %q (%v):\n%s", bug.finding, err, out[max(0, len(out)-4096):])
 			}

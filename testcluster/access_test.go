@@ -35,7 +35,10 @@ func wantStatus(t *testing.T, what string, err error, code codes.Code, text stri
 
 func (c *secureCluster) client(cert tls.Certificate, endpoints ...string) *client.Client {
 	c.t.Helper()
-	cl, err := client.Dial(client.Options{Endpoints: endpoints, DialOptions: []grpc.DialOption{c.dialOption(cert), grpc.WithAuthority("127.0.0.1")}})
+	cl, err := client.Dial(client.Options{
+		Endpoints:   endpoints,
+		DialOptions: []grpc.DialOption{c.dialOption(cert), grpc.WithAuthority("127.0.0.1")},
+	})
 	if err != nil {
 		c.t.Fatal(err)
 	}
@@ -77,10 +80,15 @@ func TestAccess_Enforce(t *testing.T) {
 		}
 		legacy := c.dial(follower, c.sign("legacy", "", x509.ExtKeyUsageClientAuth))
 		st, err := pb.NewClusterServiceClient(legacy).Status(within(t), &pb.StatusRequest{})
-		if err != nil || len(st.GetWarnings()) != 1 || !strings.Contains(st.GetWarnings()[0], `"legacy"): give each client a role`) {
+		if err != nil ||
+			len(st.GetWarnings()) != 1 ||
+			!strings.Contains(st.GetWarnings()[0], `"legacy"): give each client a role`) {
 			t.Errorf("want a warning that names the client: %q, %v", st.GetWarnings(), err)
 		}
-		_, err = pb.NewAuthServiceClient(c.dial(c.WaitLeader(), c.load("legacy"))).Enforce(within(t), &pb.EnforceRequest{})
+		_, err = pb.NewAuthServiceClient(c.dial(c.WaitLeader(), c.load("legacy"))).Enforce(
+			within(t),
+			&pb.EnforceRequest{},
+		)
 		wantStatus(t, "enforce without a role", err, codes.FailedPrecondition, "would lock you out")
 		ended := watchUntilEnd(t, legacy)
 
@@ -98,12 +106,16 @@ func TestAccess_Enforce(t *testing.T) {
 		if _, err := admin.Sessions("").Put(within(t), &pb.PutRequest{Session: &pb.Session{Id: "s"}}); err != nil {
 			t.Error(err)
 		}
-		err = admin.Call(within(t), client.Repeatable, func(ctx context.Context, cc grpc.ClientConnInterface) (err error) {
-			if _, err = pb.NewClusterServiceClient(cc).ListMembers(ctx, &pb.ListMembersRequest{}); err == nil {
-				st, err = pb.NewClusterServiceClient(cc).Status(ctx, &pb.StatusRequest{})
-			}
-			return err
-		})
+		err = admin.Call(
+			within(t),
+			client.Repeatable,
+			func(ctx context.Context, cc grpc.ClientConnInterface) (err error) {
+				if _, err = pb.NewClusterServiceClient(cc).ListMembers(ctx, &pb.ListMembersRequest{}); err == nil {
+					st, err = pb.NewClusterServiceClient(cc).Status(ctx, &pb.StatusRequest{})
+				}
+				return err
+			},
+		)
 		if err != nil || len(st.GetWarnings()) > 0 {
 			t.Errorf("warnings %q, error %v", st.GetWarnings(), err)
 		}
@@ -166,7 +178,8 @@ func TestAccess_Revoke(t *testing.T) {
 		wantStatus(t, "the caller's own", revoke(c.admin), codes.FailedPrecondition, "would lock you out")
 		for _, m := range c.Members {
 			c.dialAsNode(leader, m.ID) // the leader has seen this certificate, even if no request was forwarded yet
-			wantStatus(t, "a member's", revoke(c.load(m.ID)), codes.FailedPrecondition, "member "+m.ID+" uses this certificate")
+			wantStatus(t, "a member's", revoke(c.load(m.ID)), codes.FailedPrecondition,
+				"member "+m.ID+" uses this certificate")
 		}
 		_, err = service.Revoke(within(t), &pb.RevokeRequest{CertificateId: "app"})
 		wantStatus(t, "a malformed ID", err, codes.InvalidArgument, "32 lowercase hex digits")
@@ -180,7 +193,9 @@ func TestAccess_Revoke(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		_, err = c.client(app, leader.Config().Listen).Sessions("").Put(within(t), &pb.PutRequest{Session: &pb.Session{Id: "s"}})
+		_, err = c.client(app, leader.Config().Listen).Sessions("").Put(within(t), &pb.PutRequest{
+			Session: &pb.Session{Id: "s"},
+		})
 		if err != nil {
 			t.Errorf("after the revocation was undone: %v", err)
 		}
@@ -195,7 +210,8 @@ func (c *secureCluster) dialAsNode(at *Member, id string) {
 	}
 }
 
-// A node that has missed a revocation does not forward an administrative change for that certificate.
+// A node that has missed a revocation does not forward an administrative change for that
+// certificate.
 func TestAccess_RevokedAtStaleNode(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -263,14 +279,20 @@ func TestAccess_GroupLimits(t *testing.T) {
 		c := newSecureCluster(t)
 		admin := c.client(c.admin, c.Endpoints()...)
 		for _, group := range []string{"mine", "theirs"} {
-			err := admin.Call(within(t), client.Repeatable, func(ctx context.Context, cc grpc.ClientConnInterface) error {
-				_, err := pb.NewGroupServiceClient(cc).Configure(ctx, &pb.ConfigureRequest{Group: group})
-				return err
-			})
+			err := admin.Call(
+				within(t),
+				client.Repeatable,
+				func(ctx context.Context, cc grpc.ClientConnInterface) error {
+					_, err := pb.NewGroupServiceClient(cc).Configure(ctx, &pb.ConfigureRequest{Group: group})
+					return err
+				},
+			)
 			if err != nil {
 				t.Fatal(err)
 			}
-			_, err = admin.Sessions(group).Put(within(t), &pb.PutRequest{Session: &pb.Session{Id: "s", Value: []byte(group)}})
+			_, err = admin.Sessions(group).Put(within(t), &pb.PutRequest{
+				Session: &pb.Session{Id: "s", Value: []byte(group)},
+			})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -280,7 +302,10 @@ func TestAccess_GroupLimits(t *testing.T) {
 
 		list, err := groups.ListGroups(within(t), &pb.ListGroupsRequest{})
 		st, statusErr := pb.NewClusterServiceClient(conn).Status(within(t), &pb.StatusRequest{})
-		if err != nil || statusErr != nil || len(list.GetGroups()) != 1 || strings.Contains(list.String()+st.String(), "theirs") {
+		if err != nil ||
+			statusErr != nil ||
+			len(list.GetGroups()) != 1 ||
+			strings.Contains(list.String()+st.String(), "theirs") {
 			t.Errorf("list: %v, %v; status: %v, %v", list, err, st, statusErr)
 		}
 		_, err = pb.NewClusterServiceClient(conn).Status(within(t), &pb.StatusRequest{AskOthers: true})
@@ -343,7 +368,8 @@ func checkSharedWatchLimits(t *testing.T, sessions pb.SessionServiceClient) {
 	shared, err := sessions.SharedWatch(within(t))
 	if err == nil {
 		err = shared.Send(&pb.SharedWatchRequest{Begin: []*pb.SharedWatchBegin{
-			{Id: 1, Window: 1 << 20, Watch: &pb.WatchSessionsRequest{Group: "theirs"}}, {Id: 2, Window: 1 << 20, Watch: &pb.WatchSessionsRequest{Group: "mine"}},
+			{Id: 1, Window: 1 << 20, Watch: &pb.WatchSessionsRequest{Group: "theirs"}},
+			{Id: 2, Window: 1 << 20, Watch: &pb.WatchSessionsRequest{Group: "mine"}},
 		}})
 	}
 	got := map[uint64]codes.Code{}
@@ -361,18 +387,25 @@ func checkSharedWatchLimits(t *testing.T, sessions pb.SessionServiceClient) {
 	}
 }
 
-// A forwarded change is audited once, with the client's name, even if the client sets the marker itself.
+// A forwarded change is audited once, with the client's name, even if the client sets the marker
+// itself.
 func TestAccess_AuditedOnce(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := newSecureCluster(t)
 		leader := c.WaitLeader()
 		follower := c.Others(leader)[0]
-		ctx := transport.Outgoing(metadata.AppendToOutgoingContext(within(t), "hastate-forwarded", "1"), "", raft.ServerID(c.Others(leader)[1].ID), "")
+		ctx := transport.Outgoing(
+			metadata.AppendToOutgoingContext(within(t), "hastate-forwarded", "1"),
+			"",
+			raft.ServerID(c.Others(leader)[1].ID),
+			"",
+		)
 		service := pb.NewClusterServiceClient(c.dial(follower, c.admin))
 		var err error
 		wait.Until(t, Patience, func() error {
-			// A follower that cannot confirm its access policy in time refuses, without an audit entry, and clients retry.
+			// A follower that cannot confirm its access policy in time refuses, without an audit
+			// entry, and clients retry.
 			_, err = service.PromoteMember(ctx, &pb.PromoteMemberRequest{NodeId: "nobody"})
 			if status.Code(err) == codes.Unavailable {
 				return err
@@ -380,8 +413,12 @@ func TestAccess_AuditedOnce(t *testing.T) {
 			return nil
 		})
 		wantStatus(t, "the leader's answer", err, codes.NotFound, "nobody")
-		// The leader queues its entries in order: once this one is stored, a duplicate would be too.
-		if _, err := pb.NewGroupServiceClient(c.dial(leader, c.issue("ops", auth.Operator))).Configure(within(t), &pb.ConfigureRequest{Group: "g"}); err != nil {
+		// The leader queues its entries in order: once this one is stored, a duplicate would be
+		// too.
+		if _, err := pb.NewGroupServiceClient(c.dial(leader, c.issue("ops", auth.Operator))).Configure(
+			within(t),
+			&pb.ConfigureRequest{Group: "g"},
+		); err != nil {
 			t.Fatal(err)
 		}
 		want := []string{"admin ClusterService/PromoteMember " + follower.ID, "ops GroupService/Configure " + leader.ID}

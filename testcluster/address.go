@@ -10,7 +10,8 @@ import (
 	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
-// newAddress finds a free loopback address for one node. It is no other's while that is down: a node comes back at the same one.
+// newAddress finds a free loopback address for one node. It is no other's while that is down: a
+// node comes back at the same one.
 func newAddress(tb testing.TB) string {
 	tb.Helper()
 	if wait.InBubble() {

@@ -14,7 +14,8 @@ import (
 	"github.com/hastate/hastate/node"
 )
 
-// reports waits until a member has a problem that contains text. No problem may advise to discard data.
+// reports waits until a member has a problem that contains text. No problem may advise to discard
+// data.
 func reports(t *testing.T, m *Member, text string) {
 	t.Helper()
 	wait.Until(t, Patience, func() error {
@@ -40,7 +41,8 @@ func recorded(t *testing.T, c *Cluster) {
 			}
 			for _, record := range records {
 				if want := c.Member(record.GetNodeId()).Config().Listen; record.GetAddress() != want {
-					return fmt.Errorf("%s is recorded at %s and runs at %s", record.GetNodeId(), record.GetAddress(), want)
+					return fmt.Errorf("%s is recorded at %s and runs at %s",
+						record.GetNodeId(), record.GetAddress(), want)
 				}
 			}
 			return nil

@@ -16,9 +16,10 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// TestAllocationsPerOperation counts the heap allocations of the Go client and three nodes together.
-// One client shows the cost of a Raft round, and many that of an item in a batch. The limits are about
-// a tenth above the measured values. The race detector would add its own, since it defeats sync.Pool.
+// TestAllocationsPerOperation counts the heap allocations of the Go client and three nodes
+// together. One client shows the cost of a Raft round, and many that of an item in a batch. The
+// limits are about a tenth above the measured values. The race detector would add its own, since it
+// defeats sync.Pool.
 func TestAllocationsPerOperation(t *testing.T) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // so that batch sizes do not depend on the machine
 	synctest.Test(t, func(t *testing.T) {
@@ -63,7 +64,8 @@ func TestAllocationsPerOperation(t *testing.T) {
 				})/float64(test.clients))
 			}
 			if got := slices.Min(samples); got > test.limit {
-				t.Errorf("%.1f allocations per %s with %d clients, want at most %.0f", got, test.name, test.clients, test.limit)
+				t.Errorf("%.1f allocations per %s with %d clients, want at most %.0f",
+					got, test.name, test.clients, test.limit)
 			}
 		}
 	})

@@ -39,7 +39,8 @@ func clientKeys(t *testing.T) *gate.APIKeys {
 	return keys
 }
 
-// guardedCluster has TLS, keys, limits and protected routes. Its servers echo who they take the client for.
+// guardedCluster has TLS, keys, limits and protected routes. Its servers echo who they take the
+// client for.
 type guardedCluster struct {
 	*secureCluster
 	t                *testing.T
@@ -62,22 +63,36 @@ func withGuardedCluster(t *testing.T, test func(*guardedCluster)) {
 			}
 			fmt.Fprintf(w, "client %q from %s", r.Header.Get("X-Ha-Client"), r.Header.Get("X-Forwarded-For"))
 		}))
-		c.secureCluster = &secureCluster{testCA: ca, admin: ca.issue("admin", auth.Admin), Cluster: New(t, Options{Configure: func(cfg *node.Config) {
-			ca.issue(cfg.NodeID, auth.Node)
-			ca.secure(cfg)
-			cfg.Instances[0].Address, cfg.Instances[0].Capacity = server.Listener.Addr().String(), 4
-			cfg.Gate.Listen, cfg.Gate.APIKeys, cfg.Gate.Protect, cfg.Gate.IgnoreGroupHeader = newAddress(t), clientKeys(t), true, true
-			cfg.Gate.Routes = []gate.Route{
-				{Path: "/pool", StripPath: true, Balance: gate.BalanceSpread},
-				{Path: "/spare", StripPath: true, Fallback: &gate.Fallback{Targets: []string{"https://provider.invalid/secret-path"}}},
-				{Model: "scarce", Clients: &gate.ClientLimits{Rate: "2/day", BodyBytes: 100}},
-				{Model: "free", ServedModel: "small"},
-			}
-		}})}
+		c.secureCluster = &secureCluster{
+			testCA: ca,
+			admin:  ca.issue("admin", auth.Admin),
+			Cluster: New(t, Options{Configure: func(cfg *node.Config) {
+				ca.issue(cfg.NodeID, auth.Node)
+				ca.secure(cfg)
+				cfg.Instances[0].Address, cfg.Instances[0].Capacity = server.Listener.Addr().String(), 4
+				cfg.Gate.Listen = newAddress(t)
+				cfg.Gate.APIKeys = clientKeys(t)
+				cfg.Gate.Protect = true
+				cfg.Gate.IgnoreGroupHeader = true
+				cfg.Gate.Routes = []gate.Route{
+					{Path: "/pool", StripPath: true, Balance: gate.BalanceSpread},
+					{
+						Path:      "/spare",
+						StripPath: true,
+						Fallback:  &gate.Fallback{Targets: []string{"https://provider.invalid/secret-path"}},
+					},
+					{Model: "scarce", Clients: &gate.ClientLimits{Rate: "2/day", BodyBytes: 100}},
+					{Model: "free", ServedModel: "small"},
+				}
+			}}),
+		}
 		c.primary, c.epoch = c.WaitPrimary(0)
 		c.standby, c.cert = c.Others(c.primary)[0], ca.issue("laptop", auth.Gate)
 		wait.Elapse(3 * time.Second)
-		routes, err := pb.NewAppGateServiceClient(c.dial(c.standby, c.cert)).GetRoutes(within(t), &pb.GetRoutesRequest{})
+		routes, err := pb.NewAppGateServiceClient(c.dial(c.standby, c.cert)).GetRoutes(
+			within(t),
+			&pb.GetRoutesRequest{},
+		)
 		succeeds(t)(nil, err)
 		succeeds(t)(nil, json.Unmarshal(routes.GetTable(), &c.table))
 		c.raw = string(routes.GetTable())
@@ -85,7 +100,8 @@ func withGuardedCluster(t *testing.T, test func(*guardedCluster)) {
 	})
 }
 
-// send makes a request with the pass of an application gate, and checks that only one that gets 200 reaches a server.
+// send makes a request with the pass of an application gate, and checks that only one that gets 200
+// reaches a server.
 func (c *guardedCluster) send(to *Member, path, body string, status int, want string, headers ...string) {
 	c.t.Helper()
 	before, peer := c.reached.Load(), c.table.Peers[to.ID]
@@ -93,7 +109,8 @@ func (c *guardedCluster) send(to *Member, path, body string, status int, want st
 	code, header, got := fetch(c.t, "POST", "http://"+peer.Address+path, body, headers...)
 	got += header.Get("X-Ha-Reason")
 	if code != status || !strings.Contains(got, want) || (c.reached.Load() > before) != (status == http.StatusOK) {
-		c.t.Errorf("%s %s %q: got %d %s after %d requests at servers, want %d %s", path, body, headers, code, got, c.reached.Load()-before, status, want)
+		c.t.Errorf("%s %s %q: got %d %s after %d requests at servers, want %d %s",
+			path, body, headers, code, got, c.reached.Load()-before, status, want)
 	}
 }
 
@@ -123,12 +140,21 @@ func TestAppGate_MembersCheckEveryRequest(t *testing.T) {
 		c.send(c.standby, path, free, 200, "team", withKey, balanced, "X-Ha-Prefix: /pool")
 		c.send(c.standby, "/open_session", "{}", 503, primaryOnly, withKey, balanced, "X-Ha-Prefix: /pool")
 
-		c.send(c.primary, path, `{"model":"scarce","input":"`+strings.Repeat("x", 100)+`"}`, 413, "limit", lease, withKey)
+		c.send(
+			c.primary,
+			path,
+			`{"model":"scarce","input":"`+strings.Repeat("x", 100)+`"}`,
+			413,
+			"limit",
+			lease,
+			withKey,
+		)
 		c.send(c.primary, path, scarce, 503, "epoch", "X-Ha-Epoch: 1", withKey) // which uses none of the rate
 		c.send(c.primary, path, scarce, 200, "team", lease, withKey)
 		c.send(c.primary, path, scarce, 200, "team", lease, withKey)
 		c.send(c.primary, path, scarce, 429, "2/day", lease, withKey)
-		c.send(c.primary, path, scarce, 429, "2/day", lease, withKey, "X-Ha-Alias: scarce", "X-Forwarded-For: 192.0.2.1")
+		c.send(c.primary, path, scarce, 429, "2/day", lease, withKey, "X-Ha-Alias: scarce",
+			"X-Forwarded-For: 192.0.2.1")
 		c.send(c.primary, "/api/chat", `{"model":"scarce","_debug_render_only":true}`, 429, "2/day", lease, withKey)
 		c.send(c.primary, "/tokenize", scarce, 200, "team", lease, withKey) // a continuation needs it
 
@@ -141,7 +167,12 @@ func TestAppGate_MembersCheckEveryRequest(t *testing.T) {
 
 func TestAppGate_LearnsNoSecretAndConvictsNobody(t *testing.T) {
 	withGuardedCluster(t, func(c *guardedCluster) {
-		secrets := []string{clientKey, fmt.Sprintf("%x", sha256.Sum256([]byte(clientKey))), "secret-path", c.primary.Node().Machine().ClusterID()}
+		secrets := []string{
+			clientKey,
+			fmt.Sprintf("%x", sha256.Sum256([]byte(clientKey))),
+			"secret-path",
+			c.primary.Node().Machine().ClusterID(),
+		}
 		for _, peer := range c.primary.Node().RoutingTable().Peers {
 			secrets = append(secrets, peer.Pass)
 		}
@@ -184,16 +215,19 @@ func TestAccess_StoredResponsesNeedTheirOwnGroup(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newSecureCluster(t)
 		list := func(cert tls.Certificate, group string) error {
-			_, err := pb.NewSessionServiceClient(c.dial(c.WaitLeader(), cert)).List(within(t), &pb.ListRequest{Group: group})
+			_, err := pb.NewSessionServiceClient(c.dial(c.WaitLeader(), cert)).
+				List(within(t), &pb.ListRequest{Group: group})
 			return err
 		}
 		app := c.issue("app", auth.App)
-		wantStatus(t, "without a group", list(app, auth.StoredResponses), codes.PermissionDenied, "--group gate-responses")
+		wantStatus(t, "without a group", list(app, auth.StoredResponses), codes.PermissionDenied,
+			"--group gate-responses")
 		succeeds(t)(nil, list(app, "any"))
 		succeeds(t)(nil, list(c.issue("export", auth.App, auth.StoredResponses), auth.StoredResponses))
 		succeeds(t)(nil, list(c.admin, auth.StoredResponses))
 
-		watch, err := pb.NewSessionServiceClient(c.dial(c.WaitLeader(), app)).WatchSessions(within(t), &pb.WatchSessionsRequest{Group: auth.StoredResponses})
+		watch, err := pb.NewSessionServiceClient(c.dial(c.WaitLeader(), app)).WatchSessions(within(t),
+			&pb.WatchSessionsRequest{Group: auth.StoredResponses})
 		succeeds(t)(nil, err)
 		_, err = watch.Recv()
 		wantStatus(t, "a watch", err, codes.PermissionDenied, "stored prompts")

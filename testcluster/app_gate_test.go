@@ -43,7 +43,13 @@ func startAppGate(t *testing.T, creds credentials.TransportCredentials, members 
 	succeeds(t)(nil, err)
 	ctx, stop := context.WithCancel(context.Background())
 	done := make(chan error, 1)
-	cfg := appgate.Config{Name: "laptop", Members: members, Credentials: creds, Logger: slog.New(slog.NewTextHandler(t.Output(), nil)), StopTimeout: time.Minute}
+	cfg := appgate.Config{
+		Name:        "laptop",
+		Members:     members,
+		Credentials: creds,
+		Logger:      slog.New(slog.NewTextHandler(t.Output(), nil)),
+		StopTimeout: time.Minute,
+	}
 	go func() { done <- appgate.Run(ctx, cfg, l) }()
 	g := appGate{l.Addr().String(), stop, sync.OnceValue(func() error { return <-done })}
 	t.Cleanup(func() {
@@ -70,7 +76,11 @@ func withAppGate(t *testing.T, balance gate.Balance, test func(*appCluster)) {
 			s.configure(c)
 			c.HTTPListen = newAddress(t)
 			c.Gate.Routes[0].Balance, c.Gate.Protect, c.Gate.IgnoreGroupHeader = balance, true, true
-			c.Instances[0] = node.InstanceConfig{Address: c.Instances[0].Address, Capacity: 2, Attach: instance.Config{Kind: "vllm", Target: s.all[c.NodeID].URL()}}
+			c.Instances[0] = node.InstanceConfig{
+				Address:  c.Instances[0].Address,
+				Capacity: 2,
+				Attach:   instance.Config{Kind: "vllm", Target: s.all[c.NodeID].URL()},
+			}
 		}})
 		c.WaitReady()
 		wait.Elapse(5 * time.Second)
@@ -78,7 +88,8 @@ func withAppGate(t *testing.T, balance gate.Balance, test func(*appCluster)) {
 	})
 }
 
-// underLoad runs a fault under more streams than the servers have room for, and returns how many completed.
+// underLoad runs a fault under more streams than the servers have room for, and returns how many
+// completed.
 func (c *appCluster) underLoad(fault func()) uint64 {
 	var over atomic.Bool
 	var served atomic.Uint64
@@ -87,7 +98,13 @@ func (c *appCluster) underLoad(fault func()) uint64 {
 	for i := range 8 {
 		clients.Go(func() {
 			for round := 0; !over.Load(); round++ {
-				err := c.ask(within(c.t), client, c.gate.address, fmt.Sprint("question ", i, " ", round), new(atomic.Int64))
+				err := c.ask(
+					within(c.t),
+					client,
+					c.gate.address,
+					fmt.Sprint("question ", i, " ", round),
+					new(atomic.Int64),
+				)
 				if err != nil {
 					c.t.Errorf("client %d, round %d: %v", i, round, err)
 					return
@@ -141,7 +158,8 @@ func TestAppGate_ServesAndStartsWithoutAQuorum(t *testing.T) {
 	})
 }
 
-// The primary cannot call the gate, and must still have it move a stream that would outlast the drain.
+// The primary cannot call the gate, and must still have it move a stream that would outlast the
+// drain.
 func TestAppGate_MovesStreamsInASwitchover(t *testing.T) {
 	withAppGate(t, "", func(c *appCluster) {
 		for _, e := range c.all {
@@ -151,7 +169,9 @@ func TestAppGate_MovesStreamsInASwitchover(t *testing.T) {
 		go func() { done <- c.ask(within(c.t), httpClient(c.t), c.gate.address, "slow", new(atomic.Int64)) }()
 		wait.Elapse(2 * time.Second)
 		began := time.Now()
-		succeeds(c.t)(pb.NewGroupServiceClient(dial(c.t, c.WaitLeader())).Switchover(within(c.t), &pb.SwitchoverRequest{}))
+		succeeds(c.t)(
+			pb.NewGroupServiceClient(dial(c.t, c.WaitLeader())).Switchover(within(c.t), &pb.SwitchoverRequest{}),
+		)
 		if took := time.Since(began); took > 3*time.Second || len(done) > 0 {
 			c.t.Errorf("the switchover took %v, and %d streams ended before it", took, len(done))
 		}
@@ -162,7 +182,9 @@ func TestAppGate_MovesStreamsInASwitchover(t *testing.T) {
 func TestAppGate_IsListedAndCounted(t *testing.T) {
 	withAppGate(t, gate.BalanceSpread, func(c *appCluster) {
 		listed := func(m *Member) []*pb.AppGateStatus {
-			status, err := pb.NewClusterServiceClient(dial(c.t, m)).Status(within(c.t), &pb.StatusRequest{AskOthers: true})
+			status, err := pb.NewClusterServiceClient(dial(c.t, m)).Status(within(c.t), &pb.StatusRequest{
+				AskOthers: true,
+			})
 			succeeds(c.t)(nil, err)
 			return status.GetAppGates()
 		}
@@ -173,7 +195,9 @@ func TestAppGate_IsListedAndCounted(t *testing.T) {
 		wait.Elapse(3 * time.Second)
 		for _, m := range c.Running() {
 			gates := listed(m)
-			if len(gates) != 1 || gates[0].GetName() != "laptop" || gates[0].GetTraffic().GetRequests().GetServed() != served {
+			if len(gates) != 1 ||
+				gates[0].GetName() != "laptop" ||
+				gates[0].GetTraffic().GetRequests().GetServed() != served {
 				c.t.Errorf("%s lists %v, want one gate with %d requests", m.ID, gates, served)
 			}
 		}
@@ -184,10 +208,14 @@ func TestAppGate_IsListedAndCounted(t *testing.T) {
 		succeeds(c.t)(nil, <-last)
 		succeeds(c.t)(nil, c.gate.wait())
 		wait.Elapse(3 * time.Second)
-		report, err := pb.NewAvailabilityServiceClient(dial(c.t, c.WaitLeader())).GetAvailability(within(c.t), &pb.GetAvailabilityRequest{})
+		report, err := pb.NewAvailabilityServiceClient(dial(c.t, c.WaitLeader())).GetAvailability(
+			within(c.t),
+			&pb.GetAvailabilityRequest{},
+		)
 		counts := report.GetRequests().GetCounts()
 		if err != nil || counts.GetServed() != served+1 || counts.GetFailed() > 0 || len(listed(c.WaitLeader())) > 0 {
-			c.t.Errorf("got %v, %v and gates %v; want %d served and no gate", counts, err, listed(c.WaitLeader()), served+1)
+			c.t.Errorf("got %v, %v and gates %v; want %d served and no gate",
+				counts, err, listed(c.WaitLeader()), served+1)
 		}
 	})
 }
@@ -195,7 +223,8 @@ func TestAppGate_IsListedAndCounted(t *testing.T) {
 func TestAppGate_LearnsRoutesAndMembers(t *testing.T) {
 	withAppGate(t, gate.BalanceSpread, func(c *appCluster) {
 		aliased := func() (int, string) {
-			code, _, body := fetch(c.t, "POST", "http://"+c.gate.address+"/team/v1/completions", `{"model":"gpt-4o","prompt":"hi","max_tokens":2}`)
+			code, _, body := fetch(c.t, "POST", "http://"+c.gate.address+"/team/v1/completions",
+				`{"model":"gpt-4o","prompt":"hi","max_tokens":2}`)
 			return code, body
 		}
 		if code, body := aliased(); code != http.StatusForbidden {
@@ -204,7 +233,13 @@ func TestAppGate_LearnsRoutesAndMembers(t *testing.T) {
 		c.underLoad(func() {
 			for _, m := range c.Running() {
 				m.Stop()
-				route := gate.Route{Path: "/team", StripPath: true, Model: "gpt-4o", ServedModel: fake.DefaultModel, Balance: gate.BalanceSpread}
+				route := gate.Route{
+					Path:        "/team",
+					StripPath:   true,
+					Model:       "gpt-4o",
+					ServedModel: fake.DefaultModel,
+					Balance:     gate.BalanceSpread,
+				}
 				m.Config().Gate.Routes = append([]gate.Route{route}, m.Config().Gate.Routes...)
 				m.Start()
 				c.WaitReady()
@@ -232,7 +267,8 @@ func TestAppGate_StoresResponses(t *testing.T) {
 			return "resp_ha" + id
 		}
 		next := func(id, fields string) string { return fmt.Sprintf(`{"previous_response_id":%q,%s}`, id, fields) }
-		id := call("POST", "", next(s.create("", `"input":"a"`, 200, "A"), `"input":"b","stream":true`), s.key, 200, "a A b")
+		id := call("POST", "", next(s.create("", `"input":"a"`, 200, "A"), `"input":"b","stream":true`), s.key, 200,
+			"a A b")
 		call("POST", "", next(id, `"input":"c"`), "other key", 404, "not found")
 		call("GET", "/"+id, "", "other key", 404, "not found")
 		call("POST", "", `{"input":"c","store":false}`, s.key, 200, `"store":false`)

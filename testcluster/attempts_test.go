@@ -11,8 +11,9 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// attempts repeats a setup until Raft's random timeouts produce a rare precondition, and the body leaves the loop. It excuses no failure.
-// If the scenario never occurs, the test fails with the given message: a test that has checked nothing must not pass.
+// attempts repeats a setup until Raft's random timeouts produce a rare precondition, and the body
+// leaves the loop. It excuses no failure. If the scenario never occurs, the test fails with the
+// given message: a test that has checked nothing must not pass.
 func attempts(t *testing.T, never string) iter.Seq[int] {
 	t.Helper()
 	return func(yield func(int) bool) {
@@ -32,8 +33,9 @@ func attempts(t *testing.T, never string) iter.Seq[int] {
 	}
 }
 
-// resetFailovers clears the group's failover count. Attempts that share a cluster call it first: after ten failovers the group
-// would be held, and the next attempt would wait for a failover that never happens.
+// resetFailovers clears the group's failover count. Attempts that share a cluster call it first:
+// after ten failovers the group would be held, and the next attempt would wait for a failover that
+// never happens.
 func resetFailovers(t *testing.T, c *Cluster) {
 	t.Helper()
 	wait.Until(t, Patience, func() error {

@@ -21,14 +21,19 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// underBalancedLoad runs a fault while clients stream through the gate of one standby, and fails if any notices.
+// underBalancedLoad runs a fault while clients stream through the gate of one standby, and fails if
+// any notices.
 func underBalancedLoad(t *testing.T, mode resume.Mode, fault func(c *Cluster, s *engines, primary, standby *Member)) {
 	t.Helper()
 	s := &engines{tb: t, mode: mode, all: map[string]*fake.Engine{}}
 	c := New(t, Options{Configure: func(c *node.Config) {
 		s.configure(c)
 		c.Gate.Routes[0].Balance = gate.BalanceSpread
-		c.Instances[0] = node.InstanceConfig{Address: c.Instances[0].Address, Capacity: 2, Attach: instance.Config{Kind: "vllm", Target: s.all[c.NodeID].URL()}}
+		c.Instances[0] = node.InstanceConfig{
+			Address:  c.Instances[0].Address,
+			Capacity: 2,
+			Attach:   instance.Config{Kind: "vllm", Target: s.all[c.NodeID].URL()},
+		}
 	}})
 	c.WaitReady()
 	wait.Elapse(5 * time.Second)

@@ -64,7 +64,9 @@ func (s *scene) commitUnknownTo(next, third *Member) bool {
 	defer cancel()
 	acknowledged := make(chan error, 1)
 	go func() {
-		_, err := pb.NewSessionServiceClient(conn).Put(ctx, &pb.PutRequest{Session: &pb.Session{Id: s.key, Value: []byte("new")}})
+		_, err := pb.NewSessionServiceClient(conn).Put(ctx, &pb.PutRequest{
+			Session: &pb.Session{Id: s.key, Value: []byte("new")},
+		})
 		acknowledged <- err
 	}()
 	before := next.Node().Raft().LastIndex()
@@ -122,7 +124,8 @@ func (s *scene) leadWithoutCommit(next, third *Member) bool {
 			got, err := read(ctx, dial(s.t, m), s.key)
 			cancel()
 			if err == nil {
-				s.t.Errorf("%s answers a linearizable read with %q before %s has committed an entry of its term", m.ID, got, next.ID)
+				s.t.Errorf("%s answers a linearizable read with %q before %s has committed an entry of its term",
+					m.ID, got, next.ID)
 				return false
 			}
 		}
@@ -131,7 +134,8 @@ func (s *scene) leadWithoutCommit(next, third *Member) bool {
 		return false
 	}
 	if now := asked(); now != before {
-		s.t.Errorf("%s asked %d times for a candidate before it has committed an entry of its term", next.ID, now-before)
+		s.t.Errorf("%s asked %d times for a candidate before it has committed an entry of its term",
+			next.ID, now-before)
 	}
 	held.Release()
 	wait.Until(s.t, Patience, func() error {

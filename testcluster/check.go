@@ -88,7 +88,8 @@ func (m *monitor) look() {
 	for member, n := range m.nodes {
 		m.lookAtTerm(member, n)
 		if epoch := member.lease.expired(n); epoch != 0 && !m.leasesMayExpire {
-			m.violate("the lease of %s under epoch %d expired at %s, which the test did not plan", member.ID, epoch, time.Now().Format("04:05.000"))
+			m.violate("the lease of %s under epoch %d expired at %s, which the test did not plan",
+				member.ID, epoch, time.Now().Format("04:05.000"))
 		}
 		if g, ok := n.Machine().Group(hastate.DefaultGroup); ok {
 			if before := m.epochs[member.ID]; g.GetEpoch() < before {
@@ -138,7 +139,8 @@ func (m *monitor) lookAtLeases() {
 				continue
 			}
 			if again, still := primary(first); still && again == epoch {
-				m.violate("two valid leases at one instant: %s under epoch %d, %s under epoch %d", a.ID, epoch, b.ID, other)
+				m.violate("two valid leases at one instant: %s under epoch %d, %s under epoch %d",
+					a.ID, epoch, b.ID, other)
 			}
 		}
 	}

@@ -24,7 +24,8 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// keyedCluster has the groups chat and code on each node. Their server takes 3 s for a request that says "slow".
+// keyedCluster has the groups chat and code on each node. Their server takes 3 s for a request that
+// says "slow".
 func keyedCluster(t *testing.T, keys string) *Cluster {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "keys")
@@ -82,7 +83,9 @@ func TestClientKeys_ARemovedKeyStopsWorkingEverywhere(t *testing.T) {
 		record(kept, clientkeys.Set{clientkeys.Hash("unrecorded"): "old"}, "ci", "old")
 
 		down.Start()
-		for _, address := range []string{down.Node().GateAddress(), c.Others(down)[0].Node().GateAddress(), app.address} {
+		for _, address := range []string{
+			down.Node().GateAddress(), c.Others(down)[0].Node().GateAddress(), app.address,
+		} {
 			askWithKey(t, address, "leaked", chat, http.StatusUnauthorized)
 			askWithKey(t, address, "unrecorded", chat, http.StatusUnauthorized)
 			askWithKey(t, address, "kept", chat, http.StatusOK)
@@ -91,7 +94,9 @@ func TestClientKeys_ARemovedKeyStopsWorkingEverywhere(t *testing.T) {
 		if !errors.Is(err, clientkeys.ErrRemoved) || !strings.Contains(err.Error(), clientkeys.RemovedID("leaked")) {
 			t.Fatalf("the key is listed again: %v", err)
 		}
-		succeeds(t)(c.Client().Sessions(auth.FleetGroup).Delete(within(t), &pb.DeleteRequest{Id: clientkeys.RemovedID("leaked")}))
+		succeeds(t)(c.Client().Sessions(auth.FleetGroup).Delete(within(t), &pb.DeleteRequest{
+			Id: clientkeys.RemovedID("leaked"),
+		}))
 		record(both, nil)
 		askWithKey(t, down.Node().GateAddress(), "leaked", chat, http.StatusOK)
 	})
@@ -113,7 +118,9 @@ func TestClientKeys_HaveTheirOwnModelsAndLimits(t *testing.T) {
 				askWithKey(t, address, "two", chat, http.StatusForbidden, "X-Ha-Client: all")
 				for key, want := range map[string]int{"any": 2, "one": 1} {
 					code, _, list := fetch(t, "GET", "http://"+address+"/v1/models", "", "Authorization: Bearer "+key)
-					if code != http.StatusOK || strings.Count(list, `"id"`) != want || !strings.Contains(list, "coder") {
+					if code != http.StatusOK ||
+						strings.Count(list, `"id"`) != want ||
+						!strings.Contains(list, "coder") {
 						t.Errorf("the models of %s: %d %s", key, code, list)
 					}
 				}

@@ -56,7 +56,9 @@ func TestClock_WallSetBack(t *testing.T) {
 		revision := leader.Node().Machine().Revision()
 		const ttl = 3 * time.Second
 		since := time.Now()
-		_, err := sessions.Put(within(t), &pb.PutRequest{Session: &pb.Session{Id: "mortal", TtlMs: uint64(ttl.Milliseconds())}})
+		_, err := sessions.Put(within(t), &pb.PutRequest{
+			Session: &pb.Session{Id: "mortal", TtlMs: uint64(ttl.Milliseconds())},
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -83,7 +85,8 @@ func TestClock_WallSetBack(t *testing.T) {
 		for i := 1; i < len(history); i++ {
 			newer, older := history[i-1], history[i]
 			if newer.GetNumber() != older.GetNumber()+1 || newer.GetEpoch() <= older.GetEpoch() {
-				t.Fatalf("transition %d of epoch %d follows %d of epoch %d", newer.GetNumber(), newer.GetEpoch(), older.GetNumber(), older.GetEpoch())
+				t.Fatalf("transition %d of epoch %d follows %d of epoch %d",
+					newer.GetNumber(), newer.GetEpoch(), older.GetNumber(), older.GetEpoch())
 			}
 			stampsFell = stampsFell || newer.GetGrantedUnixMs() < older.GetGrantedUnixMs()
 		}

@@ -128,8 +128,14 @@ func (c *Cluster) newMember(id, folder, listen string) *Member {
 	if !c.options.NoInstances {
 		m.Instance = newInstance(c.tb, c.options.Model)
 		m.config.Instances = []node.InstanceConfig{{
-			Group: hastate.DefaultGroup, Address: m.Instance.Address(),
-			Attach: instance.Config{Kind: "grpc", Target: m.Instance.Address(), Interval: 400 * time.Millisecond, Timeout: 2 * time.Second},
+			Group:   hastate.DefaultGroup,
+			Address: m.Instance.Address(),
+			Attach: instance.Config{
+				Kind:     "grpc",
+				Target:   m.Instance.Address(),
+				Interval: 400 * time.Millisecond,
+				Timeout:  2 * time.Second,
+			},
 		}}
 	}
 	if c.options.Configure != nil {
@@ -336,5 +342,6 @@ func testLogger(tb testing.TB, id string) *slog.Logger {
 	if os.Getenv("HASTATE_TEST_LOG") == "" {
 		return slog.New(slog.DiscardHandler)
 	}
-	return slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelDebug})).With("node", id, "test", tb.Name())
+	return slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelDebug})).With("node",
+		id, "test", tb.Name())
 }

@@ -83,13 +83,19 @@ func TestConversation_Layout1(t *testing.T) {
 			ok(nil, err)
 		}
 		ok(chat.Append(ctx, fixture.Items...))
-		fixture.Sessions["conv/fixture"] = []byte(strings.NewReplacer(" ", "", `"pops": 0`, `"pops":4`).Replace(string(fixture.Sessions["conv/fixture"])))
+		fixture.Sessions["conv/fixture"] = []byte(
+			strings.NewReplacer(" ", "", `"pops": 0`, `"pops":4`).Replace(string(fixture.Sessions["conv/fixture"])),
+		)
 		for _, session := range storedSessions(t, s) {
 			if !bytes.Equal(session.GetValue(), fixture.Sessions[session.GetId()]) {
 				t.Errorf("%s was written as %.200q", session.GetId(), session.GetValue())
 			}
 		}
-		for _, damage := range [][3]string{{"conv-data/G1/0000", "", "overwritten"}, {"conv/fixture", `{"version":2}`, "upgrade"}, {"conv/fixture", "x", "not a conversation"}} {
+		for _, damage := range [][3]string{
+			{"conv-data/G1/0000", "", "overwritten"},
+			{"conv/fixture", `{"version":2}`, "upgrade"},
+			{"conv/fixture", "x", "not a conversation"},
+		} {
 			ok(s.Put(ctx, &pb.PutRequest{Session: &pb.Session{Id: damage[0], Value: []byte(damage[1])}}))
 			_, err := chat.Items(ctx)
 			if !errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), damage[2]) {
@@ -128,7 +134,10 @@ func TestConversation_ActsLikeAList(t *testing.T) {
 		_, repeated := chat.AppendAt(ctx, len(model)-1, nil)
 		_, fenced := s.Conversation("c", client.ConversationOptions{Epoch: 99}).Append(ctx, nil)
 		stale := chat.ClearAt(ctx, 1)
-		if !errors.Is(full, hastate.ErrLimit) || !errors.Is(repeated, hastate.ErrConflict) || !errors.Is(fenced, hastate.ErrFenced) || !errors.Is(stale, hastate.ErrConflict) {
+		if !errors.Is(full, hastate.ErrLimit) ||
+			!errors.Is(repeated, hastate.ErrConflict) ||
+			!errors.Is(fenced, hastate.ErrFenced) ||
+			!errors.Is(stale, hastate.ErrConflict) {
 			t.Errorf("full: %v; repeated: %v; fenced: %v; stale: %v", full, repeated, fenced, stale)
 		}
 		wantItems(t, chat, model...)
@@ -142,7 +151,10 @@ func TestConversation_ActsLikeAList(t *testing.T) {
 func TestConversation_Expiry(t *testing.T) {
 	withSessions(t, func(t *testing.T, s *client.Sessions) { //nolint:thelper // the body of the test
 		ok, ctx, large := succeeds(t), t.Context(), make([]byte, 400_000)
-		kept, mortal := s.Conversation("kept", client.ConversationOptions{}), s.Conversation("mortal", client.ConversationOptions{TTL: time.Minute})
+		kept, mortal := s.Conversation(
+			"kept",
+			client.ConversationOptions{},
+		), s.Conversation("mortal", client.ConversationOptions{TTL: time.Minute})
 		ok(kept.Append(ctx, large))
 		before := len(storedSessions(t, s))
 		interrupted, cancel := context.WithCancel(ctx)

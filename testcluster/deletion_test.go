@@ -32,7 +32,8 @@ func serves(t *testing.T, told <-chan client.Primary, above uint64) client.Prima
 	}
 }
 
-// A node leaves a group, which is deleted, and comes back to it: whoever watches is told of a vacancy, and then of a higher epoch.
+// A node leaves a group, which is deleted, and comes back to it: whoever watches is told of a
+// vacancy, and then of a higher epoch.
 func TestDeleteGroup(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -74,7 +75,9 @@ func TestDeleteGroup(t *testing.T) {
 		third.Config().Instances[0].Group = hastate.DefaultGroup
 		third.Start()
 		c.WaitReady()
-		_, err = pb.NewSessionServiceClient(conn).Put(within(t), &pb.PutRequest{Session: &pb.Session{Group: side, Id: "s"}})
+		_, err = pb.NewSessionServiceClient(conn).Put(within(t), &pb.PutRequest{
+			Session: &pb.Session{Group: side, Id: "s"},
+		})
 		if err != nil {
 			t.Fatal(err)
 		}

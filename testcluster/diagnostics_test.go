@@ -34,10 +34,13 @@ func TestStatus_WrongInstanceAddress(t *testing.T) {
 		c := withFaultyStandby(t, func(cfg *node.Config) { cfg.Instances[0].Address = closed })
 		for _, m := range c.Members {
 			waitStatus(t, m, true, func(st *pb.StatusResponse) bool {
-				return hasProblem(st, "n2: ", closed, "--instance-address") && slices.Equal(st.GetStandbys()[0].GetEligibleNodes(), []string{"n3"})
+				return hasProblem(st, "n2: ", closed, "--instance-address") &&
+					slices.Equal(st.GetStandbys()[0].GetEligibleNodes(), []string{"n3"})
 			})
 		}
-		wait.Until(t, Patience, func() error { return probeStandby(t, c.Member("n2"), http.StatusServiceUnavailable, closed) })
+		wait.Until(t, Patience, func() error {
+			return probeStandby(t, c.Member("n2"), http.StatusServiceUnavailable, closed)
+		})
 		makePrimary(t, c, c.Member("n2")) // a diagnostic check costs no candidate
 	})
 }
@@ -49,7 +52,8 @@ func TestStatus_WrongGateAdvertise(t *testing.T) {
 		c := withFaultyStandby(t, func(cfg *node.Config) { cfg.Gate.Advertise = closed })
 		for _, m := range c.Members {
 			waitStatus(t, m, true, func(st *pb.StatusResponse) bool {
-				return len(st.GetProblems()) == 3 && hasProblem(st, "standby n2 cannot take over", "unreachable from n1, n3") &&
+				return len(st.GetProblems()) == 3 &&
+					hasProblem(st, "standby n2 cannot take over", "unreachable from n1, n3") &&
 					hasProblem(st, "n1: ", "gate of n2", closed, "--gate-advertise")
 			})
 		}
@@ -57,18 +61,22 @@ func TestStatus_WrongGateAdvertise(t *testing.T) {
 }
 
 func TestStatus_FailedPromotion(t *testing.T) {
-	// Not parallel: a forked hook briefly shares other tests' file locks, and their fake time would not wait for it.
+	// Not parallel: a forked hook briefly shares other tests' file locks, and their fake time would
+	// not wait for it.
 	synctest.Test(t, func(t *testing.T) {
 		c := withFaultyStandby(t, func(cfg *node.Config) {
 			cfg.Instances[0].Attach.Hooks = instance.Hooks{Promote: []string{"false"}, Demote: []string{"true"}}
 		})
-		waitStatus(t, c.Members[0], true, func(st *pb.StatusResponse) bool { return st.GetStandbys()[0].GetEligible() == 2 })
+		waitStatus(t, c.Members[0], true, func(st *pb.StatusResponse) bool {
+			return st.GetStandbys()[0].GetEligible() == 2
+		})
 		if switchoverError(t, pb.NewGroupServiceClient(dial(t, c.Members[0])), "n2") == nil {
 			t.Fatal("the switchover succeeded")
 		}
 		// The error outlasts the back-off.
 		waitStatus(t, c.Members[0], true, func(st *pb.StatusResponse) bool {
-			return slices.Contains(st.GetStandbys()[0].GetEligibleNodes(), "n2") && hasProblem(st, "n2: ", "promote hook", "hactl switchover")
+			return slices.Contains(st.GetStandbys()[0].GetEligibleNodes(), "n2") &&
+				hasProblem(st, "n2: ", "promote hook", "hactl switchover")
 		})
 	})
 }

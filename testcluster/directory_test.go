@@ -16,7 +16,8 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// withStar runs a test in the smallest cluster whose replicas do not greet each other. The first replica is the primary.
+// withStar runs a test in the smallest cluster whose replicas do not greet each other. The first
+// replica is the primary.
 func withStar(t *testing.T, balance gate.Balance, test func(*testing.T, *fleet)) {
 	t.Helper()
 	t.Parallel()
@@ -41,17 +42,23 @@ func (f *fleet) serve(members ...*Member) {
 	}
 }
 
-// seesRunningReplicas returns a check that a member counts exactly the running replicas as reachable, and has their gates.
+// seesRunningReplicas returns a check that a member counts exactly the running replicas as
+// reachable, and has their gates.
 func (f *fleet) seesRunningReplicas(m *Member) func() error {
 	api := pb.NewClusterServiceClient(dial(f.t, m))
 	return func() error {
 		wait.Elapse(100 * time.Millisecond)
 		st, err := api.Status(f.t.Context(), &pb.StatusRequest{})
 		for _, other := range f.replicas {
-			reachable := slices.ContainsFunc(st.GetMembers(), func(s *pb.Member) bool { return s.GetNodeId() == other.ID && s.GetReachable() })
-			hasGate := slices.ContainsFunc(st.GetGates(), func(g *pb.GateStatus) bool { return strings.HasSuffix(g.GetUrl(), other.Config().Gate.Listen) })
+			reachable := slices.ContainsFunc(st.GetMembers(), func(s *pb.Member) bool {
+				return s.GetNodeId() == other.ID && s.GetReachable()
+			})
+			hasGate := slices.ContainsFunc(st.GetGates(), func(g *pb.GateStatus) bool {
+				return strings.HasSuffix(g.GetUrl(), other.Config().Gate.Listen)
+			})
 			if runs := other.Node() != nil; err != nil || reachable != runs || runs && !hasGate {
-				return fmt.Errorf("%s sees %s as reachable: %t, has its gate: %t, error: %w", m.ID, other.ID, reachable, hasGate, err)
+				return fmt.Errorf("%s sees %s as reachable: %t, has its gate: %t, error: %w",
+					m.ID, other.ID, reachable, hasGate, err)
 			}
 		}
 		return nil

@@ -25,7 +25,10 @@ func TestDrill_IsolationMovesBalancedStreams(t *testing.T) {
 			s.configure(c)
 			c.Gate.Routes[0].Balance = gate.BalanceSpill
 			// With a preset's gate fencing, the demotion itself moves nothing.
-			c.Instances[0] = node.InstanceConfig{Address: c.Instances[0].Address, Attach: instance.Config{Kind: "vllm", Target: s.all[c.NodeID].URL()}}
+			c.Instances[0] = node.InstanceConfig{
+				Address: c.Instances[0].Address,
+				Attach:  instance.Config{Kind: "vllm", Target: s.all[c.NodeID].URL()},
+			}
 		}})
 		c.WaitReady()
 		wait.Elapse(5 * time.Second)
@@ -46,7 +49,9 @@ func TestDrill_IsolationMovesBalancedStreams(t *testing.T) {
 		}
 		c.expectLeaseLoss()
 		began := time.Now()
-		_, err = pb.NewDrillServiceClient(dial(t, primary)).StartDrill(within(t), &pb.StartDrillRequest{Fault: pb.DrillFault_DRILL_FAULT_ISOLATE_NODE})
+		_, err = pb.NewDrillServiceClient(dial(t, primary)).StartDrill(within(t), &pb.StartDrillRequest{
+			Fault: pb.DrillFault_DRILL_FAULT_ISOLATE_NODE,
+		})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -33,10 +33,13 @@ func TestFailover_ModelServerKilled(t *testing.T) {
 			t.Fatalf("the dead instance of %s is primary again", first.ID)
 		}
 		tr := replaced(t, second, epoch)
-		if tr.GetKind() != pb.TransitionKind_TRANSITION_KIND_FAILOVER || tr.GetFrom() != first.ID || tr.GetReason() == "" {
+		if tr.GetKind() != pb.TransitionKind_TRANSITION_KIND_FAILOVER ||
+			tr.GetFrom() != first.ID ||
+			tr.GetReason() == "" {
 			t.Fatalf("history says %v", tr)
 		}
-		if tr := transition(t, second, next); tr.GetTo() != second.ID || tr.GetOutcome() != pb.TransitionOutcome_TRANSITION_OUTCOME_SERVING {
+		if tr := transition(t, second, next); tr.GetTo() != second.ID ||
+			tr.GetOutcome() != pb.TransitionOutcome_TRANSITION_OUTCOME_SERVING {
 			t.Fatalf("history says %v", tr)
 		}
 		if got := second.Instance.Promoted(); !slices.Contains(got, next) {
@@ -87,7 +90,9 @@ func TestStop_HandsOver(t *testing.T) {
 		if now := leader.Node().Raft().CurrentTerm(); now != term+1 {
 			t.Fatalf("the handover took from term %d to %d", term, now)
 		}
-		if !strings.Contains(tr.GetReason(), "node stopping") || tr.GetDetectedBy() != first.ID || tr.GetFrom() != first.ID {
+		if !strings.Contains(tr.GetReason(), "node stopping") ||
+			tr.GetDetectedBy() != first.ID ||
+			tr.GetFrom() != first.ID {
 			t.Fatalf("history says %v", tr)
 		}
 		g, _ := second.Node().Machine().Group(hastate.DefaultGroup)
@@ -100,8 +105,8 @@ func TestStop_HandsOver(t *testing.T) {
 	})
 }
 
-// A node that ends because its model server has is no planned stop: where servers crash one after the other the group is to
-// be held.
+// A node that ends because its model server has is no planned stop: where servers crash one after
+// the other the group is to be held.
 func TestStop_ForItsServer(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -116,7 +121,8 @@ func TestStop_ForItsServer(t *testing.T) {
 	})
 }
 
-// When all nodes are stopped the last one has nobody to hand over to, and does not try for as long as it may.
+// When all nodes are stopped the last one has nobody to hand over to, and does not try for as long
+// as it may.
 func TestStop_TheLast(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -138,7 +144,8 @@ func TestStop_TheLast(t *testing.T) {
 	})
 }
 
-// The last of all nodes does not leave a model server behind that answers and still counts as the primary.
+// The last of all nodes does not leave a model server behind that answers and still counts as the
+// primary.
 func TestStop_TheLastDemotes(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -222,7 +229,9 @@ func TestFailover_RefusedPromotionTriesNext(t *testing.T) {
 		}
 		failed := 0
 		for _, tr := range second.Node().Machine().History(hastate.DefaultGroup, 100) {
-			if tr.GetTo() == bad.ID && tr.GetOutcome() == pb.TransitionOutcome_TRANSITION_OUTCOME_FAILED && strings.HasPrefix(tr.GetDetail(), "promotion failed: ") {
+			if tr.GetTo() == bad.ID &&
+				tr.GetOutcome() == pb.TransitionOutcome_TRANSITION_OUTCOME_FAILED &&
+				strings.HasPrefix(tr.GetDetail(), "promotion failed: ") {
 				failed++
 			}
 		}
@@ -328,8 +337,8 @@ func writeTo(t *testing.T, m *Member) {
 	t.Cleanup(func() { <-done })
 }
 
-// TestStall_PrimaryMoves: a node whose disk hangs keeps its lease. Once that ends, it is no candidate, although its
-// instance is well, and its clients are told to ask elsewhere. Found by
+// TestStall_PrimaryMoves: a node whose disk hangs keeps its lease. Once that ends, it is no
+// candidate, although its instance is well, and its clients are told to ask elsewhere. Found by
 // `make chaos FAULTS=disk-stall`: it was granted again and again, until it ended.
 func TestStall_PrimaryMoves(t *testing.T) {
 	t.Parallel()
@@ -344,7 +353,9 @@ func TestStall_PrimaryMoves(t *testing.T) {
 		stays(t, c, c.Member("n1"), makePrimary(t, c, c.Member("n1")))
 		makeLead(t, c, c.Member("n1"))
 		first, epoch := c.WaitPrimary(0, c.Member("n1"))
-		asked, err := client.Dial(client.Options{Endpoints: []string{first.config.Listen, c.Others(first)[0].config.Listen}})
+		asked, err := client.Dial(client.Options{
+			Endpoints: []string{first.config.Listen, c.Others(first)[0].config.Listen},
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -381,8 +392,8 @@ func TestStall_PrimaryMoves(t *testing.T) {
 	})
 }
 
-// TestStall_FollowersWriteMeanwhile: what a leader writes reaches the others before its own write has ended, and counts only after
-// that.
+// TestStall_FollowersWriteMeanwhile: what a leader writes reaches the others before its own write
+// has ended, and counts only after that.
 func TestStall_FollowersWriteMeanwhile(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -403,7 +414,8 @@ func TestStall_FollowersWriteMeanwhile(t *testing.T) {
 						continue
 					}
 					if len(written) > 0 || r.LastIndex() > newest {
-						// Or it was writing something else when its disk began to hang: not each time.
+						// Or it was writing something else when its disk began to hang: not each
+						// time.
 						return errors.New("the leader counts what it has not written")
 					}
 					return nil

@@ -13,7 +13,8 @@ import (
 	"github.com/hastate/hastate/node"
 )
 
-// A stopping node lets a stream through its gate run long after the handover, up to the stop timeout.
+// A stopping node lets a stream through its gate run long after the handover, up to the stop
+// timeout.
 func TestStop_GateFinishesItsStreams(t *testing.T) {
 	t.Parallel()
 	for timeout, whole := range map[time.Duration]bool{time.Minute: true, 20 * time.Second: false} {

@@ -63,7 +63,12 @@ func (s *textServers) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 // ask sends a request through a gate and returns why its answer is not whole.
 func (s *textServers) ask(ctx context.Context, client *http.Client, gate, path, id string) error {
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://"+gate+path+"?id="+id, strings.NewReader("prompt"))
+	req, err := http.NewRequestWithContext(
+		ctx,
+		http.MethodPost,
+		"http://"+gate+path+"?id="+id,
+		strings.NewReader("prompt"),
+	)
 	if err != nil {
 		return err
 	}
@@ -97,12 +102,14 @@ func (s *textServers) ask(ctx context.Context, client *http.Client, gate, path, 
 		}
 	}
 	if err := scanner.Err(); err != nil || !done || events != s.events {
-		return fmt.Errorf("the stream ends after %d events, done %v: %w", events, done, errors.Join(err, io.ErrUnexpectedEOF))
+		return fmt.Errorf("the stream ends after %d events, done %v: %w",
+			events, done, errors.Join(err, io.ErrUnexpectedEOF))
 	}
 	return nil
 }
 
-// load keeps clients busy at the gates until stop, and gives what failed by its id. Each request has the Patience.
+// load keeps clients busy at the gates until stop, and gives what failed by its id. Each request
+// has the Patience.
 type load struct {
 	wg     sync.WaitGroup
 	over   atomic.Bool
@@ -190,8 +197,8 @@ func TestGate_Switchovers(t *testing.T) {
 	})
 }
 
-// A switchover that waits for a stream is cancelled by an operator: the stream is whole, those who had to wait get their answer,
-// and the primary is the same under the same epoch.
+// A switchover that waits for a stream is cancelled by an operator: the stream is whole, those who
+// had to wait get their answer, and the primary is the same under the same epoch.
 func TestGate_SwitchoverCancelled(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -224,7 +231,11 @@ func TestGate_SwitchoverCancelled(t *testing.T) {
 		wait.Until(t, Patience, func() error {
 			st, err := cluster.Status(within(t), &pb.StatusRequest{AskOthers: true})
 			d := st.GetDrains()
-			if err != nil || len(d) != 1 || d[0].GetNodeId() != first.ID || d[0].GetTo() != other.ID || d[0].GetRequests() != 1 {
+			if err != nil ||
+				len(d) != 1 ||
+				d[0].GetNodeId() != first.ID ||
+				d[0].GetTo() != other.ID ||
+				d[0].GetRequests() != 1 {
 				return fmt.Errorf("drains: %v, %w", d, err)
 			}
 			return nil
@@ -308,8 +319,8 @@ func stopDrains(t *testing.T, drain, want uint32) {
 	}
 }
 
-// When the host of the primary is lost, a request fails only if it was there already: nobody can know
-// whether the server had begun it.
+// When the host of the primary is lost, a request fails only if it was there already: nobody can
+// know whether the server had begun it.
 func TestGate_HostLost(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -345,8 +356,10 @@ func TestGate_HostLost(t *testing.T) {
 				t.Errorf("request %s had not started: %v", id, err)
 			}
 		}
-		if len(failed) == 0 || len(failed) > 40 { // 30 clients have one each, and some ask again while the host goes down
-			t.Errorf("%d of %d requests failed: those that ran when the host was lost should have, and no others", len(failed), asked)
+		// 30 clients have one each, and some ask again while the host goes down.
+		if len(failed) == 0 || len(failed) > 40 {
+			t.Errorf("%d of %d requests failed: those that ran when the host was lost should have, and no others",
+				len(failed), asked)
 		}
 	})
 }

@@ -39,7 +39,11 @@ func withGrayCluster(t *testing.T, test func(*testing.T, *grayCluster), options 
 		c := &grayCluster{t: t, servers: s, Cluster: New(t, Options{Configure: func(cfg *node.Config) {
 			s.configure(cfg)
 			cfg.HTTPListen = newAddress(t)
-			cfg.Instances[0].Attach = instance.Config{Kind: instance.KindHTTP, Target: s.servers[cfg.NodeID].URL, Fence: instance.FenceGate}
+			cfg.Instances[0].Attach = instance.Config{
+				Kind:   instance.KindHTTP,
+				Target: s.servers[cfg.NodeID].URL,
+				Fence:  instance.FenceGate,
+			}
 			for _, option := range options {
 				option(cfg)
 			}
@@ -140,7 +144,10 @@ func TestFailsafe_AllDisks(t *testing.T) {
 					put(t, m, "rejoined", m.ID)
 				}
 				stays(t, c.Cluster, c.holder, c.epoch)
-				report, err := pb.NewAvailabilityServiceClient(dial(t, c.holder)).GetAvailability(within(t), &pb.GetAvailabilityRequest{})
+				report, err := pb.NewAvailabilityServiceClient(dial(t, c.holder)).GetAvailability(
+					within(t),
+					&pb.GetAvailabilityRequest{},
+				)
 				totals := report.GetTotals()
 				if err != nil || totals.GetUnplannedDownMs() != 0 || totals.GetUpMs() < 22_000 {
 					t.Errorf("availability: %v, %v", totals, err)
@@ -274,7 +281,9 @@ func TestLapse_ARepeatedlyFailingHolderYields(t *testing.T) {
 
 func TestHold_FailsOverInTheEnd(t *testing.T) {
 	withGrayCluster(t, func(t *testing.T, c *grayCluster) { //nolint:thelper // the body of the test
-		_, err := pb.NewGroupServiceClient(dial(t, c.leader)).Configure(within(t), &pb.ConfigureRequest{Policy: &pb.GroupPolicy{MaxFailovers: 1}})
+		_, err := pb.NewGroupServiceClient(dial(t, c.leader)).Configure(within(t), &pb.ConfigureRequest{
+			Policy: &pb.GroupPolicy{MaxFailovers: 1},
+		})
 		if err != nil {
 			t.Fatal(err)
 		}

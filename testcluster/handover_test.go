@@ -29,13 +29,17 @@ func (h *heard) Write(p []byte) (int, error) {
 	return h.text.Write(p)
 }
 
-// TestHandover_ToANodeThatWasJustStarted: the leader's connections to it are broken, and the node stands for election until it hears
-// from the leader. Raft would offer leadership in vain, and take no writes meanwhile.
+// TestHandover_ToANodeThatWasJustStarted: the leader's connections to it are broken, and the node
+// stands for election until it hears from the leader. Raft would offer leadership in vain, and take
+// no writes meanwhile.
 func TestHandover_ToANodeThatWasJustStarted(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var log heard
-		c := New(t, Options{NoInstances: true, Configure: func(cfg *node.Config) { cfg.Logger = slog.New(slog.NewTextHandler(&log, nil)) }})
+		c := New(t, Options{
+			NoInstances: true,
+			Configure:   func(cfg *node.Config) { cfg.Logger = slog.New(slog.NewTextHandler(&log, nil)) },
+		})
 		for _, end := range []func(*Member){(*Member).Stop, (*Member).Crash, (*Member).Stop, (*Member).Crash} {
 			next := c.Others(c.WaitLeader())[0]
 			end(next)
@@ -52,8 +56,8 @@ func TestHandover_ToANodeThatWasJustStarted(t *testing.T) {
 	})
 }
 
-// TestHandover_ToWhoReachesTheStandby: with one link cut the leader keeps its majority, and nobody else is elected. The only instance
-// that is left gets the group all the same.
+// TestHandover_ToWhoReachesTheStandby: with one link cut the leader keeps its majority, and nobody
+// else is elected. The only instance that is left gets the group all the same.
 func TestHandover_ToWhoReachesTheStandby(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -17,7 +17,8 @@ import (
 	"github.com/hastate/hastate/node"
 )
 
-// fetch sends a request with headers in the form "Name: value", and returns what arrives of the response.
+// fetch sends a request with headers in the form "Name: value", and returns what arrives of the
+// response.
 func fetch(t *testing.T, method, url, body string, headers ...string) (int, http.Header, string) {
 	t.Helper()
 	req, err := http.NewRequestWithContext(t.Context(), method, url, strings.NewReader(body))
@@ -85,7 +86,8 @@ func TestHTTPAPI_AsCurlUsersExpect(t *testing.T) {
 			{"GET", "/watch", "", "", 200, "http://" + other.GateAddress()},
 			{"GET", "/groups/default/primary", "", "", 200, "PHASE_SERVING"},
 		} {
-			status, header, body := fetch(t, step.method, api+step.path, step.body, strings.Replace(step.header, "TAG", tag, 1))
+			status, header, body := fetch(t, step.method, api+step.path, step.body,
+				strings.Replace(step.header, "TAG", tag, 1))
 			tag = cmp.Or(header.Get("ETag"), tag)
 			if status != step.status || !strings.Contains(body, step.want) {
 				t.Errorf("%+v: got %d %s", step, status, body)

@@ -44,7 +44,15 @@ func newAPICaller(t *testing.T, base string, secure *tls.Config) apiCaller {
 
 func (a apiCaller) send(ctx context.Context, method, path, body string, headers ...string) (*http.Response, error) {
 	r, _ := http.NewRequestWithContext(ctx, method, a.base+path, strings.NewReader(body))
-	headers = append(headers, "X-Forwarded-For", "192.0.2.1", "Grpc-Metadata-Hastate-Forwarded", "1", "Grpc-Metadata-Hastate-From-Bin", "bjE=")
+	headers = append(
+		headers,
+		"X-Forwarded-For",
+		"192.0.2.1",
+		"Grpc-Metadata-Hastate-Forwarded",
+		"1",
+		"Grpc-Metadata-Hastate-From-Bin",
+		"bjE=",
+	)
 	for i := 0; i < len(headers); i += 2 {
 		r.Header.Set(headers[i], headers[i+1])
 	}
@@ -63,7 +71,8 @@ func (a apiCaller) until(method, path, body string, status int, field, want stri
 		defer resp.Body.Close()
 		got, _ := io.ReadAll(resp.Body)
 		if resp.StatusCode != status || !strings.Contains(gjson.GetBytes(got, field).String(), want) {
-			return fmt.Errorf("%s %s: %d %s, want %d with %q in %s", method, path, resp.StatusCode, got, status, want, field)
+			return fmt.Errorf("%s %s: %d %s, want %d with %q in %s",
+				method, path, resp.StatusCode, got, status, want, field)
 		}
 		return nil
 	})
@@ -76,10 +85,14 @@ func TestHTTPAPIHasTheAccessRulesOfGRPC(t *testing.T) {
 		for _, id := range []string{"n1", "n2", "n3"} {
 			ca.issue(id, auth.Node)
 		}
-		c := &secureCluster{testCA: ca, admin: ca.issue("admin", auth.Admin), Cluster: New(t, Options{NoInstances: true, Configure: func(cfg *node.Config) {
-			ca.secure(cfg)
-			cfg.APIListen = "127.0.0.1:0"
-		}})}
+		c := &secureCluster{
+			testCA: ca,
+			admin:  ca.issue("admin", auth.Admin),
+			Cluster: New(t, Options{NoInstances: true, Configure: func(cfg *node.Config) {
+				ca.secure(cfg)
+				cfg.APIListen = "127.0.0.1:0"
+			}}),
+		}
 		follower := c.Running()[0]
 		if follower == c.WaitLeader() {
 			follower = c.Running()[1]
@@ -88,7 +101,9 @@ func TestHTTPAPIHasTheAccessRulesOfGRPC(t *testing.T) {
 		roots.AddCert(ca.load(pki.CAName).Leaf)
 		as := func(cert tls.Certificate) apiCaller {
 			return newAPICaller(t, "https://"+follower.Node().APIAddress(), &tls.Config{
-				RootCAs: roots, ServerName: follower.ID, GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &cert, nil },
+				RootCAs:              roots,
+				ServerName:           follower.ID,
+				GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &cert, nil },
 			})
 		}
 		readerCert := ca.issue("viewer", auth.Reader)
@@ -102,7 +117,10 @@ func TestHTTPAPIHasTheAccessRulesOfGRPC(t *testing.T) {
 		reader.until("GET", "/v1/groups/llm/watch-sessions", "", 403, "reason", "PERMISSION_DENIED")
 		admin.until("GET", "/v1/audit?who=admin", "", 200, `entries.#(action%"*onfigure*").from`, "127.0.0.9")
 
-		for name, cert := range map[string]tls.Certificate{"no certificate": {}, "another CA": newTestCA(t).issue("admin", auth.Admin)} {
+		for name, cert := range map[string]tls.Certificate{
+			"no certificate": {},
+			"another CA":     newTestCA(t).issue("admin", auth.Admin),
+		} {
 			if resp, err := as(cert).send(t.Context(), "GET", "/v1/status", ""); err == nil {
 				resp.Body.Close()
 				t.Errorf("%s: status %d, want a failed handshake", name, resp.StatusCode)
@@ -134,7 +152,16 @@ func TestHTTPAPIWithoutTLS(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := New(t, Options{NoInstances: true, Configure: func(cfg *node.Config) { cfg.APIListen = "127.0.0.1:0" }})
 		caller := newAPICaller(t, "http://"+c.WaitLeader().Node().APIAddress(), nil)
-		caller.until("POST", "/v1/groups/llm/configure", `{"policy":{}}`, 403, "message", "web pages", "Origin", caller.base)
+		caller.until(
+			"POST",
+			"/v1/groups/llm/configure",
+			`{"policy":{}}`,
+			403,
+			"message",
+			"web pages",
+			"Origin",
+			caller.base,
+		)
 		caller.until("GET", "/v1/groups/llm", "", 403, "message", "DNS rebinding", "Host", "rebound.example")
 		caller.until("GET", "/v1/groups/llm", "", 404, "reason", "NOT_FOUND")
 		caller.until("POST", "/v1/groups/llm/configure", `{"policy":{}}`, 200, "header.cluster_id", "")

@@ -19,7 +19,8 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// failingServers is a cluster whose servers respond with 500 to /bad, and to everything once broken.
+// failingServers is a cluster whose servers respond with 500 to /bad, and to everything once
+// broken.
 type failingServers struct {
 	*Cluster
 	t      *testing.T
@@ -49,7 +50,12 @@ func newFailingServers(t *testing.T) *failingServers {
 // send makes one request a second, from each client and through each gate in turn.
 func (f *failingServers) send(seconds int, path string, clients int) (last int) {
 	for i := range seconds {
-		req, _ := http.NewRequestWithContext(f.t.Context(), http.MethodGet, "http://"+f.Members[i%3].Node().GateAddress()+path, nil)
+		req, _ := http.NewRequestWithContext(
+			f.t.Context(),
+			http.MethodGet,
+			"http://"+f.Members[i%3].Node().GateAddress()+path,
+			nil,
+		)
 		req.Header.Set("X-Forwarded-For", fmt.Sprint("192.0.2.", i%clients))
 		res, err := f.client.Do(req)
 		if err != nil {
@@ -90,10 +96,14 @@ func TestImpaired_FailingPrimaryIsReplaced(t *testing.T) {
 			t.Fatalf("responses: %v", f.statuses)
 		}
 		waitStatus(t, f.Members[2], true, func(st *pb.StatusResponse) bool {
-			return hasProblem(st, "standby n1", "failed nearly all") && st.GetGates()[0].GetTraffic().GetRequests().GetServerErrors() > 0
+			return hasProblem(st, "standby n1", "failed nearly all") &&
+				st.GetGates()[0].GetTraffic().GetRequests().GetServerErrors() > 0
 		})
 		wait.Elapse(3 * time.Second)
-		r, err := pb.NewAvailabilityServiceClient(dial(t, f.Members[0])).GetAvailability(within(t), &pb.GetAvailabilityRequest{})
+		r, err := pb.NewAvailabilityServiceClient(dial(t, f.Members[0])).GetAvailability(
+			within(t),
+			&pb.GetAvailabilityRequest{},
+		)
 		got := r.GetRequests().GetCounts()
 		if err != nil || got.GetServed() != f.statuses[200] || got.GetServerErrors() != f.statuses[500] {
 			t.Errorf("reported %v, %v; the client got %v", got, err, f.statuses)
@@ -107,7 +117,9 @@ func TestImpaired_OneClientCausesNoFailover(t *testing.T) {
 		f := newFailingServers(t)
 		f.send(3, "/infer", 1)
 		f.send(30, "/bad", 1)
-		waitStatus(t, f.Members[2], true, func(st *pb.StatusResponse) bool { return hasProblem(st, "primary n1", "30 of the last 30") })
+		waitStatus(t, f.Members[2], true, func(st *pb.StatusResponse) bool {
+			return hasProblem(st, "primary n1", "30 of the last 30")
+		})
 		if n := replacements(t, f.Cluster); n != 0 {
 			t.Errorf("%d replacements", n)
 		}
@@ -178,7 +190,9 @@ func TestStatus_LeaseLoss(t *testing.T) {
 		wait.Elapse(3 * time.Second)
 		c.Network.Heal()
 		waitStatus(t, c.Members[0], true, func(st *pb.StatusResponse) bool {
-			return slices.ContainsFunc(st.GetWarnings(), func(line string) bool { return strings.Contains(line, "lease losses in the last 10 minutes: 1") })
+			return slices.ContainsFunc(st.GetWarnings(), func(line string) bool {
+				return strings.Contains(line, "lease losses in the last 10 minutes: 1")
+			})
 		})
 	})
 }
@@ -200,7 +214,10 @@ func TestAvailability_CountsFailuresWithoutQuorum(t *testing.T) {
 		}
 		f.Network.Heal()
 		wait.Elapse(20 * time.Second)
-		r, err := pb.NewAvailabilityServiceClient(dial(t, f.Members[0])).GetAvailability(within(t), &pb.GetAvailabilityRequest{})
+		r, err := pb.NewAvailabilityServiceClient(dial(t, f.Members[0])).GetAvailability(
+			within(t),
+			&pb.GetAvailabilityRequest{},
+		)
 		got := r.GetRequests().GetCounts()
 		if err != nil || got.GetFailed() != 3 || got.GetServed() != 0 || f.statuses[503] != 2 {
 			t.Errorf("reported %v, %v; the client got %v", got, err, f.statuses)

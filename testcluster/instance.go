@@ -56,7 +56,14 @@ type Instance struct {
 // newInstance starts a READY model server.
 func newInstance(tb testing.TB, model *pb.ModelRef) *Instance {
 	tb.Helper()
-	in := &Instance{tb: tb, changed: make(chan struct{}), model: model, broken: map[string]bool{}, state: pb.InstanceState_INSTANCE_STATE_READY, role: pb.Role_ROLE_STANDBY}
+	in := &Instance{
+		tb:      tb,
+		changed: make(chan struct{}),
+		model:   model,
+		broken:  map[string]bool{},
+		state:   pb.InstanceState_INSTANCE_STATE_READY,
+		role:    pb.Role_ROLE_STANDBY,
+	}
 	in.start(newAddress(tb))
 	tb.Cleanup(in.Kill)
 	return in
@@ -202,7 +209,10 @@ func (in *Instance) GetInfo(ctx context.Context, _ *pb.GetInfoRequest) (*pb.GetI
 }
 
 // WatchStatus implements InstanceService.
-func (in *Instance) WatchStatus(req *pb.WatchStatusRequest, stream grpc.ServerStreamingServer[pb.WatchStatusResponse]) error {
+func (in *Instance) WatchStatus(
+	req *pb.WatchStatusRequest,
+	stream grpc.ServerStreamingServer[pb.WatchStatusResponse],
+) error {
 	every := time.Second
 	if ms := req.GetIntervalMs(); ms > 0 {
 		every = time.Duration(ms) * time.Millisecond
@@ -296,7 +306,11 @@ func (in *Instance) Promote(ctx context.Context, req *pb.PromoteRequest) (*pb.Pr
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	if req.GetEpoch() < in.epoch || req.GetEpoch() == in.epoch && in.role == pb.Role_ROLE_STANDBY {
-		return nil, hastate.ToStatus(&hastate.FencedError{Group: req.GetGroup(), Epoch: req.GetEpoch(), NewestEpoch: in.epoch})
+		return nil, hastate.ToStatus(&hastate.FencedError{
+			Group:       req.GetGroup(),
+			Epoch:       req.GetEpoch(),
+			NewestEpoch: in.epoch,
+		})
 	}
 	if in.refuse != nil {
 		return nil, in.refuse
@@ -323,7 +337,11 @@ func (in *Instance) Demote(ctx context.Context, req *pb.DemoteRequest) (*pb.Demo
 		return nil, status.Error(codes.Internal, "it is busy")
 	}
 	if req.GetEpoch() < in.epoch {
-		return nil, hastate.ToStatus(&hastate.FencedError{Group: req.GetGroup(), Epoch: req.GetEpoch(), NewestEpoch: in.epoch})
+		return nil, hastate.ToStatus(&hastate.FencedError{
+			Group:       req.GetGroup(),
+			Epoch:       req.GetEpoch(),
+			NewestEpoch: in.epoch,
+		})
 	}
 	in.epoch = req.GetEpoch()
 	in.role = pb.Role_ROLE_STANDBY

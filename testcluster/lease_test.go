@@ -65,7 +65,8 @@ func (s *scene) reads(among ...*Member) (judge func()) {
 		go func(conn grpc.ClientConnInterface) {
 			got, err := read(ctx, conn, s.key)
 			if err == nil && got != "new" {
-				done <- fmt.Errorf("a linearizable read at %s is answered with %q after \"new\" was acknowledged", m.ID, got)
+				done <- fmt.Errorf("a linearizable read at %s is answered with %q after \"new\" was acknowledged",
+					m.ID, got)
 				return
 			}
 			done <- nil
@@ -129,7 +130,8 @@ func waitHeld(t *testing.T, held ...*transport.Held) {
 func verify(t *testing.T, m *Member, deliver func()) bool {
 	t.Helper()
 	future := m.Node().Raft().VerifyLeader()
-	// Raft handles one request at a time: once it has taken a second one, the first is registered and counts responses.
+	// Raft handles one request at a time: once it has taken a second one, the first is registered
+	// and counts responses.
 	m.Node().Raft().VerifyLeader()
 	queue := reflect.ValueOf(m.Node().Raft()).Elem().FieldByName("verifyCh")
 	wait.Until(t, Patience, func() error {
@@ -154,8 +156,12 @@ func TestLease_DeposedLeaderWithAnswersUnderWay(t *testing.T) {
 			old, epoch := c.WaitPrimary(0)
 			s := begin(t, c, old, try)
 			others := c.Others(old)
-			first := c.Network.HoldResponses(raftID(old), raftID(others[0]), transport.KindAppend, transport.KindPipeline)
-			second := c.Network.HoldResponses(raftID(old), raftID(others[1]), transport.KindAppend, transport.KindPipeline)
+			first := c.Network.HoldResponses(
+				raftID(old), raftID(others[0]), transport.KindAppend, transport.KindPipeline,
+			)
+			second := c.Network.HoldResponses(
+				raftID(old), raftID(others[1]), transport.KindAppend, transport.KindPipeline,
+			)
 			waitHeld(t, first, second)
 			c.Network.Isolate(raftID(old))
 			// The first answer counts as a contact: the old leader goes on for another
@@ -201,7 +207,9 @@ func TestLease_OnlyReplicasReachable(t *testing.T) {
 					others = append(others, v)
 				}
 			}
-			contact := c.Network.HoldResponses(raftID(old), raftID(others[0]), transport.KindAppend, transport.KindPipeline)
+			contact := c.Network.HoldResponses(
+				raftID(old), raftID(others[0]), transport.KindAppend, transport.KindPipeline,
+			)
 			waitHeld(t, contact)
 			for _, a := range append([]*Member{old}, replicas...) {
 				for _, b := range others {

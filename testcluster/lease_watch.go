@@ -49,7 +49,8 @@ func (w *leaseWatch) expired(n *node.Node) uint64 {
 	return before
 }
 
-// expectLeaseLoss declares that the test is about to cut a holder off from the quorum. Until then, an expired lease fails the test.
+// expectLeaseLoss declares that the test is about to cut a holder off from the quorum. Until then,
+// an expired lease fails the test.
 func (c *Cluster) expectLeaseLoss() {
 	c.monitor.mu.Lock()
 	defer c.monitor.mu.Unlock()

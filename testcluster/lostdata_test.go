@@ -60,7 +60,10 @@ func TestLostData_APartOfTheFolder(t *testing.T) {
 					return nil
 				})
 				victim.Crash()
-				path, aside := filepath.Join(victim.Config().DataDir, name), filepath.Join(filepath.Dir(victim.Config().DataDir), "aside-"+name)
+				path, aside := filepath.Join(victim.Config().DataDir, name), filepath.Join(
+					filepath.Dir(victim.Config().DataDir),
+					"aside-"+name,
+				)
 				if err := os.Rename(path, aside); err != nil {
 					t.Fatal(err)
 				}
@@ -88,7 +91,9 @@ func TestLostData_AnOlderLog(t *testing.T) {
 		})
 		// A snapshot of the node's own goes as far as the state, and vouches for no log.
 		t.Run(string(kind)+" snapshot", func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) { olderLog(t, kind, func(n *node.Node) error { return n.Raft().Snapshot().Error() }) })
+			synctest.Test(t, func(t *testing.T) {
+				olderLog(t, kind, func(n *node.Node) error { return n.Raft().Snapshot().Error() })
+			})
 		})
 	}
 }
@@ -123,7 +128,9 @@ func olderLog(t *testing.T, kind logstore.Kind, before func(*node.Node) error) {
 		t.Fatal(err)
 	}
 	err := victim.TryStart()
-	if !errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), "the log "+filepath.Base(log)) || !strings.Contains(err.Error(), "is older than the other files") {
+	if !errors.Is(err, hastate.ErrPrecondition) ||
+		!strings.Contains(err.Error(), "the log "+filepath.Base(log)) ||
+		!strings.Contains(err.Error(), "is older than the other files") {
 		t.Fatalf("started with an older log: %v", err)
 	}
 	if err := errors.Join(os.RemoveAll(log), os.Rename(newest, log)); err != nil {
@@ -173,7 +180,8 @@ func TestLostData_ALogOfAnOlderTerm(t *testing.T) {
 	})
 }
 
-// A whole folder that is put back from an older copy fits itself. The others know that its node has had more.
+// A whole folder that is put back from an older copy fits itself. The others know that its node has
+// had more.
 func TestLostData_AnOlderFolder(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -257,7 +265,9 @@ func TestLostData_TheWholeDisk(t *testing.T) {
 			return nil
 		})
 		c.Network.Isolate(raft.ServerID(behind.ID))
-		_, err := c.Client().Sessions(hastate.DefaultGroup).Put(within(t), &pb.PutRequest{Session: &pb.Session{Id: "s"}})
+		_, err := c.Client().Sessions(hastate.DefaultGroup).Put(within(t), &pb.PutRequest{
+			Session: &pb.Session{Id: "s"},
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -275,7 +285,9 @@ func TestLostData_TheWholeDisk(t *testing.T) {
 		// Long enough for several elections, were there a vote to be had.
 		wait.Holds(t, 4*lan.Heartbeat, func() error {
 			if behind.Node().Raft().State() == raft.Leader {
-				return fmt.Errorf("%s leads with the vote of %s, which has lost its disk; it has revision %d, a write of %d was acknowledged", behind.ID, lost.ID, behind.Node().Machine().Revision(), acknowledged)
+				return fmt.Errorf("%s leads with the vote of %s, which has lost its disk; "+
+					"it has revision %d, a write of %d was acknowledged",
+					behind.ID, lost.ID, behind.Node().Machine().Revision(), acknowledged)
 			}
 			return nil
 		})

@@ -24,8 +24,9 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// TestMain connects the tests to the in-memory network. Each runs under synctest.Test, so load cannot expire a lease.
-// If a test hangs, look in the stack dump for a goroutine that waits for a sync.Mutex or a real socket: both stop fake time.
+// TestMain connects the tests to the in-memory network. Each runs under synctest.Test, so load
+// cannot expire a lease. If a test hangs, look in the stack dump for a goroutine that waits for a
+// sync.Mutex or a real socket: both stop fake time.
 func TestMain(m *testing.M) {
 	memnet.Install()
 	debug.SetGCPercent(400) // on fake time, the tests are bound by CPU
@@ -63,7 +64,8 @@ func httpServer(tb testing.TB, handler http.Handler) *httptest.Server {
 // dial connects to one member's API.
 func dial(t *testing.T, m *Member) *grpc.ClientConn {
 	t.Helper()
-	conn, err := grpc.NewClient("passthrough:///"+m.Config().Listen, sockets.GRPCDialer(), grpc.WithTransportCredentials(insecure.NewCredentials()))
+	conn, err := grpc.NewClient("passthrough:///"+m.Config().Listen, sockets.GRPCDialer(),
+		grpc.WithTransportCredentials(insecure.NewCredentials()))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -118,7 +120,10 @@ func makePrimary(t *testing.T, c *Cluster, to *Member) uint64 {
 	if holder == to {
 		return epoch
 	}
-	_, err := pb.NewGroupServiceClient(dial(t, to)).Switchover(within(t), &pb.SwitchoverRequest{To: to.ID, Reason: "test"})
+	_, err := pb.NewGroupServiceClient(dial(t, to)).Switchover(within(t), &pb.SwitchoverRequest{
+		To:     to.ID,
+		Reason: "test",
+	})
 	if err != nil {
 		t.Fatalf("switchover to %s: %v", to.ID, err)
 	}
@@ -126,7 +131,8 @@ func makePrimary(t *testing.T, c *Cluster, to *Member) uint64 {
 	return epoch
 }
 
-// ordered runs an operator's command against the current primary. It must succeed at the first attempt.
+// ordered runs an operator's command against the current primary. It must succeed at the first
+// attempt.
 func ordered(t *testing.T, c *Cluster, order func(primary *Member, epoch uint64) error) {
 	t.Helper()
 	holder, epoch := c.WaitPrimary(0)
@@ -160,7 +166,8 @@ func reasons(c *Cluster, epoch uint64) []string {
 	return all
 }
 
-// stays checks that a holder keeps its lease for so long that it must have renewed it, and that all nodes agree.
+// stays checks that a holder keeps its lease for so long that it must have renewed it, and that all
+// nodes agree.
 func stays(t *testing.T, c *Cluster, holder *Member, epoch uint64) {
 	t.Helper()
 	wait.Holds(t, 2*c.options.Profile.Lease, func() error {
@@ -183,12 +190,17 @@ func put(t *testing.T, m *Member, id, value string) {
 }
 
 func tryPut(ctx context.Context, conn grpc.ClientConnInterface, id, value string) error {
-	_, err := pb.NewSessionServiceClient(conn).Put(ctx, &pb.PutRequest{Session: &pb.Session{Id: id, Value: []byte(value)}})
+	_, err := pb.NewSessionServiceClient(conn).Put(ctx, &pb.PutRequest{
+		Session: &pb.Session{Id: id, Value: []byte(value)},
+	})
 	return hastate.FromStatus(err)
 }
 
 // read reads a session at one member, linearizably; found is its value.
 func read(ctx context.Context, conn grpc.ClientConnInterface, id string) (found string, err error) {
-	reply, err := pb.NewSessionServiceClient(conn).Get(ctx, &pb.GetRequest{Id: id, Level: pb.ReadLevel_READ_LEVEL_LINEARIZABLE})
+	reply, err := pb.NewSessionServiceClient(conn).Get(ctx, &pb.GetRequest{
+		Id:    id,
+		Level: pb.ReadLevel_READ_LEVEL_LINEARIZABLE,
+	})
 	return string(reply.GetSession().GetValue()), hastate.FromStatus(err)
 }

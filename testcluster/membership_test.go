@@ -207,9 +207,11 @@ func TestMember_VoterWithoutItsData(t *testing.T) {
 		lost := c.Others(leader)[0]
 		join := lost.Config().Join
 		for name, prepare := range map[string]func(){
-			"it finds the others":         func() {},
-			"it is one of the founders":   func() { lost.Config().BootstrapExpect = 3 },
-			"it looks in the wrong place": func() { lost.Config().Join, lost.Config().BootstrapExpect = []string{newAddress(t)}, 0 },
+			"it finds the others":       func() {},
+			"it is one of the founders": func() { lost.Config().BootstrapExpect = 3 },
+			"it looks in the wrong place": func() {
+				lost.Config().Join, lost.Config().BootstrapExpect = []string{newAddress(t)}, 0
+			},
 		} {
 			lost.Stop()
 			lost.Wipe()
@@ -237,7 +239,8 @@ func TestMember_VoterWithoutItsData(t *testing.T) {
 	})
 }
 
-// One of those that begin a cluster cannot be reached where it says it is. Started again with the right address it takes part.
+// One of those that begin a cluster cannot be reached where it says it is. Started again with the
+// right address it takes part.
 func TestMember_FounderWithAWrongAddress(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -257,8 +260,9 @@ func TestMember_FounderWithAWrongAddress(t *testing.T) {
 	})
 }
 
-// The host of a node that was removed, and whose id another one has since, may come back with its data. It would be a second
-// voter of that id; it is suspended, whether the other one runs or not, and all still know where that is.
+// The host of a node that was removed, and whose id another one has since, may come back with its
+// data. It would be a second voter of that id; it is suspended, whether the other one runs or not,
+// and all still know where that is.
 func TestMember_AnOldHostOfAnIDThatWasGivenAway(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -276,7 +280,8 @@ func TestMember_AnOldHostOfAnIDThatWasGivenAway(t *testing.T) {
 			for _, m := range first {
 				for _, known := range m.Node().Machine().Members() {
 					if known.GetNodeId() == old.ID && known.GetAddress() != fresh.Config().Listen {
-						t.Errorf("%s looks for %s at %s, it is at %s", m.ID, old.ID, known.GetAddress(), fresh.Config().Listen)
+						t.Errorf("%s looks for %s at %s, it is at %s",
+							m.ID, old.ID, known.GetAddress(), fresh.Config().Listen)
 					}
 				}
 			}
@@ -332,9 +337,12 @@ func TestMember_Refusals(t *testing.T) {
 		stranger.Config().Join = nil
 		stranger.Start()
 		other.WaitLeader()
-		_, err := pb.NewClusterServiceClient(dial(t, c.WaitLeader(c.Members[:3]...))).AddMember(within(t), &pb.AddMemberRequest{
-			NodeId: stranger.ID, Address: stranger.Config().Listen,
-		})
+		_, err := pb.NewClusterServiceClient(dial(t, c.WaitLeader(c.Members[:3]...))).AddMember(
+			within(t),
+			&pb.AddMemberRequest{
+				NodeId: stranger.ID, Address: stranger.Config().Listen,
+			},
+		)
 		err = hastate.FromStatus(err)
 		if !errors.Is(err, hastate.ErrPrecondition) && !errors.Is(err, hastate.ErrAlreadyExists) {
 			t.Fatalf("add a node of another cluster: %v", err)

@@ -35,8 +35,11 @@ func TestSwitchover(t *testing.T) {
 				return err
 			}
 			tr := reply.GetTransition()
-			if tr.GetKind() != pb.TransitionKind_TRANSITION_KIND_SWITCHOVER || tr.GetFrom() != first.ID || tr.GetTo() != to.ID ||
-				tr.GetEpoch() <= epoch || tr.GetOutcome() != pb.TransitionOutcome_TRANSITION_OUTCOME_SERVING {
+			if tr.GetKind() != pb.TransitionKind_TRANSITION_KIND_SWITCHOVER ||
+				tr.GetFrom() != first.ID ||
+				tr.GetTo() != to.ID ||
+				tr.GetEpoch() <= epoch ||
+				tr.GetOutcome() != pb.TransitionOutcome_TRANSITION_OUTCOME_SERVING {
 				t.Fatalf("transition %v", tr)
 			}
 			stays(t, c, to, tr.GetEpoch())
@@ -71,8 +74,8 @@ func TestSwitchover_TargetCannotServe(t *testing.T) {
 	})
 }
 
-// TestSwitchover_TargetFrozen: its node has not noticed yet. The primary goes on as if nothing had been, and another standby can
-// take over.
+// TestSwitchover_TargetFrozen: its node has not noticed yet. The primary goes on as if nothing had
+// been, and another standby can take over.
 func TestSwitchover_TargetFrozen(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -234,9 +237,14 @@ func TestWriteWithoutQuorum(t *testing.T) {
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), 3*lan.Heartbeat)
 		defer cancel()
-		_, err := pb.NewSessionServiceClient(dial(t, leader)).Put(ctx, &pb.PutRequest{Session: &pb.Session{Group: "default", Id: "s"}})
+		_, err := pb.NewSessionServiceClient(dial(t, leader)).Put(ctx, &pb.PutRequest{
+			Session: &pb.Session{Group: "default", Id: "s"},
+		})
 		err = hastate.FromStatus(err)
-		if !errors.Is(err, hastate.ErrNoLeader) && !errors.Is(err, hastate.ErrNotLeader) && !errors.Is(err, hastate.ErrOutcomeUnknown) && !errors.Is(err, context.DeadlineExceeded) {
+		if !errors.Is(err, hastate.ErrNoLeader) &&
+			!errors.Is(err, hastate.ErrNotLeader) &&
+			!errors.Is(err, hastate.ErrOutcomeUnknown) &&
+			!errors.Is(err, context.DeadlineExceeded) {
 			t.Fatalf("got %v", err)
 		}
 	})
@@ -268,7 +276,9 @@ func TestSwitchover_TargetMissesPolls(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var late atomic.Int32
-		c := New(t, Options{Configure: func(cfg *node.Config) { cfg.Faults.Network = latePolls{cfg.Faults.Network, "n3", &late} }})
+		c := New(t, Options{
+			Configure: func(cfg *node.Config) { cfg.Faults.Network = latePolls{cfg.Faults.Network, "n3", &late} },
+		})
 		first := c.Member("n1")
 		epoch := makePrimary(t, c, first)
 		makeLead(t, c, first)

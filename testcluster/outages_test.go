@@ -30,7 +30,10 @@ func (c *grayCluster) wantOutages(cause pb.OutageCause, lengths ...time.Duration
 	at := c.leader
 	history, err := pb.NewGroupServiceClient(dial(c.t, at)).History(within(c.t), &pb.HistoryRequest{})
 	succeeds(c.t)(nil, err)
-	listed, got := slices.AppendSeq(history.GetOtherOutages(), maps.Values(history.GetOutages())), availabilityAt(c.t, at).GetOutages()
+	listed, got := slices.AppendSeq(
+		history.GetOtherOutages(),
+		maps.Values(history.GetOutages()),
+	), availabilityAt(c.t, at).GetOutages()
 	slices.SortFunc(listed, func(a, b *pb.Outage) int { return cmp.Compare(a.GetStartUnixMs(), b.GetStartUnixMs()) })
 	slices.Reverse(got)
 	if !slices.EqualFunc(listed, got, func(a, b *pb.Outage) bool { return proto.Equal(a, b) }) {
@@ -38,7 +41,8 @@ func (c *grayCluster) wantOutages(cause pb.OutageCause, lengths ...time.Duration
 	}
 	got = slices.DeleteFunc(got, (*pb.Outage).GetPlanned)
 	if !slices.EqualFunc(got, lengths, func(o *pb.Outage, want time.Duration) bool {
-		return o.GetCause() == cause && (time.Duration(o.GetDownMs())*time.Millisecond-want).Abs() <= c.options.Profile.Lease
+		return o.GetCause() == cause &&
+			(time.Duration(o.GetDownMs())*time.Millisecond-want).Abs() <= c.options.Profile.Lease
 	}) {
 		c.t.Errorf("got %v, want %v for %v", got, cause, lengths)
 	}

@@ -16,7 +16,8 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// The model arrives minutes after the servers have started. No promotion is tried before, and all servers load it afterward.
+// The model arrives minutes after the servers have started. No promotion is tried before, and all
+// servers load it afterward.
 func TestFailover_OllamaWaitsForThePull(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		start := func(address, model string) *fake.Engine {
@@ -33,7 +34,9 @@ func TestFailover_OllamaWaitsForThePull(t *testing.T) {
 			address := strings.TrimPrefix(e.URL(), "http://")
 			engines[address], cfg.Gate.Listen = e, newAddress(t)
 			cfg.Instances = []node.InstanceConfig{{
-				Group: hastate.DefaultGroup, Address: address, Attach: instance.Config{Kind: "ollama", Target: e.URL(), Model: "wanted"},
+				Group:   hastate.DefaultGroup,
+				Address: address,
+				Attach:  instance.Config{Kind: "ollama", Target: e.URL(), Model: "wanted"},
 			}}
 		}})
 		state := c.WaitLeader().Node().Machine()

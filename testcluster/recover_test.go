@@ -95,7 +95,9 @@ func TestRecover_TwoOfThree(t *testing.T) {
 		lost := []*Member{c.Members[0], c.Members[1]}
 		survivor, sessions := c.Members[2], c.Client().Sessions(hastate.DefaultGroup)
 		write := func(id string, epoch uint64) (uint64, error) {
-			res, err := sessions.Put(within(t), &pb.PutRequest{Session: &pb.Session{Id: id, Value: []byte(id), Epoch: epoch}})
+			res, err := sessions.Put(within(t), &pb.PutRequest{
+				Session: &pb.Session{Id: id, Value: []byte(id), Epoch: epoch},
+			})
 			return res.GetRevision(), err
 		}
 		seen := makePrimary(t, c, survivor)
@@ -179,7 +181,10 @@ func awaitVoters(t *testing.T, m *Member, want int) {
 	t.Helper()
 	wait.Until(t, Patience, func() error {
 		members := m.Node().Machine().Members()
-		if len(members) != want || slices.ContainsFunc(members, func(m *pb.Member) bool { return m.GetRole() != pb.MemberRole_MEMBER_ROLE_VOTER }) {
+		if len(members) != want ||
+			slices.ContainsFunc(members, func(m *pb.Member) bool {
+				return m.GetRole() != pb.MemberRole_MEMBER_ROLE_VOTER
+			}) {
 			return fmt.Errorf("members: %v", members)
 		}
 		return nil
@@ -242,7 +247,9 @@ func TestRecover_Refusals(t *testing.T) {
 		m := c.Members[0]
 		refused := func(text string, survivors ...string) {
 			t.Helper()
-			_, err := pb.NewRecoveryServiceClient(dial(t, m)).Recover(within(t), &pb.RecoverRequest{Survivors: survivors})
+			_, err := pb.NewRecoveryServiceClient(dial(t, m)).Recover(within(t), &pb.RecoverRequest{
+				Survivors: survivors,
+			})
 			if err == nil || !strings.Contains(err.Error(), text) {
 				t.Fatalf("want %q: %v", text, err)
 			}
@@ -265,7 +272,10 @@ func TestRecover_WaitsOutLeases(t *testing.T) {
 		m := c.Members[0]
 		policy := &pb.GroupPolicy{TtlMs: uint32(2 * lan.Lease.Milliseconds())}
 		wait.Until(t, Patience, func() error {
-			_, err := pb.NewGroupServiceClient(dial(t, m)).Configure(within(t), &pb.ConfigureRequest{Group: hastate.DefaultGroup, Policy: policy})
+			_, err := pb.NewGroupServiceClient(dial(t, m)).Configure(within(t), &pb.ConfigureRequest{
+				Group:  hastate.DefaultGroup,
+				Policy: policy,
+			})
 			return err
 		})
 		putEverywhere(t, "configured", m)
@@ -288,7 +298,10 @@ func TestRecover_Interrupted(t *testing.T) {
 		survivor := pb.NewSurvivorServiceClient(dial(t, m))
 		seen, err := survivor.Inspect(within(t), &pb.InspectRequest{})
 		if err == nil {
-			_, err = survivor.Prepare(within(t), &pb.PrepareRequest{Generation: generation, IfLastTerm: seen.GetNode().GetLastTerm()})
+			_, err = survivor.Prepare(within(t), &pb.PrepareRequest{
+				Generation: generation,
+				IfLastTerm: seen.GetNode().GetLastTerm(),
+			})
 		}
 		if err != nil {
 			t.Fatal(err)
@@ -337,7 +350,10 @@ func TestRecover_Interrupted(t *testing.T) {
 					m.Crash()
 					m.Start()
 				}
-				seen, err := pb.NewSurvivorServiceClient(dial(t, c.Member(survivors[0]))).Inspect(within(t), &pb.InspectRequest{})
+				seen, err := pb.NewSurvivorServiceClient(dial(t, c.Member(survivors[0]))).Inspect(
+					within(t),
+					&pb.InspectRequest{},
+				)
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -358,7 +374,8 @@ func TestRecover_WithRolesIsAudited(t *testing.T) {
 		c.enforce(true)
 		m := c.WaitLeader()
 		crashAll(c.Others(m)...)
-		_, err := pb.NewRecoveryServiceClient(c.dial(m, c.issue("bob", auth.Operator))).Recover(within(t), &pb.RecoverRequest{Survivors: []string{m.ID}})
+		_, err := pb.NewRecoveryServiceClient(c.dial(m, c.issue("bob", auth.Operator))).Recover(within(t),
+			&pb.RecoverRequest{Survivors: []string{m.ID}})
 		if err == nil {
 			t.Error("an operator has recovered the cluster")
 		}

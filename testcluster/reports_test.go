@@ -111,7 +111,9 @@ func TestReports_StalledDiskIsNoDownInstance(t *testing.T) {
 						if err != nil || hasProblem(st, "is not ready") {
 							t.Fatalf("status %d {%v} of %s: %q, %v", i, req, at.ID, st.GetProblems(), err)
 						}
-						if i > 45 && req.GetAskOthers() && slices.Contains(st.GetStandbys()[0].GetEligibleNodes(), faulty.ID) {
+						if i > 45 &&
+							req.GetAskOthers() &&
+							slices.Contains(st.GetStandbys()[0].GetEligibleNodes(), faulty.ID) {
 							t.Fatalf("%s calls %s eligible", at.ID, faulty.ID)
 						}
 					}
@@ -129,7 +131,10 @@ func TestReports_DowntimeMetricMatchesAvailability(t *testing.T) {
 		f := newFailingServers(t)
 		seconds := func(name string) float64 {
 			_, _, body := fetch(t, "GET", "http://"+f.Members[1].Node().HTTPAddress()+"/metrics", "")
-			value, err := strconv.ParseFloat(regexp.MustCompile(`hastate_group_` + name + `_seconds_total\{.*\} (.*)`).FindStringSubmatch(body)[1], 64)
+			value, err := strconv.ParseFloat(
+				regexp.MustCompile(`hastate_group_` + name + `_seconds_total\{.*\} (.*)`).FindStringSubmatch(body)[1],
+				64,
+			)
 			succeeds(t)(nil, err)
 			return value
 		}

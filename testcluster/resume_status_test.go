@@ -24,13 +24,19 @@ func TestStatus_ShowsResumeSupportWithoutTraffic(t *testing.T) {
 			s := &engines{tb: t, dialect: kind, all: map[string]*fake.Engine{}}
 			c := New(t, Options{Configure: func(c *node.Config) {
 				s.configure(c)
-				c.Instances[0].Open, c.Instances[0].Attach = nil, instance.Config{Kind: kind, Target: s.all[c.NodeID].URL(), Fence: instance.FenceGate}
+				c.Instances[0].Open, c.Instances[0].Attach = nil, instance.Config{
+					Kind:   kind,
+					Target: s.all[c.NodeID].URL(),
+					Fence:  instance.FenceGate,
+				}
 			}})
 			c.WaitReady()
 			waitStatus(t, c.WaitLeader(), true, func(st *pb.StatusResponse) bool {
 				var nodes []string
 				for _, s := range st.GetResumeSupport() {
-					if s.GetVerified() == verified && s.GetModel() == fake.DefaultModel && strings.Contains(s.GetDetail(), "continu") {
+					if s.GetVerified() == verified &&
+						s.GetModel() == fake.DefaultModel &&
+						strings.Contains(s.GetDetail(), "continu") {
 						nodes = append(nodes, s.GetNodeId())
 					}
 				}
@@ -48,7 +54,11 @@ func TestStatus_WarnsOfUnverifiedServer(t *testing.T) {
 		c.WaitReady()
 		primary, _ := c.WaitPrimary(0)
 		const body = `{"messages":[{"role":"user","content":"hi"}],"max_tokens":5,"stream":true}`
-		res, err := httpClient(t).Post("http://"+gatesOf(c.Others(primary))[0]+"/v1/chat/completions", "application/json", strings.NewReader(body))
+		res, err := httpClient(t).Post(
+			"http://"+gatesOf(c.Others(primary))[0]+"/v1/chat/completions",
+			"application/json",
+			strings.NewReader(body),
+		)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -36,7 +36,11 @@ type engines struct {
 }
 
 func (s *engines) configure(c *node.Config) {
-	e := fake.New(fake.Config{Dialect: cmp.Or(s.dialect, "vllm"), Slots: cmp.Or(s.slots, 64), Fault: fake.Fault{TokensPerSecond: 50}})
+	e := fake.New(fake.Config{
+		Dialect: cmp.Or(s.dialect, "vllm"),
+		Slots:   cmp.Or(s.slots, 64),
+		Fault:   fake.Fault{TokensPerSecond: 50},
+	})
 	if err := e.Start(); err != nil {
 		s.tb.Fatal(err)
 	}
@@ -51,12 +55,17 @@ func (s *engines) configure(c *node.Config) {
 	c.Instances[0].Address = strings.TrimPrefix(e.URL(), "http://")
 }
 
-// ask streams one answer and returns how it is not the one that the model makes. running counts those of which something has
-// arrived.
+// ask streams one answer and returns how it is not the one that the model makes. running counts
+// those of which something has arrived.
 func (s *engines) ask(ctx context.Context, client *http.Client, gate, prompt string, running *atomic.Int64) error {
 	const limit = 60
 	body := fmt.Sprintf(`{"prompt":%q,"temperature":0,"max_tokens":%d,"stream":true}`, prompt, limit)
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://"+gate+"/v1/completions", strings.NewReader(body))
+	req, err := http.NewRequestWithContext(
+		ctx,
+		http.MethodPost,
+		"http://"+gate+"/v1/completions",
+		strings.NewReader(body),
+	)
 	if err != nil {
 		return err
 	}

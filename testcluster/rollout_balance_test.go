@@ -43,7 +43,13 @@ func newBusyPool(t *testing.T, size int) (_ *busyPool, stop func()) {
 	for i := range size * slots * 7 / 10 {
 		clients.Go(func() {
 			for round := 0; !over.Load(); round++ {
-				err := p.engines.ask(within(t), client, entry, fmt.Sprint("question ", i, " ", round), new(atomic.Int64))
+				err := p.engines.ask(
+					within(t),
+					client,
+					entry,
+					fmt.Sprint("question ", i, " ", round),
+					new(atomic.Int64),
+				)
 				if err != nil {
 					t.Errorf("client %d, round %d: %v", i, round, err)
 					return
@@ -58,7 +64,8 @@ func newBusyPool(t *testing.T, size int) (_ *busyPool, stop func()) {
 	}
 }
 
-// slowLoads makes each load take a while, and calls loaded before it ends. It returns when the rollout has ended.
+// slowLoads makes each load take a while, and calls loaded before it ends. It returns when the
+// rollout has ended.
 func (p *busyPool) slowLoads(start func(), loaded func(m *Member)) *pb.Rollout {
 	releases := map[*Member]func(){}
 	for _, m := range p.Members {
@@ -128,11 +135,14 @@ func TestBalance_ErrorsOfTheFirstUpgradedServerRollBack(t *testing.T) {
 			}
 		}, func(m *Member) {
 			upgraded = append(upgraded, m.ID)
-			if err := p.engines.all[m.ID].SetFault(fake.Fault{Broken: "*"}); err != nil { // its instance stays ready, so only requests show it
+			// Its instance stays ready, so only requests show it.
+			if err := p.engines.all[m.ID].SetFault(fake.Fault{Broken: "*"}); err != nil {
 				t.Error(err)
 			}
 		})
-		if r.GetPhase() != pb.RolloutPhase_ROLLOUT_PHASE_ROLLED_BACK || len(upgraded) != 1 || !strings.Contains(r.GetReason(), upgraded[0]+" failed") {
+		if r.GetPhase() != pb.RolloutPhase_ROLLOUT_PHASE_ROLLED_BACK ||
+			len(upgraded) != 1 ||
+			!strings.Contains(r.GetReason(), upgraded[0]+" failed") {
 			t.Errorf("after upgrading %v, the rollout is %v", upgraded, r)
 		}
 	})
@@ -157,7 +167,11 @@ func TestElection_PrefersTheLastPrimarysModel(t *testing.T) {
 			})
 			<-e.Loaded()
 			all[c.NodeID], c.Gate.Listen = e, newAddress(t)
-			c.Instances[0] = node.InstanceConfig{Address: strings.TrimPrefix(e.URL(), "http://"), Tags: &pb.InstanceTags{Priority: priority}, Attach: instance.Config{Kind: "vllm", Target: e.URL()}}
+			c.Instances[0] = node.InstanceConfig{
+				Address: strings.TrimPrefix(e.URL(), "http://"),
+				Tags:    &pb.InstanceTags{Priority: priority},
+				Attach:  instance.Config{Kind: "vllm", Target: e.URL()},
+			}
 		}})
 		epoch := makePrimary(t, c, c.Member("n1"))
 		c.expectLeaseLoss()

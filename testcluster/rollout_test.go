@@ -28,7 +28,11 @@ func version(n int) *pb.ModelRef {
 }
 
 // models calls ModelService once on the way to the leader.
-func models[R any](t *testing.T, cl *client.Client, fn func(ctx context.Context, c pb.ModelServiceClient) (R, error)) (R, error) {
+func models[R any](
+	t *testing.T,
+	cl *client.Client,
+	fn func(ctx context.Context, c pb.ModelServiceClient) (R, error),
+) (R, error) {
 	t.Helper()
 	var out R
 	ctx, cancel := context.WithTimeout(t.Context(), Patience)
@@ -55,7 +59,8 @@ func rolloutCluster(t *testing.T) (*Cluster, *client.Client) {
 	return c, registerVersions(t, c)
 }
 
-// registerVersions lets a cluster know versions 1 and 2, when it is ready. It waits for a primary, whose model a rollout rolls back to.
+// registerVersions lets a cluster know versions 1 and 2, when it is ready. It waits for a primary,
+// whose model a rollout rolls back to.
 func registerVersions(t *testing.T, c *Cluster) *client.Client {
 	t.Helper()
 	c.WaitReady()
@@ -88,8 +93,8 @@ func (c *Cluster) waitRollout(fits func(*pb.Rollout) bool) *pb.Rollout {
 
 func ended(r *pb.Rollout) bool { return r.GetEndedUnixMs() != 0 }
 
-// haveModel waits until every instance has a model. A rollout skips a node that is slow to respond, and that node then loads
-// the model by itself.
+// haveModel waits until every instance has a model. A rollout skips a node that is slow to respond,
+// and that node then loads the model by itself.
 func (c *Cluster) haveModel(want *pb.ModelRef) {
 	c.tb.Helper()
 	wait.Until(c.tb, Patience, func() error {
@@ -166,7 +171,9 @@ func TestRollout_CanaryFails(t *testing.T) {
 			t.Fatal(err)
 		}
 		r := c.waitRollout(ended)
-		if r.GetPhase() != pb.RolloutPhase_ROLLOUT_PHASE_ROLLED_BACK || !strings.Contains(r.GetReason(), second.ID) || !strings.Contains(r.GetReason(), "the canary failed") {
+		if r.GetPhase() != pb.RolloutPhase_ROLLOUT_PHASE_ROLLED_BACK ||
+			!strings.Contains(r.GetReason(), second.ID) ||
+			!strings.Contains(r.GetReason(), "the canary failed") {
 			t.Fatalf("%v", r)
 		}
 		if len(r.GetInstances()) != 2 {
@@ -199,16 +206,21 @@ func TestRollout_AbortedTwice(t *testing.T) {
 			t.Fatal(err)
 		}
 		c.waitRollout(func(r *pb.Rollout) bool {
-			return len(r.GetInstances()) == 1 && r.GetInstances()[0].GetState() == pb.RolloutInstanceState_ROLLOUT_INSTANCE_STATE_PASSED
+			return len(r.GetInstances()) == 1 &&
+				r.GetInstances()[0].GetState() == pb.RolloutInstanceState_ROLLOUT_INSTANCE_STATE_PASSED
 		})
 		var release []func()
 		for _, m := range c.Members {
 			release = append(release, m.Instance.HoldLoads())
 		}
 		for n := range 3 {
-			_, err := models(t, cl, func(ctx context.Context, c pb.ModelServiceClient) (*pb.SteerRolloutResponse, error) {
-				return c.SteerRollout(ctx, &pb.SteerRolloutRequest{Order: pb.RolloutOrder_ROLLOUT_ORDER_ABORT})
-			})
+			_, err := models(
+				t,
+				cl,
+				func(ctx context.Context, c pb.ModelServiceClient) (*pb.SteerRolloutResponse, error) {
+					return c.SteerRollout(ctx, &pb.SteerRolloutRequest{Order: pb.RolloutOrder_ROLLOUT_ORDER_ABORT})
+				},
+			)
 			if err != nil {
 				t.Errorf("abort %d: %v", n+1, err)
 			}
@@ -230,7 +242,9 @@ func TestRollout_PinnedSessions(t *testing.T) {
 		for id, digest := range map[string]string{"a": version(1).GetDigest(), "b": version(2).GetDigest(), "c": ""} {
 			ctx, cancel := context.WithTimeout(t.Context(), Patience)
 			err := cl.Call(ctx, client.Repeatable, func(ctx context.Context, cc grpc.ClientConnInterface) error {
-				_, err := pb.NewSessionServiceClient(cc).Put(ctx, &pb.PutRequest{Session: &pb.Session{Group: hastate.DefaultGroup, Id: id, ModelDigest: digest}})
+				_, err := pb.NewSessionServiceClient(cc).Put(ctx, &pb.PutRequest{
+					Session: &pb.Session{Group: hastate.DefaultGroup, Id: id, ModelDigest: digest},
+				})
 				return err
 			})
 			cancel()
@@ -261,7 +275,8 @@ func TestRollout_TooManyErrors(t *testing.T) {
 			id := cfg.NodeID
 			server := httpServer(t, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 				if in, ok := servers.Load(id); ok && in.(*Instance).Model().GetVersion() == "2" {
-					http.Error(w, "CUDA error: an illegal memory access was encountered", http.StatusInternalServerError)
+					http.Error(w, "CUDA error: an illegal memory access was encountered",
+						http.StatusInternalServerError)
 				}
 			}))
 			cfg.Gate.Listen, cfg.Instances[0].Address = newAddress(t), server.Listener.Addr().String()
@@ -271,10 +286,19 @@ func TestRollout_TooManyErrors(t *testing.T) {
 		}
 		cl := registerVersions(t, c)
 		first, epoch := c.WaitPrimary(0)
-		plan := &pb.RolloutPlan{MaxErrorPermille: 100, BakeMs: uint64(time.Hour / time.Millisecond), Strategy: pb.RolloutStrategy_ROLLOUT_STRATEGY_BLUE_GREEN}
-		wait.Until(t, Patience, func() error { return startRollout(t, cl, version(2), plan) }) // the nodes have to know of each other's gates
+		plan := &pb.RolloutPlan{
+			MaxErrorPermille: 100,
+			BakeMs:           uint64(time.Hour / time.Millisecond),
+			Strategy:         pb.RolloutStrategy_ROLLOUT_STRATEGY_BLUE_GREEN,
+		}
+		// The nodes have to know of each other's gates.
+		wait.Until(t, Patience, func() error { return startRollout(t, cl, version(2), plan) })
 		ask := func() int {
-			res, err := httpClient(t).Post("http://"+c.Members[0].Node().GateAddress()+"/v1/completions", "application/json", strings.NewReader("{}"))
+			res, err := httpClient(t).Post(
+				"http://"+c.Members[0].Node().GateAddress()+"/v1/completions",
+				"application/json",
+				strings.NewReader("{}"),
+			)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -292,7 +316,9 @@ func TestRollout_TooManyErrors(t *testing.T) {
 			return nil
 		})
 		makeLead(t, c, c.Others(c.WaitLeader())[0])
-		if r, _ := c.Running()[0].node.Machine().Rollout(hastate.DefaultGroup); r.GetPhase() != pb.RolloutPhase_ROLLOUT_PHASE_RUNNING {
+		if r, _ := c.Running()[0].node.Machine().Rollout(
+			hastate.DefaultGroup,
+		); r.GetPhase() != pb.RolloutPhase_ROLLOUT_PHASE_RUNNING {
 			t.Fatalf("it was taken back for %d errors: %v", failed, r)
 		}
 		for range 3 {
@@ -301,13 +327,15 @@ func TestRollout_TooManyErrors(t *testing.T) {
 			}
 		}
 		r := c.waitRollout(ended)
-		if r.GetPhase() != pb.RolloutPhase_ROLLOUT_PHASE_ROLLED_BACK || !strings.Contains(r.GetReason(), "failed 11 of 11 requests") {
+		if r.GetPhase() != pb.RolloutPhase_ROLLOUT_PHASE_ROLLED_BACK ||
+			!strings.Contains(r.GetReason(), "failed 11 of 11 requests") {
 			t.Fatalf("%v", r)
 		}
 		c.haveModel(version(1))
 		why := reasons(c, epoch)
 		if now, _ := c.WaitPrimary(0); now != first {
-			t.Errorf("%s is the primary, not %s, which had the previous version all the time: %q", now.ID, first.ID, why)
+			t.Errorf("%s is the primary, not %s, which had the previous version all the time: %q",
+				now.ID, first.ID, why)
 		}
 		if all := strings.Join(why, "\n"); !strings.Contains(all, "rollout to llama:2 rolled back: ") {
 			t.Errorf("no operator has taken it back, and the history says\n%s", all)

@@ -34,7 +34,8 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// wire counts the gRPC messages that one process sends, and its gRPC connections in both directions. It takes the place of TLS.
+// wire counts the gRPC messages that one process sends, and its gRPC connections in both
+// directions. It takes the place of TLS.
 type wire struct {
 	credentials.TransportCredentials
 	messages, connections atomic.Int64
@@ -95,12 +96,20 @@ type fleet struct {
 // startFleet starts all nodes at once.
 func startFleet(t *testing.T, nodes int, balance gate.Balance) *fleet {
 	t.Helper()
-	f := &fleet{t: t, engines: &engines{tb: t, mode: resume.Auto, all: map[string]*fake.Engine{}}, wires: map[string]*wire{}, polled: map[string]float64{}}
+	f := &fleet{
+		t:       t,
+		engines: &engines{tb: t, mode: resume.Auto, all: map[string]*fake.Engine{}},
+		wires:   map[string]*wire{},
+		polled:  map[string]float64{},
+	}
 	f.Cluster = New(t, Options{Configure: func(c *node.Config) {
 		f.configure(c)
 		f.wires[c.NodeID], c.HTTPListen = newWire(), newAddress(t)
 		c.ClientTLS, c.ServerTLS, c.Gate.Routes[0].Balance = f.wires[c.NodeID], f.wires[c.NodeID], balance
-		c.Instances[0] = node.InstanceConfig{Address: c.Instances[0].Address, Attach: instance.Config{Kind: "vllm", Target: f.all[c.NodeID].URL()}}
+		c.Instances[0] = node.InstanceConfig{
+			Address: c.Instances[0].Address,
+			Attach:  instance.Config{Kind: "vllm", Target: f.all[c.NodeID].URL()},
+		}
 	}})
 	f.voters = slices.Clone(f.Members)
 	join := f.Endpoints()
@@ -177,7 +186,13 @@ func (f *fleet) followers(n int) (wires []*wire) {
 		succeeds(f.t)(nil, err)
 		w := newWire()
 		wires = append(wires, w)
-		cfg := appgate.Config{Name: "app", Members: f.Endpoints()[:len(f.voters)], Credentials: w, Logger: slog.New(slog.DiscardHandler), StopTimeout: time.Second}
+		cfg := appgate.Config{
+			Name:        "app",
+			Members:     f.Endpoints()[:len(f.voters)],
+			Credentials: w,
+			Logger:      slog.New(slog.DiscardHandler),
+			StopTimeout: time.Second,
+		}
 		running.Go(func() {
 			if err := appgate.Run(ctx, cfg, l); err != nil {
 				f.t.Error(err)
@@ -187,7 +202,8 @@ func (f *fleet) followers(n int) (wires []*wire) {
 	return wires
 }
 
-// measureFleet returns the load by role and state. Each state lasts for the same time at every size.
+// measureFleet returns the load by role and state. Each state lasts for the same time at every
+// size.
 func measureFleet(t *testing.T, nodes, appGates int) map[string]wireLoad {
 	t.Helper()
 	const period = 10 * time.Second
@@ -210,7 +226,9 @@ func measureFleet(t *testing.T, nodes, appGates int) map[string]wireLoad {
 			}
 			replica, voter := takeLoad(replicas), takeLoad(voters)
 			replica.polls, voter.serves = polls/float64(len(replicas)), float64(len(replicas))
-			loads["replica, "+state], loads["application gate, "+state], loads["voter, "+state] = replica, takeLoad(apps), voter
+			loads["replica, "+state], loads["application gate, "+state], loads["voter, "+state] = replica, takeLoad(
+				apps,
+			), voter
 		}
 		take("start")
 		f.WaitReady()
@@ -229,7 +247,8 @@ func measureFleet(t *testing.T, nodes, appGates int) map[string]wireLoad {
 	return loads
 }
 
-// measureMedian returns the median of an odd number of runs. Elections and backoff are random, so one run may be an outlier.
+// measureMedian returns the median of an odd number of runs. Elections and backoff are random, so
+// one run may be an outlier.
 func measureMedian(t *testing.T, nodes, runs int) map[string]wireLoad {
 	t.Helper()
 	all := map[string][]wireLoad{}
@@ -284,8 +303,11 @@ func findGrowth(t *testing.T, sizes string, few, many map[string]wireLoad) []str
 		lines = append(lines, fmt.Sprintf("%-50s messages %7.1f %7.1f   connections %6.1f %6.1f   polls %5.1f %5.1f",
 			name, a.messages, b.messages, a.connections, b.connections, a.polls, b.polls))
 		limit := 1.2 * b.serves / a.serves
-		// One more connection in a state is chance: which members an application gate follows, or which one was lost.
-		if b.messages > limit*a.messages || b.messages+b.polls > limit*(a.messages+a.polls) || b.connections > max(limit*a.connections, a.connections+1) {
+		// One more connection in a state is chance: which members an application gate follows, or
+		// which one was lost.
+		if b.messages > limit*a.messages ||
+			b.messages+b.polls > limit*(a.messages+a.polls) ||
+			b.connections > max(limit*a.connections, a.connections+1) {
 			growth = append(growth, name)
 		}
 	}

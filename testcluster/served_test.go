@@ -29,7 +29,9 @@ func (s oneAtATime) configure(tb testing.TB, c *node.Config) {
 	}
 	tb.Cleanup(e.Kill)
 	<-e.Loaded()
-	res, err := httpClient(tb).Post(e.URL()+"/api/generate", "application/json", strings.NewReader(`{"model":"`+model+`"}`)) //nolint:noctx // it answers at once
+	//nolint:noctx // it answers at once
+	res, err := httpClient(tb).Post(e.URL()+"/api/generate", "application/json",
+		strings.NewReader(`{"model":"`+model+`"}`))
 	if err != nil {
 		tb.Fatal(err)
 	}
@@ -50,8 +52,16 @@ func (s oneAtATime) configure(tb testing.TB, c *node.Config) {
 // generate begins a stream at a gate. It returns what waits for so many more lines of it.
 func generate(t *testing.T, gate string, tokens int) func(lines int) error {
 	t.Helper()
-	body := fmt.Sprintf(`{"model":"fake-1b:latest","prompt":"Once upon a time","options":{"num_predict":%d,"temperature":0}}`, tokens)
-	req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, "http://"+gate+"/api/generate", strings.NewReader(body))
+	body := fmt.Sprintf(
+		`{"model":"fake-1b:latest","prompt":"Once upon a time","options":{"num_predict":%d,"temperature":0}}`,
+		tokens,
+	)
+	req, err := http.NewRequestWithContext(
+		t.Context(),
+		http.MethodPost,
+		"http://"+gate+"/api/generate",
+		strings.NewReader(body),
+	)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -74,9 +84,11 @@ func generate(t *testing.T, gate string, tokens int) func(lines int) error {
 	}
 }
 
-// A canary waits behind a long answer. While that flows through the gate the primary stays, and when it stops flowing another takes over.
+// A canary waits behind a long answer. While that flows through the gate the primary stays, and
+// when it stops flowing another takes over.
 func TestFailover_CanariesWait(t *testing.T) {
-	// Not parallel: a forked hook briefly shares other tests' file locks, and their fake time would not wait for it.
+	// Not parallel: a forked hook briefly shares other tests' file locks, and their fake time would
+	// not wait for it.
 	synctest.Test(t, func(t *testing.T) {
 		const perSecond = 20
 		s := oneAtATime{}

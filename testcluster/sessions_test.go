@@ -68,7 +68,10 @@ func (f *follower) is(want []string) error {
 func (f *follower) wander(ctx context.Context, c *Cluster, conns []pb.SessionServiceClient) error {
 	after := uint64(1) // the first revision is the cluster id's
 	for at := 0; ctx.Err() == nil; at++ {
-		stream, err := conns[at%len(conns)].WatchSessions(ctx, &pb.WatchSessionsRequest{Prefix: "w-", AfterRevision: after})
+		stream, err := conns[at%len(conns)].WatchSessions(ctx, &pb.WatchSessionsRequest{
+			Prefix:        "w-",
+			AfterRevision: after,
+		})
 		if err != nil {
 			return err
 		}
@@ -239,7 +242,9 @@ func TestSessions_WatchCompacted(t *testing.T) {
 		caughtUp(t, m, leader)
 		conn, compacted := dial(t, m), (*hastate.CompactedError)(nil)
 		wait.Until(t, Patience, func() error { // after its restart it may not know the leader yet
-			stream, err := pb.NewSessionServiceClient(conn).WatchSessions(within(t), &pb.WatchSessionsRequest{AfterRevision: 1})
+			stream, err := pb.NewSessionServiceClient(conn).WatchSessions(within(t), &pb.WatchSessionsRequest{
+				AfterRevision: 1,
+			})
 			if err == nil {
 				_, err = stream.Recv()
 			}
@@ -288,7 +293,9 @@ func TestSessions_AppliedOnceThoughTheAnswerIsLost(t *testing.T) {
 		c := New(t, Options{NoInstances: true})
 		leader := c.WaitLeader()
 		via, third := c.Others(leader)[0], c.Others(leader)[1]
-		opened, err := pb.NewSessionServiceClient(dial(t, via)).OpenClient(within(t), &pb.OpenClientRequest{Name: "test"})
+		opened, err := pb.NewSessionServiceClient(dial(t, via)).OpenClient(within(t), &pb.OpenClientRequest{
+			Name: "test",
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -328,7 +335,8 @@ func TestSessions_AppliedOnceThoughTheAnswerIsLost(t *testing.T) {
 			t.Helper()
 			reply, err := pb.NewSessionServiceClient(dial(t, m)).Put(within(t), request())
 			if err != nil || reply.GetRevision() != applied.GetRevision() {
-				t.Fatalf("the same request again at %s: revision %d, %v, want %d", m.ID, reply.GetRevision(), err, applied.GetRevision())
+				t.Fatalf("the same request again at %s: revision %d, %v, want %d",
+					m.ID, reply.GetRevision(), err, applied.GetRevision())
 			}
 		}
 		if held.Count() == 0 {
@@ -354,7 +362,10 @@ func TestSessions_AppliedOnceThoughTheAnswerIsLost(t *testing.T) {
 // expired waits until the cluster has let a session expire.
 func expired(t *testing.T, m *Member, id string, after uint64) {
 	t.Helper()
-	stream, err := pb.NewSessionServiceClient(dial(t, m)).WatchSessions(within(t), &pb.WatchSessionsRequest{Prefix: id, AfterRevision: after})
+	stream, err := pb.NewSessionServiceClient(dial(t, m)).WatchSessions(within(t), &pb.WatchSessionsRequest{
+		Prefix:        id,
+		AfterRevision: after,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -383,7 +394,9 @@ func TestSessions_TimeToLive(t *testing.T) {
 		revision := leader.Node().Machine().Revision()
 		begin := func(id string, ttl time.Duration) {
 			t.Helper()
-			_, err := api.Put(within(t), &pb.PutRequest{Session: &pb.Session{Id: id, TtlMs: uint64(ttl.Milliseconds())}})
+			_, err := api.Put(within(t), &pb.PutRequest{
+				Session: &pb.Session{Id: id, TtlMs: uint64(ttl.Milliseconds())},
+			})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -430,7 +443,9 @@ func TestSessions_Limits(t *testing.T) {
 		many := func(n int) []*pb.SessionOp {
 			var ops []*pb.SessionOp
 			for i := range n {
-				ops = append(ops, &pb.SessionOp{Op: &pb.SessionOp_Put{Put: &pb.PutRequest{Session: &pb.Session{Id: fmt.Sprint("b-", i)}}}})
+				ops = append(ops, &pb.SessionOp{
+					Op: &pb.SessionOp_Put{Put: &pb.PutRequest{Session: &pb.Session{Id: fmt.Sprint("b-", i)}}},
+				})
 			}
 			return ops
 		}
@@ -465,25 +480,57 @@ func TestSessions_Limits(t *testing.T) {
 			code codes.Code
 		}{
 			{"largest value", putOf(value(hastate.DefaultSessionValueBytes)), codes.OK},
-			{"value above the group's limit", putOf(value(hastate.DefaultSessionValueBytes + 1)), codes.ResourceExhausted},
+			{
+				"value above the group's limit",
+				putOf(value(hastate.DefaultSessionValueBytes + 1)),
+				codes.ResourceExhausted,
+			},
 			{"value above every limit", putOf(value(hastate.MaxSessionValueBytes + 1)), codes.ResourceExhausted},
 			{"message above the limit", putOf(value(hastate.MaxMessageBytes)), codes.ResourceExhausted},
-			{"longest id", putOf(&pb.PutRequest{Session: &pb.Session{Id: strings.Repeat("i", hastate.MaxSessionIDBytes)}}), codes.OK},
-			{"id too long", putOf(&pb.PutRequest{Session: &pb.Session{Id: strings.Repeat("i", hastate.MaxSessionIDBytes+1)}}), codes.ResourceExhausted},
+			{
+				"longest id",
+				putOf(&pb.PutRequest{Session: &pb.Session{Id: strings.Repeat("i", hastate.MaxSessionIDBytes)}}),
+				codes.OK,
+			},
+			{
+				"id too long",
+				putOf(&pb.PutRequest{Session: &pb.Session{Id: strings.Repeat("i", hastate.MaxSessionIDBytes+1)}}),
+				codes.ResourceExhausted,
+			},
 			{"no id", putOf(&pb.PutRequest{Session: &pb.Session{}}), codes.InvalidArgument},
 			{"no session", putOf(&pb.PutRequest{}), codes.InvalidArgument},
 			{"id with a line feed", putOf(&pb.PutRequest{Session: &pb.Session{Id: "a\nb"}}), codes.InvalidArgument},
-			{"too many labels", putOf(&pb.PutRequest{Session: &pb.Session{Id: "s", Labels: labels}}), codes.ResourceExhausted},
-			{"both conditions", putOf(&pb.PutRequest{Session: &pb.Session{Id: "s"}, IfAbsent: true, IfRevision: 1}), codes.InvalidArgument},
-			{"number of no writer", putOf(&pb.PutRequest{Request: &pb.RequestId{Client: 99, Seq: 1}, Session: &pb.Session{Id: "s"}}), codes.FailedPrecondition},
-			{"sequence 0", putOf(&pb.PutRequest{Request: &pb.RequestId{Client: 1}, Session: &pb.Session{Id: "s"}}), codes.InvalidArgument},
+			{
+				"too many labels",
+				putOf(&pb.PutRequest{Session: &pb.Session{Id: "s", Labels: labels}}),
+				codes.ResourceExhausted,
+			},
+			{
+				"both conditions",
+				putOf(&pb.PutRequest{Session: &pb.Session{Id: "s"}, IfAbsent: true, IfRevision: 1}),
+				codes.InvalidArgument,
+			},
+			{
+				"number of no writer",
+				putOf(&pb.PutRequest{Request: &pb.RequestId{Client: 99, Seq: 1}, Session: &pb.Session{Id: "s"}}),
+				codes.FailedPrecondition,
+			},
+			{
+				"sequence 0",
+				putOf(&pb.PutRequest{Request: &pb.RequestId{Client: 1}, Session: &pb.Session{Id: "s"}}),
+				codes.InvalidArgument,
+			},
 			{"largest batch", batch(many(hastate.MaxBatchOps)), codes.OK},
 			{"batch too large", batch(many(hastate.MaxBatchOps + 1)), codes.ResourceExhausted},
 			{"empty batch", batch(nil), codes.InvalidArgument},
 			{"operation of no kind", batch([]*pb.SessionOp{{}}), codes.InvalidArgument},
 			{"unknown read level", get(&pb.GetRequest{Id: "s", Level: 99}), codes.InvalidArgument},
 			{"local read", get(&pb.GetRequest{Id: "s", Level: pb.ReadLevel_READ_LEVEL_LOCAL}), codes.OK},
-			{"group name too long", get(&pb.GetRequest{Group: strings.Repeat("g", hastate.MaxNameBytes+1), Id: "s"}), codes.ResourceExhausted},
+			{
+				"group name too long",
+				get(&pb.GetRequest{Group: strings.Repeat("g", hastate.MaxNameBytes+1), Id: "s"}),
+				codes.ResourceExhausted,
+			},
 			{"page too large", do(func(ctx context.Context) error {
 				_, err := api.List(ctx, &pb.ListRequest{PageSize: 1001})
 				return err
@@ -498,7 +545,11 @@ func TestSessions_Limits(t *testing.T) {
 			}
 		}
 		// A batch is done whole or not at all.
-		ops := append(many(2), &pb.SessionOp{Op: &pb.SessionOp_Put{Put: &pb.PutRequest{Session: &pb.Session{Id: "b-9", Value: []byte("x")}, IfRevision: 1 << 40}}})
+		ops := append(many(2), &pb.SessionOp{
+			Op: &pb.SessionOp_Put{
+				Put: &pb.PutRequest{Session: &pb.Session{Id: "b-9", Value: []byte("x")}, IfRevision: 1 << 40},
+			},
+		})
 		ops[0].GetPut().GetSession().Value = []byte("never")
 		if err := batch(ops)(); !errors.Is(hastate.FromStatus(err), hastate.ErrConflict) {
 			t.Errorf("a batch with a conflict: %v", err)
@@ -531,8 +582,15 @@ func TestSessions_PipelineOverLeaderChange(t *testing.T) {
 		const n = 400
 		item := func(i uint64) *pb.PipelineItem {
 			return &pb.PipelineItem{
-				Id: i, Request: &pb.RequestId{Client: opened.GetClient(), Seq: i},
-				Ops: []*pb.SessionOp{{Op: &pb.SessionOp_Put{Put: &pb.PutRequest{Session: &pb.Session{Id: fmt.Sprint("p-", i)}, IfAbsent: true}}}},
+				Id:      i,
+				Request: &pb.RequestId{Client: opened.GetClient(), Seq: i},
+				Ops: []*pb.SessionOp{
+					{
+						Op: &pb.SessionOp_Put{
+							Put: &pb.PutRequest{Session: &pb.Session{Id: fmt.Sprint("p-", i)}, IfAbsent: true},
+						},
+					},
+				},
 			}
 		}
 		send := func(ids ...uint64) {
@@ -601,7 +659,11 @@ func TestSessions_PipelineOverLeaderChange(t *testing.T) {
 func TestSessions_TheClusterAges(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c := New(t, Options{Nodes: 1, NoInstances: true, Configure: func(n *node.Config) { n.Clock, n.Faults.WatchdogOff = NewScaled(20), true }})
+		c := New(t, Options{
+			Nodes:       1,
+			NoInstances: true,
+			Configure:   func(n *node.Config) { n.Clock, n.Faults.WatchdogOff = NewScaled(20), true },
+		})
 		leader := c.WaitLeader()
 		api := pb.NewSessionServiceClient(dial(t, leader))
 		wait.Until(t, Patience, func() error {

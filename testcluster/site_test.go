@@ -38,7 +38,10 @@ func TestSite(t *testing.T) {
 			t.Helper()
 			wait.Until(t, Patience, func() error {
 				st, err := pb.NewClusterServiceClient(conn).Status(ctx, &pb.StatusRequest{AskOthers: true})
-				if err != nil || len(st.GetReplicas()) != 1 || !st.GetReplicas()[0].GetKnown() || !ok(st, st.GetReplicas()[0]) {
+				if err != nil ||
+					len(st.GetReplicas()) != 1 ||
+					!st.GetReplicas()[0].GetKnown() ||
+					!ok(st, st.GetReplicas()[0]) {
 					return fmt.Errorf("status %v, error %w", st, err)
 				}
 				return nil
@@ -47,8 +50,12 @@ func TestSite(t *testing.T) {
 		for _, conn := range []*grpc.ClientConn{main, remote} {
 			awaitStatus(conn, func(st *pb.StatusResponse, lag *pb.ReplicaLag) bool {
 				no := st.GetStandbys()[0].GetIneligible()
-				return lag.GetOffSiteZone() == "west" && len(no) == 1 && no[0].GetReason() == election.OffSiteReason &&
-					!slices.ContainsFunc(st.GetProblems(), func(p string) bool { return strings.Contains(p, "off-site") })
+				return lag.GetOffSiteZone() == "west" &&
+					len(no) == 1 &&
+					no[0].GetReason() == election.OffSiteReason &&
+					!slices.ContainsFunc(st.GetProblems(), func(p string) bool {
+						return strings.Contains(p, "off-site")
+					})
 			})
 		}
 		if err := switchoverError(t, groups, ""); err == nil || !strings.Contains(err.Error(), "--off-site-failover") {

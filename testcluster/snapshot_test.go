@@ -35,15 +35,18 @@ func eager(c *node.Config) {
 	c.Snapshot = node.SnapshotPolicy{Interval: 20 * time.Millisecond, Threshold: 20, Trailing: 5}
 }
 
-// writeUntilCompacted writes at the leader, one entry after the other, until its
-// log begins after an index. A snapshot alone does not mean that: compaction follows it, and waits for peers that catch up.
+// writeUntilCompacted writes at the leader, one entry after the other, until its log begins after
+// an index. A snapshot alone does not mean that: compaction follows it, and waits for peers that
+// catch up.
 func writeUntilCompacted(t *testing.T, leader *Member, index uint64) {
 	t.Helper()
 	conn := dial(t, leader)
 	n := 0
 	wait.Until(t, Patience, func() error {
 		n++
-		_, err := pb.NewSessionServiceClient(conn).Put(within(t), &pb.PutRequest{Session: &pb.Session{Id: "fill-" + strconv.Itoa(n%7), Value: []byte(strconv.Itoa(n))}})
+		_, err := pb.NewSessionServiceClient(conn).Put(within(t), &pb.PutRequest{
+			Session: &pb.Session{Id: "fill-" + strconv.Itoa(n%7), Value: []byte(strconv.Itoa(n))},
+		})
 		if err != nil {
 			return err
 		}
@@ -53,7 +56,8 @@ func writeUntilCompacted(t *testing.T, leader *Member, index uint64) {
 		}
 		first, err := leader.Node().FirstLogIndex()
 		if err == nil && (snapshot < index || first <= index) {
-			return fmt.Errorf("the newest snapshot is at %d and the log begins at %d, want both after %d", snapshot, first, index)
+			return fmt.Errorf("the newest snapshot is at %d and the log begins at %d, want both after %d",
+				snapshot, first, index)
 		}
 		return err
 	})
@@ -126,7 +130,8 @@ func TestSnapshot_FarBehindAndDivergent(t *testing.T) {
 				old.Crash()
 			}
 			writeUntilCompacted(t, next, common+60)
-			// The test network delivers on Heal what it has held, which may be an append of all entries so far.
+			// The test network delivers on Heal what it has held, which may be an append of all
+			// entries so far.
 			writeUntilCompacted(t, next, next.Node().Raft().LastIndex()+1)
 			if restart {
 				old.Start()
@@ -160,8 +165,9 @@ func TestSnapshot_FarBehindAndDivergent(t *testing.T) {
 	})
 }
 
-// A node that has its state from a snapshot leads while nothing is written. The snapshot may have been taken behind entries that
-// only Raft knows, as after an election: nobody must wait to see those.
+// A node that has its state from a snapshot leads while nothing is written. The snapshot may have
+// been taken behind entries that only Raft knows, as after an election: nobody must wait to see
+// those.
 func TestSnapshot_LeadsWhileNothingIsWritten(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -193,11 +199,12 @@ func TestSnapshot_LeadsWhileNothingIsWritten(t *testing.T) {
 	})
 }
 
-// slowSnapshot is how long each part of a snapshot takes, of which there are two at least: a whole one takes longer than a leader goes
-// without its majority.
+// slowSnapshot is how long each part of a snapshot takes, of which there are two at least: a whole
+// one takes longer than a leader goes without its majority.
 const slowSnapshot = 1500 * time.Millisecond
 
-// A voter that gets a snapshot may be the one that the leader needs for its majority. Raft reads it in its main loop, and answers nothing meanwhile.
+// A voter that gets a snapshot may be the one that the leader needs for its majority. Raft reads it
+// in its main loop, and answers nothing meanwhile.
 func TestSnapshot_SlowToTheMajority(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -244,8 +251,9 @@ func TestArchive_RestoreSlowly(t *testing.T) {
 	})
 }
 
-// A leader that is lost before anybody else has the archive that it restores comes back with a state and a log that nothing of the
-// others fits to. They have gone on without it, and their log still has its first entry.
+// A leader that is lost before anybody else has the archive that it restores comes back with a
+// state and a log that nothing of the others fits to. They have gone on without it, and their log
+// still has its first entry.
 func TestArchive_LeaderLostInARestore(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -326,7 +334,11 @@ func tryRestore(t *testing.T, m *Member, archive []byte) (*pb.RestoreSnapshotRes
 	return sendArchive(within(t), dial(t, m), archive)
 }
 
-func sendArchive(ctx context.Context, conn grpc.ClientConnInterface, archive []byte) (*pb.RestoreSnapshotResponse, error) {
+func sendArchive(
+	ctx context.Context,
+	conn grpc.ClientConnInterface,
+	archive []byte,
+) (*pb.RestoreSnapshotResponse, error) {
 	stream, err := pb.NewClusterServiceClient(conn).RestoreSnapshot(ctx)
 	if err != nil {
 		return nil, err
@@ -464,7 +476,8 @@ func TestArchive_ToANewCluster(t *testing.T) {
 	})
 }
 
-// Of a cluster that was lost with its power one node comes back. What was written last is in its log, and not in its state.
+// Of a cluster that was lost with its power one node comes back. What was written last is in its
+// log, and not in its state.
 func TestArchive_OfTheOnlySurvivor(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -512,7 +525,8 @@ func TestArchive_OfTheOnlySurvivor(t *testing.T) {
 	})
 }
 
-// An archive that is whole, and whose state no node can take: Raft would end the leader, and the next one at the second try.
+// An archive that is whole, and whose state no node can take: Raft would end the leader, and the
+// next one at the second try.
 func TestArchive_ThatCannotBeRestored(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -561,12 +575,14 @@ func TestArchive_OneAtATime(t *testing.T) {
 		ended := make(chan error, 1)
 		go func() { ended <- hastate.FromStatus(first.RecvMsg(&reply)) }()
 		send := func(chunk []byte) {
-			if err := first.Send(&pb.RestoreSnapshotRequest{Chunk: chunk}); err != nil && !errors.Is(err, io.EOF) { // RecvMsg says why
+			// RecvMsg says why.
+			if err := first.Send(&pb.RestoreSnapshotRequest{Chunk: chunk}); err != nil && !errors.Is(err, io.EOF) {
 				t.Fatal(err)
 			}
 		}
 		send(archive[:len(archive)/2])
-		// The second restore must wait for the first one's file. Sent earlier, it could start first and get the other refused.
+		// The second restore must wait for the first one's file. Sent earlier, it could start first
+		// and get the other refused.
 		wait.Until(t, Patience, func() error {
 			for _, m := range c.Members {
 				_, err := os.Stat(filepath.Join(m.Config().DataDir, datadir.UploadFile))

@@ -42,7 +42,12 @@ func (s starved) Before(ctx context.Context, from, to raft.ServerID, kind string
 
 // localAge reads a session at one member's own state: how old the answer is at most,
 // and whether it has the session.
-func localAge(ctx context.Context, t *testing.T, conn grpc.ClientConnInterface, id string) (age time.Duration, known, found bool) {
+func localAge(
+	ctx context.Context,
+	t *testing.T,
+	conn grpc.ClientConnInterface,
+	id string,
+) (age time.Duration, known, found bool) {
 	t.Helper()
 	// The answer to a session that is not there has no age: another one is asked for.
 	sessions := pb.NewSessionServiceClient(conn)
@@ -55,7 +60,8 @@ func localAge(ctx context.Context, t *testing.T, conn grpc.ClientConnInterface, 
 		t.Fatal(err)
 	}
 	s := old.GetStaleness()
-	return time.Duration(s.GetLeaderContactMs()) * time.Millisecond, s.GetLeaderKnown(), err == nil //nolint:gosec // small
+	//nolint:gosec // small
+	return time.Duration(s.GetLeaderContactMs()) * time.Millisecond, s.GetLeaderKnown(), err == nil
 }
 
 // haveOld waits until the members have a session and know how old their state is.
@@ -64,7 +70,10 @@ func haveOld(t *testing.T, members ...*Member) {
 	for _, m := range members {
 		conn := dial(t, m)
 		wait.Until(t, Patience, func() error {
-			res, err := pb.NewSessionServiceClient(conn).Get(within(t), &pb.GetRequest{Id: "old", Level: pb.ReadLevel_READ_LEVEL_LOCAL})
+			res, err := pb.NewSessionServiceClient(conn).Get(within(t), &pb.GetRequest{
+				Id:    "old",
+				Level: pb.ReadLevel_READ_LEVEL_LOCAL,
+			})
 			if err == nil && !res.GetStaleness().GetLeaderKnown() {
 				return fmt.Errorf("%s does not know how old its state is", m.ID)
 			}

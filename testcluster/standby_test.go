@@ -34,7 +34,8 @@ func attachDefault(t *testing.T, c *node.Config, kind string, fence instance.Fen
 	}
 	c.HTTPListen = newAddress(t)
 	c.Instances = []node.InstanceConfig{{
-		Address: strings.TrimPrefix(e.URL(), "http://"), Attach: instance.Config{Kind: kind, Target: e.URL(), Fence: fence},
+		Address: strings.TrimPrefix(e.URL(), "http://"),
+		Attach:  instance.Config{Kind: kind, Target: e.URL(), Fence: fence},
 	}}
 }
 
@@ -76,7 +77,8 @@ func hasProblem(st *pb.StatusResponse, parts ...string) bool {
 	})
 }
 
-// wantIneligible checks that status, /standby and a switchover give the same cause for both standbys.
+// wantIneligible checks that status, /standby and a switchover give the same cause for both
+// standbys.
 func wantIneligible(t *testing.T, c *Cluster, cause string) {
 	t.Helper()
 	wait.Until(t, Patience, func() error {
@@ -99,8 +101,11 @@ func wantIneligible(t *testing.T, c *Cluster, cause string) {
 		for _, askOthers := range []bool{true, false} {
 			waitStatus(t, m, askOthers, func(st *pb.StatusResponse) bool {
 				s := st.GetStandbys()[0]
-				return s.GetEligible() == 0 && len(s.GetIneligible()) == 2 && hasProblem(st, "no standby could take over") &&
-					hasProblem(st, "standby "+s.GetIneligible()[0].GetNodeId(), cause) && !hasProblem(st, "check that a quorum")
+				return s.GetEligible() == 0 &&
+					len(s.GetIneligible()) == 2 &&
+					hasProblem(st, "no standby could take over") &&
+					hasProblem(st, "standby "+s.GetIneligible()[0].GetNodeId(), cause) &&
+					!hasProblem(st, "check that a quorum")
 			})
 		}
 	}
@@ -111,8 +116,13 @@ func wantGreen(t *testing.T, c *Cluster, standbys uint32) {
 	t.Helper()
 	waitStatus(t, c.Members[0], true, func(st *pb.StatusResponse) bool {
 		q, s := st.GetQuorum(), st.GetStandbys()[0]
-		return len(st.GetProblems()) == 0 && s.GetEligible() == standbys && q.GetVoters() == 3 && q.GetCanLose() == 1 &&
-			!slices.ContainsFunc(s.GetEligibleNodes(), func(id string) bool { return probeStandby(t, c.Member(id), http.StatusOK, "") != nil })
+		return len(st.GetProblems()) == 0 &&
+			s.GetEligible() == standbys &&
+			q.GetVoters() == 3 &&
+			q.GetCanLose() == 1 &&
+			!slices.ContainsFunc(s.GetEligibleNodes(), func(id string) bool {
+				return probeStandby(t, c.Member(id), http.StatusOK, "") != nil
+			})
 	})
 }
 
@@ -129,7 +139,10 @@ func TestStandby_CannotBeFenced(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {
-				c := New(t, Options{NoInstances: true, Configure: func(cfg *node.Config) { attachDefault(t, cfg, tc.kind, tc.fence, tc.gate) }})
+				c := New(t, Options{
+					NoInstances: true,
+					Configure:   func(cfg *node.Config) { attachDefault(t, cfg, tc.kind, tc.fence, tc.gate) },
+				})
 				wantIneligible(t, c, "cannot be fenced: use --gate-listen")
 			})
 		})
@@ -139,7 +152,10 @@ func TestStandby_CannotBeFenced(t *testing.T) {
 func TestStandby_GateFenceNeedsNoHook(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c := New(t, Options{NoInstances: true, Configure: func(cfg *node.Config) { attachDefault(t, cfg, "vllm", "", true) }})
+		c := New(t, Options{
+			NoInstances: true,
+			Configure:   func(cfg *node.Config) { attachDefault(t, cfg, "vllm", "", true) },
+		})
 		wantGreen(t, c, 2)
 		first, _ := c.WaitPrimary(0)
 		makePrimary(t, c, c.Others(first)[0])
@@ -179,7 +195,9 @@ func TestStandby_DemoteFails(t *testing.T) {
 func TestStandby_NoFailoverTag(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c := withProbes(t, func(cfg *node.Config) { cfg.Instances[0].Tags = &pb.InstanceTags{NoFailover: cfg.NodeID != "n1"} })
+		c := withProbes(t, func(cfg *node.Config) {
+			cfg.Instances[0].Tags = &pb.InstanceTags{NoFailover: cfg.NodeID != "n1"}
+		})
 		wantIneligible(t, c, "tagged no-failover")
 	})
 }
@@ -205,7 +223,8 @@ func TestStandby_NoGate(t *testing.T) {
 			}
 		})
 		waitStatus(t, c.Members[0], true, func(st *pb.StatusResponse) bool {
-			return len(st.GetProblems()) == 1 && hasProblem(st, "n3: the node has no gate", hastate.DefaultGroup, "--gate-listen")
+			return len(st.GetProblems()) == 1 &&
+				hasProblem(st, "n3: the node has no gate", hastate.DefaultGroup, "--gate-listen")
 		})
 	})
 }

@@ -67,7 +67,9 @@ func TestStorageFailure_KeepsServing(t *testing.T) {
 					c.wantProbe(m, "/gate", http.StatusOK)
 					c.wantProbe(m, "/readyz", http.StatusServiceUnavailable)
 					other := dial(t, c.Others(m)[0])
-					status, err := pb.NewClusterServiceClient(other).Status(within(t), &pb.StatusRequest{AskOthers: true})
+					status, err := pb.NewClusterServiceClient(other).Status(within(t), &pb.StatusRequest{
+						AskOthers: true,
+					})
 					if !strings.Contains(status.String(), "does not vote until") {
 						t.Errorf("status: %v, %v", status.GetProblems(), err)
 					}

@@ -42,7 +42,8 @@ func echoResponses(w http.ResponseWriter, r *http.Request) {
 	if last == "slow" {
 		wait.Elapse(time.Second)
 	}
-	response := fmt.Sprintf(`{"id":"upstream","seen":%q,"output":[{"content":%q}]}`, strings.Join(seen, " "), strings.ToUpper(last))
+	response := fmt.Sprintf(`{"id":"upstream","seen":%q,"output":[{"content":%q}]}`,
+		strings.Join(seen, " "), strings.ToUpper(last))
 	if last == "named" {
 		response = strings.Replace(response, `[{`, `[{"id":"msg_1",`, 1)
 	}
@@ -72,14 +73,21 @@ func withResponseStore(t *testing.T, test func(*testing.T, *responseStore)) {
 		address := httpServer(t, http.HandlerFunc(echoResponses)).Listener.Addr().String()
 		c := New(t, Options{Configure: func(c *node.Config) {
 			c.Gate.Listen, c.Instances[0].Address = newAddress(t), address
-			c.Gate.StoreResponses, c.Gate.Protect, c.Gate.Responses = true, true, gate.ResponseLimits{TTL: time.Minute, Quota: 1 << 20}
+			c.Gate.StoreResponses, c.Gate.Protect, c.Gate.Responses = true, true, gate.ResponseLimits{
+				TTL:   time.Minute,
+				Quota: 1 << 20,
+			}
 			c.Gate.Routes = []gate.Route{{Path: "/plain", StripPath: true}}
 			c.Gate.Fallback = &gate.Fallback{Targets: []string{"local"}}
 			if strings.HasPrefix(t.Name(), "TestAppGate") {
 				c.Gate.Resume = resume.Auto // it has no local server to fall back on
 			}
 			if strings.HasPrefix(t.Name(), "TestStoredResponses_ByModelWithAFullBuffer") {
-				c.Gate.Routes = append(c.Gate.Routes, gate.Route{Model: "*", StoreResponses: true, Fallback: c.Gate.Fallback})
+				c.Gate.Routes = append(c.Gate.Routes, gate.Route{
+					Model:          "*",
+					StoreResponses: true,
+					Fallback:       c.Gate.Fallback,
+				})
 				c.Gate.StoreResponses, c.Gate.Fallback, c.Gate.Limits.KeptBytes = false, nil, 1
 			}
 		}})
@@ -103,7 +111,13 @@ func (s *responseStore) call(method, path, body string, status int, want string)
 // create returns the ID of a new response.
 func (s *responseStore) create(previous, fields string, status int, want string) string {
 	s.t.Helper()
-	body := s.call("POST", "/v1/responses", fmt.Sprintf(`{"previous_response_id":%q,%s}`, previous, fields), status, want)
+	body := s.call(
+		"POST",
+		"/v1/responses",
+		fmt.Sprintf(`{"previous_response_id":%q,%s}`, previous, fields),
+		status,
+		want,
+	)
 	ids := slices.Compact(regexp.MustCompile(`"id":"\w+`).FindAllString(body, -1))
 	if len(ids) > 1 {
 		s.t.Fatalf("the ID changes within %s", body)
@@ -143,7 +157,10 @@ func TestStoredResponses_Chain(t *testing.T) {
 		for _, id := range []string{a, c, branch} {
 			s.call("DELETE", "/v1/responses/"+id, "", 200, id)
 		}
-		for _, body := range []string{"", "null", "{", `{"input":1}`, `{"store":"no"}`, `{"conversation":"c"}`, `{"background":true}`, `{"user":"\n"}`, `{"input":[{"type":"item_reference"}]}`} {
+		for _, body := range []string{
+			"", "null", "{", `{"input":1}`, `{"store":"no"}`, `{"conversation":"c"}`, `{"background":true}`,
+			`{"user":"\n"}`, `{"input":[{"type":"item_reference"}]}`,
+		} {
 			s.call("POST", "/v1/responses", body, 400, "")
 		}
 		s.wantEmpty()
@@ -183,10 +200,15 @@ func TestStoredResponses_ItemReference(t *testing.T) {
 func TestStoredResponses_Format1(t *testing.T) {
 	withResponseStore(t, func(t *testing.T, s *responseStore) { //nolint:thelper // the body of the test
 		const id = "resp_hattttttttttttttttttttttttrrrrrrrrrrrrrrrrrrrrrrr"
-		thread := s.Client().Sessions("gate-responses").Conversation("e3b0c44298fc1c149afbf4c8996fb924/9e1c6b737e02d6778e2c91459bd878ae", client.ConversationOptions{})
+		thread := s.Client().Sessions("gate-responses").Conversation(
+			"e3b0c44298fc1c149afbf4c8996fb924/9e1c6b737e02d6778e2c91459bd878ae",
+			client.ConversationOptions{},
+		)
 		succeeds(t)(thread.Append(t.Context(),
 			[]byte(`{"version":1,"id":"`+id+`1","input":[{"content":"a"}],"response":{"output":[{"content":"A"}]}}`),
-			[]byte(`{"version":1,"id":"`+id+`2","parent":"`+id+`1","input":[{"content":"b"}],"response":{"output":[]}}`),
+			[]byte(
+				`{"version":1,"id":"`+id+`2","parent":"`+id+`1","input":[{"content":"b"}],"response":{"output":[]}}`,
+			),
 			[]byte(`{"version":1,"id":"`+id+`1"}`)))
 		s.create(id+"1", `"input":"c"`, 404, "")
 		s.create(id+"2", `"input":"c"`, 200, `"a A b c"`)
@@ -201,7 +223,9 @@ func TestStoredResponses_PurgeQuotaAndExpiry(t *testing.T) {
 		admin := s.Client()
 		time.AfterFunc(time.Second/2, func() {
 			err := admin.Call(t.Context(), client.Once, func(ctx context.Context, cc grpc.ClientConnInterface) error {
-				_, err := pb.NewErasureServiceClient(cc).PurgeSessions(ctx, &pb.PurgeSessionsRequest{Selector: []string{"user=42"}})
+				_, err := pb.NewErasureServiceClient(cc).PurgeSessions(ctx, &pb.PurgeSessionsRequest{
+					Selector: []string{"user=42"},
+				})
 				return err
 			})
 			if err != nil {

@@ -32,7 +32,9 @@ func (c *appCluster) tokens() map[string]int64 {
 }
 
 func (c *appCluster) pool() describe.Pool {
-	st, err := pb.NewClusterServiceClient(dial(c.t, c.WaitLeader())).Status(within(c.t), &pb.StatusRequest{AskOthers: true})
+	st, err := pb.NewClusterServiceClient(dial(c.t, c.WaitLeader())).Status(within(c.t), &pb.StatusRequest{
+		AskOthers: true,
+	})
 	succeeds(c.t)(nil, err)
 	return describe.NewPool(st.GetGroups()[0], st)
 }
@@ -47,7 +49,9 @@ func TestTokens_AResumedResponseCountsOnce(t *testing.T) {
 					address = c.Members[0].Config().Gate.Listen
 				}
 				ask := func(more string) string {
-					_, _, body := fetch(c.t, "POST", "http://"+address+"/v1/chat/completions", `{"messages":[{"role":"user","content":"`+strings.Repeat("word ", 200)+`"}],"max_tokens":60`+more+`}`)
+					_, _, body := fetch(c.t, "POST", "http://"+address+"/v1/chat/completions",
+						`{"messages":[{"role":"user","content":"`+strings.Repeat("word ", 200)+`"}],"max_tokens":60`+
+							more+`}`)
 					return body
 				}
 				input := gjson.Get(ask(""), "usage.prompt_tokens").Int()
@@ -59,8 +63,11 @@ func TestTokens_AResumedResponseCountsOnce(t *testing.T) {
 				go func() { stream <- ask(`,"stream":true`) }()
 				wait.Elapse(500 * time.Millisecond)
 				servers := c.pool().Servers
-				c.all[servers[slices.IndexFunc(servers, func(s describe.Server) bool { return s.Load.GetRunning() == 1 })].GetNodeId()].Kill()
-				if body := <-stream; strings.Contains(body, "completion_tokens") || !strings.HasSuffix(body, "[DONE]\n\n") {
+				c.all[servers[slices.IndexFunc(servers, func(s describe.Server) bool {
+					return s.Load.GetRunning() == 1
+				})].GetNodeId()].Kill()
+				if body := <-stream; strings.Contains(body, "completion_tokens") ||
+					!strings.HasSuffix(body, "[DONE]\n\n") {
 					c.t.Errorf("want a whole stream without usage: %s", body)
 				}
 				wait.Elapse(time.Second)

@@ -83,16 +83,24 @@ func withEngines(t *testing.T, interval time.Duration, stall instance.Stall) (*C
 	c := New(t, Options{NoInstances: true, Configure: func(cfg *node.Config) {
 		e := &engine{}
 		engines[cfg.NodeID] = e
-		cfg.Instances = []node.InstanceConfig{{Group: hastate.DefaultGroup, Address: "127.0.0.1:1", Attach: instance.Config{
-			Kind: "fake", Target: cfg.NodeID, Server: e, Interval: interval, Stall: stall,
-		}}}
+		cfg.Instances = []node.InstanceConfig{
+			{Group: hastate.DefaultGroup, Address: "127.0.0.1:1", Attach: instance.Config{
+				Kind: "fake", Target: cfg.NodeID, Server: e, Interval: interval, Stall: stall,
+			}},
+		}
 	}})
 	c.WaitReady()
 	return c, engines
 }
 
-// hangs stops the primary's engine until another serves because of that, and returns how long that took.
-func hangs(t *testing.T, c *Cluster, engines map[string]*engine, why string) (first, second *Member, next uint64, took time.Duration) {
+// hangs stops the primary's engine until another serves because of that, and returns how long that
+// took.
+func hangs(
+	t *testing.T,
+	c *Cluster,
+	engines map[string]*engine,
+	why string,
+) (first, second *Member, next uint64, took time.Duration) {
 	t.Helper()
 	first, epoch := c.WaitPrimary(0)
 	engines[first.ID].set(true)
@@ -104,8 +112,8 @@ func hangs(t *testing.T, c *Cluster, engines map[string]*engine, why string) (fi
 	return first, second, next, time.Since(begin)
 }
 
-// A client repeats the prompt that its primary was ended over: the next one, which stands still over it as well, must not be
-// ended, too, until the group is calm or an operator says so.
+// A client repeats the prompt that its primary was ended over: the next one, which stands still
+// over it as well, must not be ended, too, until the group is calm or an operator says so.
 func TestFailover_NotOneAfterTheOther(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -166,19 +174,24 @@ func wantReason(t *testing.T, at, of *Member, why string) {
 
 func recordSays(at, of *Member, why string) error {
 	for _, in := range at.Node().Machine().Instances(hastate.DefaultGroup) {
-		if in.GetNodeId() == of.ID && in.GetState() == pb.InstanceState_INSTANCE_STATE_FAILED && strings.Contains(in.GetReason(), why) {
+		if in.GetNodeId() == of.ID &&
+			in.GetState() == pb.InstanceState_INSTANCE_STATE_FAILED &&
+			strings.Contains(in.GetReason(), why) {
 			return nil
 		}
 	}
 	return fmt.Errorf("the record of %s does not say %q", of.ID, why)
 }
 
-// TestSwitchover_EngineOfTheTargetHangs: its server answers and says that it is READY. The primary goes on as if nothing had been, and
-// another standby can take over.
+// TestSwitchover_EngineOfTheTargetHangs: its server answers and says that it is READY. The primary
+// goes on as if nothing had been, and another standby can take over.
 func TestSwitchover_EngineOfTheTargetHangs(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c, engines := withEngines(t, 100*time.Millisecond, instance.Stall{Prefill: time.Hour, Idle: 500 * time.Millisecond})
+		c, engines := withEngines(t, 100*time.Millisecond, instance.Stall{
+			Prefill: time.Hour,
+			Idle:    500 * time.Millisecond,
+		})
 		primary, _ := c.WaitPrimary(0)
 		stuck := c.Others(primary)[0]
 		engines[stuck.ID].set(true)

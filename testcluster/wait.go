@@ -52,7 +52,8 @@ func (c *Cluster) WaitPrimary(above uint64, among ...*Member) (*Member, uint64) 
 		var views []string
 		for _, m := range among {
 			g, _ := m.node.Machine().Group(hastate.DefaultGroup)
-			views = append(views, fmt.Sprintf("%s sees %s %q epoch %d, held: %t", m.ID, g.GetPhase(), g.GetHolder(), g.GetEpoch(), g.GetHeld()))
+			views = append(views, fmt.Sprintf("%s sees %s %q epoch %d, held: %t",
+				m.ID, g.GetPhase(), g.GetHolder(), g.GetEpoch(), g.GetHeld()))
 			if g.GetPhase() != pb.GroupPhase_GROUP_PHASE_SERVING || g.GetEpoch() <= above {
 				return errors.New(strings.Join(views, "; "))
 			}

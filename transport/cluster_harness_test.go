@@ -141,7 +141,12 @@ func newCluster(tb testing.TB, n int) *cluster {
 	return c
 }
 
-func (c *cluster) start(id raft.ServerID, l net.Listener, addresses map[raft.ServerID]string, servers []raft.Server) *raftNode {
+func (c *cluster) start(
+	id raft.ServerID,
+	l net.Listener,
+	addresses map[raft.ServerID]string,
+	servers []raft.Server,
+) *raftNode {
 	c.tb.Helper()
 	const heartbeat = 300 * time.Millisecond
 	node := &raftNode{id: id, fsm: &counter{}, log: &store{InmemStore: raft.NewInmemStore()}}
@@ -261,7 +266,8 @@ func (c *cluster) voters() []raft.ServerID {
 	return ids
 }
 
-// have waits until the logs of some nodes reach an entry, or for long. It may be called on any goroutine.
+// have waits until the logs of some nodes reach an entry, or for long. It may be called on any
+// goroutine.
 func (c *cluster) have(index uint64, nodes []*raftNode) {
 	lacks := func(n *raftNode) bool {
 		last, err := n.log.LastIndex()

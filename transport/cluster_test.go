@@ -96,7 +96,8 @@ func TestClusterPipelineIsNotWedged(t *testing.T) {
 	}
 }
 
-// What the others have of a leader that could not write it itself is theirs to keep, and nothing waits for that write.
+// What the others have of a leader that could not write it itself is theirs to keep, and nothing
+// waits for that write.
 func TestClusterLeaderCannotStore(t *testing.T) {
 	c := newCluster(t, 3)
 	c.apply(50)

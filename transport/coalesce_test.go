@@ -68,7 +68,10 @@ func (f *follower) clone() *follower {
 func TestCoalescingChangesNothing(t *testing.T) {
 	tr := newMesh().add(t, "n1", func(o *Options) { o.CoalesceEntries, o.CoalesceBytes = 12, 600 })
 	rapid.Check(t, func(rt *rapid.T) {
-		start := &follower{term: rapid.Uint64Range(1, 3).Draw(rt, "term"), broken: rapid.Uint64Range(0, 12).Draw(rt, "broken")}
+		start := &follower{
+			term:   rapid.Uint64Range(1, 3).Draw(rt, "term"),
+			broken: rapid.Uint64Range(0, 12).Draw(rt, "broken"),
+		}
 		for range rapid.IntRange(0, 6).Draw(rt, "log") {
 			start.log = append(start.log, rapid.Uint64Range(1, 2).Draw(rt, "entry"))
 		}
@@ -90,8 +93,10 @@ func TestCoalescingChangesNothing(t *testing.T) {
 		}
 		for i := range got {
 			// Where an answer is success, its LastLog is not read.
-			if got[i].Success != want[i].Success || got[i].Term != want[i].Term ||
-				(!got[i].Success && (got[i].LastLog != want[i].LastLog || got[i].NoRetryBackoff != want[i].NoRetryBackoff)) {
+			if got[i].Success != want[i].Success ||
+				got[i].Term != want[i].Term ||
+				(!got[i].Success &&
+					(got[i].LastLog != want[i].LastLog || got[i].NoRetryBackoff != want[i].NoRetryBackoff)) {
 				rt.Fatalf("answer %d is %+v, want %+v", i, got[i], want[i])
 			}
 		}
@@ -136,7 +141,11 @@ func drawAppends(rt *rapid.T) []*raft.AppendEntriesRequest {
 }
 
 // coalesce runs requests that have all arrived through a coalescer.
-func coalesce(t *Transport, f *follower, requests []*raft.AppendEntriesRequest) (got []*raft.AppendEntriesResponse, err error) {
+func coalesce(
+	t *Transport,
+	f *follower,
+	requests []*raft.AppendEntriesRequest,
+) (got []*raft.AppendEntriesResponse, err error) {
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})
 	go func() {
@@ -246,7 +255,8 @@ func TestCoalescingOverThePipeline(t *testing.T) {
 	for i := range n {
 		f := <-l.Consumer()
 		if want := uint64(i); f.Request().PrevLogEntry != want || !f.Response().Success || f.Error() != nil {
-			t.Fatalf("answer %d is to the append after %d: %+v, %v", i, f.Request().PrevLogEntry, f.Response(), f.Error())
+			t.Fatalf("answer %d is to the append after %d: %+v, %v",
+				i, f.Request().PrevLogEntry, f.Response(), f.Error())
 		}
 	}
 	for entries < n {

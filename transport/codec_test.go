@@ -127,7 +127,11 @@ func TestCodecCarriesEveryField(t *testing.T) {
 		"timeout-now request": func(rng *rand.Rand) (any, any, error) {
 			in := &raft.TimeoutNowRequest{}
 			fillRandom(t, reflect.ValueOf(in).Elem(), rng)
-			out, drop, err := timeoutNowRequestFromProto(through(t, timeoutNowRequestToProto(in, 1500*time.Millisecond), &pb.TimeoutNowRequest{}))
+			out, drop, err := timeoutNowRequestFromProto(through(
+				t,
+				timeoutNowRequestToProto(in, 1500*time.Millisecond),
+				&pb.TimeoutNowRequest{},
+			))
 			if drop != 1500*time.Millisecond {
 				return nil, nil, fmt.Errorf("the time to drop it is %v", drop)
 			}
@@ -148,7 +152,11 @@ func TestCodecCarriesEveryField(t *testing.T) {
 		"snapshot response": func(rng *rand.Rand) (any, any, error) {
 			in := &raft.InstallSnapshotResponse{}
 			fillRandom(t, reflect.ValueOf(in).Elem(), rng)
-			out, err := snapshotResponseFromProto(through(t, snapshotResponseToProto(in), &pb.InstallSnapshotResponse{}))
+			out, err := snapshotResponseFromProto(through(
+				t,
+				snapshotResponseToProto(in),
+				&pb.InstallSnapshotResponse{},
+			))
 			return in, out, err
 		},
 	}
@@ -169,7 +177,11 @@ func TestCodecCarriesEveryField(t *testing.T) {
 }
 
 func TestCodecZeroTime(t *testing.T) {
-	for _, at := range []time.Time{{}, time.Date(1, 2, 3, 0, 0, 0, 0, time.UTC), time.Date(9000, 1, 1, 0, 0, 0, 0, time.UTC)} {
+	for _, at := range []time.Time{
+		{},
+		time.Date(1, 2, 3, 0, 0, 0, 0, time.UTC),
+		time.Date(9000, 1, 1, 0, 0, 0, 0, time.UTC),
+	} {
 		m, err := logToProto(&raft.Log{AppendedAt: at})
 		if err != nil {
 			t.Fatal(err)
@@ -218,7 +230,9 @@ func TestCodecRefusesUnknownAndMissing(t *testing.T) {
 	if err := checkConfiguration([]byte("no msgpack")); err == nil {
 		t.Error("bytes that are no configuration were accepted")
 	}
-	err := checkConfiguration(raft.EncodeConfiguration(raft.Configuration{Servers: []raft.Server{{ID: "a", Address: "a"}}}))
+	err := checkConfiguration(raft.EncodeConfiguration(raft.Configuration{
+		Servers: []raft.Server{{ID: "a", Address: "a"}},
+	}))
 	if err != nil {
 		t.Error(err)
 	}
@@ -268,7 +282,13 @@ func FuzzDecodeAppendRequest(f *testing.F) {
 }
 
 func FuzzDecodeSnapshotHeader(f *testing.F) {
-	seeds(f, snapshotRequestToProto(&raft.InstallSnapshotRequest{RPCHeader: header("n1"), SnapshotVersion: 1, Term: 2, Configuration: raft.EncodeConfiguration(raft.Configuration{}), Size: 9}))
+	seeds(f, snapshotRequestToProto(&raft.InstallSnapshotRequest{
+		RPCHeader:       header("n1"),
+		SnapshotVersion: 1,
+		Term:            2,
+		Configuration:   raft.EncodeConfiguration(raft.Configuration{}),
+		Size:            9,
+	}))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		var m pb.InstallSnapshotHeader
 		if proto.Unmarshal(b, &m) != nil {

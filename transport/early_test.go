@@ -26,7 +26,10 @@ type writer struct {
 
 func newWriter(t *testing.T, options ...func(*Options)) *writer {
 	t.Helper()
-	m, w := newMesh(), &writer{raft: &fakeRaft{state: raft.Leader, term: 5}, got: make(chan *raft.AppendEntriesRequest, 16)}
+	m, w := newMesh(), &writer{
+		raft: &fakeRaft{state: raft.Leader, term: 5},
+		got:  make(chan *raft.AppendEntriesRequest, 16),
+	}
 	w.Transport = m.add(t, "n1", func(o *Options) {
 		o.Heartbeat, o.Serving = time.Hour, func() bool { return !w.withheld.Load() }
 		for _, set := range options {
@@ -56,7 +59,11 @@ func (w *writer) arrives(t *testing.T, previous uint64, entries int) {
 	t.Helper()
 	select {
 	case r := <-w.got:
-		if r.PrevLogEntry != previous || r.PrevLogTerm == 0 || len(r.Entries) != entries || r.Term != 5 || len(r.ID) == 0 {
+		if r.PrevLogEntry != previous ||
+			r.PrevLogTerm == 0 ||
+			len(r.Entries) != entries ||
+			r.Term != 5 ||
+			len(r.ID) == 0 {
 			t.Fatalf("the follower was given %+v, want %d entries after %d", r, entries, previous)
 		}
 	case <-time.After(long):
@@ -78,8 +85,8 @@ func (w *writer) confirmed(t *testing.T, newest uint64) {
 	}
 }
 
-// The follower has an entry before Raft asks for it to be sent, and gets it once. Raft hears of that when this node has
-// it, too.
+// The follower has an entry before Raft asks for it to be sent, and gets it once. Raft hears of
+// that when this node has it, too.
 func TestStoring(t *testing.T) {
 	w := newWriter(t)
 	ask := func(entries int) {
@@ -113,7 +120,8 @@ func TestStoring(t *testing.T) {
 	w.confirmed(t, 10)
 }
 
-// What may not be the leader's log, or does not follow what the peer has, stays here, and the pipeline goes on.
+// What may not be the leader's log, or does not follow what the peer has, stays here, and the
+// pipeline goes on.
 func TestStoring_Withheld(t *testing.T) {
 	next := appendOf("n1", 5, 7, 1).Entries
 	for name, tc := range map[string]struct {

@@ -10,7 +10,8 @@ import (
 	"time"
 )
 
-// TestAwaitFollower: what counts is an answer from now on, which is asked for although Raft has nothing to say.
+// TestAwaitFollower: what counts is an answer from now on, which is asked for although Raft has
+// nothing to say.
 func TestAwaitFollower(t *testing.T) {
 	l := lead(t, time.Minute)
 	l.idle()
@@ -34,12 +35,14 @@ func TestAwaitFollower(t *testing.T) {
 	refused("of a peer that followed a moment ago", 7)
 }
 
-// TestAwaitFollower_AsksOnce: a peer that does not answer is not asked over and over, which would leave Raft no place in the pipeline.
-// Nor does a node ask whose disk hangs: that ends the pipeline.
+// TestAwaitFollower_AsksOnce: a peer that does not answer is not asked over and over, which would
+// leave Raft no place in the pipeline. Nor does a node ask whose disk hangs: that ends the
+// pipeline.
 func TestAwaitFollower_AsksOnce(t *testing.T) {
 	var stalled atomic.Bool
 	l := lead(t, time.Minute, func(o *Options) { o.Serving = func() bool { return !stalled.Load() } })
-	// Without Raft's idle calls: one that came while the disk hangs would end the pipeline, and rightly.
+	// Without Raft's idle calls: one that came while the disk hangs would end the pipeline, and
+	// rightly.
 	l.a.KeepNothing(time.Hour)
 	if err := l.append(1, 6); err != nil {
 		t.Fatal(err)

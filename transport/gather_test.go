@@ -13,7 +13,8 @@ import (
 	"github.com/hastate/hastate/internal/base/clock"
 )
 
-// configure stores a configuration with the follower and further replicas. Its index is such that it is not sent early.
+// configure stores a configuration with the follower and further replicas. Its index is such that
+// it is not sent early.
 func (w *writer) configure(follower raft.ServerSuffrage, replicas int) {
 	c := raft.Configuration{Servers: []raft.Server{{ID: "n1"}, {ID: "n2", Suffrage: follower}}}
 	for i := range replicas {

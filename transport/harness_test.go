@@ -63,10 +63,15 @@ func (m *mesh) add(tb testing.TB, id raft.ServerID, change func(*Options)) *Tran
 	tb.Helper()
 	opts := Options{
 		ID: id, Resolve: m.resolve, DialContext: m.dial, Heartbeat: 2 * time.Second,
-		// A machine that stands still for a second would else have lost a peer, which is looked for again after half of
-		// a heartbeat timeout: of an hour in some tests.
+		// A machine that stands still for a second would else have lost a peer, which is looked for
+		// again after half of a heartbeat timeout: of an hour in some tests.
 		Dial: []grpc.DialOption{grpc.WithConnectParams(grpc.ConnectParams{
-			Backoff: backoff.Config{BaseDelay: 50 * time.Millisecond, Multiplier: 1.6, MaxDelay: maxConnectDelay}, MinConnectTimeout: long,
+			Backoff: backoff.Config{
+				BaseDelay:  50 * time.Millisecond,
+				Multiplier: 1.6,
+				MaxDelay:   maxConnectDelay,
+			},
+			MinConnectTimeout: long,
 		})},
 	}
 	if change != nil {
@@ -141,7 +146,10 @@ func answer(tb testing.TB, t *Transport, f func(raft.RPC)) {
 func accept(rpc raft.RPC) {
 	switch r := rpc.Command.(type) {
 	case *raft.AppendEntriesRequest:
-		rpc.Respond(&raft.AppendEntriesResponse{Term: r.Term, Success: true, LastLog: r.PrevLogEntry + uint64(len(r.Entries))}, nil)
+		rpc.Respond(
+			&raft.AppendEntriesResponse{Term: r.Term, Success: true, LastLog: r.PrevLogEntry + uint64(len(r.Entries))},
+			nil,
+		)
 	case *raft.RequestVoteRequest:
 		rpc.Respond(&raft.RequestVoteResponse{Term: r.Term, Granted: true}, nil)
 	case *raft.RequestPreVoteRequest:
@@ -163,12 +171,24 @@ func heartbeatOf(id raft.ServerID, term uint64) *raft.AppendEntriesRequest {
 
 // appendOf is an append of n entries after prev, all of one term.
 func appendOf(id raft.ServerID, term, prev uint64, n int) *raft.AppendEntriesRequest {
-	r := &raft.AppendEntriesRequest{RPCHeader: header(id), Term: term, Leader: []byte(id), PrevLogEntry: prev, PrevLogTerm: term, LeaderCommitIndex: prev}
+	r := &raft.AppendEntriesRequest{
+		RPCHeader:         header(id),
+		Term:              term,
+		Leader:            []byte(id),
+		PrevLogEntry:      prev,
+		PrevLogTerm:       term,
+		LeaderCommitIndex: prev,
+	}
 	if prev == 0 {
 		r.PrevLogTerm = 0
 	}
 	for i := range n {
-		r.Entries = append(r.Entries, &raft.Log{Index: prev + 1 + uint64(i), Term: term, Type: raft.LogCommand, Data: []byte("data")})
+		r.Entries = append(r.Entries, &raft.Log{
+			Index: prev + 1 + uint64(i),
+			Term:  term,
+			Type:  raft.LogCommand,
+			Data:  []byte("data"),
+		})
 	}
 	return r
 }

@@ -73,7 +73,12 @@ func TestClusterIsChecked(t *testing.T) {
 			answer(t, b, accept)
 
 			// A candidate does not tell a node where it belongs.
-			err := a.RequestVote("n2", "n2", &raft.RequestVoteRequest{RPCHeader: header("n1"), Term: 7}, &raft.RequestVoteResponse{})
+			err := a.RequestVote(
+				"n2",
+				"n2",
+				&raft.RequestVoteRequest{RPCHeader: header("n1"), Term: 7},
+				&raft.RequestVoteResponse{},
+			)
 			if own.get() != c.callee || (c.callee != "" && (err == nil) != c.ok) {
 				t.Fatalf("vote: %v, pinned %q", err, own.get())
 			}
@@ -103,7 +108,13 @@ func TestClusterIsChecked(t *testing.T) {
 					t.Error(err)
 				}
 			}
-			err = a.InstallSnapshot("n2", "n2", &raft.InstallSnapshotRequest{RPCHeader: header("n1")}, &raft.InstallSnapshotResponse{}, strings.NewReader(""))
+			err = a.InstallSnapshot(
+				"n2",
+				"n2",
+				&raft.InstallSnapshotRequest{RPCHeader: header("n1")},
+				&raft.InstallSnapshotResponse{},
+				strings.NewReader(""),
+			)
 			if err == nil {
 				t.Errorf("snapshot: %v", err)
 			}
@@ -117,7 +128,12 @@ func TestTwoNodesWithOneID(t *testing.T) {
 	double := other.add(t, "n2", func(o *Options) { o.DialContext = m.dial })
 	m.move("n1", "n2")
 	other.move("n1", "n2") // it believes that n1 is there
-	err := double.RequestVote("n1", "n1", &raft.RequestVoteRequest{RPCHeader: header("n2"), Term: 7}, &raft.RequestVoteResponse{})
+	err := double.RequestVote(
+		"n1",
+		"n1",
+		&raft.RequestVoteRequest{RPCHeader: header("n2"), Term: 7},
+		&raft.RequestVoteResponse{},
+	)
 	if !errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), "unique id") {
 		t.Fatal(err)
 	}
@@ -142,9 +158,14 @@ func TestPeerCallsCarryIdentity(t *testing.T) {
 	call := func(ctx context.Context, method string) error {
 		out, _ := metadata.FromOutgoingContext(ctx)
 		in := metadata.NewIncomingContext(context.Background(), out)
-		_, err := check.UnaryServerInterceptor()(in, &pb.HelloRequest{}, &grpc.UnaryServerInfo{FullMethod: method}, func(ctx context.Context, req any) (any, error) {
-			return srv.Hello(ctx, req.(*pb.HelloRequest))
-		})
+		_, err := check.UnaryServerInterceptor()(
+			in,
+			&pb.HelloRequest{},
+			&grpc.UnaryServerInfo{FullMethod: method},
+			func(ctx context.Context, req any) (any, error) {
+				return srv.Hello(ctx, req.(*pb.HelloRequest))
+			},
+		)
 		return err
 	}
 	hello := pb.PeerService_Hello_FullMethodName
@@ -155,7 +176,10 @@ func TestPeerCallsCarryIdentity(t *testing.T) {
 	if err := call(Outgoing(context.Background(), "", "n1", ""), hello); err != nil || cluster != "" || to != "" {
 		t.Errorf("%v: %q %q", err, cluster, to)
 	}
-	wrong := []context.Context{Outgoing(context.Background(), "c2", "n1", "n2"), Outgoing(context.Background(), "c1", "n1", "n3")}
+	wrong := []context.Context{
+		Outgoing(context.Background(), "c2", "n1", "n2"),
+		Outgoing(context.Background(), "c1", "n1", "n3"),
+	}
 	for _, ctx := range wrong {
 		if err := call(ctx, hello); status.Code(err) != codes.FailedPrecondition {
 			t.Errorf("got %v", err)

@@ -219,7 +219,8 @@ func TestIdle_HeartbeatsWait(t *testing.T) {
 	}
 }
 
-// A heartbeat that takes over is there before the leader gives up, whatever the moment of the last append.
+// A heartbeat that takes over is there before the leader gives up, whatever the moment of the last
+// append.
 func TestIdle_HeartbeatsInTime(t *testing.T) {
 	for _, p := range election.Profiles() {
 		if longest := p.Quiet * (trusted + grace) / 8; longest >= p.LeaderLease*9/10 {
@@ -255,8 +256,12 @@ func TestIdle_HeartbeatsTakeOver(t *testing.T) {
 			r, _ := rpc.Command.(*raft.AppendEntriesRequest)
 			rpc.Respond(&raft.AppendEntriesResponse{Term: r.Term, Success: isHeartbeat(r)}, nil)
 		})
-		for _, r := range []*raft.AppendEntriesRequest{appendOf("n1", 5, 7, 1), heartbeatOf("n1", 5), heartbeatOf("n1", 5)} {
-			err := returns(t, "the call", func() error { return a.AppendEntries("n2", "n2", r, &raft.AppendEntriesResponse{}) })
+		for _, r := range []*raft.AppendEntriesRequest{
+			appendOf("n1", 5, 7, 1), heartbeatOf("n1", 5), heartbeatOf("n1", 5),
+		} {
+			err := returns(t, "the call", func() error {
+				return a.AppendEntries("n2", "n2", r, &raft.AppendEntriesResponse{})
+			})
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -45,7 +45,9 @@ func TestMisdirected_ResolvesAgain(t *testing.T) {
 			var leadsTo atomic.Value
 			leadsTo.Store("n3")
 			a := m.add(t, "n1", func(o *Options) {
-				o.DialContext = func(ctx context.Context, _ string) (net.Conn, error) { return m.dial(ctx, leadsTo.Load().(string)) }
+				o.DialContext = func(ctx context.Context, _ string) (net.Conn, error) {
+					return m.dial(ctx, leadsTo.Load().(string))
+				}
 			})
 			answer(t, m.add(t, "n2", nil), accept)
 			m.add(t, "n3", nil)
@@ -58,7 +60,8 @@ func TestMisdirected_ResolvesAgain(t *testing.T) {
 	}
 }
 
-// An append that reaches the wrong node waits for the right one: a failure would make Raft back off.
+// An append that reaches the wrong node waits for the right one: a failure would make Raft back
+// off.
 func TestMisdirected_AppendWaits(t *testing.T) {
 	m := newMesh()
 	a := m.add(t, "n1", func(o *Options) { o.Heartbeat = 20 * time.Millisecond })

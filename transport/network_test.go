@@ -33,7 +33,10 @@ func TestNetworkDirections(t *testing.T) {
 	}
 	check := func(what string, before12, after12, before21, after21 bool) {
 		t.Helper()
-		got := [...]bool{blocked(n.Before, "n1", "n2"), blocked(after, "n1", "n2"), blocked(n.Before, "n2", "n1"), blocked(after, "n2", "n1")}
+		got := [...]bool{
+			blocked(n.Before, "n1", "n2"), blocked(after, "n1", "n2"), blocked(n.Before, "n2", "n1"),
+			blocked(after, "n2", "n1"),
+		}
 		if got != [...]bool{before12, after12, before21, after21} {
 			t.Errorf("%s: blocked %v", what, got)
 		}

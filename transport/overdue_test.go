@@ -100,8 +100,12 @@ func TestOverdue_DeadConnection(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			m, w := newMesh(), &wires{}
 			a := m.add(t, "n1", func(o *Options) {
-				o.DialContext, o.Heartbeat, o.AppendTimeout, o.PipelineDepth = w.dial(m), 100*time.Millisecond, time.Hour, depth
-				o.Dial = []grpc.DialOption{grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: time.Hour})} // it would do, much later
+				o.DialContext = w.dial(m)
+				o.Heartbeat = 100 * time.Millisecond
+				o.AppendTimeout = time.Hour
+				o.PipelineDepth = depth
+				// It would do, much later.
+				o.Dial = []grpc.DialOption{grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: time.Hour})}
 			})
 			answer(t, m.add(t, "n2", nil), accept)
 			send := sender(t, a, "n2")
@@ -120,7 +124,12 @@ func TestOverdue_DeadConnection(t *testing.T) {
 				_ = control.Close()
 			}
 			wait.Until(t, patience, func() error {
-				_ = a.AppendEntries("n2", "n2", &raft.AppendEntriesRequest{RPCHeader: header("n1"), Term: 1}, &raft.AppendEntriesResponse{})
+				_ = a.AppendEntries(
+					"n2",
+					"n2",
+					&raft.AppendEntriesRequest{RPCHeader: header("n1"), Term: 1},
+					&raft.AppendEntriesResponse{},
+				)
 				select {
 				case <-sent:
 					return nil

@@ -181,10 +181,19 @@ func TestPipelineFreesTheSender(t *testing.T) {
 		end    func(a *Transport, r *fakeRaft, stopPeer func())
 		want   error
 	}{
-		"no answer":      {change: func(o *Options) { o.AppendTimeout = 50 * time.Millisecond }, want: errNoProgress},
-		"new term":       {end: func(_ *Transport, r *fakeRaft, _ func()) { r.set(raft.Leader, 6) }, want: ErrNotLeading},
-		"stepped down":   {end: func(_ *Transport, r *fakeRaft, _ func()) { r.set(raft.Follower, 5) }, want: ErrNotLeading},
-		"shutdown":       {end: func(_ *Transport, r *fakeRaft, _ func()) { r.set(raft.Shutdown, 5) }, want: ErrNotLeading},
+		"no answer": {change: func(o *Options) { o.AppendTimeout = 50 * time.Millisecond }, want: errNoProgress},
+		"new term": {
+			end:  func(_ *Transport, r *fakeRaft, _ func()) { r.set(raft.Leader, 6) },
+			want: ErrNotLeading,
+		},
+		"stepped down": {
+			end:  func(_ *Transport, r *fakeRaft, _ func()) { r.set(raft.Follower, 5) },
+			want: ErrNotLeading,
+		},
+		"shutdown": {
+			end:  func(_ *Transport, r *fakeRaft, _ func()) { r.set(raft.Shutdown, 5) },
+			want: ErrNotLeading,
+		},
 		"closed":         {end: func(a *Transport, _ *fakeRaft, _ func()) { _ = a.Close() }, want: errClosed},
 		"disconnected":   {end: func(a *Transport, _ *fakeRaft, _ func()) { a.Disconnect("n2") }},
 		"peer went away": {end: func(_ *Transport, _ *fakeRaft, stop func()) { stop() }},
@@ -279,7 +288,8 @@ func TestSplit(t *testing.T) {
 			n += len(p.Entries)
 			last := i == len(parts)-1
 			if (!last && p.LeaderCommitIndex > prev) || (last && p.LeaderCommitIndex != 13) {
-				t.Errorf("size %d: part %d that ends at %d says that %d is committed", size, i, prev, p.LeaderCommitIndex)
+				t.Errorf("size %d: part %d that ends at %d says that %d is committed",
+					size, i, prev, p.LeaderCommitIndex)
 			}
 			if logBytes(p.Entries...) > size && len(p.Entries) > 1 {
 				t.Errorf("size %d: part %d has %d bytes", size, i, logBytes(p.Entries...))
@@ -319,7 +329,8 @@ func TestPipelineSendsOnlyNews(t *testing.T) {
 		select {
 		case r := <-got:
 			if r.PrevLogEntry != prev || len(r.Entries) != n || r.LeaderCommitIndex != commit {
-				t.Fatalf("%s: got %d entries after %d, commit %d", what, len(r.Entries), r.PrevLogEntry, r.LeaderCommitIndex)
+				t.Fatalf("%s: got %d entries after %d, commit %d",
+					what, len(r.Entries), r.PrevLogEntry, r.LeaderCommitIndex)
 			}
 		case <-time.After(long):
 			t.Fatalf("%s: nothing came", what)

@@ -119,7 +119,8 @@ func TestProbe_AsksTheNearestMajority(t *testing.T) {
 	}
 }
 
-// TestProbe_PassesOverWhoOwesAnAnswer: a follower that is lost delays one round, and not each until that is found out.
+// TestProbe_PassesOverWhoOwesAnAnswer: a follower that is lost delays one round, and not each until
+// that is found out.
 func TestProbe_PassesOverWhoOwesAnAnswer(t *testing.T) {
 	p, voters := newProbing(t, 1, 2), []raft.ServerID{"n1", "n2", "n3"}
 	lose := func(id raft.ServerID) {
@@ -142,7 +143,8 @@ func TestProbe_PassesOverWhoOwesAnAnswer(t *testing.T) {
 	}
 }
 
-// TestProbe_TellsOfCommits: a follower that is probed all the time gets no idle appends, and has to hear of renewed leases all the same.
+// TestProbe_TellsOfCommits: a follower that is probed all the time gets no idle appends, and has to
+// hear of renewed leases all the same.
 func TestProbe_TellsOfCommits(t *testing.T) {
 	p := newProbing(t, 1)
 	p.a.Committed(7, InPassing)
@@ -151,7 +153,8 @@ func TestProbe_TellsOfCommits(t *testing.T) {
 	}
 }
 
-// TestProbe_NotBehindOurDisk: the answer to a probe would not be read while the leader writes what its follower has already.
+// TestProbe_NotBehindOurDisk: the answer to a probe would not be read while the leader writes what
+// its follower has already.
 func TestProbe_NotBehindOurDisk(t *testing.T) {
 	p, voters := newProbing(t, 1), []raft.ServerID{"n1", "n2"}
 	l := p.pipelines["n2"]
@@ -174,7 +177,8 @@ func TestProbe_NotBehindOurDisk(t *testing.T) {
 	})
 }
 
-// TestProbe_NotBeforeTheFirstAppend: a new pipeline cannot send one, and the read would wait for it in vain.
+// TestProbe_NotBeforeTheFirstAppend: a new pipeline cannot send one, and the read would wait for it
+// in vain.
 func TestProbe_NotBeforeTheFirstAppend(t *testing.T) {
 	if l := lead(t, time.Minute); l.a.Probe([]raft.ServerID{"n1", "n2"}) {
 		t.Error("it is probed")

@@ -90,7 +90,12 @@ func TestBeforePreVote(t *testing.T) {
 		accept(rpc)
 	})
 	var pre raft.RequestPreVoteResponse
-	err := a.RequestPreVote("n2", "n2", &raft.RequestPreVoteRequest{RPCHeader: header("n1"), Term: 7, LastLogTerm: 6, LastLogIndex: 42}, &pre)
+	err := a.RequestPreVote(
+		"n2",
+		"n2",
+		&raft.RequestPreVoteRequest{RPCHeader: header("n1"), Term: 7, LastLogTerm: 6, LastLogIndex: 42},
+		&pre,
+	)
 	if err != nil || !pre.Granted || early.Load() {
 		t.Errorf("%+v, %v; before it waited: %v", pre, err, early.Load())
 	}
@@ -112,13 +117,28 @@ func TestDeadlines(t *testing.T) {
 			return a.AppendEntries("n2", "n2", appendOf("n1", 5, 1, 1), &raft.AppendEntriesResponse{})
 		},
 		KindVote: func() error {
-			return a.RequestVote("n2", "n2", &raft.RequestVoteRequest{RPCHeader: header("n1"), Term: 7}, &raft.RequestVoteResponse{})
+			return a.RequestVote(
+				"n2",
+				"n2",
+				&raft.RequestVoteRequest{RPCHeader: header("n1"), Term: 7},
+				&raft.RequestVoteResponse{},
+			)
 		},
 		KindPreVote: func() error {
-			return a.RequestPreVote("n2", "n2", &raft.RequestPreVoteRequest{RPCHeader: header("n1"), Term: 7}, &raft.RequestPreVoteResponse{})
+			return a.RequestPreVote(
+				"n2",
+				"n2",
+				&raft.RequestPreVoteRequest{RPCHeader: header("n1"), Term: 7},
+				&raft.RequestPreVoteResponse{},
+			)
 		},
 		KindTimeoutNow: func() error {
-			return a.TimeoutNow("n2", "n2", &raft.TimeoutNowRequest{RPCHeader: header("n1")}, &raft.TimeoutNowResponse{})
+			return a.TimeoutNow(
+				"n2",
+				"n2",
+				&raft.TimeoutNowRequest{RPCHeader: header("n1")},
+				&raft.TimeoutNowResponse{},
+			)
 		},
 	} {
 		if err := call(); status.Code(errors.Unwrap(err)) != codes.DeadlineExceeded {
@@ -149,7 +169,10 @@ func TestTimeoutNowIsDroppedWhenLate(t *testing.T) {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), long)
 	defer cancel()
-	_, err = pb.NewRaftServiceClient(conn).TimeoutNow(ctx, &pb.TimeoutNowRequest{Header: headerToProto(header("n1")), DropAfterMs: 30})
+	_, err = pb.NewRaftServiceClient(conn).TimeoutNow(ctx, &pb.TimeoutNowRequest{
+		Header:      headerToProto(header("n1")),
+		DropAfterMs: 30,
+	})
 	if status.Code(err) != codes.DeadlineExceeded || ctx.Err() != nil {
 		t.Fatal(err)
 	}

@@ -50,8 +50,8 @@ func readAll(rpc raft.RPC) error {
 	return err
 }
 
-// afterHeartbeat plays a Raft node that gets snapshots as f does, each after a heartbeat: without that a
-// candidate stays one, and takes the sender for its leader for ever.
+// afterHeartbeat plays a Raft node that gets snapshots as f does, each after a heartbeat: without
+// that a candidate stays one, and takes the sender for its leader for ever.
 func afterHeartbeat(f func(raft.RPC)) func(raft.RPC) {
 	follows := false
 	return func(rpc raft.RPC) {
@@ -100,7 +100,8 @@ func TestInstallSnapshot(t *testing.T) {
 	}
 }
 
-// The leader keeps its log while a peer catches up. A peer that is lost, or that an earlier term left, must not keep it from being compacted.
+// The leader keeps its log while a peer catches up. A peer that is lost, or that an earlier term
+// left, must not keep it from being compacted.
 func TestCatchingUpEnds(t *testing.T) {
 	for name, end := range map[string]func(*fakeRaft, *peer){
 		"with the term":                func(r *fakeRaft, _ *peer) { r.set(raft.Leader, 7) },
@@ -112,7 +113,13 @@ func TestCatchingUpEnds(t *testing.T) {
 			answer(t, b, afterHeartbeat(install(new(bytes.Buffer))))
 			leader := &fakeRaft{state: raft.Leader, term: 5}
 			leader.bind(a)
-			err := a.InstallSnapshot("n2", "n2", snapshotOf(1), new(raft.InstallSnapshotResponse), strings.NewReader("x"))
+			err := a.InstallSnapshot(
+				"n2",
+				"n2",
+				snapshotOf(1),
+				new(raft.InstallSnapshotResponse),
+				strings.NewReader("x"),
+			)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -133,7 +140,15 @@ func TestSnapshotReaderGivesDataAndEnd(t *testing.T) {
 	parts <- snapshotPart{msg: chunk("ab")}
 	parts <- snapshotPart{msg: chunk("c")}
 	parts <- snapshotPart{err: io.EOF}
-	r := &snapshotReader{ctx: context.Background(), stop: context.Background(), parts: parts, idle: long, silence: long, heard: time.Now, left: 3}
+	r := &snapshotReader{
+		ctx:     context.Background(),
+		stop:    context.Background(),
+		parts:   parts,
+		idle:    long,
+		silence: long,
+		heard:   time.Now,
+		left:    3,
+	}
 	if err := iotest.TestReader(r, []byte("abc")); err != nil {
 		t.Fatal(err)
 	}
@@ -153,7 +168,15 @@ func TestSnapshotReaderRefuses(t *testing.T) {
 		for _, p := range parts {
 			in <- p
 		}
-		r := &snapshotReader{ctx: context.Background(), stop: context.Background(), parts: in, idle: long, silence: long, heard: time.Now, left: 3}
+		r := &snapshotReader{
+			ctx:     context.Background(),
+			stop:    context.Background(),
+			parts:   in,
+			idle:    long,
+			silence: long,
+			heard:   time.Now,
+			left:    3,
+		}
 		_, err := io.ReadAll(r)
 		if err == nil {
 			t.Errorf("%s: no error", name)
@@ -175,7 +198,8 @@ func (c closer) Close() error {
 	return nil
 }
 
-// Raft waits for a peer that is away, like with an append, but not with an open snapshot: that is made anew.
+// Raft waits for a peer that is away, like with an append, but not with an open snapshot: that is
+// made anew.
 func TestSnapshotWaitsForThePeer(t *testing.T) {
 	m := newMesh()
 	m.move("n2", "down")
@@ -291,7 +315,9 @@ func TestSnapshotReaderHasAnIdleTimeout(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	err = stream.Send(&pb.InstallSnapshotRequest{Part: &pb.InstallSnapshotRequest_Header{Header: snapshotRequestToProto(snapshotOf(10))}})
+	err = stream.Send(&pb.InstallSnapshotRequest{
+		Part: &pb.InstallSnapshotRequest_Header{Header: snapshotRequestToProto(snapshotOf(10))},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -311,7 +337,8 @@ func TestSnapshotReaderHasAnIdleTimeout(t *testing.T) {
 	}
 }
 
-// While Raft waits for a part it cannot vote. A sender that reads its disk for long is waited for, one that is gone is not.
+// While Raft waits for a part it cannot vote. A sender that reads its disk for long is waited for,
+// one that is gone is not.
 func TestSnapshotReaderGivesUpALostSender(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const alive = 5 * time.Second
@@ -339,7 +366,8 @@ func TestSnapshotReaderGivesUpALostSender(t *testing.T) {
 		tick := time.NewTicker(100 * time.Millisecond)
 		defer tick.Stop()
 		for begun := time.Now(); time.Since(begun) < alive; <-tick.C {
-			_ = a.AppendEntries("n2", "n2", heartbeatOf("n1", 5), &raft.AppendEntriesResponse{}) // Raft does not answer it
+			// Raft does not answer it.
+			_ = a.AppendEntries("n2", "n2", heartbeatOf("n1", 5), &raft.AppendEntriesResponse{})
 		}
 		<-done
 		close(release)

@@ -25,7 +25,8 @@ func askDeadConnection(t *testing.T) {
 	m, w := newMesh(), &wires{}
 	a := m.add(t, "n1", func(o *Options) {
 		o.DialContext, o.Heartbeat = w.dial(m), 2*time.Second
-		o.Dial = []grpc.DialOption{grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: time.Hour})} // it would do, much later
+		// It would do, much later.
+		o.Dial = []grpc.DialOption{grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: time.Hour})}
 	})
 	answer(t, m.add(t, "n2", nil), func(rpc raft.RPC) {
 		switch rpc.Command.(type) {
@@ -73,7 +74,13 @@ func askDeadConnection(t *testing.T) {
 			if p.dialledNow(controlConn) == control {
 				return errors.New("the dead connection is kept")
 			}
-			return a.AppendEntries("n2", "n2", &raft.AppendEntriesRequest{RPCHeader: header("n1"), Term: 1}, &raft.AppendEntriesResponse{}) // a heartbeat
+			// A heartbeat.
+			return a.AppendEntries(
+				"n2",
+				"n2",
+				&raft.AppendEntriesRequest{RPCHeader: header("n1"), Term: 1},
+				&raft.AppendEntriesResponse{},
+			)
 		})
 	}
 }

@@ -22,7 +22,16 @@ func TestAvailability_Usage(t *testing.T) {
 		{"--until", "1960-01-01"},
 	} {
 		var stderr strings.Builder
-		code := run(t.Context(), append([]string{"availability", "--timeout", "1s", "--endpoints", "unix:" + t.TempDir() + "/none"}, args...), nil, io.Discard, &stderr)
+		code := run(
+			t.Context(),
+			append(
+				[]string{"availability", "--timeout", "1s", "--endpoints", "unix:" + t.TempDir() + "/none"},
+				args...,
+			),
+			nil,
+			io.Discard,
+			&stderr,
+		)
 		if code != exitUsage || !strings.Contains(stderr.String(), strings.Join(args, " ")+" is not") {
 			t.Errorf("%q: exit code %d: %s", args, code, &stderr)
 		}
@@ -36,7 +45,9 @@ func TestAvailability_Usage(t *testing.T) {
 
 func TestAvailability_DaysStartWithTheRecord(t *testing.T) {
 	const day = 24 * 60 * 60_000
-	unknown, up := &pb.AvailabilityTotals{UnknownMs: day}, &pb.AvailabilityTotals{UpMs: day, AvailabilityPercent: new(100.0)}
+	unknown, up := &pb.AvailabilityTotals{
+		UnknownMs: day,
+	}, &pb.AvailabilityTotals{UpMs: day, AvailabilityPercent: new(100.0)}
 	r := &pb.GetAvailabilityResponse{}
 	for i, totals := range []*pb.AvailabilityTotals{unknown, up, unknown} {
 		r.Days = append(r.Days, &pb.AvailabilityDay{StartUnixMs: int64(i) * day, Totals: totals})
@@ -58,7 +69,13 @@ func TestHistory_SinceSaysWhyEntriesAreMissing(t *testing.T) {
 	endpoint := node.serve(t)
 	for limit, want := range map[string]string{"1": "raise or omit --limit", "5": "a group keeps its last 200"} {
 		var stderr strings.Builder
-		code := run(t.Context(), []string{"history", "chat", "--endpoints", endpoint, "--since", "1d", "--limit", limit}, nil, io.Discard, &stderr)
+		code := run(
+			t.Context(),
+			[]string{"history", "chat", "--endpoints", endpoint, "--since", "1d", "--limit", limit},
+			nil,
+			io.Discard,
+			&stderr,
+		)
 		if code != 0 || !strings.Contains(stderr.String(), want) {
 			t.Errorf("--limit %s: exit code %d: %s", limit, code, &stderr)
 		}

@@ -21,7 +21,10 @@ type fakeLevels struct {
 	level atomic.Uint32
 }
 
-func (f *fakeLevels) UpgradeCluster(_ context.Context, req *pb.UpgradeClusterRequest) (*pb.UpgradeClusterResponse, error) {
+func (f *fakeLevels) UpgradeCluster(
+	_ context.Context,
+	req *pb.UpgradeClusterRequest,
+) (*pb.UpgradeClusterResponse, error) {
 	resp := &pb.UpgradeClusterResponse{PreviousLevel: f.level.Load(), Level: 2, DryRun: req.GetDryRun()}
 	if !req.GetDryRun() {
 		f.level.Store(2)
@@ -63,7 +66,8 @@ func TestClusterUpgrade(t *testing.T) {
 	} {
 		var cluster fakeLevels
 		cluster.level.Store(tc.before)
-		code, stdout, stderr := runHere(t, nil, append([]string{"cluster", "upgrade", "--endpoints", cluster.serve(t)}, strings.Fields(tc.args)...)...)
+		code, stdout, stderr := runHere(t, nil,
+			append([]string{"cluster", "upgrade", "--endpoints", cluster.serve(t)}, strings.Fields(tc.args)...)...)
 		level := cluster.level.Load()
 		if code != tc.code || level != tc.after || !strings.Contains(stdout+stderr, tc.want) {
 			t.Errorf("%q at level %d: exit code %d, level %d, %s%s", tc.args, tc.before, code, level, stdout, stderr)

@@ -18,14 +18,20 @@ import (
 func TestEndpoints_OfDifferentClusters(t *testing.T) {
 	t.Setenv("HOME", t.TempDir())
 	ours, second := newFakeNode().serve(t), newFakeNode().serve(t)
-	other := newFakeNode().serve(t, grpc.UnaryInterceptor(func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
-		reply, err := handle(ctx, req)
-		if st, ok := reply.(*pb.StatusResponse); ok {
-			st.Header.ClusterId = "c-2"
-		}
-		return reply, err
-	}))
-	want := fmt.Sprintf(`the endpoints belong to different clusters (%s in cluster "c-1"; %s in cluster "c-2")`, ours, other)
+	other := newFakeNode().serve(
+		t,
+		grpc.UnaryInterceptor(
+			func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
+				reply, err := handle(ctx, req)
+				if st, ok := reply.(*pb.StatusResponse); ok {
+					st.Header.ClusterId = "c-2"
+				}
+				return reply, err
+			},
+		),
+	)
+	want := fmt.Sprintf(`the endpoints belong to different clusters (%s in cluster "c-1"; %s in cluster "c-2")`,
+		ours, other)
 	for command, prefix := range map[string]string{"status": "problem: ", "member list": "warning: "} {
 		output := func(endpoints string) string {
 			_, out, errs := runHere(t, nil, append(strings.Fields(command), "--endpoints", endpoints)...)

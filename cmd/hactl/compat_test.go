@@ -64,17 +64,54 @@ func TestCompat_ExitCodes(t *testing.T) {
 // jsonCommands run in this order against one fake node. Fields of API messages that the fake
 // leaves unset are covered by buf breaking.
 var jsonCommands = []string{
-	"version", "status", "primary chat", "watch --count 2", "history chat", "switchover chat", "failover chat --to n2 --yes",
-	"group list", "group show chat", "group set chat --drain 5s", "group pause chat", "group resume chat", "group delete other --yes",
-	"member list", "member add n4 127.0.0.1:7004", "member promote n2", "member demote n2", "member remove n2 --yes",
-	"leader show", "leader transfer",
-	"session -g chat put a x", "session -g chat append a y", "session -g chat get a", "session -g chat list", "session watch --count 2",
-	"session -g chat delete a", "session -g chat put b x", "session -g chat delete --prefix b --yes",
-	"model register llama:v7 --digest " + digest, "model list", "model show llama:v7", "model alias llama champion v7", "model retire llama:v6",
-	"rollout start chat llama:v7", "rollout status chat", "rollout pause chat", "rollout resume chat", "rollout abort chat",
-	"snapshot save state.hasnap", "snapshot inspect state.hasnap", "snapshot restore state.hasnap --yes",
-	"context set test", "context use test", "context list", "preset list", "preset show vllm",
-	"cert init --dir pki", "--version",
+	"version",
+	"status",
+	"primary chat",
+	"watch --count 2",
+	"history chat",
+	"switchover chat",
+	"failover chat --to n2 --yes",
+	"group list",
+	"group show chat",
+	"group set chat --drain 5s",
+	"group pause chat",
+	"group resume chat",
+	"group delete other --yes",
+	"member list",
+	"member add n4 127.0.0.1:7004",
+	"member promote n2",
+	"member demote n2",
+	"member remove n2 --yes",
+	"leader show",
+	"leader transfer",
+	"session -g chat put a x",
+	"session -g chat append a y",
+	"session -g chat get a",
+	"session -g chat list",
+	"session watch --count 2",
+	"session -g chat delete a",
+	"session -g chat put b x",
+	"session -g chat delete --prefix b --yes",
+	"model register llama:v7 --digest " + digest,
+	"model list",
+	"model show llama:v7",
+	"model alias llama champion v7",
+	"model retire llama:v6",
+	"rollout start chat llama:v7",
+	"rollout status chat",
+	"rollout pause chat",
+	"rollout resume chat",
+	"rollout abort chat",
+	"snapshot save state.hasnap",
+	"snapshot inspect state.hasnap",
+	"snapshot restore state.hasnap --yes",
+	"context set test",
+	"context use test",
+	"context list",
+	"preset list",
+	"preset show vllm",
+	"cert init --dir pki",
+	"--version",
 	"init --dir prod --hosts a.test --preset ollama",
 }
 
@@ -82,9 +119,14 @@ func TestCompat_JSON(t *testing.T) {
 	addr := newFakeNode().serve(t)
 	t.Chdir(t.TempDir())
 	t.Setenv("XDG_CONFIG_HOME", t.TempDir())
-	lines := append(compat.Fields[examined]("json", "preset test: "), compat.Fields[preset.Preset]("json", "preset: ")...)
-	lines = slices.Concat(lines, compat.Fields[verified]("json", "backup verify: "), compat.Fields[probeResult]("json", "drill probe: "),
-		compat.Fields[purgeResult]("json", "session purge: "))
+	lines := append(compat.Fields[examined]("json", "preset test: "),
+		compat.Fields[preset.Preset]("json", "preset: ")...)
+	lines = slices.Concat(
+		lines,
+		compat.Fields[verified]("json", "backup verify: "),
+		compat.Fields[probeResult]("json", "drill probe: "),
+		compat.Fields[purgeResult]("json", "session purge: "),
+	)
 	lines = append(lines, compat.Fields[apply.Step]("json", "apply step: ")...)
 	for _, command := range jsonCommands {
 		var stdout bytes.Buffer

@@ -9,7 +9,13 @@ import (
 
 func TestDashboard_RefusesOtherAddresses(t *testing.T) {
 	var stdout, stderr strings.Builder
-	code := run(t.Context(), []string{"dashboard", "--endpoints", newFakeNode().serve(t), "--listen", "7080"}, nil, &stdout, &stderr)
+	code := run(
+		t.Context(),
+		[]string{"dashboard", "--endpoints", newFakeNode().serve(t), "--listen", "7080"},
+		nil,
+		&stdout,
+		&stderr,
+	)
 	if code != exitUsage || stdout.Len() > 0 || !strings.Contains(stderr.String(), "is not a loopback address") {
 		t.Errorf("exit %d: %s%s", code, &stdout, &stderr)
 	}

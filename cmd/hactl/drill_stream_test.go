@@ -52,7 +52,9 @@ func TestDrill_Stream(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		p, err := (&app{target: target{TLSCA: "ca.pem"}}).newProber(drillOptions{probe: gate.URL + "/v1/chat/completions", keyFile: "key"})
+		p, err := (&app{
+			target: target{TLSCA: "ca.pem"},
+		}).newProber(drillOptions{probe: gate.URL + "/v1/chat/completions", keyFile: "key"})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -57,7 +57,9 @@ func TestDrill_Gap(t *testing.T) {
 			})
 			_ = retry.Sleep(t.Context(), 3*time.Second)
 			gap, failure := judgeDrill(passed, new(stop()), 2*time.Second)
-			if !strings.Contains(failure, c.failure) || (failure == "") != (c.failure == "") || c.outage < probeGrace && gap != c.outage+probeInterval {
+			if !strings.Contains(failure, c.failure) ||
+				(failure == "") != (c.failure == "") ||
+				c.outage < probeGrace && gap != c.outage+probeInterval {
 				t.Errorf("%s: gap %v, failure %q", name, gap, failure)
 			}
 		})

@@ -16,7 +16,9 @@ const hostile = "x\x1b[31m\u009b\u202e\u2066\x7f\ry"
 
 func assertEscaped(t *testing.T, what, text string) {
 	t.Helper()
-	if strings.ContainsAny(text, "\x1b\u009b\u202e\u2066\x7f\r") || !utf8.ValidString(text) || !strings.Contains(strings.ToLower(text), `\u202e`) {
+	if strings.ContainsAny(text, "\x1b\u009b\u202e\u2066\x7f\r") ||
+		!utf8.ValidString(text) ||
+		!strings.Contains(strings.ToLower(text), `\u202e`) {
 		t.Errorf("%s printed %q", what, text)
 	}
 }

@@ -26,10 +26,15 @@ func TestFailover_From(t *testing.T) {
 	}{
 		{"chat --force", exitUsage, `take group "chat" from n1, its primary under epoch 41?`},
 		{"chat --force --from n1 --yes", exitOK, "kernel update"},
-		{"chat --force --from n2 --yes", exitFailed, `group "chat" is not with n2: it is with n1, its primary under epoch 41`},
+		{
+			"chat --force --from n2 --yes",
+			exitFailed,
+			`group "chat" is not with n2: it is with n1, its primary under epoch 41`,
+		},
 		{"chat --yes --from=", exitUsage, "leave --from out"},
 	} {
-		code, stdout, stderr := runHere(t, nil, append([]string{"failover", "--endpoints", newFakeNode().serve(t)}, strings.Fields(tc.args)...)...)
+		code, stdout, stderr := runHere(t, nil,
+			append([]string{"failover", "--endpoints", newFakeNode().serve(t)}, strings.Fields(tc.args)...)...)
 		if code != tc.code || !strings.Contains(stdout+stderr, tc.want) {
 			t.Errorf("%s: exit code %d, %s%s", tc.args, code, stdout, stderr)
 		}
@@ -47,7 +52,15 @@ func TestFailover_JustAfterAnother(t *testing.T) {
 		switchover = pb.TransitionKind_TRANSITION_KIND_SWITCHOVER
 	)
 	moved := func(kind pb.TransitionKind, epoch uint64, ago time.Duration) *pb.Transition {
-		return &pb.Transition{Group: "chat", Kind: kind, From: "n0", To: "n1", Epoch: epoch, Reason: "lease expired", GrantedUnixMs: time.Now().Add(-ago).UnixMilli()}
+		return &pb.Transition{
+			Group:         "chat",
+			Kind:          kind,
+			From:          "n0",
+			To:            "n1",
+			Epoch:         epoch,
+			Reason:        "lease expired",
+			GrantedUnixMs: time.Now().Add(-ago).UnixMilli(),
+		}
 	}
 	lately := moved(byItself, 41, 4*time.Second)
 	for name, tc := range map[string]struct {
@@ -57,33 +70,71 @@ func TestFailover_JustAfterAnother(t *testing.T) {
 		code    int
 		want    string
 	}{
-		"the cluster was faster":                {"--yes", []*pb.Transition{lately}, false, exitFailed, took},
-		"what to do":                            {"--yes", []*pb.Transition{lately}, false, exitFailed, advice},
-		"nobody to ask":                         {"", []*pb.Transition{lately}, false, exitFailed, advice},
-		"a second try":                          {"--yes", []*pb.Transition{moved(byHand, 41, time.Second), moved(byItself, 30, time.Hour)}, false, exitFailed, took},
-		"who has to go is named":                {"--yes --from n1", []*pb.Transition{lately}, false, exitOK, done},
-		"who is next is named":                  {"--yes --to n2", []*pb.Transition{lately}, false, exitOK, done},
-		"it goes to and fro":                    {"--yes", []*pb.Transition{lately, moved(byItself, 30, 9*time.Second)}, false, exitOK, done},
-		"after a switchover":                    {"--yes", []*pb.Transition{moved(switchover, 41, 4*time.Second)}, false, exitOK, done},
-		"two minutes later":                     {"--yes", []*pb.Transition{moved(byItself, 41, 2*time.Minute)}, false, exitOK, done},
-		"the clock of the leader is an hour on": {"--yes", []*pb.Transition{moved(byItself, 41, -time.Hour)}, false, exitOK, done},
-		"the group has moved on":                {"--yes", []*pb.Transition{moved(byItself, 40, 4*time.Second)}, false, exitOK, done},
-		"it is lost again":                      {"--yes", []*pb.Transition{lately}, true, exitOK, done},
+		"the cluster was faster": {"--yes", []*pb.Transition{lately}, false, exitFailed, took},
+		"what to do":             {"--yes", []*pb.Transition{lately}, false, exitFailed, advice},
+		"nobody to ask":          {"", []*pb.Transition{lately}, false, exitFailed, advice},
+		"a second try": {
+			"--yes",
+			[]*pb.Transition{moved(byHand, 41, time.Second), moved(byItself, 30, time.Hour)},
+			false,
+			exitFailed,
+			took,
+		},
+		"who has to go is named": {"--yes --from n1", []*pb.Transition{lately}, false, exitOK, done},
+		"who is next is named":   {"--yes --to n2", []*pb.Transition{lately}, false, exitOK, done},
+		"it goes to and fro": {
+			"--yes",
+			[]*pb.Transition{lately, moved(byItself, 30, 9*time.Second)},
+			false,
+			exitOK,
+			done,
+		},
+		"after a switchover": {
+			"--yes",
+			[]*pb.Transition{moved(switchover, 41, 4*time.Second)},
+			false,
+			exitOK,
+			done,
+		},
+		"two minutes later": {
+			"--yes",
+			[]*pb.Transition{moved(byItself, 41, 2*time.Minute)},
+			false,
+			exitOK,
+			done,
+		},
+		"the clock of the leader is an hour on": {
+			"--yes",
+			[]*pb.Transition{moved(byItself, 41, -time.Hour)},
+			false,
+			exitOK,
+			done,
+		},
+		"the group has moved on": {
+			"--yes",
+			[]*pb.Transition{moved(byItself, 40, 4*time.Second)},
+			false,
+			exitOK,
+			done,
+		},
+		"it is lost again": {"--yes", []*pb.Transition{lately}, true, exitOK, done},
 	} {
 		n := newFakeNode()
 		n.history = tc.history
 		if tc.vacant {
 			n.group.Holder = ""
 		}
-		code, stdout, stderr := runHere(t, nil, append([]string{"failover", "chat", "--force", "--endpoints", n.serve(t)}, strings.Fields(tc.args)...)...)
+		code, stdout, stderr := runHere(t, nil,
+			append([]string{"failover", "chat", "--force", "--endpoints", n.serve(t)}, strings.Fields(tc.args)...)...)
 		if code != tc.code || !strings.Contains(stdout+stderr, tc.want) {
 			t.Errorf("%s: exit code %d, %s%s", name, code, stdout, stderr)
 		}
 	}
 }
 
-// Who is rid of a primary by an automatic failover does not lose the next one, too: what is meant is known before a leader has to answer.
-// If that is silent another has to answer all the same, or else the order could go to one that is frozen.
+// Who is rid of a primary by an automatic failover does not lose the next one, too: what is meant
+// is known before a leader has to answer. If that is silent another has to answer all the same, or
+// else the order could go to one that is frozen.
 func TestFailover_MovedOnMeanwhile(t *testing.T) {
 	for _, tc := range []struct {
 		args, answers string
@@ -96,9 +147,12 @@ func TestFailover_MovedOnMeanwhile(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			n := newFakeNode()
 			n.id, n.movedTo, n.groups = tc.answers, 52, []string{"chat"}
-			code, stdout, stderr := runHere(t, nil, append(strings.Fields(tc.args), "--endpoints", frozen(t)+","+n.serve(t))...)
+			code, stdout, stderr := runHere(t, nil,
+				append(strings.Fields(tc.args), "--endpoints", frozen(t)+","+n.serve(t))...)
 			waited := n.group.GetEpoch() == n.movedTo
-			if code != exitFailed || !strings.Contains(stderr, "the group has moved on since epoch 41") || waited != tc.waits {
+			if code != exitFailed ||
+				!strings.Contains(stderr, "the group has moved on since epoch 41") ||
+				waited != tc.waits {
 				t.Fatalf("%+v: exit code %d, a leader was waited for: %v, %s%s", tc, code, waited, stdout, stderr)
 			}
 		})
@@ -134,10 +188,15 @@ func TestFirstStatus(t *testing.T) {
 	follower.id, alone.id, alone.leaderless = "n2", "n3", true
 	told := make(chan struct{})
 	followedBy := follower.serve(t, grpc.StatsHandler(hungUp{sync.OnceFunc(func() { close(told) })}))
-	ledBy := leader.serve(t, grpc.UnaryInterceptor(func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
-		<-told
-		return handle(ctx, req)
-	}))
+	ledBy := leader.serve(
+		t,
+		grpc.UnaryInterceptor(
+			func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
+				<-told
+				return handle(ctx, req)
+			},
+		),
+	)
 	aloneAt := alone.serve(t)
 	for _, tc := range []struct {
 		endpoints         []string
@@ -174,7 +233,8 @@ func TestFailoverQuestion(t *testing.T) {
 	}
 }
 
-// A node that was cut off, or removed, comes first among the endpoints: it is no reason to say that nobody leads.
+// A node that was cut off, or removed, comes first among the endpoints: it is no reason to say that
+// nobody leads.
 func TestStatus_OfOneThatIsCutOff(t *testing.T) {
 	t.Setenv("HOME", t.TempDir())
 	leader, alone := newFakeNode(), newFakeNode()

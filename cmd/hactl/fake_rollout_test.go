@@ -27,8 +27,13 @@ func (n *fakeNode) StartRollout(_ context.Context, req *pb.StartRolloutRequest) 
 		return nil, hastate.ToStatus(fmt.Errorf("%w: 3 sessions are pinned to another model", hastate.ErrPrecondition))
 	}
 	n.rollout = &pb.Rollout{
-		Group: req.GetGroup(), Number: 5, Target: req.GetTarget(), Previous: &pb.ModelRef{Name: "llama", Version: "v6", Digest: oldDigest},
-		Plan: req.GetPlan(), Phase: pb.RolloutPhase_ROLLOUT_PHASE_RUNNING, StartedUnixMs: time.Date(2026, 3, 1, 2, 0, 0, 0, time.UTC).UnixMilli(),
+		Group:         req.GetGroup(),
+		Number:        5,
+		Target:        req.GetTarget(),
+		Previous:      &pb.ModelRef{Name: "llama", Version: "v6", Digest: oldDigest},
+		Plan:          req.GetPlan(),
+		Phase:         pb.RolloutPhase_ROLLOUT_PHASE_RUNNING,
+		StartedUnixMs: time.Date(2026, 3, 1, 2, 0, 0, 0, time.UTC).UnixMilli(),
 	}
 	return &pb.StartRolloutResponse{Header: n.header(), Rollout: proto.CloneOf(n.rollout)}, nil
 }
@@ -57,8 +62,11 @@ func (n *fakeNode) GetRollout(_ context.Context, req *pb.GetRolloutRequest) (*pb
 	}
 	for i, id := range []string{"n1", "n2"} {
 		m := &pb.InstanceModel{
-			NodeId: id, Desired: n.rollout.GetTarget(), Observed: &pb.ModelRef{Name: "llama", Version: "v6", Digest: oldDigest},
-			State: pb.InstanceState_INSTANCE_STATE_READY, Primary: i == 0,
+			NodeId:   id,
+			Desired:  n.rollout.GetTarget(),
+			Observed: &pb.ModelRef{Name: "llama", Version: "v6", Digest: oldDigest},
+			State:    pb.InstanceState_INSTANCE_STATE_READY,
+			Primary:  i == 0,
 		}
 		if n.looks > i+1 {
 			m.Observed, m.Step = n.rollout.GetTarget(), pb.RolloutInstanceState_ROLLOUT_INSTANCE_STATE_PASSED
@@ -84,7 +92,8 @@ func (n *fakeNode) SteerRollout(_ context.Context, req *pb.SteerRolloutRequest) 
 
 func (n *fakeNode) RetireModel(_ context.Context, req *pb.RetireModelRequest) (*pb.RetireModelResponse, error) {
 	if req.GetVersion() == "v7" {
-		return nil, hastate.ToStatus(fmt.Errorf("%w: version v7 is used by the alias champion", hastate.ErrPrecondition))
+		return nil, hastate.ToStatus(fmt.Errorf("%w: version v7 is used by the alias champion",
+			hastate.ErrPrecondition))
 	}
 	return &pb.RetireModelResponse{Header: n.header()}, nil
 }

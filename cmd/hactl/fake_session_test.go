@@ -75,7 +75,11 @@ func (n *fakeNode) applyOp(op *pb.SessionOp) (*pb.SessionOpResult, error) {
 	case *pb.SessionOp_Put:
 		s := o.Put.GetSession()
 		if _, ok := n.sessions[s.GetId()]; ok && o.Put.GetIfAbsent() {
-			return nil, &hastate.ConflictError{Key: "chat/" + s.GetId(), CurrentRevision: n.sessions[s.GetId()].GetRevision(), Reason: "it exists"}
+			return nil, &hastate.ConflictError{
+				Key:             "chat/" + s.GetId(),
+				CurrentRevision: n.sessions[s.GetId()].GetRevision(),
+				Reason:          "it exists",
+			}
 		}
 		s.Revision = n.revision
 		n.sessions[s.GetId()] = s
@@ -87,7 +91,11 @@ func (n *fakeNode) applyOp(op *pb.SessionOp) (*pb.SessionOpResult, error) {
 			n.sessions[s.Id] = s
 		}
 		if o.Append.GetOffset() != uint64(len(s.GetValue())) {
-			return nil, &hastate.ConflictError{Key: "chat/" + s.GetId(), CurrentOffset: uint64(len(s.GetValue())), Reason: "the offset is not the end"}
+			return nil, &hastate.ConflictError{
+				Key:           "chat/" + s.GetId(),
+				CurrentOffset: uint64(len(s.GetValue())),
+				Reason:        "the offset is not the end",
+			}
 		}
 		s.Value = append(slices.Clone(s.Value), o.Append.GetData()...)
 		return &pb.SessionOpResult{EndOffset: uint64(len(s.GetValue()))}, nil
@@ -136,8 +144,24 @@ func (n *fakeNode) SharedWatch(stream grpc.BidiStreamingServer[pb.SharedWatchReq
 	}
 	ids := []uint64{req.GetBegin()[0].GetId()}
 	err = stream.Send(&pb.SharedWatchResponse{Header: n.header(), Notices: []*pb.SharedWatchNotice{
-		{Ids: ids, Revision: 71, Event: &pb.SessionEvent{Revision: 71, Session: &pb.Session{Group: "chat", Id: "a", Owner: "n1", Value: []byte("xyz"), Revision: 71}}},
-		{Ids: ids, Revision: 72, Event: &pb.SessionEvent{Revision: 72, Session: &pb.Session{Group: "chat", Id: "a"}, Deleted: true, Expired: true}},
+		{
+			Ids:      ids,
+			Revision: 71,
+			Event: &pb.SessionEvent{
+				Revision: 71,
+				Session:  &pb.Session{Group: "chat", Id: "a", Owner: "n1", Value: []byte("xyz"), Revision: 71},
+			},
+		},
+		{
+			Ids:      ids,
+			Revision: 72,
+			Event: &pb.SessionEvent{
+				Revision: 72,
+				Session:  &pb.Session{Group: "chat", Id: "a"},
+				Deleted:  true,
+				Expired:  true,
+			},
+		},
 	}})
 	if err != nil {
 		return err

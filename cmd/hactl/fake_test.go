@@ -68,7 +68,11 @@ func newFakeNode() *fakeNode {
 			Name: "chat", Phase: pb.GroupPhase_GROUP_PHASE_SERVING, Holder: "n1", Epoch: 41, TtlMs: 1200, Revision: 68,
 			Policy: &pb.GroupPolicy{TtlMs: 1200, DrainMs: 5000},
 		},
-		model: &pb.ModelVersion{Ref: &pb.ModelRef{Name: "llama", Version: "v7", Digest: digest}, Engine: "vllm", Uri: "hf:org/llama"},
+		model: &pb.ModelVersion{
+			Ref:    &pb.ModelRef{Name: "llama", Version: "v7", Digest: digest},
+			Engine: "vllm",
+			Uri:    "hf:org/llama",
+		},
 		alias: &pb.ModelAlias{Name: "llama", Alias: "champion", Version: "v7"},
 	}
 }
@@ -77,8 +81,15 @@ func newFakeNode() *fakeNode {
 func newArchive() []byte {
 	state := bytes.NewBufferString("the state")
 	header := &pb.ArchiveHeader{
-		Format: snapshot.Format, ClusterId: "c-1", Index: 99, Term: 3, Revision: 70, StateBytes: uint64(state.Len()), Backup: true,
-		CreatedUnixMs: time.Date(2026, 3, 1, 2, 0, 0, 0, time.UTC).UnixMilli(), Version: "v0.1.0",
+		Format:        snapshot.Format,
+		ClusterId:     "c-1",
+		Index:         99,
+		Term:          3,
+		Revision:      70,
+		StateBytes:    uint64(state.Len()),
+		Backup:        true,
+		CreatedUnixMs: time.Date(2026, 3, 1, 2, 0, 0, 0, time.UTC).UnixMilli(),
+		Version:       "v0.1.0",
 	}
 	var archive bytes.Buffer
 	if _, err := snapshot.WriteArchive(&archive, header, state); err != nil {
@@ -137,7 +148,15 @@ func (n *fakeNode) primaryOf(group string) *pb.Primary {
 	if n.leaderless { // for so long that the lease has run out
 		return &pb.Primary{Group: group, Phase: pb.GroupPhase_GROUP_PHASE_SERVING, Epoch: 41}
 	}
-	return &pb.Primary{Group: group, NodeId: "n1", Address: "10.0.0.1:8000", Epoch: 41, Phase: pb.GroupPhase_GROUP_PHASE_SERVING, ValidForMs: 1000, Model: n.model.GetRef()}
+	return &pb.Primary{
+		Group:      group,
+		NodeId:     "n1",
+		Address:    "10.0.0.1:8000",
+		Epoch:      41,
+		Phase:      pb.GroupPhase_GROUP_PHASE_SERVING,
+		ValidForMs: 1000,
+		Model:      n.model.GetRef(),
+	}
 }
 
 // unlessLocal is the trouble of a read that one node can answer.
@@ -160,15 +179,34 @@ func (n *fakeNode) members() []*pb.Member {
 		}
 	}
 	return []*pb.Member{
-		{NodeId: "n1", Address: "10.0.0.1:7001", Role: pb.MemberRole_MEMBER_ROLE_VOTER, Leader: true, Reachable: true, AppliedIndex: 99, Version: "v0.1.0"},
-		{NodeId: "n2", Address: "10.0.0.2:7001", Role: pb.MemberRole_MEMBER_ROLE_REPLICA, PromoteWhenCaughtUp: true, LastContactMs: 1500},
+		{
+			NodeId:       "n1",
+			Address:      "10.0.0.1:7001",
+			Role:         pb.MemberRole_MEMBER_ROLE_VOTER,
+			Leader:       true,
+			Reachable:    true,
+			AppliedIndex: 99,
+			Version:      "v0.1.0",
+		},
+		{
+			NodeId:              "n2",
+			Address:             "10.0.0.2:7001",
+			Role:                pb.MemberRole_MEMBER_ROLE_REPLICA,
+			PromoteWhenCaughtUp: true,
+			LastContactMs:       1500,
+		},
 	}
 }
 
 func (n *fakeNode) instances() []*pb.Instance {
 	return []*pb.Instance{{
-		Group: "chat", NodeId: "n1", Address: "10.0.0.1:8000", State: pb.InstanceState_INSTANCE_STATE_READY, Model: n.model.GetRef(),
-		Engine: "vllm 0.9", Tags: &pb.InstanceTags{Priority: 5, Zone: "a"},
+		Group:   "chat",
+		NodeId:  "n1",
+		Address: "10.0.0.1:8000",
+		State:   pb.InstanceState_INSTANCE_STATE_READY,
+		Model:   n.model.GetRef(),
+		Engine:  "vllm 0.9",
+		Tags:    &pb.InstanceTags{Priority: 5, Zone: "a"},
 	}}
 }
 
@@ -176,9 +214,18 @@ func (n *fakeNode) Status(context.Context, *pb.StatusRequest) (*pb.StatusRespons
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	resp := &pb.StatusResponse{
-		Header: n.header(), RaftState: "Follower", CommitIndex: 99, AppliedIndex: 99, Members: n.members(), Groups: []*pb.Group{proto.CloneOf(n.group)},
-		Instances: n.instances(), Primaries: []*pb.Primary{n.primaryOf("chat")}, Version: "v0.1.0", UptimeMs: 61_000, Profile: "lan",
-		Problems: []string{"n2 was not heard from for 1.5s"},
+		Header:       n.header(),
+		RaftState:    "Follower",
+		CommitIndex:  99,
+		AppliedIndex: 99,
+		Members:      n.members(),
+		Groups:       []*pb.Group{proto.CloneOf(n.group)},
+		Instances:    n.instances(),
+		Primaries:    []*pb.Primary{n.primaryOf("chat")},
+		Version:      "v0.1.0",
+		UptimeMs:     61_000,
+		Profile:      "lan",
+		Problems:     []string{"n2 was not heard from for 1.5s"},
 	}
 	if !n.leaderless {
 		resp.RaftState, resp.LeaderId, resp.LeaderAddress = "Leader", "n1", "10.0.0.1:7001"
@@ -191,7 +238,12 @@ func (n *fakeNode) ListMembers(_ context.Context, req *pb.ListMembersRequest) (*
 }
 
 func (n *fakeNode) AddMember(_ context.Context, req *pb.AddMemberRequest) (*pb.AddMemberResponse, error) {
-	m := &pb.Member{NodeId: req.GetNodeId(), Address: req.GetAddress(), Role: pb.MemberRole_MEMBER_ROLE_REPLICA, PromoteWhenCaughtUp: !req.GetReplica()}
+	m := &pb.Member{
+		NodeId:              req.GetNodeId(),
+		Address:             req.GetAddress(),
+		Role:                pb.MemberRole_MEMBER_ROLE_REPLICA,
+		PromoteWhenCaughtUp: !req.GetReplica(),
+	}
 	return &pb.AddMemberResponse{Header: n.header(), Member: m}, n.trouble(req.GetNodeId())
 }
 
@@ -207,11 +259,17 @@ func (n *fakeNode) DemoteMember(_ context.Context, req *pb.DemoteMemberRequest) 
 	return &pb.DemoteMemberResponse{Header: n.header()}, n.trouble(req.GetNodeId())
 }
 
-func (n *fakeNode) TransferLeadership(_ context.Context, req *pb.TransferLeadershipRequest) (*pb.TransferLeadershipResponse, error) {
+func (n *fakeNode) TransferLeadership(
+	_ context.Context,
+	req *pb.TransferLeadershipRequest,
+) (*pb.TransferLeadershipResponse, error) {
 	return &pb.TransferLeadershipResponse{Header: n.header(), LeaderId: req.GetTo()}, n.trouble(req.GetTo())
 }
 
-func (n *fakeNode) SaveSnapshot(_ *pb.SaveSnapshotRequest, stream grpc.ServerStreamingServer[pb.SaveSnapshotResponse]) error {
+func (n *fakeNode) SaveSnapshot(
+	_ *pb.SaveSnapshotRequest,
+	stream grpc.ServerStreamingServer[pb.SaveSnapshotResponse],
+) error {
 	for chunk := range slices.Chunk(n.archive, 7) {
 		if err := stream.Send(&pb.SaveSnapshotResponse{Chunk: chunk}); err != nil {
 			return err
@@ -220,7 +278,9 @@ func (n *fakeNode) SaveSnapshot(_ *pb.SaveSnapshotRequest, stream grpc.ServerStr
 	return nil
 }
 
-func (n *fakeNode) RestoreSnapshot(stream grpc.ClientStreamingServer[pb.RestoreSnapshotRequest, pb.RestoreSnapshotResponse]) error {
+func (n *fakeNode) RestoreSnapshot(
+	stream grpc.ClientStreamingServer[pb.RestoreSnapshotRequest, pb.RestoreSnapshotResponse],
+) error {
 	var got []byte
 	for {
 		msg, err := stream.Recv()
@@ -250,7 +310,12 @@ func (n *fakeNode) GetGroup(_ context.Context, req *pb.GetGroupRequest) (*pb.Get
 	}
 	g := proto.CloneOf(n.group)
 	g.Name = req.GetGroup()
-	return &pb.GetGroupResponse{Header: n.header(), Group: g, Instances: n.instances(), Primary: n.primaryOf(g.GetName())}, n.trouble(req.GetGroup())
+	return &pb.GetGroupResponse{
+		Header:    n.header(),
+		Group:     g,
+		Instances: n.instances(),
+		Primary:   n.primaryOf(g.GetName()),
+	}, n.trouble(req.GetGroup())
 }
 
 func (n *fakeNode) ListGroups(context.Context, *pb.ListGroupsRequest) (*pb.ListGroupsResponse, error) {
@@ -265,14 +330,25 @@ func (n *fakeNode) ListGroups(context.Context, *pb.ListGroupsRequest) (*pb.ListG
 			groups = append(groups, &pb.Group{Name: name})
 		}
 	}
-	return &pb.ListGroupsResponse{Header: n.header(), Groups: groups, Instances: n.instances(), Primaries: []*pb.Primary{n.primaryOf("chat")}}, n.trouble("")
+	return &pb.ListGroupsResponse{
+		Header:    n.header(),
+		Groups:    groups,
+		Instances: n.instances(),
+		Primaries: []*pb.Primary{n.primaryOf("chat")},
+	}, n.trouble("")
 }
 
 func (n *fakeNode) Watch(req *pb.WatchRequest, stream grpc.ServerStreamingServer[pb.WatchResponse]) error {
 	sent := []*pb.WatchResponse{
 		{Header: n.header(), Revision: 68, Group: n.group, Primary: n.primaryOf("chat")},
 		{Header: n.header(), Revision: 69, Heartbeat: true, Primaries: []*pb.Primary{n.primaryOf("chat")}},
-		{Header: n.header(), Revision: 70, Group: n.group, Primary: n.primaryOf("empty"), Transition: transition("chat", "n2")},
+		{
+			Header:     n.header(),
+			Revision:   70,
+			Group:      n.group,
+			Primary:    n.primaryOf("empty"),
+			Transition: transition("chat", "n2"),
+		},
 	}
 	for _, m := range sent {
 		if m.GetRevision() > req.GetAfterRevision() {
@@ -315,9 +391,20 @@ func (n *fakeNode) DeleteGroup(_ context.Context, req *pb.DeleteGroupRequest) (*
 
 func transition(group, to string) *pb.Transition {
 	tr := &pb.Transition{
-		Group: group, Number: 4, Kind: pb.TransitionKind_TRANSITION_KIND_SWITCHOVER, Outcome: pb.TransitionOutcome_TRANSITION_OUTCOME_SERVING,
-		From: "n1", To: to, EpochBefore: 41, Epoch: 52, Reason: "kernel update", DetectedBy: "operator",
-		GrantedUnixMs: time.Date(2026, 3, 1, 2, 0, 0, 0, time.UTC).UnixMilli(), GrantMs: 12, PromoteMs: 340, ServeMs: 9,
+		Group:         group,
+		Number:        4,
+		Kind:          pb.TransitionKind_TRANSITION_KIND_SWITCHOVER,
+		Outcome:       pb.TransitionOutcome_TRANSITION_OUTCOME_SERVING,
+		From:          "n1",
+		To:            to,
+		EpochBefore:   41,
+		Epoch:         52,
+		Reason:        "kernel update",
+		DetectedBy:    "operator",
+		GrantedUnixMs: time.Date(2026, 3, 1, 2, 0, 0, 0, time.UTC).UnixMilli(),
+		GrantMs:       12,
+		PromoteMs:     340,
+		ServeMs:       9,
 	}
 	if to == "bad" {
 		tr.Outcome, tr.Detail = pb.TransitionOutcome_TRANSITION_OUTCOME_FAILED, "promote timed out"
@@ -327,7 +414,8 @@ func transition(group, to string) *pb.Transition {
 
 func (n *fakeNode) Switchover(ctx context.Context, req *pb.SwitchoverRequest) (*pb.SwitchoverResponse, error) {
 	if req.GetTo() == "n9" {
-		return nil, hastate.ToStatus(fmt.Errorf("%w: node %q has no instance of group %q: name one of n1, n2", hastate.ErrNotFound, req.GetTo(), req.GetGroup()))
+		return nil, hastate.ToStatus(fmt.Errorf("%w: node %q has no instance of group %q: name one of n1, n2",
+			hastate.ErrNotFound, req.GetTo(), req.GetGroup()))
 	}
 	if time.Until(time.UnixMilli(req.GetAtUnixMs())) > time.Minute { // a node waits, and looks for the group only then
 		return nil, hastate.ToStatus(fmt.Errorf("%w: nobody waits that long in a test", hastate.ErrInvalid))
@@ -353,7 +441,10 @@ func (n *fakeNode) Switchover(ctx context.Context, req *pb.SwitchoverRequest) (*
 	return &pb.SwitchoverResponse{Header: n.header(), Transition: tr}, n.trouble(req.GetGroup())
 }
 
-func (n *fakeNode) CancelSwitchover(_ context.Context, req *pb.CancelSwitchoverRequest) (*pb.CancelSwitchoverResponse, error) {
+func (n *fakeNode) CancelSwitchover(
+	_ context.Context,
+	req *pb.CancelSwitchoverRequest,
+) (*pb.CancelSwitchoverResponse, error) {
 	return &pb.CancelSwitchoverResponse{Header: n.header()}, n.trouble(req.GetGroup())
 }
 
@@ -363,7 +454,8 @@ func (n *fakeNode) Failover(_ context.Context, req *pb.FailoverRequest) (*pb.Fai
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if req.IfEpoch == nil || req.GetIfEpoch() != cmp.Or(n.movedTo, n.group.GetEpoch()) {
-		return nil, hastate.ToStatus(fmt.Errorf("%w: the group has moved on since epoch %d", hastate.ErrPrecondition, req.GetIfEpoch()))
+		return nil, hastate.ToStatus(fmt.Errorf("%w: the group has moved on since epoch %d",
+			hastate.ErrPrecondition, req.GetIfEpoch()))
 	}
 	return &pb.FailoverResponse{Header: n.header(), Transition: tr}, n.trouble(req.GetGroup())
 }
@@ -399,14 +491,21 @@ func (n *fakeNode) GetModel(_ context.Context, req *pb.GetModelRequest) (*pb.Get
 }
 
 func (n *fakeNode) ListModels(context.Context, *pb.ListModelsRequest) (*pb.ListModelsResponse, error) {
-	return &pb.ListModelsResponse{Header: n.header(), Models: []*pb.ModelVersion{n.model}, Aliases: []*pb.ModelAlias{n.alias}}, nil
+	return &pb.ListModelsResponse{
+		Header:  n.header(),
+		Models:  []*pb.ModelVersion{n.model},
+		Aliases: []*pb.ModelAlias{n.alias},
+	}, nil
 }
 
 func (n *fakeNode) SetAlias(_ context.Context, req *pb.SetAliasRequest) (*pb.SetAliasResponse, error) {
 	if req.GetIfVersion() != "" && req.GetIfVersion() != "v7" {
 		return nil, hastate.ToStatus(&hastate.ConflictError{Key: "llama@champion", Reason: "it points to v7"})
 	}
-	return &pb.SetAliasResponse{Header: n.header(), Alias: &pb.ModelAlias{Name: req.GetName(), Alias: req.GetAlias(), Version: req.GetVersion()}}, nil
+	return &pb.SetAliasResponse{
+		Header: n.header(),
+		Alias:  &pb.ModelAlias{Name: req.GetName(), Alias: req.GetAlias(), Version: req.GetVersion()},
+	}, nil
 }
 
 func (n *fakeNode) DeleteAlias(_ context.Context, req *pb.DeleteAliasRequest) (*pb.DeleteAliasResponse, error) {

@@ -75,8 +75,24 @@ func sameConfig(a, b config) bool {
 // codes to the terminal, and JSON and YAML are the message.
 func FuzzOutput(f *testing.F) {
 	for _, m := range []*pb.StatusResponse{
-		{Problems: []string{"a\nb\x1b[2J\u0085"}, LeaderId: "n1", UptimeMs: 1 << 63, Groups: []*pb.Group{{Name: "g\tx", Paused: true, PauseReason: "yes: no"}}},
-		{Instances: []*pb.Instance{{NodeId: "n", State: 99, Reason: "\u202eevil", Model: &pb.ModelRef{Name: "m"}, Tags: &pb.InstanceTags{Zone: "z"}}}, Members: []*pb.Member{{Role: 7}}},
+		{
+			Problems: []string{"a\nb\x1b[2J\u0085"},
+			LeaderId: "n1",
+			UptimeMs: 1 << 63,
+			Groups:   []*pb.Group{{Name: "g\tx", Paused: true, PauseReason: "yes: no"}},
+		},
+		{
+			Instances: []*pb.Instance{
+				{
+					NodeId: "n",
+					State:  99,
+					Reason: "\u202eevil",
+					Model:  &pb.ModelRef{Name: "m"},
+					Tags:   &pb.InstanceTags{Zone: "z"},
+				},
+			},
+			Members: []*pb.Member{{Role: 7}},
+		},
 	} {
 		b, err := proto.Marshal(m)
 		if err != nil {
@@ -105,7 +121,8 @@ func FuzzOutput(f *testing.F) {
 			}
 		}
 		// Seven lines of heads and between, and one for each record; one between after problems.
-		want := 8 + min(len(m.GetProblems()), 1) + len(m.GetMembers()) + len(m.GetGroups()) + len(m.GetInstances()) + len(m.GetProblems())
+		want := 8 + min(len(m.GetProblems()), 1) + len(m.GetMembers()) + len(m.GetGroups()) + len(m.GetInstances()) +
+			len(m.GetProblems())
 		if got := strings.Count(outputs[formatTable], "\n"); got != want {
 			t.Fatalf("%d lines, want %d:\n%s", got, want, outputs[formatTable])
 		}

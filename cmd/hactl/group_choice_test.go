@@ -57,12 +57,36 @@ func TestOnGroup(t *testing.T) {
 		{oneAt, "failover chta --yes", exitFailed, "", `group "chta" not found: there is chat`},
 		{oneAt, "switchover chta --at 1h", exitFailed, "", `group "chta" not found: there is chat`},
 		{oneAt, "switchover chat --to n9", exitFailed, "", `node "n9" has no instance of group "chat"`},
-		{twoAt, "failover --yes", exitFailed, "", "no other was named: there are chat and code\nnext: name one, and keep your other arguments: hactl failover chat ...\n"},
-		{twoAt, "group set --drain 7s", exitFailed, "", "no other was named: there are chat and code\nnext: name one, and keep your other arguments: hactl group set chat ...\n"},
-		{twoAt, "session put a hello", exitFailed, "", "no other was named: there are chat and code\nnext: name one, and keep your other arguments: hactl session put --group chat ...\n"},
+		{
+			twoAt,
+			"failover --yes",
+			exitFailed,
+			"",
+			"no other was named: there are chat and code\n" +
+				"next: name one, and keep your other arguments: hactl failover chat ...\n",
+		},
+		{
+			twoAt,
+			"group set --drain 7s",
+			exitFailed,
+			"",
+			"no other was named: there are chat and code\n" +
+				"next: name one, and keep your other arguments: hactl group set chat ...\n",
+		},
+		{
+			twoAt,
+			"session put a hello",
+			exitFailed,
+			"",
+			"no other was named: there are chat and code\n" +
+				"next: name one, and keep your other arguments: hactl session put --group chat ...\n",
+		},
 	} {
 		code, stdout, stderr := runHere(t, nil, append(strings.Fields(tc.args), "--endpoints", tc.at)...)
-		if code != tc.code || !strings.Contains(stdout, tc.stdout) || !strings.Contains(stderr, tc.stderr) || code == exitOK && stderr != tc.stderr {
+		if code != tc.code ||
+			!strings.Contains(stdout, tc.stdout) ||
+			!strings.Contains(stderr, tc.stderr) ||
+			code == exitOK && stderr != tc.stderr {
 			t.Errorf("%s: exit code %d\n%s%s", tc.args, code, stdout, stderr)
 		}
 	}

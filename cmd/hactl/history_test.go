@@ -14,10 +14,21 @@ import (
 // A switchover that was cancelled is shown between the grant of its epoch and the next one.
 func TestHistory_Cancelled(t *testing.T) {
 	resp := &pb.HistoryResponse{
-		Transitions: []*pb.Transition{{Number: 3, Epoch: 30}, {Number: 2, Epoch: 20, Outcome: pb.TransitionOutcome_TRANSITION_OUTCOME_SERVING}, {Number: 1, Epoch: 10}},
+		Transitions: []*pb.Transition{
+			{Number: 3, Epoch: 30},
+			{Number: 2, Epoch: 20, Outcome: pb.TransitionOutcome_TRANSITION_OUTCOME_SERVING},
+			{Number: 1, Epoch: 10},
+		},
 		Cancelled: []*pb.Transition{{
-			Epoch: 20, From: "n1", To: "n2", Kind: pb.TransitionKind_TRANSITION_KIND_SWITCHOVER, Outcome: pb.TransitionOutcome_TRANSITION_OUTCOME_CANCELLED,
-			EndedUnixMs: 1_700_000_000_000, GrantMs: 42_000, Reason: "operator: kernel", Detail: "an operator canceled the switchover",
+			Epoch:       20,
+			From:        "n1",
+			To:          "n2",
+			Kind:        pb.TransitionKind_TRANSITION_KIND_SWITCHOVER,
+			Outcome:     pb.TransitionOutcome_TRANSITION_OUTCOME_CANCELLED,
+			EndedUnixMs: 1_700_000_000_000,
+			GrantMs:     42_000,
+			Reason:      "operator: kernel",
+			Detail:      "an operator canceled the switchover",
 		}},
 	}
 	var out bytes.Buffer
@@ -26,7 +37,8 @@ func TestHistory_Cancelled(t *testing.T) {
 		t.Fatal(err)
 	}
 	lines := strings.Split(out.String(), "\n")
-	want := "- 2023-11-14T22:13:20.000Z switchover cancelled n1 n2 20 42s operator: kernel; an operator canceled the switchover"
+	want := "- 2023-11-14T22:13:20.000Z switchover cancelled n1 n2 20 42s operator: kernel; " +
+		"an operator canceled the switchover"
 	got := strings.Join(strings.Fields(lines[2]), " ")
 	if got != want || !strings.HasPrefix(lines[1], "3 ") || !strings.HasPrefix(lines[3], "2 ") {
 		t.Errorf("%s", out.String())
@@ -38,7 +50,10 @@ func TestHistory_Cancelled(t *testing.T) {
 
 func TestHistory_OutagesWithoutAGrant(t *testing.T) {
 	resp := &pb.HistoryResponse{
-		Transitions: []*pb.Transition{{Number: 2, Epoch: 20, GrantedUnixMs: 9000}, {Number: 1, Epoch: 10, GrantedUnixMs: 1000}},
+		Transitions: []*pb.Transition{
+			{Number: 2, Epoch: 20, GrantedUnixMs: 9000},
+			{Number: 1, Epoch: 10, GrantedUnixMs: 1000},
+		},
 		OtherOutages: []*pb.Outage{
 			{StartUnixMs: 8000, DownMs: 5000, Cause: pb.OutageCause_OUTAGE_CAUSE_NODE_LOST, Ongoing: true},
 			{StartUnixMs: 2000, DownMs: 3000, Cause: pb.OutageCause_OUTAGE_CAUSE_NO_QUORUM},

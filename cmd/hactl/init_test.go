@@ -48,18 +48,25 @@ func TestInit_Settings(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	out, files := runInit(t, exitOK, firstInit+" --backup-to s3://bucket/x --s3-endpoint http://127.0.0.1:1 --s3-credentials-file aws -- A=1 llama-server")
-	for _, want := range []string{"protect: true", "api_keys_file:", "resume: always", "balance: spread", "warm: true", "recipients: [age1", "credentials_file:", "[env, A=1, llama-server]"} {
+	out, files := runInit(t, exitOK,
+		firstInit+
+			" --backup-to s3://bucket/x --s3-endpoint http://127.0.0.1:1 --s3-credentials-file aws -- A=1 llama-server")
+	for _, want := range []string{
+		"protect: true", "api_keys_file:", "resume: always", "balance: spread", "warm: true", "recipients: [age1",
+		"credentials_file:", "[env, A=1, llama-server]",
+	} {
 		if config := files["prod/a.test/hanode.yaml"]; !strings.Contains(config, want) {
 			t.Errorf("no %q in:\n%s", want, config)
 		}
 	}
 	for path, data := range files {
-		if strings.Contains(path, ".test/") && (strings.Contains(data, "AGE-SECRET") || data == files["prod/ca.key"] || data == files["prod/admin.key"]) {
+		if strings.Contains(path, ".test/") &&
+			(strings.Contains(data, "AGE-SECRET") || data == files["prod/ca.key"] || data == files["prod/admin.key"]) {
 			t.Errorf("%s has a secret of the operator", path)
 		}
 	}
-	if !strings.Contains(out, "needs --metrics") || !strings.HasSuffix(out, "--probe https://w.test:8443/v1/chat/completions --probe-key-file prod/client-key\n") {
+	if !strings.Contains(out, "needs --metrics") ||
+		!strings.HasSuffix(out, "--probe https://w.test:8443/v1/chat/completions --probe-key-file prod/client-key\n") {
 		t.Errorf("want a warning, and the drill last:\n%s", out)
 	}
 
@@ -72,7 +79,10 @@ func TestInit_Settings(t *testing.T) {
 		t.Errorf("with --single-primary:\n%s", config)
 	}
 	cfg, err := loadConfig()
-	if err != nil || cfg.Current != "prod" || strings.Contains(cfg.Contexts["prod"].TLSCA, "other") || !cfg.Contexts["prod-2"].usesTLS() {
+	if err != nil ||
+		cfg.Current != "prod" ||
+		strings.Contains(cfg.Contexts["prod"].TLSCA, "other") ||
+		!cfg.Contexts["prod-2"].usesTLS() {
 		t.Errorf("the second cluster needs its own context: %+v, %v", cfg, err)
 	}
 }
@@ -81,7 +91,12 @@ func TestInit_Again(t *testing.T) {
 	inEmptyDir(t)
 	_, first := runInit(t, exitOK, firstInit+" --backup-to /mnt/b -- llama-server")
 	for args, code := range map[string]int{
-		"": exitOK, "-- llama-server": exitOK, "-- other": exitUsage, "--single-primary": exitUsage, "--hosts c.test --preset vllm": exitUsage, "--replace x.test": exitUsage,
+		"":                             exitOK,
+		"-- llama-server":              exitOK,
+		"-- other":                     exitUsage,
+		"--single-primary":             exitUsage,
+		"--hosts c.test --preset vllm": exitUsage,
+		"--replace x.test":             exitUsage,
 	} {
 		if _, files := runInit(t, code, firstInit+" "+args); !maps.Equal(files, first) {
 			t.Errorf("%q changed files", args)
@@ -89,7 +104,12 @@ func TestInit_Again(t *testing.T) {
 	}
 	runInit(t, exitOK, "--dir prod --hosts c.test")
 	out, files := runInit(t, exitOK, "--dir prod --hosts b.test --replace b.test")
-	listsHosts := map[string]bool{"prod/fleet.yaml": true, "prod/init.yaml": true, "prod/prometheus-targets.yaml": true, "prod/app-gate/gate.yaml": true}
+	listsHosts := map[string]bool{
+		"prod/fleet.yaml":              true,
+		"prod/init.yaml":               true,
+		"prod/prometheus-targets.yaml": true,
+		"prod/app-gate/gate.yaml":      true,
+	}
 	for path, data := range first {
 		if files[strings.Replace(path, "/b.test/", "/replaced/b.test.1/", 1)] != data && !listsHosts[path] {
 			t.Errorf("%s was overwritten", path)
@@ -113,7 +133,10 @@ func TestInit_Again(t *testing.T) {
 }
 
 func TestInit_ExposedServer(t *testing.T) {
-	for _, args := range []string{"--preset vllm -- vllm serve m --host=localhost", "--preset ollama -- OLLAMA_HOST=http://[::1]:11434 ollama serve"} {
+	for _, args := range []string{
+		"--preset vllm -- vllm serve m --host=localhost",
+		"--preset ollama -- OLLAMA_HOST=http://[::1]:11434 ollama serve",
+	} {
 		inEmptyDir(t)
 		if out, _ := runInit(t, exitOK, firstInit+" "+args); strings.Contains(out, "bypass") {
 			t.Errorf("%s: %s", args, out)
@@ -140,12 +163,21 @@ func TestInit_ExposedServer(t *testing.T) {
 func TestInit_Refused(t *testing.T) {
 	inEmptyDir(t)
 	for args, want := range map[string]string{
-		"--hosts ../x": "DNS name", "--hosts c.test:7001": "port", "--hosts 10.0.0.256": "IP address", "--hosts 0.0.0.0": "IP address",
-		"--hosts W.test": "twice", "--hosts ca": "reserved", "c.test": "commas",
-		"--preset tcp": "use one of", "--preset openai": "--target", "-- server --port 8443": "port",
-		"--vip llm.test": "--vip", "--hosts 192.0.2.1 --vip 192.0.2.1": "own address",
-		"-- docker compose up": "docker run",
-		"--backup-to backups":  "absolute", "--s3-endpoint http://127.0.0.1:1": "need --backup-to",
+		"--hosts ../x":                      "DNS name",
+		"--hosts c.test:7001":               "port",
+		"--hosts 10.0.0.256":                "IP address",
+		"--hosts 0.0.0.0":                   "IP address",
+		"--hosts W.test":                    "twice",
+		"--hosts ca":                        "reserved",
+		"c.test":                            "commas",
+		"--preset tcp":                      "use one of",
+		"--preset openai":                   "--target",
+		"-- server --port 8443":             "port",
+		"--vip llm.test":                    "--vip",
+		"--hosts 192.0.2.1 --vip 192.0.2.1": "own address",
+		"-- docker compose up":              "docker run",
+		"--backup-to backups":               "absolute",
+		"--s3-endpoint http://127.0.0.1:1":  "need --backup-to",
 	} {
 		if out, files := runInit(t, exitUsage, firstInit+" "+args); !strings.Contains(out, want) || len(files) > 0 {
 			t.Errorf("%s: %d files, want none and %q: %s", args, len(files), want, out)
@@ -173,7 +205,13 @@ func TestInit_FromTheFile(t *testing.T) {
 	const chat = "models:\n  chat: {preset: vllm, command: vllm serve /m, gpus: [0, 1], env: {HF_TOKEN: secret-1}}\n"
 	edit("hosts: [a, b, c]\n" + chat + "  old: {preset: ollama, command: ollama serve}")
 	out, first := runInit(t, exitOK, "--dir prod")
-	expect(out, "a, b, c: new server chat-gpu1 at http://127.0.0.1:7303", "sudo hanode install a\n", "drill chat --fault kill-server", "--probe-model chat")
+	expect(
+		out,
+		"a, b, c: new server chat-gpu1 at http://127.0.0.1:7303",
+		"sudo hanode install a\n",
+		"drill chat --fault kill-server",
+		"--probe-model chat",
+	)
 
 	edit("hosts: [a, b, d]\n" + strings.Replace(chat, "secret-1", "secret-2", 1))
 	first["prod/fleet.yaml"] = ""
@@ -182,10 +220,12 @@ func TestInit_FromTheFile(t *testing.T) {
 	if !maps.Equal(files, first) || strings.Contains(out, "secret") || strings.Contains(out, "scp") {
 		t.Errorf("a dry run wrote files, or printed a secret or a command:\n%s", out)
 	}
-	expect(out, "a/old-1: removed server", "-     - {model: old,", "- HF_TOKEN=(hidden)\n+ HF_TOKEN=(hidden)\n", "Nothing was written")
+	expect(out, "a/old-1: removed server", "-     - {model: old,", "- HF_TOKEN=(hidden)\n+ HF_TOKEN=(hidden)\n",
+		"Nothing was written")
 	out, _ = runInit(t, exitOK, "--dir prod")
 	expect(out, "hanode install d\n", "hanode install --force a\n", "hanode install --force b\n",
-		"ssh -t c sudo hanode install --remove", "auth revoke "+filepath.Join("prod", "replaced", "c.1", "c.pem"), "group delete old")
+		"ssh -t c sudo hanode install --remove", "auth revoke "+filepath.Join("prod", "replaced", "c.1", "c.pem"),
+		"group delete old")
 	out, _ = runInit(t, exitOK, "--dir prod")
 	expect(out, "No changes.")
 	if err := os.RemoveAll("prod/app-gate"); err != nil {

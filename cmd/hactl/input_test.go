@@ -88,7 +88,9 @@ func TestContextList_WarnsOfUnknownCurrent(t *testing.T) {
 }
 
 func TestMemberAdd_RefusesURL(t *testing.T) {
-	code, _, stderr := runHere(t, nil, "member", "add", "n4", "http://127.0.0.1:7004", "--endpoints", newFakeNode().serve(t))
+	code, _, stderr := runHere(
+		t, nil, "member", "add", "n4", "http://127.0.0.1:7004", "--endpoints", newFakeNode().serve(t),
+	)
 	if code != exitFailed || !strings.Contains(stderr, "write 127.0.0.1:7004") {
 		t.Errorf("exit %d, stderr %q", code, stderr)
 	}

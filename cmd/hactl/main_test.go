@@ -37,12 +37,19 @@ import (
 
 func TestMain(m *testing.M) { testscript.Main(suite{m}, map[string]func(){"hactl": main}) }
 
-// suite runs the tests with an empty home directory, and several at once, since they mostly wait for timeouts.
+// suite runs the tests with an empty home directory, and several at once, since they mostly wait
+// for timeouts.
 type suite struct{ m *testing.M }
 
 func (s suite) Run() int {
 	home, err := os.MkdirTemp("", "hactl-home-")
-	err = errors.Join(err, os.Setenv("HOME", home), os.Unsetenv("HACTL_CONFIG"), os.Unsetenv("XDG_CONFIG_HOME"), flag.Set("test.parallel", "6"))
+	err = errors.Join(
+		err,
+		os.Setenv("HOME", home),
+		os.Unsetenv("HACTL_CONFIG"),
+		os.Unsetenv("XDG_CONFIG_HOME"),
+		flag.Set("test.parallel", "6"),
+	)
 	if err != nil {
 		panic(err)
 	}
@@ -82,7 +89,9 @@ func TestScripts(t *testing.T) {
 			env.Setenv("GORACE", "atexit_sleep_ms=0")
 			return nil
 		},
-		Cmds: map[string]func(ts *testscript.TestScript, neg bool, args []string){"code": func(ts *testscript.TestScript, _ bool, args []string) { checkCode(ts, machine, args) }},
+		Cmds: map[string]func(ts *testscript.TestScript, neg bool, args []string){
+			"code": func(ts *testscript.TestScript, _ bool, args []string) { checkCode(ts, machine, args) },
+		},
 	})
 }
 
@@ -113,7 +122,10 @@ func checkCode(ts *testscript.TestScript, machine *atomic.Int64, args []string) 
 	}
 	// Every error is two lines: what happened, and what to do next.
 	lines := strings.Split(strings.TrimSpace(stderr), "\n")
-	if want != 0 && (len(lines) < 2 || !strings.HasPrefix(lines[len(lines)-2], "error: ") || !strings.HasPrefix(lines[len(lines)-1], "next: ")) {
+	if want != 0 &&
+		(len(lines) < 2 ||
+			!strings.HasPrefix(lines[len(lines)-2], "error: ") ||
+			!strings.HasPrefix(lines[len(lines)-1], "next: ")) {
 		ts.Fatalf("%v: stderr is not an error and what to do next:\n%s", args[1:], stderr)
 	}
 }
@@ -168,15 +180,20 @@ func TestRun_OneClient(t *testing.T) {
 	)
 	n := newFakeNode()
 	n.groups = []string{"chat"}
-	addr := n.serve(t, grpc.UnaryInterceptor(func(ctx context.Context, req any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
-		// Who looks for a majority, since an answer is late, asks for the status.
-		if from, ok := peer.FromContext(ctx); ok && info.FullMethod != pb.ClusterService_Status_FullMethodName {
-			mu.Lock()
-			defer mu.Unlock()
-			asked[from.Addr.String()] = append(asked[from.Addr.String()], info.FullMethod)
-		}
-		return handle(ctx, req)
-	}))
+	addr := n.serve(
+		t,
+		grpc.UnaryInterceptor(
+			func(ctx context.Context, req any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
+				// Who looks for a majority, since an answer is late, asks for the status.
+				if from, ok := peer.FromContext(ctx); ok && info.FullMethod != pb.ClusterService_Status_FullMethodName {
+					mu.Lock()
+					defer mu.Unlock()
+					asked[from.Addr.String()] = append(asked[from.Addr.String()], info.FullMethod)
+				}
+				return handle(ctx, req)
+			},
+		),
+	)
 	if code, _, stderr := runHere(t, nil, "group", "pause", "--endpoints", addr); code != 0 {
 		t.Fatal(stderr)
 	}
@@ -244,8 +261,10 @@ func TestCommands_Documented(t *testing.T) {
 	}
 	walk((&app{}).root())
 	for _, err := range []error{
-		hastate.ErrNotLeader, hastate.ErrNoLeader, hastate.ErrFenced, hastate.ErrOutcomeUnknown, hastate.ErrCompacted, hastate.ErrLimit,
-		hastate.ErrConflict, hastate.ErrClientExpired, hastate.ErrNotFound, hastate.ErrAlreadyExists, hastate.ErrInvalid, hastate.ErrClosed,
+		hastate.ErrNotLeader, hastate.ErrNoLeader, hastate.ErrFenced, hastate.ErrOutcomeUnknown, hastate.ErrCompacted,
+		hastate.ErrLimit,
+		hastate.ErrConflict, hastate.ErrClientExpired, hastate.ErrNotFound, hastate.ErrAlreadyExists,
+		hastate.ErrInvalid, hastate.ErrClosed,
 		hastate.ErrPrecondition, hastate.ErrOtherCluster, client.ErrNoPrimary, errors.New("two\nlines"),
 	} {
 		var buf bytes.Buffer
@@ -262,10 +281,22 @@ func TestReport_InWords(t *testing.T) {
 		err  error
 		want string
 	}{
-		{&hastate.LimitError{Limit: "calm_ms", Maximum: 604_800_000, Actual: 3_600_000_000}, "set group: --calm is 1000h0m0s, the maximum is 168h0m0s"},
-		{&hastate.LimitError{Limit: "max_unavailable", Maximum: 2, Actual: 3}, "set group: --max-unavailable is 3, the maximum is 2"},
-		{&hastate.LimitError{Limit: "model versions", Maximum: 2, Actual: 3}, "set group: model versions is 3, the limit is 2"},
-		{fmt.Errorf("%w: %w", hastate.ErrPrecondition, fmt.Errorf("%w: wait", hastate.ErrPrecondition)), "set group: wait"},
+		{
+			&hastate.LimitError{Limit: "calm_ms", Maximum: 604_800_000, Actual: 3_600_000_000},
+			"set group: --calm is 1000h0m0s, the maximum is 168h0m0s",
+		},
+		{
+			&hastate.LimitError{Limit: "max_unavailable", Maximum: 2, Actual: 3},
+			"set group: --max-unavailable is 3, the maximum is 2",
+		},
+		{
+			&hastate.LimitError{Limit: "model versions", Maximum: 2, Actual: 3},
+			"set group: model versions is 3, the limit is 2",
+		},
+		{
+			fmt.Errorf("%w: %w", hastate.ErrPrecondition, fmt.Errorf("%w: wait", hastate.ErrPrecondition)),
+			"set group: wait",
+		},
 	} {
 		var out bytes.Buffer
 		report(&out, "hactl group set", fmt.Errorf("set group: %w", tc.err))
@@ -278,8 +309,13 @@ func TestReport_InWords(t *testing.T) {
 // Nodes have no roles, so that no other certificate helps where something refuses.
 func TestAdvice(t *testing.T) {
 	for want, errs := range map[string][]error{
-		"a proxy or another program": {status.Error(codes.PermissionDenied, "no"), status.Error(codes.Unauthenticated, "no")},
-		"more than one cluster":      {fmt.Errorf("gave up: %w: %w", context.DeadlineExceeded, &hastate.OtherClusterError{})},
+		"a proxy or another program": {
+			status.Error(codes.PermissionDenied, "no"),
+			status.Error(codes.Unauthenticated, "no"),
+		},
+		"more than one cluster": {
+			fmt.Errorf("gave up: %w: %w", context.DeadlineExceeded, &hastate.OtherClusterError{}),
+		},
 	} {
 		for _, err := range errs {
 			if got := advice("hactl status", err); !strings.Contains(got, want) {

@@ -21,7 +21,8 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// Without a majority nothing can happen: commands say so and who is missing, and show what one node knows.
+// Without a majority nothing can happen: commands say so and who is missing, and show what one node
+// knows.
 func TestMajority_Lost(t *testing.T) {
 	t.Parallel()
 	n := newFakeNode()
@@ -37,9 +38,17 @@ func TestMajority_Lost(t *testing.T) {
 	} {
 		running.Go(func() {
 			var out, errs bytes.Buffer
-			code := run(t.Context(), append(strings.Fields(c.args), "--endpoints", addr), strings.NewReader(""), &out, &errs)
+			code := run(
+				t.Context(),
+				append(strings.Fields(c.args), "--endpoints", addr),
+				strings.NewReader(""),
+				&out,
+				&errs,
+			)
 			text := errs.String()
-			if code != exitNoLeader || !strings.Contains(text, "the quorum is lost: of 3 voters n2 and n3 do not answer n1\nnext: "+c.next+"start n2 and n3") {
+			if code != exitNoLeader ||
+				!strings.Contains(text,
+					"the quorum is lost: of 3 voters n2 and n3 do not answer n1\nnext: "+c.next+"start n2 and n3") {
 				t.Errorf("%s: exit code %d, %s", c.args, code, text)
 			}
 			if !strings.Contains(out.String(), c.shows) || c.shows == "" && out.Len() > 0 {
@@ -56,31 +65,41 @@ func TestMajority_Lost(t *testing.T) {
 	}
 }
 
-// Who is told to start nodes has to know what to do if they are lost for good. A node that was removed misses none.
+// Who is told to start nodes has to know what to do if they are lost for good. A node that was
+// removed misses none.
 func TestStatus_WhatNext(t *testing.T) {
-	for alone, want := range map[bool]string{true: "start the nodes that do not answer", false: "fix the problems listed"} {
+	for alone, want := range map[bool]string{
+		true:  "start the nodes that do not answer",
+		false: "fix the problems listed",
+	} {
 		n := newFakeNode()
 		n.leaderless, n.alone = true, alone
 		code, _, errs := runHere(t, nil, "status", "--endpoints", n.serve(t))
-		if code != exitNoLeader || !strings.Contains(errs, "next: "+want) || strings.Contains(errs, "hactl snapshot save --help") != alone {
+		if code != exitNoLeader ||
+			!strings.Contains(errs, "next: "+want) ||
+			strings.Contains(errs, "hactl snapshot save --help") != alone {
 			t.Errorf("others are missing %v: exit code %d, %s", alone, code, errs)
 		}
 	}
 }
 
-// TestStatus_WhoLostItsData: that node knows of no cluster, and is not asked how that stands if another one answers.
+// TestStatus_WhoLostItsData: that node knows of no cluster, and is not asked how that stands if
+// another one answers.
 func TestStatus_WhoLostItsData(t *testing.T) {
 	t.Setenv("HOME", t.TempDir())
 	empty, left := newFakeNode(), newFakeNode()
 	empty.id, empty.leaderless, empty.lost = "n2", true, true
 	left.leaderless, left.alone = true, true
 	code, out, errs := runHere(t, nil, "status", "--endpoints", empty.serve(t)+","+left.serve(t))
-	if code != exitNoLeader || !strings.Contains(out, "n3") || !strings.Contains(errs, "start the nodes that do not answer") {
+	if code != exitNoLeader ||
+		!strings.Contains(out, "n3") ||
+		!strings.Contains(errs, "start the nodes that do not answer") {
 		t.Errorf("exit code %d, %s%s", code, out, errs)
 	}
 }
 
-// The kernel takes connections for a process that is stopped: people are told to look there, not what became of the last connection.
+// The kernel takes connections for a process that is stopped: people are told to look there, not
+// what became of the last connection.
 func TestEndpoints_Frozen(t *testing.T) {
 	t.Setenv("HOME", t.TempDir())
 	frozen, err := net.Listen("tcp", "127.0.0.1:0")
@@ -90,7 +109,9 @@ func TestEndpoints_Frozen(t *testing.T) {
 	defer func() { _ = frozen.Close() }()
 	address := frozen.Addr().String()
 	code, _, errs := runHere(t, nil, "status", "--timeout", "100ms", "--endpoints", address)
-	if code != exitFailed || !strings.Contains(errs, address+" accepts connections but does not respond\nnext: the process or host may be hung") {
+	if code != exitFailed ||
+		!strings.Contains(errs,
+			address+" accepts connections but does not respond\nnext: the process or host may be hung") {
 		t.Errorf("exit code %d, %s", code, errs)
 	}
 }
@@ -115,8 +136,16 @@ func TestEndpoints_Wrong(t *testing.T) {
 		endpoint, says string
 		code           int
 	}{
-		{gate.Listener.Addr().String(), " is an HTTP port, not the gRPC port of a node\nnext: use the port of hanode's --listen", exitFailed},
-		{address, address + " is an HTTP port, not the gRPC port of a node\nnext: use the port of hanode's --listen", exitFailed},
+		{
+			gate.Listener.Addr().String(),
+			" is an HTTP port, not the gRPC port of a node\nnext: use the port of hanode's --listen",
+			exitFailed,
+		},
+		{
+			address,
+			address + " is an HTTP port, not the gRPC port of a node\nnext: use the port of hanode's --listen",
+			exitFailed,
+		},
 		{web.URL + "/x", "is a URL, but host:port is expected\nnext: write " + address, exitUsage},
 		{"nonsense", "is not host:port", exitUsage},
 	} {
@@ -132,7 +161,9 @@ func TestEndpoints_Wrong(t *testing.T) {
 // The client says of each attempt what has become of it: people are told once that they wait.
 func TestHints(t *testing.T) {
 	for want, err := range map[string]error{
-		"": errors.New("connection refused"), "waiting for a leader": &hastate.NotLeaderError{}, "waiting for the original cluster": &hastate.OtherClusterError{},
+		"":                                 errors.New("connection refused"),
+		"waiting for a leader":             &hastate.NotLeaderError{},
+		"waiting for the original cluster": &hastate.OtherClusterError{},
 	} {
 		var out bytes.Buffer
 		a := &app{err: &out}
@@ -174,7 +205,8 @@ func TestLacksMajority(t *testing.T) {
 	}
 }
 
-// The kernel accepts for a process that is stopped: a command that has its answer does not wait for what that one would say.
+// The kernel accepts for a process that is stopped: a command that has its answer does not wait for
+// what that one would say.
 func TestSpeaksHTTP_EndsWithItsContext(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {

@@ -47,15 +47,21 @@ func (f *fakeMembers) change(verb, id string, apply func(i int)) error {
 }
 
 func (f *fakeMembers) DemoteMember(_ context.Context, req *pb.DemoteMemberRequest) (*pb.DemoteMemberResponse, error) {
-	return &pb.DemoteMemberResponse{}, f.change("demote", req.GetNodeId(), func(i int) { f.list[i].Role = pb.MemberRole_MEMBER_ROLE_REPLICA })
+	return &pb.DemoteMemberResponse{}, f.change("demote", req.GetNodeId(), func(i int) {
+		f.list[i].Role = pb.MemberRole_MEMBER_ROLE_REPLICA
+	})
 }
 
 func (f *fakeMembers) AddMember(_ context.Context, req *pb.AddMemberRequest) (*pb.AddMemberResponse, error) {
-	return &pb.AddMemberResponse{}, f.change("hold", req.GetNodeId(), func(i int) { f.list[i].PromoteWhenCaughtUp = !req.GetReplica() })
+	return &pb.AddMemberResponse{}, f.change("hold", req.GetNodeId(), func(i int) {
+		f.list[i].PromoteWhenCaughtUp = !req.GetReplica()
+	})
 }
 
 func (f *fakeMembers) RemoveMember(_ context.Context, req *pb.RemoveMemberRequest) (*pb.RemoveMemberResponse, error) {
-	return &pb.RemoveMemberResponse{}, f.change("remove", req.GetNodeId(), func(i int) { f.list = slices.Delete(f.list, i, i+1) })
+	return &pb.RemoveMemberResponse{}, f.change("remove", req.GetNodeId(), func(i int) {
+		f.list = slices.Delete(f.list, i, i+1)
+	})
 }
 
 func TestMemberRetire(t *testing.T) {
@@ -74,7 +80,9 @@ func TestMemberRetire(t *testing.T) {
 			changes: "demote n4, demote n5, remove n4, remove n5",
 		},
 		"demote only": {
-			args: "n4 n5 --yes --demote-only", prepare: func(f *fakeMembers) { stop(f.list[3]) }, changes: "demote n4, demote n5",
+			args:    "n4 n5 --yes --demote-only",
+			prepare: func(f *fakeMembers) { stop(f.list[3]) },
+			changes: "demote n4, demote n5",
 		},
 		"cancels a pending promotion": {
 			args: "n5 --yes --demote-only", changes: "hold n5",
@@ -124,12 +132,20 @@ func TestMemberRetire(t *testing.T) {
 			pb.RegisterClusterServiceServer(server, f)
 			var serving sync.WaitGroup
 			serving.Go(func() { _ = server.Serve(listener) })
-			code, _, stderr := runHere(t, nil, append([]string{"--endpoints", listener.Addr().String(), "member", "retire"}, strings.Fields(c.args)...)...)
+			code, _, stderr := runHere(
+				t,
+				nil,
+				append(
+					[]string{"--endpoints", listener.Addr().String(), "member", "retire"},
+					strings.Fields(c.args)...,
+				)...,
+			)
 			server.Stop()
 			serving.Wait()
 			changes := strings.Join(f.changes, ", ")
 			if code != c.code || changes != c.changes || !strings.Contains(stderr, c.says) {
-				t.Errorf("exit code %d, changes %q, stderr %q; want %d, %q, %q", code, changes, stderr, c.code, c.changes, c.says)
+				t.Errorf("exit code %d, changes %q, stderr %q; want %d, %q, %q",
+					code, changes, stderr, c.code, c.changes, c.says)
 			}
 		})
 	}

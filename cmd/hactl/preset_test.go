@@ -36,10 +36,14 @@ func TestPresetListAndShow(t *testing.T) {
 		t.Errorf("code %d:\n%s", code, out)
 	}
 	code, out, _ = hactl(t, "preset", "show", "vllm")
-	if code != exitOK || !strings.Contains(out, "START WITH  --enable-sleep-mode: for --instance-standby sleep") || !strings.Contains(out, "TRAP") {
+	if code != exitOK ||
+		!strings.Contains(out, "START WITH  --enable-sleep-mode: for --instance-standby sleep") ||
+		!strings.Contains(out, "TRAP") {
 		t.Errorf("code %d:\n%s", code, out)
 	}
-	if code, _, text := hactl(t, "preset", "show", "vlm"); code != exitFailed || !strings.Contains(text, "use one of vllm") || !strings.Contains(text, "next: see hactl preset list") {
+	if code, _, text := hactl(t, "preset", "show", "vlm"); code != exitFailed ||
+		!strings.Contains(text, "use one of vllm") ||
+		!strings.Contains(text, "next: see hactl preset list") {
 		t.Errorf("code %d: %s", code, text)
 	}
 }
@@ -63,9 +67,19 @@ func TestPresetTest_Key(t *testing.T) {
 		args []string
 		want []string
 	}{
-		{nil, []string{"cannot identify the server", "GET /v1/models: 401", "next: write the server's API key into a file and give that with --api-key-file"}},
+		{
+			nil,
+			[]string{
+				"cannot identify the server",
+				"GET /v1/models: 401",
+				"next: write the server's API key into a file and give that with --api-key-file",
+			},
+		},
 		{[]string{"--api-key-file", file}, []string{"next: the key in " + file + " is not the server's"}},
-		{[]string{"--preset", "vllm"}, []string{"state     ok", "models    needs key", "canary    needs key", "--api-key-file"}},
+		{
+			[]string{"--preset", "vllm"},
+			[]string{"state     ok", "models    needs key", "canary    needs key", "--api-key-file"},
+		},
 	} {
 		code, out, text := hactl(t, append([]string{"preset", "test", s.URL}, c.args...)...)
 		for _, want := range c.want {
@@ -82,7 +96,8 @@ func TestPresetTest(t *testing.T) {
 		"/health":         "",
 		"/v1/models":      `{"object":"list","data":[{"id":"llama","object":"model","owned_by":"vllm"}]}`,
 		"/v1/completions": `{"object":"text_completion"}`,
-		"/metrics":        "vllm:iteration_tokens_total_count 7\nvllm:num_requests_running 0\nvllm:num_requests_waiting 0\n",
+		"/metrics": "vllm:iteration_tokens_total_count 7\nvllm:num_requests_running 0\n" +
+			"vllm:num_requests_waiting 0\n",
 	}
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		answer, ok := answers[r.URL.Path]
@@ -93,14 +108,24 @@ func TestPresetTest(t *testing.T) {
 	}))
 	defer s.Close()
 	code, out, text := hactl(t, "preset", "test", s.URL)
-	for _, want := range []string{"answers like preset vllm", "ready (GET /health: 200", "7 steps", "canary    ok", "sleep     missing", "needed only for --instance-standby sleep"} {
+	for _, want := range []string{
+		"answers like preset vllm",
+		"ready (GET /health: 200",
+		"7 steps",
+		"canary    ok",
+		"sleep     missing",
+		"needed only for --instance-standby sleep",
+	} {
 		if code != exitOK || !strings.Contains(out, want) {
 			t.Errorf("code %d, %q is not in\n%s%s", code, want, out, text)
 		}
 	}
 	var found examined
 	code, out, _ = hactl(t, "preset", "test", s.URL, "--preset", "vllm", "-o", "json")
-	if code != exitOK || json.Unmarshal([]byte(out), &found) != nil || found.Preset != "vllm" || len(found.Findings) != 7 {
+	if code != exitOK ||
+		json.Unmarshal([]byte(out), &found) != nil ||
+		found.Preset != "vllm" ||
+		len(found.Findings) != 7 {
 		t.Errorf("code %d:\n%s", code, out)
 	}
 	code, out, text = hactl(t, "preset", "test", s.URL, "--preset", "sglang")

@@ -17,7 +17,11 @@ func TestSnapshotSave_Checked(t *testing.T) {
 	flipped := bytes.Clone(whole)
 	flipped[len(flipped)-6] ^= 1 // in the state
 	for name, sent := range map[string][]byte{
-		"whole": whole, "a flipped bit": flipped, "cut off": whole[:len(whole)-5], "with more": append(bytes.Clone(whole), 0), "nothing": nil,
+		"whole":         whole,
+		"a flipped bit": flipped,
+		"cut off":       whole[:len(whole)-5],
+		"with more":     append(bytes.Clone(whole), 0),
+		"nothing":       nil,
 	} {
 		t.Run(name, func(t *testing.T) {
 			node := newFakeNode()
@@ -38,7 +42,8 @@ func TestSnapshotSave_Checked(t *testing.T) {
 	}
 }
 
-// TestSnapshotSave_WithoutALeader: when a majority is gone for good, what one node has can still be saved.
+// TestSnapshotSave_WithoutALeader: when a majority is gone for good, what one node has can still be
+// saved.
 func TestSnapshotSave_WithoutALeader(t *testing.T) {
 	t.Parallel()
 	node := newFakeNode()
@@ -49,13 +54,19 @@ func TestSnapshotSave_WithoutALeader(t *testing.T) {
 	if code != exitNoLeader {
 		t.Errorf("exit code %d: %s", code, stderr)
 	}
-	if code, _, stderr := runHere(t, strings.NewReader(""), "snapshot", "save", path, "--local", "--endpoints", at); code != exitOK {
+	if code, _, stderr := runHere(
+		t, strings.NewReader(""), "snapshot", "save", path, "--local", "--endpoints", at,
+	); code != exitOK {
 		t.Errorf("exit code %d: %s", code, stderr)
 	}
 }
 
 func TestCheckArchive_PointsToBackupCommands(t *testing.T) {
-	for start, want := range map[string]string{"\x28\xb5\x2f\xfd": "backup restore --from", "age-encryption.org/v1\n": "backup restore --from", "text": "do not use"} {
+	for start, want := range map[string]string{
+		"\x28\xb5\x2f\xfd":        "backup restore --from",
+		"age-encryption.org/v1\n": "backup restore --from",
+		"text":                    "do not use",
+	} {
 		_, err := checkArchive(strings.NewReader(start + strings.Repeat("x", 100)))
 		if got, _ := errors.AsType[adviceError](err); !strings.Contains(got.advice, want) {
 			t.Errorf("a file that starts with %q: %v, with the advice %q", start, err, got.advice)

@@ -13,22 +13,55 @@ import (
 
 // fleetOf16 has four hosts, each with three chat servers and one for embeddings.
 func fleetOf16() *pb.StatusResponse {
-	st := &pb.StatusResponse{LeaderId: "10.0.0.8", Quorum: &pb.Quorum{Voters: 4, Reachable: 4, CanLose: 1}, Groups: []*pb.Group{
-		{Name: "chat", Holder: "10.0.0.8-chat-gpu0", Phase: pb.GroupPhase_GROUP_PHASE_SERVING},
-		{Name: "embed", Holder: "10.0.0.8-embed-gpu3", Phase: pb.GroupPhase_GROUP_PHASE_SERVING},
-	}}
+	st := &pb.StatusResponse{
+		LeaderId: "10.0.0.8",
+		Quorum:   &pb.Quorum{Voters: 4, Reachable: 4, CanLose: 1},
+		Groups: []*pb.Group{
+			{Name: "chat", Holder: "10.0.0.8-chat-gpu0", Phase: pb.GroupPhase_GROUP_PHASE_SERVING},
+			{Name: "embed", Holder: "10.0.0.8-embed-gpu3", Phase: pb.GroupPhase_GROUP_PHASE_SERVING},
+		},
+	}
 	for _, host := range []string{"10.0.0.10", "10.0.0.11", "10.0.0.8", "10.0.0.9"} {
-		st.Members = append(st.Members, &pb.Member{NodeId: host, Address: host + ":7001", Reachable: true, Version: "v1"})
-		st.Gates = append(st.Gates, &pb.GateStatus{NodeId: host, Traffic: &pb.GateTraffic{Groups: []*pb.GroupLoad{{Group: "chat", Balanced: true, Queued: 2}}}})
+		st.Members = append(st.Members, &pb.Member{
+			NodeId:    host,
+			Address:   host + ":7001",
+			Reachable: true,
+			Version:   "v1",
+		})
+		st.Gates = append(st.Gates, &pb.GateStatus{
+			NodeId:  host,
+			Traffic: &pb.GateTraffic{Groups: []*pb.GroupLoad{{Group: "chat", Balanced: true, Queued: 2}}},
+		})
 		for gpu, group := range []string{"chat", "chat", "chat", "embed"} {
 			id := fmt.Sprintf("%s-%s-gpu%d", host, group, gpu)
-			load := &pb.GroupLoad{Group: group, Balanced: true, Server: &pb.ServerLoad{Running: 4, Waiting: 1, Requests: 30, InPool: true}}
-			st.Members = append(st.Members, &pb.Member{NodeId: id, Address: fmt.Sprint(host, ":701", gpu), Reachable: true, Version: "v1"})
-			st.Instances = append(st.Instances, &pb.Instance{NodeId: id, Group: group, State: pb.InstanceState_INSTANCE_STATE_READY})
-			st.Gates = append(st.Gates, &pb.GateStatus{NodeId: id, Traffic: &pb.GateTraffic{Groups: []*pb.GroupLoad{load}}})
+			load := &pb.GroupLoad{
+				Group:    group,
+				Balanced: true,
+				Server:   &pb.ServerLoad{Running: 4, Waiting: 1, Requests: 30, InPool: true},
+			}
+			st.Members = append(st.Members, &pb.Member{
+				NodeId:    id,
+				Address:   fmt.Sprint(host, ":701", gpu),
+				Reachable: true,
+				Version:   "v1",
+			})
+			st.Instances = append(st.Instances, &pb.Instance{
+				NodeId: id,
+				Group:  group,
+				State:  pb.InstanceState_INSTANCE_STATE_READY,
+			})
+			st.Gates = append(st.Gates, &pb.GateStatus{
+				NodeId:  id,
+				Traffic: &pb.GateTraffic{Groups: []*pb.GroupLoad{load}},
+			})
 			st.Replicas = append(st.Replicas, &pb.ReplicaLag{NodeId: id, Known: true, Ms: 900})
 			if group == "chat" {
-				st.ResumeSupport = append(st.ResumeSupport, &pb.ResumeSupport{Group: group, NodeId: id, Model: "qwen3", Detail: "text"})
+				st.ResumeSupport = append(st.ResumeSupport, &pb.ResumeSupport{
+					Group:  group,
+					NodeId: id,
+					Model:  "qwen3",
+					Detail: "text",
+				})
 			}
 		}
 	}
@@ -51,14 +84,16 @@ func TestStatus_Fleet(t *testing.T) {
 		}
 		return p.out.String()
 	}
-	out := show("chat 10.0.0.9 chat-gpu2 serving 4 1 8%", "chat 10.0.0.10 chat-gpu0", "embed 10.0.0.8 embed-gpu3 serving 4 1 25%",
+	out := show("chat 10.0.0.9 chat-gpu2 serving 4 1 8%",
+		"chat 10.0.0.10 chat-gpu0", "embed 10.0.0.8 embed-gpu3 serving 4 1 25%",
 		"chat: 12 of 12 serving, 8 waiting at gates", "resume in chat on 12 servers", "20 of 20 reachable on 4 hosts")
 	if strings.Count(out, "\n") >= 24 {
 		t.Errorf("it does not fit a terminal of 80 by 24:\n%s", out)
 	}
 	st.Members[1].Reachable, st.Gates[1].Traffic = false, nil
 	st.Gates[2].Traffic.Groups[0].Server.InPool, st.Replicas[1].Ms = false, 9000
-	show("chat-gpu0 unreachable", "chat-gpu1 standby", "chat: 10 of 12 serving", "19 of 20 reachable", "lag of replica 10.0.0.10-chat-gpu1")
+	show("chat-gpu0 unreachable", "chat-gpu1 standby", "chat: 10 of 12 serving", "19 of 20 reachable",
+		"lag of replica 10.0.0.10-chat-gpu1")
 	st.LeaderId, st.Replicas[2].OffSiteZone = "", "west"
 	if out := show("(off-site, zone west)"); strings.Count(out, "lag of replica") != 1 {
 		t.Errorf("without a leader, want only the off-site replica's lag:\n%s", out)
@@ -66,21 +101,42 @@ func TestStatus_Fleet(t *testing.T) {
 }
 
 func TestStatus_HealthyServersShareALine(t *testing.T) {
-	st := &pb.StatusResponse{LeaderId: "h0", Groups: []*pb.Group{{Name: "chat", Holder: "h0-gpu0", Phase: pb.GroupPhase_GROUP_PHASE_SERVING}}}
+	st := &pb.StatusResponse{
+		LeaderId: "h0",
+		Groups:   []*pb.Group{{Name: "chat", Holder: "h0-gpu0", Phase: pb.GroupPhase_GROUP_PHASE_SERVING}},
+	}
 	for i := range 128 {
 		id := fmt.Sprintf("h%d-gpu%d", i/8, i%8)
 		load := &pb.GroupLoad{Group: "chat", Balanced: true, Server: &pb.ServerLoad{Running: 2, InPool: i != 9}}
-		st.Members = append(st.Members, &pb.Member{NodeId: id, Address: fmt.Sprint("h", i/8, ":701", i%8), Reachable: true})
-		st.Instances = append(st.Instances, &pb.Instance{NodeId: id, Group: "chat", State: pb.InstanceState_INSTANCE_STATE_READY})
+		st.Members = append(st.Members, &pb.Member{
+			NodeId:    id,
+			Address:   fmt.Sprint("h", i/8, ":701", i%8),
+			Reachable: true,
+		})
+		st.Instances = append(st.Instances, &pb.Instance{
+			NodeId: id,
+			Group:  "chat",
+			State:  pb.InstanceState_INSTANCE_STATE_READY,
+		})
 		st.Gates = append(st.Gates, &pb.GateStatus{NodeId: id, Traffic: &pb.GateTraffic{Groups: []*pb.GroupLoad{load}}})
-		st.AppGates = append(st.AppGates, &pb.AppGateStatus{Name: fmt.Sprint("app", i), Version: "v1", Traffic: &pb.GateTraffic{Requests: &pb.RequestCounts{Served: 1}}})
+		st.AppGates = append(st.AppGates, &pb.AppGateStatus{
+			Name:    fmt.Sprint("app", i),
+			Version: "v1",
+			Traffic: &pb.GateTraffic{Requests: &pb.RequestCounts{Served: 1}},
+		})
 	}
 	st.AppGates[5].Traffic.Requests.Failed = 3
 	p := table{&page{out: new(bytes.Buffer), width: 80}}
 	statusTable(p, st)
 	p.flush()
-	for _, want := range []string{"chat 16 hosts 127 servers serving 254 0", "chat h1 gpu1 standby 2 0", "127 gates - v1 127 0", "app5 - v1 1 3"} {
-		if !strings.Contains(strings.Join(strings.Fields(p.out.String()), " "), want) || strings.Count(p.out.String(), "\n") > 12 {
+	for _, want := range []string{
+		"chat 16 hosts 127 servers serving 254 0",
+		"chat h1 gpu1 standby 2 0",
+		"127 gates - v1 127 0",
+		"app5 - v1 1 3",
+	} {
+		if !strings.Contains(strings.Join(strings.Fields(p.out.String()), " "), want) ||
+			strings.Count(p.out.String(), "\n") > 12 {
 			t.Fatalf("want %q in at most 12 lines:\n%s", want, p.out)
 		}
 	}

@@ -18,7 +18,9 @@ func TestStatus_ResumeLines(t *testing.T) {
 	}}
 	var out bytes.Buffer
 	err := (&app{out: &out, format: formatTable}).print(status, func(t table) { statusTable(t, status) })
-	if err != nil || !strings.Contains(out.String(), "resume in chat on n1, n2 (model m): yes\nresume in chat on n3 (model m): no\n") {
+	if err != nil ||
+		!strings.Contains(out.String(),
+			"resume in chat on n1, n2 (model m): yes\nresume in chat on n3 (model m): no\n") {
 		t.Errorf("%v:\n%s", err, &out)
 	}
 }

@@ -32,7 +32,13 @@ func TestSwitchover_SaysWhatItWaitsFor(t *testing.T) {
 	n.drained = make(chan struct{})
 	var out bytes.Buffer
 	errs := &heard{said: n.drained}
-	code := run(t.Context(), []string{"switchover", "slow", "--timeout", "20s", "--endpoints", n.serve(t)}, strings.NewReader(""), &out, errs)
+	code := run(
+		t.Context(),
+		[]string{"switchover", "slow", "--timeout", "20s", "--endpoints", n.serve(t)},
+		strings.NewReader(""),
+		&out,
+		errs,
+	)
 	want := "waiting for n1 to finish its requests: the drain timeout is 5s, then they are aborted\n"
 	if code != 0 || errs.String() != want {
 		t.Errorf("exit %d, it said %q, not %q:\n%s", code, errs.String(), want, out.String())
@@ -51,20 +57,31 @@ func TestSwitchover_SaysWhoIsPromoted(t *testing.T) {
 	}
 	var out bytes.Buffer
 	errs := &heard{said: n.drained}
-	code := run(t.Context(), []string{"switchover", "slow", "--timeout", "20s", "--endpoints", n.serve(t)}, strings.NewReader(""), &out, errs)
+	code := run(
+		t.Context(),
+		[]string{"switchover", "slow", "--timeout", "20s", "--endpoints", n.serve(t)},
+		strings.NewReader(""),
+		&out,
+		errs,
+	)
 	if want := "waiting until n2 is promoted\n"; code != 0 || errs.String() != want {
 		t.Errorf("exit %d, it said %q, not %q:\n%s", code, errs.String(), want, out.String())
 	}
 }
 
-// A group that does not fail over by itself any more looks like any other until its primary is lost.
+// A group that does not fail over by itself any more looks like any other until its primary is
+// lost.
 func TestMove_SaysThatTheGroupIsHeld(t *testing.T) {
 	n := newFakeNode()
 	n.group.Held, n.group.FailoversSinceCalm = true, 10
 	addr := n.serve(t)
-	for _, args := range []string{"failover chat --force --yes", "switchover chat", "switchover chat --to bad -o json"} {
+	for _, args := range []string{
+		"failover chat --force --yes", "switchover chat", "switchover chat --to bad -o json",
+	} {
 		_, stdout, stderr := runHere(t, nil, append(strings.Fields(args), "--endpoints", addr)...)
-		if !strings.Contains(stderr, "held after 10 failovers") || !strings.Contains(stderr, "run hactl group resume chat\n") || strings.Contains(stdout, "resume") {
+		if !strings.Contains(stderr, "held after 10 failovers") ||
+			!strings.Contains(stderr, "run hactl group resume chat\n") ||
+			strings.Contains(stdout, "resume") {
 			t.Errorf("%s: %s%s", args, stdout, stderr)
 		}
 	}
@@ -74,7 +91,8 @@ func TestSwitchoverWaits(t *testing.T) {
 	g := &pb.GetGroupResponse{
 		Group: &pb.Group{Holder: "n1", Policy: &pb.GroupPolicy{DrainMs: 90_000}},
 		Instances: []*pb.Instance{
-			{NodeId: "n2", State: pb.InstanceState_INSTANCE_STATE_READY}, {NodeId: "n3", State: pb.InstanceState_INSTANCE_STATE_WARM},
+			{NodeId: "n2", State: pb.InstanceState_INSTANCE_STATE_READY},
+			{NodeId: "n3", State: pb.InstanceState_INSTANCE_STATE_WARM},
 		},
 	}
 	at := time.Date(2026, 3, 1, 2, 0, 0, 0, time.UTC).UnixMilli()
@@ -84,9 +102,21 @@ func TestSwitchoverWaits(t *testing.T) {
 		want string
 	}{
 		{g, &pb.SwitchoverRequest{To: "n2"}, "for n1 to finish its requests: the drain timeout is 1m30s,"},
-		{g, &pb.SwitchoverRequest{To: "n3"}, "until n3 is ready, then for n1 to finish its requests: the drain timeout is 1m30s,"},
-		{g, &pb.SwitchoverRequest{To: "n3", AtUnixMs: at}, "until 2026-03-01T02:00:00Z, then for the primary to finish its requests: the drain timeout is 1m30s,"},
-		{&pb.GetGroupResponse{}, &pb.SwitchoverRequest{}, "for the primary to finish its requests: the drain timeout is 10s,"},
+		{
+			g,
+			&pb.SwitchoverRequest{To: "n3"},
+			"until n3 is ready, then for n1 to finish its requests: the drain timeout is 1m30s,",
+		},
+		{
+			g,
+			&pb.SwitchoverRequest{To: "n3", AtUnixMs: at},
+			"until 2026-03-01T02:00:00Z, then for the primary to finish its requests: the drain timeout is 1m30s,",
+		},
+		{
+			&pb.GetGroupResponse{},
+			&pb.SwitchoverRequest{},
+			"for the primary to finish its requests: the drain timeout is 10s,",
+		},
 	} {
 		if got := switchoverWaits(tc.g, tc.req); !strings.HasPrefix(got, tc.want) {
 			t.Errorf("%v: %q, want %q", tc.req, got, tc.want)
@@ -102,7 +132,9 @@ func TestSwitchover_Interrupted(t *testing.T) {
 	var out, errs bytes.Buffer
 	n.asked = interrupt
 	code := run(ctx, []string{"switchover", "slow", "--endpoints", n.serve(t)}, strings.NewReader(""), &out, &errs)
-	if code != exitUnknown || !strings.Contains(errs.String(), "it continues\nnext: ") || !strings.Contains(errs.String(), "hactl switchover slow --cancel") {
+	if code != exitUnknown ||
+		!strings.Contains(errs.String(), "it continues\nnext: ") ||
+		!strings.Contains(errs.String(), "hactl switchover slow --cancel") {
 		t.Errorf("exit %d: %s", code, errs.String())
 	}
 }
@@ -114,7 +146,13 @@ func TestSwitchover_InterruptedBefore(t *testing.T) {
 	ctx, interrupt := context.WithCancel(t.Context())
 	var out, errs bytes.Buffer
 	n.asked = interrupt
-	code := run(ctx, []string{"switchover", "slow", "--at", "1h", "--endpoints", n.serve(t)}, strings.NewReader(""), &out, &errs)
+	code := run(
+		ctx,
+		[]string{"switchover", "slow", "--at", "1h", "--endpoints", n.serve(t)},
+		strings.NewReader(""),
+		&out,
+		&errs,
+	)
 	if code != exitFailed || !strings.Contains(errs.String(), "nothing was done") {
 		t.Errorf("exit %d: %s", code, errs.String())
 	}
@@ -130,7 +168,8 @@ func TestSwitchover_Cancel(t *testing.T) {
 		{[]string{"paused", "--cancel"}, exitFailed, "hactl failover paused --force"},
 		{[]string{"--cancel", "--to", "n2"}, exitUsage, "cancel"},
 	} {
-		code, stdout, stderr := runHere(t, nil, append([]string{"switchover", "--endpoints", newFakeNode().serve(t)}, tc.args...)...)
+		code, stdout, stderr := runHere(t, nil,
+			append([]string{"switchover", "--endpoints", newFakeNode().serve(t)}, tc.args...)...)
 		if code != tc.code || !strings.Contains(stdout+stderr, tc.want) {
 			t.Errorf("%v: exit code %d, %s%s", tc.args, code, stdout, stderr)
 		}
@@ -138,8 +177,19 @@ func TestSwitchover_Cancel(t *testing.T) {
 }
 
 func TestStatus_ShowsADrain(t *testing.T) {
-	drain := &pb.Drain{Group: "chat", NodeId: "n1", To: "n2", ForMs: 42_300, LeftMs: 17_600, Requests: 3, Reason: "operator: kernel"}
-	groups := []*pb.Group{{Name: "chat", Phase: pb.GroupPhase_GROUP_PHASE_SERVING, Holder: "n1"}, {Name: "other", Phase: pb.GroupPhase_GROUP_PHASE_SERVING, Holder: "n1"}}
+	drain := &pb.Drain{
+		Group:    "chat",
+		NodeId:   "n1",
+		To:       "n2",
+		ForMs:    42_300,
+		LeftMs:   17_600,
+		Requests: 3,
+		Reason:   "operator: kernel",
+	}
+	groups := []*pb.Group{
+		{Name: "chat", Phase: pb.GroupPhase_GROUP_PHASE_SERVING, Holder: "n1"},
+		{Name: "other", Phase: pb.GroupPhase_GROUP_PHASE_SERVING, Holder: "n1"},
+	}
 	var out bytes.Buffer
 	a := &app{out: &out, format: formatTable}
 	if err := a.printTable(func(t table) { groupsTable(t, groups, nil, []*pb.Drain{drain}) }); err != nil {
@@ -165,7 +215,13 @@ func TestSwitchover_WaitsForALostOutcome(t *testing.T) {
 			n.group.Holder, n.group.Epoch = holder, transition("", "n2").GetEpoch()
 		}
 		var out bytes.Buffer
-		code := run(t.Context(), []string{"switchover", "stalled", "--to", "n2", "--endpoints", n.serve(t)}, strings.NewReader(""), &out, &out)
+		code := run(
+			t.Context(),
+			[]string{"switchover", "stalled", "--to", "n2", "--endpoints", n.serve(t)},
+			strings.NewReader(""),
+			&out,
+			&out,
+		)
 		if code != want || !strings.Contains(out.String(), holder) {
 			t.Errorf("with %s as the primary: exit %d, want %d: %s", holder, code, want, &out)
 		}

@@ -25,7 +25,11 @@ import (
 )
 
 // newCertificate writes a self-signed certificate for this machine, which ends after some time.
-func newCertificate(t *testing.T, dir, name string, end time.Duration) (certFile, keyFile string, pair tls.Certificate) {
+func newCertificate(
+	t *testing.T,
+	dir, name string,
+	end time.Duration,
+) (certFile, keyFile string, pair tls.Certificate) {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
@@ -67,7 +71,10 @@ func wantsTLS(t *testing.T, server, client tls.Certificate) grpc.ServerOption {
 	clients := x509.NewCertPool()
 	clients.AddCert(leaf)
 	return grpc.Creds(credentials.NewTLS(&tls.Config{
-		MinVersion: tls.VersionTLS13, Certificates: []tls.Certificate{server}, ClientAuth: tls.RequireAndVerifyClientCert, ClientCAs: clients,
+		MinVersion:   tls.VersionTLS13,
+		Certificates: []tls.Certificate{server},
+		ClientAuth:   tls.RequireAndVerifyClientCert,
+		ClientCAs:    clients,
 	}))
 }
 
@@ -83,8 +90,16 @@ func TestTLS(t *testing.T) {
 		want int
 	}{
 		{"Own", []string{"--tls-ca", ca, "--tls-cert", cert, "--tls-key", key}, exitOK},
-		{"WrongCA", []string{"--tls-ca", other, "--tls-cert", cert, "--tls-key", key, "--timeout", "200ms"}, exitFailed},
-		{"UnknownClient", []string{"--tls-ca", ca, "--tls-cert", other, "--tls-key", otherKey, "--timeout", "200ms"}, exitFailed},
+		{
+			"WrongCA",
+			[]string{"--tls-ca", other, "--tls-cert", cert, "--tls-key", key, "--timeout", "200ms"},
+			exitFailed,
+		},
+		{
+			"UnknownClient",
+			[]string{"--tls-ca", ca, "--tls-cert", other, "--tls-key", otherKey, "--timeout", "200ms"},
+			exitFailed,
+		},
 		{"NoClient", []string{"--tls-ca", ca, "--timeout", "200ms"}, exitFailed},
 		{"Plaintext", []string{"--timeout", "200ms"}, exitFailed},
 		{"KeyOnly", []string{"--tls-key", key}, exitUsage},
@@ -98,7 +113,8 @@ func TestTLS(t *testing.T) {
 	}
 }
 
-// TestTLS_SaysWhy: hactl need not try for ten seconds what cannot work, and its user learns which file is wrong.
+// TestTLS_SaysWhy: hactl need not try for ten seconds what cannot work, and its user learns which
+// file is wrong.
 func TestTLS_SaysWhy(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -106,7 +122,10 @@ func TestTLS_SaysWhy(t *testing.T) {
 	oldCA, _, expired := newCertificate(t, dir, "expired", -time.Minute)
 	cert, key, own := newCertificate(t, dir, "own", time.Hour)
 	other, _, _ := newCertificate(t, dir, "other", time.Hour)
-	plain, secure, old := newFakeNode().serve(t), newFakeNode().serve(t, wantsTLS(t, server, own)), newFakeNode().serve(t, wantsTLS(t, expired, own))
+	plain, secure, old := newFakeNode().serve(t), newFakeNode().serve(
+		t,
+		wantsTLS(t, server, own),
+	), newFakeNode().serve(t, wantsTLS(t, expired, own))
 	var running sync.WaitGroup
 	for _, c := range []struct {
 		addr string
@@ -115,14 +134,28 @@ func TestTLS_SaysWhy(t *testing.T) {
 	}{
 		{secure, nil, " wants TLS\nnext: give --tls-ca, "},
 		{secure, []string{"--tls-ca", ca}, " refuses the certificate of hactl: "},
-		{secure, []string{"--tls-ca", other, "--tls-cert", cert, "--tls-key", key}, " that fails verification against --tls-ca: "},
-		{plain, []string{"--tls-ca", ca, "--tls-cert", cert, "--tls-key", key}, " has no TLS\nnext: omit the TLS flags"},
+		{
+			secure,
+			[]string{"--tls-ca", other, "--tls-cert", cert, "--tls-key", key},
+			" that fails verification against --tls-ca: ",
+		},
+		{
+			plain,
+			[]string{"--tls-ca", ca, "--tls-cert", cert, "--tls-key", key},
+			" has no TLS\nnext: omit the TLS flags",
+		},
 		{old, []string{"--tls-ca", oldCA, "--tls-cert", cert, "--tls-key", key}, "has expired or is not yet valid"},
 	} {
 		running.Go(func() {
 			var errs bytes.Buffer
 			// With more time than the test has: it ends by itself.
-			code := run(t.Context(), append([]string{"status", "--timeout", "1h", "--endpoints", c.addr}, c.args...), strings.NewReader(""), io.Discard, &errs)
+			code := run(
+				t.Context(),
+				append([]string{"status", "--timeout", "1h", "--endpoints", c.addr}, c.args...),
+				strings.NewReader(""),
+				io.Discard,
+				&errs,
+			)
 			if code != exitFailed || !strings.Contains(errs.String(), c.says) {
 				t.Errorf("%v: exit code %d, %s", c.args, code, errs.String())
 			}

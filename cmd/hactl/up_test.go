@@ -11,7 +11,10 @@ import (
 func TestUp_RefusesWhatNeedsRealHosts(t *testing.T) {
 	inEmptyDir(t)
 	const model = "\nmodels: {chat: {preset: vllm, command: vllm serve /m}}"
-	for file, want := range map[string]string{"hosts: [127.0.2.1, 192.0.2.1]": "192.0.2.1 is not a loopback", "hosts: [127.0.2.1]\nvip: 192.0.2.9": "remove vip"} {
+	for file, want := range map[string]string{
+		"hosts: [127.0.2.1, 192.0.2.1]":      "192.0.2.1 is not a loopback",
+		"hosts: [127.0.2.1]\nvip: 192.0.2.9": "remove vip",
+	} {
 		if err := os.WriteFile("fleet.yaml", []byte(file+model), 0o600); err != nil {
 			t.Fatal(err)
 		}

@@ -17,7 +17,8 @@ func TestOrdinaryBuildHasNoFaultInjection(t *testing.T) {
 		t.Skip("no go tool to ask what is linked")
 	}
 	for tags, want := range map[string]bool{"": false, "chaos": true} {
-		out, err := exec.CommandContext(t.Context(), goTool, "list", "-deps", "-tags", tags, "github.com/hastate/hastate/cmd/hanode").Output()
+		out, err := exec.CommandContext(t.Context(), goTool, "list", "-deps", "-tags", tags,
+			"github.com/hastate/hastate/cmd/hanode").Output()
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -23,7 +23,9 @@ func TestOptions_InputForms(t *testing.T) {
 	want.Profile, want.LogStore, want.Log.Level, want.Log.Format, want.Replica = "wan", "bolt", "warn", "json", true
 	want.Join, want.Listen = []string{"a:1", "b:2"}, "127.0.0.1:9"
 	want.Snapshot.LogBytes, want.Child.LogBytes, want.Child.Window, want.Child.StopTimeout, want.Child.Restart = 512e6, 8<<20, 7*24*time.Hour, 0, "never"
-	want.Instances = []config.Instance{{Kind: "llamacpp", Target: "http://127.0.0.1:8080", Demote: []string{"/bin/sh", "-c", "echo a, b"}}}
+	want.Instances = []config.Instance{
+		{Kind: "llamacpp", Target: "http://127.0.0.1:8080", Demote: []string{"/bin/sh", "-c", "echo a, b"}},
+	}
 	const file = `
 profile: WAN
 log_store: Bolt
@@ -37,9 +39,21 @@ instances: [{kind: llama.cpp, target: "http://127.0.0.1:8080/v1/", demote: "echo
 `
 	env, args := map[string]string{}, []string(nil)
 	for name, value := range map[string]string{
-		"profile": "WAN", "log-store": "Bolt", "log-level": "WARNING", "log-format": "JSON", "replica": "yes", "join": "a:1/ b:2", "listen": "127.0.0.1:9/",
-		"snapshot-log-bytes": "512MB", "child-log-bytes": "8MiB", "child-window": "7d", "child-stop-timeout": "0", "child-restart": "Never",
-		"instance-kind": "llama.cpp", "instance-target": "http://127.0.0.1:8080/v1/", "instance-demote": `["/bin/sh", "-c", "echo a, b"]`,
+		"profile":            "WAN",
+		"log-store":          "Bolt",
+		"log-level":          "WARNING",
+		"log-format":         "JSON",
+		"replica":            "yes",
+		"join":               "a:1/ b:2",
+		"listen":             "127.0.0.1:9/",
+		"snapshot-log-bytes": "512MB",
+		"child-log-bytes":    "8MiB",
+		"child-window":       "7d",
+		"child-stop-timeout": "0",
+		"child-restart":      "Never",
+		"instance-kind":      "llama.cpp",
+		"instance-target":    "http://127.0.0.1:8080/v1/",
+		"instance-demote":    `["/bin/sh", "-c", "echo a, b"]`,
 	} {
 		env[config.EnvName(name)], args = value, append(args, "--"+name+"="+value)
 	}
@@ -62,8 +76,20 @@ func TestConfigCheck(t *testing.T) {
 	defer taken.Close()
 	dir, key := t.TempDir(), writeConfig(t, []byte("\ufeffsecret\r\n"))
 	base := []string{
-		"config", "check", "--node-id=n1", "--data-dir", filepath.Join(dir, "data"), "--listen", taken.Addr().String(), "--bootstrap-expect=1",
-		"--instance-kind=http", "--instance-target=http://127.0.0.1:1/health", "--instance-api-key-file", key, "--child-log", filepath.Join(dir, "server.log"),
+		"config",
+		"check",
+		"--node-id=n1",
+		"--data-dir",
+		filepath.Join(dir, "data"),
+		"--listen",
+		taken.Addr().String(),
+		"--bootstrap-expect=1",
+		"--instance-kind=http",
+		"--instance-target=http://127.0.0.1:1/health",
+		"--instance-api-key-file",
+		key,
+		"--child-log",
+		filepath.Join(dir, "server.log"),
 	}
 	for _, test := range []struct {
 		args []string
@@ -79,7 +105,10 @@ func TestConfigCheck(t *testing.T) {
 		{[]string{"--instance-demote=true", "--advertise=0.0.0.0:7001"}, "is unspecified"},
 		{[]string{"--instance-demote=true", "--nice=20"}, "nice 20"},
 		{[]string{"--instance-demote=true", "--gate-listen", taken.Addr().String()}, "use the same port"},
-		{[]string{"--instance-demote=true", "--gate-listen=127.0.0.1:7101", "--http-listen=:7101"}, "use the same port"},
+		{
+			[]string{"--instance-demote=true", "--gate-listen=127.0.0.1:7101", "--http-listen=:7101"},
+			"use the same port",
+		},
 		{[]string{"--instance-demote=true", "--gate-listen=127.0.0.2:7101"}, ""},
 		{[]string{"--instance-demote=true", "--snapshot-interval=1ms"}, "snapshot interval is 1ms"},
 		{[]string{"--instance-demote=true", "--data-dir=~/data"}, "write the full path"},
@@ -100,11 +129,25 @@ func TestConfigCheck(t *testing.T) {
 	}
 }
 
-// Root checks a configuration before it installs it. A lock that it created would keep the service's user out.
+// Root checks a configuration before it installs it. A lock that it created would keep the
+// service's user out.
 func TestConfigCheck_CreatesNoLockOfASpareGPU(t *testing.T) {
 	gpu := "check-" + strconv.Itoa(os.Getpid())
-	code, _, stderr := hanode("config", "check", "--node-id=n1", "--data-dir", t.TempDir(), "--bootstrap-expect=1", "--gate-listen=127.0.0.1:1",
-		"--instance-kind=vllm", "--instance-target=http://127.0.0.1:2", "--child-spare-gpus", gpu, "--", "true")
+	code, _, stderr := hanode(
+		"config",
+		"check",
+		"--node-id=n1",
+		"--data-dir",
+		t.TempDir(),
+		"--bootstrap-expect=1",
+		"--gate-listen=127.0.0.1:1",
+		"--instance-kind=vllm",
+		"--instance-target=http://127.0.0.1:2",
+		"--child-spare-gpus",
+		gpu,
+		"--",
+		"true",
+	)
 	if err := os.Remove("/dev/shm/hastate-spare-gpu-" + gpu); code != exitOK || err == nil {
 		t.Errorf("exit %d, and a lock was created: %v: %s", code, err == nil, stderr)
 	}

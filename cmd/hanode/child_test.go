@@ -20,8 +20,11 @@ func TestConfigCheck_ContainerNeedsGateFence(t *testing.T) {
 		"--gate-listen=127.0.0.1:8443 --instance-fence=kill": exitUsage,
 		"--instance-address=127.0.0.1:8000":                  exitUsage,
 	} {
-		args := "config check --node-id=n1 --listen=127.0.0.1:7001 --bootstrap-expect=1 --instance-kind=vllm --instance-target=http://127.0.0.1:8000 " + flags
-		code, _, stderr := hanode(append(strings.Fields(args), "--data-dir", dir, "--", dir+"/docker", "run", "image")...)
+		args := "config check --node-id=n1 --listen=127.0.0.1:7001 --bootstrap-expect=1 --instance-kind=vllm " +
+			"--instance-target=http://127.0.0.1:8000 " +
+			flags
+		code, _, stderr := hanode(append(strings.Fields(args), "--data-dir", dir, "--", dir+"/docker", "run",
+			"image")...)
 		if code != want || strings.Contains(stderr, "needs the fence 'gate'") != (want == exitUsage) {
 			t.Errorf("%s: exit %d, %s", flags, code, stderr)
 		}

@@ -51,11 +51,14 @@ func TestCompat_ExitCodes(t *testing.T) {
 	}
 	var lines []string
 	for name, args := range map[string][]string{
-		"success":                 {"version"},
-		"unknown command":         {"no-such-command"},
-		"unknown flag":            {"run", "--no-such-flag"},
-		"invalid config file":     {"run", "--config", file},
-		"unusable data directory": {"run", "--node-id", "n1", "--data-dir", filepath.Join(file, "data"), "--listen", "127.0.0.1:0", "--http-listen", "", "--bootstrap-expect", "1"},
+		"success":             {"version"},
+		"unknown command":     {"no-such-command"},
+		"unknown flag":        {"run", "--no-such-flag"},
+		"invalid config file": {"run", "--config", file},
+		"unusable data directory": {
+			"run", "--node-id", "n1", "--data-dir", filepath.Join(file, "data"), "--listen", "127.0.0.1:0",
+			"--http-listen", "", "--bootstrap-expect", "1",
+		},
 	} {
 		code, _, _ := hanode(args...)
 		lines = append(lines, fmt.Sprintf("%d %s", code, name))

@@ -16,7 +16,11 @@ import (
 
 func TestConfigCheck_IncludesEnvFile(t *testing.T) {
 	file := writeConfig(t, []byte("node_id: n1\ndata_dir: /var/lib/hanode\nbootstrap_expect: 1\n"))
-	err := os.WriteFile(filepath.Join(filepath.Dir(file), config.EnvFile), []byte("HANODE_PROFILE=wan\nHF_TOKEN=secret # mine\n"), 0o600)
+	err := os.WriteFile(
+		filepath.Join(filepath.Dir(file), config.EnvFile),
+		[]byte("HANODE_PROFILE=wan\nHF_TOKEN=secret # mine\n"),
+		0o600,
+	)
 	if err != nil {
 		t.Fatal(err)
 	}

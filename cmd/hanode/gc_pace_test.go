@@ -14,12 +14,16 @@ import (
 	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
-// TestPercentFor: a small heap may have more garbage than its share, but not much, and a large one has less: the memory of a node may be limited.
+// TestPercentFor: a small heap may have more garbage than its share, but not much, and a large one
+// has less: the memory of a node may be limited.
 func TestPercentFor(t *testing.T) {
 	for live := uint64(0); live < 1<<30; live += 1 << 19 {
 		percent := percentFor(live)
 		garbage := max(live, smallHeap) * uint64(percent) / 100
-		if percent < largePercent || garbage < leastGarbage/2 || percent > gcPercent && garbage > leastGarbage || garbage > max(live/2, 90<<20) {
+		if percent < largePercent ||
+			garbage < leastGarbage/2 ||
+			percent > gcPercent && garbage > leastGarbage ||
+			garbage > max(live/2, 90<<20) {
 			t.Fatalf("%d bytes in use: %d %%", live, percent)
 		}
 	}

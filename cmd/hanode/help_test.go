@@ -20,7 +20,8 @@ func TestRunHelp_Groups(t *testing.T) {
 		listed = append(listed, m[1])
 		count[m[1]]++
 	}
-	if !strings.HasPrefix(strings.Join(listed, " "), "config node-id data-dir listen join") || !strings.Contains(help, "\nBackup and restore:\n      --backup-") {
+	if !strings.HasPrefix(strings.Join(listed, " "), "config node-id data-dir listen join") ||
+		!strings.Contains(help, "\nBackup and restore:\n      --backup-") {
 		t.Errorf("the flags are not in groups:\n%s", help)
 	}
 	newRunCommand().Flags().VisitAll(func(f *pflag.Flag) {

@@ -26,10 +26,12 @@ var (
 	cacheWarning = regexp.MustCompile(`.*removes the container with its caches.*\n`)
 )
 
-// initAndCheck returns false if init refuses the file. Otherwise hanode must accept each node's files.
+// initAndCheck returns false if init refuses the file. Otherwise hanode must accept each node's
+// files.
 func initAndCheck(t *testing.T, dir, text string) bool {
 	t.Helper()
-	err := cmp.Or(os.WriteFile(filepath.Join(dir, provision.FleetFile), []byte(text), 0o600), os.WriteFile(filepath.Join(dir, "key"), []byte("k\n"), 0o600))
+	err := cmp.Or(os.WriteFile(filepath.Join(dir, provision.FleetFile), []byte(text), 0o600),
+		os.WriteFile(filepath.Join(dir, "key"), []byte("k\n"), 0o600))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -91,17 +93,35 @@ func TestInit_WhateverItWritesIsAccepted(t *testing.T) {
 		if i%60 == 0 {
 			dir = memdir.New(t)
 		}
-		text := "hosts: " + one("GPU1.test", "['::1']", "127.0.0.2") + some("", "vip: 192.0.2.1/24", "profile: WAN", "access_log: yes",
-			"backup_to: "+one("/mnt/b", "/mnt/a b", "/var/lib/hanode/../hanode/b", "file:///mnt/b"), "keys: {a.b: client-key-x, owner: 0123456789abcdef+/=}",
-			"allow_paths: "+one("/x/*/y", "GET:/ui/**", "/a/../b", "/a*")) + "models:\n"
+		text := "hosts: " + one("GPU1.test", "['::1']", "127.0.0.2") +
+			some("", "vip: 192.0.2.1/24", "profile: WAN", "access_log: yes",
+				"backup_to: "+one("/mnt/b", "/mnt/a b", "/var/lib/hanode/../hanode/b", "file:///mnt/b"),
+				"keys: {a.b: client-key-x, owner: 0123456789abcdef+/=}",
+				"allow_paths: "+one("/x/*/y", "GET:/ui/**", "/a/../b", "/a*")) + "models:\n"
 		for _, group := range [][]string{{"default"}, {"Chat_1.5"}, {"default", "true"}, {"e", "f"}}[r.IntN(4)] {
 			text += "  " + group + ":\n    preset: " + one(servers.InferenceNames()...) + "    " + one(
-				"command: vllm serve /m", "command: llama-server -a 'x,y'", "command: A=1 ollama serve", "command: server --port={port} --host localhost {version}",
-				"command: docker run -v /a:/b vllm/vllm-openai", "command: podman run --network=host i --host ::1 --port {port}", "command: ssh a b", "command: sudo server",
-				"command: docker start x", `command: [server, "{port}", "", "null", "a\nb", --host=127.0.0.1]`, "target: https://localhost:9/v1", "target: '127.0.0.1:9'",
+				"command: vllm serve /m", "command: llama-server -a 'x,y'", "command: A=1 ollama serve",
+				"command: server --port={port} --host localhost {version}",
+				"command: docker run -v /a:/b vllm/vllm-openai",
+				"command: podman run --network=host i --host ::1 --port {port}", "command: ssh a b",
+				"command: sudo server",
+				"command: docker start x", `command: [server, "{port}", "", "null", "a\nb", --host=127.0.0.1]`,
+				"target: https://localhost:9/v1", "target: '127.0.0.1:9'",
 				"urls: ['http://[::2]:1', https://api.test/v1]", "urls: http://x.test/a",
-			) + some("    ", "names: "+one(`["*"]`, "[a/b:latest, 'c#*', null, 010]", "[é, x*y]"), one("gpus: [0+1, GPU-0123abcd-01]", "replicas: 2"), "model: m:1",
-				`env: {A: "it's \"$x\" # \\", B: ""}`, "version: m:v1", "single_primary: true", "store_responses: true", "api_key_file: key", "allow_exposed: true", "stall: {idle: 1m}")
+			) +
+				some(
+					"    ",
+					"names: "+one(`["*"]`, "[a/b:latest, 'c#*', null, 010]", "[é, x*y]"),
+					one("gpus: [0+1, GPU-0123abcd-01]", "replicas: 2"),
+					"model: m:1",
+					`env: {A: "it's \"$x\" # \\", B: ""}`,
+					"version: m:v1",
+					"single_primary: true",
+					"store_responses: true",
+					"api_key_file: key",
+					"allow_exposed: true",
+					"stall: {idle: 1m}",
+				)
 		}
 		if initAndCheck(t, dir, text) {
 			accepted++
@@ -118,7 +138,9 @@ func TestInit_FilesInTheManual(t *testing.T) {
 	for _, page := range []string{"production.md", "reference/fleet-file.md"} {
 		data, _ := os.ReadFile("../../docs/" + page)
 		m := regexp.MustCompile("```yaml\n([^`]*\nmodels:\n[^`]*)```").FindStringSubmatch(string(data))
-		if m == nil || strings.Count(m[1], "\n") > 20 || !initAndCheck(t, t.TempDir(), regexp.MustCompile(`/opt/\S+/bin/`).ReplaceAllString(m[1], "")) {
+		if m == nil ||
+			strings.Count(m[1], "\n") > 20 ||
+			!initAndCheck(t, t.TempDir(), regexp.MustCompile(`/opt/\S+/bin/`).ReplaceAllString(m[1], "")) {
 			t.Errorf("%s needs a valid file of at most 20 lines: %q", page, m)
 		}
 	}
@@ -126,7 +148,8 @@ func TestInit_FilesInTheManual(t *testing.T) {
 
 func TestInit_VariablesArriveUnchanged(t *testing.T) {
 	dir := t.TempDir()
-	initAndCheck(t, dir, "hosts: a\nmodels: {m: {preset: ollama, command: 'true', env: {A: \"it's \\\"$HOME\\\" # \\\\\\n \"}}}")
+	initAndCheck(t, dir,
+		"hosts: a\nmodels: {m: {preset: ollama, command: 'true', env: {A: \"it's \\\"$HOME\\\" # \\\\\\n \"}}}")
 	got, err := config.ReadEnvFile(filepath.Join(dir, "a", "m-1", config.EnvFile), io.Discard)
 	if got["A"] != "it's \"$HOME\" # \\\n " {
 		t.Errorf("got %q, %v", got, err)

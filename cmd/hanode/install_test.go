@@ -20,7 +20,13 @@ import (
 
 func provisioned(t *testing.T, s provision.Settings, hosts ...string) *provision.Plan {
 	t.Helper()
-	plan, err := provision.NewPlan(provision.Request{Settings: s, AllowExposed: true, Dir: t.TempDir(), Hosts: hosts, Witnesses: []string{"127.0.0.3"}})
+	plan, err := provision.NewPlan(provision.Request{
+		Settings:     s,
+		AllowExposed: true,
+		Dir:          t.TempDir(),
+		Hosts:        hosts,
+		Witnesses:    []string{"127.0.0.3"},
+	})
 	if err == nil {
 		err = plan.Write()
 	}
@@ -31,9 +37,19 @@ func provisioned(t *testing.T, s provision.Settings, hosts ...string) *provision
 }
 
 func TestInitConfig_IsValid(t *testing.T) {
-	command := []string{"true", "--port=9000", "null", "010", "no", "", "--", "a, b", `{"k": "#\n"}`, "two\nlines", "é\t*x", "2026-01-01"}
-	for i, name := range slices.DeleteFunc(preset.Names(), func(name string) bool { return !instance.IsInferencePreset(name) }) {
-		s := provision.Settings{Preset: name, Command: command, BackupTo: t.TempDir(), VIP: []string{"", "192.0.2.100/24"}[i%2]}
+	command := []string{
+		"true", "--port=9000", "null", "010", "no", "", "--", "a, b", `{"k": "#\n"}`, "two\nlines", "é\t*x",
+		"2026-01-01",
+	}
+	for i, name := range slices.DeleteFunc(preset.Names(), func(name string) bool {
+		return !instance.IsInferencePreset(name)
+	}) {
+		s := provision.Settings{
+			Preset:   name,
+			Command:  command,
+			BackupTo: t.TempDir(),
+			VIP:      []string{"", "192.0.2.100/24"}[i%2],
+		}
 		plan := provisioned(t, s, "GPU1.test", "[::1]")
 		for _, h := range plan.Hosts {
 			file, o := plan.Path(h.ID, provision.ConfigFile), config.Options{}
@@ -41,7 +57,9 @@ func TestInitConfig_IsValid(t *testing.T) {
 				t.Errorf("%s on %s: %s", name, h.ID, stderr)
 			}
 			err := config.ReadFile(file, &o)
-			if err != nil || !h.Witness && (!slices.Equal(o.Child.Command, command) || o.Instances[0].Target != "http://127.0.0.1:9000") {
+			if err != nil ||
+				!h.Witness &&
+					(!slices.Equal(o.Child.Command, command) || o.Instances[0].Target != "http://127.0.0.1:9000") {
 				t.Errorf("%s on %s: %q, %+v, %v", name, h.ID, o.Child.Command, o.Instances, err)
 			}
 		}

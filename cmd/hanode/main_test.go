@@ -80,8 +80,25 @@ func TestRun_Prints(t *testing.T) {
 
 // What is wrong with an instance is said before anything is opened, and in plain words.
 func TestRun_TargetWithoutURL(t *testing.T) {
-	code, stdout, stderr := hanode("run", "--node-id", "n1", "--data-dir", t.TempDir(), "--listen", "127.0.0.1:0", "--http-listen", "", "--bootstrap-expect", "1",
-		"--instance-kind", "vllm", "--instance-target", "127.0.0.1:8000", "--instance-address", "127.0.0.1:8000")
+	code, stdout, stderr := hanode(
+		"run",
+		"--node-id",
+		"n1",
+		"--data-dir",
+		t.TempDir(),
+		"--listen",
+		"127.0.0.1:0",
+		"--http-listen",
+		"",
+		"--bootstrap-expect",
+		"1",
+		"--instance-kind",
+		"vllm",
+		"--instance-target",
+		"127.0.0.1:8000",
+		"--instance-address",
+		"127.0.0.1:8000",
+	)
 	first, _, _ := strings.Cut(stderr, "\n")
 	want := `hanode: instance 0: preset vllm: target "127.0.0.1:8000" is not a URL like http://127.0.0.1:8000`
 	if code != exitUsage || stdout != "" || first != want {
@@ -100,7 +117,9 @@ func TestComplain(t *testing.T) {
 
 func TestRun_WithoutHTTP(t *testing.T) {
 	// It is up, and then finds that there is nobody to join.
-	_, stdout, stderr := hanode("run", "--node-id", "n1", "--data-dir", t.TempDir(), "--listen", "127.0.0.1:0", "--http-listen", "")
+	_, stdout, stderr := hanode(
+		"run", "--node-id", "n1", "--data-dir", t.TempDir(), "--listen", "127.0.0.1:0", "--http-listen", "",
+	)
 	if !strings.Contains(stdout, ", HTTP none, ") || !strings.Contains(stderr, "no cluster to join") {
 		t.Errorf("stdout %q, stderr %q", stdout, stderr)
 	}
@@ -114,9 +133,11 @@ func (f onWrite) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// A closed terminal, or somebody who wants certificates to be read again, takes no primary away without a word.
+// A closed terminal, or somebody who wants certificates to be read again, takes no primary away
+// without a word.
 func TestRun_Hangup(t *testing.T) {
-	// Under nohup the test inherits an ignored SIGHUP, which run respects. Notify clears that state, and Stop does not restore it.
+	// Under nohup the test inherits an ignored SIGHUP, which run respects. Notify clears that
+	// state, and Stop does not restore it.
 	unignore := make(chan os.Signal, 1)
 	signal.Notify(unignore, syscall.SIGHUP)
 	signal.Stop(unignore)
@@ -140,7 +161,14 @@ func TestRun_Hangup(t *testing.T) {
 			hangup()
 		}
 	})
-	code := run([]string{"run", "--node-id", "n1", "--data-dir", t.TempDir(), "--listen", "127.0.0.1:0", "--http-listen", "", "--bootstrap-expect", "1"}, stdout, stderr)
+	code := run(
+		[]string{
+			"run", "--node-id", "n1", "--data-dir", t.TempDir(), "--listen", "127.0.0.1:0", "--http-listen", "",
+			"--bootstrap-expect", "1",
+		},
+		stdout,
+		stderr,
+	)
 	if code != exitOK || !strings.Contains(said.String(), "hangup") {
 		t.Errorf("exit code %d, %s", code, said.String())
 	}

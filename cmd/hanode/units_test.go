@@ -20,7 +20,8 @@ import (
 
 func TestUnits_ReloadAndOutlastTheLongestStop(t *testing.T) {
 	examples, _ := filepath.Glob("../../examples/*/*.service")
-	for _, path := range append(examples, "../../deploy/packages/hanode.service", "../../deploy/packages/hanode@.service") {
+	for _, path := range append(examples, "../../deploy/packages/hanode.service",
+		"../../deploy/packages/hanode@.service") {
 		unit, err := os.ReadFile(path)
 		if err != nil {
 			t.Fatal(err)
@@ -53,7 +54,8 @@ func TestChart_OutlastsTheGatesStop(t *testing.T) {
 		allowed, _ = time.ParseDuration(string(m[1]) + "s")
 	}
 	if want := config.Default().Gate.StopTimeout; allowed < want {
-		t.Errorf("the grace period has %v for the gate, which may take %v before the model server is stopped", allowed, want)
+		t.Errorf("the grace period has %v for the gate, which may take %v before the model server is stopped",
+			allowed, want)
 	}
 }
 
@@ -63,7 +65,9 @@ func TestUnits_TemplateHasTheSameSettings(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		return regexp.MustCompile(`(?m)^(#|Description=|After=keepalived|\w+=CAP_NET_RAW$).*\n|(-servers)?/%i| hanode\.service$`).ReplaceAllString(string(unit), "")
+		return regexp.MustCompile(
+			`(?m)^(#|Description=|After=keepalived|\w+=CAP_NET_RAW$).*\n|(-servers)?/%i| hanode\.service$`,
+		).ReplaceAllString(string(unit), "")
 	}
 	plain, template := settings("hanode.service"), settings("hanode@.service")
 	if plain != template {

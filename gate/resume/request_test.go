@@ -17,9 +17,19 @@ func TestNew(t *testing.T) {
 		same, any string
 	}{
 		{chat, `{"messages":[],"temperature":0}`, "", ""},
-		{chat, `{"messages":[],"temperature":0.0,"n":1,"logprobs":false,"tools":[{}],"response_format":{"type":"text"}}`, "", ""},
+		{
+			chat,
+			`{"messages":[],"temperature":0.0,"n":1,"logprobs":false,"tools":[{}],"response_format":{"type":"text"}}`,
+			"",
+			"",
+		},
 		{chat, `{"messages":[],"temperature":1,"seed":7}`, "", ""},
-		{chat, `{"messages":[],"temperature":1}`, "another server would generate a different response, and the route allows only an identical replay", ""},
+		{
+			chat,
+			`{"messages":[],"temperature":1}`,
+			"another server would generate a different response, and the route allows only an identical replay",
+			"",
+		},
 		{chat, `{"messages":[]}`, "temperature", ""},
 		{chat, `{"messages":[],"temperature":0,"n":2}`, "n is 2", "n is 2"},
 		{chat, `{"messages":[],"temperature":0,"logprobs":true}`, "logprobs", "logprobs"},
@@ -34,7 +44,12 @@ func TestNew(t *testing.T) {
 		{chat, `{"messages":[],"response_format":{"type":"json_object"},"temperature":0}`, "", ""},
 		{chat, `{"messages":[],"tool_choice":"required"}`, "temperature", "grammar"},
 		{chat, `{"messages":[],"guided_regex":"a+"}`, "temperature", "guided_regex"},
-		{chat, `{"messages":[{"role":"user"},{"role":"assistant"}]}`, "temperature", "already continues an assistant message"},
+		{
+			chat,
+			`{"messages":[{"role":"user"},{"role":"assistant"}]}`,
+			"temperature",
+			"already continues an assistant message",
+		},
 		{chat, `{"prompt":"x"}`, "temperature", "no messages"},
 		{chat, `{"messages":[]`, "not JSON", "not JSON"},
 	} {
@@ -48,7 +63,13 @@ func TestNew(t *testing.T) {
 }
 
 func TestCompletion(t *testing.T) {
-	for path, want := range map[string]bool{"/v1/chat/completions": true, "/v1/completions": true, "/x/v1/completions": true, "/v1/embeddings": false, "/v1/responses": false} {
+	for path, want := range map[string]bool{
+		"/v1/chat/completions": true,
+		"/v1/completions":      true,
+		"/x/v1/completions":    true,
+		"/v1/embeddings":       false,
+		"/v1/responses":        false,
+	} {
 		if Completion(path) != want {
 			t.Errorf("%s: %v", path, !want)
 		}
@@ -66,7 +87,8 @@ func FuzzRequest(f *testing.F) {
 		if err != nil {
 			return
 		}
-		event := map[bool]string{true: `{"delta":{"content":`, false: `{"text":`}[chat] + string(gjson.AppendJSONString(nil, text)) + strings.Repeat("}", map[bool]int{true: 2, false: 1}[chat])
+		event := map[bool]string{true: `{"delta":{"content":`, false: `{"text":`}[chat] +
+			string(gjson.AppendJSONString(nil, text)) + strings.Repeat("}", map[bool]int{true: 2, false: 1}[chat])
 		if _, err := s.Feed([]byte("data: {\"choices\":[" + event + "]}\n\n")); err != nil {
 			t.Fatal(err)
 		}

@@ -15,7 +15,10 @@ const done = "data: [DONE]\n\n"
 
 // piece is a chunk that is valid for both chat and text completions. reason is JSON.
 func piece(text, reason string) string {
-	return fmt.Sprintf(`data: {"choices":[{"index":0,"text":%[1]q,"delta":{"content":%[1]q},"finish_reason":%s}]}`+"\n\n", text, reason)
+	return fmt.Sprintf(
+		`data: {"choices":[{"index":0,"text":%[1]q,"delta":{"content":%[1]q},"finish_reason":%s}]}`+"\n\n",
+		text, reason,
+	)
 }
 
 func pieces(texts ...string) (stream string) {
@@ -25,7 +28,8 @@ func pieces(texts ...string) (stream string) {
 	return stream
 }
 
-// received returns a stream in mode Any whose client has received events. extra adds request fields.
+// received returns a stream in mode Any whose client has received events. extra adds request
+// fields.
 func received(t *testing.T, path, extra, events string) *Stream {
 	t.Helper()
 	input := `{"messages":[{"role":"user","content":"hi"}]`
@@ -96,7 +100,8 @@ func TestNext_ReplayOnly(t *testing.T) {
 			t.Errorf("%s: the deterministic request became %s, %v", c.why, next, err)
 		}
 		var next []byte
-		s, err := New(Any, c.path, []byte(strings.Replace(string(s.asked.body), `"temperature":0`, `"temperature":1`, 1)))
+		s, err := New(Any, c.path,
+			[]byte(strings.Replace(string(s.asked.body), `"temperature":0`, `"temperature":1`, 1)))
 		if err == nil {
 			_, _ = feed(s, c.events, 50)
 			if _, whole := s.Rest(); !whole {
@@ -115,7 +120,11 @@ func TestNext_Limits(t *testing.T) {
 		{`,"n_predict":10`, "n_predict", "7"},
 		{`,"max_tokens":4,"max_completion_tokens":10`, "[max_tokens,max_completion_tokens]", "[1,7]"},
 		{`,"min_tokens":2`, "min_tokens", "0"},
-		{`,"max_tokens":9,"n":1,"presence_penalty":0.0,"echo":false,"stop":["END"],"future_option":null`, "max_tokens", "6"},
+		{
+			`,"max_tokens":9,"n":1,"presence_penalty":0.0,"echo":false,"stop":["END"],"future_option":null`,
+			"max_tokens",
+			"6",
+		},
 	} {
 		next, err := received(t, chatPath, c.extra, pieces(" a", " b", " c")).Next()
 		if got := gjson.GetBytes(next, c.field).Raw; err != nil || got != c.want {
@@ -126,8 +135,16 @@ func TestNext_Limits(t *testing.T) {
 
 func TestRest_FinishReasons(t *testing.T) {
 	for reason, want := range map[string]string{
-		`null`: "resumed", `""`: "resumed", `"paused"`: "refused", `false`: "refused",
-		`"stop"`: "whole", `"length"`: "whole", `"tool_calls"`: "whole", `"repetition"`: "whole", `"eos_token"`: "whole", `"stop_sequence"`: "whole",
+		`null`:            "resumed",
+		`""`:              "resumed",
+		`"paused"`:        "refused",
+		`false`:           "refused",
+		`"stop"`:          "whole",
+		`"length"`:        "whole",
+		`"tool_calls"`:    "whole",
+		`"repetition"`:    "whole",
+		`"eos_token"`:     "whole",
+		`"stop_sequence"`: "whole",
 	} {
 		s, got := received(t, textPath, `,"max_tokens":9`, piece(" a", reason)), "resumed"
 		if rest, whole := s.Rest(); whole && string(rest) == done {
@@ -144,7 +161,10 @@ func TestRest_FinishReasons(t *testing.T) {
 // llama.cpp and TGI send no separate usage chunk for a text completion. Ollama does, after zeros.
 func TestRest_UsageWithFinishReason(t *testing.T) {
 	for tokens, want := range map[int]bool{1: true, 0: false} {
-		last := fmt.Sprintf(`data: {"choices":[{"text":"","finish_reason":"stop"}],"usage":{"completion_tokens":%d}}`+"\n\n", tokens)
+		last := fmt.Sprintf(
+			`data: {"choices":[{"text":"","finish_reason":"stop"}],"usage":{"completion_tokens":%d}}`+"\n\n",
+			tokens,
+		)
 		s := received(t, textPath, `,"max_tokens":9,"stream_options":{"include_usage":true}`, pieces(" a")+last)
 		if _, whole := s.Rest(); whole != want {
 			t.Errorf("with %d completion tokens: whole is %v", tokens, whole)

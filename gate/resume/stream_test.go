@@ -21,7 +21,8 @@ type style struct {
 	newline, ping string
 	// last: the reason of the end comes with the last tokens.
 	last bool
-	// think are the first tokens that are reasoning, tool those from which on it calls a tool; 0: it calls none.
+	// think are the first tokens that are reasoning, tool those from which on it calls a tool; 0:
+	// it calls none.
 	think, tool int
 }
 
@@ -34,14 +35,21 @@ var styles = []style{
 	{name: "a tool call, several tokens at a time", together: 3, newline: "\n", tool: 6, last: true},
 }
 
-var tokens = []string{"The", " “river”", "\n", "\n", " is", " quiet", " 東京", " \\o/", " <b>", " and", " still", ".\n\n", "It", " ends", "."}
+var tokens = []string{
+	"The", " “river”", "\n", "\n", " is", " quiet", " 東京", " \\o/", " <b>", " and", " still", ".\n\n", "It", " ends",
+	".",
+}
 
 // answer is a whole stream, the run's own id and time in each event.
 func (s style) answer(run int, chat bool, words []string) string {
 	var b strings.Builder
 	event := func(choices, more string) {
 		name := map[bool]string{true: "chat.completion.chunk", false: "text_completion"}[chat]
-		fmt.Fprintf(&b, `data: {"id":"cmpl-%d","object":%q,"created": %d,"model":"m","choices":[%s]%s}`+s.newline+s.newline+s.ping, run, name, 1000+run, choices, more)
+		fmt.Fprintf(
+			&b,
+			`data: {"id":"cmpl-%d","object":%q,"created": %d,"model":"m","choices":[%s]%s}`+s.newline+s.newline+s.ping,
+			run, name, 1000+run, choices, more,
+		)
 	}
 	if chat {
 		event(`{"index":0,"delta":{"role":"assistant","content":""},"finish_reason":null}`, "")
@@ -63,7 +71,11 @@ func (s style) answer(run int, chat bool, words []string) string {
 			} else {
 				text = `null,"arguments":` + text
 			}
-			event(`{"index":0,"delta":{"tool_calls":[{"index":0,`+head+`"function":{"name":`+text+`}}]},"finish_reason":`+reason+`}`, "")
+			event(
+				`{"index":0,"delta":{"tool_calls":[{"index":0,`+head+`"function":{"name":`+text+
+					`}}]},"finish_reason":`+reason+`}`,
+				"",
+			)
 		case at < s.think:
 			event(`{"index":0,"delta":{"reasoning_content":`+text+`},"finish_reason":`+reason+`}`, "")
 		default:
@@ -120,7 +132,15 @@ func understand(t *testing.T, stream string) told {
 }
 
 func (a told) equal(b told) bool {
-	return a.text == b.text && a.thought == b.thought && a.name == b.name && a.args == b.args && len(a.id) == len(b.id) && len(a.names) == 1 && a.ends == 1 && a.costs == 1 && a.dones == 1
+	return a.text == b.text &&
+		a.thought == b.thought &&
+		a.name == b.name &&
+		a.args == b.args &&
+		len(a.id) == len(b.id) &&
+		len(a.names) == 1 &&
+		a.ends == 1 &&
+		a.costs == 1 &&
+		a.dones == 1
 }
 
 // feed gives a stream to s in parts of some size and returns what the client gets.
@@ -156,7 +176,8 @@ func start(t *testing.T, mode Mode, chat bool) *Stream {
 	return s
 }
 
-// A stream that is cut after any byte, and made again in any style, is the one that the client would have got.
+// A stream that is cut after any byte, and made again in any style, is the one that the client
+// would have got.
 func TestSame_CutAnywhere(t *testing.T) {
 	for _, first := range styles {
 		for _, later := range styles {
@@ -199,7 +220,9 @@ func TestSame_CutAnywhere(t *testing.T) {
 						}
 						got += more
 					}
-					if first.name == later.name && first.ping == "" && strings.ReplaceAll(got, "call-2", "call-1") != strings.ReplaceAll(like, "call-2", "call-1") {
+					if first.name == later.name &&
+						first.ping == "" &&
+						strings.ReplaceAll(got, "call-2", "call-1") != strings.ReplaceAll(like, "call-2", "call-1") {
 						t.Fatalf("%s, cut at %d:\n%s\nis not\n%s", first.name, cut, got, like)
 					}
 					if told := understand(t, got); !told.equal(want) {
@@ -216,7 +239,10 @@ func TestSame_Differs(t *testing.T) {
 	whole := styles[0].answer(1, true, tokens)
 	cut := strings.Index(whole, " still")
 	for name, words := range map[string][]string{
-		"another word": append([]string{"A"}, tokens[1:]...), "shorter": tokens[:3], "empty": nil, "the last word": append(append([]string{}, tokens[:9]...), " or", " still"),
+		"another word":  append([]string{"A"}, tokens[1:]...),
+		"shorter":       tokens[:3],
+		"empty":         nil,
+		"the last word": append(append([]string{}, tokens[:9]...), " or", " still"),
 	} {
 		s := start(t, Same, true)
 		if _, err := feed(s, whole[:cut], 100); err != nil {
@@ -254,7 +280,10 @@ func TestAny_GoesOn(t *testing.T) {
 				has := strings.TrimPrefix(q.Get("prompt").Str, "hello")
 				if chat && q.Get("messages.#").Int() == 2 {
 					has = q.Get("messages.1.content").Str
-					if q.Get("messages.1.role").Str != "assistant" || !q.Get("continue_final_message").Bool() || q.Get("add_generation_prompt").Raw != "false" || strings.TrimSpace(has) != has {
+					if q.Get("messages.1.role").Str != "assistant" ||
+						!q.Get("continue_final_message").Bool() ||
+						q.Get("add_generation_prompt").Raw != "false" ||
+						strings.TrimSpace(has) != has {
 						t.Fatalf("cut at %d: %s", cut, next)
 					}
 				}
@@ -310,14 +339,29 @@ func TestNext_Refuses(t *testing.T) {
 	for _, c := range []struct{ name, request, events, why string }{
 		{"text", sampled, event(`{"content":"a"}`), ""},
 		{"nothing yet", sampled, event(`{"role":"assistant","content":""}`), ""},
-		{"a tool call", sampled, event(`{"tool_calls":[{"index":0,"id":"x","function":{"name":"f","arguments":"{"}}]}`), "tool_calls"},
+		{
+			"a tool call",
+			sampled,
+			event(`{"tool_calls":[{"index":0,"id":"x","function":{"name":"f","arguments":"{"}}]}`),
+			"tool_calls",
+		},
 		{"sound", chatRequest, event(`{"audio":{"id":"x"}}`), "audio"},
 		{"reasoning", sampled, event(`{"reasoning_content":"hm"}`), "reasoning_content"},
 		{"reasoning that can be made again", chatRequest, event(`{"reasoning_content":"hm"}`), ""},
-		{"multiple choices", chatRequest, strings.Replace(event(`{"content":"a"}`), `"index":0`, `"index":1`, 1), "multiple choices"},
+		{
+			"multiple choices",
+			chatRequest,
+			strings.Replace(event(`{"content":"a"}`), `"index":0`, `"index":1`, 1),
+			"multiple choices",
+		},
 		{"no JSON", chatRequest, "data: hello\n\n", "not JSON"},
 		{"an event without an end", chatRequest, "data: {" + strings.Repeat(" ", maxEvent), "too long"},
-		{"a text without an end", sampled, strings.Repeat(event(`{"content":"`+strings.Repeat("x", 1<<16)+`"}`), 65), "too long"},
+		{
+			"a text without an end",
+			sampled,
+			strings.Repeat(event(`{"content":"`+strings.Repeat("x", 1<<16)+`"}`), 65),
+			"too long",
+		},
 	} {
 		s, err := New(Any, "/v1/chat/completions", []byte(c.request))
 		if err != nil {
@@ -333,7 +377,8 @@ func TestNext_Refuses(t *testing.T) {
 	}
 }
 
-// A server that gives up by itself is as lost as one whose connection broke; one that finds the request wrong is not.
+// A server that gives up by itself is as lost as one whose connection broke; one that finds the
+// request wrong is not.
 func TestFeed_Errors(t *testing.T) {
 	for _, c := range []struct {
 		event string
@@ -374,7 +419,8 @@ func BenchmarkFeed(b *testing.B) {
 	}
 }
 
-// FuzzFeed: whatever a server sends reaches the client unchanged or not at all, and nothing is kept without a bound.
+// FuzzFeed: whatever a server sends reaches the client unchanged or not at all, and nothing is kept
+// without a bound.
 func FuzzFeed(f *testing.F) {
 	for _, s := range styles {
 		f.Add([]byte(s.answer(1, true, tokens)), uint16(300), uint16(7))

@@ -26,21 +26,43 @@ func TestExamine_ApprovesOnlyWhatTheServerAllows(t *testing.T) {
 	})
 	devMode := kept(vllmFake, replies{"GET /is_sleeping": ok(`{"is_sleeping":false}`)})
 	sleepMode := func(on string) replies {
-		return kept(devMode, replies{"GET /server_info": ok(`{"vllm_config":{"model_config":{"enable_sleep_mode":` + on + `}}}`)})
+		return kept(devMode, replies{
+			"GET /server_info": ok(`{"vllm_config":{"model_config":{"enable_sleep_mode":` + on + `}}}`),
+		})
 	}
 	for _, c := range []struct {
 		name, preset string
 		server       replies
 		want         Finding
 	}{
-		{"no admin key", "sglang", kept(sglang, replies{adminRead: not(403)}), Finding{"sleep", FindingMissing, "start it with --admin-api-key"}},
-		{"another key", "sglang", kept(sglang, replies{adminRead: not(401)}), Finding{"sleep", FindingMissing, "put the value of --admin-api-key"}},
+		{
+			"no admin key",
+			"sglang",
+			kept(sglang, replies{adminRead: not(403)}),
+			Finding{"sleep", FindingMissing, "start it with --admin-api-key"},
+		},
+		{
+			"another key",
+			"sglang",
+			kept(sglang, replies{adminRead: not(401)}),
+			Finding{"sleep", FindingMissing, "put the value of --admin-api-key"},
+		},
 		{"the admin key", "sglang", kept(sglang, replies{adminRead: ok("{}")}), Finding{"sleep", FindingOK, ""}},
 		{"before 1.0", "sglang", kept(sglang, replies{adminRead: not(400)}), Finding{"sleep", FindingOK, ""}},
-		{"abort refused", "sglang", kept(sglang, replies{abort: not(401)}), Finding{"silence", FindingMissing, "--admin-api-key"}},
+		{
+			"abort refused",
+			"sglang",
+			kept(sglang, replies{abort: not(401)}),
+			Finding{"silence", FindingMissing, "--admin-api-key"},
+		},
 		{"abort allowed", "sglang", kept(sglang, replies{abort: ok("")}), Finding{"silence", FindingOK, ""}},
 		{"production mode", "vllm", vllmFake, Finding{"silence", FindingMissing, "needed only for kill fencing"}},
-		{"no sleep mode", "vllm", sleepMode("false"), Finding{"sleep", FindingMissing, "start it with --enable-sleep-mode"}},
+		{
+			"no sleep mode",
+			"vllm",
+			sleepMode("false"),
+			Finding{"sleep", FindingMissing, "start it with --enable-sleep-mode"},
+		},
 		{"sleep mode", "vllm", sleepMode("true"), Finding{"sleep", FindingOK, ""}},
 		{"unknown sleep mode", "vllm", devMode, Finding{"sleep", FindingMissing, "did not report"}},
 	} {
@@ -56,7 +78,11 @@ func TestExamine_ApprovesOnlyWhatTheServerAllows(t *testing.T) {
 }
 
 func TestRecognise_RustFrontendOfVLLM(t *testing.T) {
-	f := &fake{answers: kept(vllmFake, map[string]reply{"GET /v1/models": ok(`{"object":"list","data":[{"id":"m","owned_by":"vllm-frontend-rs"}]}`)})}
+	f := &fake{
+		answers: kept(vllmFake, map[string]reply{
+			"GET /v1/models": ok(`{"object":"list","data":[{"id":"m","owned_by":"vllm-frontend-rs"}]}`),
+		}),
+	}
 	if name, _, err := Recognise(t.Context(), Config{Target: serve(t, f)}); name != "vllm" {
 		t.Errorf("got %q, %v", name, err)
 	}
@@ -110,7 +136,9 @@ func TestLook_SGLangPaused(t *testing.T) {
 	for usedTokens, want := range map[string]pb.InstanceState{"0": warm, "9000": ready} {
 		synctest.Test(t, func(t *testing.T) {
 			f := &fake{answers: kept(sglangFake, map[string]reply{
-				"GET /ready": not(503), "GET /health": hangs, "GET /v1/loads": ok(`{"loads":[{"num_used_tokens":` + usedTokens + `}]}`),
+				"GET /ready":    not(503),
+				"GET /health":   hangs,
+				"GET /v1/loads": ok(`{"loads":[{"num_used_tokens":` + usedTokens + `}]}`),
 			})}
 			s := offline(t, "sglang", f)
 			for range 2 {

@@ -51,7 +51,10 @@ func guarded(key *atomic.Value, h http.Handler) http.Handler {
 func TestKey(t *testing.T) {
 	var key atomic.Value
 	key.Store("first-key")
-	s := httptest.NewServer(guarded(&key, &fake{answers: kept(vllmDevFake, map[string]reply{"GET /metrics": ok(vllmMetrics)}), missing: fastAPI}))
+	s := httptest.NewServer(guarded(&key, &fake{
+		answers: kept(vllmDevFake, map[string]reply{"GET /metrics": ok(vllmMetrics)}),
+		missing: fastAPI,
+	}))
 	defer s.Close()
 	file := keep(t, filepath.Join(t.TempDir(), "key"), "first-key\n")
 	server := open(t, "vllm", Config{Target: s.URL, KeyFile: file})
@@ -86,7 +89,9 @@ func TestKey(t *testing.T) {
 // The key is for the server, not for another host that has its metrics.
 func TestKey_OtherHost(t *testing.T) {
 	got := make(chan string, 1)
-	s := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { got <- r.Header.Get("Authorization") }))
+	s := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		got <- r.Header.Get("Authorization")
+	}))
 	defer s.Close()
 	_, port, err := net.SplitHostPort(s.Listener.Addr().String())
 	if err != nil {
@@ -94,7 +99,11 @@ func TestKey_OtherHost(t *testing.T) {
 	}
 	file := keep(t, filepath.Join(t.TempDir(), "key"), "k")
 	for host, want := range map[string]string{"127.0.0.1": "Bearer k", "localhost": ""} {
-		server := open(t, "vllm", Config{Target: "http://127.0.0.1:1", Metrics: "http://" + host + ":" + port + "/metrics", KeyFile: file})
+		server := open(t, "vllm", Config{
+			Target:  "http://127.0.0.1:1",
+			Metrics: "http://" + host + ":" + port + "/metrics",
+			KeyFile: file,
+		})
 		_, _ = server.Progress(soon(t)) // there are no metrics
 		if key := <-got; key != want {
 			t.Errorf("%s got the key %q, not %q", host, key, want)
@@ -104,9 +113,15 @@ func TestKey_OtherHost(t *testing.T) {
 
 func TestKey_WrongFile(t *testing.T) {
 	dir := t.TempDir()
-	for name, content := range map[string]string{"empty": " \n", "two-words": "a b", "long": strings.Repeat("x", maxKey+1)} {
+	for name, content := range map[string]string{
+		"empty":     " \n",
+		"two-words": "a b",
+		"long":      strings.Repeat("x", maxKey+1),
+	} {
 		_, err := Open("vllm", Config{Target: "http://h:1", KeyFile: keep(t, filepath.Join(dir, name), content)})
-		if !errors.Is(err, hastate.ErrInvalid) || !strings.Contains(err.Error(), name) || strings.Contains(err.Error(), "a b") {
+		if !errors.Is(err, hastate.ErrInvalid) ||
+			!strings.Contains(err.Error(), name) ||
+			strings.Contains(err.Error(), "a b") {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
@@ -118,14 +133,16 @@ func TestKey_WrongFile(t *testing.T) {
 
 func TestKey_GRPC(t *testing.T) {
 	got := make(chan []string, 1)
-	s := grpc.NewServer(grpc.UnaryInterceptor(func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
-		key := metadata.ValueFromIncomingContext(ctx, "authorization")
-		got <- key
-		if len(key) == 1 && key[0] != "Bearer k" {
-			return nil, status.Errorf(codes.Unauthenticated, "%s is wrong", key[0])
-		}
-		return handler(ctx, req)
-	}))
+	s := grpc.NewServer(grpc.UnaryInterceptor(
+		func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
+			key := metadata.ValueFromIncomingContext(ctx, "authorization")
+			got <- key
+			if len(key) == 1 && key[0] != "Bearer k" {
+				return nil, status.Errorf(codes.Unauthenticated, "%s is wrong", key[0])
+			}
+			return handler(ctx, req)
+		},
+	))
 	grpc_health_v1.RegisterHealthServer(s, health.NewServer())
 	file := keep(t, filepath.Join(t.TempDir(), "key"), "k")
 	if look := open(t, "grpc-health", Config{Target: listen(t, s), KeyFile: file}).Look(soon(t)); look.State != ready {
@@ -146,18 +163,23 @@ func TestRecognise_Key(t *testing.T) {
 	locked := says(401, `{"error":"wrong key"}`)
 	guarded := map[string]reply{"GET /health": ok(""), "GET /ping": ok(""), "GET /v1/models": locked}
 	for name, f := range map[string]*fake{
-		"":         {answers: guarded},
-		"llamacpp": {answers: map[string]reply{"GET /": {status: 200, header: map[string]string{"Server": "llama.cpp"}}}, missing: locked},
-		"tgi":      {answers: map[string]reply{"GET /info": tgiFake["GET /info"]}, missing: locked},
+		"": {answers: guarded},
+		"llamacpp": {
+			answers: map[string]reply{"GET /": {status: 200, header: map[string]string{"Server": "llama.cpp"}}},
+			missing: locked,
+		},
+		"tgi": {answers: map[string]reply{"GET /info": tgiFake["GET /info"]}, missing: locked},
 	} {
 		got, _, err := Recognise(soon(t), Config{Target: serve(t, f)})
 		if got != name || errors.Is(err, ErrKey) != (name == "") {
 			t.Errorf("%q: got %q, %v", name, got, err)
 		}
 	}
-	s := grpc.NewServer(grpc.UnaryInterceptor(func(context.Context, any, *grpc.UnaryServerInfo, grpc.UnaryHandler) (any, error) {
-		return nil, status.Error(codes.Unauthenticated, "who are you?")
-	}))
+	s := grpc.NewServer(grpc.UnaryInterceptor(
+		func(context.Context, any, *grpc.UnaryServerInfo, grpc.UnaryHandler) (any, error) {
+			return nil, status.Error(codes.Unauthenticated, "who are you?")
+		},
+	))
 	grpc_health_v1.RegisterHealthServer(s, health.NewServer())
 	if got, _, err := Recognise(soon(t), Config{Target: listen(t, s)}); !errors.Is(err, ErrKey) {
 		t.Errorf("over gRPC: got %q, %v", got, err)
@@ -168,7 +190,8 @@ func TestRecognise_Key(t *testing.T) {
 func TestTLS_ServerName(t *testing.T) {
 	s := httptest.NewTLSServer(&fake{answers: vllmFake, missing: fastAPI})
 	defer s.Close()
-	ca := keep(t, filepath.Join(t.TempDir(), "ca.pem"), string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: s.Certificate().Raw})))
+	ca := keep(t, filepath.Join(t.TempDir(),
+		"ca.pem"), string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: s.Certificate().Raw})))
 	look := open(t, "vllm", Config{Target: s.URL, CAFile: ca, ServerName: "example.com"}).Look(soon(t))
 	if look.State != ready {
 		t.Errorf("got %+v", look)

@@ -25,7 +25,9 @@ func TestLook_AuxiliaryEndpointFails(t *testing.T) {
 		for name, failure := range map[string]reply{"restricted": restricted, "error": not(500), "slow": hangs} {
 			t.Run(c.preset+"/"+name, func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
-					l := offline(t, c.preset, &fake{answers: kept(c.answers, map[string]reply{c.endpoint: failure})}).Look(soon(t))
+					l := offline(t, c.preset, &fake{
+						answers: kept(c.answers, map[string]reply{c.endpoint: failure}),
+					}).Look(soon(t))
 					if l.State != ready || !strings.Contains(l.Warning, "cannot list its models") {
 						t.Errorf("got %+v", l)
 					}
@@ -70,7 +72,12 @@ func TestLook_CostlyRequestsAreRare(t *testing.T) {
 		{"index", "triton", index, triton},
 		{"failing index", "triton", index, kept(triton, map[string]reply{index: not(500)})},
 		{"no /ready", "sglang", "GET /health", kept(sglangFake, map[string]reply{"GET /ready": fastAPI})},
-		{"marked unhealthy", "sglang", "GET /health", kept(sglangFake, map[string]reply{"GET /ready": not(503), "GET /health": hangs})},
+		{
+			"marked unhealthy",
+			"sglang",
+			"GET /health",
+			kept(sglangFake, map[string]reply{"GET /ready": not(503), "GET /health": hangs}),
+		},
 	} {
 		t.Run(c.preset+"/"+c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -84,7 +91,8 @@ func TestLook_CostlyRequestsAreRare(t *testing.T) {
 	}
 }
 
-// Triton stays ready when its last model is unloaded, so the cached index must not be trusted blindly.
+// Triton stays ready when its last model is unloaded, so the cached index must not be trusted
+// blindly.
 func TestLook_CachedIndexNoticesUnload(t *testing.T) {
 	f := &fake{answers: kept(tritonFake, map[string]reply{"GET /v2/models/resnet/ready": ok("")})}
 	s := open(t, "triton", Config{Target: serve(t, f)})

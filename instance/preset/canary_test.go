@@ -18,7 +18,9 @@ import (
 )
 
 var (
-	noLogits    = says(500, `{"error":{"code":500,"message":"the current context does not logits computation. skipping","type":"server_error"}}`)
+	noLogits = says(500,
+		`{"error":{"code":500,"message":"the current context does not logits computation. `+
+			`skipping","type":"server_error"}}`)
 	noGenerate  = says(400, `{"error":"\"qwen2.5:0.5b\" does not support generate"}`)
 	restricted  = says(403, `{"error":"This API is restricted, expecting header 'admin-key'"}`)
 	vllmScaling = says(503, `{"error":"The model is currently scaling. Please try again later."}`)
@@ -41,30 +43,84 @@ func (f *fake) change(answers map[string]reply) {
 func TestCanary_Outcomes(t *testing.T) {
 	type replies = map[string]reply
 	const completions, infer = "POST /v1/completions", "POST /v2/models/resnet/infer"
-	triton := kept(tritonFake, replies{"GET /v2/models/resnet": ok(`{"inputs":[{"name":"x","datatype":"FP32","shape":[1]}]}`)})
+	triton := kept(tritonFake, replies{
+		"GET /v2/models/resnet": ok(`{"inputs":[{"name":"x","datatype":"FP32","shape":[1]}]}`),
+	})
 	broken := hastate.ErrPrecondition
 	for _, c := range []struct {
 		name, preset string
 		base, more   replies
 		want         error
 	}{
-		{"encoder", "llamacpp", llamaFake, replies{completions: noLogits, "POST /v1/chat/completions": not(500), "POST /v1/embeddings": ok(`{}`)}, nil},
+		{
+			"encoder",
+			"llamacpp",
+			llamaFake,
+			replies{completions: noLogits, "POST /v1/chat/completions": not(500), "POST /v1/embeddings": ok(`{}`)},
+			nil,
+		},
 		{"encoder", "openai", llamaFake, replies{completions: noLogits, "POST /v1/embeddings": ok(`{}`)}, nil},
-		{"broken encoder", "llamacpp", llamaFake, replies{completions: noLogits, "POST /v1/embeddings": not(500)}, broken},
-		{"broken decoder", "llamacpp", llamaFake, replies{completions: not(500), "POST /v1/embeddings": ok(`{}`)}, broken},
+		{
+			"broken encoder",
+			"llamacpp",
+			llamaFake,
+			replies{completions: noLogits, "POST /v1/embeddings": not(500)},
+			broken,
+		},
+		{
+			"broken decoder",
+			"llamacpp",
+			llamaFake,
+			replies{completions: not(500), "POST /v1/embeddings": ok(`{}`)},
+			broken,
+		},
 		{"no model list", "llamacpp", llamaFake, replies{"GET /models": not(500), completions: ok(`{}`)}, nil},
 		{"reranker", "vllm", vllmFake, replies{"POST /v1/rerank": ok(`{}`)}, nil},
 		{"audio", "vllm", vllmFake, nil, ErrUnsupported},
 		{"no model list", "vllm", vllmFake, replies{"GET /v1/models": not(403), completions: ok(`{}`)}, nil},
 		{"scaling", "vllm", vllmFake, replies{"GET /v1/models": vllmScaling, completions: vllmScaling}, ErrBusy},
 		{"proxy timeout", "openai", vllmFake, replies{completions: not(504)}, context.DeadlineExceeded},
-		{"embedding", "ollama", ollamaFake, replies{"POST /api/generate": noGenerate, "POST /api/embed": ok(`{}`)}, nil},
-		{"neither", "ollama", ollamaFake, replies{"POST /api/generate": noGenerate, "POST /api/embed": not(501)}, ErrUnsupported},
-		{"embedding", "sglang", sglangFake, replies{"GET /model_info": ok(`{"is_generation":false}`), "POST /generate": not(500), "GET /health_generate": ok("")}, nil},
-		{"own timeout", "sglang", sglangFake, replies{"POST /generate": not(400), "GET /health_generate": not(503)}, context.DeadlineExceeded},
+		{
+			"embedding",
+			"ollama",
+			ollamaFake,
+			replies{"POST /api/generate": noGenerate, "POST /api/embed": ok(`{}`)},
+			nil,
+		},
+		{
+			"neither",
+			"ollama",
+			ollamaFake,
+			replies{"POST /api/generate": noGenerate, "POST /api/embed": not(501)},
+			ErrUnsupported,
+		},
+		{
+			"embedding",
+			"sglang",
+			sglangFake,
+			replies{
+				"GET /model_info":      ok(`{"is_generation":false}`),
+				"POST /generate":       not(500),
+				"GET /health_generate": ok(""),
+			},
+			nil,
+		},
+		{
+			"own timeout",
+			"sglang",
+			sglangFake,
+			replies{"POST /generate": not(400), "GET /health_generate": not(503)},
+			context.DeadlineExceeded,
+		},
 		{"validation", "tgi", tgiFake, replies{"POST /generate": not(422)}, ErrUnsupported},
 		{"generation failed", "tgi", tgiFake, replies{"POST /generate": not(424)}, broken},
-		{"stateful", "triton", triton, replies{infer: says(400, `{"error":"must specify a non-zero or non-empty correlation ID"}`)}, ErrUnsupported},
+		{
+			"stateful",
+			"triton",
+			triton,
+			replies{infer: says(400, `{"error":"must specify a non-zero or non-empty correlation ID"}`)},
+			ErrUnsupported,
+		},
 		{"full queue", "triton", triton, replies{infer: says(503, `{"error":"Exceeds maximum queue size"}`)}, ErrBusy},
 		{"restricted metadata", "triton", triton, replies{"GET /v2/models/resnet": restricted}, ErrUnsupported},
 		{"restricted index", "triton", triton, replies{"POST /v2/repository/index": restricted}, ErrUnsupported},
@@ -96,7 +152,9 @@ func TestCanary_GRPCOutcomes(t *testing.T) {
 }
 
 func TestCanary_RemembersRoute(t *testing.T) {
-	f := &fake{answers: kept(llamaFake, map[string]reply{"POST /v1/completions": noLogits, "POST /v1/embeddings": ok(`{}`)})}
+	f := &fake{
+		answers: kept(llamaFake, map[string]reply{"POST /v1/completions": noLogits, "POST /v1/embeddings": ok(`{}`)}),
+	}
 	s := open(t, "llamacpp", Config{Target: serve(t, f)})
 	for range 3 {
 		if err := s.Canary(soon(t)); err != nil {
@@ -114,7 +172,9 @@ func TestCanary_RemembersRoute(t *testing.T) {
 }
 
 func TestOllama_LoadsEmbeddingModel(t *testing.T) {
-	f := &fake{answers: kept(ollamaFake, map[string]reply{"POST /api/generate": noGenerate, "POST /api/embed": ok(`{}`)})}
+	f := &fake{
+		answers: kept(ollamaFake, map[string]reply{"POST /api/generate": noGenerate, "POST /api/embed": ok(`{}`)}),
+	}
 	err := open(t, "ollama", Config{Target: serve(t, f)}).Load(soon(t), &pb.ModelRef{Name: "qwen2.5:0.5b"})
 	if err != nil {
 		t.Fatal(err)
@@ -139,15 +199,20 @@ func TestOllama_CanaryWithCappedContext(t *testing.T) {
 		{"completion", 32768, 32768, true},
 	} {
 		f := &fake{answers: map[string]reply{
-			"GET /api/ps":        ok(fmt.Sprintf(`{"models":[{"name":"m:1","digest":"aa","context_length":%d}]}`, c.listed)),
-			"POST /api/show":     ok(fmt.Sprintf(`{"capabilities":[%q],"model_info":{"general.architecture":"x","x.context_length":%d}}`, c.capability, c.limit)),
+			"GET /api/ps": ok(fmt.Sprintf(`{"models":[{"name":"m:1","digest":"aa","context_length":%d}]}`,
+				c.listed)),
+			"POST /api/show": ok(fmt.Sprintf(
+				`{"capabilities":[%q],"model_info":{"general.architecture":"x","x.context_length":%d}}`,
+				c.capability, c.limit,
+			)),
 			"POST /api/generate": ok(`{}`),
 		}}
 		s := open(t, "ollama", Config{Target: serve(t, f)})
 		err := errors.Join(s.Canary(soon(t)), s.Canary(soon(t)))
 		body := f.body("POST /api/generate")
 		if err != nil || strings.Contains(body, "num_ctx") != c.sendsContext || f.count("POST /api/show") != 1 {
-			t.Errorf("%+v: sent %s after %d requests for the model's details: %v", c, body, f.count("POST /api/show"), err)
+			t.Errorf("%+v: sent %s after %d requests for the model's details: %v",
+				c, body, f.count("POST /api/show"), err)
 		}
 	}
 }
@@ -174,8 +239,10 @@ func TestLoadsOnDemand(t *testing.T) {
 
 func TestLook_WrongModelName(t *testing.T) {
 	for name, answers := range map[string]map[string]reply{
-		"ollama":   kept(ollamaFake, map[string]reply{"GET /api/tags": ok(`{"models":[{"name":"a:1"}]}`)}),
-		"llamacpp": kept(llamaFake, map[string]reply{"GET /models": ok(`{"data":[{"id":"a:1","status":{"value":"unloaded"}}]}`)}),
+		"ollama": kept(ollamaFake, map[string]reply{"GET /api/tags": ok(`{"models":[{"name":"a:1"}]}`)}),
+		"llamacpp": kept(llamaFake, map[string]reply{
+			"GET /models": ok(`{"data":[{"id":"a:1","status":{"value":"unloaded"}}]}`),
+		}),
 	} {
 		l := open(t, name, Config{Target: serve(t, &fake{answers: answers}), Model: "b:1"}).Look(soon(t))
 		if !strings.Contains(l.Reason, `--instance-model is "b:1", but the server has a:1`) {

@@ -73,7 +73,10 @@ func TestExecHangsInTheKernel(t *testing.T) {
 // A command that hangs is ended with all that it has started.
 func TestExecIsKilled(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "pid")
-	s := open(t, "exec", Config{Target: script(t, fmt.Sprintf("sleep 60 & echo $! > %s; wait", file)), Timeout: time.Second})
+	s := open(t, "exec", Config{
+		Target:  script(t, fmt.Sprintf("sleep 60 & echo $! > %s; wait", file)),
+		Timeout: time.Second,
+	})
 	if look := s.Look(t.Context()); look.Reach != Silent || !strings.Contains(look.Reason, "timed out") {
 		t.Errorf("got %+v", look)
 	}

@@ -118,9 +118,16 @@ func (o *oipServer) handle(_ any, stream grpc.ServerStream) error {
 func TestOIPOverGRPC(t *testing.T) {
 	shape := protowire.AppendVarint(protowire.AppendVarint(nil, ^uint64(0)), 2) // -1, 2
 	o := &oipServer{requests: make(map[string][]byte), answers: map[string][]byte{
-		"ServerLive": message(map[protowire.Number]any{1: 1}), "ServerReady": message(map[protowire.Number]any{1: 1}), "ModelReady": message(map[protowire.Number]any{1: 1}),
-		"RepositoryIndex":     message(map[protowire.Number]any{1: message(map[protowire.Number]any{1: "resnet", 2: "2", 3: "READY"})}),
-		"ModelMetadata":       message(map[protowire.Number]any{1: "resnet", 4: message(map[protowire.Number]any{1: "x", 2: "FP32", 3: shape})}),
+		"ServerLive":  message(map[protowire.Number]any{1: 1}),
+		"ServerReady": message(map[protowire.Number]any{1: 1}),
+		"ModelReady":  message(map[protowire.Number]any{1: 1}),
+		"RepositoryIndex": message(map[protowire.Number]any{
+			1: message(map[protowire.Number]any{1: "resnet", 2: "2", 3: "READY"}),
+		}),
+		"ModelMetadata": message(map[protowire.Number]any{
+			1: "resnet",
+			4: message(map[protowire.Number]any{1: "x", 2: "FP32", 3: shape}),
+		}),
 		"ModelInfer":          message(map[protowire.Number]any{1: "resnet"}),
 		"RepositoryModelLoad": {},
 	}}
@@ -132,7 +139,11 @@ func TestOIPOverGRPC(t *testing.T) {
 	if err := s.Canary(soon(t)); err != nil {
 		t.Error(err)
 	}
-	want := message(map[protowire.Number]any{1: "resnet", 5: message(map[protowire.Number]any{1: "x", 2: "FP32", 3: []byte{1, 2}}), 7: make([]byte, 8)})
+	want := message(map[protowire.Number]any{
+		1: "resnet",
+		5: message(map[protowire.Number]any{1: "x", 2: "FP32", 3: []byte{1, 2}}),
+		7: make([]byte, 8),
+	})
 	if got := o.requests["ModelInfer"]; string(got) != string(want) {
 		t.Errorf("it was asked\n%q, want\n%q", got, want)
 	}

@@ -13,13 +13,17 @@ import (
 
 // TestLlama_Asleep: reading the counters would wake it, and a token does.
 func TestLlama_Asleep(t *testing.T) {
-	f := &fake{answers: kept(llamaFake, map[string]reply{"GET /metrics": ok(llamaMetrics), "POST /v1/completions": ok(`{}`)})}
+	f := &fake{
+		answers: kept(llamaFake, map[string]reply{"GET /metrics": ok(llamaMetrics), "POST /v1/completions": ok(`{}`)}),
+	}
 	asleep := false
 	f.on = func(request string) {
 		if request == "GET /metrics" || request == "POST /v1/completions" {
 			asleep = false
 		}
-		f.answers["GET /props"] = ok(map[bool]string{true: `{"is_sleeping":true}`, false: `{"is_sleeping":false}`}[asleep])
+		f.answers["GET /props"] = ok(
+			map[bool]string{true: `{"is_sleeping":true}`, false: `{"is_sleeping":false}`}[asleep],
+		)
 	}
 	s := open(t, "llamacpp", Config{Target: serve(t, f)})
 	want := func(state pb.InstanceState, steps uint64, running uint32) {
@@ -47,9 +51,16 @@ func TestLlama_Asleep(t *testing.T) {
 	want(ready, 250, 1)
 }
 
-// TestLlama_ReadWhileLooking: neither the first reading of the counters nor one beside a look wakes a server that sleeps.
+// TestLlama_ReadWhileLooking: neither the first reading of the counters nor one beside a look wakes
+// a server that sleeps.
 func TestLlama_ReadWhileLooking(t *testing.T) {
-	f := &fake{answers: kept(llamaFake, map[string]reply{"GET /metrics": ok(llamaMetrics), "GET /props": ok(`{"is_sleeping":true}`)}), missing: fastAPI}
+	f := &fake{
+		answers: kept(llamaFake, map[string]reply{
+			"GET /metrics": ok(llamaMetrics),
+			"GET /props":   ok(`{"is_sleeping":true}`),
+		}),
+		missing: fastAPI,
+	}
 	var s Server
 	var reads atomic.Int32
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -70,10 +81,13 @@ func TestLlama_ReadWhileLooking(t *testing.T) {
 	}
 }
 
-// TestLlama_Router: it has counters for each model in memory, and refuses to show those of others, or its own.
+// TestLlama_Router: it has counters for each model in memory, and refuses to show those of others,
+// or its own.
 func TestLlama_Router(t *testing.T) {
 	f := &fake{answers: kept(llamaFake, map[string]reply{
-		"GET /models":          ok(`{"data":[{"id":"a","status":{"value":"unloaded"}},{"id":"b","status":{"value":"sleeping"}}]}`),
+		"GET /models": ok(
+			`{"data":[{"id":"a","status":{"value":"unloaded"}},{"id":"b","status":{"value":"sleeping"}}]}`,
+		),
 		"GET /metrics":         says(400, `{"error":{"code":400,"message":"model name is missing from the request"}}`),
 		"GET /metrics?model=a": says(400, `{"error":{"code":400,"message":"model is not loaded"}}`),
 		"GET /metrics?model=c": ok(llamaMetrics),
@@ -96,7 +110,9 @@ func TestLlama_Router(t *testing.T) {
 		t.Errorf("one that sleeps need only be woken: %v", err)
 	}
 	f.mu.Lock()
-	f.answers["GET /models"] = ok(`{"data":[{"id":"a","status":{"value":"unloaded"}},{"id":"c","status":{"value":"loaded"}},{"id":"d","status":{"value":"loaded"}}]}`)
+	f.answers["GET /models"] = ok(
+		`{"data":[{"id":"a","status":{"value":"unloaded"}},{"id":"c","status":{"value":"loaded"}},{"id":"d","status":{"value":"loaded"}}]}`,
+	)
 	f.mu.Unlock()
 	if err := s.Silence(soon(t)); err == nil {
 		t.Error("one that works is silent")
@@ -106,7 +122,8 @@ func TestLlama_Router(t *testing.T) {
 	}
 }
 
-// TestLlama_RouterFailed: a model whose process has died makes a server FAILED; one that could not be loaded may be tried again.
+// TestLlama_RouterFailed: a model whose process has died makes a server FAILED; one that could not
+// be loaded may be tried again.
 func TestLlama_RouterFailed(t *testing.T) {
 	f := &fake{answers: kept(llamaFake, map[string]reply{"GET /props?model=a": ok(`{}`)})}
 	s := open(t, "llamacpp", Config{Target: serve(t, f), Model: "a"})

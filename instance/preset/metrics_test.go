@@ -9,7 +9,8 @@ import (
 	"testing"
 )
 
-// FuzzReadMetrics writes a metric as the format's description says, amid anything, and reads it back.
+// FuzzReadMetrics writes a metric as the format's description says, amid anything, and reads it
+// back.
 func FuzzReadMetrics(f *testing.F) {
 	f.Add("llama", 5.0, "# HELP x y\n", "z 1\n")
 	f.Add(`a "quoted" } \ name`+"\n", math.Inf(1), "", "x{y=\"}\"} 1 1766076192000\n")
@@ -35,7 +36,14 @@ func FuzzReadMetrics(f *testing.F) {
 }
 
 func TestCount(t *testing.T) {
-	for sum, want := range map[float64]uint64{-1: 0, 0: 0, 1.9: 1, 1e30: math.MaxInt64, math.Inf(1): math.MaxInt64, math.Inf(-1): 0} {
+	for sum, want := range map[float64]uint64{
+		-1:           0,
+		0:            0,
+		1.9:          1,
+		1e30:         math.MaxInt64,
+		math.Inf(1):  math.MaxInt64,
+		math.Inf(-1): 0,
+	} {
 		if got := (series{sum: sum}).count(); got != want {
 			t.Errorf("%v: got %d, want %d", sum, got, want)
 		}
@@ -46,7 +54,12 @@ func TestCount(t *testing.T) {
 func page(series int) string {
 	var b strings.Builder
 	for i := range series {
-		fmt.Fprintf(&b, "vllm:request_latency_seconds_bucket{engine=\"0\",le=\"%d.0\",model_name=\"meta-llama/Llama-3.1-8B-Instruct\"} %d.0\n", i, i*7)
+		fmt.Fprintf(
+			&b,
+			"vllm:request_latency_seconds_bucket{engine=\"0\",le=\"%d.0\",model_name=\"meta-llama/Llama-3.1-8B-Instruct\"} %d.0\n",
+			i,
+			i*7,
+		)
 	}
 	return b.String() + vllmMetrics
 }
@@ -56,7 +69,11 @@ func BenchmarkReadMetrics(b *testing.B) {
 	b.SetBytes(int64(len(text)))
 	b.ReportAllocs()
 	for b.Loop() {
-		want := []series{{name: "vllm:iteration_tokens_total_count"}, {name: "vllm:num_requests_running"}, {name: "vllm:num_requests_waiting"}}
+		want := []series{
+			{name: "vllm:iteration_tokens_total_count"},
+			{name: "vllm:num_requests_running"},
+			{name: "vllm:num_requests_waiting"},
+		}
 		if err := readMetrics(strings.NewReader(text), want); err != nil || want[0].sum != 1500 {
 			b.Fatal(err, want)
 		}

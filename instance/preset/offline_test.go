@@ -10,8 +10,8 @@ import (
 	"testing"
 )
 
-// pipes listens without a network, so that a test can run in a bubble of testing/synctest: its clock does not run while
-// this machine stands still, and costs no time.
+// pipes listens without a network, so that a test can run in a bubble of testing/synctest: its
+// clock does not run while this machine stands still, and costs no time.
 type pipes chan net.Conn
 
 func (p pipes) Accept() (net.Conn, error) {
@@ -41,7 +41,8 @@ func (p pipes) dial(ctx context.Context, _, _ string) (net.Conn, error) {
 // over lets a client speak over pipes.
 func (c *client) over(p pipes) { c.http.Transport.(*http.Transport).DialContext = p.dial }
 
-// offline opens a preset that speaks HTTP with a fake, without a network, until the end of the test.
+// offline opens a preset that speaks HTTP with a fake, without a network, until the end of the
+// test.
 func offline(t *testing.T, name string, f *fake) Server {
 	t.Helper()
 	if f.missing.status == 0 {

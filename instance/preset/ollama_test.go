@@ -14,7 +14,12 @@ import (
 
 // fakeOllama lists one model. Its time to expire is read when the list is asked for.
 func fakeOllama(expires func(request string) time.Time) *fake {
-	f := &fake{answers: map[string]reply{"GET /api/version": ok(`{"version":"0.6.8"}`), "POST /api/generate": ok(`{"done":true}`)}}
+	f := &fake{
+		answers: map[string]reply{
+			"GET /api/version":   ok(`{"version":"0.6.8"}`),
+			"POST /api/generate": ok(`{"done":true}`),
+		},
+	}
 	f.on = func(request string) {
 		at := expires(request).Format(time.RFC3339Nano)
 		if f.answers["GET /api/ps"].hang {
@@ -25,8 +30,8 @@ func fakeOllama(expires func(request string) time.Time) *fake {
 	return f
 }
 
-// TestOllama_Loading: the list has a model that is still on its way, and later, when its runner is replaced, nothing
-// is known of that.
+// TestOllama_Loading: the list has a model that is still on its way, and later, when its runner is
+// replaced, nothing is known of that.
 func TestOllama_Loading(t *testing.T) { synctest.Test(t, ollamaLoading) }
 
 func ollamaLoading(t *testing.T) {
@@ -76,7 +81,8 @@ func ollamaLoading(t *testing.T) {
 	}
 }
 
-// TestOllama_MuteLoad: a load that gets no answer is asked for again, but not while the model is on its way.
+// TestOllama_MuteLoad: a load that gets no answer is asked for again, but not while the model is on
+// its way.
 func TestOllama_MuteLoad(t *testing.T) { synctest.Test(t, ollamaMuteLoad) }
 
 func ollamaMuteLoad(t *testing.T) {
@@ -111,7 +117,12 @@ func ollamaMuteLoad(t *testing.T) {
 	}{
 		{"on its way", s.patience, ok(listed), `{}`},
 		{"nobody knows", s.patience, says(502, `{}`), `{}`},
-		{"it has much to read", s.patience, ok(`{"models":[]}`), `{"models":[{"name":"b:v1","size":1},{"name":"a:latest","size":40000000000}]}`},
+		{
+			"it has much to read",
+			s.patience,
+			ok(`{"models":[]}`),
+			`{"models":[{"name":"b:v1","size":1},{"name":"a:latest","size":40000000000}]}`,
+		},
 		{"too little time is left for another", 700 * time.Millisecond, ok(`{"models":[]}`), `{}`},
 	} {
 		f.mu.Lock()
@@ -128,11 +139,13 @@ func ollamaMuteLoad(t *testing.T) {
 	}
 }
 
-// TestOllama_LoadsAsBefore: a model is loaded with the context that its clients have given it, as one of them may be having it loaded just now. If
-// there is no room for that the next try is without.
+// TestOllama_LoadsAsBefore: a model is loaded with the context that its clients have given it, as
+// one of them may be having it loaded just now. If there is no room for that the next try is
+// without.
 func TestOllama_LoadsAsBefore(t *testing.T) {
 	f := &fake{answers: map[string]reply{
-		"GET /api/ps": ok(`{"models":[{"name":"a:latest","digest":"00","context_length":32768}]}`), "GET /api/tags": ok(`{}`),
+		"GET /api/ps":   ok(`{"models":[{"name":"a:latest","digest":"00","context_length":32768}]}`),
+		"GET /api/tags": ok(`{}`),
 	}}
 	s := open(t, "ollama", Config{Target: serve(t, f), Model: "a"})
 	if l := s.Look(soon(t)); l.State != pb.InstanceState_INSTANCE_STATE_READY {
@@ -147,7 +160,10 @@ func TestOllama_LoadsAsBefore(t *testing.T) {
 	if l := s.Look(soon(t)); l.State != pb.InstanceState_INSTANCE_STATE_LIVE {
 		t.Fatalf("got %+v", l)
 	}
-	for _, want := range []string{`{"keep_alive":-1,"model":"a:latest","options":{"num_ctx":32768},"stream":false}`, `{"keep_alive":-1,"model":"a:latest","stream":false}`} {
+	for _, want := range []string{
+		`{"keep_alive":-1,"model":"a:latest","options":{"num_ctx":32768},"stream":false}`,
+		`{"keep_alive":-1,"model":"a:latest","stream":false}`,
+	} {
 		if err := s.Load(soon(t), &pb.ModelRef{Name: "a"}); err == nil {
 			t.Error("it has loaded the model")
 		}

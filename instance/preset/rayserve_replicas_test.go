@@ -44,7 +44,11 @@ func TestRayServe_HeadWithoutReplicas(t *testing.T) {
 
 func TestRayDashboard_Default(t *testing.T) {
 	t.Setenv(rayDashboardVariable, "")
-	for target, want := range map[string]string{"http://localhost:8000": "http://127.0.0.1:8265", "http://localhost:8001": "", "http://ray.example:8000": ""} {
+	for target, want := range map[string]string{
+		"http://localhost:8000":   "http://127.0.0.1:8265",
+		"http://localhost:8001":   "",
+		"http://ray.example:8000": "",
+	} {
 		if got := rayDashboard(target); got != want {
 			t.Errorf("%s: %q, want %q", target, got, want)
 		}

@@ -8,7 +8,8 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// One answer stands for "not yet" and for trouble: what the server has shown before tells them apart.
+// One answer stands for "not yet" and for trouble: what the server has shown before tells them
+// apart.
 func TestLookAfterReady(t *testing.T) {
 	oip := map[string]reply{"GET /v2/health/live": ok(""), "GET /v2/health/ready": ok("")}
 	for _, c := range []struct {
@@ -23,15 +24,28 @@ func TestLookAfterReady(t *testing.T) {
 		{"not ready", "oip", oip, map[string]reply{"GET /v2/health/ready": not(503)}, loading, failed, ""},
 		{"not live", "oip", oip, map[string]reply{"GET /v2/health/live": not(400)}, loading, failed, ""},
 		{"its list says that it loads", "triton", tritonFake, map[string]reply{
-			"GET /v2/health/ready": not(400), "POST /v2/repository/index": ok(`[{"name":"resnet","version":"1","state":"LOADING"}]`),
+			"GET /v2/health/ready":      not(400),
+			"POST /v2/repository/index": ok(`[{"name":"resnet","version":"1","state":"LOADING"}]`),
 		}, loading, loading, ""},
 		{"another model failed", "triton", tritonFake, map[string]reply{
-			"GET /v2/health/ready": not(400), "POST /v2/repository/index": ok(`[{"name":"resnet","version":"2","state":"READY"},{"name":"new","version":"1","state":"UNAVAILABLE","reason":"no such file"}]`),
+			"GET /v2/health/ready":      not(400),
+			"POST /v2/repository/index": ok(`[{"name":"resnet","version":"2","state":"READY"},{"name":"new","version":"1","state":"UNAVAILABLE","reason":"no such file"}]`),
 		}, failed, ready, "resnet:2"},
 		{"its only model failed", "triton", tritonFake, map[string]reply{
-			"GET /v2/health/ready": not(400), "POST /v2/repository/index": ok(`[{"name":"resnet","version":"2","state":"UNAVAILABLE","reason":"CUDA error"}]`),
+			"GET /v2/health/ready": not(400),
+			"POST /v2/repository/index": ok(
+				`[{"name":"resnet","version":"2","state":"UNAVAILABLE","reason":"CUDA error"}]`,
+			),
 		}, failed, failed, ""},
-		{"its workers have died", "torchserve", torchFake, map[string]reply{"GET /ping": says(500, `{"status": "Unhealthy"}`)}, live, failed, ""},
+		{
+			"its workers have died",
+			"torchserve",
+			torchFake,
+			map[string]reply{"GET /ping": says(500, `{"status": "Unhealthy"}`)},
+			live,
+			failed,
+			"",
+		},
 		{"503", "rayserve", rayFake, map[string]reply{"GET /-/healthz": not(503)}, loading, failed, ""},
 	} {
 		t.Run(c.preset+"/"+c.name, func(t *testing.T) {

@@ -15,18 +15,29 @@ import (
 
 // vllmWork is a page of vLLM's metrics with so many requests.
 func vllmWork(running int) reply {
-	return ok(fmt.Sprintf("vllm:iteration_tokens_total_count 5\nvllm:num_requests_running %d\nvllm:num_requests_waiting 0\n", running))
+	return ok(fmt.Sprintf(
+		"vllm:iteration_tokens_total_count 5\nvllm:num_requests_running %d\nvllm:num_requests_waiting 0\n",
+		running,
+	))
 }
 
 // orders are the requests that change something.
 func (f *fake) orders() []string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return slices.Compact(slices.DeleteFunc(slices.Clone(f.asked), func(r string) bool { return strings.HasPrefix(r, "GET") }))
+	return slices.Compact(slices.DeleteFunc(slices.Clone(f.asked), func(r string) bool {
+		return strings.HasPrefix(r, "GET")
+	}))
 }
 
 func TestSilenceOfVLLM(t *testing.T) {
-	f := &fake{answers: map[string]reply{"POST /pause": ok(`{"status":"paused"}`), "POST /resume": ok(`{"status":"resumed"}`), "GET /metrics": vllmWork(3)}}
+	f := &fake{
+		answers: map[string]reply{
+			"POST /pause":  ok(`{"status":"paused"}`),
+			"POST /resume": ok(`{"status":"resumed"}`),
+			"GET /metrics": vllmWork(3),
+		},
+	}
 	paused := 0
 	f.on = func(request string) {
 		if strings.HasPrefix(request, "POST /pause") {
@@ -54,7 +65,12 @@ func silenceIsVerified(t *testing.T) {
 	if !errors.Is(err, hastate.ErrOutcomeUnknown) || f.got("POST /resume") {
 		t.Errorf("got %v after %v", err, f.orders())
 	}
-	f = &fake{answers: map[string]reply{"POST /abort_request": ok(""), "GET /v1/loads": ok(`{"loads":[{"num_running_reqs":1,"num_waiting_reqs":0}]}`)}}
+	f = &fake{
+		answers: map[string]reply{
+			"POST /abort_request": ok(""),
+			"GET /v1/loads":       ok(`{"loads":[{"num_running_reqs":1,"num_waiting_reqs":0}]}`),
+		},
+	}
 	if err := offline(t, "sglang", f).Silence(briefly(t)); !errors.Is(err, hastate.ErrOutcomeUnknown) {
 		t.Errorf("sglang: got %v", err)
 	}
@@ -67,15 +83,42 @@ func TestSilence(t *testing.T) {
 		missing      string
 	}{
 		{"no development mode", "vllm", vllmFake, "VLLM_SERVER_DEV_MODE=1"},
-		{"ends it", "sglang", map[string]reply{"POST /abort_request": ok(""), "GET /v1/loads": ok(`{"loads":[{"num_running_reqs":0,"num_waiting_reqs":0}]}`)}, ""},
+		{
+			"ends it",
+			"sglang",
+			map[string]reply{
+				"POST /abort_request": ok(""),
+				"GET /v1/loads":       ok(`{"loads":[{"num_running_reqs":0,"num_waiting_reqs":0}]}`),
+			},
+			"",
+		},
 		{"cannot be verified", "sglang", map[string]reply{"POST /abort_request": ok("")}, "/v1/loads"},
-		{"idle", "llamacpp", map[string]reply{"GET /metrics": ok("llamacpp:n_decode_total 1\nllamacpp:requests_processing 0\nllamacpp:requests_deferred 0\n")}, ""},
+		{
+			"idle",
+			"llamacpp",
+			map[string]reply{
+				"GET /metrics": ok(
+					"llamacpp:n_decode_total 1\nllamacpp:requests_processing 0\nllamacpp:requests_deferred 0\n",
+				),
+			},
+			"",
+		},
 		{"busy", "llamacpp", map[string]reply{"GET /metrics": ok(llamaMetrics)}, "1 requests running, 2 queued"},
 		{"no metrics", "llamacpp", nil, "--metrics"},
-		{"router, a request waits for its model", "llamacpp", kept(llamaFake, map[string]reply{"GET /models": ok(`{"data":[{"id":"a","status":{"value":"loading"}}]}`)}), "1 queued"},
+		{
+			"router, a request waits for its model",
+			"llamacpp",
+			kept(llamaFake, map[string]reply{"GET /models": ok(`{"data":[{"id":"a","status":{"value":"loading"}}]}`)}),
+			"1 queued",
+		},
 		{"busy", "tgi", map[string]reply{"GET /metrics": ok(tgiMetrics)}, "no API to abort"},
 		{"idle", "tgi", map[string]reply{"GET /metrics": ok(""), "POST /generate": ok(`{}`)}, ""},
-		{"idle, and hangs", "tgi", map[string]reply{"GET /metrics": ok(""), "POST /generate": not(500)}, "a canary failed"},
+		{
+			"idle, and hangs",
+			"tgi",
+			map[string]reply{"GET /metrics": ok(""), "POST /generate": not(500)},
+			"a canary failed",
+		},
 		{"none", "ollama", nil, "no API to abort"},
 		{"none", "triton", nil, "no API to abort"},
 		{"none", "mlserver", nil, "no API to abort"},
@@ -83,7 +126,8 @@ func TestSilence(t *testing.T) {
 	} {
 		t.Run(c.preset+"/"+c.name, func(t *testing.T) {
 			err := open(t, c.preset, Config{Target: serve(t, &fake{answers: c.answers})}).Silence(soon(t))
-			if (err != nil) != (c.missing != "") || err != nil && (!errors.Is(err, ErrUnsupported) || !strings.Contains(err.Error(), c.missing)) {
+			if (err != nil) != (c.missing != "") ||
+				err != nil && (!errors.Is(err, ErrUnsupported) || !strings.Contains(err.Error(), c.missing)) {
 				t.Errorf("got %v, want %q", err, c.missing)
 			}
 		})
@@ -91,11 +135,19 @@ func TestSilence(t *testing.T) {
 }
 
 func TestSleepAndWake(t *testing.T) {
-	f := &fake{answers: kept(vllmDevFake, map[string]reply{"POST /sleep": ok(""), "POST /wake_up": ok(""), "POST /resume": ok("")})}
+	f := &fake{
+		answers: kept(vllmDevFake, map[string]reply{
+			"POST /sleep":   ok(""),
+			"POST /wake_up": ok(""),
+			"POST /resume":  ok(""),
+		}),
+	}
 	f.on = func(request string) {
 		switch request {
 		case "POST /sleep?level=1":
-			f.answers["GET /is_sleeping"], f.answers["GET /is_paused"] = ok(`{"is_sleeping":true}`), ok(`{"is_paused":true}`)
+			f.answers["GET /is_sleeping"], f.answers["GET /is_paused"] = ok(`{"is_sleeping":true}`), ok(
+				`{"is_paused":true}`,
+			)
 		case "POST /wake_up":
 			f.answers["GET /is_sleeping"] = ok(`{"is_sleeping":false}`)
 		case "POST /resume":
@@ -120,8 +172,11 @@ func TestSleepAndWake(t *testing.T) {
 
 func TestSleepOfSGLang(t *testing.T) {
 	f := &fake{answers: kept(sglangFake, map[string]reply{
-		"GET /server_info": ok(`{"enable_memory_saver":false}`), "POST /abort_request": ok(""), "GET /v1/loads": ok(`{"loads":[{}]}`),
-		"POST /release_memory_occupation": ok("null"), "POST /resume_memory_occupation": ok("null"),
+		"GET /server_info":                ok(`{"enable_memory_saver":false}`),
+		"POST /abort_request":             ok(""),
+		"GET /v1/loads":                   ok(`{"loads":[{}]}`),
+		"POST /release_memory_occupation": ok("null"),
+		"POST /resume_memory_occupation":  ok("null"),
 	})}
 	s := open(t, "sglang", Config{Target: serve(t, f)})
 	if err := s.Sleep(soon(t)); !errors.Is(err, ErrUnsupported) || len(f.orders()) != 0 {

@@ -45,8 +45,13 @@ func TestEndlessAnswers(t *testing.T) {
 	var before, after runtime.MemStats
 	runtime.GC()
 	runtime.ReadMemStats(&before)
-	for chunk, want := range map[string]error{"a_metric 1\n": hastate.ErrLimit, "# a comment\n": hastate.ErrLimit, "x": errNoText} {
-		s := open(t, "vllm", Config{Target: endless(t, chunk), Timeout: time.Minute}) // megabytes take a busy machine seconds
+	for chunk, want := range map[string]error{
+		"a_metric 1\n":  hastate.ErrLimit,
+		"# a comment\n": hastate.ErrLimit,
+		"x":             errNoText,
+	} {
+		// Megabytes take a busy machine seconds.
+		s := open(t, "vllm", Config{Target: endless(t, chunk), Timeout: time.Minute})
 		if _, err := s.Progress(t.Context()); !errors.Is(err, want) {
 			t.Errorf("%q: metrics without an end: got %v, want %v", chunk, err, want)
 		}
@@ -61,8 +66,13 @@ func TestEndlessAnswers(t *testing.T) {
 }
 
 func TestMetricsThatAreNone(t *testing.T) {
-	for _, page := range []string{"<html><body>Sign in</body></html>", `{"error":"no"}`, "\x1f\x8b\x08\x00garbage", "vllm:num_requests_running{a=\"b 3\n", "vllm:num_requests_running three\n"} {
-		_, err := open(t, "vllm", Config{Target: serve(t, &fake{answers: map[string]reply{"GET /metrics": ok(page)}})}).Progress(soon(t))
+	for _, page := range []string{
+		"<html><body>Sign in</body></html>", `{"error":"no"}`, "\x1f\x8b\x08\x00garbage",
+		"vllm:num_requests_running{a=\"b 3\n", "vllm:num_requests_running three\n",
+	} {
+		_, err := open(t, "vllm", Config{
+			Target: serve(t, &fake{answers: map[string]reply{"GET /metrics": ok(page)}}),
+		}).Progress(soon(t))
 		if !errors.Is(err, errNoText) {
 			t.Errorf("%q: got %v", page, err)
 		}
@@ -70,7 +80,9 @@ func TestMetricsThatAreNone(t *testing.T) {
 }
 
 func TestRedirectsAreNotFollowed(t *testing.T) {
-	f := &fake{answers: map[string]reply{"GET /health": {status: 307, header: map[string]string{"Location": "/health"}}}}
+	f := &fake{
+		answers: map[string]reply{"GET /health": {status: 307, header: map[string]string{"Location": "/health"}}},
+	}
 	url := serve(t, f)
 	for _, c := range []struct{ preset, target string }{{"vllm", url}, {"http", url + "/health"}} {
 		look := open(t, c.preset, Config{Target: c.target}).Look(soon(t))
@@ -122,7 +134,8 @@ func TestTLS(t *testing.T) {
 	}
 }
 
-// A certificate that is trusted by itself is renewed now and then: the node need not be started anew for that.
+// A certificate that is trusted by itself is renewed now and then: the node need not be started
+// anew for that.
 func TestTLS_Renewed(t *testing.T) {
 	s := httptest.NewUnstartedServer(&fake{answers: vllmFake, missing: fastAPI})
 	s.Config.ErrorLog = slog.NewLogLogger(slog.DiscardHandler, slog.LevelError) // refused handshakes
@@ -187,7 +200,10 @@ func TestNoAnswer(t *testing.T) {
 // Looks several times a second must not cost a connection each.
 func TestConnectionsAreUsedAgain(t *testing.T) {
 	var conns atomic.Int32
-	s := httptest.NewUnstartedServer(&fake{answers: kept(vllmDevFake, map[string]reply{"GET /metrics": ok(vllmMetrics)}), missing: fastAPI})
+	s := httptest.NewUnstartedServer(&fake{
+		answers: kept(vllmDevFake, map[string]reply{"GET /metrics": ok(vllmMetrics)}),
+		missing: fastAPI,
+	})
 	s.Config.ConnState = func(_ net.Conn, state http.ConnState) {
 		if state == http.StateNew {
 			conns.Add(1)
@@ -253,7 +269,10 @@ func TestPresetsTellTheTruth(t *testing.T) {
 			how string
 			err error
 		}{
-			"progress": {p.Progress, err}, "canary": {p.Canary, s.Canary(soon(t))}, "sleep": {p.Sleep, s.Sleep(soon(t))}, "silence": {p.Silence, s.Silence(soon(t))},
+			"progress": {p.Progress, err},
+			"canary":   {p.Canary, s.Canary(soon(t))},
+			"sleep":    {p.Sleep, s.Sleep(soon(t))},
+			"silence":  {p.Silence, s.Silence(soon(t))},
 		} {
 			if got.how == "" && !errors.Is(got.err, ErrUnsupported) {
 				t.Errorf("%s says that it has no %s, and it answers %v", name, call, got.err)

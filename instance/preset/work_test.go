@@ -80,22 +80,76 @@ func TestProgress(t *testing.T) {
 		missing      string // what ErrUnsupported says to do
 	}{
 		{"all engines", "vllm", metrics(vllmMetrics), reads(counts(1500, 4, 2, 4321, 21), 0.25), ""},
-		{"no prefix caching, so that some ends are not seen", "vllm", metrics(strings.ReplaceAll(vllmMetrics, "vllm:prefix_cache", "x")), reads(counts(1500, 4, 2, 0, 21), 0.25), ""},
-		{"Rust frontend", "vllm", metrics("vllm:generation_tokens_total 7\nvllm:prompt_tokens_total 30\nvllm:num_requests_running 2\n"), counts(37, 2, 0, 0, 0), ""},
-		{"failed requests have not completed", "vllm", metrics(vllmMetrics + `vllm:request_success_total{finished_reason="error"} 5`), reads(counts(1500, 4, 2, 4326, 21), 0.25), ""},
-		{"deferred", "vllm", metrics(vllmMetrics + `vllm:num_requests_waiting_by_reason{reason="deferred"} 1`), reads(Progress{Steps: 1500, Running: 4, Queued: 2, Turnover: 4321, Completed: 21, Parked: 1}, 0.25), ""},
+		{
+			"no prefix caching, so that some ends are not seen",
+			"vllm",
+			metrics(strings.ReplaceAll(vllmMetrics, "vllm:prefix_cache", "x")),
+			reads(counts(1500, 4, 2, 0, 21), 0.25),
+			"",
+		},
+		{
+			"Rust frontend",
+			"vllm",
+			metrics("vllm:generation_tokens_total 7\nvllm:prompt_tokens_total 30\nvllm:num_requests_running 2\n"),
+			counts(37, 2, 0, 0, 0),
+			"",
+		},
+		{
+			"failed requests have not completed",
+			"vllm",
+			metrics(vllmMetrics + `vllm:request_success_total{finished_reason="error"} 5`),
+			reads(counts(1500, 4, 2, 4326, 21), 0.25),
+			"",
+		},
+		{
+			"deferred",
+			"vllm",
+			metrics(vllmMetrics + `vllm:num_requests_waiting_by_reason{reason="deferred"} 1`),
+			reads(Progress{Steps: 1500, Running: 4, Queued: 2, Turnover: 4321, Completed: 21, Parked: 1}, 0.25),
+			"",
+		},
 		{"no log stats", "vllm", metrics("process_cpu_seconds_total 5\n"), Progress{}, "without --disable-log-stats"},
-		{"the scheduler knows better", "sglang", kept(metrics(sglangMetrics), map[string]reply{"GET /v1/loads": ok(`{"timestamp":"","version":"0.5.9","loads":[{"dp_rank":0,"num_running_reqs":0,"num_waiting_reqs":0},{"dp_rank":1,"num_running_reqs":2,"num_waiting_reqs":1}]}`)}), counts(900, 2, 1, 36, 34), ""},
+		{
+			"the scheduler knows better",
+			"sglang",
+			kept(metrics(sglangMetrics), map[string]reply{
+				"GET /v1/loads": ok(`{"timestamp":"","version":"0.5.9","loads":[{"dp_rank":0,"num_running_reqs":0,"num_waiting_reqs":0},{"dp_rank":1,"num_running_reqs":2,"num_waiting_reqs":1}]}`),
+			}),
+			counts(900, 2, 1, 36, 34),
+			"",
+		},
 		{"older, no loads", "sglang", metrics(sglangMetrics), counts(900, 5, 0, 36, 34), ""},
-		{"older, no steps", "sglang", metrics(strings.ReplaceAll(sglangMetrics, "sglang:realtime", "x")), Progress{Steps: 1, Running: 5, Completed: 34, Hidden: true}, ""},
+		{
+			"older, no steps",
+			"sglang",
+			metrics(strings.ReplaceAll(sglangMetrics, "sglang:realtime", "x")),
+			Progress{Steps: 1, Running: 5, Completed: 34, Hidden: true},
+			"",
+		},
 		{"no tokens either", "sglang", metrics("sglang:num_requests_total 3\n"), Progress{}, "newer release"},
 		{"nothing asked yet", "sglang", metrics("sglang:num_running_reqs 1\n"), counts(0, 1, 0, 0, 0), ""},
 		{"no metrics", "sglang", nil, Progress{}, "--enable-metrics"},
 		{"ready", "llamacpp", metrics(llamaMetrics), counts(250, 1, 2, 0, 90), ""},
-		{"no metrics", "llamacpp", map[string]reply{"GET /metrics": says(501, `{"error":{"code":501,"message":"This server does not support metrics endpoint.","type":"not_supported_error"}}`)}, Progress{}, "--metrics"},
+		{
+			"no metrics",
+			"llamacpp",
+			map[string]reply{
+				"GET /metrics": says(501,
+					`{"error":{"code":501,"message":"This server does not support metrics `+
+						`endpoint.","type":"not_supported_error"}}`),
+			},
+			Progress{},
+			"--metrics",
+		},
 		{"a long first prefill", "tgi", metrics(tgiMetrics), counts(100, 1, 4, 17, 6), ""},
 		{"nothing asked yet", "tgi", metrics(""), Progress{}, ""},
-		{"a backend that counts nothing", "tgi", metrics("tgi_request_count 9\ntgi_request_success 6\n"), Progress{}, "does not report progress"},
+		{
+			"a backend that counts nothing",
+			"tgi",
+			metrics("tgi_request_count 9\ntgi_request_success 6\n"),
+			Progress{},
+			"does not report progress",
+		},
 		{"none", "ollama", nil, Progress{}, "no engine progress counters"},
 		{"none", "torchserve", nil, Progress{}, "no engine progress counters"},
 		{"port unknown", "triton", nil, Progress{}, "usually 8002: set the metrics URL"},
@@ -125,7 +179,9 @@ ray_serve_deployment_request_counter_total{deployment="a"} 9.0
 ray_serve_replica_processing_queries{deployment="a"} 2.0
 `)}})
 	for name, want := range map[string]Progress{
-		"triton": {Steps: 40, Queued: 3, Completed: 38, Hidden: true}, "mlserver": {Steps: 5, Running: 1, Completed: 5, Hidden: true}, "rayserve": {Steps: 9, Completed: 9, Running: 2, Aside: true},
+		"triton":   {Steps: 40, Queued: 3, Completed: 38, Hidden: true},
+		"mlserver": {Steps: 5, Running: 1, Completed: 5, Hidden: true},
+		"rayserve": {Steps: 9, Completed: 9, Running: 2, Aside: true},
 	} {
 		got, err := open(t, name, Config{Target: "http://127.0.0.1:1", Metrics: page + "/m"}).Progress(soon(t))
 		if err != nil || got != want {
@@ -188,7 +244,9 @@ func progressOfHungEngine(t *testing.T) {
 }
 
 func TestCanary(t *testing.T) {
-	metadata := ok(`{"name":"resnet","versions":["2"],"platform":"onnx","inputs":[{"name":"x","datatype":"FP32","shape":[-1,2]},{"name":"s","datatype":"BYTES","shape":[1]}]}`)
+	metadata := ok(
+		`{"name":"resnet","versions":["2"],"platform":"onnx","inputs":[{"name":"x","datatype":"FP32","shape":[-1,2]},{"name":"s","datatype":"BYTES","shape":[1]}]}`,
+	)
 	decoupled := says(501, `{"error":"HTTP end point doesn't support models with decoupled transaction policy"}`)
 	for _, c := range []struct {
 		name, preset, model string
@@ -196,23 +254,184 @@ func TestCanary(t *testing.T) {
 		request, body       string
 		err                 error
 	}{
-		{"token", "vllm", "", kept(vllmFake, map[string]reply{"POST /v1/completions": ok(`{}`)}), "POST /v1/completions", `{"max_tokens":1,"model":"llama","prompt":"a","temperature":0}`, nil},
-		{"embeddings", "vllm", "e", map[string]reply{"POST /v1/embeddings": ok(`{}`)}, "POST /v1/embeddings", `{"input":"a","model":"e"}`, nil},
-		{"engine error", "vllm", "m", map[string]reply{"POST /v1/completions": says(500, `{"error":{"message":"EngineCore encountered an issue.","type":"InternalServerError","code":500}}`)}, "POST /v1/completions", "", hastate.ErrPrecondition},
-		{"only hears", "vllm", "", kept(vllmFake, map[string]reply{"POST /v1/completions": says(400, `{"error":{"message":"The model does not support Completions API","code":400}}`)}), "POST /v1/embeddings", "", ErrUnsupported},
-		{"not that model", "vllm", "other", kept(vllmFake, map[string]reply{"POST /v1/completions": not(404)}), "POST /v1/completions", "", ErrUnsupported},
-		{"saturated", "tgi", "", map[string]reply{"POST /generate": says(429, `{"error":"Model is overloaded","error_type":"overloaded"}`)}, "POST /generate", "", ErrBusy},
+		{
+			"token",
+			"vllm",
+			"",
+			kept(vllmFake, map[string]reply{"POST /v1/completions": ok(`{}`)}),
+			"POST /v1/completions",
+			`{"max_tokens":1,"model":"llama","prompt":"a","temperature":0}`,
+			nil,
+		},
+		{
+			"embeddings",
+			"vllm",
+			"e",
+			map[string]reply{"POST /v1/embeddings": ok(`{}`)},
+			"POST /v1/embeddings",
+			`{"input":"a","model":"e"}`,
+			nil,
+		},
+		{
+			"engine error",
+			"vllm",
+			"m",
+			map[string]reply{
+				"POST /v1/completions": says(500,
+					`{"error":{"message":"EngineCore encountered an issue.","type":"InternalServerError","code":500}}`),
+			},
+			"POST /v1/completions",
+			"",
+			hastate.ErrPrecondition,
+		},
+		{
+			"only hears",
+			"vllm",
+			"",
+			kept(vllmFake, map[string]reply{
+				"POST /v1/completions": says(400,
+					`{"error":{"message":"The model does not support Completions API","code":400}}`),
+			}),
+			"POST /v1/embeddings",
+			"",
+			ErrUnsupported,
+		},
+		{
+			"not that model",
+			"vllm",
+			"other",
+			kept(vllmFake, map[string]reply{"POST /v1/completions": not(404)}),
+			"POST /v1/completions",
+			"",
+			ErrUnsupported,
+		},
+		{
+			"saturated",
+			"tgi",
+			"",
+			map[string]reply{"POST /generate": says(429, `{"error":"Model is overloaded","error_type":"overloaded"}`)},
+			"POST /generate",
+			"",
+			ErrBusy,
+		},
 		{"token", "sglang", "", map[string]reply{"POST /generate": ok(`{}`)}, "POST /generate", "", nil},
-		{"no generation", "sglang", "", map[string]reply{"POST /generate": not(400), "GET /health_generate": ok("")}, "GET /health_generate", "", nil},
-		{"keeps the context", "ollama", "", kept(ollamaFake, map[string]reply{"POST /api/generate": ok(`{"done":true}`)}), "POST /api/generate", `{"model":"qwen2.5:0.5b","options":{"num_ctx":4096,"num_predict":1,"temperature":0},"prompt":"a","raw":true,"stream":false}`, nil},
-		{"saturated", "ollama", "", kept(ollamaFake, map[string]reply{"POST /api/generate": says(503, `{"error":"server busy, please try again.  maximum pending requests exceeded"}`)}), "POST /api/generate", "", ErrBusy},
-		{"router, loaded only", "llamacpp", "", kept(llamaFake, map[string]reply{"GET /models": ok(`{"data":[{"id":"a","status":{"value":"unloaded"}},{"id":"b","status":{"value":"loaded"}}]}`), "POST /v1/completions": ok(`{}`)}), "POST /v1/completions", `{"max_tokens":1,"model":"b","prompt":"a","temperature":0}`, nil},
-		{"zeros", "triton", "", kept(tritonFake, map[string]reply{"GET /v2/models/resnet": metadata, "POST /v2/models/resnet/infer": ok(`{}`)}), "POST /v2/models/resnet/infer", `{"inputs":[{"name":"x","datatype":"FP32","shape":[1,2],"data":[0,0]},{"name":"s","datatype":"BYTES","shape":[1],"data":[""]}]}`, nil},
-		{"answers in pieces", "triton", "", kept(tritonFake, map[string]reply{"GET /v2/models/resnet": metadata, "POST /v2/models/resnet/infer": decoupled, "POST /v2/models/resnet/generate": ok(`{}`)}), "POST /v2/models/resnet/generate", `{"parameters":{"max_tokens":1},"text_input":"a"}`, nil},
-		{"answers in pieces, and not to text", "triton", "", kept(tritonFake, map[string]reply{"GET /v2/models/resnet": metadata, "POST /v2/models/resnet/infer": decoupled, "POST /v2/models/resnet/generate": says(400, `{"error":"expected 2 inputs"}`)}), "POST /v2/models/resnet/generate", "", ErrUnsupported},
-		{"answers in pieces, and is broken", "triton", "", kept(tritonFake, map[string]reply{"GET /v2/models/resnet": metadata, "POST /v2/models/resnet/infer": decoupled, "POST /v2/models/resnet/generate": says(500, `{"error":"CUDA error"}`)}), "POST /v2/models/resnet/generate", "", hastate.ErrPrecondition},
-		{"too large", "triton", "resnet", map[string]reply{"GET /v2/models/resnet": ok(`{"inputs":[{"name":"x","datatype":"FP32","shape":[4294967296,4294967296]}]}`)}, "GET /v2/models/resnet", "", ErrUnsupported},
-		{"no inputs", "mlserver", "iris", map[string]reply{"GET /v2/models/iris": ok(`{"name":"iris","versions":[],"platform":"","inputs":[]}`)}, "GET /v2/models/iris", "", ErrUnsupported},
+		{
+			"no generation",
+			"sglang",
+			"",
+			map[string]reply{"POST /generate": not(400), "GET /health_generate": ok("")},
+			"GET /health_generate",
+			"",
+			nil,
+		},
+		{
+			"keeps the context",
+			"ollama",
+			"",
+			kept(ollamaFake, map[string]reply{"POST /api/generate": ok(`{"done":true}`)}),
+			"POST /api/generate",
+			`{"model":"qwen2.5:0.5b","options":{"num_ctx":4096,"num_predict":1,"temperature":0},"prompt":"a","raw":true,"stream":false}`,
+			nil,
+		},
+		{
+			"saturated",
+			"ollama",
+			"",
+			kept(ollamaFake, map[string]reply{
+				"POST /api/generate": says(503,
+					`{"error":"server busy, please try again.  maximum pending requests exceeded"}`),
+			}),
+			"POST /api/generate",
+			"",
+			ErrBusy,
+		},
+		{
+			"router, loaded only",
+			"llamacpp",
+			"",
+			kept(llamaFake, map[string]reply{
+				"GET /models": ok(
+					`{"data":[{"id":"a","status":{"value":"unloaded"}},{"id":"b","status":{"value":"loaded"}}]}`,
+				),
+				"POST /v1/completions": ok(`{}`),
+			}),
+			"POST /v1/completions",
+			`{"max_tokens":1,"model":"b","prompt":"a","temperature":0}`,
+			nil,
+		},
+		{
+			"zeros",
+			"triton",
+			"",
+			kept(tritonFake, map[string]reply{
+				"GET /v2/models/resnet":        metadata,
+				"POST /v2/models/resnet/infer": ok(`{}`),
+			}),
+			"POST /v2/models/resnet/infer",
+			`{"inputs":[{"name":"x","datatype":"FP32","shape":[1,2],"data":[0,0]},{"name":"s","datatype":"BYTES","shape":[1],"data":[""]}]}`,
+			nil,
+		},
+		{
+			"answers in pieces",
+			"triton",
+			"",
+			kept(tritonFake, map[string]reply{
+				"GET /v2/models/resnet":           metadata,
+				"POST /v2/models/resnet/infer":    decoupled,
+				"POST /v2/models/resnet/generate": ok(`{}`),
+			}),
+			"POST /v2/models/resnet/generate",
+			`{"parameters":{"max_tokens":1},"text_input":"a"}`,
+			nil,
+		},
+		{
+			"answers in pieces, and not to text",
+			"triton",
+			"",
+			kept(tritonFake, map[string]reply{
+				"GET /v2/models/resnet":           metadata,
+				"POST /v2/models/resnet/infer":    decoupled,
+				"POST /v2/models/resnet/generate": says(400, `{"error":"expected 2 inputs"}`),
+			}),
+			"POST /v2/models/resnet/generate",
+			"",
+			ErrUnsupported,
+		},
+		{
+			"answers in pieces, and is broken",
+			"triton",
+			"",
+			kept(tritonFake, map[string]reply{
+				"GET /v2/models/resnet":           metadata,
+				"POST /v2/models/resnet/infer":    decoupled,
+				"POST /v2/models/resnet/generate": says(500, `{"error":"CUDA error"}`),
+			}),
+			"POST /v2/models/resnet/generate",
+			"",
+			hastate.ErrPrecondition,
+		},
+		{
+			"too large",
+			"triton",
+			"resnet",
+			map[string]reply{
+				"GET /v2/models/resnet": ok(
+					`{"inputs":[{"name":"x","datatype":"FP32","shape":[4294967296,4294967296]}]}`,
+				),
+			},
+			"GET /v2/models/resnet",
+			"",
+			ErrUnsupported,
+		},
+		{
+			"no inputs",
+			"mlserver",
+			"iris",
+			map[string]reply{"GET /v2/models/iris": ok(`{"name":"iris","versions":[],"platform":"","inputs":[]}`)},
+			"GET /v2/models/iris",
+			"",
+			ErrUnsupported,
+		},
 		{"none", "torchserve", "", nil, "", "", ErrUnsupported},
 	} {
 		t.Run(c.preset+"/"+c.name, func(t *testing.T) {
@@ -231,14 +450,18 @@ func TestCanary(t *testing.T) {
 	}
 }
 
-// A request would end an SGLang engine whose memory was released, of which nothing tells: only the server's own check is safe.
+// A request would end an SGLang engine whose memory was released, of which nothing tells: only the
+// server's own check is safe.
 func TestNudge(t *testing.T) {
 	for name, answers := range map[string]map[string]reply{
 		"GET /health_generate": {"GET /health_generate": ok("")},
 		"POST /generate":       {"POST /generate": ok(`{}`)},
 	} {
 		f := &fake{answers: answers}
-		s := open(t, map[string]string{"GET /health_generate": "sglang", "POST /generate": "tgi"}[name], Config{Target: serve(t, f)})
+		s := open(t, map[string]string{
+			"GET /health_generate": "sglang",
+			"POST /generate":       "tgi",
+		}[name], Config{Target: serve(t, f)})
 		if err := Nudge(soon(t), s); err != nil || len(f.asked) != 1 || f.asked[0] != name {
 			t.Errorf("it was asked %v, %v; want %s", f.asked, err, name)
 		}
@@ -251,7 +474,12 @@ func TestNudge(t *testing.T) {
 
 // An engine that has fallen asleep since the last look would not survive a canary.
 func TestCanaryOfSleepingEngine(t *testing.T) {
-	f := &fake{answers: kept(vllmFake, map[string]reply{"GET /is_sleeping": ok(`{"is_sleeping":true}`), "POST /v1/completions": ok(`{}`)})}
+	f := &fake{
+		answers: kept(vllmFake, map[string]reply{
+			"GET /is_sleeping":     ok(`{"is_sleeping":true}`),
+			"POST /v1/completions": ok(`{}`),
+		}),
+	}
 	err := open(t, "vllm", Config{Target: serve(t, f)}).Canary(soon(t))
 	if !errors.Is(err, hastate.ErrPrecondition) || f.got("POST /v1/completions") {
 		t.Errorf("got %v after %v", err, f.asked)
@@ -261,7 +489,10 @@ func TestCanaryOfSleepingEngine(t *testing.T) {
 func TestLoad(t *testing.T) {
 	digest := "sha256:a8b0c51577010a279d933d14c2a8ab4b268079d44c5c8830c0a93900f1827c67"
 	generates := kept(ollamaFake, map[string]reply{"POST /api/generate": ok(`{"done":true,"done_reason":"load"}`)})
-	loads := kept(tritonFake, map[string]reply{"POST /v2/repository/models/resnet/load": ok(""), "GET /v2/models/resnet/ready": ok("")})
+	loads := kept(tritonFake, map[string]reply{
+		"POST /v2/repository/models/resnet/load": ok(""),
+		"GET /v2/models/resnet/ready":            ok(""),
+	})
 	for _, c := range []struct {
 		name, preset string
 		answers      map[string]reply
@@ -270,12 +501,43 @@ func TestLoad(t *testing.T) {
 		text         string
 	}{
 		{"pins it", "ollama", generates, &pb.ModelRef{Name: "qwen2.5", Version: "0.5b", Digest: digest}, nil, ""},
-		{"another digest", "ollama", generates, &pb.ModelRef{Name: "qwen2.5:0.5b", Digest: "sha256:00"}, hastate.ErrPrecondition, "has digest " + digest},
-		{"unknown", "ollama", map[string]reply{"POST /api/generate": says(404, `{"error":"model 'x:latest' not found"}`)}, &pb.ModelRef{Name: "x"}, hastate.ErrPrecondition, "ollama pull"},
+		{
+			"another digest",
+			"ollama",
+			generates,
+			&pb.ModelRef{Name: "qwen2.5:0.5b", Digest: "sha256:00"},
+			hastate.ErrPrecondition,
+			"has digest " + digest,
+		},
+		{
+			"unknown",
+			"ollama",
+			map[string]reply{"POST /api/generate": says(404, `{"error":"model 'x:latest' not found"}`)},
+			&pb.ModelRef{Name: "x"},
+			hastate.ErrPrecondition,
+			"ollama pull",
+		},
 		{"loads", "triton", loads, &pb.ModelRef{Name: "resnet", Version: "2"}, nil, ""},
 		{"loads, registered by name", "triton", loads, &pb.ModelRef{Name: "resnet", Version: "v7"}, nil, ""},
-		{"another version", "triton", loads, &pb.ModelRef{Name: "resnet", Version: "3"}, hastate.ErrPrecondition, "version_policy"},
-		{"not explicit", "triton", kept(tritonFake, map[string]reply{"POST /v2/repository/models/resnet/load": says(503, `{"error":"explicit model load / unload is not allowed if polling is enabled"}`)}), &pb.ModelRef{Name: "resnet"}, ErrUnsupported, "--model-control-mode=explicit"},
+		{
+			"another version",
+			"triton",
+			loads,
+			&pb.ModelRef{Name: "resnet", Version: "3"},
+			hastate.ErrPrecondition,
+			"version_policy",
+		},
+		{
+			"not explicit",
+			"triton",
+			kept(tritonFake, map[string]reply{
+				"POST /v2/repository/models/resnet/load": says(503,
+					`{"error":"explicit model load / unload is not allowed if polling is enabled"}`),
+			}),
+			&pb.ModelRef{Name: "resnet"},
+			ErrUnsupported,
+			"--model-control-mode=explicit",
+		},
 		{"no repository", "oip", nil, &pb.ModelRef{Name: "resnet"}, ErrUnsupported, "no repository extension"},
 		{"is served", "vllm", vllmFake, &pb.ModelRef{Name: "llama"}, nil, ""},
 		{"is not served", "vllm", vllmFake, &pb.ModelRef{Name: "qwen"}, ErrUnsupported, "serves llama"},
@@ -292,7 +554,12 @@ func TestLoad(t *testing.T) {
 
 // A router has loaded a model when it says so, not when it has been told to.
 func TestLoadWaits(t *testing.T) {
-	f := &fake{answers: map[string]reply{"POST /models/load": ok(`{"success":true}`), "POST /models/unload": ok(`{"success":true}`)}}
+	f := &fake{
+		answers: map[string]reply{
+			"POST /models/load":   ok(`{"success":true}`),
+			"POST /models/unload": ok(`{"success":true}`),
+		},
+	}
 	status, looks := "unloaded", 0
 	f.on = func(request string) {
 		switch {
@@ -318,7 +585,8 @@ func TestLoadWaits(t *testing.T) {
 	}
 }
 
-// The model that was loaded last counts, also if the one before stays in memory and is listed first.
+// The model that was loaded last counts, also if the one before stays in memory and is listed
+// first.
 func TestOllama_LoadedBeside(t *testing.T) {
 	f := &fake{answers: map[string]reply{
 		"GET /api/ps":        ok(`{"models":[{"name":"m:1","digest":"aa"},{"name":"m:2","digest":"bb"}]}`),

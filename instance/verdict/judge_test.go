@@ -28,11 +28,20 @@ var quick = Limits{
 	Idle: 60 * time.Millisecond, Canaries: 3, CanaryEvery: 50 * time.Millisecond,
 }
 
-// Whatever is seen, an engine that made a step for a client is not FAILED before the time has passed
-// that the cause needs, unless canaries get errors. Nor is one that loads, and a verdict has a reason.
+// Whatever is seen, an engine that made a step for a client is not FAILED before the time has
+// passed that the cause needs, unless canaries get errors. Nor is one that loads, and a verdict has
+// a reason.
 func TestJudge_NeverWhileItSteps(t *testing.T) {
-	states := []pb.InstanceState{stReady, stReady, stReady, pb.InstanceState_INSTANCE_STATE_DRAINING, pb.InstanceState_INSTANCE_STATE_LOADING, pb.InstanceState_INSTANCE_STATE_WARM, stFailed}
-	patience := map[Cause]time.Duration{CauseDecode: quick.Decode, CausePrefill: quick.Prefill, CauseCanary: quick.Unanswered(), CauseSaid: 0}
+	states := []pb.InstanceState{
+		stReady, stReady, stReady, pb.InstanceState_INSTANCE_STATE_DRAINING, pb.InstanceState_INSTANCE_STATE_LOADING,
+		pb.InstanceState_INSTANCE_STATE_WARM, stFailed,
+	}
+	patience := map[Cause]time.Duration{
+		CauseDecode:  quick.Decode,
+		CausePrefill: quick.Prefill,
+		CauseCanary:  quick.Unanswered(),
+		CauseSaid:    0,
+	}
 	found := map[Cause]int{}
 	// Some causes are rare in random traces: it goes on until all were seen.
 	for round := 0; round < 50 && len(found) < len(patience); round++ {
@@ -54,8 +63,11 @@ func neverWhileItSteps(t *rapid.T, states []pb.InstanceState, patience map[Cause
 	// Most traces keep to a mood for a while, or nothing would ever stand still.
 	for range rapid.IntRange(1, 12).Draw(t, "moods") {
 		state := rapid.SampledFrom(states).Draw(t, "state")
-		reach := rapid.SampledFrom([]preset.Reach{preset.Answered, preset.Answered, preset.Silent, preset.Refused}).Draw(t, "reach")
-		p.Running, p.Queued = rapid.SampledFrom([]uint32{0, 0, 1, 3}).Draw(t, "running"), rapid.SampledFrom([]uint32{0, 0, 2}).Draw(t, "queued")
+		reach := rapid.SampledFrom([]preset.Reach{
+			preset.Answered, preset.Answered, preset.Silent, preset.Refused,
+		}).Draw(t, "reach")
+		p.Running, p.Queued = rapid.SampledFrom([]uint32{0, 0, 1, 3}).Draw(t,
+			"running"), rapid.SampledFrom([]uint32{0, 0, 2}).Draw(t, "queued")
 		every := rapid.SampledFrom([]int{0, 0, 1, 9, 25}).Draw(t, "every")
 		ends := rapid.Bool().Draw(t, "ends")
 		outcome := rapid.SampledFrom([]error{nil, errors.New("500"), context.DeadlineExceeded}).Draw(t, "outcome")
@@ -99,7 +111,8 @@ func neverWhileItSteps(t *rapid.T, states []pb.InstanceState, patience map[Cause
 			found[v.Cause]++
 			least, known := patience[v.Cause]
 			if !known || now.Sub(passed) < least || now.Sub(stepped) < least && (v.Cause != CauseCanary || !erred) {
-				t.Fatalf("FAILED by %q %v after a step, shown %v ago: %s", v.Cause, now.Sub(stepped), now.Sub(shown), v.Reason)
+				t.Fatalf("FAILED by %q %v after a step, shown %v ago: %s",
+					v.Cause, now.Sub(stepped), now.Sub(shown), v.Reason)
 			}
 			if reach == preset.Answered && state == pb.InstanceState_INSTANCE_STATE_LOADING {
 				t.Fatalf("FAILED while loading: %s", v.Reason)
@@ -157,7 +170,8 @@ func (s *scene) run(d time.Duration, outcome error, reading func() preset.Progre
 		case s.WantsCanary():
 			s.CanarySent(s.at)
 			sent++
-		case s.canary.running && (!errors.Is(outcome, context.DeadlineExceeded) || s.watched-s.canary.sentAt >= quick.Idle):
+		case s.canary.running &&
+			(!errors.Is(outcome, context.DeadlineExceeded) || s.watched-s.canary.sentAt >= quick.Idle):
 			s.CanaryEnded(s.at, outcome)
 		}
 	}
@@ -171,7 +185,8 @@ func (s *scene) want(t *testing.T, state pb.InstanceState, reason string) {
 	}
 }
 
-// A server that wants another key turns this node away, not its clients: the file may have changed before the server.
+// A server that wants another key turns this node away, not its clients: the file may have changed
+// before the server.
 func TestJudge_AnotherKey(t *testing.T) {
 	s, locked := newScene(), preset.Look{Reach: preset.Silent, NeedsKey: true, Reason: "401"}
 	s.looks(locked, 10*quick.Looks)

@@ -34,7 +34,9 @@ func TestJudge_AsksBeforeFailingOnCounters(t *testing.T) {
 		s.want(t, stReady, "")
 	}
 	s.want(t, stReady, "some requests make no progress, but the engine answers canaries")
-	for _, outcome := range []error{context.DeadlineExceeded, preset.ErrBusy, preset.ErrKey, preset.ErrUnsupported, errors.New("500")} {
+	for _, outcome := range []error{
+		context.DeadlineExceeded, preset.ErrBusy, preset.ErrKey, preset.ErrUnsupported, errors.New("500"),
+	} {
 		s := newScene()
 		s.run(quick.Prefill-quick.Interval, outcome, steady(quiet))
 		s.want(t, stReady, "")
@@ -81,7 +83,8 @@ func TestJudge_StepsExcuseNoError(t *testing.T) {
 			if MayBePrompt(s.Verdict().Reason) {
 				t.Errorf("an error response is taken for a long prompt: %s", s.Verdict().Reason)
 			}
-			s.run(2*quick.Interval, broken, stepping(preset.Progress{Steps: s.counters.latest.Steps, Completed: 9}, true))
+			s.run(2*quick.Interval, broken,
+				stepping(preset.Progress{Steps: s.counters.latest.Steps, Completed: 9}, true))
 			s.want(t, stReady, "")
 		})
 	}
@@ -143,7 +146,11 @@ func TestJudge_WarnsWhenNothingCompletes(t *testing.T) {
 
 func TestJudge_UnsupportedCanaryIsRetried(t *testing.T) {
 	s, idle := newScene(), steady(preset.Progress{Steps: 9})
-	sent := s.run(retryUnsupported*quick.CanaryEvery, fmt.Errorf("%w: it only transcribes", preset.ErrUnsupported), idle)
+	sent := s.run(
+		retryUnsupported*quick.CanaryEvery,
+		fmt.Errorf("%w: it only transcribes", preset.ErrUnsupported),
+		idle,
+	)
 	if sent != 1 {
 		t.Errorf("%d canaries, want 1", sent)
 	}

@@ -129,7 +129,11 @@ func (e engine) answer() preset.Look {
 	case "refused":
 		return preset.Look{Reach: preset.Refused, Reason: "connection refused"}
 	}
-	return preset.Look{Reach: preset.Answered, State: pb.InstanceState(pb.InstanceState_value["INSTANCE_STATE_"+e.look]), Reason: "GET /health"}
+	return preset.Look{
+		Reach:  preset.Answered,
+		State:  pb.InstanceState(pb.InstanceState_value["INSTANCE_STATE_"+e.look]),
+		Reason: "GET /health",
+	}
 }
 
 // player shows a trace to a judge.
@@ -168,7 +172,13 @@ func (p *player) tick(now time.Time, e engine) {
 		running = 1
 	}
 	p.Progress(now.Add(-took), now, preset.Progress{
-		Steps: uint64(p.steps), Reading: p.read, Running: running, Queued: e.queued, Turnover: e.finished, InStep: e.inStep, Hidden: e.hidden,
+		Steps:    uint64(p.steps),
+		Reading:  p.read,
+		Running:  running,
+		Queued:   e.queued,
+		Turnover: e.finished,
+		InStep:   e.inStep,
+		Hidden:   e.hidden,
 	}, err)
 	if p.sent.IsZero() && p.WantsCanary() {
 		p.sent = now
@@ -237,7 +247,8 @@ func play(t *testing.T, trace []engine) {
 			got := strings.TrimPrefix(v.State.String(), "INSTANCE_STATE_")
 			right := got == want.want && v.Cause == want.cause
 			if !right && at >= wantSince+time.Second {
-				t.Fatalf("at %v it is %s by %q (%s), want %s by %q since %v: %+v", at, got, v.Cause, v.Reason, want.want, want.cause, wantSince, v.Evidence)
+				t.Fatalf("at %v it is %s by %q (%s), want %s by %q since %v: %+v",
+					at, got, v.Cause, v.Reason, want.want, want.cause, wantSince, v.Evidence)
 			}
 			if got != "READY" && v.Reason == "" || got == "FAILED" && v.Evidence == (Evidence{}) {
 				t.Fatalf("at %v it is %s without a reason or evidence: %+v", at, got, v)

@@ -34,7 +34,8 @@ func (e ending) Restore(ctx context.Context, r io.Reader) (uint64, error) {
 	return n, err
 }
 
-// TestArchive_Stalls: a caller that stands still, and has set no deadline, keeps nothing in use for ever.
+// TestArchive_Stalls: a caller that stands still, and has set no deadline, keeps nothing in use for
+// ever.
 func TestArchive_Stalls(t *testing.T) {
 	for name, begin := range map[string]func(pb.ClusterServiceClient) (result func() error, err error){
 		"save": saving,
@@ -43,7 +44,9 @@ func TestArchive_Stalls(t *testing.T) {
 			if err != nil {
 				return nil, err
 			}
-			return func() error { return s.RecvMsg(&pb.RestoreSnapshotResponse{}) }, s.Send(&pb.RestoreSnapshotRequest{Chunk: []byte("begun")})
+			return func() error {
+				return s.RecvMsg(&pb.RestoreSnapshotResponse{})
+			}, s.Send(&pb.RestoreSnapshotRequest{Chunk: []byte("begun")})
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -110,7 +113,8 @@ func TestArchive_RateLimit(t *testing.T) {
 	})
 }
 
-// TestArchive_StallsOnItsWay: a node that passes an archive on to the leader does not wait longer than that for its caller.
+// TestArchive_StallsOnItsWay: a node that passes an archive on to the leader does not wait longer
+// than that for its caller.
 func TestArchive_StallsOnItsWay(t *testing.T) {
 	leader, asked := newRig(t, "n1"), newRigWith(t, "n2", shortStall)
 	asked.follow(leader, "n1")

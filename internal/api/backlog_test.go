@@ -60,7 +60,9 @@ func (b *busy) change(t *testing.T) {
 func (b *busy) deleteSession(id string) {
 	b.fakeState.change(func(rev uint64) Event {
 		delete(b.fakeState.sessions, "default/"+id)
-		return Event{Session: &pb.SessionEvent{Revision: rev, Deleted: true, Session: &pb.Session{Group: "default", Id: id}}}
+		return Event{
+			Session: &pb.SessionEvent{Revision: rev, Deleted: true, Session: &pb.Session{Group: "default", Id: id}},
+		}
 	})
 }
 
@@ -192,7 +194,8 @@ func TestBacklog(t *testing.T) {
 	}
 }
 
-// TestSharedWatch_KeepsSoMuchForLater: watches without room keep what changes, but not all of them all of it.
+// TestSharedWatch_KeepsSoMuchForLater: watches without room keep what changes, but not all of them
+// all of it.
 func TestSharedWatch_KeepsSoMuchForLater(t *testing.T) {
 	r := newRig(t, "n1")
 	w := newSharedWatch(r.services)
@@ -209,7 +212,10 @@ func TestSharedWatch_KeepsSoMuchForLater(t *testing.T) {
 	b := newSharedBatch()
 	w.shed(b)
 	ended := b.notices()
-	if len(ended) != 1 || ended[0].GetIds()[0] != 2 || codes.Code(ended[0].GetCode()) != codes.OutOfRange || w.watches[2] != nil {
+	if len(ended) != 1 ||
+		ended[0].GetIds()[0] != 2 ||
+		codes.Code(ended[0].GetCode()) != codes.OutOfRange ||
+		w.watches[2] != nil {
 		t.Errorf("of watches that keep 4, 5 and 6 changes, where 10 are allowed, these end: %v", ended)
 	}
 }

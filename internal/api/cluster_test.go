@@ -30,17 +30,36 @@ func TestCluster_StatusWithoutLeader(t *testing.T) {
 		c.Problems = func() []string { return []string{"extra"} }
 	})
 	serving(r)
-	r.putGroup(&pb.Group{Name: "default", Phase: pb.GroupPhase_GROUP_PHASE_VACANT, Held: true, Paused: true, PauseReason: "works"}, nil)
+	r.putGroup(
+		&pb.Group{
+			Name:        "default",
+			Phase:       pb.GroupPhase_GROUP_PHASE_VACANT,
+			Held:        true,
+			Paused:      true,
+			PauseReason: "works",
+		},
+		nil,
+	)
 	r.lock(func() { r.rstate, r.leader, r.readErr = raft.Candidate, "", &hastate.NotLeaderError{} })
 	res, err := pb.NewClusterServiceClient(r.conn).Status(t.Context(), &pb.StatusRequest{WithHash: true})
 	if err != nil {
 		t.Fatal(err)
 	}
-	if res.GetRaftState() != "Candidate" || res.GetLastLogIndex() != 11 || !strings.HasPrefix(res.GetStateHash(), "01") || res.GetProfile() != "fast" || res.GetHeader() == nil {
+	if res.GetRaftState() != "Candidate" ||
+		res.GetLastLogIndex() != 11 ||
+		!strings.HasPrefix(res.GetStateHash(), "01") ||
+		res.GetProfile() != "fast" ||
+		res.GetHeader() == nil {
 		t.Fatalf("status %v", res)
 	}
 	all := strings.Join(res.GetProblems(), "\n")
-	for _, want := range []string{"no leader", "no primary", "is held", "is paused: works: resume it with 'hactl group resume ", "extra"} {
+	for _, want := range []string{
+		"no leader",
+		"no primary",
+		"is held",
+		"is paused: works: resume it with 'hactl group resume ",
+		"extra",
+	} {
 		if !strings.Contains(all, want) {
 			t.Errorf("problems do not say %q:\n%s", want, all)
 		}
@@ -51,7 +70,10 @@ func TestCluster_StatusWithoutLeader(t *testing.T) {
 func TestCluster_StatusOnlyLeader(t *testing.T) {
 	r := newRig(t, "n1")
 	serving(r)
-	res, err := pb.NewClusterServiceClient(r.conn).Status(t.Context(), &pb.StatusRequest{OnlyLeader: true, WithHash: true})
+	res, err := pb.NewClusterServiceClient(r.conn).Status(t.Context(), &pb.StatusRequest{
+		OnlyLeader: true,
+		WithHash:   true,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -67,7 +89,11 @@ func TestCluster_StatusOnlyLeader(t *testing.T) {
 func TestCluster_StatusProblems(t *testing.T) {
 	r := newRig(t, "n1")
 	serving(r)
-	r.members = []*pb.Member{{NodeId: "n1", Reachable: true}, {NodeId: "n2", Reachable: true}, {NodeId: "n3", Address: "h:3"}}
+	r.members = []*pb.Member{
+		{NodeId: "n1", Reachable: true},
+		{NodeId: "n2", Reachable: true},
+		{NodeId: "n3", Address: "h:3"},
+	}
 	ready := pb.InstanceState_INSTANCE_STATE_READY
 	want := &pb.ModelRef{Name: "m", Version: "2", Digest: "new"}
 	r.lock(func() {
@@ -88,8 +114,11 @@ func TestCluster_StatusProblems(t *testing.T) {
 	}
 	all := problems()
 	for _, want := range []string{
-		"member n3 at h:3 does not respond", "primary n2 does not have the desired model m:2", "no standby could take over",
-		"instance of n3 is not ready (down, its node does not answer)", "the state of n1 may be stale",
+		"member n3 at h:3 does not respond",
+		"primary n2 does not have the desired model m:2",
+		"no standby could take over",
+		"instance of n3 is not ready (down, its node does not answer)",
+		"the state of n1 may be stale",
 		"standby n1 cannot take over: the instance is tagged no-failover",
 	} {
 		if !strings.Contains(all, want) {
@@ -106,7 +135,9 @@ func TestCluster_StatusProblems(t *testing.T) {
 		t.Errorf("%v, %v", one, err)
 	}
 	list, err := groups.ListGroups(t.Context(), &pb.ListGroupsRequest{})
-	if err != nil || list.GetInstances()[2].GetState() != pb.InstanceState_INSTANCE_STATE_DOWN || list.GetInstances()[0].GetState() != ready {
+	if err != nil ||
+		list.GetInstances()[2].GetState() != pb.InstanceState_INSTANCE_STATE_DOWN ||
+		list.GetInstances()[0].GetState() != ready {
 		t.Errorf("%v, %v", list, err)
 	}
 	r.members[2].Reachable = true
@@ -150,7 +181,8 @@ func TestCluster_Members(t *testing.T) {
 	if _, err = c.RemoveMember(t.Context(), &pb.RemoveMemberRequest{NodeId: "n2"}); err != nil {
 		t.Fatal(err)
 	}
-	if res, err := c.TransferLeadership(t.Context(), &pb.TransferLeadershipRequest{To: "n2"}); err != nil || res.GetLeaderId() != "n2" {
+	if res, err := c.TransferLeadership(t.Context(), &pb.TransferLeadershipRequest{To: "n2"}); err != nil ||
+		res.GetLeaderId() != "n2" {
 		t.Fatalf("%v, %v", res, err)
 	}
 	// A panic is answered, and the node goes on. Whether it had an effect is not
@@ -199,7 +231,10 @@ func TestCluster_Snapshots(t *testing.T) {
 		t.Fatalf("%d bytes came, %d were saved: %v", len(got), len(follower.archive), err)
 	}
 	follower.lock(func() { follower.readErr = &hastate.NotLeaderError{} }) // a majority is gone
-	for level, saved := range map[pb.ReadLevel]bool{pb.ReadLevel_READ_LEVEL_LOCAL: true, pb.ReadLevel_READ_LEVEL_LINEARIZABLE: false} {
+	for level, saved := range map[pb.ReadLevel]bool{
+		pb.ReadLevel_READ_LEVEL_LOCAL:        true,
+		pb.ReadLevel_READ_LEVEL_LINEARIZABLE: false,
+	} {
 		if save, err = c.SaveSnapshot(timed(t), &pb.SaveSnapshotRequest{Level: level}); err == nil {
 			_, err = save.Recv()
 		}
@@ -243,10 +278,13 @@ func TestModel(t *testing.T) {
 	m := &pb.ModelVersion{Ref: &pb.ModelRef{Name: "m", Version: "1", Digest: digest}}
 	r.models = []*pb.ModelVersion{m}
 	r.aliases = []*pb.ModelAlias{{Name: "m", Alias: "champion", Version: "1"}}
-	if res, err := c.Register(t.Context(), &pb.RegisterRequest{Model: m}); err != nil || res.GetModel().GetRef().GetDigest() != digest {
+	if res, err := c.Register(t.Context(), &pb.RegisterRequest{Model: m}); err != nil ||
+		res.GetModel().GetRef().GetDigest() != digest {
 		t.Fatalf("%v, %v", res, err)
 	}
-	_, err := c.Register(t.Context(), &pb.RegisterRequest{Model: &pb.ModelVersion{Ref: &pb.ModelRef{Name: "m", Version: "1"}}})
+	_, err := c.Register(t.Context(), &pb.RegisterRequest{
+		Model: &pb.ModelVersion{Ref: &pb.ModelRef{Name: "m", Version: "1"}},
+	})
 	wantIs(t, err, hastate.ErrInvalid)
 	_, err = c.Register(t.Context(), &pb.RegisterRequest{})
 	wantIs(t, err, hastate.ErrInvalid)
@@ -279,16 +317,25 @@ func TestModel(t *testing.T) {
 	wantIs(t, err, hastate.ErrAlreadyExists)
 }
 
-// A voter that lost its data hears so without a leader, too: it would wait for one that cannot come if most have lost theirs.
+// A voter that lost its data hears so without a leader, too: it would wait for one that cannot come
+// if most have lost theirs.
 func TestPeer_JoinWithoutData(t *testing.T) {
 	r := newRig(t, "n1")
 	r.lock(func() {
 		r.rstate, r.leader = raft.Follower, ""
-		r.members = []*pb.Member{{NodeId: "n1", Role: pb.MemberRole_MEMBER_ROLE_VOTER}, {NodeId: "n2", Role: pb.MemberRole_MEMBER_ROLE_VOTER}}
+		r.members = []*pb.Member{
+			{NodeId: "n1", Role: pb.MemberRole_MEMBER_ROLE_VOTER},
+			{NodeId: "n2", Role: pb.MemberRole_MEMBER_ROLE_VOTER},
+		}
 	})
 	for id, want := range map[string]bool{"n2": true, "n4": false} {
-		_, err := pb.NewPeerServiceClient(r.conn).Join(t.Context(), &pb.JoinRequest{NodeId: id, Address: "h:1", Empty: true})
-		if status.Code(err) != codes.Unavailable || strings.Contains(err.Error(), "comes back without its data") != want {
+		_, err := pb.NewPeerServiceClient(r.conn).Join(t.Context(), &pb.JoinRequest{
+			NodeId:  id,
+			Address: "h:1",
+			Empty:   true,
+		})
+		if status.Code(err) != codes.Unavailable ||
+			strings.Contains(err.Error(), "comes back without its data") != want {
 			t.Errorf("%s: %v", id, err)
 		}
 	}
@@ -304,7 +351,9 @@ func TestPeer(t *testing.T) {
 	if res, err := c.Canvass(t.Context(), &pb.CanvassRequest{Group: "x"}); err != nil || res.GetPresent() {
 		t.Fatalf("%v, %v", res, err)
 	}
-	if res, err := c.Nominate(t.Context(), &pb.NominateRequest{Group: "x"}); err != nil || res.GetConsent() || res.GetReason() == "" {
+	if res, err := c.Nominate(t.Context(), &pb.NominateRequest{Group: "x"}); err != nil ||
+		res.GetConsent() ||
+		res.GetReason() == "" {
 		t.Fatalf("%v, %v", res, err)
 	}
 	// A group that is not here was not fenced here.
@@ -390,7 +439,9 @@ func TestHealth_Watch(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, want := range []healthpb.HealthCheckResponse_ServingStatus{healthpb.HealthCheckResponse_SERVING, healthpb.HealthCheckResponse_NOT_SERVING} {
+	for _, want := range []healthpb.HealthCheckResponse_ServingStatus{
+		healthpb.HealthCheckResponse_SERVING, healthpb.HealthCheckResponse_NOT_SERVING,
+	} {
 		if res, err := stream.Recv(); err != nil || res.GetStatus() != want {
 			t.Fatalf("%v, %v, want %v", res, err, want)
 		}
@@ -408,10 +459,17 @@ func TestNew_EmptyConfig(t *testing.T) {
 func TestCluster_StatusOfAPausedRollout(t *testing.T) {
 	r := newRig(t, "n1")
 	serving(r)
-	for _, c := range []struct{ why, want string }{{"lunch", "is paused: lunch: resume it with 'hactl rollout resume default'"}, {"", "is paused: no reason given: resume it with 'hactl rollout resume default'"}} {
+	for _, c := range []struct{ why, want string }{
+		{"lunch", "is paused: lunch: resume it with 'hactl rollout resume default'"},
+		{"", "is paused: no reason given: resume it with 'hactl rollout resume default'"},
+	} {
 		r.lock(func() {
 			r.rollout = &pb.Rollout{
-				Group: "default", Target: &pb.ModelRef{Name: "m", Version: "2"}, Phase: pb.RolloutPhase_ROLLOUT_PHASE_RUNNING, Paused: true, PauseReason: c.why,
+				Group:       "default",
+				Target:      &pb.ModelRef{Name: "m", Version: "2"},
+				Phase:       pb.RolloutPhase_ROLLOUT_PHASE_RUNNING,
+				Paused:      true,
+				PauseReason: c.why,
 			}
 		})
 		res, err := pb.NewClusterServiceClient(r.conn).Status(t.Context(), &pb.StatusRequest{})

@@ -125,7 +125,9 @@ func TestLimitsComeBeforeDecoding(t *testing.T) {
 			hastate.LimitError{Limit: "watched groups", Maximum: maxWatchedGroups, Actual: many},
 		},
 		{
-			"watches of all kinds", pb.SessionService_SharedWatch_FullMethodName, slices.Concat(nested(make([]byte, many), 1), nested(nil, 2), nested(nil, 3)),
+			"watches of all kinds",
+			pb.SessionService_SharedWatch_FullMethodName,
+			slices.Concat(nested(make([]byte, many), 1), nested(nil, 2), nested(nil, 3)),
 			hastate.LimitError{Limit: "entries of a message", Maximum: maxSharedEntries, Actual: many + 2},
 		},
 	} {
@@ -181,7 +183,10 @@ func TestPipeline_AnItemOverALimitFailsAlone(t *testing.T) {
 		for _, r := range res.GetResults() {
 			text, ok := want[r.GetId()]
 			refused := text != ""
-			if !ok || !strings.Contains(r.GetMessage(), text) || r.GetSettled() != refused || (r.GetCode() != uint32(codes.OK)) != refused {
+			if !ok ||
+				!strings.Contains(r.GetMessage(), text) ||
+				r.GetSettled() != refused ||
+				(r.GetCode() != uint32(codes.OK)) != refused {
 				t.Errorf("got %v, want %q", r, text)
 			}
 			delete(want, r.GetId())

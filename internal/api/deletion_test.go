@@ -17,7 +17,17 @@ import (
 func deletable(t *testing.T) *rig {
 	t.Helper()
 	r := newRig(t, "n1")
-	r.putGroup(&pb.Group{Name: "caht", Phase: pb.GroupPhase_GROUP_PHASE_SERVING, Holder: "n9", Epoch: 40, TtlMs: 1000, LastRenew: 50}, nil)
+	r.putGroup(
+		&pb.Group{
+			Name:      "caht",
+			Phase:     pb.GroupPhase_GROUP_PHASE_SERVING,
+			Holder:    "n9",
+			Epoch:     40,
+			TtlMs:     1000,
+			LastRenew: 50,
+		},
+		nil,
+	)
 	r.putSession(&pb.Session{Group: "caht", Id: "s"})
 	r.clock.Advance(time.Minute)
 	r.lock(func() {
@@ -30,14 +40,27 @@ func deletable(t *testing.T) *rig {
 func TestDeleteGroup_Commands(t *testing.T) {
 	r := deletable(t)
 	c := pb.NewGroupServiceClient(r.conn)
-	_, err := c.DeleteGroup(t.Context(), &pb.DeleteGroupRequest{Group: "caht", Sessions: true, Request: &pb.RequestId{Client: 1, Seq: 2}})
+	_, err := c.DeleteGroup(t.Context(), &pb.DeleteGroupRequest{
+		Group:    "caht",
+		Sessions: true,
+		Request:  &pb.RequestId{Client: 1, Seq: 2},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
 	want := []*pb.Command{
 		{Op: &pb.Command_RemoveInstance{RemoveInstance: &pb.RemoveInstance{Group: "caht", NodeId: "n9"}}},
-		{Op: &pb.Command_Sessions{Sessions: &pb.SessionOps{Ops: []*pb.SessionOp{{Op: &pb.SessionOp_Delete{Delete: &pb.DeleteRequest{Group: "caht", Id: "s"}}}}}}},
-		{Request: &pb.RequestId{Client: 1, Seq: 2}, Op: &pb.Command_DeleteGroup{DeleteGroup: &pb.DeleteGroup{Group: "caht", IfEpoch: 40, IfLastRenew: 50}}},
+		{
+			Op: &pb.Command_Sessions{
+				Sessions: &pb.SessionOps{
+					Ops: []*pb.SessionOp{{Op: &pb.SessionOp_Delete{Delete: &pb.DeleteRequest{Group: "caht", Id: "s"}}}},
+				},
+			},
+		},
+		{
+			Request: &pb.RequestId{Client: 1, Seq: 2},
+			Op:      &pb.Command_DeleteGroup{DeleteGroup: &pb.DeleteGroup{Group: "caht", IfEpoch: 40, IfLastRenew: 50}},
+		},
 	}
 	if len(r.commands) != len(want) {
 		t.Fatalf("proposed %v", r.commands)
@@ -55,7 +78,9 @@ func TestDeleteGroup_Refused(t *testing.T) {
 	for why, change := range map[string]func(*rig){
 		"use --sessions":              func(*rig) {},
 		"n9 may still be the primary": func(r *rig) { r.stored = r.clock.Now() },
-		"hactl rollout abort caht":    func(r *rig) { r.rollout = &pb.Rollout{Group: "caht", Phase: pb.RolloutPhase_ROLLOUT_PHASE_RUNNING} },
+		"hactl rollout abort caht": func(r *rig) {
+			r.rollout = &pb.Rollout{Group: "caht", Phase: pb.RolloutPhase_ROLLOUT_PHASE_RUNNING}
+		},
 		"has an instance at n1: start": func(r *rig) {
 			instanceAt(r, "n1")
 			r.holders = map[string]Holder{"caht": &fakeHolder{}}
@@ -113,7 +138,10 @@ func TestWatch_DeletedGroup(t *testing.T) {
 	}
 	r.change(func(rev uint64) Event {
 		delete(r.groups, "default")
-		return Event{Group: &pb.Group{Name: "default", Phase: pb.GroupPhase_GROUP_PHASE_VACANT, Epoch: 40, Revision: rev}, Removed: true}
+		return Event{
+			Group:   &pb.Group{Name: "default", Phase: pb.GroupPhase_GROUP_PHASE_VACANT, Epoch: 40, Revision: rev},
+			Removed: true,
+		}
 	})
 	got := nextChange(t, w)
 	if !got.GetDeleted() || got.GetPrimary().GetEpoch() != 40 || got.GetPrimary().GetNodeId() != "" {

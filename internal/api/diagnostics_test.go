@@ -11,7 +11,8 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// statusOfThree is the status at n1 of three voters with ready instances. n2 is the primary; no peer responds.
+// statusOfThree is the status at n1 of three voters with ready instances. n2 is the primary; no
+// peer responds.
 func statusOfThree(t *testing.T, leader raft.ServerID, change func(*Config)) (st *pb.StatusResponse, problems string) {
 	t.Helper()
 	r := newRig(t, "n1", change)
@@ -19,7 +20,11 @@ func statusOfThree(t *testing.T, leader raft.ServerID, change func(*Config)) (st
 	r.lock(func() {
 		r.members, r.rstate, r.leader, r.instances = membersLike("VVV"), raft.Follower, leader, nil
 		for _, m := range r.members {
-			r.instances = append(r.instances, &pb.Instance{Group: "default", NodeId: m.GetNodeId(), State: pb.InstanceState_INSTANCE_STATE_READY})
+			r.instances = append(r.instances, &pb.Instance{
+				Group:  "default",
+				NodeId: m.GetNodeId(),
+				State:  pb.InstanceState_INSTANCE_STATE_READY,
+			})
 		}
 	})
 	st, err := pb.NewClusterServiceClient(r.conn).Status(t.Context(), &pb.StatusRequest{AskOthers: true})
@@ -49,7 +54,9 @@ func TestStatus_SilenceCause(t *testing.T) {
 	st, problems := statusOfThree(t, "n2", func(c *Config) {
 		c.SilenceCause = func(id string) string { return map[string]string{"n3": "bad certificate"}[id] }
 	})
-	if !strings.Contains(problems, "does not respond to n1: bad certificate") || st.GetQuorum().GetReachable() != 2 || st.GetStandbys()[0].GetEligible() != 1 {
+	if !strings.Contains(problems, "does not respond to n1: bad certificate") ||
+		st.GetQuorum().GetReachable() != 2 ||
+		st.GetStandbys()[0].GetEligible() != 1 {
 		t.Errorf("%v, %v\n%s", st.GetQuorum(), st.GetStandbys(), problems)
 	}
 }

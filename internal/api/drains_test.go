@@ -17,7 +17,8 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// Only the node beside a primary knows that it drains. Each node can be asked, and waits for none that is away.
+// Only the node beside a primary knows that it drains. Each node can be asked, and waits for none
+// that is away.
 func TestCluster_StatusDrains(t *testing.T) {
 	asked, beside, away := newRig(t, "n1"), newRig(t, "n2"), newRig(t, "n3")
 	asked.lock(func() {
@@ -52,7 +53,8 @@ func TestCluster_StatusDrains(t *testing.T) {
 	}
 }
 
-// Only a node itself knows that its certificate ends, or that its disk hangs. Whichever node is asked tells of it, and of whom it could not ask.
+// Only a node itself knows that its certificate ends, or that its disk hangs. Whichever node is
+// asked tells of it, and of whom it could not ask.
 func TestCluster_StatusProblemsOfOthers(t *testing.T) {
 	says := func(line string) func(*Config) {
 		return func(c *Config) { c.Problems = func() []string { return []string{line} } }
@@ -89,9 +91,11 @@ func TestCluster_StatusProblemsOfOthers(t *testing.T) {
 func older(t *testing.T) *grpc.ClientConn {
 	t.Helper()
 	conn, err := grpc.NewClient("passthrough:///older", grpc.WithTransportCredentials(insecure.NewCredentials()),
-		grpc.WithUnaryInterceptor(func(context.Context, string, any, any, *grpc.ClientConn, grpc.UnaryInvoker, ...grpc.CallOption) error {
-			return status.Error(codes.Unimplemented, "unknown method")
-		}))
+		grpc.WithUnaryInterceptor(
+			func(context.Context, string, any, any, *grpc.ClientConn, grpc.UnaryInvoker, ...grpc.CallOption) error {
+				return status.Error(codes.Unimplemented, "unknown method")
+			},
+		))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -116,17 +120,24 @@ func TestCluster_StatusNoLeaderOnce(t *testing.T) {
 	}
 }
 
-// A node that was removed sees all others: that a majority must be up would send people the wrong way.
+// A node that was removed sees all others: that a majority must be up would send people the wrong
+// way.
 func TestCluster_StatusRemoved(t *testing.T) {
 	r := newRig(t, "n1", func(c *Config) { c.Problems = func() []string { return []string{"it was removed"} } })
-	for answers, want := range map[bool]string{true: "no leader is known to n1", false: "no leader is known to n1: check that a quorum"} {
+	for answers, want := range map[bool]string{
+		true:  "no leader is known to n1",
+		false: "no leader is known to n1: check that a quorum",
+	} {
 		r.lock(func() {
 			r.rstate, r.leader = raft.Candidate, ""
 			r.members = []*pb.Member{{NodeId: "n1", Reachable: true}, {NodeId: "n2", Reachable: answers}}
 		})
 		st, err := pb.NewClusterServiceClient(r.conn).Status(t.Context(), &pb.StatusRequest{})
 		lines := st.GetProblems()
-		if err != nil || !strings.HasPrefix(lines[len(lines)-1], want) || answers && lines[len(lines)-1] != want || lines[0] != "n1: it was removed" {
+		if err != nil ||
+			!strings.HasPrefix(lines[len(lines)-1], want) ||
+			answers && lines[len(lines)-1] != want ||
+			lines[0] != "n1: it was removed" {
 			t.Errorf("n2 answers %v: problems %q, %v", answers, lines, err)
 		}
 	}
@@ -142,9 +153,15 @@ func TestGroup_HistoryCancelled(t *testing.T) {
 		asked.cancelled = []*pb.Transition{{Group: "default", Epoch: 7, EndedUnixMs: 50}, {Group: "other", Epoch: 8}}
 	})
 	beside.lock(func() {
-		beside.cancelled = []*pb.Transition{{Group: "default", Epoch: 7, EndedUnixMs: 60}, {Group: "default", Epoch: 40, EndedUnixMs: 10}}
+		beside.cancelled = []*pb.Transition{
+			{Group: "default", Epoch: 7, EndedUnixMs: 60},
+			{Group: "default", Epoch: 40, EndedUnixMs: 10},
+		}
 	})
-	for level, want := range map[pb.ReadLevel]string{pb.ReadLevel_READ_LEVEL_LINEARIZABLE: "[40/10 7/60 7/50]", pb.ReadLevel_READ_LEVEL_LOCAL: "[7/50]"} {
+	for level, want := range map[pb.ReadLevel]string{
+		pb.ReadLevel_READ_LEVEL_LINEARIZABLE: "[40/10 7/60 7/50]",
+		pb.ReadLevel_READ_LEVEL_LOCAL:        "[7/50]",
+	} {
 		h, err := pb.NewGroupServiceClient(asked.conn).History(t.Context(), &pb.HistoryRequest{Level: level})
 		if err != nil {
 			t.Fatal(err)

@@ -16,7 +16,11 @@ import (
 func membersLike(pattern string) []*pb.Member {
 	var all []*pb.Member
 	for i, kind := range pattern {
-		m := &pb.Member{NodeId: "n" + string(rune('1'+i)), Role: pb.MemberRole_MEMBER_ROLE_VOTER, Reachable: kind != 'v'}
+		m := &pb.Member{
+			NodeId:    "n" + string(rune('1'+i)),
+			Role:      pb.MemberRole_MEMBER_ROLE_VOTER,
+			Reachable: kind != 'v',
+		}
 		if kind == 'R' {
 			m.Role = pb.MemberRole_MEMBER_ROLE_REPLICA
 		}
@@ -63,7 +67,12 @@ func TestStatus_Quorum(t *testing.T) {
 // Each refusal of the election's rule becomes a problem.
 func TestStandbys_Causes(t *testing.T) {
 	const ready = pb.InstanceState_INSTANCE_STATE_READY
-	g := &pb.Group{Name: "chat", Holder: "n1", DesiredModel: &pb.ModelRef{Digest: "new"}, Policy: &pb.GroupPolicy{MaxLag: 10}}
+	g := &pb.Group{
+		Name:         "chat",
+		Holder:       "n1",
+		DesiredModel: &pb.ModelRef{Digest: "new"},
+		Policy:       &pb.GroupPolicy{MaxLag: 10},
+	}
 	instances := []*pb.Instance{{NodeId: "n1", State: ready}, {NodeId: "n2", State: ready}}
 	s := &Services{cfg: Config{State: newRig(t, "n1").world, Membership: memberSide{}}}
 	for cause, change := range map[string]func(*pb.CanvassResponse){
@@ -71,14 +80,17 @@ func TestStandbys_Causes(t *testing.T) {
 		`the instance has model "old"`:  func(r *pb.CanvassResponse) { r.ModelDigest = "old" },
 		"the node is 11 entries behind": func(r *pb.CanvassResponse) { r.AppliedIndex = 89 },
 		"the instance is tagged":        func(r *pb.CanvassResponse) { r.Tags = &pb.InstanceTags{NoFailover: true} },
-		"it backs off":                  func(r *pb.CanvassResponse) { r.Unwilling, r.UnwillingReason = true, "it backs off" },
+		"it backs off": func(r *pb.CanvassResponse) {
+			r.Unwilling, r.UnwillingReason = true, "it backs off"
+		},
 	} {
 		r := &pb.CanvassResponse{Present: true, State: ready, ModelDigest: "new", AppliedIndex: 100}
 		change(r)
 		standbys := s.standbys(g, instances, canvasses{"n2": {"chat": r}}, 100)
 		all := strings.Join(failoverProblems(&pb.StatusResponse{}, g, instances, standbys), "\n")
 		if cause == "" && (standbys.GetEligible() != 1 || all != "") ||
-			cause != "" && (standbys.GetEligible() != 0 || !strings.Contains(all, "standby n2 cannot take over: "+cause)) {
+			cause != "" &&
+				(standbys.GetEligible() != 0 || !strings.Contains(all, "standby n2 cannot take over: "+cause)) {
 			t.Errorf("%q: %v\n%s", cause, standbys, all)
 		}
 	}

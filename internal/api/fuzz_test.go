@@ -33,7 +33,8 @@ func unaryMethods(t testing.TB) []protoreflect.MethodDescriptor {
 	t.Helper()
 	var out []protoreflect.MethodDescriptor
 	for _, name := range []protoreflect.FullName{
-		"hastate.v1.ClusterService", "hastate.v1.GroupService", "hastate.v1.ModelService", "hastate.v1.PeerService", "hastate.v1.SessionService",
+		"hastate.v1.ClusterService", "hastate.v1.GroupService", "hastate.v1.ModelService", "hastate.v1.PeerService",
+		"hastate.v1.SessionService",
 	} {
 		d, err := protoregistry.GlobalFiles.FindDescriptorByName(name)
 		if err != nil {
@@ -53,14 +54,22 @@ func unaryMethods(t testing.TB) []protoreflect.MethodDescriptor {
 func samples() []proto.Message {
 	ref := &pb.ModelRef{Name: "m", Version: "1", Digest: "sha256:" + strings.Repeat("a", 64)}
 	return []proto.Message{
-		&pb.PutRequest{Session: &pb.Session{Group: "g", Id: "s", Value: []byte("v"), Labels: map[string]string{"a": "b"}}, Request: &pb.RequestId{Client: 1, Seq: 1}},
+		&pb.PutRequest{
+			Session: &pb.Session{Group: "g", Id: "s", Value: []byte("v"), Labels: map[string]string{"a": "b"}},
+			Request: &pb.RequestId{Client: 1, Seq: 1},
+		},
 		&pb.AppendRequest{Group: "g", Id: "s", Offset: 1, Data: []byte("x"), TrimBefore: 1},
 		&pb.BatchRequest{Ops: []*pb.SessionOp{{Op: &pb.SessionOp_Delete{Delete: &pb.DeleteRequest{Id: "s"}}}, {}}},
 		&pb.ListRequest{Prefix: "s", PageToken: "s", PageSize: 4_000_000_000},
-		&pb.ConfigureRequest{Group: "g", Policy: &pb.GroupPolicy{TtlMs: 1200, MaxLag: 1}}, &pb.PauseRequest{Group: "g"},
-		&pb.RegisterRequest{Model: &pb.ModelVersion{Ref: ref}}, &pb.SetAliasRequest{Name: "m", Alias: "a", Version: "1"},
-		&pb.GetModelRequest{Name: "m", Version: "1"}, &pb.SwitchoverRequest{Group: "g", To: "n1"}, &pb.AddMemberRequest{NodeId: "n2", Address: "a:1"},
-		&pb.StatusRequest{}, &pb.HistoryRequest{Group: "g", Limit: 4_000_000_000},
+		&pb.ConfigureRequest{Group: "g", Policy: &pb.GroupPolicy{TtlMs: 1200, MaxLag: 1}},
+		&pb.PauseRequest{Group: "g"},
+		&pb.RegisterRequest{Model: &pb.ModelVersion{Ref: ref}},
+		&pb.SetAliasRequest{Name: "m", Alias: "a", Version: "1"},
+		&pb.GetModelRequest{Name: "m", Version: "1"},
+		&pb.SwitchoverRequest{Group: "g", To: "n1"},
+		&pb.AddMemberRequest{NodeId: "n2", Address: "a:1"},
+		&pb.StatusRequest{},
+		&pb.HistoryRequest{Group: "g", Limit: 4_000_000_000},
 	}
 }
 
@@ -95,7 +104,8 @@ func FuzzRequest(f *testing.F) {
 		}
 		err := r.conn.Invoke(ctx, method, req, reply)
 		switch status.Code(err) {
-		case codes.OK, codes.InvalidArgument, codes.NotFound, codes.AlreadyExists, codes.FailedPrecondition, codes.ResourceExhausted, codes.OutOfRange, codes.Unimplemented:
+		case codes.OK, codes.InvalidArgument, codes.NotFound, codes.AlreadyExists, codes.FailedPrecondition,
+			codes.ResourceExhausted, codes.OutOfRange, codes.Unimplemented:
 		default:
 			t.Fatalf("%s of %v: %v", method, req, err)
 		}
@@ -118,7 +128,10 @@ func FuzzPipeline(f *testing.F) {
 	r := newMachineRig(f, func(c *Config) { c.Membership = obedient{memberSide{&world{fakeState: newFakeState()}}} })
 	client := pb.NewSessionServiceClient(r.conn)
 	for _, items := range [][]*pb.PipelineItem{
-		{{Id: 1, Ops: []*pb.SessionOp{{Op: &pb.SessionOp_Put{Put: &pb.PutRequest{Session: &pb.Session{Id: "s"}}}}}}, {Id: 1}},
+		{
+			{Id: 1, Ops: []*pb.SessionOp{{Op: &pb.SessionOp_Put{Put: &pb.PutRequest{Session: &pb.Session{Id: "s"}}}}}},
+			{Id: 1},
+		},
 		{{Id: 2, Ops: []*pb.SessionOp{{Op: &pb.SessionOp_Touch{}}}, Request: &pb.RequestId{Client: 9, Seq: 1}}, {}},
 	} {
 		b, err := proto.Marshal(&pb.PipelineRequest{Items: items})
@@ -161,7 +174,11 @@ func FuzzPipeline(f *testing.F) {
 }
 
 // takeResults takes one message of results and returns their number.
-func takeResults(t *testing.T, stream grpc.BidiStreamingClient[pb.PipelineRequest, pb.PipelineResponse], ops map[uint64][]int) int {
+func takeResults(
+	t *testing.T,
+	stream grpc.BidiStreamingClient[pb.PipelineRequest, pb.PipelineResponse],
+	ops map[uint64][]int,
+) int {
 	t.Helper()
 	resp, err := stream.Recv()
 	if err != nil {
@@ -179,7 +196,8 @@ func takeResults(t *testing.T, stream grpc.BidiStreamingClient[pb.PipelineReques
 				t.Fatalf("%v, items with %v operations were sent", res, want)
 			}
 			ops[res.GetId()] = slices.Delete(want, at, at+1)
-		case codes.InvalidArgument, codes.NotFound, codes.FailedPrecondition, codes.ResourceExhausted, codes.AlreadyExists:
+		case codes.InvalidArgument, codes.NotFound, codes.FailedPrecondition, codes.ResourceExhausted,
+			codes.AlreadyExists:
 			ops[res.GetId()] = want[1:]
 		default:
 			t.Fatalf("the result is %v", res)
@@ -197,7 +215,12 @@ func FuzzSharedWatch(f *testing.F) {
 		f.Fatal(err)
 	}
 	for _, msg := range []*pb.SharedWatchRequest{
-		{Begin: []*pb.SharedWatchBegin{{Id: 1, Window: 1, Watch: &pb.WatchSessionsRequest{Prefix: "s"}}, {Id: 2, Watch: &pb.WatchSessionsRequest{AfterRevision: 1}}}},
+		{
+			Begin: []*pb.SharedWatchBegin{
+				{Id: 1, Window: 1, Watch: &pb.WatchSessionsRequest{Prefix: "s"}},
+				{Id: 2, Watch: &pb.WatchSessionsRequest{AfterRevision: 1}},
+			},
+		},
 		{End: []uint64{1, 7}, More: []*pb.SharedWatchMore{{Id: 2, Bytes: 1 << 63}, {Id: 7}}},
 	} {
 		b, err := proto.Marshal(msg)
@@ -217,7 +240,9 @@ func FuzzSharedWatch(f *testing.F) {
 		begun := map[uint64]bool{}
 		for _, data := range [][]byte{first, second} {
 			msg := &pb.SharedWatchRequest{}
-			if proto.Unmarshal(data, msg) != nil || len(msg.GetEnd())+len(msg.GetBegin())+len(msg.GetMore()) > maxSharedEntries || stream.Send(msg) != nil {
+			if proto.Unmarshal(data, msg) != nil ||
+				len(msg.GetEnd())+len(msg.GetBegin())+len(msg.GetMore()) > maxSharedEntries ||
+				stream.Send(msg) != nil {
 				continue
 			}
 			for _, b := range msg.GetBegin() {

@@ -23,7 +23,14 @@ import (
 
 // serving makes a group with a primary on n2.
 func serving(r *rig) *pb.Group {
-	g := &pb.Group{Name: "default", Phase: pb.GroupPhase_GROUP_PHASE_SERVING, Holder: "n2", Epoch: 40, TtlMs: 1000, LastRenew: 50}
+	g := &pb.Group{
+		Name:      "default",
+		Phase:     pb.GroupPhase_GROUP_PHASE_SERVING,
+		Holder:    "n2",
+		Epoch:     40,
+		TtlMs:     1000,
+		LastRenew: 50,
+	}
 	r.putGroup(g, nil)
 	r.change(func(uint64) Event {
 		r.instances = []*pb.Instance{
@@ -140,8 +147,12 @@ func TestGroup_ConfigureLease(t *testing.T) {
 		{"old", 300, true},
 		{"old", 301, false}, // something else is changed
 	} {
-		_, err := pb.NewGroupServiceClient(r.conn).Configure(t.Context(), &pb.ConfigureRequest{Group: c.group, Policy: &pb.GroupPolicy{TtlMs: c.ttl, MaxLag: 3}})
-		if c.ok != (err == nil) || err != nil && !strings.Contains(err.Error(), "with profile fast it must be 580ms to 1m0s") {
+		_, err := pb.NewGroupServiceClient(r.conn).Configure(t.Context(), &pb.ConfigureRequest{
+			Group:  c.group,
+			Policy: &pb.GroupPolicy{TtlMs: c.ttl, MaxLag: 3},
+		})
+		if c.ok != (err == nil) ||
+			err != nil && !strings.Contains(err.Error(), "with profile fast it must be 580ms to 1m0s") {
 			t.Errorf("%d ms for group %s: %v", c.ttl, c.group, err)
 		}
 	}
@@ -168,12 +179,17 @@ func TestGroup_Configure(t *testing.T) {
 	if len(r.commands) != 0 {
 		t.Fatalf("bad requests were proposed: %v", r.commands)
 	}
-	res, err := c.Configure(t.Context(), &pb.ConfigureRequest{Request: &pb.RequestId{Client: 1, Seq: 2}, Policy: &pb.GroupPolicy{MaxLag: 3}})
+	res, err := c.Configure(t.Context(), &pb.ConfigureRequest{
+		Request: &pb.RequestId{Client: 1, Seq: 2},
+		Policy:  &pb.GroupPolicy{MaxLag: 3},
+	})
 	if err != nil || res.GetGroup().GetName() != "default" {
 		t.Fatalf("%v, %v", res, err)
 	}
 	cmd := r.commands[0]
-	if cmd.GetRequest().GetSeq() != 2 || cmd.GetConfigureGroup().GetGroup() != "default" || cmd.GetConfigureGroup().GetPolicy().GetMaxLag() != 3 {
+	if cmd.GetRequest().GetSeq() != 2 ||
+		cmd.GetConfigureGroup().GetGroup() != "default" ||
+		cmd.GetConfigureGroup().GetPolicy().GetMaxLag() != 3 {
 		t.Fatalf("proposed %v", cmd)
 	}
 	if r.deadline <= 0 || r.deadline > rpc.DefaultDeadline {
@@ -181,7 +197,9 @@ func TestGroup_Configure(t *testing.T) {
 	}
 	_, err = c.Configure(t.Context(), &pb.ConfigureRequest{Policy: &pb.GroupPolicy{DrainMs: hastate.MaxDrainMillis}})
 	wantIs(t, err, nil)
-	_, err = c.Configure(t.Context(), &pb.ConfigureRequest{Policy: &pb.GroupPolicy{DrainMs: hastate.MaxDrainMillis + 1}})
+	_, err = c.Configure(t.Context(), &pb.ConfigureRequest{
+		Policy: &pb.GroupPolicy{DrainMs: hastate.MaxDrainMillis + 1},
+	})
 	wantIs(t, err, hastate.ErrLimit)
 	r.lock(func() {
 		r.apply = func(*pb.Command) (*pb.Result, error) {
@@ -198,18 +216,27 @@ func TestGroup_Configure(t *testing.T) {
 
 // A group that serves is moved to another model by a rollout, not by all standbys at once.
 func TestGroup_ConfigureModel(t *testing.T) {
-	one, two := &pb.ModelRef{Name: "m", Version: "1", Digest: "sha256:" + strings.Repeat("1", 64)}, &pb.ModelRef{Name: "m", Version: "2", Digest: "sha256:" + strings.Repeat("2", 64)}
+	one, two := &pb.ModelRef{
+		Name:    "m",
+		Version: "1",
+		Digest:  "sha256:" + strings.Repeat("1", 64),
+	}, &pb.ModelRef{Name: "m", Version: "2", Digest: "sha256:" + strings.Repeat("2", 64)}
 	for name, c := range map[string]struct {
 		shows, wants, set *pb.ModelRef
 		standby, vacant   bool
 		refused           bool
 	}{
-		"first model":                      {set: two, standby: true},
-		"what it has":                      {shows: one, set: one, standby: true},
-		"what it has, without the digest":  {shows: one, set: &pb.ModelRef{Name: "m", Version: "1"}, standby: true},
-		"another":                          {shows: one, wants: one, set: two, standby: true, refused: true},
-		"another, nothing was wanted":      {shows: one, set: two, standby: true, refused: true},
-		"another, without the digest":      {shows: one, set: &pb.ModelRef{Name: "m", Version: "2"}, standby: true, refused: true},
+		"first model":                     {set: two, standby: true},
+		"what it has":                     {shows: one, set: one, standby: true},
+		"what it has, without the digest": {shows: one, set: &pb.ModelRef{Name: "m", Version: "1"}, standby: true},
+		"another":                         {shows: one, wants: one, set: two, standby: true, refused: true},
+		"another, nothing was wanted":     {shows: one, set: two, standby: true, refused: true},
+		"another, without the digest": {
+			shows:   one,
+			set:     &pb.ModelRef{Name: "m", Version: "2"},
+			standby: true,
+			refused: true,
+		},
 		"another, the primary shows none":  {wants: one, set: two, standby: true, refused: true},
 		"what is wanted already":           {shows: one, wants: two, set: two, standby: true},
 		"there is no standby":              {shows: one, wants: one, set: two},
@@ -219,7 +246,13 @@ func TestGroup_ConfigureModel(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			r := newRig(t, "n1")
 			r.lock(func() {
-				g := &pb.Group{Name: "default", Phase: pb.GroupPhase_GROUP_PHASE_SERVING, Holder: "n1", Epoch: 5, DesiredModel: c.wants}
+				g := &pb.Group{
+					Name:         "default",
+					Phase:        pb.GroupPhase_GROUP_PHASE_SERVING,
+					Holder:       "n1",
+					Epoch:        5,
+					DesiredModel: c.wants,
+				}
 				if c.vacant {
 					g.Phase, g.Holder = pb.GroupPhase_GROUP_PHASE_VACANT, ""
 				}
@@ -235,7 +268,9 @@ func TestGroup_ConfigureModel(t *testing.T) {
 				}
 				return
 			}
-			if status.Code(err) != codes.FailedPrecondition || !strings.Contains(err.Error(), "hactl rollout start default m:2") || len(r.commands) != 0 {
+			if status.Code(err) != codes.FailedPrecondition ||
+				!strings.Contains(err.Error(), "hactl rollout start default m:2") ||
+				len(r.commands) != 0 {
 				t.Fatalf("%v, proposed %v", err, r.commands)
 			}
 		})
@@ -263,12 +298,16 @@ func TestConfigure_ModelThatNobodyShows(t *testing.T) {
 		r := newRig(t, "n1")
 		r.lock(func() {
 			r.groups["default"] = &pb.Group{Name: "default"}
-			r.instances = []*pb.Instance{{Group: "default", NodeId: "n1", State: state, Model: c.shows, Reason: c.reason}}
+			r.instances = []*pb.Instance{
+				{Group: "default", NodeId: "n1", State: state, Model: c.shows, Reason: c.reason},
+			}
 			if c.registered {
 				r.models = []*pb.ModelVersion{{Ref: versionOf("1")}}
 			}
 		})
-		_, err := pb.NewGroupServiceClient(r.conn).Configure(t.Context(), &pb.ConfigureRequest{DesiredModel: &pb.ModelRef{Name: "m", Version: "1", Digest: "sha256:" + strings.Repeat("a", 64)}})
+		_, err := pb.NewGroupServiceClient(r.conn).Configure(t.Context(), &pb.ConfigureRequest{
+			DesiredModel: &pb.ModelRef{Name: "m", Version: "1", Digest: "sha256:" + strings.Repeat("a", 64)},
+		})
 		if status.Code(err) != want || err != nil && !strings.Contains(err.Error(), "--instance-version m:1") {
 			t.Errorf("%v: %v", state, err)
 		}
@@ -280,7 +319,11 @@ func TestGroup_MoveIsForwardedOnce(t *testing.T) {
 	serving(leader)
 	follower.follow(leader, "n1")
 	c := pb.NewGroupServiceClient(follower.conn)
-	res, err := c.Switchover(t.Context(), &pb.SwitchoverRequest{To: "n3", Reason: "why", AtUnixMs: time.Now().Add(30 * time.Millisecond).UnixMilli()})
+	res, err := c.Switchover(t.Context(), &pb.SwitchoverRequest{
+		To:       "n3",
+		Reason:   "why",
+		AtUnixMs: time.Now().Add(30 * time.Millisecond).UnixMilli(),
+	})
 	if err != nil || res.GetTransition().GetTo() != "n3" || res.GetHeader().GetNodeId() != "n1" {
 		t.Fatalf("%v, %v", res, err)
 	}
@@ -292,7 +335,9 @@ func TestGroup_MoveIsForwardedOnce(t *testing.T) {
 		t.Fatal(err)
 	}
 	leader.lock(func() {
-		if strings.Join(leader.moves, "; ") != "switchover default n3 why; failover force=true default  ; failover force=false if=0 default n3 why" {
+		if strings.Join(leader.moves,
+			"; ") != "switchover default n3 why; failover force=true default  ; "+
+			"failover force=false if=0 default n3 why" {
 			t.Errorf("the leader did %q", leader.moves)
 		}
 	})

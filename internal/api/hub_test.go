@@ -16,7 +16,12 @@ import (
 )
 
 func hubsOf(state State, keep int) *hubs {
-	return &hubs{state: state, keep: keep, keepBytes: keptBytes, encode: func(e *pb.SessionEvent) (grpccodec.Message, error) { return grpccodec.Encode(e) }}
+	return &hubs{
+		state:     state,
+		keep:      keep,
+		keepBytes: keptBytes,
+		encode:    func(e *pb.SessionEvent) (grpccodec.Message, error) { return grpccodec.Encode(e) },
+	}
 }
 
 // follow reads a subscription until it has seen a revision.

@@ -110,7 +110,9 @@ func TestMachine_Sessions(t *testing.T) {
 	}
 	_, err = c.Put(ctx, &pb.PutRequest{Session: &pb.Session{Id: "s", Epoch: 77}})
 	wantIs(t, err, hastate.ErrFenced)
-	_, err = c.Put(ctx, &pb.PutRequest{Session: &pb.Session{Id: "s", Value: bytes.Repeat([]byte("x"), hastate.DefaultSessionValueBytes+1)}})
+	_, err = c.Put(ctx, &pb.PutRequest{
+		Session: &pb.Session{Id: "s", Value: bytes.Repeat([]byte("x"), hastate.DefaultSessionValueBytes+1)},
+	})
 	wantIs(t, err, hastate.ErrLimit)
 	_, err = c.Put(ctx, &pb.PutRequest{Request: &pb.RequestId{Client: 4711, Seq: 1}, Session: &pb.Session{Id: "s"}})
 	wantIs(t, err, hastate.ErrClientExpired)
@@ -159,7 +161,9 @@ func TestMachine_GroupsAndModels(t *testing.T) {
 		t.Fatalf("watched %v", got)
 	}
 	ref := func(digit string) *pb.ModelVersion {
-		return &pb.ModelVersion{Ref: &pb.ModelRef{Name: "m", Version: "1", Digest: "sha256:" + strings.Repeat(digit, 64)}}
+		return &pb.ModelVersion{
+			Ref: &pb.ModelRef{Name: "m", Version: "1", Digest: "sha256:" + strings.Repeat(digit, 64)},
+		}
 	}
 	stored, err := models.Register(ctx, &pb.RegisterRequest{Model: ref("a")})
 	if err != nil || stored.GetModel().GetRevision() == 0 {

@@ -15,18 +15,29 @@ func TestCluster_MissedByTheLeader(t *testing.T) {
 	serving(asked)
 	asked.follow(leader, "n1")
 	asked.lock(func() {
-		asked.members = []*pb.Member{{NodeId: "n1", Reachable: true}, {NodeId: "n2", Reachable: true}, {NodeId: "n3", Reachable: true, LastContactMs: 900}}
+		asked.members = []*pb.Member{
+			{NodeId: "n1", Reachable: true},
+			{NodeId: "n2", Reachable: true},
+			{NodeId: "n3", Reachable: true, LastContactMs: 900},
+		}
 		asked.instances = []*pb.Instance{{Group: "default", NodeId: "n3", State: pb.InstanceState_INSTANCE_STATE_READY}}
 	})
 	leader.lock(func() {
-		leader.members = []*pb.Member{{NodeId: "n1", Reachable: true}, {NodeId: "n2"}, {NodeId: "n3", LastContactMs: 700}}
+		leader.members = []*pb.Member{
+			{NodeId: "n1", Reachable: true},
+			{NodeId: "n2"},
+			{NodeId: "n3", LastContactMs: 700},
+		}
 	})
 	st, err := pb.NewClusterServiceClient(asked.conn).Status(t.Context(), &pb.StatusRequest{AskOthers: true})
 	if err != nil {
 		t.Fatal(err)
 	}
 	m := st.GetMembers()[2]
-	if m.GetReachable() || m.GetLastContactMs() != 700 || !st.GetMembers()[1].GetReachable() || !asked.members[2].GetReachable() {
+	if m.GetReachable() ||
+		m.GetLastContactMs() != 700 ||
+		!st.GetMembers()[1].GetReachable() ||
+		!asked.members[2].GetReachable() {
 		t.Errorf("members %v", st.GetMembers())
 	}
 	all := strings.Join(st.GetProblems(), "\n")

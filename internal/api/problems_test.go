@@ -9,12 +9,21 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// TestInstanceProblems_Rollout: a server that a rollout starts anew is not one that somebody has to look at.
+// TestInstanceProblems_Rollout: a server that a rollout starts anew is not one that somebody has to
+// look at.
 func TestInstanceProblems_Rollout(t *testing.T) {
 	ready, down := pb.InstanceState_INSTANCE_STATE_READY, pb.InstanceState_INSTANCE_STATE_DOWN
-	old, next := &pb.ModelRef{Name: "m", Version: "1", Digest: "old"}, &pb.ModelRef{Name: "m", Version: "2", Digest: "new"}
+	old, next := &pb.ModelRef{
+		Name:    "m",
+		Version: "1",
+		Digest:  "old",
+	}, &pb.ModelRef{Name: "m", Version: "2", Digest: "new"}
 	g := &pb.Group{Name: "chat", Holder: "n1", DesiredModel: old}
-	instances := []*pb.Instance{{NodeId: "n1", State: ready, Model: old}, {NodeId: "n2", State: down}, {NodeId: "n3", State: ready, Model: old}}
+	instances := []*pb.Instance{
+		{NodeId: "n1", State: ready, Model: old},
+		{NodeId: "n2", State: down},
+		{NodeId: "n3", State: ready, Model: old},
+	}
 	for _, tc := range []struct {
 		phase pb.RolloutPhase
 		want  string

@@ -22,7 +22,13 @@ func twoInstances(t *testing.T, change ...func(*Config)) *rig {
 	t.Helper()
 	r := newRig(t, "n1", change...)
 	r.lock(func() {
-		r.groups["default"] = &pb.Group{Name: "default", Phase: pb.GroupPhase_GROUP_PHASE_SERVING, Holder: "n1", Epoch: 5, DesiredModel: versionOf("1")}
+		r.groups["default"] = &pb.Group{
+			Name:         "default",
+			Phase:        pb.GroupPhase_GROUP_PHASE_SERVING,
+			Holder:       "n1",
+			Epoch:        5,
+			DesiredModel: versionOf("1"),
+		}
 		r.models = []*pb.ModelVersion{{Ref: versionOf("1")}, {Ref: versionOf("2")}}
 		for _, id := range []string{"n1", "n2"} {
 			r.instances = append(r.instances, &pb.Instance{Group: "default", NodeId: id, Model: versionOf("1")})
@@ -42,7 +48,9 @@ func TestStartRollout_MixedVersions(t *testing.T) {
 			return apply(cmd)
 		}
 	})
-	_, err := pb.NewModelServiceClient(r.conn).StartRollout(t.Context(), &pb.StartRolloutRequest{Target: versionOf("2")})
+	_, err := pb.NewModelServiceClient(r.conn).StartRollout(t.Context(), &pb.StartRolloutRequest{
+		Target: versionOf("2"),
+	})
 	if err != nil {
 		t.Error(err)
 	}
@@ -56,11 +64,18 @@ func TestStartRollout_MaxErrors(t *testing.T) {
 		want  codes.Code
 		says  string
 	}{
-		"no time to count":      {gates: "n1 n2", want: codes.InvalidArgument, says: "--bake"},
-		"a node without a gate": {gates: "n1", bake: 1000, want: codes.FailedPrecondition, says: "no gate at n2: start hanode there with --gate-listen"},
-		"all is there":          {gates: "n1 n2", bake: 1000},
+		"no time to count": {gates: "n1 n2", want: codes.InvalidArgument, says: "--bake"},
+		"a node without a gate": {
+			gates: "n1",
+			bake:  1000,
+			want:  codes.FailedPrecondition,
+			says:  "no gate at n2: start hanode there with --gate-listen",
+		},
+		"all is there": {gates: "n1 n2", bake: 1000},
 	} {
-		r := twoInstances(t, func(cfg *Config) { cfg.HasGate = func(id string) bool { return strings.Contains(c.gates, id) } })
+		r := twoInstances(t, func(cfg *Config) {
+			cfg.HasGate = func(id string) bool { return strings.Contains(c.gates, id) }
+		})
 		r.lock(func() { r.rollout = &pb.Rollout{Group: "default"} })
 		_, err := pb.NewModelServiceClient(r.conn).StartRollout(t.Context(), &pb.StartRolloutRequest{
 			Target: versionOf("2"), Plan: &pb.RolloutPlan{MaxErrorPermille: 10, BakeMs: c.bake},
@@ -71,7 +86,8 @@ func TestStartRollout_MaxErrors(t *testing.T) {
 	}
 }
 
-// A rollout that is done is not taken back over sessions that are pinned to what it brought; one that is under way is.
+// A rollout that is done is not taken back over sessions that are pinned to what it brought; one
+// that is under way is.
 func TestRollBack_PinnedSessions(t *testing.T) {
 	for _, c := range []struct {
 		phase   pb.RolloutPhase
@@ -90,14 +106,18 @@ func TestRollBack_PinnedSessions(t *testing.T) {
 			r.sessions["default/a"] = &pb.Session{Group: "default", Id: "a", ModelDigest: versionOf("2").GetDigest()}
 			r.sessions["default/b"] = &pb.Session{Group: "default", Id: "b", ModelDigest: versionOf("1").GetDigest()}
 		})
-		_, err := pb.NewModelServiceClient(r.conn).SteerRollout(t.Context(), &pb.SteerRolloutRequest{Order: c.order, AllowSessionMove: c.allowed})
+		_, err := pb.NewModelServiceClient(r.conn).SteerRollout(t.Context(), &pb.SteerRolloutRequest{
+			Order:            c.order,
+			AllowSessionMove: c.allowed,
+		})
 		if status.Code(err) != c.want || err != nil && !strings.Contains(err.Error(), "1 sessions") {
 			t.Errorf("%v of one that is %v, sessions may move %v: %v", c.order, c.phase, c.allowed, err)
 		}
 	}
 }
 
-// Why a rollout is paused is for the record: reason is not, since older programs keep nothing of that.
+// Why a rollout is paused is for the record: reason is not, since older programs keep nothing of
+// that.
 func TestPauseRollout_Why(t *testing.T) {
 	r := twoInstances(t)
 	r.lock(func() { r.rollout = &pb.Rollout{Group: "default", Phase: pb.RolloutPhase_ROLLOUT_PHASE_RUNNING} })
@@ -112,7 +132,10 @@ func TestPauseRollout_Why(t *testing.T) {
 
 // Who restores a backup in the middle of a rollout is told that it has ended.
 func TestRestore_SaysWhichRolloutsItEnds(t *testing.T) {
-	for phase, want := range map[pb.RolloutPhase]string{pb.RolloutPhase_ROLLOUT_PHASE_RUNNING: "default", pb.RolloutPhase_ROLLOUT_PHASE_DONE: ""} {
+	for phase, want := range map[pb.RolloutPhase]string{
+		pb.RolloutPhase_ROLLOUT_PHASE_RUNNING: "default",
+		pb.RolloutPhase_ROLLOUT_PHASE_DONE:    "",
+	} {
 		r := twoInstances(t)
 		r.lock(func() { r.rollout = &pb.Rollout{Group: "default", Phase: phase} })
 		stream, err := pb.NewClusterServiceClient(r.conn).RestoreSnapshot(t.Context())
@@ -129,7 +152,8 @@ func TestRestore_SaysWhichRolloutsItEnds(t *testing.T) {
 	}
 }
 
-// Why an instance did not get a model is of no interest when it is on its way to the next, or has it.
+// Why an instance did not get a model is of no interest when it is on its way to the next, or has
+// it.
 func TestGetRollout_NoStaleReason(t *testing.T) {
 	const (
 		back, over      = pb.RolloutPhase_ROLLOUT_PHASE_ROLLING_BACK, pb.RolloutPhase_ROLLOUT_PHASE_ROLLED_BACK
@@ -151,12 +175,20 @@ func TestGetRollout_NoStaleReason(t *testing.T) {
 		r := twoInstances(t)
 		r.lock(func() {
 			r.rollout = &pb.Rollout{
-				Group: "default", Phase: c.phase, Target: versionOf("2"), Previous: versionOf("1"),
-				Instances: []*pb.RolloutInstance{{NodeId: "n2", Desired: versionOf(c.desired), State: c.state, Reason: why}},
+				Group:    "default",
+				Phase:    c.phase,
+				Target:   versionOf("2"),
+				Previous: versionOf("1"),
+				Instances: []*pb.RolloutInstance{
+					{NodeId: "n2", Desired: versionOf(c.desired), State: c.state, Reason: why},
+				},
 			}
 		})
 		res, err := pb.NewModelServiceClient(r.conn).GetRollout(t.Context(), &pb.GetRolloutRequest{})
-		if err != nil || len(res.GetInstances()) != 2 || res.GetInstances()[1].GetReason() != c.reason || res.GetInstances()[1].GetStep() != c.step {
+		if err != nil ||
+			len(res.GetInstances()) != 2 ||
+			res.GetInstances()[1].GetReason() != c.reason ||
+			res.GetInstances()[1].GetStep() != c.step {
 			t.Errorf("%+v: %v, %v", c, res.GetInstances(), err)
 		}
 	}
@@ -169,8 +201,14 @@ func TestGetRollout_BakeLeft(t *testing.T) {
 	leader.lock(func() {
 		leader.instances[0].State = pb.InstanceState_INSTANCE_STATE_READY
 		leader.rollout = &pb.Rollout{
-			Group: "default", Phase: pb.RolloutPhase_ROLLOUT_PHASE_RUNNING, Target: versionOf("2"), Previous: versionOf("1"), Plan: &pb.RolloutPlan{BakeMs: 60_000},
-			Instances: []*pb.RolloutInstance{{NodeId: "n2", Desired: versionOf("2"), State: pb.RolloutInstanceState_ROLLOUT_INSTANCE_STATE_PASSED}},
+			Group:    "default",
+			Phase:    pb.RolloutPhase_ROLLOUT_PHASE_RUNNING,
+			Target:   versionOf("2"),
+			Previous: versionOf("1"),
+			Plan:     &pb.RolloutPlan{BakeMs: 60_000},
+			Instances: []*pb.RolloutInstance{
+				{NodeId: "n2", Desired: versionOf("2"), State: pb.RolloutInstanceState_ROLLOUT_INSTANCE_STATE_PASSED},
+			},
 		}
 	})
 	leader.clock.Advance(20 * time.Second)
@@ -190,8 +228,11 @@ func TestGetRollout_WaitsFor(t *testing.T) {
 			i.State = pb.InstanceState_INSTANCE_STATE_READY
 		}
 		r.rollout = &pb.Rollout{
-			Group: "default", Phase: pb.RolloutPhase_ROLLOUT_PHASE_RUNNING, Target: versionOf("2"), Previous: versionOf("1"),
-			Plan: &pb.RolloutPlan{MaxUnavailable: 1, StepMs: 60_000, WholeMs: 600_000},
+			Group:    "default",
+			Phase:    pb.RolloutPhase_ROLLOUT_PHASE_RUNNING,
+			Target:   versionOf("2"),
+			Previous: versionOf("1"),
+			Plan:     &pb.RolloutPlan{MaxUnavailable: 1, StepMs: 60_000, WholeMs: 600_000},
 		}
 	})
 	look := func() string {
@@ -223,7 +264,13 @@ func TestStartRollout_StepLongerThanAll(t *testing.T) {
 	for _, c := range []struct {
 		step, whole uint64
 		want        codes.Code
-	}{{60_000, 30_000, codes.InvalidArgument}, {60_000, 60_000, codes.OK}, {60_000, 0, codes.OK}, {7_200_001, 0, codes.InvalidArgument}, {0, 30_000, codes.OK}} {
+	}{
+		{60_000, 30_000, codes.InvalidArgument},
+		{60_000, 60_000, codes.OK},
+		{60_000, 0, codes.OK},
+		{7_200_001, 0, codes.InvalidArgument},
+		{0, 30_000, codes.OK},
+	} {
 		r := twoInstances(t)
 		r.lock(func() { r.rollout = &pb.Rollout{Group: "default"} })
 		_, err := pb.NewModelServiceClient(r.conn).StartRollout(t.Context(), &pb.StartRolloutRequest{
@@ -241,7 +288,8 @@ func TestAbortRollout_Twice(t *testing.T) {
 	running, back := pb.RolloutPhase_ROLLOUT_PHASE_RUNNING, pb.RolloutPhase_ROLLOUT_PHASE_ROLLING_BACK
 	r := twoInstances(t)
 	r.lock(func() { r.rollout = &pb.Rollout{Group: "default", Phase: running} })
-	r.apply = func(cmd *pb.Command) (*pb.Result, error) { // as the log does it: an ABORT of one that goes back would give that up
+	// As the log does it: an ABORT of one that goes back would give that up.
+	r.apply = func(cmd *pb.Command) (*pb.Result, error) {
 		if o := cmd.GetSteerRollout().GetOrder(); o != rollBack {
 			t.Errorf("proposed %v", o)
 		}
@@ -278,7 +326,12 @@ func TestAbortRollout_Twice(t *testing.T) {
 func TestAbortRollout_ThatIsDone(t *testing.T) {
 	r := twoInstances(t)
 	r.lock(func() {
-		r.rollout = &pb.Rollout{Group: "default", Phase: pb.RolloutPhase_ROLLOUT_PHASE_DONE, Target: versionOf("2"), Previous: versionOf("1")}
+		r.rollout = &pb.Rollout{
+			Group:    "default",
+			Phase:    pb.RolloutPhase_ROLLOUT_PHASE_DONE,
+			Target:   versionOf("2"),
+			Previous: versionOf("1"),
+		}
 	})
 	order := pb.RolloutOrder_ROLLOUT_ORDER_ABORT
 	_, err := pb.NewModelServiceClient(r.conn).SteerRollout(t.Context(), &pb.SteerRolloutRequest{Order: order})
@@ -299,9 +352,14 @@ func TestGiveUpRollout(t *testing.T) {
 		has   string
 		want  codes.Code
 	}{
-		"nothing goes back":          {pb.RolloutPhase_ROLLOUT_PHASE_RUNNING, ready, "1", codes.FailedPrecondition},
-		"a standby has it":           {pb.RolloutPhase_ROLLOUT_PHASE_ROLLING_BACK, ready, "1", codes.OK},
-		"the standby would load it":  {pb.RolloutPhase_ROLLOUT_PHASE_ROLLING_BACK, ready, "2", codes.FailedPrecondition},
+		"nothing goes back": {pb.RolloutPhase_ROLLOUT_PHASE_RUNNING, ready, "1", codes.FailedPrecondition},
+		"a standby has it":  {pb.RolloutPhase_ROLLOUT_PHASE_ROLLING_BACK, ready, "1", codes.OK},
+		"the standby would load it": {
+			pb.RolloutPhase_ROLLOUT_PHASE_ROLLING_BACK,
+			ready,
+			"2",
+			codes.FailedPrecondition,
+		},
 		"there is no standby anyway": {pb.RolloutPhase_ROLLOUT_PHASE_ROLLING_BACK, down, "2", codes.OK},
 	} {
 		r := twoInstances(t)
@@ -309,23 +367,31 @@ func TestGiveUpRollout(t *testing.T) {
 			r.rollout = &pb.Rollout{Group: "default", Phase: c.phase, Target: versionOf("2"), Previous: versionOf("1")}
 			r.instances[0].State, r.instances[1].State, r.instances[1].Model = ready, c.n2, versionOf(c.has)
 		})
-		_, err := pb.NewModelServiceClient(r.conn).SteerRollout(t.Context(), &pb.SteerRolloutRequest{Order: pb.RolloutOrder_ROLLOUT_ORDER_GIVE_UP})
+		_, err := pb.NewModelServiceClient(r.conn).SteerRollout(t.Context(), &pb.SteerRolloutRequest{
+			Order: pb.RolloutOrder_ROLLOUT_ORDER_GIVE_UP,
+		})
 		if status.Code(err) != c.want {
 			t.Errorf("%s: %v", name, err)
 		}
-		if err == nil && r.commands[0].GetSteerRollout().GetOrder() != pb.RolloutOrder_ROLLOUT_ORDER_ABORT { // what logs know
+		// What logs know.
+		if err == nil && r.commands[0].GetSteerRollout().GetOrder() != pb.RolloutOrder_ROLLOUT_ORDER_ABORT {
 			t.Errorf("%s: proposed %v", name, r.commands)
 		}
 	}
 }
 
-// Who names no group gets the only one there is if the default one is not found, which must not look like a rollout in the wrong phase.
+// Who names no group gets the only one there is if the default one is not found, which must not
+// look like a rollout in the wrong phase.
 func TestSteerRollout_NoGroup(t *testing.T) {
 	for _, order := range []pb.RolloutOrder{
-		pb.RolloutOrder_ROLLOUT_ORDER_ABORT, pb.RolloutOrder_ROLLOUT_ORDER_ROLL_BACK, pb.RolloutOrder_ROLLOUT_ORDER_GIVE_UP,
+		pb.RolloutOrder_ROLLOUT_ORDER_ABORT, pb.RolloutOrder_ROLLOUT_ORDER_ROLL_BACK,
+		pb.RolloutOrder_ROLLOUT_ORDER_GIVE_UP,
 	} {
 		r := twoInstances(t)
-		_, err := pb.NewModelServiceClient(r.conn).SteerRollout(t.Context(), &pb.SteerRolloutRequest{Group: "other", Order: order})
+		_, err := pb.NewModelServiceClient(r.conn).SteerRollout(t.Context(), &pb.SteerRolloutRequest{
+			Group: "other",
+			Order: order,
+		})
 		if status.Code(err) != codes.NotFound || len(r.commands) > 0 {
 			t.Errorf("%v: %v", order, err)
 		}

@@ -93,7 +93,9 @@ func TestSession_Refusals(t *testing.T) {
 	_, err = c.Batch(t.Context(), &pb.BatchRequest{Ops: []*pb.SessionOp{touch("a"), touch("a")}})
 	wantIs(t, err, hastate.ErrInvalid)
 	// Messages are bounded although the server takes larger ones, for Raft.
-	_, err = c.Put(t.Context(), &pb.PutRequest{Session: &pb.Session{Id: "s", Value: bytes.Repeat([]byte("x"), hastate.MaxMessageBytes+1)}})
+	_, err = c.Put(t.Context(), &pb.PutRequest{
+		Session: &pb.Session{Id: "s", Value: bytes.Repeat([]byte("x"), hastate.MaxMessageBytes+1)},
+	})
 	wantIs(t, err, hastate.ErrLimit)
 	// What the state machine refuses keeps its type.
 	r.lock(func() {
@@ -103,7 +105,10 @@ func TestSession_Refusals(t *testing.T) {
 	})
 	_, err = c.Put(t.Context(), &pb.PutRequest{Session: &pb.Session{Id: "s", Group: "g", Epoch: 5}})
 	var fenced *hastate.FencedError
-	if !errors.As(hastate.FromStatus(err), &fenced) || fenced.Group != "g" || fenced.Epoch != 5 || fenced.NewestEpoch != 9 {
+	if !errors.As(hastate.FromStatus(err), &fenced) ||
+		fenced.Group != "g" ||
+		fenced.Epoch != 5 ||
+		fenced.NewestEpoch != 9 {
 		t.Fatalf("got %v", err)
 	}
 }
@@ -114,7 +119,11 @@ func TestSession_GetAndList(t *testing.T) {
 	_, err := c.Get(t.Context(), &pb.GetRequest{Id: "s"})
 	wantIs(t, err, hastate.ErrNotFound)
 	for i := range 10 {
-		r.putSession(&pb.Session{Group: "default", Id: fmt.Sprintf("s%d", i), Value: bytes.Repeat([]byte("v"), 500<<10)})
+		r.putSession(&pb.Session{
+			Group: "default",
+			Id:    fmt.Sprintf("s%d", i),
+			Value: bytes.Repeat([]byte("v"), 500<<10),
+		})
 	}
 	if res, err := c.Get(t.Context(), &pb.GetRequest{Id: "s3"}); err != nil || res.GetSession().GetId() != "s3" {
 		t.Fatalf("%v, %v", res, err)
@@ -196,7 +205,9 @@ func TestSession_Pipeline(t *testing.T) {
 			}
 			_ = p.Send(msg)
 		}
-		_ = p.Send(&pb.PipelineRequest{Items: []*pb.PipelineItem{item(n+1, "conflict"), item(n+2, "unknown"), item(n+3, ""), item(n+4, "kept")}})
+		_ = p.Send(&pb.PipelineRequest{
+			Items: []*pb.PipelineItem{item(n+1, "conflict"), item(n+2, "unknown"), item(n+3, ""), item(n+4, "kept")},
+		})
 		_ = p.CloseSend()
 	}()
 	seen := map[uint64]*pb.PipelineResult{}
@@ -241,7 +252,8 @@ func TestSession_Pipeline(t *testing.T) {
 	wantIs(t, typed(seen[n+4]), hastate.ErrLimit)
 	// Only what the state machine keeps, or would refuse again, is true of all attempts.
 	if seen[n+1].GetSettled() || seen[n+2].GetSettled() || !seen[n+3].GetSettled() || !seen[n+4].GetSettled() {
-		t.Errorf("settled: %v", []bool{seen[n+1].GetSettled(), seen[n+2].GetSettled(), seen[n+3].GetSettled(), seen[n+4].GetSettled()})
+		t.Errorf("settled: %v",
+			[]bool{seen[n+1].GetSettled(), seen[n+2].GetSettled(), seen[n+3].GetSettled(), seen[n+4].GetSettled()})
 	}
 }
 
@@ -279,14 +291,26 @@ func TestSession_PipelineReads(t *testing.T) {
 	}
 	both := get(4, "a", 0)
 	both.Ops = item(4, "a").GetOps()
-	seen := ask(get(1, "a", 0), get(2, "none", 0), get(3, "", 0), both, get(5, "a", pb.ReadLevel_READ_LEVEL_LOCAL), get(6, "a", 99))
+	seen := ask(
+		get(1, "a", 0),
+		get(2, "none", 0),
+		get(3, "", 0),
+		both,
+		get(5, "a", pb.ReadLevel_READ_LEVEL_LOCAL),
+		get(6, "a", 99),
+	)
 	if string(seen[1].GetGet().GetSession().GetValue()) != "v" || seen[1].GetGet().GetStaleness() != nil {
 		t.Errorf("read %v", seen[1])
 	}
 	if seen[5].GetGet().GetSession() == nil || seen[5].GetGet().GetStaleness() == nil {
 		t.Errorf("read locally %v", seen[5])
 	}
-	for id, want := range map[uint64]codes.Code{2: codes.NotFound, 3: codes.InvalidArgument, 4: codes.InvalidArgument, 6: codes.InvalidArgument} {
+	for id, want := range map[uint64]codes.Code{
+		2: codes.NotFound,
+		3: codes.InvalidArgument,
+		4: codes.InvalidArgument,
+		6: codes.InvalidArgument,
+	} {
 		if got := codes.Code(seen[id].GetCode()); got != want {
 			t.Errorf("item %d: %v, want %v", id, got, want)
 		}
@@ -345,7 +369,9 @@ func TestSession_PipelineReadsShare(t *testing.T) {
 	send := func(level pb.ReadLevel, ids ...uint64) {
 		t.Helper()
 		for _, id := range ids {
-			err := p.Send(&pb.PipelineRequest{Items: []*pb.PipelineItem{{Id: id, Get: &pb.GetRequest{Id: "a", Level: level}}}})
+			err := p.Send(&pb.PipelineRequest{
+				Items: []*pb.PipelineItem{{Id: id, Get: &pb.GetRequest{Id: "a", Level: level}}},
+			})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -415,7 +441,11 @@ func TestRefusal_AnyText(t *testing.T) {
 	var got pb.PipelineResponse
 	err := proto.Unmarshal(refusal(7, status.Error(codes.Internal, "file a\xffb"), true), &got)
 	r := got.GetResults()
-	if err != nil || len(r) != 1 || r[0].GetId() != 7 || !r[0].GetSettled() || !strings.Contains(r[0].GetMessage(), "file a\uFFFDb") {
+	if err != nil ||
+		len(r) != 1 ||
+		r[0].GetId() != 7 ||
+		!r[0].GetSettled() ||
+		!strings.Contains(r[0].GetMessage(), "file a\uFFFDb") {
 		t.Errorf("%v, %v", &got, err)
 	}
 }

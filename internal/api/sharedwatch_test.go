@@ -60,7 +60,11 @@ func (r *reader) read(n *pb.SharedWatchNotice) error {
 }
 
 // shared begins watches on one stream: the first has the id 0.
-func shared(t *testing.T, r *rig, readers ...*reader) grpc.BidiStreamingClient[pb.SharedWatchRequest, pb.SharedWatchResponse] {
+func shared(
+	t *testing.T,
+	r *rig,
+	readers ...*reader,
+) grpc.BidiStreamingClient[pb.SharedWatchRequest, pb.SharedWatchResponse] {
 	t.Helper()
 	stream, err := pb.NewSessionServiceClient(r.conn).SharedWatch(timed(t))
 	if err != nil {
@@ -70,7 +74,9 @@ func shared(t *testing.T, r *rig, readers ...*reader) grpc.BidiStreamingClient[p
 	for i, w := range readers {
 		w.known = map[string]uint64{}
 		req.Begin = append(req.Begin, &pb.SharedWatchBegin{
-			Id: uint64(i), Window: uint64(w.window), Watch: &pb.WatchSessionsRequest{Prefix: w.prefix, AfterRevision: w.after},
+			Id:     uint64(i),
+			Window: uint64(w.window),
+			Watch:  &pb.WatchSessionsRequest{Prefix: w.prefix, AfterRevision: w.after},
 		})
 	}
 	if err := stream.Send(req); err != nil {
@@ -90,7 +96,10 @@ func TestSharedWatch_EachReaderGetsItsOwn(t *testing.T) {
 	r := newRig(t, "n1")
 	r.services.hubs.keep = 5
 	put := func() {
-		r.putSession(&pb.Session{Group: "default", Id: strings.Repeat("a", rand.IntN(3)) + strings.Repeat("b", rand.IntN(3)) + "c"})
+		r.putSession(&pb.Session{
+			Group: "default",
+			Id:    strings.Repeat("a", rand.IntN(3)) + strings.Repeat("b", rand.IntN(3)) + "c",
+		})
 	}
 	for range before {
 		put()
@@ -98,7 +107,9 @@ func TestSharedWatch_EachReaderGetsItsOwn(t *testing.T) {
 	var readers []*reader
 	for i := range 70 {
 		readers = append(readers, &reader{
-			prefix: []string{"", "a", "aa", "ab", "b", "aabbc", "x"}[i%7], after: uint64(max(rand.IntN(2*before)-before, 0)), window: 1 + rand.Int64N(5*minEventCost),
+			prefix: []string{"", "a", "aa", "ab", "b", "aabbc", "x"}[i%7],
+			after:  uint64(max(rand.IntN(2*before)-before, 0)),
+			window: 1 + rand.Int64N(5*minEventCost),
 		})
 	}
 	stream := shared(t, r, readers...)
@@ -154,7 +165,14 @@ func TestSharedWatch_EachReaderGetsItsOwn(t *testing.T) {
 func TestSharedWatch_AChangeIsSentOnce(t *testing.T) {
 	r := newRig(t, "n1")
 	r.putSession(&pb.Session{Group: "default", Id: "s"})
-	stream := shared(t, r, &reader{after: 1, window: 1 << 20}, &reader{after: 1, prefix: "s", window: 1 << 20}, &reader{after: 1}, &reader{after: 1, prefix: "t", window: 1 << 20})
+	stream := shared(
+		t,
+		r,
+		&reader{after: 1, window: 1 << 20},
+		&reader{after: 1, prefix: "s", window: 1 << 20},
+		&reader{after: 1},
+		&reader{after: 1, prefix: "t", window: 1 << 20},
+	)
 	begun := 0
 	for begun < 4 {
 		resp, err := stream.Recv()
@@ -168,13 +186,19 @@ func TestSharedWatch_AChangeIsSentOnce(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if len(resp.GetNotices()) != 1 || len(resp.GetNotices()[0].GetIds()) != 2 || resp.GetNotices()[0].GetEvent().GetRevision() != 2 {
+	if len(resp.GetNotices()) != 1 ||
+		len(resp.GetNotices()[0].GetIds()) != 2 ||
+		resp.GetNotices()[0].GetEvent().GetRevision() != 2 {
 		t.Errorf("got %v", resp)
 	}
 }
 
 // ends reads until n watches have ended, and returns why by their ids.
-func ends(t *testing.T, stream grpc.BidiStreamingClient[pb.SharedWatchRequest, pb.SharedWatchResponse], n int) map[uint64]codes.Code {
+func ends(
+	t *testing.T,
+	stream grpc.BidiStreamingClient[pb.SharedWatchRequest, pb.SharedWatchResponse],
+	n int,
+) map[uint64]codes.Code {
 	t.Helper()
 	got := map[uint64]codes.Code{}
 	for len(got) < n {
@@ -203,7 +227,9 @@ func TestSharedWatch_AWatchEndsAlone(t *testing.T) {
 	if got := ends(t, stream, 1); got[1] != codes.OutOfRange {
 		t.Fatalf("ended: %v", got)
 	}
-	err := stream.Send(&pb.SharedWatchRequest{Begin: []*pb.SharedWatchBegin{{Id: 4, Watch: &pb.WatchSessionsRequest{Group: "/"}}, {Id: 5}}})
+	err := stream.Send(&pb.SharedWatchRequest{
+		Begin: []*pb.SharedWatchBegin{{Id: 4, Watch: &pb.WatchSessionsRequest{Group: "/"}}, {Id: 5}},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -233,7 +259,9 @@ func TestSharedWatch_AWatchEndsAlone(t *testing.T) {
 	if got := ends(t, stream, 1); got[0] != codes.OutOfRange {
 		t.Fatalf("ended: %v", got)
 	}
-	err = stream.Send(&pb.SharedWatchRequest{Begin: []*pb.SharedWatchBegin{{Window: 1 << 20, Watch: &pb.WatchSessionsRequest{Prefix: "s"}}}})
+	err = stream.Send(&pb.SharedWatchRequest{
+		Begin: []*pb.SharedWatchBegin{{Window: 1 << 20, Watch: &pb.WatchSessionsRequest{Prefix: "s"}}},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}

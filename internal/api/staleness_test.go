@@ -17,7 +17,9 @@ func localReads(t *testing.T, r *rig) map[string]func() *pb.Staleness {
 	return map[string]func() *pb.Staleness{
 		"GetPrimary": func() *pb.Staleness {
 			t.Helper()
-			res, err := pb.NewGroupServiceClient(r.conn).GetPrimary(t.Context(), &pb.GetPrimaryRequest{Level: pb.ReadLevel_READ_LEVEL_LOCAL})
+			res, err := pb.NewGroupServiceClient(r.conn).GetPrimary(t.Context(), &pb.GetPrimaryRequest{
+				Level: pb.ReadLevel_READ_LEVEL_LOCAL,
+			})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -25,7 +27,10 @@ func localReads(t *testing.T, r *rig) map[string]func() *pb.Staleness {
 		},
 		"Get": func() *pb.Staleness {
 			t.Helper()
-			res, err := pb.NewSessionServiceClient(r.conn).Get(t.Context(), &pb.GetRequest{Id: "s", Level: pb.ReadLevel_READ_LEVEL_LOCAL})
+			res, err := pb.NewSessionServiceClient(r.conn).Get(t.Context(), &pb.GetRequest{
+				Id:    "s",
+				Level: pb.ReadLevel_READ_LEVEL_LOCAL,
+			})
 			if err != nil {
 				t.Fatal(err)
 			}

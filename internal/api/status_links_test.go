@@ -45,16 +45,27 @@ func TestPeer_DrainsListsFewMembersOnAReplica(t *testing.T) {
 func TestCluster_StatusWaitsLongerForManyMembers(t *testing.T) {
 	asked, began, left := newRig(t, "n5"), time.Now(), make(chan time.Duration, 1)
 	conn, err := grpc.NewClient("passthrough:///unused", grpc.WithTransportCredentials(insecure.NewCredentials()),
-		grpc.WithUnaryInterceptor(func(ctx context.Context, _ string, _, _ any, _ *grpc.ClientConn, _ grpc.UnaryInvoker, _ ...grpc.CallOption) error {
-			deadline, _ := ctx.Deadline()
-			left <- deadline.Sub(began)
-			return nil
-		}))
+		grpc.WithUnaryInterceptor(
+			func(
+				ctx context.Context,
+				_ string,
+				_, _ any,
+				_ *grpc.ClientConn,
+				_ grpc.UnaryInvoker,
+				_ ...grpc.CallOption,
+			) error {
+				deadline, _ := ctx.Deadline()
+				left <- deadline.Sub(began)
+				return nil
+			},
+		))
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	asked.lock(func() { asked.members, asked.conns = largeCluster(144), map[raft.ServerID]*grpc.ClientConn{"n6": conn} })
+	asked.lock(func() {
+		asked.members, asked.conns = largeCluster(144), map[raft.ServerID]*grpc.ClientConn{"n6": conn}
+	})
 	_, err = pb.NewClusterServiceClient(asked.conn).Status(t.Context(), &pb.StatusRequest{AskOthers: true})
 	if err != nil {
 		t.Fatal(err)

@@ -25,14 +25,34 @@ func TestCompareRevisions(t *testing.T) {
 		running running
 		want    string
 	}{
-		"no fleet":            {running: running{"a": {}}},
-		"unchanged host":      {second, running{"a": on("a", second), "b": on("b", second), "c": on("c", first), "a-chat": {}}, ""},
-		"missed install":      {first, running{"a": on("a", second), "b": on("b", first)}, "the configuration of host b differs from revision 2"},
-		"pending and down":    {pending, running{"a": on("a", second)}, "the configuration of host b differs"},
-		"only down":           {second, running{"a": on("a", second)}, ""},
-		"no host has it":      {second, running{"a": on("a", first), "b": on("b", first)}, "the configuration of hosts a, b differs"},
-		"removed but running": {smaller, running{"a": on("a", first), "b": on("b", first)}, "host b is no longer in fleet.yaml"},
-		"older release":       {second, running{"a": on("a", second), "b": {}}, "no revision is known for the configuration of host b"},
+		"no fleet": {running: running{"a": {}}},
+		"unchanged host": {
+			second,
+			running{"a": on("a", second), "b": on("b", second), "c": on("c", first), "a-chat": {}},
+			"",
+		},
+		"missed install": {
+			first,
+			running{"a": on("a", second), "b": on("b", first)},
+			"the configuration of host b differs from revision 2",
+		},
+		"pending and down": {pending, running{"a": on("a", second)}, "the configuration of host b differs"},
+		"only down":        {second, running{"a": on("a", second)}, ""},
+		"no host has it": {
+			second,
+			running{"a": on("a", first), "b": on("b", first)},
+			"the configuration of hosts a, b differs",
+		},
+		"removed but running": {
+			smaller,
+			running{"a": on("a", first), "b": on("b", first)},
+			"host b is no longer in fleet.yaml",
+		},
+		"older release": {
+			second,
+			running{"a": on("a", second), "b": {}},
+			"no revision is known for the configuration of host b",
+		},
 	} {
 		res := &pb.StatusResponse{}
 		compareRevisions(res, c.stored, c.running)
@@ -44,7 +64,10 @@ func TestCompareRevisions(t *testing.T) {
 }
 
 func TestAdviceNamesTheFleetFile(t *testing.T) {
-	res := &pb.StatusResponse{LeaderId: "a", Members: []*pb.Member{{NodeId: "a", Role: pb.MemberRole_MEMBER_ROLE_VOTER}, {NodeId: "b"}}}
+	res := &pb.StatusResponse{
+		LeaderId: "a",
+		Members:  []*pb.Member{{NodeId: "a", Role: pb.MemberRole_MEMBER_ROLE_VOTER}, {NodeId: "b"}},
+	}
 	addBackupSettings(res, map[string]bool{"a": false, "b": true})
 	compareRevisions(res, revision.Revision{Number: 1}, nil)
 	text := strings.Join(append(res.GetProblems(), res.GetWarnings()...), "\n")

@@ -60,7 +60,10 @@ func TestSession_PipelineResultsAreBounded(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		asked := &silentProposer{}
 		p := &pipeline{
-			s: &Services{cfg: Config{Proposer: asked}}, stream: &manyResults{ctx: ctx, left: 3}, wake: make(chan struct{}, 1), reader: make(chan struct{}, 1),
+			s:      &Services{cfg: Config{Proposer: asked}},
+			stream: &manyResults{ctx: ctx, left: 3},
+			wake:   make(chan struct{}, 1),
+			reader: make(chan struct{}, 1),
 		}
 		p.room = sync.NewCond(&p.mu)
 		ended := make(chan error, 1)
@@ -78,7 +81,10 @@ func TestSession_PipelineResultsAreBounded(t *testing.T) {
 // TestSession_StreamsOfAClientThatDoesNotRead end, so that nothing is kept for it for ever.
 func TestSession_StreamsOfAClientThatDoesNotRead(t *testing.T) {
 	const sessions = 100 // more than anything between the two takes
-	for name, begin := range map[string]func(context.Context, pb.SessionServiceClient) (receive func() error, err error){
+	for name, begin := range map[string]func(
+		context.Context,
+		pb.SessionServiceClient,
+	) (receive func() error, err error){
 		"pipeline": func(ctx context.Context, c pb.SessionServiceClient) (func() error, error) {
 			p, err := c.Pipeline(ctx)
 			if err != nil {
@@ -100,7 +106,9 @@ func TestSession_StreamsOfAClientThatDoesNotRead(t *testing.T) {
 				return nil, err
 			}
 			begin := &pb.SharedWatchBegin{Id: 1, Window: maxWatchWindow, Watch: &pb.WatchSessionsRequest{}}
-			return func() error { return w.RecvMsg(&pb.SharedWatchResponse{}) }, w.Send(&pb.SharedWatchRequest{Begin: []*pb.SharedWatchBegin{begin}})
+			return func() error { return w.RecvMsg(&pb.SharedWatchResponse{}) }, w.Send(&pb.SharedWatchRequest{
+				Begin: []*pb.SharedWatchBegin{begin},
+			})
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -44,7 +44,10 @@ func TestWatch_StateThenChanges(t *testing.T) {
 		t.Fatal(err)
 	}
 	first, err := w.Recv()
-	if err != nil || first.GetGroup().GetName() != "default" || first.GetPrimary().GetAddress() != "addr:2" || first.GetRevision() != 0 {
+	if err != nil ||
+		first.GetGroup().GetName() != "default" ||
+		first.GetPrimary().GetAddress() != "addr:2" ||
+		first.GetRevision() != 0 {
 		t.Fatalf("first: %v, %v", first, err)
 	}
 	if first.GetHeader().GetNodeId() != "n1" {
@@ -55,9 +58,15 @@ func TestWatch_StateThenChanges(t *testing.T) {
 		t.Fatalf("heartbeat: %v, %v", beat, err)
 	}
 	r.putGroup(&pb.Group{Name: "other", Epoch: 5}, nil)
-	r.putGroup(&pb.Group{Name: "default", Epoch: 60, Holder: "n1", Phase: pb.GroupPhase_GROUP_PHASE_GRANTED}, &pb.Transition{Number: 4})
+	r.putGroup(
+		&pb.Group{Name: "default", Epoch: 60, Holder: "n1", Phase: pb.GroupPhase_GROUP_PHASE_GRANTED},
+		&pb.Transition{Number: 4},
+	)
 	got := nextChange(t, w)
-	if got.GetRevision() != 5 || got.GetGroup().GetEpoch() != 60 || got.GetTransition().GetNumber() != 4 || got.GetPrimary().GetAddress() != "other:1" {
+	if got.GetRevision() != 5 ||
+		got.GetGroup().GetEpoch() != 60 ||
+		got.GetTransition().GetNumber() != 4 ||
+		got.GetPrimary().GetAddress() != "other:1" {
 		t.Fatalf("change: %v", got)
 	}
 	// The address of the primary changes: the group is told again.
@@ -112,8 +121,9 @@ func TestWatch_NeverBack(t *testing.T) {
 	}
 }
 
-// TestWatch_ResumesBehindTheState: who was told the current state, as it was read while something changed, and goes on after the
-// revision of the heartbeat that followed is not told of what is older than that state.
+// TestWatch_ResumesBehindTheState: who was told the current state, as it was read while something
+// changed, and goes on after the revision of the heartbeat that followed is not told of what is
+// older than that state.
 func TestWatch_ResumesBehindTheState(t *testing.T) {
 	r := newRig(t, "n1", func(c *Config) {
 		f, _ := c.State.(*fakeState)
@@ -131,8 +141,9 @@ func TestWatch_ResumesBehindTheState(t *testing.T) {
 	}
 }
 
-// TestWatch_HeartbeatOfANodeThatWasBehind: who goes on at a node that is not as far yet gets a heartbeat without the newest groups. Others,
-// whom it tells of these, must not get the same one: it would say that they were deleted.
+// TestWatch_HeartbeatOfANodeThatWasBehind: who goes on at a node that is not as far yet gets a
+// heartbeat without the newest groups. Others, whom it tells of these, must not get the same one:
+// it would say that they were deleted.
 func TestWatch_HeartbeatOfANodeThatWasBehind(t *testing.T) {
 	r := newRig(t, "n1")
 	r.services.beats.fresh = time.Hour

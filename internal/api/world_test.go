@@ -254,13 +254,37 @@ var shortStall = rpc.Config{MaxStall: 50 * time.Millisecond}
 
 func newRigWith(t testing.TB, id string, server rpc.Config, change ...func(*Config)) *rig {
 	t.Helper()
-	w := &world{fakeState: newFakeState(), rstate: raft.Leader, leader: raft.ServerID(id), commit: 1, conns: map[raft.ServerID]*grpc.ClientConn{}}
+	w := &world{
+		fakeState: newFakeState(),
+		rstate:    raft.Leader,
+		leader:    raft.ServerID(id),
+		commit:    1,
+		conns:     map[raft.ServerID]*grpc.ClientConn{},
+	}
 	w.apply = func(*pb.Command) (*pb.Result, error) {
-		return &pb.Result{Code: pb.ResultCode_RESULT_CODE_OK, Index: 3, Sessions: []*pb.SessionOpResult{{Revision: 8}}}, nil
+		return &pb.Result{
+			Code:     pb.ResultCode_RESULT_CODE_OK,
+			Index:    3,
+			Sessions: []*pb.SessionOpResult{{Revision: 8}},
+		}, nil
 	}
 	cfg := Config{
-		NodeID: id, Version: "v1", Profile: election.Fast, State: w.fakeState, Proposer: w, Reader: w, Raft: raftSide{w},
-		Log: w, Peers: w, Groups: w, Membership: memberSide{w}, Snapshots: w, Policy: struct{ rpc.Policy }{}, Greeter: w, Holders: w, Clock: &w.clock,
+		NodeID:     id,
+		Version:    "v1",
+		Profile:    election.Fast,
+		State:      w.fakeState,
+		Proposer:   w,
+		Reader:     w,
+		Raft:       raftSide{w},
+		Log:        w,
+		Peers:      w,
+		Groups:     w,
+		Membership: memberSide{w},
+		Snapshots:  w,
+		Policy:     struct{ rpc.Policy }{},
+		Greeter:    w,
+		Holders:    w,
+		Clock:      &w.clock,
 	}
 	for _, c := range change {
 		c(&cfg)
@@ -270,7 +294,9 @@ func newRigWith(t testing.TB, id string, server rpc.Config, change ...func(*Conf
 		t.Fatal(err)
 	}
 	lis := bufconn.Listen(1 << 20)
-	server.NodeID, server.API, server.Logger, server.Options = id, s, s.cfg.Logger, []grpc.ServerOption{grpc.MaxRecvMsgSize(64 << 20)}
+	server.NodeID, server.API, server.Logger, server.Options = id, s, s.cfg.Logger, []grpc.ServerOption{
+		grpc.MaxRecvMsgSize(64 << 20),
+	}
 	server.CheckSuspended, server.CheckPeer = func() error { return nil }, func(context.Context) error { return nil }
 	gs := rpc.NewServer(server)
 	s.Register(gs)
@@ -298,7 +324,8 @@ func newRigWith(t testing.TB, id string, server rpc.Config, change ...func(*Conf
 		_ = conn.Close()
 		<-served
 	})
-	// Run reads the world once when it starts. Wait for that, or it would race with the test's setup.
+	// Run reads the world once when it starts. Wait for that, or it would race with the test's
+	// setup.
 	wait.Until(t, time.Minute, func() error {
 		s.healthMu.Lock()
 		defer s.healthMu.Unlock()

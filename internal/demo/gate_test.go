@@ -10,7 +10,8 @@ import (
 
 func TestReadInOrder(t *testing.T) {
 	token := func(index, epoch int) string {
-		return fmt.Sprintf(`data: {"choices":[{"delta":{"content":"a"}}],"ha":{"index":%d,"epoch":%d}}`+"\n\n", index, epoch)
+		return fmt.Sprintf(`data: {"choices":[{"delta":{"content":"a"}}],"ha":{"index":%d,"epoch":%d}}`+"\n\n",
+			index, epoch)
 	}
 	const done = "data: [DONE]\n\n"
 	for body, want := range map[string]string{

@@ -10,13 +10,20 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// An append costs what it appends, not what the session has: there can be tens of thousands to a full one in an entry.
+// An append costs what it appends, not what the session has: there can be tens of thousands to a
+// full one in an entry.
 func TestAppend_SharesTheValue(t *testing.T) {
 	m := newMachine(t)
 	add := func(data string, trim uint64) []byte {
 		t.Helper()
 		_, end := valueOf(t, m, "s")
-		must(t, m, sessions(opAppend(&pb.AppendRequest{Group: "g", Id: "s", Offset: end, Data: []byte(data), TrimBefore: trim})))
+		must(t, m, sessions(opAppend(&pb.AppendRequest{
+			Group:      "g",
+			Id:         "s",
+			Offset:     end,
+			Data:       []byte(data),
+			TrimBefore: trim,
+		})))
 		value, _ := valueOf(t, m, "s")
 		return value
 	}

@@ -13,11 +13,23 @@ func TestDrill(t *testing.T) {
 	m := newMachine(t)
 	set := func(group, node string, epoch, endID uint64) *pb.Result {
 		return apply(t, m, &pb.Command{Op: &pb.Command_SetDrill{SetDrill: &pb.Drill{
-			Id: endID, Group: group, NodeId: node, Epoch: epoch, Done: endID != 0, Fault: pb.DrillFault_DRILL_FAULT_KILL_SERVER,
+			Id:     endID,
+			Group:  group,
+			NodeId: node,
+			Epoch:  epoch,
+			Done:   endID != 0,
+			Fault:  pb.DrillFault_DRILL_FAULT_KILL_SERVER,
 		}}})
 	}
 	grant := func(group, to string, epoch uint64, kind pb.TransitionKind) uint64 {
-		return must(t, m, cmdGrant(&pb.Grant{Group: group, Holder: to, IfEpoch: epoch, IfLastRenew: epoch, Kind: kind, Reason: "why"})).GetEpoch()
+		return must(t, m, cmdGrant(&pb.Grant{
+			Group:       group,
+			Holder:      to,
+			IfEpoch:     epoch,
+			IfLastRenew: epoch,
+			Kind:        kind,
+			Reason:      "why",
+		})).GetEpoch()
 	}
 	expect := func(group, reason string, failovers uint32) {
 		t.Helper()
@@ -27,7 +39,8 @@ func TestDrill(t *testing.T) {
 		}
 	}
 	must(t, m, setMember("n1"), setMember("n2"), configure("a", nil), configure("b", nil))
-	a, b := grant("a", "n1", 0, pb.TransitionKind_TRANSITION_KIND_INITIAL), grant("b", "n2", 0, pb.TransitionKind_TRANSITION_KIND_INITIAL)
+	a, b := grant("a", "n1", 0,
+		pb.TransitionKind_TRANSITION_KIND_INITIAL), grant("b", "n2", 0, pb.TransitionKind_TRANSITION_KIND_INITIAL)
 	want(t, set("a", "n1", a, 0), refused) // feature level 1
 	must(t, m, raiseLevel(2))
 	want(t, set("a", "n2", a, 0), refused)

@@ -22,7 +22,11 @@ func TestGrantComparesEpochAndLastRenew(t *testing.T) {
 	}
 	stale := func(why string, epoch, renew uint64) {
 		t.Helper()
-		r := want(t, apply(t, m, cmdGrant(&pb.Grant{Group: "g", Holder: "n2", IfEpoch: epoch, IfLastRenew: renew})), codeConflict)
+		r := want(
+			t,
+			apply(t, m, cmdGrant(&pb.Grant{Group: "g", Holder: "n2", IfEpoch: epoch, IfLastRenew: renew})),
+			codeConflict,
+		)
 		if r.GetEpoch() != 2 || r.GetHolder() != "n1" || r.GetConflictKey() != "group/g" {
 			t.Errorf("%s: %v", why, r)
 		}
@@ -34,7 +38,14 @@ func TestGrantComparesEpochAndLastRenew(t *testing.T) {
 	stale("another epoch", 1, 3)
 	stale("never granted", 0, 0)
 	index, _ := m.Applied()
-	r = must(t, m, cmdGrant(&pb.Grant{Group: "g", Holder: "n2", IfEpoch: 2, IfLastRenew: 3, Nomination: 9, TtlMs: 4000}))
+	r = must(t, m, cmdGrant(&pb.Grant{
+		Group:       "g",
+		Holder:      "n2",
+		IfEpoch:     2,
+		IfLastRenew: 3,
+		Nomination:  9,
+		TtlMs:       4000,
+	}))
 	g := groupOf(t, m, "g")
 	if r.GetEpoch() != index+1 || g.GetEpoch() != index+1 || g.GetLastRenew() != index+1 || g.GetHolder() != "n2" ||
 		g.GetPhase() != granted || g.GetNomination() != 9 || g.GetTtlMs() != 4000 {
@@ -42,7 +53,9 @@ func TestGrantComparesEpochAndLastRenew(t *testing.T) {
 	}
 	// The old holder's renewal comes too late.
 	r = must(t, m, renew("n1", renewal("g", 2)))
-	if len(r.GetRefused()) != 1 || r.GetRefused()[0].GetNewestEpoch() != index+1 || r.GetRefused()[0].GetHolder() != "n2" {
+	if len(r.GetRefused()) != 1 ||
+		r.GetRefused()[0].GetNewestEpoch() != index+1 ||
+		r.GetRefused()[0].GetHolder() != "n2" {
 		t.Errorf("late renewal: %v", r)
 	}
 }
@@ -57,13 +70,21 @@ func TestRenewBatchRefuses(t *testing.T) {
 	must(t, m, cmdRelease(&pb.Release{Group: "c", Holder: "n1", Epoch: 2}))
 	must(t, m, cmdRevoke("d", 2))
 	revision := m.Revision()
-	r := must(t, m, renew("n1", renewal("a", 2), renewal("b", 2), renewal("c", 2), renewal("d", 2), renewal("e", 0), renewal("f", 2), renewal("a", 1)))
+	r := must(
+		t,
+		m,
+		renew(
+			"n1", renewal("a", 2), renewal("b", 2), renewal("c", 2), renewal("d", 2), renewal("e", 0), renewal("f", 2),
+			renewal("a", 1),
+		),
+	)
 	var refused []string
 	for _, x := range r.GetRefused() {
 		refused = append(refused, x.GetGroup())
 	}
 	if got := len(refused); got != 6 || refused[5] != "a" {
-		t.Errorf("refused %v: want b (other holder), c (released), d (revoked), e (vacant), f (unknown), a (old epoch)", refused)
+		t.Errorf("refused %v: want b (other holder), c (released), d (revoked), e (vacant), f (unknown), a (old epoch)",
+			refused)
 	}
 	if groupOf(t, m, "a").GetLastRenew() != 5 {
 		t.Errorf("a was not renewed: %v", groupOf(t, m, "a"))
@@ -82,7 +103,13 @@ func TestRenewBatchRefuses(t *testing.T) {
 // or held, is refused; the last holder may have its group back, and orders are taken.
 func TestGrantDecidedBeforeAPause(t *testing.T) {
 	failover := func(to string) *pb.Command {
-		return cmdGrant(&pb.Grant{Group: "g", Holder: to, IfEpoch: 2, IfLastRenew: 2, Kind: pb.TransitionKind_TRANSITION_KIND_FAILOVER})
+		return cmdGrant(&pb.Grant{
+			Group:       "g",
+			Holder:      to,
+			IfEpoch:     2,
+			IfLastRenew: 2,
+			Kind:        pb.TransitionKind_TRANSITION_KIND_FAILOVER,
+		})
 	}
 	for name, stop := range map[string]func(*fsm.Machine){
 		"paused": func(m *fsm.Machine) { must(t, m, cmdPause("g")) },
@@ -99,7 +126,13 @@ func TestGrantDecidedBeforeAPause(t *testing.T) {
 			t.Errorf("%s: the group has moved: %v", name, g)
 		}
 		if name == "paused" {
-			must(t, m, cmdGrant(&pb.Grant{Group: "g", Holder: "n2", IfEpoch: 2, IfLastRenew: 2, Kind: pb.TransitionKind_TRANSITION_KIND_FORCED}))
+			must(t, m, cmdGrant(&pb.Grant{
+				Group:       "g",
+				Holder:      "n2",
+				IfEpoch:     2,
+				IfLastRenew: 2,
+				Kind:        pb.TransitionKind_TRANSITION_KIND_FORCED,
+			}))
 			continue
 		}
 		must(t, m, failover("n1"))
@@ -156,7 +189,11 @@ func TestReleaseServingRevokeHandover(t *testing.T) {
 		t.Errorf("revoked: %v", g)
 	}
 	r := must(t, m, cmdHandover(&pb.Handover{Group: "g", From: "n1", To: "n2", IfEpoch: 3, Nomination: 5}))
-	if g := groupOf(t, m, "g"); g.GetHolder() != "n2" || g.GetRevoked() || g.GetPhase() != granted || g.GetEpoch() != r.GetEpoch() || g.GetNomination() != 5 {
+	if g := groupOf(t, m, "g"); g.GetHolder() != "n2" ||
+		g.GetRevoked() ||
+		g.GetPhase() != granted ||
+		g.GetEpoch() != r.GetEpoch() ||
+		g.GetNomination() != 5 {
 		t.Errorf("handover: %v", g)
 	}
 	must(t, m, cmdRelease(&pb.Release{Group: "g", Holder: "n2", Epoch: r.GetEpoch(), Reason: "exit", DetectMs: 12}))
@@ -171,9 +208,11 @@ func TestReleaseServingRevokeHandover(t *testing.T) {
 
 func TestHistory(t *testing.T) {
 	m := newMachine(t)
-	must(t, m, report("g", "n1"))                                                                                   // 1
-	must(t, m, cmdGrant(&pb.Grant{Group: "g", Holder: "n1", Kind: pb.TransitionKind_TRANSITION_KIND_INITIAL}))      // 2, wall 2000
-	must(t, m, cmdServing("g", "n1", 2, 300))                                                                       // 3, wall 3000
+	must(t, m, report("g", "n1")) // 1
+	// 2, wall 2000.
+	must(t, m, cmdGrant(&pb.Grant{Group: "g", Holder: "n1", Kind: pb.TransitionKind_TRANSITION_KIND_INITIAL}))
+	// 3, wall 3000.
+	must(t, m, cmdServing("g", "n1", 2, 300))
 	must(t, m, cmdRelease(&pb.Release{Group: "g", Holder: "n1", Epoch: 2, Reason: "process exited", DetectMs: 40})) // 4
 	must(t, m, cmdGrant(&pb.Grant{Group: "g", Holder: "n2", IfEpoch: 2, IfLastRenew: 2, GrantMs: 3}))               // 5
 	must(t, m, cmdRelease(&pb.Release{Group: "g", Holder: "n2", Epoch: 5, Reason: "canary", PromoteFailed: true}))  // 6
@@ -184,29 +223,48 @@ func TestHistory(t *testing.T) {
 		t.Fatalf("history: %v", h)
 	}
 	first, second, third, fourth := h[3], h[2], h[1], h[0]
-	if first.GetOutcome() != outcomeServing || first.GetPromoteMs() != 300 || first.GetServeMs() != 30 ||
-		first.GetGrantedUnixMs() != 2000 || first.GetEndedUnixMs() != 3000 || first.GetFrom() != "" || first.GetTo() != "n1" || first.GetEpoch() != 2 {
+	if first.GetOutcome() != outcomeServing ||
+		first.GetPromoteMs() != 300 ||
+		first.GetServeMs() != 30 ||
+		first.GetGrantedUnixMs() != 2000 ||
+		first.GetEndedUnixMs() != 3000 ||
+		first.GetFrom() != "" ||
+		first.GetTo() != "n1" ||
+		first.GetEpoch() != 2 {
 		t.Errorf("first: %v", first)
 	}
-	if second.GetOutcome() != outcomeFailed || second.GetFrom() != "n1" || second.GetReason() != "process exited" ||
-		second.GetDetectedBy() != "n1" || second.GetDetectMs() != 40 || second.GetGrantMs() != 3 || second.GetDetail() != "promotion failed: canary" {
+	if second.GetOutcome() != outcomeFailed ||
+		second.GetFrom() != "n1" ||
+		second.GetReason() != "process exited" ||
+		second.GetDetectedBy() != "n1" ||
+		second.GetDetectMs() != 40 ||
+		second.GetGrantMs() != 3 ||
+		second.GetDetail() != "promotion failed: canary" {
 		t.Errorf("second: %v", second)
 	}
 	if third.GetOutcome() != outcomeFailed || third.GetFrom() != "n2" || third.GetEndedUnixMs() != 8000 {
 		t.Errorf("third, lost before it served: %v", third)
 	}
-	if fourth.GetOutcome() != outcomePending || fourth.GetFrom() != "n3" || fourth.GetEpochBefore() != 7 || fourth.GetReason() != "lease expired" || fourth.GetEndedUnixMs() != 0 {
+	if fourth.GetOutcome() != outcomePending ||
+		fourth.GetFrom() != "n3" ||
+		fourth.GetEpochBefore() != 7 ||
+		fourth.GetReason() != "lease expired" ||
+		fourth.GetEndedUnixMs() != 0 {
 		t.Errorf("fourth: %v", fourth)
 	}
 }
 
-// The texts that a command writes are as much a part of the state as numbers: a node of the first version has these.
+// The texts that a command writes are as much a part of the state as numbers: a node of the first
+// version has these.
 func TestHistory_TextsAreForEver(t *testing.T) {
 	for _, c := range []struct {
 		release *pb.Release
 		detail  string
 	}{
-		{&pb.Release{Reason: "promotion failed: canary", PromoteFailed: true}, "promotion failed: promotion failed: canary"},
+		{
+			&pb.Release{Reason: "promotion failed: canary", PromoteFailed: true},
+			"promotion failed: promotion failed: canary",
+		},
 		{&pb.Release{Reason: "the node is stopping"}, "released before it served: the node is stopping"},
 	} {
 		m := newMachine(t)
@@ -240,7 +298,13 @@ func TestAntiFlap(t *testing.T) {
 	var epoch uint64
 	take := func(kind pb.TransitionKind) {
 		t.Helper()
-		epoch = must(t, m, cmdGrant(&pb.Grant{Group: "g", Holder: "n1", IfEpoch: epoch, IfLastRenew: epoch, Kind: kind})).GetEpoch()
+		epoch = must(t, m, cmdGrant(&pb.Grant{
+			Group:       "g",
+			Holder:      "n1",
+			IfEpoch:     epoch,
+			IfLastRenew: epoch,
+			Kind:        kind,
+		})).GetEpoch()
 	}
 	state := func(n uint32, held bool) {
 		t.Helper()
@@ -250,11 +314,16 @@ func TestAntiFlap(t *testing.T) {
 	}
 	take(pb.TransitionKind_TRANSITION_KIND_INITIAL)
 	take(pb.TransitionKind_TRANSITION_KIND_REGRANT)
-	take(pb.TransitionKind_TRANSITION_KIND_SWITCHOVER) // after a planned stop: a leader may count on it at nodes of any version
+	// After a planned stop: a leader may count on it at nodes of any version.
+	take(pb.TransitionKind_TRANSITION_KIND_SWITCHOVER)
 	state(0, false)
 	take(pb.TransitionKind_TRANSITION_KIND_FAILOVER)
 	state(1, false)
-	want(t, apply(t, m, &pb.Command{Op: &pb.Command_Calm{Calm: &pb.Calm{Group: "g", IfEpoch: epoch - 1}}}), codeConflict)
+	want(
+		t,
+		apply(t, m, &pb.Command{Op: &pb.Command_Calm{Calm: &pb.Calm{Group: "g", IfEpoch: epoch - 1}}}),
+		codeConflict,
+	)
 	must(t, m, &pb.Command{Op: &pb.Command_Calm{Calm: &pb.Calm{Group: "g", IfEpoch: epoch}}})
 	state(0, false)
 	take(pb.TransitionKind_TRANSITION_KIND_FORCED)

@@ -26,11 +26,20 @@ func sourceFiles(t *testing.T) (files []string) {
 	return slices.DeleteFunc(files, func(name string) bool { return strings.HasSuffix(name, "_test.go") })
 }
 
-// With only these imports, and without go and select statements, there is no clock, randomness, scheduling or I/O.
+// With only these imports, and without go and select statements, there is no clock, randomness,
+// scheduling or I/O.
 func TestPackageIsDeterministic(t *testing.T) {
 	allowed := map[string]bool{
-		"bytes": true, "encoding/binary": true, "errors": true, "fmt": true, "math": true, "slices": true, "strings": true,
-		"unicode": true, "unicode/utf8": true, "github.com/hastate/hastate": true,
+		"bytes":                      true,
+		"encoding/binary":            true,
+		"errors":                     true,
+		"fmt":                        true,
+		"math":                       true,
+		"slices":                     true,
+		"strings":                    true,
+		"unicode":                    true,
+		"unicode/utf8":               true,
+		"github.com/hastate/hastate": true,
 		"github.com/hastate/hastate/proto/hastate/v1":       true,
 		"github.com/hastate/hastate/internal/state/feature": true,
 		"github.com/hastate/hastate/internal/state/wire":    true,

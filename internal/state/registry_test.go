@@ -21,7 +21,9 @@ func TestModels(t *testing.T) {
 		t.Error("registering the same again changed something")
 	}
 	want(t, apply(t, m, registerModel("m", "1", digestB)), codeExists)
-	for _, bad := range []string{"", "sha256:ab", "md5:" + strings.Repeat("a", 64), digestPrefix + strings.Repeat("A", 64)} {
+	for _, bad := range []string{
+		"", "sha256:ab", "md5:" + strings.Repeat("a", 64), digestPrefix + strings.Repeat("A", 64),
+	} {
 		want(t, apply(t, m, registerModel("m", "9", bad)), codeInvalid)
 	}
 	want(t, apply(t, m, registerModel("", "9", digestA)), codeInvalid)
@@ -41,7 +43,9 @@ func TestModels(t *testing.T) {
 	if v, _ := m.Models(""); len(v) != 3 {
 		t.Errorf("all models: %v", v)
 	}
-	del := &pb.Command{Op: &pb.Command_DeleteModelAlias{DeleteModelAlias: &pb.DeleteModelAlias{Name: "m", Alias: "champion"}}}
+	del := &pb.Command{
+		Op: &pb.Command_DeleteModelAlias{DeleteModelAlias: &pb.DeleteModelAlias{Name: "m", Alias: "champion"}},
+	}
 	must(t, m, del)
 	want(t, apply(t, m, del), codeNotFound)
 	if _, found := m.ModelByAlias("m", "champion"); found {
@@ -54,11 +58,18 @@ func TestConfigureGroup(t *testing.T) {
 	must(t, m, configure("g", nil))
 	g := groupOf(t, m, "g")
 	p := g.GetPolicy()
-	if g.GetPhase() != vacant || p.GetMaxFailovers() != 10 || p.GetCalmMs() != 600_000 || p.GetDrainMs() != 10_000 || p.GetPromoteTimeoutMs() != 10_000 {
+	if g.GetPhase() != vacant ||
+		p.GetMaxFailovers() != 10 ||
+		p.GetCalmMs() != 600_000 ||
+		p.GetDrainMs() != 10_000 ||
+		p.GetPromoteTimeoutMs() != 10_000 {
 		t.Errorf("defaults: %v", g)
 	}
 	must(t, m, configure("g", &pb.GroupPolicy{TtlMs: 600, MaxFailovers: 0, DrainMs: 5}))
-	if p := groupOf(t, m, "g").GetPolicy(); p.GetTtlMs() != 600 || p.GetMaxFailovers() != 0 || p.GetDrainMs() != 5 || p.GetPromoteTimeoutMs() != 10_000 {
+	if p := groupOf(t, m, "g").GetPolicy(); p.GetTtlMs() != 600 ||
+		p.GetMaxFailovers() != 0 ||
+		p.GetDrainMs() != 5 ||
+		p.GetPromoteTimeoutMs() != 10_000 {
 		t.Errorf("policy: %v", p)
 	}
 	revision := m.Revision()
@@ -70,7 +81,11 @@ func TestConfigureGroup(t *testing.T) {
 	want(t, apply(t, m, configure("g", &pb.GroupPolicy{CalmMs: hastate.MaxPolicyMillis + 1})), codeLimit)
 	want(t, apply(t, m, configure("", nil)), codeInvalid)
 	desire := func(ref *pb.ModelRef, forget bool) *pb.Result {
-		return apply(t, m, &pb.Command{Op: &pb.Command_ConfigureGroup{ConfigureGroup: &pb.ConfigureGroup{Group: "g", DesiredModel: ref, ClearDesiredModel: forget}}})
+		return apply(t, m, &pb.Command{
+			Op: &pb.Command_ConfigureGroup{
+				ConfigureGroup: &pb.ConfigureGroup{Group: "g", DesiredModel: ref, ClearDesiredModel: forget},
+			},
+		})
 	}
 	want(t, desire(&pb.ModelRef{Name: "m", Version: "1"}, false), codeNotFound)
 	want(t, desire(&pb.ModelRef{Name: "m", Version: "1", Digest: "x"}, false), codeInvalid)

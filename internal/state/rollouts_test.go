@@ -31,7 +31,11 @@ func retire(version string) *pb.Command {
 }
 
 func refuse(number uint64, node, digest string) *pb.Command {
-	return &pb.Command{Op: &pb.Command_RefuseModel{RefuseModel: &pb.RefuseModel{Group: "g", Number: number, NodeId: node, Digest: digest, Reason: "no memory"}}}
+	return &pb.Command{
+		Op: &pb.Command_RefuseModel{
+			RefuseModel: &pb.RefuseModel{Group: "g", Number: number, NodeId: node, Digest: digest, Reason: "no memory"},
+		},
+	}
 }
 
 // rolloutMachine has a group with two instances that wants version 1; 2 is there too.
@@ -44,7 +48,11 @@ func rolloutMachine(t *testing.T) *fsm.Machine {
 
 func TestStartRollout(t *testing.T) {
 	m := rolloutMachine(t)
-	if r := want(t, apply(t, m, cmdStart("g", "2")), codePrecondition); !strings.Contains(r.GetMessage(), "hactl group set") {
+	if r := want(
+		t,
+		apply(t, m, cmdStart("g", "2")),
+		codePrecondition,
+	); !strings.Contains(r.GetMessage(), "hactl group set") {
 		t.Errorf("a group of which nobody knows its model: %v", r)
 	}
 	must(t, m, wantModel("g", "1"))
@@ -61,8 +69,13 @@ func TestStartRollout(t *testing.T) {
 		t.Error("a rollout is not in the hash")
 	}
 	r := rolloutOf(t, m)
-	if r.GetPrevious().GetDigest() != digestA || r.GetTarget().GetDigest() != digestB || r.GetPhase() != rolloutRunning ||
-		r.GetPlan().GetMaxUnavailable() != 1 || r.GetPlan().GetStepMs() == 0 || r.GetPlan().GetWholeMs() == 0 || r.GetPhaseIndex() != r.GetNumber() {
+	if r.GetPrevious().GetDigest() != digestA ||
+		r.GetTarget().GetDigest() != digestB ||
+		r.GetPhase() != rolloutRunning ||
+		r.GetPlan().GetMaxUnavailable() != 1 ||
+		r.GetPlan().GetStepMs() == 0 ||
+		r.GetPlan().GetWholeMs() == 0 ||
+		r.GetPhaseIndex() != r.GetNumber() {
 		t.Errorf("%v", r)
 	}
 	again := want(t, apply(t, m, cmdStart("g", "2")), codePrecondition)
@@ -93,7 +106,13 @@ func TestAdvanceRollout(t *testing.T) {
 	want(t, advance(t, m, take, "n9"), codeNotFound)
 	want(t, advance(t, m, pass, "n2"), codePrecondition)
 	want(t, advance(t, m, take, "n2"), codeOK)
-	want(t, apply(t, m, &pb.Command{Op: &pb.Command_AdvanceRollout{AdvanceRollout: &pb.AdvanceRollout{Group: "g", IfRevision: late, Step: end}}}), codeConflict)
+	want(
+		t,
+		apply(t, m, &pb.Command{
+			Op: &pb.Command_AdvanceRollout{AdvanceRollout: &pb.AdvanceRollout{Group: "g", IfRevision: late, Step: end}},
+		}),
+		codeConflict,
+	)
 	want(t, advance(t, m, pass, "n2"), codeOK)
 	want(t, advance(t, m, giveUp, ""), codePrecondition)
 	want(t, advance(t, m, 0, ""), codeInvalid)
@@ -119,7 +138,9 @@ func TestAdvanceRollout(t *testing.T) {
 	}
 	want(t, advance(t, m, back, ""), codePrecondition)
 	want(t, advance(t, m, giveUp, ""), codeOK)
-	if r := rolloutOf(t, m); r.GetPhase() != rolloutFailed || r.GetReason() != "why" || groupOf(t, m, "g").GetDesiredModel().GetDigest() != digestA {
+	if r := rolloutOf(t, m); r.GetPhase() != rolloutFailed ||
+		r.GetReason() != "why" ||
+		groupOf(t, m, "g").GetDesiredModel().GetDigest() != digestA {
 		t.Errorf("%v", r)
 	}
 	want(t, apply(t, m, cmdSteer("g", rollBack)), codePrecondition)
@@ -145,7 +166,11 @@ func TestSteerRollout_EachPhase(t *testing.T) {
 	}{
 		{"running", nil, [4]pb.ResultCode{codeOK, codeOK, codeOK, codeOK}},
 		{"an instance loads", []pb.RolloutStep{take}, [4]pb.ResultCode{codeOK, codeOK, codeOK, codeOK}},
-		{"before the switchover", []pb.RolloutStep{take, pass, toSwitch}, [4]pb.ResultCode{codeOK, codeOK, codeOK, codeOK}},
+		{
+			"before the switchover",
+			[]pb.RolloutStep{take, pass, toSwitch},
+			[4]pb.ResultCode{codeOK, codeOK, codeOK, codeOK},
+		},
 		{"rolling back", []pb.RolloutStep{take, back}, [4]pb.ResultCode{codeOK, codeOK, codeOK, no}}, // abort ends that
 		{"done", []pb.RolloutStep{end}, [4]pb.ResultCode{no, no, no, codeOK}},
 		{"rolled back", []pb.RolloutStep{back, end}, [4]pb.ResultCode{no, no, no, no}},
@@ -202,7 +227,8 @@ func TestPausedRollout_Why(t *testing.T) {
 	} {
 		must(t, m, step.cmd)
 		if r := rolloutOf(t, m); r.GetPauseReason() != step.why || r.GetReason() != step.back {
-			t.Errorf("after %v it is paused since %q, and goes back since %q", step.cmd, r.GetPauseReason(), r.GetReason())
+			t.Errorf("after %v it is paused since %q, and goes back since %q",
+				step.cmd, r.GetPauseReason(), r.GetReason())
 		}
 	}
 	want(t, apply(t, m, pauseFor(strings.Repeat("x", 2000))), codeLimit)

@@ -54,7 +54,12 @@ func TestSessionEpochCheck(t *testing.T) {
 			refused(old, epoch, "n2")
 			must(t, m, cmdRelease(&pb.Release{Group: "g", Holder: "n2", Epoch: epoch}))
 			refused(epoch, epoch, "") // Released: over.
-			newest := must(t, m, cmdGrant(&pb.Grant{Group: "g", Holder: "n1", IfEpoch: epoch, IfLastRenew: epoch})).GetEpoch()
+			newest := must(t, m, cmdGrant(&pb.Grant{
+				Group:       "g",
+				Holder:      "n1",
+				IfEpoch:     epoch,
+				IfLastRenew: epoch,
+			})).GetEpoch()
 			refused(epoch, newest, "n1")
 			must(t, m, cmdRevoke("g", newest)) // Its lease still runs.
 			must(t, m, sessions(op(newest)))
@@ -80,7 +85,11 @@ func TestPut(t *testing.T) {
 		Group: "g", Id: "s", Value: []byte("w"), Revision: 99, CreateRevision: 99,
 	}}))).GetSessions()[0].GetRevision()
 	x, found, err := m.Session("g", "s")
-	if err != nil || !found || string(x.GetValue()) != "w" || x.GetRevision() != second || x.GetCreateRevision() != first {
+	if err != nil ||
+		!found ||
+		string(x.GetValue()) != "w" ||
+		x.GetRevision() != second ||
+		x.GetCreateRevision() != first {
 		t.Errorf("session %v, %v, %v", x, found, err)
 	}
 	must(t, m, sessions(opDelete(&pb.DeleteRequest{Group: "g", Id: "s"})))
@@ -88,7 +97,11 @@ func TestPut(t *testing.T) {
 	if _, found, _ := m.Session("g", "s"); found {
 		t.Error("deleted, and still there")
 	}
-	if r := must(t, m, sessions(opDelete(&pb.DeleteRequest{Group: "g", Id: "s", IfRevision: 1}))); r.GetSessions()[0].GetDeleted() {
+	if r := must(t, m, sessions(opDelete(&pb.DeleteRequest{
+		Group:      "g",
+		Id:         "s",
+		IfRevision: 1,
+	}))); r.GetSessions()[0].GetDeleted() {
 		t.Error("deleted what was not there")
 	}
 }
@@ -97,7 +110,14 @@ func TestAppend(t *testing.T) {
 	m := newMachine(t)
 	do := func(offset uint64, data string, trim uint64) *pb.Result {
 		t.Helper()
-		return apply(t, m, sessions(opAppend(&pb.AppendRequest{Group: "g", Id: "s", Offset: offset, Data: []byte(data), TrimBefore: trim, TtlMs: 9})))
+		return apply(t, m, sessions(opAppend(&pb.AppendRequest{
+			Group:      "g",
+			Id:         "s",
+			Offset:     offset,
+			Data:       []byte(data),
+			TrimBefore: trim,
+			TtlMs:      9,
+		})))
 	}
 	state := func(base uint64, value string) {
 		t.Helper()
@@ -145,7 +165,13 @@ func TestAppendCountsKeptBytes(t *testing.T) {
 	m := newMachine(t)
 	must(t, m, configure("g", &pb.GroupPolicy{SessionValueBytes: 10}))
 	do := func(offset uint64, n int, trim uint64) *pb.Result {
-		return apply(t, m, sessions(opAppend(&pb.AppendRequest{Group: "g", Id: "s", Offset: offset, Data: bytes.Repeat([]byte("x"), n), TrimBefore: trim})))
+		return apply(t, m, sessions(opAppend(&pb.AppendRequest{
+			Group:      "g",
+			Id:         "s",
+			Offset:     offset,
+			Data:       bytes.Repeat([]byte("x"), n),
+			TrimBefore: trim,
+		})))
 	}
 	want(t, do(0, 10, 0), codeOK)
 	if r := want(t, do(10, 1, 0), codeLimit); r.GetLimitMaximum() != 10 || r.GetLimitActual() != 11 {
@@ -160,9 +186,16 @@ func TestTouch(t *testing.T) {
 	want(t, apply(t, m, sessions(opTouch(&pb.TouchRequest{Group: "g", Id: "s"}))), codeNotFound)
 	must(t, m, put("g", "s", "v"))
 	revision := m.Revision()
-	must(t, m, sessions(opTouch(&pb.TouchRequest{Group: "g", Id: "s", TtlMs: 7})), sessions(opTouch(&pb.TouchRequest{Group: "g", Id: "s"})))
+	must(t, m, sessions(opTouch(&pb.TouchRequest{
+		Group: "g",
+		Id:    "s",
+		TtlMs: 7,
+	})), sessions(opTouch(&pb.TouchRequest{Group: "g", Id: "s"})))
 	x, _, _ := m.Session("g", "s")
-	if x.GetRevision() != revision+2 || x.GetTtlMs() != 7 || string(x.GetValue()) != "v" || x.GetCreateRevision() != revision {
+	if x.GetRevision() != revision+2 ||
+		x.GetTtlMs() != 7 ||
+		string(x.GetValue()) != "v" ||
+		x.GetCreateRevision() != revision {
 		t.Errorf("session %v", x)
 	}
 }
@@ -191,9 +224,15 @@ func TestSessionLimits(t *testing.T) {
 		"long pointer name":  {&pb.Session{Group: "g", Id: "s", Pointers: map[string]string{long: "u"}}, codeLimit},
 		"empty pointer name": {&pb.Session{Group: "g", Id: "s", Pointers: map[string]string{"": "u"}}, codeInvalid},
 		"many labels":        {&pb.Session{Group: "g", Id: "s", Labels: full}, codeLimit},
-		"large value":        {&pb.Session{Group: "g", Id: "s", Value: make([]byte, hastate.DefaultSessionValueBytes+1)}, codeLimit},
-		"huge offset":        {&pb.Session{Group: "g", Id: "s", BaseOffset: 1 << 63}, codeInvalid},
-		"largest value":      {&pb.Session{Group: "g", Id: "s", Value: make([]byte, hastate.DefaultSessionValueBytes)}, codeOK},
+		"large value": {
+			&pb.Session{Group: "g", Id: "s", Value: make([]byte, hastate.DefaultSessionValueBytes+1)},
+			codeLimit,
+		},
+		"huge offset": {&pb.Session{Group: "g", Id: "s", BaseOffset: 1 << 63}, codeInvalid},
+		"largest value": {
+			&pb.Session{Group: "g", Id: "s", Value: make([]byte, hastate.DefaultSessionValueBytes)},
+			codeOK,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			m := newMachine(t)
@@ -204,10 +243,24 @@ func TestSessionLimits(t *testing.T) {
 		})
 	}
 	m := newMachine(t)
-	want(t, apply(t, m, sessions(opPut(&pb.PutRequest{IfAbsent: true, IfRevision: 1, Session: &pb.Session{Group: "g", Id: "s"}}))), codeInvalid)
-	want(t, apply(t, m, configure("g", &pb.GroupPolicy{SessionValueBytes: hastate.MaxSessionValueBytes + 1})), codeLimit)
+	want(
+		t,
+		apply(t, m, sessions(opPut(&pb.PutRequest{
+			IfAbsent:   true,
+			IfRevision: 1,
+			Session:    &pb.Session{Group: "g", Id: "s"},
+		}))),
+		codeInvalid,
+	)
+	want(
+		t,
+		apply(t, m, configure("g", &pb.GroupPolicy{SessionValueBytes: hastate.MaxSessionValueBytes + 1})),
+		codeLimit,
+	)
 	must(t, m, configure("g", &pb.GroupPolicy{SessionValueBytes: hastate.MaxSessionValueBytes}))
-	must(t, m, sessions(opPut(&pb.PutRequest{Session: &pb.Session{Group: "g", Id: "s", Value: make([]byte, hastate.MaxSessionValueBytes)}})))
+	must(t, m, sessions(opPut(&pb.PutRequest{
+		Session: &pb.Session{Group: "g", Id: "s", Value: make([]byte, hastate.MaxSessionValueBytes)},
+	})))
 	many := make([]*pb.SessionOp, hastate.MaxBatchOps+1)
 	for i := range many {
 		many[i] = opDelete(&pb.DeleteRequest{Group: "g", Id: "s"})

@@ -20,7 +20,10 @@ func TestRevocation_Limits(t *testing.T) {
 	must(t, m, revokeCert("0"))
 	want(t, apply(t, m, revokeCert("one more")), codeLimit)
 	all := m.RevokedCertificates()
-	if len(all) != 1000 || all[0].GetRevokedUnixMs() != 5000 || all[0].GetRevokedBy() != "admin" || !m.CertificateRevoked("999") {
+	if len(all) != 1000 ||
+		all[0].GetRevokedUnixMs() != 5000 ||
+		all[0].GetRevokedBy() != "admin" ||
+		!m.CertificateRevoked("999") {
 		t.Errorf("%d revoked, the first is %v", len(all), all[0])
 	}
 }

@@ -49,8 +49,8 @@ func TestKnown_EveryPlace(t *testing.T) {
 	}
 }
 
-// TestKnown_EveryEnum puts a number that this program does not know into every enum that a command can hold: a newer program may do
-// something where this one would refuse.
+// TestKnown_EveryEnum puts a number that this program does not know into every enum that a command
+// can hold: a newer program may do something where this one would refuse.
 func TestKnown_EveryEnum(t *testing.T) {
 	places := 0
 	for _, cmd := range commandsOfAllKinds() {

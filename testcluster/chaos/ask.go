@@ -49,7 +49,12 @@ func (s *stage) leader(ctx context.Context) *rig.Host {
 }
 
 // call asks the cluster.
-func (s *stage) call(ctx context.Context, kind client.Kind, timeout time.Duration, fn func(context.Context, grpc.ClientConnInterface) error) error {
+func (s *stage) call(
+	ctx context.Context,
+	kind client.Kind,
+	timeout time.Duration,
+	fn func(context.Context, grpc.ClientConnInterface) error,
+) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	return s.client.Call(ctx, kind, fn)
@@ -58,10 +63,15 @@ func (s *stage) call(ctx context.Context, kind client.Kind, timeout time.Duratio
 // records are the groups' records, linearizable.
 func (s *stage) records(ctx context.Context) (map[string]*pb.Group, []*pb.Instance, error) {
 	var reply *pb.ListGroupsResponse
-	err := s.call(ctx, client.Repeatable, 2*time.Second, func(ctx context.Context, cc grpc.ClientConnInterface) (err error) {
-		reply, err = pb.NewGroupServiceClient(cc).ListGroups(ctx, &pb.ListGroupsRequest{})
-		return err
-	})
+	err := s.call(
+		ctx,
+		client.Repeatable,
+		2*time.Second,
+		func(ctx context.Context, cc grpc.ClientConnInterface) (err error) {
+			reply, err = pb.NewGroupServiceClient(cc).ListGroups(ctx, &pb.ListGroupsRequest{})
+			return err
+		},
+	)
 	groups := map[string]*pb.Group{}
 	for _, g := range reply.GetGroups() {
 		groups[g.GetName()] = g
@@ -101,7 +111,9 @@ func (s *stage) held(ctx context.Context, hosts ...*rig.Host) []string {
 
 // elsewhere are the groups whose primary is at a member, but not at one of these.
 func (s *stage) elsewhere(ctx context.Context, these ...*rig.Host) []string {
-	return s.held(ctx, slices.DeleteFunc(slices.Clone(s.members), func(h *rig.Host) bool { return slices.Contains(these, h) })...)
+	return s.held(ctx, slices.DeleteFunc(slices.Clone(s.members), func(h *rig.Host) bool {
+		return slices.Contains(these, h)
+	})...)
 }
 
 // epochs are the newest epochs of all groups.
@@ -121,11 +133,19 @@ func (s *stage) epochs(ctx context.Context) (map[string]uint64, error) {
 func (s *stage) transitions(ctx context.Context) ([]*pb.Transition, error) {
 	var all []*pb.Transition
 	for _, g := range s.groups {
-		err := s.call(ctx, client.Repeatable, 5*time.Second, func(ctx context.Context, cc grpc.ClientConnInterface) error {
-			reply, err := pb.NewGroupServiceClient(cc).History(ctx, &pb.HistoryRequest{Group: g, Limit: hastate.MaxHistory})
-			all = append(all, reply.GetTransitions()...)
-			return err
-		})
+		err := s.call(
+			ctx,
+			client.Repeatable,
+			5*time.Second,
+			func(ctx context.Context, cc grpc.ClientConnInterface) error {
+				reply, err := pb.NewGroupServiceClient(cc).History(ctx, &pb.HistoryRequest{
+					Group: g,
+					Limit: hastate.MaxHistory,
+				})
+				all = append(all, reply.GetTransitions()...)
+				return err
+			},
+		)
 		if err != nil {
 			return nil, fmt.Errorf("read the history of %s: %w", g, err)
 		}

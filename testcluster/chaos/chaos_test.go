@@ -40,7 +40,10 @@ func TestChosen(t *testing.T) {
 		return strings.Join(all, " ")
 	}
 	for names, want := range map[string]string{
-		"none": "", "switchover": "switchover", "power-cut": "power-cut-all power-cut-behind power-cut-host", "clock": "wall-clock clock-rate clock-rate-5",
+		"none":               "",
+		"switchover":         "switchover",
+		"power-cut":          "power-cut-all power-cut-behind power-cut-host",
+		"clock":              "wall-clock clock-rate clock-rate-5",
 		"kill-node,torn-log": "kill-node torn-log",
 	} {
 		if got := kinds(names, true); got != want {
@@ -167,7 +170,17 @@ func TestSpared(t *testing.T) {
 func TestHistory_Keep(t *testing.T) {
 	r := &run{history: history{transitions: map[string]map[uint64][]*pb.Transition{}}}
 	read := func(outcome pb.TransitionOutcome, reason string) {
-		r.history.keep([]*pb.Transition{{Group: "a", Number: 1, Epoch: 5, To: "n1", Kind: pb.TransitionKind_TRANSITION_KIND_FAILOVER, Outcome: outcome, Reason: reason}})
+		r.history.keep([]*pb.Transition{
+			{
+				Group:   "a",
+				Number:  1,
+				Epoch:   5,
+				To:      "n1",
+				Kind:    pb.TransitionKind_TRANSITION_KIND_FAILOVER,
+				Outcome: outcome,
+				Reason:  reason,
+			},
+		})
 	}
 	serving := pb.TransitionOutcome_TRANSITION_OUTCOME_SERVING
 	read(pb.TransitionOutcome_TRANSITION_OUTCOME_PENDING, "lease expired")
@@ -205,7 +218,12 @@ func TestAddRound(t *testing.T) {
 }
 
 func TestMovedIn(t *testing.T) {
-	all := []*pb.Transition{{Group: "a", Epoch: 5}, {Group: "a", Epoch: 9}, {Group: "b", Epoch: 9}, {Group: "a", Epoch: 12}}
+	all := []*pb.Transition{
+		{Group: "a", Epoch: 5},
+		{Group: "a", Epoch: 9},
+		{Group: "b", Epoch: 9},
+		{Group: "a", Epoch: 12},
+	}
 	got := movedIn(all, map[string]uint64{"a": 5, "b": 9}, map[string]uint64{"a": 9, "b": 9})
 	if len(got) != 1 || got[0].GetEpoch() != 9 || got[0].GetGroup() != "a" {
 		t.Errorf("%v", got)
@@ -220,7 +238,13 @@ func TestLeaks_Grown(t *testing.T) {
 	life := func(of func(i int) float64) leaks {
 		var all []sample
 		for i := range 30 {
-			all = append(all, sample{at: time.Unix(int64(i*60), 0), rss: 64 << 20, goroutines: of(i), files: 20, disk: 1 << 20})
+			all = append(all, sample{
+				at:         time.Unix(int64(i*60), 0),
+				rss:        64 << 20,
+				goroutines: of(i),
+				files:      20,
+				disk:       1 << 20,
+			})
 		}
 		return leaks{"n1": all}
 	}
@@ -244,7 +268,10 @@ func TestLeaks_Grown(t *testing.T) {
 }
 
 func TestParse(t *testing.T) {
-	for _, bad := range []string{"-nodes 4", "-groups 0", "-duration 0s", "-duration 1000h", "-profile slow", "-faults no-such", "-chapter 0", "more", "-until bogus", "-faults none,kill-node"} {
+	for _, bad := range []string{
+		"-nodes 4", "-groups 0", "-duration 0s", "-duration 1000h", "-profile slow", "-faults no-such", "-chapter 0",
+		"more", "-until bogus", "-faults none,kill-node",
+	} {
 		if _, err := parse(append(strings.Fields(bad), "-root=false")); err == nil {
 			t.Errorf("%s was taken", bad)
 		}
@@ -253,7 +280,12 @@ func TestParse(t *testing.T) {
 	if err != nil || o.seed != 7 || o.nodes != 5 {
 		t.Errorf("%+v, %v", o, err)
 	}
-	for args, disks := range map[string]bool{"": true, "-disks=false": false, "-faults none": false, "-faults none -disks": true} {
+	for args, disks := range map[string]bool{
+		"":                    true,
+		"-disks=false":        false,
+		"-faults none":        false,
+		"-faults none -disks": true,
+	} {
 		if o, err := parse(append(strings.Fields(args), "-root=false")); err != nil || o.disks != disks {
 			t.Errorf("%q: disks %v, %v", args, o.disks, err)
 		}
@@ -276,7 +308,9 @@ func TestDocs_Report(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, of := range []reflect.Type{reflect.TypeFor[report](), reflect.TypeFor[kindReport](), reflect.TypeFor[quantiles]()} {
+	for _, of := range []reflect.Type{
+		reflect.TypeFor[report](), reflect.TypeFor[kindReport](), reflect.TypeFor[quantiles](),
+	} {
 		for i := range of.NumField() {
 			name, _, _ := strings.Cut(of.Field(i).Tag.Get("json"), ",")
 			if name != "" && !strings.Contains(string(doc), "`"+name+"`") {
@@ -334,7 +368,8 @@ func TestVerdict(t *testing.T) {
 	if r, err := verdict(mutant.Result{}, []byte(line), exitViolation, []string{"watch"}); err != nil || r.Caught {
 		t.Errorf("a check that does not count: %+v, %v", r, err)
 	}
-	if r, err := verdict(mutant.Result{}, []byte(`{"seed":7,"violations":[]}`+"\n"), exitOK, count); err != nil || r.Caught {
+	if r, err := verdict(mutant.Result{}, []byte(`{"seed":7,"violations":[]}`+"\n"), exitOK, count); err != nil ||
+		r.Caught {
 		t.Errorf("%+v, %v", r, err)
 	}
 	for _, code := range []int{exitBroken, exitUsage, exitViolation, -1} {

@@ -48,8 +48,14 @@ func (r *run) check(ctx context.Context, l *load.Load) error {
 	r.judgeCauses()
 	r.count(ops, counts, linear, events)
 	proof := check.ProofInput{
-		Groups: r.stage.groups, Callers: !r.o.gates, Requests: l.Requests(0), GroupEvents: l.GroupEvents(0), SessionEvents: events,
-		Ops: ops, Once: counts, Undecided: len(linear.Undecided),
+		Groups:        r.stage.groups,
+		Callers:       !r.o.gates,
+		Requests:      l.Requests(0),
+		GroupEvents:   l.GroupEvents(0),
+		SessionEvents: events,
+		Ops:           ops,
+		Once:          counts,
+		Undecided:     len(linear.Undecided),
 	}
 	return r.checkLeases(ops, proof)
 }
@@ -207,7 +213,10 @@ func readAll[T any](dir, pattern string) ([]T, error) {
 func (r *run) finish(ctx context.Context) {
 	all := r.allTransitions()
 	if !r.broken() && ctx.Err() == nil {
-		r.add(check.History(slices.Concat(r.formsOfTransitions()...), r.history.faults, check.HistoryOptions{Events: r.history.events, Lease: r.draw.lease}))
+		r.add(check.History(slices.Concat(r.formsOfTransitions()...), r.history.faults, check.HistoryOptions{
+			Events: r.history.events,
+			Lease:  r.draw.lease,
+		}))
 	}
 	var causeless []record.Violation
 	if ctx.Err() == nil { // a round that was interrupted is among the faults of none

@@ -69,7 +69,10 @@ type broken struct {
 
 // faults are all, by family.
 func faults() []fault {
-	return slices.Concat(processFaults(), networkFaults(), diskFaults(), clockFaults(), memberFaults(), lateFaults(), modelFaults(), operatorFaults(), recoveryFaults(), failsafeFaults(), grayFaults(), hostFaults())
+	return slices.Concat(
+		processFaults(), networkFaults(), diskFaults(), clockFaults(), memberFaults(), lateFaults(), modelFaults(),
+		operatorFaults(), recoveryFaults(), failsafeFaults(), grayFaults(), hostFaults(),
+	)
 }
 
 // chosen are the faults that a flag names: "all", "none", kinds, families, or
@@ -102,7 +105,10 @@ func chosen(names string, root bool) (found []fault, skipped []string, err error
 			found = append(found, f)
 		}
 		if n == 0 {
-			return nil, nil, fmt.Errorf("fault %q is not known: 'go run ./testcluster/chaos faults' lists them; or use all, or none", name)
+			return nil, nil, fmt.Errorf(
+				"fault %q is not known: 'go run ./testcluster/chaos faults' lists them; or use all, or none",
+				name,
+			)
 		}
 	}
 	if len(found) == 0 {
@@ -126,7 +132,8 @@ func newDraw(seed uint64, lease time.Duration) *draw {
 // round is the source of one round, from 1 on: how much the rounds before have
 // drawn, which depends on what they met, makes no difference to it.
 func (d *draw) round(n int) *draw {
-	return &draw{Rand: rand.New(rand.NewPCG(d.seed, uint64(n))), seed: d.seed, lease: d.lease} //nolint:gosec // repeatable, not secret
+	//nolint:gosec // repeatable, not secret
+	return &draw{Rand: rand.New(rand.NewPCG(d.seed, uint64(n))), seed: d.seed, lease: d.lease}
 }
 
 // around is a time below, around or far above the lease.
@@ -188,7 +195,10 @@ func (d *draw) pick(from []fault, pairs bool) []fault {
 	}
 	rest := slices.DeleteFunc(slices.Clone(from), func(f fault) bool {
 		// What is set at a model server takes the place of what was.
-		return f.alone || f.kind == first.kind || f.loses && first.loses || f.family == modelFamily && first.family == modelFamily
+		return f.alone ||
+			f.kind == first.kind ||
+			f.loses && first.loses ||
+			f.family == modelFamily && first.family == modelFamily
 	})
 	if len(rest) == 0 {
 		return []fault{first}

@@ -33,7 +33,11 @@ func lateAnswers(ctx context.Context, s *stage, d *draw) (broken, error) {
 			return broken{}, err
 		}
 	}
-	b := broken{what: fmt.Sprintf("the primary of %s, %s, hears everything %v late, then is not heard", group, h.NodeID(), late.Round(time.Millisecond)), lost: s.held(ctx, h)}
+	b := broken{
+		what: fmt.Sprintf("the primary of %s, %s, hears everything %v late, then is not heard",
+			group, h.NodeID(), late.Round(time.Millisecond)),
+		lost: s.held(ctx, h),
+	}
 	these, others := s.sides(one(h))
 	for i := range lateSteps {
 		if err := s.between(others, these, rig.Policy{Delay: late * time.Duration(i+1) / lateSteps}); err != nil {

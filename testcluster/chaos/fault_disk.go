@@ -23,30 +23,112 @@ var errNobody = errors.New("nobody to break: no leader or primary is known")
 func diskFaults() []fault {
 	const family = "disk"
 	return []fault{
-		{kind: "disk-stall", family: family, weight: 2, what: "every write of the leader's disk hangs for 10 s (G9)", alone: true, inject: diskStall},
-		{kind: "disk-stall-host", family: family, weight: 2, alone: true, what: "the disk of any host, often of a primary that does not lead, hangs for three leases", inject: diskStallHost},
-		{kind: "power-cut-all", family: family, weight: 3, root: true, alone: true, what: "power cut of all hosts at once, often just after a log was truncated: what was not fsynced is gone", inject: powerCutAll},
-		{kind: "power-cut-behind", family: family, weight: 1, root: true, alone: true, what: "the disks of all but the leader hang, then the power of all hosts is cut and the leader's comes back last: what it alone had must not have been acknowledged", inject: powerCutBehind},
-		{kind: "power-cut-host", family: family, weight: 2, root: true, what: "power cut of one host, often the leader's", inject: func(ctx context.Context, s *stage, d *draw) (broken, error) {
-			h, who := d.target(ctx, s)
-			lost, spared := s.held(ctx, h), s.elsewhere(ctx, h)
-			b, err := powerCut(s, who, h)
-			b.lost, b.spared, b.hold = lost, spared, d.above()
-			return b, err
-		}},
-		{kind: "disk-full", family: family, weight: 1, root: true, exits: noSpace, what: "no space is left on the disk of a host", inject: diskFull},
-		{kind: "lost-disk", family: family, weight: 1, loses: true, exits: refusedJoin, what: "a voter comes back under its id with an empty disk: it must not vote, and is replaced", inject: lostDisk},
-		{kind: "torn-log", family: family, weight: 1, exits: refusedData, alone: true, what: "the used end or the newest meta page of a node's log file is torn: it may refuse to start, and is replaced", inject: damage(harmLog(tear, tearSegment))},
-		{kind: "old-log", family: family, weight: 1, exits: refusedData, alone: true, what: "a majority comes back with logs that are older than its states: it must refuse, and gets its newer ones back", inject: oldLog},
-		{kind: "flip-bits", family: family, weight: 1, exits: refusedData, alone: true, what: "bits of what is used of a node's files are flipped while it is down, often those of what clients have written", inject: func(ctx context.Context, s *stage, d *draw) (broken, error) {
-			choose := harmLog(flip, flipSegment)
-			if d.IntN(2) == 1 {
-				choose = func(h *rig.Host, _ *draw) (string, harm, error) {
-					return filepath.Join(h.DataDir(), "state.db"), flip, nil
+		{
+			kind:   "disk-stall",
+			family: family,
+			weight: 2,
+			what:   "every write of the leader's disk hangs for 10 s (G9)",
+			alone:  true,
+			inject: diskStall,
+		},
+		{
+			kind:   "disk-stall-host",
+			family: family,
+			weight: 2,
+			alone:  true,
+			what:   "the disk of any host, often of a primary that does not lead, hangs for three leases",
+			inject: diskStallHost,
+		},
+		{
+			kind:   "power-cut-all",
+			family: family,
+			weight: 3,
+			root:   true,
+			alone:  true,
+			what: "power cut of all hosts at once, often just after a log was truncated: " +
+				"what was not fsynced is gone",
+			inject: powerCutAll,
+		},
+		{
+			kind:   "power-cut-behind",
+			family: family,
+			weight: 1,
+			root:   true,
+			alone:  true,
+			what: "the disks of all but the leader hang, then the power of all hosts is cut and the leader's comes " +
+				"back last: what it alone had must not have been acknowledged",
+			inject: powerCutBehind,
+		},
+		{
+			kind:   "power-cut-host",
+			family: family,
+			weight: 2,
+			root:   true,
+			what:   "power cut of one host, often the leader's",
+			inject: func(ctx context.Context, s *stage, d *draw) (broken, error) {
+				h, who := d.target(ctx, s)
+				lost, spared := s.held(ctx, h), s.elsewhere(ctx, h)
+				b, err := powerCut(s, who, h)
+				b.lost, b.spared, b.hold = lost, spared, d.above()
+				return b, err
+			},
+		},
+		{
+			kind:   "disk-full",
+			family: family,
+			weight: 1,
+			root:   true,
+			exits:  noSpace,
+			what:   "no space is left on the disk of a host",
+			inject: diskFull,
+		},
+		{
+			kind:   "lost-disk",
+			family: family,
+			weight: 1,
+			loses:  true,
+			exits:  refusedJoin,
+			what:   "a voter comes back under its id with an empty disk: it must not vote, and is replaced",
+			inject: lostDisk,
+		},
+		{
+			kind:   "torn-log",
+			family: family,
+			weight: 1,
+			exits:  refusedData,
+			alone:  true,
+			what: "the used end or the newest meta page of a node's log file is torn: " +
+				"it may refuse to start, and is replaced",
+			inject: damage(harmLog(tear, tearSegment)),
+		},
+		{
+			kind:   "old-log",
+			family: family,
+			weight: 1,
+			exits:  refusedData,
+			alone:  true,
+			what: "a majority comes back with logs that are older than its states: " +
+				"it must refuse, and gets its newer ones back",
+			inject: oldLog,
+		},
+		{
+			kind:   "flip-bits",
+			family: family,
+			weight: 1,
+			exits:  refusedData,
+			alone:  true,
+			what: "bits of what is used of a node's files are flipped while it is down, " +
+				"often those of what clients have written",
+			inject: func(ctx context.Context, s *stage, d *draw) (broken, error) {
+				choose := harmLog(flip, flipSegment)
+				if d.IntN(2) == 1 {
+					choose = func(h *rig.Host, _ *draw) (string, harm, error) {
+						return filepath.Join(h.DataDir(), "state.db"), flip, nil
+					}
 				}
-			}
-			return damage(choose)(ctx, s, d)
-		}},
+				return damage(choose)(ctx, s, d)
+			},
+		},
 	}
 }
 
@@ -59,7 +141,11 @@ func diskStall(ctx context.Context, s *stage, _ *draw) (broken, error) {
 	if h == nil {
 		return broken{}, errNobody
 	}
-	b := broken{what: fmt.Sprintf("the disk of the leader %s hangs for %v", h.NodeID(), stallFor), leader: h, hold: stallFor}
+	b := broken{
+		what:   fmt.Sprintf("the disk of the leader %s hangs for %v", h.NodeID(), stallFor),
+		leader: h,
+		hold:   stallFor,
+	}
 	b.then = func(ctx context.Context) error { return h.Thaw(ctx) }
 	return b, h.Freeze(ctx)
 }
@@ -97,7 +183,11 @@ func powerCutBehind(ctx context.Context, s *stage, d *draw) (broken, error) {
 	}
 	// Too short for a node to give up its disk, or for anybody to miss a lease.
 	hang := time.Duration(1+d.IntN(3)) * d.lease / 8
-	b := broken{what: fmt.Sprintf("power cut: all, after the disks of all but the leader %s hung for %v; it comes back last", leader.NodeID(), hang), hold: 3 * d.lease}
+	b := broken{
+		what: fmt.Sprintf("power cut: all, after the disks of all but the leader %s hung for %v; it comes back last",
+			leader.NodeID(), hang),
+		hold: 3 * d.lease,
+	}
 	var others []*rig.Host
 	for _, h := range s.members {
 		if h == leader {
@@ -168,7 +258,12 @@ func diskFull(ctx context.Context, s *stage, d *draw) (broken, error) {
 // (docs/adr/0004). Until it is replaced the others are a majority without it.
 func lostDisk(ctx context.Context, s *stage, d *draw) (broken, error) {
 	h, who := d.target(ctx, s)
-	b := broken{what: who + " comes back with an empty disk", lost: s.held(ctx, h), spared: s.elsewhere(ctx, h), hold: d.above()}
+	b := broken{
+		what:   who + " comes back with an empty disk",
+		lost:   s.held(ctx, h),
+		spared: s.elsewhere(ctx, h),
+		hold:   d.above(),
+	}
 	if err := s.kill(true, true, h); err != nil {
 		return b, err
 	}
@@ -233,7 +328,8 @@ func (s *stage) startOrReplace(ctx context.Context, h *rig.Host) error {
 		}
 		select {
 		case <-timed.Done():
-			return fmt.Errorf("%s neither starts nor ends after its files were damaged: %s", h.NodeID(), lastLines(h.Node().Tail(), 5))
+			return fmt.Errorf("%s neither starts nor ends after its files were damaged: %s",
+				h.NodeID(), lastLines(h.Node().Tail(), 5))
 		case <-tick.C:
 		}
 	}

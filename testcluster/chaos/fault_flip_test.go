@@ -41,7 +41,13 @@ func TestFlip_NewestEntries(t *testing.T) {
 		}})
 	}
 	for i := 1; i <= 200; i++ {
-		err = errors.Join(err, store.StoreLog(&raft.Log{Index: uint64(i), Term: 3, Data: data(i, payload(i)), Extensions: []byte("seal"), AppendedAt: time.Unix(1, 2)}))
+		err = errors.Join(err, store.StoreLog(&raft.Log{
+			Index:      uint64(i),
+			Term:       3,
+			Data:       data(i, payload(i)),
+			Extensions: []byte("seal"),
+			AppendedAt: time.Unix(1, 2),
+		}))
 	}
 	if err := errors.Join(err, store.SetUint64([]byte("CurrentTerm"), 3), store.Close()); err != nil {
 		t.Fatal(err)
@@ -73,7 +79,9 @@ func TestFlip_NewestEntries(t *testing.T) {
 			if l.Index != uint64(i) || l.Term != 3 || string(l.Extensions) != "seal" {
 				t.Errorf("round %d: entry %d became %+v", round, i, l)
 			}
-			got := entryPayloads(append([]byte("\xa4Data\xdb"), append(binary.BigEndian.AppendUint32(nil, uint32(len(l.Data))), l.Data...)...)) //nolint:gosec // small
+			//nolint:gosec // small
+			got := entryPayloads(append([]byte("\xa4Data\xdb"),
+				append(binary.BigEndian.AppendUint32(nil, uint32(len(l.Data))), l.Data...)...))
 			switch {
 			case bytes.Equal(l.Data, data(i, payload(i))):
 			case i <= 200-newestEntries, len(got) != 2, !bytes.Equal(l.Data, data(i, got[1])):

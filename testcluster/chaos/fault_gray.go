@@ -24,35 +24,72 @@ const (
 func grayFaults() []fault {
 	const slow, fast = `{"slow_log_ms":300}`, `{"slow_log_ms":0}`
 	all := []fault{
-		{kind: "slow-disks", what: "every log write takes 300 ms on all nodes", inject: func(ctx context.Context, s *stage, d *draw) (broken, error) {
-			return impairDisks(ctx, d, slow, fast, s.members...)
-		}},
-		{kind: "slow-leader-disk", what: "every log write of the leader takes 300 ms", inject: func(ctx context.Context, s *stage, d *draw) (broken, error) {
-			if h := s.leader(ctx); h != nil {
-				return impairDisks(ctx, d, slow, fast, h)
-			}
-			return broken{}, errNobody
-		}},
-		{kind: "stall-disks", what: "log writes hang on all nodes for seven leases", inject: func(ctx context.Context, s *stage, d *draw) (broken, error) {
-			return impairDisks(ctx, d, stallLog, resumeLog, s.members...)
-		}},
-		{kind: "quorum-blip", dark: true, what: "no node reaches another for 3 s", inject: func(ctx context.Context, s *stage, _ *draw) (broken, error) {
-			return broken{}, s.dropOut(ctx, 1, 3*time.Second)
-		}},
-		{kind: "dropouts", dark: true, what: "eleven short losses of all links between nodes", inject: func(ctx context.Context, s *stage, d *draw) (broken, error) {
-			return broken{}, s.dropOut(ctx, 11, d.lease*5/4)
-		}},
-		{kind: "block-gate", root: true, dark: true, what: "no other node reaches the primary's gate", inject: func(ctx context.Context, s *stage, _ *draw) (broken, error) {
-			_, err := s.breakPrimary(ctx, func(h *rig.Host) error {
-				return s.between(s.memberIndexes(), []int{h.Index()}, rig.Policy{BlockPort: rig.GatePort})
-			})
-			return broken{}, err
-		}},
-		{kind: serving.FailRequests, dark: true, what: "the primary passes health checks but responds with 500", inject: failRequests},
-		{kind: "crash-engine", what: "the primary's model server crashes", inject: func(ctx context.Context, s *stage, _ *draw) (broken, error) {
-			_, err := s.breakPrimary(ctx, func(h *rig.Host) error { return h.BreakEngine(serving.Crash) })
-			return broken{}, err
-		}},
+		{
+			kind: "slow-disks",
+			what: "every log write takes 300 ms on all nodes",
+			inject: func(ctx context.Context, s *stage, d *draw) (broken, error) {
+				return impairDisks(ctx, d, slow, fast, s.members...)
+			},
+		},
+		{
+			kind: "slow-leader-disk",
+			what: "every log write of the leader takes 300 ms",
+			inject: func(ctx context.Context, s *stage, d *draw) (broken, error) {
+				if h := s.leader(ctx); h != nil {
+					return impairDisks(ctx, d, slow, fast, h)
+				}
+				return broken{}, errNobody
+			},
+		},
+		{
+			kind: "stall-disks",
+			what: "log writes hang on all nodes for seven leases",
+			inject: func(ctx context.Context, s *stage, d *draw) (broken, error) {
+				return impairDisks(ctx, d, stallLog, resumeLog, s.members...)
+			},
+		},
+		{
+			kind: "quorum-blip",
+			dark: true,
+			what: "no node reaches another for 3 s",
+			inject: func(ctx context.Context, s *stage, _ *draw) (broken, error) {
+				return broken{}, s.dropOut(ctx, 1, 3*time.Second)
+			},
+		},
+		{
+			kind: "dropouts",
+			dark: true,
+			what: "eleven short losses of all links between nodes",
+			inject: func(ctx context.Context, s *stage, d *draw) (broken, error) {
+				return broken{}, s.dropOut(ctx, 11, d.lease*5/4)
+			},
+		},
+		{
+			kind: "block-gate",
+			root: true,
+			dark: true,
+			what: "no other node reaches the primary's gate",
+			inject: func(ctx context.Context, s *stage, _ *draw) (broken, error) {
+				_, err := s.breakPrimary(ctx, func(h *rig.Host) error {
+					return s.between(s.memberIndexes(), []int{h.Index()}, rig.Policy{BlockPort: rig.GatePort})
+				})
+				return broken{}, err
+			},
+		},
+		{
+			kind:   serving.FailRequests,
+			dark:   true,
+			what:   "the primary passes health checks but responds with 500",
+			inject: failRequests,
+		},
+		{
+			kind: "crash-engine",
+			what: "the primary's model server crashes",
+			inject: func(ctx context.Context, s *stage, _ *draw) (broken, error) {
+				_, err := s.breakPrimary(ctx, func(h *rig.Host) error { return h.BreakEngine(serving.Crash) })
+				return broken{}, err
+			},
+		},
 		{kind: "reload", what: "the primary's node reloads, and then another one", inject: reloadNodes},
 	}
 	for i, f := range all {
@@ -67,7 +104,8 @@ func grayFaults() []fault {
 	return all
 }
 
-// failRequests lasts until the primary is replaced. A balanced route needs no new primary to avoid it.
+// failRequests lasts until the primary is replaced. A balanced route needs no new primary to avoid
+// it.
 func failRequests(ctx context.Context, s *stage, d *draw) (_ broken, err error) {
 	var h *rig.Host
 	if !s.o.init {
@@ -115,7 +153,12 @@ func (s *stage) memberIndexes() (all []int) {
 func (s *stage) dropOut(ctx context.Context, times int, length time.Duration) (err error) {
 	all := s.memberIndexes()
 	for ; times > 0 && err == nil; times-- {
-		err = errors.Join(s.between(all, all, rig.Policy{Cut: true}), retry.Sleep(ctx, length), s.between(all, all, rig.Policy{}), s.waitWhole(ctx))
+		err = errors.Join(
+			s.between(all, all, rig.Policy{Cut: true}),
+			retry.Sleep(ctx, length),
+			s.between(all, all, rig.Policy{}),
+			s.waitWhole(ctx),
+		)
 	}
 	return err
 }

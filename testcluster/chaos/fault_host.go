@@ -14,7 +14,8 @@ import (
 
 const hostFamily = "host"
 
-// hostFaults take one host away from the other hosts and from the clients. They are the default of -app-gate.
+// hostFaults take one host away from the other hosts and from the clients. They are the default of
+// -app-gate.
 func hostFaults() []fault {
 	kill := func(_ context.Context, s *stage, h *rig.Host) error { return s.kill(true, true, h) }
 	hang := func(_ context.Context, s *stage, h *rig.Host) error { return s.signal(syscall.SIGSTOP, true, true, h) }
@@ -34,8 +35,13 @@ func losingHost(kind, verb string, root bool, steps ...func(context.Context, *st
 		for _, step := range steps {
 			err = errors.Join(err, step(ctx, s, h))
 		}
-		wake := func(context.Context) error { return s.signal(syscall.SIGCONT, true, true, h) } // healing talks to the node
-		return broken{what: fmt.Sprintf("%s %s (%v)", h.NodeID(), verb, hold.Round(time.Millisecond)), hold: hold, then: wake}, err
+		// Healing talks to the node.
+		wake := func(context.Context) error { return s.signal(syscall.SIGCONT, true, true, h) }
+		return broken{
+			what: fmt.Sprintf("%s %s (%v)", h.NodeID(), verb, hold.Round(time.Millisecond)),
+			hold: hold,
+			then: wake,
+		}, err
 	}
 	return fault{kind: kind, family: hostFamily, root: root, alone: true, what: "any one host " + verb, inject: inject}
 }

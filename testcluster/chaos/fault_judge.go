@@ -29,7 +29,9 @@ func said(tail string, code int, texts ...string) bool {
 	}
 	found := false
 	for line := range strings.SplitSeq(tail, "\n") {
-		if strings.HasPrefix(line, "panic:") || strings.HasPrefix(line, "fatal error:") || strings.HasPrefix(line, "goroutine ") {
+		if strings.HasPrefix(line, "panic:") ||
+			strings.HasPrefix(line, "fatal error:") ||
+			strings.HasPrefix(line, "goroutine ") {
 			return false
 		}
 		found = found || strings.HasPrefix(line, "hanode: ") &&
@@ -51,19 +53,33 @@ func noSpace(tail string, code int) bool {
 // refusedJoin: the cluster does not let it in. A voter without its data is refused,
 // and so is a node in the place of one that is not removed yet.
 func refusedJoin(tail string, code int) bool {
-	return said(tail, code, "comes back without its data", "remove it first", "remove this node from the cluster", ": join at ", "give each node its own", "is in use by a running node")
+	return said(
+		tail,
+		code,
+		"comes back without its data",
+		"remove it first",
+		"remove this node from the cluster",
+		": join at ",
+		"give each node its own",
+		"is in use by a running node",
+	)
 }
 
 // refusedData: it refuses the files that it finds, or what it reads from them later.
 func refusedData(tail string, code int) bool {
-	return said(tail, code, "is corrupt", "data folder ", "data directory ", "unexpected EOF") || refusedJoin(tail, code)
+	return said(tail, code, "is corrupt", "data folder ", "data directory ", "unexpected EOF") ||
+		refusedJoin(tail, code)
 }
 
 // errLate: the cluster took all the time that it had, and gave no answer.
 var errLate = errors.New("not done in time")
 
 // order asks the cluster for something that it may do once only.
-func (s *stage) order(ctx context.Context, timeout time.Duration, fn func(context.Context, grpc.ClientConnInterface) error) error {
+func (s *stage) order(
+	ctx context.Context,
+	timeout time.Duration,
+	fn func(context.Context, grpc.ClientConnInterface) error,
+) error {
 	return inTime(ctx, timeout, func() error { return s.call(ctx, client.Once, timeout, fn) })
 }
 
@@ -88,14 +104,23 @@ func legitimate(err error) bool {
 	if inner := errors.Unwrap(err); inner != nil {
 		return legitimate(inner)
 	}
-	return errors.Is(err, errNobody) || errors.Is(err, hastate.ErrOutcomeUnknown) || errors.Is(err, hastate.ErrNotLeader) ||
-		errors.Is(err, hastate.ErrNoLeader) || errors.Is(err, context.Canceled)
+	return errors.Is(err, errNobody) ||
+		errors.Is(err, hastate.ErrOutcomeUnknown) ||
+		errors.Is(err, hastate.ErrNotLeader) ||
+		errors.Is(err, hastate.ErrNoLeader) ||
+		errors.Is(err, context.Canceled)
 }
 
 // judgeOrder: a cluster that was whole, and from which nothing else was taken, must
 // do what an operator may ask of it.
 func (r *run) judgeOrder(picked []fault, round int, err error) {
 	if len(picked) == 1 && picked[0].must && err != nil && !legitimate(err) {
-		r.violate("operator", "round %d (%s): a whole cluster does not do what it is asked: %v", round, picked[0].kind, err)
+		r.violate(
+			"operator",
+			"round %d (%s): a whole cluster does not do what it is asked: %v",
+			round,
+			picked[0].kind,
+			err,
+		)
 	}
 }

@@ -17,7 +17,15 @@ import (
 
 func lateFaults() []fault {
 	return []fault{
-		{kind: "late-grant", family: "process", weight: 2, alone: true, what: "a Grant waits at its leader for a CPU, until leadership has moved away and back and another was granted", inject: lateGrant},
+		{
+			kind:   "late-grant",
+			family: "process",
+			weight: 2,
+			alone:  true,
+			what: "a Grant waits at its leader for a CPU, " +
+				"until leadership has moved away and back and another was granted",
+			inject: lateGrant,
+		},
 	}
 }
 
@@ -41,7 +49,10 @@ func lateGrant(ctx context.Context, s *stage, d *draw) (broken, error) {
 	others := slices.DeleteFunc(slices.Clone(s.members), func(h *rig.Host) bool { return h == old })
 	slices.SortFunc(others, func(a, b *rig.Host) int { return strings.Compare(a.NodeID(), b.NodeID()) })
 	first, next := others[0], others[1+d.IntN(len(others)-1)]
-	b := broken{what: fmt.Sprintf("the Grant of %s to %s waits at the leader %s, while %s leads", group, first.NodeID(), old.NodeID(), next.NodeID())}
+	b := broken{
+		what: fmt.Sprintf("the Grant of %s to %s waits at the leader %s, while %s leads",
+			group, first.NodeID(), old.NodeID(), next.NodeID()),
+	}
 	if err := s.lead(ctx, old); err != nil {
 		return b, err
 	}
@@ -98,7 +109,12 @@ func (s *stage) lateBehind(ctx context.Context, group string, epoch uint64, old,
 func index(h *rig.Host) []int { return []int{h.Index()} }
 
 // awaitGroup waits for a record of a group.
-func (s *stage) awaitGroup(ctx context.Context, group string, patience time.Duration, fits func(*pb.Group) bool) (*pb.Group, error) {
+func (s *stage) awaitGroup(
+	ctx context.Context,
+	group string,
+	patience time.Duration,
+	fits func(*pb.Group) bool,
+) (*pb.Group, error) {
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
 	tick := time.NewTicker(lookEvery / 2)
@@ -110,7 +126,8 @@ func (s *stage) awaitGroup(ctx context.Context, group string, patience time.Dura
 		}
 		select {
 		case <-ctx.Done():
-			return nil, fmt.Errorf("%s did not come to where it should within %v: it is %v", group, patience, groups[group])
+			return nil, fmt.Errorf("%s did not come to where it should within %v: it is %v",
+				group, patience, groups[group])
 		case <-tick.C:
 		}
 	}

@@ -25,7 +25,12 @@ func latePromote(ctx context.Context, s *stage, d *draw) (broken, error) {
 	if h == nil || h.Model(group) == nil {
 		return broken{}, errNobody
 	}
-	b := broken{what: fmt.Sprintf("the model server of %s at %s is stopped with orders in its socket, and its node killed", group, h.NodeID()), lost: s.held(ctx, h), spared: s.elsewhere(ctx, h)}
+	b := broken{
+		what: fmt.Sprintf("the model server of %s at %s is stopped with orders in its socket, and its node killed",
+			group, h.NodeID()),
+		lost:   s.held(ctx, h),
+		spared: s.elsewhere(ctx, h),
+	}
 	server := h.Model(group)
 	b.then = func(ctx context.Context) error {
 		if err := retry.Sleep(ctx, time.Duration(early*float64(d.lease))); err != nil {
@@ -52,7 +57,9 @@ func (s *stage) askFormer(ctx context.Context, h *rig.Host, group string, patien
 	bound, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
 	url := "http://" + h.ModelAddress(group) + "/generate"
-	err := askWhile(func() bool { return retry.Sleep(bound, lookEvery) == nil }, func() error { return askOnce(bound, s.web, url) })
+	err := askWhile(func() bool {
+		return retry.Sleep(bound, lookEvery) == nil
+	}, func() error { return askOnce(bound, s.web, url) })
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}

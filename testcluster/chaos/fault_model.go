@@ -16,16 +16,88 @@ const modelFamily = "model"
 func modelFaults() []fault {
 	const family = modelFamily
 	return []fault{
-		{kind: "model-hang", family: family, aimed: true, weight: 4, what: "the primary's model server hangs, its /health still says 200", inject: primaryModel(`{"hang":true}`, "hangs", true)},
-		{kind: "model-saturated", family: family, weight: 2, harmless: true, what: "the primary's model server is saturated and healthy", inject: primaryModel(`{"saturated":true}`, "is saturated", false)},
-		{kind: "model-late-status", family: family, weight: 2, harmless: true, what: "every status of the primary's model server is late by more than half an interval", inject: primaryModel(`{"status_ms":800}`, "sends a status every 800 ms, not 500", false)},
-		{kind: "model-prefill", family: family, weight: 2, harmless: true, what: "the primary's model server takes seconds for a prefill", inject: primaryModel(`{"prefill_ms":2500}`, "prefills for 2.5 s", false)},
-		{kind: "model-lie", family: family, weight: 1, what: "a model server lies about its epoch and role", inject: lyingModel},
-		{kind: "model-crash-on-promote", family: family, aimed: true, exits: crashedAsTold, weight: 3, what: "the standbys' model servers crash when they are promoted", inject: badStandby(`{"crash_on_promote":true}`, "crash on Promote", 1)},
-		{kind: "model-slow-promote", family: family, aimed: true, weight: 2, what: "a Promote times out and succeeds later", inject: badStandby(`{"promote":"slow","slow_ms":4000}`, "take 4 s for Promote", 1)},
-		{kind: "model-refuse", family: family, aimed: true, weight: 2, what: "the standbys refuse to be promoted", inject: badStandby(`{"promote":"refuse"}`, "refuse Promote", 2)},
-		{kind: "model-stops-late", family: family, exits: stoppedAsTold, weight: 2, alone: true, what: "a primary's model server shuts down in an orderly way, refusing connections while it works on, and its node is restarted", inject: modelStopsLate},
-		{kind: "model-ignore-promote", family: family, aimed: true, weight: 2, what: "the standbys answer Promote as done and do nothing", inject: badStandby(`{"promote":"ignore"}`, "answer Promote and do nothing", 2)},
+		{
+			kind:   "model-hang",
+			family: family,
+			aimed:  true,
+			weight: 4,
+			what:   "the primary's model server hangs, its /health still says 200",
+			inject: primaryModel(`{"hang":true}`, "hangs", true),
+		},
+		{
+			kind:     "model-saturated",
+			family:   family,
+			weight:   2,
+			harmless: true,
+			what:     "the primary's model server is saturated and healthy",
+			inject:   primaryModel(`{"saturated":true}`, "is saturated", false),
+		},
+		{
+			kind:     "model-late-status",
+			family:   family,
+			weight:   2,
+			harmless: true,
+			what:     "every status of the primary's model server is late by more than half an interval",
+			inject:   primaryModel(`{"status_ms":800}`, "sends a status every 800 ms, not 500", false),
+		},
+		{
+			kind:     "model-prefill",
+			family:   family,
+			weight:   2,
+			harmless: true,
+			what:     "the primary's model server takes seconds for a prefill",
+			inject:   primaryModel(`{"prefill_ms":2500}`, "prefills for 2.5 s", false),
+		},
+		{
+			kind:   "model-lie",
+			family: family,
+			weight: 1,
+			what:   "a model server lies about its epoch and role",
+			inject: lyingModel,
+		},
+		{
+			kind:   "model-crash-on-promote",
+			family: family,
+			aimed:  true,
+			exits:  crashedAsTold,
+			weight: 3,
+			what:   "the standbys' model servers crash when they are promoted",
+			inject: badStandby(`{"crash_on_promote":true}`, "crash on Promote", 1),
+		},
+		{
+			kind:   "model-slow-promote",
+			family: family,
+			aimed:  true,
+			weight: 2,
+			what:   "a Promote times out and succeeds later",
+			inject: badStandby(`{"promote":"slow","slow_ms":4000}`, "take 4 s for Promote", 1),
+		},
+		{
+			kind:   "model-refuse",
+			family: family,
+			aimed:  true,
+			weight: 2,
+			what:   "the standbys refuse to be promoted",
+			inject: badStandby(`{"promote":"refuse"}`, "refuse Promote", 2),
+		},
+		{
+			kind:   "model-stops-late",
+			family: family,
+			exits:  stoppedAsTold,
+			weight: 2,
+			alone:  true,
+			what: "a primary's model server shuts down in an orderly way, refusing connections while it works on, " +
+				"and its node is restarted",
+			inject: modelStopsLate,
+		},
+		{
+			kind:   "model-ignore-promote",
+			family: family,
+			aimed:  true,
+			weight: 2,
+			what:   "the standbys answer Promote as done and do nothing",
+			inject: badStandby(`{"promote":"ignore"}`, "answer Promote and do nothing", 2),
+		},
 	}
 }
 
@@ -37,7 +109,10 @@ func primaryModel(control, what string, lost bool) func(context.Context, *stage,
 		if h == nil {
 			return broken{}, errNobody
 		}
-		b := broken{what: fmt.Sprintf("the model server of %s at %s %s", group, h.NodeID(), what), hold: d.above() + d.lease}
+		b := broken{
+			what: fmt.Sprintf("the model server of %s at %s %s", group, h.NodeID(), what),
+			hold: d.above() + d.lease,
+		}
 		if lost {
 			b.lost = []string{group}
 		}
@@ -70,7 +145,10 @@ func modelStopsLate(ctx context.Context, s *stage, d *draw) (broken, error) {
 
 func lyingModel(ctx context.Context, s *stage, d *draw) (broken, error) {
 	group, h := d.group(s), d.host(s)
-	return broken{what: fmt.Sprintf("the model server of %s at %s lies about its epoch", group, h.NodeID()), hold: d.above()},
+	return broken{
+			what: fmt.Sprintf("the model server of %s at %s lies about its epoch", group, h.NodeID()),
+			hold: d.above(),
+		},
 		h.ModelControl(ctx, group, []byte(`{"lie_epoch":true}`))
 }
 
@@ -95,8 +173,10 @@ func badStandby(control, what string, most int) func(context.Context, *stage, *d
 			errs = append(errs, h.ModelControl(ctx, group, []byte(control)))
 		}
 		b := broken{
-			what: fmt.Sprintf("the model servers of %s at %s %s, that of the primary %s is killed", group, names(bad), what, primary.NodeID()),
-			lost: []string{group}, hold: d.lease/2 + time.Duration(d.IntN(2000))*time.Millisecond,
+			what: fmt.Sprintf("the model servers of %s at %s %s, that of the primary %s is killed",
+				group, names(bad), what, primary.NodeID()),
+			lost: []string{group},
+			hold: d.lease/2 + time.Duration(d.IntN(2000))*time.Millisecond,
 		}
 		if p := primary.Model(group); p != nil {
 			errs = append(errs, p.Kill())

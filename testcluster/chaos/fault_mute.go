@@ -37,7 +37,11 @@ const (
 // that has waited for a CPU there is the next thing that it does as a leader, if it
 // still thinks that it is one (hashicorp/raft#695).
 func muteLeader(ctx context.Context, s *stage, d *draw) (broken, error) {
-	b := broken{what: fmt.Sprintf("without model servers, the leader is not heard and hears its successor first, %d times", muteTimes), lost: s.held(ctx, s.members...)}
+	b := broken{
+		what: fmt.Sprintf("without model servers, the leader is not heard and hears its successor first, %d times",
+			muteTimes),
+		lost: s.held(ctx, s.members...),
+	}
 	groups, _, err := s.records(ctx)
 	if err != nil {
 		return broken{}, errors.Join(errNobody, err)
@@ -98,23 +102,33 @@ func (s *stage) muteOnce(ctx context.Context, d *draw, write *pb.ConfigureReques
 
 // writeUnder has a write wait at a leader, on its way to the log, until that one has heard
 // of its successor, whose own first entry waits as well.
-func (s *stage) writeUnder(ctx context.Context, d *draw, leader, successor *rig.Host, mute func() error, write *pb.ConfigureRequest) (heard bool, err error) {
+func (s *stage) writeUnder(
+	ctx context.Context,
+	d *draw,
+	leader, successor *rig.Host,
+	mute func() error,
+	write *pb.ConfigureRequest,
+) (heard bool, err error) {
 	inside, err := grpc.NewClient("passthrough:///"+leader.GRPC(), append(s.dial(),
-		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return leader.DialNode(ctx) }))...)
+		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
+			return leader.DialNode(ctx)
+		}))...)
 	if err != nil {
 		return false, err
 	}
 	defer func() { err = errors.Join(err, inside.Close()) }()
 	release := func() (err error) { // the old leader first
 		for range releaseTries {
-			err = errors.Join(leader.Control(ctx, []byte(`{"hold":""}`)), successor.Control(ctx, []byte(`{"stall_entries":false}`)))
+			err = errors.Join(leader.Control(ctx, []byte(`{"hold":""}`)),
+				successor.Control(ctx, []byte(`{"stall_entries":false}`)))
 			if err == nil {
 				break
 			}
 		}
 		return err
 	}
-	if err := errors.Join(leader.Control(ctx, []byte(`{"hold":"entries"}`)), successor.Control(ctx, []byte(`{"stall_entries":true}`))); err != nil {
+	if err := errors.Join(leader.Control(ctx, []byte(`{"hold":"entries"}`)),
+		successor.Control(ctx, []byte(`{"stall_entries":true}`))); err != nil {
 		return false, errors.Join(err, release())
 	}
 	written := make(chan error, 1)
@@ -127,12 +141,18 @@ func (s *stage) writeUnder(ctx context.Context, d *draw, leader, successor *rig.
 	err = mute()
 	heard = s.awaitSuccessor(ctx, inside, successor, d.lease) == nil
 	err = errors.Join(err, release())
-	s.say("  %s has heard of %s: %v; a write that waited there: %v", leader.NodeID(), successor.NodeID(), heard, <-written)
+	s.say("  %s has heard of %s: %v; a write that waited there: %v",
+		leader.NodeID(), successor.NodeID(), heard, <-written)
 	return heard, err
 }
 
 // awaitSuccessor waits until a leader that clients do not reach names another one.
-func (s *stage) awaitSuccessor(ctx context.Context, inside *grpc.ClientConn, successor *rig.Host, patience time.Duration) error {
+func (s *stage) awaitSuccessor(
+	ctx context.Context,
+	inside *grpc.ClientConn,
+	successor *rig.Host,
+	patience time.Duration,
+) error {
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
 	for {

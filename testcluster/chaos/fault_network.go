@@ -16,32 +16,131 @@ import (
 func networkFaults() []fault {
 	const family = "network"
 	return []fault{
-		{kind: "cut-leader", family: family, weight: 2, what: "the leader is cut off, from its clients too now and then", inject: cutting(func(ctx context.Context, s *stage, d *draw) []*rig.Host {
-			return one(s.leader(ctx))
-		})},
-		{kind: "cut-primary", family: family, weight: 4, what: "the primary's host is cut off", inject: cutting(func(ctx context.Context, s *stage, d *draw) []*rig.Host {
-			return one(s.primary(ctx, d.group(s)))
-		})},
-		{kind: "cut-uncounted", family: family, weight: 2, alone: true, what: "the primary's host is cut off, and its model server obeys Demote but does not count its lease", inject: cutUncounted},
-		{kind: "late-answers-then-cut", family: family, weight: 1, alone: true, what: "all that comes to a primary is late, by almost as much as it accepts, then it is not heard any more", inject: lateAnswers},
-		{kind: "mute-leader", family: family, weight: 1, root: true, alone: true, dark: true, what: "a leader that is not heard hears its successor while it still counts as one, and is given a write", inject: muteLeader},
-		{kind: "deaf-leader", family: family, weight: 1, what: "the leader is heard and hears nothing: others have what it can never know to be committed", inject: deafLeader},
-		{kind: "shuffle-addresses", family: family, weight: 3, alone: true, dark: true, what: "nodes restart, one after the other, with each other's addresses", inject: shuffleAddresses},
-		{kind: "cut-minority", family: family, weight: 2, what: "a minority of the hosts is cut off", inject: cutting(func(_ context.Context, s *stage, d *draw) []*rig.Host {
-			return d.minority(s)
-		})},
-		{kind: "cut-oneway", family: family, weight: 2, what: "a host is heard and hears nothing, or the other way round", inject: cutOneWay},
-		{kind: "cut-partial", family: family, weight: 2, what: "two hosts do not reach each other, both reach the rest", inject: cutPartial},
-		{kind: "flap", family: family, weight: 1, what: "the links of a host go and come several times a second", inject: flap},
-		{kind: "slow-link", family: family, weight: 2, what: "delay and jitter on all links of a host", inject: linking(func(d *draw) rig.Policy {
-			return rig.Policy{Delay: time.Duration(10+d.IntN(150)) * time.Millisecond, Jitter: time.Duration(d.IntN(60)) * time.Millisecond}
-		})},
-		{kind: "lossy-link", family: family, weight: 2, what: "loss and reordering on all links of a host", inject: linking(func(d *draw) rig.Policy {
-			return rig.Policy{Loss: 0.02 + 0.2*d.Float64(), Reorder: 0.2 * d.Float64(), Delay: time.Duration(d.IntN(5)) * time.Millisecond}
-		})},
-		{kind: "reset-storm", family: family, weight: 1, what: "connections of a host are reset over and over", inject: linking(func(d *draw) rig.Policy {
-			return rig.Policy{Reset: 0.05 + 0.3*d.Float64()}
-		})},
+		{
+			kind:   "cut-leader",
+			family: family,
+			weight: 2,
+			what:   "the leader is cut off, from its clients too now and then",
+			inject: cutting(func(ctx context.Context, s *stage, d *draw) []*rig.Host {
+				return one(s.leader(ctx))
+			}),
+		},
+		{
+			kind:   "cut-primary",
+			family: family,
+			weight: 4,
+			what:   "the primary's host is cut off",
+			inject: cutting(func(ctx context.Context, s *stage, d *draw) []*rig.Host {
+				return one(s.primary(ctx, d.group(s)))
+			}),
+		},
+		{
+			kind:   "cut-uncounted",
+			family: family,
+			weight: 2,
+			alone:  true,
+			what:   "the primary's host is cut off, and its model server obeys Demote but does not count its lease",
+			inject: cutUncounted,
+		},
+		{
+			kind:   "late-answers-then-cut",
+			family: family,
+			weight: 1,
+			alone:  true,
+			what: "all that comes to a primary is late, by almost as much as it accepts, " +
+				"then it is not heard any more",
+			inject: lateAnswers,
+		},
+		{
+			kind:   "mute-leader",
+			family: family,
+			weight: 1,
+			root:   true,
+			alone:  true,
+			dark:   true,
+			what:   "a leader that is not heard hears its successor while it still counts as one, and is given a write",
+			inject: muteLeader,
+		},
+		{
+			kind:   "deaf-leader",
+			family: family,
+			weight: 1,
+			what:   "the leader is heard and hears nothing: others have what it can never know to be committed",
+			inject: deafLeader,
+		},
+		{
+			kind:   "shuffle-addresses",
+			family: family,
+			weight: 3,
+			alone:  true,
+			dark:   true,
+			what:   "nodes restart, one after the other, with each other's addresses",
+			inject: shuffleAddresses,
+		},
+		{
+			kind:   "cut-minority",
+			family: family,
+			weight: 2,
+			what:   "a minority of the hosts is cut off",
+			inject: cutting(func(_ context.Context, s *stage, d *draw) []*rig.Host {
+				return d.minority(s)
+			}),
+		},
+		{
+			kind:   "cut-oneway",
+			family: family,
+			weight: 2,
+			what:   "a host is heard and hears nothing, or the other way round",
+			inject: cutOneWay,
+		},
+		{
+			kind:   "cut-partial",
+			family: family,
+			weight: 2,
+			what:   "two hosts do not reach each other, both reach the rest",
+			inject: cutPartial,
+		},
+		{
+			kind:   "flap",
+			family: family,
+			weight: 1,
+			what:   "the links of a host go and come several times a second",
+			inject: flap,
+		},
+		{
+			kind:   "slow-link",
+			family: family,
+			weight: 2,
+			what:   "delay and jitter on all links of a host",
+			inject: linking(func(d *draw) rig.Policy {
+				return rig.Policy{
+					Delay:  time.Duration(10+d.IntN(150)) * time.Millisecond,
+					Jitter: time.Duration(d.IntN(60)) * time.Millisecond,
+				}
+			}),
+		},
+		{
+			kind:   "lossy-link",
+			family: family,
+			weight: 2,
+			what:   "loss and reordering on all links of a host",
+			inject: linking(func(d *draw) rig.Policy {
+				return rig.Policy{
+					Loss:    0.02 + 0.2*d.Float64(),
+					Reorder: 0.2 * d.Float64(),
+					Delay:   time.Duration(d.IntN(5)) * time.Millisecond,
+				}
+			}),
+		},
+		{
+			kind:   "reset-storm",
+			family: family,
+			weight: 1,
+			what:   "connections of a host are reset over and over",
+			inject: linking(func(d *draw) rig.Policy {
+				return rig.Policy{Reset: 0.05 + 0.3*d.Float64()}
+			}),
+		},
 	}
 }
 
@@ -101,7 +200,9 @@ func (s *stage) sides(hosts []*rig.Host) (these, others []int) {
 
 // cutting cuts hosts off from the others, and half of the time from the clients,
 // in both directions.
-func cutting(choose func(context.Context, *stage, *draw) []*rig.Host) func(context.Context, *stage, *draw) (broken, error) {
+func cutting(
+	choose func(context.Context, *stage, *draw) []*rig.Host,
+) func(context.Context, *stage, *draw) (broken, error) {
 	return func(ctx context.Context, s *stage, d *draw) (broken, error) {
 		hosts := choose(ctx, s, d)
 		if hosts == nil {
@@ -136,7 +237,12 @@ func cutUncounted(ctx context.Context, s *stage, d *draw) (broken, error) {
 			return broken{}, err
 		}
 	}
-	b := broken{what: h.NodeID() + " is cut off, its model servers do not count their leases", lost: held, spared: s.elsewhere(ctx, h), hold: d.above() + d.lease}
+	b := broken{
+		what:   h.NodeID() + " is cut off, its model servers do not count their leases",
+		lost:   held,
+		spared: s.elsewhere(ctx, h),
+		hold:   d.above() + d.lease,
+	}
 	these, others := s.sides(one(h))
 	if err := s.between(these, others, rig.Policy{Cut: true}); err != nil {
 		return b, err
@@ -188,7 +294,9 @@ func cutPartial(ctx context.Context, s *stage, d *draw) (broken, error) {
 func flap(ctx context.Context, s *stage, d *draw) (broken, error) {
 	h, who := d.target(ctx, s)
 	these, others := s.sides(one(h))
-	others = slices.DeleteFunc(others, func(i int) bool { return s.cuts[[2]int{i, h.Index()}] || s.cuts[[2]int{h.Index(), i}] })
+	others = slices.DeleteFunc(others, func(i int) bool {
+		return s.cuts[[2]int{i, h.Index()}] || s.cuts[[2]int{h.Index(), i}]
+	})
 	b := broken{what: "the links of " + who + " flap"}
 	if len(others) == 0 {
 		return b, errNobody

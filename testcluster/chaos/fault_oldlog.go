@@ -160,7 +160,8 @@ func (s *stage) waitFlushed(ctx context.Context, hosts []*rig.Host) error {
 			}
 			select {
 			case <-ctx.Done():
-				return fmt.Errorf("the state file of %s did not get beyond entry %d: %w", h.NodeID(), st.GetLastLogIndex(), ctx.Err())
+				return fmt.Errorf("the state file of %s did not get beyond entry %d: %w",
+					h.NodeID(), st.GetLastLogIndex(), ctx.Err())
 			case <-tick.C:
 			}
 		}
@@ -181,7 +182,11 @@ func (s *stage) allRefuse(ctx context.Context, hosts []*rig.Host) (bool, error) 
 		select {
 		case <-h.Node().Exited():
 			// Why is judged with the other exits.
-			s.ended = append(s.ended, exited{id: h.NodeID(), code: h.Node().ExitCode(), tail: lastLines(h.Node().Tail(), 12)})
+			s.ended = append(s.ended, exited{
+				id:   h.NodeID(),
+				code: h.Node().ExitCode(),
+				tail: lastLines(h.Node().Tail(), 12),
+			})
 			s.downed[h] = true
 		case <-ctx.Done():
 			s.say("  %s goes on with an older log", h.NodeID())

@@ -21,12 +21,56 @@ import (
 func operatorFaults() []fault {
 	const family = "operator"
 	return []fault{
-		{kind: "switchover", family: family, weight: 5, must: true, what: "planned switchovers, one after the other", inject: switchovers},
-		{kind: "failover-force", family: family, weight: 3, must: true, what: "an operator's failover with force", inject: forcedFailover},
-		{kind: "pause-resume", family: family, weight: 1, harmless: true, what: "automatic failover is paused and resumed", inject: pauseResume},
-		{kind: "pause-lost", family: family, weight: 2, alone: true, must: true, dark: true, what: "automatic failover is paused and the primary is lost: nobody may take over until it is resumed", inject: pauseLost},
-		{kind: "concurrent-switchover", family: family, weight: 2, what: "two operators switch over at once, to different nodes", inject: concurrentSwitchovers},
-		{kind: "damaged-backup", family: family, weight: 1, harmless: true, must: true, what: "a backup with flipped bits is restored: it must be refused", inject: damagedBackup},
+		{
+			kind:   "switchover",
+			family: family,
+			weight: 5,
+			must:   true,
+			what:   "planned switchovers, one after the other",
+			inject: switchovers,
+		},
+		{
+			kind:   "failover-force",
+			family: family,
+			weight: 3,
+			must:   true,
+			what:   "an operator's failover with force",
+			inject: forcedFailover,
+		},
+		{
+			kind:     "pause-resume",
+			family:   family,
+			weight:   1,
+			harmless: true,
+			what:     "automatic failover is paused and resumed",
+			inject:   pauseResume,
+		},
+		{
+			kind:   "pause-lost",
+			family: family,
+			weight: 2,
+			alone:  true,
+			must:   true,
+			dark:   true,
+			what:   "automatic failover is paused and the primary is lost: nobody may take over until it is resumed",
+			inject: pauseLost,
+		},
+		{
+			kind:   "concurrent-switchover",
+			family: family,
+			weight: 2,
+			what:   "two operators switch over at once, to different nodes",
+			inject: concurrentSwitchovers,
+		},
+		{
+			kind:     "damaged-backup",
+			family:   family,
+			weight:   1,
+			harmless: true,
+			must:     true,
+			what:     "a backup with flipped bits is restored: it must be refused",
+			inject:   damagedBackup,
+		},
 	}
 }
 
@@ -67,8 +111,12 @@ func (s *stage) epoch(ctx context.Context, group string) uint64 {
 // and that it has changed nothing, which is not taken on trust: the group has the epoch
 // that it had. An order that has taken the primary away and found no other must be told.
 func repeatable(err error, before, after uint64) bool {
-	return before != 0 && before == after &&
-		errors.Is(err, hastate.ErrPrecondition) && !errors.Is(err, hastate.ErrOutcomeUnknown) && !errors.Is(err, errLate) && backingOff(err)
+	return before != 0 &&
+		before == after &&
+		errors.Is(err, hastate.ErrPrecondition) &&
+		!errors.Is(err, hastate.ErrOutcomeUnknown) &&
+		!errors.Is(err, errLate) &&
+		backingOff(err)
 }
 
 // backingOff says that an order was refused, before anything was changed, and by all
@@ -90,7 +138,11 @@ func backingOff(err error) bool {
 
 func (s *stage) switchover(ctx context.Context, group, to string, timeout time.Duration) error {
 	return s.order(ctx, timeout, func(ctx context.Context, cc grpc.ClientConnInterface) error {
-		_, err := pb.NewGroupServiceClient(cc).Switchover(ctx, &pb.SwitchoverRequest{Group: group, To: to, Reason: "chaos"})
+		_, err := pb.NewGroupServiceClient(cc).Switchover(ctx, &pb.SwitchoverRequest{
+			Group:  group,
+			To:     to,
+			Reason: "chaos",
+		})
 		return err
 	})
 }
@@ -121,7 +173,11 @@ func forcedFailover(ctx context.Context, s *stage, d *draw) (broken, error) {
 			group := d.group(s)
 			err := s.patiently(ctx, group, func() error {
 				return s.order(ctx, moveTimeout, func(ctx context.Context, cc grpc.ClientConnInterface) error {
-					_, err := pb.NewGroupServiceClient(cc).Failover(ctx, &pb.FailoverRequest{Group: group, Force: true, Reason: "chaos"})
+					_, err := pb.NewGroupServiceClient(cc).Failover(ctx, &pb.FailoverRequest{
+						Group:  group,
+						Force:  true,
+						Reason: "chaos",
+					})
 					return err
 				})
 			})
@@ -159,7 +215,12 @@ func pauseLost(ctx context.Context, s *stage, d *draw) (broken, error) {
 	if h == nil {
 		return broken{}, errNobody
 	}
-	b := broken{what: "automatic failover of " + group + " is paused, and the model servers of its primary " + h.NodeID() + " are killed", hold: d.above(), lost: s.held(ctx, h)}
+	b := broken{
+		what: "automatic failover of " + group + " is paused, and the model servers of its primary " + h.NodeID() +
+			" are killed",
+		hold: d.above(),
+		lost: s.held(ctx, h),
+	}
 	if node {
 		b.what += ", with their node"
 	}
@@ -181,7 +242,9 @@ func concurrentSwitchovers(ctx context.Context, s *stage, d *draw) (broken, erro
 	group := d.group(s)
 	first := d.host(s)
 	second := d.other(s, first)
-	b := broken{what: fmt.Sprintf("two switchovers of %s at once, to %s and %s", group, first.NodeID(), second.NodeID())}
+	b := broken{
+		what: fmt.Sprintf("two switchovers of %s at once, to %s and %s", group, first.NodeID(), second.NodeID()),
+	}
 	b.then = func(ctx context.Context) error {
 		var both sync.WaitGroup
 		for _, to := range []string{first.NodeID(), second.NodeID()} {

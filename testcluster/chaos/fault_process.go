@@ -16,16 +16,73 @@ import (
 func processFaults() []fault {
 	const family = "process"
 	return []fault{
-		{kind: "kill-node", family: family, weight: 4, what: "SIGKILL of a node; its model server has to stop by itself", inject: killing(true, false)},
-		{kind: "kill-model", family: family, aimed: true, weight: 8, what: "SIGKILL of the model servers beside a node", inject: killing(false, true)},
-		{kind: "kill-host", family: family, weight: 6, what: "SIGKILL of a node and its model servers, as if the host were lost", inject: killing(true, true)},
+		{
+			kind:   "kill-node",
+			family: family,
+			weight: 4,
+			what:   "SIGKILL of a node; its model server has to stop by itself",
+			inject: killing(true, false),
+		},
+		{
+			kind:   "kill-model",
+			family: family,
+			aimed:  true,
+			weight: 8,
+			what:   "SIGKILL of the model servers beside a node",
+			inject: killing(false, true),
+		},
+		{
+			kind:   "kill-host",
+			family: family,
+			weight: 6,
+			what:   "SIGKILL of a node and its model servers, as if the host were lost",
+			inject: killing(true, true),
+		},
 		{kind: "kill-all", family: family, weight: 1, what: "SIGKILL of everything at once", inject: killAll},
-		{kind: "restart-node", family: family, weight: 3, what: "SIGKILL of a node that is started again at once, within its lease", inject: restartNode},
-		{kind: "crash-loop", family: family, weight: 1, what: "a node is killed again and again just after it has started", inject: crashLoop},
-		{kind: "pause-node", family: family, weight: 3, what: "SIGSTOP of a node, for less and for more than a lease", inject: pausing(true, false)},
-		{kind: "pause-model", family: family, weight: 3, what: "SIGSTOP of the model servers beside a node", inject: pausing(false, true)},
-		{kind: "late-promote", family: family, weight: 1, alone: true, what: "a primary's model server is stopped with a renewal in its socket, its node is killed, and it goes on when another is the primary", inject: latePromote},
-		{kind: "pause-host", family: family, weight: 3, what: "SIGSTOP of a node and its model servers", inject: pausing(true, true)},
+		{
+			kind:   "restart-node",
+			family: family,
+			weight: 3,
+			what:   "SIGKILL of a node that is started again at once, within its lease",
+			inject: restartNode,
+		},
+		{
+			kind:   "crash-loop",
+			family: family,
+			weight: 1,
+			what:   "a node is killed again and again just after it has started",
+			inject: crashLoop,
+		},
+		{
+			kind:   "pause-node",
+			family: family,
+			weight: 3,
+			what:   "SIGSTOP of a node, for less and for more than a lease",
+			inject: pausing(true, false),
+		},
+		{
+			kind:   "pause-model",
+			family: family,
+			weight: 3,
+			what:   "SIGSTOP of the model servers beside a node",
+			inject: pausing(false, true),
+		},
+		{
+			kind:   "late-promote",
+			family: family,
+			weight: 1,
+			alone:  true,
+			what: "a primary's model server is stopped with a renewal in its socket, its node is killed, " +
+				"and it goes on when another is the primary",
+			inject: latePromote,
+		},
+		{
+			kind:   "pause-host",
+			family: family,
+			weight: 3,
+			what:   "SIGSTOP of a node and its model servers",
+			inject: pausing(true, true),
+		},
 	}
 }
 
@@ -42,7 +99,10 @@ func killing(node, model bool) func(context.Context, *stage, *draw) (broken, err
 }
 
 func killAll(_ context.Context, s *stage, d *draw) (broken, error) {
-	return broken{what: "SIGKILL of everything", hold: time.Duration(d.IntN(300)) * time.Millisecond}, s.kill(true, true, s.members...)
+	return broken{
+		what: "SIGKILL of everything",
+		hold: time.Duration(d.IntN(300)) * time.Millisecond,
+	}, s.kill(true, true, s.members...)
 }
 
 func restartNode(ctx context.Context, s *stage, d *draw) (broken, error) {
@@ -93,13 +153,36 @@ func pausing(node, model bool) func(context.Context, *stage, *draw) (broken, err
 func clockFaults() []fault {
 	const family = "clock"
 	return []fault{
-		{kind: "wall-clock", family: family, weight: 2, harmless: true, what: "the wall clock of a node jumps by hours, back or forth", inject: func(ctx context.Context, s *stage, d *draw) (broken, error) {
-			h, who := d.target(ctx, s)
-			by := time.Duration(d.IntN(48*3600)-24*3600) * time.Second
-			return broken{what: fmt.Sprintf("the wall clock of %s jumps by %v", who, by), hold: d.lease}, h.SetWallOffset(ctx, by)
-		}},
-		{kind: "clock-rate", family: family, weight: 2, alone: true, what: "every process is started anew with a clock that is up to 1 % fast or slow", inject: clockRate(0.01)},
-		{kind: "clock-rate-5", family: family, alone: true, what: "clocks that are 5 % off, which breaks the assumption: the checks must notice", inject: clockRate(0.05)},
+		{
+			kind:     "wall-clock",
+			family:   family,
+			weight:   2,
+			harmless: true,
+			what:     "the wall clock of a node jumps by hours, back or forth",
+			inject: func(ctx context.Context, s *stage, d *draw) (broken, error) {
+				h, who := d.target(ctx, s)
+				by := time.Duration(d.IntN(48*3600)-24*3600) * time.Second
+				return broken{
+					what: fmt.Sprintf("the wall clock of %s jumps by %v", who, by),
+					hold: d.lease,
+				}, h.SetWallOffset(ctx, by)
+			},
+		},
+		{
+			kind:   "clock-rate",
+			family: family,
+			weight: 2,
+			alone:  true,
+			what:   "every process is started anew with a clock that is up to 1 % fast or slow",
+			inject: clockRate(0.01),
+		},
+		{
+			kind:   "clock-rate-5",
+			family: family,
+			alone:  true,
+			what:   "clocks that are 5 % off, which breaks the assumption: the checks must notice",
+			inject: clockRate(0.05),
+		},
 	}
 }
 

@@ -15,11 +15,19 @@ import (
 	"github.com/hastate/hastate/testcluster/chaos/rig"
 )
 
-// recoveryFaults run only when they are named: a recovery leaps the term, which spoils the count of elections.
+// recoveryFaults run only when they are named: a recovery leaps the term, which spoils the count of
+// elections.
 func recoveryFaults() []fault {
 	return []fault{{
-		kind: "lose-quorum", family: "recovery", alone: true, dark: true, must: true, exits: refusedJoin, inject: loseQuorum,
-		what: "a majority of the hosts dies, the survivors are recovered, and the lost hosts come back with their old data",
+		kind:   "lose-quorum",
+		family: "recovery",
+		alone:  true,
+		dark:   true,
+		must:   true,
+		exits:  refusedJoin,
+		inject: loseQuorum,
+		what: "a majority of the hosts dies, the survivors are recovered, " +
+			"and the lost hosts come back with their old data",
 	}}
 }
 
@@ -82,7 +90,8 @@ func (s *stage) loseLeaderLast(ctx context.Context, survivors, lost []*rig.Host)
 	if err := s.kill(true, true, lost[1:]...); err != nil {
 		return err
 	}
-	if err := s.until(ctx, func(ctx context.Context) error { return s.neverHold(ctx, s.groups[0]) }); err != nil { // any write
+	// Any write.
+	if err := s.until(ctx, func(ctx context.Context) error { return s.neverHold(ctx, s.groups[0]) }); err != nil {
 		return fmt.Errorf("write to %s and %s: %w", lost[0].NodeID(), names(survivors), err)
 	}
 	return s.kill(true, true, lost[0])
@@ -128,7 +137,8 @@ func (s *stage) recoverAt(ctx context.Context, h *rig.Host) error {
 		if err != nil {
 			return err
 		}
-		if strings.Contains(resp.GetPlan().GetRefusal(), "still hears from leader") && retry.Sleep(ctx, 5*lookEvery) == nil {
+		if strings.Contains(resp.GetPlan().GetRefusal(), "still hears from leader") &&
+			retry.Sleep(ctx, 5*lookEvery) == nil {
 			continue
 		}
 		req := &pb.RecoverRequest{}
@@ -155,7 +165,10 @@ func (s *stage) bringBack(ctx context.Context, d *draw, lost []*rig.Host) error 
 	for _, h := range lost {
 		err := s.until(ctx, func(ctx context.Context) error {
 			st, err := s.status(ctx, h, false)
-			if err == nil && !slices.ContainsFunc(st.GetProblems(), func(p string) bool { return strings.Contains(p, "recovered without this node") }) {
+			if err == nil &&
+				!slices.ContainsFunc(st.GetProblems(), func(p string) bool {
+					return strings.Contains(p, "recovered without this node")
+				}) {
 				return fmt.Errorf("its problems are %q", st.GetProblems())
 			}
 			return err

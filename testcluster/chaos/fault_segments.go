@@ -112,7 +112,8 @@ func tearSegment(f *os.File, d *draw) (string, error) {
 	case 1:
 		first := int(share * float64(older))
 		n = min(n, older-first)
-		return fmt.Sprintf("%d sectors at %d are zero", n, used[first].at), overwrite(f, used[first].at, make([]byte, n*segmentSector))
+		return fmt.Sprintf("%d sectors at %d are zero",
+			n, used[first].at), overwrite(f, used[first].at, make([]byte, n*segmentSector))
 	}
 	n = min(n, len(used))
 	at := used[len(used)-n].at

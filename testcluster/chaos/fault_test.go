@@ -40,7 +40,8 @@ func preallocated(t *testing.T) string {
 		err = errors.Join(err, db.Update(func(tx *bbolt.Tx) error {
 			logs, err := tx.CreateBucketIfNotExists([]byte("logs"))
 			for i := range 300 {
-				err = errors.Join(err, logs.Put(fmt.Appendf(nil, "%08d", i), bytes.Repeat([]byte{byte(round + 1)}, 200)))
+				err = errors.Join(err,
+					logs.Put(fmt.Appendf(nil, "%08d", i), bytes.Repeat([]byte{byte(round + 1)}, 200)))
 			}
 			return err
 		}))
@@ -115,7 +116,11 @@ func TestDamage_OfSegments(t *testing.T) {
 		t.Fatal(err)
 	}
 	for i := range uint64(100) {
-		err = errors.Join(err, store.StoreLog(&raft.Log{Index: i + 1, Term: 1, Data: bytes.Repeat([]byte{byte(i)}, 200+int(i)*10)}))
+		err = errors.Join(err, store.StoreLog(&raft.Log{
+			Index: i + 1,
+			Term:  1,
+			Data:  bytes.Repeat([]byte{byte(i)}, 200+int(i)*10),
+		}))
 	}
 	if err := errors.Join(err, store.SetUint64([]byte("CurrentTerm"), 3), store.Close()); err != nil {
 		t.Fatal(err)
@@ -194,7 +199,13 @@ func TestExits(t *testing.T) {
 		{"disk-full", "level=WARN msg=\"no space left on device\"", 1, false},
 		{"disk-full", "hanode: log store /x/raft.db stopped: store: no space left on device", 1, true},
 		{"disk-full", "hanode: watchdog: a Raft log write has been stalled for 5s", 1, false},
-		{"lost-disk", "hanode: join: precondition failed: join at h1:1: node n1 is a voter and comes back without its data: remove it first", 1, true},
+		{
+			"lost-disk",
+			"hanode: join: precondition failed: join at h1:1: node n1 is a voter and comes back without its data: " +
+				"remove it first",
+			1,
+			true,
+		},
 		{"torn-log", "hanode: precondition failed: the log file raft.db is corrupt: no valid meta page", 1, true},
 		{"flip-bits", "hanode: nothing known", 1, false},
 		{"flip-bits", "fatal error: fault", 2, false},
@@ -217,7 +228,10 @@ func TestExits(t *testing.T) {
 				t.Errorf("%s excuses the end of a node", f.kind)
 			}
 		}
-		for code, only := range map[int]string{model.CrashCode: "model-crash-on-promote", model.StopCode: "model-stops-late"} {
+		for code, only := range map[int]string{
+			model.CrashCode: "model-crash-on-promote",
+			model.StopCode:  "model-stops-late",
+		} {
 			if f.exits != nil && f.exits("", code) != (f.kind == only) {
 				t.Errorf("%s: exit code %d is for %s", f.kind, code, only)
 			}
@@ -330,7 +344,9 @@ func TestAskWhile(t *testing.T) {
 
 // TestAskOnce: a refusal is an answer, a port where nobody listens is none.
 func TestAskOnce(t *testing.T) {
-	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusServiceUnavailable) }))
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w.WriteHeader(http.StatusServiceUnavailable)
+	}))
 	web := &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
 	if err := askOnce(t.Context(), web, server.URL); err != nil {
 		t.Errorf("a refusal: %v", err)
@@ -375,7 +391,11 @@ func TestJudgeDark(t *testing.T) {
 		{"none", answered(2), 1},
 		{"kill-host+cut-leader", nil, 0},
 	} {
-		r := &run{stage: &stage{groups: []string{"g1"}}, draw: newDraw(1, time.Second), o: options{progress: io.Discard}}
+		r := &run{
+			stage: &stage{groups: []string{"g1"}},
+			draw:  newDraw(1, time.Second),
+			o:     options{progress: io.Discard},
+		}
 		r.judgeDark(record.Fault{Kind: c.kind, Began: second(0), Whole: second(10)}, c.requests)
 		if r.report.Found != c.found {
 			t.Errorf("%s with %d answers: %d violations, want %d", c.kind, len(c.requests), r.report.Found, c.found)
@@ -401,8 +421,13 @@ func TestAdd(t *testing.T) {
 func TestFinish(t *testing.T) {
 	now := clock.Boot{}.Now()
 	r := &run{
-		stage: &stage{groups: []string{"g1"}}, draw: newDraw(1, time.Second), o: options{progress: io.Discard}, leaks: leaks{},
-		began: time.Now().Add(-time.Hour), lost: true, report: report{Rounds: 1, Faults: map[string]*kindReport{}},
+		stage:  &stage{groups: []string{"g1"}},
+		draw:   newDraw(1, time.Second),
+		o:      options{progress: io.Discard},
+		leaks:  leaks{},
+		began:  time.Now().Add(-time.Hour),
+		lost:   true,
+		report: report{Rounds: 1, Faults: map[string]*kindReport{}},
 	}
 	r.history.faults = []record.Fault{{Round: 1, Kind: "kill-host", Began: now.Add(-time.Minute), Whole: now}}
 	r.finish(t.Context())

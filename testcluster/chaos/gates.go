@@ -57,7 +57,8 @@ func (r *run) checkStreams(ctx context.Context, streams []record.Stream) error {
 		return err
 	}
 	r.add(slices.Concat(check.Streams(streams), check.Restarts(engines)))
-	if len(engines) == 0 || !slices.ContainsFunc(streams, func(s record.Stream) bool { return s.Error == "" && len(s.Tokens) > 0 }) {
+	if len(engines) == 0 ||
+		!slices.ContainsFunc(streams, func(s record.Stream) bool { return s.Error == "" && len(s.Tokens) > 0 }) {
 		r.violate("proof", "no complete stream with stamped tokens, or no start of a model server, was recorded")
 	}
 	if r.o.init {
@@ -71,7 +72,11 @@ func (r *run) checkStreams(ctx context.Context, streams []record.Stream) error {
 	}
 	for _, s := range streams {
 		for _, t := range s.Tokens { // the gaps between tokens are the time without service
-			r.history.requests = append(r.history.requests, record.Request{Group: r.stage.groups[0], Call: s.Call, Return: t.Received})
+			r.history.requests = append(r.history.requests, record.Request{
+				Group:  r.stage.groups[0],
+				Call:   s.Call,
+				Return: t.Received,
+			})
 		}
 		if s.Error == "" {
 			r.report.Streams.Complete++
@@ -90,7 +95,8 @@ func (r *run) judgeFailedStream(s record.Stream) {
 	for _, f := range r.history.faults {
 		if s.Call >= f.Began && s.Return <= f.Whole && f.Kind != serving.FailRequests &&
 			slices.ContainsFunc(grayFaults(), func(gray fault) bool { return gray.kind == f.Kind }) {
-			r.violate(mutant.Availability, "round %d (%s): a stream through %s failed: %s", f.Round, f.What, s.Gate, s.Error)
+			r.violate(mutant.Availability, "round %d (%s): a stream through %s failed: %s",
+				f.Round, f.What, s.Gate, s.Error)
 		}
 	}
 }
@@ -103,16 +109,30 @@ func (r *run) compareCounts(ctx context.Context) {
 	limited, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
 	err := retry.Poll(limited, 200*time.Millisecond, func() bool {
-		err := r.stage.call(ctx, client.Repeatable, askTimeout, func(ctx context.Context, cc grpc.ClientConnInterface) error {
-			resp, err := pb.NewAvailabilityServiceClient(cc).GetAvailability(ctx, &pb.GetAvailabilityRequest{Group: r.stage.groups[0]})
-			counts.Reported = resp.GetRequests().GetCounts()
-			return err
-		})
+		err := r.stage.call(
+			ctx,
+			client.Repeatable,
+			askTimeout,
+			func(ctx context.Context, cc grpc.ClientConnInterface) error {
+				resp, err := pb.NewAvailabilityServiceClient(cc).GetAvailability(ctx, &pb.GetAvailabilityRequest{
+					Group: r.stage.groups[0],
+				})
+				counts.Reported = resp.GetRequests().GetCounts()
+				return err
+			},
+		)
 		got := counts.Reported
-		return !exact || err == nil && got.GetServed() == counts.Complete && got.GetFailed()+got.GetServerErrors() == counts.Failed
+		return !exact ||
+			err == nil && got.GetServed() == counts.Complete && got.GetFailed()+got.GetServerErrors() == counts.Failed
 	})
 	if err != nil && ctx.Err() == nil {
-		r.violate("report", "clients counted %d complete and %d failed streams, but availability reports %v", counts.Complete, counts.Failed, counts.Reported)
+		r.violate(
+			"report",
+			"clients counted %d complete and %d failed streams, but availability reports %v",
+			counts.Complete,
+			counts.Failed,
+			counts.Reported,
+		)
 	}
 }
 

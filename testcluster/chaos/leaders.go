@@ -48,11 +48,17 @@ func leaders(dir string) ([]record.Violation, error) {
 	}
 	var found []record.Violation
 	if len(of) == 0 { // The line has another form, for example.
-		found = append(found, record.Violation{Check: "proof", Text: "no node has logged that it leads: it cannot be told whether a term had two leaders"})
+		found = append(found, record.Violation{
+			Check: "proof",
+			Text:  "no node has logged that it leads: it cannot be told whether a term had two leaders",
+		})
 	}
 	for _, term := range slices.Sorted(maps.Keys(of)) {
 		if nodes := slices.Sorted(maps.Keys(of[term])); len(nodes) > 1 {
-			found = append(found, record.Violation{Check: "one-leader", Text: fmt.Sprintf("term %s was led by %s", term, strings.Join(nodes, " and "))})
+			found = append(found, record.Violation{
+				Check: "one-leader",
+				Text:  fmt.Sprintf("term %s was led by %s", term, strings.Join(nodes, " and ")),
+			})
 		}
 	}
 	return found, nil

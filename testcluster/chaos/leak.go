@@ -33,8 +33,11 @@ func (l leaks) look(ctx context.Context, s *stage) {
 		}
 		key := fmt.Sprintf("%s (pid %d)", h.NodeID(), h.Node().Pid())
 		l[key] = append(l[key], sample{
-			at: time.Now(), rss: m["process_resident_memory_bytes"], goroutines: m["go_goroutines"], files: m["process_open_fds"],
-			disk: folderBytes(h.DataDir()),
+			at:         time.Now(),
+			rss:        m["process_resident_memory_bytes"],
+			goroutines: m["go_goroutines"],
+			files:      m["process_open_fds"],
+			disk:       folderBytes(h.DataDir()),
 		})
 	}
 }
@@ -97,7 +100,10 @@ func (l leaks) grown() []record.Violation {
 		} {
 			before, after := median(all[third:2*third], what.of), median(all[2*third:], what.of)
 			if after > what.factor*before+what.slack {
-				found = append(found, record.Violation{Check: "leak", Text: fmt.Sprintf("%s: %s grew from %.0f to %.0f", key, what.name, before, after)})
+				found = append(found, record.Violation{
+					Check: "leak",
+					Text:  fmt.Sprintf("%s: %s grew from %.0f to %.0f", key, what.name, before, after),
+				})
 			}
 		}
 	}

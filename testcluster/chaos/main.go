@@ -28,7 +28,8 @@ import (
 
 // checks are the names that a violation can have: docs/testing/chaos.md says what they mean.
 var checks = []string{
-	mutant.Linearizability, mutant.OnePrimary, mutant.ExactlyOnce, mutant.Watch, mutant.Convergence, mutant.Promotion, mutant.History,
+	mutant.Linearizability, mutant.OnePrimary, mutant.ExactlyOnce, mutant.Watch, mutant.Convergence, mutant.Promotion,
+	mutant.History,
 	mutant.FalseFailover, mutant.Durability, mutant.Availability, "one-leader", "exit", "operator", "leak", "proof",
 	mutant.Stream, mutant.Fence, mutant.Restart, "report",
 }
@@ -143,29 +144,40 @@ type options struct {
 func parse(args []string) (options, error) {
 	o := options{progress: io.Discard}
 	fs := flag.NewFlagSet("chaos", flag.ContinueOnError)
-	fs.Uint64Var(&o.seed, "seed", uint64(time.Now().UnixNano())%1_000_000_000, "draw the same faults as an earlier run") //nolint:gosec // any number will do
+	//nolint:gosec // any number will do
+	fs.Uint64Var(&o.seed, "seed", uint64(time.Now().UnixNano())%1_000_000_000, "draw the same faults as an earlier run")
 	fs.DurationVar(&o.duration, "duration", 3*time.Minute, "how long to break things")
 	fs.IntVar(&o.rounds, "rounds", 0, "end after this many rounds, if that is before -duration; 0 for no limit")
-	fs.StringVar(&o.faults, "faults", "all", "what to break: all, none, families or kinds, comma-separated ('go run ./testcluster/chaos faults' lists them)")
+	fs.StringVar(&o.faults, "faults", "all",
+		"what to break: all, none, families or kinds, comma-separated ('go run ./testcluster/chaos faults' lists them)")
 	fs.IntVar(&o.nodes, "nodes", 3, "nodes of the cluster: 3 or 5")
 	fs.IntVar(&o.groups, "groups", 2, "groups, each with a model server beside every node")
 	fs.StringVar(&o.profile, "profile", election.Lan.Name, "timeouts: fast, lan or wan")
-	fs.BoolVar(&o.gates, "gates", false, "run one group of vLLM imitations behind gates, with TLS and streaming clients")
+	fs.BoolVar(&o.gates, "gates", false,
+		"run one group of vLLM imitations behind gates, with TLS and streaming clients")
 	fs.BoolVar(&o.init, "init", false, "like -gates, with the settings that 'hactl init' writes")
-	fs.BoolVar(&o.appGate, "app-gate", false, "like -init, with 'hanode gate' beside the clients; -faults all then means the family host")
+	fs.BoolVar(&o.appGate, "app-gate", false,
+		"like -init, with 'hanode gate' beside the clients; -faults all then means the family host")
 	fs.IntVar(&o.chapter, "chapter", 8, "rounds after which everything is checked")
 	fs.BoolVar(&o.pairs, "pairs", true, "break two things at once now and then")
 	fs.IntVar(&o.burn, "burn", 0, "processes that keep a core busy each, meanwhile")
-	fs.IntVar(&o.burnDisk, "burn-disk", 0, "processes that keep the file system busy with fsyncs that the data, or the images of the disks, are on")
-	fs.BoolVar(&o.watchdogOff, "watchdog-off", false, "without the stall watchdog: shows what hashicorp/raft does alone")
+	fs.IntVar(&o.burnDisk, "burn-disk", 0,
+		"processes that keep the file system busy with fsyncs that the data, or the images of the disks, are on")
+	fs.BoolVar(&o.watchdogOff, "watchdog-off", false,
+		"without the stall watchdog: shows what hashicorp/raft does alone")
 	fs.StringVar(&o.logStore, "log-store", "", "how the nodes keep their logs: bolt or segments (default: hanode's)")
 	until := fs.String("until", "", "end at the first violation of one of these checks, comma-separated; or any")
 	fs.StringVar(&o.hanode, "hanode", "", "program to test, built with -tags chaos (default: built from this module)")
 	fs.StringVar(&o.dir, "dir", "", "where to make the folder of the run (default: the system's)")
-	fs.StringVar(&o.images, "images", defaultImages(), "where to make the images of the hosts' disks; in memory the machine's own disk is not in the way")
+	fs.StringVar(&o.images, "images", defaultImages(),
+		"where to make the images of the hosts' disks; in memory the machine's own disk is not in the way")
 	fs.BoolVar(&o.keep, "keep", false, "leave the folder of the run also when all is well")
-	fs.DurationVar(&o.think, "think", 15*time.Millisecond, "pause of each of the workers between two session operations")
-	fs.BoolVar(&o.disks, "disks", true, "loop devices as disks, if root; otherwise the data is in the folder of the run, and no disk can be filled or lose its power (default with -faults none: false, because the kernel's threads for them wait for busy cores)")
+	fs.DurationVar(&o.think, "think", 15*time.Millisecond,
+		"pause of each of the workers between two session operations")
+	fs.BoolVar(&o.disks, "disks", true,
+		"loop devices as disks, if root; otherwise the data is in the folder of the run, "+
+			"and no disk can be filled or lose its power (default with -faults none: "+
+			"false, because the kernel's threads for them wait for busy cores)")
 	root := fs.Bool("root", os.Geteuid() == 0, "network namespaces and disks for every host; needs root")
 	verbose := fs.Bool("v", false, "tell what is done, on standard error")
 	if err := fs.Parse(args); err != nil {
@@ -256,7 +268,8 @@ func prepareAndRun(ctx context.Context, o options, args []string, inside bool) (
 		}
 		defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
 		o.hanode = filepath.Join(dir, "hanode")
-		if out, err := exec.CommandContext(ctx, "go", "build", "-tags", "chaos", "-o", o.hanode, "github.com/hastate/hastate/cmd/hanode").CombinedOutput(); err != nil {
+		if out, err := exec.CommandContext(ctx, "go", "build", "-tags", "chaos", "-o", o.hanode,
+			"github.com/hastate/hastate/cmd/hanode").CombinedOutput(); err != nil {
 			return exitBroken, fmt.Errorf("build hanode: %w: %s", err, out)
 		}
 		// Inside, the seed and the program are given.
@@ -267,7 +280,8 @@ func prepareAndRun(ctx context.Context, o options, args []string, inside bool) (
 		return code, err
 	}
 	if !o.root {
-		fmt.Fprintln(os.Stderr, "chaos: not root: loopback addresses, faults inside the nodes, no power cuts and no full disks")
+		fmt.Fprintln(os.Stderr,
+			"chaos: not root: loopback addresses, faults inside the nodes, no power cuts and no full disks")
 	}
 	for _, v := range os.Environ() { // the nodes' configuration is the run's
 		if name, _, _ := strings.Cut(v, "="); strings.HasPrefix(name, "HANODE_") {
@@ -279,7 +293,8 @@ func prepareAndRun(ctx context.Context, o options, args []string, inside bool) (
 	if encodeErr := json.NewEncoder(os.Stdout).Encode(report); encodeErr != nil {
 		return exitBroken, errors.Join(err, encodeErr)
 	}
-	fmt.Fprintf(os.Stderr, "chaos: %s: %d rounds, %d failovers, %d violations in %.0f s\n", report.Result, report.Rounds, report.Failovers, report.Found, report.Seconds)
+	fmt.Fprintf(os.Stderr, "chaos: %s: %d rounds, %d failovers, %d violations in %.0f s\n",
+		report.Result, report.Rounds, report.Failovers, report.Found, report.Seconds)
 	return code, err
 }
 

@@ -28,7 +28,8 @@ func mutantsCommand(ctx context.Context, args []string) int {
 	only := fs.String("only", "", "these alone, comma-separated")
 	quick := fs.Bool("quick", false, "only those with a limit of a minute or less")
 	half := fs.Uint("half", 0, "1 or 2: every other mutant, starting with the first or the second")
-	seed := fs.Uint64("seed", uint64(time.Now().UnixNano())%1_000_000_000, "first seed; each mutant has another") //nolint:gosec // any number will do
+	//nolint:gosec // any number will do
+	seed := fs.Uint64("seed", uint64(time.Now().UnixNano())%1_000_000_000, "first seed; each mutant has another")
 	keep := fs.Bool("keep", false, "leave the folders of the runs")
 	verbose := fs.Bool("v", false, "tell what is done, on standard error")
 	if err := fs.Parse(args); err != nil {
@@ -112,7 +113,8 @@ func (o hunt) all(ctx context.Context, todo []mutant.Mutant) (results []mutant.R
 		if err != nil {
 			return results, fmt.Errorf("%s: %w", m.Name, err)
 		}
-		fmt.Fprintf(o.progress, "%-28s caught %v by %s after %.0f s (seed %d): %s\n", m.Name, r.Caught, r.Check, r.Seconds, r.Seed, r.Detail)
+		fmt.Fprintf(o.progress, "%-28s caught %v by %s after %.0f s (seed %d): %s\n",
+			m.Name, r.Caught, r.Check, r.Seconds, r.Seed, r.Detail)
 		results = append(results, r)
 	}
 	return results, nil
@@ -132,7 +134,8 @@ func (o hunt) one(ctx context.Context, m mutant.Mutant, dir string, seed uint64)
 	}
 	count := counts(m)
 	args := []string{
-		"-seed", fmt.Sprint(seed), "-faults", m.Faults, "-dir", dir, "-chapter", "2", "-until", strings.Join(count, ","),
+		"-seed", fmt.Sprint(seed), "-faults", m.Faults, "-dir", dir, "-chapter", "2", "-until",
+		strings.Join(count, ","),
 	}
 	if m.Gates {
 		args = append(args, "-gates")
@@ -169,7 +172,10 @@ var noisy = []string{mutant.Convergence, mutant.Availability, mutant.FalseFailov
 // counts are the checks that count as a catch of a mutant: those that nothing but a
 // bug trips, and the one that is expected.
 func counts(m mutant.Mutant) []string {
-	all := []string{mutant.Linearizability, mutant.OnePrimary, mutant.ExactlyOnce, mutant.Watch, mutant.Promotion, mutant.History, "one-leader"}
+	all := []string{
+		mutant.Linearizability, mutant.OnePrimary, mutant.ExactlyOnce, mutant.Watch, mutant.Promotion, mutant.History,
+		"one-leader",
+	}
 	switch m.Check {
 	case mutant.Durability: // it shows as a write that is gone, or as states that differ
 		all = append(all, mutant.Convergence)
@@ -210,7 +216,11 @@ func waitProcess(ctx context.Context, p *proc.Process, most time.Duration) error
 	case <-ctx.Done():
 		return errors.Join(ctx.Err(), p.Stop(30*time.Second))
 	case <-timer.C:
-		return errors.Join(fmt.Errorf("it did not end within %v: %s", most, lastLines(p.Tail(), 10)), p.Signal(syscall.SIGQUIT), p.Kill())
+		return errors.Join(
+			fmt.Errorf("it did not end within %v: %s", most, lastLines(p.Tail(), 10)),
+			p.Signal(syscall.SIGQUIT),
+			p.Kill(),
+		)
 	}
 }
 

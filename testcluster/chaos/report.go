@@ -147,7 +147,13 @@ func observed(faults []record.Fault, groups []string, began, ended clock.Instant
 }
 
 // addRound counts a round under the kinds of its faults.
-func (r *report) addRound(f record.Fault, groups []string, requests []record.Request, moved []*pb.Transition, newLeader time.Duration) {
+func (r *report) addRound(
+	f record.Fault,
+	groups []string,
+	requests []record.Request,
+	moved []*pb.Transition,
+	newLeader time.Duration,
+) {
 	var longest, sum time.Duration
 	for _, g := range groups {
 		l, s := gaps(requests, g, f.Began, f.Whole)
@@ -182,7 +188,8 @@ func (r *report) addRound(f record.Fault, groups []string, requests []record.Req
 func millis(d time.Duration) float64 { return float64(d.Microseconds()) / 1000 }
 
 func isFailover(t *pb.Transition) bool {
-	return t.GetKind() == pb.TransitionKind_TRANSITION_KIND_FAILOVER || t.GetKind() == pb.TransitionKind_TRANSITION_KIND_FORCED
+	return t.GetKind() == pb.TransitionKind_TRANSITION_KIND_FAILOVER ||
+		t.GetKind() == pb.TransitionKind_TRANSITION_KIND_FORCED
 }
 
 // movedIn are the transitions with epochs after those of one fault's beginning,

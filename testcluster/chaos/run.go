@@ -157,8 +157,15 @@ func (r *run) over() bool {
 func (r *run) chapter(ctx context.Context) (more bool, err error) {
 	r.chapters++
 	l, err := load.Start(ctx, load.Options{
-		Endpoints: r.stage.rig.Endpoints(), Groups: r.stage.groups, Dir: r.dir, Seed: r.draw.Uint64(), Think: r.o.think, Servers: r.stage.servers(),
-		Prefix: fmt.Sprintf("c%d-", r.chapters), DialOptions: r.stage.dial(), NoCallers: r.o.gates,
+		Endpoints:   r.stage.rig.Endpoints(),
+		Groups:      r.stage.groups,
+		Dir:         r.dir,
+		Seed:        r.draw.Uint64(),
+		Think:       r.o.think,
+		Servers:     r.stage.servers(),
+		Prefix:      fmt.Sprintf("c%d-", r.chapters),
+		DialOptions: r.stage.dial(),
+		NoCallers:   r.o.gates,
 	})
 	if err != nil {
 		return false, fmt.Errorf("start the load: %w", err)
@@ -259,7 +266,8 @@ func (r *run) round(ctx context.Context) error {
 	if err := r.written.Write(f); err != nil {
 		return err
 	}
-	r.say("%4d %6.1f s  %-28s %s (whole %v after it was put right)", f.Round, time.Since(r.began).Seconds(), f.Kind, f.What,
+	r.say("%4d %6.1f s  %-28s %s (whole %v after it was put right)",
+		f.Round, time.Since(r.began).Seconds(), f.Kind, f.What,
 		f.Whole.Sub(f.Healed).Round(time.Millisecond))
 	return nil
 }
@@ -335,7 +343,14 @@ func (r *run) timeNewLeader(ctx context.Context, b broken, f *record.Fault) {
 	took := clock.Boot{}.Now().Sub(f.Began)
 	r.history.newLeader[f.Round] = took
 	if most := r.newLeaderWithin(); took > most {
-		r.violate("availability", "round %d: a new leader served only after %v, more than %v: %s", f.Round, took, most, b.what)
+		r.violate(
+			"availability",
+			"round %d: a new leader served only after %v, more than %v: %s",
+			f.Round,
+			took,
+			most,
+			b.what,
+		)
 	}
 }
 
@@ -346,12 +361,14 @@ const darkLeases = 6
 
 // judgeDark: one fault does not keep a group from being served.
 func (r *run) judgeDark(f record.Fault, requests []record.Request) {
-	if strings.Contains(f.Kind, "+") || slices.ContainsFunc(faults(), func(known fault) bool { return known.kind == f.Kind && known.dark }) {
+	if strings.Contains(f.Kind, "+") ||
+		slices.ContainsFunc(faults(), func(known fault) bool { return known.kind == f.Kind && known.dark }) {
 		return
 	}
 	for _, g := range r.stage.groups {
 		if longest, _ := gaps(requests, g, f.Began, f.Whole); longest > darkLeases*r.draw.lease {
-			r.violate(mutant.Availability, "round %d (%s): group %s was not served for %v, more than %d leases", f.Round, f.What, g, longest.Round(time.Millisecond), darkLeases)
+			r.violate(mutant.Availability, "round %d (%s): group %s was not served for %v, more than %d leases",
+				f.Round, f.What, g, longest.Round(time.Millisecond), darkLeases)
 		}
 	}
 }
@@ -366,11 +383,20 @@ func (r *run) judgeExits(picked []fault, f record.Fault) {
 	r.stage.ended = nil
 	told := map[string]bool{} // one that is started again and again fills no report
 	for _, e := range ended {
-		if told[e.id] || slices.ContainsFunc(picked, func(p fault) bool { return p.exits != nil && p.exits(e.tail, e.code) }) {
+		if told[e.id] ||
+			slices.ContainsFunc(picked, func(p fault) bool { return p.exits != nil && p.exits(e.tail, e.code) }) {
 			continue
 		}
 		told[e.id] = true
-		r.violate("exit", "round %d (%s): %s ended by itself with exit code %d:\n%s", f.Round, f.What, e.id, e.code, e.tail)
+		r.violate(
+			"exit",
+			"round %d (%s): %s ended by itself with exit code %d:\n%s",
+			f.Round,
+			f.What,
+			e.id,
+			e.code,
+			e.tail,
+		)
 	}
 }
 

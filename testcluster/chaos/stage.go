@@ -64,7 +64,14 @@ type stage struct {
 
 func openStage(ctx context.Context, o options, dir, images string, say func(string, ...any)) (*stage, error) {
 	s := &stage{
-		o: o, conns: map[string]*grpc.ClientConn{}, web: &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}, starts: map[*rig.Host]rig.NodeStart{}, downed: map[*rig.Host]bool{}, cuts: map[[2]int]bool{}, dir: dir, say: say,
+		o:      o,
+		conns:  map[string]*grpc.ClientConn{},
+		web:    &http.Client{Transport: &http.Transport{DisableKeepAlives: true}},
+		starts: map[*rig.Host]rig.NodeStart{},
+		downed: map[*rig.Host]bool{},
+		cuts:   map[[2]int]bool{},
+		dir:    dir,
+		say:    say,
 	}
 	for i := range o.groups {
 		s.groups = append(s.groups, fmt.Sprintf("g%d", i+1))
@@ -75,8 +82,19 @@ func openStage(ctx context.Context, o options, dir, images string, say func(stri
 		nodeArgs = []string{"--log-store", o.logStore}
 	}
 	layout := rig.Options{
-		Hosts: o.nodes + 1, Voters: o.nodes, Groups: s.groups, Dir: dir, Hanode: o.hanode, Model: []string{o.self, "model"},
-		Profile: o.profile, Root: o.root, Folders: !o.disks, Images: images, Seed: o.seed, NodeArgs: nodeArgs, Init: o.init,
+		Hosts:    o.nodes + 1,
+		Voters:   o.nodes,
+		Groups:   s.groups,
+		Dir:      dir,
+		Hanode:   o.hanode,
+		Model:    []string{o.self, "model"},
+		Profile:  o.profile,
+		Root:     o.root,
+		Folders:  !o.disks,
+		Images:   images,
+		Seed:     o.seed,
+		NodeArgs: nodeArgs,
+		Init:     o.init,
 	}
 	if o.gates {
 		layout.Groups, layout.Engine, layout.EngineGroup = nil, []string{o.self, "engine"}, s.groups[0]
@@ -181,7 +199,11 @@ func (s *stage) startModels(h *rig.Host) error {
 	for _, g := range s.groups {
 		p := h.Model(g)
 		if p != nil && !p.Running() && p.ExitCode() >= 0 {
-			s.ended = append(s.ended, exited{id: "the model server of " + g + " at " + h.NodeID(), code: p.ExitCode(), tail: lastLines(p.Tail(), 12)})
+			s.ended = append(s.ended, exited{
+				id:   "the model server of " + g + " at " + h.NodeID(),
+				code: p.ExitCode(),
+				tail: lastLines(p.Tail(), 12),
+			})
 		}
 		if p == nil || !p.Running() {
 			if err := h.StartModel(g); err != nil {
@@ -242,7 +264,12 @@ func (s *stage) dial() []grpc.DialOption {
 	return []grpc.DialOption{
 		grpc.WithTransportCredentials(creds), grpc.WithNoProxy(),
 		grpc.WithConnectParams(grpc.ConnectParams{
-			Backoff:           backoff.Config{BaseDelay: 20 * time.Millisecond, Multiplier: 1.5, Jitter: 0.2, MaxDelay: 500 * time.Millisecond},
+			Backoff: backoff.Config{
+				BaseDelay:  20 * time.Millisecond,
+				Multiplier: 1.5,
+				Jitter:     0.2,
+				MaxDelay:   500 * time.Millisecond,
+			},
 			MinConnectTimeout: askTimeout,
 		}),
 	}

@@ -185,7 +185,8 @@ func (s *stage) serves(ctx context.Context, h *rig.Host, g *pb.Group) error {
 		return fmt.Errorf("primary of %s: %w", g.GetName(), err)
 	}
 	if did.Epoch != g.GetEpoch() {
-		return fmt.Errorf("the primary of %s at %s serves under epoch %d, the group has %d", g.GetName(), h.NodeID(), did.Epoch, g.GetEpoch())
+		return fmt.Errorf("the primary of %s at %s serves under epoch %d, the group has %d",
+			g.GetName(), h.NodeID(), did.Epoch, g.GetEpoch())
 	}
 	return nil
 }
@@ -208,7 +209,10 @@ func (s *stage) membersWhole(ctx context.Context) error {
 		found[m.GetNodeId()] = m
 		if h, ok := s.rig.Host(m.GetNodeId()); !ok || !slices.Contains(s.members, h) {
 			// It may be in the way of the node that takes its place.
-			return errors.Join(fmt.Errorf("%s is a member and should not be", m.GetNodeId()), s.removeMember(ctx, m.GetNodeId()))
+			return errors.Join(
+				fmt.Errorf("%s is a member and should not be", m.GetNodeId()),
+				s.removeMember(ctx, m.GetNodeId()),
+			)
 		}
 	}
 	for _, h := range s.members {

@@ -33,9 +33,15 @@ func Agent() []byte {
 	call := s.addState(kindLiteral, "<tool_call>")
 	think := s.literal("<think>", s.passage("thought", s.literal("</think>", s.passage("intro", call))))
 	s.keyword("@@text", s.passage("text", end))
-	// A tool's keyword votes both for reasoning and for the tool's name. The last token breaks the tie.
+	// A tool's keyword votes both for reasoning and for the tool's name. The last token breaks the
+	// tie.
 	s.edges = append(s.edges, edge{promptState, think, defaultLogit})
-	for _, tool := range [][2]string{{"Bash", "command"}, {"bash", "command"}, {"exec_command", "cmd"}, {"run_shell_command", "command"}} {
+	for _, tool := range [][2]string{
+		{"Bash", "command"},
+		{"bash", "command"},
+		{"exec_command", "cmd"},
+		{"run_shell_command", "command"},
+	} {
 		name := s.literal(fmt.Sprintf("\n{\"name\": %q, \"arguments\": {%q: \"echo", tool[0], tool[1]), command)
 		keyword := s.keyword("@@"+tool[0], think)
 		s.edges = append(s.edges, edge{keyword, name, keywordLogit}, edge{call, name, defaultLogit})

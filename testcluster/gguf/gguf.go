@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package gguf makes a tiny language model with random weights, in the file format GGUF of ggml. Real
-// model servers such as Ollama and llama.cpp load it in no time and write nonsense with it, which
-// is all that a test of a cluster needs.
+// Package gguf makes a tiny language model with random weights, in the file format GGUF of ggml.
+// Real model servers such as Ollama and llama.cpp load it in no time and write nonsense with it,
+// which is all that a test of a cluster needs.
 package gguf
 
 import (
@@ -42,9 +42,10 @@ const (
 	kindByte    int32 = 6
 )
 
-// Tiny is a whole file, of less than a megabyte, with a model of the architecture of Llama. The same seed
-// gives the same bytes on every machine. It reads any text, and writes syllables without an end: only a
-// limit ends its answers. It reads what it has written as the same tokens, and so can go on with it.
+// Tiny is a whole file, of less than a megabyte, with a model of the architecture of Llama. The
+// same seed gives the same bytes on every machine. It reads any text, and writes syllables without
+// an end: only a limit ends its answers. It reads what it has written as the same tokens, and so
+// can go on with it.
 func Tiny(seed uint64) []byte {
 	return generate(fmt.Sprintf("tiny-%d", seed), seed, dimensions{embedding, heads, forward, blocks})
 }
@@ -59,7 +60,8 @@ type dimensions struct{ embedding, heads, forward, blocks int }
 
 func generate(name string, seed uint64, d dimensions) []byte {
 	tokens, kinds, written := vocabulary()
-	return encode(llamaHeader(name, d, tokens, kinds), weights(rand.New(rand.NewPCG(seed, 0)), len(tokens), written, d)) //nolint:gosec // they are to be the same each time
+	//nolint:gosec // they are to be the same each time
+	return encode(llamaHeader(name, d, tokens, kinds), weights(rand.New(rand.NewPCG(seed, 0)), len(tokens), written, d))
 }
 
 // llamaHeader describes a model whose first three tokens are the unknown, start and end tokens.
@@ -116,8 +118,8 @@ func encode(header []field, tensors []tensor) []byte {
 
 func aligned(n int) int { return (n + alignment - 1) / alignment * alignment }
 
-// vocabulary is what every text can be read with, and syllables to write, from the token written on. Readers put a syllable
-// together from the parts before it.
+// vocabulary is what every text can be read with, and syllables to write, from the token written
+// on. Readers put a syllable together from the parts before it.
 func vocabulary() (tokens []string, kinds []int32, written int) {
 	add := func(kind int32, token string) { tokens, kinds = append(tokens, token), append(kinds, kind) }
 	add(kindUnknown, "<unk>")
@@ -157,7 +159,11 @@ type tensor struct {
 func weights(r *rand.Rand, tokens, written int, d dimensions) []tensor {
 	var all []tensor
 	matrix := func(name string, row, rows int, scale float32) tensor {
-		t := tensor{name: name + ".weight", shape: []uint64{uint64(row), uint64(rows)}, weights: make([]float32, row*rows)}
+		t := tensor{
+			name:    name + ".weight",
+			shape:   []uint64{uint64(row), uint64(rows)},
+			weights: make([]float32, row*rows),
+		}
 		for i := range t.weights {
 			t.weights[i] = scale * (2*r.Float32() - 1)
 		}

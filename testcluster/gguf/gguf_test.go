@@ -66,8 +66,8 @@ func (r reader) value(kind uint32) uint64 {
 	return 1
 }
 
-// TestTiny_Layout: the tensors lie one behind the other, aligned, up to the end of the file, and each token has its
-// row.
+// TestTiny_Layout: the tensors lie one behind the other, aligned, up to the end of the file, and
+// each token has its row.
 func TestTiny_Layout(t *testing.T) { checkLayout(t, Tiny(7)) }
 
 func TestEncoder_Layout(t *testing.T) { checkLayout(t, Encoder(7)) }

@@ -8,7 +8,8 @@ import (
 	"strings"
 )
 
-// scriptedTemplate is ChatML with reasoning and JSON tool calls. llama.cpp derives its parsers from it.
+// scriptedTemplate is ChatML with reasoning and JSON tool calls. llama.cpp derives its parsers from
+// it.
 const scriptedTemplate = `{% if tools %}<|im_start|>system
 Tools: {{ tools | tojson }}<|im_end|>
 {% endif %}{% for message in messages %}<|im_start|>{{ message.role }}
@@ -57,7 +58,8 @@ func Scripted() []byte {
 	return s.encode(scriptedTemplate)
 }
 
-// newScript returns a script with only the control and byte tokens, and the state that ends a response.
+// newScript returns a script with only the control and byte tokens, and the state that ends a
+// response.
 func newScript() (s *script, end int) {
 	s = &script{states: promptState + 1}
 	s.addTokens(promptState, kindUnknown, "<unk>")
@@ -92,7 +94,8 @@ const (
 	passageWords            = 12
 	// promptState is the state after any token that is not in the script.
 	promptState = bias + 1
-	// Continuing the script beats a keyword, which beats the default, by more than any sampler bridges.
+	// Continuing the script beats a keyword, which beats the default, by more than any sampler
+	// bridges.
 	defaultLogit, keywordLogit, nextLogit = 30, 60, 100
 )
 
@@ -165,7 +168,8 @@ func (s *script) tensors() []tensor {
 		}
 	}
 
-	// The first head attends to the keyword of highest priority, and adds its state to every later token.
+	// The first head attends to the keyword of highest priority, and adds its state to every later
+	// token.
 	query, key := matrix("blk.0.attn_q", scriptWidth), matrix("blk.0.attn_k", scriptWidth)
 	value, result := matrix("blk.0.attn_v", scriptWidth), matrix("blk.0.attn_output", scriptWidth)
 	query[scriptHead-1][bias] = 8 // cancels the division by the square root of the head size
@@ -178,7 +182,11 @@ func (s *script) tensors() []tensor {
 	}
 	// An embedding's root mean square is 1/8, so these norms leave it unchanged.
 	for _, name := range []string{"blk.0.attn_norm", "blk.0.ffn_norm", "output_norm"} {
-		all = append(all, tensor{name + ".weight", []uint64{scriptWidth}, slices.Repeat([]float32{1.0 / 8}, scriptWidth)})
+		all = append(all, tensor{
+			name + ".weight",
+			[]uint64{scriptWidth},
+			slices.Repeat([]float32{1.0 / 8}, scriptWidth),
+		})
 	}
 	return all
 }

@@ -41,7 +41,8 @@ func render(t *testing.T, flags string) manifests {
 	}
 }
 
-// dig follows a dotted path of keys and indexes, also into text that is YAML. A slash stands for a dot in a key.
+// dig follows a dotted path of keys and indexes, also into text that is YAML. A slash stands for a
+// dot in a key.
 func dig(value any, path string) any {
 	for key := range strings.SplitSeq(path, ".") {
 		if text, ok := value.(string); ok {
@@ -83,7 +84,8 @@ const (
 	config  = "ConfigMap/llm data.hanode/yaml"
 	witness = "StatefulSet/llm-witness spec.template."
 	absent  = "<nil>"
-	// stopSeconds is the gate's stop timeout, which includes the drain and the handoff, and the margin for killing the model server.
+	// stopSeconds is the gate's stop timeout, which includes the drain and the handoff, and the
+	// margin for killing the model server.
 	stopSeconds = max(150, hastate.MaxStopDrainMillis/1000+5) + 5
 )
 
@@ -94,7 +96,8 @@ func TestChart_Lint(t *testing.T) {
 	run(t, "helm", "lint", "--strict", chart, "-f", chart+"/values-ollama.yaml")
 }
 
-// TestChart_Values also has hanode check each configuration, with a certificate for the chart's names.
+// TestChart_Values also has hanode check each configuration, with a certificate for the chart's
+// names.
 func TestChart_Values(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -116,71 +119,137 @@ func TestChart_Values(t *testing.T) {
 		"defaults": {"", map[string]any{
 			pod + "terminationGracePeriodSeconds": 5 + stopSeconds + 10 + 5,
 			pod + "affinity.podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution.0.topologyKey": "kubernetes.io/hostname",
-			pod + "volumes.2.secret.secretName":                      "llm-tls",
-			"PodDisruptionBudget/llm spec.maxUnavailable":            1,
-			"Service/llm-nodes spec.publishNotReadyAddresses":        true,
-			"Job/llm-remove spec.template.spec.containers.0.command": "[/usr/local/bin/hactl member retire llm-3 llm-4 llm-witness-0 --yes --timeout=255s]",
-			"Job/llm-demote kind":                                    absent, "ServiceMonitor/llm kind": absent, "Certificate/llm kind": absent, config + ".backup": absent,
+			pod + "volumes.2.secret.secretName":               "llm-tls",
+			"PodDisruptionBudget/llm spec.maxUnavailable":     1,
+			"Service/llm-nodes spec.publishNotReadyAddresses": true,
+			"Job/llm-remove spec.template.spec.containers.0.command": "[/usr/local/bin/hactl member retire llm-3 " +
+				"llm-4 llm-witness-0 --yes --timeout=255s]",
+			"Job/llm-demote kind":     absent,
+			"ServiceMonitor/llm kind": absent,
+			"Certificate/llm kind":    absent,
+			config + ".backup":        absent,
 		}},
 		"vllm": {"-f " + chart + "/values-vllm.yaml", map[string]any{
-			server + "args.0": "vllm", server + "securityContext.runAsNonRoot": true, config + ".instances.0.kind": "vllm",
-			config + ".child.stop_timeout": "35s", pod + "terminationGracePeriodSeconds": 5 + stopSeconds + 35 + 5, pod + "volumes.3.name": "shm",
-			server + "env.4.name": "HOME", server + "env.5.name": "USER", "StatefulSet/llm spec.volumeClaimTemplates.1.metadata.name": "models",
-			config + ".gate.resume": "always", config + ".gate.balance": "spread", config + ".gate.warm": true, config + ".gate.api_keys_file": "/etc/hanode/api-keys/keys",
+			server + "args.0":                                           "vllm",
+			server + "securityContext.runAsNonRoot":                     true,
+			config + ".instances.0.kind":                                "vllm",
+			config + ".child.stop_timeout":                              "35s",
+			pod + "terminationGracePeriodSeconds":                       5 + stopSeconds + 35 + 5,
+			pod + "volumes.3.name":                                      "shm",
+			server + "env.4.name":                                       "HOME",
+			server + "env.5.name":                                       "USER",
+			"StatefulSet/llm spec.volumeClaimTemplates.1.metadata.name": "models",
+			config + ".gate.resume":                                     "always",
+			config + ".gate.balance":                                    "spread",
+			config + ".gate.warm":                                       true,
+			config + ".gate.api_keys_file":                              "/etc/hanode/api-keys/keys",
 		}},
-		"ollama and a witness": {"-f " + chart + "/values-ollama.yaml --set runtimeClassName=nvidia,server.instance.group=chat", map[string]any{
-			"ConfigMap/llm data.bootstrap-expect": 3, pod + "runtimeClassName": "nvidia", "StatefulSet/llm-witness spec.volumeClaimTemplates.1": absent,
-			witness + "spec.runtimeClassName": absent, witness + "spec.tolerations": absent, witness + "spec.containers.0.resources.limits": absent,
-			"Job/llm-prepare spec.template.spec.containers.0.args": "[llm-2 llm-3 llm-4]",
-		}},
-		"assigned user": {"--set server.securityContext.runAsUser=null,podSecurityContext.fsGroup=null,enabled=true", map[string]any{
-			pod + "initContainers.0.securityContext.runAsUser": absent, pod + "securityContext.fsGroup": absent, server + "env.4.name": "HOME",
-			"Deployment/llm-updater spec.template.spec.containers.0.securityContext.runAsUser": absent,
-		}},
-		"root keeps its home": {"--set server.securityContext.runAsUser=0,server.securityContext.runAsNonRoot=false", map[string]any{
-			pod + "initContainers.0.securityContext.runAsUser": 65532, server + "env.4": absent,
-		}},
+		"ollama and a witness": {
+			"-f " + chart + "/values-ollama.yaml --set runtimeClassName=nvidia,server.instance.group=chat",
+			map[string]any{
+				"ConfigMap/llm data.bootstrap-expect":                  3,
+				pod + "runtimeClassName":                               "nvidia",
+				"StatefulSet/llm-witness spec.volumeClaimTemplates.1":  absent,
+				witness + "spec.runtimeClassName":                      absent,
+				witness + "spec.tolerations":                           absent,
+				witness + "spec.containers.0.resources.limits":         absent,
+				"Job/llm-prepare spec.template.spec.containers.0.args": "[llm-2 llm-3 llm-4]",
+			},
+		},
+		"assigned user": {
+			"--set server.securityContext.runAsUser=null,podSecurityContext.fsGroup=null,enabled=true",
+			map[string]any{
+				pod + "initContainers.0.securityContext.runAsUser": absent,
+				pod + "securityContext.fsGroup":                    absent,
+				server + "env.4.name":                              "HOME",
+				"Deployment/llm-updater spec.template.spec.containers.0.securityContext.runAsUser": absent,
+			},
+		},
+		"root keeps its home": {
+			"--set server.securityContext.runAsUser=0,server.securityContext.runAsNonRoot=false",
+			map[string]any{
+				pod + "initContainers.0.securityContext.runAsUser": 65532, server + "env.4": absent,
+			},
+		},
 		"long responses": {"--set config.gate.stop_timeout=0.5h1m30s500ms", map[string]any{
 			pod + "terminationGracePeriodSeconds":                      5 + stopSeconds - 150 + 1891 + 10 + 5,
 			"Job/llm-remove spec.template.spec.containers.0.command.7": "--timeout=1996s",
 		}},
-		"no wait for responses": {"--set config.gate.stop_timeout=0", map[string]any{pod + "terminationGracePeriodSeconds": 5 + stopSeconds + 10 + 5}},
+		"no wait for responses": {
+			"--set config.gate.stop_timeout=0",
+			map[string]any{pod + "terminationGracePeriodSeconds": 5 + stopSeconds + 10 + 5},
+		},
 		"ephemeral models": {"--set models.size=1Gi,models.ephemeral=true", map[string]any{
-			"StatefulSet/llm spec.volumeClaimTemplates.1": absent, pod + "volumes.4.ephemeral.volumeClaimTemplate.spec.resources.requests.storage": "1Gi",
+			"StatefulSet/llm spec.volumeClaimTemplates.1":                                   absent,
+			pod + "volumes.4.ephemeral.volumeClaimTemplate.spec.resources.requests.storage": "1Gi",
 		}},
 		"shared models": {"--set models.existingClaim=weights", map[string]any{
-			pod + "volumes.4.persistentVolumeClaim.claimName": "weights", server + "volumeMounts.5.mountPath": "/models",
+			pod + "volumes.4.persistentVolumeClaim.claimName": "weights",
+			server + "volumeMounts.5.mountPath":               "/models",
 		}},
-		"readiness of 0.2.0": {"--set readinessProbe.httpGet.path=/readyz", map[string]any{server + "readinessProbe.httpGet.path": "/readyz?budget=true"}},
-		"image of 0.2.0":     {"--set image.tag=0.2.0", map[string]any{"Deployment/llm-updater kind": absent, "StatefulSet/llm spec.updateStrategy": absent}},
-		"separate backup credentials": {"--set backup.s3.credentialsSecretName=s3,backup.s3.credentialsForBackupsOnly=true", map[string]any{
-			server + "env.4.name": "HANODE_S3_CREDENTIALS_FILE",
-		}},
-		"five in plaintext": {"--set replicas=5,tls.mode=none,antiAffinity.mode=preferred,podDisruptionBudget.enabled=false", map[string]any{
-			"ConfigMap/llm data.bootstrap-expect": 5, config + ".tls": absent, "PodDisruptionBudget/llm kind": absent,
-			pod + "affinity.podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution": absent,
-		}},
+		"readiness of 0.2.0": {
+			"--set readinessProbe.httpGet.path=/readyz",
+			map[string]any{server + "readinessProbe.httpGet.path": "/readyz?budget=true"},
+		},
+		"image of 0.2.0": {
+			"--set image.tag=0.2.0",
+			map[string]any{"Deployment/llm-updater kind": absent, "StatefulSet/llm spec.updateStrategy": absent},
+		},
+		"separate backup credentials": {
+			"--set backup.s3.credentialsSecretName=s3,backup.s3.credentialsForBackupsOnly=true",
+			map[string]any{
+				server + "env.4.name": "HANODE_S3_CREDENTIALS_FILE",
+			},
+		},
+		"five in plaintext": {
+			"--set replicas=5,tls.mode=none,antiAffinity.mode=preferred,podDisruptionBudget.enabled=false",
+			map[string]any{
+				"ConfigMap/llm data.bootstrap-expect": 5,
+				config + ".tls":                       absent,
+				"PodDisruptionBudget/llm kind":        absent,
+				pod + "affinity.podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution": absent,
+			},
+		},
 		"cert-manager and HTTPS": {"--set tls.mode=certManager,service.tlsSecretName=web", map[string]any{
-			"Certificate/llm spec.issuerRef.name": "llm-ca", "Issuer/llm-ca spec.ca.secretName": "llm-ca", "Certificate/llm spec.uris": "[hastate://role/node]",
-			config + ".allow_plaintext": false, pod + "volumes.3.secret.secretName": "web", "Certificate/llm-app-gate kind": absent,
+			"Certificate/llm spec.issuerRef.name": "llm-ca",
+			"Issuer/llm-ca spec.ca.secretName":    "llm-ca",
+			"Certificate/llm spec.uris":           "[hastate://role/node]",
+			config + ".allow_plaintext":           false,
+			pod + "volumes.3.secret.secretName":   "web",
+			"Certificate/llm-app-gate kind":       absent,
 		}},
 		"a sidecar's certificate": {"--set tls.mode=certManager,tls.certManager.appGate=true", map[string]any{
-			"Certificate/llm-app-gate spec.secretName": "llm-app-gate", "Certificate/llm-app-gate spec.issuerRef.name": "llm-ca",
-			"Certificate/llm-app-gate spec.uris": "[hastate://role/gate]", "Certificate/llm-app-gate spec.usages": "[digital signature client auth]",
+			"Certificate/llm-app-gate spec.secretName":     "llm-app-gate",
+			"Certificate/llm-app-gate spec.issuerRef.name": "llm-ca",
+			"Certificate/llm-app-gate spec.uris":           "[hastate://role/gate]",
+			"Certificate/llm-app-gate spec.usages":         "[digital signature client auth]",
 		}},
-		"own issuer": {"--set tls.mode=certManager,tls.secretName=nodes,tls.certManager.issuerRef.name=corp", map[string]any{
-			"Certificate/llm spec.issuerRef.name": "corp", "Issuer/llm-ca kind": absent,
-			"Certificate/llm spec.secretName": "nodes", pod + "volumes.2.secret.secretName": "nodes",
-		}},
-		"backups kept for 1w": {"--set backup.enabled=true,backup.existingClaim=b,backup.maxAge=1w", map[string]any{config + ".backup.max_age": "1w"}},
-		"backups kept for 1y": {"--set backup.enabled=true,backup.existingClaim=b,backup.maxAge=1y", map[string]any{config + ".backup.max_age": "1y"}},
+		"own issuer": {
+			"--set tls.mode=certManager,tls.secretName=nodes,tls.certManager.issuerRef.name=corp",
+			map[string]any{
+				"Certificate/llm spec.issuerRef.name": "corp", "Issuer/llm-ca kind": absent,
+				"Certificate/llm spec.secretName": "nodes", pod + "volumes.2.secret.secretName": "nodes",
+			},
+		},
+		"backups kept for 1w": {
+			"--set backup.enabled=true,backup.existingClaim=b,backup.maxAge=1w",
+			map[string]any{config + ".backup.max_age": "1w"},
+		},
+		"backups kept for 1y": {
+			"--set backup.enabled=true,backup.existingClaim=b,backup.maxAge=1y",
+			map[string]any{config + ".backup.max_age": "1y"},
+		},
 		"backups and monitoring": {
 			"--set backup.enabled=true,backup.s3.url=s3://bucket/prod,backup.s3.endpoint=http://127.0.0.1:1,backup.s3.region=test,backup.s3.credentialsSecretName=s3," +
 				"backup.maxAge=30d,serviceMonitor.enabled=true,serviceMonitor.server=true,config.gate.resume=same,config.gate.limits.kept_bytes=134217728",
 			map[string]any{
-				config + ".backup.to": "s3://bucket/prod", config + ".gate.resume": "same", config + ".gate.protect": true, pod + "volumes.3.secret.secretName": "s3",
+				config + ".backup.to":                                           "s3://bucket/prod",
+				config + ".gate.resume":                                         "same",
+				config + ".gate.protect":                                        true,
+				pod + "volumes.3.secret.secretName":                             "s3",
 				"ServiceMonitor/llm spec.endpoints.0.relabelings.0.replacement": "ai/llm",
-				"ServiceMonitor/llm spec.endpoints.1.path":                      "/metrics/server", server + "env.4.name": "AWS_SHARED_CREDENTIALS_FILE",
+				"ServiceMonitor/llm spec.endpoints.1.path":                      "/metrics/server",
+				server + "env.4.name":                                           "AWS_SHARED_CREDENTIALS_FILE",
 			},
 		},
 	} {
@@ -197,14 +266,33 @@ func TestChart_Values(t *testing.T) {
 	}
 }
 
-// checkConfig runs hanode config check as the last pod would run hanode. dir has the binary and the certificates.
+// checkConfig runs hanode config check as the last pod would run hanode. dir has the binary and the
+// certificates.
 func checkConfig(t *testing.T, m manifests, dir string) {
 	t.Helper()
 	file := filepath.Join(t.TempDir(), "hanode.yaml")
-	local := strings.NewReplacer("/etc/hanode/config/hanode.yaml", file, "/var/lib/hanode", dir, "/etc/hanode/tls/ca.crt", dir+"/ca.pem",
-		"/etc/hanode/tls/tls.crt", dir+"/llm.pem", "/etc/hanode/tls/tls.key", dir+"/llm.key",
-		"/etc/hanode/gate-tls/tls.crt", dir+"/llm.pem", "/etc/hanode/gate-tls/tls.key", dir+"/llm.key",
-		"/etc/hanode/api-keys", dir, "$(POD_NAME)", "llm-4", "$(POD_IP)", "127.0.0.1")
+	local := strings.NewReplacer(
+		"/etc/hanode/config/hanode.yaml",
+		file,
+		"/var/lib/hanode",
+		dir,
+		"/etc/hanode/tls/ca.crt",
+		dir+"/ca.pem",
+		"/etc/hanode/tls/tls.crt",
+		dir+"/llm.pem",
+		"/etc/hanode/tls/tls.key",
+		dir+"/llm.key",
+		"/etc/hanode/gate-tls/tls.crt",
+		dir+"/llm.pem",
+		"/etc/hanode/gate-tls/tls.key",
+		dir+"/llm.key",
+		"/etc/hanode/api-keys",
+		dir,
+		"$(POD_NAME)",
+		"llm-4",
+		"$(POD_IP)",
+		"127.0.0.1",
+	)
 	if err := os.WriteFile(file, []byte(local.Replace(fmt.Sprint(m.get(config)))), 0o600); err != nil {
 		t.Fatal(err)
 	}

@@ -16,7 +16,8 @@ import (
 
 var (
 	inCluster = flag.Bool("cluster", false, "set by run.sh: kubectl and helm reach a cluster that this test may change")
-	only      = flag.String("steps", "", "steps to run, comma-separated (default: all); those before from-0.2.0 need install")
+	only      = flag.String("steps", "",
+		"steps to run, comma-separated (default: all); those before from-0.2.0 need install")
 )
 
 func TestKubernetes(t *testing.T) {
@@ -48,7 +49,14 @@ func TestKubernetes(t *testing.T) {
 		}
 		if !t.Run(step.name, step.run) {
 			nodeLogs := []string{"logs", "-l", "statefulset.kubernetes.io/pod-name", "--prefix", "--tail", "100"}
-			for _, args := range [][]string{{"get", "pods,pvc,jobs", "-o", "wide"}, {"events", "--types", "Warning"}, updaterLog, nodeLogs, hactl("status"), hactl("history")} {
+			for _, args := range [][]string{
+				{"get", "pods,pvc,jobs", "-o", "wide"},
+				{"events", "--types", "Warning"},
+				updaterLog,
+				nodeLogs,
+				hactl("status"),
+				hactl("history"),
+			} {
 				out, err := try(t, "", "kubectl", args...)
 				t.Logf("kubectl %v: %v\n%s", args, err, out)
 			}
@@ -77,9 +85,13 @@ func (r *release) installChart(t *testing.T, dir string, args ...string) {
 		t.Fatal(err)
 	}
 	// Create the Secret with the commands that the chart prints.
-	_, commands, _ := strings.Cut(run(t, "helm", append([]string{"install", "llm", dir, "-f", "values.yaml"}, args...)...), "If it does not exist yet:")
+	_, commands, _ := strings.Cut(
+		run(t, "helm", append([]string{"install", "llm", dir, "-f", "values.yaml"}, args...)...),
+		"If it does not exist yet:",
+	)
 	run(t, "sh", "-ec", `cd "$0"`+commands, t.TempDir())
-	r.url = "http://" + run(t, "kubectl", "get", "service", "llm", "-o", "jsonpath={.spec.clusterIP}:{.spec.ports[0].port}")
+	r.url = "http://" +
+		run(t, "kubectl", "get", "service", "llm", "-o", "jsonpath={.spec.clusterIP}:{.spec.ports[0].port}")
 	r.settled(t, 3)
 	run(t, "kubectl", hactl("session", "put", "kept", "written before the first restart")...)
 	run(t, "kubectl", hactl("backup", "now")...)
@@ -204,7 +216,8 @@ func customResources(t *testing.T) {
 	t.Helper()
 	run(t, "kubectl", "create", "-f", os.Getenv("WORK")+"/state/crds")
 	run(t, "kubectl", "wait", "--for", "condition=Established", "crd", "--all")
-	objects := run(t, "helm", "template", "vllm", chart, "-f", chart+"/values-vllm.yaml", "--set", "tls.mode=certManager,serviceMonitor.enabled=true")
+	objects := run(t, "helm", "template", "vllm", chart, "-f", chart+"/values-vllm.yaml", "--set",
+		"tls.mode=certManager,serviceMonitor.enabled=true")
 	out, err := try(t, objects, "kubectl", "create", "--dry-run=server", "--validate=strict", "-f", "-")
 	if err != nil {
 		t.Error(err)
@@ -243,9 +256,22 @@ func exampleServer(t *testing.T) {
 	t.Helper()
 	run(t, "helm", "uninstall", "llm", "--wait")
 	run(t, "kubectl", "get", "pvc", "data-llm-0", "data-llm-1")
-	run(t, "helm", "install", "demo", chart, "--wait", "--timeout", "3m", "--set", "tls.mode=none,antiAffinity.mode=preferred,server.resources.requests.cpu=100m,server.resources.requests.memory=256Mi",
-		"--set", "image.repository=localhost/hastate,image.tag=test,image.pullPolicy=Never")
-	url := "http://" + run(t, "kubectl", "get", "service", "demo", "-o", "jsonpath={.spec.clusterIP}:{.spec.ports[0].port}")
+	run(
+		t,
+		"helm",
+		"install",
+		"demo",
+		chart,
+		"--wait",
+		"--timeout",
+		"3m",
+		"--set",
+		"tls.mode=none,antiAffinity.mode=preferred,server.resources.requests.cpu=100m,server.resources.requests.memory=256Mi",
+		"--set",
+		"image.repository=localhost/hastate,image.tag=test,image.pullPolicy=Never",
+	)
+	url := "http://" +
+		run(t, "kubectl", "get", "service", "demo", "-o", "jsonpath={.spec.clusterIP}:{.spec.ports[0].port}")
 	eventually(t, func() error { return complete(t.Context(), newClient(false), url) })
 	run(t, "kubectl", "exec", "demo-0", "-c", "server", "--", "/hastate/hactl", "switchover")
 }

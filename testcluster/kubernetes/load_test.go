@@ -25,7 +25,12 @@ const (
 // complete streams one chat completion. A POST without an idempotency key is retried by nobody
 // once it may have reached a server.
 func complete(ctx context.Context, client *http.Client, url string) error {
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, url+"/v1/chat/completions", strings.NewReader(completion))
+	req, err := http.NewRequestWithContext(
+		ctx,
+		http.MethodPost,
+		url+"/v1/chat/completions",
+		strings.NewReader(completion),
+	)
 	if err != nil {
 		return err
 	}
@@ -75,7 +80,8 @@ func (r *release) underLoad(t *testing.T, step func()) {
 				if err != nil {
 					failed++
 					if failed <= 5 {
-						t.Errorf("request of %s failed after %v: %v", start.Format("15:04:05.000"), time.Since(start), err)
+						t.Errorf("request of %s failed after %v: %v",
+							start.Format("15:04:05.000"), time.Since(start), err)
 					}
 				}
 				mu.Unlock()

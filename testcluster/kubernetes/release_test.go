@@ -76,7 +76,8 @@ func startUpgrade(t *testing.T, args ...string) {
 	run(t, "helm", append([]string{"upgrade", "llm", chart, "--reuse-values"}, args...)...)
 }
 
-// settled waits until exactly n pods are ready voters of the same cluster as before, and returns the primary.
+// settled waits until exactly n pods are ready voters of the same cluster as before, and returns
+// the primary.
 func (r *release) settled(t *testing.T, n int) (primary string) {
 	t.Helper()
 	var want []string
@@ -102,7 +103,8 @@ func (r *release) settled(t *testing.T, n int) (primary string) {
 			}
 		}
 		if !slices.Equal(voters, want) || len(status.GetMembers()) != n || len(status.GetInstances()) != n-r.witnesses {
-			return fmt.Errorf("want the members %v, have %v with the instances %v", want, status.GetMembers(), status.GetInstances())
+			return fmt.Errorf("want the members %v, have %v with the instances %v",
+				want, status.GetMembers(), status.GetInstances())
 		}
 		if id := status.GetHeader().GetClusterId(); r.cluster == "" {
 			r.cluster = id

@@ -34,7 +34,18 @@ func wantOutput(t *testing.T, want string, kubectl ...string) {
 // wantHalted waits until the newest updater has replaced a pod and waits for it.
 func wantHalted(t *testing.T, pod string) {
 	t.Helper()
-	updaters := strings.Fields(run(t, "kubectl", "get", "pods", "-l", "app.kubernetes.io/component=updater", "--sort-by", ".metadata.creationTimestamp", "-o", "name"))
+	updaters := strings.Fields(run(
+		t,
+		"kubectl",
+		"get",
+		"pods",
+		"-l",
+		"app.kubernetes.io/component=updater",
+		"--sort-by",
+		".metadata.creationTimestamp",
+		"-o",
+		"name",
+	))
 	wantOutput(t, "yet: "+pod+" or its model server is not ready", "logs", updaters[len(updaters)-1])
 }
 
@@ -81,7 +92,8 @@ func (r *release) deadServers(t *testing.T) {
 			wantUnready(t, standbys[0])
 			wantUnready(t, standbys[1])
 		})
-		run(t, "kubectl", "wait", "--for", "condition=Available=false", "deployment/llm-updater") // it has seen the dead servers
+		// It has seen the dead servers.
+		run(t, "kubectl", "wait", "--for", "condition=Available=false", "deployment/llm-updater")
 		run(t, "kubectl", "rollout", "restart", "statefulset/llm")
 		awaitUpdate(t)
 		r.settled(t, 3)
@@ -96,22 +108,25 @@ func (r *release) restart(t *testing.T) {
 	r.underLoad(t, func() {
 		run(t, "kubectl", "rollout", "restart", "statefulset,deployment", "-l", "app.kubernetes.io/instance=llm")
 		awaitUpdate(t)
-		if slices.ContainsFunc(pods(t, ".metadata.uid"), func(uid string) bool { return slices.Contains(before, uid) }) {
+		if slices.ContainsFunc(pods(t,
+			".metadata.uid"), func(uid string) bool { return slices.Contains(before, uid) }) {
 			t.Error("rollout status succeeded before all pods were replaced")
 		}
 		r.settled(t, 3)
 	})
 }
 
-// wantClaimsKept renders the release without a cluster and runs its hook, as Argo CD does. The values ask
-// for other claims than the StatefulSet has.
+// wantClaimsKept renders the release without a cluster and runs its hook, as Argo CD does. The
+// values ask for other claims than the StatefulSet has.
 func wantClaimsKept(t *testing.T) {
 	t.Helper()
 	values := run(t, "helm", "get", "values", "llm", "-o", "yaml")
 	apply := func(template, set string, kubectl ...string) {
-		objects, err := try(t, values, "helm", "template", "llm", chart, "-f", "-", "--set", set, "--show-only", "templates/"+template)
+		objects, err := try(t, values, "helm", "template", "llm", chart, "-f", "-", "--set", set, "--show-only",
+			"templates/"+template)
 		if template == "updater.yaml" {
-			hooks := slices.DeleteFunc(strings.Split(objects, "---\n"), func(object string) bool { return !strings.Contains(object, "helm.sh/hook") })
+			hooks := slices.DeleteFunc(strings.Split(objects,
+				"---\n"), func(object string) bool { return !strings.Contains(object, "helm.sh/hook") })
 			objects = strings.Join(hooks, "---\n")
 		}
 		if err == nil {
@@ -138,7 +153,8 @@ func wantClaimsKept(t *testing.T) {
 func (r *release) fromRelease(t *testing.T) {
 	t.Helper()
 	*r = release{}
-	r.installChart(t, os.Getenv("WORK")+"/state/released/deploy/helm/hastate", "--set", "image.repository=localhost/released")
+	r.installChart(t, os.Getenv("WORK")+"/state/released/deploy/helm/hastate", "--set",
+		"image.repository=localhost/released")
 	r.underLoad(t, func() {
 		upgrade(t)
 		r.settled(t, 3)
@@ -166,7 +182,8 @@ func (r *release) witness(t *testing.T) {
 	run(t, "kubectl", "get", "pvc", "models-llm-0", "models-llm-1")
 	primary := r.settled(t, 3)
 	standby := map[string]string{"llm-0": "llm-1", "llm-1": "llm-0"}[primary]
-	wantOutput(t, "vllm:num_requests_running", "get", "--raw", "/api/v1/namespaces/default/pods/"+primary+":7101/proxy/metrics/server")
+	wantOutput(t, "vllm:num_requests_running", "get", "--raw",
+		"/api/v1/namespaces/default/pods/"+primary+":7101/proxy/metrics/server")
 	r.underLoad(t, func() {
 		wantKept(t, []string{primary, "llm-witness-0"}, func() {
 			startUpgrade(t, "--set", "server.command={/fakeengine,-no-such-flag},config.log.format=json")

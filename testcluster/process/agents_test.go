@@ -21,10 +21,11 @@ import (
 	"github.com/hastate/hastate/testcluster/gguf"
 )
 
-var agentsPython = flag.String("agents-python", "", "Python with the OpenAI Agents SDK; empty: TestAgentConversations is skipped")
+var agentsPython = flag.String("agents-python", "",
+	"Python with the OpenAI Agents SDK; empty: TestAgentConversations is skipped")
 
-// TestAgentConversations kills the primary's host five times, each time while it serves a request of both
-// agents in python/tests/agents_sdk.py. They use the gate of a witness, and do not retry.
+// TestAgentConversations kills the primary's host five times, each time while it serves a request
+// of both agents in python/tests/agents_sdk.py. They use the gate of a witness, and do not retry.
 func TestAgentConversations(t *testing.T) {
 	if *agentsPython == "" || *llamaServerPath == "" {
 		t.Skip("it needs the SDK and llama.cpp: use make test-agents")
@@ -37,7 +38,8 @@ func TestAgentConversations(t *testing.T) {
 		}
 		return path
 	}
-	weights, keys := write("scripted.gguf", gguf.Scripted()), write("keys", []byte("alice: key-of-alice\nbob: key-of-bob\n"))
+	weights, keys := write("scripted.gguf", gguf.Scripted()), write("keys",
+		[]byte("alice: key-of-alice\nbob: key-of-bob\n"))
 	gate, relays := "", map[string]*stallingRelay{}
 	c := newCluster(t, options{profile: election.Wan.Name, nodeArgs: func(id string) []string {
 		at := addresses(t, 2)
@@ -48,9 +50,34 @@ func TestAgentConversations(t *testing.T) {
 		}
 		relays[id] = newStallingRelay(t, at[1])
 		_, port, _ := net.SplitHostPort(at[1])
-		return append(args, "--instance-kind", "llamacpp", "--instance-target", "http://"+at[1], "--instance-address", relays[id].Listener.Addr().String(),
-			"--", "env", serverMark+at[1], "HOME="+dir, *llamaServerPath, "--model", weights, "--alias", "scripted", "--port", port,
-			"--metrics", "--offline", "--threads", "1", "--parallel", "3", "--ctx-size", "24576")
+		return append(
+			args,
+			"--instance-kind",
+			"llamacpp",
+			"--instance-target",
+			"http://"+at[1],
+			"--instance-address",
+			relays[id].Listener.Addr().String(),
+			"--",
+			"env",
+			serverMark+at[1],
+			"HOME="+dir,
+			*llamaServerPath,
+			"--model",
+			weights,
+			"--alias",
+			"scripted",
+			"--port",
+			port,
+			"--metrics",
+			"--offline",
+			"--threads",
+			"1",
+			"--parallel",
+			"3",
+			"--ctx-size",
+			"24576",
+		)
 	}})
 	c.ready(2)
 	primary, epoch := c.serving(0)
@@ -58,7 +85,8 @@ func TestAgentConversations(t *testing.T) {
 	ha := hactl{t, []string{"--endpoints", endpoints}}
 	ha.ok("group", "set", "--max-failovers", "0")
 	agents := start(t, proc.Spec{Name: "agents", Path: "env", Args: []string{
-		"PYTHONPATH=../../python/src", "OPENAI_AGENTS_DISABLE_TRACING=1", "no_proxy=*", *agentsPython, "../../python/tests/agents_sdk.py", gate, endpoints, dir,
+		"PYTHONPATH=../../python/src", "OPENAI_AGENTS_DISABLE_TRACING=1", "no_proxy=*", *agentsPython,
+		"../../python/tests/agents_sdk.py", gate, endpoints, dir,
 	}})
 	for round := range 5 {
 		eventually(t, "a standby", func() error { return checkStandby(t, c.but(primary, c.host("n3"))[0]) })

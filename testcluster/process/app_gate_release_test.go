@@ -30,13 +30,17 @@ func testMixedAppGate(t *testing.T, with release) {
 	programs := buildRelease(t, with)
 	t.Parallel() // after the build, which would starve the clusters of other tests
 	old := filepath.Join(programs, "hanode")
-	for name, use := range map[string]struct{ members, gate string }{"old gate": {hanodePath, old}, "old members": {old, hanodePath}} {
+	for name, use := range map[string]struct{ members, gate string }{
+		"old gate":    {hanodePath, old},
+		"old members": {old, hanodePath},
+	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			apis := addresses(t, 2)
 			engines := map[string]*proc.Process{}
 			f := initFleet(t, filepath.Join(programs, "hactl"), 2,
-				fmt.Sprintf("{chat: {preset: vllm, names: [fake-1b, gpt-4o], urls: ['http://%s', 'http://%s']}}", apis[0], apis[1]))
+				fmt.Sprintf("{chat: {preset: vllm, names: [fake-1b, gpt-4o], urls: ['http://%s', 'http://%s']}}",
+					apis[0], apis[1]))
 			for _, api := range apis {
 				engines[api] = start(t, proc.Spec{Name: "server " + api, Path: enginePath, Args: []string{
 					"-dialect", "vllm", "-http", api, "-control", "127.0.0.1:0", "-tokens-per-second", "20",
@@ -69,7 +73,8 @@ func testMixedAppGate(t *testing.T, with release) {
 
 // streamAlias returns the text of a whole stream. It calls begun at the first event.
 func streamAlias(t *testing.T, f localFleet, url string, begun func()) (text string) {
-	res, err := f.send(t, http.MethodPost, url, `{"model":"gpt-4o","prompt":"Once upon a time","max_tokens":60,"temperature":0,"stream":true}`)
+	res, err := f.send(t, http.MethodPost, url,
+		`{"model":"gpt-4o","prompt":"Once upon a time","max_tokens":60,"temperature":0,"stream":true}`)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -16,15 +16,16 @@ import (
 	"time"
 )
 
-// application is a coding agent. Its command runs one prompt without a terminal, and prints JSON events.
+// application is a coding agent. Its command runs one prompt without a terminal, and prints JSON
+// events.
 type application struct {
 	name string
 	// hidesReasoning is true if it does not print the model's reasoning.
 	hidesReasoning bool
 	// command starts with a path in node_modules. The prompt is appended.
 	command []string
-	// configure returns its environment, and its files by their paths in the home directory. The idle
-	// timeout is in milliseconds, and empty for the application's default.
+	// configure returns its environment, and its files by their paths in the home directory. The
+	// idle timeout is in milliseconds, and empty for the application's default.
 	configure func(url, key, idle string) (env []string, files map[string]string)
 }
 
@@ -44,9 +45,16 @@ var applications = []application{
 		},
 		configure: func(url, key, idle string) ([]string, map[string]string) {
 			return []string{
-				"ANTHROPIC_BASE_URL=" + url, "ANTHROPIC_AUTH_TOKEN=" + key, "ANTHROPIC_MODEL=" + realModel, "ANTHROPIC_DEFAULT_HAIKU_MODEL=" + realModel,
-				"CLAUDE_CODE_DISABLE_NONESSENTIAL_TRAFFIC=1", "DISABLE_AUTOUPDATER=1", "DISABLE_TELEMETRY=1", "CLAUDE_CODE_MAX_CONTEXT_TOKENS=131072",
-				unlessEmpty(idle, "CLAUDE_STREAM_IDLE_TIMEOUT_MS="), unlessEmpty(idle, "CLAUDE_BYTE_STREAM_IDLE_TIMEOUT_MS="),
+				"ANTHROPIC_BASE_URL=" + url,
+				"ANTHROPIC_AUTH_TOKEN=" + key,
+				"ANTHROPIC_MODEL=" + realModel,
+				"ANTHROPIC_DEFAULT_HAIKU_MODEL=" + realModel,
+				"CLAUDE_CODE_DISABLE_NONESSENTIAL_TRAFFIC=1",
+				"DISABLE_AUTOUPDATER=1",
+				"DISABLE_TELEMETRY=1",
+				"CLAUDE_CODE_MAX_CONTEXT_TOKENS=131072",
+				unlessEmpty(idle, "CLAUDE_STREAM_IDLE_TIMEOUT_MS="),
+				unlessEmpty(idle, "CLAUDE_BYTE_STREAM_IDLE_TIMEOUT_MS="),
 			}, nil
 		},
 	},
@@ -76,19 +84,29 @@ wire_api = "responses"
 				"OPENCODE_DISABLE_MODELS_FETCH=1", "OPENCODE_DISABLE_AUTOUPDATE=1", "OPENCODE_DISABLE_LSP_DOWNLOAD=1",
 				"OPENCODE_DISABLE_DEFAULT_PLUGINS=1", "npm_config_offline=true",
 			}
-			return env, map[string]string{".config/opencode/opencode.json": fmt.Sprintf(`{
+			return env, map[string]string{
+				".config/opencode/opencode.json": fmt.Sprintf(`{
 "autoupdate": false, "share": "disabled", "model": "gate/%[1]s", "permission": {"bash": "allow"},
 "provider": {"gate": {"npm": "@ai-sdk/openai-compatible", "options": {"baseURL": "%s/v1", "apiKey": %q%s},
-"models": {%[1]q: {"limit": {"context": 262144, "output": 8192}}}}}}`, realModel, url, key, unlessEmpty(idle, `, "chunkTimeout": `))}
+"models": {%[1]q: {"limit": {"context": 262144, "output": 8192}}}}}}`, realModel, url, key,
+					unlessEmpty(idle, `, "chunkTimeout": `)),
+			}
 		},
 	},
 	{
 		name:    "qwen-code",
 		command: []string{".bin/qwen", "--output-format", "stream-json", "--approval-mode", "yolo", "-p"},
 		configure: func(url, key, idle string) ([]string, map[string]string) {
-			env := []string{"OPENAI_BASE_URL=" + url + "/v1", "OPENAI_API_KEY=" + key, "OPENAI_MODEL=" + realModel, unlessEmpty(idle, "QWEN_STREAM_IDLE_TIMEOUT_MS=")}
-			return env, map[string]string{".qwen/settings.json": `{"privacy": {"usageStatisticsEnabled": false}, "model": {"generationConfig": {"contextWindowSize": 131072}},
-"general": {"enableAutoUpdate": false}, "security": {"auth": {"selectedType": "openai"}}}`}
+			env := []string{
+				"OPENAI_BASE_URL=" + url + "/v1",
+				"OPENAI_API_KEY=" + key,
+				"OPENAI_MODEL=" + realModel,
+				unlessEmpty(idle, "QWEN_STREAM_IDLE_TIMEOUT_MS="),
+			}
+			return env, map[string]string{
+				".qwen/settings.json": `{"privacy": {"usageStatisticsEnabled": false}, "model": {"generationConfig": {"contextWindowSize": 131072}},
+"general": {"enableAutoUpdate": false}, "security": {"auth": {"selectedType": "openai"}}}`,
+			}
 		},
 	},
 }
@@ -115,7 +133,11 @@ func (a application) run(t *testing.T, dir string, c *initCluster, idle time.Dur
 	}
 	env, files := a.configure(c.url, applicationKey(a.name), milliseconds)
 	home, work, temp := filepath.Join(dir, "home"), filepath.Join(dir, "work"), filepath.Join(dir, "tmp")
-	all := map[string]string{filepath.Join(work, "out.txt"): "", filepath.Join(home, ".keep"): "", filepath.Join(temp, ".keep"): ""}
+	all := map[string]string{
+		filepath.Join(work, "out.txt"): "",
+		filepath.Join(home, ".keep"):   "",
+		filepath.Join(temp, ".keep"):   "",
+	}
 	for path, text := range files {
 		all[filepath.Join(home, path)] = text
 	}
@@ -132,8 +154,16 @@ func (a application) run(t *testing.T, dir string, c *initCluster, idle time.Dur
 	cmd := exec.CommandContext(ctx, filepath.Join(modules, a.command[0]), a.command[1:]...)
 	cmd.Args, cmd.Dir = append(cmd.Args, "Write the words to a file."), work
 	cmd.Env = append([]string{
-		"PATH=" + filepath.Dir(*nodejsPath) + ":/usr/bin:/bin", "HOME=" + home, "TMPDIR=" + temp, "SHELL=/bin/bash", "LANG=C.UTF-8", "TERM=dumb",
-		"DO_NOT_TRACK=1", "NODE_EXTRA_CA_CERTS=" + c.ca, "SSL_CERT_FILE=" + c.ca, "NODE_COMPILE_CACHE=" + filepath.Join(modules, ".cache"),
+		"PATH=" + filepath.Dir(*nodejsPath) + ":/usr/bin:/bin",
+		"HOME=" + home,
+		"TMPDIR=" + temp,
+		"SHELL=/bin/bash",
+		"LANG=C.UTF-8",
+		"TERM=dumb",
+		"DO_NOT_TRACK=1",
+		"NODE_EXTRA_CA_CERTS=" + c.ca,
+		"SSL_CERT_FILE=" + c.ca,
+		"NODE_COMPILE_CACHE=" + filepath.Join(modules, ".cache"),
 	}, env...)
 	cmd.SysProcAttr, cmd.WaitDelay = &syscall.SysProcAttr{Setpgid: true}, time.Second
 	output, err := cmd.CombinedOutput()

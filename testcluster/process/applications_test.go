@@ -31,7 +31,8 @@ const (
 	passageWords = 12
 )
 
-// applicationScene is what happens to the response in which the model reasons, writes text and calls a tool.
+// applicationScene is what happens to the response in which the model reasons, writes text and
+// calls a tool.
 type applicationScene struct {
 	name string
 	// cut is the word after which the server is killed.
@@ -56,7 +57,8 @@ func TestApplications(t *testing.T) {
 func agentLlama(t *testing.T) []string {
 	dir := t.TempDir()
 	model, program := filepath.Join(dir, "agent.gguf"), filepath.Join(dir, "llama-server")
-	script := fmt.Sprintf("#!/bin/sh\necho $$ >\"$SCRIPT_DIR/pid\"\nHOME='%s' exec '%s' \"$@\"\n", dir, *llamaServerPath)
+	script := fmt.Sprintf("#!/bin/sh\necho $$ >\"$SCRIPT_DIR/pid\"\nHOME='%s' exec '%s' \"$@\"\n",
+		dir, *llamaServerPath)
 	err := errors.Join(os.WriteFile(model, gguf.Agent(), 0o600), os.WriteFile(program, []byte(script), 0o700))
 	if err != nil {
 		t.Fatal(err)
@@ -116,7 +118,8 @@ func testApplications(t *testing.T, preset string, command []string) {
 	t.Logf("%s:\n%s", preset, &table)
 }
 
-// play runs all applications at once. When each has reached the cut, it kills their servers in turn.
+// play runs all applications at once. When each has reached the cut, it kills their servers in
+// turn.
 func (s applicationScene) play(t *testing.T, c *initCluster, relays map[scriptedHost]*pacingRelay) []applicationRun {
 	plans := map[scriptedHost]*relayPlan{}
 	for h, relay := range relays {
@@ -162,7 +165,9 @@ var (
 	// scriptedWords matches a run of numbered words, however many and in whatever order.
 	scriptedWords = regexp.MustCompile(`(?:(?:thought|intro|arg|text)\d\d?\b ?)+`)
 	// complaint matches the events in which the applications report errors and retries.
-	complaint     = regexp.MustCompile(`"is_error":true|"type":"(?:error|turn\.failed)","(?:error|timestamp)|reconnecting|retry"|retrying`)
+	complaint = regexp.MustCompile(
+		`"is_error":true|"type":"(?:error|turn\.failed)","(?:error|timestamp)|reconnecting|retry"|retrying`,
+	)
 	refusedAccess = regexp.MustCompile(`code=[45]|broken=true`)
 )
 
@@ -186,7 +191,12 @@ func (r applicationRun) check(a application, gateLog func() string) error {
 	if text := complaint.FindString(output); text != "" {
 		return fmt.Errorf("it reported %s", text)
 	}
-	missing := map[string]bool{passage("thought"): !a.hidesReasoning, passage("intro"): true, passage("arg"): true, passage("text"): true}
+	missing := map[string]bool{
+		passage("thought"): !a.hidesReasoning,
+		passage("intro"):   true,
+		passage("arg"):     true,
+		passage("text"):    true,
+	}
 	for _, words := range scriptedWords.FindAllString(output, -1) {
 		words = strings.TrimSpace(words)
 		if _, whole := missing[words]; !whole {

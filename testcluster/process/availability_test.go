@@ -134,15 +134,20 @@ func TestAvailabilityAgreesWithAProber(t *testing.T) {
 		to := time.Now()
 
 		r := c.agreedAvailability(from, to)
-		reported := time.Duration(r.GetTotals().GetUnplannedDownMs()+r.GetTotals().GetPlannedDownMs()) * time.Millisecond
+		reported := time.Duration(r.GetTotals().GetUnplannedDownMs()+r.GetTotals().GetPlannedDownMs()) *
+			time.Millisecond
 		least, most := p.downtime(from, to)
-		t.Logf("%s: reported %v, probed %v to %v, lease %v: %v", outage.name, reported, least, most, lease, r.GetCauses())
+		t.Logf("%s: reported %v, probed %v to %v, lease %v: %v",
+			outage.name, reported, least, most, lease, r.GetCauses())
 		// A busy machine may add outages of its own.
 		slack := lease * time.Duration(len(r.GetOutages()))
 		if slack == 0 || reported < least-slack || reported > most+slack {
 			t.Errorf("%s: the report disagrees with the prober: %v", outage.name, r)
 		}
-		if outage.noQuorum && !slices.ContainsFunc(r.GetCauses(), func(c *pb.CauseTotal) bool { return c.GetCause() == pb.OutageCause_OUTAGE_CAUSE_NO_QUORUM }) {
+		if outage.noQuorum &&
+			!slices.ContainsFunc(r.GetCauses(), func(c *pb.CauseTotal) bool {
+				return c.GetCause() == pb.OutageCause_OUTAGE_CAUSE_NO_QUORUM
+			}) {
 			t.Errorf("%s: causes %v", outage.name, r.GetCauses())
 		}
 	}
@@ -152,14 +157,16 @@ func TestAvailabilityAgreesWithAProber(t *testing.T) {
 	if err := protojson.Unmarshal([]byte(h.ok("availability", "--since", "1h", "-o", "json")), &r); err != nil {
 		t.Fatal(err)
 	}
-	if r.GetTotals().GetUnplannedOutages() < 3 || r.GetTotals().GetUnknownMs() < uint64((time.Hour-time.Since(first)-3*patience).Milliseconds()) {
+	if r.GetTotals().GetUnplannedOutages() < 3 ||
+		r.GetTotals().GetUnknownMs() < uint64((time.Hour-time.Since(first)-3*patience).Milliseconds()) {
 		t.Errorf("the last hour: %v", &r)
 	}
 	h.says([]string{"MTTR:", "no_quorum", "exceeded by"}, "availability", "--objective", "99.9")
 	t.Log("\n" + h.ok("availability", "--since", "1d", "--objective", "99.9", "-o", "wide"))
 	h.fails(2, []string{"--objective 100"}, "availability", "--objective", "100")
 	all, _ := h.json("history", "--since", "1h")["transitions"].([]any)
-	later, _ := h.json("history", "--since", first.Add(time.Millisecond).Format(time.RFC3339Nano))["transitions"].([]any)
+	later, _ := h.json("history", "--since",
+		first.Add(time.Millisecond).Format(time.RFC3339Nano))["transitions"].([]any)
 	if len(later) < 3 || len(later) >= len(all) {
 		t.Errorf("history has %d transitions, and %d since the first primary served", len(all), len(later))
 	}

@@ -35,7 +35,10 @@ func TestBackups_Scale(t *testing.T) {
 	m := startMinIO(t)
 	recipient, identity := newAgeKey(t)
 	c := newCluster(t, options{dirs: onDisk(t), models: true, nodeArgs: func(string) []string {
-		return append(m.flags(), "--backup-to", m.location("scale"), "--backup-every", "0 0 1 1 *", "--backup-recipients", recipient)
+		return append(
+			m.flags(), "--backup-to", m.location("scale"), "--backup-every", "0 0 1 1 *", "--backup-recipients",
+			recipient,
+		)
 	}})
 	done := 0
 	for done < *backupSessions {
@@ -43,7 +46,11 @@ func TestBackups_Scale(t *testing.T) {
 		for ; len(ops) < 128 && done < *backupSessions; done++ {
 			value := make([]byte, 256)
 			_, _ = rand.Read(value)
-			ops = append(ops, &pb.SessionOp{Op: &pb.SessionOp_Put{Put: &pb.PutRequest{Session: &pb.Session{Id: fmt.Sprint("s", done), Value: value}}}})
+			ops = append(ops, &pb.SessionOp{
+				Op: &pb.SessionOp_Put{
+					Put: &pb.PutRequest{Session: &pb.Session{Id: fmt.Sprint("s", done), Value: value}},
+				},
+			})
 		}
 		if _, err := c.client.Sessions("").Batch(within(t), ops...); err != nil {
 			t.Fatal(err)
@@ -83,7 +90,8 @@ func TestBackups_Scale(t *testing.T) {
 	})
 	for range 3 {
 		started := time.Now()
-		t.Logf("backup of %v bytes in %v", h.json("backup", "now")["bytes"], time.Since(started).Round(time.Millisecond))
+		t.Logf("backup of %v bytes in %v",
+			h.json("backup", "now")["bytes"], time.Since(started).Round(time.Millisecond))
 	}
 	close(stop)
 	sampler.Wait()

@@ -24,7 +24,9 @@ func TestBackups_MissingSettingsAndRestoreAudit(t *testing.T) {
 	eventually(t, "status to report the missing settings", func() error {
 		h.run("leader", "transfer", "--to", "n2")
 		r := h.run("status")
-		for _, want := range []string{"the leader n2 has no backup settings", "will stop if n3 becomes the leader", "settings of n1"} {
+		for _, want := range []string{
+			"the leader n2 has no backup settings", "will stop if n3 becomes the leader", "settings of n1",
+		} {
 			if !strings.Contains(r.stdout+r.stderr, want) {
 				return fmt.Errorf("%q is missing: %v", want, r)
 			}

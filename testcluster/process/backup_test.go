@@ -98,13 +98,18 @@ func newBackupRig(t *testing.T) *backupRig {
 	var recipient string
 	recipient, r.identity = newAgeKey(t)
 	var err error
-	r.store, err = backupstore.Open(backupstore.Config{Location: r.minio.location("prod"), Endpoint: target.String(), Region: s3Region})
+	r.store, err = backupstore.Open(backupstore.Config{
+		Location: r.minio.location("prod"),
+		Endpoint: target.String(),
+		Region:   s3Region,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
 	r.cluster = newCluster(t, options{models: true, nodeArgs: func(string) []string {
 		return []string{
-			"--backup-to", r.store.String(), "--backup-every", "1s", "--backup-keep", strconv.Itoa(backupsKept), "--backup-recipients", recipient,
+			"--backup-to", r.store.String(), "--backup-every", "1s", "--backup-keep", strconv.Itoa(backupsKept),
+			"--backup-recipients", recipient,
 			"--s3-endpoint", front.URL, "--s3-region", s3Region,
 		}
 	}})
@@ -121,7 +126,8 @@ func (r *backupRig) put(id string, value []byte) uint64 {
 	return res.GetRevision()
 }
 
-// settled waits until the newest backup has a revision, and only good backups within the retention limit are left.
+// settled waits until the newest backup has a revision, and only good backups within the retention
+// limit are left.
 func (r *backupRig) settled(revision uint64) (list []backupstore.Backup) {
 	r.t.Helper()
 	eventually(r.t, fmt.Sprintf("a backup of revision %d", revision), func() (err error) {
@@ -152,7 +158,9 @@ func (r *backupRig) idle(revision uint64) (b backupstore.Backup) {
 
 func (r *backupRig) overwrite(name string, content []byte) {
 	r.t.Helper()
-	_, err := r.minio.client.PutObject(within(r.t), s3Bucket, "prod/"+name, bytes.NewReader(content), int64(len(content)), minio.PutObjectOptions{})
+	_, err := r.minio.client.PutObject(
+		within(r.t), s3Bucket, "prod/"+name, bytes.NewReader(content), int64(len(content)), minio.PutObjectOptions{},
+	)
 	if err != nil {
 		r.t.Fatal(err)
 	}
@@ -305,11 +313,13 @@ func (r *backupRig) restoresPastCorruptNewest() {
 	}
 	r.leader()
 	_, wrong := newAgeKey(r.t)
-	if got := r.hactl.run(with(wrong, "restore", "--yes")...); got.code != 1 || !strings.Contains(got.stderr, "another key") {
+	if got := r.hactl.run(with(wrong, "restore", "--yes")...); got.code != 1 ||
+		!strings.Contains(got.stderr, "another key") {
 		r.t.Fatalf("with a wrong key: %v", got)
 	}
 	r.holds("s", "newest")
-	if got := r.hactl.run(with(r.identity, "restore", "--yes")...); got.code != 0 || !strings.Contains(got.stderr, "corrupt") {
+	if got := r.hactl.run(with(r.identity, "restore", "--yes")...); got.code != 0 ||
+		!strings.Contains(got.stderr, "corrupt") {
 		r.t.Fatalf("restore: %v", got)
 	}
 	r.holds("s", "older")
@@ -320,7 +330,9 @@ func (r *backupRig) restoresPastCorruptNewest() {
 func TestBackups_Directory(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	c := newCluster(t, options{nodeArgs: func(string) []string { return []string{"--backup-to", dir, "--backup-every", "0 0 1 1 *"} }})
+	c := newCluster(t, options{
+		nodeArgs: func(string) []string { return []string{"--backup-to", dir, "--backup-every", "0 0 1 1 *"} },
+	})
 	h := hactl{t, []string{"--endpoints", strings.Join(c.endpoints(), ",")}}
 	h.ok("session", "put", "kept", "before")
 	h.ok("session", "put", "purged", strings.Repeat("private-42 ", 200), "--label", "user=42")

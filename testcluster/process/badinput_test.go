@@ -59,7 +59,10 @@ func refused(t *testing.T, env, args []string, code int, texts ...string) {
 
 // node is the arguments of a node on free ports, and more.
 func node(id, dir string, more ...string) []string {
-	return append([]string{"run", "--node-id", id, "--data-dir", dir, "--listen", "127.0.0.1:0", "--http-listen", "127.0.0.1:0"}, more...)
+	return append(
+		[]string{"run", "--node-id", id, "--data-dir", dir, "--listen", "127.0.0.1:0", "--http-listen", "127.0.0.1:0"},
+		more...,
+	)
 }
 
 // single is a cluster of one node that keeps one session.
@@ -72,7 +75,10 @@ type single struct {
 
 func (s *single) start(t *testing.T) {
 	t.Helper()
-	args := []string{"run", "--node-id", "one", "--data-dir", s.dir, "--listen", s.grpc, "--http-listen", s.web, "--bootstrap-expect", "1"}
+	args := []string{
+		"run", "--node-id", "one", "--data-dir", s.dir, "--listen", s.grpc, "--http-listen", s.web,
+		"--bootstrap-expect", "1",
+	}
 	s.proc = startArgs(t, append(args, s.more...))
 }
 
@@ -128,28 +134,80 @@ func TestRun_RefusesUsage(t *testing.T) {
 		env, args []string
 		texts     []string
 	}{
-		"unknown command":   {args: []string{"start"}, texts: []string{`unknown command "start"`}},
-		"unknown flag":      {args: []string{"run", "--dir", "x"}, texts: []string{"unknown flag: --dir"}},
-		"argument":          {args: node("n", "x", "y"), texts: []string{`unexpected argument "y"`}},
-		"bad flag":          {args: node("n", "x", "--bootstrap-expect", "three"), texts: []string{"--bootstrap-expect", `"three"`}},
-		"no node id":        {args: []string{"run", "--data-dir", "x"}, texts: []string{"node id is missing"}},
-		"odd node id":       {args: node("a/b", "x"), texts: []string{"node id", `'/'`, "use letters"}},
-		"no data dir":       {args: []string{"run", "--node-id", "n"}, texts: []string{"data dir is missing", "give"}},
-		"bad address":       {args: node("n", "x", "--listen", "7001"), texts: []string{"listen address", "use host:port"}},
-		"bad port":          {args: node("n", "x", "--join", "10.0.0.1:70000"), texts: []string{"join address", "from 1 to 65535"}},
-		"bad profile":       {args: node("n", "x", "--profile", "slow"), texts: []string{`profile "slow"`, "use fast, lan or wan"}},
-		"bad log level":     {args: node("n", "x", "--log-level", "loud"), texts: []string{`"loud"`, "use debug, info, warn or error"}},
-		"bad log format":    {args: node("n", "x", "--log-format", "xml"), texts: []string{`"xml"`, "use text or json"}},
-		"not loopback":      {args: node("n", "x", "--listen", "0.0.0.0:7001", "--advertise", "10.0.0.1:7001"), texts: []string{"not loopback", "no TLS", "configure certificates"}},
-		"no advertise":      {args: node("n", "x", "--listen", "0.0.0.0:7001", "--allow-plaintext"), texts: []string{"every interface", "advertise"}},
-		"half TLS":          {args: node("n", "x", "--tls-cert", "c.pem"), texts: []string{"tls needs all of cert, key and ca"}},
-		"no certificate":    {args: node("n", "x", "--tls-cert", "/no/c.pem", "--tls-key", "/no/k.pem", "--tls-ca", "/no/ca.pem"), texts: []string{"load tls certificate", "/no/c.pem"}},
-		"half an instance":  {args: node("n", "x", "--group", "chat"), texts: []string{"--group", "add --instance-kind"}},
-		"odd instance kind": {args: node("n", "x", "--instance-kind", "carrier-pigeon", "--instance-target", "127.0.0.1:1", "--instance-address", "a:1"), texts: []string{"carrier-pigeon"}},
-		"bad environment":   {env: []string{"HANODE_BOOTSTRAP_EXPECT=three"}, args: node("n", "x"), texts: []string{"HANODE_BOOTSTRAP_EXPECT", `"three"`}},
-		"no file":           {args: node("n", "x", "--config", "/no/such.yaml"), texts: []string{"read config", "/no/such.yaml"}},
-		"unknown key":       {args: []string{"run", "--config", file("node_id: n\ndata_directory: x\n")}, texts: []string{"line 2", "data_directory", "not known"}},
-		"wrong type":        {args: []string{"run", "--config", file("instances: {group: a}\n")}, texts: []string{"line 1", "instances"}},
+		"unknown command": {args: []string{"start"}, texts: []string{`unknown command "start"`}},
+		"unknown flag":    {args: []string{"run", "--dir", "x"}, texts: []string{"unknown flag: --dir"}},
+		"argument":        {args: node("n", "x", "y"), texts: []string{`unexpected argument "y"`}},
+		"bad flag": {
+			args:  node("n", "x", "--bootstrap-expect", "three"),
+			texts: []string{"--bootstrap-expect", `"three"`},
+		},
+		"no node id":  {args: []string{"run", "--data-dir", "x"}, texts: []string{"node id is missing"}},
+		"odd node id": {args: node("a/b", "x"), texts: []string{"node id", `'/'`, "use letters"}},
+		"no data dir": {args: []string{"run", "--node-id", "n"}, texts: []string{"data dir is missing", "give"}},
+		"bad address": {
+			args:  node("n", "x", "--listen", "7001"),
+			texts: []string{"listen address", "use host:port"},
+		},
+		"bad port": {
+			args:  node("n", "x", "--join", "10.0.0.1:70000"),
+			texts: []string{"join address", "from 1 to 65535"},
+		},
+		"bad profile": {
+			args:  node("n", "x", "--profile", "slow"),
+			texts: []string{`profile "slow"`, "use fast, lan or wan"},
+		},
+		"bad log level": {
+			args:  node("n", "x", "--log-level", "loud"),
+			texts: []string{`"loud"`, "use debug, info, warn or error"},
+		},
+		"bad log format": {
+			args:  node("n", "x", "--log-format", "xml"),
+			texts: []string{`"xml"`, "use text or json"},
+		},
+		"not loopback": {
+			args:  node("n", "x", "--listen", "0.0.0.0:7001", "--advertise", "10.0.0.1:7001"),
+			texts: []string{"not loopback", "no TLS", "configure certificates"},
+		},
+		"no advertise": {
+			args:  node("n", "x", "--listen", "0.0.0.0:7001", "--allow-plaintext"),
+			texts: []string{"every interface", "advertise"},
+		},
+		"half TLS": {
+			args:  node("n", "x", "--tls-cert", "c.pem"),
+			texts: []string{"tls needs all of cert, key and ca"},
+		},
+		"no certificate": {
+			args:  node("n", "x", "--tls-cert", "/no/c.pem", "--tls-key", "/no/k.pem", "--tls-ca", "/no/ca.pem"),
+			texts: []string{"load tls certificate", "/no/c.pem"},
+		},
+		"half an instance": {
+			args:  node("n", "x", "--group", "chat"),
+			texts: []string{"--group", "add --instance-kind"},
+		},
+		"odd instance kind": {
+			args: node(
+				"n", "x", "--instance-kind", "carrier-pigeon", "--instance-target", "127.0.0.1:1",
+				"--instance-address", "a:1",
+			),
+			texts: []string{"carrier-pigeon"},
+		},
+		"bad environment": {
+			env:   []string{"HANODE_BOOTSTRAP_EXPECT=three"},
+			args:  node("n", "x"),
+			texts: []string{"HANODE_BOOTSTRAP_EXPECT", `"three"`},
+		},
+		"no file": {
+			args:  node("n", "x", "--config", "/no/such.yaml"),
+			texts: []string{"read config", "/no/such.yaml"},
+		},
+		"unknown key": {
+			args:  []string{"run", "--config", file("node_id: n\ndata_directory: x\n")},
+			texts: []string{"line 2", "data_directory", "not known"},
+		},
+		"wrong type": {
+			args:  []string{"run", "--config", file("instances: {group: a}\n")},
+			texts: []string{"line 1", "instances"},
+		},
 		"no YAML":           {args: []string{"run", "--config", file("{{{")}, texts: []string{"hanode.yaml", "yaml"}},
 		"demo: bad fault":   {args: []string{"demo", "--fault", "flood"}, texts: []string{`"flood"`, "use kill-model"}},
 		"demo: bad profile": {args: []string{"demo", "--profile", "slow"}, texts: []string{`"slow"`}},
@@ -182,13 +240,25 @@ func TestRun_RefusesNeighbours(t *testing.T) {
 		args  []string
 		texts []string
 	}{
-		"gRPC port":       {node("two", t.TempDir(), "--listen", port, "--bootstrap-expect", "1"), []string{port, "gRPC", "in use", "choose another listen address"}},
-		"HTTP port":       {node("two", t.TempDir(), "--http-listen", port, "--bootstrap-expect", "1"), []string{port, "HTTP", "in use", "choose another http listen address"}},
-		"data folder":     {node("one", s.dir, "--bootstrap-expect", "1"), []string{s.dir, fmt.Sprintf("pid %d", s.proc.Pid()), "own directory"}},
+		"gRPC port": {
+			node("two", t.TempDir(), "--listen", port, "--bootstrap-expect", "1"),
+			[]string{port, "gRPC", "in use", "choose another listen address"},
+		},
+		"HTTP port": {
+			node("two", t.TempDir(), "--http-listen", port, "--bootstrap-expect", "1"),
+			[]string{port, "HTTP", "in use", "choose another http listen address"},
+		},
+		"data folder": {
+			node("one", s.dir, "--bootstrap-expect", "1"),
+			[]string{s.dir, fmt.Sprintf("pid %d", s.proc.Pid()), "own directory"},
+		},
 		"data folder, id": {node("two", s.dir, "--bootstrap-expect", "1"), []string{s.dir, "in use"}},
-		"node id":         {node("one", t.TempDir(), "--join", s.grpc), []string{`"one"`, "in use by a running node", s.grpc, "its own id"}},
-		"nobody to join":  {node("two", t.TempDir()), []string{"no cluster to join", "set --join", "bootstrap-expect"}},
-		"folder is file":  {node("two", file), []string{"data directory", file}},
+		"node id": {
+			node("one", t.TempDir(), "--join", s.grpc),
+			[]string{`"one"`, "in use by a running node", s.grpc, "its own id"},
+		},
+		"nobody to join": {node("two", t.TempDir()), []string{"no cluster to join", "set --join", "bootstrap-expect"}},
+		"folder is file": {node("two", file), []string{"data directory", file}},
 	} {
 		t.Run(name, func(t *testing.T) { refused(t, nil, test.args, exitFailed, test.texts...) })
 	}
@@ -203,12 +273,17 @@ func TestRun_RefusesOtherCluster(t *testing.T) {
 	at := addresses(t, 2)
 	dir := t.TempDir()
 	start := func(join string) []string {
-		return []string{"run", "--node-id", "two", "--data-dir", dir, "--listen", at[0], "--http-listen", at[1], "--bootstrap-expect", "1", "--join", join}
+		return []string{
+			"run", "--node-id", "two", "--data-dir", dir, "--listen", at[0], "--http-listen", at[1],
+			"--bootstrap-expect", "1", "--join", join,
+		}
 	}
 	two := &single{dir: dir, grpc: at[0], web: at[1]}
 	two.proc = startArgs(t, start(at[0]))
 	eventually(t, "a cluster of its own", func() error {
-		_, err := two.client(t).Sessions("").Put(t.Context(), &pb.PutRequest{Session: &pb.Session{Id: "kept", Value: []byte(kept)}})
+		_, err := two.client(t).Sessions("").Put(t.Context(), &pb.PutRequest{
+			Session: &pb.Session{Id: "kept", Value: []byte(kept)},
+		})
 		return err
 	})
 	send(t, two.proc, syscall.SIGTERM)
@@ -248,20 +323,44 @@ func TestRun_RefusesFolder(t *testing.T) {
 		id     string
 		texts  []string
 	}{
-		"other node id":       {id: "two", texts: []string{`belongs to node "one"`, "own directory"}},
-		"newer format":        {change: replace("node.json", `"format": `, `"format": 99`), texts: []string{"node.json", "format 99", "run a newer hanode"}},
-		"no identity":         {change: write("node.json", "{"), texts: []string{"node.json", "corrupt", "join again"}},
-		"newer state":         {change: newerState, texts: []string{"state.db", "newer", "start a newer version"}},
-		"log cut off":         {change: truncate("raft.db", 20000), texts: []string{"raft.db", "is corrupt", "truncated", "join again"}},
-		"log empty":           {change: truncate("raft.db", 0), texts: []string{"raft.db", "is corrupt", "empty"}},
-		"log with a flip":     {change: flip("raft.db", kept), texts: []string{"raft.db", "is corrupt", "checksum", "join again"}},
-		"log of something":    {change: write("raft.db", strings.Repeat("no database ", 1000)), texts: []string{"raft.db", "is corrupt"}},
-		"state cut off":       {change: truncate("state.db", 20000), texts: []string{"state.db", "is corrupt", "truncated", "join again"}},
-		"state empty":         {change: truncate("state.db", 0), texts: []string{"state.db", "is corrupt", "empty"}},
-		"state with a flip":   {change: flip("state.db", "hastate1"), texts: []string{"state.db", "is corrupt"}},
-		"state of something":  {change: write("state.db", strings.Repeat("no database ", 1000)), texts: []string{"state.db", "is corrupt"}},
-		"state without a log": {change: remove("raft.db"), texts: []string{"raft.db", "the log is missing", "restore the file", "join again"}},
-		"log without a state": {change: remove("state.db"), texts: []string{"state.db", "missing", "restore the file", "join again"}},
+		"other node id": {id: "two", texts: []string{`belongs to node "one"`, "own directory"}},
+		"newer format": {
+			change: replace("node.json", `"format": `, `"format": 99`),
+			texts:  []string{"node.json", "format 99", "run a newer hanode"},
+		},
+		"no identity": {change: write("node.json", "{"), texts: []string{"node.json", "corrupt", "join again"}},
+		"newer state": {change: newerState, texts: []string{"state.db", "newer", "start a newer version"}},
+		"log cut off": {
+			change: truncate("raft.db", 20000),
+			texts:  []string{"raft.db", "is corrupt", "truncated", "join again"},
+		},
+		"log empty": {change: truncate("raft.db", 0), texts: []string{"raft.db", "is corrupt", "empty"}},
+		"log with a flip": {
+			change: flip("raft.db", kept),
+			texts:  []string{"raft.db", "is corrupt", "checksum", "join again"},
+		},
+		"log of something": {
+			change: write("raft.db", strings.Repeat("no database ", 1000)),
+			texts:  []string{"raft.db", "is corrupt"},
+		},
+		"state cut off": {
+			change: truncate("state.db", 20000),
+			texts:  []string{"state.db", "is corrupt", "truncated", "join again"},
+		},
+		"state empty":       {change: truncate("state.db", 0), texts: []string{"state.db", "is corrupt", "empty"}},
+		"state with a flip": {change: flip("state.db", "hastate1"), texts: []string{"state.db", "is corrupt"}},
+		"state of something": {
+			change: write("state.db", strings.Repeat("no database ", 1000)),
+			texts:  []string{"state.db", "is corrupt"},
+		},
+		"state without a log": {
+			change: remove("raft.db"),
+			texts:  []string{"raft.db", "the log is missing", "restore the file", "join again"},
+		},
+		"log without a state": {
+			change: remove("state.db"),
+			texts:  []string{"state.db", "missing", "restore the file", "join again"},
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()

@@ -34,8 +34,8 @@ func lives(pid int) bool {
 	return err == nil && s.State != "Z" && s.State != "X"
 }
 
-// endsWithLease waits for the end of a server whose lease has just been renewed for the last time. It must not outlive that, but
-// by what the machine is late.
+// endsWithLease waits for the end of a server whose lease has just been renewed for the last time.
+// It must not outlive that, but by what the machine is late.
 func endsWithLease(t *testing.T, machine *atomic.Int64, server int) {
 	t.Helper()
 	end, before := time.Now().Add(election.Lan.Lease), machine.Load()
@@ -53,15 +53,26 @@ func endsWithLease(t *testing.T, machine *atomic.Int64, server int) {
 	}
 }
 
-// TestChild has three nodes that have started their model servers themselves: unmodified ones, which know
-// nothing of hastate.
+// TestChild has three nodes that have started their model servers themselves: unmodified ones,
+// which know nothing of hastate.
 func TestChild(t *testing.T) {
 	dir := t.TempDir()
 	c := newCluster(t, options{nodeArgs: func(id string) []string {
 		at := addresses(t, 2)
 		return []string{
-			"--instance-kind", "tcp", "--instance-target", at[0], "--instance-address", at[0], "--instance-interval", "100ms",
-			"--", "sh", "-c", fmt.Sprintf("echo $$ >> %s; exec %s textserver --http %s --grpc %s --name %s", filepath.Join(dir, id), hanodePath, at[0], at[1], id),
+			"--instance-kind",
+			"tcp",
+			"--instance-target",
+			at[0],
+			"--instance-address",
+			at[0],
+			"--instance-interval",
+			"100ms",
+			"--",
+			"sh",
+			"-c",
+			fmt.Sprintf("echo $$ >> %s; exec %s textserver --http %s --grpc %s --name %s",
+				filepath.Join(dir, id), hanodePath, at[0], at[1], id),
 		}
 	}})
 	// pids are the process ids of the model servers of a node, in the order of their starts.
@@ -151,11 +162,13 @@ func TestChild(t *testing.T) {
 	})
 }
 
-// TestChild_ExitCode: a node that was started for one life of its model server ends with its exit code.
+// TestChild_ExitCode: a node that was started for one life of its model server ends with its exit
+// code.
 func TestChild_ExitCode(t *testing.T) {
 	at := addresses(t, 2)
 	p := start(t, proc.Spec{Name: "node", Path: hanodePath, Args: []string{
-		"run", "--node-id", "n1", "--data-dir", t.TempDir(), "--listen", at[0], "--http-listen", "", "--bootstrap-expect", "1",
+		"run", "--node-id", "n1", "--data-dir", t.TempDir(), "--listen", at[0], "--http-listen", "",
+		"--bootstrap-expect", "1",
 		"--instance-kind", "tcp", "--instance-target", at[1], "--instance-address", at[1], "--child-restart", "never",
 		"--", "sh", "-c", "echo last words; exit 7",
 	}})

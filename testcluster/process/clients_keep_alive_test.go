@@ -23,12 +23,14 @@ import (
 	"github.com/hastate/hastate/internal/process/proc"
 )
 
-var sdkPrograms = flag.String("sdk-programs", "", "programs like testcluster/clients/gosdk, separated by commas; empty: TestClientsKeepAlives is skipped")
+var sdkPrograms = flag.String("sdk-programs", "",
+	"programs like testcluster/clients/gosdk, separated by commas; empty: TestClientsKeepAlives is skipped")
 
 // pausePoints are in the middle of the text and of the tool call.
 var pausePoints = regexp.MustCompile(`(?i)"(content|text|delta|arguments|partial_json)":" (intro|arg)5"`)
 
-// keepAliveTap is a proxy between one client and the gate, which shows when a keep-alive has passed.
+// keepAliveTap is a proxy between one client and the gate, which shows when a keep-alive has
+// passed.
 type keepAliveTap struct {
 	http.ResponseWriter
 	// wrote is the time of the last write, and pauses counts those that a keep-alive has ended.
@@ -51,8 +53,9 @@ func (k *keepAliveTap) pause() {
 	}
 }
 
-// TestClientsKeepAlives has a real llama-server fall silent before its first event, in its text and in a
-// tool call. Each time the gate sends a keep-alive, and the SDK must still assemble the whole response.
+// TestClientsKeepAlives has a real llama-server fall silent before its first event, in its text and
+// in a tool call. Each time the gate sends a keep-alive, and the SDK must still assemble the whole
+// response.
 func TestClientsKeepAlives(t *testing.T) {
 	if *sdkPrograms == "" || *llamaServerPath == "" {
 		t.Skip("it needs the SDKs and llama.cpp: use make test-keep-alives")

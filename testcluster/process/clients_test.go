@@ -33,8 +33,8 @@ gate:
     - {}
 `
 
-// TestClients interrupts the requests of real SDKs (testcluster/clients) to real model servers. With
-// `resume: always` every response must be whole. By default, one that cannot be continued may
+// TestClients interrupts the requests of real SDKs (testcluster/clients) to real model servers.
+// With `resume: always` every response must be whole. By default, one that cannot be continued may
 // instead end in an error. None may be wrong.
 func TestClients(t *testing.T) {
 	if *nodejsPath == "" || *llamaServerPath == "" || *ollamaPath == "" {
@@ -98,8 +98,24 @@ func startScripted(t *testing.T, server string) *scriptedCluster {
 			return slices.Concat(args, environment(dir), []string{"OLLAMA_HOST=" + api, *ollamaPath, "serve"})
 		}
 		_, port, _ := net.SplitHostPort(api)
-		return append(args, "HOME="+dir, *llamaServerPath, "--model", weights, "--alias", model, "--port", port, "--metrics", "--offline", "--threads", "1",
-			"--embeddings", "--pooling", "last")
+		return append(
+			args,
+			"HOME="+dir,
+			*llamaServerPath,
+			"--model",
+			weights,
+			"--alias",
+			model,
+			"--port",
+			port,
+			"--metrics",
+			"--offline",
+			"--threads",
+			"1",
+			"--embeddings",
+			"--pooling",
+			"last",
+		)
 	}})
 	if server == "ollama" {
 		ha := hactl{t, []string{"--endpoints", strings.Join(c.endpoints(), ",")}}
@@ -110,7 +126,8 @@ func startScripted(t *testing.T, server string) *scriptedCluster {
 	return c
 }
 
-// clientReport is a line that run.js prints. State goes from waiting to ready to whole, error or wrong.
+// clientReport is a line that run.js prints. State goes from waiting to ready to whole, error or
+// wrong.
 type clientReport struct {
 	ID, Mode, API, State, Detail string
 	NeedsHold                    bool
@@ -149,7 +166,8 @@ func (c *scriptedCluster) interrupt(t *testing.T, server string, fault clientFau
 				t.Fatalf("%s ended before the fault: %s %s", r.ID, r.State, r.Detail)
 			}
 			if _, stalled := relay.stalled.Load(r.ID); !stalled || r.State != "ready" {
-				return fmt.Errorf("%s: the client is %s, and the server has reached the cut: %t", r.ID, r.State, stalled)
+				return fmt.Errorf("%s: the client is %s, and the server has reached the cut: %t",
+					r.ID, r.State, stalled)
 			}
 		}
 		return nil
@@ -195,7 +213,8 @@ func judgeClients(t *testing.T, reports []clientReport) {
 	w := tabwriter.NewWriter(&table, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "client\trequests\twhole by default\twhole with always")
 	for _, row := range slices.Sorted(maps.Keys(sent)) {
-		fmt.Fprintf(w, "%s\t%d\t%d\t%d\n", row, sent[row], whole[[2]string{row, "default"}], whole[[2]string{row, "always"}])
+		fmt.Fprintf(w, "%s\t%d\t%d\t%d\n",
+			row, sent[row], whole[[2]string{row, "default"}], whole[[2]string{row, "always"}])
 	}
 	_ = w.Flush() // it is in memory
 	t.Logf("\n%s", table.String())

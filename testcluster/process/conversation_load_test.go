@@ -21,7 +21,8 @@ import (
 	"github.com/hastate/hastate/client"
 )
 
-var conversationLoad = flag.Int("conversations", 0, "number of conversations in TestConversationLoad; 0: the test is skipped")
+var conversationLoad = flag.Int("conversations", 0,
+	"number of conversations in TestConversationLoad; 0: the test is skipped")
 
 // TestConversationLoad grows conversations to 2 MB, all at once and without pauses. The appends
 // carry the first primary's epoch, so a lost lease fails them.
@@ -35,7 +36,14 @@ func TestConversationLoad(t *testing.T) {
 	logMemory := func(when string) {
 		for _, h := range c.hosts {
 			status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", h.node.Pid()))
-			t.Log(when, h.id, strings.Fields(strings.Join(regexp.MustCompile(`(VmHWM|RssAnon|RssFile):.*`).FindAllString(string(status), -1), " ")))
+			t.Log(
+				when,
+				h.id,
+				strings.Fields(strings.Join(
+					regexp.MustCompile(`(VmHWM|RssAnon|RssFile):.*`).FindAllString(string(status), -1),
+					" ",
+				)),
+			)
 		}
 	}
 	logMemory("before")
@@ -43,7 +51,10 @@ func TestConversationLoad(t *testing.T) {
 	var wg sync.WaitGroup
 	for i := range *conversationLoad {
 		wg.Go(func() {
-			chat := c.client.Sessions("").Conversation(strconv.Itoa(i), client.ConversationOptions{Epoch: epoch, TTL: 24 * time.Hour})
+			chat := c.client.Sessions("").Conversation(strconv.Itoa(i), client.ConversationOptions{
+				Epoch: epoch,
+				TTL:   24 * time.Hour,
+			})
 			item := make([]byte, itemBytes)
 			for turn := range turns {
 				_, _ = rand.Read(item)

@@ -56,7 +56,12 @@ func (s *scene) clean() {
 
 func (s *scene) start(args ...string) *proc.Process {
 	s.t.Helper()
-	return start(s.t, proc.Spec{Name: "demo", Path: hanodePath, Args: append([]string{"demo", "--dir", s.dir}, args...), Env: []string{s.env}})
+	return start(s.t, proc.Spec{
+		Name: "demo",
+		Path: hanodePath,
+		Args: append([]string{"demo", "--dir", s.dir}, args...),
+		Env:  []string{s.env},
+	})
 }
 
 func TestDemo(t *testing.T) {
@@ -82,8 +87,14 @@ func TestDemo(t *testing.T) {
 				t.Fatalf("%v: %v", err, r)
 			}
 			t.Log(strings.TrimSpace(r.stdout))
-			if got.Fault != fault || got.Lost != 0 || got.Repeated != 0 || got.EpochBefore == 0 || got.ClientGapMillis <= 0 ||
-				got.DetectedMillis < 0 || got.GrantedMillis < got.DetectedMillis || got.ServingMillis < got.GrantedMillis {
+			if got.Fault != fault ||
+				got.Lost != 0 ||
+				got.Repeated != 0 ||
+				got.EpochBefore == 0 ||
+				got.ClientGapMillis <= 0 ||
+				got.DetectedMillis < 0 ||
+				got.GrantedMillis < got.DetectedMillis ||
+				got.ServingMillis < got.GrantedMillis {
 				t.Errorf("%+v", got)
 			}
 			if moves := fault != "kill-leader"; moves != (got.EpochAfter > got.EpochBefore) {
@@ -92,7 +103,10 @@ func TestDemo(t *testing.T) {
 			if fault == "kill-each-host" && got.EpochAfter < got.EpochBefore+2 {
 				t.Errorf("two primaries were killed, but the epoch went from %d to %d", got.EpochBefore, got.EpochAfter)
 			}
-			for _, field := range []string{"fault", "detected_ms", "granted_ms", "serving_ms", "client_gap_ms", "lost", "repeated", "epoch_before", "epoch_after"} {
+			for _, field := range []string{
+				"fault", "detected_ms", "granted_ms", "serving_ms", "client_gap_ms", "lost", "repeated",
+				"epoch_before", "epoch_after",
+			} {
 				if !strings.Contains(r.stdout, strconv.Quote(field)) {
 					t.Errorf("there is no %s", field)
 				}
@@ -110,7 +124,9 @@ func TestDemo_Interrupted(t *testing.T) {
 			logs(t, p.Tail, text)
 			send(t, p, syscall.SIGINT)
 			code := ended(t, p)
-			if code != exitFailed || !strings.Contains(p.Tail(), "interrupted") || strings.Contains(p.Tail(), "context") {
+			if code != exitFailed ||
+				!strings.Contains(p.Tail(), "interrupted") ||
+				strings.Contains(p.Tail(), "context") {
 				t.Errorf("exit code %d:\n%s", code, p.Tail())
 			}
 		})
@@ -147,9 +163,18 @@ func TestDemo_Refuses(t *testing.T) {
 		args  []string
 		texts []string
 	}{
-		"port in use":      {[]string{"--base-port", strconv.Itoa(min(port, demo.MaxBasePort))}, []string{"is not available", "choose another --base-port"}},
-		"no model server":  {[]string{"--textserver", "/no/such/server"}, []string{"/no/such/server", "check that the binary exists"}},
-		"no hanode":        {[]string{"--hanode", "/no/such/hanode"}, []string{"/no/such/hanode", "check that the binary exists"}},
+		"port in use": {
+			[]string{"--base-port", strconv.Itoa(min(port, demo.MaxBasePort))},
+			[]string{"is not available", "choose another --base-port"},
+		},
+		"no model server": {
+			[]string{"--textserver", "/no/such/server"},
+			[]string{"/no/such/server", "check that the binary exists"},
+		},
+		"no hanode": {
+			[]string{"--hanode", "/no/such/hanode"},
+			[]string{"/no/such/hanode", "check that the binary exists"},
+		},
 		"no scratch place": {[]string{"--dir", "/no/such/folder"}, []string{"/no/such/folder", "temporary directory"}},
 	} {
 		t.Run(name, func(t *testing.T) {

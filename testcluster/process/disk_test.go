@@ -90,7 +90,10 @@ func fullDisk(t *testing.T, leads bool) {
 			if err != nil || s.GetLeaderId() == to.id {
 				return err
 			}
-			_, err = pb.NewClusterServiceClient(c.host(s.GetLeaderId()).conn).TransferLeadership(ctx, &pb.TransferLeadershipRequest{To: to.id})
+			_, err = pb.NewClusterServiceClient(c.host(s.GetLeaderId()).conn).TransferLeadership(
+				ctx,
+				&pb.TransferLeadershipRequest{To: to.id},
+			)
 			return err
 		})
 	}
@@ -105,7 +108,8 @@ func fullDisk(t *testing.T, leads bool) {
 		return nil
 	})
 	l.progress(50)
-	// The node must store all that was written meanwhile, which on a fast machine exceeds the small disk.
+	// The node must store all that was written meanwhile, which on a fast machine exceeds the small
+	// disk.
 	if err := syscall.Mount("tmpfs", filepath.Dir(full.dir), "tmpfs", syscall.MS_REMOUNT, "size=2g"); err != nil {
 		t.Fatal(err)
 	}
@@ -117,7 +121,10 @@ func fullDisk(t *testing.T, leads bool) {
 		eventually(t, "the node to catch up", func() error {
 			ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 			defer cancel()
-			reply, err := pb.NewSessionServiceClient(full.conn).Get(ctx, &pb.GetRequest{Id: id, Level: pb.ReadLevel_READ_LEVEL_LOCAL})
+			reply, err := pb.NewSessionServiceClient(full.conn).Get(ctx, &pb.GetRequest{
+				Id:    id,
+				Level: pb.ReadLevel_READ_LEVEL_LOCAL,
+			})
 			if err == nil && reply.GetSession().GetBaseOffset() < want {
 				err = fmt.Errorf("%s: %d was acknowledged, %d is there", id, want, reply.GetSession().GetBaseOffset())
 			}
@@ -149,7 +156,9 @@ func startLoad(t *testing.T, c *cluster) *load {
 		l.done.Go(func() {
 			seq := uint64(1)
 			for ctx.Err() == nil {
-				_, err := c.client.Sessions("").Put(ctx, &pb.PutRequest{Session: &pb.Session{Id: id, Value: value, BaseOffset: seq}})
+				_, err := c.client.Sessions("").Put(ctx, &pb.PutRequest{
+					Session: &pb.Session{Id: id, Value: value, BaseOffset: seq},
+				})
 				if err != nil {
 					continue // it may have been applied: the same number again does no harm
 				}

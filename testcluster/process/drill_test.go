@@ -21,14 +21,16 @@ import (
 // disturbed matches a drill that an election or a timeout has spoiled.
 var disturbed = regexp.MustCompile(`it may have been done|inject the fault|the primary changed|no standby took over`)
 
-// runDrill runs a drill once the cluster is ready for it, and repeats one that a measured stall has disturbed.
+// runDrill runs a drill once the cluster is ready for it, and repeats one that a measured stall has
+// disturbed.
 func runDrill(h hactl, args ...string) (r result) {
 	h.t.Helper()
 	late := wait.Stalls(h.t)
 	eventually(h.t, "an undisturbed drill", func() error {
 		before := late.Load()
 		r = h.run(append([]string{"drill", "--yes"}, args...)...)
-		if strings.Contains(r.stderr, "nothing was done") || disturbed.MatchString(r.stderr) && wait.Stalled(h.t, late, before, r.stderr) {
+		if strings.Contains(r.stderr, "nothing was done") ||
+			disturbed.MatchString(r.stderr) && wait.Stalled(h.t, late, before, r.stderr) {
 			return errors.New(r.String())
 		}
 		return nil
@@ -56,8 +58,10 @@ func TestDrill(t *testing.T) {
 		at := addresses(t, 3)
 		gates[id] = at[2]
 		return []string{
-			"--instance-kind", "grpc", "--instance-target", at[1], "--instance-address", at[0], "--instance-interval", "100ms",
-			"--gate-listen", at[2], "--child-restart", "never", "--", hanodePath, "textserver", "--http", at[0], "--grpc", at[1], "--name", id,
+			"--instance-kind", "grpc", "--instance-target", at[1], "--instance-address", at[0], "--instance-interval",
+			"100ms",
+			"--gate-listen", at[2], "--child-restart", "never", "--", hanodePath, "textserver", "--http", at[0],
+			"--grpc", at[1], "--name", id,
 		}
 	}})
 	c.ready(3)
@@ -70,7 +74,17 @@ func TestDrill(t *testing.T) {
 			if fault == "isolate-node" { // the harder case: the cluster loses its leader too
 				h.run("leader", "transfer", "--to", primary.id)
 			}
-			r := runDrill(h, "--fault", fault, "--probe", "http://"+gates[c.but(primary)[0].id]+"/v1/models", "--max-gap", "1m", "-o", "json")
+			r := runDrill(
+				h,
+				"--fault",
+				fault,
+				"--probe",
+				"http://"+gates[c.but(primary)[0].id]+"/v1/models",
+				"--max-gap",
+				"1m",
+				"-o",
+				"json",
+			)
 			var report map[string]any
 			if err := json.Unmarshal([]byte(r.stdout), &report); err != nil || r.code != 0 || report["passed"] != true {
 				t.Fatalf("%v: %v", err, r)
@@ -82,7 +96,9 @@ func TestDrill(t *testing.T) {
 				t.Errorf("the gap is much shorter than the takeover: %v", r)
 			}
 			reason, _ := at(report, "transition", "reason").(string)
-			if !strings.HasPrefix(reason, "drill: "+fault) || at(report, "transition", "to") == at(report, "drill", "node_id") || number(t, report["gap_ms"]) <= 0 {
+			if !strings.HasPrefix(reason, "drill: "+fault) ||
+				at(report, "transition", "to") == at(report, "drill", "node_id") ||
+				number(t, report["gap_ms"]) <= 0 {
 				t.Errorf("want a marked transition to another node, and a gap: %v", r)
 			}
 			h.says([]string{"drill: " + fault}, "history")
@@ -96,8 +112,18 @@ func TestDrill(t *testing.T) {
 		})
 	}
 	t.Run("gap too long", func(t *testing.T) {
-		r := runDrill(hactl{t, flags}, "--fault", "switchover", "--probe", "http://"+gates["n1"]+"/v1/models", "--max-gap", "1ms")
-		if r.code != 1 || !strings.Contains(r.stderr, "exceeds --max-gap 1ms") || !strings.Contains(r.stdout, "takeover: ") {
+		r := runDrill(
+			hactl{t, flags},
+			"--fault",
+			"switchover",
+			"--probe",
+			"http://"+gates["n1"]+"/v1/models",
+			"--max-gap",
+			"1ms",
+		)
+		if r.code != 1 ||
+			!strings.Contains(r.stderr, "exceeds --max-gap 1ms") ||
+			!strings.Contains(r.stdout, "takeover: ") {
 			t.Error(r)
 		}
 		t.Log(r)
@@ -109,7 +135,11 @@ func TestDrill(t *testing.T) {
 		var p *proc.Process
 		eventually(t, "the start of a drill", func() error {
 			if p == nil || !lives(p.Pid()) {
-				p = start(t, proc.Spec{Name: "hactl", Path: hactlPath, Args: append([]string{"drill", "--yes", "--fault", "isolate-node"}, flags...)})
+				p = start(t, proc.Spec{
+					Name: "hactl",
+					Path: hactlPath,
+					Args: append([]string{"drill", "--yes", "--fault", "isolate-node"}, flags...),
+				})
 			}
 			primary, _ := c.as(t).serving(0)
 			d = newestDrill(t, c.but(primary)[0], func(*pb.Drill) bool { return true }).GetDrill()
@@ -148,7 +178,8 @@ func TestDrill(t *testing.T) {
 	})
 }
 
-// refusedWith waits until the preconditions of a drill fail with a text. Without --yes, no drill starts.
+// refusedWith waits until the preconditions of a drill fail with a text. Without --yes, no drill
+// starts.
 func refusedWith(h hactl, fault, text string) {
 	h.t.Helper()
 	eventually(h.t, "the refusal of "+fault, func() error {
@@ -179,13 +210,16 @@ func TestDrill_Refused(t *testing.T) {
 		kill(t, standby.model)
 	}
 	for fault, name := range map[pb.DrillFault]string{
-		pb.DrillFault_DRILL_FAULT_SWITCHOVER: "switchover", pb.DrillFault_DRILL_FAULT_KILL_SERVER: "kill-server", pb.DrillFault_DRILL_FAULT_ISOLATE_NODE: "isolate-node",
+		pb.DrillFault_DRILL_FAULT_SWITCHOVER:   "switchover",
+		pb.DrillFault_DRILL_FAULT_KILL_SERVER:  "kill-server",
+		pb.DrillFault_DRILL_FAULT_ISOLATE_NODE: "isolate-node",
 	} {
 		refusedWith(h, name, "no standby is eligible")
 		for _, node := range c.hosts { // the nodes refuse too, not only hactl
 			eventually(t, "the refusal by "+node.id, func() error {
 				_, err := pb.NewDrillServiceClient(node.conn).StartDrill(within(t), &pb.StartDrillRequest{Fault: fault})
-				if !errors.Is(hastate.FromStatus(err), hastate.ErrPrecondition) || !strings.Contains(err.Error(), "no standby is eligible") {
+				if !errors.Is(hastate.FromStatus(err), hastate.ErrPrecondition) ||
+					!strings.Contains(err.Error(), "no standby is eligible") {
 					return fmt.Errorf("%s: got %w", name, err)
 				}
 				return nil

@@ -61,7 +61,8 @@ func TestExamples_Units(t *testing.T) {
 	for _, unit := range found(t, "*/*.service") {
 		r := runProgram(t, nil, systemd, "verify", unit)
 		for _, line := range strings.Split(r.stderr+r.stdout, "\n") {
-			if strings.HasPrefix(line, filepath.Base(unit)) && !strings.Contains(line, "/usr/bin/hanode is not executable") {
+			if strings.HasPrefix(line, filepath.Base(unit)) &&
+				!strings.Contains(line, "/usr/bin/hanode is not executable") {
 				t.Errorf("%s: %s", unit, line)
 			}
 		}
@@ -94,7 +95,10 @@ func TestExamples_Flags(t *testing.T) {
 			check(file, flag)
 		}
 	}
-	for _, m := range regexp.MustCompile(`(?m)^HANODE_([A-Z_]+)=`).FindAllStringSubmatch(read(t, filepath.Join(examples, "node.env.sample")), -1) {
+	for _, m := range regexp.MustCompile(`(?m)^HANODE_([A-Z_]+)=`).FindAllStringSubmatch(
+		read(t, filepath.Join(examples, "node.env.sample")),
+		-1,
+	) {
 		check("node.env.sample", strings.ReplaceAll(strings.ToLower(m[1]), "_", "-"))
 	}
 	if checked < 30 { // the patterns above no longer fit the files
@@ -134,8 +138,9 @@ func composeCommand(t *testing.T, file string) (flags, command []string) {
 	return flags, command
 }
 
-// TestExamples_AreWhole has hanode read each example with the settings of node.env.sample: it gets as far as the data
-// folder, which it is not given. The unit and the compose file of a server say the same.
+// TestExamples_AreWhole has hanode read each example with the settings of node.env.sample: it gets
+// as far as the data folder, which it is not given. The unit and the compose file of a server say
+// the same.
 func TestExamples_AreWhole(t *testing.T) {
 	ca := newAuthority(t)
 	cert, key := ca.issue("n1")
@@ -143,8 +148,24 @@ func TestExamples_AreWhole(t *testing.T) {
 	if err := os.WriteFile(keys, []byte("app: key-of-the-test-client\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	env := strings.NewReplacer("/etc/hanode/api-keys", keys, "10.0.0.1:7001\n", "127.0.0.1:7001\n", "/etc/hanode/gate.pem", cert, "/etc/hanode/gate.key", key,
-		"/etc/hanode/node.pem", cert, "/etc/hanode/node.key", key, "/etc/hanode/ca.pem", ca.file).Replace(read(t, filepath.Join(examples, "node.env.sample")))
+	env := strings.NewReplacer(
+		"/etc/hanode/api-keys",
+		keys,
+		"10.0.0.1:7001\n",
+		"127.0.0.1:7001\n",
+		"/etc/hanode/gate.pem",
+		cert,
+		"/etc/hanode/gate.key",
+		key,
+		"/etc/hanode/node.pem",
+		cert,
+		"/etc/hanode/node.key",
+		key,
+		"/etc/hanode/ca.pem",
+		ca.file,
+	).Replace(
+		read(t, filepath.Join(examples, "node.env.sample")),
+	)
 	variables := regexp.MustCompile(`(?m)^HANODE_.*$`).FindAllString(env, -1)
 	for _, unit := range found(t, "*/*.service") {
 		flags, command := unitCommand(t, unit)

@@ -168,7 +168,8 @@ func thaw(t *testing.T, ps ...*proc.Process) {
 	}
 }
 
-// replaced is the transition that followed an epoch. More may have come since: on a busy machine leases run out.
+// replaced is the transition that followed an epoch. More may have come since: on a busy machine
+// leases run out.
 func (c *cluster) replaced(epoch uint64) *pb.Transition {
 	c.t.Helper()
 	var found *pb.Transition
@@ -236,7 +237,11 @@ func TestPowerLoss(t *testing.T) {
 	}
 	c.leader()
 	for i := range writers {
-		s, err := c.client.Sessions("").Get(within(t), fmt.Sprintf("writer-%d", i), pb.ReadLevel_READ_LEVEL_LINEARIZABLE)
+		s, err := c.client.Sessions("").Get(
+			within(t),
+			fmt.Sprintf("writer-%d", i),
+			pb.ReadLevel_READ_LEVEL_LINEARIZABLE,
+		)
 		if err != nil {
 			t.Fatalf("writer %d: %v", i, err)
 		}

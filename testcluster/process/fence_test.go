@@ -22,7 +22,13 @@ type fenced struct{ *realServers }
 
 // startFenced starts three nodes. command returns the environment and the command of a server. The
 // test starts the servers if attached is set, and the nodes do otherwise.
-func startFenced(t *testing.T, r *realServers, attached bool, args []string, command func(id, address string) []string) fenced {
+func startFenced(
+	t *testing.T,
+	r *realServers,
+	attached bool,
+	args []string,
+	command func(id, address string) []string,
+) fenced {
 	r.gates, r.apis = map[string]string{}, map[string]string{}
 	r.servers = &servers{cluster: newCluster(t, options{nodeArgs: func(id string) []string {
 		at := addresses(t, 2)
@@ -41,7 +47,8 @@ func startFenced(t *testing.T, r *realServers, attached bool, args []string, com
 
 // roleStatus is the status code of a node's /primary or /standby, 0 if there is no response.
 func roleStatus(h *host, path string) int {
-	resp, err := (&http.Client{Timeout: patience}).Get("http://" + h.web + path) //nolint:noctx // the client has a timeout
+	//nolint:noctx // the client has a timeout
+	resp, err := (&http.Client{Timeout: patience}).Get("http://" + h.web + path)
 	if err != nil {
 		return 0
 	}
@@ -90,17 +97,27 @@ func (f fenced) loseQuorum(t *testing.T, primary *host, d time.Duration) {
 	})
 }
 
-// TestFenceGate: a vLLM that hanode has started with default settings is restarted only when it has failed.
+// TestFenceGate: a vLLM that hanode has started with default settings is restarted only when it has
+// failed.
 func TestFenceGate(t *testing.T) {
 	t.Parallel()
 	f := startFenced(t, &realServers{
 		sign: "HASTATE_SERVER", parts: []string{"-dialect"}, path: "/v1/completions", read: readLlama,
 		body: func(tokens int) object {
-			return object{"model": "fake-1b", "prompt": "Once upon a time", "max_tokens": min(tokens, 4000), "stream": true}
+			return object{
+				"model":      "fake-1b",
+				"prompt":     "Once upon a time",
+				"max_tokens": min(tokens, 4000),
+				"stream":     true,
+			}
 		},
-	}, false, []string{"--instance-kind", "vllm", "--instance-timeout", realTimeout.String()}, func(_, address string) []string {
-		return []string{enginePath, "-dialect", "vllm", "-http", address, "-control", addresses(t, 1)[0], "-tokens-per-second", "20"}
-	})
+	}, false, []string{"--instance-kind", "vllm", "--instance-timeout", realTimeout.String()},
+		func(_, address string) []string {
+			return []string{
+				enginePath, "-dialect", "vllm", "-http", address, "-control", addresses(t, 1)[0], "-tokens-per-second",
+				"20",
+			}
+		})
 	f.drain(t, 100*time.Millisecond)
 	f.waitWhole(t, 0)
 	t.Run("status", func(t *testing.T) {

@@ -27,11 +27,13 @@ type localFleet struct {
 	client *http.Client
 }
 
-// initFleet runs the program hactl on a fleet.yaml with up to three hosts. models is the value of that key.
+// initFleet runs the program hactl on a fleet.yaml with up to three hosts. models is the value of
+// that key.
 func initFleet(t *testing.T, hactl string, hosts int, models string) localFleet {
 	at := newAddresses()[:hosts]
 	// With the long lease of wan, the test's own load causes no failover.
-	return initFleetFile(t, hactl, at, fmt.Sprintf("hosts: [%s]\nprofile: wan\nmodels: %s\n", strings.Join(at, ", "), models))
+	return initFleetFile(t, hactl, at,
+		fmt.Sprintf("hosts: [%s]\nprofile: wan\nmodels: %s\n", strings.Join(at, ", "), models))
 }
 
 // initFleetFile is initFleet for any fleet.yaml.
@@ -46,7 +48,9 @@ func initFleetFile(t *testing.T, hactl string, at []string, text string) localFl
 	f.key = strings.TrimSpace(contentOf(t, f.dir, "client-key"))
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM([]byte(contentOf(t, f.dir, "ca.pem")))
-	f.client = &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}, DisableKeepAlives: true}}
+	f.client = &http.Client{
+		Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}, DisableKeepAlives: true},
+	}
 	return f
 }
 
@@ -54,7 +58,12 @@ func initFleetFile(t *testing.T, hactl string, at []string, text string) localFl
 func (f localFleet) startNodes(t *testing.T, hanode string, env ...string) {
 	err := filepath.WalkDir(f.dir, func(path string, _ fs.DirEntry, err error) error {
 		if filepath.Base(path) == "hanode.yaml" {
-			start(t, proc.Spec{Name: strings.TrimPrefix(path, f.dir), Path: hanode, Args: []string{"run", "--config", path, "--data-dir", memdir.New(t)}, Env: env})
+			start(t, proc.Spec{
+				Name: strings.TrimPrefix(path, f.dir),
+				Path: hanode,
+				Args: []string{"run", "--config", path, "--data-dir", memdir.New(t)},
+				Env:  env,
+			})
 		}
 		return err
 	})
@@ -63,10 +72,15 @@ func (f localFleet) startNodes(t *testing.T, hanode string, env ...string) {
 	}
 }
 
-// startAppGate runs `hanode gate` on the directory's bundle, and returns its URL once it has the routes.
+// startAppGate runs `hanode gate` on the directory's bundle, and returns its URL once it has the
+// routes.
 func (f localFleet) startAppGate(t *testing.T, hanode string) (url string) {
 	address := addresses(t, 1)[0]
-	start(t, proc.Spec{Name: "application gate", Path: hanode, Args: []string{"gate", filepath.Join(f.dir, "app-gate"), "--listen", address}})
+	start(t, proc.Spec{
+		Name: "application gate",
+		Path: hanode,
+		Args: []string{"gate", filepath.Join(f.dir, "app-gate"), "--listen", address},
+	})
 	eventuallyWithin(t, startTimeout, "the application gate", func() error {
 		res, err := f.send(t, http.MethodGet, "http://"+address+"/v1/models", "")
 		if err == nil {

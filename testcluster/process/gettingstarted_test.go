@@ -19,8 +19,8 @@ import (
 
 var shellBlock = regexp.MustCompile("(?ms)^```sh\n(.*?)^```$")
 
-// TestGettingStarted runs the sh blocks of docs/getting-started.md. The first section builds, the second
-// runs a fleet, and the third defines what each later one needs.
+// TestGettingStarted runs the sh blocks of docs/getting-started.md. The first section builds, the
+// second runs a fleet, and the third defines what each later one needs.
 func TestGettingStarted(t *testing.T) {
 	program(t, "curl", "apt install curl")
 	page, err := os.ReadFile("../../docs/getting-started.md")
@@ -52,10 +52,14 @@ func TestGettingStarted(t *testing.T) {
 	pid := os.Getpid()
 	t.Run(titles[1], func(t *testing.T) {
 		t.Parallel()
-		script := strings.ReplaceAll(strings.Join(sections[1], ""), "127.0.2.", fmt.Sprintf("127.%d.%d.10", 1+pid/256%254, pid%256))
-		script += `echo "tokens: $(grep -c '"text":"[^"]' response)"; cat fleet/logs/app-gate.log; echo "left: [$(ls "$TMPDIR" | grep hastate-up)]"`
+		script := strings.ReplaceAll(strings.Join(sections[1], ""), "127.0.2.",
+			fmt.Sprintf("127.%d.%d.10", 1+pid/256%254, pid%256))
+		script += `echo "tokens: $(grep -c '"text":"[^"]' response)"; cat fleet/logs/app-gate.log; echo "left: ` +
+			`[$(ls "$TMPDIR" | grep hastate-up)]"`
 		out := runScript(t, script, "-eu", "PATH="+path, "TMPDIR="+memdir.New(t))
-		for _, want := range []string{"\ntokens: 100\n", "data: [DONE]", "has ended, and starts again", "request moved", "\nleft: []"} {
+		for _, want := range []string{
+			"\ntokens: 100\n", "data: [DONE]", "has ended, and starts again", "request moved", "\nleft: []",
+		} {
 			if !strings.Contains(out, want) || strings.HasPrefix(out, "warning") {
 				t.Fatalf("want %q, and no warning about the file:\n%s", want, out)
 			}
@@ -78,7 +82,9 @@ func TestGettingStarted(t *testing.T) {
 // runScript runs a Bash script, which must succeed, and returns its output.
 func runScript(t *testing.T, script, options string, env ...string) string {
 	t.Helper()
-	const onExit = `trap 'code=$?; set +ex; [ $code = 0 ] || tail -n 5 ./*.log; kill -9 $(jobs -p) 2>/dev/null; exit $code' EXIT` + "\n"
+	const onExit = `trap 'code=$?; set +ex; [ $code = 0 ] || tail -n 5 ./*.log; kill -9 $(jobs -p) 2>/dev/null; ` +
+		`exit $code' EXIT` +
+		"\n"
 	var out strings.Builder
 	p := start(t, proc.Spec{
 		Name: "script", Path: program(t, "bash", "apt install bash"),

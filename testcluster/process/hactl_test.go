@@ -19,7 +19,8 @@ import (
 	"github.com/hastate/hastate/internal/process/proc"
 )
 
-// waits is what hactl says when it gets no answer for a while or asks again, also on a machine that is busy.
+// waits is what hactl says when it gets no answer for a while or asks again, also on a machine that
+// is busy.
 var waits = regexp.MustCompile(`(?m)^(waiting for |time=\S+ level=WARN msg="session stream failed, resending" ).*\n`)
 
 // hactl runs the program with some flags.
@@ -75,7 +76,10 @@ func (h hactl) fails(code int, texts []string, args ...string) {
 	h.t.Helper()
 	r := h.run(args...)
 	lines := strings.Split(strings.TrimSuffix(waits.ReplaceAllString(r.stderr, ""), "\n"), "\n")
-	if r.code != code || len(lines) != 2 || !strings.HasPrefix(lines[0], "error: ") || !strings.HasPrefix(lines[1], "next: ") {
+	if r.code != code ||
+		len(lines) != 2 ||
+		!strings.HasPrefix(lines[0], "error: ") ||
+		!strings.HasPrefix(lines[1], "next: ") {
 		h.t.Errorf("want exit code %d and two lines: %v", code, r)
 	}
 	for _, text := range texts {
@@ -170,7 +174,19 @@ func hactlLooks(t *testing.T, c *cluster, h hactl) {
 }
 
 func hactlSessions(t *testing.T, c *cluster, h hactl) {
-	h.says([]string{"session default/a written", "end offset 5"}, "session", "put", "a", "hello", "--owner", "me", "--ttl", "1h", "--label", "k=v")
+	h.says(
+		[]string{"session default/a written", "end offset 5"},
+		"session",
+		"put",
+		"a",
+		"hello",
+		"--owner",
+		"me",
+		"--ttl",
+		"1h",
+		"--label",
+		"k=v",
+	)
 	if out := h.ok("session", "get", "a", "--value"); out != "hello" {
 		t.Errorf("read %q", out)
 	}
@@ -199,7 +215,21 @@ func hactlSessions(t *testing.T, c *cluster, h hactl) {
 	if r := h.run("session", "list", "--limit", "1"); r.code != 0 || !strings.Contains(r.stderr, "more than 1") {
 		t.Errorf("%v", r)
 	}
-	lines := strings.Split(strings.TrimSpace(h.ok("session", "watch", "--count", "2", "-o", "json", "--after", fmt.Sprint(int(number(t, revision))-1), "--prefix", "b")), "\n")
+	lines := strings.Split(
+		strings.TrimSpace(h.ok(
+			"session",
+			"watch",
+			"--count",
+			"2",
+			"-o",
+			"json",
+			"--after",
+			fmt.Sprint(int(number(t, revision))-1),
+			"--prefix",
+			"b",
+		)),
+		"\n",
+	)
 	var event map[string]any
 	err := json.Unmarshal([]byte(lines[0]), &event)
 	if err != nil || len(lines) != 2 || at(event, "session", "id") != "b" {
@@ -246,7 +276,8 @@ func hactlModels(t *testing.T, c *cluster, h hactl) {
 func hactlMoves(t *testing.T, c *cluster, h hactl) {
 	from, epoch := c.serves()
 	to := c.but(from)[0]
-	h.says([]string{"switchover", "serving", from.id, to.id, "a test"}, "switchover", "--to", to.id, "--reason", "a test")
+	h.says([]string{"switchover", "serving", from.id, to.id, "a test"}, "switchover", "--to", to.id, "--reason",
+		"a test")
 	now, next := c.serving(epoch)
 	if now != to {
 		t.Fatalf("%s is the primary", now.id)
@@ -285,7 +316,15 @@ func hactlMoves(t *testing.T, c *cluster, h hactl) {
 		t.Errorf("the lease is %v", got)
 	}
 	h.ok("group", "set", "--lease", "0", "--max-failovers", "0")
-	h.fails(2, []string{"group another does not exist (there is default): create it?"}, "group", "set", "another", "--drain", "5s")
+	h.fails(
+		2,
+		[]string{"group another does not exist (there is default): create it?"},
+		"group",
+		"set",
+		"another",
+		"--drain",
+		"5s",
+	)
 	h.says([]string{"vacant"}, "group", "set", "another", "--drain", "5s", "--yes")
 	h.fails(1, []string{"another"}, "switchover", "another")
 	h.fails(1, []string{"default", "has an instance at"}, "group", "delete", "default", "--yes")
@@ -308,7 +347,8 @@ func hactlLeader(t *testing.T, c *cluster, h hactl) {
 // hactlMembers: a fourth node comes by --join, changes its role and goes.
 func hactlMembers(t *testing.T, c *cluster, h hactl) {
 	addr, dir := addresses(t, 1)[0], t.TempDir()
-	args := node("n4", dir, "--profile", c.profile, "--listen", addr, "--join", strings.Join(c.endpoints(), ","), "--replica")
+	args := node("n4", dir, "--profile", c.profile, "--listen", addr, "--join", strings.Join(c.endpoints(), ","),
+		"--replica")
 	n4 := start(t, proc.Spec{Name: "node n4", Path: hanodePath, Args: args})
 	t.Cleanup(func() {
 		if t.Failed() {
@@ -346,7 +386,11 @@ func hactlMembers(t *testing.T, c *cluster, h hactl) {
 
 	// By hand: it is told of nobody that is in the cluster.
 	fresh := addresses(t, 1)[0]
-	n5 := start(t, proc.Spec{Name: "node n5", Path: hanodePath, Args: node("n5", t.TempDir(), "--profile", c.profile, "--listen", fresh, "--join", addresses(t, 1)[0])})
+	n5 := start(t, proc.Spec{
+		Name: "node n5",
+		Path: hanodePath,
+		Args: node("n5", t.TempDir(), "--profile", c.profile, "--listen", fresh, "--join", addresses(t, 1)[0]),
+	})
 	eventually(t, "n5 to be taken in", func() error {
 		if r := h.run("member", "add", "n5", fresh); r.code != 0 {
 			return fmt.Errorf("%v", r)
@@ -364,7 +408,8 @@ func hactlMembers(t *testing.T, c *cluster, h hactl) {
 	h.fails(1, []string{"n6"}, "member", "add", "n6", addresses(t, 1)[0])
 }
 
-// removes removes a member. When leadership is lost meanwhile it may have been done, and it is asked again.
+// removes removes a member. When leadership is lost meanwhile it may have been done, and it is
+// asked again.
 func (h hactl) removes(id string) {
 	h.t.Helper()
 	unknown := false
@@ -451,7 +496,9 @@ func hactlWithoutLeader(t *testing.T, c *cluster, h hactl) {
 	alone.ok("history", "--local")
 	alone.ok("snapshot", "save", filepath.Join(t.TempDir(), "last-resort"), "--local")
 	asked := hactl{t, alone.flags[:2]}.run("history") // for as long as it takes to see that nobody can answer
-	if asked.code != 3 || !strings.Contains(asked.stdout, "initial") || !strings.Contains(asked.stderr, c.hosts[1].id+" and "+c.hosts[2].id+" do not answer") {
+	if asked.code != 3 ||
+		!strings.Contains(asked.stdout, "initial") ||
+		!strings.Contains(asked.stderr, c.hosts[1].id+" and "+c.hosts[2].id+" do not answer") {
 		t.Errorf("%v", asked)
 	}
 	// What it remembers of a primary is not passed off as one.

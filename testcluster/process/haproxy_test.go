@@ -21,15 +21,19 @@ import (
 	"github.com/hastate/hastate/internal/process/proc"
 )
 
-// TestHAProxy drives the example for HAProxy, which has no more than `option httpchk GET /primary`, through
-// failovers of each kind.
+// TestHAProxy drives the example for HAProxy, which has no more than `option httpchk GET /primary`,
+// through failovers of each kind.
 func TestHAProxy(t *testing.T) {
 	t.Parallel()
 	haproxy := program(t, "haproxy", "apt install haproxy")
 	c := newCluster(t, options{models: true})
 	front := addresses(t, 1)[0]
 	config := filepath.Join(t.TempDir(), "haproxy.cfg")
-	err := os.WriteFile(config, []byte(c.balanced(read(t, filepath.Join(examples, "balancers/haproxy.cfg")), front)), 0o600)
+	err := os.WriteFile(
+		config,
+		[]byte(c.balanced(read(t, filepath.Join(examples, "balancers/haproxy.cfg")), front)),
+		0o600,
+	)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -41,7 +45,15 @@ func TestHAProxy(t *testing.T) {
 	})
 	c.follows(front)
 	// So many failovers in a row are held up otherwise, until somebody has looked why.
-	r := runProgram(t, []string{"HACTL_ENDPOINTS=" + strings.Join(c.endpoints(), ",")}, hactlPath, "group", "set", "--max-failovers", "0")
+	r := runProgram(
+		t,
+		[]string{"HACTL_ENDPOINTS=" + strings.Join(c.endpoints(), ",")},
+		hactlPath,
+		"group",
+		"set",
+		"--max-failovers",
+		"0",
+	)
 	if r.code != 0 {
 		t.Fatal(r)
 	}
@@ -84,12 +96,15 @@ func TestHAProxy(t *testing.T) {
 			}
 			t.Fatalf("%s: request %d after HAProxy had noticed: epoch %d, not %d: %v", f.name, n+1, got, epoch, err)
 		}
-		t.Logf("%s: the new primary served after %v, HAProxy sent requests to it %v later", f.name, served.Sub(begin).Round(time.Millisecond), late.Round(time.Millisecond))
+		t.Logf("%s: the new primary served after %v, HAProxy sent requests to it %v later",
+			f.name, served.Sub(begin).Round(time.Millisecond), late.Round(time.Millisecond))
 		f.start(h)
 		c.isWhole()
 	}
 	slices.Sort(noticed)
-	t.Logf("from the new primary to the first request that HAProxy sent to it: median %v, longest %v; failovers that nobody had asked for: %d", noticed[failovers/2].Round(time.Millisecond), noticed[failovers-1].Round(time.Millisecond), busy)
+	t.Logf("from the new primary to the first request that HAProxy sent to it: median %v, longest %v; "+
+		"failovers that nobody had asked for: %d",
+		noticed[failovers/2].Round(time.Millisecond), noticed[failovers-1].Round(time.Millisecond), busy)
 }
 
 // balanced is the example for this cluster: only its addresses are changed.
@@ -107,8 +122,9 @@ func (c *cluster) balanced(example, front string) string {
 	return out
 }
 
-// follows waits until a balancer sends requests to the primary alone, and returns its epoch. It asks once for
-// each server, as those that the balancer takes for healthy get one request after the other.
+// follows waits until a balancer sends requests to the primary alone, and returns its epoch. It
+// asks once for each server, as those that the balancer takes for healthy get one request after the
+// other.
 func (c *cluster) follows(front string) (epoch uint64) {
 	c.t.Helper()
 	eventually(c.t, "the balancer to follow", func() error {
@@ -135,12 +151,18 @@ func (c *cluster) changed(epoch uint64) bool {
 	return false
 }
 
-// chatThrough asks whoever a balancer sends it to, and returns the epoch under which it was answered.
+// chatThrough asks whoever a balancer sends it to, and returns the epoch under which it was
+// answered.
 func chatThrough(ctx context.Context, front string) (uint64, error) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
 	body := `{"max_tokens":3,"messages":[{"role":"user","content":"hello"}]}`
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://"+front+"/v1/chat/completions", strings.NewReader(body))
+	req, err := http.NewRequestWithContext(
+		ctx,
+		http.MethodPost,
+		"http://"+front+"/v1/chat/completions",
+		strings.NewReader(body),
+	)
 	if err != nil {
 		return 0, err
 	}

@@ -115,7 +115,8 @@ type result struct {
 }
 
 func (r result) String() string {
-	return fmt.Sprintf("%s: exit %d\n--- stdout ---\n%s--- stderr ---\n%s", strings.Join(r.args, " "), r.code, r.stdout, r.stderr)
+	return fmt.Sprintf("%s: exit %d\n--- stdout ---\n%s--- stderr ---\n%s",
+		strings.Join(r.args, " "), r.code, r.stdout, r.stderr)
 }
 
 // runProgram runs a program to its end.
@@ -129,7 +130,12 @@ func runProgram(t *testing.T, env []string, path string, args ...string) result 
 	var stdout, stderr bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &stdout, &stderr
 	err := cmd.Run()
-	r := result{args: append([]string{filepath.Base(path)}, args...), code: cmd.ProcessState.ExitCode(), stdout: stdout.String(), stderr: stderr.String()}
+	r := result{
+		args:   append([]string{filepath.Base(path)}, args...),
+		code:   cmd.ProcessState.ExitCode(),
+		stdout: stdout.String(),
+		stderr: stderr.String(),
+	}
 	if ctx.Err() != nil {
 		t.Fatalf("it did not end by itself: %v", r)
 	}
@@ -200,7 +206,14 @@ func newCluster(t *testing.T, o options) *cluster {
 	c := &cluster{t: t, owner: t, profile: cmp.Or(o.profile, "lan"), expect: size}
 	at := addresses(t, 4*size)
 	for i := range size {
-		h := &host{id: fmt.Sprintf("n%d", i+1), grpc: at[4*i], web: at[4*i+1], target: at[4*i+2], address: at[4*i+3], program: o.program}
+		h := &host{
+			id:      fmt.Sprintf("n%d", i+1),
+			grpc:    at[4*i],
+			web:     at[4*i+1],
+			target:  at[4*i+2],
+			address: at[4*i+3],
+			program: o.program,
+		}
 		if o.nodeArgs != nil {
 			h.nodeArgs = o.nodeArgs(h.id)
 		}
@@ -229,7 +242,8 @@ func newCluster(t *testing.T, o options) *cluster {
 	for _, h := range c.hosts {
 		if o.models {
 			h.nodeArgs = append([]string{
-				"--instance-kind", "grpc", "--instance-target", h.target, "--instance-address", h.address, "--instance-interval", "100ms",
+				"--instance-kind", "grpc", "--instance-target", h.target, "--instance-address", h.address,
+				"--instance-interval", "100ms",
 			}, h.nodeArgs...)
 			c.startModel(h, o.modelArgs...)
 		}
@@ -278,10 +292,15 @@ func (c *cluster) endpoints() []string {
 func (c *cluster) startNode(h *host) {
 	c.t.Helper()
 	args := []string{
-		"run", "--node-id", h.id, "--data-dir", h.dir, "--listen", h.grpc, "--http-listen", h.web, "--profile", c.profile,
+		"run", "--node-id", h.id, "--data-dir", h.dir, "--listen", h.grpc, "--http-listen", h.web, "--profile",
+		c.profile,
 		"--bootstrap-expect", strconv.Itoa(c.expect), "--join", strings.Join(c.endpoints(), ","),
 	}
-	h.node = start(c.owner, proc.Spec{Name: "node " + h.id, Path: cmp.Or(h.program, hanodePath), Args: append(args, h.nodeArgs...)})
+	h.node = start(c.owner, proc.Spec{
+		Name: "node " + h.id,
+		Path: cmp.Or(h.program, hanodePath),
+		Args: append(args, h.nodeArgs...),
+	})
 }
 
 func (c *cluster) startModel(h *host, args ...string) {
@@ -377,15 +396,19 @@ func (c *cluster) ready(want int) {
 	c.t.Helper()
 	eventually(c.t, "ready model servers", func() error {
 		ready := 0
-		err := c.client.Call(c.t.Context(), client.Repeatable, func(ctx context.Context, cc grpc.ClientConnInterface) error {
-			reply, err := pb.NewGroupServiceClient(cc).ListGroups(ctx, &pb.ListGroupsRequest{})
-			for _, in := range reply.GetInstances() {
-				if in.GetState() == pb.InstanceState_INSTANCE_STATE_READY {
-					ready++
+		err := c.client.Call(
+			c.t.Context(),
+			client.Repeatable,
+			func(ctx context.Context, cc grpc.ClientConnInterface) error {
+				reply, err := pb.NewGroupServiceClient(cc).ListGroups(ctx, &pb.ListGroupsRequest{})
+				for _, in := range reply.GetInstances() {
+					if in.GetState() == pb.InstanceState_INSTANCE_STATE_READY {
+						ready++
+					}
 				}
-			}
-			return err
-		})
+				return err
+			},
+		)
 		if err == nil && ready < want {
 			err = fmt.Errorf("%d of %d", ready, want)
 		}

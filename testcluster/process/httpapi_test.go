@@ -17,7 +17,8 @@ import (
 	"github.com/hastate/hastate/internal/testutil/memdir"
 )
 
-// httpAPICluster starts what docs/http-api.md assumes: three nodes with TLS, gates and model servers.
+// httpAPICluster starts what docs/http-api.md assumes: three nodes with TLS, gates and model
+// servers.
 const httpAPICluster = `
 {
   hactl cert init --dir certs
@@ -56,7 +57,8 @@ func TestHTTPAPIWithCurl(t *testing.T) {
 kill $(jobs -p); wait`
 	// The page uses fixed ports, so the test has a loopback address of its own.
 	host := fmt.Sprintf("127.%d.%d.100", 1+os.Getpid()/256%254, os.Getpid()%256)
-	out := runScript(t, strings.ReplaceAll(script, "127.0.0.1", host), "-eu", "PATH="+filepath.Dir(hanodePath)+":"+os.Getenv("PATH"))
+	out := runScript(t, strings.ReplaceAll(script, "127.0.0.1", host), "-eu",
+		"PATH="+filepath.Dir(hanodePath)+":"+os.Getenv("PATH"))
 
 	var responses []gjson.Result
 	decoder := json.NewDecoder(strings.NewReader(out))
@@ -74,13 +76,16 @@ kill $(jobs -p); wait`
 	watched, fenced, models := responses[len(responses)-3], responses[len(responses)-2], responses[len(responses)-1]
 	old, epoch := primary.Get("primary.node_id").String(), primary.Get("primary.epoch").Int()
 	for want, ok := range map[string]bool{
-		"the primary's gate first":   strings.HasSuffix(primary.Get("gates.0").String(), "://"+host+":808"+strings.TrimPrefix(old, "n")),
-		"a gate that serves":         models.Get("data.0.id").Exists(),
-		"a stored session":           written.Get("revision").Int() > 0,
-		"a refusal naming the role":  refused.Get("details.0.needed_roles.0").String() == "operator",
-		"a failover":                 moved.Get("transition").Exists(),
-		"a new primary in the watch": watched.Get("result.primary.epoch").Int() > epoch && watched.Get("result.group.holder").String() != old,
-		"the old epoch fenced off":   fenced.Get("reason").String() == "FENCED" && fenced.Get("details.0.newest_epoch").Int() > epoch,
+		"the primary's gate first": strings.HasSuffix(primary.Get("gates.0").String(),
+			"://"+host+":808"+strings.TrimPrefix(old, "n")),
+		"a gate that serves":        models.Get("data.0.id").Exists(),
+		"a stored session":          written.Get("revision").Int() > 0,
+		"a refusal naming the role": refused.Get("details.0.needed_roles.0").String() == "operator",
+		"a failover":                moved.Get("transition").Exists(),
+		"a new primary in the watch": watched.Get("result.primary.epoch").Int() > epoch &&
+			watched.Get("result.group.holder").String() != old,
+		"the old epoch fenced off": fenced.Get("reason").String() == "FENCED" &&
+			fenced.Get("details.0.newest_epoch").Int() > epoch,
 	} {
 		if !ok {
 			t.Errorf("want %s", want)

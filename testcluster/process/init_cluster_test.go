@@ -48,8 +48,14 @@ func newAddresses() []string {
 }
 
 // startInitCluster runs the files that `hactl init` writes, or with defaultSettings only their
-// addresses and certificates. The command's 127.0.0.1 becomes each host's address. prepare may be nil.
-func startInitCluster(t *testing.T, settings, preset string, command []string, prepare func(h scriptedHost, witness bool) (env []string)) *initCluster {
+// addresses and certificates. The command's 127.0.0.1 becomes each host's address. prepare may be
+// nil.
+func startInitCluster(
+	t *testing.T,
+	settings, preset string,
+	command []string,
+	prepare func(h scriptedHost, witness bool) (env []string),
+) *initCluster {
 	dir, at := t.TempDir(), newAddresses()
 	prod := filepath.Join(dir, "prod")
 	ctl := func(args ...string) {
@@ -57,12 +63,19 @@ func startInitCluster(t *testing.T, settings, preset string, command []string, p
 			t.Fatal(r)
 		}
 	}
-	ctl(append([]string{"init", "--hosts", at[0] + "," + at[1], "--witness", at[2], "--preset", preset, "--dir", prod, "--"}, command...)...)
+	ctl(append(
+		[]string{"init", "--hosts", at[0] + "," + at[1], "--witness", at[2], "--preset", preset, "--dir", prod, "--"},
+		command...,
+	)...)
 	key, err := os.ReadFile(filepath.Join(prod, "client-key"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := &initCluster{url: "https://" + at[2] + ":8443", key: strings.TrimSpace(string(key)), ca: filepath.Join(prod, "ca.pem")}
+	c := &initCluster{
+		url: "https://" + at[2] + ":8443",
+		key: strings.TrimSpace(string(key)),
+		ca:  filepath.Join(prod, "ca.pem"),
+	}
 	if settings == defaultSettings {
 		c.url = "http://" + at[2] + ":8443"
 	}
@@ -73,17 +86,27 @@ func startInitCluster(t *testing.T, settings, preset string, command []string, p
 		if err == nil && settings == defaultSettings {
 			config, err = withDefaults(config, command)
 		}
-		err = errors.Join(err, os.WriteFile(path, []byte(strings.ReplaceAll(string(config), "127.0.0.1", address)), 0o600))
+		err = errors.Join(err,
+			os.WriteFile(path, []byte(strings.ReplaceAll(string(config), "127.0.0.1", address)), 0o600))
 		if err != nil {
 			t.Fatal(err)
 		}
 		// With the long lease of wan, the test's own load causes no second failover.
-		args := []string{"run", "--config", path, "--data-dir", filepath.Join(dir, address), "--profile", election.Wan.Name, "--gate-access-log"}
+		args := []string{
+			"run", "--config", path, "--data-dir", filepath.Join(dir, address), "--profile", election.Wan.Name,
+			"--gate-access-log",
+		}
 		env, log, witness := h.environment(), keptLog(t, address), address == at[2]
 		if prepare != nil {
 			env = append(env, prepare(h, witness)...)
 		}
-		c.nodes = append(c.nodes, start(t, proc.Spec{Name: "node " + address, Path: hanodePath, Args: args, Env: env, Output: log}))
+		c.nodes = append(c.nodes, start(t, proc.Spec{
+			Name:   "node " + address,
+			Path:   hanodePath,
+			Args:   args,
+			Env:    env,
+			Output: log,
+		}))
 		if witness {
 			c.witnessLog = log.Name()
 		} else {
@@ -95,7 +118,8 @@ func startInitCluster(t *testing.T, settings, preset string, command []string, p
 	return c
 }
 
-// withDefaults removes the optional settings from a configuration, and init's additions to the command.
+// withDefaults removes the optional settings from a configuration, and init's additions to the
+// command.
 func withDefaults(text []byte, command []string) ([]byte, error) {
 	var config object
 	if err := yaml.Unmarshal(text, &config); err != nil {
@@ -113,7 +137,8 @@ func withDefaults(text []byte, command []string) ([]byte, error) {
 	return yaml.Marshal(config)
 }
 
-// keptLog returns a file in bin/logs for a process's whole output, which is too long for the test's.
+// keptLog returns a file in bin/logs for a process's whole output, which is too long for the
+// test's.
 func keptLog(t *testing.T, name string) *os.File {
 	dir := filepath.Join("../../bin/logs", t.Name())
 	if err := os.MkdirAll(dir, 0o750); err != nil {
@@ -157,7 +182,9 @@ func (c *initCluster) settle(t *testing.T) (primary scriptedHost) {
 // awaitRestart waits until the server with that pid has been replaced by one that responds.
 func (c *initCluster) awaitRestart(t *testing.T, h scriptedHost, pid int) {
 	awaitExit(t, h, pid)
-	eventuallyWithin(t, startTimeout, "a restarted server", func() error { return expectOK(t.Context(), http.MethodGet, h.url()+"/health", "") })
+	eventuallyWithin(t, startTimeout, "a restarted server", func() error {
+		return expectOK(t.Context(), http.MethodGet, h.url()+"/health", "")
+	})
 }
 
 // gateLog returns the output so far of the node that clients use.

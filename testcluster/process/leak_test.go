@@ -18,13 +18,28 @@ import (
 	"github.com/hastate/hastate/internal/process/proc"
 )
 
-// TestLeakedConnections: a client that opens more connections than a node may have files, and closes none, keeps nobody out.
+// TestLeakedConnections: a client that opens more connections than a node may have files, and
+// closes none, keeps nobody out.
 func TestLeakedConnections(t *testing.T) {
 	const files = 256
 	at := addresses(t, 1)[0]
 	node := start(t, proc.Spec{Name: "node", Path: "/bin/sh", Args: []string{
-		"-c", fmt.Sprintf(`ulimit -n %d && exec "$0" "$@"`, files), hanodePath,
-		"run", "--node-id", "n1", "--data-dir", t.TempDir(), "--listen", at, "--http-listen", "", "--bootstrap-expect", "1", "--join", at,
+		"-c",
+		fmt.Sprintf(`ulimit -n %d && exec "$0" "$@"`, files),
+		hanodePath,
+		"run",
+		"--node-id",
+		"n1",
+		"--data-dir",
+		t.TempDir(),
+		"--listen",
+		at,
+		"--http-listen",
+		"",
+		"--bootstrap-expect",
+		"1",
+		"--join",
+		at,
 	}})
 	answers := func() {
 		h := &host{conn: dial(t, at)}

@@ -21,9 +21,11 @@ import (
 )
 
 // llamaServerPath is the real thing.
-var llamaServerPath = flag.String("llama-server", "", "program llama-server of llama.cpp for TestLlamaCpp; empty: it is skipped")
+var llamaServerPath = flag.String("llama-server", "",
+	"program llama-server of llama.cpp for TestLlamaCpp; empty: it is skipped")
 
-// resuming are routes on which an answer goes on at the next primary, in both ways, and one on which it does not.
+// resuming are routes on which an answer goes on at the next primary, in both ways, and one on
+// which it does not.
 const resuming = `
 gate:
   routes:
@@ -36,7 +38,8 @@ gate:
 // llamas are three nodes that have each started a real llama-server.
 type llamas struct{ *realServers }
 
-// llamaHang is after what time a node gives up an engine that answers no question about its work: it may be in a long step.
+// llamaHang is after what time a node gives up an engine that answers no question about its work:
+// it may be in a long step.
 const llamaHang = 3 * time.Second
 
 // llamaClient describes the processes and the chat API of llama-server.
@@ -44,7 +47,13 @@ func llamaClient(parts []string) *realServers {
 	return &realServers{
 		sign: "HASTATE_SERVER", parts: parts, path: "/v1/chat/completions", read: readLlama,
 		body: func(tokens int) object {
-			return object{"model": realModel, "messages": []object{{"role": "user", "content": "Once upon a time"}}, "max_tokens": tokens, "seed": 1, "stream": true}
+			return object{
+				"model":      realModel,
+				"messages":   []object{{"role": "user", "content": "Once upon a time"}},
+				"max_tokens": tokens,
+				"seed":       1,
+				"stream":     true,
+			}
 		},
 	}
 }
@@ -63,20 +72,26 @@ func startLlamas(t *testing.T, parts []string, options func(folder string) []str
 	if err := os.WriteFile(config, []byte(resuming), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	startReal(t, l.realServers, append([]string{"--config", config, "--instance-kind", "llamacpp"}, args...), func(_, address string) []string {
-		_, port, err := net.SplitHostPort(address)
-		if err != nil {
-			t.Fatal(err)
-		}
-		return append([]string{
-			"HOME=" + folder, *llamaServerPath, "--port", port, "--metrics", "--offline", "--context-shift",
-			"--threads", "1", // several would wait for each other, for milliseconds a step on a busy machine
-		}, options(folder)...)
-	})
+	startReal(
+		t,
+		l.realServers,
+		append([]string{"--config", config, "--instance-kind", "llamacpp"}, args...),
+		func(_, address string) []string {
+			_, port, err := net.SplitHostPort(address)
+			if err != nil {
+				t.Fatal(err)
+			}
+			return append([]string{
+				"HOME=" + folder, *llamaServerPath, "--port", port, "--metrics", "--offline", "--context-shift",
+				"--threads", "1", // several would wait for each other, for milliseconds a step on a busy machine
+			}, options(folder)...)
+		},
+	)
 	return l
 }
 
-// TestLlamaCpp has three nodes that have started llama-server, as it is, with a tiny model, and breaks the servers.
+// TestLlamaCpp has three nodes that have started llama-server, as it is, with a tiny model, and
+// breaks the servers.
 func TestLlamaCpp(t *testing.T) {
 	l := startLlamas(t, []string{"llama-server"}, func(folder string) []string {
 		return []string{"--model", filepath.Join(folder, realModel+".gguf"), "--alias", realModel}
@@ -96,11 +111,13 @@ func TestLlamaCpp(t *testing.T) {
 	})
 }
 
-// TestLlamaRouter: a router has each model in a process of its own. What that does is not seen by the router's answers.
+// TestLlamaRouter: a router has each model in a process of its own. What that does is not seen by
+// the router's answers.
 func TestLlamaRouter(t *testing.T) {
 	l := startLlamas(t, []string{"--models-dir", "--alias " + realModel}, func(folder string) []string {
 		return []string{"--models-dir", folder, "--no-models-autoload"}
-	}, "--instance-model", realModel, "--instance-stall-decode", (llamaHang / 2).String(), "--instance-stall-prefill", llamaHang.String())
+	}, "--instance-model", realModel, "--instance-stall-decode", (llamaHang / 2).String(), "--instance-stall-prefill",
+		llamaHang.String())
 	l.cold = true // a standby has no model until it is promoted
 	play(t, []act{
 		{"load", l.loadRouter},
@@ -201,7 +218,8 @@ func (l *llamas) resumed(t *testing.T, route string) string {
 	return fmt.Sprintf("whole after %v\t%s", got.ended.Sub(begun).Round(10*time.Millisecond), l.ended(t, epoch))
 }
 
-// serverStopped: it closes its port, and does nothing for its clients any more, but does not end while it has one.
+// serverStopped: it closes its port, and does nothing for its clients any more, but does not end
+// while it has one.
 func (l *llamas) serverStopped(t *testing.T) string {
 	h, epoch := l.primary(t, l.hosts[0], 0)
 	answer := l.unresumed(t)

@@ -14,15 +14,16 @@ import (
 	"testing"
 )
 
-// hanodePath and hactlPath are the programs under test, enginePath plays a model server; all are built once.
+// hanodePath and hactlPath are the programs under test, enginePath plays a model server; all are
+// built once.
 var hanodePath, hactlPath, enginePath string
 
 // mark is in the environment of every process that the tests start, and so in
 // that of what those start themselves.
 const mark = "HASTATE_PROCESS_TEST"
 
-// TestMain lets a few clusters run at once, since their tests mostly wait. Those that are about the time that something takes are not
-// parallel: they have the machine to themselves.
+// TestMain lets a few clusters run at once, since their tests mostly wait. Those that are about the
+// time that something takes are not parallel: they have the machine to themselves.
 func TestMain(m *testing.M) {
 	if err := flag.Set("test.parallel", "3"); err != nil {
 		panic(err)
@@ -46,15 +47,24 @@ func run(m *testing.M) int {
 	// Also the own environment: processes are looked for by it at the end.
 	_ = os.Setenv(mark, dir)
 	_ = os.Setenv("XDG_CONFIG_HOME", filepath.Join(dir, "config"))
-	hanodePath, hactlPath, enginePath = filepath.Join(dir, "hanode"), filepath.Join(dir, "hactl"), filepath.Join(dir, "fakeengine")
-	build := exec.Command("go", "build", "-o", dir, "github.com/hastate/hastate/cmd/hanode", "github.com/hastate/hastate/cmd/hactl",
-		"github.com/hastate/hastate/examples/fakeengine")
+	hanodePath, hactlPath, enginePath = filepath.Join(dir,
+		"hanode"), filepath.Join(dir, "hactl"), filepath.Join(dir, "fakeengine")
+	build := exec.Command(
+		"go",
+		"build",
+		"-o",
+		dir,
+		"github.com/hastate/hastate/cmd/hanode",
+		"github.com/hastate/hastate/cmd/hactl",
+		"github.com/hastate/hastate/examples/fakeengine",
+	)
 	if out, err := build.CombinedOutput(); err != nil {
 		fmt.Fprintf(os.Stderr, "build the programs: %v\n%s", err, out)
 		return 1
 	}
 	code := m.Run()
-	pollFor(patience, func() bool { return len(marked(mark+"="+dir)) == 0 }) // a killed node's guard first ends its server
+	// A killed node's guard first ends its server.
+	pollFor(patience, func() bool { return len(marked(mark+"="+dir)) == 0 })
 	if left := marked(mark + "=" + dir); len(left) > 0 {
 		fmt.Fprintf(os.Stderr, "processes were left running:\n%s\n", strings.Join(left, "\n"))
 		code = max(code, 1)

@@ -47,7 +47,8 @@ type matrixClient struct {
 
 func startMatrixClient(t *testing.T, url, key, ca string) *matrixClient {
 	cmd := exec.CommandContext(t.Context(), *nodejsPath, "../clients/matrix.js", url)
-	cmd.Env, cmd.Stderr = append(cmd.Environ(), "MODEL_NAME="+realModel, "GATE_API_KEY="+key, "NODE_EXTRA_CA_CERTS="+ca), os.Stderr
+	cmd.Env, cmd.Stderr = append(cmd.Environ(), "MODEL_NAME="+realModel, "GATE_API_KEY="+key,
+		"NODE_EXTRA_CA_CERTS="+ca), os.Stderr
 	stdin, err := cmd.StdinPipe()
 	if err != nil {
 		t.Fatal(err)

@@ -21,9 +21,11 @@ import (
 	"github.com/hastate/hastate/internal/testutil/recording"
 )
 
-var recordServers = flag.Bool("record", false, "TestVLLM and TestSGLang rewrite internal/testutil/recording instead of testing a cluster")
+var recordServers = flag.Bool("record", false,
+	"TestVLLM and TestSGLang rewrite internal/testutil/recording instead of testing a cluster")
 
-// statusTimeout is how long a recording waits for a status response. SGLang's /health takes a second.
+// statusTimeout is how long a recording waits for a status response. SGLang's /health takes a
+// second.
 const statusTimeout = 5 * time.Second
 
 // recordServer runs the matrix on a lone server, and logs what its direct clients get.
@@ -33,11 +35,19 @@ func recordServer(t *testing.T, server scriptedServer, version string, command [
 	front := httptest.NewServer(proxy)
 	t.Cleanup(front.Close)
 	client := startMatrixClient(t, front.URL, "test-key", "")
-	table, result := matrixTable{cases: client.cases}, recording.Server{Version: version, Scenes: map[string]recording.Scene{}}
+	table, result := matrixTable{
+		cases: client.cases,
+	}, recording.Server{Version: version, Scenes: map[string]recording.Scene{}}
 	var process *proc.Process
 	for _, fault := range server.faults() {
 		if process == nil || !process.Running() {
-			process = start(t, proc.Spec{Name: server.title, Path: command[0], Args: command[1:], Env: h.environment(), Output: log})
+			process = start(t, proc.Spec{
+				Name:   server.title,
+				Path:   command[0],
+				Args:   command[1:],
+				Env:    h.environment(),
+				Output: log,
+			})
 		}
 		eventuallyWithin(t, startTimeout, "a healthy server", func() error {
 			if !process.Running() {
@@ -47,14 +57,22 @@ func recordServer(t *testing.T, server scriptedServer, version string, command [
 		})
 		var scene recording.Scene
 		pid := h.pid(t)
-		cells := interruptAll(t, client, holdAll(t, client, h, []scriptedHost{h}), func(matrixCase) bool { return false }, func() {
-			scene.Before = recordStatus(t, h, server.statusPaths)
-			h.inject(t, fault)
-			if fault.stalls { // the requests would wait forever
-				scene.After = recordStatus(t, h, server.statusPaths)
-				kill(t, process)
-			}
-		}, h, fault)
+		cells := interruptAll(
+			t,
+			client,
+			holdAll(t, client, h, []scriptedHost{h}),
+			func(matrixCase) bool { return false },
+			func() {
+				scene.Before = recordStatus(t, h, server.statusPaths)
+				h.inject(t, fault)
+				if fault.stalls { // the requests would wait forever
+					scene.After = recordStatus(t, h, server.statusPaths)
+					kill(t, process)
+				}
+			},
+			h,
+			fault,
+		)
 		if scene.After == nil {
 			scene.After = recordStatus(t, h, server.statusPaths)
 		}
@@ -86,7 +104,12 @@ func recordStatus(t *testing.T, h scriptedHost, paths []string) map[string]recor
 	var requests sync.WaitGroup
 	for _, path := range paths {
 		requests.Go(func() {
-			_ = proxy.relay(httptest.NewRecorder(), httptest.NewRequestWithContext(ctx, http.MethodGet, path, nil), path) // the error is recorded
+			// The error is recorded.
+			_ = proxy.relay(
+				httptest.NewRecorder(),
+				httptest.NewRequestWithContext(ctx, http.MethodGet, path, nil),
+				path,
+			)
 		})
 	}
 	requests.Wait()

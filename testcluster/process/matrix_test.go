@@ -27,7 +27,8 @@ func TestSGLang(t *testing.T) { testMatrix(t, scriptedSGLang) }
 const (
 	// liveWait is how long output that may be buffered gets to reach the client.
 	liveWait = time.Second
-	// drainWait is how long requests stay unfinished after SIGTERM. It exceeds the timeout that init gives vLLM.
+	// drainWait is how long requests stay unfinished after SIGTERM. It exceeds the timeout that
+	// init gives vLLM.
 	drainWait = 8 * time.Second
 	// resultTimeout exceeds the time to detect a hang with the default settings.
 	resultTimeout = 3 * time.Minute
@@ -91,8 +92,9 @@ func awaitExit(t *testing.T, h scriptedHost, pid int) {
 	})
 }
 
-// keepStepping has each engine generate a token every second, until the returned function is called. An engine
-// that holds all its requests for some seconds looks hung, and the gates would move them before the fault.
+// keepStepping has each engine generate a token every second, until the returned function is
+// called. An engine that holds all its requests for some seconds looks hung, and the gates would
+// move them before the fault.
 func keepStepping(t *testing.T, servers []scriptedHost) (stop func()) {
 	done := make(chan struct{})
 	var senders sync.WaitGroup
@@ -161,8 +163,17 @@ func holdAll(t *testing.T, client *matrixClient, victim scriptedHost, servers []
 	return tags
 }
 
-// interruptAll notes which of the held requests are live, injects the fault, and returns a cell for each.
-func interruptAll(t *testing.T, client *matrixClient, tags []string, awaitLive func(matrixCase) bool, inject func(), victim scriptedHost, fault serverFault) []cell {
+// interruptAll notes which of the held requests are live, injects the fault, and returns a cell for
+// each.
+func interruptAll(
+	t *testing.T,
+	client *matrixClient,
+	tags []string,
+	awaitLive func(matrixCase) bool,
+	inject func(),
+	victim scriptedHost,
+	fault serverFault,
+) []cell {
 	all := func(done func(matrixCase, cell) bool) func() bool {
 		return func() bool {
 			for i, mc := range client.cases {
@@ -244,7 +255,10 @@ func (e exceptions) list(settings, name, fault, problem string) bool {
 	api, _, _ := strings.Cut(name, ":")
 	return slices.ContainsFunc(e, func(row []string) bool {
 		has := func(column int, word string) bool { return strings.Contains(row[column], "`"+word+"`") }
-		return has(0, settings) && (has(1, name) || has(1, api)) && (has(2, fault) || strings.TrimSpace(row[2]) == "all") && has(3, problem)
+		return has(0, settings) &&
+			(has(1, name) || has(1, api)) &&
+			(has(2, fault) || strings.TrimSpace(row[2]) == "all") &&
+			has(3, problem)
 	})
 }
 

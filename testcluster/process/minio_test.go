@@ -17,7 +17,8 @@ import (
 	"github.com/hastate/hastate/internal/process/proc"
 )
 
-var minioPath = flag.String("minio", "", "the MinIO server to test backups with; scripts/model-server.sh minio installs one")
+var minioPath = flag.String("minio", "",
+	"the MinIO server to test backups with; scripts/model-server.sh minio installs one")
 
 const (
 	s3Key, s3Secret = "testkey", "test-s3-secret"
@@ -33,20 +34,28 @@ type s3Server struct {
 	client       *minio.Client
 }
 
-// startMinIO starts a server, or skips the test. Programs started afterward inherit its keys and never look for an instance role.
+// startMinIO starts a server, or skips the test. Programs started afterward inherit its keys and
+// never look for an instance role.
 func startMinIO(t *testing.T) *s3Server {
 	t.Helper()
 	if *minioPath == "" {
 		t.Skip(`needs a MinIO server: -args -minio "$(scripts/model-server.sh minio)"`)
 	}
 	for name, value := range map[string]string{
-		"AWS_ACCESS_KEY_ID": s3Key, "AWS_SECRET_ACCESS_KEY": s3Secret, "AWS_SESSION_TOKEN": "", "AWS_EC2_METADATA_DISABLED": "true",
+		"AWS_ACCESS_KEY_ID":         s3Key,
+		"AWS_SECRET_ACCESS_KEY":     s3Secret,
+		"AWS_SESSION_TOKEN":         "",
+		"AWS_EC2_METADATA_DISABLED": "true",
 	} {
 		_ = os.Setenv(name, value) //nolint:usetesting // t.Setenv rules out parallel tests, and all set the same values
 	}
 	m := &s3Server{t: t, dir: t.TempDir(), address: addresses(t, 1)[0]}
 	var err error
-	m.client, err = minio.New(m.address, &minio.Options{Creds: credentials.NewStaticV4(s3Key, s3Secret, ""), Region: s3Region, MaxRetries: 1})
+	m.client, err = minio.New(m.address, &minio.Options{
+		Creds:      credentials.NewStaticV4(s3Key, s3Secret, ""),
+		Region:     s3Region,
+		MaxRetries: 1,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -58,8 +67,12 @@ func startMinIO(t *testing.T) *s3Server {
 func (m *s3Server) start() {
 	m.t.Helper()
 	m.process = start(m.t, proc.Spec{
-		Name: "minio", Path: *minioPath,
-		Args: []string{"server", filepath.Join(m.dir, "data"), "--address", m.address, "--certs-dir", filepath.Join(m.dir, "certs"), "--quiet"},
+		Name: "minio",
+		Path: *minioPath,
+		Args: []string{
+			"server", filepath.Join(m.dir, "data"), "--address", m.address, "--certs-dir",
+			filepath.Join(m.dir, "certs"), "--quiet",
+		},
 		Env: []string{
 			"HOME=" + m.dir, "MINIO_UPDATE=off", "MINIO_BROWSER=off", "MINIO_CALLHOME_ENABLE=off", "MINIO_CI_CD=on",
 			"MINIO_ROOT_USER=" + s3Key, "MINIO_ROOT_PASSWORD=" + s3Secret,

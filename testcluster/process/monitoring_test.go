@@ -25,14 +25,18 @@ const monitoringDir = "../../deploy/monitoring/"
 func TestMonitoring_RuleUnitTests(t *testing.T) {
 	t.Parallel()
 	promtool := program(t, "promtool", "apt install prometheus")
-	for _, args := range [][]string{{"check", "rules", monitoringDir + "alerts.yaml"}, {"test", "rules", monitoringDir + "alerts_test.yaml"}} {
+	for _, args := range [][]string{
+		{"check", "rules", monitoringDir + "alerts.yaml"},
+		{"test", "rules", monitoringDir + "alerts_test.yaml"},
+	} {
 		if r := runProgram(t, nil, promtool, args...); r.code != 0 {
 			t.Error(r)
 		}
 	}
 }
 
-// TestMonitoring_Prometheus has a real Prometheus watch a cluster lose its primary's host, and then all nodes.
+// TestMonitoring_Prometheus has a real Prometheus watch a cluster lose its primary's host, and then
+// all nodes.
 func TestMonitoring_Prometheus(t *testing.T) {
 	t.Parallel()
 	binary := program(t, "prometheus", "apt install prometheus")
@@ -45,7 +49,8 @@ func TestMonitoring_Prometheus(t *testing.T) {
 	prom.await(`count(hastate_group_failover_seconds_count{cause="lease_expired"}) == 3`)
 	prom.await(`hastate_group_eligible_standbys == 2`)
 	prom.await(`hastate_failure_tolerance == 1`)
-	prom.await(`count(irate(hastate_group_no_primary_seconds_total[3m])) == 3`) // the victim's last rate must not hide the outage
+	// The victim's last rate must not hide the outage.
+	prom.await(`count(irate(hastate_group_no_primary_seconds_total[3m])) == 3`)
 	h := hactl{t, []string{"--endpoints", strings.Join(c.endpoints(), ",")}}
 
 	// The pause keeps the outage open until Prometheus has seen it.
@@ -114,7 +119,8 @@ func dashboardQueries(t *testing.T) (queries []string) {
 			if !strings.Contains(target.Expr, `hastate_cluster="$cluster"`) {
 				t.Errorf("panel %q mixes clusters: %s", panel.Title, target.Expr)
 			}
-			queries = append(queries, strings.NewReplacer("$cluster", "test", "$__rate_interval", "10m").Replace(target.Expr))
+			queries = append(queries,
+				strings.NewReplacer("$cluster", "test", "$__rate_interval", "10m").Replace(target.Expr))
 		}
 	}
 	return queries
@@ -125,11 +131,13 @@ type prometheusServer struct {
 	address string
 }
 
-// startPrometheus scrapes c with the shipped rules. Their "for" delays, which the unit tests cover, are removed.
+// startPrometheus scrapes c with the shipped rules. Their "for" delays, which the unit tests cover,
+// are removed.
 func startPrometheus(t *testing.T, binary, address string, c *cluster) prometheusServer {
 	dir := t.TempDir()
 	for name, text := range map[string]string{
-		"alerts.yaml": regexp.MustCompile(`(?m)^ +for: .*\n`).ReplaceAllString(read(t, monitoringDir+"alerts.yaml"), ""),
+		"alerts.yaml": regexp.MustCompile(`(?m)^ +for: .*\n`).ReplaceAllString(read(t, monitoringDir+"alerts.yaml"),
+			""),
 		"prometheus.yaml": fmt.Sprintf(`
 global: {scrape_interval: 1s, evaluation_interval: 500ms}
 rule_files: [alerts.yaml]
@@ -143,7 +151,8 @@ scrape_configs:
 		}
 	}
 	p := start(t, proc.Spec{Name: "prometheus", Path: binary, Args: []string{
-		"--config.file", filepath.Join(dir, "prometheus.yaml"), "--storage.tsdb.path", filepath.Join(dir, "data"), "--web.listen-address", address,
+		"--config.file", filepath.Join(dir, "prometheus.yaml"), "--storage.tsdb.path", filepath.Join(dir, "data"),
+		"--web.listen-address", address,
 	}})
 	t.Cleanup(func() {
 		if t.Failed() {
@@ -155,7 +164,12 @@ scrape_configs:
 
 // query returns nil if expr has a result other than NaN.
 func (p prometheusServer) query(expr string) error {
-	req, err := http.NewRequestWithContext(within(p.t), http.MethodGet, "http://"+p.address+"/api/v1/query?query="+url.QueryEscape(expr), nil)
+	req, err := http.NewRequestWithContext(
+		within(p.t),
+		http.MethodGet,
+		"http://"+p.address+"/api/v1/query?query="+url.QueryEscape(expr),
+		nil,
+	)
 	if err != nil {
 		return err
 	}

@@ -22,7 +22,8 @@ import (
 	"github.com/hastate/hastate/testcluster/gguf"
 )
 
-var fenceRounds = flag.Int("fence-rounds", 10, "switchovers, and as many losses of quorum, that real model servers must survive")
+var fenceRounds = flag.Int("fence-rounds", 10,
+	"switchovers, and as many losses of quorum, that real model servers must survive")
 
 // quorumLoss is how long two of the three nodes are paused.
 const quorumLoss = 3 * time.Second
@@ -36,7 +37,8 @@ func eachSetup(t *testing.T, test func(t *testing.T, embedding, attached bool)) 
 	}
 }
 
-// modelFor returns the model file for a setup. For an embedding model it also makes r request embeddings.
+// modelFor returns the model file for a setup. For an embedding model it also makes r request
+// embeddings.
 func modelFor(r *realServers, embedding bool, name string) []byte {
 	if !embedding {
 		return gguf.Tiny(1)
@@ -87,18 +89,25 @@ func ollamaNoRestart(t *testing.T, embedding, attached bool) {
 	r, store := ollamaClient(), filepath.Join(t.TempDir(), "store")
 	r.hostHeader = "llm.example.com"
 	digest := createModel(t, store, modelFor(r, embedding, name))
-	f := startFenced(t, r, attached, []string{"--instance-kind", "ollama", "--instance-model", name}, func(id, _ string) []string {
-		own := filepath.Join(t.TempDir(), id)
-		if err := os.CopyFS(own, os.DirFS(store)); err != nil {
-			t.Fatal(err)
-		}
-		return []string{"OLLAMA_MODELS=" + own, "HOME=" + own, "OLLAMA_NO_CLOUD=1", *ollamaPath, "serve"}
-	})
+	f := startFenced(
+		t,
+		r,
+		attached,
+		[]string{"--instance-kind", "ollama", "--instance-model", name},
+		func(id, _ string) []string {
+			own := filepath.Join(t.TempDir(), id)
+			if err := os.CopyFS(own, os.DirFS(store)); err != nil {
+				t.Fatal(err)
+			}
+			return []string{"OLLAMA_MODELS=" + own, "HOME=" + own, "OLLAMA_NO_CLOUD=1", *ollamaPath, "serve"}
+		},
+	)
 	(&ollamas{realServers: r, digest: digest}).load(t)
 	f.survive(t)
 }
 
-// survive alternates switchovers and losses of quorum under load. No server process may be replaced.
+// survive alternates switchovers and losses of quorum under load. No server process may be
+// replaced.
 func (f fenced) survive(t *testing.T) {
 	// Otherwise the group would be held after a few failovers.
 	hactl{t, []string{"--endpoints", strings.Join(f.endpoints(), ",")}}.ok("group", "set", "--max-failovers", "0")

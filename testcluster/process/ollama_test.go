@@ -31,7 +31,8 @@ const (
 	realModel, realTag = "tiny", "v1"
 	// ollamaHang is what follows for a runner that hangs, and some looks.
 	ollamaHang = realCanary + 2*realIdle + realIdle/2
-	// ollamaRunner is on the command line of the process that has a model. Others are started to look for accelerators.
+	// ollamaRunner is on the command line of the process that has a model. Others are started to
+	// look for accelerators.
 	ollamaRunner = "--model "
 )
 
@@ -49,7 +50,11 @@ func ollamaClient() *realServers {
 	return &realServers{
 		sign: "OLLAMA_HOST", parts: []string{"ollama serve", ollamaRunner}, path: "/api/generate", read: readOllama,
 		body: func(tokens int) object {
-			return object{"model": realModel + ":" + realTag, "prompt": "Once upon a time", "options": object{"num_predict": tokens, "seed": 1}}
+			return object{
+				"model":   realModel + ":" + realTag,
+				"prompt":  "Once upon a time",
+				"options": object{"num_predict": tokens, "seed": 1},
+			}
 		},
 	}
 }
@@ -62,12 +67,18 @@ func TestOllama(t *testing.T) {
 	t.Run("no restart", func(t *testing.T) { eachSetup(t, ollamaNoRestart) })
 }
 
-// ollamaFaults has three nodes that have started Ollama, as it is, with a tiny model, and breaks the servers and the
-// processes that they run the model in.
+// ollamaFaults has three nodes that have started Ollama, as it is, with a tiny model, and breaks
+// the servers and the processes that they run the model in.
 func ollamaFaults(t *testing.T) {
 	store := filepath.Join(t.TempDir(), "store")
 	o := &ollamas{digest: createModel(t, store, gguf.Tiny(1)), stores: map[string]string{}, realServers: ollamaClient()}
-	startReal(t, o.realServers, []string{"--instance-kind", "ollama", "--instance-model", realModel + ":" + realTag, "--instance-canary-blind", "--instance-stall-prefill", (2 * realIdle).String()},
+	startReal(
+		t,
+		o.realServers,
+		[]string{
+			"--instance-kind", "ollama", "--instance-model", realModel + ":" + realTag, "--instance-canary-blind",
+			"--instance-stall-prefill", (2 * realIdle).String(),
+		},
 		func(id, _ string) []string {
 			// Each server has its own copy of the models.
 			o.stores[id] = filepath.Join(t.TempDir(), id)
@@ -75,12 +86,14 @@ func ollamaFaults(t *testing.T) {
 				t.Fatal(err)
 			}
 			return append(environment(o.stores[id]), *ollamaPath, "serve")
-		})
+		},
+	)
 	play(t, []act{
 		{"load", o.load},
 		{"an answer through a gate", o.answers},
 		{"switchover with an answer under way", o.switchover},
-		// Not one hang after the other: the second could be the prompt that the first one was ended over, and is spared.
+		// Not one hang after the other: the second could be the prompt that the first one was ended
+		// over, and is spared.
 		{"runner frozen at work", o.runnerFrozenAtWork},
 		{"server killed", o.serverKilled},
 		{"runner frozen idle", o.runnerFrozen},
@@ -92,20 +105,29 @@ func ollamaFaults(t *testing.T) {
 	})
 }
 
-// environment of a server, besides its address. It keeps a key in the home folder, asks for news on the Internet if
-// it may, and answers one request at a time, as newer releases do anyway: canaries wait for all of another answer.
+// environment of a server, besides its address. It keeps a key in the home folder, asks for news on
+// the Internet if it may, and answers one request at a time, as newer releases do anyway: canaries
+// wait for all of another answer.
 func environment(store string) []string {
-	return []string{"OLLAMA_MODELS=" + store, "HOME=" + store, "OLLAMA_KEEP_ALIVE=-1", "OLLAMA_NO_CLOUD=1", "OLLAMA_NUM_PARALLEL=1"}
+	return []string{
+		"OLLAMA_MODELS=" + store, "HOME=" + store, "OLLAMA_KEEP_ALIVE=-1", "OLLAMA_NO_CLOUD=1",
+		"OLLAMA_NUM_PARALLEL=1",
+	}
 }
 
-// createModel has a server of its own put the model into a folder, and returns the digest that all servers will show.
+// createModel has a server of its own put the model into a folder, and returns the digest that all
+// servers will show.
 func createModel(t *testing.T, store string, file []byte) string {
 	return createModelWithTemplate(t, store, file, "")
 }
 
 func createModelWithTemplate(t *testing.T, store string, file []byte, template string) string {
 	api := addresses(t, 1)[0]
-	p := start(t, proc.Spec{Name: "ollama", Path: "/usr/bin/env", Args: append(environment(store), "OLLAMA_HOST="+api, *ollamaPath, "serve")})
+	p := start(t, proc.Spec{
+		Name: "ollama",
+		Path: "/usr/bin/env",
+		Args: append(environment(store), "OLLAMA_HOST="+api, *ollamaPath, "serve"),
+	})
 	eventually(t, "Ollama", func() error {
 		resp, err := http.Get("http://" + api) //nolint:noctx // it answers at once, or refuses
 		if err == nil {
@@ -115,14 +137,16 @@ func createModelWithTemplate(t *testing.T, store string, file []byte, template s
 	})
 	sum := sha256.Sum256(file)
 	blob := "sha256:" + hex.EncodeToString(sum[:])
-	resp, err := http.Post("http://"+api+"/api/blobs/"+blob, "application/octet-stream", bytes.NewReader(file)) //nolint:noctx // as above
+	//nolint:noctx // as above
+	resp, err := http.Post("http://"+api+"/api/blobs/"+blob, "application/octet-stream", bytes.NewReader(file))
 	if err != nil || resp.StatusCode != http.StatusCreated {
 		t.Fatal(resp, err)
 	}
 	_ = resp.Body.Close() // only the status counts
 	resp, err = post(within(t), "http://"+api+"/api/create", object{
 		"model": realModel + ":" + realTag, "files": object{"tiny.gguf": blob}, "template": template, "stream": false,
-		"parameters": object{"num_thread": 1}, // several would wait for each other, for milliseconds a step on a busy machine
+		// Several would wait for each other, for milliseconds a step on a busy machine.
+		"parameters": object{"num_thread": 1},
 	})
 	if err != nil {
 		t.Fatalf("%v\n%s", err, p.Tail())
@@ -173,7 +197,8 @@ func (o *ollamas) load(t *testing.T) string {
 	for _, h := range o.hosts {
 		o.pid(t, h, ollamaRunner) // standbys have the model in memory, too
 	}
-	return fmt.Sprintf("three have it in memory after %v\t%s serves", time.Since(begun).Round(10*time.Millisecond), h.id)
+	return fmt.Sprintf("three have it in memory after %v\t%s serves",
+		time.Since(begun).Round(10*time.Millisecond), h.id)
 }
 
 func (o *ollamas) runnerFrozenAtWork(t *testing.T) string {
@@ -192,7 +217,8 @@ func (o *ollamas) runnerFrozen(t *testing.T) string {
 func (o *ollamas) freeze(t *testing.T, h *host, epoch uint64) string {
 	begun := time.Now()
 	hit(t, o.pid(t, h, ollamaRunner), syscall.SIGSTOP)
-	resp, err := http.Get("http://" + o.apis[h.id] + "/api/ps") //nolint:noctx // it answers at once, or the test is wrong
+	//nolint:noctx // it answers at once, or the test is wrong
+	resp, err := http.Get("http://" + o.apis[h.id] + "/api/ps")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -235,9 +261,11 @@ func (o *ollamas) runnerLost(t *testing.T) string {
 	if next == h || took > ollamaHang+realSlack {
 		t.Errorf("%s serves after %v", next.id, took)
 	}
-	if err := errors.Join(os.RemoveAll(blobs), os.Rename(blobs+".away", blobs)); err != nil { // a new server makes the folder
+	// A new server makes the folder.
+	if err := errors.Join(os.RemoveAll(blobs), os.Rename(blobs+".away", blobs)); err != nil {
 		t.Fatal(err)
 	}
 	o.as(t).ready(len(o.hosts))
-	return fmt.Sprintf("replaced after %v, a standby again with its model\t%s", took.Round(10*time.Millisecond), o.ended(t, epoch))
+	return fmt.Sprintf("replaced after %v, a standby again with its model\t%s",
+		took.Round(10*time.Millisecond), o.ended(t, epoch))
 }

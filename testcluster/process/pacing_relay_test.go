@@ -49,7 +49,13 @@ func newPacingRelay(t *testing.T, upstream string) *pacingRelay {
 	proxy.ModifyResponse = func(res *http.Response) error {
 		plan := r.plan.Load()
 		if plan != nil && strings.HasPrefix(res.Header.Get("Content-Type"), "text/event-stream") {
-			res.Body = &pacedStream{Closer: res.Body, lines: bufio.NewReader(res.Body), plan: plan, gone: res.Request.Context().Done(), seen: map[string]bool{}}
+			res.Body = &pacedStream{
+				Closer: res.Body,
+				lines:  bufio.NewReader(res.Body),
+				plan:   plan,
+				gone:   res.Request.Context().Done(),
+				seen:   map[string]bool{},
+			}
 		}
 		return nil
 	}

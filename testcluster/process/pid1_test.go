@@ -47,9 +47,30 @@ func TestPID1_ReapsOrphansAndStopsGracefully(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer server.Close()
-	pid1 := startAsPID1(t, "run", "--node-id", "n1", "--data-dir", filepath.Join(dir, "data"), "--bootstrap-expect", "1",
-		"--listen", addresses(t, 1)[0], "--http-listen", "", "--instance-kind", "tcp", "--instance-target", server.Addr().String(),
-		"--instance-address", server.Addr().String(), "--instance-promote", "sh,"+hook, "--instance-demote", "true")
+	pid1 := startAsPID1(
+		t,
+		"run",
+		"--node-id",
+		"n1",
+		"--data-dir",
+		filepath.Join(dir, "data"),
+		"--bootstrap-expect",
+		"1",
+		"--listen",
+		addresses(t, 1)[0],
+		"--http-listen",
+		"",
+		"--instance-kind",
+		"tcp",
+		"--instance-target",
+		server.Addr().String(),
+		"--instance-address",
+		server.Addr().String(),
+		"--instance-promote",
+		"sh,"+hook,
+		"--instance-demote",
+		"true",
+	)
 	var orphan int
 	eventually(t, "PID 1 adopts what the hook started", func() error {
 		all, err := procfs.AllProcs()

@@ -28,9 +28,15 @@ func awaitProbe(t *testing.T, h *host, path string, want int) {
 func TestPodProbes_DeadServers(t *testing.T) {
 	t.Parallel()
 	r := fakeClient()
-	f := startFenced(t, r, false, []string{"--instance-kind", "vllm", "--child-crashes", "1"}, func(_, address string) []string {
-		return fakeCommand(t, "vllm", address)
-	})
+	f := startFenced(
+		t,
+		r,
+		false,
+		[]string{"--instance-kind", "vllm", "--child-crashes", "1"},
+		func(_, address string) []string {
+			return fakeCommand(t, "vllm", address)
+		},
+	)
 	primary, _ := f.waitWhole(t, 0)
 	for _, h := range r.but(primary) {
 		awaitProbe(t, h, "/readyz?budget=true", http.StatusOK)
@@ -49,9 +55,18 @@ func TestPodProbes_DeadServers(t *testing.T) {
 func TestPodProbes_ColdStandbyStartsOnce(t *testing.T) {
 	t.Parallel()
 	r, dir := fakeClient(), t.TempDir()
-	startFenced(t, r, false, []string{"--instance-kind", "vllm", "--instance-standby", "cold"}, func(id, address string) []string {
-		return append([]string{"sh", "-c", `test -e "$0" && exit 3; exec "$@"`, filepath.Join(dir, id)}, fakeCommand(t, "vllm", address)...)
-	})
+	startFenced(
+		t,
+		r,
+		false,
+		[]string{"--instance-kind", "vllm", "--instance-standby", "cold"},
+		func(id, address string) []string {
+			return append(
+				[]string{"sh", "-c", `test -e "$0" && exit 3; exec "$@"`, filepath.Join(dir, id)},
+				fakeCommand(t, "vllm", address)...,
+			)
+		},
+	)
 	primary, _ := suspendedStandbys(t, r, instance.StandbyCold, 0)
 	good, bad := r.but(primary)[0], r.but(primary)[1]
 	awaitProbe(t, good, "/readyz?start=true", http.StatusOK)
@@ -68,9 +83,15 @@ func TestPodProbes_ColdStandbyStartsOnce(t *testing.T) {
 func TestPodProbes_OllamaStandbysLoad(t *testing.T) {
 	t.Parallel()
 	r := fakeClient()
-	startFenced(t, r, false, []string{"--instance-kind", "ollama", "--instance-model", "other:v1"}, func(_, address string) []string {
-		return fakeCommand(t, "ollama", address, "-models", "fake-1b,other:v1")
-	})
+	startFenced(
+		t,
+		r,
+		false,
+		[]string{"--instance-kind", "ollama", "--instance-model", "other:v1"},
+		func(_, address string) []string {
+			return fakeCommand(t, "ollama", address, "-models", "fake-1b,other:v1")
+		},
+	)
 	for _, h := range r.hosts {
 		awaitProbe(t, h, "/readyz?start=true", http.StatusOK)
 	}

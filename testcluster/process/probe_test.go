@@ -60,7 +60,12 @@ func (h *host) chat(ctx context.Context, epoch uint64) (int, string, error) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
 	body := `{"max_tokens":3,"messages":[{"role":"user","content":"hello"}]}`
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://"+h.address+"/v1/chat/completions", strings.NewReader(body))
+	req, err := http.NewRequestWithContext(
+		ctx,
+		http.MethodPost,
+		"http://"+h.address+"/v1/chat/completions",
+		strings.NewReader(body),
+	)
 	if err != nil {
 		return 0, "", err
 	}
@@ -105,7 +110,9 @@ func (c *cluster) over(h *host, epoch uint64) {
 			c.t.Fatalf("%s still calls itself primary: %+v", h.id, p)
 		}
 	}
-	_, err := c.client.Sessions("").Put(within(c.t), &pb.PutRequest{Session: &pb.Session{Id: "of-an-old-epoch", Epoch: epoch}})
+	_, err := c.client.Sessions("").Put(within(c.t), &pb.PutRequest{
+		Session: &pb.Session{Id: "of-an-old-epoch", Epoch: epoch},
+	})
 	var fenced *hastate.FencedError
 	if !errors.As(err, &fenced) || fenced.NewestEpoch <= epoch {
 		c.t.Fatalf("a write under epoch %d: %v", epoch, err)

@@ -11,20 +11,24 @@ import (
 	"time"
 )
 
-// TestProduction_Address moves the virtual address in each way under running streams. Its clients never retry
-// and, like the OpenAI Python SDK, send no TCP keep-alives.
+// TestProduction_Address moves the virtual address in each way under running streams. Its clients
+// never retry and, like the OpenAI Python SDK, send no TCP keep-alives.
 func TestProduction_Address(t *testing.T) {
 	const op, virtual, beside = operatorHost, "https://10.0.0.100:8443", "http://127.0.0.1:7080"
 	s := newSite(t, *packageFile, []int{1, 2, witnessHost}, enginePath+":/opt/fakeengine")
-	s.on(op, `hactl init --hosts 10.0.0.1,10.0.0.2 --witness 10.0.0.3 --vip 10.0.0.100 --dir prod --preset vllm --allow-exposed-server \
-		-- /opt/fakeengine -http 127.0.0.1:8000 -tokens-per-second 5`)
+	s.on(
+		op,
+		`hactl init --hosts 10.0.0.1,10.0.0.2 --witness 10.0.0.3 --vip 10.0.0.100 --dir prod --preset vllm --allow-exposed-server \
+		-- /opt/fakeengine -http 127.0.0.1:8000 -tokens-per-second 5`,
+	)
 	for _, host := range s.hosts {
 		s.on(op, installCommand(host, ""))
 	}
 	s.awaitHealthy()
 	s.await(witnessHost, "ip address", "10.0.0.100")
 	s.expect(1, "grep CapEff /proc/$("+serverPID+")/status", 0, "0000000000800000") // CAP_SYS_NICE alone
-	s.on(op, "sudo install -D -o hanode -m 600 -t /etc/hanode-gate prod/app-gate/*; sudo systemctl enable --now hanode-gate")
+	s.on(op,
+		"sudo install -D -o hanode -m 600 -t /etc/hanode-gate prod/app-gate/*; sudo systemctl enable --now hanode-gate")
 
 	// The next request follows at once, while the address moves.
 	ended := s.startStreams("restart", virtual, 5, 1)
@@ -61,12 +65,16 @@ func TestProduction_Address(t *testing.T) {
 	t.Error("the address returned to the witness while it had clients")
 }
 
-// startStreams requests streams that take so many seconds, one after another. It returns when the first has begun.
+// startStreams requests streams that take so many seconds, one after another. It returns when the
+// first has begun.
 func (s *site) startStreams(name, url string, seconds ...int) <-chan result {
 	script := "set -o pipefail"
 	for _, n := range seconds {
-		script += fmt.Sprintf(` && curl -sSNf --http1.1 --no-keepalive -m 90 --cacert prod/ca.pem -H "Authorization: Bearer $(cat prod/client-key)" `+
-			`--json '{"model": "fake-1b", "prompt": "Hi", "stream": true, "max_tokens": %d}' %s/v1/completions | tee %s | tail -n 2`, 5*n, url, name)
+		script += fmt.Sprintf(` && curl -sSNf --http1.1 --no-keepalive -m 90 --cacert prod/ca.pem -H "Authorization: `+
+			`Bearer $(cat prod/client-key)" `+
+			`--json '{"model": "fake-1b", "prompt": "Hi", "stream": true, "max_tokens": `+
+			`%d}' %s/v1/completions | tee %s | tail -n 2`,
+			5*n, url, name)
 	}
 	ended := make(chan result, 1)
 	go func() { ended <- s.try(operatorHost, script) }()

@@ -15,7 +15,8 @@ import (
 	"time"
 )
 
-var fleetPackage = flag.String("fleet-package", "", "the .deb of release 0.4.0, whose fleet the production tests upgrade with hactl apply")
+var fleetPackage = flag.String("fleet-package", "",
+	"the .deb of release 0.4.0, whose fleet the production tests upgrade with hactl apply")
 
 const (
 	applyNow, applyDry = "hactl apply --dir prod --yes", "hactl apply --dir prod --dry-run"
@@ -54,7 +55,8 @@ func (s *site) converge(flags string, want ...string) {
 	began := time.Now()
 	output := s.on(operatorHost, applyNow+flags)
 	s.t.Logf("after %v:\n%s", time.Since(began).Round(time.Second), output)
-	if strings.Contains(output, "\nproblem: ") || slices.ContainsFunc(want, func(text string) bool { return !strings.Contains(output, text) }) {
+	if strings.Contains(output, "\nproblem: ") ||
+		slices.ContainsFunc(want, func(text string) bool { return !strings.Contains(output, text) }) {
 		s.t.Fatalf("want %q, and no problem", want)
 	}
 	s.expect(operatorHost, applyDry+flags, 0)
@@ -69,10 +71,13 @@ func (s *site) chatLoad() *fleetLoad {
 }
 
 func keyStatus(host int, keyFile string) string {
-	return fmt.Sprintf(`curl -s -m 5 -o /dev/null -w 'status %%{http_code}' --cacert prod/ca.pem -H "Authorization: Bearer $(cat prod/%s)" https://10.0.0.%d:8443/v1/models`, keyFile, host)
+	return fmt.Sprintf(`curl -s -m 5 -o /dev/null -w 'status %%{http_code}' --cacert prod/ca.pem -H "Authorization: `+
+		`Bearer $(cat prod/%s)" https://10.0.0.%d:8443/v1/models`,
+		keyFile, host)
 }
 
-// TestProduction_ApplyChanges begins with hosts that lack the package, and makes each kind of change with one command.
+// TestProduction_ApplyChanges begins with hosts that lack the package, and makes each kind of
+// change with one command.
 func TestProduction_ApplyChanges(t *testing.T) {
 	const op = operatorHost
 	s := newApplySite(t, "", 1, 2, witnessHost, 4)
@@ -85,11 +90,20 @@ func TestProduction_ApplyChanges(t *testing.T) {
 	load := s.chatLoad()
 	s.on(op, "cp -r prod older")
 
-	s.edit(`s/, old: .client-key-old.//; s/ROUND: "0"/ROUND: "$(touch \/run\/injected); ` + "`id`" + `"/; $a\  code: {preset: vllm, command: /opt/vllm serve /srv}`)
+	s.edit(`s/, old: .client-key-old.//; s/ROUND: "0"/ROUND: "$(touch \/run\/injected); ` + "`id`" +
+		`"/; $a\  code: {preset: vllm, command: /opt/vllm serve /srv}`)
 	s.converge("", "refuse the removed keys of old", "code-1: new server", "restarts the servers of 10.0.0.1-chat-1")
 	s.expect(op, keyStatus(2, "client-key-old"), 0, "status 401")
 	s.on(1, "test ! -e /run/injected; test ! -e /run/hastate-apply; grep -qF '$(touch' /etc/hanode/chat-1/node.env")
-	s.expect(op, "hactl apply --dir older --yes", 1, "older than the fleet", "which op@host9 applied", "code-1: removed server", "+ old:(hidden)")
+	s.expect(
+		op,
+		"hactl apply --dir older --yes",
+		1,
+		"older than the fleet",
+		"which op@host9 applied",
+		"code-1: removed server",
+		"+ old:(hidden)",
+	)
 
 	s.edit("/^  code:/d; s/10.0.0.2/10.0.0.4/")
 	s.converge(withPackage, "10.0.0.2: stop its nodes", "revoke", "code: delete the group")
@@ -110,9 +124,12 @@ func TestProduction_ApplyChanges(t *testing.T) {
 	// From here on, only ssh reaches the hosts' nodes, and one host wants a password.
 	s.on(op, "sudo ip rule add ipproto 6 dport 7001-7099 prohibit")
 	s.on(witnessHost, "echo 'op ALL=(ALL) ALL' >/etc/sudoers.d/op; echo 'op:it is $ecret' | chpasswd")
-	s.on(op, "hactl cert issue 10.0.0.3 --role node --host 10.0.0.100 --valid-for 24h --dir prod && mv prod/10.0.0.3.* prod/10.0.0.3/")
+	s.on(op,
+		"hactl cert issue 10.0.0.3 --role node --host 10.0.0.100 --valid-for 24h --dir prod && mv prod/10.0.0.3.* "+
+			"prod/10.0.0.3/")
 	s.expect(op, applyDry, 1, "a password is required")
-	s.expect(op, `printf '%s\n' wrong 'it is $ecret' y | script -qec 'hactl apply --dir prod' /dev/null`, 0, "sudo password on 10.0.0.3", "10.0.0.3.pem: replaced", "The fleet matches")
+	s.expect(op, `printf '%s\n' wrong 'it is $ecret' y | script -qec 'hactl apply --dir prod' /dev/null`,
+		0, "sudo password on 10.0.0.3", "10.0.0.3.pem: replaced", "The fleet matches")
 	load.proceed()
 	load.stop()
 
@@ -124,7 +141,8 @@ func TestProduction_ApplyChanges(t *testing.T) {
 
 	// Two models share a spare GPU, whose lock must work across the units' sandboxes.
 	s.on(op, "sudo ip rule del ipproto 6 dport 7001-7099 prohibit")
-	s.edit(`s/^  chat: {/&hosts: [10.0.0.2], spares: {10.0.0.4: [0]}, /; $a\  code: {preset: vllm, command: /opt/vllm serve /srv, hosts: [10.0.0.2], spares: {10.0.0.4: [0]}}`)
+	s.edit(`s/^  chat: {/&hosts: [10.0.0.2], spares: {10.0.0.4: [0]}, /; $a\  code: {preset: vllm, command: ` +
+		`/opt/vllm serve /srv, hosts: [10.0.0.2], spares: {10.0.0.4: [0]}}`)
 	s.converge("", "chat-spare0", "code-spare0")
 	s.await(op, "hactl status", "spare GPU 0 of 10.0.0.4 covers chat")
 	s.expect(op, "hactl drill chat --fault start-spares --yes", 0, "standing by")
@@ -147,14 +165,23 @@ func TestProduction_ApplyInterrupted(t *testing.T) {
 
 	change()
 	began := time.Now()
-	s.expect(op, applyNow+" >first 2>&1 & until grep -q reloading first; do sleep 0.1; done; "+applyNow+" && exit 9; wait $!", 0, "another apply is running, by op@host9")
+	s.expect(
+		op,
+		applyNow+" >first 2>&1 & until grep -q reloading first; do sleep 0.1; done; "+applyNow+" && exit 9; wait $!",
+		0,
+		"another apply is running, by op@host9",
+	)
 	whole := time.Since(began)
 	kills := 0
 	for kills < 10 {
 		change()
 		after := rand.N(whole)
 		// In odd rounds its ssh lives on.
-		r := s.try(op, fmt.Sprintf("timeout %s -s KILL %.2f %s >killed 2>&1 </dev/null; :", []string{"", "--foreground"}[round%2], after.Seconds()+0.01, applyNow))
+		r := s.try(
+			op,
+			fmt.Sprintf("timeout %s -s KILL %.2f %s >killed 2>&1 </dev/null; :",
+				[]string{"", "--foreground"}[round%2], after.Seconds()+0.01, applyNow),
+		)
 		if r.code == 0 { // it was faster
 			whole = after
 			continue
@@ -177,8 +204,12 @@ func TestProduction_ApplyInterrupted(t *testing.T) {
 func TestProduction_ApplyResumes(t *testing.T) {
 	s := newApplySite(t, "", 1, 2, witnessHost, 4)
 	killAt := func(progress, delay string) {
-		s.on(operatorHost, fmt.Sprintf(": >log; %s >/dev/null 2>log & until grep -q '%s' log; do kill -0 $! || { cat log; exit 1; }; sleep 0.02; done; sleep %s; kill -9 $!",
-			applyNow+withPackage, progress, delay))
+		s.on(
+			operatorHost,
+			fmt.Sprintf(": >log; %s >/dev/null 2>log & until grep -q '%s' log; do kill -0 $! || { cat log; exit 1; "+
+				"}; sleep 0.02; done; sleep %s; kill -9 $!",
+				applyNow+withPackage, progress, delay),
+		)
 	}
 	killAt("first install", "0.7") // the package is on its way
 	killAt("starting hanode", "0")
@@ -240,7 +271,9 @@ func (s *site) statusIsTrue(round int) []string {
 	}
 	current := func() (hosts []int) {
 		for _, host := range s.hosts {
-			check := fmt.Sprintf("grep -q '^k%d:' /etc/hanode/client-keys; for pid in $(pgrep -f ^/opt/fakeengine); do grep -qz '^ROUND=%[1]d$' /proc/$pid/environ; done", round)
+			check := fmt.Sprintf("grep -q '^k%d:' /etc/hanode/client-keys; for pid in $(pgrep -f ^/opt/fakeengine); "+
+				"do grep -qz '^ROUND=%[1]d$' /proc/$pid/environ; done",
+				round)
 			if s.try(host, check).code == 0 {
 				hosts = append(hosts, host)
 			}
@@ -262,7 +295,8 @@ func (s *site) statusIsTrue(round int) []string {
 	return status.Fleet.Differing
 }
 
-// TestProduction_ApplyUpgrade takes over a fleet that release 0.4.0 has set up by hand, and then loses its directory.
+// TestProduction_ApplyUpgrade takes over a fleet that release 0.4.0 has set up by hand, and then
+// loses its directory.
 func TestProduction_ApplyUpgrade(t *testing.T) {
 	if *fleetPackage == "" {
 		t.Skip("it needs a package: use make test-apply")
@@ -291,7 +325,9 @@ func TestProduction_ApplyUpgrade(t *testing.T) {
 	s.converge(" --overwrite")
 	s.on(op, "hactl session put kept value; mv prod lost; mkdir prod; cp lost/fleet.yaml lost/client-key* prod")
 	s.expect(op, applyNow, 1, "another CA")
-	s.on(op, "ssh 10.0.0.1 sudo hactl snapshot save - --endpoints 10.0.0.1:7001 --tls-ca /etc/hanode/ca.pem --tls-cert /etc/hanode/10.0.0.1.pem --tls-key /etc/hanode/10.0.0.1.key >state.hasnap")
+	s.on(op,
+		"ssh 10.0.0.1 sudo hactl snapshot save - --endpoints 10.0.0.1:7001 --tls-ca /etc/hanode/ca.pem --tls-cert "+
+			"/etc/hanode/10.0.0.1.pem --tls-key /etc/hanode/10.0.0.1.key >state.hasnap")
 	for _, host := range s.hosts {
 		s.on(host, "dpkg --purge hastate; rm -rf /etc/hanode /var/lib/hanode /var/lib/hanode-servers")
 	}

@@ -12,9 +12,11 @@ import (
 	"testing"
 )
 
-var containerImage = flag.String("container-host-image", "", "like -host-image, with docker.io and podman; empty: TestContainers is skipped")
+var containerImage = flag.String("container-host-image", "",
+	"like -host-image, with docker.io and podman; empty: TestContainers is skipped")
 
-// runtimeSetup fits the runtimes to a host whose disk is an overlay, and that has no cgroup controllers or /proc/sys/kernel to write to.
+// runtimeSetup fits the runtimes to a host whose disk is an overlay, and that has no cgroup
+// controllers or /proc/sys/kernel to write to.
 const runtimeSetup = `mkdir -p /etc/docker /etc/containers
 echo '{"storage-driver": "vfs"}' >/etc/docker/daemon.json
 printf '[storage]\ndriver = "vfs"\nrunroot = "/run/containers"\ngraphroot = "/var/lib/containers"\n' >/etc/containers/storage.conf
@@ -35,7 +37,8 @@ func TestContainers(t *testing.T) {
 		t.Skip("it needs root and an image with the runtimes: use make test-containers")
 	}
 	engine := t.TempDir() + "/fakeengine"
-	build := exec.Command("go", "build", "-tags", "netgo,osusergo", "-o", engine, "github.com/hastate/hastate/examples/fakeengine")
+	build := exec.Command("go", "build", "-tags", "netgo,osusergo", "-o", engine,
+		"github.com/hastate/hastate/examples/fakeengine")
 	if out, err := build.CombinedOutput(); err != nil {
 		t.Fatal(err, string(out))
 	}
@@ -56,24 +59,36 @@ func containerLife(s *site, runtime string) {
 	s.on(1, "tar -C /opt -c fakeengine | "+runtime+" import - localhost/engine")
 	s.on(1, runtime+" run -d --name bystander --network none localhost/engine /fakeengine -http :1")
 	configure := func(options string) {
-		command := runtime + " " + options + " --name server -p 127.0.0.1:8000:8000 localhost/engine /fakeengine -dialect vllm -http 0.0.0.0:8000"
-		s.on(1, "cat >/etc/hanode/hanode.yaml <<'EOF'\n"+fmt.Sprintf(containerNode, `"`+strings.ReplaceAll(command, " ", `", "`)+`"`)+"\nEOF")
+		command := runtime + " " + options +
+			" --name server -p 127.0.0.1:8000:8000 localhost/engine /fakeengine -dialect vllm -http 0.0.0.0:8000"
+		s.on(1,
+			"cat >/etc/hanode/hanode.yaml <<'EOF'\n"+
+				fmt.Sprintf(containerNode, `"`+strings.ReplaceAll(command, " ", `", "`)+`"`)+"\nEOF")
 	}
 	id := runtime + " ps -aq --filter name=server"
 	var last string
 	awaitNew := func() {
 		s.t.Helper()
-		s.await(1, "now=$("+id+`); [ "${now:-none}" != '`+last+`' ] && curl -sf -m 2 127.0.0.1:7101/primary && curl -sf -m 2 127.0.0.1:8443/v1/models && echo serves-$?`, "serves-0")
+		s.await(
+			1,
+			"now=$("+id+`); [ "${now:-none}" != '`+last+
+				`' ] && curl -sf -m 2 127.0.0.1:7101/primary && curl -sf -m 2 127.0.0.1:8443/v1/models && `+
+				`echo serves-$?`,
+			"serves-0",
+		)
 		last = s.on(1, id)
 	}
 	awaitNone := func() {
 		s.t.Helper()
-		s.await(1, "echo all:$("+runtime+" ps -a --format '{{.Names}}'),servers:$(pgrep -cf '^/fakeengine').", "all:bystander,servers:1.")
+		s.await(1, "echo all:$("+runtime+" ps -a --format '{{.Names}}'),servers:$(pgrep -cf '^/fakeengine').",
+			"all:bystander,servers:1.")
 	}
 	const serverProcess = "$(pgrep -f '^/fakeengine -dialect')"
 
 	configure("run -dit --restart unless-stopped")
-	s.on(1, "install -D -t "+dropIns+" /usr/share/hastate/{gpu,"+runtime+"}.conf; printf '[Service]\\nRestart=no\\n' >"+dropIns+"/test.conf; systemctl daemon-reload; systemctl start hanode")
+	s.on(1,
+		"install -D -t "+dropIns+" /usr/share/hastate/{gpu,"+runtime+"}.conf; printf '[Service]\\nRestart=no\\n' >"+
+			dropIns+"/test.conf; systemctl daemon-reload; systemctl start hanode")
 	awaitNew()
 	s.expect(1, "systemctl reload hanode; "+id, 0, last)
 	for _, signal := range []string{"KILL", "STOP"} {
@@ -98,7 +113,14 @@ func containerLife(s *site, runtime string) {
 	configure("run")
 	s.on(1, "echo ExecStopPost= >>"+dropIns+"/test.conf; systemctl daemon-reload; systemctl enable --now hanode")
 	awaitNew()
-	s.expect(1, "systemctl kill -s STOP hanode; systemctl kill -s KILL hanode || true; systemctl stop hanode; curl -sf 127.0.0.1:8000/health; "+id, 0, last)
+	s.expect(
+		1,
+		"systemctl kill -s STOP hanode; systemctl kill -s KILL hanode || true; systemctl stop hanode; "+
+			"curl -sf 127.0.0.1:8000/health; "+
+			id,
+		0,
+		last,
+	)
 	s.on(1, "systemctl start hanode")
 	awaitNew()
 	s.powerOff(1)

@@ -61,7 +61,8 @@ func TestProduction_Fleet(t *testing.T) {
 
 	// A restart of one server does not close its host's port.
 	s.expect(operatorHost, `ssh 10.0.0.2 sudo systemctl restart hanode@chat-gpu0 & while kill -0 $! 2>/dev/null; do
-		curl -sSf -o /dev/null --cacert prod/ca.pem -H "Authorization: Bearer $(cat prod/client-key)" https://10.0.0.2:8443/v1/models; sleep 0.1; done; wait $!`, 0)
+		curl -sSf -o /dev/null --cacert prod/ca.pem -H "Authorization: Bearer $(cat prod/client-key)" https://10.0.0.2:8443/v1/models; sleep 0.1; done; wait $!`,
+		0)
 	s.awaitServers(6, 9)
 
 	const kept = "pgrep -f 'llama-server.*--port 730[24]'"
@@ -75,7 +76,8 @@ func TestProduction_Fleet(t *testing.T) {
 	s.on(operatorHost, `sed -i 's/gpus: \[0, 1\]/&\n    per_host: {10.0.0.2: {gpus: [0]}}/' prod/fleet.yaml`)
 	s.applyFile(1)
 	s.awaitServers(7, 10)
-	s.expect(2, "echo left=$(find /etc /var/lib -name '*chat-gpu1*'; pgrep -f 'llama-server.*--port 730[3]').", 0, "left=.")
+	s.expect(2, "echo left=$(find /etc /var/lib -name '*chat-gpu1*'; pgrep -f 'llama-server.*--port 730[3]').", 0,
+		"left=.")
 	load.proceed()
 
 	s.rotateKey(load)
@@ -90,9 +92,15 @@ func TestProduction_Fleet(t *testing.T) {
 	load.stop()
 
 	s.expect(2, "hanode install --remove", 1, "one failure would lose quorum")
-	s.expect(2, "hanode install --remove --force; systemctl is-active hanode keepalived || true", 0, "inactive\ninactive")
+	s.expect(2, "hanode install --remove --force; systemctl is-active hanode keepalived || true", 0,
+		"inactive\ninactive")
 	s.awaitServers(4, 6)
-	s.expect(1, "dpkg --purge hastate; echo left=$(find /etc -name 'hanode*'; ps -eo comm | grep -E 'hanode|llama').", 0, "left=.")
+	s.expect(
+		1,
+		"dpkg --purge hastate; echo left=$(find /etc -name 'hanode*'; ps -eo comm | grep -E 'hanode|llama').",
+		0,
+		"left=.",
+	)
 }
 
 // TestProduction_Adoption adds a model to hosts that release 0.3.0 has set up.
@@ -111,7 +119,8 @@ func TestProduction_Adoption(t *testing.T) {
 	}
 	_, embed, _ := strings.Cut(fleetFile, "  embed:")
 	s.on(operatorHost, "hactl init --dir prod; cat >>prod/fleet.yaml <<'EOF'\n  embed:"+embed+"EOF")
-	// The first install changes the sandbox, which restarts the witness's node and moves the address.
+	// The first install changes the sandbox, which restarts the witness's node and moves the
+	// address.
 	load.proceed()
 	load.stop()
 	s.applyFile(3)
@@ -153,8 +162,12 @@ func (s *site) applyFile(wantCommands int) {
 // awaitServers waits until status has exactly these numbers of ready servers and of members.
 func (s *site) awaitServers(ready, members int) {
 	s.t.Helper()
-	s.await(operatorHost, `hactl status; echo "ready=$(hactl status -o json | grep -c '"INSTANCE_STATE_READY"') members=$(hactl member list -o json | grep -c MEMBER_ROLE_)."`,
-		fmt.Sprintf("ready=%d members=%d.", ready, members))
+	s.await(
+		operatorHost,
+		`hactl status; echo "ready=$(hactl status -o json |`+
+			` grep -c '"INSTANCE_STATE_READY"') members=$(hactl member list -o json | grep -c MEMBER_ROLE_)."`,
+		fmt.Sprintf("ready=%d members=%d.", ready, members),
+	)
 }
 
 func (s *site) rotateKey(load *fleetLoad) {
@@ -165,21 +178,28 @@ func (s *site) rotateKey(load *fleetLoad) {
 	s.on(operatorHost, "sed -i 's/client-key, //' prod/fleet.yaml")
 	s.applyFile(3)
 	for _, gate := range []string{"10.0.0.100:8443", "10.0.0.1:8443", "10.0.0.2:8444"} {
-		s.await(operatorHost, `curl -s -o /dev/null -w '%{http_code}' --cacert prod/ca.pem -H "Authorization: Bearer $(cat prod/client-key)" https://`+gate+"/v1/models", "401")
+		s.await(operatorHost, `curl -s -o /dev/null -w '%{http_code}' --cacert prod/ca.pem -H "Authorization: `+
+			`Bearer $(cat prod/client-key)" https://`+
+			gate+"/v1/models",
+			"401")
 	}
 }
 
 func (s *site) failedServerIsUndone() {
 	before := s.on(1, hostFiles)
-	s.on(operatorHost, `sed -i 's/^models:/&\n  bad: {preset: llamacpp, command: \/opt\/llama.cpp\/bin\/llama-server --no-such-flag}/' prod/fleet.yaml; hactl init --dir prod`)
-	s.expect(operatorHost, installCommand(1, "--force"), 1, "bad-1: the model server exited", "the previous configuration is running")
+	s.on(operatorHost,
+		`sed -i 's/^models:/&\n  bad: {preset: llamacpp, command: `+
+			`\/opt\/llama.cpp\/bin\/llama-server --no-such-flag}/' prod/fleet.yaml; hactl init --dir prod`)
+	s.expect(operatorHost, installCommand(1, "--force"), 1, "bad-1: the model server exited",
+		"the previous configuration is running")
 	if after := s.on(1, hostFiles); after != before {
 		s.t.Errorf("a failed install changed the host from\n%s\nto\n%s", before, after)
 	}
 	s.awaitServers(7, 10)
 }
 
-// fleetLoad is clients that send one request after another to the virtual address. Any failure fails the test.
+// fleetLoad is clients that send one request after another to the virtual address. Any failure
+// fails the test.
 type fleetLoad struct {
 	*site
 	post    sitePost

@@ -24,7 +24,8 @@ import (
 	"github.com/hastate/hastate/testcluster/gguf"
 )
 
-var previousPackage = flag.String("previous-package", "", "the .deb of the last release, which the production tests upgrade")
+var previousPackage = flag.String("previous-package", "",
+	"the .deb of the last release, which the production tests upgrade")
 
 // hostedServer is a real model server on the hosts of a site.
 type hostedServer struct {
@@ -62,7 +63,10 @@ func llamaCppOnHosts(t *testing.T) hostedServer {
 	if err := cmp.Or(os.WriteFile(model, gguf.Scripted(), 0o644), os.Chmod(model, 0o644)); err != nil {
 		t.Fatal(err)
 	}
-	return hostedServer{binds: []string{prefixOf(t, *llamaServerPath) + ":/opt/llama.cpp", model + ":/srv/model.gguf"}, variables: []string{"LLAMA_ARG_THREADS=1"}}
+	return hostedServer{
+		binds:     []string{prefixOf(t, *llamaServerPath) + ":/opt/llama.cpp", model + ":/srv/model.gguf"},
+		variables: []string{"LLAMA_ARG_THREADS=1"},
+	}
 }
 
 // ollamaOnHosts gets its model only after the install, as with "ollama pull".
@@ -70,9 +74,12 @@ func ollamaOnHosts(t *testing.T) hostedServer {
 	prefix, store := prefixOf(t, *ollamaPath), readableDir(t)
 	createModelWithTemplate(t, store, gguf.Scripted(), gguf.ScriptedOllamaTemplate)
 	return hostedServer{
-		binds: []string{prefix + ":/opt/ollama", store + ":/srv/registry"}, variables: []string{"OLLAMA_MODELS=/srv/ollama", "OLLAMA_NO_CLOUD=1"},
-		flags: "--preset ollama --model " + realModel + ":" + realTag, command: "/opt/ollama/bin/ollama serve",
-		pull: "mkdir -p /srv/ollama; cp -r /srv/registry/blobs /srv/registry/manifests /srv/ollama; chown -R hanode: /srv/ollama",
+		binds:     []string{prefix + ":/opt/ollama", store + ":/srv/registry"},
+		variables: []string{"OLLAMA_MODELS=/srv/ollama", "OLLAMA_NO_CLOUD=1"},
+		flags:     "--preset ollama --model " + realModel + ":" + realTag,
+		command:   "/opt/ollama/bin/ollama serve",
+		pull: "mkdir -p /srv/ollama; cp -r /srv/registry/blobs /srv/registry/manifests /srv/ollama; " +
+			"chown -R hanode: /srv/ollama",
 	}
 }
 
@@ -94,16 +101,26 @@ func vllmOnHosts(t *testing.T) hostedServer {
 	}
 	name := realModel + ":" + realTag
 	return hostedServer{
-		binds: binds, setup: "mkdir -p " + dropIns + "; echo '" + sandbox + "' >" + dropIns + "/override.conf",
-		flags: "--preset vllm --model " + name, command: *vllmEnv + "/bin/vllm serve /srv/model --served-model-name " + name + " --host 127.0.0.1 " + scriptedVLLM.flags,
-		variables: append([]string{"PYTHONPATH=/opt/scripted", "SCRIPT_DIR=/tmp", "HF_HUB_OFFLINE=1", "OMP_NUM_THREADS=1"}, scriptedVLLM.variables...),
+		binds: binds,
+		setup: "mkdir -p " + dropIns + "; echo '" + sandbox + "' >" + dropIns + "/override.conf",
+		flags: "--preset vllm --model " + name,
+		command: *vllmEnv + "/bin/vllm serve /srv/model --served-model-name " + name + " --host 127.0.0.1 " +
+			scriptedVLLM.flags,
+		variables: append(
+			[]string{"PYTHONPATH=/opt/scripted", "SCRIPT_DIR=/tmp", "HF_HUB_OFFLINE=1", "OMP_NUM_THREADS=1"},
+			scriptedVLLM.variables...,
+		),
 	}
 }
 
 // TestProduction_Servers runs the page with each real server, from this package and from the last
 // release's. A client streams while each GPU host is upgraded, installed again and rebooted.
 func TestProduction_Servers(t *testing.T) {
-	for name, prepare := range map[string]func(*testing.T) hostedServer{"llamacpp": llamaCppOnHosts, "ollama": ollamaOnHosts, "vllm": vllmOnHosts} {
+	for name, prepare := range map[string]func(*testing.T) hostedServer{
+		"llamacpp": llamaCppOnHosts,
+		"ollama":   ollamaOnHosts,
+		"vllm":     vllmOnHosts,
+	} {
 		for from, deb := range map[string]string{"current": *packageFile, "previous": *previousPackage} {
 			t.Run(name+"/"+from, func(t *testing.T) {
 				if deb == "" {
@@ -121,7 +138,8 @@ func TestProduction_Servers(t *testing.T) {
 	}
 }
 
-// followPage sets the cluster up. Release 0.3.0 needs the model before the install, and cannot pass the drill with every server.
+// followPage sets the cluster up. Release 0.3.0 needs the model before the install, and cannot pass
+// the drill with every server.
 func (s *site) followPage(server hostedServer, current bool) {
 	page := readProductionPage(s.t)
 	if server.flags != "" {
@@ -134,10 +152,15 @@ func (s *site) followPage(server hostedServer, current bool) {
 	}
 	onServers(server.setup)
 	if !current {
-		onServers(strings.ReplaceAll(server.pull, "/srv/ollama", "/var/cache/hanode/ollama") + "\ninstall -d -o hanode -g hanode /var/cache/hanode")
-		server.variables = strings.Fields(strings.ReplaceAll(strings.Join(server.variables, " "), "/srv/ollama", "/var/cache/hanode/ollama"))
+		onServers(strings.ReplaceAll(server.pull, "/srv/ollama", "/var/cache/hanode/ollama") +
+			"\ninstall -d -o hanode -g hanode /var/cache/hanode")
+		server.variables = strings.Fields(strings.ReplaceAll(strings.Join(server.variables, " "), "/srv/ollama",
+			"/var/cache/hanode/ollama"))
 	}
-	s.on(operatorHost, page.configure+"\nprintf '%s\\n' "+strings.Join(server.variables, " ")+" | tee prod/10.0.0.{1,2}/node.env")
+	s.on(
+		operatorHost,
+		page.configure+"\nprintf '%s\\n' "+strings.Join(server.variables, " ")+" | tee prod/10.0.0.{1,2}/node.env",
+	)
 	if !current {
 		page.install = installCommand(1, "") + "\n" + installCommand(2, "") + "\n" + installCommand(witnessHost, "")
 	}
@@ -200,7 +223,12 @@ func (s *site) newPost() sitePost {
 		},
 	}}
 	return func(key, path, body string) (string, error) {
-		req, _ := http.NewRequestWithContext(s.t.Context(), http.MethodPost, "https://10.0.0.100:8443"+path, strings.NewReader(body))
+		req, _ := http.NewRequestWithContext(
+			s.t.Context(),
+			http.MethodPost,
+			"https://10.0.0.100:8443"+path,
+			strings.NewReader(body),
+		)
 		req.Header = http.Header{"Authorization": {"Bearer " + key}, "Content-Type": {"application/json"}}
 		resp, err := client.Do(req)
 		if err != nil {
@@ -217,14 +245,26 @@ func (s *site) newPost() sitePost {
 
 // story returns an error unless a streamed completion is whole.
 func (post sitePost) story(key, model string, n int) error {
-	text, err := post(key, "/v1/chat/completions", fmt.Sprintf(`{"model": %q, "stream": true, "max_tokens": 60, "messages": [{"role": "user", "content": "Story %d"}]}`, model, n))
-	if err == nil && (!streamedWord.MatchString(text) || !strings.Contains(text, "data: [DONE]") || strings.Contains(text, `"error"`) || strings.Contains(text, `"abort"`)) {
+	text, err := post(
+		key,
+		"/v1/chat/completions",
+		fmt.Sprintf(
+			`{"model": %q, "stream": true, "max_tokens": 60, "messages": [{"role": "user", "content": "Story %d"}]}`,
+			model, n,
+		),
+	)
+	if err == nil &&
+		(!streamedWord.MatchString(text) ||
+			!strings.Contains(text, "data: [DONE]") ||
+			strings.Contains(text, `"error"`) ||
+			strings.Contains(text, `"abort"`)) {
 		err = fmt.Errorf("the stream is not whole: %s", text)
 	}
 	return err
 }
 
-// stream requests one completion after another until stop is called. Any that is not whole fails the test.
+// stream requests one completion after another until stop is called. Any that is not whole fails
+// the test.
 func (s *site) stream() (stop func()) {
 	post, key := s.newPost(), s.on(operatorHost, "cat prod/client-key")
 	ctx, cancel := context.WithCancel(s.t.Context())

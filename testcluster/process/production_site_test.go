@@ -26,7 +26,8 @@ import (
 )
 
 var (
-	hostImage   = flag.String("host-image", "", "root file system from testcluster/systemd/hosts.sh; empty: the production tests are skipped")
+	hostImage = flag.String("host-image", "",
+		"root file system from testcluster/systemd/hosts.sh; empty: the production tests are skipped")
 	packageFile = flag.String("package", "", "the .deb of this checkout, for the production tests")
 )
 
@@ -40,7 +41,8 @@ const (
 	siteTimeout = 10 * time.Minute
 )
 
-// site is an operator's machine and hosts that run systemd, in namespaces with no route to the outside.
+// site is an operator's machine and hosts that run systemd, in namespaces with no route to the
+// outside.
 type site struct {
 	t     *testing.T
 	env   []string
@@ -49,13 +51,19 @@ type site struct {
 	patience time.Duration
 }
 
-// newSite boots the hosts and installs a package on them, or without one only on the operator's. binds are SOURCE:TARGET.
+// newSite boots the hosts and installs a package on them, or without one only on the operator's.
+// binds are SOURCE:TARGET.
 func newSite(t *testing.T, deb string, hosts []int, binds ...string) *site {
 	if *hostImage == "" {
 		t.Skip("it needs root and the hosts' image: use make test-production")
 	}
 	binds = append(binds, cmp.Or(deb, *packageFile)+":/srv/first.deb", *packageFile+":/srv/hastate.deb")
-	s := &site{t: t, hosts: hosts, patience: 2 * patience, env: append(os.Environ(), "IMAGE="+*hostImage, "HOSTS="+t.TempDir(), "BINDS="+strings.Join(binds, " "))}
+	s := &site{
+		t:        t,
+		hosts:    hosts,
+		patience: 2 * patience,
+		env:      append(os.Environ(), "IMAGE="+*hostImage, "HOSTS="+t.TempDir(), "BINDS="+strings.Join(binds, " ")),
+	}
 	lan := s.rig(context.WithoutCancel(t.Context()), "lan")
 	lan.Stderr = os.Stderr
 	hold, holdErr := lan.StdinPipe()
@@ -159,7 +167,12 @@ func (s *site) await(host int, script, want string) {
 // awaitHealthy waits for all voters, and for two servers with their models loaded.
 func (s *site) awaitHealthy() {
 	s.t.Helper()
-	s.await(operatorHost, `s=$(hactl status); echo "$s"; [[ $s = *"1 of 1 eligible"* && $s = *"voters: 3 of 3"* ]]; echo "loaded $(grep -cE ':[0-9]+ +ready' <<<"$s")"`, "loaded 2")
+	s.await(
+		operatorHost,
+		`s=$(hactl status); echo "$s"; [[ $s = *"1 of 1 eligible"* && $s = *"voters: 3 of 3"* ]]; `+
+			`echo "loaded $(grep -cE ':[0-9]+ +ready' <<<"$s")"`,
+		"loaded 2",
+	)
 }
 
 // pid is that of a host's systemd.
@@ -178,7 +191,8 @@ func (s *site) reboot(host int) {
 	s.t.Helper()
 	before := strconv.Itoa(s.pid(host))
 	s.on(host, "systemd-run --on-active=1 --timer-property=AccuracySec=1ms systemctl reboot")
-	// No command may run on a host that shuts down: its last step would stop nsenter, which then never reaps.
+	// No command may run on a host that shuts down: its last step would stop nsenter, which then
+	// never reaps.
 	eventually(s.t, "the shutdown", func() error {
 		if _, err := os.Stat("/proc/" + before); err == nil {
 			return os.ErrExist
@@ -190,7 +204,8 @@ func (s *site) reboot(host int) {
 
 // installCommand is the command that init prints for one host.
 func installCommand(host int, flags string) string {
-	return fmt.Sprintf("scp -r prod/10.0.0.%d 10.0.0.%[1]d: && ssh -t 10.0.0.%[1]d sudo hanode install %s 10.0.0.%[1]d", host, flags)
+	return fmt.Sprintf("scp -r prod/10.0.0.%d 10.0.0.%[1]d: && ssh -t 10.0.0.%[1]d sudo hanode install %s 10.0.0.%[1]d",
+		host, flags)
 }
 
 // inNetworkOf opens a socket in the network namespace of a process.
@@ -214,10 +229,12 @@ func inNetworkOf[T any](pid int, open func(network, address string) (T, error), 
 	return socket, err
 }
 
-// relay forwards a host's gate to its model server. A tiny model finishes in milliseconds, so the site's
-// first tool call stops halfway, and its host is stored in stalled.
+// relay forwards a host's gate to its model server. A tiny model finishes in milliseconds, so the
+// site's first tool call stops halfway, and its host is stored in stalled.
 func (s *site) relay(host int, stalled *atomic.Int32) {
-	s.on(host, "mkdir -p "+dropIns+"; printf '[Service]\\nEnvironment=HANODE_INSTANCE_ADDRESS="+siteRelay+"\\n' >"+dropIns+"/relay.conf")
+	s.on(host,
+		"mkdir -p "+dropIns+"; printf '[Service]\\nEnvironment=HANODE_INSTANCE_ADDRESS="+siteRelay+"\\n' >"+dropIns+
+			"/relay.conf")
 	pid := s.pid(host)
 	listener, err := inNetworkOf(pid, net.Listen, siteRelay)
 	if err != nil {

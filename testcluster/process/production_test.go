@@ -27,7 +27,12 @@ func readProductionPage(t *testing.T) productionPage {
 	if commands > 4 || len(blocks) != 4 {
 		t.Fatalf("want at most 4 commands, in 4 blocks: %q", blocks)
 	}
-	return productionPage{blocks[0], strings.Replace(blocks[1], " apply ", " apply --yes ", 1), strings.Replace(blocks[2], " drill ", " drill --yes ", 1), blocks[3]}
+	return productionPage{
+		blocks[0],
+		strings.Replace(blocks[1], " apply ", " apply --yes ", 1),
+		strings.Replace(blocks[2], " drill ", " drill --yes ", 1),
+		blocks[3],
+	}
 }
 
 // TestProduction_Page runs the page word for word, and then loses a GPU host and the witness.
@@ -52,7 +57,8 @@ func TestProduction_Page(t *testing.T) {
 	if line := strings.Replace(page.drill, " --yes", "", 1); !strings.Contains(printed, line) {
 		t.Errorf("init did not print %q:\n%s", line, printed)
 	}
-	s.expect(op, "scp -r prod/10.0.0.1 10.0.0.2: && ssh 10.0.0.2 sudo hanode install 10.0.0.1", 1, "not an address of this host")
+	s.expect(op, "scp -r prod/10.0.0.1 10.0.0.2: && ssh 10.0.0.2 sudo hanode install 10.0.0.1", 1,
+		"not an address of this host")
 	t.Log(s.on(op, page.install))
 	s.awaitHealthy()
 	s.await(witnessHost, "ip address", "10.0.0.100")
@@ -87,7 +93,8 @@ func TestProduction_Page(t *testing.T) {
 	}
 
 	s.await(op, "hactl status", "2 of 3 reachable")
-	for line := range strings.Lines(s.on(op, fmt.Sprintf("hactl init --dir prod --hosts 10.0.0.%d --replace 10.0.0.%d", spare, lost))) {
+	for line := range strings.Lines(s.on(op,
+		fmt.Sprintf("hactl init --dir prod --hosts 10.0.0.%d --replace 10.0.0.%d", spare, lost))) {
 		if strings.HasPrefix(line, "  ") && !strings.Contains(line, " drill ") {
 			s.on(op, strings.Replace(line, " remove ", " remove --yes ", 1))
 		}
@@ -125,7 +132,8 @@ func (s *site) loseTheWitness(request string) {
 	measure("without the witness's host, the address served", operatorHost, request, "200")
 }
 
-// returnAddress takes the address from its holder, which would keep it for minutes after its last client.
+// returnAddress takes the address from its holder, which would keep it for minutes after its last
+// client.
 func (s *site) returnAddress() {
 	s.awaitHealthy()
 	for _, host := range s.hosts {

@@ -33,7 +33,10 @@ func TestPurge(t *testing.T) {
 	for _, store := range []string{"segments", "bolt"} {
 		t.Run(store, func(t *testing.T) {
 			t.Parallel()
-			testPurge(t, newCluster(t, options{models: true, nodeArgs: func(string) []string { return []string{"--log-store", store} }}))
+			testPurge(t, newCluster(t, options{
+				models:   true,
+				nodeArgs: func(string) []string { return []string{"--log-store", store} },
+			}))
 		})
 	}
 }
@@ -42,7 +45,8 @@ func testPurge(t *testing.T, c *cluster) {
 	t.Helper()
 	hactl := func(code int, args ...string) result {
 		t.Helper()
-		r := runProgram(t, nil, hactlPath, append([]string{"--endpoints", strings.Join(c.endpoints(), ",")}, args...)...)
+		r := runProgram(t, nil, hactlPath,
+			append([]string{"--endpoints", strings.Join(c.endpoints(), ",")}, args...)...)
 		if r.code != code {
 			t.Fatalf("want exit code %d: %v", code, r)
 		}
@@ -98,10 +102,12 @@ func testPurge(t *testing.T, c *cluster) {
 		c.startNode(h)
 	}
 	c.ready(3)
-	if r := hactl(0, "session", "get", "s44", "--group", "no-such-group", "--value"); !strings.HasPrefix(r.stdout, "private-44") {
+	if r := hactl(0, "session", "get", "s44", "--group", "no-such-group",
+		"--value"); !strings.HasPrefix(r.stdout, "private-44") {
 		t.Errorf("%v", r)
 	}
-	if r := hactl(0, "audit", "--since", "1h"); !strings.Contains(r.stdout, "selector=user=42") || strings.Contains(r.stdout, "private") {
+	if r := hactl(0, "audit", "--since", "1h"); !strings.Contains(r.stdout, "selector=user=42") ||
+		strings.Contains(r.stdout, "private") {
 		t.Errorf("%v", r)
 	}
 }

@@ -26,12 +26,13 @@ import (
 )
 
 const (
-	// What the nodes are told of real servers. A look may take realTimeout, and three in a row must fail.
+	// What the nodes are told of real servers. A look may take realTimeout, and three in a row must
+	// fail.
 	realTimeout = time.Second
 	// A canary is sent each realCanary, may take realIdle, and two in a row must fail.
 	realCanary, realIdle = time.Second, 2 * time.Second
-	// realSlack is what a failover may take besides. With it Ollama's still comes before the 10 s after which that itself
-	// looks after a runner.
+	// realSlack is what a failover may take besides. With it Ollama's still comes before the 10 s
+	// after which that itself looks after a runner.
 	realSlack = 3 * time.Second
 	// endless is an answer of so many tokens that nobody waits for its end.
 	endless = 1_000_000
@@ -42,7 +43,8 @@ type realServers struct {
 	*servers
 	// gates and apis are by node: where clients ask, and where the server listens.
 	gates, apis map[string]string
-	// sign is the name of a variable that all processes of a server have in their environment, with its address.
+	// sign is the name of a variable that all processes of a server have in their environment, with
+	// its address.
 	sign string
 	// parts are words on the command lines of a server's processes, its first one first.
 	parts []string
@@ -56,23 +58,30 @@ type realServers struct {
 	rate float64
 }
 
-// startReal starts the nodes. command is that of the server that listens on an address, with its environment before it.
+// startReal starts the nodes. command is that of the server that listens on an address, with its
+// environment before it.
 func startReal(t *testing.T, r *realServers, args []string, command func(id, address string) []string) {
 	r.gates, r.apis = map[string]string{}, map[string]string{}
 	// A busy machine is not to end a lease.
-	r.servers = &servers{late: wait.Lateness(t), cluster: newCluster(t, options{profile: election.Wan.Name, nodeArgs: func(id string) []string {
-		at := addresses(t, 2)
-		r.gates[id], r.apis[id] = at[0], at[1]
-		all := append([]string{
-			"--gate-listen", at[0], "--instance-target", "http://" + at[1], "--instance-address", at[1],
-			"--instance-interval", "100ms", "--instance-timeout", realTimeout.String(), "--instance-fail-after", "3",
-			"--instance-canary-interval", realCanary.String(), "--instance-canary-failures", "2", "--instance-stall-idle", realIdle.String(),
-		}, args...)
-		return append(append(all, "--", "env", r.sign+"="+at[1]), command(id, at[1])...)
-	}})}
+	r.servers = &servers{
+		late: wait.Lateness(t),
+		cluster: newCluster(t, options{profile: election.Wan.Name, nodeArgs: func(id string) []string {
+			at := addresses(t, 2)
+			r.gates[id], r.apis[id] = at[0], at[1]
+			all := append([]string{
+				"--gate-listen", at[0], "--instance-target", "http://" + at[1], "--instance-address", at[1],
+				"--instance-interval", "100ms", "--instance-timeout", realTimeout.String(), "--instance-fail-after",
+				"3",
+				"--instance-canary-interval", realCanary.String(), "--instance-canary-failures", "2",
+				"--instance-stall-idle", realIdle.String(),
+			}, args...)
+			return append(append(all, "--", "env", r.sign+"="+at[1]), command(id, at[1])...)
+		}}),
+	}
 }
 
-// act is something that is done to the servers. It returns two columns of a table: what came of it, and why.
+// act is something that is done to the servers. It returns two columns of a table: what came of it,
+// and why.
 type act struct {
 	name string
 	play func(t *testing.T) string
@@ -154,7 +163,8 @@ type spoken struct {
 	ended time.Time
 }
 
-// speak asks for a text of so many tokens through the gate of a host. begun is closed at the first piece.
+// speak asks for a text of so many tokens through the gate of a host. begun is closed at the first
+// piece.
 func (r *realServers) speak(ctx context.Context, h *host, tokens int, begun chan<- struct{}) (s spoken) {
 	resp, err := postToHost(ctx, "http://"+r.gates[h.id]+r.path, r.hostHeader, r.body(tokens))
 	if err != nil {
@@ -197,7 +207,8 @@ func (r *realServers) answers(t *testing.T) string {
 	s := r.speak(within(t), r.hosts[0], tokens, nil)
 	s.whole(t, tokens)
 	r.rate = s.rate
-	return fmt.Sprintf("%d tokens after %v\t%.0f a second", s.count, time.Since(begun).Round(10*time.Millisecond), s.rate)
+	return fmt.Sprintf("%d tokens after %v\t%.0f a second",
+		s.count, time.Since(begun).Round(10*time.Millisecond), s.rate)
 }
 
 // background has an answer under way until the test ends.
@@ -219,7 +230,8 @@ func (r *realServers) background(t *testing.T, tokens int) <-chan spoken {
 	return answer
 }
 
-// switchover: the answer that is under way is given to its end, and the server need not be killed for that.
+// switchover: the answer that is under way is given to its end, and the server need not be killed
+// for that.
 func (r *realServers) switchover(t *testing.T) string {
 	h, epoch := r.primary(t, r.hosts[0], 0)
 	before := r.all(t, h)
@@ -237,9 +249,11 @@ func (r *realServers) switchover(t *testing.T) string {
 	}
 	r.as(t).ready(len(r.hosts))
 	if after := r.all(t, h); after != before {
-		t.Errorf("a server that had finished its work was started anew: its processes were %s and are %s", before, after)
+		t.Errorf("a server that had finished its work was started anew: its processes were %s and are %s",
+			before, after)
 	}
-	return fmt.Sprintf("whole, another serves %v after its end\t%s", now.Sub(s.ended).Round(10*time.Millisecond), r.ended(t, epoch))
+	return fmt.Sprintf("whole, another serves %v after its end\t%s",
+		now.Sub(s.ended).Round(10*time.Millisecond), r.ended(t, epoch))
 }
 
 // drain is how long a switchover waits for answers.
@@ -290,7 +304,8 @@ func (r *realServers) nodeStopped(t *testing.T) string {
 	r.primary(t, r.but(h)[0], epoch)
 	r.as(t).startNode(h)
 	r.as(t).ready(len(r.hosts))
-	return fmt.Sprintf("nothing is left after %v, a standby when it is started\t%s", took.Round(10*time.Millisecond), r.ended(t, epoch))
+	return fmt.Sprintf("nothing is left after %v, a standby when it is started\t%s",
+		took.Round(10*time.Millisecond), r.ended(t, epoch))
 }
 
 func (r *realServers) nodeKilled(t *testing.T) string {
@@ -305,5 +320,6 @@ func (r *realServers) nodeKilled(t *testing.T) string {
 	})
 	took := time.Since(begun)
 	r.primary(t, r.but(h)[0], epoch)
-	return fmt.Sprintf("nothing is left after %v, another serves after %v\t%s", took.Round(10*time.Millisecond), time.Since(begun).Round(10*time.Millisecond), r.ended(t, epoch))
+	return fmt.Sprintf("nothing is left after %v, another serves after %v\t%s",
+		took.Round(10*time.Millisecond), time.Since(begun).Round(10*time.Millisecond), r.ended(t, epoch))
 }

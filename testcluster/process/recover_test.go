@@ -51,7 +51,8 @@ func TestHactlRecover(t *testing.T) {
 	eventually(t, "advice in the former member's status and log", func() error {
 		const advice = "to rejoin, stop it, move its data directory aside"
 		r := hactl{t, []string{"--endpoints", lost[0].grpc}}.run("status")
-		if !strings.Contains(strings.Join(strings.Fields(r.stdout), " "), advice) || !strings.Contains(lost[0].node.Tail(), advice) {
+		if !strings.Contains(strings.Join(strings.Fields(r.stdout), " "), advice) ||
+			!strings.Contains(lost[0].node.Tail(), advice) {
 			return fmt.Errorf("%v", r)
 		}
 		return nil

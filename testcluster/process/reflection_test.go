@@ -72,12 +72,16 @@ func (r *reflector) files(symbol string) *descriptorpb.FileDescriptorSet {
 			set.File = append(set.File, f)
 			for _, name := range f.GetDependency() {
 				if !seen[name] {
-					add(&reflectionpb.ServerReflectionRequest{MessageRequest: &reflectionpb.ServerReflectionRequest_FileByFilename{FileByFilename: name}})
+					add(&reflectionpb.ServerReflectionRequest{
+						MessageRequest: &reflectionpb.ServerReflectionRequest_FileByFilename{FileByFilename: name},
+					})
 				}
 			}
 		}
 	}
-	add(&reflectionpb.ServerReflectionRequest{MessageRequest: &reflectionpb.ServerReflectionRequest_FileContainingSymbol{FileContainingSymbol: symbol}})
+	add(&reflectionpb.ServerReflectionRequest{
+		MessageRequest: &reflectionpb.ServerReflectionRequest_FileContainingSymbol{FileContainingSymbol: symbol},
+	})
 	return set
 }
 
@@ -89,10 +93,15 @@ func dynamicCall(t *testing.T, c *cluster) {
 	}
 	r := &reflector{t, stream}
 	var services []string
-	for _, s := range r.ask(&reflectionpb.ServerReflectionRequest{MessageRequest: &reflectionpb.ServerReflectionRequest_ListServices{}}).GetListServicesResponse().GetService() {
+	for _, s := range r.ask(&reflectionpb.ServerReflectionRequest{
+		MessageRequest: &reflectionpb.ServerReflectionRequest_ListServices{},
+	}).GetListServicesResponse().GetService() {
 		services = append(services, s.GetName())
 	}
-	for _, want := range []string{"hastate.v1.GroupService", "hastate.v1.SessionService", "hastate.v1.ModelService", "hastate.v1.ClusterService", "grpc.health.v1.Health"} {
+	for _, want := range []string{
+		"hastate.v1.GroupService", "hastate.v1.SessionService", "hastate.v1.ModelService", "hastate.v1.ClusterService",
+		"grpc.health.v1.Health",
+	} {
 		if !slices.Contains(services, want) {
 			t.Errorf("%s is not among %v", want, services)
 		}
@@ -156,7 +165,8 @@ func healthOfAll(t *testing.T, c *cluster) {
 		if !serving(t, h, "") {
 			t.Errorf("%s: the process is not serving", h.id)
 		}
-		// A follower is ready only once the leader has confirmed its state, which may come after the first grant.
+		// A follower is ready only once the leader has confirmed its state, which may come after
+		// the first grant.
 		eventually(t, "the readiness of "+h.id, func() error {
 			if !serving(t, h, "hastate.ready") {
 				return errors.New("not serving")
@@ -168,7 +178,9 @@ func healthOfAll(t *testing.T, c *cluster) {
 	if status.Code(err) != codes.NotFound {
 		t.Errorf("a name that is not known: %v", err)
 	}
-	watch, err := healthpb.NewHealthClient(from.conn).Watch(within(t), &healthpb.HealthCheckRequest{Service: "hastate.primary"})
+	watch, err := healthpb.NewHealthClient(from.conn).Watch(within(t), &healthpb.HealthCheckRequest{
+		Service: "hastate.primary",
+	})
 	if err != nil {
 		t.Fatal(err)
 	}

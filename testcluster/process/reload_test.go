@@ -35,17 +35,32 @@ func startReloadableOn(t *testing.T, binary, settings string) reloadable {
 		sign: "HASTATE_SERVER", parts: []string{"-dialect"}, path: "/v1/completions", read: readLlama,
 		gates: map[string]string{}, apis: map[string]string{},
 		body: func(tokens int) object {
-			return object{"model": "fake-1b", "prompt": "Once upon a time", "max_tokens": min(tokens, 4000), "stream": true}
+			return object{
+				"model":      "fake-1b",
+				"prompt":     "Once upon a time",
+				"max_tokens": min(tokens, 4000),
+				"stream":     true,
+			}
 		},
 	}}}
 	r.install(t, binary)
-	r.servers = &servers{cluster: newCluster(t, options{program: filepath.Join(r.dir, "hanode"), nodeArgs: func(id string) []string {
-		at := addresses(t, 2)
-		r.gates[id], r.apis[id] = at[0], at[1]
-		config := r.write(t, id, fmt.Sprintf("child: {command: [env, %q, %q, -dialect, vllm, -http, %q, -control, %q, -tokens-per-second, '20']}\n%s\n",
-			r.sign+"="+at[1], enginePath, at[1], addresses(t, 1)[0], settings))
-		return []string{"--config", config, "--gate-listen", at[0], "--instance-kind", "vllm", "--instance-target", "http://" + at[1], "--instance-timeout", "5s"}
-	}})}
+	r.servers = &servers{
+		cluster: newCluster(t, options{program: filepath.Join(r.dir, "hanode"), nodeArgs: func(id string) []string {
+			at := addresses(t, 2)
+			r.gates[id], r.apis[id] = at[0], at[1]
+			config := r.write(
+				t,
+				id,
+				fmt.Sprintf("child: {command: [env, %q, %q, -dialect, vllm, -http, %q, -control, %q, "+
+					"-tokens-per-second, '20']}\n%s\n",
+					r.sign+"="+at[1], enginePath, at[1], addresses(t, 1)[0], settings),
+			)
+			return []string{
+				"--config", config, "--gate-listen", at[0], "--instance-kind", "vllm", "--instance-target",
+				"http://" + at[1], "--instance-timeout", "5s",
+			}
+		}}),
+	}
 	r.waitWhole(t, 0)
 	return r
 }
@@ -95,7 +110,9 @@ func reloadAsNobody(t *testing.T, h *host) {
 	}
 	defer binary.Close()
 	cmd := exec.CommandContext(within(t), "/proc/self/fd/3", "reload", strconv.Itoa(h.node.Pid()))
-	cmd.ExtraFiles, cmd.SysProcAttr = []*os.File{binary}, &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: 65534, Gid: 65534}}
+	cmd.ExtraFiles, cmd.SysProcAttr = []*os.File{binary}, &syscall.SysProcAttr{
+		Credential: &syscall.Credential{Uid: 65534, Gid: 65534},
+	}
 	if out, err := cmd.CombinedOutput(); err == nil || !strings.Contains(string(out), "another user") {
 		t.Errorf("a reload by another user: %v: %s", err, out)
 	}
@@ -144,7 +161,10 @@ func (r reloadable) load(t *testing.T, lengths ...int) (stop func()) {
 
 func TestReload_RollingUpgradeUnderLoad(t *testing.T) {
 	t.Parallel()
-	for name, settings := range map[string]string{"defaults": "", "balanced": "gate: {balance: spread, resume: always}"} {
+	for name, settings := range map[string]string{
+		"defaults": "",
+		"balanced": "gate: {balance: spread, resume: always}",
+	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			r := startReloadable(t, settings)
@@ -200,7 +220,10 @@ func testReloadFrom(t *testing.T, from release) {
 	t.Helper()
 	old := filepath.Join(buildRelease(t, from), "hanode")
 	t.Parallel() // after the build, which would starve the clusters of other tests
-	for name, settings := range map[string]string{"defaults": "", "balanced": "gate: {balance: spread, resume: always}"} {
+	for name, settings := range map[string]string{
+		"defaults": "",
+		"balanced": "gate: {balance: spread, resume: always}",
+	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			r := startReloadableOn(t, old, settings)
@@ -236,7 +259,11 @@ func TestReload_Refusals(t *testing.T) {
 	r := startReloadable(t, "gate: {resume: off}")
 	h, _ := r.waitWhole(t, 0)
 	before, config, stop := r.pids(t), contentOf(t, r.dir, h.id), r.load(t, 2)
-	for bad, want := range map[string]string{"no_such_key: 1": "no_such_key", "nice: 99": "nice 99", "api_listen: " + r.apis[h.id]: "address already in use"} {
+	for bad, want := range map[string]string{
+		"no_such_key: 1":              "no_such_key",
+		"nice: 99":                    "nice 99",
+		"api_listen: " + r.apis[h.id]: "address already in use",
+	} {
 		r.write(t, h.id, config+bad)
 		reloadNode(t, h, want)
 	}
@@ -247,7 +274,11 @@ func TestReload_Refusals(t *testing.T) {
 	r.install(t, "/bin/false")
 	reloadNode(t, h, "cannot reload")
 	// This one passes the check, and then crashes.
-	r.install(t, r.write(t, "flaky", fmt.Sprintf("#!/bin/sh\nmkdir %q && exec %q \"$@\"\n", filepath.Join(r.dir, "checked"), hanodePath)))
+	r.install(
+		t,
+		r.write(t, "flaky",
+			fmt.Sprintf("#!/bin/sh\nmkdir %q && exec %q \"$@\"\n", filepath.Join(r.dir, "checked"), hanodePath)),
+	)
 	reloadNode(t, h, "has crashed")
 	r.install(t, hanodePath)
 	h, _ = r.waitWhole(t, 0)
@@ -276,7 +307,8 @@ func TestReload_Supervision(t *testing.T) {
 		server := r.server(t, h)
 		do(server)
 		eventually(t, "a restart after "+why, func() error {
-			if lives(server) || roleStatus(h, "/standby") != http.StatusOK && roleStatus(h, "/primary") != http.StatusOK {
+			if lives(server) ||
+				roleStatus(h, "/standby") != http.StatusOK && roleStatus(h, "/primary") != http.StatusOK {
 				return errors.New("no new server is ready")
 			}
 			return nil

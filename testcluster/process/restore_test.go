@@ -59,7 +59,10 @@ func testRestoreFrom(t *testing.T, location string, storeFlags []string, storeDo
 	d := &disaster{gates: map[string]string{}, base: map[string][]string{}}
 	d.cluster = newCluster(t, options{models: true, nodeArgs: func(id string) []string {
 		d.gates[id] = addresses(t, 1)[0]
-		return slices.Concat(storeFlags, []string{"--gate-listen", d.gates[id], "--gate-fallback", "local", "--backup-to", location, "--backup-recipients", recipient})
+		return slices.Concat(storeFlags, []string{
+			"--gate-listen", d.gates[id], "--gate-fallback", "local", "--backup-to", location, "--backup-recipients",
+			recipient,
+		})
 	}})
 	for _, h := range d.hosts {
 		d.base[h.id] = h.nodeArgs
@@ -140,7 +143,9 @@ func (d *disaster) start(args []string, hosts ...*host) {
 // group reads the default group.
 func (d *disaster) group() (g *pb.Group) {
 	eventually(d.t, "the group", func() error {
-		reply, err := pb.NewGroupServiceClient(d.leader().conn).GetGroup(within(d.t), &pb.GetGroupRequest{Group: "default"})
+		reply, err := pb.NewGroupServiceClient(d.leader().conn).GetGroup(within(d.t), &pb.GetGroupRequest{
+			Group: "default",
+		})
 		g = reply.GetGroup()
 		return err
 	})
@@ -192,7 +197,9 @@ func (d *disaster) waiting(reason string) {
 			return nil
 		})
 		eventually(d.t, h.id+" refuses a local read", func() error {
-			_, err := pb.NewGroupServiceClient(h.conn).ListGroups(within(d.t), &pb.ListGroupsRequest{Level: pb.ReadLevel_READ_LEVEL_LOCAL})
+			_, err := pb.NewGroupServiceClient(h.conn).ListGroups(within(d.t), &pb.ListGroupsRequest{
+				Level: pb.ReadLevel_READ_LEVEL_LOCAL,
+			})
 			if err == nil {
 				d.t.Fatalf("%s served its empty state", h.id)
 			}
@@ -220,7 +227,10 @@ func (d *disaster) probeGates() (wait func()) {
 	for id, gate := range d.gates {
 		probers.Go(func() {
 			for retry.Sleep(ctx, 10*time.Millisecond) == nil {
-				resp, err := post(ctx, "http://"+gate+"/v1/chat/completions", object{"messages": []object{{"role": "user", "content": "hello"}}, "max_tokens": 1})
+				resp, err := post(ctx, "http://"+gate+"/v1/chat/completions", object{
+					"messages":   []object{{"role": "user", "content": "hello"}},
+					"max_tokens": 1,
+				})
 				if err != nil {
 					continue
 				}
@@ -229,7 +239,8 @@ func (d *disaster) probeGates() (wait func()) {
 					continue
 				}
 				if epoch, _ := strconv.ParseUint(resp.Header.Get("X-HA-Epoch"), 10, 64); epoch <= lost {
-					d.t.Errorf("the gate of %s served under epoch %d, the lost cluster had %d: %v", id, epoch, lost, resp.Header)
+					d.t.Errorf("the gate of %s served under epoch %d, the lost cluster had %d: %v",
+						id, epoch, lost, resp.Header)
 				}
 				return
 			}
@@ -242,7 +253,8 @@ func (d *disaster) probeGates() (wait func()) {
 func (d *disaster) restored(want string, served func()) {
 	d.t.Helper()
 	if g := d.group(); g.GetEpoch() <= d.epoch || g.GetRevision() <= d.revision {
-		d.t.Errorf("epoch %d and revision %d, the lost cluster had %d and %d", g.GetEpoch(), g.GetRevision(), d.epoch, d.revision)
+		d.t.Errorf("epoch %d and revision %d, the lost cluster had %d and %d",
+			g.GetEpoch(), g.GetRevision(), d.epoch, d.revision)
 	}
 	served()
 	if got := d.contents(); got != want {

@@ -61,10 +61,15 @@ func (a *authority) flagsOf(name string) []string {
 func (a *authority) reloading(name string) *tls.Config {
 	roots := x509.NewCertPool()
 	roots.AddCert(a.cert)
-	return &tls.Config{RootCAs: roots, MinVersion: tls.VersionTLS13, NextProtos: []string{"h2"}, GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
-		pair, err := tls.LoadX509KeyPair(a.pemOf(name), a.keyOf(name))
-		return &pair, err
-	}}
+	return &tls.Config{
+		RootCAs:    roots,
+		MinVersion: tls.VersionTLS13,
+		NextProtos: []string{"h2"},
+		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
+			pair, err := tls.LoadX509KeyPair(a.pemOf(name), a.keyOf(name))
+			return &pair, err
+		},
+	}
 }
 
 func (a *authority) dialAs(name string) []grpc.DialOption {
@@ -83,7 +88,10 @@ func startAppendLoad(t *testing.T, endpoints []string, dial []grpc.DialOption) *
 	t.Helper()
 	l := &appendLoad{t: t, done: make([]atomic.Int64, len(endpoints))}
 	for i := range endpoints {
-		c, err := client.Dial(client.Options{Endpoints: append(append([]string{}, endpoints[i:]...), endpoints[:i]...), DialOptions: dial})
+		c, err := client.Dial(client.Options{
+			Endpoints:   append(append([]string{}, endpoints[i:]...), endpoints[:i]...),
+			DialOptions: dial,
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -149,7 +157,11 @@ func TestUpgradeToRoles(t *testing.T) {
 		ca.issue(name)
 	}
 	ca.issueRole("admin", auth.Admin)
-	c := newCluster(t, options{program: filepath.Join(release, "hanode"), nodeArgs: ca.flagsOf, dial: ca.dialAs("admin")})
+	c := newCluster(t, options{
+		program:  filepath.Join(release, "hanode"),
+		nodeArgs: ca.flagsOf,
+		dial:     ca.dialAs("admin"),
+	})
 	all := hactl{t: t, flags: []string{"--endpoints", strings.Join(c.endpoints(), ",")}}
 	legacy, admin := all.with(ca.flagsOf("legacy")...), all.with(ca.flagsOf("admin")...)
 	load := startAppendLoad(t, c.endpoints(), ca.dialAs("app"))
@@ -171,7 +183,8 @@ func TestUpgradeToRoles(t *testing.T) {
 			load.progresses("the upgrade of " + h.id + ", with the leader " + next.id)
 		}
 	}
-	r := runProgram(t, nil, filepath.Join(release, "hactl"), append([]string{"snapshot", "save", filepath.Join(t.TempDir(), "by-release")}, legacy.flags...)...)
+	r := runProgram(t, nil, filepath.Join(release, "hactl"),
+		append([]string{"snapshot", "save", filepath.Join(t.TempDir(), "by-release")}, legacy.flags...)...)
 	if r.code != 0 {
 		t.Error(r)
 	}
@@ -235,14 +248,24 @@ func TestRoles_Hactl(t *testing.T) {
 	t.Parallel()
 	ca := newRoleAuthority(t)
 	for name, role := range map[string]auth.Role{
-		"n1": auth.Node, "n2": auth.Node, "n3": auth.Node, "admin": auth.Admin, "operator": auth.Operator, "reader": auth.Reader, "lost": auth.Reader,
+		"n1":       auth.Node,
+		"n2":       auth.Node,
+		"n3":       auth.Node,
+		"admin":    auth.Admin,
+		"operator": auth.Operator,
+		"reader":   auth.Reader,
+		"lost":     auth.Reader,
 	} {
 		ca.issueRole(name, role)
 	}
 	ca.issueRole("app", auth.App, "default")
 	c := newCluster(t, options{
-		models: true, nodeArgs: ca.flagsOf, dial: ca.dialAs("reader"),
-		modelArgs: []string{"--hastate-ca", ca.file, "--hastate-cert", ca.pemOf("app"), "--hastate-key", ca.keyOf("app")},
+		models:   true,
+		nodeArgs: ca.flagsOf,
+		dial:     ca.dialAs("reader"),
+		modelArgs: []string{
+			"--hastate-ca", ca.file, "--hastate-cert", ca.pemOf("app"), "--hastate-key", ca.keyOf("app"),
+		},
 	})
 	c.serves()
 	all := hactl{t: t, flags: []string{"--endpoints", strings.Join(c.endpoints(), ",")}}
@@ -279,7 +302,9 @@ func TestRoles_Hactl(t *testing.T) {
 		args := strings.Fields(step.command)
 		if step.denied != "" {
 			r := all.with(ca.flagsOf(step.denied)...).run(args...)
-			if r.code != exitDenied || !strings.Contains(r.stderr, "needs the role "+step.allowed) || strings.Contains(r.stderr, "rpc error") {
+			if r.code != exitDenied ||
+				!strings.Contains(r.stderr, "needs the role "+step.allowed) ||
+				strings.Contains(r.stderr, "rpc error") {
 				t.Errorf("as %s: %v", step.denied, r)
 			}
 		}
@@ -288,5 +313,6 @@ func TestRoles_Hactl(t *testing.T) {
 			t.Errorf("as %s: %v", step.allowed, r)
 		}
 	}
-	refused(t, nil, node("admin", t.TempDir(), ca.flagsOf("admin")...), exitUsage, "has the role admin, but a node needs the role node")
+	refused(t, nil, node("admin", t.TempDir(), ca.flagsOf("admin")...), exitUsage,
+		"has the role admin, but a node needs the role node")
 }

@@ -51,7 +51,12 @@ func testRollback(t *testing.T, from release, release string) {
 	}})
 	n1, n2, n3 := u.hosts[0], u.hosts[1], u.hosts[2]
 	u.oldHactl("group", "set", "default", "--max-failovers", "0")
-	u.writer = start(t, proc.Spec{Name: "old client", Path: filepath.Join(release, "oldclient"), Args: u.endpoints(), Output: &u.acks})
+	u.writer = start(t, proc.Spec{
+		Name:   "old client",
+		Path:   filepath.Join(release, "oldclient"),
+		Args:   u.endpoints(),
+		Output: &u.acks,
+	})
 
 	u.replace(hanodePath, syscall.SIGTERM, n1, n2)
 	u.takeOver(n3)
@@ -230,11 +235,13 @@ func (u *upgrade) awaitStatus(want string) {
 }
 
 func (u *upgrade) checkOldJoinerRefused(old string) {
-	refusal := fmt.Sprintf("node n4 supports only feature level %d, but the cluster is at level %d", u.from.level, feature.Highest)
+	refusal := fmt.Sprintf("node n4 supports only feature level %d, but the cluster is at level %d",
+		u.from.level, feature.Highest)
 	at := addresses(u.t, 3)
 	run := func(join string) *proc.Process {
 		return start(u.t, proc.Spec{Name: "old joiner", Path: old, Args: []string{
-			"run", "--node-id", "n4", "--data-dir", u.t.TempDir(), "--listen", at[0], "--http-listen", at[1], "--join", join,
+			"run", "--node-id", "n4", "--data-dir", u.t.TempDir(), "--listen", at[0], "--http-listen", at[1], "--join",
+			join,
 		}})
 	}
 	joiner := run(u.hosts[0].grpc)

@@ -25,12 +25,24 @@ func TestRollout_ChecksTheDigestOfALocalFile(t *testing.T) {
 	c := newCluster(t, options{nodeArgs: func(string) []string {
 		at := addresses(t, 2)
 		return []string{
-			"--instance-kind", "vllm", "--instance-target", "http://" + at[0], "--instance-address", at[0], "--instance-version", "llama:v1", "--",
-			"sh", "-c", `exec "$@"`, filepath.Join(dir, "{version}.gguf"), enginePath, "-dialect", "vllm", "-http", at[0], "-control", at[1],
+			"--instance-kind", "vllm", "--instance-target", "http://" + at[0], "--instance-address", at[0],
+			"--instance-version", "llama:v1", "--",
+			"sh", "-c", `exec "$@"`, filepath.Join(dir, "{version}.gguf"), enginePath, "-dialect", "vllm", "-http",
+			at[0], "-control", at[1],
 		}
 	}})
 	h, madeUp := hactl{t, []string{"--endpoints", strings.Join(c.endpoints(), ",")}}, fmt.Sprintf("sha256:%064d", 1)
-	h.fails(1, []string{"not that of --digest"}, "model", "register", "llama:v1", "--digest", madeUp, "--file", save("v1", "old weights"))
+	h.fails(
+		1,
+		[]string{"not that of --digest"},
+		"model",
+		"register",
+		"llama:v1",
+		"--digest",
+		madeUp,
+		"--file",
+		save("v1", "old weights"),
+	)
 	h.ok("model", "register", "llama:v1", "--digest", madeUp)
 	h.ok("model", "register", "llama:v2", "--file", save("v2", "new weights"))
 	c.ready(3)

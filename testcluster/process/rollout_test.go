@@ -16,11 +16,12 @@ import (
 	"testing"
 )
 
-// oneModel are the arguments of a node whose server has one model for life, $1 in the script that comes before its start. at has the
-// addresses of its API, its control and its metrics.
+// oneModel are the arguments of a node whose server has one model for life, $1 in the script that
+// comes before its start. at has the addresses of its API, its control and its metrics.
 func oneModel(at []string, script string) []string {
 	return []string{
-		"--instance-kind", "vllm", "--instance-target", "http://" + at[0], "--instance-address", at[0], "--instance-interval", "100ms",
+		"--instance-kind", "vllm", "--instance-target", "http://" + at[0], "--instance-address", at[0],
+		"--instance-interval", "100ms",
 		"--instance-version", "llama:v1", "--child-crashes", "2", "--child-stop-timeout", "2s", "--",
 		"sh", "-c", script + `; exec "$0" -models "$@"`, enginePath, "{name}-{version}",
 		"-dialect", "vllm", "-http", at[0], "-control", at[1], "-metrics", at[2],
@@ -41,8 +42,9 @@ func serves(address, model string) error {
 	return err
 }
 
-// TestRollout_StartedAnew: a server that has one model for life, and shows no digest, is started anew with what its group
-// wants by the node beside it: in a rollout, and when that node itself is started anew with its old flags.
+// TestRollout_StartedAnew: a server that has one model for life, and shows no digest, is started
+// anew with what its group wants by the node beside it: in a rollout, and when that node itself is
+// started anew with its old flags.
 func TestRollout_StartedAnew(t *testing.T) {
 	t.Parallel()
 	const broken = "exit" // a version with which the server ends at once
@@ -93,7 +95,8 @@ func TestRollout_StartedAnew(t *testing.T) {
 	}
 }
 
-// TestRollout_BackWhenNobodyServes: a version that has passed, and with which no server starts any more a day later, is taken back at once.
+// TestRollout_BackWhenNobodyServes: a version that has passed, and with which no server starts any
+// more a day later, is taken back at once.
 func TestRollout_BackWhenNobodyServes(t *testing.T) {
 	t.Parallel()
 	day, engines := filepath.Join(t.TempDir(), "later"), map[string]engine{}

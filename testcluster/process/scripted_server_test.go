@@ -64,26 +64,41 @@ var signalFaults = []serverFault{
 }
 
 var scriptedVLLM = scriptedServer{
-	name: "vllm", title: "vLLM", env: vllmEnv,
-	variables: []string{"VLLM_SERVER_DEV_MODE=1", "VLLM_NO_USAGE_STATS=1", "VLLM_HOST_IP=127.0.0.1", "VLLM_WORKER_MULTIPROC_METHOD=fork"},
-	// If the gates find the victim slow, holdAll puts eight times as many requests on the other server. All must fit into a batch.
-	flags: "--max-num-seqs 1024 --enforce-eager --reasoning-parser qwen3 --enable-auto-tool-choice --tool-call-parser hermes",
+	name:  "vllm",
+	title: "vLLM",
+	env:   vllmEnv,
+	variables: []string{
+		"VLLM_SERVER_DEV_MODE=1", "VLLM_NO_USAGE_STATS=1", "VLLM_HOST_IP=127.0.0.1",
+		"VLLM_WORKER_MULTIPROC_METHOD=fork",
+	},
+	// If the gates find the victim slow, holdAll puts eight times as many requests on the other
+	// server. All must fit into a batch.
+	flags: "--max-num-seqs 1024 --enforce-eager --reasoning-parser qwen3 --enable-auto-tool-choice " +
+		"--tool-call-parser hermes",
 	ownFaults: []serverFault{
 		{name: "abort", post: "/abort_requests"},
 		{name: "pause", post: "/pause", undo: "/resume"},
 		{name: "sleep", post: "/sleep?level=1", undo: "/wake_up"},
-		// After SIGTERM, the API server kills the engine while that aborts its requests. Here the engine always wins.
+		// After SIGTERM, the API server kills the engine while that aborts its requests. Here the
+		// engine always wins.
 		{name: "engine-sigterm", signal: syscall.SIGTERM, engine: true},
 	},
-	statusPaths: []string{"/health", "/health_generate", "/ping", "/version", "/load", "/is_sleeping", "/is_paused", "/v1/models", "/metrics"},
+	statusPaths: []string{
+		"/health", "/health_generate", "/ping", "/version", "/load", "/is_sleeping", "/is_paused", "/v1/models",
+		"/metrics",
+	},
 }
 
 var scriptedSGLang = scriptedServer{
-	name: "sglang", title: "SGLang", env: sglangEnv,
+	name:      "sglang",
+	title:     "SGLang",
+	env:       sglangEnv,
 	variables: []string{"SGLANG_USE_CPU_ENGINE=1", "TORCHDYNAMO_DISABLE=1"},
 	modelFlag: []string{"--model-path"},
-	flags: "--load-format dummy --device cpu --attention-backend torch_native --sampling-backend pytorch --disable-overlap-schedule " +
-		"--dtype float32 --context-length 8192 --max-total-tokens 524288 --sleep-on-idle --enable-metrics --reasoning-parser qwen3 --tool-call-parser qwen " +
+	flags: "--load-format dummy --device cpu --attention-backend torch_native --sampling-backend pytorch " +
+		"--disable-overlap-schedule " +
+		"--dtype float32 --context-length 8192 --max-total-tokens 524288 --sleep-on-idle --enable-metrics " +
+		"--reasoning-parser qwen3 --tool-call-parser qwen " +
 		"--admin-api-key " + adminKey,
 	ownFaults: []serverFault{
 		{name: "abort", post: `/abort_request {"abort_all": true}`},
@@ -91,7 +106,10 @@ var scriptedSGLang = scriptedServer{
 		// This must precede a sleep. The release of memory that follows it needs a GPU.
 		{name: "retract", stalls: true, post: `/pause_generation {"mode": "retract"}`, undo: "/continue_generation"},
 	},
-	statusPaths: []string{"/health", "/health_generate", "/ready", "/model_info", "/get_model_info", "/v1/loads", "/v1/models", "/metrics"},
+	statusPaths: []string{
+		"/health", "/health_generate", "/ready", "/model_info", "/get_model_info", "/v1/loads", "/v1/models",
+		"/metrics",
+	},
 }
 
 // serverPort is where each host's model server listens.
@@ -114,7 +132,8 @@ func (s scriptedServer) prepare(t *testing.T) (version string, command []string)
 	model, socket, program := filepath.Join(dir, "model"), filepath.Join(dir, "socket"), filepath.Join(dir, s.name)
 	env := append([]string{
 		"PYTHONPATH=" + rig, "PYTHONDONTWRITEBYTECODE=", "PYTHONWARNINGS=ignore", "HOME=" + dir, "TMPDIR=" + dir,
-		"HF_HUB_OFFLINE=1", "DO_NOT_TRACK=1", "TOKENIZERS_PARALLELISM=false", "OMP_NUM_THREADS=1", "MKL_NUM_THREADS=1", "OPENBLAS_NUM_THREADS=1",
+		"HF_HUB_OFFLINE=1", "DO_NOT_TRACK=1", "TOKENIZERS_PARALLELISM=false", "OMP_NUM_THREADS=1", "MKL_NUM_THREADS=1",
+		"OPENBLAS_NUM_THREADS=1",
 	}, s.variables...)
 	runPython := func(args ...string) string {
 		r := runProgram(t, env, python, args...)
@@ -125,7 +144,12 @@ func (s scriptedServer) prepare(t *testing.T) (version string, command []string)
 	}
 	runPython(rig+"/make_model.py", model)
 	version = runPython("-c", "import importlib.metadata as m; print(m.version('"+s.name+"'))")
-	forks := start(t, proc.Spec{Name: "fork server", Path: python, Env: env, Args: []string{rig + "/forkserver.py", "listen", socket, "scripted_" + s.name + ".launch"}})
+	forks := start(t, proc.Spec{
+		Name: "fork server",
+		Path: python,
+		Env:  env,
+		Args: []string{rig + "/forkserver.py", "listen", socket, "scripted_" + s.name + ".launch"},
+	})
 	eventuallyWithin(t, startTimeout, "the import of "+s.title, func() error {
 		if !forks.Running() {
 			t.Fatal(forks.Tail())
@@ -139,10 +163,12 @@ func (s scriptedServer) prepare(t *testing.T) (version string, command []string)
 		t.Fatal(err)
 	}
 	return version, slices.Concat([]string{program, "serve"}, s.modelFlag,
-		[]string{model, "--served-model-name", realModel, "--host", "127.0.0.1", "--port", serverPort}, strings.Fields(s.flags))
+		[]string{model, "--served-model-name", realModel, "--host", "127.0.0.1", "--port", serverPort},
+		strings.Fields(s.flags))
 }
 
-// scriptedHost is the address of a scripted server, and the directory through which a test steers it.
+// scriptedHost is the address of a scripted server, and the directory through which a test steers
+// it.
 type scriptedHost struct{ address, dir string }
 
 func (h scriptedHost) url() string { return "http://" + h.address + ":" + serverPort }

@@ -29,18 +29,22 @@ import (
 )
 
 // servingPresets are those that TestServing plays.
-var servingPresets = flag.String("presets", "", "comma-separated presets for TestServing, or all; empty: a quick part with one")
+var servingPresets = flag.String("presets", "",
+	"comma-separated presets for TestServing, or all; empty: a quick part with one")
 
 // engine is the model server beside a host.
 type engine struct{ api, control string }
 
-// TestServing has three nodes that have started well-known model servers, as they are, and breaks those in the
-// ways that are hard to tell from each other: what hangs is replaced in time, what only works hard never is.
+// TestServing has three nodes that have started well-known model servers, as they are, and breaks
+// those in the ways that are hard to tell from each other: what hangs is replaced in time, what
+// only works hard never is.
 func TestServing(t *testing.T) {
 	quick := *servingPresets == ""
 	var chosen []dialect
 	for _, d := range dialects {
-		if *servingPresets == "all" || slices.Contains(strings.Split(*servingPresets, ","), d.preset) || quick && d.preset == "vllm" {
+		if *servingPresets == "all" ||
+			slices.Contains(strings.Split(*servingPresets, ","), d.preset) ||
+			quick && d.preset == "vllm" {
 			chosen = append(chosen, d)
 		}
 	}
@@ -200,13 +204,15 @@ func (s *servers) settled(t *testing.T) {
 	})
 }
 
-// primary waits until a node knows one that serves above an epoch. The cluster's client would show what it knows for
-// a while.
+// primary waits until a node knows one that serves above an epoch. The cluster's client would show
+// what it knows for a while.
 func (s *servers) primary(t *testing.T, asked *host, above uint64) (*host, uint64) {
 	t.Helper()
 	var p *pb.Primary
 	eventually(t, "a primary", func() error {
-		reply, err := pb.NewGroupServiceClient(asked.conn).GetPrimary(within(t), &pb.GetPrimaryRequest{Level: pb.ReadLevel_READ_LEVEL_LINEARIZABLE})
+		reply, err := pb.NewGroupServiceClient(asked.conn).GetPrimary(within(t), &pb.GetPrimaryRequest{
+			Level: pb.ReadLevel_READ_LEVEL_LINEARIZABLE,
+		})
 		p = reply.GetPrimary()
 		if err == nil && (p.GetEpoch() <= above || p.GetPhase() != pb.GroupPhase_GROUP_PHASE_SERVING) {
 			err = errors.New(p.String())
@@ -216,8 +222,8 @@ func (s *servers) primary(t *testing.T, asked *host, above uint64) (*host, uint6
 	return s.as(t).host(p.GetNodeId()), p.GetEpoch()
 }
 
-// replaced waits for another primary and until the old one is a standby again. limit is for the first; the time in
-// which the machine was late is not counted.
+// replaced waits for another primary and until the old one is a standby again. limit is for the
+// first; the time in which the machine was late is not counted.
 func (s *servers) replaced(t *testing.T, h *host, epoch uint64, begun time.Time, limit time.Duration) string {
 	t.Helper()
 	before := s.late.Load()

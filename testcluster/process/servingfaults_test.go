@@ -39,7 +39,8 @@ func (s *servers) hangIdle(t *testing.T) string {
 	return s.hangs(t, h, epoch, s.idle, 0)
 }
 
-// hangs lets an engine hang that has so many requests at least. limit is for who finds it; 0: nobody does.
+// hangs lets an engine hang that has so many requests at least. limit is for who finds it; 0:
+// nobody does.
 func (s *servers) hangs(t *testing.T, h *host, epoch uint64, limit time.Duration, requests int) string {
 	t.Helper()
 	begun := time.Now()
@@ -47,7 +48,8 @@ func (s *servers) hangs(t *testing.T, h *host, epoch uint64, limit time.Duration
 	if n := s.running(t, h); n < requests {
 		t.Fatalf("%d requests run, want %d: the engine has nothing to hang over", n, requests)
 	}
-	resp, err := http.Get("http://" + s.engines[h.id].api + "/v1/models") //nolint:noctx // it answers at once, or the test is wrong
+	//nolint:noctx // it answers at once, or the test is wrong
+	resp, err := http.Get("http://" + s.engines[h.id].api + "/v1/models")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -109,8 +111,8 @@ func (s *servers) prefill(t *testing.T) string {
 	return s.stays(t, h, epoch, ready, d)
 }
 
-// saturate fills the engine with work that it gets on with. In the fake one nobody else's turn comes meanwhile: a server
-// of which nothing but that is known has pauses between the waves.
+// saturate fills the engine with work that it gets on with. In the fake one nobody else's turn
+// comes meanwhile: a server of which nothing but that is known has pauses between the waves.
 func (s *servers) saturate(t *testing.T) string {
 	h, epoch := s.primary(t, s.hosts[0], 0)
 	defer s.inject(t, h, object{"saturated": false})
@@ -131,7 +133,8 @@ func (s *servers) saturate(t *testing.T) string {
 	return fmt.Sprintf("serves on for %v, in waves\t%v", d, ready)
 }
 
-// sleep puts a standby to sleep, and it sleeps on. One that has only unloaded its configured model loads it again.
+// sleep puts a standby to sleep, and it sleeps on. One that has only unloaded its configured model
+// loads it again.
 func (s *servers) sleep(t *testing.T) string {
 	if s.asleep == 0 {
 		return "it cannot\t"
@@ -167,7 +170,8 @@ func (s *servers) sleepPrimary(t *testing.T) string {
 	return "replaced by one that is awake\t" + reason
 }
 
-// losePrimarysModel unloads the primary's model, and breaks what it needs to load it: another one takes over that has it.
+// losePrimarysModel unloads the primary's model, and breaks what it needs to load it: another one
+// takes over that has it.
 func (s *servers) losePrimarysModel(t *testing.T) string {
 	h, epoch := s.primary(t, s.hosts[0], 0)
 	standby := s.but(h)[0]
@@ -203,7 +207,8 @@ func (s *servers) putToSleep(t *testing.T, h *host) {
 	const enough = 10 // in a row
 	seen := 0
 	eventually(t, "the verdict "+s.asleep.String(), func() error {
-		// Again and again: a canary that was under way may wake it, or load the model. So may a look at its work.
+		// Again and again: a canary that was under way may wake it, or load the model. So may a
+		// look at its work.
 		resp, err := post(within(t), address, body)
 		if err != nil {
 			return err
@@ -232,7 +237,8 @@ func (s *servers) becomes(t *testing.T, h *host, state pb.InstanceState) {
 	})
 }
 
-// steady watches an engine that must stand as it does for a time, and returns the last reason given for that.
+// steady watches an engine that must stand as it does for a time, and returns the last reason given
+// for that.
 func (s *servers) steady(t *testing.T, h *host, state pb.InstanceState, d time.Duration) string {
 	t.Helper()
 	tick := time.NewTicker(100 * time.Millisecond)
@@ -253,7 +259,8 @@ func (s *servers) stays(t *testing.T, h *host, epoch uint64, state pb.InstanceSt
 	t.Helper()
 	reason := s.steady(t, h, state, d)
 	if p, after := s.primary(t, h, 0); p != h || after != epoch {
-		t.Fatalf("%s serves under epoch %d, want %s under %d: the primary was replaced for working", p.id, after, h.id, epoch)
+		t.Fatalf("%s serves under epoch %d, want %s under %d: the primary was replaced for working",
+			p.id, after, h.id, epoch)
 	}
 	return fmt.Sprintf("serves on for %v\t%v %s", d, state, reason)
 }

@@ -14,15 +14,17 @@ import (
 
 // What every node of TestServing is told of its engine.
 const (
-	// stallDecode and stallPrefill are for how long an engine with work may stand still; a long prompt takes the
-	// time between them, longPrompt.
+	// stallDecode and stallPrefill are for how long an engine with work may stand still; a long
+	// prompt takes the time between them, longPrompt.
 	stallDecode, longPrompt, stallPrefill = 1200 * time.Millisecond, 2 * time.Second, 3500 * time.Millisecond
-	// canaryEvery, stallIdle and canaries are for one without. Some servers are asked blindly: what they are asked may
-	// have to wait for a long prompt, and for a wave.
+	// canaryEvery, stallIdle and canaries are for one without. Some servers are asked blindly: what
+	// they are asked may have to wait for a long prompt, and for a wave.
 	canaryEvery, stallIdle, canaries, wave = time.Second, 2500 * time.Millisecond, 2, 1500 * time.Millisecond
-	// byCanary is after what time at the latest canaries have found that an engine hangs: see package verdict.
+	// byCanary is after what time at the latest canaries have found that an engine hangs: see
+	// package verdict.
 	byCanary = canaryEvery + canaries*stallIdle + stallIdle/4
-	// interval and timeout are those of looks, and byLook after what time a server is DOWN that answers none.
+	// interval and timeout are those of looks, and byLook after what time a server is DOWN that
+	// answers none.
 	interval, timeout = 100 * time.Millisecond, time.Second
 	byLook            = instance.DefaultFailAfter * (interval + timeout)
 	// detour is what a failover may take besides.
@@ -40,7 +42,8 @@ type object = map[string]any
 // dialect is a preset under test.
 type dialect struct {
 	preset string
-	// plays is what the fake engine plays, if not the preset's own server, and with are more of its settings.
+	// plays is what the fake engine plays, if not the preset's own server, and with are more of its
+	// settings.
 	plays string
 	with  []string
 	// node are more settings of the node.
@@ -50,15 +53,15 @@ type dialect struct {
 	// path and body ask for a text of so many tokens after a prompt; some servers know no limit.
 	path string
 	body func(prompt string, limit int) object
-	// hang is after what time at the latest it is found that the engine hangs over a request, idle without one. 0:
-	// nothing shows it.
+	// hang is after what time at the latest it is found that the engine hangs over a request, idle
+	// without one. 0: nothing shows it.
 	hang, idle time.Duration
 	// shows: it shows that a prompt is read on, however long that takes.
 	shows bool
 	// waits: it is asked blindly, and canaries wait behind others without a limit.
 	waits bool
-	// doze is a call that gives the model's memory back; empty: the engine does that by itself, if ever. asleep is
-	// how it stands then; unspecified: it cannot.
+	// doze is a call that gives the model's memory back; empty: the engine does that by itself, if
+	// ever. asleep is how it stands then; unspecified: it cannot.
 	doze   string
 	dozing object
 	asleep pb.InstanceState
@@ -82,7 +85,9 @@ func ollamaGenerate(prompt string, limit int) object {
 }
 
 func infer(prompt string, _ int) object {
-	return object{"inputs": []object{{"name": "text_input", "shape": []int{1}, "datatype": "BYTES", "data": []string{prompt}}}}
+	return object{
+		"inputs": []object{{"name": "text_input", "shape": []int{1}, "datatype": "BYTES", "data": []string{prompt}}},
+	}
 }
 
 var (
@@ -99,31 +104,78 @@ var dialects = []dialect{
 		hang: stallDecode, idle: byCanary, shows: true, doze: "/sleep?level=1", asleep: warm,
 	},
 	{ // nothing tells that it sleeps
-		// Its health check gives up after 20 s, twice as long as a canary may take by default: in the same proportion here.
-		preset: "sglang", with: []string{"-options", "enable-metrics,enable-memory-saver", "-hurry", "4"}, path: completions, body: completion,
-		hang: stallDecode, idle: byCanary, doze: "/release_memory_occupation", dozing: object{}, asleep: ready,
+		// Its health check gives up after 20 s, twice as long as a canary may take by default: in
+		// the same proportion here.
+		preset: "sglang",
+		with:   []string{"-options", "enable-metrics,enable-memory-saver", "-hurry", "4"},
+		path:   completions,
+		body:   completion,
+		hang:   stallDecode,
+		idle:   byCanary,
+		doze:   "/release_memory_occupation",
+		dozing: object{},
+		asleep: ready,
 	},
 	{ // as with the vLLM backend; it shows only the requests that wait
-		preset: "triton", with: []string{"-options", "explicit,decoupled"}, aside: true, path: "/v2/models/fake-1b/generate_stream", body: generate,
-		hang: byCanary, idle: byCanary, doze: unloading, asleep: live,
+		preset: "triton",
+		with:   []string{"-options", "explicit,decoupled"},
+		aside:  true,
+		path:   "/v2/models/fake-1b/generate_stream",
+		body:   generate,
+		hang:   byCanary,
+		idle:   byCanary,
+		doze:   unloading,
+		asleep: live,
 	},
 	{preset: "tgi", path: completions, body: completion, hang: stallDecode, idle: byCanary},
 	{ // it shows no turnover, and sleeps by itself
 		preset: "llamacpp", with: []string{"-options", "metrics"}, path: completions, body: completion,
 		hang: stallPrefill, idle: stallPrefill, asleep: warm,
 	},
-	{ // it counts nothing; its queue has a bound; a process of its own that hangs without a request is replaced by itself
-		preset: "ollama", with: []string{"-models", ollamaModel}, node: append(blindly, "--instance-model", ollamaModel), path: "/api/generate", body: ollamaGenerate,
-		hang: byCanary, doze: "/api/generate", dozing: object{"model": ollamaModel, "keep_alive": 0}, asleep: live, cold: true,
+	// It counts nothing; its queue has a bound; a process of its own that hangs without a request
+	// is replaced by itself.
+	{
+		preset: "ollama",
+		with:   []string{"-models", ollamaModel},
+		node:   append(blindly, "--instance-model", ollamaModel),
+		path:   "/api/generate",
+		body:   ollamaGenerate,
+		hang:   byCanary,
+		doze:   "/api/generate",
+		dozing: object{"model": ollamaModel, "keep_alive": 0},
+		asleep: live,
+		cold:   true,
 	},
-	{preset: "mlserver", aside: true, path: inferring, body: infer, hang: stallPrefill, idle: byCanary, doze: unloading, asleep: live},
+	{
+		preset: "mlserver",
+		aside:  true,
+		path:   inferring,
+		body:   infer,
+		hang:   stallPrefill,
+		idle:   byCanary,
+		doze:   unloading,
+		asleep: live,
+	},
 	{preset: "torchserve", path: "/predictions/fake-1b", body: infer}, // it has no canary either
 	{preset: "rayserve", aside: true, path: completions, body: completion, hang: stallPrefill},
-	{preset: "oip", node: append(blindly, "--instance-model", "fake-1b"), path: inferring, body: infer, hang: byCanary, idle: byCanary, waits: true},
+	{
+		preset: "oip",
+		node:   append(blindly, "--instance-model", "fake-1b"),
+		path:   inferring,
+		body:   infer,
+		hang:   byCanary,
+		idle:   byCanary,
+		waits:  true,
+	},
 	{preset: "openai", node: blindly, path: completions, body: completion, hang: byCanary, idle: byCanary, waits: true},
 	{ // of a mere health URL nothing is known but the answer
-		preset: instance.KindHTTP, plays: "vllm", with: []string{"-options", "enable-sleep-mode"}, path: completions, body: completion,
-		doze: "/sleep?level=1", asleep: ready,
+		preset: instance.KindHTTP,
+		plays:  "vllm",
+		with:   []string{"-options", "enable-sleep-mode"},
+		path:   completions,
+		body:   completion,
+		doze:   "/sleep?level=1",
+		asleep: ready,
 	},
 }
 
@@ -140,7 +192,8 @@ func (d dialect) arguments(api, control, metrics, management string) []string {
 	if d.preset != instance.KindHTTP {
 		args = append(args,
 			"--instance-stall-decode", stallDecode.String(), "--instance-stall-prefill", stallPrefill.String(),
-			"--instance-stall-idle", stallIdle.String(), "--instance-canary-interval", canaryEvery.String(), "--instance-canary-failures", strconv.Itoa(canaries))
+			"--instance-stall-idle", stallIdle.String(), "--instance-canary-interval", canaryEvery.String(),
+			"--instance-canary-failures", strconv.Itoa(canaries))
 	}
 	if d.aside {
 		args = append(args, "--instance-metrics", "http://"+metrics+"/metrics")
@@ -150,7 +203,24 @@ func (d dialect) arguments(api, control, metrics, management string) []string {
 	if plays == "" {
 		plays = d.preset
 	}
-	args = append(args, "--", enginePath, "-dialect", plays, "-http", api, "-control", control, "-metrics", metrics, "-management", management,
-		"-prefill-per-token", "0", "-hurry", "20")
+	args = append(
+		args,
+		"--",
+		enginePath,
+		"-dialect",
+		plays,
+		"-http",
+		api,
+		"-control",
+		control,
+		"-metrics",
+		metrics,
+		"-management",
+		management,
+		"-prefill-per-token",
+		"0",
+		"-hurry",
+		"20",
+	)
 	return append(args, d.with...)
 }

@@ -29,8 +29,9 @@ var (
 	spareSeed  = flag.Uint64("spare-seed", 0, "its seed; 0: a random one")
 )
 
-// spareScript runs a server that needs its GPU alone. The GPU is a lock that has nothing to do with hanode's, and
-// that a worker process holds too. A server that finds it taken records that. One that can sleep only looks at it.
+// spareScript runs a server that needs its GPU alone. The GPU is a lock that has nothing to do with
+// hanode's, and that a worker process holds too. A server that finds it taken records that. One
+// that can sleep only looks at it.
 const spareScript = `gpu=$1/$CUDA_VISIBLE_DEVICES.gpu; shift
 if [ -n "$CUDA_VISIBLE_DEVICES" ]; then
 	exec 9>>"$gpu"
@@ -39,7 +40,8 @@ if [ -n "$CUDA_VISIBLE_DEVICES" ]; then
 fi
 exec "$@"`
 
-// TestSpareChaos breaks the hosts, the spares' nodes and the quorum at random. a and b are cold, and c sleeps.
+// TestSpareChaos breaks the hosts, the spares' nodes and the quorum at random. a and b are cold,
+// and c sleeps.
 func TestSpareChaos(t *testing.T) {
 	if *spareChaos == 0 {
 		t.Skip("it takes minutes: use make chaos-spares")
@@ -53,8 +55,11 @@ func TestSpareChaos(t *testing.T) {
 	f := startSpareFleet(t, func(f *spareFleet, model, host string) string {
 		placement := func(name string) (text, api string) {
 			at := addresses(t, 2)
-			return fmt.Sprintf("{target: 'http://%s', env: {VLLM_SERVER_DEV_MODE: '1'}, command: [bash, -c, %q, %s, %q, %q, -http, %[1]q, -control, %[6]q, -models, %s, "+
-				"-options, enable-sleep-mode, -load-time, 1s, -tokens-per-second, '20']}", at[0], spareScript, name, f.data, enginePath, at[1], model), at[0]
+			return fmt.Sprintf("{target: 'http://%s', env: {VLLM_SERVER_DEV_MODE: '1'}, command: "+
+				"[bash, -c, %q, %s, %q, %q, -http, %[1]q, -control, %[6]q, -models, %s, "+
+				"-options, enable-sleep-mode, -load-time, 1s, -tokens-per-second, '20']}",
+				at[0], spareScript, name,
+				f.data, enginePath, at[1], model), at[0]
 		}
 		regular, _ := placement("sh")
 		spare, api := placement(map[bool]string{true: "--enable-sleep-mode", false: "sh"}[model == "c"])
@@ -86,7 +91,8 @@ func TestSpareChaos(t *testing.T) {
 			f.awaitSpare(first, "serving")
 			l.await(t, 1)
 		}
-		// The second model loses its node but not its vote, and takes the GPU as soon as it is free.
+		// The second model loses its node but not its vote, and takes the GPU as soon as it is
+		// free.
 		rival := f.processes(order[1])[1]
 		if fault.contested {
 			kill(t, rival)
@@ -124,52 +130,81 @@ type spareFault struct {
 	what string
 	// harmless faults may fail no request. contested ones meet another model that wants the GPU.
 	harmless, contested, needsServing, reloads bool
-	// inject gets the name of the spare's node, the load on its model, and the hosts, of which the first is lost.
+	// inject gets the name of the spare's node, the load on its model, and the hosts, of which the
+	// first is lost.
 	inject func(f *spareFleet, node string, l *streamLoad, hosts []int)
 }
 
 var spareFaults = []spareFault{
-	{what: "its spare's node is killed", contested: true, inject: func(f *spareFleet, node string, _ *streamLoad, _ []int) {
-		kill(f.t, f.nodes[node])
-		f.pass(5 * time.Second) // in which the other one starts
-	}},
-	{what: "its spare's node is killed with the keeper", contested: true, needsServing: true, inject: func(f *spareFleet, node string, _ *streamLoad, _ []int) {
-		for _, pid := range childrenOf(f.nodes[node].Pid()) {
-			_ = syscall.Kill(pid, syscall.SIGSTOP) // so that it cannot clean up
-			defer func() { _ = syscall.Kill(pid, syscall.SIGKILL) }()
-		}
-		kill(f.t, f.nodes[node])
-	}},
+	{
+		what:      "its spare's node is killed",
+		contested: true,
+		inject: func(f *spareFleet, node string, _ *streamLoad, _ []int) {
+			kill(f.t, f.nodes[node])
+			f.pass(5 * time.Second) // in which the other one starts
+		},
+	},
+	{
+		what:         "its spare's node is killed with the keeper",
+		contested:    true,
+		needsServing: true,
+		inject: func(f *spareFleet, node string, _ *streamLoad, _ []int) {
+			for _, pid := range childrenOf(f.nodes[node].Pid()) {
+				_ = syscall.Kill(pid, syscall.SIGSTOP) // so that it cannot clean up
+				defer func() { _ = syscall.Kill(pid, syscall.SIGKILL) }()
+			}
+			kill(f.t, f.nodes[node])
+		},
+	},
 	{what: "its spare's node hangs", contested: true, inject: func(f *spareFleet, node string, _ *streamLoad, _ []int) {
 		send(f.t, f.nodes[node], syscall.SIGSTOP)
 		f.pass(8 * time.Second)
 		send(f.t, f.nodes[node], syscall.SIGCONT)
 	}},
-	{what: "its spare's server crashes", harmless: true, needsServing: true, inject: func(f *spareFleet, node string, _ *streamLoad, _ []int) {
-		for _, keeper := range childrenOf(f.nodes[node].Pid()) {
-			for _, pid := range childrenOf(keeper) {
-				_ = syscall.Kill(pid, syscall.SIGKILL)
+	{
+		what:         "its spare's server crashes",
+		harmless:     true,
+		needsServing: true,
+		inject: func(f *spareFleet, node string, _ *streamLoad, _ []int) {
+			for _, keeper := range childrenOf(f.nodes[node].Pid()) {
+				for _, pid := range childrenOf(keeper) {
+					_ = syscall.Kill(pid, syscall.SIGKILL)
+				}
 			}
-		}
-	}},
-	{what: "the quorum is lost", harmless: true, needsServing: true, inject: func(f *spareFleet, _ string, l *streamLoad, hosts []int) {
-		kill(f.t, f.processes(hosts[2])[0])
-		l.await(f.t, 10)
-	}},
+		},
+	},
+	{
+		what:         "the quorum is lost",
+		harmless:     true,
+		needsServing: true,
+		inject: func(f *spareFleet, _ string, l *streamLoad, hosts []int) {
+			kill(f.t, f.processes(hosts[2])[0])
+			l.await(f.t, 10)
+		},
+	},
 	{what: "the spares' host reboots", inject: func(f *spareFleet, _ string, _ *streamLoad, _ []int) {
 		kill(f.t, f.processes(3)...)
 	}},
-	{what: "its spare is reloaded", harmless: true, reloads: true, contested: true, needsServing: true, inject: func(f *spareFleet, node string, l *streamLoad, _ []int) {
-		if r := runProgram(f.t, nil, hanodePath, "reload", fmt.Sprint(f.nodes[node].Pid())); r.code != 0 {
-			f.t.Error(r)
-		}
-		l.await(f.t, 4)
-	}},
+	{
+		what:         "its spare is reloaded",
+		harmless:     true,
+		reloads:      true,
+		contested:    true,
+		needsServing: true,
+		inject: func(f *spareFleet, node string, l *streamLoad, _ []int) {
+			if r := runProgram(f.t, nil, hanodePath, "reload", fmt.Sprint(f.nodes[node].Pid())); r.code != 0 {
+				f.t.Error(r)
+			}
+			l.await(f.t, 4)
+		},
+	},
 }
 
 func (f *spareFleet) spareNode(model string) string {
 	names := f.names(3)
-	return names[slices.IndexFunc(names, func(name string) bool { return strings.HasPrefix(filepath.Base(name), model+"-spare") })]
+	return names[slices.IndexFunc(names, func(name string) bool {
+		return strings.HasPrefix(filepath.Base(name), model+"-spare")
+	})]
 }
 
 func childrenOf(parent int) (pids []int) {
@@ -182,7 +217,8 @@ func childrenOf(parent int) (pids []int) {
 	return pids
 }
 
-// watchSleeper fails the test if the server at api is awake both before and after a cold spare is seen on the GPU.
+// watchSleeper fails the test if the server at api is awake both before and after a cold spare is
+// seen on the GPU.
 func watchSleeper(ctx context.Context, t *testing.T, api, gpu string) {
 	client := &http.Client{Timeout: time.Second}
 	defer client.CloseIdleConnections()

@@ -29,7 +29,8 @@ import (
 
 var spareModels = []string{"a", "b", "c"}
 
-// spareFleet has three models on a host each, and a fourth host whose one GPU is a spare for all of them.
+// spareFleet has three models on a host each, and a fourth host whose one GPU is a spare for all of
+// them.
 type spareFleet struct {
 	localFleet
 	t *testing.T
@@ -41,15 +42,22 @@ type spareFleet struct {
 	nodes map[string]*proc.Process
 }
 
-// startSpareFleet takes the keys of each model but hosts and spares, and returns when the spare has been tried.
+// startSpareFleet takes the keys of each model but hosts and spares, and returns when the spare has
+// been tried.
 func startSpareFleet(t *testing.T, keys func(f *spareFleet, model, host string) string) *spareFleet {
 	at := newAddresses()
-	f := &spareFleet{t: t, gpu: fmt.Sprintf("GPU-%x", rand.Text()[:8]), data: memdir.New(t), nodes: map[string]*proc.Process{}}
+	f := &spareFleet{
+		t:     t,
+		gpu:   fmt.Sprintf("GPU-%x", rand.Text()[:8]),
+		data:  memdir.New(t),
+		nodes: map[string]*proc.Process{},
+	}
 	f.at = append(at, strings.TrimSuffix(at[0], "1")+"4")
 	t.Cleanup(func() { _ = os.Remove("/dev/shm/hastate-spare-gpu-" + f.gpu) })
 	text := fmt.Sprintf("hosts: [%s]\nmodels:\n", strings.Join(f.at, ", "))
 	for i, model := range spareModels {
-		text += fmt.Sprintf("  %s: {hosts: [%s], spares: {%s: [%s]}, %s}\n", model, f.at[i], f.at[3], f.gpu, keys(f, model, f.at[i]))
+		text += fmt.Sprintf("  %s: {hosts: [%s], spares: {%s: [%s]}, %s}\n",
+			model, f.at[i], f.at[3], f.gpu, keys(f, model, f.at[i]))
 	}
 	f.localFleet = initFleetFile(t, hactlPath, f.at, text)
 	t.Cleanup(func() {
@@ -100,14 +108,20 @@ func (f *spareFleet) startHost(host int) {
 func (f *spareFleet) pass(d time.Duration) { _ = retry.Sleep(f.t.Context(), d) }
 
 func (f *spareFleet) hactl(args ...string) result {
-	return runProgram(f.t, nil, hactlPath, append(args, "--endpoints", f.at[3]+":7001", "--tls-ca", filepath.Join(f.dir, "ca.pem"),
-		"--tls-cert", filepath.Join(f.dir, "admin.pem"), "--tls-key", filepath.Join(f.dir, "admin.key"))...)
+	return runProgram(
+		f.t,
+		nil,
+		hactlPath,
+		append(args, "--endpoints", f.at[3]+":7001", "--tls-ca", filepath.Join(f.dir, "ca.pem"),
+			"--tls-cert", filepath.Join(f.dir, "admin.pem"), "--tls-key", filepath.Join(f.dir, "admin.key"))...,
+	)
 }
 
 // spares returns the status, and the spares in it by model.
 func (f *spareFleet) spares() (*pb.StatusResponse, map[string]*pb.Spare) {
 	st, spares := &pb.StatusResponse{}, map[string]*pb.Spare{}
-	_ = protojson.UnmarshalOptions{DiscardUnknown: true}.Unmarshal([]byte(f.hactl("status", "-o", "json").stdout), st) // the caller finds no spares
+	// The caller finds no spares.
+	_ = protojson.UnmarshalOptions{DiscardUnknown: true}.Unmarshal([]byte(f.hactl("status", "-o", "json").stdout), st)
 	for _, s := range spare.All(st) {
 		spares[s.GetGroup()] = s
 	}
@@ -167,7 +181,8 @@ func (f *spareFleet) stream(model string, clients, tokens int) *streamLoad {
 		running.Wait()
 	}}
 	f.t.Cleanup(l.stop)
-	body := fmt.Sprintf(`{"model":%q,"prompt":"Once upon a time","max_tokens":%d,"temperature":0,"stream":true}`, model, tokens)
+	body := fmt.Sprintf(`{"model":%q,"prompt":"Once upon a time","max_tokens":%d,"temperature":0,"stream":true}`,
+		model, tokens)
 	for range clients {
 		running.Go(func() {
 			for ctx.Err() == nil {
@@ -186,7 +201,12 @@ func (f *spareFleet) stream(model string, clients, tokens int) *streamLoad {
 }
 
 func (l *streamLoad) read(f *spareFleet, body string) error {
-	req, err := http.NewRequestWithContext(f.t.Context(), http.MethodPost, "https://"+f.at[3]+":8443/v1/completions", strings.NewReader(body))
+	req, err := http.NewRequestWithContext(
+		f.t.Context(),
+		http.MethodPost,
+		"https://"+f.at[3]+":8443/v1/completions",
+		strings.NewReader(body),
+	)
 	if err != nil {
 		return err
 	}

@@ -77,13 +77,19 @@ func TestSpareWithLlamaCpp(t *testing.T) {
 		placement := func() string {
 			address := addresses(t, 1)[0]
 			_, port, _ := net.SplitHostPort(address)
-			return fmt.Sprintf("{target: %q, command: [%q, -m, %q, --port, %q, -np, '%d', -t, '1', --metrics, --offline]}", slowRelay(t, address), *llamaServerPath, file, port, slots)
+			return fmt.Sprintf(
+				"{target: %q, command: [%q, -m, %q, --port, %q, -np, '%d', -t, '1', --metrics, --offline]}",
+				slowRelay(t, address), *llamaServerPath, file, port, slots,
+			)
 		}
 		return fmt.Sprintf("preset: llamacpp, per_host: {%s: %s, %s: %s}", host, placement(), f.at[3], placement())
 	})
 	status := f.hactl("status").stdout
 	t.Log(status)
-	for _, want := range []string{"covers a (last start", fmt.Sprintf("losing %s and %s leaves a or b without a server", f.at[0], f.at[1])} {
+	for _, want := range []string{
+		"covers a (last start",
+		fmt.Sprintf("losing %s and %s leaves a or b without a server", f.at[0], f.at[1]),
+	} {
 		if !strings.Contains(status, want) {
 			t.Errorf("status lacks %q", want)
 		}
@@ -115,7 +121,8 @@ func TestSpareWithLlamaCpp(t *testing.T) {
 			f.startHost(host)
 			f.awaitSpare(model, "standing by")
 			l.finish(t)
-			t.Logf("%s's host %s: %d streams, %d failed; longest pause %v, start %v", model, how, l.complete, len(l.failures), l.pause.Round(time.Millisecond), start)
+			t.Logf("%s's host %s: %d streams, %d failed; longest pause %v, start %v",
+				model, how, l.complete, len(l.failures), l.pause.Round(time.Millisecond), start)
 			if l.pause > start+5*time.Second {
 				t.Error("the pause exceeds the start by more than 5 s")
 			}
@@ -130,7 +137,8 @@ func TestSpareWithLlamaCpp(t *testing.T) {
 		joined := time.Since(began)
 		busy.await(t, 2*slots)
 		both := busy.rate(t, 8*slots)
-		t.Logf("the spare served after %v (start %v); %.1f tokens/s, then %.1f: up by %.2f servers", joined.Round(time.Millisecond), start, alone, both, both/alone-1)
+		t.Logf("the spare served after %v (start %v); %.1f tokens/s, then %.1f: up by %.2f servers",
+			joined.Round(time.Millisecond), start, alone, both, both/alone-1)
 		if joined > time.Minute+start || both < 1.8*alone {
 			t.Error("want it to serve within a minute and its start, and to add 0.8 servers")
 		}
@@ -146,6 +154,7 @@ func TestSpareWithLlamaCpp(t *testing.T) {
 		}
 		busy.finish(t)
 		other.finish(t)
-		t.Logf("it yielded: %d and %d streams, %d failed; b's longest pause %v", busy.complete, other.complete, len(busy.failures)+len(other.failures), other.pause.Round(time.Millisecond))
+		t.Logf("it yielded: %d and %d streams, %d failed; b's longest pause %v",
+			busy.complete, other.complete, len(busy.failures)+len(other.failures), other.pause.Round(time.Millisecond))
 	})
 }

@@ -12,15 +12,19 @@ import (
 	"testing"
 )
 
-// A rollout passes over a spare, which then tries the new version. One that cannot start is no cover. Requests outwait a slow start.
+// A rollout passes over a spare, which then tries the new version. One that cannot start is no
+// cover. Requests outwait a slow start.
 func TestSpare(t *testing.T) {
 	const script = `[ -n "$CUDA_VISIBLE_DEVICES" ] && [ -e "$0/broken" ] && echo "error: no such device" && exit 1
 [ -e "$0/slow" ] && sleep 15
 exec "$@"`
 	f := startSpareFleet(t, func(f *spareFleet, model, _ string) string {
 		f.env = []string{"HANODE_GATE_HOLD_TIME=10s"}
-		return fmt.Sprintf("preset: vllm, verbatim: true, replicas: %d, version: 'm:v1', command: [sh, -c, %q, %q, env, 'MODEL={version}', %q, "+
-			"-http, '%[5]s:{port}', -control, '%[5]s:0', -models, %s]", map[bool]int{true: 2, false: 1}[model == "a"], script, f.data, enginePath, "127.0.0.1", model)
+		return fmt.Sprintf("preset: vllm, verbatim: true, replicas: %d, version: 'm:v1', command: "+
+			"[sh, -c, %q, %q, env, 'MODEL={version}', %q, "+
+			"-http, '%[5]s:{port}', -control, '%[5]s:0', -models, %s]",
+			map[bool]int{true: 2, false: 1}[model == "a"],
+			script, f.data, enginePath, "127.0.0.1", model)
 	})
 	ok := func(args ...string) string {
 		t.Helper()
@@ -52,7 +56,8 @@ exec "$@"`
 		t.Error(r)
 	}
 	status := f.hactl("status").stdout
-	if !strings.Contains(status, "losing "+f.at[1]+" leaves b without a server") || !strings.Contains(status, "group b: no standby could take over") {
+	if !strings.Contains(status, "losing "+f.at[1]+" leaves b without a server") ||
+		!strings.Contains(status, "group b: no standby could take over") {
 		t.Errorf("status counts a spare that does not start:\n%s", status)
 	}
 	if err := os.Remove(broken); err != nil {
@@ -73,12 +78,15 @@ exec "$@"`
 	running.finish(t)
 }
 
-// A spare that is the primary yields only after streams that cannot move, although they outlast the drain time and the hold time.
+// A spare that is the primary yields only after streams that cannot move, although they outlast the
+// drain time and the hold time.
 func TestSpare_YieldsWithoutCutting(t *testing.T) {
 	f := startSpareFleet(t, func(f *spareFleet, model, _ string) string {
 		f.env = []string{"HANODE_GATE_HOLD_TIME=10s", "HANODE_GATE_RESUME=off"}
-		return fmt.Sprintf("preset: vllm, verbatim: true, single_primary: true, command: [%q, -http, '127.0.0.1:{port}', -control, '127.0.0.1:0', "+
-			"-tokens-per-second, '5', -models, %s]", enginePath, model)
+		return fmt.Sprintf("preset: vllm, verbatim: true, single_primary: true, command: "+
+			"[%q, -http, '127.0.0.1:{port}', -control, '127.0.0.1:0', "+
+			"-tokens-per-second, '5', -models, %s]",
+			enginePath, model)
 	})
 	if r := f.hactl("group", "set", "a", "--drain", "2s"); r.code != 0 {
 		t.Fatal(r)

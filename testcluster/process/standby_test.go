@@ -11,7 +11,8 @@ import (
 	"time"
 )
 
-// hangStandby breaks a standby while it answers somebody who only reads: it is to be a standby again by itself.
+// hangStandby breaks a standby while it answers somebody who only reads: it is to be a standby
+// again by itself.
 func (s *servers) hangStandby(t *testing.T) string {
 	if s.dialect.hang != stallDecode {
 		return "as a primary, but for the failover\t" // it would only take longer

@@ -25,7 +25,9 @@ func suspendedStandbys(t *testing.T, r *realServers, mode instance.Standby, abov
 		all := r.instances(t)
 		for _, h := range r.but(primary) {
 			running, code := len(r.processes(h)) > 0, roleStatus(h, "/standby")
-			if instance.Suspended(all[h.id]) != mode || running != (mode == instance.StandbySleep) || code != http.StatusOK {
+			if instance.Suspended(all[h.id]) != mode ||
+				running != (mode == instance.StandbySleep) ||
+				code != http.StatusOK {
 				return fmt.Errorf("%s: %v, running: %v, /standby: %d", h.id, all[h.id], running, code)
 			}
 			if code := roleStatus(h, "/standby?awake=true"); code != http.StatusServiceUnavailable {
@@ -45,7 +47,8 @@ func suspendedStandbys(t *testing.T, r *realServers, mode instance.Standby, abov
 	return primary, epoch
 }
 
-// moveAmongSuspended runs a switchover and a failover, and checks that a client is served after each.
+// moveAmongSuspended runs a switchover and a failover, and checks that a client is served after
+// each.
 func moveAmongSuspended(t *testing.T, r *realServers, mode instance.Standby) {
 	served := func() {
 		t.Helper()
@@ -73,7 +76,13 @@ func fakeClient() *realServers {
 }
 
 func fakeCommand(t *testing.T, dialect, address string, args ...string) []string {
-	return append([]string{enginePath, "-dialect", dialect, "-http", address, "-control", addresses(t, 1)[0], "-tokens-per-second", "0"}, args...)
+	return append(
+		[]string{
+			enginePath, "-dialect", dialect, "-http", address, "-control", addresses(t, 1)[0], "-tokens-per-second",
+			"0",
+		},
+		args...,
+	)
 }
 
 func TestStandbyModes(t *testing.T) {
@@ -85,9 +94,15 @@ func TestStandbyModes(t *testing.T) {
 		t.Run(string(mode), func(t *testing.T) {
 			t.Parallel()
 			r := fakeClient()
-			startFenced(t, r, false, []string{"--instance-kind", "vllm", "--instance-standby", string(mode)}, func(_, address string) []string {
-				return fakeCommand(t, "vllm", address, args...)
-			})
+			startFenced(
+				t,
+				r,
+				false,
+				[]string{"--instance-kind", "vllm", "--instance-standby", string(mode)},
+				func(_, address string) []string {
+					return fakeCommand(t, "vllm", address, args...)
+				},
+			)
 			moveAmongSuspended(t, r, mode)
 		})
 	}
@@ -97,9 +112,18 @@ func TestStandbyModes(t *testing.T) {
 func TestColdStandbyFailsToStart(t *testing.T) {
 	t.Parallel()
 	r, broken := fakeClient(), filepath.Join(t.TempDir(), "broken")
-	startFenced(t, r, false, []string{"--instance-kind", "vllm", "--instance-standby", "cold"}, func(_, address string) []string {
-		return append([]string{"sh", "-c", `test -e "$0" && exit 3; exec "$@"`, broken}, fakeCommand(t, "vllm", address)...)
-	})
+	startFenced(
+		t,
+		r,
+		false,
+		[]string{"--instance-kind", "vllm", "--instance-standby", "cold"},
+		func(_, address string) []string {
+			return append(
+				[]string{"sh", "-c", `test -e "$0" && exit 3; exec "$@"`, broken},
+				fakeCommand(t, "vllm", address)...,
+			)
+		},
+	)
 	primary, epoch := suspendedStandbys(t, r, instance.StandbyCold, 0)
 	if err := os.WriteFile(broken, nil, 0o600); err != nil {
 		t.Fatal(err)
@@ -122,11 +146,13 @@ func TestColdStandbyFailsToStart(t *testing.T) {
 	})
 }
 
-// TestColdStandbyRollout: a rollout starts each cold standby with the new version, and stops it at the end.
+// TestColdStandbyRollout: a rollout starts each cold standby with the new version, and stops it at
+// the end.
 func TestColdStandbyRollout(t *testing.T) {
 	t.Parallel()
 	s := &servers{cluster: newCluster(t, options{nodeArgs: func(string) []string {
-		return append([]string{"--instance-standby", "cold"}, oneModel(addresses(t, 3), `[ "$1" != llama-broken ] || exit 3`)...)
+		return append([]string{"--instance-standby", "cold"},
+			oneModel(addresses(t, 3), `[ "$1" != llama-broken ] || exit 3`)...)
 	}})}
 	ctl := hactl{t, []string{"--endpoints", strings.Join(s.endpoints(), ",")}}
 	for i, v := range []string{"v1", "v2", "broken"} {
@@ -138,7 +164,9 @@ func TestColdStandbyRollout(t *testing.T) {
 			primary, _ := s.primary(t, s.hosts[0], 0)
 			for id, in := range s.instances(t) {
 				m := in.GetModel()
-				if m.GetVersion() != version || m.GetDigest() == "" || (instance.Suspended(in) == "") != (id == primary.id) {
+				if m.GetVersion() != version ||
+					m.GetDigest() == "" ||
+					(instance.Suspended(in) == "") != (id == primary.id) {
 					return fmt.Errorf("%v", in)
 				}
 			}

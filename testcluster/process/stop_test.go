@@ -82,7 +82,12 @@ func complete(ctx context.Context, h *host, session string, tokens int) string {
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
 	body := fmt.Sprintf(`{"max_tokens":%d,"messages":[{"role":"user","content":"tell me more"}]}`, tokens)
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://"+h.address+"/v1/chat/completions", strings.NewReader(body))
+	req, err := http.NewRequestWithContext(
+		ctx,
+		http.MethodPost,
+		"http://"+h.address+"/v1/chat/completions",
+		strings.NewReader(body),
+	)
 	if err != nil {
 		return err.Error()
 	}
@@ -125,7 +130,8 @@ func stopAll(t *testing.T, c *cluster) {
 	send(t, last.node, syscall.SIGTERM)
 	stopped(t, last)
 	_, end, _ := strings.Cut(last.node.Tail(), "stopping: ")
-	if !strings.Contains(end, "skipping the handover: no leader is known") || strings.Contains(end, "context canceled") {
+	if !strings.Contains(end, "skipping the handover: no leader is known") ||
+		strings.Contains(end, "context canceled") {
 		t.Errorf("the log of the last node does not say what was the case:\n%s", end)
 	}
 }

@@ -26,12 +26,37 @@ func TestSystemd_ReadyWithoutQuorumOrModel(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer systemd.Close()
-	node := start(t, proc.Spec{Name: "n1", Path: hanodePath, Env: []string{"NOTIFY_SOCKET=" + socket, "INHERITED=yes"}, Args: []string{
-		"run", "--node-id", "n1", "--data-dir", filepath.Join(dir, "data"), "--listen", ports[0], "--http-listen", "",
-		"--bootstrap-expect", "3", "--join", strings.Join(ports[:3], ","), "--instance-kind", "vllm",
-		"--instance-target", "http://" + ports[3], "--instance-address", ports[3],
-		"--", "sh", "-c", `env >"$0.tmp" && mv "$0.tmp" "$0" && exec tail -f /dev/null`, environment,
-	}})
+	node := start(t, proc.Spec{
+		Name: "n1",
+		Path: hanodePath,
+		Env:  []string{"NOTIFY_SOCKET=" + socket, "INHERITED=yes"},
+		Args: []string{
+			"run",
+			"--node-id",
+			"n1",
+			"--data-dir",
+			filepath.Join(dir, "data"),
+			"--listen",
+			ports[0],
+			"--http-listen",
+			"",
+			"--bootstrap-expect",
+			"3",
+			"--join",
+			strings.Join(ports[:3], ","),
+			"--instance-kind",
+			"vllm",
+			"--instance-target",
+			"http://" + ports[3],
+			"--instance-address",
+			ports[3],
+			"--",
+			"sh",
+			"-c",
+			`env >"$0.tmp" && mv "$0.tmp" "$0" && exec tail -f /dev/null`,
+			environment,
+		},
+	})
 
 	message := make([]byte, 256)
 	_ = systemd.SetReadDeadline(time.Now().Add(patience))

@@ -29,11 +29,15 @@ type road struct {
 	load            *traffic.Load
 }
 
-// newRoad starts three nodes that start fake engines of a preset, with versions 1 and 2 of a model. config is more
-// of their configuration file.
+// newRoad starts three nodes that start fake engines of a preset, with versions 1 and 2 of a model.
+// config is more of their configuration file.
 func newRoad(t *testing.T, preset, config string) *road {
 	t.Helper()
-	r := &road{servers: &servers{dialect: dialect{preset: preset}, engines: map[string]engine{}, late: wait.Stalls(t)}, gates: map[string]string{}, journals: map[string]string{}}
+	r := &road{
+		servers:  &servers{dialect: dialect{preset: preset}, engines: map[string]engine{}, late: wait.Stalls(t)},
+		gates:    map[string]string{},
+		journals: map[string]string{},
+	}
 	dir := t.TempDir()
 	file := filepath.Join(dir, "hanode.yaml")
 	if err := os.WriteFile(file, []byte(config), 0o600); err != nil {
@@ -41,7 +45,8 @@ func newRoad(t *testing.T, preset, config string) *road {
 	}
 	model := ""
 	if preset == "ollama" {
-		// Without it the first primary is promoted with no model, and reports whichever a client loads.
+		// Without it the first primary is promoted with no model, and reports whichever a client
+		// loads.
 		model = "llama:1"
 	}
 	r.cluster = newCluster(t, options{profile: *trafficProfile, nodeArgs: func(id string) []string {
@@ -50,9 +55,12 @@ func newRoad(t *testing.T, preset, config string) *road {
 		r.gates[id], r.journals[id] = at[2], filepath.Join(dir, id+".begun")
 		return []string{
 			"--config", file, "--gate-listen", at[2], "--log-level", "warn", "--instance-model=" + model,
-			"--instance-kind", preset, "--instance-target", "http://" + at[0], "--instance-address", at[0], "--instance-interval", "250ms",
-			"--", enginePath, "-dialect", preset, "-http", at[0], "-control", at[1], "-models", "llama:1,llama:2", "-journal", r.journals[id],
-			"-slots", "4096", "-queue", "60000", "-prefill-per-token", "0", "-tokens-per-second", fmt.Sprint(*trafficSpeed), "-hurry", "20",
+			"--instance-kind", preset, "--instance-target", "http://" + at[0], "--instance-address", at[0],
+			"--instance-interval", "250ms",
+			"--", enginePath, "-dialect", preset, "-http", at[0], "-control", at[1], "-models", "llama:1,llama:2",
+			"-journal", r.journals[id],
+			"-slots", "4096", "-queue", "60000", "-prefill-per-token", "0", "-tokens-per-second",
+			fmt.Sprint(*trafficSpeed), "-hurry", "20",
 		}
 	}})
 	h := hactl{t, []string{"--endpoints", strings.Join(r.endpoints(), ",")}}
@@ -116,7 +124,8 @@ func (r *road) epoch(t *testing.T) uint64 {
 func (r *road) switchover(t *testing.T, to *host) {
 	t.Helper()
 	r.standby(t, to)
-	hactl{t, []string{"--endpoints", strings.Join(r.endpoints(), ",")}}.ok("switchover", "--to", to.id, "--reason", "traffic")
+	hactl{t, []string{"--endpoints", strings.Join(r.endpoints(), ",")}}.ok("switchover", "--to", to.id, "--reason",
+		"traffic")
 }
 
 // standby waits until the instance of a host could take over.
@@ -131,8 +140,8 @@ func (r *road) standby(t *testing.T, h *host) {
 	})
 }
 
-// killPrimary kills the host of the primary, its gate and its model server with it, waits for the next primary, and
-// brings the host back.
+// killPrimary kills the host of the primary, its gate and its model server with it, waits for the
+// next primary, and brings the host back.
 func (r *road) killPrimary(t *testing.T) {
 	t.Helper()
 	h, epoch := r.primary(t, r.hosts[0], 0)
@@ -150,8 +159,8 @@ func (r *road) killPrimary(t *testing.T) {
 	r.load.Back(r.gates[h.id])
 }
 
-// unplanned counts the primaries after an epoch that nobody has asked for, of which some were: on a machine that is
-// busy enough a lease is lost without our doing.
+// unplanned counts the primaries after an epoch that nobody has asked for, of which some were: on a
+// machine that is busy enough a lease is lost without our doing.
 func (r *road) unplanned(t *testing.T, after uint64, killed int) int {
 	t.Helper()
 	reply, err := pb.NewGroupServiceClient(r.hosts[0].conn).History(within(t), &pb.HistoryRequest{})

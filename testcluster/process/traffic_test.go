@@ -17,7 +17,8 @@ import (
 	"github.com/hastate/hastate/testcluster/traffic"
 )
 
-// What TestTraffic and TestTraffic_Rollouts do. Without flags they are small; `make test-traffic` is the whole.
+// What TestTraffic and TestTraffic_Rollouts do. Without flags they are small; `make test-traffic`
+// is the whole.
 var (
 	trafficStreams     = flag.Int("streams", 20, "clients that always have a stream, for TestTraffic")
 	trafficRate        = flag.Int("rate", 50, "short requests a second, for TestTraffic")
@@ -26,15 +27,19 @@ var (
 	trafficResume      = flag.Int("resumed", 1, "killed hosts while gates continue streams, for TestTraffic")
 	trafficSpeed       = flag.Float64("speed", 10, "tokens a second of each stream, for TestTraffic")
 	trafficTokens      = flag.Int("tokens", 20, "of each stream, for TestTraffic")
-	trafficProfile     = flag.String("profile", "lan", "timeouts of the nodes, for TestTraffic: wan on a machine that is busy with other things")
-	trafficSeed        = flag.Uint64("seed", 1, "of questions and victims, for TestTraffic")
-	trafficHotStandby  = flag.Bool("hot-standby", false, "turn on fallback and warming, for TestTraffic")
+	trafficProfile     = flag.String("profile", "lan",
+		"timeouts of the nodes, for TestTraffic: wan on a machine that is busy with other things")
+	trafficSeed       = flag.Uint64("seed", 1, "of questions and victims, for TestTraffic")
+	trafficHotStandby = flag.Bool("hot-standby", false, "turn on fallback and warming, for TestTraffic")
 )
 
 // gateConfig is a configuration file with one route. Every prompt is long enough for warming.
 func gateConfig(resume string) string {
 	if *trafficHotStandby {
-		return fmt.Sprintf("gate: {warming: {min_bytes: 1}, routes: [{resume: %q, warm: true, fallback: [standby, local]}]}", resume)
+		return fmt.Sprintf(
+			"gate: {warming: {min_bytes: 1}, routes: [{resume: %q, warm: true, fallback: [standby, local]}]}",
+			resume,
+		)
 	}
 	if resume != "" {
 		return fmt.Sprintf("gate: {routes: [{resume: %q}]}", resume)
@@ -57,13 +62,17 @@ type summary struct {
 	Phases      []traffic.Figures `json:"phases"`
 }
 
-// TestTraffic keeps clients busy at the gates of three real nodes whose model servers know nothing of hastate. What
-// is planned must cost none of them anything; of a host that is killed only what was at it may be lost, and everybody
-// whose gate lives is told.
+// TestTraffic keeps clients busy at the gates of three real nodes whose model servers know nothing
+// of hastate. What is planned must cost none of them anything; of a host that is killed only what
+// was at it may be lost, and everybody whose gate lives is told.
 func TestTraffic(t *testing.T) {
 	r := newRoad(t, "vllm", gateConfig("off")) // no request may then reach two servers
 	sum := summary{
-		Streams: *trafficStreams, Rate: *trafficRate, Switchovers: *trafficSwitchovers, Failovers: *trafficFailovers, Seed: *trafficSeed,
+		Streams:     *trafficStreams,
+		Rate:        *trafficRate,
+		Switchovers: *trafficSwitchovers,
+		Failovers:   *trafficFailovers,
+		Seed:        *trafficSeed,
 	}
 	r.begin(t, "undisturbed", "llama:1")
 	r.flows(t)
@@ -99,7 +108,8 @@ func TestTraffic(t *testing.T) {
 		case p.Name != "killed hosts" && p.Lost() > 0:
 			t.Errorf("%s: %d requests were lost", p.Name, p.Lost())
 		case p.Sum(traffic.Cut)+p.Sum(traffic.Wrong)+p.Sum(traffic.Refused) > 0:
-			t.Errorf("%s: %d were cut without a word, %d got a wrong answer, %d were refused", p.Name, p.Sum(traffic.Cut), p.Sum(traffic.Wrong), p.Sum(traffic.Refused))
+			t.Errorf("%s: %d were cut without a word, %d got a wrong answer, %d were refused",
+				p.Name, p.Sum(traffic.Cut), p.Sum(traffic.Wrong), p.Sum(traffic.Refused))
 		}
 	}
 	if sum.Twice > 0 && !*trafficHotStandby { // a fallback may repeat a request
@@ -107,7 +117,8 @@ func TestTraffic(t *testing.T) {
 	}
 }
 
-// TestTraffic_Resume: where a gate may continue streams, nobody whose gate lives loses anything when a host is killed.
+// TestTraffic_Resume: where a gate may continue streams, nobody whose gate lives loses anything
+// when a host is killed.
 func TestTraffic_Resume(t *testing.T) {
 	if *trafficResume == 0 {
 		t.Skip("no killed hosts are asked for with -resumed")
@@ -127,8 +138,8 @@ func TestTraffic_Resume(t *testing.T) {
 	r.wantNoLoss(t, sum, phases, late)
 }
 
-// TestTraffic_Rollouts moves a group to another model version under load: first to one that fails at the second
-// instance, which has to be taken back, then to one that works. Nobody notices.
+// TestTraffic_Rollouts moves a group to another model version under load: first to one that fails
+// at the second instance, which has to be taken back, then to one that works. Nobody notices.
 func TestTraffic_Rollouts(t *testing.T) {
 	r := newRoad(t, "ollama", gateConfig(""))
 	h := hactl{t, []string{"--endpoints", strings.Join(r.endpoints(), ",")}}
@@ -163,7 +174,8 @@ func TestTraffic_Rollouts(t *testing.T) {
 	r.wantNoLoss(t, sum, phases, late)
 }
 
-// wantNoLoss fails on a wrong answer, and on a lost request or lease unless a stall since late has expired a lease.
+// wantNoLoss fails on a wrong answer, and on a lost request or lease unless a stall since late has
+// expired a lease.
 func (r *road) wantNoLoss(t *testing.T, sum summary, phases []traffic.Phase, late int64) {
 	for i := range phases {
 		if n := phases[i].Sum(traffic.Wrong); n > 0 {
@@ -178,9 +190,10 @@ func (r *road) wantNoLoss(t *testing.T, sum summary, phases []traffic.Phase, lat
 	}
 }
 
-// flows waits until as many streams have ended well as there are clients with one, and the short requests of a second: so
-// each event meets clients at work, and not those that still wait because of the one before. Where a stream has to be
-// made again as a whole, no client would ever get one if its primaries lived for less than that takes.
+// flows waits until as many streams have ended well as there are clients with one, and the short
+// requests of a second: so each event meets clients at work, and not those that still wait because
+// of the one before. Where a stream has to be made again as a whole, no client would ever get one
+// if its primaries lived for less than that takes.
 func (r *road) flows(t *testing.T) {
 	t.Helper()
 	streams, short := r.load.Answered()
@@ -193,7 +206,8 @@ func (r *road) flows(t *testing.T) {
 	})
 }
 
-// report prints the table and the line, and compares what clients were told with what the model servers have begun.
+// report prints the table and the line, and compares what clients were told with what the model
+// servers have begun.
 func (r *road) report(t *testing.T, sum *summary, phases []traffic.Phase) {
 	t.Helper()
 	begun := r.begun(t)
@@ -230,7 +244,8 @@ func failures(t *testing.T, p *traffic.Phase) {
 	for _, f := range p.Failures {
 		if !slices.Contains(shown, f.Outcome) {
 			shown = append(shown, f.Outcome)
-			t.Logf("%s: %v, for example %s at %s, stream %v, after %v: %v", p.Name, f.Outcome, f.ID, f.Gate, f.Stream, f.Took, f.Err)
+			t.Logf("%s: %v, for example %s at %s, stream %v, after %v: %v",
+				p.Name, f.Outcome, f.ID, f.Gate, f.Stream, f.Took, f.Err)
 		}
 	}
 }

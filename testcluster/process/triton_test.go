@@ -14,7 +14,8 @@ import (
 	"testing"
 )
 
-var tritonEnv = flag.String("triton-env", "", "Python environment with nvidia-pytriton for TestTriton; empty: it is skipped")
+var tritonEnv = flag.String("triton-env", "",
+	"Python environment with nvidia-pytriton for TestTriton; empty: it is skipped")
 
 // TestTriton sends NVIDIA's own clients, HTTP and gRPC, through every gate to real Triton servers.
 func TestTriton(t *testing.T) {
@@ -32,11 +33,21 @@ func TestTriton(t *testing.T) {
 	}
 	r := &realServers{sign: "HASTATE_SERVER", parts: []string{"bin/tritonserver"}}
 	// Triton's metrics are off, and a busy machine is not to fail a canary.
-	startReal(t, r, []string{"--instance-kind", "triton", "--gate-protect", "--instance-canary-interval=-1s", "--instance-timeout=10s"}, func(_, address string) []string {
-		_, httpPort, _ := net.SplitHostPort(address)
-		_, grpcPort, _ := net.SplitHostPort(addresses(t, 1)[0])
-		return []string{python, filepath.Join(data, "serve.py"), "--model-repository=" + models, "--exit-timeout-secs=600", "--http-port=" + httpPort, "--grpc-port=" + grpcPort}
-	})
+	startReal(
+		t,
+		r,
+		[]string{
+			"--instance-kind", "triton", "--gate-protect", "--instance-canary-interval=-1s", "--instance-timeout=10s",
+		},
+		func(_, address string) []string {
+			_, httpPort, _ := net.SplitHostPort(address)
+			_, grpcPort, _ := net.SplitHostPort(addresses(t, 1)[0])
+			return []string{
+				python, filepath.Join(data, "serve.py"), "--model-repository=" + models, "--exit-timeout-secs=600",
+				"--http-port=" + httpPort, "--grpc-port=" + grpcPort,
+			}
+		},
+	)
 	infer := func() {
 		t.Helper()
 		args := []string{filepath.Join(data, "client.py")}

@@ -89,7 +89,8 @@ func TestTrust_BackFromRevokingTooManyNodes(t *testing.T) {
 	admin.ok("session", "put", "s", "kept")
 	leader := c.leader()
 	for _, h := range append(c.but(leader), leader) {
-		hactl{t, ca.flagsOf("admin")}.run("auth", "revoke", ca.pemOf(h.id), "--force", "--endpoints", leader.grpc) // the last one loses the quorum
+		// The last one loses the quorum.
+		hactl{t, ca.flagsOf("admin")}.run("auth", "revoke", ca.pemOf(h.id), "--force", "--endpoints", leader.grpc)
 	}
 	eventually(t, "the lost quorum and its cause", func() error {
 		if r := admin.run("status"); r.code == 0 || !strings.Contains(r.stdout, "its certificate is revoked") {

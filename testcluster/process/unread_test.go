@@ -32,8 +32,24 @@ func TestNobodyReadsTheLog(t *testing.T) {
 	}
 	at := addresses(t, 2)
 	h := &host{id: "n1", web: at[1]}
-	cmd := exec.Command(hanodePath, "run", "--node-id", h.id, "--data-dir", t.TempDir(), "--listen", at[0], "--http-listen", h.web,
-		"--bootstrap-expect", "1", "--join", at[0], "--log-level", "debug")
+	cmd := exec.Command(
+		hanodePath,
+		"run",
+		"--node-id",
+		h.id,
+		"--data-dir",
+		t.TempDir(),
+		"--listen",
+		at[0],
+		"--http-listen",
+		h.web,
+		"--bootstrap-expect",
+		"1",
+		"--join",
+		at[0],
+		"--log-level",
+		"debug",
+	)
 	cmd.Stderr = write
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	if err := errors.Join(cmd.Start(), write.Close()); err != nil {

@@ -37,7 +37,8 @@ var (
 )
 
 // buildRelease builds hanode, hactl and testdata/oldclient from the source of the release, and
-// returns their directory. It needs the git history. The tests share each build, so call it before t.Parallel.
+// returns their directory. It needs the git history. The tests share each build, so call it before
+// t.Parallel.
 func buildRelease(t *testing.T, r release) string {
 	t.Helper()
 	dir := filepath.Join(filepath.Dir(hanodePath), r.version)
@@ -77,12 +78,26 @@ func testUpgrade(t *testing.T, from release) {
 	t.Helper()
 	u := &upgrade{from: from, release: buildRelease(t, from), gates: map[string]string{}}
 	t.Parallel() // after the build, which would starve the clusters of other tests
-	u.cluster = newCluster(t, options{models: true, program: filepath.Join(u.release, "hanode"), nodeArgs: func(id string) []string {
-		u.gates[id] = addresses(t, 1)[0]
-		return []string{"--gate-listen", u.gates[id], "--log-store", map[bool]string{true: "bolt", false: "segments"}[id == "n2"]}
-	}})
+	u.cluster = newCluster(t, options{
+		models:  true,
+		program: filepath.Join(u.release, "hanode"),
+		nodeArgs: func(id string) []string {
+			u.gates[id] = addresses(t, 1)[0]
+			return []string{
+				"--gate-listen",
+				u.gates[id],
+				"--log-store",
+				map[bool]string{true: "bolt", false: "segments"}[id == "n2"],
+			}
+		},
+	})
 	u.oldHactl("group", "set", "default", "--max-failovers", "0")
-	u.writer = start(t, proc.Spec{Name: "old client", Path: filepath.Join(u.release, "oldclient"), Args: u.endpoints(), Output: &u.acks})
+	u.writer = start(t, proc.Spec{
+		Name:   "old client",
+		Path:   filepath.Join(u.release, "oldclient"),
+		Args:   u.endpoints(),
+		Output: &u.acks,
+	})
 	u.awaitWrites()
 	completion := u.complete(u.hosts[0])
 	for i, h := range u.hosts {
@@ -100,7 +115,8 @@ func testUpgrade(t *testing.T, from release) {
 			u.awaitWrites()
 			for _, via := range u.hosts {
 				if got := u.complete(via); got != completion {
-					t.Errorf("%d nodes upgraded, primary %s, gate %s: got %q, want %q", i+1, next.id, via.id, got, completion)
+					t.Errorf("%d nodes upgraded, primary %s, gate %s: got %q, want %q",
+						i+1, next.id, via.id, got, completion)
 				}
 			}
 		}
@@ -115,7 +131,8 @@ func testUpgrade(t *testing.T, from release) {
 }
 
 func (u *upgrade) runOldHactl(args ...string) result {
-	return runProgram(u.t, nil, filepath.Join(u.release, "hactl"), append(args, "--endpoints", strings.Join(u.endpoints(), ","))...)
+	return runProgram(u.t, nil, filepath.Join(u.release, "hactl"),
+		append(args, "--endpoints", strings.Join(u.endpoints(), ","))...)
 }
 
 // oldHactl returns the output of a command that must succeed.
@@ -187,7 +204,12 @@ func (u *upgrade) complete(h *host) string {
 	var text strings.Builder
 	for _, stream := range []bool{false, true} {
 		resp, err := post(within(u.t), "http://"+u.gates[h.id]+"/v1/chat/completions",
-			object{"messages": []object{{"role": "user", "content": "hello"}}, "max_tokens": 8, "seed": 1, "stream": stream})
+			object{
+				"messages":   []object{{"role": "user", "content": "hello"}},
+				"max_tokens": 8,
+				"seed":       1,
+				"stream":     stream,
+			})
 		if err != nil {
 			u.t.Fatalf("gate of %s: %v", h.id, err)
 		}
@@ -195,7 +217,8 @@ func (u *upgrade) complete(h *host) string {
 		_ = resp.Body.Close()
 		before := text.Len()
 		for event := range strings.SplitSeq(string(body), "data: ") {
-			text.WriteString(gjson.Get(event, "choices.0.message.content").String() + gjson.Get(event, "choices.0.delta.content").String())
+			text.WriteString(gjson.Get(event, "choices.0.message.content").String() +
+				gjson.Get(event, "choices.0.delta.content").String())
 		}
 		if err != nil || text.Len() == before || stream && !strings.HasSuffix(string(body), "data: [DONE]\n\n") {
 			u.t.Fatalf("gate of %s: incomplete response %q: %v", h.id, body, err)

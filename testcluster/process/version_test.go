@@ -27,7 +27,9 @@ func TestVersion_NamesTheCommit(t *testing.T) {
 	dir := t.TempDir()
 	runBuild(t, "make", "-C", "../..", "build", "BIN="+dir)
 	// A tagged commit is named by its tag.
-	names := strings.Fields(runBuild(t, "git", "rev-parse", "HEAD")[:12] + " " + runBuild(t, "git", "tag", "--points-at", "HEAD"))
+	names := strings.Fields(
+		runBuild(t, "git", "rev-parse", "HEAD")[:12] + " " + runBuild(t, "git", "tag", "--points-at", "HEAD"),
+	)
 	for _, program := range []string{"hanode", "hactl"} {
 		r := runProgram(t, nil, filepath.Join(dir, program), "version")
 		if !slices.ContainsFunc(names, func(name string) bool { return strings.Contains(r.stdout, name) }) {

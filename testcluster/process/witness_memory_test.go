@@ -20,8 +20,9 @@ import (
 	"time"
 )
 
-// memoryServer is a model server that keeps all its responses open until release is closed, so that the
-// gate has all requests at once. A response to X-Flood never ends, and is written as fast as it is read.
+// memoryServer is a model server that keeps all its responses open until release is closed, so that
+// the gate has all requests at once. A response to X-Flood never ends, and is written as fast as it
+// is read.
 type memoryServer struct {
 	started atomic.Int64
 	release atomic.Pointer[chan struct{}]
@@ -96,7 +97,9 @@ func (l memoryLoad) run(t *testing.T, gate string, server *memoryServer) map[str
 			switch text, err := io.ReadAll(res.Body); {
 			case res.StatusCode == http.StatusServiceUnavailable && strings.Contains(string(text), "buffer is full"):
 				results <- "refused"
-			case err == nil && res.StatusCode == http.StatusOK && (strings.Contains(string(text), "[DONE]") || strings.Contains(string(text), "response.completed")):
+			case err == nil &&
+				res.StatusCode == http.StatusOK &&
+				(strings.Contains(string(text), "[DONE]") || strings.Contains(string(text), "response.completed")):
 				results <- "whole"
 			default:
 				results <- fmt.Sprintf("%d %v %s", res.StatusCode, err, text[max(0, len(text)-300):])
@@ -122,7 +125,11 @@ func TestWitnessMemory(t *testing.T) {
 	const limit = 1 << 30
 	t.Setenv("GOMEMLIMIT", strconv.Itoa(limit/10*9))
 	config := t.TempDir() + "/node.yaml"
-	err := os.WriteFile(config, []byte("gate: {routes: [{model: m, resume: always, balance: spread, store_responses: true}]}"), 0o600)
+	err := os.WriteFile(
+		config,
+		[]byte("gate: {routes: [{model: m, resume: always, balance: spread, store_responses: true}]}"),
+		0o600,
+	)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -133,7 +140,10 @@ func TestWitnessMemory(t *testing.T) {
 			s := httptest.NewServer(server)
 			t.Cleanup(s.Close)
 			// The servers share this process, and its CPU time, with thousands of clients.
-			args = append(args, "--instance-kind", "http", "--instance-target", s.URL+"/health", "--instance-fence", "gate", "--instance-timeout", "30s")
+			args = append(
+				args, "--instance-kind", "http", "--instance-target", s.URL+"/health", "--instance-fence", "gate",
+				"--instance-timeout", "30s",
+			)
 		}
 		return args
 	}})

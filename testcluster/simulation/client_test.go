@@ -33,10 +33,17 @@ func secret(key string) string { return "key-of-" + key + "-0123456789abcdef" }
 
 // newTransport is an SDK's HTTP client. It connects to the address that resolve returns.
 func (r *run) newTransport(resolve func(string) string) *http.Transport {
-	dialer := &net.Dialer{Timeout: 5 * s, KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: 15 * s, Interval: 15 * s, Count: 9}}
-	t := &http.Transport{MaxIdleConnsPerHost: 1000, IdleConnTimeout: 5 * s, DialContext: func(ctx context.Context, _, address string) (net.Conn, error) {
-		return sockets.Dial(ctx, dialer, resolve(address))
-	}}
+	dialer := &net.Dialer{
+		Timeout:         5 * s,
+		KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: 15 * s, Interval: 15 * s, Count: 9},
+	}
+	t := &http.Transport{
+		MaxIdleConnsPerHost: 1000,
+		IdleConnTimeout:     5 * s,
+		DialContext: func(ctx context.Context, _, address string) (net.Conn, error) {
+			return sockets.Dial(ctx, dialer, resolve(address))
+		},
+	}
 	r.change(func() { r.cleanup = append(r.cleanup, t.CloseIdleConnections) })
 	return t
 }
@@ -87,9 +94,11 @@ func (r *run) send(through http.RoundTripper, key string, id int, firstToken *ti
 	j := r.jobs[id]
 	path, history := "/v1/chat/completions", ""
 	if j.conversation > 0 {
-		history = fmt.Sprintf(`{"role":"user","content":"text %d %s"},{"role":"assistant","content":"yes"},`, j.conversation, strings.Repeat("x", 3000))
+		history = fmt.Sprintf(`{"role":"user","content":"text %d %s"},{"role":"assistant","content":"yes"},`,
+			j.conversation, strings.Repeat("x", 3000))
 	}
-	body := fmt.Sprintf(`{"model":%q,"stream":%v,"priority":%d,"messages":[%s{"role":"user","content":"job %d."}]}`, j.model, j.stream, j.priority, history, id)
+	body := fmt.Sprintf(`{"model":%q,"stream":%v,"priority":%d,"messages":[%s{"role":"user","content":"job %d."}]}`,
+		j.model, j.stream, j.priority, history, id)
 	if j.vector {
 		path, body = "/v1/embeddings", fmt.Sprintf(`{"model":%q,"input":"job %d."}`, j.model, id)
 	}
@@ -128,7 +137,8 @@ func (r *run) send(through http.RoundTripper, key string, id int, firstToken *ti
 	return text, io.ErrUnexpectedEOF
 }
 
-// direct is the twin's access: least connections over all clients, and the two retries of OpenAI's SDKs.
+// direct is the twin's access: least connections over all clients, and the two retries of OpenAI's
+// SDKs.
 type direct struct {
 	run *run
 	// run.mu guards the fields below.

@@ -40,7 +40,8 @@ type cluster struct {
 	state    sync.Mutex
 	primary  gate.Primary
 	noQuorum bool
-	// mostAwake is the most servers on one GPU, and otherWaited the longest that otherGroup was neglected.
+	// mostAwake is the most servers on one GPU, and otherWaited the longest that otherGroup was
+	// neglected.
 	mostAwake   int
 	otherWaited time.Duration
 	// changed is closed at the next change.
@@ -68,11 +69,25 @@ type node struct {
 func (c *cluster) initSettings() gate.Settings {
 	keys, err := gate.OpenAPIKeys(c.keysFile)
 	must(err)
-	return gate.Settings{Group: group, APIKeys: keys, Protect: true, IgnoreGroupHeader: true, Resume: resume.Always, Warm: true, Balance: gate.BalanceSpread}
+	return gate.Settings{
+		Group:             group,
+		APIKeys:           keys,
+		Protect:           true,
+		IgnoreGroupHeader: true,
+		Resume:            resume.Always,
+		Warm:              true,
+		Balance:           gate.BalanceSpread,
+	}
 }
 
 func openCluster(r *run, keysFile string) access {
-	c := &cluster{run: r, keysFile: keysFile, byName: map[string]*node{}, changed: make(chan struct{}), primary: gate.Primary{Node: "n1", Holder: "n1", Epoch: 1, Exists: true}}
+	c := &cluster{
+		run:      r,
+		keysFile: keysFile,
+		byName:   map[string]*node{},
+		changed:  make(chan struct{}),
+		primary:  gate.Primary{Node: "n1", Holder: "n1", Epoch: 1, Exists: true},
+	}
 	for i := range len(r.hosts) + 1 {
 		n, host := &node{cluster: c, server: -1, status: gate.InstanceStatus{Model: "m:v1"}}, 100
 		if i < len(r.hosts) {
@@ -138,9 +153,16 @@ func (c *cluster) logger(name string) *slog.Logger {
 func (n *node) startGate() {
 	c := n.cluster
 	cfg := gate.Config{
-		Settings: c.initSettings(), Node: n.name, Cluster: n, Logger: c.logger(n.name), Candidates: n.Standbys, Members: c.members,
-		Quorum: func() bool { return !get(c, &c.noQuorum) }, Inference: func(string) bool { return true }, Kind: func(string) string { return "vllm" },
-		Model: func(_, name string) string { return get(c, &c.find(name).status).Model },
+		Settings:   c.initSettings(),
+		Node:       n.name,
+		Cluster:    n,
+		Logger:     c.logger(n.name),
+		Candidates: n.Standbys,
+		Members:    c.members,
+		Quorum:     func() bool { return !get(c, &c.noQuorum) },
+		Inference:  func(string) bool { return true },
+		Kind:       func(string) string { return "vllm" },
+		Model:      func(_, name string) string { return get(c, &c.find(name).status).Model },
 	}
 	if n.server >= 0 {
 		lease := func() (uint64, bool) {
@@ -148,9 +170,14 @@ func (n *node) startGate() {
 			return p.Epoch, p.Node == n.name
 		}
 		in := gate.Instance{
-			Group: group, Address: c.engines[n.server].address.String(), Kind: "vllm", SurvivesDemotion: true,
-			Status: func() gate.InstanceStatus { return get(c, &n.status) }, Ready: func() bool { return !get(c, &n.status).Failed && n.inPool() },
-			Lease: lease, Holds: func(epoch uint64) bool {
+			Group:            group,
+			Address:          c.engines[n.server].address.String(),
+			Kind:             "vllm",
+			SurvivesDemotion: true,
+			Status:           func() gate.InstanceStatus { return get(c, &n.status) },
+			Ready:            func() bool { return !get(c, &n.status).Failed && n.inPool() },
+			Lease:            lease,
+			Holds: func(epoch uint64) bool {
 				own, ok := lease()
 				return ok && own == epoch
 			},

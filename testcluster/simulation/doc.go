@@ -2,9 +2,9 @@
 
 // Package simulation tests that gates are never worse than a direct connection. It has only tests.
 //
-// A seed draws servers, links, clients and faults. They run twice in fake time: through real gates with
-// the settings of "hactl init", and directly, by least connections. The judge compares the two runs.
-// Raft is not run: the gates follow a model of the cluster's decisions.
+// A seed draws servers, links, clients and faults. They run twice in fake time: through real gates
+// with the settings of "hactl init", and directly, by least connections. The judge compares the two
+// runs. Raft is not run: the gates follow a model of the cluster's decisions.
 //
 // See docs/testing/simulation.md.
 package simulation

@@ -99,7 +99,8 @@ func (e *engine) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case "/health":
 	case "/metrics":
 		g, _ := e.read()
-		fmt.Fprintf(w, "vllm:num_requests_running{engine=\"0\"} %d\nvllm:num_requests_waiting{engine=\"0\"} %d\n", g.running, g.waiting)
+		fmt.Fprintf(w, "vllm:num_requests_running{engine=\"0\"} %d\nvllm:num_requests_waiting{engine=\"0\"} %d\n",
+			g.running, g.waiting)
 	case "/v1/models":
 		fmt.Fprintf(w, `{"data":[{"id":%q,"max_model_len":100000},{"id":"a"},{"id":"b"}]}`, baseModel)
 	case "/tokenize":
@@ -117,7 +118,8 @@ func (e *engine) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 func (e *engine) generate(w http.ResponseWriter, r *http.Request, q *engineRequest) {
 	prompt, id := q.text(), 0
 	_, rest, _ := strings.Cut(prompt, "job ")
-	if _, err := fmt.Sscanf(rest, "%d", &id); err != nil || q.MaxTokens == 1 { // gates ask for one token to warm or check a server
+	// Gates ask for one token to warm or check a server.
+	if _, err := fmt.Sscanf(rest, "%d", &id); err != nil || q.MaxTokens == 1 {
 		fmt.Fprint(w, `{"choices":[{"index":0,"message":{"role":"assistant","content":"a"},"finish_reason":"length"}]}`)
 		return
 	}
@@ -129,7 +131,8 @@ func (e *engine) generate(w http.ResponseWriter, r *http.Request, q *engineReque
 		if q.Prompt != nil {
 			choice = `"text":%q`
 		}
-		fmt.Fprintf(w, `data: {"id":"c","model":%q,"choices":[{"index":0,`+choice+`,"finish_reason":%s}]}`+"\n\n", q.Model, text, finish)
+		fmt.Fprintf(w, `data: {"id":"c","model":%q,"choices":[{"index":0,`+choice+`,"finish_reason":%s}]}`+"\n\n",
+			q.Model, text, finish)
 	}
 	if q.Stream {
 		w.Header().Set("Content-Type", "text/event-stream")
@@ -147,9 +150,14 @@ func (e *engine) generate(w http.ResponseWriter, r *http.Request, q *engineReque
 			event(words(i, i+1), "null")
 		}
 	}
-	usage := fmt.Sprintf(`"usage":{"prompt_tokens":%d,"completion_tokens":%d,"total_tokens":%d}`, 6+first, last-first, 6+last)
+	usage := fmt.Sprintf(`"usage":{"prompt_tokens":%d,"completion_tokens":%d,"total_tokens":%d}`,
+		6+first, last-first, 6+last)
 	if !q.Stream {
-		fmt.Fprintf(w, `{"id":"c","choices":[{"index":0,"message":{"role":"assistant","content":%q},"finish_reason":"stop"}],%s}`, words(first, last), usage)
+		fmt.Fprintf(
+			w,
+			`{"id":"c","choices":[{"index":0,"message":{"role":"assistant","content":%q},"finish_reason":"stop"}],%s}`,
+			words(first, last), usage,
+		)
 		return
 	}
 	event("", `"stop"`)

@@ -22,8 +22,9 @@ const (
 	promptSteps = 4
 )
 
-// engine is a model server with a batching scheduler like vLLM's: a number of seats, priorities, and one
-// adapter at a time. Requests that wait for the adapter slot do not block those behind them.
+// engine is a model server with a batching scheduler like vLLM's: a number of seats, priorities,
+// and one adapter at a time. Requests that wait for the adapter slot do not block those behind
+// them.
 type engine struct {
 	run     *run
 	name    string
@@ -37,7 +38,8 @@ type engine struct {
 	waiting, running []*sequence
 	gauges           []gauges
 	cached           map[int]bool
-	// since is when it last became able to serve, and stopped is when it hung or began a long prompt, or zero.
+	// since is when it last became able to serve, and stopped is when it hung or began a long
+	// prompt, or zero.
 	since, stopped time.Time
 	hung           bool
 	// asked is when a gate last had it render or read a prompt.
@@ -128,7 +130,8 @@ func (e *engine) loop(ctx context.Context) {
 
 // admissible reports whether the adapter slot allows a model. It needs mu.
 func (e *engine) admissible(model string) bool {
-	return model == baseModel || !slices.ContainsFunc(e.running, func(q *sequence) bool { return q.model != baseModel && q.model != model })
+	return model == baseModel ||
+		!slices.ContainsFunc(e.running, func(q *sequence) bool { return q.model != baseModel && q.model != model })
 }
 
 // schedule fills the free seats, and returns how long the step takes.
@@ -190,7 +193,9 @@ func (e *engine) finishStep() {
 
 // publish updates the gauges. It needs mu.
 func (e *engine) publish(steps uint64) {
-	e.gauges = append(e.gauges, gauges{time.Now(), len(e.running), len(e.waiting), e.gauges[len(e.gauges)-1].steps + steps})
+	e.gauges = append(e.gauges, gauges{
+		time.Now(), len(e.running), len(e.waiting), e.gauges[len(e.gauges)-1].steps + steps,
+	})
 }
 
 // read returns the gauges that the server shows now.
@@ -217,7 +222,8 @@ func (e *engine) submit(id, tokens int) (progress <-chan struct{}, abort func())
 	}
 }
 
-// serves reports whether the server has been able to work for long enough that health checks know it. It needs mu.
+// serves reports whether the server has been able to work for long enough that health checks know
+// it. It needs mu.
 func (e *engine) serves() bool {
 	return e.http != nil && e.stopped.IsZero() && !e.unreachable && !e.draining && time.Since(e.since) > 2*s
 }

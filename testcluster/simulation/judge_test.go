@@ -12,20 +12,22 @@ import (
 
 const (
 	sampleInterval = 250 * ms
-	// maxNeglect is how long a request may wait beside a free seat, plus the age of the gauges and four round trips.
+	// maxNeglect is how long a request may wait beside a free seat, plus the age of the gauges and
+	// four round trips.
 	maxNeglect = 3 * s
 	// maxStuck is the same for a request on an engine or a host that has stopped.
 	maxStuck      = 10 * s
 	minThroughput = 0.95
-	// maxVariants is how often a scenario is run until the gates count as slower. A few milliseconds decide
-	// whether long requests share a server, so speeds are compared by their means.
+	// maxVariants is how often a scenario is run until the gates count as slower. A few
+	// milliseconds decide whether long requests share a server, so speeds are compared by their
+	// means.
 	maxVariants = 16
 	// logLine is the job of a line that a gate has logged.
 	logLine = -2
 )
 
-// tcpRecovery is how long after an outage TCP may still deliver nothing: it doubles its timeouts, and
-// a connection from an old address shows that it is dead only by its silence.
+// tcpRecovery is how long after an outage TCP may still deliver nothing: it doubles its timeouts,
+// and a connection from an old address shows that it is dead only by its silence.
 func tcpRecovery(o outage) time.Duration {
 	if o.kind == newAddress {
 		return 15 * s
@@ -33,8 +35,8 @@ func tcpRecovery(o outage) time.Duration {
 	return o.length + s
 }
 
-// servable reports whether a client can reach a healthy server. If model is not nil, that must have a seat for it.
-// In a rollout each conversation belongs to one version, so both need a seat.
+// servable reports whether a client can reach a healthy server. If model is not nil, that must have
+// a seat for it. In a rollout each conversation belongs to one version, so both need a seat.
 func (r *run) servable(c client, model *string) bool {
 	byVersion := map[string]bool{}
 	for _, e := range r.engines {
@@ -44,7 +46,9 @@ func (r *run) servable(c client, model *string) bool {
 			}
 		})
 	}
-	return !r.down(r.sites[c.site], tcpRecovery) && len(byVersion) > 0 && !slices.Contains(slices.Collect(maps.Values(byVersion)), false)
+	return !r.down(r.sites[c.site], tcpRecovery) &&
+		len(byVersion) > 0 &&
+		!slices.Contains(slices.Collect(maps.Values(byVersion)), false)
 }
 
 // sampleWaits measures for how long requests are on no working server while one could start them.
@@ -114,7 +118,8 @@ func judgeRequests(gated, twin *run) (all []violation) {
 			case c.servable:
 				report("failed beside a healthy server", id, "%v", c.err)
 			case twin.cutOff && gated.spares.count > 0: // judgeSpares knows whether one could come
-			case direct.calls[min(i, len(direct.calls)-1)].err == nil && !twin.blackout: // which requests meet a blackout is chance
+			case direct.calls[min(i, len(direct.calls)-1)].err == nil && !twin.blackout:
+				// Which requests meet a blackout is chance.
 				report("failed, but succeeds directly", id, "%v", c.err)
 			}
 		}
@@ -158,7 +163,11 @@ func compareSpeed(gated, twins []*run) (all []violation) {
 		wait := func(r *run) time.Duration { return r.meanWait(urgentOnly) }
 		got, direct := mean(gated, wait), mean(twins, wait)
 		if sc.lone() && got > direct+direct/10+4*sc.sites[sc.clients[0].site].delay {
-			all = append(all, violation{"a lone client waited longer", fmt.Sprintf("its %s took %v on average, and %v directly", name, got, direct), -1})
+			all = append(all, violation{
+				"a lone client waited longer",
+				fmt.Sprintf("its %s took %v on average, and %v directly", name, got, direct),
+				-1,
+			})
 		}
 	}
 	return all
@@ -178,7 +187,8 @@ func (sc *scenario) onlyLongPrompt() bool {
 	return without.healthy()
 }
 
-// timeForTokens is when the servers had produced nine tenths of all tokens. The rest depends on which request happens to be last.
+// timeForTokens is when the servers had produced nine tenths of all tokens. The rest depends on
+// which request happens to be last.
 func (r *run) timeForTokens() time.Duration { return r.tokens[len(r.tokens)*9/10] }
 
 func (r *run) meanWait(urgentOnly bool) time.Duration {

@@ -61,7 +61,8 @@ type result struct {
 	runs int
 	// pending is set while a client waits for it.
 	pending bool
-	// neglected is the current wait beside a free seat, and stuck the part of it on a server that does not work.
+	// neglected is the current wait beside a free seat, and stuck the part of it on a server that
+	// does not work.
 	neglected, stuck time.Duration
 	// longest and longestStuck are the records of those.
 	longest, longestStuck time.Duration
@@ -108,7 +109,13 @@ func (r *run) produced() { r.change(func() { r.tokens = append(r.tokens, r.now()
 // execute runs a scenario to its end. It must be called in a synctest bubble.
 func execute(sc *scenario, variant uint64, open func(*run) access) *run {
 	ctx, cancel := context.WithCancel(context.Background())
-	r := &run{scenario: sc, variant: variant, ctx: ctx, zero: time.Now().Add(warmUp), results: make([]result, len(sc.jobs))}
+	r := &run{
+		scenario: sc,
+		variant:  variant,
+		ctx:      ctx,
+		zero:     time.Now().Add(warmUp),
+		results:  make([]result, len(sc.jobs)),
+	}
 	d := dice{rand.New(rand.NewPCG(variant, 0))}
 	for range sc.jobs {
 		r.thinks = append(r.thinks, d.between(0, 20*ms))
@@ -182,15 +189,26 @@ func (r *run) inject(f fault, a access) {
 	}
 }
 
-// route returns an address of target, as seen from a site. The path also fails with the hosts of the servers.
+// route returns an address of target, as seen from a site. The path also fails with the hosts of
+// the servers.
 func (r *run) route(target net.Addr, from site, servers ...int) string {
 	link := &memnet.Link{Delay: from.delay}
 	for _, o := range from.outages {
-		link.Outages = append(link.Outages, memnet.Outage{From: r.zero.Add(o.at), To: r.zero.Add(o.at + o.length), Resets: o.kind == newAddress, Asleep: o.kind == asleep})
+		link.Outages = append(link.Outages, memnet.Outage{
+			From:   r.zero.Add(o.at),
+			To:     r.zero.Add(o.at + o.length),
+			Resets: o.kind == newAddress,
+			Asleep: o.kind == asleep,
+		})
 	}
 	for _, f := range r.faults {
-		if f.kind == hangHost && slices.ContainsFunc(servers, func(i int) bool { return i >= 0 && r.hosts[i] == r.hosts[f.server] }) {
-			link.Outages = append(link.Outages, memnet.Outage{From: r.zero.Add(f.at), To: r.zero.Add(f.at + f.length), Resets: true})
+		if f.kind == hangHost &&
+			slices.ContainsFunc(servers, func(i int) bool { return i >= 0 && r.hosts[i] == r.hosts[f.server] }) {
+			link.Outages = append(link.Outages, memnet.Outage{
+				From:   r.zero.Add(f.at),
+				To:     r.zero.Add(f.at + f.length),
+				Resets: true,
+			})
 		}
 	}
 	slices.SortFunc(link.Outages, func(a, b memnet.Outage) int { return a.From.Compare(b.From) })
@@ -201,5 +219,7 @@ func (r *run) route(target net.Addr, from site, servers ...int) string {
 
 // down reports whether a site's link is in an outage, or within recovery of its end.
 func (r *run) down(at site, recovery func(outage) time.Duration) bool {
-	return slices.ContainsFunc(at.outages, func(o outage) bool { return r.now() >= o.at && r.now() < o.at+o.length+recovery(o) })
+	return slices.ContainsFunc(at.outages, func(o outage) bool {
+		return r.now() >= o.at && r.now() < o.at+o.length+recovery(o)
+	})
 }

@@ -12,7 +12,8 @@ import (
 	"github.com/hastate/hastate/internal/testutil/exhaustive"
 )
 
-// largePool has chats from four applications that fill four fifths of the seats. Half of them have long prompts.
+// largePool has chats from four applications that fill four fifths of the seats. Half of them have
+// long prompts.
 func largePool(servers, turns int) *scenario {
 	const applications, seats = 4, 8
 	d := dice{rand.New(rand.NewPCG(1, 0))}
@@ -21,7 +22,12 @@ func largePool(servers, turns int) *scenario {
 		sc.hosts = append(sc.hosts, i/8)
 	}
 	for i := range applications {
-		c := client{name: "chats", key: "alice", site: len(sc.sites), concurrency: servers * seats * 4 / 5 / applications}
+		c := client{
+			name:        "chats",
+			key:         "alice",
+			site:        len(sc.sites),
+			concurrency: servers * seats * 4 / 5 / applications,
+		}
 		sc.sites = append(sc.sites, site{delay: ms})
 		sc.add(d, c, turns*c.concurrency, job{tokens: 12, stream: true, conversation: i % 2})
 	}
@@ -33,7 +39,9 @@ func TestLargePool_FirstTokensAreAsFastAsInASmallOne(t *testing.T) {
 	p99 := func(servers int) time.Duration {
 		var r *run
 		synctest.Test(t, func(*testing.T) {
-			r = execute(largePool(servers, exhaustive.Pick(4, 6)), 0, func(r *run) access { return openCluster(r, keysFile) })
+			r = execute(largePool(servers, exhaustive.Pick(4, 6)), 0, func(r *run) access {
+				return openCluster(r, keysFile)
+			})
 		})
 		var waits []time.Duration
 		for id, result := range r.results {
@@ -44,7 +52,8 @@ func TestLargePool_FirstTokensAreAsFastAsInASmallOne(t *testing.T) {
 			}
 		}
 		slices.Sort(waits)
-		t.Logf("%d servers, %d requests: the first token takes %v at the median, %v at the 90th percentile and %v at the 99th",
+		t.Logf("%d servers, %d requests: "+
+			"the first token takes %v at the median, %v at the 90th percentile and %v at the 99th",
 			servers, len(waits), waits[len(waits)/2], waits[len(waits)*9/10], waits[len(waits)*99/100])
 		return waits[len(waits)*99/100]
 	}

@@ -223,13 +223,27 @@ func (sc *scenario) drawFault(d dice) {
 		f.length = d.between(5*s, 40*s)
 		plant(lostQuorum, f.server, 0)
 	case 10:
-		c := client{name: "a long prompt", key: sc.clients[0].key, site: sc.clients[0].site, start: f.at, concurrency: 1}
+		c := client{
+			name:        "a long prompt",
+			key:         sc.clients[0].key,
+			site:        sc.clients[0].site,
+			start:       f.at,
+			concurrency: 1,
+		}
 		sc.add(d, c, 1, job{tokens: 4, stream: d.chance(50), blocks: d.between(6*s, 20*s)})
 	default:
-		// Like an SDK, the gate stops after three crashes. A fourth server, or one that restarts meanwhile, would be
-		// left to the bystanders that shared all three, and nothing tells them from the cause. Nor does an SDK retry a stream.
+		// Like an SDK, the gate stops after three crashes. A fourth server, or one that restarts
+		// meanwhile, would be left to the bystanders that shared all three, and nothing tells them
+		// from the cause. Nor does an SDK retry a stream.
 		sc.hosts, sc.engine.restart = sc.hosts[max(0, len(sc.hosts)-3):], 90*s
-		c := client{name: "fatal requests", key: "bob", site: d.IntN(len(sc.sites)), start: f.at, concurrency: 1, pause: sc.engine.restart + 12*s}
+		c := client{
+			name:        "fatal requests",
+			key:         "bob",
+			site:        d.IntN(len(sc.sites)),
+			start:       f.at,
+			concurrency: 1,
+			pause:       sc.engine.restart + 12*s,
+		}
 		sc.add(d, c, pick(d, 1, 2), job{tokens: 20, fatal: true})
 	}
 }
@@ -245,7 +259,8 @@ func (sc *scenario) drawOutages(d dice) {
 	sc.sites[max(1, sc.clients[0].site)].outages = outages
 }
 
-// healthy reports whether no server or link is disturbed. A lost quorum disturbs neither. Another group's loss moves streams off a spare.
+// healthy reports whether no server or link is disturbed. A lost quorum disturbs neither. Another
+// group's loss moves streams off a spare.
 func (sc *scenario) healthy() bool {
 	return sc.spares.otherNeed <= pb.SpareNeed_SPARE_NEED_LOAD &&
 		!slices.ContainsFunc(sc.faults, func(f fault) bool { return f.kind != lostQuorum }) &&
@@ -255,21 +270,27 @@ func (sc *scenario) healthy() bool {
 
 // lone reports whether one application sends all requests.
 func (sc *scenario) lone() bool {
-	return !slices.ContainsFunc(sc.clients, func(c client) bool { return c.key != sc.clients[0].key || c.site != sc.clients[0].site })
+	return !slices.ContainsFunc(sc.clients, func(c client) bool {
+		return c.key != sc.clients[0].key || c.site != sc.clients[0].site
+	})
 }
 
 func serverName(i int) string { return fmt.Sprintf("n%d", i+1) }
 
 func (sc *scenario) String() string {
 	e := sc.engine
-	lines := []string{fmt.Sprintf("servers on hosts %v with %d seats (declared: %v), %v a step, gauges %v late, %v to restart", sc.hosts, e.seats, e.declared, e.step, e.lag, e.restart)}
+	lines := []string{
+		fmt.Sprintf("servers on hosts %v with %d seats (declared: %v), %v a step, gauges %v late, %v to restart",
+			sc.hosts, e.seats, e.declared, e.step, e.lag, e.restart),
+	}
 	for _, c := range sc.clients {
 		at := sc.sites[c.site]
 		where := fmt.Sprintf("application gate %d, %v away", c.site, 2*at.delay)
 		if c.site == 0 {
 			where = "the gate of " + memberName(at.member)
 		}
-		lines = append(lines, fmt.Sprintf("%v: %s starts %s (jobs %d to %d, %d at a time) at %s", c.start, c.key, c.name, c.jobs[0], c.jobs[len(c.jobs)-1], c.concurrency, where))
+		lines = append(lines, fmt.Sprintf("%v: %s starts %s (jobs %d to %d, %d at a time) at %s",
+			c.start, c.key, c.name, c.jobs[0], c.jobs[len(c.jobs)-1], c.concurrency, where))
 	}
 	for i, at := range sc.sites {
 		for _, o := range at.outages {

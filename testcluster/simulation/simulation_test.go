@@ -64,7 +64,8 @@ func TestSimulation(t *testing.T) {
 				if v.job < 0 && !*everything {
 					t.Errorf("%s: %s", v.rule, v.text)
 				} else {
-					t.Errorf("%s: job %d: %s\n%s\ndirectly:\n%s", v.rule, v.job, v.text, gated.tell(v.job, *everything), twin.tell(v.job, false))
+					t.Errorf("%s: job %d: %s\n%s\ndirectly:\n%s",
+						v.rule, v.job, v.text, gated.tell(v.job, *everything), twin.tell(v.job, false))
 				}
 			}
 		})

@@ -31,7 +31,9 @@ func TestSpare_DoesNotFlapInADayAtCapacity(t *testing.T) {
 		startTime, period, level := pick(d, 3, 30, 180), pick(d, 120.0, 600, 2400), pick(d, 0.6, 0.8, 1)
 		var models []*dayModel
 		for _, name := range []string{"a", "b"}[:pick(d, 1, 2)] {
-			models = append(models, &dayModel{self: &pb.Spare{Group: name, NodeId: name, Locks: []string{"0"}, LastStartMs: uint64(1000 * startTime)}})
+			models = append(models, &dayModel{
+				self: &pb.Spare{Group: name, NodeId: name, Locks: []string{"0"}, LastStartMs: uint64(1000 * startTime)},
+			})
 		}
 		var starts []int
 		for now := range day {
@@ -46,7 +48,12 @@ func TestSpare_DoesNotFlapInADayAtCapacity(t *testing.T) {
 						m.requests = append(m.requests, 1+d.IntN(2*meanLength-1))
 					}
 				}
-				v := spare.View{Current: true, Servers: []spare.Server{{}}, Queued: len(m.requests) > capacity, Running: min(capacity, len(m.requests))}
+				v := spare.View{
+					Current: true,
+					Servers: []spare.Server{{}},
+					Queued:  len(m.requests) > capacity,
+					Running: min(capacity, len(m.requests)),
+				}
 				for j := range v.Running {
 					m.requests[j]--
 				}
@@ -62,7 +69,10 @@ func TestSpare_DoesNotFlapInADayAtCapacity(t *testing.T) {
 				case decision.Need == pb.SpareNeed_SPARE_NEED_UNSPECIFIED:
 					m.self.State, m.self.Holds = spare.StandingBy, false
 				case !m.self.GetHolds() && !decision.Rival.GetHolds():
-					m.self.State, m.self.Holds, m.readyAt, starts = spare.Starting, true, now+startTime, append(starts, now)
+					m.self.State, m.self.Holds, m.readyAt, starts = spare.Starting, true, now+startTime, append(
+						starts,
+						now,
+					)
 				case m.self.GetHolds() && now >= m.readyAt:
 					m.self.State = spare.Serving
 				}

@@ -23,7 +23,8 @@ import (
 // otherGroup shares the spare GPUs. It has no clients and no gates.
 const otherGroup = "other"
 
-// sparePlan is the part of a scenario about spares. They are its last servers, and each has a host and a GPU.
+// sparePlan is the part of a scenario about spares. They are its last servers, and each has a host
+// and a GPU.
 type sparePlan struct {
 	count int
 	start time.Duration
@@ -36,7 +37,8 @@ type sparePlan struct {
 func drawWithSpares(seed uint64) (sc, twin *scenario) {
 	d := dice{rand.New(rand.NewPCG(seed, 1))}
 	sc = draw(seed)
-	for sc.jobs[len(sc.jobs)-1].fatal || slices.ContainsFunc(sc.faults, func(f fault) bool { return f.kind == rollout }) {
+	for sc.jobs[len(sc.jobs)-1].fatal ||
+		slices.ContainsFunc(sc.faults, func(f fault) bool { return f.kind == rollout }) {
 		sc = draw(d.Uint64())
 	}
 	if d.chance(60) {
@@ -57,8 +59,19 @@ func drawWithSpares(seed uint64) (sc, twin *scenario) {
 	c := client{name: "steady chats", key: "alice", concurrency: 1, pause: 5 * s}
 	sc.add(d, c, 16, job{tokens: 12, stream: true})
 	twin = new(*sc)
-	need := pick(d, 0, pb.SpareNeed_SPARE_NEED_LOAD, pb.SpareNeed_SPARE_NEED_LOST_SERVER, pb.SpareNeed_SPARE_NEED_NO_SERVER)
-	sc.spares = sparePlan{count: pick(d, 1, 1, 2), start: pick(d, 2*s, 15*s, 45*s), otherNeed: need, from: d.between(0, 70*s)}
+	need := pick(
+		d,
+		0,
+		pb.SpareNeed_SPARE_NEED_LOAD,
+		pb.SpareNeed_SPARE_NEED_LOST_SERVER,
+		pb.SpareNeed_SPARE_NEED_NO_SERVER,
+	)
+	sc.spares = sparePlan{
+		count:     pick(d, 1, 1, 2),
+		start:     pick(d, 2*s, 15*s, 45*s),
+		otherNeed: need,
+		from:      d.between(0, 70*s),
+	}
 	sc.spares.to, sc.hosts = sc.spares.from+90*s, slices.Clone(sc.hosts)
 	for i := range sc.spares.count {
 		sc.hosts = append(sc.hosts, 10+i)
@@ -166,7 +179,12 @@ func (p *spareServer) drain(ctx context.Context, hurry func() bool) error {
 			primary, standbys := get(p.cluster, &p.primary), p.node.Standbys(group)
 			if primary.Node == p.name && len(standbys) > 0 && !p.runsLeased() {
 				p.update(func() {
-					p.primary = gate.Primary{Node: standbys[0], Holder: standbys[0], Epoch: primary.Epoch + 1, Exists: true}
+					p.primary = gate.Primary{
+						Node:   standbys[0],
+						Holder: standbys[0],
+						Epoch:  primary.Epoch + 1,
+						Exists: true,
+					}
 				})
 			}
 			return primary.Node != p.name
@@ -195,10 +213,21 @@ func (c *cluster) addSpares() {
 		n, shared := c.nodes[i], &gpu{}
 		n.spare = &spareServer{cluster: c, name: n.name, group: group, gpu: shared, node: n}
 		n.spare.setJoined(false)
-		c.spareServers = append(c.spareServers, n.spare, &spareServer{cluster: c, name: n.name + "-other", group: otherGroup, gpu: shared})
+		c.spareServers = append(c.spareServers, n.spare, &spareServer{
+			cluster: c,
+			name:    n.name + "-other",
+			group:   otherGroup,
+			gpu:     shared,
+		})
 	}
 	for _, p := range c.spareServers {
-		p.observer = &spare.Observer{NodeID: p.name, Group: p.group, Cluster: p.look, Answers: c.answers, Canvass: c.canvass}
+		p.observer = &spare.Observer{
+			NodeID:  p.name,
+			Group:   p.group,
+			Cluster: p.look,
+			Answers: c.answers,
+			Canvass: c.canvass,
+		}
 		p.controller = spare.New(spare.Config{
 			NodeID: p.name, Group: p.group, Instance: p, Process: p, View: p.observer.View,
 			Join: func() { p.setJoined(true) }, Drain: p.drain, Logger: c.logger(p.name),
@@ -215,13 +244,16 @@ func (c *cluster) runSpares() {
 				old := get(c, &p.record)
 				if !get(c, &c.noQuorum) && (old.GetState() != s.State || old.GetReason() != s.Reason) {
 					c.note(-1, "%s: %s", p.name, s.Reason)
-					c.update(func() { p.record = &pb.Instance{Group: p.group, NodeId: p.name, State: s.State, Reason: s.Reason} })
+					c.update(func() {
+						p.record = &pb.Instance{Group: p.group, NodeId: p.name, State: s.State, Reason: s.Reason}
+					})
 				}
 			})
 		})
 		c.tasks.Go(func() {
 			for retry.Sleep(c.ctx, spare.ReportInterval) == nil {
-				if p.group == group && c.queued() || p.group == otherGroup && c.otherNeeds(pb.SpareNeed_SPARE_NEED_LOAD) {
+				if p.group == group && c.queued() ||
+					p.group == otherGroup && c.otherNeeds(pb.SpareNeed_SPARE_NEED_LOAD) {
 					p.observer.NoteQueue()
 				}
 			}
@@ -264,7 +296,10 @@ func (p *spareServer) look() spare.Cluster {
 	if p.group == otherGroup {
 		known.Primary = map[bool]string{true: "o2"}[c.answers("o2")]
 	}
-	known.Instances = []*pb.Instance{{Group: otherGroup, NodeId: "o1", State: ready}, {Group: otherGroup, NodeId: "o2", State: ready}}
+	known.Instances = []*pb.Instance{
+		{Group: otherGroup, NodeId: "o1", State: ready},
+		{Group: otherGroup, NodeId: "o2", State: ready},
+	}
 	for _, n := range c.nodes[:len(c.hosts)-c.spares.count] {
 		known.Instances = append(known.Instances, &pb.Instance{Group: group, NodeId: n.name, State: ready})
 		if get(c, &n.status).Failed {
@@ -303,18 +338,29 @@ func (c *cluster) canvass(ctx context.Context, name string, _ *pb.CanvassRequest
 		status := get(c, &n.status)
 		r.RequestsRunning = uint32(status.Running)
 		if status.Failed {
-			r.State, r.Restarting, r.LastStartMs = pb.InstanceState_INSTANCE_STATE_DOWN, true, uint64(c.engine.restart.Milliseconds())
+			r.State, r.Restarting, r.LastStartMs = pb.InstanceState_INSTANCE_STATE_DOWN, true, uint64(
+				c.engine.restart.Milliseconds(),
+			)
 		}
 	}
 	return r, nil
 }
 
-// sampleOther measures for how long otherGroup has no server, although the clients' group could do without the spares.
+// sampleOther measures for how long otherGroup has no server, although the clients' group could do
+// without the spares.
 func (c *cluster) sampleOther() {
 	for waited := time.Duration(0); retry.Sleep(c.ctx, sampleInterval) == nil; waited += sampleInterval {
-		served := slices.ContainsFunc(c.spareServers, func(p *spareServer) bool { return p.group == otherGroup && get(c, &p.joined) })
-		well := slices.ContainsFunc(c.nodes[:len(c.hosts)-c.spares.count], func(n *node) bool { return c.ready(n.name) })
-		if served || !well || slices.ContainsFunc(c.spareServers, (*spareServer).runsLeased) || get(c, &c.noQuorum) || !c.otherNeeds(pb.SpareNeed_SPARE_NEED_NO_SERVER) {
+		served := slices.ContainsFunc(c.spareServers, func(p *spareServer) bool {
+			return p.group == otherGroup && get(c, &p.joined)
+		})
+		well := slices.ContainsFunc(c.nodes[:len(c.hosts)-c.spares.count], func(n *node) bool {
+			return c.ready(n.name)
+		})
+		if served ||
+			!well ||
+			slices.ContainsFunc(c.spareServers, (*spareServer).runsLeased) ||
+			get(c, &c.noQuorum) ||
+			!c.otherNeeds(pb.SpareNeed_SPARE_NEED_NO_SERVER) {
 			waited = 0
 		}
 		c.otherWaited = max(c.otherWaited, waited) // it is read after the run
@@ -328,9 +374,14 @@ func judgeSpares(c *cluster, twin *run) []violation {
 		all = append(all, violation{"two servers were awake on a GPU", "", -1})
 	}
 	if limit := c.spares.start + drainTimeout + 10*s; c.otherWaited > limit {
-		all = append(all, violation{"a lesser need kept the GPU", fmt.Sprintf("the other group had no server for %v", c.otherWaited), -1})
+		all = append(all, violation{
+			"a lesser need kept the GPU",
+			fmt.Sprintf("the other group had no server for %v", c.otherWaited),
+			-1,
+		})
 	}
-	if c.spares.otherNeed == pb.SpareNeed_SPARE_NEED_NO_SERVER || slices.ContainsFunc(c.faults, func(f fault) bool { return f.kind == lostQuorum }) {
+	if c.spares.otherNeed == pb.SpareNeed_SPARE_NEED_NO_SERVER ||
+		slices.ContainsFunc(c.faults, func(f fault) bool { return f.kind == lostQuorum }) {
 		return all
 	}
 	for id, result := range c.results {
@@ -356,11 +407,14 @@ func TestSimulation_Spares(t *testing.T) {
 				})
 			})
 			synctest.Test(t, func(*testing.T) { twin = execute(without, 0, openDirect) })
-			if slices.ContainsFunc(c.story, func(l line) bool { return l.text == "starts on "+serverName(len(without.hosts)) }) {
+			if slices.ContainsFunc(c.story, func(l line) bool {
+				return l.text == "starts on "+serverName(len(without.hosts))
+			}) {
 				served++
 			}
 			for _, v := range judgeSpares(c, twin) {
-				t.Errorf("%s: job %d: %s\n%v\nspares: %+v\n%s", v.rule, v.job, v.text, sc, sc.spares, c.tell(v.job, *everything))
+				t.Errorf("%s: job %d: %s\n%v\nspares: %+v\n%s",
+					v.rule, v.job, v.text, sc, sc.spares, c.tell(v.job, *everything))
 			}
 		})
 	}

@@ -33,7 +33,9 @@ func startLoad(ctx context.Context, c *client.Client) *load {
 			for ctx.Err() == nil {
 				value := make([]byte, valueBytes)
 				binary.BigEndian.PutUint32(value, uint32(len(l.acked[w])+1)) //nolint:gosec // a few minutes of writes
-				_, err := c.Sessions(group).Put(ctx, &pb.PutRequest{Session: &pb.Session{Id: sessionID(w), Value: value}})
+				_, err := c.Sessions(group).Put(ctx, &pb.PutRequest{
+					Session: &pb.Session{Id: sessionID(w), Value: value},
+				})
 				if err == nil {
 					l.acked[w] = append(l.acked[w], time.Now())
 				}
@@ -55,7 +57,11 @@ func (l *load) stop() (writes int) {
 
 // lost counts the acknowledged writes that the cluster lacks, and how long before end the first
 // of them was acknowledged.
-func (l *load) lost(ctx context.Context, c *client.Client, end time.Time) (writes int, window time.Duration, err error) {
+func (l *load) lost(
+	ctx context.Context,
+	c *client.Client,
+	end time.Time,
+) (writes int, window time.Duration, err error) {
 	for w, times := range l.acked {
 		s, err := c.Sessions(group).Get(ctx, sessionID(w), pb.ReadLevel_READ_LEVEL_UNSPECIFIED)
 		if err != nil {

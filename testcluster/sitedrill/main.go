@@ -84,9 +84,16 @@ func run() (err error) {
 	}()
 	policy := node.DefaultSnapshotPolicy // The rig's own is far smaller.
 	d.rig, err = rig.Open(ctx, rig.Options{
-		Hosts: voters + replicas, Voters: voters, Groups: []string{group}, Dir: dir, Root: true, Folders: true,
-		Hanode: filepath.Join(d.bin, "hanode"), Model: []string{filepath.Join(d.bin, "chaos"), "model"},
-		NodeArgs: strings.Fields(fmt.Sprintf("--snapshot-interval %v --snapshot-threshold %d --snapshot-trailing %d", policy.Interval, policy.Threshold, policy.Trailing)),
+		Hosts:   voters + replicas,
+		Voters:  voters,
+		Groups:  []string{group},
+		Dir:     dir,
+		Root:    true,
+		Folders: true,
+		Hanode:  filepath.Join(d.bin, "hanode"),
+		Model:   []string{filepath.Join(d.bin, "chaos"), "model"},
+		NodeArgs: strings.Fields(fmt.Sprintf("--snapshot-interval %v --snapshot-threshold %d --snapshot-trailing %d",
+			policy.Interval, policy.Threshold, policy.Trailing)),
 	})
 	if err != nil {
 		return err
@@ -112,7 +119,8 @@ func run() (err error) {
 		return err
 	}
 	if ratio < minRatio {
-		return fmt.Errorf("write throughput with remote replicas is %.2fx of that with local ones, want at least %.1fx", ratio, minRatio)
+		return fmt.Errorf("write throughput with remote replicas is %.2fx of that with local ones, want at least %.1fx",
+			ratio, minRatio)
 	}
 	return nil
 }
@@ -152,7 +160,9 @@ func addresses(hosts []*rig.Host) (all []string) {
 }
 
 func (d *drill) hactl(ctx context.Context, at []*rig.Host, args ...string) error {
-	cmd := exec.CommandContext(ctx, filepath.Join(d.bin, "hactl"), append([]string{"--plaintext", "--endpoints", strings.Join(addresses(at), ",")}, args...)...) //nolint:gosec // the program under test
+	//nolint:gosec // the program under test
+	cmd := exec.CommandContext(ctx, filepath.Join(d.bin, "hactl"),
+		append([]string{"--plaintext", "--endpoints", strings.Join(addresses(at), ",")}, args...)...)
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("hactl %s: %w: %s", strings.Join(args, " "), err, out)
 	}

@@ -43,7 +43,8 @@ func (d *drill) loseMainSite(ctx context.Context) error {
 		return err
 	}
 	fmt.Printf("data lost: %d of %d acknowledged writes, the last %d ms\n", lost, written, window.Milliseconds())
-	fmt.Printf("time to serve: %.1f s after the kill, on %s (hactl recover returned after %.1f s)\n", served.Seconds(), after.GetGroups()[0].GetHolder(), recovered.Seconds())
+	fmt.Printf("time to serve: %.1f s after the kill, on %s (hactl recover returned after %.1f s)\n",
+		served.Seconds(), after.GetGroups()[0].GetHolder(), recovered.Seconds())
 	return nil
 }
 

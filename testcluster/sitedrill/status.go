@@ -17,7 +17,12 @@ import (
 )
 
 // awaitStatus polls one node until its status is as wanted.
-func awaitStatus(ctx context.Context, h *rig.Host, askOthers bool, wanted func(*pb.StatusResponse) bool) (st *pb.StatusResponse, err error) {
+func awaitStatus(
+	ctx context.Context,
+	h *rig.Host,
+	askOthers bool,
+	wanted func(*pb.StatusResponse) bool,
+) (st *pb.StatusResponse, err error) {
 	conn, err := grpc.NewClient(h.GRPC(), grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithNoProxy())
 	if err != nil {
 		return nil, err
@@ -28,7 +33,8 @@ func awaitStatus(ctx context.Context, h *rig.Host, askOthers bool, wanted func(*
 		defer cancel()
 		st, err = pb.NewClusterServiceClient(conn).Status(ctx, &pb.StatusRequest{AskOthers: askOthers})
 		if err == nil && !wanted(st) {
-			return fmt.Errorf("timeout waiting for %s: problems %q, replicas %v", h.NodeID(), st.GetProblems(), st.GetReplicas())
+			return fmt.Errorf("timeout waiting for %s: problems %q, replicas %v",
+				h.NodeID(), st.GetProblems(), st.GetReplicas())
 		}
 		return err
 	})
@@ -58,8 +64,11 @@ func worstLag(st *pb.StatusResponse) (lag time.Duration) {
 // replicas that have caught up.
 func (d *drill) awaitHealthy(ctx context.Context, h *rig.Host, wantReplicas int) error {
 	_, err := awaitStatus(ctx, h, false, func(st *pb.StatusResponse) bool {
-		// Two recovered replicas are too few voters, which is a problem in status until the others are back.
-		broken := slices.ContainsFunc(st.GetProblems(), func(p string) bool { return !strings.Contains(p, "at least 3 voters") })
+		// Two recovered replicas are too few voters, which is a problem in status until the others
+		// are back.
+		broken := slices.ContainsFunc(st.GetProblems(), func(p string) bool {
+			return !strings.Contains(p, "at least 3 voters")
+		})
 		return servesAfter(0)(st) && !broken && len(st.GetInstances()) == voters+replicas &&
 			len(st.GetReplicas()) == wantReplicas && worstLag(st) < time.Second
 	})

@@ -24,7 +24,8 @@ const mib = 1 << 20
 type sample struct {
 	Seconds     int     `json:"s"`
 	ResidentMiB float64 `json:"resident_mib"`
-	// HeapMiB is the size at which the garbage collector begins again, twice of what was in use after the last time.
+	// HeapMiB is the size at which the garbage collector begins again, twice of what was in use
+	// after the last time.
 	HeapMiB    float64 `json:"heap_mib"`
 	LogMiB     float64 `json:"log_mib"`
 	StateMiB   float64 `json:"state_mib"`

@@ -56,7 +56,13 @@ func TestSample_Metrics(t *testing.T) {
 
 func TestSample_Folder(t *testing.T) {
 	dir := t.TempDir()
-	for name, size := range map[string]int{"raft.seg/1.seg": 2, "raft.seg/2.seg": 1, "state.db": 4, "snapshots/1/state.bin": 5, "node.json": 0} {
+	for name, size := range map[string]int{
+		"raft.seg/1.seg":        2,
+		"raft.seg/2.seg":        1,
+		"state.db":              4,
+		"snapshots/1/state.bin": 5,
+		"node.json":             0,
+	} {
 		path := filepath.Join(dir, name)
 		if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 			t.Fatal(err)

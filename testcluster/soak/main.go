@@ -37,7 +37,8 @@ func run() int {
 	flag.IntVar(&o.rate, "rate", 250, "operations per second")
 	flag.Parse()
 	if o.rate < 1 || o.rate > maxRate || o.steady <= 0 || flag.NArg() > 0 {
-		fmt.Fprintf(os.Stderr, "soak: -rate must be 1 to %d, -steady must be positive, and there are no arguments\n", maxRate)
+		fmt.Fprintf(os.Stderr, "soak: -rate must be 1 to %d, -steady must be positive, and there are no arguments\n",
+			maxRate)
 		return 2
 	}
 	report, err := steady(ctx, o)
@@ -67,7 +68,8 @@ type options struct {
 // build builds hanode into a folder.
 func build(ctx context.Context, dir string) (string, error) {
 	path := filepath.Join(dir, "hanode")
-	out, err := exec.CommandContext(ctx, "go", "build", "-o", path, "github.com/hastate/hastate/cmd/hanode").CombinedOutput()
+	out, err := exec.CommandContext(ctx, "go", "build", "-o", path, "github.com/hastate/hastate/cmd/hanode").
+		CombinedOutput()
 	if err != nil {
 		return "", fmt.Errorf("build hanode: %w: %s", err, out)
 	}

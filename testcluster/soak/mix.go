@@ -18,9 +18,11 @@ import (
 )
 
 const (
-	// steadySessions are written over and over, mortalSessions are those that expire, after 2 to 20 seconds.
+	// steadySessions are written over and over, mortalSessions are those that expire, after 2 to 20
+	// seconds.
 	steadySessions, mortalSessions = 2000, 500
-	// mixEvery is between two bursts of operations: those of one share entries of the log, as on a busier cluster.
+	// mixEvery is between two bursts of operations: those of one share entries of the log, as on a
+	// busier cluster.
 	mixEvery = 100 * time.Millisecond
 	// mixValue is the size of a value in bytes.
 	mixValue = 1024
@@ -32,7 +34,8 @@ const (
 type mix struct {
 	c    *cluster
 	done sync.WaitGroup
-	// broken is closed at the first fault, which mu guards, with the times of the writes since the last look.
+	// broken is closed at the first fault, which mu guards, with the times of the writes since the
+	// last look.
 	broken chan struct{}
 	mu     sync.Mutex
 	fault  error
@@ -156,7 +159,8 @@ func (m *mix) visit(ctx context.Context) (err error) {
 func (m *mix) note(ctx context.Context, err error) {
 	switch {
 	case err == nil, ctx.Err() != nil, errors.Is(err, hastate.ErrNotFound):
-	case errors.Is(err, hastate.ErrNoLeader), errors.Is(err, hastate.ErrNotLeader), errors.Is(err, hastate.ErrOutcomeUnknown),
+	case errors.Is(err, hastate.ErrNoLeader), errors.Is(err, hastate.ErrNotLeader),
+		errors.Is(err, hastate.ErrOutcomeUnknown),
 		errors.Is(err, context.DeadlineExceeded):
 		m.failed.Add(1)
 	default:

@@ -17,7 +17,8 @@ import (
 )
 
 const (
-	// samplesPerRun are taken, but not more than one a second; movesPerRun times leadership and the primary move.
+	// samplesPerRun are taken, but not more than one a second; movesPerRun times leadership and the
+	// primary move.
 	samplesPerRun, movesPerRun = 60, 12
 	// setUp is what a steady run may take besides its duration.
 	setUp = 5 * time.Minute
@@ -26,8 +27,8 @@ const (
 // steadyReport is the one line that a steady run ends with.
 type steadyReport struct {
 	Seconds int `json:"seconds"`
-	// Acknowledged counts writes, Expiring those of them that expire, Failed operations that were not answered in time or
-	// found no leader.
+	// Acknowledged counts writes, Expiring those of them that expire, Failed operations that were
+	// not answered in time or found no leader.
 	Acknowledged int64 `json:"acknowledged"`
 	Expiring     int64 `json:"expiring"`
 	Reads        int64 `json:"reads"`
@@ -44,8 +45,8 @@ type steadyReport struct {
 	Samples []sample `json:"samples"`
 }
 
-// runSteady loads a cluster that nobody disturbs for o.steady, and looks whether anything grows. An interrupted run is
-// judged by what there is.
+// runSteady loads a cluster that nobody disturbs for o.steady, and looks whether anything grows. An
+// interrupted run is judged by what there is.
 func runSteady(ctx context.Context, o options, dir string) (r steadyReport, err error) {
 	if o.hanode == "" {
 		o.hanode, err = build(ctx, dir)
@@ -79,7 +80,11 @@ func runSteady(ctx context.Context, o options, dir string) (r steadyReport, err 
 		}
 	}
 	if r.Acknowledged == 0 || r.Watched == 0 || len(r.Growth) == 0 {
-		err = errors.Join(err, fmt.Errorf("%d writes acknowledged, %d changes watched, %d samples: nothing was proved", r.Acknowledged, r.Watched, len(r.Samples)))
+		err = errors.Join(
+			err,
+			fmt.Errorf("%d writes acknowledged, %d changes watched, %d samples: nothing was proved",
+				r.Acknowledged, r.Watched, len(r.Samples)),
+		)
 	}
 	return r, err
 }
@@ -131,7 +136,10 @@ func (c *cluster) move(ctx context.Context, turn int, r *steadyReport) error {
 			}
 			return err
 		}
-		_, err := pb.NewGroupServiceClient(cc).Switchover(ctx, &pb.SwitchoverRequest{Group: hastate.DefaultGroup, Reason: "soak"})
+		_, err := pb.NewGroupServiceClient(cc).Switchover(ctx, &pb.SwitchoverRequest{
+			Group:  hastate.DefaultGroup,
+			Reason: "soak",
+		})
 		if err == nil {
 			r.Switchovers++
 		}

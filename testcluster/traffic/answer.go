@@ -29,7 +29,8 @@ const (
 	Cut
 	// Wrong: another answer than the right one, or an error without a reason.
 	Wrong
-	// GateLost: the client was at a gate whose host was killed meanwhile. Nobody was left to tell it.
+	// GateLost: the client was at a gate whose host was killed meanwhile. Nobody was left to tell
+	// it.
 	GateLost
 	// outcomes is how many there are.
 	outcomes
@@ -119,10 +120,12 @@ func judgeRefusal(res *http.Response) (Outcome, error) {
 	return Wrong, err
 }
 
-// errNoEnd: a stream that ends in good order and is not whole. It would be taken for the whole answer.
+// errNoEnd: a stream that ends in good order and is not whole. It would be taken for the whole
+// answer.
 var errNoEnd = errors.New("the stream ends without [DONE]")
 
-// judgeStream follows a stream event by event: each must go on with the text where the one before ended.
+// judgeStream follows a stream event by event: each must go on with the text where the one before
+// ended.
 func judgeStream(q *Question, body io.Reader) (Outcome, error) {
 	lines := bufio.NewScanner(body)
 	left, reason, done, told := q.Text, false, false, ""
@@ -131,7 +134,10 @@ func judgeStream(q *Question, body io.Reader) (Outcome, error) {
 		data, ok := bytes.CutPrefix(lines.Bytes(), []byte("data:"))
 		data = bytes.TrimSpace(data)
 		switch {
-		case len(lines.Bytes()) == 0 || told != "" || string(lines.Bytes()) == ": keep-alive" || bytes.HasPrefix(lines.Bytes(), []byte(": X-Ha-Fallback: ")):
+		case len(lines.Bytes()) == 0 ||
+			told != "" ||
+			string(lines.Bytes()) == ": keep-alive" ||
+			bytes.HasPrefix(lines.Bytes(), []byte(": X-Ha-Fallback: ")):
 			continue
 		case half != nil && !bytes.Contains(data, []byte(`"error"`)):
 			return Wrong, half
@@ -155,7 +161,8 @@ func judgeStream(q *Question, body io.Reader) (Outcome, error) {
 		text, end := r.text()
 		rest, goesOn := strings.CutPrefix(left, text)
 		if !goesOn || reason && text != "" {
-			return Wrong, fmt.Errorf("%d bytes before the end of the text comes %.200q, not %.50q", len(left), text, left)
+			return Wrong, fmt.Errorf("%d bytes before the end of the text comes %.200q, not %.50q",
+				len(left), text, left)
 		}
 		left, reason = rest, reason || end
 	}
@@ -168,7 +175,8 @@ func judgeStream(q *Question, body io.Reader) (Outcome, error) {
 	case !done:
 		return Cut, fmt.Errorf("%w, %d bytes before its end", errNoEnd, len(left))
 	case left != "" || !reason:
-		return Wrong, fmt.Errorf("[DONE] comes %d bytes before the end of the text, with a reason: %v", len(left), reason)
+		return Wrong, fmt.Errorf("[DONE] comes %d bytes before the end of the text, with a reason: %v",
+			len(left), reason)
 	}
 	return Whole, nil
 }

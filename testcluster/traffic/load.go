@@ -17,10 +17,12 @@ import (
 )
 
 const (
-	// answerTime is what a client waits for the end of its answer: longer than a gate holds a request.
+	// answerTime is what a client waits for the end of its answer: longer than a gate holds a
+	// request.
 	answerTime = 2 * time.Minute
-	// idleTime is less than gates wait for the first request of a connection (10 s): net/http keeps some that have not had
-	// one yet, and does not try again if the server closes them in that moment.
+	// idleTime is less than gates wait for the first request of a connection (10 s): net/http keeps
+	// some that have not had one yet, and does not try again if the server closes them in that
+	// moment.
 	idleTime = 5 * time.Second
 	// maxWaiting bounds the short requests under way. More are not sent, and counted.
 	maxWaiting = 20_000
@@ -34,8 +36,8 @@ const (
 type Config struct {
 	// Gates are the host:port that clients use in turn.
 	Gates []string
-	// Streams is how many clients have a stream at any moment; each asks again at once. Rate is how many
-	// short requests are sent in a second, whether the ones before were answered or not.
+	// Streams is how many clients have a stream at any moment; each asks again at once. Rate is how
+	// many short requests are sent in a second, whether the ones before were answered or not.
 	Streams, Rate int
 	// Long and Short are what they ask for.
 	Long, Short []Question
@@ -146,8 +148,8 @@ func (l *Load) answer(ctx context.Context, gate, id string, q *Question) (Outcom
 // Phase ends a phase and begins the next: a request counts for the one in which it ends.
 func (l *Load) Phase(name string) { l.count.begin(name) }
 
-// Lose says that the host of a gate is about to be killed: no client goes there until Back, and what those
-// who are there lose is counted apart.
+// Lose says that the host of a gate is about to be killed: no client goes there until Back, and
+// what those who are there lose is counted apart.
 func (l *Load) Lose(gate string) { l.gates.lose(gate) }
 
 // Back says that a gate can be used again.
@@ -164,8 +166,8 @@ func (l *Load) Stop() []Phase {
 	return l.count.end()
 }
 
-// Once asks each question once, at one gate after the other, with nothing else under way. The error is that of
-// the first that is not answered right.
+// Once asks each question once, at one gate after the other, with nothing else under way. The error
+// is that of the first that is not answered right.
 func Once(ctx context.Context, cfg Config) error {
 	l := &Load{client: &http.Client{Timeout: answerTime, Transport: &http.Transport{}}}
 	defer l.client.CloseIdleConnections()

@@ -28,7 +28,9 @@ func Table(phases []Phase) string {
 		for o := Refused; o < outcomes; o++ {
 			fmt.Fprintf(w, "%d\t", p.Sum(o))
 		}
-		fmt.Fprintf(w, "%v\t%v\t%v\t\n", p.Latency(500).Round(time.Millisecond), p.Latency(990).Round(time.Millisecond), p.Latency(1000).Round(time.Millisecond))
+		fmt.Fprintf(w, "%v\t%v\t%v\t\n",
+			p.Latency(500).Round(time.Millisecond), p.Latency(990).Round(time.Millisecond),
+			p.Latency(1000).Round(time.Millisecond))
 	}
 	_ = w.Flush() // it is in memory
 	return out.String()
@@ -49,8 +51,14 @@ type Figures struct {
 // Figures are the phase for programs.
 func (p *Phase) Figures() Figures {
 	return Figures{
-		Phase: p.Name, TookMS: p.Took.Milliseconds(), Streams: named(p.Streams), Short: named(p.Short), Unsent: p.Unsent,
-		P50MS: p.Latency(500).Milliseconds(), P99MS: p.Latency(990).Milliseconds(), LongestMS: p.Latency(1000).Milliseconds(),
+		Phase:     p.Name,
+		TookMS:    p.Took.Milliseconds(),
+		Streams:   named(p.Streams),
+		Short:     named(p.Short),
+		Unsent:    p.Unsent,
+		P50MS:     p.Latency(500).Milliseconds(),
+		P99MS:     p.Latency(990).Milliseconds(),
+		LongestMS: p.Latency(1000).Milliseconds(),
 	}
 }
 

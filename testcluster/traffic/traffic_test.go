@@ -53,7 +53,15 @@ func TestJudge(t *testing.T) {
 		{"no reason for the end", stream, 200, "", one + two + done, false, Wrong},
 		{"more after the end", stream, 200, "", one + two + last + done + one, false, Wrong},
 		{"half an event in the middle", stream, 200, "", one + two[:20] + "\n\n" + two + last + done, false, Wrong},
-		{"a whole answer", short, 200, "", `{"choices":[{"message":{"content":"one"},"finish_reason":"length"}]}`, false, Whole},
+		{
+			"a whole answer",
+			short,
+			200,
+			"",
+			`{"choices":[{"message":{"content":"one"},"finish_reason":"length"}]}`,
+			false,
+			Whole,
+		},
 		{"half an answer", short, 200, "", `{"choices":[{"mess`, true, Cut},
 		{"another answer", short, 200, "", `{"choices":[{"text":"two","finish_reason":"length"}]}`, false, Wrong},
 		{"refused", short, 503, "1", `{"error":{"message":"nothing was done"}}`, false, Refused},
@@ -61,7 +69,12 @@ func TestJudge(t *testing.T) {
 		{"failed", short, 502, "", `{"error":{"message":"it may have had an effect"}}`, false, Failed},
 		{"failed without a reason", short, 502, "", "", false, Wrong},
 	} {
-		res := &http.Response{StatusCode: c.status, Status: fmt.Sprint(c.status), Header: http.Header{}, Body: io.NopCloser(strings.NewReader(c.body))}
+		res := &http.Response{
+			StatusCode: c.status,
+			Status:     fmt.Sprint(c.status),
+			Header:     http.Header{},
+			Body:       io.NopCloser(strings.NewReader(c.body)),
+		}
 		if c.broken {
 			res.Body = io.NopCloser(io.MultiReader(strings.NewReader(c.body), broken{}))
 		}
@@ -87,7 +100,11 @@ func TestLoad_GateLost(t *testing.T) {
 	}))
 	defer good.Close()
 	lost, other := silent.Listener.Addr().String(), good.Listener.Addr().String()
-	l := Start(t.Context(), Config{Gates: []string{lost, other}, Streams: 4, Long: []Question{{Path: "/", Text: "one two", Stream: true}}}, "first")
+	l := Start(
+		t.Context(),
+		Config{Gates: []string{lost, other}, Streams: 4, Long: []Question{{Path: "/", Text: "one two", Stream: true}}},
+		"first",
+	)
 	for range 4 {
 		<-reached
 	}
@@ -118,7 +135,11 @@ func TestLoad_Rate(t *testing.T) {
 		_, _ = io.WriteString(w, `{"choices":[{"text":"one","finish_reason":"length"}]}`) // as above
 	}))
 	defer s.Close()
-	l := Start(t.Context(), Config{Gates: []string{s.Listener.Addr().String()}, Rate: 1000, Short: []Question{{Path: "/", Text: "one"}}}, "held")
+	l := Start(
+		t.Context(),
+		Config{Gates: []string{s.Listener.Addr().String()}, Rate: 1000, Short: []Question{{Path: "/", Text: "one"}}},
+		"held",
+	)
 	wait.Until(t, time.Minute, func() error {
 		if n := len(l.waiting); n < 50 {
 			return fmt.Errorf("%d wait", n)

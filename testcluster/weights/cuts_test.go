@@ -25,8 +25,8 @@ const (
 	neverSaid       = "\nObservation:"
 )
 
-// texts are conversations in which the user and the model take turns. The model is too small to write
-// some kinds of text without an example.
+// texts are conversations in which the user and the model take turns. The model is too small to
+// write some kinds of text without an example.
 var texts = []struct {
 	name  string
 	turns []string
@@ -98,16 +98,21 @@ func (s server) generate(prompt string) []int64 {
 		}
 		return tokens
 	case ollama: // it has no token IDs
-		request["raw"], request["stream"], request["options"] = true, false, object{"temperature": 0, "num_predict": limit + 3}
+		request["raw"], request["stream"], request["options"] = true, false, object{
+			"temperature": 0,
+			"num_predict": limit + 3,
+		}
 		return s.tokenize(gjson.Get(s.own("/api/generate", encode(request)).Body, "response").Str)
 	}
 	request["return_token_ids"] = true
 	return ids(gjson.Get(s.own("/v1/completions", encode(request)).Body, "choices.0.token_ids"))
 }
 
-// wholeCharacters returns the first number from n on at which the model's output does not end inside a character.
+// wholeCharacters returns the first number from n on at which the model's output does not end
+// inside a character.
 func (s *scene) wholeCharacters(n int) int {
-	for s.promptTokens+n < len(s.written) && strings.HasSuffix(s.detokenize(s.written[s.promptTokens:s.promptTokens+n]), string(utf8.RuneError)) {
+	for s.promptTokens+n < len(s.written) &&
+		strings.HasSuffix(s.detokenize(s.written[s.promptTokens:s.promptTokens+n]), string(utf8.RuneError)) {
 		n++
 	}
 	return n
@@ -117,12 +122,19 @@ func newScene(s server, a api, turns, stops []string) *scene {
 	messages, prompt := []object{{"role": "system", "content": system}}, "<|im_start|>system\n"+system+"<|im_end|>\n"
 	for i, turn := range turns {
 		role := []string{"user", "assistant"}[i%2]
-		messages, prompt = append(messages, object{"role": role, "content": turn}), prompt+"<|im_start|>"+role+"\n"+turn+"<|im_end|>\n"
+		messages, prompt = append(messages, object{
+			"role":    role,
+			"content": turn,
+		}), prompt+"<|im_start|>"+role+"\n"+turn+"<|im_end|>\n"
 	}
 	c := &scene{server: s, api: a, prompt: prompt + "<|im_start|>assistant\n"}
 	c.written = s.tokenize(c.prompt)
 	c.promptTokens, c.written = len(c.written), append(c.written, s.generate(c.prompt)...)
-	request, options := object{"model": model, "stream": true, a.input: messages}, object{"temperature": 0, a.limit: c.wholeCharacters(limit)}
+	request, options := object{
+		"model":  model,
+		"stream": true,
+		a.input:  messages,
+	}, object{"temperature": 0, a.limit: c.wholeCharacters(limit)}
 	switch {
 	case a.input == "prompt":
 		request["prompt"], request["raw"] = c.prompt, true
@@ -132,7 +144,9 @@ func newScene(s server, a api, turns, stops []string) *scene {
 		for _, m := range messages[1:] {
 			m["type"] = "message"
 			if m["role"] == "assistant" {
-				m["content"], m["id"], m["status"] = []object{{"type": "output_text", "text": m["content"], "annotations": []object{}}}, "msg_1", "completed"
+				m["content"], m["id"], m["status"] = []object{
+					{"type": "output_text", "text": m["content"], "annotations": []object{}},
+				}, "msg_1", "completed"
 			}
 		}
 		request["instructions"], request["input"] = system, messages[1:]
@@ -175,7 +189,8 @@ func (s *scene) outputIn(body string) string {
 
 // hasText reports whether the client got the first n tokens. Later ones belong to a stop string.
 func (s *scene) hasText(n int) bool {
-	return s.promptTokens+n <= len(s.written) && len(s.detokenize(s.written[s.promptTokens:s.promptTokens+n])) < len(s.text)
+	return s.promptTokens+n <= len(s.written) &&
+		len(s.detokenize(s.written[s.promptTokens:s.promptTokens+n])) < len(s.text)
 }
 
 // limitIn returns the token limit of a request, which may have been converted to chat.
@@ -192,7 +207,8 @@ const (
 	damaged, failed       = "damaged", "error"
 )
 
-// cutAfter cuts the stream after n events. continued is false if the gate had no output to continue.
+// cutAfter cuts the stream after n events. continued is false if the gate had no output to
+// continue.
 func (s *scene) cutAfter(r *relay, n int) (result, detail string, continued bool) {
 	first, asked := s.original, int(s.limitIn(s.body).Int())
 	first.Body = strings.Join(s.events[:n], "")
@@ -205,7 +221,8 @@ func (s *scene) cutAfter(r *relay, n int) (result, detail string, continued bool
 			return s.own(path, body)
 		}
 		tokens := s.tokenize(s.prompt + output)
-		exact, input = len(tokens) <= len(s.written) && slices.Equal(tokens, s.written[:len(tokens)]), len(tokens)-s.promptTokens
+		exact, input = len(tokens) <= len(s.written) &&
+			slices.Equal(tokens, s.written[:len(tokens)]), len(tokens)-s.promptTokens
 		field := s.limitIn(body)
 		if left := int(field.Int()); left != asked-input {
 			detail = fmt.Sprintf("%d tokens are left of %d after %d", left, asked, input)
@@ -213,7 +230,8 @@ func (s *scene) cutAfter(r *relay, n int) (result, detail string, continued bool
 			body, shortened = body[:field.Index]+fmt.Sprint(few)+body[field.Index+len(field.Raw):], true
 		}
 		res := s.own(path, body)
-		if rest = read(res); rest.input != len(tokens) && rest.input != 0 { // llama.cpp omits message_start before half a character
+		// llama.cpp omits message_start before half a character.
+		if rest = read(res); rest.input != len(tokens) && rest.input != 0 {
 			exact = false
 		}
 		return res
@@ -224,22 +242,34 @@ func (s *scene) cutAfter(r *relay, n int) (result, detail string, continued bool
 		return failed, cmp.Or(got.failure, "the stream has no ending"), continued
 	case detail != "":
 		return damaged, detail, continued
-	case got.input != s.answer.input, continued && got.output != input+rest.output, same && !shortened && n < s.lastText() && (got.output != s.output || got.finish != s.finish):
-		return damaged, fmt.Sprintf("usage %d+%d and %s, not %d+%d and %s", got.input, got.output, got.finish, s.answer.input, s.output, s.finish), continued
+	case got.input != s.answer.input, continued && got.output != input+rest.output,
+		same && !shortened && n < s.lastText() && (got.output != s.output || got.finish != s.finish):
+		return damaged, fmt.Sprintf("usage %d+%d and %s, not %d+%d and %s",
+			got.input, got.output, got.finish, s.answer.input, s.output, s.finish), continued
 	}
-	return map[[2]bool]string{{true, true}: identical, {false, true}: numerics, {true, false}: retokenized, {false, false}: damaged}[[2]bool{same, exact}], fmt.Sprintf("%q", got.text), continued
+	return map[[2]bool]string{
+		{true, true}:   identical,
+		{false, true}:  numerics,
+		{true, false}:  retokenized,
+		{false, false}: damaged,
+	}[[2]bool{same, exact}], fmt.Sprintf("%q", got.text), continued
 }
 
 // lastText returns the number of events up to the last one with text.
 func (s *scene) lastText() int { return slices.Index(s.ends, len(s.text)) + 1 }
 
-// places returns after how many events the stream is cut: each with text, or in a sample the first two and the hard ones.
+// places returns after how many events the stream is cut: each with text, or in a sample the first
+// two and the hard ones.
 func (s *scene) places() (places []int) {
 	const sample = 6
 	start := 0
 	for i, end := range s.ends {
 		piece := s.text[start:end]
-		hard := len(places) < 2 || i+1 == s.lastText() || strings.TrimRightFunc(piece, unicode.IsSpace) != piece || len(piece) > utf8.RuneCountInString(piece) || s.name == vllm && i%3 == 0
+		hard := len(places) < 2 ||
+			i+1 == s.lastText() ||
+			strings.TrimRightFunc(piece, unicode.IsSpace) != piece ||
+			len(piece) > utf8.RuneCountInString(piece) ||
+			s.name == vllm && i%3 == 0
 		start = end
 		if piece != "" && (*all || hard && (len(places) < sample || i+1 == s.lastText())) {
 			places = append(places, i+1)
@@ -280,7 +310,8 @@ func (s *scene) cutEverywhere(t *testing.T, r *relay, sum *tally) {
 		})
 	}
 	cuts.Wait()
-	// The gate continues once the client has output. Only vLLM with a stop string sends parts of a word.
+	// The gate continues once the client has output. Only vLLM with a stop string sends parts of a
+	// word.
 	word := slices.IndexFunc(places, func(n int) bool { return strings.TrimSpace(s.text[:s.ends[n-1]]) != "" })
 	late := slices.Index(continued, true) - word
 	if *all {
@@ -291,7 +322,8 @@ func (s *scene) cutEverywhere(t *testing.T, r *relay, sum *tally) {
 	}
 }
 
-// A stream that is cut after any event goes on from the tokens that its server had read and written.
+// A stream that is cut after any event goes on from the tokens that its server had read and
+// written.
 func TestCuts(t *testing.T) {
 	for _, name := range slices.Sorted(maps.Keys(ports)) {
 		if !isTested(name) {
@@ -303,7 +335,9 @@ func TestCuts(t *testing.T) {
 			}
 			s, sum := open(t, name), &tally{results: map[string]int{}, late: map[int]int{}}
 			r := startRelay(t, name, s.own, resume.Auto)
-			own := slices.DeleteFunc(slices.Clone(apis), func(a api) bool { return a.servers != "" && !strings.Contains(a.servers, name) })
+			own := slices.DeleteFunc(slices.Clone(apis), func(a api) bool {
+				return a.servers != "" && !strings.Contains(a.servers, name)
+			})
 			for i, text := range texts {
 				for j, a := range own {
 					if !*all && j != i%len(own) {
@@ -314,7 +348,8 @@ func TestCuts(t *testing.T) {
 						plain.cutEverywhere(t, r, sum)
 						if a.stop != "" {
 							characters := []rune(plain.text)
-							end := string(characters[len(characters)*4/5:]) // it spans several tokens, and ends the response
+							// It spans several tokens, and ends the response.
+							end := string(characters[len(characters)*4/5:])
 							stops := []string{"\n\n\n", end}
 							if len(characters) > 2*len(neverSaid) { // or vLLM would withhold all of it
 								stops = append(stops, neverSaid)

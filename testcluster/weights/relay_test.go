@@ -51,21 +51,39 @@ func read(res response) (a answer) {
 			}
 			return gjson.Result{}
 		}
-		a.text += first("choices.0.delta.content", "choices.0.text", "delta.text", "message.content", "response", "content").Str
+		a.text += first("choices.0.delta.content", "choices.0.text", "delta.text", "message.content", "response",
+			"content").Str
 		a.reasoning += first("choices.0.delta.reasoning_content", "choices.0.delta.reasoning").Str
 		if kind := e.Get("type").Str; kind == "response.output_text.delta" {
 			a.text += e.Get("delta").Str
 		} else if kind == "response.completed" || kind == "response.incomplete" {
 			a.finish = kind
 		}
-		a.finish = cmp.Or(first("choices.0.finish_reason", "delta.stop_reason", "done_reason", "stop_type").Str, a.finish)
-		a.finish = strings.Replace(a.finish, "stop_sequence", "end_turn", 1) // SGLang does not tell them apart, but the gate does
+		a.finish = cmp.Or(
+			first("choices.0.finish_reason", "delta.stop_reason", "done_reason", "stop_type").Str,
+			a.finish,
+		)
+		// SGLang does not tell them apart, but the gate does.
+		a.finish = strings.Replace(a.finish, "stop_sequence", "end_turn", 1)
 		a.failure = cmp.Or(a.failure, e.Get("error").Raw)
-		n := first("usage.prompt_tokens", "usage.input_tokens", "message.usage.input_tokens", "response.usage.input_tokens", "prompt_eval_count", "tokens_evaluated").Int()
+		n := first(
+			"usage.prompt_tokens",
+			"usage.input_tokens",
+			"message.usage.input_tokens",
+			"response.usage.input_tokens",
+			"prompt_eval_count",
+			"tokens_evaluated",
+		).Int()
 		if n > 0 {
 			a.input = int(n + first("usage.cache_read_input_tokens", "message.usage.cache_read_input_tokens").Int())
 		}
-		a.output = cmp.Or(int(first("usage.completion_tokens", "usage.output_tokens", "response.usage.output_tokens", "eval_count", "tokens_predicted").Int()), a.output)
+		a.output = cmp.Or(
+			int(
+				first("usage.completion_tokens", "usage.output_tokens", "response.usage.output_tokens", "eval_count",
+					"tokens_predicted").Int(),
+			),
+			a.output,
+		)
 		a.events, a.ends = append(a.events, event), append(a.ends, len(a.text))
 	}
 	return a
@@ -95,7 +113,8 @@ func (r *relay) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 	switch {
 	case req.Method != http.MethodPost: // a health check
 		return
-	case c == nil || !gjson.Get(body, "stream").Bool() || gjson.Get(body, `messages.#(content=="Hello")`).Exists(): // a probe
+	case c == nil || !gjson.Get(body, "stream").Bool() || gjson.Get(body, `messages.#(content=="Hello")`).Exists():
+		// A probe.
 		res = r.server(req.URL.Path, body)
 	case c.begun:
 		res = c.next(req.URL.Path, body)
@@ -127,11 +146,17 @@ func startRelay(t *testing.T, kind string, server post, mode resume.Mode) *relay
 	front := httptest.NewServer(r)
 	t.Cleanup(front.Close)
 	g := must(gate.New(gate.Config{
-		Settings: gate.Settings{Group: "g", Resume: mode}, Node: "n1", Cluster: oneNode{}, Logger: slog.New(slog.DiscardHandler),
-		Kind: func(string) string { return kind },
+		Settings: gate.Settings{Group: "g", Resume: mode},
+		Node:     "n1",
+		Cluster:  oneNode{},
+		Logger:   slog.New(slog.DiscardHandler),
+		Kind:     func(string) string { return kind },
 		Instances: []gate.Instance{{
-			Group: "g", Address: front.Listener.Addr().String(),
-			Lease: func() (uint64, bool) { return 1, true }, Holds: func(uint64) bool { return true }, Ready: func() bool { return true },
+			Group:   "g",
+			Address: front.Listener.Addr().String(),
+			Lease:   func() (uint64, bool) { return 1, true },
+			Holds:   func(uint64) bool { return true },
+			Ready:   func() bool { return true },
 		}},
 	}))
 	listener := must(new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0"))

@@ -24,7 +24,8 @@ import (
 )
 
 var (
-	weightsDir  = flag.String("weights", "", "`directory` that install_weights.sh has filled; empty: use the recordings")
+	weightsDir = flag.String("weights", "",
+		"`directory` that install_weights.sh has filled; empty: use the recordings")
 	llamaServer = flag.String("llama-server", "", "llama-server, which every run with -weights needs")
 	ollamaPath  = flag.String("ollama", "", "Ollama; empty: it is not tested")
 	vllmEnv     = flag.String("vllm-env", "", "Python environment with vLLM; empty: it is not tested")
@@ -33,7 +34,8 @@ var (
 	record      = flag.Bool("record", false, "rewrite the recordings")
 )
 
-// The servers, by the names of their presets. They have fixed ports, so they need a network namespace.
+// The servers, by the names of their presets. They have fixed ports, so they need a network
+// namespace.
 const llamaCpp, ollama, vllm, sglang = "llamacpp", "ollama", "vllm", "sglang"
 
 var ports = map[string]string{llamaCpp: "9001", ollama: "9002", vllm: "9003", sglang: "9004"}
@@ -60,7 +62,8 @@ type response struct {
 type post func(path, body string) response
 
 func isTested(name string) bool {
-	return *weightsDir == "" || *map[string]*string{llamaCpp: llamaServer, ollama: ollamaPath, vllm: vllmEnv, sglang: sglangEnv}[name] != ""
+	return *weightsDir == "" ||
+		*map[string]*string{llamaCpp: llamaServer, ollama: ollamaPath, vllm: vllmEnv, sglang: sglangEnv}[name] != ""
 }
 
 func send(method, url, body string, header ...string) (response, error) {
@@ -79,12 +82,13 @@ func send(method, url, body string, header ...string) (response, error) {
 	return response{res.StatusCode, res.Header.Get("Content-Type"), string(data)}, err
 }
 
-// run starts a server, and returns when a path responds with 200. One request runs at a time, because
-// batches would change the numerics.
+// run starts a server, and returns when a path responds with 200. One request runs at a time,
+// because batches would change the numerics.
 func run(t *testing.T, port, healthPath string, spec proc.Spec) post {
 	t.Helper()
 	dir, url := t.TempDir(), "http://127.0.0.1:"+port
-	spec.Env = append(spec.Env, "HOME="+dir, "TMPDIR="+dir, "OMP_NUM_THREADS=1", "MKL_NUM_THREADS=1", "OPENBLAS_NUM_THREADS=1")
+	spec.Env = append(spec.Env, "HOME="+dir, "TMPDIR="+dir, "OMP_NUM_THREADS=1", "MKL_NUM_THREADS=1",
+		"OPENBLAS_NUM_THREADS=1")
 	server := must(proc.Start(spec))
 	t.Cleanup(func() {
 		_ = server.Stop(10 * time.Second) // it may have exited
@@ -116,8 +120,13 @@ func run(t *testing.T, port, healthPath string, spec proc.Spec) post {
 
 func startLlamaCpp(t *testing.T, port string, flags ...string) post {
 	t.Helper()
-	args := strings.Fields("--alias " + model + " --threads 1 --ctx-size 1024 --parallel 1 --cache-ram 0 --offline --port " + port)
-	return run(t, port, "/health", proc.Spec{Path: *llamaServer, Args: append(append(args, "--model", filepath.Join(*weightsDir, "model.gguf")), flags...)})
+	args := strings.Fields(
+		"--alias " + model + " --threads 1 --ctx-size 1024 --parallel 1 --cache-ram 0 --offline --port " + port,
+	)
+	return run(t, port, "/health", proc.Spec{
+		Path: *llamaServer,
+		Args: append(append(args, "--model", filepath.Join(*weightsDir, "model.gguf")), flags...),
+	})
 }
 
 // ollamaTemplate renders the same prompts as the model's own template.
@@ -129,12 +138,20 @@ const ollamaTemplate = `{{ $role := "" }}{{ range .Messages }}{{ if $role }}<|im
 
 func startOllama(t *testing.T) post {
 	t.Helper()
-	server := run(t, ports[ollama], "/", proc.Spec{Path: *ollamaPath, Args: []string{"serve"}, Env: []string{"OLLAMA_HOST=127.0.0.1:" + ports[ollama], "OLLAMA_KEEP_ALIVE=-1"}})
+	server := run(t, ports[ollama], "/", proc.Spec{
+		Path: *ollamaPath,
+		Args: []string{"serve"},
+		Env:  []string{"OLLAMA_HOST=127.0.0.1:" + ports[ollama], "OLLAMA_KEEP_ALIVE=-1"},
+	})
 	file := must(os.ReadFile(filepath.Join(*weightsDir, "model.gguf")))
 	digest := fmt.Sprintf("sha256:%x", sha256.Sum256(file))
 	server("/api/blobs/"+digest, string(file))
 	res := server("/api/create", encode(object{
-		"model": model, "files": object{"model.gguf": digest}, "template": ollamaTemplate, "parameters": object{"num_thread": 1, "num_ctx": 1024, "repeat_penalty": 1}, "stream": false,
+		"model":      model,
+		"files":      object{"model.gguf": digest},
+		"template":   ollamaTemplate,
+		"parameters": object{"num_thread": 1, "num_ctx": 1024, "repeat_penalty": 1},
+		"stream":     false,
 	}))
 	if res.Status != http.StatusOK {
 		t.Fatal(res)
@@ -143,29 +160,63 @@ func startOllama(t *testing.T) post {
 }
 
 func pythonEnv(more ...string) []string {
-	return append(more, "PYTHONPATH="+must(filepath.Abs("../scripted")), "PYTHONDONTWRITEBYTECODE=", "PYTHONWARNINGS=ignore",
-		"HF_HUB_OFFLINE=1", "DO_NOT_TRACK=1", "TOKENIZERS_PARALLELISM=false")
+	return append(
+		more,
+		"PYTHONPATH="+must(filepath.Abs("../scripted")),
+		"PYTHONDONTWRITEBYTECODE=",
+		"PYTHONWARNINGS=ignore",
+		"HF_HUB_OFFLINE=1",
+		"DO_NOT_TRACK=1",
+		"TOKENIZERS_PARALLELISM=false",
+	)
 }
 
 // startVLLM needs the llama-server, which computes its tokens.
 func startVLLM(t *testing.T) post {
 	t.Helper()
-	flags := "--served-model-name " + model + " --enforce-eager --max-model-len 1024 --trust-request-chat-template --enable-auto-tool-choice --tool-call-parser hermes --host 127.0.0.1 --port " + ports[vllm]
+	flags := "--served-model-name " + model +
+		" --enforce-eager --max-model-len 1024 --trust-request-chat-template --enable-auto-tool-choice " +
+		"--tool-call-parser hermes --host 127.0.0.1 --port " +
+		ports[vllm]
 	return run(t, ports[vllm], "/health", proc.Spec{
 		Path: filepath.Join(*vllmEnv, "bin/python"),
-		Args: append([]string{"-c", "from scripted_vllm.launch import main; main()", "serve", filepath.Join(*weightsDir, "source")}, strings.Fields(flags)...),
-		Env:  pythonEnv("SCRIPT_MODEL_URL=http://127.0.0.1:"+ports[llamaCpp], "VLLM_NO_USAGE_STATS=1", "VLLM_HOST_IP=127.0.0.1", "VLLM_WORKER_MULTIPROC_METHOD=fork"),
+		Args: append(
+			[]string{
+				"-c",
+				"from scripted_vllm.launch import main; main()",
+				"serve",
+				filepath.Join(*weightsDir, "source"),
+			},
+			strings.Fields(flags)...,
+		),
+		Env: pythonEnv(
+			"SCRIPT_MODEL_URL=http://127.0.0.1:"+ports[llamaCpp],
+			"VLLM_NO_USAGE_STATS=1",
+			"VLLM_HOST_IP=127.0.0.1",
+			"VLLM_WORKER_MULTIPROC_METHOD=fork",
+		),
 	})
 }
 
 func startSGLang(t *testing.T) post {
 	t.Helper()
-	flags := "--served-model-name " + model + " --device cpu --dtype float32 --attention-backend torch_native --sampling-backend pytorch --disable-overlap-schedule " +
+	flags := "--served-model-name " + model +
+		" --device cpu --dtype float32 --attention-backend torch_native --sampling-backend pytorch " +
+		"--disable-overlap-schedule " +
 		"--max-total-tokens 16384 --context-length 1024 --sleep-on-idle --host 127.0.0.1 --port " + ports[sglang]
 	return run(t, ports[sglang], "/ready", proc.Spec{
 		Path: filepath.Join(*sglangEnv, "bin/python"),
-		Args: append([]string{"-c", "from scripted_sglang.launch import main; main()", "serve", "--model-path", filepath.Join(*weightsDir, "source")}, strings.Fields(flags)...),
-		Env:  pythonEnv("SGLANG_PLUGINS=none", "SGLANG_USE_CPU_ENGINE=1", "TORCHDYNAMO_DISABLE=1"),
+		Args: append(
+			[]string{
+				"-c",
+				"from scripted_sglang.launch import main; main()",
+				"serve",
+				"--model-path",
+				filepath.Join(*weightsDir, "source"),
+			},
+			strings.Fields(flags)...,
+		),
+		Env: pythonEnv("SGLANG_PLUGINS=none", "SGLANG_USE_CPU_ENGINE=1", "TORCHDYNAMO_DISABLE=1"),
 	})
 }
 
@@ -193,13 +244,19 @@ func open(t *testing.T, name string) server {
 		reference = own
 	} else {
 		reference = startLlamaCpp(t, ports[llamaCpp])
-		own = map[string]func(*testing.T) post{llamaCpp: func(*testing.T) post { return reference }, ollama: startOllama, vllm: startVLLM, sglang: startSGLang}[name](t)
+		own = map[string]func(*testing.T) post{
+			llamaCpp: func(*testing.T) post { return reference },
+			ollama:   startOllama,
+			vllm:     startVLLM,
+			sglang:   startSGLang,
+		}[name](t)
 	}
 	if *record {
 		t.Cleanup(func() {
 			var packed bytes.Buffer
 			w := must(gzip.NewWriterLevel(&packed, gzip.BestCompression))
-			err := errors.Join(json.NewEncoder(w).Encode(responses), w.Close(), os.WriteFile(file, packed.Bytes(), 0o600))
+			err := errors.Join(json.NewEncoder(w).Encode(responses), w.Close(),
+				os.WriteFile(file, packed.Bytes(), 0o600))
 			if err != nil {
 				t.Error(err)
 			}

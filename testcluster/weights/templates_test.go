@@ -16,14 +16,16 @@ import (
 	"github.com/hastate/hastate/gate/resume"
 )
 
-// lastMessageOnly has the rule of Mistral Nemo's template: only a user's final message gets the system prompt.
+// lastMessageOnly has the rule of Mistral Nemo's template: only a user's final message gets the
+// system prompt.
 const lastMessageOnly = `{% for m in messages if m.role != 'system' %}
 {%- if loop.last and m.role == 'user' and messages[0].role == 'system' %}{{ messages[0].content + '\n' }}{% endif %}
 {{- '<|im_start|>' + m.role + '\n' + (m.content or '') + '<|im_end|>\n' }}{% endfor %}
 {%- if add_generation_prompt %}{{ '<|im_start|>assistant\n' }}{% endif %}`
 
 // templates are the names of files in the trl package. The first is the sample.
-var templates = strings.Fields("qwen3_5_think llama3_1 qwen2_5 qwen3 gemma3 gemma4 mistral mistral_v3 deepseek_r1_distill deepseekv3 glm4moe glm4_7 gptoss last-message-only")
+var templates = strings.Fields("qwen3_5_think llama3_1 qwen2_5 qwen3 gemma3 gemma4 mistral mistral_v3 " +
+	"deepseek_r1_distill deepseekv3 glm4moe glm4_7 gptoss last-message-only")
 
 func templateText(name string) string {
 	if name == "last-message-only" {
@@ -47,11 +49,17 @@ func render(name string, s post, body string) string {
 	return gjson.Get(s("/detokenize", encode(object{"model": model, "tokens": ids(tokens)})).Body, "prompt").Str
 }
 
-// continuation cuts a response after some output, which may follow parsed reasoning, and returns the next server's prompt.
+// continuation cuts a response after some output, which may follow parsed reasoning, and returns
+// the next server's prompt.
 func continuation(t *testing.T, r *relay, name, body, prompt, reasoning, output string) (next string) {
 	t.Helper()
 	stream := func(field, text, finish, end string) response {
-		return response{http.StatusOK, "text/event-stream", fmt.Sprintf(`data: {"id":"1","choices":[{"index":0,`+field+`,"finish_reason":%s}]}`+"\n\n"+end, encode(text), finish)}
+		return response{
+			http.StatusOK,
+			"text/event-stream",
+			fmt.Sprintf(`data: {"id":"1","choices":[{"index":0,`+field+`,"finish_reason":%s}]}`+"\n\n"+end,
+				encode(text), finish),
+		}
 	}
 	const delta, done = `"delta":{"content":%s}`, "data: [DONE]\n\n"
 	want, first := output, stream(delta, output, "null", "")
@@ -78,14 +86,16 @@ func continuation(t *testing.T, r *relay, name, body, prompt, reasoning, output 
 	return next
 }
 
-// checkTemplate cuts responses of a server without a reasoning parser. It returns how each was protected.
+// checkTemplate cuts responses of a server without a reasoning parser. It returns how each was
+// protected.
 func checkTemplate(t *testing.T, name string, s post) (results []string) {
 	t.Helper()
 	r := startRelay(t, name, s, resume.Always)
 	const (
 		instruction = `{"role":"system","content":"Be brief."},`
 		question    = `{"role":"user","content":"Count."}`
-		tools       = `,"tools":[{"function":{"description":"F.","name":"f","parameters":{"properties":{},"type":"object"}},"type":"function"}]` // in the order of render
+		// In the order of render.
+		tools = `,"tools":[{"function":{"description":"F.","name":"f","parameters":{"properties":{},"type":"object"}},"type":"function"}]`
 	)
 	for _, c := range []struct{ kind, messages, more, output string }{
 		{"system", instruction + question, "", "One, two"},
@@ -94,13 +104,34 @@ func checkTemplate(t *testing.T, name string, s post) (results []string) {
 		{"reasoning and tools", question, tools, "<think>\nLet me count"},
 		{"after reasoning", question, "", "<think>\nEasy.\n</think>\n\nOne, two"},
 		{"after reasoning and tools", question, tools, "<think>\nEasy.\n</think>\n\nOne, two"},
-		{"final message", question + `,{"role":"assistant","content":"Zero,"}`, `,"continue_final_message":true,"add_generation_prompt":false`, " one, two"},
+		{
+			"final message",
+			question + `,{"role":"assistant","content":"Zero,"}`,
+			`,"continue_final_message":true,"add_generation_prompt":false`,
+			" one, two",
+		},
 	} {
-		body := `{"model":"` + model + `","stream":true,"temperature":0.1,"max_tokens":40,"messages":[` + c.messages + `]` + c.more + `}`
+		body := `{"model":"` + model + `","stream":true,"temperature":0.1,"max_tokens":40,"messages":[` + c.messages +
+			`]` + c.more + `}`
 		prompt, output := render(name, s, body), c.output
 		opens := strings.HasSuffix(strings.TrimSpace(prompt), "<think>")
 		reasons := strings.Contains(c.kind, "reasoning")
-		if prompt == "" || reasons && !opens && !strings.Contains(render(name, s, strings.Replace(body, question, question+`,{"role":"assistant","content":"A","reasoning_content":"B","reasoning":"B"}`, 1)), "<think>") {
+		if prompt == "" ||
+			reasons &&
+				!opens &&
+				!strings.Contains(
+					render(
+						name,
+						s,
+						strings.Replace(
+							body,
+							question,
+							question+`,{"role":"assistant","content":"A","reasoning_content":"B","reasoning":"B"}`,
+							1,
+						),
+					),
+					"<think>",
+				) {
 			continue // the template has no such responses
 		}
 		if reasons && opens {
@@ -121,14 +152,17 @@ func checkTemplate(t *testing.T, name string, s post) (results []string) {
 		case keeps && squeeze(added) == squeeze(output):
 			results = append(results, c.kind+": other white space")
 		case keeps && strings.HasSuffix(added, output) && !reasons && !opens:
-			results = append(results, c.kind+": with tags") // such as empty reasoning, which the template's own model writes
+			// Such as empty reasoning, which the template's own model writes.
+			results = append(results, c.kind+": with tags")
 		default:
 			t.Errorf("%s: the prompt %q and the output %q became %q", c.kind, prompt, output, next)
 		}
 	}
 	// Parsed reasoning must be continued wherever the server renders it after the original prompt.
-	body := `{"model":"` + model + `","stream":true,"temperature":0.1,"max_tokens":40,"messages":[` + question + `]` + tools + `}`
-	const message = `,{"role":"assistant","content":"One, two","reasoning_content":"Easy.","reasoning":"Easy.","thinking":"Easy."}],"continue_final_message":true,"add_generation_prompt":false`
+	body := `{"model":"` + model + `","stream":true,"temperature":0.1,"max_tokens":40,"messages":[` + question + `]` +
+		tools + `}`
+	const message = `,{"role":"assistant","content":"One, ` +
+		`two","reasoning_content":"Easy.","reasoning":"Easy.","thinking":"Easy."}],"continue_final_message":true,"add_generation_prompt":false`
 	prompt, want := render(name, s, body), render(name, s, strings.Replace(body, question+"]", question+message, 1))
 	if strings.HasPrefix(want, prompt) && strings.Contains(want, "Easy.") && strings.Contains(want, "</think>") {
 		next := ""

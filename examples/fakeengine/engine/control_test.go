@@ -56,7 +56,10 @@ func TestConfig(t *testing.T) {
 			t.Errorf("%+v is taken", c)
 		}
 	}
-	c, err := Parse([]string{"-dialect", "sglang", "-options", "enable-metrics", "-models", "a,b", "-load-time", "3s"}, io.Discard)
+	c, err := Parse(
+		[]string{"-dialect", "sglang", "-options", "enable-metrics", "-models", "a,b", "-load-time", "3s"},
+		io.Discard,
+	)
 	if err != nil || !slices.Equal(c.Models, []string{"a", "b"}) || c.Fault.LoadTime != Duration(3*time.Second) {
 		t.Errorf("%+v, %v", c, err)
 	}
@@ -92,7 +95,8 @@ func TestFaults_Known(t *testing.T) {
 	}
 	e := start(t, Config{Dialect: "vllm"})
 	url := e.ControlURL() + "/fault"
-	want(t, http.MethodPost, url, object{"saturated": true, "hangs": "engine"}, http.StatusBadRequest, `fault \"hangs\" is not known: use latency, `)
+	want(t, http.MethodPost, url, object{"saturated": true, "hangs": "engine"}, http.StatusBadRequest,
+		`fault \"hangs\" is not known: use latency, `)
 	want(t, http.MethodPost, url, []string{"hang"}, http.StatusBadRequest, "is not a JSON object")
 	want(t, http.MethodGet, url, nil, http.StatusOK, `"saturated":false`)
 }

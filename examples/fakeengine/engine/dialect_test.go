@@ -17,7 +17,8 @@ type manner struct {
 	// health is a path with the status and text of a healthy server.
 	health string
 	text   string
-	// done grows with each request, steps with each step of the engine; empty: there is no such metric.
+	// done grows with each request, steps with each step of the engine; empty: there is no such
+	// metric.
 	done, steps string
 	// ask is a path and a body with a question, get where the text is in the answer, before the
 	// text that the model gets.
@@ -33,41 +34,86 @@ type manner struct {
 
 func field(path ...any) func(o object) any { return func(o object) any { return dig(o, path...) } }
 
-var infer = object{"inputs": []object{{"name": "text_input", "shape": []int{1}, "datatype": "BYTES", "data": []string{"hello"}}}}
+var infer = object{
+	"inputs": []object{{"name": "text_input", "shape": []int{1}, "datatype": "BYTES", "data": []string{"hello"}}},
+}
 
 // limit of the answers in manners: that of infer.
 const limit = inferTokens
 
 var manners = map[string]manner{
 	"vllm": {
-		health: "/health", done: "vllm:request_success_total", steps: "vllm:iteration_tokens_total_count",
-		ask: "/v1/completions", body: object{"prompt": "hello", "max_tokens": limit, "temperature": 0}, get: field("choices", 0, "text"), before: "hello",
-		stream: "/v1/completions", more: object{"stream": true}, piece: field("choices", 0, "text"),
+		health: "/health",
+		done:   "vllm:request_success_total",
+		steps:  "vllm:iteration_tokens_total_count",
+		ask:    "/v1/completions",
+		body:   object{"prompt": "hello", "max_tokens": limit, "temperature": 0},
+		get:    field("choices", 0, "text"),
+		before: "hello",
+		stream: "/v1/completions",
+		more:   object{"stream": true},
+		piece:  field("choices", 0, "text"),
 	},
 	"sglang": {
-		options: []string{"enable-metrics"}, health: "/health_generate", done: "sglang:num_requests_total", steps: "sglang:realtime_tokens_total",
-		ask: "/generate", body: object{"text": "hello", "sampling_params": object{"max_new_tokens": limit, "temperature": 0}}, get: field("text"), before: "hello",
+		options: []string{"enable-metrics"},
+		health:  "/health_generate",
+		done:    "sglang:num_requests_total",
+		steps:   "sglang:realtime_tokens_total",
+		ask:     "/generate",
+		body:    object{"text": "hello", "sampling_params": object{"max_new_tokens": limit, "temperature": 0}},
+		get:     field("text"),
+		before:  "hello",
 	},
 	"triton": {
-		health: "/v2/health/ready", done: "nv_inference_request_success",
-		ask: "/v2/models/fake-1b/generate", body: object{"text_input": "hello", "max_tokens": limit, "temperature": 0}, get: field("text_output"), before: "hello",
-		stream: "/v2/models/fake-1b/generate_stream", piece: field("text_output"),
+		health: "/v2/health/ready",
+		done:   "nv_inference_request_success",
+		ask:    "/v2/models/fake-1b/generate",
+		body:   object{"text_input": "hello", "max_tokens": limit, "temperature": 0},
+		get:    field("text_output"),
+		before: "hello",
+		stream: "/v2/models/fake-1b/generate_stream",
+		piece:  field("text_output"),
 	},
 	"tgi": {
-		health: "/health", done: "tgi_request_success", steps: "tgi_batch_inference_success",
-		ask: "/generate", body: object{"inputs": "hello", "parameters": object{"max_new_tokens": limit}}, get: field("generated_text"), before: "hello",
-		stream: "/generate_stream", piece: field("token", "text"),
+		health: "/health",
+		done:   "tgi_request_success",
+		steps:  "tgi_batch_inference_success",
+		ask:    "/generate",
+		body:   object{"inputs": "hello", "parameters": object{"max_new_tokens": limit}},
+		get:    field("generated_text"),
+		before: "hello",
+		stream: "/generate_stream",
+		piece:  field("token", "text"),
 	},
 	"llamacpp": {
-		options: []string{"metrics"}, health: "/health", text: `"ok"`, done: "llamacpp:tokens_predicted_total", steps: "llamacpp:n_decode_total",
-		ask: "/completion", body: object{"prompt": "hello", "n_predict": limit, "temperature": 0}, get: field("content"), before: "hello",
-		stream: "/completion", more: object{"stream": true}, piece: field("content"),
+		options: []string{"metrics"},
+		health:  "/health",
+		text:    `"ok"`,
+		done:    "llamacpp:tokens_predicted_total",
+		steps:   "llamacpp:n_decode_total",
+		ask:     "/completion",
+		body:    object{"prompt": "hello", "n_predict": limit, "temperature": 0},
+		get:     field("content"),
+		before:  "hello",
+		stream:  "/completion",
+		more:    object{"stream": true},
+		piece:   field("content"),
 	},
 	"ollama": {
-		health: "/", text: "Ollama is running",
-		ask: "/api/generate", body: object{"model": DefaultModel, "prompt": "hello", "stream": false, "options": object{"num_predict": limit, "temperature": 0}},
-		get: field("response"), before: "<|user|>hello<|end|><|assistant|>",
-		stream: "/api/generate", more: object{"stream": true}, piece: field("response"),
+		health: "/",
+		text:   "Ollama is running",
+		ask:    "/api/generate",
+		body: object{
+			"model":   DefaultModel,
+			"prompt":  "hello",
+			"stream":  false,
+			"options": object{"num_predict": limit, "temperature": 0},
+		},
+		get:    field("response"),
+		before: "<|user|>hello<|end|><|assistant|>",
+		stream: "/api/generate",
+		more:   object{"stream": true},
+		piece:  field("response"),
 	},
 	"mlserver": {
 		health: "/v2/health/ready", done: "model_infer_request_success_total",
@@ -78,17 +124,31 @@ var manners = map[string]manner{
 		ask: "/predictions/fake-1b", body: object{}, before: "{}",
 	},
 	"rayserve": {
-		health: "/-/healthz", text: "success", done: "ray_serve_deployment_request_counter_total",
-		ask: "/v1/completions", body: object{"prompt": "hello", "max_tokens": limit, "temperature": 0}, get: field("choices", 0, "text"), before: "hello",
+		health: "/-/healthz",
+		text:   "success",
+		done:   "ray_serve_deployment_request_counter_total",
+		ask:    "/v1/completions",
+		body:   object{"prompt": "hello", "max_tokens": limit, "temperature": 0},
+		get:    field("choices", 0, "text"),
+		before: "hello",
 	},
 	"oip": {
 		health: "/v2/health/live",
-		ask:    "/v2/models/fake-1b/versions/1/infer", body: infer, get: field("outputs", 0, "data", 0), before: "hello",
+		ask:    "/v2/models/fake-1b/versions/1/infer",
+		body:   infer,
+		get:    field("outputs", 0, "data", 0),
+		before: "hello",
 	},
 	"openai": {
-		health: "/v1/models", text: DefaultModel,
-		ask: "/v1/completions", body: object{"prompt": "hello", "max_tokens": limit, "temperature": 0}, get: field("choices", 0, "text"), before: "hello",
-		stream: "/v1/completions", more: object{"stream": true}, piece: field("choices", 0, "text"),
+		health: "/v1/models",
+		text:   DefaultModel,
+		ask:    "/v1/completions",
+		body:   object{"prompt": "hello", "max_tokens": limit, "temperature": 0},
+		get:    field("choices", 0, "text"),
+		before: "hello",
+		stream: "/v1/completions",
+		more:   object{"stream": true},
+		piece:  field("choices", 0, "text"),
 	},
 }
 
@@ -112,7 +172,10 @@ func TestDialects(t *testing.T) {
 				t.Errorf("it has metrics: name one")
 			}
 			got := e.Requests()
-			if got.Finished != len(got.Requests) || got.Requests[0].Epoch != "7" || got.Requests[0].RequestID != "r1" || got.Requests[0].Tokens != limit {
+			if got.Finished != len(got.Requests) ||
+				got.Requests[0].Epoch != "7" ||
+				got.Requests[0].RequestID != "r1" ||
+				got.Requests[0].Tokens != limit {
 				t.Errorf("it remembers %+v", got)
 			}
 		})
@@ -152,7 +215,8 @@ func TestOpenAI_Chat(t *testing.T) {
 			e := start(t, Config{Dialect: name})
 			ask := chat("hello", 30, true)
 			ask["model"] = DefaultModel
-			r := want(t, http.MethodPost, e.URL()+"/v1/chat/completions", ask, http.StatusOK, `"finish_reason":"length"`)
+			r := want(t, http.MethodPost, e.URL()+"/v1/chat/completions", ask, http.StatusOK,
+				`"finish_reason":"length"`)
 			if got, _, whole := read(t, strings.NewReader(r.body), deltas); got != expected("hello", 30) || !whole {
 				t.Errorf("whole %v: %q", whole, got)
 			}
@@ -170,7 +234,10 @@ func TestOpenAI_Chat(t *testing.T) {
 // does unasked.
 func TestOpenAI_GoesOn(t *testing.T) {
 	whole := say(DefaultModel, Chat([]Message{{"user", "hello"}}, false), sampling{greedy: true, limit: 30})
-	for name, more := range map[string]object{"vllm": {"continue_final_message": true, "add_generation_prompt": false}, "llamacpp": {}} {
+	for name, more := range map[string]object{
+		"vllm":     {"continue_final_message": true, "add_generation_prompt": false},
+		"llamacpp": {},
+	} {
 		t.Run(name, func(t *testing.T) {
 			e := start(t, Config{Dialect: name})
 			first := 10
@@ -178,7 +245,10 @@ func TestOpenAI_GoesOn(t *testing.T) {
 				first = 0
 			}
 			ask := chat("hello", 20, false)
-			ask["messages"] = append(ask["messages"].([]object), object{"role": "assistant", "content": strings.Join(whole[:10], "")})
+			ask["messages"] = append(ask["messages"].([]object), object{
+				"role":    "assistant",
+				"content": strings.Join(whole[:10], ""),
+			})
 			for k, v := range more {
 				ask[k] = v
 			}
@@ -203,7 +273,10 @@ func TestLoading(t *testing.T) {
 		status int
 		text   string
 	}{
-		"vllm": {"/health", 0, ""}, "sglang": {"/health", 0, ""}, "triton": {"/v2/health/live", 0, ""}, "tgi": {"/health", 0, ""},
+		"vllm":       {"/health", 0, ""},
+		"sglang":     {"/health", 0, ""},
+		"triton":     {"/v2/health/live", 0, ""},
+		"tgi":        {"/health", 0, ""},
 		"llamacpp":   {"/health", http.StatusServiceUnavailable, "Loading model"},
 		"mlserver":   {"/v2/health/ready", http.StatusBadRequest, ""},
 		"torchserve": {"/ping", http.StatusInternalServerError, "Unhealthy"},

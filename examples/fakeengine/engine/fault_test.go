@@ -103,7 +103,8 @@ func TestHangAll_CountersAside(t *testing.T) {
 	want(t, http.MethodGet, e.MetricsURL(), nil, http.StatusOK, "ray_serve_deployment_request_counter_total")
 }
 
-// cutStream begins a long stream, does something, and checks that the client sees that the stream was cut.
+// cutStream begins a long stream, does something, and checks that the client sees that the stream
+// was cut.
 func cutStream(t *testing.T, e *Engine, stop func()) {
 	t.Helper()
 	e.fault(t, func(f *Fault) { f.TokensPerSecond = 200 })
@@ -127,7 +128,8 @@ func cutStream(t *testing.T, e *Engine, stop func()) {
 func TestCrash(t *testing.T) {
 	e := start(t, Config{Dialect: "openai"})
 	cutStream(t, e, func() {
-		_, _ = call(t.Context(), http.MethodPost, e.ControlURL()+"/fault", object{"crash": true}) // the answer may be cut too
+		// The answer may be cut too.
+		_, _ = call(t.Context(), http.MethodPost, e.ControlURL()+"/fault", object{"crash": true})
 		<-e.Done()
 	})
 	if !errors.Is(e.Err(), ErrCrashed) {
@@ -160,7 +162,12 @@ func TestStop(t *testing.T) {
 			cutStream(t, e, func() { must(t, e.Stop(t.Context())) })
 		})
 	}
-	for name, health := range map[string]string{"sglang": "/health", "rayserve": "/-/healthz", "tgi": "/health", "openai": "/v1/models"} {
+	for name, health := range map[string]string{
+		"sglang":   "/health",
+		"rayserve": "/-/healthz",
+		"tgi":      "/health",
+		"openai":   "/v1/models",
+	} {
 		t.Run(name+" waits", func(t *testing.T) {
 			e := start(t, Config{Dialect: name, Fault: Fault{TokensPerSecond: 100}})
 			stopped := make(chan error, 1)
@@ -292,7 +299,14 @@ func TestLongPrefill(t *testing.T) {
 func TestSGLang_GaugesAreOld(t *testing.T) {
 	t.Parallel()
 	e := start(t, Config{Dialect: "sglang", Options: []string{"enable-metrics"}, Hurry: 30 / 2.0})
-	want(t, http.MethodPost, e.URL()+"/generate", object{"text": "hello", "sampling_params": object{"max_new_tokens": 100}}, http.StatusOK, "")
+	want(
+		t,
+		http.MethodPost,
+		e.URL()+"/generate",
+		object{"text": "hello", "sampling_params": object{"max_new_tokens": 100}},
+		http.StatusOK,
+		"",
+	)
 	if n := metric(t, e, "sglang:num_running_reqs"); n != 1 {
 		t.Errorf("%v run", n)
 	}
@@ -354,10 +368,12 @@ func TestLoadFails(t *testing.T) {
 	want(t, http.MethodGet, ready, nil, http.StatusBadRequest, "")
 	want(t, http.MethodPost, e.URL()+"/v2/repository/models/c/load", nil, http.StatusBadRequest, "not known")
 	e = start(t, Config{Dialect: "triton"})
-	want(t, http.MethodPost, e.URL()+"/v2/repository/models/"+DefaultModel+"/load", nil, http.StatusBadRequest, "not allowed")
+	want(t, http.MethodPost, e.URL()+"/v2/repository/models/"+DefaultModel+"/load", nil, http.StatusBadRequest,
+		"not allowed")
 }
 
-// TestOllama_Load: models come and go with requests, and a runner that has died is replaced by the next one.
+// TestOllama_Load: models come and go with requests, and a runner that has died is replaced by the
+// next one.
 func TestOllama_Load(t *testing.T) {
 	e := start(t, Config{Dialect: "ollama", Models: []string{"a", "b"}, Fault: Fault{Digest: "sha256:wrong"}})
 	generate := e.URL() + "/api/generate"
@@ -384,7 +400,13 @@ func expires(t *testing.T, e *Engine) string {
 			Expires string `json:"expires_at"`
 		}
 	}
-	must(t, json.Unmarshal([]byte(want(t, http.MethodGet, e.URL()+"/api/ps", nil, http.StatusOK, "expires_at").body), &list))
+	must(
+		t,
+		json.Unmarshal(
+			[]byte(want(t, http.MethodGet, e.URL()+"/api/ps", nil, http.StatusOK, "expires_at").body),
+			&list,
+		),
+	)
 	return list.Models[0].Expires
 }
 
@@ -423,14 +445,16 @@ func TestOllama_LoadFails(t *testing.T) {
 	load := object{"model": DefaultModel}
 	e := begin(t, Config{Dialect: "ollama", Fault: Fault{LoadFails: true}})
 	<-e.Loaded()
-	want(t, http.MethodPost, e.URL()+"/api/generate", load, http.StatusInternalServerError, "runner process has terminated")
+	want(t, http.MethodPost, e.URL()+"/api/generate", load, http.StatusInternalServerError,
+		"runner process has terminated")
 	e = begin(t, Config{Dialect: "ollama", Fault: Fault{LoadFails: true}, Options: []string{ollamaMute}})
 	<-e.Loaded()
 	silent(t, http.MethodPost, e.URL()+"/api/generate", load)
 	want(t, http.MethodGet, e.URL()+"/api/ps", nil, http.StatusOK, `"models":[]`)
 }
 
-// TestOllama_Hang: a runner that hangs is replaced by the next request, but not while it has others.
+// TestOllama_Hang: a runner that hangs is replaced by the next request, but not while it has
+// others.
 func TestOllama_Hang(t *testing.T) {
 	t.Parallel()
 	e := start(t, Config{Dialect: "ollama"})
@@ -479,7 +503,8 @@ func TestSGLang_Update(t *testing.T) {
 	e := start(t, Config{Dialect: "sglang", Models: []string{"a", "b"}})
 	want(t, http.MethodPost, e.URL()+"/update_weights_from_disk", object{"model_path": "b"}, http.StatusOK, "true")
 	want(t, http.MethodGet, e.URL()+"/get_model_info", nil, http.StatusOK, Digest("b"))
-	want(t, http.MethodPost, e.URL()+"/update_weights_from_disk", object{"model_path": "c"}, http.StatusBadRequest, "false")
+	want(t, http.MethodPost, e.URL()+"/update_weights_from_disk", object{"model_path": "c"}, http.StatusBadRequest,
+		"false")
 }
 
 // TestBroken: the canary fails and the health does not.
@@ -504,7 +529,8 @@ func TestDead(t *testing.T) {
 	e := start(t, Config{Dialect: "vllm"})
 	e.fault(t, func(f *Fault) { f.Dead = true })
 	want(t, http.MethodGet, e.URL()+"/health", nil, http.StatusServiceUnavailable, "")
-	want(t, http.MethodPost, e.URL()+"/v1/chat/completions", chat("hello", 3, false), http.StatusInternalServerError, "dead")
+	want(t, http.MethodPost, e.URL()+"/v1/chat/completions", chat("hello", 3, false), http.StatusInternalServerError,
+		"dead")
 	e = start(t, Config{Dialect: "triton"})
 	e.fault(t, func(f *Fault) { f.Dead = true })
 	want(t, http.MethodGet, e.URL()+"/v2/health/ready", nil, http.StatusOK, "")

@@ -174,7 +174,12 @@ func grows(t *testing.T, e *Engine, name string, above float64) float64 {
 
 // chat is a request of the OpenAI API at temperature 0.
 func chat(text string, limit int, stream bool) object {
-	return object{"messages": []object{{"role": "user", "content": text}}, "max_tokens": limit, "temperature": 0, "stream": stream}
+	return object{
+		"messages":    []object{{"role": "user", "content": text}},
+		"max_tokens":  limit,
+		"temperature": 0,
+		"stream":      stream,
+	}
 }
 
 // expected is the answer to chat.

@@ -60,7 +60,13 @@ func TestRecordings(t *testing.T) {
 			if inject != nil {
 				t.Run(name+"/"+fault, func(t *testing.T) {
 					t.Parallel()
-					compareScene(t, start(t, Config{Dialect: name, Options: Options(name), Hurry: 4}), fault, scene, inject)
+					compareScene(
+						t,
+						start(t, Config{Dialect: name, Options: Options(name), Hurry: 4}),
+						fault,
+						scene,
+						inject,
+					)
 				})
 			}
 		}
@@ -69,7 +75,9 @@ func TestRecordings(t *testing.T) {
 
 func compareScene(t *testing.T, e *Engine, fault string, scene recording.Scene, inject func(*testing.T, *Engine)) {
 	t.Helper()
-	names := []string{"chat: in text", "chat: text, not streamed", "completions: in text", "completions: text, not streamed"}
+	names := []string{
+		"chat: in text", "chat: text, not streamed", "completions: in text", "completions: text, not streamed",
+	}
 	e.fault(t, func(f *Fault) { f.TokensPerSecond = 20 })
 	var clients sync.WaitGroup
 	defer clients.Wait()
@@ -123,7 +131,8 @@ func compareStatus(t *testing.T, e *Engine, when string, status map[string]recor
 		got := exchange(ctx, http.MethodGet, e.URL()+path, nil)
 		cancel()
 		if got.Status != recorded.Status || path == "/is_sleeping" && strings.TrimSpace(got.Body) != recorded.Body {
-			t.Errorf("%s the fault, %s is %d %.99q, but the real server's %d %.99q", when, path, got.Status, got.Body, recorded.Status, recorded.Body)
+			t.Errorf("%s the fault, %s is %d %.99q, but the real server's %d %.99q",
+				when, path, got.Status, got.Body, recorded.Status, recorded.Body)
 		}
 		if when == "after" { // before any request has ended, the real servers lack some metrics
 			compareNames(t, path, got, recorded)
@@ -138,7 +147,12 @@ func exchange(ctx context.Context, method, url string, body any) recording.Excha
 	}
 	defer res.Body.Close()
 	text, err := io.ReadAll(res.Body)
-	return recording.Exchange{Status: res.StatusCode, ContentType: res.Header.Get("Content-Type"), Body: string(text), Broken: err != nil}
+	return recording.Exchange{
+		Status:      res.StatusCode,
+		ContentType: res.Header.Get("Content-Type"),
+		Body:        string(text),
+		Broken:      err != nil,
+	}
 }
 
 var endingMarks = regexp.MustCompile(`"finish_reason":"\w+"|"error"|"choices":\[\]|\[DONE\]`)

@@ -11,10 +11,20 @@ import (
 func TestRenderedPromptEndsWithThePrefill(t *testing.T) {
 	const end = `café \n"`
 	body := object{
-		"model": DefaultModel, "continue_final_message": true, "add_generation_prompt": false, "_debug_render_only": true,
-		"messages": []object{{"role": "user", "content": "hello"}, {"role": "assistant", "content": "café \n"}},
+		"model":                  DefaultModel,
+		"continue_final_message": true,
+		"add_generation_prompt":  false,
+		"_debug_render_only":     true,
+		"messages": []object{
+			{"role": "user", "content": "hello"},
+			{"role": "assistant", "content": "café \n"},
+		},
 	}
-	for path, dialect := range map[string]string{"/apply-template": "llamacpp", "/api/chat": "ollama", "/v1/chat/completions": "ollama"} {
+	for path, dialect := range map[string]string{
+		"/apply-template":      "llamacpp",
+		"/api/chat":            "ollama",
+		"/v1/chat/completions": "ollama",
+	} {
 		want(t, http.MethodPost, start(t, Config{Dialect: dialect}).URL()+path, body, http.StatusOK, end)
 	}
 	url := start(t, Config{Dialect: "vllm"}).URL()

@@ -31,24 +31,36 @@ func TestScheduler_PrefillFirstThenAllTogether(t *testing.T) {
 		t.Fatal(got)
 	}
 	sum := s.tally()
-	if sum.Finished != 2 || sum.Failed != 1 || sum.Prompt != 15 || sum.Generated != 5 || sum.Written != 5 || sum.Running != 0 {
+	if sum.Finished != 2 ||
+		sum.Failed != 1 ||
+		sum.Prompt != 15 ||
+		sum.Generated != 5 ||
+		sum.Written != 5 ||
+		sum.Running != 0 {
 		t.Fatalf("%+v", sum)
 	}
 }
 
-// A long prompt that is read in parts makes no step that counts before the last one, and takes more of the cache with each.
+// A long prompt that is read in parts makes no step that counts before the last one, and takes more
+// of the cache with each.
 func TestScheduler_Chunks(t *testing.T) {
 	s := scheduler{slots: 2, chunk: 4}
 	long, next := &task{prompt: 10, want: 1}, &task{prompt: 1, want: 1}
 	s.add(long)
 	s.add(next)
 	for _, want := range []tally{
-		{Parts: 1, Cached: 4}, {Parts: 2, Cached: 8}, {Parts: 2, Prefills: 1, Prompt: 10}, {Parts: 2, Prefills: 2, Prompt: 11},
+		{Parts: 1, Cached: 4},
+		{Parts: 2, Cached: 8},
+		{Parts: 2, Prefills: 1, Prompt: 10},
+		{Parts: 2, Prefills: 2, Prompt: 11},
 	} {
 		st, _ := s.next()
 		s.finish(st, 0)
 		got := s.tally()
-		if got.Parts != want.Parts || got.Cached != want.Cached || got.Prefills != want.Prefills || got.Prompt != want.Prompt {
+		if got.Parts != want.Parts ||
+			got.Cached != want.Cached ||
+			got.Prefills != want.Prefills ||
+			got.Prompt != want.Prompt {
 			t.Fatalf("got %+v, want %+v", got, want)
 		}
 	}

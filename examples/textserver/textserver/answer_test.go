@@ -134,7 +134,13 @@ func TestPrepare_ClientAhead(t *testing.T) {
 			t.Fatalf("%+v", a)
 		}
 	}
-	_, err = store.Append(ctx, Append{Group: "default", ID: "s", Offset: uint64(len(data)), Data: []byte{recordToken, 9}, Epoch: 5})
+	_, err = store.Append(ctx, Append{
+		Group:  "default",
+		ID:     "s",
+		Offset: uint64(len(data)),
+		Data:   []byte{recordToken, 9},
+		Epoch:  5,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -50,7 +50,12 @@ func start(t *testing.T, cfg Config) *testServer {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := &testServer{Server: srv, t: t, node: pb.NewInstanceServiceClient(conn), web: &http.Client{Transport: &http.Transport{}}}
+	s := &testServer{
+		Server: srv,
+		t:      t,
+		node:   pb.NewInstanceServiceClient(conn),
+		web:    &http.Client{Transport: &http.Transport{}},
+	}
 	s.stop = sync.OnceFunc(func() {
 		cancel()
 		if err := <-done; err != nil {
@@ -215,7 +220,11 @@ func (s *stream) tokens(want []string, from, n int, epoch uint64) {
 func (s *stream) finish(n int) {
 	s.t.Helper()
 	p, err := s.next()
-	if err != nil || len(p.Choices) != 1 || p.Choices[0].FinishReason == nil || *p.Choices[0].FinishReason != "length" || p.HA.Index != n {
+	if err != nil ||
+		len(p.Choices) != 1 ||
+		p.Choices[0].FinishReason == nil ||
+		*p.Choices[0].FinishReason != "length" ||
+		p.HA.Index != n {
 		s.t.Fatalf("last piece is %+v %v", p, err)
 	}
 	if p, err = s.next(); err != nil || !p.done {

@@ -59,7 +59,10 @@ func TestDemote(t *testing.T) {
 		s.promote(5, 0)
 		st := s.stream(long, HeaderSession, "s")
 		st.tokens(tokens, 0, 3, 5)
-		if _, err := s.node.Demote(ctx, &pb.DemoteRequest{Epoch: 5, Mode: pb.DemoteMode_DEMOTE_MODE_ABORT}); err != nil {
+		if _, err := s.node.Demote(ctx, &pb.DemoteRequest{
+			Epoch: 5,
+			Mode:  pb.DemoteMode_DEMOTE_MODE_ABORT,
+		}); err != nil {
 			t.Fatal(err)
 		}
 		if st, _ := s.role.status(); st.GetInFlight() != 0 || st.GetRole() != pb.Role_ROLE_STANDBY {
@@ -81,7 +84,11 @@ func TestDemote(t *testing.T) {
 		st.tokens(tokens, 0, 3, 5)
 		done := make(chan error, 1)
 		go func() {
-			_, err := s.node.Demote(ctx, &pb.DemoteRequest{Epoch: 5, Mode: pb.DemoteMode_DEMOTE_MODE_DRAIN, DeadlineMs: 60_000})
+			_, err := s.node.Demote(ctx, &pb.DemoteRequest{
+				Epoch:      5,
+				Mode:       pb.DemoteMode_DEMOTE_MODE_DRAIN,
+				DeadlineMs: 60_000,
+			})
 			done <- err
 		}()
 		wait.Until(t, patience, func() error {
@@ -216,7 +223,13 @@ func TestInstance(t *testing.T) {
 	t.Parallel()
 	s := start(t, slow())
 	tokens := want(t, long)
-	in, err := instance.Open(instance.Config{Kind: "grpc", Target: s.GRPCAddr(), Interval: 20 * time.Millisecond, Timeout: time.Second, FailAfter: 10})
+	in, err := instance.Open(instance.Config{
+		Kind:      "grpc",
+		Target:    s.GRPCAddr(),
+		Interval:  20 * time.Millisecond,
+		Timeout:   time.Second,
+		FailAfter: 10,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -288,7 +301,11 @@ func TestInstance(t *testing.T) {
 		_ = resp.Body.Close()
 	}
 	steps := s.steps.Load()
-	wantErr(t, in.Demote(within(patience), instance.Demotion{Epoch: 5, Deadline: 50 * time.Millisecond}), hastate.ErrOutcomeUnknown)
+	wantErr(
+		t,
+		in.Demote(within(patience), instance.Demotion{Epoch: 5, Deadline: 50 * time.Millisecond}),
+		hastate.ErrOutcomeUnknown,
+	)
 	_, err = in.Promote(within(500*time.Millisecond), instance.Promotion{Epoch: 6})
 	wantErr(t, err, hastate.ErrOutcomeUnknown)
 	if got := s.steps.Load(); got > steps+1 {
@@ -323,9 +340,24 @@ func TestInstance_BadOrders(t *testing.T) {
 }
 
 func TestParse(t *testing.T) {
-	cfg, err := Parse([]string{"--http", "127.0.0.1:1", "--grpc=127.0.0.1:2", "--hastate", "127.0.0.1:3, 127.0.0.1:4", "--group", "g", "--seed", "9", "--token-delay", "1ms", "--name", "n", "--allow-faults"}, io.Discard)
-	if err != nil || cfg.HTTP != "127.0.0.1:1" || cfg.GRPC != "127.0.0.1:2" || len(cfg.Hastate) != 2 || cfg.Hastate[1] != "127.0.0.1:4" ||
-		cfg.Group != "g" || cfg.Seed != 9 || cfg.TokenDelay != time.Millisecond || cfg.Name != "n" || !cfg.AllowFaults || cfg.Drain != DefaultDrain {
+	cfg, err := Parse(
+		[]string{
+			"--http", "127.0.0.1:1", "--grpc=127.0.0.1:2", "--hastate", "127.0.0.1:3, 127.0.0.1:4", "--group", "g",
+			"--seed", "9", "--token-delay", "1ms", "--name", "n", "--allow-faults",
+		},
+		io.Discard,
+	)
+	if err != nil ||
+		cfg.HTTP != "127.0.0.1:1" ||
+		cfg.GRPC != "127.0.0.1:2" ||
+		len(cfg.Hastate) != 2 ||
+		cfg.Hastate[1] != "127.0.0.1:4" ||
+		cfg.Group != "g" ||
+		cfg.Seed != 9 ||
+		cfg.TokenDelay != time.Millisecond ||
+		cfg.Name != "n" ||
+		!cfg.AllowFaults ||
+		cfg.Drain != DefaultDrain {
 		t.Fatalf("%+v %v", cfg, err)
 	}
 	var help bytes.Buffer
@@ -334,7 +366,11 @@ func TestParse(t *testing.T) {
 		t.Fatal(err, help.String())
 	}
 	for _, args := range [][]string{
-		{"serve"}, {"--http", "x"}, {"--token-delay", "-1s"}, {"--hastate-cert", "x"}, {"--hastate-ca", "/no/such/file"},
+		{"serve"},
+		{"--http", "x"},
+		{"--token-delay", "-1s"},
+		{"--hastate-cert", "x"},
+		{"--hastate-ca", "/no/such/file"},
 	} {
 		if _, err := Parse(args, io.Discard); !errors.Is(err, hastate.ErrInvalid) {
 			t.Errorf("%v: %v", args, err)
@@ -344,7 +380,12 @@ func TestParse(t *testing.T) {
 	if !errors.Is(err, hastate.ErrInvalid) {
 		t.Error(err)
 	}
-	_, err = Open(Config{HTTP: "127.0.0.1:0", GRPC: "127.0.0.1:0", Store: NewMemoryStore(), Hastate: []string{"127.0.0.1:1"}})
+	_, err = Open(Config{
+		HTTP:    "127.0.0.1:0",
+		GRPC:    "127.0.0.1:0",
+		Store:   NewMemoryStore(),
+		Hastate: []string{"127.0.0.1:1"},
+	})
 	if !errors.Is(err, hastate.ErrInvalid) {
 		t.Error(err)
 	}

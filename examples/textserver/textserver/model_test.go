@@ -87,7 +87,9 @@ func TestModel_Topic(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		at := slices.IndexFunc([]uint16{1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 1024}, func(b uint16) bool { return b == m.topicOf(prompt) })
+		at := slices.IndexFunc([]uint16{
+			1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 1024,
+		}, func(b uint16) bool { return b == m.topicOf(prompt) })
 		if at < 0 || names[at].Name() != word+".txt" {
 			t.Errorf("topic of %q is %d", prompt, at)
 		}
@@ -113,7 +115,12 @@ func TestTurn(t *testing.T) {
 	data = appendRecord(data, recordToken, []byte(" one"))
 	data = appendRecord(data, recordToken, []byte("\n\n"))
 	got, err := decodeStream(Stream{Base: 100, Data: data, Found: true})
-	if err != nil || !got.begun || got.turn != first || !slices.Equal(got.tokens, []string{" one", "\n\n"}) || got.start != 100 || got.end != 100+uint64(len(data)) {
+	if err != nil ||
+		!got.begun ||
+		got.turn != first ||
+		!slices.Equal(got.tokens, []string{" one", "\n\n"}) ||
+		got.start != 100 ||
+		got.end != 100+uint64(len(data)) {
 		t.Fatalf("%+v %v", got, err)
 	}
 	more, err := second.record()

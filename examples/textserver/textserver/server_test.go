@@ -29,8 +29,12 @@ func TestChat_StreamAndWhole(t *testing.T) {
 	if err := json.NewDecoder(resp.Body).Decode(&c); err != nil {
 		t.Fatal(err)
 	}
-	if c.Object != "chat.completion" || c.Choices[0].Message.Content != strings.Join(tokens, "") || c.Usage.CompletionTokens != n ||
-		c.HA != (position{n, 5}) || resp.Header.Get(HeaderEpoch) != "5" || resp.Header.Get(HeaderSession) != "b" {
+	if c.Object != "chat.completion" ||
+		c.Choices[0].Message.Content != strings.Join(tokens, "") ||
+		c.Usage.CompletionTokens != n ||
+		c.HA != (position{n, 5}) ||
+		resp.Header.Get(HeaderEpoch) != "5" ||
+		resp.Header.Get(HeaderSession) != "b" {
 		t.Fatalf("%+v %v", c, resp.Header)
 	}
 	// Without a session the server names one.
@@ -40,7 +44,9 @@ func TestChat_StreamAndWhole(t *testing.T) {
 	}
 	// The user field names a session too, and content may come in parts.
 	b := body(n, false)
-	b["user"], b["messages"] = "a", []map[string]any{{"role": "user", "content": []map[string]any{{"type": "text", "text": story}, {"type": "image_url"}}}}
+	b["user"], b["messages"] = "a", []map[string]any{
+		{"role": "user", "content": []map[string]any{{"type": "text", "text": story}, {"type": "image_url"}}},
+	}
 	resp = s.post("/v1/chat/completions", b, HeaderReceived, "38")
 	err := json.NewDecoder(resp.Body).Decode(&c)
 	if err != nil || c.Choices[0].Message.Content != tokens[38]+tokens[39] {
@@ -81,8 +87,10 @@ func TestChat_Resume(t *testing.T) {
 	again.tokens(tokens, 0, n, 9)
 	again.finish(n)
 
-	wantRefused(t, fresh.post("/v1/chat/completions", body(n, true), HeaderSession, "new", HeaderReceived, "3"), 409, "session_conflict")
-	wantRefused(t, fresh.post("/v1/chat/completions", body(n+1, true), HeaderSession, "s", HeaderReceived, "3"), 409, "session_conflict")
+	wantRefused(t, fresh.post("/v1/chat/completions", body(n, true), HeaderSession, "new", HeaderReceived, "3"), 409,
+		"session_conflict")
+	wantRefused(t, fresh.post("/v1/chat/completions", body(n+1, true), HeaderSession, "s", HeaderReceived, "3"), 409,
+		"session_conflict")
 	// A new turn begins from 0, and the one before is forgotten.
 	next := fresh.stream(n+1, HeaderSession, "s")
 	next.tokens(want(t, n+1), 0, n+1, 9)
@@ -124,13 +132,23 @@ func TestChat_Refused(t *testing.T) {
 		status  int
 		code    string
 	}{
-		"no JSON":        {"x", nil, 400, "invalid_request"},
-		"no messages":    {change("messages", nil), nil, 400, "invalid_request"},
-		"too many":       {change("max_tokens", MaxTokens+1), nil, 400, "invalid_request"},
-		"none":           {change("max_completion_tokens", 0), nil, 400, "invalid_request"},
-		"other model":    {change("model", "gpt"), nil, 404, "model_not_found"},
-		"long prompt":    {change("messages", []map[string]any{{"content": strings.Repeat("x", maxTurnHeader)}}), nil, 400, "context_length_exceeded"},
-		"huge body":      {change("messages", []map[string]any{{"content": strings.Repeat("x", maxBody)}}), nil, 400, "invalid_request"},
+		"no JSON":     {"x", nil, 400, "invalid_request"},
+		"no messages": {change("messages", nil), nil, 400, "invalid_request"},
+		"too many":    {change("max_tokens", MaxTokens+1), nil, 400, "invalid_request"},
+		"none":        {change("max_completion_tokens", 0), nil, 400, "invalid_request"},
+		"other model": {change("model", "gpt"), nil, 404, "model_not_found"},
+		"long prompt": {
+			change("messages", []map[string]any{{"content": strings.Repeat("x", maxTurnHeader)}}),
+			nil,
+			400,
+			"context_length_exceeded",
+		},
+		"huge body": {
+			change("messages", []map[string]any{{"content": strings.Repeat("x", maxBody)}}),
+			nil,
+			400,
+			"invalid_request",
+		},
 		"bad session":    {change("user", "a\nb"), nil, 400, "invalid_request"},
 		"long session":   {body(3, true), []string{HeaderSession, strings.Repeat("s", 257)}, 400, "invalid_request"},
 		"bad received":   {body(3, true), []string{HeaderReceived, "-1"}, 400, "invalid_request"},

@@ -47,7 +47,12 @@ func (f *fakeSessions) Append(ctx context.Context, req *pb.AppendRequest) (*pb.A
 		}
 	}
 	end, err := f.store.Append(ctx, Append{
-		Group: req.GetGroup(), ID: req.GetId(), Offset: req.GetOffset(), Data: req.GetData(), Epoch: req.GetEpoch(), TrimBefore: req.GetTrimBefore(),
+		Group:      req.GetGroup(),
+		ID:         req.GetId(),
+		Offset:     req.GetOffset(),
+		Data:       req.GetData(),
+		Epoch:      req.GetEpoch(),
+		TrimBefore: req.GetTrimBefore(),
 	})
 	if err == nil && f.after != nil {
 		err = f.after(req)
@@ -117,7 +122,8 @@ func (f *fakeSessions) requests() []string {
 	defer f.mu.Unlock()
 	var ids []string
 	for _, r := range f.seen {
-		ids = append(ids, fmt.Sprintf("%d/%d<%d", r.GetRequest().GetClient(), r.GetRequest().GetSeq(), r.GetRequest().GetAckedBelow()))
+		ids = append(ids, fmt.Sprintf("%d/%d<%d",
+			r.GetRequest().GetClient(), r.GetRequest().GetSeq(), r.GetRequest().GetAckedBelow()))
 	}
 	f.seen = nil
 	return ids

@@ -68,7 +68,8 @@ sglang:num_requests_total{is_streaming="false"} %[6]d.0
 sglang:http_responses_total{endpoint="/abort_request",method="POST",status_code="200"} %[7]d.0
 http_requests_total{handler="/abort_requests",method="POST",status="2xx"} %[7]d.0
 http_request_size_bytes_sum{handler="/abort_requests"} %[8]d.0
-`, s.aborted, s.finished+s.canaries, 9*s.finished+s.canaries, s.finished, s.finished+s.cut, s.canaries, s.calls, s.callBytes), s.err
+`, s.aborted, s.finished+s.canaries, 9*s.finished+s.canaries, s.finished, s.finished+s.cut, s.canaries, s.calls,
+		s.callBytes), s.err
 }
 
 type transport func() *http.Response
@@ -83,7 +84,11 @@ func send(t *testing.T, d *Detector, s *server, path, body string, during func()
 		synctest.Wait() // for a baseline
 		during()
 		wait.Elapse(time.Millisecond)
-		res := &http.Response{StatusCode: http.StatusOK, Header: http.Header{"Content-Type": {"application/json"}}, ContentLength: int64(len(body))}
+		res := &http.Response{
+			StatusCode:    http.StatusOK,
+			Header:        http.Header{"Content-Type": {"application/json"}},
+			ContentLength: int64(len(body)),
+		}
 		res.Body = io.NopCloser(iotest.OneByteReader(strings.NewReader(body)))
 		if strings.HasPrefix(body, "data:") {
 			res.Header["Content-Type"], res.ContentLength = []string{"text/event-stream"}, -1
@@ -130,7 +135,8 @@ func wasAborted(t *testing.T, d *Detector, s *server, body string, during func()
 		return false
 	}
 	_, last, _ := strings.Cut(string(got), "event: error\ndata: ")
-	if err != nil || !dialect.Aborted(got) && !dialect.Lookup(http.MethodPost, d.server.Path).Dialect.Decode(last).Fault {
+	if err != nil ||
+		!dialect.Aborted(got) && !dialect.Lookup(http.MethodPost, d.server.Path).Dialect.Decode(last).Fault {
 		t.Fatalf("%v after %s", err, got)
 	}
 	return true
@@ -142,7 +148,10 @@ const messageDelta = `{"type":"message_delta","delta":{"stop_reason":"end_turn"}
 
 func TestEvidence(t *testing.T) {
 	endings := map[string][]string{
-		"vllm":   {fmt.Sprintf(completed, ""), events(`{"type":"response.completed","response":` + fmt.Sprintf(completed, "") + "}")},
+		"vllm": {
+			fmt.Sprintf(completed, ""),
+			events(`{"type":"response.completed","response":` + fmt.Sprintf(completed, "") + "}"),
+		},
 		"sglang": {endTurn, events(messageDelta, `{"type":"message_stop"}`)},
 	}
 	for name, c := range map[string]struct {
@@ -156,11 +165,18 @@ func TestEvidence(t *testing.T) {
 			s.aborted += 4
 			s.finished++
 		}, aborted: "vllm"}, // vLLM counts only aborts of all requests
-		"not counted as finished": {during: func(*server) {}, aborted: "vllm"}, // SGLang does not count a stream of one output
+		// SGLang does not count a stream of one output.
+		"not counted as finished": {during: func(*server) {}, aborted: "vllm"},
 		"only a canary finished":  {during: func(s *server) { s.canaries++ }, aborted: "vllm"},
-		"stopped":                 {during: func(s *server) { s.err = errors.New("connection refused") }, aborted: "vllm sglang"},
-		"slow metrics":            {during: func(s *server) { s.err = context.DeadlineExceeded }},
-		"slow metrics, paused":    {during: func(s *server) { s.err, s.paused = context.DeadlineExceeded, true }, aborted: "vllm sglang"},
+		"stopped": {
+			during:  func(s *server) { s.err = errors.New("connection refused") },
+			aborted: "vllm sglang",
+		},
+		"slow metrics": {during: func(s *server) { s.err = context.DeadlineExceeded }},
+		"slow metrics, paused": {
+			during:  func(s *server) { s.err, s.paused = context.DeadlineExceeded, true },
+			aborted: "vllm sglang",
+		},
 		"another finished, paused": {during: func(s *server) {
 			s.aborted++
 			s.finished++
@@ -230,7 +246,8 @@ func TestBusyServer(t *testing.T) {
 	}
 }
 
-// Finished requests do not hide a call that aborts all requests, and no other call fails a response.
+// Finished requests do not hide a call that aborts all requests, and no other call fails a
+// response.
 func TestAbortCalls(t *testing.T) {
 	for name, c := range map[string]struct {
 		kind                           string
@@ -279,9 +296,15 @@ func TestAbortCallDuringSlowStep(t *testing.T) {
 		changes []change
 		want    bool
 	}{
-		"all":                    {[]change{all}, true},
-		"all, after a timeout":   {[]change{func(s *server) { s.err = context.DeadlineExceeded }, func(s *server) { s.err = nil }, all}, true},
-		"another stream":         {[]change{func(s *server) { s.cut++ }, func(*server) {}, shortStreams, func(s *server) { s.finished++ }}, false},
+		"all": {[]change{all}, true},
+		"all, after a timeout": {
+			[]change{func(s *server) { s.err = context.DeadlineExceeded }, func(s *server) { s.err = nil }, all},
+			true,
+		},
+		"another stream": {
+			[]change{func(s *server) { s.cut++ }, func(*server) {}, shortStreams, func(s *server) { s.finished++ }},
+			false,
+		},
 		"another, not streaming": {[]change{func(s *server) { s.finished++ }, func(*server) {}, shortStreams}, false},
 	} {
 		synctest.Test(t, func(t *testing.T) {
@@ -346,13 +369,17 @@ func TestOtherEndingsCostNothing(t *testing.T) {
 		if s.scrapes != 0 {
 			t.Errorf("%d requests for metrics", s.scrapes)
 		}
-		if wasAborted(t, New("sglang"), s, strings.Replace(endTurn, "end_turn", "tool_use", 1), func() { s.aborted++ }) || s.scrapes != 1 {
+		if wasAborted(t, New("sglang"), s, strings.Replace(
+			endTurn, "end_turn", "tool_use", 1,
+		), func() { s.aborted++ }) ||
+			s.scrapes != 1 {
 			t.Errorf("a tool call counts as aborted, or %d requests for metrics", s.scrapes)
 		}
 	})
 }
 
-// A request that finished long before an abort does not hide it, even if the response was silent since.
+// A request that finished long before an abort does not hide it, even if the response was silent
+// since.
 func TestSilentResponse(t *testing.T) {
 	for _, body := range []string{endTurn, events(messageDelta)} {
 		synctest.Test(t, func(t *testing.T) {
@@ -378,7 +405,8 @@ func TestSilentResponse(t *testing.T) {
 	}
 }
 
-// The real servers' metrics show a call that aborts all requests, and no other fault looks like one.
+// The real servers' metrics show a call that aborts all requests, and no other fault looks like
+// one.
 func TestRecordedAbortCalls(t *testing.T) {
 	for _, kind := range []string{"vllm", "sglang"} {
 		read := func(e recording.Exchange) *reading {

@@ -19,13 +19,21 @@ func write(t *testing.T, path, content string) string {
 
 func TestOpen(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "keys")
-	for _, content := range []string{"web: sk-1==", "\ufeff# keys\r\n\r\nweb = \"sk-1==\" # new\r\nweb old\r\n", "web\tsk-1==\rci:x", "web=sk-1=="} {
+	for _, content := range []string{
+		"web: sk-1==",
+		"\ufeff# keys\r\n\r\nweb = \"sk-1==\" # new\r\nweb old\r\n",
+		"web\tsk-1==\rci:x",
+		"web=sk-1==",
+	} {
 		f, err := Open(write(t, path, content))
 		if err != nil || f.Name("sk-1==") != "web" || f.Name("sk-1") != "" || f.Name("") != "" {
 			t.Errorf("%q: %v", content, err)
 		}
 	}
-	for _, content := range []string{"", "secret", "secret==", "web:", "web :", "web: #secret", "web: secret two", "a: secret\nb: secret", "web: secret\u200b"} {
+	for _, content := range []string{
+		"", "secret", "secret==", "web:", "web :", "web: #secret", "web: secret two", "a: secret\nb: secret",
+		"web: secret\u200b",
+	} {
 		if _, err := Open(write(t, path, content)); err == nil || strings.Contains(err.Error(), "secret") {
 			t.Errorf("%q: %v", content, err)
 		}
@@ -35,19 +43,26 @@ func TestOpen(t *testing.T) {
 func TestOpen_NotesAndShortKeys(t *testing.T) {
 	path, key := filepath.Join(t.TempDir(), "keys"), "6f1c0b9e52d7a4c38e90"
 	for _, note := range []string{
-		"API keys", "Client keys:", "production cluster", "NAME: KEY", "name\tkey", "Keys 2026", "Note: rotated", "TODO rotate",
-		"Updated: 2026-01-31", "Owner: platform-team@example.com", "See https://example.com/keys", "Production: keys", "Team: Platform",
+		"API keys", "Client keys:", "production cluster", "NAME: KEY", "name\tkey", "Keys 2026", "Note: rotated",
+		"TODO rotate",
+		"Updated: 2026-01-31", "Owner: platform-team@example.com", "See https://example.com/keys", "Production: keys",
+		"Team: Platform",
 	} {
 		f, err := Open(write(t, path, note+"\nweb: "+key))
 		if err != nil {
 			t.Fatalf("%q: %v", note, err)
 		}
 		w := f.Warnings()
-		if len(*f.names.Load()) != 1 || f.Name(key) != "web" || len(w) != 1 || !strings.Contains(w[0], "line 1: this looks like a title") {
+		if len(*f.names.Load()) != 1 ||
+			f.Name(key) != "web" ||
+			len(w) != 1 ||
+			!strings.Contains(w[0], "line 1: this looks like a title") {
 			t.Errorf("%q: %d keys, warnings %q", note, len(*f.names.Load()), w)
 		}
 	}
-	for _, content := range []string{"ci: secret", "ci secret", "CI secret", "api: secret", "web: " + key + "\nci secret", "ci=secret\nweb: " + key} {
+	for _, content := range []string{
+		"ci: secret", "ci secret", "CI secret", "api: secret", "web: " + key + "\nci secret", "ci=secret\nweb: " + key,
+	} {
 		f, err := Open(write(t, path, content))
 		if err != nil {
 			t.Fatalf("%q: %v", content, err)
@@ -72,7 +87,15 @@ func TestReload(t *testing.T) {
 	for i, step := range []struct {
 		content, name string
 		problem       bool
-	}{{"b: k", "a", false}, {"b: key", "a", false}, {"b: key", "b", false}, {"bad", "b", false}, {"bad", "b", true}, {"", "b", false}, {"", "", true}} {
+	}{
+		{"b: k", "a", false},
+		{"b: key", "a", false},
+		{"b: key", "b", false},
+		{"bad", "b", false},
+		{"bad", "b", true},
+		{"", "b", false},
+		{"", "", true},
+	} {
 		write(t, path, step.content)
 		f.Reload()
 		if f.Name("key") != step.name || (f.Problem() != "") != step.problem {
@@ -89,7 +112,12 @@ func TestPolicy(t *testing.T) {
 		t.Fatal(err)
 	}
 	p := f.Policy("ci")
-	if f.Name("k1==") != "ci" || !p.Allows("code") || p.Allows("cod") || p.Limits == nil || f.Policy("web") != nil || !f.Policy("web").Allows("any") {
+	if f.Name("k1==") != "ci" ||
+		!p.Allows("code") ||
+		p.Allows("cod") ||
+		p.Limits == nil ||
+		f.Policy("web") != nil ||
+		!f.Policy("web").Allows("any") {
 		t.Errorf("ci has %+v, and web %+v", p, f.Policy("web"))
 	}
 	write(t, path, limited+"web k3 concurrent=1")
@@ -98,7 +126,10 @@ func TestPolicy(t *testing.T) {
 	if f.Policy("ci") != p || f.Policy("web") == nil {
 		t.Error("a reload must keep the counts of ci, and limit web")
 	}
-	for _, options := range []string{"models=a", "groups=", "groups=a,", "groups=a, b", "rate=5", "concurrent=0", "rate=1/s rate=2/s", "groups=a\nci: other groups=b"} {
+	for _, options := range []string{
+		"models=a", "groups=", "groups=a,", "groups=a, b", "rate=5", "concurrent=0", "rate=1/s rate=2/s",
+		"groups=a\nci: other groups=b",
+	} {
 		_, err := Open(write(t, path, "ci: secret "+options))
 		if err == nil || strings.Contains(err.Error(), "secret") {
 			t.Errorf("%q: %v", options, err)

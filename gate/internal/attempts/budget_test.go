@@ -9,19 +9,27 @@ import (
 )
 
 func TestBudget(t *testing.T) {
-	crash, output, link := Loss{Crash: true, Ran: time.Second}, Loss{Crash: true, Ran: time.Second, Output: true}, Loss{}
+	crash, output, link := Loss{
+		Crash: true,
+		Ran:   time.Second,
+	}, Loss{Crash: true, Ran: time.Second, Output: true}, Loss{}
 	late := Loss{Crash: true, Ran: time.Minute}
 	for name, c := range map[string]struct {
 		losses                    []Loss
 		balanced, single, mayWait bool
 	}{
-		"one crash":                    {[]Loss{crash}, true, true, true},
-		"two in a row":                 {[]Loss{crash, crash}, true, false, false},
-		"two with output between":      {[]Loss{crash, output}, true, true, true},
-		"three":                        {[]Loss{crash, crash, crash}, false, false, false},
-		"three with output":            {[]Loss{output, output, output}, false, false, true},
-		"three for a bystander":        {[]Loss{late, crash, crash}, true, false, false},
-		"three within milliseconds":    {[]Loss{{Crash: true, Ran: 9 * time.Millisecond}, {Crash: true}, {Crash: true}}, false, false, false},
+		"one crash":               {[]Loss{crash}, true, true, true},
+		"two in a row":            {[]Loss{crash, crash}, true, false, false},
+		"two with output between": {[]Loss{crash, output}, true, true, true},
+		"three":                   {[]Loss{crash, crash, crash}, false, false, false},
+		"three with output":       {[]Loss{output, output, output}, false, false, true},
+		"three for a bystander":   {[]Loss{late, crash, crash}, true, false, false},
+		"three within milliseconds": {
+			[]Loss{{Crash: true, Ran: 9 * time.Millisecond}, {Crash: true}, {Crash: true}},
+			false,
+			false,
+			false,
+		},
 		"four for a bystander":         {[]Loss{late, crash, crash, crash}, false, false, false},
 		"a crash and network failures": {append(slices.Repeat([]Loss{link}, 6), crash), true, true, true},
 		"network failures without end": {slices.Repeat([]Loss{link}, 8), false, false, true},
@@ -31,7 +39,8 @@ func TestBudget(t *testing.T) {
 			b.Lose(l)
 		}
 		if a := b.State(); a.MayRun(true) != c.balanced || a.MayRun(false) != c.single || a.MayWait() != c.mayWait {
-			t.Errorf("%s: may run %v if balanced and %v otherwise, may wait %v", name, a.MayRun(true), a.MayRun(false), a.MayWait())
+			t.Errorf("%s: may run %v if balanced and %v otherwise, may wait %v",
+				name, a.MayRun(true), a.MayRun(false), a.MayWait())
 		}
 	}
 }

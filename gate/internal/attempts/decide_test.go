@@ -8,8 +8,8 @@ import (
 	"testing"
 )
 
-// A row has one letter per Recovery, from None to ResumeAtRisk: . for Keep, and P, D, R, M and C for
-// Postpone, Detach, Race, Move and Cut.
+// A row has one letter per Recovery, from None to ResumeAtRisk: . for Keep, and P, D, R, M and C
+// for Postpone, Detach, Race, Move and Cut.
 const (
 	keep    = "......"
 	cancel  = "CMMMMM"
@@ -83,9 +83,18 @@ var rules = []struct {
 }
 
 func wantedRow(e Event, s State) string {
-	set := map[string]bool{"last": s.LastTry, "alternative": s.Alternative, "detach": s.MayDetach, "survives": s.SurvivesDemotion, "racing": s.Racing, "spare": s.Spare}
+	set := map[string]bool{
+		"last":        s.LastTry,
+		"alternative": s.Alternative,
+		"detach":      s.MayDetach,
+		"survives":    s.SurvivesDemotion,
+		"racing":      s.Racing,
+		"spare":       s.Spare,
+	}
 	for _, r := range rules {
-		if r.event == e && slices.Contains(r.kinds, s.Kind) && !slices.ContainsFunc(strings.Fields(r.flags), func(flag string) bool { return !set[flag] }) {
+		if r.event == e &&
+			slices.Contains(r.kinds, s.Kind) &&
+			!slices.ContainsFunc(strings.Fields(r.flags), func(flag string) bool { return !set[flag] }) {
 			return r.row
 		}
 	}
@@ -97,7 +106,15 @@ func TestDecide_EveryCell(t *testing.T) {
 	for e := range Unreachable + 1 {
 		for kind := range Unleased + 1 {
 			for flags := range 64 {
-				s := State{Kind: kind, LastTry: flags&1 != 0, Alternative: flags&2 != 0, MayDetach: flags&4 != 0, SurvivesDemotion: flags&8 != 0, Racing: flags&16 != 0, Spare: flags&32 != 0}
+				s := State{
+					Kind:             kind,
+					LastTry:          flags&1 != 0,
+					Alternative:      flags&2 != 0,
+					MayDetach:        flags&4 != 0,
+					SurvivesDemotion: flags&8 != 0,
+					Racing:           flags&16 != 0,
+					Spare:            flags&32 != 0,
+				}
 				want, got := wantedRow(e, s), ""
 				for s.Recovery = None; s.Recovery <= ResumeAtRisk; s.Recovery++ {
 					got += letters[Decide(e, s)]

@@ -48,13 +48,18 @@ func TestQueue_BoundsOneHotConversation(t *testing.T) {
 }
 
 func TestMarkDegraded(t *testing.T) {
-	fast, slow, failing := Report{Pace: Pace{Event: 20 * time.Millisecond}}, Report{Pace: Pace{Event: 80 * time.Millisecond}}, Report{Pace: Pace{Failing: true}}
+	fast, slow, failing := Report{
+		Pace: Pace{Event: 20 * time.Millisecond},
+	}, Report{Pace: Pace{Event: 80 * time.Millisecond}}, Report{Pace: Pace{Failing: true}}
 	for name, c := range map[string]struct {
 		servers []Server
 		want    bool
 	}{
-		"slow":              {three(slow, fast, fast), true},
-		"slow responses":    {three(Report{Pace: Pace{Response: time.Minute}}, Report{Pace: Pace{Response: time.Second}}, Report{}), true},
+		"slow": {three(slow, fast, fast), true},
+		"slow responses": {
+			three(Report{Pace: Pace{Response: time.Minute}}, Report{Pace: Pace{Response: time.Second}}, Report{}),
+			true,
+		},
 		"one fast peer":     {three(slow, slow, fast), false},
 		"idle peers":        {three(slow, Report{}, Report{}), false},
 		"excused by weight": {three(slow, Report{Pace: fast.Pace, Weight: 3}, Report{}), false},
@@ -69,7 +74,10 @@ func TestMarkDegraded(t *testing.T) {
 
 func TestOverflow_DisplacesTheSameConversation(t *testing.T) {
 	var o Overflow
-	got := []bool{o.Admit("a", 8, 8), o.Admit("a", 7, 8), o.Admit("b", 7, 8), o.Admit("a", 3, 8), o.Admit("a", 7, 8), o.Admit("", 8, 8), o.Admit("", 7, 8)}
+	got := []bool{
+		o.Admit("a", 8, 8), o.Admit("a", 7, 8), o.Admit("b", 7, 8), o.Admit("a", 3, 8), o.Admit("a", 7, 8),
+		o.Admit("", 8, 8), o.Admit("", 7, 8),
+	}
 	if !slices.Equal(got, []bool{false, false, true, true, true, false, true}) {
 		t.Error(got)
 	}

@@ -12,10 +12,13 @@ func TestStall_NeedsWaitingRequestsAndStillCounters(t *testing.T) {
 		later Work
 		want  bool
 	}{
-		"a hung engine":                {Work{Steps: 7, Busy: true, Still: stallTime, Waited: stallTime}, true},
-		"one that hung while idle":     {Work{Steps: 7, Waited: stallTime}, true},
-		"steps without output":         {Work{Steps: 8, Busy: true, Waited: time.Minute}, false},
-		"output while counters lag":    {Work{Steps: 7, Parts: 1, Busy: true, Still: stallTime, Waited: time.Minute}, false},
+		"a hung engine":            {Work{Steps: 7, Busy: true, Still: stallTime, Waited: stallTime}, true},
+		"one that hung while idle": {Work{Steps: 7, Waited: stallTime}, true},
+		"steps without output":     {Work{Steps: 8, Busy: true, Waited: time.Minute}, false},
+		"output while counters lag": {
+			Work{Steps: 7, Parts: 1, Busy: true, Still: stallTime, Waited: time.Minute},
+			false,
+		},
 		"a prompt that fills a cache":  {Work{Steps: 7, Busy: true, Still: time.Second, Waited: time.Minute}, false},
 		"a request that has just come": {Work{Steps: 7, Waited: time.Second}, false},
 	} {

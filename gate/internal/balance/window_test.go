@@ -48,7 +48,9 @@ func TestWindow_SlowStartKeepsTheFirstBurstAtTheGates(t *testing.T) {
 		var running, queued [lag]int
 		for i := range 200 {
 			load := min(3*capacity, w.Size)
-			if load > max(initialWindow, capacity+capacity/2) || i >= 10 && load < capacity || i >= 60 && load > capacity+max(1, capacity/16) {
+			if load > max(initialWindow, capacity+capacity/2) ||
+				i >= 10 && load < capacity ||
+				i >= 60 && load > capacity+max(1, capacity/16) {
 				t.Fatalf("capacity %d: %d requests are at the server after %v", capacity, load, time.Duration(i)*step)
 			}
 			now = now.Add(step)

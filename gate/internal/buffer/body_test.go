@@ -64,7 +64,16 @@ func TestBody_SentAgain(t *testing.T) {
 func TestGather_Promised(t *testing.T) {
 	half := strings.Repeat("a", 5000)
 	var budget atomic.Int64
-	b := &buffer.Body{Source: io.MultiReader(strings.NewReader(half), funcReader(func() { budget.Store(1 << 30) }), strings.NewReader(half)), MaxBody: 1 << 20, MaxInUse: 16000, InUse: &budget}
+	b := &buffer.Body{
+		Source: io.MultiReader(
+			strings.NewReader(half),
+			funcReader(func() { budget.Store(1 << 30) }),
+			strings.NewReader(half),
+		),
+		MaxBody:  1 << 20,
+		MaxInUse: 16000,
+		InUse:    &budget,
+	}
 	if content, ok := b.Gather(10000); !ok || string(content) != half+half {
 		t.Errorf("%d bytes, %v", len(content), ok)
 	}

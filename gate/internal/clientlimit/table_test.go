@@ -66,18 +66,22 @@ func TestIdentify(t *testing.T) {
 		one, two *http.Request
 		same     bool
 	}{
-		"ports":              {"", from(a), from("[::ffff:192.0.2.1]:2"), true},
-		"addresses":          {"address", from(a), from(b), false},
-		"one IPv6 network":   {"", from("[2001:db8::1]:1"), from("[2001:db8::2]:1"), true},
-		"two IPv6 networks":  {"", from("[2001:db8::1]:1"), from("[2001:db8:0:1::1]:1"), false},
-		"untrusted sender":   {"", from(a), from(a, xff, "192.0.2.9"), true},
-		"trusted proxies":    {"", from(a), from(proxy, xff, "192.0.2.9, 192.0.2.1:55", xff, "10.0.0.2"), true},
-		"malformed hop":      {"", from(proxy), from(proxy, xff, "192.0.2.9, unknown"), true},
-		"forms of a key":     {"api-key", from(a, "Authorization", "bearer  k"), from(b, "X-Api-Key", "k"), true},
-		"keys":               {"api-key", from(a, "Authorization", "Bearer k"), from(a, "Authorization", "Bearer l"), false},
-		"no key":             {"api-key", from(a), from(b), false},
-		"header":             {"header:x-user", from(a, "X-User", "u"), from(b, "X-User", "u"), true},
-		"hosts":              {"header:Host", &http.Request{RemoteAddr: a, Host: "x"}, &http.Request{RemoteAddr: a, Host: "y"}, false},
+		"ports":             {"", from(a), from("[::ffff:192.0.2.1]:2"), true},
+		"addresses":         {"address", from(a), from(b), false},
+		"one IPv6 network":  {"", from("[2001:db8::1]:1"), from("[2001:db8::2]:1"), true},
+		"two IPv6 networks": {"", from("[2001:db8::1]:1"), from("[2001:db8:0:1::1]:1"), false},
+		"untrusted sender":  {"", from(a), from(a, xff, "192.0.2.9"), true},
+		"trusted proxies":   {"", from(a), from(proxy, xff, "192.0.2.9, 192.0.2.1:55", xff, "10.0.0.2"), true},
+		"malformed hop":     {"", from(proxy), from(proxy, xff, "192.0.2.9, unknown"), true},
+		"forms of a key":    {"api-key", from(a, "Authorization", "bearer  k"), from(b, "X-Api-Key", "k"), true},
+		"keys": {
+			"api-key", from(a, "Authorization", "Bearer k"), from(a, "Authorization", "Bearer l"), false,
+		},
+		"no key": {"api-key", from(a), from(b), false},
+		"header": {"header:x-user", from(a, "X-User", "u"), from(b, "X-User", "u"), true},
+		"hosts": {
+			"header:Host", &http.Request{RemoteAddr: a, Host: "x"}, &http.Request{RemoteAddr: a, Host: "y"}, false,
+		},
 		"address as a value": {"header:x-user", from(a), from(b, "X-User", "192.0.2.1"), false},
 	} {
 		limits := table(t, Config{Key: test.key, Trusted: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")}})
@@ -108,7 +112,15 @@ func TestTable_IsBoundedAndKeepsActiveClients(t *testing.T) {
 
 func TestNew_RefusesInvalidLimits(t *testing.T) {
 	for _, cfg := range []Config{
-		{Rate: "5"}, {Rate: "0/s"}, {Rate: "5/0s"}, {Rate: "5/week"}, {Rate: "x/s"}, {Burst: 1}, {Concurrent: -1}, {Key: "user"}, {Key: "header:"},
+		{Rate: "5"},
+		{Rate: "0/s"},
+		{Rate: "5/0s"},
+		{Rate: "5/week"},
+		{Rate: "x/s"},
+		{Burst: 1},
+		{Concurrent: -1},
+		{Key: "user"},
+		{Key: "header:"},
 	} {
 		if _, err := New(cfg); err == nil {
 			t.Errorf("%+v was accepted", cfg)

@@ -18,23 +18,49 @@ import (
 
 const abortChunks = `data: {"choices":[{"delta":{},"finish_reason":"abort"}]}` + "\n\ndata: [DONE]\n\n"
 
-// An aborted response is retried, or else ends in an error. In each body, END stands for the ending.
+// An aborted response is retried, or else ends in an error. In each body, END stands for the
+// ending.
 func TestAbort(t *testing.T) {
-	const messageEvents = `data: {"type":"content_block_start","index":0,"content_block":{"type":"tool_use"}}` + "\n\n" +
+	const messageEvents = `data: {"type":"content_block_start","index":0,"content_block":{"type":"tool_use"}}` +
+		"\n\n" +
 		`data: {"type":"message_delta","delta":{"stop_reason":END}}` + "\n\n" + `data: {"type":"message_stop"}` + "\n\n"
 	for _, c := range []struct{ kind, path, body, aborted, finished string }{
 		{"", gatetest.ChatPath, `{"choices":[{"finish_reason":END}]}`, `"abort"`, `"stop"`},
-		{"", gatetest.ChatPath, `{"object":"chat.completion","system_fingerprint":"fp_ollama","choices":[{"finish_reason":END}]}`, "null", `"stop"`},
+		{
+			"",
+			gatetest.ChatPath,
+			`{"object":"chat.completion","system_fingerprint":"fp_ollama","choices":[{"finish_reason":END}]}`,
+			"null",
+			`"stop"`,
+		},
 		{"", gatetest.ChatPath, gatetest.ToolChunk + "END", abortChunks, gatetest.LastChunks},
 		{"", "/generate", `[{"text":"a"},{"meta_info":{"finish_reason":{"type":END}}}]`, `"abort"`, `"stop"`},
 		{"", "/api/chat", `{"created_at":"","done":END}`, "false", "true"},
-		{"", "/v1/messages", `{"type":"message","role":"assistant","usage":{},"stop_reason":END}`, "null", `"end_turn"`},
+		{
+			"",
+			"/v1/messages",
+			`{"type":"message","role":"assistant","usage":{},"stop_reason":END}`,
+			"null",
+			`"end_turn"`,
+		},
 		{"", "/v1/messages", messageEvents, "null", `"tool_use"`},
 		{"", "/v1/responses", `{"object":"response","status":END}`, `"cancelled"`, `"completed"`},
-		{"", "/v1/responses", `{"object":"response","status":END}`, `"failed","error":{"code":"server_error"}`, `"completed"`},
+		{
+			"",
+			"/v1/responses",
+			`{"object":"response","status":END}`,
+			`"failed","error":{"code":"server_error"}`,
+			`"completed"`,
+		},
 		{"sglang", "/v1/messages", strings.Replace(messageEvents, "tool_use", "text", 1), `"end_turn"`, `"end_turn"`},
 		{"vllm", "/v1/responses", `{"object":"response","status":END}`, `"completed"`, `"completed"`},
-		{"vllm", "/v1/responses", `data: {"type":"response.completed","response":{"status":END}}` + "\n\n", `"completed"`, `"completed"`},
+		{
+			"vllm",
+			"/v1/responses",
+			`data: {"type":"response.completed","response":{"status":END}}` + "\n\n",
+			`"completed"`,
+			`"completed"`,
+		},
 	} {
 		for _, mode := range []resume.Mode{resume.Always, resume.Never} {
 			t.Run(fmt.Sprint(c.kind, c.path, " ", mode), func(t *testing.T) {
@@ -45,8 +71,11 @@ func TestAbort(t *testing.T) {
 						if r.Header.Get("Accept-Encoding") != "" {
 							t.Error("SGLang would compress its metrics")
 						}
-						fmt.Fprintf(w, "vllm:request_success_total{finished_reason=\"abort\"} %[1]d\nsglang:num_aborted_requests_total %[1]d\n"+
-							"sglang:request_time_per_output_token_seconds_count %d\n", min(calls.Load(), 1), max(calls.Load(), 1))
+						fmt.Fprintf(w, "vllm:request_success_total{finished_reason=\"abort\"} %[1]d\n"+
+							"sglang:num_aborted_requests_total %[1]d\n"+
+							"sglang:request_time_per_output_token_seconds_count %d\n",
+							min(calls.Load(), 1),
+							max(calls.Load(), 1))
 					})
 					mux.HandleFunc(c.path, func(w http.ResponseWriter, r *http.Request) {
 						body := strings.Replace(c.body, "END", c.finished, 1)
@@ -61,9 +90,21 @@ func TestAbort(t *testing.T) {
 						_, _ = io.WriteString(w, body)
 					})
 					w.Serve(w.Add("n1", mux, func(cfg *gate.Config) { cfg.Instances[0].Kind = c.kind }), 7)
-					_, got, err := gatetest.TryAsk(t, w.Add("n2", nil, gatetest.InferenceGroup, gatetest.WithResume(mode)), "POST", c.path, `{"messages":[],"input":""}`, "Accept-Encoding", "gzip")
-					if mode == resume.Always && (err != nil || calls.Load() != 2 || got != strings.Replace(c.body, "END", c.finished, 1)) ||
-						mode == resume.Never && (calls.Load() != 1 || !strings.Contains(got, "the model server aborted the request") || strings.Contains(got, strings.Replace(c.body, "END", c.aborted, 1))) {
+					_, got, err := gatetest.TryAsk(
+						t,
+						w.Add("n2", nil, gatetest.InferenceGroup, gatetest.WithResume(mode)),
+						"POST",
+						c.path,
+						`{"messages":[],"input":""}`,
+						"Accept-Encoding",
+						"gzip",
+					)
+					if mode == resume.Always &&
+						(err != nil || calls.Load() != 2 || got != strings.Replace(c.body, "END", c.finished, 1)) ||
+						mode == resume.Never &&
+							(calls.Load() != 1 ||
+								!strings.Contains(got, "the model server aborted the request") ||
+								strings.Contains(got, strings.Replace(c.body, "END", c.aborted, 1))) {
 						t.Errorf("%d calls, %v after %s", calls.Load(), err, got)
 					}
 				})
@@ -78,7 +119,11 @@ func TestAbort_OtherPaths(t *testing.T) {
 		for _, c := range []struct{ path, contentType, body string }{
 			{"/invocations", "application/json", `{"choices":[{"finish_reason":"abort"}]}`},
 			{"/invocations", "text/event-stream", abortChunks},
-			{"/vertex_generate", "application/json", `{"predictions":[{"meta_info":{"finish_reason":{"type":"abort"}}}]}`},
+			{
+				"/vertex_generate",
+				"application/json",
+				`{"predictions":[{"meta_info":{"finish_reason":{"type":"abort"}}}]}`,
+			},
 		} {
 			w := gatetest.NewWorld(t)
 			n := w.Add("n1", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -96,7 +141,8 @@ func TestAbort_OtherPaths(t *testing.T) {
 	})
 }
 
-// A paused vLLM is healthy by /health. It must not use up the attempts of the streams that it aborted.
+// A paused vLLM is healthy by /health. It must not use up the attempts of the streams that it
+// aborted.
 func TestAbort_PausedServer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var calls, checks atomic.Int64
@@ -133,8 +179,11 @@ func TestAbort_ServersOwnError(t *testing.T) {
 				gatetest.Respond(w, r, "text/event-stream", gatetest.ToolChunk+own)
 			})
 			w.Serve(w.Add("n1", mux), 7)
-			_, got, _ := gatetest.TryAsk(t, w.Add("n2", nil, gatetest.InferenceGroup), "POST", gatetest.ChatPath, `{"messages":[]}`)
-			if (got == gatetest.ToolChunk+own) != (health == http.StatusOK) || !strings.Contains(got, "the parser failed") || strings.Contains(got, "was lost") {
+			_, got, _ := gatetest.TryAsk(t, w.Add("n2", nil, gatetest.InferenceGroup), "POST", gatetest.ChatPath,
+				`{"messages":[]}`)
+			if (got == gatetest.ToolChunk+own) != (health == http.StatusOK) ||
+				!strings.Contains(got, "the parser failed") ||
+				strings.Contains(got, "was lost") {
 				t.Errorf("with health %d: %s", health, got)
 			}
 		}

@@ -64,9 +64,12 @@ func TestFit_ServersDiffer(t *testing.T) {
 			{"typo", "", "no such model", 0, 404},
 		} {
 			for i := range 8 {
-				res, text := gatetest.Ask(t, nodes[0], "POST", gatetest.ChatPath, chatWith(c.model, i)+strings.Repeat(" ", c.padding))
+				res, text := gatetest.Ask(t, nodes[0], "POST", gatetest.ChatPath,
+					chatWith(c.model, i)+strings.Repeat(" ", c.padding))
 				server := res.Header.Get(protocol.HeaderServer)
-				if res.StatusCode != c.status || c.server != "" && server != c.server || !strings.Contains(text, c.text) {
+				if res.StatusCode != c.status ||
+					c.server != "" && server != c.server ||
+					!strings.Contains(text, c.text) {
 					t.Fatalf("%+v: %d %q from %s", c, res.StatusCode, text, server)
 				}
 			}
@@ -75,7 +78,10 @@ func TestFit_ServersDiffer(t *testing.T) {
 			}
 		}
 		got := strings.Join(nodes[0].Gate.Warnings(), "\n")
-		for _, want := range []string{`model "listed" on only 1 of its 3 servers (n2)`, "a context length of 1000 on only 1 of its 3 servers (n3)"} {
+		for _, want := range []string{
+			`model "listed" on only 1 of its 3 servers (n2)`,
+			"a context length of 1000 on only 1 of its 3 servers (n3)",
+		} {
 			if !strings.Contains(got, want) {
 				t.Errorf("the warnings lack %q: %s", want, got)
 			}
@@ -170,7 +176,13 @@ func TestFit_AStreamContinuesOnItsOwnVersion(t *testing.T) {
 		w.Add("n3", gatetest.NewHalfway(t, 0), spill, upgraded("n2"))
 		w.Serve(old, 7)
 		gatetest.UntilReports(t, old, 3, func(balance.Server) bool { return true })
-		got, err := gatetest.Interrupted(t, old, gatetest.TextPath, gatetest.Completion(gatetest.TextPath, `,"temperature":0`), func() { close(first.Die) })
+		got, err := gatetest.Interrupted(
+			t,
+			old,
+			gatetest.TextPath,
+			gatetest.Completion(gatetest.TextPath, `,"temperature":0`),
+			func() { close(first.Die) },
+		)
 		if err != nil || !strings.Contains(got, "[DONE]") {
 			t.Errorf("%v after %q", err, got)
 		}

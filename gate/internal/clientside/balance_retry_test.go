@@ -28,16 +28,23 @@ func TestBalance_AHealthyServersErrorIsTriedOnceElsewhere(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				var failures atomic.Int64
-				nodes := gatetest.NewPool(t, gate.BalanceSpread, func(id string, w http.ResponseWriter, r *http.Request) {
-					if r.URL.Path == gatetest.ChatPath && strings.Contains(c.broken, id) {
-						failures.Add(1)
-						http.Error(w, "its own words", c.status)
-					}
-				})
+				nodes := gatetest.NewPool(
+					t,
+					gate.BalanceSpread,
+					func(id string, w http.ResponseWriter, r *http.Request) {
+						if r.URL.Path == gatetest.ChatPath && strings.Contains(c.broken, id) {
+							failures.Add(1)
+							http.Error(w, "its own words", c.status)
+						}
+					},
+				)
 				const requests = 12
 				for i := range requests {
-					res, text := gatetest.Ask(t, nodes[0], "POST", gatetest.ChatPath, fmt.Sprintf(`{"messages":[{"role":"user","content":"%d"}]}`, i))
-					if res.StatusCode != c.want || c.want != 200 && text != "its own words\n" || res.Header.Get(protocol.HeaderShouldRetry) != "" {
+					res, text := gatetest.Ask(t, nodes[0], "POST", gatetest.ChatPath,
+						fmt.Sprintf(`{"messages":[{"role":"user","content":"%d"}]}`, i))
+					if res.StatusCode != c.want ||
+						c.want != 200 && text != "its own words\n" ||
+						res.Header.Get(protocol.HeaderShouldRetry) != "" {
 						t.Fatalf("%d %v %s", res.StatusCode, res.Header, text)
 					}
 				}
@@ -67,7 +74,13 @@ func TestBalance_AContinuationLeavesAServerThatOnlyReturnsErrors(t *testing.T) {
 		w.Add("n3", gatetest.NewHalfway(t, 0), spill)
 		w.Serve(entry, 7)
 		gatetest.Until(t, gatetest.Equals("servers", func() int64 { return int64(len(entry.Pool())) }, 3))
-		got, err := gatetest.Interrupted(t, entry, gatetest.TextPath, gatetest.Completion(gatetest.TextPath, `,"temperature":0`), func() { close(first.Die) })
+		got, err := gatetest.Interrupted(
+			t,
+			entry,
+			gatetest.TextPath,
+			gatetest.Completion(gatetest.TextPath, `,"temperature":0`),
+			func() { close(first.Die) },
+		)
 		if err != nil || !strings.Contains(got, "[DONE]") {
 			t.Errorf("%v after %q", err, got)
 		}

@@ -20,7 +20,15 @@ import (
 
 func serverOf(t *testing.T, n *gatetest.Node, conversation int) string {
 	t.Helper()
-	res, text := gatetest.Ask(t, n, "POST", gatetest.ChatPath, fmt.Sprintf(`{"messages":[{"role":"user","content":"%d %s"}]}`, conversation, strings.Repeat("x", 3000)), "X-Api-Key", "k1")
+	res, text := gatetest.Ask(
+		t,
+		n,
+		"POST",
+		gatetest.ChatPath,
+		fmt.Sprintf(`{"messages":[{"role":"user","content":"%d %s"}]}`, conversation, strings.Repeat("x", 3000)),
+		"X-Api-Key",
+		"k1",
+	)
 	if res.StatusCode != http.StatusOK {
 		t.Fatal(res.Status, text)
 	}
@@ -40,7 +48,13 @@ func TestBalance_Spread(t *testing.T) {
 		if len(used) != 3 {
 			t.Errorf("servers: %v", homes)
 		}
-		for request, balanced := range map[string]bool{`/v1/responses {"store":false}`: true, "/v1/responses {}": true, `/v1/responses {"previous_response_id":"a"}`: false, "/sleep {}": false, `/v2/models/m/infer {"sequence_id":1}`: false} {
+		for request, balanced := range map[string]bool{
+			`/v1/responses {"store":false}`:              true,
+			"/v1/responses {}":                           true,
+			`/v1/responses {"previous_response_id":"a"}`: false,
+			"/sleep {}":                            false,
+			`/v2/models/m/infer {"sequence_id":1}`: false,
+		} {
 			path, body, _ := strings.Cut(request, " ")
 			res, _ := gatetest.Ask(t, nodes[1], "POST", path, body)
 			if (res.Header.Get(protocol.HeaderEpoch) != "7") != balanced {
@@ -115,13 +129,19 @@ func TestBalance_ResponsesStayOnAPrimaryThatMayStoreThem(t *testing.T) {
 	for name, storeOff := range map[string]bool{"vllm": true, "vllm with its store": false, "sglang": false} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				nodes := gatetest.NewPool(t, gate.BalanceSpread, func(_ string, w http.ResponseWriter, r *http.Request) {
-					if body, _ := io.ReadAll(r.Body); storeOff && strings.Contains(string(body), `"background":true`) {
-						http.Error(w, "set `VLLM_ENABLE_RESPONSES_API_STORE=1`", http.StatusBadRequest)
-					} else if strings.Contains(string(body), "previous_response_id") {
-						http.NotFound(w, r)
-					}
-				}, func(c *gate.Config) { c.Instances[0].Kind, c.Instances[0].Capacity = strings.Fields(name)[0], 2 })
+				nodes := gatetest.NewPool(
+					t,
+					gate.BalanceSpread,
+					func(_ string, w http.ResponseWriter, r *http.Request) {
+						if body, _ := io.ReadAll(r.Body); storeOff &&
+							strings.Contains(string(body), `"background":true`) {
+							http.Error(w, "set `VLLM_ENABLE_RESPONSES_API_STORE=1`", http.StatusBadRequest)
+						} else if strings.Contains(string(body), "previous_response_id") {
+							http.NotFound(w, r)
+						}
+					},
+					func(c *gate.Config) { c.Instances[0].Kind, c.Instances[0].Capacity = strings.Fields(name)[0], 2 },
+				)
 				gatetest.Until(t, func() error {
 					if r := nodes[0].Server().Report(); r.StoresNothing != storeOff {
 						return fmt.Errorf("the report is %+v", r)

@@ -49,25 +49,30 @@ func reasoningServer(w http.ResponseWriter, r *http.Request) {
 	case r.URL.Path == gatetest.ChatPath && prompt == "Q:<t>One two</t>":
 		gatetest.Respond(w, r, "text/event-stream", gatetest.TextChunk+gatetest.LastChunks)
 	case r.URL.Path == "/v1/messages":
-		gatetest.Respond(w, r, "text/event-stream", `data: {"type":"content_block_start","index":0,"content_block":{"type":"thinking"}}`+"\n\n"+
-			`data: {"type":"content_block_delta","index":0,"delta":{"type":"thinking_delta","thinking":"One"}}`+"\n\n")
+		gatetest.Respond(w, r, "text/event-stream",
+			`data: {"type":"content_block_start","index":0,"content_block":{"type":"thinking"}}`+"\n\n"+
+				`data: {"type":"content_block_delta","index":0,"delta":{"type":"thinking_delta","thinking":"One"}}`+
+				"\n\n")
 	default:
 		http.NotFound(w, r)
 	}
 }
 
-// A Messages stream that is cut in its reasoning goes on in two requests to other paths, which count as one resumption.
+// A Messages stream that is cut in its reasoning goes on in two requests to other paths, which
+// count as one resumption.
 func TestResume_Detour(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := gatetest.NewWorld(t)
 		primary := w.Add("n1", http.HandlerFunc(reasoningServer), gatetest.InferenceGroup)
 		w.Serve(primary, 7)
 		for _, entry := range []*gatetest.Node{primary, w.Add("n2", nil, gatetest.InferenceGroup)} {
-			_, got, err := gatetest.TryAsk(t, entry, "POST", "/v1/messages", `{"stream":true,"messages":[{"role":"user","content":"Q"}]}`)
+			_, got, err := gatetest.TryAsk(t, entry, "POST", "/v1/messages",
+				`{"stream":true,"messages":[{"role":"user","content":"Q"}]}`)
 			output := ""
 			for line := range strings.Lines(got) {
 				delta := gjson.Get(strings.TrimPrefix(line, "data: "), "delta")
-				output += delta.Get("thinking").Str + strings.ToUpper(delta.Get("text").Str) + delta.Get("stop_reason").Str
+				output += delta.Get("thinking").Str + strings.ToUpper(delta.Get("text").Str) +
+					delta.Get("stop_reason").Str
 			}
 			if metrics := resumes(entry); err != nil || output != "One two WORDend_turn" || metrics != "resumed 1" {
 				t.Errorf("%v and the metrics %q after %s", err, metrics, got)
@@ -76,7 +81,8 @@ func TestResume_Detour(t *testing.T) {
 	})
 }
 
-// If a conversion would change the prompt, always finds out before it delivers text, and logs why it buffers.
+// If a conversion would change the prompt, always finds out before it delivers text, and logs why
+// it buffers.
 func TestResume_OtherPromptIsBuffered(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log, err := os.Create(filepath.Join(t.TempDir(), "log"))
@@ -87,7 +93,9 @@ func TestResume_OtherPromptIsBuffered(t *testing.T) {
 		var calls atomic.Int64
 		mux, w := http.NewServeMux(), gatetest.NewWorld(t)
 		mux.HandleFunc("/", reasoningServer)
-		mux.HandleFunc("/v1/messages/count_tokens", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, `{"input_tokens":50}`) })
+		mux.HandleFunc("/v1/messages/count_tokens", func(w http.ResponseWriter, _ *http.Request) {
+			fmt.Fprint(w, `{"input_tokens":50}`)
+		})
 		mux.HandleFunc("/v1/messages", func(w http.ResponseWriter, r *http.Request) {
 			events := `data: {"type":"content_block_start","index":0,"content_block":{"type":"text"}}` + "\n\n" +
 				`data: {"type":"content_block_delta","index":0,"delta":{"type":"text_delta","text":"One"}}` + "\n\n"
@@ -101,7 +109,8 @@ func TestResume_OtherPromptIsBuffered(t *testing.T) {
 		})
 		w.Serve(primary, 7)
 		gatetest.Until(t, func() error { // the first streams end before the checks do
-			_, got, err := gatetest.TryAsk(t, primary, "POST", "/v1/messages", `{"stream":true,"messages":[{"role":"user","content":"Q"}]}`)
+			_, got, err := gatetest.TryAsk(t, primary, "POST", "/v1/messages",
+				`{"stream":true,"messages":[{"role":"user","content":"Q"}]}`)
 			if err != nil || strings.Count(got, "One") != 1 || !strings.Contains(got, "message_stop") {
 				t.Fatalf("%v after %s", err, got)
 			}
@@ -118,7 +127,8 @@ func TestResume_OtherPromptIsBuffered(t *testing.T) {
 func TestResume_Choices(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		chunk := func(index int, text, reason string) string {
-			return fmt.Sprintf(`data: {"choices":[{"index":%d,"text":%q,"finish_reason":%q}]}`+"\n\n", index, text, reason)
+			return fmt.Sprintf(`data: {"choices":[{"index":%d,"text":%q,"finish_reason":%q}]}`+"\n\n",
+				index, text, reason)
 		}
 		const done = "data: [DONE]\n\n"
 		first, rest := "", ""
@@ -130,13 +140,18 @@ func TestResume_Choices(t *testing.T) {
 			if body, _ := io.ReadAll(r.Body); gjson.GetBytes(body, "n").Int() > 1 {
 				gatetest.Respond(w, r, "text/event-stream", first)
 			} else {
-				gatetest.Respond(w, r, "text/event-stream", chunk(0, " after "+gjson.GetBytes(body, "prompt").Str, "stop")+done)
+				gatetest.Respond(w, r, "text/event-stream",
+					chunk(0, " after "+gjson.GetBytes(body, "prompt").Str, "stop")+done)
 			}
 		}), gatetest.InferenceGroup), 7)
 		entry := w.Add("n2", nil, gatetest.InferenceGroup)
-		_, got, err := gatetest.TryAsk(t, entry, "POST", gatetest.TextPath, `{"stream":true,"prompt":"Q","max_tokens":9,"n":4}`)
+		_, got, err := gatetest.TryAsk(t, entry, "POST", gatetest.TextPath,
+			`{"stream":true,"prompt":"Q","max_tokens":9,"n":4}`)
 		metrics := resumes(entry)
-		if err != nil || strings.ReplaceAll(got, `data: {"choices":[{"index":0,"text":"","finish_reason":null}]}`+"\n\n", "") != first+rest+done || metrics != "resumed 1" {
+		if err != nil ||
+			strings.ReplaceAll(got, `data: {"choices":[{"index":0,"text":"","finish_reason":null}]}`+"\n\n",
+				"") != first+rest+done ||
+			metrics != "resumed 1" {
 			t.Errorf("%v and the metrics %q after %s", err, metrics, got)
 		}
 	})

@@ -34,7 +34,9 @@ func fallBackTo(targets ...string) func(*gate.Config) {
 func wantFallback(t *testing.T, n *gatetest.Node, kind, server string) {
 	t.Helper()
 	res, text := gatetest.Ask(t, n, "POST", gatetest.ChatPath, "{}")
-	if res.Header.Get(protocol.HeaderFallback) != kind || res.Header.Get(protocol.HeaderEpoch) != "" || text != server+" epoch= group=default {}" {
+	if res.Header.Get(protocol.HeaderFallback) != kind ||
+		res.Header.Get(protocol.HeaderEpoch) != "" ||
+		text != server+" epoch= group=default {}" {
 		t.Errorf("got %q with %v, want %s as %s", text, res.Header, server, kind)
 	}
 }
@@ -42,7 +44,11 @@ func wantFallback(t *testing.T, n *gatetest.Node, kind, server string) {
 func TestFallback_StandbyServesWhileThePrimaryRefusesConnections(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := gatetest.NewWorld(t)
-		n1, n2 := w.Add("n1", gatetest.Tell("n1", nil), fallBackTo(gate.FallbackStandby)), w.Add("n2", gatetest.Tell("n2", nil), fallBackTo(gate.FallbackStandby))
+		n1, n2 := w.Add(
+			"n1",
+			gatetest.Tell("n1", nil),
+			fallBackTo(gate.FallbackStandby),
+		), w.Add("n2", gatetest.Tell("n2", nil), fallBackTo(gate.FallbackStandby))
 		n3, dead := w.Add("n3", nil, fallBackTo(gate.FallbackStandby)), w.Add("dead", gatetest.Echo)
 		w.Serve(n1, 7)
 		w.SetStandbys("dead", "n2")
@@ -69,12 +75,22 @@ func TestFallback_IsOnlyForStatelessRequestsOnItsRoute(t *testing.T) {
 		var available atomic.Bool
 		w := gatetest.NewWorld(t)
 		w.Add("n2", gatetest.Tell("n2", &calls), func(c *gate.Config) { c.Instances[0].Available = available.Load })
-		entry := w.Add("n3", nil, fallBackTo(gate.FallbackStandby), gatetest.ShortHold, func(c *gate.Config) { c.Routes = []gate.Route{{Path: "/fenced", StripPath: true}} })
+		entry := w.Add("n3", nil, fallBackTo(gate.FallbackStandby), gatetest.ShortHold, func(c *gate.Config) {
+			c.Routes = []gate.Route{{Path: "/fenced", StripPath: true}}
+		})
 		w.SetStandbys("n2")
 		gatetest.Ask(t, entry, "POST", gatetest.ChatPath, "{}") // the standby is being fenced
 		available.Store(true)
 		for _, path := range []string{"/sleep", "/v1/responses", "/fenced" + gatetest.ChatPath} {
-			res, _ := gatetest.Ask(t, entry, "POST", path, `{"previous_response_id":"r"}`, protocol.HeaderFallback, gate.FallbackStandby)
+			res, _ := gatetest.Ask(
+				t,
+				entry,
+				"POST",
+				path,
+				`{"previous_response_id":"r"}`,
+				protocol.HeaderFallback,
+				gate.FallbackStandby,
+			)
 			if res.StatusCode != http.StatusServiceUnavailable {
 				t.Errorf("%s: %s", path, res.Status)
 			}
@@ -91,7 +107,9 @@ func TestFallback_LocalServesOnlyWithoutAQuorum(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var lost atomic.Bool
 		w := gatetest.NewWorld(t)
-		n := w.Add("n1", gatetest.Tell("n1", nil), fallBackTo(gate.FallbackLocal), func(c *gate.Config) { c.Quorum = func() bool { return !lost.Load() } })
+		n := w.Add("n1", gatetest.Tell("n1", nil), fallBackTo(gate.FallbackLocal), func(c *gate.Config) {
+			c.Quorum = func() bool { return !lost.Load() }
+		})
 		done := make(chan struct{})
 		go func() {
 			defer close(done)
@@ -108,10 +126,17 @@ func TestFallback_LocalServesOnlyWithoutAQuorum(t *testing.T) {
 	})
 }
 
-// A load balancer that got no answer would stop sending requests to the only gate that still serves.
+// A load balancer that got no answer would stop sending requests to the only gate that still
+// serves.
 func TestFallback_AnswersHealthChecksWithoutAQuorum(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		n := gatetest.NewWorld(t).Add("n1", gatetest.Tell("n1", nil), fallBackTo(gate.FallbackLocal), gatetest.ShortHold, func(c *gate.Config) { c.Quorum = func() bool { return false } })
+		n := gatetest.NewWorld(t).Add(
+			"n1",
+			gatetest.Tell("n1", nil),
+			fallBackTo(gate.FallbackLocal),
+			gatetest.ShortHold,
+			func(c *gate.Config) { c.Quorum = func() bool { return false } },
+		)
 		for method, path := range map[string]string{"GET": "/health", "HEAD": "/"} {
 			res, _ := gatetest.Ask(t, n, method, path, "")
 			if res.StatusCode != http.StatusOK || res.Header.Get(protocol.HeaderFallback) != gate.FallbackLocal {
@@ -129,7 +154,9 @@ func TestFallback_RequestsLeaveAHungPrimaryWhenItsRenewalIsOverdue(t *testing.T)
 			close(arrived)
 			<-r.Context().Done()
 		}))
-		n2 := w.Add("n2", gatetest.Tell("n2", nil), fallBackTo(gate.FallbackStandby), func(c *gate.Config) { gatetest.SetProbeTimeout(c, 0) })
+		n2 := w.Add("n2", gatetest.Tell("n2", nil), fallBackTo(gate.FallbackStandby), func(c *gate.Config) {
+			gatetest.SetProbeTimeout(c, 0)
+		})
 		w.Serve(n1, 7)
 		w.SetStandbys("n2")
 		go func() {
@@ -204,17 +231,43 @@ func TestFallback_TheURLGetsNothingOfTheClientButItsRequest(t *testing.T) {
 			body, _ := io.ReadAll(r.Body)
 			w.Header().Set("Set-Cookie", "account")
 			w.Header().Set(protocol.HeaderEpoch, "9")
-			fmt.Fprintf(w, "%s %s %s %s", r.RequestURI, slices.Sorted(maps.Keys(r.Header)), r.Header["Authorization"], body)
+			fmt.Fprintf(w, "%s %s %s %s",
+				r.RequestURI, slices.Sorted(maps.Keys(r.Header)), r.Header["Authorization"], body)
 		}))
 		defer remote.Close()
 		n := gatetest.NewWorld(t).Add("n1", nil, gatetest.ShortHold, func(c *gate.Config) {
-			c.Fallback = &gate.Fallback{Targets: []string{gate.FallbackStandby, remote.URL + "/base/v1/"}, Model: "big", Authorization: func() string { return "Bearer ours" }}
+			c.Fallback = &gate.Fallback{
+				Targets:       []string{gate.FallbackStandby, remote.URL + "/base/v1/"},
+				Model:         "big",
+				Authorization: func() string { return "Bearer ours" },
+			}
 		})
 		for _, prompt := range []string{"a", strings.Repeat("a", 100<<10)} {
-			res, text := gatetest.Ask(t, n, "POST", gatetest.TextPath+"?key=secret", `{"model":"small","prompt":"`+prompt+`"}`, "Content-Type", "application/json",
-				"Authorization", "Bearer secret", "X-Api-Key", "secret", "Cookie", "secret", "X-Custom", "secret", protocol.HeaderGroup, "default")
-			want := `/base/v1/completions [Authorization Content-Length Content-Type User-Agent Via] [Bearer ours] {"model":"big","prompt":"` + prompt + `"}`
-			if text != want || res.Header.Get(protocol.HeaderFallback) != exchange.FallbackURL || res.Header.Get(protocol.HeaderEpoch)+res.Header.Get("Set-Cookie") != "" {
+			res, text := gatetest.Ask(
+				t,
+				n,
+				"POST",
+				gatetest.TextPath+"?key=secret",
+				`{"model":"small","prompt":"`+prompt+`"}`,
+				"Content-Type",
+				"application/json",
+				"Authorization",
+				"Bearer secret",
+				"X-Api-Key",
+				"secret",
+				"Cookie",
+				"secret",
+				"X-Custom",
+				"secret",
+				protocol.HeaderGroup,
+				"default",
+			)
+			want := `/base/v1/completions [Authorization Content-Length Content-Type User-Agent Via] [Bearer ours] ` +
+				`{"model":"big","prompt":"` +
+				prompt + `"}`
+			if text != want ||
+				res.Header.Get(protocol.HeaderFallback) != exchange.FallbackURL ||
+				res.Header.Get(protocol.HeaderEpoch)+res.Header.Get("Set-Cookie") != "" {
 				t.Errorf("%.200s with %v", text, res.Header)
 			}
 		}
@@ -249,7 +302,8 @@ func TestFallback_CountersStartAtZero(t *testing.T) {
 		samples := metrictest.Scrape(t, n.Gate.Collectors()...)
 		for _, target := range []string{gate.FallbackLocal, exchange.FallbackURL} {
 			for _, result := range []string{"served", "failed"} {
-				series := fmt.Sprintf(`hastate_gate_fallbacks_total{group="default",result=%q,target=%q}`, result, target)
+				series := fmt.Sprintf(`hastate_gate_fallbacks_total{group="default",result=%q,target=%q}`,
+					result, target)
 				metrictest.Expect(t, samples, map[string]float64{series: 0})
 			}
 		}
@@ -261,9 +315,18 @@ func TestFallback_NoVectorsFromAnotherModel(t *testing.T) {
 		provider := gatetest.NewServer(t, gatetest.Echo)
 		defer provider.Close()
 		n := gatetest.NewWorld(t).Add("n1", nil, func(c *gate.Config) {
-			c.Fallback, c.Limits.HoldTime = &gate.Fallback{Targets: []string{provider.URL}, Model: "other"}, 50*time.Millisecond
+			c.Fallback, c.Limits.HoldTime = &gate.Fallback{
+				Targets: []string{provider.URL},
+				Model:   "other",
+			}, 50*time.Millisecond
 		})
-		for path, want := range map[string]int{gatetest.ChatPath: 200, "/v1/embeddings": 503, "/api/embed": 503, "/v1/rerank": 503, "/score": 503} {
+		for path, want := range map[string]int{
+			gatetest.ChatPath: 200,
+			"/v1/embeddings":  503,
+			"/api/embed":      503,
+			"/v1/rerank":      503,
+			"/score":          503,
+		} {
 			if res, _ := gatetest.Ask(t, n, "POST", path, "{}"); res.StatusCode != want {
 				t.Errorf("%s: %d, want %d", path, res.StatusCode, want)
 			}

@@ -54,7 +54,10 @@ func TestForward_ClientHasLeft(t *testing.T) {
 
 // A free connection to a gate is older than what is known of that now.
 func TestForward_ChangedPeer(t *testing.T) {
-	for name, peer := range map[string]gate.Peer{"unknown": {}, "with TLS": {Address: "127.0.0.1:1", Certificate: "a"}} {
+	for name, peer := range map[string]gate.Peer{
+		"unknown":  {},
+		"with TLS": {Address: "127.0.0.1:1", Certificate: "a"},
+	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				var calls atomic.Int64
@@ -92,12 +95,17 @@ func TestPeer_WrongGateIsRedialed(t *testing.T) {
 			t.Run(fmt.Sprint(c, release), func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
 					// Release 0.1.0 refuses the pass and keeps the connection.
-					old := gatetest.NewUnstartedServer(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-						_, _ = io.Copy(io.Discard, r.Body)
-						w.Header().Set(protocol.HeaderOutcome, protocol.OutcomeNotStarted)
-						w.Header().Set(protocol.HeaderReason, "node n3 does not know this gate: it was restarted, or the request is not from a cluster member")
-						w.WriteHeader(http.StatusServiceUnavailable)
-					}))
+					old := gatetest.NewUnstartedServer(
+						t,
+						http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+							_, _ = io.Copy(io.Discard, r.Body)
+							w.Header().Set(protocol.HeaderOutcome, protocol.OutcomeNotStarted)
+							w.Header().Set(protocol.HeaderReason,
+								"node n3 does not know this gate: "+
+									"it was restarted, or the request is not from a cluster member")
+							w.WriteHeader(http.StatusServiceUnavailable)
+						}),
+					)
 					old.Config.Protocols = new(http.Protocols)
 					old.Config.Protocols.SetHTTP1(true)
 					old.Config.Protocols.SetUnencryptedHTTP2(true)
@@ -116,7 +124,8 @@ func TestPeer_WrongGateIsRedialed(t *testing.T) {
 						gatetest.Until(t, gatetest.Equals("held", entry.Held, 1))
 						w.SetPeers(nil)
 					})
-					res, err := gatetest.H2CClient(t).Post("http://"+entry.Address, c.kind, strings.NewReader(strings.Repeat("x", c.size)))
+					res, err := gatetest.H2CClient(t).Post("http://"+entry.Address, c.kind,
+						strings.NewReader(strings.Repeat("x", c.size)))
 					if err != nil {
 						t.Fatal(err)
 					}

@@ -57,12 +57,16 @@ func TestStory_OneIDIsInEachAttemptAndInTheLog(t *testing.T) {
 					_ = http.NewResponseController(w).Flush()
 					ids <- r.Header.Get(protocol.HeaderRequestID)
 					if len(ids) <= c.failures {
-						fmt.Fprint(w, `data: {"error":{"message":"EngineCore encountered an issue: secret","type":"InternalServerError","code":500}}`+"\n\n")
+						fmt.Fprint(w,
+							`data: {"error":{"message":"EngineCore encountered an issue: `+
+								`secret","type":"InternalServerError","code":500}}`+
+								"\n\n")
 					} else {
 						fmt.Fprint(w, gatetest.LastChunks)
 					}
 				}, func(c *gate.Config) { c.Logger = slog.New(slog.NewTextHandler(log, nil)) })
-				res, text, _ := gatetest.TryAsk(t, nodes[2], "POST", gatetest.ChatPath, `{"stream":true,"messages":[{"role":"user","content":"secret"}]}`)
+				res, text, _ := gatetest.TryAsk(t, nodes[2], "POST", gatetest.ChatPath,
+					`{"stream":true,"messages":[{"role":"user","content":"secret"}]}`)
 				gatetest.Until(t, gatetest.Equals("requests", nodes[2].Requests, 0))
 				id, got := res.Header.Get(protocol.HeaderPublicID), log.String()
 				for len(ids) > 0 {
@@ -134,11 +138,14 @@ func TestStory_LeavesOutAServersMessage(t *testing.T) {
 				return
 			}
 			w.Header().Set("Content-Type", "text/event-stream")
-			fmt.Fprint(w, `data: {"id":"a","created":1,"choices":[{"index":0,"delta":{"content":"Hello"},"finish_reason":null}]}`+"\n\n")
+			fmt.Fprint(w,
+				`data: {"id":"a","created":1,"choices":[{"index":0,"delta":{"content":"Hello"},"finish_reason":null}]}`+
+					"\n\n")
 			_ = http.NewResponseController(w).Flush()
 			panic(http.ErrAbortHandler)
 		}, func(c *gate.Config) { c.Logger, c.Resume = slog.New(slog.NewTextHandler(log, nil)), resume.Same })
-		_, _, _ = gatetest.TryAsk(t, nodes[2], "POST", gatetest.ChatPath, `{"stream":true,"temperature":0,"messages":[{"role":"user","content":"secret"}]}`)
+		_, _, _ = gatetest.TryAsk(t, nodes[2], "POST", gatetest.ChatPath,
+			`{"stream":true,"temperature":0,"messages":[{"role":"user","content":"secret"}]}`)
 		gatetest.Until(t, gatetest.Equals("requests", nodes[2].Requests, 0))
 		got := log.String()
 		if strings.Contains(got, "secret") || !strings.Contains(got, ": the next server responded with status 422 (") {

@@ -56,10 +56,13 @@ func TestHold_UntilSomebodyServes(t *testing.T) {
 func TestHold_NoSuchGroup(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := gatetest.NewWorld(t)
-		n := w.Add("n1", nil, func(c *gate.Config) { c.Group, c.Limits = "chatt", gate.Limits{HoldTime: time.Millisecond} })
+		n := w.Add("n1", nil, func(c *gate.Config) {
+			c.Group, c.Limits = "chatt", gate.Limits{HoldTime: time.Millisecond}
+		})
 		w.See("n1", gate.Primary{})
 		res, text := gatetest.Ask(t, n, "GET", "/", "")
-		if res.StatusCode != 503 || !strings.Contains(text, `group \"chatt\": no node has a model server of this group`) {
+		if res.StatusCode != 503 ||
+			!strings.Contains(text, `group \"chatt\": no node has a model server of this group`) {
 			t.Errorf("%d %s", res.StatusCode, text)
 		}
 	})
@@ -69,7 +72,9 @@ func TestHold_NoSuchGroup(t *testing.T) {
 func TestHold_CountLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := gatetest.NewWorld(t)
-		n := w.Add("n1", gatetest.Tell("n1", nil), func(c *gate.Config) { c.Limits = gate.Limits{Held: 1, HoldTime: gatetest.Patience} })
+		n := w.Add("n1", gatetest.Tell("n1", nil), func(c *gate.Config) {
+			c.Limits = gate.Limits{Held: 1, HoldTime: gatetest.Patience}
+		})
 		first := make(chan error, 1)
 		go func() {
 			_, _, err := gatetest.TryAsk(t, n, "POST", "/v1/chat/completions", "")
@@ -84,7 +89,10 @@ func TestHold_CountLimit(t *testing.T) {
 		res, text := gatetest.Ask(t, n, "POST", "/v2/models/m/infer", "")
 		var plain struct{ Error string }
 		err := json.Unmarshal([]byte(text), &plain)
-		if err != nil || res.StatusCode != 503 || res.Header.Get("Retry-After") == "" || !strings.Contains(plain.Error, "too many requests are already waiting") {
+		if err != nil ||
+			res.StatusCode != 503 ||
+			res.Header.Get("Retry-After") == "" ||
+			!strings.Contains(plain.Error, "too many requests are already waiting") {
 			t.Errorf("beyond the count: %d %v %q, %v", res.StatusCode, res.Header, text, err)
 		}
 		w.Serve(n, 7)
@@ -97,35 +105,44 @@ func TestHold_CountLimit(t *testing.T) {
 func TestHold_Limits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := gatetest.NewWorld(t)
-		n := w.Add("n1", gatetest.Tell("n1", nil), func(c *gate.Config) { c.Limits = gate.Limits{HoldTime: 300 * time.Millisecond} })
+		n := w.Add("n1", gatetest.Tell("n1", nil), func(c *gate.Config) {
+			c.Limits = gate.Limits{HoldTime: 300 * time.Millisecond}
+		})
 		res, text := gatetest.Ask(t, n, "POST", "/v1/chat/completions", "")
 		got := fmt.Sprint(res.StatusCode, res.Header.Get("Retry-After"), text)
 		var openAI struct {
 			Error struct{ Message, Type, Code string }
 		}
 		body, ok := strings.CutPrefix(got, "5031")
-		if !ok || json.Unmarshal([]byte(body), &openAI) != nil || !strings.Contains(openAI.Error.Message, "the request was not processed, try again") || openAI.Error.Type != "server_error" {
+		if !ok ||
+			json.Unmarshal([]byte(body), &openAI) != nil ||
+			!strings.Contains(openAI.Error.Message, "the request was not processed, try again") ||
+			openAI.Error.Type != "server_error" {
 			t.Errorf("beyond the time: %q", got)
 		}
 		conn := gatetest.DialGRPC(t, n)
 		_, err := healthpb.NewHealthClient(conn).Check(t.Context(), &healthpb.HealthCheckRequest{})
-		if status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), `no response from the primary of group "default"`) {
+		if status.Code(err) != codes.Unavailable ||
+			!strings.Contains(err.Error(), `no response from the primary of group "default"`) {
 			t.Errorf("gRPC: %v", err)
 		}
 		if res, text := gatetest.Ask(t, n, "GET", "/", "", "X-HA-Group", "nobody"); res.StatusCode != 503 {
 			t.Errorf("a group without a primary: %d %q", res.StatusCode, text)
 		}
 		w.See("n1", gate.Primary{})
-		if res, text := gatetest.Ask(t, n, "GET", "/", "", "X-HA-Group", "nobody"); res.StatusCode != 404 || strings.Contains(text, "primary") {
+		if res, text := gatetest.Ask(t, n, "GET", "/", "", "X-HA-Group", "nobody"); res.StatusCode != 404 ||
+			strings.Contains(text, "primary") {
 			t.Errorf("a group that does not exist: %d %q", res.StatusCode, text)
 		}
-		if res, text := gatetest.Ask(t, n, "GET", "/v1/models", "", "X-HA-Group", "nobody"); res.StatusCode != 404 || strings.Contains(text, "primary") {
+		if res, text := gatetest.Ask(t, n, "GET", "/v1/models", "", "X-HA-Group", "nobody"); res.StatusCode != 404 ||
+			strings.Contains(text, "primary") {
 			t.Errorf("a group that does not exist, in the OpenAI API: %d %q", res.StatusCode, text)
 		}
 	})
 }
 
-// While a cluster begins there is no group yet. Requests wait for it, unless they name one that nobody here has.
+// While a cluster begins there is no group yet. Requests wait for it, unless they name one that
+// nobody here has.
 func TestHold_GroupThatBegins(t *testing.T) {
 	for _, c := range []struct {
 		node    string
@@ -216,8 +233,9 @@ func TestHold_ClientLeftDuringUpload(t *testing.T) {
 	const head = "POST / HTTP/1.1\r\nHost: h\r\n"
 	large := strings.Repeat("x", 3<<20)
 	for name, text := range map[string]string{
-		"chunked":             head + "Transfer-Encoding: chunked\r\n\r\n2\r\n{}\r\n0\r\n\r\n",
-		"large chunked":       head + fmt.Sprintf("Transfer-Encoding: chunked\r\n\r\n%x\r\n%s\r\n0\r\n\r\n", len(large), large),
+		"chunked": head + "Transfer-Encoding: chunked\r\n\r\n2\r\n{}\r\n0\r\n\r\n",
+		"large chunked": head +
+			fmt.Sprintf("Transfer-Encoding: chunked\r\n\r\n%x\r\n%s\r\n0\r\n\r\n", len(large), large),
 		"expect":              head + "Expect: 100-continue\r\nContent-Length: 2\r\n\r\n",
 		"too large to buffer": head + "Content-Length: 90000000\r\n\r\nx",
 	} {
@@ -232,26 +250,34 @@ func TestHold_ClientLeftDuringUpload(t *testing.T) {
 	}
 }
 
-// What the gate reads of a held upload to watch its client still reaches the server, also past KeptBody.
+// What the gate reads of a held upload to watch its client still reaches the server, also past
+// KeptBody.
 func TestHold_UploadStaysComplete(t *testing.T) {
 	// This uses real sockets, because the gate polls the socket of a held upload.
 	w := gatetest.NewWorld(t)
 	n := w.Add("n1", gatetest.Echo, func(c *gate.Config) { c.Limits.KeptBody = 10_000 })
 	v := gatetest.Visit(t, n)
-	v.Send("POST / HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\n\r\n7530\r\n" + strings.Repeat("x", 30_000) + "\r\n0\r\n\r\n")
+	v.Send("POST / HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\n\r\n7530\r\n" + strings.Repeat("x", 30_000) +
+		"\r\n0\r\n\r\n")
 	gatetest.Until(t, gatetest.Equals("kept bytes", n.Shared.Kept.Load, 10_000))
 	w.Serve(n, 7)
 	v.Receives("POST", "POST / 30000")
 }
 
-// TestHold_ForNobody: a request is not carried out when its client has left, whether it has a body or not.
+// TestHold_ForNobody: a request is not carried out when its client has left, whether it has a body
+// or not.
 func TestHold_ForNobody(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := gatetest.NewWorld(t)
 		n1 := w.Add("n1", gatetest.Tell("n1", nil))
 		for _, content := range []string{"", `{"prompt":"x"}`} {
 			ctx, leave := context.WithCancel(t.Context())
-			req, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://"+n1.Address+"/", strings.NewReader(content))
+			req, err := http.NewRequestWithContext(
+				ctx,
+				http.MethodPost,
+				"http://"+n1.Address+"/",
+				strings.NewReader(content),
+			)
 			if err != nil {
 				t.Fatal(err)
 			}

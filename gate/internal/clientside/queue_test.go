@@ -23,7 +23,8 @@ import (
 type fullPool struct {
 	t     *testing.T
 	nodes []*gatetest.Node
-	// arrived has the body of each request that reaches a server, and a value sent to finish ends one.
+	// arrived has the body of each request that reaches a server, and a value sent to finish ends
+	// one.
 	arrived chan string
 	finish  chan struct{}
 	running atomic.Int64
@@ -78,7 +79,8 @@ func TestQueue_KeysTakeTurns(t *testing.T) {
 		p.enqueue(2, "k3", "other")
 		wait.Holds(t, 2*50*time.Millisecond, func() error { // twice the hold time
 			if len(p.arrived)+len(p.Responses) > 0 {
-				return fmt.Errorf("%d requests reached a full server, and %d were refused", len(p.arrived), len(p.Responses))
+				return fmt.Errorf("%d requests reached a full server, and %d were refused",
+					len(p.arrived), len(p.Responses))
 			}
 			return nil
 		})

@@ -49,7 +49,9 @@ func newStalling(t *testing.T, first, second http.Handler) *stalling {
 		}
 	})
 	w.Add("n2", second, gatetest.InferenceGroup, pooled)
-	s.entry = w.Add("n3", nil, gatetest.InferenceGroup, pooled, func(c *gate.Config) { gatetest.SetProbeTimeout(c, protocol.ReportTimeout) })
+	s.entry = w.Add("n3", nil, gatetest.InferenceGroup, pooled, func(c *gate.Config) {
+		gatetest.SetProbeTimeout(c, protocol.ReportTimeout)
+	})
 	t.Cleanup(s.thaw)
 	w.Serve(s.first, 7)
 	gatetest.Until(t, gatetest.Equals("servers", func() int64 { return int64(len(s.entry.Pool())) }, 2))
@@ -192,7 +194,8 @@ func TestRace_AFinishedStreamDoesNotWaitForASilentHost(t *testing.T) {
 				return
 			}
 			w.Header().Set("Content-Type", "text/event-stream")
-			_, _ = io.WriteString(w, `data: {"id":"a","choices":[{"index":0,"delta":{"content":"done"},"finish_reason":"stop"}]}`+"\n\n")
+			_, _ = io.WriteString(w,
+				`data: {"id":"a","choices":[{"index":0,"delta":{"content":"done"},"finish_reason":"stop"}]}`+"\n\n")
 			_ = http.NewResponseController(w).Flush()
 			close(sent)
 			<-r.Context().Done()
@@ -201,7 +204,8 @@ func TestRace_AFinishedStreamDoesNotWaitForASilentHost(t *testing.T) {
 			<-sent
 			s.stall()
 		}()
-		_, got := gatetest.Ask(t, s.entry, "POST", gatetest.ChatPath, `{"stream":true,"messages":[{"role":"user","content":"finish me"}]}`)
+		_, got := gatetest.Ask(t, s.entry, "POST", gatetest.ChatPath,
+			`{"stream":true,"messages":[{"role":"user","content":"finish me"}]}`)
 		if !strings.Contains(got, `"done"`) || !strings.HasSuffix(got, "data: [DONE]\n\n") {
 			t.Errorf("got %q", got)
 		}
@@ -243,7 +247,10 @@ func TestCrashGuard_ASecondAttemptIsRefusedToo(t *testing.T) {
 		id := strconv.FormatUint(digest.Sum64(), 16)
 		for _, n := range s.entry.World.All() {
 			if n.ID == "n2" {
-				n.Shared.Suspects.Put(suspects.Record{ID: id, Refused: true, Expires: time.Now().Add(suspects.TTL)}, time.Now())
+				n.Shared.Suspects.Put(
+					suspects.Record{ID: id, Refused: true, Expires: time.Now().Add(suspects.TTL)},
+					time.Now(),
+				)
 			}
 		}
 		client := gatetest.Visit(t, s.entry)

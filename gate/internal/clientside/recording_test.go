@@ -41,11 +41,15 @@ func TestRecordings(t *testing.T) {
 						}
 						for name, response := range responses {
 							got, want := readOutcome(response), readOutcome(undisturbed.Requests[name])
-							mayFail := mode != resume.Always && fault != recording.Undisturbed && response.ContentType == "text/event-stream"
+							mayFail := mode != resume.Always &&
+								fault != recording.Undisturbed &&
+								response.ContentType == "text/event-stream"
 							if want.failed || want.answer == "" {
 								t.Errorf("%s: the undisturbed recording is %+v", name, want)
-							} else if !got.matches(want) && (!mayFail || !got.failed || !strings.HasPrefix(want.answer, got.answer)) {
-								t.Errorf("%s: got %+v, want %+v; the response ends in:\n%s", name, got, want, response.Body[max(0, len(response.Body)-500):])
+							} else if !got.matches(want) &&
+								(!mayFail || !got.failed || !strings.HasPrefix(want.answer, got.answer)) {
+								t.Errorf("%s: got %+v, want %+v; the response ends in:\n%s",
+									name, got, want, response.Body[max(0, len(response.Body)-500):])
 							}
 						}
 					})
@@ -57,7 +61,12 @@ func TestRecordings(t *testing.T) {
 
 // replayScene sends all requests of a scene at once, and returns what their clients got and how
 // many reached the next server. That becomes primary only when the gate has judged each response.
-func replayScene(t *testing.T, kind string, mode resume.Mode, scene, undisturbed recording.Scene) (map[string]recording.Exchange, int64) {
+func replayScene(
+	t *testing.T,
+	kind string,
+	mode resume.Mode,
+	scene, undisturbed recording.Scene,
+) (map[string]recording.Exchange, int64) {
 	t.Helper()
 	var arrived, retries, ended, lastReading atomic.Int64
 	var lost *gatetest.Node
@@ -116,7 +125,9 @@ func replayScene(t *testing.T, kind string, mode resume.Mode, scene, undisturbed
 	for name, e := range scene.Requests {
 		clients.Go(func() {
 			defer ended.Add(1)
-			res, body, err := gatetest.TryAsk(t, entry, http.MethodPost, e.Path, e.Request, "X-Test-Case", name, "Content-Type", "application/json")
+			res, body, err := gatetest.TryAsk(
+				t, entry, http.MethodPost, e.Path, e.Request, "X-Test-Case", name, "Content-Type", "application/json",
+			)
 			got := recording.Exchange{Body: body, Broken: err != nil}
 			if res != nil {
 				got.Status = res.StatusCode
@@ -127,7 +138,14 @@ func replayScene(t *testing.T, kind string, mode resume.Mode, scene, undisturbed
 			responses[name] = got
 		})
 	}
-	gatetest.Until(t, gatetest.Equals("requests that have ended or wait for a server", func() int64 { return ended.Load() + entry.Held() }, total))
+	gatetest.Until(
+		t,
+		gatetest.Equals(
+			"requests that have ended or wait for a server",
+			func() int64 { return ended.Load() + entry.Held() },
+			total,
+		),
+	)
 	w.Serve(next, 9)
 	clients.Wait()
 	return responses, retries.Load()
@@ -148,7 +166,8 @@ func replayExchange(w http.ResponseWriter, e recording.Exchange) {
 	}
 }
 
-// recordedOutcome is what a client makes of a response: the numbered words of the script, and how it ends.
+// recordedOutcome is what a client makes of a response: the numbered words of the script, and how
+// it ends.
 type recordedOutcome struct {
 	reasoning, answer, ending string
 	failed                    bool
@@ -157,10 +176,19 @@ type recordedOutcome struct {
 var (
 	reasoningWord = regexp.MustCompile(`thought\d+`)
 	answerWord    = regexp.MustCompile(`(text|intro|arg|json)\d+`)
-	endingField   = regexp.MustCompile(`"(finish_reason|stop_reason)":"\w+"|"type":"response\.(completed|incomplete)"|\[DONE\]`)
-	deltaFields   = []string{
-		"choices.0.text", "choices.0.delta.reasoning", "choices.0.delta.reasoning_content", "choices.0.delta.content",
-		"choices.0.delta.tool_calls.0.function.arguments", "delta", "delta.thinking", "delta.text", "delta.partial_json",
+	endingField   = regexp.MustCompile(
+		`"(finish_reason|stop_reason)":"\w+"|"type":"response\.(completed|incomplete)"|\[DONE\]`,
+	)
+	deltaFields = []string{
+		"choices.0.text",
+		"choices.0.delta.reasoning",
+		"choices.0.delta.reasoning_content",
+		"choices.0.delta.content",
+		"choices.0.delta.tool_calls.0.function.arguments",
+		"delta",
+		"delta.thinking",
+		"delta.text",
+		"delta.partial_json",
 	}
 )
 
@@ -172,7 +200,9 @@ func readOutcome(e recording.Exchange) recordedOutcome {
 		for line := range strings.Lines(e.Body) {
 			if data, ok := strings.CutPrefix(line, "data: "); ok {
 				event := gjson.Parse(data)
-				failed = failed || event.Get("error").IsObject() || slices.Contains([]string{"error", "response.failed"}, event.Get("type").Str)
+				failed = failed ||
+					event.Get("error").IsObject() ||
+					slices.Contains([]string{"error", "response.failed"}, event.Get("type").Str)
 				for _, field := range deltaFields {
 					output += event.Get(field).Str
 				}
@@ -189,5 +219,9 @@ func readOutcome(e recording.Exchange) recordedOutcome {
 // matches allows for reasoning that starts over, as it does on a server that cannot continue it.
 func (o recordedOutcome) matches(want recordedOutcome) bool {
 	repeated, whole := strings.CutSuffix(o.reasoning, want.reasoning)
-	return !o.failed && o.answer == want.answer && o.ending == want.ending && whole && strings.HasPrefix(want.reasoning, strings.TrimSpace(repeated))
+	return !o.failed &&
+		o.answer == want.answer &&
+		o.ending == want.ending &&
+		whole &&
+		strings.HasPrefix(want.reasoning, strings.TrimSpace(repeated))
 }

@@ -41,7 +41,8 @@ func TestTools_BindOnlyIfTheServerMayAct(t *testing.T) {
 			})
 			w.Serve(w.Add("n1", mux), 7)
 			entry := w.Add("n2", nil, gatetest.InferenceGroup, gatetest.OfKind(c.kind))
-			_, got, err := gatetest.TryAsk(t, entry, "POST", "/v1/responses", `{"tools":[{"type":"function"},{"type":"`+c.tool+`"}]}`)
+			_, got, err := gatetest.TryAsk(t, entry, "POST", "/v1/responses",
+				`{"tools":[{"type":"function"},{"type":"`+c.tool+`"}]}`)
 			if retried := err == nil && got == "{}"; retried != c.retried {
 				t.Errorf("%+v: %d calls, %v after %q", c, calls.Load(), err, got)
 			}
@@ -57,16 +58,43 @@ func TestResend(t *testing.T) {
 		saved                                  bool
 		unprotected                            string
 	}{
-		"opening event":    {"", gatetest.ChatPath, `{"n":2}`, events, gatetest.RoleChunk, gatetest.LastChunks, true, ""},
-		"half a document":  {"", "/v1/embeddings", "{}", document, `{"data":`, "[]}", true, ""},
-		"20 MB":            {"", "/v1/responses", `{"input":"` + strings.Repeat("x", 20e6) + `"}`, document, "{", "}", true, ""},
-		"held tool call":   {resume.Always, gatetest.ChatPath, `{"messages":[]}`, events, gatetest.RoleChunk + gatetest.ToolChunk, gatetest.LastChunks, true, ""},
-		"sent tool call":   {"", gatetest.ChatPath, `{"messages":[]}`, events, gatetest.RoleChunk + gatetest.ToolChunk, gatetest.LastChunks, false, dialect.CauseTool},
-		"unverified":       {"", gatetest.ChatPath, `{"messages":[]}`, events, gatetest.TextChunk, gatetest.LastChunks, false, dialect.CauseServer},
-		"off":              {resume.Never, "/v1/embeddings", "{}", document, "{", "}", false, ""},
-		"stored response":  {"", "/v1/responses", `{"previous_response_id":"r"}`, document, "{", "}", false, dialect.CauseStateful},
-		"server-side tool": {"", "/v1/responses", `{"tools":[{"type":"mcp"}]}`, document, "{", "}", false, dialect.CauseStateful},
-		"sequence":         {"", "/v2/models/m/infer", `{"parameters":{"sequence_id":1}}`, document, "", "{}", false, dialect.CauseStateful},
+		"opening event": {
+			"", gatetest.ChatPath, `{"n":2}`, events, gatetest.RoleChunk, gatetest.LastChunks, true, "",
+		},
+		"half a document": {"", "/v1/embeddings", "{}", document, `{"data":`, "[]}", true, ""},
+		"20 MB": {
+			"",
+			"/v1/responses",
+			`{"input":"` + strings.Repeat("x", 20e6) + `"}`,
+			document,
+			"{",
+			"}",
+			true,
+			"",
+		},
+		"held tool call": {
+			resume.Always, gatetest.ChatPath, `{"messages":[]}`, events, gatetest.RoleChunk + gatetest.ToolChunk,
+			gatetest.LastChunks, true, "",
+		},
+		"sent tool call": {
+			"", gatetest.ChatPath, `{"messages":[]}`, events, gatetest.RoleChunk + gatetest.ToolChunk,
+			gatetest.LastChunks, false, dialect.CauseTool,
+		},
+		"unverified": {
+			"", gatetest.ChatPath, `{"messages":[]}`, events, gatetest.TextChunk, gatetest.LastChunks, false,
+			dialect.CauseServer,
+		},
+		"off": {resume.Never, "/v1/embeddings", "{}", document, "{", "}", false, ""},
+		"stored response": {
+			"", "/v1/responses", `{"previous_response_id":"r"}`, document, "{", "}", false, dialect.CauseStateful,
+		},
+		"server-side tool": {
+			"", "/v1/responses", `{"tools":[{"type":"mcp"}]}`, document, "{", "}", false, dialect.CauseStateful,
+		},
+		"sequence": {
+			"", "/v2/models/m/infer", `{"parameters":{"sequence_id":1}}`, document, "", "{}", false,
+			dialect.CauseStateful,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -92,7 +120,9 @@ func TestResend(t *testing.T) {
 				if c.unprotected == dialect.CauseServer && len(entry.Gate.Warnings()) != 1 {
 					t.Errorf("warnings: %q", entry.Gate.Warnings())
 				}
-				if got := entry.Counts("hastate_gate_unprotected_total"); strings.TrimSuffix(got, " 1") != c.unprotected {
+				if got := entry.Counts(
+					"hastate_gate_unprotected_total",
+				); strings.TrimSuffix(got, " 1") != c.unprotected {
 					t.Errorf("unprotected: %q, want %q", got, c.unprotected)
 				}
 			})
@@ -129,7 +159,9 @@ func TestResend_ServerError(t *testing.T) {
 					}
 				})), 7)
 				res, text := gatetest.Ask(t, next, "POST", gatetest.ChatPath, "{}")
-				if res.StatusCode != c.want || calls.Load() != c.calls || res.Header.Get(protocol.HeaderShouldRetry) != c.shouldRetry {
+				if res.StatusCode != c.want ||
+					calls.Load() != c.calls ||
+					res.Header.Get(protocol.HeaderShouldRetry) != c.shouldRetry {
 					t.Errorf("%d calls: %d %v %s", calls.Load(), res.StatusCode, res.Header, text)
 				}
 			})

@@ -43,10 +43,26 @@ func TestResume(t *testing.T) {
 			next.Hold(9, false)
 			old.World.SetPrimary(gate.Primary{Node: next.ID, Epoch: 9, Exists: true})
 		}},
-		{"the lease ends, through another gate", true, func(old, next *gatetest.Node, _ *gatetest.Halfway) { old.World.Serve(next, 9) }},
-		{"the lease ends, beside the gate", false, func(old, next *gatetest.Node, _ *gatetest.Halfway) { old.World.Serve(next, 9) }},
-		{"the server starts again, through another gate", true, func(_, _ *gatetest.Node, server *gatetest.Halfway) { close(server.Die) }},
-		{"the server starts again, beside the gate", false, func(_, _ *gatetest.Node, server *gatetest.Halfway) { close(server.Die) }},
+		{
+			"the lease ends, through another gate",
+			true,
+			func(old, next *gatetest.Node, _ *gatetest.Halfway) { old.World.Serve(next, 9) },
+		},
+		{
+			"the lease ends, beside the gate",
+			false,
+			func(old, next *gatetest.Node, _ *gatetest.Halfway) { old.World.Serve(next, 9) },
+		},
+		{
+			"the server starts again, through another gate",
+			true,
+			func(_, _ *gatetest.Node, server *gatetest.Halfway) { close(server.Die) },
+		},
+		{
+			"the server starts again, beside the gate",
+			false,
+			func(_, _ *gatetest.Node, server *gatetest.Halfway) { close(server.Die) },
+		},
 	} {
 		for _, mode := range []resume.Mode{resume.Same, resume.Any} {
 			for _, path := range []string{gatetest.ChatPath, gatetest.TextPath} {
@@ -54,7 +70,11 @@ func TestResume(t *testing.T) {
 					synctest.Test(t, func(t *testing.T) {
 						w := gatetest.NewWorld(t)
 						server, other := gatetest.NewHalfway(t, 12), gatetest.NewHalfway(t, 0)
-						old, next := w.Add("n1", server, gatetest.WithResume(mode)), w.Add("n2", other, gatetest.WithResume(mode))
+						old, next := w.Add(
+							"n1",
+							server,
+							gatetest.WithResume(mode),
+						), w.Add("n2", other, gatetest.WithResume(mode))
 						entry := old
 						if c.through {
 							entry = w.Add("n3", nil, gatetest.WithResume(mode))
@@ -64,7 +84,9 @@ func TestResume(t *testing.T) {
 						if mode == resume.Same {
 							more += `,"stream_options":{"include_usage":true}`
 						}
-						got, err := gatetest.Interrupted(t, entry, path, gatetest.Completion(path, more), func() { c.lose(old, next, server) })
+						got, err := gatetest.Interrupted(t, entry, path, gatetest.Completion(path, more), func() {
+							c.lose(old, next, server)
+						})
 						if err != nil {
 							t.Fatalf("%v after %q", err, got)
 						}
@@ -95,7 +117,8 @@ func TestResume_AnyTail(t *testing.T) {
 		server, other := gatetest.NewHalfway(t, 12), gatetest.NewHalfway(t, 0)
 		old, next := w.Add("n1", server, gatetest.WithResume(resume.Any)), w.Add("n2", other)
 		w.Serve(old, 7)
-		got, err := gatetest.Interrupted(t, old, gatetest.ChatPath, gatetest.Completion(gatetest.ChatPath, ""), func() { w.Serve(next, 9) })
+		got, err := gatetest.Interrupted(t, old, gatetest.ChatPath, gatetest.Completion(gatetest.ChatPath,
+			""), func() { w.Serve(next, 9) })
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -123,12 +146,22 @@ func TestResume_Refused(t *testing.T) {
 				server := gatetest.NewHalfway(t, 12)
 				other := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 					w.Header().Set("Content-Type", "text/event-stream")
-					_, _ = io.WriteString(w, `data: {"id":"x","choices":[{"index":0,"delta":{"content":"`+strings.Repeat("other words ", 50)+`"}}]}`+"\n\n")
+					_, _ = io.WriteString(w,
+						`data: {"id":"x","choices":[{"index":0,"delta":{"content":"`+
+							strings.Repeat("other words ", 50)+`"}}]}`+"\n\n")
 					_ = http.NewResponseController(w).Flush()
 				})
-				old, next := w.Add("n1", server, gatetest.WithResume(resume.Same), func(c *gate.Config) { c.Limits.KeptBody = 5000 }), w.Add("n2", other)
+				old, next := w.Add("n1", server, gatetest.WithResume(resume.Same), func(c *gate.Config) {
+					c.Limits.KeptBody = 5000
+				}), w.Add("n2", other)
 				w.Serve(old, 7)
-				got, err := gatetest.Interrupted(t, old, gatetest.ChatPath, gatetest.Completion(gatetest.ChatPath, c.more), func() { w.Serve(next, 9) })
+				got, err := gatetest.Interrupted(
+					t,
+					old,
+					gatetest.ChatPath,
+					gatetest.Completion(gatetest.ChatPath, c.more),
+					func() { w.Serve(next, 9) },
+				)
 				last := got[strings.LastIndex(got, "data: "):]
 				if err == nil || strings.Contains(got, "other words") || !strings.Contains(last, c.why) {
 					t.Errorf("%v after %q", err, last)
@@ -144,8 +177,8 @@ func TestResume_Refused(t *testing.T) {
 	}
 }
 
-// TestResume_Unanswered: a completion of which the client has nothing yet may be made twice, but not by each server: it may be what
-// ends them.
+// TestResume_Unanswered: a completion of which the client has nothing yet may be made twice, but
+// not by each server: it may be what ends them.
 func TestResume_Unanswered(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for crashes, want := range map[int64]int{1: http.StatusOK, 9: http.StatusBadGateway} {
@@ -157,7 +190,8 @@ func TestResume_Unanswered(t *testing.T) {
 				now := time.Now().UnixNano()
 				before := last.Swap(now)
 				if before != 0 && r.URL.Path == gatetest.ChatPath && now-before < int64(clientside.Cooldown/2) {
-					t.Error("it is sent at once to the primary that was lost with it: a host that goes down would break it again")
+					t.Error("it is sent at once to the primary that was lost with it: " +
+						"a host that goes down would break it again")
 				}
 				_, _ = io.Copy(io.Discard, r.Body)
 				if calls.Add(1) <= crashes {
@@ -172,7 +206,8 @@ func TestResume_Unanswered(t *testing.T) {
 				t.Errorf("after %d crashes: %d %q, %d calls", crashes, res.StatusCode, text, calls.Load())
 			}
 			calls.Store(0)
-			if res, _ := gatetest.Ask(t, n1, "POST", "/v1/other", ""); res.StatusCode != http.StatusBadGateway || calls.Load() != 1 {
+			if res, _ := gatetest.Ask(t, n1, "POST", "/v1/other", ""); res.StatusCode != http.StatusBadGateway ||
+				calls.Load() != 1 {
 				t.Errorf("what is no completion: %d, %d calls", res.StatusCode, calls.Load())
 			}
 		}
@@ -188,7 +223,11 @@ func TestResume_LongText(t *testing.T) {
 			w.Header().Set("Content-Type", "text/event-stream")
 			w.WriteHeader(http.StatusOK)
 			for range 20 {
-				_, _ = fmt.Fprintf(w, "data: {\"id\":\"a\",\"created\":1,\"choices\":[{\"index\":0,\"delta\":{\"content\":%q},\"finish_reason\":null}]}\n\n", strings.Repeat("x", 1<<19))
+				_, _ = fmt.Fprintf(
+					w,
+					"data: {\"id\":\"a\",\"created\":1,\"choices\":[{\"index\":0,\"delta\":{\"content\":%q},\"finish_reason\":null}]}\n\n",
+					strings.Repeat("x", 1<<19),
+				)
 				_ = http.NewResponseController(w).Flush()
 			}
 			_, _ = io.WriteString(w, "data: [DONE]\n\n")
@@ -223,10 +262,16 @@ func TestResume_ModelUnknownForAMoment(t *testing.T) {
 				return "m:1"
 			}
 		})
-		got, err := gatetest.Interrupted(t, entry, gatetest.ChatPath, gatetest.Completion(gatetest.ChatPath, ""), func() {
-			crashed.Store(true)
-			close(server.Die)
-		})
+		got, err := gatetest.Interrupted(
+			t,
+			entry,
+			gatetest.ChatPath,
+			gatetest.Completion(gatetest.ChatPath, ""),
+			func() {
+				crashed.Store(true)
+				close(server.Die)
+			},
+		)
 		if err != nil || !strings.HasSuffix(got, "data: [DONE]\n\n") {
 			t.Errorf("%v after %s", err, got)
 		}
@@ -240,7 +285,13 @@ func TestResume_ErrorHasTheServersReason(t *testing.T) {
 			http.Error(w, `{"error":{"message":"the prompt is too long"}}`, http.StatusBadRequest)
 		}), gatetest.InferenceGroup)
 		w.Serve(w.Add("n1", gatetest.NewHalfway(t, 12)), 7)
-		got, _ := gatetest.Interrupted(t, next, gatetest.TextPath, gatetest.Completion(gatetest.TextPath, `,"temperature":0`), func() { w.Serve(next, 9) })
+		got, _ := gatetest.Interrupted(
+			t,
+			next,
+			gatetest.TextPath,
+			gatetest.Completion(gatetest.TextPath, `,"temperature":0`),
+			func() { w.Serve(next, 9) },
+		)
 		if !strings.Contains(got, "status 400: the prompt is too long") {
 			t.Error(got)
 		}
@@ -258,12 +309,18 @@ func TestResume_Poison(t *testing.T) {
 				return
 			}
 			w.Header().Set("Content-Type", "text/event-stream")
-			_, _ = fmt.Fprintf(w, "data: {\"id\":\"a\",\"created\":1,\"choices\":[{\"index\":0,\"delta\":{\"content\":\" t%d\"},\"finish_reason\":null}]}\n\n", asked.Add(1))
+			_, _ = fmt.Fprintf(
+				w,
+				"data: {\"id\":\"a\",\"created\":1,\"choices\":[{\"index\":0,\"delta\":{\"content\":\" t%d\"},\"finish_reason\":null}]}\n\n",
+				asked.Add(1),
+			)
 			_ = http.NewResponseController(w).Flush()
 			panic(http.ErrAbortHandler)
 		}), gatetest.WithResume(resume.Any))
 		w.Serve(n, 7)
-		_, text, _ := gatetest.TryAsk(t, n, http.MethodPost, gatetest.ChatPath, `{"messages":[{"role":"user","content":"hi"}],"stream":true}`) // it breaks off
+		// It breaks off.
+		_, text, _ := gatetest.TryAsk(t, n, http.MethodPost, gatetest.ChatPath,
+			`{"messages":[{"role":"user","content":"hi"}],"stream":true}`)
 		if asked.Load() != 3 || !strings.Contains(text, "too many model servers failed while serving this request") ||
 			!strings.Contains(text, `data: {"error":{"should_retry":false,"code":"primary_unavailable",`) {
 			t.Errorf("%d servers were lost with one request: %s", asked.Load(), text)
@@ -274,16 +331,24 @@ func TestResume_Poison(t *testing.T) {
 func TestResume_OtherModelVersion(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := gatetest.NewWorld(t)
-		next := w.Add("n2", gatetest.NewHalfway(t, 0), gatetest.InferenceGroup, func(c *gate.Config) { c.Model = func(_, node string) string { return node } })
+		next := w.Add("n2", gatetest.NewHalfway(t, 0), gatetest.InferenceGroup, func(c *gate.Config) {
+			c.Model = func(_, node string) string { return node }
+		})
 		old := w.Add("n1", gatetest.NewHalfway(t, 12))
 		w.SetStandbys("n2")
 		w.Serve(old, 7)
-		got, err := gatetest.Interrupted(t, next, gatetest.TextPath, gatetest.Completion(gatetest.TextPath, ""), func() {
-			if old.Server().AskToMove(t.Context(), "n2", protocol.DrainCount) != 0 {
-				t.Error("a drain would move the stream")
-			}
-			w.Serve(next, 9)
-		})
+		got, err := gatetest.Interrupted(
+			t,
+			next,
+			gatetest.TextPath,
+			gatetest.Completion(gatetest.TextPath, ""),
+			func() {
+				if old.Server().AskToMove(t.Context(), "n2", protocol.DrainCount) != 0 {
+					t.Error("a drain would move the stream")
+				}
+				w.Serve(next, 9)
+			},
+		)
 		if err == nil || !strings.Contains(got, "another model version") {
 			t.Errorf("%v after %s", err, got)
 		}
@@ -307,11 +372,15 @@ func TestResume_CompletesUsage(t *testing.T) {
 					w.WriteHeader(status)
 					return
 				}
-				gatetest.Respond(w, r, "text/event-stream", gatetest.TextChunk+finish+`data: {"choices":[],"usage":{"prompt_tokens":31}}`+"\n\ndata: [DONE]\n\n")
+				gatetest.Respond(w, r, "text/event-stream",
+					gatetest.TextChunk+finish+`data: {"choices":[],"usage":{"prompt_tokens":31}}`+
+						"\n\ndata: [DONE]\n\n")
 			})
 			w.Serve(w.Add("n1", mux), 7)
-			_, got := gatetest.Ask(t, w.Add("n2", nil, gatetest.InferenceGroup), "POST", gatetest.ChatPath, gatetest.Completion(gatetest.ChatPath, `,"stream_options":{"include_usage":true}`))
-			if strings.Count(got, " word") != 2 || !strings.HasSuffix(got, `"choices":[],"usage":`+want+"}\n\ndata: [DONE]\n\n") {
+			_, got := gatetest.Ask(t, w.Add("n2", nil, gatetest.InferenceGroup), "POST", gatetest.ChatPath,
+				gatetest.Completion(gatetest.ChatPath, `,"stream_options":{"include_usage":true}`))
+			if strings.Count(got, " word") != 2 ||
+				!strings.HasSuffix(got, `"choices":[],"usage":`+want+"}\n\ndata: [DONE]\n\n") {
 				t.Errorf("the count got status %d: %s", status, got)
 			}
 		}

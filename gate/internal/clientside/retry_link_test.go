@@ -76,7 +76,10 @@ func TestBalance_FailingLinksAreNoCrashes(t *testing.T) {
 				})
 				primary := w.Add("n1", remote, spill)
 				// Other spellings of the loopback address make them different hosts.
-				for prefix, n := range map[string]*gatetest.Node{"::ffff:": w.Add("n2", remote, spill), "0::ffff:": w.Add("n3", remote, spill)} {
+				for prefix, n := range map[string]*gatetest.Node{
+					"::ffff:":  w.Add("n2", remote, spill),
+					"0::ffff:": w.Add("n3", remote, spill),
+				} {
 					host, port, _ := net.SplitHostPort(n.Address)
 					n.SetAddress(net.JoinHostPort(prefix+host, port))
 				}
@@ -85,7 +88,8 @@ func TestBalance_FailingLinksAreNoCrashes(t *testing.T) {
 				last.Store(&restore)
 				w.Serve(primary, 7)
 				gatetest.Until(t, gatetest.Equals("servers", func() int64 { return int64(len(entry.Pool())) }, 3))
-				_, text, err := gatetest.TryAsk(t, entry, http.MethodPost, gatetest.TextPath, gatetest.Completion(gatetest.TextPath, `,"temperature":0`))
+				_, text, err := gatetest.TryAsk(t, entry, http.MethodPost, gatetest.TextPath,
+					gatetest.Completion(gatetest.TextPath, `,"temperature":0`))
 				served := err == nil && strings.Contains(text, "[DONE]")
 				if served != (c.health == http.StatusOK) || lost.Load() != 3 {
 					t.Errorf("%d lost attempts, then %v after %q", lost.Load(), err, text)
@@ -118,7 +122,8 @@ func TestBalance_LinkFailuresAreLimited(t *testing.T) {
 		w.Serve(w.Add("n1", remote, spill), 7)
 		entry := w.Add("witness", nil, spill)
 		gatetest.Until(t, gatetest.Equals("servers", func() int64 { return int64(len(entry.Pool())) }, 9))
-		res, text := gatetest.Ask(t, entry, http.MethodPost, gatetest.TextPath, gatetest.Completion(gatetest.TextPath, ""))
+		res, text := gatetest.Ask(t, entry, http.MethodPost, gatetest.TextPath,
+			gatetest.Completion(gatetest.TextPath, ""))
 		if res.StatusCode != http.StatusBadGateway || lost.Load() != 8 {
 			t.Errorf("%s after %d attempts: %s", res.Status, lost.Load(), text)
 		}

@@ -58,14 +58,18 @@ func TestRetry_AtMostOnce(t *testing.T) {
 			clients.Wait()
 			calls.Store(0)
 			res, text := gatetest.Ask(t, entry, c.method, "/", c.body, c.headers...)
-			if res.StatusCode != http.StatusBadGateway || !strings.Contains(text, "may have had an effect") || calls.Load() != c.want {
-				t.Errorf("%s of %d bytes with %v: sent %d times, want %d: %d %s", c.method, len(c.body), c.headers, calls.Load(), c.want, res.StatusCode, text)
+			if res.StatusCode != http.StatusBadGateway ||
+				!strings.Contains(text, "may have had an effect") ||
+				calls.Load() != c.want {
+				t.Errorf("%s of %d bytes with %v: sent %d times, want %d: %d %s",
+					c.method, len(c.body), c.headers, calls.Load(), c.want, res.StatusCode, text)
 			}
 		}
 	})
 }
 
-// A request that reached a server is not reported as "nothing was done" because its retry did not start.
+// A request that reached a server is not reported as "nothing was done" because its retry did not
+// start.
 func TestRetry_RemembersFirstAttempt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var n *gatetest.Node
@@ -96,7 +100,14 @@ func TestRetry_OnlyWhatMayRunTwice(t *testing.T) {
 	for _, c := range []struct {
 		method, key string
 		again       bool
-	}{{"POST", "", false}, {"PATCH", "", false}, {"POST", "k1", true}, {"PUT", "", true}, {"DELETE", "", true}, {"GET", "", true}} {
+	}{
+		{"POST", "", false},
+		{"PATCH", "", false},
+		{"POST", "k1", true},
+		{"PUT", "", true},
+		{"DELETE", "", true},
+		{"GET", "", true},
+	} {
 		t.Run(c.method+c.key, func(t *testing.T) {
 			var calls atomic.Int64
 			gatetest.TwoSteps(t, breaking(&calls), func(t *testing.T, _, entry *gatetest.Node) {
@@ -110,7 +121,8 @@ func TestRetry_OnlyWhatMayRunTwice(t *testing.T) {
 				if c.again && (res.StatusCode != 200 || text != "content" || calls.Load() != 2) {
 					t.Errorf("%d %q after %d calls", res.StatusCode, text, calls.Load())
 				}
-				if !c.again && (res.StatusCode != 502 || !strings.Contains(text, "may have had an effect") || calls.Load() != 1) {
+				if !c.again &&
+					(res.StatusCode != 502 || !strings.Contains(text, "may have had an effect") || calls.Load() != 1) {
 					t.Errorf("%d %q after %d calls", res.StatusCode, text, calls.Load())
 				}
 			}, gatetest.RetryAtOnce)
@@ -175,7 +187,8 @@ func TestRetry_LargeBody(t *testing.T) {
 	})
 }
 
-// What one attempt was told is not in the next: the pass of another gate is nothing for an instance.
+// What one attempt was told is not in the next: the pass of another gate is nothing for an
+// instance.
 func TestRetry_HeadersOfGates(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := gatetest.NewWorld(t)

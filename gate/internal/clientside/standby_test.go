@@ -16,7 +16,10 @@ import (
 func TestStandbys_InTurn(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := gatetest.NewWorld(t)
-		n1, n2, n3 := w.Add("n1", gatetest.Tell("n1", nil)), w.Add("n2", gatetest.Tell("n2", nil)), w.Add("n3", gatetest.Tell("n3", nil))
+		n1, n2, n3 := w.Add("n1", gatetest.Tell("n1", nil)), w.Add("n2", gatetest.Tell("n2", nil)), w.Add(
+			"n3",
+			gatetest.Tell("n3", nil),
+		)
 		entry := w.Add("n4", nil, func(c *gate.Config) { c.Routes = []gate.Route{{Path: "/read", Standbys: true}} })
 		w.Serve(n1, 7)
 		w.SetStandbys("n2", "n3")
@@ -44,7 +47,8 @@ func TestStandbys_InTurn(t *testing.T) {
 	})
 }
 
-// A write takes no turn of a standby, and a read takes one, whether they find a free connection or not.
+// A write takes no turn of a standby, and a read takes one, whether they find a free connection or
+// not.
 func TestStandbys_TurnsOfReads(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := gatetest.NewWorld(t)
@@ -73,13 +77,16 @@ func TestStandbys_TurnsOfReads(t *testing.T) {
 	})
 }
 
-// A standby beside the gate that is not ready gets nothing, whatever the cluster has heard of it last.
+// A standby beside the gate that is not ready gets nothing, whatever the cluster has heard of it
+// last.
 func TestStandbys_NotReadyHere(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for _, free := range []int{0, 1} {
 			w := gatetest.NewWorld(t)
 			n1 := w.Add("n1", gatetest.Tell("n1", nil))
-			n2 := w.Add("n2", gatetest.Tell("n2", nil), func(c *gate.Config) { c.Routes = []gate.Route{{Standbys: true}} })
+			n2 := w.Add("n2", gatetest.Tell("n2", nil), func(c *gate.Config) {
+				c.Routes = []gate.Route{{Standbys: true}}
+			})
 			if free > 0 {
 				n2.ConnectInstance(t)
 			}
@@ -110,9 +117,13 @@ func TestStandbysRoute_LeavesHungStandby(t *testing.T) {
 					}
 					<-r.Context().Done()
 				}), func(c *gate.Config) {
-					c.Instances[0].Status = func() gate.InstanceStatus { return gate.InstanceStatus{Failed: hung == "server" && arrived.Load()} }
+					c.Instances[0].Status = func() gate.InstanceStatus {
+						return gate.InstanceStatus{Failed: hung == "server" && arrived.Load()}
+					}
 				})
-				primary := w.Add("n2", gatetest.Echo, gatetest.InferenceGroup, func(c *gate.Config) { c.Routes = []gate.Route{{Standbys: true}} })
+				primary := w.Add("n2", gatetest.Echo, gatetest.InferenceGroup, func(c *gate.Config) {
+					c.Routes = []gate.Route{{Standbys: true}}
+				})
 				w.SetStandbys("n1")
 				w.Serve(primary, 7)
 				res, text := gatetest.Ask(t, primary, "POST", "/v1/embeddings", "{}")

@@ -49,7 +49,12 @@ func TestHold_WhileAServerStarts(t *testing.T) {
 					}
 					plain <- res.StatusCode
 				}()
-				req, _ := http.NewRequestWithContext(t.Context(), "POST", "http://"+n.Address+"/v1/completions", strings.NewReader(stream))
+				req, _ := http.NewRequestWithContext(
+					t.Context(),
+					"POST",
+					"http://"+n.Address+"/v1/completions",
+					strings.NewReader(stream),
+				)
 				res, err := gatetest.Browser(t).Do(req)
 				if err != nil {
 					t.Fatal(err)
@@ -70,7 +75,9 @@ func TestHold_WhileAServerStarts(t *testing.T) {
 				}
 				rest, err := io.ReadAll(body)
 				text := string(rest)
-				if err != nil || !strings.Contains(text, c.want) || c.status != http.StatusOK && !strings.Contains(text, `data: {"error"`) {
+				if err != nil ||
+					!strings.Contains(text, c.want) ||
+					c.status != http.StatusOK && !strings.Contains(text, `data: {"error"`) {
 					t.Errorf("%q, %v, want %q", text, err, c.want)
 				}
 				if got := <-plain; got != want {

@@ -22,7 +22,8 @@ import (
 	"github.com/hastate/hastate/gate/internal/gatetest"
 )
 
-// A host that takes no connection, since it is lost, keeps no request when another primary has replaced it: nothing was sent there.
+// A host that takes no connection, since it is lost, keeps no request when another primary has
+// replaced it: nothing was sent there.
 func TestReplaced_WhileConnecting(t *testing.T) {
 	for _, c := range []struct {
 		name string
@@ -32,7 +33,10 @@ func TestReplaced_WhileConnecting(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				w := gatetest.NewWorld(t)
-				n1, n2, entry := w.Add("n1", gatetest.Tell("n1", nil)), w.Add("n2", gatetest.Tell("n2", nil)), w.Add("n3", nil)
+				n1, n2, entry := w.Add("n1", gatetest.Tell("n1", nil)), w.Add("n2", gatetest.Tell("n2", nil)), w.Add(
+					"n3",
+					nil,
+				)
 				w.Serve(n1, 7)
 				begun := make(chan struct{}, 9)
 				lost := func(dial dialFunc) dialFunc {
@@ -46,10 +50,13 @@ func TestReplaced_WhileConnecting(t *testing.T) {
 					}
 				}
 				g := entry.Gate
-				for _, t := range []*http.Transport{entry.Shared.Peers.HTTP1.Transport, entry.Shared.Peers.HTTP2.Transport} {
+				for _, t := range []*http.Transport{
+					entry.Shared.Peers.HTTP1.Transport, entry.Shared.Peers.HTTP2.Transport,
+				} {
 					t.DialContext = lost(t.DialContext)
 				}
-				r := httptest.NewRequestWithContext(t.Context(), http.MethodPost, "/", strings.NewReader(strings.Repeat("x", c.body)))
+				r := httptest.NewRequestWithContext(t.Context(), http.MethodPost, "/",
+					strings.NewReader(strings.Repeat("x", c.body)))
 				if c.grpc {
 					r.ProtoMajor, r.ProtoMinor = 2, 0
 					r.Header.Set("Content-Type", "application/grpc")
@@ -195,7 +202,8 @@ func TestSilentHost_Answers(t *testing.T) {
 	})
 }
 
-// A request is not lost with a host of which nothing is heard: a connection from better days would take it, and never answer.
+// A request is not lost with a host of which nothing is heard: a connection from better days would
+// take it, and never answer.
 func TestSilentHost_GetsNothing(t *testing.T) {
 	for _, c := range []struct {
 		name, path string

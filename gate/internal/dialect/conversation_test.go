@@ -16,15 +16,32 @@ func TestConversation(t *testing.T) {
 		dialect      *Dialect
 		first, later string
 	}{
-		{Chat, `{"messages":[{"role":"system","content":"LONG"},{"role":"user","content":"ID"}]}`, `{"messages":[{"role":"system","content":"LONG"},{"role":"user","content":"ID"}` + more},
+		{
+			Chat,
+			`{"messages":[{"role":"system","content":"LONG"},{"role":"user","content":"ID"}]}`,
+			`{"messages":[{"role":"system","content":"LONG"},{"role":"user","content":"ID"}` + more,
+		},
 		{Chat, `{"prompt_cache_key":"ID"}`, `{"prompt_cache_key":"ID","messages":[{}` + more},
-		{OllamaChat, `{"messages":[{"role":"user","content":"LONG"},{"role":"user","content":"ID"}]}`, `{"messages":[{"role":"user","content":"LONG"},{"role":"user","content":"ID"}` + more},
-		{Messages, `{"messages":[{"role":"user","content":[{"type":"text","text":"ID","cache_control":{}}]}]}`, `{"messages":[{"role":"user","content":"ID"}` + more},
+		{
+			OllamaChat,
+			`{"messages":[{"role":"user","content":"LONG"},{"role":"user","content":"ID"}]}`,
+			`{"messages":[{"role":"user","content":"LONG"},{"role":"user","content":"ID"}` + more,
+		},
+		{
+			Messages,
+			`{"messages":[{"role":"user","content":[{"type":"text","text":"ID","cache_control":{}}]}]}`,
+			`{"messages":[{"role":"user","content":"ID"}` + more,
+		},
 		{Responses, `{"input":"ID"}`, `{"input":[{"role":"user","content":"ID"},{"type":"function_call"}` + more},
-		{Completions, `{"prompt":"LONG ID<|im_start|>assistant"}`, `{"prompt":"LONG ID<|im_start|>assistant a b<|im_start|>assistant"}`},
+		{
+			Completions,
+			`{"prompt":"LONG ID<|im_start|>assistant"}`,
+			`{"prompt":"LONG ID<|im_start|>assistant a b<|im_start|>assistant"}`,
+		},
 	} {
 		key := func(body, id string) [32]byte {
-			return c.dialect.Conversation(nil, gjson.Parse(strings.NewReplacer("LONG", strings.Repeat("x", 1e4), "ID", id).Replace(body)).Get)
+			return c.dialect.Conversation(nil,
+				gjson.Parse(strings.NewReplacer("LONG", strings.Repeat("x", 1e4), "ID", id).Replace(body)).Get)
 		}
 		if key(c.first, "1") != key(c.later, "1") || key(c.first, "1") == key(c.first, "2") {
 			t.Errorf("wrong key for %s", c.first)
@@ -40,7 +57,9 @@ func TestConversation_SurvivesCompaction(t *testing.T) {
 		}
 		return Messages.Conversation(h, gjson.Parse(`{"messages":[{"role":"user","content":"`+first+`"}]}`).Get)
 	}
-	for _, name := range []string{"x-claude-code-session-id", "session-id", "session_id", "x-session-id", "x-session-affinity"} {
+	for _, name := range []string{
+		"x-claude-code-session-id", "session-id", "session_id", "x-session-id", "x-session-affinity",
+	} {
 		if key("task", name, "1") != key("summary", name, "1") {
 			t.Errorf("%s: the compacted conversation has another key", name)
 		}
@@ -48,7 +67,8 @@ func TestConversation_SurvivesCompaction(t *testing.T) {
 			t.Errorf("%s: two sessions share a key", name)
 		}
 	}
-	if key("task", "x-claude-code-session-id", "1") == key("task", "x-claude-code-session-id", "1", "x-claude-code-agent-id", "a") {
+	if key("task", "x-claude-code-session-id",
+		"1") == key("task", "x-claude-code-session-id", "1", "x-claude-code-agent-id", "a") {
 		t.Error("a subagent has the key of its session")
 	}
 }

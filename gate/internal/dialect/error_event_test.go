@@ -16,8 +16,13 @@ func TestWithoutRetry(t *testing.T) {
 		// object is set if the API's error is an object, and not a string.
 		object bool
 	}{
-		"chat": {Chat, true}, "completions": {Completions, true}, "messages": {Messages, true}, "responses": {Responses, true},
-		"llama.cpp": {LlamaCpp, false}, "Ollama chat": {OllamaChat, false}, "Ollama generate": {OllamaGenerate, false},
+		"chat":            {Chat, true},
+		"completions":     {Completions, true},
+		"messages":        {Messages, true},
+		"responses":       {Responses, true},
+		"llama.cpp":       {LlamaCpp, false},
+		"Ollama chat":     {OllamaChat, false},
+		"Ollama generate": {OllamaGenerate, false},
 	} {
 		event := string(WithoutRetry(c.dialect.ErrorEvent(text, nil)))
 		data := event[strings.Index(event, "{"):]
@@ -35,8 +40,9 @@ func TestWithoutRetry(t *testing.T) {
 // A stream is resumed after the server's fault, but an error of the request goes to the client.
 func TestDecode_WhoseError(t *testing.T) {
 	for fields, fault := range map[string]bool{
-		`"type":"server_error","code":null`:                                       true,
-		`"type":"server_error","code":"not_primary"`:                              true, // the example server, when its lease ends
+		`"type":"server_error","code":null`: true,
+		// The example server, when its lease ends.
+		`"type":"server_error","code":"not_primary"`:                              true,
 		`"code":"server_error"`:                                                   true,
 		`"type":"server_error","code":"primary_unavailable","should_retry":false`: false,
 		`"type":"server_error","code":400`:                                        false,

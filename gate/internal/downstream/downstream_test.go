@@ -91,7 +91,10 @@ func TestShutdown_AReloadKeepsTheConnectionOfALongResponse(t *testing.T) {
 	l.Close()
 	synctest.Test(t, func(t *testing.T) {
 		began, clients := time.Now(), newListener(l, 1)
-		s := &Server{HTTP: new(http.Server), Requests: func() int64 { return max(0, int64(time.Minute-time.Since(began))) }}
+		s := &Server{
+			HTTP:     new(http.Server),
+			Requests: func() int64 { return max(0, int64(time.Minute-time.Since(began))) },
+		}
 		clients.slots <- struct{}{}
 		s.listener.Store(clients)
 		err := s.Shutdown(t.Context(), 10*time.Second, true)

@@ -71,7 +71,9 @@ func TestPop_SkipsUnusableItems(t *testing.T) {
 func TestPop_APreferenceDelaysTheFirstItemOnlySoLong(t *testing.T) {
 	var q Queue[string]
 	push(&q, "a0"+strings.Repeat(" a+", lookahead+1), 100)
-	got, want := popAll(&q, always, func(item string) bool { return item == "a+" }), strings.Repeat("a+ ", lookahead)+"a0 a+"
+	got, want := popAll(&q, always, func(item string) bool {
+		return item == "a+"
+	}), strings.Repeat("a+ ", lookahead)+"a0 a+"
 	if got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}

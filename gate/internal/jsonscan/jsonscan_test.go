@@ -34,7 +34,12 @@ func TestValid(t *testing.T) {
 // FuzzScanner compares the fields with gjson's, wherever the document is split.
 func FuzzScanner(f *testing.F) {
 	for _, seed := range []string{
-		`{:"a":.}`, `{}`, `[{"a":1}]`, `"a"`, ` { "a" : 1 , "b":{"a":[1,"]}"]},"c\"":"\\","a":"\\\",:" } `, `{"a":"` + strings.Repeat(`\\`, 9) + `","":null}`,
+		`{:"a":.}`,
+		`{}`,
+		`[{"a":1}]`,
+		`"a"`,
+		` { "a" : 1 , "b":{"a":[1,"]}"]},"c\"":"\\","a":"\\\",:" } `,
+		`{"a":"` + strings.Repeat(`\\`, 9) + `","":null}`,
 	} {
 		f.Add(seed)
 	}

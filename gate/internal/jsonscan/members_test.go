@@ -10,7 +10,14 @@ import (
 )
 
 func FuzzMembers_AgreesWithGJSON(f *testing.F) {
-	for _, seed := range []string{`{}`, `[ ]`, `"a"`, `{"a" : [1,{"b":"]"}] ,"\u0063":"x\\","d":"\",","e":null}`, `[1, "a:", {"b":[]}]`, `{"a":"`} {
+	for _, seed := range []string{
+		`{}`,
+		`[ ]`,
+		`"a"`,
+		`{"a" : [1,{"b":"]"}] ,"\u0063":"x\\","d":"\",","e":null}`,
+		`[1, "a:", {"b":[]}]`,
+		`{"a":"`,
+	} {
 		f.Add(seed)
 	}
 	f.Fuzz(func(t *testing.T, text string) {

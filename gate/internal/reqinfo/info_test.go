@@ -38,7 +38,11 @@ func TestSetBody(t *testing.T) {
 			t.Fatal(err)
 		}
 		info.SetBody([]byte(body), fields, servers.Kind{})
-		got := fmt.Sprint(map[bool]string{true: "pinned "}[info.Pinned], map[bool]string{true: "streams "}[info.Streams], map[bool]string{true: "stores"}[info.MayStore])
+		got := fmt.Sprint(
+			map[bool]string{true: "pinned "}[info.Pinned],
+			map[bool]string{true: "streams "}[info.Streams],
+			map[bool]string{true: "stores"}[info.MayStore],
+		)
 		if strings.TrimSpace(got) != want {
 			t.Errorf("%s: %q, want %q", request, got, want)
 		}
@@ -58,7 +62,9 @@ func TestSetPlacement_ReadsTheScannedFields(t *testing.T) {
 		return info
 	}
 	first := place(`{"messages":[{"role":"user","content":"a"}],"stop":[{"role":"user","content":"x"}]}`)
-	later := place(`{ "priority" : -3 , "messages" : [{"role":"user","content":"a"},{"role":"assistant","content":"b"}] }`)
+	later := place(
+		`{ "priority" : -3 , "messages" : [{"role":"user","content":"a"},{"role":"assistant","content":"b"}] }`,
+	)
 	other := place(`{"messages":[{"role":"user","content":"b"}]}`)
 	if first.Conversation != later.Conversation || first.Conversation == other.Conversation || later.Priority != -3 {
 		t.Errorf("got %+v, %+v and %+v", first, later, other)

@@ -25,10 +25,28 @@ func TestCapacity_TheFirstBurstWaitsAtTheGate(t *testing.T) {
 		// lone is set if no other key has sent a request.
 		lone bool
 	}{
-		"vLLM":          {"vllm", "/metrics", "vllm:num_requests_running{engine=\"0\"} %d.0\nvllm:num_requests_waiting{engine=\"0\"} %d.0\n", capacity * 3 / 2, false},
-		"SGLang":        {"sglang", "/v1/loads", `{"loads":[{"num_running_reqs":%d,"num_waiting_reqs":%d}]}`, capacity * 3 / 2, false},
-		"no metrics":    {"vllm", "/metrics", "other{running=\"%d\"} %d\n", burst, false},
-		"a lone client": {"vllm", "/metrics", "vllm:num_requests_running{engine=\"0\"} %d.0\nvllm:num_requests_waiting{engine=\"0\"} %d.0\n", burst, true},
+		"vLLM": {
+			"vllm",
+			"/metrics",
+			"vllm:num_requests_running{engine=\"0\"} %d.0\nvllm:num_requests_waiting{engine=\"0\"} %d.0\n",
+			capacity * 3 / 2,
+			false,
+		},
+		"SGLang": {
+			"sglang",
+			"/v1/loads",
+			`{"loads":[{"num_running_reqs":%d,"num_waiting_reqs":%d}]}`,
+			capacity * 3 / 2,
+			false,
+		},
+		"no metrics": {"vllm", "/metrics", "other{running=\"%d\"} %d\n", burst, false},
+		"a lone client": {
+			"vllm",
+			"/metrics",
+			"vllm:num_requests_running{engine=\"0\"} %d.0\nvllm:num_requests_waiting{engine=\"0\"} %d.0\n",
+			burst,
+			true,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -43,7 +61,12 @@ func TestCapacity_TheFirstBurstWaitsAtTheGate(t *testing.T) {
 					arrived.Add(1)
 					<-r.Context().Done()
 				})
-				n := w.Add("n1", server, func(cfg *gate.Config) { cfg.Balance, cfg.Instances[0].Kind = gate.BalanceSpread, c.kind }, gatetest.WithKeys(t))
+				n := w.Add(
+					"n1",
+					server,
+					func(cfg *gate.Config) { cfg.Balance, cfg.Instances[0].Kind = gate.BalanceSpread, c.kind },
+					gatetest.WithKeys(t),
+				)
 				w.Serve(n, 7)
 				if !c.lone {
 					gatetest.Ask(t, n, "POST", gatetest.ChatPath, "{}", "X-Api-Key", "k3")
@@ -69,9 +92,23 @@ func TestCapacity_TheFirstBurstWaitsAtTheGate(t *testing.T) {
 
 func TestBalance_AServerGivesItsLoadToAGateThatAsks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		n := gatetest.NewPool(t, gate.BalanceSpread, func(_ string, w http.ResponseWriter, _ *http.Request) { w.Header().Set(protocol.HeaderLoad, "9 9") })[1]
+		n := gatetest.NewPool(t, gate.BalanceSpread, func(_ string, w http.ResponseWriter, _ *http.Request) {
+			w.Header().Set(protocol.HeaderLoad, "9 9")
+		})[1]
 		for asks, want := range map[bool]string{false: "", true: "1 1"} {
-			res, _ := gatetest.Ask(t, n, "POST", "/v1/embeddings", "{}", protocol.HeaderPass, n.Gate.Pass(), protocol.HeaderGroup, "default", protocol.HeaderBalance, protocol.Placement{WantsLoad: asks}.Encode("n3"))
+			res, _ := gatetest.Ask(
+				t,
+				n,
+				"POST",
+				"/v1/embeddings",
+				"{}",
+				protocol.HeaderPass,
+				n.Gate.Pass(),
+				protocol.HeaderGroup,
+				"default",
+				protocol.HeaderBalance,
+				protocol.Placement{WantsLoad: asks}.Encode("n3"),
+			)
 			if got := res.Header.Get(protocol.HeaderLoad); res.StatusCode != http.StatusOK || got != want {
 				t.Errorf("asked %v: %s with the load %q, want %q", asks, res.Status, got, want)
 			}

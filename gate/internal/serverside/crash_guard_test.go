@@ -19,7 +19,8 @@ import (
 	"github.com/hastate/hastate/gate/internal/gatetest"
 )
 
-// crashingPool has servers that drop a request with "poison", and then fail their next health check.
+// crashingPool has servers that drop a request with "poison", and then fail their next health
+// check.
 type crashingPool struct {
 	nodes   []*gatetest.Node
 	crashes atomic.Int64
@@ -58,7 +59,8 @@ func (p *crashingPool) send(t *testing.T, entry *gatetest.Node, body string, sta
 	res, text := gatetest.Ask(t, entry, "POST", gatetest.ChatPath, body, "X-Api-Key", "k1")
 	gatetest.Until(t, gatetest.Equals("requests", entry.Requests, 0))
 	if res.StatusCode != status || !strings.Contains(text, want) || p.crashes.Load() != crashes {
-		t.Fatalf("%d %s after %d crashes, want %d %s after %d", res.StatusCode, text, p.crashes.Load(), status, want, crashes)
+		t.Fatalf("%d %s after %d crashes, want %d %s after %d",
+			res.StatusCode, text, p.crashes.Load(), status, want, crashes)
 	}
 }
 
@@ -167,12 +169,19 @@ func TestCrashGuard_AClientThatLeavesCrashesNothing(t *testing.T) {
 				<-r.Context().Done()
 			}
 		})
-		entry, client := nodes[0], &http.Client{Transport: &http.Transport{DialContext: gatetest.DialContext, DisableKeepAlives: true}}
+		entry, client := nodes[0], &http.Client{
+			Transport: &http.Transport{DialContext: gatetest.DialContext, DisableKeepAlives: true},
+		}
 		for range 20 { // each goes to a random server
 			ctx, cancel := context.WithCancel(t.Context())
 			var clients sync.WaitGroup
 			clients.Go(func() {
-				req, _ := http.NewRequestWithContext(ctx, "POST", "http://"+entry.Address+"/v1/embeddings", strings.NewReader(`{"input":"slow"}`))
+				req, _ := http.NewRequestWithContext(
+					ctx,
+					"POST",
+					"http://"+entry.Address+"/v1/embeddings",
+					strings.NewReader(`{"input":"slow"}`),
+				)
 				if res, err := client.Do(req); err == nil {
 					res.Body.Close()
 					t.Error(res.Status)
@@ -219,7 +228,8 @@ func TestCrashGuard_WithoutBalancing(t *testing.T) {
 			down.Clear() // the servers have restarted
 			before := crashes.Load()
 			res, text := gatetest.Ask(t, entry, "POST", gatetest.ChatPath, gatetest.Poison)
-			if i == 0 && (res.StatusCode != http.StatusBadGateway || crashes.Load() != 2) || i == 2 && (res.StatusCode != http.StatusBadRequest || crashes.Load() != before) {
+			if i == 0 && (res.StatusCode != http.StatusBadGateway || crashes.Load() != 2) ||
+				i == 2 && (res.StatusCode != http.StatusBadRequest || crashes.Load() != before) {
 				t.Fatalf("request %d: %d %s after %d crashes", i, res.StatusCode, text, crashes.Load())
 			}
 			for _, n := range nodes {

@@ -47,7 +47,8 @@ func endless(working *atomic.Int64) http.HandlerFunc {
 	}
 }
 
-// The gate may be the only fence of a primary, so a cut must reach the server whatever the clients do.
+// The gate may be the only fence of a primary, so a cut must reach the server whatever the clients
+// do.
 func TestCut_CancelsEveryUpstreamRequest(t *testing.T) {
 	for name, cut := range map[string]func(*gatetest.Node){
 		"lease lost": func(n *gatetest.Node) { n.Hold(0, true) },
@@ -60,7 +61,9 @@ func TestCut_CancelsEveryUpstreamRequest(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				var working atomic.Int64
 				w := gatetest.NewWorld(t)
-				n := w.Add("n1", endless(&working), gatetest.WithResume(resume.Same), func(c *gate.Config) { c.Limits.HoldTime = 10 * gatetest.Patience })
+				n := w.Add("n1", endless(&working), gatetest.WithResume(resume.Same), func(c *gate.Config) {
+					c.Limits.HoldTime = 10 * gatetest.Patience
+				})
 				w.Serve(n, 7)
 				requests := []string{
 					gatetest.RawRequest("POST", "/small", "x"),
@@ -68,7 +71,8 @@ func TestCut_CancelsEveryUpstreamRequest(t *testing.T) {
 					"POST /upload HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\n\r\n1\r\nx\r\n",
 					"GET / HTTP/1.1\r\nHost: h\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n",
 					gatetest.RawRequest("POST", gatetest.ChatPath, "{}"),
-					gatetest.RawRequest("POST", gatetest.ChatPath, gatetest.Completion(gatetest.ChatPath, `,"temperature":0`)),
+					gatetest.RawRequest("POST", gatetest.ChatPath,
+						gatetest.Completion(gatetest.ChatPath, `,"temperature":0`)),
 				}
 				for _, text := range requests {
 					gatetest.Visit(t, n).Send(text)

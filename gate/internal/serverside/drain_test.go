@@ -60,15 +60,21 @@ func TestDrain_WithUnmovableRequest(t *testing.T) {
 				defer job.Body.Close()
 				d := old.Server()
 				movable := func() int64 { return int64(d.AskToMove(t.Context(), "n2", protocol.DrainCount)) }
-				got, err := gatetest.Interrupted(t, next, gatetest.ChatPath, gatetest.Completion(gatetest.ChatPath, c.fields), func() {
-					gatetest.Until(t, gatetest.Equals("movable streams", movable, 1))
-					old.Hold(0, false)
-					d.MoveStreams(drainLeft{t.Context(), c.left})
-					if moved := movable() == 0; moved != c.moves {
-						t.Errorf("moved: %v", moved)
-					}
-					w.Serve(next, 9)
-				})
+				got, err := gatetest.Interrupted(
+					t,
+					next,
+					gatetest.ChatPath,
+					gatetest.Completion(gatetest.ChatPath, c.fields),
+					func() {
+						gatetest.Until(t, gatetest.Equals("movable streams", movable, 1))
+						old.Hold(0, false)
+						d.MoveStreams(drainLeft{t.Context(), c.left})
+						if moved := movable() == 0; moved != c.moves {
+							t.Errorf("moved: %v", moved)
+						}
+						w.Serve(next, 9)
+					},
+				)
 				if err != nil || !strings.HasSuffix(got, "data: [DONE]\n\n") {
 					t.Errorf("%v after %s", err, got)
 				}
@@ -99,7 +105,8 @@ func TestDrain_MovesQueuedStream(t *testing.T) {
 		var client sync.WaitGroup
 		defer client.Wait()
 		client.Go(func() {
-			_, got, err := gatetest.TryAsk(t, next, "POST", gatetest.ChatPath, gatetest.Completion(gatetest.ChatPath, ""))
+			_, got, err := gatetest.TryAsk(t, next, "POST", gatetest.ChatPath,
+				gatetest.Completion(gatetest.ChatPath, ""))
 			if err != nil || got != gatetest.TextChunk+gatetest.LastChunks {
 				t.Errorf("%v after %s", err, got)
 			}
@@ -111,7 +118,8 @@ func TestDrain_MovesQueuedStream(t *testing.T) {
 	})
 }
 
-// A small request that is still on its way is nothing that a switchover has to wait for, and it goes to the next primary.
+// A small request that is still on its way is nothing that a switchover has to wait for, and it
+// goes to the next primary.
 func TestSwitchover_HalfBody(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := gatetest.NewWorld(t)
@@ -144,7 +152,10 @@ func TestDrainIsOver_SaysWhatItWas(t *testing.T) {
 		primary.World.Serve(nil, 8) // the lease ends soon after
 		text, err := io.ReadAll(res.Body)
 		got := string(text)
-		if err == nil || strings.Count(got, "data: {") != 1 || !strings.Contains(got, "stream aborted: "+exchange.ErrDrained.Error()+`"`) || strings.Contains(got, protocol.DrainedEvent) {
+		if err == nil ||
+			strings.Count(got, "data: {") != 1 ||
+			!strings.Contains(got, "stream aborted: "+exchange.ErrDrained.Error()+`"`) ||
+			strings.Contains(got, protocol.DrainedEvent) {
 			t.Errorf("%v, %q", err, got[max(0, len(got)-300):])
 		}
 	})
@@ -193,19 +204,29 @@ func TestDrain_MovesStreams(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for _, entry := range []string{"n1", "n2"} {
 			w := gatetest.NewWorld(t)
-			old, next := w.Add("n1", gatetest.NewHalfway(t, 12), gatetest.InferenceGroup), w.Add("n2", gatetest.NewHalfway(t, 0), gatetest.InferenceGroup)
+			old, next := w.Add(
+				"n1",
+				gatetest.NewHalfway(t, 12),
+				gatetest.InferenceGroup,
+			), w.Add("n2", gatetest.NewHalfway(t, 0), gatetest.InferenceGroup)
 			w.SetStandbys("n2")
 			w.Serve(old, 7)
-			got, err := gatetest.Interrupted(t, w.Node(entry), gatetest.ChatPath, gatetest.Completion(gatetest.ChatPath, ""), func() {
-				gatetest.Until(t, gatetest.Equals("movable streams", func() int64 {
-					return int64(old.Server().AskToMove(t.Context(), entry, protocol.DrainCount))
-				}, 1))
-				old.Hold(0, false)
-				if err := old.Gate.Drained(t.Context(), "default"); err != nil {
-					t.Error(err)
-				}
-				w.Serve(next, 9)
-			})
+			got, err := gatetest.Interrupted(
+				t,
+				w.Node(entry),
+				gatetest.ChatPath,
+				gatetest.Completion(gatetest.ChatPath, ""),
+				func() {
+					gatetest.Until(t, gatetest.Equals("movable streams", func() int64 {
+						return int64(old.Server().AskToMove(t.Context(), entry, protocol.DrainCount))
+					}, 1))
+					old.Hold(0, false)
+					if err := old.Gate.Drained(t.Context(), "default"); err != nil {
+						t.Error(err)
+					}
+					w.Serve(next, 9)
+				},
+			)
 			if err != nil || !strings.HasSuffix(gatetest.Normalize(t, got), "data: [DONE]\n\n") {
 				t.Errorf("through %s: %v after %s", entry, err, got)
 			}
@@ -225,7 +246,9 @@ func TestDrain_FinishesInPlaceWithFallback(t *testing.T) {
 				<-more
 				_, _ = io.WriteString(w, gatetest.LastChunks)
 			}), func(c *gate.Config) { c.Instances[0].SurvivesDemotion = survives })
-			next := w.Add("n2", gatetest.Echo, func(c *gate.Config) { c.Fallback = &gate.Fallback{Targets: []string{gate.FallbackStandby}} })
+			next := w.Add("n2", gatetest.Echo, func(c *gate.Config) {
+				c.Fallback = &gate.Fallback{Targets: []string{gate.FallbackStandby}}
+			})
 			w.Serve(old, 7)
 			got, err := gatetest.Interrupted(t, next, gatetest.ChatPath, "{}", func() {
 				old.Gate.Cut("default")

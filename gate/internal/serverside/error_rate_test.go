@@ -38,8 +38,8 @@ func awaitTally(t *testing.T, n *gatetest.Node, since uint64, want gate.Tally) {
 	})
 }
 
-// TestTally: what the server fails counts, what its client or the gate ends does not, whichever gate it
-// came through.
+// TestTally: what the server fails counts, what its client or the gate ends does not, whichever
+// gate it came through.
 func TestTally(t *testing.T) {
 	gatetest.EachStep(t, func(t *testing.T, step gatetest.Step) {
 		t.Helper()
@@ -85,9 +85,18 @@ func TestTally(t *testing.T) {
 			want.Requests, want.Failed = want.Requests+1, want.Failed+c.failed
 			awaitTally(t, primary, 7, want)
 		}
-		for _, c := range []struct{ path, end string }{{"/endless", "its client leaves"}, {"/flood", "its client leaves"}, {"/endless", "the lease is over"}} {
+		for _, c := range []struct{ path, end string }{
+			{"/endless", "its client leaves"},
+			{"/flood", "its client leaves"},
+			{"/endless", "the lease is over"},
+		} {
 			ctx, leave := context.WithCancel(t.Context())
-			req, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://"+entry.Address+c.path, strings.NewReader("x"))
+			req, err := http.NewRequestWithContext(
+				ctx,
+				http.MethodPost,
+				"http://"+entry.Address+c.path,
+				strings.NewReader("x"),
+			)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -116,7 +125,8 @@ func TestTally(t *testing.T) {
 	})
 }
 
-// A server whose lease ends while it works has not failed, either, and its client is told why it gets nothing.
+// A server whose lease ends while it works has not failed, either, and its client is told why it
+// gets nothing.
 func TestTally_CutBeforeItsAnswer(t *testing.T) {
 	gatetest.EachStep(t, func(t *testing.T, step gatetest.Step) {
 		t.Helper()
@@ -143,12 +153,14 @@ func TestTally_CutBeforeItsAnswer(t *testing.T) {
 	})
 }
 
-// TestTally_Since: a later step counts anew, once; who asks for an earlier one learns nothing and changes nothing. So
-// does a new grant.
+// TestTally_Since: a later step counts anew, once; who asks for an earlier one learns nothing and
+// changes nothing. So does a new grant.
 func TestTally_Since(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := gatetest.NewWorld(t)
-		n1 := w.Add("n1", http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusBadGateway) }))
+		n1 := w.Add("n1", http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			w.WriteHeader(http.StatusBadGateway)
+		}))
 		w.Serve(n1, 7)
 		gatetest.Ask(t, n1, http.MethodPost, "/", "")
 		awaitTally(t, n1, 7, gate.Tally{Requests: 1, Failed: 1})
@@ -172,12 +184,14 @@ func TestTally_GRPC(t *testing.T) {
 	gatetest.EachStep(t, func(t *testing.T, step gatetest.Step) {
 		t.Helper()
 		var code atomic.Uint32
-		server := grpc.NewServer(grpc.UnaryInterceptor(func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
-			if c := codes.Code(code.Load()); c != codes.OK {
-				return nil, status.Error(c, "as told")
-			}
-			return next(ctx, req)
-		}))
+		server := grpc.NewServer(grpc.UnaryInterceptor(
+			func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
+				if c := codes.Code(code.Load()); c != codes.OK {
+					return nil, status.Error(c, "as told")
+				}
+				return next(ctx, req)
+			},
+		))
 		service := healthpb.Health_ServiceDesc
 		service.ServiceName = "test.Model" // successful health checks do not count
 		server.RegisterService(&service, health.NewServer())
@@ -186,7 +200,12 @@ func TestTally_GRPC(t *testing.T) {
 		var want gate.Tally
 		for _, c := range []codes.Code{codes.OK, codes.NotFound, codes.Internal, codes.Unknown, codes.InvalidArgument} {
 			code.Store(uint32(c))
-			err := conn.Invoke(t.Context(), "/test.Model/Check", &healthpb.HealthCheckRequest{}, &healthpb.HealthCheckResponse{})
+			err := conn.Invoke(
+				t.Context(),
+				"/test.Model/Check",
+				&healthpb.HealthCheckRequest{},
+				&healthpb.HealthCheckResponse{},
+			)
 			if status.Code(err) != c {
 				t.Fatalf("%v, not %v", err, c)
 			}
@@ -199,7 +218,8 @@ func TestTally_GRPC(t *testing.T) {
 	})
 }
 
-// The gate that a client uses checks the server's health after each 5xx, through the primary's gate.
+// The gate that a client uses checks the server's health after each 5xx, through the primary's
+// gate.
 func TestHealthChecks_DoNotHideFailures(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const requests = 6
@@ -213,7 +233,8 @@ func TestHealthChecks_DoNotHideFailures(t *testing.T) {
 		entry := w.Add("n2", nil, gatetest.InferenceGroup)
 		for range requests {
 			for _, path := range []string{"/v1/messages/count_tokens", "/v1/completions"} {
-				_, _, err := gatetest.TryAsk(t, entry, http.MethodPost, path, `{"prompt":"a"}`, "Content-Type", "application/json")
+				_, _, err := gatetest.TryAsk(t, entry, http.MethodPost, path, `{"prompt":"a"}`, "Content-Type",
+					"application/json")
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -269,9 +290,12 @@ func TestBadInput_DoesNotBlameTheServer(t *testing.T) {
 func TestTally_MalformedUpload(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := gatetest.NewWorld(t)
-		n := w.Add("n1", http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { _, _ = io.Copy(io.Discard, r.Body) }))
+		n := w.Add("n1", http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+			_, _ = io.Copy(io.Discard, r.Body)
+		}))
 		w.Serve(n, 7)
-		got := gatetest.AskRaw(t, n, "POST /v1/x HTTP/1.1\r\nHost: a\r\nConnection: close\r\nTransfer-Encoding: chunked\r\n\r\nZZ\r\n01234\r\n")
+		got := gatetest.AskRaw(t, n,
+			"POST /v1/x HTTP/1.1\r\nHost: a\r\nConnection: close\r\nTransfer-Encoding: chunked\r\n\r\nZZ\r\n01234\r\n")
 		if !strings.HasPrefix(got, "HTTP/1.1 400 ") {
 			t.Errorf("the client got %q", got)
 		}
@@ -288,7 +312,13 @@ func TestTally_Resumed(t *testing.T) {
 		n := w.Add("n1", h, gatetest.WithResume(resume.Same))
 		n.ConnectInstance(t)
 		w.Serve(n, 7)
-		text, err := gatetest.Interrupted(t, n, gatetest.ChatPath, gatetest.Completion(gatetest.ChatPath, `,"temperature":0`), func() { close(h.Die) })
+		text, err := gatetest.Interrupted(
+			t,
+			n,
+			gatetest.ChatPath,
+			gatetest.Completion(gatetest.ChatPath, `,"temperature":0`),
+			func() { close(h.Die) },
+		)
 		if err != nil || !strings.Contains(text, "[DONE]") {
 			t.Fatal(err, text)
 		}

@@ -21,19 +21,24 @@ func TestEpoch_IsStampedAndAnswered(t *testing.T) {
 		t.Helper()
 		// What an instance says in the name of a gate reaches nobody.
 		res, text := gatetest.Ask(t, entry, "POST", "/", "hello", "X-HA-Epoch", "3")
-		if text != "n1 epoch=7 group=default hello" || res.Header.Get("X-HA-Epoch") != "7" || res.Header.Get("X-HA-Outcome") != "" {
+		if text != "n1 epoch=7 group=default hello" ||
+			res.Header.Get("X-HA-Epoch") != "7" ||
+			res.Header.Get("X-HA-Outcome") != "" {
 			t.Errorf("%q, %v", text, res.Header)
 		}
 	})
 }
 
-// A gate that is behind asks the old primary, or the new one under the old epoch: both refuse, and it
-// looks again.
+// A gate that is behind asks the old primary, or the new one under the old epoch: both refuse, and
+// it looks again.
 func TestEpoch_StaleIsRefused(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := gatetest.NewWorld(t)
 		var old, next atomic.Int64
-		n1, n2, entry := w.Add("n1", gatetest.Tell("n1", &old)), w.Add("n2", gatetest.Tell("n2", &next)), w.Add("n3", nil)
+		n1, n2, entry := w.Add("n1", gatetest.Tell("n1", &old)), w.Add("n2", gatetest.Tell("n2", &next)), w.Add(
+			"n3",
+			nil,
+		)
 		w.Serve(n2, 9)
 		for name, stale := range map[string]gate.Primary{
 			"the old primary":               {Node: "n1", Epoch: 7, Exists: true},
@@ -62,7 +67,8 @@ func TestEpoch_StaleIsRefused(t *testing.T) {
 				t.Errorf("%s: %q, want %q", name, got, want)
 			}
 		}
-		// The clock of the old one says that its lease is valid, the state that another has a newer epoch.
+		// The clock of the old one says that its lease is valid, the state that another has a newer
+		// epoch.
 		n1.Hold(7, false)
 		if _, text := gatetest.Ask(t, n1, "GET", "/", ""); !strings.HasPrefix(text, "n2 epoch=9") {
 			t.Errorf("the old primary's gate: %q", text)
@@ -80,7 +86,9 @@ func TestLeaseOver_CutsAndCloses(t *testing.T) {
 			t.Error("the stream ends as if it were whole")
 		}
 		got := string(text)
-		if strings.Count(got, "data: {") != 1 || !strings.HasSuffix(got, "\n\n") || !strings.Contains(got, `{"error":{"code":"primary_unavailable"`) {
+		if strings.Count(got, "data: {") != 1 ||
+			!strings.HasSuffix(got, "\n\n") ||
+			!strings.Contains(got, `{"error":{"code":"primary_unavailable"`) {
 			t.Errorf("the last event does not say why: %q", got[max(0, len(got)-300):])
 		}
 		if err := primary.Gate.Drained(t.Context(), "default"); err != nil {
@@ -89,8 +97,8 @@ func TestLeaseOver_CutsAndCloses(t *testing.T) {
 	})
 }
 
-// A host that was suspended sends what it was about to send, and gets answers, when its lease is long over. Its
-// clients get none of them, even if its gate has not been told yet.
+// A host that was suspended sends what it was about to send, and gets answers, when its lease is
+// long over. Its clients get none of them, even if its gate has not been told yet.
 func TestLeaseOver_WhileSuspended(t *testing.T) {
 	gatetest.EachStep(t, func(t *testing.T, step gatetest.Step) {
 		t.Helper()
@@ -145,8 +153,8 @@ func TestLeaseOver_WhileSuspended(t *testing.T) {
 	})
 }
 
-// A request that another instance than the primary beside its gate works on has nothing to do with the lease here: a switchover does not
-// wait for it, and the end of the lease does not cut it.
+// A request that another instance than the primary beside its gate works on has nothing to do with
+// the lease here: a switchover does not wait for it, and the end of the lease does not cut it.
 func TestForward_WorkOfOthers(t *testing.T) {
 	for name, route := range map[string]gate.Route{"at another node": {}, "as a standby": {Standbys: true}} {
 		t.Run(name, func(t *testing.T) {
@@ -158,7 +166,9 @@ func TestForward_WorkOfOthers(t *testing.T) {
 					_, _ = io.WriteString(w, "done")
 				})
 				w := gatetest.NewWorld(t)
-				primary, entry := w.Add("n1", handler), w.Add("n2", handler, func(c *gate.Config) { c.Routes = []gate.Route{route} })
+				primary, entry := w.Add("n1", handler), w.Add("n2", handler, func(c *gate.Config) {
+					c.Routes = []gate.Route{route}
+				})
 				w.SetStandbys("n2")
 				entry.ConnectPeer(t, "n1")
 				entry.ConnectInstance(t)
@@ -171,7 +181,9 @@ func TestForward_WorkOfOthers(t *testing.T) {
 				}
 				entry.Gate.RoleChanged("default", true)
 				close(more)
-				got, want := v.Receives("POST", "done").Header.Get(protocol.HeaderEpoch), map[bool]string{false: "7"}[route.Standbys]
+				got, want := v.Receives("POST", "done").Header.Get(
+					protocol.HeaderEpoch,
+				), map[bool]string{false: "7"}[route.Standbys]
 				if got != want {
 					t.Errorf("it was answered under epoch %q, not %q", got, want)
 				}
@@ -180,8 +192,8 @@ func TestForward_WorkOfOthers(t *testing.T) {
 	}
 }
 
-// An instance whose lease ends while a request is on its way to it does not get that, nor does one that begins to drain. The next
-// primary does, since nothing was done.
+// An instance whose lease ends while a request is on its way to it does not get that, nor does one
+// that begins to drain. The next primary does, since nothing was done.
 func TestLeaseOver_BeforeRequestIsSent(t *testing.T) {
 	for _, c := range []struct {
 		over bool
@@ -218,10 +230,14 @@ func TestLeaseOver_BeforeRequestIsSent(t *testing.T) {
 	}
 }
 
-// A request that is cut just when its answer comes has none: the lease of whoever gave it may be over.
+// A request that is cut just when its answer comes has none: the lease of whoever gave it may be
+// over.
 func TestUpstream_CutBeforeTheAnswer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		for _, answer := range []string{gatetest.CannedOK, "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n"} {
+		for _, answer := range []string{
+			gatetest.CannedOK,
+			"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n",
+		} {
 			for _, again := range []bool{false, true} {
 				answers, visits := []string{answer}, gatetest.Visit
 				if again {

@@ -78,7 +78,8 @@ func TestPause_WebSocket(t *testing.T) {
 				}
 				defer c.Close()
 				_ = c.SetDeadline(time.Now().Add(time.Minute))
-				_, _ = io.WriteString(c, "GET / HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n")
+				_, _ = io.WriteString(c,
+					"GET / HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n")
 				r := bufio.NewReader(c)
 				res, err := http.ReadResponse(r, nil)
 				if err != nil || res.StatusCode != http.StatusSwitchingProtocols {

@@ -49,7 +49,8 @@ func TestPulse(t *testing.T) {
 					t.Fatalf("%s %s: %s, %d bytes", c.method, c.path, res.Status, len(text))
 				}
 				if after, _ := primary.Gate.Pulse("default"); after > before != c.shows {
-					t.Errorf("%s %s, %d, %.20q, time %d: shows that it works: %v", c.method, c.path, c.code, c.text, i+1, !c.shows)
+					t.Errorf("%s %s, %d, %.20q, time %d: shows that it works: %v",
+						c.method, c.path, c.code, c.text, i+1, !c.shows)
 				}
 			}
 		}

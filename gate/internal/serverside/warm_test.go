@@ -16,8 +16,8 @@ import (
 	"github.com/hastate/hastate/gate/internal/protocol"
 )
 
-// warmedWorld has a client's gate with a warm route, a primary that streams until its client leaves,
-// and a standby that works on each warming request until the test lets it respond.
+// warmedWorld has a client's gate with a warm route, a primary that streams until its client
+// leaves, and a standby that works on each warming request until the test lets it respond.
 type warmedWorld struct {
 	*gatetest.World
 	entry, primary, standby *gatetest.Node
@@ -116,12 +116,18 @@ func TestWarming_ReachesStandbyDuringStream(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWarmedWorld(t)
 		key := http.Header{"Authorization": {"Bearer tenant"}}
-		w.stream(t, "/v1/completions", "another route "+longPrompt, http.Header{"Authorization": key["Authorization"], protocol.HeaderWarm: {"1"}, protocol.HeaderWarming: {"1"}})
+		w.stream(t, "/v1/completions", "another route "+longPrompt, http.Header{
+			"Authorization":        key["Authorization"],
+			protocol.HeaderWarm:    {"1"},
+			protocol.HeaderWarming: {"1"},
+		})
 		w.stream(t, "/warm/v1/completions", "refused "+longPrompt, http.Header{})
 		w.stream(t, "/warm/v1/completions", "short", key)
 
 		got := w.warm(t, longPrompt)
-		if got.RequestURI != "/v1/completions?v=1" || got.Header.Get("Authorization") != "Bearer tenant" || got.Host != w.standby.Instance.Listener.Addr().String() {
+		if got.RequestURI != "/v1/completions?v=1" ||
+			got.Header.Get("Authorization") != "Bearer tenant" ||
+			got.Host != w.standby.Instance.Listener.Addr().String() {
 			t.Errorf("the standby got %s for %s with %v", got.RequestURI, got.Host, got.Header)
 		}
 		for name := range got.Header {
@@ -169,7 +175,10 @@ func TestWarming_RefusedByStandbyThatIsNotReady(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWarmedWorld(t)
 		w.standby.SetReady(false)
-		res, _ := gatetest.Ask(t, w.standby, http.MethodPost, "/v1/completions", "{}", protocol.HeaderPass, w.standby.Gate.Pass(), protocol.HeaderWarming, "1", protocol.HeaderGroup, "default")
+		res, _ := gatetest.Ask(
+			t, w.standby, http.MethodPost, "/v1/completions", "{}", protocol.HeaderPass, w.standby.Gate.Pass(),
+			protocol.HeaderWarming, "1", protocol.HeaderGroup, "default",
+		)
 		if res.Header.Get(protocol.HeaderOutcome) != protocol.OutcomeNotStarted || len(w.received) != 0 {
 			t.Errorf("got %s with %v, and the model server got %d requests", res.Status, res.Header, len(w.received))
 		}
@@ -179,7 +188,10 @@ func TestWarming_RefusedByStandbyThatIsNotReady(t *testing.T) {
 func TestWarming_ClientCannotReachStandby(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWarmedWorld(t)
-		res, _ := gatetest.Ask(t, w.standby, http.MethodPost, "/v1/embeddings", "{}", protocol.HeaderWarming, "1", protocol.HeaderGroup, "default")
+		res, _ := gatetest.Ask(
+			t, w.standby, http.MethodPost, "/v1/embeddings", "{}", protocol.HeaderWarming, "1", protocol.HeaderGroup,
+			"default",
+		)
 		if res.StatusCode != http.StatusUnauthorized || w.warmed.Load() != 0 {
 			t.Errorf("got %s, want the primary's 401", res.Status)
 		}

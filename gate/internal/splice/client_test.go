@@ -65,7 +65,8 @@ func (c *client) usage(e gjson.Result) {
 	u := gjson.Parse(e.Get("usage").Raw + e.Get("message.usage").Raw + e.Get("response.usage").Raw)
 	input := u.Get("prompt_tokens").Int() + u.Get("input_tokens").Int() + u.Get("cache_read_input_tokens").Int()
 	output := u.Get("completion_tokens").Int() + u.Get("output_tokens").Int()
-	c.require(!u.Get("total_tokens").Exists() || u.Get("total_tokens").Int() == input+output, "the total is not the sum")
+	c.require(!u.Get("total_tokens").Exists() || u.Get("total_tokens").Int() == input+output,
+		"the total is not the sum")
 	c.inputTokens = cmp.Or(input, e.Get("prompt_eval_count").Int(), e.Get("tokens_evaluated").Int(), c.inputTokens)
 }
 
@@ -80,7 +81,8 @@ func (c *client) chunk(e gjson.Result) {
 	if e.Get("choices.0.finish_reason").Str != "" || e.Get("done").Bool() || e.Get("stop").Bool() {
 		c.finishes++
 	}
-	c.outputTokens = e.Get("usage.completion_tokens").Int() + e.Get("eval_count").Int() + e.Get("tokens_predicted").Int()
+	c.outputTokens = e.Get("usage.completion_tokens").Int() + e.Get("eval_count").Int() +
+		e.Get("tokens_predicted").Int()
 }
 
 func (c *client) messages(kind string, e gjson.Result) {
@@ -108,7 +110,8 @@ func (c *client) messages(kind string, e gjson.Result) {
 }
 
 func (c *client) responses(kind string, e gjson.Result) {
-	c.require(!e.Get("sequence_number").Exists() || e.Get("sequence_number").Int() == c.sequence, "a gap in the sequence numbers")
+	c.require(!e.Get("sequence_number").Exists() || e.Get("sequence_number").Int() == c.sequence,
+		"a gap in the sequence numbers")
 	c.sequence++
 	id, delta := cmp.Or(e.Get("item_id").Str, e.Get("item.id").Str, e.Get("item.call_id").Str), e.Get("delta").Str
 	c.require(id == "" || c.open[id] != (kind == "response.output_item.added"), "an event outside its item")
@@ -142,12 +145,15 @@ func (c *client) responses(kind string, e gjson.Result) {
 		c.outputTokens = e.Get("response.usage.output_tokens").Int()
 		final := ""
 		for _, item := range e.Get("response.output").Array() {
-			text := cmp.Or(item.Get("content.0.text").Str, item.Get("summary.0.text").Str) + item.Get("arguments").Str + item.Get("input").Str
-			c.require(text == c.texts[cmp.Or(item.Get("id").Str, item.Get("call_id").Str)], "a final item differs from its deltas")
+			text := cmp.Or(item.Get("content.0.text").Str, item.Get("summary.0.text").Str) + item.Get("arguments").Str +
+				item.Get("input").Str
+			c.require(text == c.texts[cmp.Or(item.Get("id").Str, item.Get("call_id").Str)],
+				"a final item differs from its deltas")
 			final += text
 		}
 		// Ollama itself omits the text before a tool call.
-		c.require(final == c.reasoning+c.text+c.arguments || c.calls > 0 && final == c.arguments, "the final output is incomplete")
+		c.require(final == c.reasoning+c.text+c.arguments || c.calls > 0 && final == c.arguments,
+			"the final output is incomplete")
 	default:
 		c.reasoning += delta
 	}
@@ -160,7 +166,8 @@ func (c *client) alignSpace(other *client) {
 	}
 }
 
-// summary is equal for all complete responses to a request. The sampler picks the case of each word.
+// summary is equal for all complete responses to a request. The sampler picks the case of each
+// word.
 func (c *client) summary() string {
 	return strings.ToLower(fmt.Sprintf("%q %q %q, %d calls, %v", c.reasoning, c.text, c.arguments, c.calls, c.problems))
 }

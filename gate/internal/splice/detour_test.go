@@ -26,8 +26,10 @@ const (
 			{"role":"user","content":[{"type":"tool_result","tool_use_id":"a","content":"ok"},
 				{"type":"tool_result","tool_use_id":"b","content":[{"type":"text","text":"first"},{"type":"text","text":"second"}]},{"type":"text","text":"PROMPT"}]}]`
 	codex = `"instructions":"Be brief.","reasoning":{"summary":"auto"},"store":false,"include":["reasoning.encrypted_content"],"prompt_cache_key":"k","tool_choice":"auto","parallel_tool_calls":true,
-		"tools":[{"type":"function","name":"FUNCTION","description":"Saves a note.","strict":false,"parameters":` + noteSchema + `},{"type":"web_search"},
-			{"type":"namespace","name":"goals","description":"Goals.","tools":[{"type":"function","name":"get","description":"Gets one.","strict":false,"parameters":` + noteSchema + `}]}],
+		"tools":[{"type":"function","name":"FUNCTION","description":"Saves a note.","strict":false,"parameters":` +
+		noteSchema + `},{"type":"web_search"},
+			{"type":"namespace","name":"goals","description":"Goals.","tools":[{"type":"function","name":"get","description":"Gets one.","strict":false,"parameters":` +
+		noteSchema + `}]}],
 		"input":[{"type":"message","role":"developer","content":[{"type":"input_text","text":"One."},{"type":"input_text","text":"Two."}]},
 			{"type":"message","role":"user","content":[{"type":"input_text","text":"Go."}]},
 			{"type":"reasoning","id":"rs_1","summary":[],"content":[{"type":"reasoning_text","text":"Hm."}]},
@@ -37,7 +39,8 @@ const (
 			{"type":"message","role":"user","content":[{"type":"input_text","text":"PROMPT"}]}]`
 )
 
-// detourScenarios are those of vLLM and SGLang, whose scripts choose a response by words in the prompt.
+// detourScenarios are those of vLLM and SGLang, whose scripts choose a response by words in the
+// prompt.
 func detourScenarios(server string) (all []scenario) {
 	text, reasoning, tool, object, function := "THINK", "THINK", "THINK TOOL", "THINK JSON", "save_note"
 	schema := `{"type":"object","properties":{"answer":{"type":"string"},"count":{"type":"integer"}}}`
@@ -47,15 +50,36 @@ func detourScenarios(server string) (all []scenario) {
 	const messages = `"messages":[{"role":"user","content":"PROMPT"}]`
 	for _, api := range []struct{ path, input, limit, agent, format, noReasoning string }{
 		{
-			"/v1/chat/completions", messages + `,"stream_options":{"include_usage":true}`, "max_tokens",
-			messages + `,"stream_options":{"include_usage":true},"tools":[{"type":"function","function":{"name":"FUNCTION","parameters":` + noteSchema + `}}]`,
-			`"response_format":{"type":"json_schema","json_schema":{"name":"a","schema":` + schema + `}}`, `"chat_template_kwargs":{"enable_thinking":false}`,
+			"/v1/chat/completions",
+			messages + `,"stream_options":{"include_usage":true}`,
+			"max_tokens",
+			messages +
+				`,"stream_options":{"include_usage":true},"tools":[{"type":"function","function":{"name":"FUNCTION","parameters":` +
+				noteSchema + `}}]`,
+			`"response_format":{"type":"json_schema","json_schema":{"name":"a","schema":` + schema + `}}`,
+			`"chat_template_kwargs":{"enable_thinking":false}`,
 		},
-		{"/v1/messages", messages, "max_tokens", claudeCode, `"output_config":{"format":{"type":"json_schema","schema":` + schema + `}}`, `"thinking":{"type":"disabled"}`},
-		{"/v1/responses", `"input":"PROMPT"`, "max_output_tokens", codex, `"text":{"format":{"type":"json_schema","name":"a","schema":` + schema + `}}`, `"reasoning":{"effort":"none"}`},
+		{
+			"/v1/messages",
+			messages,
+			"max_tokens",
+			claudeCode,
+			`"output_config":{"format":{"type":"json_schema","schema":` + schema + `}}`,
+			`"thinking":{"type":"disabled"}`,
+		},
+		{
+			"/v1/responses",
+			`"input":"PROMPT"`,
+			"max_output_tokens",
+			codex,
+			`"text":{"format":{"type":"json_schema","name":"a","schema":` + schema + `}}`,
+			`"reasoning":{"effort":"none"}`,
+		},
 	} {
 		add := func(name, prompt, fields string, limit int, mayFail string) {
-			body := fmt.Sprintf(`{"model":"m","stream":true,%q:%d,%s}`, api.limit, limit, strings.NewReplacer("PROMPT", prompt, "FUNCTION", function, "\n", "", "\t", "").Replace(fields))
+			body := fmt.Sprintf(`{"model":"m","stream":true,%q:%d,%s}`,
+				api.limit, limit,
+				strings.NewReplacer("PROMPT", prompt, "FUNCTION", function, "\n", "", "\t", "").Replace(fields))
 			all = append(all, scenario{name, api.path, body, mayFail, true})
 		}
 		add("text", text, api.input, 300, "")
@@ -67,14 +91,24 @@ func detourScenarios(server string) (all []scenario) {
 	return all
 }
 
-// tokenizer is a server that counts so many tokens in the client's request, and one in anything else.
+// tokenizer is a server that counts so many tokens in the client's request, and one in anything
+// else.
 func tokenizer(input int) prefill.Post {
 	return func(string, []byte) (int, []byte, error) {
-		return http.StatusOK, fmt.Appendf(nil, `{"count":1,"tokens":[7],"max_model_len":99,"input_tokens":%d}`, input), nil
+		return http.StatusOK, fmt.Appendf(nil, `{"count":1,"tokens":[7],"max_model_len":99,"input_tokens":%d}`,
+			input), nil
 	}
 }
 
-var tagged = prefill.Support{Server: prefill.VLLM, Text: true, Reasoning: true, TextAfterReasoning: true, KeepsSpace: true, Open: "<t>\n", Close: "\n</t>\n\n"}
+var tagged = prefill.Support{
+	Server:             prefill.VLLM,
+	Text:               true,
+	Reasoning:          true,
+	TextAfterReasoning: true,
+	KeepsSpace:         true,
+	Open:               "<t>\n",
+	Close:              "\n</t>\n\n",
+}
 
 func reasoningChunks(pieces ...string) (events []byte) {
 	for _, piece := range pieces {
@@ -112,7 +146,13 @@ func TestDetour_UnconvertibleRequests(t *testing.T) {
 		{dialect.Chat, image, sglang, true, true},
 		{dialect.Responses, custom, tagged, false, true},
 		{dialect.Responses, custom, sglang, true, true},
-		{dialect.Messages, `{"messages":[{"role":"user","content":[{"type":"tool_result","content":[{"type":"document"}]}]}]}`, tagged, true, true},
+		{
+			dialect.Messages,
+			`{"messages":[{"role":"user","content":[{"type":"tool_result","content":[{"type":"document"}]}]}]}`,
+			tagged,
+			true,
+			true,
+		},
 		{dialect.Chat, `{"messages":[],"logprobs":true}`, tagged, false, true},
 	} {
 		if got := c.api.Parse([]byte(c.body)).Support(c.server); got.Reasoning != c.reasoning || got.Text != c.text {
@@ -135,7 +175,8 @@ func TestDetour_NoBrokenCharacter(t *testing.T) {
 	}
 }
 
-// Where reasoning cannot be continued, it is still live. A new start is appended, unless it repeats the old one.
+// Where reasoning cannot be continued, it is still live. A new start is appended, unless it repeats
+// the old one.
 func TestRestart(t *testing.T) {
 	for _, c := range []struct {
 		again       []string
@@ -145,7 +186,11 @@ func TestRestart(t *testing.T) {
 		{[]string{"One"}, "One two", "One two"},
 		{[]string{"One", " or", " more"}, "One two\n\nOne or more", "One or more"},
 	} {
-		s := chatStream("", Policy{Hold: true}, prefill.Support{Server: prefill.Ollama, Text: true, TextAfterReasoning: true})
+		s := chatStream("", Policy{Hold: true}, prefill.Support{
+			Server:             prefill.Ollama,
+			Text:               true,
+			TextAfterReasoning: true,
+		})
 		got := string(must(s.Feed(reasoningChunks("One ", "two"))))
 		next := must(s.Next(noEndpoints))
 		if string(next) != string(s.request.Body) || !s.Restarted() || assemble(got).reasoning != "One two" {

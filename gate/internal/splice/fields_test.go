@@ -9,18 +9,37 @@ import (
 	"github.com/hastate/hastate/internal/servers/prefill"
 )
 
-var continuesAll = prefill.Support{Server: prefill.LlamaCpp, Text: true, Reasoning: true, TextAfterReasoning: true, KeepsSpace: true}
+var continuesAll = prefill.Support{
+	Server:             prefill.LlamaCpp,
+	Text:               true,
+	Reasoning:          true,
+	TextAfterReasoning: true,
+	KeepsSpace:         true,
+}
 
 const openingChunk = `data: {"choices":[{"index":0,"delta":{"content":"Once upon a time"}}]}` + "\n\n"
 
 func TestRequestFields_NeverTurnStreamingOff(t *testing.T) {
-	const toolChunk = `data: {"choices":[{"index":0,"delta":{"tool_calls":[{"index":0,"function":{"name":"f"}}]}}]}` + "\n\n"
+	const toolChunk = `data: {"choices":[{"index":0,"delta":{"tool_calls":[{"index":0,"function":{"name":"f"}}]}}]}` +
+		"\n\n"
 	// The value is in the reason for which the text is unprotected.
 	for fields, unprotected := range map[string]string{
-		`"client_note":"hello"`: "", `"backend_sampling":false`: "", `"enable_thinking":true`: "", `"thinking":{"type":"enabled"}`: "",
-		`"reasoning_format":"deepseek"`: "", `"prompt_cache_options":{"ttl":"30m"}`: "", `"vllm_xargs":{}`: "", `"return_hidden_states":false`: "",
-		`"vllm_xargs":{"a":1}`: "vllm_xargs", `"new_grammar":"a"`: "new_grammar", `"max_new_tokens":5`: "max_new_tokens", `"Messages":[]`: "Messages",
-		`"logprobs":true`: "", `"n":200`: "n is 200", `"thinking_budget_tokens":9`: "", `"prompt_logprobs":1`: "prompt_logprobs",
+		`"client_note":"hello"`:                "",
+		`"backend_sampling":false`:             "",
+		`"enable_thinking":true`:               "",
+		`"thinking":{"type":"enabled"}`:        "",
+		`"reasoning_format":"deepseek"`:        "",
+		`"prompt_cache_options":{"ttl":"30m"}`: "",
+		`"vllm_xargs":{}`:                      "",
+		`"return_hidden_states":false`:         "",
+		`"vllm_xargs":{"a":1}`:                 "vllm_xargs",
+		`"new_grammar":"a"`:                    "new_grammar",
+		`"max_new_tokens":5`:                   "max_new_tokens",
+		`"Messages":[]`:                        "Messages",
+		`"logprobs":true`:                      "",
+		`"n":200`:                              "n is 200",
+		`"thinking_budget_tokens":9`:           "",
+		`"prompt_logprobs":1`:                  "prompt_logprobs",
 	} {
 		s := chatStream(","+fields, Policy{Hold: true}, continuesAll)
 		if out, err := s.Feed([]byte(openingChunk)); err != nil || !strings.Contains(string(out), "Once upon") {
@@ -40,7 +59,11 @@ func TestRequestFields_NeverTurnStreamingOff(t *testing.T) {
 }
 
 func TestRequestFields_GrammarsStayBuffered(t *testing.T) {
-	for _, fields := range []string{`"grammar":"root ::= x"`, `"tool_choice":"required"`, `"response_format":{"type":"json_object"},"prompt_logprobs":1`} {
+	for _, fields := range []string{
+		`"grammar":"root ::= x"`,
+		`"tool_choice":"required"`,
+		`"response_format":{"type":"json_object"},"prompt_logprobs":1`,
+	} {
 		out, err := chatStream(","+fields, Policy{Hold: true}, continuesAll).Feed([]byte(openingChunk))
 		if len(out) > 0 || err != nil {
 			t.Errorf("%s: the client got %q, %v", fields, out, err)
@@ -79,7 +102,11 @@ func TestRepeatingModelIsContinued(t *testing.T) {
 }
 
 func TestTrust_NoWordOfARestartReachesTheClient(t *testing.T) {
-	for last, want := range map[string]string{" a time": "", " A Time": "", " a hill": textChunk("Once") + textChunk(" upon") + textChunk(" a hill")} {
+	for last, want := range map[string]string{
+		" a time": "",
+		" A Time": "",
+		" a hill": textChunk("Once") + textChunk(" upon") + textChunk(" a hill"),
+	} {
 		s := chatStream("", Policy{Trust: true}, prefill.Support{})
 		must(s.Feed([]byte(openingChunk)))
 		must(s.Next(noEndpoints))

@@ -55,14 +55,18 @@ func TestCutAnywhere_Options(t *testing.T) {
 			}
 			t.Run("choices", func(t *testing.T) { cutChoices(t, post, reasoningChat+`,"n":2}`) })
 			t.Run("choices at the limit", func(t *testing.T) {
-				cutChoices(t, post, strings.Replace(reasoningChat, "#reason", "Go", 1)+`,"n":2,"max_tokens":4,"chat_template_kwargs":{"enable_thinking":false}}`)
+				cutChoices(t, post,
+					strings.Replace(reasoningChat, "#reason", "Go", 1)+
+						`,"n":2,"max_tokens":4,"chat_template_kwargs":{"enable_thinking":false}}`)
 			})
 		})
 	}
 }
 
 func TestCustomToolsAreNotConverted(t *testing.T) {
-	request := dialect.Responses.Parse([]byte(`{"model":"m","stream":true,"input":"Go.","tools":[{"type":"custom","name":"record"}]}`))
+	request := dialect.Responses.Parse([]byte(
+		`{"model":"m","stream":true,"input":"Go.","tools":[{"type":"custom","name":"record"}]}`,
+	))
 	sameCount := func(string, []byte) (int, []byte, error) {
 		return http.StatusOK, []byte(`{"count":5,"usage":{"input_tokens":5}}`), nil
 	}
@@ -122,7 +126,9 @@ func cutChoices(t *testing.T, post prefill.Post, body string) {
 			if ownIDs {
 				have.problems = slices.DeleteFunc(have.problems, func(p string) bool { return p == "the ID changed" })
 			}
-			if have.summary() != want.summary() || have.inputTokens != want.inputTokens || bytes.Count(got, []byte("[DONE]")) != 1 {
+			if have.summary() != want.summary() ||
+				have.inputTokens != want.inputTokens ||
+				bytes.Count(got, []byte("[DONE]")) != 1 {
 				t.Fatalf("choice %d is %s, want %s\n%s", i, have.summary(), want.summary(), got)
 			}
 		}
@@ -131,7 +137,9 @@ func cutChoices(t *testing.T, post prefill.Post, body string) {
 
 func TestChoices_OwnSeedAndWholeToolCalls(t *testing.T) {
 	s := chatStream(`,"n":2,"seed":7`, Policy{Hold: true}, continuesAll)
-	got := must(s.Feed([]byte(strings.Replace(toolChunk, `{"delta"`, `{"index":1,"delta"`, 1) + openingChunk + stopChunk)))
+	got := must(s.Feed([]byte(
+		strings.Replace(toolChunk, `{"delta"`, `{"index":1,"delta"`, 1) + openingChunk + stopChunk,
+	)))
 	if string(got) != openingChunk+stopChunk {
 		t.Errorf("the client got %s", got)
 	}
@@ -174,13 +182,19 @@ func TestLogprobs_OffsetsContinue(t *testing.T) {
 
 // SGLang counts an image as one token in /tokenize, and as many when it generates.
 func TestConversion_Image(t *testing.T) {
-	r := dialect.Responses.Parse([]byte(`{"input":[{"role":"user","content":[{"type":"input_image","image_url":"data:a"}]}]}`))
-	err := r.CheckConversion(prefill.Support{Server: prefill.SGLang}, func(path string, body []byte) (int, []byte, error) {
-		if path == "/v1/responses" || path == chatPath && gjson.GetBytes(body, "messages.0.content.0.image_url.url").Str == "data:a" {
-			return tokenizer(64)(path, body)
-		}
-		return tokenizer(1)(path, body)
-	})
+	r := dialect.Responses.Parse([]byte(
+		`{"input":[{"role":"user","content":[{"type":"input_image","image_url":"data:a"}]}]}`,
+	))
+	err := r.CheckConversion(
+		prefill.Support{Server: prefill.SGLang},
+		func(path string, body []byte) (int, []byte, error) {
+			if path == "/v1/responses" ||
+				path == chatPath && gjson.GetBytes(body, "messages.0.content.0.image_url.url").Str == "data:a" {
+				return tokenizer(64)(path, body)
+			}
+			return tokenizer(1)(path, body)
+		},
+	)
 	if err != nil {
 		t.Error(err)
 	}

@@ -49,13 +49,25 @@ func scenarios(server string) (all []scenario) {
 		{"", "/v1/responses", `"input":"PROMPT"`, `"max_output_tokens":N`, `{"type":"function",` + function + `}`},
 		{"ollama", "/api/chat", messages, `"options":{"num_predict":N}`, chatTool},
 		{"ollama", "/api/generate", `"prompt":"PROMPT"`, `"options":{"num_predict":N}`, ""},
-		{"llamacpp", "/v1/completions", `"prompt":"PROMPT","stream_options":{"include_usage":true}`, `"max_tokens":N`, ""},
+		{
+			"llamacpp",
+			"/v1/completions",
+			`"prompt":"PROMPT","stream_options":{"include_usage":true}`,
+			`"max_tokens":N`,
+			"",
+		},
 		{"llamacpp", "/completion", `"prompt":"PROMPT"`, `"n_predict":N`, ""},
 	} {
 		add := func(prompt, limit, more, mayFail string) {
 			if api.only == "" || api.only == server {
 				fields := strings.NewReplacer("PROMPT", prompt, "N", limit).Replace(api.input + "," + api.limit)
-				all = append(all, scenario{prompt, api.path, `{"model":"m","stream":true,` + fields + more + "}", mayFail, false})
+				all = append(all, scenario{
+					prompt,
+					api.path,
+					`{"model":"m","stream":true,` + fields + more + "}",
+					mayFail,
+					false,
+				})
 			}
 		}
 		add("text", "99", "", "")
@@ -131,7 +143,8 @@ func resume(s *Stream, post prefill.Post, path string, random *rand.Rand, keepAl
 	return out, errors.New("too many steps")
 }
 
-// checkLive requires the client to have the reasoning that the server has sent, and text that can be continued.
+// checkLive requires the client to have the reasoning that the server has sent, and text that can
+// be continued.
 func checkLive(t *testing.T, c scenario, sent, got []byte) {
 	t.Helper()
 	end := bytes.LastIndex(sent, []byte("\n\n"))
@@ -139,13 +152,14 @@ func checkLive(t *testing.T, c scenario, sent, got []byte) {
 		end = bytes.LastIndexByte(sent, '\n')
 	}
 	server, client := assemble(string(sent[:end+1])), assemble(string(got))
-	if server.text == "" && trimTrailingSpace(client.reasoning) != trimTrailingSpace(server.reasoning) || c.mayFail == "" && trimTrailingSpace(client.text) != trimTrailingSpace(server.text) {
+	if server.text == "" && trimTrailingSpace(client.reasoning) != trimTrailingSpace(server.reasoning) ||
+		c.mayFail == "" && trimTrailingSpace(client.text) != trimTrailingSpace(server.text) {
 		t.Fatalf("the client has %s of %s", client.summary(), server.summary())
 	}
 }
 
-// cuts yields the places at which a stream is cut and resumed. It also feeds the stream to s, and cuts
-// it at every byte: a place inside a line is yielded only if that has an effect.
+// cuts yields the places at which a stream is cut and resumed. It also feeds the stream to s, and
+// cuts it at every byte: a place inside a line is yielded only if that has an effect.
 func cuts(s *Stream, stream []byte, c scenario, random *rand.Rand) iter.Seq[int] {
 	lineOdds, splitter := 1, sse.Splitter{End: s.request.EventEnd}
 	if c.continuesReasoning { // these streams are long
@@ -196,13 +210,20 @@ func cutAnywhere(t *testing.T, post prefill.Post, c scenario, policy Policy, kee
 			checkLive(t, c, original[:cut], got)
 			rest, err := resume(s, post, c.path, random, keepAlives)
 			o, ok := errors.AsType[*dialect.Obstacle](err)
-			if ok && !policy.Hold && o.Cause == c.mayFail && (!c.continuesReasoning || s.delivered.hasText || s.delivered.hasTool) {
+			if ok &&
+				!policy.Hold &&
+				o.Cause == c.mayFail &&
+				(!c.continuesReasoning || s.delivered.hasText || s.delivered.hasTool) {
 				continue
 			}
 			got = append(got, rest...)
 			if err != nil {
 				t.Fatalf("cut at %d: %v after\n%s", cut, err, got)
-			} else if c.continuesReasoning && s.delivered.hasReasoning && s.server.resumes && !s.continued && !s.server.onlyCounts {
+			} else if c.continuesReasoning &&
+				s.delivered.hasReasoning &&
+				s.server.resumes &&
+				!s.continued &&
+				!s.server.onlyCounts {
 				t.Fatalf("cut at %d: the response started over", cut)
 			}
 		}
@@ -236,7 +257,8 @@ func cutAnywhere(t *testing.T, post prefill.Post, c scenario, policy Policy, kee
 		}
 		missing := want.outputTokens - result.outputTokens
 		if result.summary() != want.summary() || missing < -surplus || missing > deficit {
-			t.Fatalf("cut at %d: %d tokens are missing in\n%s, want\n%s\n%s", cut, missing, result.summary(), want.summary(), got)
+			t.Fatalf("cut at %d: %d tokens are missing in\n%s, want\n%s\n%s",
+				cut, missing, result.summary(), want.summary(), got)
 		}
 	}
 }
@@ -315,7 +337,14 @@ func FuzzStream(f *testing.F) {
 		d, random := cmp.Or(dialect.Lookup(http.MethodPost, path).Dialect, dialect.Chat), rand.New(rand.NewPCG(1, 2))
 		s := New(d.Parse(body), Policy{Hold: hold})
 		server := []prefill.Server{prefill.LlamaCpp, prefill.VLLM, prefill.SGLang}[len(second)%3]
-		s.SetSupport(prefill.Support{Server: server, Text: true, Reasoning: true, TextAfterReasoning: true, Open: "<t>", Close: "</t>"})
+		s.SetSupport(prefill.Support{
+			Server:             server,
+			Text:               true,
+			Reasoning:          true,
+			TextAfterReasoning: true,
+			Open:               "<t>",
+			Close:              "</t>",
+		})
 		for _, stream := range [][]byte{first, second, second} {
 			_, whole, err := relay(s, random, stream, hold, hold)
 			if whole || err != nil && !errors.Is(err, ErrNextStep) {

@@ -18,7 +18,8 @@ func TestTail(t *testing.T) {
 	for _, c := range []struct {
 		name, fields string
 		vllm         bool
-		// events are separated by "|". live is what the client has before the cut, and input what the next server gets.
+		// events are separated by "|". live is what the client has before the cut, and input what
+		// the next server gets.
 		events, live, input string
 	}{
 		{"a word", "", false, "Dear| Tom", "Dear Tom", "Dear Tom"},
@@ -26,13 +27,23 @@ func TestTail(t *testing.T) {
 		{"the word after it", "", false, "Tom|\n|\n|I", "Tom\n\nI", "Tom\n\nI"},
 		{"several tokens in an event", "", false, "Dear| Tom\n\n", "Dear", "Dear"},
 		{"at most a word", "", false, "a\n\n|b\n\n", "a\n\nb\n\n", "a\n\nb\n\n"},
-		{"endless white space", "", false, "a" + strings.Repeat("|\n", maxTail+1), "a" + strings.Repeat("\n", maxTail+1), "a" + strings.Repeat("\n", maxTail+1)},
+		{
+			"endless white space", "", false, "a" + strings.Repeat("|\n", maxTail+1),
+			"a" + strings.Repeat("\n", maxTail+1), "a" + strings.Repeat("\n", maxTail+1),
+		},
 		{"the start of a stop string", stop, false, "a| <|E", "a", "a"},
 		{"no continuation", `,"echo":true,"temperature":0`, false, "a|\n", "a\n", ""},
 		// The tokens are "今天", "天气", "非常好", "我们", "去", "公园".
 		{"inside a token", stop, true, "今天天|气非|常|好我", "今天天气非常", "今天天气非常好"},
 		{"up to the end of a word", stop, true, "P|ho|tosynthesis i", "Pho", "Photosynthesis"},
-		{"with the stop string in the output", stop + `,"include_stop_str_in_output":true`, true, "今天|天气", "今天天气", "今天天气"},
+		{
+			"with the stop string in the output",
+			stop + `,"include_stop_str_in_output":true`,
+			true,
+			"今天|天气",
+			"今天天气",
+			"今天天气",
+		},
 	} {
 		s, got := chatStream(c.fields, Policy{VLLM: c.vllm}, continuesAll), ""
 		for event := range strings.SplitSeq(c.events, "|") {
@@ -41,9 +52,11 @@ func TestTail(t *testing.T) {
 		forked := must(s.Fork().Next(noEndpoints))
 		rest, _ := s.End(nil, false)
 		next := must(s.Next(noEndpoints))
-		live, all, input := assemble(got).text, assemble(got+string(rest)).text, gjson.GetBytes(next, "messages.0.content").Str
+		live, all, input := assemble(got).text, assemble(got+string(rest)).text, gjson.GetBytes(next,
+			"messages.0.content").Str
 		if live != c.live || input != c.input || input != "" && all != input || string(forked) != string(next) {
-			t.Errorf("%s: the client has %q, then %q; the next server gets %s, and a rival %s", c.name, live, all, next, forked)
+			t.Errorf("%s: the client has %q, then %q; the next server gets %s, and a rival %s",
+				c.name, live, all, next, forked)
 		}
 	}
 }
@@ -68,7 +81,9 @@ func TestFullContextEndsWithLength(t *testing.T) {
 		must(s.Next(noEndpoints))
 		_, err := s.Feed(framed(`{"error":{"code":400,"message":"` + message + `"}}`))
 		got, whole := s.End(nil, false)
-		if errors.Is(err, ErrNextStep) != full || whole != full || strings.Contains(string(got), `"finish_reason":"length"`) != full {
+		if errors.Is(err, ErrNextStep) != full ||
+			whole != full ||
+			strings.Contains(string(got), `"finish_reason":"length"`) != full {
 			t.Errorf("%s: %v, then %s", message, err, got)
 		}
 	}

@@ -66,7 +66,8 @@ func TestAnswerThatEndsWithItsConnection(t *testing.T) {
 	})
 }
 
-// A stream that has said its last event is whole, even if its primary is lost before it has ended the answer.
+// A stream that has said its last event is whole, even if its primary is lost before it has ended
+// the answer.
 func TestStream_LostAfterItsLastEvent(t *testing.T) {
 	handler := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Type", "text/event-stream")

@@ -14,9 +14,13 @@ import (
 	"github.com/hastate/hastate/gate/resume"
 )
 
-// A client gets events with data while a tool call is buffered, and while its stream waits for a server.
+// A client gets events with data while a tool call is buffered, and while its stream waits for a
+// server.
 func TestKeepAlive_EventsWithData(t *testing.T) {
-	for mode, sent := range map[resume.Mode]string{resume.Always: gatetest.RoleChunk + gatetest.ToolChunk, resume.Auto: gatetest.TextChunk} {
+	for mode, sent := range map[resume.Mode]string{
+		resume.Always: gatetest.RoleChunk + gatetest.ToolChunk,
+		resume.Auto:   gatetest.TextChunk,
+	} {
 		t.Run(string(mode), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				w := gatetest.NewWorld(t)
@@ -30,7 +34,8 @@ func TestKeepAlive_EventsWithData(t *testing.T) {
 					}
 				}))
 				w.Serve(old, 7)
-				res, err := gatetest.Browser(t).Post("http://"+next.Address+gatetest.ChatPath, "application/json", strings.NewReader(`{"messages":[],"temperature":0}`))
+				res, err := gatetest.Browser(t).Post("http://"+next.Address+gatetest.ChatPath, "application/json",
+					strings.NewReader(`{"messages":[],"temperature":0}`))
 				if err != nil {
 					t.Fatal(err)
 				}

@@ -35,7 +35,8 @@ var (
 	formatOther, formatJSONRPC    = &api{generic: true}, &api{generic: true, jsonRPC: true}
 )
 
-// apiStreams has, for each API, an event from the middle of a stream, the final event, and the error.
+// apiStreams has, for each API, an event from the middle of a stream, the final event, and the
+// error.
 var apiStreams = []struct {
 	name, path, request string
 	format              *api
@@ -47,24 +48,46 @@ var apiStreams = []struct {
 		`data: {"error":` + lostDetail + "}\n\n",
 	},
 	{
-		"Responses", "/v1/responses", "{}", formatResponses,
-		"event: response.output_text.delta\n" + `data: {"type":"response.output_text.delta","sequence_number":4}` + "\n\n",
+		"Responses",
+		"/v1/responses",
+		"{}",
+		formatResponses,
+		"event: response.output_text.delta\n" + `data: {"type":"response.output_text.delta","sequence_number":4}` +
+			"\n\n",
 		"event: response.completed\n" + `data: {"type":"response.completed"}` + "\n\n",
-		"event: error\n" + `data: {"code":"primary_unavailable","error":` + lostDetail + `,"message":` + lostText + `,"param":null,"sequence_number":5,"type":"error"}` + "\n\n",
+		"event: error\n" + `data: {"code":"primary_unavailable","error":` + lostDetail + `,"message":` + lostText +
+			`,"param":null,"sequence_number":5,"type":"error"}` + "\n\n",
 	},
 	{
-		"Anthropic", "/v1/messages", "{}", formatAnthropic,
+		"Anthropic",
+		"/v1/messages",
+		"{}",
+		formatAnthropic,
 		"event: content_block_delta\n" + `data: {"type":"content_block_delta"}` + "\n\n",
 		"event: message_stop\n" + `data: {"type":"message_stop"}` + "\n\n",
-		"event: error\n" + `data: {"error":` + strings.Replace(lostDetail, "server_error", "api_error", 1) + `,"type":"error"}` + "\n\n",
+		"event: error\n" + `data: {"error":` + strings.Replace(lostDetail, "server_error", "api_error", 1) +
+			`,"type":"error"}` + "\n\n",
 	},
-	{"Ollama", "/api/chat", "{}", formatOllama, `{"done":false}` + "\n", `{"done":true}` + "\n", `{"error":` + lostText + "}\n"},
 	{
-		"JSON-RPC", "/mcp", `{"jsonrpc":"2.0","id":9007199254740993,"method":"tools/call"}`, formatJSONRPC, rpcProgress, "",
+		"Ollama", "/api/chat", "{}", formatOllama, `{"done":false}` + "\n", `{"done":true}` + "\n",
+		`{"error":` + lostText + "}\n",
+	},
+	{
+		"JSON-RPC",
+		"/mcp",
+		`{"jsonrpc":"2.0","id":9007199254740993,"method":"tools/call"}`,
+		formatJSONRPC,
+		rpcProgress,
+		"",
 		lostRPC + `"id":9007199254740993,"jsonrpc":"2.0"}` + "\n\n",
 	},
 	{
-		"JSON-RPC batch", "/mcp", `[{"jsonrpc":"2.0","id":"a"},{"jsonrpc":"2.0"},{"jsonrpc":"2.0","id":2}]`, formatJSONRPC, rpcProgress, "",
+		"JSON-RPC batch",
+		"/mcp",
+		`[{"jsonrpc":"2.0","id":"a"},{"jsonrpc":"2.0"},{"jsonrpc":"2.0","id":2}]`,
+		formatJSONRPC,
+		rpcProgress,
+		"",
 		lostRPC + `"id":"a","jsonrpc":"2.0"}` + "\n\n" + lostRPC + `"id":2,"jsonrpc":"2.0"}` + "\n\n",
 	},
 	{"JSON-RPC without a request", "/mcp", "", formatOther, rpcProgress, "", lostRPC + `"jsonrpc":"2.0"}` + "\n\n"},
@@ -73,7 +96,11 @@ var apiStreams = []struct {
 // relay returns what a gate forwards of a stream that arrives byte by byte and ends with end.
 func relay(x *exchange.Exchange, format *api, stream string, end error) (string, error) {
 	start := max(0, len(stream)-1000) // only the end of an oversized one
-	src := io.MultiReader(strings.NewReader(stream[:start]), iotest.OneByteReader(strings.NewReader(stream[start:])), iotest.ErrReader(end))
+	src := io.MultiReader(
+		strings.NewReader(stream[:start]),
+		iotest.OneByteReader(strings.NewReader(stream[start:])),
+		iotest.ErrReader(end),
+	)
 	got, err := io.ReadAll(newStream(x, *format, format.framing(), &http.Response{Body: io.NopCloser(src)}, nil))
 	return string(got), err
 }
@@ -121,7 +148,10 @@ func TestStreamError_CleanEnd(t *testing.T) {
 
 // An incomplete event that was already forwarded does not swallow the error.
 func TestStreamError_AfterForwardedPart(t *testing.T) {
-	for stream, format := range map[string]*api{"data: half": formatOther, "data: " + strings.Repeat("x", maxHeldEvent): formatOpenAI} {
+	for stream, format := range map[string]*api{
+		"data: half": formatOther,
+		"data: " + strings.Repeat("x", maxHeldEvent): formatOpenAI,
+	} {
 		got, err := relay(forClient(), format, stream, io.ErrClosedPipe)
 		if !errors.Is(err, io.ErrClosedPipe) || !strings.HasPrefix(got, stream+"\n\ndata: {") {
 			t.Errorf("%.20q: %v after %q", stream, err, got[max(0, len(got)-200):])
@@ -135,7 +165,10 @@ func TestStreamError_DrainThroughPeer(t *testing.T) {
 		drained := &exchange.Exchange{Role: exchange.Member, Owner: owner{cause: exchange.ErrDrained}}
 		between, err := relay(drained, c.format, c.event, io.ErrClosedPipe)
 		got, err := relay(forClient(), c.format, between, err)
-		if err == nil || !strings.Contains(got, exchange.ErrDrained.Error()) || strings.Contains(got, "was lost") || strings.Contains(got, protocol.DrainedEvent) {
+		if err == nil ||
+			!strings.Contains(got, exchange.ErrDrained.Error()) ||
+			strings.Contains(got, "was lost") ||
+			strings.Contains(got, protocol.DrainedEvent) {
 			t.Errorf("%s: %v after %q", c.name, err, got)
 		}
 	}
@@ -160,7 +193,9 @@ func TestKeepAlive(t *testing.T) {
 		time.AfterFunc(keepAliveInterval*2, func() { _, _ = io.WriteString(w, ":\n\n") })
 		time.AfterFunc(keepAliveInterval*3, func() { _ = w.Close() })
 		got, err := io.ReadAll(e)
-		if err != nil || string(got) != "data: a\n\n:\n\n" || !slices.Equal(sent, []time.Duration{keepAliveInterval, keepAliveInterval * 5 / 2}) {
+		if err != nil ||
+			string(got) != "data: a\n\n:\n\n" ||
+			!slices.Equal(sent, []time.Duration{keepAliveInterval, keepAliveInterval * 5 / 2}) {
 			t.Errorf("%v after %q, with keep-alives at %v", err, got, sent)
 		}
 	})
@@ -181,10 +216,18 @@ func TestStreamError_Formats(t *testing.T) {
 	for _, c := range apiStreams {
 		got, err := c.event+c.event[:len(c.event)-3], io.ErrUnexpectedEOF
 		for _, role := range []exchange.Role{exchange.Member, exchange.Client} {
-			x := &exchange.Exchange{Role: role, Owner: owner{}, Info: reqinfo.New(http.MethodPost, c.path, true), Body: buffer.Whole([]byte(c.request), new(atomic.Int64))}
+			x := &exchange.Exchange{
+				Role:  role,
+				Owner: owner{},
+				Info:  reqinfo.New(http.MethodPost, c.path, true),
+				Body:  buffer.Whole([]byte(c.request), new(atomic.Int64)),
+			}
 			res := &http.Response{
-				StatusCode: http.StatusOK, ContentLength: -1, Header: http.Header{"Content-Type": {"text/event-stream"}}, Request: httptest.NewRequestWithContext(t.Context(), http.MethodPost, c.path, nil),
-				Body: io.NopCloser(io.MultiReader(strings.NewReader(got), iotest.ErrReader(err))),
+				StatusCode:    http.StatusOK,
+				ContentLength: -1,
+				Header:        http.Header{"Content-Type": {"text/event-stream"}},
+				Request:       httptest.NewRequestWithContext(t.Context(), http.MethodPost, c.path, nil),
+				Body:          io.NopCloser(io.MultiReader(strings.NewReader(got), iotest.ErrReader(err))),
 			}
 			if c.format == formatOllama {
 				res.Header.Set("Content-Type", "application/x-ndjson")

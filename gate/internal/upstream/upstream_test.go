@@ -24,8 +24,8 @@ import (
 	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
-// A dial that outlasts its request leaves a connection that has had no request. Another gate closes such a
-// connection after its header timeout, and a request that is in transit then would be lost.
+// A dial that outlasts its request leaves a connection that has had no request. Another gate closes
+// such a connection after its header timeout, and a request that is in transit then would be lost.
 func TestTransport_DropsAConnectionThatWasNeverUsed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var servers sync.WaitGroup
@@ -74,7 +74,8 @@ func TestPoolName_ChangesWithThePassAndWithTLS(t *testing.T) {
 	}
 }
 
-// The transport reports whichever of its reader and writer fails first, so the preface's write must fail.
+// The transport reports whichever of its reader and writer fails first, so the preface's write must
+// fail.
 func TestDialGRPC_FailsBeforeTheRequest(t *testing.T) {
 	for _, response := range []string{"", "HTTP/1.1 400 Bad Request\r\n\r\n"} {
 		client, server := net.Pipe()
@@ -83,7 +84,11 @@ func TestDialGRPC_FailsBeforeTheRequest(t *testing.T) {
 			_, _ = server.Read(make([]byte, 64))
 			_, _ = io.WriteString(server, response)
 		}()
-		conn, err := dialGRPC(nil, func(context.Context, string, string) (net.Conn, error) { return client, nil })(t.Context(), "tcp", "server")
+		conn, err := dialGRPC(nil, func(context.Context, string, string) (net.Conn, error) { return client, nil })(
+			t.Context(),
+			"tcp",
+			"server",
+		)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -127,7 +132,8 @@ func TestEarlyAnswer_WinsOverWriteError(t *testing.T) {
 		return &brokenPipe{Conn: conn, failed: make(chan struct{})}, err
 	}
 	for _, transport := range []http.RoundTripper{Transport{newTransport(nil, time.Hour, dial)}} {
-		res, err := (&http.Client{Transport: transport}).Post(server.URL, "text/plain", strings.NewReader(strings.Repeat("x", buffer.SmallBody)))
+		res, err := (&http.Client{Transport: transport}).Post(server.URL, "text/plain",
+			strings.NewReader(strings.Repeat("x", buffer.SmallBody)))
 		if err != nil {
 			t.Fatalf("%T: %v", transport, err)
 		}
@@ -138,7 +144,8 @@ func TestEarlyAnswer_WinsOverWriteError(t *testing.T) {
 	}
 }
 
-// Records that arrive together are read together, and an incomplete one neither delays them nor is lost.
+// Records that arrive together are read together, and an incomplete one neither delays them nor is
+// lost.
 func TestUpstream_ReadsBufferedRecords(t *testing.T) {
 	s := httptest.NewTLSServer(http.NotFoundHandler())
 	certificates := s.TLS.Certificates
@@ -160,7 +167,10 @@ func TestUpstream_ReadsBufferedRecords(t *testing.T) {
 	defer accepted.Close()
 	_ = socket.SetDeadline(time.Now().Add(time.Minute))
 	cork := &corked{Conn: accepted}
-	server, shaken := tls.Server(cork, &tls.Config{Certificates: certificates, SessionTicketsDisabled: true}), make(chan error, 1)
+	server, shaken := tls.Server(cork, &tls.Config{
+		Certificates:           certificates,
+		SessionTicketsDisabled: true,
+	}), make(chan error, 1)
 	go func() { shaken <- server.Handshake() }()
 	secure, err := handshake(t.Context(), socket, &tls.Config{InsecureSkipVerify: true})
 	if err = errors.Join(err, <-shaken); err != nil {
@@ -218,7 +228,9 @@ func (c *corked) Write(p []byte) (int, error) {
 func TestPinned_AcceptsOneCertificate(t *testing.T) {
 	sum := sha256.Sum256([]byte("ours"))
 	verify := pinned(string(sum[:]), "h2").VerifyPeerCertificate
-	if verify([][]byte{[]byte("ours")}, nil) != nil || verify([][]byte{[]byte("other"), []byte("ours")}, nil) == nil || verify(nil, nil) == nil {
+	if verify([][]byte{[]byte("ours")}, nil) != nil ||
+		verify([][]byte{[]byte("other"), []byte("ours")}, nil) == nil ||
+		verify(nil, nil) == nil {
 		t.Error("the wrong certificate is accepted, or the right one refused")
 	}
 }

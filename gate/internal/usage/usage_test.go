@@ -27,7 +27,8 @@ func check(t *testing.T, contentType, body string, want Counts) {
 		var got Counts
 		counted := got.Document(io.NopCloser(r))
 		if passed, err := io.ReadAll(counted); got != want || err != nil || string(passed) != body {
-			t.Errorf("got %+v, want %+v; passed %d of %d bytes, %v: %.200s", got, want, len(passed), len(body), err, body)
+			t.Errorf("got %+v, want %+v; passed %d of %d bytes, %v: %.200s",
+				got, want, len(passed), len(body), err, body)
 		}
 	}
 }
@@ -45,9 +46,21 @@ func TestRecordings(t *testing.T) {
 
 func TestOtherServers(t *testing.T) {
 	for _, c := range [][2]string{
-		{"event-stream", `data: {"choices":[{"finish_reason":"stop"}],"timings":{"cache_n":5,"prompt_n":2,"predicted_n":3}}` + "\r\n\r\n"},
-		{"event-stream", `data: {"message":{"usage":{"cache_read_input_tokens":5,"input_tokens":2}}}` + "\n\n" + `data: {"usage":{"output_tokens":3}}` + "\n\n"},
-		{"event-stream", `data: {"response":{"usage":{"input_tokens":7,"output_tokens":3},"tools":[{"usage":{"input_tokens":1}}]}}` + "\n\n"},
+		{
+			"event-stream",
+			`data: {"choices":[{"finish_reason":"stop"}],"timings":{"cache_n":5,"prompt_n":2,"predicted_n":3}}` +
+				"\r\n\r\n",
+		},
+		{
+			"event-stream",
+			`data: {"message":{"usage":{"cache_read_input_tokens":5,"input_tokens":2}}}` + "\n\n" +
+				`data: {"usage":{"output_tokens":3}}` + "\n\n",
+		},
+		{
+			"event-stream",
+			`data: {"response":{"usage":{"input_tokens":7,"output_tokens":3},"tools":[{"usage":{"input_tokens":1}}]}}` +
+				"\n\n",
+		},
 		{"ndjson", `{"response":"a"}` + "\n" + `{"done":true,"prompt_eval_count":7,"eval_count":3}` + "\n"},
 		{"json", `{"text":"a","meta_info":{"prompt_tokens":7,"completion_tokens":3}}`},
 	} {

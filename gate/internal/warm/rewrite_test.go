@@ -24,24 +24,39 @@ var rewriteTests = map[string]struct{ path, body, want string }{
 		`{"stream":false,"model":"adapter","cache_salt":"s","tools":[{"z":1,"a":2}],"chat_template_kwargs":{"think":false},"max_tokens":1,"messages":[{"role":"user","content":"<a>"}]}`,
 	},
 	"SGLang completion": {
-		"/v1/completions", `{"prompt":[1,2],"lora_path":"l","extra_key":"k","rid":"r","echo":true,"logprobs":1,"best_of":2,"session_params":null}`,
+		"/v1/completions",
+		`{"prompt":[1,2],"lora_path":"l","extra_key":"k","rid":"r","echo":true,"logprobs":1,"best_of":2,"session_params":null}`,
 		`{"stream":false,"lora_path":"l","extra_key":"k","session_params":null,"max_tokens":1,"prompt":[1,2]}`,
 	},
 	"llama.cpp completion": {
-		"/completion", `{"prompt":"a","n_predict":-1,"n_cmpl":3,"n_probs":2,"lora":[{"id":0,"scale":0.5}],"id_slot":1,"cache_prompt":true}`,
+		"/completion",
+		`{"prompt":"a","n_predict":-1,"n_cmpl":3,"n_probs":2,"lora":[{"id":0,"scale":0.5}],"id_slot":1,"cache_prompt":true}`,
 		`{"stream":false,"lora":[{"id":0,"scale":0.5}],"id_slot":1,"cache_prompt":true,"max_tokens":1,"prompt":"a"}`,
 	},
 	"Ollama chat": {
-		"/api/chat", `{"model":"m","messages":[],"Keep_Alive":0,"think":true,"options":{"num_ctx":8192,"num_predict":-1}}`,
+		"/api/chat",
+		`{"model":"m","messages":[],"Keep_Alive":0,"think":true,"options":{"num_ctx":8192,"num_predict":-1}}`,
 		`{"stream":false,"model":"m","think":true,"options":{"num_predict":1,"num_ctx":8192},"messages":[]}`,
 	},
 	"Ollama generate": {
 		"/api/generate", `{"prompt":"a","context":[1],"system":"s","raw":false,"options":null}`,
 		`{"stream":false,"system":"s","raw":false,"options":{"num_predict":1},"context":[1],"prompt":"a"}`,
 	},
-	"Messages":         {"/v1/messages", `{"messages":[],"system":"s","max_tokens":9}`, `{"stream":false,"system":"s","max_tokens":1,"messages":[]}`},
-	"Responses":        {"/v1/responses", `{"input":"a","store":true,"max_output_tokens":9}`, `{"stream":false,"store":false,"max_output_tokens":1,"input":"a"}`},
-	"repeated limit":   {"/completions", `{"max_tokens":9,"prompt":"a","max\u005ftokens":9}`, `{"stream":false,"max_tokens":1,"prompt":"a"}`},
+	"Messages": {
+		"/v1/messages",
+		`{"messages":[],"system":"s","max_tokens":9}`,
+		`{"stream":false,"system":"s","max_tokens":1,"messages":[]}`,
+	},
+	"Responses": {
+		"/v1/responses",
+		`{"input":"a","store":true,"max_output_tokens":9}`,
+		`{"stream":false,"store":false,"max_output_tokens":1,"input":"a"}`,
+	},
+	"repeated limit": {
+		"/completions",
+		`{"max_tokens":9,"prompt":"a","max\u005ftokens":9}`,
+		`{"stream":false,"max_tokens":1,"prompt":"a"}`,
+	},
 	"uncached":         {"/completion", `{"prompt":"a","cache_prompt":false}`, ""},
 	"no prompt":        {"/api/generate", `{"model":"m","keep_alive":0}`, ""},
 	"truncated":        {"/v1/completions", `{"prompt":"a"`, ""},
@@ -71,7 +86,13 @@ func FuzzRewrite(f *testing.F) {
 
 func TestRewrite_Headers(t *testing.T) {
 	r := request("/completion", `{"prompt":"a"}`)
-	r.Header = http.Header{"Authorization": {"k"}, "X-Tenant": {"t"}, "Idempotency-Key": {"i"}, "X-Request-Id": {"r"}, "Content-Length": {"14"}}
+	r.Header = http.Header{
+		"Authorization":   {"k"},
+		"X-Tenant":        {"t"},
+		"Idempotency-Key": {"i"},
+		"X-Request-Id":    {"r"},
+		"Content-Length":  {"14"},
+	}
 	p, _ := rewrite(r)
 	want := (http.Header{"Authorization": {"k"}, "X-Tenant": {"t"}})
 	if !reflect.DeepEqual(p.Header, want) || len(r.Header) != 5 {
@@ -81,7 +102,8 @@ func TestRewrite_Headers(t *testing.T) {
 
 func TestSupersedes(t *testing.T) {
 	chat := func(key, fields string, turns ...string) *prompt {
-		r := request("/v1/chat/completions", `{`+fields+`"messages":[{"content":"`+strings.Join(turns, `"},{"content":"`)+`"}]}`)
+		r := request("/v1/chat/completions",
+			`{`+fields+`"messages":[{"content":"`+strings.Join(turns, `"},{"content":"`)+`"}]}`)
 		r.Header.Set("Authorization", key)
 		p, _ := rewrite(r)
 		return &p

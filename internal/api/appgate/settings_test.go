@@ -13,15 +13,26 @@ import (
 func TestChooseSettings_FollowsAChangeOfModels(t *testing.T) {
 	const before, replaced, added, removed = "chat=old other=other", "chat=new other=other", "chat=old other=other code=code", "chat=old"
 	const outdated = "chat=first other=other"
-	// A step has the groups, with ! if there is no primary, and the routes of a witness. The one watched server always has before.
+	// A step has the groups, with ! if there is no primary, and the routes of a witness. The one
+	// watched server always has before.
 	type step struct{ groups, witness, want string }
 	for name, steps := range map[string][]step{
-		"a replacement is used once it serves": {{"old other !new", replaced, before}, {"old other new", replaced, replaced}, {"!old other new", replaced, replaced}},
-		"a failed replacement is left again":   {{"old other new", replaced, replaced}, {"old other !new", replaced, before}},
-		"a new model is used at once":          {{"old other !code", added, before}, {"old other code", added, added}},
-		"a model stays while it has a route":   {{"old other", removed, before}, {"old !other", removed, before}},
-		"unrelated routes are not taken":       {{"old other new", "talk=new", before}},
-		"an older group is the last resort":    {{"old other first", outdated, before}, {"!old other first", outdated, outdated}},
+		"a replacement is used once it serves": {
+			{"old other !new", replaced, before},
+			{"old other new", replaced, replaced},
+			{"!old other new", replaced, replaced},
+		},
+		"a failed replacement is left again": {
+			{"old other new", replaced, replaced},
+			{"old other !new", replaced, before},
+		},
+		"a new model is used at once":        {{"old other !code", added, before}, {"old other code", added, added}},
+		"a model stays while it has a route": {{"old other", removed, before}, {"old !other", removed, before}},
+		"unrelated routes are not taken":     {{"old other new", "talk=new", before}},
+		"an older group is the last resort": {
+			{"old other first", outdated, before},
+			{"!old other first", outdated, outdated},
+		},
 	} {
 		f := &follower{}
 		for _, s := range append([]step{{"old other !first", before, before}}, steps...) {
@@ -31,7 +42,11 @@ func TestChooseSettings_FollowsAChangeOfModels(t *testing.T) {
 				groups[name] = gate.GroupRouting{Primary: gate.Primary{Node: map[bool]string{false: "n1"}[down]}}
 			}
 			with := func(routes string, hasServer bool) *member {
-				table := &gate.AppTable{Node: routes, HasServer: hasServer, RoutingTable: gate.RoutingTable{Groups: groups}}
+				table := &gate.AppTable{
+					Node:         routes,
+					HasServer:    hasServer,
+					RoutingTable: gate.RoutingTable{Groups: groups},
+				}
 				for route := range strings.FieldsSeq(routes) {
 					model, group, _ := strings.Cut(route, "=")
 					table.Settings.Routes = append(table.Settings.Routes, gate.Route{Model: model, Group: group})

@@ -65,8 +65,9 @@ func TestCodec(t *testing.T) {
 	}
 }
 
-// TestCodec_AnItemKeepsOnlyItself: the limits of a stream count what is in the items that wait. A client must not get more held behind
-// them, neither by an item beside them that is refused, nor by a put that another operation takes the place of.
+// TestCodec_AnItemKeepsOnlyItself: the limits of a stream count what is in the items that wait. A
+// client must not get more held behind them, neither by an item beside them that is refused, nor by
+// a put that another operation takes the place of.
 func TestCodec_AnItemKeepsOnlyItself(t *testing.T) {
 	const size, messages = 1 << 20, 32
 	for name, kind := range map[string]byte{"append": 2, "delete": 3} {
@@ -85,11 +86,15 @@ func TestCodec_AnItemKeepsOnlyItself(t *testing.T) {
 	}
 }
 
-// TestCodec_ACommandDoesNotKeepItsItem: the queue of a node counts request and operations, and nothing else that an item came with.
+// TestCodec_ACommandDoesNotKeepItsItem: the queue of a node counts request and operations, and
+// nothing else that an item came with.
 func TestCodec_ACommandDoesNotKeepItsItem(t *testing.T) {
 	const size, messages = 1 << 20, 32
 	item := &pb.PipelineItem{Request: &pb.RequestId{Client: 1}, Ops: []*pb.SessionOp{putOf(nil)}}
-	item.ProtoReflect().SetUnknown(protowire.AppendBytes(protowire.AppendTag(nil, 99, protowire.BytesType), make([]byte, size)))
+	item.ProtoReflect().SetUnknown(protowire.AppendBytes(
+		protowire.AppendTag(nil, 99, protowire.BytesType),
+		make([]byte, size),
+	))
 	var waiting []any
 	before := heap()
 	for range messages {

@@ -28,7 +28,8 @@ func TestCompat_HTTPAPI(t *testing.T) {
 			}
 		}
 	}
-	// An empty message shows the encoding: field names, default values, and 64-bit integers as strings.
+	// An empty message shows the encoding: field names, default values, and 64-bit integers as
+	// strings.
 	lines = append(lines, compat.JSON(t, "GET /v1/status ", do(h, "GET", "/v1/status", "").Body.Bytes())...)
 	lines = append(lines, compat.JSON(t, "error ", do(h, "GET", "/v1/nothing", "").Body.Bytes())...)
 	for _, r := range reasons {

@@ -38,7 +38,12 @@ func (c *recorder) Invoke(ctx context.Context, method string, req, _ any, _ ...g
 	return hastate.ToStatus(c.err)
 }
 
-func (c *recorder) NewStream(ctx context.Context, _ *grpc.StreamDesc, method string, _ ...grpc.CallOption) (grpc.ClientStream, error) {
+func (c *recorder) NewStream(
+	ctx context.Context,
+	_ *grpc.StreamDesc,
+	method string,
+	_ ...grpc.CallOption,
+) (grpc.ClientStream, error) {
 	c.method = method
 	c.metadata, _ = metadata.FromOutgoingContext(ctx)
 	return nil, hastate.ToStatus(hastate.ErrClosed)
@@ -87,7 +92,8 @@ func TestEveryPublicMethodHasARouteOrAReason(t *testing.T) {
 				id = strings.TrimSuffix(id, "Value")
 			}
 			if want := "/hastate.v1." + strings.Replace(id, "_", "/", 1); conn.method != want {
-				t.Errorf("%s %s calls %q, want %s: is its service registered in handler.go?", verb, path, conn.method, want)
+				t.Errorf("%s %s calls %q, want %s: is its service registered in handler.go?",
+					verb, path, conn.method, want)
 			}
 			verbs[conn.method] = verb
 		}
@@ -110,18 +116,34 @@ func TestRequestsAreTranslated(t *testing.T) {
 		method, target, body string
 		want                 proto.Message
 	}{
-		{"GET", "/v1/groups/g/primary?level=READ_LEVEL_LOCAL", "", &pb.GetPrimaryRequest{Group: "g", Level: pb.ReadLevel_READ_LEVEL_LOCAL}},
+		{
+			"GET",
+			"/v1/groups/g/primary?level=READ_LEVEL_LOCAL",
+			"",
+			&pb.GetPrimaryRequest{Group: "g", Level: pb.ReadLevel_READ_LEVEL_LOCAL},
+		},
 		{"GET", "/v1/groups/g/sessions/a%2Fb:c%20d", "", &pb.GetRequest{Group: "g", Id: "a/b:c d"}},
 		{"GET", "/v1/groups/g/sessions/50%2541", "", &pb.GetRequest{Group: "g", Id: "50%41"}},
-		{"DELETE", "/v1/groups/g/sessions/s?ifRevision=3&request.seq=2", "", &pb.DeleteRequest{Group: "g", Id: "s", IfRevision: 3, Request: &pb.RequestId{Seq: 2}}},
-		{"PUT", "/v1/groups/g/sessions/s", `{"session":{"epoch":7,"value":"aGk="}}`, &pb.PutRequest{Session: &pb.Session{Group: "g", Id: "s", Epoch: 7, Value: []byte("hi")}}},
+		{
+			"DELETE",
+			"/v1/groups/g/sessions/s?ifRevision=3&request.seq=2",
+			"",
+			&pb.DeleteRequest{Group: "g", Id: "s", IfRevision: 3, Request: &pb.RequestId{Seq: 2}},
+		},
+		{
+			"PUT",
+			"/v1/groups/g/sessions/s",
+			`{"session":{"epoch":7,"value":"aGk="}}`,
+			&pb.PutRequest{Session: &pb.Session{Group: "g", Id: "s", Epoch: 7, Value: []byte("hi")}},
+		},
 		{"POST", "/v1/groups/g/pause", "", &pb.PauseRequest{Group: "g"}},
 	} {
 		conn := &recorder{}
 		w := do(NewHandler(conn), tt.method, tt.target, tt.body,
 			"Grpc-Metadata-Hastate-Forwarded", "1", "Authorization", "admin", "X-Forwarded-For", "192.0.2.9")
 		if !proto.Equal(conn.request, tt.want) || len(conn.metadata) > 0 {
-			t.Errorf("%s %s: request %v with metadata %v, want %v with none; response %s", tt.method, tt.target, conn.request, conn.metadata, tt.want, w.Body)
+			t.Errorf("%s %s: request %v with metadata %v, want %v with none; response %s",
+				tt.method, tt.target, conn.request, conn.metadata, tt.want, w.Body)
 		}
 	}
 }
@@ -148,8 +170,11 @@ func TestBadRequestsAreRefusedBeforeACall(t *testing.T) {
 	} {
 		conn := &recorder{}
 		w := do(NewHandler(conn), tt.method, tt.target, tt.body, tt.headers...)
-		if w.Code != tt.status || !strings.Contains(gjson.Get(w.Body.String(), "message").String(), tt.message) || conn.method != "" {
-			t.Errorf("%s %s: %d %s after the call %q, want %d with %q and no call", tt.method, tt.target, w.Code, w.Body, conn.method, tt.status, tt.message)
+		if w.Code != tt.status ||
+			!strings.Contains(gjson.Get(w.Body.String(), "message").String(), tt.message) ||
+			conn.method != "" {
+			t.Errorf("%s %s: %d %s after the call %q, want %d with %q and no call",
+				tt.method, tt.target, w.Code, w.Body, conn.method, tt.status, tt.message)
 		}
 	}
 }
@@ -175,7 +200,9 @@ func TestErrorsHaveAStatusAndAReason(t *testing.T) {
 	} {
 		w := do(NewHandler(&recorder{err: tt.err}), "GET", "/v1/status", "")
 		body := gjson.Parse(w.Body.String())
-		if w.Code != tt.status || body.Get("reason").String() != tt.reason || body.Get("message").String() != hastate.Reason(tt.err) {
+		if w.Code != tt.status ||
+			body.Get("reason").String() != tt.reason ||
+			body.Get("message").String() != hastate.Reason(tt.err) {
 			t.Errorf("%v: %d %s, want %d %s", tt.err, w.Code, body, tt.status, tt.reason)
 		}
 		if tt.reason == "FENCED" && body.Get("details.0.newest_epoch").Int() != 8 {
@@ -212,11 +239,14 @@ func TestStreamsAreJSONLines(t *testing.T) {
 	w := do(h, "GET", "/v1/watch", "")
 	body, _ := io.ReadAll(w.Body)
 	lines := strings.Split(strings.TrimSpace(string(body)), "\n")
-	if w.Header().Get("Content-Type") != "application/x-ndjson" || len(lines) != 3 ||
-		gjson.Get(lines[1], "result.revision").Int() != 2 || gjson.Get(lines[2], "error.reason").String() != "COMPACTED" {
+	if w.Header().Get("Content-Type") != "application/x-ndjson" ||
+		len(lines) != 3 ||
+		gjson.Get(lines[1], "result.revision").Int() != 2 ||
+		gjson.Get(lines[2], "error.reason").String() != "COMPACTED" {
 		t.Errorf("want two results and an error, got %v\n%s", w.Header(), body)
 	}
-	if w := do(h, "GET", "/v1/watch?after_revision=2", ""); w.Code != 410 || gjson.Get(w.Body.String(), "reason").String() != "COMPACTED" {
+	if w := do(h, "GET", "/v1/watch?after_revision=2", ""); w.Code != 410 ||
+		gjson.Get(w.Body.String(), "reason").String() != "COMPACTED" {
 		t.Errorf("a stream that fails at once: %d %s", w.Code, w.Body)
 	}
 	if w := do(h, "GET", "/v1/watch?group=g", ""); w.Code != 400 {

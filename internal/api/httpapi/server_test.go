@@ -21,9 +21,17 @@ import (
 func TestPlaintextRefusesWebPages(t *testing.T) {
 	s := Server{Addresses: []string{"N1.example.com:7001", ":7201"}}
 	for host, allowed := range map[string]bool{
-		"127.0.0.1:7201": true, "[::1]:7201": true, "localhost": true, "n1:7201": true, "n1.example.com:7201": true,
-		"hastate.prod.svc:7201": true, "hastate.prod.svc.cluster.local": true,
-		"rebound.example:7201": false, "127.0.0.1.example.com": false, "localhost.example.com": false, "example.com.": false,
+		"127.0.0.1:7201":                 true,
+		"[::1]:7201":                     true,
+		"localhost":                      true,
+		"n1:7201":                        true,
+		"n1.example.com:7201":            true,
+		"hastate.prod.svc:7201":          true,
+		"hastate.prod.svc.cluster.local": true,
+		"rebound.example:7201":           false,
+		"127.0.0.1.example.com":          false,
+		"localhost.example.com":          false,
+		"example.com.":                   false,
 	} {
 		r := httptest.NewRequest("GET", "/v1/status", nil)
 		r.Host = host
@@ -44,11 +52,15 @@ func TestStalledClientsAreDisconnected(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				relay, err := grpc.NewClient("passthrough:///unused", grpc.WithTransportCredentials(insecure.NewCredentials()))
+				relay, err := grpc.NewClient("passthrough:///unused",
+					grpc.WithTransportCredentials(insecure.NewCredentials()))
 				if err != nil {
 					t.Fatal(err)
 				}
-				s := Server{Relay: func(net.Conn) (*grpc.ClientConn, error) { return relay, nil }, Logger: slog.New(slog.DiscardHandler)}
+				s := Server{
+					Relay:  func(net.Conn) (*grpc.ClientConn, error) { return relay, nil },
+					Logger: slog.New(slog.DiscardHandler),
+				}
 				l := bufconn.Listen(1 << 10)
 				ctx, cancel := context.WithTimeout(t.Context(), idleTimeout-time.Second)
 				var serving sync.WaitGroup

@@ -36,7 +36,10 @@ func (*fakeNode) FillHeader(any)                         {}
 
 func (n *fakeNode) config() Config {
 	return Config{
-		NodeID: "n1", API: n, Logger: slog.New(slog.DiscardHandler), Options: []grpc.ServerOption{grpc.MaxRecvMsgSize(64 << 20)},
+		NodeID:         "n1",
+		API:            n,
+		Logger:         slog.New(slog.DiscardHandler),
+		Options:        []grpc.ServerOption{grpc.MaxRecvMsgSize(64 << 20)},
 		CheckAdmitted:  func() error { return failIf(&n.unadmitted, codes.Unavailable) },
 		CheckSuspended: func() error { return failIf(&n.suspended, codes.Unavailable) },
 		CheckPeer:      func(context.Context) error { return failIf(&n.wrongPeer, codes.FailedPrecondition) },
@@ -70,21 +73,38 @@ func serveProbe(t *testing.T, cfg Config, method string, streaming bool) *grpc.C
 	service, name, _ := strings.Cut(method[1:], "/")
 	desc := &grpc.ServiceDesc{ServiceName: service}
 	if streaming {
-		desc.Streams = []grpc.StreamDesc{{StreamName: name, ClientStreams: true, ServerStreams: true, Handler: func(_ any, stream grpc.ServerStream) error {
-			for {
-				reply, err := probe(stream.Context(), stream.RecvMsg)
-				if err == nil {
-					err = stream.SendMsg(reply)
-				}
-				if err != nil {
-					return err
-				}
-			}
-		}}}
+		desc.Streams = []grpc.StreamDesc{
+			{
+				StreamName:    name,
+				ClientStreams: true,
+				ServerStreams: true,
+				Handler: func(_ any, stream grpc.ServerStream) error {
+					for {
+						reply, err := probe(stream.Context(), stream.RecvMsg)
+						if err == nil {
+							err = stream.SendMsg(reply)
+						}
+						if err != nil {
+							return err
+						}
+					}
+				},
+			},
+		}
 	} else {
-		desc.Methods = []grpc.MethodDesc{{MethodName: name, Handler: func(_ any, ctx context.Context, recv func(any) error, _ grpc.UnaryServerInterceptor) (any, error) {
-			return probe(ctx, recv)
-		}}}
+		desc.Methods = []grpc.MethodDesc{
+			{
+				MethodName: name,
+				Handler: func(
+					_ any,
+					ctx context.Context,
+					recv func(any) error,
+					_ grpc.UnaryServerInterceptor,
+				) (any, error) {
+					return probe(ctx, recv)
+				},
+			},
+		}
 	}
 	s := NewServer(cfg)
 	s.RegisterService(desc, nil)
@@ -105,7 +125,12 @@ func serveProbe(t *testing.T, cfg Config, method string, streaming bool) *grpc.C
 }
 
 // openProbe returns a function that sends one request to a probe, on one stream if it is streaming.
-func openProbe(ctx context.Context, conn *grpc.ClientConn, method string, streaming bool) func(string) (time.Duration, error) {
+func openProbe(
+	ctx context.Context,
+	conn *grpc.ClientConn,
+	method string,
+	streaming bool,
+) func(string) (time.Duration, error) {
 	var stream grpc.ClientStream
 	return func(request string) (_ time.Duration, err error) {
 		var reply wrapperspb.Int64Value
@@ -127,7 +152,8 @@ func openProbe(ctx context.Context, conn *grpc.ClientConn, method string, stream
 
 func TestChain_Admission(t *testing.T) {
 	const ok, unavailable, refused, denied = codes.OK, codes.Unavailable, codes.FailedPrecondition, codes.PermissionDenied
-	// The columns: a healthy node, suspended, not admitted, the wrong peer, another cluster, a large request.
+	// The columns: a healthy node, suspended, not admitted, the wrong peer, another cluster, a
+	// large request.
 	for method, want := range map[string][6]codes.Code{
 		pb.SessionService_Put_FullMethodName:         {ok, ok, ok, ok, unavailable, codes.ResourceExhausted},
 		pb.PeerService_Hello_FullMethodName:          {ok, ok, ok, refused, ok, ok},
@@ -160,7 +186,10 @@ func TestChain_Admission(t *testing.T) {
 }
 
 func TestChain_SuspensionEndsPeerStream(t *testing.T) {
-	for _, method := range []string{pb.PeerService_Forward_FullMethodName, pb.RaftService_AppendPipeline_FullMethodName} {
+	for _, method := range []string{
+		pb.PeerService_Forward_FullMethodName,
+		pb.RaftService_AppendPipeline_FullMethodName,
+	} {
 		var n fakeNode
 		call := openProbe(t.Context(), serveProbe(t, n.config(), method, true), method, true)
 		if _, err := call(""); err != nil {

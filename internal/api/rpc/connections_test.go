@@ -47,7 +47,8 @@ func countOpen(all ...*net.TCPConn) (n int) {
 	return n
 }
 
-// TestEvicting_TheSilentOnesGo: the oldest connections stay if they are in use, be it only one way, as that of a watch is.
+// TestEvicting_TheSilentOnesGo: the oldest connections stay if they are in use, be it only one way,
+// as that of a watch is.
 func TestEvicting_TheSilentOnesGo(t *testing.T) {
 	const most = 2 * evictedShare
 	l := listensFor(t, most)

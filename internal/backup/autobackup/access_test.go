@@ -46,7 +46,10 @@ func TestWarnings_UnsharedDirectory(t *testing.T) {
 			want  string
 		}{{0, ""}, {shareDelay + time.Second, "not visible on n3,"}} {
 			elapse(step.after)
-			s.noteUnshared(last, memberStores{listed: []string{"n2", "n3"}, holders: map[string][]string{last.Name: {"n2"}}})
+			s.noteUnshared(last, memberStores{
+				listed:  []string{"n2", "n3"},
+				holders: map[string][]string{last.Name: {"n2"}},
+			})
 			got := strings.Join(s.Warnings(), "")
 			if !strings.Contains(got, step.want) || step.want == "" && got != "" {
 				t.Errorf("after %v: %q", step.after, got)

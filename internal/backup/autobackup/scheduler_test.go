@@ -39,7 +39,8 @@ func elapse(d time.Duration) {
 	synctest.Wait()
 }
 
-// world is a cluster's state and its backup directory. It runs in a bubble, whose clock starts at midnight.
+// world is a cluster's state and its backup directory. It runs in a bubble, whose clock starts at
+// midnight.
 type world struct {
 	t        *testing.T
 	cluster  string
@@ -72,7 +73,8 @@ func (w *world) Save(ctx context.Context, out io.Writer, _ string) error {
 		<-ctx.Done()
 	}
 	r := w.revision.Load()
-	h := snapshot.NewHeader(snapshot.Stream{ClusterID: w.cluster, Index: r, Revision: r, Size: 5}, true, time.Now(), "test")
+	h := snapshot.NewHeader(snapshot.Stream{ClusterID: w.cluster, Index: r, Revision: r, Size: 5}, true, time.Now(),
+		"test")
 	h.Summary = w.summary
 	_, err := snapshot.WriteArchive(out, h, strings.NewReader("state"))
 	return err
@@ -164,8 +166,11 @@ func TestRetention_RemovesOnlyItsOwn(t *testing.T) {
 		w := newWorld(t, Settings{To: other.settings.To, Keep: 2})
 		const interrupted = "hastate-19991231T230000.000Z-own-0-00000000.snap.zst"
 		for name, content := range map[string]string{
-			"notes.txt": "", "hastate-notes.json": "", "hastate-19990101T000000.000Z-own-0-11111111.snap.zst": "copied by hand",
-			interrupted + ".json": `{"status": "incomplete", "name": "` + interrupted + `"}`, "." + interrupted + "-123": "half",
+			"notes.txt":          "",
+			"hastate-notes.json": "",
+			"hastate-19990101T000000.000Z-own-0-11111111.snap.zst": "copied by hand",
+			interrupted + ".json":      `{"status": "incomplete", "name": "` + interrupted + `"}`,
+			"." + interrupted + "-123": "half",
 		} {
 			must(0, os.WriteFile(filepath.Join(w.settings.To, name), []byte(content), 0o600))
 		}
@@ -176,7 +181,10 @@ func TestRetention_RemovesOnlyItsOwn(t *testing.T) {
 		}
 		other.has(0)
 		list := w.list()
-		if len(list) != 3 || list[0].Revision != 4 || list[1].Status != backupstore.Good || list[2].Status != backupstore.Unverified {
+		if len(list) != 3 ||
+			list[0].Revision != 4 ||
+			list[1].Status != backupstore.Good ||
+			list[2].Status != backupstore.Unverified {
 			t.Errorf("left: %+v", list)
 		}
 		if files := must(os.ReadDir(w.settings.To)); len(files) != 3+2+4 {
@@ -187,7 +195,11 @@ func TestRetention_RemovesOnlyItsOwn(t *testing.T) {
 
 func TestExpired_KeepsTheCheckedBackupAndNewerOnes(t *testing.T) {
 	p := &Plan{Settings: Settings{Keep: 1, MaxAge: time.Second}}
-	list := []backupstore.Backup{{Name: "c", Status: backupstore.Good}, {Name: "b", Status: backupstore.Good}, {Name: "a", Status: backupstore.Good}}
+	list := []backupstore.Backup{
+		{Name: "c", Status: backupstore.Good},
+		{Name: "b", Status: backupstore.Good},
+		{Name: "a", Status: backupstore.Good},
+	}
 	if got := p.expired(list, "b", time.Now()); len(got) != 1 || got[0].Name != "a" {
 		t.Errorf("removes %v", got)
 	}

@@ -54,7 +54,10 @@ func TestRehearsalInTheSameStore_IsOutdatedAndReported(t *testing.T) {
 		elapse(time.Minute)
 		rehearsal := newWorld(t, w.settings)
 		rehearsal.cluster = "copy"
-		rehearsal.summary = &pb.BackupSummary{Sessions: 7, Ancestors: []*pb.Ancestor{{ClusterId: "own", CreatedUnixMs: w.list()[0].Created.UnixMilli()}}}
+		rehearsal.summary = &pb.BackupSummary{
+			Sessions:  7,
+			Ancestors: []*pb.Ancestor{{ClusterId: "own", CreatedUnixMs: w.list()[0].Created.UnixMilli()}},
+		}
 		successor, _ := rehearsal.lead()
 		if got := successor.Warnings(); got != nil {
 			t.Errorf("a predecessor is reported: %q", got)
@@ -97,7 +100,14 @@ func TestProbe_OnlyARunningClusterAnswers(t *testing.T) {
 func TestParseSchedule_Forms(t *testing.T) {
 	saturday := time.Date(2000, 1, 1, 12, 0, 0, 0, time.UTC)
 	for text, hours := range map[string]float64{
-		"hourly": 1, "Daily": 12, "1w": 36, "0 3 * * 7": 15, "0 3 * * 5-7": 15, "0 3 * * 2,7": 15, "0 3 * * 2-7/2": 63, "CRON_TZ=Europe/Berlin daily": 11,
+		"hourly":                      1,
+		"Daily":                       12,
+		"1w":                          36,
+		"0 3 * * 7":                   15,
+		"0 3 * * 5-7":                 15,
+		"0 3 * * 2,7":                 15,
+		"0 3 * * 2-7/2":               63,
+		"CRON_TZ=Europe/Berlin daily": 11,
 	} {
 		if got := must(parseSchedule(text))(saturday).Sub(saturday); got.Hours() != hours {
 			t.Errorf("%q: due in %v, want %d hours", text, got, int(hours))

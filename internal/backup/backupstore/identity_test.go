@@ -36,7 +36,9 @@ func TestReadIdentities(t *testing.T) {
 			if len(got) != 1 || got[0].(*age.X25519Identity).String() != private {
 				t.Errorf("%s: %d keys, %v", name, len(got), err)
 			}
-		} else if err == nil || !strings.Contains(err.Error(), c.refusal) || strings.Contains(err.Error(), private[16:30]) {
+		} else if err == nil ||
+			!strings.Contains(err.Error(), c.refusal) ||
+			strings.Contains(err.Error(), private[16:30]) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}

@@ -30,7 +30,14 @@ func TestS3_VerifiesTheServerWithTheCAFile(t *testing.T) {
 		t.Errorf("without the CA: %v", err)
 	}
 	c.CAFile = filepath.Join(t.TempDir(), "ca.pem")
-	must(0, os.WriteFile(c.CAFile, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw}), 0o600))
+	must(
+		0,
+		os.WriteFile(
+			c.CAFile,
+			pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw}),
+			0o600,
+		),
+	)
 	if _, err := must(Open(c)).List(t.Context(), ""); err != nil {
 		t.Errorf("with the CA: %v", err)
 	}
@@ -65,11 +72,15 @@ func mockBucket(t *testing.T, c Config, handler http.HandlerFunc) *bucket {
 }
 
 func TestS3_GoogleCloudStorage(t *testing.T) {
-	b := mockBucket(t, Config{Endpoint: "https://storage.googleapis.com"}, func(w http.ResponseWriter, r *http.Request) {
-		if r.Method != http.MethodPut || string(must(io.ReadAll(r.Body))) != "stream" {
-			http.Error(w, "<Error><Code>NoSuchKey</Code></Error>", http.StatusNotFound)
-		}
-	})
+	b := mockBucket(
+		t,
+		Config{Endpoint: "https://storage.googleapis.com"},
+		func(w http.ResponseWriter, r *http.Request) {
+			if r.Method != http.MethodPut || string(must(io.ReadAll(r.Body))) != "stream" {
+				http.Error(w, "<Error><Code>NoSuchKey</Code></Error>", http.StatusNotFound)
+			}
+		},
+	)
 	ctx := t.Context()
 	err := errors.Join(b.put(ctx, "a", strings.NewReader("stream")), b.abort(ctx, "b"), b.remove(ctx, "b"))
 	if err != nil {
@@ -89,14 +100,20 @@ func TestS3_AddressingAndCredentials(t *testing.T) {
 	check := func(b *bucket, want string) {
 		t.Helper()
 		_, err := b.list(t.Context())
-		if (err == nil) != (want == "") || err != nil && (!strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "testsecret")) {
+		if (err == nil) != (want == "") ||
+			err != nil && (!strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "testsecret")) {
 			t.Errorf("got %v, want %q", err, want)
 		}
 	}
 	c := Config{Endpoint: "https://store.test", Addressing: "virtual"}
 	check(mockBucket(t, c, handler), "from AWS_ACCESS_KEY_ID")
 	anonymous := mockBucket(t, c, handler)
-	for name, value := range map[string]string{"AWS_SECRET_ACCESS_KEY": "", "AWS_SHARED_CREDENTIALS_FILE": file, "AWS_CONFIG_FILE": file, "AWS_PROFILE": "model"} {
+	for name, value := range map[string]string{
+		"AWS_SECRET_ACCESS_KEY":       "",
+		"AWS_SHARED_CREDENTIALS_FILE": file,
+		"AWS_CONFIG_FILE":             file,
+		"AWS_PROFILE":                 "model",
+	} {
 		t.Setenv(name, value)
 	}
 	check(anonymous, "no S3 credentials were found")
@@ -126,7 +143,8 @@ func TestS3_RemovesOldVersionsOrWarns(t *testing.T) {
 				w.Header().Set("Last-Modified", "Sat, 01 Jan 2000 00:00:00 GMT")
 				w.Header().Set("X-Amz-Version-Id", "v1")
 			case r.Method == http.MethodGet:
-				_, _ = io.WriteString(w, `<ListVersionsResult><DeleteMarker><Key>p/a</Key><VersionId>marker</VersionId></DeleteMarker>
+				_, _ = io.WriteString(w,
+					`<ListVersionsResult><DeleteMarker><Key>p/a</Key><VersionId>marker</VersionId></DeleteMarker>
 					<Version><Key>p/a</Key><VersionId>v1</VersionId></Version><Version><Key>p/ab</Key><VersionId>other</VersionId></Version></ListVersionsResult>`)
 			case version == locked:
 				w.WriteHeader(http.StatusForbidden)

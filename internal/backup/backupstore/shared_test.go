@@ -14,12 +14,20 @@ import (
 
 func TestMountIn(t *testing.T) {
 	fstab, mounts := filepath.Join(t.TempDir(), "fstab"), filepath.Join(t.TempDir(), "mounts")
-	err := errors.Join(os.WriteFile(fstab, []byte("# a /mnt/old nfs\nb /mnt/up/ nfs\nc /mnt/my\\040share nfs\nd none swap\n"), 0o600),
-		os.WriteFile(mounts, []byte("a / ext4\nb /mnt ext4\nc /mnt/up nfs\n"), 0o600))
+	err := errors.Join(
+		os.WriteFile(fstab, []byte("# a /mnt/old nfs\nb /mnt/up/ nfs\nc /mnt/my\\040share nfs\nd none swap\n"), 0o600),
+		os.WriteFile(mounts, []byte("a / ext4\nb /mnt ext4\nc /mnt/up nfs\n"), 0o600),
+	)
 	if err != nil {
 		t.Fatal(err)
 	}
-	for path, want := range map[string]string{"/srv": "/", "/mnt/old/x": "/mnt", "/mnt/up": "/mnt/up", "/mnt/upper": "/mnt", "/mnt/my share/x": "/mnt/my share"} {
+	for path, want := range map[string]string{
+		"/srv":            "/",
+		"/mnt/old/x":      "/mnt",
+		"/mnt/up":         "/mnt/up",
+		"/mnt/upper":      "/mnt",
+		"/mnt/my share/x": "/mnt/my share",
+	} {
 		if point, mounted := mountIn(path, fstab, mounts); point != want || mounted == strings.Contains(path, "share") {
 			t.Errorf("%s: %s, mounted %v", path, point, mounted)
 		}

@@ -32,7 +32,12 @@ func archiveOf(cluster string, index uint64, second int64) []byte {
 	state := make([]byte, 300<<10)
 	_, _ = rand.Read(state)
 	var out bytes.Buffer
-	h := snapshot.NewHeader(snapshot.Stream{ClusterID: cluster, Index: index, Revision: index, Size: int64(len(state))}, true, time.Unix(second, 0), "test")
+	h := snapshot.NewHeader(
+		snapshot.Stream{ClusterID: cluster, Index: index, Revision: index, Size: int64(len(state))},
+		true,
+		time.Unix(second, 0),
+		"test",
+	)
 	must(snapshot.WriteArchive(&out, h, bytes.NewReader(state)))
 	return out.Bytes()
 }
@@ -75,7 +80,10 @@ func TestNewest_SkipsCorruptBackupsButNotAWrongKey(t *testing.T) {
 	f := must(os.Create(filepath.Join(t.TempDir(), "archive")))
 	defer f.Close()
 	found, err := must(Open(Config{Location: dir, IdentityFile: key})).Newest(ctx, "", f, nil)
-	if err != nil || found.Backup.Name != good.Name || len(found.Skipped) != 3 || !bytes.Equal(must(io.ReadAll(f)), want) {
+	if err != nil ||
+		found.Backup.Name != good.Name ||
+		len(found.Skipped) != 3 ||
+		!bytes.Equal(must(io.ReadAll(f)), want) {
 		t.Fatalf("found %+v, %v; want %s", found, err, good.Name)
 	}
 	_, other := newKey(t)
@@ -175,7 +183,9 @@ func TestOpen_RefusesWithoutQuotingSecrets(t *testing.T) {
 
 func TestProviders_HonorMetadataDisabled(t *testing.T) {
 	t.Setenv("AWS_EC2_METADATA_DISABLED", "true")
-	for _, name := range []string{"AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", "AWS_CONTAINER_CREDENTIALS_FULL_URI"} {
+	for _, name := range []string{
+		"AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", "AWS_CONTAINER_CREDENTIALS_FULL_URI",
+	} {
 		t.Setenv(name, "")
 	}
 	for _, p := range newCredentialChain("").sources {

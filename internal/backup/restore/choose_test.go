@@ -51,7 +51,11 @@ type simulation struct {
 }
 
 func (s *simulation) start() *simCluster {
-	c := &simCluster{id: fmt.Sprint("c", len(s.clusters)), index: 1, settings: &pb.ClusterSettings{FeatureLevel: feature.Highest}}
+	c := &simCluster{
+		id:       fmt.Sprint("c", len(s.clusters)),
+		index:    1,
+		settings: &pb.ClusterSettings{FeatureLevel: feature.Highest},
+	}
 	s.clusters = append(s.clusters, c)
 	return c
 }
@@ -76,7 +80,9 @@ func (s *simulation) ignored(c *simCluster) bool {
 
 // pick returns any cluster that an operator may want, or nil.
 func (s *simulation) pick() *simCluster {
-	wanted := slices.DeleteFunc(slices.Clone(s.clusters), func(c *simCluster) bool { return c.rehearsal || c.newest == "" || s.ignored(c) })
+	wanted := slices.DeleteFunc(slices.Clone(s.clusters), func(c *simCluster) bool {
+		return c.rehearsal || c.newest == "" || s.ignored(c)
+	})
 	if len(wanted) == 0 {
 		return nil
 	}
@@ -93,11 +99,15 @@ func (s *simulation) answer(wanted *simCluster) {
 	}
 }
 
-// checkPassedOver fails if a cluster with a later backup than b is left out without a fresh choice and a note.
+// checkPassedOver fails if a cluster with a later backup than b is left out without a fresh choice
+// and a note.
 func (s *simulation) checkPassedOver(b backupstore.Backup) {
 	for _, c := range s.clusters {
-		if !s.ignored(c) && c.lastBackup > b.Created.Unix() && (s.flags.ClusterID != b.ClusterID || s.flags.passedOver(s.stores, b) == nil) {
-			s.t.Fatalf("asked for the line of %q, got %s, but %s has backed up later", s.flags.ClusterID, b.ClusterID, c.id)
+		if !s.ignored(c) &&
+			c.lastBackup > b.Created.Unix() &&
+			(s.flags.ClusterID != b.ClusterID || s.flags.passedOver(s.stores, b) == nil) {
+			s.t.Fatalf("asked for the line of %q, got %s, but %s has backed up later",
+				s.flags.ClusterID, b.ClusterID, c.id)
 		}
 	}
 }
@@ -119,14 +129,20 @@ func (s *simulation) restore() *simCluster {
 		}
 		ancestors, _, err := s.flags.ancestry(s.t.Context(), s.stores, b)
 		must(s.t, err)
-		next.settings, next.index = state.WithAncestors(next.settings, ancestors...), highestIndex(s.stores.backups())+snapshot.Leap
+		next.settings, next.index = state.WithAncestors(
+			next.settings,
+			ancestors...,
+		), highestIndex(s.stores.backups())+snapshot.Leap
 		next.data = slices.Clone(next.parent.backedUp)
 		next.inherited = len(next.data)
 		s.checkPassedOver(b)
 		s.restored++
 	}
 	for _, c := range s.clusters {
-		if !c.rehearsal && !s.ignored(c) && c.descendsFrom(s.flags.ClusterID) && slices.ContainsFunc(c.backedUp, func(w int) bool { return !slices.Contains(next.data, w) }) {
+		if !c.rehearsal &&
+			!s.ignored(c) &&
+			c.descendsFrom(s.flags.ClusterID) &&
+			slices.ContainsFunc(c.backedUp, func(w int) bool { return !slices.Contains(next.data, w) }) {
 			s.t.Fatalf("the restore has %v, but %s has backed up %v", next.data, c.id, c.backedUp)
 		}
 	}
@@ -170,7 +186,12 @@ func TestChoose_NewestOfTheLineOrAsks(t *testing.T) {
 	var restored, asked int
 	for seed := range uint64(1000) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
-			s := simulation{t: t, rng: rand.New(rand.NewPCG(seed, 0)), stores: catalog{{requested: true}, {requested: true}, {}}, flags: Restorer{IfExists: true}}
+			s := simulation{
+				t:      t,
+				rng:    rand.New(rand.NewPCG(seed, 0)),
+				stores: catalog{{requested: true}, {requested: true}, {}},
+				flags:  Restorer{IfExists: true},
+			}
 			s.run()
 			restored, asked = restored+s.restored, asked+s.asked
 		})
@@ -179,17 +200,34 @@ func TestChoose_NewestOfTheLineOrAsks(t *testing.T) {
 }
 
 func TestAncestry_NameLeftOverFromTheLastRestore(t *testing.T) {
-	older, mistake := backupstore.Backup{Name: "older", ClusterID: "a", Index: 5}, backupstore.Backup{Name: "mistake", ClusterID: "a", Index: 9}
+	older, mistake := backupstore.Backup{
+		Name:      "older",
+		ClusterID: "a",
+		Index:     5,
+	}, backupstore.Backup{Name: "mistake", ClusterID: "a", Index: 9}
 	mistake.Summary = &pb.BackupSummary{PurgeIndex: 7, Revoked: []string{"early", "late"}}
-	c := catalog{{requested: true, single: true, backups: []backupstore.Backup{older}}, {backups: []backupstore.Backup{older, mistake}}}
+	c := catalog{
+		{requested: true, single: true, backups: []backupstore.Backup{older}},
+		{backups: []backupstore.Backup{older, mistake}},
+	}
 	var r Restorer
 	ancestors, newest, err := r.ancestry(t.Context(), c, older)
 	must(t, err)
-	notes := strings.Join(undone(older, &pb.ClusterSettings{Revoked: []*pb.RevokedCertificate{{Id: "early"}}}, newest), "\n")
-	if !strings.Contains(notes, "purges") || !strings.Contains(notes, "certificate late") || strings.Contains(notes, "early") {
+	notes := strings.Join(
+		undone(older, &pb.ClusterSettings{Revoked: []*pb.RevokedCertificate{{Id: "early"}}}, newest),
+		"\n",
+	)
+	if !strings.Contains(notes, "purges") ||
+		!strings.Contains(notes, "certificate late") ||
+		strings.Contains(notes, "early") {
 		t.Errorf("undone: %s", notes)
 	}
-	c[1].backups = append(c[1].backups, backupstore.Backup{Name: "next", ClusterID: "b", Index: 2 * snapshot.Leap, Summary: &pb.BackupSummary{Ancestors: ancestors}})
+	c[1].backups = append(c[1].backups, backupstore.Backup{
+		Name:      "next",
+		ClusterID: "b",
+		Index:     2 * snapshot.Leap,
+		Summary:   &pb.BackupSummary{Ancestors: ancestors},
+	})
 	if _, _, err := r.ancestry(t.Context(), c, older); !errors.Is(err, errCompeting) {
 		t.Errorf("the same name again: %v", err)
 	}
@@ -211,7 +249,10 @@ func TestWithoutRecordedAncestry_Asks(t *testing.T) {
 	if !errors.Is(err, errCompeting) {
 		t.Errorf("an empty start that restored its own backup: %v", err)
 	}
-	named := catalog{{requested: true, single: true, backups: []backupstore.Backup{original}}, {backups: []backupstore.Backup{restored}}}
+	named := catalog{
+		{requested: true, single: true, backups: []backupstore.Backup{original}},
+		{backups: []backupstore.Backup{restored}},
+	}
 	if _, _, err := r.ancestry(t.Context(), named, original); !errors.Is(err, errCompeting) {
 		t.Errorf("a name left over from the last restore: %v", err)
 	}

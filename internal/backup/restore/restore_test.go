@@ -38,10 +38,16 @@ func must(t *testing.T, err error) {
 	}
 }
 
-// archive is a backup of a cluster at a log index, whose one group is named "at" and that index's last digit.
+// archive is a backup of a cluster at a log index, whose one group is named "at" and that index's
+// last digit.
 func archive(t *testing.T, cluster string, index uint64, created time.Time, more ...*pb.Command) []byte {
 	t.Helper()
-	m, err := fsm.Open(fsm.Options{Path: filepath.Join(t.TempDir(), "state.db"), Clock: clock.Boot{}, Logger: quiet, Halt: func(err error) { t.Error(err) }})
+	m, err := fsm.Open(fsm.Options{
+		Path:   filepath.Join(t.TempDir(), "state.db"),
+		Clock:  clock.Boot{},
+		Logger: quiet,
+		Halt:   func(err error) { t.Error(err) },
+	})
 	must(t, err)
 	entry, err := proto.Marshal(&pb.Entry{Commands: append([]*pb.Command{
 		{Op: &pb.Command_InitCluster{InitCluster: &pb.InitCluster{ClusterId: cluster}}},
@@ -56,7 +62,16 @@ func archive(t *testing.T, cluster string, index uint64, created time.Time, more
 	s, err := m.BeginStream()
 	must(t, err)
 	var b bytes.Buffer
-	_, err = snapshot.WriteArchive(&b, snapshot.NewHeader(snapshot.Stream{Index: s.Index, Term: s.Term, Revision: s.Revision, Size: s.Size, ClusterID: cluster}, true, created, "test"), s)
+	_, err = snapshot.WriteArchive(
+		&b,
+		snapshot.NewHeader(
+			snapshot.Stream{Index: s.Index, Term: s.Term, Revision: s.Revision, Size: s.Size, ClusterID: cluster},
+			true,
+			created,
+			"test",
+		),
+		s,
+	)
 	must(t, errors.Join(err, s.Close(), m.Close()))
 	return b.Bytes()
 }
@@ -79,31 +94,58 @@ type founder struct {
 
 func newFounder(t *testing.T, dataDir, location string) *founder {
 	t.Helper()
-	dir, err := datadir.Open(datadir.Config{Path: dataDir, NodeID: "n1", Clock: clock.Boot{}, Logger: quiet, Halt: func(err error) { t.Error(err) }})
+	dir, err := datadir.Open(datadir.Config{
+		Path:   dataDir,
+		NodeID: "n1",
+		Clock:  clock.Boot{},
+		Logger: quiet,
+		Halt:   func(err error) { t.Error(err) },
+	})
 	must(t, err)
 	n, err := raftnode.Open(raftnode.Config{
-		NodeID: "n1", Dir: dir, Profile: election.Wan, Snapshot: raftnode.SnapshotPolicy{Interval: time.Hour, Threshold: 100, Trailing: 100, LogBytes: 1 << 30},
-		Suspended: func() bool { return false }, Clock: clock.Boot{}, Logger: quiet,
+		NodeID:    "n1",
+		Dir:       dir,
+		Profile:   election.Wan,
+		Snapshot:  raftnode.SnapshotPolicy{Interval: time.Hour, Threshold: 100, Trailing: 100, LogBytes: 1 << 30},
+		Suspended: func() bool { return false },
+		Clock:     clock.Boot{},
+		Logger:    quiet,
 	})
 	must(t, err)
 	f := &founder{close: sync.OnceFunc(func() { must(t, errors.Join(n.Close(), dir.Close())) })}
-	f.Restorer = Restorer{Store: backupstore.Config{Location: location}, Dir: dir, Deliver: n.Transport.Deliver, Logger: slog.New(slog.NewTextHandler(&f.log, nil))}
+	f.Restorer = Restorer{
+		Store:   backupstore.Config{Location: location},
+		Dir:     dir,
+		Deliver: n.Transport.Deliver,
+		Logger:  slog.New(slog.NewTextHandler(&f.log, nil)),
+	}
 	t.Cleanup(f.close)
 	return f
 }
 
 func (f *founder) restore(t *testing.T) error {
 	t.Helper()
-	voters := raft.Configuration{Servers: []raft.Server{{ID: "n1", Address: "n1"}, {ID: "n2", Address: "n2"}, {ID: "n3", Address: "n3"}}}
-	_, err := f.Restore(t.Context(), &pb.InitCluster{ClusterId: "new", FeatureLevel: feature.Highest, EnforceRoles: true}, voters, nil, func(string) {})
+	voters := raft.Configuration{
+		Servers: []raft.Server{{ID: "n1", Address: "n1"}, {ID: "n2", Address: "n2"}, {ID: "n3", Address: "n3"}},
+	}
+	_, err := f.Restore(
+		t.Context(),
+		&pb.InitCluster{ClusterId: "new", FeatureLevel: feature.Highest, EnforceRoles: true},
+		voters,
+		nil,
+		func(string) {},
+	)
 	return err
 }
 
-// refuses checks that a restore fails for a reason and leaves no state. It makes the next attempt due.
+// refuses checks that a restore fails for a reason and leaves no state. It makes the next attempt
+// due.
 func (f *founder) refuses(t *testing.T, reason string) {
 	t.Helper()
 	err := f.restore(t)
-	if err == nil || !strings.Contains(err.Error(), reason) || !strings.Contains(err.Error(), "without --restore-from") {
+	if err == nil ||
+		!strings.Contains(err.Error(), reason) ||
+		!strings.Contains(err.Error(), "without --restore-from") {
 		t.Errorf("got %v, want %q", err, reason)
 	}
 	if index, _ := f.Dir.State.Applied(); index != 0 {
@@ -125,26 +167,50 @@ func TestRestore_Choice(t *testing.T) {
 	t.Parallel()
 	now := time.Now()
 	a1, a3 := archive(t, "a", 1, now.Add(-4*time.Hour)), archive(t, "a", 3, now.Add(-2*time.Hour))
-	b2, b4 := archive(t, "b", snapshot.Leap+2, now.Add(-3*time.Hour)), archive(t, "b", snapshot.Leap+4, now.Add(-time.Hour))
+	b2, b4 := archive(
+		t, "b", snapshot.Leap+2, now.Add(-3*time.Hour),
+	), archive(t, "b", snapshot.Leap+4, now.Add(-time.Hour))
 	for name, tc := range map[string]struct {
 		files                         map[string][]byte
 		file, cluster, group, refusal string
 		logged                        string
 	}{
-		"newest":                  {files: map[string][]byte{"z": a1, "y": a3, "README": []byte("our backups, one per day")}, group: "at3"},
-		"a wrong clock":           {files: map[string][]byte{"z": archive(t, "a", 2, now), "y": a3}, group: "at3"},
-		"corrupt newest":          {files: map[string][]byte{"z": a1, "y": a3[:len(a3)-1]}, group: "at1", logged: "skipping a corrupt backup"},
+		"newest": {
+			files: map[string][]byte{"z": a1, "y": a3, "README": []byte("our backups, one per day")},
+			group: "at3",
+		},
+		"a wrong clock": {files: map[string][]byte{"z": archive(t, "a", 2, now), "y": a3}, group: "at3"},
+		"corrupt newest": {
+			files:  map[string][]byte{"z": a1, "y": a3[:len(a3)-1]},
+			group:  "at1",
+			logged: "skipping a corrupt backup",
+		},
 		"successor":               {files: map[string][]byte{"z": a1, "y": a3, "x": b4}, group: "at4"},
 		"successor of the chosen": {files: map[string][]byte{"y": a3, "x": b4}, cluster: "a", group: "at4"},
-		"empty start":             {files: map[string][]byte{"y": a3, "x": archive(t, "e", 5, now)}, refusal: "choose one with --restore-cluster"},
-		"corrupt successor":       {files: map[string][]byte{"y": a3, "x": b4[:len(b4)-1]}, refusal: "no good backup"},
-		"concurrent clusters":     {files: map[string][]byte{"y": a3, "w": b2, "x": b4}, refusal: "choose one with --restore-cluster"},
-		"chosen cluster":          {files: map[string][]byte{"y": a3, "w": b2, "x": b4}, cluster: "a", group: "at3"},
-		"unknown cluster":         {files: map[string][]byte{"y": a3}, cluster: "b", refusal: `no backup of cluster "b"`},
-		"empty":                   {refusal: "no good backup"},
-		"missing":                 {file: "z", refusal: "no such file"},
-		"file":                    {files: map[string][]byte{"z": a1, "y": a3}, file: "z", group: "at1"},
-		"file of another origin":  {files: map[string][]byte{"z": a1}, file: "z", cluster: "b", refusal: `is a backup of cluster "a"`},
+		"empty start": {
+			files:   map[string][]byte{"y": a3, "x": archive(t, "e", 5, now)},
+			refusal: "choose one with --restore-cluster",
+		},
+		"corrupt successor": {files: map[string][]byte{"y": a3, "x": b4[:len(b4)-1]}, refusal: "no good backup"},
+		"concurrent clusters": {
+			files:   map[string][]byte{"y": a3, "w": b2, "x": b4},
+			refusal: "choose one with --restore-cluster",
+		},
+		"chosen cluster": {files: map[string][]byte{"y": a3, "w": b2, "x": b4}, cluster: "a", group: "at3"},
+		"unknown cluster": {
+			files:   map[string][]byte{"y": a3},
+			cluster: "b",
+			refusal: `no backup of cluster "b"`,
+		},
+		"empty":   {refusal: "no good backup"},
+		"missing": {file: "z", refusal: "no such file"},
+		"file":    {files: map[string][]byte{"z": a1, "y": a3}, file: "z", group: "at1"},
+		"file of another origin": {
+			files:   map[string][]byte{"z": a1},
+			file:    "z",
+			cluster: "b",
+			refusal: `is a backup of cluster "a"`,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -212,7 +278,10 @@ func TestRestore_RestartBeforeTheFirstElection(t *testing.T) {
 func TestRestore_LeapsPastEveryBackup(t *testing.T) {
 	t.Parallel()
 	const later = 5 * snapshot.Leap
-	f := newFounder(t, t.TempDir(), store(t, map[string][]byte{"a": archive(t, "a", 1, time.Now().Add(-time.Hour)), "b": archive(t, "b", later, time.Now())}))
+	f := newFounder(t, t.TempDir(), store(t, map[string][]byte{
+		"a": archive(t, "a", 1, time.Now().Add(-time.Hour)),
+		"b": archive(t, "b", later, time.Now()),
+	}))
 	f.Ignore = "b"
 	must(t, f.restore(t))
 	const least = later + snapshot.Leap + 3600*1_000_000
@@ -226,15 +295,25 @@ func TestRestore_KeepsRolesAndAudit(t *testing.T) {
 	f := newFounder(t, t.TempDir(), store(t, map[string][]byte{"a": archive(t, "a", 1, time.Now(),
 		&pb.Command{Op: &pb.Command_RaiseFeatureLevel{RaiseFeatureLevel: &pb.RaiseFeatureLevel{Level: feature.Level2}}},
 		&pb.Command{Op: &pb.Command_SetAuthEnforced{SetAuthEnforced: &pb.SetAuthEnforced{Enforced: true}}},
-		&pb.Command{Op: &pb.Command_RevokeCertificate{RevokeCertificate: &pb.RevokeCertificate{Certificate: &pb.RevokedCertificate{Id: "stolen"}}}},
-		&pb.Command{Op: &pb.Command_AppendAudit{AppendAudit: &pb.AppendAudit{Entries: []*pb.AuditEntry{{Who: "admin"}}}}},
+		&pb.Command{
+			Op: &pb.Command_RevokeCertificate{
+				RevokeCertificate: &pb.RevokeCertificate{Certificate: &pb.RevokedCertificate{Id: "stolen"}},
+			},
+		},
+		&pb.Command{
+			Op: &pb.Command_AppendAudit{AppendAudit: &pb.AppendAudit{Entries: []*pb.AuditEntry{{Who: "admin"}}}},
+		},
 	)}))
 	f.refuses(t, "needs mutual TLS")
 	f.MutualTLS = true
 	must(t, f.restore(t))
 	m := f.Dir.State
 	audit, _ := m.Audit(fsm.AuditQuery{})
-	if !m.AuthEnforced() || !m.CertificateRevoked("stolen") || len(audit) != 2 || audit[0].GetAction() != "Startup/Restore" || audit[0].GetNumber() != 2 {
+	if !m.AuthEnforced() ||
+		!m.CertificateRevoked("stolen") ||
+		len(audit) != 2 ||
+		audit[0].GetAction() != "Startup/Restore" ||
+		audit[0].GetNumber() != 2 {
 		t.Errorf("enforced: %v, revoked: %v, audit trail: %v", m.AuthEnforced(), m.RevokedCertificates(), audit)
 	}
 }

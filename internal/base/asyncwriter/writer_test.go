@@ -67,7 +67,8 @@ func TestWriter_NobodyReads(t *testing.T) {
 		n := 0
 		if text == line {
 			passed++
-		} else if _, err := fmt.Sscanf(text, "%d lines were dropped here: the output was not read fast enough\n", &n); err != nil {
+		} else if _, err := fmt.Sscanf(text, "%d lines were dropped here: the output was not read fast enough\n",
+			&n); err != nil {
 			t.Fatalf("%q: %v", text, err)
 		}
 		dropped += n

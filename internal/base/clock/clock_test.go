@@ -9,7 +9,13 @@ import (
 
 func TestMillis(t *testing.T) {
 	for d, want := range map[time.Duration]uint64{
-		-time.Second: 0, 0: 0, 1: 1, time.Microsecond: 1, time.Millisecond: 1, time.Millisecond + 1: 2, 3 * time.Second: 3000,
+		-time.Second:         0,
+		0:                    0,
+		1:                    1,
+		time.Microsecond:     1,
+		time.Millisecond:     1,
+		time.Millisecond + 1: 2,
+		3 * time.Second:      3000,
 	} {
 		if got := Millis(d); got != want {
 			t.Errorf("%v is %d ms, want %d", d, got, want)

@@ -9,7 +9,9 @@ import (
 
 func TestList(t *testing.T) {
 	want := []string{"a:1", "[::1]:2"}
-	for _, text := range []string{"a:1,[::1]:2", " a:1, [::1]:2,", "a:1 [::1]:2", "a:1\n[::1]:2\n", `["a:1", "[::1]:2"]`} {
+	for _, text := range []string{
+		"a:1,[::1]:2", " a:1, [::1]:2,", "a:1 [::1]:2", "a:1\n[::1]:2\n", `["a:1", "[::1]:2"]`,
+	} {
 		if got := List(text); !slices.Equal(got, want) {
 			t.Errorf("List(%q) = %q", text, got)
 		}

@@ -11,8 +11,17 @@ import (
 func TestDuration(t *testing.T) {
 	const day = 24 * time.Hour
 	for text, want := range map[string]time.Duration{
-		"0": 0, "30s": 30 * time.Second, "-1s": -time.Second, "7d": 7 * day, "1.5d": 36 * time.Hour, "1d12h": 36 * time.Hour,
-		"-1d1h": -25 * time.Hour, "1h 30m": 90 * time.Minute, " 5 s\r": 5 * time.Second, "0d": 0, "2µs": 2 * time.Microsecond,
+		"0":      0,
+		"30s":    30 * time.Second,
+		"-1s":    -time.Second,
+		"7d":     7 * day,
+		"1.5d":   36 * time.Hour,
+		"1d12h":  36 * time.Hour,
+		"-1d1h":  -25 * time.Hour,
+		"1h 30m": 90 * time.Minute,
+		" 5 s\r": 5 * time.Second,
+		"0d":     0,
+		"2µs":    2 * time.Microsecond,
 	} {
 		if got, err := Duration(text); got != want || err != nil {
 			t.Errorf("Duration(%q) = %v, %v, want %v", text, got, err, want)
@@ -27,15 +36,28 @@ func TestDuration(t *testing.T) {
 
 func TestSize(t *testing.T) {
 	for text, want := range map[string]int64{
-		"0": 0, "100B": 100, "64MiB": 64 << 20, "512MB": 512e6, "512 mb": 512e6, "1.5GiB": 3 << 29, "64Ki": 64 << 10, "1kB": 1000, "2TiB": 2 << 40,
+		"0":      0,
+		"100B":   100,
+		"64MiB":  64 << 20,
+		"512MB":  512e6,
+		"512 mb": 512e6,
+		"1.5GiB": 3 << 29,
+		"64Ki":   64 << 10,
+		"1kB":    1000,
+		"2TiB":   2 << 40,
 	} {
 		if got, err := Size(text); got != want || err != nil {
 			t.Errorf("Size(%q) = %v, %v, want %v", text, got, err, want)
 		}
 	}
 	for text, want := range map[string]string{
-		"": "expected a size", "MiB": "expected a size", "1,5GB": "expected a size", "-1MB": "expected a size", "1.5": "expected a size",
-		"64m": "write 64MiB (powers of 1024) or 64MB", "9999999TiB": "out of range",
+		"":           "expected a size",
+		"MiB":        "expected a size",
+		"1,5GB":      "expected a size",
+		"-1MB":       "expected a size",
+		"1.5":        "expected a size",
+		"64m":        "write 64MiB (powers of 1024) or 64MB",
+		"9999999TiB": "out of range",
 	} {
 		if _, err := Size(text); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("Size(%q): %v, want %q", text, err, want)
@@ -44,7 +66,13 @@ func TestSize(t *testing.T) {
 }
 
 func TestKeyword(t *testing.T) {
-	for text, want := range map[string]string{"llama.cpp": "llamacpp", "Llama-CPP": "llamacpp", "GRPC_health": "grpc-health", " Other\r": "other", "": ""} {
+	for text, want := range map[string]string{
+		"llama.cpp":   "llamacpp",
+		"Llama-CPP":   "llamacpp",
+		"GRPC_health": "grpc-health",
+		" Other\r":    "other",
+		"":            "",
+	} {
 		if got := Keyword(text, "llamacpp", "grpc-health"); got != want {
 			t.Errorf("Keyword(%q) = %q, want %q", text, got, want)
 		}

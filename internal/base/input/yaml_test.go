@@ -34,19 +34,21 @@ func utf16LE(text string) []byte {
 
 func TestDecodeYAML(t *testing.T) {
 	for text, want := range map[string]settings{
-		"wait: 7d\nlog_bytes: 64MiB\nbody: 1kB":                {Wait: 168 * time.Hour, Log: 64 << 20, Body: 1000},
-		"wait: 0\ncount: '3'\non_off: 'TRUE'":                  {Count: 3, On: true},
-		"count: 0x10\nlog_bytes: 1e3\nname: 007":               {Count: 16, Log: 1000, Name: "007"},
-		"peers: a:1, b:2":                                      {Peers: []string{"a:1", "b:2"}},
-		"peers: [a, null, b]\nname:":                           {Peers: []string{"a", "b"}},
-		"hook: [a, 'b c']":                                     {Hook: []string{"a", "b c"}},
-		`hook: '["a", "b c"]'`:                                 {Hook: []string{"a", "b c"}},
-		"hook: a x,y && b":                                     {Hook: []string{"/bin/sh", "-c", "a x,y && b"}},
-		"hook: '[ -f x ]'":                                     {Hook: []string{"/bin/sh", "-c", "[ -f x ]"}},
-		"name: &d 1d\nwait: *d":                                {Name: "1d", Wait: 24 * time.Hour},
-		"items: [&a {wait: 1d, count: 1}, {<<: *a, count: 2}]": {Items: []settings{{Wait: 24 * time.Hour, Count: 1}, {Wait: 24 * time.Hour, Count: 2}}},
-		byteOrderMark + "name: a\r\n---\r\n":                   {Name: "a"},
-		string(utf16LE("name: é\r\n")):                         {Name: "é"},
+		"wait: 7d\nlog_bytes: 64MiB\nbody: 1kB":  {Wait: 168 * time.Hour, Log: 64 << 20, Body: 1000},
+		"wait: 0\ncount: '3'\non_off: 'TRUE'":    {Count: 3, On: true},
+		"count: 0x10\nlog_bytes: 1e3\nname: 007": {Count: 16, Log: 1000, Name: "007"},
+		"peers: a:1, b:2":                        {Peers: []string{"a:1", "b:2"}},
+		"peers: [a, null, b]\nname:":             {Peers: []string{"a", "b"}},
+		"hook: [a, 'b c']":                       {Hook: []string{"a", "b c"}},
+		`hook: '["a", "b c"]'`:                   {Hook: []string{"a", "b c"}},
+		"hook: a x,y && b":                       {Hook: []string{"/bin/sh", "-c", "a x,y && b"}},
+		"hook: '[ -f x ]'":                       {Hook: []string{"/bin/sh", "-c", "[ -f x ]"}},
+		"name: &d 1d\nwait: *d":                  {Name: "1d", Wait: 24 * time.Hour},
+		"items: [&a {wait: 1d, count: 1}, {<<: *a, count: 2}]": {
+			Items: []settings{{Wait: 24 * time.Hour, Count: 1}, {Wait: 24 * time.Hour, Count: 2}},
+		},
+		byteOrderMark + "name: a\r\n---\r\n": {Name: "a"},
+		string(utf16LE("name: é\r\n")):       {Name: "é"},
 	} {
 		var got settings
 		if err := DecodeYAML([]byte(text), &got); err != nil || !reflect.DeepEqual(got, want) {

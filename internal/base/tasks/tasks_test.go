@@ -59,7 +59,9 @@ func TestOptional_RestartsWithoutStoppingOthers(t *testing.T) {
 					})
 				}
 				ctx, cancel := context.WithCancel(t.Context())
-				waitNode, led := l.StartNode(ctx, func(err error) { t.Errorf("the node stops: %v", err) }), make(chan error)
+				waitNode, led := l.StartNode(ctx, func(err error) {
+					t.Errorf("the node stops: %v", err)
+				}), make(chan error)
 				go func() { led <- l.RunLeader(ctx) }()
 				wantProblem(t, l, want)
 				wait.Elapse(200 * time.Second)

@@ -19,7 +19,9 @@ import (
 // The tests on real hosts are in testcluster/process: make test-apply.
 
 func TestScripts_PassThroughAnyLoginShell(t *testing.T) {
-	for _, script := range []string{asRootScript, inspectScript, installScript, packageScript, reloadScript, removeScript} {
+	for _, script := range []string{
+		asRootScript, inspectScript, installScript, packageScript, reloadScript, removeScript,
+	} {
 		// Splitting at the quotes leaves the quoted words at the odd positions.
 		for i, part := range strings.Split(remoteCommand([]string{"sh", "-c", script}), "'") {
 			if i%2 == 0 && !slices.Contains([]string{"sh -c ", " sh ", " ", ""}, part) {
@@ -36,8 +38,14 @@ func TestScripts_PassThroughAnyLoginShell(t *testing.T) {
 }
 
 func TestParseInspection(t *testing.T) {
-	installed := provision.Files{"/etc/hanode/ca.pem": "ca", "/etc/hanode/m-1/node.env": "A=1\n\nB=2", "/etc/keepalived/keepalived.conf": "vrrp"}
-	facts, files, err := parseInspection("welcome\n\n" + factsBegin + "\nversion hanode v1\nactive\n\n" + string(archive(installed)))
+	installed := provision.Files{
+		"/etc/hanode/ca.pem":              "ca",
+		"/etc/hanode/m-1/node.env":        "A=1\n\nB=2",
+		"/etc/keepalived/keepalived.conf": "vrrp",
+	}
+	facts, files, err := parseInspection(
+		"welcome\n\n" + factsBegin + "\nversion hanode v1\nactive\n\n" + string(archive(installed)),
+	)
 	want := (provision.Files{"ca.pem": "ca", "m-1/node.env": "A=1\n\nB=2", provision.KeepalivedFile: "vrrp"})
 	if err != nil || facts["version"] != "hanode v1" || !maps.Equal(files, want) {
 		t.Errorf("%v, %v, %v", facts, files, err)
@@ -45,7 +53,10 @@ func TestParseInspection(t *testing.T) {
 	if _, files, err := parseInspection(factsBegin + "\nversion\n\n"); err != nil || files != nil {
 		t.Errorf("an empty host has %v, %v", files, err)
 	}
-	for _, output := range []string{"This account is restricted.\n", factsBegin + "\nversion\n\n" + string(archive(installed))[:700+400]} {
+	for _, output := range []string{
+		"This account is restricted.\n",
+		factsBegin + "\nversion\n\n" + string(archive(installed))[:700+400],
+	} {
 		if _, _, err := parseInspection(output); err == nil {
 			t.Errorf("no error for %.40q", output)
 		}
@@ -65,9 +76,17 @@ func TestCheckSafeToStop(t *testing.T) {
 	} {
 		st := &pb.StatusResponse{Groups: []*pb.Group{{Name: "m"}}}
 		for _, id := range strings.Split(c.voters, "") {
-			st.Members = append(st.Members, &pb.Member{NodeId: id, Role: pb.MemberRole_MEMBER_ROLE_VOTER, Reachable: id != c.down})
+			st.Members = append(st.Members, &pb.Member{
+				NodeId:    id,
+				Role:      pb.MemberRole_MEMBER_ROLE_VOTER,
+				Reachable: id != c.down,
+			})
 			if strings.Contains(c.servers, id) {
-				st.Instances = append(st.Instances, &pb.Instance{NodeId: id, Group: "m", State: pb.InstanceState_INSTANCE_STATE_READY})
+				st.Instances = append(st.Instances, &pb.Instance{
+					NodeId: id,
+					Group:  "m",
+					State:  pb.InstanceState_INSTANCE_STATE_READY,
+				})
 			}
 		}
 		err := checkSafeToStop(st, "a", strings.Split(c.restarts, ""), false)
@@ -85,18 +104,38 @@ func TestCheckSafeToStop_SparesAndLeavingHosts(t *testing.T) {
 		stops, refusal  string
 		leaves, onlyOne bool
 	}{
-		"a resting spare is not broken":     {a: ready, s: warm, onlyOne: true, stops: "a"},
-		"a resting spare is not a server":   {a: ready, b: down, s: warm, stops: "a", refusal: "a is the last ready server"},
-		"a resting spare can restart":       {a: ready, b: down, s: warm, stops: "s"},
-		"a serving spare is a server":       {a: ready, b: down, s: ready, stops: "a"},
-		"a serving spare can be the last":   {a: down, s: ready, onlyOne: true, stops: "s", refusal: "s is the last ready server"},
-		"two servers restart in turn":       {a: ready, b: down, s: ready, stops: "as"},
-		"a host leaves with the last two":   {a: ready, b: down, s: ready, stops: "as", leaves: true, refusal: "s is the last ready server"},
+		"a resting spare is not broken": {a: ready, s: warm, onlyOne: true, stops: "a"},
+		"a resting spare is not a server": {
+			a:       ready,
+			b:       down,
+			s:       warm,
+			stops:   "a",
+			refusal: "a is the last ready server",
+		},
+		"a resting spare can restart": {a: ready, b: down, s: warm, stops: "s"},
+		"a serving spare is a server": {a: ready, b: down, s: ready, stops: "a"},
+		"a serving spare can be the last": {
+			a:       down,
+			s:       ready,
+			onlyOne: true,
+			stops:   "s",
+			refusal: "s is the last ready server",
+		},
+		"two servers restart in turn": {a: ready, b: down, s: ready, stops: "as"},
+		"a host leaves with the last two": {
+			a:       ready,
+			b:       down,
+			s:       ready,
+			stops:   "as",
+			leaves:  true,
+			refusal: "s is the last ready server",
+		},
 		"a host leaves, and a server stays": {a: ready, b: ready, s: ready, stops: "as", leaves: true},
 	} {
 		state := map[bool]string{true: spare.Serving, false: spare.Untested}[c.s == ready]
 		st := &pb.StatusResponse{Groups: []*pb.Group{{Name: "m"}}, Instances: []*pb.Instance{
-			{NodeId: "a", Group: "m", State: c.a}, {NodeId: "s", Group: "m", State: c.s, Reason: spare.Describe(&pb.Spare{Gpus: "0", State: state})},
+			{NodeId: "a", Group: "m", State: c.a},
+			{NodeId: "s", Group: "m", State: c.s, Reason: spare.Describe(&pb.Spare{Gpus: "0", State: state})},
 		}}
 		if !c.onlyOne {
 			st.Instances = append(st.Instances, &pb.Instance{NodeId: "b", Group: "m", State: c.b})
@@ -121,11 +160,20 @@ func TestDifferences_Spares(t *testing.T) {
 		{", spares: {10.0.0.2: [0]}", []string{"10.0.0.2: install, and reload"}},
 		{", spares: {10.0.0.2: [0]}", nil},
 		{", spares: {10.0.0.2: [0]}, env: {A: b}", []string{
-			"10.0.0.1: install, which stops or restarts the servers of 10.0.0.1-m-1", "10.0.0.2: install, which stops or restarts the servers of 10.0.0.2-m-spare0",
+			"10.0.0.1: install, which stops or restarts the servers of 10.0.0.1-m-1",
+			"10.0.0.2: install, which stops or restarts the servers of 10.0.0.2-m-spare0",
 		}},
-		{", spares: {10.0.0.3: [0]}, env: {A: b}", []string{"10.0.0.3: install, and reload", "10.0.0.2: install, which stops or restarts the servers of 10.0.0.2-m-spare0"}},
+		{
+			", spares: {10.0.0.3: [0]}, env: {A: b}",
+			[]string{
+				"10.0.0.3: install, and reload",
+				"10.0.0.2: install, which stops or restarts the servers of 10.0.0.2-m-spare0",
+			},
+		},
 	} {
-		text := "hosts: [10.0.0.1, 10.0.0.2, 10.0.0.3]\nmodels:\n  m: {preset: vllm, command: /opt/vllm serve m, hosts: [10.0.0.1]" + c.keys + "}\n"
+		text := "hosts: [10.0.0.1, 10.0.0.2, 10.0.0.3]\nmodels:\n" +
+			"  m: {preset: vllm, command: /opt/vllm serve m, hosts: [10.0.0.1]" +
+			c.keys + "}\n"
 		must(t, os.WriteFile(filepath.Join(dir, provision.FleetFile), []byte(text), 0o600))
 		plan, err := provision.NewPlan(provision.Request{Dir: dir})
 		must(t, err)
@@ -143,7 +191,12 @@ func TestDifferences_Spares(t *testing.T) {
 			for _, name := range installed[h.ID].Servers() {
 				active += " hanode@" + name + ".service"
 			}
-			r.hosts = append(r.hosts, &host{Host: h, facts: map[string]string{"active": active}, installed: installed[h.ID], wanted: wanted})
+			r.hosts = append(r.hosts, &host{
+				Host:      h,
+				facts:     map[string]string{"active": active},
+				installed: installed[h.ID],
+				wanted:    wanted,
+			})
 			installed[h.ID] = wanted
 		}
 		var got []string

@@ -22,7 +22,12 @@ func TestHello_OnlyMembersGetTheDirectory(t *testing.T) {
 	for _, c := range []struct {
 		from, cluster, to string
 		gets              bool
-	}{{"n2", cluster, "n1", true}, {"removed", cluster, "n1", false}, {"n2", "", "n1", false}, {"n2", cluster, "", false}} {
+	}{
+		{"n2", cluster, "n1", true},
+		{"removed", cluster, "n1", false},
+		{"n2", "", "n1", false},
+		{"n2", cluster, "", false},
+	} {
 		md, _ := metadata.FromOutgoingContext(
 			transport.Outgoing(t.Context(), c.cluster, raft.ServerID(c.from), raft.ServerID(c.to)),
 		)

@@ -83,7 +83,9 @@ func opens(t *testing.T, c config) testNode {
 	c.Listen, c.Advertise, c.Profile, c.Clock, c.Logger = "127.0.0.1:0", "self:1", election.Lan.Name, clock.Boot{}, slog.New(
 		slog.DiscardHandler,
 	)
-	c.Ready, c.OnHello, c.OnForget = func() (bool, string) { return true, "" }, func(*pb.HelloRequest) {}, func(string) {}
+	c.Ready, c.OnHello, c.OnForget = func() (bool, string) {
+		return true, ""
+	}, func(*pb.HelloRequest) {}, func(string) {}
 	var err error
 	c.Dir, err = datadir.Open(
 		datadir.Config{

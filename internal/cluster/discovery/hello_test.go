@@ -92,7 +92,8 @@ func TestHello_OfAStranger(t *testing.T) {
 	}
 }
 
-// A new node with a copy of another's settings must not end that one: it is the new one that has to go.
+// A new node with a copy of another's settings must not end that one: it is the new one that has to
+// go.
 func TestHello_OfItsTwin(t *testing.T) {
 	n := openNode(t)
 	for cluster, want := range map[string]codes.Code{"": codes.AlreadyExists, "c1": codes.Unavailable} {
@@ -106,7 +107,8 @@ func TestHello_OfItsTwin(t *testing.T) {
 	}
 }
 
-// A node of another cluster may have our id: it has found an address that was once one of ours, and goes on elsewhere.
+// A node of another cluster may have our id: it has found an address that was once one of ours, and
+// goes on elsewhere.
 func TestHello_OfANamesake(t *testing.T) {
 	n := inCluster(t)
 	_, err := n.Hello(
@@ -199,7 +201,8 @@ func TestLearn_NoRoom(t *testing.T) {
 	}
 }
 
-// The founders must reach every node that they know, which a whole fleet of waiting nodes would prevent.
+// The founders must reach every node that they know, which a whole fleet of waiting nodes would
+// prevent.
 func TestHello_FoundersRememberFewWaitingNodes(t *testing.T) {
 	n := openNode(t)
 	for i := range 2 * maxSurveyAddresses {
@@ -216,7 +219,8 @@ func TestHello_FoundersRememberFewWaitingNodes(t *testing.T) {
 	}
 }
 
-// Of two nodes with one id the one that was taken in last counts, also when it does not run, and after a restart of who is asked.
+// Of two nodes with one id the one that was taken in last counts, also when it does not run, and
+// after a restart of who is asked.
 func TestHello_OfAReplacedNode(t *testing.T) {
 	cfg := single(t.TempDir())
 	n := opens(t, cfg)
@@ -260,7 +264,8 @@ func TestHello_OfAReplacedNode(t *testing.T) {
 	where("moved:1")
 }
 
-// One of those that begin a cluster may have to be started again, with an address that is right, before it has ever been reached.
+// One of those that begin a cluster may have to be started again, with an address that is right,
+// before it has ever been reached.
 func TestJoinExisting_StaysAdmitted(t *testing.T) {
 	cfg := config{Config{NodeID: "n2", BootstrapExpect: 3}, t.TempDir()}
 	n := opens(t, cfg)
@@ -307,7 +312,8 @@ func TestProblems_OtherProfile(t *testing.T) {
 	}
 }
 
-// What is left of a node that was removed while this one did not run goes when this one knows its cluster again.
+// What is left of a node that was removed while this one did not run goes when this one knows its
+// cluster again.
 func TestFollowMembers_ForgetsStrangers(t *testing.T) {
 	n := opens(t, single(t.TempDir()))
 	if _, err := n.identity.Learn("n9", "n9:1", 0); err != nil {
@@ -330,7 +336,8 @@ func TestFollowMembers_ForgetsStrangers(t *testing.T) {
 	}
 }
 
-// A data folder that ends before what its node had applied is an older copy. The node is refused, until it has been taken in anew.
+// A data folder that ends before what its node had applied is an older copy. The node is refused,
+// until it has been taken in anew.
 func TestHello_WithOlderData(t *testing.T) {
 	n := inCluster(t)
 	hello := func(boot string, applied, last, admission uint64) error {

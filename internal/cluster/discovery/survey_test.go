@@ -50,10 +50,14 @@ func TestHello_IgnoresTheProxy(t *testing.T) {
 
 func TestRemoteText_DropsAdviceToDiscardData(t *testing.T) {
 	for _, text := range []string{
-		`node "n1" belongs to cluster a, this is cluster b: correct its join list, or empty its data folder to move it here`,
-		`node n1 has data and is not a member of this cluster (it was removed, or is of another one): empty its data folder, then let it join`,
-		`node id "n1" is in use by another node, which was taken in after this one had been removed: empty the data folder of this one and let it join with an id of its own`,
-		`node "n1" had applied log entry 9, and was started with data up to 5, as an older copy does: remove the node, empty the folder and let it join again`,
+		`node "n1" belongs to cluster a, this is cluster b: ` +
+			`correct its join list, or empty its data folder to move it here`,
+		`node n1 has data and is not a member of this cluster (it was removed, or is of another one): ` +
+			`empty its data folder, then let it join`,
+		`node id "n1" is in use by another node, which was taken in after this one had been removed: ` +
+			`empty the data folder of this one and let it join with an id of its own`,
+		`node "n1" had applied log entry 9, and was started with data up to 5, as an older copy does: ` +
+			`remove the node, empty the folder and let it join again`,
 	} {
 		got := remoteText(
 			status.Error(codes.FailedPrecondition, text),
@@ -81,7 +85,8 @@ func TestEnter_JoinAddressesOfTwoClusters(t *testing.T) {
 	})
 }
 
-// A cluster that calls an empty node by its ID has it as a member. One that only searches at its address does not.
+// A cluster that calls an empty node by its ID has it as a member. One that only searches at its
+// address does not.
 func TestEnter_NoSecondCluster(t *testing.T) {
 	for to, bootstraps := range map[string]bool{"n1": false, "": true} {
 		n := opens(t, single(t.TempDir()))

@@ -27,8 +27,15 @@ func TestSilenceCause(t *testing.T) {
 	}{
 		{wrongNode, " answers as node n1: "},
 		{n.CheckSuspended(), "old data"},
-		{failed("transport: authentication handshake failed: tls: failed to verify certificate: x509: unknown authority"), "(tls: failed to verify certificate: x509: unknown authority)"},
-		{failed("error reading server preface: remote error: tls: bad certificate"), "(remote error: tls: bad certificate)"},
+		{
+			failed("transport: authentication handshake failed: tls: failed to verify certificate: x509: " +
+				"unknown authority"),
+			"(tls: failed to verify certificate: x509: unknown authority)",
+		},
+		{
+			failed("error reading server preface: remote error: tls: bad certificate"),
+			"(remote error: tls: bad certificate)",
+		},
 		{failed("dial tcp 127.0.0.1:1: connect: connection refused"), ""},
 		{status.Error(codes.DeadlineExceeded, "context deadline exceeded"), ""},
 	} {

@@ -71,7 +71,12 @@ func (w *world) add(id raft.ServerID, s raft.ServerSuffrage) {
 	w.records[string(id)] = &pb.Member{NodeId: string(id), Address: addr(id), Role: roleOf(s), Version: "v1"}
 	w.answered[id] = w.clock.Now()
 	w.seen[id] = Seen{Applied: w.commit, Version: "v1"}
-	w.at[addr(id)] = &pb.HelloResponse{NodeId: string(id), BootId: "boot-" + string(id), ClusterId: "c1", HasState: true}
+	w.at[addr(id)] = &pb.HelloResponse{
+		NodeId:    string(id),
+		BootId:    "boot-" + string(id),
+		ClusterId: "c1",
+		HasState:  true,
+	}
 }
 
 // newcomer is an empty node that runs at address.
@@ -130,7 +135,12 @@ func (f future) Error() error  { return f.err }
 func (f future) Index() uint64 { return 0 }
 
 // reconfigure is what raft does with a change.
-func (w *world) reconfigure(what string, id raft.ServerID, prev uint64, change func([]raft.Server) []raft.Server) raft.IndexFuture {
+func (w *world) reconfigure(
+	what string,
+	id raft.ServerID,
+	prev uint64,
+	change func([]raft.Server) []raft.Server,
+) raft.IndexFuture {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	switch {
@@ -238,7 +248,8 @@ func (w *world) Propose(_ context.Context, cmd *pb.Command) (*pb.Result, error) 
 	switch op := cmd.GetOp().(type) {
 	case *pb.Command_InitCluster:
 		first := op.InitCluster
-		w.did = append(w.did, fmt.Sprintf("found %s level=%d roles=%v", first.GetClusterId(), first.GetFeatureLevel(), first.GetEnforceRoles()))
+		w.did = append(w.did, fmt.Sprintf("found %s level=%d roles=%v",
+			first.GetClusterId(), first.GetFeatureLevel(), first.GetEnforceRoles()))
 	case *pb.Command_RaiseFeatureLevel:
 		w.level = op.RaiseFeatureLevel.GetLevel()
 		w.did = append(w.did, fmt.Sprint("raise ", w.level))
@@ -257,7 +268,9 @@ func (w *world) Propose(_ context.Context, cmd *pb.Command) (*pb.Result, error) 
 		w.did = append(w.did, "forget "+op.DeleteMember.GetNodeId())
 	case *pb.Command_RemoveInstance:
 		w.did = append(w.did, "instance "+op.RemoveInstance.GetNodeId())
-		w.instances = slices.DeleteFunc(slices.Clone(w.instances), func(i *pb.Instance) bool { return i.GetNodeId() == op.RemoveInstance.GetNodeId() })
+		w.instances = slices.DeleteFunc(slices.Clone(w.instances), func(i *pb.Instance) bool {
+			return i.GetNodeId() == op.RemoveInstance.GetNodeId()
+		})
 	}
 	return ok, nil
 }

@@ -47,11 +47,19 @@ func TestFound(t *testing.T) {
 		want   string
 		waits  time.Duration
 	}{
-		"all founders are new":   {func(*world) {}, "found c1 level=3 roles=true", 0},
-		"an existing cluster":    {func(w *world) { w.unborn = false }, "", 0},
-		"a 0.1.0 founder":        {func(w *world) { w.at[addr("n3")].FeatureLevel = 0 }, "found c1 level=0 roles=false", 0},
-		"a founder without role": {func(w *world) { w.at[addr("n3")].RoleCertificate = false }, "found c1 level=3 roles=false", 0},
-		"a founder has crashed":  {func(w *world) { w.silence("n3") }, "found c1 level=3 roles=true", 0},
+		"all founders are new": {func(*world) {}, "found c1 level=3 roles=true", 0},
+		"an existing cluster":  {func(w *world) { w.unborn = false }, "", 0},
+		"a 0.1.0 founder": {
+			func(w *world) { w.at[addr("n3")].FeatureLevel = 0 },
+			"found c1 level=0 roles=false",
+			0,
+		},
+		"a founder without role": {
+			func(w *world) { w.at[addr("n3")].RoleCertificate = false },
+			"found c1 level=3 roles=false",
+			0,
+		},
+		"a founder has crashed": {func(w *world) { w.silence("n3") }, "found c1 level=3 roles=true", 0},
 		"a 0.1.0 one has crashed": {func(w *world) {
 			w.seen["n3"] = Seen{}
 			w.silence("n3")
@@ -107,7 +115,8 @@ func TestUpgrade_NamesEveryObstacle(t *testing.T) {
 	w.records["r2"] = &pb.Member{NodeId: "r2", Address: addr("r2")} // its join is in progress
 	w.newcomer("r2", addr("r2"))
 	_, err := newMembership(t, w).Upgrade(t.Context(), &pb.UpgradeClusterRequest{})
-	wantRefusal(t, err, "n2 supports only level 1", "n4 is unreachable", "r1 is unreachable", "r2 supports only level 1")
+	wantRefusal(t, err, "n2 supports only level 1", "n4 is unreachable", "r1 is unreachable",
+		"r2 supports only level 1")
 	if strings.Contains(err.Error(), "n3") || w.story() != "" {
 		t.Errorf("%v, did %q", err, w.story())
 	}
@@ -143,7 +152,12 @@ func TestJoin_BelowTheLevel(t *testing.T) {
 		t.Errorf("did %q", w.story())
 	}
 	w.upgraded("n4")
-	_, err = m.Join(t.Context(), &pb.JoinRequest{NodeId: "n4", Address: addr("n4"), Empty: true, FeatureLevel: feature.Level3})
+	_, err = m.Join(t.Context(), &pb.JoinRequest{
+		NodeId:       "n4",
+		Address:      addr("n4"),
+		Empty:        true,
+		FeatureLevel: feature.Level3,
+	})
 	if err != nil {
 		t.Error(err)
 	}

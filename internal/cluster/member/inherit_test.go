@@ -16,7 +16,8 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// TestJoin_WhoseIDHoldsALease: a new node would release what a removed one with its id still holds, or a replica that was lost.
+// TestJoin_WhoseIDHoldsALease: a new node would release what a removed one with its id still holds,
+// or a replica that was lost.
 func TestJoin_WhoseIDHoldsALease(t *testing.T) {
 	w := newWorld("n1", "n2", "n3")
 	w.add("n5", raft.Nonvoter)
@@ -29,7 +30,8 @@ func TestJoin_WhoseIDHoldsALease(t *testing.T) {
 		_, err := m.Join(t.Context(), &pb.JoinRequest{NodeId: id, Address: address, Empty: true})
 		return err
 	}
-	// The name of a host may have moved with its node, so that it says nothing when a lost replica comes back where it was.
+	// The name of a host may have moved with its node, so that it says nothing when a lost replica
+	// comes back where it was.
 	for address, group := range map[string]string{"n4:2": "group a", "n5:2": "group b", "n5:1": "group b"} {
 		err := join(address[:2], address)
 		if status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), group) {

@@ -20,8 +20,9 @@ func TestReconcile_Records(t *testing.T) {
 	w.records["n2"].Role = pb.MemberRole_MEMBER_ROLE_REPLICA // a crash in between
 	w.records["n2"].Address = "before:1"                     // it has moved
 	w.records["n8"] = &pb.Member{NodeId: "n8", Address: "n8:1", Role: pb.MemberRole_MEMBER_ROLE_VOTER}
-	w.instances = []*pb.Instance{{Group: "g", NodeId: "n2"}, {Group: "g", NodeId: "n9"}} // n9 has reported it when it had been removed
-	delete(w.records, "n3")                                                              // never seen with data
+	// n9 has reported it when it had been removed.
+	w.instances = []*pb.Instance{{Group: "g", NodeId: "n2"}, {Group: "g", NodeId: "n9"}}
+	delete(w.records, "n3") // never seen with data
 	w.seen["n3"] = Seen{}
 	reconcile(t, m)
 	wait.Until(t, 5*time.Second, func() error {
@@ -65,7 +66,11 @@ func TestMembers(t *testing.T) {
 	m := newMembership(t, w)
 	w.silence("n3")
 	got := m.Members()
-	if len(got) != 3 || !got[0].GetLeader() || !got[1].GetReachable() || got[2].GetReachable() || got[2].GetLastContactMs() != 3_600_000 {
+	if len(got) != 3 ||
+		!got[0].GetLeader() ||
+		!got[1].GetReachable() ||
+		got[2].GetReachable() ||
+		got[2].GetLastContactMs() != 3_600_000 {
 		t.Fatalf("members %v", got)
 	}
 	w.locked(func() { w.state, w.leader, w.seen["n3"] = raft.Follower, "n2", Seen{} })
@@ -82,8 +87,8 @@ func TestMembers(t *testing.T) {
 	}
 }
 
-// TestMembers_LeaderLost: who leads now was answered by the former leader when that was elected, long ago, and has heard
-// from it until it was lost.
+// TestMembers_LeaderLost: who leads now was answered by the former leader when that was elected,
+// long ago, and has heard from it until it was lost.
 func TestMembers_LeaderLost(t *testing.T) {
 	w := newWorld("n1", "n2", "n3")
 	m := newMembership(t, w)

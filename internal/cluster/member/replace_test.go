@@ -119,7 +119,9 @@ func TestDeadVoter_Stays(t *testing.T) {
 		"the flag is not set":       func(o *outage) { o.m.cfg.DeadVoterTimeout = 0 },
 		"the replacement is behind": func(o *outage) { o.seen["n6"] = Seen{Applied: 1, Version: "v1"} },
 		"the replacement is down":   func(o *outage) { o.dead = append(o.dead, "n6") },
-		"its lease is running":      func(o *outage) { o.groups, o.leaseLeft = []*pb.Group{{Holder: "n5"}}, time.Second },
+		"its lease is running": func(o *outage) {
+			o.groups, o.leaseLeft = []*pb.Group{{Holder: "n5"}}, time.Second
+		},
 		"it was back in between": func(o *outage) {
 			o.dead = nil
 			o.after(0)

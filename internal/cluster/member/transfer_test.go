@@ -16,8 +16,8 @@ import (
 	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
-// TestTransfer_TriesAgain: a handover that fails once, as to a node that was started a moment ago, is no reason to keep leadership
-// for the rest of the term.
+// TestTransfer_TriesAgain: a handover that fails once, as to a node that was started a moment ago,
+// is no reason to keep leadership for the rest of the term.
 func TestTransfer_TriesAgain(t *testing.T) {
 	for name, c := range map[string]struct{ newest, to, story, leader string }{
 		"to a node that is named":  {"n2", "n2", "transfer n2, transfer n2", "n2"},
@@ -59,7 +59,8 @@ func TestTransfer_ToANodeThatComesBack(t *testing.T) {
 	})
 }
 
-// TestTransfer_HasALimit: whatever callers do, a cluster in which no handover succeeds is not disturbed by one after the other.
+// TestTransfer_HasALimit: whatever callers do, a cluster in which no handover succeeds is not
+// disturbed by one after the other.
 func TestTransfer_HasALimit(t *testing.T) {
 	w := newWorld("n1", "n2", "n3")
 	m := newMembership(t, w)
@@ -88,7 +89,8 @@ func TestTransfer_HasALimit(t *testing.T) {
 	}
 }
 
-// TestTransfer_OnlyToWhoCanLead: raft is not asked, and takes writes, while the next leader is not ready.
+// TestTransfer_OnlyToWhoCanLead: raft is not asked, and takes writes, while the next leader is not
+// ready.
 func TestTransfer_OnlyToWhoCanLead(t *testing.T) {
 	w := newWorld("n1", "n2", "n3")
 	m := newMembership(t, w)
@@ -103,7 +105,8 @@ func TestTransfer_OnlyToWhoCanLead(t *testing.T) {
 	}
 }
 
-// TestTransfer_RestsAlone: while a handover waits for its next attempt the membership can be changed, and leadership may end by itself.
+// TestTransfer_RestsAlone: while a handover waits for its next attempt the membership can be
+// changed, and leadership may end by itself.
 func TestTransfer_RestsAlone(t *testing.T) {
 	w := newWorld("n1", "n2", "n3", "n4", "n5")
 	m := newMembership(t, w)
@@ -146,7 +149,8 @@ func TestTransfer_Late(t *testing.T) {
 	}
 }
 
-// TestTransfer_Abandoned: nobody waits for the end of a handover any more. The next one rests all the same.
+// TestTransfer_Abandoned: nobody waits for the end of a handover any more. The next one rests all
+// the same.
 func TestTransfer_Abandoned(t *testing.T) {
 	w := newWorld("n1", "n2", "n3")
 	m := newMembership(t, w)

@@ -20,17 +20,32 @@ func parse(text string) release {
 	}
 	for i, words := range strings.Split(text, ",") {
 		is := func(word string) bool { return strings.Contains(words, word) }
-		p := pod{name: fmt.Sprint("p", i), outdated: !is("new") && !is("terminating"), running: !is("down") && !is("terminating"), neverReady: is("never")}
+		p := pod{
+			name:       fmt.Sprint("p", i),
+			outdated:   !is("new") && !is("terminating"),
+			running:    !is("down") && !is("terminating"),
+			neverReady: is("never"),
+		}
 		p.ready = p.running && !is("unready") && !is("never")
 		p.available = p.ready && !is("recent")
 		if !is("podless") {
 			pods = append(pods, p)
 		}
-		status.Members = append(status.Members, &pb.Member{NodeId: p.name, Role: pb.MemberRole_MEMBER_ROLE_VOTER, Reachable: !is("down") && !is("cut")})
+		status.Members = append(status.Members, &pb.Member{
+			NodeId:    p.name,
+			Role:      pb.MemberRole_MEMBER_ROLE_VOTER,
+			Reachable: !is("down") && !is("cut"),
+		})
 		if is("dead") {
-			status.Instances = append(status.Instances, &pb.Instance{NodeId: p.name, State: pb.InstanceState_INSTANCE_STATE_FAILED})
+			status.Instances = append(status.Instances, &pb.Instance{
+				NodeId: p.name,
+				State:  pb.InstanceState_INSTANCE_STATE_FAILED,
+			})
 		} else if !is("witness") {
-			status.Instances = append(status.Instances, &pb.Instance{NodeId: p.name, State: pb.InstanceState_INSTANCE_STATE_READY})
+			status.Instances = append(status.Instances, &pb.Instance{
+				NodeId: p.name,
+				State:  pb.InstanceState_INSTANCE_STATE_READY,
+			})
 		}
 		if is("primary") {
 			status.Groups = []*pb.Group{{Name: "default", Holder: p.name}}

@@ -31,7 +31,9 @@ func TestServerCommand_OfTheFlags(t *testing.T) {
 			t.Fatal(err)
 		}
 		got, warnings := strings.Join(s.Command, " "), strings.Join(s.warnings(), "\n")
-		if got != strings.ReplaceAll(c.command, "|", " ")+c.added || strings.Contains(warnings, "aborted response") != c.warns || strings.Contains(warnings, "also has"+c.added) != (c.added != "") {
+		if got != strings.ReplaceAll(c.command, "|", " ")+c.added ||
+			strings.Contains(warnings, "aborted response") != c.warns ||
+			strings.Contains(warnings, "also has"+c.added) != (c.added != "") {
 			t.Errorf("%s becomes %s, with the warnings %q", c.command, got, warnings)
 		}
 	}
@@ -42,55 +44,157 @@ func TestServerCommand_GetsItsPortAndGPUs(t *testing.T) {
 	const vllmFlags = " --served-model-name m"
 	for _, c := range []struct{ preset, command, want, port string }{
 		{"vllm", "vllm serve /m", cuda + "vllm serve /m --port 7302 --host 127.0.0.1" + vllmFlags, "7302"},
-		{"vllm", "vllm serve /m --port 9000 --served-model-name=x", cuda + "vllm serve /m --port 9000 --served-model-name=x --host 127.0.0.1", "9000"},
+		{
+			"vllm",
+			"vllm serve /m --port 9000 --served-model-name=x",
+			cuda + "vllm serve /m --port 9000 --served-model-name=x --host 127.0.0.1",
+			"9000",
+		},
 		{"llamacpp", "llama-server -v", cuda + "llama-server -v --port 7302 --alias m", "7302"},
 		{"ollama", "ollama serve", cuda + "OLLAMA_HOST=127.0.0.1:7302 ollama serve", "7302"},
-		{"openai", `start 127.0.0.1:{port} --gpus={gpu} 'a  b'"\"c" d\'`, `start 127.0.0.1:7302 --gpus=2,3 a  b"c d'`, "7302"},
-		{"vllm", "docker run vllm/vllm-openai /m", `docker run --gpus "device=2,3" -p 127.0.0.1:7302:8000 vllm/vllm-openai /m` + vllmFlags, "7302"},
-		{"sglang", "docker run --device /dev/infiniband i sglang serve", `docker run --device /dev/infiniband --gpus "device=2,3" -p 127.0.0.1:7302:30000 i sglang serve --host 0.0.0.0 --served-model-name m --enable-metrics`, "7302"},
-		{"openai", "podman run -- i --port 80", "podman run --device nvidia.com/gpu=2 --device nvidia.com/gpu=3 -p 127.0.0.1:7302:80 -- i --port 80", "7302"},
-		{"openai", "docker run --gpus all -p 127.0.0.1:{port}:80 i --host 0.0.0.0", cuda + "docker run --gpus all -p 127.0.0.1:7302:80 -e CUDA_DEVICE_ORDER -e CUDA_VISIBLE_DEVICES i --host 0.0.0.0", "7302"},
-		{"vllm", "docker run --gpus={gpu} -p 127.0.0.1:1:2 -p 127.0.0.1:9000:8000 i", "docker run --gpus=\"device=2,3\" -p 127.0.0.1:1:2 -p 127.0.0.1:9000:8000 i", "9000"},
-		{"vllm", "vllm serve /m --download-dir /c/{gpu}", cuda + "vllm serve /m --download-dir /c/2,3 --port 7302 --host 127.0.0.1" + vllmFlags, "7302"},
+		{
+			"openai",
+			`start 127.0.0.1:{port} --gpus={gpu} 'a  b'"\"c" d\'`,
+			`start 127.0.0.1:7302 --gpus=2,3 a  b"c d'`,
+			"7302",
+		},
+		{
+			"vllm",
+			"docker run vllm/vllm-openai /m",
+			`docker run --gpus "device=2,3" -p 127.0.0.1:7302:8000 vllm/vllm-openai /m` + vllmFlags,
+			"7302",
+		},
+		{
+			"sglang",
+			"docker run --device /dev/infiniband i sglang serve",
+			`docker run --device /dev/infiniband --gpus "device=2,3" -p 127.0.0.1:7302:30000 i sglang serve --host ` +
+				`0.0.0.0 --served-model-name m --enable-metrics`,
+			"7302",
+		},
+		{
+			"openai",
+			"podman run -- i --port 80",
+			"podman run --device nvidia.com/gpu=2 --device nvidia.com/gpu=3 -p 127.0.0.1:7302:80 -- i --port 80",
+			"7302",
+		},
+		{
+			"openai",
+			"docker run --gpus all -p 127.0.0.1:{port}:80 i --host 0.0.0.0",
+			cuda +
+				"docker run --gpus all -p 127.0.0.1:7302:80 -e CUDA_DEVICE_ORDER -e CUDA_VISIBLE_DEVICES i " +
+				"--host 0.0.0.0",
+			"7302",
+		},
+		{
+			"vllm",
+			"docker run --gpus={gpu} -p 127.0.0.1:1:2 -p 127.0.0.1:9000:8000 i",
+			"docker run --gpus=\"device=2,3\" -p 127.0.0.1:1:2 -p 127.0.0.1:9000:8000 i",
+			"9000",
+		},
+		{
+			"vllm",
+			"vllm serve /m --download-dir /c/{gpu}",
+			cuda + "vllm serve /m --download-dir /c/2,3 --port 7302 --host 127.0.0.1" + vllmFlags,
+			"7302",
+		},
 		{"openai", "ROCR_VISIBLE_DEVICES={gpu} start {port}", "env ROCR_VISIBLE_DEVICES=2,3 start 7302", "7302"},
-		{"openai", "docker run --gpus device={gpu} i --port 80", `docker run --gpus "device=2,3" -p 127.0.0.1:7302:80 i --port 80`, "7302"},
-		{"openai", "podman run --device=amd.com/gpu={gpu} i --port 80", "podman run --device=amd.com/gpu=2 --device amd.com/gpu=3 -p 127.0.0.1:7302:80 i --port 80", "7302"},
-		{"tgi", "docker run -v /c{gpu}:/data i", `docker run -v /c2,3:/data --gpus "device=2,3" -p 127.0.0.1:7302:80 i`, "7302"},
-		{"sglang", "sglang serve --enable-dp-attention", cuda + "sglang serve --enable-dp-attention --port 7302 --served-model-name m --enable-metrics --dist-init-addr 127.0.0.1:20032", "7302"},
-		{"llamacpp", "GGML_VK_VISIBLE_DEVICES={gpu} llama-server", cuda + "env GGML_VK_VISIBLE_DEVICES=2,3 llama-server --port 7302 --alias m", "7302"},
+		{
+			"openai",
+			"docker run --gpus device={gpu} i --port 80",
+			`docker run --gpus "device=2,3" -p 127.0.0.1:7302:80 i --port 80`,
+			"7302",
+		},
+		{
+			"openai",
+			"podman run --device=amd.com/gpu={gpu} i --port 80",
+			"podman run --device=amd.com/gpu=2 --device amd.com/gpu=3 -p 127.0.0.1:7302:80 i --port 80",
+			"7302",
+		},
+		{
+			"tgi",
+			"docker run -v /c{gpu}:/data i",
+			`docker run -v /c2,3:/data --gpus "device=2,3" -p 127.0.0.1:7302:80 i`,
+			"7302",
+		},
+		{
+			"sglang",
+			"sglang serve --enable-dp-attention",
+			cuda +
+				"sglang serve --enable-dp-attention --port 7302 --served-model-name m --enable-metrics " +
+				"--dist-init-addr 127.0.0.1:20032",
+			"7302",
+		},
+		{
+			"llamacpp",
+			"GGML_VK_VISIBLE_DEVICES={gpu} llama-server",
+			cuda + "env GGML_VK_VISIBLE_DEVICES=2,3 llama-server --port 7302 --alias m",
+			"7302",
+		},
 		{"llamacpp", "llama-server --models-dir /d", cuda + "llama-server --models-dir /d --port 7302", "7302"},
-		{"llamacpp", "docker run --net=host --gpus={gpu} llama.cpp:server -v", "docker run --net=host --gpus=\"device=2,3\" llama.cpp:server -v --port 7302 --host 127.0.0.1 --alias m", "7302"},
+		{
+			"llamacpp",
+			"docker run --net=host --gpus={gpu} llama.cpp:server -v",
+			"docker run --net=host --gpus=\"device=2,3\" llama.cpp:server -v --port 7302 --host 127.0.0.1 --alias m",
+			"7302",
+		},
 	} {
-		s := apply(t, memdir.New(t), "hosts: a\nmodels:\n  m:\n    gpus: [2+3]\n    preset: "+c.preset+"\n    command: |\n      "+c.command).layout.hosts[0].servers[0]
+		s := apply(t, memdir.New(t),
+			"hosts: a\nmodels:\n  m:\n    gpus: [2+3]\n    preset: "+c.preset+"\n    command: |\n      "+c.command).layout.hosts[0].servers[0]
 		if s.line() != c.want || s.Target != "http://127.0.0.1:"+c.port {
 			t.Errorf("%s becomes\n%s at %s, want\n%s", c.command, s.line(), s.Target, c.want)
 		}
 	}
 }
 
-// Each row is a model's keys, and what its configuration, its variables and the run's output must have.
+// Each row is a model's keys, and what its configuration, its variables and the run's output must
+// have.
 func TestServerCommand_KeysAndWarnings(t *testing.T) {
 	for model, want := range map[string][]string{
-		`preset: vllm, command: vllm serve /m`:                                                   {"new server m-1 at http://127.0.0.1:7302, with --port 7302 --host 127.0.0.1"},
-		`preset: vllm, command: "vllm serve /m --port {port}", verbatim: true`:                   {`--port, "7302"]`, "listens on all interfaces", "make sure that it has that name"},
-		`preset: vllm, command: vllm serve /m --host 0.0.0.0`:                                    {"beyond loopback"},
-		`preset: vllm, command: vllm serve /m --host 0.0.0.0, allow_exposed: true`:               {"!bypass the gate and"},
-		`preset: vllm, command: "docker run -p {port}:8000 i"`:                                   {"beyond loopback", "mount a volume at /root/.cache/vllm"},
-		`preset: vllm, command: "docker run --network host i --port {port}"`:                     {"all interfaces"},
-		`preset: vllm, command: vllm serve /m, stall: {idle: 2m, prefill: 10m}`:                  {"stall: {decode: 0s, prefill: 10m0s, idle: 2m0s}"},
-		`preset: vllm, command: vllm serve /m --lora-modules a=/a b=/b, names: [b, a, base]`:     {"--served-model-name, base"},
-		`preset: vllm, command: [vllm, serve, --lora_modules, '{"name": "m"}']`:                  {"--served-model-name, m-base"},
-		`preset: sglang, command: sglang serve, names: ["qwen3:8b"]`:                             {`--served-model-name, "m",`, `{model: qwen3:8b, group: "m", served_model: "m",`},
-		`preset: vllm, command: vllm serve /m, gpus: [1], env: {HIP_VISIBLE_DEVICES: 0}`:         {"HIP_VISIBLE_DEVICES conflicts"},
-		`preset: vllm, command: "start {port} {gpu}", gpus: [1]`:                                 {"cannot tell whether", "!CUDA_VISIBLE_DEVICES=1"},
-		`preset: vllm, command: "docker run --gpus device=0 --name c{gpu} i", gpus: [1]`:         {"remove the command's own choice"},
-		`preset: vllm, command: docker run i, gpus: [0+1]`:                                       {"--shm-size"},
-		`preset: ollama, command: ollama serve, gpus: [1]`:                                       {"OLLAMA_VULKAN"},
-		`preset: ollama, command: ollama serve, gpus: [1], env: {OLLAMA_VULKAN: 0}`:              {"!uses Vulkan", "CUDA_VISIBLE_DEVICES=1"},
-		`preset: llamacpp, command: llama-server, gpus: [1]`:                                     {"uses Vulkan"},
-		`preset: sglang, command: "start {port}"`:                                                {"cannot see the server's flags", "aborted response", "verbatim: true"},
-		`preset: sglang, command: "start {port}", verbatim: true`:                                {"!--enable-metrics"},
-		`preset: sglang, command: sglang serve, verbatim: true`:                                  {"needs --enable-metrics", "aborted response"},
+		`preset: vllm, command: vllm serve /m`: {
+			"new server m-1 at http://127.0.0.1:7302, with --port 7302 --host 127.0.0.1",
+		},
+		`preset: vllm, command: "vllm serve /m --port {port}", verbatim: true`: {
+			`--port, "7302"]`, "listens on all interfaces", "make sure that it has that name",
+		},
+		`preset: vllm, command: vllm serve /m --host 0.0.0.0`:                      {"beyond loopback"},
+		`preset: vllm, command: vllm serve /m --host 0.0.0.0, allow_exposed: true`: {"!bypass the gate and"},
+		`preset: vllm, command: "docker run -p {port}:8000 i"`: {
+			"beyond loopback", "mount a volume at /root/.cache/vllm",
+		},
+		`preset: vllm, command: "docker run --network host i --port {port}"`: {"all interfaces"},
+		`preset: vllm, command: vllm serve /m, stall: {idle: 2m, prefill: 10m}`: {
+			"stall: {decode: 0s, prefill: 10m0s, idle: 2m0s}",
+		},
+		`preset: vllm, command: vllm serve /m --lora-modules a=/a b=/b, names: [b, a, base]`: {"--served-model-name, base"},
+		`preset: vllm, command: [vllm, serve, --lora_modules, '{"name": "m"}']`: {
+			"--served-model-name, m-base",
+		},
+		`preset: sglang, command: sglang serve, names: ["qwen3:8b"]`: {
+			`--served-model-name, "m",`,
+			`{model: qwen3:8b, group: "m", served_model: "m",`,
+		},
+		`preset: vllm, command: vllm serve /m, gpus: [1], env: {HIP_VISIBLE_DEVICES: 0}`: {
+			"HIP_VISIBLE_DEVICES conflicts",
+		},
+		`preset: vllm, command: "start {port} {gpu}", gpus: [1]`: {
+			"cannot tell whether", "!CUDA_VISIBLE_DEVICES=1",
+		},
+		`preset: vllm, command: "docker run --gpus device=0 --name c{gpu} i", gpus: [1]`: {
+			"remove the command's own choice",
+		},
+		`preset: vllm, command: docker run i, gpus: [0+1]`: {"--shm-size"},
+		`preset: ollama, command: ollama serve, gpus: [1]`: {"OLLAMA_VULKAN"},
+		`preset: ollama, command: ollama serve, gpus: [1], env: {OLLAMA_VULKAN: 0}`: {
+			"!uses Vulkan", "CUDA_VISIBLE_DEVICES=1",
+		},
+		`preset: llamacpp, command: llama-server, gpus: [1]`: {"uses Vulkan"},
+		`preset: sglang, command: "start {port}"`: {
+			"cannot see the server's flags", "aborted response", "verbatim: true",
+		},
+		`preset: sglang, command: "start {port}", verbatim: true`: {"!--enable-metrics"},
+		`preset: sglang, command: sglang serve, verbatim: true`: {
+			"needs --enable-metrics", "aborted response",
+		},
 		`preset: vllm, command: "start {port}"`:                                                  {"cannot see where"},
 		`preset: vllm, command: "start {port}", verbatim: true`:                                  {"!bypass the gate and"},
 		`preset: llamacpp, command: llama-server, env: {LLAMA_ARG_ENDPOINT_METRICS: 1}`:          {"!hang detection"},
@@ -100,7 +204,11 @@ func TestServerCommand_KeysAndWarnings(t *testing.T) {
 		dir := memdir.New(t)
 		p := apply(t, dir, "hosts: a\nmodels: {m: {"+model+"}}")
 		server := "a/" + p.layout.hosts[0].servers[0].Name
-		expect(t, fmt.Sprint(get(dir, server+"/hanode.yaml"), get(dir, server+"/node.env"), p.Warnings, p.Changes), want...)
+		expect(
+			t,
+			fmt.Sprint(get(dir, server+"/hanode.yaml"), get(dir, server+"/node.env"), p.Warnings, p.Changes),
+			want...,
+		)
 	}
 }
 
@@ -112,8 +220,17 @@ models:
   l: {preset: llamacpp, command: llama-server -m /m}
 `
 	apply(t, dir, file)
-	released := strings.NewReplacer(`name, "v"]`, `name, "v", --shutdown-timeout, "5"]`, `alias, "l"]`, `alias, "l", --log-verbosity, "2"]`, "revision: 1\n", "")
-	for _, name := range []string{stateFile, "a/v-1/hanode.yaml", "a/l-1/hanode.yaml", "b/v-1/hanode.yaml", "b/l-1/hanode.yaml"} {
+	released := strings.NewReplacer(
+		`name, "v"]`,
+		`name, "v", --shutdown-timeout, "5"]`,
+		`alias, "l"]`,
+		`alias, "l", --log-verbosity, "2"]`,
+		"revision: 1\n",
+		"",
+	)
+	for _, name := range []string{
+		stateFile, "a/v-1/hanode.yaml", "a/l-1/hanode.yaml", "b/v-1/hanode.yaml", "b/l-1/hanode.yaml",
+	} {
 		put(t, dir, name, released.Replace(get(dir, name)))
 	}
 	put(t, dir, "b/l-1/hanode.yaml", strings.Replace(get(dir, "b/l-1/hanode.yaml"), "/m,", "/mine,", 1))
@@ -121,7 +238,8 @@ models:
 	apply(t, dir, strings.Replace(file, "b]", "b, c]", 1))
 	expect(t, get(dir, "a/v-1/hanode.yaml"), "--shutdown-timeout")
 	expect(t, get(dir, "b/l-1/hanode.yaml"), "/mine")
-	expect(t, get(dir, "a/l-1/hanode.yaml")+get(dir, "c/v-1/hanode.yaml"), "llama-server", "vllm", "!--log-verbosity", "!--shutdown-timeout")
+	expect(t, get(dir, "a/l-1/hanode.yaml")+get(dir, "c/v-1/hanode.yaml"), "llama-server", "vllm", "!--log-verbosity",
+		"!--shutdown-timeout")
 	apply(t, dir, strings.Replace(file, "serve /m", "serve /new", 1))
 	expect(t, get(dir, "a/v-1/hanode.yaml"), "!--shutdown-timeout")
 }

@@ -36,20 +36,32 @@ func TestKeys_ReferencesAndOptions(t *testing.T) {
   ci: {env: CI_KEY, models: [chat, embed], rate: 100 / min, concurrent: 4}
   web: [{file: web.txt}, {value: client_key_openwebui}]
 `)
-	got, want := get(dir, "w/client-keys"), keysHeader+"ci: "+keyA+" groups=chat,embed rate=100/min concurrent=4\nweb: "+keyB+"\nweb: client_key_openwebui\n"
+	got, want := get(dir,
+		"w/client-keys"), keysHeader+"ci: "+keyA+" groups=chat,embed rate=100/min concurrent=4\nweb: "+keyB+
+		"\nweb: client_key_openwebui\n"
 	if got != want {
 		t.Errorf("the gates get:\n%s", got)
 	}
-	expect(t, printed(p), "+ ci:(hidden) groups=chat,embed", "client-key will stop working", "!"+keyA, "!"+keyB, "!"+old)
+	expect(t, printed(p), "+ ci:(hidden) groups=chat,embed", "client-key will stop working", "!"+keyA, "!"+keyB,
+		"!"+old)
 	current, earlier := p.ClientKeys()
-	if !maps.Equal(earlier, clientkeys.Set{clientkeys.Hash(old): "default"}) || len(current) != 3 || current[clientkeys.Hash(keyA)] != "ci" {
+	if !maps.Equal(earlier, clientkeys.Set{clientkeys.Hash(old): "default"}) ||
+		len(current) != 3 ||
+		current[clientkeys.Hash(keyA)] != "ci" {
 		t.Errorf("current %v, earlier %v", current, earlier)
 	}
 	for entry, want := range map[string]string{
-		"{env: UNSET_KEY}": "UNSET_KEY is empty or not set", "{env: $CI_KEY}": "without $", "{file: missing}": "no such file",
-		"{env: CI_KEY, models: [qwen3]}": "use chat, embed", "{env: CI_KEY, models: []}": "the list is empty", "{env: CI_KEY, model: chat}": `"model" is not known`,
-		"{env: CI_KEY, rate: 5}": "invalid rate", "{env: CI_KEY, concurrent: 0}": "1 or more", "{models: [chat]}": "its keys",
-		"[{env: CI_KEY, file: web.txt}]": "{env: NAME} or {file: PATH}", "[{env: CI_KEY}, " + keyA + "]": "already listed",
+		"{env: UNSET_KEY}":               "UNSET_KEY is empty or not set",
+		"{env: $CI_KEY}":                 "without $",
+		"{file: missing}":                "no such file",
+		"{env: CI_KEY, models: [qwen3]}": "use chat, embed",
+		"{env: CI_KEY, models: []}":      "the list is empty",
+		"{env: CI_KEY, model: chat}":     `"model" is not known`,
+		"{env: CI_KEY, rate: 5}":         "invalid rate",
+		"{env: CI_KEY, concurrent: 0}":   "1 or more",
+		"{models: [chat]}":               "its keys",
+		"[{env: CI_KEY, file: web.txt}]": "{env: NAME} or {file: PATH}",
+		"[{env: CI_KEY}, " + keyA + "]":  "already listed",
 	} {
 		expect(t, planError(t, dir, twoModels+"keys:\n  app: "+entry), "line 11: keys.app", want, "!"+keyA)
 	}
@@ -59,17 +71,23 @@ func TestKeys_APathIsNeverAKey(t *testing.T) {
 	dir := memdir.New(t)
 	put(t, dir, "TheKeyOfTheApplication", keyA)
 	for _, item := range []string{
-		"prod/client-key-app", "client-key-app.txt", "client_key_openwebui", "Client-Key-Openwebui", "os.environ/APP_API_KEY", "OPENWEBUI_API_KEY",
-		"secrets/production/app", "Secrets/Prod/app_key", "application-secret.key", "./client-key-app", "/etc/keys/app", "${APP_KEY}", "env:APP_KEY", "TheKeyOfTheApplication",
+		"prod/client-key-app", "client-key-app.txt", "client_key_openwebui", "Client-Key-Openwebui",
+		"os.environ/APP_API_KEY", "OPENWEBUI_API_KEY",
+		"secrets/production/app", "Secrets/Prod/app_key", "application-secret.key", "./client-key-app", "/etc/keys/app",
+		"${APP_KEY}", "env:APP_KEY", "TheKeyOfTheApplication",
 	} {
 		expect(t, planError(t, dir, twoModels+"keys: {app: ['"+item+"']}"), "looks like a path or a variable", "!"+item)
 	}
-	for _, key := range []string{keyA, keyB, "6F1C0B9E52D7A4C38E90", "correct-horse-battery", "hf_AbCdEf0123456789_x", "eyJhbGciOi.eyJzdWIi.SflKxwRJ"} {
+	for _, key := range []string{
+		keyA, keyB, "6F1C0B9E52D7A4C38E90", "correct-horse-battery", "hf_AbCdEf0123456789_x",
+		"eyJhbGciOi.eyJzdWIi.SflKxwRJ",
+	} {
 		expect(t, planError(t, dir, twoModels+"keys: {app: ['"+key+"']}"), "<nil>")
 	}
 	// Clients may already send such a text.
 	apply(t, dir, twoModels+"keys: {app: [{value: prod/client-key-app}]}")
-	expect(t, printed(apply(t, dir, twoModels+"keys: {app: [prod/client-key-app]}")), "can be guessed", "!prod/client-key-app")
+	expect(t, printed(apply(t, dir, twoModels+"keys: {app: [prod/client-key-app]}")), "can be guessed",
+		"!prod/client-key-app")
 	expect(t, get(dir, "a/client-keys"), "app: prod/client-key-app\n")
 }
 
@@ -77,13 +95,38 @@ func TestSecrets_AreNotPrintedOrWrittenBack(t *testing.T) {
 	dir := memdir.New(t)
 	t.Setenv("TOKEN", "hf_first{port}")
 	put(t, dir, "password", "it's secret\n")
-	text := strings.Replace(twoModels, "    gpus:", "    env: {HF_TOKEN: {env: TOKEN}, OTHER: '${TOKEN}'}\n    per_host: {b: {env: {PASSWORD: {file: password}}}}\n    gpus:", 1)
+	text := strings.Replace(
+		twoModels,
+		"    gpus:",
+		"    env: {HF_TOKEN: {env: TOKEN}, OTHER: '${TOKEN}'}\n"+
+			"    per_host: {b: {env: {PASSWORD: {file: password}}}}\n    gpus:",
+		1,
+	)
 	expect(t, printed(apply(t, dir, text)), "$ in the value of OTHER is not expanded", "!HF_TOKEN")
-	expect(t, get(dir, "b/chat-gpu0/node.env"), "HF_TOKEN='hf_first{port}'\n", `PASSWORD='it'"'"'s secret'`, "OTHER='${TOKEN}'")
+	expect(t, get(dir, "b/chat-gpu0/node.env"), "HF_TOKEN='hf_first{port}'\n", `PASSWORD='it'"'"'s secret'`,
+		"OTHER='${TOKEN}'")
 
 	t.Setenv("TOKEN", "hf_second")
-	p := apply(t, dir, strings.Replace(text, "vllm serve /m", "HF_TOKEN=hush1 vllm serve /m --api-key hush2 'hush 3' --hf-token=hush4 --max-num-batched-tokens 512", 1))
-	expect(t, printed(p), "+ HF_TOKEN=(hidden)", "serve, /m, --api-key, (hidden), --hf-token=(hidden)", "512", "!hush", "!hf_second", "!hf_first")
+	p := apply(
+		t,
+		dir,
+		strings.Replace(
+			text,
+			"vllm serve /m",
+			"HF_TOKEN=hush1 vllm serve /m --api-key hush2 'hush 3' --hf-token=hush4 --max-num-batched-tokens 512",
+			1,
+		),
+	)
+	expect(
+		t,
+		printed(p),
+		"+ HF_TOKEN=(hidden)",
+		"serve, /m, --api-key, (hidden), --hf-token=(hidden)",
+		"512",
+		"!hush",
+		"!hf_second",
+		"!hf_first",
+	)
 
 	run(t, Request{Dir: dir, Hosts: []string{"c"}, Replace: "b"})
 	expect(t, get(dir, FleetFile), "{file: password}", "{env: TOKEN}", "!secret", "!hf_second")

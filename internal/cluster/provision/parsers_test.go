@@ -15,10 +15,12 @@ import (
 var (
 	vllmEnv    = flag.String("vllm-env", "", "Python environment with vLLM")
 	sglangEnv  = flag.String("sglang-env", "", "Python environment with SGLang")
-	oldParsers = flag.String("old-parsers", "", "directory with the packages of an old vLLM and SGLang, in subdirectories of those names")
+	oldParsers = flag.String("old-parsers", "",
+		"directory with the packages of an old vLLM and SGLang, in subdirectories of those names")
 )
 
-// TestRealParsers gives what init writes to the servers' own argument parsers. `make test-parsers` runs it.
+// TestRealParsers gives what init writes to the servers' own argument parsers. `make test-parsers`
+// runs it.
 func TestRealParsers(t *testing.T) {
 	if *oldParsers == "" {
 		t.Skip("it needs real servers: make test-parsers")
@@ -35,8 +37,10 @@ func TestRealParsers(t *testing.T) {
 		}, []string{`"host": "127.0.0.1"`, `"served_model_name": ["chat"]`}},
 		{"sglang", *sglangEnv, "sglang.launch_server", []string{
 			"default: {preset: sglang, names: chat, command: python3 -m sglang.launch_server --model-path /m}",
-			"chat: {preset: sglang, names: 'qwen3:8b', command: python3 -m sglang.launch_server --model-path /m --lora-paths a=/a}",
-			"chat: {preset: sglang, command: python3 -m sglang.launch_server --model-path /m --tp-size 2 --dp-size 2 --enable-dp-attention, gpus: [0+1]}",
+			"chat: {preset: sglang, names: 'qwen3:8b', command: " +
+				"python3 -m sglang.launch_server --model-path /m --lora-paths a=/a}",
+			"chat: {preset: sglang, command: python3 -m sglang.launch_server --model-path /m --tp-size 2 --dp-size 2 " +
+				"--enable-dp-attention, gpus: [0+1]}",
 		}, []string{`"host": "127.0.0.1"`, `"served_model_name": "chat"`, `"enable_metrics": true`}},
 	} {
 		for age, path := range map[string]string{"old": *oldParsers + "/" + server.preset, "new": ""} {
@@ -52,8 +56,14 @@ func TestRealParsers(t *testing.T) {
 				}
 				// The last line shows that the parser refuses what it does not know.
 				input = append(input, strings.Replace(input[0], "]", `,"--no-such-flag"]`, 1))
-				cmd := exec.CommandContext(t.Context(), server.env+"/bin/python", "../../../testcluster/scripted/parse_arguments.py", server.preset)
-				cmd.Env, cmd.Stdin, cmd.Stderr = append(os.Environ(), "PYTHONPATH="+path, "HF_HUB_OFFLINE=1"), strings.NewReader(strings.Join(input, "\n")), t.Output()
+				cmd := exec.CommandContext(
+					t.Context(),
+					server.env+"/bin/python",
+					"../../../testcluster/scripted/parse_arguments.py",
+					server.preset,
+				)
+				cmd.Env, cmd.Stdin, cmd.Stderr = append(os.Environ(), "PYTHONPATH="+path,
+					"HF_HUB_OFFLINE=1"), strings.NewReader(strings.Join(input, "\n")), t.Output()
 				out, err := cmd.Output()
 				results := strings.Split(string(out), "\nparsed ")
 				if err != nil || len(results) != len(input)+1 {

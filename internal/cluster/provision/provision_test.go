@@ -92,19 +92,32 @@ func TestPlan_DerivesNodesAndRoutes(t *testing.T) {
     - {model: "gpt-*", group: chat, served_model: qwen3, warm: true, balance: spread}
 `
 	expect(t, get(dir, "a/hanode.yaml"), routes, "bootstrap_expect: 3", `":8443"`, "!instances", "!replica")
-	expect(t, get(dir, "b/chat-gpu1/hanode.yaml"), routes, "node_id: b-chat-gpu1", "replica: true", "!bootstrap", "b:7003", `":8445"`, "127.0.0.1:7303", "/var/lib/hanode-servers/chat-gpu1")
+	expect(
+		t,
+		get(dir, "b/chat-gpu1/hanode.yaml"),
+		routes,
+		"node_id: b-chat-gpu1",
+		"replica: true",
+		"!bootstrap",
+		"b:7003",
+		`":8445"`,
+		"127.0.0.1:7303",
+		"/var/lib/hanode-servers/chat-gpu1",
+	)
 	expect(t, get(dir, "b/chat-gpu1/node.env"), "CUDA_VISIBLE_DEVICES=1\n")
 }
 
 func TestPlan_AChangeMovesNothingElse(t *testing.T) {
 	dir := memdir.New(t)
 	apply(t, dir, twoModels)
-	before := get(dir, "a/chat-gpu2/hanode.yaml") + get(dir, "a/embed-gpu3/hanode.yaml") + get(dir, "a/chat-gpu2/a-chat-gpu2.pem")
+	before := get(dir, "a/chat-gpu2/hanode.yaml") + get(dir, "a/embed-gpu3/hanode.yaml") +
+		get(dir, "a/chat-gpu2/a-chat-gpu2.pem")
 	if p := apply(t, dir, twoModels); len(p.Changes)+len(p.Install) > 0 {
 		t.Errorf("the same file changes %v", p.Changes)
 	}
 	p := apply(t, dir, strings.Replace(twoModels, "[0, 1, 2]", "[2, 0]\n    per_host: {b: {gpus: [0, 1, 2, 4]}}", 1))
-	after := get(dir, "a/chat-gpu2/hanode.yaml") + get(dir, "a/embed-gpu3/hanode.yaml") + get(dir, "a/chat-gpu2/a-chat-gpu2.pem")
+	after := get(dir, "a/chat-gpu2/hanode.yaml") + get(dir, "a/embed-gpu3/hanode.yaml") +
+		get(dir, "a/chat-gpu2/a-chat-gpu2.pem")
 	if after != before || ids(p.Install) != "ba" {
 		t.Errorf("install %v, and the other servers have:\n%s", p.Install, after)
 	}
@@ -161,7 +174,13 @@ func TestPlan_ServersByURL(t *testing.T) {
 	apply(t, dir, fmt.Sprintf(file, "http://x:1/v1, http://c:1, https://y"))
 	apply(t, dir, fmt.Sprintf(file, "https://y, http://z:1, http://c:1, http://x:1"))
 	expect(t, get(dir, "a/m-x-1/hanode.yaml"), "target: http://x:1\n", "fence: gate", "!child")
-	expect(t, get(dir, "b/m-y/hanode.yaml")+get(dir, "b/m-y/server-key")+get(dir, "c/servers.yaml"), "https://y:443", "server-secret", "m-c-1")
+	expect(
+		t,
+		get(dir, "b/m-y/hanode.yaml")+get(dir, "b/m-y/server-key")+get(dir, "c/servers.yaml"),
+		"https://y:443",
+		"server-secret",
+		"m-c-1",
+	)
 }
 
 func TestPlan_KeyRotation(t *testing.T) {
@@ -184,16 +203,31 @@ func TestPlan_EditsByHand(t *testing.T) {
 	dir := memdir.New(t)
 	const file, config = "hosts: [a]\nmodels: {default: {preset: llamacpp, command: llama-server -m /old}}\n", "a/hanode.yaml"
 	apply(t, dir, file)
-	put(t, dir, config, strings.ReplaceAll(strings.Replace(get(dir, config), "  warm: true", "  warm: false", 1)+"nice: 5\n", "\n", "\r\n"))
+	put(
+		t,
+		dir,
+		config,
+		strings.ReplaceAll(strings.Replace(get(dir, config), "  warm: true", "  warm: false", 1)+"nice: 5\n", "\n",
+			"\r\n"),
+	)
 	put(t, dir, "a/client-keys", get(dir, "a/client-keys")+"ci: 0123456789abcdef\n")
 	put(t, dir, "a/node.env", "MINE=1\n")
 	p := apply(t, dir, strings.NewReplacer("/old", "/new", "[a]", "[a, b]").Replace(file))
 	expect(t, get(dir, config), "/new", "warm: false", "nice: 5")
 	expect(t, get(dir, "b/client-keys"), "ci: 0123456789abcdef")
-	expect(t, strings.Join(p.Warnings, "\n"), "edits by hand are kept", filepath.Join("a", "hanode.yaml")+" (line", filepath.Join("a", "node.env"))
+	expect(
+		t,
+		strings.Join(p.Warnings, "\n"),
+		"edits by hand are kept",
+		filepath.Join("a", "hanode.yaml")+" (line",
+		filepath.Join("a", "node.env"),
+	)
 
 	put(t, dir, config, strings.Replace(get(dir, config), "/new", "/mine", 1))
-	for change, want := range map[string]string{"-m /other": "hanode.yaml: line 31 was edited", "-m /mine, env: {B: c}": "node.env: line 1 was edited"} {
+	for change, want := range map[string]string{
+		"-m /other":             "hanode.yaml: line 31 was edited",
+		"-m /mine, env: {B: c}": "node.env: line 1 was edited",
+	} {
 		put(t, dir, FleetFile, strings.Replace(file, "-m /old", change, 1))
 		_, err := NewPlan(Request{Dir: dir})
 		expect(t, fmt.Sprint(err), want)
@@ -205,12 +239,18 @@ func TestPlan_EditsByHand(t *testing.T) {
 
 func TestPlan_FlagsEditTheFile(t *testing.T) {
 	dir := memdir.New(t)
-	apply(t, dir, "# mine\n"+strings.NewReplacer("gpus: [3]", "hosts: [b]", "[0, 1, 2]", "[0]\n    per_host: {b: {gpus: [7]}}").Replace(twoModels))
+	apply(t, dir,
+		"# mine\n"+
+			strings.NewReplacer("gpus: [3]", "hosts: [b]", "[0, 1, 2]", "[0]\n    per_host: {b: {gpus: [7]}}").Replace(
+				twoModels,
+			))
 	p := run(t, Request{Dir: dir, Hosts: []string{"c"}, Replace: "b"})
 	expect(t, get(dir, FleetFile), "# mine", "hosts: [a, c]")
 	expect(t, get(dir, "c/servers.yaml"), "chat-gpu7", "embed-1")
 	expect(t, strings.Join(p.Warnings, "\n"), "model embed runs only on c")
-	if len(p.Leaving) != 1 || !slices.Equal(p.Leaving[0].Nodes, []string{"b-chat-gpu7", "b-embed-1", "b"}) || !exists(p.Leaving[0].Certificates[0]) {
+	if len(p.Leaving) != 1 ||
+		!slices.Equal(p.Leaving[0].Nodes, []string{"b-chat-gpu7", "b-embed-1", "b"}) ||
+		!exists(p.Leaving[0].Certificates[0]) {
 		t.Errorf("leaving: %+v", p.Leaving)
 	}
 	if p = run(t, Request{Dir: dir}); len(p.Changes) > 0 {
@@ -235,14 +275,28 @@ func TestPlan_RenewsCertificates(t *testing.T) {
 	dir := memdir.New(t)
 	const file = "hosts: [a, b]\nmodels: {default: {preset: ollama}}\n"
 	apply(t, dir, file)
-	_, err := pki.Issue(dir, pki.Request{Name: "a", Role: auth.Node, ValidFor: time.Hour, Replace: true, OutDir: filepath.Join(dir, "a")})
-	_, gateErr := pki.Issue(dir, pki.Request{Name: "gate", Role: auth.Gate, ValidFor: time.Hour, Replace: true, OutDir: filepath.Join(dir, GateBundleDir)})
+	_, err := pki.Issue(dir, pki.Request{
+		Name:     "a",
+		Role:     auth.Node,
+		ValidFor: time.Hour,
+		Replace:  true,
+		OutDir:   filepath.Join(dir, "a"),
+	})
+	_, gateErr := pki.Issue(dir, pki.Request{
+		Name:     "gate",
+		Role:     auth.Gate,
+		ValidFor: time.Hour,
+		Replace:  true,
+		OutDir:   filepath.Join(dir, GateBundleDir),
+	})
 	p := apply(t, dir, file)
 	cert, _ := pki.Read(p.Path(GateBundleDir, "gate.pem"))
 	if gateErr != nil || time.Until(cert.Expires) < renewBefore {
 		t.Errorf("the application's gate has %+v, %v", cert, gateErr)
 	}
-	if cert, readErr := pki.Read(p.Path("a", "a.pem")); cmp.Or(err, readErr) != nil || time.Until(cert.Expires) < renewBefore || ids(p.Install) != "a" {
+	if cert, readErr := pki.Read(p.Path("a", "a.pem")); cmp.Or(err, readErr) != nil ||
+		time.Until(cert.Expires) < renewBefore ||
+		ids(p.Install) != "a" {
 		t.Errorf("%+v, install %v, %v, %v", cert, p.Install, err, readErr)
 	}
 	apply(t, dir, file+"vip: 192.0.2.9")
@@ -273,7 +327,8 @@ func TestPlan_Revisions(t *testing.T) {
 	p = run(t, Request{Dir: dir})
 	second := revisionOf(p)
 	if second.ID() != planned.ID() || second.Number != 2 || !p.Knows(first) || get(dir, "w/"+revision.File) != stamp {
-		t.Errorf("planned %s, wrote %s; the unchanged witness has %s", planned.ID(), second.ID(), get(dir, "w/"+revision.File))
+		t.Errorf("planned %s, wrote %s; the unchanged witness has %s",
+			planned.ID(), second.ID(), get(dir, "w/"+revision.File))
 	}
 	diverged := apply(t, older, twoModels+"access_log: true\n")
 	if diverged.Knows(planned) || p.Knows(revisionOf(diverged)) {
@@ -296,11 +351,17 @@ func TestPlan_KeepsStepsUntilTheyAreConfirmed(t *testing.T) {
 	order := ids(apply(t, dir, changed).Install)
 	p := apply(t, dir, changed)
 	e := p.Earlier
-	if ids(p.LastOrder()) != order || len(e.Leaving) != 1 || len(e.Leaving[0].Nodes) != 5 || !exists(e.Leaving[0].Certificates[4]) || fmt.Sprint(e.DeadGroups) != "[chat]" {
+	if ids(p.LastOrder()) != order ||
+		len(e.Leaving) != 1 ||
+		len(e.Leaving[0].Nodes) != 5 ||
+		!exists(e.Leaving[0].Certificates[4]) ||
+		fmt.Sprint(e.DeadGroups) != "[chat]" {
 		t.Fatalf("order %s, then %v and %+v", order, p.LastOrder(), e)
 	}
 	p = apply(t, dir, twoModels) // what is back must not be removed, but its old certificates are revoked
-	if e := p.Earlier; len(e.Leaving[0].Nodes)+len(e.DeadGroups) > 0 || !e.Leaving[0].Replaced || len(p.AllSteps().Leaving) != 2 {
+	if e := p.Earlier; len(e.Leaving[0].Nodes)+len(e.DeadGroups) > 0 ||
+		!e.Leaving[0].Replaced ||
+		len(p.AllSteps().Leaving) != 2 {
 		t.Errorf("after the change was undone: %+v", e)
 	}
 	if err := p.Confirm(); err != nil {
@@ -337,7 +398,8 @@ func TestCompare_OrdersAnInterruptedExchange(t *testing.T) {
 		return all
 	}
 	installed := filesOf(apply(t, dir, twoModels))
-	p := apply(t, dir, strings.NewReplacer("  chat:", "  talk:", "gpus: [3]", "gpus: [3], env: {TOKEN: secret}").Replace(twoModels))
+	p := apply(t, dir,
+		strings.NewReplacer("  chat:", "  talk:", "gpus: [3]", "gpus: [3], env: {TOKEN: secret}").Replace(twoModels))
 	wanted := filesOf(p)
 	for _, want := range []string{"awb", "wb", "b"} {
 		var hosts []Host
@@ -398,17 +460,25 @@ func TestPlan_ErrorsNameTheLine(t *testing.T) {
 }
 
 func TestLoopbackHosts_GetDifferentServerPorts(t *testing.T) {
-	const file = "hosts: [127.0.0.11, 127.0.0.12]\nwitness: 127.0.0.13\nmodels:\n  a: {preset: llamacpp, command: /bin/llama-server}\n"
+	const file = "hosts: [127.0.0.11, 127.0.0.12]\nwitness: 127.0.0.13\nmodels:\n" +
+		"  a: {preset: llamacpp, command: /bin/llama-server}\n"
 	dir := memdir.New(t)
 	apply(t, dir, file)
 	apply(t, dir, file+"  b: {preset: llamacpp, command: /bin/llama-server}\n")
-	for server, port := range map[string]string{"127.0.0.11/a-1": "7302", "127.0.0.12/a-1": "7303", "127.0.0.11/b-1": "7304", "127.0.0.12/b-1": "7305"} {
+	for server, port := range map[string]string{
+		"127.0.0.11/a-1": "7302",
+		"127.0.0.12/a-1": "7303",
+		"127.0.0.11/b-1": "7304",
+		"127.0.0.12/b-1": "7305",
+	} {
 		expect(t, get(dir, server+"/hanode.yaml"), "http://127.0.0.1:"+port)
 	}
 }
 
 func TestLoopbackHosts_KeepTheUsualPortsForExistingServers(t *testing.T) {
 	dir := memdir.New(t)
-	apply(t, dir, "hosts: [127.0.0.11, 127.0.0.12]\nwitness: 127.0.0.13\nmodels:\n  a: {preset: vllm, urls: ['http://127.0.0.11:8000', 'http://127.0.0.12:8000']}\n")
+	apply(t, dir,
+		"hosts: [127.0.0.11, 127.0.0.12]\nwitness: 127.0.0.13\nmodels:\n"+
+			"  a: {preset: vllm, urls: ['http://127.0.0.11:8000', 'http://127.0.0.12:8000']}\n")
 	expect(t, get(dir, "127.0.0.12/a-127-0-0-12-8000/hanode.yaml"), "127.0.0.12:7102")
 }

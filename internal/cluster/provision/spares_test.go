@@ -19,11 +19,13 @@ func TestSpares(t *testing.T) {
 		put(t, dir, FleetFile, head+text)
 		return NewPlan(Request{Dir: dir})
 	}
-	p, err := plan(model("default", "gpus: [0], spares: {10.0.0.3: [0, 1+2]}") + model("b", "gpus: [1], spares: {10.0.0.3: [0]}, "+
-		"per_host: {10.0.0.3: {command: /opt/vllm serve m --enable-sleep-mode, env: {VLLM_SERVER_DEV_MODE: '1'}}}"))
+	p, err := plan(model("default", "gpus: [0], spares: {10.0.0.3: [0, 1+2]}") +
+		model("b", "gpus: [1], spares: {10.0.0.3: [0]}, "+
+			"per_host: {10.0.0.3: {command: /opt/vllm serve m --enable-sleep-mode, env: {VLLM_SERVER_DEV_MODE: '1'}}}"))
 	if err != nil {
 		t.Fatal(err)
-	} else if text := strings.Join(p.Warnings, "\n"); strings.Contains(text, "GPU") || strings.Contains(text, "cannot survive") {
+	} else if text := strings.Join(p.Warnings, "\n"); strings.Contains(text, "GPU") ||
+		strings.Contains(text, "cannot survive") {
 		t.Error(text)
 	}
 	files := p.next.Hosts["10.0.0.3"].Files
@@ -37,19 +39,25 @@ func TestSpares(t *testing.T) {
 			t.Errorf("%s lacks %q:\n%s", name, want, files[name])
 		}
 	}
-	if strings.Contains(files["default-spare0/hanode.yaml"], "standby:") || strings.Contains(files[ConfigFile], "instances:") {
+	if strings.Contains(files["default-spare0/hanode.yaml"], "standby:") ||
+		strings.Contains(files[ConfigFile], "instances:") {
 		t.Error("a spare sleeps without the flags, or runs in its host's own node")
 	}
 	for text, want := range map[string]string{
-		model("a", "spares: {10.0.0.4: [0]}"):                                             "line 4: models.a.spares.10.0.0.4: it is not in the hosts",
-		model("a", "spares: {10.0.0.9: [0]}"):                                             "it is not in the hosts",
-		model("a", "spares: {10.0.0.3: []}"):                                              "list this host's spare GPUs",
-		model("a", "spares: {10.0.0.3: [../x]}"):                                          "is not a GPU's number or UUID",
-		model("a", "spares: {10.0.0.3: [0, 0+1]}"):                                        "GPU 0 is listed twice",
-		model("a", "gpus: [0], spares: {10.0.0.1: [0]}"):                                  "GPU 0 of 10.0.0.1 runs model a",
-		model("a", "gpus: [GPU-01234567], spares: {10.0.0.1: [1]}"):                       "could be the same GPU",
-		model("a", "spares: {10.0.0.1: [1]}"):                                             "may use that GPU too",
-		model("a", "names: a") + model("b", "names: b"):                                   "both take most of GPU 0's memory",
+		model("a",
+			"spares: {10.0.0.4: [0]}"): "line 4: models.a.spares.10.0.0.4: it is not in the hosts",
+		model("a", "spares: {10.0.0.9: [0]}"): "it is not in the hosts",
+		model("a",
+			"spares: {10.0.0.3: []}"): "list this host's spare GPUs",
+		model("a",
+			"spares: {10.0.0.3: [../x]}"): "is not a GPU's number or UUID",
+		model("a", "spares: {10.0.0.3: [0, 0+1]}"): "GPU 0 is listed twice",
+		model("a",
+			"gpus: [0], spares: {10.0.0.1: [0]}"): "GPU 0 of 10.0.0.1 runs model a",
+		model("a", "gpus: [GPU-01234567], spares: {10.0.0.1: [1]}"): "could be the same GPU",
+		model("a", "spares: {10.0.0.1: [1]}"):                       "may use that GPU too",
+		model("a",
+			"names: a") + model("b", "names: b"): "both take most of GPU 0's memory",
 		"  a: {preset: vllm, urls: 'http://10.0.0.7:8000', spares: {10.0.0.3: [0]}}\n":    "cannot be used with urls",
 		"  a: {preset: vllm, target: 'http://127.0.0.1:8000', spares: {10.0.0.3: [0]}}\n": "command: it is missing",
 	} {

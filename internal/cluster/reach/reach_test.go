@@ -32,8 +32,20 @@ func TestReachesMore(t *testing.T) {
 		{"all answer", reaches(yes, yes, yes), reaches(yes, yes, yes), []string{"n2"}, false},
 		{"the voter does not say", reaches(yes, no, yes), nil, []string{"n2"}, false},
 		{"it does not know a member", reaches(yes, no, yes, yes), reaches(yes, yes, yes), []string{"n2"}, false},
-		{"it misses another that the leader reaches", reaches(yes, no, yes, yes), reaches(yes, yes, yes, no), []string{"n2"}, false},
-		{"both miss one more", reaches(yes, no, yes, yes, no), reaches(yes, yes, yes, yes, no), []string{"n2", "n5"}, true},
+		{
+			"it misses another that the leader reaches",
+			reaches(yes, no, yes, yes),
+			reaches(yes, yes, yes, no),
+			[]string{"n2"},
+			false,
+		},
+		{
+			"both miss one more",
+			reaches(yes, no, yes, yes, no),
+			reaches(yes, yes, yes, yes, no),
+			[]string{"n2", "n5"},
+			true,
+		},
 	} {
 		if got := reachesMore(c.wanted, c.here, c.there); got != c.want {
 			t.Errorf("%s: %v", c.name, got)

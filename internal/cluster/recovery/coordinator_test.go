@@ -57,11 +57,17 @@ func (f fakeSurvivor) Inspect(_ context.Context, req *pb.InspectRequest) (*pb.In
 }
 
 func TestPlan_AMemberThatOnlyAnotherSurvivorReaches(t *testing.T) {
-	for reaches, want := range map[string]string{"": "", "n4": "node n2 reaches a member at n4, which node n1 does not"} {
+	for reaches, want := range map[string]string{
+		"":   "",
+		"n4": "node n2 reaches a member at n4, which node n1 does not",
+	} {
 		peers := fakePeers{listeners: map[string]*bufconn.Listener{}}
 		for id, other := range map[string]string{"n1": "", "n2": reaches} {
 			server, l := grpc.NewServer(), bufconn.Listen(1<<16)
-			pb.RegisterSurvivorServiceServer(server, fakeSurvivor{report: report(id, 2, 10).InspectResponse, reaches: other})
+			pb.RegisterSurvivorServiceServer(server, fakeSurvivor{
+				report:  report(id, 2, 10).InspectResponse,
+				reaches: other,
+			})
 			go func() { _ = server.Serve(l) }()
 			t.Cleanup(server.Stop)
 			peers.listeners[id] = l
@@ -99,7 +105,13 @@ type fakeStore struct {
 func (fakeStore) ListStores(context.Context, *pb.ListStoresRequest) (*pb.ListStoresResponse, error) {
 	return &pb.ListStoresResponse{Stores: []*pb.ListStoresResponse_Store{{Backups: []*pb.Backup{
 		{Name: "foreign", Status: "good", ClusterId: "d", Index: 90},
-		{Name: "continued", Status: "good", ClusterId: "e", CreatedUnixMs: 1, Summary: &pb.BackupSummary{Ancestors: []*pb.Ancestor{{ClusterId: "c"}}}},
+		{
+			Name:          "continued",
+			Status:        "good",
+			ClusterId:     "e",
+			CreatedUnixMs: 1,
+			Summary:       &pb.BackupSummary{Ancestors: []*pb.Ancestor{{ClusterId: "c"}}},
+		},
 		{Name: "partial", Status: "incomplete", ClusterId: "c", Index: 80},
 		{Name: "late", Status: "good", ClusterId: "c", Index: 11},
 	}}}}, nil
@@ -120,7 +132,10 @@ func TestPlan_NamesANewerBackup(t *testing.T) {
 	for index, want := range map[uint64]int{10: 2, 11: 1} {
 		resp, err := soleSurvivor(t, index).PlanRecovery(t.Context(), nil)
 		got := resp.GetPlan().GetWarnings()
-		if err != nil || len(got) != want || !strings.Contains(got[0], "backup continued") || want > 1 && !strings.Contains(got[1], "backup late") {
+		if err != nil ||
+			len(got) != want ||
+			!strings.Contains(got[0], "backup continued") ||
+			want > 1 && !strings.Contains(got[1], "backup late") {
 			t.Errorf("log up to %d: %q, %v", index, got, err)
 		}
 	}

@@ -23,7 +23,9 @@ func (p tcpPeers) Dial(address string) (*grpc.ClientConn, error) {
 }
 
 func TestInspect_MemberWithOtherTLSSettingsIsRunning(t *testing.T) {
-	secure, plain, proxy := httptest.NewTLSServer(nil), httptest.NewUnstartedServer(nil), httptest.NewUnstartedServer(nil)
+	secure, plain, proxy := httptest.NewTLSServer(nil), httptest.NewUnstartedServer(nil), httptest.NewUnstartedServer(
+		nil,
+	)
 	plainServer := grpc.NewServer()
 	defer plainServer.Stop()
 	go func() { _ = plainServer.Serve(plain.Listener) }()

@@ -42,7 +42,9 @@ func TestReplicas(t *testing.T) {
 					}
 					return now.Add(-7 * time.Second), c.fresh
 				},
-				StoredAt: func(index uint64) clock.Instant { return now.Add(-time.Duration(100-min(index, 100)) * time.Second) },
+				StoredAt: func(index uint64) clock.Instant {
+					return now.Add(-time.Duration(100-min(index, 100)) * time.Second)
+				},
 				LoggedBy: func(index uint64) time.Time {
 					if c.fresh && index > 21 {
 						return time.Time{}
@@ -52,9 +54,17 @@ func TestReplicas(t *testing.T) {
 			}
 			got := meter.Replicas(c.self, []*pb.Member{
 				{NodeId: "n1", Role: pb.MemberRole_MEMBER_ROLE_VOTER, AppliedIndex: 100},
-				{NodeId: "r1", Role: pb.MemberRole_MEMBER_ROLE_REPLICA, AppliedIndex: c.applied, LastContactMs: c.silent},
+				{
+					NodeId:        "r1",
+					Role:          pb.MemberRole_MEMBER_ROLE_REPLICA,
+					AppliedIndex:  c.applied,
+					LastContactMs: c.silent,
+				},
 			}, eligibility.OffSite{"r1": "b"}, now)
-			if len(got) != 1 || got[0].GetEntries() != c.entries || got[0].GetMs() != c.ms || got[0].GetKnown() != (c.applied > 0) {
+			if len(got) != 1 ||
+				got[0].GetEntries() != c.entries ||
+				got[0].GetMs() != c.ms ||
+				got[0].GetKnown() != (c.applied > 0) {
 				t.Errorf("%s: got %v, want %d entries and %d ms", name, got, c.entries, c.ms)
 			}
 			if problems := Problems(got, func(string) bool { return true }); (len(problems) > 0) != (c.ms >= 30_000) {

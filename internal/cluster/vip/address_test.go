@@ -151,10 +151,22 @@ func TestRelease(t *testing.T) {
 		want     []string
 		released int
 	}{
-		"idle":                        {nil, nil, 0},
-		"one request after another":   {[]request{{-1, 30, false}, {30.001, 60, false}}, []string{"served", "deferred"}, 30},
-		"short ones beside a long":    {[]request{{-1, 30, false}, {10, 12, false}, {29, 31, false}}, []string{"served", "served", "served"}, 31},
-		"overlapping long requests":   {[]request{{-1, 30, false}, {20, 50, false}, {40, 70, false}}, []string{"served", "served", "refused at 50"}, 50},
+		"idle": {nil, nil, 0},
+		"one request after another": {
+			[]request{{-1, 30, false}, {30.001, 60, false}},
+			[]string{"served", "deferred"},
+			30,
+		},
+		"short ones beside a long": {
+			[]request{{-1, 30, false}, {10, 12, false}, {29, 31, false}},
+			[]string{"served", "served", "served"},
+			31,
+		},
+		"overlapping long requests": {
+			[]request{{-1, 30, false}, {20, 50, false}, {40, 70, false}},
+			[]string{"served", "served", "refused at 50"},
+			50,
+		},
 		"a request beyond the limit":  {[]request{{-1, 200, false}, {80, 85, false}}, []string{"cut", "served"}, 150},
 		"a WebSocket holds no others": {[]request{{-1, 200, true}, {100, 101, false}}, []string{"cut", "deferred"}, 88},
 	} {

@@ -56,7 +56,9 @@ func TestKernel_ResetsOnlyUnknownConnections(t *testing.T) {
 		raw, err := lost.(*net.TCPConn).SyscallConn()
 		must(t, err)
 		// In repair mode a socket closes without a packet, as in a power cut.
-		must(t, raw.Control(func(fd uintptr) { err = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_REPAIR, 1) }))
+		must(t, raw.Control(func(fd uintptr) {
+			err = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_REPAIR, 1)
+		}))
 		must(t, errors.Join(err, lost.Close()))
 		must(t, k.reset(address, []netip.AddrPort{endpoint(live.LocalAddr()), endpoint(orphan.LocalAddr())}))
 		if _, err := orphan.Read(make([]byte, 1)); !errors.Is(err, unix.ECONNRESET) {

@@ -259,7 +259,9 @@ func TestEncodeEntry_IsTheProtoForm(t *testing.T) {
 	}
 	r.Apply(encodeEntry(-5, items), 0)
 	e := r.next().entry
-	if e.GetWallUnixMs() != -5 || len(e.GetCommands()) != 3 || len(e.GetCommands()[2].GetOpenClient().GetName()) != 300 {
+	if e.GetWallUnixMs() != -5 ||
+		len(e.GetCommands()) != 3 ||
+		len(e.GetCommands()[2].GetOpenClient().GetName()) != 300 {
 		t.Fatalf("entry decodes to %v", e)
 	}
 }
@@ -317,7 +319,10 @@ func TestBatcher_TransfersFarApartAreNotStuck(t *testing.T) {
 }
 
 func TestBatcher_RefusesWhatTheStateMachineDoesNotKnow(t *testing.T) {
-	b, err := NewBatcher(BatcherConfig{Raft: refusingRaft{t}, Check: func(*pb.Command) error { return errors.New("unknown command") }})
+	b, err := NewBatcher(BatcherConfig{
+		Raft:  refusingRaft{t},
+		Check: func(*pb.Command) error { return errors.New("unknown command") },
+	})
 	if err != nil {
 		t.Fatal(err)
 	}

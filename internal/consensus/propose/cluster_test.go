@@ -35,7 +35,11 @@ func (f *countingFSM) Apply(l *raft.Log) any {
 	var out []*pb.Result
 	for _, c := range e.GetCommands() {
 		f.applied[c.GetOpenClient().GetName()]++
-		out = append(out, &pb.Result{Code: pb.ResultCode_RESULT_CODE_OK, Message: c.GetOpenClient().GetName(), Index: l.Index})
+		out = append(out, &pb.Result{
+			Code:    pb.ResultCode_RESULT_CODE_OK,
+			Message: c.GetOpenClient().GetName(),
+			Index:   l.Index,
+		})
 	}
 	return out
 }

@@ -42,7 +42,11 @@ func (f *fakeFuture) Index() uint64 { return f.index }
 func (f *fakeFuture) ok() {
 	results := make([]*pb.Result, len(f.entry.GetCommands()))
 	for i, c := range f.entry.GetCommands() {
-		results[i] = &pb.Result{Code: pb.ResultCode_RESULT_CODE_OK, Message: c.GetOpenClient().GetName(), Index: f.index}
+		results[i] = &pb.Result{
+			Code:    pb.ResultCode_RESULT_CODE_OK,
+			Message: c.GetOpenClient().GetName(),
+			Index:   f.index,
+		}
 	}
 	f.resp = results
 	close(f.done)

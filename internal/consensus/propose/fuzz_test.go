@@ -17,7 +17,10 @@ import (
 // FuzzEncodeEntry makes an entry of any two commands: it is the entry that the state
 // machine decodes, and no larger than was counted.
 func FuzzEncodeEntry(f *testing.F) {
-	b, err := proto.Marshal(&pb.Command{Op: &pb.Command_OpenClient{OpenClient: &pb.OpenClient{Name: "w"}}, Request: &pb.RequestId{Client: 1, Seq: 2}})
+	b, err := proto.Marshal(&pb.Command{
+		Op:      &pb.Command_OpenClient{OpenClient: &pb.OpenClient{Name: "w"}},
+		Request: &pb.RequestId{Client: 1, Seq: 2},
+	})
 	if err != nil {
 		f.Fatal(err)
 	}
@@ -62,8 +65,12 @@ func FuzzAnswer(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, kind uint8, text string, n uint64) {
 		errs := []error{
-			errors.New(text), &hastate.OutcomeUnknownError{Reason: text}, &hastate.LimitError{Limit: text, Maximum: n, Actual: n},
-			fmt.Errorf("%w: %s", hastate.ErrInvalid, text), &hastate.NotLeaderError{LeaderID: text, LeaderAddress: text}, fmt.Errorf("%s: %w", text, hastate.ErrNoLeader),
+			errors.New(text),
+			&hastate.OutcomeUnknownError{Reason: text},
+			&hastate.LimitError{Limit: text, Maximum: n, Actual: n},
+			fmt.Errorf("%w: %s", hastate.ErrInvalid, text),
+			&hastate.NotLeaderError{LeaderID: text, LeaderAddress: text},
+			fmt.Errorf("%s: %w", text, hastate.ErrNoLeader),
 		}
 		err := errs[int(kind)%len(errs)]
 		a := writeAnswer(n, nil, err)

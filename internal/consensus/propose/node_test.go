@@ -198,7 +198,8 @@ func TestNode_UnknownIsRetriedOnlyWithRequestID(t *testing.T) {
 	wantIs(t, (<-got).err, hastate.ErrOutcomeUnknown)
 }
 
-// TestNode_LimitAfterUnknown: a later attempt that finds no room for its result does not say that the first one was not applied.
+// TestNode_LimitAfterUnknown: a later attempt that finds no room for its result does not say that
+// the first one was not applied.
 func TestNode_LimitAfterUnknown(t *testing.T) {
 	r := newFakeRaft(t)
 	n := newNode(t, "n1", r, &fakePeers{})

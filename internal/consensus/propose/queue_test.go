@@ -34,8 +34,8 @@ func (q *queue) fill(t *testing.T, cmds ...*pb.Command) {
 	}
 }
 
-// A queue full of sessions takes longer than a lease. What is of leases is in the next entry all the same, behind what was
-// written before as far as that fits.
+// A queue full of sessions takes longer than a lease. What is of leases is in the next entry all
+// the same, behind what was written before as far as that fits.
 func TestQueue_LeasesDoNotWait(t *testing.T) {
 	const full, entry = 100, 10
 	q := newQueue("q", full, hastate.MaxEntryBytes)
@@ -100,7 +100,8 @@ func (deaf) Forward(stream pb.PeerService_ForwardServer) error {
 	return nil
 }
 
-// A renewal does not wait until a connection to the former leader has failed, whose host is gone without a word.
+// A renewal does not wait until a connection to the former leader has failed, whose host is gone
+// without a word.
 func TestNode_FormerLeaderIsGone(t *testing.T) {
 	fr, peers := newFakeRaft(t), &fakePeers{}
 	fr.set(raft.Follower, "n1")
@@ -135,7 +136,9 @@ func TestNode_FormerLeaderIsDeaf(t *testing.T) {
 	peers.serve(t, "n1", deaf{})
 	lost := make(chan outcome, 8)
 	for range cap(lost) { // more than a stream takes
-		follower.ProposeAsync(named(strings.Repeat("x", hastate.MaxEntryBytes/2)), func(res *pb.Result, err error) { lost <- outcome{res, err} })
+		follower.ProposeAsync(named(strings.Repeat("x", hastate.MaxEntryBytes/2)), func(res *pb.Result, err error) {
+			lost <- outcome{res, err}
+		})
 	}
 	wait.Until(t, 10*time.Second, func() error {
 		if l := follower.forward.current(); l == nil || !l.isStuck(time.Now()) {

@@ -18,10 +18,13 @@ func sessionOps(n int, op *pb.SessionOp) *pb.Command {
 	return &pb.Command{Op: &pb.Command_Sessions{Sessions: &pb.SessionOps{Ops: ops}}}
 }
 
-// An entry has room for 38,000 appends to large sessions, which take seconds. Leases run out meanwhile.
+// An entry has room for 38,000 appends to large sessions, which take seconds. Leases run out
+// meanwhile.
 func TestQueue_EntryIsNoMoreWorkThanLeasesBear(t *testing.T) {
 	appendAt := func(offset uint64) *pb.SessionOp {
-		return &pb.SessionOp{Op: &pb.SessionOp_Append{Append: &pb.AppendRequest{Group: "g", Id: "s", Offset: offset, Data: []byte("x")}}}
+		return &pb.SessionOp{
+			Op: &pb.SessionOp_Append{Append: &pb.AppendRequest{Group: "g", Id: "s", Offset: offset, Data: []byte("x")}},
+		}
 	}
 	touch := &pb.SessionOp{Op: &pb.SessionOp_Touch{Touch: &pb.TouchRequest{Group: "g", Id: "s"}}}
 	put := &pb.SessionOp{Op: &pb.SessionOp_Put{Put: &pb.PutRequest{Session: &pb.Session{Group: "g", Id: "s"}}}}
@@ -35,7 +38,10 @@ func TestQueue_EntryIsNoMoreWorkThanLeasesBear(t *testing.T) {
 		{"batches of them", sessionOps(hastate.MaxBatchOps, appendAt(hastate.DefaultSessionValueBytes)), 1, 1},
 		{"more than a batch may have", sessionOps(4*hastate.MaxBatchOps, touch), 1, 1},
 		{"batches of puts", sessionOps(hastate.MaxBatchOps, put), 40, 48},
-		{"appends to small sessions", sessionOps(1, appendAt(3<<10)), hastate.MaxEntryCommands, hastate.MaxEntryCommands},
+		{
+			"appends to small sessions", sessionOps(1, appendAt(3<<10)), hastate.MaxEntryCommands,
+			hastate.MaxEntryCommands,
+		},
 		{"puts", sessionOps(1, put), hastate.MaxEntryCommands, hastate.MaxEntryCommands},
 	} {
 		q := newQueue("q", 2*hastate.MaxEntryCommands, DefaultQueueBytes)
@@ -50,7 +56,8 @@ func TestQueue_EntryIsNoMoreWorkThanLeasesBear(t *testing.T) {
 	}
 }
 
-// A state machine that waits for its disk stops altogether, and with it every primary, if it is given sessions without end.
+// A state machine that waits for its disk stops altogether, and with it every primary, if it is
+// given sessions without end.
 func TestBatcher_CongestedTakesLeasesAlone(t *testing.T) {
 	var congested atomic.Bool
 	congested.Store(true)

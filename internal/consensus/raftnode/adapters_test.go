@@ -34,8 +34,8 @@ func TestOpen_TheFirstTermCannotBeSaved(t *testing.T) {
 	}
 }
 
-// TestEntryLog_WholeEntriesAfterTheScan: NewRaft does not read what commands say, and raft gets all of it afterwards. What it
-// would get too early no state takes for an entry.
+// TestEntryLog_WholeEntriesAfterTheScan: NewRaft does not read what commands say, and raft gets all
+// of it afterwards. What it would get too early no state takes for an entry.
 func TestEntryLog_WholeEntriesAfterTheScan(t *testing.T) {
 	dir := t.TempDir()
 	logs, err := logstore.Open(logstore.Options{Path: filepath.Join(dir, "log"), Kind: logstore.Segments})
@@ -79,11 +79,19 @@ func TestGetLog_AnUnreadableCommittedEntryEndsOnlyRaft(t *testing.T) {
 		t.Fatal(err)
 	}
 	from := raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte("n2"), Addr: []byte("n2")}
-	_, err = n.Transport.Deliver(t.Context(), &raft.AppendEntriesRequest{RPCHeader: from, Term: 1, Entries: []*raft.Log{{Index: 1, Term: 1}}}, nil)
+	_, err = n.Transport.Deliver(
+		t.Context(),
+		&raft.AppendEntriesRequest{RPCHeader: from, Term: 1, Entries: []*raft.Log{{Index: 1, Term: 1}}},
+		nil,
+	)
 	if err = errors.Join(err, n.logs.Close()); err != nil {
 		t.Fatal(err)
 	}
-	_, err = n.Transport.Deliver(t.Context(), &raft.AppendEntriesRequest{RPCHeader: from, Term: 1, PrevLogEntry: 1, PrevLogTerm: 1, LeaderCommitIndex: 1}, nil)
+	_, err = n.Transport.Deliver(
+		t.Context(),
+		&raft.AppendEntriesRequest{RPCHeader: from, Term: 1, PrevLogEntry: 1, PrevLogTerm: 1, LeaderCommitIndex: 1},
+		nil,
+	)
 	if state := n.Raft.State(); state != raft.Shutdown {
 		t.Errorf("Raft is %v: %v", state, err)
 	}

@@ -24,7 +24,8 @@ import (
 	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
-// library is hashicorp/raft alone, in memory. It records what Raft asks of its stores and its transport.
+// library is hashicorp/raft alone, in memory. It records what Raft asks of its stores and its
+// transport.
 type library struct {
 	*raft.InmemStore
 	*raft.InmemTransport
@@ -56,7 +57,10 @@ func configuration(voters ...raft.ServerID) (c raft.Configuration) {
 
 // config is that of a node, but with all log messages recorded as calls.
 func (l *library) config() *raft.Config {
-	c := (&Node{cfg: Config{NodeID: "n1", Profile: election.Lan, Snapshot: SnapshotPolicy{Interval: time.Hour}}, log: slog.New(slog.DiscardHandler)}).raftConfig()
+	c := (&Node{
+		cfg: Config{NodeID: "n1", Profile: election.Lan, Snapshot: SnapshotPolicy{Interval: time.Hour}},
+		log: slog.New(slog.DiscardHandler),
+	}).raftConfig()
 	c.Logger.(hclog.InterceptLogger).RegisterSink(l)
 	return c
 }
@@ -91,6 +95,7 @@ func (l *library) Restore(io.ReadCloser) error {
 	l.record("Restore")
 	return nil
 }
+
 func (l *library) Apply(*raft.Log) any {
 	l.record("Apply")
 	return nil
@@ -154,13 +159,23 @@ func TestAssume_PreVotes(t *testing.T) {
 		}
 		granted := func() bool {
 			var answer raft.RequestPreVoteResponse
-			err := peer.RequestPreVote("n1", "n1", &raft.RequestPreVoteRequest{RPCHeader: from("n3"), Term: 3, LastLogTerm: 2, LastLogIndex: 9}, &answer)
+			err := peer.RequestPreVote(
+				"n1",
+				"n1",
+				&raft.RequestPreVoteRequest{RPCHeader: from("n3"), Term: 3, LastLogTerm: 2, LastLogIndex: 9},
+				&answer,
+			)
 			if err != nil {
 				t.Fatal(err)
 			}
 			return answer.Granted
 		}
-		err := peer.AppendEntries("n1", "n1", &raft.AppendEntriesRequest{RPCHeader: from("n2"), Term: 2}, &raft.AppendEntriesResponse{})
+		err := peer.AppendEntries(
+			"n1",
+			"n1",
+			&raft.AppendEntriesRequest{RPCHeader: from("n2"), Term: 2},
+			&raft.AppendEntriesResponse{},
+		)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -237,7 +252,10 @@ func TestAssumptionsAreDocumented(t *testing.T) {
 			t.Errorf("no test for: %s", item)
 		}
 		for _, m := range tests {
-			if !strings.Contains(read(filepath.Join("../../..", cmp.Or(m[1], "internal/consensus/raftnode"), "*_test.go")), "\nfunc "+m[2]+"(") {
+			if !strings.Contains(
+				read(filepath.Join("../../..", cmp.Or(m[1], "internal/consensus/raftnode"), "*_test.go")),
+				"\nfunc "+m[2]+"(",
+			) {
 				t.Errorf("%s does not exist", m[0])
 			}
 		}

@@ -21,7 +21,10 @@ func TestConfiguration_SettlesAndPromotes(t *testing.T) {
 	}
 	defer m.Close()
 	now := &clock.Fake{}
-	n := &Node{machine: m, applier: &applier{Machine: m, id: "n1", clock: now, committed: func(uint64, transport.Haste) {}}}
+	n := &Node{
+		machine: m,
+		applier: &applier{Machine: m, id: "n1", clock: now, committed: func(uint64, transport.Haste) {}},
+	}
 	for i, suffrage := range []raft.ServerSuffrage{raft.Nonvoter, raft.Voter, raft.Voter} {
 		now.Advance(time.Second)
 		data := raft.EncodeConfiguration(raft.Configuration{Servers: []raft.Server{{ID: "n1", Suffrage: suffrage}}})

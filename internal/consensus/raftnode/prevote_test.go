@@ -167,7 +167,8 @@ func TestAwaitElection(t *testing.T) {
 	awaitElection(gone, f, 7, always, time.Hour)
 }
 
-// TestPreVotes: who was refused does not keep the one who did so waiting. One whose request is under way, or was granted, does.
+// TestPreVotes: who was refused does not keep the one who did so waiting. One whose request is
+// under way, or was granted, does.
 func TestPreVotes(t *testing.T) {
 	var v preVotes
 	ask := func(granted bool, err error, during func()) {

@@ -21,7 +21,14 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 func open(t *testing.T, fault logstore.Fault) (*Node, error) {
 	t.Helper()
 	log, halted := slog.New(slog.DiscardHandler), make(chan error, 16)
-	dir, err := datadir.Open(datadir.Config{Path: t.TempDir(), NodeID: "n1", LogFault: fault, Clock: clock.Boot{}, Logger: log, Halt: func(err error) { halted <- err }})
+	dir, err := datadir.Open(datadir.Config{
+		Path:     t.TempDir(),
+		NodeID:   "n1",
+		LogFault: fault,
+		Clock:    clock.Boot{},
+		Logger:   log,
+		Halt:     func(err error) { halted <- err },
+	})
 	if err != nil {
 		t.Fatal(err)
 	}

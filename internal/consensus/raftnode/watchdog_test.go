@@ -19,14 +19,22 @@ import (
 // What is seen once, by a process that stood still perhaps, does not count.
 func TestRepeated(t *testing.T) {
 	var r repeated
-	for i, look := range []struct{ now, counts bool }{{true, false}, {false, false}, {true, false}, {true, true}, {true, true}, {false, false}} {
+	for i, look := range []struct{ now, counts bool }{
+		{true, false},
+		{false, false},
+		{true, false},
+		{true, true},
+		{true, true},
+		{false, false},
+	} {
 		if got := r.seen(look.now); got != look.counts {
 			t.Errorf("look %d: %v", i, got)
 		}
 	}
 }
 
-// A host that is suspended again and again is named once in ten minutes, and a write that was under way is not called slow for it.
+// A host that is suspended again and again is named once in ten minutes, and a write that was under
+// way is not called slow for it.
 func TestStoodStill(t *testing.T) {
 	var said bytes.Buffer
 	fake := &clock.Fake{}

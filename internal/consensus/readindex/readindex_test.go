@@ -58,7 +58,8 @@ func TestLeader_SingleVoter(t *testing.T) {
 	}
 }
 
-// TestLeader_Probes: only voters are probed, which is no evidence by itself. If no answer comes, all are asked.
+// TestLeader_Probes: only voters are probed, which is no evidence by itself. If no answer comes,
+// all are asked.
 func TestLeader_Probes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld("n1", "n2", "n3")
@@ -133,7 +134,10 @@ func TestLeader_InPassing(t *testing.T) {
 // TestLeader_NonvoterEvidence: only voters count (X2).
 func TestLeader_NonvoterEvidence(t *testing.T) {
 	w := newWorld("n1", "n2", "n3")
-	w.servers = append(w.servers, raft.Server{ID: "r4", Suffrage: raft.Nonvoter}, raft.Server{ID: "r5", Suffrage: raft.Staging})
+	w.servers = append(w.servers, raft.Server{
+		ID:       "r4",
+		Suffrage: raft.Nonvoter,
+	}, raft.Server{ID: "r5", Suffrage: raft.Staging})
 	l := newLeader(t, w, 10*time.Second)
 	runUntilCleanup(t, l.Run)
 	got := ask(t.Context(), l)

@@ -89,8 +89,11 @@ func TestSample_IsTheDefaults(t *testing.T) {
 		t.Errorf("the example says %+v %+v, the defaults are %+v", in.Stall, in.Canary, want)
 	}
 	in := o.Instances[0]
-	if in.Interval != instance.DefaultInterval || in.Timeout != instance.DefaultTimeout || in.FailAfter != instance.DefaultFailAfter {
-		t.Errorf("the example says interval %v, timeout %v, fail_after %d, which are not the defaults", in.Interval, in.Timeout, in.FailAfter)
+	if in.Interval != instance.DefaultInterval ||
+		in.Timeout != instance.DefaultTimeout ||
+		in.FailAfter != instance.DefaultFailAfter {
+		t.Errorf("the example says interval %v, timeout %v, fail_after %d, which are not the defaults",
+			in.Interval, in.Timeout, in.FailAfter)
 	}
 	// So are the values that its comments name.
 	for _, text := range []string{
@@ -148,7 +151,12 @@ func keysOfType(typ reflect.Type) []string {
 // Each source wins over the ones before, key by key.
 func TestLoadOptions_Precedence(t *testing.T) {
 	const file = "node_id: file\nprofile: fast\nlisten: 127.0.0.1:1\nsnapshot: {threshold: 5}\njoin: [a:1, b:2]\n"
-	env := map[string]string{"HANODE_PROFILE": "wan", "HANODE_LISTEN": "127.0.0.1:2", "HANODE_SNAPSHOT_INTERVAL": "7s", "HANODE_JOIN": "c:3, d:4,"}
+	env := map[string]string{
+		"HANODE_PROFILE":           "wan",
+		"HANODE_LISTEN":            "127.0.0.1:2",
+		"HANODE_SNAPSHOT_INTERVAL": "7s",
+		"HANODE_JOIN":              "c:3, d:4,",
+	}
 	o, err := load(t, file, env, "--listen", "127.0.0.1:3", "--replica")
 	if err != nil {
 		t.Fatal(err)
@@ -165,7 +173,9 @@ func TestLoadOptions_Precedence(t *testing.T) {
 		t.Errorf("%q, %v", o.Profile, err)
 	}
 	// Empty is a value.
-	if o, err := load(t, "join: [a:1]\n", map[string]string{"HANODE_HTTP_LISTEN": ""}, "--join", ""); err != nil || o.HTTPListen != "" || len(o.Join) != 0 {
+	if o, err := load(t, "join: [a:1]\n", map[string]string{"HANODE_HTTP_LISTEN": ""}, "--join", ""); err != nil ||
+		o.HTTPListen != "" ||
+		len(o.Join) != 0 {
 		t.Errorf("%+v, %v", o, err)
 	}
 	if o, err := load(t, "", nil); err != nil || !reflect.DeepEqual(o, Default()) {
@@ -174,7 +184,8 @@ func TestLoadOptions_Precedence(t *testing.T) {
 }
 
 func TestLoadOptions_OneInstance(t *testing.T) {
-	const file = "instances: [{group: chat, kind: http, target: 'http://h/health', address: 'a:1', interval: 3s, tags: {zone: x}}]\n"
+	const file = "instances: [{group: chat, kind: http, target: 'http://h/health', address: 'a:1', interval: " +
+		"3s, tags: {zone: x}}]\n"
 	env := map[string]string{"HANODE_PRIORITY": "4", "HANODE_INSTANCE_PROMOTE": "/bin/a, b"}
 	o, err := load(t, file, env, "--instance-address", "b:2", "--no-failover")
 	if err != nil {
@@ -200,7 +211,8 @@ func TestLoadOptions_OneInstance(t *testing.T) {
 }
 
 func TestLoadOptions_SeveralInstances(t *testing.T) {
-	const file = "instances: [{group: a, kind: grpc, target: 't:1', address: 'a:1'}, {group: b, kind: tcp, target: 't:2', address: 'a:2'}]\n"
+	const file = "instances: [{group: a, kind: grpc, target: 't:1', address: 'a:1'}, {group: b, kind: tcp, target: " +
+		"'t:2', address: 'a:2'}]\n"
 	o, err := load(t, file, map[string]string{"HANODE_NODE_ID": "n1"}, "--profile", "wan")
 	if err != nil || len(o.Instances) != 2 || o.Instances[1].Group != "b" || o.NodeID != "n1" || o.Profile != "wan" {
 		t.Errorf("%+v, %v", o, err)
@@ -233,9 +245,15 @@ func TestNodeConfig_Preset(t *testing.T) {
 	got := cfg.Instances[0].Attach
 	got.Logger = nil
 	want := instance.Config{
-		Kind: "vllm", Target: "http://127.0.0.1:8000", Model: "m", Metrics: "http://127.0.0.1:1/metrics", CAFile: "ca.pem", ServerName: "gpu1", KeyFile: "key",
-		Stall:  instance.Stall{Decode: 4 * time.Second, Prefill: 5 * time.Second, Idle: 6 * time.Second},
-		Canary: instance.Canary{Interval: -time.Second, Failures: 7, Blind: true},
+		Kind:       "vllm",
+		Target:     "http://127.0.0.1:8000",
+		Model:      "m",
+		Metrics:    "http://127.0.0.1:1/metrics",
+		CAFile:     "ca.pem",
+		ServerName: "gpu1",
+		KeyFile:    "key",
+		Stall:      instance.Stall{Decode: 4 * time.Second, Prefill: 5 * time.Second, Idle: 6 * time.Second},
+		Canary:     instance.Canary{Interval: -time.Second, Failures: 7, Blind: true},
 	}
 	if !reflect.DeepEqual(got, want) {
 		t.Errorf("got  %+v\nwant %+v", got, want)
@@ -245,8 +263,11 @@ func TestNodeConfig_Preset(t *testing.T) {
 // Every flag has its variable, and every error of one names it.
 func TestLoadOptions_Environment(t *testing.T) {
 	for name, value := range map[string]string{
-		"HANODE_BOOTSTRAP_EXPECT": "a whole number", "HANODE_REPLICA": "true or false", "HANODE_SNAPSHOT_INTERVAL": "a duration with a unit",
-		"HANODE_SNAPSHOT_THRESHOLD": "a whole number", "HANODE_PRIORITY": "a whole number",
+		"HANODE_BOOTSTRAP_EXPECT":   "a whole number",
+		"HANODE_REPLICA":            "true or false",
+		"HANODE_SNAPSHOT_INTERVAL":  "a duration with a unit",
+		"HANODE_SNAPSHOT_THRESHOLD": "a whole number",
+		"HANODE_PRIORITY":           "a whole number",
 	} {
 		_, err := load(t, "", map[string]string{name: "nonsense"})
 		if err == nil || !strings.Contains(err.Error(), name+`: invalid value "nonsense": expected `+value) {
@@ -334,8 +355,12 @@ func FuzzDecodeYAML(f *testing.F) {
 
 func TestAddressOf(t *testing.T) {
 	for target, want := range map[string]string{
-		"http://127.0.0.1:8000/health": "127.0.0.1:8000", "https://model:8443": "model:8443", "127.0.0.1:8000": "127.0.0.1:8000",
-		"model:8000": "model:8000", "http://model": "", "": "",
+		"http://127.0.0.1:8000/health": "127.0.0.1:8000",
+		"https://model:8443":           "model:8443",
+		"127.0.0.1:8000":               "127.0.0.1:8000",
+		"model:8000":                   "model:8000",
+		"http://model":                 "",
+		"":                             "",
 	} {
 		if got := AddressOf(target); got != want {
 			t.Errorf("%q: %q, want %q", target, got, want)

@@ -27,7 +27,12 @@ func selfSigned(t *testing.T, node string, end time.Time) string {
 		t.Fatal(err)
 	}
 	template := &x509.Certificate{
-		SerialNumber: big.NewInt(1), DNSNames: []string{node}, NotBefore: end.Add(-365 * 24 * time.Hour), NotAfter: end, IsCA: true, BasicConstraintsValid: true,
+		SerialNumber:          big.NewInt(1),
+		DNSNames:              []string{node},
+		NotBefore:             end.Add(-365 * 24 * time.Hour),
+		NotAfter:              end,
+		IsCA:                  true,
+		BasicConstraintsValid: true,
 	}
 	cert, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
 	if err != nil {
@@ -38,7 +43,10 @@ func selfSigned(t *testing.T, node string, end time.Time) string {
 		t.Fatal(err)
 	}
 	path := filepath.Join(t.TempDir(), node+".pem")
-	both := append(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: cert}), pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: secret})...)
+	both := append(pem.EncodeToMemory(&pem.Block{
+		Type:  "CERTIFICATE",
+		Bytes: cert,
+	}), pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: secret})...)
 	if err := os.WriteFile(path, both, 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -48,7 +56,11 @@ func selfSigned(t *testing.T, node string, end time.Time) string {
 // The node looks after the certificates of both ports, and does not start if its own has expired.
 func TestNodeConfig_Certificates(t *testing.T) {
 	now := time.Now()
-	good, old, other := selfSigned(t, "n1", now.Add(time.Hour)), selfSigned(t, "n1", now.Add(-time.Hour)), selfSigned(t, "n2", now.Add(time.Hour))
+	good, old, other := selfSigned(t, "n1", now.Add(time.Hour)), selfSigned(t, "n1", now.Add(-time.Hour)), selfSigned(
+		t,
+		"n2",
+		now.Add(time.Hour),
+	)
 	for _, test := range []struct{ node, gate, want string }{
 		{good, good, ""},
 		{old, good, "expired on"},
@@ -67,7 +79,11 @@ func TestNodeConfig_Certificates(t *testing.T) {
 			}
 		case err != nil:
 			t.Error(err)
-		case len(cfg.Certificates) != 2 || cfg.Gate.Certificate == nil || cfg.Gate.TLS == nil || cfg.ServerTLS == nil || cfg.ClientTLS == nil:
+		case len(cfg.Certificates) != 2 ||
+			cfg.Gate.Certificate == nil ||
+			cfg.Gate.TLS == nil ||
+			cfg.ServerTLS == nil ||
+			cfg.ClientTLS == nil:
 			t.Errorf("%d certificates are looked after; of the gate: %v", len(cfg.Certificates), cfg.Gate.Certificate)
 		}
 	}

@@ -24,7 +24,13 @@ func TestInstall_Conflicts(t *testing.T) {
 	}
 	path := filepath.Join(t.TempDir(), provision.ConfigFile)
 	in := Plan{files: map[string][]byte{path: []byte("node_id: a")}}
-	for old, conflict := range map[string]bool{string(packaged): false, "node_id: a": false, "node_id: b": true, "join: [a:1]": true, "[": true} {
+	for old, conflict := range map[string]bool{
+		string(packaged): false,
+		"node_id: a":     false,
+		"node_id: b":     true,
+		"join: [a:1]":    true,
+		"[":              true,
+	} {
 		if err := os.WriteFile(path, []byte(old), 0o600); err != nil {
 			t.Fatal(err)
 		}
@@ -48,9 +54,14 @@ func TestInstall_GeneratedFiles(t *testing.T) {
 }
 
 func TestWritablePaths(t *testing.T) {
-	o := config.Options{DataDir: "/var/lib/hanode", Child: config.Child{Log: "/no-such-dir/server.log", Command: []string{
-		"env", "HF_HOME=/srv/hf/", "server", "--log-file", "/var/server.log", "--log-file=/dev/null", "--download-dir", "/tmpfs",
-	}}}
+	o := config.Options{
+		DataDir: "/var/lib/hanode",
+		Child: config.Child{Log: "/no-such-dir/server.log", Command: []string{
+			"env", "HF_HOME=/srv/hf/", "server", "--log-file", "/var/server.log", "--log-file=/dev/null",
+			"--download-dir",
+			"/tmpfs",
+		}},
+	}
 	variables := map[string]string{"HF_HOME": "/overridden", "TRITON_CACHE_DIR": "/tmp/triton", "HOME": "/"}
 	got := writablePaths(o, func(name string) string { return variables[name] })
 	if want := []string{"/no-such-dir", "/srv/hf", "/tmpfs", "/var/server.log"}; !slices.Equal(got, want) {
@@ -65,7 +76,11 @@ func TestCheckAccess_MissingModel(t *testing.T) {
 			t.Fatal(err)
 		}
 		var warnings strings.Builder
-		err := CheckAccess(t.Context(), config.Options{Child: config.Child{Command: []string{program, "--model", "/no/such.gguf"}}}, &warnings)
+		err := CheckAccess(
+			t.Context(),
+			config.Options{Child: config.Child{Command: []string{program, "--model", "/no/such.gguf"}}},
+			&warnings,
+		)
 		if (err != nil) != refused || strings.Contains(warnings.String(), "/no/such.gguf does not exist") == refused {
 			t.Errorf("%s: %v, warnings %q", name, err, warnings.String())
 		}
@@ -74,7 +89,10 @@ func TestCheckAccess_MissingModel(t *testing.T) {
 
 func TestCheckTarget(t *testing.T) {
 	with := func(command string) config.Options {
-		return config.Options{Instances: []config.Instance{{Target: "http://127.0.0.1:1"}}, Child: config.Child{Command: strings.Fields(command)}}
+		return config.Options{
+			Instances: []config.Instance{{Target: "http://127.0.0.1:1"}},
+			Child:     config.Child{Command: strings.Fields(command)},
+		}
 	}
 	for _, test := range []struct {
 		command, installed, warning string
@@ -88,7 +106,9 @@ func TestCheckTarget(t *testing.T) {
 	} {
 		var said strings.Builder
 		err := checkTarget(with(test.command), with(test.installed), &said)
-		if (err != nil) != test.refused || !strings.Contains(said.String(), test.warning) || test.warning == "" && said.Len() > 0 {
+		if (err != nil) != test.refused ||
+			!strings.Contains(said.String(), test.warning) ||
+			test.warning == "" && said.Len() > 0 {
 			t.Errorf("%+v: %v, %q", test, err, said.String())
 		}
 	}

@@ -23,7 +23,13 @@ type reloadRig struct {
 }
 
 func newReloadRig(ctx context.Context) *reloadRig {
-	r := &reloadRig{&Reloader{log: slog.New(slog.DiscardHandler)}, make(chan reloadRequest), make(chan struct{}), make(chan error), make(chan bool)}
+	r := &reloadRig{
+		&Reloader{log: slog.New(slog.DiscardHandler)},
+		make(chan reloadRequest),
+		make(chan struct{}),
+		make(chan error),
+		make(chan bool),
+	}
 	go func() {
 		r.done <- r.acceptReload(ctx, r.requests, r.own, func(reloadRequest) error { return <-r.results })
 	}()

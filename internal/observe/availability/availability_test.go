@@ -86,20 +86,36 @@ func (l *timeline) group() *pb.Group {
 func (l *timeline) serve(ms int64) {
 	for range ms / second {
 		l.now += second
-		l.apply(&pb.Command{Op: &pb.Command_Renew{Renew: &pb.RenewBatch{Holder: "n1", Items: []*pb.RenewBatch_Item{{Group: "g", Epoch: l.group().GetEpoch()}}}}})
+		l.apply(&pb.Command{
+			Op: &pb.Command_Renew{
+				Renew: &pb.RenewBatch{
+					Holder: "n1",
+					Items:  []*pb.RenewBatch_Item{{Group: "g", Epoch: l.group().GetEpoch()}},
+				},
+			},
+		})
 	}
 }
 
 func (l *timeline) grant() {
 	g := l.group()
 	l.apply(&pb.Command{Op: &pb.Command_Grant{Grant: &pb.Grant{
-		Group: "g", Holder: "n1", TtlMs: lease, IfEpoch: g.GetEpoch(), IfLastRenew: g.GetLastRenew(), Kind: pb.TransitionKind_TRANSITION_KIND_REGRANT,
+		Group:       "g",
+		Holder:      "n1",
+		TtlMs:       lease,
+		IfEpoch:     g.GetEpoch(),
+		IfLastRenew: g.GetLastRenew(),
+		Kind:        pb.TransitionKind_TRANSITION_KIND_REGRANT,
 	}}})
 }
 
 func (l *timeline) serving(after int64) {
 	l.now += after
-	l.apply(&pb.Command{Op: &pb.Command_Serving{Serving: &pb.Serving{Group: "g", Holder: "n1", Epoch: l.group().GetEpoch(), PromoteMs: 100}}})
+	l.apply(&pb.Command{
+		Op: &pb.Command_Serving{
+			Serving: &pb.Serving{Group: "g", Holder: "n1", Epoch: l.group().GetEpoch(), PromoteMs: 100},
+		},
+	})
 }
 
 func (l *timeline) takeOver(after int64) {
@@ -109,25 +125,47 @@ func (l *timeline) takeOver(after int64) {
 }
 
 func (l *timeline) release(reason string, detectMs uint64) {
-	l.apply(&pb.Command{Op: &pb.Command_Release{Release: &pb.Release{Group: "g", Holder: "n1", Epoch: l.group().GetEpoch(), Reason: reason, DetectMs: detectMs}}})
+	l.apply(&pb.Command{
+		Op: &pb.Command_Release{
+			Release: &pb.Release{
+				Group:    "g",
+				Holder:   "n1",
+				Epoch:    l.group().GetEpoch(),
+				Reason:   reason,
+				DetectMs: detectMs,
+			},
+		},
+	})
 }
 
 func (l *timeline) handOver(drainMs uint64) {
 	l.apply(&pb.Command{Op: &pb.Command_Handover{Handover: &pb.Handover{
-		Group: "g", From: "n1", To: "n1", IfEpoch: l.group().GetEpoch(), TtlMs: lease, Kind: pb.TransitionKind_TRANSITION_KIND_SWITCHOVER, GrantMs: drainMs,
+		Group:   "g",
+		From:    "n1",
+		To:      "n1",
+		IfEpoch: l.group().GetEpoch(),
+		TtlMs:   lease,
+		Kind:    pb.TransitionKind_TRANSITION_KIND_SWITCHOVER,
+		GrantMs: drainMs,
 	}}})
 }
 
 func (l *timeline) revoke(reason string) {
-	l.apply(&pb.Command{Op: &pb.Command_Revoke{Revoke: &pb.Revoke{Group: "g", IfEpoch: l.group().GetEpoch(), Reason: reason}}})
+	l.apply(&pb.Command{
+		Op: &pb.Command_Revoke{Revoke: &pb.Revoke{Group: "g", IfEpoch: l.group().GetEpoch(), Reason: reason}},
+	})
 }
 
 // checkExpiry runs the leader's check with an expired lease and returns how much it proposed.
 func (l *timeline) checkExpiry(times int) (proposals int) {
-	r := ExpiryReporter{State: l.m, Expired: func(*pb.Group) bool { return true }, Propose: func(_ context.Context, cmd *pb.Command) (*pb.Result, error) {
-		proposals++
-		return l.apply(cmd), nil
-	}}
+	r := ExpiryReporter{
+		State:   l.m,
+		Expired: func(*pb.Group) bool { return true },
+		Propose: func(_ context.Context, cmd *pb.Command) (*pb.Result, error) {
+			proposals++
+			return l.apply(cmd), nil
+		},
+	}
 	var reported map[string]uint64
 	for range times {
 		reported = r.check(l.Context(), reported)
@@ -136,7 +174,11 @@ func (l *timeline) checkExpiry(times int) (proposals int) {
 }
 
 func (l *timeline) ask(req *pb.GetAvailabilityRequest) (*pb.GetAvailabilityResponse, error) {
-	s := Server{State: l.m, Read: func(context.Context) error { return nil }, Now: func() time.Time { return time.UnixMilli(l.now) }}
+	s := Server{
+		State: l.m,
+		Read:  func(context.Context) error { return nil },
+		Now:   func() time.Time { return time.UnixMilli(l.now) },
+	}
 	return s.GetAvailability(l.Context(), req)
 }
 
@@ -189,7 +231,11 @@ func TestOutageCauses(t *testing.T) {
 		}},
 		{"recovery", "NO_QUORUM", false, 2*hour - lease/2, func(l *timeline) {
 			l.now += hour
-			l.apply(&pb.Command{Op: &pb.Command_Recover{Recover: &pb.Recover{Groups: []string{"g"}, Epoch: l.group().GetLastRenew() + 1, RevisionLeap: 9}}})
+			l.apply(&pb.Command{
+				Op: &pb.Command_Recover{
+					Recover: &pb.Recover{Groups: []string{"g"}, Epoch: l.group().GetLastRenew() + 1, RevisionLeap: 9},
+				},
+			})
 			l.takeOver(hour)
 		}},
 		{"forced", "FORCED_FAILOVER", false, second, func(l *timeline) {
@@ -207,7 +253,16 @@ func TestOutageCauses(t *testing.T) {
 		{"interrupted switchover", "SWITCHOVER", true, second, released("operator" + election.NoHandover)},
 		{"shutdown", "SHUTDOWN", true, second, released(election.ReasonStopping)},
 		{"drill", "DRILL", true, 5 * second, func(l *timeline) {
-			l.apply(&pb.Command{Op: &pb.Command_SetDrill{SetDrill: &pb.Drill{Group: "g", NodeId: "n1", Epoch: l.group().GetEpoch(), Fault: pb.DrillFault_DRILL_FAULT_ISOLATE_NODE}}})
+			l.apply(&pb.Command{
+				Op: &pb.Command_SetDrill{
+					SetDrill: &pb.Drill{
+						Group:  "g",
+						NodeId: "n1",
+						Epoch:  l.group().GetEpoch(),
+						Fault:  pb.DrillFault_DRILL_FAULT_ISOLATE_NODE,
+					},
+				},
+			})
 			l.takeOver(5 * second)
 		}},
 	} {
@@ -217,7 +272,12 @@ func TestOutageCauses(t *testing.T) {
 			l.serve(10 * second)
 			r := l.since(begin - hour)
 			l.want(r.GetTotals(), uint64(l.now-begin)-c.down, c.down, hour)
-			want := &pb.CauseTotal{Cause: pb.OutageCause(pb.OutageCause_value["OUTAGE_CAUSE_"+c.cause]), Planned: c.planned, Outages: 1, DownMs: c.down}
+			want := &pb.CauseTotal{
+				Cause:   pb.OutageCause(pb.OutageCause_value["OUTAGE_CAUSE_"+c.cause]),
+				Planned: c.planned,
+				Outages: 1,
+				DownMs:  c.down,
+			}
 			if len(r.GetCauses()) != 1 || !proto.Equal(r.GetCauses()[0], want) {
 				t.Errorf("causes %v, want %v", r.GetCauses(), want)
 			}
@@ -234,10 +294,19 @@ func TestFailedSwitchoverIsUnplannedFromItsFailure(t *testing.T) {
 	l.serve(80 * second)
 	r := l.since(begin)
 	want := &pb.AvailabilityTotals{
-		AvailabilityPercent: proto.Float64(90), UpMs: 90 * second, PlannedDownMs: second, UnplannedDownMs: 9 * second, PlannedOutages: 1, UnplannedOutages: 1,
+		AvailabilityPercent: proto.Float64(90),
+		UpMs:                90 * second,
+		PlannedDownMs:       second,
+		UnplannedDownMs:     9 * second,
+		PlannedOutages:      1,
+		UnplannedOutages:    1,
 	}
 	b := r.GetBudget()
-	if !proto.Equal(r.GetTotals(), want) || r.GetMttfMs() != 90*second || r.GetMttrMs() != 9*second || b.GetAllowedMs() != second || b.GetLeftMs() != -9*second {
+	if !proto.Equal(r.GetTotals(), want) ||
+		r.GetMttfMs() != 90*second ||
+		r.GetMttrMs() != 9*second ||
+		b.GetAllowedMs() != second ||
+		b.GetLeftMs() != -9*second {
 		t.Errorf("got %v", r)
 	}
 }
@@ -338,11 +407,16 @@ func TestFlappingStaysBoundedAndCovers400Days(t *testing.T) {
 	l.want(l.since(l.now-100*second).GetTotals(), 50*second, 50*second, 0)
 	widened := l.since(l.now - 1000*second)
 	if widened.GetSinceUnixMs() > l.now-2000*second || widened.GetTotals().GetUnplannedOutages() != 1000 {
-		t.Errorf("a period that splits a day's total starts at %d with %v", widened.GetSinceUnixMs()-l.now, widened.GetTotals())
+		t.Errorf("a period that splits a day's total starts at %d with %v",
+			widened.GetSinceUnixMs()-l.now, widened.GetTotals())
 	}
 
 	g := l.group()
-	l.apply(&pb.Command{Op: &pb.Command_DeleteGroup{DeleteGroup: &pb.DeleteGroup{Group: "g", IfEpoch: g.GetEpoch(), IfLastRenew: g.GetLastRenew()}}})
+	l.apply(&pb.Command{
+		Op: &pb.Command_DeleteGroup{
+			DeleteGroup: &pb.DeleteGroup{Group: "g", IfEpoch: g.GetEpoch(), IfLastRenew: g.GetLastRenew()},
+		},
+	})
 	if spans, cursor := l.m.Availability("g"); len(spans) > 0 || cursor != nil {
 		t.Errorf("a deleted group has %d spans and cursor %v", len(spans), cursor)
 	}
@@ -360,9 +434,18 @@ func TestTimeAfterABackupIsUnknownInANewCluster(t *testing.T) {
 		}
 		var backup bytes.Buffer
 		_, err = s.WriteTo(&backup)
-		header := &pb.ArchiveHeader{ClusterId: s.ClusterID, Index: s.Index, Term: s.Term, Revision: s.Revision, StateBytes: uint64(s.Size)}
+		header := &pb.ArchiveHeader{
+			ClusterId:  s.ClusterID,
+			Index:      s.Index,
+			Term:       s.Term,
+			Revision:   s.Revision,
+			StateBytes: uint64(s.Size),
+		}
 		path := filepath.Join(t.TempDir(), "state.db")
-		_, _, seedErr := fsm.WriteSeed(path, &backup, header, fsm.Seed{First: &pb.InitCluster{ClusterId: "new", FeatureLevel: 2}, Index: 1000})
+		_, _, seedErr := fsm.WriteSeed(path, &backup, header, fsm.Seed{
+			First: &pb.InitCluster{ClusterId: "new", FeatureLevel: 2},
+			Index: 1000,
+		})
 		if err := errors.Join(err, s.Close(), seedErr); err != nil {
 			t.Fatal(err)
 		}
@@ -412,8 +495,15 @@ func TestBadRequests(t *testing.T) {
 func TestOnlyALocalReadWorksWithoutAQuorum(t *testing.T) {
 	l := newTimeline(t, 2)
 	noQuorum := errors.New("no quorum")
-	s := Server{State: l.m, Read: func(context.Context) error { return noQuorum }, Now: func() time.Time { return time.UnixMilli(l.now) }}
-	for level, want := range map[pb.ReadLevel]error{pb.ReadLevel_READ_LEVEL_UNSPECIFIED: noQuorum, pb.ReadLevel_READ_LEVEL_LOCAL: nil} {
+	s := Server{
+		State: l.m,
+		Read:  func(context.Context) error { return noQuorum },
+		Now:   func() time.Time { return time.UnixMilli(l.now) },
+	}
+	for level, want := range map[pb.ReadLevel]error{
+		pb.ReadLevel_READ_LEVEL_UNSPECIFIED: noQuorum,
+		pb.ReadLevel_READ_LEVEL_LOCAL:       nil,
+	} {
 		_, err := s.GetAvailability(t.Context(), &pb.GetAvailabilityRequest{Group: "g", Level: level})
 		if !errors.Is(err, want) {
 			t.Errorf("%v: got %v, want %v", level, err, want)
@@ -423,9 +513,13 @@ func TestOnlyALocalReadWorksWithoutAQuorum(t *testing.T) {
 
 func TestAValidLeaseIsNotReportedAsExpired(t *testing.T) {
 	l := newTimeline(t, 2)
-	r := ExpiryReporter{State: l.m, Expired: func(*pb.Group) bool { return false }, Propose: func(_ context.Context, cmd *pb.Command) (*pb.Result, error) {
-		t.Errorf("proposed %v", cmd)
-		return l.apply(cmd), nil
-	}}
+	r := ExpiryReporter{
+		State:   l.m,
+		Expired: func(*pb.Group) bool { return false },
+		Propose: func(_ context.Context, cmd *pb.Command) (*pb.Result, error) {
+			t.Errorf("proposed %v", cmd)
+			return l.apply(cmd), nil
+		},
+	}
 	r.check(t.Context(), nil)
 }

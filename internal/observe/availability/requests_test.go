@@ -46,7 +46,15 @@ func TestRequests(t *testing.T) {
 	l.now += 20 * day
 	want(begin, begin+60*second, 111)
 	l.release("node stopping", 0)
-	l.apply(&pb.Command{Op: &pb.Command_DeleteGroup{DeleteGroup: &pb.DeleteGroup{Group: "g", IfEpoch: l.group().GetEpoch(), IfLastRenew: l.group().GetLastRenew()}}})
+	l.apply(&pb.Command{
+		Op: &pb.Command_DeleteGroup{
+			DeleteGroup: &pb.DeleteGroup{
+				Group:       "g",
+				IfEpoch:     l.group().GetEpoch(),
+				IfLastRenew: l.group().GetLastRenew(),
+			},
+		},
+	})
 	if left := l.m.Requests("g"); len(left) > 0 {
 		t.Errorf("a deleted group left %v", left)
 	}
@@ -64,7 +72,11 @@ func TestFailingPrimaryIsDowntime(t *testing.T) {
 	const failing = pb.OutageCause_OUTAGE_CAUSE_REQUESTS_FAILING
 	l := newTimeline(t, 3)
 	report := func(cause pb.OutageCause, agoMs uint64) {
-		l.apply(&pb.Command{Op: &pb.Command_ReportService{ReportService: &pb.ReportService{Group: "g", Epoch: l.group().GetEpoch(), Cause: cause, AgoMs: agoMs}}})
+		l.apply(&pb.Command{
+			Op: &pb.Command_ReportService{
+				ReportService: &pb.ReportService{Group: "g", Epoch: l.group().GetEpoch(), Cause: cause, AgoMs: agoMs},
+			},
+		})
 		l.serve(20 * second)
 	}
 	report(failing, 3*second)
@@ -76,7 +88,10 @@ func TestFailingPrimaryIsDowntime(t *testing.T) {
 	l.want(r.GetTotals(), 27*second, 44*second, 0)
 	spans, _ := l.m.Availability("g")
 	inHistory := OutagesOf(l.m.History("g", 0), spans)[2]
-	if len(r.GetOutages()) != 2 || !proto.Equal(inHistory, r.GetOutages()[0]) || inHistory.GetCause() != failing || inHistory.GetPlanned() {
+	if len(r.GetOutages()) != 2 ||
+		!proto.Equal(inHistory, r.GetOutages()[0]) ||
+		inHistory.GetCause() != failing ||
+		inHistory.GetPlanned() {
 		t.Errorf("history has %v, availability %v", inHistory, r.GetOutages())
 	}
 }

@@ -20,7 +20,11 @@ type fakeGroup struct {
 }
 
 func newFakeGroup() *fakeGroup {
-	f := &fakeGroup{group: &pb.Group{Name: "g", Phase: pb.GroupPhase_GROUP_PHASE_VACANT}, current: true, now: time.Unix(1, 0)}
+	f := &fakeGroup{
+		group:   &pb.Group{Name: "g", Phase: pb.GroupPhase_GROUP_PHASE_VACANT},
+		current: true,
+		now:     time.Unix(1, 0),
+	}
 	f.Outages = NewOutages(f, func(*pb.Group) bool { return f.expired }, func() bool { return f.current })
 	return f
 }
@@ -53,8 +57,14 @@ func (f *fakeGroup) move(kind pb.TransitionKind, reason string, quarterMs uint64
 	f.group.Epoch++
 	f.group.Phase, f.expired = pb.GroupPhase_GROUP_PHASE_SERVING, false
 	f.history = append(f.history, &pb.Transition{
-		Number: f.group.GetTransitions(), Kind: kind, Reason: reason, Outcome: pb.TransitionOutcome_TRANSITION_OUTCOME_SERVING,
-		DetectMs: quarterMs, GrantMs: quarterMs, PromoteMs: quarterMs, ServeMs: quarterMs,
+		Number:    f.group.GetTransitions(),
+		Kind:      kind,
+		Reason:    reason,
+		Outcome:   pb.TransitionOutcome_TRANSITION_OUTCOME_SERVING,
+		DetectMs:  quarterMs,
+		GrantMs:   quarterMs,
+		PromoteMs: quarterMs,
+		ServeMs:   quarterMs,
 	})
 }
 

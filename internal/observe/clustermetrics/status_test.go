@@ -24,8 +24,10 @@ func TestStatus(t *testing.T) {
 					asked++
 				}
 				return &pb.StatusResponse{
-					AppliedIndex: 100, Quorum: &pb.Quorum{Voters: 5, Reachable: 4, CanLose: 1}, Problems: []string{"a", "b"},
-					Standbys: []*pb.Standbys{{Group: "chat", Eligible: 2}},
+					AppliedIndex: 100,
+					Quorum:       &pb.Quorum{Voters: 5, Reachable: 4, CanLose: 1},
+					Problems:     []string{"a", "b"},
+					Standbys:     []*pb.Standbys{{Group: "chat", Eligible: 2}},
 					Members: []*pb.Member{
 						{NodeId: "n1", Reachable: true},
 						{NodeId: "ahead", Reachable: true, AppliedIndex: 101},
@@ -36,7 +38,10 @@ func TestStatus(t *testing.T) {
 			},
 		}
 		metrictest.Expect(t, metrictest.Scrape(t, s), map[string]float64{
-			`hastate_voters`: 5, `hastate_voters_reachable`: 4, `hastate_failure_tolerance`: 1, `hastate_status_problems`: 2,
+			`hastate_voters`:                                5,
+			`hastate_voters_reachable`:                      4,
+			`hastate_failure_tolerance`:                     1,
+			`hastate_status_problems`:                       2,
 			`hastate_node_info{node_id="n1"}`:               1,
 			`hastate_group_eligible_standbys{group="chat"}`: 2,
 			`hastate_peer_reachable{peer="n1"}`:             metrictest.Absent,

@@ -13,7 +13,11 @@ func TestTimeline_DrillsArePlannedUnlessTheyFail(t *testing.T) {
 	views := newTimeline(&pb.HistoryResponse{Transitions: []*pb.Transition{
 		{Kind: failover, Reason: "lease expired"},
 		{Kind: failover, Reason: "drill: isolate-node; lease expired"},
-		{Kind: failover, Reason: "drill: isolate-node; lease expired", Outcome: pb.TransitionOutcome_TRANSITION_OUTCOME_FAILED},
+		{
+			Kind:    failover,
+			Reason:  "drill: isolate-node; lease expired",
+			Outcome: pb.TransitionOutcome_TRANSITION_OUTCOME_FAILED,
+		},
 	}})
 	for i, want := range []string{warning, planned, bad} {
 		if views[i].Level != want {

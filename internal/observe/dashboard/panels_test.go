@@ -35,15 +35,24 @@ func shows(t *testing.T, name string, data any, texts ...string) {
 func TestStatusPanel(t *testing.T) {
 	const ready, serving = pb.InstanceState_INSTANCE_STATE_READY, pb.GroupPhase_GROUP_PHASE_SERVING
 	for want, change := range map[string]func(*pb.StatusResponse){
-		"All is well|n2 primary ready n1 eligible standby Switch over|lag at least 3 entries": func(*pb.StatusResponse) {},
-		"Serving, with 1 problem|&lt;b&gt;disk":                                               func(st *pb.StatusResponse) { st.Problems = []string{"<b>disk"} },
+		"All is well|n2 primary ready n1 eligible standby Switch over|lag at least 3 entries": func(
+			*pb.StatusResponse,
+		) {
+		},
+		"Serving, with 1 problem|&lt;b&gt;disk": func(st *pb.StatusResponse) {
+			st.Problems = []string{"<b>disk"}
+		},
 		"Group chat has no serving primary|n1 eligible standby ready n2 former primary": func(st *pb.StatusResponse) {
 			st.Primaries[0].NodeId = ""
 		},
-		"All is well|draining|2 requests left": func(st *pb.StatusResponse) { st.Drains = []*pb.Drain{{Group: "chat", NodeId: "n2", Requests: 2}} },
-		"No leader|wait for the election":      func(st *pb.StatusResponse) { st.LeaderId = "" },
+		"All is well|draining|2 requests left": func(st *pb.StatusResponse) {
+			st.Drains = []*pb.Drain{{Group: "chat", NodeId: "n2", Requests: 2}}
+		},
+		"No leader|wait for the election": func(st *pb.StatusResponse) { st.LeaderId = "" },
 		"n1 ineligible standby|it lags": func(st *pb.StatusResponse) {
-			st.Standbys = []*pb.Standbys{{Group: "chat", Ineligible: []*pb.IneligibleStandby{{NodeId: "n1", Reason: "it lags"}}}}
+			st.Standbys = []*pb.Standbys{
+				{Group: "chat", Ineligible: []*pb.IneligibleStandby{{NodeId: "n1", Reason: "it lags"}}},
+			}
 		},
 		"n1 standby Switch over": func(st *pb.StatusResponse) { st.Standbys = nil }, // from a 0.1.0 node
 	} {
@@ -53,8 +62,11 @@ func TestStatusPanel(t *testing.T) {
 			Replicas:  []*pb.ReplicaLag{{NodeId: "n1", Known: true, Entries: 3}},
 			Groups:    []*pb.Group{{Name: "chat", Holder: "n2", Phase: serving}},
 			Primaries: []*pb.Primary{{Group: "chat", NodeId: "n2", Phase: serving}},
-			Instances: []*pb.Instance{{Group: "chat", NodeId: "n1", State: ready}, {Group: "chat", NodeId: "n2", State: ready}},
-			Standbys:  []*pb.Standbys{{Group: "chat", EligibleNodes: []string{"n1"}}},
+			Instances: []*pb.Instance{
+				{Group: "chat", NodeId: "n1", State: ready},
+				{Group: "chat", NodeId: "n2", State: ready},
+			},
+			Standbys: []*pb.Standbys{{Group: "chat", EligibleNodes: []string{"n1"}}},
 		}
 		change(st)
 		shows(t, "status", newStatusView(st), strings.Split(want, "|")...)
@@ -67,16 +79,28 @@ func TestStatusPanel_CollapsesWhatIsHealthy(t *testing.T) {
 		id := fmt.Sprint("n", i)
 		load := &pb.GroupLoad{Group: "chat", Balanced: true, Server: &pb.ServerLoad{InPool: i != 7}}
 		st.Members = append(st.Members, &pb.Member{NodeId: id, Address: id + ":7001", Reachable: true})
-		st.Instances = append(st.Instances, &pb.Instance{NodeId: id, Group: "chat", State: pb.InstanceState_INSTANCE_STATE_READY})
+		st.Instances = append(st.Instances, &pb.Instance{
+			NodeId: id,
+			Group:  "chat",
+			State:  pb.InstanceState_INSTANCE_STATE_READY,
+		})
 		st.Gates = append(st.Gates, &pb.GateStatus{NodeId: id, Traffic: &pb.GateTraffic{Groups: []*pb.GroupLoad{load}}})
 		st.AppGates = append(st.AppGates, &pb.AppGateStatus{Name: id})
 	}
-	shows(t, "status", newStatusView(st), "n7 n7 standby 0 0 - Healthy servers: 19", "Application gates without errors: 20")
+	shows(t, "status", newStatusView(st), "n7 n7 standby 0 0 - Healthy servers: 19",
+		"Application gates without errors: 20")
 }
 
 func TestTimelinePanel(t *testing.T) {
 	views := newTimeline(&pb.HistoryResponse{Transitions: []*pb.Transition{
-		{Kind: pb.TransitionKind_TRANSITION_KIND_FAILOVER, Outcome: pb.TransitionOutcome_TRANSITION_OUTCOME_FAILED, DetectMs: 1500, PromoteMs: 500, Reason: "a", Detail: "b"},
+		{
+			Kind:      pb.TransitionKind_TRANSITION_KIND_FAILOVER,
+			Outcome:   pb.TransitionOutcome_TRANSITION_OUTCOME_FAILED,
+			DetectMs:  1500,
+			PromoteMs: 500,
+			Reason:    "a",
+			Detail:    "b",
+		},
 		{GrantMs: 200},
 	}})
 	shows(t, "timeline", views, "failover, failed", "2.0 s a; b detect 1.5 s grant 0 ms promote 500 ms")
@@ -102,20 +126,34 @@ func TestAvailabilityDay(t *testing.T) {
 	}{
 		{&pb.AvailabilityTotals{UnknownMs: 9}, unknown, 0, "no record"},
 		{&pb.AvailabilityTotals{UpMs: 5, UnknownMs: 5, AvailabilityPercent: proto.Float64(100)}, good, 50, "100%"},
-		{&pb.AvailabilityTotals{UpMs: 1, PlannedDownMs: 1, UnknownMs: 98, AvailabilityPercent: proto.Float64(50)}, planned, minBar, "50%"},
-		{&pb.AvailabilityTotals{UpMs: 1e8, UnplannedDownMs: 1, AvailabilityPercent: proto.Float64(99.999999)}, warning, 100, "99.999%"},
+		{
+			&pb.AvailabilityTotals{UpMs: 1, PlannedDownMs: 1, UnknownMs: 98, AvailabilityPercent: proto.Float64(50)},
+			planned,
+			minBar,
+			"50%",
+		},
+		{
+			&pb.AvailabilityTotals{UpMs: 1e8, UnplannedDownMs: 1, AvailabilityPercent: proto.Float64(99.999999)},
+			warning,
+			100,
+			"99.999%",
+		},
 	} {
 		v := newDayView(&pb.AvailabilityDay{Totals: c.totals})
 		if v.Level != c.level || v.Height != c.height {
 			t.Errorf("%v: %s, height %d", c.totals, v.Level, v.Height)
 		}
-		shows(t, "availability", availabilityView{&pb.GetAvailabilityResponse{Totals: c.totals}, []dayView{v}}, "Jan 1: "+c.percent)
+		shows(t, "availability", availabilityView{&pb.GetAvailabilityResponse{Totals: c.totals}, []dayView{v}},
+			"Jan 1: "+c.percent)
 	}
 }
 
 func TestCertificateExpiry(t *testing.T) {
 	for left, level := range map[time.Duration]string{30 * day: good, 3 * day: warning, -day: bad} {
-		v := newCertificateView("", &x509.Certificate{NotBefore: time.Now().Add(-90 * day), NotAfter: time.Now().Add(left)})
+		v := newCertificateView("", &x509.Certificate{
+			NotBefore: time.Now().Add(-90 * day),
+			NotAfter:  time.Now().Add(left),
+		})
 		if v.Level != level {
 			t.Errorf("%v left: %s", left, v.Level)
 		}
@@ -123,10 +161,17 @@ func TestCertificateExpiry(t *testing.T) {
 }
 
 func TestStatus_NotWellWhenStaleOrFailing(t *testing.T) {
-	gate := &pb.GateStatus{NodeId: "n1", Url: "https://gpu1:8080", Traffic: &pb.GateTraffic{FirstTokenMs: 250, Requests: &pb.RequestCounts{Served: 7, Failed: 2}}}
+	gate := &pb.GateStatus{
+		NodeId:  "n1",
+		Url:     "https://gpu1:8080",
+		Traffic: &pb.GateTraffic{FirstTokenMs: 250, Requests: &pb.RequestCounts{Served: 7, Failed: 2}},
+	}
 	for want, st := range map[string]*pb.StatusResponse{
 		"Stale data": {LeaderId: "n1", LeaderContactMs: 6000},
-		"https://gpu1:8080|7 served|2 failed at a gate|first token 250 ms": {LeaderId: "n1", Gates: []*pb.GateStatus{gate, {NodeId: "n2"}}},
+		"https://gpu1:8080|7 served|2 failed at a gate|first token 250 ms": {
+			LeaderId: "n1",
+			Gates:    []*pb.GateStatus{gate, {NodeId: "n2"}},
+		},
 	} {
 		var html strings.Builder
 		err := templates.ExecuteTemplate(&html, "status", newStatusView(st))
@@ -139,21 +184,59 @@ func TestStatus_NotWellWhenStaleOrFailing(t *testing.T) {
 }
 
 func TestStatusPanel_Fleet(t *testing.T) {
-	st := &pb.StatusResponse{LeaderId: "a", Groups: []*pb.Group{{Name: "chat", Holder: "a-gpu0", Phase: pb.GroupPhase_GROUP_PHASE_SERVING}}}
-	for i, host := range []string{"b", "a"} {
-		load := &pb.GroupLoad{Group: "chat", Balanced: true, Queued: 1, Server: &pb.ServerLoad{Running: 4, Waiting: 2, Requests: uint64(1 + 2*i), InPool: true}}
-		st.Members = append(st.Members, &pb.Member{NodeId: host, Address: host + ":1", Reachable: true}, &pb.Member{NodeId: host + "-gpu0", Address: host + ":2", Reachable: true})
-		st.Instances = append(st.Instances, &pb.Instance{NodeId: host + "-gpu0", Group: "chat", State: pb.InstanceState_INSTANCE_STATE_READY})
-		st.Gates = append(st.Gates, &pb.GateStatus{NodeId: host + "-gpu0", Traffic: &pb.GateTraffic{Groups: []*pb.GroupLoad{load}}})
+	st := &pb.StatusResponse{
+		LeaderId: "a",
+		Groups:   []*pb.Group{{Name: "chat", Holder: "a-gpu0", Phase: pb.GroupPhase_GROUP_PHASE_SERVING}},
 	}
-	shows(t, "status", newStatusView(st), "2 of 2 serving, 2 waiting at gates", "a gpu0 serving 4 2 75% primary b gpu0 serving 4 2 25% Switch over", "b 2 of 2 nodes up")
+	for i, host := range []string{"b", "a"} {
+		load := &pb.GroupLoad{
+			Group:    "chat",
+			Balanced: true,
+			Queued:   1,
+			Server:   &pb.ServerLoad{Running: 4, Waiting: 2, Requests: uint64(1 + 2*i), InPool: true},
+		}
+		st.Members = append(st.Members, &pb.Member{
+			NodeId:    host,
+			Address:   host + ":1",
+			Reachable: true,
+		}, &pb.Member{NodeId: host + "-gpu0", Address: host + ":2", Reachable: true})
+		st.Instances = append(st.Instances, &pb.Instance{
+			NodeId: host + "-gpu0",
+			Group:  "chat",
+			State:  pb.InstanceState_INSTANCE_STATE_READY,
+		})
+		st.Gates = append(st.Gates, &pb.GateStatus{
+			NodeId:  host + "-gpu0",
+			Traffic: &pb.GateTraffic{Groups: []*pb.GroupLoad{load}},
+		})
+	}
+	shows(
+		t,
+		"status",
+		newStatusView(st),
+		"2 of 2 serving, 2 waiting at gates",
+		"a gpu0 serving 4 2 75% primary b gpu0 serving 4 2 25% Switch over",
+		"b 2 of 2 nodes up",
+	)
 }
 
 func TestStatus_SumsRequests(t *testing.T) {
 	traffic := &pb.GateTraffic{Requests: &pb.RequestCounts{Served: 7, Saved: 3, Failed: 2, ServerErrors: 1}}
 	st := &pb.StatusResponse{
-		Gates:    []*pb.GateStatus{{NodeId: "n1", Traffic: traffic}, {NodeId: "n2", Traffic: &pb.GateTraffic{}}, {NodeId: "n3"}},
+		Gates: []*pb.GateStatus{
+			{NodeId: "n1", Traffic: traffic},
+			{NodeId: "n2", Traffic: &pb.GateTraffic{}},
+			{NodeId: "n3"},
+		},
 		AppGates: []*pb.AppGateStatus{{Traffic: traffic}},
 	}
-	shows(t, "status", newStatusView(st), "last minute: 14 served (6 saved", "4 failed at a gate, 2 failed by", "n2 no requests", "n3 no data")
+	shows(
+		t,
+		"status",
+		newStatusView(st),
+		"last minute: 14 served (6 saved",
+		"4 failed at a gate, 2 failed by",
+		"n2 no requests",
+		"n3 no data",
+	)
 }

@@ -13,15 +13,20 @@ import (
 func TestPlots_SumTheGatesAndMarkChangesOfPrimary(t *testing.T) {
 	gate := func(served, failed, ms uint64) *pb.GateTraffic {
 		return &pb.GateTraffic{
-			Groups:  []*pb.GroupLoad{{Group: "chat", Queued: 2}},
-			ByGroup: map[string]*pb.GroupTraffic{"chat": {Requests: &pb.RequestCounts{Served: served, Failed: failed}, FirstTokenMs: ms}, "other": {Requests: &pb.RequestCounts{Served: 99}}},
+			Groups: []*pb.GroupLoad{{Group: "chat", Queued: 2}},
+			ByGroup: map[string]*pb.GroupTraffic{
+				"chat":  {Requests: &pb.RequestCounts{Served: served, Failed: failed}, FirstTokenMs: ms},
+				"other": {Requests: &pb.RequestCounts{Served: 99}},
+			},
 		}
 	}
 	var h history
 	now := time.Now()
 	add := func(ago time.Duration, epoch uint64, member, app *pb.GateTraffic) {
 		h.add(&pb.StatusResponse{
-			Groups: []*pb.Group{{Name: "chat", Epoch: epoch}}, Gates: []*pb.GateStatus{{Traffic: member}}, AppGates: []*pb.AppGateStatus{{Traffic: app}},
+			Groups:   []*pb.Group{{Name: "chat", Epoch: epoch}},
+			Gates:    []*pb.GateStatus{{Traffic: member}},
+			AppGates: []*pb.AppGateStatus{{Traffic: app}},
 		}, now.Add(-ago))
 	}
 	add(2*time.Hour, 7, gate(1000, 0, 1), nil)

@@ -47,11 +47,21 @@ func (*fakeNode) GetPrimary(context.Context, *pb.GetPrimaryRequest) (*pb.GetPrim
 }
 
 func (*fakeNode) Switchover(_ context.Context, req *pb.SwitchoverRequest) (*pb.SwitchoverResponse, error) {
-	return &pb.SwitchoverResponse{Transition: &pb.Transition{To: req.GetTo(), Outcome: pb.TransitionOutcome_TRANSITION_OUTCOME_FAILED, Detail: "out of memory"}}, nil
+	return &pb.SwitchoverResponse{
+		Transition: &pb.Transition{
+			To:      req.GetTo(),
+			Outcome: pb.TransitionOutcome_TRANSITION_OUTCOME_FAILED,
+			Detail:  "out of memory",
+		},
+	}, nil
 }
 
 func (n *fakeNode) report(id, cluster, leader string, members ...*fakeNode) {
-	st := &pb.StatusResponse{Header: &pb.ReplyHeader{NodeId: id, ClusterId: cluster}, LeaderId: leader, Groups: []*pb.Group{{Name: "<i>chat\u202e"}}}
+	st := &pb.StatusResponse{
+		Header:   &pb.ReplyHeader{NodeId: id, ClusterId: cluster},
+		LeaderId: leader,
+		Groups:   []*pb.Group{{Name: "<i>chat\u202e"}},
+	}
 	for i, m := range members {
 		st.Members = append(st.Members, &pb.Member{NodeId: fmt.Sprint("n", i+1), Address: m.address})
 	}
@@ -97,7 +107,12 @@ func serve(t *testing.T, n *fakeNode, role auth.Role) *Server {
 // send makes a request with the token. headers are pairs of a name and a value.
 func send(t *testing.T, s *Server, method, path, body string, headers ...string) (int, string) {
 	t.Helper()
-	req, err := http.NewRequestWithContext(t.Context(), method, "http://"+s.listener.Addr().String()+path, strings.NewReader(body))
+	req, err := http.NewRequestWithContext(
+		t.Context(),
+		method,
+		"http://"+s.listener.Addr().String()+path,
+		strings.NewReader(body),
+	)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -131,15 +146,21 @@ func TestGuards(t *testing.T) {
 		headers []string
 		want    int
 	}{
-		"own origin":     {[]string{"Origin", "http://" + s.listener.Addr().String()}, http.StatusOK},
-		"SSH tunnel":     {[]string{"Host", "localhost:9", "Origin", "http://localhost:9"}, http.StatusOK},
-		"IPv6":           {[]string{"Host", "[::1]:9"}, http.StatusOK},
-		"no token":       {[]string{"Authorization", ""}, http.StatusUnauthorized},
-		"another token":  {[]string{"Authorization", "Bearer " + serve(t, n, auth.NoRole).token}, http.StatusUnauthorized},
+		"own origin": {[]string{"Origin", "http://" + s.listener.Addr().String()}, http.StatusOK},
+		"SSH tunnel": {[]string{"Host", "localhost:9", "Origin", "http://localhost:9"}, http.StatusOK},
+		"IPv6":       {[]string{"Host", "[::1]:9"}, http.StatusOK},
+		"no token":   {[]string{"Authorization", ""}, http.StatusUnauthorized},
+		"another token": {
+			[]string{"Authorization", "Bearer " + serve(t, n, auth.NoRole).token},
+			http.StatusUnauthorized,
+		},
 		"another origin": {[]string{"Origin", "http://example.test"}, http.StatusForbidden},
 		"another port":   {[]string{"Origin", "http://127.0.0.1:9"}, http.StatusForbidden},
 		"opaque origin":  {[]string{"Origin", "null"}, http.StatusForbidden},
-		"another host":   {[]string{"Host", "localhost.example.test", "Origin", "http://localhost.example.test"}, http.StatusForbidden},
+		"another host": {
+			[]string{"Host", "localhost.example.test", "Origin", "http://localhost.example.test"},
+			http.StatusForbidden,
+		},
 	} {
 		before := n.pauses.Load()
 		read, _ := send(t, s, http.MethodGet, "/panels/certificates", "", c.headers...)
@@ -166,8 +187,17 @@ func TestRoutes(t *testing.T) {
 		{http.MethodGet, "/actions/pause?group=chat", "", http.StatusNotFound, ""},
 		{http.MethodPost, "/actions/delete?group=chat", "", http.StatusNotFound, ""},
 		{http.MethodPost, "/actions/pause", "", http.StatusBadRequest, "names no group"},
-		{http.MethodPost, "/actions/pause?group=chat", "reason=" + strings.Repeat("x", maxRequestBytes), http.StatusBadRequest, "too large"},
-		{http.MethodPost, "/actions/switchover?group=chat&to=n2", "", http.StatusBadGateway, "n2 did not take over: out of memory"},
+		{
+			http.MethodPost,
+			"/actions/pause?group=chat",
+			"reason=" + strings.Repeat("x", maxRequestBytes),
+			http.StatusBadRequest,
+			"too large",
+		},
+		{
+			http.MethodPost, "/actions/switchover?group=chat&to=n2", "", http.StatusBadGateway,
+			"n2 did not take over: out of memory",
+		},
 	} {
 		if code, text := send(t, s, c.method, c.path, c.body); code != c.code || !strings.Contains(text, c.text) {
 			t.Errorf("%s %s: %d %s", c.method, c.path, code, text)
@@ -180,8 +210,15 @@ func TestRoutes(t *testing.T) {
 
 func TestCheckAddress(t *testing.T) {
 	for address, ok := range map[string]bool{
-		"127.0.0.1:0": true, "localhost:80": true, "[::1]:80": true,
-		":80": false, "0.0.0.0:80": false, "[::]:80": false, "192.0.2.1:80": false, "example.test:80": false, "127.0.0.1": false,
+		"127.0.0.1:0":     true,
+		"localhost:80":    true,
+		"[::1]:80":        true,
+		":80":             false,
+		"0.0.0.0:80":      false,
+		"[::]:80":         false,
+		"192.0.2.1:80":    false,
+		"example.test:80": false,
+		"127.0.0.1":       false,
 	} {
 		if err := CheckAddress(address); (err == nil) != ok {
 			t.Errorf("%s: %v", address, err)

@@ -57,19 +57,40 @@ func TestRefusal(t *testing.T) {
 		{fault: switchover, change: func(s *status) { s.Quorum.CanLose = 0 }},
 		{fault: isolate, change: func(s *status) { s.Quorum.CanLose = 0 }, want: "the quorum cannot lose a node"},
 		{fault: switchover, change: func(s *status) { s.Groups[1].Holder = "n1" }},
-		{fault: isolate, change: func(s *status) { s.Groups[1].Holder = "n1" }, want: "also the primary of group other"},
+		{
+			fault:  isolate,
+			change: func(s *status) { s.Groups[1].Holder = "n1" },
+			want:   "also the primary of group other",
+		},
 		{fault: isolate, change: func(s *status) { s.Groups[0].Paused = true }, want: "paused or held"},
 		{fault: isolate, change: func(s *status) { s.Groups[0].Held = true }, want: "paused or held"},
-		{fault: isolate, change: func(s *status) { s.Drains = []*pb.Drain{{Group: "g"}} }, want: "a switchover is in progress"},
-		{fault: isolate, change: func(s *status) { s.Standbys[0].Eligible = 0 }, want: "no standby is eligible to take over; n3: down"},
-		{fault: isolate, change: func(s *status) { s.Instances[0].Tags = &pb.InstanceTags{NoFailover: true} }, want: "would not be an eligible standby"},
+		{
+			fault:  isolate,
+			change: func(s *status) { s.Drains = []*pb.Drain{{Group: "g"}} },
+			want:   "a switchover is in progress",
+		},
+		{
+			fault:  isolate,
+			change: func(s *status) { s.Standbys[0].Eligible = 0 },
+			want:   "no standby is eligible to take over; n3: down",
+		},
+		{
+			fault:  isolate,
+			change: func(s *status) { s.Instances[0].Tags = &pb.InstanceTags{NoFailover: true} },
+			want:   "would not be an eligible standby",
+		},
 		{fault: isolate, rollout: pb.RolloutPhase_ROLLOUT_PHASE_ROLLING_BACK, want: "a rollout is in progress"},
 	} {
 		st := &status{
-			Groups:    []*pb.Group{{Name: "g", Holder: "n1", Phase: pb.GroupPhase_GROUP_PHASE_SERVING}, {Name: "other", Holder: "n2"}},
+			Groups: []*pb.Group{
+				{Name: "g", Holder: "n1", Phase: pb.GroupPhase_GROUP_PHASE_SERVING},
+				{Name: "other", Holder: "n2"},
+			},
 			Instances: []*pb.Instance{{Group: "g", NodeId: "n1", State: pb.InstanceState_INSTANCE_STATE_READY}},
-			Standbys:  []*pb.Standbys{{Group: "g", Eligible: 1, Ineligible: []*pb.IneligibleStandby{{NodeId: "n3", Reason: "down"}}}},
-			Quorum:    &pb.Quorum{Voters: 3, Reachable: 3, CanLose: 1},
+			Standbys: []*pb.Standbys{
+				{Group: "g", Eligible: 1, Ineligible: []*pb.IneligibleStandby{{NodeId: "n3", Reason: "down"}}},
+			},
+			Quorum: &pb.Quorum{Voters: 3, Reachable: 3, CanLose: 1},
 		}
 		if c.change != nil {
 			c.change(st)

@@ -55,14 +55,26 @@ func newPrimaryNode(t *testing.T) *primaryNode {
 	apply(&pb.Command{Op: &pb.Command_Serving{Serving: &pb.Serving{Group: "g", Holder: "n1", Epoch: n.epoch}}})
 
 	// The interceptor answers for the standby, so nothing is dialed.
-	standby, err := grpc.NewClient("unix:"+t.TempDir()+"/none", grpc.WithTransportCredentials(insecure.NewCredentials()),
-		grpc.WithUnaryInterceptor(func(_ context.Context, _ string, _, reply any, _ *grpc.ClientConn, _ grpc.UnaryInvoker, _ ...grpc.CallOption) error {
-			if n.standbyDown {
-				return errors.New("connection refused")
-			}
-			reply.(*pb.GetGroupResponse).Group = &pb.Group{Name: "g"}
-			return nil
-		}))
+	standby, err := grpc.NewClient(
+		"unix:"+t.TempDir()+"/none",
+		grpc.WithTransportCredentials(insecure.NewCredentials()),
+		grpc.WithUnaryInterceptor(
+			func(
+				_ context.Context,
+				_ string,
+				_, reply any,
+				_ *grpc.ClientConn,
+				_ grpc.UnaryInvoker,
+				_ ...grpc.CallOption,
+			) error {
+				if n.standbyDown {
+					return errors.New("connection refused")
+				}
+				reply.(*pb.GetGroupResponse).Group = &pb.Group{Name: "g"}
+				return nil
+			},
+		),
+	)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -90,7 +102,12 @@ func wantError(t *testing.T, err error, text string) {
 func TestStartDrill_RecordsOnlyWhatWasConfirmed(t *testing.T) {
 	n := newPrimaryNode(t)
 	start := func(ifEpoch uint64, dryRun bool) error {
-		_, err := n.StartDrill(t.Context(), &pb.StartDrillRequest{Group: "g", Fault: pb.DrillFault_DRILL_FAULT_SWITCHOVER, IfEpoch: ifEpoch, DryRun: dryRun})
+		_, err := n.StartDrill(t.Context(), &pb.StartDrillRequest{
+			Group:   "g",
+			Fault:   pb.DrillFault_DRILL_FAULT_SWITCHOVER,
+			IfEpoch: ifEpoch,
+			DryRun:  dryRun,
+		})
 		return err
 	}
 	if err := start(0, true); err != nil {

@@ -14,8 +14,8 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// TestFailover_FrozenServer: a lease is renewed until its node is sure that the model server does not answer, and then runs out, since
-// that does not obey either. Clients had nobody all the time.
+// TestFailover_FrozenServer: a lease is renewed until its node is sure that the model server does
+// not answer, and then runs out, since that does not obey either. Clients had nobody all the time.
 func TestFailover_FrozenServer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cl := newCluster(t, "n1", "n2")
@@ -37,8 +37,8 @@ func TestFailover_FrozenServer(t *testing.T) {
 	})
 }
 
-// TestFailover_FrozenWhileReady: a server that counts its lease may have counted to the end before its node is sure that it does not
-// answer. The history says what is known.
+// TestFailover_FrozenWhileReady: a server that counts its lease may have counted to the end before
+// its node is sure that it does not answer. The history says what is known.
 func TestFailover_FrozenWhileReady(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cl := newCluster(t)

@@ -11,8 +11,8 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// TestExpiredLease_BacksOff: while no standby can replace a lost primary, the leader asks about once
-// a second, and a standby that becomes ready takes over.
+// TestExpiredLease_BacksOff: while no standby can replace a lost primary, the leader asks about
+// once a second, and a standby that becomes ready takes over.
 func TestExpiredLease_BacksOff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cl := newCluster(t, "n1", "n2")

@@ -20,8 +20,8 @@ func (willing) CancelDrain(context.Context, string, *pb.CancelDrainRequest) (*pb
 	return &pb.CancelDrainResponse{Serves: true}, nil
 }
 
-// A holder that did not answer in time may drain on after its switchover has ended. When that drain is cancelled it serves: were it
-// lost later, the history must not count from the drain on.
+// A holder that did not answer in time may drain on after its switchover has ended. When that drain
+// is cancelled it serves: were it lost later, the history must not count from the drain on.
 func TestCancelledDrainIsForgotten(t *testing.T) {
 	g := &pb.Group{Name: "g", Epoch: 9, Holder: "n1", Phase: pb.GroupPhase_GROUP_PHASE_SERVING}
 	s := willing{still{t: t, group: g}}

@@ -75,7 +75,9 @@ func (a answering) Canvass(context.Context, string, *pb.CanvassRequest) (*pb.Can
 func TestCanvass_Ago(t *testing.T) {
 	now := clock.Instant(time.Hour)
 	c := &Coordinator{calls: make(chan struct{}, 1), cfg: Config{
-		Clock: fixed(now), Peers: answering{answer: &pb.CanvassResponse{Present: true, RunningMs: 60_000, AilingMs: 1000}}, Profile: election.Lan,
+		Clock:   fixed(now),
+		Peers:   answering{answer: &pb.CanvassResponse{Present: true, RunningMs: 60_000, AilingMs: 1000}},
+		Profile: election.Lan,
 	}}
 	got, _ := c.canvassOne(t.Context(), "g", "n2", probe{})
 	if got.RunsSince != now.Add(-time.Minute) || got.AilingSince != now.Add(-time.Second) {

@@ -144,8 +144,15 @@ func (cl *cluster) start(name string, server *holdertest.Server) {
 	cl.tb.Helper()
 	requests := newStream()
 	cfg := holder.Config{
-		NodeID: name, Group: "g", Instance: server, Requests: requests, Profile: slow(), State: cl.log, Proposer: cl.log.Node(name),
-		BareAfter: 10 * time.Millisecond, Clock: wait.Clock(),
+		NodeID:    name,
+		Group:     "g",
+		Instance:  server,
+		Requests:  requests,
+		Profile:   slow(),
+		State:     cl.log,
+		Proposer:  cl.log.Node(name),
+		BareAfter: 10 * time.Millisecond,
+		Clock:     wait.Clock(),
 	}
 	if cl.edit != nil {
 		cl.edit(&cfg)
@@ -191,8 +198,16 @@ func background(tb testing.TB, run func(context.Context) error) func() {
 func (cl *cluster) lead(term uint64) {
 	cl.tb.Helper()
 	c, err := coordinate.New(coordinate.Config{
-		NodeID: "leader", Term: term, Nominations: &cl.nominations, State: cl.log, StoredAt: cl.log.StoredAt, Proposer: cl.log.Node("leader"),
-		Peers: peers{cl}, Profile: slow(), LoggedBy: cl.loggedBy, Clock: wait.Clock(),
+		NodeID:      "leader",
+		Term:        term,
+		Nominations: &cl.nominations,
+		State:       cl.log,
+		StoredAt:    cl.log.StoredAt,
+		Proposer:    cl.log.Node("leader"),
+		Peers:       peers{cl},
+		Profile:     slow(),
+		LoggedBy:    cl.loggedBy,
+		Clock:       wait.Clock(),
 	})
 	if err != nil {
 		cl.tb.Fatal(err)
@@ -286,7 +301,11 @@ func (p peers) Fence(ctx context.Context, name string, req *pb.FenceRequest) (*p
 	return h.Fence(ctx, req), nil
 }
 
-func (p peers) CancelDrain(ctx context.Context, name string, req *pb.CancelDrainRequest) (*pb.CancelDrainResponse, error) {
+func (p peers) CancelDrain(
+	ctx context.Context,
+	name string,
+	req *pb.CancelDrainRequest,
+) (*pb.CancelDrainResponse, error) {
 	h, err := p.node(ctx, name)
 	if err != nil {
 		return nil, err

@@ -32,7 +32,8 @@ func (q quiet) Changed() <-chan struct{} {
 	return nil
 }
 
-// With a thousand groups there is a renewal at any time: the leader must not go through all of them for each.
+// With a thousand groups there is a renewal at any time: the leader must not go through all of them
+// for each.
 func TestRun_NotAtRenewals(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
@@ -49,7 +50,8 @@ func TestRun_NotAtRenewals(t *testing.T) {
 	}
 }
 
-// A group without an instance is left alone until it has one: a thousand of them would keep the leader busy.
+// A group without an instance is left alone until it has one: a thousand of them would keep the
+// leader busy.
 func TestElected_NoInstance(t *testing.T) {
 	now := &clock.Fake{}
 	now.Advance(time.Hour)

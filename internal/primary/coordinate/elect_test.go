@@ -31,14 +31,17 @@ func TestFirstPrimaryAndFailovers(t *testing.T) {
 	cl.server("n1").Die()
 	cl.serves("n2")
 	tr := cl.newest()
-	if tr.GetKind() != pb.TransitionKind_TRANSITION_KIND_FAILOVER || tr.GetFrom() != "n1" || tr.GetDetectedBy() != "n1" {
+	if tr.GetKind() != pb.TransitionKind_TRANSITION_KIND_FAILOVER ||
+		tr.GetFrom() != "n1" ||
+		tr.GetDetectedBy() != "n1" {
 		t.Fatalf("transition %v", tr)
 	}
 	// The host is lost without a word: its lease runs out.
 	lost, _ := cl.log.Group("g")
 	cl.isolate("n2", true)
 	g := cl.serves("n3")
-	if tr := cl.newest(); tr.GetReason() != "lease expired: node n2 does not respond" || tr.GetDetectMs() < uint64(slow().Lease.Milliseconds()) {
+	if tr := cl.newest(); tr.GetReason() != "lease expired: node n2 does not respond" ||
+		tr.GetDetectMs() < uint64(slow().Lease.Milliseconds()) {
 		t.Fatalf("transition %v", tr)
 	}
 	if cl.log.StoredAt(g.GetEpoch()) <= cl.log.StoredAt(lost.GetLastRenew()).Add(slow().Lease) {
@@ -57,7 +60,8 @@ func TestPromotionFailureTriesTheNext(t *testing.T) {
 	}
 }
 
-// TestFirstPrimary_LoadsLong: a group whose model takes longer to load than a leader waits for a candidate gets its first primary.
+// TestFirstPrimary_LoadsLong: a group whose model takes longer to load than a leader waits for a
+// candidate gets its first primary.
 func TestFirstPrimary_LoadsLong(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cl := newCluster(t, "n1", "n2")
@@ -78,7 +82,8 @@ func TestFirstPrimary_LoadsLong(t *testing.T) {
 	})
 }
 
-// TestHeldWhileNobodyServes: promotions that fail count towards the hold. That must not leave the group to who was tried last.
+// TestHeldWhileNobodyServes: promotions that fail count towards the hold. That must not leave the
+// group to who was tried last.
 func TestHeldWhileNobodyServes(t *testing.T) {
 	t.Parallel()
 	cl := newCluster(t, "n1", "n2", "n3")
@@ -153,7 +158,9 @@ func TestPausedAndHeld(t *testing.T) {
 				return nil
 			})
 			// Only the last holder may have it back, and it does when it can.
-			cl.server("n1").Set(func(st *holder.Status) { *st = holder.Status{State: pb.InstanceState_INSTANCE_STATE_READY} })
+			cl.server("n1").Set(func(st *holder.Status) {
+				*st = holder.Status{State: pb.InstanceState_INSTANCE_STATE_READY}
+			})
 			cl.serves("n1")
 			for _, tr := range cl.log.History("g", 10) {
 				if tr.GetTo() == "n2" {
@@ -164,7 +171,8 @@ func TestPausedAndHeld(t *testing.T) {
 	}
 }
 
-// A hold is about failovers that repeat. Who stops the primary's node in good order has its group handed over.
+// A hold is about failovers that repeat. Who stops the primary's node in good order has its group
+// handed over.
 func TestHeldDuringAPlannedStop(t *testing.T) {
 	cl := newCluster(t, "n1", "n2")
 	cl.lead(1)
@@ -182,7 +190,8 @@ func TestHeldDuringAPlannedStop(t *testing.T) {
 	}
 }
 
-// Nobody takes over from a node that stops when the group is paused, also if that comes after a candidate was asked.
+// Nobody takes over from a node that stops when the group is paused, also if that comes after a
+// candidate was asked.
 func TestPausedDuringAPlannedStop(t *testing.T) {
 	cl := newCluster(t, "n1", "n2")
 	cl.lead(1)

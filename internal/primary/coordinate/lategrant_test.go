@@ -17,7 +17,8 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// pausedWithoutPrimary is a group whose primary n1 was lost, with standbys that may not take over by themselves.
+// pausedWithoutPrimary is a group whose primary n1 was lost, with standbys that may not take over
+// by themselves.
 func pausedWithoutPrimary(t *testing.T, standbys ...string) (*cluster, *pb.Group) {
 	t.Helper()
 	cl := newCluster(t, append([]string{"n1"}, standbys...)...)
@@ -54,12 +55,18 @@ func TestFailoverOfAVacantGroupIsPatient(t *testing.T) {
 
 const lateNomination = 7
 
-// late commits what was on its way to the log since before: a node had consented to that under the nomination lateNomination.
+// late commits what was on its way to the log since before: a node had consented to that under the
+// nomination lateNomination.
 func (cl *cluster) late(node string, seen *pb.Group, cmd *pb.Command) {
 	cl.tb.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
-	r := cl.nodes[node].h.Nominate(ctx, &pb.NominateRequest{Group: "g", Nomination: lateNomination, Epoch: seen.GetEpoch(), TtlMs: 2000})
+	r := cl.nodes[node].h.Nominate(ctx, &pb.NominateRequest{
+		Group:      "g",
+		Nomination: lateNomination,
+		Epoch:      seen.GetEpoch(),
+		TtlMs:      2000,
+	})
 	if !r.GetConsent() {
 		cl.tb.Errorf("%s does not consent: %v", node, r)
 	}
@@ -72,8 +79,13 @@ func (cl *cluster) late(node string, seen *pb.Group, cmd *pb.Command) {
 func (cl *cluster) grantedLate(seen *pb.Group) {
 	grant := sync.OnceFunc(func() {
 		cl.late("n2", seen, &pb.Command{Op: &pb.Command_Grant{Grant: &pb.Grant{
-			Group: "g", Holder: "n2", TtlMs: 2000, IfEpoch: seen.GetEpoch(), IfLastRenew: seen.GetLastRenew(), Nomination: lateNomination,
-			Kind: pb.TransitionKind_TRANSITION_KIND_FORCED,
+			Group:       "g",
+			Holder:      "n2",
+			TtlMs:       2000,
+			IfEpoch:     seen.GetEpoch(),
+			IfLastRenew: seen.GetLastRenew(),
+			Nomination:  lateNomination,
+			Kind:        pb.TransitionKind_TRANSITION_KIND_FORCED,
 		}}})
 	})
 	cl.mu.Lock()
@@ -84,8 +96,8 @@ func (cl *cluster) grantedLate(seen *pb.Group) {
 	}
 }
 
-// An operator who sees no primary may be as fast as a grant that is on its way to the log. What he wants is done then: the new primary
-// stays, and he need not wait for its lease to end.
+// An operator who sees no primary may be as fast as a grant that is on its way to the log. What he
+// wants is done then: the new primary stays, and he need not wait for its lease to end.
 func TestFailoverOfAVacantGroupThatIsGranted(t *testing.T) {
 	cl, seen := pausedWithoutPrimary(t, "n2")
 	cl.grantedLate(seen)
@@ -120,7 +132,8 @@ func TestFailoverOfAVacantGroupThatIsGrantedBetweenAttempts(t *testing.T) {
 		cl.mu.Lock()
 		grant := cl.onNominate
 		cl.onNominate = func(node string, req *pb.NominateRequest) error {
-			time.AfterFunc(time.Millisecond, func() { _ = grant(node, req) }) // fake time passes only in the retry pause
+			// Fake time passes only in the retry pause.
+			time.AfterFunc(time.Millisecond, func() { _ = grant(node, req) })
 			return errors.New("not now")
 		}
 		cl.mu.Unlock()
@@ -141,8 +154,8 @@ func TestFailoverOfAVacantGroupThatIsGrantedToAnother(t *testing.T) {
 	cl.serves("n2")
 }
 
-// A switchover that was ended by force may have put its handover on the way before. It is found in the log when the old epoch is revoked:
-// what was wanted is done.
+// A switchover that was ended by force may have put its handover on the way before. It is found in
+// the log when the old epoch is revoked: what was wanted is done.
 func TestForcedFailoverAfterALateHandover(t *testing.T) {
 	cl := newCluster(t, "n1", "n2")
 	cl.lead(1)

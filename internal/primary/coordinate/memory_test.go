@@ -12,8 +12,8 @@ import (
 	"github.com/hastate/hastate/rollout"
 )
 
-// A host that is busy with a load misses a canvass: its instance is on its way still. One that was ready and is silent is not
-// taken for ready, and who is silent for long is lost.
+// A host that is busy with a load misses a canvass: its instance is on its way still. One that was
+// ready and is silent is not taken for ready, and who is silent for long is lost.
 func TestMemory_Complete(t *testing.T) {
 	const down, ready = pb.InstanceState_INSTANCE_STATE_DOWN, pb.InstanceState_INSTANCE_STATE_READY
 	begin := clock.Instant(time.Hour)
@@ -32,7 +32,8 @@ func TestMemory_Complete(t *testing.T) {
 	}
 }
 
-// A server that ends beside a node that goes on has died; with a host, or a node, that is started anew it has not, however soon that is back.
+// A server that ends beside a node that goes on has died; with a host, or a node, that is started
+// anew it has not, however soon that is back.
 func TestMemory_Died(t *testing.T) {
 	const (
 		silent = pb.InstanceState(-1)
@@ -49,7 +50,11 @@ func TestMemory_Died(t *testing.T) {
 	}{
 		{name: "its server ends", looks: []pb.InstanceState{ready, down}, died: true},
 		{name: "and stays down", looks: []pb.InstanceState{ready, down, down, down, down}, died: true},
-		{name: "the node is busy meanwhile", looks: []pb.InstanceState{ready, silent, silent, silent, down}, died: true},
+		{
+			name:  "the node is busy meanwhile",
+			looks: []pb.InstanceState{ready, silent, silent, silent, down},
+			died:  true,
+		},
 		{name: "the node stops", stopping: true, looks: []pb.InstanceState{ready, down}},
 		{name: "the node is started anew", looks: []pb.InstanceState{ready, anew, down, down}},
 		{name: "and has just begun to look", looks: []pb.InstanceState{ready, anew, fresh, down}},
@@ -77,9 +82,12 @@ func TestMemory_Died(t *testing.T) {
 	}
 }
 
-// A switchover takes long, and nobody looks meanwhile. One that was not done says something about its standby on the way back only.
+// A switchover takes long, and nobody looks meanwhile. One that was not done says something about
+// its standby on the way back only.
 func TestMemory_Stepped(t *testing.T) {
-	forth, back := &pb.Rollout{Phase: pb.RolloutPhase_ROLLOUT_PHASE_RUNNING}, &pb.Rollout{Phase: pb.RolloutPhase_ROLLOUT_PHASE_ROLLING_BACK}
+	forth, back := &pb.Rollout{
+		Phase: pb.RolloutPhase_ROLLOUT_PHASE_RUNNING,
+	}, &pb.Rollout{Phase: pb.RolloutPhase_ROLLOUT_PHASE_ROLLING_BACK}
 	m, later := newMemory(0), clock.Instant(time.Hour)
 	m.stepped(forth, rollout.Decision{Step: rollout.Take, Node: "n2"}, nil, later)
 	if m.served != 0 || m.last != "n2" {

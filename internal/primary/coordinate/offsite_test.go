@@ -53,7 +53,11 @@ func TestCanvass_AsksOffSiteOnlyIfItCouldWin(t *testing.T) {
 	} {
 		s := &twoSites{main: tc.main}
 		c := &Coordinator{calls: make(chan struct{}, 2), cfg: Config{
-			State: s, Peers: s, Profile: election.Lan, Clock: &clock.Fake{}, OffSite: func() eligibility.OffSite { return eligibility.OffSite{"r1": "b"} },
+			State:   s,
+			Peers:   s,
+			Profile: election.Lan,
+			Clock:   &clock.Fake{},
+			OffSite: func() eligibility.OffSite { return eligibility.OffSite{"r1": "b"} },
 		}}
 		g := &pb.Group{Policy: &pb.GroupPolicy{OffSiteFailover: tc.allowed}}
 		ranked, _ := c.rank(g, c.canvassFor(t.Context(), g, tc.choice), tc.choice)

@@ -26,7 +26,9 @@ func TestSwitchover(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if tr.GetTo() != "n3" || tr.GetKind() != pb.TransitionKind_TRANSITION_KIND_SWITCHOVER || tr.GetReason() != "operator: new kernel" {
+	if tr.GetTo() != "n3" ||
+		tr.GetKind() != pb.TransitionKind_TRANSITION_KIND_SWITCHOVER ||
+		tr.GetReason() != "operator: new kernel" {
 		t.Fatalf("transition %v", tr)
 	}
 	cl.serves("n3")
@@ -97,14 +99,17 @@ func TestSwitchoverRefused_TargetSilent(t *testing.T) {
 	}
 }
 
-// TestSwitchover_TargetProbed: a model server that froze a moment ago looks READY. Nothing is taken from the holder for it.
+// TestSwitchover_TargetProbed: a model server that froze a moment ago looks READY. Nothing is taken
+// from the holder for it.
 func TestSwitchover_TargetProbed(t *testing.T) {
 	cl := newCluster(t, "n1", "n2", "n3")
 	cl.lead(1)
 	before := cl.serves("n1")
 	cl.server("n2").FailProbe(errors.New("no answer"))
 	_, err := cl.c.Switchover(t.Context(), &pb.SwitchoverRequest{Group: "g", To: "n2"})
-	if !errors.Is(err, hastate.ErrPrecondition) || !strings.HasSuffix(err.Error(), "nothing was changed: n2: its model server failed a fresh health check: no answer") {
+	if !errors.Is(err, hastate.ErrPrecondition) ||
+		!strings.HasSuffix(err.Error(),
+			"nothing was changed: n2: its model server failed a fresh health check: no answer") {
 		t.Errorf("to n2: %v", err)
 	}
 	if g := cl.serves("n1"); g.GetEpoch() != before.GetEpoch() {
@@ -121,7 +126,9 @@ func TestSwitchoverGoesBackIfTheTargetFails(t *testing.T) {
 	cl.serves("n1")
 	cl.server("n2").On(func(context.Context) error { return errors.New("out of memory") }, nil, nil)
 	_, err := cl.c.Switchover(context.Background(), &pb.SwitchoverRequest{Group: "g", To: "n2"})
-	if !errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), "n1 is primary") || !strings.Contains(err.Error(), "out of memory") {
+	if !errors.Is(err, hastate.ErrPrecondition) ||
+		!strings.Contains(err.Error(), "n1 is primary") ||
+		!strings.Contains(err.Error(), "out of memory") {
 		t.Fatalf("error %v", err)
 	}
 	cl.serves("n1")
@@ -210,7 +217,8 @@ func TestSwitchoverWithAnUnreachableHolder(t *testing.T) {
 	}
 	cl.mu.Unlock()
 	_, err := cl.c.Switchover(context.Background(), &pb.SwitchoverRequest{Group: "g", To: "n2"})
-	if !errors.Is(err, hastate.ErrOutcomeUnknown) || !strings.Contains(err.Error(), "nothing was changed as far as is known") {
+	if !errors.Is(err, hastate.ErrOutcomeUnknown) ||
+		!strings.Contains(err.Error(), "nothing was changed as far as is known") {
 		t.Fatalf("error %v", err)
 	}
 	if g := cl.serves("n1"); g.GetEpoch() != before.GetEpoch() {
@@ -328,7 +336,10 @@ func TestFailover(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if tr.GetTo() != "n3" || tr.GetKind() != pb.TransitionKind_TRANSITION_KIND_FORCED || tr.GetReason() != "operator: it lies" || tr.GetDetectedBy() != "operator" {
+	if tr.GetTo() != "n3" ||
+		tr.GetKind() != pb.TransitionKind_TRANSITION_KIND_FORCED ||
+		tr.GetReason() != "operator: it lies" ||
+		tr.GetDetectedBy() != "operator" {
 		t.Fatalf("transition %v", tr)
 	}
 	cl.serves("n3")

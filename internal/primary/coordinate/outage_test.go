@@ -8,7 +8,8 @@ import (
 	"time"
 )
 
-// All nodes were off for an hour: none of them has measured that, and the history must not look as if nothing had been.
+// All nodes were off for an hour: none of them has measured that, and the history must not look as
+// if nothing had been.
 func TestFailoverAfterAnOutage(t *testing.T) {
 	t.Parallel()
 	began := time.Now().Add(-time.Hour)
@@ -16,7 +17,10 @@ func TestFailoverAfterAnOutage(t *testing.T) {
 		loggedBy func(uint64) time.Time
 		want     string
 	}{
-		"an hour":                       {func(uint64) time.Time { return began }, "; the lease had not been renewed since " + began.UTC().Format(time.RFC3339)},
+		"an hour": {
+			func(uint64) time.Time { return began },
+			"; the lease had not been renewed since " + began.UTC().Format(time.RFC3339),
+		},
 		"a moment":                      {func(uint64) time.Time { return time.Now() }, ""},
 		"renewed while the node ran":    {func(uint64) time.Time { return time.Time{} }, ""},
 		"nothing is known":              {nil, ""},

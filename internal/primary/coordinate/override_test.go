@@ -17,8 +17,8 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// drains begins a switchover from n1, which has a request that does not end, and returns when n1 drains. The answer of the
-// switchover comes through the channel.
+// drains begins a switchover from n1, which has a request that does not end, and returns when n1
+// drains. The answer of the switchover comes through the channel.
 func (cl *cluster) drains(to string) <-chan error {
 	cl.tb.Helper()
 	cl.log.Change("g", func(g *pb.Group) { g.Policy = &pb.GroupPolicy{DrainMs: uint32(time.Hour.Milliseconds())} })
@@ -66,7 +66,11 @@ func TestSwitchoverCancelled(t *testing.T) {
 			t.Errorf("cancelled once more: %v", err)
 		}
 		done := cl.nodes["n1"].h.Cancelled()
-		if len(done) != 1 || done[0].GetFrom() != "n1" || done[0].GetTo() != "n2" || done[0].GetEpoch() != before.GetEpoch() || done[0].GetReason() != "operator: kernel" {
+		if len(done) != 1 ||
+			done[0].GetFrom() != "n1" ||
+			done[0].GetTo() != "n2" ||
+			done[0].GetEpoch() != before.GetEpoch() ||
+			done[0].GetReason() != "operator: kernel" {
 			t.Errorf("remembered is %v", done)
 		}
 		// It can be moved as if nothing had been.
@@ -173,7 +177,8 @@ func TestForcedFailoverEndsASwitchover(t *testing.T) {
 	cl.serves("n3")
 }
 
-// The server of a primary may end while it drains. The group has its next primary then, and its history says why.
+// The server of a primary may end while it drains. The group has its next primary then, and its
+// history says why.
 func TestSwitchoverServerEnds(t *testing.T) {
 	cl := newCluster(t, "n1", "n2")
 	cl.lead(1)
@@ -185,12 +190,14 @@ func TestSwitchoverServerEnds(t *testing.T) {
 	}
 	cl.serves("n2")
 	tr := cl.newest()
-	if !strings.HasPrefix(tr.GetReason(), "operator: kernel; n1 did not finish its requests: the instance's process is gone") {
+	if !strings.HasPrefix(tr.GetReason(),
+		"operator: kernel; n1 did not finish its requests: the instance's process is gone") {
 		t.Errorf("reason %q", tr.GetReason())
 	}
 }
 
-// The leader may change while a primary drains. Who leads next did not begin the switchover, and it still is one.
+// The leader may change while a primary drains. Who leads next did not begin the switchover, and it
+// still is one.
 func TestSwitchoverOverLeaders(t *testing.T) {
 	cl := newCluster(t, "n1", "n2")
 	cl.lead(1)
@@ -208,7 +215,8 @@ func TestSwitchoverOverLeaders(t *testing.T) {
 	}
 }
 
-// An operator's failover is not undone by the next leader, if the one that was asked is lost before it could grant the group.
+// An operator's failover is not undone by the next leader, if the one that was asked is lost before
+// it could grant the group.
 func TestFailoverOverLeaders(t *testing.T) {
 	for _, paused := range []bool{false, true} {
 		t.Run(fmt.Sprintf("paused %t", paused), func(t *testing.T) {
@@ -217,7 +225,11 @@ func TestFailoverOverLeaders(t *testing.T) {
 			g := cl.serves("n1")
 			cl.log.Change("g", func(g *pb.Group) { g.Paused = paused })
 			cl.stop()
-			cl.log.Commit(&pb.Command{Op: &pb.Command_Revoke{Revoke: &pb.Revoke{Group: "g", IfEpoch: g.GetEpoch(), Reason: "operator: failover"}}})
+			cl.log.Commit(&pb.Command{
+				Op: &pb.Command_Revoke{
+					Revoke: &pb.Revoke{Group: "g", IfEpoch: g.GetEpoch(), Reason: "operator: failover"},
+				},
+			})
 			wait.Until(t, patience, func() error {
 				if g, _ := cl.log.Group("g"); g.GetPhase() != vacant {
 					return errors.New("n1 has it still")
@@ -232,8 +244,8 @@ func TestFailoverOverLeaders(t *testing.T) {
 	}
 }
 
-// drainEndsLate lets the request of n1 end as soon as the coordinator looks who could take over, and has it wait until the group has
-// moved: the switchover is faster than who wants to end it.
+// drainEndsLate lets the request of n1 end as soon as the coordinator looks who could take over,
+// and has it wait until the group has moved: the switchover is faster than who wants to end it.
 func (cl *cluster) drainEndsLate(before *pb.Group) {
 	cl.mu.Lock()
 	defer cl.mu.Unlock()
@@ -249,8 +261,8 @@ func (cl *cluster) drainEndsLate(before *pb.Group) {
 	}
 }
 
-// The drain may end just when an operator has lost patience: the group has moved then, and must not be moved on, or back. If it is not
-// where he wants it, it is moved all the same.
+// The drain may end just when an operator has lost patience: the group has moved then, and must not
+// be moved on, or back. If it is not where he wants it, it is moved all the same.
 func TestForcedFailoverAfterTheDrain(t *testing.T) {
 	for _, tc := range []struct {
 		name string
@@ -385,8 +397,8 @@ func TestSwitchoverOfARolloutCancelled(t *testing.T) {
 	cl.serves("n1")
 }
 
-// A standby that looks ready may not be able to take over, such as a model server that cannot be told to end its work. The primary
-// is not taken away then, and a switchover goes on.
+// A standby that looks ready may not be able to take over, such as a model server that cannot be
+// told to end its work. The primary is not taken away then, and a switchover goes on.
 func TestFailoverToNobodyWilling(t *testing.T) {
 	cl := newCluster(t, "n1", "n2", "n3")
 	cl.lead(1)
@@ -396,7 +408,9 @@ func TestFailoverToNobodyWilling(t *testing.T) {
 	cl.onNominate = func(string, *pb.NominateRequest) error { return errors.New("it cannot") }
 	cl.mu.Unlock()
 	_, err := cl.c.Failover(t.Context(), &pb.FailoverRequest{Group: "g", Force: true})
-	if !errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), "nothing was changed") || !strings.Contains(err.Error(), "it cannot") {
+	if !errors.Is(err, hastate.ErrPrecondition) ||
+		!strings.Contains(err.Error(), "nothing was changed") ||
+		!strings.Contains(err.Error(), "it cannot") {
 		t.Errorf("%v", err)
 	}
 	if cl.nodes["n1"].h.Draining() == nil {

@@ -15,15 +15,18 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// A standby that has to load its model first is all that is found when the lease of a host that froze runs out, or while a hot one is out
-// of reach for a moment. The group waits for that load only until somebody is there who can serve at once.
+// A standby that has to load its model first is all that is found when the lease of a host that
+// froze runs out, or while a hot one is out of reach for a moment. The group waits for that load
+// only until somebody is there who can serve at once.
 func TestElect_ReadyBeforeTheColdOne(t *testing.T) {
 	t.Parallel()
 	for _, back := range []string{"n1", "n2"} { // the former primary, a hot standby
 		t.Run(back, func(t *testing.T) {
 			t.Parallel()
 			cl := newCluster(t, "n1", "n2", "n3")
-			cl.log.Change("g", func(g *pb.Group) { g.Policy = &pb.GroupPolicy{PromoteTimeoutMs: uint32(time.Hour.Milliseconds())} })
+			cl.log.Change("g", func(g *pb.Group) {
+				g.Policy = &pb.GroupPolicy{PromoteTimeoutMs: uint32(time.Hour.Milliseconds())}
+			})
 			loads := make(chan struct{})
 			begun := sync.OnceFunc(func() { close(loads) })
 			cl.server("n3").OnLoad(func(ctx context.Context) error {
@@ -52,7 +55,8 @@ func TestElect_ReadyBeforeTheColdOne(t *testing.T) {
 	}
 }
 
-// A hot standby whose promotion has failed does not keep the group from the cold one, time and again.
+// A hot standby whose promotion has failed does not keep the group from the cold one, time and
+// again.
 func TestElect_TheColdOneAfterAFailure(t *testing.T) {
 	t.Parallel()
 	cl := newCluster(t, "n1", "n2")

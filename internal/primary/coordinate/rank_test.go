@@ -77,13 +77,14 @@ func TestMovedAwayFrom(t *testing.T) {
 	}
 }
 
-// A server that has failed and is back at once does not get its group again while another can have it. One whose node was stopped, or had no
-// majority in time, does.
+// A server that has failed and is back at once does not get its group again while another can have
+// it. One whose node was stopped, or had no majority in time, does.
 func TestRank_WhoHasFailed(t *testing.T) {
 	const vacant, serving = pb.GroupPhase_GROUP_PHASE_VACANT, pb.GroupPhase_GROUP_PHASE_SERVING
 	coordinator := &Coordinator{cfg: Config{State: ranked{still{t: t}}}}
 	candidates := []election.Candidate{
-		{NodeID: "n1", State: pb.InstanceState_INSTANCE_STATE_READY}, {NodeID: "n2", State: pb.InstanceState_INSTANCE_STATE_READY},
+		{NodeID: "n1", State: pb.InstanceState_INSTANCE_STATE_READY},
+		{NodeID: "n2", State: pb.InstanceState_INSTANCE_STATE_READY},
 	}
 	for _, c := range []struct {
 		phase  pb.GroupPhase
@@ -96,14 +97,19 @@ func TestRank_WhoHasFailed(t *testing.T) {
 		{vacant, election.ReasonNotRenewed, "n1"},
 		{serving, "", "n1"}, // its lease has run out
 	} {
-		got, _ := coordinator.rank(&pb.Group{Name: "g", Phase: c.phase, LastHolder: "n1", ReleaseReason: c.reason}, candidates, choice{})
+		got, _ := coordinator.rank(
+			&pb.Group{Name: "g", Phase: c.phase, LastHolder: "n1", ReleaseReason: c.reason},
+			candidates,
+			choice{},
+		)
 		if got[0].NodeID != c.want {
 			t.Errorf("%v, %q: %s, want %s", c.phase, c.reason, got[0].NodeID, c.want)
 		}
 	}
 }
 
-// Whom a group was to be taken from comes after the others, but nobody waits for a model to be loaded while it can serve.
+// Whom a group was to be taken from comes after the others, but nobody waits for a model to be
+// loaded while it can serve.
 func TestRank_Last(t *testing.T) {
 	const ready, warm = pb.InstanceState_INSTANCE_STATE_READY, pb.InstanceState_INSTANCE_STATE_WARM
 	coordinator := &Coordinator{cfg: Config{State: ranked{still{t: t}}}}

@@ -40,8 +40,9 @@ func (a asleep) Canvass(_ context.Context, node string, _ *pb.CanvassRequest) (*
 	return &pb.CanvassResponse{Present: true, State: pb.InstanceState_INSTANCE_STATE_LIVE}, nil
 }
 
-// A primary that sleeps is not replaced while something else decides about the group, nor soon after another was, whoever
-// led then. While it may serve, which can be for days, the others are not asked: a failover would wait for one that is down.
+// A primary that sleeps is not replaced while something else decides about the group, nor soon
+// after another was, whoever led then. While it may serve, which can be for days, the others are
+// not asked: a failover would wait for one that is down.
 func TestRelieve_Not(t *testing.T) {
 	const epoch = 9
 	moved := func(by string, kind pb.TransitionKind) []*pb.Transition {
@@ -56,10 +57,16 @@ func TestRelieve_Not(t *testing.T) {
 		ago  time.Duration
 		want bool
 	}{
-		"nothing else":                          {want: true},
-		"a rollout is active":                   {rollout: &pb.Rollout{Phase: pb.RolloutPhase_ROLLOUT_PHASE_RUNNING}},
-		"a rollout has ended":                   {rollout: &pb.Rollout{Phase: pb.RolloutPhase_ROLLOUT_PHASE_DONE}, want: true},
-		"another leader has replaced one":       {history: moved("n3", planned), ago: election.ReliefPause - time.Second},
+		"nothing else":        {want: true},
+		"a rollout is active": {rollout: &pb.Rollout{Phase: pb.RolloutPhase_ROLLOUT_PHASE_RUNNING}},
+		"a rollout has ended": {
+			rollout: &pb.Rollout{Phase: pb.RolloutPhase_ROLLOUT_PHASE_DONE},
+			want:    true,
+		},
+		"another leader has replaced one": {
+			history: moved("n3", planned),
+			ago:     election.ReliefPause - time.Second,
+		},
 		"another leader has replaced one, once": {history: moved("n3", planned), ago: election.ReliefPause, want: true},
 		"an operator has moved it":              {history: moved(byOperator, planned), want: true},
 		"an older node wrote of an operator":    {history: moved("", planned), want: true},
@@ -67,7 +74,12 @@ func TestRelieve_Not(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			g := &pb.Group{Name: "g", Epoch: epoch, Holder: "n1", Phase: pb.GroupPhase_GROUP_PHASE_SERVING}
-			s := asleep{still: still{t: t, group: g, rollout: c.rollout}, history: c.history, primary: new(atomic.Int32), others: new(atomic.Int32)}
+			s := asleep{
+				still:   still{t: t, group: g, rollout: c.rollout},
+				history: c.history,
+				primary: new(atomic.Int32),
+				others:  new(atomic.Int32),
+			}
 			now := &clock.Fake{}
 			now.Advance(time.Hour)
 			l, err := New(Config{

@@ -15,8 +15,8 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// A primary that is put to sleep gives way to a standby that is ready, in good order. One that another server would have to
-// be woken for stays.
+// A primary that is put to sleep gives way to a standby that is ready, in good order. One that
+// another server would have to be woken for stays.
 func TestSleepingPrimary(t *testing.T) {
 	t.Parallel()
 	const asleep = pb.InstanceState_INSTANCE_STATE_WARM
@@ -27,7 +27,9 @@ func TestSleepingPrimary(t *testing.T) {
 	cl.server("n1").Set(func(s *holder.Status) { s.State, s.Reason = asleep, "GET /is_sleeping: true" })
 	cl.serves("n3")
 	tr := cl.newest()
-	if tr.GetKind() != pb.TransitionKind_TRANSITION_KIND_SWITCHOVER || tr.GetReason() != "the primary is asleep: GET /is_sleeping: true" || tr.GetDetectedBy() != "leader" {
+	if tr.GetKind() != pb.TransitionKind_TRANSITION_KIND_SWITCHOVER ||
+		tr.GetReason() != "the primary is asleep: GET /is_sleeping: true" ||
+		tr.GetDetectedBy() != "leader" {
 		t.Errorf("history says %v", tr)
 	}
 	if !slices.ContainsFunc(cl.server("n1").Calls(), func(c string) bool { return strings.Contains(c, "DRAIN") }) {
@@ -35,7 +37,8 @@ func TestSleepingPrimary(t *testing.T) {
 	}
 }
 
-// A primary that has lost its model, and cannot load it any more, gives way to a standby that has one.
+// A primary that has lost its model, and cannot load it any more, gives way to a standby that has
+// one.
 func TestPrimaryWithoutAModel(t *testing.T) {
 	t.Parallel()
 	cl := newCluster(t, "n1", "n2")
@@ -45,7 +48,8 @@ func TestPrimaryWithoutAModel(t *testing.T) {
 	cl.server("n1").Set(set(pb.InstanceState_INSTANCE_STATE_LIVE))
 	cl.serves("n2")
 	tr := cl.newest()
-	if tr.GetKind() != pb.TransitionKind_TRANSITION_KIND_SWITCHOVER || tr.GetReason() != "the primary has no model: the model server cannot load its model: CUDA error: device lost" {
+	if tr.GetKind() != pb.TransitionKind_TRANSITION_KIND_SWITCHOVER ||
+		tr.GetReason() != "the primary has no model: the model server cannot load its model: CUDA error: device lost" {
 		t.Errorf("history says %v", tr)
 	}
 }

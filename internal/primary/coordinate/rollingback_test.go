@@ -14,7 +14,8 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// rollingBack is a group on its way back whose standbys have the previous version, and whose switchovers are not done.
+// rollingBack is a group on its way back whose standbys have the previous version, and whose
+// switchovers are not done.
 type rollingBack struct {
 	still
 	asked chan string
@@ -43,19 +44,38 @@ func (s *rollingBack) Propose(ctx context.Context, cmd *pb.Command) (*pb.Result,
 	}
 }
 
-// A standby that does not take over, although nothing was taken from the primary for it, does not keep the next from that. They take turns.
+// A standby that does not take over, although nothing was taken from the primary for it, does not
+// keep the next from that. They take turns.
 func TestRollOut_AnotherTakesOver(t *testing.T) {
 	older, newer := &pb.ModelRef{Digest: "sha256:1"}, &pb.ModelRef{Digest: "sha256:2"}
 	s := &rollingBack{asked: make(chan string), still: still{
-		t: t, group: &pb.Group{Name: "g", Epoch: 9, Holder: "n1", Phase: pb.GroupPhase_GROUP_PHASE_SERVING, DesiredModel: newer},
+		t: t,
+		group: &pb.Group{
+			Name:         "g",
+			Epoch:        9,
+			Holder:       "n1",
+			Phase:        pb.GroupPhase_GROUP_PHASE_SERVING,
+			DesiredModel: newer,
+		},
 		rollout: &pb.Rollout{
-			Group: "g", Phase: pb.RolloutPhase_ROLLOUT_PHASE_ROLLING_BACK, PhaseIndex: 1, StepIndex: 1, Target: newer, Previous: older,
-			Plan: &pb.RolloutPlan{StepMs: 60_000, WholeMs: 60_000},
+			Group:      "g",
+			Phase:      pb.RolloutPhase_ROLLOUT_PHASE_ROLLING_BACK,
+			PhaseIndex: 1,
+			StepIndex:  1,
+			Target:     newer,
+			Previous:   older,
+			Plan:       &pb.RolloutPlan{StepMs: 60_000, WholeMs: 60_000},
 		},
 	}}
 	c, err := New(Config{ // it does not run: each switchover is refused
-		NodeID: "n1", Term: 1, Nominations: new(atomic.Uint32), State: s, Proposer: s, Peers: s,
-		StoredAt: func(uint64) clock.Instant { return clock.Boot{}.Now().Add(-10 * time.Second) }, Profile: election.Lan,
+		NodeID:      "n1",
+		Term:        1,
+		Nominations: new(atomic.Uint32),
+		State:       s,
+		Proposer:    s,
+		Peers:       s,
+		StoredAt:    func(uint64) clock.Instant { return clock.Boot{}.Now().Add(-10 * time.Second) },
+		Profile:     election.Lan,
 	})
 	if err != nil {
 		t.Fatal(err)

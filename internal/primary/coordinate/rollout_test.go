@@ -12,8 +12,9 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// While a rollout is under way a standby that has the previous model takes over, and keeps
-// what it has; without one it is no candidate. So does one that has the target, when a way back was given up.
+// While a rollout is under way a standby that has the previous model takes over, and keeps what it
+// has; without one it is no candidate. So does one that has the target, when a way back was given
+// up.
 func TestRollout_EitherModelTakesOver(t *testing.T) {
 	older := &pb.ModelRef{Name: "m", Version: "1", Digest: "old"}
 	newer := &pb.ModelRef{Name: "m", Version: "2", Digest: "new"}

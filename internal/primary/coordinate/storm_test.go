@@ -26,8 +26,8 @@ var (
 	stormSeed = flag.Uint64("storm-seed", 0, "what TestStorm begins with; 0: something else each time")
 )
 
-// TestStorm gives random orders while everything breaks that may. There are never two leases at once, and when nothing is broken any
-// more the group is soon served, whatever was under way.
+// TestStorm gives random orders while everything breaks that may. There are never two leases at
+// once, and when nothing is broken any more the group is soon served, whatever was under way.
 func TestStorm(t *testing.T) {
 	first := *stormSeed
 	if first == 0 {
@@ -64,7 +64,14 @@ type storm struct {
 
 func newStorm(t *testing.T, seed uint64) *storm {
 	t.Helper()
-	s := &storm{t: t, r: rand.New(rand.NewPCG(seed, 0)), calm: make(chan struct{}), leases: map[string]holder.LeaseChange{}, cluster: newCluster(t)} //nolint:gosec // it is to be repeated
+	//nolint:gosec // it is to be repeated
+	s := &storm{
+		t:       t,
+		r:       rand.New(rand.NewPCG(seed, 0)),
+		calm:    make(chan struct{}),
+		leases:  map[string]holder.LeaseChange{},
+		cluster: newCluster(t),
+	}
 	s.edit = func(c *holder.Config) { c.OnLease = func(l holder.LeaseChange) { s.note(c.NodeID, l) } }
 	for _, n := range []string{"n1", "n2", "n3"} {
 		s.start(n, holdertest.NewServer())
@@ -81,7 +88,8 @@ func (s *storm) note(node string, l holder.LeaseChange) {
 	defer s.held.Unlock()
 	for other, o := range s.leases {
 		if !l.Ended && other != node && o.Until > l.From {
-			s.t.Errorf("%s holds epoch %d from %v on, and %s holds epoch %d until %v", node, l.Epoch, l.From, other, o.Epoch, o.Until)
+			s.t.Errorf("%s holds epoch %d from %v on, and %s holds epoch %d until %v",
+				node, l.Epoch, l.From, other, o.Epoch, o.Until)
 		}
 	}
 	if l.Ended {
@@ -104,7 +112,9 @@ func (s *storm) run(steps int) {
 	}()
 	for range steps {
 		n := []string{"n1", "n2", "n3"}[s.r.IntN(3)]
-		what := []func(string) string{s.order, s.order, s.breakServer, s.breakServer, s.breakNode, s.breakGroup}[s.r.IntN(6)](n)
+		what := []func(string) string{
+			s.order, s.order, s.breakServer, s.breakServer, s.breakNode, s.breakGroup,
+		}[s.r.IntN(6)](n)
 		s.said = append(s.said, time.Now().Format("05.000 ")+what)
 		wait.Holds(s.t, time.Duration(s.r.IntN(150))*time.Millisecond, func() error {
 			if s.t.Failed() {
@@ -152,7 +162,13 @@ func (s *storm) order(n string) string {
 			_ = c.CancelSwitchover(ctx, "g")
 		}
 	})
-	return []string{"switchover", "switchover", "switchover to " + n, fmt.Sprintf("failover, forced: %v", force), "cancel"}[op]
+	return []string{
+		"switchover",
+		"switchover",
+		"switchover to " + n,
+		fmt.Sprintf("failover, forced: %v", force),
+		"cancel",
+	}[op]
 }
 
 func (s *storm) mend(n string) {
@@ -228,7 +244,8 @@ func (s *storm) breakNode(n string) string {
 func (s *storm) breakGroup(string) string {
 	paused, drain := s.r.IntN(3) == 0, []time.Duration{0, time.Second, time.Hour}[s.r.IntN(3)]
 	s.log.Change("g", func(g *pb.Group) {
-		g.Paused, g.Policy = paused, &pb.GroupPolicy{DrainMs: uint32(clock.Millis(drain))} //nolint:gosec // an hour at most
+		//nolint:gosec // an hour at most
+		g.Paused, g.Policy = paused, &pb.GroupPolicy{DrainMs: uint32(clock.Millis(drain))}
 	})
 	return fmt.Sprintf("paused: %v, drain: %v", paused, drain)
 }

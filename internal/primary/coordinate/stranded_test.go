@@ -14,7 +14,10 @@ import (
 
 // One try that finds nobody strands no group, and one that finds somebody ends it.
 func TestStranded(t *testing.T) {
-	s := &reported{still: still{t: t, group: &pb.Group{Name: "g"}}, instances: []*pb.Instance{{NodeId: "n2"}, {NodeId: "n3"}}}
+	s := &reported{
+		still:     still{t: t, group: &pb.Group{Name: "g"}},
+		instances: []*pb.Instance{{NodeId: "n2"}, {NodeId: "n3"}},
+	}
 	c, err := New(Config{
 		NodeID: "n1", Term: 1, Nominations: new(atomic.Uint32), State: s, Proposer: s, Peers: s,
 		StoredAt: func(uint64) clock.Instant { return 0 }, Profile: election.Lan,

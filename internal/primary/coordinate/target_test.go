@@ -16,7 +16,8 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// TestFailover_TargetProbed: a model server that froze a moment ago looks READY. Nothing is taken from the holder for it.
+// TestFailover_TargetProbed: a model server that froze a moment ago looks READY. Nothing is taken
+// from the holder for it.
 func TestFailover_TargetProbed(t *testing.T) {
 	for _, force := range []bool{false, true} {
 		cl := newCluster(t, "n1", "n2", "n3")
@@ -24,8 +25,10 @@ func TestFailover_TargetProbed(t *testing.T) {
 		before := cl.serves("n1")
 		cl.server("n2").FailProbe(errors.New("no answer"))
 		_, err := cl.c.Failover(t.Context(), &pb.FailoverRequest{Group: "g", To: "n2", Force: force})
-		if !errors.Is(err, hastate.ErrPrecondition) || !strings.HasSuffix(err.Error(),
-			`n2 cannot take over group "g", nothing was changed (n3 is ready: name it with --to, or omit --to): n2: its model server failed a fresh health check: no answer`) {
+		if !errors.Is(err, hastate.ErrPrecondition) ||
+			!strings.HasSuffix(err.Error(),
+				`n2 cannot take over group "g", nothing was changed (n3 is ready: name it with --to, or omit --to): `+
+					`n2: its model server failed a fresh health check: no answer`) {
 			t.Errorf("to n2: %v", err)
 		}
 		if g := cl.serves("n1"); g.GetEpoch() != before.GetEpoch() || g.GetRevoked() {
@@ -41,7 +44,8 @@ func TestFailover_TargetProbed(t *testing.T) {
 	}
 }
 
-// TestFailover_TargetFailsLater: once the old primary has gone, that somebody serves counts for more than who.
+// TestFailover_TargetFailsLater: once the old primary has gone, that somebody serves counts for
+// more than who.
 func TestFailover_TargetFailsLater(t *testing.T) {
 	for name, c := range map[string]struct {
 		promote   func(context.Context) error
@@ -49,8 +53,15 @@ func TestFailover_TargetFailsLater(t *testing.T) {
 		why       string
 		tried     int
 	}{
-		"its promotion fails":         {promote: func(context.Context) error { return errors.New("out of memory") }, why: "out of memory", tried: 1},
-		"it does not consent anymore": {withdraws: true, why: "n2 could not take over: no response to the nomination: withdrawn"},
+		"its promotion fails": {
+			promote: func(context.Context) error { return errors.New("out of memory") },
+			why:     "out of memory",
+			tried:   1,
+		},
+		"it does not consent anymore": {
+			withdraws: true,
+			why:       "n2 could not take over: no response to the nomination: withdrawn",
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			cl := newCluster(t, "n1", "n2", "n3")
@@ -82,27 +93,33 @@ func TestFailover_TargetFailsLater(t *testing.T) {
 	}
 }
 
-// The only other server takes over and cannot serve: the group is not left without a primary that could.
+// The only other server takes over and cannot serve: the group is not left without a primary that
+// could.
 func TestFailover_NobodyElse(t *testing.T) {
 	cl := newCluster(t, "n1", "n2")
 	cl.lead(1)
 	cl.serves("n1")
 	cl.server("n2").On(func(context.Context) error { return errors.New("out of memory") }, nil, nil)
 	_, err := cl.c.Failover(t.Context(), &pb.FailoverRequest{Group: "g"})
-	if !errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), "no other instance could") || !strings.Contains(err.Error(), "n1 is primary") {
+	if !errors.Is(err, hastate.ErrPrecondition) ||
+		!strings.Contains(err.Error(), "no other instance could") ||
+		!strings.Contains(err.Error(), "n1 is primary") {
 		t.Errorf("it says %v", err)
 	}
 	cl.serves("n1")
 }
 
-// TestSwitchover_TargetDoesNoWork: an engine may hang behind a server that says it is READY. That is found out while the primary serves.
+// TestSwitchover_TargetDoesNoWork: an engine may hang behind a server that says it is READY. That
+// is found out while the primary serves.
 func TestSwitchover_TargetDoesNoWork(t *testing.T) {
 	cl := newCluster(t, "n1", "n2", "n3")
 	cl.lead(1)
 	before := cl.serves("n1")
 	cl.server("n2").OnCanary(func(context.Context) error { return errors.New("no token") })
 	_, err := cl.c.Switchover(t.Context(), &pb.SwitchoverRequest{Group: "g", To: "n2"})
-	if !errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), "nothing was changed: n2:") || !strings.HasSuffix(err.Error(), "a canary failed: no token") {
+	if !errors.Is(err, hastate.ErrPrecondition) ||
+		!strings.Contains(err.Error(), "nothing was changed: n2:") ||
+		!strings.HasSuffix(err.Error(), "a canary failed: no token") {
 		t.Errorf("to n2: %v", err)
 	}
 	if g := cl.serves("n1"); g.GetEpoch() != before.GetEpoch() {
@@ -113,8 +130,8 @@ func TestSwitchover_TargetDoesNoWork(t *testing.T) {
 	}
 }
 
-// TestFailover_CountsOnce: while the old primary is silenced nobody serves. The history has that once: its phases are no longer than the
-// failover took.
+// TestFailover_CountsOnce: while the old primary is silenced nobody serves. The history has that
+// once: its phases are no longer than the failover took.
 func TestFailover_CountsOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cl := newCluster(t, "n1", "n2")
@@ -138,11 +155,13 @@ func TestFailover_CountsOnce(t *testing.T) {
 	})
 }
 
-// TestSwitchover_PrimaryLostMeanwhile: a target may take long to show that it works. If the primary is lost meanwhile, another takes over
-// at once.
+// TestSwitchover_PrimaryLostMeanwhile: a target may take long to show that it works. If the primary
+// is lost meanwhile, another takes over at once.
 func TestSwitchover_PrimaryLostMeanwhile(t *testing.T) {
 	cl := newCluster(t, "n1", "n2", "n3")
-	cl.log.Change("g", func(g *pb.Group) { g.Policy = &pb.GroupPolicy{PromoteTimeoutMs: uint32(time.Hour.Milliseconds())} })
+	cl.log.Change("g", func(g *pb.Group) {
+		g.Policy = &pb.GroupPolicy{PromoteTimeoutMs: uint32(time.Hour.Milliseconds())}
+	})
 	cl.lead(1)
 	cl.serves("n1")
 	cl.server("n3").OnCanary(func(ctx context.Context) error {

@@ -13,7 +13,14 @@ import (
 func TestDemoteFailedGrants(t *testing.T) {
 	// The grants are newest first; a capital letter has served.
 	for grants, want := range map[string]string{
-		"": "abc", "a": "abc", "aa": "bca", "aaB": "bca", "aAaa": "abc", "bbaa": "cab", "ccbbaa": "abc", "aaccbbaa": "bca",
+		"":         "abc",
+		"a":        "abc",
+		"aa":       "bca",
+		"aaB":      "bca",
+		"aAaa":     "abc",
+		"bbaa":     "cab",
+		"ccbbaa":   "abc",
+		"aaccbbaa": "bca",
 	} {
 		var history []*pb.Transition
 		for _, to := range strings.Split(grants, "") {

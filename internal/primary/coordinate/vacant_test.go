@@ -11,7 +11,8 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// TestVacantSince: the time of an earlier vacancy is not that of the next, and is kept while it lasts.
+// TestVacantSince: the time of an earlier vacancy is not that of the next, and is kept while it
+// lasts.
 func TestVacantSince(t *testing.T) {
 	for _, c := range []struct {
 		phase pb.GroupPhase
@@ -31,10 +32,14 @@ func TestVacantSince(t *testing.T) {
 	}
 }
 
-// A group that is deleted and made anew is vacant since then, and what is under way is not forgotten.
+// A group that is deleted and made anew is vacant since then, and what is under way is not
+// forgotten.
 func TestForgetDeleted(t *testing.T) {
 	c := &Coordinator{groups: map[string]*standing{
-		"stays": {since: 100}, "deleted": {since: 100}, "ordered": {order: &order{}}, "attempted": {busy: make(chan struct{})},
+		"stays":     {since: 100},
+		"deleted":   {since: 100},
+		"ordered":   {order: &order{}},
+		"attempted": {busy: make(chan struct{})},
 	}}
 	c.forgetDeleted([]*pb.Group{{Name: "stays"}})
 	if got := slices.Sorted(maps.Keys(c.groups)); !slices.Equal(got, []string{"attempted", "ordered", "stays"}) {

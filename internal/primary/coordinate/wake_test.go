@@ -72,7 +72,8 @@ func (s *suspendable) expect(t *testing.T, when string, suspends, wakes int) {
 	}
 }
 
-// standbyCluster starts nodes a, b, ... in the given modes, without a leader. Cold servers begin stopped.
+// standbyCluster starts nodes a, b, ... in the given modes, without a leader. Cold servers begin
+// stopped.
 func standbyCluster(t *testing.T, modes ...instance.Standby) (*cluster, []*suspendable) {
 	t.Helper()
 	cl := newCluster(t)
@@ -136,7 +137,9 @@ func TestStandby_SleepsOnlyWhileAnotherServes(t *testing.T) {
 
 func TestStandby_FailoverOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		cl, s := standbyCluster(t, instance.StandbyHot, instance.StandbyCold, instance.StandbySleep, instance.StandbyHot)
+		cl, s := standbyCluster(
+			t, instance.StandbyHot, instance.StandbyCold, instance.StandbySleep, instance.StandbyHot,
+		)
 		cl.lead(1)
 		for i, name := range []string{"a", "d", "c", "b"} {
 			wait.Elapse(startTime + 5*time.Second)
@@ -238,7 +241,12 @@ func TestStandby_CanceledSwitchoverSuspendsItsTarget(t *testing.T) {
 func TestStandby_StaysAwakeDuringARollout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cl, s := standbyCluster(t, instance.StandbyHot, instance.StandbySleep)
-		cl.log.SetRollout(&pb.Rollout{Group: "g", Number: 1, Phase: pb.RolloutPhase_ROLLOUT_PHASE_RUNNING, Paused: true})
+		cl.log.SetRollout(&pb.Rollout{
+			Group:  "g",
+			Number: 1,
+			Phase:  pb.RolloutPhase_ROLLOUT_PHASE_RUNNING,
+			Paused: true,
+		})
 		cl.lead(1)
 		cl.serves("a")
 		wait.Elapse(10 * time.Second)
@@ -266,7 +274,9 @@ func TestStandby_WarmedIsPreferred(t *testing.T) {
 			t.Fatalf("the switchover gave %v, %v, want c", got, err)
 		}
 		warm("d", "b")
-		for _, state := range []pb.InstanceState{pb.InstanceState_INSTANCE_STATE_DOWN, pb.InstanceState_INSTANCE_STATE_READY} {
+		for _, state := range []pb.InstanceState{
+			pb.InstanceState_INSTANCE_STATE_DOWN, pb.InstanceState_INSTANCE_STATE_READY,
+		} {
 			cl.server("b").Set(set(state)) // a restart empties the cache
 			cl.sees("b", state)
 		}

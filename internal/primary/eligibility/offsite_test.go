@@ -33,7 +33,11 @@ func (s sites) Configuration() (conf raft.Configuration, index uint64) {
 
 func (s sites) Instances(string) (all []*pb.Instance) {
 	for id, zone := range s.zones {
-		all = append(all, &pb.Instance{NodeId: id, State: pb.InstanceState_INSTANCE_STATE_READY, Tags: &pb.InstanceTags{Zone: zone, Priority: int32(len(id))}})
+		all = append(all, &pb.Instance{
+			NodeId: id,
+			State:  pb.InstanceState_INSTANCE_STATE_READY,
+			Tags:   &pb.InstanceTags{Zone: zone, Priority: int32(len(id))},
+		})
 	}
 	return all
 }
@@ -47,12 +51,32 @@ func TestOffSite(t *testing.T) {
 	}{
 		"only another zone is excluded": {sites{2, two}, nil, "[n1 r1 r2]"},
 		"level 1":                       {sites{1, two}, nil, "[r33 n1 r1 r2]"},
-		"allowed":                       {sites{2, two}, &pb.Group{Policy: &pb.GroupPolicy{OffSiteFailover: true}}, "[n1 r1 r2 r33]"},
-		"preferred but not allowed":     {sites{2, two}, &pb.Group{Policy: &pb.GroupPolicy{PreferredZone: "b"}}, "[n1 r1 r2]"},
-		"preferred and allowed":         {sites{2, two}, &pb.Group{Policy: &pb.GroupPolicy{PreferredZone: "b", OffSiteFailover: true}}, "[r33 n1 r1 r2]"},
-		"the last primary":              {sites{2, two}, &pb.Group{Phase: pb.GroupPhase_GROUP_PHASE_VACANT, LastHolder: "r33"}, "[n1 r1 r2 r33]"},
-		"no instance at the main site":  {sites{2, map[string]string{"r1": "a", "r2": "b"}}, nil, "[r1 r2]"},
-		"a zone with a voter":           {sites{2, map[string]string{"n1": "a", "n2": "b", "r1": "b"}}, nil, "[n1 n2 r1]"},
+		"allowed": {
+			sites{2, two},
+			&pb.Group{Policy: &pb.GroupPolicy{OffSiteFailover: true}},
+			"[n1 r1 r2 r33]",
+		},
+		"preferred but not allowed": {
+			sites{2, two},
+			&pb.Group{Policy: &pb.GroupPolicy{PreferredZone: "b"}},
+			"[n1 r1 r2]",
+		},
+		"preferred and allowed": {
+			sites{2, two},
+			&pb.Group{Policy: &pb.GroupPolicy{PreferredZone: "b", OffSiteFailover: true}},
+			"[r33 n1 r1 r2]",
+		},
+		"the last primary": {
+			sites{2, two},
+			&pb.Group{Phase: pb.GroupPhase_GROUP_PHASE_VACANT, LastHolder: "r33"},
+			"[n1 r1 r2 r33]",
+		},
+		"no instance at the main site": {sites{2, map[string]string{"r1": "a", "r2": "b"}}, nil, "[r1 r2]"},
+		"a zone with a voter": {
+			sites{2, map[string]string{"n1": "a", "n2": "b", "r1": "b"}},
+			nil,
+			"[n1 n2 r1]",
+		},
 	} {
 		if got := fmt.Sprint(Substitutes(c.group, nil, c.Instances(""), FindOffSite(c.sites))); got != c.want {
 			t.Errorf("%s: got %s, want %s", name, got, c.want)

@@ -32,7 +32,9 @@ func (v *voter) FeatureLevel() uint32           { return v.level }
 func (v *voter) SettledConfiguration() uint64   { return v.settled }
 func (v *voter) PromotedAt() clock.Instant      { return v.promoted }
 func (v *voter) Configuration() (raft.Configuration, uint64) {
-	return raft.Configuration{Servers: []raft.Server{{ID: "a"}, {ID: "b"}, {ID: "c"}, {ID: "replica", Suffrage: raft.Nonvoter}}}, v.settled
+	return raft.Configuration{
+		Servers: []raft.Server{{ID: "a"}, {ID: "b"}, {ID: "c"}, {ID: "replica", Suffrage: raft.Nonvoter}},
+	}, v.settled
 }
 
 func (v *voter) reconfigure(index uint64) {
@@ -47,7 +49,19 @@ var lease = election.NewLease("g", 5, time.Second, 0)
 func threeVoters() (holder, other *voter) {
 	all := map[string]*voter{}
 	for _, id := range []string{"a", "b", "c"} {
-		v := &voter{all: all, level: feature.Level3, settled: 1, group: &pb.Group{Name: "g", Holder: "a", Epoch: 5, LastRenew: 5, TtlMs: 1000, Phase: pb.GroupPhase_GROUP_PHASE_SERVING}}
+		v := &voter{
+			all:     all,
+			level:   feature.Level3,
+			settled: 1,
+			group: &pb.Group{
+				Name:      "g",
+				Holder:    "a",
+				Epoch:     5,
+				LastRenew: 5,
+				TtlMs:     1000,
+				Phase:     pb.GroupPhase_GROUP_PHASE_SERVING,
+			},
+		}
 		v.Promises = New(Config{
 			State: v, Raft: v, Suspended: func() bool { return v.suspended }, Clock: &v.clock,
 			CanGrant: func() bool { return v.leads },
@@ -91,7 +105,13 @@ func TestPromise_BindsForOneLease(t *testing.T) {
 	if !leader.Close(leader.group) {
 		t.Error("the leader may not grant after its promise")
 	}
-	err = holder.Collect(t.Context(), election.NewLease("g", 6, time.Second, 0), lease.ValidUntil().Add(time.Second), 0, 0)
+	err = holder.Collect(
+		t.Context(),
+		election.NewLease("g", 6, time.Second, 0),
+		lease.ValidUntil().Add(time.Second),
+		0,
+		0,
+	)
 	if err != nil {
 		t.Errorf("the next epoch gets no promise: %v", err)
 	}

@@ -27,7 +27,8 @@ func (f *failing) consents(d time.Duration) bool {
 	return f.do(d, evNominate{req: &pb.NominateRequest{Nomination: f.epoch + 1, Epoch: f.epoch}}) == "consent=true"
 }
 
-// fails has it promoted and fail. ends: it is down, which is known before the call returns, and comes back when all is over.
+// fails has it promoted and fail. ends: it is down, which is known before the call returns, and
+// comes back when all is over.
 func (f *failing) fails(d time.Duration, ends bool) {
 	f.t.Helper()
 	if !f.consents(d) {

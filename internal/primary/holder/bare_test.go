@@ -19,7 +19,8 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// A primary without a model is told to load it, if a standby has one, and is of no use only if that fails again and again.
+// A primary without a model is told to load it, if a standby has one, and is of no use only if that
+// fails again and again.
 func TestBarePrimary(t *testing.T) {
 	const live, ready = pb.InstanceState_INSTANCE_STATE_LIVE, pb.InstanceState_INSTANCE_STATE_READY
 	const bareAfter = 50 * time.Millisecond
@@ -33,24 +34,59 @@ func TestBarePrimary(t *testing.T) {
 		load func(ctx context.Context, tries int32) error
 		// canary is its error.
 		canary error
-		// standby is how another instance stands; after is how this one does in the end, unable: it has been given up.
+		// standby is how another instance stands; after is how this one does in the end, unable: it
+		// has been given up.
 		standby, after pb.InstanceState
 		unable         bool
 		// paused: the group is.
 		paused bool
 	}{
-		{name: "each load fails", standby: ready, after: live, unable: true, load: func(context.Context, int32) error { return broken }},
+		{
+			name:    "each load fails",
+			standby: ready,
+			after:   live,
+			unable:  true,
+			load:    func(context.Context, int32) error { return broken },
+		},
 		{name: "the next load works", standby: ready, after: ready, load: func(_ context.Context, tries int32) error {
 			if tries == 1 {
 				return broken
 			}
 			return nil
 		}},
-		{name: "it takes too long", standby: ready, after: live, unable: true, load: func(ctx context.Context, _ int32) error { return holdertest.Hang(ctx) }},
-		{name: "it waits behind requests", standby: ready, after: live, load: func(context.Context, int32) error { return context.DeadlineExceeded }},
-		{name: "nobody knows which model", standby: ready, after: live, load: func(context.Context, int32) error { return instance.ErrWhichModel }},
-		{name: "it cannot be told to, and answers", standby: ready, after: live, load: func(context.Context, int32) error { return preset.ErrUnsupported }},
-		{name: "it cannot be told to, nor answers", standby: ready, after: live, unable: true, canary: broken, load: func(context.Context, int32) error { return preset.ErrUnsupported }},
+		{
+			name:    "it takes too long",
+			standby: ready,
+			after:   live,
+			unable:  true,
+			load:    func(ctx context.Context, _ int32) error { return holdertest.Hang(ctx) },
+		},
+		{
+			name:    "it waits behind requests",
+			standby: ready,
+			after:   live,
+			load:    func(context.Context, int32) error { return context.DeadlineExceeded },
+		},
+		{
+			name:    "nobody knows which model",
+			standby: ready,
+			after:   live,
+			load:    func(context.Context, int32) error { return instance.ErrWhichModel },
+		},
+		{
+			name:    "it cannot be told to, and answers",
+			standby: ready,
+			after:   live,
+			load:    func(context.Context, int32) error { return preset.ErrUnsupported },
+		},
+		{
+			name:    "it cannot be told to, nor answers",
+			standby: ready,
+			after:   live,
+			unable:  true,
+			canary:  broken,
+			load:    func(context.Context, int32) error { return preset.ErrUnsupported },
+		},
 		{name: "nobody else has one", standby: live, after: live, load: never},
 		{name: "somebody works on it", standby: ready, after: live, paused: true, load: never},
 	} {

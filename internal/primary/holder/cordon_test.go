@@ -60,7 +60,11 @@ func TestRolloutWaitsForBalancedRequests(t *testing.T) {
 	}{
 		"half of the step": {func(*leaselog.Log) {}, 5 * time.Minute, true},
 		"aborted":          {func(l *leaselog.Log) { order(l, older) }, time.Minute, false},
-		"primary lost":     {func(l *leaselog.Log) { l.Change("g", func(g *pb.Group) { g.Holder = "" }) }, time.Minute, true},
+		"primary lost": {
+			func(l *leaselog.Log) { l.Change("g", func(g *pb.Group) { g.Holder = "" }) },
+			time.Minute,
+			true,
+		},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			l, stream := leaselog.NewLog(wait.Clock()), &endlessStream{}

@@ -13,8 +13,8 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// An instance behind a gate is told to end its work when the gate has nothing more to do there. Until then an operator can
-// take the drain back, and never after.
+// An instance behind a gate is told to end its work when the gate has nothing more to do there.
+// Until then an operator can take the drain back, and never after.
 func TestMachineDrainBehindAGate(t *testing.T) {
 	ask := func(id uint64, drain uint32) evFence {
 		return evFence{
@@ -72,7 +72,8 @@ func TestMachineDrainBehindAGate(t *testing.T) {
 			s.expect(90*ms, evInfo{info: Info{Capabilities: []pb.Capability{pb.Capability_CAPABILITY_LEASE}}}, "touch")
 			s.do(100*ms, ask(1, 5000))
 			s.do(110*ms, evStatus{status: Status{State: pb.InstanceState_INSTANCE_STATE_DOWN}})
-			s.expect(120*ms, evIdle{call: s.m.fence.call, idle: true}, "") // the gate was told to stop, and had just ended
+			// The gate was told to stop, and had just ended.
+			s.expect(120*ms, evIdle{call: s.m.fence.call, idle: true}, "")
 		}},
 		{"its lease is counted by the instance", func(s *script) {
 			s.expect(90*ms, evInfo{info: Info{Capabilities: []pb.Capability{pb.Capability_CAPABILITY_LEASE}}}, "touch")
@@ -98,8 +99,9 @@ func TestMachineDrainBehindAGate(t *testing.T) {
 	}
 }
 
-// A drain may come before the log knows that the group is served. Nobody minds the answer to that then, and it is said again when the drain is
-// cancelled: the group would stay without a primary for its clients.
+// A drain may come before the log knows that the group is served. Nobody minds the answer to that
+// then, and it is said again when the drain is cancelled: the group would stay without a primary
+// for its clients.
 func TestMachineCancelledBeforeItWasAnnounced(t *testing.T) {
 	s := newScript(t, false)
 	s.m.gated = true
@@ -115,8 +117,8 @@ func TestMachineCancelledBeforeItWasAnnounced(t *testing.T) {
 	s.expect(50*ms, evCancelDrain{id: 3, epoch: 5}, "fenced=false, serves=true, stop waiting, PRIMARY 5, serve")
 }
 
-// releaseOf lets the instance be silenced and returns what the holder releases with, and what it told whoever had asked it to
-// give up.
+// releaseOf lets the instance be silenced and returns what the holder releases with, and what it
+// told whoever had asked it to give up.
 func releaseOf(t *testing.T, s *script, at clock.Instant) (*pb.Release, *pb.FenceResponse) {
 	t.Helper()
 	var told *pb.FenceResponse
@@ -135,8 +137,8 @@ func releaseOf(t *testing.T, s *script, at clock.Instant) (*pb.Release, *pb.Fenc
 	return nil, nil
 }
 
-// Who had asked for a switchover may be gone when the instance has drained: the leader has changed. Then another takes over at
-// once, and the history knows that it was planned.
+// Who had asked for a switchover may be gone when the instance has drained: the leader has changed.
+// Then another takes over at once, and the history knows that it was planned.
 func TestMachineDrainNobodyWaits(t *testing.T) {
 	s := newScript(t, false)
 	s.serve()
@@ -160,8 +162,8 @@ func TestMachineDrainNobodyWaits(t *testing.T) {
 	}
 }
 
-// A server that ends while its gate waits has not done what it was told: whoever wanted the switchover hears why, and still hands
-// over. If nobody does, it was no switchover.
+// A server that ends while its gate waits has not done what it was told: whoever wanted the
+// switchover hears why, and still hands over. If nobody does, it was no switchover.
 func TestMachineDrainServerEnds(t *testing.T) {
 	s := newScript(t, false)
 	s.m.gated = true

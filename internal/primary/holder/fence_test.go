@@ -62,7 +62,9 @@ func TestGateFence_StandbyIsNotKilled(t *testing.T) {
 }
 
 func TestGateFence_FailedServerIsKilled(t *testing.T) {
-	for _, state := range []pb.InstanceState{pb.InstanceState_INSTANCE_STATE_FAILED, pb.InstanceState_INSTANCE_STATE_DOWN} {
+	for _, state := range []pb.InstanceState{
+		pb.InstanceState_INSTANCE_STATE_FAILED, pb.InstanceState_INSTANCE_STATE_DOWN,
+	} {
 		s := gateFenced(t)
 		s.serve()
 		s.expect(40*ms, evStatus{status: Status{State: state}}, "STANDBY 5, demote 5 ABORT, kill")

@@ -37,7 +37,10 @@ func TestMachinePromotion(t *testing.T) {
 		s.expect(1020*ms, req(false), "consent=true")
 	})
 	t.Run("back-off doubles and ends at 30s", func(t *testing.T) {
-		for n, want := range []time.Duration{time.Second, 2 * time.Second, 4 * time.Second, 8 * time.Second, 16 * time.Second, 30 * time.Second, 30 * time.Second} {
+		for n, want := range []time.Duration{
+			time.Second, 2 * time.Second, 4 * time.Second, 8 * time.Second, 16 * time.Second, 30 * time.Second,
+			30 * time.Second,
+		} {
 			if got := retry.Delay(n, firstBackoff, lastBackoff); got != want {
 				t.Errorf("after %d failures: %v, want %v", n, got, want)
 			}
@@ -359,12 +362,42 @@ func TestMachineConsent(t *testing.T) {
 	}{
 		{"ready", Status{State: pb.InstanceState_INSTANCE_STATE_READY}, &pb.NominateRequest{Nomination: 1}, true},
 		{"no number", Status{State: pb.InstanceState_INSTANCE_STATE_READY}, &pb.NominateRequest{}, false},
-		{"old leader", Status{State: pb.InstanceState_INSTANCE_STATE_READY}, &pb.NominateRequest{Nomination: 1, Epoch: 2}, false},
-		{"warm", Status{State: pb.InstanceState_INSTANCE_STATE_WARM}, &pb.NominateRequest{Nomination: 1, Epoch: 3}, false},
-		{"warm, to be prepared", Status{State: pb.InstanceState_INSTANCE_STATE_WARM}, &pb.NominateRequest{Nomination: 1, Epoch: 3, Prepare: true}, true},
-		{"live, forced", Status{State: pb.InstanceState_INSTANCE_STATE_LIVE}, &pb.NominateRequest{Nomination: 1, Epoch: 3, Force: true}, true},
-		{"loading, forced", Status{State: pb.InstanceState_INSTANCE_STATE_LOADING}, &pb.NominateRequest{Nomination: 1, Epoch: 3, Force: true}, false},
-		{"failed", Status{State: pb.InstanceState_INSTANCE_STATE_FAILED}, &pb.NominateRequest{Nomination: 1, Epoch: 3, Force: true}, false},
+		{
+			"old leader",
+			Status{State: pb.InstanceState_INSTANCE_STATE_READY},
+			&pb.NominateRequest{Nomination: 1, Epoch: 2},
+			false,
+		},
+		{
+			"warm",
+			Status{State: pb.InstanceState_INSTANCE_STATE_WARM},
+			&pb.NominateRequest{Nomination: 1, Epoch: 3},
+			false,
+		},
+		{
+			"warm, to be prepared",
+			Status{State: pb.InstanceState_INSTANCE_STATE_WARM},
+			&pb.NominateRequest{Nomination: 1, Epoch: 3, Prepare: true},
+			true,
+		},
+		{
+			"live, forced",
+			Status{State: pb.InstanceState_INSTANCE_STATE_LIVE},
+			&pb.NominateRequest{Nomination: 1, Epoch: 3, Force: true},
+			true,
+		},
+		{
+			"loading, forced",
+			Status{State: pb.InstanceState_INSTANCE_STATE_LOADING},
+			&pb.NominateRequest{Nomination: 1, Epoch: 3, Force: true},
+			false,
+		},
+		{
+			"failed",
+			Status{State: pb.InstanceState_INSTANCE_STATE_FAILED},
+			&pb.NominateRequest{Nomination: 1, Epoch: 3, Force: true},
+			false,
+		},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			s := newScript(t, false)

@@ -324,7 +324,8 @@ func TestHolderGivesBackWhatItHeldBeforeARestart(t *testing.T) {
 	again.phase(serving)
 }
 
-// What a former process held on another host cannot be silenced from here: that lease is not given back, nor said to be fenced.
+// What a former process held on another host cannot be silenced from here: that lease is not given
+// back, nor said to be fenced.
 func TestHolderAfterAMove(t *testing.T) {
 	t.Parallel()
 	s := newStand(t, slow(), nil, nil, nil)

@@ -31,8 +31,8 @@ type script struct {
 	rev uint64
 }
 
-// profile is lan with another interval of renewals: the times in these tests do not change with what is
-// measured to be best.
+// profile is lan with another interval of renewals: the times in these tests do not change with
+// what is measured to be best.
 func profile() election.Profile {
 	p := election.Lan
 	p.Renew = 200 * ms
@@ -160,8 +160,8 @@ func TestMachineServes(t *testing.T) {
 	}
 }
 
-// A log that stands still for most of a lease costs nobody the lease: no renewal is given up while it would still count, and
-// others go meanwhile, in case that it is lost.
+// A log that stands still for most of a lease costs nobody the lease: no renewal is given up while
+// it would still count, and others go meanwhile, in case that it is lost.
 func TestMachineRenewsThroughAStall(t *testing.T) {
 	s := newScript(t, false)
 	s.serve()
@@ -217,7 +217,11 @@ func TestMachineLosesLease(t *testing.T) {
 		}},
 		{"can only be killed, and is at once", true, func(s *script) {
 			s.do(1038*ms, evTimer{})
-			s.expect(1040*ms, evDemoted{epoch: 5, call: s.m.fence.call, err: fmt.Errorf("no hook: %w", preset.ErrUnsupported)}, "kill")
+			s.expect(
+				1040*ms,
+				evDemoted{epoch: 5, call: s.m.fence.call, err: fmt.Errorf("no hook: %w", preset.ErrUnsupported)},
+				"kill",
+			)
 			s.expect(1050*ms, evKilled{epoch: 5}, "release 5")
 		}},
 		{"kill fails, then demote works", true, func(s *script) {
@@ -228,10 +232,12 @@ func TestMachineLosesLease(t *testing.T) {
 		}},
 		{"process gone", true, func(s *script) {
 			s.do(1000*ms, evRenewed{epoch: 5, leaseStart: at(1000 * ms), outcome: accepted})
-			s.expect(1100*ms, evStatus{status: Status{State: pb.InstanceState_INSTANCE_STATE_DOWN, Gone: true}}, "STANDBY 5, release 5")
+			s.expect(1100*ms, evStatus{status: Status{State: pb.InstanceState_INSTANCE_STATE_DOWN, Gone: true}},
+				"STANDBY 5, release 5")
 		}},
 		{"process gone, but Promote has just returned", true, func(s *script) {
-			s.expect(100*ms, evStatus{status: Status{State: pb.InstanceState_INSTANCE_STATE_DOWN, Gone: true}}, "STANDBY 5, demote 5 ABORT")
+			s.expect(100*ms, evStatus{status: Status{State: pb.InstanceState_INSTANCE_STATE_DOWN, Gone: true}},
+				"STANDBY 5, demote 5 ABORT")
 			s.expect(101*ms, evDemoted{epoch: 5, call: s.m.fence.call}, "release 5")
 		}},
 		{"failed and does not obey", true, func(s *script) {
@@ -263,7 +269,8 @@ func TestMachineLosesLease(t *testing.T) {
 		{"the same, and it has hung as well", false, func(s *script) {
 			const prompt = "its engine made no step for 2m0s, longer than a prompt may take"
 			s.do(90*ms, evStateRead{previousFailure: prompt})
-			s.expect(100*ms, evStatus{status: Status{State: pb.InstanceState_INSTANCE_STATE_FAILED, Reason: prompt}}, "")
+			s.expect(100*ms, evStatus{status: Status{State: pb.InstanceState_INSTANCE_STATE_FAILED, Reason: prompt}},
+				"")
 			if got := s.m.hold.graceEnd.Sub(at(100 * ms)); got != gracePeriod {
 				s.t.Errorf("it gets %v more", got)
 			}
@@ -292,15 +299,23 @@ func TestMachineLosesLease(t *testing.T) {
 		}},
 		{"restarted", false, func(s *script) {
 			s.expect(90*ms, evStatus{status: Status{State: pb.InstanceState_INSTANCE_STATE_READY}}, "")
-			s.expect(100*ms, evStatus{status: Status{State: pb.InstanceState_INSTANCE_STATE_LOADING}}, "STANDBY 5, demote 5 ABORT")
+			s.expect(100*ms, evStatus{status: Status{State: pb.InstanceState_INSTANCE_STATE_LOADING}},
+				"STANDBY 5, demote 5 ABORT")
 		}},
 		{"restarted so fast that only its epoch shows it", false, func(s *script) {
 			s.expect(90*ms, evStatus{status: Status{State: pb.InstanceState_INSTANCE_STATE_READY, Epoch: 5}}, "")
-			s.expect(100*ms, evStatus{status: Status{State: pb.InstanceState_INSTANCE_STATE_READY}}, "STANDBY 5, demote 5 ABORT")
+			s.expect(100*ms, evStatus{status: Status{State: pb.InstanceState_INSTANCE_STATE_READY}},
+				"STANDBY 5, demote 5 ABORT")
 		}},
 		{"LOADING one more model is not taken for a restart", false, func(s *script) {
 			s.expect(90*ms, evStatus{status: Status{State: pb.InstanceState_INSTANCE_STATE_READY}}, "")
-			s.expect(100*ms, evStatus{status: Status{State: pb.InstanceState_INSTANCE_STATE_LOADING, Models: []*pb.ModelRef{{Name: "m"}}}}, "")
+			s.expect(
+				100*ms,
+				evStatus{
+					status: Status{State: pb.InstanceState_INSTANCE_STATE_LOADING, Models: []*pb.ModelRef{{Name: "m"}}},
+				},
+				"",
+			)
 			if s.m.hold.loadingSince != never {
 				s.t.Error("its time to become ready runs")
 			}
@@ -376,7 +391,8 @@ func TestMachineFence(t *testing.T) {
 			s.do(1000*ms, evRenewed{epoch: 5, leaseStart: at(1000 * ms), outcome: accepted})
 			s.expect(1100*ms, evStatus{status: Status{State: pb.InstanceState_INSTANCE_STATE_DRAINING}}, "")
 			// It is no failure: the leader hands over, and nothing is released before.
-			s.expect(1110*ms, evStatus{status: Status{State: pb.InstanceState_INSTANCE_STATE_DOWN, Gone: true}}, "STANDBY 5, fenced=true")
+			s.expect(1110*ms, evStatus{status: Status{State: pb.InstanceState_INSTANCE_STATE_DOWN, Gone: true}},
+				"STANDBY 5, fenced=true")
 			s.expect(1120*ms, evDemoted{epoch: 5, call: s.m.fence.call}, "")
 		}},
 		{"drain, renewed meanwhile, then handed over", func(s *script) {
@@ -419,7 +435,8 @@ func TestMachineFence(t *testing.T) {
 		}},
 		{"drain fails", func(s *script) {
 			s.do(100*ms, ask(1, 5, 5000))
-			s.expect(110*ms, evDemoted{epoch: 5, call: s.m.fence.call, err: errors.New("no")}, "STANDBY 5, demote 5 ABORT")
+			s.expect(110*ms, evDemoted{epoch: 5, call: s.m.fence.call, err: errors.New("no")},
+				"STANDBY 5, demote 5 ABORT")
 		}},
 		{"the Demote that drained comes back after abort", func(s *script) {
 			s.do(100*ms, ask(1, 5, 5000))
@@ -473,7 +490,8 @@ func TestMachineFence(t *testing.T) {
 			s.expect(2120*ms, evTimer{}, "release 5") // the leader is lost
 		}},
 		{"switchover while it hands off", func(s *script) {
-			s.expect(100*ms, evHandoff{id: 3, drain: time.Second, reason: election.ReasonStopping}, "DRAINING 5, demote 5 DRAIN")
+			s.expect(100*ms, evHandoff{id: 3, drain: time.Second, reason: election.ReasonStopping},
+				"DRAINING 5, demote 5 DRAIN")
 			s.expect(110*ms, ask(1, 5, 5000), "")
 			s.expect(120*ms, evDemoted{epoch: 5, call: s.m.fence.call}, "STANDBY 5, fenced=true")
 			s.expect(130*ms, s.record(func(g *pb.Group) { g.Epoch, g.Holder = 9, "n2" }), "handed off")
@@ -540,7 +558,8 @@ func TestMachineCleansAtOnce(t *testing.T) {
 	}
 }
 
-// However long the lease of a group is, half of it is left for an election after a renewal that did not get through.
+// However long the lease of a group is, half of it is left for an election after a renewal that did
+// not get through.
 func TestFreshHold_LeavesTimeForAnElection(t *testing.T) {
 	for _, p := range election.Profiles() {
 		for ttl := p.Lease * 3 / 4; ttl <= 2*p.Lease; ttl += p.Lease / 24 {

@@ -21,7 +21,8 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// TestModelIsLoadedOnce for an instance that is nominated while it loads the model that its group wants.
+// TestModelIsLoadedOnce for an instance that is nominated while it loads the model that its group
+// wants.
 func TestModelIsLoadedOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l, s := leaselog.NewLog(wait.Clock()), holdertest.NewServer()
@@ -53,7 +54,8 @@ func TestModelIsLoadedOnce(t *testing.T) {
 	})
 }
 
-// TestLoadOutlivesTheNomination: a large model takes longer than a leader waits for it, and a load that is cut has to begin anew.
+// TestLoadOutlivesTheNomination: a large model takes longer than a leader waits for it, and a load
+// that is cut has to begin anew.
 func TestLoadOutlivesTheNomination(t *testing.T) {
 	t.Parallel()
 	l, s := leaselog.NewLog(wait.Clock()), holdertest.NewServer()
@@ -127,8 +129,8 @@ func TestLoadEndsWithTheHolder(t *testing.T) {
 	})
 }
 
-// TestNothingIsLoadedOnASuspicion: neither while the state may be old, nor into an instance that does not
-// say what it has.
+// TestNothingIsLoadedOnASuspicion: neither while the state may be old, nor into an instance that
+// does not say what it has.
 func TestNothingIsLoadedOnASuspicion(t *testing.T) {
 	l, s := leaselog.NewLog(wait.Clock()), holdertest.NewServer()
 	loaded := make(chan struct{}, 16)
@@ -165,8 +167,8 @@ func TestNothingIsLoadedOnASuspicion(t *testing.T) {
 	<-loaded
 }
 
-// TestNothingIsLoadedBeforeAGrant: an instance whose node has consented may be the primary in a moment, and is to
-// serve then. It loads when no grant can come any more.
+// TestNothingIsLoadedBeforeAGrant: an instance whose node has consented may be the primary in a
+// moment, and is to serve then. It loads when no grant can come any more.
 func TestNothingIsLoadedBeforeAGrant(t *testing.T) {
 	t.Parallel()
 	l, s := leaselog.NewLog(wait.Clock()), holdertest.NewServer()
@@ -197,7 +199,8 @@ func TestNothingIsLoadedBeforeAGrant(t *testing.T) {
 	}
 }
 
-// A rollout waits for a server that somebody has to start anew, and is told at once of one that fails.
+// A rollout waits for a server that somebody has to start anew, and is told at once of one that
+// fails.
 func TestRolloutWaitsForARestart(t *testing.T) {
 	t.Parallel()
 	older, newer := &pb.ModelRef{
@@ -249,8 +252,8 @@ func TestRolloutWaitsForARestart(t *testing.T) {
 	}
 }
 
-// A server that is started anew with each model says what it is started with in turn. That is no news that ends the pause after a load that
-// failed: it would never get up with either.
+// A server that is started anew with each model says what it is started with in turn. That is no
+// news that ends the pause after a load that failed: it would never get up with either.
 func TestLoadPausesWhileStartedAnew(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		older, newer := &pb.ModelRef{
@@ -284,7 +287,8 @@ func TestLoadPausesWhileStartedAnew(t *testing.T) {
 	})
 }
 
-// Why a model could not be loaded is in the instance's record for as long as that model is wanted, and missing.
+// Why a model could not be loaded is in the instance's record for as long as that model is wanted,
+// and missing.
 func TestRecordSaysWhatItLacks(t *testing.T) {
 	t.Parallel()
 	older, newer := &pb.ModelRef{

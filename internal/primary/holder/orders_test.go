@@ -18,7 +18,8 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// lateClock is a server whose clock readings arrive late, as when this process is not scheduled for a while.
+// lateClock is a server whose clock readings arrive late, as when this process is not scheduled for
+// a while.
 type lateClock struct {
 	*holdertest.Server
 	by time.Duration
@@ -64,8 +65,8 @@ func TestHolderReadsTheServersClockFirst(t *testing.T) {
 	})
 }
 
-// TestHolderEarlierReading: what has passed since a reading is no loss to the server, up to half a lease: clocks may go at different
-// rates for no longer than that.
+// TestHolderEarlierReading: what has passed since a reading is no loss to the server, up to half a
+// lease: clocks may go at different rates for no longer than that.
 func TestHolderEarlierReading(t *testing.T) {
 	full := election.HolderTTL(slow().Lease) - slow().FenceMargin
 	half := slow().Lease / 2
@@ -114,7 +115,8 @@ func TestHolderOldReading(t *testing.T) {
 	}
 }
 
-// TestHolderGuarded: a server's work ends without this process only if it counts the lease, or if somebody else can end it.
+// TestHolderGuarded: a server's work ends without this process only if it counts the lease, or if
+// somebody else can end it.
 func TestHolderGuarded(t *testing.T) {
 	for name, c := range map[string]struct{ counts, kept, want bool }{
 		"neither": {}, "it counts": {counts: true, want: true}, "it has a keeper": {kept: true, want: true},

@@ -16,8 +16,12 @@ func TestMachinePause(t *testing.T) {
 		"nothing":              func(*script, nomination) {},
 		"an unseen primary":    func(_ *script, n nomination) { n.Epoch = 7 },
 		"an unseen revocation": func(_ *script, n nomination) { n.AfterLapse = false },
-		"a revocation":         func(s *script, _ nomination) { s.do(lapsed, s.record(func(g *pb.Group) { g.Revoked = true })) },
-		"a fence":              func(s *script, _ nomination) { s.do(lapsed, evFence{req: &pb.FenceRequest{Epoch: 5}}) },
+		"a revocation": func(s *script, _ nomination) {
+			s.do(lapsed, s.record(func(g *pb.Group) { g.Revoked = true }))
+		},
+		"a fence": func(s *script, _ nomination) {
+			s.do(lapsed, evFence{req: &pb.FenceRequest{Epoch: 5}})
+		},
 		"another model": func(s *script, _ nomination) {
 			s.do(lapsed, evStatus{Status{State: ready, Model: &pb.ModelRef{Digest: "other"}}})
 		},
@@ -60,14 +64,16 @@ func TestMachinePause_PutsOffTheDemotion(t *testing.T) {
 			s.do(lapsed, regrant(s, true))
 			s.do(lapsed, evPromoted{epoch: 9, err: errLapsed})
 		},
-		"late grant":      func(s *script) { s.do(2*lapsed, regrant(s, true)) },
-		"forced grant":    func(s *script) { s.do(lapsed, regrant(s, false)) },
-		"another primary": func(s *script) { s.do(lapsed, s.record(func(g *pb.Group) { g.Epoch, g.Holder = 7, "other" })) },
-		"revocation":      func(s *script) { s.do(lapsed, s.record(func(g *pb.Group) { g.Revoked = true })) },
-		"fence":           func(s *script) { s.do(lapsed, evFence{req: &pb.FenceRequest{Epoch: 5}}) },
-		"handoff":         func(s *script) { s.do(lapsed, evHandoff{id: 3}) },
-		"stop":            func(s *script) { s.do(lapsed, evStop{}) },
-		"timeout":         func(s *script) { s.do(lapsed+time.Minute, evTimer{}) },
+		"late grant":   func(s *script) { s.do(2*lapsed, regrant(s, true)) },
+		"forced grant": func(s *script) { s.do(lapsed, regrant(s, false)) },
+		"another primary": func(s *script) {
+			s.do(lapsed, s.record(func(g *pb.Group) { g.Epoch, g.Holder = 7, "other" }))
+		},
+		"revocation": func(s *script) { s.do(lapsed, s.record(func(g *pb.Group) { g.Revoked = true })) },
+		"fence":      func(s *script) { s.do(lapsed, evFence{req: &pb.FenceRequest{Epoch: 5}}) },
+		"handoff":    func(s *script) { s.do(lapsed, evHandoff{id: 3}) },
+		"stop":       func(s *script) { s.do(lapsed, evStop{}) },
+		"timeout":    func(s *script) { s.do(lapsed+time.Minute, evTimer{}) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newScript(t, false)

@@ -44,7 +44,8 @@ func TestPublishRole_LeaseSeemedOver(t *testing.T) {
 	}
 }
 
-// TestHolds: what was begun under a lease may be answered while the instance drains, and not after the lease.
+// TestHolds: what was begun under a lease may be answered while the instance drains, and not after
+// the lease.
 func TestHolds(t *testing.T) {
 	c := &settable{now: clock.Instant(time.Hour)}
 	h := &Holder{

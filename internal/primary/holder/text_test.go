@@ -42,7 +42,8 @@ func TestTextsFitTheLog(t *testing.T) {
 	}
 }
 
-// An instance that has got its model after all, and lost it later, does not lack it for the reason of then.
+// An instance that has got its model after all, and lost it later, does not lack it for the reason
+// of then.
 func TestLacks_IsOfNow(t *testing.T) {
 	s := newScript(t, false)
 	want := &pb.ModelRef{Name: "m", Version: "1", Digest: "sha256:a"}

@@ -10,8 +10,9 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// An instance that is no use as it is gets the model that it should have, whatever its state, if that is done by starting it anew: what it
-// was started with may never work. One that will do as it is does not try again what has failed.
+// An instance that is no use as it is gets the model that it should have, whatever its state, if
+// that is done by starting it anew: what it was started with may never work. One that will do as it
+// is does not try again what has failed.
 func TestToLoad(t *testing.T) {
 	const (
 		down    = pb.InstanceState_INSTANCE_STATE_DOWN
@@ -46,12 +47,34 @@ func TestToLoad(t *testing.T) {
 		{name: "somebody else starts it", state: down, phase: back},
 		{name: "and it had the new one", state: down, has: newer, phase: back},
 		{name: "it has the new one", state: ready, has: newer, phase: back, loads: true},
-		{name: "it could not get the old one", state: ready, has: newer, phase: back, lacks: "no such file", loads: true},
+		{
+			name:  "it could not get the old one",
+			state: ready,
+			has:   newer,
+			phase: back,
+			lacks: "no such file",
+			loads: true,
+		},
 		{name: "the way back was given up", state: ready, has: newer, phase: givenUp, loads: true},
 		{name: "and it could not get the old one", state: ready, has: newer, phase: givenUp, lacks: "no such file"},
 		{name: "and is started anew", state: loading, started: newer, phase: givenUp, lacks: "no such file"},
-		{name: "and ends with the new one again and again", state: failed, started: newer, phase: givenUp, lacks: "no such file", loads: true},
-		{name: "and another one is wanted now", state: ready, has: newer, wants: &pb.ModelRef{Digest: "sha256:c"}, phase: givenUp, lacks: "no file", loads: true},
+		{
+			name:    "and ends with the new one again and again",
+			state:   failed,
+			started: newer,
+			phase:   givenUp,
+			lacks:   "no such file",
+			loads:   true,
+		},
+		{
+			name:  "and another one is wanted now",
+			state: ready,
+			has:   newer,
+			wants: &pb.ModelRef{Digest: "sha256:c"},
+			phase: givenUp,
+			lacks: "no file",
+			loads: true,
+		},
 	} {
 		h := &Holder{cfg: Config{Clock: clock.Boot{}, NodeID: "n1"}}
 		got := h.modelToLoad(Snapshot{

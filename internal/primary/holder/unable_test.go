@@ -8,7 +8,8 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// A primary that cannot load its model, and that no other takes over from, is tried every half a minute: the log says so once.
+// A primary that cannot load its model, and that no other takes over from, is tried every half a
+// minute: the log says so once.
 func TestMachineUnable_SaysItOnce(t *testing.T) {
 	s := newScript(t, false)
 	s.serve()

@@ -121,7 +121,8 @@ func (n *member) restart() {
 	n.m.moved = n.left.ValidAt(n.clock()) // the data folder says so for longer
 }
 
-// move starts the node again on another host, beside another server. The one that it had serves on until its lease is over.
+// move starts the node again on another host, beside another server. The one that it had serves on
+// until its lease is over.
 func (n *member) move() {
 	if n.m.held() {
 		n.left = n.m.lease

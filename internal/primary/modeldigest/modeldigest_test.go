@@ -46,14 +46,34 @@ func TestRegistered(t *testing.T) {
 		shown, started *pb.ModelRef
 		want           *pb.ModelRef
 	}{
-		"a digest is shown":                {ready, &pb.ModelRef{Name: "x", Digest: "sha256:x"}, known, &pb.ModelRef{Name: "x", Digest: "sha256:x"}},
-		"a registered version is shown":    {ready, &pb.ModelRef{Name: "llama", Version: "7"}, nil, known},
-		"another version is shown":         {ready, &pb.ModelRef{Name: "llama", Version: "8"}, nil, &pb.ModelRef{Name: "llama", Version: "8"}},
+		"a digest is shown": {
+			ready,
+			&pb.ModelRef{Name: "x", Digest: "sha256:x"},
+			known,
+			&pb.ModelRef{Name: "x", Digest: "sha256:x"},
+		},
+		"a registered version is shown": {ready, &pb.ModelRef{Name: "llama", Version: "7"}, nil, known},
+		"another version is shown": {
+			ready,
+			&pb.ModelRef{Name: "llama", Version: "8"},
+			nil,
+			&pb.ModelRef{Name: "llama", Version: "8"},
+		},
 		"a name is shown, nothing is said": {ready, &pb.ModelRef{Name: "llama"}, nil, &pb.ModelRef{Name: "llama"}},
-		"a name is shown":                  {ready, &pb.ModelRef{Name: "served"}, &pb.ModelRef{Name: "llama", Version: "7"}, known},
-		"nothing is shown":                 {ready, nil, &pb.ModelRef{Name: "llama", Version: "7"}, known},
-		"not registered yet":               {ready, nil, &pb.ModelRef{Name: "llama", Version: "8"}, &pb.ModelRef{Name: "llama", Version: "8"}},
-		"it loads still":                   {loading, nil, known, nil},
+		"a name is shown": {
+			ready,
+			&pb.ModelRef{Name: "served"},
+			&pb.ModelRef{Name: "llama", Version: "7"},
+			known,
+		},
+		"nothing is shown": {ready, nil, &pb.ModelRef{Name: "llama", Version: "7"}, known},
+		"not registered yet": {
+			ready,
+			nil,
+			&pb.ModelRef{Name: "llama", Version: "8"},
+			&pb.ModelRef{Name: "llama", Version: "8"},
+		},
+		"it loads still": {loading, nil, known, nil},
 	} {
 		s := &shows{status: instance.Status{State: c.state, Model: c.shown}}
 		r := &registered{Instance: s, find: find, started: c.started}
@@ -78,8 +98,16 @@ func TestRegistered(t *testing.T) {
 // A server that is down says what it was started with.
 func TestRegistered_Started(t *testing.T) {
 	known := &pb.ModelRef{Name: "llama", Version: "7", Digest: "sha256:7"}
-	s := &shows{status: instance.Status{State: pb.InstanceState_INSTANCE_STATE_DOWN, Started: &pb.ModelRef{Name: "llama", Version: "7"}}}
-	r := &registered{Instance: s, find: func(string, string) (*pb.ModelVersion, bool) { return &pb.ModelVersion{Ref: known}, true }}
+	s := &shows{
+		status: instance.Status{
+			State:   pb.InstanceState_INSTANCE_STATE_DOWN,
+			Started: &pb.ModelRef{Name: "llama", Version: "7"},
+		},
+	}
+	r := &registered{
+		Instance: s,
+		find:     func(string, string) (*pb.ModelVersion, bool) { return &pb.ModelVersion{Ref: known}, true },
+	}
 	err := r.Watch(t.Context(), func(got instance.Status) {
 		if got.Started != known || got.Model != nil {
 			t.Errorf("%+v", got)
@@ -94,7 +122,11 @@ func TestRegistered_Started(t *testing.T) {
 func TestRegistered_Load(t *testing.T) {
 	known := &pb.ModelRef{Name: "llama", Version: "7", Digest: "sha256:7"}
 	s := &shows{}
-	r := &registered{Instance: s, started: known, find: func(string, string) (*pb.ModelVersion, bool) { return &pb.ModelVersion{Ref: known}, true }}
+	r := &registered{
+		Instance: s,
+		started:  known,
+		find:     func(string, string) (*pb.ModelVersion, bool) { return &pb.ModelVersion{Ref: known}, true },
+	}
 	err := r.Load(t.Context(), &pb.ModelRef{Name: "llama", Version: "8", Digest: "sha256:8"})
 	if !errors.Is(err, instance.ErrRestart) || len(s.loaded) != 0 {
 		t.Errorf("%v, loaded %v", err, s.loaded)

@@ -15,9 +15,12 @@ import (
 
 // Neither a node that is down nor a check that runs out of time is evidence of a wrong address.
 func TestCheckRoute_Inconclusive(t *testing.T) {
-	c := &Checker{NodeID: "n1", Canvass: func(context.Context, string, *pb.CanvassRequest) (*pb.CanvassResponse, error) {
-		return nil, errors.New("the node is down")
-	}}
+	c := &Checker{
+		NodeID: "n1",
+		Canvass: func(context.Context, string, *pb.CanvassRequest) (*pb.CanvassResponse, error) {
+			return nil, errors.New("the node is down")
+		},
+	}
 	closed, err := proc.Addresses(1)
 	if err != nil {
 		t.Fatal(err)

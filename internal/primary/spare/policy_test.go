@@ -40,29 +40,69 @@ func TestDecide_Losses(t *testing.T) {
 		want    pb.SpareNeed
 		awaited string
 	}{
-		"all are well":                      {servers: []Server{well}},
-		"the only server is lost":           {servers: []Server{lost}, want: noServer},
-		"one of two is lost":                {servers: []Server{well, lost}, want: lostServer},
-		"one of two has a short gap":        {servers: []Server{well, {Down: 5 * sec}}},
-		"the only one has a short gap":      {servers: []Server{{Down: sec / 2}}},
-		"a restart as fast as the spare":    {servers: []Server{restart(2*sec, time.Minute)}, awaited: "r"},
-		"a first start":                     {servers: []Server{restart(2*sec, 0)}, awaited: "r"},
-		"a slower restart":                  {servers: []Server{restart(2*sec, 3*time.Minute)}, want: noServer},
-		"a slower restart near its end":     {servers: []Server{restart(150*sec, 3*time.Minute)}, awaited: "r"},
-		"an overdue restart":                {servers: []Server{restart(100*sec, time.Minute)}, want: noServer},
-		"it serves during a restart":        {self: busySpare("g", "s", "0", noServer), servers: []Server{restart(50*sec, time.Minute)}, want: noServer},
-		"a crash while it leaves":           {self: &pb.Spare{State: Leaving, Holds: true, LastStartMs: 60000}, servers: []Server{restart(sec, time.Minute)}, want: noServer},
-		"another spare comes first":         {servers: []Server{lost}, spares: []*pb.Spare{idleSpare("g", "a", "1")}},
-		"another spare comes later":         {servers: []Server{lost}, spares: []*pb.Spare{idleSpare("g", "z", "1")}, want: noServer},
-		"another spare has no GPU":          {servers: []Server{lost}, spares: []*pb.Spare{blocked}, want: noServer},
-		"another spare has failed":          {servers: []Server{lost}, spares: []*pb.Spare{failed}, want: noServer},
-		"another spare replaces one":        {servers: []Server{lost, lost}, spares: []*pb.Spare{busySpare("g", "z", "1", noServer)}, want: lostServer},
-		"it takes the GPU from load":        {servers: []Server{well, lost}, spares: []*pb.Spare{busySpare("h", "a", "0", load)}, want: lostServer},
-		"it takes the GPU from a loss":      {servers: []Server{lost}, spares: []*pb.Spare{busySpare("h", "a", "0", lostServer)}, want: noServer},
-		"an equal need keeps the GPU":       {servers: []Server{lost}, spares: []*pb.Spare{busySpare("h", "z", "0", noServer)}},
-		"it keeps the GPU at equal need":    {self: busySpare("g", "s", "0", noServer), servers: []Server{lost}, spares: []*pb.Spare{{Group: "h", NodeId: "a", Locks: []string{"0"}, Need: noServer}}, want: noServer},
-		"it yields to a greater need":       {self: busySpare("g", "s", "0", lostServer), servers: []Server{well, lost}, spares: []*pb.Spare{{Group: "h", Locks: []string{"0"}, Need: noServer}}},
-		"another GPU's need is not a rival": {servers: []Server{well, lost}, spares: []*pb.Spare{busySpare("h", "a", "1", noServer)}, want: lostServer},
+		"all are well":                   {servers: []Server{well}},
+		"the only server is lost":        {servers: []Server{lost}, want: noServer},
+		"one of two is lost":             {servers: []Server{well, lost}, want: lostServer},
+		"one of two has a short gap":     {servers: []Server{well, {Down: 5 * sec}}},
+		"the only one has a short gap":   {servers: []Server{{Down: sec / 2}}},
+		"a restart as fast as the spare": {servers: []Server{restart(2*sec, time.Minute)}, awaited: "r"},
+		"a first start":                  {servers: []Server{restart(2*sec, 0)}, awaited: "r"},
+		"a slower restart":               {servers: []Server{restart(2*sec, 3*time.Minute)}, want: noServer},
+		"a slower restart near its end":  {servers: []Server{restart(150*sec, 3*time.Minute)}, awaited: "r"},
+		"an overdue restart":             {servers: []Server{restart(100*sec, time.Minute)}, want: noServer},
+		"it serves during a restart": {
+			self:    busySpare("g", "s", "0", noServer),
+			servers: []Server{restart(50*sec, time.Minute)},
+			want:    noServer,
+		},
+		"a crash while it leaves": {
+			self:    &pb.Spare{State: Leaving, Holds: true, LastStartMs: 60000},
+			servers: []Server{restart(sec, time.Minute)},
+			want:    noServer,
+		},
+		"another spare comes first": {servers: []Server{lost}, spares: []*pb.Spare{idleSpare("g", "a", "1")}},
+		"another spare comes later": {
+			servers: []Server{lost},
+			spares:  []*pb.Spare{idleSpare("g", "z", "1")},
+			want:    noServer,
+		},
+		"another spare has no GPU": {servers: []Server{lost}, spares: []*pb.Spare{blocked}, want: noServer},
+		"another spare has failed": {servers: []Server{lost}, spares: []*pb.Spare{failed}, want: noServer},
+		"another spare replaces one": {
+			servers: []Server{lost, lost},
+			spares:  []*pb.Spare{busySpare("g", "z", "1", noServer)},
+			want:    lostServer,
+		},
+		"it takes the GPU from load": {
+			servers: []Server{well, lost},
+			spares:  []*pb.Spare{busySpare("h", "a", "0", load)},
+			want:    lostServer,
+		},
+		"it takes the GPU from a loss": {
+			servers: []Server{lost},
+			spares:  []*pb.Spare{busySpare("h", "a", "0", lostServer)},
+			want:    noServer,
+		},
+		"an equal need keeps the GPU": {
+			servers: []Server{lost},
+			spares:  []*pb.Spare{busySpare("h", "z", "0", noServer)},
+		},
+		"it keeps the GPU at equal need": {
+			self:    busySpare("g", "s", "0", noServer),
+			servers: []Server{lost},
+			spares:  []*pb.Spare{{Group: "h", NodeId: "a", Locks: []string{"0"}, Need: noServer}},
+			want:    noServer,
+		},
+		"it yields to a greater need": {
+			self:    busySpare("g", "s", "0", lostServer),
+			servers: []Server{well, lost},
+			spares:  []*pb.Spare{{Group: "h", Locks: []string{"0"}, Need: noServer}},
+		},
+		"another GPU's need is not a rival": {
+			servers: []Server{well, lost},
+			spares:  []*pb.Spare{busySpare("h", "a", "1", noServer)},
+			want:    lostServer,
+		},
 	} {
 		if c.self == nil {
 			c.self = idleSpare("g", "s", "0")
@@ -135,7 +175,11 @@ func TestUncovered(t *testing.T) {
 		if gpu != "" {
 			spares = append(spares, idleSpare(group, node, host+gpu))
 		} else {
-			instances = append(instances, &pb.Instance{Group: group, NodeId: node, State: pb.InstanceState_INSTANCE_STATE_READY})
+			instances = append(instances, &pb.Instance{
+				Group:  group,
+				NodeId: node,
+				State:  pb.InstanceState_INSTANCE_STATE_READY,
+			})
 		}
 	}
 	expect := func(want string) {
@@ -169,7 +213,8 @@ func TestStateOf(t *testing.T) {
 			t.Errorf("%q: %q", in.GetReason(), got)
 		}
 	}
-	if slices.ContainsFunc([]string{"", "cold standby: the model server starts on promotion"}, func(reason string) bool { return Is(&pb.Instance{Reason: reason}) }) {
+	if slices.ContainsFunc([]string{"", "cold standby: the model server starts on promotion"},
+		func(reason string) bool { return Is(&pb.Instance{Reason: reason}) }) {
 		t.Error("another instance counts as a spare")
 	}
 }

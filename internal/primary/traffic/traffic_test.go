@@ -17,7 +17,12 @@ import (
 func play(s *Server, script string) {
 	for step := range strings.FieldsSeq(script) {
 		wait.Elapse(time.Second)
-		s.Record(Attempt{Epoch: 1, Client: netip.AddrFrom4([4]byte{step[0]}), Fingerprint: uint64(step[1] - '0'), Failed: step[2] == '-'})
+		s.Record(Attempt{
+			Epoch:       1,
+			Client:      netip.AddrFrom4([4]byte{step[0]}),
+			Fingerprint: uint64(step[1] - '0'),
+			Failed:      step[2] == '-',
+		})
 	}
 }
 
@@ -77,7 +82,10 @@ func TestMeter_CountsTheLastMinuteByGroup(t *testing.T) {
 		m.Count("embed", &pb.RequestCounts{Served: 1}, 10*time.Millisecond)
 		m.Count("\xff", &pb.RequestCounts{Failed: 1}, 0)
 		got := m.LastMinute()
-		if len(got.GetByGroup()) != 2 || got.GetByGroup()["chat"].GetFirstTokenMs() != 30 || got.GetFirstTokenMs() != 20 || got.GetRequests().GetFailed() != 1 {
+		if len(got.GetByGroup()) != 2 ||
+			got.GetByGroup()["chat"].GetFirstTokenMs() != 30 ||
+			got.GetFirstTokenMs() != 20 ||
+			got.GetRequests().GetFailed() != 1 {
 			t.Errorf("got %v", got)
 		}
 	})

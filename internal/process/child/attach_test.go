@@ -62,7 +62,12 @@ func attachTo(t *testing.T, s *server) (instance.Instance, *seen) {
 	t.Helper()
 	health := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
 	t.Cleanup(health.Close)
-	return watch(t, s, instance.Config{Kind: instance.KindHTTP, Target: health.URL, Interval: 20 * time.Millisecond, Killable: true})
+	return watch(t, s, instance.Config{
+		Kind:     instance.KindHTTP,
+		Target:   health.URL,
+		Interval: 20 * time.Millisecond,
+		Killable: true,
+	})
 }
 
 // watch attaches a script and collects what is seen of it.
@@ -95,8 +100,8 @@ func isReady(st instance.Status) bool {
 }
 func isGone(st instance.Status) bool { return st.Gone }
 
-// The only way to demote an unmodified server without a hook is to end it: what was never promoted is
-// left alone.
+// The only way to demote an unmodified server without a hook is to end it: what was never promoted
+// is left alone.
 func TestAttach_Demote(t *testing.T) {
 	t.Parallel()
 	s := run(t, `trap "echo drained; exit 0" TERM; `+idle, nil)
@@ -116,7 +121,9 @@ func TestAttach_Demote(t *testing.T) {
 		if _, err := in.Promote(ctx, instance.Promotion{Epoch: epoch}); err != nil {
 			t.Fatal(err)
 		}
-		from = found.until(t, "primary", from, func(st instance.Status) bool { return st.Role == pb.Role_ROLE_PRIMARY && st.Epoch == epoch })
+		from = found.until(t, "primary", from, func(st instance.Status) bool {
+			return st.Role == pb.Role_ROLE_PRIMARY && st.Epoch == epoch
+		})
 		if err := in.Demote(ctx, instance.Demotion{Epoch: epoch, Mode: mode, Deadline: patience}); err != nil {
 			t.Fatal(err)
 		}
@@ -124,7 +131,9 @@ func TestAttach_Demote(t *testing.T) {
 			t.Errorf("%v has succeeded, and the server lives", mode)
 		}
 		from = found.until(t, "gone", from, isGone)
-		from = found.until(t, "a ready standby", from, func(st instance.Status) bool { return isReady(st) && st.Role == pb.Role_ROLE_STANDBY })
+		from = found.until(t, "a ready standby", from, func(st instance.Status) bool {
+			return isReady(st) && st.Role == pb.Role_ROLE_STANDBY
+		})
 		s.phase(Running, uint64(life+2)) //nolint:gosec // it is 0 or 1
 		server = pidAfter(t, s.dir, "server", server)
 	}
@@ -144,15 +153,27 @@ func (d *deaf) Silence(context.Context) error {
 	return errors.New("nothing listens there")
 }
 
-// After a start the node demotes what the former one may have left, which is being ended: that nothing listens then is no failure.
+// After a start the node demotes what the former one may have left, which is being ended: that
+// nothing listens then is no failure.
 func TestAttach_DemoteAfterAStart(t *testing.T) {
 	t.Parallel()
-	c, err := New(Config{Command: []string{"sleep", "1000"}, Mark: t.TempDir(), StopTimeout: patience, Window: time.Hour})
+	c, err := New(Config{
+		Command:     []string{"sleep", "1000"},
+		Mark:        t.TempDir(),
+		StopTimeout: patience,
+		Window:      time.Hour,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
 	server := &deaf{asked: make(chan struct{})}
-	in, err := c.Attach(instance.Config{Kind: "fake", Target: "fake", Server: server, Interval: 20 * time.Millisecond, Killable: true})
+	in, err := c.Attach(instance.Config{
+		Kind:     "fake",
+		Target:   "fake",
+		Server:   server,
+		Interval: 20 * time.Millisecond,
+		Killable: true,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -177,7 +198,9 @@ func TestAttach_Crash(t *testing.T) {
 	from := found.until(t, "ready", 0, isReady)
 	first := pid(t, s.dir, "server")
 	signalTo(t, first, 9)
-	from = found.until(t, "gone by signal 9", from, func(st instance.Status) bool { return st.Gone && strings.Contains(st.Reason, "signal 9") })
+	from = found.until(t, "gone by signal 9", from, func(st instance.Status) bool {
+		return st.Gone && strings.Contains(st.Reason, "signal 9")
+	})
 	from = found.until(t, "ready again", from, isReady)
 	signalTo(t, pidAfter(t, s.dir, "server", first), 9)
 	found.until(t, "failed", from, func(st instance.Status) bool {
@@ -217,7 +240,8 @@ func (e *engine) Canary(context.Context) error  { return nil }
 func (e *engine) Silence(context.Context) error { return nil }
 func (e *engine) Close() error                  { return nil }
 
-// A standby that hangs as a whole is down, and its process is there: nobody else would start it again.
+// A standby that hangs as a whole is down, and its process is there: nobody else would start it
+// again.
 func TestAttach_StandbyHangs(t *testing.T) {
 	t.Parallel()
 	expectStandbyRestart(t, &engine{})
@@ -231,7 +255,13 @@ func TestAttach_StandbyClosesItsPortWithoutExiting(t *testing.T) {
 func expectStandbyRestart(t *testing.T, e *engine) {
 	t.Helper()
 	s := run(t, idle, func(c *Config) { c.Crashes = 2 })
-	in, err := s.Attach(instance.Config{Kind: "fake", Target: "fake", Server: e, Interval: 20 * time.Millisecond, Killable: true})
+	in, err := s.Attach(instance.Config{
+		Kind:     "fake",
+		Target:   "fake",
+		Server:   e,
+		Interval: 20 * time.Millisecond,
+		Killable: true,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -251,12 +281,19 @@ func expectStandbyRestart(t *testing.T, e *engine) {
 	}
 }
 
-// A server whose start hangs is started again; one that has been up is not taken for one that starts.
+// A server whose start hangs is started again; one that has been up is not taken for one that
+// starts.
 func TestAttach_StartHangs(t *testing.T) {
 	t.Parallel()
 	s, e := run(t, idle, func(c *Config) { c.StartTimeout, c.Crashes = 200*time.Millisecond, maxCrashes }), &engine{}
 	e.silent.Store(true)
-	_, found := watch(t, s, instance.Config{Kind: "fake", Target: "fake", Server: e, Interval: 20 * time.Millisecond, Killable: true})
+	_, found := watch(t, s, instance.Config{
+		Kind:     "fake",
+		Target:   "fake",
+		Server:   e,
+		Interval: 20 * time.Millisecond,
+		Killable: true,
+	})
 	from := found.until(t, "ended", 0, func(st instance.Status) bool {
 		return st.Gone && strings.Contains(st.Reason, "the model server was not ready within 200ms")
 	})
@@ -282,8 +319,16 @@ func TestAttach_SaysHowLongItStarts(t *testing.T) {
 	s, e := run(t, idle, nil), &engine{}
 	e.silent.Store(true)
 	s.phase(Running, 1)
-	in, found := watch(t, s, instance.Config{Kind: "fake", Target: "fake", Server: e, Interval: 20 * time.Millisecond, Killable: true})
-	from := found.until(t, "down", 0, func(st instance.Status) bool { return !strings.Contains(st.Reason, "starting for") })
+	in, found := watch(t, s, instance.Config{
+		Kind:     "fake",
+		Target:   "fake",
+		Server:   e,
+		Interval: 20 * time.Millisecond,
+		Killable: true,
+	})
+	from := found.until(t, "down", 0, func(st instance.Status) bool {
+		return !strings.Contains(st.Reason, "starting for")
+	})
 	a, _ := in.(*attached)
 	a.start.mu.Lock()
 	a.start.since = a.start.since.Add(-47 * time.Minute)
@@ -292,15 +337,24 @@ func TestAttach_SaysHowLongItStarts(t *testing.T) {
 		return strings.HasPrefix(st.Reason, "starting for 47 min: no response yet")
 	})
 	e.silent.Store(false)
-	found.until(t, "ready", from, func(st instance.Status) bool { return isReady(st) && !strings.Contains(st.Reason, "starting") })
+	found.until(t, "ready", from, func(st instance.Status) bool {
+		return isReady(st) && !strings.Contains(st.Reason, "starting")
+	})
 }
 
-// One that has just been started is not READY because the one before was: with another model it would pass for the
-// server of that.
+// One that has just been started is not READY because the one before was: with another model it
+// would pass for the server of that.
 func TestAttach_StartedAnew(t *testing.T) {
 	t.Parallel()
 	s, e := run(t, idle, nil), &engine{}
-	_, found := watch(t, s, instance.Config{Kind: "fake", Target: "fake", Server: e, Interval: 20 * time.Millisecond, FailAfter: 1000, Killable: true})
+	_, found := watch(t, s, instance.Config{
+		Kind:      "fake",
+		Target:    "fake",
+		Server:    e,
+		Interval:  20 * time.Millisecond,
+		FailAfter: 1000,
+		Killable:  true,
+	})
 	from := found.until(t, "ready", 0, isReady)
 	e.silent.Store(true)
 	signalTo(t, pid(t, s.dir, "server"), 9)
@@ -358,12 +412,18 @@ func TestAttach_LateReport(t *testing.T) {
 	}
 }
 
-// A standby that has failed is started again, or there would be none when it is needed. A primary is left to its
-// holder, and a server that has not worked yet to itself.
+// A standby that has failed is started again, or there would be none when it is needed. A primary
+// is left to its holder, and a server that has not worked yet to itself.
 func TestAttach_StandbyFails(t *testing.T) {
 	t.Parallel()
 	s, e := run(t, idle, func(c *Config) { c.Crashes = 2 }), &engine{}
-	in, found := watch(t, s, instance.Config{Kind: "fake", Target: "fake", Server: e, Interval: 20 * time.Millisecond, Killable: true})
+	in, found := watch(t, s, instance.Config{
+		Kind:     "fake",
+		Target:   "fake",
+		Server:   e,
+		Interval: 20 * time.Millisecond,
+		Killable: true,
+	})
 	hasFailed := func(st instance.Status) bool { return st.State == pb.InstanceState_INSTANCE_STATE_FAILED && !st.Gone }
 	from := found.until(t, "ready", 0, isReady)
 	if _, err := in.Promote(within(t), instance.Promotion{Epoch: 5}); err != nil {
@@ -391,5 +451,7 @@ func TestAttach_StandbyFails(t *testing.T) {
 	e.failed.Store(false)
 	from = found.until(t, "ready again", from, isReady)
 	e.failed.Store(true)
-	found.until(t, "left alone", from, func(st instance.Status) bool { return st.Gone && strings.Contains(st.Reason, "SIGUSR1") })
+	found.until(t, "left alone", from, func(st instance.Status) bool {
+		return st.Gone && strings.Contains(st.Reason, "SIGUSR1")
+	})
 }

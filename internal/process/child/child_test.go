@@ -112,8 +112,8 @@ func TestRun_StopsTheServer(t *testing.T) {
 	}
 }
 
-// Kill has ended all when it returns, whatever the processes have done to get away, and the server is
-// started again without a back-off: it has not crashed.
+// Kill has ended all when it returns, whatever the processes have done to get away, and the server
+// is started again without a back-off: it has not crashed.
 func TestKill(t *testing.T) {
 	s := run(t, `trap "" TERM; `+escape+idle, func(c *Config) { c.Crashes, c.StopTimeout = 1, time.Millisecond })
 	server, escaped := pid(t, s.dir, "server"), pid(t, s.dir, "escaped")
@@ -156,7 +156,8 @@ func TestRun_EndsWhatTheServerLeaves(t *testing.T) {
 	s := run(t, escape+"while ! [ -s $DIR/escaped ]; do :; done; exit 0", func(c *Config) { c.Crashes = 1 })
 	escaped := pid(t, s.dir, "escaped")
 	failed := s.phase(Failed, 1)
-	if !strings.Contains(failed.Reason, "crash loop, check the model server's logs, and whether its command stays in the foreground") {
+	if !strings.Contains(failed.Reason,
+		"crash loop, check the model server's logs, and whether its command stays in the foreground") {
 		t.Errorf("a daemon is %+v", failed)
 	}
 	if lives(escaped) {
@@ -244,7 +245,8 @@ func TestRun_WhoseParentsAreKilled(t *testing.T) {
 	})
 }
 
-// tied waits until the kernel has the order to end a server's group when its keeper is killed: a moment after its start.
+// tied waits until the kernel has the order to end a server's group when its keeper is killed: a
+// moment after its start.
 func tied(t *testing.T, server int) {
 	t.Helper()
 	wait.Until(t, patience, func() error {
@@ -273,7 +275,11 @@ func TestRun_ClearsUpFirst(t *testing.T) {
 		_ = left.Process.Kill()
 		_ = left.Wait()
 	})
-	s := run(t, fmt.Sprintf("grep -q '^State:.[^Z]' /proc/%d/status && echo two; %s", left.Process.Pid, idle), func(c *Config) { c.Mark = dir })
+	s := run(
+		t,
+		fmt.Sprintf("grep -q '^State:.[^Z]' /proc/%d/status && echo two; %s", left.Process.Pid, idle),
+		func(c *Config) { c.Mark = dir },
+	)
 	pid(t, s.dir, "server")
 	if lives(left.Process.Pid) || strings.Contains(s.out.String(), "two") {
 		t.Error("there were two servers")
@@ -284,7 +290,9 @@ func TestRun_ClearsUpFirst(t *testing.T) {
 func TestRun_OutputFlood(t *testing.T) {
 	r, w := io.Pipe()
 	out := asyncwriter.New(w, 1<<16)
-	s := run(t, "head -c 4000000 /dev/zero | tr '\\0' x | fold -w 99; echo done > $DIR/done; "+idle, func(c *Config) { c.Output = Lines(out, "") })
+	s := run(t, "head -c 4000000 /dev/zero | tr '\\0' x | fold -w 99; echo done > $DIR/done; "+idle, func(c *Config) {
+		c.Output = Lines(out, "")
+	})
 	wait.Until(t, patience, func() error {
 		_, err := os.Stat(s.dir + "/done")
 		return err
@@ -326,7 +334,13 @@ func TestNew_RefusesClients(t *testing.T) {
 		}
 	}
 	dir := t.TempDir()
-	for name, fits := range map[string]bool{"docker-compose": false, "nerdctl": false, "ctr": false, "ssh": false, "docker-entrypoint.sh": true} {
+	for name, fits := range map[string]bool{
+		"docker-compose":       false,
+		"nerdctl":              false,
+		"ctr":                  false,
+		"ssh":                  false,
+		"docker-entrypoint.sh": true,
+	} {
 		path := filepath.Join(dir, name)
 		if err := os.WriteFile(path, []byte("#!/bin/sh\n"), 0o700); err != nil { //nolint:gosec // it is a program
 			t.Fatal(err)

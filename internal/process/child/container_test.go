@@ -41,8 +41,10 @@ esac
 func newFakeDocker(t *testing.T) string {
 	t.Helper()
 	dir := t.TempDir()
-	// A shell writes the program: a descriptor for writing in this process could leak to a fork, and make it busy.
-	setup := exec.Command("sh", "-ec", "cat >docker; chmod +x docker; mkdir containers; echo --label="+nodeLabel("other")+" >containers/other")
+	// A shell writes the program: a descriptor for writing in this process could leak to a fork,
+	// and make it busy.
+	setup := exec.Command("sh", "-ec",
+		"cat >docker; chmod +x docker; mkdir containers; echo --label="+nodeLabel("other")+" >containers/other")
 	setup.Dir, setup.Stdin = dir, strings.NewReader(fakeDocker)
 	if out, err := setup.CombinedOutput(); err != nil {
 		t.Fatal(err, string(out))
@@ -51,10 +53,16 @@ func newFakeDocker(t *testing.T) string {
 }
 
 func containerConfig(dir string) Config {
-	return Config{Command: []string{dir + "/docker", "run", "--name=server", "image"}, Mark: dir, StopTimeout: patience, Once: true}
+	return Config{
+		Command:     []string{dir + "/docker", "run", "--name=server", "image"},
+		Mark:        dir,
+		StopTimeout: patience,
+		Once:        true,
+	}
 }
 
-// awaitContainers waits until the runtime has the other node's container and those of these clients.
+// awaitContainers waits until the runtime has the other node's container and those of these
+// clients.
 func awaitContainers(t *testing.T, dir string, clients ...int) {
 	t.Helper()
 	want := strings.TrimSpace(strings.Trim(fmt.Sprint(clients), "[]") + " other")
@@ -134,7 +142,8 @@ func TestContainer_NodeIsKilled(t *testing.T) {
 	_ = node.Process.Kill()
 	awaitContainers(t, dir)
 
-	// Without its keeper the container stays, and the next node removes it as soon as the runtime answers.
+	// Without its keeper the container stays, and the next node removes it as soon as the runtime
+	// answers.
 	node = startNode()
 	second := pidAfter(t, dir, "client", first)
 	signalTo(t, node.Process.Pid, syscall.SIGSTOP)

@@ -33,7 +33,8 @@ func TestMain(m *testing.M) {
 		}
 		return
 	}
-	// A process with the race detector otherwise waits a second at its end, and each server here has a keeper.
+	// A process with the race detector otherwise waits a second at its end, and each server here
+	// has a keeper.
 	if err := os.Setenv("GORACE", os.Getenv("GORACE")+" atexit_sleep_ms=0"); err != nil {
 		panic(err)
 	}

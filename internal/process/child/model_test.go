@@ -27,7 +27,15 @@ func TestFill(t *testing.T) {
 	if err != nil || !slices.Equal(got, []string{"serve", "/models/org/llama/7", "--name", "org/llama"}) {
 		t.Errorf("%q, %v", got, err)
 	}
-	for _, bad := range []*pb.ModelRef{nil, {Digest: "sha256:1"}, {Name: "--privileged", Version: "7"}, {Name: "llama", Version: "../7"}, {Name: "llama", Version: "$(id)"}, {Name: "llama", Version: "7;id"}, {Name: "llama"}} {
+	for _, bad := range []*pb.ModelRef{
+		nil,
+		{Digest: "sha256:1"},
+		{Name: "--privileged", Version: "7"},
+		{Name: "llama", Version: "../7"},
+		{Name: "llama", Version: "$(id)"},
+		{Name: "llama", Version: "7;id"},
+		{Name: "llama"},
+	} {
 		if got, err := fill(command, bad); err == nil {
 			t.Errorf("%v became %q", bad, got)
 		}
@@ -37,7 +45,8 @@ func TestFill(t *testing.T) {
 	}
 }
 
-// To load another model is to start the server anew with it; if that cannot serve the former one comes back.
+// To load another model is to start the server anew with it; if that cannot serve the former one
+// comes back.
 func TestAttach_Load(t *testing.T) {
 	t.Parallel()
 	s := run(t, `trap 'rm -f $DIR/ready; exit 0' TERM; [ {version} != broken ] || exit 3; touch $DIR/ready; `+idle,
@@ -48,7 +57,12 @@ func TestAttach_Load(t *testing.T) {
 		}
 	}))
 	defer health.Close()
-	in, err := s.Attach(instance.Config{Kind: instance.KindHTTP, Target: health.URL, Interval: 20 * time.Millisecond, Killable: true})
+	in, err := s.Attach(instance.Config{
+		Kind:     instance.KindHTTP,
+		Target:   health.URL,
+		Interval: 20 * time.Millisecond,
+		Killable: true,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -79,10 +93,13 @@ func TestAttach_Load(t *testing.T) {
 	found.until(t, "ready with 8 again", found.until(t, "gone", from, isGone), readyWith("8"))
 }
 
-// A server that ends again and again with one model gets another at once: it is not left alone for the sake of the former.
+// A server that ends again and again with one model gets another at once: it is not left alone for
+// the sake of the former.
 func TestAttach_LoadAfterACrashLoop(t *testing.T) {
 	t.Parallel()
-	s := run(t, `[ {version} != broken ] || exit 3; `+idle, func(c *Config) { c.Model, c.Crashes = version("broken"), 2 })
+	s := run(t, `[ {version} != broken ] || exit 3; `+idle, func(c *Config) {
+		c.Model, c.Crashes = version("broken"), 2
+	})
 	in, found := attachTo(t, s)
 	from := found.until(t, "given up", 0, func(st instance.Status) bool {
 		return st.State == pb.InstanceState_INSTANCE_STATE_FAILED && st.Started.GetVersion() == "broken"
@@ -90,7 +107,9 @@ func TestAttach_LoadAfterACrashLoop(t *testing.T) {
 	if err := in.Load(within(t), version("8")); err != nil {
 		t.Fatal(err)
 	}
-	found.until(t, "ready with 8", from, func(st instance.Status) bool { return isReady(st) && st.Started.GetVersion() == "8" })
+	found.until(t, "ready with 8", from, func(st instance.Status) bool {
+		return isReady(st) && st.Started.GetVersion() == "8"
+	})
 }
 
 // A crash loop with one model says nothing about another that is chosen at its end, or later.

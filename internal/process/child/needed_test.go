@@ -18,7 +18,11 @@ func TestRestartWhenNeeded(t *testing.T) {
 		"another one serves": {time.Hour, DefaultWindow},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			child := &Child{log: slog.New(slog.DiscardHandler), again: make(chan struct{}, 1), news: make(chan struct{})}
+			child := &Child{
+				log:   slog.New(slog.DiscardHandler),
+				again: make(chan struct{}, 1),
+				news:  make(chan struct{}),
+			}
 			ctx, cancel := context.WithCancel(t.Context())
 			defer cancel()
 			var needed atomic.Bool

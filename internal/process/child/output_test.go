@@ -31,7 +31,8 @@ func TestLines(t *testing.T) {
 	}
 }
 
-// A server that prints short lines as fast as it can has to wait, too: each costs the node a few calls.
+// A server that prints short lines as fast as it can has to wait, too: each costs the node a few
+// calls.
 func TestLines_ShortOnesCost(t *testing.T) {
 	const n = 2000
 	w := &lines{to: io.Discard}
@@ -72,7 +73,11 @@ func TestRotated(t *testing.T) {
 }
 
 func TestMetrics(t *testing.T) {
-	s := run(t, "i=0; while [ $i -lt 30000 ]; do i=$((i+1)); done; sh -c 'echo $$ > '$DIR'/worker; exec sleep 1000' & "+idle, nil)
+	s := run(
+		t,
+		"i=0; while [ $i -lt 30000 ]; do i=$((i+1)); done; sh -c 'echo $$ > '$DIR'/worker; exec sleep 1000' & "+idle,
+		nil,
+	)
 	pid(t, s.dir, "worker")
 	pid(t, s.dir, "server")
 	registry := prometheus.NewRegistry()
@@ -91,7 +96,13 @@ func TestMetrics(t *testing.T) {
 	}
 	wait.Until(t, patience, func() error {
 		got := read()
-		if got["up"] != 1 || got["failed"] != 0 || got["starts_total"] != 1 || got["processes"] < 2 || got["threads"] < 2 || got["resident_memory_bytes"] < 1<<18 || got["cpu_seconds_total"] <= 0 {
+		if got["up"] != 1 ||
+			got["failed"] != 0 ||
+			got["starts_total"] != 1 ||
+			got["processes"] < 2 ||
+			got["threads"] < 2 ||
+			got["resident_memory_bytes"] < 1<<18 ||
+			got["cpu_seconds_total"] <= 0 {
 			return fmt.Errorf("%v", got)
 		}
 		return nil

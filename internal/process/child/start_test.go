@@ -21,7 +21,8 @@ import (
 
 func TestStart_WithoutTheRejectedFlag(t *testing.T) {
 	t.Parallel()
-	const script = `[ $# = 0 ] || { echo "vllm: error: unrecognized arguments: $*"; exit 2; }; echo $$ >$DIR/server; exec sleep 1000`
+	const script = `[ $# = 0 ] || { echo "vllm: error: unrecognized arguments: $*"; exit 2; }; echo $$ >$DIR/server; ` +
+		`exec sleep 1000`
 	withFlags := func(flags ...string) func(*Config) {
 		return func(c *Config) { c.Command, c.Once = slices.Concat(c.Command, []string{"vllm"}, flags), true }
 	}
@@ -40,9 +41,18 @@ func TestStart_WithoutTheRejectedFlag(t *testing.T) {
 }
 
 func TestNew_WarnsOfTheFlagThatLogsPrompts(t *testing.T) {
-	for flags, want := range map[string]bool{"--log-verbosity 2": true, "-lv 2": false, "--shutdown-timeout 5": false, "": false} {
+	for flags, want := range map[string]bool{
+		"--log-verbosity 2":    true,
+		"-lv 2":                false,
+		"--shutdown-timeout 5": false,
+		"":                     false,
+	} {
 		var log strings.Builder
-		_, err := New(Config{Command: strings.Fields("sh " + flags), Mark: "m", Logger: slog.New(slog.NewTextHandler(&log, nil))})
+		_, err := New(Config{
+			Command: strings.Fields("sh " + flags),
+			Mark:    "m",
+			Logger:  slog.New(slog.NewTextHandler(&log, nil)),
+		})
 		if err != nil || strings.Contains(log.String(), "logs every prompt") != want {
 			t.Errorf("%q: %v, and the log has %q", flags, err, log.String())
 		}
@@ -53,7 +63,9 @@ func TestStart_InTurnOnASharedGPU(t *testing.T) {
 	t.Parallel()
 	on := func(gpus string) *server {
 		gpus = strings.ReplaceAll(gpus, "GPU", fmt.Sprint("GPU-", os.Getpid())) // the locks are the host's
-		return run(t, "exec sleep 1000", func(c *Config) { c.Command = append([]string{"env", "CUDA_VISIBLE_DEVICES=" + gpus}, c.Command...) })
+		return run(t, "exec sleep 1000", func(c *Config) {
+			c.Command = append([]string{"env", "CUDA_VISIBLE_DEVICES=" + gpus}, c.Command...)
+		})
 	}
 	waits := func(s *server) {
 		wait.Until(t, patience, func() error {

@@ -13,8 +13,9 @@ import (
 
 func TestCrashLoop_NamesTheCause(t *testing.T) {
 	for output, cause := range map[string]string{
-		`loading\n\033[31mgguf: failed to open /m.gguf\033[0m\nmain: exiting due to model loading error`:                     "gguf: failed to open /m.gguf",
-		`(core) ValueError: no memory for the cache\n  File x\nRuntimeError: Engine core failed. See root cause above.\nbye`: "ValueError: no memory for the cache",
+		`loading\n\033[31mgguf: failed to open /m.gguf\033[0m\nmain: exiting due to model loading error`: "gguf: failed to open /m.gguf",
+		`(core) ValueError: no memory for the cache\n  File x\n` +
+			`RuntimeError: Engine core failed. See root cause above.\nbye`: "ValueError: no memory for the cache",
 		`usage: server\nunknown flag -x\n\n`: "unknown flag -x",
 	} {
 		s := run(t, "printf '"+output+"'; exit 1", func(c *Config) { c.Crashes = 1 })
@@ -37,7 +38,12 @@ func TestServerEnviron_HasTheEnvironmentsPrograms(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, command := range [][]string{{server}, {link}, {"env", "A=b", server, "--x=y"}, {filepath.Join(bin, "python"), "-m", "server"}} {
+	for _, command := range [][]string{
+		{server},
+		{link},
+		{"env", "A=b", server, "--x=y"},
+		{filepath.Join(bin, "python"), "-m", "server"},
+	} {
 		if !slices.Contains(serverEnviron(command), "PATH="+bin+":"+os.Getenv("PATH")) {
 			t.Errorf("%q: %s is not first on PATH", command, bin)
 		}

@@ -13,8 +13,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// TestRaise_Session runs in processes of its own: one that leads a session, as a service does, and one in the
-// session of another.
+// TestRaise_Session runs in processes of its own: one that leads a session, as a service does, and
+// one in the session of another.
 func TestRaise_Session(t *testing.T) {
 	if role := os.Getenv("SESSION_TEST"); role != "" {
 		before, err := sessionNice()

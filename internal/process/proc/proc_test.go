@@ -17,7 +17,11 @@ import (
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 func TestProcess_Stop(t *testing.T) {
-	p, err := Start(Spec{Name: "sh", Path: "/bin/sh", Args: []string{"-c", `trap 'echo bye; exit 3' TERM; echo up; while :; do sleep 0.01; done`}})
+	p, err := Start(Spec{
+		Name: "sh",
+		Path: "/bin/sh",
+		Args: []string{"-c", `trap 'echo bye; exit 3' TERM; echo up; while :; do sleep 0.01; done`},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -39,7 +43,11 @@ func TestProcess_Stop(t *testing.T) {
 }
 
 func TestProcess_KillsWhatDoesNotObey(t *testing.T) {
-	p, err := Start(Spec{Name: "sh", Path: "/bin/sh", Args: []string{"-c", `trap '' TERM; echo up; while :; do sleep 0.01; done`}})
+	p, err := Start(Spec{
+		Name: "sh",
+		Path: "/bin/sh",
+		Args: []string{"-c", `trap '' TERM; echo up; while :; do sleep 0.01; done`},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -68,7 +76,12 @@ func TestStart_MissingProgram(t *testing.T) {
 func TestStart_Environment(t *testing.T) {
 	t.Setenv("HANODE_PROFILE", "of the shell")
 	t.Setenv("PROC_TEST", "kept")
-	p, err := Start(Spec{Name: "sh", Path: "/bin/sh", Args: []string{"-c", `echo "$HANODE_PROFILE, $HANODE_ZONE, $PROC_TEST"`}, Env: []string{"HANODE_ZONE=given"}})
+	p, err := Start(Spec{
+		Name: "sh",
+		Path: "/bin/sh",
+		Args: []string{"-c", `echo "$HANODE_PROFILE, $HANODE_ZONE, $PROC_TEST"`},
+		Env:  []string{"HANODE_ZONE=given"},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -9,7 +9,8 @@ import (
 	"testing"
 )
 
-// A process that hangs in the kernel cannot be had in a test: one that nobody kills looks the same to who waits.
+// A process that hangs in the kernel cannot be had in a test: one that nobody kills looks the same
+// to who waits.
 func TestWait_Hung(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()

@@ -64,7 +64,10 @@ var pause = Call{
 func TestDescribe_LeavesOutSecrets(t *testing.T) {
 	for want, req := range map[string]proto.Message{
 		"name=m version=1 size_bytes=7": &pb.RegisterRequest{Request: &pb.RequestId{Seq: 3}, Model: &pb.ModelVersion{
-			Ref: &pb.ModelRef{Name: "m", Version: "1"}, Uri: "https://user:secret@host/m", Labels: map[string]string{"token": "secret"}, SizeBytes: 7,
+			Ref:       &pb.ModelRef{Name: "m", Version: "1"},
+			Uri:       "https://user:secret@host/m",
+			Labels:    map[string]string{"token": "secret"},
+			SizeBytes: 7,
 		}},
 		"":                          &pb.RestoreSnapshotRequest{Chunk: []byte("secret")},
 		`group="a b\n" force=true`:  &pb.FailoverRequest{Group: "a b\n", Force: true, Reason: "secret"},
@@ -89,12 +92,23 @@ func TestRecord_OnlyChangesReachTheTrail(t *testing.T) {
 	if len(s.entries) != 2 || s.entries[1].Outcome != "OutcomeUnknown" {
 		t.Fatalf("trail: %v", s.entries)
 	}
-	want := &pb.AuditEntry{UnixMs: s.entries[0].UnixMs, Who: "ops", Role: "operator", From: "10.0.0.9:1", Node: "n1", Action: "GroupService/Pause", Target: "group=llm", Outcome: "OK"}
+	want := &pb.AuditEntry{
+		UnixMs:  s.entries[0].UnixMs,
+		Who:     "ops",
+		Role:    "operator",
+		From:    "10.0.0.9:1",
+		Node:    "n1",
+		Action:  "GroupService/Pause",
+		Target:  "group=llm",
+		Outcome: "OK",
+	}
 	if !proto.Equal(s.entries[0], want) {
 		t.Errorf("got %v, want %v", s.entries[0], want)
 	}
 	text := log.String()
-	if strings.Count(text, "msg=audit") != 4 || !strings.Contains(text, "needs admin") || strings.Contains(text, "secret") {
+	if strings.Count(text, "msg=audit") != 4 ||
+		!strings.Contains(text, "needs admin") ||
+		strings.Contains(text, "secret") {
 		t.Errorf("log:\n%s", text)
 	}
 }
@@ -132,7 +146,9 @@ func TestRecord_IsBoundedWithoutAQuorum(t *testing.T) {
 		}
 		drain(t, r, s)
 		text := log.String()
-		if len(s.entries) != maxPending || strings.Count(text, "queue is full") != 1 || strings.Count(text, "PermissionDenied") != refusalBurst {
+		if len(s.entries) != maxPending ||
+			strings.Count(text, "queue is full") != 1 ||
+			strings.Count(text, "PermissionDenied") != refusalBurst {
 			t.Errorf("%d entries, %d refusals logged", len(s.entries), strings.Count(text, "PermissionDenied"))
 		}
 	})

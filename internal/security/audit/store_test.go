@@ -21,10 +21,20 @@ func TestStore_ReportsOnlyLastingErrors(t *testing.T) {
 		want      error
 		proposals int
 	}{
-		"a short failure":    {failures: maxAttempts - 1, leader: true, result: pb.ResultCode_RESULT_CODE_OK, proposals: maxAttempts},
+		"a short failure": {
+			failures:  maxAttempts - 1,
+			leader:    true,
+			result:    pb.ResultCode_RESULT_CODE_OK,
+			proposals: maxAttempts,
+		},
 		"a lasting failure":  {failures: 1000, leader: true, want: broken, proposals: maxAttempts},
 		"a long quorum loss": {failures: 1000, result: pb.ResultCode_RESULT_CODE_OK, proposals: 1001},
-		"a refusal":          {leader: true, result: pb.ResultCode_RESULT_CODE_INVALID, want: hastate.ErrInvalid, proposals: 1},
+		"a refusal": {
+			leader:    true,
+			result:    pb.ResultCode_RESULT_CODE_INVALID,
+			want:      hastate.ErrInvalid,
+			proposals: 1,
+		},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			r, s, _ := newRecorder(2)

@@ -34,7 +34,11 @@ func TestFromCertificate(t *testing.T) {
 		{[]string{"spiffe://example.org/role/admin"}, NoRole, nil},
 		{[]string{"spiffe://example.org/web", "hastate://role/reader"}, Reader, nil},
 		{[]string{"HASTATE://role/reader"}, Reader, nil},
-		{[]string{GroupURI("b/c d").String(), RoleURI(App).String(), "hastate://group/a", "hastate://group/a"}, App, []string{"a", "b/c d"}},
+		{
+			[]string{GroupURI("b/c d").String(), RoleURI(App).String(), "hastate://group/a", "hastate://group/a"},
+			App,
+			[]string{"a", "b/c d"},
+		},
 	} {
 		p, err := FromCertificate(withURIs(t, c.uris...))
 		if err != nil || p.Name != "web" || p.Role != c.role || !slices.Equal(p.Groups, c.groups) {
@@ -45,10 +49,22 @@ func TestFromCertificate(t *testing.T) {
 
 func TestFromCertificate_Malformed(t *testing.T) {
 	for _, uris := range []string{
-		"hastate://role/root", "hastate://role/Admin", "hastate://role/", "hastate://role", "hastate:role/app", "hastate:///role/app",
-		"hastate://roles/app", "hastate://role/app/", "hastate://role/app?group=a", "hastate://role/app#a", "hastate://a@role/app",
-		"hastate://role/app hastate://role/admin", "hastate://role/app hastate://role/app", "hastate://role/app hastate://group/",
-		"hastate://group/a", "hastate://role/operator hastate://group/a",
+		"hastate://role/root",
+		"hastate://role/Admin",
+		"hastate://role/",
+		"hastate://role",
+		"hastate:role/app",
+		"hastate:///role/app",
+		"hastate://roles/app",
+		"hastate://role/app/",
+		"hastate://role/app?group=a",
+		"hastate://role/app#a",
+		"hastate://a@role/app",
+		"hastate://role/app hastate://role/admin",
+		"hastate://role/app hastate://role/app",
+		"hastate://role/app hastate://group/",
+		"hastate://group/a",
+		"hastate://role/operator hastate://group/a",
 	} {
 		if p, err := FromCertificate(withURIs(t, strings.Fields(uris)...)); err == nil {
 			t.Errorf("%s: got %+v, want an error", uris, p)

@@ -17,7 +17,8 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// serverWithSession returns a Server with one session labeled user=42. It loses its leader after some proposals.
+// serverWithSession returns a Server with one session labeled user=42. It loses its leader after
+// some proposals.
 func serverWithSession(t *testing.T, proposals int) Server {
 	t.Helper()
 	m, err := fsm.Open(fsm.Options{Path: filepath.Join(t.TempDir(), "state.db")})
@@ -37,7 +38,9 @@ func serverWithSession(t *testing.T, proposals int) Server {
 	apply(&pb.Command{Op: &pb.Command_InitCluster{InitCluster: &pb.InitCluster{ClusterId: "c1"}}})
 	apply(&pb.Command{Op: &pb.Command_RaiseFeatureLevel{RaiseFeatureLevel: &pb.RaiseFeatureLevel{Level: 2}}})
 	put := &pb.PutRequest{Session: &pb.Session{Group: "g", Id: "s", Labels: map[string]string{"user": "42"}}}
-	apply(&pb.Command{Op: &pb.Command_Sessions{Sessions: &pb.SessionOps{Ops: []*pb.SessionOp{{Op: &pb.SessionOp_Put{Put: put}}}}}})
+	apply(&pb.Command{
+		Op: &pb.Command_Sessions{Sessions: &pb.SessionOps{Ops: []*pb.SessionOp{{Op: &pb.SessionOp_Put{Put: put}}}}},
+	})
 	return Server{
 		Eraser: &Eraser{dir: &datadir.Dir{State: m}},
 		Read:   func(context.Context) error { return nil },
@@ -54,7 +57,9 @@ func serverWithSession(t *testing.T, proposals int) Server {
 func TestPurgeSessions_ReportsAnInterruption(t *testing.T) {
 	// The first proposal deletes the session, and the second starts the erasure.
 	for proposals, want := range []error{hastate.ErrNoLeader, hastate.ErrOutcomeUnknown, nil} {
-		_, err := serverWithSession(t, proposals).PurgeSessions(t.Context(), &pb.PurgeSessionsRequest{Selector: []string{"user=42"}})
+		_, err := serverWithSession(t, proposals).PurgeSessions(t.Context(), &pb.PurgeSessionsRequest{
+			Selector: []string{"user=42"},
+		})
 		if !errors.Is(err, want) {
 			t.Errorf("leader lost after %d proposals: got %v, want %v", proposals, err, want)
 		}

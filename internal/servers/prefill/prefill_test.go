@@ -13,11 +13,28 @@ import (
 
 func TestProbe_Templates(t *testing.T) {
 	for want, template := range map[Support]func(reasoning, text string) string{
-		{Server: LlamaCpp}:                               func(_, text string) string { return text + "<end><assistant>" },
-		{Server: LlamaCpp, Text: true}:                   func(_, text string) string { return strings.TrimSpace(text) },
+		{Server: LlamaCpp}: func(_, text string) string {
+			return text + "<end><assistant>"
+		},
+		{
+			Server: LlamaCpp,
+			Text:   true,
+		}: func(_, text string) string { return strings.TrimSpace(text) },
 		{Server: LlamaCpp, Text: true, KeepsSpace: true}: func(_, text string) string { return text },
-		{Server: LlamaCpp, Text: true, TextAfterReasoning: true, KeepsSpace: true, Close: "</think>"}: func(reasoning, text string) string { return reasoning + "</think>" + text },
-		{Server: LlamaCpp, Text: true, Reasoning: true, TextAfterReasoning: true, KeepsSpace: true}:   func(reasoning, text string) string { return reasoning + text },
+		{
+			Server:             LlamaCpp,
+			Text:               true,
+			TextAfterReasoning: true,
+			KeepsSpace:         true,
+			Close:              "</think>",
+		}: func(reasoning, text string) string { return reasoning + "</think>" + text },
+		{
+			Server:             LlamaCpp,
+			Text:               true,
+			Reasoning:          true,
+			TextAfterReasoning: true,
+			KeepsSpace:         true,
+		}: func(reasoning, text string) string { return reasoning + text },
 	} {
 		got, err := Probe(func(_ string, body []byte) (int, []byte, error) {
 			prompt := "Q:"
@@ -35,11 +52,15 @@ func TestProbe_Templates(t *testing.T) {
 // Each template has something in the prompt that it omits before an assistant message.
 func TestProbe_LostPrompt(t *testing.T) {
 	for omitted, want := range map[string]Support{
-		"system": {LosesSystem: true}, "tools": {LosesTools: true}, "start": {LosesPrompt: true}, "end": {Opener: "end"},
+		"system": {LosesSystem: true},
+		"tools":  {LosesTools: true},
+		"start":  {LosesPrompt: true},
+		"end":    {Opener: "end"},
 	} {
 		got, _ := Probe(func(_ string, body []byte) (int, []byte, error) {
 			request, prompt := gjson.ParseBytes(body), "start Q:end"
-			prompt = request.Get(`messages.#(role=="system").role`).Str + map[bool]string{true: "tools"}[request.Get("tools").Exists()] + prompt
+			prompt = request.Get(`messages.#(role=="system").role`).Str +
+				map[bool]string{true: "tools"}[request.Get("tools").Exists()] + prompt
 			if last := request.Get("messages.@reverse.0"); last.Get("role").Str == "assistant" {
 				prompt = strings.Replace(prompt, omitted, "", 1) + last.Get("content").Str
 			}
@@ -78,7 +99,11 @@ func TestProbe_LostPromptDependsOnReasoning(t *testing.T) {
 }
 
 func TestProbe_NoRendering(t *testing.T) {
-	for status, temporary := range map[int]bool{http.StatusOK: false, http.StatusNotFound: false, http.StatusServiceUnavailable: true} {
+	for status, temporary := range map[int]bool{
+		http.StatusOK:                 false,
+		http.StatusNotFound:           false,
+		http.StatusServiceUnavailable: true,
+	} {
 		got, err := Probe(func(string, []byte) (int, []byte, error) { return status, []byte("{}"), nil }, "{}")
 		if got != (Support{}) || (err != nil) != temporary {
 			t.Errorf("status %d: %#v, %v", status, got, err)

@@ -18,7 +18,9 @@ func TestRequire(t *testing.T) {
 	}
 	for _, level := range []uint32{0, 1} {
 		err := Require(level, Level2, "purging")
-		if !errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), "at level 1") || !strings.Contains(err.Error(), "hactl cluster upgrade") {
+		if !errors.Is(err, hastate.ErrPrecondition) ||
+			!strings.Contains(err.Error(), "at level 1") ||
+			!strings.Contains(err.Error(), "hactl cluster upgrade") {
 			t.Errorf("level %d: %v", level, err)
 		}
 	}

@@ -47,8 +47,15 @@ func usual() []proto.Message {
 	return []proto.Message{
 		aSession(),
 		&pb.Entry{WallUnixMs: -5, Commands: []*pb.Command{aCommand(aPut()), aCommand(anAppend(), aPut())}},
-		&pb.PipelineRequest{Items: []*pb.PipelineItem{{Id: 9, Request: aRequest(), Ops: []*pb.SessionOp{aPut(), anAppend()}}}},
-		&pb.Result{Code: pb.ResultCode_RESULT_CODE_OK, Revision: 2, Index: 3, Sessions: []*pb.SessionOpResult{{Revision: 4, EndOffset: 5, Deleted: true}}},
+		&pb.PipelineRequest{
+			Items: []*pb.PipelineItem{{Id: 9, Request: aRequest(), Ops: []*pb.SessionOp{aPut(), anAppend()}}},
+		},
+		&pb.Result{
+			Code:     pb.ResultCode_RESULT_CODE_OK,
+			Revision: 2,
+			Index:    3,
+			Sessions: []*pb.SessionOpResult{{Revision: 4, EndOffset: 5, Deleted: true}},
+		},
 	}
 }
 
@@ -93,7 +100,9 @@ func encodesAlike(t *testing.T, m proto.Message) {
 		case *pb.SessionOpResult:
 			ops := []*pb.SessionOpResult{m, {}, m}
 			got = AppendDone([]byte("x"), m.GetRevision(), ops)
-			want = append([]byte("x"), marshal(t, &pb.PipelineResponse{Results: []*pb.PipelineResult{{Id: m.GetRevision(), Results: ops}}})...)
+			want = append([]byte("x"), marshal(t, &pb.PipelineResponse{
+				Results: []*pb.PipelineResult{{Id: m.GetRevision(), Results: ops}},
+			})...)
 		case *pb.Command:
 			got, err = AppendCommand([]byte("x"), m)
 			want = append([]byte("x"), want...)
@@ -108,7 +117,8 @@ func encodesAlike(t *testing.T, m proto.Message) {
 	}
 }
 
-// decodesAlike compares with the library what comes of b, as each kind of message. d may have been used before.
+// decodesAlike compares with the library what comes of b, as each kind of message. d may have been
+// used before.
 func decodesAlike(t *testing.T, d *Decoder, b []byte) {
 	t.Helper()
 	compare := func(got proto.Message, err error, allKnown bool) {
@@ -121,7 +131,8 @@ func decodesAlike(t *testing.T, d *Decoder, b []byte) {
 		if err != nil {
 			return
 		}
-		if allKnown && slices.ContainsFunc(within(want), func(m protoreflect.Message) bool { return len(m.GetUnknown()) > 0 }) {
+		if allKnown &&
+			slices.ContainsFunc(within(want), func(m protoreflect.Message) bool { return len(m.GetUnknown()) > 0 }) {
 			t.Fatalf("%x as %T: an unknown field was not noticed", b, got)
 		}
 		encodesAlike(t, got)
@@ -174,13 +185,15 @@ func changesOf(f protoreflect.FieldDescriptor) []func(protoreflect.Message) {
 	return changes
 }
 
-// TestEveryField changes one field at a time, so that no other hands the message to the library. It knows them by their descriptors:
-// it fails for a new one that would be dropped.
+// TestEveryField changes one field at a time, so that no other hands the message to the library. It
+// knows them by their descriptors: it fails for a new one that would be dropped.
 func TestEveryField(t *testing.T) {
 	var d Decoder
 	for _, base := range usual() {
 		for at, part := range within(base) {
-			changes := []func(protoreflect.Message){func(m protoreflect.Message) { m.SetUnknown([]byte{0xf8, 0x7f, 1}) }}
+			changes := []func(protoreflect.Message){
+				func(m protoreflect.Message) { m.SetUnknown([]byte{0xf8, 0x7f, 1}) },
+			}
 			for i := range part.Descriptor().Fields().Len() {
 				changes = append(changes, changesOf(part.Descriptor().Fields().Get(i))...)
 			}
@@ -198,7 +211,10 @@ func TestEveryField(t *testing.T) {
 
 // TestBeginFound knows the fields of a staleness by their descriptors, as TestEveryField does.
 func TestBeginFound(t *testing.T) {
-	all, fields := []*pb.Staleness{nil, {LeaderContactMs: 1, LeaderKnown: true}}, (&pb.Staleness{}).ProtoReflect().Descriptor().Fields()
+	all, fields := []*pb.Staleness{
+		nil,
+		{LeaderContactMs: 1, LeaderKnown: true},
+	}, (&pb.Staleness{}).ProtoReflect().Descriptor().Fields()
 	for i := range fields.Len() {
 		for _, change := range changesOf(fields.Get(i)) {
 			all = append(all, &pb.Staleness{})
@@ -211,7 +227,10 @@ func TestBeginFound(t *testing.T) {
 		for _, x := range []*pb.Session{{}, aSession(), {Value: make([]byte, 120)}, {Value: make([]byte, 20_000)}} {
 			id, session := uint64(i)<<20, marshal(t, x)
 			b = append(BeginFound(b, id, staleness, len(session)), session...)
-			want.Results = append(want.Results, &pb.PipelineResult{Id: id, Get: &pb.GetResponse{Session: x, Staleness: staleness}})
+			want.Results = append(want.Results, &pb.PipelineResult{
+				Id:  id,
+				Get: &pb.GetResponse{Session: x, Staleness: staleness},
+			})
 		}
 	}
 	if err := proto.Unmarshal(b, got); err != nil || !proto.Equal(got, want) {
@@ -235,7 +254,8 @@ func TestDamaged(t *testing.T) {
 	}
 }
 
-// TestMerged: parts of the same kind add up, and one of another kind takes the place of all before it.
+// TestMerged: parts of the same kind add up, and one of another kind takes the place of all before
+// it.
 func TestMerged(t *testing.T) {
 	nest := func(b []byte, tags ...tag) []byte {
 		for _, t := range tags {
@@ -255,7 +275,9 @@ func TestMerged(t *testing.T) {
 		nest([]byte("other"), sessionGroup, putSession, opPut), nest([]byte("other"), appendGroup, opAppend),
 	}, sessionsOps, commandSessions, entryCommands)
 	inAnyOrder([][]byte{
-		marshal(t, aCommand(aPut())), marshal(t, aCommand(anAppend())), marshal(t, &pb.Command{Request: &pb.RequestId{Seq: 9}, Op: &pb.Command_Age{}}),
+		marshal(t, aCommand(aPut())),
+		marshal(t, aCommand(anAppend())),
+		marshal(t, &pb.Command{Request: &pb.RequestId{Seq: 9}, Op: &pb.Command_Age{}}),
 	}, entryCommands)
 }
 

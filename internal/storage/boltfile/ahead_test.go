@@ -50,23 +50,28 @@ func (s *slow) ReadCached(b []byte, off int64) bool {
 
 func (s *slow) willNeed(off, n int64) { s.fetch(off, n) }
 
-// sameAhead verifies data once more as a file of which nothing is in memory: that must not make a difference.
+// sameAhead verifies data once more as a file of which nothing is in memory: that must not make a
+// difference.
 func sameAhead(t *testing.T, data []byte, keys int, want error) {
 	t.Helper()
 	found := 0
-	err := Verify(&slow{Reader: bytes.NewReader(data), there: map[int64]bool{}}, int64(len(data)), func(_, key []byte) error {
-		if key != nil {
-			found++
-		}
-		return nil
-	})
+	err := Verify(
+		&slow{Reader: bytes.NewReader(data), there: map[int64]bool{}},
+		int64(len(data)),
+		func(_, key []byte) error {
+			if key != nil {
+				found++
+			}
+			return nil
+		},
+	)
 	if fmt.Sprint(err) != fmt.Sprint(want) || found != keys {
 		t.Fatalf("with pages read ahead: %d keys, %v; without: %d keys, %v", found, err, keys, want)
 	}
 }
 
-// TestVerifyValues_WaitsForNoValue: whoever reads the end of each value of a file that is not in memory waits for
-// the disk now and then, and not for each.
+// TestVerifyValues_WaitsForNoValue: whoever reads the end of each value of a file that is not in
+// memory waits for the disk now and then, and not for each.
 func TestVerifyValues_WaitsForNoValue(t *testing.T) {
 	const values, end = 400, 300
 	path := filepath.Join(t.TempDir(), "large.db")
@@ -120,7 +125,8 @@ func TestVerifyValues_WaitsForNoValue(t *testing.T) {
 			t.Fatal(err)
 		}
 		if found != values || disk.waits > values/20 {
-			t.Errorf("with %s in memory %d of %d values were found, and the disk was waited for %d times", name, found, values, disk.waits)
+			t.Errorf("with %s in memory %d of %d values were found, and the disk was waited for %d times",
+				name, found, values, disk.waits)
 		}
 	}
 }
@@ -192,7 +198,11 @@ func TestTake_LargePages(t *testing.T) {
 	for page := range int64(pages * pageSize / slowPage) {
 		there[page] = true
 	}
-	f := &file{meta: meta{pageSize: pageSize, pages: pages}, disk: &slow{Reader: bytes.NewReader(make([]byte, pages*pageSize)), there: there}, ends: 1}
+	f := &file{
+		meta: meta{pageSize: pageSize, pages: pages},
+		disk: &slow{Reader: bytes.NewReader(make([]byte, pages*pageSize)), there: there},
+		ends: 1,
+	}
 	c := &children{file: f}
 	for page := range uint64(pages) {
 		c.all = append(c.all, child{page: page})

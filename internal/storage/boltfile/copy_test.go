@@ -18,8 +18,8 @@ import (
 
 var copiedBucket = []byte("values")
 
-// toCopy is a transaction on a file with some values of up to so many bytes. Others were deleted, so that its pages are in no order, and
-// it has been written to since.
+// toCopy is a transaction on a file with some values of up to so many bytes. Others were deleted,
+// so that its pages are in no order, and it has been written to since.
 func toCopy(t *testing.T, pageSize, values, most int) (*bbolt.Tx, *os.File, map[string]string) {
 	t.Helper()
 	check := func(err error) {
@@ -29,7 +29,12 @@ func toCopy(t *testing.T, pageSize, values, most int) (*bbolt.Tx, *os.File, map[
 		}
 	}
 	path := filepath.Join(t.TempDir(), "copied.db")
-	db, err := bbolt.Open(path, 0o600, &bbolt.Options{PageSize: pageSize, NoFreelistSync: true, NoSync: true, InitialMmapSize: 1 << 30})
+	db, err := bbolt.Open(path, 0o600, &bbolt.Options{
+		PageSize:        pageSize,
+		NoFreelistSync:  true,
+		NoSync:          true,
+		InitialMmapSize: 1 << 30,
+	})
 	check(err)
 	t.Cleanup(func() { db.Close() })
 	check(db.Update(func(tx *bbolt.Tx) error {
@@ -38,9 +43,11 @@ func toCopy(t *testing.T, pageSize, values, most int) (*bbolt.Tx, *os.File, map[
 	}))
 	want := map[string]string{}
 	for i := range 2 * values {
-		key, gone, value := fmt.Sprintf("%06d", i), fmt.Sprintf("%06d", i-values), bytes.Repeat([]byte{byte(i)}, 1+i*700_001%most)
+		key, gone, value := fmt.Sprintf("%06d",
+			i), fmt.Sprintf("%06d", i-values), bytes.Repeat([]byte{byte(i)}, 1+i*700_001%most)
 		check(db.Update(func(tx *bbolt.Tx) error {
-			return errors.Join(tx.Bucket(copiedBucket).Put([]byte(key), value), tx.Bucket(copiedBucket).Delete([]byte(gone)))
+			return errors.Join(tx.Bucket(copiedBucket).Put([]byte(key), value),
+				tx.Bucket(copiedBucket).Delete([]byte(gone)))
 		}))
 		want[key] = string(value)
 		delete(want, gone)
@@ -89,7 +96,11 @@ func evict(t *testing.T, tx *bbolt.Tx, file *os.File) {
 // TestCopy is that of bbolt, from memory and from the disk, also of a file without a name.
 func TestCopy(t *testing.T) {
 	for name, c := range map[string]struct{ pageSize, values, most int }{
-		"empty": {4096, 0, 1}, "inline": {4096, 3, 10}, "one leaf": {4096, 2, 9000}, "deep": {1024, 1500, 3000}, "leaves of several parts": {4096, 8, 2 * partBytes},
+		"empty":                   {4096, 0, 1},
+		"inline":                  {4096, 3, 10},
+		"one leaf":                {4096, 2, 9000},
+		"deep":                    {1024, 1500, 3000},
+		"leaves of several parts": {4096, 8, 2 * partBytes},
 	} {
 		t.Run(name, func(t *testing.T) {
 			tx, file, want := toCopy(t, c.pageSize, c.values, c.most)
@@ -100,7 +111,8 @@ func TestCopy(t *testing.T) {
 			for _, from := range []string{"memory", "disk"} {
 				ours, visited, err := copyAll(tx, file)
 				if err != nil || !bytes.Equal(ours, theirs.Bytes()) || !maps.Equal(visited, want) {
-					t.Errorf("from %s: %d of %d bytes, %d of %d values, or others: %v", from, len(ours), theirs.Len(), len(visited), len(want), err)
+					t.Errorf("from %s: %d of %d bytes, %d of %d values, or others: %v",
+						from, len(ours), theirs.Len(), len(visited), len(want), err)
 				}
 				evict(t, tx, file)
 			}
@@ -144,7 +156,8 @@ func TestCopy_LeavesThePageCache(t *testing.T) {
 	}
 }
 
-// TestCopy_Damaged: with a flipped bit at the beginning of any page, no copy ends well that Verify would refuse.
+// TestCopy_Damaged: with a flipped bit at the beginning of any page, no copy ends well that Verify
+// would refuse.
 func TestCopy_Damaged(t *testing.T) {
 	const pageSize = 512
 	tx, file, _ := toCopy(t, pageSize, 50, 400)
@@ -160,7 +173,9 @@ func TestCopy_Damaged(t *testing.T) {
 		_, errFlip := file.WriteAt([]byte{good[at] ^ 1<<(at/pageSize%8)}, int64(at))
 		if copied, _, err := copyAll(tx, file); err != nil {
 			refused++
-		} else if err := Verify(bytes.NewReader(copied), tx.Size(), func(_, _ []byte) error { return nil }); err != nil {
+		} else if err := Verify(bytes.NewReader(copied), tx.Size(), func(_, _ []byte) error {
+			return nil
+		}); err != nil {
 			t.Fatalf("byte %d: handed on: %v", at, err)
 		}
 		if _, err := file.WriteAt(good[at:at+1], int64(at)); errors.Join(errFlip, err) != nil {
@@ -172,7 +187,8 @@ func TestCopy_Damaged(t *testing.T) {
 	}
 }
 
-// TestLeaves_Misshapen are trees that no single bit makes: each is refused, without a panic, and without memory for what a page claims to have.
+// TestLeaves_Misshapen are trees that no single bit makes: each is refused, without a panic, and
+// without memory for what a page claims to have.
 func TestLeaves_Misshapen(t *testing.T) {
 	const pageSize = 512
 	// A page is a leaf with one key, or a branch whose children have the keys from that on.
@@ -207,7 +223,10 @@ func TestLeaves_Misshapen(t *testing.T) {
 				order.PutUint32(e[4:], 1)
 			}
 		}
-		l, err := newFile(bytes.NewReader(data), meta{pageSize: pageSize, pages: 1 << 20}).leavesOf(2, func(_, _ []byte) error { return nil })
+		l, err := newFile(bytes.NewReader(data), meta{pageSize: pageSize, pages: 1 << 20}).leavesOf(
+			2,
+			func(_, _ []byte) error { return nil },
+		)
 		for off := 0; off < len(data) && err == nil; off += pageSize {
 			err = l.pass(data[off:][:pageSize], int64(off))
 		}

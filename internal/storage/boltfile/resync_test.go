@@ -22,6 +22,7 @@ type cleanCache struct {
 func (c *cleanCache) WriteAt(p []byte, offset int64) (int, error) {
 	return copy(c.written[offset:], p), nil
 }
+
 func (c *cleanCache) Sync() error {
 	c.disk = slices.Clone(c.written)
 	return nil

@@ -16,7 +16,11 @@ import (
 func TestTheCheckAgreesWithBbolt(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		path := filepath.Join(t.TempDir(), "any.db")
-		db, err := bbolt.Open(path, 0o600, &bbolt.Options{NoFreelistSync: rapid.Bool().Draw(rt, "nofreelist"), NoSync: true, PageSize: 1024 << rapid.IntRange(0, 3).Draw(rt, "size")})
+		db, err := bbolt.Open(path, 0o600, &bbolt.Options{
+			NoFreelistSync: rapid.Bool().Draw(rt, "nofreelist"),
+			NoSync:         true,
+			PageSize:       1024 << rapid.IntRange(0, 3).Draw(rt, "size"),
+		})
 		if err != nil {
 			rt.Fatal(err)
 		}
@@ -73,8 +77,12 @@ func TestVerify_ValueBeyondItsPage(t *testing.T) {
 	tried := 0
 	for start := 2 * pageSize; start < len(good); start += pageSize {
 		count := int(order.Uint16(good[start+10:]))
-		leaf := order.Uint64(good[start:]) == uint64(start/pageSize) && order.Uint16(good[start+8:]) == flagLeaf && count > 0 //nolint:gosec // positive
-		if !leaf || !refused(func(data []byte) { data[start+8] = 0 }) {                                                       // a free page
+		//nolint:gosec // positive
+		leaf := order.Uint64(good[start:]) == uint64(start/pageSize) &&
+			order.Uint16(good[start+8:]) == flagLeaf &&
+			count > 0
+		// A free page.
+		if !leaf || !refused(func(data []byte) { data[start+8] = 0 }) {
 			continue
 		}
 		tried++

@@ -22,7 +22,13 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 // opens opens the directory of node n1 until closes is called or the test ends.
 func opens(t *testing.T, path string) (d *Dir, closes func()) {
 	t.Helper()
-	d, err := Open(Config{Path: path, NodeID: "n1", Clock: clock.Boot{}, Logger: slog.New(slog.DiscardHandler), Halt: func(err error) { t.Error(err) }})
+	d, err := Open(Config{
+		Path:   path,
+		NodeID: "n1",
+		Clock:  clock.Boot{},
+		Logger: slog.New(slog.DiscardHandler),
+		Halt:   func(err error) { t.Error(err) },
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -41,8 +47,8 @@ func creates(t *testing.T, path string) {
 	closes()
 }
 
-// TestFolder_StateIsNotedAsASnapshot, unless the log has another entry where the state ends: one that
-// was never committed, behind a snapshot that was received.
+// TestFolder_StateIsNotedAsASnapshot, unless the log has another entry where the state ends: one
+// that was never committed, behind a snapshot that was received.
 func TestFolder_StateIsNotedAsASnapshot(t *testing.T) {
 	for _, test := range []struct {
 		name            string
@@ -61,11 +67,19 @@ func TestFolder_StateIsNotedAsASnapshot(t *testing.T) {
 			if err := m.Close(); err != nil {
 				t.Fatal(err)
 			}
-			log, err := logstore.Open(logstore.Options{Path: logstore.PathIn(dir, DefaultLogStore), Kind: DefaultLogStore, Clock: clock.Boot{}, Halt: func(err error) { t.Error(err) }})
+			log, err := logstore.Open(logstore.Options{
+				Path:  logstore.PathIn(dir, DefaultLogStore),
+				Kind:  DefaultLogStore,
+				Clock: clock.Boot{},
+				Halt:  func(err error) { t.Error(err) },
+			})
 			if err != nil {
 				t.Fatal(err)
 			}
-			entries := []*raft.Log{{Index: 1, Term: 1, Type: raft.LogConfiguration, Data: raft.EncodeConfiguration(alone)}, {Index: 2, Term: test.logTerm, Type: raft.LogCommand}}
+			entries := []*raft.Log{
+				{Index: 1, Term: 1, Type: raft.LogConfiguration, Data: raft.EncodeConfiguration(alone)},
+				{Index: 2, Term: test.logTerm, Type: raft.LogCommand},
+			}
 			err = errors.Join(log.SetUint64([]byte("CurrentTerm"), 3), log.StoreLogs(entries), log.Close())
 			if err != nil {
 				t.Fatal(err)

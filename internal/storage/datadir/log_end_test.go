@@ -22,7 +22,10 @@ func TestEndOf(t *testing.T) {
 		}
 	}
 	end, err := endOf(logs)
-	if err != nil || !end.LoggedBy(7).Equal(at.Add(4*time.Second)) || !end.LoggedBy(1).Equal(at.Add(4*time.Second)) || !end.LoggedBy(8).IsZero() {
+	if err != nil ||
+		!end.LoggedBy(7).Equal(at.Add(4*time.Second)) ||
+		!end.LoggedBy(1).Equal(at.Add(4*time.Second)) ||
+		!end.LoggedBy(8).IsZero() {
 		t.Errorf("%v, %v", end, err)
 	}
 }

@@ -29,7 +29,13 @@ func TestRecheck(t *testing.T) {
 		"lost append": {kind: logstore.Segments, files: "raft.seg/*", zeroed: true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			d, err := Open(Config{Path: t.TempDir(), NodeID: "n1", LogStore: c.kind, Clock: clock.Boot{}, Logger: slog.New(slog.DiscardHandler)})
+			d, err := Open(Config{
+				Path:     t.TempDir(),
+				NodeID:   "n1",
+				LogStore: c.kind,
+				Clock:    clock.Boot{},
+				Logger:   slog.New(slog.DiscardHandler),
+			})
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -26,8 +26,12 @@ func stateAt(t *testing.T, path, value string, term uint64) *fsm.Machine {
 	if err != nil {
 		t.Fatal(err)
 	}
-	op := &pb.SessionOp{Op: &pb.SessionOp_Put{Put: &pb.PutRequest{Session: &pb.Session{Group: "g", Id: "s", Value: []byte(value)}}}}
-	entry, err := proto.Marshal(&pb.Entry{Commands: []*pb.Command{{Op: &pb.Command_Sessions{Sessions: &pb.SessionOps{Ops: []*pb.SessionOp{op}}}}}})
+	op := &pb.SessionOp{
+		Op: &pb.SessionOp_Put{Put: &pb.PutRequest{Session: &pb.Session{Group: "g", Id: "s", Value: []byte(value)}}},
+	}
+	entry, err := proto.Marshal(&pb.Entry{
+		Commands: []*pb.Command{{Op: &pb.Command_Sessions{Sessions: &pb.SessionOps{Ops: []*pb.SessionOp{op}}}}},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -35,8 +39,9 @@ func stateAt(t *testing.T, path, value string, term uint64) *fsm.Machine {
 	return m
 }
 
-// TestFinishRestore_OfALaterTerm: a leader has restored a backup, at entry 2, and was lost with it. The others went on, and the snapshot that they
-// sent when it was back ends with an entry 2, too. The power failed before it was taken over.
+// TestFinishRestore_OfALaterTerm: a leader has restored a backup, at entry 2, and was lost with it.
+// The others went on, and the snapshot that they sent when it was back ends with an entry 2, too.
+// The power failed before it was taken over.
 func TestFinishRestore_OfALaterTerm(t *testing.T) {
 	dir := t.TempDir()
 	creates(t, dir)
@@ -58,11 +63,21 @@ func TestFinishRestore_OfALaterTerm(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer s.Body.Close()
-	received, err := snapshot.Open(snapshot.Options{Dir: filepath.Join(dir, "snapshots"), Source: snapshot.SourceFunc(nil)})
+	received, err := snapshot.Open(snapshot.Options{
+		Dir:    filepath.Join(dir, "snapshots"),
+		Source: snapshot.SourceFunc(nil),
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	sink, err := received.Create(raft.SnapshotVersionMax, 2, 3, raft.Configuration{Servers: []raft.Server{{ID: "n1", Address: "n1"}}}, 1, nil)
+	sink, err := received.Create(
+		raft.SnapshotVersionMax,
+		2,
+		3,
+		raft.Configuration{Servers: []raft.Server{{ID: "n1", Address: "n1"}}},
+		1,
+		nil,
+	)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -80,7 +95,8 @@ func TestFinishRestore_OfALaterTerm(t *testing.T) {
 	}
 }
 
-// TestReceived_StateOfALaterVersion: once it had replaced the state here, the node could not be started again.
+// TestReceived_StateOfALaterVersion: once it had replaced the state here, the node could not be
+// started again.
 func TestReceived_StateOfALaterVersion(t *testing.T) {
 	d, _ := opens(t, t.TempDir())
 	s, err := d.beginStream()

@@ -40,7 +40,10 @@ func BenchmarkVote(b *testing.B) {
 			term := uint64(0)
 			for b.Loop() {
 				term++
-				for _, err := range []error{s.SetUint64([]byte("CurrentTerm"), term), s.SetUint64(voteTerm, term), s.Set(voteCandidate, []byte("n1"))} {
+				for _, err := range []error{
+					s.SetUint64([]byte("CurrentTerm"), term), s.SetUint64(voteTerm, term),
+					s.Set(voteCandidate, []byte("n1")),
+				} {
 					if err != nil {
 						b.Fatal(err)
 					}

@@ -67,7 +67,9 @@ func leafOf(t testing.TB, file []byte) int {
 	page := os.Getpagesize()
 	leaf := -1
 	for off := 2 * page; off+page <= len(file); off += page {
-		if binary.NativeEndian.Uint16(file[off+8:]) == leafPage && binary.NativeEndian.Uint64(file[off:]) == uint64(off/page) && binary.NativeEndian.Uint16(file[off+10:]) > 10 {
+		if binary.NativeEndian.Uint16(file[off+8:]) == leafPage &&
+			binary.NativeEndian.Uint64(file[off:]) == uint64(off/page) &&
+			binary.NativeEndian.Uint16(file[off+10:]) > 10 {
 			leaf = off
 		}
 	}
@@ -90,8 +92,11 @@ func TestADamagedFileIsRefusedWithWords(t *testing.T) {
 		damage func([]byte) []byte
 		words  string
 	}{
-		"empty":               {func([]byte) []byte { return nil }, "the file is empty"},
-		"not bbolt":           {func([]byte) []byte { return bytes.Repeat([]byte("text\n"), 10000) }, "not a bbolt meta page"},
+		"empty": {func([]byte) []byte { return nil }, "the file is empty"},
+		"not bbolt": {
+			func([]byte) []byte { return bytes.Repeat([]byte("text\n"), 10000) },
+			"not a bbolt meta page",
+		},
 		"shorter than a meta": {func(d []byte) []byte { return d[:40] }, "no valid meta page"},
 		"truncated":           {func(d []byte) []byte { return d[:5*page] }, "truncated"},
 		"both meta pages flipped": {func(d []byte) []byte {
@@ -136,7 +141,10 @@ func TestADamagedFileIsRefusedWithWords(t *testing.T) {
 		}, "checksum"},
 		"the name of the log":   {func(d []byte) []byte { return swapped(d, "logs", "logt") }, "unexpected bucket"},
 		"the name of the votes": {func(d []byte) []byte { return swapped(d, "conf", "cong") }, "unexpected bucket"},
-		"the name of the term":  {func(d []byte) []byte { return swapped(d, "CurrentTerm", "CurrentTerl") }, "Raft does not use"},
+		"the name of the term": {
+			func(d []byte) []byte { return swapped(d, "CurrentTerm", "CurrentTerl") },
+			"Raft does not use",
+		},
 		"the term": {func(d []byte) []byte {
 			at := bytes.LastIndex(d, []byte("CurrentTerm"))
 			d[at+len("CurrentTerm")+7] ^= 1
@@ -170,7 +178,8 @@ func TestADamagedFileIsRefusedWithWords(t *testing.T) {
 	}
 }
 
-// TestAnEntryThatCannotBeReadEndsTheNode: as the leader it could not bring one that lacks the entry up to date, for as long as it has it itself.
+// TestAnEntryThatCannotBeReadEndsTheNode: as the leader it could not bring one that lacks the entry
+// up to date, for as long as it has it itself.
 func TestAnEntryThatCannotBeReadEndsTheNode(t *testing.T) {
 	eachKind(t, testAnEntryThatCannotBeReadEndsTheNode)
 }
@@ -178,7 +187,12 @@ func TestAnEntryThatCannotBeReadEndsTheNode(t *testing.T) {
 func testAnEntryThatCannotBeReadEndsTheNode(t *testing.T, kind Kind) {
 	t.Helper()
 	halted := make(chan error, 1)
-	b := open(t, Options{Path: filepath.Join(memoryDir(t), "log"), Kind: kind, CacheBytes: 1, Halt: func(err error) { halted <- err }})
+	b := open(t, Options{
+		Path:       filepath.Join(memoryDir(t), "log"),
+		Kind:       kind,
+		CacheBytes: 1,
+		Halt:       func(err error) { halted <- err },
+	})
 	b.put(1, 1, 5)
 	files := []string{b.opts.Path}
 	if kind == Segments {
@@ -210,7 +224,8 @@ func testAnEntryThatCannotBeReadEndsTheNode(t *testing.T, kind Kind) {
 	}
 }
 
-// TestUnreadablePage: raft-boltdb reads through the mapping of the file, where a page that the disk cannot read is a fault.
+// TestUnreadablePage: raft-boltdb reads through the mapping of the file, where a page that the disk
+// cannot read is a fault.
 func TestUnreadablePage(t *testing.T) {
 	for name, use := range map[string]func(*bench) error{
 		"read":  func(b *bench) error { return b.GetLog(3, &raft.Log{}) },
@@ -218,7 +233,12 @@ func TestUnreadablePage(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			halted := make(chan error, 1)
-			b := open(t, Options{Path: filepath.Join(memoryDir(t), "log"), Kind: Bolt, CacheBytes: 1, Halt: func(err error) { halted <- err }})
+			b := open(t, Options{
+				Path:       filepath.Join(memoryDir(t), "log"),
+				Kind:       Bolt,
+				CacheBytes: 1,
+				Halt:       func(err error) { halted <- err },
+			})
 			b.put(1, 1, 5)
 			takeAway(t, b.opts.Path, "entry 3")
 			if err := use(b); err == nil {
@@ -252,7 +272,10 @@ func takeAway(t *testing.T, path, text string) {
 		at := bytes.Index(data, []byte(text))
 		for at >= 0 { // older versions of the page, too
 			page := at &^ (os.Getpagesize() - 1)
-			err := unix.Mprotect(unsafe.Slice((*byte)(unsafe.Add(unsafe.Pointer(nil), begin+uintptr(page))), os.Getpagesize()), unix.PROT_NONE)
+			err := unix.Mprotect(
+				unsafe.Slice((*byte)(unsafe.Add(unsafe.Pointer(nil), begin+uintptr(page))), os.Getpagesize()),
+				unix.PROT_NONE,
+			)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -327,7 +350,9 @@ func TestAFileInUseByAnotherProcessIsRefusedWithWords(t *testing.T) {
 		t.Fatalf("%q %v", line, err)
 	}
 	_, err = Open(Options{Path: path})
-	if !errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), path) || !strings.Contains(err.Error(), "another process") {
+	if !errors.Is(err, hastate.ErrPrecondition) ||
+		!strings.Contains(err.Error(), path) ||
+		!strings.Contains(err.Error(), "another process") {
 		t.Errorf("got %v", err)
 	}
 	_ = in.Close()

@@ -78,7 +78,11 @@ func agedLog(t testing.TB) (file []byte, want string) {
 	for n := uint64(1); n < 180; n += 3 {
 		b.put(1, n, n+2)
 	}
-	err := errors.Join(b.SetUint64([]byte("CurrentTerm"), 2), b.SetUint64(voteTerm, 2), b.Set(voteCandidate, []byte("n1")))
+	err := errors.Join(
+		b.SetUint64([]byte("CurrentTerm"), 2),
+		b.SetUint64(voteTerm, 2),
+		b.Set(voteCandidate, []byte("n1")),
+	)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -128,7 +132,8 @@ func TestAFlippedBitNeverChangesHistory(t *testing.T) {
 		case renumbered(good, data, at) && wasStored(found, want) == "":
 			older++
 		default:
-			t.Errorf("bit %d of byte %d of page %d changes the log and is not noticed", bit, at%os.Getpagesize(), at/os.Getpagesize())
+			t.Errorf("bit %d of byte %d of page %d changes the log and is not noticed",
+				bit, at%os.Getpagesize(), at/os.Getpagesize())
 		}
 	}
 	oneIn := exhaustive.Sample(4, 1)

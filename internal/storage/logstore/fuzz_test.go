@@ -25,7 +25,11 @@ func FuzzSeal(f *testing.F) {
 		if err := unseal(index, &got); err != nil {
 			t.Fatal(err)
 		}
-		if got.Index != index || got.Term != term || got.Type != l.Type || !bytes.Equal(got.Data, data) || !bytes.Equal(got.Extensions, extensions) {
+		if got.Index != index ||
+			got.Term != term ||
+			got.Type != l.Type ||
+			!bytes.Equal(got.Data, data) ||
+			!bytes.Equal(got.Extensions, extensions) {
 			t.Fatalf("%+v was read back as %+v", l, got)
 		}
 		if x == 0 {

@@ -24,7 +24,12 @@ func folder(t *testing.T, kind Kind) (dir, want string) {
 	b.put(2, 320, 700) // a snapshot was installed in between
 	big := entry(2, 701)
 	big.Data, big.Extensions = bytes.Repeat([]byte("0123456789"), 200_000), []byte("x")
-	err := errors.Join(b.StoreLog(big), b.SetUint64(voteTerm, 2), b.Set(voteCandidate, []byte("n1")), b.SetUint64([]byte("CurrentTerm"), 3))
+	err := errors.Join(
+		b.StoreLog(big),
+		b.SetUint64(voteTerm, 2),
+		b.Set(voteCandidate, []byte("n1")),
+		b.SetUint64([]byte("CurrentTerm"), 3),
+	)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -79,7 +84,10 @@ func TestMigrate_Interrupted(t *testing.T) {
 		other := Kinds[1-i]
 		whole := func(t *testing.T, dir string) {
 			t.Helper()
-			err := copyLog(Options{Path: PathIn(dir, kind), Kind: kind}, Options{Path: PathIn(dir, other) + newSuffix, Kind: other})
+			err := copyLog(Options{
+				Path: PathIn(dir, kind),
+				Kind: kind,
+			}, Options{Path: PathIn(dir, other) + newSuffix, Kind: other})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -132,7 +140,8 @@ func TestMigrate_Interrupted(t *testing.T) {
 				switch found, err := Find(dir); {
 				case c.starts && (err != nil || found != kind):
 					t.Fatalf("%q, %v", found, err)
-				case !c.starts && (!errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), "migrate-log")):
+				case !c.starts &&
+					(!errors.Is(err, hastate.ErrPrecondition) || !strings.Contains(err.Error(), "migrate-log")):
 					t.Fatalf("a node would start: %q, %v", found, err)
 				}
 				if _, err := Migrate(dir, other, nil); err != nil {

@@ -12,10 +12,16 @@ import (
 	"github.com/hastate/hastate"
 )
 
-// TestSegments_DamageIsFoundLater: what a quick start has not read is checked afterwards, and the node stops if it is damaged.
+// TestSegments_DamageIsFoundLater: what a quick start has not read is checked afterwards, and the
+// node stops if it is damaged.
 func TestSegments_DamageIsFoundLater(t *testing.T) {
 	halted := make(chan error, 1)
-	opts := Options{Path: filepath.Join(t.TempDir(), "log"), Kind: Segments, AtOnce: 1, Halt: func(err error) { halted <- err }}
+	opts := Options{
+		Path:   filepath.Join(t.TempDir(), "log"),
+		Kind:   Segments,
+		AtOnce: 1,
+		Halt:   func(err error) { halted <- err },
+	}
 	b := open(t, opts)
 	for i := range uint64(30) {
 		e := entry(1, i+1)

@@ -92,7 +92,12 @@ func entries(term, first, last uint64) []*raft.Log {
 }
 
 func entry(term, index uint64) *raft.Log {
-	return &raft.Log{Index: index, Term: term, Type: raft.LogCommand, Data: fmt.Appendf(nil, "entry %d of term %d", index, term)}
+	return &raft.Log{
+		Index: index,
+		Term:  term,
+		Type:  raft.LogCommand,
+		Data:  fmt.Appendf(nil, "entry %d of term %d", index, term),
+	}
 }
 
 func (b *bench) del(first, last uint64) {

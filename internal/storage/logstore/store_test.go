@@ -61,7 +61,14 @@ func TestEveryFieldOfAnEntryIsKept(t *testing.T) { eachKind(t, testEveryFieldOfA
 func testEveryFieldOfAnEntryIsKept(t *testing.T, kind Kind) {
 	t.Helper()
 	b := open(t, Options{Kind: kind, CacheBytes: 1})
-	want := raft.Log{Index: 3, Term: 2, Type: raft.LogConfiguration, Data: []byte("d"), Extensions: []byte("x"), AppendedAt: time.Unix(1700000000, 5).UTC()}
+	want := raft.Log{
+		Index:      3,
+		Term:       2,
+		Type:       raft.LogConfiguration,
+		Data:       []byte("d"),
+		Extensions: []byte("x"),
+		AppendedAt: time.Unix(1700000000, 5).UTC(),
+	}
 	if err := b.StoreLog(&want); err != nil {
 		t.Fatal(err)
 	}
@@ -122,7 +129,11 @@ func testAStoreAnswersLikeAMap(t *testing.T, kind Kind) {
 	rapid.Check(t, func(rt *rapid.T) {
 		var stores []*bench
 		for _, cache := range []int64{1 << 20, 1, 3 * (entryOverhead + 20)} {
-			stores = append(stores, open(t, Options{Kind: kind, CacheBytes: cache, Path: filepath.Join(memoryDir(t), "log.db")}))
+			stores = append(stores, open(t, Options{
+				Kind:       kind,
+				CacheBytes: cache,
+				Path:       filepath.Join(memoryDir(t), "log.db"),
+			}))
 		}
 		defer func() {
 			for _, b := range stores {
@@ -307,7 +318,9 @@ func testAClosedStoreRefuses(t *testing.T, kind Kind) {
 	_, first := b.FirstIndex()
 	_, last := b.LastIndex()
 	_, get := b.Get([]byte("k"))
-	for i, err := range []error{b.StoreLog(entry(1, 2)), b.DeleteRange(1, 1), b.Set(nil, nil), b.GetLog(1, &l), first, last, get} {
+	for i, err := range []error{
+		b.StoreLog(entry(1, 2)), b.DeleteRange(1, 1), b.Set(nil, nil), b.GetLog(1, &l), first, last, get,
+	} {
 		if !errors.Is(err, hastate.ErrClosed) {
 			t.Errorf("call %d: %v", i, err)
 		}

@@ -16,7 +16,8 @@ func TestVolume(t *testing.T) {
 	want := func(what string, bytes int64, size int64, below uint64) {
 		t.Helper()
 		if v.bytes() != bytes*volumeStep || v.below(size*volumeStep) != below {
-			t.Errorf("%s: %d bytes, %d below %d steps; want %d steps, %d", what, v.bytes(), v.below(size*volumeStep), size, bytes, below)
+			t.Errorf("%s: %d bytes, %d below %d steps; want %d steps, %d",
+				what, v.bytes(), v.below(size*volumeStep), size, bytes, below)
 		}
 	}
 	want("full", 100, 30, 70)

@@ -43,7 +43,8 @@ func TestCrash_LeavesAllOrNothing(t *testing.T) {
 			case !all && got == was:
 				torn++
 			default:
-				t.Fatalf("all sectors got there: %t; the log holds\n%s\nbefore it was\n%s\nafter\n%s", all, got, was, is)
+				t.Fatalf("all sectors got there: %t; the log holds\n%s\nbefore it was\n%s\nafter\n%s",
+					all, got, was, is)
 			}
 		}
 	}
@@ -72,7 +73,8 @@ func partly(rnd *rand.Rand, before, after map[string][]byte) (out map[string][]b
 		for at := 0; at < len(b); at += sectorBytes {
 			if !bytes.Equal(b[at:at+sectorBytes], old[at:at+sectorBytes]) && rnd.IntN(3) >= chance {
 				copy(mixed[at:at+sectorBytes], old[at:at+sectorBytes])
-				// What was left behind the append in its last block is wiped: nothing hangs on that.
+				// What was left behind the append in its last block is wiped: nothing hangs on
+				// that.
 				all = all && bytes.Equal(b[at:at+sectorBytes], zeroSector[:])
 			}
 		}

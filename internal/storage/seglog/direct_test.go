@@ -91,7 +91,8 @@ func TestBlocks_KeepWhatIsThere(t *testing.T) {
 	}
 }
 
-// TestDirect_RefusedWhenWritten: some file systems open a file for direct writes, and read it, and take no such write.
+// TestDirect_RefusedWhenWritten: some file systems open a file for direct writes, and read it, and
+// take no such write.
 func TestDirect_RefusedWhenWritten(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "log")
 	l := open(t, dir)

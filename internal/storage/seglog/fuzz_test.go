@@ -26,7 +26,13 @@ func FuzzRecord(f *testing.F) {
 	add(func(fr *frame) { putDelete(fr, indexset.Run{First: 3, Last: 9}) })
 	add(func(fr *frame) { putValue(fr, value{"CurrentTerm", []byte("12345678")}) })
 	add(func(fr *frame) {
-		putHeader(fr, header{segment: 3, capacity: 9, before: end{7, 2}, stored: indexset.Set{{First: 1, Last: 2}, {First: 5, Last: 9}}, values: []value{{"a", []byte("b")}}})
+		putHeader(fr, header{
+			segment:  3,
+			capacity: 9,
+			before:   end{7, 2},
+			stored:   indexset.Set{{First: 1, Last: 2}, {First: 5, Last: 9}},
+			values:   []value{{"a", []byte("b")}},
+		})
 	})
 	f.Fuzz(func(t *testing.T, b []byte) {
 		record, n, err := decodeRecord(b)
@@ -70,7 +76,9 @@ func FuzzScan(f *testing.F) {
 			for p := range uint32(len(b) / sectorBytes) {
 				s := sectorAt(b, p)
 				sum := checksum(s, p)
-				s[atChecksum], s[atChecksum+1], s[atChecksum+2], s[atChecksum+3] = byte(sum>>24), byte(sum>>16), byte(sum>>8), byte(sum)
+				s[atChecksum], s[atChecksum+1], s[atChecksum+2], s[atChecksum+3] = byte(sum>>24), byte(sum>>16), byte(
+					sum>>8,
+				), byte(sum)
 			}
 		}
 		c, in := newContents(), &segment{number: 1}

@@ -234,7 +234,9 @@ func TestLog_Refuses(t *testing.T) {
 	}
 	shut(t, l)
 	for name, err := range map[string]error{
-		"Store": l.Store([]*raft.Log{{Index: 1}}), "SetValues": l.SetValues([]string{"a"}, [][]byte{nil}), "Entry": l.Entry(1, &e),
+		"Store":     l.Store([]*raft.Log{{Index: 1}}),
+		"SetValues": l.SetValues([]string{"a"}, [][]byte{nil}),
+		"Entry":     l.Entry(1, &e),
 	} {
 		if !errors.Is(err, ErrClosed) {
 			t.Errorf("%s after Close: %v", name, err)

@@ -48,7 +48,8 @@ func TestRead_Later(t *testing.T) {
 	}
 }
 
-// TestRead_CompactionFreesSegments: those that were there at the start, too, with entries that were removed or replaced before it.
+// TestRead_CompactionFreesSegments: those that were there at the start, too, with entries that were
+// removed or replaced before it.
 func TestRead_CompactionFreesSegments(t *testing.T) {
 	for _, atOnce := range []int64{0, 1} {
 		dir := filepath.Join(t.TempDir(), "log")
@@ -85,8 +86,8 @@ func TestRead_CompactionFreesSegments(t *testing.T) {
 	}
 }
 
-// TestRead_CompactionBeforeTheCheck: what was removed while segments were unread is given up when they were read. Until then
-// the log counts as large as it may be, so that it is compacted in time.
+// TestRead_CompactionBeforeTheCheck: what was removed while segments were unread is given up when
+// they were read. Until then the log counts as large as it may be, so that it is compacted in time.
 func TestRead_CompactionBeforeTheCheck(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "log")
 	l := open(t, dir)
@@ -127,7 +128,8 @@ func TestRead_ALostEntryIsDamage(t *testing.T) {
 	}
 }
 
-// TestRead_DamageIsFoundLater: the log says so, serves nothing wrong, and is refused when it is opened again.
+// TestRead_DamageIsFoundLater: the log says so, serves nothing wrong, and is refused when it is
+// opened again.
 func TestRead_DamageIsFoundLater(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "log")
 	l := open(t, dir)
@@ -212,7 +214,8 @@ func TestRead_AClosedLogIsNotDamaged(t *testing.T) {
 	}
 }
 
-// TestRead_RemainsOfABeginning: the power was cut while a segment was begun, and its first sector was not written.
+// TestRead_RemainsOfABeginning: the power was cut while a segment was begun, and its first sector
+// was not written.
 func TestRead_RemainsOfABeginning(t *testing.T) {
 	whole := newPaper(1).next(head(header{segment: 1})).next(ent(1, 900))
 	begun := newPaper(2).next(head(header{segment: 2, before: whole.end}), ent(2, 5000))
@@ -221,7 +224,8 @@ func TestRead_RemainsOfABeginning(t *testing.T) {
 	lay(t, dir, map[string][]byte{fileName(1): whole.bytes, fileName(2): begun.bytes})
 	l := open(t, dir)
 	m := newModel()
-	for i, size := range []int{6500, 6500, 6500, 6500, 6500, 6500, 6500, 6500, 6000, 0} { // the last one begins the segment again, with less
+	// The last one begins the segment again, with less.
+	for i, size := range []int{6500, 6500, 6500, 6500, 6500, 6500, 6500, 6500, 6000, 0} {
 		e := &raft.Log{Index: uint64(i) + 1, Term: 2, Data: make([]byte, size)}
 		m.entries[e.Index] = e
 		if err := l.Store([]*raft.Log{e}); err != nil {

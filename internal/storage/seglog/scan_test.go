@@ -74,7 +74,12 @@ func openPapers(t *testing.T, atOnce int64, papers ...*paper) (*Log, error) {
 func TestScan_RefusesWhatNoCrashLeaves(t *testing.T) {
 	one := func() *paper { return newPaper(1).next(head(header{segment: 1})).next(ent(1, 900)).next(ent(2, 10)) }
 	after := func(p *paper, first, last uint64, values ...value) header {
-		return header{segment: p.segment + 1, before: p.end, stored: indexset.Set{{First: first, Last: last}}, values: values}
+		return header{
+			segment: p.segment + 1,
+			before:  p.end,
+			stored:  indexset.Set{{First: first, Last: last}},
+			values:  values,
+		}
 	}
 	for name, c := range map[string]struct {
 		files func() []*paper
@@ -115,8 +120,11 @@ func TestScan_RefusesWhatNoCrashLeaves(t *testing.T) {
 			copy(p.sector(p.end.sectors), s)
 			return []*paper{p}
 		}, "claims"},
-		"no header":       {func() []*paper { return []*paper{newPaper(1).next(ent(1, 10))} }, "exactly one header"},
-		"a second header": {func() []*paper { return []*paper{one().next(head(header{segment: 1}))} }, "exactly one header"},
+		"no header": {func() []*paper { return []*paper{newPaper(1).next(ent(1, 10))} }, "exactly one header"},
+		"a second header": {
+			func() []*paper { return []*paper{one().next(head(header{segment: 1}))} },
+			"exactly one header",
+		},
 		"a header of another segment": {func() []*paper {
 			return []*paper{newPaper(1).next(head(header{segment: 2}))}
 		}, "claims segment 2"},
@@ -185,7 +193,10 @@ func TestScan_RefusesWhatNoCrashLeaves(t *testing.T) {
 }
 
 func frameSeal(sector []byte, segment, number, position uint32) {
-	f := frame{buf: sector, n: int(uint32(sector[0])<<24|uint32(sector[1])<<16|uint32(sector[2])<<8|uint32(sector[3])) + lengthBytes}
+	f := frame{
+		buf: sector,
+		n:   int(uint32(sector[0])<<24|uint32(sector[1])<<16|uint32(sector[2])<<8|uint32(sector[3])) + lengthBytes,
+	}
 	f.seal(segment, number, position)
 }
 
@@ -270,7 +281,9 @@ func TestLog_FailStop(t *testing.T) {
 	in.file, in.direct = good, direct
 	defer func() { _ = broken.Close() }()
 	for what, err := range map[string]error{
-		"Store": l.Store([]*raft.Log{{Index: 2, Term: 1}}), "Delete": l.Delete(1, 1), "SetValues": l.SetValues([]string{"a"}, [][]byte{nil}),
+		"Store":     l.Store([]*raft.Log{{Index: 2, Term: 1}}),
+		"Delete":    l.Delete(1, 1),
+		"SetValues": l.SetValues([]string{"a"}, [][]byte{nil}),
 	} {
 		if err == nil {
 			t.Errorf("%s was done after a failed write", what)

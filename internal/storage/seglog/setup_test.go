@@ -190,7 +190,12 @@ func randomBytes(rnd *rand.Rand, limit int) []byte {
 }
 
 func randomEntry(rnd *rand.Rand, index uint64) *raft.Log {
-	e := &raft.Log{Index: index, Term: rnd.Uint64N(9), Type: raft.LogType(rnd.IntN(6)), Data: randomBytes(rnd, 1+[]int{40, 600, 9000}[rnd.IntN(3)])}
+	e := &raft.Log{
+		Index: index,
+		Term:  rnd.Uint64N(9),
+		Type:  raft.LogType(rnd.IntN(6)),
+		Data:  randomBytes(rnd, 1+[]int{40, 600, 9000}[rnd.IntN(3)]),
+	}
 	if rnd.IntN(3) == 0 {
 		e.Extensions = randomBytes(rnd, 50)
 	}

@@ -28,10 +28,12 @@ var quotedWord = regexp.MustCompile(`'([^']*)'|([^\s']+)`)
 // stubs are the programs that the commands in the archives start.
 const stubs = "vllm sglang python3 llama-server ollama tritonserver text-generation-launcher start.sh docker podman"
 
-// ReplayAccepted runs each release's command lines of a program, and fails if one is refused. Each line gets
-// a new directory, and && separates commands in it. 'hanode run' becomes 'hanode config check'.
+// ReplayAccepted runs each release's command lines of a program, and fails if one is refused. Each
+// line gets a new directory, and && separates commands in it. 'hanode run' becomes 'hanode config
+// check'.
 //
-// To prove new lines against a release, select it with -run, and set RELEASE_BIN to the directory of its programs.
+// To prove new lines against a release, select it with -run, and set RELEASE_BIN to the directory
+// of its programs.
 func ReplayAccepted(t *testing.T, program string, run func(args ...string) (code int, stdout, stderr string)) {
 	t.Helper()
 	bin, replayed := t.TempDir(), 0

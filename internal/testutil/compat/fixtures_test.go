@@ -61,7 +61,9 @@ func testDataDirectory(t *testing.T, release string) {
 					if release != "v0.1.0" {
 						compareSecurity(t, conn, dir)
 					}
-					reply, err := pb.NewSessionServiceClient(conn).Put(t.Context(), &pb.PutRequest{Session: &pb.Session{Group: "new", Id: "s"}})
+					reply, err := pb.NewSessionServiceClient(conn).Put(t.Context(), &pb.PutRequest{
+						Session: &pb.Session{Group: "new", Id: "s"},
+					})
 					if err != nil {
 						t.Fatal(err)
 					}
@@ -98,7 +100,9 @@ func testRollout(t *testing.T, release string) {
 		}
 		// The leader continues the rollout, so its progress may have changed.
 		plan := func(r *pb.Rollout) []*pb.Rollout {
-			return []*pb.Rollout{{Number: r.GetNumber(), Target: r.GetTarget(), Previous: r.GetPrevious(), Plan: r.GetPlan()}}
+			return []*pb.Rollout{
+				{Number: r.GetNumber(), Target: r.GetTarget(), Previous: r.GetPrevious(), Plan: r.GetPlan()},
+			}
 		}
 		compare(t, "rollouts", plan(reply.GetRollout()), plan(want))
 	})
@@ -145,7 +149,8 @@ func compareContents(t *testing.T, conn *grpc.ClientConn, dir string) {
 			want.Epoch = max(want.GetEpoch(), group.GetGroup().GetEpoch()) // a restore may raise it
 		}
 		compare(t, "group "+name, []*pb.Group{withoutLease(group.GetGroup())}, []*pb.Group{withoutLease(want)})
-		compare(t, "sessions of "+name, sessions.GetSessions(), expected[pb.ListResponse](t, dir, "sessions-"+name).GetSessions())
+		compare(t, "sessions of "+name, sessions.GetSessions(),
+			expected[pb.ListResponse](t, dir, "sessions-"+name).GetSessions())
 	}
 	models, modelsErr := pb.NewModelServiceClient(conn).ListModels(ctx, &pb.ListModelsRequest{})
 	history, historyErr := pb.NewGroupServiceClient(conn).History(ctx, &pb.HistoryRequest{Group: "chat"})
@@ -222,7 +227,10 @@ func unpack(t *testing.T, release, name string) string {
 // openState opens the state file of a fixture without its log.
 func openState(t *testing.T, dir string) *fsm.Machine {
 	t.Helper()
-	m, err := fsm.Open(fsm.Options{Path: filepath.Join(dir, "data", "state.db"), Halt: func(err error) { t.Error(err) }})
+	m, err := fsm.Open(fsm.Options{
+		Path: filepath.Join(dir, "data", "state.db"),
+		Halt: func(err error) { t.Error(err) },
+	})
 	if err != nil {
 		t.Fatal(err)
 	}

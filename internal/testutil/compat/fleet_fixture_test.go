@@ -59,8 +59,10 @@ func TestFixture_FleetDirectory(t *testing.T) {
 func testFleetDirectory(t *testing.T, release string) {
 	t.Helper()
 	for name, want := range map[string]struct{ file, node, added string }{
-		"init":  {"10.0.0.1/hanode.yaml", `"target":"http://127.0.0.1:8080"`, "10.0.0.4/hanode.yaml"},
-		"fleet": {"10.0.0.1/chat-gpu1/hanode.yaml", `"target":"http://127.0.0.1:7303"`, "10.0.0.4/chat-gpu2/hanode.yaml"},
+		"init": {"10.0.0.1/hanode.yaml", `"target":"http://127.0.0.1:8080"`, "10.0.0.4/hanode.yaml"},
+		"fleet": {
+			"10.0.0.1/chat-gpu1/hanode.yaml", `"target":"http://127.0.0.1:7303"`, "10.0.0.4/chat-gpu2/hanode.yaml",
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := filepath.Join(unpack(t, release, name), "prod")
@@ -75,8 +77,11 @@ func testFleetDirectory(t *testing.T, release string) {
 				must(t, err)
 				must(t, plan.Write())
 				warnings := strings.Join(plan.Warnings, "\n")
-				if strings.Contains(warnings, "by hand") || len(plan.Leaving)+len(plan.DeadGroups) > 0 || len(plan.Added) != len(hosts) {
-					t.Errorf("added %v, leaving %v, removed models %v, warnings: %s", plan.Added, plan.Leaving, plan.DeadGroups, warnings)
+				if strings.Contains(warnings, "by hand") ||
+					len(plan.Leaving)+len(plan.DeadGroups) > 0 ||
+					len(plan.Added) != len(hosts) {
+					t.Errorf("added %v, leaving %v, removed models %v, warnings: %s",
+						plan.Added, plan.Leaving, plan.DeadGroups, warnings)
 				}
 				after := essentials(t, dir)
 				for path, released := range before {
@@ -90,7 +95,8 @@ func testFleetDirectory(t *testing.T, release string) {
 			}
 			after := essentials(t, dir)
 			if after[want.added] == "" || after["10.0.0.4/client-keys"] != before["10.0.0.1/client-keys"] {
-				t.Errorf("the added host has the node %q and the keys %q", after[want.added], after["10.0.0.4/client-keys"])
+				t.Errorf("the added host has the node %q and the keys %q",
+					after[want.added], after["10.0.0.4/client-keys"])
 			}
 		})
 	}
@@ -108,7 +114,8 @@ func TestFixture_Revisions(t *testing.T) {
 	plan, err := provision.NewPlan(provision.Request{Dir: dir})
 	must(t, err)
 	must(t, plan.Write())
-	if next, err := plan.Revision(); err != nil || next.Number != 3 || !plan.Knows(stored) { // the new certificates are a change
+	// The new certificates are a change.
+	if next, err := plan.Revision(); err != nil || next.Number != 3 || !plan.Knows(stored) {
 		t.Errorf("the next revision is %+v, descends from the stored one: %v, error: %v", next, plan.Knows(stored), err)
 	}
 	if removed := plan.AllSteps().DeadGroups; !slices.Equal(removed, []string{"embed"}) {

@@ -41,7 +41,8 @@ func testStoredResponses(t *testing.T, release string) {
 	dir := unpack(t, release, "responses")
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		body, _ := io.ReadAll(r.Body)
-		fmt.Fprintf(w, `{"id":"upstream","status":"completed","output":[],"history":%s}`, gjson.GetBytes(body, "input.#.content").Raw)
+		fmt.Fprintf(w, `{"id":"upstream","status":"completed","output":[],"history":%s}`,
+			gjson.GetBytes(body, "input.#.content").Raw)
 	}))
 	defer server.Close()
 	keys, err := gate.OpenAPIKeys(filepath.Join(dir, "keys"))
@@ -51,7 +52,12 @@ func testStoredResponses(t *testing.T, release string) {
 	cfg.Gate.Fallback = &gate.Fallback{Targets: []string{server.URL}}
 	withLeader(t, cfg, func(n *node.Node) {
 		call := func(method, path, key, body string, status int) string {
-			req, err := http.NewRequestWithContext(t.Context(), method, "http://"+n.GateAddress()+path, strings.NewReader(body))
+			req, err := http.NewRequestWithContext(
+				t.Context(),
+				method,
+				"http://"+n.GateAddress()+path,
+				strings.NewReader(body),
+			)
 			must(t, err)
 			req.Header.Set("Authorization", "Bearer "+key)
 			res, err := server.Client().Do(req)
@@ -72,7 +78,13 @@ func testStoredResponses(t *testing.T, release string) {
 			}
 			call("GET", "/v1/responses/"+id, other, "", http.StatusNotFound)
 		}
-		got := call("POST", "/v1/responses", owner, `{"input":"third question","previous_response_id":"`+id+`"}`, http.StatusOK)
+		got := call(
+			"POST",
+			"/v1/responses",
+			owner,
+			`{"input":"third question","previous_response_id":"`+id+`"}`,
+			http.StatusOK,
+		)
 		const want = `["first question","the answer","second question","the answer","third question"]`
 		if history := gjson.Get(got, "history").Raw; history != want {
 			t.Errorf("the server got the history %s, want %s", history, want)

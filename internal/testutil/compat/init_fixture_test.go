@@ -67,14 +67,21 @@ func TestFixture_EditedInitDirectory(t *testing.T) {
 	must(t, err)
 	warnings := strings.Join(apply("10.0.0.4").Warnings, "\n")
 	after := readFile(t, dir, "10.0.0.2", provision.ConfigFile)
-	if after != before || !strings.Contains(warnings, "10.0.0.2/hanode.yaml (line 4)") || strings.Contains(warnings, "10.0.0.1/") {
+	if after != before ||
+		!strings.Contains(warnings, "10.0.0.2/hanode.yaml (line 4)") ||
+		strings.Contains(warnings, "10.0.0.1/") {
 		t.Errorf("%s\nwarnings: %s", after, warnings)
 	}
 	edit(provision.FleetFile, "", "", "  embed: {preset: llamacpp, command: llama-server --embedding}\n")
 	apply()
 	for name, wanted := range map[string][]string{
-		"10.0.0.4/hanode.yaml": {"new.gguf", "profile: wan"}, "10.0.0.4/node.env": {"HF_TOKEN=x"}, "10.0.0.4/client-keys": {"ci: 0123"}, "10.0.0.1/node.env": {"ONLY=1"},
-		"10.0.0.2/hanode.yaml": {"node_id: 10.0.0.2\n", "data_dir: /var/lib/hanode\n", "nice: 5", "new.gguf, --metrics]", "group: embed"},
+		"10.0.0.4/hanode.yaml": {"new.gguf", "profile: wan"},
+		"10.0.0.4/node.env":    {"HF_TOKEN=x"},
+		"10.0.0.4/client-keys": {"ci: 0123"},
+		"10.0.0.1/node.env":    {"ONLY=1"},
+		"10.0.0.2/hanode.yaml": {
+			"node_id: 10.0.0.2\n", "data_dir: /var/lib/hanode\n", "nice: 5", "new.gguf, --metrics]", "group: embed",
+		},
 	} {
 		for _, want := range wanted {
 			if text := readFile(t, dir, name); !strings.Contains(text, want) {

@@ -20,24 +20,29 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// compareSecurity compares the role enforcement, the revocations and the audit trail, which may have grown.
+// compareSecurity compares the role enforcement, the revocations and the audit trail, which may
+// have grown.
 func compareSecurity(t *testing.T, conn *grpc.ClientConn, dir string) {
 	t.Helper()
 	who, whoErr := pb.NewAuthServiceClient(conn).WhoAmI(t.Context(), &pb.WhoAmIRequest{})
 	revoked, revokedErr := pb.NewAuthServiceClient(conn).ListRevoked(t.Context(), &pb.ListRevokedRequest{})
 	want := expected[pb.ListAuditResponse](t, dir, "audit").GetEntries()
-	trail, auditErr := pb.NewAuditServiceClient(conn).ListAudit(t.Context(), &pb.ListAuditRequest{Before: want[0].GetNumber() + 1})
+	trail, auditErr := pb.NewAuditServiceClient(conn).ListAudit(t.Context(), &pb.ListAuditRequest{
+		Before: want[0].GetNumber() + 1,
+	})
 	if err := errors.Join(whoErr, revokedErr, auditErr); err != nil {
 		t.Fatal(err)
 	}
 	if !who.GetEnforced() {
 		t.Error("roles are no longer enforced")
 	}
-	compare(t, "revocations", revoked.GetCertificates(), expected[pb.ListRevokedResponse](t, dir, "revoked").GetCertificates())
+	compare(t, "revocations", revoked.GetCertificates(),
+		expected[pb.ListRevokedResponse](t, dir, "revoked").GetCertificates())
 	compare(t, "audit trail", trail.GetEntries(), want)
 }
 
-// This test runs no node and sets the clock, because a running cluster drops outages after 400 days.
+// This test runs no node and sets the clock, because a running cluster drops outages after 400
+// days.
 func TestFixture_RecoveryAndAvailability(t *testing.T) {
 	t.Parallel()
 	t.Run("v0.2.0", func(t *testing.T) { testRecoveryAndAvailability(t, "v0.2.0", feature.Level2) })
@@ -59,7 +64,10 @@ func testRecoveryAndAvailability(t *testing.T, release string, level uint32) {
 	}
 	want := expected[pb.GetAvailabilityResponse](t, dir, "availability")
 	server := availability.Server{State: state, Now: func() time.Time { return time.UnixMilli(want.GetUntilUnixMs()) }}
-	got, err := server.GetAvailability(t.Context(), &pb.GetAvailabilityRequest{Group: "chat", Level: pb.ReadLevel_READ_LEVEL_LOCAL})
+	got, err := server.GetAvailability(t.Context(), &pb.GetAvailabilityRequest{
+		Group: "chat",
+		Level: pb.ReadLevel_READ_LEVEL_LOCAL,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -89,7 +97,8 @@ func testBackupStore(t *testing.T, release string) {
 	if err != nil || len(list) != 2 || !list[0].Encrypted || list[1].Encrypted {
 		t.Fatalf("want an encrypted backup and an older plain one: %+v, %v", list, err)
 	}
-	compare(t, "backups", []*pb.Backup{list[0].Proto(), list[1].Proto()}, expected[pb.ListBackupsResponse](t, dir, "backups").GetBackups())
+	compare(t, "backups", []*pb.Backup{list[0].Proto(), list[1].Proto()},
+		expected[pb.ListBackupsResponse](t, dir, "backups").GetBackups())
 	for name, restore := range map[string]node.RestoreConfig{
 		"encrypted": {From: location, IdentityFile: "testdata/backup.key"},
 		"plain":     {From: filepath.Join(location, list[1].Name)},
@@ -109,8 +118,16 @@ func nodeCertificate(t *testing.T) *node.Certificate {
 	t.Helper()
 	dir := t.TempDir()
 	_, initErr := pki.Init(dir, 2*time.Hour)
-	_, issueErr := pki.Issue(dir, pki.Request{Name: "n1", Role: auth.Node, Hosts: []string{"127.0.0.1"}, ValidFor: time.Hour})
-	cert, err := node.OpenCertificate(node.CertificateFiles{Cert: dir + "/n1.pem", Key: dir + "/n1.key", CA: dir + "/ca.pem"}, nil)
+	_, issueErr := pki.Issue(dir, pki.Request{
+		Name:     "n1",
+		Role:     auth.Node,
+		Hosts:    []string{"127.0.0.1"},
+		ValidFor: time.Hour,
+	})
+	cert, err := node.OpenCertificate(
+		node.CertificateFiles{Cert: dir + "/n1.pem", Key: dir + "/n1.key", CA: dir + "/ca.pem"},
+		nil,
+	)
 	if err := errors.Join(initErr, issueErr, err); err != nil {
 		t.Fatal(err)
 	}

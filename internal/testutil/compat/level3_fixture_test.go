@@ -25,7 +25,10 @@ func TestFixture_Level3(t *testing.T) {
 		reports uint64
 	}{
 		"data directory": {node.Config{DataDir: filepath.Join(dir, "data")}, 2},
-		"backup":         {node.Config{DataDir: t.TempDir(), Restore: node.RestoreConfig{From: filepath.Join(dir, "store")}}, 1},
+		"backup": {
+			node.Config{DataDir: t.TempDir(), Restore: node.RestoreConfig{From: filepath.Join(dir, "store")}},
+			1,
+		},
 	} {
 		withLeader(t, c.config, func(n *node.Node) {
 			state, served, failed := n.Machine(), uint64(0), uint64(0)
@@ -38,7 +41,10 @@ func TestFixture_Level3(t *testing.T) {
 				t.Errorf("%s: %d requests served, %d failed", name, served, failed)
 			}
 			last := state.RequestReports("chat")
-			if len(last) != 1 || last[0].GetInFlight() != 7 || last[0].GetProcess() != c.reports || last[0].GetUnixMs() == 0 {
+			if len(last) != 1 ||
+				last[0].GetInFlight() != 7 ||
+				last[0].GetProcess() != c.reports ||
+				last[0].GetUnixMs() == 0 {
 				t.Errorf("%s: last reports %v", name, last)
 			}
 			if g, _ := state.Group("chat"); state.FeatureLevel() < feature.Level3 || g.GetFailoversSinceCalm() != 0 {
@@ -51,7 +57,8 @@ func TestFixture_Level3(t *testing.T) {
 					fmt.Fprintf(&outages, "up %d, ", span.GetUpMs())
 				}
 				for _, down := range span.GetDown() {
-					fmt.Fprintf(&outages, "%s %d, ", strings.TrimPrefix(down.GetCause().String(), "OUTAGE_CAUSE_"), down.GetDownMs())
+					fmt.Fprintf(&outages, "%s %d, ",
+						strings.TrimPrefix(down.GetCause().String(), "OUTAGE_CAUSE_"), down.GetDownMs())
 				}
 			}
 			if strings.Count(outages.String(), level3Outages) != int(c.reports) || cursor.GetPausedMs() != 600 {
@@ -71,7 +78,9 @@ func must(t *testing.T, err error) {
 // withLeader runs a one-node cluster for the duration of use.
 func withLeader(t *testing.T, cfg node.Config, use func(*node.Node)) {
 	t.Helper()
-	cfg.NodeID, cfg.Listen, cfg.BootstrapExpect, cfg.Certificates = "n1", "127.0.0.1:0", 1, []*node.Certificate{nodeCertificate(t)}
+	cfg.NodeID, cfg.Listen, cfg.BootstrapExpect, cfg.Certificates = "n1", "127.0.0.1:0", 1, []*node.Certificate{
+		nodeCertificate(t),
+	}
 	n, err := node.Open(cfg)
 	must(t, err)
 	ctx, cancel := context.WithCancel(t.Context())
@@ -90,6 +99,8 @@ func withLeader(t *testing.T, cfg node.Config, use func(*node.Node)) {
 	use(n)
 }
 
-// level3Outages are the outages and uptimes, in milliseconds, that each batch of commands in the fixture records.
-const level3Outages = "NO_QUORUM 1600, up 2400, NO_QUORUM 700, up 800, NO_QUORUM 1300, up 3800, NODE_LOST 1500, up 4800, SERVER_FAILED 500, " +
+// level3Outages are the outages and uptimes, in milliseconds, that each batch of commands in the
+// fixture records.
+const level3Outages = "NO_QUORUM 1600, up 2400, NO_QUORUM 700, up 800, NO_QUORUM 1300, up 3800, NODE_LOST 1500, " +
+	"up 4800, SERVER_FAILED 500, " +
 	"up 4900, SWITCHOVER 300, up 3500, NO_QUORUM 600, up 1099, UNREACHABLE 100, up 100, REQUESTS_FAILING 100, "

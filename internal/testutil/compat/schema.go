@@ -15,7 +15,9 @@ import (
 func Schema(prefix string, schema gjson.Result) []string {
 	var lines []string
 	var limits string
-	for _, keyword := range []string{"format", "pattern", "minimum", "maximum", "minLength", "maxLength", "minItems", "maxItems"} {
+	for _, keyword := range []string{
+		"format", "pattern", "minimum", "maximum", "minLength", "maxLength", "minItems", "maxItems",
+	} {
 		if value := schema.Get(keyword); value.Exists() {
 			limits += " " + keyword + "=" + value.String()
 		}

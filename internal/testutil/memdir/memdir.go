@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package memdir gives tests temporary directories in memory. The nodes of a test would otherwise share
-// one disk with each other and with any build, and one stall of that disk makes their leader step down.
+// Package memdir gives tests temporary directories in memory. The nodes of a test would otherwise
+// share one disk with each other and with any build, and one stall of that disk makes their leader
+// step down.
 package memdir
 
 import (

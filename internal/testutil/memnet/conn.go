@@ -14,12 +14,14 @@ import (
 )
 
 const (
-	// latency is the one-way delay. Without it, fake time would stand still while a client sends requests in a loop.
+	// latency is the one-way delay. Without it, fake time would stand still while a client sends
+	// requests in a loop.
 	latency = 500 * time.Microsecond
 	// bufferSize is how many unread bytes block a writer.
 	bufferSize = 4 << 20
-	// burstSize is how much arrives at one instant. If a whole buffer did, httputil.ReverseProxy could
-	// block in a write while its first flush still waits for their mutex, which stops fake time.
+	// burstSize is how much arrives at one instant. If a whole buffer did, httputil.ReverseProxy
+	// could block in a write while its first flush still waits for their mutex, which stops fake
+	// time.
 	burstSize = 1 << 20
 )
 

@@ -39,8 +39,8 @@ type route struct {
 	target int
 }
 
-// Route returns an address on the same host as target, which leads there across link until remove is called.
-// A new connection takes two round trips, as with TLS.
+// Route returns an address on the same host as target, which leads there across link until remove
+// is called. A new connection takes two round trips, as with TLS.
 func Route(target net.Addr, link *Link) (address string, remove func()) {
 	n, to := sockets.Substitute.(*network), target.(*net.TCPAddr)
 	n.mu.Lock()

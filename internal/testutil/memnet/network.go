@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package memnet is an in-memory loopback network for tests under testing/synctest. Its connections have buffers,
-// latency, deadlines and the errors of TCP, and waiting on one lets fake time advance.
+// Package memnet is an in-memory loopback network for tests under testing/synctest. Its connections
+// have buffers, latency, deadlines and the errors of TCP, and waiting on one lets fake time
+// advance.
 package memnet
 
 import (
@@ -26,8 +27,8 @@ const (
 	firstPort, lastPort = 10000, 65535
 )
 
-// Install makes goroutines inside synctest bubbles use this network through package sockets, and makes clock.Boot
-// follow their fake time. Other goroutines are unaffected. Call it from TestMain.
+// Install makes goroutines inside synctest bubbles use this network through package sockets, and
+// makes clock.Boot follow their fake time. Other goroutines are unaffected. Call it from TestMain.
 func Install() {
 	sockets.Substitute = &network{listeners: map[int]*listener{}, routes: map[int]route{}}
 	clock.Substitute = func() (clock.Instant, bool) {
@@ -38,7 +39,8 @@ func Install() {
 	}
 }
 
-// network is one host, whose ports all bubbles share. It hands them out in turn, so a server can return to its port.
+// network is one host, whose ports all bubbles share. It hands them out in turn, so a server can
+// return to its port.
 type network struct {
 	mu               sync.Mutex
 	listeners        map[int]*listener
@@ -112,7 +114,15 @@ func (n *network) Dial(ctx context.Context, d *net.Dialer, address string) (net.
 	}
 	up, down := newStream(), newStream()
 	l.pending <- &conn{in: up, out: down, local: addr, remote: local, link: via.link, opened: time.Now()}
-	return &conn{in: down, out: up, local: local, remote: addr, link: via.link, opened: time.Now(), timesOut: via.link.timesOut(d.KeepAliveConfig)}, nil
+	return &conn{
+		in:       down,
+		out:      up,
+		local:    local,
+		remote:   addr,
+		link:     via.link,
+		opened:   time.Now(),
+		timesOut: via.link.timesOut(d.KeepAliveConfig),
+	}, nil
 }
 
 // connect waits for as long as the handshakes of a new connection take.

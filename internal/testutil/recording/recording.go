@@ -27,10 +27,11 @@ type Server struct {
 
 // Scene is one fault that interrupts all kinds of request.
 type Scene struct {
-	// Requests are by case name, such as "chat: in text". testcluster/clients/cases.js defines them.
+	// Requests are by case name, such as "chat: in text". testcluster/clients/cases.js defines
+	// them.
 	Requests map[string]Exchange
-	// Before and After are the responses to status requests, by path. Before is from just before the
-	// fault, and After from when the requests have ended.
+	// Before and After are the responses to status requests, by path. Before is from just before
+	// the fault, and After from when the requests have ended.
 	Before, After map[string]Exchange
 }
 
@@ -74,5 +75,9 @@ func Save(root, server string, s Server) error {
 	if err := errors.Join(json.NewEncoder(w).Encode(s), w.Close()); err != nil {
 		return err
 	}
-	return os.WriteFile(filepath.Join(root, "internal/testutil/recording/testdata", server+".json.gz"), packed.Bytes(), 0o600)
+	return os.WriteFile(
+		filepath.Join(root, "internal/testutil/recording/testdata", server+".json.gz"),
+		packed.Bytes(),
+		0o600,
+	)
 }

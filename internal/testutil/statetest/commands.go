@@ -181,7 +181,11 @@ func CmdPause(group string) *pb.Command {
 }
 
 func CmdServing(group, holder string, epoch, ms uint64) *pb.Command {
-	return &pb.Command{Op: &pb.Command_Serving{Serving: &pb.Serving{Group: group, Holder: holder, Epoch: epoch, PromoteMs: ms, ServeMs: ms / 10}}}
+	return &pb.Command{
+		Op: &pb.Command_Serving{
+			Serving: &pb.Serving{Group: group, Holder: holder, Epoch: epoch, PromoteMs: ms, ServeMs: ms / 10},
+		},
+	}
 }
 
 func Configure(group string, p *pb.GroupPolicy) *pb.Command {
@@ -193,7 +197,9 @@ func CmdRemoveInstance(group, node string) *pb.Command {
 }
 
 func CmdDeleteGroup(group string, epoch, renewed uint64) *pb.Command {
-	return &pb.Command{Op: &pb.Command_DeleteGroup{DeleteGroup: &pb.DeleteGroup{Group: group, IfEpoch: epoch, IfLastRenew: renewed}}}
+	return &pb.Command{
+		Op: &pb.Command_DeleteGroup{DeleteGroup: &pb.DeleteGroup{Group: group, IfEpoch: epoch, IfLastRenew: renewed}},
+	}
 }
 
 func CmdExpire(e *pb.Expire) *pb.Command {
@@ -243,23 +249,41 @@ func RegisterModel(name, version, digest string) *pb.Command {
 }
 
 func SetAlias(name, alias, version, ifVersion string) *pb.Command {
-	return &pb.Command{Op: &pb.Command_SetModelAlias{SetModelAlias: &pb.SetModelAlias{Name: name, Alias: alias, Version: version, IfVersion: ifVersion}}}
+	return &pb.Command{
+		Op: &pb.Command_SetModelAlias{
+			SetModelAlias: &pb.SetModelAlias{Name: name, Alias: alias, Version: version, IfVersion: ifVersion},
+		},
+	}
 }
 
 func CmdStart(group, version string) *pb.Command {
-	return &pb.Command{Op: &pb.Command_StartRollout{StartRollout: &pb.StartRollout{Group: group, Target: &pb.ModelRef{Name: "m", Version: version}}}}
+	return &pb.Command{
+		Op: &pb.Command_StartRollout{
+			StartRollout: &pb.StartRollout{Group: group, Target: &pb.ModelRef{Name: "m", Version: version}},
+		},
+	}
 }
 
 func CmdSteer(group string, o pb.RolloutOrder) *pb.Command {
-	return &pb.Command{Op: &pb.Command_SteerRollout{SteerRollout: &pb.SteerRollout{Group: group, Order: o, Reason: "because"}}}
+	return &pb.Command{
+		Op: &pb.Command_SteerRollout{SteerRollout: &pb.SteerRollout{Group: group, Order: o, Reason: "because"}},
+	}
 }
 
 func PauseFor(reason string) *pb.Command {
-	return &pb.Command{Op: &pb.Command_SteerRollout{SteerRollout: &pb.SteerRollout{Group: "g", Order: pb.RolloutOrder_ROLLOUT_ORDER_PAUSE, PauseReason: reason}}}
+	return &pb.Command{
+		Op: &pb.Command_SteerRollout{
+			SteerRollout: &pb.SteerRollout{Group: "g", Order: pb.RolloutOrder_ROLLOUT_ORDER_PAUSE, PauseReason: reason},
+		},
+	}
 }
 
 func WantModel(group, version string) *pb.Command {
-	return &pb.Command{Op: &pb.Command_ConfigureGroup{ConfigureGroup: &pb.ConfigureGroup{Group: group, DesiredModel: &pb.ModelRef{Name: "m", Version: version}}}}
+	return &pb.Command{
+		Op: &pb.Command_ConfigureGroup{
+			ConfigureGroup: &pb.ConfigureGroup{Group: group, DesiredModel: &pb.ModelRef{Name: "m", Version: version}},
+		},
+	}
 }
 
 func RolloutOf(t TB, m Machine) *pb.Rollout {

@@ -18,8 +18,8 @@ func Elapse(d time.Duration) {
 	time.Sleep(d) //nolint:forbidigo // fake time
 }
 
-// BubbleClock is a clock.Clock that follows the fake clock of a testing/synctest bubble, as clock.Boot does not.
-// It reads one hour when the bubble starts, and panics outside a bubble.
+// BubbleClock is a clock.Clock that follows the fake clock of a testing/synctest bubble, as
+// clock.Boot does not. It reads one hour when the bubble starts, and panics outside a bubble.
 type BubbleClock struct{}
 
 // Now implements clock.Clock.
@@ -28,7 +28,8 @@ func (BubbleClock) Now() clock.Instant {
 	return clock.Instant(time.Hour + time.Since(bubbleStart))
 }
 
-// Clock is BubbleClock inside a bubble and clock.Boot outside, for fixtures that tests of both kinds use.
+// Clock is BubbleClock inside a bubble and clock.Boot outside, for fixtures that tests of both
+// kinds use.
 func Clock() clock.Clock {
 	if InBubble() {
 		return BubbleClock{}
@@ -36,7 +37,8 @@ func Clock() clock.Clock {
 	return clock.Boot{}
 }
 
-// InBubble reports whether the caller runs inside synctest.Test. The fake clock has no monotonic reading for Round(0) to strip.
+// InBubble reports whether the caller runs inside synctest.Test. The fake clock has no monotonic
+// reading for Round(0) to strip.
 func InBubble() bool {
 	now := time.Now()
 	return now == now.Round(0) //nolint:staticcheck // Equal ignores the difference

@@ -16,7 +16,8 @@ import (
 	"testing"
 )
 
-// The linter forbids time.Sleep without a stated reason. This test covers what it cannot see: sleeps in disguise, and load skips.
+// The linter forbids time.Sleep without a stated reason. This test covers what it cannot see:
+// sleeps in disguise, and load skips.
 func TestNoTestSleepsOrSkipsUnderLoad(t *testing.T) {
 	const root = "../../.."
 	checked := 0
@@ -62,9 +63,12 @@ func TestFindings(t *testing.T) {
 	}
 }
 
-var loadReason = regexp.MustCompile(`(?i)\b(busy|overloaded|under load|too slow|too late|in time|tries|attempts|nothing shown)\b`)
+var loadReason = regexp.MustCompile(
+	`(?i)\b(busy|overloaded|under load|too slow|too late|in time|tries|attempts|nothing shown)\b`,
+)
 
-// findings lists the waits for nothing but a timer, and the skips that blame timing, in one source file.
+// findings lists the waits for nothing but a timer, and the skips that blame timing, in one source
+// file.
 func findings(t *testing.T, name, source string) (found []string) {
 	t.Helper()
 	set := token.NewFileSet()
@@ -91,7 +95,9 @@ func findings(t *testing.T, name, source string) (found []string) {
 			}
 		case *ast.ExprStmt:
 			from, receives := strings.CutPrefix(types.ExprString(n.X), "<-")
-			if receives && !timeouts[n] && (timers[from] || strings.HasPrefix(from, "time.After(") || strings.HasPrefix(from, "time.NewTimer(")) {
+			if receives &&
+				!timeouts[n] &&
+				(timers[from] || strings.HasPrefix(from, "time.After(") || strings.HasPrefix(from, "time.NewTimer(")) {
 				report(n, "this sleeps: use wait.Until, wait.Holds, or wait.Elapse in a synctest bubble")
 			}
 		case *ast.CallExpr:

@@ -10,14 +10,15 @@ import (
 
 const latenessInterval = 10 * time.Millisecond
 
-// Lateness adds up how long this machine has kept a process waiting that had something to do, in nanoseconds, as long as the
-// test runs. What it says may excuse a test that is about time.
+// Lateness adds up how long this machine has kept a process waiting that had something to do, in
+// nanoseconds, as long as the test runs. What it says may excuse a test that is about time.
 func Lateness(tb testing.TB) *atomic.Int64 {
 	tb.Helper()
 	return delaysOver(tb, 5*time.Millisecond)
 }
 
-// Stalls is Lateness without jitter: it counts only single delays that can explain a missed timeout.
+// Stalls is Lateness without jitter: it counts only single delays that can explain a missed
+// timeout.
 func Stalls(tb testing.TB) *atomic.Int64 {
 	tb.Helper()
 	return delaysOver(tb, minStall)
@@ -56,8 +57,9 @@ func delaysOver(tb testing.TB, normal time.Duration) *atomic.Int64 {
 // minStall is the least lateness that can explain a missed timeout.
 const minStall = 50 * time.Millisecond
 
-// Stalled is the only excuse for a test on real time that has missed a timeout: it reports whether the process has stalled
-// since a counter from Stalls showed before. If so it logs a line that CI counts. It never excuses wrong output.
+// Stalled is the only excuse for a test on real time that has missed a timeout: it reports whether
+// the process has stalled since a counter from Stalls showed before. If so it logs a line that CI
+// counts. It never excuses wrong output.
 func Stalled(log interface{ Logf(string, ...any) }, lateness *atomic.Int64, before int64, missed any) bool {
 	<-time.After(2 * latenessInterval) // a stall that has just ended is not counted yet
 	stall := time.Duration(lateness.Load() - before)

@@ -27,8 +27,9 @@ func Until(tb testing.TB, timeout time.Duration, check func() error) {
 	}
 }
 
-// Holds calls check for the whole of d and fails the test at the first error. It is for things that must not happen,
-// where nothing signals that they no longer can. A busy machine cannot make it fail.
+// Holds calls check for the whole of d and fails the test at the first error. It is for things that
+// must not happen, where nothing signals that they no longer can. A busy machine cannot make it
+// fail.
 func Holds(tb testing.TB, d time.Duration, check func() error) {
 	tb.Helper()
 	tick := time.NewTicker(2 * time.Millisecond)

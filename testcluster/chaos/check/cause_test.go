@@ -12,11 +12,14 @@ import (
 	"testing"
 )
 
-// A pattern that matches no message makes the judge reject correct failovers after a message is reworded.
+// A pattern that matches no message makes the judge reject correct failovers after a message is
+// reworded.
 func TestReasonPatternsMatchTheProduct(t *testing.T) {
 	var literals []string
 	quoted := regexp.MustCompile(`"(?:[^"\\\n]|\\.)*"`)
-	for _, dir := range []string{"election", "internal/state/cause", "instance", "internal/primary/holder", "internal/primary/coordinate"} {
+	for _, dir := range []string{
+		"election", "internal/state/cause", "instance", "internal/primary/holder", "internal/primary/coordinate",
+	} {
 		files, err := filepath.Glob(filepath.Join("../../..", dir, "*.go"))
 		if err != nil || len(files) == 0 {
 			t.Fatalf("no sources in %s: %v", dir, err)
@@ -33,7 +36,8 @@ func TestReasonPatternsMatchTheProduct(t *testing.T) {
 		}
 	}
 	messages := strings.Join(literals, "\n")
-	for _, pattern := range []*regexp.Regexp{modelLost, hostMute} { // hostMute contains the patterns of the other faults
+	// hostMute contains the patterns of the other faults.
+	for _, pattern := range []*regexp.Regexp{modelLost, hostMute} {
 		for phrase := range strings.SplitSeq(pattern.String(), "|") {
 			if !strings.Contains(messages, phrase) {
 				t.Errorf("no message contains %q", phrase)

@@ -30,7 +30,11 @@ const settleTime = time.Second
 // that the epochs tell; the wall clock is not asked. If events are given, a
 // transition that they showed later than a second after everything was whole
 // again, and that was detected after that, had no cause either.
-func FalseFailovers(transitions []*pb.Transition, faults []record.Fault, events []record.GroupEvent) []record.Violation {
+func FalseFailovers(
+	transitions []*pb.Transition,
+	faults []record.Fault,
+	events []record.GroupEvent,
+) []record.Violation {
 	f := &found{check: checkFalseFailover}
 	seen := firstSeen(events)
 	groups := settled(&found{}, transitions)
@@ -47,7 +51,8 @@ func FalseFailovers(transitions []*pb.Transition, faults []record.Fault, events 
 	return f.violations()
 }
 
-// ordered reports whether an operator wanted a transition. That a node stops in good order is for a fault to explain.
+// ordered reports whether an operator wanted a transition. That a node stops in good order is for a
+// fault to explain.
 func ordered(t *pb.Transition) bool {
 	switch t.GetKind() {
 	case pb.TransitionKind_TRANSITION_KIND_SWITCHOVER:
@@ -77,7 +82,8 @@ func causeless(t *pb.Transition, faults []record.Fault, seen sighting) string {
 		over = max(over, f.Whole)
 	}
 	if over == 0 && !faults[i].Harmless {
-		return fmt.Sprintf("round %d (%s: %s) cannot have touched that group", faults[i].Round, faults[i].Kind, faults[i].What)
+		return fmt.Sprintf("round %d (%s: %s) cannot have touched that group",
+			faults[i].Round, faults[i].Kind, faults[i].What)
 	}
 	if over == 0 {
 		return fmt.Sprintf("round %d (%s: %s) must not move a primary", faults[i].Round, faults[i].Kind, faults[i].What)

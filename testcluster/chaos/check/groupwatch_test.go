@@ -14,7 +14,11 @@ import (
 
 // toldIn is what a stream told of a group, changed at that revision.
 func toldIn(stream int, group string, revision, epoch uint64) record.GroupEvent {
-	return record.GroupEvent{Stream: stream, Revision: revision, Group: &pb.Group{Name: group, Revision: revision, Epoch: epoch}}
+	return record.GroupEvent{
+		Stream:   stream,
+		Revision: revision,
+		Group:    &pb.Group{Name: group, Revision: revision, Epoch: epoch},
+	}
 }
 
 func TestGroupWatch(t *testing.T) {
@@ -26,17 +30,43 @@ func TestGroupWatch(t *testing.T) {
 		events []record.GroupEvent
 		want   string
 	}{
-		"none":                {},
-		"grows":               {events: []record.GroupEvent{toldIn(1, "h", 7, 7), toldIn(1, "g", 6, 3), toldIn(1, "g", 8, 3), toldIn(1, "h", 9, 9)}},
-		"the address":         {events: []record.GroupEvent{toldIn(1, "g", 8, 3), moved}},
-		"anew":                {events: []record.GroupEvent{toldIn(1, "g", 8, 8), toldIn(2, "g", 8, 8), toldIn(2, "g", 9, 9)}},
-		"anew at a lagging":   {events: []record.GroupEvent{toldIn(1, "g", 8, 8), toldIn(2, "g", 5, 5)}},
-		"twice":               {events: []record.GroupEvent{toldIn(1, "g", 8, 8), toldIn(1, "g", 8, 8)}, want: "revision 8 came twice"},
-		"back":                {events: []record.GroupEvent{toldIn(1, "g", 8, 8), toldIn(1, "g", 6, 8)}, want: "revision 6 came after revision 8"},
-		"resumed too early":   {events: []record.GroupEvent{toldIn(1, "g", 1, 1), toldIn(1, "h", 2, 1), toldIn(1, "g", 8, 1), toldIn(1, "h", 7, 1)}, want: "came after revision 8 of another group"},
-		"epoch back":          {events: []record.GroupEvent{toldIn(1, "g", 8, 8), toldIn(1, "g", 9, 7)}, want: "epoch 7 came after epoch 8"},
-		"an older state":      {events: []record.GroupEvent{toldIn(1, "g", 8, 3), young}, want: "its state of revision 5 came after that of revision 8"},
-		"back in a later one": {events: []record.GroupEvent{toldIn(1, "g", 3, 3), toldIn(2, "g", 8, 8), toldIn(2, "g", 9, 7)}, want: "stream 2, group g: epoch 7"},
+		"none": {},
+		"grows": {
+			events: []record.GroupEvent{
+				toldIn(1, "h", 7, 7), toldIn(1, "g", 6, 3), toldIn(1, "g", 8, 3), toldIn(1, "h", 9, 9),
+			},
+		},
+		"the address": {events: []record.GroupEvent{toldIn(1, "g", 8, 3), moved}},
+		"anew": {
+			events: []record.GroupEvent{toldIn(1, "g", 8, 8), toldIn(2, "g", 8, 8), toldIn(2, "g", 9, 9)},
+		},
+		"anew at a lagging": {events: []record.GroupEvent{toldIn(1, "g", 8, 8), toldIn(2, "g", 5, 5)}},
+		"twice": {
+			events: []record.GroupEvent{toldIn(1, "g", 8, 8), toldIn(1, "g", 8, 8)},
+			want:   "revision 8 came twice",
+		},
+		"back": {
+			events: []record.GroupEvent{toldIn(1, "g", 8, 8), toldIn(1, "g", 6, 8)},
+			want:   "revision 6 came after revision 8",
+		},
+		"resumed too early": {
+			events: []record.GroupEvent{
+				toldIn(1, "g", 1, 1), toldIn(1, "h", 2, 1), toldIn(1, "g", 8, 1), toldIn(1, "h", 7, 1),
+			},
+			want: "came after revision 8 of another group",
+		},
+		"epoch back": {
+			events: []record.GroupEvent{toldIn(1, "g", 8, 8), toldIn(1, "g", 9, 7)},
+			want:   "epoch 7 came after epoch 8",
+		},
+		"an older state": {
+			events: []record.GroupEvent{toldIn(1, "g", 8, 3), young},
+			want:   "its state of revision 5 came after that of revision 8",
+		},
+		"back in a later one": {
+			events: []record.GroupEvent{toldIn(1, "g", 3, 3), toldIn(2, "g", 8, 8), toldIn(2, "g", 9, 7)},
+			want:   "stream 2, group g: epoch 7",
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			v := GroupWatch(c.events)

@@ -156,7 +156,13 @@ func (h *history) chain(list []*pb.Transition) {
 		case t.GetNumber() != before.GetNumber()+1:
 			h.f.add("", "%s follows number %d: some are missing", describeTransition(t), before.GetNumber())
 		case t.GetEpochBefore() != before.GetEpoch():
-			h.f.add("", "%s says that epoch %d was before it, but that was %d", describeTransition(t), t.GetEpochBefore(), before.GetEpoch())
+			h.f.add(
+				"",
+				"%s says that epoch %d was before it, but that was %d",
+				describeTransition(t),
+				t.GetEpochBefore(),
+				before.GetEpoch(),
+			)
 		}
 	}
 }

@@ -57,7 +57,8 @@ func Linearizable(ops []record.Op, timeout time.Duration) *Linearizability {
 		case porcupine.Unknown:
 			r.Undecided = append(r.Undecided, p.String())
 		case porcupine.Illegal:
-			f.add(p.String(), "no order of its %d operations explains what they were told%s", len(history), r.keep(p, history, timeout))
+			f.add(p.String(), "no order of its %d operations explains what they were told%s",
+				len(history), r.keep(p, history, timeout))
 		}
 	}
 	r.Violations = f.violations()
@@ -86,7 +87,8 @@ func (r *Linearizability) keep(p place, history []porcupine.Operation, timeout t
 	if len(longest) == 0 {
 		return ""
 	}
-	return fmt.Sprintf("; the longest that does has %d and ends with %s", len(longest), describe(longest[len(longest)-1].Input.(record.Op)))
+	return fmt.Sprintf("; the longest that does has %d and ends with %s",
+		len(longest), describe(longest[len(longest)-1].Input.(record.Op)))
 }
 
 // WritePictures writes a page of HTML for each of the first violations into a

@@ -129,7 +129,8 @@ func inOrder(f *found, p place, acked []record.Op) {
 			ended = ended[1:]
 		}
 		if furthest.Value != "" && op.Offset < furthest.Offset {
-			f.add(p.String(), "%q at offset %d was acknowledged before %q at offset %d was begun", furthest.Value, furthest.Offset, op.Value, op.Offset)
+			f.add(p.String(), "%q at offset %d was acknowledged before %q at offset %d was begun",
+				furthest.Value, furthest.Offset, op.Value, op.Offset)
 		}
 	}
 }
@@ -141,7 +142,8 @@ func stays(f *found, p place, ops []record.Op, last record.Op) {
 			continue
 		}
 		if !strings.HasPrefix(last.Value, op.Value) {
-			f.add(p.String(), "what was read %v before the last read is not its beginning: %q", last.Call.Sub(op.Return), tail(op.Value))
+			f.add(p.String(), "what was read %v before the last read is not its beginning: %q",
+				last.Call.Sub(op.Return), tail(op.Value))
 			return
 		}
 	}

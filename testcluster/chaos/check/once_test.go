@@ -18,24 +18,89 @@ func TestExactlyOnce(t *testing.T) {
 		want Counts
 		text string // empty: no violation
 	}{
-		"honest":                    {row(app("a;", 0, 2, 1), get("a;", 1), app("b;", 2, 4, 2), get("a;b;", 2)), Counts{Acknowledged: 2}, ""},
-		"unknown, applied":          {row(app("a;", 0, 2, 1), lostOrNot, app("c;", 4, 6, 3), get("a;b;c;", 3)), Counts{Acknowledged: 2}, ""},
-		"unknown, not applied":      {row(app("a;", 0, 2, 1), lostOrNot, app("c;", 2, 4, 3), get("a;c;", 3)), Counts{Acknowledged: 2}, ""},
-		"failed and refused":        {row(outcome(record.Failed, app("a;", 0, 0, 0)), outcome(record.Refused, app("b;", 9, 0, 0)), getNone()), Counts{}, ""},
-		"not read back":             {row(app("a;", 0, 2, 1), get("a;", 1), app("b;", 2, 4, 2)), Counts{Acknowledged: 1, Unread: 1}, ""},
-		"never read back":           {row(app("a;", 0, 2, 1)), Counts{Unread: 1}, ""},
-		"deleted meanwhile":         {row(app("a;", 0, 2, 1), del(true), app("a;", 0, 2, 3), getNone()), Counts{}, ""},
-		"not a stream":              {row(put("a", 1), getNone()), Counts{}, ""},
-		"lost":                      {row(app("a;", 0, 2, 1), app("b;", 2, 4, 2), get("a;", 1)), Counts{Acknowledged: 2, Lost: 1}, "is not there"},
-		"all lost":                  {row(app("a;", 0, 2, 1), getNone()), Counts{Acknowledged: 1, Lost: 1}, "is not there"},
-		"twice":                     {row(app("a;", 0, 2, 1), get("a;a;", 2)), Counts{Acknowledged: 1, Duplicated: 1}, "is there 2 times"},
-		"unknown, twice":            {row(outcome(record.Unknown, app("b;", 0, 0, 0)), get("b;b;b;", 2)), Counts{Duplicated: 2}, "is there 3 times"},
-		"foreign":                   {row(app("a;", 0, 2, 1), get("a;x;", 1)), Counts{Acknowledged: 1}, "never appended"},
-		"torn":                      {row(app("a;", 0, 2, 1), lostOrNot, get("a;b", 1)), Counts{Acknowledged: 1}, "never appended"},
-		"applied though refused":    {row(app("a;", 0, 2, 1), outcome(record.Refused, app("b;", 2, 0, 0)), get("a;b;", 2)), Counts{Acknowledged: 1}, "or was refused"},
-		"elsewhere":                 {row(app("a;", 0, 2, 1), outcome(record.Unknown, app("cc;", 2, 0, 0)), app("b;", 2, 4, 2), get("a;cc;b;", 1)), Counts{Acknowledged: 2}, "is elsewhere"},
-		"taken back":                {row(app("a;", 0, 2, 1), lostOrNot, get("a;b;", 2), get("a;", 1)), Counts{Acknowledged: 1}, "is not its beginning"},
-		"a piece of another's name": {row(app("a1;", 0, 3, 1), get("ba1;", 1), getNone()), Counts{Acknowledged: 1, Lost: 1}, "is not there"},
+		"honest": {
+			row(app("a;", 0, 2, 1), get("a;", 1), app("b;", 2, 4, 2), get("a;b;", 2)),
+			Counts{Acknowledged: 2},
+			"",
+		},
+		"unknown, applied": {
+			row(app("a;", 0, 2, 1), lostOrNot, app("c;", 4, 6, 3), get("a;b;c;", 3)),
+			Counts{Acknowledged: 2},
+			"",
+		},
+		"unknown, not applied": {
+			row(app("a;", 0, 2, 1), lostOrNot, app("c;", 2, 4, 3), get("a;c;", 3)),
+			Counts{Acknowledged: 2},
+			"",
+		},
+		"failed and refused": {
+			row(outcome(record.Failed, app("a;", 0, 0, 0)), outcome(record.Refused, app("b;", 9, 0, 0)), getNone()),
+			Counts{},
+			"",
+		},
+		"not read back": {
+			row(app("a;", 0, 2, 1), get("a;", 1), app("b;", 2, 4, 2)),
+			Counts{Acknowledged: 1, Unread: 1},
+			"",
+		},
+		"never read back":   {row(app("a;", 0, 2, 1)), Counts{Unread: 1}, ""},
+		"deleted meanwhile": {row(app("a;", 0, 2, 1), del(true), app("a;", 0, 2, 3), getNone()), Counts{}, ""},
+		"not a stream":      {row(put("a", 1), getNone()), Counts{}, ""},
+		"lost": {
+			row(app("a;", 0, 2, 1), app("b;", 2, 4, 2), get("a;", 1)),
+			Counts{Acknowledged: 2, Lost: 1},
+			"is not there",
+		},
+		"all lost": {
+			row(app("a;", 0, 2, 1), getNone()),
+			Counts{Acknowledged: 1, Lost: 1},
+			"is not there",
+		},
+		"twice": {
+			row(app("a;", 0, 2, 1), get("a;a;", 2)),
+			Counts{Acknowledged: 1, Duplicated: 1},
+			"is there 2 times",
+		},
+		"unknown, twice": {
+			row(outcome(record.Unknown, app("b;", 0, 0, 0)), get("b;b;b;", 2)),
+			Counts{Duplicated: 2},
+			"is there 3 times",
+		},
+		"foreign": {
+			row(app("a;", 0, 2, 1), get("a;x;", 1)),
+			Counts{Acknowledged: 1},
+			"never appended",
+		},
+		"torn": {
+			row(app("a;", 0, 2, 1), lostOrNot, get("a;b", 1)),
+			Counts{Acknowledged: 1},
+			"never appended",
+		},
+		"applied though refused": {
+			row(app("a;", 0, 2, 1), outcome(record.Refused, app("b;", 2, 0, 0)), get("a;b;", 2)),
+			Counts{Acknowledged: 1},
+			"or was refused",
+		},
+		"elsewhere": {
+			row(
+				app("a;", 0, 2, 1),
+				outcome(record.Unknown, app("cc;", 2, 0, 0)),
+				app("b;", 2, 4, 2),
+				get("a;cc;b;", 1),
+			),
+			Counts{Acknowledged: 2},
+			"is elsewhere",
+		},
+		"taken back": {
+			row(app("a;", 0, 2, 1), lostOrNot, get("a;b;", 2), get("a;", 1)),
+			Counts{Acknowledged: 1},
+			"is not its beginning",
+		},
+		"a piece of another's name": {
+			row(app("a1;", 0, 3, 1), get("ba1;", 1), getNone()),
+			Counts{Acknowledged: 1, Lost: 1},
+			"is not there",
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			counts, v := ExactlyOnce(c.ops)

@@ -56,7 +56,13 @@ func (h *history) durations(t *pb.Transition) {
 	case wall < -h.o.Slack:
 		h.f.add("", "%s ended %v before it was granted", describeTransition(t), -wall)
 	case t.GetOutcome() == servingOutcome && (wall-after).Abs() > h.o.Slack:
-		h.f.add("", "%s took %v from the grant to its end, but its phases after the grant are %v", describeTransition(t), wall, after)
+		h.f.add(
+			"",
+			"%s took %v from the grant to its end, but its phases after the grant are %v",
+			describeTransition(t),
+			wall,
+			after,
+		)
 	}
 	seen, ok := h.first[tenure{"", t.GetGroup(), t.GetEpoch()}]
 	began, known := h.begin(t)
@@ -95,7 +101,13 @@ func (h *history) waited(fault record.Fault, t *pb.Transition) {
 	}
 	all := millis(t.GetDetectMs()) + millis(t.GetGrantMs()) + millis(t.GetPromoteMs()) + millis(t.GetServeMs())
 	if all < h.o.Lease/2 {
-		h.f.add("", "%s has phases of %v after its host was lost, which a lease of %v does not allow", describeTransition(t), all, h.o.Lease)
+		h.f.add(
+			"",
+			"%s has phases of %v after its host was lost, which a lease of %v does not allow",
+			describeTransition(t),
+			all,
+			h.o.Lease,
+		)
 	}
 }
 

@@ -26,7 +26,13 @@ type tenure struct {
 // A lease counts until its last Until, also if its node was killed meanwhile: a
 // node that comes back within it may release it early, and has to be recorded as
 // Ended then. Any of the arguments may be empty.
-func OnePrimary(leases []record.Lease, served []record.Served, events []record.GroupEvent, ops []record.Op, requests []record.Request) []record.Violation {
+func OnePrimary(
+	leases []record.Lease,
+	served []record.Served,
+	events []record.GroupEvent,
+	ops []record.Op,
+	requests []record.Request,
+) []record.Violation {
 	f := &found{check: checkOnePrimary}
 	last := lastLeases(leases)
 	leasesApart(f, last)
@@ -160,10 +166,25 @@ func servedUnderLease(f *found, served []record.Served, leases []record.Lease) {
 	for _, t := range sorted(outsides, compareTenures) {
 		o := outsides[t]
 		if _, ok := held[t]; !ok {
-			f.add("", "group %s: %s served %d requests under epoch %d, of which its node never held the lease", t.group, t.node, o.n, t.epoch)
+			f.add(
+				"",
+				"group %s: %s served %d requests under epoch %d, of which its node never held the lease",
+				t.group,
+				t.node,
+				o.n,
+				t.epoch,
+			)
 			continue
 		}
-		f.add("", "group %s: %s served %d requests under epoch %d outside the lease of its node, by up to %v", t.group, t.node, o.n, t.epoch, o.most)
+		f.add(
+			"",
+			"group %s: %s served %d requests under epoch %d outside the lease of its node, by up to %v",
+			t.group,
+			t.node,
+			o.n,
+			t.epoch,
+			o.most,
+		)
 	}
 }
 
@@ -194,8 +215,16 @@ func answersInOrder(f *found, requests []record.Request) {
 				ended = ended[1:]
 			}
 			if r.Epoch < newest.Epoch {
-				f.add("", "group %s: %s answered under epoch %d a request that began %v after %s had answered under epoch %d",
-					group, r.Node, r.Epoch, r.Call.Sub(newest.Return), newest.Node, newest.Epoch)
+				f.add(
+					"",
+					"group %s: %s answered under epoch %d a request that began %v after %s had answered under epoch %d",
+					group,
+					r.Node,
+					r.Epoch,
+					r.Call.Sub(newest.Return),
+					newest.Node,
+					newest.Epoch,
+				)
 			}
 		}
 	}

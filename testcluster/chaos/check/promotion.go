@@ -15,7 +15,11 @@ import (
 //
 // There is no slack: all instants are of one clock, a server writes its promotion
 // down before it tells anybody of it, and a watch tells of it only after the log.
-func Promotions(transitions []*pb.Transition, events []record.GroupEvent, promotions []record.Promotion) []record.Violation {
+func Promotions(
+	transitions []*pb.Transition,
+	events []record.GroupEvent,
+	promotions []record.Promotion,
+) []record.Violation {
 	f := &found{check: checkPromotion}
 	promoted := map[tenure]clock.Instant{}
 	for _, p := range promotions {
@@ -43,10 +47,24 @@ func Promotions(transitions []*pb.Transition, events []record.GroupEvent, promot
 		at, ok := promoted[t]
 		switch {
 		case !ok:
-			f.add("", "group %s: %s was announced as the primary of epoch %d, and its model server never obeyed a Promote of it", t.group, t.node, t.epoch)
+			f.add(
+				"",
+				"group %s: %s was announced as the primary of epoch %d, "+
+					"and its model server never obeyed a Promote of it",
+				t.group,
+				t.node,
+				t.epoch,
+			)
 		case announced[t] != 0 && announced[t] < at:
-			f.add("", "group %s: %s was announced as the primary of epoch %d %v before its model server obeyed the Promote of it",
-				t.group, t.node, t.epoch, at.Sub(announced[t]))
+			f.add(
+				"",
+				"group %s: %s was announced as the primary of epoch %d %v before its model server obeyed the "+
+					"Promote of it",
+				t.group,
+				t.node,
+				t.epoch,
+				at.Sub(announced[t]),
+			)
 		}
 	}
 	return f.violations()

@@ -74,7 +74,14 @@ func (p ProofInput) leases(f *found) {
 	}
 	for _, t := range sorted(served, compareTenures) {
 		if !held[t] {
-			f.add("", "group %s: %s served %d requests under epoch %d, and its node recorded no lease of it", t.group, t.node, served[t], t.epoch)
+			f.add(
+				"",
+				"group %s: %s served %d requests under epoch %d, and its node recorded no lease of it",
+				t.group,
+				t.node,
+				served[t],
+				t.epoch,
+			)
 		}
 	}
 	if len(p.Promotions) == 0 && len(served) > 0 {
@@ -91,7 +98,14 @@ func (p ProofInput) leases(f *found) {
 	}
 	for _, t := range sorted(answered, compareTenures) {
 		if served[t] == 0 {
-			f.add("", "group %s: %s answered %d requests under epoch %d, and its model server recorded none", t.group, t.node, answered[t], t.epoch)
+			f.add(
+				"",
+				"group %s: %s answered %d requests under epoch %d, and its model server recorded none",
+				t.group,
+				t.node,
+				answered[t],
+				t.epoch,
+			)
 		}
 	}
 }

@@ -57,7 +57,13 @@ type store struct {
 }
 
 func newStore(seed uint64, d defect) *store {
-	s := &store{defect: d, rng: rand.New(rand.NewPCG(seed, 1)), cells: map[string]*cell{}, older: map[string]*cell{}, dark: map[string]bool{}}
+	s := &store{
+		defect: d,
+		rng:    rand.New(rand.NewPCG(seed, 1)),
+		cells:  map[string]*cell{},
+		older:  map[string]*cell{},
+		dark:   map[string]bool{},
+	}
 	s.events = []record.SessionEvent{{Watcher: 1, Group: "g", Resync: true}}
 	return s
 }
@@ -256,7 +262,11 @@ func TestChecks_HonestStore(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		seed := rapid.Uint64().Draw(t, "seed")
 		s := newStore(seed, none)
-		r, counts, violations := s.run(rapid.IntRange(1, 4).Draw(t, "clients"), rapid.IntRange(1, 20).Draw(t, "operations"), seed)
+		r, counts, violations := s.run(
+			rapid.IntRange(1, 4).Draw(t, "clients"),
+			rapid.IntRange(1, 20).Draw(t, "operations"),
+			seed,
+		)
 		if len(r.Violations)+len(violations) > 0 || counts.Lost+counts.Duplicated > 0 {
 			t.Fatalf("%v\n%v\n%+v\n%v", r.Violations, violations, counts, s.ops)
 		}

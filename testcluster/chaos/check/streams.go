@@ -35,11 +35,21 @@ func Survived(streams []record.Stream, faults []record.Fault) []record.Violation
 		for _, fault := range faults {
 			if fault.Began <= s.Return && fault.Whole >= s.Call {
 				during = append(during, fmt.Sprintf("round %d (%s)", fault.Round, fault.What))
-				excused = excused || strings.Contains(fault.Kind, "+") || slices.Contains(fault.LostGates, s.Gate) || s.LostTwice && fault.LostNodes >= 2
+				excused = excused ||
+					strings.Contains(fault.Kind, "+") ||
+					slices.Contains(fault.LostGates, s.Gate) ||
+					s.LostTwice && fault.LostNodes >= 2
 			}
 		}
 		if !excused {
-			f.add("", "a %s request through %s failed in %s: %s", s.Kind, s.Gate, cmp.Or(strings.Join(during, " and "), "no round"), s.Error)
+			f.add(
+				"",
+				"a %s request through %s failed in %s: %s",
+				s.Kind,
+				s.Gate,
+				cmp.Or(strings.Join(during, " and "), "no round"),
+				s.Error,
+			)
 		}
 	}
 	return f.violations()
@@ -66,8 +76,17 @@ func Fenced(streams []record.Stream, leases []record.Lease) []record.Violation {
 	f, last := &found{check: "fence"}, lastLeases(leases)
 	for _, s := range streams {
 		for _, t := range s.Tokens {
-			if !slices.ContainsFunc(last, func(l record.Lease) bool { return l.Node == t.Node && l.From <= t.Received && l.Until >= t.Generated }) {
-				f.add("", "%s relayed a token without a lease: generated at %d, received through %s %v later", t.Node, t.Generated, s.Gate, t.Received.Sub(t.Generated))
+			if !slices.ContainsFunc(last, func(l record.Lease) bool {
+				return l.Node == t.Node && l.From <= t.Received && l.Until >= t.Generated
+			}) {
+				f.add(
+					"",
+					"%s relayed a token without a lease: generated at %d, received through %s %v later",
+					t.Node,
+					t.Generated,
+					s.Gate,
+					t.Received.Sub(t.Generated),
+				)
 				break
 			}
 		}

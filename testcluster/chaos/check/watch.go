@@ -10,9 +10,9 @@ import (
 	"github.com/hastate/hastate/testcluster/chaos/record"
 )
 
-// Watches checks what session watches told. Each watches the sessions of one
-// group, or those whose ids have a prefix. A watch that begins with the current sessions, or begins anew with them,
-// has a Resync before them.
+// Watches checks what session watches told. Each watches the sessions of one group, or those whose
+// ids have a prefix. A watch that begins with the current sessions, or begins anew with them, has a
+// Resync before them.
 //
 // Between two of these the revisions grow and nothing comes twice; each
 // acknowledged write shows as it was written, or a later write of its session in
@@ -23,7 +23,11 @@ import (
 // watch must have got as far as the last acknowledged write of what it watches, and
 // what it told must add up to the final sessions. One that is tied to a node need
 // not get there.
-func Watches(events []record.SessionEvent, ops []record.Op, final map[string]map[string]*pb.Session) []record.Violation {
+func Watches(
+	events []record.SessionEvent,
+	ops []record.Op,
+	final map[string]map[string]*pb.Session,
+) []record.Violation {
 	f := &found{check: checkWatch}
 	written := writesOf(ops)
 	watchers := map[int][]record.SessionEvent{}
@@ -175,7 +179,8 @@ func (w *watcher) judge(ops []record.Op) {
 		}
 		for _, s := range w.stretches {
 			if s.first != 0 && s.first <= op.Revision && op.Revision <= s.last {
-				w.bad(op.Key, "%s did not show, though changes from revision %d to %d did", describe(op), s.first, s.last)
+				w.bad(op.Key, "%s did not show, though changes from revision %d to %d did",
+					describe(op), s.first, s.last)
 				break
 			}
 		}

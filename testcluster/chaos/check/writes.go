@@ -32,7 +32,12 @@ func writesOf(ops []record.Op) map[place]*writes {
 	for _, op := range ops {
 		w := all[placeOf(op)]
 		if w == nil {
-			w = &writes{acked: map[string]uint64{}, at: map[uint64]string{}, appends: map[uint64]record.Op{}, asked: map[string]bool{}}
+			w = &writes{
+				acked:   map[string]uint64{},
+				at:      map[uint64]string{},
+				appends: map[uint64]record.Op{},
+				asked:   map[string]bool{},
+			}
 			all[placeOf(op)] = w
 		}
 		w.pieces = w.pieces || op.Kind == record.Append
@@ -88,7 +93,9 @@ func (w *writes) explain(revision uint64, value string) string {
 
 func (w *writes) explainPieces(revision uint64, value string) string {
 	if op, ok := w.appends[revision]; ok {
-		if uint64(len(value)) != op.EndOffset || op.Offset > op.EndOffset || !strings.HasPrefix(value[op.Offset:], op.Value) {
+		if uint64(len(value)) != op.EndOffset ||
+			op.Offset > op.EndOffset ||
+			!strings.HasPrefix(value[op.Offset:], op.Value) {
 			return describe(op)
 		}
 	}

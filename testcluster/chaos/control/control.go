@@ -56,7 +56,8 @@ type Server[T any] struct {
 // answer.
 func Listen[T any](path string, apply func(T) error) (*Server[T], error) {
 	if len(path) > maxPath {
-		return nil, fmt.Errorf("control socket %s: its path has %d bytes, the limit is %d: use a shorter folder", path, len(path), maxPath)
+		return nil, fmt.Errorf("control socket %s: its path has %d bytes, the limit is %d: use a shorter folder",
+			path, len(path), maxPath)
 	}
 	if info, err := os.Lstat(path); err == nil {
 		if info.Mode()&os.ModeSocket == 0 {

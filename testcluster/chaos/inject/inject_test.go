@@ -53,7 +53,13 @@ func TestInstall_Nothing(t *testing.T) {
 	var cfg node.Config
 	install(t, &cfg, nil)
 	f := cfg.Faults
-	if cfg.Clock != nil || f.Network != nil || f.Log != nil || f.Wall != nil || f.Entry != nil || f.OnLease != nil || f.WatchdogOff {
+	if cfg.Clock != nil ||
+		f.Network != nil ||
+		f.Log != nil ||
+		f.Wall != nil ||
+		f.Entry != nil ||
+		f.OnLease != nil ||
+		f.WatchdogOff {
 		t.Errorf("%+v", cfg)
 	}
 }
@@ -82,7 +88,10 @@ func TestInstall_BadEnvironment(t *testing.T) {
 		{EnvLeases: filepath.Join(dir, "l"), EnvSocket: filepath.Join(dir, "no", "s")},
 	} {
 		_, err := Install(&node.Config{NodeID: "n1"}, e.lookup)
-		if err == nil || !slices.ContainsFunc(slices.Collect(maps.Keys(e)), func(k string) bool { return strings.Contains(err.Error(), k) }) {
+		if err == nil ||
+			!slices.ContainsFunc(slices.Collect(maps.Keys(e)), func(k string) bool {
+				return strings.Contains(err.Error(), k)
+			}) {
 			t.Errorf("%v: %v", e, err)
 		}
 	}
@@ -229,7 +238,8 @@ func TestState_Links(t *testing.T) {
 	}
 	ok(t, set(State{}))
 	check("whole again", "n2", long, codes.OK)
-	if err := hook.After(t.Context(), "n1", "n2", "vote", fs.ErrClosed); err != fs.ErrClosed { //nolint:errorlint // it must be the very error
+	//nolint:errorlint // it must be the very error
+	if err := hook.After(t.Context(), "n1", "n2", "vote", fs.ErrClosed); err != fs.ErrClosed {
 		t.Errorf("an answer became %v", err)
 	}
 }

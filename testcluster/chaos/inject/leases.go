@@ -72,7 +72,12 @@ func (l *leases) told(c node.LeaseChange) {
 	}
 	last := l.newest[c.Group]
 	now := record.Lease{
-		Node: l.node, Group: c.Group, Epoch: c.Epoch, From: l.shown.Machine(c.From), Until: l.shown.Machine(c.Until), Ended: c.Ended,
+		Node:  l.node,
+		Group: c.Group,
+		Epoch: c.Epoch,
+		From:  l.shown.Machine(c.From),
+		Until: l.shown.Machine(c.Until),
+		Ended: c.Ended,
 	}
 	if c.Ended {
 		if last.Epoch != c.Epoch || last.Ended || now.Until >= last.Until {

@@ -45,12 +45,20 @@ func newSingle(t *testing.T) *single {
 	}
 	at := func(i int) string { return net.JoinHostPort("127.0.0.1", strconv.Itoa(ports[i])) }
 	dir := t.TempDir()
-	s := &single{t: t, dir: dir, leases: filepath.Join(dir, "leases"), socket: filepath.Join(dir, "s"), model: at(0), listen: at(2)}
+	s := &single{
+		t:      t,
+		dir:    dir,
+		leases: filepath.Join(dir, "leases"),
+		socket: filepath.Join(dir, "s"),
+		model:  at(0),
+		listen: at(2),
+	}
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
 	go func() {
 		done <- model.Run(ctx, []string{
-			"--node", "n1", "--grpc", at(0), "--http", at(1), "--control", filepath.Join(dir, "m"), "--served", filepath.Join(dir, "served"),
+			"--node", "n1", "--grpc", at(0), "--http", at(1), "--control", filepath.Join(dir, "m"), "--served",
+			filepath.Join(dir, "served"),
 			"--promotions", filepath.Join(dir, "promotions"), "--clock-rate", "1.2",
 		}, io.Discard)
 	}()
@@ -67,10 +75,16 @@ func newSingle(t *testing.T) *single {
 func (s *single) start() (end func(cause error)) {
 	s.t.Helper()
 	cfg := node.Config{
-		NodeID: "n1", DataDir: filepath.Join(s.dir, "n1"), Listen: s.listen, BootstrapExpect: 1, Join: []string{s.listen},
-		Profile: election.Wan, Version: "test",
+		NodeID:          "n1",
+		DataDir:         filepath.Join(s.dir, "n1"),
+		Listen:          s.listen,
+		BootstrapExpect: 1,
+		Join:            []string{s.listen},
+		Profile:         election.Wan,
+		Version:         "test",
 		Instances: []node.InstanceConfig{{Address: s.model, Attach: instance.Config{
-			Kind: "grpc", Target: s.model, Interval: 100 * time.Millisecond, FailAfter: instance.MaxFailAfter, // the lease must not end by itself
+			// The lease must not end by itself.
+			Kind: "grpc", Target: s.model, Interval: 100 * time.Millisecond, FailAfter: instance.MaxFailAfter,
 		}}},
 	}
 	in, err := Install(&cfg, env{EnvRate: "1.2", EnvSocket: s.socket, EnvLeases: s.leases}.lookup)
@@ -153,7 +167,10 @@ func TestNode_WritesDownItsLease(t *testing.T) {
 	end(nil)
 	all = s.await("the end", func(l record.Lease) bool { return l.Ended })
 	last, renewed := all[len(all)-1], all[len(all)-2]
-	if last.From != renewed.From || last.Epoch != renewed.Epoch || last.Until >= renewed.Until || last.Until > (clock.Boot{}).Now() {
+	if last.From != renewed.From ||
+		last.Epoch != renewed.Epoch ||
+		last.Until >= renewed.Until ||
+		last.Until > (clock.Boot{}).Now() {
 		t.Errorf("ended with %+v after %+v", last, renewed)
 	}
 }

@@ -55,7 +55,12 @@ func (a *appender) run() {
 func (a *appender) append() bool {
 	a.pieces++
 	op := a.l.write(a.l.ctx, a.sessions, record.Op{
-		Client: a.id, Group: a.group, Key: a.key, Kind: record.Append, Value: fmt.Sprintf("a%d-%d;", a.id, a.pieces), Offset: a.end,
+		Client: a.id,
+		Group:  a.group,
+		Key:    a.key,
+		Kind:   record.Append,
+		Value:  fmt.Sprintf("a%d-%d;", a.id, a.pieces),
+		Offset: a.end,
 	})
 	switch op.Outcome {
 	case record.OK:

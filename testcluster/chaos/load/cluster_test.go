@@ -29,7 +29,13 @@ func TestLoad_RealCluster(t *testing.T) {
 	c.WaitReady()
 	ctx, cancel := context.WithTimeout(t.Context(), 10*testcluster.Patience)
 	defer cancel()
-	l, err := Start(ctx, Options{Endpoints: c.Endpoints(), Groups: []string{hastate.DefaultGroup}, Dir: t.TempDir(), Seed: 1, NoCallers: true})
+	l, err := Start(ctx, Options{
+		Endpoints: c.Endpoints(),
+		Groups:    []string{hastate.DefaultGroup},
+		Dir:       t.TempDir(),
+		Seed:      1,
+		NoCallers: true,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -38,7 +44,12 @@ func TestLoad_RealCluster(t *testing.T) {
 	for round, kind := range []string{"nothing", "leader", "primary", "all"} {
 		progress(ctx, t, l)
 		primary, epoch := c.WaitPrimary(0)
-		fault := record.Fault{Round: round, Kind: kind, Began: clock.Boot{}.Now(), Epochs: map[string]uint64{hastate.DefaultGroup: epoch}}
+		fault := record.Fault{
+			Round:  round,
+			Kind:   kind,
+			Began:  clock.Boot{}.Now(),
+			Epochs: map[string]uint64{hastate.DefaultGroup: epoch},
+		}
 		var down []*testcluster.Member
 		switch kind {
 		case "leader":
@@ -97,7 +108,8 @@ func progress(ctx context.Context, t *testing.T, l *Load) {
 	if err := l.Progress(ctx, 50); err != nil { // few: the machine may be busy with others
 		ops := l.Ops(0)
 		for _, op := range ops[max(0, len(ops)-40):] {
-			t.Logf("%v %s %s after %v: %s", time.Duration(op.Call), op.Kind, op.Outcome, op.Return.Sub(op.Call), op.Error)
+			t.Logf("%v %s %s after %v: %s",
+				time.Duration(op.Call), op.Kind, op.Outcome, op.Return.Sub(op.Call), op.Error)
 		}
 		t.Fatal(err)
 	}

@@ -55,8 +55,11 @@ type fake struct {
 
 func newFake(w wrong) *fake {
 	return &fake{
-		wrong: w, rng: rand.New(rand.NewPCG(7, 7)), sessions: map[string]map[string]*pb.Session{}, epochs: map[string]uint64{},
-		changed: make(chan struct{}),
+		wrong:    w,
+		rng:      rand.New(rand.NewPCG(7, 7)),
+		sessions: map[string]map[string]*pb.Session{},
+		epochs:   map[string]uint64{},
+		changed:  make(chan struct{}),
 	}
 }
 
@@ -75,7 +78,11 @@ func (f *fake) grant(group string) {
 	f.revision++
 	f.epochs[group] = f.revision
 	f.groups = append(f.groups, &pb.Group{
-		Name: group, Phase: pb.GroupPhase_GROUP_PHASE_SERVING, Holder: fmt.Sprintf("n%d", f.revision), Epoch: f.revision, Revision: f.revision,
+		Name:     group,
+		Phase:    pb.GroupPhase_GROUP_PHASE_SERVING,
+		Holder:   fmt.Sprintf("n%d", f.revision),
+		Epoch:    f.revision,
+		Revision: f.revision,
 	})
 	f.wake()
 }
@@ -117,7 +124,13 @@ func (f *fake) WatchPrimary(ctx context.Context, group string) (<-chan client.Pr
 			if r.GetGroup().GetName() != group {
 				return nil
 			}
-			p := client.Primary{Group: group, NodeID: r.GetGroup().GetHolder(), Address: f.address, Epoch: r.GetGroup().GetEpoch(), Phase: r.GetGroup().GetPhase()}
+			p := client.Primary{
+				Group:   group,
+				NodeID:  r.GetGroup().GetHolder(),
+				Address: f.address,
+				Epoch:   r.GetGroup().GetEpoch(),
+				Phase:   r.GetGroup().GetPhase(),
+			}
 			select {
 			case out <- p:
 			case <-ctx.Done():
@@ -139,7 +152,11 @@ type fakeSessions struct {
 
 // do applies a write, or keeps its outcome to itself and does it never, now or
 // later.
-func (f fakeSessions) do(id string, epoch uint64, apply func(cur *pb.Session) (*pb.SessionOpResult, error)) (*pb.SessionOpResult, error) {
+func (f fakeSessions) do(
+	id string,
+	epoch uint64,
+	apply func(cur *pb.Session) (*pb.SessionOpResult, error),
+) (*pb.SessionOpResult, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if len(f.late) > 0 && f.rng.IntN(4) == 0 {
@@ -194,7 +211,8 @@ func (f fakeSessions) tell(e *pb.SessionEvent) {
 }
 
 func (f fakeSessions) conflict(cur *pb.Session) error {
-	return fmt.Errorf("write: %w", &hastate.ConflictError{CurrentRevision: cur.GetRevision(), CurrentOffset: uint64(len(cur.GetValue()))})
+	return fmt.Errorf("write: %w",
+		&hastate.ConflictError{CurrentRevision: cur.GetRevision(), CurrentOffset: uint64(len(cur.GetValue()))})
 }
 
 func (f fakeSessions) Put(_ context.Context, r *pb.PutRequest) (*pb.SessionOpResult, error) {
@@ -229,7 +247,11 @@ func (f fakeSessions) Delete(_ context.Context, r *pb.DeleteRequest) (*pb.Sessio
 		}
 		delete(f.sessions[f.group], r.GetId())
 		f.revision++
-		f.tell(&pb.SessionEvent{Revision: f.revision, Session: &pb.Session{Group: f.group, Id: r.GetId()}, Deleted: true})
+		f.tell(&pb.SessionEvent{
+			Revision: f.revision,
+			Session:  &pb.Session{Group: f.group, Id: r.GetId()},
+			Deleted:  true,
+		})
 		return &pb.SessionOpResult{Deleted: true}, nil
 	})
 }
@@ -250,7 +272,12 @@ func (f fakeSessions) List(context.Context) ([]*pb.Session, error) {
 }
 
 // Watch begins with the current sessions if after is 0, and anew now and then.
-func (f fakeSessions) Watch(ctx context.Context, prefix string, after uint64, on func(client.SessionChange) error) error {
+func (f fakeSessions) Watch(
+	ctx context.Context,
+	prefix string,
+	after uint64,
+	on func(client.SessionChange) error,
+) error {
 	if after != 0 && prefix == "" {
 		f.mu.Lock()
 		f.resumed++
@@ -289,7 +316,9 @@ func (f fakeSessions) Watch(ctx context.Context, prefix string, after uint64, on
 			f.mu.Lock()
 			e := f.events[next]
 			f.mu.Unlock()
-			if e.GetRevision() <= after || e.GetSession().GetGroup() != f.group || !strings.HasPrefix(e.GetSession().GetId(), prefix) {
+			if e.GetRevision() <= after ||
+				e.GetSession().GetGroup() != f.group ||
+				!strings.HasPrefix(e.GetSession().GetId(), prefix) {
 				continue
 			}
 			left--
@@ -312,7 +341,8 @@ func (f *fake) servePrimary(t *testing.T) {
 		f.mu.Lock()
 		defer f.mu.Unlock()
 		g := f.groups[len(f.groups)-1]
-		fmt.Fprintf(w, `{"node":%q,"group":%q,"epoch":%d,"at":%d}`, g.GetHolder(), g.GetName(), g.GetEpoch(), clock.Boot{}.Now())
+		fmt.Fprintf(w, `{"node":%q,"group":%q,"epoch":%d,"at":%d}`,
+			g.GetHolder(), g.GetName(), g.GetEpoch(), clock.Boot{}.Now())
 	})}
 	done := make(chan struct{})
 	go func() {

@@ -49,7 +49,11 @@ func (w *groupWatch) on(resp *pb.WatchResponse) {
 		w.listed[g.GetName()] = true
 	}
 	e := record.GroupEvent{
-		Stream: w.stream, At: w.l.o.Clock.Now(), Revision: resp.GetRevision(), Group: g, Transition: resp.GetTransition(),
+		Stream:     w.stream,
+		At:         w.l.o.Clock.Now(),
+		Revision:   resp.GetRevision(),
+		Group:      g,
+		Transition: resp.GetTransition(),
 	}
 	if current {
 		e.Revision = g.GetRevision()

@@ -20,7 +20,9 @@ func TestGroupWatch_Streams(t *testing.T) {
 	}
 	defer func() { _ = groups.close() }()
 	w := &groupWatch{
-		l: &Load{o: Options{Clock: clock.Boot{}}, groups: groups, epochs: newEpochs()}, anew: true, listed: map[string]bool{},
+		l:      &Load{o: Options{Clock: clock.Boot{}}, groups: groups, epochs: newEpochs()},
+		anew:   true,
+		listed: map[string]bool{},
 	}
 	current := func(name string) { w.on(&pb.WatchResponse{Group: &pb.Group{Name: name, Revision: 5}}) }
 	change := func(name string, revision uint64) {

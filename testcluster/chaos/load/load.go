@@ -147,7 +147,8 @@ func (l *Load) id() int {
 	return l.ids
 }
 
-func (l *Load) rng(id int) *rand.Rand { return rand.New(rand.NewPCG(l.o.Seed, uint64(id))) } //nolint:gosec // not a secret
+//nolint:gosec // not a secret
+func (l *Load) rng(id int) *rand.Rand { return rand.New(rand.NewPCG(l.o.Seed, uint64(id))) }
 
 // pause waits; false: it is time to end.
 func (l *Load) pause(d time.Duration) bool {

@@ -34,9 +34,16 @@ func run(t *testing.T, f *fake, acks int) (*Load, error) {
 	t.Cleanup(cancel)
 	f.grant("g")
 	l, err := Start(ctx, Options{
-		Groups: []string{"g", "h"}, Dir: t.TempDir(), Seed: 3, Think: time.Millisecond, AppendEvery: time.Millisecond, CallEvery: 2 * time.Millisecond,
-		NoCallers: f.address == "", dial: func() (cluster, error) { return f, nil },
-		Endpoints: []string{"a", "b"}, dialNode: func(string) (cluster, error) { return f, nil },
+		Groups:      []string{"g", "h"},
+		Dir:         t.TempDir(),
+		Seed:        3,
+		Think:       time.Millisecond,
+		AppendEvery: time.Millisecond,
+		CallEvery:   2 * time.Millisecond,
+		NoCallers:   f.address == "",
+		dial:        func() (cluster, error) { return f, nil },
+		Endpoints:   []string{"a", "b"},
+		dialNode:    func(string) (cluster, error) { return f, nil },
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -98,7 +105,8 @@ func TestLoad_Honest(t *testing.T) {
 		}
 	}
 	for _, kind := range []string{
-		"put ok", "create ok", "cas ok", "append ok", "delete ok", "get ok", "create refused", "cas refused", "append refused",
+		"put ok", "create ok", "cas ok", "append ok", "delete ok", "get ok", "create refused", "cas refused",
+		"append refused",
 		"put unknown", "cas unknown", "append unknown", "put failed", "under an epoch ok", "under an epoch refused",
 	} {
 		if kinds[kind] == 0 {
@@ -189,8 +197,18 @@ func TestSettle(t *testing.T) {
 	}{
 		{record.Put, nil, record.Op{Outcome: record.OK}, false},
 		{record.Put, &hastate.OutcomeUnknownError{}, record.Op{Outcome: record.Unknown}, false},
-		{record.Put, errors.Join(&hastate.NotLeaderError{}, &hastate.OutcomeUnknownError{}), record.Op{Outcome: record.Unknown}, false},
-		{record.CAS, &hastate.ConflictError{CurrentRevision: 4, CurrentOffset: 7}, record.Op{Outcome: record.Refused, Revision: 4, EndOffset: 7}, false},
+		{
+			record.Put,
+			errors.Join(&hastate.NotLeaderError{}, &hastate.OutcomeUnknownError{}),
+			record.Op{Outcome: record.Unknown},
+			false,
+		},
+		{
+			record.CAS,
+			&hastate.ConflictError{CurrentRevision: 4, CurrentOffset: 7},
+			record.Op{Outcome: record.Refused, Revision: 4, EndOffset: 7},
+			false,
+		},
 		{record.Put, &hastate.FencedError{NewestEpoch: 9}, record.Op{Outcome: record.Refused}, false},
 		{record.Put, &hastate.NotLeaderError{LeaderID: "n2"}, record.Op{Outcome: record.Failed}, false},
 		{record.Put, &hastate.NotLeaderError{}, record.Op{Outcome: record.Failed}, false},
@@ -217,11 +235,20 @@ func TestGap(t *testing.T) {
 	defer func() { _ = requests.close() }()
 	l := &Load{requests: requests}
 	for _, r := range []record.Request{
-		{Group: "g", Return: 10}, {Group: "g", Return: 100, Error: "no"}, {Group: "g", Return: 70}, {Group: "g", Return: 40}, {Group: "h", Return: 55},
+		{Group: "g", Return: 10},
+		{Group: "g", Return: 100, Error: "no"},
+		{Group: "g", Return: 70},
+		{Group: "g", Return: 40},
+		{Group: "h", Return: 55},
 	} {
 		requests.add(r)
 	}
-	for _, c := range []struct{ from, until, want clock.Instant }{{0, 80, 30}, {0, 200, 130}, {-70, 80, 80}, {80, 120, 40}} {
+	for _, c := range []struct{ from, until, want clock.Instant }{
+		{0, 80, 30},
+		{0, 200, 130},
+		{-70, 80, 80},
+		{80, 120, 40},
+	} {
 		if got, err := l.Gap("g", c.from, c.until); err != nil || got != time.Duration(c.want) {
 			t.Errorf("from %d until %d: %v, %v", c.from, c.until, got, err)
 		}
@@ -235,7 +262,13 @@ func TestGap(t *testing.T) {
 func TestLoad_Ends(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	f := newFake(nothing)
-	l, err := Start(ctx, Options{Groups: []string{"g"}, Dir: t.TempDir(), NoCallers: true, Think: time.Millisecond, dial: func() (cluster, error) { return f, nil }})
+	l, err := Start(ctx, Options{
+		Groups:    []string{"g"},
+		Dir:       t.TempDir(),
+		NoCallers: true,
+		Think:     time.Millisecond,
+		dial:      func() (cluster, error) { return f, nil },
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -286,7 +319,12 @@ func (b behind) Sessions(group string) sessions {
 
 type behindSessions struct{ fakeSessions }
 
-func (b behindSessions) Watch(ctx context.Context, prefix string, after uint64, on func(client.SessionChange) error) error {
+func (b behindSessions) Watch(
+	ctx context.Context,
+	prefix string,
+	after uint64,
+	on func(client.SessionChange) error,
+) error {
 	if prefix != "" {
 		return b.fakeSessions.Watch(ctx, prefix, after, on)
 	}
@@ -344,7 +382,11 @@ func TestStop_TiedWatches(t *testing.T) {
 	for member, ok := range map[string]bool{"talks": true, "silent": false} {
 		f := newFake(nothing)
 		l, err := Start(t.Context(), Options{
-			Groups: []string{"g"}, Dir: t.TempDir(), NoCallers: true, Think: time.Millisecond, OpTimeout: 200 * time.Millisecond,
+			Groups:    []string{"g"},
+			Dir:       t.TempDir(),
+			NoCallers: true,
+			Think:     time.Millisecond,
+			OpTimeout: 200 * time.Millisecond,
 			dial:      func() (cluster, error) { return f, nil },
 			Endpoints: []string{"talks", "silent"},
 			dialNode: func(endpoint string) (cluster, error) {

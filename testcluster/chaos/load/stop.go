@@ -128,7 +128,9 @@ func (l *Load) mark(ctx context.Context, group, id string) (uint64, error) {
 
 // tiedTo are the watches that keep to one of some nodes.
 func (l *Load) tiedTo(endpoints []string) []*watcher {
-	return slices.DeleteFunc(slices.Clone(l.tiedWatchers), func(w *watcher) bool { return !slices.Contains(endpoints, w.endpoint) })
+	return slices.DeleteFunc(slices.Clone(l.tiedWatchers), func(w *watcher) bool {
+		return !slices.Contains(endpoints, w.endpoint)
+	})
 }
 
 // arrived waits until those of the watches that are of a group are complete up to a
@@ -145,7 +147,8 @@ func (l *Load) arrived(ctx context.Context, watchers []*watcher, group string, r
 			return nil
 		})
 		if err != nil {
-			return fmt.Errorf("watch %d of group %s%s did not get to revision %d: %w", w.id, group, w.where(), revision, err)
+			return fmt.Errorf("watch %d of group %s%s did not get to revision %d: %w",
+				w.id, group, w.where(), revision, err)
 		}
 	}
 	return nil
@@ -174,7 +177,12 @@ func (l *Load) readAll(ctx context.Context) (map[string]map[string]*pb.Session, 
 			return nil, fmt.Errorf("read the sessions of group %s at the end: %w", group, err)
 		}
 		l.noteAll(group, final[group], record.Op{
-			Client: l.finisher.id, Group: group, Kind: record.Get, Call: call, Return: l.o.Clock.Now(), Outcome: record.OK,
+			Client:  l.finisher.id,
+			Group:   group,
+			Kind:    record.Get,
+			Call:    call,
+			Return:  l.o.Clock.Now(),
+			Outcome: record.OK,
 		})
 	}
 	return final, nil

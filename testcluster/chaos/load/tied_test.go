@@ -35,7 +35,9 @@ func (e *elsewhere) Pipeline(stream pb.SessionService_PipelineServer) error {
 			return hastate.ToStatus(&hastate.NotLeaderError{LeaderID: "n2", LeaderAddress: "192.0.2.1:7000"})
 		}
 		found := &pb.GetResponse{Session: &pb.Session{Id: "k", Revision: 7}}
-		err = stream.Send(&pb.PipelineResponse{Results: []*pb.PipelineResult{{Id: req.GetItems()[0].GetId(), Get: found}}})
+		err = stream.Send(&pb.PipelineResponse{
+			Results: []*pb.PipelineResult{{Id: req.GetItems()[0].GetId(), Get: found}},
+		})
 		if err != nil {
 			return err
 		}

@@ -126,7 +126,12 @@ func (w *watcher) on(c client.SessionChange) error {
 		return nil
 	}
 	id := e.GetSession().GetId()
-	w.tell(record.SessionEvent{Key: id, Value: string(e.GetSession().GetValue()), Revision: e.GetRevision(), Deleted: e.GetDeleted()})
+	w.tell(record.SessionEvent{
+		Key:      id,
+		Value:    string(e.GetSession().GetValue()),
+		Revision: e.GetRevision(),
+		Deleted:  e.GetDeleted(),
+	})
 	w.listing = w.listing && !e.GetDeleted() && id > w.lastKey
 	if w.listing {
 		w.lastKey = id

@@ -39,7 +39,14 @@ func parse(args []string, stderr io.Writer) (config, error) {
 	}
 	c.group = cmp.Or(c.group, "default")
 	var errs []error
-	for _, f := range [][2]string{{"node", c.node}, {"grpc", c.grpc}, {"http", c.http}, {"control", c.control}, {"served", c.served}, {"promotions", c.promotions}} {
+	for _, f := range [][2]string{
+		{"node", c.node},
+		{"grpc", c.grpc},
+		{"http", c.http},
+		{"control", c.control},
+		{"served", c.served},
+		{"promotions", c.promotions},
+	} {
 		if f[1] == "" {
 			errs = append(errs, fmt.Errorf("--%s is missing", f[0]))
 		}

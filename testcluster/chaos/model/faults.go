@@ -57,7 +57,12 @@ const maxDelay = 10 * time.Minute
 
 func (f Faults) validate() error {
 	var errs []error
-	for name, ms := range map[string]int64{"prefill_ms": f.PrefillMS, "slow_ms": f.SlowMS, "status_ms": f.StatusMS, "stop_late_ms": f.StopLateMS} {
+	for name, ms := range map[string]int64{
+		"prefill_ms":   f.PrefillMS,
+		"slow_ms":      f.SlowMS,
+		"status_ms":    f.StatusMS,
+		"stop_late_ms": f.StopLateMS,
+	} {
 		if ms < 0 || ms > maxDelay.Milliseconds() {
 			errs = append(errs, fmt.Errorf("%s is %d: use 0 to %d", name, ms, maxDelay.Milliseconds()))
 		}

@@ -49,8 +49,14 @@ func start(t *testing.T, rate float64) *rig {
 	t.Helper()
 	dir := t.TempDir()
 	r := &rig{t: t, clock: &clock.Fake{}, done: make(chan error, 1), cfg: config{
-		node: "n1", group: "g", grpc: "127.0.0.1:0", http: "127.0.0.1:0", control: filepath.Join(dir, "c"), served: filepath.Join(dir, "served"),
-		promotions: filepath.Join(dir, "promotions"), rate: rate,
+		node:       "n1",
+		group:      "g",
+		grpc:       "127.0.0.1:0",
+		http:       "127.0.0.1:0",
+		control:    filepath.Join(dir, "c"),
+		served:     filepath.Join(dir, "served"),
+		promotions: filepath.Join(dir, "promotions"),
+		rate:       rate,
 	}}
 	r.clock.Advance(time.Hour)
 	ctx, cancel := context.WithCancel(context.Background())
@@ -136,7 +142,8 @@ func (r *rig) ask(ctx context.Context, query string) (Answer, error) {
 func (r *rig) serves(epoch uint64) {
 	r.t.Helper()
 	a, err := r.generate(r.within())
-	if epoch == 0 && err == nil || epoch != 0 && (err != nil || a.Epoch != epoch || a.Node != "n1" || a.Group != "g" || a.At != r.clock.Now()) {
+	if epoch == 0 && err == nil ||
+		epoch != 0 && (err != nil || a.Epoch != epoch || a.Node != "n1" || a.Group != "g" || a.At != r.clock.Now()) {
 		r.t.Fatalf("served %+v, %v; want epoch %d", a, err, epoch)
 	}
 }

@@ -20,8 +20,8 @@ const (
 	step = time.Millisecond
 )
 
-// NoOutput is the query of a POST /generate that asks for no output. It takes no work, so that it shows when a
-// server serves and not how long it takes to.
+// NoOutput is the query of a POST /generate that asks for no output. It takes no work, so that it
+// shows when a server serves and not how long it takes to.
 const NoOutput = "tokens=0"
 
 // Answer is what POST /generate answers with 200.
@@ -54,7 +54,8 @@ func (s *server) generate(w http.ResponseWriter, r *http.Request) {
 	_ = json.NewEncoder(w).Encode(a) // the client may be gone
 }
 
-// answer does the work: for a request without output none, unless there are many others. leave is never nil.
+// answer does the work: for a request without output none, unless there are many others. leave is
+// never nil.
 func (s *server) answer(ctx context.Context, output bool) (a Answer, leave func(), err error) {
 	leave = func() {}
 	if err := s.faults.wait(ctx); err != nil {

@@ -34,7 +34,8 @@ func (s *server) GetInfo(ctx context.Context, _ *pb.GetInfoRequest) (*pb.GetInfo
 		return nil, hastate.ToStatus(err)
 	}
 	return &pb.GetInfoResponse{Engine: "chaos-model", EngineVersion: "1", Capabilities: []pb.Capability{
-		pb.Capability_CAPABILITY_STATUS, pb.Capability_CAPABILITY_LEASE, pb.Capability_CAPABILITY_DRAIN, pb.Capability_CAPABILITY_LOAD,
+		pb.Capability_CAPABILITY_STATUS, pb.Capability_CAPABILITY_LEASE, pb.Capability_CAPABILITY_DRAIN,
+		pb.Capability_CAPABILITY_LOAD,
 	}, ClockUs: s.clockMicros()}, nil
 }
 
@@ -47,7 +48,10 @@ func (s *server) Load(ctx context.Context, _ *pb.LoadRequest) (*pb.LoadResponse,
 }
 
 // WatchStatus sends the status at once, on every change and each interval.
-func (s *server) WatchStatus(req *pb.WatchStatusRequest, stream grpc.ServerStreamingServer[pb.WatchStatusResponse]) error {
+func (s *server) WatchStatus(
+	req *pb.WatchStatusRequest,
+	stream grpc.ServerStreamingServer[pb.WatchStatusResponse],
+) error {
 	interval := time.Duration(req.GetIntervalMs()) * time.Millisecond
 	if interval == 0 {
 		interval = time.Second
@@ -105,8 +109,11 @@ func (s *server) status() (st *pb.WatchStatusResponse, leaseChanged, faultsChang
 	_, now := s.now()
 	is := s.lease.standing(now)
 	st = &pb.WatchStatusResponse{
-		State: pb.InstanceState_INSTANCE_STATE_READY, Role: pb.Role_ROLE_STANDBY, Epoch: is.epoch, InFlight: uint32(is.working),
-		ClockUs: now.Micros(),
+		State:    pb.InstanceState_INSTANCE_STATE_READY,
+		Role:     pb.Role_ROLE_STANDBY,
+		Epoch:    is.epoch,
+		InFlight: uint32(is.working),
+		ClockUs:  now.Micros(),
 	}
 	if is.primary {
 		st.Role = pb.Role_ROLE_PRIMARY
@@ -143,7 +150,8 @@ func (s *server) Promote(ctx context.Context, req *pb.PromoteRequest) (*pb.Promo
 	_, from := s.now()
 	if us := req.GetClockUs(); us != 0 {
 		if clock.FromMicros(us) > from {
-			return nil, hastate.ToStatus(fmt.Errorf("%w: clock_us is ahead of this server's clock", hastate.ErrPrecondition))
+			return nil, hastate.ToStatus(fmt.Errorf("%w: clock_us is ahead of this server's clock",
+				hastate.ErrPrecondition))
 		}
 		from = clock.FromMicros(us)
 	}

@@ -98,7 +98,8 @@ func (l *lease) promote(epoch uint64, from, now clock.Instant, ttl time.Duration
 	l.until = max(l.until, from.Add(election.HolderTTL(ttl)))
 	l.touch()
 	if now >= l.until {
-		return fmt.Errorf("%w: the lease had passed before the promotion was done: ask again with a longer one", hastate.ErrPrecondition)
+		return fmt.Errorf("%w: the lease had passed before the promotion was done: ask again with a longer one",
+			hastate.ErrPrecondition)
 	}
 	return nil
 }
@@ -233,5 +234,11 @@ type standing struct {
 func (l *lease) standing(now clock.Instant) standing {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return standing{epoch: l.newest, primary: now < l.until, draining: l.draining, working: l.working, changed: l.changed}
+	return standing{
+		epoch:    l.newest,
+		primary:  now < l.until,
+		draining: l.draining,
+		working:  l.working,
+		changed:  l.changed,
+	}
 }

@@ -59,7 +59,11 @@ func TestLease(t *testing.T) {
 			r.clock.Advance(end / 2)
 			r.serves(5)
 			all := r.records()
-			if len(all) != 3 || all[2].Epoch != 5 || all[2].At != r.clock.Now() || all[2].Node != "n1" || all[2].Group != "g" {
+			if len(all) != 3 ||
+				all[2].Epoch != 5 ||
+				all[2].At != r.clock.Now() ||
+				all[2].Node != "n1" ||
+				all[2].Group != "g" {
 				t.Fatalf("%+v", all)
 			}
 		})
@@ -387,7 +391,12 @@ func TestDrain(t *testing.T) {
 
 func (r *rig) drain(demote bool) error {
 	if demote {
-		_, err := r.Demote(r.within(), &pb.DemoteRequest{Group: "g", Epoch: 5, Mode: pb.DemoteMode_DEMOTE_MODE_DRAIN, DeadlineMs: 30_000})
+		_, err := r.Demote(r.within(), &pb.DemoteRequest{
+			Group:      "g",
+			Epoch:      5,
+			Mode:       pb.DemoteMode_DEMOTE_MODE_DRAIN,
+			DeadlineMs: 30_000,
+		})
 		return err
 	}
 	stream, err := r.Drain(r.within(), &pb.DrainRequest{DeadlineMs: 30_000})
@@ -405,7 +414,11 @@ func (r *rig) drain(demote bool) error {
 func TestBadInput(t *testing.T) {
 	r := start(t, 1)
 	for _, f := range []any{
-		Faults{PrefillMS: -1}, Faults{SlowMS: 1 << 40}, Faults{Promote: "perhaps"}, Faults{Promote: PromoteSlow}, map[string]bool{"hangs": true},
+		Faults{PrefillMS: -1},
+		Faults{SlowMS: 1 << 40},
+		Faults{Promote: "perhaps"},
+		Faults{Promote: PromoteSlow},
+		map[string]bool{"hangs": true},
 	} {
 		if err := control.Send(r.within(), r.cfg.control, f); err == nil || !strings.Contains(err.Error(), "refuses") {
 			t.Errorf("%+v: %v", f, err)
@@ -416,7 +429,10 @@ func TestBadInput(t *testing.T) {
 		{"--node", "n1"},
 		{"--nosuch"},
 		{"--node", "n1", "--grpc", "x", "--http", "x", "--control", "x", "--served", "x", "--promotions", "x", "extra"},
-		{"--node", "n1", "--grpc", "x", "--http", "x", "--control", "x", "--served", "x", "--promotions", "x", "--clock-rate", "0"},
+		{
+			"--node", "n1", "--grpc", "x", "--http", "x", "--control", "x", "--served", "x", "--promotions", "x",
+			"--clock-rate", "0",
+		},
 	} {
 		if err := Run(t.Context(), args, io.Discard); err == nil {
 			t.Errorf("%v: no error", args)

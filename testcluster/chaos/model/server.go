@@ -57,9 +57,9 @@ type server struct {
 	crash chan struct{}
 }
 
-// Run serves until ctx ends, or until the server crashes or shuts down as it was told
-// to: then it returns ErrCrashed or ErrStopped. args are the arguments of the command line; what is wrong
-// with them is said in the error.
+// Run serves until ctx ends, or until the server crashes or shuts down as it was told to: then it
+// returns ErrCrashed or ErrStopped. args are the arguments of the command line; what is wrong with
+// them is said in the error.
 func Run(ctx context.Context, args []string, stderr io.Writer) error {
 	cfg, err := parse(args, stderr)
 	if err != nil {

@@ -74,7 +74,10 @@ type Change struct {
 // List returns all mutants, in the order of the guarantees that they break. It is
 // the caller's to keep.
 func List() []Mutant {
-	return slices.Concat(leaseMutants, failsafeMutants, holderMutants, gateMutants, fencingMutants, durabilityMutants, damageMutants, readMutants, onceMutants, watchMutants, modelMutants, raftMutants)
+	return slices.Concat(
+		leaseMutants, failsafeMutants, holderMutants, gateMutants, fencingMutants, durabilityMutants, damageMutants,
+		readMutants, onceMutants, watchMutants, modelMutants, raftMutants,
+	)
 }
 
 // Find returns the mutant of a name.
@@ -98,7 +101,8 @@ func Build(ctx context.Context, m Mutant, out string) error {
 		return fmt.Errorf("build mutant %s: %w", m.Name, err)
 	}
 	return withOverlay(ctx, m, func(root, overlay string) error {
-		_, err := goCommand(ctx, root, "build", "-overlay", overlay, "-tags", "chaos", "-ldflags=-w", "-o", out, "./cmd/hanode")
+		_, err := goCommand(ctx, root, "build", "-overlay", overlay, "-tags", "chaos", "-ldflags=-w", "-o", out,
+			"./cmd/hanode")
 		return err
 	})
 }
@@ -166,7 +170,9 @@ func (m Mutant) apply(root string) (map[string]string, error) {
 			text = string(b)
 		}
 		if n := strings.Count(text, c.Old); n != 1 {
-			return nil, fmt.Errorf("mutant %s: its text is in %s %d times, not once: the code has moved on, bring the mutant up to date; it is\n%s", m.Name, c.File, n, c.Old)
+			return nil, fmt.Errorf("mutant %s: its text is in %s %d times, not once: "+
+				"the code has moved on, bring the mutant up to date; it is\n%s",
+				m.Name, c.File, n, c.Old)
 		}
 		changed[c.File] = strings.Replace(text, c.Old, c.New, 1)
 	}

@@ -22,16 +22,21 @@ import (
 var refute = flag.Bool("refute", false, "see the unit test of every mutant fail")
 
 // faults are the kinds that the chaos suite has.
-var faults = strings.Fields(`kill-node kill-model kill-host kill-all pause-node pause-model pause-host restart-node crash-loop
+var faults = strings.Fields(
+	`kill-node kill-model kill-host kill-all pause-node pause-model pause-host restart-node crash-loop
 	cut-leader cut-primary cut-uncounted cut-minority cut-oneway deaf-leader cut-partial flap slow-link lossy-link reset-storm shuffle-addresses
 	late-answers-then-cut late-promote mute-leader lost-disk-behind model-late-status
 	disk-stall power-cut power-cut-all power-cut-behind disk-full lost-disk torn-log flip-bits wall-clock clock-rate clock-rate-5
 	member-add-remove member-replace demote-promote transfer-leader snapshot-install
 	model-hang model-saturated model-prefill model-crash-on-promote model-slow-promote model-refuse model-ignore-promote model-stops-late model-lie
 	switchover failover-force pause-resume pause-lost concurrent-switchover late-grant damaged-backup old-log
-	stall-all stall-leading-primary cut-primary-leader quorum-blip crash-engine fail-requests block-gate reload`)
+	stall-all stall-leading-primary cut-primary-leader quorum-blip crash-engine fail-requests block-gate reload`,
+)
 
-var checks = []string{Linearizability, OnePrimary, ExactlyOnce, Watch, Convergence, Promotion, History, FalseFailover, Durability, Availability, Stream, Fence, Restart, "report"}
+var checks = []string{
+	Linearizability, OnePrimary, ExactlyOnce, Watch, Convergence, Promotion, History, FalseFailover, Durability,
+	Availability, Stream, Fence, Restart, "report",
+}
 
 func TestChaosDoc_ListsEveryMutant(t *testing.T) {
 	doc, err := os.ReadFile(filepath.Join(root(t), "docs", "testing", "chaos.md"))
@@ -113,7 +118,11 @@ func TestTableIsComplete(t *testing.T) {
 			t.Errorf("%s is there twice", m.Name)
 		}
 		names[m.Name], guarantees[m.Guarantee] = true, true
-		if m.Name == "" || (len(m.Changes) == 0) != (m.Assumption != "") || m.How == "" || m.Limit < 10*time.Second || !strings.HasSuffix(m.What, ".") {
+		if m.Name == "" ||
+			(len(m.Changes) == 0) != (m.Assumption != "") ||
+			m.How == "" ||
+			m.Limit < 10*time.Second ||
+			!strings.HasSuffix(m.What, ".") {
 			t.Errorf("%s: something is missing: %+v", m.Name, m)
 		}
 		if !slices.Contains(checks, m.Check) {
@@ -198,10 +207,13 @@ func TestRefute(t *testing.T) {
 		}
 		t.Run(m.Name, func(t *testing.T) {
 			pkg, test, _ := strings.Cut(m.UnitTest, " ")
-			args := []string{"test", "-count=1", "-vet=off", "-ldflags=-w", "-timeout", "3m", "-run", "^" + test + "$", pkg}
+			args := []string{
+				"test", "-count=1", "-vet=off", "-ldflags=-w", "-timeout", "3m", "-run", "^" + test + "$", pkg,
+			}
 			ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
 			defer cancel()
-			if out, err := goCommand(ctx, dir, append(args, "-v")...); err != nil || !strings.Contains(out, "--- PASS: "+test) {
+			if out, err := goCommand(ctx, dir, append(args, "-v")...); err != nil ||
+				!strings.Contains(out, "--- PASS: "+test) {
 				t.Fatalf("%s fails without the mutant, or there is none: %v\n%s", test, err, out)
 			}
 			err := withOverlay(ctx, m, func(root, overlay string) error {

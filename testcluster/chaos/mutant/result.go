@@ -25,7 +25,9 @@ type Result struct {
 // WriteTable writes the results as a Markdown table, in their order.
 func WriteTable(w io.Writer, results []Result) error {
 	var b strings.Builder
-	b.WriteString("| mutant | guarantee | what is removed | caught by | seconds | faults, seed |\n|---|---|---|---|---|---|\n")
+	b.WriteString(
+		"| mutant | guarantee | what is removed | caught by | seconds | faults, seed |\n|---|---|---|---|---|---|\n",
+	)
 	for _, r := range results {
 		m, err := Find(r.Mutant)
 		if err != nil {
@@ -35,7 +37,8 @@ func WriteTable(w io.Writer, results []Result) error {
 		if !r.Caught {
 			by = "**not caught**"
 		}
-		fmt.Fprintf(&b, "| %s | %s | %s | %s | %.0f | %s, %d |\n", cell(r.Mutant), cell(m.Guarantee), cell(m.What), cell(by), r.Seconds, cell(m.Faults), r.Seed)
+		fmt.Fprintf(&b, "| %s | %s | %s | %s | %.0f | %s, %d |\n",
+			cell(r.Mutant), cell(m.Guarantee), cell(m.What), cell(by), r.Seconds, cell(m.Faults), r.Seed)
 	}
 	if _, err := io.WriteString(w, b.String()); err != nil {
 		return fmt.Errorf("write the table of mutants: %w", err)

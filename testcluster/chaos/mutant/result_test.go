@@ -26,7 +26,8 @@ func TestWriteTable(t *testing.T) {
 			t.Errorf("not six cells: %s", l)
 		}
 	}
-	if !strings.HasPrefix(lines[2], "| no-lease-wait | G1 |") || !strings.Contains(lines[2], "| one-primary | 4 | kill-model, 7 |") {
+	if !strings.HasPrefix(lines[2], "| no-lease-wait | G1 |") ||
+		!strings.Contains(lines[2], "| one-primary | 4 | kill-model, 7 |") {
 		t.Errorf("%s", lines[2])
 	}
 	if !strings.Contains(lines[3], "**not caught**") {

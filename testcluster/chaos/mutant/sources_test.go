@@ -36,8 +36,8 @@ func TestMutantsCompile(t *testing.T) {
 	}
 }
 
-// sources are the packages that mutants change, and what they import as it was compiled. To check types with that takes a moment
-// for each mutant; to build each takes minutes.
+// sources are the packages that mutants change, and what they import as it was compiled. To check
+// types with that takes a moment for each mutant; to build each takes minutes.
 type sources struct {
 	// packages are by their folder, relative to root.
 	packages map[string]listed
@@ -52,7 +52,9 @@ type listed struct {
 
 func listSources(t *testing.T, root string) *sources {
 	t.Helper()
-	args := []string{"list", "-export", "-deps", "-tags", "chaos", "-json=ImportPath,Dir,Export,GoFiles", "./cmd/hanode"}
+	args := []string{
+		"list", "-export", "-deps", "-tags", "chaos", "-json=ImportPath,Dir,Export,GoFiles", "./cmd/hanode",
+	}
 	out, err := goCommand(t.Context(), root, args...)
 	if err != nil {
 		t.Fatal(err)
@@ -73,11 +75,14 @@ func listSources(t *testing.T, root string) *sources {
 			s.packages[filepath.ToSlash(dir)] = p
 		}
 	}
-	s.imports = importer.ForCompiler(token.NewFileSet(), "gc", func(path string) (io.ReadCloser, error) { return os.Open(exports[path]) })
+	s.imports = importer.ForCompiler(token.NewFileSet(), "gc", func(path string) (io.ReadCloser, error) {
+		return os.Open(exports[path])
+	})
 	return s
 }
 
-// check reports why the packages of changed files, which are given with their texts, cannot be compiled.
+// check reports why the packages of changed files, which are given with their texts, cannot be
+// compiled.
 func (s *sources) check(changed map[string]string) error {
 	dirs := map[string]bool{}
 	for file := range changed {

@@ -8,7 +8,8 @@ import "time"
 var readMutants = []Mutant{
 	{
 		Name: "read-without-quorum",
-		What: "The leader answers a read without evidence from a majority that it still leads: a deposed one answers with the past.",
+		What: "The leader answers a read without evidence from a majority that it still leads: " +
+			"a deposed one answers with the past.",
 		Changes: []Change{{
 			File: "internal/consensus/readindex/leader.go",
 			Old: `	if err := l.awaitEvidence(ctx, term, t0, again); err != nil {
@@ -16,8 +17,13 @@ var readMutants = []Mutant{
 	}`,
 			New: `	_ = t0`,
 		}},
-		Guarantee: "G4", Check: Linearizability, Faults: "disk-stall,pause-node", Limit: 3 * time.Minute,
-		How:      "disk-stall: Raft of the stuck leader cannot step down, so for seconds it answers the readers that are tied to it from its own state while another leads. Or it is paused, and answers the reads in its sockets before it steps down.",
+		Guarantee: "G4",
+		Check:     Linearizability,
+		Faults:    "disk-stall,pause-node",
+		Limit:     3 * time.Minute,
+		How: "disk-stall: Raft of the stuck leader cannot step down, " +
+			"so for seconds it answers the readers that are tied to it from its own state while another leads. " +
+			"Or it is paused, and answers the reads in its sockets before it steps down.",
 		UnitTest: "./internal/consensus/readindex TestLeader_StaleEvidence",
 	},
 	{
@@ -29,8 +35,12 @@ var readMutants = []Mutant{
 			New: `			_, _ = index, asOf
 			return nil`,
 		}},
-		Guarantee: "G4", Check: Linearizability, Faults: "pause-node,slow-link", Limit: time.Minute,
-		How:      "A read at a follower right after a write was acknowledged; at once, also without a fault. Readers must use all nodes.",
+		Guarantee: "G4",
+		Check:     Linearizability,
+		Faults:    "pause-node,slow-link",
+		Limit:     time.Minute,
+		How: "A read at a follower right after a write was acknowledged; at once, also without a fault. " +
+			"Readers must use all nodes.",
 		UnitTest: "./internal/consensus/readindex TestNode_Read",
 	},
 	{
@@ -53,39 +63,54 @@ var readMutants = []Mutant{
 var onceMutants = []Mutant{
 	{
 		Name: "retries-applied-again",
-		What: "The state machine does not look at request ids: a write that is retried after an unknown outcome is applied twice.",
+		What: "The state machine does not look at request ids: " +
+			"a write that is retried after an unknown outcome is applied twice.",
 		Changes: []Change{{
 			File: "internal/state/apply.go",
 			Old:  `	id := cmd.GetRequest()`,
 			New:  `	var id *pb.RequestId`,
 		}},
-		Guarantee: "G5", Check: Linearizability, Faults: "cut-leader,kill-node,pause-node,transfer-leader", Limit: 3 * time.Minute,
-		How:      "The leader is lost between commit and answer: the retry of a put overwrites what came after it, that of a compare-and-set or create is refused although it was done.",
+		Guarantee: "G5",
+		Check:     Linearizability,
+		Faults:    "cut-leader,kill-node,pause-node,transfer-leader",
+		Limit:     3 * time.Minute,
+		How: "The leader is lost between commit and answer: the retry of a put overwrites what came after it, " +
+			"that of a compare-and-set or create is refused although it was done.",
 		UnitTest: "./fsm TestRetriesAreAnsweredNotApplied",
 	},
 	{
 		Name: "writers-forgotten",
-		What: "The state file is written without the writers' results: a node that was restarted, or that got a snapshot, applies again what it has answered.",
+		What: "The state file is written without the writers' results: " +
+			"a node that was restarted, or that got a snapshot, applies again what it has answered.",
 		Changes: []Change{{
 			File: "fsm/flush.go",
 			Old:  `	for n, rec := range b.clients {`,
 			New:  `	for n, rec := range map[uint64][]byte{} {`,
 		}},
-		Guarantee: "G5", Check: Convergence, Faults: "kill-node,restart-node", Limit: 2 * time.Minute,
-		How:      "A node that was restarted knows fewer writers than its peers, and has another state hash at once; what is retried there is applied by this node alone.",
+		Guarantee: "G5",
+		Check:     Convergence,
+		Faults:    "kill-node,restart-node",
+		Limit:     2 * time.Minute,
+		How: "A node that was restarted knows fewer writers than its peers, " +
+			"and has another state hash at once; what is retried there is applied by this node alone.",
 		UnitTest: "./fsm TestEverythingSurvivesARestart",
 	},
 	{
 		Name: "append-anywhere",
-		What: "An append does not compare its offset with the end of the stream: two at the same offset both succeed, one behind the other.",
+		What: "An append does not compare its offset with the end of the stream: " +
+			"two at the same offset both succeed, one behind the other.",
 		Changes: []Change{{
 			File: "internal/state/sessions.go",
-			Old:  `	if c.GetOffset() != end || (cur != nil && len(c.GetData()) == 0 && c.GetTrimBefore() <= cur.GetBaseOffset()) {`,
-			New:  `	if cur != nil && len(c.GetData()) == 0 && c.GetTrimBefore() <= cur.GetBaseOffset() {`,
+			Old: `	if c.GetOffset() != end ||` +
+				` (cur != nil && len(c.GetData()) == 0 && c.GetTrimBefore() <= cur.GetBaseOffset()) {`,
+			New: `	if cur != nil && len(c.GetData()) == 0 && c.GetTrimBefore() <= cur.GetBaseOffset() {`,
 		}},
-		Guarantee: "G5", Check: Linearizability, Faults: "kill-node", Limit: time.Minute,
-		How:      "Two clients that append to one session; at once, also without a fault.",
-		UnitTest: "./internal/state TestAppend",
+		Guarantee: "G5",
+		Check:     Linearizability,
+		Faults:    "kill-node",
+		Limit:     time.Minute,
+		How:       "Two clients that append to one session; at once, also without a fault.",
+		UnitTest:  "./internal/state TestAppend",
 	},
 }
 
@@ -97,15 +122,21 @@ var watchMutants = []Mutant{
 		Changes: []Change{{
 			File: "fsm/feed.go",
 			Old:  `	return &Feed{ring: r, generation: r.generation, after: after, done: make(chan struct{})}, nil`,
-			New:  `	return &Feed{ring: r, generation: r.generation, after: after + 1, done: make(chan struct{})}, nil`,
+			New: `	return &Feed{ring: r, generation: r.generation, after: after + 1, done: ` +
+				`make(chan struct{})}, nil`,
 		}},
-		Guarantee: "G10", Check: Watch, Faults: "kill-node,reset-storm", Limit: 3 * time.Minute,
-		How:      "Watches are resumed at another node in the middle of writes: a change of a session is missing that no later one covers. Sessions that are written once show it best.",
+		Guarantee: "G10",
+		Check:     Watch,
+		Faults:    "kill-node,reset-storm",
+		Limit:     3 * time.Minute,
+		How: "Watches are resumed at another node in the middle of writes: " +
+			"a change of a session is missing that no later one covers. Sessions that are written once show it best.",
 		UnitTest: "./fsm TestFeedHasEveryRevision",
 	},
 	{
 		Name: "watch-skips-gaps",
-		What: "A watch that fell behind, or whose node was given a snapshot, goes on with what is there: it is not told that it has missed something.",
+		What: "A watch that fell behind, or whose node was given a snapshot, goes on with what is there: " +
+			"it is not told that it has missed something.",
 		Changes: []Change{{
 			File: "fsm/feed.go",
 			Old: `	case f.generation != r.generation || f.after < r.floor:
@@ -114,8 +145,13 @@ var watchMutants = []Mutant{
 			New: `	}
 	f.after = max(f.after, r.floor)`,
 		}},
-		Guarantee: "G10", Check: Watch, Faults: "snapshot-install", Limit: 4 * time.Minute,
-		How:      "A watch that is tied to the node is taken on again when the node hears its leader, before it has got the snapshot: what was written while it was cut off is never told. Sessions that are written once show it: no later change covers them.",
+		Guarantee: "G10",
+		Check:     Watch,
+		Faults:    "snapshot-install",
+		Limit:     4 * time.Minute,
+		How: "A watch that is tied to the node is taken on again when the node hears its leader, " +
+			"before it has got the snapshot: what was written while it was cut off is never told. " +
+			"Sessions that are written once show it: no later change covers them.",
 		UnitTest: "./fsm TestSlowReadersAreToldAndBlockNobody",
 	},
 	{
@@ -145,7 +181,8 @@ var watchMutants = []Mutant{
 var modelMutants = []Mutant{
 	{
 		Name: "failed-promotion-announced",
-		What: "A promotion that failed or timed out counts as one that succeeded: a primary is announced that does not serve.",
+		What: "A promotion that failed or timed out counts as one that succeeded: " +
+			"a primary is announced that does not serve.",
 		Changes: []Change{{
 			File: "internal/primary/holder/promote.go",
 			Old: `	err := e.err
@@ -153,20 +190,29 @@ var modelMutants = []Mutant{
 			New: `	err := error(nil)
 	if errors.Is(e.err, errLapsed) {`,
 		}},
-		Guarantee: "G7", Check: Promotion, Faults: "model-refuse,model-crash-on-promote,model-slow-promote", Limit: 2 * time.Minute,
-		How:      "model-refuse: the group is SERVING under the new epoch, and the model server's own record has no Promote of it.",
+		Guarantee: "G7",
+		Check:     Promotion,
+		Faults:    "model-refuse,model-crash-on-promote,model-slow-promote",
+		Limit:     2 * time.Minute,
+		How: "model-refuse: the group is SERVING under the new epoch, " +
+			"and the model server's own record has no Promote of it.",
 		UnitTest: "./internal/primary/holder TestHolderFailedPromotion",
 	},
 	{
 		Name: "promotion-not-verified",
-		What: "A model server's word for its promotion is taken without a look at its status: one that serves under another epoch is announced.",
+		What: "A model server's word for its promotion is taken without a look at its status: " +
+			"one that serves under another epoch is announced.",
 		Changes: []Change{{
 			File: "instance/grpc_role.go",
 			Old:  `	if full && (st.Epoch != p.Epoch || st.Role != pb.Role_ROLE_PRIMARY) {`,
 			New:  `	if full && st.Epoch == 0 && p.Epoch == 0 {`,
 		}},
-		Guarantee: "G7", Check: Promotion, Faults: "model-ignore-promote", Limit: 2 * time.Minute,
-		How:      "A standby answers Promote as done and does nothing: it is announced, and its own record has no Promote of the epoch.",
+		Guarantee: "G7",
+		Check:     Promotion,
+		Faults:    "model-ignore-promote",
+		Limit:     2 * time.Minute,
+		How: "A standby answers Promote as done and does nothing: " +
+			"it is announced, and its own record has no Promote of the epoch.",
 		UnitTest: "./instance TestGRPC_Promote",
 	},
 	{
@@ -181,8 +227,12 @@ var modelMutants = []Mutant{
 			Old:  `		if silence <= silentAfter*v.interval && silence <= time.Duration(v.failAfter)*v.interval {`,
 			New:  `		if silence < v.interval {`,
 		}},
-		Guarantee: "G6", Check: FalseFailover, Faults: "model-late-status", Limit: 2 * time.Minute,
-		How:      "model-late-status: the primary's statuses come, but each more than one interval after the one before: the primary moves although the fault is harmless.",
+		Guarantee: "G6",
+		Check:     FalseFailover,
+		Faults:    "model-late-status",
+		Limit:     2 * time.Minute,
+		How: "model-late-status: the primary's statuses come, but each more than one interval after the one " +
+			"before: the primary moves although the fault is harmless.",
 		UnitTest: "./instance TestView",
 	},
 }
@@ -191,7 +241,8 @@ var modelMutants = []Mutant{
 var raftMutants = []Mutant{
 	{
 		Name: "watchdog-off",
-		What: "Nobody watches the writes of the log: a leader whose disk hangs sends heartbeats on and stays leader, and nothing is written meanwhile.",
+		What: "Nobody watches the writes of the log: " +
+			"a leader whose disk hangs sends heartbeats on and stays leader, and nothing is written meanwhile.",
 		Changes: []Change{
 			{
 				File: "internal/consensus/raftnode/raftnode.go",
@@ -208,13 +259,19 @@ var raftMutants = []Mutant{
 	if n != nil {`,
 			},
 		},
-		Guarantee: "G9", Check: Availability, Faults: "disk-stall", Limit: 2 * time.Minute,
-		How:      "disk-stall: no write is acknowledged and no primary is found until the disk goes on, 10 s instead of 3.",
+		Guarantee: "G9",
+		Check:     Availability,
+		Faults:    "disk-stall",
+		Limit:     2 * time.Minute,
+		How: "disk-stall: no write is acknowledged and no primary is found until the disk goes on, " +
+			"10 s instead of 3.",
 		UnitTest: "./testcluster TestStall_AnotherLeads",
 	},
 	{
 		Name: "heartbeat-fast-path",
-		What: "Heartbeats are given to the handler of Raft's fast path, which changes term and state beside the main loop (hashicorp/raft#695): two leaders in one term, and logs that differ.",
+		What: "Heartbeats are given to the handler of Raft's fast path, " +
+			"which changes term and state beside the main loop (hashicorp/raft#695): " +
+			"two leaders in one term, and logs that differ.",
 		Changes: []Change{
 			{
 				File: "transport/transport.go",
@@ -258,8 +315,15 @@ func (t *Transport) fastPath() func(raft.RPC) {
 	return appendResponseToProto(resp), nil`,
 			},
 		},
-		Guarantee: "G3", Check: Convergence, Faults: "mute-leader", Limit: 4 * time.Minute,
-		How:      "mute-leader: a leader that is not heard any more, but still hears late answers, hears its successor. Its main loop stands in its select as a leader; a write that has waited for a CPU there is stored under the term of the successor, whose own entry at that index is then taken for the same: state hashes differ, and soon what clients are told.",
+		Guarantee: "G3",
+		Check:     Convergence,
+		Faults:    "mute-leader",
+		Limit:     4 * time.Minute,
+		How: "mute-leader: a leader that is not heard any more, but still hears late answers, " +
+			"hears its successor. Its main loop stands in its select as a leader; " +
+			"a write that has waited for a CPU there is stored under the term of the successor, " +
+			"whose own entry at that index is then taken for the same: " +
+			"state hashes differ, and soon what clients are told.",
 		UnitTest: "./transport TestHeartbeatsGoToTheConsumer",
 	},
 }

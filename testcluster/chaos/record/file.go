@@ -67,7 +67,8 @@ func Read[T any](path string) ([]T, error) {
 			return nil, fmt.Errorf("read record %s: %w", path, err)
 		}
 		if len(line) > maxLine {
-			return nil, fmt.Errorf("record %s: line %d has %d bytes, the limit is %d", path, len(all)+1, len(line), maxLine)
+			return nil, fmt.Errorf("record %s: line %d has %d bytes, the limit is %d",
+				path, len(all)+1, len(line), maxLine)
 		}
 		var v T
 		if err := json.Unmarshal(line, &v); err != nil {

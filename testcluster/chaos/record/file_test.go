@@ -13,7 +13,10 @@ import (
 
 func TestFile(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "leases")
-	want := []Lease{{Node: "n1", Group: "a", Epoch: 7, From: 1, Until: 2}, {Node: "n1", Group: "a", Epoch: 7, From: 1, Until: 3, Ended: true}}
+	want := []Lease{
+		{Node: "n1", Group: "a", Epoch: 7, From: 1, Until: 2},
+		{Node: "n1", Group: "a", Epoch: 7, From: 1, Until: 3, Ended: true},
+	}
 	f, err := NewFile[Lease](path)
 	if err != nil {
 		t.Fatal(err)

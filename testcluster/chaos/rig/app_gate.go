@@ -15,7 +15,8 @@ import (
 	"github.com/hastate/hastate/internal/security/pki"
 )
 
-// StartAppGate runs "hanode gate" beside the clients until Close, and returns its address. Call it once, after InitTLS.
+// StartAppGate runs "hanode gate" beside the clients until Close, and returns its address. Call it
+// once, after InitTLS.
 func (r *Rig) StartAppGate(ctx context.Context) (address string, err error) {
 	ports, portErr := proc.Ports(1)
 	_, err = pki.Issue(r.pkiFile(""), pki.Request{Name: "gate", Role: auth.Gate, ValidFor: certificateLifetime})
@@ -28,7 +29,10 @@ func (r *Rig) StartAppGate(ctx context.Context) (address string, err error) {
 		"gate", "--listen", address, "--members", strings.Join(r.Endpoints()[:r.options.Voters], ","), "--access-log",
 		"--tls-ca", r.pkiFile("ca.pem"), "--tls-cert", r.pkiFile("gate.pem"), "--tls-key", r.pkiFile("gate.key"),
 	}}, "app-gate.log")
-	if err == nil && !retry.PollFor(ctx, startTimeout, 10*time.Millisecond, func() bool { return strings.Contains(r.appGate.Tail(), "is listening") }) {
+	if err == nil &&
+		!retry.PollFor(ctx, startTimeout, 10*time.Millisecond, func() bool {
+			return strings.Contains(r.appGate.Tail(), "is listening")
+		}) {
 		err = fmt.Errorf("the application gate did not start: %s", r.appGate.Tail())
 	}
 	return address, err

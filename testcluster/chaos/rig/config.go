@@ -45,8 +45,15 @@ type instanceConfig struct {
 // writeConfig writes the node's configuration for the next start.
 func (h *Host) writeConfig(id string, s NodeStart) (path string, err error) {
 	c := config{
-		NodeID: id, DataDir: h.data, Listen: h.GRPC(), HTTPListen: h.Web(),
-		BootstrapExpect: s.Expect, Join: s.Join, Replica: s.Replica, Profile: h.rig.options.Profile, AllowPlaintext: true,
+		NodeID:          id,
+		DataDir:         h.data,
+		Listen:          h.GRPC(),
+		HTTPListen:      h.Web(),
+		BootstrapExpect: s.Expect,
+		Join:            s.Join,
+		Replica:         s.Replica,
+		Profile:         h.rig.options.Profile,
+		AllowPlaintext:  true,
 		// Small, so that compaction and snapshot installs happen all the time.
 		Snapshot: snapshotConfig{Interval: time.Second, Threshold: 512, Trailing: 256},
 		Gate:     h.rig.initGate,

@@ -123,7 +123,9 @@ func (h *Host) SetWallOffset(ctx context.Context, d time.Duration) error {
 func (h *Host) tellLinks(ctx context.Context) error {
 	links := map[string]linkCommand{}
 	for i, p := range h.control.links {
-		links[h.rig.hosts[i].NodeID()] = linkCommand{p.Cut, milliseconds(p.Delay), milliseconds(p.Jitter), p.Loss, p.Reset}
+		links[h.rig.hosts[i].NodeID()] = linkCommand{
+			p.Cut, milliseconds(p.Delay), milliseconds(p.Jitter), p.Loss, p.Reset,
+		}
 	}
 	body, err := json.Marshal(links)
 	if err != nil {

@@ -48,7 +48,12 @@ type disk struct {
 
 // newDisk makes an empty disk of a size and mounts it.
 func newDisk(ctx context.Context, image, folder string, mib int) (_ *disk, err error) {
-	d := &disk{image: image, folder: folder, data: filepath.Join(folder, "data"), ballast: filepath.Join(folder, "ballast")}
+	d := &disk{
+		image:   image,
+		folder:  folder,
+		data:    filepath.Join(folder, "data"),
+		ballast: filepath.Join(folder, "ballast"),
+	}
 	defer func() {
 		if err != nil {
 			err = errors.Join(err, d.close())
@@ -80,7 +85,21 @@ func (d *disk) format(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
 	// Root gets no reserve of space, or a full disk would not be full for it.
-	cmd := exec.CommandContext(ctx, "mkfs.ext4", "-q", "-F", "-m", "0", "-b", "4096", "-J", "size=4", "-E", "lazy_itable_init=1,lazy_journal_init=1", d.loop.Name())
+	cmd := exec.CommandContext(
+		ctx,
+		"mkfs.ext4",
+		"-q",
+		"-F",
+		"-m",
+		"0",
+		"-b",
+		"4096",
+		"-J",
+		"size=4",
+		"-E",
+		"lazy_itable_init=1,lazy_journal_init=1",
+		d.loop.Name(),
+	)
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("mkfs.ext4: %w: %s", err, strings.TrimSpace(string(out)))
 	}

@@ -75,7 +75,8 @@ func runInside(cmd *exec.Cmd) (code int, entered bool, err error) {
 	signal.Notify(signals, syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGQUIT)
 	defer signal.Stop(signals)
 	if err := cmd.Start(); err != nil {
-		return 1, false, fmt.Errorf("start inside new namespaces: %w: run as root with CAP_SYS_ADMIN, or without root", err)
+		return 1, false, fmt.Errorf("start inside new namespaces: %w: run as root with CAP_SYS_ADMIN, or without root",
+			err)
 	}
 	ended := make(chan error, 1)
 	go func() { ended <- cmd.Wait() }()

@@ -31,7 +31,14 @@ func hold(dir string) error {
 	if err != nil {
 		return err
 	}
-	r, err := Open(ctx, Options{Hosts: 2, Dir: dir, Hanode: self, Root: true, DiskMiB: 16, Env: []string{stubEnv + "=1"}})
+	r, err := Open(ctx, Options{
+		Hosts:   2,
+		Dir:     dir,
+		Hanode:  self,
+		Root:    true,
+		DiskMiB: 16,
+		Env:     []string{stubEnv + "=1"},
+	})
 	if err != nil {
 		return err
 	}

@@ -27,8 +27,8 @@ func (h *Host) Gate() string { return net.JoinHostPort(h.address, strconv.Itoa(G
 
 func (r *Rig) pkiFile(name string) string { return filepath.Join(r.options.Dir, "pki", name) }
 
-// InitTLS creates the CA and returns the configuration of an admin client. With Options.Engine, call
-// it before starting a node.
+// InitTLS creates the CA and returns the configuration of an admin client. With Options.Engine,
+// call it before starting a node.
 func (r *Rig) InitTLS() (*tls.Config, error) {
 	if _, err := pki.Init(r.pkiFile(""), certificateLifetime); err != nil {
 		return nil, err
@@ -47,7 +47,8 @@ func (r *Rig) InitTLS() (*tls.Config, error) {
 	return &tls.Config{Certificates: []tls.Certificate{pair}, RootCAs: roots, MinVersion: tls.VersionTLS13}, err
 }
 
-// gateArgs are the arguments for one start of a node with TLS, a gate and a model server as its child.
+// gateArgs are the arguments for one start of a node with TLS, a gate and a model server as its
+// child.
 func (h *Host) gateArgs(id string, start int) ([]string, error) {
 	r := h.rig
 	if len(r.options.Engine) == 0 {
@@ -68,7 +69,8 @@ func (h *Host) gateArgs(id string, start int) ([]string, error) {
 		"--tls-ca", r.pkiFile("ca.pem"), "--tls-cert", cert, "--tls-key", key,
 		"--gate-listen", h.Gate(), "--gate-tls-cert", cert, "--gate-tls-key", key,
 		"--group", r.options.EngineGroup, "--instance-kind", "vllm", "--instance-target", "http://" + server, "--",
-	}, r.options.Engine, []string{id, server, h.record(fmt.Sprintf("engine-%s-%d", id, start)), h.engineFaultFile()}), nil
+	}, r.options.Engine,
+		[]string{id, server, h.record(fmt.Sprintf("engine-%s-%d", id, start)), h.engineFaultFile()}), nil
 }
 
 func (h *Host) engineFaultFile() string { return h.nodeSocket() + "-fault" }

@@ -63,7 +63,8 @@ func leader(t *testing.T, hosts ...*Host) (found *Host) {
 // TestHanode runs the real program on the hosts.
 func TestHanode(t *testing.T) {
 	hanode := filepath.Join(t.TempDir(), "hanode")
-	out, err := exec.Command("go", "build", "-tags", "chaos", "-o", hanode, "github.com/hastate/hastate/cmd/hanode").CombinedOutput()
+	out, err := exec.Command("go", "build", "-tags", "chaos", "-o", hanode,
+		"github.com/hastate/hastate/cmd/hanode").CombinedOutput()
 	if err != nil {
 		t.Fatalf("%v\n%s", err, out)
 	}
@@ -129,7 +130,8 @@ func killAndPartition(t *testing.T, r *Rig, first *Host, root bool) {
 		return
 	}
 	for _, h := range others(r, second) {
-		err := errors.Join(r.Link(second.Index(), h.Index()).Set(Policy{Cut: true}), r.Link(h.Index(), second.Index()).Set(Policy{Cut: true}))
+		err := errors.Join(r.Link(second.Index(), h.Index()).Set(Policy{Cut: true}),
+			r.Link(h.Index(), second.Index()).Set(Policy{Cut: true}))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -163,7 +165,12 @@ func cutPower(t *testing.T, r *Rig) {
 // somebody writes.
 func freeze(t *testing.T, r *Rig) {
 	t.Helper()
-	c, err := client.Dial(client.Options{Endpoints: r.Endpoints(), AllowPlaintext: true, AttemptTimeout: 300 * time.Millisecond, Name: "test"})
+	c, err := client.Dial(client.Options{
+		Endpoints:      r.Endpoints(),
+		AllowPlaintext: true,
+		AttemptTimeout: 300 * time.Millisecond,
+		Name:           "test",
+	})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -258,7 +258,11 @@ func TestLink_Loss(t *testing.T) {
 func TestLink_Reorder(t *testing.T) {
 	r := wires(t, 2)
 	a, b := r.datagrams(t, 0, 1)
-	for _, p := range []Policy{{Reorder: 0.5}, {Reorder: 0.2, Delay: 5 * time.Millisecond}, {Delay: 5 * time.Millisecond, Jitter: 5 * time.Millisecond}} {
+	for _, p := range []Policy{
+		{Reorder: 0.5},
+		{Reorder: 0.2, Delay: 5 * time.Millisecond},
+		{Delay: 5 * time.Millisecond, Jitter: 5 * time.Millisecond},
+	} {
 		r.must(t, 0, 1, p)
 		const all = 100
 		for i := range all {

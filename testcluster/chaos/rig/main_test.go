@@ -127,7 +127,8 @@ func obey(l net.Listener) {
 		if bytes.Contains(body, []byte(`"end"`)) { // as a server does that ends: its socket is closed before it has
 			l.Close()
 			conn.Close()
-			time.AfterFunc(50*time.Millisecond, func() { os.Exit(endCode) }) //nolint:forbidigo // that is what it is told
+			//nolint:forbidigo // that is what it is told
+			time.AfterFunc(50*time.Millisecond, func() { os.Exit(endCode) })
 			return
 		}
 		if bytes.Contains(body, []byte(`"bad"`)) {
@@ -157,7 +158,8 @@ func writeData(dir string) error {
 		return err
 	}
 	// As programs replace a file that forget to fsync it.
-	err = errors.Join(os.WriteFile(filepath.Join(dir, "new"), []byte("not synced"), 0o600), os.Rename(filepath.Join(dir, "new"), filepath.Join(dir, "renamed")))
+	err = errors.Join(os.WriteFile(filepath.Join(dir, "new"), []byte("not synced"), 0o600),
+		os.Rename(filepath.Join(dir, "new"), filepath.Join(dir, "renamed")))
 	if err != nil {
 		return err
 	}

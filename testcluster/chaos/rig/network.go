@@ -68,7 +68,12 @@ func openNetwork(ctx context.Context, hosts int, seed uint64) (_ *network, err e
 		row := make([]*direction, len(n.ends))
 		for j, to := range n.ends {
 			if i != j {
-				row[j] = &direction{from: from, to: to, queue: n.queue, rng: rand.New(rand.NewPCG(seed, uint64(i)<<32|uint64(j)))}
+				row[j] = &direction{
+					from:  from,
+					to:    to,
+					queue: n.queue,
+					rng:   rand.New(rand.NewPCG(seed, uint64(i)<<32|uint64(j))),
+				}
 			}
 		}
 		n.ways = append(n.ways, row)

@@ -79,7 +79,8 @@ func Kill(processes []*proc.Process) error {
 		select {
 		case <-p.Exited():
 		case <-timer.C:
-			return errors.Join(append(errs, fmt.Errorf("%s (process %d) did not end within %v of SIGKILL", p.Spec.Name, p.Pid(), killTimeout))...)
+			return errors.Join(append(errs,
+				fmt.Errorf("%s (process %d) did not end within %v of SIGKILL", p.Spec.Name, p.Pid(), killTimeout))...)
 		}
 	}
 	return errors.Join(errs...)

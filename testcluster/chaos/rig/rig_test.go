@@ -79,7 +79,11 @@ func TestHost_Start(t *testing.T) {
 			for _, address := range []string{h.GRPC(), h.ModelAddress("a"), h.ModelAddress("b")} {
 				ping(t, dial(t, nil, "tcp", address))
 			}
-			if h.StartNode(NodeStart{}) == nil || h.StartModel("a") == nil || h.StartModel("zzz") == nil || h.Rename("x") == nil || h.Wipe(t.Context()) == nil {
+			if h.StartNode(NodeStart{}) == nil ||
+				h.StartModel("a") == nil ||
+				h.StartModel("zzz") == nil ||
+				h.Rename("x") == nil ||
+				h.Wipe(t.Context()) == nil {
 				t.Error("no error although it is running")
 			}
 			if err := h.Node().Signal(syscall.SIGSTOP); err != nil {
@@ -89,11 +93,16 @@ func TestHost_Start(t *testing.T) {
 				t.Fatal(err)
 			}
 			h.SetClockRate(1.01)
-			err := errors.Join(h.Rename("n9"), h.Wipe(t.Context()), h.Start(NodeStart{WatchdogOff: true, Args: []string{"more"}}))
+			err := errors.Join(h.Rename("n9"), h.Wipe(t.Context()), h.Start(NodeStart{
+				WatchdogOff: true,
+				Args:        []string{"more"},
+			}))
 			if err != nil {
 				t.Fatal(err)
 			}
-			printed(t, h.Node(), "--extra more]\nRATE 1.01\nLEASES "+filepath.Join(r.options.Dir, "records", "leases-n9.jsonl")+"\nWATCHDOG_OFF 1")
+			printed(t, h.Node(),
+				"--extra more]\nRATE 1.01\nLEASES "+filepath.Join(r.options.Dir, "records", "leases-n9.jsonl")+
+					"\nWATCHDOG_OFF 1")
 			if again, ok := r.Host("n9"); !ok || again != h {
 				t.Error("the host is not found under its new name")
 			}
@@ -122,7 +131,10 @@ func TestHost_Control(t *testing.T) {
 	}{
 		{func() error { return h.Freeze(t.Context()) }, `told {"stall_log":true,"wall_offset_ms":-1000}`},
 		{func() error { return h.Thaw(t.Context()) }, `told {"stall_log":false,"wall_offset_ms":-1000}`},
-		{func() error { return r.Link(0, 1).Set(Policy{Cut: true, Delay: 1500 * time.Microsecond}) }, `told {"links":{"n2":{"cut":true,"delay_ms":2}},`},
+		{
+			func() error { return r.Link(0, 1).Set(Policy{Cut: true, Delay: 1500 * time.Microsecond}) },
+			`told {"links":{"n2":{"cut":true,"delay_ms":2}},`,
+		},
 		{r.HealLinks, `told {"links":{},`},
 	}
 	for _, s := range steps {

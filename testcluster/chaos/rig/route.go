@@ -63,7 +63,10 @@ func (r *router) request(kind, flags uint16, to, src netip.Addr, device int) err
 	msg = binary.NativeEndian.AppendUint32(msg, r.seq)
 	msg = binary.NativeEndian.AppendUint32(msg, 0)
 	// struct rtmsg
-	msg = append(msg, unix.AF_INET, 32, 0, 0, unix.RT_TABLE_MAIN, unix.RTPROT_STATIC, unix.RT_SCOPE_LINK, unix.RTN_UNICAST, 0, 0, 0, 0)
+	msg = append(
+		msg, unix.AF_INET, 32, 0, 0, unix.RT_TABLE_MAIN, unix.RTPROT_STATIC, unix.RT_SCOPE_LINK, unix.RTN_UNICAST, 0,
+		0, 0, 0,
+	)
 	msg = appendAttribute(msg, unix.RTA_DST, to4[:])
 	msg = appendAttribute(msg, unix.RTA_OIF, binary.NativeEndian.AppendUint32(nil, uint32(device)))
 	msg = appendAttribute(msg, unix.RTA_PREFSRC, src4[:])
@@ -89,7 +92,9 @@ func (r *router) acknowledged() error {
 			}
 			return err
 		}
-		if n < 20 || binary.NativeEndian.Uint32(buf[8:]) != r.seq || binary.NativeEndian.Uint16(buf[4:]) != unix.NLMSG_ERROR {
+		if n < 20 ||
+			binary.NativeEndian.Uint32(buf[8:]) != r.seq ||
+			binary.NativeEndian.Uint16(buf[4:]) != unix.NLMSG_ERROR {
 			continue
 		}
 		if code := int32(binary.NativeEndian.Uint32(buf[16:])); code != 0 {

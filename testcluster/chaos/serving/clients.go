@@ -53,9 +53,14 @@ func StartClients(ctx context.Context, gates []string, secure *tls.Config) (stop
 // Start streams completions through each gate, without retries. With a key, the gates have the
 // "hactl init" settings, and the clients also send tool calls, requests that are not streamed, and
 // prompts worth warming. await waits for the requests that are running when it is called. stop also
-// ends the clients, and returns all requests that reached a gate. Without TLS, the gates are beside the
-// clients and never down, so a refused connection is a failed request too.
-func Start(ctx context.Context, gates []string, secure *tls.Config, key string) (await func(), stop func() []record.Stream) {
+// ends the clients, and returns all requests that reached a gate. Without TLS, the gates are beside
+// the clients and never down, so a refused connection is a failed request too.
+func Start(
+	ctx context.Context,
+	gates []string,
+	secure *tls.Config,
+	key string,
+) (await func(), stop func() []record.Stream) {
 	kinds, padding := []string{chat, completion}, ""
 	if key != "" {
 		kinds, padding = append(kinds, toolCall, unstreamed), strings.Repeat(" Take your time.", 160)
@@ -75,14 +80,18 @@ func Start(ctx context.Context, gates []string, secure *tls.Config, key string) 
 		for i, tokens := range lengths {
 			clients.Go(func() {
 				client := &http.Client{Timeout: streamTimeout, Transport: &http.Transport{
-					TLSClientConfig: secure.Clone(), ForceAttemptHTTP2: i == 1, DialContext: (&net.Dialer{Timeout: time.Second}).DialContext,
+					TLSClientConfig:   secure.Clone(),
+					ForceAttemptHTTP2: i == 1,
+					DialContext:       (&net.Dialer{Timeout: time.Second}).DialContext,
 				}}
 				defer client.CloseIdleConnections()
 				for n := 0; retry.Sleep(ctx, 100*time.Millisecond) == nil && !stopped.Load(); n++ {
 					s := record.Stream{Gate: gate, Kind: kinds[(n+g)%len(kinds)], Call: clock.Boot{}.Now()}
-					question := fmt.Sprintf("Tell me story %d-%d-%d.%s", g, i, n, padding) // each is a conversation of its own
+					// Each is a conversation of its own.
+					question := fmt.Sprintf("Tell me story %d-%d-%d.%s", g, i, n, padding)
 					if key == "" && i == 0 {
-						// All clients have one address, so a primary is blamed only if it fails a request that it has served.
+						// All clients have one address, so a primary is blamed only if it fails a
+						// request that it has served.
 						question = "Tell me a story."
 					}
 					done := make(chan struct{})
@@ -120,7 +129,13 @@ func Start(ctx context.Context, gates []string, secure *tls.Config, key string) 
 	}
 }
 
-func request(ctx context.Context, client *http.Client, s *record.Stream, scheme, key, question string, tokens int) error {
+func request(
+	ctx context.Context,
+	client *http.Client,
+	s *record.Stream,
+	scheme, key, question string,
+	tokens int,
+) error {
 	path, input, prompt := "/v1/completions", `"prompt":"`+question+`"`, question
 	if s.Kind != completion {
 		list := `[{"role":"user","content":"` + question + `"}]`
@@ -136,7 +151,8 @@ func request(ctx context.Context, client *http.Client, s *record.Stream, scheme,
 	} else {
 		input += greedy
 	}
-	body := fmt.Sprintf(`{"model":%q,%s,"stream":%t,"max_tokens":%d}`, engine.DefaultModel, input, s.Kind != unstreamed, tokens)
+	body := fmt.Sprintf(`{"model":%q,%s,"stream":%t,"max_tokens":%d}`,
+		engine.DefaultModel, input, s.Kind != unstreamed, tokens)
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, scheme+s.Gate+path, strings.NewReader(body))
 	if err != nil {
 		return err
@@ -187,7 +203,8 @@ func readEvents(body io.Reader, s *record.Stream) (failure error) {
 		}
 		if err := json.Unmarshal([]byte(data), &event); err != nil || event.Error != nil {
 			failure = fmt.Errorf("event %s", data)
-			s.LostTwice = gjson.Get(data, "error.code").Str == "primary_unavailable" && gjson.Get(data, "error.should_retry").Type == gjson.False
+			s.LostTwice = gjson.Get(data, "error.code").Str == "primary_unavailable" &&
+				gjson.Get(data, "error.should_retry").Type == gjson.False
 		}
 		for _, choice := range event.Choices {
 			s.Text += choice.Text + choice.Delta.Content

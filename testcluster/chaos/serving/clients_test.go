@@ -11,7 +11,8 @@ import (
 	"github.com/hastate/hastate/testcluster/chaos/record"
 )
 
-// The judge excuses a request that the gate gave up on. It knows one by the error's fields, whatever the message says.
+// The judge excuses a request that the gate gave up on. It knows one by the error's fields,
+// whatever the message says.
 func TestReadEvents_LostTwice(t *testing.T) {
 	for fields, want := range map[string]bool{
 		`"code":"primary_unavailable","should_retry":false,"message":"any text"`: true,

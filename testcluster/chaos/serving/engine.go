@@ -49,7 +49,11 @@ func RunEngine(ctx context.Context, args []string) error {
 	note := func(fault string) error {
 		return events.Write(record.EngineEvent{Parent: filepath.Base(recordPath), At: clock.Boot{}.Now(), Fault: fault})
 	}
-	inner := engine.New(engine.Config{Dialect: "vllm", Slots: 64, Fault: engine.Fault{TokensPerSecond: tokensPerSecond}})
+	inner := engine.New(engine.Config{
+		Dialect: "vllm",
+		Slots:   64,
+		Fault:   engine.Fault{TokensPerSecond: tokensPerSecond},
+	})
 	if err := errors.Join(note(""), inner.Start()); err != nil {
 		return err
 	}

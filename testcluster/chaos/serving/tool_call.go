@@ -44,6 +44,7 @@ func (c *toolCaller) rewrite(line []byte) []byte {
 		arguments += argumentsSuffix
 	}
 	c.started = true
-	rewritten := fmt.Appendf(nil, `{%s"tool_calls":[{"index":0,%s"function":{%s"arguments":"%s"}}]}`, role, call, name, escape(arguments))
+	rewritten := fmt.Appendf(nil, `{%s"tool_calls":[{"index":0,%s"function":{%s"arguments":"%s"}}]}`,
+		role, call, name, escape(arguments))
 	return bytes.Replace(line, []byte(delta.Raw), rewritten, 1)
 }

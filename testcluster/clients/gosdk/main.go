@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Command gosdk streams one response with OpenAI's or Anthropic's Go SDK, for TestClientsKeepAlives.
+// Command gosdk streams one response with OpenAI's or Anthropic's Go SDK, for
+// TestClientsKeepAlives.
 //
 //	gosdk chat|responses|messages URL
 //
@@ -37,7 +38,11 @@ func main() {
 }
 
 func run(args []string) error {
-	apis := map[string]func(context.Context, string) (string, error){"chat": chat, "responses": respond, "messages": message}
+	apis := map[string]func(context.Context, string) (string, error){
+		"chat":      chat,
+		"responses": respond,
+		"messages":  message,
+	}
 	if len(args) != 2 || apis[args[0]] == nil {
 		return errors.New("usage: gosdk chat|responses|messages URL")
 	}
@@ -55,8 +60,11 @@ func openAI(url string) *openai.Client {
 // chat uses the accumulator's notifications, which must not fire at a keep-alive.
 func chat(ctx context.Context, url string) (output string, _ error) {
 	stream := openAI(url).Chat.Completions.NewStreaming(ctx, openai.ChatCompletionNewParams{
-		Model: model, Messages: []openai.ChatCompletionMessageParamUnion{openai.UserMessage(prompt)},
-		Tools: []openai.ChatCompletionToolUnionParam{openai.ChatCompletionFunctionTool(openai.FunctionDefinitionParam{Name: tool, Parameters: schema})},
+		Model:    model,
+		Messages: []openai.ChatCompletionMessageParamUnion{openai.UserMessage(prompt)},
+		Tools: []openai.ChatCompletionToolUnionParam{
+			openai.ChatCompletionFunctionTool(openai.FunctionDefinitionParam{Name: tool, Parameters: schema}),
+		},
 	})
 	var whole openai.ChatCompletionAccumulator
 	for stream.Next() {
@@ -79,7 +87,8 @@ func respond(ctx context.Context, url string) (output string, _ error) {
 		Tools: []responses.ToolUnionParam{responses.ToolParamOfFunction(tool, schema, false)},
 	})
 	for stream.Next() {
-		if event := stream.Current(); event.Type == "response.output_text.delta" || event.Type == "response.function_call_arguments.delta" {
+		if event := stream.Current(); event.Type == "response.output_text.delta" ||
+			event.Type == "response.function_call_arguments.delta" {
 			output += event.Delta
 		}
 	}
@@ -87,10 +96,21 @@ func respond(ctx context.Context, url string) (output string, _ error) {
 }
 
 func message(ctx context.Context, url string) (output string, _ error) {
-	client := anthropic.NewClient(anthropicoption.WithBaseURL(url), anthropicoption.WithAPIKey(apiKey), anthropicoption.WithMaxRetries(0))
+	client := anthropic.NewClient(
+		anthropicoption.WithBaseURL(url),
+		anthropicoption.WithAPIKey(apiKey),
+		anthropicoption.WithMaxRetries(0),
+	)
 	stream := client.Messages.NewStreaming(ctx, anthropic.MessageNewParams{
-		Model: model, MaxTokens: 200, Messages: []anthropic.MessageParam{anthropic.NewUserMessage(anthropic.NewTextBlock(prompt))},
-		Tools: []anthropic.ToolUnionParam{anthropic.ToolUnionParamOfTool(anthropic.ToolInputSchemaParam{Properties: properties, Required: []string{"words"}}, tool)},
+		Model:     model,
+		MaxTokens: 200,
+		Messages:  []anthropic.MessageParam{anthropic.NewUserMessage(anthropic.NewTextBlock(prompt))},
+		Tools: []anthropic.ToolUnionParam{
+			anthropic.ToolUnionParamOfTool(
+				anthropic.ToolInputSchemaParam{Properties: properties, Required: []string{"words"}},
+				tool,
+			),
+		},
 	})
 	var whole anthropic.Message
 	for stream.Next() {
