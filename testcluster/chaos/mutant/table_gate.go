@@ -32,7 +32,7 @@ var gateMutants = []Mutant{
 		Name: "cut-stream-ends-cleanly",
 		What: "The gate ends a stream without an error when its server dies.",
 		Changes: []Change{
-			{File: "gate/internal/clientside/resume.go", Old: `if whole {`, New: `if whole || lost != nil {`},
+			{File: "gate/internal/clientside/reconnect.go", Old: `if whole {`, New: `if whole || lost != nil {`},
 		},
 		Guarantee: "G5",
 		Check:     Stream,
@@ -48,8 +48,8 @@ var gateMutants = []Mutant{
 		Changes: []Change{
 			{
 				File: "gate/internal/clientside/retry.go",
-				Old:  `|| x.repeatable())`,
-				New:  `|| !balanced && x.repeatable())`,
+				Old:  `|| call.repeatable())`,
+				New:  `|| !balanced && call.repeatable())`,
 			},
 		},
 		Guarantee: "G5",
@@ -64,7 +64,7 @@ var gateMutants = []Mutant{
 		Name: "tool-call-not-buffered",
 		What: "With resume always, the gate delivers a tool call while it is generated.",
 		Changes: []Change{
-			{File: "gate/internal/clientside/resume.go", Old: `x.Resume == resume.Always,`, New: `false,`},
+			{File: "gate/internal/clientside/resume.go", Old: `call.Resume == resume.Always,`, New: `false,`},
 		},
 		Guarantee: "G5",
 		Check:     Availability,
