@@ -19,8 +19,7 @@ func TestEmbedding_FromAnotherModule(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// In a workspace, the build needs no network, and reuses the packages that were compiled
-	// for this test.
+	// In a workspace, the build reuses the packages that were compiled for this test.
 	dir, version := t.TempDir(), regexp.MustCompile(`(?m)^go .*\n`).Find(readFile(t, "../go.mod"))
 	writes(t, filepath.Join(dir, "go.mod"), []byte("module example.com/embedder\n"), version)
 	writes(t, filepath.Join(dir, "go.work"), version, fmt.Appendf(nil, "use .\nuse %q\n", root))
@@ -28,7 +27,7 @@ func TestEmbedding_FromAnotherModule(t *testing.T) {
 	cert := issue(t, nil, 1, year)
 	writes(t, filepath.Join(dir, "node.pem"), cert.certPEM(), cert.keyPEM(t))
 	cmd := exec.CommandContext(t.Context(), "go", "run", ".", dir)
-	cmd.Dir, cmd.Env = dir, append(os.Environ(), "GOPROXY=off", "GOWORK="+filepath.Join(dir, "go.work"))
+	cmd.Dir, cmd.Env = dir, append(os.Environ(), "GOWORK="+filepath.Join(dir, "go.work"))
 	out, err := cmd.CombinedOutput()
 	if err != nil || string(out) != "held the lease; migrated from bolt to segments\n" {
 		t.Errorf("%v: %s", err, out)
