@@ -15,7 +15,8 @@ linters:
     - errcheck # no error is dropped by accident
     - errorlint # errors.Is and As, never == or a type switch
     - forbidigo # clocks in the state machine, sleeps in tests, exits in libraries
-    - funlen # a function fits on a screen and a half
+    - gocognit # a function with too many nested branches needs named steps
+    - gocritic # an if only tests
     - govet # copylocks above all: a mutex by value guards nothing
     - ineffassign
     - misspell # no locale: new text is American English, older text British
@@ -65,15 +66,15 @@ linters:
             - pkg: sync
               desc: decisions are pure
         gate-internal:
-          files: ["**/gate/internal/**", "!$test"]
+          files: ["**/gate/internal/**", "!**/gate/internal/gatetest/**", "!$test"]
           deny:
             - {pkg: github.com/hastate/hastate/gate$, desc: package gate assembles its parts}
         gate-halves:
-          files: ["**/gate/internal/**", "!**/gate/internal/clientside/**"]
+          files: ["**/gate/internal/**", "!**/gate/internal/clientside/**", "!**/gate/internal/gatetest/**"]
           deny:
             - {pkg: github.com/hastate/hastate/gate/internal/clientside, desc: only package gate uses the client's side}
         gate-shared:
-          files: ["**/gate/internal/**", "!**/gate/internal/clientside/**", "!**/gate/internal/serverside/**"]
+          files: ["**/gate/internal/**", "!**/gate/internal/clientside/**", "!**/gate/internal/serverside/**", "!**/gate/internal/gatetest/**"]
           deny:
             - {pkg: github.com/hastate/hastate/gate/internal/serverside, desc: what both halves use knows neither}
         gate-protocol:
@@ -128,10 +129,10 @@ linters:
             - github.com/hastate/hastate/proto/
             - google.golang.org/protobuf/
         assembly:
-          files: ["**/internal/**", "!**/internal/demo/**", "!$test"]
+          files: ["**/internal/**", "!**/internal/demo/**", "!**/internal/hanode/**", "!$test"]
           deny:
             - pkg: github.com/hastate/hastate/node
-              desc: node assembles the internal packages, and none of them sees it
+              desc: node assembles the internal packages, and only the programs above it see it
         base:
           files: ["**/internal/base/**", "!$test"]
           list-mode: lax
@@ -159,10 +160,16 @@ linters:
             - {pkg: github.com/hastate/hastate/internal/observe, desc: the failover path depends on nothing optional}
             - {pkg: github.com/hastate/hastate/internal/backup, desc: the failover path depends on nothing optional}
         testutil:
-          files: ["!$test", "!**/testcluster/**", "!**/internal/testutil/**"]
+          files: ["!$test", "!**/testcluster/**", "!**/internal/testutil/**", "!**/gate/internal/gatetest/**"]
           list-mode: lax
           deny:
             - {pkg: github.com/hastate/hastate/internal/testutil, desc: tests only}
+            - {pkg: github.com/hastate/hastate/gate/internal/gatetest, desc: tests only}
+        hanode:
+          files: ["!**/cmd/hanode/**", "!**/internal/hanode/**", "!$test"]
+          list-mode: lax
+          deny:
+            - {pkg: github.com/hastate/hastate/internal/hanode/, desc: imports point down}
         cmd:
           files: ["!**/cmd/**"]
           list-mode: lax
@@ -187,10 +194,11 @@ linters:
           msg: it recurses without a limit, use jsonscan.Valid
         - pattern: ^context\.TODO$
           msg: every call has its context
-    funlen:
-      lines: 80
-      statements: -1
-      ignore-comments: true
+    gocognit:
+      min-complexity: 30
+    gocritic:
+      disable-all: true
+      enabled-checks: [initClause, elseif, dupBranchBody, dupCase, dupSubExpr, deprecatedComment]
     govet:
       enable: [copylocks, lostcancel, nilness, unusedwrite]
     thelper:
@@ -211,11 +219,20 @@ linters:
         - name: receiver-naming
         - name: increment-decrement
         - name: unexported-return
+        - name: indent-error-flow
+          arguments: [preserveScope]
+        - name: superfluous-else
+          arguments: [preserveScope]
   exclusions:
     generated: strict
     rules:
       - path: _test\.go
-        linters: [funlen, unparam, revive]
+        linters: [gocognit, unparam, revive]
+      - path: ^bench/
+        linters: [gocognit, gocritic] # it is older than these checks
+      - path: ^bench/
+        linters: [revive]
+        text: indent-error-flow|superfluous-else
       - path: _test\.go
         linters: [forbidigo]
         text: gjson.Valid
@@ -234,7 +251,12 @@ linters:
         text: "SA1019.*(Leader|Candidate) is deprecated" # carried for older peers
 
 formatters:
-  enable: [gci, gofumpt]
+  enable: [gci, gofumpt, golines]
   settings:
+    golines:
+      max-len: 120
+      reformat-tags: false
     gci:
       sections: [standard, default, "prefix(github.com/hastate/hastate)"]
+  exclusions:
+    paths: [^bench/] # it is older than the line wrapper
