@@ -48,7 +48,7 @@ func begin(t *testing.T, c *Cluster, old *Member, try int) *scene {
 	return s
 }
 
-// fooled reports whether the old leader still takes itself for one.
+// leadsOn reports whether the old leader still takes itself for one.
 func (s *scene) leadsOn() bool {
 	r := s.old.Node().Raft()
 	return r.State() == raft.Leader && r.CurrentTerm() == s.term

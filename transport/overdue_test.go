@@ -18,7 +18,7 @@ import (
 	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
-// deadline of what a test waits for; nothing here takes as long.
+// patience bounds what a test waits for. Nothing here takes as long.
 const patience = 30 * time.Second
 
 // wires are the byte streams that a transport has dialled, in order.

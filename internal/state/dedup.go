@@ -27,7 +27,7 @@ type Writer struct {
 	HighestSeq uint64
 	// UsedAge is the age of the state at the last request.
 	UsedAge uint64
-	// Answered is ordered by seq; no seq is below ackedBelow.
+	// Answered is ordered by seq; no seq is below AckedBelow.
 	Answered []Answer
 	// AnsweredBytes are those of the results.
 	AnsweredBytes int

@@ -187,7 +187,7 @@ func expected(text string, limit int) string {
 	return Text(DefaultModel, Chat([]Message{{"user", content(text)}}, false), limit)
 }
 
-// pieces reads the JSON of a stream of events or lines, and takes the text from each with get.
+// read reads the JSON of a stream of events or lines, and takes the text from each with get.
 func read(t *testing.T, body io.Reader, get func(o object) any) (text string, n int, whole bool) {
 	t.Helper()
 	in := bufio.NewScanner(body)

@@ -12,8 +12,8 @@ import (
 	"github.com/hastate/hastate/internal/testutil/compat"
 )
 
-// TestEveryPublicMethodHasARouteOrAReason checks that the routes of the document are served, and
-// buf breaking guards the fields of the messages.
+// TestCompat_HTTPAPI guards the released routes. TestEveryPublicMethodHasARouteOrAReason checks
+// that they are served, and buf breaking guards the fields of the messages.
 func TestCompat_HTTPAPI(t *testing.T) {
 	h := NewHandler(&recorder{})
 	var lines []string

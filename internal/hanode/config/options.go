@@ -6,8 +6,11 @@
 // variables, and node.env.
 //
 // Load merges those sources into Options, Options.Normalized brings the values into one form, and
-// NodeConfig converts them to a node.Config. A new setting needs a field, a flag, a line in
-// hanode.sample.yaml, and its conversion.
+// NodeConfig converts them to a node.Config.
+//
+// A new setting needs a field, a flag in BindFlags or beside its section's type, a line in
+// hanode.sample.yaml, and its conversion. Then check that runFlagGroups in cmd/hanode lists the
+// flag under the right heading, and run "make docs".
 package config
 
 import (

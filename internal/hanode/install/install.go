@@ -7,9 +7,11 @@
 //
 // An installation has three stages:
 //
-//  1. NewPlan reads the directory, and derives the files to write (plan.go, service.go).
-//  2. Plan.Install checks the ports (ports.go), and has a copy of each unit check the new files in
-//     the service's sandbox (check.go, which runs CheckAccess).
+//  1. NewPlan reads the directory, and derives the files to write (plan.go, service.go). It refuses
+//     another host's directory (checkHost), and invalid options (the caller's Validate).
+//  2. Plan.Install refuses to replace other files (checkConflicts), and checks the ports
+//     (ports.go). Then a copy of each unit runs "hanode install-check" on the new files, in the
+//     service's sandbox (check.go). That command calls CheckAccess (paths.go).
 //  3. Apply writes the files and changes one unit at a time. If a node or its server fails, it
 //     restores the last configuration that worked (apply.go). It runs in a transient unit, so that
 //     a lost connection cannot leave a change half done.

@@ -113,7 +113,7 @@ func agedLog(t testing.TB) (file []byte, want string) {
 // But for one case: where a page number becomes that of another page of entries, an
 // older or a smaller log is found, each entry of which is right by itself. raft-boltdb
 // leaves no place to count them in the same transaction. The node compares the end of
-// the log with its state (node.checkData).
+// the log with its state (datadir.Dir.checkData).
 func TestAFlippedBitNeverChangesHistory(t *testing.T) {
 	good, want := agedLog(t)
 	path := filepath.Join(memoryDir(t), "log.db")
