@@ -54,7 +54,7 @@ type Run struct {
 	Steps []Step
 	// Revision is the directory's revision.
 	Revision revision.Revision
-	// Starts is set if the inspection found no working cluster.
+	// Starts is set if the inspection found no working cluster, so that the run must start one.
 	Starts bool
 
 	// hosts are those in the fleet file.
@@ -74,7 +74,7 @@ type Run struct {
 
 	// mu guards status, and serializes the calls of Progress, while several hosts start at once.
 	mu sync.Mutex
-	// status is the cluster's latest. It is nil until the cluster has responded.
+	// status is the cluster's latest status. It is nil until the cluster has responded.
 	status *pb.StatusResponse
 }
 

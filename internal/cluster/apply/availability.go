@@ -11,8 +11,8 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// awaitSafeToStop waits until the fleet can do without a host's vote, and without the model servers
-// of these nodes.
+// awaitSafeToStop waits until the fleet can do without a host's vote, and without some of its model
+// servers. servers has the node IDs of those. With Force, it does not wait.
 func (r *Run) awaitSafeToStop(ctx context.Context, h *host, servers []string) error {
 	if r.Force {
 		return nil
@@ -32,15 +32,18 @@ func (r *Run) awaitSafeToStop(ctx context.Context, h *host, servers []string) er
 	return nil
 }
 
-// checkSafeToStop returns an error if a failure elsewhere has made a host's vote, or one of these
-// model servers, indispensable. What has no redundancy by design may always be stopped, because
-// waiting would not help.
+// checkSafeToStop returns an error if a failure elsewhere has made a host's vote, or one of its
+// model servers, indispensable. servers has the node IDs of the servers that will stop, and
+// together says whether they stop at the same time. What has no redundancy by design may always be
+// stopped, because waiting would not help.
 func checkSafeToStop(status *pb.StatusResponse, hostID string, servers []string, together bool) error {
 	if err := checkQuorumWithout(status, hostID); err != nil {
 		return err
 	}
 	for _, group := range status.GetGroups() {
 		ready, broken := serversOfGroup(status, group.GetName())
+		// Without a broken server, there is no failure to wait out. Without a ready one, there is
+		// nothing to interrupt.
 		if len(broken) == 0 || len(ready) == 0 {
 			continue
 		}
@@ -56,8 +59,9 @@ func checkSafeToStop(status *pb.StatusResponse, hostID string, servers []string,
 
 // checkQuorumWithout returns an error if another voter is down, and the quorum needs this host.
 func checkQuorumWithout(status *pb.StatusResponse, hostID string) error {
-	own := findMember(status, hostID)
-	if !isVoter(own) || !own.GetReachable() {
+	// A host that does not vote now takes nothing from the quorum when it stops.
+	stopping := findMember(status, hostID)
+	if !isVoter(stopping) || !stopping.GetReachable() {
 		return nil
 	}
 
@@ -79,8 +83,8 @@ func checkQuorumWithout(status *pb.StatusResponse, hostID string) error {
 	return nil
 }
 
-// serversOfGroup returns the node IDs of a group's servers. One that is suspended, such as a spare
-// that stands by, is neither ready nor broken.
+// serversOfGroup returns the node IDs of a group's ready servers, and of its broken ones. A
+// suspended server, such as an idle spare, is in neither list.
 func serversOfGroup(status *pb.StatusResponse, group string) (ready, broken []string) {
 	for _, server := range status.GetInstances() {
 		if server.GetGroup() != group || instance.Suspended(server) != "" {

@@ -148,7 +148,8 @@ func (c cluster) get(ctx context.Context, id string) (*pb.Session, error) {
 	return response.GetSession(), ignoreNotFound(err)
 }
 
-// compareAndSwap replaces a session that get has returned, unless it has changed since.
+// compareAndSwap replaces old, which get has returned, unless it has changed since. If old is nil,
+// the session must not exist yet.
 func (c cluster) compareAndSwap(ctx context.Context, old, next *pb.Session) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
@@ -181,8 +182,8 @@ func ignoreNotFound(err error) error {
 	return err
 }
 
-// retryFor repeats try until it succeeds, permission is denied, or the timeout passes. It returns
-// the last error, and meanwhile reports what it is waiting for.
+// retryFor repeats try until it succeeds, permission is denied, or the timeout passes, and returns
+// the last error. While it waits, it regularly shows that error to the operator.
 func (r *Run) retryFor(ctx context.Context, timeout time.Duration, try func() error) (err error) {
 	lastReport := time.Now()
 	retry.PollFor(ctx, timeout, pollEvery, func() bool {

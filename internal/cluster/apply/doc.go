@@ -35,7 +35,12 @@
 //
 // # Goroutines
 //
-// A run is sequential, with three exceptions. Hosts are inspected in parallel, and each goroutine
-// writes only its own host. Stopped hosts are started in parallel, and Run.mu guards what those
-// goroutines share. One goroutine renews the lock, and cancels Do if another run takes it over.
+// The steps of a run are sequential. The package starts goroutines for these tasks:
+//
+//   - Hosts are inspected in parallel, and each goroutine writes only its own host (inspect.go).
+//   - Stopped hosts are started in parallel, and Run.mu guards what the goroutines share (run.go).
+//   - One goroutine renews the lock, and cancels Do if another run takes it over (lock.go).
+//   - All endpoints are dialed in parallel, to see whether the cluster is reachable without an ssh
+//     tunnel (cluster.go).
+//   - Each ssh tunnel has a goroutine that closes the connection when ssh exits (ssh.go).
 package apply

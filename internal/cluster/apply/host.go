@@ -48,7 +48,8 @@ func (h *host) inspect(ctx context.Context) {
 	}
 }
 
-// parseInspection parses the output of inspectScript.
+// parseInspection parses the output of inspectScript. files is nil if the host has not been
+// installed.
 func parseInspection(output string) (facts map[string]string, files provision.Files, err error) {
 	// A login script may print something before the marker.
 	_, output, found := strings.Cut(output, factsBegin+"\n")
@@ -99,6 +100,9 @@ func readInstalledFiles(tarData string) (provision.Files, error) {
 // unreachable reports whether the host could not be inspected.
 func (h *host) unreachable() bool { return h.inspectErr != nil }
 
+// isInstalled reports whether the inspection found the files of an earlier install.
+func (h *host) isInstalled() bool { return h.installed != nil }
+
 // inFile reports whether the fleet file has the host.
 func (h *host) inFile() bool { return h.wanted != nil }
 
@@ -116,10 +120,10 @@ func (h *host) busy() bool { return h.facts["busy"] != "" }
 // hasClusterData reports whether the data directory of the host's own node belongs to a cluster.
 func (h *host) hasClusterData() bool { return h.facts["member"] != "" }
 
-// version returns that of the installed hanode binary, or "" if there is none.
+// version returns the version of the installed hanode binary, or "" if there is none.
 func (h *host) version() string { return strings.TrimPrefix(h.facts["version"], "hanode ") }
 
-// revision returns that of the installed files.
+// revision returns the revision of the installed files. Its number is 0 if they have none.
 func (h *host) revision() revision.Revision {
 	return revision.Parse([]byte(h.installed[revision.File]))
 }
@@ -130,7 +134,8 @@ func (h *host) stoppedUnits() []string {
 	for _, name := range h.installed.Servers() {
 		units = append(units, "hanode@"+name)
 	}
-	if h.wanted[provision.KeepalivedFile] != "" && h.installed[provision.KeepalivedFile] != "" {
+	keepsVirtualAddress := h.wanted[provision.KeepalivedFile] != "" && h.installed[provision.KeepalivedFile] != ""
+	if keepsVirtualAddress {
 		units = append(units, "keepalived")
 	}
 	return slices.DeleteFunc(units, h.active)
@@ -157,8 +162,8 @@ func pemBlocks(text string) (blocks []string) {
 	return blocks
 }
 
-// change runs a script while it holds hostLock. Anything that comes from the operator's files
-// belongs in stdin, because other users of the host can see the arguments.
+// change runs a script that changes the host, under hostLock. Anything that comes from the
+// operator's files belongs in stdin, because other users of the host can see the arguments.
 func (h *host) change(ctx context.Context, report func(string), script string, stdin []byte, args ...string) error {
 	// With -o, the processes that the script starts do not inherit the lock.
 	program := append([]string{"flock", "-o", hostLock, "sh", "-c", script, "sh"}, args...)

@@ -84,7 +84,8 @@ func (r *Run) inspectHosts(ctx context.Context) error {
 		if err := r.inspectWithPrompts(ctx, h, &lastPassword); err != nil {
 			return err
 		}
-		if h.inspectErr != nil && exitCode(h.inspectErr) != exitSSH {
+		failedOnHost := h.inspectErr != nil && exitCode(h.inspectErr) != exitSSH
+		if failedOnHost {
 			return Error{
 				Cause: fmt.Errorf("inspect %s: %w", h.Address, h.inspectErr),
 				Advice: "nothing was done: apply needs ssh, and root or sudo on each host; " +
@@ -96,10 +97,11 @@ func (r *Run) inspectHosts(ctx context.Context) error {
 }
 
 // inspectWithPrompts repeats an inspection that failed for lack of the operator's input. It lets
-// ssh prompt, and asks for the sudo password unless the one from the last host works.
+// ssh prompt, and asks for the sudo password. lastPassword is the password that was entered last,
+// or "". It is tried first, and replaced by each new one.
 func (r *Run) inspectWithPrompts(ctx context.Context, h *host, lastPassword *string) (err error) {
 	if r.Password == nil {
-		return nil
+		return nil // there is no terminal
 	}
 
 	// A prompt cannot help if ssh did not even connect.
@@ -113,7 +115,8 @@ func (r *Run) inspectWithPrompts(ctx context.Context, h *host, lastPassword *str
 		if exitCode(h.inspectErr) != exitNeedsPassword {
 			break
 		}
-		if try > 0 || *lastPassword == "" {
+		canReusePassword := try == 0 && *lastPassword != ""
+		if !canReusePassword {
 			*lastPassword, err = r.Password(h.Address)
 			if err != nil {
 				return err
@@ -129,7 +132,9 @@ func (r *Run) inspectWithPrompts(ctx context.Context, h *host, lastPassword *str
 func (r *Run) checkCAs() error {
 	ca, _ := os.ReadFile(r.Plan.Path("ca.pem")) // a new directory has none
 	for _, h := range r.hosts {
-		if h.installed != nil && !h.trusts(string(ca)+h.wanted["ca.pem"]) {
+		// The CA may be at the top of the directory, or in this host's subdirectory.
+		knownCAs := string(ca) + h.wanted["ca.pem"]
+		if h.isInstalled() && !h.trusts(knownCAs) {
 			return Error{
 				Cause: fmt.Errorf("%s belongs to a cluster with another CA than this directory's", h.Address),
 				Advice: "nothing was done: use that cluster's directory; " +
@@ -139,7 +144,7 @@ func (r *Run) checkCAs() error {
 	}
 	// A leaving host with another CA already has a new use. Treat it as empty, to leave it alone.
 	for _, h := range r.leaving {
-		if h.installed != nil && !h.trusts(string(ca)) {
+		if h.isInstalled() && !h.trusts(string(ca)) {
 			h.installed = nil
 			h.facts = nil
 		}
@@ -153,11 +158,13 @@ func (r *Run) inspectCluster(ctx context.Context) error {
 	var connectErr error
 	if r.clusterMayExist() {
 		connectErr = r.connectOnce(ctx)
+		// Starting hosts would not fix a denied certificate, or a canceled run.
 		if connectErr == nil || auth.Denied(connectErr) || ctx.Err() != nil {
 			return connectErr
 		}
 	}
 
+	// No cluster responds. Without Force, go on only if starting hosts can change that.
 	r.Starts = true
 	if r.Force {
 		return nil
@@ -185,8 +192,8 @@ func (r *Run) clusterMayExist() bool {
 	})
 }
 
-// connectOnce makes one attempt to connect. It gives up early if at least half of the hosts are
-// stopped and none is leaving, which probably means that a first install has failed.
+// connectOnce makes one attempt to connect. The attempt gets a shorter timeout if at least half of
+// the hosts are stopped and none is leaving, which probably means that a first install has failed.
 func (r *Run) connectOnce(ctx context.Context) error {
 	stopped := 0
 	for _, h := range r.hosts {
@@ -220,8 +227,9 @@ func (r *Run) Unreachable() error {
 }
 
 // checkHistory refuses a directory that does not descend from the revisions of the cluster and of
-// each host, because it would undo another operator's change. With Overwrite, or if the directory
-// has the same files as the newest of them, it supersedes those revisions instead.
+// each host, because it would undo another operator's change. It accepts such a directory with
+// Overwrite, or if it has the same files as the newest revision. It then adds the unknown revisions
+// to the directory's history.
 func (r *Run) checkHistory() (err error) {
 	revisions := []revision.Revision{r.recorded}
 	places := []string{"the cluster"}
@@ -232,7 +240,8 @@ func (r *Run) checkHistory() (err error) {
 	sameFiles := maps.Equal(revision.Newest(revisions...).Hosts, r.Revision.Hosts)
 
 	for i, found := range revisions {
-		if found.Number == 0 || r.Plan.Knows(found) {
+		hasNoRevision := found.Number == 0
+		if hasNoRevision || r.Plan.Knows(found) {
 			continue
 		}
 		if !sameFiles && !r.Overwrite {
@@ -247,6 +256,7 @@ func (r *Run) checkHistory() (err error) {
 	return err
 }
 
+// divergedError describes a revision that the cluster or a host has, and the directory lacks.
 func divergedError(missing revision.Revision, place string) error {
 	origin := ""
 	if missing.By != "" {

@@ -39,16 +39,17 @@ type lock struct {
 	stopRenewing func()
 }
 
-// acquireLock takes the lock, and renews it in the background until it is released. It calls lost
-// if another run takes the lock over.
+// acquireLock takes the lock, and renews it in the background until it is released. It calls
+// onTakeover if another run takes the lock over.
 func acquireLock(
-	ctx context.Context, conn cluster, operator string, report func(string), lost func(error),
+	ctx context.Context, conn cluster, operator string, report func(string), onTakeover func(error),
 ) (*lock, error) {
 	abandoned, err := awaitAbandonedLock(ctx, conn, report)
 	if err != nil {
 		return nil, err
 	}
 
+	// The write fails with a conflict if another run has taken the lock since.
 	l := &lock{cluster: conn, operator: operator, token: rand.Text()}
 	err = l.write(ctx, abandoned)
 	if errors.Is(err, hastate.ErrConflict) {
@@ -57,7 +58,7 @@ func acquireLock(
 	if err != nil {
 		return nil, err
 	}
-	l.startRenewing(ctx, lost)
+	l.startRenewing(ctx, onTakeover)
 	return l, nil
 }
 
@@ -86,13 +87,15 @@ func awaitAbandonedLock(ctx context.Context, conn cluster, report func(string)) 
 	return held, nil
 }
 
-func (l *lock) startRenewing(ctx context.Context, lost func(error)) {
+// startRenewing renews the lock in the background, and sets l.stopRenewing. A renewal that fails
+// for another reason than a takeover is simply repeated.
+func (l *lock) startRenewing(ctx context.Context, onTakeover func(error)) {
 	ctx, cancel := context.WithCancel(ctx)
 	var renewer sync.WaitGroup
 	renewer.Go(func() {
 		for retry.Sleep(ctx, renewEvery) == nil {
 			if err := l.renew(ctx); errors.Is(err, errLocked) {
-				lost(err)
+				onTakeover(err)
 			}
 		}
 	})
@@ -121,8 +124,8 @@ func (l *lock) renew(ctx context.Context) error {
 	return l.write(ctx, held)
 }
 
-// release deletes the lock, even if ctx is canceled. It ignores errors, because the next run takes
-// over a lock that is left behind.
+// release deletes the lock if it is still this run's, even if ctx is canceled. It ignores errors,
+// because the next run takes over a lock that is left behind.
 func (l *lock) release(ctx context.Context) {
 	l.stopRenewing()
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), abandonedAfter/2)

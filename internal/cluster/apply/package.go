@@ -40,8 +40,9 @@ func ReadPackage(path string) (*Package, error) {
 	}, err
 }
 
-// needsPackage reports whether the run has a package that a host lacks. The note that packageScript
-// leaves includes the version, so it no longer matches after another version is installed by hand.
+// needsPackage reports whether the run has a package that a host lacks. packageScript leaves a note
+// on the host with the package's checksum and version. That note no longer matches after another
+// version is installed by hand.
 func (r *Run) needsPackage(h *host) bool {
 	return r.Package != nil && h.facts["package"] != r.Package.checksum+" "+h.facts["version"]
 }

@@ -23,11 +23,14 @@ type Step struct {
 	Changes []provision.Change `json:"changes,omitempty"`
 	Done    bool               `json:"done"`
 
-	// host is the one that a start, an upgrade or an install brings up to date, and otherwise nil.
+	// host is the host that a start, an upgrade or an install changes. It is nil for other actions.
 	host *host
 	// do carries the step out. It is nil for write and record, which Run.begin does.
 	do func(context.Context) error
 }
+
+// changesHost reports whether the step is a start, an upgrade or an install.
+func (s Step) changesHost() bool { return s.host != nil }
 
 // The values of Step.Action.
 const (
@@ -79,13 +82,15 @@ func (r *Run) firstSteps(ctx context.Context) (steps []Step, err error) {
 			summary += ", and refuse the removed keys of " + strings.Join(keys.Removed, ", ") + " at once"
 		}
 	}
-	if keysDiffer || r.recorded.ID() != r.Revision.ID() || len(r.recorded.Pending) > 0 {
+	recordIsOutdated := r.recorded.ID() != r.Revision.ID() || len(r.recorded.Pending) > 0
+	if keysDiffer || recordIsOutdated {
 		steps = append(steps, Step{Action: actionRecord, Target: "cluster", Summary: summary})
 	}
 	return steps, nil
 }
 
-// writeStep lists only the changes outside the hosts' directories. Each host's step shows its own.
+// writeStep returns the step that writes the directory. It leaves out the changes in the hosts'
+// subdirectories, because each host's step shows those.
 func (r *Run) writeStep() Step {
 	step := Step{Action: actionWrite, Target: r.Plan.Path(), Summary: "write the hosts' files"}
 	step.Changes = slices.DeleteFunc(slices.Clone(r.Plan.Changes), func(change provision.Change) bool {
@@ -100,7 +105,8 @@ func (r *Run) writeStep() Step {
 func (r *Run) startAndUpgradeSteps() (starts, upgrades []Step, err error) {
 	for _, h := range r.hosts {
 		if h.unreachable() {
-			// A member can be skipped, but the other steps count on a new host.
+			// An unreachable member is skipped. A new host cannot be, because the other steps count
+			// on it.
 			isNew := findMember(r.status, h.ID) == nil
 			if isNew && !r.Force {
 				return nil, nil, r.Unreachable()
@@ -144,10 +150,11 @@ func (r *Run) upgradeRank(h *host) int {
 	return 2
 }
 
-// startStep installs a host whose node is not running, which starts it.
+// startStep returns the step for a host whose node is not running. It installs the host, which
+// starts the node.
 func (r *Run) startStep(h *host) Step {
 	step := Step{Action: actionStart, Target: h.Address, host: h}
-	if h.installed != nil {
+	if h.isInstalled() {
 		step.Summary = "install, and start its stopped node"
 		step.Changes = provision.Compare(h.Host, h.installed, h.wanted).Changes
 	} else {
@@ -167,11 +174,13 @@ func (r *Run) startStep(h *host) Step {
 	return step
 }
 
-// upgradeStep reloads a host's nodes with a new binary. Their model servers keep running.
+// upgradeStep returns the step that reloads a host's nodes with a new binary. Their model servers
+// keep running.
 func (r *Run) upgradeStep(h *host, summary string) Step {
 	step := Step{Action: actionUpgrade, Target: h.Address, Summary: summary, host: h}
 	step.do = func(ctx context.Context) error {
-		if err := r.awaitSafeToStop(ctx, h, nil); err != nil {
+		var noServers []string
+		if err := r.awaitSafeToStop(ctx, h, noServers); err != nil {
 			return err
 		}
 		if r.needsPackage(h) {
@@ -194,7 +203,8 @@ func (r *Run) installSteps() []Step {
 		}
 		differences[h.ID] = provision.Compare(h.Host, h.installed, h.wanted)
 		installed[h.ID] = h.installed
-		if r.installSummary(h, differences[h.ID]) != "" {
+		needsInstall := r.installSummary(h, differences[h.ID]) != ""
+		if needsInstall {
 			outdated = append(outdated, h.Host)
 		}
 	}
@@ -215,11 +225,12 @@ func (r *Run) installSteps() []Step {
 
 // installSummary says what an install would do to a running host. It is empty if none is needed.
 func (r *Run) installSummary(h *host, difference provision.Difference) string {
-	// The digest of the installed files, and the one that the running node reports, must both be
-	// that of the directory.
+	// The installed files, and the files that the running node reports, must both have the
+	// directory's digest. A node that reports no digest is not compared.
 	wantedDigest := r.Revision.Hosts[h.ID]
 	reportedDigest := r.status.GetFleet().GetHostDigests()[h.ID]
-	digestDiffers := h.revision().Own() != wantedDigest || (reportedDigest != "" && reportedDigest != wantedDigest)
+	installedDigest := h.revision().Own()
+	digestDiffers := installedDigest != wantedDigest || (reportedDigest != "" && reportedDigest != wantedDigest)
 
 	stopped := h.stoppedUnits()
 	switch {
@@ -236,7 +247,7 @@ func (r *Run) installSummary(h *host, difference provision.Difference) string {
 	return ""
 }
 
-// installStep installs the files of a running host.
+// installStep returns the step that installs the files of a running host.
 func (r *Run) installStep(h *host, difference provision.Difference) Step {
 	step := Step{
 		Action:  actionInstall,
@@ -246,7 +257,8 @@ func (r *Run) installStep(h *host, difference provision.Difference) Step {
 		host:    h,
 	}
 	step.do = func(ctx context.Context) error {
-		// An unreachable host may be the one that is to replace the servers which this host loses.
+		// Remove servers only while all hosts are reachable, because their replacements may be on
+		// one that is not.
 		if len(difference.Lost) > 0 && !r.Force {
 			if err := r.Unreachable(); err != nil {
 				return err
@@ -268,7 +280,7 @@ func (r *Run) install(ctx context.Context, h *host) error {
 		return err
 	}
 	// A first install is not forced, so that it refuses to replace what was set up by hand.
-	force := h.installed != nil || r.Force
+	force := h.isInstalled() || r.Force
 	return h.change(ctx, r.report, installScript, archive(files), fmt.Sprint("--force=", force))
 }
 

@@ -17,9 +17,11 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// removalSteps returns the steps for the hosts whose nodes are already gone (lost), and for the
-// hosts that have yet to be stopped (leaving).
+// removalSteps returns the steps that remove nodes from the cluster, one for each host. lost is for
+// nodes that are already gone, and leaving for hosts that have yet to be stopped.
 func (r *Run) removalSteps() (lost, leaving []Step, err error) {
+	// Collect the nodes to remove: those that have left the file, and those that have lost their
+	// data.
 	nodesByHost := r.nodesOfRemovedHosts()
 	for _, h := range r.hosts {
 		for _, id := range r.nodesWithoutData(h) {
@@ -32,13 +34,16 @@ func (r *Run) removalSteps() (lost, leaving []Step, err error) {
 	for _, hostID := range slices.Sorted(maps.Keys(nodesByHost)) {
 		h := r.host(hostID)
 		nodes := nodesByHost[hostID]
-		alive := slices.ContainsFunc(nodes, func(id string) bool { return findMember(r.status, id).GetReachable() })
+		anyAlive := slices.ContainsFunc(nodes, func(id string) bool {
+			return findMember(r.status, id).GetReachable()
+		})
 		switch {
 		case !h.inFile() && h.running():
 			leaving = append(leaving, r.removeStep(h, nodes, "stop its nodes, and remove them from the cluster"))
-		case alive && h.inFile():
+		case anyAlive && h.inFile():
 			// The host is back in the file, and its install removes these nodes.
-		case alive && !r.Force:
+		case anyAlive && !r.Force:
+			// The cluster still hears from a node that this run cannot stop.
 			why := cmp.Or(h.inspectErr, errors.New("systemd does not run it"))
 			return nil, nil, Error{
 				Cause:  fmt.Errorf("%s is to leave and is still running, but cannot be stopped: %w", h.Address, why),
@@ -52,12 +57,14 @@ func (r *Run) removalSteps() (lost, leaving []Step, err error) {
 }
 
 // nodesOfRemovedHosts returns, by host ID, the nodes that have left the file and may still be
-// members. A host without such nodes has an empty entry if it has yet to be uninstalled.
+// members. A removed host that has no such nodes but is still installed gets an empty list, so that
+// it gets a step too.
 func (r *Run) nodesOfRemovedHosts() map[string][]string {
 	nodesByHost := map[string][]string{}
 	for _, removed := range r.Plan.AllSteps().Leaving {
 		h := r.host(removed.ID)
 		for _, id := range removed.Nodes {
+			// If the cluster has not responded, any node may be a member.
 			mayBeMember := r.status == nil || findMember(r.status, id) != nil
 			// A new host at the same address has nodes with the same IDs.
 			reused := h.inFile() && slices.Contains(r.Plan.Nodes(removed.Host), id)
@@ -65,7 +72,7 @@ func (r *Run) nodesOfRemovedHosts() map[string][]string {
 				nodesByHost[h.ID] = append(nodesByHost[h.ID], id)
 			}
 		}
-		if nodesByHost[h.ID] == nil && !h.inFile() && h.installed != nil {
+		if nodesByHost[h.ID] == nil && !h.inFile() && h.isInstalled() {
 			nodesByHost[h.ID] = []string{}
 		}
 	}
@@ -91,11 +98,12 @@ func (r *Run) nodesWithoutData(h *host) (nodes []string) {
 	return nodes
 }
 
-// removeStep uninstalls a host that has left the file, and removes these nodes from the cluster.
+// removeStep returns the step that removes these nodes from the cluster. It first uninstalls their
+// host, if that has left the file and is still installed.
 func (r *Run) removeStep(h *host, nodes []string, summary string) Step {
 	step := Step{Action: actionRemove, Target: h.Address, Summary: summary}
 	step.do = func(ctx context.Context) error {
-		if !h.inFile() && h.installed != nil {
+		if !h.inFile() && h.isInstalled() {
 			if err := r.uninstall(ctx, h, nodes); err != nil {
 				return err
 			}
@@ -113,6 +121,7 @@ func (r *Run) removeStep(h *host, nodes []string, summary string) Step {
 // uninstall stops a host's nodes, and moves their data and configuration aside.
 func (r *Run) uninstall(ctx context.Context, h *host, nodes []string) error {
 	if h.running() && !r.Force {
+		// Run all three checks, and report the first that fails.
 		unreachableErr := r.Unreachable()
 		// The wait also refreshes r.status for the check after it.
 		availabilityErr := r.awaitSafeToStop(ctx, h, nodes)
@@ -184,8 +193,9 @@ func (r *Run) cleanupSteps(ctx context.Context) (steps []Step, err error) {
 	return steps, nil
 }
 
-// notYetRevoked returns the paths of the certificates that are not in the list. That includes those
-// which cannot be read, because writing the directory may have yet to move them to their paths.
+// notYetRevoked returns the paths of the certificates that are not among the revoked ones. A file
+// that cannot be read counts as not revoked, because it may arrive at its path only when the
+// directory is written.
 func notYetRevoked(paths []string, revoked *pb.ListRevokedResponse) (remaining []string) {
 	revokedIDs := map[string]bool{}
 	for _, cert := range revoked.GetCertificates() {

@@ -37,7 +37,8 @@ func (r *Run) Do(ctx context.Context) (problems []string, err error) {
 		return nil, err
 	}
 
-	// With Force, all steps may have run without a cluster. The revision must still be recorded.
+	// The lock is still missing if Force has let all steps run without a cluster. The revision must
+	// be recorded even then.
 	if r.lock == nil {
 		if err := r.connectAndBegin(ctx); err != nil {
 			return nil, err
@@ -53,7 +54,8 @@ func (r *Run) Do(ctx context.Context) (problems []string, err error) {
 	return r.status.GetProblems(), cmp.Or(canceled, confirmErr)
 }
 
-// begin takes the lock, and does the steps write and record.
+// begin does what precedes the changes to the hosts. It takes the lock, records the client keys,
+// writes the directory, and records the revision.
 func (r *Run) begin(ctx context.Context) (err error) {
 	r.lock, err = acquireLock(ctx, r.cluster, r.Operator, r.report, r.cancel)
 	if errors.Is(err, errLocked) {
@@ -85,8 +87,8 @@ func (r *Run) begin(ctx context.Context) (err error) {
 	return r.recordRevision(ctx)
 }
 
-// beginWithoutCluster starts the hosts that are not running, which forms the cluster or restores
-// its quorum, and then begins.
+// beginWithoutCluster writes the directory and starts the hosts that are not running, which forms
+// the cluster or restores its quorum. It then calls connectAndBegin, unless Force postpones that.
 func (r *Run) beginWithoutCluster(ctx context.Context) error {
 	if err := r.writeDirectory(); err != nil {
 		return err
@@ -94,15 +96,16 @@ func (r *Run) beginWithoutCluster(ctx context.Context) error {
 	if err := r.startHosts(ctx); err != nil {
 		return err
 	}
-	// With Force, the remaining changes to the hosts may be what brings the cluster back.
-	hostsRemain := slices.ContainsFunc(r.Steps, func(step Step) bool { return step.host != nil && !step.Done })
-	if r.Force && hostsRemain {
+	// With Force, do not wait for the cluster yet: the remaining steps may be what brings it back.
+	hostStepsRemain := slices.ContainsFunc(r.Steps, func(step Step) bool { return step.changesHost() && !step.Done })
+	if r.Force && hostStepsRemain {
 		return nil
 	}
 	return r.connectAndBegin(ctx)
 }
 
-// connectAndBegin waits for a cluster that did not respond to the inspection, and then begins.
+// connectAndBegin waits for a cluster that did not respond to the inspection, checks its revision,
+// and calls begin.
 func (r *Run) connectAndBegin(ctx context.Context) error {
 	if err := r.connect(ctx, settleTimeout); err != nil {
 		return Error{
@@ -191,6 +194,7 @@ func (r *Run) isPending(h *host, next revision.Revision) bool {
 		filesChanged := r.recorded.Hosts[h.ID] != next.Hosts[h.ID]
 		return filesChanged || slices.Contains(r.recorded.Pending, h.ID)
 	}
+	// An upgrade replaces only the binary, so it does not count.
 	return slices.ContainsFunc(r.Steps, func(step Step) bool {
 		return step.host == h && !step.Done && step.Action != actionUpgrade
 	})
@@ -203,8 +207,8 @@ func (r *Run) doSteps(ctx context.Context) error {
 		var err error
 		switch {
 		case step.Action == actionStart:
-			err = r.startHosts(ctx)
-		case step.do != nil && !step.Done:
+			err = r.startHosts(ctx) // the first start step does all of them
+		case step.do != nil && !step.Done: // write and record have no do, because begin does them
 			err = r.doStep(ctx, step)
 		}
 		if err != nil {
@@ -212,7 +216,7 @@ func (r *Run) doSteps(ctx context.Context) error {
 		}
 
 		// Keep the cluster's list of pending hosts current, in case the run is interrupted.
-		if r.lock != nil && step.host != nil {
+		if r.lock != nil && step.changesHost() {
 			if err := r.recordRevision(ctx); err != nil {
 				return err
 			}
@@ -265,12 +269,14 @@ func (r *Run) doStep(ctx context.Context, step *Step) error {
 	return Error{Cause: fmt.Errorf("%s %s: %w", step.Action, step.Target, err), Advice: advice}
 }
 
-// tryStep makes sure of the lock, does the step, and waits for its host's nodes to join.
+// tryStep checks that the run holds the lock, does the step, and waits for the nodes of the step's
+// host to join.
 func (r *Run) tryStep(ctx context.Context, step *Step) (err error) {
 	switch {
 	case r.lock != nil:
 		err = r.retryFor(ctx, settleTimeout, func() error { return r.lock.renew(ctx) })
-	case step.host == nil: // only a start, an upgrade or an install works without the cluster
+	case !step.changesHost():
+		// Force has let the run go on without the cluster and its lock, but this step needs them.
 		err = r.connectAndBegin(ctx)
 	}
 	if err != nil {
@@ -281,12 +287,13 @@ func (r *Run) tryStep(ctx context.Context, step *Step) (err error) {
 	if err := step.do(ctx); err != nil {
 		return err
 	}
-	if step.host == nil {
+	if !step.changesHost() {
 		return nil
 	}
 
 	nodes := r.Plan.Nodes(step.host.Host)
-	// An upgrade precedes the install that adds the nodes of new servers.
+	// After an upgrade, wait only for the host's own node. The nodes of new servers come with the
+	// install that follows.
 	if step.Action == actionUpgrade {
 		nodes = []string{step.host.ID}
 	}
@@ -301,19 +308,19 @@ func (r *Run) verify(ctx context.Context) error {
 	if err := r.Unreachable(); err != nil {
 		return err
 	}
-	changedHosts := slices.ContainsFunc(r.Steps, func(step Step) bool { return step.host != nil })
+	anyHostChanged := slices.ContainsFunc(r.Steps, Step.changesHost)
 
 	// Give the problems that a change causes time to clear. One that remains does not fail the run:
 	// it may be a model that the operator has yet to pull or to start.
 	_ = r.awaitStatus(ctx, recoveryTimeout, func(status *pb.StatusResponse) error {
-		if changedHosts && len(status.GetProblems()) > 0 {
+		if anyHostChanged && len(status.GetProblems()) > 0 {
 			return errors.New(status.GetProblems()[0])
 		}
 		return nil
 	})
 
 	differing := r.status.GetFleet().GetDifferingHosts()
-	if changedHosts && len(differing) > 0 {
+	if anyHostChanged && len(differing) > 0 {
 		return Error{
 			Cause:  fmt.Errorf("%s did not take the new configuration", strings.Join(differing, ", ")),
 			Advice: "see 'journalctl -u hanode' there, and run apply again",

@@ -164,9 +164,11 @@ func (w *lineWriter) flush() {
 	w.partial = ""
 }
 
+// add reports and keeps one line, unless it is empty or is advice that does not apply.
 func (w *lineWriter) add(line string) {
 	line = strings.TrimRight(line, "\r ")
-	// "hanode install" tells the operator to delete the copy of the files, but installScript does.
+	// "hanode install" tells the operator to delete the staged files, but installScript already
+	// does that.
 	isCleanupAdvice := strings.HasPrefix(line, stagingDir+" has private keys")
 	if line == "" || isCleanupAdvice {
 		return
@@ -192,6 +194,7 @@ func tunnel(_ context.Context, endpoint string) (net.Conn, error) {
 	if err := cmd.Start(); err != nil {
 		return nil, err
 	}
+	// Close the connection when ssh exits.
 	go func() {
 		_, _ = cmd.Process.Wait() // cmd.Wait would first wait for the next write to conn
 		_ = sshEnd.Close()
