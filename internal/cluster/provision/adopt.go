@@ -34,8 +34,9 @@ type oldConfig struct {
 	Child struct{ Command []string }
 }
 
-// adopt returns a FleetFile that describes a directory of release 0.3.0, and sets p.before to what
-// that file generates. Whatever else the hosts' files have then counts as an edit by hand.
+// adopt converts a directory of release 0.3.0, whose stateFile has settingsText. It returns a
+// FleetFile that describes the directory, and sets p.before to what that file generates. Anything
+// else in the hosts' files then counts as an edit by hand.
 func (p *Plan) adopt(settingsText []byte) (fleetText []byte, err error) {
 	var settings Settings
 	if err := input.DecodeYAML(settingsText, &settings); err != nil {
@@ -53,7 +54,7 @@ func (p *Plan) adopt(settingsText []byte) (fleetText []byte, err error) {
 	adopted, err := newLayout(p.Path(FleetFile), fleetText, p.before)
 	if err != nil {
 		fleetText = fromSettings.text()
-		adopted, err = newLayout("", fleetText, p.before)
+		adopted, err = newLayout(setByFlags, fleetText, p.before)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", p.Path(stateFile), err)
@@ -64,7 +65,7 @@ func (p *Plan) adopt(settingsText []byte) (fleetText []byte, err error) {
 		p.warnf("%s has the server's command of the hosts, which differs from that in %s", FleetFile, stateFile)
 	}
 	// The servers of new hosts must listen as the existing ones do.
-	if slices.ContainsFunc(adopted.hosts, (*placedHost).exposesOwnServer) {
+	if slices.ContainsFunc(adopted.hosts, (*placedHost).exposesServerInHostNode) {
 		model.AllowExposed = true
 		adopted.Models[hastate.DefaultGroup] = model
 		fleetText = adopted.text()
@@ -82,9 +83,11 @@ func (p *Plan) adopt(settingsText []byte) (fleetText []byte, err error) {
 	return fleetText, nil
 }
 
-func (h *placedHost) exposesOwnServer() bool {
-	own := h.ownServer()
-	return own != nil && own.exposure() != ""
+// exposesServerInHostNode reports whether clients can bypass the gate to the server in the host's
+// own node.
+func (h *placedHost) exposesServerInHostNode() bool {
+	s := h.serverInHostNode()
+	return s != nil && s.exposureWarning() != ""
 }
 
 // readOldHosts adds the hosts that have a directory to p.before. It returns the file that the
@@ -118,7 +121,7 @@ func (p *Plan) readOldHosts(settings Settings) (file File, configs []oldConfig, 
 		}
 
 		p.before.Hosts[config.ID] = config.record()
-		if len(config.Instances) == 0 {
+		if len(config.Instances) == 0 { // a witness has no model server
 			request.Witnesses = append(request.Witnesses, address)
 		} else {
 			request.Hosts = append(request.Hosts, address)
@@ -152,7 +155,7 @@ func (c oldConfig) record() hostRecord {
 		Voter:           !c.Replica,
 		Join:            []string{}, // nil would mark a new host
 		BootstrapExpect: c.BootstrapExpect,
-		Verbatim:        c.Child.Command,
+		Command030:      c.Child.Command,
 	}
 	endpoints, _ := c.Join.([]any)
 	for _, endpoint := range endpoints {
@@ -173,10 +176,10 @@ func (p *Plan) withEdits(file File, configs []oldConfig) File {
 	// The model gets the variables that are the same on all hosts.
 	model.Env = p.readOldVariables(first)
 	for _, config := range configs {
-		own := p.readOldVariables(config)
+		hostEnv := p.readOldVariables(config)
 		maps.DeleteFunc(model.Env, func(name, value string) bool {
-			ownValue, ok := own[name]
-			return !ok || ownValue != value
+			hostValue, ok := hostEnv[name]
+			return !ok || hostValue != value
 		})
 	}
 
@@ -264,7 +267,7 @@ func readPairs(path, separator string) (pairs []pair) {
 	data, _ := os.ReadFile(path)
 	for _, line := range splitLines(string(data)) {
 		name, value, found := strings.Cut(line, separator)
-		if found && keyName.MatchString(name) {
+		if found && oneWordName.MatchString(name) {
 			pairs = append(pairs, pair{name: name, value: value})
 		}
 	}

@@ -41,13 +41,14 @@ func (p *Plan) readCredentials(givenPath string) (err error) {
 	return nil
 }
 
-// checkBackups validates the backup settings without connecting to the store.
+// checkBackups validates the backup settings without connecting to the store. It drops
+// p.credentials if the backups do not go to S3.
 func (p *Plan) checkBackups(request Request) error {
 	if !p.backsUpToS3() {
 		if request.S3Credentials != "" {
 			return errors.New("--s3-endpoint and --s3-credentials-file need --backup-to s3://BUCKET/PREFIX")
 		}
-		p.credentials = nil // the hosts do not need those of an earlier run
+		p.credentials = nil // the directory may still have them from an earlier run
 	}
 	if p.BackupTo == "" || request.CheckStore == nil {
 		return nil

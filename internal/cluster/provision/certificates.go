@@ -34,11 +34,11 @@ func (p *Plan) readCA() pki.Info {
 
 // canIssue reports whether Write will have the CA's key. The first run creates it.
 func (p *Plan) canIssue() bool {
-	return p.before.Hosts == nil || (p.has("ca.key") && p.has("ca.pem"))
+	return p.before.isEmpty() || (p.has("ca.key") && p.has("ca.pem"))
 }
 
-// planAdminCertificate renews the admin's certificate if it expires soon, unless the operator has
-// replaced it or moved a key away.
+// planAdminCertificate renews the admin's certificate if it expires soon. It does not if the
+// operator has put a certificate with another name there, or has moved its key or the CA's away.
 func (p *Plan) planAdminCertificate() {
 	cert, err := pki.Read(p.Path("admin.pem"))
 	if err != nil || cert.Name != "admin" || !needsRenewal(cert, p.readCA()) {
@@ -58,7 +58,7 @@ func (p *Plan) planNodeCertificates(host *placedHost) error {
 		return err
 	}
 	for _, s := range host.servers {
-		if !s.hasOwnNode() {
+		if s.runsInHostNode() {
 			continue
 		}
 		if err := p.planNodeCertificate(host, host.nodeID(s.Name), path.Join(host.ID, s.Name), ca); err != nil {
@@ -73,6 +73,7 @@ func (p *Plan) planNodeCertificates(host *placedHost) error {
 func (p *Plan) planNodeCertificate(host *placedHost, nodeID, nodeDir string, ca pki.Info) error {
 	certFile := path.Join(nodeDir, nodeID+".pem")
 	old, err := pki.Read(p.Path(certFile))
+	// The certificate of a replaced host moves away with its directory, so it counts as missing.
 	replaced := host.ID == p.replaced
 	missing := replaced || errors.Is(err, fs.ErrNotExist)
 	if err != nil && !missing {

@@ -26,8 +26,8 @@ var (
 	rolloutPlaceholder = regexp.MustCompile(`\{(?:name|version|digest)\}`)
 )
 
-// complete derives the server's target, and the rest of its command and environment. An adopted
-// command is one of release 0.3.0, and gets no flags that it could do without.
+// complete derives the server's target, and the rest of its command and environment. adopted is set
+// if the command is unchanged since release 0.3.0, and then addServerFlags is skipped.
 func (s *server) complete(adopted bool) (err error) {
 	s.kind = servers.Of(s.Preset).Init
 	if err := s.checkCommand(); err != nil {
@@ -35,7 +35,7 @@ func (s *server) complete(adopted bool) (err error) {
 	}
 
 	// Later steps need to know where the operator has put placeholders.
-	given := s.line()
+	asWritten := s.line()
 	slotPort := strconv.Itoa(serverBasePort + s.Slot)
 	s.fillPlaceholders(slotPort)
 	s.container, err = container.Parse(s.Command)
@@ -43,11 +43,11 @@ func (s *server) complete(adopted bool) (err error) {
 		return s.commandAt.errorf("%w", err)
 	}
 
-	if err := s.selectGPUs(given); err != nil {
+	if err := s.selectGPUs(asWritten); err != nil {
 		return err
 	}
 	if s.Target == "" {
-		s.Target = "http://127.0.0.1:" + s.choosePort(given, slotPort)
+		s.Target = "http://127.0.0.1:" + s.choosePort(asWritten, slotPort)
 	}
 	// A container gets only the variables that its options name.
 	if s.container != nil {
@@ -89,14 +89,14 @@ func (s *server) checkCommand() error {
 	return nil
 }
 
-// refuseOrWarn returns an error about the command. The server in a host's own node only gets a
-// warning, because release 0.3.0 accepted any command for it, and the operator may complete it on
-// the hosts.
+// refuseOrWarn returns an error about the command if the server has a separate node. For the server
+// in the host's own node, it records a warning and returns nil: release 0.3.0 accepted any command
+// there, and the operator may complete it on the hosts.
 func (s *server) refuseOrWarn(format string, args ...any) error {
-	if s.hasOwnNode() {
+	if s.hasSeparateNode() {
 		return s.commandAt.errorf(format, args...)
 	}
-	s.notes = append(s.notes, fmt.Sprintf(format, args...))
+	s.completionWarnings = append(s.completionWarnings, fmt.Sprintf(format, args...))
 	return nil
 }
 
@@ -125,28 +125,30 @@ func (s *server) addFlags(words ...string) {
 // addContainerOptions adds options of "docker run" or "podman run". They go before the image, and
 // before a -- that precedes it.
 func (s *server) addContainerOptions(words ...string) {
-	index := len(s.Command) - len(s.container.Args) - 1
+	index := len(s.Command) - len(s.container.Args) - 1 // the image precedes its arguments
 	if s.Command[index-1] == "--" {
 		index--
 	}
 	s.Command = slices.Concat(s.Command[:index], words, s.Command[index:])
 }
 
-// choosePort returns the port on which the host reaches the server, or "" if that is not known.
-// If the command names no port, it makes the server use that of its slot where it can. given is the
-// server's line with its placeholders.
-func (s *server) choosePort(given, slotPort string) string {
+// choosePort returns the port on which the host reaches the server, or "" if that is not known. If
+// the command names no port, it tries to make the server use slotPort. asWritten is the server's
+// line before its placeholders were filled in.
+func (s *server) choosePort(asWritten, slotPort string) string {
 	namedPort := CommandPort([]string{s.line()})
-	ownPort := cmp.Or(namedPort, s.defaultPort())
+	serverPort := cmp.Or(namedPort, s.defaultPort())
 	hasAddressVariable := s.kind.AddressVariable != ""
 
 	switch {
 	case s.bridged():
-		return s.publishPort(slotPort, ownPort)
-	case strings.Contains(given, "{port}"):
+		return s.publishPort(slotPort, serverPort)
+	case strings.Contains(asWritten, "{port}"):
 		return slotPort
-	case namedPort != "" || !s.hasOwnNode() || len(s.Command) == 0:
-		return ownPort
+	case namedPort != "" || s.runsInHostNode() || len(s.Command) == 0:
+		// Keep a port that the operator has chosen. The server in the host's own node keeps its
+		// default port, and so does one that hanode does not start.
+		return serverPort
 	case s.takesFlags():
 		s.addFlags("--port", slotPort)
 		return slotPort
@@ -154,7 +156,7 @@ func (s *server) choosePort(given, slotPort string) string {
 		s.Env[s.kind.AddressVariable] = "127.0.0.1:" + slotPort
 		return slotPort
 	}
-	return ownPort
+	return serverPort
 }
 
 // defaultPort returns the port on which the server listens without a flag, or "".
@@ -171,8 +173,9 @@ func (s *server) defaultPort() string {
 	return ""
 }
 
-// publishPort returns the host's port that leads to a port in the container, or "". If the command
-// publishes no port at all, it publishes that one on the slot's port.
+// publishPort returns the host's port that leads to containerPort, or else the first that the
+// command publishes. If the command publishes none, it adds an option that publishes containerPort
+// on slotPort. It returns "" if it does not know containerPort then.
 func (s *server) publishPort(slotPort, containerPort string) string {
 	mappings := s.portMappings()
 	for _, mapping := range mappings {
@@ -204,24 +207,28 @@ func (s *server) addServerFlags() {
 		s.addFlags(s.kind.AbortFlag...)
 	}
 	// Keep the server's further ports apart from those of its neighbors.
-	if s.derivesPorts() && s.hasOwnNode() {
+	if s.derivesPorts() && s.hasSeparateNode() {
 		port := rendezvousBasePort + rendezvousPortsPerSlot*s.Slot
 		s.addFlags(s.kind.RendezvousFlag, "127.0.0.1:"+strconv.Itoa(port))
 	}
 }
 
-// addHostFlag makes the server listen where its node reaches it, and clients do not.
+// addHostFlag adds --host if that is needed for the node to reach the server, or to keep clients
+// from reaching it.
 func (s *server) addHostFlag() {
 	if s.bridged() {
-		// A server without a LoopbackFlag listens on loopback, which here is the container's own.
-		if s.kind.LoopbackFlag == "" {
+		// The host cannot reach a container's loopback. Only the servers that listen on all
+		// interfaces by default have a LoopbackFlag, so the others must be told to.
+		defaultsToLoopback := s.kind.LoopbackFlag == ""
+		if defaultsToLoopback {
 			s.addFlags("--host", "0.0.0.0")
 		}
 		return
 	}
-	// allow_exposed leaves the default address only to the server in the host's own node.
-	staysExposed := s.AllowExposed && !s.hasOwnNode()
-	if !staysExposed && s.exposure() != "" {
+	// allow_exposed lets the server in the host's own node keep its default address. A server in a
+	// separate node is moved to loopback even then.
+	staysExposed := s.AllowExposed && s.runsInHostNode()
+	if !staysExposed && s.exposureWarning() != "" {
 		s.addFlags("--host", "127.0.0.1")
 	}
 }
@@ -229,7 +236,8 @@ func (s *server) addHostFlag() {
 // checkContainerAddress refuses a server that listens on the loopback of its container.
 func (s *server) checkContainerAddress() error {
 	match := hostArgument.FindStringSubmatch(s.line())
-	if s.bridged() && match != nil && input.Loopback(match[2]) {
+	listensOnLoopback := match != nil && input.Loopback(match[2])
+	if s.bridged() && listensOnLoopback {
 		return s.refuseOrWarn(
 			"a server on the container's own loopback cannot be reached: use 0.0.0.0 there, or --network host")
 	}
@@ -276,14 +284,15 @@ func (s *server) checkTarget() error {
 }
 
 // isPlainURL reports whether the parsed target is an HTTP URL with only the parts that this server
-// may have. The server in a host's own node may have any part.
+// may have. Only the server in the host's own node may have a user or a query, and a remote server
+// may have no path.
 func (s *server) isPlainURL(target *url.URL) bool {
 	isHTTP := target.Scheme == "http" || target.Scheme == "https"
 	hasUserOrQuery := target.User != nil || strings.ContainsAny(s.Target, "?#")
 	switch {
 	case !isHTTP || target.Hostname() == "":
 		return false
-	case s.hasOwnNode() && hasUserOrQuery:
+	case s.hasSeparateNode() && hasUserOrQuery:
 		return false
 	case s.Remote && target.Path != "":
 		return false

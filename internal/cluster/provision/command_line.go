@@ -33,7 +33,8 @@ var (
 )
 
 // splitWords splits a command line as a shell does, and refuses what only a shell could run.
-// Without hasLines, YAML has joined the lines, so nothing shows where a comment ends.
+// hasLines is set if YAML has kept the line breaks. Otherwise a comment is an error, because
+// nothing shows where it ends.
 func splitWords(line string, hasLines bool) (words []string, err error) {
 	for {
 		line = strings.TrimPrefix(line, wordGap.FindString(line))

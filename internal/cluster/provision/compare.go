@@ -38,6 +38,7 @@ func (p *Plan) compare() error {
 		errs = append(errs, fileErrs...)
 		errs = append(errs, p.planNodeCertificates(host))
 
+		// A host needs an install if this run changes its files, or if the operator has.
 		if p.countOperations() > operationsBefore {
 			p.Install = append(p.Install, host.Host)
 		} else if p.changedByHand(host.Host) {
@@ -90,7 +91,7 @@ func (p *Plan) findLeavingHosts() {
 		retiredDir := p.retire(id, "removed host")
 		leaving := LeavingHost{Host: host.Host, Replaced: id == p.replaced}
 		for _, name := range slices.Sorted(maps.Keys(host.Servers)) {
-			if host.Servers[name].hasOwnNode() {
+			if host.Servers[name].hasSeparateNode() {
 				nodeID := host.nodeID(name)
 				leaving.Nodes = append(leaving.Nodes, nodeID)
 				leaving.Certificates = append(leaving.Certificates, filepath.Join(retiredDir, name, nodeID+".pem"))
@@ -123,11 +124,11 @@ func (p *Plan) addHost(host *placedHost) hostRecord {
 	return before
 }
 
-// compareServers notes the servers that a host gains, retires the directories of those that it
-// loses, and returns its rank.
+// compareServers notes the servers that a host gains, and retires the directories of those that it
+// loses. It returns the host's rank in the order of installs.
 func (p *Plan) compareServers(host *placedHost, before hostRecord) installRank {
 	gains := false
-	if before.Files == nil {
+	if before.isEmpty() {
 		gains = true
 		p.note(host.ID, "new host")
 	}
@@ -141,14 +142,14 @@ func (p *Plan) compareServers(host *placedHost, before hostRecord) installRank {
 
 	loses := false
 	for _, name := range slices.Sorted(maps.Keys(before.Servers)) {
-		hadOwnNode := before.Servers[name].hasOwnNode()
+		hadSeparateNode := before.Servers[name].hasSeparateNode()
 		now, stays := host.Servers[name]
-		movedToHostNode := stays && hadOwnNode && !now.hasOwnNode()
+		movedToHostNode := stays && hadSeparateNode && now.runsInHostNode()
 		if stays && !movedToHostNode {
 			continue
 		}
 		loses = true
-		if hadOwnNode {
+		if hadSeparateNode {
 			p.retire(path.Join(host.ID, name), "removed server")
 		}
 	}
@@ -159,7 +160,7 @@ func (p *Plan) compareServers(host *placedHost, before hostRecord) installRank {
 func (s *server) describeAsNew() string {
 	target, _ := url.Parse(s.Target) // checkTarget has parsed it
 	text := fmt.Sprintf("new server %s at %s", s.Name, target.Redacted())
-	if s.hasOwnNode() && len(s.addedFlags) > 0 {
+	if s.hasSeparateNode() && len(s.addedFlags) > 0 {
 		text += ", with " + strings.Join(s.addedFlags, " ")
 	}
 	return text
@@ -199,7 +200,8 @@ func (p *Plan) compareFiles(host *placedHost, before hostRecord) (edited []strin
 // compareFile plans the write of one generated file, with the operator's edits. It returns the
 // number of the first edited line, or 0.
 func (p *Plan) compareFile(host *placedHost, name string, before hostRecord) (editedLine int, err error) {
-	if name == gateKeysFile && before.Files == nil {
+	// A new host takes its client keys from an existing one.
+	if name == gateKeysFile && before.isEmpty() {
 		if existing := p.firstExistingHost(); existing != nil {
 			return p.inheritKeys(host, existing)
 		}
@@ -243,7 +245,8 @@ func (p *Plan) planMissingFile(host *placedHost, name string, before hostRecord)
 		return
 	}
 	// compareServers has already described a new host, and the files of a new server.
-	alreadyDescribed := before.Files == nil || path.Dir(name) != "." || name == ServersFile
+	inServerDir := path.Dir(name) != "."
+	alreadyDescribed := before.isEmpty() || inServerDir || name == ServersFile
 	if !alreadyDescribed {
 		p.note(target, "new file")
 	}
@@ -252,15 +255,16 @@ func (p *Plan) planMissingFile(host *placedHost, name string, before hostRecord)
 // firstExistingHost returns a host that had files before this run and keeps them, or nil.
 func (p *Plan) firstExistingHost() *placedHost {
 	for _, host := range p.layout.hosts {
-		if host.ID != p.replaced && p.before.Hosts[host.ID].Files != nil {
+		if host.ID != p.replaced && !p.before.Hosts[host.ID].isEmpty() {
 			return host
 		}
 	}
 	return nil
 }
 
-// inheritKeys plans a new host's gateKeysFile, with the edits that an existing host has in its own.
-// Clients must be able to use the same keys at each host, including those added by hand.
+// inheritKeys plans a new host's gateKeysFile, with the edits in that of an existing host. Clients
+// must be able to use the same keys at each host, including those added by hand. Its results are as
+// in compareFile.
 func (p *Plan) inheritKeys(host, existing *placedHost) (editedLine int, err error) {
 	target := path.Join(host.ID, gateKeysFile)
 	generated := host.Files[gateKeysFile]
@@ -273,19 +277,21 @@ func (p *Plan) inheritKeys(host, existing *placedHost) (editedLine int, err erro
 		return 0, err
 	}
 
-	// A conflict is reported for the existing host's file, and fails the run.
+	// A conflict is ignored here, because compareFile reports it for the existing host, which fails
+	// the run.
 	lastGenerated := p.before.Hosts[existing.ID].Files[gateKeysFile]
 	result := p.mergeFile(host, gateKeysFile, lastGenerated, splitLines(string(data)))
 	p.writes[target] = result.content(generated)
 	return result.editedLine, nil
 }
 
-// mergeFile merges a host's generated file with the edits that existing has since lastGenerated.
+// mergeFile merges a host's generated file with the operator's edits, which are the differences
+// between lastGenerated and existing.
 func (p *Plan) mergeFile(host *placedHost, name, lastGenerated string, existing []string) merged {
 	before := splitLines(lastGenerated)
 	after := splitLines(host.Files[name])
 	result := merge(name, before, existing, after)
-	if !result.conflict || p.before.Revision != 0 {
+	if !result.conflict || !p.before.predatesGeneratorVersion() {
 		return result
 	}
 

@@ -33,7 +33,8 @@ func (h hunk) overlaps(other hunk) bool {
 	return h.start == other.start || (h.start < other.end && other.start < h.end)
 }
 
-// includes reports whether h makes the other change, and at most adds lines after it.
+// includes reports whether h replaces the same old lines as other, and its new lines begin with
+// those of other.
 func (h hunk) includes(other hunk) bool {
 	if h.start != other.start || h.end != other.end {
 		return false
@@ -65,7 +66,8 @@ func diff(from, to []string) (hunks []hunk) {
 	return hunks
 }
 
-// hunkBetween compares the lines from start up to end, and leaves out the equal ones at both edges.
+// hunkBetween returns the hunk for the lines from start up to end, without the equal lines at both
+// edges. differs is false if no lines remain.
 func hunkBetween(from, to []string, start, end linePair) (h hunk, differs bool) {
 	for start.from < end.from && start.to < end.to && from[start.from] == to[start.to] {
 		start.from++

@@ -4,9 +4,10 @@
 // the operator's keys at the top, and a subdirectory with the files of each host. It uses no
 // network. Package apply takes those files to the hosts.
 //
-// Each host has a node of its own, with the host's vote and its client port. Each model server has
-// a further node without a vote, except that the first server of the default group runs in the
-// host's own node. A node's slot is its number on the host, and determines its ports.
+// Each host has one node with the host's vote and its client port. The manual calls it the host's
+// own node, and identifiers call it the host node. The first server of the default group runs in
+// that node. Every other model server has a separate node, without a vote. A node's slot is its
+// number on the host, and determines its ports.
 //
 // # A run
 //

@@ -52,6 +52,7 @@ func (p *Plan) Drill() Drill {
 		drill.Fault = "switchover"
 	}
 
+	// Request the model by the name of its first route, unless that route takes any name.
 	first := slices.IndexFunc(p.layout.routes, func(r route) bool { return r.Group == group })
 	if name := p.layout.routes[first].Name; name != "*" {
 		drill.Model = name

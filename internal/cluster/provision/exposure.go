@@ -49,14 +49,15 @@ func (s *server) portMappings() (mappings []portMapping) {
 	return mappings
 }
 
-// exposure returns a warning if the server's command lets clients bypass the gate, or "".
-func (s *server) exposure() string {
+// exposureWarning returns a warning if the server's command lets clients bypass the gate, or "".
+func (s *server) exposureWarning() string {
 	// Inside a container, the server must listen on all interfaces. Only what is published matters.
 	if s.bridged() {
-		return s.publishedExposure()
+		return s.publishedPortWarning()
 	}
 
-	// loopbackFlag is needed to keep the server on loopback, or is empty if that is its default.
+	// loopbackFlag is the flag that the command needs to keep the server on loopback. It is empty
+	// if the server listens there by default.
 	loopbackFlag := s.kind.LoopbackFlag
 	if s.container != nil { // images make their servers listen on all interfaces
 		loopbackFlag = cmp.Or(loopbackFlag, s.kind.AddressVariable, "--host")
@@ -78,6 +79,8 @@ func (s *server) exposure() string {
 		return ""
 	}
 
+	// The command lacks the flag. The server is certainly exposed, unless a script or a file may
+	// set it.
 	if s.container != nil || !s.hidesFlags() {
 		return fmt.Sprintf("the server listens on all interfaces by default, %s: add %s 127.0.0.1 to its command",
 			bypassWarning, loopbackFlag)
@@ -90,8 +93,8 @@ func (s *server) exposure() string {
 		"and without %s 127.0.0.1 clients can bypass the gate and its keys: %s", loopbackFlag, confirmAdvice)
 }
 
-// publishedExposure returns a warning if a container publishes a port beyond loopback, or "".
-func (s *server) publishedExposure() string {
+// publishedPortWarning returns a warning if a container publishes a port beyond loopback, or "".
+func (s *server) publishedPortWarning() string {
 	for _, mapping := range s.portMappings() {
 		if !input.Loopback(mapping.address) {
 			return fmt.Sprintf(

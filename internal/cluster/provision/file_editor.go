@@ -33,8 +33,9 @@ type fileEditor struct {
 	newWitnesses []string
 }
 
-// applyFlags returns the file with the hosts that a request adds and replaces. Its other flags must
-// agree with the file, except that new hosts may have their own command and target.
+// applyFlags returns the text of FleetFile with the hosts that a request adds and replaces. The
+// request's other flags must agree with the file, except that new hosts may have another command
+// and target.
 func (p *Plan) applyFlags(current *layout, text []byte, request Request) ([]byte, error) {
 	e := &fileEditor{layout: current, request: request, replaced: current.host(request.Replace)}
 	if err := yaml.Unmarshal(input.Text(text), &e.document); err != nil {
@@ -78,8 +79,8 @@ func (p *Plan) applyFlags(current *layout, text []byte, request Request) ([]byte
 	return encodeYAML(&e.document), nil
 }
 
-// deletedHosts returns the hosts whose directory the operator has deleted, if the flags list other
-// existing hosts and not them. That is how release 0.3.0 dropped a host.
+// deletedHosts returns the hosts that are dropped in the way of release 0.3.0: the operator has
+// deleted a host's directory, and the flags list other existing hosts but not that one.
 func (p *Plan) deletedHosts(current *layout, request Request) map[*placedHost]bool {
 	listed := map[*placedHost]bool{}
 	for _, text := range slices.Concat(request.Hosts, request.Witnesses) {
@@ -178,7 +179,8 @@ func (e *fileEditor) replaceHostsInModels() {
 			e.remove("models", group, "per_host", hostKey)
 			// An override with only a command or a target came from the flags that added the old
 			// host, so the new hosts do not inherit it.
-			if len(override.GPUs) == 0 && override.Replicas == 0 && len(override.Env) == 0 {
+			cameFromFlags := len(override.GPUs) == 0 && override.Replicas == 0 && len(override.Env) == 0
+			if cameFromFlags {
 				continue
 			}
 			for _, host := range e.newHosts {

@@ -20,8 +20,8 @@ const deviceVariables = `\w+_VISIBLE_DEVICES|ZE_AFFINITY_MASK|ONEAPI_DEVICE_SELE
 
 // These match a server's variables and command, before the placeholders are filled in.
 var (
-	// ownSelection matches {gpu} in a variable or an option that selects devices.
-	ownSelection = regexp.MustCompile(`(?:\b(?:` + deviceVariables + `|LLAMA_ARG_DEVICE|LLAMA_ARG_MAIN_GPU)=|` +
+	// selectsByPlaceholder matches {gpu} in a variable or an option that selects devices.
+	selectsByPlaceholder = regexp.MustCompile(`(?:\b(?:` + deviceVariables + `|LLAMA_ARG_DEVICE|LLAMA_ARG_MAIN_GPU)=|` +
 		` (?:--gpus?|--devices?|--(?:device|gpu)[-_]ids?|--main-gpu|--base-gpu-id|-dev|-mg)[= ])\S*\{gpu\}`)
 	// bareGPU matches {gpu} as a whole value, which a script may use to select a device.
 	bareGPU = regexp.MustCompile(`(?:[ =]|cuda:)\{gpu\}(?: |$)`)
@@ -89,39 +89,42 @@ func (s *server) spellGPUOption(runtime, previous, word string) []string {
 	return []string{word}
 }
 
-// selectGPUs confines the server to its GPUs, unless it does that itself. given is its line with
-// the placeholders.
-func (s *server) selectGPUs(given string) error {
+// selectGPUs confines the server to its GPUs, unless its command does that with {gpu}. asWritten is
+// the server's line before its placeholders were filled in.
+func (s *server) selectGPUs(asWritten string) error {
 	if s.gpus == "" {
 		return nil
 	}
 
-	if ownSelection.MatchString(given) {
-		// A build for CUDA or ROCm ignores Vulkan's variable, and init cannot tell builds apart.
-		rest := strings.ReplaceAll(given, "GGML_VK_VISIBLE_DEVICES={gpu}", "")
-		onlyForVulkan := !ownSelection.MatchString(rest) && !deviceVariable.MatchString(rest)
+	if selectsByPlaceholder.MatchString(asWritten) {
+		// If {gpu} is only in Vulkan's variable, set CUDA's too. A build for CUDA or ROCm ignores
+		// Vulkan's, and init cannot tell builds apart.
+		rest := strings.ReplaceAll(asWritten, "GGML_VK_VISIBLE_DEVICES={gpu}", "")
+		onlyForVulkan := !selectsByPlaceholder.MatchString(rest) && !deviceVariable.MatchString(rest)
 		if s.container == nil && onlyForVulkan {
 			s.setGPUVariable()
 		}
 		return nil
 	}
 
-	if conflict := s.gpuConflict(given); conflict != "" {
-		if !strings.Contains(given, "{gpu}") {
+	if conflict := s.gpuConflict(asWritten); conflict != "" {
+		if !strings.Contains(asWritten, "{gpu}") {
 			return s.commandAt.errorf("%s", conflict)
 		}
 		// This is only a warning, because release 0.4.0 accepted such a command.
-		s.notes = append(s.notes, conflict)
+		s.completionWarnings = append(s.completionWarnings, conflict)
 		return nil
 	}
 
+	// Use the variable, unless a script may select the GPUs or a container has none yet. Such a
+	// container gets them through its runtime's option.
 	switch {
-	case s.container == nil && !s.isDirect() && bareGPU.MatchString(given):
-		s.notes = append(s.notes,
+	case s.container == nil && !s.isDirect() && bareGPU.MatchString(asWritten):
+		s.completionWarnings = append(s.completionWarnings,
 			"init cannot tell whether the command selects its GPUs with {gpu}, and selects none: if it does not, set "+
 				gpuVariable+`: "{gpu}" in env`)
 	case s.container == nil || s.containerGetsGPUs():
-		s.noteOtherSelections(given)
+		s.warnOfOtherSelections(asWritten)
 		s.setGPUVariable()
 	case s.container.Runtime == "docker":
 		s.addContainerOptions("--gpus", `"device=`+s.gpus+`"`) // the value is a line of CSV
@@ -134,9 +137,9 @@ func (s *server) selectGPUs(given string) error {
 }
 
 // gpuConflict returns a message if the command chooses fixed GPUs of its own, or "".
-func (s *server) gpuConflict(given string) string {
+func (s *server) gpuConflict(asWritten string) string {
 	switch {
-	case strings.Contains(given, gpuVariable+"="):
+	case strings.Contains(asWritten, gpuVariable+"="):
 		return "gpus sets " + gpuVariable + ": remove the variable, or give it the value {gpu}"
 	case s.containerPicksGPUs():
 		return "gpus gives each container its GPUs: remove the command's own choice, or write {gpu} there"
@@ -151,24 +154,24 @@ func (s *server) setGPUVariable() {
 	s.Env[gpuVariable] = s.gpus
 }
 
-// noteOtherSelections warns about what overrides or ignores gpuVariable.
-func (s *server) noteOtherSelections(given string) {
-	for _, match := range deviceVariable.FindAllStringSubmatch(given, -1) {
+// warnOfOtherSelections warns about what overrides or ignores gpuVariable.
+func (s *server) warnOfOtherSelections(asWritten string) {
+	for _, match := range deviceVariable.FindAllStringSubmatch(asWritten, -1) {
 		name := match[1]
 		value := match[2]
 		if value != "all" {
-			s.notes = append(s.notes, name+" conflicts with gpus, "+
+			s.completionWarnings = append(s.completionWarnings, name+" conflicts with gpus, "+
 				"so a server may get another GPU or not start: remove the variable, or give it the value {gpu}")
 		}
 	}
 
-	mayUseVulkan := !notVulkan.MatchString(given) || strings.Contains(given, "vulkan")
+	mayUseVulkan := !notVulkan.MatchString(asWritten) || strings.Contains(asWritten, "vulkan")
 	if s.kind.Vulkan && mayUseVulkan {
 		advice := `with a Vulkan build, set GGML_VK_VISIBLE_DEVICES: "{gpu}" in env`
 		if s.kind.AddressVariable != "" { // only Ollama has one
 			advice = `set OLLAMA_VULKAN: "0" in env for CUDA or ROCm, and otherwise GGML_VK_VISIBLE_DEVICES: "{gpu}"`
 		}
-		s.notes = append(s.notes, "gpus does not confine a server that uses Vulkan: "+advice)
+		s.completionWarnings = append(s.completionWarnings, "gpus does not confine a server that uses Vulkan: "+advice)
 	}
 }
 
@@ -195,7 +198,8 @@ func (s *server) containerGetsGPUs() bool {
 // lineWithDashes returns the server's line with - in place of _, for the patterns of flags.
 func (s *server) lineWithDashes() string { return strings.ReplaceAll(s.line(), "_", "-") }
 
-// gpuWarnings lists why a server would probably fail to start on its GPUs.
+// gpuWarnings lists why a server would probably fail to start on its GPUs. neighbors are all
+// servers of its host, including itself.
 func (s *server) gpuWarnings(neighbors []*server) (warnings []string) {
 	if s.gpus == "" {
 		return s.firstGPUWarnings(neighbors)
@@ -209,6 +213,7 @@ func (s *server) gpuWarnings(neighbors []*server) (warnings []string) {
 				match[0], needed, count, gpuAdvice))
 		}
 	}
+	// Only vLLM and SGLang have a MemoryFlag, and they use shared memory between GPUs.
 	if s.container != nil && count > 1 && s.kind.MemoryFlag != "" {
 		hasSharedMemory := s.container.Values("--ipc", "--shm-size") != nil || strings.Contains(line, ":/dev/shm")
 		if !hasSharedMemory {
@@ -224,16 +229,16 @@ func (s *server) takesMostMemory() bool {
 	return s.kind.MemoryFlag != "" && !memoryLimit.MatchString(s.lineWithDashes())
 }
 
-// sharedGPUWarnings lists the neighbors that will find no memory on one of the server's GPUs.
-// Spares may share a GPU, because only one of them runs at a time.
+// sharedGPUWarnings warns of each neighbor that shares a GPU with the server, if the server takes
+// most of that GPU's memory. Spares may share a GPU, because only one of them runs at a time.
 func (s *server) sharedGPUWarnings(neighbors []*server) (warnings []string) {
 	if s.isSpare() || !s.takesMostMemory() {
 		return nil
 	}
-	own := strings.Split(s.gpus, ",")
+	gpus := strings.Split(s.gpus, ",")
 	for _, other := range neighbors {
 		for gpu := range strings.SplitSeq(other.gpus, ",") {
-			if other != s && slices.Contains(own, gpu) {
+			if other != s && slices.Contains(gpus, gpu) {
 				warnings = append(warnings, fmt.Sprintf(
 					"it shares GPU %s with model %s, but takes most of a GPU's memory: change gpus, or set %s",
 					gpu, other.Group, s.kind.MemoryFlag))

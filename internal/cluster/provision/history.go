@@ -44,10 +44,12 @@ func (p *Plan) findEarlierSteps() {
 	for _, host := range earlier.Leaving {
 		// A host that is back in the file keeps the nodes that it still needs.
 		host.Nodes = slices.DeleteFunc(slices.Clone(host.Nodes), func(id string) bool { return wantedNodes[id] })
+		// Its address is in use again, so nothing there may be uninstalled.
 		if wantedNodes[host.ID] {
 			host.Replaced = true
 		}
-		// The operator may delete replacedDir when all is done, and the step goes with it.
+		// The operator may delete replacedDir when all is done. Drop the step if its certificates
+		// are gone from there.
 		host.Certificates = p.existingPaths(host.Certificates)
 		if len(host.Certificates) > 0 {
 			p.Earlier.Leaving = append(p.Earlier.Leaving, host)
@@ -86,6 +88,7 @@ func (p *Plan) recordUnconfirmed() {
 		next.Leaving[i].Certificates = names
 	}
 
+	// Keep the order of the last run that changed any host.
 	for _, host := range p.Install {
 		next.Install = append(next.Install, host.ID)
 	}
@@ -156,7 +159,7 @@ func (p *Plan) Revision() (revision.Revision, error) {
 // Knows reports whether r is this directory's revision, or one that it descends from.
 func (p *Plan) Knows(r revision.Revision) bool { return slices.Contains(p.next.History, r.ID()) }
 
-// Supersede makes the directory descend from r.
+// Supersede adds r to the history, so that the directory descends from it.
 func (p *Plan) Supersede(r revision.Revision) {
 	if !p.Knows(r) {
 		p.next.History = append(p.next.History, r.ID())
@@ -192,11 +195,12 @@ func (p *Plan) WriteRevision() error {
 	if err != nil {
 		return err
 	}
-	p.Supersede(current)
+	p.Supersede(current) // this adds it to the history
 
 	for _, host := range p.Hosts {
 		current.Host = host.ID
-		if p.hostRevision(host).Own() == current.Own() {
+		filesUnchanged := p.hostRevision(host).Own() == current.Own()
+		if filesUnchanged {
 			continue
 		}
 		if err := p.write(path.Join(host.ID, revision.File), current.Encode()); err != nil {

@@ -29,7 +29,7 @@ func (h Host) Endpoint() string { return h.endpoint(grpcBasePort) }
 
 func (h Host) endpoint(port int) string { return net.JoinHostPort(h.Address, strconv.Itoa(port)) }
 
-// nodeID returns the ID of a server's own node.
+// nodeID returns the ID of a server's separate node.
 func (h Host) nodeID(serverName string) string { return h.ID + "-" + serverName }
 
 // dnsName matches a host name. Its last label has a letter, unlike a mistyped IP address.

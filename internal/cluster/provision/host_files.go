@@ -39,10 +39,10 @@ func (p *Plan) Nodes(host Host) []string {
 	return ids
 }
 
-// serverDirs returns the sorted names of a host's servers that have their own node and directory.
+// serverDirs returns the sorted names of a host's servers that have a separate node and directory.
 func (p *Plan) serverDirs(host Host) (names []string) {
 	for name, record := range p.next.Hosts[host.ID].Servers {
-		if record.hasOwnNode() {
+		if record.hasSeparateNode() {
 			names = append(names, name)
 		}
 	}
@@ -53,7 +53,7 @@ func (p *Plan) serverDirs(host Host) (names []string) {
 // HostFiles returns what "hanode install" takes from a host's directory, as it is after Write.
 // Before Write, a certificate or a key that is yet to be issued has a placeholder as its content.
 func (p *Plan) HostFiles(host Host) (Files, error) {
-	files := Files{"ca.pem": notIssued}
+	files := Files{"ca.pem": notIssued} // the host's copy replaces this, if it has one yet
 	const hostDir = ""
 	for _, dir := range append(p.serverDirs(host), hostDir) {
 		if err := p.readHostDir(host, dir, files); err != nil {

@@ -30,8 +30,8 @@ const (
 var (
 	// keyFileName matches the name of a key file in the directory, which init fills if it is new.
 	keyFileName = regexp.MustCompile(`^` + ClientKeyFile + `(?:-[\w-]+)?$`)
-	// keyName matches the name of a client.
-	keyName = regexp.MustCompile(`^\w[\w.@+-]{0,127}$`)
+	// oneWordName matches the name of a client, or of a variable.
+	oneWordName = regexp.MustCompile(`^\w[\w.@+-]{0,127}$`)
 	// keyOptions matches what clientEntry.options returns.
 	keyOptions = regexp.MustCompile(`(?: (?:groups|rate|concurrent)=\S+)+$`)
 	// keyText matches a key itself.
@@ -157,7 +157,7 @@ func (p *Plan) gateKeys(l *layout) (string, error) {
 	for _, name := range slices.Sorted(maps.Keys(entries)) {
 		entry := entries[name]
 		at := l.root.key("keys").key(name)
-		if !keyName.MatchString(name) || len(entry.Keys) == 0 {
+		if !oneWordName.MatchString(name) || len(entry.Keys) == 0 {
 			return "", at.errorf("write a one-word name and its keys, such as app: [%s-app] or app: {env: APP_KEY}",
 				ClientKeyFile)
 		}
@@ -187,7 +187,9 @@ func (p *Plan) gateKeys(l *layout) (string, error) {
 	return text, nil
 }
 
-// offerKeyFile makes a file, if there is one, p.KeyFile. It prefers a key that may use all models.
+// offerKeyFile considers the file of one of a client's keys for p.KeyFile. file is "" if the key is
+// not from a file. The first file is kept, unless a later one is for a client that may use all
+// models.
 func (p *Plan) offerKeyFile(file string, entry clientEntry) {
 	if file != "" && (p.KeyFile == "" || len(entry.Models) == 0) {
 		p.KeyFile = userPath(p.dir, file)
@@ -206,7 +208,7 @@ func (p *Plan) warnOfDroppedDefaultKey(clientOfKey map[string]string) {
 }
 
 // readKey returns the key that one of a client's items stands for, and the file that it comes from,
-// if any. inUse has the keys of the last run.
+// or "". inUse has the keys of the last run.
 func (p *Plan) readKey(client string, item secret, inUse clientkeys.Set) (key, file string, err error) {
 	const advice = "write {file: PATH} or {env: NAME}, or {value: KEY} if it is the key itself"
 	switch {
@@ -214,7 +216,8 @@ func (p *Plan) readKey(client string, item secret, inUse clientkeys.Set) (key, f
 		file = item.Value
 		key, err = p.readOrGenerateKey(file)
 	case item.bare && p.looksLikeReference(item.Value):
-		if inUse[clientkeys.Hash(item.Value)] == "" {
+		alreadyInUse := inUse[clientkeys.Hash(item.Value)] != ""
+		if !alreadyInUse {
 			return "", "", errors.New("this looks like a path or a variable: " + advice)
 		}
 		// Release 0.4.0 took the text for a key, and clients may be sending it.
@@ -230,6 +233,7 @@ func (p *Plan) readKey(client string, item secret, inUse clientkeys.Set) (key, f
 		return "", "", err
 	}
 
+	// The key in ClientKeyFile may have any length.
 	tooShort := len(key) < minKeyLength && file != ClientKeyFile
 	if tooShort || !keyText.MatchString(key) {
 		return "", "", fmt.Errorf(
@@ -255,7 +259,7 @@ func (p *Plan) readOrGenerateKey(name string) (string, error) {
 		return "", err
 	case p.before.KeyFiles[name] != "": // the operator has moved the file away
 		p.next.KeyFiles[name] = p.before.KeyFiles[name]
-	case p.next.KeyFiles[name] == "":
+	case p.next.KeyFiles[name] == "": // this run has not generated the key yet
 		p.next.KeyFiles[name] = "ha-" + rand.Text()
 		p.writes[name] = p.next.KeyFiles[name] + "\n"
 	}

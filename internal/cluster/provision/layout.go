@@ -48,8 +48,11 @@ type route struct {
 	Model
 }
 
+// setByFlags is the file name of a layout whose values come from flags, so that errors name those.
+const setByFlags = ""
+
 // newLayout places the hosts and servers of a file, and keeps what earlier runs have decided.
-// fileName is for errors, and is empty if flags have set the values.
+// fileName is for errors, and may be setByFlags.
 func newLayout(fileName string, text []byte, before state) (*layout, error) {
 	file, root, err := parseFile(fileName, text)
 	if err != nil {
@@ -76,7 +79,7 @@ func newLayout(fileName string, text []byte, before state) (*layout, error) {
 // rank orders routes. The first match wins, so exact names come first, then the longest patterns.
 func (r route) rank() int {
 	if strings.HasSuffix(r.Name, "*") {
-		return maxFileBytes - len(r.Name)
+		return maxFileBytes - len(r.Name) // no name is as long as the file, so this is above 0
 	}
 	return 0
 }
@@ -135,9 +138,9 @@ func (l *layout) assignVotes(before state) {
 	}
 	slices.Sort(voters)
 
-	firstRun := before.Hosts == nil
+	firstRun := before.isEmpty()
 	for _, host := range l.hosts {
-		if host.Join == nil {
+		if host.Join == nil { // the host is new
 			host.Join = voters
 		}
 		if host.Voter && firstRun {
@@ -146,8 +149,8 @@ func (l *layout) assignVotes(before state) {
 	}
 }
 
-// voteRank orders the candidates for a vote. Voters keep theirs. A free vote goes to a witness, and
-// then to a new host, which needs no promotion.
+// voteRank orders the candidates for a vote, lowest first. Voters keep theirs. A free vote goes to
+// a witness, and then to a new host, which needs no promotion.
 func (h *placedHost) voteRank() int {
 	isNew := h.Join == nil
 	switch {
@@ -170,7 +173,8 @@ func (l *layout) placeModel(group string) error {
 		return err
 	}
 
-	// Resolve the hosts that the model's keys name.
+	// Find the hosts that hosts, spares and per_host name. The two maps have each host's key as it
+	// is spelled in the file.
 	hosts, err := l.modelHosts(model, at.key("hosts"))
 	if err != nil {
 		return err
@@ -200,6 +204,7 @@ func (l *layout) placeModel(group string) error {
 	}
 	for host, key := range spareKeys {
 		spare := base.withOverrides(overrideKeys[host], at)
+		// There is one spare for each item of its GPUs, whatever the model has elsewhere.
 		spare.GPUs = model.Spares[key]
 		spare.Replicas = 0
 		spare.spareAt = new(at.key("spares").key(key))
@@ -249,8 +254,8 @@ func (l *layout) addRoutes(group string, at position) (served string, err error)
 	return served, nil
 }
 
-// withOverrides returns a copy of a server with the values under one key of PerHost. at is the
-// position of the model.
+// withOverrides returns a copy of a server with the values under one key of PerHost. hostKey is ""
+// for a host without overrides. at is the position of the model.
 func (s *server) withOverrides(hostKey string, at position) server {
 	placement := s.placementOn(hostKey)
 	result := *s
@@ -272,7 +277,8 @@ func (s *server) withOverrides(hostKey string, at position) server {
 	return result
 }
 
-// placeReplicas adds a copy of base for each item of its GPUs, or for each of its replicas.
+// placeReplicas adds a copy of base for each item of its GPUs, or for each of its replicas. With
+// neither, it adds one.
 func (h *placedHost) placeReplicas(base server) {
 	gpuSets := slices.Sorted(slices.Values(base.GPUs))
 	for i := range max(1, base.Replicas, len(gpuSets)) {
@@ -351,9 +357,9 @@ func (h *placedHost) watchRank(remote *server, hostname string) int {
 	return 2*tier + watched
 }
 
-// ownServer returns the server that runs in the host's own node, or nil. As in release 0.3.0, that
-// is the first server of the default group.
-func (h *placedHost) ownServer() *server {
+// serverInHostNode returns the server that runs in the host's own node, or nil. As in release
+// 0.3.0, that is the first server of the default group.
+func (h *placedHost) serverInHostNode() *server {
 	for _, s := range h.servers {
 		if s.Group == hastate.DefaultGroup && !s.Remote && !s.isSpare() {
 			return s

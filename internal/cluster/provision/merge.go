@@ -35,12 +35,15 @@ func merge(name string, before, existing, after []string) merged {
 	edits := diff(before, existing)
 	changes := diff(before, after)
 
-	// The file may already say what it should, because the operator has made the same change.
+	// The file may already have the settings that this run generates. If the run changes nothing,
+	// the file stays. Otherwise the operator has made the same change, and the generated text
+	// replaces the file, unless that would lose an edited comment.
 	if equivalent(name, existing, after) {
 		if len(changes) == 0 {
 			return merged{lines: existing}
 		}
-		if slices.Equal(comments(before), comments(existing)) {
+		commentsUnedited := slices.Equal(comments(before), comments(existing))
+		if commentsUnedited {
 			return merged{lines: after}
 		}
 	}
@@ -53,9 +56,9 @@ func merge(name string, before, existing, after []string) merged {
 	for _, edit := range edits {
 		i := slices.IndexFunc(changes, edit.overlaps)
 		switch {
-		case i < 0:
+		case i < 0: // no change touches the same lines
 			combined = append(combined, edit)
-		case edit.includes(changes[i]):
+		case edit.includes(changes[i]): // the operator has already made that change
 			combined[i] = edit
 		default:
 			return merged{editedLine: edit.lineNumber, conflict: true}
@@ -63,7 +66,8 @@ func merge(name string, before, existing, after []string) merged {
 	}
 	lines := applyHunks(before, combined)
 
-	// An edit and a change in different places may both have added the same key.
+	// An edit and a change in different places may both have added the same key, which makes the
+	// result invalid. Without a change, an invalid file is not a conflict.
 	_, valid := meaning(name, lines)
 	return merged{lines: lines, editedLine: edits[0].lineNumber, conflict: !valid && len(changes) > 0}
 }

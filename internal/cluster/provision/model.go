@@ -79,6 +79,7 @@ func (m *Model) normalize(group string, at position) error {
 		return err
 	}
 
+	// Normalize the values for all hosts, and then each override.
 	shared := m.placementOn("")
 	if err := shared.normalize(at); err != nil {
 		return err
@@ -140,7 +141,8 @@ func (m *Model) checkCombinations(at position) error {
 	return nil
 }
 
-// placementOn returns the model's placement, with the overrides under one key of PerHost.
+// placementOn returns the model's placement, with the overrides under one key of PerHost. With ""
+// as the key, it has no overrides.
 func (m Model) placementOn(hostKey string) Placement {
 	override := m.PerHost[hostKey]
 	placement := Placement{

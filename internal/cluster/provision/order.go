@@ -41,8 +41,9 @@ func sortByRank(hosts []Host, ranks map[string]installRank) {
 	slices.SortStableFunc(hosts, func(a, b Host) int { return int(ranks[a.ID] - ranks[b.ID]) })
 }
 
-// orderInstalls sorts p.Install. When one model replaces another, the last host that has the old
-// one waits until the gates of the unchanged hosts no longer route to it.
+// orderInstalls sorts p.Install by rank. If several hosts replace one model with another, the last
+// of them ranks as losing servers. It then keeps the old model until the gates of the other hosts
+// no longer route to it.
 func (p *Plan) orderInstalls(ranks map[string]installRank) {
 	if exchanging := exchangingHosts(p.Install, ranks); len(exchanging) > 1 {
 		last := exchanging[len(exchanging)-1]
@@ -61,8 +62,9 @@ func Order(hosts []Host, differences map[string]Difference, installed map[string
 		ranks[host.ID] = rankOf(isNew || len(difference.Gained) > 0, len(difference.Lost) > 0)
 	}
 
-	// As in orderInstalls, the last host that exchanges servers waits if another host has the new
-	// ones before it. An interrupted run may already have installed that other host.
+	// As in orderInstalls, the last host that exchanges servers ranks as losing them, if another
+	// host gets the new servers first. An interrupted run may already have installed that other
+	// host.
 	if exchanging := exchangingHosts(hosts, ranks); len(exchanging) > 0 {
 		last := exchanging[len(exchanging)-1]
 		if len(exchanging) > 1 || anyInstalled(differences[last].Gained, installed) {

@@ -31,7 +31,8 @@ type Change struct {
 // LeavingHost is a host that is no longer in the file.
 type LeavingHost struct {
 	Host `yaml:",inline"`
-	// Replaced is set if the host is known to be off.
+	// Replaced is set if the host must not be uninstalled, because --replace names it or its
+	// address is in use again. Its nodes are only removed from the cluster.
 	Replaced bool
 	// Nodes are the IDs of its nodes, with the host's own last.
 	Nodes []string
@@ -72,8 +73,8 @@ func (p *Plan) retire(name, why string) string {
 	return p.Path(free)
 }
 
-// retiredNames returns the last numbered name that a file has got in replacedDir, or "", and the
-// next free one.
+// retiredNames returns two of a file's numbered names in replacedDir: the last one that exists, or
+// "", and the next free one.
 func (p *Plan) retiredNames(name string) (last, free string) {
 	flattened := strings.ReplaceAll(name, "/", "-")
 	for number := 1; ; number++ {

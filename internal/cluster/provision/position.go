@@ -66,7 +66,7 @@ func (p position) errorf(format string, args ...any) error {
 		return fmt.Errorf("%s: line %d: %s: %w", p.file, p.line, p.path, err)
 	}
 
-	// A flag is named like its key, except that the command follows the flags.
+	// Without a file, name the flag. It is spelled like its key. The command has no flag.
 	lastKey := p.path[strings.LastIndex(p.path, ".")+1:]
 	flag := "--" + strings.ReplaceAll(lastKey, "_", "-")
 	flag = strings.Replace(flag, "--command", "the server's command", 1)

@@ -74,7 +74,7 @@ type Plan struct {
 	before state
 	// next is the state that this run will leave.
 	next state
-	// replaced is the ID of the host in Request.Replace.
+	// replaced is the ID of the host in Request.Replace, or "".
 	replaced string
 	// credentials is the content of credentialsFile, or nil if the hosts need none.
 	credentials []byte
@@ -137,7 +137,7 @@ func NewPlan(request Request) (*Plan, error) {
 }
 
 // readLayout returns the layout of FleetFile, as the flags write or change it. adopted stands in
-// for that file in a directory of release 0.3.0.
+// for that file in a directory of release 0.3.0, and is otherwise nil.
 func (p *Plan) readLayout(request Request, adopted []byte) (*layout, error) {
 	text, err := os.ReadFile(p.Path(FleetFile))
 	missing := errors.Is(err, fs.ErrNotExist)
@@ -167,13 +167,13 @@ func (p *Plan) readLayout(request Request, adopted []byte) (*layout, error) {
 	p.writes[FleetFile] = string(edited)
 	remaining := state{Hosts: maps.Clone(p.before.Hosts)}
 	delete(remaining.Hosts, p.replaced)
-	return newLayout("", edited, remaining)
+	return newLayout(setByFlags, edited, remaining)
 }
 
 // layoutFromFlags plans the first FleetFile of a directory, and returns its layout.
 func (p *Plan) layoutFromFlags(request Request) (*layout, error) {
 	switch {
-	case p.before.Hosts != nil:
+	case !p.before.isEmpty():
 		return nil, fmt.Errorf("%s is missing: put it back", p.Path(FleetFile))
 	case len(request.Hosts) == 0:
 		return nil, fmt.Errorf("--hosts is required, unless %s describes the deployment", p.Path(FleetFile))
@@ -182,7 +182,7 @@ func (p *Plan) layoutFromFlags(request Request) (*layout, error) {
 	}
 	text := request.file().text()
 	p.writes[FleetFile] = string(text)
-	return newLayout("", text, p.before)
+	return newLayout(setByFlags, text, p.before)
 }
 
 // Path returns the path of a file in the directory.

@@ -17,7 +17,7 @@ func describeChange(name string, from, to []string) (description []string) {
 	show := func(sign string, lines []string) {
 		for _, line := range lines {
 			text, showable := redactLine(name, line)
-			// One placeholder for each sign stands for all lines that cannot be shown.
+			// Of the lines that cannot be shown, keep only one placeholder for each sign.
 			if showable || !slices.Contains(description, sign+hidden) {
 				description = append(description, sign+text)
 			}
@@ -39,12 +39,12 @@ func redactLine(name, line string) (text string, showable bool) {
 	switch path.Base(name) {
 	case gateKeysFile:
 		client, rest, found := strings.Cut(line, ":")
-		if found && keyName.MatchString(client) {
+		if found && oneWordName.MatchString(client) {
 			return client + ":" + hidden + keyOptions.FindString(strings.TrimSpace(rest)), true
 		}
 	case envFile:
 		variable, _, found := strings.Cut(line, "=")
-		if found && keyName.MatchString(variable) {
+		if found && oneWordName.MatchString(variable) {
 			return variable + "=" + hidden, true
 		}
 	}

@@ -80,7 +80,7 @@ func (p *Plan) render(l *layout, keepalivedTemplate string) (err error) {
 	}
 
 	p.next.Version = stateVersion
-	p.next.Revision = stateRevision
+	p.next.GeneratorVersion = generatorVersion
 	p.next.Hosts = map[string]hostRecord{}
 	for _, host := range l.hosts {
 		host.Files, err = r.renderHost(host)
@@ -95,7 +95,7 @@ func (p *Plan) render(l *layout, keepalivedTemplate string) (err error) {
 // renderHost returns a host's files. host.Files must still be those of the last run.
 func (r renderer) renderHost(host *placedHost) (files Files, err error) {
 	files = Files{gateKeysFile: r.gateKeys}
-	files[ConfigFile], err = r.execute(ConfigFile+".tmpl", host, host.ownServer())
+	files[ConfigFile], err = r.execute(ConfigFile+".tmpl", host, host.serverInHostNode())
 	if err != nil {
 		return nil, err
 	}
@@ -109,7 +109,8 @@ func (r renderer) renderHost(host *placedHost) (files Files, err error) {
 		files[credentialsFile] = string(r.credentials)
 	}
 
-	// A file that is no longer needed stays, empty, so that it replaces the installed one.
+	// A file that is no longer needed stays, empty, so that it replaces the installed one. Those
+	// that are still needed get their content below.
 	for _, name := range []string{envFile, gateCertFile, gateKeyFile} {
 		if _, had := host.Files[name]; had {
 			files[name] = ""
@@ -122,10 +123,11 @@ func (r renderer) renderHost(host *placedHost) (files Files, err error) {
 		if err := r.renderServer(host, s, files); err != nil {
 			return nil, err
 		}
-		if s.hasOwnNode() {
+		if s.hasSeparateNode() {
 			list.Servers = append(list.Servers, s.Name)
 		}
 	}
+	// A host that has lost its last separate node keeps an empty list.
 	if _, had := host.Files[ServersFile]; had || len(list.Servers) > 0 {
 		text, err := yaml.Marshal(list)
 		if err != nil {
@@ -137,17 +139,17 @@ func (r renderer) renderHost(host *placedHost) (files Files, err error) {
 }
 
 // renderServer adds a server's files to those of its host. They are in a subdirectory if the server
-// has its own node.
+// has a separate node.
 func (r renderer) renderServer(host *placedHost, s *server, files Files) (err error) {
 	dir := ""
-	if s.hasOwnNode() {
+	if s.hasSeparateNode() {
 		dir = s.Name
 		files[path.Join(dir, ConfigFile)], err = r.execute(ConfigFile+".tmpl", host, s)
 		if err != nil {
 			return err
 		}
 	}
-	if s.hasOwnNode() || len(s.Env) > 0 {
+	if s.hasSeparateNode() || len(s.Env) > 0 {
 		env, err := r.readVariables(host, s)
 		if err != nil {
 			return err
@@ -172,7 +174,8 @@ func (r renderer) renderServer(host *placedHost, s *server, files Files) (err er
 	return nil
 }
 
-// execute runs a template for the node of a server, or with nil for the host's own node.
+// execute runs a template for the node that runs the server s. If s is nil, that is the host's own
+// node, without a server.
 func (r renderer) execute(templateName string, host *placedHost, s *server) (string, error) {
 	var text strings.Builder
 	err := r.templates.ExecuteTemplate(&text, templateName, r.templateData(host, s))

@@ -13,20 +13,20 @@ import (
 // Release 0.4.0 added a flag to some commands that is now retired, because older servers do not
 // take it. This file keeps that change from restarting servers or conflicting with edits.
 
-// noteReleasedCommands sets each server's Released, if the state is from release 0.4.0.
-func (s *state) noteReleasedCommands() {
-	if s.Revision > 0 {
+// readCommands040 sets each server's Command040, if the state is from release 0.4.0.
+func (s *state) readCommands040() {
+	if s.GeneratorVersion > 0 {
 		return
 	}
 	for _, host := range s.Hosts {
 		for name, record := range host.Servers {
 			file := ConfigFile
-			if record.hasOwnNode() {
+			if record.hasSeparateNode() {
 				file = path.Join(name, ConfigFile)
 			}
 			var config oldConfig
 			_ = yaml.Unmarshal([]byte(host.Files[file]), &config) // without a command, no flag is kept
-			record.Released = config.Child.Command
+			record.Command040 = config.Child.Command
 			host.Servers[name] = record
 		}
 	}
@@ -38,22 +38,22 @@ func (s *server) keepRetiredFlag() {
 	flag := s.kind.RetiredFlag
 	harmless := len(flag) > 0 && !s.kind.RetiredFlagHarms
 	canAdd := harmless && s.takesFlags() && !s.hasAnyFlag(flag[0])
-	if canAdd && slices.Equal(s.Released, slices.Concat(s.Command, flag)) {
+	if canAdd && slices.Equal(s.Command040, slices.Concat(s.Command, flag)) {
 		s.addFlags(flag...)
 		return
 	}
-	s.Released = nil
+	s.Command040 = nil // from now on, the server does without the flag
 }
 
-// withCommandOf returns the lines of a ConfigFile with the server's command of another, if both
-// have one.
+// withCommandOf returns a copy of a ConfigFile's lines, with its command line replaced by that of
+// other. If either has no command, the copy is unchanged.
 func withCommandOf(config, other []string) []string {
 	isCommand := func(line string) bool { return strings.HasPrefix(line, "  command: ") }
 	config = slices.Clone(config)
-	own := slices.IndexFunc(config, isCommand)
-	others := slices.IndexFunc(other, isCommand)
-	if own >= 0 && others >= 0 {
-		config[own] = other[others]
+	inConfig := slices.IndexFunc(config, isCommand)
+	inOther := slices.IndexFunc(other, isCommand)
+	if inConfig >= 0 && inOther >= 0 {
+		config[inConfig] = other[inOther]
 	}
 	return config
 }

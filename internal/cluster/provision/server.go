@@ -19,7 +19,7 @@ type server struct {
 	// Model has the values for this server's host. complete adds to its Command, Env and Target.
 	Model
 	serverRecord
-	// Name is unique on the host. If the server has its own node, it also names that node's unit
+	// Name is unique on the host. If the server has a separate node, it also names that node's unit
 	// and directory.
 	Name string
 	// Remote is set if the server is one of the model's URLs, which hanode does not start.
@@ -46,8 +46,8 @@ type server struct {
 	port int
 	// addedFlags are the words that were appended to the command.
 	addedFlags []string
-	// notes are warnings about the command.
-	notes []string
+	// completionWarnings are the warnings about the command that complete has found.
+	completionWarnings []string
 }
 
 func (s *server) isSpare() bool { return s.spareAt != nil }
@@ -107,7 +107,8 @@ func (s *server) runsOfficialImage() bool {
 	return strings.Contains(s.container.Image, s.kind.Image) && s.container.Values("--entrypoint") == nil
 }
 
-// takesFlags reports whether init may append flags. They would override those in a --config file.
+// takesFlags reports whether init may append flags to the command. It may not with --config,
+// because they would override the flags in that file.
 func (s *server) takesFlags() bool {
 	return s.isDirect() && !s.Verbatim && !s.hasAnyFlag("--config")
 }
@@ -137,6 +138,7 @@ func (s *server) derivesPorts() bool {
 
 // needsName reports whether the server may not know its model by the name that requests will have.
 func (s *server) needsName() bool {
+	// With the key model, the operator has said which name the server has.
 	if s.served == "" || s.served == s.Model.Model {
 		return false
 	}

@@ -20,7 +20,7 @@ func (p *Plan) checkSize() error {
 	for _, host := range p.layout.hosts {
 		for _, s := range host.servers {
 			servers++
-			if s.hasOwnNode() {
+			if s.hasSeparateNode() {
 				nodes++
 			}
 		}

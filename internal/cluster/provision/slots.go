@@ -57,8 +57,8 @@ func (h *placedHost) needsNewPort() bool {
 	})
 }
 
-// skipLoopbackSlots makes a host's next slot follow those of all hosts on loopback. They are one
-// machine, so their servers share its ports.
+// skipLoopbackSlots moves a host's LastSlot past the slots of all hosts on loopback. Those hosts
+// are one machine, so their servers share its ports.
 func (l *layout) skipLoopbackSlots(host *placedHost) {
 	for _, other := range l.hosts {
 		if input.Loopback(other.Address) {
@@ -76,12 +76,12 @@ func (h *placedHost) assignSlots(nodeIDs map[string]bool) error {
 	}
 
 	for _, s := range h.servers {
-		if s == h.ownServer() {
+		if s == h.serverInHostNode() {
 			s.Slot = 0
 			continue
 		}
 		s.Slot = h.Servers[s.Name].Slot
-		if s.Slot == 0 {
+		if s.Slot == 0 { // the server is new, or has left the host's own node
 			slot, ok := h.nextFreeSlot(taken)
 			if !ok {
 				return s.commandAt.errorf("host %s would have more than %d servers", h.Address, maxSlot)
@@ -105,7 +105,7 @@ func (h *placedHost) assignSlots(nodeIDs map[string]bool) error {
 // so that a new server never gets the ports of a member that is still being removed.
 func (h *placedHost) nextFreeSlot(taken map[int]bool) (slot int, ok bool) {
 	for range maxSlot {
-		h.LastSlot = h.LastSlot%maxSlot + 1
+		h.LastSlot = h.LastSlot%maxSlot + 1 // 1 follows maxSlot
 		if !taken[h.LastSlot] {
 			return h.LastSlot, true
 		}
@@ -122,8 +122,9 @@ func (h *placedHost) completeCommands() error {
 	containerNames := map[string]bool{}
 
 	for _, s := range h.servers {
-		s.Released = before[s.Name].Released
-		adopted := !s.hasOwnNode() && s.served == "" && slices.Equal(s.Command, h.Verbatim)
+		s.Command040 = before[s.Name].Command040
+		// Release 0.3.0 had one server, in the host's own node, which got the client's model name.
+		adopted := s.runsInHostNode() && s.served == "" && slices.Equal(s.Command, h.Command030)
 		if err := s.complete(adopted); err != nil {
 			return err
 		}

@@ -52,7 +52,8 @@ func (h *placedHost) checkSpares() error {
 	return nil
 }
 
-// checkSpareAgainst compares a spare's GPUs with those of one server, which may be that spare.
+// checkSpareAgainst refuses a spare if another server uses one of its GPUs, or if the two mix GPU
+// numbers and UUIDs. other may be the spare itself, whose GPUs must not mix them either.
 func (h *placedHost) checkSpareAgainst(spare, other *server) error {
 	if other.gpus == "" {
 		return nil
@@ -99,7 +100,8 @@ func (s *server) SpareGPUs() []string {
 	return strings.Split(s.gpus, ",")
 }
 
-// Standby returns the sleep mode for a spare whose command and variables allow it, or "".
+// Standby returns the sleep mode if the server is a spare, and has all flags and variables that its
+// preset needs for sleeping. Otherwise it returns "".
 func (s *server) Standby() instance.Standby {
 	if !s.isSpare() || len(s.kind.SleepNeeds) == 0 {
 		return ""

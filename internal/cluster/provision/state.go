@@ -17,16 +17,17 @@ const (
 	// stateVersion is the format of stateFile. In release 0.3.0 that file had no version, and held
 	// Settings.
 	stateVersion = 2
-	// stateRevision counts the releases that changed what the same FleetFile generates.
-	stateRevision = 1
+	// generatorVersion counts the releases that changed what the same FleetFile generates.
+	generatorVersion = 1
 )
 
 // state is the content of stateFile. It has the decisions that later runs must keep, so that a
 // change in FleetFile moves nothing else.
 type state struct {
 	Version int `yaml:"version"`
-	// Revision is stateRevision. It is 0 in the state of release 0.4.0, which ignores this field.
-	Revision int `yaml:"revision,omitempty"`
+	// GeneratorVersion is generatorVersion. It is 0 in the state of release 0.4.0, which ignores
+	// this field.
+	GeneratorVersion int `yaml:"revision,omitempty"`
 	// Recipient is the public key of the backup identity.
 	Recipient string `yaml:"backup_recipient,omitempty"`
 	// KeyFiles are the contents of the clients' key files, which the operator may move away.
@@ -40,16 +41,24 @@ type state struct {
 	Formed bool `yaml:"formed,omitempty"`
 }
 
+// isEmpty reports whether no run has left a state, as before the first one.
+func (s *state) isEmpty() bool { return s.Hosts == nil }
+
+// predatesGeneratorVersion reports whether the state is from release 0.4.0, or is empty.
+func (s *state) predatesGeneratorVersion() bool { return s.GeneratorVersion == 0 }
+
 // hostRecord is the state of one host.
 type hostRecord struct {
 	Host  `yaml:",inline"`
 	Voter bool `yaml:"voter"`
-	// Join has the endpoints of the voters at the time when the host was added.
+	// Join has the endpoints of the voters at the time when the host was added. It is nil for a new
+	// host, until assignVotes sets it.
 	Join []string `yaml:"join,flow"`
 	// BootstrapExpect is the number of the first run's voters if the host is one of them, or 0.
 	BootstrapExpect int `yaml:"bootstrap_expect,omitempty"`
-	// Verbatim is a command of release 0.3.0, which gets no further flags until it changes.
-	Verbatim []string `yaml:"verbatim,flow,omitempty"`
+	// Command030 is the server's command in release 0.3.0. It gets no further flags until it
+	// changes.
+	Command030 []string `yaml:"verbatim,flow,omitempty"`
 	// LastSlot is the slot that was given out last.
 	LastSlot int `yaml:"last_slot,omitempty"`
 	// Servers is by server name.
@@ -58,21 +67,27 @@ type hostRecord struct {
 	Files map[string]string `yaml:"files"`
 }
 
+// isEmpty reports whether no run has generated the host's files, as in the record of a new host.
+func (r hostRecord) isEmpty() bool { return r.Files == nil }
+
 // serverRecord is the state of one model server.
 type serverRecord struct {
 	Group string `yaml:"group"`
 	// Slot is the number of the server's node on its host. It is 0 for the host's own node.
 	Slot int `yaml:"slot"`
-	// Released is a command of release 0.4.0, which keeps its retired flag until it changes.
-	Released []string `yaml:"released,flow,omitempty"`
+	// Command040 is the server's command in release 0.4.0. It keeps its retired flag until it
+	// changes.
+	Command040 []string `yaml:"released,flow,omitempty"`
 }
 
-// hasOwnNode reports whether the server has a node, a unit and a subdirectory to itself. Otherwise
-// it runs in the host's own node.
-func (s serverRecord) hasOwnNode() bool { return s.Slot > 0 }
+// hasSeparateNode reports whether the server has a node, a unit and a subdirectory to itself.
+func (s serverRecord) hasSeparateNode() bool { return s.Slot > 0 }
 
-// readState sets p.before. For a directory of release 0.3.0, it also returns a FleetFile that
-// describes that directory.
+// runsInHostNode reports whether the server runs in the host's own node.
+func (s serverRecord) runsInHostNode() bool { return !s.hasSeparateNode() }
+
+// readState sets p.before, which stays empty if there is no stateFile. adopted is nil, except for a
+// directory of release 0.3.0, where it is the text of a FleetFile that describes that directory.
 func (p *Plan) readState() (adopted []byte, err error) {
 	path := p.Path(stateFile)
 	data, err := os.ReadFile(path)
@@ -87,7 +102,7 @@ func (p *Plan) readState() (adopted []byte, err error) {
 	if err := yaml.Unmarshal(input.Text(data), &format); err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
-	if format.Version == 0 {
+	if format.Version == 0 { // release 0.3.0 wrote no version
 		return p.adopt(data)
 	}
 	if format.Version != stateVersion {
@@ -98,7 +113,7 @@ func (p *Plan) readState() (adopted []byte, err error) {
 	if err := yaml.Unmarshal(input.Text(data), &p.before); err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
-	p.before.noteReleasedCommands()
+	p.before.readCommands040()
 	return nil, nil
 }
 

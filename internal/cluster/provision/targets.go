@@ -17,7 +17,7 @@ func (l *layout) metricsTargets() string {
 	for _, host := range l.hosts {
 		fmt.Fprintf(&text, "    - %q\n", host.endpoint(httpBasePort))
 		for _, s := range host.servers {
-			if s.hasOwnNode() {
+			if s.hasSeparateNode() {
 				fmt.Fprintf(&text, "    - %q # %s\n", host.endpoint(httpBasePort+s.Slot), s.Name)
 			}
 		}

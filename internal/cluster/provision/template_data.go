@@ -20,10 +20,10 @@ type templateData struct {
 	Host *placedHost
 	// Server is nil if the node has no model server.
 	Server *server
-	// Own is set for the host's own node.
-	Own     bool
-	ID      string
-	DataDir string
+	// IsHostNode is set for the host's own node.
+	IsHostNode bool
+	ID         string
+	DataDir    string
 	// Up is the relative path from the node's directory to that of its host.
 	Up string
 
@@ -43,8 +43,8 @@ type templateData struct {
 	// Health is where keepalived checks the node.
 	Health string
 
-	// Only is set if the file has just the default group, without names. The gate then needs no
-	// routes.
+	// Only is the file's only model, if that is the default group and has no names. The gate then
+	// needs no routes. Otherwise it is nil.
 	Only   *Model
 	Routes []route
 	// Group gets the requests that name no model. It is set together with Routes.
@@ -59,13 +59,14 @@ type templateData struct {
 	BlindCanary bool
 }
 
-// templateData describes the node of a server, or with nil the host's own node.
+// templateData describes the node that runs the server s. If s is nil, that is the host's own node,
+// without a server.
 func (r renderer) templateData(host *placedHost, s *server) templateData {
 	data := templateData{
 		File:        r.File,
 		Host:        host,
 		Server:      s,
-		Own:         true,
+		IsHostNode:  true,
 		ID:          host.ID,
 		DataDir:     dataDir,
 		AllowPaths:  r.allowedPaths(),
@@ -74,9 +75,9 @@ func (r renderer) templateData(host *placedHost, s *server) templateData {
 		BlindCanary: s != nil && s.kind.BlindCanary,
 	}
 	slot := 0
-	if s != nil && s.hasOwnNode() {
+	if s != nil && s.hasSeparateNode() {
 		slot = s.Slot
-		data.Own = false
+		data.IsHostNode = false
 		data.ID = host.nodeID(s.Name)
 		data.DataDir = path.Join(ServerDataDir, s.Name)
 		data.Up = "../"
@@ -103,7 +104,7 @@ func (d *templateData) setAddresses(slot int) {
 	d.HTTP = address(bind, httpBasePort)
 	d.Gate = address(bind, gateBasePort)
 
-	if d.File.VIP != "" && d.Own {
+	if d.File.VIP != "" && d.IsHostNode {
 		d.VIP = d.File.vip()
 		d.Gate = address(allInterfaces, gateBasePort) // the virtual address comes and goes
 		d.Health = address(cmp.Or(bind, "127.0.0.1"), httpBasePort)

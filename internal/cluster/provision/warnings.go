@@ -28,17 +28,17 @@ var (
 		`(?:uv )?pip3? install|\w+ pull|(?:hf|huggingface-cli) download) `)
 )
 
-// warnings returns those about all servers, each only once, and then those about redundancy.
+// warnings returns the warnings about all servers, each only once, and then those about redundancy.
 func (l *layout) warnings() (warnings []string) {
 	for _, host := range l.hosts {
 		for _, s := range host.servers {
-			own := slices.Concat(
+			ofServer := slices.Concat(
 				s.warnings(),
 				s.gpuWarnings(host.servers),
 				s.spareWarnings(host.servers),
 				s.portWarnings(host.servers),
 			)
-			for _, warning := range own {
+			for _, warning := range ofServer {
 				if len(l.groups) > 1 {
 					warning = "model " + s.Group + ": " + warning
 				}
@@ -90,7 +90,7 @@ func (s *server) warnings() (warnings []string) {
 	}
 	switch {
 	case len(s.Command) > 0:
-		return slices.Concat(warnings, s.notes, s.pasteWarnings(), s.commandWarnings())
+		return slices.Concat(warnings, s.completionWarnings, s.pasteWarnings(), s.commandWarnings())
 	case s.Remote:
 		return append(warnings,
 			"hanode cannot restart the servers in urls, and only a firewall keeps clients from bypassing the gate")
@@ -99,12 +99,12 @@ func (s *server) warnings() (warnings []string) {
 		"no server command was given: run the model server yourself on each of its hosts, at "+s.Target)
 }
 
-// commandWarnings returns those about the completed command.
+// commandWarnings returns the warnings about the completed command.
 func (s *server) commandWarnings() (warnings []string) {
 	warnf := func(format string, args ...any) { warnings = append(warnings, fmt.Sprintf(format, args...)) }
 
-	// For a server with its own node, the list of changes shows the added flags.
-	if len(s.addedFlags) > 0 && !s.hasOwnNode() {
+	// The list of changes shows the added flags only for a server with a separate node.
+	if len(s.addedFlags) > 0 && s.runsInHostNode() {
 		warnf("the server's command in each %s also has %s: to keep it as written, set verbatim: true in %s",
 			ConfigFile, strings.Join(s.addedFlags, " "), FleetFile)
 	}
@@ -122,7 +122,7 @@ func (s *server) commandWarnings() (warnings []string) {
 	if warning := s.containerWarning(); warning != "" {
 		warnings = append(warnings, warning)
 	}
-	if warning := s.exposure(); warning != "" && !s.AllowExposed {
+	if warning := s.exposureWarning(); warning != "" && !s.AllowExposed {
 		warnings = append(warnings, warning)
 	}
 	if strings.Contains(s.line(), "--api-key") && s.APIKeyFile == "" {
@@ -132,8 +132,8 @@ func (s *server) commandWarnings() (warnings []string) {
 	return warnings
 }
 
-// containerWarning is empty unless the server's container loses its cache at each start, or is
-// started through a wrapper.
+// containerWarning returns a warning if the server's container loses its cache at each start, or is
+// started through a wrapper. Otherwise it returns "".
 func (s *server) containerWarning() string {
 	if s.container != nil {
 		return s.container.CacheWarning(s.kind.CacheDir, s.kind.CacheVariable, s.Env[s.kind.CacheVariable])
@@ -144,7 +144,8 @@ func (s *server) containerWarning() string {
 	return ""
 }
 
-// metricsWarning is empty unless the server may lack the flag that enables its counters.
+// metricsWarning returns a warning if the server may lack the flag that enables its counters, or
+// "".
 func (s *server) metricsWarning() string {
 	flag := s.kind.MetricsFlag
 	if flag == "" || s.hasAnyFlag(flag) || metricsVariable.MatchString(s.line()) {
@@ -190,8 +191,8 @@ func (s *server) pasteWarnings() (warnings []string) {
 	return warnings
 }
 
-// portWarnings lists the ports besides its own on which a server would collide with a neighbor that
-// has the same preset.
+// portWarnings warns of the further ports, such as for gRPC, on which a server would collide with a
+// neighbor that has the same preset.
 func (s *server) portWarnings(neighbors []*server) (warnings []string) {
 	hasRival := slices.ContainsFunc(neighbors, func(other *server) bool {
 		return other != s && other.Preset == s.Preset && other.usesHostPorts()
@@ -200,7 +201,7 @@ func (s *server) portWarnings(neighbors []*server) (warnings []string) {
 		return nil
 	}
 
-	if s.derivesPorts() && s.hasOwnNode() {
+	if s.derivesPorts() && s.hasSeparateNode() {
 		warnings = append(warnings, fmt.Sprintf("with DP attention, servers on one host collide on their other ports: "+
 			"give each its own %s, at least 32 ports apart", s.kind.RendezvousFlag))
 	}

@@ -16,7 +16,7 @@ import (
 // Write carries the plan out. It writes the state last, so an interrupted run can be repeated.
 func (p *Plan) Write() error {
 	// Only the first run creates the CA, so the operator may move its key away.
-	if p.before.Hosts == nil {
+	if p.before.isEmpty() {
 		if err := p.createCA(); err != nil {
 			return err
 		}
