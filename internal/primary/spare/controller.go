@@ -20,8 +20,9 @@ const tick = 250 * time.Millisecond
 type Process interface {
 	// GPUs returns the names of the server's GPUs, and the identifiers of their locks.
 	GPUs() (names string, locks []string)
-	// Occupancy reports whether the server holds its GPUs, and whether it runs, awake or asleep.
-	Occupancy() (holds, runs bool)
+	// Occupancy reports whether the server holds its GPUs, and whether its process runs, awake or
+	// asleep.
+	Occupancy() (holdsGPUs, processRuns bool)
 	// Acquire waits until the server holds its GPUs. Only then may it be loaded.
 	Acquire(ctx context.Context) error
 	// Vacate stops the server or puts it to sleep, and then gives up its GPUs. ready says whether
@@ -61,8 +62,8 @@ const (
 	vacating
 )
 
-// Controller carries out a spare's decisions. As an Instance it shows the server only while that
-// serves.
+// Controller carries out a spare's decisions. As an Instance, it reports the server's real status
+// only while the server takes requests.
 type Controller struct {
 	instance.Instance
 	cfg Config
@@ -129,8 +130,8 @@ func (c *Controller) Try() {
 	c.publish()
 }
 
-// Run starts and stops the server until ctx ends, and then leaves it as it is. lastStart is how
-// long the start of a server that is already running took.
+// Run starts and stops the server until ctx ends, and then leaves it as it is. If the server is
+// already running, lastStart is how long its start took.
 func (c *Controller) Run(ctx context.Context, lastStart time.Duration) {
 	jobs := &jobRunner{controller: c, cancel: func() {}}
 	defer jobs.stop()
@@ -153,17 +154,18 @@ func (c *Controller) Run(ctx context.Context, lastStart time.Duration) {
 	}
 }
 
-// adopt takes over the server as the node's previous process has left it. It needs mu.
+// adopt takes over the server in the state in which the node's previous process left it, as after a
+// reload. It needs mu.
 func (c *Controller) adopt(ctx context.Context, jobs *jobRunner, lastStart time.Duration) {
 	c.digest = c.cfg.View().Model.GetDigest()
 	c.coldStart = lastStart
 
-	holds, runs := c.cfg.Process.Occupancy()
+	holdsGPUs, processRuns := c.cfg.Process.Occupancy()
 	switch {
-	case holds && runs:
+	case holdsGPUs && processRuns: // it is awake, and stays so
 		c.policy.Resume(time.Now())
 		jobs.begin(ctx, starting, c.start)
-	case holds:
+	case holdsGPUs: // its process is gone, so free the GPUs
 		c.phase = vacating
 	}
 }
@@ -172,6 +174,7 @@ func (c *Controller) adopt(ctx context.Context, jobs *jobRunner, lastStart time.
 // them again. It needs mu.
 func (c *Controller) forgetStaleTimes(view View) {
 	digest := view.Model.GetDigest()
+	// A new model counts only once its rollout is over.
 	hasNewModel := digest != c.digest && view.Current && !view.Rollout
 	if hasNewModel && c.phase == idle {
 		c.digest = digest
@@ -181,8 +184,9 @@ func (c *Controller) forgetStaleTimes(view View) {
 		c.retryAt = time.Time{}
 	}
 
-	// A sleeping spare has lost its process. It sleeps again after a start.
-	if _, runs := c.cfg.Process.Occupancy(); !runs && c.wakeUp > 0 {
+	// If a sleeping spare has lost its process, its next start is a cold one. The trial starts a
+	// new process, which can sleep again.
+	if _, processRuns := c.cfg.Process.Occupancy(); !processRuns && c.wakeUp > 0 {
 		c.wakeUp = 0
 		c.trialDue = true
 	}
@@ -194,22 +198,24 @@ func (c *Controller) backoffEnded() bool { return !time.Now().Before(c.retryAt) 
 // advance takes the next step toward the current decision, if there is one. It needs mu.
 func (c *Controller) advance(ctx context.Context, jobs *jobRunner) {
 	need := c.decision.Need
-	_, runs := c.cfg.Process.Occupancy()
-	shouldServe := need > trial
+	_, processRuns := c.cfg.Process.Occupancy()
+	shouldServe := callsForService(need)
 
 	// A job runs to its end, unless the decision has reversed.
 	if jobs.running {
 		startIsUnneeded := c.phase == starting && need == noNeed
-		drainIsUnneeded := c.phase == draining && shouldServe && runs
+		drainIsUnneeded := c.phase == draining && shouldServe && processRuns
 		if startIsUnneeded || drainIsUnneeded {
 			jobs.cancel()
 		}
 		return
 	}
 
+	// No job is running, so begin the one that the phase and the need call for.
 	switch c.phase {
 	case idle:
-		if need != noNeed && !c.decision.Rival.GetHolds() {
+		rivalHoldsGPUs := c.decision.Rival.GetHolds()
+		if need != noNeed && !rivalHoldsGPUs {
 			jobs.begin(ctx, starting, c.start)
 		}
 	case starting: // the start has succeeded
@@ -220,11 +226,11 @@ func (c *Controller) advance(ctx context.Context, jobs *jobRunner) {
 			jobs.begin(ctx, vacating, c.vacate)
 		}
 	case serving:
-		if !shouldServe || !runs {
+		if !shouldServe || !processRuns {
 			jobs.begin(ctx, draining, c.drain)
 		}
 	case draining: // this phase lasts only as long as its job
-	case vacating:
+	case vacating: // the GPUs are not free yet
 		jobs.begin(ctx, vacating, c.vacate)
 	}
 }

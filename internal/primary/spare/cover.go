@@ -10,8 +10,8 @@ import (
 )
 
 // Uncovered returns, for each group that has spares, the losses of one or two hosts that could
-// leave it without a server. A loss is written as "a" or "a and b". hosts has the host of each
-// node.
+// leave it without a server. A loss is written as "a" or "a and b". hosts maps each node ID to its
+// host.
 func Uncovered(instances []*pb.Instance, spares []*pb.Spare, hosts map[string]string) map[string][]string {
 	layout := newPlacement(instances, spares, hosts)
 	uncovered := map[string][]string{}
@@ -62,7 +62,8 @@ func newPlacement(instances []*pb.Instance, spares []*pb.Spare, hostOfNode map[s
 		layout.spares[group] = append(layout.spares[group], spare)
 	}
 	for _, record := range instances {
-		if Is(record) || record.GetState() != pb.InstanceState_INSTANCE_STATE_READY {
+		isReadyServer := !isSpare(record) && record.GetState() == pb.InstanceState_INSTANCE_STATE_READY
+		if !isReadyServer {
 			continue
 		}
 		group := record.GetGroup()
@@ -74,7 +75,8 @@ func newPlacement(instances []*pb.Instance, spares []*pb.Spare, hostOfNode map[s
 	return layout
 }
 
-// exposedGroups returns the groups for which the spares may not be enough after the loss of hosts.
+// exposedGroups returns the groups that may be left without a server if these hosts are lost, even
+// with their spares.
 func (p placement) exposedGroups(lost ...string) []string {
 	survives := func(host string) bool { return !slices.Contains(lost, host) }
 
@@ -103,11 +105,11 @@ func (p placement) exposedGroups(lost ...string) []string {
 	return exposed
 }
 
-// mayLoseAllSpares reports whether the other groups in usable could take the GPUs of all of a
-// group's spares. A spare that serves is never moved, so the order of the losses decides, and this
-// assumes the worst.
+// mayLoseAllSpares reports whether other groups could take the GPUs of all of a group's spares.
+// usable has the working spares of each group that has lost its servers. A spare that serves is
+// never moved, so the result depends on the order of the losses, and this assumes the worst order.
 func mayLoseAllSpares(group string, usable map[string][]*pb.Spare) bool {
-	own := usable[group]
+	spares := usable[group]
 	blocked := 0
 	contested := map[*pb.Spare]bool{}
 	for otherGroup, rivals := range usable {
@@ -117,7 +119,7 @@ func mayLoseAllSpares(group string, usable map[string][]*pb.Spare) bool {
 		// The other group starts one of its spares: assume the one that blocks the most.
 		most := 0
 		for _, rival := range rivals {
-			victims := blockedBy(rival, own)
+			victims := blockedBy(rival, spares)
 			most = max(most, len(victims))
 			for _, spare := range victims {
 				contested[spare] = true
@@ -126,11 +128,11 @@ func mayLoseAllSpares(group string, usable map[string][]*pb.Spare) bool {
 		blocked += most
 	}
 	// The sum may count a spare once for each group, so the number of distinct spares caps it.
-	return min(blocked, len(contested)) == len(own)
+	return min(blocked, len(contested)) == len(spares)
 }
 
-// blockedBy returns those of spares that cannot start while rival has its GPUs. One that already
-// has the greatest need keeps them.
+// blockedBy returns the spares that cannot start while rival has its GPUs. A spare whose need is
+// already noServer is not among them, because no rival can take its GPUs.
 func blockedBy(rival *pb.Spare, spares []*pb.Spare) []*pb.Spare {
 	var blocked []*pb.Spare
 	for _, spare := range spares {

@@ -18,9 +18,10 @@
 //     idle, starting, serving, draining, vacating, and idle again. A trial goes from starting
 //     straight to vacating.
 //
-// The controller is also the instance that the node's holder sees. It shows the server as WARM
-// unless that serves, and puts the spare's state into the instance's reason. The reason reaches the
-// replicated instance record, where other packages read it with [Is] and [StateOf].
+// The controller is also the instance that the node's holder sees. It shows the server as WARM,
+// except while it serves or drains, and puts the spare's state into the instance's reason. The
+// reason reaches the replicated instance record, where other packages read it with [Is] and
+// [StateOf].
 //
 // # Concurrency
 //

@@ -64,10 +64,11 @@ func (r *jobRunner) stop() {
 	r.goroutines.Wait()
 }
 
-// start is the job that locks the GPUs and makes the server ready. After a success the phase stays,
-// until Run has decided whether the server serves.
+// start is the job that locks the GPUs and makes the server ready. After a failure, the next phase
+// is vacating. After a success, the phase stays starting until Run has decided whether the server
+// serves.
 func (c *Controller) start(ctx context.Context) phase {
-	alreadyHeld, alreadyRan := c.cfg.Process.Occupancy()
+	alreadyHeldGPUs, processWasRunning := c.cfg.Process.Occupancy()
 
 	lockCtx, cancel := context.WithTimeout(ctx, lockTimeout)
 	defer cancel()
@@ -94,13 +95,13 @@ func (c *Controller) start(ctx context.Context) phase {
 	c.trialDue = false
 	c.digest = model.GetDigest()
 	switch {
-	case alreadyHeld:
-		// The start began before a reload, so this part of it counts only for lack of a better
-		// time.
+	case alreadyHeldGPUs:
+		// The start began before the node was reloaded, so only its last part was measured. Use
+		// that only if no other time is known.
 		if c.coldStart == 0 {
 			c.coldStart = time.Since(began)
 		}
-	case alreadyRan:
+	case processWasRunning: // it was asleep
 		c.wakeUp = time.Since(began)
 	default:
 		c.coldStart = time.Since(began)
@@ -124,10 +125,10 @@ func (c *Controller) awaitReady(ctx context.Context, model *pb.ModelRef) error {
 	loaded := false
 	for {
 		status := c.serverStatus()
-		_, runs := c.cfg.Process.Occupancy()
-		needsLoad := !runs ||
-			status.State == pb.InstanceState_INSTANCE_STATE_WARM ||
-			status.State == pb.InstanceState_INSTANCE_STATE_LIVE
+		_, processRuns := c.cfg.Process.Occupancy()
+		asleep := status.State == pb.InstanceState_INSTANCE_STATE_WARM
+		lacksModel := status.State == pb.InstanceState_INSTANCE_STATE_LIVE
+		needsLoad := !processRuns || asleep || lacksModel
 		if needsLoad && !loaded {
 			if err := c.Load(ctx, model); err != nil {
 				return err
@@ -136,7 +137,7 @@ func (c *Controller) awaitReady(ctx context.Context, model *pb.ModelRef) error {
 			continue
 		}
 
-		if !runs {
+		if !processRuns {
 			return errors.New("the model server exited during startup")
 		}
 		if status.State == pb.InstanceState_INSTANCE_STATE_READY {
@@ -151,6 +152,7 @@ func (c *Controller) awaitReady(ctx context.Context, model *pb.ModelRef) error {
 // drain is the job that takes the server's requests away. If it is canceled or fails, the server
 // keeps serving.
 func (c *Controller) drain(ctx context.Context) phase {
+	// Hurry if the rival's group has lost a server, but not if its requests only queue.
 	rivalLostServer := func() bool { return c.Status().GetRivalNeed() > load }
 	if err := c.cfg.Drain(ctx, rivalLostServer); err != nil {
 		return serving

@@ -9,21 +9,22 @@ import (
 )
 
 const (
-	// minQueued is the least time for which requests must have queued before a spare starts. It
-	// otherwise waits for as long as its start takes.
+	// minQueued is the lower limit of how long requests must have queued before a spare starts.
+	// Within the limits, that time is how long the spare's last start took.
 	minQueued = 15 * time.Second
-	// maxQueued is the longest such time.
+	// maxQueued is the upper limit of that time.
 	maxQueued = 45 * time.Second
-	// minStay is the least time for which a spare stays that has joined because of load.
+	// minStay is the least time that a spare serves after it has joined because of load.
 	minStay = 15 * time.Minute
 	// quietTime is how long it must then have been unneeded before it leaves.
 	quietTime = 5 * time.Minute
 )
 
-// trackLoad sets or extends p.loadUntil if the group is too busy for its servers and the spares
-// ahead.
+// trackLoad sets or extends p.loadUntil if the group is too busy for its other servers. ahead are
+// the group's spares that are used before self. elapsed is the time since the last decision.
 func (p *Policy) trackLoad(now time.Time, elapsed time.Duration, self *pb.Spare, view View, ahead []*pb.Spare) {
-	// A spare ahead either serves already, or would start before this one.
+	// A spare ahead that serves counts as a server. One that does not serve but could goes first,
+	// so this spare is not next in line.
 	otherServers := len(view.Servers)
 	nextInLine := true
 	helpIsComing := false
@@ -33,14 +34,15 @@ func (p *Policy) trackLoad(now time.Time, elapsed time.Duration, self *pb.Spare,
 			otherServers++
 		case canMeet(other, load):
 			nextInLine = false
-			helpIsComing = helpIsComing || engaged(other)
+			helpIsComing = helpIsComing || servesOrWill(other)
 		}
 	}
 
-	// Measure for how long requests have queued. A queue also shows what a full server carries.
+	// Measure how long requests have queued. While they do, all servers are full, so the running
+	// requests also show the capacity of one server.
 	threshold := min(max(fromMillis(self.GetLastStartMs()), minQueued), maxQueued)
 	switch {
-	case helpIsComing:
+	case helpIsComing: // measure again once that spare serves
 		p.queuedFor = 0
 	case view.Queued:
 		p.queuedFor = min(p.queuedFor+elapsed, threshold)
@@ -54,14 +56,16 @@ func (p *Policy) trackLoad(now time.Time, elapsed time.Duration, self *pb.Spare,
 	}
 
 	// A spare that is not needed yet becomes so at the threshold.
-	if !now.Before(p.loadUntil) {
+	neededForLoad := now.Before(p.loadUntil)
+	if !neededForLoad {
 		if nextInLine && p.queuedFor == threshold {
 			p.loadUntil = now.Add(minStay)
 		}
 		return
 	}
 
-	// One that is needed stays until the others could have carried the load for quietTime.
+	// A spare that is needed stays until the other servers could have carried the load for
+	// quietTime.
 	exceedsOthers := p.serverCapacity > 0 && float64(view.Running) > p.serverCapacity*float64(otherServers)
 	quietUntil := now.Add(quietTime)
 	if (view.Queued || exceedsOthers) && quietUntil.After(p.loadUntil) {

@@ -13,10 +13,9 @@ import (
 const (
 	// lossGrace is how long a server may be down before it counts as lost.
 	lossGrace = 10 * time.Second
-	// outageGrace replaces it while none of the group's servers is up.
+	// outageGrace replaces lossGrace while none of the group's servers is up.
 	outageGrace = time.Second
-	// startSlack is how much the times of two starts may differ by chance, besides a part of their
-	// length.
+	// startSlack is the fixed part of the tolerance with which start times are compared.
 	startSlack = 2 * time.Second
 )
 
@@ -24,14 +23,15 @@ const (
 type serverCount struct {
 	// available counts the servers that are up or expected back.
 	available int
-	// lost names the nodes of the others.
+	// lost has the node IDs of the other servers.
 	lost []string
-	// awaited is as in Decision.
+	// awaited is a restarting server that the group waits for, or "". See Decision.Awaited.
 	awaited string
 }
 
-// decideForLoss returns the need that is left of the group's losses once the spares ahead have
-// replaced what they can.
+// decideForLoss returns the decision that the group's lost servers call for. ahead are the group's
+// spares that are used before self. Each of them that can get its GPUs replaces one lost server,
+// and self is needed only for what remains.
 func decideForLoss(self *pb.Spare, servers []Server, ahead []*pb.Spare) Decision {
 	count := countServers(self, servers)
 	available := count.available
@@ -72,20 +72,21 @@ func countServers(self *pb.Spare, servers []Server) serverCount {
 	if outage {
 		grace = outageGrace
 	}
-	// A spare that has already come stays until the server is well.
-	hasCome := engaged(self) || self.GetState() == Leaving
-	ownStart := fromMillis(self.GetLastStartMs())
+	// Once the spare is active, every server that is down counts as lost. So the spare stays until
+	// that server is up, even if it is expected back soon.
+	isActive := servesOrWill(self) || self.GetState() == Leaving
+	spareStart := fromMillis(self.GetLastStartMs())
 
 	var count serverCount
 	for _, server := range servers {
 		switch {
 		case server.up():
 			count.available++
-		case hasCome:
+		case isActive:
 			count.lost = append(count.lost, server.Node)
 		case server.Down < grace:
 			count.available++
-		case server.Restarting && server.readySooner(ownStart):
+		case server.Restarting && server.beatsSpareStart(spareStart):
 			count.available++
 			if outage {
 				count.awaited = server.Node
@@ -99,14 +100,19 @@ func countServers(self *pb.Spare, servers []Server) serverCount {
 
 func (s Server) up() bool { return s.Down == 0 }
 
-// readySooner reports whether a restart is on time, and would end before a spare's start or about
-// then.
-func (s Server) readySooner(spareStart time.Duration) bool {
+// beatsSpareStart reports whether a restarting server is worth waiting for: its restart is not
+// overdue, and should end before a spare's start would, or about then. spareStart is how long that
+// start takes, or 0 if it is not known.
+func (s Server) beatsSpareStart(spareStart time.Duration) bool {
+	// Without an earlier start of the server, assume that it takes as long as the spare's.
 	expected := cmp.Or(s.LastStart, spareStart)
 	if expected == 0 {
 		return true // neither has ever started, as in a new fleet, where the spare's trial comes first
 	}
+
+	// A restart may take 50% longer than expected, and may end 20% later than the spare's start.
 	onTime := s.Down < expected+expected/2+2*startSlack
 	remaining := expected - s.Down
-	return onTime && remaining < spareStart+spareStart/5+startSlack
+	endsSoonEnough := remaining < spareStart+spareStart/5+startSlack
+	return onTime && endsSoonEnough
 }

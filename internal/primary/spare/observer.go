@@ -115,9 +115,10 @@ func (o *Observer) refresh(ctx context.Context, polls *sync.WaitGroup, cluster C
 
 	// Only the group's own instances matter, and the spares of any group.
 	records := slices.DeleteFunc(cluster.Instances, func(record *pb.Instance) bool {
-		return record.GetGroup() != o.Group && !Is(record)
+		return record.GetGroup() != o.Group && !isSpare(record)
 	})
-	calm := !view.Queued && cluster.Primary != "" && atRest(self) && !slices.ContainsFunc(records, o.needsAttention)
+	groupIsServed := !view.Queued && cluster.Primary != ""
+	calm := groupIsServed && atRest(self) && !slices.ContainsFunc(records, o.needsAttention)
 
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -127,7 +128,7 @@ func (o *Observer) refresh(ctx context.Context, polls *sync.WaitGroup, cluster C
 	// While all is calm, the records are enough: every server is up, and no spare has a claim.
 	if calm {
 		for _, record := range records {
-			if !Is(record) {
+			if !isSpare(record) {
 				view.Servers = append(view.Servers, Server{Node: record.GetNodeId()})
 			}
 		}
@@ -135,6 +136,7 @@ func (o *Observer) refresh(ctx context.Context, polls *sync.WaitGroup, cluster C
 		return
 	}
 
+	// Otherwise poll the nodes, and use what they have responded so far.
 	for _, record := range records {
 		polled := previous[record.GetNodeId()]
 		if polled == nil {
@@ -155,20 +157,22 @@ func atRest(self *pb.Spare) bool {
 // needsAttention reports whether a record is a reason to poll: it is that of a spare that does not
 // stand by, or of a server that is not ready or out of contact.
 func (o *Observer) needsAttention(record *pb.Instance) bool {
-	if Is(record) {
+	if isSpare(record) {
 		return StateOf(record) != StandingBy
 	}
 	return record.GetState() != pb.InstanceState_INSTANCE_STATE_READY || !o.Answers(record.GetNodeId())
 }
 
-// addToView adds what is known about one instance to a view. It needs mu.
+// addToView adds what is known about one instance to a view. primary is Cluster.Primary. It needs
+// mu.
 func (o *Observer) addToView(view *View, record *pb.Instance, polled *peer, primary string, now time.Time) {
 	node := record.GetNodeId()
 	inGroup := record.GetGroup() == o.Group
 	response := polled.currentResponse(now)
 
 	// No decision is made until each spare has responded, or has had the time to.
-	if Is(record) && response == nil && !polled.silent(now) {
+	responsePending := response == nil && !polled.silent(now)
+	if isSpare(record) && responsePending {
 		view.Current = false
 	}
 	if inGroup {
@@ -181,8 +185,10 @@ func (o *Observer) addToView(view *View, record *pb.Instance, polled *peer, prim
 	switch {
 	case response.GetSpare() != nil:
 		view.Spares = append(view.Spares, response.GetSpare())
-	case inGroup && Is(record):
-		// A spare that serves counts without a response, if only the link to it is down.
+	case inGroup && isSpare(record):
+		// This spare has not responded. If its record says that it serves and the cluster still
+		// hears from it, only the link to it is down, so it counts. Its real need is unknown, and
+		// lostServer stands for any need that makes it serve.
 		if StateOf(record) == Serving && o.seenByCluster(node, primary) {
 			view.Spares = append(view.Spares, &pb.Spare{Group: o.Group, NodeId: node, State: Serving, Need: lostServer})
 		}
@@ -210,10 +216,12 @@ func (o *Observer) serverState(record *pb.Instance, polled *peer, primary string
 		state = response.GetState() // it is newer than the record
 	}
 
-	// If only this node misses the server, the fault may be in the link between them.
+	// A silent node is unreachable only if the cluster misses it too. Otherwise the fault may be in
+	// the link between it and this node.
 	unreachable := polled.silent(now) && !o.seenByCluster(server.Node, primary)
-	serves := state == pb.InstanceState_INSTANCE_STATE_READY ||
-		(state == pb.InstanceState_INSTANCE_STATE_LIVE && server.Node == primary)
+	// The primary counts as up even while it reports no usable model.
+	isLivePrimary := state == pb.InstanceState_INSTANCE_STATE_LIVE && server.Node == primary
+	serves := state == pb.InstanceState_INSTANCE_STATE_READY || isLivePrimary
 	if serves && !unreachable {
 		polled.downSince = time.Time{}
 		return server

@@ -59,14 +59,14 @@ type View struct {
 
 // Decision is what a spare should do.
 type Decision struct {
-	// Need is the spare's claim to its GPUs. Its server is to be awake if there is one.
+	// Need is the spare's claim to its GPUs. With any need but noNeed, its server should be awake.
 	Need pb.SpareNeed
 	// Why explains the need.
 	Why string
 	// Rival is the other spare with the best claim to one of its GPUs, or nil.
 	Rival *pb.Spare
-	// Awaited is a server that will be ready sooner than the spare could, while the group has no
-	// other.
+	// Awaited is the node of a restarting server that will be ready sooner than the spare could be.
+	// It is "" unless all of the group's servers are down.
 	Awaited string
 }
 
@@ -103,8 +103,9 @@ func (p *Policy) Decide(now time.Time, self *pb.Spare, view View, mayStart bool)
 	// Without a current view, what serves keeps serving, and nothing new begins.
 	if !view.Current {
 		p.last.Awaited = ""
-		uncommitted := !self.GetHolds() && p.last.Need <= trial
-		if !mayStart || uncommitted {
+		// Drop a trial that has not got its GPUs yet.
+		hasNotBegun := !self.GetHolds() && !callsForService(p.last.Need)
+		if !mayStart || hasNotBegun {
 			p.last.Need = noNeed
 		}
 		return p.last
@@ -156,10 +157,12 @@ func (p *Policy) ownNeed(now time.Time, elapsed time.Duration, self *pb.Spare, v
 	return decision
 }
 
-// isSettling reports whether a spare that serves because of a loss stays although that is over. It
-// stays for settleTime, and beyond that while requests have recently queued.
+// isSettling reports whether a spare keeps serving although the lost server that it replaced is
+// back. It stays for settleTime, and beyond that while requests have recently queued.
 func (p *Policy) isSettling(now time.Time, self *pb.Spare) bool {
-	servesForLoss := self.GetState() == Serving && p.last.Need >= settling && p.last.Need != load
+	// These are the needs settling, lostServer and noServer.
+	neededForLoss := p.last.Need >= settling && p.last.Need != load
+	servesForLoss := self.GetState() == Serving && neededForLoss
 	return servesForLoss && (now.Before(p.settlingUntil) || p.queuedFor > 0)
 }
 
@@ -219,7 +222,7 @@ func sparesAhead(self *pb.Spare, others []*pb.Spare) []*pb.Spare {
 func compareOrderOfUse(a, b *pb.Spare) int {
 	return cmp.Or(
 		compareBools(b.GetState() == Serving, a.GetState() == Serving), // first, one that serves
-		compareBools(engaged(b), engaged(a)),                           // or is about to
+		compareBools(servesOrWill(b), servesOrWill(a)),                 // or is about to
 		compareBools(a.GetLastStartMs() == 0, b.GetLastStartMs() == 0), // then one that is tested
 		cmp.Compare(a.GetRivalNeed(), b.GetRivalNeed()),                // whose GPUs are needed less
 		cmp.Compare(a.GetLastStartMs(), b.GetLastStartMs()),            // and that starts faster
@@ -227,12 +230,16 @@ func compareOrderOfUse(a, b *pb.Spare) int {
 	)
 }
 
-// engaged reports whether a spare serves its group, or is on its way there.
-func engaged(spare *pb.Spare) bool { return spare.GetNeed() > trial }
+// callsForService reports whether a need makes a spare serve requests. A trial only starts it.
+func callsForService(need pb.SpareNeed) bool { return need > trial }
 
-// canMeet reports whether another spare can meet a need: it is engaged, or would win its GPUs.
+// servesOrWill reports whether a spare serves its group, or is about to.
+func servesOrWill(spare *pb.Spare) bool { return callsForService(spare.GetNeed()) }
+
+// canMeet reports whether another spare can meet a need: it serves or is about to, or it would win
+// its GPUs from their rival with that need.
 func canMeet(spare *pb.Spare, need pb.SpareNeed) bool {
-	return engaged(spare) || spare.GetRivalNeed() < need
+	return servesOrWill(spare) || spare.GetRivalNeed() < need
 }
 
 // fromMillis converts a duration from the API.

@@ -66,9 +66,12 @@ func StateOf(record *pb.Instance) string {
 // Is reports whether an instance is a spare.
 func Is(record *pb.Instance) bool { return StateOf(record) != "" }
 
+// isSpare is Is, under a name that is clear without the package's name before it.
+func isSpare(record *pb.Instance) bool { return Is(record) }
+
 // Rests reports whether an instance is a spare that does not serve.
 func Rests(record *pb.Instance) bool {
-	return Is(record) && record.GetState() == pb.InstanceState_INSTANCE_STATE_WARM
+	return isSpare(record) && record.GetState() == pb.InstanceState_INSTANCE_STATE_WARM
 }
 
 // Covers reports whether a spare in this state can be counted on after a loss.

@@ -97,7 +97,8 @@ func (c *Controller) publish() {
 	c.reportInstance()
 }
 
-// recordMove stores, counts and logs the change to a status with a new state. It needs mu.
+// recordMove stores, counts and logs a change of the spare's state. status has the new state. It
+// needs mu.
 func (c *Controller) recordMove(status *pb.Spare) {
 	state := status.GetState()
 	move := &pb.SpareMove{
@@ -117,48 +118,47 @@ func (c *Controller) recordMove(status *pb.Spare) {
 
 // currentStatus builds the spare's status from the controller's state. It needs mu.
 func (c *Controller) currentStatus() *pb.Spare {
-	holds, runs := c.cfg.Process.Occupancy()
+	holdsGPUs, processRuns := c.cfg.Process.Occupancy()
 	retryDue := c.failure != "" && c.backoffEnded()
 	status := &pb.Spare{
 		Group:     c.cfg.Group,
 		NodeId:    c.cfg.NodeID,
 		Need:      c.decision.Need,
 		RivalNeed: c.decision.Rival.GetNeed(),
-		Holds:     holds,
-		Asleep:    runs && !holds,
+		Holds:     holdsGPUs,
+		Asleep:    processRuns && !holdsGPUs,
 		TrialDue:  c.trialDue || retryDue,
 		Failure:   c.failure,
 	}
 	status.Gpus, status.Locks = c.cfg.Process.GPUs()
-	if took, _ := c.lastStart(runs); took > 0 {
+	if took, _ := c.lastStart(processRuns); took > 0 {
 		status.LastStartMs = max(1, clock.Millis(took)) // 0 would mean that it has never started
 	}
-	status.State, status.Reason = c.stateAndReason(runs)
+	status.State, status.Reason = c.stateAndReason(processRuns)
 	return status
 }
 
-// lastStart returns how long the kind of start took that the server would need next, or 0, and the
-// name of that kind. runs says whether its process runs. It needs mu.
-func (c *Controller) lastStart(runs bool) (took time.Duration, kind string) {
-	if runs && c.wakeUp > 0 {
+// lastStart returns the kind of start that the server would need next, a wake-up or a cold start,
+// and how long the last one of that kind took. took is 0 if there has been none. It needs mu.
+func (c *Controller) lastStart(processRuns bool) (took time.Duration, kind string) {
+	if processRuns && c.wakeUp > 0 {
 		return c.wakeUp, "wake-up"
 	}
 	return c.coldStart, "start"
 }
 
-// stateAndReason returns the spare's state, and its explanation for an operator. runs says whether
-// the server's process runs. It needs mu.
-func (c *Controller) stateAndReason(runs bool) (state, reason string) {
+// stateAndReason returns the spare's state, and its explanation for an operator. It needs mu.
+func (c *Controller) stateAndReason(processRuns bool) (state, reason string) {
 	decision := c.decision
 	rival := decision.Rival
 	rivalHasGPU := "group " + rival.GetGroup() + " has the GPU"
-	took, kind := c.lastStart(runs)
+	took, kind := c.lastStart(processRuns)
 
 	switch {
 	// The server has requests.
 	case c.phase == serving:
 		return Serving, decision.Why
-	case c.phase == draining && !runs:
+	case c.phase == draining && !processRuns:
 		return Leaving, "its model server has exited"
 	case c.phase == draining && rival != nil:
 		return Leaving, "group " + rival.GetGroup() + " needs the GPU"
@@ -170,9 +170,9 @@ func (c *Controller) stateAndReason(runs bool) (state, reason string) {
 		return Failed, c.failure
 
 	// The group is about to get a server.
-	case decision.Need > trial && c.phase == starting:
+	case callsForService(decision.Need) && c.phase == starting:
 		return Starting, decision.Why
-	case decision.Need > trial:
+	case callsForService(decision.Need):
 		return Waiting, decision.Why + ", as soon as the GPU is free"
 	case decision.Awaited != "":
 		return Waiting, decision.Awaited + " is starting, and should be ready sooner"
@@ -187,7 +187,7 @@ func (c *Controller) stateAndReason(runs bool) (state, reason string) {
 	}
 
 	reason = fmt.Sprintf("its last %s took %v", kind, roundForDisplay(took))
-	if engaged(rival) {
+	if servesOrWill(rival) {
 		reason += "; " + rivalHasGPU + ", but would yield"
 	}
 	return StandingBy, reason
