@@ -15,7 +15,8 @@ import (
 )
 
 // NewRequest returns the request of an attempt. It is a copy of out, because an earlier attempt may
-// still be reading its own. The caller sets the URL's host, and the body unless withBody is set.
+// still be reading its own. epoch is the lease under which it must run, or 0. With withBody, it
+// gets a reader of the client's body. The caller sets the URL's host.
 func (e *Exchange) NewRequest(
 	ctx context.Context,
 	out *http.Request,
@@ -56,7 +57,7 @@ func (e *Exchange) attachBody(req *http.Request) error {
 	// The transport uses GetBody to repeat a request of which it has written nothing.
 	req.GetBody = e.Body.NewReader
 
-	// net/http sends a bytes.Reader in one packet with the headers.
+	// Pass a small body as a bytes.Reader, which net/http sends in one packet with the headers.
 	small := req.ContentLength > 0 && req.ContentLength <= buffer.SmallBody
 	if small && !e.GRPC {
 		if content, ok := e.Body.Gather(req.ContentLength); ok {
@@ -83,6 +84,7 @@ func (e *Exchange) Explain(ctx context.Context, failure *protocol.Failure) (_ *p
 	case context.Cause(ctx) != nil:
 		failure.Reason = context.Cause(ctx).Error()
 	default:
+		// The server is not at fault if it never got the request, or if the client has timed out.
 		byServer = failure.Started && !e.Slow.Load()
 	}
 	e.Spans.failed(failure)

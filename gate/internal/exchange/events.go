@@ -84,8 +84,9 @@ func (e Event) hasAlternative(request *Exchange) bool {
 // Apply decides what the event means for an attempt, and detaches or cancels the attempt. It does
 // not start a race, which is left to the watcher.
 //
-// endsResponse is set if the response cannot outlive the attempt. The request is then canceled with
-// the attempt, because it may be blocked on its client.
+// endsResponse is set if the response cannot outlive the attempt. The whole request is then
+// canceled too: it may be blocked in a write to its client, and would not notice the end of the
+// attempt.
 func (e Event) Apply(attempt *Attempt, state attempts.State, endsResponse bool) (_ attempts.Action, canceled bool) {
 	if !attempt.Active() {
 		return attempts.Keep, false
@@ -128,8 +129,9 @@ func (t *Table) Raise(server attempts.Server, event Event) Actions {
 	return counts
 }
 
-// DrainEvent returns the event for a draining primary's request. action is a value of
-// protocol.HeaderDrain. Any action but the two that move streams only counts them.
+// DrainEvent returns the event with which this gate carries out what a draining primary asks for.
+// action is a value of protocol.HeaderDrain. DrainCount, like any unknown action, gives a dry run
+// that only counts the movable streams.
 func (c *Config) DrainEvent(group, action string) Event {
 	event := Event{Event: attempts.Draining}
 	switch action {

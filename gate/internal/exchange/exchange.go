@@ -253,9 +253,11 @@ func (e *Exchange) Rerouted() *protocol.Failure {
 		return nil
 	}
 
-	// The request can start over only if its whole body can be read again.
+	// The request can start over only if its whole body can be read again. With Once, the body is
+	// freed after one attempt.
 	_, whole := e.Body.Whole(e.Length)
-	if e.Length != 0 && (!whole || e.Body.Once) {
+	hasBody := e.Length != 0
+	if hasBody && (!whole || e.Body.Once) {
 		return nil
 	}
 	return &protocol.Failure{

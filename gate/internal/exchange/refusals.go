@@ -36,9 +36,10 @@ func (e *Exchange) Unauthorized() *protocol.Failure {
 	})
 }
 
-// CheckServerKey refuses a client without the model server's API key on the endpoints where vLLM
-// checks none. The server may have several keys, so the gate lets it judge: it requests an endpoint
-// that the server does guard. channel returns the channel to the server of the attempt req.
+// CheckServerKey protects the endpoints on which vLLM does not check its API key. The server may
+// have several keys, so the gate lets it judge: it sends the client's credentials to /v1/models,
+// which the server does guard, and refuses the client if that does. A client with one of the gate's
+// own keys needs no check. channel returns the channel to the server of the attempt req.
 func (e *Exchange) CheckServerKey(req *http.Request, channel func(*http.Request) upstream.Channel) *protocol.Failure {
 	hasGateKey := e.KeyName != ""
 	if !e.Protect || hasGateKey || !inference.Unguarded(req.Method, req.URL.Path) {
@@ -58,7 +59,7 @@ func (e *Exchange) CheckServerKey(req *http.Request, channel func(*http.Request)
 // digest to toGate, the headers of an attempt at another gate. toGate is nil for a local attempt.
 func (e *Exchange) CheckCrashes(toGate http.Header) *protocol.Failure {
 	if e.Digest == "" {
-		return nil
+		return nil // the request cannot crash a server
 	}
 	record := e.Config.Suspects.Get(e.Digest, time.Now())
 	if !record.Refused {

@@ -35,13 +35,14 @@ func CheckStatus(req *http.Request, res *http.Response) *protocol.Failure {
 // Accept prepares the response of an attempt at a node for the client, and records it in the
 // Result. ctx is the attempt's.
 func (e *Exchange) Accept(ctx context.Context, attempt *Attempt, node string, res *http.Response) {
-	// A client that saw a successful response before 100 Continue would never send its body.
+	// If the client still waits for 100 Continue, send that before a successful response. Otherwise
+	// the client would never send its body.
 	successful := res.StatusCode < http.StatusMultipleChoices
 	e.Upload.Resolve(successful)
 
 	if e.GRPC {
-		// HTTP/2 does not notice a cancellation while it waits for more of the request, and neither
-		// does Close.
+		// While HTTP/2 waits for more of the request, a cancellation alone does not end the stream,
+		// and neither does Close. So each of the two causes the other.
 		body := res.Body
 		context.AfterFunc(ctx, func() { _ = body.Close() })
 		res.Body = &endingBody{ReadCloser: body, attempt: attempt}

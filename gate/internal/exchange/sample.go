@@ -56,8 +56,9 @@ func (e *Exchange) BeginSample(server *traffic.Server, req *http.Request) {
 	e.Sample = sample
 }
 
-// hashBody makes the request body pass through the sample. buffered is nil unless the checks have
-// read some or all of the body.
+// hashBody adds the request body to the fingerprint: at once what has been read already, and the
+// rest as it passes through Sample.Read. buffered is nil unless the checks have read some or all of
+// the body.
 func (s *Sample) hashBody(buffered *buffer.Body, req *http.Request) {
 	if buffered != nil {
 		_, _ = s.hash.Write(buffered.Kept) // it never fails

@@ -41,8 +41,10 @@ func (e *Exchange) Unread() bool {
 	return e.Upload.HasBody && (e.Body == nil || !e.Body.Ended.Load())
 }
 
-// ClientLeft reports whether the client of an unread request has disconnected. net/http notices
-// that only after the body. A FIN queues behind the upload, so what has arrived is read and kept.
+// ClientLeft reports whether a client has disconnected whose request body has not been read to its
+// end. net/http would notice that only after the body. The client's FIN is behind its upload in the
+// socket, so ClientLeft reads and keeps what has arrived. It reports false if there is no room for
+// that.
 func (e *Exchange) ClientLeft() bool {
 	for e.Upload.Conn != nil && e.Unread() {
 		readable, closed := e.Upload.Conn.Poll()
