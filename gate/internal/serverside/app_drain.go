@@ -41,14 +41,15 @@ func (d *appDrain) action() string {
 	return ""
 }
 
-// ask leaves an action for an application gate, and returns how many streams that could move when
-// it last polled.
+// ask leaves an action for an application gate to find when it polls. It returns how many streams
+// that gate could move when it last polled.
 func (a *appDrains) ask(key attempts.Server, action string) int {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 
 	// A new drain starts without an earlier one's count, and drops the entries that have expired.
-	if a.byGate[key].action() == "" {
+	isNewDrain := a.byGate[key].action() == ""
+	if isNewDrain {
 		current := map[attempts.Server]*appDrain{}
 		current[key] = &appDrain{asked: map[string]time.Time{}}
 		for other, drain := range a.byGate {

@@ -37,12 +37,14 @@ func (s *Server) capacity() int {
 	retry.Wake(s.capacityWanted)
 
 	declared := s.declaredCapacity()
+	// A configured capacity is final, and so is that of a server with a fixed number of slots.
 	fixed := s.Capacity > 0 || (declared > 0 && servers.Of(s.Kind).Capacity.Fixed)
 	if fixed {
 		return declared
 	}
 
-	// A server without fixed slots is full while it has a queue.
+	// Any other server may be full below its declared capacity. While it has a queue, what it runs
+	// is all that it can run.
 	if status := s.status(); status.Queued > 0 && status.Running > 0 {
 		return status.Running
 	}
@@ -61,14 +63,14 @@ func (s *Server) watchCapacity(ctx context.Context) {
 	var (
 		nextPoll      time.Time
 		storeKnown    bool
-		capacityKnown bool
+		capacityFinal bool
 	)
 	for pause := time.Duration(0); retry.Sleep(ctx, pause) == nil; pause = readinessInterval {
 		// A server that is not ready may come back with other settings.
 		if !s.Ready() {
 			nextPoll = time.Time{}
 			storeKnown = false
-			capacityKnown = false
+			capacityFinal = false
 			s.storesNothing.Store(false)
 			continue
 		}
@@ -82,9 +84,12 @@ func (s *Server) watchCapacity(ctx context.Context) {
 			storeKnown = s.detectStore(ctx, channel)
 		}
 		s.detectOffer(ctx, channel)
-		if s.Capacity == 0 && !capacityKnown {
+		configured := s.Capacity != 0
+		if !configured && !capacityFinal {
 			responded := s.detectCapacity(ctx, channel)
-			capacityKnown = responded && servers.Of(s.Kind).Capacity.Once // others are asked at each poll
+			// Most kinds of server are asked again at each poll.
+			askOnlyOnce := servers.Of(s.Kind).Capacity.Once
+			capacityFinal = responded && askOnlyOnce
 		}
 	}
 }
@@ -155,7 +160,9 @@ func (s *Server) probeLoad(ctx context.Context) {
 		running, queued := capacity.ReadLoad(body)
 
 		s.slots.mu.Lock()
-		if running < 0 || queued < 0 { // its metrics are off, so nothing would justify a limit
+		metricsAreOff := running < 0 || queued < 0
+		if metricsAreOff {
+			// The window cannot be learned, so remove its limit.
 			s.slots.window = balance.Window{}
 		} else {
 			s.slots.window.Probe(time.Now(), running, queued)

@@ -19,7 +19,7 @@ import (
 const crashGrace = 2 * time.Second
 
 // noteIfAlone records whether an admitted attempt is the only one at the server. Lost needs that to
-// blame a crash on the request.
+// blame a crash on the request. It ignores requests that do not use the engine.
 func (v *Visit) noteIfAlone() {
 	if v.request.Info.SkipsEngine || v.request.Length == 0 {
 		return
@@ -27,12 +27,14 @@ func (v *Visit) noteIfAlone() {
 	entered := v.server.entered.Add(1)
 	count := v.server.Count()
 	alone := count.Leased+count.Balanced+count.Unleased == 1
+	// During the grace after a lost attempt, the server may have been dead before this one came.
 	if alone && time.Now().UnixNano() > v.server.crashGraceUntil.Load() {
-		v.aloneSince = entered
+		v.soleEntry = entered
 	}
 }
 
-// Ending tells the crash guard how a request ends whose last visit is v. It precedes End, which
+// Ending tells the crash guard how the request has ended, if v is its last visit. A failure may
+// count as a crash, and a success erases the request's earlier crashes. It must precede End, which
 // lets the next request in. v may be nil.
 func (v *Visit) Ending(outcome exchange.Outcome) {
 	if v == nil {
@@ -40,7 +42,8 @@ func (v *Visit) Ending(outcome exchange.Outcome) {
 	}
 	status := v.request.Result.Status
 	clientAtFault := !outcome.Waiting || v.request.Slow.Load()
-	failed := !outcome.Complete || status == 0 || status >= http.StatusInternalServerError
+	noResponse := status == 0
+	failed := !outcome.Complete || noResponse || status >= http.StatusInternalServerError
 
 	switch {
 	case failed && !clientAtFault:
@@ -50,22 +53,24 @@ func (v *Visit) Ending(outcome exchange.Outcome) {
 	}
 }
 
-// Lost records a crash against a request whose attempt has failed, if that ran alone on the server:
-// nothing else shows that a request is the cause. The gates at the group's other servers are told,
-// and any other gate learns it from their refusals. v may be nil.
+// Lost handles a failed attempt that may have crashed the server. It records a crash against the
+// request only if the attempt ran alone and the server is down: nothing else shows that a request
+// is the cause. The gates at the group's other servers are told, and any other gate learns it from
+// their refusals. v may be nil.
 func (v *Visit) Lost() {
 	if v == nil || v.request.Digest == "" {
 		return
 	}
 	server := v.server
 	cause := v.attempt.Cause()
-	aloneSince := v.aloneSince
+	soleEntry := v.soleEntry
 
 	// Blame this attempt at most once, and none that begins while the server may already be dead.
-	v.aloneSince = 0
+	v.soleEntry = 0
 	server.crashGraceUntil.Store(time.Now().Add(crashGrace).UnixNano())
 
-	ranAlone := aloneSince != 0 && server.entered.Load() == aloneSince
+	// It ran alone if it was alone when it entered, and no attempt has entered since.
+	ranAlone := soleEntry != 0 && server.entered.Load() == soleEntry
 	canceledForOtherReason := cause != nil && !errors.Is(cause, exchange.ErrServerFailed)
 	if !ranAlone || canceledForOtherReason {
 		return
@@ -73,7 +78,7 @@ func (v *Visit) Lost() {
 
 	// Confirm the crash in the background, so that no retry waits for the health check.
 	server.gate.crashChecks.Go(func() {
-		knownToHaveFailed := cause != nil
+		knownToHaveFailed := cause != nil // the only cause left is ErrServerFailed
 		if knownToHaveFailed || server.channel().CheckHealth(context.Background()) >= http.StatusInternalServerError {
 			v.recordCrash()
 		}

@@ -38,29 +38,34 @@ func (s *Server) Drain(ctx context.Context) error {
 		}
 	})
 
+	// Balanced attempts need no lease, so they matter only if the demotion would end them.
 	return s.gate.cfg.Attempts.Wait(ctx, s.key(), func(count attempts.Count) bool {
 		return count.Leased == 0 && (s.SurvivesDemotion || count.Balanced == 0)
 	})
 }
 
-// MoveStreams moves the streams that gain from it. A moved stream waits for the end of the drain,
-// so while an unmovable request prolongs that, streams run on for as long as they safely can. The
-// deadline of ctx is the drain timeout.
+// MoveStreams is one round of a drain: it asks the clients' gates to move streams off this primary,
+// if now is the time. A moved stream pauses until the drain has ended and the next primary serves.
+// So while some request cannot move and prolongs the drain, streams keep running here for as long
+// as they safely can. The deadline of ctx is the drain timeout.
 func (s *Server) MoveStreams(ctx context.Context) {
 	byOrigin := s.leasedByOrigin()
 	deadline, hasDeadline := ctx.Deadline()
 	left := time.Until(deadline)
 
-	// Move all streams if the time is nearly up, or if that ends the drain.
+	// Move all streams if the time is nearly up, or if every request can move, which ends the
+	// drain.
 	lastChance := hasDeadline && left <= lastMove
-	if lastChance || s.askAll(ctx, byOrigin, protocol.DrainCount) {
+	if lastChance || s.allCanMove(ctx, byOrigin) {
 		s.askAll(ctx, byOrigin, protocol.DrainMove)
 		return
 	}
 
-	// Move those that may not stay movable, once their hold time would outlast the drain. Half of
-	// the hold time is left for the promotion.
-	if hasDeadline && left <= s.gate.cfg.Limits.HoldTime/2 {
+	// Otherwise move only the streams whose later output, such as a tool call, could make them
+	// unmovable. A moved stream fails if it pauses for longer than the hold time. So wait until the
+	// rest of the drain takes at most half of that, which leaves the other half for the promotion.
+	pauseFitsHoldTime := hasDeadline && left <= s.gate.cfg.Limits.HoldTime/2
+	if pauseFitsHoldTime {
 		s.askAll(ctx, byOrigin, protocol.DrainMoveAtRisk)
 	}
 }
@@ -83,6 +88,11 @@ func (s *Server) leasedByOrigin() map[string]int {
 	return byOrigin
 }
 
+// allCanMove reports whether the gates in byOrigin could move all of their requests. It moves none.
+func (s *Server) allCanMove(ctx context.Context, byOrigin map[string]int) bool {
+	return s.askAll(ctx, byOrigin, protocol.DrainCount)
+}
+
 // askAll sends a drain action to each gate in byOrigin, and reports whether they can move all of
 // their requests.
 func (s *Server) askAll(ctx context.Context, byOrigin map[string]int, action string) (allMovable bool) {
@@ -90,7 +100,8 @@ func (s *Server) askAll(ctx context.Context, byOrigin map[string]int, action str
 	var unmovable atomic.Bool
 	for origin, running := range byOrigin {
 		asking.Go(func() {
-			if origin == "" || s.AskToMove(ctx, origin, action) < running {
+			cannotBeAsked := origin == ""
+			if cannotBeAsked || s.AskToMove(ctx, origin, action) < running {
 				unmovable.Store(true)
 			}
 		})
@@ -107,10 +118,12 @@ func (s *Server) AskToMove(ctx context.Context, gate, action string) (movable in
 		return s.Raise(cfg.DrainEvent(s.Group, action)).Movable()
 	}
 	if strings.HasPrefix(gate, protocol.AppPrefix) {
+		// An application gate cannot be called. It finds the action when it next polls.
 		return s.gate.appDrains.ask(attempts.Server{Group: s.Group, Node: gate}, action)
 	}
 
-	// Only gates that have this endpoint name themselves as an origin.
+	// Ask another member's gate. It has the drain endpoint, because a release without it does not
+	// name itself as an origin.
 	channel := cfg.Peers.ToServer(gate, s.Group)
 	channel.Header.Set(protocol.HeaderDrain, action)
 	res, _, err := channel.Send(ctx, upstream.DialTimeout, http.MethodGet, "/", nil)
@@ -151,14 +164,14 @@ func (s *Server) Withdraw(ctx context.Context) (restore func()) {
 	return func() { s.slots.withdrawn.Add(-1) }
 }
 
-// Vacate withdraws the server until it has no requests or ctx ends, and cuts none. After patience
-// it calls hurry once a second. While that reports true, requests that can be sent again move at
-// once.
-func (s *Server) Vacate(ctx context.Context, patience time.Duration, hurry func() bool) error {
+// Vacate withdraws the server until it has no requests or ctx ends, and cuts none. Once grace has
+// passed, it calls hurry every second. While that reports true, requests that can be sent again
+// move at once.
+func (s *Server) Vacate(ctx context.Context, grace time.Duration, hurry func() bool) error {
 	s.slots.withdrawn.Add(1)
 	defer s.slots.withdrawn.Add(-1)
 
-	timeout := patience
+	timeout := grace
 	for {
 		err := s.awaitIdle(ctx, timeout)
 		if err == nil || ctx.Err() != nil {
@@ -172,7 +185,8 @@ func (s *Server) Vacate(ctx context.Context, patience time.Duration, hurry func(
 }
 
 // Quiesce keeps all new requests from the servers until restore is called, and drains them. It
-// returns how many requests a reload would still cut.
+// returns as stuck how many requests a reload would still cut. timeout returns a group's drain
+// timeout.
 func (g *Gate) Quiesce(ctx context.Context, timeout func(group string) time.Duration) (stuck int64, restore func()) {
 	var drains sync.WaitGroup
 	var wouldCut atomic.Int64

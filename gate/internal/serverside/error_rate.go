@@ -56,7 +56,8 @@ type attemptResult struct {
 	conclusive bool
 }
 
-// count adds the attempt to the tally, and a conclusive one at the primary to the request's sample.
+// count adds the attempt to the server's tally. If the server is the primary and the result is
+// conclusive, it also adds it to the traffic that shows whether the primary serves its clients.
 func (v *Visit) count(result attemptResult) {
 	balanced := v.placement != nil
 	epoch := v.attempt.Epoch
@@ -83,7 +84,7 @@ func (v *Visit) count(result attemptResult) {
 }
 
 // Failed records an attempt that got no usable response, or whose response broke off. byServer says
-// whether the server is at fault. v may be nil.
+// whether the server is at fault, and failure may then be nil. v may be nil.
 func (v *Visit) Failed(failure *protocol.Failure, byServer bool) {
 	if v == nil {
 		return
@@ -92,7 +93,7 @@ func (v *Visit) Failed(failure *protocol.Failure, byServer bool) {
 	case byServer:
 		v.count(attemptResult{failed: true, conclusive: true})
 	case !failure.Started:
-		v.aloneSince = 0 // a request that the server never saw cannot have crashed it
+		v.soleEntry = 0 // a request that the server never saw cannot have crashed it
 	}
 }
 
@@ -107,7 +108,8 @@ func (v *Visit) Discarded(res *http.Response) {
 	v.count(attemptResult{failed: true, conclusive: !shedding})
 }
 
-// Record counts the response that v has given a request. It follows End. v may be nil.
+// Record counts the server's response in its error rate, once the request has ended. It follows
+// End. v may be nil.
 func (v *Visit) Record(outcome exchange.Outcome) {
 	if v == nil {
 		return
@@ -131,8 +133,11 @@ func (v *Visit) Record(outcome exchange.Outcome) {
 
 	failed := outcome.Broken() || status >= http.StatusInternalServerError || isGRPCServerError(outcome.Header)
 	if !failed && request.Info.SkipsEngine {
-		return // a server that fails all inference still counts tokens
+		return // this success proves nothing: a server can count tokens while all inference fails
 	}
+
+	// A client's error says nothing about the server. Nor does a 503 while it has other requests,
+	// which is load shedding.
 	code := request.Code(status, outcome.Header)
 	clientError := code/100 == 4
 	others := v.server.Count()

@@ -30,7 +30,8 @@ func (g *Gate) Forward(request *exchange.Exchange, out *http.Request) (*http.Res
 	c := &call{Exchange: request}
 	request.Owner = c
 
-	// A balanced request may be refused, which during the upload would look like a lost connection.
+	// Read all of a balanced request before the server may refuse it as full. To the sender, a
+	// refusal during the upload would look like a lost connection.
 	if request.From.Placement != nil {
 		request.Body.ReadAll()
 	}
@@ -83,8 +84,9 @@ func (g *Gate) runAttempt(c *call, out *http.Request) (*http.Response, *protocol
 	return res, nil
 }
 
-// kindFor returns the kind of attempt that a request's sender asks for, and a failure if the local
-// server cannot serve that. server may be nil.
+// kindFor returns the kind of attempt that a request's sender asks for: balanced if it has sent a
+// placement, leased if it has sent an epoch, and otherwise unleased. It also returns a failure if
+// the local server cannot serve that. server may be nil.
 func (g *Gate) kindFor(request *exchange.Exchange, server *Server) (attempts.Kind, *protocol.Failure) {
 	sender := &request.From
 	if server != nil && sender.Placement != nil {
@@ -155,7 +157,8 @@ func (c *call) Handle(attempt *exchange.Attempt, event exchange.Event) attempts.
 	if c.From.Resends && !c.Answered.Load() {
 		state.Recovery = attempts.Resend
 	}
-	action, _ := event.Apply(attempt, state, c.Answered.Load())
+	endsResponse := c.Answered.Load()
+	action, _ := event.Apply(attempt, state, endsResponse)
 	return action
 }
 

@@ -72,6 +72,7 @@ func New(cfg *exchange.Config, instances []Instance, warming warm.Limits, overlo
 // untilRetired wraps an instance so that it has no lease during Quiesce, and is unusable once a
 // reload has passed it to the next process.
 func (g *Gate) untilRetired(live Instance) Instance {
+	// After a reload, the old process follows the routes of the new one.
 	retired := g.cfg.Cluster.Following
 
 	wrapped := live
@@ -130,8 +131,9 @@ func (g *Gate) Check(now time.Time) {
 			server.Raise(exchange.Event{Event: attempts.ServerFailed})
 		}
 
-		// The server has dropped an attempt that was canceled a while ago. Only a stalled client
-		// keeps it in the table, which must not delay a drain.
+		// Remove the attempts that were canceled a while ago. The server no longer runs them. They
+		// are still in the table only because their clients do not read, which must not delay a
+		// drain.
 		for _, attempt := range running {
 			if attempt.CanceledBefore(now.Add(-canceledGrace)) {
 				g.cfg.Attempts.Remove(attempt)

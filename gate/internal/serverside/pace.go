@@ -29,14 +29,16 @@ func (v *Visit) measure(res *http.Response) {
 	}
 	slots.meter.Failures = nil
 
-	// Time a stream by its events, and any other response as a whole.
+	// Time a stream by its events, and any other response as a whole. began is zero if the request
+	// may have waited in the server's queue, and such a response is not timed.
 	if info.Generates && info.Dialect.Frames(res) {
 		exchange.SetReader(res, &pacedStream{Reader: res.Body, slots: slots})
 	} else if !v.began.IsZero() {
 		slots.meter.Responses.Add(now, now.Sub(v.began))
 	}
+	// A request that generates no text takes a single batch: see adjustWindow.
 	if !info.Generates {
-		slots.oneStep = slots.oneStep.Add(now)
+		slots.singleBatch = slots.singleBatch.Add(now)
 	}
 }
 
@@ -64,7 +66,7 @@ func (p *pacedStream) Read(buffer []byte) (int, error) {
 
 	p.waited += wait
 	p.longest = max(p.longest, wait)
-	p.events += bytes.Count(buffer[:n], []byte("}\n"))
+	p.events += bytes.Count(buffer[:n], []byte("}\n")) // each event ends a line of JSON
 
 	ended := err != nil
 	if p.events >= fullSample || (ended && p.events >= minSample) {

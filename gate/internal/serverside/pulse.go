@@ -10,13 +10,15 @@ import (
 	"github.com/hastate/hastate/gate/internal/exchange"
 )
 
-// Pulse returns a count that grows with the engine's output, and whether a request waits for more
-// of it.
+// Pulse returns the evidence that the engine works. parts is a count that grows with its output.
+// busy is set while it has work: a leased or balanced request that runs the model, or a warming
+// request.
 func (s *Server) Pulse() (parts uint64, busy bool) {
 	busy = slices.ContainsFunc(s.runningAttempts(), func(attempt *exchange.Attempt) bool {
 		return attempt.Kind() != attempts.Unleased && attempt.Request.Info.RunsModel
 	})
-	return s.parts.Load(), busy || s.warming.Busy() // a canary that waits behind warming is no failure
+	// Warming counts, so that a canary that waits behind it is not taken for a failure.
+	return s.parts.Load(), busy || s.warming.Busy()
 }
 
 var (

@@ -43,7 +43,8 @@ func (s *Server) Report() balance.Report {
 	defer s.slots.mu.Unlock()
 	report.Pace = s.slots.meter.Pace(now)
 	report.Window = s.declaredCapacity()
-	report.Stalled = s.observeStall(now, status, 0)
+	const noWait = 0 // only observeWork measures how long requests wait
+	report.Stalled = s.observeStall(now, status, noWait)
 	report.Shared = s.slots.senders.Besides(exchange.LocalGate, now)
 	s.adjustWindow(&report, now)
 	return report
@@ -61,18 +62,21 @@ func (s *Server) addModels(report *balance.Report) {
 	}
 }
 
-// adjustWindow corrects a report's window, which is the declared capacity, by what the gate has
-// observed. The caller holds slots.mu.
+// adjustWindow corrects a report's window, which is how many requests gates send the server before
+// they queue the rest. It starts as the declared capacity, or 0 if that is unknown. The caller
+// holds slots.mu.
 func (s *Server) adjustWindow(report *balance.Report, now time.Time) {
-	kind := servers.Of(s.Kind).Capacity
-	reportsLoad := kind.LoadPath != ""
-	fixed := s.Capacity > 0 || (report.Window > 0 && kind.Fixed)
+	traits := servers.Of(s.Kind).Capacity
+	reportsLoad := traits.LoadPath != ""
+	fixed := s.Capacity > 0 || (report.Window > 0 && traits.Fixed)
 	learned := s.slots.window.Size
 	learnedIsTighter := learned > 0 && (report.Window == 0 || learned < report.Window)
+	servesAdapters := !s.slots.queueShowsLimit(now)
 
 	switch {
-	case !s.slots.queueShowsLimit(now) && (!fixed || reportsLoad):
-		// Requests may be waiting for an adapter, so the server's limit is unknown.
+	case servesAdapters && (!fixed || reportsLoad):
+		// Requests may be waiting for an adapter, so the server's limit is unknown. Only a fixed
+		// capacity still holds, unless the server's capacity shows only in its queue.
 		report.Capacity = 0
 		report.Window = 0
 		report.Mixed = true
@@ -82,7 +86,7 @@ func (s *Server) adjustWindow(report *balance.Report, now time.Time) {
 	case report.Window > 0 && reportsLoad:
 		// Requests that take a single batch must be at the server before that batch starts. Allow
 		// for them, up to twice the window.
-		nextBatch := int(s.slots.oneStep.PerSecond(now) * stepTime.Seconds())
+		nextBatch := int(s.slots.singleBatch.PerSecond(now) * stepTime.Seconds())
 		report.Window += min(report.Window, nextBatch)
 	}
 }
@@ -110,8 +114,9 @@ func (s *Server) Load(member bool) *pb.ServerLoad {
 	}
 }
 
-// waitingOf estimates how many of the requests at a server wait there. The server's own figures are
-// as old as its last health check, and requests that have ended since then have made room.
+// waitingOf estimates how many of the sent requests wait in the server's queue. last has the
+// server's own figures, which are as old as its last health check. Requests that have ended since
+// then have made room, so no more can wait than those beyond what it ran then.
 func waitingOf(sent int, last InstanceStatus) int {
 	notRunning := sent - max(1, last.Running)
 	return max(0, min(last.Queued, notRunning))

@@ -35,8 +35,8 @@ type slots struct {
 	window balance.Window
 	// stall detects an engine that makes no progress.
 	stall balance.Stall
-	// oneStep is the rate of responses that take a single batch, such as embeddings.
-	oneStep balance.Rate
+	// singleBatch is the rate of responses that take a single batch, such as embeddings.
+	singleBatch balance.Rate
 	// senders are the gates that have sent requests.
 	senders balance.Clients
 	// lastMixed is when the server last had requests for several models.
@@ -69,6 +69,7 @@ func (v *Visit) takeSlot() *protocol.Failure {
 	}
 
 	server.updateWindow(time.Now())
+	// Time the response only if the request is not known to wait in the server's queue.
 	if capacity == 0 || running < capacity {
 		v.began = time.Now()
 	}
@@ -108,8 +109,10 @@ func (v *Visit) enterIfRoom() (running int, ok bool) {
 	return running, true
 }
 
-// hasRoom reports whether the server has room for a gate's request. The caller holds slots.mu.
+// hasRoom reports whether the server has room for a gate's request. running is its current load,
+// and a placement's Limit of 0 admits any request. The caller holds slots.mu.
 func (s *Server) hasRoom(gate string, placement *protocol.Placement, running int) bool {
+	// A request that comes straight from its client may overflow to another server.
 	if !placement.Waited {
 		return s.slots.overflow.Admit(placement.Conversation, running, placement.Limit)
 	}
@@ -123,26 +126,30 @@ func (s *Server) hasRoom(gate string, placement *protocol.Placement, running int
 	return balance.BelowShare(own, others, placement.Limit)
 }
 
-// LimitApp sets the placement of an application gate's request so that it cannot pass those that
-// wait at other gates. It refuses the request if the server is far beyond full. s may be nil.
+// LimitApp restricts the placement of an application gate's request, because that gate is not
+// trusted. Without a limit, its request would pass those that wait at other gates, so it gets the
+// server's window as its limit. LimitApp refuses the request if the server is far beyond full. s
+// may be nil.
 //
-// mixed reports whether the pool has adapters, and so no windows. It is nil without a pool.
-func (s *Server) LimitApp(request *exchange.Exchange, mixed func() bool) *protocol.Failure {
+// hasAdapters reports whether the pool serves adapters. It is nil without a pool.
+func (s *Server) LimitApp(request *exchange.Exchange, hasAdapters func() bool) *protocol.Failure {
 	report := s.Report()
 	placement := request.From.Placement
 
-	// A learned window applies only while gates compete, and no window applies with adapters. mixed
-	// polls the pool, so it is called only for a full server.
-	if report.Window > 0 && mixed != nil && placement != nil {
+	// Drop a window that does not apply: a learned one while no other gate competes, and any in a
+	// pool with adapters. hasAdapters polls the pool, so it is called only for a full server.
+	if report.Window > 0 && hasAdapters != nil && placement != nil {
 		uncontested := report.Learned && !s.sharedWith(request.From.Origin)
 		full := report.Running >= report.Window
-		if uncontested || (full && mixed()) {
+		if uncontested || (full && hasAdapters()) {
 			report.Window = 0
 		}
 	}
 
 	switch {
-	case placement == nil: // the request supports another, which has a place already
+	case placement == nil:
+		// This is a side request, such as a probe, for a request that has a place already. It gets
+		// a placement without a limit.
 		placement = new(protocol.Placement)
 		if s != nil {
 			placement.Model = s.status().Model
@@ -153,7 +160,8 @@ func (s *Server) LimitApp(request *exchange.Exchange, mixed func() bool) *protoc
 	placement.Gate = request.From.Origin
 	request.From.Placement = placement
 
-	// Each gate gets its share of a full server, and an application gate can pose as many.
+	// A full server still admits each gate's share, and an application gate can pose as many gates.
+	// The ceiling bounds that.
 	if request.NeedsSlot() && report.Window > 0 && report.Running >= report.Ceiling() {
 		return protocol.Refuse(protocol.RefusedFull, protocol.ReasonFull)
 	}
@@ -167,8 +175,9 @@ func (s *Server) sharedWith(gate string) bool {
 	return s.slots.senders.Besides(gate, time.Now())
 }
 
-// loadFrom counts the requests that use the server's capacity, those of them from a gate, and the
-// other gates that have some. All requests under the lease or from older gates count as one gate's.
+// loadFrom counts the requests that use the server's capacity. all is their number, own the number
+// of those that gate has sent, and others the number of other gates that have sent some. Requests
+// under the lease and those from older gates name no sender, and count as one gate's.
 func (s *Server) loadFrom(gate string) (all, own, others int) {
 	byGate := map[string]int{}
 	for _, attempt := range s.runningAttempts() {
@@ -229,7 +238,8 @@ func longestWait(running []*exchange.Attempt, status InstanceStatus, now time.Ti
 	for _, attempt := range running {
 		request := attempt.Request
 		since := attempt.WaitingSince()
-		if !request.Info.RunsModel || since == 0 || attempt.Kind() != attempts.Balanced {
+		waiting := since != 0
+		if !request.Info.RunsModel || !waiting || attempt.Kind() != attempts.Balanced {
 			continue
 		}
 		// With coarse counters, only a stream that has begun can show a stall.
@@ -245,6 +255,7 @@ func longestWait(running []*exchange.Attempt, status InstanceStatus, now time.Ti
 // the longest wait of a request. The caller holds slots.mu.
 func (s *Server) observeStall(now time.Time, status InstanceStatus, waited time.Duration) (stalled bool) {
 	if status.Failed {
+		// Its counter is outdated. With 0 steps, the detector reports no new stall.
 		status.Steps = 0
 	}
 	return s.slots.stall.Observe(now, balance.Work{
@@ -262,6 +273,7 @@ func (s *Server) updateWindow(now time.Time) {
 	status := s.status()
 	s.slots.mu.Lock()
 	defer s.slots.mu.Unlock()
+	// With adapters, the server's queue says nothing about its capacity.
 	if !s.slots.queueShowsLimit(now) {
 		return
 	}

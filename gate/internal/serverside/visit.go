@@ -28,8 +28,9 @@ type Visit struct {
 	// began is when a balanced attempt was admitted. It is zero if the server was full, so that the
 	// wait in its queue does not count as its response time.
 	began time.Time
-	// aloneSince is Server.entered at the start, or 0 unless this was the server's only attempt.
-	aloneSince uint64
+	// soleEntry is Server.entered just after this attempt has entered, if it was then the server's
+	// only one. Otherwise it is 0, and no crash is blamed on the request.
+	soleEntry uint64
 	// badInput is set if the response is a 5xx that the request has caused.
 	badInput bool
 	// resumeWarming lets the server take warming requests again. It may be nil.
@@ -60,12 +61,13 @@ func (v *Visit) admit(method string) *protocol.Failure {
 	// The attempt enters the table before the lease is checked, so that it cannot miss the event
 	// that ends the lease.
 	v.server.gate.cfg.Attempts.Add(v.attempt)
-	if v.attempt.Epoch != 0 {
+	leased := v.attempt.Epoch != 0
+	if leased {
 		epoch, ok := v.server.Lease()
 		return protocol.UnavailableIf(!ok || epoch != v.attempt.Epoch, "the primary's lease has just expired")
 	}
 
-	// A client's request to a standby takes precedence over warming.
+	// The attempt is unleased. A POST may need the engine, and takes precedence over warming.
 	if method == http.MethodPost {
 		v.resumeWarming = v.server.warming.Yield()
 	}
@@ -79,7 +81,8 @@ func (v *Visit) Address(req *http.Request) {
 		v.server.authorize(req.Header)
 	}
 
-	// Servers recognize a browser's same-origin request by comparing Origin with Host.
+	// Rewrite Host if the route or the instance asks for it. The instance's setting spares a
+	// browser's same-origin request, which servers recognize by comparing Origin with Host.
 	_, origin, _ := strings.Cut(req.Header.Get("Origin"), "://")
 	sameOrigin := origin != "" && origin == req.Host
 	if v.request.RewriteHost || (v.server.RewriteHost && !sameOrigin) {
@@ -87,8 +90,8 @@ func (v *Visit) Address(req *http.Request) {
 	}
 }
 
-// Send sends the request and returns the server's response, in which a hidden abort becomes
-// explicit.
+// Send sends the request and returns the server's response. Some servers abort a request without
+// saying so, and the aborts.Detector makes that explicit in the response.
 func (v *Visit) Send(req *http.Request) (*http.Response, *protocol.Failure) {
 	const metricsTimeout = 5 * time.Second // bounds how long the check for an abort delays a response
 	gate := v.server.gate
@@ -119,7 +122,8 @@ func (v *Visit) CheckLease(ctx context.Context) *protocol.Failure {
 	return &protocol.Failure{Status: http.StatusBadGateway, Started: true, Reason: exchange.ErrLeaseOver.Error()}
 }
 
-// Accept makes a response the client's. What concerns its events belongs in package stream.
+// Accept prepares the server's response for the client, and updates the server's statistics. It
+// does not change the events of a stream, which is the job of package stream.
 func (v *Visit) Accept(ctx context.Context, res *http.Response) {
 	request := v.request
 	balanced := v.placement != nil
@@ -161,7 +165,9 @@ func (v *Visit) Accept(ctx context.Context, res *http.Response) {
 // status. Monitoring and the probes of gates do not.
 func (v *Visit) countsForShare() bool {
 	request := v.request
+	// This leaves out only the unleased requests of other gates that are no fallback.
 	forClient := v.placement != nil || v.attempt.Epoch != 0 || request.From.AsFallback || !request.FromGate()
+	// An application gate sets Prefilled on its clients' requests, but not on its own probes.
 	fromAppGate := request.Role&(exchange.App|exchange.Relay) != 0
 	appGateProbe := fromAppGate && request.From.Prefilled == ""
 	return forClient && !request.Info.SkipsEngine && !appGateProbe
@@ -180,8 +186,9 @@ func (v *Visit) LeaseEnded() bool {
 	return v != nil && v.attempt.Epoch != 0 && !v.server.Holds(v.attempt.Epoch)
 }
 
-// fenced reports whether the attempt has permanently lost its lease. It blocks while the attempt is
-// paused. Nothing is buffered meanwhile: TCP flow control holds the sender.
+// fenced reports whether a leased attempt has permanently lost its lease. A detached attempt is no
+// longer leased, and may finish. While a lapsed lease may still return, fenced blocks. Nothing is
+// buffered meanwhile: TCP flow control holds the sender.
 func (v *Visit) fenced(ctx context.Context) bool {
 	if !v.LeaseEnded() || v.attempt.Kind() != attempts.Leased {
 		return false

@@ -35,8 +35,9 @@ func (g *Gate) successor(group string) string {
 	return ""
 }
 
-// offerWarming queues a request that the local server has accepted. It runs when the response
-// begins, so that the standby reads a long prompt while this server still streams its answer.
+// offerWarming offers the warmer a request that the local server has accepted, to warm the cache of
+// the server that may get the conversation next. It runs when the response begins, so that the
+// other server reads a long prompt while this one still streams its output.
 func (v *Visit) offerWarming(res *http.Response) {
 	request := v.request
 	warmer := v.server.gate.Warmer
@@ -58,7 +59,7 @@ func (v *Visit) offerWarming(res *http.Response) {
 		return
 	}
 	if request.Info.Pinned {
-		return
+		return // it depends on this server's state
 	}
 
 	sent := res.Request
@@ -81,7 +82,9 @@ func (g *Gate) sendWarming(ctx context.Context, node string, prompt warm.Request
 	primary := g.cfg.Cluster.Primary(prompt.Group)
 	peer, hasGate := g.cfg.Cluster.Peer(node)
 	balanced := prompt.Node != ""
-	if !hasGate || (!balanced && primary.Node != g.cfg.Node) {
+	// A prompt that names no node is for the successor, which only the current primary warms.
+	noLongerPrimary := !balanced && primary.Node != g.cfg.Node
+	if !hasGate || noLongerPrimary {
 		return warm.ErrRefused
 	}
 
@@ -108,7 +111,7 @@ func (g *Gate) sendWarming(ctx context.Context, node string, prompt warm.Request
 		return err
 	}
 	switch res.Header.Get(protocol.HeaderOutcome) {
-	case "":
+	case "": // the gate reports no failure
 		return warmingStatus(res)
 	case protocol.OutcomeNotStarted:
 		return warm.ErrRefused
@@ -157,7 +160,7 @@ func (g *Gate) warmInstance(r *http.Request) error {
 	epoch, _ := strconv.ParseUint(r.Header.Get(protocol.HeaderWarming), 10, 64) // 0 is older than any epoch
 	balanced := r.Header.Get(protocol.HeaderBalance) != ""
 	server := g.servers[group]
-	if !server.AcceptsFallback() || server.granted(epoch, balanced) || server.Count().Leased > 0 {
+	if !server.AcceptsFallback() || server.leaseStopsWarming(epoch, balanced) || server.Count().Leased > 0 {
 		return warm.ErrRefused
 	}
 
@@ -168,7 +171,7 @@ func (g *Gate) warmInstance(r *http.Request) error {
 	}
 	protocol.DropGateHeaders(prompt.Header)
 	prompt.Header.Set(protocol.HeaderGroup, group)
-	if r.Header.Get(protocol.HeaderClient) != "" {
+	if r.Header.Get(protocol.HeaderClient) != "" { // the sender has removed the Authorization header
 		server.authorize(prompt.Header)
 	}
 
@@ -202,10 +205,11 @@ func (s *Server) runPrompt(ctx context.Context, prompt warm.Request) error {
 	return nil
 }
 
-// granted reports whether the server has a lease, or any node was granted one after epoch. A grant
-// precedes the promotion, whose canary must not wait behind a warming request. On a balanced route
-// the server's own lease does not count, because the primary is warmed like any server.
-func (s *Server) granted(epoch uint64, balanced bool) bool {
+// leaseStopsWarming reports whether the server has a lease, or any node was granted one after
+// epoch, which is the latest that the sender knew. A grant precedes the promotion, whose canary
+// must not wait behind a warming request. On a balanced route the server's own lease does not
+// count, because the primary is warmed like any server.
+func (s *Server) leaseStopsWarming(epoch uint64, balanced bool) bool {
 	_, isPrimary := s.Lease()
 	if isPrimary && !balanced {
 		return true
@@ -213,14 +217,14 @@ func (s *Server) granted(epoch uint64, balanced bool) bool {
 	return s.gate.cfg.Cluster.Primary(s.Group).Epoch > epoch
 }
 
-// awaitGrant returns when granted is true or ctx ends.
+// awaitGrant returns when leaseStopsWarming is true or ctx ends.
 func (s *Server) awaitGrant(ctx context.Context, epoch uint64, balanced bool) {
 	cluster := s.gate.cfg.Cluster
 	for ctx.Err() == nil {
 		// Get the channels before the check, so that no change is missed.
 		clusterChanged := cluster.Changed()
 		rolesChanged := cluster.RolesChanged()
-		if s.granted(epoch, balanced) {
+		if s.leaseStopsWarming(epoch, balanced) {
 			return
 		}
 		select {
