@@ -41,8 +41,8 @@ func (g *Gate) AwaitReports(ctx context.Context) {
 	}
 }
 
-// awaitsReport reports whether a poll of a node is in flight and worth waiting for. That of a
-// silent node is not, once some server accepts requests.
+// awaitsReport reports whether a poll of a node is in flight and worth waiting for. A silent node
+// is worth waiting for only while no server accepts requests.
 func (p *pool) awaitsReport(node string) bool {
 	if !p.gates.Polling(node, p.group) {
 		return false
@@ -73,9 +73,9 @@ func (g *Gate) FollowDrains(ctx context.Context) {
 	})
 }
 
-// followDrain asks a primary what its drain wants of this gate's streams, and does that. Each
-// request tells the primary how many could move after the last one. It returns when the server does
-// not drain, or does not respond.
+// followDrain repeatedly asks a primary what its drain wants of this gate's streams, and does that.
+// Each request also reports how many streams were movable in the previous round. It returns when
+// the server does not drain, or does not respond.
 func (g *Gate) followDrain(ctx context.Context, server attempts.Server) {
 	movable := 0
 	for {
@@ -120,12 +120,14 @@ func (g *Gate) relayFallback(
 	if err != nil {
 		return nil, upstream.Failure(err)
 	}
-	if res.Header.Get(protocol.HeaderOutcome) != "" {
-		_ = res.Body.Close() // the report of a failure has no body
+	memberReportsFailure := res.Header.Get(protocol.HeaderOutcome) != ""
+	if memberReportsFailure {
+		_ = res.Body.Close() // the report has no body
 		return nil, protocol.ReadFailure(res.Header)
 	}
 
-	// Keep the member's word on which target has served, because it may have found a primary.
+	// accept would name the URL as the target that has served. Restore the member's header, because
+	// the member may have found a primary instead.
 	servedBy := res.Header[protocol.HeaderFallback]
 	failure = g.accept(ctx, call, dest, res, nil)
 	res.Header[protocol.HeaderFallback] = servedBy
@@ -160,6 +162,7 @@ func (g *Gate) RemoteStore(request *exchange.Exchange, out *http.Request) respon
 
 			delay := retry.Delay(failures, firstPause, lastPause/4)
 			if ctxErr := retry.Sleep(ctx, delay); ctxErr != nil {
+				// Only the text of err is kept, so that the error matches nothing but ctxErr.
 				return nil, errors.Join(ctxErr, errors.New(err.Error()))
 			}
 		}
@@ -176,6 +179,8 @@ func (g *Gate) askMember(
 	body []byte,
 ) ([]byte, error) {
 	peer, _ := g.cfg.Cluster.Peer(node) // the dial fails if it is unknown
+
+	// Any target that is not local gives a channel through the connections to other gates.
 	channel := g.sideChannel(target{}, out)
 	channel.Address = upstream.PoolName(peer, node)
 	channel.Limit = responses.MaxRemoteBytes + g.cfg.Limits.KeptBody

@@ -66,8 +66,9 @@ func (g *Gate) runAttempt(
 		return nil, failure
 	}
 
-	// A second attempt stops here. The client's call checks the response if it adopts it.
-	if call.parent != nil {
+	// A second attempt stops here, and keeps the response. The client's call checks it if it adopts
+	// it.
+	if call.isSecondAttempt() {
 		return res, call.prefetch(req, res)
 	}
 
@@ -104,7 +105,7 @@ func (g *Gate) buildRequest(
 	out *http.Request,
 ) (*http.Request, *protocol.Failure) {
 	// A stream that is being resumed supplies its own body in beforeSend.
-	withBody := call.stream == nil
+	withBody := !call.resuming()
 	req, failure := call.NewRequest(ctx, out, dest.epoch, withBody)
 	if failure != nil {
 		return nil, failure
@@ -133,23 +134,24 @@ func (g *Gate) buildRequest(
 // setGateHeaders adds the headers that tell another gate how to treat an attempt.
 func (g *Gate) setGateHeaders(header http.Header, call *call, dest target) {
 	if dest.balanced {
-		header.Set(protocol.HeaderBalance, call.balanced.Encode(g.cfg.Node))
+		header.Set(protocol.HeaderBalance, call.balancing.Encode(g.cfg.Node))
 	}
 	if dest.fallback != "" {
 		header.Set(protocol.HeaderFallback, dest.fallback)
 	}
 
-	// In a drain, a request either finishes on the former primary, or is moved by this gate. The
-	// other gate must then know which gate to ask.
+	// Say what a drain should do with the request: let it finish on the former primary, or ask this
+	// gate, its origin, to move it.
 	if call.MayDetach {
 		header.Set(protocol.HeaderDetach, "1")
-	} else if call.resends && call.Info.Generates {
+	} else if call.resendAllowed && call.Info.Generates {
 		header.Set(protocol.HeaderOrigin, g.cfg.Node)
 	}
 
-	// The other gate must not hand back a request that this one cannot send again.
-	mayBeHandedBack := call.resends || dest.balanced
-	if mayBeHandedBack && (call.lastTry || !call.resendable()) {
+	// The other gate may cancel such an attempt, expecting that this gate sends the request again.
+	// Tell it if that would not happen.
+	retryExpected := call.resendAllowed || dest.balanced
+	if retryExpected && (call.lastTry || !call.canSendElsewhere()) {
 		header.Set(protocol.HeaderLastTry, "1")
 	}
 
@@ -188,6 +190,7 @@ func (g *Gate) send(call *call, dest target, req *http.Request) (*http.Response,
 // beforeSend runs the last checks of an attempt. For a stream that is being resumed, it also gives
 // req its body.
 func (g *Gate) beforeSend(call *call, dest target, req *http.Request) *protocol.Failure {
+	// Refuse a request that crashes servers. Only another gate is told its digest.
 	var toGate http.Header
 	if dest.local == nil {
 		toGate = req.Header
@@ -197,15 +200,15 @@ func (g *Gate) beforeSend(call *call, dest target, req *http.Request) *protocol.
 	}
 
 	// A server that has failed this request must pass a health check before it gets it again.
-	failedInPool := dest.balanced && !call.fallback.failed[dest].IsZero()
-	if failedInPool || call.faultyNode == dest.name(g.cfg.Node) {
+	failedInPool := dest.balanced && !call.alternatives.failed[dest].IsZero()
+	if failedInPool || call.lastLostNode == dest.name(g.cfg.Node) {
 		health := g.sideChannel(dest, req).Health(req.Context())
 		if health >= http.StatusInternalServerError {
 			return unavailable("the model server's engine has failed")
 		}
 	}
 
-	if call.stream != nil {
+	if call.resuming() {
 		return call.stream.prepare(dest, req)
 	}
 	return call.CheckServerKey(req, func(req *http.Request) upstream.Channel { return g.sideChannel(dest, req) })
@@ -214,6 +217,7 @@ func (g *Gate) beforeSend(call *call, dest target, req *http.Request) *protocol.
 // sendToGate sends a request to the gate of another node. It returns the response of the model
 // server there, or the failure that the gate reports in its place.
 func (g *Gate) sendToGate(call *call, node string, req *http.Request) (*http.Response, *protocol.Failure) {
+	// An application gate says how many of the input tokens are output of an earlier server.
 	if g.cfg.IsApp {
 		req.Header.Set(protocol.HeaderPrefilled, strconv.Itoa(call.stream.prefilled()))
 	}
@@ -221,7 +225,8 @@ func (g *Gate) sendToGate(call *call, node string, req *http.Request) (*http.Res
 	if err != nil {
 		return nil, upstream.Failure(err)
 	}
-	if res.Header.Get(protocol.HeaderOutcome) == "" {
+	fromModelServer := res.Header.Get(protocol.HeaderOutcome) == ""
+	if fromModelServer {
 		return res, exchange.CheckStatus(req, res)
 	}
 
@@ -238,16 +243,16 @@ func (g *Gate) sendToGate(call *call, node string, req *http.Request) (*http.Res
 			" runs hastate 0.3.0 or older, which does not support application gates: upgrade it"
 	}
 
-	// If the pass was refused, the connection may lead to another node's gate. Release 0.1.0 keeps
-	// it open, so this gate closes its connections.
+	// A refused pass may mean that the connection leads to the wrong node, so it must not be
+	// reused. A gate of release 0.1.0 does not close it, and then this gate closes its connections.
 	if failure.Refusal == protocol.RefusedPass && !res.Close {
 		g.cfg.Peers.Close()
 	}
 	return nil, failure
 }
 
-// accept makes a response the client's, unless its attempt was canceled. No other attempt follows,
-// unless stream is set.
+// accept makes a response the client's, unless its attempt was canceled. stream is the resumable
+// stream that the response starts or continues. If it is nil, no other attempt can follow.
 func (g *Gate) accept(
 	ctx context.Context,
 	call *call,
@@ -269,23 +274,24 @@ func (g *Gate) accept(
 		call.visit.Accept(ctx, res)
 	} else {
 		call.Accept(ctx, call.attempt, dest.name(g.cfg.Node), res)
-		if dest.balanced && call.balanced.WantsLoad {
+		if dest.balanced && call.balancing.WantsLoad {
 			g.noteLoad(dest.node, call.Group, load)
 		}
 	}
 
+	// Record what kind of target has served.
 	call.Result.Fallback = dest.fallback
 	switch {
 	case dest.fallback != "":
 		res.Header.Set(protocol.HeaderFallback, dest.fallback)
 		g.metrics.fallbacks.WithLabelValues(call.Label(), dest.fallback, "served").Inc()
 	case dest.balanced:
-		// If the stream moves later, its search for a place starts over.
-		call.balanced.full = nil
-		call.balanced.Waited = false
+		// Forget the search for this place. If the stream moves later, it searches again.
+		call.balancing.full = nil
+		call.balancing.Waited = false
 		call.place.responded = true
 		if call.NeedsSlot() {
-			g.metrics.balanced.WithLabelValues(call.Group, call.Result.Node, call.balanced.choice).Inc()
+			g.metrics.balanced.WithLabelValues(call.Group, call.Result.Node, call.balancing.choice).Inc()
 		}
 	}
 	return nil

@@ -41,7 +41,8 @@ type balanceState struct {
 	choice string
 }
 
-// allowBalancing lets a client's request go to any server of its pool.
+// allowBalancing lets a client's request go to any server of its pool, and sets the key that orders
+// the servers for it.
 func (g *Gate) allowBalancing(call *call) {
 	// A response that may be stored must be on the primary, where the next turn looks for it.
 	if call.Info.MayStore && g.MayStore(call.Group) {
@@ -49,9 +50,9 @@ func (g *Gate) allowBalancing(call *call) {
 	}
 	state := &balanceState{}
 	call.Idempotent = true
-	call.balanced = state
-	if call.fallback == nil {
-		call.fallback = &fallbackState{}
+	call.balancing = state
+	if call.alternatives == nil {
+		call.alternatives = &alternatives{}
 	}
 
 	// The turns of a conversation prefer the same server, which may have their prompt cached. Other
@@ -61,6 +62,7 @@ func (g *Gate) allowBalancing(call *call) {
 		return
 	}
 	state.key = call.Info.Conversation
+	// Only a long prompt makes the request a conversation that is worth keeping on one server.
 	if call.Length >= minCachedPrompt {
 		state.Conversation = hex.EncodeToString(state.key[:8])
 	}
@@ -75,19 +77,21 @@ func (g *Gate) chooseBalanced(call *call) (target, bool) {
 	if len(servers) == 0 {
 		return target{}, false
 	}
-	// A server whose gate is lost is worth trying only on a route without a fallback.
+	// If even the best server's gate is lost, a route with a fallback uses that instead.
 	if call.Fallback != nil && pool.isLost(servers[0]) {
 		return target{}, false
 	}
-	node := call.balanced.pick(servers, call.Balance)
+	node := call.balancing.pick(servers, call.Balance)
 	return g.assign(call, node, servers), true
 }
 
 // assign completes a request's placement at a node, and returns the target. servers are the
 // request's candidates, the best first.
 func (g *Gate) assign(call *call, node string, servers []balance.Server) target {
-	state := call.balanced
+	state := call.balancing
+	// The server's gate refuses the request if the server has another version by now.
 	state.Model = g.cfg.Cluster.Model(call.Group, node)
+	// The members of a large pool are polled rarely, so their responses must report the load.
 	state.WantsLoad = len(servers) > smallPool
 
 	// The best of the other servers is the one whose cache is worth warming.
@@ -125,12 +129,16 @@ func (s *balanceState) limitAt(server balance.Server, all []balance.Server, mode
 	var limit int
 	switch {
 	case mode != exchange.BalanceSpread:
+		// Requests spill over only when a server is at its capacity.
 		limit = server.Capacity
 	case s.Conversation != "":
 		limit = balance.Limit(all, server)
 	default:
-		// The least loaded server comes first, so the next one would be no better.
+		// Any other request needs no limit: it tries the least loaded server first, so the next
+		// one would be no better.
 	}
+
+	// The server's window, if it has one, caps the limit.
 	if server.Window > 0 && (limit == 0 || server.Window < limit) {
 		return server.Window
 	}
@@ -142,8 +150,8 @@ func (s *balanceState) mayFit(server balance.Server) bool {
 	if s.Limit == 0 || server.Running < s.Limit {
 		return true
 	}
-	// A report is a moment old, so a server that was just full may have room now. A conversation
-	// also asks a server that was above its limit.
+	// The report says that the server is full, but it is a moment old. Try the server anyway if one
+	// finished request would have made room, or if the request is a conversation.
 	worthGuessing := server.Running == s.Limit || s.Conversation != ""
 	return worthGuessing && len(s.full) < maxGuesses
 }

@@ -22,24 +22,26 @@ type call struct {
 	gate *Gate
 	// out is the request that each attempt starts from.
 	out *http.Request
-	// resends is set if the route and the endpoint allow sending the request again.
-	resends bool
+	// resendAllowed is set for a POST that may be sent again because its route resumes. A request
+	// with alternatives may be sent again even without it.
+	resendAllowed bool
 	// parsed returns the parsed request, which its stream needs. It may be nil.
 	parsed func() *dialect.Request
-	// fallback is nil unless a server without the lease may serve the request.
-	fallback *fallbackState
-	// balanced is nil unless a pool serves the request. fallback is then set too.
-	balanced *balanceState
+	// alternatives is nil unless a server without the lease may serve the request: one of a pool,
+	// or a target of the route's Fallback.
+	alternatives *alternatives
+	// balancing is nil unless a pool may serve the request. alternatives is then set too.
+	balancing *balanceState
 
 	// budget decides whether the request may run again. A second attempt uses its parent's.
 	budget attempts.Budget
 	// history has the failed attempts, for the log. A second attempt uses its parent's.
 	history history
-	// pause is the latest pause before a retry at the same target. hold doubles it.
+	// pause is the latest pause before a retry at the same target. Each hold doubles it.
 	pause    time.Duration
 	refusals refusals
-	// faultyNode had the last lost attempt. It must pass a health check before a retry.
-	faultyNode string
+	// lastLostNode had the last lost attempt. It must pass a health check before a retry.
+	lastLostNode string
 
 	// target is where the latest attempt went.
 	target target
@@ -86,6 +88,16 @@ func callOf(request *exchange.Exchange) *call {
 	return owner
 }
 
+// isSecondAttempt reports whether the call belongs to a second attempt, and not to the client.
+func (c *call) isSecondAttempt() bool { return c.parent != nil }
+
+// needsNoLease reports whether a pool or a fallback target may serve the request.
+func (c *call) needsNoLease() bool { return c.alternatives != nil }
+
+// resuming reports whether the attempt that is being made continues a stream. It has that meaning
+// only until the attempt's response is accepted.
+func (c *call) resuming() bool { return c.stream != nil }
+
 // beginAttempt starts the next attempt and returns its context. If the target is local, the server
 // must admit the attempt. The caller ends the attempt even if that fails.
 func (c *call) beginAttempt(ctx context.Context, dest target, method string) (context.Context, *protocol.Failure) {
@@ -95,6 +107,7 @@ func (c *call) beginAttempt(ctx context.Context, dest target, method string) (co
 		return adopted.ctx, nil
 	}
 
+	// Only a retry allocates its attempt.
 	attempt := &c.firstAttempt
 	if c.attempt != nil {
 		attempt = new(exchange.Attempt)
@@ -116,7 +129,7 @@ func (c *call) beginAttempt(ctx context.Context, dest target, method string) (co
 	case dest.local == nil:
 		c.Config.Attempts.Add(attempt)
 	case dest.balanced:
-		placement := c.balanced.Placement
+		placement := c.balancing.Placement
 		c.visit, failure = dest.local.Enter(attempt, &placement, method)
 	default:
 		c.visit, failure = dest.local.Enter(attempt, nil, method)
@@ -132,7 +145,7 @@ func (c *call) setAttempt(attempt *exchange.Attempt, dest target) {
 	c.target = dest
 	c.attemptBegan = time.Now()
 	c.failureNoted = false
-	c.lastTry = c.allowance().LastTry(c.balanced != nil)
+	c.lastTry = c.allowance().LastTry(c.balancing != nil)
 }
 
 // commitResponse marks the request as answered by its current attempt. If an event has canceled the
@@ -146,7 +159,8 @@ func (c *call) commitResponse(stream *resumable) error {
 	}
 	c.Answered.Store(true)
 
-	// A continuation must not write the field, because the request's goroutine may be reading it.
+	// Write the field only if it changes. When a stream is continued it does not, and the request's
+	// goroutine may then be reading it without mu.
 	if c.stream != stream {
 		c.stream = stream
 	}
@@ -186,8 +200,8 @@ func (c *call) Cause() error {
 // that attempt. It implements exchange.Owner.
 func (c *call) Handle(attempt *exchange.Attempt, event exchange.Event) attempts.Action {
 	state := event.State(attempt)
-	if event.Event == attempts.LeasePaused && c.fallback != nil {
-		state.Alternative = true // the request needs no lease
+	if event.Event == attempts.LeasePaused && c.needsNoLease() {
+		state.Alternative = true // it need not wait for the lease to return
 	}
 
 	// A planned move also locks the stream, so that no output is delivered between the decision and
@@ -212,6 +226,8 @@ func (c *call) Handle(attempt *exchange.Attempt, event exchange.Event) attempts.
 		state.Recovery = attempts.Resend
 		state.Spare = true
 	case lockedStream != nil:
+		// This is a planned move of a stream. In a pool, the event lists no successors, and
+		// CanContinue says whether there is one with the stream's model version.
 		if event.CanContinue != nil && event.CanContinue(c.Exchange, lockedStream.model) {
 			event.Successors = []string{lockedStream.model}
 		}
@@ -219,14 +235,15 @@ func (c *call) Handle(attempt *exchange.Attempt, event exchange.Event) attempts.
 	default:
 		state.Recovery = c.recovery()
 		state.Racing = c.racing()
-		// A silent target is probed before it gets the request, so even the last try may leave it.
+		// A silent target is probed before it gets the request, so leaving it need not cost a try.
 		state.LastTry = c.lastTry && !c.target.silent
 	}
 
+	// A response that has begun and is no resumable stream cannot outlive its attempt.
 	endsResponse := current && c.Answered.Load() && c.stream == nil
 	action, canceled := event.Apply(attempt, state, endsResponse)
 	if canceled && current && lockedStream != nil {
-		lockedStream.active = false
+		lockedStream.active = false // no more of this server's output may reach the client
 	}
 	return action
 }
@@ -236,21 +253,22 @@ func (c *call) recovery() attempts.Recovery {
 	switch {
 	case c.stream != nil && !c.stream.unprotected.Load():
 		return attempts.Resume
-	case c.Answered.Load() || !c.resendable():
+	case c.Answered.Load() || !c.canSendElsewhere():
 		return attempts.None
-	case c.resends && c.Info.Streams:
-		return attempts.Requeue
+	case c.resendAllowed && c.Info.Streams:
+		return attempts.Requeue // a stream that has not begun loses no work
 	default:
 		return attempts.Resend
 	}
 }
 
-// resendable reports whether the request could go to another server.
-func (c *call) resendable() bool {
+// canSendElsewhere reports whether the request could be sent to another server: its body is still
+// there, and it does not depend on the state of its server.
+func (c *call) canSendElsewhere() bool {
 	if !c.Body.Replayable() {
 		return false
 	}
-	return c.Idempotent || (c.resends && !c.Info.Pinned)
+	return c.Idempotent || (c.resendAllowed && !c.Info.Pinned)
 }
 
 // Attempted reports whether any server was tried. It implements exchange.Owner.
@@ -280,7 +298,7 @@ func (c *call) Record(outcome exchange.Outcome) {
 // Exhausted reports whether a request has failed with so many servers that it may be the cause.
 func Exhausted(request *exchange.Exchange) bool {
 	call := callOf(request)
-	return call != nil && call.exhausted()
+	return call != nil && call.retriesExhausted()
 }
 
 // PrimaryLost reports whether the primary that got a request is no longer known to serve.

@@ -154,8 +154,8 @@ func TestPrefillProbes_KeepTheExpiredResult(t *testing.T) {
 	first := probes.start(prefillKey{}, 0, open, run)
 	<-first.done
 	second := probes.start(prefillKey{}, 0, open, run)
-	if second == first || first.expired.Text || second.expired != want {
-		t.Errorf("the probes have %+v and %+v", first.expired, second.expired)
+	if second == first || first.previous.Text || second.previous != want {
+		t.Errorf("the probes have %+v and %+v", first.previous, second.previous)
 	}
 }
 
@@ -170,11 +170,11 @@ func TestChoose_WaitsForAWorkingServer(t *testing.T) {
 		defer gates.Close()
 		p := &pool{cfg: request.Config, gates: gates, queue: newQueue()}
 		request.gate.pools[""] = p
-		request.balanced = &balanceState{}
-		request.fallback = &fallbackState{}
+		request.balancing = &balanceState{}
+		request.alternatives = &alternatives{}
 		p.poll(0, 0)
 		synctest.Wait()
-		request.fallback.avoid(p.target("standby"))
+		request.alternatives.avoid(p.target("standby"))
 		if got, failure := request.gate.choose(request); failure == nil {
 			t.Errorf("during the pause: %+v", got)
 		}

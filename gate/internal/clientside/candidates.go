@@ -14,22 +14,25 @@ import (
 func (p *pool) candidates(call *call, servers []balance.Server) []balance.Server {
 	servers = p.usable(call, servers)
 	if call.Balance == exchange.BalanceSpread && call.NeedsSlot() {
-		balance.Spread(servers, call.balanced.key)
-		if call.balanced.Conversation == "" {
+		// Order them by the request's key. Without a cached prompt to return to, the load matters
+		// more, and that order only breaks ties.
+		balance.Spread(servers, call.balancing.key)
+		if call.balancing.Conversation == "" {
 			balance.Even(servers)
 		}
 	} else {
+		// Keep the priority order, with the degraded servers last.
 		balance.Spill(servers)
 	}
-	if len(call.fallback.failed) > 0 {
-		p.reorderForRetry(servers, call.fallback)
+	if len(call.alternatives.failed) > 0 {
+		p.reorderForRetry(servers, call.alternatives)
 	}
 	return servers
 }
 
 // reorderForRetry moves the servers to the front that are least likely to repeat a request's
 // failures.
-func (p *pool) reorderForRetry(servers []balance.Server, state *fallbackState) {
+func (p *pool) reorderForRetry(servers []balance.Server, state *alternatives) {
 	// The other servers of a host are likely to fail with the first.
 	failuresByHost := map[string]int{}
 	for failed := range state.failed {
@@ -53,7 +56,7 @@ func (p *pool) reorderForRetry(servers []balance.Server, state *fallbackState) {
 // may modify the slice, but does not change the request.
 func (p *pool) usable(call *call, servers []balance.Server) []balance.Server {
 	return slices.DeleteFunc(p.fitting(call, servers), func(s balance.Server) bool {
-		return call.fallback.avoids(p.target(s.Node))
+		return call.alternatives.avoids(p.target(s.Node))
 	})
 }
 
@@ -90,17 +93,17 @@ func (p *pool) fitting(call *call, servers []balance.Server) []balance.Server {
 // fitRollout narrows the servers so that a conversation changes its model version only once during
 // a rollout.
 func (p *pool) fitRollout(call *call, servers []balance.Server) []balance.Server {
-	// A conversation that has had the new version stays on it.
-	if version := p.upgraded.Get(call.balanced.key); version != "" {
+	// A conversation that has had the rollout's incoming version stays on it.
+	if version := p.upgraded.Get(call.balancing.key); version != "" {
 		servers = p.prefer(call, servers, func(s balance.Server) bool {
 			return s.Incoming && p.version(s.Node) == version
 		})
 	}
 
-	// Any other gets the version of its first choice. All gates agree on that server, and a rollout
-	// upgrades it once.
+	// Any other conversation gets the version of its first choice. All gates agree on that server,
+	// and its version changes only once in a rollout.
 	if call.Info.Generates && twoVersions(servers) {
-		incoming := balance.First(servers, call.balanced.key).Incoming
+		incoming := balance.First(servers, call.balancing.key).Incoming
 		servers = p.prefer(call, servers, func(s balance.Server) bool { return s.Incoming == incoming })
 	}
 	return servers
@@ -115,7 +118,7 @@ func only(servers []balance.Server, fits func(balance.Server) bool) []balance.Se
 // The request then goes to one of the others, and gets that server's own response.
 func (p *pool) prefer(call *call, servers []balance.Server, fits func(balance.Server) bool) []balance.Server {
 	for _, server := range servers {
-		if fits(server) && !call.fallback.avoids(p.target(server.Node)) {
+		if fits(server) && !call.alternatives.avoids(p.target(server.Node)) {
 			return only(servers, fits)
 		}
 	}
@@ -147,6 +150,8 @@ func (p *pool) primaryVersion(servers []balance.Server) string {
 		return p.version(servers[0].Node)
 	}
 
+	// Otherwise use the first known version: that of the serving primary, the lease holder, or a
+	// candidate for the lease.
 	primary := p.cfg.Cluster.Primary(p.group)
 	nodes := append([]string{primary.Node, primary.Holder}, p.cfg.Cluster.Candidates(p.group)...)
 	for _, node := range nodes {
@@ -169,8 +174,10 @@ func (p *pool) canContinue(
 			if p.version(other.Node) != version {
 				continue
 			}
-			// The name matters only if the current server is known to serve the model under it.
-			if !from.Lists(model) || !other.Lacks(model) {
+			// A server that does not list the requested model is ruled out only if the current
+			// server lists it. Otherwise the lists say nothing about that name.
+			lacksModel := from.Lists(model) && other.Lacks(model)
+			if !lacksModel {
 				return true
 			}
 		}

@@ -10,9 +10,9 @@ import (
 	"github.com/hastate/hastate/gate/internal/exchange"
 )
 
-// release returns a request's place at a node. If the request had a response, the next one gets the
-// place at once. Otherwise the server may have refused it, and the watcher tries again with a new
-// report.
+// release frees a request's place at a node. If the server has responded to the request, the next
+// one gets the place at once. Otherwise the server may have refused it as full, so release only
+// polls the server, and the watcher dispatches with the new report.
 func (p *pool) release(node string, responded bool) {
 	queue := &p.queue
 	queue.mu.Lock()
@@ -37,6 +37,7 @@ func (p *pool) release(node string, responded bool) {
 
 // dispatch gives places to waiting requests, in three rounds.
 func (p *pool) dispatch() {
+	// The local server's plain report does not say how its load is shared between the gates.
 	servers := p.servers()
 	if i := p.localIndex(servers); i >= 0 {
 		servers[i].Report = p.local.ReportTo(exchange.LocalGate)
@@ -50,13 +51,15 @@ func (p *pool) dispatch() {
 	hasFreePlace := func(s balance.Server) bool { return s.Running < s.Window }
 	p.grant(servers, anyTicket, hasFreePlace)
 
-	// Then use the servers without a window, and the places that other gates owe this one.
+	// Then use the servers that have no window, and so no limit, and the full ones at which this
+	// gate has less than its share.
 	p.grant(servers, anyTicket, func(s balance.Server) bool {
 		return s.Window == 0 || balance.BelowShare(p.queue.sent[s.Node], s.Others, s.Window)
 	})
 
-	// Last, a request with a higher priority passes its client's others even at a full server,
-	// whose scheduler knows priorities too. It does so only at servers that no other gate uses.
+	// Last, a request that outranks its client's other waiting requests may exceed a window, up to
+	// the ceiling, because the server's scheduler knows priorities too. It may do so only at a
+	// server that no other gate uses.
 	for i := range servers {
 		servers[i].Window = servers[i].Ceiling()
 	}
@@ -65,8 +68,9 @@ func (p *pool) dispatch() {
 	})
 }
 
-// grant gives the waiting requests that are eligible places at the servers that are open, and adds
-// them to the load in servers. The caller holds queue.mu.
+// grant is one round of dispatch. It gives places to the waiting requests for which eligible is
+// true, at the servers for which open is true, and adds them to the load in servers. The caller
+// holds queue.mu.
 func (p *pool) grant(servers []balance.Server, eligible func(*ticket) bool, open func(balance.Server) bool) {
 	canBePlaced := func(t *ticket) bool {
 		if !eligible(t) {
@@ -80,6 +84,7 @@ func (p *pool) grant(servers []balance.Server, eligible func(*ticket) bool, open
 	}
 
 	for slices.ContainsFunc(servers, open) {
+		// Take the next request that can be placed, preferably one whose first choice is open.
 		next, ok := p.queue.waiting.Pop(canBePlaced, homeIsOpen)
 		if !ok {
 			return
@@ -88,14 +93,15 @@ func (p *pool) grant(servers []balance.Server, eligible func(*ticket) bool, open
 		candidates := p.candidates(next.call, slices.Clone(servers))
 		choices := only(candidates, open)
 		if len(choices) == 0 {
-			// Its servers have changed since canBePlaced, so it must choose again.
+			// Its servers have changed since canBePlaced. The zero value makes it choose again.
 			next.granted <- balance.Server{}
 			continue
 		}
 		server := choices[0]
-		if server.Window == 0 && next.call.balanced.Conversation != "" {
-			// The request will wait in the server's own queue.
-			server = balance.Queue(choices, next.call.balanced.key)
+		if server.Window == 0 && next.call.balancing.Conversation != "" {
+			// Without a window, the request will wait in a server's own queue. Choose the one that
+			// the conversation prefers, unless that is overloaded.
+			server = balance.Queue(choices, next.call.balancing.key)
 		}
 
 		p.queue.sent[server.Node]++
@@ -104,7 +110,8 @@ func (p *pool) grant(servers []balance.Server, eligible func(*ticket) bool, open
 	}
 }
 
-// hasRoom reports whether one of the servers has a free place that no request waits for.
+// hasRoom reports whether one of the servers has a free place that no request waits for. A server
+// without a window always has one. It updates the reports in servers.
 func (p *pool) hasRoom(servers []balance.Server) bool {
 	p.queue.mu.Lock()
 	defer p.queue.mu.Unlock()
@@ -121,7 +128,7 @@ func (p *pool) serversFor(call *call) []balance.Server {
 	servers := p.servers()
 	p.queue.mu.Lock()
 	defer p.queue.mu.Unlock()
-	if call.parent == nil && call.NeedsSlot() && call.Info.RunsModel {
+	if !call.isSecondAttempt() && call.NeedsSlot() && call.Info.RunsModel {
 		p.queue.clients.Note(call.queueKey(call.out, p.cfg), time.Now())
 	}
 	p.adjustReports(servers)
@@ -134,23 +141,25 @@ func (p *pool) adjustReports(servers []balance.Server) {
 	now := time.Now()
 	competing := p.queue.clients.Several(now) ||
 		slices.ContainsFunc(servers, func(s balance.Server) bool { return s.Shared })
-	mixed := balance.AnyMixed(servers)
+	hasAdapters := balance.AnyMixed(servers)
 
 	for i := range servers {
 		server := &servers[i]
 
-		// Replace this gate's part of the reported load with its current count. The local server's
-		// report may not say what that part is.
+		// Replace this gate's part of the reported load, Own, with its current count. The local
+		// server's report may lack Own, and then the count is only a lower bound for the load.
 		sent := p.queue.sent[server.Node]
-		if server.Node != p.cfg.Node || server.Own > 0 {
+		ownIsKnown := server.Node != p.cfg.Node || server.Own > 0
+		if ownIsKnown {
 			server.Running += sent - server.Own
 		} else {
 			server.Running = max(server.Running, sent)
 		}
 
-		// A learned window applies only while clients compete. Otherwise the server's own queue is
-		// as fair, and never leaves it idle.
-		if server.Window == 0 || mixed || (server.Learned && !competing) {
+		// A window of 0 means that requests do not wait at this gate. No window applies in a pool
+		// with adapters. A learned one applies only while clients compete: otherwise the server's
+		// own queue is as fair, and never leaves it idle.
+		if server.Window == 0 || hasAdapters || (server.Learned && !competing) {
 			server.Window = 0
 			continue
 		}
@@ -165,8 +174,8 @@ func (p *pool) placesInTransit(server *balance.Server, now time.Time) int {
 	roundTrip := p.gates.RoundTrip(server.Node, p.group).Seconds()
 	places := p.queue.pace[server.Node].PerSecond(now) * 2 * roundTrip
 
-	// While its capacity is unknown, the server has no queue, and each round of its window's slow
-	// start takes round trips.
+	// A learned window without a capacity is still growing, because the server has no queue yet.
+	// Each step of that growth takes round trips, so a distant server gets up to twice the window.
 	if server.Learned && server.Capacity == 0 {
 		delayShare := min(1, roundTrip/reportInterval.Seconds())
 		places = max(places, float64(server.Window)*delayShare)

@@ -19,12 +19,19 @@
 //  2. Make an attempt there (attempt.go, fallback_url.go). Reject a response that another server
 //     might improve on, such as the error of a dead engine (screen.go, read_ahead.go).
 //  3. If the attempt has failed, record that (history.go), and decide whether the request may run
-//     again (retry.go).
+//     again (see below).
 //  4. Hold the request until another attempt is worthwhile (hold.go).
 //
 // A streamed response that another server could continue gets a resumable, which sees each event
 // (resume.go). If the server is lost, the resumable runs the same steps with a request that
 // continues the output (reconnect.go). Probes show which servers can do that (prefill.go).
+//
+// # Retries
+//
+// Gate.reachServer (forward.go) decides whether a failed attempt is followed by another. For a
+// stream that has lost its server, resumable.switchServer (reconnect.go) decides first. Both rely
+// on retry.go, which classifies requests and charges each lost attempt to the request's
+// attempts.Budget. That budget has the limits on the number of attempts.
 //
 // # Goroutines
 //
@@ -41,8 +48,14 @@
 //
 // # Locks
 //
-// call.mu guards what events read of a request, resumable.mu the state of its stream, and queue.mu
-// the places in a pool. resumable.mu is taken before call.mu: see call.lockWithStream.
+//   - resumable.mu guards the state of a stream. It is taken before call.mu: see
+//     call.lockWithStream.
+//   - call.mu guards what events read of a request.
+//   - history.mu guards a request's failed attempts, to which its second attempt adds too.
+//   - queue.mu guards a pool's waiting requests and places.
+//   - pool.mu guards only a pool's average load.
+//   - Gate.holdMu makes checking and raising the number of held requests one step.
+//   - prefillProbes.mu guards the cache of probes. It may be taken while resumable.mu is held.
 //
 // # Other files
 //

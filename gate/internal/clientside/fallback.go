@@ -23,9 +23,9 @@ const (
 	standbyProbeTimeout = 250 * time.Millisecond
 )
 
-// fallbackState is what a request remembers between attempts if it may go to a server without the
+// alternatives is what a request remembers between attempts if it may go to a server without the
 // lease, on a route with a fallback or a pool.
-type fallbackState struct {
+type alternatives struct {
 	// failed is when each target last failed.
 	failed map[target]time.Time
 	// urlAllowed is set while the URL may be tried. A request goes there at most once.
@@ -35,7 +35,7 @@ type fallbackState struct {
 // allowFallback lets a client's stateless request use its route's fallback.
 func (c *call) allowFallback(req *http.Request) {
 	c.Idempotent = true
-	c.fallback = &fallbackState{}
+	c.alternatives = &alternatives{}
 	c.MayDetach = slices.Contains(c.Fallback.Targets, exchange.FallbackStandby)
 
 	// The URL gets no request that came here as another gate's fallback, and none whose result
@@ -44,24 +44,24 @@ func (c *call) allowFallback(req *http.Request) {
 		return strings.Contains(via, viaFallback)
 	})
 	wrongModel := c.Info.ModelSpecific && c.Fallback.Model != ""
-	c.fallback.urlAllowed.Store(req.Method == http.MethodPost && !c.GRPC && !looped && !wrongModel)
+	c.alternatives.urlAllowed.Store(req.Method == http.MethodPost && !c.GRPC && !looped && !wrongModel)
 }
 
 // avoid notes that a target has failed, so that the next attempts prefer the others.
-func (s *fallbackState) avoid(failed target) {
-	if s.failed == nil {
-		s.failed = map[target]time.Time{}
+func (a *alternatives) avoid(failed target) {
+	if a.failed == nil {
+		a.failed = map[target]time.Time{}
 	}
 	failed.silent = false // it is the same target once it is no longer silent
-	s.failed[failed] = time.Now()
+	a.failed[failed] = time.Now()
 	if failed.isURL() {
-		s.urlAllowed.Store(false)
+		a.urlAllowed.Store(false)
 	}
 }
 
-// avoids reports whether a target failed within the last Cooldown. s may be nil.
-func (s *fallbackState) avoids(dest target) bool {
-	return s != nil && time.Since(s.failed[dest]) < Cooldown
+// avoids reports whether a target failed within the last Cooldown. a may be nil.
+func (a *alternatives) avoids(dest target) bool {
+	return a != nil && time.Since(a.failed[dest]) < Cooldown
 }
 
 // urlTerms says when a request may go to the fallback URL.
@@ -72,24 +72,25 @@ type urlTerms struct {
 	overdue bool
 }
 
-// chooseFallback returns a fallback target for a request whose regular target is silent, has just
-// failed it, or is the zero target.
+// chooseFallback returns a fallback target, or false if none is usable. regular is the target that
+// the request would have otherwise: one that is silent or has just failed it, or the zero target if
+// there is none.
 func (g *Gate) chooseFallback(call *call, regular target) (target, bool) {
 	// A late renewal alone does not justify the URL: the primary's gate must be unresponsive too.
 	primaryLost := regular.silent && g.primaryUnresponsive(regular.node)
 	onlyLate := regular.silent && !primaryLost
 	// The URL has another model, which cannot continue a stream.
-	resuming := call.stream != nil
+	resuming := call.resuming()
 
-	return g.fallbackTarget(&call.Policy, call.fallback, urlTerms{
-		allowed: call.fallback.urlAllowed.Load() && !resuming && !onlyLate,
+	return g.fallbackTarget(&call.Policy, call.alternatives, urlTerms{
+		allowed: call.alternatives.urlAllowed.Load() && !resuming && !onlyLate,
 		overdue: primaryLost || call.allowance().Held >= urlDelay,
 	})
 }
 
 // fallbackTarget returns the first usable fallback target of a route. It skips those that state
 // avoids. state may be nil.
-func (g *Gate) fallbackTarget(route *exchange.Policy, state *fallbackState, url urlTerms) (target, bool) {
+func (g *Gate) fallbackTarget(route *exchange.Policy, state *alternatives, url urlTerms) (target, bool) {
 	local := g.serverSide.Server(route.Group)
 	standbys := g.cfg.Cluster.Candidates(route.Group)
 	hasQuorum := g.cfg.Cluster.Quorum()
@@ -100,11 +101,14 @@ func (g *Gate) fallbackTarget(route *exchange.Policy, state *fallbackState, url 
 				return dest, true
 			}
 		case exchange.FallbackLocal:
+			// The local server stands in only while the cluster has no quorum to elect a primary.
 			dest := target{local: local, fallback: kind}
 			if !hasQuorum && local.AcceptsFallback() && !state.avoids(dest) {
 				return dest, true
 			}
 		default:
+			// Any other entry is the URL itself, which is always the last.
+			//
 			// A switchover must not send prompts elsewhere, so the URL is not used while the
 			// cluster can elect a successor, unless that is overdue.
 			canElect := hasQuorum && len(standbys) > 0
@@ -116,7 +120,7 @@ func (g *Gate) fallbackTarget(route *exchange.Policy, state *fallbackState, url 
 
 // fallbackStandby returns the first of the standbys that is usable as a fallback target. local is
 // the group's server on this node, or nil.
-func (g *Gate) fallbackStandby(standbys []string, local *serverside.Server, state *fallbackState) (target, bool) {
+func (g *Gate) fallbackStandby(standbys []string, local *serverside.Server, state *alternatives) (target, bool) {
 	timeout := cmp.Or(g.cfg.ProbeTimeout, standbyProbeTimeout)
 	for _, node := range standbys {
 		dest := target{fallback: exchange.FallbackStandby}

@@ -76,11 +76,12 @@ var (
 // OpenAI SDK takes, which includes the API version.
 func joinURL(base, path string) string {
 	base = strings.TrimSuffix(base, "/")
+	// If base or path has no version, there is no second one to remove.
 	if !apiVersion.MatchString(base) || slices.Contains(unversioned, path) {
 		return base + path
 	}
 
-	// The version in base replaces that of an OpenAI endpoint.
+	// The version in base replaces that of an OpenAI endpoint. /v1/messages is Anthropic's.
 	endpoint, isV1 := strings.CutPrefix(path, "/v1/")
 	if isV1 && !strings.HasPrefix(endpoint, "messages") {
 		return base + "/" + endpoint
@@ -122,6 +123,7 @@ func (g *Gate) sendToURL(
 	res, err := g.urlTransport.RoundTrip(req)
 	if err != nil {
 		failure := g.urlFailed(ctx, call, req, err)
+		// Unless it is known that nothing was sent, the URL may have run the request.
 		failure.Started = upstream.Failure(err).Started
 		return nil, failure
 	}
@@ -204,7 +206,7 @@ func urlRequest(ctx context.Context, call *call, out *http.Request) (*http.Reque
 
 // urlBody returns the client's body, with the model name that the fallback URL should get.
 func urlBody(call *call, out *http.Request) ([]byte, error) {
-	// The whole body is buffered first, so the request can still go to a primary if the URL fails.
+	// Buffer the whole body first, so that the request can still go to a primary if the URL fails.
 	for !call.Body.Ended.Load() {
 		if !call.Body.ReadMore() {
 			break

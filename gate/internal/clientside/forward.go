@@ -21,7 +21,8 @@ func (g *Gate) Forward(request *exchange.Exchange, out *http.Request) (*http.Res
 	return g.reachServer(call, out)
 }
 
-// reachServer makes attempts until one gets a response or no more may follow.
+// reachServer makes attempts until one gets a response or no more may follow. It serves both a new
+// request and the continuation of a stream.
 func (g *Gate) reachServer(call *call, out *http.Request) (*http.Response, error) {
 	ctx := out.Context()
 	call.ReadSmallBody(out)
@@ -39,18 +40,23 @@ func (g *Gate) reachServer(call *call, out *http.Request) (*http.Response, error
 				return res, nil
 			}
 			if call.refusedAsFull(failure) {
-				call.balanced.noteFull(dest.name(g.cfg.Node))
+				// This costs no retry and needs no pause: try the next server, or the queue.
+				call.balancing.noteFull(dest.name(g.cfg.Node))
 				continue
 			}
 			moved = errors.Is(call.Cause(), exchange.ErrMoved)
 		}
 
-		// Charge the failure to the request's budget. An attempt that did not start counts as hold
-		// time, or attempts that fail slowly could alternate forever. A move is not a lost server.
 		g.noteFailure(call, dest, failure.Reason, failure.Started && ctx.Err() == nil)
+
+		// An attempt that no server has started uses no retry. Its duration counts as hold time
+		// instead, or a request could alternate forever between targets that fail slowly.
 		if !failure.Started {
 			call.budget.Hold(min(time.Since(began), upstream.DialTimeout))
 		}
+
+		// A started attempt uses a retry, unless it was moved on purpose, went to the URL, or was
+		// ended by its client.
 		serverLost := failure.Started && !moved && !dest.isURL() && ctx.Err() == nil
 		mayRetry := !failure.Final
 		if mayRetry && serverLost {
@@ -77,7 +83,7 @@ func (g *Gate) reachServer(call *call, out *http.Request) (*http.Response, error
 		// Wait for the next attempt. Read the body first, so that net/http notices if the client
 		// leaves. A client that expects 100 Continue sends its body only when a server wants it.
 		call.Result.Retries++
-		if !call.Upload.Expects && call.stream == nil {
+		if !call.Upload.Expects && !call.resuming() {
 			call.Body.ReadAhead(out.ContentLength)
 		}
 		if err := g.hold(ctx, call, dest, failure); err != nil {
@@ -89,7 +95,7 @@ func (g *Gate) reachServer(call *call, out *http.Request) (*http.Response, error
 // giveUp returns the failure with which a request ends. For a stream that has used up its retries,
 // it adds that to the reason.
 func (c *call) giveUp(failure *protocol.Failure) *protocol.Failure {
-	if c.stream != nil && c.exhausted() {
+	if c.stream != nil && c.retriesExhausted() {
 		c.Result.GaveUp = true
 		failure.Reason = reasonTooManyLosses + failure.Reason
 	}

@@ -41,7 +41,8 @@ type Gate struct {
 	// urlWarning limits how often the failures of fallback URLs are logged.
 	urlWarning rate.Sometimes
 	prefills   prefillProbes
-	// forcedUsage has a bool for each group that ProbeUsage has checked.
+	// forcedUsage maps each group that ProbeUsage has checked to a bool: whether its servers send
+	// the usage chunk unasked.
 	forcedUsage sync.Map
 	// background has the goroutines of second attempts and of parseAhead.
 	background sync.WaitGroup
@@ -137,7 +138,8 @@ func (g *Gate) Ready(ctx context.Context, group string) error {
 	return err
 }
 
-// CheckPrimary returns an error unless a group's primary is local, or its gate responds.
+// CheckPrimary returns an error unless a group's primary can be reached: it is on this node, or its
+// gate responds. local says which.
 func (g *Gate) CheckPrimary(ctx context.Context, group string) (local bool, _ error) {
 	const namedByClient = false
 	primary, failure := g.choosePrimary(group, namedByClient)
@@ -159,8 +161,8 @@ func (g *Gate) fetchReport(ctx context.Context, node, group string) (balance.Rep
 	timeout := max(protocol.PollTimeout, g.cfg.ProbeTimeout)
 	_, body, err := endpoint.Do(ctx, timeout, http.MethodGet, "/", nil)
 
-	// If a request that was sent times out, this host may have a new address. No old connection
-	// survives that.
+	// If a request that was sent times out, this host may have a new address, which breaks all of
+	// its connections. Close the idle ones, so that no request uses them.
 	failure, ok := errors.AsType[*protocol.Failure](err)
 	if ok && failure.Started && errors.Is(err, context.DeadlineExceeded) {
 		g.cfg.Peers.HTTP1.CloseIdleConnections()

@@ -29,8 +29,9 @@ type history struct {
 	// mu guards the fields below, because a second attempt adds to them too.
 	mu       sync.Mutex
 	failures []failedAttempt
-	// moved is set once an attempt has ended that a server may have begun.
-	moved bool
+	// anyStarted is set once an attempt has failed that a server may have begun. If the request
+	// succeeds after that, it is logged as moved.
+	anyStarted bool
 }
 
 // failedAttempt is an entry of a history.
@@ -48,6 +49,7 @@ type failedAttempt struct {
 func (g *Gate) noteFailure(call *call, dest target, cause string, started bool) {
 	call.failureNoted = true
 	if dest.balanced {
+		// The messages speak of the primary, which this server need not be.
 		cause = strings.Replace(cause, "primary", "server", 1)
 	}
 	// What follows the colon may be a server's message, which can quote the request.
@@ -61,7 +63,8 @@ func (g *Gate) noteFailure(call *call, dest target, cause string, started bool) 
 	call.original().history.add(entry, started)
 }
 
-// add appends an entry. Repeated refusals by one server for the same cause are one entry.
+// add appends an entry, unless the history is full. started is set if the server may have begun the
+// attempt. If it has not, an entry that repeats an earlier server and cause is left out.
 func (h *history) add(entry failedAttempt, started bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -69,7 +72,7 @@ func (h *history) add(entry failedAttempt, started bool) {
 		return old.server == entry.server && old.cause == entry.cause
 	})
 	if started {
-		h.moved = true
+		h.anyStarted = true
 	}
 	if len(h.failures) < maxLoggedAttempts && (started || !repeated) {
 		h.failures = append(h.failures, entry)
@@ -110,7 +113,8 @@ func (c *call) logAttempts(outcome exchange.Outcome) {
 	c.history.mu.Lock()
 	defer c.history.mu.Unlock()
 	failed := outcome.Broken() || outcome.Code >= http.StatusInternalServerError || result.Fault != nil
-	if c.Info.HealthCheck || (!failed && !c.history.moved) {
+	worthLogging := failed || c.history.anyStarted
+	if c.Info.HealthCheck || !worthLogging {
 		return
 	}
 
@@ -126,6 +130,7 @@ func (c *call) logAttempts(outcome exchange.Outcome) {
 		"queued", result.Queued,
 		"duration", time.Since(c.Began),
 	)
+	// What follows the colon may be a server's message, which can quote the request.
 	if reason, _, _ := strings.Cut(result.NotResumed, ": "); reason != "" {
 		log = log.With("not_resumed", reason)
 	}

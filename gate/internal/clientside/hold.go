@@ -40,8 +40,8 @@ func (g *Gate) hold(ctx context.Context, call *call, failed target, failure *pro
 	allowance := call.allowance()
 
 	// A request that needs no lease does not wait if a pool or a fallback target can take it.
-	if call.fallback != nil {
-		call.fallback.avoid(failed)
+	if call.needsNoLease() {
+		call.alternatives.avoid(failed)
 		call.mu.Lock()
 		racing := call.racing()
 		call.mu.Unlock()
@@ -51,8 +51,8 @@ func (g *Gate) hold(ctx context.Context, call *call, failed target, failure *pro
 		if allowance.Held >= holdTime {
 			return holdTimeout(failure, holdTime)
 		}
-		dest, noTarget := g.choose(call)
-		if noTarget == nil && (dest.fallback != "" || dest.balanced) {
+		dest, chooseErr := g.choose(call)
+		if chooseErr == nil && (dest.fallback != "" || dest.balanced) {
 			return nil
 		}
 	}
@@ -84,17 +84,22 @@ func (g *Gate) awaitTarget(ctx context.Context, held *heldRequest, timeLeft time
 	call := held.call
 	holdTime := g.cfg.Limits.HoldTime
 
+	// Set the timers: the pause before the same target is tried again, and the end of the wait.
 	call.pause = min(max(2*call.pause, firstPause), lastPause)
 	pause := time.NewTimer(call.pause)
 	defer pause.Stop()
 	deadline := time.NewTimer(timeLeft)
 	defer deadline.Stop()
+
+	// poll stays nil, and never fires, unless there is something to poll: see holdPoll.
 	var poll <-chan time.Time
-	if call.Unread() || call.fallback != nil {
+	if call.Unread() || call.needsNoLease() {
 		ticker := time.NewTicker(holdPoll)
 		defer ticker.Stop()
 		poll = ticker.C
 	}
+
+	// Check for a starting server at least twice per hold time. A ticker needs an interval above 0.
 	startCheck := time.NewTicker(min(queueCheck, holdTime/2+1))
 	defer startCheck.Stop()
 
@@ -104,7 +109,9 @@ func (g *Gate) awaitTarget(ctx context.Context, held *heldRequest, timeLeft time
 			call.Cancel(context.Canceled)
 			return context.Canceled
 		}
-		mayStartOver := !held.failure.Started && call.stream == nil && call.parent == nil
+
+		// Only a client's request that no server has started may move to newer routes.
+		mayStartOver := !held.failure.Started && !call.resuming() && !call.isSecondAttempt()
 		if rerouted := call.Rerouted(); rerouted != nil && mayStartOver {
 			return rerouted
 		}
@@ -112,8 +119,8 @@ func (g *Gate) awaitTarget(ctx context.Context, held *heldRequest, timeLeft time
 		// Get the channels before choosing, so that no change in between is missed.
 		clusterChanged := g.cfg.Cluster.Changed()
 		rolesChanged := g.cfg.Cluster.RolesChanged()
-		dest, noTarget := g.choose(call)
-		if noTarget == nil && (pauseOver || !held.needsPause(dest, g.cfg.Node)) {
+		dest, chooseErr := g.choose(call)
+		if chooseErr == nil && (pauseOver || !held.needsPause(dest, g.cfg.Node)) {
 			return nil
 		}
 
@@ -122,7 +129,8 @@ func (g *Gate) awaitTarget(ctx context.Context, held *heldRequest, timeLeft time
 		case <-rolesChanged:
 		case <-poll:
 		case <-startCheck.C:
-			if g.extendHoldIfStarting(call) {
+			starting := g.extendHoldIfStarting(call)
+			if starting { // the hold time begins again
 				held.charged = time.Now()
 				deadline.Reset(holdTime)
 			}
@@ -153,14 +161,16 @@ func (h *heldRequest) charge() {
 }
 
 // extendHoldIfStarting restarts a request's hold time if a server of its group is being started,
-// and reports whether one is. It also keeps the client's connection alive. The response headers are
-// sent for that only if the client has waited for a whole hold time while a server is starting.
+// and reports whether one is. It also keeps the connection of a client alive that has no response
+// yet.
 func (g *Gate) extendHoldIfStarting(call *call) bool {
 	starting := g.cfg.Cluster.Primary(call.Group).Starting
 	if starting {
-		call.budget.Served()
+		call.budget.Served() // this resets the hold time
 	}
-	if call.KeepAlive != nil && call.parent == nil && call.stream == nil {
+	if call.KeepAlive != nil && !call.isSecondAttempt() && !call.resuming() {
+		// A keep-alive may send the response headers only once the client has waited for a whole
+		// hold time, and a server is still starting.
 		mayBeginResponse := starting && time.Since(call.Began) >= g.cfg.Limits.HoldTime
 		call.KeepAlive(mayBeginResponse)
 	}
@@ -174,7 +184,7 @@ func (g *Gate) startHolding(call *call, failure *protocol.Failure) *protocol.Fai
 	g.holdMu.Lock()
 	defer g.holdMu.Unlock()
 
-	held := g.held.Load() + 1
+	held := g.held.Load() + 1 // including this request
 	limit := int64(g.cfg.Limits.Held)
 	anonymous := g.cfg.HasKeys && call.KeyName == ""
 	if held > limit || (anonymous && held > limit/anonymousShare) {
@@ -185,6 +195,7 @@ func (g *Gate) startHolding(call *call, failure *protocol.Failure) *protocol.Fai
 		}
 	}
 
+	// On a route with client limits, one client may take only a share of the free places.
 	freePlaces := limit - held + 1
 	if call.Client != nil && !call.Client.Enqueue(freePlaces) {
 		return call.Reject("held", &protocol.Failure{

@@ -48,8 +48,8 @@ func (p *pool) poll(shortest, longest time.Duration) {
 	p.sweep(p.members(), 1, func(node string) bool { return p.pollMember(node, shortest, longest) })
 }
 
-// sweep calls poll for each member. In a large pool it stops after limit polls have started, and
-// the next sweep continues there.
+// sweep calls poll for each member, beginning at the cursor. In a large pool it stops after limit
+// polls have started, and the next sweep continues there. In a small pool, limit has no effect.
 func (p *pool) sweep(members []string, limit int, poll func(node string) (started bool)) {
 	first := int(p.cursor.Load())
 	started := 0
@@ -65,8 +65,9 @@ func (p *pool) sweep(members []string, limit int, poll func(node string) (starte
 	}
 }
 
-// pollMember asks another node for its report in the background, if that is due. The interval grows
-// from shortest to longest while only the load in the report changes.
+// pollMember asks another node for its report in the background, if that is due. The interval
+// between two polls is shortest after a change in the report, and then grows to longest. A change
+// of the load alone does not count.
 func (p *pool) pollMember(node string, shortest, longest time.Duration) (started bool) {
 	if node == p.cfg.Node {
 		return false
@@ -119,34 +120,36 @@ func (p *pool) updateAverageLoad(load int, elapsed time.Duration) {
 
 // pollRound starts the regular polls that are due. active is set if this gate is using the pool.
 func (p *pool) pollRound(servers []balance.Server, active bool) {
-	// A poll is due a little early, or it would just miss its round.
+	// Rounds are reportInterval apart, so a poll that is due after exactly that time could just
+	// miss its round. Polls are therefore due half a round early.
 	const early = reportInterval / 2
+	const shortest = reportInterval - early
 	members := p.members()
 	p.localIsFirst = p.localIndex(servers) == 0
 
-	// Choose the longest intervals. That of a healthy member grows with the pool, and that of a
-	// troubled one does not. The first server's gate stays informed even without requests of its
-	// own, because it reports the pool's problems.
+	// Choose the longest interval between two polls of a member. It grows with the pool for a
+	// healthy member, but not for a troubled one. The gate of the pool's first server lists the
+	// pool's problems, so it stays informed even without requests of its own.
 	troubledInterval := idleInterval
 	healthyInterval := quietInterval(len(members))
-	limit := 1
+	maxStarted := 1
 	switch {
 	case active || (p.localIsFirst && balance.Load(servers) > 0):
-		troubledInterval = reportInterval - early
+		troubledInterval = shortest
 		healthyInterval = busyInterval(reportInterval, len(members)) - early
-		limit = maxPolls
+		maxStarted = maxPolls
 	case p.localIsFirst:
 		healthyInterval = min(healthyInterval, statusInterval)
-		limit = maxPolls
+		maxStarted = maxPolls
 	}
 
 	p.updateKnown(members)
-	p.sweep(members, limit, func(node string) bool {
+	p.sweep(members, maxStarted, func(node string) bool {
 		report := p.gates.Report(node, p.group)
 		if report.Accepting && !report.Stalled && !p.silent(node) {
-			return p.pollMember(node, early, healthyInterval)
+			return p.pollMember(node, shortest, healthyInterval)
 		}
-		return p.pollMember(node, early, troubledInterval)
+		return p.pollMember(node, shortest, troubledInterval)
 	})
 }
 
@@ -177,8 +180,9 @@ func (p *pool) pollRunning(node string, running []*exchange.Attempt, now time.Ti
 	p.pollMember(node, reportInterval, longest)
 }
 
-// reachable reports whether some server accepts requests. It keeps one report current for the next
-// call, or all of them while a member is out of service.
+// reachable reports whether some server accepts requests and has a gate that is not lost. It also
+// starts polls, so that the next call has current reports. While all members are in service, the
+// first one's is enough.
 func (p *pool) reachable() bool {
 	servers := slices.DeleteFunc(p.servers(), p.isLost)
 	allInService := len(servers) > 0 && len(servers) == len(p.members())

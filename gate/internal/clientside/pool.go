@@ -122,10 +122,10 @@ func (p *pool) servers() []balance.Server {
 	for _, node := range members {
 		server := balance.Server{Node: node, Report: p.report(node)}
 
-		// A member of a large pool is used before its first poll. If it does not accept requests,
-		// it refuses one and is then polled.
-		mayAssume := len(members) > smallPool && !server.Accepting && node != p.cfg.Node
-		if mayAssume && !p.gates.Known(node, p.group) {
+		// A member of a large pool that has no report yet is assumed to accept requests. If it does
+		// not, it refuses one and is then polled.
+		remoteInLargePool := len(members) > smallPool && node != p.cfg.Node
+		if remoteInLargePool && !server.Accepting && !p.gates.Known(node, p.group) {
 			server.Report = balance.Assumed()
 		}
 
@@ -158,28 +158,29 @@ func (p *pool) silent(node string) bool {
 	return p.gates.Silent(node, p.group, cmp.Or(p.cfg.ProbeTimeout, silenceTime))
 }
 
-// lost reports whether another node's gate has failed to send its report. It is silent with a
-// longer timeout.
-func (p *pool) lost(node string) bool {
+// gateLost reports whether another node's gate has failed to send its report. That is the same test
+// as silent, with a longer timeout.
+func (p *pool) gateLost(node string) bool {
 	return p.gates.Silent(node, p.group, max(protocol.ReportTimeout, p.cfg.ProbeTimeout))
 }
 
-// isLost is lost for a server.
-func (p *pool) isLost(server balance.Server) bool { return p.lost(server.Node) }
+// isLost reports whether a server's gate is lost: see gateLost.
+func (p *pool) isLost(server balance.Server) bool { return p.gateLost(server.Node) }
 
 // isWorking reports whether a server's engine makes progress, and its gate is not silent.
 func (p *pool) isWorking(server balance.Server) bool {
 	return !server.Stalled && !p.silent(server.Node)
 }
 
-// shunsStalled reports whether a node's engine has stalled while another server works.
-func (p *pool) shunsStalled(node string) bool {
+// stalledWhileOthersWork reports whether a node's engine has stalled while another server works.
+func (p *pool) stalledWhileOthersWork(node string) bool {
 	return p.report(node).Stalled && slices.ContainsFunc(p.servers(), p.isWorking)
 }
 
-// confirmSilence reports whether a request may leave a silent node for one of others, which must
-// not be empty. The fault may be this host's link instead. That does not matter if the local server
-// is among the others. Otherwise a witness must have answered its polls meanwhile.
+// confirmSilence reports whether a node's silence justifies moving its requests to one of others,
+// which must not be empty. The silence may be a fault of this host's link, and then no remote
+// server would do better. So either the local server is among the others, or one of them, the
+// witness, must have answered its polls while the node did not.
 func (p *pool) confirmSilence(node string, others []balance.Server) bool {
 	// Prefer a witness on another host than the silent node.
 	witness := others[0].Node

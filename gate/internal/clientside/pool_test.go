@@ -187,9 +187,9 @@ func TestBalance_ResponsesUpdateTheLoadInALargePool(t *testing.T) {
 			g := &Gate{cfg: p.cfg, gates: p.gates, pools: map[string]*pool{"": p.pool}}
 			p.pollMember("0", 0, 0)
 			synctest.Wait()
-			request.balanced = &balanceState{}
+			request.balancing = &balanceState{}
 			g.assign(request, "0", make([]balance.Server, c.size))
-			if request.balanced.WantsLoad {
+			if request.balancing.WantsLoad {
 				g.noteLoad("0", "", c.load)
 			}
 			if r := p.report("0"); r.Running != c.running || r.Own != c.own {
@@ -215,8 +215,8 @@ func TestFit_AllGatesGiveAConversationTheSameVersion(t *testing.T) {
 				request := &call{Exchange: new(exchange.Exchange)}
 				request.Balance = mode
 				request.Info.Generates = true
-				request.fallback = &fallbackState{}
-				request.balanced = &balanceState{key: balance.Key{conversation}}
+				request.alternatives = &alternatives{}
+				request.balancing = &balanceState{key: balance.Key{conversation}}
 				servers := fresh().candidates(request, slices.Clone(pool))
 				if twoVersions(servers) || (upgraded[conversation] && !servers[0].Incoming) {
 					t.Fatalf("%s, step %d: conversation %d may go to %v", mode, step, conversation, servers)
@@ -236,9 +236,9 @@ func TestBalance_RetriesPreferAnotherHost(t *testing.T) {
 	gates := map[string]routing.Peer{"a1": {Address: "a:1"}, "a2": {Address: "a:2"}, "b1": {Address: "b:1"}}
 	p := &pool{cfg: configOf(&cluster{peers: gates})}
 	request := &call{Exchange: new(exchange.Exchange)}
-	request.balanced = &balanceState{}
-	request.fallback = &fallbackState{}
-	request.fallback.avoid(p.target("a1"))
+	request.balancing = &balanceState{}
+	request.alternatives = &alternatives{}
+	request.alternatives.avoid(p.target("a1"))
 	got := p.candidates(request, []balance.Server{{Node: "a2"}, {Node: "b1"}})
 	want := []balance.Server{{Node: "b1"}, {Node: "a2"}}
 	if !slices.EqualFunc(got, want, func(a, b balance.Server) bool { return a.Node == b.Node }) {

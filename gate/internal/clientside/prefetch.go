@@ -28,7 +28,7 @@ type prefetched struct {
 // prefetch keeps the response of a second attempt, and waits for its first byte. Only a response
 // with status 200 can win the race.
 func (c *call) prefetch(req *http.Request, res *http.Response) *protocol.Failure {
-	// It is stored first, so that End closes it after a failure.
+	// Store the response before any failure is returned, so that End closes it.
 	c.prefetched = &prefetched{attempt: c.attempt, ctx: req.Context(), res: res, digest: c.requestDigest(req)}
 	if res.StatusCode != http.StatusOK {
 		return &protocol.Failure{Final: true, Reason: "the model server responded with status " + res.Status}
@@ -36,7 +36,8 @@ func (c *call) prefetch(req *http.Request, res *http.Response) *protocol.Failure
 
 	body := bufio.NewReaderSize(res.Body, 1)
 	exchange.SetReader(res, body)
-	if _, err := body.Peek(1); err != nil && res.ContentLength != 0 {
+	expectsBody := res.ContentLength != 0
+	if _, err := body.Peek(1); err != nil && expectsBody {
 		return upstream.Failure(err)
 	}
 	return nil
@@ -68,7 +69,7 @@ func (c *call) discardPrefetched() {
 // requestDigest identifies a request that resumes a stream. It is zero for the client's own
 // request.
 func (c *call) requestDigest(req *http.Request) [sha256.Size]byte {
-	if c.stream == nil {
+	if !c.resuming() {
 		return [sha256.Size]byte{}
 	}
 	// The body is in memory (see replaceBody), so none of these calls fails.

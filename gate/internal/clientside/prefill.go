@@ -49,9 +49,9 @@ type prefillKey struct {
 	epoch uint64
 	// fields is the hash of the request's fields that the probe includes.
 	fields [sha256.Size]byte
-	// always is set for streams with resume.Always. They survive on any server, so their probes
-	// cause no warning.
-	always bool
+	// noWarning keeps the result out of Gate.Warnings. It is set for streams with resume.Always,
+	// which survive on any server, and for the usage probe.
+	noWarning bool
 }
 
 // prefillProbe is one probe, which may still be running.
@@ -59,8 +59,8 @@ type prefillProbe struct {
 	key    prefillKey
 	began  time.Time
 	cancel context.CancelFunc
-	// expired is the result of the probe that this one renews, or the zero value.
-	expired prefill.Support
+	// previous is the result of the expired probe that this one renews, or the zero value.
+	previous prefill.Support
 	// done is closed once support and err are set.
 	done    chan struct{}
 	support prefill.Support
@@ -95,8 +95,9 @@ func (p *prefillProbe) wait(ctx context.Context) (prefill.Support, error) {
 	}
 }
 
-// probePrefill returns a probe of the server at dest that is running, or succeeded within maxAge.
-// req is the request of an attempt there. It does not block.
+// probePrefill returns a probe of what the server at dest can continue. It starts one, unless one
+// is running or has succeeded within maxAge. req is the request of an attempt there, and fields are
+// those of its fields that the probe must include. It does not block.
 func (g *Gate) probePrefill(
 	call *call,
 	dest target,
@@ -106,26 +107,27 @@ func (g *Gate) probePrefill(
 ) *prefillProbe {
 	node := dest.name(g.cfg.Node)
 	key := prefillKey{
-		group:  call.Group,
-		node:   node,
-		model:  g.cfg.Cluster.Model(call.Group, node),
-		epoch:  dest.epoch,
-		fields: sha256.Sum256([]byte(fields)),
-		always: call.Resume == resume.Always,
+		group:     call.Group,
+		node:      node,
+		model:     g.cfg.Cluster.Model(call.Group, node),
+		epoch:     dest.epoch,
+		fields:    sha256.Sum256([]byte(fields)),
+		noWarning: call.Resume == resume.Always,
 	}
-	open := func() upstream.Channel { return g.sideChannel(dest, req) }
+	newChannel := func() upstream.Channel { return g.sideChannel(dest, req) }
 	run := func(ctx context.Context, server upstream.Channel) (prefill.Support, error) {
 		return prefill.Probe(server.Poster(ctx), fields)
 	}
-	return g.prefills.start(key, maxAge, open, run)
+	return g.prefills.start(key, maxAge, newChannel, run)
 }
 
-// checkConversion follows the finished probe first with a second one. That shows whether the server
-// keeps the prompt of such a request when it is converted to chat. It returns nil if the request
-// needs no conversion. It does not block.
+// checkConversion is for a server that can continue a request only after its conversion to a chat
+// request. It returns a second probe, which checks that the conversion leaves the prompt unchanged.
+// first is the finished probe of that server. It returns nil if the request needs no conversion. It
+// does not block.
 func (p *prefillProbes) checkConversion(
 	first *prefillProbe,
-	open func() upstream.Channel,
+	newChannel func() upstream.Channel,
 	request *dialect.Request,
 ) *prefillProbe {
 	support := first.support
@@ -140,21 +142,22 @@ func (p *prefillProbes) checkConversion(
 	run := func(ctx context.Context, server upstream.Channel) (prefill.Support, error) {
 		ctx, cancel := context.WithTimeout(ctx, conversionTimeout)
 		defer cancel()
-		// A server that is too busy to respond is assumed to pass. Every continuation is checked
-		// again.
+		// Only an obstacle fails the check, so a server that is too busy to respond passes. That is
+		// safe, because every continuation is checked again.
 		err := request.CheckConversion(support, server.Poster(ctx))
 		support.OtherPrompt = dialect.IsObstacle(err)
 		return support, nil
 	}
-	return p.start(key, prefillTTL, open, run)
+	return p.start(key, prefillTTL, newChannel, run)
 }
 
-// start returns the probe for a key. Unless the cached one is reusable, it calls open for a channel
-// to the server, and then run in the background.
+// start returns the probe for a key. Unless the cached one is reusable, it calls newChannel for a
+// channel to the server, and then run in the background. If it cannot start a probe, it returns one
+// that has failed.
 func (p *prefillProbes) start(
 	key prefillKey,
 	maxAge time.Duration,
-	open func() upstream.Channel,
+	newChannel func() upstream.Channel,
 	run func(context.Context, upstream.Channel) (prefill.Support, error),
 ) *prefillProbe {
 	p.mu.Lock()
@@ -171,7 +174,7 @@ func (p *prefillProbes) start(
 
 	probe := &prefillProbe{key: key, began: time.Now(), done: make(chan struct{})}
 	if cached != nil && cached.err == nil {
-		probe.expired = cached.support
+		probe.previous = cached.support
 	}
 	if p.closed || len(p.byKey) >= maxPrefillProbes {
 		probe.err = errors.New("the gate is stopping, or too many checks are running")
@@ -181,7 +184,7 @@ func (p *prefillProbes) start(
 
 	// The probe outlives the request that has started it.
 	ctx, cancel := context.WithCancel(context.Background())
-	server := open()
+	server := newChannel()
 	probe.cancel = cancel
 	p.byKey[key] = probe
 	p.running.Go(func() {
@@ -192,14 +195,14 @@ func (p *prefillProbes) start(
 	return probe
 }
 
-// latestByServer returns the latest successful probe of each server, without those of streams that
-// survive on any server. Its keys have only group, node and model.
+// latestByServer returns the latest successful probe of each server, except for those with
+// noWarning. Its keys have only group, node and model.
 func (p *prefillProbes) latestByServer() map[prefillKey]*prefillProbe {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	latest := map[prefillKey]*prefillProbe{}
 	for key, probe := range p.byKey {
-		if key.always || !probe.finished() || probe.err != nil {
+		if key.noWarning || !probe.finished() || probe.err != nil {
 			continue
 		}
 		server := prefillKey{group: key.group, node: key.node, model: key.model}

@@ -91,13 +91,14 @@ func (g *Gate) nextTarget(call *call, out *http.Request) (target, *protocol.Fail
 		if !needsPlace {
 			return dest, failure
 		}
-		if pool.tryPlace(call, dest) {
+		if pool.takePlaceIfFree(call, dest) {
 			return dest, nil
 		}
 
 		server, failure := pool.awaitPlace(call, out)
+		granted := server.Node != ""
 		switch {
-		case ctx.Err() != nil && server.Node == "":
+		case ctx.Err() != nil && !granted:
 			return target{}, unavailable(context.Cause(ctx).Error())
 		case failure != nil:
 			if failure.Status == http.StatusTooManyRequests {
@@ -105,19 +106,24 @@ func (g *Gate) nextTarget(call *call, out *http.Request) (target, *protocol.Fail
 			}
 			failure.Final = true
 			return target{}, failure
-		case server.Node != "":
+		case granted:
 			return g.occupy(call, pool, server), nil
 		}
 		// The pool cannot take the request anymore, but the primary or a fallback target may.
 	}
 }
 
-// tryPlace takes the place that chooseBalanced has found. It reports false if the request must
-// queue: all servers are full, other requests wait, or a server has refused it a granted place.
-func (p *pool) tryPlace(call *call, dest target) bool {
+// takePlaceIfFree takes the place that chooseBalanced has found. It reports false if the request
+// must queue instead.
+func (p *pool) takePlaceIfFree(call *call, dest target) bool {
 	p.queue.mu.Lock()
 	defer p.queue.mu.Unlock()
-	if p.queue.waiting.Len() > 0 || call.balanced.choice == choiceQueued || call.balanced.Waited {
+
+	othersWait := p.queue.waiting.Len() > 0
+	allFull := call.balancing.choice == choiceQueued
+	// A request that has waited is back here only if it got no response at its granted place.
+	lostGrantedPlace := call.balancing.Waited
+	if othersWait || allFull || lostGrantedPlace {
 		return false
 	}
 	node := dest.name(p.cfg.Node)
@@ -129,9 +135,9 @@ func (p *pool) tryPlace(call *call, dest target) bool {
 // occupy takes the place that awaitPlace has returned, and returns its target.
 func (g *Gate) occupy(call *call, pool *pool, server balance.Server) target {
 	call.place = place{pool: pool, node: server.Node}
-	call.balanced.Limit = server.Window
-	call.balanced.choice = choiceQueued
-	call.balanced.Waited = true
+	call.balancing.Limit = server.Window
+	call.balancing.choice = choiceQueued
+	call.balancing.Waited = true
 	return g.assign(call, server.Node, pool.candidates(call, pool.servers()))
 }
 
@@ -142,12 +148,12 @@ func (p *pool) awaitPlace(call *call, out *http.Request) (balance.Server, *proto
 	began := time.Now()
 	ticket := p.newTicket(call)
 
-	// A request that was admitted before goes ahead of the new ones. If a server has just refused
-	// it a granted place, the reports must catch up before it gets another.
-	refused := call.balanced.Waited
-	urgent := refused || call.Result.Retries > 0 || call.stream != nil || call.parent != nil
+	// A request that has had its turn before goes ahead of the new ones. If its granted place has
+	// just proved unusable, the reports are outdated, so leave the dispatch to the watcher.
+	lostGrantedPlace := call.balancing.Waited
+	urgent := lostGrantedPlace || call.Result.Retries > 0 || call.resuming() || call.isSecondAttempt()
 	p.enqueue(ticket, call.queueKey(out, p.cfg), urgent)
-	if !refused {
+	if !lostGrantedPlace {
 		p.dispatch()
 	}
 	defer func() {
@@ -161,7 +167,7 @@ func (p *pool) awaitPlace(call *call, out *http.Request) (balance.Server, *proto
 		var failure *protocol.Failure
 		select {
 		case server, ok := <-ticket.granted:
-			if !ok {
+			if !ok { // the queue has dropped the request
 				return balance.Server{}, &protocol.Failure{
 					Status:     http.StatusTooManyRequests,
 					Final:      true,
@@ -192,6 +198,8 @@ func (p *pool) newTicket(call *call) *ticket {
 	if servers := p.candidates(call, p.servers()); len(servers) > 0 {
 		ticket.home = servers[0].Node
 	}
+	// The queue serves the lowest rank first, but for some servers a larger priority is more
+	// urgent.
 	if p.cfg.Cluster.Kind(p.group).Capacity.HighPriorityFirst {
 		ticket.rank = -ticket.rank
 	}
@@ -207,13 +215,14 @@ func (p *pool) checkQueued(call *call) (stay bool, _ *protocol.Failure) {
 		return true, nil
 	}
 
-	// No server that could take the request can be reached.
-	mayStartOver := call.attempt == nil && call.parent == nil
+	// No server that could take the request can be reached. A client's request that has had no
+	// attempt yet may move to newer routes.
+	mayStartOver := call.attempt == nil && !call.isSecondAttempt()
 	if rerouted := call.Rerouted(); rerouted != nil && mayStartOver {
 		return false, rerouted
 	}
 	if len(servers) == 0 || call.Fallback != nil {
-		return false, nil
+		return false, nil // the primary or a fallback target may take it
 	}
 
 	// It has nowhere else to go, so it keeps its turn through a network dropout, for the hold time.

@@ -86,8 +86,9 @@ func (c *call) lockWithStream() (_ *resumable, unlock func()) {
 	}
 }
 
-// stillWaiting reports whether attempt is the request's current one, and has delivered nothing
-// since its wait began at since. The caller holds the locks of lockWithStream.
+// stillWaiting reports whether attempt is the request's current one, and is still in the same wait
+// for its server. since is the attempt's WaitingSince when that wait was observed, which is 0 if it
+// was not waiting. The caller holds the locks of lockWithStream.
 func (c *call) stillWaiting(attempt *exchange.Attempt, since int64) bool {
 	// Another attempt can take over only before the response, or in a stream that is being read.
 	replaceable := (c.stream != nil && c.stream.active) || !c.Answered.Load()
@@ -106,9 +107,11 @@ func (g *Gate) newSecondAttempt(first *exchange.Attempt, now time.Time, cause er
 	stream, unlock := parent.lockWithStream()
 	defer unlock()
 
+	// A request has one second attempt at a time, with a pause between two.
 	if parent.second != nil || now.Before(parent.nextRace) {
 		return nil
 	}
+	// A second attempt may be lost too, so the request needs a retry to spare.
 	if parent.allowance().LastTry(balanced) || !parent.stillWaiting(first, since) {
 		return nil
 	}
@@ -140,24 +143,25 @@ func (g *Gate) newSecondAttempt(first *exchange.Attempt, now time.Time, cause er
 // body, and has its own copy of what an attempt changes. self is this node. The caller holds the
 // locks of lockWithStream.
 func (c *call) fork(self string) *call {
-	balanced := *c.balanced
-	balanced.full = nil
-	balanced.Waited = false
+	// The second attempt makes its own search for a place.
+	balancing := *c.balancing
+	balancing.full = nil
+	balancing.Waited = false
 
 	child := &call{
-		Exchange:  c.Copy(),
-		gate:      c.gate,
-		out:       c.out,
-		resends:   c.resends,
-		fallback:  &fallbackState{failed: maps.Clone(c.fallback.failed)},
-		balanced:  &balanced,
-		refusals:  c.refusals,
-		parent:    c,
-		rival:     c.attempt,
-		rivalNode: c.target.name(self),
+		Exchange:      c.Copy(),
+		gate:          c.gate,
+		out:           c.out,
+		resendAllowed: c.resendAllowed,
+		alternatives:  &alternatives{failed: maps.Clone(c.alternatives.failed)},
+		balancing:     &balancing,
+		refusals:      c.refusals,
+		parent:        c,
+		rival:         c.attempt,
+		rivalNode:     c.target.name(self),
 	}
 	child.Body = c.Body
-	child.fallback.avoid(c.target)
+	child.alternatives.avoid(c.target)
 	if stream := c.stream; stream != nil {
 		child.stream = &resumable{
 			gate:    stream.gate,
@@ -177,11 +181,12 @@ func (s *secondAttempt) run(gate *Gate) {
 	defer call.Copies.Release()
 
 	failure := s.send(gate)
+	// A final failure is usually a server's error response: see call.prefetch.
 	reachedServer := failure == nil || failure.Started || failure.Final
 	serverLost := failure != nil && failure.Started && s.ctx.Err() == nil
 
-	// The stall may be a long prompt, which would stall each server that gets it. The budget limits
-	// how often the request is raced for that.
+	// An engine may seem stalled only because of this request's long prompt, which would stall each
+	// server that gets it. Record the race, so that the budget delays the next one.
 	if reachedServer && !serverLost && errors.Is(s.cause, exchange.ErrStalled) {
 		parent.budget.SpendStall(time.Now())
 	}
@@ -234,13 +239,14 @@ func (s *secondAttempt) send(gate *Gate) (failure *protocol.Failure) {
 	for {
 		dest, ok := s.takePlace(gate, out)
 		if !ok {
-			return &protocol.Failure{} // neither started nor final
+			// The failure is neither started nor final, so the watcher may try again later.
+			return &protocol.Failure{}
 		}
 		_, failure = gate.try(call, dest, out) //nolint:bodyclose // it is in call.prefetched
 		if failure == nil || !call.refusedAsFull(failure) {
 			return failure
 		}
-		call.balanced.noteFull(dest.name(gate.cfg.Node))
+		call.balancing.noteFull(dest.name(gate.cfg.Node))
 	}
 }
 
@@ -251,14 +257,14 @@ func (s *secondAttempt) takePlace(gate *Gate, out *http.Request) (target, bool) 
 	if !ok {
 		return target{}, false
 	}
-	if pool.tryPlace(s.call, dest) {
+	if pool.takePlaceIfFree(s.call, dest) {
 		return dest, true
 	}
 	if !s.mayWait {
 		return target{}, false
 	}
 	server, _ := pool.awaitPlace(s.call, out)
-	if server.Node == "" {
+	if server.Node == "" { // it has left the queue without a place
 		return target{}, false
 	}
 	return gate.occupy(s.call, pool, server), true
@@ -271,6 +277,7 @@ func (s *secondAttempt) finishRace() {
 	stream, unlock := parent.lockWithStream()
 	defer unlock()
 
+	// The race is void if this attempt was dropped, or if the first has begun a stream since.
 	unchanged := parent.second == s && stream == s.stream
 	if !unchanged || !parent.stillWaiting(s.first, s.waitingSince) {
 		parent.dropSecond(s.first)
@@ -291,18 +298,19 @@ func (c *call) dropSecond(first *exchange.Attempt) {
 	}
 }
 
-// checkRace cancels the second attempt that races first, if first has delivered something or its
-// server is no longer in trouble.
-func checkRace(first *exchange.Attempt, inTrouble bool) {
+// endNeedlessRace cancels the second attempt that races first, if first has delivered something or
+// its server is no longer in trouble.
+func endNeedlessRace(first *exchange.Attempt, inTrouble bool) {
 	call := callOf(first.Request)
 	if call == nil {
-		return
+		return // the request is another gate's
 	}
 	call.mu.Lock()
 	defer call.mu.Unlock()
 	if call.second == nil {
 		return
 	}
+	// Each delivery ends the attempt's current wait.
 	delivered := first.WaitingSince() != call.second.waitingSince
 	if delivered || !inTrouble {
 		call.dropSecond(first)
@@ -323,8 +331,9 @@ func (c *call) adoptSecond() (_ target, _ *protocol.Failure, decided bool) {
 
 	select {
 	case <-second.won:
+		// Take over its place and its response. The next attempt finds that in c.prefetched.
 		winner := second.call
-		*c.balanced = *winner.balanced
+		*c.balancing = *winner.balancing
 		c.place = winner.place
 		c.visit = winner.visit
 		c.prefetched = winner.prefetched

@@ -18,14 +18,15 @@ var copyBuffers buffer.CopyPool
 
 // readAhead buffers the start of a response before the client gets any of it, so that the request
 // can be retried if the server is lost meanwhile. It replaces res.Body with a *bufferedBody. If it
-// stops before the end of the body, it marks the request as unprotected.
+// stops before the end of the body, a later loss cannot be retried, and it records why in
+// Result.Unprotected.
 func (g *Gate) readAhead(call *call, res *http.Response) error {
 	// A JSON document is useless in part, so all of it is read. Any other body may be a stream, and
 	// only its first part is read.
-	limit := int64(1)
+	limit := int64(1) // one read
 	obstacle := unreadable
-	expectsEnd := res.ContentLength >= 0 || call.Info.Generates || call.Info.ModelSpecific
-	if exchange.IsJSON(res) && expectsEnd {
+	knownToEnd := res.ContentLength >= 0 || call.Info.Generates || call.Info.ModelSpecific
+	if exchange.IsJSON(res) && knownToEnd {
 		limit = g.cfg.Limits.KeptBody
 		obstacle = tooLong
 	}

@@ -27,24 +27,30 @@ const (
 // reasonTooManyLosses precedes the last failure of a stream that has used up its retries.
 const reasonTooManyLosses = "too many model servers failed while serving this request: "
 
-// ServerEnded handles the end of the current server's stream. It returns nil once the next server
-// has responded, and otherwise the error that ends the response. lost is the error that ended the
-// server's stream, and rest is its incomplete event.
-func (r *resumable) ServerEnded(lost error, rest []byte) error {
-	if r.end != nil {
-		return r.end
+// ServerEnded handles the end of the current server's stream, whether that is complete or broken.
+// readErr is the error that ended it, which is io.EOF at a clean end. rest is its incomplete event.
+//
+// It returns nil if another server continues the response, io.EOF if the response is complete, and
+// any other error if the response has failed.
+func (r *resumable) ServerEnded(readErr error, rest []byte) error {
+	if r.finalErr != nil {
+		return r.finalErr
 	}
-	r.end = r.switchServer(lost, rest)
-	if r.end != nil {
-		event := r.serverErrorEvent()
-		r.sendEvents(func() []byte { return []byte(event) })
+	r.finalErr = r.switchServer(readErr, rest)
+	if r.finalErr == nil {
+		return nil
 	}
-	return r.end
+
+	// The response ends here. Usually nothing is left to send: the event is empty unless the
+	// server has reported an error that the client must see.
+	event := r.serverErrorEvent()
+	r.sendEvents(func() []byte { return []byte(event) })
+	return r.finalErr
 }
 
-// switchServer finds the next server after the current one's stream has ended. An error ends the
-// response, and is io.EOF if that is complete.
-func (r *resumable) switchServer(lost error, rest []byte) error {
+// switchServer completes the response after the current server's stream has ended, or finds the
+// next server for it. Its parameters and its result are those of ServerEnded.
+func (r *resumable) switchServer(readErr error, rest []byte) error {
 	call := r.call
 	r.setActive(false)
 	if err := call.out.Context().Err(); err != nil {
@@ -54,29 +60,30 @@ func (r *resumable) switchServer(lost error, rest []byte) error {
 	// Send the client what is left of this server's output. It may complete the response.
 	var whole bool
 	r.sendEvents(func() (events []byte) {
-		cleanEnd := errors.Is(lost, io.EOF)
+		cleanEnd := errors.Is(readErr, io.EOF)
 		events, whole = r.splicer.End(rest, cleanEnd)
 		return events
 	})
 	if whole {
 		if r.splicer.Uncounted() {
 			// The closing events report the usage, for which a server must count the input.
-			counted := r.countInput(lost)
+			counted := r.countInput(readErr)
 			r.sendEvents(func() []byte { return []byte(r.splicer.Close(counted)) })
 		}
 		return io.EOF
 	}
 
-	// Give up if the output cannot be continued. An obstacle of the last server does not count,
-	// because the next one may do better.
+	// Give up if the output cannot be continued. If only the last server was unable to continue it,
+	// go on, because the next one may be able to.
 	if obstacle := r.splicer.Obstacle(); obstacle != nil && obstacle.Cause != dialect.CauseServer {
 		call.Result.NotResumed = r.splicer.Refusal(obstacle).Error()
 		return &protocol.Failure{Reason: call.Result.NotResumed}
 	}
 
-	err := r.reconnect(lost)
+	err := r.reconnect(readErr)
 	if err != nil && r.contextFull {
-		// The output has reached its limit, so the splicer can now close the response.
+		// The next server has refused because the output has filled its context. The response is
+		// then complete, and a second pass has the splicer send its closing events.
 		r.contextFull = false
 		return r.switchServer(splice.ErrNextStep, nil)
 	}
@@ -84,7 +91,8 @@ func (r *resumable) switchServer(lost error, rest []byte) error {
 		return r.resumptionFailed(err)
 	}
 	r.setActive(true)
-	if !errors.Is(lost, splice.ErrNextStep) {
+	interrupted := !errors.Is(readErr, splice.ErrNextStep)
+	if interrupted {
 		r.announceResumed()
 	}
 	return nil
@@ -110,13 +118,14 @@ func (r *resumable) sendEvents(produce func() []byte) {
 	})
 }
 
-// serverErrorEvent returns the error event with which a healthy server ended a stream that is not
-// resumed, or "". The error concerns the request, so the client gets it as it would without the
-// gate.
+// serverErrorEvent returns the error event with which the server ended a stream that has failed. It
+// returns "" if there is none, or if the server fails a health check. A healthy server's error
+// concerns the request, so the client gets it as it would without the gate.
 func (r *resumable) serverErrorEvent() string {
 	call := r.call
 	fault := call.Result.Fault
-	if fault == nil || fault.Event == "" || errors.Is(r.end, io.EOF) {
+	complete := errors.Is(r.finalErr, io.EOF)
+	if complete || fault == nil || fault.Event == "" {
 		return ""
 	}
 	health := r.gate.sideChannel(call.servedBy, r.sent).Health(call.out.Context())
@@ -126,14 +135,14 @@ func (r *resumable) serverErrorEvent() string {
 	return fault.Event
 }
 
-// reconnect makes the next server's response the stream's source. lost is the error that ended the
-// last server's stream. If that is splice.ErrNextStep, no server has failed: the splicer needs
-// another request.
-func (r *resumable) reconnect(lost error) error {
+// reconnect makes the next server's response the stream's source. readErr is the error that ended
+// the last server's stream. If that is splice.ErrNextStep, no server has failed: the response has
+// another part, which needs its own request.
+func (r *resumable) reconnect(readErr error) error {
 	call := r.call
-	interrupted := !errors.Is(lost, splice.ErrNextStep)
+	interrupted := !errors.Is(readErr, splice.ErrNextStep)
 	if interrupted {
-		if err := r.countLoss(lost); err != nil {
+		if err := r.countLoss(readErr); err != nil {
 			return err
 		}
 	}
@@ -145,12 +154,12 @@ func (r *resumable) reconnect(lost error) error {
 	canceledByEvent := call.Cause() != nil
 	call.End()
 	r.probe = nil
-	call.pause = call.Config.Cooldown / 2 // hold doubles it
+	call.startCooldown()
 
 	// Find a server as for any retry. beforeSend calls prepare for the body of each attempt.
 	if interrupted {
 		call.Result.Retries++
-		failure := &protocol.Failure{Reason: lost.Error()}
+		failure := &protocol.Failure{Reason: readErr.Error()}
 		if err := r.gate.hold(call.out.Context(), call, call.target, failure); err != nil {
 			return err
 		}
@@ -161,7 +170,8 @@ func (r *resumable) reconnect(lost error) error {
 	}
 	r.events.SetSource(res)
 
-	// The request goes on, so a stream that broke by itself counts as an error of its server.
+	// Add a stream that broke by itself to the error rate of the last server, if that is the local
+	// one. call.Record will count only the server that sent the latest response.
 	if interrupted && !canceledByEvent {
 		const byServer = true
 		lastVisit.Failed(nil, byServer)
@@ -169,13 +179,13 @@ func (r *resumable) reconnect(lost error) error {
 	return nil
 }
 
-// countLoss records how the current server's stream has ended. It returns an error if no other
-// server may get the request.
-func (r *resumable) countLoss(lost error) error {
+// countLoss adds the interruption of the current server's stream to the request's history and its
+// retry budget. It returns an error if no other server may get the request.
+func (r *resumable) countLoss(readErr error) error {
 	const started = true
 	call := r.call
 	cause := cmp.Or(call.Cause(), errStreamLost)
-	connErr := lost
+	connErr := readErr
 	if call.Result.Fault != nil {
 		// The server has reported the failure, so its connection is not at fault.
 		cause = errStreamFault
@@ -187,7 +197,8 @@ func (r *resumable) countLoss(lost error) error {
 	if errors.Is(connErr, exchange.ErrMoved) || errors.Is(cause, exchange.ErrMoved) {
 		return nil
 	}
-	mayRetry := r.gate.recordLoss(call, connErr, r.splicer.Fresh())
+	newOutput := r.splicer.Fresh()
+	mayRetry := r.gate.recordLoss(call, connErr, newOutput)
 	if mayRetry {
 		return nil
 	}
@@ -195,15 +206,16 @@ func (r *resumable) countLoss(lost error) error {
 		return errors.New("the request has failed too often")
 	}
 	call.Result.GaveUp = true
-	return errors.New(reasonTooManyLosses + lost.Error())
+	return errors.New(reasonTooManyLosses + readErr.Error())
 }
 
-// countInput returns the next server's response to the CountRequest, or nil. The client has all of
-// the output, so a failure costs it only the count.
-func (r *resumable) countInput(lost error) []byte {
+// countInput has a server count the input tokens of a stream whose output is complete. It returns
+// that server's response, or nil after a failure, which costs the client only the count. reconnect
+// sends the request, for which prepare supplies the body.
+func (r *resumable) countInput(readErr error) []byte {
 	cfg := r.gate.cfg
 	var response []byte
-	err := r.reconnect(lost)
+	err := r.reconnect(readErr)
 	if err == nil {
 		response, err = io.ReadAll(io.LimitReader(r.events.Source(), cfg.Limits.KeptBody))
 	}
@@ -226,18 +238,20 @@ func (r *resumable) prepare(dest target, req *http.Request) *protocol.Failure {
 		return nil
 	}
 
-	// Another model version cannot continue the output. It can only start over.
+	// Output that the client has needs the model version that generated it, if that is known.
+	// Another version can only start over.
 	model := gate.cfg.Cluster.Model(call.Group, dest.name(gate.cfg.Node))
-	sameModel := !r.splicer.Delivered() || unknownModel(r.model) || r.model == model
-	if !sameModel && unknownModel(model) {
+	needsVersion := r.splicer.Delivered() && !unknownModel(r.model)
+	modelFits := !needsVersion || r.model == model
+	if !modelFits && unknownModel(model) {
 		// This may be a failed primary, which keeps its lease until it is fenced.
 		return unavailable("the next primary's model server is not ready")
 	}
-	if !sameModel && !r.splicer.Restartable() {
+	if !modelFits && !r.splicer.Restartable() {
 		return r.refuse("the next primary has another model version")
 	}
 
-	// Find out what this server can continue.
+	// Find out what this server can continue. Without probe fields, that does not matter.
 	if fields := r.splicer.ProbeFields(); fields != "" && r.splicer.Delivered() {
 		support, err := gate.probePrefill(call, dest, req, fields, recentPrefill).wait(ctx)
 		if err != nil {
@@ -247,7 +261,7 @@ func (r *resumable) prepare(dest target, req *http.Request) *protocol.Failure {
 	}
 
 	// Build the request. An obstacle is permanent, and any other error is worth another attempt.
-	body, err := r.nextBody(sameModel, gate.sideChannel(dest, req).Poster(ctx))
+	body, err := r.nextBody(modelFits, gate.sideChannel(dest, req).Poster(ctx))
 	if obstacle, permanent := errors.AsType[*dialect.Obstacle](err); permanent {
 		call.Result.Unprotected = cmp.Or(call.Result.Unprotected, obstacle)
 		return r.refuse(err.Error())
@@ -255,7 +269,7 @@ func (r *resumable) prepare(dest target, req *http.Request) *protocol.Failure {
 	if err != nil {
 		return unavailable(err.Error())
 	}
-	if path := r.splicer.Path(); path != "" {
+	if path := r.splicer.Path(); path != "" { // the continuation uses another endpoint
 		req.URL = &url.URL{Scheme: req.URL.Scheme, Host: req.URL.Host, Path: path}
 	}
 	if r.splicer.Restarted() {
@@ -272,11 +286,11 @@ func (r *resumable) refuse(reason string) *protocol.Failure {
 	return &protocol.Failure{Status: http.StatusBadGateway, Final: true, Reason: reason}
 }
 
-// nextBody returns the body of the next server's request. It continues the output if that server
-// has the same model, and otherwise starts over. post reaches that server.
-func (r *resumable) nextBody(sameModel bool, post prefill.Post) (body []byte, err error) {
+// nextBody returns the body of the next server's request. It continues the output if that server's
+// model fits, and otherwise starts over. post reaches that server.
+func (r *resumable) nextBody(modelFits bool, post prefill.Post) (body []byte, err error) {
 	r.changeWithServer(post, func(post prefill.Post) {
-		if sameModel {
+		if modelFits {
 			body, err = r.splicer.Next(post)
 		} else {
 			body = r.splicer.Restart()
@@ -325,9 +339,9 @@ func (r *resumable) continuationRefused(res *http.Response) *protocol.Failure {
 	case status == http.StatusServiceUnavailable || status == http.StatusTooManyRequests:
 		// The server is busy, and has not started the request.
 	case status >= http.StatusInternalServerError:
-		failure.Started = true
+		failure.Started = true // it counts as a lost attempt
 	default:
-		failure.Final = true
+		failure.Final = true // the request itself was refused, so a retry would not help
 	}
 	return failure
 }

@@ -49,8 +49,9 @@ type resumable struct {
 	events *stream.Stream
 	// sent is the current server's request.
 	sent *http.Request
-	// end is why the response cannot go on with any server, or nil.
-	end error
+	// finalErr is nil while the response goes on. Then it is io.EOF if the response is complete,
+	// and otherwise the reason why no server can continue it.
+	finalErr error
 	// contextFull is set if the latest server has refused to continue because the output has filled
 	// its context.
 	contextFull bool
@@ -61,8 +62,9 @@ type resumable struct {
 	// unprotected is set while the loss of the server would end the stream.
 	unprotected atomic.Bool
 
-	// mu guards the fields below. A planned move reads them while active is set, and keepAlive at
-	// any time. While active is not set, only the reader changes the output, and reads it without
+	// mu guards the fields below. Besides the goroutine that reads the stream, two others use them:
+	// a planned move while active is set, and the timer that calls keepAlive at any time. While
+	// active is not set, only the reading goroutine changes the output, so it may read that without
 	// mu.
 	mu sync.Mutex
 	// active is set while events of the current server may reach the client.
@@ -78,13 +80,13 @@ type resumable struct {
 	conversionChannel func() upstream.Channel
 }
 
-// parseAhead parses a long request in the background while its server reads the prompt, so that
-// streamOf need not.
+// parseAhead parses a long request in the background while its server reads the prompt, so that the
+// first event does not wait for that. It does nothing if the request was parsed before.
 func (g *Gate) parseAhead(call *call) {
-	if call.parsed != nil || call.parent != nil {
+	if call.parsed != nil || call.isSecondAttempt() {
 		return
 	}
-	mayResume := call.resends && call.Info.Streams
+	mayResume := call.resendAllowed && call.Info.Streams
 	if !mayResume || call.Length <= buffer.SmallBody {
 		return
 	}
@@ -111,7 +113,7 @@ func (g *Gate) streamOf(call *call, dest target, res *http.Response) (*resumable
 		return current, nil
 	}
 
-	if !isStream || !call.resends {
+	if !isStream || !call.resendAllowed {
 		return nil, nil
 	}
 	body, whole := call.Body.Whole(call.Length)
@@ -140,7 +142,8 @@ func (g *Gate) newResumable(call *call, body []byte) *resumable {
 	return &resumable{gate: g, call: call, request: request, splicer: splicer}
 }
 
-// attach makes the server that has sent res the current one.
+// attach makes the server that has sent res the current one. If the client has no output yet, it
+// also starts to find out what that server can continue.
 func (r *resumable) attach(dest target, res *http.Response) {
 	gate := r.gate
 	call := r.call
@@ -156,24 +159,28 @@ func (r *resumable) attach(dest target, res *http.Response) {
 	r.splicer.SetSupport(prefill.Support{})
 	fields := r.splicer.ProbeFields()
 	if fields == "" {
-		return
+		return // the result would not matter for this request
 	}
 	r.probe = gate.probePrefill(call, dest, req, fields, prefillTTL)
 
 	// Use the result of an expired probe meanwhile, so that text does not wait for the renewal.
-	if r.request.Conversion(r.probe.expired) == "" {
-		r.splicer.SetSupport(r.probe.expired)
+	// That result is not enough for a request that must be converted to chat.
+	needsConversion := r.request.Conversion(r.probe.previous) != ""
+	if !needsConversion {
+		r.splicer.SetSupport(r.probe.previous)
 	}
 
-	// Poll now, so that a check of the conversion runs while the server reads the prompt.
+	// In this mode, a check of the request's conversion follows the probe. The probe may be cached
+	// and finished, so poll it now: the check then runs while the server reads the prompt.
 	if call.Resume == resume.Always {
 		r.conversionChannel = func() upstream.Channel { return gate.sideChannel(dest, req) }
 		r.pollProbe()
 	}
 }
 
-// pollProbe passes the result of the probe to the splicer, if it has finished. If the request's
-// conversion must be checked too, that check becomes the probe instead. It does not block.
+// pollProbe passes the result of r.probe to the splicer, if that has finished. If the request's
+// conversion to chat must be checked first, that check becomes r.probe, and its result is passed
+// instead. It does not block.
 func (r *resumable) pollProbe() {
 	for r.probe != nil && r.probe.finished() {
 		finished := r.probe
@@ -182,7 +189,7 @@ func (r *resumable) pollProbe() {
 			r.probe = r.gate.prefills.checkConversion(finished, r.conversionChannel, r.request)
 			r.conversionChannel = nil
 		}
-		if r.probe == nil {
+		if r.probe == nil { // no further check is needed
 			r.splicer.SetSupport(finished.support)
 		}
 	}
@@ -226,6 +233,7 @@ func (r *resumable) plannedRecovery(successors []string) attempts.Recovery {
 	}
 	r.pollProbe()
 
+	// The stream may go to any of the successors, so all of them must have its model version.
 	sameModel := len(successors) == 1 && successors[0] == r.model
 	switch {
 	case !sameModel || !r.splicer.MovableSoon():
@@ -239,8 +247,8 @@ func (r *resumable) plannedRecovery(successors []string) attempts.Recovery {
 	}
 }
 
-// keepAlive returns events for a client that has waited for a while: the held output if a probe has
-// released it, and otherwise a sign of life.
+// keepAlive returns events for a client that has waited for a while. If a probe has meanwhile shown
+// that the held output can be continued, that is the output. Otherwise it is a sign of life.
 func (r *resumable) keepAlive() string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -296,8 +304,8 @@ func (r *resumable) advance(change func() ([]byte, error)) ([]byte, error) {
 		r.call.Result.Fault = fault
 	case err != nil && !errors.Is(err, splice.ErrNextStep):
 		// No server can continue.
-		r.end = r.resumptionFailed(err)
-		err = r.end
+		r.finalErr = r.resumptionFailed(err)
+		err = r.finalErr
 	}
 
 	r.accountMemory(len(events))
@@ -316,20 +324,22 @@ func (r *resumable) noteProtection() {
 	if probing && obstacle != nil && obstacle.Cause == dialect.CauseServer {
 		obstacle = nil
 	}
+
+	// The result keeps the first reason of each kind.
 	if !probing && result.Buffered == nil {
 		result.Buffered = r.splicer.Buffered()
 	}
-
 	r.unprotected.Store(obstacle != nil)
 	if result.Unprotected == nil {
 		result.Unprotected = obstacle
 	}
 }
 
-// accountMemory counts the stream's memory against the gate's buffer. That includes the released
-// bytes, which stay until the client reads them. The caller holds mu.
-func (r *resumable) accountMemory(released int) {
-	kept := int64(r.splicer.Kept() + r.events.Unread() + released)
+// accountMemory counts the stream's memory against the gate's buffer. outgoing is the size of the
+// events that the splicer has just returned, which stay in memory until the client reads them. The
+// caller holds mu.
+func (r *resumable) accountMemory(outgoing int) {
+	kept := int64(r.splicer.Kept() + r.events.Unread() + outgoing)
 	growth := kept - r.kept
 	if growth == 0 {
 		return

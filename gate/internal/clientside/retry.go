@@ -34,9 +34,11 @@ func (g *Gate) classify(call *call, out *http.Request) {
 	}
 	resumeEnabled := call.Resume != resume.Off && call.Resume != resume.Never
 
-	// A request that depends on its server's state stays there. One that is pinned only because its
-	// body has not been read may still be sent again: see repeatable.
-	if info.Pinned && (info.Kept || info.MayStore) {
+	// A request that depends on its server's state is sent only once. Pinned is also set as a
+	// precaution if the body was not buffered. Such a request may be sent again while its body is
+	// incomplete (see repeatable), unless its server may store the response.
+	staysOnServer := info.Pinned && (info.Kept || info.MayStore)
+	if staysOnServer {
 		obstacle := usesState
 		if !info.Kept {
 			obstacle = bodyNotKept
@@ -48,7 +50,7 @@ func (g *Gate) classify(call *call, out *http.Request) {
 		return
 	}
 
-	call.resends = resumeEnabled && out.Method == http.MethodPost
+	call.resendAllowed = resumeEnabled && out.Method == http.MethodPost
 	if call.Fallback != nil && info.Stateless {
 		call.allowFallback(out)
 	}
@@ -57,15 +59,17 @@ func (g *Gate) classify(call *call, out *http.Request) {
 	}
 }
 
-// repeatable reports whether a request that has reached a server may go to another.
+// repeatable reports whether it is safe to run a request again that a server may have begun. It
+// does not check whether the body is still there, or whether retries are left.
 func (c *call) repeatable() bool {
 	if c.Idempotent {
 		return true
 	}
-	if !c.resends {
+	if !c.resendAllowed {
 		return false
 	}
-	// A server cannot have run a request whose body is incomplete.
+	// A pinned request must not run twice, but no server can have run it while its body is
+	// incomplete.
 	_, whole := c.Body.Whole(c.Length)
 	return !whole || !c.Info.Pinned
 }
@@ -82,16 +86,23 @@ func (c *call) original() *call {
 // allowance returns what the request's retry budget still allows.
 func (c *call) allowance() attempts.Allowance { return c.original().budget.State() }
 
-// exhausted reports whether the request has failed with so many servers that it may be the cause.
-// It applies the stricter limit of an unbalanced request to all.
-func (c *call) exhausted() bool { return !c.allowance().MayRun(false) }
+// retriesExhausted reports whether the request has failed with so many servers that it may be the
+// cause. It applies the stricter limit of an unbalanced request to all.
+func (c *call) retriesExhausted() bool {
+	const balanced = false
+	return !c.allowance().MayRun(balanced)
+}
+
+// startCooldown makes the next hold pause for the cooldown before the request returns to the same
+// target. It sets half of that, because each hold doubles the pause first.
+func (c *call) startCooldown() { c.pause = c.Config.Cooldown / 2 }
 
 // recordLoss records the loss of an attempt that a server may have begun, and reports whether
 // another may follow. connErr is the error of its connection, or nil if the server or its gate has
 // reported the failure. newOutput is set if the client got output from the attempt.
 func (g *Gate) recordLoss(call *call, connErr error, newOutput bool) bool {
 	budget := &call.original().budget
-	balanced := call.balanced != nil
+	balanced := call.balancing != nil
 
 	// If an event canceled the attempt, the connection's error says nothing about the network. The
 	// exception is an event that says that the host is unresponsive.
@@ -99,22 +110,26 @@ func (g *Gate) recordLoss(call *call, connErr error, newOutput bool) bool {
 		connErr = nil
 	}
 
-	// A loss counts as a crash that the request may have caused. Between the gates of a pool, the
-	// network may be at fault instead, and a timeout is no evidence against the request.
+	// A loss counts as a crash that the request may have caused. The exception is a connection to
+	// another gate of a pool that timed out or was closed here, which points to the network.
 	mayBeNetwork := connErr != nil && balanced && call.target.local == nil
-	crash := !mayBeNetwork || !closedOrTimedOut(connErr)
+	networkAtFault := mayBeNetwork && closedOrTimedOut(connErr)
+	crash := !networkAtFault
 	budget.Lose(attempts.Loss{Crash: crash, Ran: time.Since(call.attemptBegan), Output: newOutput})
 	call.visit.Lost()
 
-	call.pause = call.Config.Cooldown / 2 // hold doubles it
-	if call.resends {
-		call.faultyNode = call.target.name(g.cfg.Node)
+	call.startCooldown()
+	if call.resendAllowed {
+		call.lastLostNode = call.target.name(g.cfg.Node)
 	}
 
-	// Before the request is blamed for such a loss, check that the server has really failed.
-	if mayBeNetwork && crash && call.exhausted() && !g.serverDown(call) {
+	// If this crash uses up the retries and the network may be at fault, ask the server. Unless it
+	// is known to be down, the loss does not count as a crash after all.
+	if mayBeNetwork && crash && call.retriesExhausted() && !g.serverDown(call) {
 		budget.Excuse()
 	}
+
+	// After new output, the next attempt continues the stream and repeats nothing.
 	return budget.State().MayRun(balanced) && (newOutput || call.repeatable())
 }
 
@@ -137,9 +152,10 @@ func (g *Gate) serverDown(call *call) bool {
 	for {
 		status, _, err := channel.Get(ctx, "/health")
 		_, networkFailed := errors.AsType[*protocol.Failure](err)
-		// A refused connection is an answer too: the host is there, and its gate is not.
+		// A refused connection settles it too: the host is up, but its gate is not running.
 		if !networkFailed || neterr.Refused(err) {
-			return status == 0 || status >= http.StatusInternalServerError
+			noResponse := status == 0
+			return noResponse || status >= http.StatusInternalServerError
 		}
 		if backoff.Wait(ctx) != nil {
 			return false

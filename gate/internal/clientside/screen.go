@@ -37,7 +37,7 @@ func (g *Gate) screenResponse(call *call, dest target, res *http.Response) *prot
 			return failure
 		}
 	}
-	if call.resends && !call.GRPC && call.stream == nil {
+	if call.resendAllowed && !call.GRPC && !call.resuming() {
 		if failure := g.screenForResend(call, res, engineFailed); failure != nil {
 			return failure
 		}
@@ -55,7 +55,8 @@ func (g *Gate) screenForResend(call *call, res *http.Response, engineFailed func
 
 	if isServerError(res.StatusCode) {
 		if call.lastTry {
-			// The gate has used up the retries, so the client's SDK must not add its own.
+			// The client gets this error. The gate has used up the retries, so the client's SDK
+			// must not add its own.
 			res.Header.Set(protocol.HeaderShouldRetry, "false")
 			return nil
 		}
@@ -86,12 +87,13 @@ func (c *call) isEventStream(res *http.Response) bool {
 // screenAborted fails an attempt whose server has aborted the request, and yet has returned the
 // partial output in a JSON document with status 200.
 func (g *Gate) screenAborted(call *call, res *http.Response) *protocol.Failure {
+	// Only generated text can be partial. Vectors and scores are not checked.
 	if !call.Info.RunsModel || call.Info.ModelSpecific || res.StatusCode != http.StatusOK {
 		return nil
 	}
 
-	// Read the document, unless screenForResend has. This read does not serve a retry, so it must
-	// not change whether the request counts as protected.
+	// Read the document, unless screenForResend has. readAhead marks a request as unprotected if it
+	// stops early. That is undone, because this read only looks for an abort.
 	_, buffered := res.Body.(*bufferedBody)
 	mayHaveOutput := call.Info.Generates || call.Info.MayGenerate
 	if !buffered && mayHaveOutput && exchange.IsJSON(res) && res.ContentLength > 0 {
@@ -121,8 +123,9 @@ func (g *Gate) engineFailed(call *call, dest target, res *http.Response) bool {
 		return true
 	}
 
-	// The check was inconclusive. Ollama has no health route, and responds with 500 when its runner
-	// dies, so an error of a request for the engine counts, unless it is an overload.
+	// The check was inconclusive, as with Ollama, which has no health route and responds with 500
+	// when its runner dies. Assume a dead engine if the request needed it, unless the status is
+	// that of an overload.
 	usesEngine := call.Info.Generates || call.Info.ModelSpecific
 	return usesEngine && res.StatusCode != http.StatusServiceUnavailable
 }
@@ -137,7 +140,8 @@ type refusals struct {
 	serverError bool
 }
 
-// allow reports whether a server may still accept the request.
+// allow reports whether a server may still accept the request: it has not refused it, and its
+// context is longer than any that the prompt may have exceeded.
 func (r *refusals) allow(server balance.Server) bool {
 	if slices.Contains(r.nodes, server.Node) {
 		return false
@@ -145,9 +149,9 @@ func (r *refusals) allow(server balance.Server) bool {
 	return r.contextLength == 0 || server.Context > r.contextLength
 }
 
-// screen fails a balanced attempt whose error response another server may not repeat. A server
-// error gets one more try. That of a dead engine is left to the caller, which counts the server as
-// lost.
+// screen fails a balanced attempt whose error response another server may not repeat, so that the
+// request is retried there. Only one server error is retried in this way. The error of a dead
+// engine is left to the caller, which counts the server as lost.
 func (p *pool) screen(call *call, dest target, res *http.Response, engineFailed func() bool) *protocol.Failure {
 	node := dest.name(p.cfg.Node)
 	report := p.report(node)
@@ -156,7 +160,7 @@ func (p *pool) screen(call *call, dest target, res *http.Response, engineFailed 
 		call.refusals = refusals{}
 		// A conversation that has had the version of a rollout stays on it.
 		if report.Incoming && call.Info.Generates {
-			p.upgraded.Set(call.balanced.key, p.version(node))
+			p.upgraded.Set(call.balancing.key, p.version(node))
 		}
 		return nil
 	}
@@ -177,7 +181,8 @@ func (p *pool) screen(call *call, dest target, res *http.Response, engineFailed 
 		return nil
 	}
 
-	// Take the note back if this is no case for a retry at another server.
+	// Undo the note, and let the response pass, if no other server can get the request or if the
+	// engine is dead.
 	canRetry := call.Body.Replayable() && len(p.usable(call, p.servers())) > 0
 	if !canRetry || (isServerError(status) && engineFailed()) {
 		call.refusals = before

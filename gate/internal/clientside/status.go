@@ -41,10 +41,10 @@ func (g *Gate) Warnings() []string {
 	return lines
 }
 
-// reportsStatus reports whether this gate lists the pool's problems, which are the same at every
-// gate. The first server's gate does, and so does a gate without a server while its reports are
-// current.
-func (p *pool) reportsStatus(servers []balance.Server) bool {
+// listsProblems reports whether this gate should list the pool's problems. They are the same at
+// every gate, so of the gates with a server in the pool only the first one's does. Any other gate
+// does while its reports are current: it is using the pool, or polls it often enough when idle.
+func (p *pool) listsProblems(servers []balance.Server) bool {
 	if local := p.localIndex(servers); local >= 0 {
 		return local == 0
 	}
@@ -62,7 +62,7 @@ func (p *pool) problems() []string {
 			"so its requests go to other servers if there are any: check its log",
 			p.group, p.cfg.Node))
 	}
-	if !p.reportsStatus(servers) {
+	if !p.listsProblems(servers) {
 		return lines
 	}
 
@@ -98,7 +98,7 @@ func (p *pool) problems() []string {
 func (p *pool) warnings() []string {
 	servers := p.servers()
 	members := p.members()
-	if len(servers) == 0 || !p.reportsStatus(servers) {
+	if len(servers) == 0 || !p.listsProblems(servers) {
 		return nil
 	}
 
@@ -106,6 +106,7 @@ func (p *pool) warnings() []string {
 	for _, difference := range balance.Differences(servers) {
 		lines = append(lines, fmt.Sprintf("group %s has %s: configure all of them alike", p.group, difference))
 	}
+	// A ready server with another model is left out of the pool.
 	for _, standby := range p.cfg.Cluster.Standbys(p.group) {
 		standbyModel := p.version(standby)
 		poolModel := p.version(servers[0].Node)

@@ -67,7 +67,7 @@ func (t target) kind() attempts.Kind {
 //
 // A target that has just failed the request is skipped while a later one is usable.
 func (g *Gate) choose(call *call) (target, *protocol.Failure) {
-	if call.balanced != nil {
+	if call.balancing != nil {
 		if dest, ok := g.chooseBalanced(call); ok {
 			return dest, nil
 		}
@@ -76,16 +76,18 @@ func (g *Gate) choose(call *call) (target, *protocol.Failure) {
 	// A balanced request does not go to a stalled primary while another server works. Under the
 	// lease, it could not be raced.
 	dest, failure := g.chooseStandbyOrPrimary(call)
-	if failure == nil && call.balanced != nil && g.pools[call.Group].shunsStalled(dest.name(g.cfg.Node)) {
+	if failure == nil && call.balancing != nil && g.pools[call.Group].stalledWhileOthersWork(dest.name(g.cfg.Node)) {
 		dest = target{}
 		failure = unavailable(exchange.ErrStalled.Error())
 	}
 
-	mayFallBack := call.fallback != nil && call.Fallback != nil
+	// Prefer a fallback target if there is no regular one, or if that is silent or has just failed
+	// the request. A final failure, such as an unknown group, stands.
+	mayFallBack := call.needsNoLease() && call.Fallback != nil
 	if !mayFallBack || (failure != nil && failure.Final) {
 		return dest, failure
 	}
-	if failure == nil && !dest.silent && !call.fallback.avoids(dest) {
+	if failure == nil && !dest.silent && !call.alternatives.avoids(dest) {
 		return dest, nil
 	}
 	if fallback, ok := g.chooseFallback(call, dest); ok {
@@ -143,6 +145,7 @@ func (g *Gate) choosePrimary(group string, named bool) (target, *protocol.Failur
 		return target{}, unavailable(
 			"no node has a model server of this group (a request may name its group in X-HA-Group)")
 	case primary.Node == "" || primary.Node == g.cfg.Node:
+		// If the cluster names this node, its lease does not admit new requests now.
 		return target{}, unavailable("the group has no serving primary")
 	}
 
@@ -150,8 +153,9 @@ func (g *Gate) choosePrimary(group string, named bool) (target, *protocol.Failur
 	return target{node: primary.Node, epoch: primary.Epoch, silent: silent}, nil
 }
 
-// checkPeer probes a gate that may be lost before it gets a request, because a request that was
-// sent may have run. A failed probe is returned as a dial error, which shows that nothing was sent.
+// checkPeer probes a gate that may be lost before it gets a request. A failure after sending would
+// leave it unknown whether the request has run. A failed probe is returned as a dial error, which
+// shows that nothing was sent.
 func (g *Gate) checkPeer(ctx context.Context, attempt *exchange.Attempt, dest target) error {
 	var timeout time.Duration
 	switch {
@@ -159,7 +163,8 @@ func (g *Gate) checkPeer(ctx context.Context, attempt *exchange.Attempt, dest ta
 		// The standby's host may have been lost together with the primary's.
 		timeout = cmp.Or(g.cfg.ProbeTimeout, standbyProbeTimeout)
 	case dest.silent:
-		// Nothing was sent yet. Backdate the wait, so that a new primary ends the attempt at once.
+		// The watcher abandons a replaced primary only for attempts that have waited for a while.
+		// This one has sent nothing and can leave at once, so backdate its wait.
 		attempt.BeginWait(sockets.Past)
 		timeout = upstream.DialTimeout
 	default:

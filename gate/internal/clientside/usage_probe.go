@@ -20,33 +20,36 @@ import (
 // the probe's start.
 const usageProbeWait = time.Second
 
-// ProbeUsage returns a function that reports whether the group's servers send the usage chunk
-// unasked. A stream for which the gate has asked for that chunk cannot show this, so a probe
-// requests one token without the option, in the background. client is the context of the client's
-// request, and sent is the request of the current attempt.
+// ProbeUsage returns a function that reports whether the group's servers send the usage chunk even
+// if a request does not ask for it. The client's own stream cannot show this, because the gate has
+// added that option to it. So a probe requests one token without the option, in the background.
+// client is the context of the client's request, and sent is the request of the current attempt.
 func (g *Gate) ProbeUsage(client context.Context, request *exchange.Exchange, sent *http.Request) (forced func() bool) {
 	group := request.Group
 	if !g.cfg.Cluster.Kind(group).MayForceUsage() || request.Result.Fallback == exchange.FallbackURL {
 		return func() bool { return false }
 	}
-	probe := g.startUsageProbe(request, sent)
+	awaitProbe := g.startUsageProbe(request, sent)
 
 	return func() bool {
 		if _, known := g.forcedUsage.Load(group); !known {
-			ctx, cancel := context.WithDeadline(client, probe.began.Add(usageProbeWait))
-			defer cancel()
-			_, _ = probe.wait(ctx) // without a result, the chunk is dropped
+			awaitProbe(client)
 		}
+		// Without a result this is false, and the client does not get the chunk.
 		stored, _ := g.forcedUsage.Load(group)
 		hasUsage, _ := stored.(bool)
 		return hasUsage
 	}
 }
 
-// startUsageProbe returns the group's usage probe, and starts one if there is no recent one. The
-// probe stores its result in forcedUsage.
-func (g *Gate) startUsageProbe(request *exchange.Exchange, sent *http.Request) *prefillProbe {
-	open := func() upstream.Channel {
+// startUsageProbe starts a usage probe for the request's group, unless there is a recent one. The
+// probe stores its result in forcedUsage. await returns when the probe has ended, usageProbeWait
+// after its start, or when its context ends.
+func (g *Gate) startUsageProbe(request *exchange.Exchange, sent *http.Request) (await func(context.Context)) {
+	// The probe goes to the server that has responded. If this gate has chosen that server, the
+	// call knows its node. If another gate has chosen it, there is no call, and it is the local
+	// one.
+	newChannel := func() upstream.Channel {
 		if call := callOf(request); call != nil {
 			return g.sideChannel(call.servedBy, sent)
 		}
@@ -67,8 +70,15 @@ func (g *Gate) startUsageProbe(request *exchange.Exchange, sent *http.Request) *
 		return prefill.Support{}, err
 	}
 
-	// It shares the cache of the prefill probes. With always set, it causes no warning.
-	return g.prefills.start(prefillKey{group: group, always: true}, prefillTTL, open, run)
+	// The cache of the prefill probes runs this one too, so that streams share it. It finds no
+	// prefill.Support, and Warnings must not take that for a server that cannot continue.
+	key := prefillKey{group: group, noWarning: true}
+	probe := g.prefills.start(key, prefillTTL, newChannel, run)
+	return func(ctx context.Context) {
+		ctx, cancel := context.WithDeadline(ctx, probe.began.Add(usageProbeWait))
+		defer cancel()
+		_, _ = probe.wait(ctx) // the result is in forcedUsage
+	}
 }
 
 // oneTokenRequest returns the body of a chat or completion request for a stream of one token.

@@ -17,9 +17,9 @@ const (
 	fastWatch = 20 * time.Millisecond
 	// slowWatch is its interval at other times.
 	slowWatch = 250 * time.Millisecond
-	// stallTime is how long an attempt must have waited for another gate before that gate is
+	// longWait is how long an attempt must have waited for another gate before that gate is
 	// suspected.
-	stallTime = time.Second
+	longWait = time.Second
 	// handoverTime is how long the responses of a primary that handed over in good order may take
 	// to arrive.
 	handoverTime = 10 * time.Second
@@ -81,24 +81,25 @@ func raiseIfWaited(running []*exchange.Attempt, now time.Time, minWait time.Dura
 	}
 }
 
-// checkGate probes another gate if an attempt that depends on the probe has stalled there. It
+// checkGate probes another gate if an attempt that depends on the probe has waited long for it. It
 // raises Unreachable if the probe has failed.
 func (g *Gate) checkGate(node string, running []*exchange.Attempt, now time.Time) {
-	anyStalled := slices.ContainsFunc(running, func(attempt *exchange.Attempt) bool {
-		return dependsOnProbe(attempt) && attempt.Waited(now, stallTime)
+	anyWaitsLong := slices.ContainsFunc(running, func(attempt *exchange.Attempt) bool {
+		return dependsOnProbe(attempt) && attempt.Waited(now, longWait)
 	})
-	if !anyStalled {
+	if !anyWaitsLong {
 		return
 	}
-	g.gates.Watch(node, stallTime)
+	g.gates.Watch(node, longWait)
 	if g.gates.Unreachable(node) {
 		event := exchange.Event{Event: attempts.Unreachable, Alternative: g.fallbackCheck()}
-		raiseIfWaited(running, now, stallTime, event)
+		raiseIfWaited(running, now, longWait, event)
 	}
 }
 
-// dependsOnProbe reports whether an attempt may need a failed probe to leave its server. The end of
-// a lease ends a leased attempt. A race ends a balanced one, but cannot lead to a fallback target.
+// dependsOnProbe reports whether a failed probe may be the only way for an attempt to leave a lost
+// server. A leased attempt leaves when its primary is replaced. A balanced one leaves by a race,
+// but a race cannot lead to a fallback target.
 func dependsOnProbe(attempt *exchange.Attempt) bool {
 	switch attempt.Kind() {
 	case attempts.Unleased:
@@ -110,19 +111,20 @@ func dependsOnProbe(attempt *exchange.Attempt) bool {
 	}
 }
 
-// checkPrimary compares the leased attempts at another node with the group's current primary.
+// checkPrimary raises the events for attempts at another node that was the primary when they began.
+// It may since have been replaced, become overdue, or begun to drain.
 func (g *Gate) checkPrimary(server attempts.Server, running []*exchange.Attempt, now time.Time) {
 	primary := g.cfg.Cluster.Primary(server.Group)
 	for _, attempt := range running {
-		// A node that is granted the group again is not replaced. It continues its paused
+		// A newer epoch at the same node is no replacement: that node continues its paused
 		// responses, or cuts them itself.
 		replaced := attempt.Epoch < primary.Epoch && server.Node != primary.Holder
 		if replaced {
 			checkReplaced(attempt, now)
 			continue
 		}
-		// While there is no primary, the old one may have released its lease. What was known about
-		// it still holds.
+		// Remember whether the primary was silent before it is replaced: see checkReplaced. While
+		// the group has no primary, keep what was last seen.
 		stillLost := attempt.Failover.Lost && primary.Node == ""
 		attempt.Failover.Lost = primary.Silent || stillLost
 	}
@@ -160,7 +162,7 @@ func checkReplaced(attempt *exchange.Attempt, now time.Time) {
 
 	// Stop waiting for a primary that was lost, or that has had enough time to send the rest.
 	nothingExpected := failover.Lost || now.Sub(failover.Replaced) >= handoverTime
-	if nothingExpected && attempt.Waited(now, stallTime) {
+	if nothingExpected && attempt.Waited(now, longWait) {
 		attempt.Request.Owner.Handle(attempt, exchange.Event{Event: attempts.Abandoned})
 	}
 }
@@ -176,10 +178,10 @@ func (g *Gate) fallbackCheck() func(*exchange.Exchange) bool {
 
 	return func(request *exchange.Exchange) bool {
 		call := callOf(request)
-		if call.Fallback == nil || call.fallback == nil {
+		if call.Fallback == nil || !call.needsNoLease() {
 			return false
 		}
-		urlAllowed := call.fallback.urlAllowed.Load() && !call.Answered.Load()
+		urlAllowed := call.alternatives.urlAllowed.Load() && !call.Answered.Load()
 		key := cacheKey{fallback: call.Fallback, urlAllowed: urlAllowed}
 		usable, cached := cache[key]
 		if !cached {
@@ -195,14 +197,15 @@ func (g *Gate) fallbackCheck() func(*exchange.Exchange) bool {
 func (g *Gate) checkMember(pool *pool, server attempts.Server, running []*exchange.Attempt, now time.Time) {
 	silent := pool.silent(server.Node)
 	report := pool.report(cmp.Or(server.Node, pool.cfg.Node))
-	if server.Node != "" {
+	remote := server.Node != ""
+	if remote {
 		pool.pollRunning(server.Node, running, now)
 	}
 
 	// End the races that are no longer needed.
 	inTrouble := silent || report.Stalled || !report.Accepting
 	for _, attempt := range running {
-		checkRace(attempt, inTrouble)
+		endNeedlessRace(attempt, inTrouble)
 	}
 
 	// An attempt leaves only a server that is silent, stalled or draining, for one that works.
@@ -219,12 +222,12 @@ func (g *Gate) checkMember(pool *pool, server attempts.Server, running []*exchan
 		// While the gate is only late, second attempts take only free places. Once it is lost, they
 		// may queue.
 		if pool.confirmSilence(server.Node, others) {
-			terms := raceTerms{mayWait: pool.lost(server.Node), hasRoom: pool.hasRoom(others)}
+			terms := raceTerms{mayWait: pool.gateLost(server.Node), hasRoom: pool.hasRoom(others)}
 			g.race(running, now, attempts.Silent, terms)
 		}
 	case report.Stalled:
 		g.race(running, now, attempts.Stalled, raceTerms{mayWait: true})
-	default:
+	default: // it is draining
 		event := exchange.Event{Event: attempts.Withdrawing, CanContinue: pool.canContinue(report, others)}
 		g.cfg.Attempts.Raise(server, event)
 	}
@@ -244,13 +247,15 @@ func (g *Gate) race(running []*exchange.Attempt, now time.Time, why attempts.Eve
 	canGetPlace := terms.mayWait || terms.hasRoom
 	mayRace := func(request *exchange.Exchange) bool {
 		call := callOf(request)
-		if call == nil || !canGetPlace {
+		if call == nil || !canGetPlace { // without a call, the request is another gate's
 			return false
 		}
+		// A stall may be due to the request's own prompt, so the budget limits those races.
 		return why != attempts.Stalled || call.allowance().MayRaceStall(now)
 	}
 	event := exchange.Event{Event: why, Alternative: mayRace}
 
+	// Handle only decides that an attempt should be raced. The race starts here.
 	for _, attempt := range running {
 		if !attempt.Waited(now, silenceTime) {
 			continue
