@@ -39,7 +39,7 @@ func (h *Holder) Canvass(ctx context.Context, req *pb.CanvassRequest) *pb.Canvas
 		Unwilling:       unwilling != "",
 		UnwillingReason: input.RecordText(unwilling),
 	}
-	h.describeStandby(resp, snap)
+	h.describeStandby(resp, snap.Stopping)
 	return resp
 }
 

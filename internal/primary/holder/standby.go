@@ -93,8 +93,9 @@ func (h *Holder) NoteWarmed() {
 	h.warmedAt = now
 }
 
-// describeStandby adds the standby mode and the cache warmth to a canvass response.
-func (h *Holder) describeStandby(resp *pb.CanvassResponse, snap Snapshot) {
+// describeStandby adds the standby mode and the cache warmth to a canvass response, which already
+// has the instance's state after any probe.
+func (h *Holder) describeStandby(resp *pb.CanvassResponse, nodeStopping bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.warmedAt != 0 {
@@ -111,8 +112,8 @@ func (h *Holder) describeStandby(resp *pb.CanvassResponse, snap Snapshot) {
 
 	// A server that is starting or stopping looks down, but remains a candidate.
 	wakeUp := h.standby.wake
-	starting := wakeUp != nil && !snap.isReady()
-	if !snap.Stopping && (h.standby.suspending || starting) {
+	starting := wakeUp != nil && resp.GetState() != pb.InstanceState_INSTANCE_STATE_READY
+	if !nodeStopping && (h.standby.suspending || starting) {
 		resp.State = pb.InstanceState_INSTANCE_STATE_WARM
 		resp.Waking = wakeUp != nil
 		if wakeUp != nil {

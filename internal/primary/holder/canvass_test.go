@@ -1,0 +1,40 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package holder
+
+import (
+	"context"
+	"errors"
+	"testing"
+
+	"github.com/hastate/hastate/internal/base/clock"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+// failingProbe is an instance that fails each probe.
+type failingProbe struct{ Instance }
+
+func (failingProbe) Probe(context.Context) error { return errors.New("connection refused") }
+
+// emptyState is a state that has applied nothing.
+type emptyState struct{ State }
+
+func (emptyState) Applied() (index, term uint64) { return 0, 0 }
+
+// A standby stays a candidate during its wake-up, even if it has reported READY and fails a probe.
+func TestCanvass_FailedProbeDuringWakeUp(t *testing.T) {
+	h := &Holder{cfg: Config{Instance: failingProbe{}, State: emptyState{}, Clock: clock.Boot{}}}
+	h.snap = Snapshot{Known: true, Status: Status{State: pb.InstanceState_INSTANCE_STATE_READY}}
+	req := &pb.CanvassRequest{ProbeMs: 1000}
+
+	resp := h.Canvass(t.Context(), req)
+	if resp.GetState() != pb.InstanceState_INSTANCE_STATE_DOWN {
+		t.Errorf("without a wake-up: got %v, want DOWN", resp)
+	}
+
+	h.standby.wake = &wake{}
+	resp = h.Canvass(t.Context(), req)
+	if resp.GetState() != pb.InstanceState_INSTANCE_STATE_WARM || !resp.GetWaking() {
+		t.Errorf("during a wake-up: got %v, want WARM and waking", resp)
+	}
+}
