@@ -15,7 +15,7 @@ import (
 func (l *loop) perform(act action) {
 	switch act := act.(type) {
 	case actRole:
-		// publishStep has published it.
+		// Nothing is left to do: publishStep publishes roles before any action is performed.
 	case actAnswer:
 		l.answer(act)
 	case actLog:
@@ -58,7 +58,8 @@ func (l *loop) perform(act action) {
 	}
 }
 
-// answer passes the machine's response to the request that waits for it.
+// answer passes the machine's response to the request that waits for it. After a consent, it also
+// prepares for the promotion that is likely to follow.
 func (l *loop) answer(act actAnswer) {
 	if waiter, ok := l.answers[act.id]; ok {
 		delete(l.answers, act.id)
@@ -70,7 +71,7 @@ func (l *loop) answer(act actAnswer) {
 }
 
 // background runs fn in a goroutine with a timeout, and sends the event that it returns to the
-// loop.
+// loop. The returned function cancels fn's context.
 func (l *loop) background(timeout time.Duration, fn func(context.Context) event) context.CancelFunc {
 	ctx, cancel := context.WithTimeout(l.ctx, timeout)
 	l.wg.Go(func() {
@@ -80,7 +81,8 @@ func (l *loop) background(timeout time.Duration, fn func(context.Context) event)
 	return cancel
 }
 
-// outcomeOf classifies the result of a proposal.
+// outcomeOf classifies the result of a proposal. An error, or a result code that is not a definite
+// refusal, proves nothing about the lease.
 func outcomeOf(result *pb.Result, err error) outcome {
 	if err != nil {
 		return unknown
@@ -129,7 +131,7 @@ func (l *loop) serve(act actServe) {
 	l.background(act.timeout, func(ctx context.Context) event {
 		ev := evServed{epoch: act.cmd.GetEpoch()}
 		if !act.lease.ValidAt(l.cfg.Clock.Now()) {
-			return ev
+			return ev // with the outcome unknown
 		}
 		result, err := l.cfg.Proposer.Propose(ctx, &pb.Command{Op: &pb.Command_Serving{Serving: act.cmd}})
 		ev.outcome = outcomeOf(result, err)

@@ -40,8 +40,11 @@ type evUnable struct {
 	why   string
 }
 
+// apply records the failure, if the instance is still the primary of that epoch and has no model.
 func (e evUnable) apply(m *machine, _ clock.Instant) {
-	if m.phase != phaseServing || e.epoch != m.lease.Epoch() || m.status.State != pb.InstanceState_INSTANCE_STATE_LIVE {
+	stillPrimary := m.phase == phaseServing && e.epoch == m.lease.Epoch()
+	hasNoModel := m.status.State == pb.InstanceState_INSTANCE_STATE_LIVE
+	if !stillPrimary || !hasNoModel {
 		return
 	}
 	before := m.hold.unable
@@ -61,9 +64,9 @@ func (m *machine) whyUnable() string {
 	return m.hold.unable
 }
 
-// bare reports whether the instance is a primary without a model. It is false during a rollout,
-// when another node may be about to take over.
-func bare(snap Snapshot) bool {
+// isBarePrimary reports whether the instance is a primary without a model. It is false during a
+// rollout, when another node may be about to take over.
+func isBarePrimary(snap Snapshot) bool {
 	return snap.in(phaseServing) &&
 		snap.Status.State == pb.InstanceState_INSTANCE_STATE_LIVE &&
 		len(snap.Status.Models) == 0 &&
@@ -83,9 +86,9 @@ func (l *loop) tryBare(ctx context.Context) {
 
 		// Give the server time to load the model by itself.
 		limited, cancel := context.WithTimeout(ctx, l.cfg.BareAfter)
-		resolved := l.awaitSnapshot(limited, func(snap Snapshot) bool { return !bare(snap) })
+		noLongerBare := l.awaitSnapshot(limited, func(snap Snapshot) bool { return !isBarePrimary(snap) })
 		cancel()
-		if resolved || !l.replaceable() {
+		if noLongerBare || !l.anotherCouldTakeOver() {
 			continue
 		}
 		if loaded := l.loadBare(ctx, l.Status().Epoch); loaded {
@@ -94,9 +97,10 @@ func (l *loop) tryBare(ctx context.Context) {
 	}
 }
 
-// replaceable reports whether another instance would take over.
-func (l *loop) replaceable() bool {
-	// An operator who has paused the group may have unloaded the model to work on the host.
+// anotherCouldTakeOver reports whether the group may fail over, and has another READY instance.
+func (l *loop) anotherCouldTakeOver() bool {
+	// An operator (paused) or flap protection (held) may have stopped failovers. That operator may
+	// also have unloaded the model to work on the host.
 	group, _ := l.cfg.State.Group(l.cfg.Group)
 	if group.GetPaused() || group.GetHeld() {
 		return false
@@ -111,13 +115,14 @@ func (l *loop) replaceable() bool {
 func (l *loop) loadBare(ctx context.Context, epoch uint64) bool {
 	for tries := 1; ; tries++ {
 		err := l.loadOnce(ctx, epoch)
-		tooLong := errors.Is(err, errLoadTimeout)
+		timedOut := errors.Is(err, errLoadTimeout)
 		switch {
 		case err == nil:
 			return true
-		case !tooLong && !provesUnable(err):
-			return false
-		case tooLong || tries == bareTries:
+		case !timedOut && !provesUnable(err):
+			return false // the failure says nothing about the server
+		case timedOut || tries == bareTries:
+			// One load that has used up its whole time is proof enough.
 			l.send(ctx, evUnable{epoch: epoch, why: hastate.Reason(err)})
 			return false
 		}
@@ -127,6 +132,7 @@ func (l *loop) loadBare(ctx context.Context, epoch uint64) bool {
 	}
 }
 
+// errLoadTimeout reports that a primary's load has not finished within loadOnce's time limit.
 var errLoadTimeout = errors.New("model load timeout")
 
 // provesUnable reports whether a load has failed because the server cannot load the model, and not,
@@ -163,6 +169,7 @@ func (l *loop) loadOnce(ctx context.Context, epoch uint64) error {
 		// The server cannot be told to load a model, so test whether it answers anyway.
 		err = l.cfg.Instance.Canary(ctx)
 	}
+	// Tell this function's time limit from other deadlines, which prove nothing about the server.
 	if cause := context.Cause(ctx); err != nil && errors.Is(cause, errLoadTimeout) {
 		return cause
 	}

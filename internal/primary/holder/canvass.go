@@ -21,6 +21,7 @@ func (h *Holder) Canvass(ctx context.Context, req *pb.CanvassRequest) *pb.Canvas
 	snap := h.Status()
 	applied, _ := h.cfg.State.Applied()
 	state, reason := snap.candidateState(probeFailure)
+	// If the lease is being given up, tell the leader how long ago the trouble began.
 	var ailing time.Duration
 	if snap.Ailing != 0 {
 		ailing = h.cfg.Clock.Now().Sub(snap.Ailing)
@@ -44,7 +45,7 @@ func (h *Holder) Canvass(ctx context.Context, req *pb.CanvassRequest) *pb.Canvas
 }
 
 // probeFor runs the probe and the canary that a canvass asks for. It returns why one of them
-// failed, or empty.
+// failed, or empty. A time limit of 0 in the request means that the check is not wanted.
 func (h *Holder) probeFor(ctx context.Context, req *pb.CanvassRequest) string {
 	probeLimit := time.Duration(req.GetProbeMs()) * time.Millisecond
 	if probeLimit == 0 || !h.mayProbe() {
@@ -64,20 +65,22 @@ func (h *Holder) probeFor(ctx context.Context, req *pb.CanvassRequest) string {
 	return ""
 }
 
-// candidateState returns the state that a canvass reports, and its reason.
+// candidateState returns the state that a canvass reports, and its reason. probeFailure is empty
+// unless the canvass has probed the instance and that failed.
 func (s Snapshot) candidateState(probeFailure string) (pb.InstanceState, string) {
 	state := s.Status.State
 	runsUnready := state == pb.InstanceState_INSTANCE_STATE_LIVE || state == pb.InstanceState_INSTANCE_STATE_WARM
+	givingUpLease := s.Ailing != 0
 	switch {
 	case !s.Known:
 		return state, "no health report yet"
 	case probeFailure != "":
 		return pb.InstanceState_INSTANCE_STATE_DOWN, probeFailure
 	case s.Stopping && runsUnready:
-		// The node hands over by itself. The leader must not replace it as a primary that does not
-		// serve its clients.
+		// A stopping node gives up its lease by itself. Report DRAINING, so that the leader does
+		// not treat it as a primary that fails to serve.
 		return pb.InstanceState_INSTANCE_STATE_DRAINING, "the node is stopping"
-	case s.Ailing != 0 && s.isReady():
+	case givingUpLease && s.isReady():
 		// The instance looks healthy, so report why its lease is being given up.
 		return state, s.Reason
 	}

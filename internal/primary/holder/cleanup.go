@@ -25,10 +25,11 @@ type cleanup struct {
 	// epoch is the newest epoch known, or 0 if none was ever granted.
 	epoch uint64
 	// call is the number of the Demote or kill in flight, or 0.
-	call    int
+	call int
+	// tries counts the Demote calls that have failed in a row.
 	tries   int
 	retryAt clock.Instant
-	// killing is set if that call is a kill.
+	// killing is set if the call in flight is a kill.
 	killing bool
 	// neededAgain is set if a new reason for a cleanup has arisen since the kill began.
 	neededAgain bool
@@ -48,8 +49,8 @@ func (m *machine) markUnclean(epoch uint64) {
 	m.cleanup.epoch = max(m.cleanup.epoch, epoch)
 }
 
-// unclean learns of an epoch that the leader knows, and then reports whether the instance may be
-// promoted without a lease.
+// unclean reports whether the instance may still be promoted under an old epoch. It first records
+// the given epoch, which is the leader's: this node may not know yet that any was granted.
 func (m *machine) unclean(epoch uint64) bool {
 	m.cleanup.epoch = max(m.cleanup.epoch, epoch)
 	return m.cleanup.pending()
@@ -57,14 +58,18 @@ func (m *machine) unclean(epoch uint64) bool {
 
 // tickCleanup demotes an unclean instance while no lease is held.
 func (m *machine) tickCleanup(now clock.Instant) {
-	if !m.cleanup.needed || m.cleanup.call != 0 {
+	callInFlight := m.cleanup.call != 0
+	if !m.cleanup.needed || callInFlight {
 		return
 	}
+	// No Demote is needed if the process is gone, or if the instance itself confirms after a start
+	// of this node that it is a standby. See cleanup.startupOnly.
 	reportsStandby := m.status.Epoch > 0 && m.status.Role == pb.Role_ROLE_STANDBY
 	if m.gone(now) || (m.cleanup.startupOnly && reportsStandby) {
 		m.cleanup.needed = false
 		return
 	}
+	// Demote needs an epoch. Until one is known, the group may never have had a primary.
 	if m.cleanup.epoch == 0 || now < m.cleanup.retryAt {
 		return
 	}
@@ -92,7 +97,7 @@ func (m *machine) afterCleanupDemote(now clock.Instant, e evDemoted) {
 		return
 	}
 
-	// The Demote has failed. Retry it later.
+	// The Demote has failed. Retry it later. Warn only once, and not if the instance is down.
 	m.demoteErr = e.err
 	if m.cleanup.tries == 0 && m.status.State != pb.InstanceState_INSTANCE_STATE_DOWN {
 		m.warnf("cannot demote the instance to standby; it is ineligible until demotion succeeds: %v", e.err)
@@ -120,6 +125,7 @@ func (m *machine) afterCleanupKill(now clock.Instant, err error) {
 	m.cleanup.call = 0
 	m.cleanup.killing = false
 	if err == nil {
+		// The kill settles only the reasons that arose before it began.
 		m.cleanup.needed = m.cleanup.neededAgain
 		m.cleanup.tries = 0
 		return

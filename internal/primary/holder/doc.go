@@ -4,6 +4,16 @@
 // to nominations, promotes the instance after a grant, renews the lease, and fences the instance
 // when the lease ends. It also loads the wanted model, and suspends and wakes a standby.
 //
+// # Terms
+//
+// An instance is silent when it certainly does no more work under an epoch. To fence it is to make
+// it silent, by Demote, by a kill, or by cutting its requests at the gate. It is unclean while it
+// may still be promoted under an epoch that this process does not hold (cleanup.go). The log is the
+// Raft log, and the state is what this node has applied of it.
+//
+// The instance reports one of these states: DOWN (no response), LOADING, LIVE (running without a
+// model), WARM (suspended, and must be woken), READY, DRAINING or FAILED.
+//
 // # Structure
 //
 // The type machine makes every decision about the lease. It is pure: it takes an event and the
@@ -12,7 +22,7 @@
 // (actions.go, orders.go). Holder is the API: its methods send events to the loop, or read the
 // Snapshot that the loop publishes under Holder.mu. Further goroutines follow the replicated state
 // and the instance (follow.go), and load models, one at a time (model.go, standby.go, preload.go,
-// bare.go).
+// bare.go, prepare.go).
 //
 // # The life of a lease
 //
@@ -44,6 +54,4 @@
 // holder demotes it and releases the epoch, which spares the group the rest of the lease. If the
 // data directory came from another host, the old instance is out of reach and the lease must
 // expire.
-//
-// Only package node imports holder.
 package holder

@@ -12,7 +12,8 @@ import (
 )
 
 // drain lets the instance finish its work for at most limit, and then ends the lease. The lease is
-// renewed meanwhile. successor may be empty.
+// renewed meanwhile. If the instance is not serving, or limit allows no time, the lease ends at
+// once. successor is the node that takes over, or empty if that is not known.
 func (m *machine) drain(now clock.Instant, limit time.Duration, reason, successor string) {
 	if m.phase != phaseServing || limit <= 0 {
 		m.abort(now, reason)
@@ -27,7 +28,7 @@ func (m *machine) drain(now clock.Instant, limit time.Duration, reason, successo
 	m.setRole(RoleDraining)
 	m.logf("epoch %d: draining the instance for at most %v: %s", m.lease.Epoch(), limit, reason)
 
-	// With a gate, wait for its requests before the instance is told anything.
+	// Without a gate, tell the instance to drain now. With one, first wait for the gate's requests.
 	if !m.gated {
 		m.scheduleDrainDemote(now)
 		return
@@ -56,7 +57,9 @@ const reasonShutdown = "the model server is shutting down"
 func (m *machine) scheduleDrainDemote(now clock.Instant) {
 	m.fence.demoteAt = now
 	if m.hold.promoting {
-		m.emit(actCancelPromote{}) // Demote follows when it has returned
+		// A Promote in flight could overtake the Demote. Cancel it, and demote when it has
+		// returned, or after the margin at the latest.
+		m.emit(actCancelPromote{})
 		m.fence.demoteAt = now.Add(m.hold.margin)
 	}
 }
@@ -64,7 +67,7 @@ func (m *machine) scheduleDrainDemote(now clock.Instant) {
 // apply continues a drain once the gate has no request left, or the drain's time is up.
 func (e evIdle) apply(m *machine, now clock.Instant) {
 	if !m.fence.awaitingGate || e.call != m.fence.call {
-		return
+		return // that wait was abandoned
 	}
 	m.fence.awaitingGate = false
 	m.fence.gateIdle = e.idle
@@ -86,7 +89,8 @@ func (e evCancelDrain) apply(m *machine, now clock.Instant) {
 	m.emit(actStopWaiting{})
 	m.logf("epoch %d continues: %s", m.lease.Epoch(), reasonCancelled)
 
-	// Serve again. The result of a Serving proposal was ignored if it came during the drain.
+	// Serve again. Unless the log is known to have the Serving record, propose it again: a result
+	// that came during the drain was ignored.
 	m.fence = freshFence()
 	m.phase = phaseServing
 	m.hold.announcing = false
@@ -163,8 +167,8 @@ func (m *machine) tickDraining(now clock.Instant) {
 		m.demote(pb.DemoteMode_DEMOTE_MODE_DRAIN, left, left+m.hold.margin)
 	}
 
-	// An instance with a lease timer would cut its work when that expires. But the refresh may
-	// overtake the Demote, which then proves nothing and is followed by another.
+	// Keep refreshing the instance's lease timer, or it would cut its work when that expires. A
+	// refresh is a Promote call and may overtake the Demote, which is then no proof of silence.
 	if m.mayRefreshWhileDraining() && now >= m.hold.refreshAt {
 		m.fence.conclusive = false
 		m.tickRefresh(now)

@@ -26,7 +26,8 @@ type failsafe struct {
 	resumed clock.Instant
 }
 
-// report adds the failsafe renewals to a renewal in the log, for the availability record.
+// report returns act with what the availability record needs to know of failsafe renewals: whether
+// there were any, and how long requests were paused.
 func (f failsafe) report(act actRenew) actRenew {
 	act.afterFailsafe = f.active
 	if f.paused > 0 {
@@ -56,9 +57,10 @@ type evFailsafe struct {
 }
 
 // failsafeAt returns when the voters are asked next: once half of the lease has passed without a
-// renewal.
+// renewal. It returns never if they must not be asked, or are being asked already.
 func (m *machine) failsafeAt() clock.Instant {
-	// A primary that the log has not announced gets no failsafe renewal, so that another can be.
+	// A primary whose Serving record has not committed gets no failsafe renewal. Its lease must be
+	// able to expire, so that another instance can become the primary.
 	if !m.hasFailsafe || !m.hold.announced || m.hold.failsafe.asking {
 		return never
 	}
@@ -100,7 +102,7 @@ func (e evFailsafe) apply(m *machine, now clock.Instant) {
 		return
 	}
 	if e.err == nil && now >= e.deadline {
-		e.err = context.DeadlineExceeded
+		e.err = context.DeadlineExceeded // promises that arrive late do not count
 	}
 	m.hold.failsafe.asking = false
 	m.hold.failsafe.err = e.err
@@ -109,6 +111,7 @@ func (e evFailsafe) apply(m *machine, now clock.Instant) {
 		return
 	}
 
+	// Extend the lease, and warn when the first failsafe renewal in a row does so.
 	if !m.hold.failsafe.active {
 		m.warnf("epoch %d: renewals do not commit in time; keeping the lease by failsafe renewals", e.epoch)
 	}
@@ -120,6 +123,7 @@ func (e evFailsafe) apply(m *machine, now clock.Instant) {
 		m.revive()
 	}
 	if m.hold.hasTimer() {
+		// Pass the extension on to the instance's own lease timer.
 		m.hold.refreshAt = min(m.hold.refreshAt, now)
 	}
 }

@@ -22,10 +22,11 @@ import (
 
 // abort ends the lease at once and begins to silence the instance. The gate is told first.
 func (m *machine) abort(now clock.Instant, reason string) {
+	// A drain that ends for the reason that began it is planned, and is logged without a warning.
 	wasDraining := m.phase == phaseDraining
 	planned := wasDraining && reason == m.fence.reason
 	if m.phase == phasePromoting {
-		// No instance has served since the grant.
+		// No instance has served since the grant, so the outage counts from then.
 		m.fence.since = min(m.fence.since, m.hold.takenAt)
 	}
 
@@ -33,12 +34,12 @@ func (m *machine) abort(now clock.Instant, reason string) {
 	m.endLease()
 	m.phase = phaseFencing
 	if m.fence.awaitingGate {
-		// The role STANDBY cuts the gate's requests.
+		// Stop waiting for the gate's requests, because the role STANDBY cuts them.
 		m.fence.awaitingGate = false
 		m.emit(actStopWaiting{})
 	}
 
-	// Record since when and why.
+	// Record when the trouble began, and why. An earlier reason stands, unless it was a drain's.
 	m.fence.since = min(m.fence.since, now.Add(-m.ailingFor()))
 	if m.fence.reason == "" || wasDraining {
 		m.fence.reason = reason
@@ -96,9 +97,11 @@ func (m *machine) scheduleSilencing(now clock.Instant) {
 	}
 	switch {
 	case m.gateFences:
-		// The kill is there to restart the server. Demote succeeds without reaching it.
+		// Here the kill only restarts a failed server. It cannot wait for Demote to fail, because
+		// with the gate as the fence, Demote succeeds without reaching the server.
 		m.fence.killAt = now
 	case m.fence.unhealthy:
+		// The instance itself is in trouble, so Demote gets little time.
 		m.fence.killAt = now.Add(m.hold.margin / 2)
 	default:
 		// The leader waits for the lease to expire anyway, so a slow instance has until then.
@@ -120,7 +123,8 @@ func (m *machine) mayKill() bool {
 	return m.fence.unhealthy && failed
 }
 
-// demote calls Demote for the current epoch.
+// demote has the loop call Demote for the current epoch. deadline is the time that the instance is
+// given to stop, and timeout bounds the call.
 func (m *machine) demote(mode pb.DemoteMode, deadline, timeout time.Duration) {
 	m.fence.call = m.nextCall()
 	m.fence.demoting = true
@@ -136,8 +140,8 @@ func (m *machine) demote(mode pb.DemoteMode, deadline, timeout time.Duration) {
 	})
 }
 
-// gone reports whether the process that may have been promoted is certainly gone. A report from
-// around the end of a Promote call proves nothing, because the call may have reached a new process.
+// gone reports whether the process that may have been promoted is certainly gone. A report
+// during or just after a Promote call proves nothing: the call may have reached a new process.
 func (m *machine) gone(now clock.Instant) bool {
 	return m.status.Gone && !m.hold.promoting && now > m.hold.promoteReturnedAt.Add(goneSettle)
 }
@@ -171,11 +175,10 @@ func (m *machine) tickFencing(now clock.Instant) {
 	}
 }
 
-// promoteReturned has the instance demoted after the last Promote call of an ended epoch has
-// returned, unless a conclusive Demote is in flight. A Demote that was sent before the return
-// proves nothing. Nor does a report that the process is gone: the call may have reached its
-// successor.
-func (m *machine) promoteReturned(now clock.Instant) {
+// demoteAfterPromote schedules a Demote now that the last Promote call of an ended epoch has
+// returned. That call may have overtaken an earlier Demote, or have reached a new process after the
+// old one was reported gone. Only a conclusive Demote in flight makes another unnecessary.
+func (m *machine) demoteAfterPromote(now clock.Instant) {
 	if m.fence.demoting && m.fence.conclusive {
 		return
 	}
@@ -207,8 +210,8 @@ func (e evDemoted) apply(m *machine, now clock.Instant) {
 		m.afterFencingDemote(now, err)
 	}
 
-	// It may still be promoted under the newer epoch, though. This comes last, because markSilenced
-	// clears the need for a cleanup.
+	// Such an instance may still be promoted under the newer epoch, so it needs a cleanup. This
+	// comes last, because markSilenced clears that need.
 	if stale {
 		m.markUnclean(newerEpoch)
 	}
@@ -238,15 +241,18 @@ func (m *machine) afterFencingDemote(now clock.Instant, err error) {
 		if m.fence.tries == 1 {
 			m.warnf("epoch %d: demote failed: %v", m.lease.Epoch(), err)
 		}
+
+		// Kill the instance without further delay if another Demote is unlikely to succeed.
 		retryIsFutile := m.fence.unhealthy || demoteUnsupported(err)
 		if m.mayKill() && retryIsFutile {
 			m.fence.killAt = min(m.fence.killAt, now)
 		}
 	case m.fence.conclusive:
+		// The Demote has succeeded, and no Promote can have overtaken it.
 		m.markSilenced(now)
 	case !m.hold.promoting:
 		// A Promote may have overtaken the Demote, and has returned since. If it were still in
-		// flight, promoteReturned would schedule the next Demote.
+		// flight, demoteAfterPromote would schedule the next Demote.
 		m.fence.demoteAt = now
 	}
 }
@@ -294,8 +300,8 @@ func (m *machine) markSilenced(now clock.Instant) {
 	m.fence.waiters = nil
 	m.logf("epoch %d is fenced", m.lease.Epoch())
 
-	// A leader that waits for the fence hands the lease over itself. None may be waiting, for
-	// example after a leader change.
+	// Schedule the Release. A leader that waited for the fence gets time to hand the lease over
+	// instead. There may be no such leader, for example after a leader change.
 	switch {
 	case m.fence.superseded:
 		m.toIdle()
@@ -313,6 +319,7 @@ func (m *machine) tickFenced(now clock.Instant) {
 	}
 	m.fence.releasing = true
 	reason := input.RecordText(m.fence.reason)
+	// If the leader was to hand the lease over and has not, the release reason says so.
 	expectedHandover := !m.fence.release && !m.fence.unhealthy
 	if expectedHandover {
 		reason = input.Clean(reason, hastate.MaxTextBytes-len(election.NoHandover)) + election.NoHandover
@@ -335,6 +342,7 @@ func (e evReleased) apply(m *machine, now clock.Instant) {
 	}
 	m.fence.releasing = false
 	if e.outcome != unknown {
+		// Whether the log accepted or refused the Release, nothing is left to release.
 		m.toIdle()
 		return
 	}
@@ -359,17 +367,19 @@ func (e evFence) apply(m *machine, now clock.Instant) {
 	}
 	epoch := e.req.GetEpoch()
 	if epoch != 0 && epoch == m.pause.epoch {
+		// Paused requests must not continue once their epoch is fenced.
 		m.cutPaused(now)
 	}
 	switch {
 	case epoch != 0 && epoch == m.silencedEpoch:
+		// The instance is silent already. Epoch 0 is never granted, and stands for none.
 		m.emit(actAnswer{id: e.id, response: &pb.FenceResponse{Fenced: true}})
 	case epoch == 0 || epoch != m.lease.Epoch() || m.phase == phaseIdle:
 		refuse("this node does not hold epoch %d; its latest epoch is %d", epoch, m.lease.Epoch())
 	case len(m.fence.waiters) >= maxWaiters:
 		refuse("%d requests to fence epoch %d are already waiting", len(m.fence.waiters), epoch)
 	default:
-		m.fence.waiters = append(m.fence.waiters, e.id)
+		m.fence.waiters = append(m.fence.waiters, e.id) // markSilenced answers them
 		m.fenceOnRequest(now, e.req)
 	}
 }
@@ -380,6 +390,7 @@ func (m *machine) fenceOnRequest(now clock.Instant, req *pb.FenceRequest) {
 	drainLimit := time.Duration(req.GetDrainMs()) * time.Millisecond
 	switch {
 	case m.phase == phaseDraining && drainLimit == 0:
+		// The leader allows no more time, so the drain is cut short.
 		m.abort(now, reason)
 	case m.phase == phaseDraining:
 		// The drain continues. Even if it began for a stop of this node, the leader now hands over.
@@ -399,7 +410,8 @@ func (e evFenceAbandoned) apply(m *machine, _ clock.Instant) {
 	}
 }
 
-// apply drains and releases the lease. The node takes no other.
+// apply drains and releases the lease for a graceful stop. The node takes no further lease. The
+// request is answered by toIdle, or at once if there is no lease or too many requests wait.
 func (e evHandoff) apply(m *machine, now clock.Instant) {
 	m.stopping = true
 	m.stopReason = e.reason
@@ -409,15 +421,15 @@ func (e evHandoff) apply(m *machine, now clock.Instant) {
 	}
 	m.handoffs = append(m.handoffs, e.id)
 
-	// In any other phase the lease is ending already. If the leader has asked for that, it hands
-	// over, and a Release would get in its way.
+	// Begin to end the lease, unless it is ending already. In that case the leader may be about to
+	// hand it over, and a Release would get in its way.
 	if m.phase == phasePromoting || m.phase == phaseServing {
 		m.fence.release = true
 		m.drain(now, e.drain, e.reason, "")
 	}
 }
 
-// apply gives up the lease without a drain. The node takes no other.
+// apply gives up the lease without a drain. The node takes no further lease.
 func (evStop) apply(m *machine, now clock.Instant) {
 	m.stopping = true
 	m.fence.release = true
@@ -425,7 +437,7 @@ func (evStop) apply(m *machine, now clock.Instant) {
 	case m.held():
 		m.abortAndRelease(now, cmp.Or(m.stopReason, election.ReasonEnded))
 	case m.phase == phaseFenced:
-		m.fence.releaseAt = min(m.fence.releaseAt, now)
+		m.fence.releaseAt = min(m.fence.releaseAt, now) // stop waiting for a Handover
 	}
 }
 

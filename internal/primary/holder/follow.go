@@ -71,7 +71,9 @@ func (h *Holder) readState() evStateRead {
 	return read
 }
 
-// previousFailure returns the value of evStateRead.previousFailure.
+// previousFailure returns why the previous primary failed, if this node got its lease in that
+// failover. It is empty otherwise, and once a calm period or an operator has reset the group's
+// count of failovers.
 func (h *Holder) previousFailure(group *pb.Group) string {
 	if group.GetHolder() != h.cfg.NodeID || group.GetFailoversSinceCalm() == 0 {
 		return ""
@@ -90,7 +92,7 @@ func (h *Holder) previousFailure(group *pb.Group) string {
 func (l *loop) watchInstance(ctx context.Context) {
 	for tries := 0; ctx.Err() == nil; tries++ {
 		err := l.cfg.Instance.Watch(ctx, func(status Status) {
-			tries = 0
+			tries = 0 // a watch that delivers a status ends the run of failures
 			l.send(ctx, evStatus{status: status})
 		})
 		if ctx.Err() != nil {
@@ -120,6 +122,7 @@ func (l *loop) keepInfo(ctx context.Context) {
 		snap, changed := l.watchSnapshot()
 		up := snap.Known && snap.Status.State != pb.InstanceState_INSTANCE_STATE_DOWN
 		if up && !wasUp {
+			// This may be a new process, with other capabilities.
 			fetched = false
 			tries = 0
 		}

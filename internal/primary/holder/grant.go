@@ -13,7 +13,7 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// apply answers a nomination. The loop read now before the response, so a lease may count from it.
+// apply answers a nomination. The instant now precedes the response, so a lease may count from it.
 func (e evNominate) apply(m *machine, now clock.Instant) {
 	why := m.refusal(now, e.req)
 	if why == "" {
@@ -24,8 +24,8 @@ func (e evNominate) apply(m *machine, now clock.Instant) {
 
 // refusal returns why this node refuses a nomination, or empty if it consents.
 func (m *machine) refusal(now clock.Instant, req *pb.NominateRequest) string {
-	// Compare with the record's epoch. If this node's own last lease has a newer one, that belongs
-	// to a deleted group of the same name.
+	// The group's record has the newest epoch. This node's last lease may have a higher number, but
+	// only if it belongs to a deleted group of the same name.
 	newest := m.record.GetEpoch()
 	switch {
 	case req.GetNomination() == 0:
@@ -49,6 +49,7 @@ func (m *machine) refusal(now clock.Instant, req *pb.NominateRequest) string {
 	// An instance that runs but is not READY will do only if the leader says so.
 	switch state := m.status.State; state {
 	case pb.InstanceState_INSTANCE_STATE_READY:
+		// Only the back-off below can still refuse it.
 	case pb.InstanceState_INSTANCE_STATE_WARM, pb.InstanceState_INSTANCE_STATE_LIVE:
 		if !req.GetPrepare() && !req.GetForce() {
 			return fmt.Sprintf("its instance is %s, not ready", stateName(state))
@@ -71,10 +72,11 @@ func (m *machine) rememberConsent(leaseStart clock.Instant, req *pb.NominateRequ
 		return
 	}
 	if len(m.consents) == maxConsents {
-		m.consents = slices.Delete(m.consents, 0, 1)
+		m.consents = slices.Delete(m.consents, 0, 1) // forget the oldest
 	}
 	given := consent{number: req.GetNomination(), leaseStart: leaseStart, forced: req.GetForce()}
 	if req.GetAfterLapse() {
+		// The leader says that this node's lease merely lapsed, so paused requests may continue.
 		given.lapsed = req.GetEpoch()
 	}
 	m.consents = append(m.consents, given)
@@ -106,6 +108,7 @@ func (e evRecord) apply(m *machine, now clock.Instant) {
 	case e.group.GetRevoked():
 		m.endRevoked(now, revokedReason(e.group))
 	case e.group.GetPhase() == pb.GroupPhase_GROUP_PHASE_SERVING:
+		// The log has the Serving record, so it need not be proposed again.
 		m.hold.announced = true
 		m.hold.announceAt = never
 	}
@@ -113,7 +116,8 @@ func (e evRecord) apply(m *machine, now clock.Instant) {
 
 // writtenBefore reports whether a was written before b.
 func writtenBefore(a, b *pb.Group) bool {
-	// A group that was deleted and created again is back at epoch 0: then only the revision counts.
+	// The epochs decide, unless one is 0. That may be a group that was deleted and created again,
+	// whose record is the newer one despite its epoch.
 	if a.GetEpoch() != b.GetEpoch() && min(a.GetEpoch(), b.GetEpoch()) > 0 {
 		return a.GetEpoch() < b.GetEpoch()
 	}
@@ -128,7 +132,7 @@ func (m *machine) endSuperseded(now clock.Instant, reason string) {
 	switch {
 	case m.held():
 		m.abort(now, reason)
-	case m.phase == phasePaused && m.regranted():
+	case m.phase == phasePaused && m.grantContinuesPause():
 		// The paused requests continue under the new grant, so the instance is not demoted now. It
 		// is demoted after all unless the next promotion succeeds.
 		m.markUnclean(m.lease.Epoch())
@@ -181,11 +185,13 @@ func (m *machine) takeUpGrant(now clock.Instant) {
 	m.hold = freshHold(m.profile, ttl)
 	m.fence = freshFence()
 	m.hold.takenAt = now
-	m.hold.mayBePromoted = m.cleanup.needed
+	m.hold.mayBePromoted = m.cleanup.needed // under an older epoch
 
 	// Without the consent, the start of the lease is unknown, and this process never acts under it.
 	index := m.consentIndex(grant.GetNomination())
 	if index < 0 && m.moved {
+		// The promoted instance may be on another host, where this process cannot silence it. So
+		// the epoch must not be released either.
 		m.endedEpoch = grant.GetEpoch()
 		m.warnf("epoch %d was granted to an earlier process of this node that may have run on another host: "+
 			"waiting for its lease to expire",
@@ -207,7 +213,8 @@ func (m *machine) takeUpGrant(now clock.Instant) {
 	m.consents = nil
 	m.lease = election.NewLease(m.group, grant.GetEpoch(), ttl, given.leaseStart)
 	m.hold.forced = given.forced
-	if given.lapsed != 0 && given.lapsed == m.pause.epoch {
+	followsPausedEpoch := given.lapsed != 0 && given.lapsed == m.pause.epoch
+	if followsPausedEpoch {
 		m.pause.next = grant.GetEpoch()
 	}
 
@@ -219,8 +226,8 @@ func (m *machine) takeUpGrant(now clock.Instant) {
 		m.abortAndRelease(now, "the grant arrived too late")
 	case m.stopping:
 		m.abortAndRelease(now, "the node is stopping")
-	case m.trouble() != "":
-		m.abortAndRelease(now, m.trouble())
+	case m.whyCannotServe() != "":
+		m.abortAndRelease(now, m.whyCannotServe())
 	default:
 		m.promote(given.leaseStart)
 	}

@@ -107,6 +107,7 @@ func (h *Holder) publish(snap Snapshot) {
 	defer h.mu.Unlock()
 	h.snap = snap
 	if !snap.isReady() || snap.Role.Kind == RolePrimary {
+		// Cache warming counts only while the instance remains a READY standby.
 		h.warmedAt = 0
 	}
 	close(h.changed)
@@ -140,19 +141,23 @@ func (h *Holder) Nominate(ctx context.Context, req *pb.NominateRequest) *pb.Nomi
 			return &pb.NominateResponse{Reason: hastate.Reason(err)}
 		}
 		resp := answer.(*pb.NominateResponse)
-		if resp.GetReason() != reasonUnclean || !h.awaitClean(ctx) {
+		if resp.GetReason() != reasonUnclean {
+			return resp
+		}
+		if askAgain := h.awaitClean(ctx); !askAgain {
 			return resp
 		}
 	}
 }
 
 // awaitClean waits until the instance is no longer unclean, or its Demote has failed. It reports
-// false if it had to give up. This node may have learned only from the nomination that the group
-// was ever granted, so the cleanup may just have begun.
+// false if ctx ends or the holder stops first. The wait is worthwhile because the nomination itself
+// may have started the cleanup, by telling this node that the group has had an epoch.
 func (h *Holder) awaitClean(ctx context.Context) bool {
 	for {
 		snap, changed := h.watchSnapshot()
-		if !snap.Unclean || snap.Unfenced != "" {
+		demoteFailed := snap.Unfenced != ""
+		if !snap.Unclean || demoteFailed {
 			return true
 		}
 		select {
@@ -178,7 +183,8 @@ func (h *Holder) Fence(ctx context.Context, req *pb.FenceRequest) *pb.FenceRespo
 	id := h.ids.Add(1)
 	answer, err := h.sendAndWait(ctx, id, evFence{id: id, req: req})
 	if err != nil {
-		// This needs no deadline, because the loop never stops reading until it exits.
+		// Take the request off the machine's list of waiters. This send needs no deadline, because
+		// the loop keeps reading until it exits.
 		h.send(context.WithoutCancel(ctx), evFenceAbandoned{id: id})
 		return &pb.FenceResponse{Reason: hastate.Reason(err)}
 	}
@@ -190,7 +196,7 @@ func (h *Holder) Fence(ctx context.Context, req *pb.FenceRequest) *pb.FenceRespo
 // nothing.
 func (h *Holder) CancelDrain(ctx context.Context, req *pb.CancelDrainRequest) *pb.CancelDrainResponse {
 	id := h.ids.Add(1)
-	drain := h.Draining()
+	drain := h.Draining() // read it now, because a canceled drain leaves no trace
 	answer, err := h.sendAndWait(ctx, id, evCancelDrain{id: id, epoch: req.GetEpoch()})
 	if err != nil {
 		return &pb.CancelDrainResponse{Reason: hastate.Reason(err)}
@@ -209,6 +215,7 @@ func (h *Holder) Draining() *pb.Drain {
 		return nil
 	}
 	now := h.cfg.Clock.Now()
+	// Count the requests at the gate if there is one, and otherwise as the instance reports them.
 	requests := uint64(snap.Status.InFlight) + uint64(snap.Status.Queued)
 	if h.cfg.Requests != nil {
 		requests = uint64(h.cfg.Requests.Running()) //nolint:gosec // a count

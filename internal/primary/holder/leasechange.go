@@ -44,6 +44,7 @@ func (l *loop) tellEnded(now clock.Instant) {
 	}
 	l.toldSilenced = epoch
 	change := LeaseChange{Group: l.cfg.Group, Epoch: epoch, Until: now, Ended: true}
+	// From stays 0 if this process never acted under the epoch.
 	if l.toldLease.Epoch == epoch {
 		change.From = l.toldLease.From
 	}

@@ -78,6 +78,7 @@ func (h *Holder) Run(ctx context.Context) error {
 	}
 	l.run(ctx)
 
+	// Fail the requests that still wait, cancel all calls, and wait for the goroutines.
 	close(h.exited)
 	cancel()
 	l.wg.Wait()
@@ -119,6 +120,7 @@ func (l *loop) run(ctx context.Context) {
 		timer.Reset(l.sleepTime())
 		select {
 		case <-stopRequested:
+			// Allow time to silence the instance, propose the Release, and kill if necessary.
 			stopTimer := time.NewTimer(2*l.cfg.Profile.FenceMargin + l.cfg.Profile.Lease/3 + killGrace)
 			defer stopTimer.Stop()
 			stopRequested = nil
@@ -164,6 +166,7 @@ func (l *loop) step(ev event) {
 		l.answers[req.id] = req.answer
 		ev = req.event
 	}
+	// Tell the reporter, which keeps the instance's record in the log up to date.
 	switch e := ev.(type) {
 	case evReported:
 		l.report.done(now, e.ok)
@@ -189,7 +192,7 @@ func (l *loop) step(ev event) {
 
 // publishStep tells OnLease, OnRole and the snapshot's readers what a step has changed.
 func (l *loop) publishStep(now clock.Instant, actions []action) {
-	// A renewal comes first, because what is published below relies on it.
+	// Report a renewal of the lease that OnLease already knows, before a role relies on it.
 	if l.toldLease.Epoch == l.machine.lease.Epoch() {
 		l.tellHeld()
 	}
@@ -200,6 +203,7 @@ func (l *loop) publishStep(now clock.Instant, actions []action) {
 	}
 	// If PRIMARY was withheld because the lease seemed to be over, a renewal lets it through now.
 	l.publishRole(l.machine.role, l.machine.lease)
+	// Report the end of the old lease before the start of a new one.
 	l.tellEnded(now)
 	l.tellHeld()
 	l.publishSnapshot()
@@ -247,11 +251,12 @@ func (l *loop) publishSnapshot() {
 			Reason: m.fence.reason,
 		}
 	}
+	// A consent may still lead to a grant for as long as the lease from it would last.
 	for _, given := range m.consents {
 		snap.PromisedUntil = max(snap.PromisedUntil, given.leaseStart.Add(m.profile.Lease))
 	}
 	l.publish(snap)
-	if bare(snap) {
+	if isBarePrimary(snap) {
 		retry.Wake(l.becameBare)
 	}
 }

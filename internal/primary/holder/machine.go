@@ -220,7 +220,7 @@ type hold struct {
 	sawEpoch bool
 	// unable is why the primary cannot load its model. See machine.whyUnable.
 	unable string
-	// loadingSince is when the primary began to report LOADING, or never. See machine.observe.
+	// loadingSince is when the primary began to report LOADING, or never. See noteServingStatus.
 	loadingSince clock.Instant
 	// graceEnd is the end of a failed instance's grace period, or never if it has none.
 	graceEnd clock.Instant
@@ -229,7 +229,7 @@ type hold struct {
 // fence is the state of ending the current lease: draining, silencing and releasing.
 type fence struct {
 	reason string
-	// since is when the trouble or the drain began.
+	// since is when the trouble, the drain or the pause began, or never before that.
 	since clock.Instant
 	// release is set if the holder releases the epoch as soon as the instance is silent. Otherwise
 	// it first waits for the leader's Handover.
@@ -349,6 +349,8 @@ func (m *machine) tick(now clock.Instant) {
 	if m.phase == phaseIdle {
 		m.tickCleanup(now)
 	}
+
+	// The steps above may have ended the paused requests' chance, or the need for a Demote.
 	m.tickPause(now)
 	if !m.mustDemote() {
 		m.demoteErr = nil
@@ -390,13 +392,15 @@ func (m *machine) nextWake() clock.Instant {
 			at = m.fence.releaseAt
 		}
 	}
+	// Requests can be paused in any phase, because they outlive their epoch.
 	if m.pause.epoch != 0 {
 		at = min(at, m.pause.until)
 	}
 	return at
 }
 
-// nextWakeHeld returns the next deadline while the lease is held.
+// nextWakeHeld returns the next deadline while the lease is held. It skips the deadlines that tick
+// cannot act on until a call in flight has returned, since that result wakes the loop anyway.
 func (m *machine) nextWakeHeld() clock.Instant {
 	at := min(m.lease.FenceAt(m.hold.margin), m.hold.graceEnd, m.failsafeAt())
 	if m.hold.renewalsInFlight < maxRenewals {

@@ -66,30 +66,34 @@ func (h *Holder) rolloutOrder(snap Snapshot) *pb.RolloutInstance {
 	return rollout.Instance(snap.Rollout, h.cfg.NodeID)
 }
 
-// modelToLoad returns the model that the instance should be told to load now, or nil.
+// modelToLoad returns the model that the instance should be told to load now, or nil. Only an idle
+// standby loads one, and not after a rollout has given up on it.
 func (h *Holder) modelToLoad(snap Snapshot) *pb.ModelRef {
 	want := snap.Wanted.GetDigest()
 	order := h.rolloutOrder(snap).GetState()
-	if want == "" || !snap.isIdleStandby() || order == pb.RolloutInstanceState_ROLLOUT_INSTANCE_STATE_FAILED {
+	rolloutGaveUp := order == pb.RolloutInstanceState_ROLLOUT_INSTANCE_STATE_FAILED
+	if want == "" || !snap.isIdleStandby() || rolloutGaveUp {
 		return nil
 	}
 	if h.cfg.Clock.Now() < snap.PromisedUntil {
-		return nil // it may be the primary in a moment, with the model that it has
+		return nil // it has consented to a grant, and may be the primary in a moment
 	}
 	state := snap.Status.State
 	if h.cfg.Spare && state == pb.InstanceState_INSTANCE_STATE_WARM {
-		return nil // its next start is with the wanted model
+		return nil // a suspended spare gets the wanted model at its next start
 	}
 
-	// After a failed load, a working instance keeps a model that will do.
+	// After a failed load, a working instance keeps its model if a failed rollback has left that
+	// acceptable. Each further attempt would take a standby from the group.
 	has := cmp.Or(snap.Status.Model.GetDigest(), snap.Status.Started.GetDigest())
 	loadFailed := snap.Lacks != ""
 	if loadFailed && state != pb.InstanceState_INSTANCE_STATE_FAILED && rollout.Enough(snap.Rollout, has, want) {
 		return nil
 	}
 
-	// An instance that does not name its model may have the right one. But a LIVE one has none, and
-	// a cold standby is started once to learn which it has.
+	// Leave an instance alone that does not name its model, because it may have the right one. The
+	// exceptions are a LIVE instance, which has none, a cold standby that never ran, which is
+	// started once to find out, and an instance that a rollout orders to load.
 	ordered := order == pb.RolloutInstanceState_ROLLOUT_INSTANCE_STATE_LOADING
 	mayHaveIt := has == "" && !snap.NeverRan && state != pb.InstanceState_INSTANCE_STATE_LIVE
 	if mayHaveIt && !ordered {
@@ -108,11 +112,12 @@ func (h *Holder) modelToLoad(snap Snapshot) *pb.ModelRef {
 		// It was put to sleep on purpose. With the right model, only a rollout wakes it.
 		needsLoad = wrongModel || ordered
 	case pb.InstanceState_INSTANCE_STATE_LIVE:
-		needsLoad = true
+		needsLoad = true // it has no model
 	case pb.InstanceState_INSTANCE_STATE_DOWN,
 		pb.InstanceState_INSTANCE_STATE_FAILED,
 		pb.InstanceState_INSTANCE_STATE_LOADING:
-		// It may never become ready with the model that it was started with.
+		// It may never become ready with the model that it was started with. A load helps only if
+		// it restarts the server, and only such a server reports Started.
 		needsLoad = wrongModel && snap.Status.Started.GetDigest() != ""
 	}
 	if !needsLoad {
@@ -151,8 +156,8 @@ func (l *loop) keepModel(ctx context.Context) {
 		// The load has failed.
 		l.log.Warn("cannot load the desired model", "model", want.GetDigest(), "error", err)
 		l.send(ctx, evLoadFailed{digest: want.GetDigest(), why: hastate.Reason(err)})
-		// A rollout is not told if the server needs a restart. It waits for one until its step
-		// times out.
+		// Report the failure to a rollout that waits for this load. If the server only needs a
+		// restart, let the rollout wait for that instead, until its step times out.
 		if !errors.Is(err, instance.ErrRestart) {
 			if rolloutWaited := l.refuseModel(ctx, want, err); rolloutWaited {
 				continue
@@ -181,8 +186,8 @@ type BalancedRequests interface {
 
 // cordon lets balanced requests finish in place before a rollout replaces the model. A stream
 // continues only on its own version, so moved streams would pile up on that version's last server,
-// and be cut there. It uses at most half of the rollout's time, and none while the group has no
-// primary.
+// and be cut there. It waits for at most half of the time that the rollout has for this instance,
+// and not at all while the group has no primary. restore admits requests again.
 func (l *loop) cordon(
 	ctx context.Context,
 	balanced BalancedRequests,
@@ -195,12 +200,12 @@ func (l *loop) cordon(
 	stepLimit := time.Duration(current.GetPlan().GetStepMs()) * time.Millisecond
 	wholeLimit := time.Duration(current.GetPlan().GetWholeMs()) * time.Millisecond
 	instances := max(1, len(l.cfg.State.Instances(l.cfg.Group)))
-	share := wholeLimit / time.Duration(instances)
+	perInstance := wholeLimit / time.Duration(instances)
 
 	// Stop waiting as soon as the load is obsolete, or the group has no primary.
 	var watcher sync.WaitGroup
 	defer watcher.Wait()
-	ctx, cancel := context.WithTimeout(ctx, min(stepLimit, share)/2)
+	ctx, cancel := context.WithTimeout(ctx, min(stepLimit, perInstance)/2)
 	defer cancel()
 	watcher.Go(func() {
 		defer cancel()
@@ -240,7 +245,7 @@ func (l *loop) switchModel(ctx context.Context, want *pb.ModelRef) error {
 	}
 
 	if l.modelToLoad(l.Status()).GetDigest() != want.GetDigest() {
-		return errLoadObsolete // the previous owner of the load slot may have loaded it
+		return errLoadObsolete // for example, it was loaded while this call waited for the slot
 	}
 	l.log.Info("loading a model", "model", want.GetDigest(), "version", want.GetVersion())
 	if err := l.load(ctx, want, stillNeeded); err != nil {
@@ -268,6 +273,8 @@ func (h *Holder) load(ctx context.Context, want *pb.ModelRef, stillNeeded func(S
 		loaded <- h.cfg.Instance.Load(ctx, want)
 		cancel() // ends the wait below
 	}()
+	// The wait ends with true if the load becomes obsolete, and with false when Load returns or
+	// ctx ends.
 	obsolete := h.awaitSnapshot(ctx, func(snap Snapshot) bool { return !stillNeeded(snap) })
 	cancel()
 	err := <-loaded

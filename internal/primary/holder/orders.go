@@ -23,26 +23,29 @@ func (l *loop) promote(act actPromote) {
 	})
 }
 
-// callPromote tells the instance how long its lease lasts from a reading of its own clock, if the
-// lease is still valid.
+// callPromote calls Promote if the lease is still valid. The call tells the server how long the
+// lease lasts, counted from a reading of the server's own clock.
 func (l *loop) callPromote(ctx context.Context, act actPromote) evPromoted {
 	// The server's clock is read before ours. Its lease counts from that reading, so it ends before
 	// ours does, however long the call is delayed, and even if this process has exited by then.
 	reading, age, err := l.readClock(ctx, act)
 	now := l.cfg.Clock.Now()
 
-	// The server's lease is what is left of ours, plus the time that has passed since the reading.
+	// The server's lease is what is left of ours, plus the age of the reading. Any age beyond
+	// maxReadingAge is not credited, so the server's timer ends that much earlier.
 	end := act.lease.FenceAt(act.margin)
 	left := end.Sub(now)
 	creditedAge := min(age, maxReadingAge(act))
 	serverLease := left + creditedAge
 
-	ev := evPromoted{epoch: act.lease.Epoch(), refresh: act.refresh, timerEnd: end.Add(creditedAge - age)}
+	timerEnd := end.Add(creditedAge - age)
+
+	ev := evPromoted{epoch: act.lease.Epoch(), refresh: act.refresh, timerEnd: timerEnd}
 	switch {
 	case !act.lease.ValidAt(now) || left < time.Millisecond:
 		ev.err = errLapsed
 	case err != nil:
-		ev.err = err
+		ev.err = err // the server's clock could not be read
 	case serverLease <= age:
 		// Counted from so old a reading, the server's lease would be over already.
 		ev.late = true
@@ -76,6 +79,8 @@ func (l *loop) readClock(ctx context.Context, act actPromote) (reading uint64, a
 func (l *loop) prefetchClock() {
 	l.background(l.cfg.Profile.Renew, func(ctx context.Context) event {
 		_, _, _ = l.cfg.Instance.Clock(ctx, l.cfg.Profile.Lease/4) // the promotion asks again if it is too old
+
+		// background needs an event, and this one carries no news.
 		return evTimer{}
 	})
 }
@@ -89,9 +94,10 @@ func maxReadingAge(act actPromote) time.Duration { return act.lease.TTL() / 2 }
 // demote cancels any earlier Demote call, and makes a new one in the background.
 func (l *loop) demote(act actDemote) {
 	l.cancelDemote()
-	if l.cfg.Requests != nil && act.mode == pb.DemoteMode_DEMOTE_MODE_DRAIN && !act.idle {
-		// The drain's time is up. The server may end an aborted response as if it were complete, so
-		// the gate cuts it first, which the client can see.
+	drainTimedOut := l.cfg.Requests != nil && act.mode == pb.DemoteMode_DEMOTE_MODE_DRAIN && !act.idle
+	if drainTimedOut {
+		// The gate still has requests. The server may end an aborted response as if it were
+		// complete, so the gate cuts it first, which the client can see.
 		l.cfg.Requests.Cut()
 	}
 	l.cancelDemote = l.background(act.timeout, func(ctx context.Context) event {

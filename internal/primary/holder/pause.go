@@ -24,8 +24,8 @@ type pause struct {
 	model string
 	// next is the epoch under which the requests continue once the instance is promoted.
 	next uint64
-	// revivable is set if the disks may allow no new grant, so that failsafe renewals are still
-	// tried.
+	// revivable is set if failsafe renewals may bring the lapsed lease back. They are tried when
+	// disk trouble may keep a new grant from committing.
 	revivable bool
 }
 
@@ -49,8 +49,8 @@ func (m *machine) lapse(now clock.Instant) {
 		revivable: m.hold.failsafe.active || (m.diskTrouble != nil && m.diskTrouble()),
 	}
 
-	// If the epoch cannot be revived and Demote leaves the requests alone, release the epoch now.
-	// The requests stay paused for the next grant.
+	// Keep the epoch only if it may be revived, or if Demote would abort the paused requests.
+	// Otherwise release it now. The requests stay paused for the next grant.
 	if !m.pause.revivable && !m.demoteAborts {
 		m.abortAndRelease(now, election.ReasonNotRenewed)
 		return
@@ -70,8 +70,9 @@ func (m *machine) revive() {
 	m.logf("epoch %d continues: every voter has confirmed that it was not replaced", m.lease.Epoch())
 }
 
-// regranted reports whether the group's record is a grant under which paused requests continue.
-func (m *machine) regranted() bool {
+// grantContinuesPause reports whether the group's record is a grant under which paused requests
+// continue. This node must have consented to it as the direct successor of the lapsed epoch.
+func (m *machine) grantContinuesPause() bool {
 	return m.record.GetHolder() == m.node && slices.ContainsFunc(m.consents, func(c consent) bool {
 		return c.number == m.record.GetNomination() && c.lapsed == m.pause.epoch
 	})
@@ -80,7 +81,7 @@ func (m *machine) regranted() bool {
 // cutPaused cuts the paused requests, and then demotes the instance if that was put off.
 func (m *machine) cutPaused(now clock.Instant) {
 	m.pause = pause{}
-	m.setRole(m.role.Kind)
+	m.setRole(m.role.Kind) // the same role without Paused, on which the gate cuts the requests
 	if m.phase == phasePaused {
 		m.abortAndRelease(now, election.ReasonNotRenewed)
 	}
@@ -101,14 +102,17 @@ func (m *machine) pauseIsOver(now clock.Instant) bool {
 
 	// The instance must have stayed ready, with the same model.
 	isReady := m.status.State == pb.InstanceState_INSTANCE_STATE_READY
-	if m.trouble() != "" || !isReady || m.status.Model.GetDigest() != m.pause.model {
+	if m.whyCannotServe() != "" || !isReady || m.status.Model.GetDigest() != m.pause.model {
 		return true
 	}
 
-	// The only other lease may be the one that continues the requests, and it must still be held.
+	// No other node may have been granted the group since the lapse.
 	if m.record.GetEpoch() > m.pause.epoch && m.record.GetHolder() != m.node {
 		return true
 	}
+
+	// If this node has taken up a later grant, that must be the one that continues the requests,
+	// and its lease must still be held.
 	holdsNext := m.lease.Epoch() == m.pause.next && m.held()
 	return m.lease.Epoch() != m.pause.epoch && !holdsNext
 }
@@ -119,7 +123,7 @@ func (p *pause) followRole(kind RoleKind, epoch uint64) bool {
 	case kind == RoleStandby && p.epoch == 0:
 		p.first = 0 // nothing is paused, so the gate cuts all requests
 	case kind == RolePrimary && p.first == 0:
-		p.first = epoch
+		p.first = epoch // no earlier requests are alive, so this epoch's are the oldest
 	case kind == RolePrimary:
 		*p = pause{first: p.first} // any paused requests continue
 	}
@@ -131,8 +135,8 @@ func (s Snapshot) continues(epoch uint64) bool {
 	return s.FirstEpoch != 0 && s.FirstEpoch <= epoch && epoch <= s.Epoch
 }
 
-// AwaitLease waits while the requests of an epoch are paused, and reports whether Holds is true for
-// it.
+// AwaitLease waits while the requests of an epoch are paused. It reports true if they may continue,
+// as Holds does, and false if they were cut, ctx has ended or the holder has stopped.
 func (h *Holder) AwaitLease(ctx context.Context, epoch uint64) bool {
 	for {
 		snap, changed := h.watchSnapshot()

@@ -60,5 +60,6 @@ func (l *loop) preload(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, instance.DefaultLoadTimeout)
 	defer cancel()
+	// A nil model stands for the server's configured one.
 	return l.load(ctx, nil, func(snap Snapshot) bool { return !snap.Stopping && snap.Wanted == nil })
 }

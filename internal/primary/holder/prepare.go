@@ -17,7 +17,7 @@ import (
 // that and the instance can be told to.
 func (h *Holder) prepare(ctx context.Context, req *pb.NominateRequest) error {
 	snap := h.Status()
-	if !req.GetPrepare() || !freeToLoad(snap) || !h.preparable(snap) {
+	if !req.GetPrepare() || !freeToLoad(snap) || !h.needsPreparation(snap) {
 		return nil // the machine decides about the instance as it is
 	}
 	select {
@@ -43,8 +43,9 @@ func (h *Holder) prepare(ctx context.Context, req *pb.NominateRequest) error {
 	}
 }
 
-// preparable reports whether a load could make the instance a better candidate.
-func (h *Holder) preparable(snap Snapshot) bool {
+// needsPreparation reports whether a load could make the instance a better candidate: it runs but
+// is not READY, or it is READY with the wrong model.
+func (h *Holder) needsPreparation(snap Snapshot) bool {
 	switch snap.Status.State {
 	case pb.InstanceState_INSTANCE_STATE_WARM, pb.InstanceState_INSTANCE_STATE_LIVE:
 		return true
@@ -61,7 +62,7 @@ func (h *Holder) preparable(snap Snapshot) bool {
 // caller holds the load slot.
 func (h *Holder) makeReady() error {
 	snap := h.Status()
-	if !h.preparable(snap) {
+	if !h.needsPreparation(snap) {
 		return nil // the previous owner of the load slot has done it
 	}
 	want := h.wantedModel(snap)
@@ -89,7 +90,7 @@ func (h *Holder) makeReady() error {
 	var last Snapshot
 	settled := h.awaitSnapshot(ctx, func(latest Snapshot) bool {
 		last = latest
-		return !h.preparable(latest)
+		return !h.needsPreparation(latest)
 	})
 	if !settled {
 		return fmt.Errorf("the model was loaded, but the instance is %s: %w", stateName(last.Status.State), ctx.Err())

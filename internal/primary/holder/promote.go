@@ -16,19 +16,19 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// promote begins to act under the grant, whose lease counts from leaseStart.
+// promote has the loop call Promote under a new grant, whose lease counts from leaseStart.
 func (m *machine) promote(leaseStart clock.Instant) {
 	m.phase = phasePromoting
 	m.hold.mayBePromoted = true
 	m.hold.promoting = true
-	// The consent was as good as a renewal. Another one now would only delay the Serving record.
+	// Count the first renewal from the consent. One sent now would only delay the Serving record.
 	m.hold.nextRenew = leaseStart.Add(m.hold.renewEvery)
 	m.hold.askedModel = m.promotionModel()
 	timeout := time.Duration(m.record.GetPolicy().GetPromoteTimeoutMs()) * time.Millisecond
 	timeout = cmp.Or(timeout, DefaultPromoteTimeout)
-	m.setRole(RoleStandby)
+	m.setRole(RoleStandby) // under the new epoch; PRIMARY follows once Promote has succeeded
 	m.emit(actPromote{lease: m.lease, margin: m.hold.margin, model: m.hold.askedModel, timeout: timeout})
-	// Log last, because clients wait for the promotion.
+	// Actions run in order. Write the log line last, so that it does not delay the promotion.
 	m.logf("epoch %d granted: promoting the instance", m.lease.Epoch())
 }
 
@@ -46,8 +46,8 @@ func (e evPromoted) apply(m *machine, now clock.Instant) {
 	case phaseServing:
 		m.afterRefresh(now, e)
 	case phaseDraining:
-		// An error is ignored. A refusal means that Demote has taken effect, and Demote's own
-		// result reports that too.
+		// This was a refresh, whose error is ignored. The instance refuses it once Demote has taken
+		// effect, and Demote's own result reports that.
 		if e.err == nil {
 			m.hold.timerEnd = max(m.hold.timerEnd, e.timerEnd)
 		}
@@ -55,7 +55,7 @@ func (e evPromoted) apply(m *machine, now clock.Instant) {
 			m.fence.demoteAt = now // the Demote was waiting for this call to return
 		}
 	case phaseFencing:
-		m.promoteReturned(now)
+		m.demoteAfterPromote(now)
 	case phaseFenced:
 		m.afterLatePromote(e)
 	}
@@ -102,9 +102,11 @@ func (m *machine) afterFirstPromote(now clock.Instant, e evPromoted) {
 	m.hold.promotedAt = now
 	m.hold.promoteMS = clock.Millis(now.Sub(m.hold.takenAt))
 	m.hold.announceAt = now
+
+	// After a slow Promote, the instance's timer may be nearly over. Allow time for one refresh.
 	m.beginRefresh(now, max(e.timerEnd, now.Add(m.hold.callTimeout)))
 
-	// If the lease is about to expire, tick ends it instead.
+	// Publish the role, unless the lease is about to expire. In that case, tick ends the lease.
 	if now < m.lease.FenceAt(m.hold.margin) {
 		m.setRole(RolePrimary)
 		m.logf("epoch %d: the instance is primary after %d ms", m.lease.Epoch(), m.hold.promoteMS)
@@ -182,6 +184,7 @@ func (e evServed) apply(m *machine, now clock.Instant) {
 	case e.outcome == refused:
 		m.abortRefused(now, e.newest, fmt.Sprintf("epoch %d is refused by the log", e.epoch))
 	default:
+		// The outcome is unknown.
 		m.hold.announceAt = now.Add(retry.Delay(m.hold.announceTries, firstRetry, m.hold.renewEvery))
 		m.hold.announceTries++
 	}

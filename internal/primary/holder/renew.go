@@ -20,7 +20,7 @@ func (m *machine) tickRenew(now clock.Instant) {
 	m.hold.renewalsInFlight++
 	interval := m.hold.renewEvery
 	if m.hold.renewalsInFlight > 1 {
-		// The previous renewal is unanswered. It may have gone to a leader that is gone.
+		// Renew sooner: the previous renewal is unanswered, and may have gone to a dead leader.
 		interval /= 2
 	}
 	if m.pace != nil {
@@ -28,8 +28,8 @@ func (m *machine) tickRenew(now clock.Instant) {
 	}
 	m.hold.nextRenew = now.Add(interval)
 
-	// The renewal is useful for as long as the lease lasts without it. One that is sent shortly
-	// before that end gets more time, because earlier renewals may extend the lease meanwhile.
+	// Wait for the result until fencing would begin, but at least for callTimeout: an earlier
+	// renewal may extend the lease meanwhile, and then this one is still useful.
 	timeout := max(m.lease.FenceAt(m.hold.margin).Sub(now), m.hold.callTimeout)
 	renewal := actRenew{epoch: m.lease.Epoch(), leaseStart: now, timeout: timeout}
 	m.emit(m.hold.failsafe.report(renewal))
@@ -58,6 +58,7 @@ func (e evRenewed) apply(m *machine, now clock.Instant) {
 	case accepted:
 		m.lease = m.lease.Renewed(e.epoch, e.leaseStart)
 		if e.afterFailsafe {
+			// The log now knows of the failsafe renewals.
 			m.hold.failsafe.active = false
 		}
 		m.hold.failsafe.err = nil
@@ -82,17 +83,20 @@ func (e evInfo) apply(m *machine, now clock.Instant) {
 	m.beginRefresh(now, never)
 }
 
-// beginRefresh starts to track the lease timer of a serving instance that has one. timerEnd is the
-// latest time at which that timer is assumed to expire, or never if that is unknown.
+// beginRefresh starts to track the instance's own lease timer, which Promote calls must refresh.
+// timerEnd is the latest time at which that timer is assumed to expire, or never if that is
+// unknown.
 func (m *machine) beginRefresh(now, timerEnd clock.Instant) {
-	if m.phase != phaseServing || m.hold.hasTimer() || !m.info.Has(pb.Capability_CAPABILITY_LEASE) {
+	alreadyTracked := m.hold.hasTimer()
+	timesItsLease := m.info.Has(pb.Capability_CAPABILITY_LEASE)
+	if m.phase != phaseServing || alreadyTracked || !timesItsLease {
 		return
 	}
 	fenceAt := m.lease.FenceAt(m.hold.margin)
 	m.hold.timerEnd = min(timerEnd, fenceAt)
 
-	// The timer started with the first Promote call, which may be long ago. If the lease was
-	// renewed since, the instance is told at once.
+	// The timer started with the first Promote call, which may be long ago. Refresh it at once if
+	// its end is unknown, or if a renewal has since moved the lease's end well past it.
 	if timerEnd == never || fenceAt.Sub(timerEnd) > m.hold.renewEvery/2 {
 		m.hold.refreshAt = now
 	}
@@ -123,6 +127,7 @@ func (m *machine) afterRefresh(now clock.Instant, e evPromoted) {
 	case isFenced(e.err):
 		m.abortAndRelease(now, "the instance refuses the epoch: "+hastate.Reason(e.err))
 	default:
+		// Try again. If no refresh succeeds before timerEnd, tickServing ends the lease.
 		m.hold.refreshAt = min(m.hold.refreshAt, now.Add(m.hold.renewEvery/2))
 	}
 }

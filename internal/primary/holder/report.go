@@ -46,21 +46,23 @@ func (r *reporter) nextAt() clock.Instant {
 	if r.want == nil || r.inFlight != nil {
 		return never
 	}
-	switch pace := reportPace(r.want, r.stored); pace {
+	switch delay := reportDelay(r.want, r.stored); delay {
 	case nothingNew:
 		return never
 	case 0:
 		return r.notBefore
 	default:
-		return max(r.notBefore, r.sentAt.Add(pace))
+		return max(r.notBefore, r.sentAt.Add(delay))
 	}
 }
 
-// nothingNew is the result of reportPace for a record that need not be sent.
+// nothingNew is the result of reportDelay for a record that need not be sent.
 const nothingNew time.Duration = -1
 
-// reportPace returns how long after the last report want may be sent to replace stored.
-func reportPace(want, stored *pb.Instance) time.Duration {
+// reportDelay returns how long after the last report want may be sent to replace stored, or
+// nothingNew if they are equal. There is no delay if the log's record is unknown (stored is nil),
+// or for a change to or from READY.
+func reportDelay(want, stored *pb.Instance) time.Duration {
 	switch {
 	case stored == nil:
 		return 0
@@ -69,9 +71,10 @@ func reportPace(want, stored *pb.Instance) time.Duration {
 	case ready(stored) != ready(want):
 		return 0
 	}
-	alike := proto.Clone(want).(*pb.Instance)
-	alike.Reason = stored.GetReason()
-	if proto.Equal(alike, stored) {
+	// A change of only the reason can wait longer.
+	withOldReason := proto.Clone(want).(*pb.Instance)
+	withOldReason.Reason = stored.GetReason()
+	if proto.Equal(withOldReason, stored) {
 		return reasonEvery
 	}
 	return reportEvery
@@ -102,10 +105,12 @@ func (r *reporter) done(now clock.Instant, ok bool) {
 	r.nextCheck = now.Add(checkEvery)
 }
 
-// check takes the record that the log had at an instant, which may be nil, as the stored one. A
-// report of unknown outcome may have overtaken a newer one, or the record may have been removed.
+// check corrects r.stored from time to time with found, the record that the state had at the given
+// instant, or nil if it had none. The two can differ: an old report may have committed after a
+// newer one, or the record may have been removed.
 func (r *reporter) check(at clock.Instant, found *pb.Instance) {
-	if r.stored == nil || r.inFlight != nil || at < r.nextCheck {
+	reportComing := r.stored == nil || r.inFlight != nil
+	if reportComing || at < r.nextCheck {
 		return
 	}
 	r.nextCheck = at.Add(checkEvery)
@@ -114,7 +119,7 @@ func (r *reporter) check(at clock.Instant, found *pb.Instance) {
 		return
 	}
 	found = proto.Clone(found).(*pb.Instance)
-	found.Revision = 0
+	found.Revision = 0 // the log sets it, so r.want has none to compare
 	r.stored = found
 }
 

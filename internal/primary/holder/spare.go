@@ -12,12 +12,13 @@ func (h *Holder) Join() {
 	h.standby.suspending = false
 }
 
-// Rest undoes Join, unless the spare has the lease or may be about to get it. It reports whether it
-// did.
+// Rest undoes Join, unless the spare has the lease or may be about to get it. It reports whether
+// the spare now rests.
 func (h *Holder) Rest() bool {
 	group, _ := h.cfg.State.Group(h.cfg.Group)
 	h.mu.Lock()
 	defer h.mu.Unlock()
+	// A nomination reserves the spare, and after a consent its grant may still arrive.
 	if freeToLoad(h.snap) && !h.reserved(group) && h.cfg.Clock.Now() >= h.snap.PromisedUntil {
 		h.standby.suspending = true
 	}

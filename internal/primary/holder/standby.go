@@ -38,7 +38,8 @@ type standby struct {
 	reservedEpoch uint64
 	// unneededSince is 0 while the instance has to stay awake.
 	unneededSince clock.Instant
-	// suspending is set from the decision to suspend until the status shows the result.
+	// suspending is set from the decision to suspend until the status shows the result. For a
+	// spare, it is set for as long as the spare rests: at the start, and from Rest until Join.
 	suspending bool
 	// wake is the wake-up that is requested or in progress, or nil.
 	wake *wake
@@ -105,7 +106,8 @@ func (h *Holder) describeStandby(resp *pb.CanvassResponse, nodeStopping bool) {
 	if h.cfg.Standby.Suspends() {
 		resp.StandbyMode = string(h.cfg.Standby)
 	}
-	if h.cfg.Spare && h.standby.suspending {
+	isRestingSpare := h.cfg.Spare && h.standby.suspending
+	if isRestingSpare {
 		resp.Unwilling = true
 		resp.UnwillingReason = cmp.Or(resp.GetUnwillingReason(), reasonResting)
 	}
@@ -151,7 +153,9 @@ func (h *Holder) wakeFor(ctx context.Context, req *pb.NominateRequest) *pb.Nomin
 	return nil
 }
 
-// reserve updates the reservation. It returns the wake-up to wait for, or a refusal, or neither.
+// reserve keeps the instance from being suspended while a nomination may lead to a grant, and
+// requests a wake-up if one is needed. It returns the wake-up to wait for, or a refusal. If it
+// returns neither, the machine decides about the instance as it is.
 func (h *Holder) reserve(req *pb.NominateRequest) (wakeUp *wake, refusal string) {
 	group, _ := h.cfg.State.Group(h.cfg.Group)
 	now := h.cfg.Clock.Now()
@@ -184,11 +188,11 @@ func (h *Holder) reserve(req *pb.NominateRequest) (wakeUp *wake, refusal string)
 	unwilling := snap.unwilling(now)
 	switch {
 	case awake || !freeToLoad(snap):
-		return nil, ""
+		return nil, "" // it needs no wake-up, or has a lease, or the node is stopping
 	case !req.GetPrepare() && h.standby.suspending:
 		return nil, "its instance is being suspended"
 	case !req.GetPrepare():
-		return nil, ""
+		return nil, "" // the leader has not asked for a wake-up
 	case unwilling != "" && !req.GetForce():
 		return nil, unwilling
 	}
@@ -206,7 +210,7 @@ func (h *Holder) reserved(group *pb.Group) bool {
 
 // keepStandby suspends and wakes the instance until ctx ends.
 func (l *loop) keepStandby(ctx context.Context) {
-	var notBefore clock.Instant
+	var notBefore clock.Instant // the end of the back-off after a failed suspension
 	backoff := retry.Backoff{First: firstLoadRetry, Max: lastLoadRetry}
 	for retry.SleepOrWake(ctx, standbyCheck, l.wakeRequested) == nil {
 		l.mu.Lock()
@@ -246,7 +250,8 @@ func (l *loop) resume(ctx context.Context) error {
 	}
 	l.log.Info("waking the standby", "mode", l.cfg.Standby)
 
-	// A start can be abandoned. A wake-up cannot: the state of the engine would be unknown.
+	// The start of a cold standby is abandoned once neither a nomination nor TryServer needs it.
+	// The wake-up of a sleeping one is not, because the engine's state would be unknown.
 	stillNeeded := func(snap Snapshot) bool {
 		group, _ := l.cfg.State.Group(l.cfg.Group)
 		l.mu.Lock()
@@ -309,8 +314,9 @@ func (l *loop) suspend(ctx context.Context, notBefore clock.Instant) (bool, erro
 	return true, nil
 }
 
-// beginSuspend reports whether the instance has been unneeded for long enough. From then on no
-// nomination gets consent without a wake-up.
+// beginSuspend tracks how long the instance has been unneeded. Once that is long enough, and
+// notBefore has passed, it sets standby.suspending and reports true. From then on no nomination
+// gets consent without a wake-up.
 func (h *Holder) beginSuspend(notBefore clock.Instant) bool {
 	current, _ := h.cfg.State.Rollout(h.cfg.Group)
 	group, _ := h.cfg.State.Group(h.cfg.Group)
@@ -320,7 +326,8 @@ func (h *Holder) beginSuspend(notBefore clock.Instant) bool {
 	defer h.mu.Unlock()
 	snap := h.snap
 
-	// A rollout has to see the instance work, and may need it for a rollback.
+	// Keep the instance awake if it may have to take over. That includes any rollout, which has to
+	// see the instance work, and may need it for a rollback.
 	needed := !anotherServes || rollout.Active(current) || h.nominated(group, now)
 	if needed || !snap.isIdleStandby() || !h.occupiesAccelerator(snap.Status) {
 		h.standby.unneededSince = 0

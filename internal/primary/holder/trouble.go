@@ -24,7 +24,7 @@ func (e evStatus) apply(m *machine, now clock.Instant) {
 		m.wasReady = true
 	}
 	if e.status.Model.GetDigest() == m.loadFailure.digest {
-		m.loadFailure = evLoadFailed{}
+		m.loadFailure = evLoadFailed{} // the instance has that model after all
 	}
 	if cameBack {
 		m.noteRestart(now)
@@ -41,18 +41,18 @@ func (e evStatus) apply(m *machine, now clock.Instant) {
 
 // checkHealth ends a held lease if the instance's new status calls for that.
 func (m *machine) checkHealth(now clock.Instant) {
-	m.observe(now)
+	m.noteServingStatus(now)
 	if m.phase == phaseDraining && m.fence.demoting && m.gone(now) {
 		m.endDrained(now) // the process has exited because it was told to
 		return
 	}
 
-	if why := m.trouble(); why != "" {
+	if why := m.whyCannotServe(); why != "" {
 		if m.phase == phasePromoting {
 			m.backOff(now, why) // the status may arrive before the Promote call fails
 		}
 		m.fence.unhealthy = true
-		// A leader that waits for the end of a drain hands over sooner than a Release would.
+		// Release the epoch, unless the leader is waiting for the fence: its Handover is quicker.
 		if len(m.fence.waiters) == 0 {
 			m.fence.release = true
 		}
@@ -68,9 +68,8 @@ func (m *machine) checkHealth(now clock.Instant) {
 
 // noteRestart gives an instance that was down a fresh start.
 func (m *machine) noteRestart(now clock.Instant) {
-	// The new process does not back off for long over the failures of the old one. The exception is
-	// a process that exited at its first failure: one that crashes in each promotion would be tried
-	// again and again.
+	// Shorten the back-off, because the failures were the old process's. Keep it if that process
+	// failed only once: a server that crashes in each promotion would otherwise never back off.
 	if m.ownFailures > 1 {
 		m.unwillingUntil = min(m.unwillingUntil, now.Add(firstBackoff))
 	}
@@ -87,8 +86,9 @@ func (m *machine) noteRestart(now clock.Instant) {
 	}
 }
 
-// observe records what a serving instance has reported since its promotion.
-func (m *machine) observe(now clock.Instant) {
+// noteServingStatus records what a serving instance has reported since its promotion. A later
+// status is compared with that to detect a restart.
+func (m *machine) noteServingStatus(now clock.Instant) {
 	if m.phase != phaseServing {
 		return
 	}
@@ -96,13 +96,14 @@ func (m *machine) observe(now clock.Instant) {
 		m.hold.sawReady = true
 	}
 	if m.status.State != pb.InstanceState_INSTANCE_STATE_LIVE {
-		m.hold.unable = ""
+		m.hold.unable = "" // it is about a LIVE instance, which has no model
 	}
 	if m.status.Epoch == m.lease.Epoch() {
 		m.hold.sawEpoch = true
 	}
 
-	// Time a primary that is LOADING, unless it only adds a model to those that it serves.
+	// Note when the primary began LOADING, for loadingEnd. It does not count if the primary only
+	// adds a model to those that it serves.
 	loading := m.status.State == pb.InstanceState_INSTANCE_STATE_LOADING
 	hasModels := m.hold.sawReady && len(m.status.Models) > 0
 	switch {
@@ -113,8 +114,8 @@ func (m *machine) observe(now clock.Instant) {
 	}
 }
 
-// trouble returns why the instance cannot serve under the lease, or empty if it can.
-func (m *machine) trouble() string {
+// whyCannotServe returns why the instance cannot serve under the lease, or empty if it can.
+func (m *machine) whyCannotServe() string {
 	status := m.status
 	withReason := func(text string) string {
 		if status.Reason != "" {
@@ -149,11 +150,11 @@ func (m *machine) trouble() string {
 func (m *machine) ailingFor() time.Duration {
 	switch status := m.status; {
 	case !m.fence.unhealthy || status.Gone:
-		return 0
+		return 0 // the instance is not the cause, or it has exited, which takes no time to confirm
 	case status.State == pb.InstanceState_INSTANCE_STATE_DOWN:
-		return status.Silent
+		return status.Silent // how long it has not responded
 	case status.State == pb.InstanceState_INSTANCE_STATE_FAILED:
-		return max(status.Still, status.Silent)
+		return max(status.Still, status.Silent) // how long its engine has shown no progress
 	}
 	return 0
 }
@@ -166,13 +167,14 @@ var reasonGracePeriod = fmt.Sprintf("the model server may be processing the prom
 	"and gets %v more, or until 'hactl group resume'",
 	gracePeriod)
 
-// tickGracePeriod starts the grace period, and ends the lease when it is over: two engines in a row
-// may really hang.
+// tickGracePeriod times the grace period of a stalled engine (see inGracePeriod), and ends the
+// lease when it is over. The period has a limit because two engines in a row may really hang.
 func (m *machine) tickGracePeriod(now clock.Instant) {
 	switch {
 	case !m.inGracePeriod():
 		m.hold.graceEnd = never
 	case m.hold.graceEnd == never:
+		// The stall is new.
 		m.hold.graceEnd = now.Add(gracePeriod)
 		m.warnf("epoch %d continues: %s: %s", m.lease.Epoch(), reasonGracePeriod, m.status.Reason)
 	case now >= m.hold.graceEnd:

@@ -13,15 +13,16 @@ import (
 // trialInterval is the least time between two attempts of TryServer.
 const trialInterval = 10 * time.Second
 
-// TryServer does in the background what only a nomination would do otherwise, to show that it
-// works. It starts a cold standby that has never been READY, which is then suspended as usual, and
-// loads the model of a server that has none in memory.
+// TryServer tests in the background whether the model server can become READY, without waiting for
+// a nomination to need it. It starts a cold standby that has never been READY, which is then
+// suspended as usual, and loads the model of a server that has none in memory.
 func (h *Holder) TryServer() {
 	now := h.cfg.Clock.Now()
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	snap := h.snap
-	if h.cfg.Spare || !freeToLoad(snap) || h.standby.wake != nil || now < h.standby.nextTrial {
+	busy := !freeToLoad(snap) || h.standby.wake != nil
+	if h.cfg.Spare || busy || now < h.standby.nextTrial {
 		return
 	}
 	switch {
@@ -59,10 +60,11 @@ func (h *Holder) WhyNotWorking() string {
 	case snap.isReady() && snap.in(phaseServing):
 		return ""
 	case snap.isReady() && now >= snap.UnwillingUntil:
-		// A failed promotion counts only during its backoff: the model may have been downloading
-		// then.
+		// The back-off is over, so an earlier promotion error is left out. The model may only have
+		// been downloading then.
 		return cmp.Or(snap.Unfenced, snap.Lacks)
 	case snap.isReady(), state == pb.InstanceState_INSTANCE_STATE_LIVE, wakesOnDemand:
+		// It can serve, unless a promotion, a Demote or a load has failed.
 		return cmp.Or(snap.PromoteError, snap.Unfenced, snap.Lacks)
 	default:
 		return "the model server is " + stateName(state) + ": " + snap.Status.Reason
