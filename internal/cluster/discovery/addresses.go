@@ -41,7 +41,7 @@ func (d *Discovery) AddressOf(id raft.ServerID) string {
 }
 
 // noteAddress keeps a node's address and admission number in memory, and reports whether either is
-// new. A full address table is logged, and is not fatal.
+// new. An admission of 0 keeps the known number. A full address table is logged, and is not fatal.
 func (d *Discovery) noteAddress(id, address string, admission uint64) bool {
 	changed, err := d.identity.Learn(id, address, admission)
 	if err != nil {
@@ -72,6 +72,7 @@ func (d *Discovery) forgetNonMembers() bool {
 		return false
 	}
 	servers := d.raft.GetConfiguration().Configuration().Servers
+	// A member is in the Raft configuration, or at least has a record, which is written first.
 	others := d.identity.Addresses()
 	for _, server := range servers {
 		delete(others, string(server.ID))
@@ -97,7 +98,11 @@ func (d *Discovery) learnRecord(recorded map[string]string, record *pb.Member, a
 	// address.
 	stale := known && (atStart || recorded[id] == address)
 	recorded[id] = address
-	if !stale && d.noteAddress(id, address, 0) {
+	if stale {
+		return
+	}
+
+	if changed := d.noteAddress(id, address, 0); changed {
 		d.log.Info("member address", "peer", id, "address", address)
 	}
 }
@@ -131,8 +136,8 @@ func (d *Discovery) FollowMembers(ctx context.Context) error {
 		}
 		d.warnUnsaved(d.identity.Save())
 
-		// A spoke polls instead, because each renewal is a change and a pass reads every record.
-		// The directory brings it the urgent news.
+		// Wait for the next change of the state. A spoke polls instead, because each lease renewal
+		// is a change and a pass reads every record. The directory brings it the urgent news.
 		if d.roster().isSpoke() {
 			changed = nil
 			recheck = time.After(timeralign.In(2 * recheckInterval))
@@ -147,7 +152,8 @@ func (d *Discovery) FollowMembers(ctx context.Context) error {
 }
 
 // syncMembers learns the addresses in the member records, and forgets the nodes in before that have
-// no record any more. It returns the IDs of the current members. See learnRecord for the rest.
+// no record any more. It returns the IDs of the current members. recorded and atStart are passed on
+// to learnRecord.
 func (d *Discovery) syncMembers(before map[string]bool, recorded map[string]string, atStart bool) map[string]bool {
 	members := map[string]bool{}
 	for _, record := range d.machine.Members() {

@@ -36,7 +36,8 @@ func (a *admission) admit() {
 }
 
 // noteEmptyFounder records a founder without data. It reports whether that was the last of the
-// expected ones, which admits this node.
+// expected ones, which admits this node. expect is --bootstrap-expect: it counts this node too, and
+// is 0 if this node is no founder.
 func (a *admission) noteEmptyFounder(id string, expect int) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -51,9 +52,9 @@ func (a *admission) noteEmptyFounder(id string, expect int) bool {
 	return a.admitted
 }
 
-// dropUnmet removes from known the nodes that were not met as empty founders, unless this node is
-// admitted. A cluster is bootstrapped once every founder reports that it knows every other, and by
-// then all of them must be admitted.
+// dropUnmet limits the addresses in a Hello response, until this node is admitted, to the founders
+// that have told it that they have no data. The cluster is bootstrapped once every founder lists
+// every other, so this ensures that all founders are admitted by then.
 func (a *admission) dropUnmet(known map[string]string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()

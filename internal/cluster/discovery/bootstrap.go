@@ -18,9 +18,9 @@ import (
 )
 
 // bootstrap starts a new cluster once exactly the expected founders see each other. Until then it
-// returns why it waits, with trouble appended where that helps. Only the founder with the smallest
-// ID writes the first configuration, so that there cannot be two. The others wait for its Raft
-// messages.
+// returns why it waits, which may end with trouble, the survey's list of failed addresses. Only the
+// founder with the smallest ID writes the first configuration, so that there cannot be two. The
+// others wait for its Raft messages.
 func (d *Discovery) bootstrap(
 	ctx context.Context,
 	answers map[string]*pb.HelloResponse,
@@ -59,7 +59,7 @@ func (d *Discovery) foundersIn(answers map[string]*pb.HelloResponse) ([]string, 
 	for id, answer := range answers {
 		expect := int(answer.GetBootstrapExpect())
 		if expect == 0 {
-			continue // it only waits to join
+			continue // it is no founder, and only waits to join
 		}
 		if expect != d.cfg.BootstrapExpect {
 			return nil, fmt.Errorf(
@@ -84,7 +84,7 @@ func (d *Discovery) viewMismatch(founders []string, answers map[string]*pb.Hello
 	// Each founder must know all the others.
 	for id, answer := range answers {
 		if answer.GetBootstrapExpect() == 0 {
-			continue
+			continue // it is no founder
 		}
 		for _, other := range founders {
 			if _, knows := answer.GetKnown()[other]; !knows {
@@ -93,7 +93,8 @@ func (d *Discovery) viewMismatch(founders []string, answers map[string]*pb.Hello
 		}
 	}
 
-	// A node that only others can reach may bootstrap a cluster with some of the same founders.
+	// This node must reach every node that the others know. One that it cannot reach could
+	// bootstrap a second cluster with some of the same founders.
 	for id, answer := range answers {
 		for other := range answer.GetKnown() {
 			if _, answered := answers[other]; !answered && other != d.cfg.NodeID {
@@ -130,6 +131,7 @@ func (d *Discovery) bootstrapEmpty(ids []string) error {
 			return err
 		}
 	}
+	// ErrCantBootstrap means that Raft has state already.
 	err := d.raft.BootstrapCluster(firstConfiguration(ids)).Error()
 	if err != nil && !errors.Is(err, raft.ErrCantBootstrap) {
 		return fmt.Errorf("bootstrap the cluster: %w", err)

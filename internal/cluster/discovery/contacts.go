@@ -17,8 +17,8 @@ const (
 	// fewReplicas is the most replicas that all greet each other. With more, the cluster is a star
 	// around its voters.
 	fewReplicas = 5
-	// standIns is how many replicas stand in for the voters while none responds.
-	standIns = 2
+	// standInCount is how many replicas stand in for the voters while none responds.
+	standInCount = 2
 	// heardWithin is how long a node counts as running after its last Hello, when choosing whom to
 	// call.
 	heardWithin = 2 * ExchangeInterval
@@ -36,8 +36,9 @@ type roster struct {
 	star bool
 }
 
+// rosterOf sorts the servers of a Raft configuration into voters and replicas.
 func (d *Discovery) rosterOf(configuration raft.Configuration) (nodes roster) {
-	replicas := 0
+	replicas := 0 // unlike nodes.replicas, this count includes this node
 	for _, server := range configuration.Servers {
 		id := string(server.ID)
 		voter := server.Suffrage == raft.Voter
@@ -93,7 +94,9 @@ func (d *Discovery) Hubs() (ids []string, votes, ok bool) {
 	return ids, nodes.isVoter, ok
 }
 
-// hubs is Hubs without leaving out the nodes that do not respond.
+// hubs returns the nodes that tell this one about the rest of a star, whether they respond or not:
+// the other voters, plus the stand-ins for a spoke that reaches no voter. ok is false if this node
+// must ask every member itself.
 func (d *Discovery) hubs(nodes roster) (ids []string, ok bool) {
 	if !nodes.isSpoke() {
 		return nodes.voters, nodes.star
@@ -104,7 +107,8 @@ func (d *Discovery) hubs(nodes roster) (ids []string, ok bool) {
 		d.spokeSince = time.Now()
 	}
 
-	// Only a response counts, because a voter's own greetings carry no directory.
+	// Look for a voter that has responded lately, and is new enough to serve a directory. A
+	// greeting from the voter does not count, because only responses carry the directory.
 	voterResponds := false
 	for _, id := range nodes.voters {
 		voter := d.peers[id]
@@ -120,7 +124,7 @@ func (d *Discovery) hubs(nodes roster) (ids []string, ok bool) {
 		return nodes.voters, false // those that respond are too old to serve a directory
 	}
 
-	// No voter responds. Turn to the stand-ins once the voters have had time to.
+	// No voter responds. Add the stand-ins, but first give the voters time to respond.
 	if time.Since(d.spokeSince) <= heardWithin {
 		return nodes.voters, true
 	}
@@ -130,6 +134,7 @@ func (d *Discovery) hubs(nodes roster) (ids []string, ok bool) {
 // chooseStandIns returns the first replicas that have not failed lately, in an order that is the
 // same on all nodes and does not follow the hosts. d.mu must be held.
 func (d *Discovery) chooseStandIns(nodes roster) []string {
+	// Compute the order again only when the replicas have changed.
 	if !slices.Equal(d.standIns.replicas, nodes.replicas) {
 		order := append(slices.Clone(nodes.replicas), d.cfg.NodeID)
 		slices.SortFunc(order, func(a, b string) int {
@@ -143,7 +148,7 @@ func (d *Discovery) chooseStandIns(nodes roster) []string {
 
 	var chosen []string
 	for _, id := range d.standIns.order {
-		if len(chosen) == standIns {
+		if len(chosen) == standInCount {
 			break
 		}
 		failure := d.standIns.failed[id]
@@ -191,9 +196,9 @@ func (d *Discovery) noteStandIn(id string, responded bool) {
 	failure.until = time.Now().Add(failure.backoff.Next())
 }
 
-// greetedLately reports whether a voter's round may skip a replica, because the two have just heard
-// of each other.
-func (d *Discovery) greetedLately(nodes roster, id string) bool {
+// maySkipGreeting reports whether a regular round may leave a node out. A voter in a star skips a
+// replica that reads directories and keeps greeting it, except once in greetBackEvery.
+func (d *Discovery) maySkipGreeting(nodes roster, id string) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	peer := d.peers[id]
@@ -218,6 +223,7 @@ func (d *Discovery) reachedLately(nodes roster, id string) bool {
 func (d *Discovery) contacts(nodes roster) (ids, hubs []string) {
 	hubs, ok := d.hubs(nodes)
 	if !ok || nodes.isVoter {
+		// Only a spoke with usable hubs can do without greeting every member.
 		return nodes.all(), nil
 	}
 	d.mu.Lock()

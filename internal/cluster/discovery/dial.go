@@ -36,7 +36,8 @@ func (e endpoint) String() string {
 // maxEndpoints bounds the IP addresses that are tried for one name.
 const maxEndpoints = 32
 
-// endpointsOf resolves an address. If that fails, so does the dial, and reports the cause.
+// endpointsOf returns one endpoint for each IP address of a name that has several. Otherwise it
+// returns the address itself, even if the lookup fails: the dial then reports the cause.
 func (d *Discovery) endpointsOf(ctx context.Context, address string) []endpoint {
 	ctx, cancel := context.WithTimeout(ctx, helloTimeout)
 	defer cancel()
@@ -69,12 +70,13 @@ func (d *Discovery) DialMember(id raft.ServerID) (*grpc.ClientConn, error) {
 // dialNode is Dial that verifies a certificate against the node's ID, as the Raft transport does.
 func (d *Discovery) dialNode(id, address string) (*grpc.ClientConn, error) {
 	if d.cfg.Dial == nil {
-		return d.Dial(address)
+		return d.Dial(address) // plaintext has no certificate to verify
 	}
 	return d.dialEndpoint(endpoint{address: url.PathEscape(id), dial: address})
 }
 
-// dialEndpoint connects directly: HTTPS_PROXY is for traffic that leaves the cluster.
+// dialEndpoint opens a connection to an endpoint. Without TLS, it must be on loopback unless
+// plaintext is allowed. It ignores HTTPS_PROXY, which is for traffic that leaves the cluster.
 func (d *Discovery) dialEndpoint(target endpoint) (*grpc.ClientConn, error) {
 	opts := d.cfg.Dial
 	if opts == nil {

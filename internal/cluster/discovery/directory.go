@@ -98,8 +98,8 @@ func (o *ownDirectory) expire() {
 	o.builtAt = time.Time{}
 }
 
-// directory returns what this node knows of the replicas, without the entries if the caller has
-// their version.
+// directory returns what this node knows of the replicas. version is that of the caller's copy. If
+// it is current, the response has only the ages and indexes, and not the entries.
 func (d *Discovery) directory(version string) *pb.Directory {
 	own := &d.ownDirectory
 	own.mu.Lock()
@@ -159,8 +159,8 @@ type directoryCopy struct {
 	entries []entry
 }
 
-// readDirectory takes from a hub's directory what is newer than this node's own knowledge. The ages
-// count from asked.
+// readDirectory takes from a hub's directory what is newer than this node's own knowledge, as if
+// those replicas had greeted this node. asked is when the directory was requested.
 func (d *Discovery) readDirectory(hub string, dir *pb.Directory, asked time.Time) {
 	for _, info := range d.mergeDirectory(hub, dir, asked) {
 		d.noteAddress(info.id, info.address, info.admission)
@@ -187,6 +187,8 @@ func (d *Discovery) mergeDirectory(hub string, dir *pb.Directory, asked time.Tim
 		d.voterDirectoryAt = time.Now()
 	}
 
+	// Keep each entry that is about a current replica, is newer than what this node has, and is not
+	// from an earlier admission of that ID. Ages count back from when the directory was requested.
 	const oldest = 365 * 24 * time.Hour // so that no age overflows
 	for i, info := range entries {
 		ageMS := min(dir.GetAgeMs()[i], clock.Millis(oldest))
@@ -210,9 +212,9 @@ func (d *Discovery) mergeDirectory(hub string, dir *pb.Directory, asked time.Tim
 	return changed
 }
 
-// storeDirectory returns the entries of a hub's directory. A response has them only if their
-// version is new, so they are kept. ok is false if they do not match the response. d.mu must be
-// held.
+// storeDirectory returns the entries of a hub's directory. It caches them, because a response has
+// them only when their version is new. ok is false if there are too many, or if their number does
+// not match the response's ages and indexes. d.mu must be held.
 func (d *Discovery) storeDirectory(hub string, dir *pb.Directory) (entries []entry, ok bool) {
 	stored := d.directories[hub]
 	if stored.version != dir.GetVersion() {
@@ -223,7 +225,8 @@ func (d *Discovery) storeDirectory(hub string, dir *pb.Directory) (entries []ent
 	}
 	count := len(stored.entries)
 	if count > datadir.MaxAddresses+1 || count != len(dir.GetAgeMs()) || count != len(dir.GetAppliedIndex()) {
-		delete(d.directories, hub) // two responses have crossed, so ask for the entries again
+		// Responses may have arrived out of order. Drop the copy, to get all entries again.
+		delete(d.directories, hub)
 		return nil, false
 	}
 	d.directories[hub] = stored

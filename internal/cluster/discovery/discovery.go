@@ -109,7 +109,7 @@ type Discovery struct {
 	// spokeSince is when this node first found itself a replica in a star. The voters get time to
 	// respond from then.
 	spokeSince time.Time
-	// greetNow has the IDs that GreetSoon was called with since the last round.
+	// greetNow has the IDs that GreetSoon was called with since the last round, or allContacts.
 	greetNow map[string]bool
 	// announce is set if the next round tells all contacts that the directory has changed.
 	announce bool

@@ -9,6 +9,10 @@
 // that the responses name (survey.go, dial.go, search_conns.go). The exchange sends it to members
 // by their ID, over the Raft transport's connections (exchange.go).
 //
+// A greeting is a node's description of itself in either direction of a Hello. An admission number
+// is given to a node when it joins: of two nodes with one ID, the one with the lower number was
+// removed. A generation identifies a recovery from quorum loss ('hactl recover').
+//
 // # Entering a cluster
 //
 // Enter repeats surveys until the node has a Raft log (join.go):

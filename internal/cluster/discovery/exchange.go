@@ -27,9 +27,12 @@ const ExchangeInterval = time.Second
 // maxGreetings bounds the greetings in flight. Each ends within helloTimeout.
 const maxGreetings = 2 * datadir.MaxAddresses
 
-// Exchange greets this node's contacts until ctx ends. A Hello carries addresses that changed,
-// applied indexes for the promotion of replicas, versions, and gates, for which others may wait:
-// see GreetSoon.
+// allContacts is the ID with which GreetSoon greets every contact.
+const allContacts = ""
+
+// Exchange greets this node's contacts until ctx ends, once in GreetEvery and whenever GreetSoon
+// asks for it. A Hello carries the node's address, version and gate, and its applied index, which
+// decides whether a replica can be promoted.
 func (d *Discovery) Exchange(ctx context.Context) error {
 	// Greetings run concurrently, so that one to a dead node delays no other.
 	var greetings errgroup.Group
@@ -51,7 +54,8 @@ func (d *Discovery) Exchange(ctx context.Context) error {
 	}
 }
 
-// greetRound starts the urgent greetings. A regular round also greets the other contacts.
+// greetRound starts the greetings that GreetSoon and announceGate have asked for. A regular round,
+// which the timer starts, also greets the other contacts. It does not wait for the responses.
 func (d *Discovery) greetRound(ctx context.Context, greetings *errgroup.Group, regular bool) {
 	d.mu.Lock()
 	greetNow := d.greetNow
@@ -60,21 +64,22 @@ func (d *Discovery) greetRound(ctx context.Context, greetings *errgroup.Group, r
 	d.announce = false
 	d.mu.Unlock()
 	if d.Suspended() {
-		return // its peers would learn this address for the ID
+		return // a greeting would make the peers use this process's address for its node ID
 	}
 
 	nodes := d.roster()
 	ids, hubs := d.contacts(nodes)
-	greetAll := announce || greetNow[""]
+	greetAll := announce || greetNow[allContacts]
 	for _, id := range ids {
-		due := greetAll || greetNow[id] || (regular && !d.greetedLately(nodes, id))
+		due := greetAll || greetNow[id] || (regular && !d.maySkipGreeting(nodes, id))
 		if !due {
 			continue
 		}
 		greetings.TryGo(func() error {
 			isHub := slices.Contains(hubs, id)
 			responded := d.exchangeWith(ctx, id, isHub, announce)
-			if isHub && !nodes.hasVoter(id) {
+			isStandIn := isHub && !nodes.hasVoter(id)
+			if isStandIn {
 				d.noteStandIn(id, responded)
 			}
 			return nil
@@ -93,9 +98,9 @@ func (d *Discovery) GreetSoon(id string) {
 	retry.Wake(d.GreetDue)
 }
 
-// announceGate has the leader of a star tell the replicas to read its directory now, because their
-// gates cannot reach a replaced gate until they have. When many gates change, the regular rounds
-// carry most of the news.
+// announceGate spreads the news that a peer's gate was replaced. The leader of a star tells the
+// replicas to read its directory now, because their gates cannot reach the new gate until they do.
+// Announcements are rate limited, so when many gates change, the regular rounds carry the rest.
 func (d *Discovery) announceGate() {
 	d.ownDirectory.expire()
 	if d.raft.State() != raft.Leader || !d.roster().star {
@@ -111,7 +116,7 @@ func (d *Discovery) announceGate() {
 }
 
 // exchangeWith greets one node, and reads its directory if it is a hub. It reports whether the node
-// has responded as a member.
+// has responded as a member. announce tells the node that this node's directory has changed.
 func (d *Discovery) exchangeWith(ctx context.Context, id string, hub, announce bool) bool {
 	ctx, cancel := context.WithTimeout(ctx, helloTimeout)
 	defer cancel()
@@ -131,8 +136,9 @@ func (d *Discovery) exchangeWith(ctx context.Context, id string, hub, announce b
 	if err == nil {
 		err = d.checkGeneration(reply)
 	}
+	// Diagnose last, because that may take another RPC.
 	defer d.diagnoseSilence(ctx, id, reply, err)
-	if err != nil || d.checkReturned(reply) != nil {
+	if err != nil || d.checkNotStale(reply) != nil {
 		return false // it is unreachable, or one of the two nodes refuses the other
 	}
 	if hub && reply.GetDirectory() != nil {

@@ -58,13 +58,15 @@ func (d *Discovery) whyNotBootstrap() string {
 			node, cluster,
 		)
 	}
+	// Only a node that has joined a cluster has an admission number.
 	if d.identity.Admission(d.cfg.NodeID) > 0 {
 		return fmt.Sprintf(
 			"not bootstrapping: this node was admitted to the existing cluster %s, which does not respond now",
 			d.identity.ClusterID(),
 		)
 	}
-	// No cluster can know a port that the kernel has just chosen.
+	// A sole founder first listens for a cluster that still has it as a member. That is pointless
+	// with port 0, because no cluster can know a port that the kernel has just chosen.
 	_, port, _ := net.SplitHostPort(d.cfg.Listen)
 	mayBeCalled := port != "0"
 	if d.cfg.BootstrapExpect == 1 && mayBeCalled && time.Since(d.enteredAt) < soloBootstrapDelay {

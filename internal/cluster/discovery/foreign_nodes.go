@@ -22,7 +22,9 @@ const (
 	maxForeign = 8
 )
 
-// foreignNodes are the nodes of other clusters that this node has recently met, by address.
+// foreignNodes are the nodes of other clusters, and the former members, that this node has recently
+// met. The key is an endpoint that this node called, "from " and a calling cluster's ID, or
+// "former " and a node ID.
 type foreignNodes struct {
 	mu   sync.Mutex
 	seen map[string]sighting // guarded by mu
@@ -33,7 +35,7 @@ type sighting struct {
 	at      clock.Instant
 }
 
-// note records a sighting and reports whether it is new.
+// note records a sighting and reports whether it is new. It drops a new one if the table is full.
 func (f *foreignNodes) note(key, problem string, now clock.Instant) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -31,7 +31,7 @@ func (d *Discovery) checkGeneration(peer greeting) error {
 	if cluster != "" && peer.GetClusterId() == cluster {
 		d.learnOfRecovery(peer)
 		if peer.GetGeneration() != d.cfg.Generation.Current() {
-			return errGeneration
+			return errGeneration // a recovery has separated the two nodes
 		}
 		d.foreign.clear("former " + peer.GetNodeId()) // it has rejoined
 	}
@@ -41,18 +41,19 @@ func (d *Discovery) checkGeneration(peer greeting) error {
 	return nil
 }
 
-// learnOfRecovery compares generations with a node of the same cluster, and reports whichever of
-// the two a recovery has removed.
+// learnOfRecovery compares generations with a node of the same cluster. If a recovery has removed
+// this node, that suspends it. If one has removed the peer, that is recorded for status.
 func (d *Discovery) learnOfRecovery(peer greeting) {
 	own := d.cfg.Generation
-	removed, err := own.Hear(peer.GetRecovered())
-	if removed {
+	justRemoved, err := own.Hear(peer.GetRecovered())
+	if justRemoved {
 		d.log.Error("this node stops voting and serving, and keeps its data", "reason", removedAdvice)
 	}
 	if err != nil {
 		d.log.Warn("cannot record that this node was removed; it is kept in memory", "error", err)
 	}
 
+	// A response that refuses this node's generation has no node ID, so there is none to report.
 	peerRemoved := peer.GetGeneration() < own.Recovered() && !own.Removed()
 	if peerRemoved && peer.GetNodeId() != "" {
 		problem := fmt.Sprintf(

@@ -43,7 +43,7 @@ type handshakes struct {
 func (d *Discovery) CertificateChanged() {
 	d.handshakes.changes.Add(1)
 	retry.Wake(d.handshakes.due)
-	d.GreetSoon("")
+	d.GreetSoon(allContacts)
 }
 
 // CheckHandshakes tries new connections to the members until ctx ends. Open connections outlive
@@ -69,10 +69,15 @@ func (d *Discovery) checkHandshakeRound(ctx context.Context, round int) {
 	var checks sync.WaitGroup
 	for i, member := range members {
 		id := raft.ServerID(member)
-		checked, _ := d.handshakes.checked.Load(id)
+
+		// Check a member at once if it has not seen this node's current certificate, and in every
+		// round while its handshake is rejected.
+		changesAtLastCheck, _ := d.handshakes.checked.Load(id) // nil if it was never checked
 		_, rejected := d.handshakes.rejected.Load(id)
-		newCertificate := checked != d.handshakes.changes.Load() // or it was never checked
-		betweenVoters := nodes.isVoter && i < len(nodes.voters)
+		newCertificate := changesAtLastCheck != d.handshakes.changes.Load()
+
+		// Otherwise a star checks between a voter and a replica only once in handshakeRounds.
+		betweenVoters := nodes.isVoter && i < len(nodes.voters) // members lists the voters first
 		inTurn := !nodes.star || betweenVoters || (round+i)%handshakeRounds == 0
 		if (newCertificate || rejected || inTurn) && !d.Suspended() {
 			checks.Go(func() { d.checkHandshake(ctx, id) })
@@ -110,7 +115,8 @@ func (d *Discovery) checkHandshake(ctx context.Context, id raft.ServerID) {
 	}
 }
 
-// handshakeProblems omits the members that do not respond, which status reports with their cause.
+// handshakeProblems has a line for each member that responds over open connections, but with which
+// new ones fail. Status reports the members that do not respond elsewhere, with their cause.
 func (d *Discovery) handshakeProblems() (lines []string) {
 	configuration, _ := d.machine.Configuration()
 	for _, server := range configuration.Servers {

@@ -35,8 +35,8 @@ type greeting interface {
 	GetReadsDirectory() bool
 }
 
-// meet stores a node's greeting if it is trusted, and reports whether it is.
-func (d *Discovery) meet(peer greeting) bool {
+// acceptGreeting stores a node's greeting and reports true, unless the node is not trusted.
+func (d *Discovery) acceptGreeting(peer greeting) bool {
 	if !d.trusts(peer) {
 		return false
 	}
@@ -86,7 +86,8 @@ func (d *Discovery) Hello(ctx context.Context, req *pb.HelloRequest) (*pb.HelloR
 			Recovered:  me.GetRecovered(),
 		}, nil
 	}
-	if req.GetNodeId() == d.cfg.NodeID && req.GetBootId() != d.bootID {
+	isDuplicate := req.GetNodeId() == d.cfg.NodeID && req.GetBootId() != d.bootID
+	if isDuplicate {
 		return nil, d.refuseDuplicate(req)
 	}
 
@@ -94,10 +95,11 @@ func (d *Discovery) Hello(ctx context.Context, req *pb.HelloRequest) (*pb.HelloR
 	oldAddress, hadAddress := d.identity.Address(req.GetNodeId())
 	var directory *pb.Directory
 	if req.GetNodeId() != d.cfg.NodeID {
-		if err := d.checkReturned(req); err != nil {
+		if err := d.checkNotStale(req); err != nil {
 			return nil, err
 		}
-		if d.meantForThisNode(ctx, req) && d.meet(req) {
+		trusted := d.meantForThisNode(ctx, req) && d.acceptGreeting(req)
+		if trusted {
 			d.cfg.OnHello(req)
 			directory = d.answerMember(ctx, req)
 		}
@@ -151,7 +153,7 @@ func (d *Discovery) refuseDuplicate(req *pb.HelloRequest) error {
 			"the node at %s is an older node with the id %q, which was removed: stop it",
 			d.cfg.Advertise, d.cfg.NodeID)
 	case d.conflict.Load() != nil:
-		// This node has yielded already, and must not suspend the caller too.
+		// This node is suspended already, and must not get the caller suspended too.
 		return status.Errorf(codes.Unavailable,
 			"the node at %s is a suspended node with the id %q: stop it",
 			d.cfg.Advertise, d.cfg.NodeID)
@@ -165,11 +167,18 @@ func (d *Discovery) refuseDuplicate(req *pb.HelloRequest) error {
 		hastate.ErrAlreadyExists, d.cfg.NodeID, d.cfg.Advertise)
 }
 
+// calledByID reports whether the caller of an RPC has named the node that it means to reach. The
+// members' exchange does. A survey does not, because it calls addresses. The caller sets this
+// metadata itself, so it is no proof of membership.
+func calledByID(ctx context.Context) bool {
+	_, _, to := transport.Incoming(ctx)
+	return to != ""
+}
+
 // addressesFor returns the peers' addresses for a Hello response. In a star, those are the voters'.
 func (d *Discovery) addressesFor(ctx context.Context) map[string]string {
-	// Only a survey reads the addresses, and it calls no node by its ID. The members' exchange
-	// does, once a second.
-	if _, _, to := transport.Incoming(ctx); to != "" {
+	// Only a survey reads the addresses. Leave them out of the exchange, which runs once a second.
+	if calledByID(ctx) {
 		return map[string]string{}
 	}
 	known := d.identity.Addresses()
@@ -179,15 +188,18 @@ func (d *Discovery) addressesFor(ctx context.Context) map[string]string {
 	return known
 }
 
-// answerMember handles what only a member may ask for, and returns the directory if it was asked
-// for. No other caller may see that, because it has the gates' passes.
+// answerMember handles the directory fields of a member's greeting. It returns the directory if it
+// was asked for, and nil otherwise. Only members may see it, because it has the gates' passes.
+// Membership is not checked here: Hello calls this only for a node that it trusts.
 func (d *Discovery) answerMember(ctx context.Context, req *pb.HelloRequest) *pb.Directory {
-	_, _, to := transport.Incoming(ctx)
-	if to == "" || req.GetClusterId() == "" || req.GetClusterId() != d.identity.ClusterID() {
+	// Only the exchange within this cluster uses directories. A trusted node may also send a
+	// survey's Hello, or have no cluster yet.
+	sameCluster := req.GetClusterId() != "" && req.GetClusterId() == d.identity.ClusterID()
+	if !calledByID(ctx) || !sameCluster {
 		return nil
 	}
 	if req.GetDirectoryChanged() && d.roster().isSpoke() {
-		d.GreetSoon(req.GetNodeId())
+		d.GreetSoon(req.GetNodeId()) // the response brings the caller's new directory
 	}
 	if !req.GetWantDirectory() {
 		return nil
@@ -195,16 +207,17 @@ func (d *Discovery) answerMember(ctx context.Context, req *pb.HelloRequest) *pb.
 	return d.directory(req.GetDirectoryVersion())
 }
 
-// meantForThisNode reports whether a Hello is meant for this node. A cluster that searches for a
-// lost member also calls whichever new node has its address now, and must not recruit that one. A
-// cluster that calls this node by its ID has it as a member, which rules out bootstrapping.
+// meantForThisNode reports whether a Hello is meant for this node. It is in doubt only if a member
+// of a cluster calls a node that has none: the member may be searching for a lost peer whose
+// address this node has now, and must not recruit this node.
 func (d *Discovery) meantForThisNode(ctx context.Context, req *pb.HelloRequest) bool {
 	if d.identity.ClusterID() != "" || req.GetClusterId() == "" {
 		return true
 	}
 	if _, _, to := transport.Incoming(ctx); string(to) != d.cfg.NodeID {
-		return false
+		return false // it has called the address, and not this node's ID
 	}
+	// The cluster has this node as a member, which rules out bootstrapping another.
 	const hasData = true
 	d.existing.note(req.GetNodeId(), req.GetClusterId(), hasData)
 	return true

@@ -63,7 +63,7 @@ func (d *Discovery) Enter(ctx context.Context) error {
 		}
 		began := time.Now()
 		why, err := d.enterOnce(ctx, round)
-		if err != nil && !d.hasState() { // the log may have arrived meanwhile
+		if err != nil && !d.hasState() { // the error is moot if the log has arrived meanwhile
 			return err
 		}
 		d.warnNotInCluster(&warning, why)
@@ -101,11 +101,12 @@ func (d *Discovery) warnNotInCluster(last *joinWarning, why string) {
 	}
 	last.at = time.Now()
 	last.reason = why
-	last.interval = retry.Delay(1, last.interval, maxWarnEvery)
+	last.interval = retry.Delay(1, last.interval, maxWarnEvery) // doubles it
 	d.log.Warn("not in a cluster yet", "reason", why)
 }
 
-// enterOnce runs one survey and acts on it. It returns why this node is not in a cluster yet.
+// enterOnce runs one survey and acts on it. It returns why this node is not in a cluster yet, or
+// empty if it now has a log. An error means that another round would not help.
 func (d *Discovery) enterOnce(ctx context.Context, round int) (string, error) {
 	result, err := d.runSurvey(ctx)
 	if err != nil {
@@ -127,7 +128,8 @@ func (d *Discovery) enterOnce(ctx context.Context, round int) (string, error) {
 			continue
 		}
 		if d.cfg.BootstrapExpect > 0 && d.admission.isAdmitted() && round < founderWaitRounds {
-			// Another founder has bootstrapped with this node among the voters.
+			// Another founder has bootstrapped with this node among the voters. The leader will
+			// send the log, so ask to join only if that takes long.
 			return "waiting to be contacted by the leader of the new cluster", nil
 		}
 		return d.joinExisting(ctx, answer)
@@ -158,6 +160,7 @@ func (d *Discovery) joinExisting(ctx context.Context, seen *pb.HelloResponse) (s
 	case codes.OK:
 		return d.acceptAdmission(reply)
 	case codes.AlreadyExists, codes.FailedPrecondition, codes.InvalidArgument:
+		// Such a refusal is final, with two exceptions.
 		if isNotLeader(err) {
 			return "the cluster has no leader", nil
 		}
@@ -180,8 +183,9 @@ func (d *Discovery) acceptAdmission(reply *pb.JoinResponse) (string, error) {
 		return "", err
 	}
 
-	// A founder is admitted already, and stays so until the leader's first request pins its
-	// cluster. It may have to be restarted with another address before that.
+	// Save the cluster and the admission number, unless this node was admitted as a founder. A
+	// founder's cluster is saved only with the leader's first request, so that it is still admitted
+	// if it has to be restarted with another address before then.
 	if !d.identity.Admitted() {
 		if err := d.identity.Join(reply.GetClusterId(), reply.GetAdmission()); err != nil {
 			return "", err

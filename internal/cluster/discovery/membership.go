@@ -18,6 +18,7 @@ type membership struct {
 
 // Join implements api.Membership.
 func (m membership) Join(ctx context.Context, req *pb.JoinRequest) (*pb.JoinResponse, error) {
+	// A node that comes with data may have been removed, and its ID given to another.
 	if !req.GetEmpty() {
 		err := m.discovery.checkReplaced(&pb.HelloRequest{
 			NodeId:    req.GetNodeId(),

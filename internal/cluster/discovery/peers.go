@@ -38,11 +38,12 @@ func (d *Discovery) notePeer(peer greeting) (newGate bool) {
 		return false
 	}
 	if info.gate.address == "" {
-		// Only a member's request has the gate.
+		// Keep the known gate. Only a member's request names it, and a response never does.
 		info.gate = before.gate
 	}
 	if info.bootID != before.bootID {
-		// A new process has to be greeted, because it does not know this node's gate.
+		// The node has restarted, and no longer knows this node's gate. Mark it as not reached, so
+		// that the next round greets it.
 		before.reachedAt = time.Time{}
 	}
 	d.peers[info.id] = peerState{
@@ -80,6 +81,7 @@ func (d *Discovery) Seen(id raft.ServerID) (member.Seen, bool) {
 		RoleCertificate: peer.roleCertificate,
 		Age:             time.Since(peer.heardAt),
 	}
+	// Relayed news may be older than usual while the replicas turn to the stand-ins.
 	votersSilent := time.Since(d.voterDirectoryAt) > ExchangeInterval*3/2
 	if peer.relayed && votersSilent {
 		seen.Grace = standInDelay

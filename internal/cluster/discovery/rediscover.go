@@ -57,9 +57,10 @@ func (d *Discovery) searchIfDue(ctx context.Context, schedule *searchSchedule) e
 		d.setJoinProblem("")
 	}
 	nodes := d.latestRoster()
-	schedule.backoff.Jitter = nodes.star // a few nodes make no burst
+	schedule.backoff.Jitter = nodes.star // so that its many nodes do not all search at once
 
-	// One check without a leader means nothing, because an election takes less than one interval.
+	// Search for the leader while this node is suspended for a conflict, or from the second check
+	// without one. The first means nothing, because an election takes less than one interval.
 	if schedule.leaderlessChecks > 1 || d.conflict.Load() != nil {
 		// Only a spoke backs off. A quorum needs the voters to find each other.
 		backsOff := nodes.isSpoke() && schedule.leaderlessChecks > eagerChecks
@@ -71,7 +72,8 @@ func (d *Discovery) searchIfDue(ctx context.Context, schedule *searchSchedule) e
 		return d.searchForLeader(ctx, warn)
 	}
 
-	// If nothing is wrong, start over and close the connections of earlier searches.
+	// Stop searching once all members respond and no node of another cluster is reported. Reset the
+	// back-off, and close the connections of earlier searches.
 	if !d.missesMember(nodes) && len(d.foreign.problems(d.cfg.Clock.Now())) == 0 {
 		schedule.due = time.Time{}
 		schedule.backoff.Reset()
@@ -84,6 +86,7 @@ func (d *Discovery) searchIfDue(ctx context.Context, schedule *searchSchedule) e
 	if !time.Now().After(schedule.due) {
 		return nil
 	}
+	// Half an interval less rounds the delay to the nearest check, instead of up to the next.
 	schedule.due = time.Now().Add(schedule.backoff.Next() - recheckInterval/2)
 	_, err := d.search(ctx, ignoreClaims)
 	return err
@@ -115,8 +118,8 @@ func (d *Discovery) addressesToSkip() (addresses []string) {
 		}
 	}
 	slices.Sort(addresses)
-	const sample = 4 // all other nodes of a cluster of five
-	return addresses[min(sample, len(addresses)):]
+	const stillAsked = 4 // all other nodes of a cluster of five
+	return addresses[min(stillAsked, len(addresses)):]
 }
 
 // These are the values of search's argument yield.
@@ -125,10 +128,11 @@ const (
 	ignoreClaims  = false
 )
 
-// search runs a survey. If yield is set, it suspends or resumes this node according to the claims
-// against its ID.
+// search runs a survey. A response may claim that this process must not use its node ID (see
+// conflict). If yield is set, such a claim suspends this node, and its absence resumes it.
 func (d *Discovery) search(ctx context.Context, yield bool) (*survey, error) {
-	// While a claim stands, no other node is asked, because it would learn this address for the ID.
+	// Ask the endpoint that made the current claim first. While it repeats the claim, ask no other
+	// node, because that node would start to use this process's address for the ID.
 	if claim := d.conflict.Load(); claim != nil {
 		resp := d.helloAt(ctx, claim.at)
 		if d.conflictIn(resp) != nil {
@@ -136,6 +140,7 @@ func (d *Discovery) search(ctx context.Context, yield bool) (*survey, error) {
 		}
 	}
 
+	// A search for claims asks every member, except in a star, which has too many.
 	var skip []string
 	if !yield || d.roster().star {
 		skip = d.addressesToSkip()
@@ -145,7 +150,8 @@ func (d *Discovery) search(ctx context.Context, yield bool) (*survey, error) {
 		return result, err
 	}
 
-	// Silence resolves no conflict, unless there is no other member to ask.
+	// Set or clear the conflict. A survey that no node has answered does not clear it, unless there
+	// is no other member to ask.
 	soleMember := len(d.raft.GetConfiguration().Configuration().Servers) == 1
 	if result.conflict != nil || len(result.answers) > 0 || soleMember {
 		d.setConflict(result.conflict)
@@ -153,8 +159,9 @@ func (d *Discovery) search(ctx context.Context, yield bool) (*survey, error) {
 	return result, nil
 }
 
-// searchForLeader searches for a node that has no leader. If the other nodes have one that refuses
-// this node as a member, that becomes the join problem.
+// searchForLeader runs a search while this node knows no leader. If the others follow one, it sends
+// that leader a Join to learn whether this node is still a member. A refusal becomes the join
+// problem. warn is whether to log the result.
 func (d *Discovery) searchForLeader(ctx context.Context, warn bool) error {
 	result, err := d.search(ctx, yieldToClaims)
 	if err != nil || d.conflict.Load() != nil {

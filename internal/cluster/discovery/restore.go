@@ -40,9 +40,10 @@ func (d *Discovery) CheckRestored() error {
 		d.cfg.NodeID, cmp.Or(d.JoinProblem(), "waiting for the leader to send it"))
 }
 
-// foundsWith reports whether this node would bootstrap a cluster with another. A node that restores
-// must not count one that does not: release 0.1.0 would not notice the difference, and start empty.
-func (d *Discovery) foundsWith(peer *pb.HelloResponse) bool {
+// mayBootstrapWith reports whether this node may count a peer as a founder, and notes whether the
+// peer restores a backup. A node that restores must not count one that does not: a peer of release
+// 0.1.0 would not notice the difference, and start empty.
+func (d *Discovery) mayBootstrapWith(peer *pb.HelloResponse) bool {
 	if peer.GetRestores() {
 		d.peerRestores.Store(true)
 	}
@@ -51,6 +52,7 @@ func (d *Discovery) foundsWith(peer *pb.HelloResponse) bool {
 
 // restoreMismatch says why founders that disagree about restoring must wait, empty if they agree.
 func (d *Discovery) restoreMismatch(ids []string, answers map[string]*pb.HelloResponse) string {
+	// Find the founders that do not restore. They must be none or all.
 	without := slices.DeleteFunc(slices.Clone(ids), func(id string) bool {
 		return answers[id].GetRestores() || (id == d.cfg.NodeID && d.cfg.Restore != nil)
 	})
@@ -70,8 +72,8 @@ func waitingFor(founder *pb.HelloResponse) string {
 	return "waiting for node " + founder.GetNodeId() + " to bootstrap the cluster"
 }
 
-// bootstrapRestored is bootstrapEmpty with a backup in place of the first log entry. No other node
-// has a Raft configuration until it receives that state, so every future leader has it.
+// bootstrapRestored starts a new cluster from a backup, or returns why it must wait. No other node
+// has a Raft configuration until it receives the restored state, so every future leader has it.
 func (d *Discovery) bootstrapRestored(
 	ctx context.Context,
 	ids []string,

@@ -49,6 +49,7 @@ func (d *Discovery) call(target endpoint, rpc func(*grpc.ClientConn) error) erro
 	}
 
 	err := rpc(cached.ClientConn)
+	// Track since when the calls on this connection have been timing out.
 	timedOut := status.Code(err) == codes.DeadlineExceeded
 	if !timedOut {
 		cached.silentSince = time.Time{}

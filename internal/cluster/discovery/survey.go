@@ -67,17 +67,19 @@ func (d *Discovery) runSurvey(ctx context.Context, skip ...string) (*survey, err
 				return nil, err
 			}
 			if usable {
-				next = append(next, d.leadsIn(resp.hello)...)
+				next = append(next, d.nextAddressesIn(resp.hello)...)
 			}
 		}
 	}
 	return result, nil
 }
 
-// leadsIn returns the addresses in a response that a survey asks next. A new node that only joins
-// needs no other node once it has found the leader's address or a founder, except one that has its
-// ID. A whole fleet would otherwise call the first few that joined.
-func (d *Discovery) leadsIn(hello *pb.HelloResponse) []string {
+// nextAddressesIn returns the addresses in a response that a survey asks next, normally all that
+// the responder knows.
+func (d *Discovery) nextAddressesIn(hello *pb.HelloResponse) []string {
+	// A new node that only joins has found enough with a founder or the leader's address. It asks
+	// only the leader, and any address on record for its own ID, where a duplicate may run.
+	// Otherwise a whole fleet would call the first few nodes that joined.
 	founding := hello.GetBootstrapExpect() > 0 && !hello.GetHasState()
 	onlyJoins := d.cfg.BootstrapExpect == 0 && !d.hasState()
 	if onlyJoins && (founding || hello.GetLeaderAddress() != "") {
@@ -136,15 +138,15 @@ func (d *Discovery) addResponse(result *survey, resp response) (bool, error) {
 	if err := d.countFounder(reply); err != nil {
 		return false, err
 	}
-	d.meet(reply)
+	d.acceptGreeting(reply)
 	return true, nil
 }
 
 // countFounder counts a response toward this node's admission if it is from a founder without data,
-// and saves the admission once all of them have responded.
+// and saves the admission once all founders have responded.
 func (d *Discovery) countFounder(reply *pb.HelloResponse) error {
 	isEmptyFounder := !reply.GetHasState() && reply.GetBootstrapExpect() > 0
-	if !isEmptyFounder || !d.foundsWith(reply) {
+	if !isEmptyFounder || !d.mayBootstrapWith(reply) {
 		return nil
 	}
 	if admitted := d.admission.noteEmptyFounder(reply.GetNodeId(), d.cfg.BootstrapExpect); !admitted {
@@ -162,13 +164,14 @@ func (d *Discovery) whyUnusable(result *survey, resp response) string {
 	if resp.err != nil {
 		return remoteText(resp.err)
 	}
-	if d.checkReturned(resp.hello) != nil {
+	if d.checkNotStale(resp.hello) != nil {
 		return fmt.Sprintf("a former node %s, or one with older data, runs there", resp.hello.GetNodeId())
 	}
-	d.foreign.clear(resp.String())
+	d.foreign.clear(resp.String()) // the endpoint no longer refuses this node as foreign
 
-	// No cluster refuses a node that has none yet, so the join list decides which one is meant. A
-	// learned address may belong to another cluster by now. The join list's responses come first.
+	// Any cluster answers a node that has none yet, and a learned address may belong to another
+	// cluster by now. So record the clusters at the join addresses, whose responses come first, and
+	// reject any other.
 	cluster := resp.hello.GetClusterId()
 	switch {
 	case cluster == "":

@@ -39,21 +39,22 @@ func (d *Discovery) checkReplaced(peer greeting) error {
 	return nil
 }
 
-// checkReturned refuses a node that was replaced (see checkReplaced), or that was started from an
-// older copy of its data and has forgotten what it acknowledged. Only a peer that heard from it
-// before, and has run since, can notice the copy. Whatever the node did before it greeted such a
-// peer is not undone.
-func (d *Discovery) checkReturned(peer greeting) error {
+// checkNotStale refuses a node that was replaced (see checkReplaced), or that was started from an
+// older copy of its data and has forgotten what it acknowledged. This node notices such a copy only
+// if it has kept running since it heard from the earlier process. Whatever the stale node did
+// before this check is not undone.
+func (d *Discovery) checkNotStale(peer greeting) error {
 	if err := d.checkReplaced(peer); err != nil {
 		return err
 	}
 	d.mu.Lock()
 	before := d.peers[peer.GetNodeId()]
 	d.mu.Unlock()
+	// The same member has restarted if it has a new boot ID, but the same admission.
 	restarted := before.bootID != peer.GetBootId() &&
 		before.admission == peer.GetAdmission() &&
 		peer.GetClusterId() != ""
-	found := peer.GetFoundIndex()
+	found := peer.GetFoundIndex() // where its data ended at its start, or 0 if none or unknown
 	lostEntries := found > 0 && found < before.applied
 	if restarted && lostEntries {
 		return fmt.Errorf("%w: node %q had applied log entry %d, but was started with data only up to %d, "+
@@ -63,14 +64,14 @@ func (d *Discovery) checkReturned(peer greeting) error {
 	return nil
 }
 
-// trusts reports whether a node's greeting may be stored. Once there is a cluster, a node that is
-// not known to belong to it cannot say where a member is: a new node that was given a member's ID
-// by mistake would cut that member off. It is trusted once a leader has admitted it, and until it
-// is removed.
+// trusts reports whether a node's greeting may be stored. Once this node has a cluster, it trusts
+// only that cluster's members. Otherwise a new node that was given a member's ID by mistake would
+// replace that member's address, and cut it off.
 func (d *Discovery) trusts(peer greeting) bool {
 	id := peer.GetNodeId()
 	cluster := d.identity.ClusterID()
 	if cluster == "" {
+		// This node has no cluster yet. It trusts founders, any cluster's members and known nodes.
 		_, known := d.identity.Address(id)
 		waitsToJoin := peer.GetClusterId() == "" && peer.GetBootstrapExpect() == 0
 		if known || !waitsToJoin {
@@ -84,15 +85,16 @@ func (d *Discovery) trusts(peer greeting) bool {
 	servers := d.raft.GetConfiguration().Configuration().Servers
 	if peer.GetClusterId() == cluster {
 		// If this node has just been admitted, it knows no members until it has the log.
-		return len(servers) == 0 || d.belongs(id, servers)
+		return len(servers) == 0 || d.isMember(id, servers)
 	}
-	// The peer may be a voter of the first configuration that has not received the log yet.
+	// The peer does not name this cluster. Trust it only as a voter of the first configuration that
+	// has not received the log yet: it is in the configuration, but has no member record.
 	return !d.hasRecord(id) && hasServer(servers, id)
 }
 
-// belongs reports whether a node is a member, or about to be one: its record is written before the
+// isMember reports whether a node is a member, or about to be one: its record is written before the
 // configuration. servers is the log's configuration, which is newer than the state's after a start.
-func (d *Discovery) belongs(id string, servers []raft.Server) bool {
+func (d *Discovery) isMember(id string, servers []raft.Server) bool {
 	return hasServer(servers, id) || d.hasRecord(id)
 }
 

@@ -44,7 +44,8 @@ func (d *Discovery) SilenceCause(id string) string {
 	return ""
 }
 
-// diagnoseSilence records what the outcome of a Hello shows about a member.
+// diagnoseSilence records why a member does not take part, if the outcome of a Hello shows a cause.
+// A success without one clears the record. A failure without one leaves the last cause in place.
 func (d *Discovery) diagnoseSilence(ctx context.Context, id string, reply *pb.HelloResponse, err error) {
 	cause := d.causeInOutcome(ctx, id, reply, err)
 	switch {
@@ -60,20 +61,22 @@ func (d *Discovery) causeInOutcome(ctx context.Context, id string, reply *pb.Hel
 	if err != nil {
 		return causeOfSilence(id, d.AddressOf(raft.ServerID(id)), err)
 	}
-	if refused := d.checkReturned(reply); refused != nil {
+	// The member has responded, but this node may refuse it. Its own account of that comes first.
+	if refused := d.checkNotStale(reply); refused != nil {
 		if suspension := d.suspensionOf(ctx, id); suspension != "" {
 			return suspension
 		}
 		return fmt.Sprintf("its responses are ignored: %v", refused)
 	}
+	// A member that responds to a Hello, but otherwise counts as silent, may be suspended.
 	if !d.cfg.Answers(raft.ServerID(id)) {
 		return d.suspensionOf(ctx, id)
 	}
 	return ""
 }
 
-// suspensionOf asks a member why it is suspended: such a node answers a Hello, but refuses a
-// canvass.
+// suspensionOf returns why a member is suspended, or empty if it is not. A suspended node still
+// answers a Hello, so this sends a canvass, which it refuses with the reason.
 func (d *Discovery) suspensionOf(ctx context.Context, id string) string {
 	client, err := d.client(id)
 	if err == nil {
