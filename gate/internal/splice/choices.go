@@ -17,6 +17,7 @@ func unfinished(choice *Stream) bool { return !choice.Finished() }
 
 // receiveChoice hands an event to the stream of its choice.
 func (s *Stream) receiveChoice(framed []byte) error {
+	// Only the first server interleaves the choices.
 	if s.server.resumes {
 		return s.receiveCurrentChoice(framed)
 	}
@@ -33,10 +34,11 @@ func (s *Stream) receiveChoice(framed []byte) error {
 		})
 	}
 
-	// Any other event belongs to the response as a whole. If it is the last one, or has output of
-	// no single choice, it must not overtake what the choices hold.
+	// Any other event belongs to the response as a whole. If it is the last one, or has output that
+	// cannot be assigned to one choice, it must not overtake what the choices hold.
 	decoded := s.request.Decode(data)
-	if count > 0 || decoded.Done || decoded.Opaque != nil {
+	hasUnassignedOutput := count > 0 || decoded.Opaque != nil
+	if decoded.Done || hasUnassignedOutput {
 		s.flushChoices()
 		if !decoded.Done {
 			s.choices = nil // they can no longer be told apart
@@ -45,7 +47,8 @@ func (s *Stream) receiveChoice(framed []byte) error {
 	return s.accept(framed)
 }
 
-// receiveCurrentChoice handles an event of a later server, which generates only one choice.
+// receiveCurrentChoice handles an event of a later server, which generates only one choice. It
+// returns ErrNextStep once that choice needs no more from this server.
 func (s *Stream) receiveCurrentChoice(framed []byte) error {
 	choice := s.choices[s.currentChoice]
 	err := s.inChoice(s.currentChoice, func() error { return choice.receive(framed) })
@@ -58,32 +61,34 @@ func (s *Stream) receiveCurrentChoice(framed []byte) error {
 	return nil
 }
 
-// inChoice runs a step of a choice's stream, and passes its chunks on to the client.
+// inChoice calls step, which makes the stream of one choice write events to its own out. It moves
+// those to s.out under the choice's index, and returns the error of step.
 func (s *Stream) inChoice(index int, step func() error) error {
 	choice := s.choices[index]
 	choice.out = nil
 	err := step()
 
-	// The client gets the choice's chunks, and an error event that has ended its stream. Its other
-	// events would speak for the whole response.
-	choiceIsDone := choice.done && err == nil
+	// The client gets the choice's chunks, and an error event that has ended the choice's stream.
+	// Other events, such as [DONE], are dropped: the client would apply them to the whole response.
+	choiceEnded := choice.sentLastEvent && err == nil
 	for {
 		length := s.request.EventEnd(choice.out)
 		if length == 0 {
-			break
+			break // no whole event is left
 		}
 		framed := choice.out[:length]
 		choice.out = choice.out[length:]
 
 		start, end := s.request.Data(framed)
 		data := string(framed[start:end])
-		count, _ := dialect.ChoiceIn(data)
-		isError := count == 0 && choiceIsDone && s.request.Decode(data).Error != ""
-		if count > 0 || isError {
+		choiceCount, _ := dialect.ChoiceIn(data)
+		isChunk := choiceCount > 0
+		isError := !isChunk && choiceEnded && s.request.Decode(data).Error != ""
+		if isChunk || isError {
 			s.writeChoice(framed[:start], dialect.WithChoice(data, index), framed[end:])
 		}
 		if isError {
-			s.done = true
+			s.sentLastEvent = true
 		}
 	}
 	choice.out = nil
@@ -95,7 +100,7 @@ func (s *Stream) inChoice(index int, step func() error) error {
 	}
 	s.delivered.hasOutput = s.delivered.hasOutput || choice.delivered.hasOutput || choice.Finished()
 	s.server.contributed = s.server.contributed || choice.server.contributed
-	s.finished = !slices.ContainsFunc(s.choices, unfinished)
+	s.outputEnded = !slices.ContainsFunc(s.choices, unfinished)
 	return err
 }
 
@@ -134,10 +139,11 @@ func (s *Stream) endChoices() {
 		if choice.Finished() {
 			continue
 		}
+		// A server is asked only to count if its choice has turned out to be at the limit.
 		if choice.server.onlyCounts || choice.atLimit() {
 			_ = s.inChoice(index, func() error {
 				choice.out = []byte(choice.Close(nil))
-				choice.finished = true
+				choice.outputEnded = true
 				return nil
 			})
 		}

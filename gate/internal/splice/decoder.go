@@ -38,6 +38,7 @@ func (d *decoder) decode(api *dialect.Dialect, data string) dialect.Event {
 		return decoded
 	}
 
+	// Parse the event. It can serve as the next pattern if nothing in it matters but one delta.
 	decoded := api.Decode(data)
 	if decoded.Filler && len(decoded.Deltas) == 1 && d.misses < maxMisses {
 		d.misses++

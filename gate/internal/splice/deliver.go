@@ -43,7 +43,8 @@ func (s *Stream) flushFirst(count int) error {
 	server.tail.endsInsideToken = false
 	server.tail.holdsWord = false
 
-	// Hold the other events again, and drop the references that remain behind them.
+	// Hold the other events again. Clear the unused rest of the array, so that it does not keep
+	// delivered events in memory.
 	for _, remaining := range held[count:] {
 		server.received.add(&remaining)
 		server.hold(remaining)
@@ -85,11 +86,11 @@ func (s *Stream) noteDelivered(e *event) {
 	if e.hasOutput() {
 		s.server.contributed = true
 		if e.Open {
-			s.finished = false // the server may send more after its finish_reason
+			s.outputEnded = false // the server may send more after its finish_reason
 		}
 	}
-	s.finished = s.finished || e.Finish
-	s.done = s.done || e.Done
+	s.outputEnded = s.outputEnded || e.Finish
+	s.sentLastEvent = s.sentLastEvent || e.Done
 }
 
 // countTokens adds an event's tokens to the count of the client's output.
@@ -97,7 +98,8 @@ func (s *Stream) countTokens(e *event) {
 	if len(e.Deltas) == 0 {
 		return
 	}
-	// An event has at least one token. Under load it has more, which only the server can tell.
+	// An event has at least one token. Under load it has more, which shows only if the server
+	// reports its running total in e.Tokens.
 	reportedTotal := s.server.prefilledTokens + e.Tokens
 	count := max(1, reportedTotal-s.tokens)
 	s.tokens += count
@@ -138,12 +140,14 @@ func (s *Stream) record(e *event) {
 
 // KeepAlive returns an event that shows the client that the response is still in progress.
 func (s *Stream) KeepAlive() string {
-	// The writer's event has to fit into the output, so that must be known and still open.
+	// The writer's keep-alive is an event that has to fit into the output. If the gate does not
+	// know the output, or has closed it, use the API's generic keep-alive.
 	outputClosed := s.Finished() && !s.uncounted
 	if s.passThrough || outputClosed {
 		return s.request.KeepAlive()
 	}
 
+	// The writer gets the client's text if all of that is recorded.
 	prefix := dialect.Prefix{Partial: true}
 	if !s.released && s.delivered.opaque == nil {
 		prefix = s.prefix()

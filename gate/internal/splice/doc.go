@@ -1,8 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package splice joins the streams of several model servers into one response. It does no I/O: the
-// client's gate feeds it the events that a server sends, and it returns the events for the client
-// and the request for the next server.
+// Package splice joins the streams of several model servers into one response. The client's gate
+// feeds it the events that a server sends, and it returns the events for the client and the request
+// for the next server. It has no connections of its own. [Stream.Next] and [Stream.CountOutput] may
+// need that server to render a prompt or count tokens, and then block in the [prefill.Post] that
+// the caller passes.
 //
 // # The path of a response
 //
@@ -28,6 +30,12 @@
 // output, and the last word may wait too. So when a server is lost, the client has either nothing,
 // or a stream that ends with a delta, or all of the output. With [Policy.Hold], output that could
 // not be continued also waits, until the response has finished.
+//
+// # Three endings
+//
+// The output ends with an event such as the one with a finish_reason. The client's stream ends
+// later, with closing events such as the usage and [DONE]. A server's HTTP response may end at any
+// point before or after these. If the output has ended by then, the gate writes the closing events.
 //
 // # Concurrency
 //

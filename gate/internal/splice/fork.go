@@ -4,8 +4,9 @@ package splice
 
 import "slices"
 
-// Fork returns a copy on which Next gives the request that it would give here, and leaves this
-// stream as it is. The copy may be used concurrently with it, but must not receive events.
+// Fork returns a copy of the stream for a second attempt. Next on the copy builds the request that
+// would resume this stream, without changing this stream. The copy may be used concurrently with
+// it, but must not receive events.
 func (s *Stream) Fork() *Stream {
 	fork := *s
 	fork.writer = s.request.NewWriter(s.request)
@@ -17,8 +18,8 @@ func (s *Stream) Fork() *Stream {
 		fork.tracks[name] = &copied
 	}
 
-	// End would deliver the rest of the client's last token. Clip makes append copy the shared
-	// text.
+	// If the server were lost, End would deliver the rest of the client's last token, so add that
+	// to the copy's text. Clip makes append copy the shared bytes.
 	if rest, _ := s.tokenRest(); rest != nil {
 		delta := rest.lastDelta()
 		copied := fork.tracks[delta.Track]

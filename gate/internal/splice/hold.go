@@ -24,14 +24,15 @@ func (s *server) hold(e event) {
 
 // flushReady delivers the held events that need not wait, now that latest has joined them.
 func (s *Stream) flushReady(latest *event) error {
-	repeats, mayRepeat := s.repeatsOpening()
-	if repeats {
+	startedOver, mayHaveStartedOver := s.repeatsOpening()
+	if startedOver {
 		return errStartedOver
 	}
 
-	// Until it is clear that the server has not started over, only the end of its output may pass.
+	// Events also wait while the server may have started over, unless its output ends here.
 	endsOutput := latest.Finish || latest.Done
-	if s.mustHold(latest) || (mayRepeat && !endsOutput) {
+	if s.mustHold(latest) || (mayHaveStartedOver && !endsOutput) {
+		// Earlier output that only waits for a cut point may still be able to go.
 		if latest.hasOutput() {
 			return s.flushEndedTrack(latest)
 		}
@@ -39,39 +40,45 @@ func (s *Stream) flushReady(latest *event) error {
 	}
 
 	// Only output that may still be continued has to stop at a cut point.
-	if endsOutput || !latest.hasOutput() || s.finished {
+	if endsOutput || !latest.hasOutput() || s.outputEnded {
 		return s.flush()
 	}
 	return s.flushToCut(len(s.server.held))
 }
 
-// mustHold reports whether an event has to wait for more than a cut point. s.server.received must
-// end with that event.
+// mustHold reports whether an event must be held back even if the output is at a cut point. The
+// caller has just added the event to s.server.received.
 func (s *Stream) mustHold(e *event) bool {
 	if e.Finish || e.Done || s.Finished() {
 		return false
 	}
 
-	// An event without output waits, unless the response can no longer be resumed anyway.
+	// An event without output waits for the next output, so that the client's stream ends where
+	// another server can take over. Without Policy.Hold, it passes once no server could: the client
+	// has output that cannot be resumed.
 	if !e.hasOutput() {
 		mayResume := s.delivered.opaque == nil && s.request.Unsupported == nil
 		return s.policy.Hold || !s.delivered.hasOutput || mayResume
 	}
 
-	// Output waits if the route asks for that, and the response could not survive its delivery.
+	// Text that no server could continue for this request passes, or it would never be streamed.
 	received := &s.server.received
 	if s.request.NeverBuffersText() && !received.hasTool {
 		return false
 	}
+
+	// Other output waits if the route asks for that, and if delivering it would leave the response
+	// with neither a restart nor an exact continuation.
 	mayHold := s.policy.Hold && !s.released
 	return mayHold && !s.restartable(received) && !s.continuesExactly(received)
 }
 
-// Unblocked returns the held output that can be continued after all, now that SetSupport was
-// called. Otherwise it would wait for the server's next output.
+// Unblocked returns the events for the client that SetSupport has freed: output that was held
+// because it was not known to be continuable. Without this call, they would wait for the server's
+// next output.
 func (s *Stream) Unblocked() string {
 	if s.server.resumes {
-		return ""
+		return "" // a later server's support is set before it sends anything
 	}
 	if s.choices != nil {
 		return s.unblockChoices()
@@ -96,8 +103,8 @@ func (s *Stream) Unblocked() string {
 	return string(s.out)
 }
 
-// Buffered returns why text is being held back, or nil. It does not report tool calls, which always
-// are, or a last word that waits for a cut point.
+// Buffered returns why text is being held back, or nil. It does not report what is held routinely:
+// tool calls, and a last word that waits for a cut point.
 func (s *Stream) Buffered() *dialect.Obstacle {
 	server := &s.server
 	buffersText := server.holdsOutput &&

@@ -16,7 +16,7 @@ import (
 func (s *Stream) Next(post prefill.Post) ([]byte, error) {
 	s.discardServer()
 	if !s.delivered.hasOutput {
-		return s.request.Body, nil
+		return s.request.Body, nil // a plain retry
 	}
 	if s.choices != nil {
 		return s.nextChoice(post)
@@ -26,11 +26,12 @@ func (s *Stream) Next(post prefill.Post) ([]byte, error) {
 	obstacle := cmp.Or(s.continuationObstacle(&s.delivered), s.limitObstacle())
 	if obstacle == nil {
 		body, err := s.prepareContinuation(post)
-		if !errors.As(err, &obstacle) {
-			return body, err
+		if foundObstacle := errors.As(err, &obstacle); !foundObstacle {
+			return body, err // a success, or an error from post
 		}
 	}
 
+	// Otherwise the server starts from the beginning, if the output allows that.
 	switch {
 	case s.Restartable():
 		return s.Restart(), nil
@@ -62,6 +63,8 @@ func (s *Stream) Prefilled() int { return s.server.prefilledTokens }
 
 // discardServer forgets the current server and its held events.
 func (s *Stream) discardServer() {
+	// The client's text may announce a tool call that is discarded here. checkContinuation then
+	// requires the next server to make one.
 	if s.delivered.hasText && s.server.received.hasTool {
 		s.owesTool = true
 	}
@@ -82,12 +85,17 @@ func (s *Stream) prepareContinuation(post prefill.Post) ([]byte, error) {
 	input.Answering = s.reasoningEnded || output.Text != ""
 	input.Stepped = s.reasoningEnded
 
-	// If the template would drop trailing white space, the server has to generate it again. White
-	// space right after the reasoning's closing tag is the template's own.
+	// If the chat template would drop trailing white space, leave it out of the input, and expect
+	// the server to generate it again.
 	droppedSpace := ""
 	if s.delivered.endsInSpace && !s.keepsSpace() {
 		input.Text = trimTrailingSpace(output.Text)
-		if input.Text == "" && s.support.Close == "" {
+
+		// Text that is only white space leaves nothing to continue, unless the input can end with
+		// the reasoning's closing tag. The space after that tag is the template's own, so the
+		// server does not repeat it.
+		hasClosingTag := s.support.Close != ""
+		if input.Text == "" && !hasClosingTag {
 			return s.prepareReplay(output), nil
 		}
 		if input.Text != "" {
@@ -96,6 +104,7 @@ func (s *Stream) prepareContinuation(post prefill.Post) ([]byte, error) {
 		input.Tokens -= max(s.blankTokens, 1)
 	}
 
+	// Build the request. It may turn out that no continuation is possible or needed.
 	continuation, err := s.request.Continuation(input, s.support, post)
 	if err != nil {
 		return nil, err
@@ -117,6 +126,7 @@ func (s *Stream) prepareContinuation(post prefill.Post) ([]byte, error) {
 	s.continued = true
 	s.tokens += continuation.Tokens - input.Tokens
 
+	// Remember what the server was asked, to convert and check its events.
 	s.server.prefilledBytes = len(output.Text)
 	s.server.prefilledTokens = continuation.Tokens
 	s.server.pastReasoning = input.Answering

@@ -26,6 +26,7 @@ func (s *Stream) Receive(event []byte) ([]byte, error) {
 		return s.out, err
 	}
 
+	// Beyond the memory limit, the stream stops recording and holding output.
 	if s.Kept() > maxKept {
 		s.Release()
 	}
@@ -62,6 +63,7 @@ func (s *Stream) receive(framed []byte) error {
 	case s.choices != nil:
 		return s.receiveChoice(framed)
 	case s.server.onlyCounts:
+		// The client gets none of these events. Only the count of input tokens is needed.
 		if s.request.InputTokens(framed) > 0 {
 			s.server.countEvent = bytes.Clone(framed)
 		}
@@ -76,10 +78,12 @@ func (s *Stream) receive(framed []byte) error {
 func (s *Stream) convert(data string) error {
 	converter := s.server.converter
 	decoded := converter.Via.Decode(data)
+
+	// Errors and unknown output cannot be converted, so they end this server's stream.
 	switch {
 	case decoded.Error != "" && s.EndsIfFull(decoded.Error):
-		return ErrNextStep
-	case decoded.Fault && !s.done:
+		return ErrNextStep // the context is full, and End closes the response
+	case decoded.Fault && !s.sentLastEvent:
 		return &FaultError{Message: decoded.Error}
 	case decoded.Error != "":
 		return refusedError(decoded.Error)
@@ -142,6 +146,8 @@ func (s *Stream) accept(framed []byte) error {
 			s.server.held = s.server.held[:s.server.tailEvents]
 		}
 	case s.server.resumes:
+		// Remove what the client already has. Until this server adds something, drop the events
+		// that are left empty.
 		if err := s.reconcile(&latest); err != nil {
 			return err
 		}
@@ -168,14 +174,16 @@ func (s *Stream) accept(framed []byte) error {
 func (s *Stream) serverFailure(e *event, framed string) error {
 	switch {
 	case e.Error != "" && s.EndsIfFull(e.Error):
-		return ErrNextStep
-	case e.Fault && !s.done:
+		return ErrNextStep // the context is full, and End closes the response
+	case e.Fault && !s.sentLastEvent:
+		// Another server may succeed. Keep the event, which the client may get if none does.
 		fault := &FaultError{Message: e.Error}
 		if !e.Aborted { // SDKs would take an abort for a normal ending
 			fault.Event = framed
 		}
 		return fault
 	case e.Error != "" && s.retried && !s.server.contributed:
+		// A later server has refused the request before adding any output.
 		return refusedError(e.Error)
 	}
 	return nil

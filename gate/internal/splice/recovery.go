@@ -25,7 +25,8 @@ var (
 	}
 )
 
-// ProbeFields returns the fields with which to probe servers, or "" if the result would not matter.
+// ProbeFields returns the request's fields for prefill.Probe, which finds out whether a server can
+// continue the response. It returns "" if no probe is needed.
 func (s *Stream) ProbeFields() string {
 	for _, choice := range s.choices {
 		fields := choice.ProbeFields()
@@ -36,7 +37,7 @@ func (s *Stream) ProbeFields() string {
 	if s.neverContinues(&s.delivered) {
 		return ""
 	}
-	if s.delivered.hasOutput {
+	if s.delivered.hasOutput { // a failover, for which the request's unknown fields are tested too
 		return s.request.AllProbeFields()
 	}
 	return s.request.ProbeFields
@@ -78,7 +79,7 @@ func (s *Stream) continuationObstacle(output *shape) *dialect.Obstacle {
 
 // limitObstacle returns an obstacle if the output has finished or used up its tokens, or else nil.
 func (s *Stream) limitObstacle() *dialect.Obstacle {
-	if s.finished || s.request.Exhausted(s.tokens) {
+	if s.outputEnded || s.request.Exhausted(s.tokens) {
 		return limitReached
 	}
 	return nil
@@ -111,6 +112,9 @@ func (s *Stream) Obstacle() *dialect.Obstacle {
 	if s.choices != nil {
 		return s.firstChoiceObstacle((*Stream).Obstacle)
 	}
+
+	// No continuation is needed if a retry, a replay or a restart is possible, or if the gate only
+	// has to write the closing events.
 	needsOnlyClosing := s.policy.Hold && s.Finished() && !s.released
 	if !s.delivered.hasOutput || s.replayable() || s.Restartable() || needsOnlyClosing {
 		return nil
@@ -122,7 +126,7 @@ func (s *Stream) Obstacle() *dialect.Obstacle {
 func (s *Stream) Refusal(obstacle *dialect.Obstacle) error {
 	switch {
 	case s.request.Unsupported != nil || s.delivered.opaque != nil:
-		return obstacle
+		return obstacle // what is not understood rules out a replay too
 	case s.continued:
 		return fmt.Errorf("the response so far came from more than one server, and %w", obstacle)
 	}

@@ -37,7 +37,8 @@ func (s *shape) add(e *event) {
 	s.opaque = cmp.Or(s.opaque, e.Opaque)
 	s.replayOnly = cmp.Or(s.replayOnly, e.ReplayOnly)
 
-	// Only reasoning followed by text can be continued.
+	// A server can continue reasoning, text, or text that follows reasoning. Any other delta leaves
+	// only a replay.
 	for _, delta := range e.Deltas {
 		switch {
 		case delta.Track == dialect.Text:

@@ -62,10 +62,12 @@ type Stream struct {
 	blankTokens int
 	// firstEvent is the data of the first event. The writer models keep-alives on it.
 	firstEvent string
-	// finished is set once the client has the event that ends the output.
-	finished bool
-	// done is set once the client has the last event of the stream.
-	done bool
+	// outputEnded is set once the client has the event that ends the output, such as the one with a
+	// finish_reason. Closing events may still follow.
+	outputEnded bool
+	// sentLastEvent is set once the client has the last event of its stream, such as [DONE] or an
+	// error.
+	sentLastEvent bool
 
 	// retried is set from the second server on.
 	retried bool
@@ -201,7 +203,7 @@ func (s *Stream) Fresh() bool { return s.server.contributed }
 func (s *Stream) Delivered() bool { return s.delivered.hasOutput }
 
 // Finished reports whether the client has all of the output.
-func (s *Stream) Finished() bool { return s.finished || s.done }
+func (s *Stream) Finished() bool { return s.outputEnded || s.sentLastEvent }
 
 // prefix returns a copy of the text and reasoning that the client has.
 func (s *Stream) prefix() dialect.Prefix {

@@ -92,7 +92,7 @@ func relay(s *Stream, random *rand.Rand, stream []byte, clean, keepAlives bool) 
 		var events []byte
 		events, err = s.feed(&splitter, stream[:n])
 		out, stream = append(out, events...), stream[n:]
-		if keepAlives && !s.done && random.IntN(3) == 0 {
+		if keepAlives && !s.sentLastEvent && random.IntN(3) == 0 {
 			out = append(out, s.KeepAlive()...)
 		}
 	}
@@ -252,7 +252,7 @@ func cutAnywhere(t *testing.T, post prefill.Post, c scenario, policy Policy, kee
 			result.alignSpace(want)
 			surplus = 2 // the template's white space after the closing tag
 		}
-		if c.continuesReasoning && s.Uncounted() && s.finished {
+		if c.continuesReasoning && s.Uncounted() && s.outputEnded {
 			deficit = want.outputTokens - 1 // only the usage was lost, and these servers' events may have many tokens
 		}
 		missing := want.outputTokens - result.outputTokens

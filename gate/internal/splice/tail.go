@@ -59,15 +59,16 @@ func (e *event) endsAtCut() bool {
 	return last == nil || e.cut == len(last.Text)
 }
 
-// lag returns how many characters the current server's events are behind its tokens. vLLM withholds
-// one less than the longest stop string has, so each of its events shows where a later token ends.
+// lag returns how many characters the current server's events are behind the tokens that it has
+// generated. If a request has stop strings, vLLM withholds the length of the longest, minus one. So
+// a token ends that many characters after the end of each event.
 func (s *Stream) lag() int {
 	isVLLM := s.support.Server == prefill.VLLM || s.policy.VLLM
 	if !isVLLM {
 		return 0
 	}
 	if converter := s.server.converter; converter != nil && converter.Reasoning != "" {
-		return s.server.stopLag
+		return s.server.stopLag // a request for the rest of the reasoning has its own stop strings
 	}
 	return s.request.StopLag
 }
@@ -83,6 +84,8 @@ func (s *Stream) findCut(latest *event) int {
 		return len(delta.Text) // output that will not be continued need not wait
 	}
 
+	// Append the delta to the recent text of its track. On another track than the previous delta's,
+	// start from what the client has.
 	tail := &s.server.tail
 	if tail.track != delta.Track {
 		delivered := s.tracks[delta.Track].text
@@ -105,7 +108,9 @@ func (s *Stream) findCutAtEnd(text, piece string) int {
 	if isBlank(piece) {
 		return noCut
 	}
-	// Trailing white space delays a word only until the next word arrives.
+
+	// The event waits if it ends in the start of a stop string, or in unsafe white space. The
+	// latter applies only if no word waits yet, so that such space delays at most one word.
 	tail := &s.server.tail
 	waitsForSpace := !tail.holdsWord && s.endsInUnsafeSpace(text)
 	if waitsForSpace || s.request.SplitsStop(text) {
@@ -130,6 +135,7 @@ func (s *Stream) endsInUnsafeSpace(text string) bool {
 // a cut point can be anywhere in an event. text is the track's recent text, and ends with the
 // event's piece.
 func (s *Stream) findCutWithLag(text, piece string, lag int) int {
+	// Test the place before each character of the piece, and the place after the last.
 	start := len(text) - len(piece)
 	cut := noCut
 	characters := 0
@@ -143,7 +149,8 @@ func (s *Stream) findCutWithLag(text, piece string, lag int) int {
 		cut = len(piece)
 	}
 
-	// Measure the known token ends from the end of this event, and add the one that it shows.
+	// Make the known token ends relative to the end of this event, and forget those that it has
+	// passed. The event shows that another token ends lag characters later.
 	tail := &s.server.tail
 	for i := range tail.tokenEnds {
 		tail.tokenEnds[i] -= characters
@@ -184,6 +191,8 @@ func (s *Stream) flushToCut(count int) error {
 	ready := 0       // how many events can be delivered
 	waiting := 0     // how many events with output follow those
 	afterOutput := 0 // the index after the previous event with output
+
+	// endsInsideToken is whether the client's output will end inside a token after the delivery.
 	endsInsideToken := s.server.tail.endsInsideToken
 	for i := range held {
 		e := &held[i]
@@ -200,7 +209,10 @@ func (s *Stream) flushToCut(count int) error {
 			// this one up to its cut point.
 			ready = afterOutput
 			waiting = 1
-			endsInsideToken = e.cut > 0 && (afterOutput > 0 || endsInsideToken)
+			// If the cut point is not at the event's start, a token may span that start. It is
+			// split if the output before it goes now, or has gone with a split token.
+			deliversOutput := afterOutput > 0
+			endsInsideToken = e.cut > 0 && (deliversOutput || endsInsideToken)
 		default:
 			waiting++
 		}
@@ -219,10 +231,10 @@ func (s *Stream) flushToCut(count int) error {
 	return err
 }
 
-// flushEndedTrack delivers the text or reasoning that waits for a cut point, if the latest event
-// shows that it has ended by having output on another track.
+// flushEndedTrack delivers text or reasoning that waits for a cut point, if the latest event has
+// output on another track. The waiting track has then ended, so no cut point will come.
 func (s *Stream) flushEndedTrack(latest *event) error {
-	currentTrack := ""
+	currentTrack := "" // stays empty for other output than text and reasoning, such as a tool call
 	if delta := latest.lastDelta(); delta != nil {
 		currentTrack = delta.Track
 	}

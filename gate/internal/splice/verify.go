@@ -28,11 +28,12 @@ func (s *Stream) reconcile(e *event) error {
 		return err
 	}
 
+	// What is left of the event is new to the client.
 	movesOn := e.hasOutput() || e.Finish || e.Done
 	switch {
 	case movesOn && s.awaitsRepeat():
 		return ErrDiffers // the server has left out some of the client's output
-	case s.finished && len(e.Deltas) > 0:
+	case s.outputEnded && len(e.Deltas) > 0:
 		return ErrDiffers // its output is longer than the client's, which is complete
 	case e.Opaque != nil && !jsonscan.Valid(e.data):
 		return ErrDiffers // the writer cannot adapt an event that is not JSON
@@ -55,6 +56,7 @@ func (s *Stream) dropRepeated(e *event) error {
 			delta.Text = s.restartedReasoning(delta.Text)
 			e.data = delta.ReplaceText(e.data, delta.Text)
 		case recorded != nil && recorded.toRepeat > 0:
+			// The client has the start of this delta. The hashes are compared after the last byte.
 			length := min(recorded.toRepeat, len(delta.Text))
 			_, _ = recorded.repeatedHash.WriteString(delta.Text[:length]) // it never fails
 			recorded.toRepeat -= length
@@ -90,6 +92,8 @@ func (s *Stream) restartedReasoning(piece string) string {
 		s.server.restarting = false
 		return piece
 	}
+
+	// Compare the piece with the part of the old reasoning that the server has not repeated yet.
 	reasoning := s.tracks[dialect.Reasoning].text
 	old := reasoning[min(s.reasoningFrom, len(reasoning)):]
 	expected := old[s.server.repeatedBytes:]
@@ -110,16 +114,17 @@ func (s *Stream) restartedReasoning(piece string) string {
 		return piece[overlap:]
 	}
 
+	// The whole piece is a repetition. It still counts as a token of this server's output.
 	s.server.repeatedBytes += overlap
 	s.tokens++
 	return ""
 }
 
-// repeatsOpening reports whether a server that is only trusted to continue has begun with the
-// opening words of the client's text, and so has started over. mayRepeat is set while its held text
-// matches them so far.
+// repeatsOpening detects a server that has started a new response instead of continuing, which can
+// happen if no probe has verified it. repeats is set if its held text begins with the opening words
+// of the client's text. mayRepeat is set if it matches so far, but may be too short to tell.
 func (s *Stream) repeatsOpening() (repeats, mayRepeat bool) {
-	// The check ends once the client has text from this server.
+	// Check only a server that was asked to continue text, until the client has text from it.
 	text := s.tracks[dialect.Text].text
 	prefilled := s.server.prefilledBytes
 	if prefilled == 0 || s.released || len(text) > prefilled {
@@ -165,9 +170,10 @@ func (s *Stream) checkContinuation(e *event) error {
 
 	text := s.tracks[dialect.Text].text
 	if slices.ContainsFunc(e.Deltas, isReasoning) {
-		return errStartedOver
+		return errStartedOver // a server that continues the text is past its reasoning
 	}
-	// A cut inside a stop string happens only after more than maxTail events without a cut point.
+	// A server searches only its own output for stop strings, so it misses one that began in its
+	// input. That happens only if more than maxTail events had no cut point.
 	if s.request.StopSpans(text, prefilled) {
 		return errors.New("the response was cut inside a stop string")
 	}
