@@ -45,7 +45,9 @@ func apiOf(request *exchange.Exchange, res *http.Response) api {
 	if !dialect.SSE.Frames(res) {
 		return api{}
 	}
-	// If the body was not kept, the events may still reveal JSON-RPC.
+
+	// These are server-sent events of an unknown API. The request's body shows whether it is
+	// JSON-RPC. If the body was not kept, the events may still reveal that.
 	body, _ := request.Body.Whole(request.Length)
 	ids := jsonRPCIDs(body)
 	return api{generic: true, jsonRPC: len(ids) > 0, path: res.Request.URL.Path, ids: ids}
@@ -84,9 +86,9 @@ func (a api) framing() dialect.Framing {
 // an error event.
 func (a api) needsWholeEvents() bool { return !a.generic || a.jsonRPC }
 
-// progress reports what the data of an event proves: that the stream is complete, that more must
+// progress reports what the data of an event proves: that it is the stream's last, that more must
 // follow, or neither.
-func (a api) progress(data []byte) (complete, incomplete bool) {
+func (a api) progress(data []byte) (isLast, needsMore bool) {
 	if a.generic {
 		return string(data) == "[DONE]", false
 	}

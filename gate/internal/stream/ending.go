@@ -39,13 +39,15 @@ func (e *ending) observe(event *Event) error {
 		return exchange.ErrAborted
 	}
 
-	// The notice of a drain is meant for the client's gate, which removes it.
+	// The server's gate announces a drain with a comment. The client's gate notes and removes that,
+	// unless the client already has a part of it.
 	e.drained = string(event.Raw) == protocol.DrainedEvent && event.Sent == 0 && !e.request.FromGate()
 	if e.drained {
 		*event = Event{}
 		return nil
 	}
 
+	// Remember the last data, by which finish tells whether the stream was cut.
 	if len(data) == 0 {
 		return nil
 	}
@@ -71,16 +73,17 @@ func (e *ending) isAbort(data []byte) bool {
 	return e.dialect.Decode(string(data)).Aborted
 }
 
-// finish takes the error that ended the stream, and the data of its incomplete event. midEvent is
-// set if the client has part of that. It returns the event that reports a cut, if any, and the
-// error for the stream's reader.
+// finish decides whether a stream was cut. err ended the server's response, and is io.EOF if that
+// ended in order. rest is the data of its incomplete event, and midEvent is set if the client has
+// part of that. finish returns the event that reports a cut, if any, and the error for the stream's
+// reader, where io.EOF means success.
 func (e *ending) finish(err error, rest []byte, midEvent bool) ([]byte, error) {
-	complete, incomplete := e.progress(e.last)
+	sawLastEvent, needsMore := e.progress(e.last)
 	forClient := !e.request.FromGate()
 
 	// A broken connection does not matter to a client that has the whole stream.
 	if !errors.Is(err, io.EOF) {
-		if complete && !midEvent && forClient {
+		if sawLastEvent && !midEvent && forClient {
 			return nil, io.EOF
 		}
 		return e.reportCut(err, midEvent), err
@@ -90,9 +93,9 @@ func (e *ending) finish(err error, rest []byte, midEvent bool) ([]byte, error) {
 	// way when its runner crashes. So does any server that dies while its response is delimited by
 	// the connection.
 	if string(rest) == "[DONE]" || jsonscan.ValidBytes(rest) {
-		_, incomplete = e.progress(rest) // the final event lacks only its terminator
+		_, needsMore = e.progress(rest) // the final event lacks only its terminator
 	}
-	if incomplete && forClient {
+	if needsMore && forClient {
 		return e.reportCut(io.ErrUnexpectedEOF, midEvent), io.ErrUnexpectedEOF
 	}
 	return nil, err
@@ -106,16 +109,19 @@ func (e *ending) reportCut(err error, midEvent bool) []byte {
 		return nil
 	}
 
-	// The client's gate writes the error event, and learns of a drain from a comment. NDJSON has no
-	// comments, so there the primary's gate reports a drain itself.
-	reportsDrain := drained && e.framing() == dialect.NDJSON
-	if !e.request.FromGate() || reportsDrain {
+	// The client's gate writes the error event. The server's gate does so only for a drain in
+	// NDJSON, which has no comments with which to tell the other gate.
+	forClient := !e.request.FromGate()
+	ndjsonDrain := drained && e.framing() == dialect.NDJSON
+	if forClient || ndjsonDrain {
 		event := e.errorEvent(e.reason(err, drained), e.last)
 		if e.request.Result.GaveUp {
 			event = dialect.WithoutRetry(event)
 		}
 		return event
 	}
+
+	// Tell the client's gate of a drain with a comment, which fits only between events.
 	if drained && !midEvent {
 		return []byte(protocol.DrainedEvent)
 	}
@@ -127,6 +133,8 @@ func (e *ending) lastWasError() bool {
 	if e.framing() == dialect.NDJSON && gjson.GetBytes(e.last, "error").Exists() {
 		return true
 	}
+
+	// The Resumer may have passed on the server's own error event.
 	fault := e.request.Result.Fault
 	return fault != nil && len(e.last) > 0 && strings.Contains(fault.Event, string(e.last))
 }
@@ -144,6 +152,7 @@ func (e *ending) reason(err error, drained bool) string {
 		text = "stream aborted: " + result.Fault.Error()
 	}
 
+	// Add why no other server has continued it.
 	notResumed := result.NotResumed
 	if failure, ok := errors.AsType[*protocol.Failure](err); ok {
 		notResumed = failure.Reason

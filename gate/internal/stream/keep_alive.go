@@ -58,10 +58,12 @@ func (s *Stream) onKeepAliveTimer(events func() string) {
 		}
 	}()
 	if s.keepAlive.timer == nil || s.err != nil {
-		return
+		return // the stream has ended
 	}
 
-	if !time.Now().Before(s.keepAlive.due) {
+	// The timer fires early if output has postponed the keep-alive since it was set.
+	isDue := !time.Now().Before(s.keepAlive.due)
+	if isDue {
 		betweenEvents := s.partSent == 0
 		if s.keepAlive.readerWaits && betweenEvents {
 			s.deliverAll([]byte(events()))

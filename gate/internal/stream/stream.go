@@ -154,8 +154,8 @@ func (s *Stream) Read(p []byte) (int, error) {
 	}
 }
 
-// takeOutput moves output to p. If there is none, it returns the stream's error. Without that
-// either, the reader goes on to wait, and keep-alives may be sent meanwhile.
+// takeOutput moves output to p. If there is none, it returns the stream's error. If it returns
+// (0, nil), Read is about to wait for the server, so keep-alives may be sent until the next call.
 func (s *Stream) takeOutput(p []byte) (int, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -182,6 +182,7 @@ func (s *Stream) readBody(scratch []byte) {
 	eventErr := s.splitter.Split(scratch[:n], s.receive)
 	s.bodyErr = cmp.Or(eventErr, readErr)
 
+	// A move ends this server's stream, whatever the read has returned.
 	if s.Resumer != nil && s.Resumer.Moved() {
 		s.bodyErr = exchange.ErrMoved
 		return
@@ -198,10 +199,11 @@ func (s *Stream) receive(event []byte) error {
 	if s.checkAbort != nil && !s.midEvent() {
 		event, abortErr = s.checkAbort(event)
 		if len(event) == 0 {
-			return abortErr
+			return abortErr // the check has dropped the event
 		}
 	}
 
+	// Deliver the event, or what the Resumer makes of it.
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.Resumer == nil || s.oversized {
@@ -230,8 +232,9 @@ func (s *Stream) forwardPart() {
 	defer s.mu.Unlock()
 	part := s.splitter.Rest
 	tooLong := int64(len(part)) > cmp.Or(s.RewriteLimit, maxHeldEvent)
-	if !tooLong && s.partSent == 0 && s.needsWholeEvents() {
-		return
+	forwardingBegun := s.partSent > 0
+	if !tooLong && !forwardingBegun && s.needsWholeEvents() {
+		return // wait for the rest of the event
 	}
 	if tooLong {
 		if err := s.allowOversized(); err != nil {
@@ -251,7 +254,7 @@ func (s *Stream) forwardPart() {
 		s.splitter.Rest = slices.Clone(part[len(part)-sse.Overlap:])
 		s.oversized = true
 		if s.ending != nil {
-			s.ending.last = nil
+			s.ending.last = nil // the previous event is no longer the last, and this one is unknown
 		}
 	}
 	s.partSent = len(s.splitter.Rest)
@@ -265,8 +268,8 @@ func (s *Stream) needsWholeEvents() bool {
 	return s.ending != nil && s.ending.needsWholeEvents()
 }
 
-// allowOversized prepares for an event that is too long to hold, or returns why the stream cannot
-// forward it. It needs mu.
+// allowOversized prepares for an event that is too long to hold: the first one ends resumption. It
+// returns an error if the stream cannot forward such an event. It needs mu.
 func (s *Stream) allowOversized() error {
 	if s.RewriteLimit > 0 {
 		return fmt.Errorf("an event exceeds %d bytes (gate.limits.kept_body)", s.RewriteLimit)
@@ -296,6 +299,7 @@ func (s *Stream) deliver(raw []byte) {
 		}
 	}
 
+	// Leave out the part that forwardPart has already sent.
 	unsent := event.Raw[min(event.Sent, len(event.Raw)):]
 	s.out = append(s.out, unsent...)
 	// Only data postpones a keep-alive, because clients may not count a comment as activity.
@@ -339,6 +343,7 @@ func (s *Stream) Send(produce func() []byte) {
 // finds another server.
 func (s *Stream) endServer(err error) {
 	if s.Resumer != nil {
+		// The Resumer takes over the incomplete event, unless events already bypass it.
 		var rest []byte
 		if !s.oversized {
 			rest = s.splitter.Rest
@@ -347,7 +352,7 @@ func (s *Stream) endServer(err error) {
 		// This may take long. It runs without mu, so that keep-alives continue.
 		err = s.Resumer.ServerEnded(err, rest)
 		if err == nil {
-			return
+			return // another server continues the stream
 		}
 	}
 	s.mu.Lock()
@@ -369,8 +374,9 @@ func (s *Stream) end(cause error) {
 		report, readErr = s.ending.finish(cause, rest[start:end], midEvent)
 	}
 
-	// After a clean end, the client gets the incomplete event as it is. After a cut, a part that it
-	// already has is terminated, so that it does not swallow the report.
+	// Deal with the incomplete event, unless a step has already failed. After a clean end, the
+	// client gets it as it is. After a cut, a part that the client already has is terminated, so
+	// that the report does not become a part of it.
 	if s.err == nil {
 		clean := errors.Is(cause, io.EOF) && errors.Is(readErr, io.EOF)
 		switch {
@@ -382,7 +388,8 @@ func (s *Stream) end(cause error) {
 		}
 	}
 
-	// The report skips the ending's own step, which is for the server's events.
+	// Send the report and what the steps still hold, unless the client is left inside an event.
+	// The first step, ending.observe, is only for the server's events, so it is removed.
 	if s.ending != nil {
 		s.Steps = s.Steps[1:]
 	}
