@@ -15,6 +15,7 @@ type Activity struct {
 // Activity returns the server's activity. probing is the number of canaries in flight that the
 // judge has not sent.
 func (j *Judge) Activity(probing int) Activity {
+	// The engine works for clients if it has more requests than canaries can account for.
 	canaries := probing + int(j.canary.abandoned)
 	if j.canary.outstanding() {
 		canaries++
@@ -23,8 +24,8 @@ func (j *Judge) Activity(probing int) Activity {
 	latest := j.counters.latest
 	hasClientWork := int(requests(latest)) > canaries
 	if latest.Hidden && requests(latest) == 1 {
-		// That may be a guess about an engine that shows no counters during a step. A hung idle
-		// engine looks the same, so a gate must have seen the request.
+		// For an engine that shows no counters during a step, a count of one may be only a guess.
+		// A hung idle engine looks the same, so trust it only if a gate has waited for a response.
 		hasClientWork = j.gate.waited
 	}
 

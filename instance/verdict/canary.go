@@ -86,6 +86,8 @@ func (j *Judge) WantsCanary() bool {
 	if j.limits.CanaryEvery <= 0 || j.canary.outstanding() || !servesRequests(j.state) {
 		return false
 	}
+
+	// A server that could run no canary is tried again only rarely.
 	sinceLast := j.watched - j.canary.endedAt
 	if j.canary.unsupported != "" && sinceLast < retryUnsupported*j.limits.CanaryEvery {
 		return false
@@ -103,6 +105,8 @@ func (j *Judge) WantsCanary() bool {
 		return false
 	}
 
+	// Canaries follow the schedule if the engine is idle, does not show its work, or has responded
+	// to one with an error.
 	if j.idle() || j.blind() || j.canary.gotError {
 		return j.watched >= j.canary.due || recheckDue
 	}
@@ -121,6 +125,8 @@ func (j *Judge) CanarySent(now time.Time) {
 	j.canary.sawOtherWork = false
 	j.canary.sawStep = false
 
+	// For the first canary of a stall, note the engine's requests, so that onlyCanaryAdded can tell
+	// the canary from a client's new request.
 	if j.suspectsStall() && !j.stall.confirming {
 		j.stall.confirming = true
 		j.stall.requests = requests(j.counters.latest)
@@ -156,7 +162,7 @@ func (j *Judge) CanaryEnded(now time.Time, err error) {
 	case errors.Is(err, context.DeadlineExceeded):
 		j.canaryTimedOut(err)
 	default:
-		j.canary.unsupported = ""
+		j.canary.unsupported = "" // the server has tried to run it
 		j.canary.gotError = true
 		j.canaryFailed(j.watched, err)
 	}
@@ -168,6 +174,8 @@ func (j *Judge) canaryPassed() {
 	if j.failure.cause != CauseSaid {
 		j.failure = failure{}
 	}
+
+	// The engine works, but the canary has overtaken stalled requests. That becomes a warning.
 	if j.stall.confirming && j.canary.sentBesideWork {
 		j.stall.bypassedAt = j.watched
 	}
@@ -178,8 +186,9 @@ func (j *Judge) canaryPassed() {
 
 // canaryTimedOut records a timeout, which is a failure only if the engine had no other work.
 func (j *Judge) canaryTimedOut(err error) {
+	mayHaveQueued := j.canary.sentBesideWork || (j.blind() && j.canary.sawOtherWork)
 	switch {
-	case j.canary.sentBesideWork, j.blind() && j.canary.sawOtherWork:
+	case mayHaveQueued:
 		j.scheduleRetry()
 	case j.blind():
 		j.canaryFailed(j.watched, err) // there are no counters to wait for
@@ -221,12 +230,15 @@ func (j *Judge) checkCanary(askedAt time.Duration, reading preset.Progress) {
 		return
 	}
 
-	// Only a reading that began after a timeout can decide about it.
+	// Only a reading that began after a timeout can decide about it. Any other only shows that
+	// abandoned canaries have left: the engine cannot have more of them than requests.
 	if canary.pendingTimeout == nil || askedAt < canary.endedAt {
 		canary.abandoned = min(canary.abandoned, inEngine)
 		return
 	}
 
+	// The canary that timed out is now abandoned too. It has failed, unless other work may have
+	// delayed it.
 	timeout := canary.pendingTimeout
 	canary.pendingTimeout = nil
 	canary.abandoned = min(canary.abandoned+1, inEngine)
@@ -237,8 +249,8 @@ func (j *Judge) checkCanary(askedAt time.Duration, reading preset.Progress) {
 	j.canaryFailed(askedAt, timeout)
 }
 
-// canaryFailed counts a canary that got an error, or timed out in an idle engine, as was certain at
-// failedAt. It fails the server once enough canaries have failed for long enough.
+// canaryFailed counts a canary that got an error, or timed out in an idle engine. failedAt is when
+// that became certain. The server is FAILED once enough canaries have failed for long enough.
 func (j *Judge) canaryFailed(failedAt time.Duration, err error) {
 	canary := &j.canary
 	j.scheduleRetry()
@@ -248,7 +260,8 @@ func (j *Judge) canaryFailed(failedAt time.Duration, err error) {
 	}
 	canary.failures++
 
-	// Only a canary that timed out may have waited behind a prompt that the counters do not show.
+	// A canary that timed out may have waited behind a prompt that the counters do not show. The
+	// failures must then last as long as a prompt may take.
 	minDuration := j.limits.Unanswered()
 	timedOut := errors.Is(err, context.DeadlineExceeded)
 	if timedOut {
@@ -261,6 +274,7 @@ func (j *Judge) canaryFailed(failedAt time.Duration, err error) {
 		return
 	}
 
+	// Word the reason.
 	circumstance := "and no request succeeded"
 	if timedOut && !canary.gotError {
 		circumstance = "with no other requests visible"

@@ -43,6 +43,9 @@
 // observations, stall.go detects stalls, and canary.go schedules and evaluates canaries. verdict.go
 // and activity.go report the result, and limits.go has the configuration.
 //
-// This package is kept for compatibility only: its exported names keep working, but new programs
-// should use packages node and client.
+// # API
+//
+// Nodes run this code, through package instance, to judge their model servers. Its names are
+// exported for compatibility only: they keep working, but new programs should use packages node and
+// client.
 package verdict

@@ -122,7 +122,7 @@ func (j *Judge) forgetProcess() {
 func (j *Judge) Look(now time.Time, look preset.Look) {
 	j.Pass(now)
 
-	// A server that responds cannot be DOWN, so a response without a better state counts as none.
+	// A response that says DOWN, or gives no state, is treated like no response.
 	hasState := look.State != pb.InstanceState_INSTANCE_STATE_DOWN &&
 		look.State != pb.InstanceState_INSTANCE_STATE_UNSPECIFIED
 	unanswered := look.Reach == preset.Silent || (look.Reach == preset.Answered && !hasState)
@@ -133,8 +133,8 @@ func (j *Judge) Look(now time.Time, look preset.Look) {
 		j.probes.refused = true
 		j.probes.refusedReason = look.Reason
 	case look.NeedsKey && j.state != pb.InstanceState_INSTANCE_STATE_DOWN:
-		// The server rejects this node, not its clients: the API key in the file may have changed
-		// before the server's. So its state stays.
+		// The server rejects this node's API key, which may have been rotated before the server's.
+		// Its clients may still be served, so it keeps its state.
 		j.noteResponse()
 		j.stateReason = look.Reason
 	case unanswered:
@@ -187,10 +187,11 @@ func (j *Judge) noteReportedState(look preset.Look) {
 	j.probes.failureReports = 0
 	j.probes.reportedFailure = ""
 	if j.failure.cause == CauseSaid {
-		j.failure = failure{}
+		j.failure = failure{} // the server no longer reports it
 	}
 
-	// If the server has loaded a model or gone to sleep, earlier stalls and failures are obsolete.
+	// If the server starts or stops serving, as when it has loaded a model or gone to sleep,
+	// earlier stalls and failures are obsolete.
 	if servesRequests(look.State) != servesRequests(j.state) {
 		j.failure = failure{}
 		j.noteSuccess()

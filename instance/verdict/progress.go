@@ -60,7 +60,7 @@ func (j *Judge) Progress(asked, now time.Time, reading preset.Progress, err erro
 	j.counters.readError = ""
 	j.counters.unsupported = false
 
-	// A server that shows its counters is not silent, unless another process serves them.
+	// Readable counters are a sign of life, unless another process than the server provides them.
 	if !reading.Aside {
 		j.probes.silent = 0
 		j.respondedAt = j.watched
@@ -79,14 +79,15 @@ func (j *Judge) noteReadError(err error) {
 	}
 }
 
-// noteReading takes a reading that began at askedAt. If it shows no step, the engine has certainly
-// stalled until then, but not necessarily until now.
+// noteReading records a reading of the counters, and checks the canary and the stall against it.
+// askedAt is when the reading began. A stall is measured only up to then, because the engine may
+// have made a step since.
 func (j *Judge) noteReading(askedAt time.Duration, reading preset.Progress) {
 	previous := j.counters.latest
 	first := !j.counters.hasReading
 	if reading.InStep && !first {
-		// The request counts are a guess, so keep the previous ones. An engine that was idle then
-		// still gets its canary.
+		// During a step the engine does not report its requests, so keep the previous counts. An
+		// engine that was idle before thus still gets its canary.
 		reading.Running = previous.Running
 		reading.Queued = previous.Queued
 	}
@@ -94,7 +95,8 @@ func (j *Judge) noteReading(askedAt time.Duration, reading preset.Progress) {
 	j.counters.hasReading = true
 	j.counters.readAt = j.watched
 
-	// Compare the requests before recording progress, which forgets the stall's confirming canary.
+	// Record the progress. requestsChanged must come first, because it needs stall.confirming,
+	// which progress resets.
 	mayHaveNewPrompt := first || j.requestsChanged(previous, reading)
 	if first {
 		j.noteFirstReading(reading)
@@ -105,6 +107,7 @@ func (j *Judge) noteReading(askedAt time.Duration, reading preset.Progress) {
 		j.stall.mayBePrompt = true
 	}
 
+	// Update the other facts that a reading shows.
 	if reading.Completed > 0 {
 		j.warm = true
 	}
@@ -150,6 +153,8 @@ func (j *Judge) noteFirstReading(reading preset.Progress) {
 
 // noteChanges records the progress that the engine has made between two readings, if any.
 func (j *Judge) noteChanges(previous, reading preset.Progress) {
+	// Counters that go backward belong to a new engine process. After any progress but a step, the
+	// engine may be reading a prompt.
 	restarted := reading.Steps < previous.Steps || reading.Turnover < previous.Turnover
 	stepped := reading.Steps > previous.Steps
 	switch {
@@ -171,7 +176,10 @@ func (j *Judge) noteChanges(previous, reading preset.Progress) {
 func (j *Judge) Served(now time.Time, parts uint64, busy bool) {
 	j.Pass(now)
 	hasNewOutput := parts != j.gate.parts
-	if hasNewOutput && j.gate.reported { // the first count includes earlier processes
+
+	// Output shows that the process is warm. The first count does not, because it includes the
+	// output of earlier processes.
+	if hasNewOutput && j.gate.reported {
 		j.warm = true
 	}
 	j.gate.reported = true
@@ -188,7 +196,7 @@ func (j *Judge) Served(now time.Time, parts uint64, busy bool) {
 		j.noteOutput()
 	}
 	if busy && j.canary.running {
-		j.canary.hiddenWork = true
+		j.canary.hiddenWork = true // the canary may be waiting behind the client's request
 	}
 }
 
@@ -205,7 +213,7 @@ func (j *Judge) noteOutput() {
 // that is alone in the engine accounts for one step.
 func (j *Judge) stepMayBeForClient(reading preset.Progress) bool {
 	if reading.Hidden {
-		return true
+		return true // the engine may have requests that it does not show
 	}
 	canary := &j.canary
 	canaryIsAlone := canary.running && !canary.sentBesideWork && canary.abandoned == 0 && requests(reading) == 1
@@ -228,10 +236,12 @@ func (j *Judge) noteStep(forClient bool) {
 	}
 
 	// No step excuses an error response, and a canary's own step does not excuse its timeout.
-	probing := j.canary.outstanding() || j.canary.failures > 0
-	if j.canary.gotError || (probing && !forClient) {
+	canariesUnresolved := j.canary.outstanding() || j.canary.failures > 0
+	if j.canary.gotError || (canariesUnresolved && !forClient) {
 		return
 	}
+
+	// Any other step shows that the engine works.
 	j.failure = failure{}
 	j.probes.failureReports = 0
 	j.canary.failures = 0

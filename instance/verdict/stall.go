@@ -65,8 +65,8 @@ func (j *Judge) stallConfirmed() bool {
 	return missed || unanswered
 }
 
-// onlyCanaryAdded reports whether the confirming canary explains how the request counts changed.
-// It must not pass for a new prompt, which would extend the limit.
+// onlyCanaryAdded reports whether the canary that confirms a stall explains a change in the request
+// counts. If that canary were taken for a client's new prompt, it would extend the stall limit.
 func (j *Judge) onlyCanaryAdded(reading preset.Progress) bool {
 	inEngine := requests(reading)
 	return j.stall.confirming && inEngine >= j.stall.requests && inEngine <= j.stall.requests+1
@@ -84,10 +84,11 @@ func (j *Judge) checkStall(askedAt time.Duration, reading preset.Progress) {
 		return
 	}
 
-	// A canary has to confirm the stall. Without one, it is enough that a request waits for the
-	// engine, and not for its client.
+	// If canaries can run, one has to confirm the stall. Otherwise it is enough that some request
+	// waits for the engine. A parked one waits for something else, such as its client.
 	confirmed := requests(reading) > reading.Parked
-	if j.sendsCanaries() && j.canary.keyError == "" {
+	canariesCanRun := j.sendsCanaries() && j.canary.keyError == ""
+	if canariesCanRun {
 		confirmed = j.stallConfirmed()
 	}
 	if !confirmed {
