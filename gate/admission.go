@@ -80,6 +80,8 @@ func (c *checker) admit() *protocol.Failure {
 	if reason := c.admission.forbids(call, c.r.Method); reason != "" {
 		return call.Reject("path", &protocol.Failure{Status: http.StatusForbidden, Reason: reason})
 	}
+
+	// The store serves its requests in place of the usual transport, under the cleaned path.
 	if call.stored != nil {
 		call.setServerPath(c.r.Method, call.Info.CleanPath)
 		call.transport = call.stored
@@ -94,6 +96,8 @@ func (c *checker) admit() *protocol.Failure {
 // admitClient applies the client limits of a route that has some.
 func (c *checker) admitClient() *protocol.Failure {
 	call := c.call
+
+	// A support request has its own limits, so that it does not use up those of the client.
 	table := c.admission.clients[call.route.Clients]
 	if call.isSupport() {
 		table = c.admission.support[call.route.Clients]
@@ -105,7 +109,8 @@ func (c *checker) admitClient() *protocol.Failure {
 		return failure
 	}
 
-	// Count the request against the client's rate and concurrency.
+	// Count the request against the client's concurrency and rate. What clients send on their own,
+	// such as preflights and health checks, does not count against the rate.
 	var refusal *clientlimit.Refusal
 	if isPreflight(c.r) || call.Info.Unrated {
 		call.Client, refusal = table.AdmitUnrated(c.r)
@@ -116,11 +121,13 @@ func (c *checker) admitClient() *protocol.Failure {
 		return call.rejectOverLimit(refusal)
 	}
 
-	// Routing by model has read the body before the client's share of the buffer was known. If the
-	// buffer is beyond that share, a large body is sent once and not kept for a retry.
+	// A client with many requests may fill only a share of the gate's buffer. Routing by model may
+	// have read the body before the client was known, so apply that share now: if the buffer is
+	// already fuller, a large body is sent once and not kept for a retry.
 	if body := call.Body; body != nil {
 		share := call.MaxKept()
-		overShare := share < c.cfg.Limits.KeptBytes && c.shared.Kept.Load() > share
+		shareIsReduced := share < c.cfg.Limits.KeptBytes
+		overShare := shareIsReduced && c.shared.Kept.Load() > share
 		body.MaxInUse = share
 		body.Once = overShare && body.BytesRead > buffer.SmallBody
 	}
@@ -134,15 +141,16 @@ func (c *checker) limitBody() *protocol.Failure {
 	limit := call.MaxBody
 	body := call.Body // nil unless an earlier check has begun to read it
 	if limit <= 0 {
-		return nil
+		return nil // the client has no limit
 	}
 	if call.Length > limit || (body != nil && body.BytesRead > limit) {
 		return call.TooLarge()
 	}
 	if call.Length >= 0 {
-		return nil
+		return nil // the length is known, and within the limit
 	}
 
+	// Limit the part that has not been read yet.
 	if body != nil {
 		body.Source = http.MaxBytesReader(nil, io.NopCloser(body.Source), limit-body.BytesRead)
 	} else {

@@ -68,8 +68,8 @@ func (k *APIKeys) policy(name string) *apikeys.Policy {
 	return k.file.Policy(name)
 }
 
-// reload reads the file each second until ctx ends, and logs each new problem. A change takes two
-// reads. k may be nil.
+// reload reads the file each second until ctx ends, and logs each new problem. A change applies
+// once two reads agree, so that a half-written file has no effect. k may be nil.
 func (k *APIKeys) reload(ctx context.Context, log *slog.Logger) {
 	if k == nil {
 		return
@@ -118,8 +118,11 @@ func (c *checker) needsKey() bool {
 	if isPreflight(r) || call.Info.HealthCheck {
 		return false
 	}
-	webPage := inference.WebPage(r.Method, call.Info.ServerPath) && c.shared.Cluster.Kind(call.Group).WebPage
-	return !webPage
+
+	// The paths of the web page are open only if this kind of server has such a page.
+	isPagePath := inference.WebPage(r.Method, call.Info.ServerPath)
+	loadsWebPage := isPagePath && c.shared.Cluster.Kind(call.Group).WebPage
+	return !loadsWebPage
 }
 
 // keyName returns the name of a key, or "" if the key is unknown or was removed.
@@ -139,6 +142,7 @@ func (c *checker) checkKeyGroups() *protocol.Failure {
 		return nil
 	}
 
+	// Remove the routes to other groups, so that the list of models leaves them out.
 	forbidden := func(route Route) bool { return !policy.Allows(route.Group) }
 	call.byModel = slices.DeleteFunc(slices.Clone(call.byModel), forbidden)
 	if policy.Allows(call.Group) {
@@ -165,7 +169,7 @@ func (c *checker) admitKey() *protocol.Failure {
 		return nil
 	}
 	if call.Info.Unrated || call.isSupport() {
-		return nil
+		return nil // health checks, model lists and support requests do not use up a key's limits
 	}
 
 	var refusal *clientlimit.Refusal

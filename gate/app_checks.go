@@ -64,7 +64,8 @@ func appRequestOf(cfg *Config, ownPass string, r *http.Request) *appRequest {
 		return nil
 	}
 
-	// The claim is CERTIFICATE/EXPIRY/MAC.
+	// The claim is CERTIFICATE/EXPIRY/MAC. Derive the pass for that certificate and expiry from
+	// this gate's secret, which changes when the node restarts.
 	certificate, rest, _ := strings.Cut(claim, "/")
 	expiryText, _, _ := strings.Cut(rest, "/")
 	expires, _ := strconv.ParseInt(expiryText, 10, 64) // a malformed one fails the comparison below
@@ -80,7 +81,7 @@ func appRequestOf(cfg *Config, ownPass string, r *http.Request) *appRequest {
 	case !hmac.Equal([]byte(pass), []byte(expectedPass)):
 		app.refusal = protocol.Refuse(protocol.RefusedPass,
 			"node "+cfg.Node+" has restarted since the application gate got its pass")
-	case time.Now().Unix() > expires: // after a long sleep, the next table has a new one
+	case time.Now().Unix() > expires: // its host may have slept; its next table has a new pass
 		app.refusal = protocol.Refuse(protocol.RefusedPass,
 			"the application gate's pass has expired: check its certificate and its log")
 	case cfg.Revoked != nil && cfg.Revoked(certificate):
@@ -154,12 +155,14 @@ func (c *checker) detectSupport() (bool, *protocol.Failure) {
 		return isRenderOnly(body), nil
 	}
 
-	listed := supportRequests.Denies(c.r.Method, call.Info.ServerPath) // it reports whether a rule matches
+	// Any other request is known by its path. Denies only reports whether one of the rules matches.
+	listed := supportRequests.Denies(c.r.Method, call.Info.ServerPath)
 	return listed, nil
 }
 
-// isRenderOnly reports whether an Ollama chat request only renders its prompt. It uses
-// encoding/json, as Ollama does, so that both read the body alike.
+// isRenderOnly reports whether an Ollama chat request only renders its prompt. It must also ask for
+// just one token, in case the server ignores that option. The function uses encoding/json, as
+// Ollama does, so that both read the body alike.
 func isRenderOnly(body []byte) bool {
 	var chat struct {
 		RenderOnly bool           `json:"_debug_render_only"`
@@ -180,7 +183,8 @@ func (c *checker) routeLikeApp() *protocol.Failure {
 	// If the application gate has renamed the model, the alias selects the route. renameModel then
 	// enforces that route's model.
 	i := routeFor(call.byModel, app.alias)
-	if app.alias != "" && i >= 0 && call.byModel[i].ServedModel != "" {
+	aliasHasRoute := app.alias != "" && i >= 0 && call.byModel[i].ServedModel != ""
+	if aliasHasRoute {
 		call.setRoute(call.byModel[i], c.r)
 		call.Alias = app.alias
 	} else if failure := c.routeByModel(); failure != nil {
@@ -193,14 +197,16 @@ func (c *checker) routeLikeApp() *protocol.Failure {
 	}
 	app.support = support
 
+	// If the two gates disagree about the group, only a follow-up to a client's request may still
+	// go to the application gate's.
 	if app.group != "" && call.Group != app.group {
-		if routed := c.routeFollowUp(); !routed {
+		if allowed := c.routeFollowUp(); !allowed {
 			return c.routesDiffer(fmt.Sprintf("routes the request to group %q", call.Group))
 		}
 	}
 
-	// An application gate that chooses the server also merges the lists of models, and restores the
-	// alias.
+	// An application gate that chooses the server merges the lists of models and restores the alias
+	// itself, so this gate must do neither.
 	if call.Role == exchange.App {
 		call.byModel = nil
 		call.Alias = ""
@@ -208,25 +214,33 @@ func (c *checker) routeLikeApp() *protocol.Failure {
 	return nil
 }
 
-// routeFollowUp routes a support request or a continuation. Such a request follows a client's to
-// its group, but has another path, which may match another route. It reports whether the request
-// may go to the application gate's group.
+// routeFollowUp routes a support request, or one that continues a lost response. It must go to the
+// same group as the client's request, but has another path, which may match another group's route.
+// The function gives it a route to the application gate's group, and reports whether it may go
+// there.
 func (c *checker) routeFollowUp() bool {
 	call := c.call
 	support := call.app.support
-	mayContinue := call.Info.ServerPath == "/v1/completions" || call.Info.ServerPath == "/v1/chat/completions"
+	atContinuationPath := call.Info.ServerPath == "/v1/completions" || call.Info.ServerPath == "/v1/chat/completions"
 	host := routing.HostOf(c.r.Host)
 
 	for _, route := range c.cfg.allRoutes() {
+		// Look for a route that the client's request can have taken. One that strips its path is
+		// no candidate, because its follow-ups carry the prefix and match it as usual.
 		if route.Group != call.app.group || !fitsHost(route.Host, host) || route.StripPath {
 			continue
 		}
-		if support || (mayContinue && route.selectsChatByPath()) {
-			route.Protect = route.Protect || c.cfg.Protect
-			call.setRoute(route, c.r)
-			reachable := slices.Contains(c.Groups(), route.Group)
-			return reachable && (support || call.Info.Generates)
+		continuesChat := atContinuationPath && route.selectsChatByPath()
+		if !support && !continuesChat {
+			continue
 		}
+
+		route.Protect = route.Protect || c.cfg.Protect
+		call.setRoute(route, c.r)
+
+		// A follow-up must not open a group that the routes keep clients from.
+		clientsReachGroup := slices.Contains(c.Groups(), route.Group)
+		return clientsReachGroup && (support || call.Info.Generates)
 	}
 	return false
 }
@@ -243,7 +257,7 @@ func (r Route) selectsChatByPath() bool {
 }
 
 // routesDiffer returns a failure that the application gate retries: another member may agree with
-// its routes, and this one may in a moment.
+// its routes, and this one may in a moment. what says what this node does differently.
 func (c *checker) routesDiffer(what string) *protocol.Failure {
 	return unavailable("node " + c.cfg.Node + " " + what +
 		", unlike the member whose routes the application gate has: give all nodes the same gate settings")
@@ -254,32 +268,36 @@ func (c *checker) routesDiffer(what string) *protocol.Failure {
 func (c *checker) checkTarget() *protocol.Failure {
 	call := c.call
 	header := c.r.Header
-	poolIsMixed := c.client.Mixed(call.Group) // nil if the group has no pool
+	poolServesAdapters := c.client.Mixed(call.Group) // a function, or nil without a pool
+	hasPool := poolServesAdapters != nil
 	stateless := call.Info.Stateless && !call.Info.Pinned
 	mayFallBack := stateless && call.Fallback != nil && slices.Contains(call.Fallback.Targets, FallbackStandby)
 
+	// Take the sender's wishes from the headers, but its name from its pass.
 	call.From = senderOf(header)
 	call.From.Origin = call.app.name
 	call.From.Resends = header.Get(protocol.HeaderLastTry) == ""
 	call.MayDetach = mayFallBack && header.Get(protocol.HeaderDetach) != ""
 	placement := call.From.Placement
 
-	// A request that is not balanced needs the lease, or a route that lets it use another server.
+	// A request without a placement is not balanced. It must run under the lease, unless the route
+	// also uses servers that have none: for reads, as a fallback or in a pool.
 	if placement == nil {
 		leased := call.From.Epoch != 0
 		asFallback := mayFallBack && call.From.AsFallback
-		supportsUnleased := call.app.support && (poolIsMixed != nil || call.Fallback != nil)
-		if leased || call.Standbys || asFallback || supportsUnleased {
+		supportNeedsNoLease := call.app.support && (hasPool || call.Fallback != nil)
+		if leased || call.Standbys || asFallback || supportNeedsNoLease {
 			return nil
 		}
 	}
 
-	// Any other request counts as balanced.
+	// Any other request is treated as balanced: the route must allow that, and the server's limits
+	// apply.
 	if !stateless || call.Balance == "" {
 		return c.routesDiffer("allows this request only at the primary")
 	}
 	if placement != nil {
 		placement.Conversation = shorten(placement.Conversation)
 	}
-	return c.server.Server(call.Group).LimitApp(call.Exchange, poolIsMixed)
+	return c.server.Server(call.Group).LimitApp(call.Exchange, poolServesAdapters)
 }

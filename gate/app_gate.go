@@ -85,7 +85,10 @@ func (a *AppGate) Follow(t *AppTable) error {
 	previous := a.table.Swap(t)
 	a.view.Follow(t.internal(), t.Quorum)
 	stopped := a.ctx.Err() != nil
-	if stopped || (previous != nil && reflect.DeepEqual(previous.Settings, t.Settings)) {
+	if stopped {
+		return nil
+	}
+	if previous != nil && reflect.DeepEqual(previous.Settings, t.Settings) {
 		return nil
 	}
 
@@ -115,6 +118,7 @@ func (a *AppGate) start(gate *Gate) {
 		})
 	}
 
+	// Its background tasks end once it is unused, or with Run.
 	ctx, cancel := context.WithCancel(a.ctx)
 	a.running.Go(func() { gate.runBackground(ctx) })
 	a.running.Go(func() { gate.client.FollowDrains(ctx) })

@@ -74,8 +74,9 @@ func (s *Settings) forApp() Settings {
 	out.Limits.Requests = 0
 	out.Limits.KeptBytes = 0
 
-	// With routes, the default route gets no limits that it did not have. Validate refuses them if
-	// a route matches every request.
+	// With API keys, forApp returns limits even where there were none. If there are routes, the
+	// default route must not gain any that way: Validate would refuse them if one of the routes
+	// matches every request.
 	hasKeys := s.APIKeys != nil
 	if s.Clients != nil || len(s.Routes) == 0 {
 		out.Clients = s.Clients.forApp(hasKeys)
@@ -107,9 +108,9 @@ func (f *Fallback) forApp() *Fallback {
 	return &out
 }
 
-// forApp returns the limits for an application gate. That cannot look up the names of API keys, so
-// it tells clients apart by the keys themselves. They then also take turns in its queue. l may be
-// nil.
+// forApp returns the limits for an application gate, which cannot look up the names of API keys and
+// so tells clients apart by the keys themselves. With keys it returns limits even if l is nil, so
+// that the clients take turns in that gate's queue.
 func (l *ClientLimits) forApp(hasKeys bool) *ClientLimits {
 	if !hasKeys {
 		return l

@@ -15,11 +15,14 @@ import (
 	"github.com/hastate/hastate/gate/internal/reqinfo"
 )
 
-// readBody buffers the whole body if there is room, and otherwise only while needsMore, which may
-// be nil, returns true. It decompresses the body, and sets fields and unreadable. It may be called
-// again.
+// readBody buffers and decompresses the request's body, and sets c.fields and c.unreadable. Several
+// checks may call it. If the body is too large for the buffer, it reads on only while needsMore
+// returns true; a nil needsMore wants no part of such a body.
 func (c *checker) readBody(needsMore func() bool) *protocol.Failure {
 	call := c.call
+
+	// Only the client's own body can be compressed as a whole. gRPC has messages, which the gate
+	// neither decompresses nor scans.
 	compressed := !call.bodyReplaced && !call.GRPC && reqinfo.Encoding(c.r.Header) != ""
 
 	// The first call sets up the buffer. A compressed body is scanned when it is decompressed.
@@ -32,6 +35,7 @@ func (c *checker) readBody(needsMore func() bool) *protocol.Failure {
 		call.Body = c.newBody(source, call.Length)
 	}
 
+	// Read what fits.
 	if compressed {
 		needsMore = nil // a part of a compressed body shows nothing
 	}
@@ -43,9 +47,10 @@ func (c *checker) readBody(needsMore func() bool) *protocol.Failure {
 		return failure
 	}
 	if call.Body.Ended.Load() {
-		call.Length = call.Body.BytesRead
+		call.Length = call.Body.BytesRead // a chunked body now has a known length too
 	}
 
+	// If unreadable is set, an earlier call has already failed to decompress it.
 	if compressed && c.unreadable == nil {
 		if failure := c.decompress(); failure != nil {
 			return failure
@@ -68,8 +73,8 @@ func (c *checker) readBody(needsMore func() bool) *protocol.Failure {
 func (call *request) fillBody(needsMore func() bool) {
 	body := call.Body
 	for {
-		// Looking for a form's model costs a pass over the buffer, so needsMore is called only when
-		// that is full.
+		// needsMore may search the whole buffer, as for the model of a multipart form. So ask it
+		// only when the buffer would have to grow.
 		bufferFull := len(body.Kept) == cap(body.Kept)
 		tooLarge := bufferFull && call.Length >= 0 && !body.Fits(call.Length)
 		if tooLarge && (needsMore == nil || !needsMore()) {
@@ -111,17 +116,20 @@ func (c *checker) newBody(source io.Reader, length int64) *buffer.Body {
 	}
 }
 
-// decompress replaces a compressed body with its content, which the model server then gets too. If
-// that is not possible it sets unreadable.
+// decompress replaces a compressed body with its content, which the model server then gets too. It
+// returns a failure if that content is empty or the scanner refuses it. If the content cannot be
+// read, it only sets c.unreadable, because the request may still be forwarded as it is.
 func (c *checker) decompress() *protocol.Failure {
 	call := c.call
 	compressed, whole := call.Body.Whole(call.Length)
-	if !whole || call.Trusted() { // if a member's body is still compressed, the member has tried
+	alreadyTried := call.Trusted() // a member forwards a compressed body only if it failed at this
+	if !whole || alreadyTried {
 		c.unreadable = c.notBuffered(call.Body, "a compressed request")
 		return nil
 	}
 
-	content := c.newBody(nil, -1)
+	const unknownLength = -1
+	content := c.newBody(nil, unknownLength)
 	err := reqinfo.Decompress(reqinfo.Encoding(c.r.Header), compressed, func(decoder io.Reader) {
 		content.Source = c.scanned(decoder)
 		content.ReadAll()
@@ -204,7 +212,7 @@ func (call *request) setBodyHeaders(out *http.Request) {
 // can never fit, or the buffer is full for now. what names the request in the message.
 func (c *checker) notBuffered(body *buffer.Body, what string) *protocol.Failure {
 	limit := min(body.MaxBody, c.cfg.Limits.KeptBytes)
-	leastLength := max(body.Length, body.BytesRead+1)
+	leastLength := max(body.Length, body.BytesRead+1) // at least one byte is still unread
 	if leastLength <= limit {
 		return buffer.Full()
 	}
@@ -242,11 +250,13 @@ func (s *scannedBody) Read(p []byte) (int, error) {
 	call := s.checker.call
 	switch {
 	case call.Trusted():
-		// The client's gate has not inspected the body, and would send it again if it were refused.
+		// The sending member has let this body pass without scanning it, and would only send it
+		// again after a refusal. So forward it, and stop scanning.
 		s.checker.unreadable = protocol.BadRequest(refusal)
 		s.fields = nil
 		return n, err
 	case errors.Is(refusal, reqinfo.ErrLateReference):
+		// The ID of a stored response came after the part that checkPrevious could buffer.
 		return 0, s.checker.notBuffered(call.Body, "a request that names a stored response")
 	default:
 		return 0, protocol.BadRequest(refusal)

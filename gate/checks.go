@@ -130,7 +130,7 @@ func (c *checker) checkRequestLine() *protocol.Failure {
 func (c *checker) checkAddress() *protocol.Failure {
 	conn := downstream.ConnOf(c.r)
 	if conn == nil {
-		return nil
+		return nil // the request did not come through the gate's own listener
 	}
 	leave, admitted := c.cfg.VirtualAddress.Admit(c.r.Context(), conn, isUpgrade(c.r))
 	c.leaveAddress = leave
@@ -150,16 +150,18 @@ func (c *checker) checkAddress() *protocol.Failure {
 func (c *checker) checkCrashes() *protocol.Failure {
 	call := c.call
 	usesModel := call.Info.RunsModel || call.Info.ModelSpecific
+	hasWholeBody := call.Info.Kept && call.Body != nil
 	switch {
 	case call.Trusted():
-		// The member's digest counts, because a continuation has another body than the client's.
+		// Take the digest from the sending member, because a continuation has another body than the
+		// client's request. The header is DIGEST;LEVEL.
 		call.Digest, _, _ = strings.Cut(c.r.Header.Get(protocol.HeaderDigest), ";")
-	case usesModel && call.Info.Kept && call.Body != nil:
+	case usesModel && hasWholeBody:
 		body, _ := call.Body.Whole(call.Length)
 		seed := xxhash.Sum64String(call.Group + call.Info.CleanPath)
 		digest := xxhash.NewWithSeed(seed)
 		_, _ = digest.Write(body) // it never fails
 		call.Digest = strconv.FormatUint(digest.Sum64(), 16)
 	}
-	return call.CheckCrashes(nil)
+	return call.CheckCrashes(nil) // nil: there is no attempt yet whose headers need the digest
 }

@@ -59,6 +59,9 @@
 //   - metrics.go, tokens.go: metrics and the access log
 //   - app_*.go: the AppGate, and a member's checks of its requests
 //
+// Package internal/gatetest is the rig for the tests of this package and of both halves. It runs
+// whole gates with fake model servers, in fake time or on real sockets.
+//
 // # Concurrency
 //
 // A Gate's settings never change. A request's checks and its response run on the goroutine of its

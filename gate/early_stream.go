@@ -78,7 +78,7 @@ func (w *reply) beginEarlyStream() {
 	header.Set("X-Accel-Buffering", "no") // for nginx
 	w.WriteHeader(http.StatusOK)
 
-	// lateHeader needs the real response's type and status.
+	// Forget this type and status, so that lateHeader sees those of the real response.
 	w.Header().Del("Content-Type")
 	w.code = 0
 	w.early = &earlyStream{}
@@ -96,13 +96,14 @@ func (w *reply) sendEvent(event string) {
 // lateHeader records the real response's status, which an early stream can no longer send.
 func (w *reply) lateHeader(code int) {
 	if code < http.StatusOK {
-		return
+		return // an informational response; the final status follows
 	}
 	w.early.failed = code != http.StatusOK || !isEventStream(w.Header())
 	w.code = code
 }
 
-// reportLateError ends an early stream with an error event if the real response was an error.
+// reportLateError ends an early stream with an error event if the real response was an error. api
+// is nil if the request belongs to no API that generates text.
 func (w *reply) reportLateError(api *dialect.Dialect) {
 	if w.early == nil || !w.early.failed || api == nil {
 		return
@@ -117,6 +118,7 @@ func (w *reply) reportLateError(api *dialect.Dialect) {
 		string(w.early.body),
 	)
 
+	// The header that forbids a retry can no longer reach the client, so the event has to say it.
 	event := api.ErrorEvent(fmt.Sprintf("status %d: %s", w.code, message), nil)
 	if w.code == http.StatusBadGateway && w.Header().Get(protocol.HeaderShouldRetry) == "false" {
 		event = dialect.WithoutRetry(event)

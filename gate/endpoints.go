@@ -74,12 +74,13 @@ func (g *Gate) serveEndpoint(w http.ResponseWriter, r *http.Request, app *appReq
 		}
 
 	case protocol.HeaderSuspect:
+		// Another gate shares what it knows about a request that may crash servers.
 		record := suspects.Decode(value, time.Now())
 		g.shared.Suspects.Put(record, time.Now())
 
 	default: // protocol.HeaderAddressClients
 		if g.cfg.VirtualAddress == nil {
-			return false
+			return false // a gate without a virtual address does not have this endpoint
 		}
 		fromPredecessor := sender == g.cfg.Node // in a reload
 		if err := g.cfg.VirtualAddress.Receive(r.Body, fromPredecessor); err != nil {

@@ -38,7 +38,7 @@ func (g *Gate) fail(w http.ResponseWriter, r *http.Request, err error) {
 		panic(http.ErrAbortHandler)
 	}
 	if call.MayReroute && failure.Code == exchange.CodeRerouted {
-		call.rerouted = true // the next gate responds
+		call.rerouted = true // no failure: the Gate with the newer settings takes the request
 		return
 	}
 
@@ -46,14 +46,17 @@ func (g *Gate) fail(w http.ResponseWriter, r *http.Request, err error) {
 	const askForBody = false
 	call.Upload.Resolve(askForBody)
 
-	// A gate that has chosen this server gets the failure in headers, and decides what follows. But
-	// an application gate passes a 4xx on to its client, so that needs the client's format.
+	// If another gate has chosen this server, it gets the failure in the gates' own format, and
+	// decides whether to retry. The exception is a 4xx for an application gate, which passes that
+	// on to its client unchanged.
 	header := w.Header()
 	refusesAppClient := call.app != nil && failure.Status < http.StatusInternalServerError
 	if call.FromGate() && !refusesAppClient {
 		failure.Write(w)
 		return
 	}
+
+	// The rest get the client's format. An application gate also gets the facts in headers.
 	if refusesAppClient {
 		header.Set(protocol.HeaderRefusal, protocol.RefusedClient)
 	}
@@ -65,8 +68,8 @@ func (g *Gate) fail(w http.ResponseWriter, r *http.Request, err error) {
 	writeFailure(w, r, call.Exchange, failure)
 }
 
-// failureFor returns the failure that explains an error of the checks or of the reverse proxy,
-// unless the client has left.
+// failureFor returns the failure that explains an error of the checks or of the reverse proxy. If
+// the client has left, there is none.
 func (call *request) failureFor(err error) (failure *protocol.Failure, clientLeft bool) {
 	switch {
 	case call.Body != nil && call.Body.Refusal.Load() != nil:
@@ -80,7 +83,8 @@ func (call *request) failureFor(err error) (failure *protocol.Failure, clientLef
 	case errors.Is(err, context.Canceled):
 		return nil, true
 	case call.Result.Status != 0:
-		// The reverse proxy cannot pass the response on, such as an unrequested upgrade.
+		// A server has responded, but with something that the reverse proxy cannot pass on, such as
+		// an upgrade that the client did not request.
 		return &protocol.Failure{Status: http.StatusBadGateway, Started: true, Reason: err.Error()}, false
 	default:
 		// For example, err is the cause with which the node stops.
@@ -101,9 +105,10 @@ func (call *request) setFailureHeaders(header http.Header, r *http.Request, fail
 		header.Set("Retry-After", strconv.Itoa(max(1, seconds)))
 	}
 
-	// SDKs sleep for all of Retry-After, and would carry a request that crashes servers to the next
-	// one.
-	if failure.RetryAfter > time.Minute || clientside.Exhausted(call.Exchange) {
+	// Tell SDKs not to retry if they would sleep for a long Retry-After, or if so many servers have
+	// failed with this request that it may be crashing them.
+	longWait := failure.RetryAfter > time.Minute
+	if longWait || clientside.Exhausted(call.Exchange) {
 		header.Set(protocol.HeaderShouldRetry, "false")
 	}
 	if unauthorized {

@@ -63,7 +63,7 @@ type Gate struct {
 // New checks the configuration and returns a gate. It does no I/O.
 func New(cfg Config) (*Gate, error) {
 	if cfg.Node == "" || cfg.Cluster == nil {
-		err := cfg.Validate()
+		err := cfg.Validate() // an error in the settings is reported first
 		if err == nil {
 			err = errors.New("a gate needs a node ID and a view of the cluster")
 		}
@@ -268,7 +268,8 @@ func (g *Gate) Check(ctx context.Context, group string) error {
 		return errors.New("the gate is shutting down")
 	}
 
-	// With routes by model, the default is the group that a request without a model would get.
+	// The default is Settings.Group. If routes select by model, it is instead the group of a
+	// request for "/" that names no group, host or model.
 	if group == "" {
 		group = g.cfg.Group
 		if route, byModel := g.cfg.route("", "", "/"); byModel != nil {

@@ -18,14 +18,17 @@ func (c *checker) inspect() *protocol.Failure {
 		return nil
 	}
 
-	// The response store cannot do without the body. One that a check has begun to read is
-	// finished.
-	required := call.stored != nil && c.r.Method == http.MethodPost
-	if call.Body == nil && !required && !c.wantsBody() {
+	// Read the body if an earlier check has begun to, the response store needs it, or the route
+	// can use it.
+	readingBegun := call.Body != nil
+	storeNeedsBody := call.stored != nil && c.r.Method == http.MethodPost
+	if !readingBegun && !storeNeedsBody && !c.wantsBody() {
 		return nil
 	}
+
+	// A member's request is not refused here. Its attempt at the server reports the failure.
 	failure := c.readBody(nil)
-	if failure != nil && !call.Trusted() { // a member's request fails at its attempt
+	if failure != nil && !call.Trusted() {
 		return failure
 	}
 	if call.MaxBody > 0 && call.Length > call.MaxBody { // a decompressed body may have grown
@@ -33,22 +36,22 @@ func (c *checker) inspect() *protocol.Failure {
 	}
 
 	body, whole := call.Body.Whole(call.Length)
-	if required && c.unreadable != nil {
+	if storeNeedsBody && c.unreadable != nil {
 		return c.unreadable
 	}
-	if required && !whole {
+	if storeNeedsBody && !whole {
 		return c.notBuffered(call.Body, "a request whose response is stored")
 	}
 
 	// A body that the gate cannot keep or understand leaves the request pinned to the primary.
-	kept := whole && !call.Body.Once
+	kept := whole && !call.Body.Once // with Once, it is freed after the first attempt
 	if !kept || c.unreadable != nil {
 		call.Info.Kept = kept
 		return nil
 	}
 	call.describe(c.r.Header, body, c.fields)
 	if call.Info.ModelName == "" {
-		// The error is for an ambiguous model, which only a route by model refuses.
+		// Ignore the error about an ambiguous model, which matters only to a route by model.
 		call.Info.ModelName, _ = c.fields.Model(c.r.Header.Get("Content-Type"), body)
 	}
 	return nil
@@ -70,6 +73,9 @@ func (c *checker) defaultResumeMode() {
 // to another server than the primary, or warm one.
 func (c *checker) wantsBody() bool {
 	call := c.call
+
+	// A WebSocket has no body to wait for. A sending gate that waits for 100 Continue may be unable
+	// to send its body twice, so it must not be asked for it before the request is admitted.
 	gateAwaitsContinue := call.FromGate() && call.Upload.Expects
 	if isUpgrade(c.r) || gateAwaitsContinue {
 		return false

@@ -133,7 +133,7 @@ func (g *Gate) countsTraffic(call *request) bool {
 }
 
 // countTraffic records a client's request in Config.Traffic, by what the client got. It leaves out
-// those that end through the client's own fault.
+// those that end through the client's own fault: it has timed out, was refused, or has left.
 func (g *Gate) countTraffic(call *request, outcome exchange.Outcome) {
 	if !g.countsTraffic(call) || call.Slow.Load() || call.Result.RefusedByMember {
 		return
@@ -153,11 +153,11 @@ func (g *Gate) countTraffic(call *request, outcome exchange.Outcome) {
 	default:
 		counts.Served = 1
 		if call.Result.Retries > 0 || call.Result.Fallback != "" {
-			counts.Saved = 1
+			counts.Saved = 1 // it would have failed without the gate
 		}
 		firstByte := call.reply.firstByte
 		if call.Info.RunsModel && outcome.Code < http.StatusBadRequest && !firstByte.IsZero() {
-			firstToken = max(1, firstByte.Sub(call.Began))
+			firstToken = max(1, firstByte.Sub(call.Began)) // never 0, which means none
 		}
 	}
 	g.cfg.Traffic.Count(call.Group, &counts, firstToken)
@@ -167,9 +167,10 @@ func (g *Gate) countTraffic(call *request, outcome exchange.Outcome) {
 // refused the request, or the client has left while nothing was wrong.
 func (call *request) endedByClient(outcome exchange.Outcome) bool {
 	if outcome.Code == codeGone {
+		// A client that leaves during a retry or a failover has given up because of that.
 		return call.Result.Retries == 0 && !clientside.PrimaryLost(call.Exchange)
 	}
-	return outcome.Code < codeGone
+	return outcome.Code < codeGone // the gate's own 4xx
 }
 
 // logAccess writes one line. The query is left out, because it may hold secrets.

@@ -80,14 +80,16 @@ func (c *checker) renameInBody(served string) *protocol.Failure {
 func (c *checker) isAlias(model string) (bool, *protocol.Failure) {
 	call := c.call
 
-	// A client must not reach another route's model by its name: neither in the body of a request
-	// that an application gate's alias has routed, nor from another host or path.
+	// In two cases the name is replaced even if the servers list it, so that a client cannot reach
+	// another route's model: an application gate's alias has already selected this route, or the
+	// name belongs to a route for another host or path.
 	if call.hasAppAlias() || c.reservedElsewhere(call, call.Group, model) {
 		return true, nil
 	}
 
-	// Until a server has listed its models, wait as for a primary. A wrong guess would let the base
-	// model answer for an adapter.
+	// Until a server has listed its models, wait as for a primary: a wrong guess would let the base
+	// model answer for an adapter. A route with a fallback does not wait for a primary, so it
+	// guesses.
 	waitingSince := call.Began
 	for {
 		listed, sure := c.serverLists(call.route, model)
@@ -112,8 +114,8 @@ func (c *checker) isAlias(model string) (bool, *protocol.Failure) {
 		return false, unavailable("there is no primary; timed out after waiting " + c.cfg.Limits.HoldTime.String())
 	}
 
-	// The primary never responds with a list. Remember that, so that the next request does not
-	// wait.
+	// There is a primary, but it has sent no list for the whole hold time. Cache the name as not
+	// listed, so that the next request does not wait.
 	const listed = false
 	c.lookups.set(lookupKey{group: call.Group, model: model}, listed)
 	return true, nil
@@ -137,7 +139,7 @@ func (call *request) aliasStep() stream.Step {
 		// The Responses and Messages APIs have the model in a nested object.
 		for _, path := range []string{"model", "response.model", "message.model"} {
 			model := jsonscan.View(data).Get(path)
-			if model.Type == gjson.String && model.Index > 0 {
+			if model.Type == gjson.String && model.Index > 0 { // 0 is an unknown position
 				end := model.Index + len(model.Raw)
 				return slices.Concat(data[:model.Index], alias, data[end:])
 			}
@@ -179,8 +181,10 @@ func (d *renamedDocument) replaceModel(field jsonscan.Field) error {
 		return nil
 	}
 	start := field.Offset - d.offset
-	wholeString := len(field.Value) < jsonscan.MaxToken && bytes.HasPrefix(field.Value, []byte(`"`))
-	if start >= 0 && wholeString {
+	stillHeld := start >= 0
+	truncated := len(field.Value) >= jsonscan.MaxToken // the scanner keeps no more of a value
+	isString := bytes.HasPrefix(field.Value, []byte(`"`))
+	if stillHeld && isString && !truncated {
 		d.held = slices.Replace(d.held, start, start+len(field.Value), d.name...)
 		d.done = true
 	}
@@ -210,6 +214,7 @@ func (d *renamedDocument) Read(p []byte) (int, error) {
 		return d.ReadCloser.Read(p)
 	}
 
+	// Return the front of what is held, and keep the rest.
 	ready := d.held
 	if d.searching() {
 		ready = ready[:len(ready)-lookBack]

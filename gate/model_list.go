@@ -161,7 +161,8 @@ func refusalAmong(lists map[string]*groupList) *groupList {
 	return refusal
 }
 
-// routedEntries returns the models that a route leads to the group that lists them.
+// routedEntries returns, for each route, the models in its group's list that select that route.
+// lists has the list of each group.
 func (f listFormat) routedEntries(routes []Route, lists map[string]*groupList) []json.RawMessage {
 	entries := []json.RawMessage{} // nil would be null in JSON
 	for i, route := range routes {
@@ -187,12 +188,12 @@ func (f listFormat) routedEntries(routes []Route, lists map[string]*groupList) [
 	return entries
 }
 
-// unroutedEntries returns the models that only their servers name, such as adapters. It leaves out
+// unroutedEntries returns the listed models that match no route, such as adapters. It leaves out
 // those that are listed under an alias, and those that are reserved for other hosts or paths.
 func (f listFormat) unroutedEntries(
 	routes []Route,
 	lists map[string]*groupList,
-	reserved func(group, model string) bool,
+	reservedElsewhere func(group, model string) bool,
 ) []json.RawMessage {
 	var entries []json.RawMessage
 	seen := map[string]bool{}
@@ -204,7 +205,7 @@ func (f listFormat) unroutedEntries(
 			}
 			routed := routeFor(routes, name) >= 0
 			aliased := slices.ContainsFunc(routes, func(other Route) bool { return other.serves(name) })
-			if routed || aliased || reserved(route.Group, name) {
+			if routed || aliased || reservedElsewhere(route.Group, name) {
 				continue
 			}
 			entries = append(entries, json.RawMessage(entry.Raw))

@@ -72,7 +72,7 @@ func (l *modelLookups) set(key lookupKey, listed bool) {
 }
 
 // serverLists reports whether a server of a route's group lists a model. sure is false if no server
-// has said.
+// has told the gate its models yet, so that listed is only a guess.
 func (c *checker) serverLists(route Route, model string) (listed, sure bool) {
 	if len(model) > maxModelBytes {
 		return false, true
@@ -87,9 +87,10 @@ func (c *checker) serverLists(route Route, model string) (listed, sure bool) {
 	// Use the cache if it is fresh, or if there is no primary to ask.
 	key := lookupKey{group: route.Group, model: model}
 	last, cached := c.lookups.get(key)
-	known := cached || poolReported
-	if time.Since(last.at) < lookupTTL || c.shared.Cluster.Primary(route.Group).Node == "" {
-		return last.listed, known
+	hasEarlierResult := cached || poolReported
+	fresh := time.Since(last.at) < lookupTTL
+	if fresh || c.shared.Cluster.Primary(route.Group).Node == "" {
+		return last.listed, hasEarlierResult
 	}
 
 	// Ask the group. If that brings no list, the last result stays.
@@ -104,10 +105,10 @@ func (c *checker) serverLists(route Route, model string) (listed, sure bool) {
 	case list.status == http.StatusOK:
 		listed = listsModel(list.body, model)
 	case list.refused():
-		// The server will refuse the request too. That says nothing for other clients, so it is not
-		// cached.
+		// The server rejects this client's credentials, and will refuse its request too, so there
+		// is no point in waiting. That says nothing for other clients, so it is not cached.
 		return listed, true
-	case noResponse && !known:
+	case noResponse && !hasEarlierResult:
 		return false, false
 	}
 	c.lookups.set(key, listed)
@@ -120,7 +121,7 @@ func (c *checker) poolLists(group, model string) (listed, reported bool) {
 	pool, _ := c.client.Pool(group)
 	for _, server := range pool {
 		if server.Models == "" {
-			continue
+			continue // it has not reported its models
 		}
 		reported = true
 		if server.Lists(model) {

@@ -64,8 +64,9 @@ func adapterOf(model string) string {
 	return model
 }
 
-// ownRoute returns the route of the same group that is meant for a model, or else the matched one.
-// A client must not escape that route's limits with the server's own name for the model.
+// ownRoute returns the route that has a model as its ServedModel, among those to the matched
+// route's group. If there is none, it returns matched. Otherwise a client could escape the limits
+// of an alias's route by asking for the server's own name for the model.
 func ownRoute(routes []Route, matched Route, model string) Route {
 	if matched.serves(model) {
 		return matched
@@ -89,8 +90,8 @@ func ownRoute(routes []Route, matched Route, model string) Route {
 	return matched
 }
 
-// reservedElsewhere reports whether only routes for other hosts or paths than the request's name a
-// model of a group.
+// reservedElsewhere reports whether a group's model is meant for other clients: some route names
+// it, but none of the routes that match this request's host and path.
 func (g *Gate) reservedElsewhere(call *request, group, model string) bool {
 	namesModel := func(route Route) bool {
 		inGroup := cmp.Or(route.Group, g.cfg.Group) == group
@@ -134,6 +135,8 @@ func (c *checker) selectRoute(model string) (_ Route, found bool) {
 		return c.routeByListing(model)
 	}
 	route := call.byModel[i]
+
+	// A route with aliases may have matched a name that another route is meant for.
 	if route.ServedModel != "" {
 		route = ownRoute(call.byModel, route, model)
 	}
@@ -219,7 +222,7 @@ func (c *checker) readModel() (string, *protocol.Failure) {
 	if err != nil {
 		return "", protocol.BadRequest(err)
 	}
-	if model == "" && !call.Body.Ended.Load() {
+	if model == "" && !call.Body.Ended.Load() { // it may be in the part that did not fit
 		return "", c.notBuffered(call.Body, "the part of a request before its model")
 	}
 	return model, nil
@@ -241,6 +244,9 @@ func (call *request) mayNameModel(r *http.Request) bool {
 	if r.Method != http.MethodPost || r.ContentLength == 0 {
 		return false
 	}
+
+	// Known inference requests name a model whatever their content type, which may be a form. Other
+	// API requests do so only in JSON.
 	path := call.Info.ServerPath
 	if call.Info.Repeatable || call.Info.Dialect == dialect.Responses || strings.HasPrefix(path, "/v1/images/") {
 		return true

@@ -65,7 +65,7 @@ func (w *reply) isHTTP10() bool { return !w.request.ProtoAtLeast(1, 1) }
 func (w *reply) WriteHeader(code int) {
 	header := w.Header()
 	call := requestOf(w.request.Context())
-	if w.early != nil {
+	if w.early != nil { // the client already has the gate's own headers
 		w.lateHeader(code)
 		return
 	}
@@ -89,8 +89,10 @@ func (w *reply) WriteHeader(code int) {
 		header.Del("Trailer")
 	}
 
+	// Decide whether the connection ends with this response. A member that sends another gate's
+	// pass has reached the wrong process, and must dial again.
 	w.closing = w.unsafeToReuse(call)
-	wrongNode := call.Trusted() && !w.gate.hasPass(w.request) // the other gate must dial again
+	wrongNode := call.Trusted() && !w.gate.hasPass(w.request)
 	if w.closing || w.gate.shedsConnection(call) || wrongNode {
 		header.Set("Connection", "close")
 	}
@@ -99,9 +101,10 @@ func (w *reply) WriteHeader(code int) {
 
 // unsafeToReuse reports whether the next request on the connection could be misread.
 func (w *reply) unsafeToReuse(call *request) bool {
-	// RFC 9112, section 6.1, requires closing after Transfer-Encoding in HTTP/1.0 or together with
-	// Content-Length. net/http removes the evidence, so every request that could be one of them
-	// closes, unless it is a member's.
+	// Against request smuggling, RFC 9112, section 6.1, requires closing after a request that has
+	// Transfer-Encoding in HTTP/1.0, or together with Content-Length. net/http removes the headers
+	// that would show this. So close after all HTTP/1.0, and after all chunked requests but those
+	// of members.
 	if w.isHTTP10() {
 		return true
 	}
@@ -131,13 +134,15 @@ func (g *Gate) shedsConnection(call *request) bool {
 func (w *reply) finishHTTP1(call *request, broken bool) {
 	_ = w.control.SetWriteDeadline(time.Now().Add(w.stall.limit)) // for the end of the response
 	if w.closing && call.Unread() {
-		call.Body.Interrupt(w.control)
+		call.Body.Interrupt(w.control) // an attempt may still be reading the body
 	}
 
 	conn := call.Upload.Conn
 	if conn == nil {
-		return
+		return // the request did not come through the gate's own listener
 	}
+
+	// Choose how the connection closes. A client that has timed out is not waited for.
 	endsWithConnection := (w.isHTTP10() && w.length == 0) || w.Header().Get("Transfer-Encoding") == "identity"
 	switch {
 	case broken && endsWithConnection:
@@ -152,6 +157,8 @@ func (w *reply) Write(p []byte) (int, error) {
 	if w.code == 0 {
 		w.code = http.StatusOK
 	}
+
+	// After an early stream's headers, an error's body is kept for reportLateError.
 	if w.early != nil && w.early.failed {
 		w.early.collect(p)
 		return len(p), nil

@@ -104,7 +104,7 @@ func (g *Gate) newRequest(r *http.Request, app *appRequest) *request {
 	call.byModel = byModel
 	call.Named = namedGroup != ""
 	if app != nil {
-		call.From.Prefilled = header.Get(protocol.HeaderPrefilled)
+		call.From.Prefilled = header.Get(protocol.HeaderPrefilled) // for correctAppTokens
 	}
 	return call
 }
@@ -156,8 +156,8 @@ func senderOf(header http.Header) exchange.Sender {
 	}
 	sender.Epoch, _ = strconv.ParseUint(header.Get(protocol.HeaderEpoch), 10, 64) // 0 without the header
 
-	// A gate that names itself or balances the request sends it again, unless it says that it
-	// cannot.
+	// A gate that names itself or balances the request can send it to another server, unless it
+	// says that this is its last try.
 	mayResend := sender.Origin != "" || sender.Placement != nil
 	sender.Resends = mayResend && header.Get(protocol.HeaderLastTry) == ""
 	return sender
@@ -194,7 +194,7 @@ const maxRequestID = 128
 // one if that is missing, too long, or not all visible ASCII.
 func requestID(header http.Header) string {
 	id := header.Get(protocol.HeaderPublicID)
-	if header.Get(protocol.HeaderPass) != "" {
+	if header.Get(protocol.HeaderPass) != "" { // the sender claims to be a gate
 		id = cmp.Or(header.Get(protocol.HeaderRequestID), id)
 	}
 

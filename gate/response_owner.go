@@ -12,9 +12,10 @@ import (
 	"github.com/hastate/hastate/internal/servers"
 )
 
-// checkOwner keeps a key from the responses that a model server stores for other keys. It replaces
-// the signed IDs in a request with the server's, and sets the transport that signs those in the
-// response.
+// checkOwner keeps a client from using the responses that a model server has stored for another API
+// key. For that, clients see only response IDs that the gate has signed for their key. The function
+// verifies the IDs in a request, replaces them with the server's, and sets the transport that signs
+// those in the response.
 func (c *checker) checkOwner() *protocol.Failure {
 	call := c.call
 	pathID, isResponsesAPI := call.Info.ResponseID(c.r.Method)
@@ -25,10 +26,12 @@ func (c *checker) checkOwner() *protocol.Failure {
 	if call.KeyName == "" || call.stored != nil {
 		return nil
 	}
-	if !c.cfg.APIKeys.file.HasOther(call.KeyName) || c.storesNothing() {
+	// There is nothing to protect if all keys have one name, or the servers store no responses.
+	onlyOneOwner := !c.cfg.APIKeys.file.HasOther(call.KeyName)
+	if onlyOneOwner || c.storesNothing() {
 		return c.unsign(pathID)
 	}
-	if isUpgrade(c.r) {
+	if isUpgrade(c.r) { // the gate cannot see the IDs in a WebSocket's messages
 		return &protocol.Failure{
 			Status: http.StatusUpgradeRequired,
 			Reason: "with client keys, the Responses API is available only over HTTP, not WebSocket",
@@ -67,8 +70,9 @@ func (c *checker) storesNothing() bool {
 	return !c.client.MayStore(call.Group)
 }
 
-// unsign is checkOwner where there is nothing to protect. It refuses no ID and signs none, but
-// still understands the IDs that were signed while there was. pathID may be empty.
+// unsign replaces signed IDs with the server's, and lets any other ID pass. It is for a gate that
+// no longer signs IDs, whose clients may still have signed ones. pathID is the ID in the request's
+// path, or "".
 func (c *checker) unsign(pathID string) *protocol.Failure {
 	call := c.call
 	signing := &signingTransport{gate: c.Gate, call: call}
@@ -78,7 +82,7 @@ func (c *checker) unsign(pathID string) *protocol.Failure {
 		call.setServerPath(c.r.Method, call.Info.WithResponseID(pathID, serverID))
 	}
 	if pathID != "" || call.Length == 0 {
-		return nil
+		return nil // only a request that creates a response has an ID in its body
 	}
 
 	// Replace a signed previous_response_id in the body.
@@ -88,7 +92,7 @@ func (c *checker) unsign(pathID string) *protocol.Failure {
 	serverID, invalid := signing.verify(c.fields.Previous())
 	body, whole := call.Body.Whole(call.Length)
 	if !whole || invalid != nil {
-		return nil
+		return nil // the body is forwarded as it is
 	}
 	return c.replaceAndScan(c.fields.WithPrevious(body, serverID))
 }
@@ -110,7 +114,8 @@ func (c *checker) checkPrevious(signing *signingTransport) (hasPrevious bool, _ 
 		return false, protocol.BadRequest(err)
 	}
 
-	// An ID in the unread rest would reach the server unverified, so it must abort the upload.
+	// No ID was found so far. One in the unread rest of the body would reach the server unverified,
+	// so make the scanner abort the upload if it finds one.
 	if signedID == "" {
 		c.fields.ForbidReferences()
 		return false, nil

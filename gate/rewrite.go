@@ -48,7 +48,8 @@ func (g *Gate) rewrite(proxied *httputil.ProxyRequest) {
 	dropReserved(in.Trailer)
 	out.Trailer = in.Trailer
 
-	// Set the path and the query. The reverse proxy has dropped what it cannot parse of the query.
+	// Set the path, and restore the whole query: the reverse proxy has dropped the parts that it
+	// cannot parse.
 	out.URL.Opaque = ""
 	out.URL.RawQuery = in.URL.RawQuery
 	if call.pathChanged {
@@ -94,7 +95,7 @@ func (g *Gate) rewriteResponse(call *request, res *http.Response) {
 	}
 	res.Body = events
 	if call.hideUsage {
-		events.WholeEvents = true
+		events.WholeEvents = true // usageStep can drop only an event that the client has no part of
 	}
 
 	// A stream whose events may change has no known length.
@@ -112,7 +113,8 @@ func isPlainDocument(res *http.Response) bool {
 // keepUnframed keeps a response that ends with its connection in that form for HTTP/1 clients. In
 // chunks it would seem whole, wherever it broke off.
 func keepUnframed(res *http.Response) error {
-	if res.ProtoMajor == 1 && res.ContentLength < 0 && len(res.TransferEncoding) == 0 {
+	endsWithConnection := res.ProtoMajor == 1 && res.ContentLength < 0 && len(res.TransferEncoding) == 0
+	if endsWithConnection {
 		res.Header.Set("Transfer-Encoding", "identity")
 	}
 	return nil
@@ -197,7 +199,7 @@ func (s *Settings) trustsProxy(remote string) bool {
 // re-encode all of a path that has one unusual character, which turns %2F into a slash.
 func keepPath(u *url.URL) {
 	if u.RawPath == "" || u.RawPath == u.EscapedPath() {
-		return
+		return // net/http sends this path unchanged anyway
 	}
 	if !strings.HasPrefix(u.RawPath, "//") {
 		u.Opaque = u.RawPath // net/http sends that as it is

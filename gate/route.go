@@ -31,6 +31,8 @@ func (g *Gate) Groups() []string {
 		if !route.matchesAnyURL() {
 			continue
 		}
+
+		// This route matches on every host and path, so no request falls to the default route.
 		defaultReachable = false
 		if route.Model == "" {
 			break // no request reaches the later routes
@@ -66,7 +68,7 @@ func (s *Settings) route(namedGroup, host, requestPath string) (_ Route, byModel
 			continue
 		}
 		if route.Model == "" && byModel == nil {
-			return route, nil
+			return route, nil // the first match takes any model, so the model does not matter
 		}
 		byModel = append(byModel, route)
 		if route.Model == "" {
@@ -77,8 +79,9 @@ func (s *Settings) route(namedGroup, host, requestPath string) (_ Route, byModel
 		return s.defaultRoute(namedGroup), nil
 	}
 
-	// All of them name a model. A request without one takes the first to the default group, or else
-	// the first. The default route would let it escape its route's limits by omitting the model.
+	// Every matching route names a model. A request without a model takes the first of them that
+	// leads to the default group, or else the very first. It does not get the default route, or
+	// clients could escape their route's limits by omitting the model.
 	for _, route := range byModel {
 		if route.Group == s.Group {
 			return route, byModel

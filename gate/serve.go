@@ -42,6 +42,7 @@ func (g *Gate) serve(w http.ResponseWriter, original *http.Request, from handove
 		g.done(call, r, complete, clientWaiting)
 	}()
 
+	// Run the checks, and forward the request if it passes.
 	check := &checker{Gate: g, call: call, r: r, leaveAddress: func() {}}
 	defer func() { check.leaveAddress() }() // checkAddress replaces the function
 	if failure := check.run(); failure != nil {
@@ -83,8 +84,9 @@ func (g *Gate) proxyRequest(call *request, r *http.Request) {
 		g.cfg.Traffic.Begin(call.Group)
 		defer g.cfg.Traffic.End(call.Group)
 	}
-	// Only a request that needs the engine shows whether the local server works. A server whose
-	// engine has failed still responds to monitoring and tokenizes.
+
+	// Sample the request as evidence of the local server's health, but only if it needs the engine:
+	// a server whose engine has failed still responds to monitoring and tokenizes.
 	if g.cfg.Traffic != nil && g.server.Server(call.Group) != nil && !call.Info.SkipsEngine {
 		call.BeginSample(g.cfg.Traffic.Server(call.Group), r)
 	}
@@ -126,7 +128,8 @@ func (g *Gate) RoundTrip(out *http.Request) (*http.Response, error) {
 		}
 	}
 
-	// Keep a body that no check has read while it is sent, for another attempt.
+	// If no check has read the body, buffer it while it is sent, for another attempt. A small body,
+	// or the start of one of unknown length, is kept even if the gate's buffer is full.
 	if out.Body != nil && call.Body == nil {
 		call.Body = &buffer.Body{
 			Source:   out.Body,
@@ -152,18 +155,20 @@ func (g *Gate) RoundTrip(out *http.Request) (*http.Response, error) {
 	return res, err
 }
 
-// done ends an exchange. complete is set unless its response was cut, and waiting if its client is
-// still there.
-func (g *Gate) done(call *request, r *http.Request, complete, waiting bool) {
+// done ends an exchange. complete is set unless its response was cut, and clientWaiting if its
+// client is still connected.
+func (g *Gate) done(call *request, r *http.Request, complete, clientWaiting bool) {
 	defer g.requests.Add(-1)
 
+	// The status is the one that the client got, or else the server's. Without either, the client
+	// has left before any response.
 	header := call.reply.Header()
 	status := cmp.Or(call.reply.code, call.Result.Status, codeGone)
 	outcome := exchange.Outcome{
 		Code:     call.Code(status, header),
 		Header:   header,
 		Complete: complete,
-		Waiting:  waiting,
+		Waiting:  clientWaiting,
 	}
 
 	// A rerouted request has no attempt left, and the next gate finishes and records it.
@@ -172,7 +177,8 @@ func (g *Gate) done(call *request, r *http.Request, complete, waiting bool) {
 		return
 	}
 
-	// End the attempt. A request without an owner has not reached either half.
+	// Tell the half that has forwarded the request, its Owner, how it ended. A request without one
+	// was refused or served by this package, and the client side records it if it is a client's.
 	if call.Owner != nil {
 		call.Owner.Record(outcome)
 	} else if !call.FromGate() {
@@ -202,7 +208,8 @@ func (call *request) release(response http.Header) {
 	call.Copies.Release()
 	call.Cancel(nil)
 
-	// An application gate sends a request again that has not started, so that must not count twice.
+	// If the request did not start, the application gate sends it again. Give back what it took
+	// from the client's rate, or it would count twice. An unrated request has taken nothing.
 	refund := call.Role == exchange.App &&
 		!call.Info.Unrated &&
 		response.Get(protocol.HeaderOutcome) == protocol.OutcomeNotStarted

@@ -117,20 +117,25 @@ func (s *storedCall) reserve(size int) error {
 		call.Copies.Add(size)
 		return nil
 	}
-	most := s.gate.cfg.Limits.KeptBytes
+
+	// The room that the request would have at an idle gate tells one that can never fit from one
+	// that may be retried.
+	roomWhenIdle := s.gate.cfg.Limits.KeptBytes
 	if call.Body != nil {
-		most -= call.Body.Size.Load()
+		roomWhenIdle -= call.Body.Size.Load()
 	}
-	return call.Copies.Reserve(size, call.MaxKept(), most)
+	return call.Copies.Reserve(size, call.MaxKept(), roomWhenIdle)
 }
 
 // RoundTrip implements http.RoundTripper.
 func (s *storedCall) RoundTrip(out *http.Request) (*http.Response, error) {
+	// Only a client's request to create a response runs a model. An application gate sends the
+	// model's request by itself, and asks this gate only for the steps of the store.
 	if s.id == "" && s.call.app == nil {
 		return s.create(out)
 	}
 
-	// No other request runs a model.
+	// The store serves all others by itself. It has no subpaths, and does not stream.
 	if strings.Contains(s.id, "/") || out.URL.Query().Get("stream") == "true" {
 		return nil, &protocol.Failure{
 			Status: http.StatusBadRequest,
@@ -144,7 +149,7 @@ func (s *storedCall) RoundTrip(out *http.Request) (*http.Response, error) {
 		return nil, storeFailure(err, beforeModel)
 	}
 
-	// Of the store's memory, only the document is left.
+	// Release the memory that the store has reserved, and count only the document.
 	s.call.Copies.Release()
 	s.call.Copies.Add(len(document))
 	header := http.Header{"Content-Type": {"application/json"}, "Cache-Control": {"no-store"}}
@@ -219,7 +224,7 @@ func (s *storedCall) addHistory(out *http.Request) (*responses.Turn, error) {
 		return nil, storeFailure(err, beforeModel)
 	}
 
-	// Replace the body. Of the store's memory, only the turn is left.
+	// Replace the body. Release the memory that the store has reserved, and count only the turn.
 	call.replaceBody(buffer.Whole(expanded, &s.gate.shared.Kept))
 	call.Copies.Release()
 	call.Copies.Add(turn.Memory())
@@ -262,7 +267,7 @@ func (call *request) readResponse(res *http.Response, limit int64) ([]byte, erro
 	data, err := io.ReadAll(io.LimitReader(res.Body, limit+1))
 	_ = res.Body.Close() // only the read's error matters
 
-	// The gate's own description of an alias has no attempt.
+	// Owner is nil if the gate has made the response itself, as for the description of an alias.
 	if call.Owner != nil {
 		call.Owner.End()
 	}
@@ -293,7 +298,8 @@ const (
 	afterModel
 )
 
-// storeFailure turns an error of the store into the failure that the client gets.
+// storeFailure turns an error of the store into the failure that the client gets. A failure or a
+// cancellation passes unchanged, and any error that it does not know is taken for a lost quorum.
 func storeFailure(err error, phase storePhase) error {
 	if refusal, ok := errors.AsType[*responses.Error](err); ok {
 		return &protocol.Failure{Status: refusal.Status, Reason: refusal.Message}

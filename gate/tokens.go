@@ -26,7 +26,8 @@ import (
 // maxModelLabels bounds the series, because some servers accept any model name.
 const maxModelLabels = 64
 
-// askForUsage changes a request whose stream would otherwise have no token counts.
+// askForUsage makes a streamed request ask for token counts, if its server reports them only on
+// request. usageStep then hides them from the client, which has not asked.
 func (c *checker) askForUsage() *protocol.Failure {
 	call := c.call
 	isCompletion := call.Info.Dialect == dialect.Chat || call.Info.Dialect == dialect.Completions
@@ -37,7 +38,7 @@ func (c *checker) askForUsage() *protocol.Failure {
 	body, _ := call.Body.Whole(call.Length) // Streams is set only for a whole body
 	changed := c.fields.WithUsage(body)
 	if changed == nil || int64(len(changed)) > c.cfg.Limits.KeptBody {
-		return nil
+		return nil // there is nothing to change, or the result would be too long to keep
 	}
 	call.replaceBody(buffer.Whole(changed, &c.shared.Kept))
 	call.hideUsage = true
@@ -62,8 +63,9 @@ func (call *request) readUsage(res *http.Response) {
 // drops a usage chunk that only the gate has asked for, whose empty choices would break some
 // clients. It must be the last step, because it may join two events.
 func (g *Gate) usageStep(call *request, res *http.Response) stream.Step {
-	// heldFinish is a chunk with a finish_reason. It waits for the next event, because vLLM has
-	// moved its system_fingerprint to the usage chunk.
+	// heldFinish is a chunk with a finish_reason that waits for the next event. When asked for the
+	// usage, vLLM moves system_fingerprint from that chunk to the usage chunk, so the gate has to
+	// copy it back.
 	var heldFinish []byte
 	// sentUnasked reports whether the server would send the usage chunk in any case.
 	var sentUnasked func() bool
@@ -107,7 +109,8 @@ func (call *request) correctAppTokens(broken bool) {
 	// Only the attempt that finishes a response counts. The application gate's own probes have no
 	// HeaderPrefilled, and generate at most one token.
 	prefilled, err := strconv.ParseInt(call.From.Prefilled, 10, 64)
-	isProbe := err != nil && call.tokens.Output <= 1
+	hasPrefilledHeader := err == nil
+	isProbe := !hasPrefilledHeader && call.tokens.Output <= 1
 	if isProbe || broken || call.tokens.Output == 0 {
 		call.tokens = usage.Counts{}
 		return

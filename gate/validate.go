@@ -221,7 +221,7 @@ func (f *Fallback) validate() error {
 		}
 	}
 
-	// No target is a URL.
+	// The loop has returned if there is a URL.
 	if f.Authorization != nil || f.Model != "" {
 		return errors.New("an API key or model name needs a URL among the targets")
 	}
