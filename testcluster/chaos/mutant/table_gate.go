@@ -32,7 +32,7 @@ var gateMutants = []Mutant{
 		Name: "cut-stream-ends-cleanly",
 		What: "The gate ends a stream without an error when its server dies.",
 		Changes: []Change{
-			{File: "gate/internal/clientside/reconnect.go", Old: `if whole {`, New: `if whole || lost != nil {`},
+			{File: "gate/internal/clientside/reconnect.go", Old: `if whole {`, New: `if whole || readErr != nil {`},
 		},
 		Guarantee: "G5",
 		Check:     Stream,
