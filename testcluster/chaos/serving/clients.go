@@ -113,19 +113,22 @@ func Start(
 			})
 		}
 	}
-	await = func() {
-		var pending []chan struct{}
-		for done := range running.Range {
-			pending = append(pending, done.(chan struct{}))
-		}
-		for _, done := range pending {
-			<-done // within streamTimeout
-		}
-	}
+	await = func() { awaitRunning(&running) }
 	return await, func() []record.Stream {
 		stopped.Store(true)
 		clients.Wait()
 		return streams
+	}
+}
+
+// awaitRunning waits until the channels that are now the keys of running are closed.
+func awaitRunning(running *sync.Map) {
+	var pending []chan struct{}
+	for done := range running.Range {
+		pending = append(pending, done.(chan struct{}))
+	}
+	for _, done := range pending {
+		<-done // within streamTimeout
 	}
 }
 
