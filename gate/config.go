@@ -316,8 +316,4 @@ type Config struct {
 	connections int
 	// lastCall replaces downstream.LastCall unless it is 0. Only tests and Retire set it.
 	lastCall time.Duration
-	// cooldown replaces clientside.Cooldown in tests, unless it is 0.
-	cooldown time.Duration
-	// probeTimeout replaces the timeouts of fallback probes in tests.
-	probeTimeout time.Duration
 }

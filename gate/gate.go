@@ -157,10 +157,9 @@ func newShared(cfg *Config, view *routing.View) *exchange.Config {
 			KeptBytes: cfg.Limits.KeptBytes,
 			KeptBody:  cfg.Limits.KeptBody,
 		},
-		HasKeys:      cfg.APIKeys != nil,
-		IsApp:        cfg.app != nil,
-		Cooldown:     cmp.Or(cfg.cooldown, clientside.Cooldown),
-		ProbeTimeout: cfg.probeTimeout,
+		HasKeys:  cfg.APIKeys != nil,
+		IsApp:    cfg.app != nil,
+		Cooldown: clientside.Cooldown,
 	}
 	for _, route := range cfg.allRoutes() {
 		shared.Routes = append(shared.Routes, route.policy())
