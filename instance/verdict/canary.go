@@ -93,7 +93,8 @@ func (j *Judge) WantsCanary() bool {
 		return false
 	}
 
-	// A FAILED engine keeps getting canaries, to notice its recovery.
+	// An engine that was judged FAILED keeps getting canaries, to notice its recovery. Its j.state
+	// is still what the server reports.
 	recheckDue := j.failure.cause != CauseNone && sinceLast >= j.limits.Idle
 
 	// A stall is confirmed with a canary, even while the server drains.

@@ -181,13 +181,15 @@ func (s *secondAttempt) run(gate *Gate) {
 	defer call.Copies.Release()
 
 	failure := s.send(gate)
-	// A final failure is usually a server's error response: see call.prefetch.
+	// Started means that a server may have run the request, and Final usually that it responded
+	// with an error.
 	reachedServer := failure == nil || failure.Started || failure.Final
-	serverLost := failure != nil && failure.Started && s.ctx.Err() == nil
+	// The attempt broke off by itself, and was not canceled by this gate.
+	serverFailed := failure != nil && failure.Started && s.ctx.Err() == nil
 
 	// An engine may seem stalled only because of this request's long prompt, which would stall each
 	// server that gets it. Record the race, so that the budget delays the next one.
-	if reachedServer && !serverLost && errors.Is(s.cause, exchange.ErrStalled) {
+	if reachedServer && !serverFailed && errors.Is(s.cause, exchange.ErrStalled) {
 		parent.budget.SpendStall(time.Now())
 	}
 
@@ -203,7 +205,7 @@ func (s *secondAttempt) run(gate *Gate) {
 	}
 
 	// The second attempt has failed or lost the race.
-	if serverLost {
+	if serverFailed {
 		gate.noteFailure(call, call.target, failure.Reason, failure.Started)
 		gate.recordLoss(call, failure.Cause, noNewOutput)
 	}

@@ -56,7 +56,7 @@ func (s *Server) addModels(report *balance.Report) {
 		report.Offer = *offer
 	}
 	status := s.status()
-	report.Incoming = status.Incoming
+	report.Incoming = status.Incoming // whether a rollout is moving the group to this server's version
 	if status.Reverting {
 		report.Weight /= revertingPenalty
 	}

@@ -28,6 +28,8 @@ var (
 // ProbeFields returns the request's fields for prefill.Probe, which finds out whether a server can
 // continue the response. It returns "" if no probe is needed.
 func (s *Stream) ProbeFields() string {
+	// If the request has several choices, each is a Stream. The first unfinished one that needs a
+	// probe decides.
 	for _, choice := range s.choices {
 		fields := choice.ProbeFields()
 		if fields != "" && !choice.Finished() {

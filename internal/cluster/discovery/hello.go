@@ -194,8 +194,9 @@ func (d *Discovery) addressesFor(ctx context.Context) map[string]string {
 func (d *Discovery) answerMember(ctx context.Context, req *pb.HelloRequest) *pb.Directory {
 	// Only the exchange within this cluster uses directories. A trusted node may also send a
 	// survey's Hello, or have no cluster yet.
+	isExchange := calledByID(ctx) // a survey calls an address, not a node ID
 	sameCluster := req.GetClusterId() != "" && req.GetClusterId() == d.identity.ClusterID()
-	if !calledByID(ctx) || !sameCluster {
+	if !isExchange || !sameCluster {
 		return nil
 	}
 	if req.GetDirectoryChanged() && d.roster().isSpoke() {
