@@ -247,6 +247,7 @@ func TestAssumptionsAreDocumented(t *testing.T) {
 	}
 	named := regexp.MustCompile(`\((?:(\S+) )?(Test\w+)\)`)
 	for _, item := range strings.Split(doc, "//   - ")[1:] {
+		item = strings.ReplaceAll(item, "\n//     ", " ") // a long item continues on the next line
 		tests := named.FindAllStringSubmatch(item, -1)
 		if len(tests) == 0 {
 			t.Errorf("no test for: %s", item)
