@@ -38,7 +38,8 @@ const (
 // more urgent things to do.
 func (m *Machine) scrub(end uint64, rest time.Duration) {
 	defer m.unmap()
-	for next, steps := uint64(0), 1; next < end; steps++ {
+	var next uint64
+	for steps := 1; next < end; steps++ {
 		if retry.Sleep(m.ctx, rest) != nil {
 			return
 		}

@@ -33,8 +33,10 @@ func (s *State) deleteGroup(e Env, c *pb.DeleteGroup) *pb.Result {
 	s.del(TableGroups, g.GetName())
 	s.del(TableRollouts, g.GetName())
 	s.deleteAvailability(g.GetName())
-	for n, kept := g.GetTransitions(), 0; n > 0 && kept < hastate.MaxHistory; n, kept = n-1, kept+1 {
-		s.del(TableHistory, NumberKey(g.GetName(), n))
+	// The history has only the newest transitions.
+	newest := g.GetTransitions()
+	for age := range min(newest, hastate.MaxHistory) {
+		s.del(TableHistory, NumberKey(g.GetName(), newest-age))
 	}
 	last := clone(g)
 	if g.GetHolder() != "" {

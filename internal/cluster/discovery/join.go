@@ -152,7 +152,7 @@ func (d *Discovery) enterOnce(ctx context.Context, round int) (string, error) {
 }
 
 // joinExisting asks to join the cluster of a node that has responded. It returns what this node
-// waits for next, or an error if the cluster refuses it for good.
+// waits for next, or an error if the cluster refuses it permanently.
 func (d *Discovery) joinExisting(ctx context.Context, seen *pb.HelloResponse) (string, error) {
 	address := cmp.Or(seen.GetLeaderAddress(), seen.GetAddress())
 	reply, err := d.askToJoin(ctx, address)

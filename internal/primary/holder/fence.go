@@ -74,7 +74,7 @@ func (m *machine) abortRefused(now clock.Instant, newest uint64, reason string) 
 	m.abort(now, reason)
 }
 
-// endLease makes the lease invalid for good, and takes the role back from the gate.
+// endLease invalidates the lease permanently, and takes the role back from the gate.
 func (m *machine) endLease() {
 	m.lease = m.lease.Ended()
 	m.endedEpoch = max(m.endedEpoch, m.lease.Epoch())

@@ -33,7 +33,7 @@ type Holder struct {
 	// ids numbers the requests to the loop.
 	ids atomic.Uint64
 	// loadSlot is a semaphore that admits one load, wake-up or suspension at a time. Run takes it
-	// for good before it returns.
+	// permanently before it returns.
 	loadSlot chan struct{}
 	// wakeRequested is signaled when standby.wake is set.
 	wakeRequested chan struct{}

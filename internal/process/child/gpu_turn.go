@@ -77,13 +77,17 @@ func lockGPUs(gpus []string) (unlock func(), taken string) {
 // the other's memory as its own. mu must be held; it is released during the wait.
 func (c *Child) awaitTurn(ctx context.Context) {
 	gpus := gpusOf(c.cfg.Command, os.Environ())
-	for began, told := time.Now(), false; ; told = true {
+	began := time.Now()
+	told := false
+	for {
 		var taken string
 		c.endTurn, taken = lockGPUs(gpus)
 		if taken == "" || ctx.Err() != nil || c.leaving || c.state.Suspended || time.Since(began) > turnPatience {
 			return
 		}
-		if reason := "waiting for another model server to start on GPU " + taken; !told {
+		if !told {
+			told = true
+			reason := "waiting for another model server to start on GPU " + taken
 			c.log.Info(reason)
 			c.set(func(s *State) {
 				s.Reason = reason

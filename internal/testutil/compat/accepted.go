@@ -36,7 +36,8 @@ const stubs = "vllm sglang python3 llama-server ollama tritonserver text-generat
 // of its programs.
 func ReplayAccepted(t *testing.T, program string, run func(args ...string) (code int, stdout, stderr string)) {
 	t.Helper()
-	bin, replayed := t.TempDir(), 0
+	bin := t.TempDir()
+	replayed := 0
 	for name := range strings.FieldsSeq(stubs) {
 		check(t, os.Symlink("/bin/true", filepath.Join(bin, name)))
 	}

@@ -158,7 +158,8 @@ func (c *conn) Write(p []byte) (int, error) {
 func (c *conn) CloseWrite() error {
 	c.out.update(func() {
 		if !c.out.writeClosed {
-			c.out.writeClosed, c.out.endArrives = true, c.link.closeArrival(c.opened)
+			c.out.writeClosed = true
+			c.out.endArrives = c.link.closeArrival(c.opened)
 		}
 	})
 	return nil
@@ -167,7 +168,8 @@ func (c *conn) CloseWrite() error {
 func (c *conn) Close() error {
 	c.in.update(func() {
 		if !c.in.readClosed {
-			c.in.readClosed, c.in.resetArrives = true, c.link.closeArrival(c.opened)
+			c.in.readClosed = true
+			c.in.resetArrives = c.link.closeArrival(c.opened)
 		}
 	})
 	return c.CloseWrite()

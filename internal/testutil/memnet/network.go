@@ -112,7 +112,8 @@ func (n *network) Dial(ctx context.Context, d *net.Dialer, address string) (net.
 	if from, ok := d.LocalAddr.(*net.TCPAddr); ok {
 		local.IP = from.IP
 	}
-	up, down := newStream(), newStream()
+	up := newStream()
+	down := newStream()
 	l.pending <- &conn{in: up, out: down, local: addr, remote: local, link: via.link, opened: time.Now()}
 	return &conn{
 		in:       down,
