@@ -12,6 +12,7 @@ import (
 	"github.com/hastate/hastate/gate/internal/attempts"
 	"github.com/hastate/hastate/gate/internal/exchange"
 	"github.com/hastate/hastate/gate/internal/serverside"
+	"github.com/hastate/hastate/internal/health/evidence"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -201,6 +202,15 @@ func (g *Gate) Pulse(group string) (parts uint64, busy bool) {
 		return server.Pulse()
 	}
 	return 0, false
+}
+
+// Work is Pulse with all else that the health checks of a node need to know about the requests at a
+// group's local instance.
+func (g *Gate) Work(group string) evidence.Work {
+	if server := g.server.Server(group); server != nil {
+		return server.Work()
+	}
+	return evidence.Work{}
 }
 
 // loads describes each group that has a queue or a local server, for status.

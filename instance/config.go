@@ -19,6 +19,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/instance/preset"
+	"github.com/hastate/hastate/internal/health/evidence"
 )
 
 // The kinds of attachment.
@@ -98,6 +99,8 @@ type Config struct {
 	// Served says what a gate sees of the server's answers, for presets: see verdict.Judge.Served.
 	// It must not block. nil: there is none.
 	Served func() (parts uint64, busy bool)
+	// Work replaces Served, and says more. A node with a gate sets it. It must not block.
+	Work func() evidence.Work
 
 	// Dial are the options of the gRPC connection, for KindGRPC. They must bring
 	// transport credentials; empty: none, which is allowed to loopback only.

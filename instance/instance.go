@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/health/evidence"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -100,6 +101,8 @@ type Status struct {
 	// it is gone. With State FAILED it is for how long nothing has shown that an engine without
 	// requests works.
 	Silent time.Duration
+	// Suspicion is why the node's gate should avoid a server that is READY. Only presets have it.
+	Suspicion evidence.Suspicion
 }
 
 // Promotion is the order to become the primary.

@@ -76,7 +76,10 @@ func (a *attached) Watch(ctx context.Context, report func(Status)) error {
 
 // served brings what a gate has seen to the judge.
 func (w *watching) served(now time.Time) {
-	if w.cfg.Served != nil {
+	if w.cfg.Work != nil {
+		work := w.cfg.Work()
+		w.judge.Served(now, work.Output, work.Busy)
+	} else if w.cfg.Served != nil {
 		parts, busy := w.cfg.Served()
 		w.judge.Served(now, parts, busy)
 	}

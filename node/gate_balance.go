@@ -8,8 +8,11 @@ import (
 	"slices"
 	"time"
 
+	"github.com/hashicorp/raft"
+
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/gate"
+	"github.com/hastate/hastate/internal/health/evidence"
 	"github.com/hastate/hastate/internal/primary/eligibility"
 	"github.com/hastate/hastate/internal/primary/holder"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -71,9 +74,19 @@ func (n *Node) instanceStatus(group string) gate.InstanceStatus {
 	return gate.InstanceStatus{
 		Incoming: incoming, Reverting: !incoming && r.GetPhase() == pb.RolloutPhase_ROLLOUT_PHASE_ROLLING_BACK,
 		Model: modelID(s.Model), Running: int(s.InFlight), Queued: int(s.Queued), Isolated: n.drills.isolation.Active(),
-		Steps: s.Steps, Still: s.Still, Coarse: s.Coarse,
+		Steps: s.Steps, Still: s.Still, Coarse: s.Coarse, Suspicion: s.Suspicion,
 		Failed: s.State == pb.InstanceState_INSTANCE_STATE_DOWN || s.State == pb.InstanceState_INSTANCE_STATE_FAILED,
 	}
+}
+
+// work implements instance.Config.Work.
+func (n *Node) work(group string) evidence.Work {
+	work := n.gate.Work(group)
+	work.Replaceable = func() bool {
+		inContact := func(node string) bool { return n.members.Answers(raft.ServerID(node)) }
+		return evidence.OtherServes(n.machine.Instances(group), n.cfg.NodeID, inContact)
+	}
+	return work
 }
 
 var _ holder.BalancedRequests = requests{}

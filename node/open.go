@@ -24,6 +24,7 @@ import (
 	"github.com/hastate/hastate/internal/consensus/propose"
 	"github.com/hastate/hastate/internal/consensus/raftnode"
 	"github.com/hastate/hastate/internal/consensus/readindex"
+	"github.com/hastate/hastate/internal/health/evidence"
 	"github.com/hastate/hastate/internal/observe/probe"
 	"github.com/hastate/hastate/internal/primary/holder"
 	"github.com/hastate/hastate/internal/primary/modeldigest"
@@ -347,6 +348,7 @@ func (n *Node) openHolders() (err error) {
 	for _, in := range n.cfg.Instances {
 		if n.gate != nil {
 			in.Attach.Served = func() (uint64, bool) { return n.gate.Pulse(in.Group) }
+			in.Attach.Work = func() evidence.Work { return n.work(in.Group) }
 		}
 		attached, err := in.Open(in.Attach)
 		if err != nil {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/hastate/hastate/gate/internal/attempts"
 	"github.com/hastate/hastate/gate/internal/exchange"
+	"github.com/hastate/hastate/internal/health/evidence"
 )
 
 // Pulse returns the evidence that the engine works. parts is a count that grows with its output.
@@ -19,6 +20,12 @@ func (s *Server) Pulse() (parts uint64, busy bool) {
 	})
 	// Warming counts, so that a canary that waits behind it is not taken for a failure.
 	return s.parts.Load(), busy || s.warming.Busy()
+}
+
+// Work returns what the health checks need to know about the server's requests.
+func (s *Server) Work() evidence.Work {
+	parts, busy := s.Pulse()
+	return evidence.Work{Output: parts, Busy: busy}
 }
 
 var (

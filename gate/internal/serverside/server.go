@@ -16,6 +16,7 @@ import (
 	"github.com/hastate/hastate/gate/internal/routing"
 	"github.com/hastate/hastate/gate/internal/upstream"
 	"github.com/hastate/hastate/gate/internal/warm"
+	"github.com/hastate/hastate/internal/health/evidence"
 	"github.com/hastate/hastate/internal/primary/traffic"
 )
 
@@ -64,6 +65,8 @@ type InstanceStatus struct {
 	Incoming bool
 	// Reverting is set if a rollout is rolling this version back.
 	Reverting bool
+	// Suspicion is what the health checks hold against a server that has not failed.
+	Suspicion evidence.Suspicion
 }
 
 // Server is the model server of a group on this node.

@@ -16,6 +16,7 @@ import (
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/input"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/health/watchdog"
 	"github.com/hastate/hastate/internal/primary/eligibility"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -110,7 +111,7 @@ func (m *machine) scheduleSilencing(now clock.Instant) {
 }
 
 // mayKill reports whether the instance may be killed at the end of the current lease. If the gate
-// is the fence, only an instance that lost the lease because it failed or stopped responding may.
+// is the fence, only an instance that lost the lease because it has failed may.
 func (m *machine) mayKill() bool {
 	if !m.canKill {
 		return false
@@ -118,9 +119,7 @@ func (m *machine) mayKill() bool {
 	if !m.gateFences {
 		return true
 	}
-	failed := m.status.State == pb.InstanceState_INSTANCE_STATE_FAILED ||
-		m.status.State == pb.InstanceState_INSTANCE_STATE_DOWN
-	return m.fence.unhealthy && failed
+	return m.fence.unhealthy && watchdog.KillsPrimary(m.status)
 }
 
 // demote has the loop call Demote for the current epoch. deadline is the time that the instance is

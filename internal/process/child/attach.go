@@ -14,6 +14,7 @@ import (
 	"github.com/hastate/hastate/instance/preset"
 	"github.com/hastate/hastate/instance/verdict"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/health/watchdog"
 	"github.com/hastate/hastate/internal/servers"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -33,20 +34,21 @@ func (c *Child) Attach(cfg instance.Config) (instance.Instance, error) {
 	if err := c.gpus.open(); err != nil {
 		return nil, errors.Join(err, in.Close())
 	}
-	return &attached{Instance: in, child: c, passive: len(cfg.Hooks.Promote) == 0 && !servers.Of(cfg.Kind).Generic}, nil
+	return &attached{
+		Instance: in,
+		child:    c,
+		passive:  len(cfg.Hooks.Promote) == 0 && !servers.Of(cfg.Kind).Generic,
+		watchdog: watchdog.New(cfg),
+	}, nil
 }
-
-// downPatience is how long a standby that has worked may be down before it is ended: its process is
-// there, and nothing else would start it again.
-const downPatience = 2 * time.Minute
 
 type attached struct {
 	instance.Instance
 	child *Child
 	// passive is set if a promotion tells the server nothing, so that only clients give it work.
 	passive bool
-	// patience is in place of downPatience in tests.
-	patience time.Duration
+	// watchdog has observed nothing. Each life gets a copy.
+	watchdog watchdog.Watchdog
 
 	loads atomic.Int32 // that are under way
 	start start
@@ -74,10 +76,8 @@ func (a *attached) Watch(ctx context.Context, report func(instance.Status)) erro
 
 	var mu sync.Mutex // guards all below, and one report at a time
 	seen := instance.Status{State: pb.InstanceState_INSTANCE_STATE_DOWN, Reason: "no response yet"}
-	var life, worked uint64 // the newest, and the newest that was READY
-	var role pb.Role        // when it answered last
-	var downSince time.Time // zero: it answers, or need not
-	patience := cmp.Or(a.patience, downPatience)
+	var life uint64 // the newest
+	dog := a.watchdog
 	anew := func() {} // ends what watches the life before
 	tell := func() <-chan struct{} {
 		s, changed := a.child.State()
@@ -88,32 +88,17 @@ func (a *attached) Watch(ctx context.Context, report func(instance.Status)) erro
 				Epoch:  seen.Epoch,
 				Reason: "the model server was restarted",
 			}
+			dog = a.watchdog
 			anew()
 		}
 		life = s.Life
 		now := a.awaitStart(s, a.view(seen, s))
 		report(now)
-		if now.State != pb.InstanceState_INSTANCE_STATE_DOWN {
-			role = now.Role // one that is down may not say it
-		}
-		// One that answers, if only that it is not ready, does not hang. vLLM can close its port
-		// and never exit.
-		silent := seen.Silent > 0 || seen.Gone || seen.Cause == string(verdict.CauseRefused)
-		if !silent || s.Phase != Running || a.loads.Load() > 0 {
-			downSince = time.Time{}
-		} else if downSince.IsZero() {
-			downSince = time.Now()
-		}
-		switch {
-		case now.State == pb.InstanceState_INSTANCE_STATE_READY:
-			worked = life
+		if now.State == pb.InstanceState_INSTANCE_STATE_READY {
 			a.lastModel.Store(now.Model)
-		case now.State == pb.InstanceState_INSTANCE_STATE_FAILED && now.Role == pb.Role_ROLE_STANDBY && worked == life:
-			// Its holder ends a primary, and has no lease to end here. One that has not worked yet
-			// may only be slow to start.
-			a.child.crashed(life, "the model server failed as a standby: "+now.Reason)
-		case !downSince.IsZero() && time.Since(downSince) > patience && role == pb.Role_ROLE_STANDBY && worked == life:
-			a.child.crashed(life, "the model server was down as a standby for "+patience.String()+": "+now.Reason)
+		}
+		if why := dog.Check(time.Now(), now, a.loads.Load() > 0); why != "" {
+			a.child.crashed(life, why)
 		}
 		return changed
 	}
@@ -122,7 +107,7 @@ func (a *attached) Watch(ctx context.Context, report func(instance.Status)) erro
 			mu.Lock()
 			changed := tell()
 			mu.Unlock()
-			if retry.SleepOrWake(ctx, patience/4, changed) != nil {
+			if retry.SleepOrWake(ctx, a.watchdog.Patience/4, changed) != nil {
 				return
 			}
 		}
@@ -170,6 +155,9 @@ func (a *attached) view(seen instance.Status, s State) instance.Status {
 	}
 	if s.Model != nil && s.Phase == Running && seen.Model.GetDigest() == "" && hasModel(seen.State) {
 		seen.Model = s.Model
+	}
+	if seen.Gone && s.Phase == Running {
+		seen.Cause = string(verdict.CauseRefused)
 	}
 	seen.Gone = false // another process may be slow to give the port back
 	if a.untouched(s) {

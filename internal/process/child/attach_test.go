@@ -267,7 +267,7 @@ func expectStandbyRestart(t *testing.T, e *engine) {
 	}
 	t.Cleanup(func() { _ = in.Close() })
 	a, _ := in.(*attached)
-	a.patience = 100 * time.Millisecond
+	a.watchdog.Patience = 100 * time.Millisecond
 	found := collect(t, in)
 	from := found.until(t, "ready", 0, isReady)
 	e.silent.Store(true)

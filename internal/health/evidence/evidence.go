@@ -1,0 +1,86 @@
+// SPDX-License-Identifier: Apache-2.0
+
+// Package evidence has the facts about a model server that its gate, its health checks and its
+// parent process share. It decides nothing.
+//
+// [Work] goes from the gate to the health checks, and [Suspicion] comes back. A suspicion makes
+// gates avoid a server, which is cheap and is undone at once. Only the state FAILED or a long
+// silence leads to a restart: see package watchdog.
+package evidence
+
+import "time"
+
+// Work is what a node sees of the requests at its model server.
+type Work struct {
+	// Output grows with each part of a response that the model has produced.
+	Output uint64
+	// Responses grows with each successful response, whether or not it needed the model.
+	Responses uint64
+	// Requests counts the requests that the server has.
+	Requests int
+	// Busy is set while one of them, or a request that warms the cache, needs the model.
+	Busy bool
+	// Waiting counts those that need the model, and wait for the server's next bytes.
+	Waiting int
+
+	// Unanswered is the age of the oldest request that has had no output, or 0. The server may be
+	// working on it, however silent it is. Movable requests do not count.
+	Unanswered time.Duration
+	// Movable is Unanswered for the requests that the next primary would take over.
+	Movable time.Duration
+	// Stalled is set while the gate keeps requests from the server, because it produces nothing.
+	Stalled bool
+
+	// BadAnswers counts the server's latest answers that were all empty, one repeated token, or a
+	// server error.
+	BadAnswers int
+	// TokenTime is the median time between two tokens of its recent answers, or 0.
+	TokenTime time.Duration
+
+	// CPU says whether the server's processes compute.
+	CPU CPU
+	// Replaceable reports whether another server of the group could take its requests. If it is
+	// nil, none could.
+	Replaceable func() bool
+}
+
+// HasReplacement reports whether another server of the group could take the requests.
+func (w Work) HasReplacement() bool { return w.Replaceable != nil && w.Replaceable() }
+
+// CPU is what is known about the processor time that a server uses while a request waits.
+type CPU int
+
+const (
+	// CPUUnknown is the value for a server in a container, and for one that the node has not
+	// started.
+	CPUUnknown CPU = iota
+	// CPUIdle means that it uses no more than health checks explain.
+	CPUIdle
+	// CPUBusy means that it uses more.
+	CPUBusy
+)
+
+// Suspicion is what the health checks hold against a server that is still READY, and what limits
+// their view of it.
+type Suspicion struct {
+	// Stuck is how long some of its requests have got nothing, although its counters may move: one
+	// of its engines stands still, or a canary has failed. It is 0 if nothing is stuck.
+	Stuck time.Duration
+	// Unresponsive is set while it responds to nothing, not even to health checks.
+	Unresponsive bool
+	// Slowed is set while its answers take many times as long per token as its fastest canary.
+	Slowed bool
+	// Wrong says what a canary has found wrong with its answers, or is empty.
+	Wrong string
+}
+
+// Engines are the counters of each engine of a server that has several, as with data parallelism.
+type Engines map[string]Engine
+
+// Engine is the counters of one engine. The fields are those of preset.Progress.
+type Engine struct {
+	Steps   uint64
+	Reading uint64
+	// Requests counts the running and the queued requests, without the parked ones.
+	Requests uint32
+}
