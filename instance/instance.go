@@ -92,8 +92,8 @@ type Status struct {
 	// Reason is why, for people.
 	Reason string
 	// Cause is the kind of evidence behind State, one of a few words, and Still for how long the
-	// engine has certainly made no step with requests under way. Only presets have them: see
-	// package verdict.
+	// engine has certainly made no step with requests under way. Only presets have Still, and
+	// causes other than silence: see package verdict.
 	Cause string
 	Still time.Duration
 	// Silent is, with State DOWN, for how long a server that had answered has owed an answer: from

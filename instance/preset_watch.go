@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -15,6 +16,7 @@ import (
 	"github.com/hastate/hastate/instance/preset"
 	"github.com/hastate/hastate/instance/verdict"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/health/evidence"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -29,12 +31,38 @@ type watching struct {
 	learnt chan func(now time.Time)
 	// canary: one is under way.
 	canary bool
-	wg     sync.WaitGroup
+	// work is the gate's latest report.
+	work    evidence.Work
+	answers answers
+	// quiet is set while nothing depends on the next probe: see isQuiet.
+	quiet atomic.Bool
+	// activeAt is when the server last had a request, or anything was wrong with it.
+	activeAt time.Time
+	wg       sync.WaitGroup
+}
+
+const (
+	// quietIntervals is how many intervals apart the probes of a quiet server are. It is less than
+	// verdict.MinReadings, so that no reading is stale.
+	quietIntervals = 3
+	// quietAfter is after how many intervals without a request a server is quiet.
+	quietAfter = 10
+)
+
+// engineProber is a preset.Server that can send a canary to one of its engines.
+type engineProber interface {
+	CanaryAt(ctx context.Context, engine string) error
 }
 
 func (a *attached) Watch(ctx context.Context, report func(Status)) error {
 	ctx, cancel := context.WithCancel(ctx)
 	w := &watching{attached: a, judge: verdict.New(a.limits), learnt: make(chan func(time.Time))}
+	w.answers = a.newAnswers()
+	w.activeAt = time.Now()
+	if a.cfg.Work != nil {
+		w.work = a.cfg.Work()
+	}
+	defer func() { a.lastQuality.Store(new(w.answers.judge)) }()
 	defer a.activity.Store(nil)
 	defer w.wg.Wait()
 	defer cancel()
@@ -54,9 +82,13 @@ func (a *attached) Watch(ctx context.Context, report func(Status)) error {
 			learn(now)
 		case <-tick.C:
 			w.judge.Pass(time.Now())
+			w.served(time.Now()) // probes may hang, or be far apart
 			due = true
 		}
 		probing := w.probing.Load() // first, so that a canary that is abandoned now is in one of the two counts
+		if w.answers.sampling {
+			probing++
+		}
 		w.judge.Abandoned(w.abandoned.Swap(0))
 		activity := w.judge.Activity(int(probing))
 		w.activity.Store(&activity)
@@ -67,6 +99,8 @@ func (a *attached) Watch(ctx context.Context, report func(Status)) error {
 			w.judge.Tested(*err)
 		}
 		w.sendCanary(ctx)
+		w.sendSample(ctx)
+		w.quiet.Store(w.isQuiet(time.Now()))
 		if st := w.status(); due || differs(st, last) {
 			last = st
 			report(st)
@@ -77,16 +111,40 @@ func (a *attached) Watch(ctx context.Context, report func(Status)) error {
 // served brings what a gate has seen to the judge.
 func (w *watching) served(now time.Time) {
 	if w.cfg.Work != nil {
-		work := w.cfg.Work()
-		w.judge.Served(now, work.Output, work.Busy)
+		previous := w.work
+		w.work = w.cfg.Work()
+		w.observeAnswers(previous)
+		if w.work.Requests > 0 || w.work.Output != previous.Output {
+			w.activeAt = now
+		}
+
+		// A canary may wait behind a sample too.
+		work := w.work
+		work.Busy = work.Busy || w.answers.sampling
+		w.judge.Work(now, work)
 	} else if w.cfg.Served != nil {
 		parts, busy := w.cfg.Served()
 		w.judge.Served(now, parts, busy)
 	}
 }
 
+// isQuiet reports whether a healthy server has had no request for a while. That is known only if
+// all clients use the gate. Their next request ends it within an interval.
+func (w *watching) isQuiet(now time.Time) bool {
+	if w.cfg.Work == nil || w.cfg.Fence != FenceGate {
+		return false
+	}
+	if !w.judge.Activity(0).Quiet || w.probing.Load() > 0 {
+		w.activeAt = now
+	}
+	return now.Sub(w.activeAt) >= quietAfter*w.cfg.Interval
+}
+
 // differs reports whether a status says more than other counts.
 func differs(a, b Status) bool {
+	if a.Suspicion.Unresponsive != b.Suspicion.Unresponsive {
+		return true
+	}
 	return a.State != b.State || a.Cause != b.Cause || a.Reason != b.Reason || a.Role != b.Role || a.Epoch != b.Epoch ||
 		!slices.EqualFunc(a.Models, b.Models, func(x, y *pb.ModelRef) bool { return proto.Equal(x, y) })
 }
@@ -95,16 +153,18 @@ func differs(a, b Status) bool {
 func (w *watching) status() Status {
 	v := w.judge.Verdict()
 	st := Status{
-		State:    v.State,
-		Cause:    string(v.Cause),
-		Reason:   text(v.Reason),
-		InFlight: v.Evidence.Running,
-		Queued:   v.Evidence.Queued,
-		Steps:    v.Evidence.Steps,
-		Still:    v.Evidence.Still,
-		Silent:   v.Evidence.Silent,
-		Coarse:   v.Evidence.Hidden,
+		State:     v.State,
+		Cause:     string(v.Cause),
+		Reason:    text(v.Reason),
+		InFlight:  v.Evidence.Running,
+		Queued:    v.Evidence.Queued,
+		Steps:     v.Evidence.Steps,
+		Still:     v.Evidence.Still,
+		Silent:    v.Evidence.Silent,
+		Coarse:    v.Evidence.Hidden,
+		Suspicion: v.Suspicion,
 	}
+	st = w.addSuspicion(st)
 	if w.prepared(v.State) {
 		st.State = pb.InstanceState_INSTANCE_STATE_READY
 		st.Reason = ReasonOnDemand
@@ -118,7 +178,8 @@ func (w *watching) status() Status {
 	return w.explainSleep(w.guard.mark(st))
 }
 
-// repeat calls fn once an interval, or whenever it has returned if it takes longer.
+// repeat calls fn once an interval, or whenever it has returned if it takes longer. It skips some
+// intervals while the server is quiet.
 func (w *watching) repeat(ctx context.Context, fn func(ctx context.Context)) {
 	for {
 		begun := time.Now()
@@ -126,8 +187,16 @@ func (w *watching) repeat(ctx context.Context, fn func(ctx context.Context)) {
 		if retry.Sleep(ctx, max(w.cfg.Interval-time.Since(begun), 0)) != nil {
 			return
 		}
+		for skipped := 1; skipped < quietIntervals && w.staysQuiet(); skipped++ {
+			if retry.Sleep(ctx, w.cfg.Interval) != nil {
+				return
+			}
+		}
 	}
 }
+
+// staysQuiet reports whether the server is quiet, and has got no request since the loop said so.
+func (w *watching) staysQuiet() bool { return w.quiet.Load() && w.cfg.Work().Requests == 0 }
 
 // learn brings what was seen to the loop.
 func (w *watching) learn(ctx context.Context, fn func(now time.Time)) {
@@ -149,6 +218,9 @@ func (w *watching) lookOnce(ctx context.Context) {
 	l := w.look(ctx)
 	w.learn(ctx, func(now time.Time) {
 		w.judge.Look(now, l)
+		if l.Reach == preset.Refused {
+			w.answers.processExited()
+		}
 		if l.Reach != preset.Silent {
 			w.slept.CompareAndSwap(slept, false)
 		}
@@ -175,21 +247,38 @@ func (w *watching) readOnce(ctx context.Context) {
 	w.learn(ctx, func(now time.Time) { w.judge.Progress(asked, now, p, err) })
 }
 
-// sendCanary sends one if the judge wants it and none is under way.
-func (w *watching) sendCanary(ctx context.Context) {
-	if w.canary || !w.judge.WantsCanary() || !w.checks.TryRLock() {
-		return
+// lockForCanary read-locks checks, unless the server is asleep or on its way there.
+func (w *watching) lockForCanary() bool {
+	if !w.checks.TryRLock() {
+		return false
 	}
 	if w.slept.Load() { // the judge may not have seen that yet
 		w.checks.RUnlock()
+		return false
+	}
+	return true
+}
+
+// runCanary sends a canary to one engine of the server, or to any if that is "".
+func (w *watching) runCanary(ctx context.Context, engine string) error {
+	if server, ok := w.server.(engineProber); ok && engine != "" {
+		return server.CanaryAt(ctx, engine)
+	}
+	return preset.Nudge(ctx, w.server)
+}
+
+// sendCanary sends one if the judge wants it and none is under way.
+func (w *watching) sendCanary(ctx context.Context) {
+	if w.canary || !w.judge.WantsCanary() || !w.lockForCanary() {
 		return
 	}
 	w.canary = true
+	stuckEngine := w.judge.Verdict().Suspicion.Engine
 	w.judge.CanarySent(time.Now())
 	w.wg.Go(func() {
 		call, cancel := context.WithTimeout(ctx, w.limits.Idle)
 		defer cancel()
-		err := preset.Nudge(call, w.server)
+		err := w.runCanary(call, stuckEngine)
 		w.checks.RUnlock()
 		if err != nil && errors.Is(call.Err(), context.DeadlineExceeded) {
 			err = fmt.Errorf("%w after %v: %w", context.DeadlineExceeded, w.limits.Idle, err)

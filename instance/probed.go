@@ -9,6 +9,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/instance/preset"
+	"github.com/hastate/hastate/instance/verdict"
 	"github.com/hastate/hastate/internal/base/retry"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -64,6 +65,9 @@ func (p *probed) Watch(ctx context.Context, report func(Status)) error {
 		// A server that shuts down in good order refuses connections and works on: that
 		// its port is closed is not the end of its process, and nothing else is seen of it.
 		st.Gone = false
+		if st.Silent > 0 {
+			st.Cause = string(verdict.CauseSilent)
+		}
 		report(p.guard.mark(st))
 	}, p.feed)
 }
@@ -81,7 +85,7 @@ const (
 // count as several.
 func (p *probed) feed(ctx context.Context, emit func(event) bool) {
 	for {
-		e := p.probe(ctx)
+		e := p.probeUnlessServing(ctx)
 		if ctx.Err() != nil || !emit(e) {
 			return
 		}
@@ -94,6 +98,23 @@ func (p *probed) feed(ctx context.Context, emit func(event) bool) {
 			return
 		}
 	}
+}
+
+// probeUnlessServing probes the server. A probe without a response does not count if a client has
+// had one meanwhile: a server may leave probes waiting behind its work.
+func (p *probed) probeUnlessServing(ctx context.Context) event {
+	if p.cfg.Work == nil {
+		return p.probe(ctx)
+	}
+	before := p.cfg.Work()
+	e := p.probe(ctx)
+	after := p.cfg.Work()
+
+	hasServed := after.Responses != before.Responses || after.Output != before.Output
+	if e.kind == failed && hasServed {
+		return event{kind: heard, status: Status{State: pb.InstanceState_INSTANCE_STATE_READY}}
+	}
+	return e
 }
 
 // probeTCP: a connection that is accepted is READY.

@@ -177,6 +177,9 @@ func (c *client) send(ctx context.Context, method, address string, body any) (*h
 	if body != nil {
 		req.Header.Set("Content-Type", "application/json")
 	}
+	if engine, ok := ctx.Value(engineKey{}).(string); ok {
+		req.Header.Set("X-Data-Parallel-Rank", engine)
+	}
 	if key := c.key.Header(); key != "" && req.URL.Hostname() == c.host {
 		req.Header.Set("Authorization", key)
 	}

@@ -40,6 +40,8 @@ type series struct {
 	unsuccessful float64
 	// deferred is the part of sum that is labeled as deferred requests.
 	deferred float64
+	// engines has the part of each engine, if the labels name one.
+	engines map[string]series
 }
 
 // readMetrics picks a few metrics out of a page in Prometheus' text format, line by line: pages
@@ -111,6 +113,7 @@ func readSample(line []byte, want []series) error {
 		}
 		if !math.IsNaN(v) {
 			want[i].add(labels, v)
+			want[i].addToEngine(labels, v)
 		}
 		return nil
 	}
@@ -249,6 +252,7 @@ func (c *client) progress(ctx context.Context, l lacks, page string, m counters)
 	input := get(m.tokens[1])
 	switch {
 	case steps.found:
+		p.Engines = enginesOf(steps, get(m.reading), running, get(m.queued), get(m.waitReasons))
 	case output.found:
 		p.Steps = output.count() + input.count()
 		if m.coarse { // a long response looks like a stall, so the longer limit must apply

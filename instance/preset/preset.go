@@ -16,6 +16,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/hastate/hastate/internal/health/evidence"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -143,6 +144,9 @@ type Progress struct {
 	// Parked is how many of the Queued requests wait for something other than the engine, such as
 	// more input from their client.
 	Parked uint32
+	// Engines has the counters of each engine, of which the other fields are the sums. It is nil
+	// unless the server has several.
+	Engines *evidence.Engines
 }
 
 // Config says where a server is.

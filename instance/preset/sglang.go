@@ -9,12 +9,14 @@ import (
 	"fmt"
 	"net/http"
 	"slices"
+	"strconv"
 	"sync/atomic"
 	"time"
 
 	"github.com/tidwall/gjson"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/internal/health/evidence"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -257,6 +259,7 @@ func (s *sglang) Progress(ctx context.Context) (Progress, error) {
 	short, stop := context.WithTimeout(ctx, stepPatience)
 	defer stop()
 	now, err := s.loads(short)
+	p.Engines = withRequests(p.Engines, now.Engines)
 	switch {
 	case err == nil:
 		p.Running = now.Running
@@ -273,6 +276,19 @@ func (s *sglang) Progress(ctx context.Context) (Progress, error) {
 	return p, nil
 }
 
+// withRequests returns the engines that have counters, with the requests that their schedulers
+// report. Without those it returns nil, because the gauges lag too much.
+func withRequests(counted, reported *evidence.Engines) *evidence.Engines {
+	if counted == nil || reported == nil {
+		return nil
+	}
+	for name, engine := range *counted {
+		engine.Requests = (*reported)[name].Requests
+		(*counted)[name] = engine
+	}
+	return counted
+}
+
 // loads asks the scheduler for its requests.
 func (s *sglang) loads(ctx context.Context) (Progress, error) {
 	a, err := s.get(ctx, "/v1/loads?include=core")
@@ -286,6 +302,7 @@ func (s *sglang) loads(ctx context.Context) (Progress, error) {
 	}
 	var list struct {
 		Loads []struct {
+			Rank    int    `json:"dp_rank"`
 			Running uint32 `json:"num_running_reqs"`
 			Waiting uint32 `json:"num_waiting_reqs"`
 		} `json:"loads"`
@@ -296,8 +313,9 @@ func (s *sglang) loads(ctx context.Context) (Progress, error) {
 	if len(list.Loads) == 0 {
 		return Progress{}, fmt.Errorf("%w: %s lists no scheduler", hastate.ErrPrecondition, a.asked)
 	}
-	var p Progress
+	p := Progress{Engines: &evidence.Engines{}}
 	for _, l := range list.Loads {
+		(*p.Engines)[strconv.Itoa(l.Rank)] = evidence.Engine{Requests: l.Running + l.Waiting}
 		p.Running += l.Running
 		p.Queued += l.Waiting
 	}

@@ -8,6 +8,8 @@ import (
 	"fmt"
 	"net/http"
 	"strings"
+	"sync/atomic"
+	"time"
 
 	"github.com/hastate/hastate"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -36,8 +38,8 @@ import (
 //   - request_success_total leaves out requests whose clients have gone. One that takes the place
 //     of such a request is seen in prefix_cache_queries_total, which grows when a prompt begins to
 //     be read, unless prefix caching is off: a hang is found out after the time for a prefill then.
-//   - With data parallelism the counters of all engines are added up: one that hangs is
-//     hidden while the others work.
+//   - With data parallelism each engine has counters of its own. Their sums hide one that hangs.
+//   - Each request is a line in its log, also a probe.
 //   - The Rust frontend has no counter of steps. The token counters stand in for it.
 //   - A realtime session whose client is quiet counts as a waiting request ("deferred"), and causes
 //     no step.
@@ -77,7 +79,6 @@ var _ = register(&Preset{
 		"During a chunked prefill only KV cache usage changes, " +
 			"and not even that if the model keeps a window of the prompt: allow a prefill more time than decoding.",
 		"Without prefix caching a hang is detected after the prefill stall timeout, not the decode stall timeout.",
-		"With data parallelism a hung engine is hidden while others work.",
 		"Without an accelerator the first part of a long prompt may take more than 30 s, and looks like a hang: " +
 			"raise --instance-stall-idle, or lower --max-num-batched-tokens.",
 		"Connections are refused until the model is loaded.",
@@ -95,7 +96,23 @@ type vllm struct {
 	lacks
 	*client
 	record
+	// noDevModeAt is when the server last showed that it has no development mode, or nil.
+	noDevModeAt atomic.Pointer[time.Time]
+	// listed is its latest list of models, or nil.
+	listed atomic.Pointer[modelList]
 }
+
+// modelList is what a server listed at a time.
+type modelList struct {
+	cards []card
+	at    time.Time
+}
+
+// What rarely changes in a process is asked for again after these times, or after any failed probe.
+const (
+	modelListTTL = 10 * time.Second
+	devModeTTL   = 10 * time.Minute
+)
 
 func (s *vllm) Look(ctx context.Context) Look {
 	ctx, cancel := s.bound(ctx)
@@ -105,6 +122,10 @@ func (s *vllm) Look(ctx context.Context) Look {
 
 func (s *vllm) look(ctx context.Context) Look {
 	health, err := s.get(ctx, "/health")
+	if err != nil || !health.ok() { // another process may follow
+		s.noDevModeAt.Store(nil)
+		s.listed.Store(nil)
+	}
 	switch {
 	case err != nil:
 		return lost(err)
@@ -115,13 +136,13 @@ func (s *vllm) look(ctx context.Context) Look {
 	case health.status != http.StatusOK:
 		return s.strange(ctx, "vllm", health)
 	}
-	cards, err := s.cards(ctx, "vllm")
+	cards, err := s.recentCards(ctx)
 	if _, ok := errors.AsType[*wrongPresetError](err); ok {
 		return Look{Reach: Silent, Reason: err.Error()}
 	}
 	models := refs(cards) // without them it is no less healthy
 	for _, flag := range []string{"is_sleeping", "is_paused"} {
-		on, err := s.flag(ctx, flag)
+		on, err := s.probeFlag(ctx, flag)
 		switch {
 		case errors.Is(err, ErrUnsupported):
 			return seen(pb.InstanceState_INSTANCE_STATE_READY, models, "%s", health)
@@ -133,6 +154,36 @@ func (s *vllm) look(ctx context.Context) Look {
 		}
 	}
 	return seen(pb.InstanceState_INSTANCE_STATE_READY, models, "%s", health)
+}
+
+// recentCards returns the server's models, which it lists at most once per modelListTTL.
+func (s *vllm) recentCards(ctx context.Context) ([]card, error) {
+	if list := s.listed.Load(); list != nil && time.Since(list.at) < modelListTTL {
+		return list.cards, nil
+	}
+	cards, err := s.cards(ctx, "vllm")
+	if err == nil && len(cards) > 0 {
+		s.listed.Store(&modelList{cards: cards, at: time.Now()})
+	}
+	return cards, err
+}
+
+// lacksDevMode reports whether the server is known to have no development mode.
+func (s *vllm) lacksDevMode() bool {
+	since := s.noDevModeAt.Load()
+	return since != nil && time.Since(*since) < devModeTTL
+}
+
+// probeFlag is flag for the regular probes, which do not ask a server without the development mode.
+func (s *vllm) probeFlag(ctx context.Context, name string) (bool, error) {
+	if s.lacksDevMode() {
+		return false, ErrUnsupported
+	}
+	on, err := s.flag(ctx, name)
+	if name == "is_sleeping" && errors.Is(err, ErrUnsupported) {
+		s.noDevModeAt.Store(new(time.Now()))
+	}
+	return on, err
 }
 
 // flag asks the engine a question of the development mode. Half of the time is left if there is no
@@ -171,7 +222,7 @@ func (s *vllm) Progress(ctx context.Context) (Progress, error) {
 		waitReasons: "vllm:num_requests_waiting_by_reason",
 		flag:        "start it without --disable-log-stats",
 	})
-	if err != nil || p.Running+p.Queued > 0 {
+	if err != nil || p.Running+p.Queued > 0 || s.lacksDevMode() {
 		return p, err
 	}
 	short, stop := context.WithTimeout(ctx, stepPatience)
@@ -184,13 +235,20 @@ func (s *vllm) Progress(ctx context.Context) (Progress, error) {
 	return p, nil
 }
 
-// Canary looks again whether the engine sleeps: it would not survive a request, and may have fallen
-// asleep since.
+// checkAwake asks again whether the engine sleeps: it would not survive a request, and may have
+// fallen asleep since the last probe.
+func (s *vllm) checkAwake(ctx context.Context) error {
+	if asleep, err := s.probeFlag(ctx, "is_sleeping"); err == nil && asleep {
+		return fmt.Errorf("%w: vLLM is sleeping: wake it before sending requests", hastate.ErrPrecondition)
+	}
+	return nil
+}
+
 func (s *vllm) Canary(ctx context.Context) error {
 	ctx, cancel := s.bound(ctx)
 	defer cancel()
-	if asleep, err := s.flag(ctx, "is_sleeping"); err == nil && asleep {
-		return fmt.Errorf("%w: vLLM is sleeping: wake it before sending requests", hastate.ErrPrecondition)
+	if err := s.checkAwake(ctx); err != nil {
+		return err
 	}
 	return s.complete(ctx, s.cfg.Model)
 }

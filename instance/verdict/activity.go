@@ -10,6 +10,8 @@ type Activity struct {
 	Busy bool
 	// Advances grows whenever the engine is seen to make progress.
 	Advances uint64
+	// Quiet is set if the server responds, shows no such work, and nothing is wrong with it.
+	Quiet bool
 }
 
 // Activity returns the server's activity. probing is the number of canaries in flight that the
@@ -31,5 +33,16 @@ func (j *Judge) Activity(probing int) Activity {
 
 	ready := j.Verdict().State == pb.InstanceState_INSTANCE_STATE_READY
 	healthy := ready && j.counters.readError == "" && !j.canary.gotError && !j.suspectsStall()
-	return Activity{Busy: hasClientWork && healthy, Advances: j.counters.advances}
+	return Activity{
+		Busy:     hasClientWork && healthy,
+		Advances: j.counters.advances,
+		Quiet:    ready && !hasClientWork && !j.inDoubt(),
+	}
+}
+
+// inDoubt reports whether the next probe or reading may confirm that something is wrong.
+func (j *Judge) inDoubt() bool {
+	probeFailed := j.probes.unanswered > 0 || j.probes.reportedFailure != ""
+	canaryFailed := j.canary.failures > 0 || j.canary.pendingTimeout != nil
+	return probeFailed || canaryFailed || j.suspicion().Stuck > 0
 }

@@ -67,6 +67,17 @@ func (c *canaryState) outstanding() bool { return c.running || c.pendingTimeout 
 // sendsCanaries reports whether canaries are enabled, and the server can run them.
 func (j *Judge) sendsCanaries() bool { return j.canary.unsupported == "" && j.limits.CanaryEvery > 0 }
 
+// canariesCanRun reports whether a canary could confirm a suspicion.
+func (j *Judge) canariesCanRun() bool { return j.sendsCanaries() && j.canary.keyError == "" }
+
+// firstCanaryAt returns when the first of the canaries that have not passed was sent.
+func (j *Judge) firstCanaryAt() time.Duration {
+	if j.canary.failures > 0 {
+		return j.canary.failingSince
+	}
+	return j.canary.sentAt
+}
+
 // blind reports whether canaries are sent although the server does not show its work.
 func (j *Judge) blind() bool { return j.limits.Blind && j.counters.unsupported }
 
@@ -81,7 +92,7 @@ func (j *Judge) scheduleRetry() { j.canary.due = max(j.watched, j.canary.sentAt+
 
 // WantsCanary reports whether a canary is to be sent now. An idle engine gets one when no request
 // has succeeded for a while. A busy engine gets one only if it is under suspicion: it has stalled,
-// completes nothing, or has responded to a canary with an error.
+// completes nothing, gives clients bad answers, or has responded to a canary with an error.
 func (j *Judge) WantsCanary() bool {
 	if j.limits.CanaryEvery <= 0 || j.canary.outstanding() || !servesRequests(j.state) {
 		return false
@@ -105,6 +116,9 @@ func (j *Judge) WantsCanary() bool {
 	if j.state != pb.InstanceState_INSTANCE_STATE_READY {
 		return false
 	}
+	if j.hasOtherSuspicion(sinceLast) || (recheckDue && j.counters.unsupported) {
+		return true
+	}
 
 	// Canaries follow the schedule if the engine is idle, does not show its work, or has responded
 	// to one with an error.
@@ -115,6 +129,20 @@ func (j *Judge) WantsCanary() bool {
 	// An engine that makes steps but completes nothing gets one canary per Limits.Prefill.
 	makesSteps := j.hasRecentReading() && j.stall.length < j.limits.Idle
 	return makesSteps && j.completionOverdue() && sinceLast >= j.limits.Prefill
+}
+
+// hasOtherSuspicion reports whether a canary is due for a suspicion that the sum of the counters
+// does not show. sinceLast is the time since the last canary.
+func (j *Judge) hasOtherSuspicion(sinceLast time.Duration) bool {
+	engine, _ := j.stuckEngine()
+	if engine != "" || j.gate.lost {
+		return sinceLast >= j.limits.Idle
+	}
+	if j.suspectsUnserved() && !j.unservedConfirmed() {
+		return true
+	}
+	// Clients may cause bad answers all day, so those get few canaries.
+	return j.gate.badAnswersAt > j.canary.sentAt && sinceLast >= j.limits.Idle
 }
 
 // CanarySent records that a canary is in flight.
@@ -181,6 +209,7 @@ func (j *Judge) canaryPassed() {
 		j.stall.bypassedAt = j.watched
 	}
 	j.canary.unsupported = ""
+	j.gate.lost = false
 	j.warm = true
 	j.noteSuccess()
 }
@@ -208,6 +237,7 @@ func (j *Judge) CanaryUnsupported(err error) {
 	j.canary.failures = 0
 	j.canary.gotError = false
 	j.canary.timedOut = false
+	j.gate.lost = false
 	j.slow = false // no canary could end the warm-up
 }
 
@@ -271,7 +301,11 @@ func (j *Judge) canaryFailed(failedAt time.Duration, err error) {
 			minDuration = max(minDuration, j.limits.Prefill)
 		}
 	}
-	if canary.failures < j.limits.Canaries || failedAt-canary.failingSince < minDuration {
+	failingFor := failedAt - canary.failingSince
+	if canary.failures < j.limits.Canaries || failingFor < minDuration {
+		return
+	}
+	if timedOut && canary.hiddenWork && j.unservedCounts() && j.mayBeWorking(failingFor) {
 		return
 	}
 

@@ -47,6 +47,8 @@ type Judge struct {
 	gate     gateState
 	stall    stallState
 	canary   canaryState
+	// engines is nil unless the server has several.
+	engines map[string]engineState
 	// failure stands until the engine has shown that it works.
 	failure failure
 }
@@ -75,6 +77,8 @@ type probeState struct {
 type failure struct {
 	cause  Cause
 	reason string
+	// at is when it became certain.
+	at time.Duration
 }
 
 // New returns a judge that has observed nothing. The limits must be valid, and have their defaults
@@ -150,8 +154,7 @@ func (j *Judge) Look(now time.Time, look preset.Look) {
 func (j *Judge) noteResponse() {
 	j.probes.refused = false
 	j.probes.unanswered = 0
-	j.probes.silent = 0
-	j.respondedAt = j.watched
+	j.noteAlive()
 }
 
 // noteNoResponse records a probe that went unanswered.
@@ -173,6 +176,9 @@ func (j *Judge) noteReportedFailure(reason string) {
 
 	if j.probes.reportedFailure == "" {
 		j.probes.reportedFailure = reason
+	}
+	if j.shedsProbes() {
+		return
 	}
 	j.probes.failureReports++
 	if j.probes.failureReports >= j.limits.Looks {
@@ -239,7 +245,7 @@ func (j *Judge) warmingUp() bool {
 // fail makes the server FAILED. If it already is, the first cause stands.
 func (j *Judge) fail(cause Cause, reason string) {
 	if j.failure.cause == CauseNone {
-		j.failure = failure{cause: cause, reason: reason}
+		j.failure = failure{cause: cause, reason: reason, at: j.watched}
 	}
 }
 
@@ -249,6 +255,7 @@ func (j *Judge) noteSuccess() {
 	j.endStall()
 	j.provenAt = j.watched
 	j.succeededAt = j.watched
+	j.gate.unserved = 0
 	j.canary.failures = 0
 	j.canary.hiddenWork = false
 	j.canary.gotError = false

@@ -27,16 +27,6 @@ type counterState struct {
 	queueMovedAt time.Duration
 }
 
-// gateState is what a gate has seen of the server's responses.
-type gateState struct {
-	// reported is set once Served has been called.
-	reported bool
-	// parts is the latest count of response parts.
-	parts uint64
-	// waited is set if the gate has waited for a response since the engine last showed no work.
-	waited bool
-}
-
 // requests returns how many requests the engine has, running or queued.
 func requests(reading preset.Progress) uint32 { return reading.Running + reading.Queued }
 
@@ -62,8 +52,7 @@ func (j *Judge) Progress(asked, now time.Time, reading preset.Progress, err erro
 
 	// Readable counters are a sign of life, unless another process than the server provides them.
 	if !reading.Aside {
-		j.probes.silent = 0
-		j.respondedAt = j.watched
+		j.noteAlive()
 	}
 	j.noteReading(j.watchedAt(asked), reading)
 }
@@ -118,7 +107,9 @@ func (j *Judge) noteReading(askedAt time.Duration, reading preset.Progress) {
 		j.gate.waited = false
 	}
 	j.trackQueue(previous, reading)
+	j.trackMissing()
 
+	j.checkEngines(askedAt, reading.Engines)
 	j.checkCanary(askedAt, reading)
 	j.checkStall(askedAt, reading)
 }
@@ -169,37 +160,6 @@ func (j *Judge) noteChanges(previous, reading preset.Progress) {
 	}
 }
 
-// Served records what a gate sees of the server's responses. parts grows with each part of a
-// response that the model has generated, which is as good as a step. busy is set while the gate
-// waits for such a response or for more of it, so that a canary may have to wait too. For a server
-// whose counters show all of its work, only those count as progress.
-func (j *Judge) Served(now time.Time, parts uint64, busy bool) {
-	j.Pass(now)
-	hasNewOutput := parts != j.gate.parts
-
-	// Output shows that the process is warm. The first count does not, because it includes the
-	// output of earlier processes.
-	if hasNewOutput && j.gate.reported {
-		j.warm = true
-	}
-	j.gate.reported = true
-	j.gate.parts = parts
-	if busy {
-		j.gate.waited = true
-	}
-
-	countersShowAllWork := !j.counters.unsupported && !j.counters.latest.Hidden
-	if countersShowAllWork {
-		return
-	}
-	if hasNewOutput {
-		j.noteOutput()
-	}
-	if busy && j.canary.running {
-		j.canary.hiddenWork = true // the canary may be waiting behind the client's request
-	}
-}
-
 // noteOutput records that the engine has produced output for a client, which ends any failure.
 func (j *Judge) noteOutput() {
 	j.failure = failure{}
@@ -226,6 +186,7 @@ func (j *Judge) stepMayBeForClient(reading preset.Progress) bool {
 func (j *Judge) noteStep(forClient bool) {
 	// Any step ends a stall.
 	j.endStall()
+	j.gate.unserved = 0
 	if j.failure.cause == CauseDecode || j.failure.cause == CausePrefill {
 		j.failure = failure{}
 	}

@@ -87,11 +87,10 @@ func (j *Judge) checkStall(askedAt time.Duration, reading preset.Progress) {
 	// If canaries can run, one has to confirm the stall. Otherwise it is enough that some request
 	// waits for the engine. A parked one waits for something else, such as its client.
 	confirmed := requests(reading) > reading.Parked
-	canariesCanRun := j.sendsCanaries() && j.canary.keyError == ""
-	if canariesCanRun {
+	if j.canariesCanRun() {
 		confirmed = j.stallConfirmed()
 	}
-	if !confirmed {
+	if !confirmed || (reading.Hidden && j.mayBeWorking(j.stall.length)) {
 		return
 	}
 

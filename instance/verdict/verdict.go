@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/hastate/hastate/internal/health/evidence"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -47,6 +48,8 @@ type Verdict struct {
 	// not change with each reading, so it can be logged whenever it does.
 	Reason   string
 	Evidence Evidence
+	// Suspicion is why gates should avoid a server that has not failed.
+	Suspicion evidence.Suspicion
 }
 
 // Evidence is a verdict in numbers, as of the latest reading.
@@ -74,7 +77,8 @@ type Evidence struct {
 
 // Verdict returns the decision that follows from all observations so far.
 func (j *Judge) Verdict() Verdict {
-	verdict := Verdict{State: j.state, Evidence: j.evidence()}
+	verdict := Verdict{State: j.state, Evidence: j.numbers(), Suspicion: j.suspicion()}
+	engineFailure := j.engineFailure()
 	switch {
 	case j.probes.refused:
 		verdict.State = pb.InstanceState_INSTANCE_STATE_DOWN
@@ -88,7 +92,7 @@ func (j *Judge) Verdict() Verdict {
 			verdict.Reason += ": " + j.probes.unansweredReason
 		}
 
-	case j.probes.silent >= j.limits.Looks:
+	case j.probes.silent >= j.limits.Looks && !j.silenceExcused():
 		verdict.State = pb.InstanceState_INSTANCE_STATE_DOWN
 		verdict.Cause = CauseSilent
 		verdict.Reason = fmt.Sprintf("no response to %d consecutive health checks: %s",
@@ -109,16 +113,22 @@ func (j *Judge) Verdict() Verdict {
 			verdict.Evidence.Silent = j.watched - j.provenAt
 		}
 
+	case engineFailure != "":
+		verdict.State = pb.InstanceState_INSTANCE_STATE_FAILED
+		verdict.Cause = CausePrefill
+		verdict.Reason = engineFailure
+		verdict.Evidence.Still = verdict.Suspicion.Stuck
+
 	default:
 		verdict.Reason = strings.Join(j.warnings(), "; ")
 	}
 	return verdict
 }
 
-// evidence returns the numbers that do not depend on the verdict's cause.
-func (j *Judge) evidence() Evidence {
+// numbers returns the evidence that does not depend on the verdict's cause.
+func (j *Judge) numbers() Evidence {
 	latest := j.counters.latest
-	evidence := Evidence{
+	numbers := Evidence{
 		Steps:    latest.Steps,
 		Running:  latest.Running,
 		Queued:   latest.Queued,
@@ -127,10 +137,10 @@ func (j *Judge) evidence() Evidence {
 		Looks:    j.probes.unanswered,
 	}
 	if j.expectsSteps() {
-		evidence.Still = j.stall.length
-		evidence.Limit = j.stallLimit()
+		numbers.Still = j.stall.length
+		numbers.Limit = j.stallLimit()
 	}
-	return evidence
+	return numbers
 }
 
 // warnings returns what an operator should know about a server that is in the state that it
@@ -173,6 +183,9 @@ func (j *Judge) warnings() []string {
 	if halfStalled && j.stall.bypassedAt == 0 {
 		const format = "no progress for half of the %v stall timeout, with requests in progress"
 		warnings = append(warnings, fmt.Sprintf(format, j.stallLimit()))
+	}
+	if engine, _ := j.stuckEngine(); engine != "" {
+		warnings = append(warnings, "engine "+engine+" makes no progress")
 	}
 	if j.canary.failures > 0 {
 		warnings = append(warnings, "a canary failed: "+j.canary.firstError)

@@ -44,6 +44,8 @@ type Budget struct {
 	held time.Duration
 	// stalled is when its last spare attempt for a stalled engine ended.
 	stalled time.Time
+	// racedSilence is set once it has had one because its stream fell silent.
+	racedSilence bool
 }
 
 // Lose records a lost attempt.
@@ -68,7 +70,13 @@ func (b *Budget) Excuse() {
 func (b *Budget) State() Allowance {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	a := Allowance{Held: b.held, crashes: len(b.crashes), losses: b.losses, stalled: b.stalled}
+	a := Allowance{
+		Held:         b.held,
+		crashes:      len(b.crashes),
+		losses:       b.losses,
+		stalled:      b.stalled,
+		racedSilence: b.racedSilence,
+	}
 	for _, l := range b.crashes {
 		a.inARow++
 		if l.Output {
@@ -104,15 +112,23 @@ func (b *Budget) SpendStall(now time.Time) {
 	b.stalled = now
 }
 
+// SpendSilence records a spare attempt for a stream that has had output, and then none.
+func (b *Budget) SpendSilence() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.racedSilence = true
+}
+
 // Allowance is the state of a Budget at one moment. Only a balanced request can go on without
 // waiting.
 type Allowance struct {
 	// Held is how long the request has been without a server since its last loss or response.
-	Held    time.Duration
-	crashes int
-	inARow  int
-	losses  int
-	stalled time.Time
+	Held         time.Duration
+	crashes      int
+	inARow       int
+	losses       int
+	stalled      time.Time
+	racedSilence bool
 }
 
 // MayRun reports whether the request may have another attempt.
@@ -134,3 +150,7 @@ func (a Allowance) LastTry(balanced bool) bool {
 // MayRaceStall reports whether a stalled engine justifies a spare attempt. The stall may be a long
 // prompt, which would stall each server that it is sent to.
 func (a Allowance) MayRaceStall(now time.Time) bool { return now.Sub(a.stalled) >= stallInterval }
+
+// MayRaceSilentStream reports whether a stream's silence alone justifies a spare attempt. Healthy
+// servers are silent while they buffer a tool call.
+func (a Allowance) MayRaceSilentStream() bool { return !a.racedSilence }

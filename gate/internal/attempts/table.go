@@ -28,7 +28,10 @@ type Attempt[R any] struct {
 	kind atomic.Uint32
 	// waitingSince is in Unix nanoseconds, or 0.
 	waitingSince atomic.Int64
-	cancel       context.CancelCauseFunc
+	// outputs counts the parts of the response that had output of the model.
+	outputs atomic.Uint64
+	began   time.Time
+	cancel  context.CancelCauseFunc
 
 	// mu guards the fields below.
 	mu       sync.Mutex
@@ -48,9 +51,19 @@ type Failover struct {
 // Start returns the context of the attempt.
 func (a *Attempt[R]) Start(ctx context.Context, kind Kind) context.Context {
 	a.kind.Store(uint32(kind))
+	a.began = time.Now()
 	ctx, a.cancel = context.WithCancelCause(ctx)
 	return ctx
 }
+
+// Began is when Start was called.
+func (a *Attempt[R]) Began() time.Time { return a.began }
+
+// NoteOutput records a part of the response that has output of the model.
+func (a *Attempt[R]) NoteOutput() { a.outputs.Add(1) }
+
+// Outputs counts the calls of NoteOutput.
+func (a *Attempt[R]) Outputs() uint64 { return a.outputs.Load() }
 
 // Kind changes only by Table.Detach.
 func (a *Attempt[R]) Kind() Kind { return Kind(a.kind.Load()) }

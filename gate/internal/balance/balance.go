@@ -13,9 +13,6 @@ import (
 )
 
 const (
-	// penalty divides the weight of a degraded server. The rest of its traffic shows when it
-	// recovers.
-	penalty = 8
 	// overload is how far a server may exceed its share of the load when all are full.
 	overload = 1.25
 	// slack is how many more requests than that make a server of unknown capacity full.
@@ -45,6 +42,15 @@ type Report struct {
 	Shared  bool `json:"shared,omitempty"`
 	Mixed   bool `json:"mixed,omitempty"`
 	Stalled bool `json:"stalled,omitempty"`
+	// Unsure is set if the stall may only be a request that takes long. Release 0.5.0 sends neither
+	// this field nor the next three.
+	Unsure bool `json:"unsure,omitempty"`
+	// Causes are the requests that may have caused the stall.
+	Causes Causes `json:"causes,omitempty"`
+	// Slowed is evidence.Suspicion.Slowed.
+	Slowed bool `json:"slowed,omitempty"`
+	// Wrong is set if a canary has confirmed that the server's answers are wrong.
+	Wrong bool `json:"wrong,omitempty"`
 	// StoresNothing is set if the server is known to ignore "store" in Responses requests.
 	StoresNothing bool `json:"stores_nothing"`
 	// Incoming is set if a rollout is moving the group to this server's version.
@@ -67,6 +73,7 @@ func (r Report) ChangedFrom(old Report) bool {
 		r.Incoming != old.Incoming ||
 		r.StoresNothing != old.StoresNothing ||
 		r.Stalled != old.Stalled ||
+		r.Wrong != old.Wrong ||
 		r.Offer != old.Offer ||
 		r.Window > old.Window+old.Window/4+1
 }
@@ -77,14 +84,11 @@ type Server struct {
 	Report
 	// Degraded is set by MarkDegraded. It says what is wrong, or is empty.
 	Degraded string
+	// penalty then divides its weight.
+	penalty float64
 }
 
-func (s Server) penalized(value float64) float64 {
-	if s.Degraded != "" {
-		return value / penalty
-	}
-	return value
-}
+func (s Server) penalized(value float64) float64 { return value / max(1, s.penalty) }
 
 // Key identifies a conversation.
 type Key = [sha256.Size]byte

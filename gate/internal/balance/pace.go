@@ -3,6 +3,7 @@
 package balance
 
 import (
+	"cmp"
 	"fmt"
 	"math"
 	"slices"
@@ -20,23 +21,43 @@ const (
 	minEvent, minResponse = 2 * time.Millisecond, 50 * time.Millisecond
 )
 
+// The penalties divide the weight of a degraded server. The rest of its traffic shows when it
+// recovers.
+const (
+	// slowPenalty is the least for a slow server. One that is very slow gets twice its slowdown.
+	slowPenalty = 8
+	// failingPenalty is for a server that fails its requests.
+	failingPenalty = 32
+	// slowedPenalty is for a slow server that used to be fast. It must run idle, so that a canary
+	// can measure it.
+	slowedPenalty = 1000
+)
+
 // Pace is how well a server has done recently. Zero times are unknown.
 type Pace struct {
-	// Event is the median time between two events of a stream, and Response that of a response
-	// without streaming.
-	Event    time.Duration `json:"event_ns"`
+	// Event is the median time between two events of a stream.
+	Event time.Duration `json:"event_ns"`
+	// Token is the median time per token of generated text that is not streamed. Release 0.5.0 does
+	// not send it.
+	Token time.Duration `json:"token_ns,omitempty"`
+	// Response is the median time of any other response.
 	Response time.Duration `json:"response_ns"`
 	// Failing is set if its last responses were all server errors.
 	Failing bool `json:"failing"`
 }
 
+// TokenTime returns the time per token, or 0 if that is unknown. A stream shows it best, because
+// its prompt is left out.
+func (p Pace) TokenTime() time.Duration { return cmp.Or(p.Event, p.Token) }
+
 // Meter measures a Pace. The caller synchronizes it.
-type Meter struct{ Events, Responses, Failures Samples }
+type Meter struct{ Events, Tokens, Responses, Failures Samples }
 
 // Pace returns the result at a time.
 func (m *Meter) Pace(now time.Time) Pace {
 	return Pace{
 		Event:    m.Events.median(now),
+		Token:    m.Tokens.median(now),
 		Response: m.Responses.median(now),
 		Failing:  len(m.Failures.recent(now)) >= minSamples,
 	}
@@ -77,15 +98,41 @@ func (s *Samples) median(now time.Time) time.Duration {
 func MarkDegraded(servers []Server) {
 	someWork := slices.ContainsFunc(servers, func(s Server) bool { return !s.Failing })
 	for i, s := range servers {
-		events := slowdown(servers, s, minEvent, func(p Pace) time.Duration { return p.Event })
-		responses := slowdown(servers, s, minResponse, func(p Pace) time.Duration { return p.Response })
-		switch {
-		case s.Failing && someWork:
+		if s.Failing && someWork {
 			servers[i].Degraded = "fails its requests"
-		case events >= slowEvents, events == 0 && responses >= slowResponses:
-			servers[i].Degraded = fmt.Sprintf("is %.0f times slower than its peers", max(events, responses))
+			servers[i].penalty = failingPenalty
+			continue
+		}
+
+		factor := farSlowerBy(servers, s)
+		if factor == 0 {
+			continue
+		}
+		servers[i].Degraded = fmt.Sprintf("is %.0f times slower than its peers", factor)
+		servers[i].penalty = max(slowPenalty, 2*factor)
+		if s.Slowed {
+			servers[i].penalty = slowedPenalty
 		}
 	}
+}
+
+// farSlowerBy returns how many times slower a server is than its peers, or 0 if it is not far
+// slower. It goes by the most exact measure that they share.
+func farSlowerBy(servers []Server, s Server) float64 {
+	threshold := float64(slowEvents)
+	factor := slowdown(servers, s, minEvent, func(p Pace) time.Duration { return p.Event })
+	if factor == 0 {
+		threshold = slowResponses
+		factor = slowdown(servers, s, minEvent, func(p Pace) time.Duration { return p.Token })
+	}
+	if factor == 0 {
+		factor = slowdown(servers, s, minResponse, func(p Pace) time.Duration { return p.Response })
+	}
+
+	if factor < threshold {
+		return 0
+	}
+	return factor
 }
 
 // slowdown is the median ratio of a server's time to that of its peers, or 0. A lower weight

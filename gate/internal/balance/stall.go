@@ -5,35 +5,57 @@ package balance
 import "time"
 
 const (
-	// stallTime is how long an engine may stand still with requests before they get spare attempts.
-	// A server that has recovered from a stall by itself gets twice that stall's length, for
-	// stallMemory.
-	stallTime, stallMemory = 5 * time.Second, 10 * time.Minute
+	// StallTime is how long requests may get nothing before they get second attempts.
+	StallTime = 5 * time.Second
+	// stallMemory is how long a server that has recovered from a stall by itself gets twice that
+	// stall's length instead.
+	stallMemory = 10 * time.Minute
+	// trialAfter is how long a server stays avoided without requests, if only a request can show
+	// that it works.
+	trialAfter = 10 * time.Second
 )
 
 // Work is what a server and its gate have seen of the engine.
 type Work struct {
 	// Steps is the engine's counter, or 0 if it has none.
 	Steps uint64
-	// Parts counts the parts of its responses.
+	// Parts counts the parts of its responses that have output.
 	Parts uint64
-	// Busy is set if the engine reports requests, and Still is then for how long none of its
-	// counters has changed.
-	Busy  bool
+	// Busy is set if the engine reports requests.
+	Busy bool
+	// Still is then for how long none of its counters has changed.
 	Still time.Duration
-	// Waited is the longest time for which a request has had nothing from it.
+	// Waited is the longest time for which a request has had no output from it.
 	Waited time.Duration
+	// Stuck is evidence.Suspicion.Stuck.
+	Stuck time.Duration
+	// Unsure is set if nothing tells a stall from a request that takes long.
+	Unsure bool
+	// Failed is set if the server is down or has failed. Its requests then move anyway.
+	Failed bool
 }
 
 // Stall detects an engine that has stopped. The caller synchronizes it.
 type Stall struct {
+	// Since is when the current stall began, or zero.
+	Since time.Time
+	// Unsure is Work.Unsure at the time that the stall was detected.
+	Unsure bool
+
 	steps uint64
 	parts uint64
 	// moved is when those last changed.
 	moved time.Time
-	// since is when the current stall began, or zero.
-	since time.Time
-	// patience replaces stallTime until forget.
+	// silence is the longest that a request has waited since then.
+	silence time.Duration
+	// waitedAt is when a request was last seen waiting.
+	waitedAt time.Time
+	// wasStuck is set if the last observation had Work.Stuck.
+	wasStuck bool
+	// onTrial is set while the server gets requests again, although the stall is not over.
+	onTrial bool
+
+	// patience replaces StallTime until forget.
 	patience time.Duration
 	forget   time.Time
 }
@@ -41,25 +63,89 @@ type Stall struct {
 // Observe reports whether the engine is stalled. It stays so until it works again, also without
 // requests.
 func (s *Stall) Observe(now time.Time, w Work) bool {
-	if w.Steps != s.steps || w.Parts != s.parts {
-		if !s.since.IsZero() && w.Steps >= s.steps { // it was not restarted
-			s.patience = 2 * now.Sub(s.since)
-			s.forget = now.Add(stallMemory)
+	s.checkRecovery(now, w)
+	if w.Failed {
+		return false
+	}
+	if w.Waited > 0 {
+		s.waitedAt = now
+	}
+
+	// A first request may compile kernels, so the engine must have worked before.
+	limit := s.limit(now)
+	silence := min(now.Sub(s.moved), w.Waited)
+	hasWorked := w.Steps > 0 || w.Parts > 0
+	countersStand := !w.Busy || w.Still >= limit
+	if !hasWorked || !countersStand {
+		silence = 0
+	}
+	s.silence = max(s.silence, silence)
+
+	switch length := max(silence, w.Stuck); {
+	case length >= limit:
+		if s.Since.IsZero() {
+			s.Since = now.Add(-length)
+			s.Unsure = w.Unsure
 		}
+		s.onTrial = false
+	case s.Since.IsZero():
+	case now.Sub(s.Since) > stallMemory:
+		s.end() // without requests or canaries, nothing would show that it works
+	case s.Unsure && now.Sub(s.waitedAt) >= trialAfter:
+		s.onTrial = true // it may only have been working for a client that has left
+	}
+	return !s.Since.IsZero() && !s.onTrial
+}
+
+// checkRecovery ends the stall of an engine that works again or has failed. One that has recovered
+// by itself gets more time from then on.
+func (s *Stall) checkRecovery(now time.Time, w Work) {
+	moved := w.Steps != s.steps || w.Parts != s.parts
+	restarted := w.Failed || w.Steps < s.steps
+	recovered := w.Stuck == 0 && (moved || s.wasStuck)
+
+	switch {
+	case restarted:
+		s.end()
+	case recovered && (w.Steps == 0 || s.Unsure):
+		// Each long silence teaches how long this server takes. The length of the stall does not,
+		// because it includes the time without requests.
+		s.learn(now, s.silence)
+		s.end()
+	case recovered && !s.Since.IsZero():
+		s.learn(now, now.Sub(s.Since))
+		s.end()
+	}
+
+	s.wasStuck = w.Stuck > 0
+	if moved || restarted {
 		s.steps = w.Steps
 		s.parts = w.Parts
 		s.moved = now
-		s.since = time.Time{}
+		s.silence = 0
 	}
-	limit := stallTime
+}
+
+// learn allows twice the length of a silence that has ended well. One that is short for this server
+// changes nothing.
+func (s *Stall) learn(now time.Time, length time.Duration) {
+	limit := s.limit(now)
+	if 2*length > StallTime && 4*length >= limit {
+		s.patience = max(limit, 2*length)
+		s.forget = now.Add(stallMemory)
+	}
+}
+
+// limit returns how long a silence may last.
+func (s *Stall) limit(now time.Time) time.Duration {
 	if now.Before(s.forget) {
-		limit = s.patience
+		return s.patience
 	}
-	switch still := min(now.Sub(s.moved), w.Waited); {
-	case s.since.IsZero() && w.Steps > 0 && still >= limit && (!w.Busy || w.Still >= limit):
-		s.since = now.Add(-still)
-	case now.Sub(s.since) > stallMemory: // without requests or canaries, nothing would show that it works
-		s.since = time.Time{}
-	}
-	return !s.since.IsZero()
+	return StallTime
+}
+
+func (s *Stall) end() {
+	s.Since = time.Time{}
+	s.Unsure = false
+	s.onTrial = false
 }

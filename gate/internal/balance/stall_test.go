@@ -12,11 +12,11 @@ func TestStall_NeedsWaitingRequestsAndStillCounters(t *testing.T) {
 		later Work
 		want  bool
 	}{
-		"a hung engine":            {Work{Steps: 7, Busy: true, Still: stallTime, Waited: stallTime}, true},
-		"one that hung while idle": {Work{Steps: 7, Waited: stallTime}, true},
+		"a hung engine":            {Work{Steps: 7, Busy: true, Still: StallTime, Waited: StallTime}, true},
+		"one that hung while idle": {Work{Steps: 7, Waited: StallTime}, true},
 		"steps without output":     {Work{Steps: 8, Busy: true, Waited: time.Minute}, false},
 		"output while counters lag": {
-			Work{Steps: 7, Parts: 1, Busy: true, Still: stallTime, Waited: time.Minute},
+			Work{Steps: 7, Parts: 1, Busy: true, Still: StallTime, Waited: time.Minute},
 			false,
 		},
 		"a prompt that fills a cache":  {Work{Steps: 7, Busy: true, Still: time.Second, Waited: time.Minute}, false},
@@ -25,7 +25,7 @@ func TestStall_NeedsWaitingRequestsAndStillCounters(t *testing.T) {
 		var s Stall
 		now := time.Now()
 		s.Observe(now, Work{Steps: 7})
-		if got := s.Observe(now.Add(stallTime), c.later); got != c.want {
+		if got := s.Observe(now.Add(StallTime), c.later); got != c.want {
 			t.Errorf("%s: stalled %v", name, got)
 		}
 	}
@@ -47,13 +47,13 @@ func TestStall_AServerThatRecoversGetsMoreTime(t *testing.T) {
 			return s.Observe(now, w)
 		}
 		after(0, Work{Steps: 7})
-		if !after(stallTime, Work{Steps: 7, Waited: stallTime}) || !after(time.Second, Work{Steps: 7}) {
+		if !after(StallTime, Work{Steps: 7, Waited: StallTime}) || !after(time.Second, Work{Steps: 7}) {
 			t.Errorf("%s: the stall does not outlast its requests", name)
 		}
 		if after(time.Second, Work{Steps: c.steps}) {
 			t.Errorf("%s: it stays stalled", name)
 		}
-		if got := after(2*stallTime, Work{Steps: c.steps, Waited: time.Minute}); got != c.want {
+		if got := after(2*StallTime, Work{Steps: c.steps, Waited: time.Minute}); got != c.want {
 			t.Errorf("%s: stalled %v after the next pause", name, got)
 		}
 	}

@@ -6,6 +6,7 @@ import (
 	"context"
 	"net/http"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hastate/hastate/gate/internal/attempts"
@@ -60,6 +61,9 @@ type call struct {
 	firstAttempt exchange.Attempt
 	// prefetched is the response that a second attempt has for the current one, or nil.
 	prefetched *prefetched
+
+	// suspected is set while the request is not raced, because it may have stalled its server.
+	suspected atomic.Bool
 
 	// parent is nil unless this call belongs to a second attempt. It is then the client's call.
 	parent *call

@@ -44,7 +44,8 @@
 // which may cancel the attempt. The request's goroutine then sees a failure and retries.
 //
 // For a request on a silent or stalled server, the watcher may start a second attempt, which has a
-// goroutine and a call of its own (race.go, prefetch.go, ADR 24).
+// goroutine and a call of its own (race.go, prefetch.go, ADR 24). stall.go says which requests get
+// one in a stall.
 //
 // # Locks
 //

@@ -29,6 +29,7 @@ func (g *Gate) reachServer(call *call, out *http.Request) (*http.Response, error
 	everStarted := false
 	for {
 		// Choose a target, and make an attempt if there is one.
+		g.awaitSecondServer(ctx, call)
 		dest, failure := g.nextTarget(call, out)
 		began := time.Now()
 		moved := false

@@ -146,7 +146,7 @@ func (p *pool) pollRound(servers []balance.Server, active bool) {
 	p.updateKnown(members)
 	p.sweep(members, maxStarted, func(node string) bool {
 		report := p.gates.Report(node, p.group)
-		if report.Accepting && !report.Stalled && !p.silent(node) {
+		if report.Accepting && p.isWorking(balance.Server{Node: node, Report: report}) {
 			return p.pollMember(node, shortest, healthyInterval)
 		}
 		return p.pollMember(node, shortest, troubledInterval)

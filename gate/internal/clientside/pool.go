@@ -113,8 +113,8 @@ func (p *pool) report(node string) balance.Report {
 	return p.gates.Report(node, p.group)
 }
 
-// servers returns the members that accept requests, in priority order. It leaves out silent and
-// stalled ones, unless all are.
+// servers returns the members that accept requests, in priority order. It leaves out those that do
+// not work, unless none does.
 func (p *pool) servers() []balance.Server {
 	members := p.members()
 	servers := make([]balance.Server, 0, len(members))
@@ -139,9 +139,19 @@ func (p *pool) servers() []balance.Server {
 		}
 	}
 	if len(servers) == 0 {
-		servers = troubled
+		servers = leastTroubled(troubled)
 	}
 	balance.MarkDegraded(servers)
+	return servers
+}
+
+// leastTroubled returns the servers to use if none works. A stall may be over in a moment, so
+// stalled ones are better than those whose answers are wrong.
+func leastTroubled(servers []balance.Server) []balance.Server {
+	onlyStalled := func(s balance.Server) bool { return s.Stalled && !s.Wrong }
+	if slices.ContainsFunc(servers, onlyStalled) {
+		return only(servers, func(s balance.Server) bool { return !s.Wrong })
+	}
 	return servers
 }
 
@@ -167,14 +177,17 @@ func (p *pool) gateLost(node string) bool {
 // isLost reports whether a server's gate is lost: see gateLost.
 func (p *pool) isLost(server balance.Server) bool { return p.gateLost(server.Node) }
 
-// isWorking reports whether a server's engine makes progress, and its gate is not silent.
+// isWorking reports whether a server's engine makes progress, its answers are not wrong, and its
+// gate is not silent.
 func (p *pool) isWorking(server balance.Server) bool {
-	return !server.Stalled && !p.silent(server.Node)
+	return !server.Stalled && !server.Wrong && !p.silent(server.Node)
 }
 
-// stalledWhileOthersWork reports whether a node's engine has stalled while another server works.
-func (p *pool) stalledWhileOthersWork(node string) bool {
-	return p.report(node).Stalled && slices.ContainsFunc(p.servers(), p.isWorking)
+// avoidedWhileOthersWork reports whether a node's server has stalled or answers wrongly, while
+// another works.
+func (p *pool) avoidedWhileOthersWork(node string) bool {
+	report := p.report(node)
+	return (report.Stalled || report.Wrong) && slices.ContainsFunc(p.servers(), p.isWorking)
 }
 
 // confirmSilence reports whether a node's silence justifies moving its requests to one of others,

@@ -4,11 +4,14 @@ package clientside
 
 import (
 	"bufio"
+	"bytes"
 	"context"
 	"crypto/sha256"
+	"errors"
 	"io"
 	"net/http"
 
+	"github.com/hastate/hastate/gate/internal/dialect"
 	"github.com/hastate/hastate/gate/internal/exchange"
 	"github.com/hastate/hastate/gate/internal/protocol"
 	"github.com/hastate/hastate/gate/internal/upstream"
@@ -25,7 +28,7 @@ type prefetched struct {
 	digest [sha256.Size]byte
 }
 
-// prefetch keeps the response of a second attempt, and waits for its first byte. Only a response
+// prefetch keeps the response of a second attempt, and waits for its first output. Only a response
 // with status 200 can win the race.
 func (c *call) prefetch(req *http.Request, res *http.Response) *protocol.Failure {
 	// Store the response before any failure is returned, so that End closes it.
@@ -34,11 +37,40 @@ func (c *call) prefetch(req *http.Request, res *http.Response) *protocol.Failure
 		return &protocol.Failure{Final: true, Reason: "the model server responded with status " + res.Status}
 	}
 
+	if stream := dialect.OfStream(res); stream != nil {
+		return awaitOutput(res, stream)
+	}
+
 	body := bufio.NewReaderSize(res.Body, 1)
 	exchange.SetReader(res, body)
 	expectsBody := res.ContentLength != 0
 	if _, err := body.Peek(1); err != nil && expectsBody {
 		return upstream.Failure(err)
+	}
+	return nil
+}
+
+// awaitOutput buffers a stream up to its first output. A server may open a stream although it is
+// behind the first server, or hangs too.
+func awaitOutput(res *http.Response, stream *dialect.Dialect) *protocol.Failure {
+	const maxOpening = 64 << 10 // a stream that has sent that much counts as begun
+	var opening bytes.Buffer
+	source := res.Body
+	defer exchange.SetReader(res, io.MultiReader(&opening, source))
+
+	scanner := dialect.OutputScanner{Stream: stream}
+	part := make([]byte, 4<<10)
+	for opening.Len() < maxOpening {
+		n, err := source.Read(part)
+		opening.Write(part[:n])
+		switch {
+		case scanner.Scan(part[:n]):
+			return nil
+		case errors.Is(err, io.EOF):
+			return &protocol.Failure{Final: true, Reason: "the model server ended its stream without output"}
+		case err != nil:
+			return upstream.Failure(err)
+		}
 	}
 	return nil
 }

@@ -17,8 +17,8 @@ import (
 const raceRetry = 250 * time.Millisecond
 
 // secondAttempt races the first attempt of a request whose host is silent or whose engine has
-// stalled. It gets as far as the first byte of a response. If the first attempt has delivered
-// nothing by then, the first is canceled, and the request's usual retry finds the response already
+// stalled. It gets as far as the first output of a response. If the first attempt has delivered
+// none by then, the first is canceled, and the request's usual retry finds the response already
 // there.
 type secondAttempt struct {
 	// call is the second attempt's own. Its parent is the client's call.
@@ -187,10 +187,8 @@ func (s *secondAttempt) run(gate *Gate) {
 	// The attempt broke off by itself, and was not canceled by this gate.
 	serverFailed := failure != nil && failure.Started && s.ctx.Err() == nil
 
-	// An engine may seem stalled only because of this request's long prompt, which would stall each
-	// server that gets it. Record the race, so that the budget delays the next one.
 	if reachedServer && !serverFailed && errors.Is(s.cause, exchange.ErrStalled) {
-		parent.budget.SpendStall(time.Now())
+		s.chargeStall()
 	}
 
 	// With a response, end the race. Either the request adopts the response, or ctx is canceled.
@@ -223,6 +221,18 @@ func (s *secondAttempt) run(gate *Gate) {
 	}
 	parent.mu.Unlock()
 	close(s.lost)
+}
+
+// chargeStall records a race for a stall, so that the budget limits further ones.
+func (s *secondAttempt) chargeStall() {
+	budget := &s.call.parent.budget
+	if s.first.Outputs() > 0 {
+		budget.SpendSilence()
+		return
+	}
+	// An engine may seem stalled only because of this request's long prompt, which would stall each
+	// server that gets it.
+	budget.SpendStall(time.Now())
 }
 
 // send returns nil when the second attempt has a response, which is then in call.prefetched. It
@@ -301,12 +311,17 @@ func (c *call) dropSecond(first *exchange.Attempt) {
 }
 
 // endNeedlessRace cancels the second attempt that races first, if first has delivered something or
-// its server is no longer in trouble.
+// its server is no longer in trouble. A stream that has stalled must deliver, because its server
+// may have other engines that work.
 func endNeedlessRace(first *exchange.Attempt, inTrouble bool) {
 	call := callOf(first.Request)
 	if call == nil {
 		return // the request is another gate's
 	}
+	if !inTrouble {
+		call.suspected.Store(false)
+	}
+
 	call.mu.Lock()
 	defer call.mu.Unlock()
 	if call.second == nil {
@@ -314,7 +329,8 @@ func endNeedlessRace(first *exchange.Attempt, inTrouble bool) {
 	}
 	// Each delivery ends the attempt's current wait.
 	delivered := first.WaitingSince() != call.second.waitingSince
-	if delivered || !inTrouble {
+	streamStalled := first.Outputs() > 0 && errors.Is(call.second.cause, exchange.ErrStalled)
+	if delivered || (!inTrouble && !streamStalled) {
 		call.dropSecond(first)
 	}
 }

@@ -56,11 +56,16 @@ func (p *pool) problems() []string {
 	var lines []string
 	servers := p.servers()
 
-	// Each gate reports the stall of its own server.
+	// Each gate reports what is wrong with its own server.
 	if p.local.Report().Stalled {
 		lines = append(lines, fmt.Sprintf("the engine of group %s on %s makes no progress, "+
 			"so its requests go to other servers if there are any: check its log",
 			p.group, p.cfg.Node))
+	}
+	if wrong := p.local.Wrong(); wrong != "" {
+		lines = append(lines, fmt.Sprintf("the model server of group %s on %s gives wrong answers (%s), "+
+			"so its requests go to other servers if there are any: check its log, its GPU and its model files",
+			p.group, p.cfg.Node, wrong))
 	}
 	if !p.listsProblems(servers) {
 		return lines

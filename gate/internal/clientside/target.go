@@ -73,10 +73,10 @@ func (g *Gate) choose(call *call) (target, *protocol.Failure) {
 		}
 	}
 
-	// A balanced request does not go to a stalled primary while another server works. Under the
-	// lease, it could not be raced.
+	// A balanced request does not go to a primary that the pool avoids while another server works.
+	// Under the lease, it could not be raced.
 	dest, failure := g.chooseStandbyOrPrimary(call)
-	if failure == nil && call.balancing != nil && g.pools[call.Group].stalledWhileOthersWork(dest.name(g.cfg.Node)) {
+	if failure == nil && call.balancing != nil && g.pools[call.Group].avoidedWhileOthersWork(dest.name(g.cfg.Node)) {
 		dest = target{}
 		failure = unavailable(exchange.ErrStalled.Error())
 	}

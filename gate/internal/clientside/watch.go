@@ -193,10 +193,11 @@ func (g *Gate) fallbackCheck() func(*exchange.Exchange) bool {
 }
 
 // checkMember acts on the report of a server with balanced attempts. It races them if the server is
-// silent or stalled, and moves them if it is draining.
+// silent or stalled, or if their own streams are, and moves them if it is draining.
 func (g *Gate) checkMember(pool *pool, server attempts.Server, running []*exchange.Attempt, now time.Time) {
 	silent := pool.silent(server.Node)
-	report := pool.report(cmp.Or(server.Node, pool.cfg.Node))
+	node := cmp.Or(server.Node, pool.cfg.Node)
+	report := pool.report(node)
 	remote := server.Node != ""
 	if remote {
 		pool.pollRunning(server.Node, running, now)
@@ -208,7 +209,10 @@ func (g *Gate) checkMember(pool *pool, server attempts.Server, running []*exchan
 		endNeedlessRace(attempt, inTrouble)
 	}
 
-	// An attempt leaves only a server that is silent, stalled or draining, for one that works.
+	// An attempt leaves only for a server that works.
+	if !silent && !report.Stalled {
+		g.raceSilentStreams(pool, node, running, now)
+	}
 	if !silent && !report.Stalled && !report.Draining {
 		return
 	}
@@ -222,19 +226,26 @@ func (g *Gate) checkMember(pool *pool, server attempts.Server, running []*exchan
 		// While the gate is only late, second attempts take only free places. Once it is lost, they
 		// may queue.
 		if pool.confirmSilence(server.Node, others) {
-			terms := raceTerms{mayWait: pool.gateLost(server.Node), hasRoom: pool.hasRoom(others)}
-			g.race(running, now, attempts.Silent, terms)
+			g.race(running, now, attempts.Silent, raceTerms{
+				minWait: silenceTime,
+				mayWait: pool.gateLost(server.Node),
+				hasRoom: pool.hasRoom(others),
+			})
 		}
 	case report.Stalled:
-		g.race(running, now, attempts.Stalled, raceTerms{mayWait: true})
+		g.raceStalled(running, now, report, len(others))
 	default: // it is draining
 		event := exchange.Event{Event: attempts.Withdrawing, CanContinue: pool.canContinue(report, others)}
 		g.cfg.Attempts.Raise(server, event)
 	}
 }
 
-// raceTerms says how second attempts can get a place in the pool.
+// raceTerms says which requests get second attempts, and how those can get a place in the pool.
 type raceTerms struct {
+	// minWait is how long the first attempt must have waited.
+	minWait time.Duration
+	// allows reports whether a request may have one. If it is nil, each may.
+	allows func(*call) bool
 	// mayWait is set if they may queue for a place.
 	mayWait bool
 	// hasRoom is set if a place is free now.
@@ -250,14 +261,13 @@ func (g *Gate) race(running []*exchange.Attempt, now time.Time, why attempts.Eve
 		if call == nil || !canGetPlace { // without a call, the request is another gate's
 			return false
 		}
-		// A stall may be due to the request's own prompt, so the budget limits those races.
-		return why != attempts.Stalled || call.allowance().MayRaceStall(now)
+		return terms.allows == nil || terms.allows(call)
 	}
 	event := exchange.Event{Event: why, Alternative: mayRace}
 
 	// Handle only decides that an attempt should be raced. The race starts here.
 	for _, attempt := range running {
-		if !attempt.Waited(now, silenceTime) {
+		if !attempt.Waited(now, terms.minWait) {
 			continue
 		}
 		action := attempt.Request.Owner.Handle(attempt, event)

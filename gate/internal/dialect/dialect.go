@@ -9,7 +9,6 @@ package dialect
 import (
 	"bytes"
 	"net/http"
-	"slices"
 	"strings"
 
 	"github.com/tidwall/gjson"
@@ -67,6 +66,9 @@ type Endpoint struct {
 	Generates bool
 	// RunsModel is set if a response proves that the engine works.
 	RunsModel bool
+	// NeedsEngine is RunsModel, and is also set for other inference, whose responses the gate does
+	// not read: scores, audio and images.
+	NeedsEngine bool
 	// MayGenerate is set for the paths on which a server may generate text without a Dialect.
 	MayGenerate bool
 	// Stateless is set if any server with the same model can serve the request, also twice, unless
@@ -89,8 +91,8 @@ type Endpoint struct {
 func Lookup(method, path string) Endpoint {
 	e := Endpoint{Stateless: inference.Stateless(method, path)}
 	post := method == http.MethodPost
-	if i := slices.IndexFunc(dialects, func(d *Dialect) bool { return strings.HasSuffix(path, d.suffix) }); i >= 0 {
-		e.Dialect = dialects[i]
+	if generator := ofPath(path); generator != nil {
+		e.Dialect = generator
 		e.Generates = post
 		e.RunsModel = post
 	} else if strings.Contains(path, "/v1/responses/") {
@@ -115,6 +117,8 @@ func Lookup(method, path string) Endpoint {
 	case "messages", "chat", "generate_stream", "infer", "infer_stream", "ModelInfer", "ModelStreamInfer":
 		e.RunsModel = post
 	}
+	sendsInput := post || method == http.MethodPut
+	e.NeedsEngine = e.RunsModel || (sendsInput && isOtherInference(path, name))
 	listsModels := path == "/v1/models" ||
 		path == "/models" ||
 		path == "/api/tags" ||
@@ -123,6 +127,20 @@ func Lookup(method, path string) Endpoint {
 	e.Unrated = e.Stateless && !post && listsModels || e.HealthCheck
 	e.SkipsEngine = e.HealthCheck || skipsEngine(method, name)
 	return e
+}
+
+// isOtherInference reports whether a path leads to inference for which RunsModel is not set. name
+// is its last element.
+func isOtherInference(path, name string) bool {
+	switch name {
+	case "rerank", "reranking", "score", "pooling", "classify", "encode", "infill", "Predictions":
+		return true
+	case "transcriptions", "translations", "speech":
+		return strings.Contains(path, "/audio/")
+	case "generations", "edits", "variations":
+		return strings.Contains(path, "/images/")
+	}
+	return strings.HasPrefix(path, "/predictions/")
 }
 
 // skipsEngine reports whether the last element of a path names a tokenizer or monitoring route.

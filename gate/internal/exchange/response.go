@@ -10,7 +10,6 @@ import (
 	"net/http"
 	"strconv"
 	"strings"
-	"time"
 
 	"google.golang.org/grpc/codes"
 
@@ -62,10 +61,10 @@ func (e *Exchange) Accept(ctx context.Context, attempt *Attempt, node string, re
 		res.Header.Set(protocol.HeaderServer, node)
 	}
 
-	// The watcher needs to know when another gate, or the local server of a pool, sends nothing.
+	// The watcher and the health checks need to know when another gate or a model sends nothing.
 	remote := attempt.Server.Node != ""
-	if remote || attempt.Kind() == attempts.Balanced {
-		SetReader(res, &watchedReader{Reader: res.Body, attempt: attempt})
+	if remote || attempt.Kind() == attempts.Balanced || e.Info.NeedsEngine {
+		e.watch(attempt, res)
 	}
 }
 
@@ -93,18 +92,6 @@ type endingBody struct {
 func (b *endingBody) Close() error {
 	b.attempt.End()
 	return b.ReadCloser.Close()
-}
-
-// watchedReader marks its attempt as waiting for the server during each read.
-type watchedReader struct {
-	io.Reader
-	attempt *Attempt
-}
-
-func (w *watchedReader) Read(p []byte) (int, error) {
-	w.attempt.BeginWait(time.Now())
-	defer w.attempt.EndWait()
-	return w.Reader.Read(p)
 }
 
 // IsJSON reports whether a response is a JSON document.

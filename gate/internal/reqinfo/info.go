@@ -52,6 +52,10 @@ func New(method, serverPath string, hasBody bool) Info {
 	}
 }
 
+// SilentWhileItWorks reports whether a request generates text without streaming it, so that a wait
+// of any length may be normal.
+func (i *Info) SilentWhileItWorks() bool { return (i.Generates || i.MayGenerate) && !i.Streams }
+
 // SetBody records what a whole, uncompressed body says. f has scanned it. server is the kind that
 // gets it.
 func (i *Info) SetBody(body []byte, f *Fields, server servers.Kind) {

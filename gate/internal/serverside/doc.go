@@ -43,6 +43,8 @@
 //   - capacity.go, pace.go: what the gate asks a server, and what it measures
 //   - report.go: what other gates and status learn about a server
 //   - drain.go, app_drain.go: switchovers, withdrawals and reloads
-//   - error_rate.go, pulse.go, crashes.go: evidence that a server fails, works or has crashed
+//   - pulse.go: what the health checks learn about its requests
+//   - stall.go: a server without output, and the requests that may be the cause
+//   - answers.go, error_rate.go, crashes.go: evidence that it answers wrongly, fails or has crashed
 //   - warm.go: warming a standby's prefix cache
 package serverside

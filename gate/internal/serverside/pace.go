@@ -29,15 +29,16 @@ func (v *Visit) measure(res *http.Response) {
 	}
 	slots.meter.Failures = nil
 
-	// Time a stream by its events, and any other response as a whole. began is zero if the request
-	// may have waited in the server's queue, and such a response is not timed.
+	// Time a stream by its events, and a response without generated text as a whole. watchAnswer
+	// times other text by its tokens. began is zero if the request may have waited in the server's
+	// queue, and such a response is not timed.
 	if info.Generates && info.Dialect.Frames(res) {
 		exchange.SetReader(res, &pacedStream{Reader: res.Body, slots: slots})
-	} else if !v.began.IsZero() {
+	} else if !info.Generates && !v.began.IsZero() {
 		slots.meter.Responses.Add(now, now.Sub(v.began))
 	}
 	// A request that generates no text takes a single batch: see adjustWindow.
-	if !info.Generates {
+	if info.RunsModel && !info.Generates {
 		slots.singleBatch = slots.singleBatch.Add(now)
 	}
 }
@@ -58,7 +59,8 @@ type pacedStream struct {
 func (p *pacedStream) Read(buffer []byte) (int, error) {
 	const (
 		fullSample = 64 // events
-		minSample  = 8  // events, at the end of the stream
+		minSample  = 8  // events, at the end of the stream or after slowSample
+		slowSample = 5 * time.Second
 	)
 	began := time.Now()
 	n, err := p.Reader.Read(buffer)
@@ -68,8 +70,8 @@ func (p *pacedStream) Read(buffer []byte) (int, error) {
 	p.longest = max(p.longest, wait)
 	p.events += bytes.Count(buffer[:n], []byte("}\n")) // each event ends a line of JSON
 
-	ended := err != nil
-	if p.events >= fullSample || (ended && p.events >= minSample) {
+	isDue := err != nil || p.waited-p.longest >= slowSample
+	if p.events >= fullSample || (isDue && p.events >= minSample) {
 		p.recordSample()
 	}
 	return n, err

@@ -3,61 +3,98 @@
 package serverside
 
 import (
-	"bytes"
-	"slices"
+	"net/http"
+	"time"
 
 	"github.com/hastate/hastate/gate/internal/attempts"
 	"github.com/hastate/hastate/gate/internal/exchange"
 	"github.com/hastate/hastate/internal/health/evidence"
 )
 
-// Pulse returns the evidence that the engine works. parts is a count that grows with its output.
-// busy is set while it has work: a leased or balanced request that runs the model, or a warming
-// request.
-func (s *Server) Pulse() (parts uint64, busy bool) {
-	busy = slices.ContainsFunc(s.runningAttempts(), func(attempt *exchange.Attempt) bool {
-		return attempt.Kind() != attempts.Unleased && attempt.Request.Info.RunsModel
-	})
-	// Warming counts, so that a canary that waits behind it is not taken for a failure.
-	return s.parts.Load(), busy || s.warming.Busy()
-}
-
 // Work returns what the health checks need to know about the server's requests.
 func (s *Server) Work() evidence.Work {
-	parts, busy := s.Pulse()
-	return evidence.Work{Output: parts, Busy: busy}
-}
-
-var (
-	// enginelessPrefixes begin the keep-alives and errors that a server sends even while its engine
-	// hangs.
-	enginelessPrefixes = [][]byte{
-		[]byte(":"),
-		[]byte("event: ping"),
-		[]byte("event: error"),
-		[]byte(`data: {"error`),
-		[]byte("data: [DONE]"),
-		[]byte(`{"error`),
+	now := time.Now()
+	work := evidence.Work{
+		Output:      s.parts.Load(),
+		Responses:   s.responses.Load(),
+		BadAnswers:  int(s.badAnswers.Load()),
+		GoodAnswers: s.goodAnswers.Load(),
+		// Warming counts, so that a canary that waits behind it is not taken for a failure.
+		Busy: s.warming.Busy(),
 	}
-	// ollamaLoaded is near the end of Ollama's response to a request without a prompt, which
-	// clients send to keep the model in memory.
-	ollamaLoaded = []byte(`"done_reason":"load"`)
-)
-
-// noteProgress counts a part of a response, unless a server with a hung engine could have sent it.
-func (s *Server) noteProgress(part []byte) {
-	const tailBytes = 64
-	if len(part) == 0 {
-		return
-	}
-	tail := part[max(len(part)-tailBytes, 0):]
-	if bytes.Contains(tail, ollamaLoaded) {
-		return
-	}
-	for _, prefix := range enginelessPrefixes {
-		if bytes.HasPrefix(part, prefix) {
-			return
+	for _, attempt := range s.runningAttempts() {
+		if !attempt.Request.Info.SkipsEngine {
+			addAttempt(&work, attempt, now)
 		}
 	}
-	s.parts.Add(1)
+
+	status := s.status()
+	s.slots.mu.Lock()
+	defer s.slots.mu.Unlock()
+	work.Stalled = s.observeStall(now, status, waits{})
+	work.TokenTime = s.slots.meter.Pace(now).TokenTime()
+	return work
+}
+
+// addAttempt adds a running attempt to work.
+func addAttempt(work *evidence.Work, attempt *exchange.Attempt, now time.Time) {
+	request := attempt.Request
+	work.Requests++
+
+	if request.Info.NeedsEngine {
+		work.Busy = true
+		if since := attempt.WaitingSince(); since != 0 {
+			work.Waiting++
+			work.LongestWait = max(work.LongestWait, now.Sub(time.Unix(0, since)))
+			work.Pooled = work.Pooled || attempt.Kind() == attempts.Balanced
+		}
+	}
+
+	// The response to a request that is not known to be inference has begun with its headers.
+	answered := attempt.Outputs() > 0 || (!request.Info.NeedsEngine && request.Answered.Load())
+	if answered {
+		return
+	}
+	age := max(now.Sub(attempt.Began()), time.Nanosecond) // 0 would mean that there is none
+	if movesWithLease(attempt) {
+		work.Movable = max(work.Movable, age)
+	} else {
+		work.Unanswered = max(work.Unanswered, age)
+	}
+}
+
+// movesWithLease reports whether the next primary would take over an attempt.
+func movesWithLease(attempt *exchange.Attempt) bool {
+	if attempt.Kind() != attempts.Leased {
+		return false
+	}
+	dryRun := exchange.Event{Event: attempts.LeaseEnded, DryRun: true}
+	return attempt.Request.Owner.Handle(attempt, dryRun) == attempts.Move
+}
+
+// noteStatus counts what the status of a response shows about the server.
+func (v *Visit) noteStatus(status int) {
+	info := &v.request.Info
+	switch {
+	case status < http.StatusMultipleChoices:
+		v.server.responses.Add(1)
+		if info.NeedsEngine && !info.Generates {
+			v.server.badAnswers.Store(0) // generated text is judged as it passes
+		}
+	case status == http.StatusInternalServerError && info.NeedsEngine && !v.badInput:
+		v.server.noteAnswer(false)
+	}
+}
+
+// noteOutput counts the output that an attempt has had since the last call.
+func (v *Visit) noteOutput() {
+	outputs := v.attempt.Outputs()
+	if outputs == v.outputs {
+		return
+	}
+	if v.outputs == 0 {
+		v.noteAnswered()
+	}
+	v.outputs = outputs
+	v.server.parts.Add(1)
 }

@@ -33,6 +33,8 @@ func (s *Server) Report() balance.Report {
 		Capacity:      s.capacity(),
 		Weight:        cmp.Or(s.Weight, 1),
 		StoresNothing: s.storesNothing.Load(),
+		Slowed:        status.Suspicion.Slowed,
+		Wrong:         status.Suspicion.Wrong != "",
 	}
 	report.Draining = s.demoting() || status.Isolated || s.slots.withdrawn.Load() > 0
 	report.Accepting = s.Ready() && !report.Draining && s.slots.cordoned.Load() == 0
@@ -43,8 +45,10 @@ func (s *Server) Report() balance.Report {
 	defer s.slots.mu.Unlock()
 	report.Pace = s.slots.meter.Pace(now)
 	report.Window = s.declaredCapacity()
-	const noWait = 0 // only observeWork measures how long requests wait
-	report.Stalled = s.observeStall(now, status, noWait)
+	report.Stalled = s.observeStall(now, status, waits{}) // only observeWork measures the waits
+	if report.Stalled {
+		s.describeStall(&report, status, now)
+	}
 	report.Shared = s.slots.senders.Besides(exchange.LocalGate, now)
 	s.adjustWindow(&report, now)
 	return report
@@ -91,6 +95,14 @@ func (s *Server) adjustWindow(report *balance.Report, now time.Time) {
 	}
 }
 
+// Wrong returns the evidence that the server's answers are wrong, or "". s may be nil.
+func (s *Server) Wrong() string {
+	if s == nil {
+		return ""
+	}
+	return s.status().Suspicion.Wrong
+}
+
 // ReportTo is Report with the part of the load that a gate has sent. s may be nil.
 func (s *Server) ReportTo(gate string) balance.Report {
 	report := s.Report()
@@ -110,7 +122,7 @@ func (s *Server) Load(member bool) *pb.ServerLoad {
 		Running:  uint32(sent - waiting),
 		Waiting:  uint32(waiting),
 		Requests: s.recent.Sum(),
-		InPool:   member && report.Accepting && !report.Stalled,
+		InPool:   member && report.Accepting && !report.Stalled && !report.Wrong,
 	}
 }
 

@@ -93,6 +93,14 @@ type Server struct {
 
 	// parts counts the reads of responses that show that the engine works.
 	parts atomic.Uint64
+	// responses counts the successful responses to any request.
+	responses atomic.Uint64
+	// badAnswers is evidence.Work.BadAnswers.
+	badAnswers atomic.Int64
+	// goodAnswers is evidence.Work.GoodAnswers.
+	goodAnswers atomic.Uint64
+	// largestAnswered is the size in bytes of the largest request that has had output.
+	largestAnswered atomic.Int64
 	// entered counts the admitted attempts that may use the engine.
 	entered atomic.Uint64
 	// crashGraceUntil is in Unix nanoseconds. An attempt that begins earlier is not recorded as the

@@ -33,7 +33,8 @@ func TestStall_CoarseCountersNeedAStream(t *testing.T) {
 		server := newServer(Instance{Status: status})
 		now := time.Now()
 		request := &exchange.Exchange{}
-		request.Info.RunsModel = true
+		request.Info.NeedsEngine = true
+		request.Info.Generates = true
 		request.Info.Streams = c.stream
 		request.Answered.Store(c.stream)
 		attempt := &exchange.Attempt{Request: request}
@@ -41,7 +42,7 @@ func TestStall_CoarseCountersNeedAStream(t *testing.T) {
 		attempt.BeginWait(now)
 		server.observeWork([]*exchange.Attempt{attempt}, now)
 		server.observeWork([]*exchange.Attempt{attempt}, now.Add(time.Minute))
-		if got := server.observeStall(now.Add(time.Minute), status(), 0); got != c.want {
+		if got := server.observeStall(now.Add(time.Minute), status(), waits{}); got != c.want {
 			t.Errorf("%s: stalled %v", name, got)
 		}
 	}

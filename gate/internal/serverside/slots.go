@@ -35,6 +35,8 @@ type slots struct {
 	window balance.Window
 	// stall detects an engine that makes no progress.
 	stall balance.Stall
+	// causes are the requests that may have caused the stall.
+	causes causes
 	// singleBatch is the rate of responses that take a single batch, such as embeddings.
 	singleBatch balance.Rate
 	// senders are the gates that have sent requests.
@@ -200,10 +202,10 @@ func (s *Server) loadFrom(gate string) (all, own, others int) {
 func (s *Server) observeWork(running []*exchange.Attempt, now time.Time) {
 	status := s.status()
 	mixed := namesSeveralModels(running)
-	waited := longestWait(running, status, now)
+	waiting := waitsOf(running, status, now)
 
 	s.slots.mu.Lock()
-	s.observeStall(now, status, waited)
+	s.observeStall(now, status, waiting)
 	if mixed {
 		s.slots.lastMixed = now
 	}
@@ -229,42 +231,6 @@ func namesSeveralModels(running []*exchange.Attempt) bool {
 		}
 	}
 	return false
-}
-
-// longestWait returns the longest time for which a balanced attempt has been waiting for the
-// engine's output.
-func longestWait(running []*exchange.Attempt, status InstanceStatus, now time.Time) time.Duration {
-	var longest time.Duration
-	for _, attempt := range running {
-		request := attempt.Request
-		since := attempt.WaitingSince()
-		waiting := since != 0
-		if !request.Info.RunsModel || !waiting || attempt.Kind() != attempts.Balanced {
-			continue
-		}
-		// With coarse counters, only a stream that has begun can show a stall.
-		streaming := request.Info.Streams && request.Answered.Load()
-		if streaming || !status.Coarse {
-			longest = max(longest, now.Sub(time.Unix(0, since)))
-		}
-	}
-	return longest
-}
-
-// observeStall updates the stall detector, and reports whether the engine has stopped. waited is
-// the longest wait of a request. The caller holds slots.mu.
-func (s *Server) observeStall(now time.Time, status InstanceStatus, waited time.Duration) (stalled bool) {
-	if status.Failed {
-		// Its counter is outdated. With 0 steps, the detector reports no new stall.
-		status.Steps = 0
-	}
-	return s.slots.stall.Observe(now, balance.Work{
-		Steps:  status.Steps,
-		Parts:  s.parts.Load(),
-		Busy:   status.Running+status.Queued > 0,
-		Still:  status.Still,
-		Waited: waited,
-	})
 }
 
 // updateWindow gives the window the latest health check, and starts a probe if the window may be

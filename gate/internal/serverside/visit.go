@@ -31,6 +31,8 @@ type Visit struct {
 	// soleEntry is Server.entered just after this attempt has entered, if it was then the server's
 	// only one. Otherwise it is 0, and no crash is blamed on the request.
 	soleEntry uint64
+	// outputs is the attempt's count of outputs, as far as the server has counted them too.
+	outputs uint64
 	// badInput is set if the response is a 5xx that the request has caused.
 	badInput bool
 	// resumeWarming lets the server take warming requests again. It may be nil.
@@ -110,6 +112,7 @@ func (v *Visit) Send(req *http.Request) (*http.Response, *protocol.Failure) {
 		return nil, upstream.Failure(err)
 	}
 	v.badInput = isBadInput(res)
+	v.noteStatus(res.StatusCode)
 	return res, exchange.CheckStatus(req, res)
 }
 
@@ -136,9 +139,10 @@ func (v *Visit) Accept(ctx context.Context, res *http.Response) {
 	if v.countsForShare() {
 		v.server.recent.Add()
 	}
-	if balanced && request.Info.RunsModel {
+	if balanced && request.Info.NeedsEngine {
 		v.measure(res)
 	}
+	v.watchAnswer(res)
 
 	// Replace the headers of gates.
 	request.Accept(ctx, v.attempt, request.Config.Node, res)
@@ -148,12 +152,7 @@ func (v *Visit) Accept(ctx context.Context, res *http.Response) {
 	}
 
 	// Make the body end with the lease. That of a WebSocket must stay writable.
-	body := &leasedBody{
-		ReadCloser: res.Body,
-		visit:      v,
-		ctx:        ctx,
-		showsWork:  request.Info.RunsModel && res.StatusCode < http.StatusMultipleChoices,
-	}
+	body := &leasedBody{ReadCloser: res.Body, visit: v, ctx: ctx, isResponse: true}
 	if socket, ok := res.Body.(io.Writer); ok {
 		res.Body = leasedSocket{leasedBody: body, socket: socket}
 	} else {
@@ -202,8 +201,8 @@ type leasedBody struct {
 	io.ReadCloser
 	visit *Visit
 	ctx   context.Context
-	// showsWork is set if the engine produces the body.
-	showsWork bool
+	// isResponse is unset for the body of the request.
+	isResponse bool
 }
 
 // Read implements io.Reader. It checks the lease after the read, which may have blocked past the
@@ -213,8 +212,8 @@ func (l *leasedBody) Read(p []byte) (int, error) {
 	if l.visit.fenced(l.ctx) {
 		return 0, exchange.ErrLeaseOver
 	}
-	if l.showsWork {
-		l.visit.server.noteProgress(p[:n])
+	if l.isResponse {
+		l.visit.noteOutput()
 	}
 	return n, err
 }

@@ -20,8 +20,12 @@ type Work struct {
 	Requests int
 	// Busy is set while one of them, or a request that warms the cache, needs the model.
 	Busy bool
-	// Waiting counts those that need the model, and wait for the server's next bytes.
+	// Waiting counts those that need the model, and wait for its next output.
 	Waiting int
+	// LongestWait is the longest of their waits.
+	LongestWait time.Duration
+	// Pooled is set if one of them is balanced, so that the server holds up no other request.
+	Pooled bool
 
 	// Unanswered is the age of the oldest request that has had no output, or 0. The server may be
 	// working on it, however silent it is. Movable requests do not count.
@@ -34,6 +38,8 @@ type Work struct {
 	// BadAnswers counts the server's latest answers that were all empty, one repeated token, or a
 	// server error.
 	BadAnswers int
+	// GoodAnswers grows with each other answer that is generated text.
+	GoodAnswers uint64
 	// TokenTime is the median time between two tokens of its recent answers, or 0.
 	TokenTime time.Duration
 
@@ -66,6 +72,8 @@ type Suspicion struct {
 	// Stuck is how long some of its requests have got nothing, although its counters may move: one
 	// of its engines stands still, or a canary has failed. It is 0 if nothing is stuck.
 	Stuck time.Duration
+	// Engine names the engine that stands still, or is empty.
+	Engine string
 	// Unresponsive is set while it responds to nothing, not even to health checks.
 	Unresponsive bool
 	// Slowed is set while its answers take many times as long per token as its fastest canary.

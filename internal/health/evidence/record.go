@@ -9,24 +9,29 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// AvoidedPrefix begins the reason of a READY server that gets requests only if no other can take
-// them. Do not change it: the reason is in the instance's record, where other nodes read it.
-const AvoidedPrefix = "avoided: "
-
-// Avoided reports whether the reason of a READY server says that gates avoid it.
-func Avoided(reason string) bool { return strings.HasPrefix(reason, AvoidedPrefix) }
+// These begin the reason of a READY server that gets balanced requests only if no other can take
+// them. Do not change them: the reason is in the instance's record, where other nodes read it.
+const (
+	StalledPrefix = "stalled: "
+	WrongPrefix   = "wrong answers: "
+)
 
 // Serves reports whether a server with that state and reason can serve requests.
 func Serves(state pb.InstanceState, reason string) bool {
-	return state == pb.InstanceState_INSTANCE_STATE_READY && !Avoided(reason)
+	avoided := strings.HasPrefix(reason, StalledPrefix) || strings.HasPrefix(reason, WrongPrefix)
+	return state == pb.InstanceState_INSTANCE_STATE_READY && !avoided
 }
 
-// OtherServes reports whether a group has a server besides that of the node self which can serve.
+// OtherServes reports whether a group has a server besides that of the node self which can serve,
+// now or once it is woken.
+//
 // records are the group's instances. inContact reports whether a node responds, because the record
 // of a lost host stays as it was.
 func OtherServes(records []*pb.Instance, self string, inContact func(node string) bool) bool {
 	return slices.ContainsFunc(records, func(record *pb.Instance) bool {
 		node := record.GetNodeId()
-		return node != self && Serves(record.GetState(), record.GetReason()) && inContact(node)
+		suspended := record.GetState() == pb.InstanceState_INSTANCE_STATE_WARM
+		canServe := suspended || Serves(record.GetState(), record.GetReason())
+		return node != self && canServe && inContact(node)
 	})
 }

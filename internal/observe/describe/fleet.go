@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/hastate/hastate/internal/health/evidence"
 	"github.com/hastate/hastate/internal/primary/spare"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -32,7 +33,7 @@ type Server struct {
 	Host string
 	// Name is its node's ID, without the host in front.
 	Name string
-	// Status is Serving, "standby", "unreachable", or the instance's state.
+	// Status is Serving, "standby", "unreachable", "failing", "stalled", or the instance's state.
 	Status string
 	// Why may explain Status.
 	Why string
@@ -140,16 +141,26 @@ func NewPool(g *pb.Group, st *pb.StatusResponse) (p Pool) {
 				s.Share = fmt.Sprintf("%.0f%%", 100*float64(s.Load.GetRequests())/float64(requests))
 			}
 			s.Status = InstanceState(s.Instance)
+			ready := s.GetState() == pb.InstanceState_INSTANCE_STATE_READY
+			// A primary keeps its lease through these for a while.
+			unusable := s.GetState() == pb.InstanceState_INSTANCE_STATE_FAILED ||
+				s.GetState() == pb.InstanceState_INSTANCE_STATE_DOWN ||
+				s.GetState() == pb.InstanceState_INSTANCE_STATE_WARM
 			switch {
 			case !m.GetReachable() && s.Load == nil:
 				s.Status = "unreachable"
 				s.Why = ""
 			case id == state.Holder && st.GetFailingPrimaries()[g.GetName()] != "":
 				s.Status = "failing"
-			case s.Load.GetInPool(), id == state.Holder && state.Phase == Serving:
+			case ready && strings.HasPrefix(s.Why, evidence.WrongPrefix):
+				s.Status = "failing"
+			case ready && strings.HasPrefix(s.Why, evidence.StalledPrefix):
+				s.Status = "stalled"
+				s.Why = strings.TrimPrefix(s.Why, evidence.StalledPrefix)
+			case s.Load.GetInPool(), id == state.Holder && state.Phase == Serving && !unusable:
 				s.Status = Serving
 				p.Serving++
-			case s.GetState() == pb.InstanceState_INSTANCE_STATE_READY && (s.Load != nil || !p.Balanced):
+			case ready && (s.Load != nil || !p.Balanced):
 				s.Status = "standby"
 			}
 			p.Servers = append(p.Servers, s)

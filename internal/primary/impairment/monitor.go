@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 
 // Package impairment finds local instances that pass their health checks but do not serve clients:
-// gates cannot reach them, or they fail nearly all requests. The findings go into the node's
-// canvass response, which elections, status and /standby share.
+// gates cannot reach them, they fail nearly all requests, or their answers are wrong. The findings
+// go into the node's canvass response, which elections, status and /standby share.
 package impairment
 
 import (
@@ -18,6 +18,7 @@ import (
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/base/timeralign"
+	"github.com/hastate/hastate/internal/health/evidence"
 	"github.com/hastate/hastate/internal/primary/holder"
 	"github.com/hastate/hastate/internal/primary/traffic"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -109,8 +110,19 @@ func (m *Monitor) examine(group string, epoch uint64) finding {
 	} else if f.AtFault {
 		f.cause = pb.OutageCause_OUTAGE_CAUSE_REQUESTS_FAILING
 		f.why = f.failing
+	} else if wrong := m.wrongAnswers(group); wrong != "" {
+		f.cause = pb.OutageCause_OUTAGE_CAUSE_REQUESTS_FAILING
+		f.why = evidence.WrongPrefix + wrong
 	}
 	return f
+}
+
+// wrongAnswers returns the evidence that the answers of a group's instance are wrong, or "".
+func (m *Monitor) wrongAnswers(group string) string {
+	if h := m.Holders[group]; h != nil {
+		return h.Status().Status.Suspicion.Wrong
+	}
+	return ""
 }
 
 // Describe adds the findings to a canvass response. It does no I/O.

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/health/evidence"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -155,12 +156,12 @@ func atRest(self *pb.Spare) bool {
 }
 
 // needsAttention reports whether a record is a reason to poll: it is that of a spare that does not
-// stand by, or of a server that is not ready or out of contact.
+// stand by, or of a server that cannot serve or is out of contact.
 func (o *Observer) needsAttention(record *pb.Instance) bool {
 	if isSpare(record) {
 		return StateOf(record) != StandingBy
 	}
-	return record.GetState() != pb.InstanceState_INSTANCE_STATE_READY || !o.Answers(record.GetNodeId())
+	return !evidence.Serves(record.GetState(), record.GetReason()) || !o.Answers(record.GetNodeId())
 }
 
 // addToView adds what is known about one instance to a view. primary is Cluster.Primary. It needs
@@ -212,8 +213,10 @@ func (o *Observer) serverState(record *pb.Instance, polled *peer, primary string
 	server := Server{Node: record.GetNodeId()}
 	response := polled.currentResponse(now)
 	state := record.GetState()
-	if response != nil {
-		state = response.GetState() // it is newer than the record
+	reason := record.GetReason()
+	if response != nil { // it is newer than the record
+		state = response.GetState()
+		reason = response.GetReason()
 	}
 
 	// A silent node is unreachable only if the cluster misses it too. Otherwise the fault may be in
@@ -221,7 +224,7 @@ func (o *Observer) serverState(record *pb.Instance, polled *peer, primary string
 	unreachable := polled.silent(now) && !o.seenByCluster(server.Node, primary)
 	// The primary counts as up even while it reports no usable model.
 	isLivePrimary := state == pb.InstanceState_INSTANCE_STATE_LIVE && server.Node == primary
-	serves := state == pb.InstanceState_INSTANCE_STATE_READY || isLivePrimary
+	serves := evidence.Serves(state, reason) || isLivePrimary
 	if serves && !unreachable {
 		polled.downSince = time.Time{}
 		return server

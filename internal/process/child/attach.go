@@ -27,6 +27,7 @@ func (c *Child) OnlyCheck() { c.gpus = nil }
 // ended is certainly gone, one that was started after the last promotion serves under no epoch, and
 // one that cannot be demoted can be ended. It fits node.InstanceConfig.Open.
 func (c *Child) Attach(cfg instance.Config) (instance.Instance, error) {
+	cfg.Work = c.withCPU(cfg.Work)
 	in, err := instance.Open(cfg)
 	if err != nil {
 		return nil, err

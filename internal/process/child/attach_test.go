@@ -272,7 +272,7 @@ func expectStandbyRestart(t *testing.T, e *engine) {
 	from := found.until(t, "ready", 0, isReady)
 	e.silent.Store(true)
 	from = found.until(t, "ended", from, func(st instance.Status) bool {
-		return st.Gone && strings.Contains(st.Reason, "the model server was down as a standby for 100ms")
+		return st.Gone && strings.Contains(st.Reason, "the model server was down for 100ms")
 	})
 	e.silent.Store(false)
 	found.until(t, "ready again", from, isReady)

@@ -15,7 +15,7 @@
 //   - the server: the keeper ends what the server has left and ends itself; the node starts a new
 //     one.
 //   - the server's engine, while its process runs on: the holder of a lease has a primary ended; a
-//     standby is ended here, and that counts as a crash.
+//     standby is ended here, and that counts as a crash. Package watchdog says when.
 //   - the node: its end of a pipe closes; the keeper ends everything.
 //   - the node hangs, or is stopped: the keeper knows when the lease ends and ends the server then.
 //     It is not told of the lease if the gate is the fence: then the server keeps running.

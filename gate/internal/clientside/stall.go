@@ -1,0 +1,87 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package clientside
+
+import (
+	"context"
+	"time"
+
+	"github.com/hastate/hastate/gate/internal/attempts"
+	"github.com/hastate/hastate/gate/internal/balance"
+	"github.com/hastate/hastate/gate/internal/exchange"
+	"github.com/hastate/hastate/internal/base/retry"
+)
+
+// secondServerTime is how long a request that may have hung its server waits for a second working
+// one. After that it gets the last one, because it is more likely to be a bystander than to fail
+// there.
+const secondServerTime = 2 * time.Minute
+
+// raceStalled starts second attempts for the requests that a stalled server holds up. others is the
+// number of servers that work.
+func (g *Gate) raceStalled(running []*exchange.Attempt, now time.Time, report balance.Report, others int) {
+	g.race(running, now, attempts.Stalled, raceTerms{
+		minWait: silenceTime,
+		mayWait: true,
+		allows: func(call *call) bool {
+			// A request that may be the cause would stall the next server too. Unless the stall is
+			// certain, it may also just take that long.
+			isSuspect := report.Causes.Has(call.ID)
+			stays := isSuspect && (others == 1 || report.Unsure)
+			call.suspected.Store(stays)
+			if stays {
+				return false
+			}
+			if report.Unsure && call.Info.SilentWhileItWorks() {
+				return false
+			}
+			return call.allowance().MayRaceStall(now)
+		},
+	})
+}
+
+// raceSilentStreams starts second attempts for the streams that have had output and then none, at a
+// server that seems to work. One of its engines may hang. It may also be buffering a tool call, so
+// a stream gets only one such attempt, and only in a free place.
+func (g *Gate) raceSilentStreams(pool *pool, node string, running []*exchange.Attempt, now time.Time) {
+	var silent []*exchange.Attempt
+	for _, attempt := range running {
+		call := callOf(attempt.Request)
+		if call != nil && attempt.Outputs() > 0 && attempt.Waited(now, balance.StallTime) {
+			silent = append(silent, attempt)
+		}
+	}
+	if len(silent) == 0 {
+		return
+	}
+
+	others := only(pool.servers(), func(s balance.Server) bool { return s.Node != node && pool.isWorking(s) })
+	g.race(silent, now, attempts.Stalled, raceTerms{
+		minWait: balance.StallTime,
+		hasRoom: pool.hasRoom(others),
+		allows:  func(call *call) bool { return call.allowance().MayRaceSilentStream() },
+	})
+}
+
+// awaitSecondServer keeps a request from the last working server, if its own has failed while the
+// request was suspected of stalling it.
+func (g *Gate) awaitSecondServer(ctx context.Context, call *call) {
+	if !call.suspected.Swap(false) || call.attempt.Outputs() > 0 {
+		return
+	}
+	call.mu.Lock()
+	racing := call.racing()
+	call.mu.Unlock()
+	if racing {
+		return // another server has the request already
+	}
+
+	pool := g.pools[call.Group]
+	began := time.Now()
+	retry.PollFor(ctx, secondServerTime, holdPoll, func() bool {
+		pool.lastUsed.Store(time.Now().UnixNano()) // which keeps the reports current
+		return len(only(pool.servers(), pool.isWorking)) > 1
+	})
+	call.Result.Held += time.Since(began)
+	call.history.noteWait(time.Since(began))
+}

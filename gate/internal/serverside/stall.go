@@ -1,0 +1,163 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package serverside
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"github.com/hastate/hastate/gate/internal/attempts"
+	"github.com/hastate/hastate/gate/internal/balance"
+	"github.com/hastate/hastate/gate/internal/exchange"
+)
+
+const (
+	// A request may have caused a stall if it came within causeBefore of the last progress, or
+	// causeAfter later, as in a burst.
+	causeBefore = 2 * time.Second
+	causeAfter  = 250 * time.Millisecond
+	// maxRecentCauses bounds how many such requests are named.
+	maxRecentCauses = 8
+	// ordinaryStall is how long a request of ordinary size is assumed to be able to stall an
+	// engine.
+	ordinaryStall = 30 * time.Second
+	// minLargeRequest is the size in bytes up to which each request is ordinary.
+	minLargeRequest = 1 << 10
+)
+
+// causes are the requests that may have caused the current stall. None of them had any output when
+// it began.
+type causes struct {
+	// since identifies the stall.
+	since time.Time
+	// recent came just before the stall. The largest is first.
+	recent []*exchange.Attempt
+	// oldest is the one that a server without batching works on. It may be nil.
+	oldest *exchange.Attempt
+	// large is more than twice the size of any that the server has answered. It may be nil.
+	large *exchange.Attempt
+}
+
+// waits is what the attempts at a server wait for.
+type waits struct {
+	// longest is the longest wait for output that can show a stall.
+	longest time.Duration
+	// streamSilent is set if a stream has had output, and then none for a while.
+	streamSilent bool
+}
+
+// counted reports whether a server's step counter moves whenever its engine works.
+func (s InstanceStatus) counted() bool { return s.Steps > 0 && !s.Coarse }
+
+// waitsOf returns what the balanced attempts wait for.
+func waitsOf(running []*exchange.Attempt, status InstanceStatus, now time.Time) waits {
+	var all waits
+	for _, attempt := range running {
+		info := &attempt.Request.Info
+		since := attempt.WaitingSince()
+		if !info.NeedsEngine || since == 0 || attempt.Kind() != attempts.Balanced {
+			continue
+		}
+		if info.SilentWhileItWorks() && !status.counted() {
+			continue
+		}
+		waited := now.Sub(time.Unix(0, since))
+		all.longest = max(all.longest, waited)
+		if attempt.Outputs() > 0 && waited >= balance.StallTime/2 {
+			all.streamSilent = true
+		}
+	}
+	return all
+}
+
+// observeStall updates the stall detector, and reports whether the engine has stopped. The caller
+// holds slots.mu.
+func (s *Server) observeStall(now time.Time, status InstanceStatus, waiting waits) (stalled bool) {
+	// The counters of a server that does not respond are outdated.
+	busy := status.Running+status.Queued > 0 && !status.Suspicion.Unresponsive
+	sure := status.counted() || (status.Steps > 0 && waiting.streamSilent)
+	stalled = s.slots.stall.Observe(now, balance.Work{
+		Steps:  status.Steps,
+		Parts:  s.parts.Load(),
+		Busy:   busy,
+		Still:  status.Still,
+		Waited: waiting.longest,
+		Stuck:  status.Suspicion.Stuck,
+		Unsure: !sure,
+		Failed: status.Failed,
+	})
+
+	if since := s.slots.stall.Since; since.IsZero() {
+		s.slots.causes = causes{}
+	} else if !since.Equal(s.slots.causes.since) {
+		s.slots.causes = s.findCauses(since)
+	}
+	return stalled
+}
+
+// findCauses returns the requests that may have caused a stall that began at since.
+func (s *Server) findCauses(since time.Time) causes {
+	found := causes{since: since}
+	candidates := slices.DeleteFunc(s.runningAttempts(), func(attempt *exchange.Attempt) bool {
+		cameLater := attempt.Began().After(since.Add(causeAfter))
+		return !attempt.Request.Info.NeedsEngine || attempt.Outputs() > 0 || cameLater
+	})
+	if len(candidates) == 0 {
+		return found
+	}
+	found.oldest = slices.MinFunc(candidates, func(a, b *exchange.Attempt) int { return a.Began().Compare(b.Began()) })
+
+	// Put the largest first, and of equal ones the latest.
+	slices.SortFunc(candidates, func(a, b *exchange.Attempt) int {
+		return cmp.Or(cmp.Compare(b.Request.Length, a.Request.Length), b.Began().Compare(a.Began()))
+	})
+	if largest := candidates[0]; largest.Request.Length > max(minLargeRequest, 2*s.largestAnswered.Load()) {
+		found.large = largest
+	}
+
+	for _, attempt := range candidates {
+		if attempt.Began().After(since.Add(-causeBefore)) && len(found.recent) < maxRecentCauses {
+			found.recent = append(found.recent, attempt)
+		}
+	}
+	return found
+}
+
+// describeStall adds to a report how its requests may be raced. The caller holds slots.mu.
+func (s *Server) describeStall(report *balance.Report, status InstanceStatus, now time.Time) {
+	found := &s.slots.causes
+	report.Unsure = s.slots.stall.Unsure
+
+	// The more that is known about the engine, the fewer requests need to stay with it.
+	suspects := []*exchange.Attempt{found.large}
+	switch {
+	case report.Unsure:
+		suspects = append(suspects, found.oldest)
+		suspects = append(suspects, found.recent...)
+	case status.Suspicion.Unresponsive:
+		// Any request can block a front end, for example with the URL of a video.
+		suspects = append(suspects, found.recent...)
+	case len(found.recent) > 0 && now.Sub(found.since) < ordinaryStall:
+		suspects = append(suspects, found.recent[0])
+	}
+	for _, attempt := range suspects {
+		if attempt != nil {
+			report.Causes = report.Causes.With(attempt.Request.ID)
+		}
+	}
+}
+
+// noteAnswered records the size of a request that has had its first output. One that has stalled
+// the server does not make its size ordinary.
+func (v *Visit) noteAnswered() {
+	server := v.server
+	if v.request.Length <= server.largestAnswered.Load() {
+		return
+	}
+	server.slots.mu.Lock()
+	defer server.slots.mu.Unlock()
+	if server.slots.causes.large != v.attempt {
+		server.largestAnswered.Store(max(server.largestAnswered.Load(), v.request.Length))
+	}
+}

@@ -1,0 +1,84 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package verdict
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/hastate/hastate/internal/health/evidence"
+)
+
+// stuckIntervals is after how many intervals an engine that has work and makes no step is stuck.
+const stuckIntervals = 10
+
+// engineState tracks one engine of a server that has several, whose sum would hide a hang. Times
+// are those of Judge.watched.
+type engineState struct {
+	// latest is the latest reading.
+	latest evidence.Engine
+	// since is when the engine last made progress or had nothing to do.
+	since time.Duration
+	// stuck is set once it has had work for a while without a step, until it makes one. Its
+	// requests move away, so it cannot be cleared by having none.
+	stuck bool
+}
+
+// checkEngines records a reading of each engine, which began at askedAt. engines may be nil.
+func (j *Judge) checkEngines(askedAt time.Duration, engines *evidence.Engines) {
+	previous := j.engines
+	j.engines = nil
+	if engines == nil || !servesRequests(j.state) {
+		return
+	}
+
+	j.engines = map[string]engineState{}
+	for name, reading := range *engines {
+		engine, known := previous[name]
+		moved := !known || reading.Steps != engine.latest.Steps || reading.Reading != engine.latest.Reading
+		engine.latest = reading
+		still := askedAt - engine.since
+
+		// An engine that hangs in its first step shows no requests, but the gate misses them.
+		hasWork := reading.Requests > 0 || j.gate.missing
+		certainlyHasWork := reading.Requests > 0 || j.gate.work.LongestWait >= stuckIntervals*j.limits.Interval
+		givenUp := engine.stuck && still >= j.limits.Prefill && !j.engineHangs(engine)
+		switch {
+		case moved || givenUp || (!hasWork && !engine.stuck):
+			engine.since = j.watched
+			engine.stuck = false
+		case certainlyHasWork && still >= stuckIntervals*j.limits.Interval:
+			engine.stuck = true
+		}
+		j.engines[name] = engine
+	}
+}
+
+// engineHangs reports whether more than the gate's count of requests speaks against a stuck engine.
+func (j *Judge) engineHangs(engine engineState) bool {
+	return engine.latest.Requests > 0 || j.canary.missedAt > engine.since
+}
+
+// stuckEngine returns the engine that has been stuck the longest and for how long, or "" and 0.
+func (j *Judge) stuckEngine() (name string, still time.Duration) {
+	for _, candidate := range slices.Sorted(maps.Keys(j.engines)) {
+		engine := j.engines[candidate]
+		if length := j.counters.readAt - engine.since; engine.stuck && length > still {
+			name = candidate
+			still = length
+		}
+	}
+	return name, still
+}
+
+// engineFailure returns why one engine makes the server FAILED, or "". The other engines' work does
+// not end that, as it does any other failure.
+func (j *Judge) engineFailure() string {
+	name, still := j.stuckEngine()
+	if name == "" || still < j.limits.Prefill || !j.engineHangs(j.engines[name]) {
+		return ""
+	}
+	return fmt.Sprintf("engine %s made no progress for %v, %s", name, j.limits.Prefill, overPrompt)
+}
