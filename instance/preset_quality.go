@@ -84,7 +84,10 @@ func (w *watching) sendSample(ctx context.Context) {
 	if !ok || !w.maySample(current.State) {
 		return
 	}
-	idle := !w.work.Busy && !w.canary && current.Evidence.Running+current.Evidence.Queued == 0
+
+	// A canary is due as often as a sample, and is too short to slow one down.
+	shown := current.Evidence.Running + current.Evidence.Queued
+	idle := !w.work.Busy && (shown == 0 || (shown == 1 && w.canary))
 	if !w.answers.judge.WantsSample(time.Now(), idle) || !w.lockForCanary() {
 		return
 	}

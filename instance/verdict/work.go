@@ -135,12 +135,13 @@ func (j *Judge) noteBlockingRequest(work evidence.Work) {
 	// The server may have been well until its next probe was due.
 	lastWell := j.respondedAt + MinReadings*j.limits.Interval
 	cameBefore := func(age time.Duration) bool { return age > 0 && j.watched-age <= lastWell }
+	responseOverdue := j.watched-j.respondedAt > j.limits.Interval
 
 	switch {
 	case j.gate.blocked:
 	case cameBefore(work.Unanswered):
 		j.gate.blocked = true
-	case j.unresponsive() && (cameBefore(work.Movable) || cameBefore(work.LongestWait)):
+	case responseOverdue && (cameBefore(work.Movable) || cameBefore(work.LongestWait)):
 		j.gate.blocked = !work.HasReplacement()
 	}
 }

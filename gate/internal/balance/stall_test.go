@@ -58,3 +58,43 @@ func TestStall_AServerThatRecoversGetsMoreTime(t *testing.T) {
 		}
 	}
 }
+
+func TestStall_WithoutCountersARequestMustShowRecovery(t *testing.T) {
+	var s Stall
+	now := time.Now()
+	after := func(d, waited time.Duration, parts uint64) bool {
+		now = now.Add(d)
+		return s.Observe(now, Work{Parts: parts, Waited: waited, Unsure: true})
+	}
+
+	after(0, 0, 1)
+	if !after(StallTime, StallTime, 1) || !after(trialAfter/2, 0, 1) {
+		t.Error("it is not avoided")
+	}
+	if after(trialAfter, 0, 1) {
+		t.Error("it gets no request that could show that it works")
+	}
+	if !after(8*time.Second, 8*time.Second, 1) {
+		t.Error("that request got nothing either")
+	}
+
+	// The silence that it has recovered from was 8 s.
+	if after(time.Second, 0, 2) || after(15*time.Second, 15*time.Second, 2) || !after(time.Second, 16*time.Second, 2) {
+		t.Error("it does not get twice that time")
+	}
+}
+
+func TestStall_OtherEnginesExcuseNoStuckOne(t *testing.T) {
+	var s Stall
+	now := time.Now()
+	for i, c := range []struct {
+		stuck time.Duration
+		want  bool
+	}{{time.Second, false}, {StallTime, true}, {time.Minute, true}, {0, false}} {
+		now = now.Add(time.Second)
+		progress := uint64(i + 1)
+		if got := s.Observe(now, Work{Steps: progress, Parts: progress, Stuck: c.stuck}); got != c.want {
+			t.Errorf("stuck for %v: stalled %v", c.stuck, got)
+		}
+	}
+}

@@ -12,7 +12,7 @@ import (
 const (
 	// cpuInterval is the time between two readings of the processor time, each of which lists all
 	// processes.
-	cpuInterval = 5 * time.Second
+	cpuInterval = 3 * time.Second
 	// busyShare is the part of one core from which a server computes. Health checks cost less.
 	busyShare = 0.03
 )
@@ -25,12 +25,14 @@ type cpuMeter struct {
 
 	// mu guards the fields below.
 	mu sync.Mutex
-	// readAt is when spent was last called, or zero if no request has waited since.
+	// readAt is when spent was last called, or zero if no request waits.
 	readAt time.Time
 	// total is what it returned.
 	total time.Duration
 	// share is the moving average of the part of a core that was used.
 	share float64
+	// output is the gate's count of output when the measurement began.
+	output uint64
 	// use is the result so far.
 	use evidence.CPU
 }
@@ -39,17 +41,21 @@ type cpuMeter struct {
 func (m *cpuMeter) measure(now time.Time, work evidence.Work) evidence.Work {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	elapsed := now.Sub(m.readAt)
 
-	switch {
-	case max(work.LongestWait, work.Unanswered) == 0 && !work.Stalled:
+	// One measurement covers all requests that have waited since the last output.
+	if work.Output != m.output {
+		m.output = work.Output
 		m.readAt = time.Time{}
 		m.use = evidence.CPUUnknown
+	}
+
+	elapsed := now.Sub(m.readAt)
+	switch {
+	case max(work.LongestWait, work.Unanswered) < time.Second:
+		m.readAt = time.Time{}
 	case m.readAt.IsZero():
-		if max(work.LongestWait, work.Unanswered) >= time.Second {
-			m.readAt = now
-			m.total = m.spent()
-		}
+		m.readAt = now
+		m.total = m.spent()
 	case elapsed >= cpuInterval:
 		total := m.spent()
 		m.add(float64(total-m.total) / float64(elapsed))

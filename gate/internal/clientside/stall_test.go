@@ -1,0 +1,215 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package clientside_test
+
+import (
+	"io"
+	"net/http"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/hastate/hastate/gate"
+	"github.com/hastate/hastate/gate/internal/gatetest"
+	"github.com/hastate/hastate/internal/health/evidence"
+	"github.com/hastate/hastate/internal/testutil/wait"
+)
+
+// spilling is a pool of two servers that fills n1 first.
+type spilling struct {
+	entry *gatetest.Node
+	// status is that of n1.
+	status atomic.Pointer[gate.InstanceStatus]
+	// secondStatus is that of n2.
+	secondStatus atomic.Pointer[gate.InstanceStatus]
+}
+
+func newSpilling(t *testing.T, first, second http.Handler) *spilling {
+	t.Helper()
+	s := &spilling{}
+	s.status.Store(&gate.InstanceStatus{Steps: 7})
+	s.secondStatus.Store(&gate.InstanceStatus{Steps: 7})
+	pooled := func(c *gate.Config) {
+		c.Balance = gate.BalanceSpill
+		c.Members = func(string) []string { return []string{"n1", "n2"} }
+	}
+	reports := func(status *atomic.Pointer[gate.InstanceStatus]) func(*gate.Config) {
+		return func(c *gate.Config) {
+			c.Instances[0].Status = func() gate.InstanceStatus { return *status.Load() }
+		}
+	}
+
+	w := gatetest.NewWorld(t)
+	primary := w.Add("n1", first, gatetest.InferenceGroup, pooled, reports(&s.status))
+	w.Add("n2", second, gatetest.InferenceGroup, pooled, reports(&s.secondStatus))
+	s.entry = w.Add("n3", nil, gatetest.InferenceGroup, pooled)
+	w.Serve(primary, 7)
+	gatetest.Until(t, gatetest.Equals("servers", func() int64 { return int64(len(s.entry.Pool())) }, 2))
+	return s
+}
+
+func TestStall_TheCauseStaysOffTheLastServer(t *testing.T) {
+	long := `{"messages":[{"role":"user","content":"` + strings.Repeat("word ", 1000) + `"}]}`
+	for name, c := range map[string]struct {
+		body         string
+		unresponsive bool
+		// stays is for how long it must not be copied, and moves is set if it is afterward.
+		stays time.Duration
+		moves bool
+	}{
+		"a long prompt":       {body: long, stays: 5 * time.Minute},
+		"a blocked front end": {body: "{}", unresponsive: true, stays: 5 * time.Minute},
+		"an ordinary request": {body: "{}", stays: 25 * time.Second, moves: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				first, second := newManual("n1"), newManual("n2")
+				s := newSpilling(t, first, second)
+				s.status.Store(&gate.InstanceStatus{Steps: 7, Suspicion: evidence.Suspicion{Unresponsive: c.unresponsive}})
+				cause := gatetest.Visit(t, s.entry)
+				cause.Send(gatetest.RawRequest("POST", gatetest.ChatPath, c.body))
+				<-first.arrived
+
+				// A request that it holds up moves.
+				wait.Elapse(time.Second)
+				bystander := gatetest.Visit(t, s.entry)
+				bystander.Send(gatetest.RawRequest("POST", gatetest.ChatPath, "{}"))
+				<-second.arrived
+				second.respond <- struct{}{}
+				bystander.Receives("POST", "n2")
+
+				wait.Elapse(c.stays - 7*time.Second)
+				if len(second.arrived) > 0 {
+					t.Fatal("the cause was copied")
+				}
+				if c.moves {
+					<-second.arrived
+					second.respond <- struct{}{}
+					<-first.canceled
+					<-first.canceled
+					return
+				}
+				first.respond <- struct{}{}
+			})
+		})
+	}
+}
+
+func TestStall_TheCauseWaitsForASecondServer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		first, second := newManual("n1"), newManual("n2")
+		s := newSpilling(t, first, second)
+		long := `{"messages":[{"role":"user","content":"` + strings.Repeat("word ", 1000) + `"}]}`
+		gatetest.Visit(t, s.entry).Send(gatetest.RawRequest("POST", gatetest.ChatPath, long))
+		<-first.arrived
+		wait.Elapse(10 * time.Second)
+
+		s.status.Store(&gate.InstanceStatus{Failed: true, Suspicion: evidence.Suspicion{Wrong: "it restarts"}})
+		<-first.canceled
+		wait.Elapse(time.Minute)
+		if len(second.arrived) > 0 {
+			t.Fatal("it went to the last server")
+		}
+
+		// In the end it must not fail beside a server that works.
+		<-second.arrived
+		second.respond <- struct{}{}
+	})
+}
+
+// buffering is a server that sends a word, is silent for a time but for pings, and sends another.
+func buffering(silence time.Duration, requests *atomic.Int64) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path != gatetest.TextPath {
+			return
+		}
+		body, _ := io.ReadAll(r.Body)
+		requests.Add(1)
+		send := func(event string) {
+			_, _ = io.WriteString(w, event+"\n\n")
+			_ = http.NewResponseController(w).Flush()
+		}
+		const word = `data: {"id":"c","choices":[{"index":0,"text":" word","finish_reason":null}]}`
+
+		w.Header().Set("Content-Type", "text/event-stream")
+		for range 2 - strings.Count(string(body), " word") {
+			if !strings.Contains(string(body), " word") {
+				body = append(body, " word"...)
+				send(word)
+				continue
+			}
+			for range silence / time.Second {
+				send(": ping")
+				select {
+				case <-time.After(time.Second):
+				case <-r.Context().Done():
+					return
+				}
+			}
+			send(word)
+		}
+		send(`data: {"id":"c","choices":[{"index":0,"text":"","finish_reason":"stop"}]}`)
+		send("data: [DONE]")
+	})
+}
+
+func TestStall_ASilentStreamGetsOneSecondAttempt(t *testing.T) {
+	for name, c := range map[string]struct {
+		first, second time.Duration
+		// within is when the client must have all of it.
+		within time.Duration
+	}{
+		"its engine hangs":            {time.Hour, 0, 7 * time.Second},
+		"both buffer a tool call":     {20 * time.Second, 20 * time.Second, 21 * time.Second},
+		"both buffer for a long time": {5 * time.Minute, 5 * time.Minute, 301 * time.Second},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				var requests atomic.Int64
+				s := newSpilling(t, buffering(c.first, &requests), buffering(c.second, &requests))
+				s.status.Store(&gate.InstanceStatus{Steps: 7, Running: 1}) // its counters move
+
+				began := time.Now()
+				req, _ := http.NewRequestWithContext(t.Context(), "POST", "http://"+s.entry.Address+gatetest.TextPath,
+					strings.NewReader(gatetest.Completion(gatetest.TextPath, "")))
+				res, err := gatetest.Browser(t).Transport.RoundTrip(req)
+				if err != nil {
+					t.Fatal(err)
+				}
+				defer res.Body.Close()
+				text, err := io.ReadAll(res.Body)
+
+				if words := strings.Count(string(text), " word"); err != nil || words != 2 {
+					t.Errorf("%d words: %v", words, err)
+				}
+				if took := time.Since(began); took > c.within || requests.Load() != 2 {
+					t.Errorf("it took %v and %d attempts", took, requests.Load())
+				}
+			})
+		})
+	}
+}
+
+func TestWrongServer_GetsRequestsOnlyIfAllAre(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var calls atomic.Int64
+		s := newSpilling(t, gatetest.Tell("n1", &calls), gatetest.Tell("n2", &calls))
+		wrong := &gate.InstanceStatus{Steps: 7, Suspicion: evidence.Suspicion{Wrong: "its answers are empty"}}
+		servedBy := func() string {
+			wait.Elapse(time.Minute) // for the next report
+			res, _ := gatetest.Ask(t, s.entry, "POST", gatetest.ChatPath, "{}")
+			return res.Header.Get("X-HA-Server")
+		}
+
+		s.status.Store(wrong)
+		if node := servedBy(); node != "n2" {
+			t.Errorf("beside a healthy server, %q serves", node)
+		}
+		s.secondStatus.Store(wrong)
+		if node := servedBy(); node != "n1" {
+			t.Errorf("of two wrong servers, %q serves", node)
+		}
+	})
+}
