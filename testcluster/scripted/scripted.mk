@@ -50,6 +50,22 @@ test-weights: ## cut a real model's streams at every event, on llama.cpp, Ollama
 test-weights-sample: ## the hard cuts and one chat template, on llama.cpp only
 	@$(call weights_test)
 
+.PHONY: test-health
+OVERLOAD ?= 10m
+FASTAPI_PACKAGES := fastapi==0.170.1 uvicorn==0.58.0
+bin/fastapi/.installed: $(SCRIPTED)/scripted.mk
+	python3 -m venv bin/fastapi && bin/fastapi/bin/pip install --quiet $(FASTAPI_PACKAGES) && touch $@
+
+# The scripted servers are skipped without -nodejs, but these tests run no SDK.
+test-health: $(if $(FASTAPI_PYTHON),,bin/fastapi/.installed) ## real servers with a stopped engine, NaN weights or overload; RUN=StoppedEngine/vllm, OVERLOAD=1m, FASTAPI_PYTHON
+	@llama='$(LLAMA_SERVER)' && llama=$${llama:-$$(scripts/model-server.sh llama-server)} && \
+		ollama='$(OLLAMA)' && ollama=$${ollama:-$$(scripts/model-server.sh ollama)} && \
+		weights='$(abspath $(WEIGHTS))' && weights=$${weights:-$$($(SCRIPTED)/install_weights.sh)} && \
+		vllm=$$($(call server_env,vllm,$(VLLM_ENV))) && sglang=$$($(call server_env,sglang,$(SGLANG_ENV))) && \
+		$(ISOLATED_TEST) -run '^TestHealth$(RUN)' -args -nodejs unused -vllm-env "$$vllm" -sglang-env "$$sglang" \
+			-ollama "$$ollama" -llama-server "$$llama" -weights "$$weights" -overload $(OVERLOAD) \
+			-fastapi-python '$(abspath $(or $(FASTAPI_PYTHON),bin/fastapi/bin/python))'
+
 lint-scripted: ## ruff, mypy and shellcheck on the scripted vLLM and SGLang
 	@python=$$(python/scripts/environment.sh) && cd $(SCRIPTED) && shellcheck ./*.sh && \
 		"$$python" -m ruff check -q --no-cache && "$$python" -m ruff format -q --no-cache --diff && "$$python" -m mypy --cache-dir $(TOOLS)/mypy-cache
