@@ -27,6 +27,8 @@ const (
 	clientTimeout = 30 * time.Minute
 	// resubmitAfter is how long an application waits until it repeats a failed job.
 	resubmitAfter = 10 * s
+	// longPromptBytes is the size of a prompt that stops an engine.
+	longPromptBytes = 100_000
 )
 
 func secret(key string) string { return "key-of-" + key + "-0123456789abcdef" }
@@ -61,8 +63,10 @@ func (r *run) runClients(a access) {
 			workers.Go(func() {
 				r.sleepUntil(c.start)
 				for id := range jobs {
-					r.sleepUntil(r.now() + r.thinks[id])
-					if !r.call(through, c, id) && !r.jobs[id].fatal {
+					planned := c.start + time.Duration(id-c.jobs[0])*c.interval
+					r.sleepUntil(max(r.now(), planned) + r.thinks[id])
+					result := r.call(through, c, id)
+					if result.err != nil && !result.spoiled && !r.jobs[id].fatal {
 						r.sleepUntil(r.now() + r.engine.restart + resubmitAfter)
 						r.call(through, c, id)
 					}
@@ -73,8 +77,8 @@ func (r *run) runClients(a access) {
 	}
 }
 
-// call sends a job, and records the result. It reports success.
-func (r *run) call(through http.RoundTripper, c client, id int) bool {
+// call sends a job, and records the result.
+func (r *run) call(through http.RoundTripper, c client, id int) call {
 	for _, o := range r.sites[c.site].outages {
 		if o.kind == asleep && r.now() >= o.at {
 			r.sleepUntil(o.at + o.length)
@@ -82,31 +86,73 @@ func (r *run) call(through http.RoundTripper, c client, id int) bool {
 	}
 	r.note(id, "is sent")
 	result := call{began: r.now()}
-	r.change(func() { r.results[id].pending = true })
+	r.change(func() {
+		r.results[id].pending = true
+		r.results[id].delivery = delivery{}
+	})
 	result.text, result.err = r.send(through, c.key, id, &result.firstToken)
 	result.ended, result.servable = r.now(), r.servable(c, nil)
 	r.note(id, "ends: %v", result.err)
-	r.change(func() { r.results[id].pending, r.results[id].calls = false, append(r.results[id].calls, result) })
-	return result.err == nil
+	r.change(func() {
+		result.delivery = r.results[id].delivery
+		r.results[id].pending = false
+		r.results[id].calls = append(r.results[id].calls, result)
+	})
+	return result
 }
 
-func (r *run) send(through http.RoundTripper, key string, id int, firstToken *time.Duration) (text string, err error) {
+// request returns the HTTP request of a job.
+func (r *run) request(id int) (path, contentType, body string) {
 	j := r.jobs[id]
-	path, history := "/v1/chat/completions", ""
+	if r.engine.kind == speechServer {
+		const part = "--part\r\nContent-Disposition: form-data; name=%s\r\n\r\n%s\r\n"
+		body = fmt.Sprintf(part, `"model"`, j.model)
+		body += fmt.Sprintf(part, `"file"; filename="a.wav"`, fmt.Sprintf("job %d.", id))
+		return speechPath, "multipart/form-data; boundary=part", body + "--part--\r\n"
+	}
+	if j.vector {
+		return embeddingsPath, "application/json", fmt.Sprintf(`{"model":%q,"input":"job %d."}`, j.model, id)
+	}
+
+	var history, document, tools string
 	if j.conversation > 0 {
 		history = fmt.Sprintf(`{"role":"user","content":"text %d %s"},{"role":"assistant","content":"yes"},`,
 			j.conversation, strings.Repeat("x", 3000))
 	}
-	body := fmt.Sprintf(`{"model":%q,"stream":%v,"priority":%d,"messages":[%s{"role":"user","content":"job %d."}]}`,
-		j.model, j.stream, j.priority, history, id)
-	if j.vector {
-		path, body = "/v1/embeddings", fmt.Sprintf(`{"model":%q,"input":"job %d."}`, j.model, id)
+	if j.blocks > 0 {
+		document = strings.Repeat("x", longPromptBytes) + " "
 	}
+	if j.toolCall > 0 {
+		tools = `"tools":[{"type":"function","function":{"name":"write","parameters":{"type":"object"}}}],`
+	}
+	messages := fmt.Sprintf(`[%s{"role":"user","content":"%sjob %d."}]`, history, document, id)
+	body = fmt.Sprintf(`{"model":%q,"stream":%v,"priority":%d,%s`, j.model, j.stream, j.priority, tools)
+	if r.engine.responses && j.stream && j.toolCall == 0 {
+		return responsesPath, "application/json", body + `"store":false,"input":` + messages + "}"
+	}
+	return chatPath, "application/json", body + `"messages":` + messages + "}"
+}
+
+// textOf returns the model's output in a response, or in an event of a stream.
+func textOf(data string) (text string) {
+	if strings.Contains(data, `"type":"response.`) {
+		return gjson.Get(data, "delta").Str
+	}
+	for _, path := range []string{"choices.0.delta.content", "choices.0.message.content", "text", "data.0.text"} {
+		text += gjson.Get(data, path).Str
+	}
+	arguments := gjson.Get(data, "choices.0.delta.tool_calls.0.function.arguments").Str
+	return text + gjson.Get(arguments, "text").Str
+}
+
+func (r *run) send(through http.RoundTripper, key string, id int, firstToken *time.Duration) (text string, err error) {
+	j := r.jobs[id]
+	path, contentType, body := r.request(id)
 	ctx, cancel := context.WithTimeout(r.ctx, clientTimeout)
 	defer cancel()
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://localhost"+path, strings.NewReader(body))
 	must(err)
-	req.Header = http.Header{"Authorization": {"Bearer " + secret(key)}, "Content-Type": {"application/json"}}
+	req.Header = http.Header{"Authorization": {"Bearer " + secret(key)}, "Content-Type": {contentType}}
 	res, err := through.RoundTrip(req)
 	if err != nil {
 		return "", err
@@ -117,18 +163,18 @@ func (r *run) send(through http.RoundTripper, key string, id int, firstToken *ti
 		if res.StatusCode != http.StatusOK {
 			err = fmt.Errorf("status %d: %s", res.StatusCode, gjson.GetBytes(all, "error.message").Str)
 		}
-		return gjson.GetBytes(all, "choices.0.message.content").Str, err
+		return textOf(string(all)), err
 	}
 	lines := bufio.NewScanner(res.Body)
 	for lines.Scan() {
 		switch data, _ := strings.CutPrefix(lines.Text(), "data: "); {
-		case data == "[DONE]":
+		case data == "[DONE]" || strings.Contains(data, `"type":"response.completed"`):
 			_, _ = io.Copy(io.Discard, res.Body)
 			return text, nil
-		case strings.HasPrefix(data, `{"error"`):
+		case strings.Contains(data, `"error":{`):
 			return text, errors.New(gjson.Get(data, "error.message").Str)
 		case strings.HasPrefix(data, "{"):
-			text += gjson.Get(data, "choices.0.delta.content").Str
+			text += textOf(data)
 			if text != "" && *firstToken == 0 {
 				*firstToken = r.now()
 			}
@@ -150,6 +196,9 @@ type direct struct {
 func openDirect(r *run) access {
 	return &direct{r, make([]int, len(r.engines)), make([]bool, len(r.engines)), rand.New(rand.NewPCG(r.variant, 1))}
 }
+
+// hangLimit stands for a liveness probe that never errs.
+func (*direct) hangLimit() time.Duration { return 30 * s }
 
 func (*direct) reload(int)     {}
 func (*direct) setQuorum(bool) {}

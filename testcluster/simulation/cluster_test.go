@@ -15,8 +15,10 @@ import (
 
 	"github.com/hastate/hastate/gate"
 	"github.com/hastate/hastate/gate/resume"
+	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/base/sockets"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 const (
@@ -25,7 +27,7 @@ const (
 	healthInterval, electionTime, drainTimeout = 500 * ms, 3 * s, 10 * s
 )
 
-// cluster is the access through gates. It stands in for the nodes' Raft, holders and health checks.
+// cluster is the access through gates. It stands in for the nodes' Raft and holders.
 type cluster struct {
 	*run
 	keysFile string
@@ -37,9 +39,11 @@ type cluster struct {
 	spareServers []*spareServer
 
 	// state guards the fields below, and those of the nodes.
-	state    sync.Mutex
-	primary  gate.Primary
-	noQuorum bool
+	state   sync.Mutex
+	primary gate.Primary
+	// leaseEndedAt is when the last primary lost its lease.
+	leaseEndedAt time.Time
+	noQuorum     bool
 	// mostAwake is the most servers on one GPU, and otherWaited the longest that otherGroup was
 	// neglected.
 	mostAwake   int
@@ -60,7 +64,12 @@ type node struct {
 	gate     *gate.Gate
 	reloader *gate.Reloader
 	port     *sharedPort
-	status   gate.InstanceStatus
+	// status is the latest from the health checks of its server.
+	status instance.Status
+	// model is the version that the server had then.
+	model string
+	// record is what it has told the cluster of that status.
+	record *pb.Instance
 	// spare is nil unless its server is one.
 	spare *spareServer
 }
@@ -86,10 +95,10 @@ func openCluster(r *run, keysFile string) access {
 		keysFile: keysFile,
 		byName:   map[string]*node{},
 		changed:  make(chan struct{}),
-		primary:  gate.Primary{Node: "n1", Holder: "n1", Epoch: 1, Exists: true},
+		primary:  gate.Primary{Exists: true},
 	}
 	for i := range len(r.hosts) + 1 {
-		n, host := &node{cluster: c, server: -1, status: gate.InstanceStatus{Model: "m:v1"}}, 100
+		n, host := &node{cluster: c, server: -1, model: "m:v1"}, 100
 		if i < len(r.hosts) {
 			n.server, host = i, 1+r.hosts[i]
 		}
@@ -105,7 +114,7 @@ func openCluster(r *run, keysFile string) access {
 		n.startGate()
 		r.tasks.Go(n.accept)
 		if n.server >= 0 {
-			r.tasks.Go(n.checkHealth)
+			r.tasks.Go(n.superviseServer)
 		}
 	}
 	c.entries = []string{c.nodes[(r.sites[0].member+len(c.nodes))%len(c.nodes)].listener.Addr().String()}
@@ -161,24 +170,20 @@ func (n *node) startGate() {
 		Members:    c.members,
 		Quorum:     func() bool { return !get(c, &c.noQuorum) },
 		Inference:  func(string) bool { return true },
-		Kind:       func(string) string { return "vllm" },
-		Model:      func(_, name string) string { return get(c, &c.find(name).status).Model },
+		Kind:       func(string) string { return c.engine.kind.preset() },
+		Model:      func(_, name string) string { return get(c, &c.find(name).model) },
 	}
 	if n.server >= 0 {
-		lease := func() (uint64, bool) {
-			p := get(c, &c.primary)
-			return p.Epoch, p.Node == n.name
-		}
 		in := gate.Instance{
 			Group:            group,
 			Address:          c.engines[n.server].address.String(),
-			Kind:             "vllm",
+			Kind:             c.engine.kind.preset(),
 			SurvivesDemotion: true,
-			Status:           func() gate.InstanceStatus { return get(c, &n.status) },
-			Ready:            func() bool { return !get(c, &n.status).Failed && n.inPool() },
-			Lease:            lease,
+			Status:           n.instanceStatus,
+			Ready:            func() bool { return n.isReady() && n.inPool() },
+			Lease:            n.lease,
 			Holds: func(epoch uint64) bool {
-				own, ok := lease()
+				own, ok := n.lease()
 				return ok && own == epoch
 			},
 			AwaitLease: func(context.Context, uint64) bool { return false },
@@ -207,29 +212,6 @@ func (n *node) accept() {
 	}
 }
 
-func (n *node) checkHealth() {
-	e, moved, last := n.engines[n.server], time.Now(), gauges{}
-	for retry.Sleep(n.ctx, healthInterval) == nil {
-		g, up := e.read()
-		if g.steps != last.steps || g.running+g.waiting == 0 {
-			moved = time.Now()
-		}
-		status := gate.InstanceStatus{Failed: !up, Running: g.running, Queued: g.waiting}
-		status.Steps, status.Still = g.steps, time.Since(moved)
-		e.change(func() { status.Model = e.version })
-		status.Incoming, last = status.Model != "m:v1", g
-		set := n.update
-		if old := get(n.cluster, &n.status); old.Failed == status.Failed && old.Model == status.Model {
-			set = func(do func()) {
-				n.state.Lock()
-				do()
-				n.state.Unlock()
-			}
-		}
-		set(func() { n.status = status })
-	}
-}
-
 func (c *cluster) find(name string) *node {
 	return c.byName[strings.TrimSuffix(name, ".")]
 }
@@ -249,23 +231,45 @@ func (c *cluster) ready(name string) (ready bool) {
 	n := c.find(name)
 	e := c.engines[n.server]
 	e.change(func() { ready = !e.unreachable })
-	return ready && !get(c, &n.status).Failed && n.inPool()
+	return ready && n.isReady() && n.inPool()
 }
 
-// elect ends the lease of a primary that has failed or has no quorum, and grants the next one.
+// elect ends the lease of a primary that has lost its host or the quorum, and grants the next one.
 func (c *cluster) elect() {
 	for retry.Sleep(c.ctx, healthInterval) == nil {
-		p, quorum := get(c, &c.primary), !get(c, &c.noQuorum)
-		if p.Node != "" && (!quorum || !c.ready(p.Node)) {
-			c.update(func() { c.primary.Node = "" })
-			get(c, &c.find(p.Node).gate).RoleChanged(group, true)
-			_ = retry.Sleep(c.ctx, electionTime)
-		} else if standbys := c.nodes[0].Standbys(group); p.Node == "" && quorum && len(standbys) > 0 {
+		p := get(c, &c.primary)
+		quorum := !get(c, &c.noQuorum)
+		if p.Node != "" {
+			if !quorum || !c.answers(p.Node) || !c.find(p.Node).inPool() {
+				c.find(p.Node).endLease(p.Epoch)
+			}
+			continue
+		}
+		standbys := c.nodes[0].Standbys(group)
+		if quorum && len(standbys) > 0 && time.Since(get(c, &c.leaseEndedAt)) >= electionTime {
 			c.update(func() {
 				c.primary = gate.Primary{Node: standbys[0], Holder: standbys[0], Epoch: p.Epoch + 1, Exists: true}
 			})
 		}
 	}
+}
+
+// lease returns the group's newest epoch, and whether the node holds its lease.
+func (n *node) lease() (epoch uint64, holds bool) {
+	p := get(n.cluster, &n.primary)
+	return p.Epoch, p.Node == n.name
+}
+
+// endLease does nothing unless the node holds the lease of that epoch.
+func (n *node) endLease(epoch uint64) {
+	if own, holds := n.lease(); !holds || own != epoch {
+		return
+	}
+	n.update(func() {
+		n.primary.Node = ""
+		n.leaseEndedAt = time.Now()
+	})
+	get(n.cluster, &n.gate).RoleChanged(group, true)
 }
 
 func (n *node) Primary(string) gate.Primary {
@@ -329,6 +333,8 @@ func (c *cluster) startAppGate(index int) (address string) {
 func (c *cluster) transport(site int) http.RoundTripper {
 	return c.newTransport(func(string) string { return c.entries[site] })
 }
+
+func (*cluster) hangLimit() time.Duration { return maxHang }
 
 func (c *cluster) setQuorum(present bool) { c.update(func() { c.noQuorum = !present }) }
 

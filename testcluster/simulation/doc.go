@@ -4,7 +4,8 @@
 //
 // A seed draws servers, links, clients and faults. They run twice in fake time: through real gates
 // with the settings of "hactl init", and directly, by least connections. The judge compares the two
-// runs. Raft is not run: the gates follow a model of the cluster's decisions.
+// runs. The health checks and the decision to restart a server are the real ones. Raft is not run:
+// the gates follow a model of the cluster's decisions.
 //
 // See docs/testing/simulation.md.
 package simulation

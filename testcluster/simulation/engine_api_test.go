@@ -17,7 +17,7 @@ import (
 // engineRequest has the fields of vLLM's API that clients and gates use.
 type engineRequest struct {
 	Model     string
-	Messages  []struct{ Role, Content string }
+	Messages  []message
 	Input     string
 	Prompt    json.RawMessage
 	Tokens    []int
@@ -27,6 +27,11 @@ type engineRequest struct {
 	Options   struct {
 		Usage bool `json:"include_usage"`
 	} `json:"stream_options"`
+}
+
+type message struct {
+	Role    string
+	Content string
 }
 
 // text is the request's prompt, with the chat template applied.
@@ -87,82 +92,80 @@ func words(from, to int) string {
 	return text.String()
 }
 
+const (
+	chatPath        = "/v1/chat/completions"
+	completionsPath = "/v1/completions"
+	responsesPath   = "/v1/responses"
+	embeddingsPath  = "/v1/embeddings"
+	speechPath      = "/v1/audio/transcriptions"
+)
+
+// modelPaths has the paths on which each kind of server runs its model.
+var modelPaths = map[serverKind][]string{
+	vllmServer:   {chatPath, completionsPath, responsesPath, embeddingsPath},
+	chatServer:   {chatPath, completionsPath, responsesPath, embeddingsPath},
+	serialServer: {embeddingsPath},
+	speechServer: {speechPath},
+}
+
 func (e *engine) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	var q engineRequest
 	body, _ := io.ReadAll(r.Body)
 	_ = json.Unmarshal(body, &q)
-	w.Header().Set("Content-Type", "application/json")
-	if strings.HasSuffix(r.URL.Path, "tokenize") {
-		e.change(func() { e.asked = time.Now() })
-	}
 	switch r.URL.Path {
-	case "/health":
-	case "/metrics":
-		g, _ := e.read()
-		fmt.Fprintf(w, "vllm:num_requests_running{engine=\"0\"} %d\nvllm:num_requests_waiting{engine=\"0\"} %d\n",
-			g.running, g.waiting)
-	case "/v1/models":
+	case speechPath:
+		q.Input = string(body)
+	case responsesPath:
+		q.readResponsesRequest(body)
+	}
+	w.Header().Set("Content-Type", "application/json")
+	kind := e.run.engine.kind
+	if slices.Contains(modelPaths[kind], r.URL.Path) {
+		e.generate(w, r, &q, len(body))
+		return
+	}
+
+	e.awaitFrontEnd(r.Context())
+	if kind == serialServer {
+		e.awaitBacklog(r.Context())
+	}
+	switch {
+	case r.URL.Path == "/v1/models":
 		fmt.Fprintf(w, `{"data":[{"id":%q,"max_model_len":100000},{"id":"a"},{"id":"b"}]}`, baseModel)
-	case "/tokenize":
-		ids := tokenize(q.text())
-		_ = json.NewEncoder(w).Encode(map[string]any{"tokens": ids, "count": len(ids), "max_model_len": 100000})
-	case "/detokenize":
-		_ = json.NewEncoder(w).Encode(map[string]any{"prompt": detokenize(q.Tokens)})
-	case "/v1/chat/completions", "/v1/completions", "/v1/embeddings":
-		e.generate(w, r, &q)
+	case kind == vllmServer:
+		e.serveVLLM(w, r.URL.Path, &q)
 	default:
 		w.WriteHeader(http.StatusNotFound)
 	}
 }
 
-func (e *engine) generate(w http.ResponseWriter, r *http.Request, q *engineRequest) {
-	prompt, id := q.text(), 0
-	_, rest, _ := strings.Cut(prompt, "job ")
-	// Gates ask for one token to warm or check a server.
-	if _, err := fmt.Sscanf(rest, "%d", &id); err != nil || q.MaxTokens == 1 {
-		fmt.Fprint(w, `{"choices":[{"index":0,"message":{"role":"assistant","content":"a"},"finish_reason":"length"}]}`)
-		return
+// serveVLLM serves the paths that only vLLM has.
+func (e *engine) serveVLLM(w http.ResponseWriter, path string, q *engineRequest) {
+	if strings.HasSuffix(path, "tokenize") {
+		e.change(func() { e.asked = time.Now() })
 	}
-	first, last := strings.Count(rest, " w"), e.run.jobs[id].tokens
-	progress, abort := e.submit(id, max(1, last-first)) // the end of an answer takes a step
-	defer abort()
-	event := func(text, finish string) {
-		choice := `"delta":{"content":%q}`
-		if q.Prompt != nil {
-			choice = `"text":%q`
-		}
-		fmt.Fprintf(w, `data: {"id":"c","model":%q,"choices":[{"index":0,`+choice+`,"finish_reason":%s}]}`+"\n\n",
-			q.Model, text, finish)
+	switch path {
+	case "/health":
+	case "/metrics":
+		e.writeMetrics(w)
+	case "/tokenize":
+		ids := tokenize(q.text())
+		_ = json.NewEncoder(w).Encode(map[string]any{"tokens": ids, "count": len(ids), "max_model_len": 100000})
+	case "/detokenize":
+		_ = json.NewEncoder(w).Encode(map[string]any{"prompt": detokenize(q.Tokens)})
+	default:
+		w.WriteHeader(http.StatusNotFound)
 	}
-	if q.Stream {
-		w.Header().Set("Content-Type", "text/event-stream")
+}
+
+func (e *engine) writeMetrics(w io.Writer) {
+	shown, _ := e.read()
+	for rank, c := range shown.ranks[:e.run.engine.rankCount()] {
+		sample := func(name string, value int) { fmt.Fprintf(w, "vllm:%s{engine=\"%d\"} %d\n", name, rank, value) }
+		sample("num_requests_running", c.running)
+		sample("num_requests_waiting", c.waiting)
+		sample("iteration_tokens_total_count", c.steps)
+		sample("prefix_cache_queries_total", c.admitted)
+		sample("request_success_total", c.finished)
 	}
-	for i := first; i < max(last, first+1); i++ {
-		if q.Stream {
-			_ = http.NewResponseController(w).Flush()
-		}
-		select {
-		case <-progress:
-		case <-r.Context().Done():
-			panic(http.ErrAbortHandler)
-		}
-		if q.Stream && i < last {
-			event(words(i, i+1), "null")
-		}
-	}
-	usage := fmt.Sprintf(`"usage":{"prompt_tokens":%d,"completion_tokens":%d,"total_tokens":%d}`,
-		6+first, last-first, 6+last)
-	if !q.Stream {
-		fmt.Fprintf(
-			w,
-			`{"id":"c","choices":[{"index":0,"message":{"role":"assistant","content":%q},"finish_reason":"stop"}],%s}`,
-			words(first, last), usage,
-		)
-		return
-	}
-	event("", `"stop"`)
-	if q.Options.Usage {
-		fmt.Fprintf(w, `data: {"id":"c","choices":[],%s}`+"\n\n", usage)
-	}
-	fmt.Fprint(w, "data: [DONE]\n\n")
 }

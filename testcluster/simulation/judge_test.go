@@ -4,7 +4,6 @@ package simulation
 
 import (
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -26,71 +25,6 @@ const (
 	logLine = -2
 )
 
-// tcpRecovery is how long after an outage TCP may still deliver nothing: it doubles its timeouts,
-// and a connection from an old address shows that it is dead only by its silence.
-func tcpRecovery(o outage) time.Duration {
-	if o.kind == newAddress {
-		return 15 * s
-	}
-	return o.length + s
-}
-
-// servable reports whether a client can reach a healthy server. If model is not nil, that must have
-// a seat for it. In a rollout each conversation belongs to one version, so both need a seat.
-func (r *run) servable(c client, model *string) bool {
-	byVersion := map[string]bool{}
-	for _, e := range r.engines {
-		e.change(func() {
-			if e.serves() {
-				byVersion[e.version] = byVersion[e.version] || model == nil || e.hasSeat(*model)
-			}
-		})
-	}
-	return !r.down(r.sites[c.site], tcpRecovery) &&
-		len(byVersion) > 0 &&
-		!slices.Contains(slices.Collect(maps.Values(byVersion)), false)
-}
-
-// sampleWaits measures for how long requests are on no working server while one could start them.
-func (r *run) sampleWaits() {
-	working, stopped := map[int]bool{}, map[int]bool{}
-	anyUp, anyReachable, verifying := false, false, false
-	for _, e := range r.engines {
-		e.change(func() {
-			anyReachable = anyReachable || e.http != nil && !e.unreachable
-			anyUp, verifying = anyUp || e.http != nil, verifying || time.Since(e.asked) < s
-			for _, q := range slices.Concat(e.running, e.waiting) {
-				if e.stopped.IsZero() && !e.unreachable {
-					working[q.id] = true
-				} else {
-					stopped[q.id] = stopped[q.id] || e.hung || e.unreachable
-					working[q.id] = working[q.id] || !e.hung && !e.unreachable // a long prompt ends by itself
-				}
-			}
-		})
-	}
-	free := make([]bool, len(r.clients))
-	for i, c := range r.clients {
-		free[i] = r.servable(c, &r.jobs[c.jobs[0]].model)
-	}
-	r.change(func() {
-		r.blackout, r.cutOff = r.blackout || !anyUp, r.cutOff || !anyReachable
-		for id := range r.results {
-			switch w := &r.results[id]; {
-			case !w.pending || working[id] || !free[r.jobs[id].client]:
-				w.neglected, w.stuck = 0, 0
-			case verifying && r.jobs[id].stream && w.runs > 0: // its gate is checking the prompt of its continuation
-			case stopped[id]:
-				w.stuck += sampleInterval
-				w.longestStuck = max(w.longestStuck, w.stuck)
-			default:
-				w.neglected += sampleInterval
-				w.longest = max(w.longest, w.neglected)
-			}
-		}
-	})
-}
-
 // violation is a broken rule. job is an example, or -1.
 type violation struct {
 	rule, text string
@@ -104,7 +38,12 @@ func judgeRequests(gated, twin *run) (all []violation) {
 			all = append(all, violation{rule, fmt.Sprintf(format, args...), job})
 		}
 	}
+	for _, v := range judgeHealth(gated) {
+		report(v.rule, v.job, "%s", v.text)
+	}
 	healthy := gated.healthy()
+	onlyLongPrompt := gated.healthyWithout(func(j job) bool { return j.blocks > 0 })
+	onlyToolCalls := gated.healthyWithout(func(j job) bool { return j.toolCall > 0 })
 	for id, j := range gated.jobs {
 		got, direct := gated.results[id], twin.results[id]
 		if j.fatal {
@@ -112,7 +51,8 @@ func judgeRequests(gated, twin *run) (all []violation) {
 		}
 		for i, c := range got.calls {
 			switch {
-			case c.err == nil && c.text != words(0, j.tokens):
+			case c.spoiled: // judgeHealth limits how many are
+			case c.err == nil && c.text != j.answer(0, j.tokens):
 				report("wrong content", id, "got %q", c.text)
 			case c.err == nil:
 			case c.servable:
@@ -123,10 +63,11 @@ func judgeRequests(gated, twin *run) (all []violation) {
 				report("failed, but succeeds directly", id, "%v", c.err)
 			}
 		}
-		if healthy && got.runs != 1 {
+		switch {
+		case (healthy || onlyToolCalls && j.toolCall == 0) && got.runs != 1:
 			report("ran more than once", id, "%d runs without a fault", got.runs)
-		} else if gated.onlyLongPrompt() && got.runs > 2 {
-			report("more than one spare attempt", id, "%d runs", got.runs)
+		case (onlyLongPrompt || onlyToolCalls) && got.runs > gated.maxRuns(j):
+			report("more than one second attempt", id, "%d runs", got.runs)
 		}
 		slack := gated.engine.lag + 8*gated.sites[gated.clients[j.client].site].delay
 		if got.longest > maxNeglect+slack {
@@ -137,6 +78,16 @@ func judgeRequests(gated, twin *run) (all []violation) {
 		}
 	}
 	return all
+}
+
+// maxRuns is how often a job may run beside a long prompt or a tool call. A stream must leave each
+// server that the long prompt stalls, so it may run once more than that.
+func (r *run) maxRuns(j job) int {
+	longPrompt := slices.IndexFunc(r.jobs, func(other job) bool { return other.blocks > 0 })
+	if longPrompt < 0 || j.blocks > 0 || !j.stream {
+		return 2
+	}
+	return max(2, 1+r.results[longPrompt].runs)
 }
 
 // judge also compares the speeds. repeat runs another variant of the scenario.
@@ -180,10 +131,10 @@ func mean(runs []*run, of func(*run) time.Duration) (sum time.Duration) {
 	return sum / time.Duration(len(runs))
 }
 
-// onlyLongPrompt reports whether a long prompt is the only disturbance.
-func (sc *scenario) onlyLongPrompt() bool {
+// healthyWithout reports whether some jobs are the only disturbance.
+func (sc *scenario) healthyWithout(disturbs func(job) bool) bool {
 	without := *sc
-	without.jobs = slices.DeleteFunc(slices.Clone(sc.jobs), func(j job) bool { return j.blocks > 0 })
+	without.jobs = slices.DeleteFunc(slices.Clone(sc.jobs), disturbs)
 	return without.healthy()
 }
 

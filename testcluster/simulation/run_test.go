@@ -16,12 +16,8 @@ import (
 	"github.com/hastate/hastate/internal/testutil/memnet"
 )
 
-const (
-	// warmUp is how long servers and gates run before the first client.
-	warmUp = 3 * s
-	// killAfter is how long an engine hangs until it is restarted.
-	killAfter = 30 * s
-)
+// warmUp is how long servers and gates run before the first client.
+const warmUp = 3 * s
 
 // access is how clients reach the servers: through gates, or directly.
 type access interface {
@@ -31,6 +27,8 @@ type access interface {
 	reload(server int)
 	setQuorum(present bool)
 	withdraw(server int) (restore func())
+	// hangLimit is how long a server may hang until the run itself restarts it.
+	hangLimit() time.Duration
 }
 
 // run is one execution of a scenario, and what was observed in it.
@@ -43,7 +41,9 @@ type run struct {
 	tasks   sync.WaitGroup
 	zero    time.Time
 	engines []*engine
-	cleanup []func()
+	// restarts has a task for each server that must be restarted before the run ends.
+	restarts sync.WaitGroup
+	cleanup  []func()
 
 	mu      sync.Mutex
 	results []result
@@ -52,6 +52,13 @@ type run struct {
 	story  []line
 	// blackout is set if all servers were down at once, and cutOff if all were down or unreachable.
 	blackout, cutOff bool
+	// kills counts how often each server's node has killed it.
+	kills map[string]int
+	// misrouted counts the requests that each wrong server got after its first minute, while a
+	// healthy one had room.
+	misrouted map[string]int
+	// observed has the violations that were evident at once.
+	observed []violation
 }
 
 // result is what became of a job. A job that failed is sent once more, later.
@@ -61,6 +68,10 @@ type result struct {
 	runs int
 	// pending is set while a client waits for it.
 	pending bool
+	// delivery is that of the latest call.
+	delivery delivery
+	// keptUntil is until when gates may keep it from the last server that works.
+	keptUntil time.Time
 	// neglected is the current wait beside a free seat, and stuck the part of it on a server that
 	// does not work.
 	neglected, stuck time.Duration
@@ -68,8 +79,17 @@ type result struct {
 	longest, longestStuck time.Duration
 }
 
+// delivery is what the servers saw of a call.
+type delivery struct {
+	// reached is set if a server got it.
+	reached bool
+	// spoiled is set if a wrong server gave it an error or a wrong answer.
+	spoiled bool
+}
+
 // call is one request of a client, with the retries of its SDK.
 type call struct {
+	delivery
 	// firstToken is only set for a stream.
 	began, firstToken, ended time.Duration
 	text                     string
@@ -110,11 +130,13 @@ func (r *run) produced() { r.change(func() { r.tokens = append(r.tokens, r.now()
 func execute(sc *scenario, variant uint64, open func(*run) access) *run {
 	ctx, cancel := context.WithCancel(context.Background())
 	r := &run{
-		scenario: sc,
-		variant:  variant,
-		ctx:      ctx,
-		zero:     time.Now().Add(warmUp),
-		results:  make([]result, len(sc.jobs)),
+		scenario:  sc,
+		variant:   variant,
+		ctx:       ctx,
+		zero:      time.Now().Add(warmUp),
+		results:   make([]result, len(sc.jobs)),
+		kills:     map[string]int{},
+		misrouted: map[string]int{},
 	}
 	d := dice{rand.New(rand.NewPCG(variant, 0))}
 	for range sc.jobs {
@@ -137,6 +159,7 @@ func execute(sc *scenario, variant uint64, open func(*run) access) *run {
 		}
 	})
 	r.runClients(a)
+	r.restarts.Wait()
 	cancel()
 	r.tasks.Wait()
 	_ = retry.Sleep(context.Background(), time.Minute) // for dials and idle connections to time out
@@ -151,10 +174,13 @@ func (r *run) inject(f fault, a access) {
 	switch f.kind {
 	case crash:
 		e.restart(r.engine.restart)
-	case hangEngine:
-		e.change(func() { e.hung, e.stopped = true, time.Now() })
-		if r.sleepUntil(f.at + killAfter) {
-			e.restart(r.engine.restart)
+	case hangEngine, hangRank, freeze:
+		e.hang(f.kind)
+		r.restarts.Go(func() { r.awaitRestart(e, a.hangLimit()) })
+	case serverErrors, emptyAnswers, repeatedToken, slowdown:
+		e.change(func() { e.defect = defect{kind: f.kind, lasting: r.incurable} })
+		if _, hasNodes := a.(*cluster); hasNodes && r.needsRestart() {
+			r.restarts.Go(func() { _ = retry.SleepOrWake(r.ctx, maxHang, e.process()) })
 		}
 	case hangHost:
 		for i, e := range r.engines {

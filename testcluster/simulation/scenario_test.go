@@ -29,16 +29,52 @@ type scenario struct {
 	clients []client
 	jobs    []job
 	faults  []fault
-	spares  sparePlan
+	// incurable is set if a wrong server is still wrong after a restart.
+	incurable bool
+	spares    sparePlan
+}
+
+// serverKind is the program that the servers run. Only vLLM has counters.
+type serverKind int
+
+const (
+	vllmServer serverKind = iota
+	// chatServer is like Ollama.
+	chatServer
+	// serialServer embeds in its event loop, so even a health probe waits for all earlier requests.
+	serialServer
+	// speechServer transcribes, and accepts no canary.
+	speechServer
+)
+
+func (k serverKind) String() string { return [...]string{"vLLM", "chat", "serial", "speech"}[k] }
+
+// preset returns the name of the preset that "hactl init" would be given.
+func (k serverKind) preset() string {
+	if k == vllmServer {
+		return "vllm"
+	}
+	return "openai"
 }
 
 type engineSpec struct {
-	seats int
+	kind serverKind
+	// ranks is the number of data-parallel engines in each server. 0 means one.
+	ranks int
+	// container is set if nodes cannot measure the CPU time of their servers.
+	container bool
+	// earlyEvent is set if a chat stream's first event comes before the engine has the request.
+	earlyEvent bool
+	// responses is set if clients stream text with the Responses API.
+	responses bool
+	seats     int
 	// declared is set if the operator has told the gates the number of seats.
 	declared bool
 	// step is the time for one token of each running request, and lag is the age of the gauges.
 	step, lag, restart time.Duration
 }
+
+func (e engineSpec) rankCount() int { return max(1, e.ranks) }
 
 type site struct {
 	// member is the index of the server whose node's gate is used, or -1 for the witness's.
@@ -61,7 +97,9 @@ type client struct {
 	start       time.Duration
 	concurrency int
 	pause       time.Duration
-	jobs        []int
+	// interval is the time between the planned starts of its jobs.
+	interval time.Duration
+	jobs     []int
 }
 
 type job struct {
@@ -73,8 +111,27 @@ type job struct {
 	conversation int
 	// blocks is how long its prompt stops the engine.
 	blocks time.Duration
+	// parsing is how long it blocks the server's front end.
+	parsing time.Duration
+	// waitsForIO is set if that uses no CPU, as when the server downloads an image.
+	waitsForIO bool
+	// toolCall is the number of its last tokens that the server buffers, and sends as a tool call.
+	toolCall int
+	// repeats is set if its right answer is one repeated token.
+	repeats bool
 	// fatal is set if it crashes every server that runs it.
 	fatal bool
+}
+
+// stalls reports whether the job stops every server that gets it for a while.
+func (j job) stalls() bool { return j.blocks > 0 || j.parsing > 0 }
+
+// answer is the part of the job's right answer from one token to another.
+func (j job) answer(from, to int) string {
+	if j.repeats {
+		return strings.Repeat(words(0, 1), to-from)
+	}
+	return words(from, to)
 }
 
 type fault struct {
@@ -87,6 +144,15 @@ const (
 	crash, hangEngine, hangHost = "crashes", "has a hung engine", "loses its host"
 	slowSpell, reload, rollout  = "is short of cache", "is reloaded", "starts a rollout"
 	lostQuorum                  = "loses the quorum"
+
+	hangRank = "has one hung engine of several"
+	freeze   = "is frozen"
+
+	// These make a server wrong.
+	serverErrors  = "returns 500"
+	emptyAnswers  = "gives empty answers"
+	repeatedToken = "repeats one token"
+	slowdown      = "is 20 times slower"
 )
 
 type dice struct{ *rand.Rand }
@@ -113,8 +179,18 @@ func draw(seed uint64) *scenario {
 		sc.sites = append(sc.sites, site{delay: pick(d, ms, 10*ms, 75*ms, 175*ms, 225*ms)})
 	}
 	sc.drawClients(d)
-	if d.chance(50) {
+	switch roll := d.IntN(100); {
+	case roll < 30:
 		sc.drawFault(d)
+	case roll < 60:
+		sc.drawHealthCase(d)
+	}
+	sc.engine.container = d.chance(25)
+	switch d.IntN(8) {
+	case 0:
+		sc.engine.earlyEvent = true
+	case 1:
+		sc.engine.responses = true
 	}
 	if d.chance(25) && !sc.jobs[len(sc.jobs)-1].fatal { // or the twin may use up its retries without a crash
 		sc.drawOutages(d)
@@ -139,6 +215,12 @@ func (sc *scenario) add(d dice, c client, n int, j job) {
 		c.jobs, sc.jobs = append(c.jobs, len(sc.jobs)), append(sc.jobs, own)
 	}
 	sc.clients = append(sc.clients, c)
+}
+
+// addSingle appends one job of the first client's application.
+func (sc *scenario) addSingle(d dice, name string, at time.Duration, j job) {
+	first := sc.clients[0]
+	sc.add(d, client{name: name, key: first.key, site: first.site, start: at, concurrency: 1}, 1, j)
 }
 
 func (sc *scenario) drawClients(d dice) {
@@ -223,14 +305,7 @@ func (sc *scenario) drawFault(d dice) {
 		f.length = d.between(5*s, 40*s)
 		plant(lostQuorum, f.server, 0)
 	case 10:
-		c := client{
-			name:        "a long prompt",
-			key:         sc.clients[0].key,
-			site:        sc.clients[0].site,
-			start:       f.at,
-			concurrency: 1,
-		}
-		sc.add(d, c, 1, job{tokens: 4, stream: d.chance(50), blocks: d.between(6*s, 20*s)})
+		sc.addSingle(d, "a long prompt", f.at, job{tokens: 4, stream: d.chance(50), blocks: d.between(6*s, 20*s)})
 	default:
 		// Like an SDK, the gate stops after three crashes. A fourth server, or one that restarts
 		// meanwhile, would be left to the bystanders that shared all three, and nothing tells them
@@ -265,7 +340,7 @@ func (sc *scenario) healthy() bool {
 	return sc.spares.otherNeed <= pb.SpareNeed_SPARE_NEED_LOAD &&
 		!slices.ContainsFunc(sc.faults, func(f fault) bool { return f.kind != lostQuorum }) &&
 		!slices.ContainsFunc(sc.clients, func(c client) bool { return len(sc.sites[c.site].outages) > 0 }) &&
-		!slices.ContainsFunc(sc.jobs, func(j job) bool { return j.fatal || j.blocks > 0 })
+		!slices.ContainsFunc(sc.jobs, func(j job) bool { return j.fatal || j.stalls() || j.toolCall > 0 })
 }
 
 // lone reports whether one application sends all requests.
@@ -282,6 +357,8 @@ func (sc *scenario) String() string {
 	lines := []string{
 		fmt.Sprintf("servers on hosts %v with %d seats (declared: %v), %v a step, gauges %v late, %v to restart",
 			sc.hosts, e.seats, e.declared, e.step, e.lag, e.restart),
+		fmt.Sprintf("%v with %d engines each (in a container: %v, early events: %v, Responses: %v, incurable: %v)",
+			e.kind, e.rankCount(), e.container, e.earlyEvent, e.responses, sc.incurable),
 	}
 	for _, c := range sc.clients {
 		at := sc.sites[c.site]

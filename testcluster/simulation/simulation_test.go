@@ -62,7 +62,7 @@ func TestSimulation(t *testing.T) {
 			}
 			for _, v := range violations {
 				if v.job < 0 && !*everything {
-					t.Errorf("%s: %s", v.rule, v.text)
+					t.Errorf("%s: %s\n%s", v.rule, v.text, gated.tell(v.job, false))
 				} else {
 					t.Errorf("%s: job %d: %s\n%s\ndirectly:\n%s",
 						v.rule, v.job, v.text, gated.tell(v.job, *everything), twin.tell(v.job, false))

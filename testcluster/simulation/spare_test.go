@@ -16,6 +16,7 @@ import (
 	"github.com/hastate/hastate/gate"
 	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/health/evidence"
 	"github.com/hastate/hastate/internal/primary/spare"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -38,6 +39,7 @@ func drawWithSpares(seed uint64) (sc, twin *scenario) {
 	d := dice{rand.New(rand.NewPCG(seed, 1))}
 	sc = draw(seed)
 	for sc.jobs[len(sc.jobs)-1].fatal ||
+		!slices.Contains(modelPaths[sc.engine.kind], chatPath) ||
 		slices.ContainsFunc(sc.faults, func(f fault) bool { return f.kind == rollout }) {
 		sc = draw(d.Uint64())
 	}
@@ -129,6 +131,7 @@ func (p *spareServer) Load(ctx context.Context, _ *pb.ModelRef) error {
 	}
 	if p.node != nil {
 		e := p.engines[p.node.server]
+		e.change(func() { e.vacated = false })
 		e.start(e.address.String())
 	}
 	p.update(func() { p.up = true })
@@ -137,7 +140,7 @@ func (p *spareServer) Load(ctx context.Context, _ *pb.ModelRef) error {
 
 func (p *spareServer) Vacate(ctx context.Context, _ bool) error {
 	if p.node != nil {
-		p.engines[p.node.server].stop()
+		p.engines[p.node.server].vacate()
 	}
 	p.update(func() { p.up = false })
 	_ = retry.Sleep(ctx, s) // until its processes are gone
@@ -152,11 +155,21 @@ func (p *spareServer) Vacate(ctx context.Context, _ bool) error {
 	return nil
 }
 
+// vacate stops a spare's server, which stays down until it is loaded again.
+func (e *engine) vacate() {
+	e.change(func() { e.vacated = true })
+	e.stop()
+}
+
 func (p *spareServer) Watch(ctx context.Context, report func(instance.Status)) error {
 	for retry.Sleep(ctx, healthInterval) == nil {
 		status := instance.Status{State: pb.InstanceState_INSTANCE_STATE_DOWN}
-		if get(p.cluster, &p.up) && (p.node == nil || !get(p.cluster, &p.node.status).Failed) {
+		switch {
+		case !get(p.cluster, &p.up):
+		case p.node == nil:
 			status.State = pb.InstanceState_INSTANCE_STATE_READY
+		default:
+			status = get(p.cluster, &p.node.status)
 		}
 		report(status)
 	}
@@ -209,7 +222,7 @@ func (p *spareServer) runsLeased() bool {
 // addSpares stops the engines of the spares, and gives each GPU a controller for each group.
 func (c *cluster) addSpares() {
 	for i := len(c.hosts) - c.spares.count; i < len(c.hosts); i++ {
-		c.engines[i].stop()
+		c.engines[i].vacate()
 		n, shared := c.nodes[i], &gpu{}
 		n.spare = &spareServer{cluster: c, name: n.name, group: group, gpu: shared, node: n}
 		n.spare.setJoined(false)
@@ -272,7 +285,13 @@ func (c *cluster) otherNeeds(need pb.SpareNeed) bool {
 func (c *cluster) queued() bool {
 	running, pending := 0, 0
 	for _, e := range c.engines {
-		e.change(func() { running += len(e.running) })
+		e.change(func() {
+			for _, q := range e.running {
+				if q.id != noJob {
+					running++
+				}
+			}
+		})
 	}
 	c.change(func() {
 		for _, r := range c.results {
@@ -300,18 +319,19 @@ func (p *spareServer) look() spare.Cluster {
 		{Group: otherGroup, NodeId: "o1", State: ready},
 		{Group: otherGroup, NodeId: "o2", State: ready},
 	}
-	for _, n := range c.nodes[:len(c.hosts)-c.spares.count] {
-		known.Instances = append(known.Instances, &pb.Instance{Group: group, NodeId: n.name, State: ready})
-		if get(c, &n.status).Failed {
-			known.Instances[len(known.Instances)-1].State = pb.InstanceState_INSTANCE_STATE_DOWN
-		}
-	}
-	for _, other := range c.spareServers {
-		if record := get(c, &other.record); record != nil {
-			known.Instances = append(known.Instances, record)
-		}
-	}
+	known.Instances = append(known.Instances, c.records()...)
 	return known
+}
+
+// records returns what the cluster knows about the servers and the spares of both groups.
+func (c *cluster) records() (all []*pb.Instance) {
+	for _, n := range c.nodes[:len(c.hosts)-c.spares.count] {
+		all = append(all, get(c, &n.record))
+	}
+	for _, p := range c.spareServers {
+		all = append(all, get(c, &p.record))
+	}
+	return slices.DeleteFunc(all, func(record *pb.Instance) bool { return record == nil })
 }
 
 func (c *cluster) answers(name string) (answers bool) {
@@ -336,11 +356,12 @@ func (c *cluster) canvass(ctx context.Context, name string, _ *pb.CanvassRequest
 	}
 	if n := c.find(name); n != nil {
 		status := get(c, &n.status)
-		r.RequestsRunning = uint32(status.Running)
-		if status.Failed {
-			r.State, r.Restarting, r.LastStartMs = pb.InstanceState_INSTANCE_STATE_DOWN, true, uint64(
-				c.engine.restart.Milliseconds(),
-			)
+		r.State = status.State
+		r.Reason = status.Reason
+		r.RequestsRunning = status.InFlight
+		if _, up := c.engines[n.server].read(); !up {
+			r.Restarting = true
+			r.LastStartMs = uint64(c.engine.restart.Milliseconds())
 		}
 	}
 	return r, nil
@@ -354,7 +375,8 @@ func (c *cluster) sampleOther() {
 			return p.group == otherGroup && get(c, &p.joined)
 		})
 		well := slices.ContainsFunc(c.nodes[:len(c.hosts)-c.spares.count], func(n *node) bool {
-			return c.ready(n.name)
+			status := get(c, &n.status)
+			return c.ready(n.name) && evidence.Serves(status.State, status.Reason)
 		})
 		if served ||
 			!well ||
@@ -385,8 +407,9 @@ func judgeSpares(c *cluster, twin *run) []violation {
 		return all
 	}
 	for id, result := range c.results {
-		if err := result.calls[0].err; err != nil && len(c.sites[c.clients[c.jobs[id].client].site].outages) == 0 {
-			return append(all, violation{"failed although a spare could come", err.Error(), id})
+		first := result.calls[0]
+		if first.err != nil && !first.spoiled && !c.hasOutages(id) {
+			return append(all, violation{"failed although a spare could come", first.err.Error(), id})
 		}
 	}
 	return all

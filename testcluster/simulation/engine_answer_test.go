@@ -1,0 +1,186 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package simulation
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"strings"
+	"time"
+)
+
+// response writes the answer to one request that runs the model.
+type response struct {
+	http.ResponseWriter
+	engine   *engine
+	path     string
+	request  *engineRequest
+	sequence *sequence
+	// first is the index of the answer's first token, which is not 0 in a continuation.
+	first int
+	// end is the index after its last token.
+	end int
+	// garbled is set if each token is an exclamation mark.
+	garbled bool
+}
+
+// generate serves a request that runs the model. size is that of its body.
+func (e *engine) generate(w http.ResponseWriter, r *http.Request, request *engineRequest, size int) {
+	ctx := r.Context()
+	q := &sequence{job: job{model: baseModel, tokens: max(1, request.MaxTokens)}, id: noJob, size: size}
+	res := &response{ResponseWriter: w, engine: e, path: r.URL.Path, request: request, sequence: q}
+	_, rest, _ := strings.Cut(request.text(), "job ")
+	if _, err := fmt.Sscanf(rest, "%d", &q.id); err == nil {
+		if request.MaxTokens == 1 {
+			// A gate warms the prompt cache or checks a continuation, which takes no seat.
+			e.awaitProgress(ctx)
+			res.end = 1
+			res.writeWhole()
+			return
+		}
+		q.job = e.run.jobs[q.id]
+		res.first = strings.Count(rest, " w")
+		e.run.arrived(e, q.id)
+	}
+	res.end = q.tokens
+
+	e.receive(q)
+	defer e.remove(q)
+	e.awaitFrontEnd(ctx)
+	if q.parsing > 0 {
+		e.blockFrontEnd(q)
+		e.awaitFrontEnd(ctx)
+	}
+
+	var wrong string
+	e.change(func() { wrong = e.defect.kind })
+	switch {
+	case wrong == serverErrors:
+		e.run.spoil(q.id)
+		w.WriteHeader(http.StatusInternalServerError)
+		fmt.Fprint(w, `{"error":{"message":"CUDA error","type":"InternalServerError","code":500}}`)
+		return
+	case res.path == embeddingsPath: // the other defects concern text
+	case wrong == emptyAnswers:
+		e.run.spoil(q.id)
+		res.end = res.first
+	case wrong == repeatedToken:
+		e.run.spoil(q.id)
+		res.garbled = true
+	}
+
+	e.submit(q, res.steps())
+	switch {
+	case !request.Stream:
+		for range res.steps() {
+			await(ctx, q.progress)
+		}
+		e.awaitFrontEnd(ctx)
+		res.noteOutput()
+		res.writeWhole()
+	case res.path == responsesPath:
+		res.streamResponses(ctx)
+	default:
+		res.stream(ctx)
+	}
+}
+
+// steps returns how many tokens the engine must produce. An empty answer takes one, its end.
+func (r *response) steps() int { return max(1, r.end-r.first) }
+
+func (r *response) text(from, to int) string {
+	if r.garbled {
+		return strings.Repeat("!", to-from)
+	}
+	return r.sequence.answer(from, to)
+}
+
+func (r *response) noteOutput() {
+	e := r.engine
+	e.change(func() {
+		r.sequence.outputAt = time.Now()
+		e.outputAt = time.Now()
+		e.largestAnswered = max(e.largestAnswered, r.sequence.size)
+	})
+}
+
+// promptTokens is exact only for a gate's own requests, because counting is slow.
+func (r *response) promptTokens() int {
+	if r.request.MaxTokens > 0 {
+		return len(tokenize(r.request.text()))
+	}
+	return 6 + r.first
+}
+
+func (r *response) usage() string {
+	prompt := r.promptTokens()
+	return fmt.Sprintf(`"usage":{"prompt_tokens":%d,"completion_tokens":%d,"total_tokens":%d}`,
+		prompt, r.steps(), prompt+r.steps())
+}
+
+func (r *response) writeWhole() {
+	text := r.text(r.first, r.end)
+	finish := "stop"
+	if r.request.MaxTokens > 0 && r.end-r.first == r.request.MaxTokens {
+		finish = "length"
+	}
+	const completion = `{"id":"c","choices":[{"index":0,%s,"finish_reason":%q}],%s}`
+	switch r.path {
+	case speechPath:
+		fmt.Fprintf(r, `{"text":%q}`, text)
+	case embeddingsPath: // the text lets the client check the response
+		fmt.Fprintf(r, `{"data":[{"index":0,"embedding":[0.6,0.8],"text":%q}],"usage":{"prompt_tokens":6}}`, text)
+	case responsesPath:
+		fmt.Fprint(r, r.completed())
+	case completionsPath:
+		fmt.Fprintf(r, completion, fmt.Sprintf(`"text":%q`, text), finish, r.usage())
+	default:
+		fmt.Fprintf(r, completion, fmt.Sprintf(`"message":{"role":"assistant","content":%q}`, text), finish, r.usage())
+	}
+}
+
+func (r *response) stream(ctx context.Context) {
+	r.Header().Set("Content-Type", "text/event-stream")
+	if r.engine.run.engine.earlyEvent && r.path == chatPath {
+		r.writeEvent(`"delta":{"role":"assistant","content":""}`, "null")
+	}
+
+	buffered := max(r.first, r.end-r.sequence.toolCall)
+	for i := r.first; i < r.first+r.steps(); i++ {
+		_ = http.NewResponseController(r.ResponseWriter).Flush()
+		await(ctx, r.sequence.progress)
+		r.engine.awaitFrontEnd(ctx)
+		if i < buffered {
+			r.noteOutput()
+			r.writeText(r.text(i, i+1), "null")
+		}
+	}
+
+	switch rest := r.text(buffered, r.end); {
+	case rest != "" && r.path == chatPath:
+		const call = `"delta":{"tool_calls":[{"index":0,"id":"t","type":"function",` +
+			`"function":{"name":"write","arguments":%q}}]}`
+		r.writeEvent(fmt.Sprintf(call, fmt.Sprintf(`{"text":%q}`, rest)), "null")
+		r.writeText("", `"tool_calls"`)
+	default:
+		r.writeText(rest, `"stop"`)
+	}
+	if r.request.Options.Usage {
+		fmt.Fprintf(r, `data: {"id":"c","choices":[],%s}`+"\n\n", r.usage())
+	}
+	fmt.Fprint(r, "data: [DONE]\n\n")
+}
+
+func (r *response) writeText(text, finish string) {
+	format := `"delta":{"content":%q}`
+	if r.path == completionsPath {
+		format = `"text":%q`
+	}
+	r.writeEvent(fmt.Sprintf(format, text), finish)
+}
+
+func (r *response) writeEvent(choice, finish string) {
+	fmt.Fprintf(r, `data: {"id":"c","model":%q,"choices":[{"index":0,%s,"finish_reason":%s}]}`+"\n\n",
+		r.request.Model, choice, finish)
+}

@@ -1,0 +1,139 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package simulation
+
+import (
+	"context"
+	"net/http"
+	"slices"
+	"time"
+
+	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/health/evidence"
+)
+
+const slowdownFactor = 20
+
+// stall is why a server, or a part of it, makes no progress. It ends with the process at the
+// latest.
+type stall struct {
+	// began is zero if there is no stall.
+	began time.Time
+	// hung is set for each rank that never makes another step.
+	hung [maxRanks]bool
+	// met is set once a hung rank has had a request.
+	met bool
+	// longPrompt is set while the current step reads one.
+	longPrompt bool
+	// frontEnd is not nil while the server responds to nothing. It is closed when that ends.
+	frontEnd chan struct{}
+	// cause is the request that the server is busy with, or nil if it hangs.
+	cause *sequence
+}
+
+// hangs reports whether only a restart ends the stall.
+func (st *stall) hangs() bool { return !st.began.IsZero() && st.cause == nil }
+
+// holds reports whether the stall keeps a request from getting output.
+func (st *stall) holds(q *sequence) bool { return st.cause != nil || st.hung[q.rank] }
+
+// defect is what is wrong with the answers of a server.
+type defect struct {
+	// kind is that of a fault, or empty.
+	kind string
+	// lasting is set if a restart does not cure it.
+	lasting bool
+}
+
+// hang stops the server's last rank, all of them, or its whole process.
+func (e *engine) hang(kind string) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	e.stall = stall{began: time.Now()}
+	ranks := e.run.engine.rankCount()
+	for rank := range ranks {
+		e.stall.hung[rank] = kind != hangRank || rank == ranks-1
+	}
+	e.stall.met = slices.ContainsFunc(e.requests, e.stall.holds)
+	if kind == freeze {
+		e.stall.frontEnd = make(chan struct{})
+	}
+}
+
+// endStall needs mu.
+func (e *engine) endStall() {
+	if e.stall.frontEnd != nil {
+		close(e.stall.frontEnd)
+	}
+	e.stall = stall{}
+	e.since = time.Now()
+}
+
+// blockFrontEnd keeps the server from responding while it parses a request. That goes on even if
+// the client leaves. The scheduler keeps running.
+func (e *engine) blockFrontEnd(q *sequence) {
+	exited := e.process()
+	e.change(func() { e.stall = stall{began: time.Now(), cause: q, frontEnd: make(chan struct{})} })
+	e.run.note(-1, "job %d blocks the front end of %s", q.id, e.name)
+	e.run.tasks.Go(func() {
+		_ = retry.SleepOrWake(e.run.ctx, q.parsing, exited)
+		e.change(func() {
+			if e.stall.cause == q {
+				e.endStall()
+			}
+		})
+	})
+}
+
+// await waits for a channel in an HTTP handler, which it aborts if the connection closes first.
+func await(ctx context.Context, ready <-chan struct{}) {
+	select {
+	case <-ready:
+	case <-ctx.Done():
+		panic(http.ErrAbortHandler)
+	}
+}
+
+// awaitFrontEnd waits until the server can read from a connection, or write to it.
+func (e *engine) awaitFrontEnd(ctx context.Context) {
+	var blocked chan struct{}
+	e.change(func() { blocked = e.stall.frontEnd })
+	if blocked != nil {
+		await(ctx, blocked)
+	}
+}
+
+// awaitBacklog waits until the requests that the server has now have ended.
+func (e *engine) awaitBacklog(ctx context.Context) {
+	var backlog []*sequence
+	e.change(func() { backlog = slices.Clone(e.requests) })
+	for _, q := range backlog {
+		await(ctx, q.ended)
+	}
+}
+
+// awaitProgress waits until the server has no stall.
+func (e *engine) awaitProgress(ctx context.Context) {
+	err := retry.Poll(ctx, sampleInterval, func() (moves bool) {
+		e.change(func() { moves = e.stall.began.IsZero() })
+		return moves
+	})
+	if err != nil {
+		panic(http.ErrAbortHandler)
+	}
+}
+
+// cpu is what the server's parent process measures. Canaries use too little to count.
+func (e *engine) cpu() evidence.CPU {
+	if e.run.engine.container {
+		return evidence.CPUUnknown
+	}
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	computes := time.Since(e.computedAt) < s ||
+		slices.ContainsFunc(e.running, func(q *sequence) bool { return q.id != noJob && !e.stall.hung[q.rank] })
+	if computes || e.stall.cause != nil && !e.stall.cause.waitsForIO {
+		return evidence.CPUBusy
+	}
+	return evidence.CPUIdle
+}

@@ -1,0 +1,175 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package simulation
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/hastate/hastate/gate"
+	"github.com/hastate/hastate/instance"
+	"github.com/hastate/hastate/internal/health/evidence"
+	"github.com/hastate/hastate/internal/health/watchdog"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+// superviseServer runs the real health checks and the real watchdog on each process of the node's
+// server, as package child does.
+func (n *node) superviseServer() {
+	e := n.engines[n.server]
+	cfg := instance.Config{
+		Kind:   n.engine.kind.preset(),
+		Target: "http://" + e.address.String(),
+		Fence:  instance.FenceGate,
+		Canary: instance.Canary{Blind: n.engine.kind != vllmServer},
+		Work:   n.work,
+		Logger: n.logger(n.name),
+	}
+	server, err := instance.Open(cfg)
+	must(err)
+	n.change(func() { n.cleanup = append(n.cleanup, func() { _ = server.Close() }) })
+	n.tasks.Go(func() { n.followRole(server) })
+
+	for n.ctx.Err() == nil {
+		n.watchProcess(server, watchdog.New(cfg))
+		n.publish(instance.Status{
+			State:  pb.InstanceState_INSTANCE_STATE_DOWN,
+			Gone:   true,
+			Reason: "the model server was restarted",
+		})
+		epoch, _ := n.lease()
+		n.endLease(epoch)
+	}
+}
+
+// watchProcess returns when the server's current process has exited, or the run ends.
+func (n *node) watchProcess(server instance.Instance, dog watchdog.Watchdog) {
+	exited := n.engines[n.server].process()
+	ctx, cancel := context.WithCancel(n.ctx)
+	var watching sync.WaitGroup
+	defer watching.Wait()
+	defer cancel()
+
+	watching.Go(func() {
+		_ = server.Watch(ctx, func(status instance.Status) {
+			select {
+			case <-exited: // the status is about a process that is gone
+			default:
+				n.handleStatus(status, &dog)
+			}
+		})
+	})
+	select {
+	case <-exited:
+	case <-ctx.Done():
+	}
+}
+
+// handleStatus does what the holder and the server's parent process do with a status.
+func (n *node) handleStatus(status instance.Status, dog *watchdog.Watchdog) {
+	epoch, isPrimary := n.lease()
+	if !isPrimary {
+		status.Role = pb.Role_ROLE_STANDBY // also for a process that no promotion has reached
+	}
+	n.publish(status)
+
+	why := dog.Check(time.Now(), status, false)
+	if isPrimary && failed(status) {
+		n.endLease(epoch)
+		if watchdog.KillsPrimary(status) {
+			why = "the primary has failed: " + status.Reason
+		}
+	}
+	if why != "" {
+		n.kill(n.engines[n.server], why)
+	}
+}
+
+func failed(status instance.Status) bool {
+	return status.State == pb.InstanceState_INSTANCE_STATE_DOWN ||
+		status.State == pb.InstanceState_INSTANCE_STATE_FAILED
+}
+
+// publish shows a status to the node's gate, and to the cluster if that has a quorum.
+func (n *node) publish(status instance.Status) {
+	e := n.engines[n.server]
+	var model string
+	e.change(func() { model = e.version })
+	reachesCluster := !get(n.cluster, &n.noQuorum) && n.answers(n.name)
+
+	n.state.Lock()
+	old := n.status
+	changed := status.State != old.State || status.Reason != old.Reason || model != n.model
+	n.status = status
+	n.model = model
+	if reachesCluster {
+		n.record = &pb.Instance{Group: group, NodeId: n.name, State: status.State, Reason: status.Reason}
+	}
+	n.state.Unlock()
+
+	if changed {
+		n.note(logLine, "%s is %v: %s", n.name, status.State, status.Reason)
+		n.update(func() {})
+	}
+}
+
+// followRole promotes the server when its node gets the lease, and demotes it when that ends.
+func (n *node) followRole(server instance.Instance) {
+	var promoted uint64 // the epoch, or 0
+	for n.ctx.Err() == nil {
+		changed := get(n.cluster, &n.changed)
+		epoch, isPrimary := n.lease()
+		if promoted != 0 && (!isPrimary || epoch != promoted) {
+			_ = server.Demote(n.ctx, instance.Demotion{Epoch: promoted}) // the gate is the fence
+			promoted = 0
+		}
+		if isPrimary && promoted == 0 {
+			promoted = epoch
+			n.tasks.Go(func() {
+				if _, err := server.Promote(n.ctx, instance.Promotion{Epoch: epoch}); err != nil {
+					n.note(logLine, "%s: %v", n.name, err)
+					n.endLease(epoch)
+				}
+			})
+		}
+		select {
+		case <-changed:
+		case <-n.ctx.Done():
+		}
+	}
+}
+
+// work implements instance.Config.Work.
+func (n *node) work() evidence.Work {
+	work := get(n.cluster, &n.gate).Work(group)
+	work.CPU = n.engines[n.server].cpu()
+	work.Replaceable = func() bool {
+		records := slices.DeleteFunc(n.records(), func(record *pb.Instance) bool { return record.GetGroup() != group })
+		inContact := func(other string) bool { return n.answers(n.name) && n.answers(other) }
+		return evidence.OtherServes(records, n.name, inContact)
+	}
+	return work
+}
+
+// instanceStatus implements gate.Instance.Status.
+func (n *node) instanceStatus() gate.InstanceStatus {
+	status := get(n.cluster, &n.status)
+	model := get(n.cluster, &n.model)
+	return gate.InstanceStatus{
+		Model:     model,
+		Incoming:  model != "m:v1",
+		Failed:    failed(status),
+		Running:   int(status.InFlight),
+		Queued:    int(status.Queued),
+		Steps:     status.Steps,
+		Still:     status.Still,
+		Coarse:    status.Coarse,
+		Suspicion: status.Suspicion,
+	}
+}
+
+func (n *node) isReady() bool {
+	return get(n.cluster, &n.status).State == pb.InstanceState_INSTANCE_STATE_READY
+}

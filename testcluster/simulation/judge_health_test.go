@@ -1,0 +1,175 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package simulation
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/hastate/hastate/internal/base/retry"
+)
+
+const (
+	// maxSilence is how long a server without counters may compute without any output.
+	maxSilence = 10 * time.Minute
+	// maxHang is how long a server may hang until its node must have restarted it.
+	maxHang = maxSilence + 2*time.Minute
+	// detectionTime is how long a wrong server may keep its share of the requests.
+	detectionTime = time.Minute
+	// maxWrongPercent is the share that it must stay under after that.
+	maxWrongPercent = 5
+	// maxFutileRestarts is how often a server may be restarted although that does not cure it.
+	maxFutileRestarts = 2
+)
+
+// observe records a violation that is evident at once.
+func (r *run) observe(rule string, job int, format string, args ...any) {
+	text := fmt.Sprintf("at %v: ", r.now().Round(ms)) + fmt.Sprintf(format, args...)
+	r.change(func() { r.observed = append(r.observed, violation{rule, text, job}) })
+}
+
+// kill restarts a server for its node, and checks that there was a reason.
+func (r *run) kill(e *engine, why string) {
+	var justified bool
+	e.change(func() { justified = e.stall.hangs() || e.defect.kind != "" || e.exceedsSilence() })
+	if !e.stop() {
+		return
+	}
+	r.note(-1, "%s is killed: %s", e.name, why)
+	r.change(func() { r.kills[e.name]++ })
+	if !justified {
+		r.observe("killed a server that works", -1, "%s: %s", e.name, why)
+	}
+	r.tasks.Go(func() { e.startAfter(r.engine.restart) })
+}
+
+// exceedsSilence reports whether a server without counters has had work, and has sent no output,
+// for longer than its timeouts allow. It needs mu.
+func (e *engine) exceedsSilence() bool {
+	waitsLong := func(q *sequence) bool { return time.Since(q.arrived) >= maxSilence-healthInterval }
+	return e.run.engine.kind != vllmServer &&
+		time.Since(e.outputAt) >= maxSilence-healthInterval &&
+		slices.ContainsFunc(e.requests, waitsLong)
+}
+
+// awaitRestart waits until a hung server's process has exited. After limit, it restarts the server
+// itself.
+func (r *run) awaitRestart(e *engine, limit time.Duration) {
+	_ = retry.SleepOrWake(r.ctx, limit, e.process())
+	var st stall
+	e.change(func() { st = e.stall })
+	if !st.hangs() {
+		return
+	}
+	// Without a canary that is sure to reach it, only a request can reveal a hung engine.
+	canaryReaches := r.engine.kind != speechServer && r.engine.rankCount() == 1
+	if st.met || canaryReaches {
+		r.observe("a hung server was not restarted", -1, "%s has hung for %v", e.name, limit)
+	}
+	r.tasks.Go(func() { e.restart(r.engine.restart) })
+}
+
+// arrived records that a job has reached a server, and checks that it was right to send it there.
+func (r *run) arrived(at *engine, id int) {
+	r.note(id, "reaches %s", at.name)
+	r.change(func() { r.results[id].delivery.reached = true })
+	j := r.jobs[id]
+	var works, wrong bool
+	at.change(func() {
+		works = at.works()
+		wrong = at.defect.kind != ""
+	})
+
+	// A job whose link fails is sent again because its attempt is lost, whatever it has caused.
+	if j.stalls() && works && !r.hasOutages(id) {
+		stalled := r.countServers(func(e *engine) bool {
+			return e.stall.cause != nil && e.stall.cause.id == id && !e.unreachable
+		})
+		if stalled > 0 && r.countServers((*engine).works) == 1 {
+			r.observe("copied the cause of a stall to the last server", id, "it reaches %s", at.name)
+		}
+	}
+	if wrong && r.now() >= r.faults[0].at+detectionTime && r.servable(r.clients[j.client], &j.model) {
+		r.change(func() { r.misrouted[at.name]++ })
+	}
+}
+
+// spoil records that a wrong server gives a job an error or a wrong answer.
+func (r *run) spoil(id int) {
+	if id != noJob {
+		r.change(func() { r.results[id].delivery.spoiled = true })
+	}
+}
+
+// countServers calls match with each engine's lock held.
+func (r *run) countServers(match func(*engine) bool) (count int) {
+	for _, e := range r.engines {
+		e.change(func() {
+			if match(e) {
+				count++
+			}
+		})
+	}
+	return count
+}
+
+// hasOutages reports whether the link of a job's client ever fails.
+func (sc *scenario) hasOutages(id int) bool {
+	return len(sc.sites[sc.clients[sc.jobs[id].client].site].outages) > 0
+}
+
+// wrongServers returns the names of the servers that become wrong, which all do at the same time.
+func (sc *scenario) wrongServers() (names []string) {
+	for _, f := range sc.faults {
+		if slices.Contains([]string{serverErrors, emptyAnswers, repeatedToken, slowdown}, f.kind) {
+			names = append(names, serverName(f.server))
+		}
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
+// allWrong reports whether all servers become wrong, apart from the spares.
+func (sc *scenario) allWrong() bool { return len(sc.wrongServers()) == len(sc.hosts)-sc.spares.count }
+
+// needsRestart reports whether a restart cures the wrong servers, and another can serve meanwhile.
+func (sc *scenario) needsRestart() bool { return !sc.incurable && !sc.allWrong() }
+
+// judgeHealth returns the violations of the rules for restarts and for wrong servers.
+func judgeHealth(r *run) []violation {
+	all := slices.Clone(r.observed)
+	wrong := r.wrongServers()
+	if len(wrong) == 0 {
+		return all
+	}
+	report := func(rule string, job int, format string, args ...any) {
+		all = append(all, violation{rule, fmt.Sprintf(format, args...), job})
+	}
+	allWrong := r.allWrong()
+
+	later := 0
+	for id, result := range r.results {
+		for _, c := range result.calls {
+			if c.began >= r.faults[0].at+detectionTime {
+				later++
+			}
+			if allWrong && !c.reached && !r.hasOutages(id) {
+				report("all servers are wrong, and none got a request", id, "%v", c.err)
+			}
+		}
+	}
+
+	for _, name := range wrong {
+		if got := r.misrouted[name]; got > 0 && 100*got >= maxWrongPercent*later {
+			report("a wrong server kept its requests", -1, "%s got %d of %d after its first minute", name, got, later)
+		}
+		switch kills := r.kills[name]; {
+		case r.incurable && kills > maxFutileRestarts:
+			report("a wrong server was restarted again and again", -1, "%s, %d times", name, kills)
+		case r.needsRestart() && kills == 0:
+			report("a wrong server was not restarted", -1, "a restart would cure %s", name)
+		}
+	}
+	return all
+}

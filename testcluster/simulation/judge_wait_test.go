@@ -1,0 +1,153 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package simulation
+
+import (
+	"maps"
+	"slices"
+	"time"
+)
+
+const (
+	// suspectWindow is how long before a stall a request may have arrived to be its possible cause,
+	// plus the age of the gauges.
+	suspectWindow = 2 * s
+	// largeFactor is how many times larger than all answered requests a much larger one is.
+	largeFactor = 4
+	// suspectHold is how long gates may keep a possible cause of ordinary size from the last server
+	// that works, if the front end of its own server responds.
+	suspectHold = 30 * s
+	// quarantine is how long they may keep any other possible cause from it after the restart.
+	quarantine = 2 * time.Minute
+)
+
+// tcpRecovery is how long after an outage TCP may still deliver nothing: it doubles its timeouts,
+// and a connection from an old address shows that it is dead only by its silence.
+func tcpRecovery(o outage) time.Duration {
+	if o.kind == newAddress {
+		return 15 * s
+	}
+	return o.length + s
+}
+
+// servable reports whether a client can reach a healthy server. If model is not nil, that must have
+// a seat for it. In a rollout each conversation belongs to one version, so both need a seat.
+func (r *run) servable(c client, model *string) bool {
+	byVersion := map[string]bool{}
+	for _, e := range r.engines {
+		e.change(func() {
+			if e.serves() {
+				byVersion[e.version] = byVersion[e.version] || model == nil || e.hasSeat(*model)
+			}
+		})
+	}
+	return !r.down(r.sites[c.site], tcpRecovery) &&
+		len(byVersion) > 0 &&
+		!slices.Contains(slices.Collect(maps.Values(byVersion)), false)
+}
+
+// whereabouts is what the servers are doing with a job.
+type whereabouts struct {
+	// working is set if a server runs it or will get to it.
+	working bool
+	// stopped is set if it is on a server that it should leave.
+	stopped bool
+	// awaitsVerdict is set if gates cannot tell that server from one that works on it.
+	awaitsVerdict bool
+	// keptUntil is until when gates may keep it from the last server that works.
+	keptUntil time.Time
+}
+
+// locate adds what the server is doing with a request to the whereabouts of its job. It needs mu.
+func (e *engine) locate(q *sequence, at *whereabouts) {
+	hadOutput := !q.outputAt.IsZero()
+	switch {
+	case e.unreachable:
+		at.stopped = true
+		return
+	case !e.stall.holds(q):
+		at.working = true
+		return
+	case !e.stall.hangs() && !hadOutput: // the stall ends by itself, and only streams must move
+		at.working = true
+		return
+	}
+	at.stopped = true
+	if hadOutput {
+		return
+	}
+
+	// Nothing tells a request without output from the cause of the stall if it is much larger than
+	// the others, or if it came just before the stall became visible.
+	hasCounters := e.run.engine.kind == vllmServer
+	lastProgress := e.stall.began
+	lag := e.run.engine.lag
+	if !hasCounters { // only output shows progress
+		lastProgress = e.outputAt
+		lag = 0
+	}
+	visibleAt := slices.MaxFunc([]time.Time{lastProgress, q.busySince}, time.Time.Compare)
+	justBefore := q.arrived.After(visibleAt.Add(-suspectWindow-lag)) &&
+		q.arrived.Before(visibleAt.Add(healthInterval+lag))
+	large := q.size > largeFactor*e.largestAnswered
+	suspect := justBefore || large
+
+	if !hasCounters && (suspect || !q.stream && !q.vector) {
+		at.awaitsVerdict = true
+	}
+	switch {
+	case !suspect:
+	case hasCounters && !large && e.stall.frontEnd == nil:
+		at.keptUntil = visibleAt.Add(suspectHold)
+	default:
+		at.keptUntil = time.Now().Add(quarantine)
+	}
+}
+
+// sampleWaits measures for how long requests are on no working server while one could start them.
+func (r *run) sampleWaits() {
+	jobs := make([]whereabouts, len(r.jobs))
+	for _, e := range r.engines {
+		e.change(func() {
+			for _, q := range e.requests {
+				if q.id != noJob {
+					e.locate(q, &jobs[q.id])
+				}
+			}
+		})
+	}
+	anyUp := r.countServers(func(e *engine) bool { return e.http != nil }) > 0
+	anyReachable := r.countServers(func(e *engine) bool { return e.http != nil && !e.unreachable }) > 0
+	verifying := r.countServers(func(e *engine) bool { return time.Since(e.asked) < s }) > 0
+	oneServes := r.countServers((*engine).serves) == 1
+	free := make([]bool, len(r.clients))
+	for i, c := range r.clients {
+		free[i] = r.servable(c, &r.jobs[c.jobs[0]].model)
+	}
+
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.blackout = r.blackout || !anyUp
+	r.cutOff = r.cutOff || !anyReachable
+	for id, at := range jobs {
+		w := &r.results[id]
+		if at.keptUntil.After(w.keptUntil) {
+			w.keptUntil = at.keptUntil
+		}
+		switch {
+		case !w.pending || at.working || !free[r.jobs[id].client]:
+			w.neglected = 0
+			w.stuck = 0
+		case verifying && r.jobs[id].stream && w.runs > 0: // its gate is checking the prompt of its continuation
+		case at.awaitsVerdict || oneServes && time.Now().Before(w.keptUntil):
+			// The time that gates have to notice the stall passes meanwhile.
+			w.stuck = min(w.stuck+sampleInterval, maxStuck-maxNeglect)
+		case at.stopped:
+			w.stuck += sampleInterval
+			w.longestStuck = max(w.longestStuck, w.stuck)
+		default:
+			w.neglected += sampleInterval
+			w.longest = max(w.longest, w.neglected)
+		}
+	}
+}
