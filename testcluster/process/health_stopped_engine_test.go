@@ -22,10 +22,8 @@ import (
 )
 
 const (
-	// arrivalInterval is the time between two new requests.
-	arrivalInterval = time.Second / 3
-	// minArrivals makes the requests go on for a while after the stream has moved.
-	minArrivals = 60
+	// minTraffic makes the new requests go on for a while after the stream has moved.
+	minTraffic = 20 * time.Second
 	// shortAnswer is the token limit of the new requests.
 	shortAnswer = 16
 )
@@ -36,6 +34,8 @@ type stoppableFleet struct {
 	// prompt and tokens make a chat that is still running when its first text arrives.
 	prompt string
 	tokens int
+	// interval is the time between two new requests. One server must be able to keep up.
+	interval time.Duration
 	// serverWord is on the command line of the process that hanode starts.
 	serverWord string
 	// engine returns the pid of the engine that runs the chat on a host.
@@ -93,6 +93,7 @@ func startScriptedFleet(t *testing.T, preset string, command []string) stoppable
 		upFleet:    f,
 		prompt:     "hold " + tag + " at text4 for now",
 		tokens:     200,
+		interval:   time.Second / 3,
 		serverWord: "forkserver.py",
 		engine: func(host string) (pid int) {
 			victim := slices.Index(f.hosts, host)
@@ -130,6 +131,7 @@ func startOllamaFleet(t *testing.T) stoppableFleet {
 		upFleet:    f,
 		prompt:     "Once upon a time",
 		tokens:     tokens,
+		interval:   time.Second,
 		serverWord: "ollama serve",
 		engine:     func(host string) int { return serverPid(t, host, ollamaRunner) },
 		whole:      func(s timedStream) bool { return s.tokens == tokens },
@@ -208,12 +210,13 @@ func suspend(t *testing.T, pid int) {
 }
 
 // keepArriving starts new conversations until done is closed, and returns when all have ended.
-func (f *upFleet) keepArriving(ctx context.Context, api streamAPI, done <-chan struct{}) (all []timedStream) {
+func (f stoppableFleet) keepArriving(ctx context.Context, api streamAPI, done <-chan struct{}) (all []timedStream) {
 	var mu sync.Mutex
 	var clients sync.WaitGroup
-	tick := time.NewTicker(arrivalInterval)
+	tick := time.NewTicker(f.interval)
 	defer tick.Stop()
-	for sent := 1; ; sent++ {
+	began := time.Now()
+	for {
 		clients.Go(func() {
 			s := f.stream(ctx, api, newConversation(), shortAnswer, nil)
 			mu.Lock()
@@ -223,7 +226,7 @@ func (f *upFleet) keepArriving(ctx context.Context, api streamAPI, done <-chan s
 		<-tick.C
 		select {
 		case <-done:
-			if sent >= minArrivals {
+			if time.Since(began) >= minTraffic {
 				clients.Wait()
 				return all
 			}
