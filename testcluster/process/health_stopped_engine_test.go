@@ -140,8 +140,9 @@ func startOllamaFleet(t *testing.T) stoppableFleet {
 
 // stopEngine runs the scene, and returns the last four columns of the table.
 func (f stoppableFleet) stopEngine(t *testing.T, api streamAPI) string {
+	// Chats are balanced on every server, which is not so for all APIs.
 	f.awaitBoth(t, func() (string, error) {
-		s := f.stream(within(t), api, newConversation(), shortAnswer, nil)
+		s := f.stream(within(t), chatStreams, newConversation(), shortAnswer, nil)
 		return s.host, s.err
 	})
 	servers := map[string]int{}
