@@ -55,7 +55,7 @@ linters:
             - pkg: go.etcd.io
               desc: decisions know no store
         verdict:
-          files: ["**/instance/verdict/*.go", "**/internal/health/**", "**/gate/resume/*.go", "!$test"]
+          files: ["**/instance/verdict/*.go", "**/instance/evidence/*.go", "**/internal/health/**", "**/gate/resume/*.go", "!$test"]
           deny:
             - pkg: math/rand
               desc: decisions are pure

@@ -12,7 +12,7 @@ import (
 	"github.com/hastate/hastate/gate/internal/attempts"
 	"github.com/hastate/hastate/gate/internal/exchange"
 	"github.com/hastate/hastate/gate/internal/serverside"
-	"github.com/hastate/hastate/internal/health/evidence"
+	"github.com/hastate/hastate/instance/evidence"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

@@ -18,8 +18,8 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/instance/evidence"
 	"github.com/hastate/hastate/instance/preset"
-	"github.com/hastate/hastate/internal/health/evidence"
 )
 
 // The kinds of attachment.

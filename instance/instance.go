@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/health/evidence"
+	"github.com/hastate/hastate/instance/evidence"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

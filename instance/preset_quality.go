@@ -7,9 +7,10 @@ import (
 	"context"
 	"time"
 
+	"github.com/hastate/hastate/instance/evidence"
 	"github.com/hastate/hastate/instance/preset"
-	"github.com/hastate/hastate/internal/health/evidence"
 	"github.com/hastate/hastate/internal/health/quality"
+	"github.com/hastate/hastate/internal/health/usable"
 	"github.com/hastate/hastate/internal/servers"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -124,11 +125,11 @@ func (w *watching) addSuspicion(status Status) Status {
 	case w.answers.judge.NeedsRestart() && w.work.HasReplacement():
 		status.State = pb.InstanceState_INSTANCE_STATE_FAILED
 		status.Cause = causeAnswers
-		status.Reason = evidence.WrongPrefix + wrong
+		status.Reason = usable.WrongPrefix + wrong
 	case wrong != "":
-		status.Reason = evidence.WrongPrefix + wrong
+		status.Reason = usable.WrongPrefix + wrong
 	case w.work.Stalled:
-		status.Reason = text(evidence.StalledPrefix + cmp.Or(status.Reason, "its requests get no output"))
+		status.Reason = text(usable.StalledPrefix + cmp.Or(status.Reason, "its requests get no output"))
 	}
 	return status
 }

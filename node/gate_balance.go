@@ -12,7 +12,8 @@ import (
 
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/gate"
-	"github.com/hastate/hastate/internal/health/evidence"
+	"github.com/hastate/hastate/instance/evidence"
+	"github.com/hastate/hastate/internal/health/usable"
 	"github.com/hastate/hastate/internal/primary/eligibility"
 	"github.com/hastate/hastate/internal/primary/holder"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -84,7 +85,7 @@ func (n *Node) work(group string) evidence.Work {
 	work := n.gate.Work(group)
 	work.Replaceable = func() bool {
 		inContact := func(node string) bool { return n.members.Answers(raft.ServerID(node)) }
-		return evidence.OtherServes(n.machine.Instances(group), n.cfg.NodeID, inContact)
+		return usable.OtherServes(n.machine.Instances(group), n.cfg.NodeID, inContact)
 	}
 	return work
 }

@@ -14,6 +14,7 @@ import (
 
 	"github.com/hastate/hastate/fsm"
 	"github.com/hastate/hastate/instance"
+	"github.com/hastate/hastate/instance/evidence"
 	"github.com/hastate/hastate/internal/api"
 	"github.com/hastate/hastate/internal/api/rpc"
 	"github.com/hastate/hastate/internal/backup"
@@ -24,7 +25,6 @@ import (
 	"github.com/hastate/hastate/internal/consensus/propose"
 	"github.com/hastate/hastate/internal/consensus/raftnode"
 	"github.com/hastate/hastate/internal/consensus/readindex"
-	"github.com/hastate/hastate/internal/health/evidence"
 	"github.com/hastate/hastate/internal/observe/probe"
 	"github.com/hastate/hastate/internal/primary/holder"
 	"github.com/hastate/hastate/internal/primary/modeldigest"

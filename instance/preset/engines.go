@@ -10,7 +10,7 @@ import (
 	"strconv"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/health/evidence"
+	"github.com/hastate/hastate/instance/evidence"
 )
 
 // maxEngines bounds the engines of one server that are told apart.

@@ -16,7 +16,7 @@ import (
 	"errors"
 	"time"
 
-	"github.com/hastate/hastate/internal/health/evidence"
+	"github.com/hastate/hastate/instance/evidence"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/hastate/hastate/internal/health/evidence"
+	"github.com/hastate/hastate/instance/evidence"
 )
 
 // stuckIntervals is after how many intervals an engine that has work and makes no step is stuck.

@@ -8,8 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/hastate/hastate/instance/evidence"
 	"github.com/hastate/hastate/instance/preset"
-	"github.com/hastate/hastate/internal/health/evidence"
 )
 
 // gated is a scene whose server has a gate. Its fields say what each interval shows.

@@ -10,7 +10,8 @@ import (
 
 	"github.com/hastate/hastate/gate"
 	"github.com/hastate/hastate/instance"
-	"github.com/hastate/hastate/internal/health/evidence"
+	"github.com/hastate/hastate/instance/evidence"
+	"github.com/hastate/hastate/internal/health/usable"
 	"github.com/hastate/hastate/internal/health/watchdog"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -148,7 +149,7 @@ func (n *node) work() evidence.Work {
 	work.Replaceable = func() bool {
 		records := slices.DeleteFunc(n.records(), func(record *pb.Instance) bool { return record.GetGroup() != group })
 		inContact := func(other string) bool { return n.answers(n.name) && n.answers(other) }
-		return evidence.OtherServes(records, n.name, inContact)
+		return usable.OtherServes(records, n.name, inContact)
 	}
 	return work
 }

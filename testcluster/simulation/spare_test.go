@@ -16,7 +16,7 @@ import (
 	"github.com/hastate/hastate/gate"
 	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/internal/health/evidence"
+	"github.com/hastate/hastate/internal/health/usable"
 	"github.com/hastate/hastate/internal/primary/spare"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -376,7 +376,7 @@ func (c *cluster) sampleOther() {
 		})
 		well := slices.ContainsFunc(c.nodes[:len(c.hosts)-c.spares.count], func(n *node) bool {
 			status := get(c, &n.status)
-			return c.ready(n.name) && evidence.Serves(status.State, status.Reason)
+			return c.ready(n.name) && usable.Serves(status.State, status.Reason)
 		})
 		if served ||
 			!well ||

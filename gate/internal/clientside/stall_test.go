@@ -13,7 +13,7 @@ import (
 
 	"github.com/hastate/hastate/gate"
 	"github.com/hastate/hastate/gate/internal/gatetest"
-	"github.com/hastate/hastate/internal/health/evidence"
+	"github.com/hastate/hastate/instance/evidence"
 	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
@@ -61,7 +61,7 @@ func TestStall_TheCauseStaysOffTheLastServer(t *testing.T) {
 	}{
 		"a long prompt":       {body: long, stays: 5 * time.Minute},
 		"a blocked front end": {body: "{}", unresponsive: true, stays: 5 * time.Minute},
-		"an ordinary request": {body: "{}", stays: 25 * time.Second, moves: true},
+		"an ordinary request": {body: "{}", stays: 20 * time.Second, moves: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

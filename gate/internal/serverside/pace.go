@@ -60,7 +60,7 @@ func (p *pacedStream) Read(buffer []byte) (int, error) {
 	const (
 		fullSample = 64 // events
 		minSample  = 8  // events, at the end of the stream or after slowSample
-		slowSample = 5 * time.Second
+		slowSample = 8 * time.Second
 	)
 	began := time.Now()
 	n, err := p.Reader.Read(buffer)

@@ -8,7 +8,7 @@ import (
 
 	"github.com/hastate/hastate/gate/internal/attempts"
 	"github.com/hastate/hastate/gate/internal/exchange"
-	"github.com/hastate/hastate/internal/health/evidence"
+	"github.com/hastate/hastate/instance/evidence"
 )
 
 // Work returns what the health checks need to know about the server's requests.

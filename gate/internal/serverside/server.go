@@ -16,7 +16,7 @@ import (
 	"github.com/hastate/hastate/gate/internal/routing"
 	"github.com/hastate/hastate/gate/internal/upstream"
 	"github.com/hastate/hastate/gate/internal/warm"
-	"github.com/hastate/hastate/internal/health/evidence"
+	"github.com/hastate/hastate/instance/evidence"
 	"github.com/hastate/hastate/internal/primary/traffic"
 )
 

@@ -20,8 +20,10 @@ const (
 	// maxRecentCauses bounds how many such requests are named.
 	maxRecentCauses = 8
 	// ordinaryStall is how long a request of ordinary size is assumed to be able to stall an
-	// engine.
-	ordinaryStall = 30 * time.Second
+	// engine. That ends before the default decode timeout, so that the request moves as usual.
+	ordinaryStall = 25 * time.Second
+	// admissionTime is how long an ordinary request takes from the gate to the engine.
+	admissionTime = 50 * time.Millisecond
 	// minLargeRequest is the size in bytes up to which each request is ordinary.
 	minLargeRequest = 1 << 10
 )
@@ -33,6 +35,8 @@ type causes struct {
 	since time.Time
 	// recent came just before the stall. The largest is first.
 	recent []*exchange.Attempt
+	// admitted is the largest of those that the engine may have just admitted. It may be nil.
+	admitted *exchange.Attempt
 	// oldest is the one that a server without batching works on. It may be nil.
 	oldest *exchange.Attempt
 	// large is more than twice the size of any that the server has answered. It may be nil.
@@ -43,8 +47,9 @@ type causes struct {
 type waits struct {
 	// longest is the longest wait for output that can show a stall.
 	longest time.Duration
-	// streamSilent is set if a stream has had output, and then none for a while.
-	streamSilent bool
+	// lastOutput is the latest output of the streams that have had none for a while, or zero if
+	// there is no such stream.
+	lastOutput time.Time
 }
 
 // counted reports whether a server's step counter moves whenever its engine works.
@@ -62,10 +67,13 @@ func waitsOf(running []*exchange.Attempt, status InstanceStatus, now time.Time) 
 		if info.SilentWhileItWorks() && !status.counted() {
 			continue
 		}
-		waited := now.Sub(time.Unix(0, since))
+		began := time.Unix(0, since)
+		waited := now.Sub(began)
 		all.longest = max(all.longest, waited)
-		if attempt.Outputs() > 0 && waited >= balance.StallTime/2 {
-			all.streamSilent = true
+
+		fellSilent := attempt.Outputs() > 0 && waited >= balance.StallTime/2
+		if fellSilent && began.After(all.lastOutput) {
+			all.lastOutput = began
 		}
 	}
 	return all
@@ -76,7 +84,7 @@ func waitsOf(running []*exchange.Attempt, status InstanceStatus, now time.Time) 
 func (s *Server) observeStall(now time.Time, status InstanceStatus, waiting waits) (stalled bool) {
 	// The counters of a server that does not respond are outdated.
 	busy := status.Running+status.Queued > 0 && !status.Suspicion.Unresponsive
-	sure := status.counted() || (status.Steps > 0 && waiting.streamSilent)
+	sure := status.counted() || (status.Steps > 0 && !waiting.lastOutput.IsZero())
 	stalled = s.slots.stall.Observe(now, balance.Work{
 		Steps:  status.Steps,
 		Parts:  s.parts.Load(),
@@ -91,13 +99,14 @@ func (s *Server) observeStall(now time.Time, status InstanceStatus, waiting wait
 	if since := s.slots.stall.Since; since.IsZero() {
 		s.slots.causes = causes{}
 	} else if !since.Equal(s.slots.causes.since) {
-		s.slots.causes = s.findCauses(since)
+		s.slots.causes = s.findCauses(now, since, waiting)
 	}
 	return stalled
 }
 
-// findCauses returns the requests that may have caused a stall that began at since.
-func (s *Server) findCauses(since time.Time) causes {
+// findCauses returns the requests that may have caused a stall that began at since. The caller
+// holds slots.mu.
+func (s *Server) findCauses(now, since time.Time, waiting waits) causes {
 	found := causes{since: since}
 	candidates := slices.DeleteFunc(s.runningAttempts(), func(attempt *exchange.Attempt) bool {
 		cameLater := attempt.Began().After(since.Add(causeAfter))
@@ -121,6 +130,16 @@ func (s *Server) findCauses(since time.Time) causes {
 			found.recent = append(found.recent, attempt)
 		}
 	}
+
+	// A stream shows when the last step ended. An engine admits the requests that came during that.
+	step := cmp.Or(s.slots.meter.Pace(now).Event, causeBefore/2)
+	for _, attempt := range found.recent {
+		ahead := waiting.lastOutput.Sub(attempt.Began())
+		if waiting.lastOutput.IsZero() || (ahead >= 0 && ahead <= 2*step+admissionTime) {
+			found.admitted = attempt
+			break
+		}
+	}
 	return found
 }
 
@@ -138,8 +157,8 @@ func (s *Server) describeStall(report *balance.Report, status InstanceStatus, no
 	case status.Suspicion.Unresponsive:
 		// Any request can block a front end, for example with the URL of a video.
 		suspects = append(suspects, found.recent...)
-	case len(found.recent) > 0 && now.Sub(found.since) < ordinaryStall:
-		suspects = append(suspects, found.recent[0])
+	case now.Sub(found.since) < ordinaryStall:
+		suspects = append(suspects, found.admitted)
 	}
 	for _, attempt := range suspects {
 		if attempt != nil {

@@ -10,7 +10,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/hastate/hastate/internal/health/evidence"
+	"github.com/hastate/hastate/internal/health/usable"
 	"github.com/hastate/hastate/internal/primary/spare"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -152,11 +152,11 @@ func NewPool(g *pb.Group, st *pb.StatusResponse) (p Pool) {
 				s.Why = ""
 			case id == state.Holder && st.GetFailingPrimaries()[g.GetName()] != "":
 				s.Status = "failing"
-			case ready && strings.HasPrefix(s.Why, evidence.WrongPrefix):
+			case ready && strings.HasPrefix(s.Why, usable.WrongPrefix):
 				s.Status = "failing"
-			case ready && strings.HasPrefix(s.Why, evidence.StalledPrefix):
+			case ready && strings.HasPrefix(s.Why, usable.StalledPrefix):
 				s.Status = "stalled"
-				s.Why = strings.TrimPrefix(s.Why, evidence.StalledPrefix)
+				s.Why = strings.TrimPrefix(s.Why, usable.StalledPrefix)
 			case s.Load.GetInPool(), id == state.Holder && state.Phase == Serving && !unusable:
 				s.Status = Serving
 				p.Serving++

@@ -18,7 +18,7 @@ import (
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/base/timeralign"
-	"github.com/hastate/hastate/internal/health/evidence"
+	"github.com/hastate/hastate/internal/health/usable"
 	"github.com/hastate/hastate/internal/primary/holder"
 	"github.com/hastate/hastate/internal/primary/traffic"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -112,7 +112,7 @@ func (m *Monitor) examine(group string, epoch uint64) finding {
 		f.why = f.failing
 	} else if wrong := m.wrongAnswers(group); wrong != "" {
 		f.cause = pb.OutageCause_OUTAGE_CAUSE_REQUESTS_FAILING
-		f.why = evidence.WrongPrefix + wrong
+		f.why = usable.WrongPrefix + wrong
 	}
 	return f
 }

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/internal/health/evidence"
+	"github.com/hastate/hastate/internal/health/usable"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -161,7 +161,7 @@ func (o *Observer) needsAttention(record *pb.Instance) bool {
 	if isSpare(record) {
 		return StateOf(record) != StandingBy
 	}
-	return !evidence.Serves(record.GetState(), record.GetReason()) || !o.Answers(record.GetNodeId())
+	return !usable.Serves(record.GetState(), record.GetReason()) || !o.Answers(record.GetNodeId())
 }
 
 // addToView adds what is known about one instance to a view. primary is Cluster.Primary. It needs
@@ -224,7 +224,7 @@ func (o *Observer) serverState(record *pb.Instance, polled *peer, primary string
 	unreachable := polled.silent(now) && !o.seenByCluster(server.Node, primary)
 	// The primary counts as up even while it reports no usable model.
 	isLivePrimary := state == pb.InstanceState_INSTANCE_STATE_LIVE && server.Node == primary
-	serves := evidence.Serves(state, reason) || isLivePrimary
+	serves := usable.Serves(state, reason) || isLivePrimary
 	if serves && !unreachable {
 		polled.downSince = time.Time{}
 		return server

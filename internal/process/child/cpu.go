@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/hastate/hastate/internal/health/evidence"
+	"github.com/hastate/hastate/instance/evidence"
 )
 
 const (

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hastate/hastate/internal/health/evidence"
+	"github.com/hastate/hastate/instance/evidence"
 )
 
 func TestCPUMeter(t *testing.T) {

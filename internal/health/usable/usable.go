@@ -1,6 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 
-package evidence
+// Package usable reads from an instance's record whether its server can serve. Status, spares and
+// the health checks share it, so that they agree.
+package usable
 
 import (
 	"slices"

@@ -5,7 +5,10 @@
 //
 // [Work] goes from the gate to the health checks, and [Suspicion] comes back. A suspicion makes
 // gates avoid a server, which is cheap and is undone at once. Only the state FAILED or a long
-// silence leads to a restart: see package watchdog.
+// silence leads to a restart.
+//
+// This package is a supported API: a preset.Server reports its [Engines], and a program with a
+// proxy of its own reports its [Work] in instance.Config.
 package evidence
 
 import "time"
