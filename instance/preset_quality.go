@@ -119,6 +119,7 @@ func (w *watching) addSuspicion(status Status) Status {
 	}
 	wrong := w.answers.judge.Wrong()
 	status.Suspicion.Wrong = wrong
+	status.Suspicion.ShouldYield = w.work.ShouldYield
 	status.Suspicion.Slowed = w.answers.judge.Slowed()
 
 	switch {

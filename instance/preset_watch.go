@@ -142,7 +142,7 @@ func (w *watching) isQuiet(now time.Time) bool {
 
 // differs reports whether a status says more than other counts.
 func differs(a, b Status) bool {
-	if a.Suspicion.Unresponsive != b.Suspicion.Unresponsive {
+	if (a.Suspicion.Unresponsive > 0) != (b.Suspicion.Unresponsive > 0) {
 		return true
 	}
 	return a.State != b.State || a.Cause != b.Cause || a.Reason != b.Reason || a.Role != b.Role || a.Epoch != b.Epoch ||

@@ -37,19 +37,22 @@ type Work struct {
 	Movable time.Duration
 	// Stalled is set while the gate keeps requests from the server, because it produces nothing.
 	Stalled bool
+	// ShouldYield is set if that also holds up requests under its lease, and another primary could
+	// take over all of them.
+	ShouldYield bool
 
 	// BadAnswers counts the server's latest answers that were all empty, one repeated token, or a
 	// server error.
 	BadAnswers int
 	// GoodAnswers grows with each other answer that is generated text.
 	GoodAnswers uint64
-	// TokenTime is the median time between two tokens of its recent answers, or 0.
+	// TokenTime is the time per token of its latest answers, or 0.
 	TokenTime time.Duration
 
 	// CPU says whether the server's processes compute.
 	CPU CPU
 	// Replaceable reports whether another server of the group could take its requests. If it is
-	// nil, none could.
+	// nil, that is unknown.
 	Replaceable func() bool
 }
 
@@ -77,10 +80,17 @@ type Suspicion struct {
 	Stuck time.Duration
 	// Engine names the engine that stands still, or is empty.
 	Engine string
-	// Unresponsive is set while it responds to nothing, not even to health checks.
-	Unresponsive bool
+	// Unresponsive is how long it has certainly responded to nothing, not even to health checks. It
+	// is 0 for the first moments.
+	Unresponsive time.Duration
+	// HasCanary is set if canaries can show that it works.
+	HasCanary bool
+	// Canaries counts those that have passed.
+	Canaries uint64
 	// Slowed is set while its answers take many times as long per token as its fastest canary.
 	Slowed bool
+	// ShouldYield is Work.ShouldYield.
+	ShouldYield bool
 	// Wrong says what a canary has found wrong with its answers, or is empty.
 	Wrong string
 }

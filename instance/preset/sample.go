@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/http"
 	"time"
 
 	"github.com/hastate/hastate"
@@ -52,6 +53,11 @@ func (c *client) sample(ctx context.Context, requests ...sampleRequest) (quality
 		response, err := c.post(ctx, request.path, request.body)
 		err = canaryResult(response, err)
 		if errors.Is(err, ErrUnsupported) {
+			continue
+		}
+		if response != nil && response.status == http.StatusInternalServerError {
+			bad = quality.Sample{Failed: true}
+			result = nil
 			continue
 		}
 		if err != nil {

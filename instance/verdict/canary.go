@@ -46,6 +46,8 @@ type canaryState struct {
 	// abandoned counts the canaries that were given up, and that the engine may still show as work.
 	abandoned uint32
 
+	// passes counts the canaries that have passed.
+	passes uint64
 	// gotError is set if a canary got an error response, and nothing has succeeded since.
 	gotError bool
 	// timedOut is set if a canary sent to an idle engine timed out, and nothing has succeeded
@@ -135,7 +137,8 @@ func (j *Judge) WantsCanary() bool {
 // does not show. sinceLast is the time since the last canary.
 func (j *Judge) hasOtherSuspicion(sinceLast time.Duration) bool {
 	engine, _ := j.stuckEngine()
-	if engine != "" || j.gate.lost {
+	stalledUncounted := j.gate.work.Stalled && j.counters.unsupported
+	if engine != "" || j.gate.lost || stalledUncounted {
 		return sinceLast >= j.limits.Idle
 	}
 	if j.suspectsUnserved() && !j.unservedConfirmed() {
@@ -209,6 +212,7 @@ func (j *Judge) canaryPassed() {
 		j.stall.bypassedAt = j.watched
 	}
 	j.canary.unsupported = ""
+	j.canary.passes++
 	j.gate.lost = false
 	j.warm = true
 	j.noteSuccess()
@@ -300,6 +304,10 @@ func (j *Judge) canaryFailed(failedAt time.Duration, err error) {
 		if canary.hiddenWork {
 			minDuration = max(minDuration, j.limits.Prefill)
 		}
+	}
+	// Errors on all of a group's servers may have a common cause, which no restart would fix.
+	if !timedOut && j.isLastServer() {
+		minDuration = max(minDuration, j.limits.Prefill)
 	}
 	failingFor := failedAt - canary.failingSince
 	if canary.failures < j.limits.Canaries || failingFor < minDuration {

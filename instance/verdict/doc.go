@@ -23,7 +23,8 @@
 //   - The counters do not show its work, requests have waited for Limits.Prefill in all, and no
 //     output has come. If the server can run a canary, that must not pass either.
 //   - Limits.Canaries canaries in a row got an error response, over at least Limits.Unanswered,
-//     and no other request succeeded meanwhile. Steps excuse no error.
+//     and no other request succeeded meanwhile. Steps excuse no error. The last server of a group
+//     gets Limits.Prefill.
 //   - Limits.Canaries canaries in a row timed out in an otherwise idle engine, over at least
 //     Limits.Unanswered, and no step for other work was seen meanwhile. They must fail for
 //     Limits.Prefill if the server may hide a long request (preset.Progress.Hidden), or if it shows

@@ -38,6 +38,8 @@ type gateState struct {
 	// unserved is for how long requests have waited since the engine last showed that it works. The
 	// time without requests does not count.
 	unserved time.Duration
+	// hadRequests is set if the server had requests when it last responded.
+	hadRequests bool
 	// blocked is set if the server had an unanswered request when it stopped responding. It may go
 	// on with that after the client has left.
 	blocked bool
@@ -120,6 +122,7 @@ func (j *Judge) noteAlive() {
 		j.endStall() // its counters could not move while its front end was blocked
 	}
 	j.gate.blocked = false
+	j.gate.hadRequests = j.gate.work.Requests > 0
 	j.probes.silent = 0
 	j.respondedAt = j.watched
 }
@@ -129,12 +132,19 @@ func (j *Judge) unresponsive() bool {
 	return servesRequests(j.state) && j.watched-j.respondedAt >= unresponsiveIntervals*j.limits.Interval
 }
 
+// lastWell returns until when a server that does not respond may have been well: its next probe was
+// not due before. A server without requests is probed less often.
+func (j *Judge) lastWell() time.Duration {
+	if j.gate.hadRequests {
+		return j.respondedAt + 2*j.limits.Interval
+	}
+	return j.respondedAt + MinReadings*j.limits.Interval
+}
+
 // noteBlockingRequest notes if a request may be why the server does not respond. One that
 // another server would take over counts only if there is none.
 func (j *Judge) noteBlockingRequest(work evidence.Work) {
-	// The server may have been well until its next probe was due.
-	lastWell := j.respondedAt + MinReadings*j.limits.Interval
-	cameBefore := func(age time.Duration) bool { return age > 0 && j.watched-age <= lastWell }
+	cameBefore := func(age time.Duration) bool { return age > 0 && j.watched-age <= j.lastWell() }
 	responseOverdue := j.watched-j.respondedAt > j.limits.Interval
 
 	switch {
@@ -162,6 +172,11 @@ func (j *Judge) mayBeWorking(waited time.Duration) bool {
 		return false
 	}
 	return work.CPU == evidence.CPUBusy || (work.CPU == evidence.CPUUnknown && work.Pooled)
+}
+
+// isLastServer reports whether no other server of the group could take the requests.
+func (j *Judge) isLastServer() bool {
+	return j.gate.work.Replaceable != nil && !j.gate.work.Replaceable()
 }
 
 // shedsProbes reports whether a server that reports failure may only be refusing probes while it is
@@ -234,7 +249,10 @@ func (j *Judge) suspicion() evidence.Suspicion {
 	if !servesRequests(j.state) {
 		return evidence.Suspicion{}
 	}
-	suspicion := evidence.Suspicion{Unresponsive: j.unresponsive()}
+	suspicion := evidence.Suspicion{HasCanary: j.canariesCanRun(), Canaries: j.canary.passes}
+	if j.unresponsive() {
+		suspicion.Unresponsive = j.watched - j.lastWell() + j.limits.Interval // since a probe was due
+	}
 	suspicion.Engine, suspicion.Stuck = j.stuckEngine()
 	if j.gate.lost {
 		suspicion.Stuck = max(suspicion.Stuck, j.limits.Idle)

@@ -98,11 +98,14 @@ func (r *response) text(from, to int) string {
 
 func (r *response) noteOutput() {
 	e := r.engine
+	var silence time.Duration
 	e.change(func() {
+		silence = min(time.Since(e.outputAt), time.Since(r.sequence.arrived))
 		r.sequence.outputAt = time.Now()
 		e.outputAt = time.Now()
 		e.largestAnswered = max(e.largestAnswered, r.sequence.size)
 	})
+	e.run.change(func() { e.run.longestSilence = max(e.run.longestSilence, silence) })
 }
 
 // promptTokens is exact only for a gate's own requests, because counting is slow.

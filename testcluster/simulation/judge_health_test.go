@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/process/child"
 )
 
 const (
@@ -37,11 +38,20 @@ func (r *run) kill(e *engine, why string) {
 		return
 	}
 	r.note(-1, "%s is killed: %s", e.name, why)
-	r.change(func() { r.kills[e.name]++ })
+	crashLoops := false
+	r.change(func() {
+		r.kills[e.name]++
+		crashLoops = r.kills[e.name] >= child.DefaultCrashes
+	})
 	if !justified {
 		r.observe("killed a server that works", -1, "%s: %s", e.name, why)
 	}
-	r.tasks.Go(func() { e.startAfter(r.engine.restart) })
+
+	pause := time.Duration(0)
+	if crashLoops {
+		pause = child.DefaultWindow
+	}
+	r.tasks.Go(func() { e.startAfter(pause + r.engine.restart) })
 }
 
 // exceedsSilence reports whether a server without counters has had work, and has sent no output,
@@ -160,12 +170,17 @@ func judgeHealth(r *run) []violation {
 		}
 	}
 
+	// A server that fails every request serves nobody, so it may be restarted like one that crashes.
+	maxRestarts := maxFutileRestarts
+	if r.faults[0].kind == serverErrors {
+		maxRestarts = child.DefaultCrashes
+	}
 	for _, name := range wrong {
 		if got := r.misrouted[name]; got > 0 && 100*got >= maxWrongPercent*later {
 			report("a wrong server kept its requests", -1, "%s got %d of %d after its first minute", name, got, later)
 		}
 		switch kills := r.kills[name]; {
-		case r.incurable && kills > maxFutileRestarts:
+		case r.incurable && kills > maxRestarts:
 			report("a wrong server was restarted again and again", -1, "%s, %d times", name, kills)
 		case r.needsRestart() && kills == 0:
 			report("a wrong server was not restarted", -1, "a restart would cure %s", name)

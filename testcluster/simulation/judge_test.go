@@ -63,7 +63,10 @@ func judgeRequests(gated, twin *run) (all []violation) {
 				report("failed, but succeeds directly", id, "%v", c.err)
 			}
 		}
+		// Without counters, nothing tells the first long silence of a server from a hang.
+		mayLookHung := gated.engine.kind != vllmServer && gated.longestSilence >= 5*s
 		switch {
+		case healthy && mayLookHung && got.runs == 2:
 		case (healthy || onlyToolCalls && j.toolCall == 0) && got.runs != 1:
 			report("ran more than once", id, "%d runs without a fault", got.runs)
 		case (onlyLongPrompt || onlyToolCalls) && got.runs > gated.maxRuns(j):

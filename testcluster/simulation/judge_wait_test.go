@@ -87,8 +87,12 @@ func (e *engine) locate(q *sequence, at *whereabouts) {
 		lag = 0
 	}
 	visibleAt := slices.MaxFunc([]time.Time{lastProgress, q.busySince}, time.Time.Compare)
+	uncertainty := healthInterval + lag
+	if !hasCounters && e.stall.frontEnd != nil {
+		uncertainty = 3 * healthInterval // a probe is answered, the next is due, and a status follows
+	}
 	justBefore := q.arrived.After(visibleAt.Add(-suspectWindow-lag)) &&
-		q.arrived.Before(visibleAt.Add(healthInterval+lag))
+		q.arrived.Before(visibleAt.Add(uncertainty))
 	large := q.size > largeFactor*e.largestAnswered
 	suspect := justBefore || large
 

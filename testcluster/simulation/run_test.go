@@ -52,6 +52,8 @@ type run struct {
 	story  []line
 	// blackout is set if all servers were down at once, and cutOff if all were down or unreachable.
 	blackout, cutOff bool
+	// longestSilence is the longest that a server has had a request, and sent no output at all.
+	longestSilence time.Duration
 	// kills counts how often each server's node has killed it.
 	kills map[string]int
 	// misrouted counts the requests that each wrong server got after its first minute, while a

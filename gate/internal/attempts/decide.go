@@ -157,8 +157,8 @@ func Decide(e Event, s State) Action {
 	case LeasePaused, Overdue:
 		return s.escapeIf(leased)
 	case Silent, Stalled:
-		if s.Spare { // a spare attempt on a silent host makes way for another
-			return s.escapeIf(balanced && e == Silent)
+		if s.Spare { // it makes way for another
+			return s.escapeIf(balanced)
 		}
 		if s.escapeIf(balanced && !s.Racing) == Move {
 			return Race

@@ -70,6 +70,7 @@ var rules = []struct {
 	{Silent, []Kind{Balanced}, "alternative", ".RRRRR"},
 
 	{Stalled, []Kind{Balanced}, "last", keep},
+	{Stalled, []Kind{Balanced}, "spare alternative", escape},
 	{Stalled, []Kind{Balanced}, "spare", keep},
 	{Stalled, []Kind{Balanced}, "racing", keep},
 	{Stalled, []Kind{Balanced}, "alternative", ".RRRRR"},

@@ -40,15 +40,14 @@ type Pace struct {
 	// Token is the median time per token of generated text that is not streamed. Release 0.5.0 does
 	// not send it.
 	Token time.Duration `json:"token_ns,omitempty"`
+	// Latest is the time per token of the last two samples, whichever is less. It shows a change
+	// before a median does. Release 0.5.0 does not send it.
+	Latest time.Duration `json:"latest_ns,omitempty"`
 	// Response is the median time of any other response.
 	Response time.Duration `json:"response_ns"`
 	// Failing is set if its last responses were all server errors.
 	Failing bool `json:"failing"`
 }
-
-// TokenTime returns the time per token, or 0 if that is unknown. A stream shows it best, because
-// its prompt is left out.
-func (p Pace) TokenTime() time.Duration { return cmp.Or(p.Event, p.Token) }
 
 // Meter measures a Pace. The caller synchronizes it.
 type Meter struct{ Events, Tokens, Responses, Failures Samples }
@@ -58,6 +57,7 @@ func (m *Meter) Pace(now time.Time) Pace {
 	return Pace{
 		Event:    m.Events.median(now),
 		Token:    m.Tokens.median(now),
+		Latest:   cmp.Or(m.Events.latest(now), m.Tokens.latest(now)),
 		Response: m.Responses.median(now),
 		Failing:  len(m.Failures.recent(now)) >= minSamples,
 	}
@@ -83,6 +83,15 @@ func (s *Samples) recent(now time.Time) (values []time.Duration) {
 		}
 	}
 	return values
+}
+
+func (s *Samples) latest(now time.Time) time.Duration {
+	const count = 2
+	values := s.recent(now)
+	if len(values) < count {
+		return 0
+	}
+	return slices.Min(values[len(values)-count:])
 }
 
 func (s *Samples) median(now time.Time) time.Duration {
@@ -119,6 +128,14 @@ func MarkDegraded(servers []Server) {
 // farSlowerBy returns how many times slower a server is than its peers, or 0 if it is not far
 // slower. It goes by the most exact measure that they share.
 func farSlowerBy(servers []Server, s Server) float64 {
+	// A server that is slower than it used to be needs less evidence.
+	if s.Slowed {
+		factor := slowdown(servers, s, minEvent, func(p Pace) time.Duration { return p.Latest })
+		if factor >= slowResponses {
+			return factor
+		}
+	}
+
 	threshold := float64(slowEvents)
 	factor := slowdown(servers, s, minEvent, func(p Pace) time.Duration { return p.Event })
 	if factor == 0 {

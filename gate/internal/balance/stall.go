@@ -19,7 +19,7 @@ const (
 type Work struct {
 	// Steps is the engine's counter, or 0 if it has none.
 	Steps uint64
-	// Parts counts the parts of its responses that have output.
+	// Parts counts the parts of its responses that have output, and the canaries that have passed.
 	Parts uint64
 	// Busy is set if the engine reports requests.
 	Busy bool
@@ -29,6 +29,10 @@ type Work struct {
 	Waited time.Duration
 	// Stuck is evidence.Suspicion.Stuck.
 	Stuck time.Duration
+	// Unresponsive is evidence.Suspicion.Unresponsive.
+	Unresponsive time.Duration
+	// NeedsTrial is set if it has no requests, and only a request could show that it works.
+	NeedsTrial bool
 	// Unsure is set if nothing tells a stall from a request that takes long.
 	Unsure bool
 	// Failed is set if the server is down or has failed. Its requests then move anyway.
@@ -48,6 +52,9 @@ type Stall struct {
 	moved time.Time
 	// silence is the longest that a request has waited since then.
 	silence time.Duration
+	// silentFrom is when the first request that has waited long since then began to wait, or zero.
+	// It dates the stall even if that request has left.
+	silentFrom time.Time
 	// waitedAt is when a request was last seen waiting.
 	waitedAt time.Time
 	// wasStuck is set if the last observation had Work.Stuck.
@@ -67,9 +74,7 @@ func (s *Stall) Observe(now time.Time, w Work) bool {
 	if w.Failed {
 		return false
 	}
-	if w.Waited > 0 {
-		s.waitedAt = now
-	}
+	s.noteWait(now, w.Waited)
 
 	// A first request may compile kernels, so the engine must have worked before.
 	limit := s.limit(now)
@@ -84,17 +89,38 @@ func (s *Stall) Observe(now time.Time, w Work) bool {
 	switch length := max(silence, w.Stuck); {
 	case length >= limit:
 		if s.Since.IsZero() {
-			s.Since = now.Add(-length)
+			s.Since = s.onset(now.Add(-max(length, w.Unresponsive)))
 			s.Unsure = w.Unsure
 		}
 		s.onTrial = false
 	case s.Since.IsZero():
 	case now.Sub(s.Since) > stallMemory:
 		s.end() // without requests or canaries, nothing would show that it works
-	case s.Unsure && now.Sub(s.waitedAt) >= trialAfter:
+	case s.Unsure && w.NeedsTrial && now.Sub(s.waitedAt) >= trialAfter:
 		s.onTrial = true // it may only have been working for a client that has left
 	}
 	return !s.Since.IsZero() && !s.onTrial
+}
+
+// noteWait records how long a request has waited.
+func (s *Stall) noteWait(now time.Time, waited time.Duration) {
+	if now.Sub(s.waitedAt) >= trialAfter {
+		s.silentFrom = time.Time{} // the engine may have been idle since
+	}
+	if waited > 0 {
+		s.waitedAt = now
+	}
+	if silence := min(now.Sub(s.moved), waited); s.silentFrom.IsZero() && silence >= StallTime/5 {
+		s.silentFrom = now.Add(-silence)
+	}
+}
+
+// onset returns when a stall began, which was not later than latest.
+func (s *Stall) onset(latest time.Time) time.Time {
+	if !s.silentFrom.IsZero() && s.silentFrom.Before(latest) {
+		return s.silentFrom
+	}
+	return latest
 }
 
 // checkRecovery ends the stall of an engine that works again or has failed. One that has recovered
@@ -122,6 +148,7 @@ func (s *Stall) checkRecovery(now time.Time, w Work) {
 		s.steps = w.Steps
 		s.parts = w.Parts
 		s.moved = now
+		s.silentFrom = time.Time{}
 		s.silence = 0
 	}
 }

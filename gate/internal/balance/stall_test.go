@@ -64,7 +64,7 @@ func TestStall_WithoutCountersARequestMustShowRecovery(t *testing.T) {
 	now := time.Now()
 	after := func(d, waited time.Duration, parts uint64) bool {
 		now = now.Add(d)
-		return s.Observe(now, Work{Parts: parts, Waited: waited, Unsure: true})
+		return s.Observe(now, Work{Parts: parts, Waited: waited, Unsure: true, NeedsTrial: true})
 	}
 
 	after(0, 0, 1)

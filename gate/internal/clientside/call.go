@@ -71,6 +71,8 @@ type call struct {
 	rival *exchange.Attempt
 	// rivalNode is the node at which rival runs.
 	rivalNode string
+	// rivalLead is how many events a second attempt must get to be as far as rival.
+	rivalLead int
 
 	// mu guards the fields below. The request's goroutine reads them without it.
 	mu sync.Mutex

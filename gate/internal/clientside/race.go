@@ -133,6 +133,12 @@ func (g *Gate) newSecondAttempt(first *exchange.Attempt, now time.Time, cause er
 		won:          make(chan struct{}),
 		lost:         make(chan struct{}),
 	}
+
+	// A silent stream may be healthy. Then the output that is held back, such as the beginning of a
+	// tool call, would be lost to a second attempt that has only begun.
+	if stream != nil && stream.probe == nil && errors.Is(cause, exchange.ErrStalled) {
+		second.call.rivalLead = stream.splicer.Held()
+	}
 	second.ctx, second.cancel = context.WithCancel(parent.out.Context())
 	parent.second = second
 	parent.nextRace = now.Add(raceRetry)

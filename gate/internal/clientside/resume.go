@@ -252,7 +252,13 @@ func (r *resumable) plannedRecovery(successors []string) attempts.Recovery {
 func (r *resumable) keepAlive() string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.active {
+
+	// A second attempt continues from what the client had when that began.
+	r.call.mu.Lock()
+	racing := r.call.racing()
+	r.call.mu.Unlock()
+
+	if r.active && !racing {
 		r.pollProbe()
 		if events := r.splicer.Unblocked(); events != "" {
 			return events

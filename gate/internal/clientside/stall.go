@@ -20,8 +20,12 @@ const secondServerTime = 2 * time.Minute
 // raceStalled starts second attempts for the requests that a stalled server holds up. others is the
 // number of servers that work.
 func (g *Gate) raceStalled(running []*exchange.Attempt, now time.Time, report balance.Report, others int) {
+	minWait := silenceTime
+	if report.Unsure {
+		minWait = balance.StallTime // a request that has just come may well be running
+	}
 	g.race(running, now, attempts.Stalled, raceTerms{
-		minWait: silenceTime,
+		minWait: minWait,
 		mayWait: true,
 		allows: func(call *call) bool {
 			// A request that may be the cause would stall the next server too. Unless the stall is
@@ -33,6 +37,10 @@ func (g *Gate) raceStalled(running []*exchange.Attempt, now time.Time, report ba
 				return false
 			}
 			if report.Unsure && call.Info.SilentWhileItWorks() {
+				return false
+			}
+			// Without counters, a buffered tool call looks like a stall each time.
+			if report.Unsure && !call.allowance().MayRaceSilentStream() {
 				return false
 			}
 			return call.allowance().MayRaceStall(now)

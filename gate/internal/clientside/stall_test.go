@@ -54,13 +54,13 @@ func TestStall_TheCauseStaysOffTheLastServer(t *testing.T) {
 	long := `{"messages":[{"role":"user","content":"` + strings.Repeat("word ", 1000) + `"}]}`
 	for name, c := range map[string]struct {
 		body         string
-		unresponsive bool
+		unresponsive time.Duration
 		// stays is for how long it must not be copied, and moves is set if it is afterward.
 		stays time.Duration
 		moves bool
 	}{
 		"a long prompt":       {body: long, stays: 5 * time.Minute},
-		"a blocked front end": {body: "{}", unresponsive: true, stays: 5 * time.Minute},
+		"a blocked front end": {body: "{}", unresponsive: time.Second, stays: 100 * time.Second, moves: true},
 		"an ordinary request": {body: "{}", stays: 20 * time.Second, moves: true},
 	} {
 		t.Run(name, func(t *testing.T) {

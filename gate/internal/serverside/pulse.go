@@ -7,7 +7,9 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/gate/internal/attempts"
+	"github.com/hastate/hastate/gate/internal/balance"
 	"github.com/hastate/hastate/gate/internal/exchange"
+	"github.com/hastate/hastate/gate/resume"
 	"github.com/hastate/hastate/instance/evidence"
 )
 
@@ -22,17 +24,24 @@ func (s *Server) Work() evidence.Work {
 		// Warming counts, so that a canary that waits behind it is not taken for a failure.
 		Busy: s.warming.Busy(),
 	}
-	for _, attempt := range s.runningAttempts() {
+	running := s.runningAttempts()
+	for _, attempt := range running {
 		if !attempt.Request.Info.SkipsEngine {
 			addAttempt(&work, attempt, now)
 		}
 	}
 
 	status := s.status()
+	var stall balance.Report
 	s.slots.mu.Lock()
-	defer s.slots.mu.Unlock()
+	work.TokenTime = s.slots.meter.Pace(now).Latest
 	work.Stalled = s.observeStall(now, status, waits{})
-	work.TokenTime = s.slots.meter.Pace(now).TokenTime()
+	if work.Stalled {
+		s.describeStall(&stall, status, now)
+	}
+	s.slots.mu.Unlock()
+
+	work.ShouldYield = work.Stalled && s.pooled.Load() && shouldYield(running, stall)
 	return work
 }
 
@@ -65,11 +74,36 @@ func addAttempt(work *evidence.Work, attempt *exchange.Attempt, now time.Time) {
 
 // movesWithLease reports whether the next primary would take over an attempt.
 func movesWithLease(attempt *exchange.Attempt) bool {
+	request := attempt.Request
 	if attempt.Kind() != attempts.Leased {
 		return false
 	}
-	dryRun := exchange.Event{Event: attempts.LeaseEnded, DryRun: true}
-	return attempt.Request.Owner.Handle(attempt, dryRun) == attempts.Move
+	if !request.FromGate() {
+		dryRun := exchange.Event{Event: attempts.LeaseEnded, DryRun: true}
+		return request.Owner.Handle(attempt, dryRun) == attempts.Move
+	}
+
+	// The client's gate decides. A member says what it would do, but an application gate says only
+	// when it has run out of tries.
+	resumes := request.Resume != resume.Off && request.Resume != resume.Never
+	repeatable := request.Trusted() || (resumes && request.Info.Repeatable && !request.Info.Pinned)
+	return request.From.Resends && repeatable && (request.Info.Generates || !request.Answered.Load())
+}
+
+// shouldYield reports whether a stalled server should give up the role of primary: that would free
+// the requests under its lease, lose none of them, and not pass on the cause.
+func shouldYield(running []*exchange.Attempt, report balance.Report) bool {
+	holdsUpSome := false
+	for _, attempt := range running {
+		if attempt.Kind() != attempts.Leased || attempt.Request.Info.SkipsEngine {
+			continue
+		}
+		if !movesWithLease(attempt) || report.Causes.Has(attempt.Request.ID) {
+			return false
+		}
+		holdsUpSome = true
+	}
+	return holdsUpSome && !report.Unsure
 }
 
 // noteStatus counts what the status of a response shows about the server.

@@ -107,6 +107,7 @@ func (s *Server) Wrong() string {
 func (s *Server) ReportTo(gate string) balance.Report {
 	report := s.Report()
 	if s != nil {
+		s.pooled.Store(true)
 		report.Running, report.Own, report.Others = s.loadFrom(gate)
 		report.Shared = s.sharedWith(gate)
 	}

@@ -88,6 +88,8 @@ type Server struct {
 	capacityWanted chan struct{}
 	// offer is what the server last said that it can serve, or nil.
 	offer atomic.Pointer[balance.Offer]
+	// pooled is set once a gate has balanced over the server.
+	pooled atomic.Bool
 	// storesNothing is set if the server is known to keep no responses.
 	storesNothing atomic.Bool
 

@@ -202,7 +202,7 @@ func (s *Server) loadFrom(gate string) (all, own, others int) {
 func (s *Server) observeWork(running []*exchange.Attempt, now time.Time) {
 	status := s.status()
 	mixed := namesSeveralModels(running)
-	waiting := waitsOf(running, status, now)
+	waiting := s.waitsOf(running, status, now)
 
 	s.slots.mu.Lock()
 	s.observeStall(now, status, waiting)

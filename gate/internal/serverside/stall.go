@@ -18,10 +18,12 @@ const (
 	causeBefore = 2 * time.Second
 	causeAfter  = 250 * time.Millisecond
 	// maxRecentCauses bounds how many such requests are named.
-	maxRecentCauses = 8
+	maxRecentCauses = 128
 	// ordinaryStall is how long a request of ordinary size is assumed to be able to stall an
 	// engine. That ends before the default decode timeout, so that the request moves as usual.
 	ordinaryStall = 25 * time.Second
+	// ordinaryBlock is the same for a front end, and ends before the default prefill timeout.
+	ordinaryBlock = 110 * time.Second
 	// admissionTime is how long an ordinary request takes from the gate to the engine.
 	admissionTime = 50 * time.Millisecond
 	// minLargeRequest is the size in bytes up to which each request is ordinary.
@@ -55,13 +57,16 @@ type waits struct {
 // counted reports whether a server's step counter moves whenever its engine works.
 func (s InstanceStatus) counted() bool { return s.Steps > 0 && !s.Coarse }
 
-// waitsOf returns what the balanced attempts wait for.
-func waitsOf(running []*exchange.Attempt, status InstanceStatus, now time.Time) waits {
+// waitsOf returns what the attempts wait for. Leased ones count only in a pool: without one, the
+// health checks alone decide when the role moves.
+func (s *Server) waitsOf(running []*exchange.Attempt, status InstanceStatus, now time.Time) waits {
 	var all waits
 	for _, attempt := range running {
 		info := &attempt.Request.Info
 		since := attempt.WaitingSince()
-		if !info.NeedsEngine || since == 0 || attempt.Kind() != attempts.Balanced {
+		kind := attempt.Kind()
+		counts := kind == attempts.Balanced || (kind == attempts.Leased && s.pooled.Load())
+		if !info.NeedsEngine || since == 0 || !counts {
 			continue
 		}
 		if info.SilentWhileItWorks() && !status.counted() {
@@ -83,17 +88,19 @@ func waitsOf(running []*exchange.Attempt, status InstanceStatus, now time.Time) 
 // holds slots.mu.
 func (s *Server) observeStall(now time.Time, status InstanceStatus, waiting waits) (stalled bool) {
 	// The counters of a server that does not respond are outdated.
-	busy := status.Running+status.Queued > 0 && !status.Suspicion.Unresponsive
+	busy := status.Running+status.Queued > 0 && status.Suspicion.Unresponsive == 0
 	sure := status.counted() || (status.Steps > 0 && !waiting.lastOutput.IsZero())
 	stalled = s.slots.stall.Observe(now, balance.Work{
-		Steps:  status.Steps,
-		Parts:  s.parts.Load(),
-		Busy:   busy,
-		Still:  status.Still,
-		Waited: waiting.longest,
-		Stuck:  status.Suspicion.Stuck,
-		Unsure: !sure,
-		Failed: status.Failed,
+		Steps:        status.Steps,
+		Parts:        s.parts.Load() + status.Suspicion.Canaries,
+		Busy:         busy,
+		Still:        status.Still,
+		Waited:       waiting.longest,
+		Stuck:        status.Suspicion.Stuck,
+		Unresponsive: status.Suspicion.Unresponsive,
+		NeedsTrial:   !status.Suspicion.HasCanary && s.Count().Load() == 0,
+		Unsure:       !sure,
+		Failed:       status.Failed,
 	})
 
 	if since := s.slots.stall.Since; since.IsZero() {
@@ -115,7 +122,7 @@ func (s *Server) findCauses(now, since time.Time, waiting waits) causes {
 	if len(candidates) == 0 {
 		return found
 	}
-	found.oldest = slices.MinFunc(candidates, func(a, b *exchange.Attempt) int { return a.Began().Compare(b.Began()) })
+	found.oldest = oldestInLine(candidates)
 
 	// Put the largest first, and of equal ones the latest.
 	slices.SortFunc(candidates, func(a, b *exchange.Attempt) int {
@@ -143,6 +150,18 @@ func (s *Server) findCauses(now, since time.Time, waiting waits) causes {
 	return found
 }
 
+// oldestInLine returns the request that a server would be working on if it took them in turn, or
+// nil. Text does not count, because it is generated in batches.
+func oldestInLine(candidates []*exchange.Attempt) (oldest *exchange.Attempt) {
+	for _, attempt := range candidates {
+		isOlder := oldest == nil || attempt.Began().Before(oldest.Began())
+		if isOlder && !attempt.Request.Info.Generates {
+			oldest = attempt
+		}
+	}
+	return oldest
+}
+
 // describeStall adds to a report how its requests may be raced. The caller holds slots.mu.
 func (s *Server) describeStall(report *balance.Report, status InstanceStatus, now time.Time) {
 	found := &s.slots.causes
@@ -150,16 +169,17 @@ func (s *Server) describeStall(report *balance.Report, status InstanceStatus, no
 
 	// The more that is known about the engine, the fewer requests need to stay with it.
 	suspects := []*exchange.Attempt{found.large}
-	switch {
-	case report.Unsure:
+	if report.Unsure {
 		suspects = append(suspects, found.oldest)
-		suspects = append(suspects, found.recent...)
-	case status.Suspicion.Unresponsive:
-		// Any request can block a front end, for example with the URL of a video.
-		suspects = append(suspects, found.recent...)
-	case now.Sub(found.since) < ordinaryStall:
+	}
+	if now.Sub(found.since) < ordinaryStall {
 		suspects = append(suspects, found.admitted)
 	}
+	if status.Suspicion.Unresponsive > 0 && now.Sub(found.since) < ordinaryBlock {
+		// Any request can block a front end, for example with the URL of a video.
+		suspects = append(suspects, found.recent...)
+	}
+
 	for _, attempt := range suspects {
 		if attempt != nil {
 			report.Causes = report.Causes.With(attempt.Request.ID)

@@ -149,3 +149,6 @@ func (s *Stream) release(reason string) {
 		choice.release(reason)
 	}
 }
+
+// Held returns how many of the current server's events the client does not have yet.
+func (s *Stream) Held() int { return len(s.server.held) }

@@ -12,6 +12,7 @@ import (
 const (
 	Empty    = "empty"
 	Repeated = "one repeated token"
+	Errors   = "server errors"
 )
 
 // Defect returns what a broken engine could have done to a text, or "". A healthy model may write

@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 
 // Package quality decides whether a model server that responds gives wrong answers: empty ones, one
-// repeated token, or at a fraction of its former speed. It is pure: time enters as an argument.
+// repeated token, errors, or at a fraction of its former speed. It is pure: time enters as an
+// argument.
 //
 // What clients get is only a suspicion, because they may have asked for it. A sample confirms or
 // clears that. It is a canary of a few tokens, with a prompt of our own.
@@ -20,6 +21,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/instance/evidence"
+	"github.com/hastate/hastate/internal/health/usable"
 )
 
 const (
@@ -41,9 +43,19 @@ var ErrNoSample = errors.New("the model gives no sample")
 // Sample is the result of a canary of SampleTokens.
 type Sample struct {
 	Answer
-	Took time.Duration
+	// Failed is set if the server has responded with an error of its own in place of an answer.
+	Failed bool
+	Took   time.Duration
 	// Alone is set if the server had no other request meanwhile.
 	Alone bool
+}
+
+// Defect returns what is wrong with the sample's content, or "".
+func (s Sample) Defect() string {
+	if s.Failed {
+		return Errors
+	}
+	return s.Answer.Defect()
 }
 
 // Judge collects the observations of one server. It is not safe for concurrent use.
@@ -126,14 +138,14 @@ func (j *Judge) WantsSample(now time.Time, idle bool) bool {
 		return idle && sinceLast >= j.Interval
 	default:
 		// Other requests slow a sample down, so only an idle server can be measured.
-		return j.Slowed() && idle && sinceLast >= j.Interval
+		return j.Slowed() && idle && rested
 	}
 }
 
 func (j *Judge) suspectsAnswers() bool { return j.work.BadAnswers >= suspiciousRun }
 
-// Sampled records a sample, or the error that prevented it. An error proves nothing here: ordinary
-// canaries deal with those.
+// Sampled records a sample, or the error that prevented it. Such an error proves nothing here:
+// ordinary canaries deal with timeouts.
 func (j *Judge) Sampled(now time.Time, sample Sample, err error) {
 	j.sampledAt = now
 	j.samples++
@@ -197,7 +209,7 @@ func (j *Judge) Slowed() bool {
 // Wrong returns the evidence that the server's answers are wrong, or "". It never quotes an answer.
 func (j *Judge) Wrong() string {
 	if j.restarted && j.badSamples > 0 {
-		return j.wrong + ", also after a restart"
+		return j.wrong + usable.Uncured
 	}
 	return j.wrong
 }

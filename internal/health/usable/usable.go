@@ -24,16 +24,24 @@ func Serves(state pb.InstanceState, reason string) bool {
 	return state == pb.InstanceState_INSTANCE_STATE_READY && !avoided
 }
 
+// Uncured ends the reason of a server that is still wrong after a restart.
+const Uncured = ", also after a restart"
+
 // OtherServes reports whether a group has a server besides that of the node self which can serve,
-// now or once it is woken.
+// now or once it is woken. If servers are wrong together, one of them counts too, so that they are
+// restarted in turn: one that has had its restart, or else the one with the highest node ID.
 //
 // records are the group's instances. inContact reports whether a node responds, because the record
 // of a lost host stays as it was.
 func OtherServes(records []*pb.Instance, self string, inContact func(node string) bool) bool {
 	return slices.ContainsFunc(records, func(record *pb.Instance) bool {
 		node := record.GetNodeId()
-		suspended := record.GetState() == pb.InstanceState_INSTANCE_STATE_WARM
-		canServe := suspended || Serves(record.GetState(), record.GetReason())
-		return node != self && canServe && inContact(node)
+		state := record.GetState()
+		reason := record.GetReason()
+
+		suspended := state == pb.InstanceState_INSTANCE_STATE_WARM
+		wrong := state == pb.InstanceState_INSTANCE_STATE_READY && strings.HasPrefix(reason, WrongPrefix)
+		staysUp := wrong && (node > self || strings.HasSuffix(reason, Uncured))
+		return node != self && (Serves(state, reason) || suspended || staysUp) && inContact(node)
 	})
 }

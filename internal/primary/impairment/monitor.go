@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 
 // Package impairment finds local instances that pass their health checks but do not serve clients:
-// gates cannot reach them, they fail nearly all requests, or their answers are wrong. The findings
-// go into the node's canvass response, which elections, status and /standby share.
+// gates cannot reach them, they fail nearly all requests, they stall, or their answers are wrong.
+// The findings go into the node's canvass response, which elections, status and /standby share.
 package impairment
 
 import (
@@ -110,17 +110,24 @@ func (m *Monitor) examine(group string, epoch uint64) finding {
 	} else if f.AtFault {
 		f.cause = pb.OutageCause_OUTAGE_CAUSE_REQUESTS_FAILING
 		f.why = f.failing
-	} else if wrong := m.wrongAnswers(group); wrong != "" {
+	} else if why := m.suspicion(group); why != "" {
 		f.cause = pb.OutageCause_OUTAGE_CAUSE_REQUESTS_FAILING
-		f.why = usable.WrongPrefix + wrong
+		f.why = why
 	}
 	return f
 }
 
-// wrongAnswers returns the evidence that the answers of a group's instance are wrong, or "".
-func (m *Monitor) wrongAnswers(group string) string {
-	if h := m.Holders[group]; h != nil {
-		return h.Status().Status.Suspicion.Wrong
+// suspicion returns why the health checks want a group's instance not to be the primary, or "".
+func (m *Monitor) suspicion(group string) string {
+	h := m.Holders[group]
+	if h == nil {
+		return ""
+	}
+	switch suspicion := h.Status().Status.Suspicion; {
+	case suspicion.Wrong != "":
+		return usable.WrongPrefix + suspicion.Wrong
+	case suspicion.ShouldYield:
+		return "its engine makes no progress"
 	}
 	return ""
 }
@@ -204,6 +211,8 @@ func (m *Monitor) check(ctx context.Context, group string, w *watch) {
 		return
 	case f.AtFault:
 		w.impaired = f.Since
+	case now.Status.Suspicion.ShouldYield && w.impaired.IsZero():
+		w.impaired = time.Now().Add(-settleTime) // a stall has lasted that long already
 	case w.impaired.IsZero():
 		w.impaired = time.Now()
 	}
