@@ -10,8 +10,6 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/tidwall/gjson"
-
 	"github.com/hastate/hastate/gate/internal/dialect"
 	"github.com/hastate/hastate/gate/internal/protocol"
 	"github.com/hastate/hastate/gate/internal/reqinfo"
@@ -202,40 +200,6 @@ func (c *checker) findModel() (string, *protocol.Failure) {
 		return "", nil
 	}
 	return c.readModel()
-}
-
-// readModel reads the body at least up to its model, and returns that, or "" if it has none.
-func (c *checker) readModel() (string, *protocol.Failure) {
-	call := c.call
-	needsMore := func() bool {
-		model, err := c.bufferedModel()
-		return model == "" && err == nil
-	}
-	if failure := c.readBody(needsMore); failure != nil {
-		return "", failure
-	}
-	if c.unreadable != nil {
-		return "", c.unreadable
-	}
-
-	model, err := c.bufferedModel()
-	if err != nil {
-		return "", protocol.BadRequest(err)
-	}
-	if model == "" && !call.Body.Ended.Load() { // it may be in the part that did not fit
-		return "", c.notBuffered(call.Body, "the part of a request before its model")
-	}
-	return model, nil
-}
-
-// bufferedModel returns the model in the part of the body that has been read, or "".
-func (c *checker) bufferedModel() (string, error) {
-	call := c.call
-	model, err := c.fields.Model(c.r.Header.Get("Content-Type"), call.Body.Kept)
-	if model == "" && call.Info.ServerPath == ollamaShow {
-		model = gjson.GetBytes(call.Body.Kept, "name").Str
-	}
-	return model, err
 }
 
 // mayNameModel reports whether a request's body may select a route. File uploads and administrative
