@@ -15,7 +15,6 @@ import (
 	"github.com/hastate/hastate/instance/preset"
 	"github.com/hastate/hastate/instance/verdict"
 	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/internal/health/quality"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -43,8 +42,8 @@ type attached struct {
 	probing atomic.Int32
 	// activity is what Watch last saw of the work for clients.
 	activity atomic.Pointer[verdict.Activity]
-	// lastQuality is what the last Watch knew about the server's answers when it ended, or nil.
-	lastQuality atomic.Pointer[quality.Judge]
+	// lastAnswers is what the last Watch knew about the server's answers when it ended, or nil.
+	lastAnswers atomic.Pointer[answers]
 	// checks is read-locked by the health checks and canaries of Watch, and locked by transition.
 	checks sync.RWMutex
 	// slept is set from a Suspend until Watch has judged a health check that came after it.

@@ -5,10 +5,12 @@ package instance
 import (
 	"cmp"
 	"context"
+	"errors"
 	"time"
 
 	"github.com/hastate/hastate/instance/evidence"
 	"github.com/hastate/hastate/instance/preset"
+	"github.com/hastate/hastate/instance/verdict"
 	"github.com/hastate/hastate/internal/health/quality"
 	"github.com/hastate/hastate/internal/health/usable"
 	"github.com/hastate/hastate/internal/servers"
@@ -33,22 +35,60 @@ type answers struct {
 	alone bool
 	// hasServed is set once the gate has seen output of this process.
 	hasServed bool
+	// failed is set once this process has failed its canaries.
+	failed bool
+	// unproven is set if an earlier process has, until this one has shown that it works.
+	unproven bool
+	// retested is set once a canary was asked for because of that.
+	retested bool
 }
+
+// reasonUnproven is the evidence against a server while answers.unproven is set.
+const reasonUnproven = "it was restarted because its canaries failed, and has passed none since"
+
+// errUnproven makes the judge send its next canary at once.
+var errUnproven = errors.New(reasonUnproven)
 
 // newAnswers continues from the last Watch, which was of an earlier process.
 func (a *attached) newAnswers() answers {
-	judge := quality.Judge{Interval: a.limits.Idle, Failures: a.limits.Canaries}
-	if last := a.lastQuality.Load(); last != nil {
-		judge = *last
-		judge.NewProcess()
+	last := a.lastAnswers.Load()
+	if last == nil {
+		return answers{judge: quality.Judge{Interval: a.limits.Idle, Failures: a.limits.Canaries}}
 	}
-	return answers{judge: judge}
+	next := *last
+	next.sampling = false
+	next.processExited()
+	return next
 }
 
 // processExited forgets a process that no longer listens.
 func (a *answers) processExited() {
 	a.judge.NewProcess()
 	a.hasServed = false
+	a.unproven = a.unproven || a.failed
+	a.failed = false
+	a.retested = false
+}
+
+// trackCanaries keeps a server whose canaries have failed from counting as healthy just because it
+// was restarted.
+func (w *watching) trackCanaries() {
+	current := w.judge.Verdict()
+	if current.Cause == verdict.CauseCanary {
+		w.answers.failed = true
+	}
+	if current.State != pb.InstanceState_INSTANCE_STATE_READY {
+		return
+	}
+	w.answers.failed = false
+
+	proven := current.Suspicion.Canaries > 0 || !current.Suspicion.HasCanary || w.answers.hasServed
+	if proven {
+		w.answers.unproven = false
+	} else if w.answers.unproven && !w.answers.retested {
+		w.answers.retested = true
+		w.judge.Tested(errUnproven)
+	}
 }
 
 // observeAnswers records the gate's latest report. previous is the one before.
@@ -118,6 +158,9 @@ func (w *watching) addSuspicion(status Status) Status {
 		return status
 	}
 	wrong := w.answers.judge.Wrong()
+	if wrong == "" && w.answers.unproven {
+		wrong = reasonUnproven
+	}
 	status.Suspicion.Wrong = wrong
 	status.Suspicion.ShouldYield = w.work.ShouldYield
 	status.Suspicion.Slowed = w.answers.judge.Slowed()

@@ -242,6 +242,25 @@ func TestPreset_Watch(t *testing.T) {
 			t.Fatalf("it is %+v", st)
 		}
 	})
+	t.Run("a restart alone proves nothing", func(t *testing.T) {
+		e := newEngine()
+		e.canary = errors.New("500")
+		healthy := e.look
+		w := startWatch(t, attach(t, e, nil))
+		w.until(t, "failed", isFailed("consecutive canaries failed"))
+		e.set(func(e *engine) { e.look = preset.Look{Reach: preset.Refused, Reason: "refused"} })
+		w.until(t, "down", isRefusing)
+
+		e.set(func(e *engine) {
+			e.look = healthy
+			e.canary = preset.ErrBusy
+		})
+		w.until(t, "ready, but avoided", func(st instance.Status) bool {
+			return st.State == ready && st.Suspicion.Wrong != "" && strings.Contains(st.Reason, "has passed none")
+		})
+		e.set(func(e *engine) { e.canary = nil })
+		w.until(t, "healthy", func(st instance.Status) bool { return st.State == ready && st.Reason == "" })
+	})
 	t.Run("refused", func(t *testing.T) {
 		e := newEngine()
 		w := startWatch(t, attach(t, e, nil))

@@ -62,7 +62,7 @@ func (a *attached) Watch(ctx context.Context, report func(Status)) error {
 	if a.cfg.Work != nil {
 		w.work = a.cfg.Work()
 	}
-	defer func() { a.lastQuality.Store(new(w.answers.judge)) }()
+	defer func() { a.lastAnswers.Store(new(w.answers)) }()
 	defer a.activity.Store(nil)
 	defer w.wg.Wait()
 	defer cancel()
@@ -98,6 +98,7 @@ func (a *attached) Watch(ctx context.Context, report func(Status)) error {
 		if err := w.tested.Swap(nil); err != nil {
 			w.judge.Tested(*err)
 		}
+		w.trackCanaries()
 		w.sendCanary(ctx)
 		w.sendSample(ctx)
 		w.quiet.Store(w.isQuiet(time.Now()))

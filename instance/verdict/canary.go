@@ -48,6 +48,8 @@ type canaryState struct {
 
 	// passes counts the canaries that have passed.
 	passes uint64
+	// retest is set if a canary of someone else got an error, and nothing has succeeded since.
+	retest bool
 	// gotError is set if a canary got an error response, and nothing has succeeded since.
 	gotError bool
 	// timedOut is set if a canary sent to an idle engine timed out, and nothing has succeeded
@@ -124,7 +126,7 @@ func (j *Judge) WantsCanary() bool {
 
 	// Canaries follow the schedule if the engine is idle, does not show its work, or has responded
 	// to one with an error.
-	if j.idle() || j.blind() || j.canary.gotError {
+	if j.idle() || j.blind() || j.canary.gotError || j.canary.retest {
 		return j.watched >= j.canary.due || recheckDue
 	}
 

@@ -216,12 +216,16 @@ func servesRequests(state pb.InstanceState) bool {
 }
 
 // Tested records the result of a canary that the judge has not sent, such as that of a promotion.
+// After an error, the judge wants one of its own at once.
 func (j *Judge) Tested(err error) {
 	switch {
 	case err == nil:
 		j.warm = true
 	case errors.Is(err, context.DeadlineExceeded):
 		j.noteSlow()
+	case !errors.Is(err, context.Canceled):
+		j.canary.retest = true
+		j.canary.due = min(j.canary.due, j.watched)
 	}
 }
 
@@ -258,6 +262,7 @@ func (j *Judge) noteSuccess() {
 	j.gate.unserved = 0
 	j.canary.failures = 0
 	j.canary.hiddenWork = false
+	j.canary.retest = false
 	j.canary.gotError = false
 	j.canary.timedOut = false
 	j.canary.due = j.watched + j.limits.CanaryEvery
