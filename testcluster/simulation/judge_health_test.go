@@ -164,7 +164,9 @@ func judgeHealth(r *run) []violation {
 			if c.began >= r.faults[0].at+detectionTime {
 				later++
 			}
-			if allWrong && !c.reached && !r.hasOutages(id) {
+			// Servers that have failed every request for minutes are restarted, even the last one.
+			provenBroken := r.faults[0].kind == serverErrors && c.ended >= r.faults[0].at+2*time.Minute
+			if allWrong && !c.reached && !r.hasOutages(id) && !provenBroken {
 				report("all servers are wrong, and none got a request", id, "%v", c.err)
 			}
 		}

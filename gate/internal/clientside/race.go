@@ -186,6 +186,7 @@ func (s *secondAttempt) run(gate *Gate) {
 	parent := call.parent
 	defer call.Copies.Release()
 
+	began := time.Now()
 	failure := s.send(gate)
 	// Started means that a server may have run the request, and Final usually that it responded
 	// with an error.
@@ -194,7 +195,7 @@ func (s *secondAttempt) run(gate *Gate) {
 	serverFailed := failure != nil && failure.Started && s.ctx.Err() == nil
 
 	if reachedServer && !serverFailed && errors.Is(s.cause, exchange.ErrStalled) {
-		s.chargeStall()
+		s.chargeStall(time.Since(began))
 	}
 
 	// With a response, end the race. Either the request adopts the response, or ctx is canceled.
@@ -229,16 +230,19 @@ func (s *secondAttempt) run(gate *Gate) {
 	close(s.lost)
 }
 
-// chargeStall records a race for a stall, so that the budget limits further ones.
-func (s *secondAttempt) chargeStall() {
+// chargeStall records a race for a stall, so that the budget limits further ones. ran is how long
+// the second attempt has run.
+func (s *secondAttempt) chargeStall(ran time.Duration) {
 	budget := &s.call.parent.budget
 	if s.first.Outputs() > 0 {
 		budget.SpendSilence()
 		return
 	}
 	// An engine may seem stalled only because of this request's long prompt, which would stall each
-	// server that gets it.
-	budget.SpendStall(time.Now())
+	// server that gets it. An attempt that has ended at once has stalled none.
+	if ran >= longWait {
+		budget.SpendStall(time.Now())
+	}
 }
 
 // send returns nil when the second attempt has a response, which is then in call.prefetched. It

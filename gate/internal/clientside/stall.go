@@ -85,10 +85,15 @@ func (g *Gate) awaitSecondServer(ctx context.Context, call *call) {
 	}
 
 	pool := g.pools[call.Group]
+	node := call.target.name(g.cfg.Node)
 	began := time.Now()
 	retry.PollFor(ctx, secondServerTime, holdPoll, func() bool {
 		pool.lastUsed.Store(time.Now().UnixNano()) // which keeps the reports current
-		return len(only(pool.servers(), pool.isWorking)) > 1
+
+		// If only its connection was lost, the server may yet say that it is not the cause.
+		report := pool.report(node)
+		cleared := report.Stalled && !report.Causes.Has(call.ID)
+		return cleared || len(only(pool.servers(), pool.isWorking)) > 1
 	})
 	call.Result.Held += time.Since(began)
 	call.history.noteWait(time.Since(began))
