@@ -41,6 +41,9 @@ type answers struct {
 	unproven bool
 	// retested is set once a canary was asked for because of that.
 	retested bool
+	// outlasted is set once a process without counters has failed for a request that took too long.
+	// The server's requests may just be that long, so later ones get more time.
+	outlasted bool
 }
 
 // reasonUnproven is the evidence against a server while answers.unproven is set.
@@ -53,7 +56,8 @@ var errUnproven = errors.New(reasonUnproven)
 func (a *attached) newAnswers() answers {
 	last := a.lastAnswers.Load()
 	if last == nil {
-		return answers{judge: quality.Judge{Interval: a.limits.Idle, Failures: a.limits.Canaries}}
+		interval := min(a.limits.CanaryEvery, a.limits.Idle)
+		return answers{judge: quality.Judge{Interval: interval, Failures: a.limits.Canaries}}
 	}
 	next := *last
 	next.sampling = false
@@ -76,6 +80,10 @@ func (w *watching) trackCanaries() {
 	current := w.judge.Verdict()
 	if current.Cause == verdict.CauseCanary {
 		w.answers.failed = true
+	}
+	tookTooLong := verdict.MayBePrompt(current.Reason) && w.work.LongestWait >= w.limits.Prefill
+	if tookTooLong && current.Evidence.Steps == 0 {
+		w.answers.outlasted = true
 	}
 	if current.State != pb.InstanceState_INSTANCE_STATE_READY {
 		return

@@ -122,6 +122,7 @@ func (w *watching) served(now time.Time) {
 		// A canary may wait behind a sample too.
 		work := w.work
 		work.Busy = work.Busy || w.answers.sampling
+		work.MayTakeLong = work.MayTakeLong || w.answers.outlasted
 		w.judge.Work(now, work)
 	} else if w.cfg.Served != nil {
 		parts, busy := w.cfg.Served()

@@ -17,7 +17,7 @@ import "time"
 type Work struct {
 	// Output grows with each part of a response that the model has produced.
 	Output uint64
-	// Responses grows with each successful response, whether or not it needed the model.
+	// Responses grows with each response but a server error, whether or not it needed the model.
 	Responses uint64
 	// Requests counts the requests that the server has.
 	Requests int
@@ -35,7 +35,11 @@ type Work struct {
 	Unanswered time.Duration
 	// Movable is Unanswered for the requests that the next primary would take over.
 	Movable time.Duration
-	// Stalled is set while the gate keeps requests from the server, because it produces nothing.
+	// MayTakeLong is set if a waiting request has outlasted another server, and so may just be long.
+	MayTakeLong bool
+	// Avoided is set while the gate keeps requests from the server, because it produces nothing.
+	Avoided bool
+	// Stalled is set if that is more than a request which takes longer than earlier ones.
 	Stalled bool
 	// ShouldYield is set if that also holds up requests under its lease, and another primary could
 	// take over all of them.
@@ -44,7 +48,7 @@ type Work struct {
 	// BadAnswers counts the server's latest answers that were all empty, one repeated token, or a
 	// server error.
 	BadAnswers int
-	// GoodAnswers grows with each other answer that is generated text.
+	// GoodAnswers grows with each answer of generated text that no broken server would give.
 	GoodAnswers uint64
 	// TokenTime is the time per token of its latest answers, or 0.
 	TokenTime time.Duration

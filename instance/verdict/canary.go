@@ -139,7 +139,7 @@ func (j *Judge) WantsCanary() bool {
 // does not show. sinceLast is the time since the last canary.
 func (j *Judge) hasOtherSuspicion(sinceLast time.Duration) bool {
 	engine, _ := j.stuckEngine()
-	stalledUncounted := j.gate.work.Stalled && j.counters.unsupported
+	stalledUncounted := j.gate.work.Avoided && j.counters.unsupported
 	if engine != "" || j.gate.lost || stalledUncounted {
 		return sinceLast >= j.limits.Idle
 	}
@@ -313,6 +313,9 @@ func (j *Judge) canaryFailed(failedAt time.Duration, err error) {
 	}
 	failingFor := failedAt - canary.failingSince
 	if canary.failures < j.limits.Canaries || failingFor < minDuration {
+		return
+	}
+	if !timedOut && j.shedsProbes() {
 		return
 	}
 	if timedOut && canary.hiddenWork && j.unservedCounts() && j.mayBeWorking(failingFor) {

@@ -71,6 +71,8 @@ type probeState struct {
 	failureReports int
 	// reportedFailure is the reason in the first report, or "" if the server reports none any more.
 	reportedFailure string
+	// reportedAt is when that report came.
+	reportedAt time.Duration
 }
 
 // failure is why the server is FAILED. The zero value means that it is not.
@@ -176,6 +178,7 @@ func (j *Judge) noteReportedFailure(reason string) {
 
 	if j.probes.reportedFailure == "" {
 		j.probes.reportedFailure = reason
+		j.probes.reportedAt = j.watched
 	}
 	if j.shedsProbes() {
 		return

@@ -171,7 +171,7 @@ func (j *Judge) mayBeWorking(waited time.Duration) bool {
 	if !hasRequest || waited >= workingFactor*j.limits.Prefill {
 		return false
 	}
-	return work.CPU == evidence.CPUBusy || (work.CPU == evidence.CPUUnknown && work.Pooled)
+	return work.MayTakeLong || work.CPU == evidence.CPUBusy || (work.CPU == evidence.CPUUnknown && work.Pooled)
 }
 
 // isLastServer reports whether no other server of the group could take the requests.
@@ -184,7 +184,14 @@ func (j *Judge) isLastServer() bool {
 func (j *Judge) shedsProbes() bool {
 	work := j.gate.work
 	hasRecentOutput := j.gate.outputAt > 0 && j.watched-j.gate.outputAt < j.limits.Decode
-	return !j.hasRecentReading() && hasRecentOutput && work.Requests > 0 && work.BadAnswers == 0
+	serves := hasRecentOutput && work.Requests > 0
+
+	// A request that it accepted before it began to refuse probes gets its time.
+	cameBefore := work.Unanswered > 0 && j.watched-work.Unanswered <= j.probes.reportedAt
+	works := cameBefore && (work.Unanswered < j.limits.Prefill || j.mayBeWorking(work.Unanswered))
+
+	reportsFailure := j.probes.reportedFailure != ""
+	return reportsFailure && !j.hasRecentReading() && work.BadAnswers == 0 && (serves || works)
 }
 
 // unservedCounts reports whether requests without output are the only sign of a hang.
@@ -216,12 +223,16 @@ func (j *Judge) checkUnserved() {
 		return
 	}
 
-	// No counter is behind this verdict, so only an idle processor makes it certain this early.
-	mayCompute := j.gate.work.CPU != evidence.CPUIdle
-	if mayCompute && unserved < workingFactor*j.limits.Prefill {
+	// No counter is behind this verdict, so it comes this early only with an idle processor. Many
+	// short waits may only be impatient clients, unless another server is quick enough for them.
+	work := j.gate.work
+	isIdle := work.CPU == evidence.CPUIdle && !work.MayTakeLong
+	certain := isIdle && (work.LongestWait >= j.limits.Prefill || !j.isLastServer())
+	if !certain && unserved < workingFactor*j.limits.Prefill {
 		return
 	}
-	j.fail(CausePrefill, fmt.Sprintf("requests got no output for %v, %s", j.limits.Prefill, overPrompt))
+	j.fail(CausePrefill, fmt.Sprintf("requests got no output for %v, %s: "+
+		"if they can take that long, raise --instance-stall-prefill", j.limits.Prefill, overPrompt))
 }
 
 // trackMissing notes whether the gate waits for requests that a reading does not show. An engine

@@ -129,10 +129,10 @@ func TestJudge_WorkShowsLife(t *testing.T) {
 	t.Run("a full server may refuse probes", func(t *testing.T) {
 		g := newGated()
 		g.look = preset.Look{Reach: preset.Answered, State: stFailed, Reason: "503"}
-		g.pass(quick.Decode-2*quick.Interval, g.waits)
+		g.pass(quick.Prefill-2*quick.Interval, g.waits)
 		g.want(t, stReady, "")
 		g.pass(6*quick.Interval, g.waits)
-		g.want(t, stFailed, "reported failure")
+		g.want(t, stFailed, "requests got no output")
 	})
 }
 
@@ -164,6 +164,23 @@ func TestJudge_HangWithoutCounters(t *testing.T) {
 			g.want(t, stFailed, "requests got no output")
 		})
 	}
+
+	t.Run("a request that has outlasted another server", func(t *testing.T) {
+		g := newGated()
+		g.work.MayTakeLong = true
+		g.pass(4*quick.Prefill, g.waits)
+		g.want(t, stReady, "")
+	})
+
+	t.Run("clients that are too impatient for all servers", func(t *testing.T) {
+		g := newGated()
+		for range 8 {
+			g.work.Replaceable = func() bool { return false }
+			g.pass(quick.Prefill/2, g.waits)
+			g.want(t, stReady, "")
+			g.leaves()
+		}
+	})
 
 	t.Run("only the time with requests counts", func(t *testing.T) {
 		g := newGated()

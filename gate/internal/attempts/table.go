@@ -22,6 +22,8 @@ type Attempt[R any] struct {
 	Epoch uint64
 	// Slot is set if it counts against the server's capacity.
 	Slot bool
+	// MayTakeLong is protocol.Placement.MayTakeLong. It is set before the attempt enters a table.
+	MayTakeLong bool
 	// Failover belongs to the gate's watcher.
 	Failover Failover
 

@@ -13,6 +13,9 @@ const (
 	// trialAfter is how long a server stays avoided without requests, if only a request can show
 	// that it works.
 	trialAfter = 10 * time.Second
+	// confirmAfter is how long a stall must last to be more than a long request, if nothing else
+	// tells them apart.
+	confirmAfter = 30 * time.Second
 )
 
 // Work is what a server and its gate have seen of the engine.
@@ -45,6 +48,8 @@ type Stall struct {
 	Since time.Time
 	// Unsure is Work.Unsure at the time that the stall was detected.
 	Unsure bool
+	// Confirmed is set once the stall is worth an operator's attention, and a spare.
+	Confirmed bool
 
 	steps uint64
 	parts uint64
@@ -93,6 +98,7 @@ func (s *Stall) Observe(now time.Time, w Work) bool {
 			s.Unsure = w.Unsure
 		}
 		s.onTrial = false
+		s.Confirmed = !s.Unsure || now.Sub(s.Since) >= confirmAfter
 	case s.Since.IsZero():
 	case now.Sub(s.Since) > stallMemory:
 		s.end() // without requests or canaries, nothing would show that it works
@@ -174,5 +180,6 @@ func (s *Stall) limit(now time.Time) time.Duration {
 func (s *Stall) end() {
 	s.Since = time.Time{}
 	s.Unsure = false
+	s.Confirmed = false
 	s.onTrial = false
 }

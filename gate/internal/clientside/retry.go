@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/gate/internal/attempts"
+	"github.com/hastate/hastate/gate/internal/balance"
 	"github.com/hastate/hastate/gate/internal/exchange"
 	"github.com/hastate/hastate/gate/internal/protocol"
 	"github.com/hastate/hastate/gate/internal/upstream"
@@ -117,6 +118,11 @@ func (g *Gate) recordLoss(call *call, connErr error, newOutput bool) bool {
 	crash := !networkAtFault
 	budget.Lose(attempts.Loss{Crash: crash, Ran: time.Since(call.attemptBegan), Output: newOutput})
 	call.visit.Lost()
+
+	// The next server must not be killed for the same long request.
+	if balanced && call.attempt.Outputs() == 0 && time.Since(call.attemptBegan) >= 2*balance.StallTime {
+		call.balancing.MayTakeLong = true
+	}
 
 	call.startCooldown()
 	if call.resendAllowed {

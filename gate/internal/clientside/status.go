@@ -57,7 +57,7 @@ func (p *pool) problems() []string {
 	servers := p.servers()
 
 	// Each gate reports what is wrong with its own server.
-	if p.local.Report().Stalled {
+	if p.local.Stalled() {
 		lines = append(lines, fmt.Sprintf("the engine of group %s on %s makes no progress, "+
 			"so its requests go to other servers if there are any: check its log",
 			p.group, p.cfg.Node))
@@ -73,9 +73,12 @@ func (p *pool) problems() []string {
 
 	for i, server := range servers {
 		if server.Degraded != "" {
-			lines = append(lines, fmt.Sprintf("the model server of group %s on %s %s, and gets less traffic: "+
-				"check that host, or lower its --instance-weight",
-				p.group, server.Node, server.Degraded))
+			advice := "check that host, or lower its --instance-weight"
+			if server.Failing {
+				advice = "check its log"
+			}
+			lines = append(lines, fmt.Sprintf("the model server of group %s on %s %s, and gets less traffic: %s",
+				p.group, server.Node, server.Degraded, advice))
 		}
 		isLast := i == len(servers)-1 // it has no server to spill over to
 		if p.spills && server.Capacity == 0 && !isLast {

@@ -157,6 +157,9 @@ type Placement struct {
 	Gate   string
 	// WantsLoad asks for HeaderLoad.
 	WantsLoad bool
+	// MayTakeLong is set if the request has lost a server after a long wait without output. That
+	// server may only have been working on it. Release 0.5.0 does not send it.
+	MayTakeLong bool
 }
 
 // Encode returns the value of HeaderBalance. gate is the sender's node.
@@ -170,6 +173,9 @@ func (p Placement) Encode(gate string) string {
 	if p.WantsLoad {
 		query.Set("load", "1")
 	}
+	if p.MayTakeLong {
+		query.Set("long", "1")
+	}
 	return query.Encode()
 }
 
@@ -181,7 +187,13 @@ func ReadPlacement(h http.Header) *Placement {
 	}
 	limit, _ := strconv.Atoi(query.Get("limit"))
 	return &Placement{
-		limit, query.Get("model"), query.Get("second"), query.Get("conversation"), query.Has("waited"),
-		query.Get("gate"), query.Has("load"),
+		Limit:        limit,
+		Model:        query.Get("model"),
+		Second:       query.Get("second"),
+		Conversation: query.Get("conversation"),
+		Waited:       query.Has("waited"),
+		Gate:         query.Get("gate"),
+		WantsLoad:    query.Has("load"),
+		MayTakeLong:  query.Has("long"),
 	}
 }

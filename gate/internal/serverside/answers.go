@@ -46,13 +46,15 @@ func (v *Visit) watchAnswer(res *http.Response) {
 }
 
 // noteAnswer counts an answer that is good, or that a broken server would give.
-func (s *Server) noteAnswer(good bool) {
-	if !good {
+func (s *Server) noteAnswer(answer quality.Answer) {
+	if answer.Defect() != "" {
 		s.badAnswers.Add(1)
 		return
 	}
 	s.badAnswers.Store(0)
-	s.goodAnswers.Add(1)
+	if answer.Varied() {
+		s.goodAnswers.Add(1)
+	}
 }
 
 // answerReader judges the beginning of a stream, or a whole document.
@@ -117,11 +119,11 @@ func (a *answerReader) judgeEvent(event dialect.Event) {
 
 	switch {
 	case event.Tool || event.Opaque != nil:
-		a.judge(true)
+		a.judge(quality.Answer{Tool: true})
 	case event.Fault && !event.Aborted:
-		a.judge(false)
+		a.judge(quality.Answer{})
 	case event.Finish || a.deltas >= judgedDeltas:
-		a.judge(quality.Defect(a.text) == "")
+		a.judge(quality.Answer{Text: a.text})
 	}
 }
 
@@ -130,7 +132,7 @@ func (a *answerReader) judgeDocument() {
 	if !ok {
 		return
 	}
-	a.judge(answer.Defect() == "")
+	a.judge(answer)
 
 	if a.took > 0 && answer.Tokens >= minTimedTokens {
 		slots := &a.visit.server.slots
@@ -140,7 +142,7 @@ func (a *answerReader) judgeDocument() {
 	}
 }
 
-func (a *answerReader) judge(good bool) {
+func (a *answerReader) judge(answer quality.Answer) {
 	a.done = true
-	a.visit.server.noteAnswer(good)
+	a.visit.server.noteAnswer(answer)
 }

@@ -35,13 +35,15 @@ func (s *Server) Work() evidence.Work {
 	var stall balance.Report
 	s.slots.mu.Lock()
 	work.TokenTime = s.slots.meter.Pace(now).Latest
-	work.Stalled = s.observeStall(now, status, waits{})
+	work.Avoided = s.observeStall(now, status, waits{})
+	work.Stalled = s.slots.stall.Confirmed
+	heldUpLeased := s.slots.causes.heldUpLeased
 	if work.Stalled {
 		s.describeStall(&stall, status, now)
 	}
 	s.slots.mu.Unlock()
 
-	work.ShouldYield = work.Stalled && s.pooled.Load() && shouldYield(running, stall)
+	work.ShouldYield = work.Stalled && heldUpLeased && canYield(running, stall)
 	return work
 }
 
@@ -55,6 +57,7 @@ func addAttempt(work *evidence.Work, attempt *exchange.Attempt, now time.Time) {
 		if since := attempt.WaitingSince(); since != 0 {
 			work.Waiting++
 			work.LongestWait = max(work.LongestWait, now.Sub(time.Unix(0, since)))
+			work.MayTakeLong = work.MayTakeLong || attempt.MayTakeLong
 			work.Pooled = work.Pooled || attempt.Kind() == attempts.Balanced
 		}
 	}
@@ -90,33 +93,39 @@ func movesWithLease(attempt *exchange.Attempt) bool {
 	return request.From.Resends && repeatable && (request.Info.Generates || !request.Answered.Load())
 }
 
-// shouldYield reports whether a stalled server should give up the role of primary: that would free
-// the requests under its lease, lose none of them, and not pass on the cause.
-func shouldYield(running []*exchange.Attempt, report balance.Report) bool {
-	holdsUpSome := false
+// canYield reports whether a stalled server can give up the role of primary without losing a
+// request under its lease, or passing on one that may be the cause.
+func canYield(running []*exchange.Attempt, report balance.Report) bool {
 	for _, attempt := range running {
 		if attempt.Kind() != attempts.Leased || attempt.Request.Info.SkipsEngine {
 			continue
 		}
-		if !movesWithLease(attempt) || report.Causes.Has(attempt.Request.ID) {
+		if report.Unsure || !movesWithLease(attempt) || report.Causes.Has(attempt.Request.ID) {
 			return false
 		}
-		holdsUpSome = true
 	}
-	return holdsUpSome && !report.Unsure
+	return true
 }
 
 // noteStatus counts what the status of a response shows about the server.
 func (v *Visit) noteStatus(status int) {
 	info := &v.request.Info
-	switch {
-	case status < http.StatusMultipleChoices:
+	if status < http.StatusInternalServerError {
 		v.server.responses.Add(1)
-		if info.NeedsEngine && !info.Generates {
-			v.server.badAnswers.Store(0) // generated text is judged as it passes
-		}
-	case status == http.StatusInternalServerError && info.NeedsEngine && !v.badInput:
-		v.server.noteAnswer(false)
+	}
+	if !info.NeedsEngine {
+		return
+	}
+
+	// A front end rejects a request at once, even if its engine hangs. One that took long was work.
+	rejected := status/100 == 4 && status != http.StatusRequestTimeout && status != http.StatusTooManyRequests
+	switch {
+	case rejected && time.Since(v.attempt.Began()) >= time.Second:
+		v.server.parts.Add(1)
+	case status < http.StatusMultipleChoices && !info.Generates:
+		v.server.badAnswers.Store(0) // generated text is judged as it passes
+	case status == http.StatusInternalServerError && !v.badInput:
+		v.server.badAnswers.Add(1)
 	}
 }
 

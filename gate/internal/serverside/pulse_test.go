@@ -9,8 +9,10 @@ import (
 	"strings"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/hastate/hastate/gate/internal/gatetest"
+	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
 // Only what a model has worked for shows that it works, whichever way the answer takes.
@@ -53,6 +55,21 @@ func TestPulse(t *testing.T) {
 						c.method, c.path, c.code, c.text, i+1, !c.shows)
 				}
 			}
+		}
+	})
+}
+
+func TestPulse_ASlowRejectionIsWork(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := gatetest.NewWorld(t)
+		n1 := w.Add("n1", http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			wait.Elapse(6 * time.Second)
+			w.WriteHeader(http.StatusUnprocessableEntity)
+		}))
+		w.Serve(n1, 7)
+		gatetest.Ask(t, n1, http.MethodPost, "/v1/audio/speech", "{}")
+		if work := n1.Gate.Work("default"); work.Output == 0 || work.Responses == 0 || work.BadAnswers > 0 {
+			t.Errorf("%+v", work)
 		}
 	})
 }

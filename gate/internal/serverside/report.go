@@ -95,6 +95,16 @@ func (s *Server) adjustWindow(report *balance.Report, now time.Time) {
 	}
 }
 
+// Stalled reports whether the server is in a stall that is more than a long request. s may be nil.
+func (s *Server) Stalled() bool {
+	if s == nil {
+		return false
+	}
+	s.slots.mu.Lock()
+	defer s.slots.mu.Unlock()
+	return s.slots.stall.Confirmed
+}
+
 // Wrong returns the evidence that the server's answers are wrong, or "". s may be nil.
 func (s *Server) Wrong() string {
 	if s == nil {
@@ -123,7 +133,7 @@ func (s *Server) Load(member bool) *pb.ServerLoad {
 		Running:  uint32(sent - waiting),
 		Waiting:  uint32(waiting),
 		Requests: s.recent.Sum(),
-		InPool:   member && report.Accepting && !report.Stalled && !report.Wrong,
+		InPool:   member && report.Accepting && !s.Stalled() && !report.Wrong,
 	}
 }
 

@@ -43,6 +43,8 @@ type causes struct {
 	oldest *exchange.Attempt
 	// large is more than twice the size of any that the server has answered. It may be nil.
 	large *exchange.Attempt
+	// heldUpLeased is set once a request under the lease has waited in the stall.
+	heldUpLeased bool
 }
 
 // waits is what the attempts at a server wait for.
@@ -52,6 +54,8 @@ type waits struct {
 	// lastOutput is the latest output of the streams that have had none for a while, or zero if
 	// there is no such stream.
 	lastOutput time.Time
+	// leased is set if a request under the lease is among those that wait.
+	leased bool
 }
 
 // counted reports whether a server's step counter moves whenever its engine works.
@@ -75,6 +79,7 @@ func (s *Server) waitsOf(running []*exchange.Attempt, status InstanceStatus, now
 		began := time.Unix(0, since)
 		waited := now.Sub(began)
 		all.longest = max(all.longest, waited)
+		all.leased = all.leased || kind == attempts.Leased
 
 		fellSilent := attempt.Outputs() > 0 && waited >= balance.StallTime/2
 		if fellSilent && began.After(all.lastOutput) {
@@ -107,6 +112,9 @@ func (s *Server) observeStall(now time.Time, status InstanceStatus, waiting wait
 		s.slots.causes = causes{}
 	} else if !since.Equal(s.slots.causes.since) {
 		s.slots.causes = s.findCauses(now, since, waiting)
+	}
+	if stalled && waiting.leased {
+		s.slots.causes.heldUpLeased = true
 	}
 	return stalled
 }

@@ -47,6 +47,7 @@ func (s *Server) Enter(
 	method string,
 ) (*Visit, *protocol.Failure) {
 	visit := &Visit{server: s, request: attempt.Request, attempt: attempt, placement: placement}
+	attempt.MayTakeLong = placement != nil && placement.MayTakeLong
 	if failure := visit.admit(method); failure != nil {
 		return visit, failure
 	}

@@ -4,6 +4,7 @@ package quality
 
 import (
 	"strings"
+	"unicode/utf8"
 
 	"github.com/tidwall/gjson"
 )
@@ -53,6 +54,13 @@ func (a Answer) Defect() string {
 		return ""
 	}
 	return Defect(a.Text)
+}
+
+// Varied reports whether an answer cannot be the beginning of a repetition, as "..." can.
+func (a Answer) Varied() bool {
+	text := strings.TrimSpace(a.Text)
+	first, _ := utf8.DecodeRuneInString(text)
+	return a.Tool || strings.Trim(text, string(first)+" ") != ""
 }
 
 // ReadAnswer reads a response in any API that generates text. It reports false for any other

@@ -78,8 +78,8 @@ type Judge struct {
 	samples int
 	// passed is set once one of them was good.
 	passed bool
-	// failedUnsuspected is set if one was bad while its clients' answers were not.
-	failedUnsuspected bool
+	// hasFailed is set once one had a defect.
+	hasFailed bool
 	// unfit is set if samples say nothing about this server.
 	unfit bool
 	// fastest is the least time per token of a good sample, or 0.
@@ -100,6 +100,7 @@ func (j *Judge) NewProcess() {
 	next := Judge{Interval: j.Interval, Failures: j.Failures, model: j.model, work: j.work, checked: j.work}
 	if j.wrong != "" {
 		next.wrong = j.wrong
+		next.passed = j.passed
 		next.fastest = j.fastest
 		next.restarted = true
 	}
@@ -115,8 +116,9 @@ func (j *Judge) Observe(work evidence.Work, model string) {
 
 	// A model that serves its clients, but has never passed, cannot deal with our prompt.
 	servesClients := work.GoodAnswers > j.checked.GoodAnswers
-	if j.failedUnsuspected && servesClients && !j.passed && j.wrong == "" {
+	if j.hasFailed && servesClients && !j.passed {
 		j.unfit = true
+		j.wrong = ""
 	}
 }
 
@@ -159,11 +161,10 @@ func (j *Judge) Sampled(now time.Time, sample Sample, err error) {
 	}
 
 	if defect := sample.Defect(); defect != "" {
-		if j.wrong == "" && !j.suspectsAnswers() {
-			j.failedUnsuspected = true
-			return
+		j.hasFailed = true
+		if j.wrong != "" || j.suspectsAnswers() {
+			j.fail("a canary confirmed that its answers are " + defect)
 		}
-		j.fail("a canary confirmed that its answers are " + defect)
 		return
 	}
 
@@ -175,7 +176,7 @@ func (j *Judge) Sampled(now time.Time, sample Sample, err error) {
 	switch {
 	case !j.isSlow(tokenTime):
 		j.pass(tokenTime)
-	case sample.Alone:
+	case sample.Alone && (j.wrong != "" || j.Slowed()): // it may be busy for a client that has left
 		j.fail(fmt.Sprintf("a canary confirmed that it takes over %d times as long per token as before, which was %v",
 			slowFactor, j.fastest.Round(time.Millisecond/10)))
 	}
@@ -208,7 +209,7 @@ func (j *Judge) Slowed() bool {
 
 // Wrong returns the evidence that the server's answers are wrong, or "". It never quotes an answer.
 func (j *Judge) Wrong() string {
-	if j.restarted && j.badSamples > 0 {
+	if j.wrong != "" && j.restarted && j.badSamples > 0 {
 		return j.wrong + usable.Uncured
 	}
 	return j.wrong

@@ -130,6 +130,23 @@ func TestJudge_ModelThatCannotPassIsLeftAlone(t *testing.T) {
 	s.want(t, "", false)
 }
 
+func TestJudge_GoodAnswersClearAModelThatNeverPassed(t *testing.T) {
+	s := newScene()
+	s.text = ""
+	s.run(5*time.Second, s.badAnswer)
+	s.want(t, Empty, false)
+	s.run(time.Minute, func() { s.work.GoodAnswers++ })
+	s.want(t, "", false)
+}
+
+func TestJudge_SlowSampleAloneCondemnsNoServer(t *testing.T) {
+	s := newScene()
+	s.run(time.Second, nil)
+	s.slower = 20
+	s.run(time.Minute, nil)
+	s.want(t, "", false)
+}
+
 func TestJudge_ErrorsProveNothing(t *testing.T) {
 	for _, err := range []error{ErrNoSample, errors.New("timeout")} {
 		s := newScene()
