@@ -58,6 +58,7 @@ func (s *Settings) forApp() Settings {
 	out := Settings{
 		Group:             s.Group,
 		Routes:            slices.Clone(s.Routes),
+		Groups:            s.Groups,
 		Resume:            s.Resume,
 		Warm:              s.Warm,
 		Balance:           s.Balance,

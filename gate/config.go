@@ -29,6 +29,9 @@ type Settings struct {
 	Group string
 	// Routes select the group of a request that names none. The first match wins.
 	Routes []Route
+	// Groups lists the groups that have the base URL /m/NAME/, each with its own requests. NAME is
+	// the group, or a model name of its routes.
+	Groups map[string]GroupPaths
 	// Resume is the mode for requests that match no route, and for routes that set none.
 	Resume resume.Mode
 	// Warm is Route.Warm for the default route: requests that match no route. Routes do not inherit
@@ -112,6 +115,15 @@ type Route struct {
 	// Protect passes only inference requests. Others, such as a server's sleep, load and delete
 	// endpoints, get 403.
 	Protect bool
+}
+
+// GroupPaths are the requests that a group's servers have besides the known APIs, written like
+// Settings.AllowPaths. They lead to that group, and pass its protected routes.
+type GroupPaths struct {
+	// Paths go to the primary, and run once.
+	Paths []string
+	// Stateless may go to any server of a balanced route, and run again if their server is lost.
+	Stateless []string
 }
 
 // Balance says how a route distributes stateless inference over the primary and the ready standbys

@@ -5,6 +5,7 @@ package gate
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -47,6 +48,7 @@ func (s Settings) Validate() error {
 		errs = append(errs, errors.New("gate: TLS without a certificate: specify a certificate and key"))
 	}
 
+	errs = append(errs, s.validateGroups()...)
 	errs = append(errs, s.validateOptions())
 	return errors.Join(errs...)
 }
@@ -105,6 +107,23 @@ func (r Route) validate(i int) []error {
 	}
 	if len(r.Group) > hastate.MaxNameBytes {
 		errs = append(errs, fmt.Errorf("gate: group of route %d is longer than %d bytes", i, hastate.MaxNameBytes))
+	}
+	return errs
+}
+
+// validateGroups checks the names and the paths of Groups.
+func (s *Settings) validateGroups() []error {
+	var errs []error
+	for _, group := range slices.Sorted(maps.Keys(s.Groups)) {
+		if group == "" || len(group) > hastate.MaxNameBytes {
+			errs = append(errs, fmt.Errorf("gate: a name in groups must have 1 to %d bytes", hastate.MaxNameBytes))
+		}
+		if _, err := inference.Parse(s.Groups[group].Paths...); err != nil {
+			errs = append(errs, fmt.Errorf("gate: paths of %s: %w", group, err))
+		}
+		if _, err := inference.Parse(s.Groups[group].Stateless...); err != nil {
+			errs = append(errs, fmt.Errorf("gate: stateless paths of %s: %w", group, err))
+		}
 	}
 	return errs
 }

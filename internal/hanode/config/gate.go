@@ -47,6 +47,14 @@ type Gate struct {
 	RewriteHost       bool          `yaml:"rewrite_host"`
 	Limits            GateLimits    `yaml:"limits"`
 	Routes            []Route       `yaml:"routes"`
+
+	Groups map[string]GroupPaths `yaml:"groups"`
+}
+
+// GroupPaths are gate.GroupPaths.
+type GroupPaths struct {
+	Paths     []string `yaml:"paths" input:"list"`
+	Stateless []string `yaml:"stateless" input:"list"`
 }
 
 // GateTLS names the certificate that the gate presents to clients.
@@ -113,6 +121,7 @@ func defaultGateOptions() Gate {
 	return Gate{
 		Limits:         limits,
 		Routes:         []Route{},
+		Groups:         map[string]GroupPaths{},
 		TrustedProxies: []string{},
 		Fallback:       []string{},
 		AllowPaths:     []string{},
@@ -203,7 +212,7 @@ func (o Gate) Unused() bool {
 			o.Protect ||
 			o.Balance != "" ||
 			o.APIKeysFile != "" ||
-			len(o.Fallback)+len(o.Routes) > 0 ||
+			len(o.Fallback)+len(o.Routes)+len(o.Groups) > 0 ||
 			o.Client != ClientLimits{})
 }
 
@@ -255,6 +264,12 @@ func (o Gate) config() (node.GateConfig, error) {
 			return c, fmt.Errorf("gate: route %d: %w", i, err)
 		}
 		c.Routes = append(c.Routes, route)
+	}
+	if len(o.Groups) > 0 {
+		c.Groups = make(map[string]gate.GroupPaths, len(o.Groups))
+	}
+	for group, paths := range o.Groups {
+		c.Groups[group] = gate.GroupPaths(paths)
 	}
 	if o.TLS == (GateTLS{}) {
 		return c, nil

@@ -146,6 +146,15 @@ gate:
   #     client: {key: api-key, rate: 100/s}
   #     protect: true
   routes: []
+  # Each group that is listed here has the base URL /m/NAME/, where NAME is the group or a model
+  # name of its routes. Its own requests are written like allow_paths. For example:
+  #
+  # groups:
+  #   chat: {}
+  #   churn:
+  #     paths: [POST:/jobs, GET:/jobs/*]   # go to the group's primary, and run once
+  #     stateless: [/predict]              # balanced, and repeated if their server is lost
+  groups: {}
 
 # If there is no cluster yet, bootstrap one when this many nodes have found each other through
 # join. Remove it once the cluster exists, so that wiped nodes cannot start a second one.
