@@ -102,6 +102,19 @@ type Init struct {
 	NeedsModel bool
 	// CustomRoutes is set if applications choose their own paths.
 	CustomRoutes bool
+	// Ports is set if the server has separate ports for HTTP, gRPC and metrics.
+	Ports PortSettings
+}
+
+// PortSettings names the flags or variables that move a server's ports. That for gRPC is in
+// GRPCPort.
+type PortSettings struct {
+	HTTP    string
+	Metrics string
+	// DefaultMetrics is the port that Metrics changes.
+	DefaultMetrics string
+	// Launcher is the program that takes the flags. It is empty if the settings are variables.
+	Launcher string
 }
 
 const (
@@ -151,7 +164,16 @@ var table = []Kind{
 	},
 	{
 		Name: "triton", GRPC: GRPCPort{Port: "8001", HTTPPort: "8000", Flag: "--grpc-port"},
-		Init: Init{ProbePath: oipReadyPath, LoopbackFlag: "--http-address"},
+		Init: Init{
+			ProbePath:    oipReadyPath,
+			LoopbackFlag: "--http-address",
+			Ports: PortSettings{
+				HTTP:           "--http-port",
+				Metrics:        "--metrics-port",
+				DefaultMetrics: "8002",
+				Launcher:       "tritonserver",
+			},
+		},
 	},
 	{
 		Name:           "tgi",
@@ -202,7 +224,14 @@ var table = []Kind{
 	{
 		Name: "mlserver",
 		GRPC: GRPCPort{Port: "8081", HTTPPort: "8080", Flag: "MLSERVER_GRPC_PORT"},
-		Init: Init{ProbePath: oipReadyPath},
+		Init: Init{
+			ProbePath: oipReadyPath,
+			Ports: PortSettings{
+				HTTP:           "MLSERVER_HTTP_PORT",
+				Metrics:        "MLSERVER_METRICS_PORT",
+				DefaultMetrics: "8082",
+			},
+		},
 	},
 	{Name: "torchserve", GRPC: GRPCPort{Port: "7070", HTTPPort: "8080"}, Init: Init{ProbePath: "/ping"}},
 	{Name: "rayserve", Init: Init{ProbePath: "/-/healthz", CustomRoutes: true}},

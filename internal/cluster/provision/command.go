@@ -36,8 +36,8 @@ func (s *server) complete(adopted bool) (err error) {
 
 	// Later steps need to know where the operator has put placeholders.
 	asWritten := s.line()
-	slotPort := strconv.Itoa(serverBasePort + s.Slot)
-	s.fillPlaceholders(slotPort)
+	slot := portsOfSlot(s.Slot)
+	s.fillPlaceholders(slot)
 	s.container, err = container.Parse(s.Command)
 	if err != nil {
 		return s.commandAt.errorf("%w", err)
@@ -46,8 +46,12 @@ func (s *server) complete(adopted bool) (err error) {
 	if err := s.selectGPUs(asWritten); err != nil {
 		return err
 	}
+	s.HasSlotPorts = s.acceptsPortSettings() && (s.HasSlotPorts || s.needsSlotPorts(asWritten))
+	if s.HasSlotPorts && !s.bridged() {
+		s.moveToSlotPorts(asWritten, slot)
+	}
 	if s.Target == "" {
-		s.Target = "http://127.0.0.1:" + s.choosePort(asWritten, slotPort)
+		s.Target = "http://127.0.0.1:" + s.choosePort(asWritten, slot.first)
 	}
 	// A container gets only the variables that its options name.
 	if s.container != nil {
@@ -63,7 +67,11 @@ func (s *server) complete(adopted bool) (err error) {
 	if err := s.checkContainerAddress(); err != nil {
 		return err
 	}
-	return s.checkTarget()
+	if err := s.checkTarget(); err != nil {
+		return err
+	}
+	s.findFurtherPorts(asWritten, slot)
+	return nil
 }
 
 // checkCommand refuses a command that cannot work as it is written.
@@ -100,10 +108,15 @@ func (s *server) refuseOrWarn(format string, args ...any) error {
 	return nil
 }
 
-// fillPlaceholders replaces {port} and {gpu} in the command and in the variables. Without GPUs,
-// {gpu} stays.
-func (s *server) fillPlaceholders(port string) {
-	placeholders := strings.NewReplacer("{port}", port, "{gpu}", cmp.Or(s.gpus, "{gpu}"))
+// fillPlaceholders replaces the ports' placeholders and {gpu} in the command and in the variables.
+// Without GPUs, {gpu} stays.
+func (s *server) fillPlaceholders(slot slotPorts) {
+	placeholders := strings.NewReplacer(
+		"{port}", slot.first,
+		"{port2}", slot.second,
+		"{port3}", slot.third,
+		"{gpu}", cmp.Or(s.gpus, "{gpu}"),
+	)
 	s.Command = s.commandWithRuntimeGPUs() // it is a copy, because other servers share the original
 	for i, word := range s.Command {
 		s.Command[i] = placeholders.Replace(word)
@@ -136,7 +149,7 @@ func (s *server) addContainerOptions(words ...string) {
 // the command names no port, it tries to make the server use slotPort. asWritten is the server's
 // line before its placeholders were filled in.
 func (s *server) choosePort(asWritten, slotPort string) string {
-	namedPort := CommandPort([]string{s.line()})
+	namedPort := cmp.Or(CommandPort([]string{s.line()}), s.settingPort(s.kind.Ports.HTTP))
 	serverPort := cmp.Or(namedPort, s.defaultPort())
 	hasAddressVariable := s.kind.AddressVariable != ""
 
@@ -244,9 +257,19 @@ func (s *server) checkContainerAddress() error {
 	return nil
 }
 
+// targetURL gives a target or an item of URLs one spelling. A server of the operator's own may be
+// written as HOST:PORT.
+func (m Model) targetURL(text string) string {
+	text = servers.Target(m.Preset, text)
+	if m.isOwn() && !strings.Contains(text, "://") {
+		return "http://" + text
+	}
+	return text
+}
+
 // checkTarget validates the target, gives it one spelling, and sets s.port.
 func (s *server) checkTarget() error {
-	s.Target = strings.TrimSuffix(servers.Target(s.Preset, s.Target), "/")
+	s.Target = strings.TrimSuffix(s.targetURL(s.Target), "/")
 	target, err := url.Parse(s.Target)
 	if err != nil || !s.isPlainURL(target) {
 		example := "127.0.0.1"
@@ -284,8 +307,8 @@ func (s *server) checkTarget() error {
 }
 
 // isPlainURL reports whether the parsed target is an HTTP URL with only the parts that this server
-// may have. Only the server in the host's own node may have a user or a query, and a remote server
-// may have no path.
+// may have. Only the server in the host's own node may have a user or a query. A remote server, and
+// one of the operator's own, may have no path.
 func (s *server) isPlainURL(target *url.URL) bool {
 	isHTTP := target.Scheme == "http" || target.Scheme == "https"
 	hasUserOrQuery := target.User != nil || strings.ContainsAny(s.Target, "?#")
@@ -294,7 +317,7 @@ func (s *server) isPlainURL(target *url.URL) bool {
 		return false
 	case s.hasSeparateNode() && hasUserOrQuery:
 		return false
-	case s.Remote && target.Path != "":
+	case (s.Remote || s.isOwn()) && target.Path != "":
 		return false
 	}
 	return true

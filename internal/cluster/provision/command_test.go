@@ -198,7 +198,6 @@ func TestServerCommand_KeysAndWarnings(t *testing.T) {
 		`preset: vllm, command: "start {port}"`:                                                  {"cannot see where"},
 		`preset: vllm, command: "start {port}", verbatim: true`:                                  {"!bypass the gate and"},
 		`preset: llamacpp, command: llama-server, env: {LLAMA_ARG_ENDPOINT_METRICS: 1}`:          {"!hang detection"},
-		`preset: triton, command: "tritonserver --http-port {port}", replicas: 2`:                {"collide on the gRPC port"},
 		`preset: sglang, command: "start --port {port} --enable-dp-attention", gpus: [1+2, 3+4]`: {"its own --dist-init-addr"},
 	} {
 		dir := memdir.New(t)

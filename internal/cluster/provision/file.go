@@ -136,11 +136,8 @@ func (f *File) check(root position) error {
 	if _, err := election.ProfileByName(cmp.Or(f.Profile, election.Lan.Name)); err != nil {
 		return root.key("profile").errorf("%w", err)
 	}
-	for i, path := range f.AllowPaths {
-		if !pathPattern.MatchString(path) {
-			return root.key("allow_paths").item(i).errorf(
-				"write %q like /predict, POST:/models/*/run or GET:/ui/**", path)
-		}
+	if err := checkPathPatterns(f.AllowPaths, root.key("allow_paths")); err != nil {
+		return err
 	}
 	return f.checkBackupLocation(root)
 }

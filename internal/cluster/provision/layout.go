@@ -12,7 +12,6 @@ import (
 	"strings"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/servers"
 )
 
 // maxVoters is how many hosts get a vote. The others are replicas.
@@ -309,7 +308,7 @@ var notInName = regexp.MustCompile(`[^A-Za-z0-9]+`)
 // placeURLs chooses a host to watch each server that already runs. at is the position of the URLs.
 func placeURLs(base server, hosts []*placedHost, at position) {
 	for i, text := range base.URLs {
-		target, err := url.Parse(servers.Target(base.Preset, text))
+		target, err := url.Parse(base.targetURL(text))
 		if err != nil {
 			target = &url.URL{} // checkTarget reports it
 		}

@@ -14,7 +14,6 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/instance/preset"
 	"github.com/hastate/hastate/instance/verdict"
 	"github.com/hastate/hastate/internal/base/input"
 	"github.com/hastate/hastate/internal/servers"
@@ -26,6 +25,10 @@ type Model struct {
 	Preset         string               `yaml:"preset"`
 	Command        []string             `yaml:"command,flow,omitempty" input:"command"`
 	Env            variables            `yaml:"env,omitempty"`
+	Health         string               `yaml:"health,omitempty"`
+	Paths          []string             `yaml:"paths,flow,omitempty" input:"list"`
+	Stateless      []string             `yaml:"stateless,flow,omitempty" input:"list"`
+	Canary         Canary               `yaml:"canary,flow,omitempty"`
 	Hosts          []string             `yaml:"hosts,flow,omitempty" input:"list"`
 	GPUs           gpuList              `yaml:"gpus,flow,omitempty"`
 	Replicas       int                  `yaml:"replicas,omitempty"`
@@ -71,8 +74,11 @@ var (
 
 // normalize checks a model, and gives each value one spelling.
 func (m *Model) normalize(group string, at position) error {
-	m.Preset = input.Keyword(m.Preset, preset.Names()...)
+	m.Preset = cmp.Or(input.Keyword(m.Preset, presetNames()...), m.impliedPreset())
 	if err := m.checkValues(group, at); err != nil {
+		return err
+	}
+	if err := m.checkOwnKeys(at); err != nil {
 		return err
 	}
 	if err := m.checkCombinations(at); err != nil {
@@ -106,9 +112,9 @@ func (m *Model) checkValues(group string, at position) error {
 	if !groupName.MatchString(group) {
 		return at.errorf("use letters, digits, '-', '_' and '.' here, and put the name that clients send into names")
 	}
-	if servers.Of(m.Preset).Generic {
-		return at.key("preset").errorf("it is %q: use one of %s",
-			m.Preset, strings.Join(servers.InferenceNames(), ", "))
+	if !slices.Contains(presetNames(), m.Preset) {
+		return at.key("preset").errorf("it is %q: use one of %s, or for a server of your own one of %s",
+			m.Preset, strings.Join(servers.InferenceNames(), ", "), strings.Join(ownPresets, ", "))
 	}
 	for i, name := range m.Names {
 		if !modelName.MatchString(name) {

@@ -22,6 +22,10 @@ func (m Model) routeNames(group string) (names []string, served string) {
 	if len(names) == 0 {
 		names = []string{group}
 	}
+	// A server of the operator's own gets its requests unchanged, unless model is set.
+	if m.isOwn() {
+		return names, m.Model
+	}
 	// The servers' name is the one that the operator has set, or else one that init chooses.
 	candidates := append(slices.Clone(names), group, group+"-base")
 	return names, cmp.Or(m.Model, m.nameInCommand(), m.baseName(candidates))

@@ -36,8 +36,17 @@ type server struct {
 	// spareAt is the position of a spare's GPUs. It is nil unless the server is a spare.
 	spareAt *position
 
+	// isNew is set if the last run did not have the server.
+	isNew bool
+	// sharesMachine is set if another server with the same preset runs on the same machine.
+	sharesMachine bool
+
 	// The remaining fields are set by complete.
 
+	// GRPCAddress is where the server has gRPC, or "" if the node is to derive that.
+	GRPCAddress string
+	// MetricsURL is where the server has its metrics, or "" if the node is to derive that.
+	MetricsURL string
 	// kind has the facts about the server's preset.
 	kind servers.Init
 	// container is the parsed command if that is "docker run" or "podman run", and otherwise nil.
@@ -85,17 +94,17 @@ func (s *server) hasAnyFlag(flags ...string) bool {
 // isDirect reports whether words at the end of the command go to the server itself, and not to a
 // script or another program that wraps it.
 func (s *server) isDirect() bool {
-	if s.runsOfficialImage() {
-		return true
-	}
-	// Look for a launcher's words in a row, such as "vllm serve", whatever their directories are.
+	return s.runsOfficialImage() || slices.ContainsFunc(s.kind.Launchers, s.launches)
+}
+
+// launches reports whether the command has a launcher's words in a row, such as "vllm serve",
+// whatever their directories are.
+func (s *server) launches(launcher string) bool {
 	words := "\n"
 	for _, argument := range s.Command {
 		words += path.Base(argument) + "\n"
 	}
-	return slices.ContainsFunc(s.kind.Launchers, func(launcher string) bool {
-		return strings.Contains(words, "\n"+strings.ReplaceAll(launcher, " ", "\n")+"\n")
-	})
+	return strings.Contains(words, "\n"+strings.ReplaceAll(launcher, " ", "\n")+"\n")
 }
 
 // runsOfficialImage reports whether the server is a container of the preset's image, with that
@@ -146,8 +155,14 @@ func (s *server) needsName() bool {
 }
 
 // ProbeModel returns the model that the node probes and keeps loaded, or "" for the first that the
-// server lists.
+// server lists. For the gRPC health service, it is the name of the service.
 func (s *server) ProbeModel() string {
+	if s.Preset == presetGRPCHealth {
+		return s.Health
+	}
+	if s.isOwn() {
+		return ""
+	}
 	if s.kind.NeedsModel || s.Remote {
 		return cmp.Or(s.Model.Model, s.served)
 	}

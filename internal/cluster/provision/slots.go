@@ -16,6 +16,8 @@ const (
 	grpcBasePort   = 7001
 	httpBasePort   = 7101
 	serverBasePort = 7301
+	secondBasePort = 7401
+	thirdBasePort  = 7501
 	gateBasePort   = 8443
 	maxSlot        = 98
 )
@@ -42,11 +44,28 @@ func (l *layout) completeServers() error {
 		if err := host.assignSlots(nodeIDs); err != nil {
 			return err
 		}
+		l.markSharedMachine(host)
 		if err := host.completeCommands(); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// markSharedMachine sets sharesMachine in a host's servers. All hosts on loopback are one machine.
+func (l *layout) markSharedMachine(host *placedHost) {
+	serversOfPreset := map[string]int{}
+	for _, other := range l.hosts {
+		sameMachine := other == host || input.Loopback(other.Address) && input.Loopback(host.Address)
+		for _, s := range other.servers {
+			if sameMachine && !s.Remote {
+				serversOfPreset[s.Preset]++
+			}
+		}
+	}
+	for _, s := range host.servers {
+		s.sharesMachine = serversOfPreset[s.Preset] > 1
+	}
 }
 
 // needsNewPort reports whether the host has a new server that is not remote.
@@ -122,7 +141,10 @@ func (h *placedHost) completeCommands() error {
 	containerNames := map[string]bool{}
 
 	for _, s := range h.servers {
-		s.Command040 = before[s.Name].Command040
+		record, known := before[s.Name]
+		s.isNew = !known
+		s.Command040 = record.Command040
+		s.HasSlotPorts = record.HasSlotPorts
 		// Release 0.3.0 had one server, in the host's own node, which got the client's model name.
 		adopted := s.runsInHostNode() && s.served == "" && slices.Equal(s.Command, h.Command030)
 		if err := s.complete(adopted); err != nil {

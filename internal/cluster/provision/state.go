@@ -78,6 +78,9 @@ type serverRecord struct {
 	// Command040 is the server's command in release 0.4.0. It keeps its retired flag until it
 	// changes.
 	Command040 []string `yaml:"released,flow,omitempty"`
+	// HasSlotPorts is set if init moves the server's HTTP, gRPC and metrics ports to those of its
+	// slot. That is decided when the server is new, because a later change would restart it.
+	HasSlotPorts bool `yaml:"slot_ports,omitempty"`
 }
 
 // hasSeparateNode reports whether the server has a node, a unit and a subdirectory to itself.

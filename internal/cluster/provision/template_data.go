@@ -50,13 +50,13 @@ type templateData struct {
 	// Group gets the requests that name no model. It is set together with Routes.
 	Group      string
 	AllowPaths []string
+	// Groups are the models that have a base URL. It is nil if Only is set and has no paths.
+	Groups map[string]Model
 
 	// Recipient is the public key that backups are encrypted to.
 	Recipient string
 	// Credentials is set if the host has a credentialsFile.
 	Credentials bool
-	// BlindCanary is set if only a canary request can detect a hang of the server.
-	BlindCanary bool
 }
 
 // templateData describes the node that runs the server s. If s is nil, that is the host's own node,
@@ -72,7 +72,6 @@ func (r renderer) templateData(host *placedHost, s *server) templateData {
 		AllowPaths:  r.allowedPaths(),
 		Recipient:   r.recipient,
 		Credentials: r.credentials != nil,
-		BlindCanary: s != nil && s.kind.BlindCanary,
 	}
 	slot := 0
 	if s != nil && s.hasSeparateNode() {
@@ -113,11 +112,15 @@ func (d *templateData) setAddresses(slot int) {
 	}
 }
 
-// setRoutes sets either Only, or Routes and Group.
+// setRoutes sets Groups, and either Only, or Routes and Group.
 func (d *templateData) setRoutes(l *layout) {
+	d.Groups = l.Models
 	defaultModel, hasDefault := l.Models[hastate.DefaultGroup]
 	if hasDefault && len(l.groups) == 1 && len(defaultModel.Names) == 0 {
 		d.Only = &defaultModel
+		if len(defaultModel.Paths)+len(defaultModel.Stateless) == 0 {
+			d.Groups = nil
+		}
 		return
 	}
 	d.Routes = l.routes

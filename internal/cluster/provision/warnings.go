@@ -10,7 +10,6 @@ import (
 	"strings"
 
 	"github.com/hastate/hastate/internal/process/container"
-	"github.com/hastate/hastate/internal/servers"
 )
 
 // confirmAdvice ends a warning about a command that may hide its flags.
@@ -84,9 +83,9 @@ func (s *server) warnings() (warnings []string) {
 	if s.kind.NeedsModel && s.ProbeModel() == "" {
 		warnings = append(warnings, "without --model, no model is kept loaded, so a failover may have to wait for one")
 	}
-	if s.kind.CustomRoutes {
+	if s.kind.CustomRoutes && len(s.Paths)+len(s.Stateless) == 0 {
 		warnings = append(warnings,
-			"the gate passes only standard inference paths: add your applications' routes to allow_paths in "+FleetFile)
+			"the gate passes only standard inference paths: add your applications' routes to paths in "+FleetFile)
 	}
 	switch {
 	case len(s.Command) > 0:
@@ -190,30 +189,3 @@ func (s *server) pasteWarnings() (warnings []string) {
 	}
 	return warnings
 }
-
-// portWarnings warns of the further ports, such as for gRPC, on which a server would collide with a
-// neighbor that has the same preset.
-func (s *server) portWarnings(neighbors []*server) (warnings []string) {
-	hasRival := slices.ContainsFunc(neighbors, func(other *server) bool {
-		return other != s && other.Preset == s.Preset && other.usesHostPorts()
-	})
-	if !s.usesHostPorts() || !hasRival {
-		return nil
-	}
-
-	if s.derivesPorts() && s.hasSeparateNode() {
-		warnings = append(warnings, fmt.Sprintf("with DP attention, servers on one host collide on their other ports: "+
-			"give each its own %s, at least 32 ports apart", s.kind.RendezvousFlag))
-	}
-	grpc := servers.Of(s.Preset).GRPC
-	setsGRPCPort := grpc.Flag != "" && strings.Contains(s.line(), grpc.Flag)
-	if grpc.Port != "" && !setsGRPCPort {
-		warnings = append(warnings, fmt.Sprintf(
-			"servers on one host collide on the gRPC port %s and on their metrics port: "+
-				"give each its own, or run them in containers", grpc.Port))
-	}
-	return warnings
-}
-
-// usesHostPorts reports whether hanode starts the server in the host's own network.
-func (s *server) usesHostPorts() bool { return len(s.Command) > 0 && !s.bridged() }
