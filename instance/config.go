@@ -85,8 +85,10 @@ type Config struct {
 	ServerName string
 	// KeyFile is for the same kinds as CAFile.
 	KeyFile string
-	// Stall and Canary are for presets: they say when an engine that hangs is FAILED.
-	Stall  Stall
+	// Stall says when an engine that hangs is FAILED. With it or Canary, a server of KindHTTP or
+	// KindTCP is judged like that of a preset: by its work, and not only by probes.
+	Stall Stall
+	// Canary says which test request the server gets, and when. It is not for KindGRPC.
 	Canary Canary
 	// Killable: who opens the instance can end the server's process for certain. Then neither a
 	// demote hook nor a call that ends its work is needed: without one Demote fails with
@@ -132,6 +134,12 @@ type Canary struct {
 	// Config.Served that holds for Stall.Prefill, and for the time until an answer begins, or goes
 	// on.
 	Blind bool
+	// Path replaces the preset's canary with a request to this path of an HTTP server, which must
+	// respond with 2xx. It implies Blind.
+	Path string
+	// Body is posted to Path, as JSON if it is that, and otherwise as a URL-encoded form. Without
+	// it the request is a GET. A path for transcriptions gets a short recording with the form.
+	Body string
 }
 
 // Hooks are commands that promote and demote the server, as argument vectors. Promote may be empty:
@@ -149,7 +157,7 @@ func (c Config) withDefaults() Config {
 	c.Interval = cmp.Or(c.Interval, DefaultInterval)
 	if c.Timeout == 0 {
 		c.Timeout = DefaultTimeout
-		if c.isPreset() {
+		if c.isJudged() {
 			c.Timeout = DefaultPresetTimeout
 		}
 	}
@@ -162,7 +170,7 @@ func (c Config) withDefaults() Config {
 // files that it names. The error matches hastate.ErrInvalid.
 func (c Config) Validate() error {
 	c = c.withDefaults()
-	errs := []error{c.Fence.validate(), c.validateStandby()}
+	errs := []error{c.Fence.validate(), c.validateStandby(), c.validateOwnCanary()}
 	c.Killable = c.Killable || c.Fence == FenceGate // either one makes a demote hook optional
 	need := func(ok bool, format string, args ...any) {
 		if !ok {
@@ -194,6 +202,9 @@ func (c Config) Validate() error {
 			c.Kind)
 		_, err := c.address()
 		errs = append(errs, err)
+		if c.isJudged() {
+			errs = append(errs, c.limits().Validate())
+		}
 	default:
 		errs = append(errs, c.validatePreset())
 	}
@@ -277,11 +288,11 @@ func Open(cfg Config) (Instance, error) {
 			return nil, fmt.Errorf("%w: instance: hook: %w", hastate.ErrInvalid, err)
 		}
 	}
-	switch cfg.Kind {
-	case KindGRPC:
+	switch {
+	case cfg.Kind == KindGRPC:
 		return openGRPC(cfg), nil
-	case KindHTTP, KindTCP:
-		return openProbed(cfg)
+	case cfg.isJudged():
+		return openAttached(cfg)
 	}
-	return openAttached(cfg)
+	return openProbed(cfg)
 }

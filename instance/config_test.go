@@ -73,13 +73,13 @@ func TestConfig_Validate(t *testing.T) {
 		{
 			"what only presets have",
 			instance.Config{
-				Kind:   "tcp",
-				Target: "127.0.0.1:1",
-				Hooks:  demoted,
-				Model:  "m",
-				Canary: instance.Canary{Failures: 1},
+				Kind:    "tcp",
+				Target:  "127.0.0.1:1",
+				Hooks:   demoted,
+				Model:   "m",
+				Metrics: "http://127.0.0.1:1/metrics",
 			},
-			"model, canary cannot be set for kind tcp",
+			"model, metrics cannot be set for kind tcp",
 		},
 		{
 			"no demote hook",

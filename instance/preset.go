@@ -26,7 +26,9 @@ type attached struct {
 	cfg    Config
 	limits verdict.Limits
 	server preset.Server
-	guard  *guard
+	// ownCanary sends the request of Canary.Path. It is nil without one.
+	ownCanary preset.Server
+	guard     *guard
 	// worked is when a canary has passed that the next promotion need not repeat; nil: none has.
 	worked atomic.Pointer[time.Time]
 	// abandoned counts canaries that were given up, beside those of Watch, which has to hear of
@@ -60,12 +62,25 @@ const worksOn = time.Second
 func (c Config) limits() verdict.Limits {
 	return verdict.Limits{
 		Interval: c.Interval, Looks: c.FailAfter, Decode: c.Stall.Decode, Prefill: c.Stall.Prefill, Idle: c.Stall.Idle,
-		Canaries: c.Canary.Failures, CanaryEvery: c.Canary.Interval, Blind: c.Canary.Blind,
+		Canaries: c.Canary.Failures, CanaryEvery: c.Canary.Interval, Blind: c.Canary.Blind || c.Canary.Path != "",
 	}.WithDefaults()
 }
 
 // isPreset reports whether the server is attached by a preset, known or not.
 func (c Config) isPreset() bool { return c.Kind != KindGRPC && c.Kind != KindHTTP && c.Kind != KindTCP }
+
+// isJudged reports whether package verdict decides about the server's health.
+func (c Config) isJudged() bool {
+	if c.Kind == KindHTTP || c.Kind == KindTCP {
+		return c.Stall != Stall{} || c.Canary != Canary{}
+	}
+	return c.isPreset()
+}
+
+// isPlain reports whether the server's kind has neither counters nor a canary.
+func (c Config) isPlain() bool {
+	return c.Server == nil && (c.Kind == KindHTTP || c.Kind == KindTCP || c.Kind == "grpc-health")
+}
 
 // presetOnly are the settings that only presets have, with what is set of them.
 func (c Config) presetOnly() []string {
@@ -80,8 +95,8 @@ func (c Config) presetOnly() []string {
 		{"ca", c.CAFile != "" && !http},
 		{"server_name", c.ServerName != "" && !http},
 		{"api_key_file", c.KeyFile != "" && !http},
-		{"stall", c.Stall != Stall{}},
-		{"canary", c.Canary != Canary{}},
+		{"stall", c.Stall != Stall{} && !c.isJudged()},
+		{"canary", c.Canary != Canary{} && !c.isJudged()},
 	} {
 		if f.set {
 			set = append(set, f.name)
@@ -142,12 +157,29 @@ func openAttached(cfg Config) (*attached, error) {
 			return nil, fmt.Errorf("%w: instance: %w", hastate.ErrInvalid, err)
 		}
 	}
-	return &attached{cfg: cfg, limits: cfg.limits(), server: server, guard: newGuard()}, nil
+	a := &attached{cfg: cfg, limits: cfg.limits(), server: server, guard: newGuard()}
+
+	switch {
+	case cfg.Canary.Path != "":
+		var err error
+		a.ownCanary, err = cfg.openOwnCanary()
+		if err != nil {
+			return nil, errors.Join(fmt.Errorf("%w: instance: %w", hastate.ErrInvalid, err), server.Close())
+		}
+	case cfg.isPlain():
+		a.limits.CanaryEvery = -1 // there is no request to send
+	}
+	return a, nil
 }
 
 func (a *attached) Info(context.Context) (Info, error) { return Info{Engine: a.cfg.Kind}, nil }
 
-func (a *attached) Close() error { return a.server.Close() }
+func (a *attached) Close() error {
+	if a.ownCanary != nil {
+		return errors.Join(a.ownCanary.Close(), a.server.Close())
+	}
+	return a.server.Close()
+}
 
 // Clock: such a server counts no lease.
 func (a *attached) Clock(context.Context, time.Duration) (uint64, time.Duration, error) {
@@ -230,8 +262,8 @@ func (a *attached) Canary(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, a.limits.Idle)
 	defer cancel()
 	// A switchover must not leave a working primary for a busy server that may be hung.
-	err := a.unlessBusy(ctx, true, func(ctx context.Context) error { return preset.Nudge(ctx, a.server) })
-	if _, asleep := a.server.(preset.Nudger); err == nil && !asleep {
+	err := a.unlessBusy(ctx, true, func(ctx context.Context) error { return preset.Nudge(ctx, a.canarySender()) })
+	if _, asleep := a.canarySender().(preset.Nudger); err == nil && !asleep {
 		now := time.Now()
 		a.worked.Store(&now)
 	}

@@ -4,7 +4,11 @@ package instance
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
+	"fmt"
+	"net/url"
+	"strings"
 	"sync"
 	"time"
 
@@ -16,10 +20,56 @@ import (
 // canariesOff reports whether the operator has turned canaries off.
 func (a *attached) canariesOff() bool { return a.limits.CanaryEvery < 0 }
 
-// hasCanary reports whether the preset knows a canary for any model.
+// validateOwnCanary checks Canary.Path and Canary.Body.
+func (c Config) validateOwnCanary() error {
+	path := c.Canary.Path
+	if path == "" {
+		if c.Canary.Body != "" {
+			return errors.New("canary.body needs canary.path, such as /predict")
+		}
+		return nil
+	}
+	if _, err := url.ParseRequestURI(path); err != nil || !strings.HasPrefix(path, "/") {
+		return fmt.Errorf("canary.path %q must be a path such as /predict", path)
+	}
+	if target, err := url.Parse(c.Target); err != nil || (target.Scheme != "http" && target.Scheme != "https") {
+		return fmt.Errorf("canary.path needs a server that is checked over HTTP, and this one of kind %s is not: "+
+			"use kind http, or remove canary.path", c.Kind)
+	}
+
+	// A server would reject each canary, or fail on it.
+	body := strings.TrimSpace(c.Canary.Body)
+	if strings.HasPrefix(body, "{") && !json.Valid([]byte(body)) {
+		return errors.New(`canary.body is not valid JSON: write it like '{"input": 1}'`)
+	}
+	return nil
+}
+
+// openOwnCanary opens the client that sends the request of Canary.Path.
+func (c Config) openOwnCanary() (preset.Server, error) {
+	return preset.Open(KindHTTP, preset.Config{
+		Target:     c.Target,
+		Timeout:    c.limits().Idle,
+		CAFile:     c.CAFile,
+		ServerName: c.ServerName,
+		KeyFile:    c.KeyFile,
+		CanaryPath: c.Canary.Path,
+		CanaryBody: c.Canary.Body,
+	})
+}
+
+// canarySender returns the client whose Canary method tests the server.
+func (a *attached) canarySender() preset.Server {
+	if a.ownCanary != nil {
+		return a.ownCanary
+	}
+	return a.server
+}
+
+// hasCanary reports whether there is a canary for any model.
 func (a *attached) hasCanary() bool {
 	p, err := preset.Find(a.cfg.Kind)
-	return err != nil || p.Canary != "" // an unknown kind is the caller's own Config.Server
+	return a.ownCanary != nil || err != nil || p.Canary != "" // an unknown kind is the caller's own Config.Server
 }
 
 // verify sends a canary and returns an error only if that proves that the server cannot serve.
@@ -27,7 +77,7 @@ func (a *attached) verify(ctx context.Context) error {
 	if a.canariesOff() {
 		return nil
 	}
-	return a.proof(a.unlessBusy(ctx, false, a.server.Canary))
+	return a.proof(a.unlessBusy(ctx, false, a.canarySender().Canary))
 }
 
 // unlessBusy runs a canary, and returns preset.ErrBusy instead of a timeout if the canary waits
@@ -85,6 +135,6 @@ func (a *attached) confirmIdle(ctx context.Context) bool {
 	if a.canariesOff() {
 		return true
 	}
-	err := a.server.Canary(ctx)
+	err := a.canarySender().Canary(ctx)
 	return err == nil || errors.Is(err, preset.ErrUnsupported) || a.nothingToLoad(ctx, a.look(ctx), nil)
 }

@@ -246,6 +246,9 @@ func (w *watching) readOnce(ctx context.Context) {
 	call, cancel := context.WithTimeout(ctx, w.cfg.Timeout)
 	defer cancel()
 	p, err := w.server.Progress(call)
+	if w.cfg.isPlain() {
+		err = preset.ErrUnsupported // without advice, because no setting would give it counters
+	}
 	w.learn(ctx, func(now time.Time) { w.judge.Progress(asked, now, p, err) })
 }
 
@@ -263,10 +266,10 @@ func (w *watching) lockForCanary() bool {
 
 // runCanary sends a canary to one engine of the server, or to any if that is "".
 func (w *watching) runCanary(ctx context.Context, engine string) error {
-	if server, ok := w.server.(engineProber); ok && engine != "" {
+	if server, ok := w.canarySender().(engineProber); ok && engine != "" {
 		return server.CanaryAt(ctx, engine)
 	}
-	return preset.Nudge(ctx, w.server)
+	return preset.Nudge(ctx, w.canarySender())
 }
 
 // sendCanary sends one if the judge wants it and none is under way.

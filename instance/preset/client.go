@@ -162,20 +162,23 @@ func (c *client) ask(ctx context.Context, method, path string, body any) (*answe
 }
 
 func (c *client) send(ctx context.Context, method, address string, body any) (*http.Response, error) {
-	var content io.Reader
-	if body != nil {
-		raw, err := json.Marshal(body)
-		if err != nil {
-			return nil, fmt.Errorf("encode request: %w", err)
-		}
-		content = bytes.NewReader(raw)
+	if body == nil {
+		return c.sendPayload(ctx, method, address, payload{})
 	}
-	req, err := http.NewRequestWithContext(ctx, method, address, content)
+	raw, err := json.Marshal(body)
+	if err != nil {
+		return nil, fmt.Errorf("encode request: %w", err)
+	}
+	return c.sendPayload(ctx, method, address, payload{"application/json", raw})
+}
+
+func (c *client) sendPayload(ctx context.Context, method, address string, body payload) (*http.Response, error) {
+	req, err := http.NewRequestWithContext(ctx, method, address, bytes.NewReader(body.content))
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", hastate.ErrInvalid, err)
 	}
-	if body != nil {
-		req.Header.Set("Content-Type", "application/json")
+	if body.contentType != "" {
+		req.Header.Set("Content-Type", body.contentType)
 	}
 	if engine, ok := ctx.Value(engineKey{}).(string); ok {
 		req.Header.Set("X-Data-Parallel-Rank", engine)

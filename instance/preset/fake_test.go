@@ -113,7 +113,7 @@ var fastAPI = says(404, `{"detail":"Not Found"}`)
 // serve starts a fake and returns its URL.
 func serve(t *testing.T, f *fake) string {
 	t.Helper()
-	if f.missing.status == 0 {
+	if f.missing.status == 0 && !f.missing.hang {
 		f.missing = fastAPI
 	}
 	s := httptest.NewServer(f)

@@ -4,20 +4,22 @@ package preset
 
 import (
 	"context"
+	"fmt"
 	"net/http"
 
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// This preset is for any server that has a health URL, which is the target.
+// This preset is for any HTTP server. The target is its health URL, which it need not have.
 //
 // Its trap: what the URL says is all that is known. A health URL that answers while the engine
 // hangs hides that.
 var _ = register(&Preset{
 	Name: "http", About: "any server with a health URL",
 	Versions: "any", Source: "HTTP",
-	Look:  "GET of the target: 200 is ready, 503 is running and not ready",
-	Traps: []string{"Only the URL is checked: most health URLs still respond while the engine hangs."},
+	Look: "GET of the target: 200 is ready; 503 is loading before that, and failed after it. " +
+		"A server without that route is ready when it responds at all",
+	Traps: []string{"Most health URLs still respond while the engine hangs: give the server a canary of its own."},
 	open: func(cfg Config) (Server, error) {
 		c, err := newClient(cfg)
 		if c != nil {
@@ -30,22 +32,36 @@ var _ = register(&Preset{
 type plainHTTP struct {
 	lacks
 	*client
+	record
 }
 
-func (s *plainHTTP) Look(ctx context.Context) Look {
+func (s *plainHTTP) Look(ctx context.Context) Look { return s.settle(s.look(ctx)) }
+
+func (s *plainHTTP) look(ctx context.Context) Look {
 	a, err := s.get(ctx, "")
 	switch {
 	case err != nil:
 		return lost(err)
-	case a.ok():
+	case a.ok(), a.status == http.StatusTooManyRequests:
 		return seen(pb.InstanceState_INSTANCE_STATE_READY, nil, "%s", a)
 	case a.status == http.StatusServiceUnavailable:
-		return seen(pb.InstanceState_INSTANCE_STATE_LIVE, nil, "%s", a)
-	case a.status >= 500:
+		return seen(pb.InstanceState_INSTANCE_STATE_LOADING, nil, "%s", a)
+	case a.status >= http.StatusInternalServerError && !a.missing():
 		return seen(pb.InstanceState_INSTANCE_STATE_FAILED, nil, "%s", a)
+	case a.locked() && s.cfg.KeyFile != "":
+		return Look{Reach: Silent, Reason: short(a.String()), NeedsKey: true}
 	}
-	return Look{
-		Reach:  Silent,
-		Reason: short("the health URL does not say whether the server is healthy: " + a.String()),
+
+	// The program has no health route, or the path is mistyped. The warning leaves out the
+	// response's text, which may change with each probe.
+	look := seen(pb.InstanceState_INSTANCE_STATE_READY, nil, "%s", a)
+	look.Warning = fmt.Sprintf("no health route (%s: %d), so any response counts as ready", a.asked, a.status)
+	return look
+}
+
+func (s *plainHTTP) Canary(ctx context.Context) error {
+	if s.cfg.CanaryPath == "" {
+		return s.no("has no canary request that works for every model: set canary.path and canary.body")
 	}
+	return s.sendOwnCanary(ctx)
 }

@@ -164,6 +164,10 @@ type Config struct {
 	ServerName string
 	// KeyFile has the API key that the server asks for; empty: it asks for none.
 	KeyFile string
+	// CanaryPath is for preset http: the path of its canary request, on the host of Target.
+	CanaryPath string
+	// CanaryBody is the body of that request: see instance.Canary.Body.
+	CanaryBody string
 	// Timeout bounds calls whose context has no deadline; 0: 10 s.
 	Timeout time.Duration
 }

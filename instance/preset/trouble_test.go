@@ -86,7 +86,8 @@ func TestRedirectsAreNotFollowed(t *testing.T) {
 	url := serve(t, f)
 	for _, c := range []struct{ preset, target string }{{"vllm", url}, {"http", url + "/health"}} {
 		look := open(t, c.preset, Config{Target: c.target}).Look(soon(t))
-		if look.Reach != Silent || !strings.Contains(look.Reason, "not followed") {
+		// For a plain server, any response counts.
+		if (look.Reach == Silent) != (c.preset == "vllm") || !strings.Contains(look.Reason, "not followed") {
 			t.Errorf("%s: got %+v", c.preset, look)
 		}
 	}

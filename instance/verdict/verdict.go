@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/instance/evidence"
+	"github.com/hastate/hastate/instance/preset"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -143,6 +144,12 @@ func (j *Judge) numbers() Evidence {
 	return numbers
 }
 
+// needsNoCounters reports whether the server has no counters that a setting could turn on, and a
+// gate sees its work instead.
+func (j *Judge) needsNoCounters() bool {
+	return j.gate.reported && j.counters.readError == preset.ErrUnsupported.Error()
+}
+
 // warnings returns what an operator should know about a server that is in the state that it
 // reports.
 func (j *Judge) warnings() []string {
@@ -163,7 +170,7 @@ func (j *Judge) warnings() []string {
 	}
 
 	// The others concern hang detection. A single reading that fails is not worth a warning.
-	if j.counters.readError != "" && j.readingIsStale() {
+	if j.counters.readError != "" && j.readingIsStale() && !j.needsNoCounters() {
 		if j.blind() {
 			warnings = append(warnings, "hang detection relies on canaries only: "+j.counters.readError)
 		} else {

@@ -119,18 +119,23 @@ func BindFlags(fs *pflag.FlagSet, o *Options, in *Instance) {
 		&in.Canary.Interval,
 		"instance-canary-interval",
 		in.Canary.Interval,
-		fmt.Sprintf("idle time after which the engine gets a canary request (presets; 0: %v, negative: never)",
+		fmt.Sprintf("idle time after which the engine gets a canary request (not for grpc; 0: %v, negative: never)",
 			verdict.Defaults.CanaryEvery),
 	)
 	fs.IntVar(
 		&in.Canary.Failures,
 		"instance-canary-failures",
 		in.Canary.Failures,
-		fmt.Sprintf("consecutive failed canary requests after which the model server has failed (presets; 0: %d)",
+		fmt.Sprintf("consecutive failed canary requests after which the model server has failed (not for grpc; 0: %d)",
 			verdict.Defaults.Canaries),
 	)
 	fs.BoolVar(&in.Canary.Blind, "instance-canary-blind", in.Canary.Blind,
-		"send canary requests even if the server does not report whether it is busy (presets)")
+		"send canary requests even if the server does not report whether it is busy (not for grpc)")
+	fs.StringVar(&in.Canary.Path, "instance-canary-path", in.Canary.Path,
+		"`path` of a canary request of your own, for any HTTP server; implies --instance-canary-blind "+
+			"(default: the preset's request)")
+	fs.StringVar(&in.Canary.Body, "instance-canary-body", in.Canary.Body,
+		"body to POST to --instance-canary-path: JSON, or a URL-encoded form (default: none, and the request is a GET)")
 	fs.BoolVar(&in.Tags.NoFailover, "no-failover", in.Tags.NoFailover, "never promote the instance automatically")
 	fs.IntVar(&in.Capacity, "instance-capacity", in.Capacity,
 		"requests that the model server runs at once, for balanced routes (default: what the server reports)")
@@ -144,7 +149,7 @@ func BindFlags(fs *pflag.FlagSet, o *Options, in *Instance) {
 
 // stallUsage is the text of a flag that says for how long an engine may stand still.
 func stallUsage(when string, value time.Duration) string {
-	return fmt.Sprintf("how long the engine may make no progress %s before it counts as hung (presets; 0: %v)",
+	return fmt.Sprintf("how long the engine may make no progress %s before it counts as hung (not for grpc; 0: %v)",
 		when, value)
 }
 
@@ -156,5 +161,6 @@ var instanceFlags = []string{
 	"instance-version", "instance-model", "instance-metrics", "instance-ca",
 	"instance-server-name", "instance-api-key-file", "instance-capacity", "instance-weight",
 	"instance-stall-decode", "instance-stall-prefill", "instance-stall-idle",
-	"instance-canary-interval", "instance-canary-failures", "instance-canary-blind", "no-failover", "priority", "zone",
+	"instance-canary-interval", "instance-canary-failures", "instance-canary-blind",
+	"instance-canary-path", "instance-canary-body", "no-failover", "priority", "zone",
 }

@@ -320,7 +320,7 @@ child:
 #     version: ""              # registered NAME:VERSION that the server is started with (not for
 #                              # grpc). Only ollama, triton and grpc report their model; the others
 #                              # need this to be eligible in a group with a desired model.
-#     # The rest, except tags, is for presets.
+#     # model and metrics are for presets. With stall or canary, kinds http and tcp are judged like one.
 #     model: ""                # model for canary requests; empty: the first that the server lists
 #     metrics: ""              # URL of the server's metrics, if not at the preset's default path
 #     # How long the engine may make no progress before it counts as hung. A full queue that is
@@ -334,5 +334,7 @@ child:
 #       failures: 3            # consecutive failures, over at least failures * idle
 #       blind: false           # send canaries even if the server does not report whether it is busy;
 #                              # idle must then exceed the longest time that a request may queue
+#       path: ""               # your own canary request to any HTTP server, such as /predict; implies blind
+#       body: ""               # what to POST there: JSON, or a URL-encoded form; empty: the request is a GET
 #     tags: {no_failover: false, priority: 0, zone: ""}
 instances: []

@@ -85,7 +85,7 @@ func TestSample_IsTheDefaults(t *testing.T) {
 		t.Fatalf("%v: %+v\n%s", err, o, example.String())
 	}
 	if in, want := o.Instances[0], verdict.Defaults; in.Stall != (Stall{want.Decode, want.Prefill, want.Idle}) ||
-		in.Canary != (Canary{want.CanaryEvery, want.Canaries, want.Blind}) {
+		in.Canary != (Canary{Interval: want.CanaryEvery, Failures: want.Canaries, Blind: want.Blind}) {
 		t.Errorf("the example says %+v %+v, the defaults are %+v", in.Stall, in.Canary, want)
 	}
 	in := o.Instances[0]

@@ -113,12 +113,8 @@ func NodeConfig(o Options, logTo io.Writer) (node.Config, error) {
 				ServerName: in.Name,
 				KeyFile:    in.KeyFile,
 				Stall:      instance.Stall{Decode: in.Stall.Decode, Prefill: in.Stall.Prefill, Idle: in.Stall.Idle},
-				Canary: instance.Canary{
-					Interval: in.Canary.Interval,
-					Failures: in.Canary.Failures,
-					Blind:    in.Canary.Blind,
-				},
-				Logger: logger,
+				Canary:     instance.Canary(in.Canary),
+				Logger:     logger,
 			},
 		})
 	}

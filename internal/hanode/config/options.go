@@ -120,6 +120,8 @@ type Canary struct {
 	Interval time.Duration `yaml:"interval"`
 	Failures int           `yaml:"failures"`
 	Blind    bool          `yaml:"blind"`
+	Path     string        `yaml:"path"`
+	Body     string        `yaml:"body"`
 }
 
 // Tags influence which instance becomes the primary.

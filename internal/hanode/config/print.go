@@ -9,7 +9,6 @@ import (
 	"io"
 	"net"
 	"regexp"
-	"slices"
 	"strings"
 
 	"go.yaml.in/yaml/v3"
@@ -94,17 +93,21 @@ func (in *Instance) deriveDefaults() {
 	in.Standby = cmp.Or(in.Standby, string(instance.StandbyHot))
 	in.Interval = cmp.Or(in.Interval, instance.DefaultInterval)
 	in.FailAfter = cmp.Or(in.FailAfter, instance.DefaultFailAfter)
-	if slices.Contains([]string{instance.KindGRPC, instance.KindHTTP, instance.KindTCP}, in.Kind) {
+	isPlain := in.Kind == instance.KindHTTP || in.Kind == instance.KindTCP
+	onlyProbed := isPlain && in.Stall == Stall{} && in.Canary == Canary{}
+	if in.Kind == instance.KindGRPC || onlyProbed {
 		in.Timeout = cmp.Or(in.Timeout, instance.DefaultTimeout)
 		return
 	}
 	l := verdict.Limits{
 		Decode: in.Stall.Decode, Prefill: in.Stall.Prefill, Idle: in.Stall.Idle,
-		Canaries: in.Canary.Failures, CanaryEvery: in.Canary.Interval, Blind: in.Canary.Blind,
+		Canaries: in.Canary.Failures, CanaryEvery: in.Canary.Interval, Blind: in.Canary.Blind || in.Canary.Path != "",
 	}.WithDefaults()
 	in.Timeout = cmp.Or(in.Timeout, instance.DefaultPresetTimeout)
 	in.Stall = Stall{l.Decode, l.Prefill, l.Idle}
-	in.Canary = Canary{l.CanaryEvery, l.Canaries, l.Blind}
+	in.Canary.Interval = l.CanaryEvery
+	in.Canary.Failures = l.Canaries
+	in.Canary.Blind = l.Blind
 }
 
 var urlUser, urlQuery = regexp.MustCompile(`://[^/?]*@`), regexp.MustCompile(`(://[^?]*\?).*`)

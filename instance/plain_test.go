@@ -1,0 +1,229 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package instance_test
+
+import (
+	"context"
+	"io"
+	"net/http"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/hastate/hastate/instance"
+	"github.com/hastate/hastate/instance/evidence"
+	"github.com/hastate/hastate/internal/base/sockets"
+	"github.com/hastate/hastate/internal/testutil/wait"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+const predictBody = `{"input": 1}`
+
+// program is an HTTP server with POST /predict and no health route, in fake time.
+type program struct {
+	address string
+	// blocked makes every request hang, as a handler does that blocks an event loop.
+	blocked atomic.Bool
+	// hung makes only /predict hang.
+	hung atomic.Bool
+	// predictions counts the requests to /predict that had predictBody.
+	predictions atomic.Int64
+
+	mu sync.Mutex
+	// waitingSince is when the gate's one request began, or zero if there is none.
+	waitingSince time.Time
+	cpu          evidence.CPU
+}
+
+func (p *program) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	body, _ := io.ReadAll(r.Body)
+	predicts := r.Method == http.MethodPost && r.URL.Path == "/predict"
+	switch {
+	case p.blocked.Load(), predicts && p.hung.Load():
+		<-r.Context().Done()
+	case r.URL.Path == "/v1/models":
+		_, _ = io.WriteString(w, `{"data": [{"id": "m"}]}`)
+	case !predicts:
+		http.NotFound(w, r)
+	case string(body) == predictBody:
+		p.predictions.Add(1)
+	default:
+		w.WriteHeader(http.StatusUnprocessableEntity)
+	}
+}
+
+// beginRequest makes the gate report a request that gets no response.
+func (p *program) beginRequest(cpu evidence.CPU) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.waitingSince = time.Now()
+	p.cpu = cpu
+}
+
+// work is the gate's report.
+func (p *program) work() evidence.Work {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.waitingSince.IsZero() {
+		return evidence.Work{}
+	}
+	age := time.Since(p.waitingSince) + time.Nanosecond
+	return evidence.Work{Requests: 1, Busy: true, Waiting: 1, LongestWait: age, Unanswered: age, CPU: p.cpu}
+}
+
+// watchProgram starts a program, attaches it with cfg at the default interval, and promotes it.
+func watchProgram(t *testing.T, cfg instance.Config) (*program, *watched) {
+	t.Helper()
+	listener, err := sockets.Listen("127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	p := &program{address: listener.Addr().String()}
+	server := &http.Server{Handler: p, ReadHeaderTimeout: time.Minute}
+	go func() { _ = server.Serve(listener) }()
+	t.Cleanup(func() { _ = server.Close() })
+
+	cfg.Target = strings.Replace(cfg.Target, "ADDRESS", p.address, 1)
+	cfg.Interval = instance.DefaultInterval
+	cfg.Fence = instance.FenceGate
+	cfg.Work = p.work
+	in := open(t, cfg)
+	w := startWatch(t, in)
+	wait.Elapse(5 * time.Second)
+	if _, err := in.Promote(context.Background(), instance.Promotion{Epoch: 1}); err != nil {
+		t.Fatal(err)
+	}
+	return p, w
+}
+
+func (w *watched) want(t *testing.T, state pb.InstanceState, reason string) {
+	t.Helper()
+	if got, _ := w.last(); got.State != state || !strings.Contains(got.Reason, reason) {
+		t.Fatalf("got %v (%s), want %v (%s)", got.State, got.Reason, state, reason)
+	}
+}
+
+func (w *watched) wantNeverLost(t *testing.T) {
+	t.Helper()
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	wasReady := false
+	for _, status := range w.all {
+		if wasReady && status.State != ready {
+			t.Fatalf("it was %v: %s", status.State, status.Reason)
+		}
+		wasReady = status.State == ready
+	}
+	if !wasReady {
+		t.Fatal("it was never ready")
+	}
+}
+
+func plainHTTP(canary instance.Canary) instance.Config {
+	return instance.Config{Kind: instance.KindHTTP, Target: "http://ADDRESS/health", Canary: canary}
+}
+
+func TestPlain_WithoutHealthRoute(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		_, w := watchProgram(t, plainHTTP(instance.Canary{Blind: true}))
+		wait.Elapse(time.Minute)
+		w.wantNeverLost(t)
+		const want = "no health route (GET /health: 404), so any response counts as ready"
+		if got, _ := w.last(); got.Reason != want {
+			t.Errorf("the reason is %q, want %q", got.Reason, want)
+		}
+	})
+}
+
+func TestPlain_BlockedWhileItComputes(t *testing.T) {
+	for name, canary := range map[string]instance.Canary{
+		"without a canary": {Blind: true},
+		"with a canary":    {Path: "/predict", Body: predictBody},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				p, w := watchProgram(t, plainHTTP(canary))
+				p.beginRequest(evidence.CPUBusy)
+				p.blocked.Store(true)
+				wait.Elapse(9 * time.Minute)
+				w.wantNeverLost(t)
+			})
+		})
+	}
+}
+
+func TestPlain_HangsWithARequest(t *testing.T) {
+	for _, cfg := range []instance.Config{
+		plainHTTP(instance.Canary{Blind: true}),
+		{Kind: instance.KindTCP, Target: "ADDRESS", Stall: instance.Stall{Prefill: 2 * time.Minute}},
+	} {
+		t.Run(cfg.Kind, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				p, w := watchProgram(t, cfg)
+				p.beginRequest(evidence.CPUIdle)
+				wait.Elapse(115 * time.Second)
+				w.wantNeverLost(t)
+				wait.Elapse(10 * time.Second)
+				w.want(t, pb.InstanceState_INSTANCE_STATE_FAILED, "requests got no output for 2m0s")
+			})
+		})
+	}
+}
+
+func TestOwnCanary_FindsAnIdleHang(t *testing.T) {
+	canary := instance.Canary{Path: "/predict", Body: predictBody}
+	for _, cfg := range []instance.Config{
+		plainHTTP(canary),
+		{Kind: "openai", Target: "http://ADDRESS", Canary: canary},
+	} {
+		t.Run(cfg.Kind, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				p, w := watchProgram(t, cfg)
+				wait.Elapse(time.Minute)
+				w.wantNeverLost(t)
+				if got := p.predictions.Load(); got < 5 || got > 8 {
+					t.Errorf("%d canaries in a minute, want one every 10 s and one for the promotion", got)
+				}
+
+				p.hung.Store(true)
+				wait.Elapse(105 * time.Second)
+				w.want(t, pb.InstanceState_INSTANCE_STATE_FAILED, "POST /predict")
+			})
+		})
+	}
+}
+
+func TestOwnCanary_MistakeIsOnlyAWarning(t *testing.T) {
+	for status, canary := range map[string]instance.Canary{
+		"404": {Path: "/missing", Body: predictBody},
+		"422": {Path: "/predict", Body: `{"inptu": 1}`},
+	} {
+		t.Run(status, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				_, w := watchProgram(t, plainHTTP(canary))
+				wait.Elapse(10 * time.Minute)
+				w.wantNeverLost(t)
+				w.want(t, ready, "check canary.path and canary.body: POST "+canary.Path+": "+status)
+			})
+		})
+	}
+}
+
+func TestOwnCanary_Validate(t *testing.T) {
+	for want, cfg := range map[string]instance.Config{
+		"canary.body needs canary.path":  plainHTTP(instance.Canary{Body: predictBody}),
+		`"predict" must be a path`:       plainHTTP(instance.Canary{Path: "predict"}),
+		"canary.body is not valid JSON":  plainHTTP(instance.Canary{Path: "/predict", Body: "{input: 1}"}),
+		"canaries -1 must be between":    plainHTTP(instance.Canary{Failures: -1}),
+		"this one of kind tcp is not":    {Kind: "tcp", Target: "localhost:1", Canary: instance.Canary{Path: "/a"}},
+		"canary cannot be set for kind ": {Kind: "grpc", Target: "localhost:1", Canary: instance.Canary{Blind: true}},
+	} {
+		cfg.Fence = instance.FenceGate
+		if err := cfg.Validate(); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("got %v, want %q", err, want)
+		}
+	}
+}
