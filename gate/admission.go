@@ -177,7 +177,7 @@ func (a admission) forbids(call *request, method string) string {
 		return ""
 	}
 	path := call.Info.ServerPath
-	allowed := inference.Allowed(method, path, a.allowed)
+	allowed := inference.Allowed(method, path, a.allowed) || call.own.has(call.Group, method, path)
 	denied := a.denied.Denies(method, path)
 
 	// The store has its paths with and without /v1, and a rule that denies one denies both.
@@ -189,9 +189,10 @@ func (a admission) forbids(call *request, method string) string {
 
 	switch {
 	case !allowed:
-		return "this gate passes only inference requests (see --gate-protect and --gate-allow-paths)"
+		return "this gate passes only inference requests: add the path to the model's paths or stateless in " +
+			"fleet.yaml, or to --gate-allow-paths"
 	case denied:
-		return "this gate denies the path (see --gate-deny-paths)"
+		return "this gate denies the path (see gate.deny_paths in fleet.yaml, or --gate-deny-paths)"
 	}
 	return ""
 }

@@ -91,12 +91,21 @@ func (c *checker) authenticate() *protocol.Failure {
 	call := c.call
 	header := c.r.Header
 
+	if call.search != nil {
+		call.KeyName = call.search.keyName // its first turn has removed the key
+	}
+
 	// Use the first valid key, and remove all of them: the server gets its own.
 	for _, name := range keyHeaders {
 		if key := keyIn(header.Get(name)); key != "" && call.KeyName == "" {
 			call.KeyName = c.keyName(key)
 		}
 		header.Del(name)
+	}
+	if isUpgrade(c.r) {
+		if key := call.takeBrowserKey(header); key != "" && call.KeyName == "" {
+			call.KeyName = c.keyName(key)
+		}
 	}
 	header.Set(protocol.HeaderClient, call.KeyName) // for the client limits
 
@@ -151,8 +160,8 @@ func (c *checker) checkKeyGroups() *protocol.Failure {
 
 	// A request that names no model goes to the first group that the key may use.
 	namesModel := call.Info.ModelName != "" || call.hasAppAlias()
-	if !namesModel && len(call.byModel) > 0 {
-		call.setRoute(call.byModel[0], c.r)
+	if i := slices.IndexFunc(call.byModel, call.mayDefaultTo); !namesModel && i >= 0 {
+		call.setRoute(call.byModel[i], c.r)
 		return nil
 	}
 	return call.Reject("key", &protocol.Failure{

@@ -197,9 +197,9 @@ func (c *checker) routeLikeApp() *protocol.Failure {
 	}
 	app.support = support
 
-	// If the two gates disagree about the group, only a follow-up to a client's request may still
-	// go to the application gate's.
-	if app.group != "" && call.Group != app.group {
+	// If the two gates disagree about the group, only a request that any group may get, or a
+	// follow-up to a client's request, may still go to the application gate's.
+	if app.group != "" && call.Group != app.group && !c.routeLikeSearch() {
 		if allowed := c.routeFollowUp(); !allowed {
 			return c.routesDiffer(fmt.Sprintf("routes the request to group %q", call.Group))
 		}
@@ -281,12 +281,13 @@ func (c *checker) checkTarget() *protocol.Failure {
 	placement := call.From.Placement
 
 	// A request without a placement is not balanced. It must run under the lease, unless the route
-	// also uses servers that have none: for reads, as a fallback or in a pool.
+	// also uses servers that have none: for reads, for sessions, as a fallback or in a pool.
 	if placement == nil {
 		leased := call.From.Epoch != 0
 		asFallback := mayFallBack && call.From.AsFallback
 		supportNeedsNoLease := call.app.support && (hasPool || call.Fallback != nil)
-		if leased || call.Standbys || asFallback || supportNeedsNoLease {
+		spread := call.Info.Session && call.Balance != ""
+		if leased || call.Standbys || spread || asFallback || supportNeedsNoLease {
 			return nil
 		}
 	}

@@ -12,7 +12,8 @@ import (
 const maxHandovers = 3
 
 // handover is a request that was waiting at an application gate when new settings arrived. Its
-// group may never have a server again, so it starts over at the gate that has those settings.
+// group may never have a server again, so it starts over at the gate that has those settings. A
+// jobSearch starts a request over in the same way.
 type handover struct {
 	// request is as the client sent it, with the body in memory.
 	request *http.Request
@@ -22,11 +23,16 @@ type handover struct {
 	early *earlyStream
 	// count is how often the request has been handed over.
 	count int
+	// search is nil unless the request goes on to the next group.
+	search *jobSearch
 }
 
 // takeOver continues what earlier gates have begun. from is zero at the first one.
 func (call *request) takeOver(from handover) {
 	call.MayReroute = call.Config.IsApp && from.count < maxHandovers
+	if from.search != nil && from.search.config == call.Config {
+		call.search = from.search
+	}
 	if from.count > 0 {
 		call.ID = from.id
 		call.reply.early = from.early
@@ -47,5 +53,9 @@ func (call *request) handOver(original *http.Request, originalQuery string, from
 	next.Body = io.NopCloser(bytes.NewReader(body))
 	next.ContentLength = int64(len(body))
 	next.Header.Del("Expect")
-	return &handover{request: next, id: call.ID, early: call.reply.early, count: from.count + 1}
+	to := &handover{request: next, id: call.ID, early: call.reply.early, count: from.count + 1}
+	if call.searchGoesOn {
+		to.search = call.search
+	}
+	return to
 }

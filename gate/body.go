@@ -249,8 +249,8 @@ func (s *scannedBody) Read(p []byte) (int, error) {
 
 	call := s.checker.call
 	switch {
-	case call.Trusted():
-		// The sending member has let this body pass without scanning it, and would only send it
+	case call.Trusted() || s.checker.tolerant:
+		// The server may have any API, or a member has let this body pass and would only send it
 		// again after a refusal. So forward it, and stop scanning.
 		s.checker.unreadable = protocol.BadRequest(refusal)
 		s.fields = nil

@@ -35,13 +35,16 @@ var checks = []struct {
 	{everyone, (*checker).checkRequestLine},
 	{untrusted, (*checker).authenticate},
 	{everyone, (*checker).checkAddress},
+	{untrusted, (*checker).checkBase},
 	{exchange.Client, (*checker).routeByModel},
+	{exchange.Client, (*checker).searchForJob},
 	{apps, (*checker).routeLikeApp},
 	{untrusted, (*checker).checkKeyGroups},
 	{untrusted, (*checker).admit},
 	{untrusted, (*checker).admitKey},
 	{untrusted, (*checker).renameModel},
 	{untrusted, (*checker).checkOwner},
+	{everyone, (*checker).detectSession},
 	{everyone, (*checker).inspect},
 	{exchange.App, (*checker).checkTarget},
 	{everyone, (*checker).checkCrashes},
@@ -61,6 +64,8 @@ type checker struct {
 	// if its route or owner depends on that. Otherwise it goes to the primary as it is, and only
 	// once.
 	unreadable *protocol.Failure
+	// tolerant is set if the body is read only for a hint, so that its content must not fail it.
+	tolerant bool
 	// leaveAddress tells the virtual address that the request has ended.
 	leaveAddress func()
 }

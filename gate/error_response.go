@@ -42,6 +42,11 @@ func (g *Gate) fail(w http.ResponseWriter, r *http.Request, err error) {
 		return
 	}
 
+	if call.search.goesOn(failure.Status) {
+		call.leaveGroup()
+		return
+	}
+
 	// A client that waits for 100 Continue need not send its body anymore.
 	const askForBody = false
 	call.Upload.Resolve(askForBody)

@@ -53,6 +53,7 @@ type Gate struct {
 	proxy     *httputil.ReverseProxy
 	metrics   *metrics
 	admission admission
+	own       *ownPaths
 	lookups   modelLookups
 	// responses is nil unless a route stores responses at this gate.
 	responses *responses.Store
@@ -119,6 +120,7 @@ func assemble(cfg Config, view *routing.View) (*Gate, error) {
 	g.server = serverside.New(g.shared, internalInstances(cfg.Instances), warmingLimits(&cfg), g.overloaded)
 	g.client = clientside.New(g.shared, g.server, cfg.app.members)
 	g.admission = newAdmission(&g.cfg.Settings)
+	g.own = newOwnPaths(&g.cfg.Settings)
 	g.metrics = newMetrics(g)
 	if cfg.Traffic != nil {
 		cfg.Traffic.SetLoad(g.loads)

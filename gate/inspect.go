@@ -14,7 +14,7 @@ import (
 func (c *checker) inspect() *protocol.Failure {
 	call := c.call
 	c.defaultResumeMode()
-	if call.Length == 0 {
+	if call.Length == 0 || call.Info.Session {
 		return nil
 	}
 

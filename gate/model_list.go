@@ -216,8 +216,9 @@ func (f listFormat) unroutedEntries(
 }
 
 // fetchLists asks all groups of the request's routes for their models at the same time, each along
-// its first route.
+// its first route. It waits for a group that is down only if all are.
 func (g *Gate) fetchLists(call *request, out *http.Request) map[string]*groupList {
+	allDown := !slices.ContainsFunc(call.byModel, g.serves)
 	lists := map[string]*groupList{}
 	var fetches sync.WaitGroup
 	for _, route := range call.byModel {
@@ -226,7 +227,9 @@ func (g *Gate) fetchLists(call *request, out *http.Request) map[string]*groupLis
 		}
 		list := &groupList{}
 		lists[route.Group] = list
-		fetches.Go(func() { *list = g.fetchList(call, route, out) })
+		if allDown || g.serves(route) {
+			fetches.Go(func() { *list = g.fetchList(call, route, out) })
+		}
 	}
 	fetches.Wait()
 	return lists

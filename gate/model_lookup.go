@@ -154,7 +154,7 @@ func (c *checker) sharedList(route Route, timeout time.Duration) groupList {
 func (c *checker) fetchModels(route Route, credentials http.Header, timeout time.Duration) groupList {
 	const hasBody = false
 	call := c.call
-	lookup := &request{route: route, pathChanged: true, Exchange: &exchange.Exchange{
+	lookup := &request{route: route, base: call.base, pathChanged: true, Exchange: &exchange.Exchange{
 		Config:      c.shared,
 		Role:        exchange.Client,
 		Began:       time.Now(),

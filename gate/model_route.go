@@ -4,7 +4,6 @@ package gate
 
 import (
 	"cmp"
-	"fmt"
 	"net/http"
 	"slices"
 	"strings"
@@ -104,25 +103,68 @@ func (g *Gate) reservedElsewhere(call *request, group, model string) bool {
 // routeByModel selects among the routes that differ by model, if the request names one.
 func (c *checker) routeByModel() *protocol.Failure {
 	call := c.call
-	if len(call.byModel) == 0 || call.GRPC {
+	if len(call.byModel) == 0 || (len(call.owners) == 1 && !c.passesEverywhere()) {
+		return nil // no name could lead to another group
+	}
+	if call.GRPC {
+		if call.hasChoice() {
+			c.routeByHint(c.hintInMessage())
+		}
 		return nil
 	}
+
+	// A request for a model's description is strict about the name, and may have an alias.
+	inPath := hintInPath(call.Info.ServerPath)
+	describes := call.Info.ServerPath == modelPath+inPath && c.r.Method != http.MethodPost
+	if !describes && c.routeByHint(inPath) {
+		return nil
+	}
+	return c.routeByContent()
+}
+
+// hasChoice reports whether the request's routes lead to several groups.
+func (call *request) hasChoice() bool {
+	return slices.ContainsFunc(call.byModel, func(route Route) bool { return route.Group != call.Group })
+}
+
+// routeByContent is routeByModel for a request whose path has selected no route.
+func (c *checker) routeByContent() *protocol.Failure {
+	call := c.call
 	model, failure := c.findModel()
-	if failure != nil || model == "" {
+	if failure != nil {
 		return failure
 	}
-
-	route, found := c.selectRoute(model)
-	if !found {
-		return call.Reject("model", &protocol.Failure{
-			Status: http.StatusNotFound,
-			Reason: fmt.Sprintf("model %.200q not found: see /v1/models", model),
-			Code:   "model_not_found",
-		})
+	if model != "" {
+		return c.routeByName(model)
 	}
-	call.setRoute(route, c.r)
-	call.Info.ModelName = model
-	return nil
+
+	// The API has no place for a model, or the client has left it empty. Look for a hint.
+	if c.routeByHint(hintIn(c.r.URL.RawQuery)) || call.Body != nil || !call.hasChoice() {
+		return nil
+	}
+	model, failure = c.hintInBody()
+	c.routeByHint(model)
+	return failure
+}
+
+// routeByName takes the route for the model of a known API, and refuses a name that has none.
+func (c *checker) routeByName(model string) *protocol.Failure {
+	call := c.call
+	route, found := c.selectRoute(model)
+	if found {
+		call.setRoute(route, c.r)
+		call.Info.ModelName = model
+		return nil
+	}
+
+	// If the base URL or the path has selected the group, the name is left to it, as many clients
+	// send a fixed one. It must not answer for another group's model.
+	groupIsChosen := call.base != "" || call.owners != nil
+	namesModel := func(route Route) bool { return route.names(model) || route.names(adapterOf(model)) }
+	if groupIsChosen && !slices.ContainsFunc(c.cfg.Routes, namesModel) {
+		return nil
+	}
+	return call.modelNotFound(model)
 }
 
 // selectRoute returns the route that matches a model, or else one to a group that lists it.
@@ -181,10 +223,14 @@ func onePerGroup(routes []Route) []Route {
 	return chosen
 }
 
-// findModel returns the model that a request names in its path, its query or its body, or "".
+// findModel returns the model that a request of a known API names in its path, its query or its
+// body, or "".
 func (c *checker) findModel() (string, *protocol.Failure) {
 	call := c.call
 	if model, inPath := strings.CutPrefix(call.Info.ServerPath, modelPath); inPath {
+		if c.r.Method == http.MethodPost || hintInPath(call.Info.ServerPath) != model {
+			return "", nil // the path belongs to another API, and has only a hint
+		}
 		return model, nil
 	}
 
@@ -210,11 +256,14 @@ func (call *request) mayNameModel(r *http.Request) bool {
 	}
 
 	// Known inference requests name a model whatever their content type, which may be a form. Other
-	// API requests do so only in JSON.
+	// API requests do so only in JSON. Text Embeddings Inference has no such field.
 	path := call.Info.ServerPath
-	if call.Info.Repeatable || call.Info.Dialect == dialect.Responses || strings.HasPrefix(path, "/v1/images/") {
+	if path == "/embed" || strings.HasPrefix(path, "/embed_") {
+		return false
+	}
+	if call.knownInference || call.Info.Dialect == dialect.Responses || strings.HasPrefix(path, "/v1/images/") {
 		return true
 	}
 	isJSON := strings.HasPrefix(r.Header.Get("Content-Type"), "application/json")
-	return isJSON && (strings.HasPrefix(path, "/v1/") || path == "/invocations")
+	return isJSON && call.owners == nil && (strings.HasPrefix(path, "/v1/") || path == "/invocations")
 }

@@ -28,6 +28,22 @@ type request struct {
 	route Route
 	// byModel are the routes among which the request's model decides, or nil.
 	byModel []Route
+	// base is the base URL that has selected the group, or empty.
+	base string
+	// baseInPath is set if the path starts with base. Otherwise a header had the name.
+	baseInPath bool
+	// own has the paths of all groups.
+	own *ownPaths
+	// owners are the groups that have the request's path as their own, or nil.
+	owners []string
+	// runsOnce is set if the route's group lists the path, but not as stateless.
+	runsOnce bool
+	// knownInference is set if the gate knows the path as inference, whatever the groups declare.
+	knownInference bool
+	// search is nil unless the request looks for the group that has a job.
+	search *jobSearch
+	// subprotocol is for a WebSocket's response if the server selects none. It may be empty.
+	subprotocol string
 	// app is nil unless an application gate has sent the request.
 	app   *appRequest
 	reply *reply
@@ -53,8 +69,10 @@ type request struct {
 
 	// originalBody is the client's body, if that was replaced and MayReroute is set.
 	originalBody []byte
-	// rerouted is set if the gate with an application gate's newer settings will respond.
-	rerouted bool
+	// rerouted is set if the request starts over: at the gate with an application gate's newer
+	// settings, or with searchGoesOn at the next group.
+	rerouted     bool
+	searchGoesOn bool
 }
 
 // requestKey is the context key of a *request.
@@ -67,14 +85,13 @@ func requestOf(ctx context.Context) *request { return ctx.Value(requestKey{}).(*
 // gate.
 func (g *Gate) newRequest(r *http.Request, app *appRequest) *request {
 	header := r.Header
-	call := &request{app: app, Exchange: &exchange.Exchange{
+	call := &request{app: app, own: g.own, Exchange: &exchange.Exchange{
 		Config:      g.shared,
 		Role:        roleOf(r, app),
 		Began:       time.Now(),
 		ID:          requestID(header),
 		Length:      r.ContentLength,
 		GRPC:        isGRPC(r),
-		Idempotent:  isIdempotent(r),
 		RewriteHost: g.cfg.RewriteHost || r.Host == "",
 	}}
 	call.Copies.InUse = &g.shared.Kept
@@ -94,15 +111,18 @@ func (g *Gate) newRequest(r *http.Request, app *appRequest) *request {
 		return call
 	}
 
-	// Route any other request by its group, host and path. The checks route it by model.
+	// Route any other request by its base URL, group, host and path. The checks route it by model.
 	if g.cfg.IgnoreGroupHeader {
 		header.Del(protocol.HeaderGroup)
 	}
-	namedGroup := header.Get(protocol.HeaderGroup)
-	route, byModel := g.cfg.route(namedGroup, r.Host, r.URL.Path)
-	call.setRoute(route, r)
-	call.byModel = byModel
-	call.Named = namedGroup != ""
+	if hasBase := g.routeByBase(call, r); !hasBase {
+		namedGroup := header.Get(protocol.HeaderGroup)
+		route, byModel := g.cfg.route(namedGroup, r.Host, r.URL.Path)
+		call.setRoute(route, r)
+		call.byModel = byModel
+		call.Named = namedGroup != ""
+	}
+	g.routeByPath(call, r)
 	if app != nil {
 		call.From.Prefilled = header.Get(protocol.HeaderPrefilled) // for correctAppTokens
 	}
@@ -111,15 +131,16 @@ func (g *Gate) newRequest(r *http.Request, app *appRequest) *request {
 
 // setRoute gives a request its route, and classifies it by the path that the server will get.
 func (call *request) setRoute(route Route, r *http.Request) {
-	serverURL := *r.URL
-	if route.StripPath {
-		strip(&serverURL, route.Path)
-	}
-	hasBody := r.ContentLength != 0
-
 	call.route = route
 	call.Policy = route.policy()
+
+	serverURL := *r.URL
+	call.stripPrefixes(&serverURL)
+	hasBody := r.ContentLength != 0
 	call.Info = reqinfo.New(r.Method, serverURL.Path, hasBody)
+	call.knownInference = call.Info.Repeatable
+	call.runsOnce = call.own.classify(route.Group, r.Method, &call.Info)
+	call.Idempotent = isIdempotent(r) && (!call.runsOnce || hasIdempotencyKey(r))
 }
 
 // setServerPath sends a request to another path than its client wrote. It classifies the request
@@ -179,8 +200,13 @@ func isIdempotent(r *http.Request) bool {
 	case http.MethodGet, http.MethodHead, http.MethodOptions, http.MethodTrace, http.MethodPut, http.MethodDelete:
 		return !isGRPC(r) && !isUpgrade(r)
 	default:
-		return r.Header.Get("Idempotency-Key") != "" || r.Header.Get("X-Idempotency-Key") != ""
+		return hasIdempotencyKey(r)
 	}
+}
+
+// hasIdempotencyKey reports whether the client says that the server recognizes a repetition.
+func hasIdempotencyKey(r *http.Request) bool {
+	return r.Header.Get("Idempotency-Key") != "" || r.Header.Get("X-Idempotency-Key") != ""
 }
 
 // isUpgrade reports whether a request asks for another protocol. After checkRequestLine, that can

@@ -33,8 +33,8 @@ func (g *Gate) rewrite(proxied *httputil.ProxyRequest) {
 	}
 	if g.shared.IsApp { // the member needs these to find the same route
 		out.Header.Set(protocol.HeaderOrigin, g.cfg.Node)
-		if call.route.StripPath {
-			out.Header.Set(protocol.HeaderPrefix, call.route.Path)
+		if prefix := call.routingPrefix(); prefix != "" {
+			out.Header.Set(protocol.HeaderPrefix, prefix)
 		}
 		if call.Alias != "" {
 			out.Header.Set(protocol.HeaderAlias, call.Alias)
@@ -55,8 +55,8 @@ func (g *Gate) rewrite(proxied *httputil.ProxyRequest) {
 	if call.pathChanged {
 		out.URL.Path = call.Info.ServerPath
 		out.URL.RawPath = ""
-	} else if call.route.StripPath {
-		strip(out.URL, call.route.Path)
+	} else {
+		call.stripPrefixes(out.URL)
 	}
 	keepPath(out.URL)
 
@@ -69,6 +69,7 @@ func (g *Gate) rewrite(proxied *httputil.ProxyRequest) {
 func (g *Gate) rewriteResponse(call *request, res *http.Response) {
 	// From here on, only a stream that can be resumed needs the request's body.
 	call.originalBody = nil
+	call.selectSubprotocol(res)
 	events := stream.New(call.Exchange, res, call.reply.writeNow)
 	if resumable := clientside.Resume(call.Exchange, events); !resumable {
 		call.Body.Release()

@@ -4,6 +4,7 @@ package gate
 
 import (
 	"cmp"
+	"maps"
 	"net/url"
 	"path"
 	"slices"
@@ -22,7 +23,7 @@ func groupOf(cfg Config) string {
 	return cmp.Or(cfg.Group, hastate.DefaultGroup)
 }
 
-// Groups are those that requests can reach without naming one, sorted.
+// Groups are those that requests can reach without X-HA-Group, sorted.
 func (g *Gate) Groups() []string {
 	groups := []string{}
 	defaultReachable := true
@@ -41,6 +42,7 @@ func (g *Gate) Groups() []string {
 	if defaultReachable {
 		groups = append(groups, g.cfg.Group)
 	}
+	groups = slices.AppendSeq(groups, maps.Keys(g.cfg.Groups))
 	slices.Sort(groups)
 	return slices.Compact(groups)
 }

@@ -21,10 +21,15 @@ import (
 //  2. The checks of that role classify the request, and may refuse it.
 //  3. proxyRequest runs the reverse proxy, whose RoundTrip passes it to one of the halves.
 //  4. done records the result and releases its resources.
-func (g *Gate) ServeHTTP(w http.ResponseWriter, r *http.Request) { g.serve(w, r, handover{}) }
+func (g *Gate) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	next := g.serve(w, r, handover{})
+	for next != nil {
+		next = g.serve(w, next.request, *next)
+	}
+}
 
-// serve is ServeHTTP for a request that an earlier gate may have handed over. It returns nil unless
-// an application gate's newer routes are to get the request.
+// serve is ServeHTTP for a request that may have started before. It returns nil unless the request
+// is to start over: with an application gate's newer routes, or at the next group of its search.
 func (g *Gate) serve(w http.ResponseWriter, original *http.Request, from handover) *handover {
 	app := appRequestOf(&g.cfg, g.pass, original)
 	if g.serveEndpoint(w, original, app) {
@@ -111,6 +116,9 @@ func (g *Gate) proxyRequest(call *request, r *http.Request) {
 		own.Transport = call.transport
 		proxy = &own
 	}
+	if call.search != nil {
+		proxy = call.search.screening(*proxy)
+	}
 	proxy.ServeHTTP(call.reply, r)
 }
 
@@ -125,6 +133,12 @@ func (g *Gate) RoundTrip(out *http.Request) (*http.Response, error) {
 		}
 		if call.Alias != "" && strings.HasPrefix(call.Info.ServerPath, modelPath) {
 			return g.describeAlias(call, out), nil
+		}
+	}
+
+	if call.Role == exchange.Client && len(call.byModel) > 1 && call.suitsAnyGroup(out) {
+		if res := g.askAnyGroup(call, out); res != nil {
+			return res, nil
 		}
 	}
 
@@ -210,9 +224,9 @@ func (call *request) release(response http.Header) {
 
 	// If the request did not start, the application gate sends it again. Give back what it took
 	// from the client's rate, or it would count twice. An unrated request has taken nothing.
-	refund := call.Role == exchange.App &&
-		!call.Info.Unrated &&
-		response.Get(protocol.HeaderOutcome) == protocol.OutcomeNotStarted
+	// The same goes for each group of a search but the last.
+	notStarted := call.Role == exchange.App && response.Get(protocol.HeaderOutcome) == protocol.OutcomeNotStarted
+	refund := (notStarted || call.searchGoesOn) && !call.Info.Unrated
 	for _, client := range [...]*clientlimit.Client{call.Client, call.keyClient} {
 		if client == nil {
 			continue

@@ -43,6 +43,8 @@ type pool struct {
 	upgraded balance.Versions
 	// cursor is where the next sweep of a large pool begins.
 	cursor atomic.Int64
+	// sessionTurn counts the sessions, which go to the servers in turn.
+	sessionTurn atomic.Uint64
 
 	// Only the watcher uses the next three fields.
 

@@ -33,7 +33,8 @@ func (g *Gate) Warnings() []string {
 		// A probe says nothing about a server that has loaded another model since.
 		if !probe.support.Text && server.model == g.cfg.Cluster.Model(server.group, server.node) {
 			lines = append(lines, fmt.Sprintf(
-				"gate %s: streams of group %s on %s need --gate-resume always to survive a failover: %s",
+				"gate %s: streams of group %s on %s need --gate-resume always (gate.resume in fleet.yaml) "+
+					"to survive a failover: %s",
 				g.cfg.Node, server.group, server.node, probe.support))
 		}
 	}
@@ -73,7 +74,7 @@ func (p *pool) problems() []string {
 
 	for i, server := range servers {
 		if server.Degraded != "" {
-			advice := "check that host, or lower its --instance-weight"
+			advice := "check that host, or lower its --instance-weight (instance.weight in fleet.yaml)"
 			if server.Failing {
 				advice = "check its log"
 			}
@@ -83,7 +84,7 @@ func (p *pool) problems() []string {
 		isLast := i == len(servers)-1 // it has no server to spill over to
 		if p.spills && server.Capacity == 0 && !isLast {
 			lines = append(lines, fmt.Sprintf("the model server of group %s on %s reports no capacity, "+
-				"so requests may never spill over: set --instance-capacity there",
+				"so requests may never spill over: set --instance-capacity there (instance.capacity in fleet.yaml)",
 				p.group, server.Node))
 		}
 	}

@@ -28,6 +28,8 @@ type target struct {
 	epoch uint64
 	// silent is set for a primary whose renewal is overdue, unless its gate has just responded.
 	silent bool
+	// unchecked is set if the gate must be probed first, because the request cannot be repeated.
+	unchecked bool
 	// fallback is the kind of fallback target, or empty. With FallbackURL there is neither local
 	// nor node.
 	fallback string
@@ -61,7 +63,8 @@ func (t target) kind() attempts.Kind {
 // choose returns the first usable target of those that the route and the request allow, or why
 // there is none:
 //
-//  1. the balanced servers in the request's order, or with Route.Standbys the next standby;
+//  1. the balanced servers in the request's order, for a session the next one, or with
+//     Route.Standbys the next standby;
 //  2. the primary, under its lease;
 //  3. the fallback targets.
 //
@@ -71,6 +74,10 @@ func (g *Gate) choose(call *call) (target, *protocol.Failure) {
 		if dest, ok := g.chooseBalanced(call); ok {
 			return dest, nil
 		}
+	}
+
+	if dest, ok := g.chooseForSession(call); ok {
+		return dest, nil
 	}
 
 	// A balanced request does not go to a primary that the pool avoids while another server works.
@@ -142,8 +149,7 @@ func (g *Gate) choosePrimary(group string, named bool) (target, *protocol.Failur
 		}
 	case unknownGroup:
 		// The request waits for its route's group, because the cluster may have just started.
-		return target{}, unavailable(
-			"no node has a model server of this group (a request may name its group in X-HA-Group)")
+		return target{}, unavailable("no node has a model server of this group (see hactl status)")
 	case primary.Node == "" || primary.Node == g.cfg.Node:
 		// If the cluster names this node, its lease does not admit new requests now.
 		return target{}, unavailable("the group has no serving primary")
@@ -162,6 +168,8 @@ func (g *Gate) checkPeer(ctx context.Context, attempt *exchange.Attempt, dest ta
 	case dest.fallback != "":
 		// The standby's host may have been lost together with the primary's.
 		timeout = cmp.Or(g.cfg.ProbeTimeout, standbyProbeTimeout)
+	case dest.unchecked:
+		timeout = cmp.Or(g.cfg.ProbeTimeout, protocol.ReportTimeout)
 	case dest.silent:
 		// The watcher abandons a replaced primary only for attempts that have waited for a while.
 		// This one has sent nothing and can leave at once, so backdate its wait.

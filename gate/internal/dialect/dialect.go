@@ -74,8 +74,11 @@ type Endpoint struct {
 	// Stateless is set if any server with the same model can serve the request, also twice, unless
 	// Stateful says otherwise of its body.
 	Stateless bool
-	// Repeatable is Stateless, and also set for completions below an unknown path prefix.
+	// Repeatable is Stateless, and also set for images and for completions below an unknown path
+	// prefix.
 	Repeatable bool
+	// MakesImage is set for a request that is stateless only if the response has the image itself.
+	MakesImage bool
 	// ModelSpecific is set if results of different models must not be mixed: vectors, scores,
 	// tokens.
 	ModelSpecific bool
@@ -103,10 +106,12 @@ func Lookup(method, path string) Endpoint {
 		e.Dialect = OllamaGenerate // pull, push and create stream alike
 	}
 	e.Stateless = e.Stateless || post && (path == "/v1/responses" || path == "/responses")
-	e.Repeatable = e.Stateless || post && (e.Dialect == Chat || e.Dialect == Completions)
+	e.MakesImage = post &&
+		(path == "/v1/images/generations" || path == "/v1/images/edits" || path == "/v1/images/variations")
+	e.Repeatable = e.Stateless || e.MakesImage || post && (e.Dialect == Chat || e.Dialect == Completions)
 	name := path[strings.LastIndexByte(path, '/')+1:]
 	switch name {
-	case "embeddings", "embedding", "embed":
+	case "embeddings", "embedding", "embed", "embed_all", "embed_sparse":
 		e.RunsModel = post
 		e.ModelSpecific = true
 	case "rerank", "reranking", "score", "pooling", "classify", "encode", "tokenize", "detokenize":
@@ -148,7 +153,7 @@ func skipsEngine(method, name string) bool {
 	switch name {
 	case "tokenize", "detokenize", "chat_tokenize", "apply-template", "count_tokens", "show":
 		return true
-	case "health_generate", "props", "metrics", "models", "tags", "ps", "version":
+	case "health_generate", "props", "metrics", "models", "tags", "ps", "version", "voices":
 		return method == http.MethodGet || method == http.MethodOptions
 	}
 	return method == http.MethodOptions

@@ -54,6 +54,9 @@ func (e *Exchange) attachBody(req *http.Request) error {
 		return err
 	}
 	req.Body = body
+	if e.GRPC && !e.Body.Ended.Load() {
+		req.Body = newOpenStream(body)
+	}
 	// The transport uses GetBody to repeat a request of which it has written nothing.
 	req.GetBody = e.Body.NewReader
 

@@ -204,7 +204,9 @@ func (e *Exchange) FromGate() bool { return e.Role&(Member|App) != 0 }
 func (e *Exchange) Trusted() bool { return e.Role == Member }
 
 // NeedsSlot reports whether the request counts against a server's capacity.
-func (e *Exchange) NeedsSlot() bool { return e.Length != 0 && !e.Info.Unrated }
+func (e *Exchange) NeedsSlot() bool {
+	return (e.Length != 0 || e.Info.DeclaredStateless) && !e.Info.Unrated
+}
 
 // LocalGate stands for this gate among those that send requests. No node has that ID.
 const LocalGate = "/"

@@ -34,6 +34,8 @@ var stateless = mustParse(
 	"POST /parse_function_call",
 	"POST /v1/chat/completions/render", "POST /v1/completions/render", "POST /v1/messages/render",
 	"POST /v1/chat/completions/derender", "POST /v1/completions/derender",
+	// Text Embeddings Inference, and speech servers
+	"POST /embed", "POST /embed_all", "POST /embed_sparse", "GET /v1/audio/voices", "GET /v1/audio/models",
 	// Ollama
 	"POST /api/chat", "POST /api/generate", "POST /api/embed", "POST /api/embeddings", "POST /api/show",
 	"GET /api/tags", "GET /api/version",
@@ -54,14 +56,35 @@ var bound = mustParse(
 	"POST /v1/responses", "POST /responses", "GET /v1/responses/**", "POST /v1/responses/*/cancel",
 	"POST /v1/responses/input_tokens",
 	"POST /v1/responses/render", "POST /open_session", "POST /close_session",
-	"POST /v1/images/generations", "POST /v1/images/edits", "GET /v1/images/*/content", "POST /v1/videos",
-	"GET /v1/videos/**",
+	"POST /v1/images/generations", "POST /v1/images/edits", "POST /v1/images/variations", "GET /v1/images/*/content",
+	"POST /v1/videos", "GET /v1/videos/**",
+	"POST /v2/repository/index", oip+"RepositoryIndex",
 	"GET /load", "GET /v1/loads", "GET /v1/model_info", "GET /tokenizer_info", "GET /inference/v1/render_fingerprint",
 	"GET /health_generate", // it makes the engine work, so it needs a key
 	"GET /v1/realtime", "POST /invocations", "POST /v2/models/*/infer_stream",
 	oip+"ModelStreamInfer", torchServe+"StreamPredictions",
 	"GET /version", "GET /info", "GET /props", "GET /api/ps", "GET /model_info", "GET /get_model_info",
 	"POST /grpc.health.v1.Health/Watch",
+)
+
+// jobs are the requests about the result of an earlier one, which they name by its ID.
+var jobs = mustParse(
+	"/v1/responses/**", "/responses/**", "/v1/videos/**", "/v1/images/*/content",
+)
+
+// descriptions are the lists and versions that only some kinds of server have.
+var descriptions = mustParse(
+	"GET /api/ps", "GET /api/version", "GET /version", "GET /v1/audio/voices", "GET /v1/audio/models", "GET /v2",
+	"POST /v2/repository/index",
+)
+
+// sessions are the WebSockets and gRPC streams that have all of their state in their connection.
+var sessions = mustParse("GET /v1/realtime", oip+"ModelStreamInfer", torchServe+"StreamPredictions")
+
+// modelInMessage are the gRPC methods whose request has a model's name in field 1.
+var modelInMessage = mustParse(
+	oip+"ModelInfer", oip+"ModelStreamInfer", oip+"ModelMetadata", oip+"ModelConfig", oip+"ModelReady",
+	oip+"ModelStatistics", torchServe+"Predictions", torchServe+"StreamPredictions", torchServe+"StreamPredictions2",
 )
 
 // page are the static files of llama.cpp's web page.
@@ -92,6 +115,19 @@ func HealthCheck(method, path string) bool {
 	return health.match(method, path) || method == http.MethodHead && path == "/"
 }
 
+// Job reports whether a request is about the result of an earlier one. path is percent-decoded.
+func Job(method, path string) bool { return jobs.match(method, path) }
+
+// Description reports whether a request asks for a list or a version that any server which has the
+// path may supply. path is percent-decoded.
+func Description(method, path string) bool { return descriptions.match(method, path) }
+
+// Session reports whether any server may take a WebSocket or gRPC stream. path is percent-decoded.
+func Session(method, path string) bool { return sessions.match(method, path) }
+
+// NamesModelInMessage reports whether the request of a gRPC method has a model's name in field 1.
+func NamesModelInMessage(path string) bool { return modelInMessage.match(http.MethodPost, path) }
+
 // WebPage reports whether a request loads a file of llama.cpp's web page. path is percent-decoded.
 func WebPage(method, path string) bool {
 	return method != http.MethodOptions && page.match(method, path)
@@ -116,6 +152,38 @@ func Unguarded(method, path string) bool {
 // be for another method.
 func (rules Rules) Denies(method, path string) bool {
 	return method != http.MethodOptions && rules.match(method, path)
+}
+
+// Matches reports whether a request matches a rule, or is the preflight of one that may.
+func (rules Rules) Matches(method, path string) bool { return rules.match(method, path) }
+
+// MatchesByWildcard is Matches for the rules that have a wildcard, which may stand for an ID.
+func (rules Rules) MatchesByWildcard(method, path string) bool {
+	segments, ok := split(path)
+	return ok && slices.ContainsFunc(rules, func(r rule) bool {
+		return r.literals() < len(r.segments) && r.match(method, segments)
+	})
+}
+
+// Specificity is 0 if no rule matches a request. Otherwise it grows with the literal segments of the
+// best rule that does, and among equals is higher if that rule has a method.
+func (rules Rules) Specificity(method, path string) int {
+	if len(rules) == 0 {
+		return 0
+	}
+	segments, ok := split(path)
+	best := 0
+	for _, r := range rules {
+		if !ok || !r.match(method, segments) {
+			continue
+		}
+		specificity := 1 + 2*r.literals()
+		if r.method != "" {
+			specificity++
+		}
+		best = max(best, specificity)
+	}
+	return best
 }
 
 var methods = []string{http.MethodGet, http.MethodPost, http.MethodPut, http.MethodPatch, http.MethodDelete}
@@ -174,14 +242,30 @@ func split(path string) ([]string, bool) {
 }
 
 func (rules Rules) match(method, path string) bool {
+	if len(rules) == 0 {
+		return false
+	}
 	segments, ok := split(path)
+	return ok && slices.ContainsFunc(rules, func(r rule) bool { return r.match(method, segments) })
+}
+
+func (r rule) match(method string, segments []string) bool {
 	if method == http.MethodHead {
 		method = http.MethodGet
 	}
-	return ok && slices.ContainsFunc(rules, func(r rule) bool {
-		// A browser's CORS preflight precedes a request with any method.
-		return (r.method == "" || r.method == method || method == http.MethodOptions) && r.matchPath(segments)
-	})
+	// A browser's CORS preflight precedes a request with any method.
+	return (r.method == "" || r.method == method || method == http.MethodOptions) && r.matchPath(segments)
+}
+
+// literals counts the segments that are no wildcard.
+func (r rule) literals() int {
+	count := 0
+	for _, segment := range r.segments {
+		if !strings.HasPrefix(segment, "*") {
+			count++
+		}
+	}
+	return count
 }
 
 func (r rule) matchPath(segments []string) bool {

@@ -52,6 +52,8 @@ const (
 	HeaderRequestID = "X-Ha-Request-Id"
 	// 0.5.0 response: the server's requests, and how many are the receiver's.
 	HeaderLoad = "X-Ha-Load"
+	// 0.6.0 request: a client's choice of a model, like the name in a base URL.
+	HeaderModel = "X-Ha-Model"
 )
 
 // Some agents retry a failed stream only if it has HeaderPublicID. HeaderShouldRetry overrides the

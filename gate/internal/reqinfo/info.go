@@ -30,6 +30,10 @@ type Info struct {
 	Kept bool
 	// Pinned is set if the request depends on one server's state, or the gate cannot rule that out.
 	Pinned bool
+	// DeclaredStateless is set if the operator has listed the path as stateless.
+	DeclaredStateless bool
+	// Session is set for a WebSocket or gRPC stream that any server of a pool may take.
+	Session bool
 	// Streams is set if the request asks for a streamed response.
 	Streams bool
 	// MayStore is set if a server may keep the response for later requests.
@@ -66,6 +70,9 @@ func (i *Info) SetBody(body []byte, f *Fields, server servers.Kind) {
 	i.Pinned = i.Pinned || !server.NoActingTools && i.HasActingTools(jsonscan.View(body))
 	i.Streams = i.Generates && (stream.Bool() || stream.Type == gjson.Null && i.Dialect.Framing == dialect.NDJSON)
 	i.MayStore = i.Generates && i.Dialect.Stores && !f.StoreOff()
+	if i.MakesImage && wantsInlineImage(body, f.scanner.Object) {
+		i.Stateless = true
+	}
 }
 
 // SetPlacement follows SetBody for a request that may be balanced. It reads only the start of the

@@ -20,7 +20,8 @@ type grpcAddressError struct {
 }
 
 func (e *grpcAddressError) Error() string {
-	return "the model server " + e.what + ": check --instance-grpc-address"
+	return "the model server " + e.what + ": check --instance-grpc-address, " +
+		"or in fleet.yaml give the server {port2} for gRPC"
 }
 
 func (e *grpcAddressError) Unwrap() error { return e.cause }

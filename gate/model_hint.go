@@ -1,0 +1,110 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package gate
+
+import (
+	"mime"
+	"net/url"
+	"slices"
+	"strings"
+
+	"github.com/hastate/hastate/gate/internal/protocol"
+	"github.com/hastate/hastate/gate/internal/reqinfo"
+)
+
+// A hint is a name that selects a route only if a route has it. Any other is left to the server,
+// which may have more models than the routes know, or mean something else by the field. The gate
+// never replaces a hint.
+
+// routeByHint takes the route that names a model, and reports whether there is one.
+func (c *checker) routeByHint(model string) bool {
+	call := c.call
+	route, found := routeNaming(call.byModel, model)
+	if found {
+		call.setRoute(route, c.r)
+		call.Info.ModelName = model
+	}
+	return found
+}
+
+// routeNaming returns the route that has a model in Model, or else in ServedModel.
+func routeNaming(routes []Route, model string) (_ Route, found bool) {
+	if model == "" {
+		return Route{}, false
+	}
+	if i := routeFor(routes, model); i >= 0 && routes[i].names(model) {
+		return ownRoute(routes, routes[i], model), true
+	}
+	if i := slices.IndexFunc(routes, func(route Route) bool { return route.serves(model) }); i >= 0 {
+		return routes[i], true
+	}
+	return Route{}, false
+}
+
+// pathsWithModel are the prefixes that a model's name follows in the Open Inference Protocol and at
+// TorchServe.
+var pathsWithModel = []string{"/v2/models/", "/v2/repository/models/", "/predictions/", "/explanations/"}
+
+// hintInPath returns the model in a path, or "".
+func hintInPath(path string) string {
+	for _, prefix := range pathsWithModel {
+		if rest, ok := strings.CutPrefix(path, prefix); ok {
+			model, _, _ := strings.Cut(rest, "/")
+			return model
+		}
+	}
+
+	// TensorFlow Serving and KServe have /v1/models/NAME[/versions/N]:VERB.
+	model, ok := strings.CutPrefix(path, modelPath)
+	if !ok {
+		return ""
+	}
+	for _, suffix := range [...]string{":predict", ":explain", ":classify", ":regress", "/metadata"} {
+		model = strings.TrimSuffix(model, suffix)
+	}
+	model, _, _ = strings.Cut(model, "/versions/")
+	return model
+}
+
+// hintIn returns the model in a query or a URL-encoded form, or "" unless it has exactly one.
+func hintIn(encoded string) string {
+	if !strings.Contains(encoded, "model=") {
+		return ""
+	}
+	values, _ := url.ParseQuery(encoded) // the server judges the parts that are malformed
+	if !values.Has("model") {
+		return ""
+	}
+	model, _ := reqinfo.OneModel(values["model"])
+	return model
+}
+
+// hintInBody returns the model in the JSON body or the form of a request that is not known to have
+// one, or "". The search refuses only an upload that has failed.
+func (c *checker) hintInBody() (string, *protocol.Failure) {
+	const encodedForm = "application/x-www-form-urlencoded"
+	call := c.call
+	if call.Length == 0 || isUpgrade(c.r) {
+		return "", nil
+	}
+
+	// Any other body of unknown length may be a stream whose client waits for the response. curl
+	// and fetch send JSON under the last two types by default.
+	kind, _, _ := mime.ParseMediaType(c.r.Header.Get("Content-Type"))
+	document := kind == "application/json" || strings.HasSuffix(kind, "+json") || kind == "multipart/form-data"
+	mayBeDocument := call.Length > 0 && (kind == "" || kind == encodedForm || kind == "text/plain")
+	if !document && !mayBeDocument {
+		return "", nil
+	}
+
+	c.tolerant = true
+	model, failure := c.readModel()
+	if failure != nil {
+		return "", call.uploadFailure()
+	}
+	if model == "" && kind == encodedForm {
+		form, _ := call.Body.Whole(call.Length) // nil if it is too large
+		model = hintIn(string(form))
+	}
+	return model, nil
+}

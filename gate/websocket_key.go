@@ -1,0 +1,48 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package gate
+
+import (
+	"net/http"
+	"strings"
+)
+
+const (
+	subprotocolHeader = "Sec-Websocket-Protocol"
+	// keySubprotocol precedes the API key of a browser, which cannot set the headers of a WebSocket.
+	keySubprotocol = "openai-insecure-api-key."
+)
+
+// takeBrowserKey removes the API key from a WebSocket's subprotocols, and returns it, or "".
+func (call *request) takeBrowserKey(header http.Header) (key string) {
+	var others []string
+	for offered := range strings.SplitSeq(strings.Join(header.Values(subprotocolHeader), ","), ",") {
+		offered = strings.TrimSpace(offered)
+		if rest, isKey := strings.CutPrefix(offered, keySubprotocol); isKey {
+			key = rest
+		} else if offered != "" {
+			others = append(others, offered)
+		}
+	}
+	if key == "" {
+		return ""
+	}
+
+	if len(others) == 0 {
+		call.subprotocol = keySubprotocol + key
+		header.Del(subprotocolHeader)
+		return key
+	}
+	call.subprotocol = others[0]
+	header.Set(subprotocolHeader, strings.Join(others, ", "))
+	return key
+}
+
+// selectSubprotocol completes the handshake of a server that ignores subprotocols. A browser that
+// has offered some closes the connection unless one is selected.
+func (call *request) selectSubprotocol(res *http.Response) {
+	upgraded := res.StatusCode == http.StatusSwitchingProtocols
+	if upgraded && call.subprotocol != "" && res.Header.Get(subprotocolHeader) == "" {
+		res.Header.Set(subprotocolHeader, call.subprotocol)
+	}
+}
