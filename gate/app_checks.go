@@ -295,7 +295,7 @@ func (c *checker) checkTarget() *protocol.Failure {
 	// Any other request is treated as balanced: the route must allow that, and the server's limits
 	// apply.
 	if !stateless || call.Balance == "" {
-		return c.routesDiffer("allows this request only at the primary")
+		return c.routesDiffer(protocol.ReasonPrimaryOnly)
 	}
 	if placement != nil {
 		placement.Conversation = shorten(placement.Conversation)

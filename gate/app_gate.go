@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/gate/internal/buffer"
 	"github.com/hastate/hastate/gate/internal/downstream"
 	"github.com/hastate/hastate/gate/internal/exchange"
 	"github.com/hastate/hastate/gate/internal/protocol"
@@ -46,6 +47,7 @@ type AppGate struct {
 	cfg   AppConfig
 	front *downstream.Server
 	view  routing.View
+	spool buffer.Spool
 	// table is the latest one that Follow got.
 	table atomic.Pointer[AppTable]
 	// current is the Gate for the latest valid settings. It is set before ready is closed.

@@ -20,20 +20,8 @@ import (
 // returns true; a nil needsMore wants no part of such a body.
 func (c *checker) readBody(needsMore func() bool) *protocol.Failure {
 	call := c.call
-
-	// Only the client's own body can be compressed as a whole. gRPC has messages, which the gate
-	// neither decompresses nor scans.
-	compressed := !call.bodyReplaced && !call.GRPC && reqinfo.Encoding(c.r.Header) != ""
-
-	// The first call sets up the buffer. A compressed body is scanned when it is decompressed.
-	if call.Body == nil {
-		c.fields = &reqinfo.Fields{}
-		source := io.Reader(newUpload(c.r, call))
-		if !compressed && !call.GRPC {
-			source = c.scanned(source)
-		}
-		call.Body = c.newBody(source, call.Length)
-	}
+	compressed := c.compressed()
+	c.openBody()
 
 	// Read what fits.
 	if compressed {
@@ -47,7 +35,7 @@ func (c *checker) readBody(needsMore func() bool) *protocol.Failure {
 		return failure
 	}
 	if call.Body.Ended.Load() {
-		call.Length = call.Body.BytesRead // a chunked body now has a known length too
+		call.Length = call.Body.SentLength() // a chunked body now has a known length too
 	}
 
 	// If unreadable is set, an earlier call has already failed to decompress it.
@@ -68,13 +56,36 @@ func (c *checker) readBody(needsMore func() bool) *protocol.Failure {
 	return nil
 }
 
-// fillBody reads the body until it ends or the buffer's limits are reached. For a body that is
-// known not to fit, the buffer grows only while needsMore returns true. needsMore may be nil.
+// compressed reports whether the body is compressed as a whole, which only the client's own can be.
+// gRPC has messages, which the gate neither decompresses nor scans.
+func (c *checker) compressed() bool {
+	return !c.call.bodyReplaced && !c.call.GRPC && reqinfo.Encoding(c.r.Header) != ""
+}
+
+// openBody sets up the buffer and c.fields, unless that was done. It reads nothing.
+func (c *checker) openBody() {
+	call := c.call
+	if call.Body != nil {
+		return
+	}
+	c.resetFields()
+	source := io.Reader(newUpload(c.r, call))
+	plain := !c.compressed() && !call.GRPC // a compressed body is scanned when it is decompressed
+	if plain {
+		source = c.scanned(source)
+	}
+	call.Body = c.newBody(source, call.Length)
+	call.Body.Frugal = plain && call.frugal()
+}
+
+// resetFields starts the scan of a new body.
+func (c *checker) resetFields() { c.fields = reqinfo.NewFields(c.r.Header.Get("Content-Type")) }
+
+// fillBody reads the body into memory until it ends or the buffer's limits are reached. For a body
+// that is known not to fit, the buffer grows only while needsMore returns true. That may be nil.
 func (call *request) fillBody(needsMore func() bool) {
 	body := call.Body
-	for {
-		// needsMore may search the whole buffer, as for the model of a multipart form. So ask it
-		// only when the buffer would have to grow.
+	for !body.Spooled() {
 		bufferFull := len(body.Kept) == cap(body.Kept)
 		tooLarge := bufferFull && call.Length >= 0 && !body.Fits(call.Length)
 		if tooLarge && (needsMore == nil || !needsMore()) {
@@ -142,7 +153,7 @@ func (c *checker) decompress() *protocol.Failure {
 
 	// Forget what was decompressed, and say why that failed.
 	content.Release()
-	c.fields = new(reqinfo.Fields)
+	c.resetFields()
 	switch {
 	case content.Refusal.Load() != nil:
 		return content.Refusal.Load()
@@ -167,7 +178,7 @@ func (call *request) replaceBody(body *buffer.Body) {
 	if call.MayReroute && !call.bodyReplaced {
 		call.originalBody, _ = call.Body.Whole(call.Length) // only a whole body is replaced
 	}
-	call.Body.Release()
+	call.Body.Close()
 	call.Body = body
 	call.Length = body.BytesRead
 	call.bodyReplaced = true
@@ -181,7 +192,7 @@ func (c *checker) replaceAndScan(data []byte) *protocol.Failure {
 	body.Once = call.Body.Once
 	call.replaceBody(body)
 
-	c.fields = new(reqinfo.Fields)
+	c.resetFields()
 	if err := c.fields.Scan(data); err != nil {
 		return protocol.BadRequest(err)
 	}

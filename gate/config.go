@@ -214,9 +214,12 @@ type Limits struct {
 	HoldTime time.Duration
 	// KeptBytes is the memory for all buffered requests and output, with their copies.
 	KeptBytes int64
-	// KeptBody is the largest body that is buffered for a second attempt. A longer one is sent
-	// once.
+	// KeptBody is the largest body that is buffered in memory for a second attempt.
 	KeptBody int64
+	// SpoolBytes is the disk space for all uploads that do not fit in memory.
+	SpoolBytes int64
+	// SpoolBody is the largest upload that is kept on disk. A longer one is sent once.
+	SpoolBody int64
 	// HeaderBytes bounds the size of a request's headers.
 	HeaderBytes int
 	// HeaderTime is how long a client may take to send them.
@@ -236,6 +239,8 @@ var DefaultLimits = Limits{
 	HoldTime:    30 * time.Second,
 	KeptBytes:   512 << 20,
 	KeptBody:    32 << 20,
+	SpoolBytes:  16 << 30,
+	SpoolBody:   1 << 30,
 	HeaderBytes: 64 << 10,
 	HeaderTime:  10 * time.Second,
 	Slow:        time.Minute,
@@ -264,6 +269,8 @@ func (l Limits) within(memory int64) Limits {
 	l.HoldTime = cmp.Or(l.HoldTime, defaults.HoldTime)
 	l.KeptBytes = cmp.Or(l.KeptBytes, defaults.KeptBytes)
 	l.KeptBody = cmp.Or(l.KeptBody, defaults.KeptBody)
+	l.SpoolBytes = cmp.Or(l.SpoolBytes, defaults.SpoolBytes)
+	l.SpoolBody = cmp.Or(l.SpoolBody, defaults.SpoolBody)
 	l.HeaderBytes = cmp.Or(l.HeaderBytes, defaults.HeaderBytes)
 	l.HeaderTime = cmp.Or(l.HeaderTime, defaults.HeaderTime)
 	l.Slow = cmp.Or(l.Slow, defaults.Slow)
@@ -287,6 +294,9 @@ type Config struct {
 	Cluster Cluster
 	// Instances are the local model servers, at most one per group.
 	Instances []Instance
+	// SpoolDir takes the temporary files of uploads if neither $TMPDIR nor /var/tmp can. It may be
+	// empty.
+	SpoolDir string
 	// Logger may be nil.
 	Logger *slog.Logger
 	// Candidates returns the ready standbys of a group that could replace its primary and have the

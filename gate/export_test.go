@@ -2,7 +2,12 @@
 
 package gate
 
-import "time"
+import (
+	"os"
+	"time"
+
+	"github.com/hastate/hastate/gate/internal/buffer"
+)
 
 // The names in this file are for the tests in package gate_test.
 
@@ -41,4 +46,16 @@ func (g *Gate) RememberAlias(group, model string) {
 // Current returns the gate for the current settings.
 func (a *AppGate) Current() *Gate {
 	return a.current.Load()
+}
+
+// Table returns the table that the gate follows.
+func (a *AppGate) Table() *AppTable {
+	return a.table.Load()
+}
+
+// SetFreeDisk makes the spool ask free for the free space of a disk of 1 TiB.
+func (g *Gate) SetFreeDisk(free func() int64) {
+	g.spool.Usage = func(*os.File) (buffer.DiskUsage, error) {
+		return buffer.DiskUsage{Total: 1 << 40, Free: free()}, nil
+	}
 }

@@ -55,6 +55,8 @@ type Gate struct {
 	admission admission
 	own       *ownPaths
 	lookups   modelLookups
+	// spool has the bodies that do not fit in memory. The gates of an AppGate share one.
+	spool *buffer.Spool
 	// responses is nil unless a route stores responses at this gate.
 	responses *responses.Store
 	// requests counts those in progress, without calls of protocol.Endpoints.
@@ -110,6 +112,10 @@ func assemble(cfg Config, view *routing.View) (*Gate, error) {
 	cfg.Logger = loggerOrDiscard(cfg.Logger)
 
 	g := &Gate{cfg: cfg, log: cfg.Logger, pass: rand.Text(), shared: newShared(&cfg, view)}
+	g.spool = &buffer.Spool{Fallback: cfg.SpoolDir}
+	if cfg.app != nil {
+		g.spool = &cfg.app.spool
+	}
 	store, err := openResponses(&g.cfg)
 	if err != nil {
 		return nil, err

@@ -23,6 +23,7 @@ func (c *checker) inspect() *protocol.Failure {
 	readingBegun := call.Body != nil
 	storeNeedsBody := call.stored != nil && c.r.Method == http.MethodPost
 	if !readingBegun && !storeNeedsBody && !c.wantsBody() {
+		c.acceptUpload()
 		return nil
 	}
 
@@ -35,6 +36,13 @@ func (c *checker) inspect() *protocol.Failure {
 		return call.TooLarge()
 	}
 
+	// What does not fit in memory may go to the spool.
+	if _, whole := call.Body.Whole(call.Length); !whole {
+		if failure := c.keepUpload(); failure != nil {
+			return failure
+		}
+	}
+
 	body, whole := call.Body.Whole(call.Length)
 	if storeNeedsBody && c.unreadable != nil {
 		return c.unreadable
@@ -43,8 +51,14 @@ func (c *checker) inspect() *protocol.Failure {
 		return c.notBuffered(call.Body, "a request whose response is stored")
 	}
 
+	if !whole {
+		c.acceptUpload()
+		c.putModelFirst()
+		return nil
+	}
+
 	// A body that the gate cannot keep or understand leaves the request pinned to the primary.
-	kept := whole && !call.Body.Once // with Once, it is freed after the first attempt
+	kept := !call.Body.Once // with Once, it is freed after the first attempt
 	if !kept || c.unreadable != nil {
 		call.Info.Kept = kept
 		return nil
@@ -52,7 +66,7 @@ func (c *checker) inspect() *protocol.Failure {
 	call.describe(c.r.Header, body, c.fields)
 	if call.Info.ModelName == "" {
 		// Ignore the error about an ambiguous model, which matters only to a route by model.
-		call.Info.ModelName, _ = c.fields.Model(c.r.Header.Get("Content-Type"), body)
+		call.Info.ModelName, _ = c.fields.Model()
 	}
 	return nil
 }
@@ -81,11 +95,15 @@ func (c *checker) wantsBody() bool {
 		return false
 	}
 
+	warms := call.Info.Generates && call.Warm
+	return call.mayMove() || warms
+}
+
+// mayMove reports whether the request may go to another server than the primary, or to a second one.
+func (call *request) mayMove() bool {
 	resumes := call.Resume != resume.Off && call.Resume != resume.Never
 	balanced := call.Balance != "" || call.From.Placement != nil
-	mayMove := call.Info.Repeatable && (resumes || balanced || call.Fallback != nil)
-	warms := call.Info.Generates && call.Warm
-	return mayMove || warms
+	return call.Info.Repeatable && (resumes || balanced || call.Fallback != nil)
 }
 
 // describe records what a whole, uncompressed body says. fields has scanned it.

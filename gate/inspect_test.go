@@ -99,7 +99,7 @@ func TestInspect_GateAndServerAgreeOnTheModel(t *testing.T) {
 			"byte order mark":        {"", "\uFEFF" + large, "200 group=b"},
 			"UTF-16":                 {"", strings.Join(strings.Split(large, ""), "\x00") + "\x00", "400 UTF-8"},
 			"larger than the buffer": {"", `{"model":"large",` + pad + `}`, "200 group=b encoding= bytes=400024"},
-			"model past the buffer":  {"", `{` + pad + `,"model":"large"}`, "413 before its model"},
+			"model past the buffer":  {"", `{` + pad + `,"model":"large"}`, "200 group=b encoding= bytes=400024"},
 			"deep":                   {"", `{"model":"large","x":` + nested(jsonscan.MaxDepth-1) + `}`, "200 group=b"},
 			"too deep":               {"", `{"model":"large","x":` + nested(jsonscan.MaxDepth) + `}`, "400 500 levels"},
 			"too deep, late": {

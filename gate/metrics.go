@@ -20,6 +20,7 @@ type metrics struct {
 	retries     *prometheus.CounterVec
 	broken      *prometheus.CounterVec
 	unprotected *prometheus.CounterVec
+	unspooled   *prometheus.CounterVec
 	duration    *prometheus.HistogramVec
 	firstByte   *prometheus.HistogramVec
 	tokens      *tokenMetrics
@@ -49,6 +50,10 @@ func newMetrics(g *Gate) *metrics {
 		"Inference requests on routes with resume that at some point would not have survived the loss of their "+
 			"server, by reason.",
 		"reason")
+	m.unspooled = counterByGroup("hastate_gate_unspooled_total",
+		"Uploads sent to the primary without protection because the spool could not take them, by reason "+
+			"(too_large, spool_full, disk_full or disk_error).",
+		"reason")
 	g.shared.Rejections = counterByGroup("hastate_gate_rejections_total",
 		"Requests refused by a client limit (rate, concurrent, body or held), by a full queue (queue), "+
 			"on a protected route (path), for their API key (key), "+
@@ -71,6 +76,7 @@ func newMetrics(g *Gate) *metrics {
 		m.duration,
 		m.firstByte,
 		m.tokens,
+		m.unspooled,
 		g.shared.Rejections,
 		gaugeFunc("hastate_gate_clients",
 			"Clients tracked for per-client limits.",
@@ -81,6 +87,9 @@ func newMetrics(g *Gate) *metrics {
 		gaugeFunc("hastate_gate_kept_bytes",
 			"Bytes of buffered requests and output that count against gate.limits.kept_bytes.",
 			g.shared.Kept.Load),
+		gaugeFunc("hastate_gate_spool_bytes",
+			"Bytes of disk space reserved for uploads, which count against gate.limits.spool_bytes.",
+			g.spool.Reserved),
 	}
 	return m
 }

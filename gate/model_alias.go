@@ -65,7 +65,12 @@ func (c *checker) renameInBody(served string) *protocol.Failure {
 	}
 	body, whole := call.Body.Whole(call.Length)
 	if !whole {
-		return c.notBuffered(call.Body, "a request for a model alias")
+		edits, err := c.fields.RenameEdits(served)
+		if err != nil {
+			return protocol.BadRequest(err)
+		}
+		call.editBody(edits)
+		return nil
 	}
 
 	body = reqinfo.WithModel(c.r.Header.Get("Content-Type"), body, served)

@@ -13,10 +13,21 @@ func (c *checker) readModel() (string, *protocol.Failure) {
 	call := c.call
 	needsMore := func() bool {
 		model, err := c.bufferedModel()
-		return model == "" && err == nil
+		return model == "" && err == nil && c.fields.ModelMayFollow()
 	}
 	if failure := c.readBody(needsMore); failure != nil {
 		return "", failure
+	}
+
+	// The model may be in the part that did not fit in memory.
+	unfinished := func() bool { return c.unreadable == nil && !call.Body.Ended.Load() && needsMore() }
+	if unfinished() {
+		if failure := c.spoolWhile(needsMore); failure != nil {
+			return "", failure
+		}
+	}
+	if unfinished() {
+		return "", c.modelOutOfReach()
 	}
 	if c.unreadable != nil {
 		return "", c.unreadable
@@ -26,17 +37,15 @@ func (c *checker) readModel() (string, *protocol.Failure) {
 	if err != nil {
 		return "", protocol.BadRequest(err)
 	}
-	if model == "" && !call.Body.Ended.Load() { // it may be in the part that did not fit
-		return "", c.notBuffered(call.Body, "the part of a request before its model")
-	}
+	c.fields.ForbidOtherModel()
 	return model, nil
 }
 
 // bufferedModel returns the model in the part of the body that has been read, or "".
 func (c *checker) bufferedModel() (string, error) {
 	call := c.call
-	model, err := c.fields.Model(c.r.Header.Get("Content-Type"), call.Body.Kept)
-	if model == "" && call.Info.ServerPath == ollamaShow {
+	model, err := c.fields.Model()
+	if model == "" && call.Info.ServerPath == ollamaShow && !call.Body.Spooled() {
 		model = gjson.GetBytes(call.Body.Kept, "name").Str
 	}
 	return model, err

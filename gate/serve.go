@@ -151,6 +151,8 @@ func (g *Gate) RoundTrip(out *http.Request) (*http.Response, error) {
 			MaxBody:  g.cfg.Limits.KeptBody,
 			MaxInUse: call.MaxKept(),
 			InUse:    &g.shared.Kept,
+			// A body of unknown length may still fit, but only the client's gate would send it again.
+			Frugal: call.frugal() && (call.Length > 0 || call.FromGate()),
 		}
 		if call.Length <= buffer.SmallBody {
 			call.Body.Floor = buffer.SmallBody
@@ -218,7 +220,7 @@ func (g *Gate) done(call *request, r *http.Request, complete, clientWaiting bool
 
 // release frees a request's memory and its context, and ends it in the client limits.
 func (call *request) release(response http.Header) {
-	call.Body.Release()
+	call.Body.Close()
 	call.Copies.Release()
 	call.Cancel(nil)
 

@@ -62,6 +62,8 @@ func (s *Settings) validateLimits() []error {
 		"hold time":           int64(limits.HoldTime),
 		"kept bytes":          limits.KeptBytes,
 		"kept body":           limits.KeptBody,
+		"spool bytes":         limits.SpoolBytes,
+		"spool body":          limits.SpoolBody,
 		"header bytes":        int64(limits.HeaderBytes),
 		"header time":         int64(limits.HeaderTime),
 		"slow":                int64(limits.Slow),

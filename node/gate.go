@@ -86,6 +86,7 @@ func (n *Node) openGate() error {
 	cfg.Inference, cfg.Model = groupsSeen{n}.inference, groupsSeen{n}.model
 	cfg.Members, cfg.Kind = (&poolCache{groups: groupsSeen{n}}).members, groupsSeen{n}.kind
 	cfg.Traffic = &n.traffic
+	cfg.SpoolDir = n.cfg.DataDir
 	cfg.ClusterID = n.dir.Identity.ClusterID
 	cfg.Revoked = n.machine.CertificateRevoked
 	cfg.KeyRemoved = n.newKeyCheck()

@@ -19,7 +19,7 @@ umask 022
 root=$(mktemp -d)
 trap 'rm -rf "$root"' EXIT
 mkdir -p "$out" "$root/etc/ssl/certs" "$root/usr/share/doc/hastate" "$root/var/lib"
-mkdir -m 1777 "$root/tmp"
+mkdir -m 1777 "$root/tmp" "$root/var/tmp"
 mkdir -m 0700 "$root/var/lib/hanode"
 install -m 0755 "$bin/hanode" "$bin/hactl" "$out"
 install -m 0644 "$bundle" "$root/etc/ssl/certs/ca-certificates.crt"

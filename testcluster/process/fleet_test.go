@@ -55,31 +55,39 @@ func initFleetFile(t *testing.T, hactl string, at []string, text string) localFl
 }
 
 // startNodes runs every node of the directory with the program hanode.
-func (f localFleet) startNodes(t *testing.T, hanode string, env ...string) {
+func (f localFleet) startNodes(t *testing.T, hanode string, env ...string) (nodes []*proc.Process) {
 	err := filepath.WalkDir(f.dir, func(path string, _ fs.DirEntry, err error) error {
 		if filepath.Base(path) == "hanode.yaml" {
-			start(t, proc.Spec{
+			nodes = append(nodes, start(t, proc.Spec{
 				Name: strings.TrimPrefix(path, f.dir),
 				Path: hanode,
 				Args: []string{"run", "--config", path, "--data-dir", memdir.New(t)},
 				Env:  env,
-			})
+			}))
 		}
 		return err
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
+	return nodes
 }
 
 // startAppGate runs `hanode gate` on the directory's bundle, and returns its URL once it has the
 // routes.
 func (f localFleet) startAppGate(t *testing.T, hanode string) (url string) {
+	_, url = f.startAppGateProcess(t, hanode)
+	return url
+}
+
+// startAppGateProcess is startAppGate with environment variables, and also returns the process.
+func (f localFleet) startAppGateProcess(t *testing.T, hanode string, env ...string) (_ *proc.Process, url string) {
 	address := addresses(t, 1)[0]
-	start(t, proc.Spec{
+	gate := start(t, proc.Spec{
 		Name: "application gate",
 		Path: hanode,
 		Args: []string{"gate", filepath.Join(f.dir, "app-gate"), "--listen", address},
+		Env:  env,
 	})
 	eventuallyWithin(t, startTimeout, "the application gate", func() error {
 		res, err := f.send(t, http.MethodGet, "http://"+address+"/v1/models", "")
@@ -88,7 +96,7 @@ func (f localFleet) startAppGate(t *testing.T, hanode string) (url string) {
 		}
 		return err
 	})
-	return "http://" + address
+	return gate, "http://" + address
 }
 
 // send makes a request with the client's key. Any status but 200 is an error.

@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
 // Package buffer keeps request bodies and their copies in memory, within one budget for each gate.
+// A body that does not fit there can move to a Spool on disk.
 package buffer
 
 import (
@@ -35,6 +36,8 @@ type Body struct {
 	InUse    *atomic.Int64
 	MaxInUse int64
 	Floor    int64
+	// Frugal lowers MaxInUse to an eighth, for a body that has little to gain from memory.
+	Frugal bool
 	// Ended is set at the end of Source.
 	Ended atomic.Bool
 	// released is set when no other attempt will come.
@@ -49,14 +52,22 @@ type Body struct {
 	Refusal atomic.Pointer[protocol.Failure]
 	// Size is this body's part of InUse.
 	Size atomic.Int64
-	// buffered is len(Kept).
+	// buffered is how much is kept, in the file and in memory.
 	buffered atomic.Int64
 	newest   atomic.Pointer[reader]
+	// file is nil unless the body is spooled.
+	file atomic.Pointer[spoolFile]
+	// edits are applied by each attempt's reader.
+	edits []Edit
 
 	// mu guards the fields below. It is held while Source is read: an abandoned attempt may still
 	// be reading, and what it gets is for the next one.
-	mu   sync.Mutex
-	Kept []byte
+	mu sync.Mutex
+	// Kept is the part of the body in memory. It follows the first inFile bytes, which are in file.
+	Kept   []byte
+	inFile int64
+	// spoolErr is why the spool has refused the body, or more of it.
+	spoolErr error
 	// Lent is set if others may still read Kept after the request, so the buffer cannot be reused.
 	Lent bool
 	// Once is set if Kept is to be freed as soon as one attempt has sent it.
@@ -96,7 +107,7 @@ func (b *Body) NewReader() (io.ReadCloser, error) {
 	}
 	a := &reader{Body: b}
 	b.newest.Store(a)
-	return a, nil
+	return b.edited(a), nil
 }
 
 // Release returns the body's part of the budget. It does not wait for a read.
@@ -114,10 +125,13 @@ func (b *Body) Release() {
 
 // forget frees the buffer once the last attempt has sent it.
 func (a *reader) forget() {
-	if (a.released.Load() || a.Once) && a.at >= int64(len(a.Kept)) {
+	if (a.released.Load() || a.Once) && a.at >= a.stored() {
 		a.drop()
 	}
 }
+
+// stored returns how much of the body is kept. The caller holds mu.
+func (b *Body) stored() int64 { return b.inFile + int64(len(b.Kept)) }
 
 // Read implements io.Reader.
 func (a *reader) Read(p []byte) (int, error) {
@@ -128,14 +142,19 @@ func (a *reader) Read(p []byte) (int, error) {
 	defer a.mu.Unlock()
 	defer a.forget()
 	switch {
-	case a.at < int64(len(a.Kept)):
-		n := copy(p, a.Kept[a.at:])
+	case a.at < a.inFile:
+		return a.readFile(p)
+	case a.at < a.stored():
+		n := copy(p, a.Kept[a.at-a.inFile:])
 		a.at += int64(n)
 		return n, nil
 	case a.at != a.BytesRead:
 		return 0, ErrNotKept
 	case a.err != nil:
 		return 0, a.err
+	}
+	if a.Spooled() {
+		p = p[:min(len(p), writeBuffer)]
 	}
 	n, err := a.Source.Read(p)
 	a.at += int64(n)
@@ -160,7 +179,7 @@ func (a *reader) Close() error {
 func (b *Body) note(n int, err error) {
 	b.BytesRead += int64(n)
 	b.err = err
-	b.buffered.Store(int64(len(b.Kept)))
+	b.buffered.Store(b.stored())
 	if errors.Is(err, io.EOF) {
 		b.Ended.Store(true)
 	} else if err != nil {
@@ -172,10 +191,19 @@ func (b *Body) note(n int, err error) {
 	}
 }
 
-// Whole returns the body if all of it has arrived and was kept. length is the declared one, or -1.
+// Complete reports whether all of the body has arrived and was kept, in memory or in its file.
+func (b *Body) Complete() bool {
+	return b != nil && !b.lost.Load() && (b.Ended.Load() || b.buffered.Load() == b.Length)
+}
+
+// inMemory reports whether Kept has the start of the body as the attempts send it.
+func (b *Body) inMemory() bool { return !b.Spooled() && !b.Edited() }
+
+// Whole returns the body if all of it has arrived and is in memory. length is the declared one, or
+// -1.
 func (b *Body) Whole(length int64) ([]byte, bool) {
 	// It does not wait for Source, which has nothing more to return.
-	if b == nil || b.lost.Load() || !b.Ended.Load() && b.buffered.Load() != length {
+	if b == nil || !b.inMemory() || b.lost.Load() || !b.Ended.Load() && b.buffered.Load() != length {
 		return nil, false
 	}
 	b.mu.Lock()
@@ -214,7 +242,7 @@ func (b *Body) Gather(length int64) (_ []byte, ok bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.Lent = true
-	return b.Kept, errors.Is(b.err, io.EOF) && b.Replayable()
+	return b.Kept, errors.Is(b.err, io.EOF) && b.Replayable() && b.inMemory()
 }
 
 // ReadAll reads and keeps as much of the body as there is room for.
@@ -268,6 +296,14 @@ func (b *Body) makeRoom(more int) bool {
 	if need <= have || b.released.Load() {
 		return need <= have
 	}
+	if b.Spooled() {
+		return b.flush()
+	}
+	maxInUse := b.MaxInUse
+	if b.Frugal {
+		maxInUse /= 8
+	}
+
 	// A declared length is trusted in steps, so that headers alone cannot use up the budget.
 	want := max(need, 4*have, 4<<10)
 	if b.Length >= need {
@@ -279,7 +315,7 @@ func (b *Body) makeRoom(more int) bool {
 	want = min(want, b.MaxBody)
 	for {
 		used := b.InUse.Load()
-		size := min(want, max(have+b.MaxInUse-used, b.Floor))
+		size := min(want, max(have+maxInUse-used, b.Floor))
 		if size < need || size < min(want, have+have/4) { // small steps would copy the body again and again
 			return false
 		}
@@ -303,6 +339,8 @@ func (b *Body) drop() {
 	b.lost.Store(true)
 	b.recycle()
 	b.Kept = nil
+	b.file.Load().close()
+	b.inFile = 0
 	b.InUse.Add(-b.Size.Swap(0))
 }
 

@@ -241,6 +241,9 @@ func (g *Gate) sendToGate(call *call, node string, req *http.Request) (*http.Res
 	case g.cfg.IsApp && strings.Contains(failure.Reason, protocol.ReasonUnknownGate):
 		failure.Reason = "node " + node +
 			" runs hastate 0.3.0 or older, which does not support application gates: upgrade it"
+	case call.Body.Spooled() && strings.Contains(failure.Reason, protocol.ReasonPrimaryOnly):
+		// A member of release 0.5.0 requires the lease for a body that does not fit in its memory.
+		call.primaryOnly = true
 	}
 
 	// A refused pass may mean that the connection leads to the wrong node, so it must not be

@@ -33,6 +33,8 @@ type call struct {
 	alternatives *alternatives
 	// balancing is nil unless a pool may serve the request. alternatives is then set too.
 	balancing *balanceState
+	// primaryOnly is set once a member has refused to serve the request without the lease.
+	primaryOnly bool
 
 	// budget decides whether the request may run again. A second attempt uses its parent's.
 	budget attempts.Budget

@@ -212,7 +212,7 @@ func urlBody(call *call, out *http.Request) ([]byte, error) {
 			break
 		}
 	}
-	body, whole := call.Body.Whole(out.ContentLength)
+	body, whole := call.Body.Load()
 	if !whole {
 		return nil, buffer.ErrNotKept
 	}

@@ -71,8 +71,7 @@ func (c *call) repeatable() bool {
 	}
 	// A pinned request must not run twice, but no server can have run it while its body is
 	// incomplete.
-	_, whole := c.Body.Whole(c.Length)
-	return !whole || !c.Info.Pinned
+	return !c.Body.Complete() || !c.Info.Pinned
 }
 
 // original returns the client's call, which has the budget and the history. That is c itself,

@@ -70,6 +70,9 @@ func (t target) kind() attempts.Kind {
 //
 // A target that has just failed the request is skipped while a later one is usable.
 func (g *Gate) choose(call *call) (target, *protocol.Failure) {
+	if call.primaryOnly {
+		return g.choosePrimary(call.Group, call.Named)
+	}
 	if call.balancing != nil {
 		if dest, ok := g.chooseBalanced(call); ok {
 			return dest, nil

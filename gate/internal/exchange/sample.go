@@ -61,7 +61,7 @@ func (e *Exchange) BeginSample(server *traffic.Server, req *http.Request) {
 // the body.
 func (s *Sample) hashBody(buffered *buffer.Body, req *http.Request) {
 	if buffered != nil {
-		_, _ = s.hash.Write(buffered.Kept) // it never fails
+		buffered.Fingerprint(&s.hash)
 		s.ReadCloser = io.NopCloser(buffered.Source)
 		buffered.Source = s
 		return

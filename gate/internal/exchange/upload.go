@@ -3,8 +3,11 @@
 package exchange
 
 import (
+	"io"
 	"net/http"
 	"sync"
+	"sync/atomic"
+	"time"
 
 	"github.com/hastate/hastate/gate/internal/buffer"
 	"github.com/hastate/hastate/gate/internal/downstream"
@@ -21,6 +24,28 @@ type Upload struct {
 	// Continue sends 100 Continue. It may be nil.
 	Continue func()
 	resolved sync.Once
+	// awaited is set while the local server waits for more of the body.
+	awaited atomic.Bool
+	// delivered is when it last got a part, in Unix nanoseconds.
+	delivered atomic.Int64
+}
+
+// Deliver reads the next part of the body for the local server.
+func (u *Upload) Deliver(body io.Reader, p []byte) (int, error) {
+	u.awaited.Store(true)
+	defer u.awaited.Store(false)
+	n, err := body.Read(p)
+	u.delivered.Store(time.Now().UnixNano())
+	return n, err
+}
+
+// LastProgress returns when the local server last got a part of the body, or now if it waits for
+// one. A server cannot be late with its response before that.
+func (u *Upload) LastProgress(now time.Time) time.Time {
+	if u.awaited.Load() {
+		return now
+	}
+	return time.Unix(0, u.delivered.Load())
 }
 
 // Resolve decides whether a client that waits for 100 Continue is asked for its body. Only the

@@ -116,6 +116,9 @@ func (s *Scanner) Scan(p []byte) error {
 	return nil
 }
 
+// Done reports whether the scanner has stopped, so that no more fields follow.
+func (s *Scanner) Done() bool { return s.done }
+
 // start processes a byte that precedes the document's first array or object, or opens it.
 func (s *Scanner) start(c byte) {
 	switch c {

@@ -100,6 +100,9 @@ const (
 	// ReasonFull and ReasonUnknownGate are in HeaderReason, where releases without HeaderRefusal
 	// look for them.
 	ReasonFull, ReasonUnknownGate = "the model server is full", "does not know this gate"
+	// ReasonPrimaryOnly is in HeaderReason if a member lets an application gate's request run only
+	// under the lease.
+	ReasonPrimaryOnly = "allows this request only at the primary"
 	// NoEpoch in HeaderEpoch keeps a gate that lacks an endpoint from forwarding the call to its
 	// server.
 	NoEpoch = "18446744073709551615"

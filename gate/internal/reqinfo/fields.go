@@ -3,12 +3,9 @@
 package reqinfo
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
-	"io"
 	"mime"
-	"mime/multipart"
 	"slices"
 	"strings"
 
@@ -62,8 +59,8 @@ type value struct {
 func (v value) parsed() gjson.Result { return gjson.Parse(v.raw) }
 func (v value) set() bool            { return v.raw != "" && v.raw != "null" && v.raw != `""` }
 
-// Fields collects the top-level fields of a JSON body while it arrives. It ignores the case of
-// their names, as Ollama does.
+// Fields collects the top-level fields of a JSON body while it arrives, or the model of a form. It
+// ignores the case of JSON names, as Ollama does. The zero value is for JSON.
 type Fields struct {
 	scanner   jsonscan.Scanner
 	values    [fieldCount]value
@@ -71,6 +68,32 @@ type Fields struct {
 	forbidden bool
 	// spans locate the fields that raw returns.
 	spans [len(spanNames)][2]int
+
+	// form is nil unless the body is a multipart form.
+	form *formScanner
+	// modelUsed is set by ForbidOtherModel.
+	modelUsed bool
+	// renamed is set by RenameEdits.
+	renamed bool
+
+	// sequence is set if a JSON body has sequenceField.
+	sequence bool
+	// ignoreSequence is set if that means nothing at the request's path.
+	ignoreSequence bool
+	// tail has the last bytes that were searched for it.
+	tail []byte
+	// unpinned is set if the gate has decided that any server will do.
+	unpinned bool
+}
+
+// NewFields returns the Fields for a body with that Content-Type.
+func NewFields(contentType string) *Fields {
+	f := new(Fields)
+	kind, params, _ := mime.ParseMediaType(contentType) // servers take JSON under any type
+	if kind == "multipart/form-data" {
+		f.form = newFormScanner(params["boundary"])
+	}
+	return f
 }
 
 var spanNames = [...]string{"messages", "input", "prompt", "prompt_cache_key", "priority"}
@@ -90,7 +113,26 @@ func (f *Fields) Scan(p []byte) error {
 	if errors.Is(err, jsonscan.ErrTooDeep) {
 		return &Error{err.Error()}
 	}
-	return err
+	if err != nil {
+		return err
+	}
+	if f.scanner.Object {
+		f.findSequence(p)
+	}
+	if f.form != nil {
+		f.form.scan(p)
+	}
+
+	// The gate may have acted on the start of the body already. The rest must not contradict that.
+	switch {
+	case f.modelUsed && f.form != nil && f.form.err != nil:
+		return f.form.err
+	case f.renamed && f.modelFields() > 1:
+		return errModelRepeated
+	case f.unpinned && f.pins():
+		return errLatePin
+	}
+	return nil
 }
 
 func (f *Fields) add(field jsonscan.Field) error {
@@ -129,35 +171,17 @@ func (f *Fields) StoreOff() bool {
 	return f.values[fieldStore].exact && f.values[fieldStore].raw == "false"
 }
 
-// Model returns the model that a JSON body or a form names, or "". body is what f has scanned, and
-// may be incomplete.
-func (f *Fields) Model(contentType string, body []byte) (string, error) {
-	kind, params, _ := mime.ParseMediaType(contentType) // servers take JSON under any type
-	if kind != "multipart/form-data" {
+// Model returns the model that the scanned part of a JSON body or a form names, or "".
+func (f *Fields) Model() (string, error) {
+	switch {
+	case f.form == nil:
 		return f.values[fieldModel].parsed().Str, nil
-	}
-	if f.scanner.Object {
+	case f.scanner.Object:
 		return "", &Error{"the Content-Type is multipart/form-data, but the body starts as JSON"}
+	case f.form.err != nil:
+		return "", f.form.err
 	}
-	model := ""
-	form := multipart.NewReader(bytes.NewReader(body), params["boundary"])
-	for {
-		part, err := form.NextRawPart()
-		if err != nil {
-			return model, nil //nolint:nilerr // the server judges the rest
-		}
-		if part.FormName() != "model" {
-			continue
-		}
-		name, err := io.ReadAll(io.LimitReader(part, jsonscan.MaxToken))
-		if err != nil {
-			return model, nil //nolint:nilerr // the name is incomplete
-		}
-		if model != "" && model != string(name) {
-			return "", conflict("model")
-		}
-		model = string(name)
-	}
+	return f.form.model, nil
 }
 
 // OneModel returns the model that the values of a query parameter agree on.

@@ -31,8 +31,10 @@ func (g *Gate) Forward(request *exchange.Exchange, out *http.Request) (*http.Res
 	request.Owner = c
 
 	// Read all of a balanced request before the server may refuse it as full. To the sender, a
-	// refusal during the upload would look like a lost connection.
-	if request.From.Placement != nil {
+	// refusal during the upload can look like a lost connection. A body that is too large for
+	// memory is not asked for until the server has admitted it.
+	mayFit := !request.Upload.Expects && request.Length <= g.cfg.Limits.KeptBody
+	if request.From.Placement != nil && mayFit {
 		request.Body.ReadAll()
 	}
 	request.ReadSmallBody(out)

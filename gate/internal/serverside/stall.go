@@ -77,6 +77,9 @@ func (s *Server) waitsOf(running []*exchange.Attempt, status InstanceStatus, now
 			continue
 		}
 		began := time.Unix(0, since)
+		if uploaded := attempt.Request.Upload.LastProgress(now); attempt.Outputs() == 0 && uploaded.After(began) {
+			began = uploaded // a slow client is no sign of a stall
+		}
 		waited := now.Sub(began)
 		all.longest = max(all.longest, waited)
 		all.leased = all.leased || kind == attempts.Leased

@@ -208,8 +208,12 @@ type leasedBody struct {
 
 // Read implements io.Reader. It checks the lease after the read, which may have blocked past the
 // lease's end.
-func (l *leasedBody) Read(p []byte) (int, error) {
-	n, err := l.ReadCloser.Read(p)
+func (l *leasedBody) Read(p []byte) (n int, err error) {
+	if request := l.visit.request; l.isResponse || request.GRPC {
+		n, err = l.ReadCloser.Read(p)
+	} else {
+		n, err = request.Upload.Deliver(l.ReadCloser, p)
+	}
 	if l.visit.fenced(l.ctx) {
 		return 0, exchange.ErrLeaseOver
 	}

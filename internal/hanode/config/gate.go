@@ -70,6 +70,8 @@ type GateLimits struct {
 	HoldTime    time.Duration `yaml:"hold_time"`
 	KeptBytes   int64         `yaml:"kept_bytes"`
 	KeptBody    int64         `yaml:"kept_body" input:"size"`
+	SpoolBytes  int64         `yaml:"spool_bytes"`
+	SpoolBody   int64         `yaml:"spool_body" input:"size"`
 	HeaderBytes int           `yaml:"header_bytes"`
 	HeaderTime  time.Duration `yaml:"header_time"`
 	Slow        time.Duration `yaml:"slow"`

@@ -115,9 +115,13 @@ gate:
     held: 4096
     hold_time: 30s
     # Memory for buffered requests and output, with all copies, and the largest body to buffer.
-    # A larger body is sent only once. kept_bytes: 0 is a quarter of the memory limit, up to 512MiB.
+    # kept_bytes: 0 is a quarter of the memory limit, up to 512MiB.
     kept_bytes: 0
     kept_body: 32MiB
+    # Disk space for the uploads that do not fit in memory, and the largest upload to keep there.
+    # A larger one is sent only once. The files are in $TMPDIR, /var/tmp or the data directory.
+    spool_bytes: 16GiB
+    spool_body: 1GiB
     # Maximum size of the request headers, and the timeout for reading them.
     header_bytes: 64KiB
     header_time: 10s

@@ -1,0 +1,218 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package reqinfo
+
+import (
+	"bufio"
+	"bytes"
+	"mime"
+	"net/textproto"
+	"slices"
+
+	"github.com/hastate/hastate/gate/internal/jsonscan"
+)
+
+const (
+	// maxPartHeader bounds the headers of one part of a form.
+	maxPartHeader = 16 << 10
+	// scanStep is how much of its input a formScanner copies at a time.
+	scanStep = 16 << 10
+)
+
+// span is a range of a body, from start up to end.
+type span struct {
+	start int64
+	end   int64
+}
+
+// formScanner finds the field "model" of a multipart form while the form arrives, in constant
+// memory. It splits the form as mime/multipart does, which cannot report positions.
+type formScanner struct {
+	// model is the value of the latest complete model field.
+	model string
+	// models counts those fields.
+	models int
+	// modelPart is that field from its boundary up to the next one.
+	modelPart span
+	// modelValue is its value.
+	modelValue span
+	// firstPart is where the first boundary starts.
+	firstPart int64
+	// err is why the form's model is ambiguous, or nil.
+	err error
+	// done is set at the final boundary, or with err.
+	done bool
+
+	// dashBoundary is the boundary with its leading dashes.
+	dashBoundary string
+	// newline is the line ending of the first boundary, or empty before that.
+	newline string
+	// delimiter ends the content of a part, or the preamble.
+	delimiter []byte
+	// pending has the bytes that cannot be classified yet.
+	pending []byte
+	// offset is where pending starts in the form.
+	offset int64
+
+	// partStart is where the current part's boundary starts.
+	partStart int64
+	// inHeader is set until the end of that part's headers.
+	inHeader bool
+	// inModel is set in the content of a model field.
+	inModel bool
+	// valueStart is where that content starts.
+	valueStart int64
+	// value is that content so far, cut at jsonscan.MaxToken.
+	value []byte
+}
+
+func newFormScanner(boundary string) *formScanner {
+	// The first boundary needs no line break before it, so pretend that the form starts with one.
+	return &formScanner{
+		dashBoundary: "--" + boundary,
+		delimiter:    []byte("\n--" + boundary),
+		pending:      []byte("\n"),
+		offset:       -1,
+		done:         boundary == "",
+	}
+}
+
+// scan processes the next bytes of the form.
+func (s *formScanner) scan(p []byte) {
+	for piece := range slices.Chunk(p, scanStep) {
+		if s.done {
+			return
+		}
+		buffer := append(s.pending, piece...)
+		s.pending = buffer
+		for s.step() {
+		}
+		s.pending = append(buffer[:0], s.pending...)
+	}
+}
+
+// step processes the start of pending. It returns false if it needs more input.
+func (s *formScanner) step() bool {
+	switch {
+	case s.done:
+		return false
+	case s.inHeader:
+		return s.scanHeader()
+	default:
+		return s.scanContent()
+	}
+}
+
+// scanContent advances to the next boundary.
+func (s *formScanner) scanContent() bool {
+	at := bytes.Index(s.pending, s.delimiter)
+	if at < 0 {
+		s.consume(max(len(s.pending)-len(s.delimiter), 0)) // the rest may be the start of a delimiter
+		return false
+	}
+	s.consume(at)
+
+	// The next two bytes tell a boundary from content that only starts like one.
+	after := s.pending[len(s.delimiter):]
+	if len(after) < 2 {
+		return false
+	}
+	final := bytes.HasPrefix(after, []byte("--"))
+	if !final && !bytes.ContainsAny(after[:1], " \t\r\n") {
+		s.consume(1)
+		return true
+	}
+
+	nextPart := s.offset + int64(len(s.delimiter)-len(s.dashBoundary))
+	if s.inModel {
+		s.endModel(nextPart)
+	}
+	s.consume(len(s.delimiter))
+	s.partStart = nextPart
+	s.inHeader = true
+	s.done = s.done || final
+	return true
+}
+
+// endModel records the model field that ends at the current offset.
+func (s *formScanner) endModel(nextPart int64) {
+	if s.model != "" && s.model != string(s.value) {
+		s.fail(conflict("model"))
+	}
+	s.model = string(s.value)
+	s.models++
+	s.modelPart = span{s.partStart, nextPart}
+	s.modelValue = span{s.valueStart, max(s.offset, s.valueStart)}
+	s.inModel = false
+}
+
+// scanHeader reads the rest of a boundary's line, and the headers that follow it.
+func (s *formScanner) scanHeader() bool {
+	end := headerEnd(s.pending[:min(len(s.pending), maxPartHeader)])
+	if end < 0 {
+		if len(s.pending) >= maxPartHeader {
+			s.fail(&Error{"the headers of a form field are too long"})
+		}
+		return false
+	}
+	boundaryLine, header, _ := bytes.Cut(s.pending[:end], []byte("\n"))
+
+	// The first boundary shows how the form ends its lines.
+	if s.newline == "" {
+		s.newline = "\n"
+		if bytes.HasSuffix(boundaryLine, []byte("\r")) {
+			s.newline = "\r\n"
+		}
+		s.delimiter = []byte(s.newline + s.dashBoundary)
+		s.firstPart = s.partStart
+	}
+
+	// Leave the last line break pending: in a part without content, it belongs to the delimiter.
+	isModel := fieldName(header) == "model"
+	s.valueStart = s.offset + int64(end)
+	s.consume(end - len(s.newline))
+	s.inHeader = false
+	s.inModel = isModel
+	s.value = s.value[:0]
+	return true
+}
+
+// headerEnd returns the position after the first empty line that follows a line break, or -1.
+func headerEnd(text []byte) int {
+	end := 0
+	for line := range bytes.Lines(text) {
+		isFirst := end == 0
+		end += len(line)
+		if !isFirst && (string(line) == "\n" || string(line) == "\r\n") {
+			return end
+		}
+	}
+	return -1
+}
+
+// fieldName returns the name that the headers of a part give it, or "".
+func fieldName(header []byte) string {
+	lines := bufio.NewReaderSize(bytes.NewReader(header), len(header))
+	fields, _ := textproto.NewReader(lines).ReadMIMEHeader() // the server judges malformed headers
+	kind, params, _ := mime.ParseMediaType(fields.Get("Content-Disposition"))
+	if kind != "form-data" {
+		return ""
+	}
+	return params["name"]
+}
+
+// consume drops n pending bytes, and keeps those that belong to a model's name.
+func (s *formScanner) consume(n int) {
+	if s.inModel {
+		beforeValue := min(max(s.valueStart-s.offset, 0), int64(n))
+		content := s.pending[beforeValue:n]
+		s.value = append(s.value, content[:min(len(content), jsonscan.MaxToken-len(s.value))]...)
+	}
+	s.pending = s.pending[n:]
+	s.offset += int64(n)
+}
+
+func (s *formScanner) fail(err error) {
+	s.err = err
+	s.done = true
+}
