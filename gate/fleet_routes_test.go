@@ -32,6 +32,7 @@ func fleetSettings() gate.Settings {
 		Resume:            resume.Always,
 		Protect:           true,
 		IgnoreGroupHeader: true,
+		Limits:            gate.Limits{KeptBody: 256 << 10},
 		AllowPaths:        []string{"/open"},
 		DenyPaths:         []string{"/v1/score", "/jobs/secret"},
 		Groups: map[string]gate.GroupPaths{
@@ -221,6 +222,20 @@ func TestFleet_NameSelectsModel(t *testing.T) {
 		} {
 			f.expect("POST /open", body, "200 chat /open "+body)
 		}
+	})
+}
+
+func TestFleet_LargeBodyOnOwnPath(t *testing.T) {
+	server := func(_, group string, w http.ResponseWriter, r *http.Request) {
+		size, _ := io.Copy(io.Discard, r.Body)
+		fmt.Fprint(w, group, " ", size)
+	}
+	file := strings.Repeat("x", 2*int(fleetSettings().Limits.KeptBody))
+	eachEntry(t, server, func(f *fleet) {
+		named := formWith("file", file, "model", "churn")
+		f.expect("POST /predict", named, fmt.Sprint("200 churn ", len(named)), asForm...)
+		nameless := formWith("file", file)
+		f.expect("POST /open", nameless, fmt.Sprint("200 chat ", len(nameless)), asForm...)
 	})
 }
 

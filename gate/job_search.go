@@ -107,8 +107,8 @@ func (s *jobSearch) screening(proxy httputil.ReverseProxy) *httputil.ReverseProx
 	return &proxy
 }
 
-// screen returns errNextGroup if the search goes on after a response. If the last group lacks the job
-// too, it replaces the response with the first 404.
+// screen returns errNextGroup if the search goes on after a response. If the last group lacks the
+// job too, it replaces the response with the first 404.
 func (s *jobSearch) screen(res *http.Response) error {
 	if !lacksJob(res.StatusCode) {
 		return nil

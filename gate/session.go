@@ -9,7 +9,6 @@ import (
 
 	"github.com/hastate/hastate/gate/internal/inference"
 	"github.com/hastate/hastate/gate/internal/protocol"
-	"github.com/hastate/hastate/gate/internal/reqinfo"
 )
 
 // unaryTimeout is how long a gRPC client may pause before or after its first message. A unary call
@@ -48,10 +47,10 @@ func (c *checker) detectSession() *protocol.Failure {
 // isUnary buffers the first message of a gRPC call, and reports whether the request may end there.
 func (c *checker) isUnary() bool {
 	call := c.call
-	source := &lookahead{buffered: bufio.NewReader(newUpload(c.r, call))}
-	body := c.newBody(source, call.Length)
-	call.Body = body
-	c.fields = new(reqinfo.Fields)
+	c.openBody()
+	body := call.Body
+	source := &lookahead{buffered: bufio.NewReader(body.Source)}
+	body.Source = source
 
 	header, arrived := source.peek(grpcHeaderBytes)
 	if !arrived || len(header) < grpcHeaderBytes {

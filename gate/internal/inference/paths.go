@@ -165,8 +165,8 @@ func (rules Rules) MatchesByWildcard(method, path string) bool {
 	})
 }
 
-// Specificity is 0 if no rule matches a request. Otherwise it grows with the literal segments of the
-// best rule that does, and among equals is higher if that rule has a method.
+// Specificity is 0 if no rule matches a request. Otherwise it grows with the literal segments of
+// the best rule that does, and among equals is higher if that rule has a method.
 func (rules Rules) Specificity(method, path string) int {
 	if len(rules) == 0 {
 		return 0
