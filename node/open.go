@@ -199,6 +199,7 @@ func (n *Node) openServices() error {
 		Options:         transport.ServerOptions(),
 		API:             n.services,
 		Logger:          n.log,
+		InFleet:         len(n.cfg.FleetRevision) > 0,
 		CheckSuspended:  n.checkSuspended,
 		CheckAdmitted:   n.discovery.CheckAdmitted,
 		CheckPeer:       n.checkPeer,

@@ -94,7 +94,7 @@ func (a *app) applyOptions(f applyFlags) (o apply.Options, err error) {
 	if err != nil {
 		return o, err
 	}
-	o.Plan, err = provision.NewPlan(provision.Request{Dir: f.dir, CheckStore: checkBackupStore})
+	o.Plan, err = provision.NewPlan(fleetRequest(f.dir))
 	if err != nil {
 		return o, usageError{err}
 	}

@@ -24,7 +24,7 @@ func checkBackupStore(location, endpoint, credentials string) error {
 }
 
 func (a *app) initCmd() *cobra.Command {
-	r := provision.Request{CheckStore: checkBackupStore}
+	r := fleetRequest("")
 	var dryRun bool
 	cmd := &cobra.Command{
 		Use:   "init --dir DIR [--hosts A,B --witness C --preset PRESET [flags] -- SERVER COMMAND]",
@@ -306,9 +306,11 @@ func nextSteps(plan *provision.Plan, context string) []initStep {
 func drillCommand(plan *provision.Plan, context string) string {
 	hactl := "hactl --context " + shellWord(context)
 	d := plan.Drill()
-	drill := fmt.Sprintf("%s --fault %s --probe %s --probe-key-file %s",
-		strings.TrimSpace(hactl+" drill "+d.Group), d.Fault, shellWord(d.URL),
-		shellWord(cmp.Or(plan.KeyFile, "KEY_FILE")))
+	drill := strings.TrimSpace(hactl+" drill "+d.Group) + " --fault " + d.Fault
+	if d.URL == "" {
+		return drill
+	}
+	drill += " --probe " + shellWord(d.URL) + " --probe-key-file " + shellWord(cmp.Or(plan.KeyFile, "KEY_FILE"))
 	if d.Model != "" && streamBase(d.URL) != "" {
 		drill += " --probe-model " + shellWord(d.Model)
 	}

@@ -127,7 +127,7 @@ func (a *app) presetTestCmd() *cobra.Command {
 		Args:  exactly(1),
 		Long: `Probe a running model server as hanode does, request one token if it is ready, and
 report what is missing and how to enable it. Nothing on the server is changed.
-Without --preset, the preset is detected.`,
+Without --preset, the preset is detected. It ends with the server's lines for fleet.yaml.`,
 		Example: "  hactl preset test http://127.0.0.1:8000\n" +
 			"  hactl preset test http://127.0.0.1:11434 --preset ollama --model qwen2.5:0.5b",
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -175,7 +175,10 @@ Without --preset, the preset is detected.`,
 					}
 				}
 			}
-			return nil
+			if !a.forPeople() {
+				return nil
+			}
+			return a.printTable(func(t table) { fleetLines(ctx, t, out.Preset, cfg) })
 		},
 	}
 	f := cmd.Flags()

@@ -137,3 +137,36 @@ func TestPresetTest(t *testing.T) {
 		t.Errorf("code %d: %s", code, text)
 	}
 }
+
+func TestPresetTest_PrintsTheLinesForAFleet(t *testing.T) {
+	const description = `{"paths": {"/healthz": {"get": {}}, "/predict": {"post": {}}, "/jobs/{id}": {"get": {}}}}`
+	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path != "/openapi.json" && r.URL.Path != "/" {
+			w.WriteHeader(http.StatusNotFound)
+			return
+		}
+		_, _ = w.Write([]byte(description)) // the client may have gone
+	}))
+	defer s.Close()
+
+	code, out, text := hactl(t, "preset", "test", s.URL)
+	_, lines, _ := strings.Cut(out, "capitals:\n")
+	const want = `models:
+  NAME:
+    preset: http
+    command: COMMAND --port {port}
+    health: /healthz
+    paths: ["GET:/jobs/*", "POST:/predict"] # move those that may run twice to stateless
+`
+	if code != exitOK || lines != want {
+		t.Fatalf("code %d:\n%s%s", code, out, text)
+	}
+
+	dir := t.TempDir()
+	if err := os.WriteFile(filepath.Join(dir, "fleet.yaml"), []byte("hosts: a\n"+lines), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if code, out, text := hactl(t, "init", "--dir", dir, "--dry-run"); code != exitOK {
+		t.Errorf("init refuses the lines:\n%s%s", out, text)
+	}
+}

@@ -48,7 +48,7 @@ func (a *app) prepareUp(dir string, o *localfleet.Options) (*provision.Plan, err
 	if _, err := os.Stat(filepath.Join(dir, provision.FleetFile)); err != nil {
 		return nil, usagef("%v: describe the hosts and the models there", err)
 	}
-	plan, err := provision.NewPlan(provision.Request{Dir: dir})
+	plan, err := provision.NewPlan(fleetRequest(dir))
 	if err == nil {
 		err = localfleet.Check(plan)
 	}

@@ -35,8 +35,6 @@ import (
 const (
 	// outputMemory is how much of the server's output is kept while nobody reads it.
 	outputMemory = 1 << 20
-	// minOutputFile is the least size of a file of output.
-	minOutputFile = 1 << 20
 )
 
 // commandArgs takes what is behind "--" as the command of the model server, and nothing else.
@@ -69,24 +67,16 @@ func newServer(o config.Options, cfg *node.Config) (*server, error) {
 	if len(c.Command) == 0 {
 		return nil, nil //nolint:nilnil // there is none
 	}
-	switch {
-	case len(cfg.Instances) != 1:
+	if len(cfg.Instances) != 1 {
 		return nil, fmt.Errorf("there are %d instances and the command of one model server: "+
 			"say with --instance-kind, --instance-target and --instance-address how it is reached",
 			len(cfg.Instances))
-	case c.Restart != config.RestartAlways && c.Restart != config.RestartNever:
-		return nil, fmt.Errorf("child restart %q is not known: use %s or %s",
-			c.Restart, config.RestartAlways, config.RestartNever)
-	case c.LogBytes < minOutputFile:
-		return nil, fmt.Errorf("child log bytes are %d: use at least %d", c.LogBytes, minOutputFile)
+	}
+	if err := cmp.Or(c.Validate(), o.ValidateSpare()); err != nil {
+		return nil, err
 	}
 	in := &cfg.Instances[0]
 	if len(c.SpareGPUs) > 0 {
-		if o.Gate.Listen == "" || c.Restart == config.RestartNever || in.Attach.Standby == instance.StandbyHot {
-			return nil, errors.New(
-				"a spare needs --gate-listen, and cannot have --child-restart never or --instance-standby hot",
-			)
-		}
 		in.Attach.Standby = cmp.Or(in.Attach.Standby, instance.StandbyCold)
 	}
 	version := in.Version

@@ -35,7 +35,7 @@ func initAndCheck(t *testing.T, dir, text string) bool {
 	if err != nil {
 		t.Fatal(err)
 	}
-	plan, err := provision.NewPlan(provision.Request{Dir: dir})
+	plan, err := provision.NewPlan(provision.Request{Dir: dir, CheckNode: config.CheckGenerated})
 	if err != nil {
 		if !strings.Contains(err.Error(), provision.FleetFile+": line ") {
 			t.Errorf("the error names no line: %v\n%s", err, text)
@@ -153,5 +153,29 @@ func TestInit_VariablesArriveUnchanged(t *testing.T) {
 	got, err := config.ReadEnvFile(filepath.Join(dir, "a", "m-1", config.EnvFile), io.Discard)
 	if got["A"] != "it's \"$HOME\" # \\\n " {
 		t.Errorf("got %q, %v", got, err)
+	}
+}
+
+func TestInit_OwnServersAreAccepted(t *testing.T) {
+	stubPrograms(t)
+	const file = `hosts: [a, b]
+models:
+  web: {command: "server {port}", stateless: /predict, canary: {path: /predict, body: '{"x": 1}'}}
+  raw: {preset: tcp, command: "server {port} {port2}", paths: /run}
+  rpc: {preset: grpc-health, command: "server {port} {port2}", stateless: /pkg.Scorer/Score}
+  sdk: {preset: grpc, command: "server {port}", paths: /pkg.Agent/*}
+  oip: {preset: mlserver, command: server, replicas: 2, gate: {client: {key: api-key, rate: 5/s}}}
+`
+	if !initAndCheck(t, memdir.New(t), file) {
+		t.Error("init refuses the file")
+	}
+}
+
+func TestInit_ErrorsOfANodeNameTheKey(t *testing.T) {
+	dir := memdir.New(t)
+	initAndCheck(t, dir, "hosts: a\nmodels: {m: {preset: ollama, command: 'true'}}")
+	_, _, stderr := hanode("config", "check", "-c", filepath.Join(dir, "a", provision.ConfigFile), "--backup-keep", "3")
+	if !strings.Contains(stderr, "add backup_to in fleet.yaml") {
+		t.Error(stderr)
 	}
 }

@@ -95,7 +95,7 @@ func withOptions(cmd *cobra.Command, run func(*cobra.Command, config.Options) er
 		if len(command) > 0 {
 			o.Child.Command = command
 		}
-		return run(cmd, o.Normalized())
+		return o.Advise(run(cmd, o.Normalized()))
 	}
 	cmd.Flags().StringVarP(&file, "config", "c", os.Getenv("HANODE_CONFIG"), "config file, YAML")
 	config.BindFlags(cmd.Flags(), &bound, &in)
@@ -116,8 +116,8 @@ func newConfigCommand() *cobra.Command {
 
 // prepare builds and validates the node's configuration. The server is nil if hanode starts none.
 func prepare(o config.Options, stderr io.Writer) (node.Config, *server, error) {
-	if o.Nice < -20 || o.Nice > 19 {
-		return node.Config{}, nil, fmt.Errorf("nice %d must be between -20 and 19", o.Nice)
+	if err := o.ValidateNice(); err != nil {
+		return node.Config{}, nil, err
 	}
 	cfg, err := config.NodeConfig(o, stderr)
 	if err != nil {

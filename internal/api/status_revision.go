@@ -5,10 +5,12 @@ package api
 import (
 	"fmt"
 	"maps"
-	"regexp"
 	"slices"
 	"strings"
 
+	"google.golang.org/protobuf/proto"
+
+	"github.com/hastate/hastate/internal/cluster/advice"
 	"github.com/hastate/hastate/internal/cluster/revision"
 	"github.com/hastate/hastate/internal/security/auth"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -67,11 +69,21 @@ func compareRevisions(res *pb.StatusResponse, stored revision.Revision, running 
 			"so it may differ from fleet.yaml: run 'hactl apply', with --package for a release before 0.5.0",
 			hostList(silent)))
 	}
+	adviseFleet(res)
+}
+
+// adviseFleet rewrites the advice in a status for the user of a fleet file.
+func adviseFleet(res *pb.StatusResponse) {
 	for _, lines := range [][]string{res.GetProblems(), res.GetWarnings()} {
 		for i := range lines {
-			for _, advice := range fleetAdvice {
-				lines[i] = advice.flags.ReplaceAllString(lines[i], advice.file)
-			}
+			lines[i] = advice.ForFleet(lines[i])
+		}
+	}
+	for i, instance := range res.GetInstances() {
+		if advice.MentionsFlag(instance.GetReason()) {
+			reworded := proto.CloneOf(instance) // the state may share the original
+			reworded.Reason = advice.ForFleet(instance.GetReason())
+			res.Instances[i] = reworded
 		}
 	}
 }
@@ -81,33 +93,4 @@ func hostList(hosts []string) string {
 		return "host " + hosts[0]
 	}
 	return "hosts " + strings.Join(hosts, ", ")
-}
-
-// fleetAdvice rewrites advice about flags, which the user of a fleet file does not have.
-var fleetAdvice = []struct {
-	flags *regexp.Regexp
-	file  string
-}{
-	{regexp.MustCompile(`start hanode with '--group \S+'`), "add it to models in fleet.yaml and run 'hactl apply'"},
-	{
-		regexp.MustCompile(`restart it with the --backup-\* settings of .*`),
-		"set backup_to in fleet.yaml, and run 'hactl apply'",
-	},
-	{regexp.MustCompile(`give all nodes the same --profile`), "set profile in fleet.yaml, and run 'hactl apply'"},
-	{regexp.MustCompile(`--instance-address`), "the model's target in fleet.yaml"},
-	{regexp.MustCompile(`--instance-api-key-file`), "the model's api_key_file in fleet.yaml"},
-	{regexp.MustCompile(`--gate-advertise( or --gate-listen)?`), "the host's address in fleet.yaml"},
-	{
-		regexp.MustCompile(`(running and reachable), or (replace|remove) it$`),
-		"$1, or replace the host in fleet.yaml and run 'hactl apply'",
-	},
-	{regexp.MustCompile(`add a server on another host$`), "add a host to the model in fleet.yaml"},
-	{
-		regexp.MustCompile(`(after which new connections fail): replace the file .*`),
-		"$1: run 'hactl apply', which renews the certificates that it has issued",
-	},
-	{
-		regexp.MustCompile(`issue a new one with the role gate, and replace its files`),
-		"run 'hactl apply', and copy app-gate to its host again",
-	},
 }

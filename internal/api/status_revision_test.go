@@ -75,3 +75,15 @@ func TestAdviceNamesTheFleetFile(t *testing.T) {
 		t.Error(text)
 	}
 }
+
+func TestAdviceInAnInstancesReason(t *testing.T) {
+	stored := &pb.Instance{Reason: "name one with --instance-model"}
+	res := &pb.StatusResponse{Instances: []*pb.Instance{stored}}
+	compareRevisions(res, revision.Revision{Number: 1}, nil)
+	if got := res.GetInstances()[0].GetReason(); got != "name one with instance.model in fleet.yaml" {
+		t.Error(got)
+	}
+	if !strings.Contains(stored.GetReason(), "--instance-model") {
+		t.Error("the stored instance was changed")
+	}
+}

@@ -17,6 +17,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/api/grpccodec"
+	"github.com/hastate/hastate/internal/cluster/advice"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -191,6 +192,12 @@ func (s *Server) finish(m *Method, err *error) {
 		*err = status.Error(codes.Internal, "internal error: see the node's log for details")
 	}
 	*err = hastate.ToStatus(*err)
+
+	if *err != nil && s.cfg.InFleet && advice.MentionsFlag((*err).Error()) {
+		reworded := status.Convert(*err).Proto()
+		reworded.Message = advice.ForFleet(reworded.GetMessage())
+		*err = status.ErrorProto(reworded)
+	}
 }
 
 // receive receives one request within the method's size limit. into is a protobuf message, or an

@@ -93,6 +93,8 @@ type Config struct {
 	Policy      Policy
 	Raft        Membership
 	Certificate func() *x509.Certificate
+	// InFleet is set if the node is configured by a fleet file, whose keys errors then name.
+	InFleet bool
 	// Audit is optional.
 	Audit AuditFunc
 	// MaxStall, if set, shortens the stall limits of the table.

@@ -37,7 +37,7 @@ func (s *server) complete(adopted bool) (err error) {
 	// Later steps need to know where the operator has put placeholders.
 	asWritten := s.line()
 	slot := portsOfSlot(s.Slot)
-	s.fillPlaceholders(slot)
+	s.fillPlaceholders()
 	s.container, err = container.Parse(s.Command)
 	if err != nil {
 		return s.commandAt.errorf("%w", err)
@@ -108,15 +108,20 @@ func (s *server) refuseOrWarn(format string, args ...any) error {
 	return nil
 }
 
-// fillPlaceholders replaces the ports' placeholders and {gpu} in the command and in the variables.
-// Without GPUs, {gpu} stays.
-func (s *server) fillPlaceholders(slot slotPorts) {
-	placeholders := strings.NewReplacer(
+// placeholders replaces the ports' placeholders and {gpu}. Without GPUs, {gpu} stays.
+func (s *server) placeholders() *strings.Replacer {
+	slot := portsOfSlot(s.Slot)
+	return strings.NewReplacer(
 		"{port}", slot.first,
 		"{port2}", slot.second,
 		"{port3}", slot.third,
 		"{gpu}", cmp.Or(s.gpus, "{gpu}"),
 	)
+}
+
+// fillPlaceholders replaces the placeholders in the command and in the variables.
+func (s *server) fillPlaceholders() {
+	placeholders := s.placeholders()
 	s.Command = s.commandWithRuntimeGPUs() // it is a copy, because other servers share the original
 	for i, word := range s.Command {
 		s.Command[i] = placeholders.Replace(word)

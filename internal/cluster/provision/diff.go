@@ -33,6 +33,9 @@ func (h hunk) overlaps(other hunk) bool {
 	return h.start == other.start || (h.start < other.end && other.start < h.end)
 }
 
+// onlyAdds reports whether the hunk keeps all old lines.
+func (h hunk) onlyAdds() bool { return h.start == h.end }
+
 // includes reports whether h replaces the same old lines as other, and its new lines begin with
 // those of other.
 func (h hunk) includes(other hunk) bool {

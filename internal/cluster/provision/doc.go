@@ -22,8 +22,11 @@
 //  3. It builds a layout, which says where everything runs: it places the hosts and the servers
 //     (layout.go, spares.go), and gives the servers slots (slots.go).
 //  4. It completes each server's command with a port, GPUs and the flags that hastate needs
-//     (command.go, gpus.go), and warns of what will not work (warnings.go, exposure.go).
+//     (command.go, ports.go, gpus.go, own_server.go), and warns of what will not work
+//     (warnings.go, exposure.go).
 //  5. It renders the hosts' files from the templates (render.go), with the client keys (keys.go).
+//     The blocks gate, instance and node (settings.go, settings_scope.go) are laid over each node's
+//     file (node_config.go, overlay.go), which the node's own parser then checks.
 //  6. It compares them with the directory (compare.go, certificates.go). The result is a list of
 //     moves, writes and certificates to issue, and an [Outcome] that describes them.
 //

@@ -39,7 +39,8 @@ type Drill struct {
 	// Model is the name that the drill's requests have. It is empty if any name works.
 	Model string
 	Fault string
-	URL   string
+	// URL is what to probe during the drill, or "".
+	URL string
 }
 
 // Drill returns the test to suggest to the operator.
@@ -47,6 +48,10 @@ func (p *Plan) Drill() Drill {
 	group := p.layout.groups[0]
 	model := p.Models[group]
 	drill := Drill{Model: model.Model, Fault: "kill-server", URL: p.URL() + servers.Of(model.Preset).Init.ProbePath}
+	// A server of the operator's own has no request that is known to work.
+	if model.isOwn() {
+		drill.URL = ""
+	}
 	// hanode cannot kill a server that it has not started.
 	if len(model.Command) == 0 {
 		drill.Fault = "switchover"

@@ -26,18 +26,22 @@ const (
 
 // File is the content of FleetFile. docs/reference/fleet-file.md describes each key.
 type File struct {
-	Version    int                    `yaml:"version,omitempty"`
-	Hosts      []string               `yaml:"hosts,flow" input:"list"`
-	Witness    []string               `yaml:"witness,flow,omitempty" input:"list"`
-	VIP        string                 `yaml:"vip,omitempty"`
-	BackupTo   string                 `yaml:"backup_to,omitempty"`
-	S3Endpoint string                 `yaml:"s3_endpoint,omitempty"`
-	Profile    string                 `yaml:"profile,omitempty"`
-	AccessLog  bool                   `yaml:"access_log,omitempty"`
-	AllowPaths []string               `yaml:"allow_paths,flow,omitempty" input:"list"`
-	GateTLS    gateTLS                `yaml:"gate_tls,flow,omitempty"`
-	Keys       map[string]clientEntry `yaml:"keys,flow,omitempty"`
-	Models     map[string]Model       `yaml:"models"`
+	Version    int                     `yaml:"version,omitempty"`
+	Hosts      []string                `yaml:"hosts,flow" input:"list"`
+	Witness    []string                `yaml:"witness,flow,omitempty" input:"list"`
+	VIP        string                  `yaml:"vip,omitempty"`
+	BackupTo   string                  `yaml:"backup_to,omitempty"`
+	S3Endpoint string                  `yaml:"s3_endpoint,omitempty"`
+	Profile    string                  `yaml:"profile,omitempty"`
+	AccessLog  bool                    `yaml:"access_log,omitempty"`
+	AllowPaths []string                `yaml:"allow_paths,flow,omitempty" input:"list"`
+	GateTLS    gateTLS                 `yaml:"gate_tls,flow,omitempty"`
+	Keys       map[string]clientEntry  `yaml:"keys,flow,omitempty"`
+	Gate       block                   `yaml:"gate,omitempty"`
+	Instance   block                   `yaml:"instance,omitempty"`
+	Node       block                   `yaml:"node,omitempty"`
+	PerHost    map[string]HostSettings `yaml:"per_host,omitempty"`
+	Models     map[string]Model        `yaml:"models"`
 }
 
 // DecodeForm implements input.SeveralForms. It skips the keys that begin with x-. As in a Compose

@@ -74,6 +74,7 @@ func (p *Plan) applyFlags(current *layout, text []byte, request Request) ([]byte
 	if len(e.Witness) > 0 || len(e.newWitnesses) > 0 {
 		e.set(e.editedList(e.Witness, e.newWitnesses), "witness")
 	}
+	e.replaceHostSettings()
 	e.replaceHostsInModels()
 	e.addOverrides()
 	return encodeYAML(&e.document), nil
@@ -165,6 +166,23 @@ func (e *fileEditor) editedList(hosts, added []string) []string {
 	return append(remaining, added...)
 }
 
+// replaceHostSettings gives the new hosts the blocks of a dropped one with the same role.
+func (e *fileEditor) replaceHostSettings() {
+	for hostKey, settings := range e.PerHost {
+		if !e.isDropped(hostKey) {
+			continue
+		}
+		e.remove("per_host", hostKey)
+		successors := e.newHosts
+		if e.host(hostKey).Witness {
+			successors = e.newWitnesses
+		}
+		for _, host := range successors {
+			e.set(settings, "per_host", host)
+		}
+	}
+}
+
 // replaceHostsInModels gives the new hosts the place of a dropped one in each model.
 func (e *fileEditor) replaceHostsInModels() {
 	for group, model := range e.Models {
@@ -179,7 +197,8 @@ func (e *fileEditor) replaceHostsInModels() {
 			e.remove("models", group, "per_host", hostKey)
 			// An override with only a command or a target came from the flags that added the old
 			// host, so the new hosts do not inherit it.
-			cameFromFlags := len(override.GPUs) == 0 && override.Replicas == 0 && len(override.Env) == 0
+			hasBlocks := len(override.Gate)+len(override.Instance)+len(override.Node) > 0
+			cameFromFlags := len(override.GPUs) == 0 && override.Replicas == 0 && len(override.Env) == 0 && !hasBlocks
 			if cameFromFlags {
 				continue
 			}

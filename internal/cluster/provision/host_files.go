@@ -180,9 +180,10 @@ func (d *Difference) compareFile(host Host, name string, installed, wanted []str
 	}
 	d.note(name, describeChange(name, installed, wanted)...)
 
-	// A server restarts if its variables or its command change.
+	// A server restarts if its variables or its command change, or if a reload cannot keep it.
+	reloadRestarts := base == ConfigFile && (restartsOnReload(installed) || restartsOnReload(wanted))
 	commandChanges := !slices.Equal(withCommandOf(installed, wanted), installed)
-	if base == envFile || commandChanges {
+	if base == envFile || commandChanges || reloadRestarts {
 		nodeID := host.ID
 		if dir := path.Dir(name); dir != "." {
 			nodeID = host.nodeID(dir)

@@ -28,6 +28,8 @@ type layout struct {
 	hosts []*placedHost
 	// routes are in the order in which a gate tries them.
 	routes []route
+	// settings are those of the blocks gate, instance and node.
+	settings fileSettings
 }
 
 // placedHost is a host with its servers. Its record starts as that of the last run, and becomes
@@ -70,6 +72,9 @@ func newLayout(fileName string, text []byte, before state) (*layout, error) {
 	}
 	slices.SortStableFunc(l.routes, func(a, b route) int { return a.rank() - b.rank() })
 	if err := l.completeServers(); err != nil {
+		return nil, err
+	}
+	if err := l.readSettings(); err != nil {
 		return nil, err
 	}
 	return l, nil

@@ -60,6 +60,9 @@ func merge(name string, before, existing, after []string) merged {
 			combined = append(combined, edit)
 		case edit.includes(changes[i]): // the operator has already made that change
 			combined[i] = edit
+		case changes[i].includes(edit): // the edit has moved into FleetFile
+		case path.Base(name) == ConfigFile && edit.onlyAdds() && changes[i].onlyAdds():
+			combined[i] = joinAdditions(edit, changes[i])
 		default:
 			return merged{editedLine: edit.lineNumber, conflict: true}
 		}
@@ -70,6 +73,18 @@ func merge(name string, before, existing, after []string) merged {
 	// result invalid. Without a change, an invalid file is not a conflict.
 	_, valid := meaning(name, lines)
 	return merged{lines: lines, editedLine: edits[0].lineNumber, conflict: !valid && len(changes) > 0}
+}
+
+// joinAdditions returns a hunk with the lines that an edit and a change both add at one place in a
+// YAML file. Those that are indented more come first, because they continue the mapping above.
+func joinAdditions(edit, change hunk) hunk {
+	indentation := func(h hunk) int { return len(h.lines[0]) - len(strings.TrimLeft(h.lines[0], " ")) }
+	joined := change
+	joined.lines = slices.Concat(change.lines, edit.lines)
+	if indentation(edit) > indentation(change) {
+		joined.lines = slices.Concat(edit.lines, change.lines)
+	}
+	return joined
 }
 
 // applyHunks returns a text with hunks that do not overlap. It sorts them in place.

@@ -43,6 +43,9 @@ type Model struct {
 	AllowExposed   bool                 `yaml:"allow_exposed,omitempty"`
 	Verbatim       bool                 `yaml:"verbatim,omitempty"`
 	Stall          Stall                `yaml:"stall,flow,omitempty"`
+	Gate           block                `yaml:"gate,omitempty"`
+	Instance       block                `yaml:"instance,omitempty"`
+	Node           block                `yaml:"node,omitempty"`
 	PerHost        map[string]Placement `yaml:"per_host,omitempty"`
 	Spares         map[string]gpuList   `yaml:"spares,flow,omitempty"`
 }
@@ -61,6 +64,9 @@ type Placement struct {
 	GPUs     gpuList   `yaml:"gpus,flow,omitempty"`
 	Replicas int       `yaml:"replicas,omitempty"`
 	Target   string    `yaml:"target,omitempty"`
+	Gate     block     `yaml:"gate,omitempty"`
+	Instance block     `yaml:"instance,omitempty"`
+	Node     block     `yaml:"node,omitempty"`
 }
 
 var (
@@ -132,11 +138,16 @@ func (m *Model) checkValues(group string, at position) error {
 // checkCombinations refuses keys that contradict each other, and a model without hosts.
 func (m *Model) checkCombinations(at position) error {
 	remote := len(m.URLs) > 0
-	hasLocalKeys := len(m.Command)+len(m.GPUs)+m.Replicas+len(m.PerHost)+len(m.Env)+len(m.Target) > 0
+	hasLocalKeys := len(m.Command)+len(m.GPUs)+m.Replicas+len(m.Env)+len(m.Target) > 0
+	for _, override := range m.PerHost {
+		if len(override.Command)+len(override.GPUs)+override.Replicas+len(override.Env)+len(override.Target) > 0 {
+			hasLocalKeys = true
+		}
+	}
 	switch {
 	case remote && hasLocalKeys:
 		return at.key("urls").errorf(
-			"these servers already run: remove command, env, gpus, replicas, target and per_host")
+			"these servers already run: remove command, env, gpus, replicas and target")
 	case remote && len(m.Spares) > 0:
 		return at.key("spares").errorf("a spare needs a command, so it cannot be used with urls")
 	case !remote && m.CAFile != "":

@@ -120,3 +120,14 @@ func TestFurtherPorts_StayForAnExistingServer(t *testing.T) {
 	}
 	expect(t, get(dir, "a/m-2/node.env"), "MLSERVER_GRPC_PORT=7403")
 }
+
+func TestOwnServer_WarnsIfNoRequestReachesIt(t *testing.T) {
+	p := apply(t, memdir.New(t), `hosts: a
+models:
+  lost: {preset: http, command: "app {port}"}
+  churn: {command: "app {port}", stateless: /predict}
+  fraud: {command: "app {port}", paths: /predict}
+`)
+	expect(t, fmt.Sprint(p.Warnings), "model lost lists no paths", "!churn lists no", "!fraud lists no",
+		"models churn and fraud both have the path /predict", "/m/churn/ and /m/fraud/")
+}

@@ -56,6 +56,9 @@ type Request struct {
 	S3Credentials string
 	// CheckStore validates a backup location without connecting to it. It may be nil.
 	CheckStore func(location, endpoint, credentialsFile string) error
+	// CheckNode returns what a node would refuse in a generated ConfigFile, without reading the
+	// files that it names. It may be nil.
+	CheckNode func(config []byte) error
 }
 
 // Plan is a validated request, with everything that Write will do.
@@ -78,6 +81,8 @@ type Plan struct {
 	replaced string
 	// credentials is the content of credentialsFile, or nil if the hosts need none.
 	credentials []byte
+	// checkNode is Request.CheckNode.
+	checkNode func(config []byte) error
 
 	// moves are the renames that Write does first.
 	moves []move
@@ -97,7 +102,7 @@ type move struct {
 
 // NewPlan checks a request against the directory, and writes nothing.
 func NewPlan(request Request) (*Plan, error) {
-	p := &Plan{dir: request.Dir, writes: map[string]string{}}
+	p := &Plan{dir: request.Dir, checkNode: request.CheckNode, writes: map[string]string{}}
 
 	// Read the directory.
 	if err := p.readCredentials(request.S3Credentials); err != nil {

@@ -49,6 +49,8 @@ type renderer struct {
 	credentials []byte
 	// gateTLSFiles are the copies of File.GateTLS, by name.
 	gateTLSFiles map[string]string
+	// checkNode is Request.CheckNode.
+	checkNode func(config []byte) error
 }
 
 // render generates the files of a layout's hosts, and records the hosts in the next state.
@@ -60,6 +62,7 @@ func (p *Plan) render(l *layout, keepalivedTemplate string) (err error) {
 		templates:          template.Must(template.New("").Funcs(functions).ParseFS(templateFiles, "*.tmpl")),
 		keepalivedTemplate: keepalivedTemplate,
 		credentials:        p.credentials,
+		checkNode:          p.checkNode,
 	}
 
 	// Read or generate the secrets that all hosts share.
@@ -95,8 +98,7 @@ func (p *Plan) render(l *layout, keepalivedTemplate string) (err error) {
 // renderHost returns a host's files. host.Files must still be those of the last run.
 func (r renderer) renderHost(host *placedHost) (files Files, err error) {
 	files = Files{gateKeysFile: r.gateKeys}
-	files[ConfigFile], err = r.execute(ConfigFile+".tmpl", host, host.serverInHostNode())
-	if err != nil {
+	if err := r.renderConfig(host, host.serverInHostNode(), "", files); err != nil {
 		return nil, err
 	}
 	if r.VIP != "" {
@@ -144,8 +146,7 @@ func (r renderer) renderServer(host *placedHost, s *server, files Files) (err er
 	dir := ""
 	if s.hasSeparateNode() {
 		dir = s.Name
-		files[path.Join(dir, ConfigFile)], err = r.execute(ConfigFile+".tmpl", host, s)
-		if err != nil {
+		if err := r.renderConfig(host, s, dir, files); err != nil {
 			return err
 		}
 	}

@@ -3,12 +3,14 @@
 package provision
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"regexp"
 	"slices"
 	"strings"
 
+	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/process/container"
 )
 
@@ -27,7 +29,7 @@ var (
 		`(?:uv )?pip3? install|\w+ pull|(?:hf|huggingface-cli) download) `)
 )
 
-// warnings returns the warnings about all servers, each only once, and then those about redundancy.
+// warnings returns the warnings about all servers, each only once, and then those about the fleet.
 func (l *layout) warnings() (warnings []string) {
 	for _, host := range l.hosts {
 		for _, s := range host.servers {
@@ -47,7 +49,43 @@ func (l *layout) warnings() (warnings []string) {
 			}
 		}
 	}
-	return append(warnings, l.redundancyWarnings()...)
+	return slices.Concat(warnings, l.settingWarnings(), l.reachWarnings(), l.redundancyWarnings())
+}
+
+// reachWarnings names the models whose servers no request can reach, because the gate knows none of
+// their paths.
+func (l *layout) reachWarnings() (warnings []string) {
+	for _, group := range l.groups {
+		model := l.Models[group]
+		if !model.isOwn() || len(model.Paths)+len(model.Stateless) > 0 {
+			continue
+		}
+		example := "/predict"
+		if model.Preset == presetGRPCHealth || model.Preset == instance.KindGRPC {
+			example = "/PACKAGE.SERVICE/METHOD"
+		}
+		warnings = append(warnings, fmt.Sprintf("model %s lists no paths, so no request to a path of its own is "+
+			"routed to it, and only standard inference requests that name it are: list its paths, as in "+
+			"stateless: [%s], or under paths if they must not run twice", group, example))
+	}
+	return append(warnings, l.sharedPathWarnings()...)
+}
+
+// sharedPathWarnings names the paths that several models list, and that therefore do not tell the
+// gate which one a request is for.
+func (l *layout) sharedPathWarnings() (warnings []string) {
+	firstGroup := map[string]string{}
+	for _, group := range l.groups {
+		for _, pattern := range slices.Concat(l.Models[group].Paths, l.Models[group].Stateless) {
+			first := cmp.Or(firstGroup[pattern], group)
+			firstGroup[pattern] = first
+			if first != group {
+				warnings = append(warnings, fmt.Sprintf("models %s and %s both have the path %s, "+
+					"so a request must name its model: use the base URLs /m/%[1]s/ and /m/%[2]s/", first, group, pattern))
+			}
+		}
+	}
+	return warnings
 }
 
 // redundancyWarnings says what would not survive the loss of one host.

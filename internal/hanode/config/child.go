@@ -1,16 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//go:build linux
-
 package config
 
 import (
+	"fmt"
 	"time"
 
 	"github.com/spf13/pflag"
 
 	"github.com/hastate/hastate/internal/base/input"
-	"github.com/hastate/hastate/internal/process/child"
 )
 
 // Child describes the model server that hanode starts itself.
@@ -32,11 +30,18 @@ const (
 	RestartNever  = "never"
 )
 
-func defaultChildOptions() Child {
-	return Child{
-		Command: []string{}, Restart: RestartAlways, Crashes: child.DefaultCrashes, Window: child.DefaultWindow,
-		StopTimeout: child.DefaultStopTimeout, LogBytes: 64 << 20, SpareGPUs: []string{},
+// minChildLogBytes is the least size at which the server's log is rotated.
+const minChildLogBytes = 1 << 20
+
+// Validate checks the values that package child does not get as they are.
+func (c Child) Validate() error {
+	switch {
+	case c.Restart != RestartAlways && c.Restart != RestartNever:
+		return fmt.Errorf("child restart %q is not known: use %s or %s", c.Restart, RestartAlways, RestartNever)
+	case c.LogBytes < minChildLogBytes:
+		return fmt.Errorf("child log bytes are %d: use at least %d", c.LogBytes, minChildLogBytes)
 	}
+	return nil
 }
 
 // bindChildFlags defines the flags about the model server that is started.

@@ -1,22 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//go:build linux
-
 package config
 
 import (
-	"errors"
-	"fmt"
-	"strings"
 	"time"
 
 	"github.com/spf13/pflag"
 
 	"github.com/hastate/hastate/gate"
 	"github.com/hastate/hastate/gate/resume"
-	"github.com/hastate/hastate/instance/preset"
 	"github.com/hastate/hastate/internal/base/input"
-	"github.com/hastate/hastate/node"
 )
 
 // Gate configures the node's gate. Its routing settings are those of the default route.
@@ -216,115 +209,4 @@ func (o Gate) Unused() bool {
 			o.APIKeysFile != "" ||
 			len(o.Fallback)+len(o.Routes)+len(o.Groups) > 0 ||
 			o.Client != ClientLimits{})
-}
-
-// config turns what people wrote into what the node takes.
-func (o Gate) config() (node.GateConfig, error) {
-	c := node.GateConfig{Listen: o.Listen, Advertise: o.Advertise}
-	c.StopTimeout = o.StopTimeout
-	c.Group = o.Group
-	c.AccessLog = o.AccessLog
-	c.Limits = gate.Limits(o.Limits)
-	c.Resume = resume.Mode(o.Resume)
-	c.RewriteHost = o.RewriteHost
-	c.StoreResponses = o.StoreResponses
-	c.Responses = gate.ResponseLimits{TTL: o.ResponsesTTL, Quota: o.ResponsesQuota}
-	c.Warm = o.Warm
-	c.Warming = gate.Warming(o.Warming)
-	for _, text := range o.TrustedProxies {
-		prefix, err := input.Prefix(text)
-		if err != nil {
-			return c, fmt.Errorf("gate trusted proxies: %w", err)
-		}
-		c.TrustedProxies = append(c.TrustedProxies, prefix)
-	}
-	defaults, err := Route{
-		Fallback:        o.Fallback,
-		FallbackKeyFile: o.FallbackKeyFile,
-		FallbackModel:   o.FallbackModel,
-		Client:          o.Client,
-	}.route()
-	if err != nil {
-		return c, fmt.Errorf("gate: %w", err)
-	}
-	c.Fallback = defaults.Fallback
-	c.Clients = defaults.Clients
-	c.Protect = o.Protect
-	c.AllowPaths = o.AllowPaths
-	c.IgnoreGroupHeader = o.IgnoreGroupHeader
-	c.DenyPaths = o.DenyPaths
-	c.Balance = gate.Balance(input.Keyword(o.Balance))
-	if o.APIKeysFile != "" && o.Listen != "" {
-		c.APIKeys, err = gate.OpenAPIKeys(o.APIKeysFile)
-		if err != nil {
-			return c, fmt.Errorf("gate: %w", err)
-		}
-	}
-	for i, r := range o.Routes {
-		route, err := r.route()
-		if err != nil {
-			return c, fmt.Errorf("gate: route %d: %w", i, err)
-		}
-		c.Routes = append(c.Routes, route)
-	}
-	if len(o.Groups) > 0 {
-		c.Groups = make(map[string]gate.GroupPaths, len(o.Groups))
-	}
-	for group, paths := range o.Groups {
-		c.Groups[group] = gate.GroupPaths(paths)
-	}
-	if o.TLS == (GateTLS{}) {
-		return c, nil
-	}
-	if o.TLS.Cert == "" || o.TLS.Key == "" {
-		return c, errors.New("gate TLS needs both cert and key")
-	}
-	c.Certificate, err = node.OpenCertificate(node.CertificateFiles{
-		// Gates know each other all the same, and the node has a vote.
-		Cert: o.TLS.Cert, Key: o.TLS.Key, EvenExpired: true,
-	}, nil)
-	if err != nil {
-		return c, fmt.Errorf("gate: %w", err)
-	}
-	c.TLS = c.Certificate.Serving()
-	return c, nil
-}
-
-// route converts the options and reads the fallback's API key.
-func (o Route) route() (gate.Route, error) {
-	r := gate.Route{
-		Host:      o.Host,
-		Path:      o.Path,
-		Group:     o.Group,
-		StripPath: o.StripPath,
-		Standbys:  o.Standbys,
-		Resume:    o.Resume,
-		Warm:      o.Warm,
-		Protect:   o.Protect,
-	}
-	r.Model = strings.TrimSpace(o.Model)
-	r.Balance = gate.Balance(input.Keyword(o.Balance))
-	r.ServedModel = strings.TrimSpace(o.ServedModel)
-	r.StoreResponses = o.StoreResponses
-	if o.Client != (ClientLimits{}) {
-		r.Clients = new(gate.ClientLimits(o.Client))
-	}
-	if len(o.Fallback) == 0 && o.FallbackKeyFile == "" && o.FallbackModel == "" {
-		return r, nil
-	}
-	r.Fallback = &gate.Fallback{Model: o.FallbackModel}
-	for _, target := range o.Fallback {
-		if !strings.Contains(target, "://") {
-			target = input.Keyword(target)
-		}
-		r.Fallback.Targets = append(r.Fallback.Targets, target)
-	}
-	if o.FallbackKeyFile != "" {
-		key, err := preset.OpenKey(o.FallbackKeyFile)
-		if err != nil {
-			return r, fmt.Errorf("fallback: %w", err)
-		}
-		r.Fallback.Authorization = key.Header
-	}
-	return r, nil
 }

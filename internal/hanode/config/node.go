@@ -16,6 +16,7 @@ import (
 	"github.com/hastate/hastate/election"
 	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/base/build"
+	"github.com/hastate/hastate/internal/cluster/advice"
 	"github.com/hastate/hastate/internal/storage/logstore"
 	"github.com/hastate/hastate/node"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -27,7 +28,7 @@ func NodeConfig(o Options, logTo io.Writer) (node.Config, error) {
 	if err != nil {
 		return node.Config{}, err
 	}
-	logger, err := newLogger(o.Log, o.NodeID, logTo)
+	logger, err := newLogger(o, logTo)
 	if err != nil {
 		return node.Config{}, err
 	}
@@ -146,17 +147,29 @@ func modelVersion(text string) *pb.ModelRef {
 	return &pb.ModelRef{Name: name, Version: version}
 }
 
-func newLogger(o Log, nodeID string, w io.Writer) (*slog.Logger, error) {
+func newLogger(o Options, w io.Writer) (*slog.Logger, error) {
 	var level slog.Level
-	if err := level.UnmarshalText([]byte(o.Level)); err != nil {
-		return nil, fmt.Errorf("log level %q is not known: use debug, info, warn or error", o.Level)
+	if err := level.UnmarshalText([]byte(o.Log.Level)); err != nil {
+		return nil, fmt.Errorf("log level %q is not known: use debug, info, warn or error", o.Log.Level)
 	}
 	opts := &slog.HandlerOptions{Level: level}
-	switch o.Format {
-	case "text":
-		return slog.New(slog.NewTextHandler(w, opts)).With("node", nodeID), nil
-	case "json":
-		return slog.New(slog.NewJSONHandler(w, opts)).With("node", nodeID), nil
+	if o.FleetRevision != nil {
+		opts.ReplaceAttr = adviseInLog
 	}
-	return nil, fmt.Errorf("log format %q is not known: use text or json", o.Format)
+	switch o.Log.Format {
+	case "text":
+		return slog.New(slog.NewTextHandler(w, opts)).With("node", o.NodeID), nil
+	case "json":
+		return slog.New(slog.NewJSONHandler(w, opts)).With("node", o.NodeID), nil
+	}
+	return nil, fmt.Errorf("log format %q is not known: use text or json", o.Log.Format)
+}
+
+// adviseInLog puts the keys of fleet.yaml in place of the flags that a log line mentions.
+func adviseInLog(_ []string, attr slog.Attr) slog.Attr {
+	mayAdvise := attr.Key == slog.MessageKey || attr.Key == "error" || attr.Key == "reason"
+	if mayAdvise && advice.MentionsFlag(attr.Value.String()) {
+		attr.Value = slog.StringValue(advice.ForFleet(attr.Value.String()))
+	}
+	return attr
 }

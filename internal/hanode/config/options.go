@@ -1,12 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//go:build linux
-
 // Package config is the configuration of "hanode run": the keys of hanode.yaml, their flags and
 // variables, and node.env.
 //
 // Load merges those sources into Options, Options.Normalized brings the values into one form, and
 // NodeConfig converts them to a node.Config.
+//
+// The types of the keys build on every system, because hactl checks a fleet's settings with them.
 //
 // A new setting needs a field, a flag in BindFlags or beside its section's type, a line in
 // hanode.sample.yaml, and its conversion. Then check that runFlagGroups in cmd/hanode lists the
@@ -16,9 +16,6 @@ package config
 import (
 	_ "embed"
 	"time"
-
-	"github.com/hastate/hastate/election"
-	"github.com/hastate/hastate/node"
 )
 
 // Dir is where the packages keep the configuration.
@@ -129,20 +126,4 @@ type Tags struct {
 	NoFailover bool   `yaml:"no_failover"`
 	Priority   int32  `yaml:"priority"`
 	Zone       string `yaml:"zone"`
-}
-
-// Default returns the options of a node without a file, variables or flags.
-func Default() Options {
-	return Options{
-		Listen: "127.0.0.1:7001", HTTPListen: "127.0.0.1:7101", Gate: defaultGateOptions(), Join: []string{},
-		Profile: election.Lan.Name, Nice: -10,
-		Snapshot: Snapshot{
-			Interval:  node.DefaultSnapshotPolicy.Interval,
-			Threshold: node.DefaultSnapshotPolicy.Threshold,
-			Trailing:  node.DefaultSnapshotPolicy.Trailing,
-			LogBytes:  node.DefaultSnapshotPolicy.LogBytes,
-		},
-		Log: Log{Level: "info", Format: "text"}, Instances: []Instance{},
-		Child: defaultChildOptions(), Backup: Backup{Recipients: []string{}},
-	}
 }

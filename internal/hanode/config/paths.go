@@ -15,6 +15,15 @@ import (
 // directory, so that a host's directory works wherever it is. A file in the working directory takes
 // precedence.
 func (o *Options) FindFilesIn(dir string) {
+	for _, path := range o.filePaths() {
+		if _, err := os.Stat(*path); err != nil && !filepath.IsAbs(*path) && fsutil.IsFile(filepath.Join(dir, *path)) {
+			*path = filepath.Join(dir, *path)
+		}
+	}
+}
+
+// filePaths returns the settings that name a file to read.
+func (o *Options) filePaths() []*string {
 	paths := []*string{
 		&o.TLS.Cert, &o.TLS.Key, &o.TLS.CA, &o.Gate.TLS.Cert, &o.Gate.TLS.Key, &o.Gate.APIKeysFile,
 		&o.Gate.FallbackKeyFile,
@@ -26,9 +35,5 @@ func (o *Options) FindFilesIn(dir string) {
 	for i := range o.Gate.Routes {
 		paths = append(paths, &o.Gate.Routes[i].FallbackKeyFile)
 	}
-	for _, path := range paths {
-		if _, err := os.Stat(*path); err != nil && !filepath.IsAbs(*path) && fsutil.IsFile(filepath.Join(dir, *path)) {
-			*path = filepath.Join(dir, *path)
-		}
-	}
+	return paths
 }

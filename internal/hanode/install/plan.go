@@ -115,8 +115,8 @@ func (in *installation) readOptions(ctx context.Context, dir string, validate Va
 	}
 	defer config.SetEnv(in.variables)()
 	o = in.options
-	o.Child.Log = ""                    // its directory may not exist yet
-	return validate(ctx, o, io.Discard) // checkInSandbox prints the warnings
+	o.Child.Log = ""                              // its directory may not exist yet
+	return o.Advise(validate(ctx, o, io.Discard)) // checkInSandbox prints the warnings
 }
 
 func warnOfOlderRevision(next revision.Revision, stderr io.Writer) {

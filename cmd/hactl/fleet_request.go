@@ -1,0 +1,13 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package main
+
+import (
+	"github.com/hastate/hastate/internal/cluster/provision"
+	nodeconfig "github.com/hastate/hastate/internal/hanode/config" //nolint:depguard // a fleet has hanode's keys
+)
+
+// fleetRequest returns the request to plan a directory, with all checks.
+func fleetRequest(dir string) provision.Request {
+	return provision.Request{Dir: dir, CheckStore: checkBackupStore, CheckNode: nodeconfig.CheckGenerated}
+}
