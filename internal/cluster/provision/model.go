@@ -28,7 +28,7 @@ type Model struct {
 	Health         string               `yaml:"health,omitempty"`
 	Paths          []string             `yaml:"paths,flow,omitempty" input:"list"`
 	Stateless      []string             `yaml:"stateless,flow,omitempty" input:"list"`
-	Canary         Canary               `yaml:"canary,flow,omitempty"`
+	Canary         block                `yaml:"canary,flow,omitempty"`
 	Hosts          []string             `yaml:"hosts,flow,omitempty" input:"list"`
 	GPUs           gpuList              `yaml:"gpus,flow,omitempty"`
 	Replicas       int                  `yaml:"replicas,omitempty"`

@@ -221,8 +221,8 @@ func instanceOf(root *yaml.Node) *yaml.Node {
 func (r renderer) checkConfig(config nodeConfig) error {
 	// What init derives from the other keys needs no check.
 	s := config.data.Server
-	hasOwnKeys := s != nil && (s.isOwn() || s.Canary.Path != "")
-	if r.checkNode == nil || len(config.settings) == 0 && !hasOwnKeys {
+	hasOwnServer := s != nil && s.isOwn()
+	if r.checkNode == nil || len(config.settings) == 0 && !hasOwnServer {
 		return nil
 	}
 	count := len(config.settings)

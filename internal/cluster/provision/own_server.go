@@ -20,12 +20,6 @@ const (
 // ownPresets are for programs of which hastate knows only how to check their health.
 var ownPresets = []string{instance.KindHTTP, instance.KindTCP, presetGRPCHealth, instance.KindGRPC}
 
-// Canary is a request that shows that a server works.
-type Canary struct {
-	Path string `yaml:"path,omitempty"`
-	Body string `yaml:"body,omitempty"`
-}
-
 // isOwn reports whether the model has one of ownPresets.
 func (m Model) isOwn() bool { return slices.Contains(ownPresets, m.Preset) }
 
@@ -40,7 +34,7 @@ func (m Model) impliedPreset() string {
 	return ""
 }
 
-// checkOwnKeys checks health, paths, stateless and canary.
+// checkOwnKeys checks health, paths and stateless.
 func (m *Model) checkOwnKeys(at position) error {
 	if err := checkPathPatterns(m.Paths, at.key("paths")); err != nil {
 		return err
@@ -56,10 +50,6 @@ func (m *Model) checkOwnKeys(at position) error {
 			m.Preset)
 	case !isRequestPath(m.Health):
 		return at.key("health").errorf("write %q as a path, such as %s", m.Health, defaultHealthPath)
-	}
-
-	if m.Canary != (Canary{}) && !isRequestPath(m.Canary.Path) {
-		return at.key("canary").errorf(`it needs a path, as in {path: /predict, body: '{"input": 1}'}`)
 	}
 	return nil
 }

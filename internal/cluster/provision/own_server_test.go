@@ -36,8 +36,9 @@ func TestOwnServer_Configuration(t *testing.T) {
 			"kind: http", "target: http://127.0.0.1:7302/health\n", "fence: gate", "canary: {blind: true}",
 			`"m": {paths: ["GET:/jobs/*"], stateless: [/predict]}`, "balance: spread", "!served_model",
 		},
-		`command: "app {port}", health: /up, canary: {path: /predict, body: '{"x": 1}'}`: {
-			"target: http://127.0.0.1:7302/up\n", `canary: {path: /predict, body: "{\"x\": 1}", blind: true}`,
+		`command: "app {port}", health: /up, canary: {path: /predict, body: '{"x": 1}', interval: 5m}`: {
+			"target: http://127.0.0.1:7302/up\n",
+			`canary: {blind: true, body: "{\"x\": 1}", interval: 5m, path: /predict}`,
 		},
 		`preset: tcp, command: "app {port} {port2}"`: {
 			"target: 127.0.0.1:7302", "grpc_address: 127.0.0.1:7402", `[app, "7302", "7402"]`,
@@ -69,7 +70,6 @@ func TestOwnServer_Errors(t *testing.T) {
 		`preset: vllm, health: /up`:                "models.m.health: preset vllm has its own health check",
 		`paths: [predict]`:                         `models.m.paths: write "predict" like`,
 		`stateless: ["/a*"]`:                       `models.m.stateless: write "/a*" like`,
-		`preset: http, canary: {body: x}`:          "models.m.canary: it needs a path",
 		`preset: http, target: "localhost:1/ping"`: "without a user or a path",
 	} {
 		expect(t, refusal(t, memdir.New(t), "hosts: a\nmodels: {m: {"+model+"}}"), "line 2: ", want)

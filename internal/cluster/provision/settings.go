@@ -123,7 +123,8 @@ func (l *layout) readSettings() error {
 
 func (l *layout) readModelSettings(group string) error {
 	at := l.root.key("models").key(group)
-	l.settings.ofModel[group] = settingsAt(at)
+	canary := appendSettings(nil, []string{instanceBlock, "canary"}, at.key("canary")) // it is a shorthand
+	l.settings.ofModel[group] = append(canary, settingsAt(at)...)
 	if err := l.checkSettings(l.settings.ofModel[group], scope{group: group}); err != nil {
 		return err
 	}
@@ -163,8 +164,8 @@ func (m Model) settingsOfOwnKeys() (names []string) {
 		"instance.api_key_file":  m.APIKeyFile != "",
 		"instance.ca":            m.CAFile != "",
 		"instance.model":         m.Model != "",
-		"instance.canary.path":   m.Canary.Path != "",
-		"instance.canary.body":   m.Canary.Path != "",
+		"instance.canary.path":   m.Canary["path"] != nil,
+		"instance.canary.body":   m.Canary["path"] != nil,
 		"instance.stall.decode":  m.Stall.Decode != 0,
 		"instance.stall.prefill": m.Stall.Prefill != 0,
 		"instance.stall.idle":    m.Stall.Idle != 0,

@@ -159,6 +159,7 @@ func TestSettings_ErrorsNameTheirLine(t *testing.T) {
 		{"file: api-key", "file: missing", "line 26: models.chat.gate.fallback_key_file: open "},
 		{"stop_timeout: 1m", "limits: {held: 1}", "line 28: models.chat.gate.limits.held: it applies to the requests"},
 		{"capacity: 16", "capacity: -1", "line 30: models.chat.per_host.b.instance.capacity: capacity must not be"},
+		{"stall: {idle: 1m}", "canary: {body: x}", "line 31: models.embed.canary.body: canary.body needs canary.path"},
 		{"api_listen", "data_dir", "line 14: node.data_dir: it cannot be set here"},
 		{"instance: {timeout", "instance: 3\nx-y: {timeout", "line 11: instance: expected keys of hanode.yaml"},
 	} {
