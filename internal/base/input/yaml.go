@@ -12,6 +12,7 @@ import (
 	"reflect"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -222,6 +223,15 @@ func (d *decoder) list(n *yaml.Node, v reflect.Value, path, form string) {
 	}
 }
 
+// convertDecimal accepts a number in quotes, as templates write it.
+func convertDecimal(text string) (string, error) {
+	text = strings.TrimSpace(text)
+	if _, err := strconv.ParseFloat(text, 64); err != nil {
+		return "", errors.New("expected a number, such as 2 or 0.5")
+	}
+	return text, nil
+}
+
 // setScalar sets v from text that the YAML library does not accept for its type.
 func setScalar(v reflect.Value, text, form string) error {
 	convert := convertInteger
@@ -230,6 +240,8 @@ func setScalar(v reflect.Value, text, form string) error {
 		convert = convertDuration
 	case v.Kind() == reflect.Bool:
 		convert = convertBool
+	case v.Kind() == reflect.Float64:
+		convert = convertDecimal
 	case form == "size":
 		convert = convertSize
 	}

@@ -299,6 +299,10 @@ func (s *server) checkTarget() error {
 			"it must be on loopback, such as http://127.0.0.1:8000: for a server on another host, use urls in %s",
 			FleetFile)
 	}
+	if target.Port() == "" && s.isOwn() && !s.targetAt.present() {
+		return s.commandAt.errorf("the server's port is not known: put {port} into its command, " +
+			"as in 'uvicorn app:app --port {port}', or into a variable in env")
+	}
 	if target.Port() == "" {
 		return s.targetAt.errorf(
 			"the model server's port is not known: give its URL on loopback here, or put {port} into its command")

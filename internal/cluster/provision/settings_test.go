@@ -35,7 +35,7 @@ node:
   backup: {keep: 5}
   child: {log: "/var/log/hanode/{node}.log"}
 per_host:
-  b: {instance: {weight: 2, tags: {zone: east}}}
+  b: {instance: {weight: "2.5", tags: {zone: east}}}
   w: {gate: {client: {rate: 1/s}}, node: {nice: 0}}
 models:
   chat:
@@ -104,7 +104,7 @@ func TestSettings_ReachTheirNodes(t *testing.T) {
 		{"the witness's limits", witness.Gate.Routes[0].Client, config.ClientLimits{Rate: "1/s", Concurrent: 4}},
 		{"single_primary wins", []string{host.Gate.Routes[0].Balance, host.Gate.Routes[1].Balance}, []string{"spill", ""}},
 		{"stall wins", embed.Instances[0].Stall, config.Stall{Decode: 2 * time.Minute, Idle: time.Minute}},
-		{"a host over a model", []float64{chatA.Instances[0].Weight, chatB.Instances[0].Weight}, []float64{3, 2}},
+		{"a host over a model", []float64{chatA.Instances[0].Weight, chatB.Instances[0].Weight}, []float64{3, 2.5}},
 		{"a model on a host", []int{chatA.Instances[0].Capacity, chatB.Instances[0].Capacity}, []int{8, 16}},
 		{"a placeholder", chatA.Instances[0].Metrics, "http://127.0.0.1:7402/metrics"},
 		{"a file", get(dir, "w/"+witness.Gate.Routes[0].FallbackKeyFile), "sk-1\n"},
