@@ -13,6 +13,7 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
+	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/base/input"
 	"github.com/hastate/hastate/internal/cluster/advice"
 )
@@ -257,7 +258,7 @@ func (r renderer) errorsOf(config nodeConfig, count int) []string {
 	if err == nil {
 		return nil
 	}
-	lines := generatedPlace.ReplaceAllString(err.Error(), "\n")
+	lines := generatedPlace.ReplaceAllString(hastate.Reason(err), "\n")
 	return strings.FieldsFunc(lines, func(r rune) bool { return r == '\n' })
 }
 
