@@ -36,7 +36,7 @@ type Body struct {
 	InUse    *atomic.Int64
 	MaxInUse int64
 	Floor    int64
-	// Frugal lowers MaxInUse to an eighth, for a body that has little to gain from memory.
+	// Frugal lowers MaxInUse to 1/32, for a body that has little to gain from memory.
 	Frugal bool
 	// Ended is set at the end of Source.
 	Ended atomic.Bool
@@ -301,7 +301,7 @@ func (b *Body) makeRoom(more int) bool {
 	}
 	maxInUse := b.MaxInUse
 	if b.Frugal {
-		maxInUse /= 8
+		maxInUse /= 32
 	}
 
 	// A declared length is trusted in steps, so that headers alone cannot use up the budget.
