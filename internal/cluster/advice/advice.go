@@ -38,8 +38,8 @@ const inFile = " in fleet.yaml"
 var flagInText = regexp.MustCompile(`(^|[\s('"])--([a-z][a-z0-9-]*[a-z0-9])` +
 	`(=[\w.-]*\w| (?:always|never|gate|kill|sleep|cold|hot|virtual|spread|spill)\b)?`)
 
-// KeyOf returns the key of fleet.yaml that stands for a flag of "hanode run", or "" if there is none.
-// The flag has no leading dashes.
+// KeyOf returns the key of fleet.yaml that stands for a flag of "hanode run", or "" if there is
+// none. The flag has no leading dashes.
 func KeyOf(flag string) string {
 	if key, ok := irregularKeys[flag]; ok {
 		return key

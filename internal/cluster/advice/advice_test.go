@@ -39,7 +39,8 @@ func TestForFleet(t *testing.T) {
 	}
 }
 
-// bindFlags returns the flags of "hanode run", and a function that returns a block as they have set it.
+// bindFlags returns the flags of "hanode run", and a function that returns a block as they have
+// set it.
 func bindFlags() (flags *pflag.FlagSet, block func(name string) any) {
 	o := config.Default()
 	var in config.Instance
