@@ -75,6 +75,8 @@ func newUploadRig(t *testing.T) *uploadRig {
 	rig.free.Store(1 << 40)
 	settings := func(c *gate.Config) {
 		c.Balance = ""
+		// Only a server that has worked before can count as stalled.
+		c.Instances[0].Status = func() gate.InstanceStatus { return gate.InstanceStatus{Steps: 7} }
 		c.Limits = gate.Limits{KeptBody: keptBody, SpoolBody: spoolBody}
 		c.Routes = []gate.Route{
 			{Model: "chat", Group: "chat"},
@@ -219,13 +221,6 @@ func TestUpload_SurvivesAtAMembersGate(t *testing.T) {
 func TestUpload_ReachesTheServerWhileItArrives(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		rig := newUploadRig(t)
-
-		// Only a server that has worked before can count as stalled.
-		small := uploadForm(8, "whisper", "file")
-		for range 50 {
-			rig.expect(transcriptions, uploadType, small, small, framing{})
-		}
-
 		form := uploadForm(spooled, "whisper-1", "file")
 		source, client := io.Pipe()
 		req, _ := http.NewRequestWithContext(t.Context(), http.MethodPost, "http://"+rig.address+transcriptions, source)
@@ -235,8 +230,9 @@ func TestUpload_ReachesTheServerWhileItArrives(t *testing.T) {
 			_, _ = io.WriteString(client, form[:spooled/2])
 			for range 50 {
 				wait.Elapse(time.Second)
-				if i := slices.IndexFunc(rig.nodes[0].Pool(), func(s balance.Server) bool { return s.Stalled }); i >= 0 {
-					t.Errorf("a slow client makes server %d count as stalled", i)
+				servers := slices.Concat(rig.nodes[0].Pool(), rig.nodes[1].Pool(), rig.nodes[2].Pool())
+				if slices.ContainsFunc(servers, func(s balance.Server) bool { return s.Stalled }) {
+					t.Error("a slow client makes a server count as stalled")
 					break
 				}
 			}
@@ -377,6 +373,10 @@ func TestUpload_GoesToThePrimaryIfMembersRequireIt(t *testing.T) {
 		rig.expect(transcriptions, uploadType, form, form, framing{})
 		if leased := rig.leased.Load(); leased != 1 {
 			t.Errorf("%d attempts ran at the primary", leased)
+		}
+		synctest.Wait()
+		if retries := gauge(t, rig.app.Current(), `retries_total{group="default"}`); retries != 1 {
+			t.Errorf("the gate needed %d retries, want 1", retries)
 		}
 	})
 }

@@ -56,7 +56,7 @@ func addAttempt(work *evidence.Work, attempt *exchange.Attempt, now time.Time) {
 		work.Busy = true
 		if since := attempt.WaitingSince(); since != 0 {
 			work.Waiting++
-			work.LongestWait = max(work.LongestWait, now.Sub(time.Unix(0, since)))
+			work.LongestWait = max(work.LongestWait, now.Sub(waitBegan(attempt, since, now)))
 			work.MayTakeLong = work.MayTakeLong || attempt.MayTakeLong
 			work.Pooled = work.Pooled || attempt.Kind() == attempts.Balanced
 		}

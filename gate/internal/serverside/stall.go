@@ -76,10 +76,7 @@ func (s *Server) waitsOf(running []*exchange.Attempt, status InstanceStatus, now
 		if info.SilentWhileItWorks() && !status.counted() {
 			continue
 		}
-		began := time.Unix(0, since)
-		if uploaded := attempt.Request.Upload.LastProgress(now); attempt.Outputs() == 0 && uploaded.After(began) {
-			began = uploaded // a slow client is no sign of a stall
-		}
+		began := waitBegan(attempt, since, now)
 		waited := now.Sub(began)
 		all.longest = max(all.longest, waited)
 		all.leased = all.leased || kind == attempts.Leased
@@ -90,6 +87,17 @@ func (s *Server) waitsOf(running []*exchange.Attempt, status InstanceStatus, now
 		}
 	}
 	return all
+}
+
+// waitBegan returns since when the server owes an attempt output. since is its WaitingSince. The
+// time that a client needs for its upload does not count.
+func waitBegan(attempt *exchange.Attempt, since int64, now time.Time) time.Time {
+	began := time.Unix(0, since)
+	uploaded := attempt.Request.Upload.LastProgress(now)
+	if attempt.Outputs() == 0 && uploaded.After(began) {
+		return uploaded
+	}
+	return began
 }
 
 // observeStall updates the stall detector, and reports whether the engine has stopped. The caller
