@@ -201,9 +201,13 @@ func (g *Gate) beforeSend(call *call, dest target, req *http.Request) *protocol.
 
 	// A server that has failed this request must pass a health check before it gets it again.
 	failedInPool := dest.balanced && !call.alternatives.failed[dest].IsZero()
-	if failedInPool || call.lastLostNode == dest.name(g.cfg.Node) {
+	lostIt := call.lastLostNode == dest.name(g.cfg.Node)
+	if failedInPool || lostIt {
 		health := g.sideChannel(dest, req).Health(req.Context())
-		if health >= http.StatusInternalServerError {
+
+		// A server that blocks while it works misses the check. The pool knows whether it hangs.
+		mayBeBusy := health == http.StatusGatewayTimeout && !lostIt
+		if health >= http.StatusInternalServerError && !mayBeBusy {
 			return unavailable("the model server's engine has failed")
 		}
 	}

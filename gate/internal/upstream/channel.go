@@ -102,9 +102,10 @@ func (c Channel) Get(ctx context.Context, path string) (int, []byte, error) {
 	return c.Do(ctx, DialTimeout, http.MethodGet, path, nil)
 }
 
-// Health returns the status of the server's health check, or 502 if there is no response. It
-// prefers /health_generate, because vLLM's /health is 200 while the engine is paused, asleep or
-// stopping. The requests of one failure share a check, for which SGLang generates a token.
+// Health returns the status of the server's health check: 504 after a timeout, and 502 after any
+// other error. It prefers /health_generate, because vLLM's /health is 200 while the engine is
+// paused, asleep or stopping. The requests of one failure share a check, for which SGLang generates
+// a token.
 func (c Channel) Health(ctx context.Context) int {
 	shared, _, _ := c.Checks.Do(c.Address+" "+c.Header.Get(protocol.HeaderGroup), func() (any, error) {
 		return c.CheckHealth(context.WithoutCancel(ctx)), nil // it has a timeout
@@ -119,7 +120,10 @@ func (c Channel) CheckHealth(ctx context.Context) int {
 	if err == nil && status != http.StatusOK && status != http.StatusServiceUnavailable {
 		status, _, err = c.Get(ctx, "/health")
 	}
-	if err != nil {
+	switch {
+	case errors.Is(err, context.DeadlineExceeded):
+		return http.StatusGatewayTimeout
+	case err != nil:
 		return http.StatusBadGateway
 	}
 	return status

@@ -1,0 +1,33 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package simulation
+
+import (
+	"math/rand/v2"
+	"testing"
+	"testing/synctest"
+)
+
+// An application gate that has slept is refused by every member, until it has a new pass. Servers
+// that block while they work then miss the health check that precedes a retry.
+func TestBlockedServers_TakeRequestsThatTheirGatesHadRefused(t *testing.T) {
+	keysFile := writeKeys(t)
+	sleeper := site{delay: 2 * ms, outages: []outage{{kind: asleep, at: 4 * s, length: 25 * s}}}
+	sc := &scenario{
+		hosts:  []int{0, 0, 1, 1},
+		engine: engineSpec{kind: serialServer, seats: 1, step: s, restart: 4 * s},
+		sites:  []site{{member: -1}, sleeper},
+	}
+	batch := client{name: "embeddings", key: "alice", site: 1, concurrency: 128}
+	sc.add(dice{rand.New(rand.NewPCG(1, 0))}, batch, 384, job{tokens: 1, vector: true})
+
+	var r *run
+	synctest.Test(t, func(*testing.T) {
+		r = execute(sc, 0, func(r *run) access { return openCluster(r, keysFile) })
+	})
+	for id, result := range r.results {
+		if err := result.calls[0].err; err != nil {
+			t.Fatalf("job %d: %v", id, err)
+		}
+	}
+}
