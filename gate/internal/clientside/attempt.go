@@ -245,8 +245,8 @@ func (g *Gate) sendToGate(call *call, node string, req *http.Request) (*http.Res
 	case g.cfg.IsApp && strings.Contains(failure.Reason, protocol.ReasonUnknownGate):
 		failure.Reason = "node " + node +
 			" runs hastate 0.3.0 or older, which does not support application gates: upgrade it"
-	case call.Body.Spooled() && strings.Contains(failure.Reason, protocol.ReasonPrimaryOnly):
-		// A member of release 0.5.0 requires the lease for a body that does not fit in its memory.
+	case strings.Contains(failure.Reason, protocol.ReasonPrimaryOnly):
+		// A member of release 0.5.0 requires the lease for more requests, such as large uploads.
 		call.primaryOnly = true
 	}
 

@@ -4,6 +4,7 @@ package provision
 
 import (
 	"cmp"
+	"maps"
 	"net"
 	"net/netip"
 	"path"
@@ -50,7 +51,7 @@ type templateData struct {
 	// Group gets the requests that name no model. It is set together with Routes.
 	Group      string
 	AllowPaths []string
-	// Groups are the models that have a base URL. It is nil if Only is set and has no paths.
+	// Groups are the models with paths of their own. Release 0.5.0 does not know that key.
 	Groups map[string]Model
 
 	// Recipient is the public key that backups are encrypted to.
@@ -114,13 +115,12 @@ func (d *templateData) setAddresses(slot int) {
 
 // setRoutes sets Groups, and either Only, or Routes and Group.
 func (d *templateData) setRoutes(l *layout) {
-	d.Groups = l.Models
+	d.Groups = maps.Clone(l.Models)
+	maps.DeleteFunc(d.Groups, func(_ string, model Model) bool { return len(model.Paths)+len(model.Stateless) == 0 })
+
 	defaultModel, hasDefault := l.Models[hastate.DefaultGroup]
 	if hasDefault && len(l.groups) == 1 && len(defaultModel.Names) == 0 {
 		d.Only = &defaultModel
-		if len(defaultModel.Paths)+len(defaultModel.Stateless) == 0 {
-			d.Groups = nil
-		}
 		return
 	}
 	d.Routes = l.routes

@@ -5,6 +5,7 @@
 package config
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"strings"
@@ -65,12 +66,7 @@ func (o Gate) config() (node.GateConfig, error) {
 		}
 		c.Routes = append(c.Routes, route)
 	}
-	if len(o.Groups) > 0 {
-		c.Groups = make(map[string]gate.GroupPaths, len(o.Groups))
-	}
-	for group, paths := range o.Groups {
-		c.Groups[group] = gate.GroupPaths(paths)
-	}
+	c.Groups = o.groups()
 	if o.TLS == (GateTLS{}) {
 		return c, nil
 	}
@@ -86,6 +82,24 @@ func (o Gate) config() (node.GateConfig, error) {
 	}
 	c.TLS = c.Certificate.Serving()
 	return c, nil
+}
+
+// groups returns the groups that have a base URL, or nil. A gate that passes only inference
+// requests has no other use for those URLs, so all groups of its routes get one.
+func (o Gate) groups() map[string]gate.GroupPaths {
+	groups := map[string]gate.GroupPaths{}
+	for _, route := range o.Routes {
+		if group := cmp.Or(route.Group, o.Group); o.Protect && group != "" {
+			groups[group] = gate.GroupPaths{}
+		}
+	}
+	for group, paths := range o.Groups {
+		groups[group] = gate.GroupPaths(paths)
+	}
+	if len(groups) == 0 {
+		return nil
+	}
+	return groups
 }
 
 // route converts the options and reads the fallback's API key.

@@ -151,7 +151,8 @@ gate:
   #     protect: true
   routes: []
   # Each group that is listed here has the base URL /m/NAME/, where NAME is the group or a model
-  # name of its routes. Its own requests are written like allow_paths. For example:
+  # name of its routes. With protect, so has each group of a route. A group's own requests are
+  # written like allow_paths. For example:
   #
   # groups:
   #   chat: {}
