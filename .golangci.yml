@@ -129,7 +129,7 @@ linters:
             - github.com/hastate/hastate/proto/
             - google.golang.org/protobuf/
         assembly:
-          files: ["**/internal/**", "!**/internal/demo/**", "!**/internal/hanode/**", "!$test"]
+          files: ["**/internal/**", "!**/internal/demo/**", "!**/internal/hanode/**", "!**/cmd/hactl/fleet_request.go", "!$test"]
           deny:
             - pkg: github.com/hastate/hastate/node
               desc: node assembles the internal packages, and only the programs above it see it

@@ -4,7 +4,7 @@ package main
 
 import (
 	"github.com/hastate/hastate/internal/cluster/provision"
-	nodeconfig "github.com/hastate/hastate/internal/hanode/config" //nolint:depguard // a fleet has hanode's keys
+	nodeconfig "github.com/hastate/hastate/internal/hanode/config"
 )
 
 // fleetRequest returns the request to plan a directory, with all checks.
