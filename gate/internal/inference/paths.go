@@ -209,7 +209,8 @@ func Parse(patterns ...string) (Rules, error) {
 			ok = ok && (!strings.Contains(s, "*") || s == "*" || s == "**" && i == len(segments)-1)
 		}
 		if !ok {
-			return nil, fmt.Errorf("invalid path pattern %q: write it as /predict, POST:/models/*/run or GET:/ui/**",
+			return nil, fmt.Errorf("invalid path pattern %q: write it as /predict, POST:/models/*/run or GET:/ui/**, "+
+				"with * for a parameter",
 				pattern)
 		}
 		rules = append(rules, rule{strings.ToUpper(method), segments})

@@ -6,13 +6,12 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"io"
 	"net/http"
 	"os"
-	"strings"
 	"sync"
 	"time"
 
-	"github.com/hastate/hastate/internal/base/input"
 	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/cluster/provision"
 	"github.com/hastate/hastate/internal/process/proc"
@@ -96,8 +95,14 @@ func (f *fleet) supervise(ctx context.Context, name string, args []string, start
 		return err
 	}
 	defer func() { _ = log.Close() }()
+
+	output := io.MultiWriter(log, exitWatcher(func(reason string) {
+		if ctx.Err() == nil {
+			f.printf("The model server of %s has exited: %s", name, reason)
+		}
+	}))
 	for ctx.Err() == nil {
-		p, err := proc.Start(proc.Spec{Name: name, Path: f.Hanode, Args: args, Output: log})
+		p, err := proc.Start(proc.Spec{Name: name, Path: f.Hanode, Args: args, Output: output})
 		if err != nil {
 			return err
 		}
@@ -109,9 +114,7 @@ func (f *fleet) supervise(ctx context.Context, name string, args []string, start
 		case <-p.Exited():
 		}
 		if p.ExitCode() > 0 {
-			tail := strings.TrimSpace(p.Tail())
-			return fmt.Errorf("%s has failed (see %s): %s",
-				name, log.Name(), input.Clean(tail[strings.LastIndexByte(tail, '\n')+1:], 1000))
+			return fmt.Errorf("%s has failed (see %s): %s", name, log.Name(), lastError(p.Tail()))
 		}
 		f.printf("%s has ended, and starts again in %v", name, restartDelay)
 		_ = retry.Sleep(ctx, restartDelay) // the loop checks ctx

@@ -118,6 +118,10 @@ func (m *Model) checkValues(group string, at position) error {
 	if !groupName.MatchString(group) {
 		return at.errorf("use letters, digits, '-', '_' and '.' here, and put the name that clients send into names")
 	}
+	if m.Preset == "" {
+		return at.key("preset").errorf("it is missing: use one of %s, or for a server of your own "+
+			"list its paths instead, as in stateless: [/predict]", strings.Join(servers.InferenceNames(), ", "))
+	}
 	if !slices.Contains(presetNames(), m.Preset) {
 		return at.key("preset").errorf("it is %q: use one of %s, or for a server of your own one of %s",
 			m.Preset, strings.Join(servers.InferenceNames(), ", "), strings.Join(ownPresets, ", "))

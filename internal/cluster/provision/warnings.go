@@ -81,7 +81,7 @@ func (l *layout) sharedPathWarnings() (warnings []string) {
 			firstGroup[pattern] = first
 			if first != group {
 				warnings = append(warnings, fmt.Sprintf("models %s and %s both have the path %s, "+
-					"so a request must name its model: use the base URLs /m/%[1]s/ and /m/%[2]s/",
+					"so one of them gets every request that names neither: use the base URLs /m/%[1]s/ and /m/%[2]s/",
 					first, group, pattern))
 			}
 		}
