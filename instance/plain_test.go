@@ -29,6 +29,10 @@ type program struct {
 	blocked atomic.Bool
 	// hung makes only /predict hang.
 	hung atomic.Bool
+	// instance is its adapter.
+	instance instance.Instance
+	// output is the gate's count of responses.
+	output atomic.Uint64
 	// predictions counts the requests to /predict that had predictBody.
 	predictions atomic.Int64
 
@@ -68,7 +72,7 @@ func (p *program) work() evidence.Work {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.waitingSince.IsZero() {
-		return evidence.Work{}
+		return evidence.Work{Output: p.output.Load()}
 	}
 	age := time.Since(p.waitingSince) + time.Nanosecond
 	return evidence.Work{Requests: 1, Busy: true, Waiting: 1, LongestWait: age, Unanswered: age, CPU: p.cpu}
@@ -91,6 +95,7 @@ func watchProgram(t *testing.T, cfg instance.Config) (*program, *watched) {
 	cfg.Fence = instance.FenceGate
 	cfg.Work = p.work
 	in := open(t, cfg)
+	p.instance = in
 	w := startWatch(t, in)
 	wait.Elapse(5 * time.Second)
 	if _, err := in.Promote(context.Background(), instance.Promotion{Epoch: 1}); err != nil {
@@ -194,6 +199,24 @@ func TestOwnCanary_FindsAnIdleHang(t *testing.T) {
 			})
 		})
 	}
+}
+
+// An image takes longer than a promotion has, and so does a queue at a server without batching.
+func TestOwnCanary_Slow(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, _ := watchProgram(t, plainHTTP(instance.Canary{Path: "/predict", Body: predictBody}))
+		p.hung.Store(true)
+		if _, err := p.instance.Promote(within(t, 10*time.Second), instance.Promotion{Epoch: 2}); err != nil {
+			t.Errorf("the group would have no primary: %v", err)
+		}
+
+		// A switchover needs proof.
+		wantIs(t, p.instance.Canary(t.Context()), context.DeadlineExceeded)
+		time.AfterFunc(20*time.Second, func() { p.output.Add(1) })
+		if err := p.instance.Canary(t.Context()); err != nil {
+			t.Errorf("a server that answers its clients is refused: %v", err)
+		}
+	})
 }
 
 func TestOwnCanary_MistakeIsOnlyAWarning(t *testing.T) {

@@ -85,10 +85,14 @@ func (a *attached) verify(ctx context.Context) error {
 func (a *attached) unlessBusy(ctx context.Context, needSteps bool, canary func(context.Context) error) error {
 	a.probing.Add(1)
 	defer a.probing.Add(-1)
+	awaitBusy := a.awaitBusy
+	if a.ownCanary != nil {
+		awaitBusy = a.awaitOwnCanaryExcused
+	}
 	call, cancel := context.WithCancelCause(ctx)
 	var wg sync.WaitGroup
 	wg.Go(func() {
-		if a.awaitBusy(call, needSteps) {
+		if awaitBusy(call, needSteps) {
 			cancel(preset.ErrBusy)
 		}
 	})
@@ -125,6 +129,28 @@ func (a *attached) awaitBusy(ctx context.Context, needSteps bool) bool {
 			return true
 		}
 		last = now
+	}
+	return false
+}
+
+// awaitOwnCanaryExcused is awaitBusy for the request of Canary.Path, which may take longer than a
+// promotion has, even in an idle server. So it needs no sign of other work, and Watch is left to
+// find a hang. A response to a client counts as a step.
+func (a *attached) awaitOwnCanaryExcused(ctx context.Context, needSteps bool) bool {
+	output := func() uint64 {
+		if a.cfg.Work == nil {
+			return 0
+		}
+		return a.cfg.Work().Output
+	}
+	before := output()
+	end, _ := ctx.Deadline() // every canary has one
+	half := time.Now().Add(time.Until(end) / 2)
+
+	for retry.Sleep(ctx, a.cfg.Interval) == nil {
+		if output() != before || (!needSteps && !time.Now().Before(half)) {
+			return true
+		}
 	}
 	return false
 }
