@@ -262,3 +262,4 @@ bench-compare: ## this tree's nodes beside those of REF, by benchstat; REPETITIO
 include deploy/packages/release.mk
 include testcluster/clients/clients.mk
 include testcluster/scripted/scripted.mk
+include testcluster/workloads/workloads.mk

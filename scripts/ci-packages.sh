@@ -10,7 +10,7 @@ programs="make:make git:git curl:curl gcc:gcc chromium:chromium promtool:prometh
   mmdebstrap:mmdebstrap tcsh:tcsh fish:fish zsh:zsh"
 if [ "${1:-}" = release ]; then
   programs="$programs containerd:containerd runc:runc /usr/lib/cni/bridge:containernetworking-plugins
-    buildah:buildah iptables:iptables conntrack:conntrack"
+    buildah:buildah iptables:iptables conntrack:conntrack flite:flite"
 fi
 
 missing=

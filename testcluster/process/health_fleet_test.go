@@ -40,15 +40,18 @@ type upFleet struct {
 	// env lets hactl find the fleet.
 	env []string
 	up  *proc.Process
+	// dir has fleet.yaml, and what hactl has written.
+	dir string
 }
 
 // startUpFleet starts a fleet with one model, and returns once its application gate responds.
 // model has the model's keys in fleet.yaml. perHost returns those of host 0 or 1, and may be nil.
 func startUpFleet(t *testing.T, model object, perHost func(host int) object) *upFleet {
-	at := newAddresses()
-	listen := addresses(t, 1)[0]
-	f := &upFleet{hosts: at[:2], url: "http://" + listen, env: []string{"XDG_CONFIG_HOME=" + t.TempDir()}}
+	return startUpModels(t, object{}, map[string]object{realModel: model}, perHost)
+}
 
+// placeOnHosts returns a model's per_host, which marks each server with its host.
+func (f *upFleet) placeOnHosts(perHost func(host int) object) object {
 	placements := object{}
 	for i, address := range f.hosts {
 		keys := object{}
@@ -61,15 +64,28 @@ func startUpFleet(t *testing.T, model object, perHost func(host int) object) *up
 		keys["env"].(object)[hostVariable] = address
 		placements[address] = keys
 	}
-	model["per_host"] = placements
-	// With the long lease of wan, the test's own load causes no failover.
-	text, err := yaml.Marshal(object{
-		"hosts": f.hosts, "witness": at[2], "profile": "wan", "models": object{realModel: model},
-	})
+	return placements
+}
+
+// startUpModels is startUpFleet for any number of models. file has more keys of fleet.yaml.
+func startUpModels(t *testing.T, file object, models map[string]object, perHost func(host int) object) *upFleet {
+	at := newAddresses()
+	listen := addresses(t, 1)[0]
+	f := &upFleet{hosts: at[:2], url: "http://" + listen, env: []string{"XDG_CONFIG_HOME=" + t.TempDir()}}
+
+	for _, model := range models {
+		model["per_host"] = f.placeOnHosts(perHost)
+	}
+	file["models"] = models
+	file["hosts"] = f.hosts
+	file["witness"] = at[2]
+	file["profile"] = "wan" // with its long lease, the test's own load causes no failover
+	text, err := yaml.Marshal(file)
 	if err != nil {
 		t.Fatal(err)
 	}
 	dir := t.TempDir()
+	f.dir = dir
 	if err := os.WriteFile(filepath.Join(dir, "fleet.yaml"), text, 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -132,9 +148,8 @@ func (f *upFleet) await(t *testing.T, what string, check func() error) {
 	})
 }
 
-// awaitBoth waits until both servers have answered a request through the application gate. ask
-// sends one, and returns the host that answered.
-func (f *upFleet) awaitBoth(t *testing.T, ask func() (host string, err error)) {
+// awaitReady waits until `hactl up` says that every model serves.
+func (f *upFleet) awaitReady(t *testing.T) {
 	t.Helper()
 	f.await(t, "the fleet", func() error {
 		if !strings.Contains(f.up.Tail(), "Ready at") {
@@ -142,6 +157,13 @@ func (f *upFleet) awaitBoth(t *testing.T, ask func() (host string, err error)) {
 		}
 		return nil
 	})
+}
+
+// awaitBoth waits until both servers have answered a request through the application gate. ask
+// sends one, and returns the host that answered.
+func (f *upFleet) awaitBoth(t *testing.T, ask func() (host string, err error)) {
+	t.Helper()
+	f.awaitReady(t)
 	missing := slices.Clone(f.hosts)
 	f.await(t, "an answer from each server", func() error {
 		host, err := ask()

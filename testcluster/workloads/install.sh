@@ -1,0 +1,39 @@
+#!/bin/bash
+# SPDX-License-Identifier: Apache-2.0
+# install.sh python|speech: prints a directory for make test-workloads, and creates it in bin/ first if necessary.
+#
+# python is an environment with MLServer, FastAPI and the clients. It needs Python 3.11 or later.
+# speech has whisper-tiny from Hugging Face in model.bin, and a spoken sentence in speech.wav. It needs flite.
+set -euo pipefail
+part=${1:-}
+here=$(cd "$(dirname "$0")" && pwd)
+prefix=$(cd "$here/../.." && pwd)/bin/workloads-$part
+
+case $part in
+python) recipe=$(cksum <"$here/requirements.txt") ;;
+speech) recipe=$(cat "$0" "$here/convert_whisper.py" | cksum) ;;
+*) echo "usage: install.sh python|speech" >&2; exit 2 ;;
+esac
+
+install_python() {
+  python3 -m venv "$prefix"
+  "$prefix/bin/pip" install --quiet --disable-pip-version-check uv
+  "$prefix/bin/uv" pip install --quiet --system-certs --no-cache --no-deps --python "$prefix/bin/python" -r "$here/requirements.txt"
+}
+
+install_speech() {
+  command -v flite >/dev/null || { echo "flite is missing: install Debian's package of that name"; exit 1; }
+  mkdir -p "$prefix"
+  flite -voice slt -t "The weather is nice today." -o "$prefix/speech.wav"
+  "$("$0" python)/bin/python" "$here/convert_whisper.py" "$prefix"
+  # With 8-bit weights, conda-forge's build is four times as fast.
+  "$(dirname "$("$here/../../scripts/model-server.sh" whisper-server)")/whisper-quantize" "$prefix/float16.bin" "$prefix/model.bin" q8_0 &>"$prefix/quantize.log"
+  rm -rf "$prefix/source" "$prefix/float16.bin"
+}
+
+if [ "$(cat "$prefix/.recipe" 2>/dev/null)" != "$recipe" ]; then
+  rm -rf "$prefix"
+  "install_$part"
+  echo "$recipe" >"$prefix/.recipe"
+fi >&2
+echo "$prefix"

@@ -1,0 +1,17 @@
+# SPDX-License-Identifier: Apache-2.0
+# The Makefile's targets for the fleet of different real servers. See docs/testing/real-servers.md.
+
+WORKLOADS := testcluster/workloads
+.PHONY: test-workloads test-workloads-sample
+
+# $(call workloads_test,TEST,ARGUMENTS): a test with llama.cpp and the Python environment, and more flags.
+workloads_test = llama='$(LLAMA_SERVER)' && llama=$${llama:-$$(scripts/model-server.sh llama-server)} && \
+	env=$$($(WORKLOADS)/install.sh python) && \
+	$(ISOLATED_TEST) -run '^$(1)$$' -args -llama-server "$$llama" -workloads-env "$$env" $(2)
+
+test-workloads: ## one fleet of llama.cpp, whisper.cpp, FastAPI and MLServer under load, while servers are killed and hosts hang
+	@whisper=$$(scripts/model-server.sh whisper-server) && speech=$$($(WORKLOADS)/install.sh speech) && \
+		$(call workloads_test,TestWorkloads,-whisper-server "$$whisper" -speech "$$speech")
+
+test-workloads-sample: ## that fleet without whisper.cpp, and one kill for each model
+	@$(call workloads_test,TestWorkloadsSample)
