@@ -21,7 +21,7 @@ async def models() -> dict[str, Any]:
 
 async def embeddings(body: dict[str, Any]) -> dict[str, Any]:
     texts = body["input"] if isinstance(body["input"], list) else [body["input"]]
-    time.sleep(BATCH_SECONDS)
+    time.sleep(BATCH_SECONDS)  # noqa: ASYNC251
     data = [{"object": "embedding", "index": i, "embedding": [0.6, 0.8]} for i in range(len(texts))]
     return {"object": "list", "model": MODEL, "data": data}
 
