@@ -325,9 +325,24 @@ func (f *mixedFleet) switchOver(model workloadModel) {
 	}
 }
 
+// killServer kills a server while it has requests. It stops the server first, for a few rounds of
+// the other models' workers, because an embedding takes only milliseconds.
 func (f *mixedFleet) killServer(host string, model workloadModel) {
 	f.t.Helper()
-	if err := syscall.Kill(serverPid(f.t, host, model.word), syscall.SIGKILL); err != nil {
+	pid := serverPid(f.t, host, model.word)
+	if err := syscall.Kill(pid, syscall.SIGSTOP); err != nil {
+		f.t.Fatal(err)
+	}
+
+	const rounds = 3
+	want := len(f.results()) + rounds*workersPerWorkload*len(f.models)
+	f.awaitUnderLoad("answers from the other models", func(results []workloadResult) error {
+		if len(results) < want {
+			return fmt.Errorf("there are %d of %d", len(results), want)
+		}
+		return nil
+	})
+	if err := syscall.Kill(pid, syscall.SIGKILL); err != nil {
 		f.t.Fatal(err)
 	}
 }
