@@ -63,7 +63,6 @@ func TestOwnServer_Configuration(t *testing.T) {
 
 func TestOwnServer_Errors(t *testing.T) {
 	for model, want := range map[string]string{
-		`command: app`:                             "for a server of your own one of http, tcp, grpc-health, grpc",
 		`command: app`:                             `list its paths instead`,
 		`preset: exec, command: app`:               `models.m.preset: it is "exec"`,
 		`preset: http, command: app`:               "put {port} into its command",
