@@ -129,7 +129,7 @@ linters:
             - github.com/hastate/hastate/proto/
             - google.golang.org/protobuf/
         assembly:
-          files: ["**/internal/**", "!**/internal/demo/**", "!**/internal/hanode/**", "!**/cmd/hactl/fleet_request.go", "!$test"]
+          files: ["**/internal/**", "!**/internal/demo/**", "!**/internal/hanode/**", "!$test"]
           deny:
             - pkg: github.com/hastate/hastate/node
               desc: node assembles the internal packages, and only the programs above it see it
@@ -166,7 +166,7 @@ linters:
             - {pkg: github.com/hastate/hastate/internal/testutil, desc: tests only}
             - {pkg: github.com/hastate/hastate/gate/internal/gatetest, desc: tests only}
         hanode:
-          files: ["!**/cmd/hanode/**", "!**/internal/hanode/**", "!$test"]
+          files: ["!**/cmd/hanode/**", "!**/internal/hanode/**", "!**/cmd/hactl/fleet_request.go", "!$test"]
           list-mode: lax
           deny:
             - {pkg: github.com/hastate/hastate/internal/hanode/, desc: imports point down}

@@ -162,13 +162,15 @@ func TestHealth_StalledPrimaryYieldsItsRole(t *testing.T) {
 		if p.primary(t) != primary {
 			t.Error("the request that may be the cause was passed on at once")
 		}
-		status, err := pb.NewClusterServiceClient(dial(t, primary)).Status(within(t), &pb.StatusRequest{AskOthers: true})
+		cluster := pb.NewClusterServiceClient(dial(t, primary))
+		status, err := cluster.Status(within(t), &pb.StatusRequest{AskOthers: true})
 		if err != nil {
 			t.Fatal(err)
 		}
 		pool := describe.NewPool(status.GetGroups()[0], status)
 		for _, server := range pool.Servers {
-			if stalled := server.Status == "stalled"; stalled != (server.GetNodeId() == primary.ID) || pool.Serving != 2 {
+			stalled := server.Status == "stalled"
+			if stalled != (server.GetNodeId() == primary.ID) || pool.Serving != 2 {
 				t.Errorf("%s is %s, and %d serve", server.GetNodeId(), server.Status, pool.Serving)
 			}
 		}

@@ -67,7 +67,8 @@ func TestStall_TheCauseStaysOffTheLastServer(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				first, second := newManual("n1"), newManual("n2")
 				s := newSpilling(t, first, second)
-				s.status.Store(&gate.InstanceStatus{Steps: 7, Suspicion: evidence.Suspicion{Unresponsive: c.unresponsive}})
+				suspicion := evidence.Suspicion{Unresponsive: c.unresponsive}
+				s.status.Store(&gate.InstanceStatus{Steps: 7, Suspicion: suspicion})
 				cause := gatetest.Visit(t, s.entry)
 				cause.Send(gatetest.RawRequest("POST", gatetest.ChatPath, c.body))
 				<-first.arrived

@@ -20,13 +20,18 @@ type scene struct {
 	work    evidence.Work
 	busy    bool
 	text    string
-	slower  time.Duration
+	slower  int
 	err     error
 	samples int
 }
 
 func newScene() *scene {
-	return &scene{Judge: Judge{Interval: 10 * time.Second, Failures: 3}, now: time.Unix(1000, 0), text: "9, 10", slower: 1}
+	return &scene{
+		Judge:  Judge{Interval: 10 * time.Second, Failures: 3},
+		now:    time.Unix(1000, 0),
+		text:   "9, 10",
+		slower: 1,
+	}
 }
 
 // run lets time pass. each may be nil, or changes the scene before each second.
@@ -42,7 +47,8 @@ func (s *scene) run(duration time.Duration, each func()) {
 		}
 		s.samples++
 		answer := Answer{Text: s.text, Tokens: SampleTokens}
-		s.Sampled(s.now, Sample{Answer: answer, Took: s.slower * tokenTime * SampleTokens, Alone: !s.busy}, s.err)
+		took := time.Duration(s.slower*SampleTokens) * tokenTime
+		s.Sampled(s.now, Sample{Answer: answer, Took: took, Alone: !s.busy}, s.err)
 	}
 }
 

@@ -116,12 +116,7 @@ func NewPool(g *pb.Group, st *pb.StatusResponse) (p Pool) {
 	for _, gate := range st.GetAppGates() {
 		add("", gate.GetTraffic())
 	}
-	instances := map[string]*pb.Instance{}
-	for _, in := range st.GetInstances() {
-		if in.GetGroup() == g.GetName() {
-			instances[in.GetNodeId()] = in
-		}
-	}
+	instances := instancesByNode(st, g.GetName())
 	state := Group(g, st.GetPrimaries(), st.GetDrains())
 	for _, h := range Hosts(st) {
 		for _, m := range h.Members {
@@ -167,6 +162,16 @@ func NewPool(g *pb.Group, st *pb.StatusResponse) (p Pool) {
 		}
 	}
 	return p
+}
+
+func instancesByNode(st *pb.StatusResponse, group string) map[string]*pb.Instance {
+	instances := map[string]*pb.Instance{}
+	for _, in := range st.GetInstances() {
+		if in.GetGroup() == group {
+			instances[in.GetNodeId()] = in
+		}
+	}
+	return instances
 }
 
 // Summary says how many servers serve, and how many requests wait for them.
