@@ -168,9 +168,13 @@ func TestFenceGate(t *testing.T) {
 		primary, epoch := f.waitWhole(t, 0)
 		frozen := f.server(t, primary)
 		hit(t, frozen, syscall.SIGSTOP)
+		f.primary(t, f.but(primary)[0], epoch)
+
+		// Silence costs the role. It costs the process only after the prefill timeout.
+		hit(t, frozen, syscall.SIGCONT)
 		f.waitWhole(t, epoch)
-		if lives(frozen) {
-			t.Error("the frozen server was not killed")
+		if after := f.pids(t); after != before {
+			t.Errorf("a server that paused was restarted: the processes were %s and are %s", before, after)
 		}
 	})
 }

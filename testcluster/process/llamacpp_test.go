@@ -158,7 +158,8 @@ func (l *llamas) load(t *testing.T) string {
 	l.as(t).ready(len(l.hosts))
 	h, _ := l.primary(t, l.hosts[0], 0)
 	said := hactl{t, nil}.ok("preset", "test", "http://"+l.apis[h.id], "--preset", "llamacpp")
-	for _, line := range strings.Split(strings.TrimSpace(said), "\n")[1:] {
+	table, _, _ := strings.Cut(said, "\n\n") // the lines for fleet.yaml follow
+	for _, line := range strings.Split(strings.TrimSpace(table), "\n")[1:] {
 		if fields := strings.Fields(line); len(fields) < 2 || fields[1] != "ok" {
 			t.Errorf("%s", line)
 		}

@@ -288,8 +288,19 @@ func (r *realServers) serverKilled(t *testing.T) string {
 func (r *realServers) serverFrozen(t *testing.T) string {
 	h, epoch := r.primary(t, r.hosts[0], 0)
 	begun := time.Now()
-	hit(t, r.server(t, h), syscall.SIGSTOP)
-	return r.replaced(t, h, epoch, begun, 3*realTimeout+realSlack)
+	frozen := r.server(t, h)
+	hit(t, frozen, syscall.SIGSTOP)
+	outcome := r.takenOver(t, h, epoch, begun, 3*realTimeout+realSlack)
+
+	// A server that is only silent has two minutes to respond again.
+	eventuallyWithin(t, 2*time.Minute+patience, "the restart of the frozen server", func() error {
+		if lives(frozen) {
+			return errors.New("it still runs")
+		}
+		return nil
+	})
+	r.settled(t)
+	return outcome
 }
 
 func (r *realServers) nodeStopped(t *testing.T) string {

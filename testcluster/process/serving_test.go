@@ -223,8 +223,16 @@ func (s *servers) primary(t *testing.T, asked *host, above uint64) (*host, uint6
 }
 
 // replaced waits for another primary and until the old one is a standby again. limit is for the
-// first; the time in which the machine was late is not counted.
+// first.
 func (s *servers) replaced(t *testing.T, h *host, epoch uint64, begun time.Time, limit time.Duration) string {
+	t.Helper()
+	outcome := s.takenOver(t, h, epoch, begun, limit)
+	s.settled(t)
+	return outcome
+}
+
+// takenOver is the first half of replaced. The time in which the machine was late is not counted.
+func (s *servers) takenOver(t *testing.T, h *host, epoch uint64, begun time.Time, limit time.Duration) string {
 	t.Helper()
 	before := s.late.Load()
 	next, _ := s.primary(t, s.but(h)[0], epoch)
@@ -236,7 +244,6 @@ func (s *servers) replaced(t *testing.T, h *host, epoch uint64, begun time.Time,
 		t.Errorf("another serves after %v, want %v at most, and %v for a machine that was late", took, limit, late)
 	}
 	reason := s.ended(t, epoch)
-	s.settled(t)
 	return fmt.Sprintf("replaced after %v, a standby again\t%s", took.Round(10*time.Millisecond), reason)
 }
 
