@@ -57,11 +57,21 @@ type Work struct {
 	CPU CPU
 	// Replaceable reports whether another server of the group could take its requests. If it is
 	// nil, that is unknown.
-	Replaceable func() bool
+	Replaceable Condition
 }
 
 // HasReplacement reports whether another server of the group could take the requests.
-func (w Work) HasReplacement() bool { return w.Replaceable != nil && w.Replaceable() }
+func (w Work) HasReplacement() bool { return w.Replaceable != nil && w.Replaceable.Holds() }
+
+// Condition is a fact that is evaluated only when it is needed. It is not a function, because the
+// types that contain it must stay comparable.
+type Condition interface{ Holds() bool }
+
+// ConditionFunc makes a function a Condition.
+type ConditionFunc func() bool
+
+// Holds implements Condition.
+func (f ConditionFunc) Holds() bool { return f() }
 
 // CPU is what is known about the processor time that a server uses while a request waits.
 type CPU int

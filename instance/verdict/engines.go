@@ -28,13 +28,14 @@ type engineState struct {
 
 // checkEngines records a reading of each engine, which began at askedAt. engines may be nil.
 func (j *Judge) checkEngines(askedAt time.Duration, engines *evidence.Engines) {
-	previous := j.engines
+	previous := j.engineStates()
 	j.engines = nil
 	if engines == nil || !servesRequests(j.state) {
 		return
 	}
 
-	j.engines = map[string]engineState{}
+	current := map[string]engineState{}
+	j.engines = &current
 	for name, reading := range *engines {
 		engine, known := previous[name]
 		moved := !known || reading.Steps != engine.latest.Steps || reading.Reading != engine.latest.Reading
@@ -52,7 +53,7 @@ func (j *Judge) checkEngines(askedAt time.Duration, engines *evidence.Engines) {
 		case certainlyHasWork && still >= stuckIntervals*j.limits.Interval:
 			engine.stuck = true
 		}
-		j.engines[name] = engine
+		current[name] = engine
 	}
 }
 
@@ -63,8 +64,8 @@ func (j *Judge) engineHangs(engine engineState) bool {
 
 // stuckEngine returns the engine that has been stuck the longest and for how long, or "" and 0.
 func (j *Judge) stuckEngine() (name string, still time.Duration) {
-	for _, candidate := range slices.Sorted(maps.Keys(j.engines)) {
-		engine := j.engines[candidate]
+	for _, candidate := range slices.Sorted(maps.Keys(j.engineStates())) {
+		engine := j.engineStates()[candidate]
 		if length := j.counters.readAt - engine.since; engine.stuck && length > still {
 			name = candidate
 			still = length
@@ -77,8 +78,16 @@ func (j *Judge) stuckEngine() (name string, still time.Duration) {
 // not end that, as it does any other failure.
 func (j *Judge) engineFailure() string {
 	name, still := j.stuckEngine()
-	if name == "" || still < j.limits.Prefill || !j.engineHangs(j.engines[name]) {
+	if name == "" || still < j.limits.Prefill || !j.engineHangs(j.engineStates()[name]) {
 		return ""
 	}
 	return fmt.Sprintf("engine %s made no progress for %v, %s", name, j.limits.Prefill, overPrompt)
+}
+
+// engineStates returns the engines by name. It is nil unless the server has several.
+func (j *Judge) engineStates() map[string]engineState {
+	if j.engines == nil {
+		return nil
+	}
+	return *j.engines
 }

@@ -48,7 +48,8 @@ type Judge struct {
 	stall    stallState
 	canary   canaryState
 	// engines is nil unless the server has several.
-	engines map[string]engineState
+	// It is a pointer, so that Judge stays comparable.
+	engines *map[string]engineState
 	// failure stands until the engine has shown that it works.
 	failure failure
 }

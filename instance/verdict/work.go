@@ -176,7 +176,7 @@ func (j *Judge) mayBeWorking(waited time.Duration) bool {
 
 // isLastServer reports whether no other server of the group could take the requests.
 func (j *Judge) isLastServer() bool {
-	return j.gate.work.Replaceable != nil && !j.gate.work.Replaceable()
+	return j.gate.work.Replaceable != nil && !j.gate.work.Replaceable.Holds()
 }
 
 // shedsProbes reports whether a server that reports failure may only be refusing probes while it is

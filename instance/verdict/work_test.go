@@ -111,7 +111,7 @@ func TestJudge_WorkShowsLife(t *testing.T) {
 	t.Run("nor does one that the next primary would take over", func(t *testing.T) {
 		for hasStandby, want := range map[bool]string{true: stDown.String(), false: stReady.String()} {
 			g := newGated()
-			g.work.Replaceable = func() bool { return hasStandby }
+			g.work.Replaceable = evidence.ConditionFunc(func() bool { return hasStandby })
 			g.fallsSilent()
 			g.pass(quick.Interval, func() { g.work.Movable += quick.Interval })
 			for range quick.Prefill / quick.Interval / 2 {
@@ -175,7 +175,7 @@ func TestJudge_HangWithoutCounters(t *testing.T) {
 	t.Run("clients that are too impatient for all servers", func(t *testing.T) {
 		g := newGated()
 		for range 8 {
-			g.work.Replaceable = func() bool { return false }
+			g.work.Replaceable = evidence.ConditionFunc(func() bool { return false })
 			g.pass(quick.Prefill/2, g.waits)
 			g.want(t, stReady, "")
 			g.leaves()
@@ -304,3 +304,6 @@ func TestJudge_LostOutputIsASuspicion(t *testing.T) {
 		t.Errorf("output has come, and it is stuck for %v", stuck)
 	}
 }
+
+// This compiles only while Judge is comparable, as it has been since release 0.1.0.
+var _ map[Judge]bool

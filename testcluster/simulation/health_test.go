@@ -146,11 +146,11 @@ func (n *node) followRole(server instance.Instance) {
 func (n *node) work() evidence.Work {
 	work := get(n.cluster, &n.gate).Work(group)
 	work.CPU = n.engines[n.server].cpu()
-	work.Replaceable = func() bool {
+	work.Replaceable = evidence.ConditionFunc(func() bool {
 		records := slices.DeleteFunc(n.records(), func(record *pb.Instance) bool { return record.GetGroup() != group })
 		inContact := func(other string) bool { return n.answers(n.name) && n.answers(other) }
 		return usable.OtherServes(records, n.name, inContact)
-	}
+	})
 	return work
 }
 
