@@ -92,7 +92,7 @@ type Status struct {
 	// Reason is why, for people.
 	Reason string
 	// Cause is the kind of evidence behind State, one of a few words, and Still for how long the
-	// engine has certainly made no step with requests under way. Only presets have Still, and
+	// engine has certainly made no step with requests running. Only presets have Still, and
 	// causes other than silence: see package verdict.
 	Cause string
 	Still time.Duration

@@ -272,7 +272,7 @@ func (w *watching) runCanary(ctx context.Context, engine string) error {
 	return preset.Nudge(ctx, w.canarySender())
 }
 
-// sendCanary sends one if the judge wants it and none is under way.
+// sendCanary sends one if the judge wants it and none is running.
 func (w *watching) sendCanary(ctx context.Context) {
 	if w.canary || !w.judge.WantsCanary() || !w.lockForCanary() {
 		return

@@ -25,7 +25,7 @@ var (
 	overloadDuration = flag.Duration("overload", time.Minute, "how long TestHealthOverload sends batches")
 )
 
-// overloadWorkers each have a batch under way at all times. The two servers run one each, so this
+// overloadWorkers each have a batch running at all times. The two servers run one each, so this
 // is more than ten times their capacity, and a health check waits for about 16 s.
 const overloadWorkers = 32
 
