@@ -60,6 +60,7 @@ func (s *Settings) forApp() Settings {
 		Routes:            slices.Clone(s.Routes),
 		Groups:            s.Groups,
 		Resume:            s.Resume,
+		StreamText:        s.StreamText,
 		Warm:              s.Warm,
 		Balance:           s.Balance,
 		StoreResponses:    s.StoreResponses,

@@ -34,6 +34,9 @@ type Settings struct {
 	Groups map[string]GroupPaths
 	// Resume is the mode for requests that match no route, and for routes that set none.
 	Resume resume.Mode
+	// StreamText makes routes with resume.Always deliver plain text at once, even if no server could
+	// continue it. They then buffer only tool calls and constrained output. A fleet sets it.
+	StreamText bool
 	// Warm is Route.Warm for the default route: requests that match no route. Routes do not inherit
 	// it.
 	Warm bool

@@ -30,6 +30,7 @@ func fleetSettings() gate.Settings {
 	settings := gate.Settings{
 		Group:             "chat",
 		Resume:            resume.Always,
+		StreamText:        true,
 		Protect:           true,
 		IgnoreGroupHeader: true,
 		Limits:            gate.Limits{KeptBody: 256 << 10},

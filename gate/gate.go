@@ -165,9 +165,10 @@ func newShared(cfg *Config, view *routing.View) *exchange.Config {
 			KeptBytes: cfg.Limits.KeptBytes,
 			KeptBody:  cfg.Limits.KeptBody,
 		},
-		HasKeys:  cfg.APIKeys != nil,
-		IsApp:    cfg.app != nil,
-		Cooldown: clientside.Cooldown,
+		StreamText: cfg.StreamText,
+		HasKeys:    cfg.APIKeys != nil,
+		IsApp:      cfg.app != nil,
+		Cooldown:   clientside.Cooldown,
 	}
 	for _, route := range cfg.allRoutes() {
 		shared.Routes = append(shared.Routes, route.policy())

@@ -53,7 +53,9 @@ func (h holders) Drains() *pb.DrainsResponse {
 		all.Warnings = append(all.Warnings, h.n.exposure.warnings()...)
 	}
 	for _, support := range h.n.resumeSupport.Range {
-		all.ResumeSupport = append(all.ResumeSupport, support.(*pb.ResumeSupport))
+		explained, warnings := explainResumeSupport(support.(*pb.ResumeSupport), &h.n.cfg.Gate.Settings)
+		all.ResumeSupport = append(all.ResumeSupport, explained)
+		all.Warnings = append(all.Warnings, warnings...)
 	}
 	for _, s := range h.n.spares {
 		all.SpareMoves = append(all.SpareMoves, s.Moves()...)

@@ -3,7 +3,9 @@
 package node
 
 import (
+	"cmp"
 	"context"
+	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -14,6 +16,7 @@ import (
 	"github.com/hastate/hastate/gate/resume"
 	"github.com/hastate/hastate/instance/preset"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/servers/prefill"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -60,6 +63,37 @@ func (n *Node) watchResumeSupport(ctx context.Context, in InstanceConfig) error 
 		}
 	}
 	return nil
+}
+
+// explainResumeSupport adds what it means for clients if a server cannot continue text although its
+// group has resume.Always.
+func explainResumeSupport(support *pb.ResumeSupport, settings *gate.Settings) (_ *pb.ResumeSupport, warnings []string) {
+	mode := settings.Resume
+	for _, route := range settings.Routes {
+		if route.Group == support.GetGroup() {
+			mode = cmp.Or(route.Resume, mode)
+			break
+		}
+	}
+	if support.GetVerified() || mode != resume.Always {
+		return support, nil
+	}
+
+	explained := proto.CloneOf(support)
+	if !settings.StreamText {
+		explained.Detail += "; chat text is buffered until it is complete (gate.buffer_text)"
+		return explained, nil
+	}
+	explained.Detail += "; a chat stream may fail if its server is lost after the text has begun"
+
+	// A server that renders no chat prompts gets no warning, because it may serve only embeddings.
+	if support.GetDetail() == prefill.DoesNotContinue {
+		warnings = append(warnings, fmt.Sprintf("a chat stream of group %s fails if its server on %s is lost "+
+			"after the text has begun, unless it has temperature 0 or a seed: use a chat template that "+
+			"continues an assistant message, or set gate.buffer_text to deliver such responses in one piece",
+			support.GetGroup(), support.GetNodeId()))
+	}
+	return explained, warnings
 }
 
 func checkResumeSupport(ctx context.Context, in InstanceConfig, model *pb.ModelRef) (*pb.ResumeSupport, error) {

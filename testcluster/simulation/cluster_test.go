@@ -84,6 +84,7 @@ func (c *cluster) initSettings() gate.Settings {
 		Protect:           true,
 		IgnoreGroupHeader: true,
 		Resume:            resume.Always,
+		StreamText:        true,
 		Warm:              true,
 		Balance:           gate.BalanceSpread,
 	}

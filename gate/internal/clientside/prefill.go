@@ -25,6 +25,8 @@ const (
 	recentPrefill = 20 * time.Second
 	// conversionTimeout bounds how long text waits for the check of its request's conversion.
 	conversionTimeout = 2 * time.Second
+	// maxVariants bounds the probes that new streams cause at one server within prefillTTL.
+	maxVariants = 8
 	// maxPrefillProbes bounds the cache, whose keys depend on requests.
 	maxPrefillProbes = 256
 )
@@ -49,9 +51,19 @@ type prefillKey struct {
 	epoch uint64
 	// fields is the hash of the request's fields that the probe includes.
 	fields [sha256.Size]byte
-	// noWarning keeps the result out of Gate.Warnings. It is set for streams with resume.Always,
-	// which survive on any server, and for the usage probe.
+	// variant is the hash of their dialect.ProbeVariant.
+	variant [sha256.Size]byte
+	// conversion is zero, except in the check of a conversion: the hash of the kinds of content.
+	conversion [sha256.Size]byte
+	// noWarning keeps the result out of Gate.Warnings, which advises resume.Always. It is set for
+	// streams that have that mode, and for the usage probe.
 	noWarning bool
+}
+
+func (k prefillKey) withoutFields() prefillKey {
+	clear(k.fields[:])
+	clear(k.variant[:])
+	return k
 }
 
 // prefillProbe is one probe, which may still be running.
@@ -95,30 +107,76 @@ func (p *prefillProbe) wait(ctx context.Context) (prefill.Support, error) {
 	}
 }
 
-// probePrefill returns a probe of what the server at dest can continue. It starts one, unless one
-// is running or has succeeded within maxAge. req is the request of an attempt there, and fields are
-// those of its fields that the probe must include. It does not block.
-func (g *Gate) probePrefill(
-	call *call,
-	dest target,
-	req *http.Request,
-	fields string,
-	maxAge time.Duration,
-) *prefillProbe {
+// probePrefill returns a recent probe of what the server at dest can continue, for a continuation.
+// req is the request of an attempt there, and fields are those of its fields that the probe must
+// include. It does not block.
+func (g *Gate) probePrefill(call *call, dest target, req *http.Request, fields string) *prefillProbe {
+	key := g.probeKey(call, dest, fields)
+	newChannel := func() upstream.Channel { return g.sideChannel(dest, req) }
+	return g.prefills.start(key, recentPrefill, newChannel, probeWith(fields))
+}
+
+// probeAhead is probePrefill for a stream that is starting. The result is only a forecast, so a
+// probe with similar fields will do.
+func (g *Gate) probeAhead(call *call, dest target, req *http.Request, fields string) *prefillProbe {
+	key := g.probeKey(call, dest, fields)
+	newChannel := func() upstream.Channel { return g.sideChannel(dest, req) }
+
+	probes := &g.prefills
+	probes.mu.Lock()
+	defer probes.mu.Unlock()
+	if probe := probes.similar(key); probe != nil {
+		return probe
+	}
+	return probes.startLocked(key, prefillTTL, newChannel, probeWith(fields))
+}
+
+func (g *Gate) probeKey(call *call, dest target, fields string) prefillKey {
 	node := dest.name(g.cfg.Node)
-	key := prefillKey{
+	return prefillKey{
 		group:     call.Group,
 		node:      node,
 		model:     g.cfg.Cluster.Model(call.Group, node),
 		epoch:     dest.epoch,
 		fields:    sha256.Sum256([]byte(fields)),
+		variant:   sha256.Sum256([]byte(dialect.ProbeVariant(fields))),
 		noWarning: call.Resume == resume.Always,
 	}
-	newChannel := func() upstream.Channel { return g.sideChannel(dest, req) }
-	run := func(ctx context.Context, server upstream.Channel) (prefill.Support, error) {
+}
+
+// probeFunc sends the requests of a probe.
+type probeFunc func(context.Context, upstream.Channel) (prefill.Support, error)
+
+func probeWith(fields string) probeFunc {
+	return func(ctx context.Context, server upstream.Channel) (prefill.Support, error) {
 		return prefill.Probe(server.Poster(ctx), fields)
 	}
-	return g.prefills.start(key, maxAge, newChannel, run)
+}
+
+// similar returns a current probe of the key's server and variant, or nil. Once that server has had
+// maxVariants probes, its first one stands for all other variants. The caller holds mu.
+func (p *prefillProbes) similar(key prefillKey) *prefillProbe {
+	if exact := p.byKey[key]; exact != nil && exact.reusable(prefillTTL) {
+		return exact
+	}
+	var first *prefillProbe
+	count := 0
+	for other, probe := range p.byKey {
+		if other.withoutFields() != key.withoutFields() || !probe.reusable(prefillTTL) {
+			continue
+		}
+		if other.variant == key.variant {
+			return probe
+		}
+		count++
+		if first == nil || probe.began.Before(first.began) {
+			first = probe
+		}
+	}
+	if count < maxVariants {
+		return nil
+	}
+	return first
 }
 
 // checkConversion is for a server that can continue a request only after its conversion to a chat
@@ -138,7 +196,7 @@ func (p *prefillProbes) checkConversion(
 
 	// Requests with the same kinds of content convert equally well, and share the probe.
 	key := first.key
-	key.fields = sha256.Sum256([]byte(request.ProbeFields + contentKinds))
+	key.conversion = sha256.Sum256([]byte(contentKinds))
 	run := func(ctx context.Context, server upstream.Channel) (prefill.Support, error) {
 		ctx, cancel := context.WithTimeout(ctx, conversionTimeout)
 		defer cancel()
@@ -158,10 +216,20 @@ func (p *prefillProbes) start(
 	key prefillKey,
 	maxAge time.Duration,
 	newChannel func() upstream.Channel,
-	run func(context.Context, upstream.Channel) (prefill.Support, error),
+	run probeFunc,
 ) *prefillProbe {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	return p.startLocked(key, maxAge, newChannel, run)
+}
+
+// startLocked is start for a caller that holds mu.
+func (p *prefillProbes) startLocked(
+	key prefillKey,
+	maxAge time.Duration,
+	newChannel func() upstream.Channel,
+	run probeFunc,
+) *prefillProbe {
 	cached := p.byKey[key]
 	if cached != nil && cached.reusable(maxAge) {
 		return cached

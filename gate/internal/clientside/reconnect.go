@@ -253,7 +253,7 @@ func (r *resumable) prepare(dest target, req *http.Request) *protocol.Failure {
 
 	// Find out what this server can continue. Without probe fields, that does not matter.
 	if fields := r.splicer.ProbeFields(); fields != "" && r.splicer.Delivered() {
-		support, err := gate.probePrefill(call, dest, req, fields, recentPrefill).wait(ctx)
+		support, err := gate.probePrefill(call, dest, req, fields).wait(ctx)
 		if err != nil {
 			return unavailable("cannot verify that the next primary continues responses: " + err.Error())
 		}

@@ -137,6 +137,7 @@ func (g *Gate) newResumable(call *call, body []byte) *resumable {
 		ReplayOnly: call.Resume == resume.Same,
 		Trust:      call.Resume == resume.Any,
 		Hold:       call.Resume == resume.Always,
+		StreamText: g.cfg.StreamText,
 		VLLM:       g.cfg.Cluster.Kind(call.Group).Name == "vllm",
 	})
 	return &resumable{gate: g, call: call, request: request, splicer: splicer}
@@ -161,7 +162,7 @@ func (r *resumable) attach(dest target, res *http.Response) {
 	if fields == "" {
 		return // the result would not matter for this request
 	}
-	r.probe = gate.probePrefill(call, dest, req, fields, prefillTTL)
+	r.probe = gate.probeAhead(call, dest, req, fields)
 
 	// Use the result of an expired probe meanwhile, so that text does not wait for the renewal.
 	// That result is not enough for a request that must be converted to chat.

@@ -182,6 +182,24 @@ func (r *Request) AllProbeFields() string {
 	return fields
 }
 
+// ProbeVariant returns the part of a probe's fields that usually decides its result: the model, and
+// the switches of the chat template. It leaves out data, such as a date or a user's name.
+func ProbeVariant(fields string) string {
+	var parts []string
+	root := gjson.Parse(fields)
+	for _, level := range []gjson.Result{root, root.Get("chat_template_kwargs")} {
+		for name, value := range level.ForEach {
+			selectsReasoning := value.Type == gjson.String &&
+				(strings.HasPrefix(name.Str, "think") || strings.HasPrefix(name.Str, "reasoning"))
+			if name.Str == "model" || value.IsBool() || selectsReasoning {
+				parts = append(parts, name.Raw+value.Raw)
+			}
+		}
+	}
+	slices.Sort(parts)
+	return strings.Join(parts, ",")
+}
+
 // constrainIf records a field that sets a grammar.
 func (r *Request) constrainIf(condition bool, name string) {
 	r.constrained = r.constrained || condition
@@ -191,5 +209,8 @@ func (r *Request) constrainIf(condition bool, name string) {
 // NeverBuffersText reports whether the request itself rules out continuing its free-form text.
 // Buffering would then turn streaming off on every server, so the text is delivered unprotected.
 func (r *Request) NeverBuffersText() bool {
-	return (r.Unsupported != nil || r.ReplayOnly != nil) && !r.constrained && !r.JSON
+	return (r.Unsupported != nil || r.ReplayOnly != nil) && r.PlainText()
 }
+
+// PlainText reports whether the response's text is free-form: neither JSON nor bound to a grammar.
+func (r *Request) PlainText() bool { return !r.constrained && !r.JSON }

@@ -30,6 +30,8 @@ type Config struct {
 	Routes         []Policy
 	Limits         Limits
 	TrustedProxies []netip.Prefix
+	// StreamText is gate.Settings.StreamText.
+	StreamText bool
 	// HasKeys is set if clients need API keys.
 	HasKeys bool
 	// IsApp is set in an application gate.

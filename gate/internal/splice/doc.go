@@ -29,7 +29,8 @@
 // Output is text, reasoning or a tool call. Events without output wait for the next event with
 // output, and the last word may wait too. So when a server is lost, the client has either nothing,
 // or a stream that ends with a delta, or all of the output. With [Policy.Hold], output that could
-// not be continued also waits, until the response has finished.
+// not be continued also waits, until the response has finished. [Policy.StreamText] exempts plain
+// text from that.
 //
 // # Three endings
 //

@@ -67,11 +67,22 @@ func (s *Stream) mustHold(e *event) bool {
 		return false
 	}
 
+	// Plain text that is to be streamed waits only for the next word, where that makes its
+	// continuation exact.
+	if s.streamsText() && e.lastDelta() != nil && !received.hasTool {
+		if s.continuationObstacle(received) != nil || len(s.server.held) > maxTail {
+			return false
+		}
+	}
+
 	// Other output waits if the route asks for that, and if delivering it would leave the response
 	// with neither a restart nor an exact continuation.
 	mayHold := s.policy.Hold && !s.released
 	return mayHold && !s.restartable(received) && !s.continuesExactly(received)
 }
+
+// streamsText reports whether the response's text is exempt from Policy.Hold.
+func (s *Stream) streamsText() bool { return s.policy.StreamText && s.request.PlainText() }
 
 // Unblocked returns the events for the client that SetSupport has freed: output that was held
 // because it was not known to be continuable. Without this call, they would wait for the server's

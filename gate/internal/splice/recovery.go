@@ -165,7 +165,7 @@ func (s *Stream) AtRisk() bool {
 	if s.request.Tools {
 		return true
 	}
-	if s.policy.Hold {
+	if s.policy.Hold && !s.streamsText() {
 		return false // output that cannot be continued is not delivered
 	}
 
@@ -176,5 +176,6 @@ func (s *Stream) AtRisk() bool {
 	}
 	withText := withReasoning
 	withText.hasText = true
-	return s.continuationObstacle(&withReasoning) != nil || s.continuationObstacle(&withText) != nil
+	reasoningAtRisk := !s.restartable(&withReasoning) && s.continuationObstacle(&withReasoning) != nil
+	return reasoningAtRisk || s.continuationObstacle(&withText) != nil
 }

@@ -37,6 +37,8 @@ type Policy struct {
 	Trust bool
 	// Hold keeps back output that could not be continued, except for reasoning, which starts over.
 	Hold bool
+	// StreamText exempts plain text from Hold.
+	StreamText bool
 	// VLLM is set if the servers are known to be vLLM, even without a probe.
 	VLLM bool
 }

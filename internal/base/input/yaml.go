@@ -238,7 +238,7 @@ func setScalar(v reflect.Value, text, form string) error {
 	switch {
 	case v.Type() == reflect.TypeFor[time.Duration]():
 		convert = convertDuration
-	case v.Kind() == reflect.Bool:
+	case v.Kind() == reflect.Bool, v.Type() == reflect.TypeFor[*bool]():
 		convert = convertBool
 	case v.Kind() == reflect.Float64:
 		convert = convertDecimal

@@ -54,7 +54,7 @@ var (
 	// sharedGateSettings are the others that application gates copy, from any member with a server.
 	sharedGateSettings = []string{
 		"gate.group", "gate.routes", "gate.protect", "gate.allow_paths", "gate.deny_paths",
-		"gate.ignore_group_header", "gate.limits",
+		"gate.ignore_group_header", "gate.limits", "gate.buffer_text",
 	}
 	// processLimits are not copied, because they follow each process's memory.
 	processLimits = []string{"gate.limits.requests", "gate.limits.kept_bytes"}

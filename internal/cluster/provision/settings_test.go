@@ -239,7 +239,7 @@ func keysOfType(prefix string, of reflect.Type) map[string]string {
 			keys[name] = "[{group: other}]"
 		case kind == reflect.Slice:
 			keys[name] = "[/x]"
-		case kind == reflect.Bool:
+		case kind == reflect.Bool, field.Type == reflect.TypeFor[*bool]():
 			keys[name] = "true"
 		default:
 			keys[name] = "97"

@@ -21,6 +21,7 @@ type Gate struct {
 	AccessLog         bool          `yaml:"access_log"`
 	StopTimeout       time.Duration `yaml:"stop_timeout"`
 	Resume            string        `yaml:"resume"`
+	BufferText        *bool         `yaml:"buffer_text"`
 	Warm              bool          `yaml:"warm"`
 	StoreResponses    bool          `yaml:"store_responses"`
 	Balance           string        `yaml:"balance"`

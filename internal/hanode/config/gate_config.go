@@ -140,3 +140,12 @@ func (o Route) route() (gate.Route, error) {
 	}
 	return r, nil
 }
+
+// buffersText returns gate.buffer_text. A fleet has "resume: always" without its user's choice, so
+// there the default is to stream. Its files do not say so, because older nodes must accept them.
+func (o Options) buffersText() bool {
+	if o.Gate.BufferText != nil {
+		return *o.Gate.BufferText
+	}
+	return o.FleetRevision == nil
+}

@@ -46,6 +46,9 @@ gate:
   # output that cannot be continued, such as tool calls), off, same (only replay) or any (trust
   # unverified servers). Empty: auto for model server presets, otherwise off. A route may set its own.
   resume: ""
+  # Whether always also buffers plain text that the server could not continue. Such a response then
+  # survives a failover, but arrives in one piece. null: false in a fleet, otherwise true.
+  buffer_text: null
   # balance, warm, fallback and client are for the default route: requests that match no route. Routes do
   # not inherit them.
   #

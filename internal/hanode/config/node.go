@@ -75,6 +75,7 @@ func NodeConfig(o Options, logTo io.Writer) (node.Config, error) {
 		FleetRevision: o.FleetRevision,
 		Logger:        logger,
 	}
+	cfg.Gate.StreamText = !o.buffersText()
 	if secure != nil {
 		cfg.ServerTLS = secure.Mutual()
 		cfg.ClientTLS = secure.Mutual()

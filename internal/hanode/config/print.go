@@ -71,6 +71,7 @@ func (o *Options) deriveDefaults() {
 			host, _, _ = net.SplitHostPort(o.Advertise)
 		}
 		o.Gate.Advertise = cmp.Or(o.Gate.Advertise, net.JoinHostPort(host, port))
+		o.Gate.BufferText = new(o.buffersText())
 		if len(o.Instances) == 1 {
 			o.Gate.Group = cmp.Or(o.Gate.Group, o.Instances[0].Group)
 			if instance.IsInferencePreset(o.Instances[0].Kind) && len(o.Gate.Routes) == 0 {

@@ -67,13 +67,16 @@ type Support struct {
 	OtherPrompt bool
 }
 
+// DoesNotContinue describes a server that renders chat prompts, but always starts a new message.
+const DoesNotContinue = "the server or its chat template does not continue an assistant message"
+
 // String describes the result for operators.
 func (s Support) String() string {
 	switch {
 	case s.Server == Unknown:
 		return "the server does not render chat prompts, so continuation cannot be verified"
 	case !s.Text:
-		return "the server or its chat template does not continue an assistant message"
+		return DoesNotContinue
 	case s.LosesPrompt || s.LosesSystem || s.LosesTools || s.NeedsReasoning || s.LosesReasoning:
 		return "continues only some requests, because the chat template changes the prompt of others"
 	case s.Reasoning && s.TextAfterReasoning:
