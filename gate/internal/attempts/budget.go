@@ -16,8 +16,6 @@ const (
 	maxInARow = 2
 	// maxLosses bounds the attempts that are lost for any reason.
 	maxLosses = 8
-	// jitter is how much the times of equal attempts may differ.
-	jitter = 50 * time.Millisecond
 	// stallInterval is the time between two spare attempts for stalled engines. It is as long as a
 	// prompt may take.
 	stallInterval = 2 * time.Minute
@@ -27,9 +25,7 @@ const (
 type Loss struct {
 	// Crash is set unless the network is known to be at fault.
 	Crash bool
-	// Ran is how long the attempt had run, and Output is set if the client got something new from
-	// it.
-	Ran    time.Duration
+	// Output is set if the client got something new from the attempt.
 	Output bool
 }
 
@@ -82,11 +78,6 @@ func (b *Budget) State() Allowance {
 		if l.Output {
 			a.inARow = 0
 		}
-	}
-	// A request that later lost two servers in half of the time that it had run before is a
-	// bystander.
-	if c := b.crashes; len(c) >= maxCrashes && c[0].Ran > 2*max(c[1].Ran, c[2].Ran, jitter) {
-		a.crashes--
 	}
 	return a
 }

@@ -9,28 +9,18 @@ import (
 )
 
 func TestBudget(t *testing.T) {
-	crash, output, link := Loss{
-		Crash: true,
-		Ran:   time.Second,
-	}, Loss{Crash: true, Ran: time.Second, Output: true}, Loss{}
-	late := Loss{Crash: true, Ran: time.Minute}
+	crash := Loss{Crash: true}
+	output := Loss{Crash: true, Output: true}
+	link := Loss{}
 	for name, c := range map[string]struct {
 		losses                    []Loss
 		balanced, single, mayWait bool
 	}{
-		"one crash":               {[]Loss{crash}, true, true, true},
-		"two in a row":            {[]Loss{crash, crash}, true, false, false},
-		"two with output between": {[]Loss{crash, output}, true, true, true},
-		"three":                   {[]Loss{crash, crash, crash}, false, false, false},
-		"three with output":       {[]Loss{output, output, output}, false, false, true},
-		"three for a bystander":   {[]Loss{late, crash, crash}, true, false, false},
-		"three within milliseconds": {
-			[]Loss{{Crash: true, Ran: 9 * time.Millisecond}, {Crash: true}, {Crash: true}},
-			false,
-			false,
-			false,
-		},
-		"four for a bystander":         {[]Loss{late, crash, crash, crash}, false, false, false},
+		"one crash":                    {[]Loss{crash}, true, true, true},
+		"two in a row":                 {[]Loss{crash, crash}, true, false, false},
+		"two with output between":      {[]Loss{crash, output}, true, true, true},
+		"three":                        {[]Loss{crash, crash, crash}, false, false, false},
+		"three with output":            {[]Loss{output, output, output}, false, false, true},
 		"a crash and network failures": {append(slices.Repeat([]Loss{link}, 6), crash), true, true, true},
 		"network failures without end": {slices.Repeat([]Loss{link}, 8), false, false, true},
 	} {
