@@ -3,6 +3,7 @@
 package testcluster
 
 import (
+	"fmt"
 	"regexp"
 	"slices"
 	"strconv"
@@ -86,16 +87,22 @@ func TestStatus_ShowsTheLoad(t *testing.T) {
 		wait.Elapse(time.Second) // until the new gate has the servers' reports
 		c.underLoad(func() {     // eight clients, and three servers with two slots each
 			wait.Elapse(1500 * time.Millisecond)
-			p := c.pool()
-			got, want := p.Summary(), "3 of 3 serving, 2 waiting at gates"
-			if got != want {
-				c.t.Errorf("got %q, want %q", got, want)
-			}
-			for _, s := range p.Servers {
-				if s.Load.GetRunning() != 2 || s.Share != "33%" {
-					c.t.Errorf("%s has %v and a share of %s", s.Name, s.Load, s.Share)
+
+			// Status has the servers' own counts. A health check may find a new request in a server's
+			// queue, where it stays until the next step.
+			wait.Until(c.t, 10*time.Second, func() error {
+				p := c.pool()
+				got, want := p.Summary(), "3 of 3 serving, 2 waiting at gates"
+				if got != want {
+					return fmt.Errorf("got %q, want %q", got, want)
 				}
-			}
+				for _, s := range p.Servers {
+					if s.Load.GetRunning() != 2 || s.Share != "33%" {
+						return fmt.Errorf("%s has %v and a share of %s", s.Name, s.Load, s.Share)
+					}
+				}
+				return nil
+			})
 		})
 	})
 }
