@@ -63,6 +63,19 @@ func (l *ClientLimits) newTable(settings *Settings) (*clientlimit.Table, error) 
 	})
 }
 
+// countsRequests reports whether there is a limit on the rate or on concurrent requests.
+func (l *ClientLimits) countsRequests() bool { return l.Rate != "" || l.Concurrent > 0 }
+
+// countsRequests reports whether any route has such a limit.
+func (a admission) countsRequests() bool {
+	for limits := range a.clients {
+		if limits.countsRequests() {
+			return true
+		}
+	}
+	return false
+}
+
 // countClients returns how many clients the limits of all routes track.
 func (a admission) countClients() int64 {
 	var total int64
@@ -111,14 +124,15 @@ func (c *checker) admitClient() *protocol.Failure {
 
 	// Count the request against the client's concurrency and rate. What clients send on their own,
 	// such as preflights and health checks, does not count against the rate.
-	var refusal *clientlimit.Refusal
-	if isPreflight(c.r) || call.Info.Unrated {
-		call.Client, refusal = table.AdmitUnrated(c.r)
-	} else {
-		call.Client, refusal = table.Admit(c.r, call.Began)
+	rated := !isPreflight(c.r) && !call.Info.Unrated
+	identified := c.r
+	if call.appKeyName != "" && clientlimit.IsAPIKey(call.route.Clients.Key) {
+		identified = clientlimit.WithName(c.r, call.appKeyName)
 	}
-	if refusal != nil {
-		return call.rejectOverLimit(refusal)
+	var failure *protocol.Failure
+	call.Client, failure = call.admitTo(table, protocol.CountedClient, identified, rated)
+	if failure != nil {
+		return failure
 	}
 
 	// A client with many requests may fill only a share of the gate's buffer. Routing by model may

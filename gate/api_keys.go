@@ -13,7 +13,6 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/gate/internal/apikeys"
-	"github.com/hastate/hastate/gate/internal/clientlimit"
 	"github.com/hastate/hastate/gate/internal/inference"
 	"github.com/hastate/hastate/gate/internal/protocol"
 	"github.com/hastate/hastate/internal/base/retry"
@@ -29,6 +28,24 @@ func keyIn(value string) string {
 		return ""
 	}
 	return words[len(words)-1]
+}
+
+// maxOfferedKeys is the most that offeredKeys returns.
+var maxOfferedKeys = len(keyHeaders) + 1
+
+// offeredKeys returns the keys that a client has sent, in the order in which they are tried.
+func offeredKeys(r *http.Request) (keys []string) {
+	for _, name := range keyHeaders {
+		if key := keyIn(r.Header.Get(name)); key != "" {
+			keys = append(keys, key)
+		}
+	}
+	if isUpgrade(r) {
+		if key, _ := browserKey(r.Header); key != "" {
+			keys = append(keys, key)
+		}
+	}
+	return keys
 }
 
 // APIKeys are the named keys of one gate's clients. The running gate reloads their file.
@@ -60,12 +77,12 @@ func (k *APIKeys) problem() string {
 	return k.file.Problem()
 }
 
-// policy returns nil if the keys of a name have no options. k may be nil.
-func (k *APIKeys) policy(name string) *apikeys.Policy {
+// options returns AppTable.KeyOptions. k may be nil.
+func (k *APIKeys) options() map[string]string {
 	if k == nil {
 		return nil
 	}
-	return k.file.Policy(name)
+	return k.file.Options()
 }
 
 // reload reads the file each second until ctx ends, and logs each new problem. A change applies
@@ -93,19 +110,17 @@ func (c *checker) authenticate() *protocol.Failure {
 
 	if call.search != nil {
 		call.KeyName = call.search.keyName // its first turn has removed the key
+	} else {
+		call.KeyName = c.keyName(c.r.Context(), offeredKeys(c.r))
 	}
+	call.keyPolicy = c.cfg.APIKeys.file.Policy(call.KeyName)
 
-	// Use the first valid key, and remove all of them: the server gets its own.
+	// Remove all keys: the server gets its own.
 	for _, name := range keyHeaders {
-		if key := keyIn(header.Get(name)); key != "" && call.KeyName == "" {
-			call.KeyName = c.keyName(key)
-		}
 		header.Del(name)
 	}
 	if isUpgrade(c.r) {
-		if key := call.takeBrowserKey(header); key != "" && call.KeyName == "" {
-			call.KeyName = c.keyName(key)
-		}
+		call.removeBrowserKey(header)
 	}
 	header.Set(protocol.HeaderClient, call.KeyName) // for the client limits
 
@@ -134,19 +149,21 @@ func (c *checker) needsKey() bool {
 	return !loadsWebPage
 }
 
-// keyName returns the name of a key, or "" if the key is unknown or was removed.
-func (c *checker) keyName(key string) string {
-	name := c.cfg.APIKeys.file.Name(key)
-	if name != "" && c.cfg.KeyRemoved != nil && c.cfg.KeyRemoved(c.r.Context(), key) {
-		return ""
+// keyName returns the name of the first key that is known and was not removed, or "".
+func (g *Gate) keyName(ctx context.Context, keys []string) string {
+	for _, key := range keys {
+		name := g.cfg.APIKeys.file.Name(key)
+		if name != "" && (g.cfg.KeyRemoved == nil || !g.cfg.KeyRemoved(ctx, key)) {
+			return name
+		}
 	}
-	return name
+	return ""
 }
 
 // checkKeyGroups limits a request, and the list of models, to the groups of its key.
 func (c *checker) checkKeyGroups() *protocol.Failure {
 	call := c.call
-	policy := c.cfg.APIKeys.policy(call.KeyName)
+	policy := call.keyPolicy
 	if policy == nil || call.Info.HealthCheck {
 		return nil
 	}
@@ -154,14 +171,8 @@ func (c *checker) checkKeyGroups() *protocol.Failure {
 	// Remove the routes to other groups, so that the list of models leaves them out.
 	forbidden := func(route Route) bool { return !policy.Allows(route.Group) }
 	call.byModel = slices.DeleteFunc(slices.Clone(call.byModel), forbidden)
+	c.defaultToKeyGroup()
 	if policy.Allows(call.Group) {
-		return nil
-	}
-
-	// A request that names no model goes to the first group that the key may use.
-	namesModel := call.Info.ModelName != "" || call.hasAppAlias()
-	if i := slices.IndexFunc(call.byModel, call.mayDefaultTo); !namesModel && i >= 0 {
-		call.setRoute(call.byModel[i], c.r)
 		return nil
 	}
 	return call.Reject("key", &protocol.Failure{
@@ -170,10 +181,24 @@ func (c *checker) checkKeyGroups() *protocol.Failure {
 	})
 }
 
+// defaultToKeyGroup sends a request that names no model to the first group that its key may use,
+// if it may not use the default one.
+func (c *checker) defaultToKeyGroup() {
+	call := c.call
+	namesModel := call.Info.ModelName != "" || call.hasAppAlias()
+	if namesModel || call.keyPolicy.Allows(call.Group) {
+		return
+	}
+	usable := func(route Route) bool { return call.keyPolicy.Allows(route.Group) && call.mayDefaultTo(route) }
+	if i := slices.IndexFunc(call.byModel, usable); i >= 0 {
+		call.setRoute(call.byModel[i], c.r)
+	}
+}
+
 // admitKey applies the key's own limits, besides those of the route.
 func (c *checker) admitKey() *protocol.Failure {
 	call := c.call
-	policy := c.cfg.APIKeys.policy(call.KeyName)
+	policy := call.keyPolicy
 	if policy == nil || policy.Limits == nil {
 		return nil
 	}
@@ -181,9 +206,14 @@ func (c *checker) admitKey() *protocol.Failure {
 		return nil // health checks, model lists and support requests do not use up a key's limits
 	}
 
-	var refusal *clientlimit.Refusal
-	call.keyClient, refusal = policy.Limits.Admit(c.r, call.Began)
-	if refusal == nil {
+	if call.keyClient != nil {
+		return nil // it was admitted before it started over
+	}
+
+	const rated = true
+	var failure *protocol.Failure
+	call.keyClient, failure = call.admitTo(policy.Limits, protocol.CountedKey, c.r, rated)
+	if failure == nil {
 		return nil
 	}
 
@@ -191,5 +221,5 @@ func (c *checker) admitKey() *protocol.Failure {
 	if call.Client != nil {
 		call.Client.Refund()
 	}
-	return call.rejectOverLimit(refusal)
+	return failure
 }

@@ -22,7 +22,7 @@ import (
 )
 
 // An application gate's pass lets it ask for reports and name the server of a request. A member
-// checks everything else about the request like a client's.
+// checks everything else about the request like a client's. For limits, see app_keys.go.
 
 // maxAppText bounds the names that an application gate chooses.
 const maxAppText = 64
@@ -42,6 +42,8 @@ type appRequest struct {
 	// relay is protocol.RelayRequest or a step of the response store. It is empty if the
 	// application gate has chosen the local server.
 	relay string
+	// counted are the values of protocol.HeaderCounted.
+	counted []string
 	// refusal is set if the pass is not accepted.
 	refusal *protocol.Failure
 	// support is set for a request that a gate needs in order to serve another: see detectSupport.
@@ -72,10 +74,11 @@ func appRequestOf(cfg *Config, ownPass string, r *http.Request) *appRequest {
 	expectedPass := protocol.AppPass(ownPass, certificate, expires)
 
 	app := &appRequest{
-		name:  protocol.AppPrefix + certificate + "/" + shorten(header.Get(protocol.HeaderOrigin)),
-		group: header.Get(protocol.HeaderGroup),
-		alias: header.Get(protocol.HeaderAlias),
-		relay: header.Get(protocol.HeaderRelay),
+		name:    protocol.AppPrefix + certificate + "/" + shorten(header.Get(protocol.HeaderOrigin)),
+		group:   header.Get(protocol.HeaderGroup),
+		alias:   header.Get(protocol.HeaderAlias),
+		relay:   header.Get(protocol.HeaderRelay),
+		counted: header.Values(protocol.HeaderCounted),
 	}
 	switch {
 	case !hmac.Equal([]byte(pass), []byte(expectedPass)):
@@ -196,6 +199,9 @@ func (c *checker) routeLikeApp() *protocol.Failure {
 		return failure
 	}
 	app.support = support
+	if app.group != "" && call.Group != app.group {
+		c.defaultToKeyGroup() // the application gate has done so too
+	}
 
 	// If the two gates disagree about the group, only a request that any group may get, or a
 	// follow-up to a client's request, may still go to the application gate's.

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate"
+	"github.com/hastate/hastate/gate/internal/apikeys"
 	"github.com/hastate/hastate/gate/internal/buffer"
 	"github.com/hastate/hastate/gate/internal/downstream"
 	"github.com/hastate/hastate/gate/internal/exchange"
@@ -48,6 +49,8 @@ type AppGate struct {
 	front *downstream.Server
 	view  routing.View
 	spool buffer.Spool
+	// policies are those of the table's KeyOptions. All Gates share their counts.
+	policies apikeys.Policies
 	// table is the latest one that Follow got.
 	table atomic.Pointer[AppTable]
 	// current is the Gate for the latest valid settings. It is set before ready is closed.
@@ -83,7 +86,8 @@ func (a *AppGate) Follow(t *AppTable) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 
-	// The view of the cluster changes in place. Only new settings need a new Gate.
+	// The keys' options and the view change in place. Only new settings need a new Gate.
+	a.policies.SetOptions(t.KeyOptions)
 	previous := a.table.Swap(t)
 	a.view.Follow(t.internal(), t.Quorum)
 	stopped := a.ctx.Err() != nil

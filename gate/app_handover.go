@@ -6,6 +6,8 @@ import (
 	"bytes"
 	"io"
 	"net/http"
+
+	"github.com/hastate/hastate/gate/internal/clientlimit"
 )
 
 // maxHandovers bounds how often a request's hold time restarts, should the settings keep changing.
@@ -25,6 +27,8 @@ type handover struct {
 	count int
 	// search is nil unless the request goes on to the next group.
 	search *jobSearch
+	// keyClient keeps the request's place in its key's limits. It may be nil.
+	keyClient *clientlimit.Client
 }
 
 // takeOver continues what earlier gates have begun. from is zero at the first one.
@@ -35,6 +39,7 @@ func (call *request) takeOver(from handover) {
 	}
 	if from.count > 0 {
 		call.ID = from.id
+		call.keyClient = from.keyClient
 		call.reply.early = from.early
 		call.Upload.HasBody = false // nothing of it is left on the connection
 	}
@@ -54,6 +59,8 @@ func (call *request) handOver(original *http.Request, originalQuery string, from
 	next.ContentLength = int64(len(body))
 	next.Header.Del("Expect")
 	to := &handover{request: next, id: call.ID, early: call.reply.early, count: from.count + 1}
+	to.keyClient = call.keyClient
+	call.keyClient = nil
 	if call.searchGoesOn {
 		to.search = call.search
 	}

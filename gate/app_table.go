@@ -21,6 +21,9 @@ type AppTable struct {
 	RoutingTable
 	// Settings have no keys, key hashes or fallback URLs.
 	Settings Settings
+	// KeyOptions has the options of each name of an API key that has some, as in the key file. It is
+	// nil if the member has no keys, or runs release 0.5.0 or older.
+	KeyOptions map[string]string
 	// Node is the member.
 	Node string
 	// HasServer is set if the member has a model server, whose requests its Settings govern.
@@ -36,6 +39,7 @@ func (r *Reloader) AppTable(groups []string, peers map[string]Peer) *AppTable {
 	return &AppTable{
 		RoutingTable: *r.gate.table(groups, peers, cfg.Node),
 		Settings:     cfg.forApp(),
+		KeyOptions:   cfg.APIKeys.options(),
 		Node:         cfg.Node,
 		HasServer:    len(cfg.Instances) > 0,
 		Quorum:       r.gate.shared.Cluster.Quorum(),
@@ -110,9 +114,9 @@ func (f *Fallback) forApp() *Fallback {
 	return &out
 }
 
-// forApp returns the limits for an application gate, which cannot look up the names of API keys and
-// so tells clients apart by the keys themselves. With keys it returns limits even if l is nil, so
-// that the clients take turns in that gate's queue.
+// forApp returns the limits for an application gate, which tells clients apart by their API keys
+// unless it has looked up their names. With keys it returns limits even if l is nil, so that the
+// clients take turns in that gate's queue.
 func (l *ClientLimits) forApp(hasKeys bool) *ClientLimits {
 	if !hasKeys {
 		return l

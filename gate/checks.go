@@ -34,6 +34,7 @@ var checks = []struct {
 	{exchange.Member | exchange.App, (*checker).checkPass},
 	{everyone, (*checker).checkRequestLine},
 	{untrusted, (*checker).authenticate},
+	{exchange.Client, (*checker).identifyKey},
 	{everyone, (*checker).checkAddress},
 	{untrusted, (*checker).checkBase},
 	{exchange.Client, (*checker).routeByModel},

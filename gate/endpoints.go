@@ -73,6 +73,9 @@ func (g *Gate) serveEndpoint(w http.ResponseWriter, r *http.Request, app *appReq
 			w.Header().Set(protocol.HeaderDrain, strconv.Itoa(actions.Movable()))
 		}
 
+	case protocol.HeaderKeyName:
+		g.serveKeyName(w, r)
+
 	case protocol.HeaderSuspect:
 		// Another gate shares what it knows about a request that may crash servers.
 		record := suspects.Decode(value, time.Now())

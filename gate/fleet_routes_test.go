@@ -55,7 +55,8 @@ func fleetSettings() gate.Settings {
 }
 
 // fleet has the primary n1 and the standby n2, each with a server of every group. The key "all" may
-// use everything, "chat" only that group, and "twice" may send two requests.
+// use everything, "chat" and "video" only that group, "twice" and "twice-too" may send two requests
+// between them, and "pair" two at a time.
 type fleet struct {
 	t *testing.T
 	// entry has the gate that clients use.
@@ -79,19 +80,20 @@ func tellGroup(_, group string, w http.ResponseWriter, r *http.Request) {
 }
 
 // eachEntry runs a test in fake time, through an application gate and through a member's gate.
-func eachEntry(t *testing.T, server fleetServer, test func(*fleet)) {
+func eachEntry(t *testing.T, server fleetServer, test func(*fleet), change ...func(*gate.Config)) {
 	t.Helper()
 	for _, entry := range []string{"application", "member"} {
 		t.Run(entry, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) { test(startFleet(t, server, entry == "application")) })
+			synctest.Test(t, func(t *testing.T) { test(startFleet(t, server, entry == "application", change...)) })
 		})
 	}
 }
 
-func startFleet(t *testing.T, server fleetServer, withApp bool) *fleet {
+func startFleet(t *testing.T, server fleetServer, withApp bool, change ...func(*gate.Config)) *fleet {
 	t.Helper()
 	keysFile := filepath.Join(t.TempDir(), "keys")
-	const keys = "a: all\nb: chat groups=chat\nc: twice rate=2/day\n"
+	const keys = "a: all\nb: chat groups=chat\nc: twice rate=2/day\nc: twice-too\n" +
+		"d: pair concurrent=2\ne: video groups=video\n"
 	if err := os.WriteFile(keysFile, []byte(keys), 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -101,6 +103,9 @@ func startFleet(t *testing.T, server fleetServer, withApp bool) *fleet {
 		c.APIKeys, err = gate.OpenAPIKeys(keysFile)
 		if err != nil {
 			t.Fatal(err)
+		}
+		for _, apply := range change {
+			apply(c)
 		}
 		instance := c.Instances[0]
 		c.Instances = nil
@@ -146,7 +151,8 @@ func (f *fleet) handler(node string, server fleetServer) http.HandlerFunc {
 
 // follow gives the application gate a table in which some groups have no server.
 func (f *fleet) follow(down ...string) {
-	table := &gate.AppTable{Node: "n1", Quorum: true, Settings: fleetSettings()}
+	table := gate.NewReloader(f.nodes[0].Gate).AppTable(nil, nil)
+	table.Quorum = true
 	table.Groups = map[string]gate.GroupRouting{}
 	for _, group := range fleetGroups {
 		routing := gate.GroupRouting{Primary: gate.Primary{Exists: true}}
@@ -301,13 +307,8 @@ func TestFleet_KeysHoldOnEveryWay(t *testing.T) {
 		}
 		f.expect("POST /m/chat/open", `{}`, "200 chat", "Authorization", "Bearer chat")
 
-		// Each member counts for itself, so use up the key's rate at both.
-		entry := f.entry
-		for _, f.entry = range f.nodes {
-			f.expect("POST /m/chat/open", `{}`, "200", "Authorization", "Bearer twice")
-			f.expect("POST /jobs", `{}`, "200", "Authorization", "Bearer twice")
-		}
-		f.entry = entry
+		f.expect("POST /m/chat/open", `{}`, "200", "Authorization", "Bearer twice")
+		f.expect("POST /jobs", `{}`, "200", "Authorization", "Bearer twice")
 		for _, way := range ways {
 			f.expect(way.request, way.body, "429", protocol.HeaderModel, way.header, "Authorization", "Bearer twice")
 		}

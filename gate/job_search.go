@@ -67,7 +67,7 @@ func (c *checker) searchForJob() *protocol.Failure {
 // the order, because two groups may have the same ID.
 func (c *checker) searchOrder() []Route {
 	routes := c.call.choices()
-	policy := c.cfg.APIKeys.policy(c.call.KeyName)
+	policy := c.call.keyPolicy
 	forbidden := func(route Route) bool { return !policy.Allows(route.Group) }
 	if allowed := slices.DeleteFunc(slices.Clone(routes), forbidden); len(allowed) > 0 {
 		routes = allowed

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/hastate/hastate/gate/internal/apikeys"
 	"github.com/hastate/hastate/gate/internal/clientlimit"
 	"github.com/hastate/hastate/gate/internal/downstream"
 	"github.com/hastate/hastate/gate/internal/exchange"
@@ -47,6 +48,13 @@ type request struct {
 	// app is nil unless an application gate has sent the request.
 	app   *appRequest
 	reply *reply
+	// keyPolicy is nil unless the request's API key has options.
+	keyPolicy *apikeys.Policy
+	// appKeyName is that key's name, if an application gate has looked it up. Unlike KeyName, it does
+	// not prove that the key is still valid.
+	appKeyName string
+	// keyUnknown is set if that lookup has found no name.
+	keyUnknown bool
 	// keyClient counts the request against its API key's own limits. It may be nil.
 	keyClient *clientlimit.Client
 

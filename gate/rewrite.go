@@ -39,6 +39,9 @@ func (g *Gate) rewrite(proxied *httputil.ProxyRequest) {
 		if call.Alias != "" {
 			out.Header.Set(protocol.HeaderAlias, call.Alias)
 		}
+		for _, kind := range call.countedLimits() {
+			out.Header.Add(protocol.HeaderCounted, kind)
+		}
 	}
 	g.cfg.setForwarded(in, out.Header, call.Trusted())
 	out.Header.Del("Expect") // the client gets 100 Continue when its body is read

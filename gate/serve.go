@@ -226,9 +226,10 @@ func (call *request) release(response http.Header) {
 
 	// If the request did not start, the application gate sends it again. Give back what it took
 	// from the client's rate, or it would count twice. An unrated request has taken nothing.
-	// The same goes for each group of a search but the last.
+	// The same goes for each group of a search but the last, and for a request that a member has
+	// refused, for example because its key was removed.
 	notStarted := call.Role == exchange.App && response.Get(protocol.HeaderOutcome) == protocol.OutcomeNotStarted
-	refund := (notStarted || call.searchGoesOn) && !call.Info.Unrated
+	refund := (notStarted || call.searchGoesOn || call.Result.RefusedByMember) && !call.Info.Unrated
 	for _, client := range [...]*clientlimit.Client{call.Client, call.keyClient} {
 		if client == nil {
 			continue

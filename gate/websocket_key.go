@@ -13,9 +13,8 @@ const (
 	keySubprotocol = "openai-insecure-api-key."
 )
 
-// takeBrowserKey removes the API key from a WebSocket's subprotocols, and returns it, or "".
-func (call *request) takeBrowserKey(header http.Header) (key string) {
-	var others []string
+// browserKey returns the API key among a WebSocket's subprotocols, or "", and the other ones.
+func browserKey(header http.Header) (key string, others []string) {
 	for offered := range strings.SplitSeq(strings.Join(header.Values(subprotocolHeader), ","), ",") {
 		offered = strings.TrimSpace(offered)
 		if rest, isKey := strings.CutPrefix(offered, keySubprotocol); isKey {
@@ -24,18 +23,23 @@ func (call *request) takeBrowserKey(header http.Header) (key string) {
 			others = append(others, offered)
 		}
 	}
+	return key, others
+}
+
+// removeBrowserKey removes the API key from a WebSocket's subprotocols.
+func (call *request) removeBrowserKey(header http.Header) {
+	key, others := browserKey(header)
 	if key == "" {
-		return ""
+		return
 	}
 
 	if len(others) == 0 {
 		call.subprotocol = keySubprotocol + key
 		header.Del(subprotocolHeader)
-		return key
+		return
 	}
 	call.subprotocol = others[0]
 	header.Set(subprotocolHeader, strings.Join(others, ", "))
-	return key
 }
 
 // selectSubprotocol completes the handshake of a server that ignores subprotocols. A browser that

@@ -29,9 +29,9 @@ type names map[[sha256.Size]byte]string
 
 // File is a key file. Only one goroutine may call Reload.
 type File struct {
+	Policies
 	path     string
 	names    atomic.Pointer[names]
-	policies atomic.Pointer[map[string]*Policy]
 	problem  atomic.Pointer[string]
 	warnings atomic.Pointer[[]string]
 	// seen is the content at the last read.
@@ -157,7 +157,7 @@ func (f *File) apply(content []byte) error {
 		),
 	)
 	f.applied = content
-	f.policies.Store(&policies) // first, so that a new key is never without its policy
+	f.byName.Store(&policies) // first, so that a new key is never without its policy
 	f.names.Store(&all)
 	f.warnings.Store(&warnings)
 	return nil

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/gate/internal/clientlimit"
@@ -87,9 +88,42 @@ func (f *File) policiesOf(lines []line) (map[string]*Policy, error) {
 	return policies, nil
 }
 
+// Policies has the policy of each name with options. The zero value has none. Only one goroutine
+// may change it.
+type Policies struct {
+	byName atomic.Pointer[map[string]*Policy]
+}
+
+// Options returns the options of each name that has some. The map is never nil.
+func (p *Policies) Options() map[string]string {
+	options := map[string]string{}
+	if policies := p.byName.Load(); policies != nil {
+		for name, policy := range *policies {
+			options[name] = policy.options
+		}
+	}
+	return options
+}
+
+// SetOptions replaces the policies with another gate's Options. One that has not changed keeps its
+// counts. A name whose options are from a newer release gets none.
+func (p *Policies) SetOptions(options map[string]string) {
+	policies := map[string]*Policy{}
+	for name, text := range options {
+		if old := p.Policy(name); old != nil && old.options == text {
+			policies[name] = old
+			continue
+		}
+		if policy, err := parsePolicy(text); err == nil {
+			policies[name] = policy
+		}
+	}
+	p.byName.Store(&policies)
+}
+
 // Policy returns nil if a name has no options.
-func (f *File) Policy(name string) *Policy {
-	if policies := f.policies.Load(); policies != nil {
+func (p *Policies) Policy(name string) *Policy {
+	if policies := p.byName.Load(); policies != nil {
 		return (*policies)[name]
 	}
 	return nil

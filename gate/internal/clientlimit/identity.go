@@ -3,6 +3,7 @@
 package clientlimit
 
 import (
+	"context"
 	"crypto/sha256"
 	"fmt"
 	"net/http"
@@ -52,8 +53,18 @@ func apiKey(r *http.Request) string {
 	return r.Header.Get("X-Api-Key")
 }
 
+type nameKey struct{}
+
+// WithName returns a request that a Table takes for that client's, whatever its headers say.
+func WithName(r *http.Request, name string) *http.Request {
+	return r.WithContext(context.WithValue(r.Context(), nameKey{}, name))
+}
+
 // identify returns the client of a request. One without a name is identified by its address.
 func (t *Table) identify(r *http.Request) id {
+	if name, given := r.Context().Value(nameKey{}).(string); given {
+		return sha256.Sum256([]byte("given " + name))
+	}
 	if name := t.name(r); name != "" {
 		return sha256.Sum256([]byte("name " + name))
 	}

@@ -9,6 +9,7 @@ import (
 	"container/list"
 	"errors"
 	"fmt"
+	"math"
 	"net/http"
 	"net/netip"
 	"sync"
@@ -41,6 +42,9 @@ type Table struct {
 	cfg   Config
 	name  func(*http.Request) string
 	limit rate.Limit
+	// ceiling is the result of Ceiling, or nil before the first call.
+	ceiling     *Table
+	ceilingOnce sync.Once
 
 	// mu guards all below, and the running and idle fields of clients.
 	mu      sync.Mutex
@@ -100,6 +104,23 @@ func NewShared(cfg Config) (*Table, error) {
 		t.name = func(*http.Request) string { return "all" }
 	}
 	return t, err
+}
+
+// CeilingFactor is how much more a Ceiling allows. It covers all the attempts that one request may
+// need, with the requests that prepare them.
+const CeilingFactor = 16
+
+// Ceiling returns a table with counts of its own, and CeilingFactor times the limits. It is for
+// requests that an untrusted sender claims to have counted.
+func (t *Table) Ceiling() *Table {
+	t.ceilingOnce.Do(func() {
+		const largest = math.MaxInt / CeilingFactor
+		cfg := t.cfg
+		cfg.Burst = min(cfg.Burst, largest) * CeilingFactor
+		cfg.Concurrent = min(cfg.Concurrent, largest) * CeilingFactor
+		t.ceiling = &Table{cfg: cfg, name: t.name, limit: t.limit * CeilingFactor, clients: map[id]*Client{}}
+	})
+	return t.ceiling
 }
 
 // Admit counts a request against its client's limits. Unless it is refused, the caller must call

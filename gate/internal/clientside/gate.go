@@ -41,10 +41,11 @@ type Gate struct {
 	// urlWarning limits how often the failures of fallback URLs are logged.
 	urlWarning rate.Sometimes
 	prefills   prefillProbes
+	keyNames   keyNames
 	// forcedUsage maps each group that ProbeUsage has checked to a bool: whether its servers send
 	// the usage chunk unasked.
 	forcedUsage sync.Map
-	// background has the goroutines of second attempts and of parseAhead.
+	// background has the goroutines of second attempts, of parseAhead and of KeyName.
 	background sync.WaitGroup
 	// held counts the requests that wait for a primary.
 	held atomic.Int64
@@ -64,6 +65,7 @@ func New(cfg *exchange.Config, serverSide *serverside.Gate, members func() []str
 		urlWarning:   rate.Sometimes{Interval: time.Minute},
 	}
 	g.prefills.byKey = map[prefillKey]*prefillProbe{}
+	g.keyNames.byHash = map[keyHash]*keyLookup{}
 	g.gates = peers.New(peers.Transport{Probe: cfg.Peers.Probe, Report: g.fetchReport})
 	g.pools = newPools(cfg, serverSide, g.gates)
 	g.initMetrics()

@@ -54,6 +54,10 @@ const (
 	HeaderLoad = "X-Ha-Load"
 	// 0.6.0 request: a client's choice of a model, like the name in a base URL.
 	HeaderModel = "X-Ha-Model"
+	// 0.6.0 endpoint: the API keys that a client has sent, one in each value.
+	HeaderKeyName = "X-Ha-Key-Name"
+	// 0.6.0 request: the limits that an application gate has applied, CountedKey and CountedClient.
+	HeaderCounted = "X-Ha-Counted"
 )
 
 // Some agents retry a failed stream only if it has HeaderPublicID. HeaderShouldRetry overrides the
@@ -78,9 +82,10 @@ var Endpoints = [...]Endpoint{
 	{HeaderReport, "0.3.0", true},          // returns a balance.Report
 	{HeaderAddressClients, "0.4.0", false}, // takes the sender's connections to the virtual address
 	{HeaderSuspect, "0.4.0", false},        // stores the record of a request that crashed a server
+	{HeaderKeyName, "0.6.0", true},         // returns the name of the first valid key, or nothing
 }
 
-// The values of HeaderOutcome, HeaderRefusal, HeaderDrain and HeaderRelay.
+// The values of HeaderOutcome, HeaderRefusal, HeaderDrain, HeaderRelay and HeaderCounted.
 const (
 	OutcomeNotStarted = "not-started" // the server has seen nothing of the request
 	OutcomeUnknown    = "unknown"     // the server may have run some of it
@@ -94,6 +99,9 @@ const (
 	DrainCount, DrainMove, DrainMoveAtRisk = "count", "move", "move-at-risk"
 
 	RelayRequest = "request" // the member serves the request as its own client's
+
+	CountedKey    = "key"    // those of the API key
+	CountedClient = "client" // the client limits of the route
 )
 
 const (

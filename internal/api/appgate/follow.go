@@ -295,6 +295,7 @@ func (f *follower) apply() {
 	table := *members[0].table
 	f.chooseSettings(members)
 	table.Settings = f.source.Settings
+	table.KeyOptions = f.source.KeyOptions // they name the groups of those routes
 	if err := f.gate.Follow(&table); err != nil {
 		f.cfg.Logger.Error("cannot use a member's gate settings: upgrade this gate",
 			"node", f.source.Node,

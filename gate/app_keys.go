@@ -1,0 +1,92 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package gate
+
+import (
+	"fmt"
+	"io"
+	"net/http"
+	"slices"
+
+	"github.com/hastate/hastate/gate/internal/clientlimit"
+	"github.com/hastate/hastate/gate/internal/protocol"
+)
+
+// A request counts once, at its client's gate. An application gate has no keys, so it asks a member
+// for a key's name, and finds the options of that name in its table. Its attempts then say which
+// limits it has applied, and a member holds those attempts only to a ceiling.
+
+// identifyKey is authenticate for an application gate. It refuses no key: the members do.
+func (c *checker) identifyKey() *protocol.Failure {
+	app := c.cfg.app
+	if app == nil {
+		return nil
+	}
+	options := app.table.Load().KeyOptions
+	membersHaveKeys := options != nil
+	nameMatters := len(options) > 0 || c.admission.countsRequests()
+	if !membersHaveKeys || !nameMatters {
+		return nil
+	}
+
+	call := c.call
+	if keys := offeredKeys(c.r); len(keys) > 0 {
+		call.appKeyName = c.client.KeyName(c.r.Context(), call.Group, keys)
+		call.keyUnknown = call.appKeyName == ""
+		call.keyPolicy = app.policies.Policy(call.appKeyName)
+	}
+	return nil
+}
+
+// serveKeyName tells an application gate the name of its client's key.
+func (g *Gate) serveKeyName(w http.ResponseWriter, r *http.Request) {
+	keys := r.Header.Values(protocol.HeaderKeyName)
+	if g.cfg.APIKeys == nil || len(keys) > maxOfferedKeys {
+		w.WriteHeader(http.StatusNotFound)
+		return
+	}
+	_, _ = io.WriteString(w, g.keyName(r.Context(), keys))
+}
+
+// countedLimits returns the values of protocol.HeaderCounted for an application gate's attempts.
+func (call *request) countedLimits() (counted []string) {
+	if call.keyClient != nil {
+		counted = append(counted, protocol.CountedKey)
+	}
+	if call.Client != nil && call.route.Clients.countsRequests() && !call.keyUnknown {
+		counted = append(counted, protocol.CountedClient)
+	}
+	return counted
+}
+
+// admitTo counts the request in the table of one kind of limits: protocol.CountedKey or
+// CountedClient. r identifies its client.
+func (call *request) admitTo(
+	table *clientlimit.Table,
+	kind string,
+	r *http.Request,
+	rated bool,
+) (client *clientlimit.Client, _ *protocol.Failure) {
+	countedByApp := call.app != nil && !call.app.support && slices.Contains(call.app.counted, kind)
+	if countedByApp {
+		table = table.Ceiling()
+	}
+
+	var refusal *clientlimit.Refusal
+	if rated {
+		client, refusal = table.Admit(r, call.Began)
+	} else {
+		client, refusal = table.AdmitUnrated(r)
+	}
+
+	switch {
+	case refusal == nil:
+		return client, nil
+	case countedByApp:
+		// The request was admitted, so its gate should wait or try another server.
+		return nil, call.Reject(refusal.Limit, unavailable(fmt.Sprintf(
+			"application gates have sent node %s more than %d times this client's %q limit",
+			call.Config.Node, clientlimit.CeilingFactor, refusal.Limit)))
+	}
+	return nil, call.rejectOverLimit(refusal)
+}
