@@ -89,7 +89,7 @@ type peerHolder struct {
 func (p peerHolder) Canvass(ctx context.Context, req *pb.CanvassRequest) (*pb.CanvassResponse, error) {
 	r := p.h.Canvass(ctx, req)
 	p.n.impairment.Describe(cmp.Or(req.GetGroup(), hastate.DefaultGroup), r)
-	p.n.describeForSpares(cmp.Or(req.GetGroup(), hastate.DefaultGroup), r)
+	p.n.describeForSpares(cmp.Or(req.GetGroup(), hastate.DefaultGroup), req, r)
 	if since := req.GetCountSince(); since != 0 && p.n.gate != nil {
 		t := p.n.gate.Tally(cmp.Or(req.GetGroup(), hastate.DefaultGroup), since)
 		r.Requests = t.Requests

@@ -33,6 +33,7 @@ func (n *Node) openDrills() {
 		NodeID: n.cfg.NodeID, State: n.machine, Isolation: &n.drills.isolation, Restarters: n.drills.restarters,
 		Read: n.reads.Read, Propose: n.proposer.Propose, Conn: n.transport.Conn,
 		Status: n.services.LocalStatus, Switchover: n.services.LocalSwitchover, TrySpare: n.trySpare,
+		ReserveSpare: n.reserveSpare,
 	}
 	pb.RegisterDrillServiceServer(n.grpcServer, s)
 	n.tasks.Add(tasks.NodeOptional, "run drills", s.Run)

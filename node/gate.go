@@ -226,7 +226,7 @@ type groupsSeen struct{ n *Node }
 // Primary implements gate.Cluster.
 func (s groupsSeen) Primary(group string) gate.Primary {
 	p := s.n.sighted(group, s.recorded(group))
-	p.Starting = s.n.expectsServer(group, p.Node)
+	p.HasSpare, p.Starting = s.n.spareOutlook(group, p.Node)
 	return p
 }
 

@@ -4,7 +4,7 @@ package node
 
 import (
 	"context"
-	"slices"
+	"encoding/json"
 	"sync"
 	"time"
 
@@ -25,6 +25,16 @@ const leasedPoll = 100 * time.Millisecond
 // restarter is an instance whose model server this node starts: see child.Attach.
 type restarter interface {
 	Restart() (down, lastStart time.Duration, hopeful bool)
+	Starting() bool
+}
+
+// spareProcess is such an instance that can be a spare.
+type spareProcess interface {
+	restarter
+	spare.Process
+	// SpareMemory returns what the node's previous process passed to KeepSpareMemory, or nil.
+	SpareMemory() (memory []byte, sameServer bool)
+	KeepSpareMemory(memory []byte)
 }
 
 // localSpare is the node's instance, if that is on spare GPUs.
@@ -41,7 +51,7 @@ func (n *Node) openSpare(group string, in, attached instance.Instance) instance.
 		return in
 	}
 	n.restarters[group] = parent
-	process, ok := attached.(spare.Process)
+	process, ok := attached.(spareProcess)
 	if !ok {
 		return in
 	}
@@ -64,12 +74,28 @@ func (n *Node) openSpare(group string, in, attached instance.Instance) instance.
 	n.tasks.Add(tasks.NodeCritical, "spare of "+group, func(ctx context.Context) error {
 		var observing sync.WaitGroup
 		defer observing.Wait()
+		s.Restore(inheritedMemory(process))
 		observing.Go(func() { s.observer.Run(ctx, s.Status) })
-		_, lastStart, _ := parent.Restart()
-		s.Run(ctx, lastStart)
-		return nil
+		s.Run(ctx)
+		memory, err := json.Marshal(s.Memory())
+		process.KeepSpareMemory(memory)
+		return err
 	})
 	return s.Controller
+}
+
+// inheritedMemory returns what a spare knew before its node was reloaded.
+func inheritedMemory(process spareProcess) spare.Memory {
+	var memory spare.Memory
+	encoded, sameServer := process.SpareMemory()
+	if json.Unmarshal(encoded, &memory) != nil {
+		_, lastStart, _ := process.Restart()
+		return spare.GuessMemory(process, lastStart)
+	}
+	if !sameServer {
+		return memory.ForChangedServer()
+	}
+	return memory
 }
 
 func (n *Node) answers(node string) bool {
@@ -83,6 +109,7 @@ func (s *localSpare) cluster() spare.Cluster {
 	c := spare.Cluster{Instances: n.machine.Instances("")}
 	c.Model = n.Wanted(group)
 	c.Rollout = rollout.Active(r)
+	c.Enlisted = spare.Enlisted(r, n.cfg.NodeID)
 	c.Current, _ = n.Ready()
 	if p := (groupsSeen{n}).recorded(group); !p.Silent {
 		c.Primary = p.Node
@@ -166,8 +193,12 @@ func (s *localSpare) cancelStepBack(ctx context.Context, epoch uint64) bool {
 		h.CancelDrain(ctx, &pb.CancelDrainRequest{Group: s.observer.Group, Epoch: epoch}).GetServes()
 }
 
-// describeForSpares adds what spares need to know to a canvass response.
-func (n *Node) describeForSpares(group string, r *pb.CanvassResponse) {
+// describeForSpares adds what spares need to know to a canvass response. It first makes the
+// reservation that the request may ask for.
+func (n *Node) describeForSpares(group string, req *pb.CanvassRequest, r *pb.CanvassResponse) {
+	if req.ReserveSpareMs != nil {
+		n.reserveSpare(group, time.Duration(req.GetReserveSpareMs())*time.Millisecond)
+	}
 	if s := n.spares[group]; s != nil {
 		r.Spare = s.Status()
 	} else if parent := n.restarters[group]; parent != nil {
@@ -175,6 +206,7 @@ func (n *Node) describeForSpares(group string, r *pb.CanvassResponse) {
 		r.DownMs = clock.Millis(down)
 		r.LastStartMs = clock.Millis(lastStart)
 		r.Restarting = hopeful
+		r.Starting = parent.Starting()
 	}
 	r.RequestsRunning = n.serverLoad(group).GetRunning()
 }
@@ -189,18 +221,25 @@ func (n *Node) serverLoad(group string) *pb.ServerLoad {
 	return nil
 }
 
-// expectsServer reports whether a spare knows that a group is about to get a server, or another
-// primary than itself.
-func (n *Node) expectsServer(group, primary string) bool {
-	if !slices.ContainsFunc(n.machine.Instances(group), func(in *pb.Instance) bool {
+// spareOutlook reports whether a group has a spare, and whether one knows that the group is about
+// to get a server, or another primary than itself.
+func (n *Node) spareOutlook(group, primary string) (hasSpare, expectsServer bool) {
+	for _, in := range n.machine.Instances(group) {
 		state := spare.StateOf(in)
-		return primary == "" && spare.Expects(state) && n.answers(in.GetNodeId()) ||
-			state == spare.Leaving && in.GetNodeId() == primary
-	}) {
-		return false
+		if state == "" {
+			continue
+		}
+		inContact := n.answers(in.GetNodeId())
+		isComing := primary == "" && spare.Expects(state) && inContact
+		handsOver := state == spare.Leaving && in.GetNodeId() == primary
+		hasSpare = hasSpare || inContact
+		expectsServer = expectsServer || isComing || handsOver
+	}
+	if !expectsServer {
+		return hasSpare, false
 	}
 	_, leader := n.Leader()
-	return leader != ""
+	return hasSpare, leader != ""
 }
 
 // reportQueues tells the spares of each group whose requests wait here, until ctx ends.
@@ -240,4 +279,12 @@ func (n *Node) trySpare(group string) {
 	if s := n.spares[group]; s != nil {
 		s.Try()
 	}
+}
+
+// reserveSpare implements drill.Server.ReserveSpare.
+func (n *Node) reserveSpare(group string, length time.Duration) *pb.Spare {
+	if s := n.spares[group]; s != nil {
+		return s.Reserve(length)
+	}
+	return nil
 }

@@ -43,7 +43,7 @@ func (s *Services) standbys(g *pb.Group, instances []*pb.Instance, asked canvass
 		id := in.GetNodeId()
 		switch r, ok := asked[id][g.GetName()]; {
 		case id == g.GetHolder():
-		case spare.Rests(in):
+		case spare.Rests(in), spare.Is(in) && r.GetState() == pb.InstanceState_INSTANCE_STATE_WARM:
 			candidates = append(candidates, restingSpare(in, newest))
 		case ok && in.GetReason() != silentReason:
 			candidates = append(candidates, eligibility.Candidate(id, r))
@@ -117,6 +117,7 @@ func failoverProblems(st *pb.StatusResponse, g *pb.Group, instances []*pb.Instan
 	}
 	switch voters := st.GetQuorum().GetVoters(); {
 	case g.GetHolder() == "" || len(instances) == 0:
+	case standbys.GetEligible() == 0 && spareStandsIn(g, instances): // the lost server has its own line
 	case standbys.GetEligible() == 0 && !leaderless:
 		out = append(out,
 			": no standby could take over: "+

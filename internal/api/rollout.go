@@ -95,7 +95,7 @@ func (x *modelServer) StartRollout(ctx context.Context, req *pb.StartRolloutRequ
 	if err != nil {
 		return nil, err
 	}
-	if n := len(slices.DeleteFunc(x.s.cfg.State.Instances(name), spare.Rests)); n < 2 {
+	if n := len(x.s.cfg.State.Instances(name)); n < 2 {
 		return nil, fmt.Errorf("%w: group %q has %d instances: a rollout needs a standby to serve during the update",
 			hastate.ErrPrecondition, name, n)
 	}
@@ -265,7 +265,11 @@ func (x *modelServer) getRollout(ctx context.Context, req *pb.GetRolloutRequest)
 		Rollout: r, Group: g, Tried: rollout.Tried(r, x.s.cfg.State.History),
 		InPhase: x.s.since(r.GetPhaseIndex()), InStep: x.s.since(r.GetStepIndex()), InEpoch: x.s.since(g.GetEpoch()),
 	}
-	for _, i := range x.s.instances(g.GetName(), x.s.cfg.Membership.Members()) {
+	records := x.s.instances(g.GetName(), x.s.cfg.Membership.Members())
+	if standby, needed := spare.ForRollout(g, r, records); needed {
+		v.Instances = append(v.Instances, standby)
+	}
+	for _, i := range records {
 		order := rollout.Instance(r, i.GetNodeId())
 		desired := rollout.Wanted(g, r, i.GetNodeId(), i.GetModel().GetDigest())
 		if !rollout.Active(r) && order.GetDesired().GetDigest() != desired.GetDigest() {
@@ -280,6 +284,9 @@ func (x *modelServer) getRollout(ctx context.Context, req *pb.GetRolloutRequest)
 			Step:     stepOf(r, order),
 			Reason:   cmp.Or(refusalOf(order), i.GetReason()),
 		})
+		if spare.Rests(i) {
+			continue
+		}
 		v.Instances = append(v.Instances, election.Candidate{
 			NodeID:      i.GetNodeId(),
 			State:       i.GetState(),

@@ -4,7 +4,6 @@ package api
 
 import (
 	"cmp"
-	"net"
 	"slices"
 
 	"google.golang.org/protobuf/proto"
@@ -36,14 +35,10 @@ func addSpares(st *pb.StatusResponse, asked canvasses) {
 		}
 	}
 	all := spare.All(st)
-	hosts := map[string]string{}
 	if len(all) == 0 {
 		return
 	}
-	for _, m := range st.GetMembers() {
-		hosts[m.GetNodeId()], _, _ = net.SplitHostPort(m.GetAddress()) // addresses are validated when members join
-	}
-	uncovered := spare.Uncovered(st.GetInstances(), all, hosts)
+	uncovered := spare.Uncovered(st.GetInstances(), all, st.GetMembers())
 	for _, s := range all {
 		s.Uncovered = uncovered[s.GetGroup()]
 	}
@@ -63,4 +58,11 @@ func restingSpare(in *pb.Instance, applied uint64) election.Candidate {
 	c := eligibility.FromRecord(in, applied)
 	c.Unwilling = !spare.Covers(spare.StateOf(in))
 	return c
+}
+
+// spareStandsIn reports whether a group's primary is a spare that replaces one of its servers.
+func spareStandsIn(g *pb.Group, instances []*pb.Instance) bool {
+	isSparePrimary := func(in *pb.Instance) bool { return spare.Is(in) && in.GetNodeId() == g.GetHolder() }
+	isRegular := func(in *pb.Instance) bool { return !spare.Is(in) }
+	return slices.ContainsFunc(instances, isSparePrimary) && slices.ContainsFunc(instances, isRegular)
 }

@@ -160,7 +160,7 @@ func (f *spareFleet) awaitCalm() {
 	})
 }
 
-// streamLoad is clients that stream completions through the fourth host's gate, without retries.
+// streamLoad is clients that stream completions through a gate, without retries.
 type streamLoad struct {
 	stop func()
 
@@ -172,21 +172,32 @@ type streamLoad struct {
 	pause time.Duration
 }
 
-// stream starts clients. stop lets their last requests finish.
+// streamGate is where a streamLoad sends its requests.
+type streamGate struct {
+	client   *http.Client
+	url, key string
+}
+
+// stream starts clients of the fourth host's gate.
 func (f *spareFleet) stream(model string, clients, tokens int) *streamLoad {
-	ctx, cancel := context.WithCancel(f.t.Context())
+	return streamGate{client: f.client, url: "https://" + f.at[3] + ":8443", key: f.key}.stream(f.t, model, clients, tokens)
+}
+
+// stream starts clients. stop lets their last requests finish.
+func (g streamGate) stream(t *testing.T, model string, clients, tokens int) *streamLoad {
+	ctx, cancel := context.WithCancel(t.Context())
 	var running sync.WaitGroup
 	l := &streamLoad{stop: func() {
 		cancel()
 		running.Wait()
 	}}
-	f.t.Cleanup(l.stop)
+	t.Cleanup(l.stop)
 	body := fmt.Sprintf(`{"model":%q,"prompt":"Once upon a time","max_tokens":%d,"temperature":0,"stream":true}`,
 		model, tokens)
 	for range clients {
 		running.Go(func() {
 			for ctx.Err() == nil {
-				err := l.read(f, body)
+				err := l.read(t.Context(), g, body)
 				l.mu.Lock()
 				if err == nil {
 					l.complete++
@@ -200,21 +211,16 @@ func (f *spareFleet) stream(model string, clients, tokens int) *streamLoad {
 	return l
 }
 
-func (l *streamLoad) read(f *spareFleet, body string) error {
-	req, err := http.NewRequestWithContext(
-		f.t.Context(),
-		http.MethodPost,
-		"https://"+f.at[3]+":8443/v1/completions",
-		strings.NewReader(body),
-	)
+func (l *streamLoad) read(ctx context.Context, g streamGate, body string) error {
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, g.url+"/v1/completions", strings.NewReader(body))
 	if err != nil {
 		return err
 	}
-	req.Header.Set("Authorization", "Bearer "+f.key)
+	req.Header.Set("Authorization", "Bearer "+g.key)
 	last := time.Now()
-	res, err := f.client.Do(req)
+	res, err := g.client.Do(req)
 	if err != nil {
-		f.pass(100 * time.Millisecond) // the gate is down
+		_ = retry.Sleep(ctx, 100*time.Millisecond) // the gate is down
 		return err
 	}
 	defer res.Body.Close()

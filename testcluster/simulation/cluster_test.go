@@ -276,6 +276,7 @@ func (n *node) endLease(epoch uint64) {
 func (n *node) Primary(string) gate.Primary {
 	p := get(n.cluster, &n.primary)
 	p.Starting = p.Node == "" && n.expectsServer()
+	p.HasSpare = n.spares.count > 0
 	return p
 }
 

@@ -63,7 +63,7 @@ func TestSpare_DoesNotFlapInADayAtCapacity(t *testing.T) {
 						v.Spares = append(v.Spares, other.self)
 					}
 				}
-				decision := m.policy.Decide(time.Unix(int64(now), 0), m.self, v, true)
+				decision := m.policy.Decide(time.Unix(int64(now), 0), m.self, v, spare.NoBackoff)
 				m.self.Need = decision.Need
 				switch {
 				case decision.Need == pb.SpareNeed_SPARE_NEED_UNSPECIFIED:

@@ -24,11 +24,21 @@ import (
 // otherGroup shares the spare GPUs. It has no clients and no gates.
 const otherGroup = "other"
 
+// wakeTime is how long a sleeping spare takes to wake.
+const wakeTime = s
+
 // sparePlan is the part of a scenario about spares. They are its last servers, and each has a host
 // and a GPU.
 type sparePlan struct {
 	count int
 	start time.Duration
+	// sleeps is set if the spares begin asleep, and go to sleep in place of stopping.
+	sleeps bool
+	// wakeFails makes a server of the clients' group exit at each wake-up.
+	wakeFails bool
+	// failedStarts is how many cold starts of each such server fail, each after failAfter.
+	failedStarts int
+	failAfter    time.Duration
 	// otherNeed is what otherGroup needs from one time to another.
 	otherNeed pb.SpareNeed
 	from, to  time.Duration
@@ -74,6 +84,10 @@ func drawWithSpares(seed uint64) (sc, twin *scenario) {
 		otherNeed: need,
 		from:      d.between(0, 70*s),
 	}
+	sc.spares.sleeps = d.chance(40)
+	sc.spares.wakeFails = sc.spares.sleeps && d.chance(50)
+	sc.spares.failedStarts = pick(d, 0, 0, 1, 2, 4)
+	sc.spares.failAfter = d.between(100*ms, sc.spares.start)
 	sc.spares.to, sc.hosts = sc.spares.from+90*s, slices.Clone(sc.hosts)
 	for i := range sc.spares.count {
 		sc.hosts = append(sc.hosts, 10+i)
@@ -101,6 +115,12 @@ type spareServer struct {
 	// up is set once it has started, and record is what its node has told the cluster.
 	up     bool
 	record *pb.Instance
+	// awake is set while its process uses the GPU.
+	awake bool
+	// failedStarts and failedWakeUps count those so far.
+	failedStarts, failedWakeUps int
+	// longestIdle is the longest time for which it left a free GPU unused while its group was out.
+	longestIdle time.Duration
 }
 
 func (p *spareServer) GPUs() (string, []string) { return "0", []string{fmt.Sprintf("%p", p.gpu)} }
@@ -122,12 +142,33 @@ func (p *spareServer) Acquire(ctx context.Context) error {
 }
 
 func (p *spareServer) Load(ctx context.Context, _ *pb.ModelRef) error {
+	takes := p.spares.start
+	var failures *int // the counter for this start, if it fails
 	p.update(func() {
-		p.runs, p.gpu.awake = true, p.gpu.awake+1
+		switch {
+		case p.runs && p.group == group && p.spares.wakeFails:
+			takes = wakeTime
+			failures = &p.failedWakeUps
+		case p.runs:
+			takes = wakeTime
+		case p.group == group && p.failedStarts < p.spares.failedStarts:
+			takes = p.spares.failAfter
+			failures = &p.failedStarts
+		}
+		p.runs = true
+		p.awake = true
+		p.gpu.awake++
 		p.mostAwake = max(p.mostAwake, p.gpu.awake)
 	})
-	if err := retry.Sleep(ctx, p.spares.start); err != nil {
+	if err := retry.Sleep(ctx, takes); err != nil {
 		return err
+	}
+	if failures != nil {
+		p.update(func() {
+			*failures++
+			p.runs = false
+		})
+		return errors.New("CUDA out of memory")
 	}
 	if p.node != nil {
 		e := p.engines[p.node.server]
@@ -138,15 +179,17 @@ func (p *spareServer) Load(ctx context.Context, _ *pb.ModelRef) error {
 	return nil
 }
 
-func (p *spareServer) Vacate(ctx context.Context, _ bool) error {
+func (p *spareServer) Vacate(ctx context.Context, maySleep bool) error {
 	if p.node != nil {
 		p.engines[p.node.server].vacate()
 	}
 	p.update(func() { p.up = false })
 	_ = retry.Sleep(ctx, s) // until its processes are gone
 	p.update(func() {
-		if p.runs {
-			p.runs, p.gpu.awake = false, p.gpu.awake-1
+		p.runs = p.runs && maySleep && p.spares.sleeps
+		if p.awake {
+			p.awake = false
+			p.gpu.awake--
 		}
 		if p.gpu.holder == p {
 			p.gpu.holder = nil
@@ -165,6 +208,8 @@ func (p *spareServer) Watch(ctx context.Context, report func(instance.Status)) e
 	for retry.Sleep(ctx, healthInterval) == nil {
 		status := instance.Status{State: pb.InstanceState_INSTANCE_STATE_DOWN}
 		switch {
+		case get(p.cluster, &p.runs) && !get(p.cluster, &p.awake):
+			status.State = pb.InstanceState_INSTANCE_STATE_WARM
 		case !get(p.cluster, &p.up):
 		case p.node == nil:
 			status.State = pb.InstanceState_INSTANCE_STATE_READY
@@ -245,13 +290,23 @@ func (c *cluster) addSpares() {
 			NodeID: p.name, Group: p.group, Instance: p, Process: p, View: p.observer.View,
 			Join: func() { p.setJoined(true) }, Drain: p.drain, Logger: c.logger(p.name),
 		})
+		memory := spare.GuessMemory(p, c.spares.start)
+		if c.spares.sleeps { // its trials have passed
+			p.runs = true
+			memory.Starts.WakeUp = wakeTime
+			memory.Starts.TrialDue = false
+		}
+		p.controller.Restore(memory)
 	}
 }
 
 func (c *cluster) runSpares() {
 	for _, p := range c.spareServers {
 		c.tasks.Go(func() { p.observer.Run(c.ctx, p.controller.Status) })
-		c.tasks.Go(func() { p.controller.Run(c.ctx, c.spares.start) })
+		c.tasks.Go(func() { p.controller.Run(c.ctx) })
+		if p.group == group {
+			c.tasks.Go(p.sampleIdle)
+		}
 		c.tasks.Go(func() {
 			_ = p.controller.Watch(c.ctx, func(s instance.Status) {
 				old := get(c, &p.record)
@@ -389,9 +444,45 @@ func (c *cluster) sampleOther() {
 	}
 }
 
+// sampleIdle measures longestIdle.
+func (p *spareServer) sampleIdle() {
+	c := p.cluster
+	for idle := time.Duration(0); retry.Sleep(c.ctx, sampleInterval) == nil; idle += sampleInterval {
+		hasServer := slices.ContainsFunc(c.nodes[:len(c.hosts)-c.spares.count], func(n *node) bool {
+			status := get(c, &n.status)
+			inContact := c.answers(n.name) || get(c, &c.primary).Node == n.name
+			return inContact && usable.Serves(status.State, status.Reason)
+		})
+		hasSpare := slices.ContainsFunc(c.spareServers, func(other *spareServer) bool {
+			return other.group == group && get(c, &other.awake)
+		})
+		if hasServer || hasSpare || get(c, &p.gpu.holder) != nil || get(c, &c.noQuorum) {
+			idle = 0
+		}
+		p.longestIdle = max(p.longestIdle, idle) // it is read after the run
+	}
+}
+
+// judgeStarts checks that each spare has started when it should, and only as often.
+func judgeStarts(c *cluster) (all []violation) {
+	// A loss counts after a second, and a failed start pauses for two. The rest is for polls.
+	const maxIdle = 4 * s
+	for _, p := range c.spareServers {
+		if p.longestIdle > maxIdle {
+			text := fmt.Sprintf("%s for %v", p.name, p.longestIdle)
+			all = append(all, violation{"a free spare was idle while its group had no server", text, -1})
+		}
+		if p.failedWakeUps > 1 {
+			all = append(all, violation{"a spare slept again after a failed wake-up", p.name, -1})
+		}
+	}
+	return all
+}
+
 // judgeSpares adds the rules for spares to those for each request.
 func judgeSpares(c *cluster, twin *run) []violation {
 	all := judgeRequests(c.run, twin)
+	all = append(all, judgeStarts(c)...)
 	if c.mostAwake > 1 {
 		all = append(all, violation{"two servers were awake on a GPU", "", -1})
 	}

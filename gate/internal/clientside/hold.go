@@ -57,8 +57,9 @@ func (g *Gate) hold(ctx context.Context, call *call, failed target, failure *pro
 		}
 	}
 
-	// Take one of the places for held requests.
-	if !allowance.MayWait() {
+	// Take one of the places for held requests. A spare is one more server of the pool, so a request
+	// that may still run there waits for it. Its start is not known yet at the time of the loss.
+	if !allowance.MayWait() && !g.cfg.Cluster.Primary(call.Group).HasSpare {
 		return call.giveUp(failure)
 	}
 	if refusal := g.startHolding(call, failure); refusal != nil {

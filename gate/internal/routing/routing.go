@@ -37,6 +37,8 @@ type Primary struct {
 	// Starting is set while there is no primary, but a spare or a server that it covers is being
 	// started, and while the primary is a spare that is handing over.
 	Starting bool `json:",omitempty"`
+	// HasSpare is set if the group has a spare, which starts once the group has no server.
+	HasSpare bool `json:",omitempty"`
 }
 
 // Peer is how to reach the gate of another node.

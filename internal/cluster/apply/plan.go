@@ -209,6 +209,7 @@ func (r *Run) installSteps() []Step {
 		}
 	}
 	provision.Order(outdated, differences, installed)
+	r.sparesLast(outdated, differences)
 
 	var urgent, others []Step
 	for _, next := range outdated {
@@ -267,6 +268,8 @@ func (r *Run) installStep(h *host, difference provision.Difference) Step {
 		if err := r.awaitSafeToStop(ctx, h, difference.Interrupted); err != nil {
 			return err
 		}
+		release := r.startSpares(ctx, difference.Interrupted)
+		defer release()
 		return r.install(ctx, h)
 	}
 	return step

@@ -56,6 +56,11 @@ func (p *Plan) Drill() Drill {
 	if len(model.Command) == 0 {
 		drill.Fault = "switchover"
 	}
+	// Killing a model's only server would make its clients wait for a spare to load.
+	if len(model.Spares) > 0 && p.layout.regularServers(group) < 2 {
+		drill.Fault = "start-spares"
+		drill.URL = ""
+	}
 
 	// Request the model by the name of its first route, unless that route takes any name.
 	first := slices.IndexFunc(p.layout.routes, func(r route) bool { return r.Group == group })

@@ -37,6 +37,18 @@ func (l *layout) spareHosts(model Model, at position) (map[*placedHost]string, e
 	return keys, nil
 }
 
+// regularServers counts a group's servers that are not spares.
+func (l *layout) regularServers(group string) (count int) {
+	for _, host := range l.hosts {
+		for _, s := range host.servers {
+			if s.Group == group && !s.isSpare() {
+				count++
+			}
+		}
+	}
+	return count
+}
+
 // checkSpares refuses a spare whose GPU another server could use at the same time.
 func (h *placedHost) checkSpares() error {
 	for _, spare := range h.servers {

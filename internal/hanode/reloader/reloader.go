@@ -77,6 +77,7 @@ type handover struct {
 	DataDir   string
 	Nice      int
 	Server    *child.Released
+	Spare     *child.SpareState
 	// Options replace its own. They are set only for the same binary.
 	Options *config.Options
 }
@@ -180,6 +181,9 @@ func (r *Reloader) Check(o config.Options) error {
 // unless this node starts its server. Only a gateFenced one can keep running.
 func (r *Reloader) Adopt(s *child.Child, gateFenced bool) (err error) {
 	r.server = s
+	if s != nil {
+		s.AdoptSpareState(r.previous.Spare)
+	}
 	if s != nil && r.previous.Server != nil {
 		var pipes []*os.File
 		for _, name := range serverFiles(r.previous.Server) {
@@ -311,6 +315,9 @@ func (r *Reloader) start(ctx context.Context, req reloadRequest, checkOnly bool)
 		DataDir:   r.options.DataDir,
 		Nice:      priority.Original(),
 		Server:    r.released,
+	}
+	if r.server != nil {
+		h.Spare = r.server.SpareState()
 	}
 	path := r.Executable
 	timeout := openTimeout

@@ -51,7 +51,7 @@ func (s *Server) prepare(ctx context.Context, g *pb.Group, fault pb.DrillFault) 
 	}
 	if len(p.standbys) == 0 && spares > 0 {
 		return nil, refused(
-			"only spares could take over, and they do not come for a short fault: use the fault start-spares",
+			"only spares could take over, so requests would wait while the model loads: use the fault start-spares",
 		)
 	}
 	if len(p.standbys) == 0 {

@@ -12,6 +12,7 @@ import (
 	"context"
 	"fmt"
 	"sync"
+	"time"
 
 	"github.com/hashicorp/raft"
 	"google.golang.org/grpc"
@@ -47,6 +48,8 @@ type Server struct {
 	Switchover func(context.Context, *pb.SwitchoverRequest) (*pb.SwitchoverResponse, error)
 	// TrySpare has the local spare of a group started once.
 	TrySpare func(group string)
+	// ReserveSpare has it serve for a time, and returns its status.
+	ReserveSpare func(group string, length time.Duration) *pb.Spare
 
 	// mu is held while a start is proposed, so that Run does not see a record before its plan.
 	mu       sync.Mutex

@@ -4,7 +4,10 @@ package drill
 
 import (
 	"context"
+	"fmt"
+	"time"
 
+	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/api/rpc"
 	"github.com/hastate/hastate/internal/primary/spare"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -17,6 +20,9 @@ func (s *Server) startSpares(
 	group string,
 	req *pb.StartDrillRequest,
 ) (*pb.StartDrillResponse, error) {
+	if req.GetReserveNodeId() != "" {
+		return s.reserveSpare(ctx, group, req)
+	}
 	resp := &pb.StartDrillResponse{}
 	for _, in := range s.State.Instances(group) {
 		if !spare.Is(in) {
@@ -35,6 +41,30 @@ func (s *Server) startSpares(
 	}
 	if len(resp.GetStandbys()) == 0 {
 		return nil, refused("the group has no spares")
+	}
+	return resp, nil
+}
+
+// reserveSpare has one spare serve for a planned change.
+func (s *Server) reserveSpare(
+	ctx context.Context,
+	group string,
+	req *pb.StartDrillRequest,
+) (*pb.StartDrillResponse, error) {
+	node := req.GetReserveNodeId()
+	length := time.Duration(req.GetReserveMs()) * time.Millisecond
+	record, _ := s.State.Instance(group, node)
+	resp := &pb.StartDrillResponse{Standbys: []string{node}}
+	switch {
+	case length > spare.MaxReserveTime:
+		return nil, fmt.Errorf("%w: a spare can be reserved for at most %v", hastate.ErrInvalid, spare.MaxReserveTime)
+	case !spare.Is(record):
+		return nil, refused(fmt.Sprintf("node %.128q has no spare of the group", node))
+	case req.GetDryRun():
+	case node == s.NodeID:
+		resp.Spare = s.ReserveSpare(group, length)
+	case !rpc.Forwarded(ctx):
+		return s.forward(ctx, node, req)
 	}
 	return resp, nil
 }

@@ -103,15 +103,22 @@ func (c *Coordinator) viewRollout(ctx context.Context, r *pb.Rollout, seen *memo
 		v.Died = seen.died(answers, c.cfg.Clock.Now())
 		seen.complete(answers, c.cfg.Clock.Now())
 	}
+	var records []*pb.Instance
 	for _, i := range c.cfg.State.Instances(r.GetGroup()) {
-		if spare.Rests(i) {
-			continue // it tries the new version when the rollout has ended
-		}
 		cand, answered := answers[i.GetNodeId()]
+		if answered || !spare.Rests(i) {
+			records = append(records, i)
+		}
+		if spare.Rests(i) {
+			continue // unless it is needed, it tries the new version when the rollout has ended
+		}
 		if !answered {
 			cand = election.Candidate{NodeID: i.GetNodeId(), Tags: i.GetTags()}
 		}
 		v.Instances = append(v.Instances, cand)
+	}
+	if standby, needed := spare.ForRollout(g, r, records); needed {
+		v.Instances = append(v.Instances, standby)
 	}
 	c.offSite(g).Mark(v.Instances)
 	c.measure(ctx, &v, seen)

@@ -36,7 +36,8 @@ const byOperator = "operator"
 // the best candidate, and the error says where primaryship is.
 func (c *Coordinator) Switchover(ctx context.Context, req *pb.SwitchoverRequest) (*pb.Transition, error) {
 	reason := byOperator + ": " + cmp.Or(req.GetReason(), "switchover")
-	return c.moveTo(ctx, groupName(req.GetGroup()), move{to: req.GetTo(), reason: reason, by: byOperator})
+	m := move{to: req.GetTo(), reason: reason, by: byOperator, reservesSpare: !spare.StepsBack(reason)}
+	return c.moveTo(ctx, groupName(req.GetGroup()), m)
 }
 
 // moveTo is Switchover for whoever wants it.
@@ -52,7 +53,11 @@ func (c *Coordinator) moveTo(ctx context.Context, group string, m move) (*pb.Tra
 }
 
 // move is a planned change of the primary: to whom (empty: the best), why, and who wants it.
-type move struct{ to, reason, by string }
+type move struct {
+	to, reason, by string
+	// reservesSpare lets the move start a spare, and keep it as the primary.
+	reservesSpare bool
+}
 
 func (c *Coordinator) switchover(ctx context.Context, o *order, g *pb.Group, m move) (*pb.Transition, error) {
 	name := g.GetName()
@@ -69,7 +74,7 @@ func (c *Coordinator) switchover(ctx context.Context, o *order, g *pb.Group, m m
 	case m.to == from:
 		return nil, fmt.Errorf("%w: %s is already the primary of group %q", hastate.ErrPrecondition, from, name)
 	}
-	ranked, consent, err := c.warmWhileServed(ctx, g, m.to)
+	ranked, consent, err := c.warmWhileServed(ctx, g, m)
 	if err != nil {
 		return nil, err
 	}
@@ -89,6 +94,9 @@ func (c *Coordinator) switchover(ctx context.Context, o *order, g *pb.Group, m m
 	if err == nil {
 		var t *pb.Transition
 		if t, err = c.awaitServing(ctx, g, epoch); err == nil && to == target {
+			if m.reservesSpare {
+				c.moveReservation(ctx, name, from, to)
+			}
 			return t, nil
 		}
 	}
@@ -138,10 +146,10 @@ type consent struct {
 func (c *Coordinator) warmWhileServed(
 	ctx context.Context,
 	g *pb.Group,
-	to string,
+	m move,
 ) ([]election.Candidate, consent, error) {
 	served, stop := c.whileServed(ctx, g)
-	ranked, given, err := c.warm(served, g, to)
+	ranked, given, err := c.warmWithSpares(served, g, m)
 	lost := served.Err() != nil && ctx.Err() == nil
 	stop()
 	if err != nil && lost {

@@ -25,9 +25,9 @@ type Process interface {
 	Occupancy() (holdsGPUs, processRuns bool)
 	// Acquire waits until the server holds its GPUs. Only then may it be loaded.
 	Acquire(ctx context.Context) error
-	// Vacate stops the server or puts it to sleep, and then gives up its GPUs. ready says whether
-	// the server is READY.
-	Vacate(ctx context.Context, ready bool) error
+	// Vacate stops the server or puts it to sleep, and then gives up its GPUs. Without maySleep, it
+	// is always stopped.
+	Vacate(ctx context.Context, maySleep bool) error
 }
 
 // Config is what a Controller needs. All fields are required.
@@ -89,21 +89,38 @@ type Controller struct {
 	// moveCounts counts all such changes, by the new state.
 	moveCounts map[string]uint64
 
-	// digest identifies the model for which coldStart and wakeUp were measured.
-	digest string
-	// coldStart is how long the last start of a new process took, or 0.
-	coldStart time.Duration
-	// wakeUp is how long the last start of a sleeping process took, or 0.
-	wakeUp time.Duration
-	// trialDue is set while a start is wanted to show that the spare works, and how fast.
-	trialDue bool
+	// starts is what its starts have shown.
+	starts starts
+	// reservedUntil is the end of its reservation for a planned change.
+	reservedUntil time.Time
+	// vacatedAt is when it last freed its GPUs.
+	vacatedAt time.Time
+}
 
-	// failure is why the last start failed, or "".
-	failure string
-	// failures counts the consecutive starts that have failed.
-	failures int
-	// retryAt is the end of the backoff after the last of them.
-	retryAt time.Time
+// starts is what a spare has learned from its starts. It is a part of Memory.
+type starts struct {
+	// Digest identifies the model for which ColdStart and WakeUp were measured.
+	Digest string
+	// ColdStart is how long the last start of a new process took, or 0.
+	ColdStart time.Duration
+	// WakeUp is how long the last start of a sleeping process took, or 0.
+	WakeUp time.Duration
+	// TrialDue is set while a start is wanted to show that the spare works, and how fast.
+	TrialDue bool
+
+	// Began is when the start in progress got its GPUs, or zero.
+	Began time.Time
+	// Waking is set if that start is a wake-up.
+	Waking bool
+
+	// WakeFailure is why a wake-up has failed, or "". The server does not sleep again after that.
+	WakeFailure string
+	// Failure is why the last start failed, or "".
+	Failure string
+	// Failures counts the consecutive starts that have failed.
+	Failures int
+	// RetryAt is the end of the backoff after the last of them.
+	RetryAt time.Time
 }
 
 // New returns a controller whose first trial start is due.
@@ -113,7 +130,7 @@ func New(cfg Config) *Controller {
 		cfg:           cfg,
 		jobEnded:      make(chan struct{}, 1),
 		statusArrived: make(chan struct{}, 1),
-		trialDue:      true,
+		starts:        starts{TrialDue: true},
 		moveCounts:    map[string]uint64{},
 	}
 	c.published = c.currentStatus()
@@ -121,23 +138,23 @@ func New(cfg Config) *Controller {
 }
 
 // Try requests a trial start as soon as the GPUs are free, and ends any backoff. A spare that
-// serves needs no trial.
+// serves needs no trial. One that has stayed cold may sleep again.
 func (c *Controller) Try() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.trialDue = c.phase != serving
-	c.retryAt = time.Time{}
+	c.starts.TrialDue = c.phase != serving
+	c.starts.WakeFailure = ""
+	c.starts.RetryAt = time.Time{}
 	c.publish()
 }
 
-// Run starts and stops the server until ctx ends, and then leaves it as it is. If the server is
-// already running, lastStart is how long its start took.
-func (c *Controller) Run(ctx context.Context, lastStart time.Duration) {
+// Run starts and stops the server until ctx ends, and then leaves it as it is.
+func (c *Controller) Run(ctx context.Context) {
 	jobs := &jobRunner{controller: c, cancel: func() {}}
 	defer jobs.stop()
 
 	c.mu.Lock()
-	c.adopt(ctx, jobs, lastStart)
+	c.adopt(ctx, jobs)
 	c.mu.Unlock()
 
 	for ctx.Err() == nil {
@@ -145,7 +162,7 @@ func (c *Controller) Run(ctx context.Context, lastStart time.Duration) {
 
 		c.mu.Lock()
 		c.forgetStaleTimes(view)
-		c.decision = c.policy.Decide(time.Now(), c.currentStatus(), view, c.backoffEnded())
+		c.decision = c.policy.Decide(time.Now(), c.currentStatus(), view, c.backoff())
 		c.advance(ctx, jobs)
 		c.publish()
 		c.mu.Unlock()
@@ -156,14 +173,10 @@ func (c *Controller) Run(ctx context.Context, lastStart time.Duration) {
 
 // adopt takes over the server in the state in which the node's previous process left it, as after a
 // reload. It needs mu.
-func (c *Controller) adopt(ctx context.Context, jobs *jobRunner, lastStart time.Duration) {
-	c.digest = c.cfg.View().Model.GetDigest()
-	c.coldStart = lastStart
-
+func (c *Controller) adopt(ctx context.Context, jobs *jobRunner) {
 	holdsGPUs, processRuns := c.cfg.Process.Occupancy()
 	switch {
 	case holdsGPUs && processRuns: // it is awake, and stays so
-		c.policy.Resume(time.Now())
 		jobs.begin(ctx, starting, c.start)
 	case holdsGPUs: // its process is gone, so free the GPUs
 		c.phase = vacating
@@ -175,25 +188,29 @@ func (c *Controller) adopt(ctx context.Context, jobs *jobRunner, lastStart time.
 func (c *Controller) forgetStaleTimes(view View) {
 	digest := view.Model.GetDigest()
 	// A new model counts only once its rollout is over.
-	hasNewModel := digest != c.digest && view.Current && !view.Rollout
+	hasNewModel := digest != c.starts.Digest && view.Current && !view.Rollout
 	if hasNewModel && c.phase == idle {
-		c.digest = digest
-		c.coldStart = 0
-		c.wakeUp = 0
-		c.trialDue = true
-		c.retryAt = time.Time{}
+		c.starts = starts{Digest: digest, TrialDue: true}
 	}
 
 	// If a sleeping spare has lost its process, its next start is a cold one. The trial starts a
 	// new process, which can sleep again.
-	if _, processRuns := c.cfg.Process.Occupancy(); !processRuns && c.wakeUp > 0 {
-		c.wakeUp = 0
-		c.trialDue = true
+	if _, processRuns := c.cfg.Process.Occupancy(); !processRuns && c.starts.WakeUp > 0 {
+		c.starts.WakeUp = 0
+		c.starts.TrialDue = true
 	}
 }
 
-// backoffEnded reports whether any pause after a failed start is over. It needs mu.
-func (c *Controller) backoffEnded() bool { return !time.Now().Before(c.retryAt) }
+// backoff returns what is left of the pause after a failed start. It needs mu.
+func (c *Controller) backoff() Backoff {
+	switch {
+	case !time.Now().Before(c.starts.RetryAt):
+		return NoBackoff
+	case c.phase == vacating || time.Since(c.vacatedAt) < outageBackoff:
+		return FullBackoff
+	}
+	return BackoffUnlessOut
+}
 
 // advance takes the next step toward the current decision, if there is one. It needs mu.
 func (c *Controller) advance(ctx context.Context, jobs *jobRunner) {

@@ -4,16 +4,16 @@ package spare
 
 import (
 	"maps"
+	"net"
 	"slices"
 
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 // Uncovered returns, for each group that has spares, the losses of one or two hosts that could
-// leave it without a server. A loss is written as "a" or "a and b". hosts maps each node ID to its
-// host.
-func Uncovered(instances []*pb.Instance, spares []*pb.Spare, hosts map[string]string) map[string][]string {
-	layout := newPlacement(instances, spares, hosts)
+// leave it without a server. A loss is written as "a" or "a and b".
+func Uncovered(instances []*pb.Instance, spares []*pb.Spare, members []*pb.Member) map[string][]string {
+	layout := newPlacement(instances, spares, members)
 	uncovered := map[string][]string{}
 
 	exposedByHost := map[string][]string{}
@@ -39,7 +39,7 @@ func Uncovered(instances []*pb.Instance, spares []*pb.Spare, hosts map[string]st
 
 // placement says on which hosts the servers and spares are.
 type placement struct {
-	// hosts are those with a ready server or a spare, sorted.
+	// hosts are those with a ready server, a spare or a vote, sorted.
 	hosts []string
 	// hostOfNode has the host of each node.
 	hostOfNode map[string]string
@@ -47,15 +47,26 @@ type placement struct {
 	serverHosts map[string][]string
 	// spares has the spares of each group that has any.
 	spares map[string][]*pb.Spare
+	// voters are the members with a vote.
+	voters []*pb.Member
 }
 
-func newPlacement(instances []*pb.Instance, spares []*pb.Spare, hostOfNode map[string]string) placement {
+func newPlacement(instances []*pb.Instance, spares []*pb.Spare, members []*pb.Member) placement {
+	hostOfNode := map[string]string{}
 	layout := placement{
 		hostOfNode:  hostOfNode,
 		serverHosts: map[string][]string{},
 		spares:      map[string][]*pb.Spare{},
 	}
 	hosts := map[string]bool{}
+	for _, member := range members {
+		host, _, _ := net.SplitHostPort(member.GetAddress()) // addresses are validated when members join
+		hostOfNode[member.GetNodeId()] = host
+		if member.GetRole() == pb.MemberRole_MEMBER_ROLE_VOTER {
+			hosts[host] = true
+			layout.voters = append(layout.voters, member)
+		}
+	}
 	for _, spare := range spares {
 		group := spare.GetGroup()
 		hosts[hostOfNode[spare.GetNodeId()]] = true
@@ -75,10 +86,22 @@ func newPlacement(instances []*pb.Instance, spares []*pb.Spare, hostOfNode map[s
 	return layout
 }
 
+// keepsQuorum reports whether a majority of the voters is reachable without these hosts.
+func (p placement) keepsQuorum(lost []string) bool {
+	left := 0
+	for _, voter := range p.voters {
+		if voter.GetReachable() && !slices.Contains(lost, p.hostOfNode[voter.GetNodeId()]) {
+			left++
+		}
+	}
+	return left > len(p.voters)/2
+}
+
 // exposedGroups returns the groups that may be left without a server if these hosts are lost, even
 // with their spares.
 func (p placement) exposedGroups(lost ...string) []string {
 	survives := func(host string) bool { return !slices.Contains(lost, host) }
+	hasQuorum := p.keepsQuorum(lost)
 
 	// The groups that have lost all their servers compete for the spares that still work.
 	usable := map[string][]*pb.Spare{}
@@ -89,7 +112,8 @@ func (p placement) exposedGroups(lost ...string) []string {
 		var working []*pb.Spare
 		for _, spare := range spares {
 			tested := spare.GetLastStartMs() != 0 && spare.GetFailure() == ""
-			if tested && survives(p.hostOfNode[spare.GetNodeId()]) {
+			mayServe := hasQuorum || spare.GetState() == Serving // no spare starts without a quorum
+			if tested && mayServe && survives(p.hostOfNode[spare.GetNodeId()]) {
 				working = append(working, spare)
 			}
 		}

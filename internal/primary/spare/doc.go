@@ -12,8 +12,9 @@
 //     instance records, and polls other nodes only while something is happening.
 //  2. The [Policy], which is pure, turns that view into a [Decision]. Its need is the spare's claim
 //     to its GPUs. From the least to the greatest, the needs are: a trial start, a server that has
-//     only just returned, queued requests, a lost server, and no server at all. A rival is a spare
-//     that claims or holds one of the same GPUs, and the spare yields to one with a better claim.
+//     only just returned or is about to, queued requests, a lost server or a planned change, and
+//     no server at all. A rival is a spare that claims or holds one of the same GPUs, and the
+//     spare yields to one with a better claim.
 //  3. The [Controller] asks the policy at every tick, and takes the server through its phases:
 //     idle, starting, serving, draining, vacating, and idle again. A trial goes from starting
 //     straight to vacating.
@@ -36,6 +37,8 @@
 //   - observer.go builds the view.
 //   - policy.go decides, with loss.go for lost servers and load.go for queued requests.
 //   - controller.go has the loop, jobs.go its jobs, and status.go and metrics.go what it reports.
+//   - reserve.go and rollout.go start a spare for a planned change.
+//   - memory.go carries its state through a reload.
 //   - record.go has the states, and reads them from instance records.
 //   - cover.go finds the losses of hosts that the spares cannot cover, for the cluster's status.
 package spare

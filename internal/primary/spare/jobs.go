@@ -22,6 +22,9 @@ const (
 	firstBackoff = 10 * time.Second
 	// maxBackoff limits that pause, which grows with each further failure.
 	maxBackoff = 10 * time.Minute
+	// outageBackoff replaces that pause while the group has no server. It is long enough for
+	// another group's spare to take the GPUs.
+	outageBackoff = 2 * time.Second
 )
 
 // job does the slow work of a phase without holding Controller.mu, and returns the next phase.
@@ -68,15 +71,17 @@ func (r *jobRunner) stop() {
 // is vacating. After a success, the phase stays starting until Run has decided whether the server
 // serves.
 func (c *Controller) start(ctx context.Context) phase {
-	alreadyHeldGPUs, processWasRunning := c.cfg.Process.Occupancy()
+	adopted, _ := c.cfg.Process.Occupancy()
 
 	lockCtx, cancel := context.WithTimeout(ctx, lockTimeout)
 	defer cancel()
 	err := c.cfg.Process.Acquire(lockCtx)
 
 	// The wait for the locks is not part of the start time.
-	began := time.Now()
 	model := c.cfg.View().Model
+	if err == nil && !adopted {
+		c.noteStart(model)
+	}
 	if err == nil {
 		err = c.awaitReady(ctx, model)
 	}
@@ -85,36 +90,48 @@ func (c *Controller) start(ctx context.Context) phase {
 	defer c.mu.Unlock()
 	if err != nil {
 		if ctx.Err() == nil { // a canceled start has not failed
-			c.noteFailedStart(err)
+			c.starts.noteFailure(err)
 		}
 		return vacating
 	}
-
-	c.failure = ""
-	c.failures = 0
-	c.trialDue = false
-	c.digest = model.GetDigest()
-	switch {
-	case alreadyHeldGPUs:
-		// The start began before the node was reloaded, so only its last part was measured. Use
-		// that only if no other time is known.
-		if c.coldStart == 0 {
-			c.coldStart = time.Since(began)
-		}
-	case processWasRunning: // it was asleep
-		c.wakeUp = time.Since(began)
-	default:
-		c.coldStart = time.Since(began)
-	}
+	c.starts.noteSuccess()
 	return starting
 }
 
-// noteFailedStart records why a start has failed, and begins the backoff. It needs mu.
-func (c *Controller) noteFailedStart(err error) {
-	c.failure = hastate.Reason(err)
-	c.trialDue = false
-	c.retryAt = time.Now().Add(retry.Delay(c.failures, firstBackoff, maxBackoff))
-	c.failures++
+// noteStart records that the server begins to start or wake with a model.
+func (c *Controller) noteStart(model *pb.ModelRef) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	_, asleep := c.cfg.Process.Occupancy()
+	c.starts.Began = time.Now()
+	c.starts.Waking = asleep && model.GetDigest() == c.starts.Digest
+	c.starts.Digest = model.GetDigest()
+}
+
+// noteSuccess records that the server is ready.
+func (s *starts) noteSuccess() {
+	switch {
+	case s.Began.IsZero(): // it was ready before its node was reloaded
+	case s.Waking:
+		s.WakeUp = time.Since(s.Began)
+	default:
+		s.ColdStart = time.Since(s.Began)
+	}
+	*s = starts{Digest: s.Digest, ColdStart: s.ColdStart, WakeUp: s.WakeUp, WakeFailure: s.WakeFailure}
+}
+
+// noteFailure records why a start has failed, and begins the backoff. A failed wake-up has none,
+// because a cold start may still work.
+func (s *starts) noteFailure(err error) {
+	if s.Waking {
+		s.WakeFailure = hastate.Reason(err)
+		s.TrialDue = true
+		return
+	}
+	s.Failure = hastate.Reason(err)
+	s.TrialDue = false
+	s.RetryAt = time.Now().Add(retry.Delay(s.Failures, firstBackoff, maxBackoff))
+	s.Failures++
 }
 
 // awaitReady waits until the server is ready. It loads the model, at most once, if the server is
@@ -162,8 +179,13 @@ func (c *Controller) drain(ctx context.Context) phase {
 
 // vacate is the job that frees the GPUs. If it fails, the phase stays, and Run tries again.
 func (c *Controller) vacate(ctx context.Context) phase {
-	ready := c.serverStatus().State == pb.InstanceState_INSTANCE_STATE_READY
-	if err := c.cfg.Process.Vacate(ctx, ready); err != nil {
+	c.mu.Lock()
+	maySleep := c.status.State == pb.InstanceState_INSTANCE_STATE_READY && c.starts.WakeFailure == ""
+	c.starts.Began = time.Time{}
+	c.starts.Waking = false
+	c.mu.Unlock()
+
+	if err := c.cfg.Process.Vacate(ctx, maySleep); err != nil {
 		c.cfg.Logger.Warn("cannot free the spare GPUs yet", "error", err)
 		_ = retry.Sleep(ctx, time.Second) // Run sees the error
 		return vacating
@@ -171,11 +193,12 @@ func (c *Controller) vacate(ctx context.Context) phase {
 
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	c.vacatedAt = time.Now()
 	// The server's next report may be late, and the next start must not find it still READY.
 	c.status.State = pb.InstanceState_INSTANCE_STATE_WARM
 	// A server that has gone to sleep needs a trial of its wake-up too.
-	if _, asleep := c.cfg.Process.Occupancy(); asleep && c.wakeUp == 0 {
-		c.trialDue = true
+	if _, asleep := c.cfg.Process.Occupancy(); asleep && c.starts.WakeUp == 0 {
+		c.starts.TrialDue = true
 	}
 	return idle
 }

@@ -25,8 +25,8 @@ type serverCount struct {
 	available int
 	// lost has the node IDs of the other servers.
 	lost []string
-	// awaited is a restarting server that the group waits for, or "". See Decision.Awaited.
-	awaited string
+	// raced is a server that is expected back soon while none is up, or "".
+	raced string
 }
 
 // decideForLoss returns the decision that the group's lost servers call for. ahead are the group's
@@ -51,7 +51,27 @@ func decideForLoss(self *pb.Spare, servers []Server, ahead []*pb.Spare) Decision
 		replaced := len(count.lost) - missing
 		why = "it replaces " + count.lost[min(replaced, len(count.lost)-1)]
 	}
-	return Decision{Need: need, Why: why, Awaited: count.awaited}
+
+	// A restart may fail, and a free GPU costs nothing, so the first spare in line races it.
+	canRace := func(other *pb.Spare) bool { return canMeet(other, racing) }
+	if need == noNeed && count.raced != "" && !slices.ContainsFunc(ahead, canRace) {
+		need = racing
+		why = "it races the start of " + count.raced
+	}
+	return Decision{Need: need, Why: why, Awaited: awaitedServer(servers)}
+}
+
+// awaitedServer returns Decision.Awaited.
+func awaitedServer(servers []Server) string {
+	if slices.ContainsFunc(servers, Server.up) {
+		return ""
+	}
+	for _, server := range servers {
+		if server.Starting || server.Restarting {
+			return server.Node
+		}
+	}
+	return ""
 }
 
 // needForLoss returns the need of a group with these numbers of servers.
@@ -74,7 +94,7 @@ func countServers(self *pb.Spare, servers []Server) serverCount {
 	}
 	// Once the spare is active, every server that is down counts as lost. So the spare stays until
 	// that server is up, even if it is expected back soon.
-	isActive := servesOrWill(self) || self.GetState() == Leaving
+	isActive := self.GetNeed() > racing || self.GetState() == Serving || self.GetState() == Leaving
 	spareStart := fromMillis(self.GetLastStartMs())
 
 	var count serverCount
@@ -89,7 +109,7 @@ func countServers(self *pb.Spare, servers []Server) serverCount {
 		case server.Restarting && server.beatsSpareStart(spareStart):
 			count.available++
 			if outage {
-				count.awaited = server.Node
+				count.raced = server.Node
 			}
 		default:
 			count.lost = append(count.lost, server.Node)
@@ -107,7 +127,7 @@ func (s Server) beatsSpareStart(spareStart time.Duration) bool {
 	// Without an earlier start of the server, assume that it takes as long as the spare's.
 	expected := cmp.Or(s.LastStart, spareStart)
 	if expected == 0 {
-		return true // neither has ever started, as in a new fleet, where the spare's trial comes first
+		return true // neither has ever started, as in a new fleet
 	}
 
 	// A restart may take 50% longer than expected, and may end 20% later than the spare's start.

@@ -29,7 +29,7 @@ const (
 
 // Cluster is what a spare's node knows without polling others.
 type Cluster struct {
-	// View has only Current, Model and Rollout.
+	// View has only Current, Model, Rollout and Enlisted.
 	View
 	// Instances are the records of all groups. The observer changes the slice.
 	Instances []*pb.Instance
@@ -239,6 +239,7 @@ func (o *Observer) serverState(record *pb.Instance, polled *peer, primary string
 	server.Down = max(time.Nanosecond, now.Sub(polled.downSince)) // 0 would mean that it serves
 
 	// A node that restarts its server may have seen it go down earlier.
+	server.Starting = response.GetStarting()
 	server.Restarting = response.GetRestarting()
 	if server.Restarting {
 		server.Down = max(server.Down, fromMillis(response.GetDownMs()))

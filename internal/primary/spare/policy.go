@@ -21,6 +21,15 @@ const (
 	noServer   = pb.SpareNeed_SPARE_NEED_NO_SERVER
 )
 
+// These needs share the rank of another. Spares of different releases compare needs by number, so
+// none can be inserted.
+const (
+	// racing is a start beside a restart that should end as soon. It takes only GPUs that are free.
+	racing = settling
+	// planned is for a change that is about to stop one of the group's servers.
+	planned = lostServer
+)
+
 const (
 	// settleTime is how long a spare stays after the server that it replaced is back.
 	settleTime = 30 * time.Second
@@ -33,7 +42,9 @@ type Server struct {
 	Node string
 	// Down is how long it has not served, or 0 if it does.
 	Down time.Duration
-	// Restarting is set while its node is starting it.
+	// Starting is set while its process runs and is not up yet.
+	Starting bool
+	// Restarting is set while its node is starting it or is about to, and expects that to work.
 	Restarting bool
 	// LastStart is how long its previous start took, or 0. It is set only with Restarting.
 	LastStart time.Duration
@@ -55,6 +66,8 @@ type View struct {
 	Model *pb.ModelRef
 	// Rollout is set while the group changes that version.
 	Rollout bool
+	// Enlisted is set if that rollout has told this spare to load the version that it moves to.
+	Enlisted bool
 }
 
 // Decision is what a spare should do.
@@ -65,8 +78,8 @@ type Decision struct {
 	Why string
 	// Rival is the other spare with the best claim to one of its GPUs, or nil.
 	Rival *pb.Spare
-	// Awaited is the node of a restarting server that will be ready sooner than the spare could be.
-	// It is "" unless all of the group's servers are down.
+	// Awaited is the node of a server that is starting. It is "" unless all of the group's servers
+	// are down.
 	Awaited string
 }
 
@@ -78,6 +91,10 @@ type Policy struct {
 	decidedAt time.Time
 	// settlingUntil is when the spare may leave after the server that it replaced is back.
 	settlingUntil time.Time
+	// recoveredAt is when the need because of a loss last ended.
+	recoveredAt time.Time
+	// lostAt is when the current such need began, or zero.
+	lostAt time.Time
 
 	// queuedFor grows while requests wait, and shrinks while none do.
 	queuedFor time.Duration
@@ -87,16 +104,27 @@ type Policy struct {
 	loadUntil time.Time
 }
 
-// Resume is for a spare that is found awake after a reload. The reason for that is no longer known,
-// so the spare stays as it would for load.
-func (p *Policy) Resume(now time.Time) {
-	p.loadUntil = now.Add(quietTime)
-	p.last = Decision{Need: load, Why: "it was awake before its node was reloaded"}
+// Backoff says which starts a failed start still delays.
+type Backoff int
+
+const (
+	// NoBackoff delays none.
+	NoBackoff Backoff = iota
+	// BackoffUnlessOut allows only a start on free GPUs for a group without a server.
+	BackoffUnlessOut
+	// FullBackoff delays all.
+	FullBackoff
+)
+
+// allows reports whether the spare may act on a decision.
+func (b Backoff) allows(decision Decision) bool {
+	isOut := decision.Need == noServer || decision.Awaited != ""
+	return b == NoBackoff || (b == BackoffUnlessOut && isOut && !servesOrWill(decision.Rival))
 }
 
 // Decide returns what the spare with the status self should do. Call it about once a second or more
-// often. mayStart is unset during the backoff after a failed start.
-func (p *Policy) Decide(now time.Time, self *pb.Spare, view View, mayStart bool) Decision {
+// often.
+func (p *Policy) Decide(now time.Time, self *pb.Spare, view View, backoff Backoff) Decision {
 	elapsed := min(now.Sub(p.decidedAt), maxElapsed)
 	p.decidedAt = now
 
@@ -105,7 +133,7 @@ func (p *Policy) Decide(now time.Time, self *pb.Spare, view View, mayStart bool)
 		p.last.Awaited = ""
 		// Drop a trial that has not got its GPUs yet.
 		hasNotBegun := !self.GetHolds() && !callsForService(p.last.Need)
-		if !mayStart || hasNotBegun {
+		if backoff == FullBackoff || hasNotBegun {
 			p.last.Need = noNeed
 		}
 		return p.last
@@ -117,7 +145,7 @@ func (p *Policy) Decide(now time.Time, self *pb.Spare, view View, mayStart bool)
 	decision.Rival = bestRival(self, view.Spares)
 	claim := &pb.Spare{Need: decision.Need, Holds: self.GetHolds(), NodeId: self.GetNodeId()}
 	yields := decision.Rival != nil && compareClaims(decision.Rival, claim) > 0
-	if !mayStart || yields {
+	if yields || !backoff.allows(decision) {
 		decision.Need = noNeed
 		p.loadUntil = time.Time{}
 		p.settlingUntil = time.Time{}
@@ -133,10 +161,16 @@ func (p *Policy) ownNeed(now time.Time, elapsed time.Duration, self *pb.Spare, v
 
 	// A loss comes first, and explains any queue that there is.
 	decision := decideForLoss(self, view.Servers, ahead)
+	relapsed := p.trackLoss(now, decision.Need != noNeed)
+	if why := plannedChange(self, view); why != "" && decision.Need < planned {
+		decision.Need = planned
+		decision.Why = why
+	}
 	if decision.Need != noNeed {
 		p.queuedFor = 0
 		p.loadUntil = time.Time{}
-		if self.GetState() == Serving {
+		// A start is abandoned when the server returns, unless that server keeps failing.
+		if self.GetState() == Serving || relapsed {
 			p.settlingUntil = now.Add(settleTime)
 		}
 		return decision
@@ -157,13 +191,37 @@ func (p *Policy) ownNeed(now time.Time, elapsed time.Duration, self *pb.Spare, v
 	return decision
 }
 
+// trackLoss records whether the spare is needed for a loss. It reports whether that loss came
+// within settleTime after the end of another.
+func (p *Policy) trackLoss(now time.Time, lost bool) (relapsed bool) {
+	switch {
+	case lost && p.lostAt.IsZero():
+		p.lostAt = now
+	case !lost && !p.lostAt.IsZero():
+		p.lostAt = time.Time{}
+		p.recoveredAt = now
+	}
+	return lost && p.lostAt.Sub(p.recoveredAt) < settleTime
+}
+
+// plannedChange says which planned change needs the spare, or returns "".
+func plannedChange(self *pb.Spare, view View) string {
+	switch {
+	case view.Enlisted:
+		return "a rollout needs it"
+	case self.GetReserved():
+		return "a planned change needs it"
+	}
+	return ""
+}
+
 // isSettling reports whether a spare keeps serving although the lost server that it replaced is
 // back. It stays for settleTime, and beyond that while requests have recently queued.
 func (p *Policy) isSettling(now time.Time, self *pb.Spare) bool {
 	// These are the needs settling, lostServer and noServer.
 	neededForLoss := p.last.Need >= settling && p.last.Need != load
-	servesForLoss := self.GetState() == Serving && neededForLoss
-	return servesForLoss && (now.Before(p.settlingUntil) || p.queuedFor > 0)
+	isBusy := self.GetState() == Serving && p.queuedFor > 0
+	return neededForLoss && (now.Before(p.settlingUntil) || isBusy)
 }
 
 // bestRival returns the spare with the best claim among those that need or hold one of self's GPUs,

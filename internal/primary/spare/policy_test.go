@@ -45,19 +45,37 @@ func TestDecide_Losses(t *testing.T) {
 		"one of two is lost":             {servers: []Server{well, lost}, want: lostServer},
 		"one of two has a short gap":     {servers: []Server{well, {Down: 5 * sec}}},
 		"the only one has a short gap":   {servers: []Server{{Down: sec / 2}}},
-		"a restart as fast as the spare": {servers: []Server{restart(2*sec, time.Minute)}, awaited: "r"},
-		"a first start":                  {servers: []Server{restart(2*sec, 0)}, awaited: "r"},
-		"a slower restart":               {servers: []Server{restart(2*sec, 3*time.Minute)}, want: noServer},
-		"a slower restart near its end":  {servers: []Server{restart(150*sec, 3*time.Minute)}, awaited: "r"},
-		"an overdue restart":             {servers: []Server{restart(100*sec, time.Minute)}, want: noServer},
+		"a restart as fast as the spare": {servers: []Server{restart(2*sec, time.Minute)}, awaited: "r", want: racing},
+		"a first start":                  {servers: []Server{restart(2*sec, 0)}, awaited: "r", want: racing},
+		"a slower restart":               {servers: []Server{restart(2*sec, 3*time.Minute)}, awaited: "r", want: noServer},
+		"a slower restart near its end":  {servers: []Server{restart(150*sec, 3*time.Minute)}, awaited: "r", want: racing},
+		"an overdue restart":             {servers: []Server{restart(100*sec, time.Minute)}, awaited: "r", want: noServer},
+		"a restart beside a server":      {servers: []Server{well, restart(20*sec, time.Minute)}},
+		"a race takes no GPU that is in use": {
+			servers: []Server{restart(2*sec, time.Minute)},
+			spares:  []*pb.Spare{busySpare("h", "z", "0", load)},
+			awaited: "r",
+		},
+		"one spare races": {
+			servers: []Server{restart(2*sec, time.Minute)},
+			spares:  []*pb.Spare{idleSpare("g", "a", "1")},
+			awaited: "r",
+		},
+		"a start after a failed one is awaited": {
+			servers: []Server{{Node: "r", Down: time.Hour, Starting: true}},
+			spares:  []*pb.Spare{busySpare("h", "z", "0", noServer)},
+			awaited: "r",
+		},
 		"it serves during a restart": {
 			self:    busySpare("g", "s", "0", noServer),
 			servers: []Server{restart(50*sec, time.Minute)},
+			awaited: "r",
 			want:    noServer,
 		},
 		"a crash while it leaves": {
 			self:    &pb.Spare{State: Leaving, Holds: true, LastStartMs: 60000},
 			servers: []Server{restart(sec, time.Minute)},
+			awaited: "r",
 			want:    noServer,
 		},
 		"another spare comes first": {servers: []Server{lost}, spares: []*pb.Spare{idleSpare("g", "a", "1")}},
@@ -108,7 +126,7 @@ func TestDecide_Losses(t *testing.T) {
 			c.self = idleSpare("g", "s", "0")
 		}
 		var p Policy
-		d := p.Decide(zero, c.self, View{Current: true, Servers: c.servers, Spares: c.spares}, true)
+		d := p.Decide(zero, c.self, View{Current: true, Servers: c.servers, Spares: c.spares}, NoBackoff)
 		if d.Need != c.want || d.Awaited != c.awaited {
 			t.Errorf("%s: %+v, want %v and %q", name, d, c.want, c.awaited)
 		}
@@ -126,7 +144,7 @@ type script struct {
 func (s *script) until(v View) (time.Duration, pb.SpareNeed) {
 	began, before := s.now, s.self.GetNeed()
 	for ; s.now.Sub(began) < time.Hour; s.now = s.now.Add(sec) {
-		need := s.Decide(s.now, s.self, v, true).Need
+		need := s.Decide(s.now, s.self, v, NoBackoff).Need
 		s.self = busySpare("g", "s", "0", need)
 		if need == noNeed {
 			s.self = idleSpare("g", "s", "0")
@@ -166,12 +184,15 @@ func TestDecide_OverTime(t *testing.T) {
 }
 
 func TestUncovered(t *testing.T) {
-	hosts := map[string]string{}
+	voter := func(host string) *pb.Member {
+		return &pb.Member{NodeId: host, Address: host + ":1", Role: pb.MemberRole_MEMBER_ROLE_VOTER, Reachable: true}
+	}
+	members := []*pb.Member{voter("1"), voter("2"), voter("3"), voter("w"), voter("x")}
 	var instances []*pb.Instance
 	var spares []*pb.Spare
 	add := func(group, host, gpu string) {
 		node := group + host + gpu
-		hosts[node] = host
+		members = append(members, &pb.Member{NodeId: node, Address: host + ":2"})
 		if gpu != "" {
 			spares = append(spares, idleSpare(group, node, host+gpu))
 		} else {
@@ -184,7 +205,7 @@ func TestUncovered(t *testing.T) {
 	}
 	expect := func(want string) {
 		t.Helper()
-		if got := fmt.Sprint(Uncovered(instances, spares, hosts)); got != want {
+		if got := fmt.Sprint(Uncovered(instances, spares, members)); got != want {
 			t.Errorf("%s, want %s", got, want)
 		}
 	}
@@ -204,6 +225,13 @@ func TestUncovered(t *testing.T) {
 	spares[1].Need = noNeed
 	add("b", "4", "0")
 	expect("map[]")
+
+	// With a voter down, the loss of two more costs the quorum, and no spare starts.
+	members[4].Reachable = false
+	expect("map[a:[1 and 2 1 and 3 1 and w] b:[1 and 2 2 and 3 2 and w]]")
+	spares[2].State = Serving
+	spares[2].Need = noServer
+	expect("map[b:[1 and 2 2 and 3 2 and w]]")
 }
 
 func TestStateOf(t *testing.T) {

@@ -22,7 +22,7 @@ const (
 	StandingBy = "standing by"
 	// Unavailable cannot have its GPUs, because a group without another server has them.
 	Unavailable = "unavailable"
-	// Waiting waits for its GPUs, or for another server that will be ready sooner.
+	// Waiting waits for its GPUs, or for another server that is starting.
 	Waiting = "waiting"
 	// Starting is getting ready to serve.
 	Starting = "starting"

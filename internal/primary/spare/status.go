@@ -14,6 +14,7 @@ import (
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/input"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/health/usable"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -119,7 +120,7 @@ func (c *Controller) recordMove(status *pb.Spare) {
 // currentStatus builds the spare's status from the controller's state. It needs mu.
 func (c *Controller) currentStatus() *pb.Spare {
 	holdsGPUs, processRuns := c.cfg.Process.Occupancy()
-	retryDue := c.failure != "" && c.backoffEnded()
+	retryDue := c.starts.Failure != "" && c.backoff() == NoBackoff
 	status := &pb.Spare{
 		Group:     c.cfg.Group,
 		NodeId:    c.cfg.NodeID,
@@ -127,8 +128,14 @@ func (c *Controller) currentStatus() *pb.Spare {
 		RivalNeed: c.decision.Rival.GetNeed(),
 		Holds:     holdsGPUs,
 		Asleep:    processRuns && !holdsGPUs,
-		TrialDue:  c.trialDue || retryDue,
-		Failure:   c.failure,
+		TrialDue:  c.starts.TrialDue || retryDue,
+		Failure:   c.starts.Failure,
+		Reserved:  time.Now().Before(c.reservedUntil),
+	}
+	// The group's next spare must not count on one whose server is stalled or wrong.
+	isReady := c.status.State == pb.InstanceState_INSTANCE_STATE_READY
+	if c.phase == serving && isReady && !usable.Serves(c.status.State, c.status.Reason) {
+		status.Failure = c.status.Reason
 	}
 	status.Gpus, status.Locks = c.cfg.Process.GPUs()
 	if took, _ := c.lastStart(processRuns); took > 0 {
@@ -141,10 +148,10 @@ func (c *Controller) currentStatus() *pb.Spare {
 // lastStart returns the kind of start that the server would need next, a wake-up or a cold start,
 // and how long the last one of that kind took. took is 0 if there has been none. It needs mu.
 func (c *Controller) lastStart(processRuns bool) (took time.Duration, kind string) {
-	if processRuns && c.wakeUp > 0 {
-		return c.wakeUp, "wake-up"
+	if processRuns && c.starts.WakeUp > 0 {
+		return c.starts.WakeUp, "wake-up"
 	}
-	return c.coldStart, "start"
+	return c.starts.ColdStart, "start"
 }
 
 // stateAndReason returns the spare's state, and its explanation for an operator. It needs mu.
@@ -153,6 +160,10 @@ func (c *Controller) stateAndReason(processRuns bool) (state, reason string) {
 	rival := decision.Rival
 	rivalHasGPU := "group " + rival.GetGroup() + " has the GPU"
 	took, kind := c.lastStart(processRuns)
+	afterFailure := ""
+	if c.starts.Failure != "" {
+		afterFailure = "; its last start failed: " + c.starts.Failure
+	}
 
 	switch {
 	// The server has requests.
@@ -165,17 +176,17 @@ func (c *Controller) stateAndReason(processRuns bool) (state, reason string) {
 	case c.phase == draining:
 		return Leaving, "it is no longer needed"
 
-	// A failure shows until a start succeeds.
-	case c.failure != "":
-		return Failed, c.failure
-
-	// The group is about to get a server.
+	// The group is about to get a server, so gates let its requests wait.
 	case callsForService(decision.Need) && c.phase == starting:
-		return Starting, decision.Why
+		return Starting, decision.Why + afterFailure
 	case callsForService(decision.Need):
-		return Waiting, decision.Why + ", as soon as the GPU is free"
+		return Waiting, decision.Why + ", as soon as the GPU is free" + afterFailure
 	case decision.Awaited != "":
-		return Waiting, decision.Awaited + " is starting, and should be ready sooner"
+		return Waiting, decision.Awaited + " is starting" + afterFailure
+
+	// A failure shows until a start succeeds.
+	case c.starts.Failure != "":
+		return Failed, c.starts.Failure
 
 	// The spare is in reserve.
 	case rival.GetNeed() == noServer:
@@ -189,6 +200,9 @@ func (c *Controller) stateAndReason(processRuns bool) (state, reason string) {
 	reason = fmt.Sprintf("its last %s took %v", kind, roundForDisplay(took))
 	if servesOrWill(rival) {
 		reason += "; " + rivalHasGPU + ", but would yield"
+	}
+	if c.starts.WakeFailure != "" {
+		reason += "; it stays cold, because a wake-up failed: " + c.starts.WakeFailure
 	}
 	return StandingBy, reason
 }

@@ -15,6 +15,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -123,6 +124,8 @@ type Child struct {
 	container *container.Run
 	// again has a token when the next start must not wait.
 	again chan struct{}
+	// spareState is what a reload carries for a spare, or nil.
+	spareState atomic.Pointer[SpareState]
 	// gpus is nil unless the server is a spare.
 	gpus *gpuLocks
 	// tail has the end of the current life's output.

@@ -47,11 +47,11 @@ func (a *attached) Acquire(ctx context.Context) error {
 	return c.gpus.sign(c.cfg.Mark)
 }
 
-// Vacate frees a spare's GPUs. A ready server goes to sleep if it can, and any other is stopped.
-func (a *attached) Vacate(ctx context.Context, ready bool) (err error) {
+// Vacate frees a spare's GPUs. The server goes to sleep if it may and can, and is stopped otherwise.
+func (a *attached) Vacate(ctx context.Context, maySleep bool) (err error) {
 	c := a.child
 	sleeper, ok := a.Instance.(instance.Suspender)
-	ok = ok && ready && !c.cfg.Cold
+	ok = ok && maySleep && !c.cfg.Cold
 	if ok {
 		err = sleeper.Suspend(ctx)
 		if ctx.Err() != nil {

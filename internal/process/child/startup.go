@@ -82,6 +82,14 @@ func (a *attached) Restart() (down, lastStart time.Duration, hopeful bool) {
 		c.state.Phase != Failed
 }
 
+// Starting reports whether the server's process runs, and is not up yet.
+func (a *attached) Starting() bool {
+	c := a.child
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.state.Phase == Running && c.upLife != c.state.Life
+}
+
 // noteCrash records an exit that was not ordered. If the server never came up, it adds the cause
 // from its output to the reason, which status shows. Later output may have clients' prompts, and is
 // only searched for an exception.

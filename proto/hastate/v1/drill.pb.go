@@ -203,7 +203,11 @@ type StartDrillRequest struct {
 	// Refuse if the group's epoch is not this one. 0: any epoch.
 	IfEpoch uint64 `protobuf:"varint,4,opt,name=if_epoch,json=ifEpoch,proto3" json:"if_epoch,omitempty"`
 	// In place of a fault, start each spare of the group once. There is no record: see Spare.trial_due.
-	StartSpares   bool `protobuf:"varint,5,opt,name=start_spares,json=startSpares,proto3" json:"start_spares,omitempty"`
+	StartSpares bool `protobuf:"varint,5,opt,name=start_spares,json=startSpares,proto3" json:"start_spares,omitempty"`
+	// With start_spares: start only the spare of this node, and have it serve for reserve_ms from now, at most an hour.
+	// Repeat the request to extend that time, or with 0 to end it.
+	ReserveNodeId string `protobuf:"bytes,6,opt,name=reserve_node_id,json=reserveNodeId,proto3" json:"reserve_node_id,omitempty"`
+	ReserveMs     uint32 `protobuf:"varint,7,opt,name=reserve_ms,json=reserveMs,proto3" json:"reserve_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -273,11 +277,27 @@ func (x *StartDrillRequest) GetStartSpares() bool {
 	return false
 }
 
+func (x *StartDrillRequest) GetReserveNodeId() string {
+	if x != nil {
+		return x.ReserveNodeId
+	}
+	return ""
+}
+
+func (x *StartDrillRequest) GetReserveMs() uint32 {
+	if x != nil {
+		return x.ReserveMs
+	}
+	return 0
+}
+
 type StartDrillResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Drill *Drill                 `protobuf:"bytes,1,opt,name=drill,proto3" json:"drill,omitempty"`
 	// The nodes whose instances can take over, or those of the spares.
-	Standbys      []string `protobuf:"bytes,2,rep,name=standbys,proto3" json:"standbys,omitempty"`
+	Standbys []string `protobuf:"bytes,2,rep,name=standbys,proto3" json:"standbys,omitempty"`
+	// The spare of reserve_node_id.
+	Spare         *Spare `protobuf:"bytes,3,opt,name=spare,proto3" json:"spare,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -322,6 +342,13 @@ func (x *StartDrillResponse) GetDrill() *Drill {
 func (x *StartDrillResponse) GetStandbys() []string {
 	if x != nil {
 		return x.Standbys
+	}
+	return nil
+}
+
+func (x *StartDrillResponse) GetSpare() *Spare {
+	if x != nil {
+		return x.Spare
 	}
 	return nil
 }
@@ -432,16 +459,20 @@ const file_hastate_v1_drill_proto_rawDesc = "" +
 	"\vtakeover_ms\x18\b \x01(\x04R\n" +
 	"takeoverMs\x12\x1f\n" +
 	"\vrecovery_ms\x18\t \x01(\x04R\n" +
-	"recoveryMs\"\xae\x01\n" +
+	"recoveryMs\"\xf5\x01\n" +
 	"\x11StartDrillRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12,\n" +
 	"\x05fault\x18\x02 \x01(\x0e2\x16.hastate.v1.DrillFaultR\x05fault\x12\x17\n" +
 	"\adry_run\x18\x03 \x01(\bR\x06dryRun\x12\x19\n" +
 	"\bif_epoch\x18\x04 \x01(\x04R\aifEpoch\x12!\n" +
-	"\fstart_spares\x18\x05 \x01(\bR\vstartSpares\"Y\n" +
+	"\fstart_spares\x18\x05 \x01(\bR\vstartSpares\x12&\n" +
+	"\x0freserve_node_id\x18\x06 \x01(\tR\rreserveNodeId\x12\x1d\n" +
+	"\n" +
+	"reserve_ms\x18\a \x01(\rR\treserveMs\"\x82\x01\n" +
 	"\x12StartDrillResponse\x12'\n" +
 	"\x05drill\x18\x01 \x01(\v2\x11.hastate.v1.DrillR\x05drill\x12\x1a\n" +
-	"\bstandbys\x18\x02 \x03(\tR\bstandbys\"\x11\n" +
+	"\bstandbys\x18\x02 \x03(\tR\bstandbys\x12'\n" +
+	"\x05spare\x18\x03 \x01(\v2\x11.hastate.v1.SpareR\x05spare\"\x11\n" +
 	"\x0fGetDrillRequest\"s\n" +
 	"\x10GetDrillResponse\x12'\n" +
 	"\x05drill\x18\x01 \x01(\v2\x11.hastate.v1.DrillR\x05drill\x126\n" +
@@ -480,23 +511,25 @@ var file_hastate_v1_drill_proto_goTypes = []any{
 	(*StartDrillResponse)(nil), // 3: hastate.v1.StartDrillResponse
 	(*GetDrillRequest)(nil),    // 4: hastate.v1.GetDrillRequest
 	(*GetDrillResponse)(nil),   // 5: hastate.v1.GetDrillResponse
-	(*Transition)(nil),         // 6: hastate.v1.Transition
+	(*Spare)(nil),              // 6: hastate.v1.Spare
+	(*Transition)(nil),         // 7: hastate.v1.Transition
 }
 var file_hastate_v1_drill_proto_depIdxs = []int32{
 	0, // 0: hastate.v1.Drill.fault:type_name -> hastate.v1.DrillFault
 	0, // 1: hastate.v1.StartDrillRequest.fault:type_name -> hastate.v1.DrillFault
 	1, // 2: hastate.v1.StartDrillResponse.drill:type_name -> hastate.v1.Drill
-	1, // 3: hastate.v1.GetDrillResponse.drill:type_name -> hastate.v1.Drill
-	6, // 4: hastate.v1.GetDrillResponse.transition:type_name -> hastate.v1.Transition
-	2, // 5: hastate.v1.DrillService.StartDrill:input_type -> hastate.v1.StartDrillRequest
-	4, // 6: hastate.v1.DrillService.GetDrill:input_type -> hastate.v1.GetDrillRequest
-	3, // 7: hastate.v1.DrillService.StartDrill:output_type -> hastate.v1.StartDrillResponse
-	5, // 8: hastate.v1.DrillService.GetDrill:output_type -> hastate.v1.GetDrillResponse
-	7, // [7:9] is the sub-list for method output_type
-	5, // [5:7] is the sub-list for method input_type
-	5, // [5:5] is the sub-list for extension type_name
-	5, // [5:5] is the sub-list for extension extendee
-	0, // [0:5] is the sub-list for field type_name
+	6, // 3: hastate.v1.StartDrillResponse.spare:type_name -> hastate.v1.Spare
+	1, // 4: hastate.v1.GetDrillResponse.drill:type_name -> hastate.v1.Drill
+	7, // 5: hastate.v1.GetDrillResponse.transition:type_name -> hastate.v1.Transition
+	2, // 6: hastate.v1.DrillService.StartDrill:input_type -> hastate.v1.StartDrillRequest
+	4, // 7: hastate.v1.DrillService.GetDrill:input_type -> hastate.v1.GetDrillRequest
+	3, // 8: hastate.v1.DrillService.StartDrill:output_type -> hastate.v1.StartDrillResponse
+	5, // 9: hastate.v1.DrillService.GetDrill:output_type -> hastate.v1.GetDrillResponse
+	8, // [8:10] is the sub-list for method output_type
+	6, // [6:8] is the sub-list for method input_type
+	6, // [6:6] is the sub-list for extension type_name
+	6, // [6:6] is the sub-list for extension extendee
+	0, // [0:6] is the sub-list for field type_name
 }
 
 func init() { file_hastate_v1_drill_proto_init() }

@@ -86,11 +86,11 @@ const (
 	SpareNeed_SPARE_NEED_UNSPECIFIED SpareNeed = 0
 	// A start that shows that the spare works.
 	SpareNeed_SPARE_NEED_TRIAL SpareNeed = 1
-	// The server that it replaced has only just returned.
+	// The server that it replaced has only just returned, or is about to.
 	SpareNeed_SPARE_NEED_SETTLING SpareNeed = 2
 	// Requests have queued.
 	SpareNeed_SPARE_NEED_LOAD SpareNeed = 3
-	// The group has lost some of its servers.
+	// The group has lost some of its servers, or a planned change will stop one.
 	SpareNeed_SPARE_NEED_LOST_SERVER SpareNeed = 4
 	// The group has no other server.
 	SpareNeed_SPARE_NEED_NO_SERVER SpareNeed = 5
@@ -748,7 +748,9 @@ type Spare struct {
 	// Why its last start failed, or empty.
 	Failure string `protobuf:"bytes,13,opt,name=failure,proto3" json:"failure,omitempty"`
 	// The losses of one or two hosts that would leave its group without a server, such as "a and b". Only in Status.
-	Uncovered     []string `protobuf:"bytes,14,rep,name=uncovered,proto3" json:"uncovered,omitempty"`
+	Uncovered []string `protobuf:"bytes,14,rep,name=uncovered,proto3" json:"uncovered,omitempty"`
+	// True while it is reserved for a planned change.
+	Reserved      bool `protobuf:"varint,15,opt,name=reserved,proto3" json:"reserved,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -879,6 +881,13 @@ func (x *Spare) GetUncovered() []string {
 		return x.Uncovered
 	}
 	return nil
+}
+
+func (x *Spare) GetReserved() bool {
+	if x != nil {
+		return x.Reserved
+	}
+	return false
 }
 
 // SpareMove is a change of a spare's state.
@@ -2927,7 +2936,7 @@ const file_hastate_v1_group_proto_rawDesc = "" +
 	"\x05model\x18\x06 \x01(\v2\x14.hastate.v1.ModelRefR\x05model\x12,\n" +
 	"\x04tags\x18\a \x01(\v2\x18.hastate.v1.InstanceTagsR\x04tags\x12\x16\n" +
 	"\x06engine\x18\b \x01(\tR\x06engine\x12\x1a\n" +
-	"\brevision\x18\t \x01(\x04R\brevision\"\x96\x03\n" +
+	"\brevision\x18\t \x01(\x04R\brevision\"\xb2\x03\n" +
 	"\x05Spare\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x17\n" +
 	"\anode_id\x18\x02 \x01(\tR\x06nodeId\x12\x12\n" +
@@ -2944,7 +2953,8 @@ const file_hastate_v1_group_proto_rawDesc = "" +
 	"\x06asleep\x18\v \x01(\bR\x06asleep\x12\x1b\n" +
 	"\ttrial_due\x18\f \x01(\bR\btrialDue\x12\x18\n" +
 	"\afailure\x18\r \x01(\tR\afailure\x12\x1c\n" +
-	"\tuncovered\x18\x0e \x03(\tR\tuncovered\"\x81\x01\n" +
+	"\tuncovered\x18\x0e \x03(\tR\tuncovered\x12\x1a\n" +
+	"\breserved\x18\x0f \x01(\bR\breserved\"\x81\x01\n" +
 	"\tSpareMove\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x17\n" +
 	"\anode_id\x18\x02 \x01(\tR\x06nodeId\x12\x17\n" +

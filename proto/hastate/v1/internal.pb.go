@@ -2112,9 +2112,11 @@ type CanvassRequest struct {
 	ProbeMs uint32 `protobuf:"varint,3,opt,name=probe_ms,json=probeMs,proto3" json:"probe_ms,omitempty"`
 	// If that is READY, also have it do one small unit of work, if its kind can be asked for one, and wait so long for it: the state is
 	// DOWN if it fails; 0: do not.
-	CanaryMs      uint32 `protobuf:"varint,4,opt,name=canary_ms,json=canaryMs,proto3" json:"canary_ms,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	CanaryMs uint32 `protobuf:"varint,4,opt,name=canary_ms,json=canaryMs,proto3" json:"canary_ms,omitempty"`
+	// If the instance is a spare, have it serve for this long from now, for a planned change. 0 ends such a reservation.
+	ReserveSpareMs *uint32 `protobuf:"varint,5,opt,name=reserve_spare_ms,json=reserveSpareMs,proto3,oneof" json:"reserve_spare_ms,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *CanvassRequest) Reset() {
@@ -2175,6 +2177,13 @@ func (x *CanvassRequest) GetCanaryMs() uint32 {
 	return 0
 }
 
+func (x *CanvassRequest) GetReserveSpareMs() uint32 {
+	if x != nil && x.ReserveSpareMs != nil {
+		return *x.ReserveSpareMs
+	}
+	return 0
+}
+
 type CanvassResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// False if the node has no instance in the group.
@@ -2221,8 +2230,10 @@ type CanvassResponse struct {
 	LastStartMs uint64 `protobuf:"varint,43,opt,name=last_start_ms,json=lastStartMs,proto3" json:"last_start_ms,omitempty"`
 	// The requests that gates have sent to it, and that have not ended.
 	RequestsRunning uint32 `protobuf:"varint,44,opt,name=requests_running,json=requestsRunning,proto3" json:"requests_running,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// The model server's process runs and is not up yet. Unlike restarting, it is also set after a failed start.
+	Starting      bool `protobuf:"varint,45,opt,name=starting,proto3" json:"starting,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CanvassResponse) Reset() {
@@ -2428,6 +2439,13 @@ func (x *CanvassResponse) GetRequestsRunning() uint32 {
 		return x.RequestsRunning
 	}
 	return 0
+}
+
+func (x *CanvassResponse) GetStarting() bool {
+	if x != nil {
+		return x.Starting
+	}
+	return false
 }
 
 type NominateRequest struct {
@@ -3568,13 +3586,15 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\n" +
 	"in_passing\x18\x01 \x01(\bR\tinPassing\")\n" +
 	"\x11ReadIndexResponse\x12\x14\n" +
-	"\x05index\x18\x01 \x01(\x04R\x05index\"\x7f\n" +
+	"\x05index\x18\x01 \x01(\x04R\x05index\"\xc3\x01\n" +
 	"\x0eCanvassRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x1f\n" +
 	"\vcount_since\x18\x02 \x01(\x04R\n" +
 	"countSince\x12\x19\n" +
 	"\bprobe_ms\x18\x03 \x01(\rR\aprobeMs\x12\x1b\n" +
-	"\tcanary_ms\x18\x04 \x01(\rR\bcanaryMs\"\xba\x06\n" +
+	"\tcanary_ms\x18\x04 \x01(\rR\bcanaryMs\x12-\n" +
+	"\x10reserve_spare_ms\x18\x05 \x01(\rH\x00R\x0ereserveSpareMs\x88\x01\x01B\x13\n" +
+	"\x11_reserve_spare_ms\"\xd6\x06\n" +
 	"\x0fCanvassResponse\x12\x18\n" +
 	"\apresent\x18\x01 \x01(\bR\apresent\x12/\n" +
 	"\x05state\x18\x02 \x01(\x0e2\x19.hastate.v1.InstanceStateR\x05state\x12\x16\n" +
@@ -3605,7 +3625,8 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"restarting\x12\x17\n" +
 	"\adown_ms\x18* \x01(\x04R\x06downMs\x12\"\n" +
 	"\rlast_start_ms\x18+ \x01(\x04R\vlastStartMs\x12)\n" +
-	"\x10requests_running\x18, \x01(\rR\x0frequestsRunning\"\xe1\x01\n" +
+	"\x10requests_running\x18, \x01(\rR\x0frequestsRunning\x12\x1a\n" +
+	"\bstarting\x18- \x01(\bR\bstarting\"\xe1\x01\n" +
 	"\x0fNominateRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x1e\n" +
 	"\n" +
@@ -3874,6 +3895,7 @@ func file_hastate_v1_internal_proto_init() {
 		(*InstallSnapshotRequest_Header)(nil),
 		(*InstallSnapshotRequest_Chunk)(nil),
 	}
+	file_hastate_v1_internal_proto_msgTypes[27].OneofWrappers = []any{}
 	file_hastate_v1_internal_proto_msgTypes[39].OneofWrappers = []any{
 		(*ReportHealthRequest_GateReachable)(nil),
 		(*ReportHealthRequest_ImpairedGroup)(nil),

@@ -154,7 +154,7 @@ class Instance(_message.Message):
     def __init__(self, group: _Optional[str] = ..., node_id: _Optional[str] = ..., address: _Optional[str] = ..., state: _Optional[_Union[_instance_pb2.InstanceState, str]] = ..., reason: _Optional[str] = ..., model: _Optional[_Union[_common_pb2.ModelRef, _Mapping]] = ..., tags: _Optional[_Union[InstanceTags, _Mapping]] = ..., engine: _Optional[str] = ..., revision: _Optional[int] = ...) -> None: ...
 
 class Spare(_message.Message):
-    __slots__ = ("group", "node_id", "gpus", "state", "reason", "need", "rival_need", "holds", "locks", "last_start_ms", "asleep", "trial_due", "failure", "uncovered")
+    __slots__ = ("group", "node_id", "gpus", "state", "reason", "need", "rival_need", "holds", "locks", "last_start_ms", "asleep", "trial_due", "failure", "uncovered", "reserved")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     GPUS_FIELD_NUMBER: _ClassVar[int]
@@ -169,6 +169,7 @@ class Spare(_message.Message):
     TRIAL_DUE_FIELD_NUMBER: _ClassVar[int]
     FAILURE_FIELD_NUMBER: _ClassVar[int]
     UNCOVERED_FIELD_NUMBER: _ClassVar[int]
+    RESERVED_FIELD_NUMBER: _ClassVar[int]
     group: str
     node_id: str
     gpus: str
@@ -183,7 +184,8 @@ class Spare(_message.Message):
     trial_due: bool
     failure: str
     uncovered: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, group: _Optional[str] = ..., node_id: _Optional[str] = ..., gpus: _Optional[str] = ..., state: _Optional[str] = ..., reason: _Optional[str] = ..., need: _Optional[_Union[SpareNeed, str]] = ..., rival_need: _Optional[_Union[SpareNeed, str]] = ..., holds: _Optional[bool] = ..., locks: _Optional[_Iterable[str]] = ..., last_start_ms: _Optional[int] = ..., asleep: _Optional[bool] = ..., trial_due: _Optional[bool] = ..., failure: _Optional[str] = ..., uncovered: _Optional[_Iterable[str]] = ...) -> None: ...
+    reserved: bool
+    def __init__(self, group: _Optional[str] = ..., node_id: _Optional[str] = ..., gpus: _Optional[str] = ..., state: _Optional[str] = ..., reason: _Optional[str] = ..., need: _Optional[_Union[SpareNeed, str]] = ..., rival_need: _Optional[_Union[SpareNeed, str]] = ..., holds: _Optional[bool] = ..., locks: _Optional[_Iterable[str]] = ..., last_start_ms: _Optional[int] = ..., asleep: _Optional[bool] = ..., trial_due: _Optional[bool] = ..., failure: _Optional[str] = ..., uncovered: _Optional[_Iterable[str]] = ..., reserved: _Optional[bool] = ...) -> None: ...
 
 class SpareMove(_message.Message):
     __slots__ = ("group", "node_id", "unix_ms", "state", "reason")
