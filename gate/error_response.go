@@ -129,7 +129,7 @@ func (call *request) setFailureHeaders(header http.Header, r *http.Request, fail
 
 // writeFailure uses the error format that the client expects: that of gRPC, or of its HTTP API.
 func writeFailure(w http.ResponseWriter, r *http.Request, call *exchange.Exchange, failure *protocol.Failure) {
-	message := failureMessage(call.Group, failure)
+	message := failureMessage(call, failure)
 	header := w.Header()
 
 	// gRPC has its status in the headers when nothing else follows.
@@ -149,14 +149,14 @@ func writeFailure(w http.ResponseWriter, r *http.Request, call *exchange.Exchang
 
 // failureMessage returns the text for the client, which says whether a retry is safe. A failure
 // with a Code has its whole text in Reason.
-func failureMessage(group string, failure *protocol.Failure) string {
+func failureMessage(call *exchange.Exchange, failure *protocol.Failure) string {
 	if failure.Code != "" {
 		return failure.Reason
 	}
 
-	message := fmt.Sprintf("no response from the primary of group %q: %s", group, failure.Reason)
-	if failure.Status < http.StatusInternalServerError { // the client is at fault, not the primary
-		message = fmt.Sprintf("group %q: %s", group, failure.Reason)
+	message := fmt.Sprintf("no response from the %s of group %q: %s", call.ServerNoun(), call.Group, failure.Reason)
+	if failure.Status < http.StatusInternalServerError { // the client is at fault, not the server
+		message = fmt.Sprintf("group %q: %s", call.Group, failure.Reason)
 	}
 	switch {
 	case failure.Started:

@@ -116,7 +116,8 @@ func (c *checker) isAlias(model string) (bool, *protocol.Failure) {
 	}
 
 	if c.shared.Cluster.Primary(call.Group).Node == "" {
-		return false, unavailable("there is no primary; timed out after waiting " + c.cfg.Limits.HoldTime.String())
+		return false, unavailable("there is no " + c.call.ServerNoun() +
+			"; timed out after waiting " + c.cfg.Limits.HoldTime.String())
 	}
 
 	// There is a primary, but it has sent no list for the whole hold time. Cache the name as not

@@ -48,10 +48,6 @@ type failedAttempt struct {
 // was no server to try. started is set if the server may have begun the attempt.
 func (g *Gate) noteFailure(call *call, dest target, cause string, started bool) {
 	call.failureNoted = true
-	if dest.balanced {
-		// The messages speak of the primary, which this server need not be.
-		cause = strings.Replace(cause, "primary", "server", 1)
-	}
 	// What follows the colon may be a server's message, which can quote the request.
 	cause, _, _ = strings.Cut(cause, ": ")
 

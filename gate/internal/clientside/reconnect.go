@@ -245,17 +245,17 @@ func (r *resumable) prepare(dest target, req *http.Request) *protocol.Failure {
 	modelFits := !needsVersion || r.model == model
 	if !modelFits && unknownModel(model) {
 		// This may be a failed primary, which keeps its lease until it is fenced.
-		return unavailable("the next primary's model server is not ready")
+		return unavailable("the next model server is not ready")
 	}
 	if !modelFits && !r.splicer.Restartable() {
-		return r.refuse("the next primary has another model version")
+		return r.refuse("the next model server has another model version")
 	}
 
 	// Find out what this server can continue. Without probe fields, that does not matter.
 	if fields := r.splicer.ProbeFields(); fields != "" && r.splicer.Delivered() {
 		support, err := gate.probePrefill(call, dest, req, fields).wait(ctx)
 		if err != nil {
-			return unavailable("cannot verify that the next primary continues responses: " + err.Error())
+			return unavailable("cannot verify that the next model server continues responses: " + err.Error())
 		}
 		r.splicer.SetSupport(support)
 	}
@@ -334,7 +334,7 @@ func (r *resumable) continuationRefused(res *http.Response) *protocol.Failure {
 	r.contextFull = status == http.StatusBadRequest && r.splicer.EndsIfFull(reason)
 	r.mu.Unlock()
 
-	failure := &protocol.Failure{Status: http.StatusBadGateway, Reason: "the next primary responded with " + reason}
+	failure := &protocol.Failure{Status: http.StatusBadGateway, Reason: "the next model server responded with " + reason}
 	switch {
 	case status == http.StatusServiceUnavailable || status == http.StatusTooManyRequests:
 		// The server is busy, and has not started the request.

@@ -138,7 +138,7 @@ func TestResume_Refused(t *testing.T) {
 	for _, c := range []struct{ name, more, why, metric string }{
 		{"sampled", "", "without temperature 0 or a seed", "refused 1"},
 		{"too long", `,"temperature":0,"user":"` + strings.Repeat("x", 5000) + `"`, "kept_body", "refused 1"},
-		{"another model", `,"temperature":0`, "the next primary generated a different response", "failed 1, resumed 1"},
+		{"another model", `,"temperature":0`, "the next model server generated a different response", "failed 1, resumed 1"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

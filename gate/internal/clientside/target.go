@@ -17,6 +17,8 @@ import (
 	"github.com/hastate/hastate/internal/base/sockets"
 )
 
+const reasonNoPrimary = "the group has no serving primary"
+
 // target is where an attempt goes: to the local server, to another node's gate, or to the fallback
 // URL. Targets are comparable, and the zero value is none.
 type target struct {
@@ -91,6 +93,10 @@ func (g *Gate) choose(call *call) (target, *protocol.Failure) {
 		failure = unavailable(exchange.ErrStalled.Error())
 	}
 
+	if failure != nil && failure.Reason == reasonNoPrimary && call.balancing != nil {
+		failure.Reason = "the group has no model server that is ready"
+	}
+
 	// Prefer a fallback target if there is no regular one, or if that is silent or has just failed
 	// the request. A final failure, such as an unknown group, stands.
 	mayFallBack := call.needsNoLease() && call.Fallback != nil
@@ -155,7 +161,7 @@ func (g *Gate) choosePrimary(group string, named bool) (target, *protocol.Failur
 		return target{}, unavailable("no node has a model server of this group (see hactl status)")
 	case primary.Node == "" || primary.Node == g.cfg.Node:
 		// If the cluster names this node, its lease does not admit new requests now.
-		return target{}, unavailable("the group has no serving primary")
+		return target{}, unavailable(reasonNoPrimary)
 	}
 
 	silent := primary.Silent && !g.gates.Alive(primary.Node)

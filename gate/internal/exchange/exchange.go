@@ -208,6 +208,15 @@ func (e *Exchange) NeedsSlot() bool {
 	return (e.Length != 0 || e.Info.DeclaredStateless) && !e.Info.Unrated
 }
 
+// ServerNoun returns what messages call the request's server, which on a balanced route need not be
+// the primary.
+func (e *Exchange) ServerNoun() string {
+	if e.Balance != "" {
+		return "model server"
+	}
+	return "primary"
+}
+
 // LocalGate stands for this gate among those that send requests. No node has that ID.
 const LocalGate = "/"
 

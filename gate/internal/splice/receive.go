@@ -191,5 +191,5 @@ func (s *Stream) serverFailure(e *event, framed string) error {
 
 // refusedError reports that a later server has responded with an error event.
 func refusedError(message string) error {
-	return fmt.Errorf("the next primary refused to continue the response: %.200s", message)
+	return fmt.Errorf("the next model server refused to continue the response: %.200s", message)
 }

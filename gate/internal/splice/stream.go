@@ -12,7 +12,7 @@ import (
 )
 
 // ErrDiffers means that the server's output does not match what the client has.
-var ErrDiffers = errors.New("the next primary generated a different response, so the stream cannot be continued")
+var ErrDiffers = errors.New("the next model server generated a different response, so the stream cannot be continued")
 
 // ErrNextStep means that the server has finished the reasoning or a choice, and the rest needs
 // another request.

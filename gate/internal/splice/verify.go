@@ -19,7 +19,7 @@ const (
 	minOpening = 8
 )
 
-var errStartedOver = errors.New("the next primary started a new response instead of continuing")
+var errStartedOver = errors.New("the next model server started a new response instead of continuing")
 
 // reconcile removes the output that the client already has from a later server's event. It returns
 // an error if the event does not fit that output.
@@ -40,7 +40,7 @@ func (s *Stream) reconcile(e *event) error {
 	case e.ReplayOnly != nil && s.server.prefilledBytes > 0:
 		return ErrDiffers // the server was asked to continue, but is one that cannot
 	case e.Done && !e.Finish && !s.Finished():
-		return errors.New("the next primary ended the stream without a known finish_reason")
+		return errors.New("the next model server ended the stream without a known finish_reason")
 	}
 	return nil
 }
@@ -183,10 +183,10 @@ func (s *Stream) checkContinuation(e *event) error {
 		return nil
 	}
 	if s.owesTool && !s.server.received.hasTool {
-		return errors.New("the next primary did not repeat the interrupted tool call")
+		return errors.New("the next model server did not repeat the interrupted tool call")
 	}
 	if s.request.JSON && opensJSON(text[:prefilled]) && !jsonscan.ValidBytes(text) {
-		return errors.New("the next primary did not continue the JSON value")
+		return errors.New("the next model server did not continue the JSON value")
 	}
 	return nil
 }

@@ -142,7 +142,7 @@ func (e *ending) lastWasError() bool {
 // reason explains to the client why its stream ended with err.
 func (e *ending) reason(err error, drained bool) string {
 	result := &e.request.Result
-	text := "stream aborted: the primary was lost"
+	text := "stream aborted: the " + e.request.ServerNoun() + " was lost"
 	switch {
 	case drained:
 		text = "stream aborted: " + exchange.ErrDrained.Error()

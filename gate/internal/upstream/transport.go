@@ -92,13 +92,13 @@ func Failure(err error) *protocol.Failure {
 	f := &protocol.Failure{
 		Status:  http.StatusBadGateway,
 		Started: true,
-		Reason:  "the connection to the primary was lost",
+		Reason:  "the connection to the model server was lost",
 		Cause:   err,
 	}
 	var op *net.OpError
 	if errors.As(err, &op) && op.Op == "dial" && !errors.Is(err, errNoGRPC) { // waiting does not fix a wrong port
 		f.Started = false
-		f.Reason = "the primary cannot be reached"
+		f.Reason = "the model server cannot be reached"
 	}
 	if wrong, ok := errors.AsType[*grpcAddressError](err); ok {
 		f.Reason = wrong.Error()
