@@ -108,8 +108,9 @@ func (call *request) mayMove() bool {
 
 // describe records what a whole, uncompressed body says. fields has scanned it.
 func (call *request) describe(header http.Header, body []byte, fields *reqinfo.Fields) {
-	call.Info.SetBody(body, fields, call.Config.Cluster.Kind(call.Group))
+	kind := call.Config.Cluster.Kind(call.Group)
+	call.Info.SetBody(body, fields, kind)
 	if call.Balance != "" && !call.FromGate() {
-		call.Info.SetPlacement(header, body, fields)
+		call.Info.SetPlacement(header, body, fields, kind)
 	}
 }

@@ -20,9 +20,6 @@ type Capacity struct {
 	// Once is set if Paths must not be polled. SGLang's health check takes the scheduler's reply
 	// for output, so a paused or hung engine would pass it.
 	Once bool
-	// HighPriorityFirst is set if a larger "priority" in a request is more urgent. Otherwise a
-	// smaller one is.
-	HighPriorityFirst bool
 	// LoadPath is where a server whose capacity shows only in its queue reports its current
 	// requests. ReadLoad reads that response. Both are negative if it has no counts.
 	LoadPath string
@@ -32,12 +29,11 @@ type Capacity struct {
 var (
 	vllmCapacity   = Capacity{LoadPath: "/metrics", ReadLoad: vllmLoad}
 	sglangCapacity = Capacity{
-		Paths:             []string{"/server_info", "/get_server_info"},
-		Read:              sglangLimit,
-		Once:              true,
-		HighPriorityFirst: true,
-		LoadPath:          "/v1/loads",
-		ReadLoad:          sglangLoad,
+		Paths:    []string{"/server_info", "/get_server_info"},
+		Read:     sglangLimit,
+		Once:     true,
+		LoadPath: "/v1/loads",
+		ReadLoad: sglangLoad,
 	}
 )
 

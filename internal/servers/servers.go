@@ -43,6 +43,7 @@ type Kind struct {
 
 	GRPC         GRPCPort
 	Capacity     Capacity
+	Priority     Priority
 	HiddenAborts HiddenAborts
 	// StoresNothing is set if the server ignores "store" in Responses requests.
 	StoresNothing bool
@@ -133,6 +134,7 @@ var table = []Kind{
 		HiddenAborts:   vllmAborts,
 		StoreVariable:  "VLLM_ENABLE_RESPONSES_API_STORE",
 		Capacity:       vllmCapacity,
+		Priority:       vllmPriority,
 		Init: Init{
 			ProbePath:     chatPath,
 			LoopbackFlag:  "--host",
@@ -154,6 +156,7 @@ var table = []Kind{
 		HidesSleep:     true,
 		HiddenAborts:   sglangAborts,
 		Capacity:       sglangCapacity,
+		Priority:       sglangPriority,
 		Init: Init{
 			ProbePath: chatPath, MetricsFlag: "--enable-metrics",
 			Launchers: []string{"sglang serve", "sglang.launch_server"}, AbortFlag: []string{"--enable-metrics"},

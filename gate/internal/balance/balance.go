@@ -10,6 +10,8 @@ import (
 	"encoding/binary"
 	"math"
 	"slices"
+
+	"github.com/hastate/hastate/internal/servers"
 )
 
 const (
@@ -55,6 +57,8 @@ type Report struct {
 	StoresNothing bool `json:"stores_nothing"`
 	// Incoming is set if a rollout is moving the group to this server's version.
 	Incoming bool `json:"incoming,omitempty"`
+	// PriorityOrder is nil unless the server has reported one. Release 0.5.0 does not send it.
+	PriorityOrder *servers.PriorityOrder `json:"priority_order,omitempty"`
 	Offer
 	Pace
 }

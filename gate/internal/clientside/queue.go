@@ -194,16 +194,23 @@ func (p *pool) awaitPlace(call *call, out *http.Request) (balance.Server, *proto
 
 // newTicket returns the ticket with which a request waits in the queue.
 func (p *pool) newTicket(call *call) *ticket {
-	ticket := &ticket{call: call, rank: call.Info.Priority, granted: make(chan balance.Server, 1)}
+	ticket := &ticket{call: call, rank: p.rank(call), granted: make(chan balance.Server, 1)}
 	if servers := p.candidates(call, p.servers()); len(servers) > 0 {
 		ticket.home = servers[0].Node
 	}
-	// The queue serves the lowest rank first, but for some servers a larger priority is more
-	// urgent.
-	if p.cfg.Cluster.Kind(p.group).Capacity.HighPriorityFirst {
-		ticket.rank = -ticket.rank
-	}
 	return ticket
+}
+
+// rank returns a request's priority in the order of the pool's servers.
+func (p *pool) rank(call *call) int64 {
+	order := p.cfg.Cluster.Kind(p.group).Priority.Order
+	for _, server := range p.servers() {
+		if server.PriorityOrder != nil {
+			order = *server.PriorityOrder
+			break
+		}
+	}
+	return order.Rank(call.Info.Priority, call.Info.HasPriority)
 }
 
 // checkQueued reports whether a request should stay in the queue. If not, it returns the failure

@@ -8,6 +8,7 @@ import (
 	"crypto/sha256"
 	"net/http"
 	"path"
+	"strconv"
 
 	"github.com/tidwall/gjson"
 
@@ -41,6 +42,8 @@ type Info struct {
 	// Conversation and Priority are set by SetPlacement.
 	Conversation [sha256.Size]byte
 	Priority     int64
+	// HasPriority is set if the request gives its Priority.
+	HasPriority bool
 }
 
 // New describes a request whose body, if it has one, has not been read.
@@ -77,8 +80,15 @@ func (i *Info) SetBody(body []byte, f *Fields, server servers.Kind) {
 
 // SetPlacement follows SetBody for a request that may be balanced. It reads only the start of the
 // conversation.
-func (i *Info) SetPlacement(header http.Header, body []byte, f *Fields) {
-	i.Priority = f.raw(body, "priority").Int()
+func (i *Info) SetPlacement(header http.Header, body []byte, f *Fields, server servers.Kind) {
+	field := f.raw(body, "priority")
+	i.Priority = field.Int()
+	i.HasPriority = field.Type != gjson.Null
+	if priority, err := strconv.ParseInt(header.Get(server.Priority.Header), 10, 64); err == nil {
+		i.Priority = priority
+		i.HasPriority = true
+	}
+
 	if i.Generates {
 		i.Conversation = i.Dialect.Conversation(header, func(name string) gjson.Result { return f.raw(body, name) })
 	}

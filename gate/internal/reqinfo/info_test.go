@@ -58,7 +58,7 @@ func TestSetPlacement_ReadsTheScannedFields(t *testing.T) {
 			}
 		}
 		info.SetBody([]byte(body), fields, servers.Kind{})
-		info.SetPlacement(nil, []byte(body), fields)
+		info.SetPlacement(nil, []byte(body), fields, servers.Kind{})
 		return info
 	}
 	first := place(`{"messages":[{"role":"user","content":"a"}],"stop":[{"role":"user","content":"x"}]}`)

@@ -84,8 +84,8 @@ func (s *Server) watchCapacity(ctx context.Context) {
 			storeKnown = s.detectStore(ctx, channel)
 		}
 		s.detectOffer(ctx, channel)
-		configured := s.Capacity != 0
-		if !configured && !capacityFinal {
+		worthAsking := s.Capacity == 0 || servers.Of(s.Kind).Priority.ReadOrder != nil
+		if worthAsking && !capacityFinal {
 			responded := s.detectCapacity(ctx, channel)
 			// Most kinds of server are asked again at each poll.
 			askOnlyOnce := servers.Of(s.Kind).Capacity.Once
@@ -94,13 +94,18 @@ func (s *Server) watchCapacity(ctx context.Context) {
 	}
 }
 
-// detectCapacity asks the server for its capacity, and reports whether it got one.
+// detectCapacity asks the server for its capacity and its order of priorities, and reports whether
+// it got a response.
 func (s *Server) detectCapacity(ctx context.Context, channel upstream.Channel) bool {
 	capacity := servers.Of(s.Kind).Capacity
 	for _, path := range capacity.Paths {
 		status, body, err := channel.Do(ctx, upstream.DialTimeout, http.MethodGet, path, nil)
 		if err == nil && status == http.StatusOK {
-			s.reportedCapacity.Store(capacity.Read(gjson.ParseBytes(body)))
+			info := gjson.ParseBytes(body)
+			s.reportedCapacity.Store(capacity.Read(info))
+			if readOrder := servers.Of(s.Kind).Priority.ReadOrder; readOrder != nil {
+				s.priorityOrder.Store(new(readOrder(info)))
+			}
 			return true
 		}
 	}

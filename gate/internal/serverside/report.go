@@ -33,6 +33,7 @@ func (s *Server) Report() balance.Report {
 		Capacity:      s.capacity(),
 		Weight:        cmp.Or(s.Weight, 1),
 		StoresNothing: s.storesNothing.Load(),
+		PriorityOrder: s.priorityOrder.Load(),
 		Slowed:        status.Suspicion.Slowed,
 		Wrong:         status.Suspicion.Wrong != "",
 	}

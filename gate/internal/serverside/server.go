@@ -18,6 +18,7 @@ import (
 	"github.com/hastate/hastate/gate/internal/warm"
 	"github.com/hastate/hastate/instance/evidence"
 	"github.com/hastate/hastate/internal/primary/traffic"
+	"github.com/hastate/hastate/internal/servers"
 )
 
 // Instance is gate.Instance, which describes the fields.
@@ -92,6 +93,8 @@ type Server struct {
 	pooled atomic.Bool
 	// storesNothing is set if the server is known to keep no responses.
 	storesNothing atomic.Bool
+	// priorityOrder is nil unless the server has reported one.
+	priorityOrder atomic.Pointer[servers.PriorityOrder]
 
 	// parts counts the reads of responses that show that the engine works.
 	parts atomic.Uint64
