@@ -42,6 +42,12 @@ type Continuation struct {
 	// Replay is set in place of the rest if the output is only tags, which the server has to
 	// generate again.
 	Replay bool
+
+	// clientStops are the client's stop strings in a request for the rest of the reasoning. They end
+	// the whole response.
+	clientStops []string
+	// shownStops are the stop strings that the server omits, although they belong to the output.
+	shownStops []string
 }
 
 // Path returns the path of a detour, or "".
@@ -308,19 +314,48 @@ func (r *Request) fromTokens(raw, reasoning string, s prefill.Support, post pref
 	body := set(without(chat, chatOnly), "prompt",
 		push(prompt.Get("tokens").Raw, strings.Trim(output.Get("tokens").Raw, "[]")))
 	body = set(body, "stream_options", `{"include_usage":true,"continuous_usage_stats":true}`)
-	switch closing := strings.TrimSpace(s.Close); reasoning {
-	case Text:
-		body = set(set(body, "include_stop_str_in_output", "true"), "stop", encode(closing))
-	case Reasoning:
-		body = set(
-			set(without(body, []string{"include_stop_str_in_output"}), "stop", encode(closing)),
-			"skip_special_tokens",
-			"false",
-		)
-		c.StopLag = utf8.RuneCountInString(closing) - 1
+	if reasoning != "" {
+		body = c.stopAtTag(body, strings.TrimSpace(s.Close))
 	}
 	c.Body = []byte(set(body, "max_tokens", strconv.Itoa(limit)))
 	return c, nil
+}
+
+// stopAtTag makes a completion request end at the reasoning's closing tag, besides the client's own
+// stop strings.
+func (c *Continuation) stopAtTag(body, tag string) string {
+	const includeStop = "include_stop_str_in_output"
+	for _, stop := range gjson.Get(body, "stop").Array() {
+		if stop.Str != "" {
+			c.clientStops = append(c.clientStops, stop.Str)
+		}
+	}
+	if c.Reasoning == Text && c.clientStops == nil {
+		return set(set(body, includeStop, "true"), "stop", encode(tag))
+	}
+
+	// The server shows either all stop strings or none, so the Converter adds the right ones.
+	if gjson.Get(body, includeStop).Bool() {
+		c.shownStops = slices.Clone(c.clientStops)
+	}
+	if c.Reasoning == Text && !slices.Contains(c.clientStops, tag) {
+		c.shownStops = append(c.shownStops, tag)
+	}
+	body = without(body, []string{includeStop})
+
+	stops := append(slices.Clone(c.clientStops), tag)
+	for _, stop := range stops {
+		c.StopLag = max(c.StopLag, utf8.RuneCountInString(stop)-1)
+	}
+	if len(stops) == 1 {
+		body = set(body, "stop", encode(tag))
+	} else {
+		body = set(body, "stop", encode(stops))
+	}
+	if c.Reasoning == Reasoning {
+		body = set(body, "skip_special_tokens", "false")
+	}
+	return body
 }
 
 // sameAsChat returns a chat request for which the server renders as many tokens as for the client's

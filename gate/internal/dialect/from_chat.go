@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"crypto/rand"
 	"encoding/json"
+	"slices"
 	"strings"
 
 	"github.com/tidwall/gjson"
@@ -31,6 +32,10 @@ type Converter struct {
 	// Reasoning is that of the Continuation.
 	Reasoning string
 	out       emitter
+	// clientStops are those of the Continuation.
+	clientStops []string
+	// shownStops are those of the Continuation.
+	shownStops []string
 
 	// afterCall is set from a tool call to the next text. White space between calls is no text.
 	afterCall bool
@@ -45,7 +50,19 @@ func NewConverter(c Continuation, w Writer) *Converter {
 	if c.Via == nil {
 		return nil
 	}
-	return &Converter{Via: c.Via, Reasoning: c.Reasoning, out: w.emitter()}
+	return &Converter{
+		Via:         c.Via,
+		Reasoning:   c.Reasoning,
+		out:         w.emitter(),
+		clientStops: c.clientStops,
+		shownStops:  c.shownStops,
+	}
+}
+
+// EndsResponse reports whether the end of the detour is that of the response. Otherwise the text
+// needs another request.
+func (c *Converter) EndsResponse() bool {
+	return c.Reasoning == "" || slices.Contains(c.clientStops, c.stop)
 }
 
 // Convert returns the framed events for one event of the detour.
@@ -74,11 +91,14 @@ func (c *Converter) Convert(e *Event, data string) string {
 		choice := gjson.Get(data, "choices.0")
 		c.reason = choice.Get("finish_reason").Str
 		c.stop = cmp.Or(choice.Get("stop_reason").Str, choice.Get("matched_stop").Str)
+		if slices.Contains(c.shownStops, c.stop) {
+			events.WriteString(c.out.delta(c.Reasoning, c.stop))
+		}
 	}
 	if e.Tokens > 0 {
 		c.usage = gjson.Get(data, "usage")
 	}
-	if e.Done && c.reason != "" && c.Reasoning == "" {
+	if e.Done && c.reason != "" && c.EndsResponse() {
 		events.WriteString(c.out.end(c.reason, c.stop, c.usage))
 	}
 	return events.String()

@@ -206,3 +206,32 @@ func TestRestart(t *testing.T) {
 		}
 	}
 }
+
+func TestDetour_StopStringsHoldInReasoning(t *testing.T) {
+	for _, c := range []struct {
+		fields, matched, want string
+		ends                  bool
+	}{
+		{`,"stop":"violet"`, "violet", "Red and blue ", true},
+		{`,"stop":["violet"],"include_stop_str_in_output":true`, "violet", "Red and blue violet", true},
+		{`,"stop":["violet"],"include_stop_str_in_output":true`, "</t>", "Red and blue ", false},
+	} {
+		s := chatStream(c.fields, Policy{}, tagged)
+		events := string(must(s.Feed(reasoningChunks("Red", " "))))
+		stops := gjson.GetBytes(must(s.Next(tokenizer(1))), "stop").Array()
+		if fmt.Sprint(stops) != "[violet </t>]" {
+			t.Errorf("%s: the next server stops at %v", c.fields, stops)
+		}
+		rest, _ := s.Feed(fmt.Appendf(nil,
+			`data: {"choices":[{"text":" and blue ","finish_reason":"stop","stop_reason":%q}]}`+"\n\ndata: [DONE]\n\n",
+			c.matched))
+
+		var reasoning strings.Builder
+		for line := range strings.Lines(events + string(rest)) {
+			reasoning.WriteString(gjson.Get(strings.TrimPrefix(line, "data: "), "choices.0.delta.reasoning").Str)
+		}
+		if reasoning.String() != c.want || s.Finished() != c.ends {
+			t.Errorf("%s, at %s: finished %v after %q", c.fields, c.matched, s.Finished(), reasoning.String())
+		}
+	}
+}

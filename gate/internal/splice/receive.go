@@ -102,7 +102,7 @@ func (s *Stream) convert(data string) error {
 	}
 
 	// If the request was only for the rest of the reasoning, the text needs another one.
-	endsReasoning := converter.Reasoning != "" && decoded.Finish
+	endsReasoning := decoded.Finish && !converter.EndsResponse()
 	if !endsReasoning {
 		return nil
 	}
