@@ -3,6 +3,8 @@
 package gate
 
 import (
+	"cmp"
+
 	"github.com/tidwall/gjson"
 
 	"github.com/hastate/hastate/gate/internal/protocol"
@@ -37,8 +39,22 @@ func (c *checker) readModel() (string, *protocol.Failure) {
 	if err != nil {
 		return "", protocol.BadRequest(err)
 	}
-	c.fields.ForbidOtherModel()
+	c.fields.LimitOtherModels(c.keyMayName)
 	return model, nil
+}
+
+// keyMayName reports whether the request's key may use a model that a large form names after the one
+// that has selected its route. The server may take either, and may serve other groups too.
+func (c *checker) keyMayName(model string) bool {
+	routes := c.cfg.Routes
+	selected := routeFor(routes, model)
+	for i, route := range routes {
+		leadsThere := i == selected || route.names(model) || route.names(adapterOf(model))
+		if leadsThere && !c.call.keyPolicy.Allows(cmp.Or(route.Group, c.cfg.Group)) {
+			return false
+		}
+	}
+	return true
 }
 
 // bufferedModel returns the model in the part of the body that has been read, or "".

@@ -329,10 +329,37 @@ func TestUpload_IsRefusedBeforeItsEnd(t *testing.T) {
 	})
 }
 
-func TestUpload_SecondModelNeverArrives(t *testing.T) {
+func TestUpload_SecondModelPassesIfTheKeyMayUseIt(t *testing.T) {
+	server := func(_, group string, w http.ResponseWriter, r *http.Request) {
+		if body, err := io.ReadAll(r.Body); err == nil {
+			fmt.Fprint(w, group, " ", digestOf(string(body)))
+		}
+	}
+	eachEntry(t, server, func(f *fleet) {
+		for _, c := range []struct {
+			key    string
+			later  []string
+			passes bool
+		}{
+			{"all", []string{"video"}, true},
+			{"chat", []string{"unrouted"}, true},
+			{"chat", []string{"video"}, false},
+			{"chat", []string{"unrouted", "video"}, false},
+		} {
+			form := uploadForm(spooled, append([]string{"chat", "file"}, c.later...)...)
+			want := "400"
+			if c.passes {
+				want = "200 chat " + digestOf(form)
+			}
+			f.expect("POST "+transcriptions, form, want, "Content-Type", uploadType, "Authorization", "Bearer "+c.key)
+		}
+	})
+}
+
+func TestUpload_SecondModelNeverFollowsAnAlias(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		rig := newUploadRig(t)
-		for _, fields := range [][]string{{"whisper", "file", "chat"}, {"whisper-1", "file", "whisper-1"}} {
+		for _, fields := range [][]string{{"whisper-1", "file", "chat"}, {"whisper-1", "file", "whisper-1"}} {
 			status, text := rig.post(transcriptions, uploadType, uploadForm(spooled, fields...), framing{})
 			if status != http.StatusBadRequest || rig.complete.Load() != 0 {
 				t.Errorf("%v: got %d %s, and %d requests at servers", fields, status, text, rig.complete.Load())

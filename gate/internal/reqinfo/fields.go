@@ -71,7 +71,7 @@ type Fields struct {
 
 	// form is nil unless the body is a multipart form.
 	form *formScanner
-	// modelUsed is set by ForbidOtherModel.
+	// modelUsed is set by LimitOtherModels.
 	modelUsed bool
 	// renamed is set by RenameEdits.
 	renamed bool

@@ -28,11 +28,13 @@ type span struct {
 // formScanner finds the field "model" of a multipart form while the form arrives, in constant
 // memory. It splits the form as mime/multipart does, which cannot report positions.
 type formScanner struct {
-	// model is the value of the latest complete model field.
+	// model is the value of the first model field that is not empty.
 	model string
-	// models counts those fields.
+	// mayFollow reports whether a later field may name that other model. If it is nil, none may.
+	mayFollow func(model string) bool
+	// models counts the model fields.
 	models int
-	// modelPart is that field from its boundary up to the next one.
+	// modelPart is the latest one, from its boundary up to the next one.
 	modelPart span
 	// modelValue is its value.
 	modelValue span
@@ -136,10 +138,12 @@ func (s *formScanner) scanContent() bool {
 
 // endModel records the model field that ends at the current offset.
 func (s *formScanner) endModel(nextPart int64) {
-	if s.model != "" && s.model != string(s.value) {
+	switch name := string(s.value); {
+	case s.model == "":
+		s.model = name
+	case name != s.model && (s.mayFollow == nil || !s.mayFollow(name)):
 		s.fail(conflict("model"))
 	}
-	s.model = string(s.value)
 	s.models++
 	s.modelPart = span{s.partStart, nextPart}
 	s.modelValue = span{s.valueStart, max(s.offset, s.valueStart)}

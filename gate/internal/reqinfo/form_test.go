@@ -158,7 +158,7 @@ func TestScan_RefusesWhatContradictsTheStart(t *testing.T) {
 		contentType, start, rest string
 		act                      func(*Fields)
 	}{
-		"another model":         {formType, formStart, part("model", "b") + formEnd, (*Fields).ForbidOtherModel},
+		"another model":         {formType, formStart, part("model", "b") + formEnd, func(f *Fields) { f.LimitOtherModels(nil) }},
 		"the alias again":       {formType, formStart, part("model", "a") + formEnd, rename},
 		"the alias again, JSON": {"", `{"model":"a",`, `"model":"a"}`, rename},
 		"a sequence":            {"", `{"inputs":[],`, `"parameters":{"sequence_id":1}}`, place},

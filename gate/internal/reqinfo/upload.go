@@ -65,9 +65,14 @@ func (f *Fields) ModelMayFollow() bool {
 	return !f.scanner.Done()
 }
 
-// ForbidOtherModel makes Scan fail if the rest of a form names another model. For JSON, it always
-// does.
-func (f *Fields) ForbidOtherModel() { f.modelUsed = true }
+// LimitOtherModels makes Scan fail if the rest of a form names another model, unless that is
+// allowed. For JSON, it always fails.
+func (f *Fields) LimitOtherModels(allowed func(model string) bool) {
+	f.modelUsed = true
+	if f.form != nil {
+		f.form.mayFollow = allowed
+	}
+}
 
 // modelFields returns how often the body has named its model: 0, 1, or more.
 func (f *Fields) modelFields() int {
