@@ -10,7 +10,6 @@ import (
 	"strconv"
 	"strings"
 	"unicode"
-	"unicode/utf8"
 
 	"github.com/tidwall/gjson"
 
@@ -43,11 +42,8 @@ type Continuation struct {
 	// generate again.
 	Replay bool
 
-	// clientStops are the client's stop strings in a request for the rest of the reasoning. They end
-	// the whole response.
-	clientStops []string
-	// shownStops are the stop strings that the server omits, although they belong to the output.
-	shownStops []string
+	// stops is set together with Reasoning.
+	stops reasoningStops
 }
 
 // Path returns the path of a detour, or "".
@@ -315,47 +311,13 @@ func (r *Request) fromTokens(raw, reasoning string, s prefill.Support, post pref
 		push(prompt.Get("tokens").Raw, strings.Trim(output.Get("tokens").Raw, "[]")))
 	body = set(body, "stream_options", `{"include_usage":true,"continuous_usage_stats":true}`)
 	if reasoning != "" {
-		body = c.stopAtTag(body, strings.TrimSpace(s.Close))
+		body, err = c.stopAtTag(body, strings.TrimSpace(s.Close), post)
+		if err != nil {
+			return c, err
+		}
 	}
 	c.Body = []byte(set(body, "max_tokens", strconv.Itoa(limit)))
 	return c, nil
-}
-
-// stopAtTag makes a completion request end at the reasoning's closing tag, besides the client's own
-// stop strings.
-func (c *Continuation) stopAtTag(body, tag string) string {
-	const includeStop = "include_stop_str_in_output"
-	for _, stop := range gjson.Get(body, "stop").Array() {
-		if stop.Str != "" {
-			c.clientStops = append(c.clientStops, stop.Str)
-		}
-	}
-	if c.Reasoning == Text && c.clientStops == nil {
-		return set(set(body, includeStop, "true"), "stop", encode(tag))
-	}
-
-	// The server shows either all stop strings or none, so the Converter adds the right ones.
-	if gjson.Get(body, includeStop).Bool() {
-		c.shownStops = slices.Clone(c.clientStops)
-	}
-	if c.Reasoning == Text && !slices.Contains(c.clientStops, tag) {
-		c.shownStops = append(c.shownStops, tag)
-	}
-	body = without(body, []string{includeStop})
-
-	stops := append(slices.Clone(c.clientStops), tag)
-	for _, stop := range stops {
-		c.StopLag = max(c.StopLag, utf8.RuneCountInString(stop)-1)
-	}
-	if len(stops) == 1 {
-		body = set(body, "stop", encode(tag))
-	} else {
-		body = set(body, "stop", encode(stops))
-	}
-	if c.Reasoning == Reasoning {
-		body = set(body, "skip_special_tokens", "false")
-	}
-	return body
 }
 
 // sameAsChat returns a chat request for which the server renders as many tokens as for the client's

@@ -32,10 +32,7 @@ type Converter struct {
 	// Reasoning is that of the Continuation.
 	Reasoning string
 	out       emitter
-	// clientStops are those of the Continuation.
-	clientStops []string
-	// shownStops are those of the Continuation.
-	shownStops []string
+	stops     reasoningStops
 
 	// afterCall is set from a tool call to the next text. White space between calls is no text.
 	afterCall bool
@@ -50,19 +47,13 @@ func NewConverter(c Continuation, w Writer) *Converter {
 	if c.Via == nil {
 		return nil
 	}
-	return &Converter{
-		Via:         c.Via,
-		Reasoning:   c.Reasoning,
-		out:         w.emitter(),
-		clientStops: c.clientStops,
-		shownStops:  c.shownStops,
-	}
+	return &Converter{Via: c.Via, Reasoning: c.Reasoning, out: w.emitter(), stops: c.stops}
 }
 
 // EndsResponse reports whether the end of the detour is that of the response. Otherwise the text
 // needs another request.
 func (c *Converter) EndsResponse() bool {
-	return c.Reasoning == "" || slices.Contains(c.clientStops, c.stop)
+	return c.Reasoning == "" || slices.Contains(c.stops.client, c.stop)
 }
 
 // Convert returns the framed events for one event of the detour.
@@ -90,8 +81,8 @@ func (c *Converter) Convert(e *Event, data string) string {
 	if e.Finish {
 		choice := gjson.Get(data, "choices.0")
 		c.reason = choice.Get("finish_reason").Str
-		c.stop = cmp.Or(choice.Get("stop_reason").Str, choice.Get("matched_stop").Str)
-		if slices.Contains(c.shownStops, c.stop) {
+		c.stop = c.stops.matched(choice)
+		if slices.Contains(c.stops.shown, c.stop) {
 			events.WriteString(c.out.delta(c.Reasoning, c.stop))
 		}
 	}

@@ -235,3 +235,13 @@ func TestDetour_StopStringsHoldInReasoning(t *testing.T) {
 		}
 	}
 }
+
+// vLLM refuses a fifth stop string.
+func TestDetour_TagIsATokenBesideFourStopStrings(t *testing.T) {
+	s := chatStream(`,"stop":["1","2","3","4"]`, Policy{}, tagged)
+	must(s.Feed(reasoningChunks("Red")))
+	next := must(s.Next(tokenizer(1)))
+	if got := gjson.GetBytes(next, "[stop,stop_token_ids]").Raw; got != `[["1","2","3","4"],[7]]` {
+		t.Errorf("the next server stops at %s", got)
+	}
+}
