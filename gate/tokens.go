@@ -69,11 +69,14 @@ func (g *Gate) usageStep(call *request, res *http.Response) stream.Step {
 	var heldFinish []byte
 	// sentUnasked reports whether the server would send the usage chunk in any case.
 	var sentUnasked func() bool
+	isVLLM := call.hideUsage && g.shared.Cluster.Kind(call.Group).Name == "vllm"
 	if call.hideUsage {
-		sentUnasked = g.client.ProbeUsage(call.reply.request.Context(), call.Exchange, res.Request)
+		sentUnasked = g.client.ProbeUsage(call.Exchange, res.Request)
 	}
 
 	return func(event *stream.Event) error {
+		// A vLLM that forces the usage has it in every chunk, which shows that without the probe.
+		countsInEveryChunk := isVLLM && call.tokens.Input > 0
 		isUsage := call.tokens.Event(event.Data())
 		if !call.hideUsage || event.Sent > 0 { // an event that the client has a part of must stay
 			return nil
@@ -83,7 +86,7 @@ func (g *Gate) usageStep(call *request, res *http.Response) stream.Step {
 		previous := heldFinish
 		heldFinish = nil
 		switch {
-		case isUsage && !sentUnasked():
+		case isUsage && !countsInEveryChunk && !sentUnasked():
 			previous = usage.CopyFingerprint(previous, event.Data())
 			*event = stream.Event{}
 		case usage.AwaitsFingerprint(event.Data()):

@@ -8,6 +8,8 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/hastate/hastate/gate"
 	"github.com/hastate/hastate/gate/internal/gatetest"
@@ -60,7 +62,9 @@ func TestTokens_HidesOnlyWhatTheGateAskedFor(t *testing.T) {
 			}
 		}), func(t *testing.T, _, entry *gatetest.Node) { //nolint:thelper // the body of the test
 			requests.Store(0)
-			for range 3 {
+			gatetest.Ask(t, entry, "POST", gatetest.ChatPath, `{"stream":true}`) // it starts the probe
+			synctest.Wait()
+			for range 2 {
 				if _, got := gatetest.Ask(t, entry, "POST", gatetest.ChatPath, `{"stream":true}`); got != want {
 					t.Errorf("forced %v: got\n%swant\n%s", forced, got, want)
 				}
@@ -69,5 +73,29 @@ func TestTokens_HidesOnlyWhatTheGateAskedFor(t *testing.T) {
 				t.Errorf("three streams made %d requests", n)
 			}
 		}, func(c *gate.Config) { c.Resume, c.Kind = resume.Auto, func(string) string { return "vllm" } })
+	}
+}
+
+func TestTokens_FirstStreamDoesNotWaitForTheProbe(t *testing.T) {
+	const (
+		counts = `,"usage":{"prompt_tokens":7,"completion_tokens":1}`
+		finish = `data: {"choices":[{"delta":{"content":"a"},"finish_reason":"stop"}]`
+		ending = "}\n\n" + `data: {"choices":[]` + counts + "}\n\ndata: [DONE]\n\n"
+	)
+	for forced, events := range map[bool]string{false: finish + ending, true: finish + counts + ending} {
+		gatetest.TwoSteps(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			body, _ := io.ReadAll(r.Body)
+			if isProbe := strings.Contains(string(body), `"max_tokens":1`); isProbe {
+				<-r.Context().Done()
+				return
+			}
+			gatetest.Respond(w, r, "text/event-stream", events)
+		}), func(t *testing.T, _, entry *gatetest.Node) { //nolint:thelper // the body of the test
+			began := time.Now()
+			_, got := gatetest.Ask(t, entry, "POST", gatetest.ChatPath, `{"stream":true}`)
+			if took := time.Since(began); took > time.Second/10 || strings.Contains(got, `"choices":[]`) != forced {
+				t.Errorf("forced %v: after %v, got\n%s", forced, took, got)
+			}
+		}, gatetest.OfKind("vllm"), gatetest.WithResume(resume.Auto))
 	}
 }
