@@ -144,6 +144,8 @@ func (s *Stall) checkRecovery(now time.Time, w Work) {
 		// because it includes the time without requests.
 		s.learn(now, s.silence)
 		s.end()
+	case recovered && s.wasStuck && now.Sub(s.waitedAt) >= trialAfter:
+		s.end() // no request saw it recover, so the suspicion may only have expired
 	case recovered && !s.Since.IsZero():
 		s.learn(now, now.Sub(s.Since))
 		s.end()

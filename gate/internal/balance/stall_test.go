@@ -98,3 +98,16 @@ func TestStall_OtherEnginesExcuseNoStuckOne(t *testing.T) {
 		}
 	}
 }
+
+func TestStall_AnExpiredSuspicionTeachesNoPatience(t *testing.T) {
+	var s Stall
+	now := time.Now()
+	s.Observe(now, Work{Steps: 1, Stuck: StallTime, Waited: StallTime})
+	now = now.Add(2 * time.Minute)
+	if s.Observe(now, Work{Steps: 2}) {
+		t.Error("the stall outlasts the suspicion")
+	}
+	if !s.Observe(now.Add(StallTime), Work{Steps: 3, Stuck: StallTime, Waited: StallTime}) {
+		t.Error("the next request stays on the hung engine")
+	}
+}
