@@ -116,7 +116,10 @@ func (g *Gate) screenAborted(call *call, res *http.Response) *protocol.Failure {
 // whether the engine is dead. The client gets a healthy server's error or overload as it is.
 func (g *Gate) engineFailed(call *call, dest target, res *http.Response) bool {
 	health := g.sideChannel(dest, res.Request).Health(res.Request.Context())
-	if health == http.StatusOK {
+
+	// A server that blocks while it works misses the check. The pool knows whether it hangs.
+	mayBeBusy := dest.balanced && health == http.StatusGatewayTimeout
+	if health == http.StatusOK || mayBeBusy {
 		return false
 	}
 	if health >= http.StatusInternalServerError {
