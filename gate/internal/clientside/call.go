@@ -55,6 +55,8 @@ type call struct {
 	// servedVisit is the visit of the latest response, or nil if that came from elsewhere.
 	servedVisit  *serverside.Visit
 	attemptBegan time.Time
+	// standing is set when a balanced request chooses a server.
+	standing standing
 	// failureNoted is set once the history has the failure of the latest attempt.
 	failureNoted bool
 	// place is the attempt's place in its pool.
@@ -189,7 +191,7 @@ func (c *call) End() {
 	c.discardPrefetched()
 	if taken := c.place; taken.pool != nil {
 		c.place = place{}
-		taken.pool.release(taken.node, taken.responded)
+		taken.pool.release(taken)
 	}
 }
 

@@ -13,20 +13,25 @@ import (
 // release frees a request's place at a node. If the server has responded to the request, the next
 // one gets the place at once. Otherwise the server may have refused it as full, so release only
 // polls the server, and the watcher dispatches with the new report.
-func (p *pool) release(node string, responded bool) {
+func (p *pool) release(taken place) {
+	node := taken.node
 	queue := &p.queue
 	queue.mu.Lock()
 	queue.sent[node]--
 	if queue.sent[node] == 0 {
 		delete(queue.sent, node)
 	}
-	if responded {
+	queue.placed[taken.standing]--
+	if queue.placed[taken.standing] == 0 {
+		delete(queue.placed, taken.standing)
+	}
+	if taken.responded {
 		queue.pace[node] = queue.pace[node].Add(time.Now())
 	}
 	anyWaiting := queue.waiting.Len() > 0
 	queue.mu.Unlock()
 
-	if !responded {
+	if !taken.responded {
 		p.pollMember(node, queuedInterval, queuedInterval)
 		return
 	}
@@ -57,15 +62,16 @@ func (p *pool) dispatch() {
 		return s.Window == 0 || balance.BelowShare(p.queue.sent[s.Node], s.Others, s.Window)
 	})
 
-	// Last, a request that outranks its client's other waiting requests may exceed a window, up to
-	// the ceiling, because the server's scheduler knows priorities too. It may do so only at a
-	// server that no other gate uses.
+	// Last, an urgent request may exceed a window, up to the ceiling, because the server's scheduler
+	// knows priorities too.
+	overtakes := p.queue.overtaking(servers)
+	if overtakes == nil {
+		return
+	}
 	for i := range servers {
 		servers[i].Window = servers[i].Ceiling()
 	}
-	p.grant(servers, p.queue.waiting.Overtakes, func(s balance.Server) bool {
-		return s.Others == 0 && hasFreePlace(s)
-	})
+	p.grant(servers, overtakes, hasFreePlace)
 }
 
 // grant is one round of dispatch. It gives places to the waiting requests for which eligible is
@@ -105,6 +111,7 @@ func (p *pool) grant(servers []balance.Server, eligible func(*ticket) bool, open
 		}
 
 		p.queue.sent[server.Node]++
+		p.queue.placed[next.standing]++
 		servers[indexOfNode(servers, server.Node)].Running++
 		next.granted <- server
 	}
@@ -123,13 +130,14 @@ func (p *pool) hasRoom(servers []balance.Server) bool {
 }
 
 // serversFor returns the servers with the loads and windows that apply to a request. It also notes
-// the request's client as one that competes for the pool.
+// the request's standing, and its client as one that competes for the pool.
 func (p *pool) serversFor(call *call) []balance.Server {
 	servers := p.servers()
+	call.standing = p.standingOf(call, servers)
 	p.queue.mu.Lock()
 	defer p.queue.mu.Unlock()
 	if !call.isSecondAttempt() && call.NeedsSlot() && call.Info.RunsModel {
-		p.queue.clients.Note(call.queueKey(call.out, p.cfg), time.Now())
+		p.queue.clients.Note(call.standing.client, time.Now())
 	}
 	p.adjustReports(servers)
 	return servers

@@ -27,6 +27,8 @@ type queue struct {
 	waiting fairqueue.Queue[*ticket]
 	// sent counts this gate's requests at each node, from the moment that they are given a place.
 	sent map[string]int
+	// placed counts the same requests by their standing.
+	placed map[standing]int
 	// pace is the recent rate of this gate's responses from each node.
 	pace map[string]balance.Rate
 	// clients tracks whether several clients of this gate compete for the pool.
@@ -36,6 +38,7 @@ type queue struct {
 func newQueue() queue {
 	return queue{
 		sent:    map[string]int{},
+		placed:  map[standing]int{},
 		pace:    map[string]balance.Rate{},
 		waiting: fairqueue.Queue[*ticket]{Rank: func(t *ticket) int64 { return t.rank }},
 	}
@@ -61,8 +64,7 @@ type ticket struct {
 	call *call
 	// home is the request's first choice, which may have its prompt cached.
 	home string
-	// rank is its priority among its client's requests, the lowest first.
-	rank int64
+	standing
 	// granted receives the server that has a place for the request, or the zero value if it must
 	// choose again. It is closed if the queue drops the request.
 	granted chan balance.Server
@@ -70,8 +72,9 @@ type ticket struct {
 
 // place is a request's part of queue.sent. The zero value is none.
 type place struct {
-	pool *pool
-	node string
+	pool     *pool
+	node     string
+	standing standing
 	// responded is set once the server has responded to the request.
 	responded bool
 }
@@ -127,14 +130,15 @@ func (p *pool) takePlaceIfFree(call *call, dest target) bool {
 		return false
 	}
 	node := dest.name(p.cfg.Node)
-	call.place = place{pool: p, node: node}
+	call.place = place{pool: p, node: node, standing: call.standing}
 	p.queue.sent[node]++
+	p.queue.placed[call.standing]++
 	return true
 }
 
 // occupy takes the place that awaitPlace has returned, and returns its target.
 func (g *Gate) occupy(call *call, pool *pool, server balance.Server) target {
-	call.place = place{pool: pool, node: server.Node}
+	call.place = place{pool: pool, node: server.Node, standing: call.standing}
 	call.balancing.Limit = server.Window
 	call.balancing.choice = choiceQueued
 	call.balancing.Waited = true
@@ -152,7 +156,7 @@ func (p *pool) awaitPlace(call *call, out *http.Request) (balance.Server, *proto
 	// just proved unusable, the reports are outdated, so leave the dispatch to the watcher.
 	lostGrantedPlace := call.balancing.Waited
 	urgent := lostGrantedPlace || call.Result.Retries > 0 || call.resuming() || call.isSecondAttempt()
-	p.enqueue(ticket, call.queueKey(out, p.cfg), urgent)
+	p.enqueue(ticket, urgent)
 	if !lostGrantedPlace {
 		p.dispatch()
 	}
@@ -194,23 +198,11 @@ func (p *pool) awaitPlace(call *call, out *http.Request) (balance.Server, *proto
 
 // newTicket returns the ticket with which a request waits in the queue.
 func (p *pool) newTicket(call *call) *ticket {
-	ticket := &ticket{call: call, rank: p.rank(call), granted: make(chan balance.Server, 1)}
+	ticket := &ticket{call: call, standing: call.standing, granted: make(chan balance.Server, 1)}
 	if servers := p.candidates(call, p.servers()); len(servers) > 0 {
 		ticket.home = servers[0].Node
 	}
 	return ticket
-}
-
-// rank returns a request's priority in the order of the pool's servers.
-func (p *pool) rank(call *call) int64 {
-	order := p.cfg.Cluster.Kind(p.group).Priority.Order
-	for _, server := range p.servers() {
-		if server.PriorityOrder != nil {
-			order = *server.PriorityOrder
-			break
-		}
-	}
-	return order.Rank(call.Info.Priority, call.Info.HasPriority)
 }
 
 // checkQueued reports whether a request should stay in the queue. If not, it returns the failure
@@ -255,14 +247,14 @@ func (c *call) queueKey(req *http.Request, cfg *exchange.Config) any {
 
 // enqueue adds a ticket to the queue. An urgent ticket goes first, and is never refused. Any other
 // makes a full queue drop the last ticket of the client with the most, which may be this one.
-func (p *pool) enqueue(ticket *ticket, client any, urgent bool) {
+func (p *pool) enqueue(ticket *ticket, urgent bool) {
 	p.queue.mu.Lock()
 	defer p.queue.mu.Unlock()
 	if urgent {
 		p.queue.waiting.PushUrgent(ticket)
 		return
 	}
-	dropped, full := p.queue.waiting.Push(client, ticket, p.cfg.Limits.Held)
+	dropped, full := p.queue.waiting.Push(ticket.client, ticket, p.cfg.Limits.Held)
 	if full {
 		close(dropped.granted)
 	}

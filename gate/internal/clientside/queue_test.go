@@ -110,6 +110,20 @@ func TestQueue_AnUrgentRequestPassesItsKeysBatch(t *testing.T) {
 	})
 }
 
+func TestQueue_UrgentRequestsPassAnotherKeysBatchUpToTheirShare(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newFullPool(t)
+		p.enqueue(2, "k1", "batch")
+		for range 5 {
+			p.Send(t.Context(), p.nodes[1], "k3", `{"priority":-1}`)
+		}
+		wait.Elapse(time.Second)
+		if got := len(p.arrived); got != 3 {
+			t.Errorf("%d reached the servers, want half of the six places", got)
+		}
+	})
+}
+
 func TestQueue_ABatchAtOneGateLeavesRoomForAnother(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newFullPool(t)

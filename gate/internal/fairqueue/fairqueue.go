@@ -32,10 +32,14 @@ type line[T comparable] struct {
 
 func (q *Queue[T]) before(a, b T) bool { return q.Rank != nil && q.Rank(a) < q.Rank(b) }
 
-// Overtakes reports whether only one client is waiting, and item goes before some of that client's
-// items.
-func (q *Queue[T]) Overtakes(item T) bool {
-	return len(q.turns) == 1 && q.before(item, q.turns[0].items[len(q.turns[0].items)-1])
+// Ends yields the first and the last item of each client, and all urgent items.
+func (q *Queue[T]) Ends(yield func(T) bool) {
+	for _, l := range q.turns {
+		if !yield(l.items[0]) || !yield(l.items[len(l.items)-1]) {
+			return
+		}
+	}
+	slices.Values(q.urgent.items)(yield)
 }
 
 // Len is the number of items.

@@ -4,6 +4,7 @@ package fairqueue
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -90,18 +91,12 @@ func TestPush_AFullQueueDropsFromTheLongestLine(t *testing.T) {
 func TestRank_OrdersOnlyAClientsOwnItems(t *testing.T) {
 	q := Queue[string]{Rank: func(item string) int64 { return int64(item[1]) }}
 	push(&q, "a9 a5x a5y", 10)
-	if !q.Overtakes("a5x") || q.Overtakes("a9") {
-		t.Error("the urgent item does not overtake, or the last one does")
-	}
+	push(&q, "b1 b0", 10)
 	q.PushUrgent("a9r")
-	if !q.Overtakes("a5x") {
-		t.Error("an item that a full server has refused keeps the urgent one back")
+	if got := fmt.Sprint(slices.Collect(q.Ends)); got != "[a5x a9 b0 b1 a9r]" {
+		t.Errorf("the ends are %s", got)
 	}
 	q.Remove("a9r")
-	push(&q, "b1 b0", 10)
-	if q.Overtakes("b0") {
-		t.Error("an item overtakes while another client waits")
-	}
 	var order []string
 	for q.Len() > 0 {
 		item, _ := q.Pop(always, func(item string) bool { return item == "a9" })

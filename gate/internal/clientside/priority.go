@@ -1,0 +1,81 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package clientside
+
+import (
+	"math"
+
+	"github.com/hastate/hastate/gate/internal/balance"
+)
+
+// standing is what decides a request's turn in a full pool.
+type standing struct {
+	// client is its queueKey.
+	client any
+	// rank is its priority, the lowest first.
+	rank int64
+	// yields is set if the client has asked for less than the default priority.
+	yields bool
+}
+
+// standingOf returns a request's standing, with its priority in the order of the pool's servers.
+func (p *pool) standingOf(call *call, servers []balance.Server) standing {
+	order := p.cfg.Cluster.Kind(p.group).Priority.Order
+	for _, server := range servers {
+		if server.PriorityOrder != nil {
+			order = *server.PriorityOrder
+			break
+		}
+	}
+	rank := order.Rank(call.Info.Priority, call.Info.HasPriority)
+	defaultRank := order.Rank(0, false)
+	return standing{client: call.queueKey(call.out, p.cfg), rank: rank, yields: rank > defaultRank}
+}
+
+// overtaking returns the test for the waiting requests that may enter a full server, or nil if all
+// requests have the same priority. Such a request is more urgent than another one of this gate.
+// Clients choose their own priorities, so that lets none take more than its share of the places.
+// The caller holds mu, also while it uses the test.
+func (q *queue) overtaking(servers []balance.Server) func(*ticket) bool {
+	competitors := map[any]bool{}
+	var first, last int64 = math.MaxInt64, math.MinInt64
+	note := func(s standing) {
+		if !s.yields {
+			competitors[s.client] = true
+		}
+		first = min(first, s.rank)
+		last = max(last, s.rank)
+	}
+	for placed := range q.placed {
+		note(placed)
+	}
+	for waiting := range q.waiting.Ends {
+		note(waiting.standing)
+	}
+	if first >= last {
+		return nil
+	}
+
+	places := 0
+	contested := len(competitors) > 1
+	for _, server := range servers {
+		places += server.Window
+		contested = contested || server.Others > 0
+	}
+	share := max(1, places/max(1, len(competitors)))
+	return func(t *ticket) bool {
+		withinShare := !contested || q.countAhead(t.standing) < share
+		return t.rank < last && withinShare
+	}
+}
+
+// countAhead counts the places that a client has for requests that are at least as urgent as one.
+// The caller holds mu.
+func (q *queue) countAhead(own standing) (count int) {
+	for other, places := range q.placed {
+		if other.client == own.client && other.rank <= own.rank {
+			count += places
+		}
+	}
+	return count
+}
