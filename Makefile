@@ -134,6 +134,10 @@ SEEDS ?= 2000
 simulate: ## gates against direct connections, in fake time; SEED, SEEDS, ARGS=-everything
 	go test -count=1 -timeout 2h -run '^TestSimulation$$' ./testcluster/simulation -seed $(or $(SEED),$$(date +%s)000) -seeds $(SEEDS) $(ARGS)
 
+.PHONY: simulate-mutants
+simulate-mutants: ## show that the simulation's sample catches ten broken gates
+	go test -count=1 -timeout 60m -v -run '^TestSimulationCatches$$' ./testcluster/chaos/mutant -refute
+
 chaos-mutants: ## show that the chaos suite catches seeded bugs; ARGS="-only NAME,... -quick"
 	@$(CHAOS) mutants -v $(if $(SEED),-seed $(SEED)) $(ARGS)
 

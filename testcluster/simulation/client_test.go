@@ -8,17 +8,14 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"math/rand/v2"
 	"net"
 	"net/http"
-	"slices"
 	"strings"
 	"sync"
 	"time"
 
 	"github.com/tidwall/gjson"
 
-	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/base/sockets"
 )
 
@@ -31,7 +28,11 @@ const (
 	longPromptBytes = 100_000
 )
 
-func secret(key string) string { return "key-of-" + key + "-0123456789abcdef" }
+var (
+	errCanceled  = errors.New("the client canceled it")
+	errTimedOut  = errors.New("the client timed out")
+	errOverLimit = errors.New("status 429")
+)
 
 // newTransport is an SDK's HTTP client. It connects to the address that resolve returns.
 func (r *run) newTransport(resolve func(string) string) *http.Transport {
@@ -53,7 +54,8 @@ func (r *run) newTransport(resolve func(string) string) *http.Transport {
 func (r *run) runClients(a access) {
 	var workers sync.WaitGroup
 	defer workers.Wait()
-	for _, c := range r.clients {
+	for i, c := range r.clients {
+		c.start += r.lateStarts[i]
 		jobs, through := make(chan int, len(c.jobs)), a.transport(c.site)
 		for _, id := range c.jobs {
 			jobs <- id
@@ -66,7 +68,7 @@ func (r *run) runClients(a access) {
 					planned := c.start + time.Duration(id-c.jobs[0])*c.interval
 					r.sleepUntil(max(r.now(), planned) + r.thinks[id])
 					result := r.call(through, c, id)
-					if result.err != nil && !result.spoiled && !r.jobs[id].fatal {
+					if result.failed() && !result.spoiled && !r.jobs[id].fatal && !r.limits[c.key].exactRate {
 						r.sleepUntil(r.now() + r.engine.restart + resubmitAfter)
 						r.call(through, c, id)
 					}
@@ -77,8 +79,21 @@ func (r *run) runClients(a access) {
 	}
 }
 
-// call sends a job, and records the result.
+// call sends a job until its key's limits admit it, and records the result.
 func (r *run) call(through http.RoundTripper, c client, id int) call {
+	result := r.try(through, c, id)
+	backoff := s
+	for errors.Is(result.err, errOverLimit) && r.atLimit(id, result.began) {
+		r.sleepUntil(r.now() + backoff + r.thinks[id])
+		backoff = min(2*backoff, 30*s)
+		result = r.try(through, c, id)
+	}
+	r.change(func() { r.results[id].calls = append(r.results[id].calls, result) })
+	return result
+}
+
+// try sends a job once.
+func (r *run) try(through http.RoundTripper, c client, id int) call {
 	for _, o := range r.sites[c.site].outages {
 		if o.kind == asleep && r.now() >= o.at {
 			r.sleepUntil(o.at + o.length)
@@ -86,19 +101,53 @@ func (r *run) call(through http.RoundTripper, c client, id int) call {
 	}
 	r.note(id, "is sent")
 	result := call{began: r.now()}
+	if r.isTwin && r.twinRefuses(id) {
+		result.err = errOverLimit
+		return result
+	}
 	r.change(func() {
 		r.results[id].pending = true
 		r.results[id].delivery = delivery{}
 	})
-	result.text, result.err = r.send(through, c.key, id, &result.firstToken)
+	result.err = r.await(through, c, id, &result)
 	result.ended, result.servable = r.now(), r.servable(c, nil)
 	r.note(id, "ends: %v", result.err)
 	r.change(func() {
 		result.delivery = r.results[id].delivery
 		r.results[id].pending = false
-		r.results[id].calls = append(r.results[id].calls, result)
+		r.results[id].lastEnded = result.ended
 	})
 	return result
+}
+
+// await sends a job, and records its output until it ends or its client gives up.
+func (r *run) await(through http.RoundTripper, c client, id int, result *call) error {
+	j := r.jobs[id]
+	ctx, cancel := context.WithCancelCause(r.ctx)
+	defer cancel(nil)
+	if j.cancelAfter > 0 {
+		defer time.AfterFunc(j.cancelAfter, func() { cancel(errCanceled) }).Stop()
+	}
+	timeout := clientTimeout
+	timeoutErr := context.DeadlineExceeded
+	if c.idleTimeout > 0 {
+		timeout = c.idleTimeout
+		timeoutErr = errTimedOut
+	}
+	idle := time.AfterFunc(timeout, func() { cancel(timeoutErr) })
+	defer idle.Stop()
+
+	err := r.send(ctx, through, id, func(text string) {
+		idle.Reset(timeout)
+		if j.stream && result.text == "" {
+			r.note(id, "has its first token")
+		}
+		result.receive(text, r.now())
+	})
+	if err != nil && ctx.Err() != nil {
+		return context.Cause(ctx)
+	}
+	return err
 }
 
 // request returns the HTTP request of a job.
@@ -145,116 +194,48 @@ func textOf(data string) (text string) {
 	return text + gjson.Get(arguments, "text").Str
 }
 
-func (r *run) send(through http.RoundTripper, key string, id int, firstToken *time.Duration) (text string, err error) {
+// send makes a job's request, and calls receive for each part of its output.
+func (r *run) send(ctx context.Context, through http.RoundTripper, id int, receive func(text string)) error {
 	j := r.jobs[id]
 	path, contentType, body := r.request(id)
-	ctx, cancel := context.WithTimeout(r.ctx, clientTimeout)
-	defer cancel()
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://localhost"+path, strings.NewReader(body))
 	must(err)
-	req.Header = http.Header{"Authorization": {"Bearer " + secret(key)}, "Content-Type": {contentType}}
+	req.Header = http.Header{"Authorization": {"Bearer " + secret(r.clientOf(id).key)}, "Content-Type": {contentType}}
 	res, err := through.RoundTrip(req)
 	if err != nil {
-		return "", err
+		return err
 	}
 	defer res.Body.Close()
-	if res.StatusCode != http.StatusOK || !j.stream {
-		all, err := io.ReadAll(res.Body)
-		if res.StatusCode != http.StatusOK {
-			err = fmt.Errorf("status %d: %s", res.StatusCode, gjson.GetBytes(all, "error.message").Str)
-		}
-		return textOf(string(all)), err
+	if res.StatusCode == http.StatusOK && j.stream {
+		return readStream(res.Body, receive)
 	}
-	lines := bufio.NewScanner(res.Body)
+
+	all, err := io.ReadAll(res.Body)
+	switch res.StatusCode {
+	case http.StatusOK:
+		receive(textOf(string(all)))
+		return err
+	case http.StatusTooManyRequests:
+		return fmt.Errorf("%w: %s", errOverLimit, gjson.GetBytes(all, "error.message").Str)
+	default:
+		return fmt.Errorf("status %d: %s", res.StatusCode, gjson.GetBytes(all, "error.message").Str)
+	}
+}
+
+func readStream(body io.Reader, receive func(text string)) error {
+	lines := bufio.NewScanner(body)
 	for lines.Scan() {
 		switch data, _ := strings.CutPrefix(lines.Text(), "data: "); {
 		case data == "[DONE]" || strings.Contains(data, `"type":"response.completed"`):
-			_, _ = io.Copy(io.Discard, res.Body)
-			return text, nil
+			_, _ = io.Copy(io.Discard, body)
+			return nil
 		case strings.Contains(data, `"error":{`):
-			return text, errors.New(gjson.Get(data, "error.message").Str)
+			return errors.New(gjson.Get(data, "error.message").Str)
 		case strings.HasPrefix(data, "{"):
-			text += textOf(data)
-			if text != "" && *firstToken == 0 {
-				*firstToken = r.now()
+			if text := textOf(data); text != "" {
+				receive(text)
 			}
 		}
 	}
-	return text, io.ErrUnexpectedEOF
-}
-
-// direct is the twin's access: least connections over all clients, and the two retries of OpenAI's
-// SDKs.
-type direct struct {
-	run *run
-	// run.mu guards the fields below.
-	connections []int
-	withdrawn   []bool
-	ties        *rand.Rand
-}
-
-func openDirect(r *run) access {
-	return &direct{r, make([]int, len(r.engines)), make([]bool, len(r.engines)), rand.New(rand.NewPCG(r.variant, 1))}
-}
-
-// hangLimit stands for a liveness probe that never errs.
-func (*direct) hangLimit() time.Duration { return 30 * s }
-
-func (*direct) reload(int)     {}
-func (*direct) setQuorum(bool) {}
-
-func (d *direct) withdraw(server int) (restore func()) {
-	d.run.change(func() { d.withdrawn[server] = true })
-	_ = retry.Poll(d.run.ctx, 100*ms, func() (idle bool) {
-		d.run.change(func() { idle = d.connections[server] == 0 })
-		return idle
-	})
-	return func() { d.run.change(func() { d.withdrawn[server] = false }) }
-}
-
-// choose takes a connection at the least loaded server whose port is open, if there is one.
-func (d *direct) choose() (server int) {
-	var open []int
-	for i, e := range d.run.engines {
-		if _, up := e.read(); up {
-			open = append(open, i)
-		}
-	}
-	d.run.change(func() {
-		if open = slices.DeleteFunc(open, func(i int) bool { return d.withdrawn[i] }); len(open) > 0 {
-			d.ties.Shuffle(len(open), func(i, j int) { open[i], open[j] = open[j], open[i] })
-			server = slices.MinFunc(open, func(a, b int) int { return d.connections[a] - d.connections[b] })
-		}
-		d.connections[server]++
-	})
-	return server
-}
-
-type roundTripper func(*http.Request) (*http.Response, error)
-
-func (f roundTripper) RoundTrip(r *http.Request) (*http.Response, error) { return f(r) }
-
-func (d *direct) transport(site int) http.RoundTripper {
-	var addresses []string
-	for i, e := range d.run.engines {
-		addresses = append(addresses, d.run.route(e.address, d.run.sites[site], i))
-	}
-	through := d.run.newTransport(func(address string) string { return address })
-	return roundTripper(func(req *http.Request) (*http.Response, error) {
-		for backoff := 500 * ms; ; backoff *= 2 {
-			server, try := d.choose(), req.Clone(req.Context())
-			release := func() { d.run.change(func() { d.connections[server]-- }) }
-			try.URL.Host = addresses[server]
-			try.Body, _ = req.GetBody()
-			res, err := through.RoundTrip(try)
-			if err == nil {
-				context.AfterFunc(req.Context(), release)
-				return res, nil
-			}
-			release()
-			if backoff > s || retry.Sleep(req.Context(), backoff) != nil {
-				return nil, err
-			}
-		}
-	})
+	return io.ErrUnexpectedEOF
 }

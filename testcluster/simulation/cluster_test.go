@@ -90,7 +90,7 @@ func (c *cluster) initSettings() gate.Settings {
 	}
 }
 
-func openCluster(r *run, keysFile string) access {
+func openCluster(r *run, keysFile string) *cluster {
 	c := &cluster{
 		run:      r,
 		keysFile: keysFile,

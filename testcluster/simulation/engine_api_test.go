@@ -120,6 +120,9 @@ func (e *engine) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	w.Header().Set("Content-Type", "application/json")
 	kind := e.run.engine.kind
+	if last := len(q.Messages) - 1; kind == chatServer && last >= 0 {
+		q.Continues = q.Messages[last].Role == "assistant"
+	}
 	if slices.Contains(modelPaths[kind], r.URL.Path) {
 		e.generate(w, r, &q, len(body))
 		return
@@ -132,6 +135,9 @@ func (e *engine) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	switch {
 	case r.URL.Path == "/v1/models":
 		fmt.Fprintf(w, `{"data":[{"id":%q,"max_model_len":100000},{"id":"a"},{"id":"b"}]}`, baseModel)
+	case kind == chatServer && r.URL.Path == "/api/chat": // gates use it only to render prompts
+		e.change(func() { e.asked = time.Now() })
+		_ = json.NewEncoder(w).Encode(map[string]any{"_debug_info": map[string]string{"rendered_template": q.text()}})
 	case kind == vllmServer:
 		e.serveVLLM(w, r.URL.Path, &q)
 	default:

@@ -109,6 +109,8 @@ type sequence struct {
 	busySince time.Time
 	// outputAt is when the server last sent a part of its answer, or zero.
 	outputAt time.Time
+	// disturbed is set once the server has given gates a reason to send it elsewhere.
+	disturbed bool
 }
 
 func newEngine(r *run, index int) *engine {
@@ -162,6 +164,12 @@ func (e *engine) stop() bool {
 	}
 	_ = e.http.Close()
 	e.http = nil
+	for _, q := range e.requests {
+		e.noteDisturbance(q)
+		if q.id != noJob {
+			e.run.change(func() { e.run.results[q.id].delivery.lostServers++ })
+		}
+	}
 	e.requests = nil
 	e.waiting = nil
 	e.running = nil
@@ -263,11 +271,20 @@ func (e *engine) admit(q *sequence) {
 	}
 	if q.fatal {
 		e.run.tasks.Go(func() {
-			if retry.Sleep(e.run.ctx, fuse) == nil {
+			if retry.Sleep(e.run.ctx, fuse) == nil && e.stop() {
 				e.run.note(-1, "%s crashes with job %d", e.name, q.id)
-				e.restart(e.run.engine.restart)
+				e.run.change(func() { e.run.results[q.id].crashed++ })
+				e.startAfter(e.run.engine.restart)
 			}
 		})
+	}
+}
+
+// noteDisturbance records it if the server does not work while it has a request. It needs mu.
+func (e *engine) noteDisturbance(q *sequence) {
+	if q.id != noJob && !q.disturbed && !e.works() {
+		q.disturbed = true
+		e.run.change(func() { e.run.results[q.id].disturbed++ })
 	}
 }
 
@@ -361,6 +378,10 @@ func (e *engine) receive(q *sequence) {
 	}
 	e.lastRank = q.rank
 
+	if q.id == noJob {
+		e.run.note(logLine, "engine %d of %s gets a canary of %d tokens", q.rank, e.name, q.tokens)
+	}
+
 	q.arrived = time.Now()
 	occupiesRank := func(other *sequence) bool { return other.rank == q.rank && other.id != noJob }
 	if !slices.ContainsFunc(e.requests, occupiesRank) {
@@ -391,11 +412,15 @@ func (e *engine) submit(q *sequence, tokens int) {
 func (e *engine) remove(q *sequence) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
+	e.noteDisturbance(q)
 	is := func(other *sequence) bool { return other == q }
 	e.requests = slices.DeleteFunc(e.requests, is)
 	e.waiting = slices.DeleteFunc(e.waiting, is)
 	e.running = slices.DeleteFunc(e.running, is)
 	close(q.ended)
+	if q.id != noJob && q.left == 0 {
+		e.run.change(func() { e.run.results[q.id].delivery.finished = true })
+	}
 	if q.id != noJob && q.left > 0 {
 		e.run.note(q.id, "leaves %s with %d tokens to go", e.name, q.left)
 	}

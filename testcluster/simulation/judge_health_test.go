@@ -84,6 +84,7 @@ func (r *run) awaitRestart(e *engine, limit time.Duration) {
 func (r *run) arrived(at *engine, id int) {
 	r.note(id, "reaches %s", at.name)
 	r.change(func() { r.results[id].delivery.reached = true })
+	r.checkLimit(id)
 	j := r.jobs[id]
 	var works, wrong bool
 	at.change(func() {
@@ -166,7 +167,7 @@ func judgeHealth(r *run) []violation {
 			}
 			// Servers that have failed every request for minutes are restarted, even the last one.
 			provenBroken := r.faults[0].kind == serverErrors && c.ended >= r.faults[0].at+2*time.Minute
-			if allWrong && !c.reached && !r.hasOutages(id) && !provenBroken {
+			if allWrong && !c.reached && c.failed() && !r.hasOutages(id) && !provenBroken {
 				report("all servers are wrong, and none got a request", id, "%v", c.err)
 			}
 		}

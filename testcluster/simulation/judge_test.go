@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"time"
 )
 
 const (
@@ -15,12 +14,9 @@ const (
 	// four round trips.
 	maxNeglect = 3 * s
 	// maxStuck is the same for a request on an engine or a host that has stopped.
-	maxStuck      = 10 * s
-	minThroughput = 0.95
-	// maxVariants is how often a scenario is run until the gates count as slower. A few
-	// milliseconds decide whether long requests share a server, so speeds are compared by their
-	// means.
-	maxVariants = 16
+	maxStuck = 10 * s
+	// sdkTries is how often an SDK sends a request.
+	sdkTries = 3
 	// logLine is the job of a line that a gate has logged.
 	logLine = -2
 )
@@ -46,6 +42,9 @@ func judgeRequests(gated, twin *run) (all []violation) {
 	onlyToolCalls := gated.healthyWithout(func(j job) bool { return j.toolCall > 0 })
 	for id, j := range gated.jobs {
 		got, direct := gated.results[id], twin.results[id]
+		if got.crashed > sdkTries {
+			report("crashed too many servers", id, "%d", got.crashed)
+		}
 		if j.fatal {
 			continue
 		}
@@ -54,9 +53,11 @@ func judgeRequests(gated, twin *run) (all []violation) {
 			case c.spoiled: // judgeHealth limits how many are
 			case c.err == nil && c.text != j.answer(0, j.tokens):
 				report("wrong content", id, "got %q", c.text)
-			case c.err == nil:
+			case !c.failed():
+			case c.lostServers >= sdkTries: // nothing tells it from the cause of those crashes
 			case c.servable:
 				report("failed beside a healthy server", id, "%v", c.err)
+			case gated.blackout && gated.crashesBeyondTwin(twin):
 			case twin.cutOff && gated.spares.count > 0: // judgeSpares knows whether one could come
 			case direct.calls[min(i, len(direct.calls)-1)].err == nil && !twin.blackout:
 				// Which requests meet a blackout is chance.
@@ -67,10 +68,12 @@ func judgeRequests(gated, twin *run) (all []violation) {
 		mayLookHung := gated.engine.kind != vllmServer && gated.longestSilence >= 5*s
 		switch {
 		case healthy && mayLookHung && got.runs == 2:
-		case (healthy || onlyToolCalls && j.toolCall == 0) && got.runs != 1:
+		case (healthy || onlyToolCalls && j.toolCall == 0) && got.runs > 1:
 			report("ran more than once", id, "%d runs without a fault", got.runs)
 		case (onlyLongPrompt || onlyToolCalls) && got.runs > gated.maxRuns(j):
 			report("more than one second attempt", id, "%d runs", got.runs)
+		case got.runs > gated.justifiedRuns(id, mayLookHung):
+			report("ran again without a reason", id, "%d runs, and %d directly", got.runs, direct.runs)
 		}
 		slack := gated.engine.lag + 8*gated.sites[gated.clients[j.client].site].delay
 		if got.longest > maxNeglect+slack {
@@ -83,6 +86,16 @@ func judgeRequests(gated, twin *run) (all []violation) {
 	return all
 }
 
+// justifiedRuns is how often a job may run: once for each call, and once more for each disturbance.
+func (r *run) justifiedRuns(id int, mayLookHung bool) int {
+	got := r.results[id]
+	runs := len(got.calls) + got.disturbed + len(r.sites[r.clientOf(id).site].outages)
+	if mayLookHung || r.jobs[id].toolCall > 0 {
+		runs++
+	}
+	return runs
+}
+
 // maxRuns is how often a job may run beside a long prompt or a tool call. A stream must leave each
 // server that the long prompt stalls, so it may run once more than that.
 func (r *run) maxRuns(j job) int {
@@ -93,66 +106,11 @@ func (r *run) maxRuns(j job) int {
 	return max(2, 1+r.results[longPrompt].runs)
 }
 
-// judge also compares the speeds. repeat runs another variant of the scenario.
-func judge(gated, twin *run, repeat func(variant uint64) (gated, twin *run)) []violation {
-	all := judgeRequests(gated, twin)
-	if !gated.healthy() {
-		return all
-	}
-	allGated, allTwins := []*run{gated}, []*run{twin}
-	for variant := uint64(1); variant < maxVariants && len(compareSpeed(allGated, allTwins)) > 0; variant++ {
-		gated, twin := repeat(variant)
-		allGated, allTwins = append(allGated, gated), append(allTwins, twin)
-	}
-	return append(all, compareSpeed(allGated, allTwins)...)
-}
-
-func compareSpeed(gated, twins []*run) (all []violation) {
-	sc := gated[0].scenario
-	ratio := float64(mean(twins, (*run).timeForTokens)) / float64(mean(gated, (*run).timeForTokens))
-	if ratio < minThroughput {
-		all = append(all, violation{"low throughput", fmt.Sprintf("%.2f of the twin's", ratio), -1})
-	}
-	for name, urgentOnly := range map[string]bool{"requests": false, "urgent requests": true} {
-		wait := func(r *run) time.Duration { return r.meanWait(urgentOnly) }
-		got, direct := mean(gated, wait), mean(twins, wait)
-		if sc.lone() && got > direct+direct/10+4*sc.sites[sc.clients[0].site].delay {
-			all = append(all, violation{
-				"a lone client waited longer",
-				fmt.Sprintf("its %s took %v on average, and %v directly", name, got, direct),
-				-1,
-			})
-		}
-	}
-	return all
-}
-
-func mean(runs []*run, of func(*run) time.Duration) (sum time.Duration) {
-	for _, r := range runs {
-		sum += of(r)
-	}
-	return sum / time.Duration(len(runs))
-}
-
 // healthyWithout reports whether some jobs are the only disturbance.
 func (sc *scenario) healthyWithout(disturbs func(job) bool) bool {
 	without := *sc
 	without.jobs = slices.DeleteFunc(slices.Clone(sc.jobs), disturbs)
 	return without.healthy()
-}
-
-// timeForTokens is when the servers had produced nine tenths of all tokens. The rest depends on
-// which request happens to be last.
-func (r *run) timeForTokens() time.Duration { return r.tokens[len(r.tokens)*9/10] }
-
-func (r *run) meanWait(urgentOnly bool) time.Duration {
-	var sum, count time.Duration
-	for id, result := range r.results {
-		if !urgentOnly || r.jobs[id].priority < 0 {
-			sum, count = sum+result.calls[0].ended-result.calls[0].began, count+1
-		}
-	}
-	return sum / max(1, count)
 }
 
 // tell returns the events of a job and of the servers, or everything, with the logs of the gates.

@@ -50,6 +50,10 @@ func (r *run) servable(c client, model *string) bool {
 type whereabouts struct {
 	// working is set if a server runs it or will get to it.
 	working bool
+	// seated is set if a server that works runs it now.
+	seated bool
+	// troubled is set if it is on a server that is stalled, wrong or unreachable.
+	troubled bool
 	// stopped is set if it is on a server that it should leave.
 	stopped bool
 	// awaitsVerdict is set if gates cannot tell that server from one that works on it.
@@ -60,6 +64,11 @@ type whereabouts struct {
 
 // locate adds what the server is doing with a request to the whereabouts of its job. It needs mu.
 func (e *engine) locate(q *sequence, at *whereabouts) {
+	e.noteDisturbance(q)
+	troubled := e.unreachable || e.stall.holds(q) || e.defect.kind != ""
+	at.troubled = at.troubled || troubled
+	at.seated = at.seated || !troubled && slices.Contains(e.running, q)
+
 	hadOutput := !q.outputAt.IsZero()
 	switch {
 	case e.unreachable:
@@ -94,9 +103,10 @@ func (e *engine) locate(q *sequence, at *whereabouts) {
 	justBefore := q.arrived.After(visibleAt.Add(-suspectWindow-lag)) &&
 		q.arrived.Before(visibleAt.Add(uncertainty))
 	large := q.size > largeFactor*e.largestAnswered
-	suspect := justBefore || large
+	suspect := justBefore || large || !hasCounters && e.isFirstInLine(q)
 
-	if !hasCounters && (suspect || !q.stream && !q.vector) {
+	mayBeWarmingUp := e.outputAt.IsZero() // a first request may compile kernels
+	if !hasCounters && (suspect || mayBeWarmingUp || !q.stream && !q.vector) {
 		at.awaitsVerdict = true
 	}
 	switch {
@@ -106,6 +116,13 @@ func (e *engine) locate(q *sequence, at *whereabouts) {
 	default:
 		at.keptUntil = time.Now().Add(quarantine)
 	}
+}
+
+// isFirstInLine reports whether a server that embeds one request at a time would be working on this
+// one. It needs mu.
+func (e *engine) isFirstInLine(q *sequence) bool {
+	isEarlier := func(other *sequence) bool { return other.vector && other.arrived.Before(q.arrived) }
+	return q.vector && !slices.ContainsFunc(e.requests, isEarlier)
 }
 
 // sampleWaits measures for how long requests are on no working server while one could start them.
@@ -129,8 +146,11 @@ func (r *run) sampleWaits() {
 		free[i] = r.servable(c, &r.jobs[c.jobs[0]].model)
 	}
 
+	r.checkAbandoned(jobs)
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	r.sampleUnavoidable(jobs, free)
 	r.blackout = r.blackout || !anyUp
 	r.cutOff = r.cutOff || !anyReachable
 	for id, at := range jobs {
@@ -153,5 +173,64 @@ func (r *run) sampleWaits() {
 			w.neglected += sampleInterval
 			w.longest = max(w.longest, w.neglected)
 		}
+	}
+}
+
+// checkAbandoned looks for servers that work for clients that have left.
+func (r *run) checkAbandoned(jobs []whereabouts) {
+	for id, at := range jobs {
+		if !at.seated || r.hasOutages(id) {
+			continue
+		}
+		var job result
+		r.change(func() { job = r.results[id] })
+		gone := r.now() - job.lastEnded
+		if !job.pending && job.disturbed == 0 && gone > sampleInterval+2*r.roundTrip(id) {
+			r.observe("ran after its client had left", id, "for %v", gone)
+		}
+	}
+}
+
+// roundTrip is that between a job's client and the servers.
+func (sc *scenario) roundTrip(id int) time.Duration { return 2 * sc.sites[sc.clientOf(id).site].delay }
+
+// application is a key at one gate. Applications share the servers equally.
+type application struct {
+	key  string
+	site int
+}
+
+func (c client) application() application { return application{c.key, c.site} }
+
+// sampleUnavoidable adds to the waits that no gate can remove. free says for each client whether it
+// can reach a free seat. It needs mu.
+func (r *run) sampleUnavoidable(jobs []whereabouts, free []bool) {
+	seats := map[application]int{}
+	taken := 0
+	for id, at := range jobs {
+		if at.seated {
+			seats[r.clientOf(id).application()]++
+			taken++
+		}
+	}
+
+	healthy := r.healthy()
+	for id, at := range jobs {
+		job := &r.results[id]
+		if !job.pending {
+			continue
+		}
+		c := r.clientOf(id)
+		crowdedOut := !at.seated && !free[r.jobs[id].client]
+		hasItsShare := len(seats) > 1 && seats[c.application()] >= taken/len(seats)
+		switch {
+		case r.down(r.sites[c.site], tcpRecovery):
+		case !at.seated && (at.troubled || time.Now().Before(job.keptUntil)): // other rules limit this
+		case crowdedOut && !healthy: // the twin has the seats of the requests that it has lost
+		case crowdedOut && hasItsShare: // what one application gains by its turn, another loses
+		default:
+			continue
+		}
+		job.unavoidable += sampleInterval
 	}
 }

@@ -34,13 +34,18 @@ type access interface {
 // run is one execution of a scenario, and what was observed in it.
 type run struct {
 	*scenario
-	// variant decides thinks, which is how long the client takes to send each job.
+	// isTwin is set if the clients connect directly.
+	isTwin bool
+	// variant decides thinks and lateStarts.
 	variant uint64
-	thinks  []time.Duration
-	ctx     context.Context
-	tasks   sync.WaitGroup
-	zero    time.Time
-	engines []*engine
+	// thinks has how long the client takes to send each job.
+	thinks []time.Duration
+	// lateStarts has how much later than planned each client starts.
+	lateStarts []time.Duration
+	ctx        context.Context
+	tasks      sync.WaitGroup
+	zero       time.Time
+	engines    []*engine
 	// restarts has a task for each server that must be restarted before the run ends.
 	restarts sync.WaitGroup
 	cleanup  []func()
@@ -61,43 +66,6 @@ type run struct {
 	misrouted map[string]int
 	// observed has the violations that were evident at once.
 	observed []violation
-}
-
-// result is what became of a job. A job that failed is sent once more, later.
-type result struct {
-	calls []call
-	// runs counts how often a server began to work on it.
-	runs int
-	// pending is set while a client waits for it.
-	pending bool
-	// delivery is that of the latest call.
-	delivery delivery
-	// keptUntil is until when gates may keep it from the last server that works.
-	keptUntil time.Time
-	// neglected is the current wait beside a free seat, and stuck the part of it on a server that
-	// does not work.
-	neglected, stuck time.Duration
-	// longest and longestStuck are the records of those.
-	longest, longestStuck time.Duration
-}
-
-// delivery is what the servers saw of a call.
-type delivery struct {
-	// reached is set if a server got it.
-	reached bool
-	// spoiled is set if a wrong server gave it an error or a wrong answer.
-	spoiled bool
-}
-
-// call is one request of a client, with the retries of its SDK.
-type call struct {
-	delivery
-	// firstToken is only set for a stream.
-	began, firstToken, ended time.Duration
-	text                     string
-	err                      error
-	// servable is set if a healthy server could be reached when it ended.
-	servable bool
 }
 
 // line is an event of a job, or of the whole run if that is negative.
@@ -143,6 +111,9 @@ func execute(sc *scenario, variant uint64, open func(*run) access) *run {
 	d := dice{rand.New(rand.NewPCG(variant, 0))}
 	for range sc.jobs {
 		r.thinks = append(r.thinks, d.between(0, 20*ms))
+	}
+	for range sc.clients {
+		r.lateStarts = append(r.lateStarts, d.between(0, healthInterval))
 	}
 	for i := range sc.hosts {
 		r.engines = append(r.engines, newEngine(r, i))

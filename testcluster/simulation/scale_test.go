@@ -6,7 +6,6 @@ import (
 	"math/rand/v2"
 	"slices"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/hastate/hastate/internal/testutil/exhaustive"
@@ -35,14 +34,8 @@ func largePool(servers, turns int) *scenario {
 }
 
 func TestLargePool_FirstTokensAreAsFastAsInASmallOne(t *testing.T) {
-	keysFile := writeKeys(t)
 	p99 := func(servers int) time.Duration {
-		var r *run
-		synctest.Test(t, func(*testing.T) {
-			r = execute(largePool(servers, exhaustive.Pick(4, 6)), 0, func(r *run) access {
-				return openCluster(r, keysFile)
-			})
-		})
+		r := throughGates(t, largePool(servers, exhaustive.Pick(4, 6)), 0)
 		var waits []time.Duration
 		for id, result := range r.results {
 			if c := result.calls[0]; c.err != nil {

@@ -32,6 +32,8 @@ type scenario struct {
 	// incurable is set if a wrong server is still wrong after a restart.
 	incurable bool
 	spares    sparePlan
+	// limits has those of each key that has any.
+	limits map[string]keyLimits
 }
 
 // serverKind is the program that the servers run. Only vLLM has counters.
@@ -99,7 +101,9 @@ type client struct {
 	pause       time.Duration
 	// interval is the time between the planned starts of its jobs.
 	interval time.Duration
-	jobs     []int
+	// idleTimeout is how long it waits for the next output, or 0 for no limit.
+	idleTimeout time.Duration
+	jobs        []int
 }
 
 type job struct {
@@ -121,6 +125,8 @@ type job struct {
 	repeats bool
 	// fatal is set if it crashes every server that runs it.
 	fatal bool
+	// cancelAfter is when its client loses interest in it, or 0.
+	cancelAfter time.Duration
 }
 
 // stalls reports whether the job stops every server that gets it for a while.
@@ -192,8 +198,14 @@ func draw(seed uint64) *scenario {
 	case 1:
 		sc.engine.responses = true
 	}
-	if d.chance(25) && !sc.jobs[len(sc.jobs)-1].fatal { // or the twin may use up its retries without a crash
+	if d.chance(25) {
 		sc.drawOutages(d)
+	}
+	if d.chance(25) {
+		sc.drawImpatience(d)
+	}
+	if d.chance(25) {
+		sc.drawLimits(d)
 	}
 	return sc
 }
@@ -307,10 +319,6 @@ func (sc *scenario) drawFault(d dice) {
 	case 10:
 		sc.addSingle(d, "a long prompt", f.at, job{tokens: 4, stream: d.chance(50), blocks: d.between(6*s, 20*s)})
 	default:
-		// Like an SDK, the gate stops after three crashes. A fourth server, or one that restarts
-		// meanwhile, would be left to the bystanders that shared all three, and nothing tells them
-		// from the cause. Nor does an SDK retry a stream.
-		sc.hosts, sc.engine.restart = sc.hosts[max(0, len(sc.hosts)-3):], 90*s
 		c := client{
 			name:        "fatal requests",
 			key:         "bob",
@@ -319,7 +327,23 @@ func (sc *scenario) drawFault(d dice) {
 			concurrency: 1,
 			pause:       sc.engine.restart + 12*s,
 		}
-		sc.add(d, c, pick(d, 1, 2), job{tokens: 20, fatal: true})
+		sc.add(d, c, pick(d, 1, 2), job{tokens: 20, fatal: true, stream: d.chance(50)})
+	}
+}
+
+// drawImpatience gives the first client an idle timeout, or has it cancel a third of its jobs.
+func (sc *scenario) drawImpatience(d dice) {
+	c := &sc.clients[0]
+	if d.chance(50) {
+		c.idleTimeout = pick(d, 10*s, 30*s, time.Minute)
+		c.name += fmt.Sprint(" with an idle timeout of ", c.idleTimeout)
+		return
+	}
+	c.name += " that are often canceled"
+	for _, id := range c.jobs {
+		if d.chance(33) {
+			sc.jobs[id].cancelAfter = d.between(10*ms, 8*s)
+		}
 	}
 }
 
@@ -343,12 +367,7 @@ func (sc *scenario) healthy() bool {
 		!slices.ContainsFunc(sc.jobs, func(j job) bool { return j.fatal || j.stalls() || j.toolCall > 0 })
 }
 
-// lone reports whether one application sends all requests.
-func (sc *scenario) lone() bool {
-	return !slices.ContainsFunc(sc.clients, func(c client) bool {
-		return c.key != sc.clients[0].key || c.site != sc.clients[0].site
-	})
-}
+func (sc *scenario) clientOf(id int) client { return sc.clients[sc.jobs[id].client] }
 
 func serverName(i int) string { return fmt.Sprintf("n%d", i+1) }
 
@@ -368,6 +387,12 @@ func (sc *scenario) String() string {
 		}
 		lines = append(lines, fmt.Sprintf("%v: %s starts %s (jobs %d to %d, %d at a time) at %s",
 			c.start, c.key, c.name, c.jobs[0], c.jobs[len(c.jobs)-1], c.concurrency, where))
+	}
+	if sc.spares.count > 0 {
+		lines = append(lines, fmt.Sprintf("spares: %+v", sc.spares))
+	}
+	for key, limits := range sc.limits {
+		lines = append(lines, fmt.Sprintf("%s has the limits %+v", key, limits))
 	}
 	for i, at := range sc.sites {
 		for _, o := range at.outages {

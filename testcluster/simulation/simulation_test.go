@@ -5,10 +5,10 @@ package simulation
 import (
 	"flag"
 	"fmt"
-	"os"
 	"path/filepath"
 	"runtime"
 	"runtime/debug"
+	"slices"
 	"testing"
 	"testing/cryptotest"
 	"testing/synctest"
@@ -21,6 +21,7 @@ var (
 	firstSeed  = flag.Uint64("seed", 1, "the first seed")
 	seedCount  = flag.Uint64("seeds", exhaustive.Sample(5, exhaustive.Pick[uint64](40, 400)), "the number of seeds")
 	everything = flag.Bool("everything", false, "print all events of a failing seed, and the gates' logs")
+	onlyRule   = flag.String("rule", "", "apply only this rule of the judge")
 )
 
 func TestMain(m *testing.M) {
@@ -30,44 +31,60 @@ func TestMain(m *testing.M) {
 	m.Run()
 }
 
-func writeKeys(t *testing.T) string {
+func applies(rule string) bool { return *onlyRule == "" || rule == *onlyRule }
+
+// throughGates runs a variant of a scenario in a cluster.
+func throughGates(t *testing.T, sc *scenario, variant uint64) (c *cluster) {
 	t.Helper()
-	keysFile, keys := filepath.Join(t.TempDir(), "keys"), ""
-	for _, name := range []string{"alice", "bob", "carol"} {
-		keys += name + ": " + secret(name) + "\n"
+	keysFile := filepath.Join(t.TempDir(), "keys")
+	sc.writeKeys(keysFile)
+	synctest.Test(t, func(*testing.T) {
+		execute(sc, variant, func(r *run) access {
+			c = openCluster(r, keysFile)
+			return c
+		})
+	})
+	return c
+}
+
+// directly runs a variant of a scenario as the twin.
+func directly(t *testing.T, sc *scenario, variant uint64) (twin *run) {
+	t.Helper()
+	synctest.Test(t, func(*testing.T) { twin = execute(sc, variant, openDirect) })
+	return twin
+}
+
+// report fails the test for each violation. If there is none, it compares the runs' figures. command
+// repeats the seed.
+func report(t *testing.T, violations []violation, gated, twin *run, command string) {
+	t.Helper()
+	violations = slices.DeleteFunc(violations, func(v violation) bool { return !applies(v.rule) })
+	if len(violations) == 0 {
+		violations = judgeFigures(gated, twin, func(variant uint64) (*run, *run) {
+			return throughGates(t, gated.scenario, variant).run, directly(t, twin.scenario, variant)
+		})
 	}
-	if err := os.WriteFile(keysFile, []byte(keys), 0o600); err != nil {
-		t.Fatal(err)
+	if len(violations) > 0 {
+		t.Logf("repeat with: %s\n%v", command, gated.scenario)
 	}
-	return keysFile
+	for _, v := range violations {
+		if v.job < 0 {
+			t.Errorf("%s: %s\n%s", v.rule, v.text, gated.tell(v.job, *everything))
+			continue
+		}
+		t.Errorf("%s: job %d: %s\n%s\ndirectly:\n%s",
+			v.rule, v.job, v.text, gated.tell(v.job, *everything), twin.tell(v.job, false))
+	}
 }
 
 func TestSimulation(t *testing.T) {
-	keysFile := writeKeys(t)
 	for seed := *firstSeed; seed < *firstSeed+*seedCount; seed++ {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			cryptotest.SetGlobalRandom(t, seed)
 			sc := draw(seed)
-			simulate := func(variant uint64) (gated, twin *run) {
-				synctest.Test(t, func(*testing.T) {
-					gated = execute(sc, variant, func(r *run) access { return openCluster(r, keysFile) })
-				})
-				synctest.Test(t, func(*testing.T) { twin = execute(sc, variant, openDirect) })
-				return gated, twin
-			}
-			gated, twin := simulate(0)
-			violations := judge(gated, twin, simulate)
-			if len(violations) > 0 {
-				t.Logf("repeat with: make simulate SEED=%d SEEDS=1\n%v", seed, sc)
-			}
-			for _, v := range violations {
-				if v.job < 0 && !*everything {
-					t.Errorf("%s: %s\n%s", v.rule, v.text, gated.tell(v.job, false))
-				} else {
-					t.Errorf("%s: job %d: %s\n%s\ndirectly:\n%s",
-						v.rule, v.job, v.text, gated.tell(v.job, *everything), twin.tell(v.job, false))
-				}
-			}
+			gated := throughGates(t, sc, 0).run
+			twin := directly(t, sc, 0)
+			report(t, judgeRequests(gated, twin), gated, twin, fmt.Sprintf("make simulate SEED=%d SEEDS=1", seed))
 		})
 	}
 }

@@ -10,7 +10,6 @@ import (
 	"slices"
 	"testing"
 	"testing/cryptotest"
-	"testing/synctest"
 	"time"
 
 	"github.com/hastate/hastate/gate"
@@ -499,7 +498,7 @@ func judgeSpares(c *cluster, twin *run) []violation {
 	}
 	for id, result := range c.results {
 		first := result.calls[0]
-		if first.err != nil && !first.spoiled && !c.hasOutages(id) {
+		if first.failed() && !first.spoiled && !c.hasOutages(id) {
 			return append(all, violation{"failed although a spare could come", first.err.Error(), id})
 		}
 	}
@@ -507,29 +506,20 @@ func judgeSpares(c *cluster, twin *run) []violation {
 }
 
 func TestSimulation_Spares(t *testing.T) {
-	keysFile, served := writeKeys(t), 0
+	served := 0
 	for seed := *firstSeed; seed < *firstSeed+*seedCount; seed++ {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			cryptotest.SetGlobalRandom(t, seed)
 			sc, without := drawWithSpares(seed)
-			var c *cluster
-			var twin *run
-			synctest.Test(t, func(*testing.T) {
-				execute(sc, 0, func(r *run) access {
-					c = openCluster(r, keysFile).(*cluster)
-					return c
-				})
-			})
-			synctest.Test(t, func(*testing.T) { twin = execute(without, 0, openDirect) })
+			c := throughGates(t, sc, 0)
+			twin := directly(t, without, 0)
 			if slices.ContainsFunc(c.story, func(l line) bool {
 				return l.text == "starts on "+serverName(len(without.hosts))
 			}) {
 				served++
 			}
-			for _, v := range judgeSpares(c, twin) {
-				t.Errorf("%s: job %d: %s\n%v\nspares: %+v\n%s",
-					v.rule, v.job, v.text, sc, sc.spares, c.tell(v.job, *everything))
-			}
+			command := fmt.Sprintf("make simulate SEED=%d SEEDS=1 ARGS='-run Spares'", seed)
+			report(t, judgeSpares(c, twin), c.run, twin, command)
 		})
 	}
 	t.Logf("the first spare served requests in %d of %d seeds", served, *seedCount)

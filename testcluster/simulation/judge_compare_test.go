@@ -1,0 +1,239 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package simulation
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+	"time"
+)
+
+const (
+	// tolerance is how much longer than directly a client may wait, besides two round trips.
+	tolerance     = 1.1
+	minThroughput = 0.95
+	// maxVariants is how often a scenario is run until the gates count as worse. A few milliseconds
+	// decide whether long requests share a server, so the judge compares means.
+	maxVariants = 16
+	minVariants = 4
+	// standardErrors is by how many of those a mean must exceed its limit to be more than chance.
+	standardErrors = 3
+)
+
+// figure is one thing that clients feel, in one variant of a scenario. Less is better.
+type figure struct {
+	gated  float64
+	direct float64
+	limit  float64
+	// example is the job that exceeds its own limit most, for the times that jobs have.
+	example int
+}
+
+func (f figure) excess() float64 { return f.gated - f.limit }
+
+// subject names a figure.
+type subject struct {
+	rule  string
+	whose string
+}
+
+// feelings are the times that a client notices about a job that got its answer.
+var feelings = []struct {
+	rule        string
+	streamsOnly bool
+	of          func(*result) time.Duration
+}{
+	{"a later first token", true, (*result).timeToFirstToken},
+	{"a longer pause", true, (*result).longestPause},
+	{"a longer wait", false, func(r *result) time.Duration { return r.last().ended - r.calls[0].began }},
+}
+
+// timeToFirstToken counts only the response that the client could use.
+func (r *result) timeToFirstToken() time.Duration { return r.last().firstToken - r.calls[0].began }
+
+// longestPause includes the time from a broken stream to its repetition.
+func (r *result) longestPause() time.Duration {
+	if first := r.calls[0]; len(r.calls) > 1 && first.text != "" {
+		return r.last().firstToken - first.lastToken
+	}
+	return r.last().longestPause
+}
+
+// judgeFigures returns the first figures that prove to be worse than in the twin. repeat runs another
+// variant of the scenario.
+func judgeFigures(gated, twin *run, repeat func(variant uint64) (gated, twin *run)) (all []violation) {
+	// Keep measuring the figures that are above their limits, until it is clear whether by chance.
+	doubtful := map[subject][]figure{}
+	for name, f := range compare(gated, twin) {
+		if f.excess() > 0 && applies(name.rule) {
+			doubtful[name] = []figure{f}
+		}
+	}
+	for variant := uint64(1); len(doubtful) > 0 && len(all) == 0; variant++ {
+		figures := compare(repeat(variant))
+		for name := range doubtful {
+			doubtful[name] = append(doubtful[name], figures[name])
+			worse, decided := decide(doubtful[name])
+			if worse {
+				mean, _ := summarize(doubtful[name])
+				text := fmt.Sprintf("%s: %.3f, and %.3f directly (the limit is %.3f)",
+					name.whose, mean.gated, mean.direct, mean.limit)
+				all = append(all, violation{name.rule, text, doubtful[name][0].example})
+			}
+			if decided {
+				delete(doubtful, name)
+			}
+		}
+	}
+	return all
+}
+
+// decide reports whether the variants so far show that a figure exceeds its limit, and whether they
+// are enough to tell. The fewer they are, the clearer the excess must be.
+func decide(figures []figure) (worse, decided bool) {
+	mean, standardError := summarize(figures)
+	excess := mean.excess()
+	if len(figures) < minVariants {
+		return false, excess <= 0
+	}
+	progress := float64(len(figures)) / maxVariants
+	worse = excess > standardErrors*standardError/progress
+	byChance := excess <= standardErrors*standardError*progress
+	return worse, worse || byChance
+}
+
+// summarize returns the mean of figures, and the standard error of its distance from the limit.
+func summarize(figures []figure) (mean figure, standardError float64) {
+	count := float64(len(figures))
+	for _, f := range figures {
+		mean.gated += f.gated / count
+		mean.direct += f.direct / count
+		mean.limit += f.limit / count
+	}
+	squares := 0.0
+	for _, f := range figures {
+		deviation := f.excess() - mean.excess()
+		squares += deviation * deviation
+	}
+	return mean, math.Sqrt(squares / max(1, count-1) / count)
+}
+
+// compare returns all figures of one variant.
+func compare(gated, twin *run) map[subject]figure {
+	figures := map[subject]figure{}
+	if gated.crashesBeyondTwin(twin) {
+		return figures // the two runs had different faults
+	}
+	for _, key := range keyNames {
+		jobs := gated.jobsOf(key)
+		urgent := only(jobs, func(id int) bool { return gated.jobs[id].priority < 0 })
+		compareTimes(figures, "the requests of "+key, jobs, gated, twin)
+		compareTimes(figures, "the urgent requests of "+key, urgent, gated, twin)
+		figures[subject{"more timeouts", key}] = compareTimeouts(jobs, gated, twin)
+	}
+	figures[subject{"more crashes", "all servers"}] = compareCrashes(gated, twin)
+	if !gated.healthy() {
+		return figures
+	}
+
+	compareTimes(figures, "the very first request", []int{gated.firstJob()}, gated, twin)
+	if len(gated.tokens) > 0 && len(twin.tokens) > 0 {
+		// The last tenth depends on which request happens to be last.
+		count := min(len(gated.tokens), len(twin.tokens)) * 9 / 10
+		direct := twin.tokens[count].Seconds()
+		figures[subject{"low throughput", "seconds for nine tenths of the tokens"}] = figure{
+			gated:  gated.tokens[count].Seconds(),
+			direct: direct,
+			limit:  direct / minThroughput,
+		}
+	}
+	return figures
+}
+
+// compareTimes adds the mean of each feeling over those jobs that got an answer in both runs.
+func compareTimes(figures map[subject]figure, whose string, jobs []int, gated, twin *run) {
+	healthy := gated.healthy()
+	for _, feeling := range feelings {
+		var each []figure
+		for _, id := range jobs {
+			got, direct := &gated.results[id], &twin.results[id]
+			streamsText := gated.jobs[id].stream && gated.jobs[id].tokens > 0
+			bothAnswered := got.answered() && len(got.calls) == 1 && direct.answered() // other rules judge failures
+			if !bothAnswered || feeling.streamsOnly && !streamsText {
+				continue
+			}
+			allowance := 2*gated.roundTrip(id) + min(got.unavoidable, feeling.of(got))
+			if !healthy {
+				allowance += gated.engine.step // the remaining servers are in the middle of a step more often
+			}
+			each = append(each, figure{
+				gated:   feeling.of(got).Seconds(),
+				direct:  feeling.of(direct).Seconds(),
+				limit:   tolerance*feeling.of(direct).Seconds() + allowance.Seconds(),
+				example: id,
+			})
+		}
+		if len(each) == 0 {
+			continue
+		}
+		mean, _ := summarize(each)
+		mean.example = slices.MaxFunc(each, func(a, b figure) int { return cmp.Compare(a.excess(), b.excess()) }).example
+		figures[subject{feeling.rule, "seconds for " + whose}] = mean
+	}
+}
+
+func compareTimeouts(jobs []int, gated, twin *run) (f figure) {
+	for _, id := range jobs {
+		if got := gated.results[id]; errors.Is(got.calls[0].err, errTimedOut) && got.unavoidable == 0 {
+			f.gated++
+		}
+		if direct := twin.results[id].calls[0]; direct.err != nil || direct.spoiled {
+			f.direct++
+		}
+	}
+	f.limit = tolerance * f.direct
+	return f
+}
+
+// twinStopsSooner reports whether the twin may try a fatal job less than three times. No SDK retries
+// a stream, and a failing link uses up its tries. A gate must go on in both cases, because at the
+// first crash nothing tells the cause from a bystander.
+func (sc *scenario) twinStopsSooner(id int) bool { return sc.jobs[id].stream || sc.hasOutages(id) }
+
+// crashesBeyondTwin reports whether more servers have crashed than in the twin for that reason.
+func (r *run) crashesBeyondTwin(twin *run) bool {
+	for id := range r.jobs {
+		if r.twinStopsSooner(id) && r.results[id].crashed > twin.results[id].crashed {
+			return true
+		}
+	}
+	return false
+}
+
+func compareCrashes(gated, twin *run) (f figure) {
+	for id := range gated.jobs {
+		if !gated.twinStopsSooner(id) {
+			f.gated += float64(gated.results[id].crashed)
+			f.direct += float64(twin.results[id].crashed)
+		}
+	}
+	f.limit = f.direct
+	return f
+}
+
+// firstJob returns the job that was sent first.
+func (r *run) firstJob() (first int) {
+	for id, result := range r.results {
+		if result.calls[0].began < r.results[first].calls[0].began {
+			first = id
+		}
+	}
+	return first
+}
+
+func only(ids []int, match func(id int) bool) []int {
+	return slices.DeleteFunc(slices.Clone(ids), func(id int) bool { return !match(id) })
+}

@@ -1,0 +1,90 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package simulation
+
+import (
+	"context"
+	"math/rand/v2"
+	"net/http"
+	"slices"
+	"time"
+
+	"github.com/hastate/hastate/internal/base/retry"
+)
+
+// direct is the twin's access: least connections over all clients, and the two retries of OpenAI's
+// SDKs.
+type direct struct {
+	run *run
+	// run.mu guards the fields below.
+	connections []int
+	withdrawn   []bool
+	ties        *rand.Rand
+}
+
+func openDirect(r *run) access {
+	r.isTwin = true
+	return &direct{r, make([]int, len(r.engines)), make([]bool, len(r.engines)), rand.New(rand.NewPCG(r.variant, 1))}
+}
+
+// hangLimit stands for a liveness probe that never errs.
+func (*direct) hangLimit() time.Duration { return 30 * s }
+
+func (*direct) reload(int)     {}
+func (*direct) setQuorum(bool) {}
+
+func (d *direct) withdraw(server int) (restore func()) {
+	d.run.change(func() { d.withdrawn[server] = true })
+	_ = retry.Poll(d.run.ctx, 100*ms, func() (idle bool) {
+		d.run.change(func() { idle = d.connections[server] == 0 })
+		return idle
+	})
+	return func() { d.run.change(func() { d.withdrawn[server] = false }) }
+}
+
+// choose takes a connection at the least loaded server whose port is open, if there is one.
+func (d *direct) choose() (server int) {
+	var open []int
+	for i, e := range d.run.engines {
+		if _, up := e.read(); up {
+			open = append(open, i)
+		}
+	}
+	d.run.change(func() {
+		if open = slices.DeleteFunc(open, func(i int) bool { return d.withdrawn[i] }); len(open) > 0 {
+			d.ties.Shuffle(len(open), func(i, j int) { open[i], open[j] = open[j], open[i] })
+			server = slices.MinFunc(open, func(a, b int) int { return d.connections[a] - d.connections[b] })
+		}
+		d.connections[server]++
+	})
+	return server
+}
+
+type roundTripper func(*http.Request) (*http.Response, error)
+
+func (f roundTripper) RoundTrip(r *http.Request) (*http.Response, error) { return f(r) }
+
+func (d *direct) transport(site int) http.RoundTripper {
+	var addresses []string
+	for i, e := range d.run.engines {
+		addresses = append(addresses, d.run.route(e.address, d.run.sites[site], i))
+	}
+	through := d.run.newTransport(func(address string) string { return address })
+	return roundTripper(func(req *http.Request) (*http.Response, error) {
+		for backoff := 500 * ms; ; backoff *= 2 {
+			server, try := d.choose(), req.Clone(req.Context())
+			release := func() { d.run.change(func() { d.connections[server]-- }) }
+			try.URL.Host = addresses[server]
+			try.Body, _ = req.GetBody()
+			res, err := through.RoundTrip(try)
+			if err == nil {
+				context.AfterFunc(req.Context(), release)
+				return res, nil
+			}
+			release()
+			if backoff > s || retry.Sleep(req.Context(), backoff) != nil {
+				return nil, err
+			}
+		}
+	})
+}
