@@ -57,27 +57,20 @@ type cluster struct {
 	hosts    []*host
 	client   *client.Client
 	web      *http.Client
-	// background are calls that run beside the stream; stop waits for them.
-	background sync.WaitGroup
-	// newLeaderAt is when another leader than the killed one was first seen; set
-	// by a call in background.
+	// newLeaderAt is when another leader than the killed one was first seen.
 	newLeaderAt time.Time
-	// laterFaults is the error of faults that are injected in background.
-	laterFaults error
+	// fail ends the stream and the fault with an error.
+	fail context.CancelCauseFunc
 	// appGate is the gate beside the client, if there is one.
 	appGate    *proc.Process
 	appGateURL string
 	// streamed counts the tokens through a gate.
 	streamed atomic.Int32
-	// resumes counts their changes of primary.
-	resumes     atomic.Int32
-	streamEnded atomic.Bool
-}
-
-func (c *cluster) say(format string, args ...any) {
-	if !c.options.JSON {
-		fmt.Fprintf(c.options.Out, format+"\n", args...)
-	}
+	limit    limit
+	// handovers counts the changes of primary since the stream began.
+	handovers atomic.Int32
+	// planned counts those that the demo has caused.
+	planned atomic.Int32
 }
 
 // start starts the processes; a cluster that could not start whole is stopped by
@@ -101,19 +94,14 @@ func (c *cluster) start(ctx context.Context) error {
 		c.hosts = append(c.hosts, h)
 		join = append(join, h.grpc)
 	}
-	c.web = &http.Client{
-		Transport: &http.Transport{
-			DialContext:           (&net.Dialer{Timeout: time.Second}).DialContext,
-			ResponseHeaderTimeout: 2 * time.Second,
-		},
-	}
+	c.web = &http.Client{Transport: &http.Transport{}}
 	c.client, err = client.Dial(client.Options{Endpoints: join, AttemptTimeout: 300 * time.Millisecond, Name: "demo"})
 	if err != nil {
 		return err
 	}
 	c.join = strings.Join(join, ",")
 	for _, h := range c.hosts {
-		if err := c.startHost(h); err != nil {
+		if err := c.startHost(ctx, h); err != nil {
 			return err
 		}
 	}
@@ -140,7 +128,7 @@ func (c *cluster) ports() ([]int, error) {
 	return ports, nil
 }
 
-func (c *cluster) startHost(h *host) (err error) {
+func (c *cluster) startHost(ctx context.Context, h *host) (err error) {
 	model := proc.Spec{Name: "model server of " + h.id, Path: c.options.Textserver, Args: []string{
 		"--http", h.http, "--grpc", h.instanceRP, "--hastate", h.grpc + "," + c.join, "--name", h.id,
 		"--seed", strconv.Itoa(seed), "--token-delay", cmp.Or(c.fault.pace, pace).String(), "--allow-faults",
@@ -153,13 +141,21 @@ func (c *cluster) startHost(h *host) (err error) {
 	if err != nil {
 		return err
 	}
+	if err := c.sendLimit(ctx, h); err != nil {
+		return err
+	}
 	args := []string{
 		"run", "--node-id", h.id, "--data-dir", filepath.Join(c.dir, h.id), "--listen", h.grpc,
 		"--bootstrap-expect", strconv.Itoa(nodes), "--join", c.join, "--profile", c.options.Profile,
 		"--instance-kind", "grpc", "--instance-target", h.instanceRP, "--instance-address", h.http,
 		"--instance-interval", "100ms",
 	}
+	if !c.fault.hangs {
+		// Only a slow machine would make a running server silent.
+		args = append(args, "--instance-fail-after", "600", "--instance-timeout", callTimeout.String())
+	}
 	if c.fault.gated {
+		args = append(args, "--gate-hold-time", runTimeout.String())
 		args = append(args, "--http-listen", "", "--gate-listen", h.nodeHTTP, "--gate-resume", "same")
 	} else {
 		args = append(args, "--http-listen", h.nodeHTTP)
@@ -172,7 +168,7 @@ func (c *cluster) startHost(h *host) (err error) {
 // can be promoted.
 func (c *cluster) waitMembers(ctx context.Context) error {
 	return c.poll(ctx, "all model servers to be ready", func() error {
-		ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
+		ctx, cancel := context.WithTimeout(ctx, callTimeout)
 		defer cancel()
 		ready := 0
 		err := c.client.Call(ctx, client.Repeatable, func(ctx context.Context, cc grpc.ClientConnInterface) error {
@@ -202,7 +198,7 @@ func (c *cluster) poll(ctx context.Context, what string, check func() error) err
 		}
 		for _, h := range c.hosts {
 			for _, p := range []*proc.Process{h.node, h.model} {
-				if p != nil && !p.Running() && c.timeline.quiet() {
+				if p != nil && !p.Running() && c.timeline.faultedAt().IsZero() {
 					return fmt.Errorf("%s exited unexpectedly with code %d", p.Spec.Name, p.ExitCode())
 				}
 			}
@@ -219,7 +215,7 @@ func (c *cluster) poll(ctx context.Context, what string, check func() error) err
 func (c *cluster) waitServing(ctx context.Context, above uint64) (client.Primary, error) {
 	var p client.Primary
 	err := c.poll(ctx, "a serving primary", func() error {
-		ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
+		ctx, cancel := context.WithTimeout(ctx, callTimeout)
 		defer cancel()
 		var err error
 		if p, err = c.client.Primary(ctx, ""); err != nil {
@@ -243,7 +239,7 @@ func (c *cluster) host(id string) (*host, bool) {
 }
 
 func (c *cluster) primaryHost(ctx context.Context) (*host, error) {
-	p, err := c.client.Primary(ctx, "")
+	p, err := c.waitServing(ctx, 0)
 	if err != nil {
 		return nil, err
 	}
@@ -256,7 +252,7 @@ func (c *cluster) primaryHost(ctx context.Context) (*host, error) {
 
 // leader asks the nodes that run who leads; empty if nobody knows.
 func (c *cluster) leader(ctx context.Context) string {
-	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	var leader string
 	_ = c.client.Call(ctx, client.Repeatable, func(ctx context.Context, cc grpc.ClientConnInterface) error {
@@ -267,13 +263,16 @@ func (c *cluster) leader(ctx context.Context) string {
 	return leader
 }
 
-func (c *cluster) waitLeaderNot(ctx context.Context, id string) error {
-	return c.poll(ctx, "a leader other than "+id, func() error {
-		if l := c.leader(ctx); l == "" || l == id {
-			return fmt.Errorf("%q is the leader", l)
+// waitLeaderNot waits for a leader other than id, and returns it.
+func (c *cluster) waitLeaderNot(ctx context.Context, id string) (leader string, err error) {
+	err = c.poll(ctx, "the election of a leader", func() error {
+		leader = c.leader(ctx)
+		if leader == "" || leader == id {
+			return fmt.Errorf("%q is the leader", leader)
 		}
 		return nil
 	})
+	return leader, err
 }
 
 // watch writes what the cluster says of its primary into the timeline.
@@ -290,23 +289,24 @@ func (c *cluster) watch(ctx context.Context) (stop func()) {
 		var before standing
 		// It ends with ctx: a watch that breaks before is only less to tell.
 		_ = c.client.WatchGroups(ctx, nil, 0, func(w *pb.WatchResponse) error {
-			now := time.Now()
 			g := w.GetGroup()
 			is := standing{g.GetPhase(), g.GetEpoch(), g.GetRevoked()}
 			if g == nil || is == before { // a heartbeat, or something else changed
 				return nil
 			}
+			if before.epoch != 0 && is.epoch > before.epoch {
+				c.handovers.Add(1)
+			}
 			before = is
 			switch g.GetPhase() {
 			case pb.GroupPhase_GROUP_PHASE_VACANT:
-				c.timeline.add(now, "%s released: %s", g.GetLastHolder(), g.GetReleaseReason())
+				c.timeline.event("%s is no longer the primary: %s", g.GetLastHolder(), g.GetReleaseReason())
 			case pb.GroupPhase_GROUP_PHASE_GRANTED:
 				if !g.GetRevoked() {
-					c.timeline.add(now, "granted to %s, epoch %d: %s",
-						g.GetHolder(), g.GetEpoch(), w.GetTransition().GetReason())
+					c.timeline.event("the leader chooses %s: %s", g.GetHolder(), w.GetTransition().GetReason())
 				}
 			case pb.GroupPhase_GROUP_PHASE_SERVING:
-				c.timeline.add(now, "%s was promoted and serves under epoch %d", g.GetHolder(), g.GetEpoch())
+				c.timeline.event("%s is primary", g.GetHolder())
 			}
 			return nil
 		})
@@ -330,7 +330,7 @@ func (c *cluster) watchLeader(ctx context.Context) {
 		}
 		if id := c.leader(ctx); id != "" && id != before {
 			before = id
-			c.timeline.add(time.Now(), "%s is the leader", id)
+			c.timeline.event("%s is the leader", id)
 		}
 	}
 }
@@ -339,7 +339,6 @@ func (c *cluster) watchLeader(ctx context.Context) {
 // from the cluster's own history; its wall clock is ours, on one machine.
 func (c *cluster) phases(ctx context.Context, r *Result, epoch uint64, faulted time.Time) error {
 	if !faults[r.Fault].moves {
-		c.background.Wait()
 		ms := c.newLeaderAt.Sub(faulted).Milliseconds()
 		r.DetectedMillis = ms
 		r.GrantedMillis = ms
@@ -347,7 +346,7 @@ func (c *cluster) phases(ctx context.Context, r *Result, epoch uint64, faulted t
 		return nil
 	}
 	return c.poll(ctx, "the history of the transition", func() error {
-		ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
+		ctx, cancel := context.WithTimeout(ctx, callTimeout)
 		defer cancel()
 		return c.client.Call(ctx, client.Repeatable, func(ctx context.Context, cc grpc.ClientConnInterface) error {
 			reply, err := pb.NewGroupServiceClient(cc).History(ctx, &pb.HistoryRequest{})
@@ -398,7 +397,6 @@ func (c *cluster) stop() error {
 	if c.client != nil {
 		errs = append(errs, c.client.Close())
 	}
-	c.background.Wait()
 	if c.appGate != nil {
 		errs = append(errs, c.appGate.Kill())
 	}

@@ -12,7 +12,10 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"sync"
 	"time"
+
+	"github.com/hastate/hastate/election"
 )
 
 // Options say what to show.
@@ -46,9 +49,30 @@ const (
 	pace = 15 * time.Millisecond
 	// faultAt is the token at which something is broken.
 	faultAt = 80
-	// runTimeout bounds one fault from start to end.
-	runTimeout = 60 * time.Second
+	// lead is how many more tokens the model may generate until the fault has happened.
+	lead = 20
+	// runTimeout ends a run that is stuck. A run normally takes about ten seconds.
+	runTimeout = 10 * time.Minute
+	// callTimeout bounds one attempt of a call.
+	callTimeout = 10 * time.Second
 )
+
+const terms = `Each of three hosts runs a model server, and beside it a hastate node.
+  primary  the model server that takes requests; the others are standbys
+  leader   the node that the nodes have elected to choose the primary
+  lease    the primary's right to serve, which expires unless its node renews it
+  gate     the proxy that moves a running request to the next primary
+Lines with > are the response, from a toy model.
+
+`
+
+const nextStep = `
+Next: add --keep to explore this cluster with hactl and the dashboard.
+Then run your own model with "hactl up": see docs/getting-started.md.
+`
+
+// errTooSlow ends a run that was spoiled by failovers that the demo did not cause.
+var errTooSlow = errors.New("this machine missed the timeouts of the profile")
 
 var errInterrupted = errors.New("interrupted: all demo processes were stopped")
 
@@ -98,17 +122,35 @@ func Run(ctx context.Context, o Options) error {
 			return fmt.Errorf("unknown fault %q: use one of %s, or all", f, strings.Join(Faults(), ", "))
 		}
 	}
+	fmt.Fprint(o.narration(), terms)
 	var errs []error
 	for i, fault := range o.Faults {
 		keep := o.Keep && i == len(o.Faults)-1
-		if err := runOne(ctx, o, fault, keep); err != nil {
+		err := runOne(ctx, o, fault, keep)
+		if errors.Is(err, errTooSlow) {
+			fmt.Fprintf(o.Log, "\n%v %s: starting again with --profile wan\n\n", errTooSlow, o.Profile)
+			o.Profile = election.Wan.Name
+			err = runOne(ctx, o, fault, keep)
+		}
+		if err != nil {
 			errs = append(errs, fmt.Errorf("%s: %w", fault, err))
 			if ctx.Err() != nil {
 				break
 			}
 		}
 	}
+	if len(errs) == 0 && !o.Keep {
+		fmt.Fprint(o.narration(), nextStep)
+	}
 	return errors.Join(errs...)
+}
+
+// narration is where the text for people goes.
+func (o Options) narration() io.Writer {
+	if o.JSON {
+		return io.Discard
+	}
+	return o.Out
 }
 
 // runOne starts a cluster, shows one fault and ends the cluster.
@@ -117,10 +159,10 @@ func runOne(ctx context.Context, o Options, fault string, keep bool) (err error)
 	if err != nil {
 		return fmt.Errorf("create a temporary directory: %w", err)
 	}
-	c := &cluster{options: o, dir: dir, fault: faults[fault], timeline: newTimeline()}
+	c := &cluster{options: o, dir: dir, fault: faults[fault], timeline: &timeline{out: o.narration()}}
 	defer func() {
 		err = errors.Join(err, c.stop())
-		if err != nil && ctx.Err() == nil {
+		if err != nil && ctx.Err() == nil && !errors.Is(err, errTooSlow) {
 			fmt.Fprintf(o.Log, "%s", c.tails())
 		}
 		err = errors.Join(err, os.RemoveAll(dir))
@@ -131,16 +173,24 @@ func runOne(ctx context.Context, o Options, fault string, keep bool) (err error)
 	if err != nil && ctx.Err() != nil {
 		return errInterrupted // the rest is only what that looks like from inside
 	}
+
+	// Slowness can end a response or move the primary, but it never excuses a wrong response.
+	spoiled := err != nil || result.Check() != nil && result.Lost+result.Repeated == 0
+	if spoiled && c.handovers.Load() > c.planned.Load() && o.Profile != election.Wan.Name {
+		return errTooSlow
+	}
 	if err != nil {
 		return err
 	}
+
 	if o.JSON {
 		if err := json.NewEncoder(o.Out).Encode(result); err != nil {
 			return fmt.Errorf("print the result: %w", err)
 		}
-	} else {
-		c.timeline.print(o.Out, result)
 	}
+	c.timeline.say("\n%d tokens streamed, tokens lost %d, repeated %d", tokens, result.Lost, result.Repeated)
+	c.timeline.say("changes of primary: %d; longest pause from a fault: %d ms",
+		c.handovers.Load(), result.ClientGapMillis)
 	if err := result.Check(); err != nil {
 		return err
 	}
@@ -153,8 +203,12 @@ func runOne(ctx context.Context, o Options, fault string, keep bool) (err error)
 // show is the demo itself.
 func show(ctx context.Context, c *cluster, fault string) (Result, error) {
 	r := Result{Fault: fault}
-	c.say("starting three nodes and three model servers (%s profile) in %s", c.options.Profile, c.dir)
+	c.timeline.say("%s: starting three hosts (%s profile) in %s", fault, c.options.Profile, c.dir)
+	c.limit.raise(cmp.Or(c.fault.at, faultAt) + lead)
 	if err := c.start(ctx); err != nil {
+		return r, err
+	}
+	if err := c.fault.prepare(ctx, c); err != nil {
 		return r, err
 	}
 	before, err := c.waitServing(ctx, 0)
@@ -162,39 +216,15 @@ func show(ctx context.Context, c *cluster, fault string) (Result, error) {
 		return r, err
 	}
 	r.EpochBefore = before.Epoch
-	c.say("%s is primary (epoch %d), %s is the leader; streaming %d tokens",
-		before.NodeID, before.Epoch, c.leader(ctx), tokens)
-	if err := faults[fault].prepare(ctx, c); err != nil {
-		return r, err
-	}
+	c.timeline.say("%s is primary, %s is the leader; streaming %d tokens", before.NodeID, c.leader(ctx), tokens)
 	stopWatch := c.watch(ctx)
 	defer stopWatch()
 
 	s := newStream(c)
-	var faulted time.Time
-	run := s.run
-	if c.fault.gated {
-		run = s.runThroughGate
-	}
-	err = run(ctx, func(received int) error {
-		if received != cmp.Or(c.fault.at, faultAt) {
-			return nil
-		}
-		faulted = time.Now() // on a busy machine the next one serves before we know that a process has ended
-		what, err := faults[fault].inject(ctx, c)
-		c.timeline.mark(faulted, what)
-		s.faulted(faulted)
-		return err
-	})
-	if err != nil {
+	if err := c.streamWithFault(ctx, s); err != nil {
 		return r, err
 	}
-	c.streamEnded.Store(true)
-	c.background.Wait()
-	if c.laterFaults != nil {
-		return r, c.laterFaults
-	}
-	after, err := c.waitServing(ctx, faults[fault].newEpochAfter(r.EpochBefore))
+	after, err := c.waitServing(ctx, c.fault.newEpochAfter(r.EpochBefore))
 	if err != nil {
 		return r, err
 	}
@@ -204,10 +234,41 @@ func show(ctx context.Context, c *cluster, fault string) (Result, error) {
 	if err != nil {
 		return r, err
 	}
-	if err := c.phases(ctx, &r, cmp.Or(s.firstResume, r.EpochAfter), faulted); err != nil {
-		return r, err
+	err = c.phases(ctx, &r, cmp.Or(s.firstResume, r.EpochAfter), c.timeline.faultedAt())
+	return r, err
+}
+
+// streamWithFault runs the stream, and the fault beside it. It returns the first error of either.
+func (c *cluster) streamWithFault(ctx context.Context, s *stream) error {
+	ctx, c.fail = context.WithCancelCause(ctx)
+	defer c.fail(nil)
+	inject := func() {
+		err := c.fault.inject(ctx, c)
+		if err == nil {
+			err = c.allow(ctx, tokens)
+		}
+		if err != nil {
+			c.fail(err)
+		}
 	}
-	return r, nil
+	run := s.run
+	if c.fault.gated {
+		run = s.runThroughGate
+	}
+	var background sync.WaitGroup
+	err := run(ctx, func(received int) {
+		if received == cmp.Or(c.fault.at, faultAt) {
+			background.Go(inject)
+		}
+		if received == c.limit.current() && received < tokens {
+			c.timeline.event("the demo pauses the model until its next step is done")
+		}
+	})
+	if err != nil {
+		c.fail(err)
+	}
+	background.Wait()
+	return context.Cause(ctx)
 }
 
 // Faults are the names of what can be broken, in the order of All.

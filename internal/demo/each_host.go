@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"regexp"
 	"slices"
-	"time"
 
 	"github.com/hastate/hastate/client"
 	"github.com/hastate/hastate/internal/process/proc"
@@ -36,79 +35,78 @@ func startAppGate(ctx context.Context, c *cluster) (err error) {
 	})
 }
 
-// killEachHost kills the primary's host, and then beside the stream the standby's and the next
-// primary's. Each is back before the next one dies, because three hosts tolerate the loss of one.
-func killEachHost(ctx context.Context, c *cluster) (string, error) {
-	first, err := c.primaryHost(ctx)
-	if err != nil {
-		return "", err
-	}
-	if err := first.kill(); err != nil {
-		return "", err
-	}
-	c.background.Go(func() { c.laterFaults = c.killOthers(ctx, first) })
-	return killed(first, "the primary"), nil
-}
-
-func killed(h *host, role string) string {
-	return fmt.Sprintf("SIGKILL to node and model server of %s, %s", h.id, role)
-}
-
-func (c *cluster) killOthers(ctx context.Context, first *host) error {
-	if err := c.restartAfter(ctx, first, 1); err != nil {
-		return err
-	}
-	primary, err := c.primaryHost(ctx)
-	if err != nil {
-		return err
-	}
-	standby := c.hosts[slices.IndexFunc(c.hosts, func(h *host) bool { return h != first && h != primary })]
-	for i, h := range []*host{standby, primary} {
-		if c.streamEnded.Load() {
-			return fmt.Errorf("the stream ended before %s could be killed: this machine is too busy", h.id)
-		}
-		c.timeline.add(time.Now(), "%s", killed(h, []string{"a standby", "the primary"}[i]))
-		if err := h.kill(); err != nil {
+// killEachHost kills the primary's host, a standby's, and then the remaining one, which has the
+// next primary. Each is back before the next one dies, because three hosts tolerate one loss.
+func killEachHost(ctx context.Context, c *cluster) error {
+	left := slices.Clone(c.hosts)
+	for round := 1; round <= nodes; round++ {
+		primary, err := c.primaryHost(ctx)
+		if err != nil {
 			return err
 		}
-		if err := c.restartAfter(ctx, h, int32(i)+1); err != nil { //nolint:gosec // 1 or 2
+		victim := left[0]
+		switch {
+		case round == 1:
+			victim = primary
+		case victim == primary:
+			victim = left[len(left)-1]
+		}
+		left = slices.DeleteFunc(left, func(h *host) bool { return h == victim })
+
+		role := "a standby"
+		if victim == primary {
+			role = "the primary"
+			c.planned.Add(1)
+		}
+		c.timeline.fault("SIGKILL to node and model server of %s, %s", victim.id, role)
+		if err := victim.kill(); err != nil {
+			return err
+		}
+		if err := c.continueWithout(ctx, victim, tokens*round/nodes); err != nil {
+			return err
+		}
+		if err := c.restart(ctx, victim); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// restartAfter waits until the stream has gone on without a host, having resumed so many times in
-// all. It then starts the host again, and waits until that has rejoined.
-func (c *cluster) restartAfter(ctx context.Context, h *host, resumes int32) error {
-	const proof = 10 // more tokens than can be on their way
-	before := c.streamed.Load()
-	err := c.poll(ctx, "the stream to continue without "+h.id, func() error {
-		if !c.streamEnded.Load() && (c.resumes.Load() < resumes || c.streamed.Load() < before+proof) {
+// continueWithout raises the limit after a host was killed. It waits for a token beyond the old
+// limit, which proves that the cluster works without that host.
+func (c *cluster) continueWithout(ctx context.Context, h *host, limit int) error {
+	old := c.limit.current()
+	if err := c.allow(ctx, limit); err != nil {
+		return err
+	}
+	return c.poll(ctx, "the stream to continue without "+h.id, func() error {
+		if int(c.streamed.Load()) <= old {
 			return errors.New("it has paused")
 		}
 		return nil
 	})
-	if err == nil {
-		err = c.startHost(h)
-	}
-	if err == nil {
-		err = c.waitRejoined(ctx, h)
-	}
-	c.timeline.add(time.Now(), "%s is back", h.id)
-	return err
 }
 
-// waitRejoined waits until a node serves a linearizable read, for which it must have caught up.
-func (c *cluster) waitRejoined(ctx context.Context, h *host) error {
-	return c.poll(ctx, h.id+" to rejoin", func() error {
-		ctx, cancel := context.WithTimeout(ctx, 300*time.Millisecond)
-		defer cancel()
-		direct, err := client.Dial(client.Options{Endpoints: []string{h.grpc}, Name: "demo"})
-		if err != nil {
-			return err
+// restart starts a host again, and waits until its node serves a linearizable read, for which it
+// must have caught up.
+func (c *cluster) restart(ctx context.Context, h *host) error {
+	if err := c.startHost(ctx, h); err != nil {
+		return err
+	}
+	direct, err := client.Dial(client.Options{Endpoints: []string{h.grpc}, Name: "demo"})
+	if err != nil {
+		return err
+	}
+	defer func() { _ = direct.Close() }()
+	err = c.poll(ctx, h.id+" to rejoin", func() error {
+		if !h.node.Running() {
+			c.fail(fmt.Errorf("node %s exited unexpectedly with code %d", h.id, h.node.ExitCode()))
 		}
-		_, err = direct.Primary(ctx, "")
-		return errors.Join(err, direct.Close())
+		_, err := direct.Primary(ctx, "")
+		return err
 	})
+	if err == nil {
+		c.timeline.event("%s is back", h.id)
+	}
+	return err
 }

@@ -4,8 +4,8 @@ package demo
 
 import (
 	"context"
+	"errors"
 	"fmt"
-	"net/http"
 	"time"
 
 	"google.golang.org/grpc"
@@ -18,10 +18,12 @@ import (
 type fault struct {
 	// prepare brings the cluster into the state that the fault is about.
 	prepare func(ctx context.Context, c *cluster) error
-	// inject breaks it and says what was done.
-	inject func(ctx context.Context, c *cluster) (string, error)
+	// inject announces the fault and causes it. It runs beside the stream.
+	inject func(ctx context.Context, c *cluster) error
 	// moves: primaryship moves, so that a new epoch must come.
 	moves bool
+	// hangs: the nodes must detect a silent model server.
+	hangs bool
 	// gated: the nodes run gates, and the client streams through one.
 	gated bool
 	// at and pace replace faultAt and pace, unless they are 0.
@@ -50,47 +52,52 @@ var faults = map[string]fault{
 		at:      10,
 		pace:    35 * time.Millisecond,
 	},
-	"hang-model":  {prepare: nothing, inject: hangModel, moves: true},
+	"hang-model":  {prepare: nothing, inject: hangModel, moves: true, hangs: true},
 	"kill-leader": {prepare: leaderElsewhere, inject: killLeader},
 	"switchover":  {prepare: shortDrain, inject: switchover, moves: true},
 }
 
-func killModel(ctx context.Context, c *cluster) (string, error) {
+// strike announces a fault that moves the primary, and returns the primary's host. The text has a
+// %s for the host's name.
+func (c *cluster) strike(ctx context.Context, text string) (*host, error) {
 	h, err := c.primaryHost(ctx)
 	if err != nil {
-		return "", err
+		return nil, err
 	}
-	return "SIGKILL to the model server of " + h.id, h.model.Kill()
+	c.planned.Add(1)
+	c.timeline.fault(text, h.id)
+	return h, nil
 }
 
-func killHost(ctx context.Context, c *cluster) (string, error) {
-	h, err := c.primaryHost(ctx)
+func killModel(ctx context.Context, c *cluster) error {
+	h, err := c.strike(ctx, "SIGKILL to the model server of %s")
 	if err != nil {
-		return "", err
+		return err
 	}
-	return "SIGKILL to node and model server of " + h.id + ", as if the host were lost", h.kill()
+	return h.model.Kill()
 }
 
-func hangModel(ctx context.Context, c *cluster) (string, error) {
-	h, err := c.primaryHost(ctx)
+func killHost(ctx context.Context, c *cluster) error {
+	h, err := c.strike(ctx, "SIGKILL to node and model server of %s, as if the host were lost")
 	if err != nil {
-		return "", err
+		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
-	defer cancel()
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://"+h.http+"/fault/hang", nil)
+	return h.kill()
+}
+
+func hangModel(ctx context.Context, c *cluster) error {
+	h, err := c.strike(ctx, "the engine of %s hangs; its /health still returns 200")
 	if err != nil {
-		return "", err
+		return err
 	}
-	resp, err := c.web.Do(req)
+	status, err := c.postFault(ctx, h, "hang")
 	if err != nil {
-		return "", fmt.Errorf("hang the model of %s: %w", h.id, err)
+		return fmt.Errorf("hang the model of %s: %w", h.id, err)
 	}
-	defer func() { _ = resp.Body.Close() }()
-	if resp.StatusCode/100 != 2 {
-		return "", fmt.Errorf("hang the model of %s: %s", h.id, resp.Status)
+	if status/100 != 2 {
+		return fmt.Errorf("hang the model of %s: HTTP status %d", h.id, status)
 	}
-	return "the engine of " + h.id + " hangs; its /health still returns 200", nil
+	return nil
 }
 
 // leaderElsewhere moves Raft leadership away from the primary's node.
@@ -99,24 +106,21 @@ func leaderElsewhere(ctx context.Context, c *cluster) error {
 	if err != nil {
 		return err
 	}
-	if c.leader(ctx) != primary.id {
-		return nil
+	to := c.hosts[0]
+	if to == primary {
+		to = c.hosts[1]
 	}
-	var to string
-	for _, h := range c.hosts {
-		if h != primary {
-			to = h.id
+	return c.poll(ctx, "a leader other than the primary's node", func() error {
+		leader := c.leader(ctx)
+		if leader != "" && leader != primary.id {
+			return nil
 		}
-	}
-	err = c.client.Call(ctx, client.Once, func(ctx context.Context, cc grpc.ClientConnInterface) error {
-		_, err := pb.NewClusterServiceClient(cc).TransferLeadership(ctx, &pb.TransferLeadershipRequest{To: to})
-		return err
+		err := c.client.Call(ctx, client.Once, func(ctx context.Context, cc grpc.ClientConnInterface) error {
+			_, err := pb.NewClusterServiceClient(cc).TransferLeadership(ctx, &pb.TransferLeadershipRequest{To: to.id})
+			return err
+		})
+		return errors.Join(fmt.Errorf("%q is the leader", leader), err)
 	})
-	if err != nil {
-		return fmt.Errorf("move leadership to %s: %w", to, err)
-	}
-	c.say("leadership was moved to %s, away from the primary", to)
-	return c.waitLeaderNot(ctx, primary.id)
 }
 
 // shortDrain lets a switchover cut the stream in the middle: with the default the
@@ -135,33 +139,32 @@ func shortDrain(ctx context.Context, c *cluster) error {
 	})
 }
 
-func killLeader(ctx context.Context, c *cluster) (string, error) {
-	id := c.leader(ctx)
+func killLeader(ctx context.Context, c *cluster) error {
+	id, err := c.waitLeaderNot(ctx, "")
+	if err != nil {
+		return err
+	}
 	h, ok := c.host(id)
 	if !ok {
-		return "", fmt.Errorf("no leader to kill: %q", id)
+		return fmt.Errorf("the leader is %q, which is not a node of this demo", id)
 	}
+	c.timeline.fault("SIGKILL to the Raft leader %s; the primary is elsewhere", id)
 	if err := h.node.Kill(); err != nil {
-		return "", err
+		return err
 	}
-	c.background.Go(func() {
-		if err := c.waitLeaderNot(ctx, id); err == nil {
-			c.newLeaderAt = time.Now()
-		}
-	})
-	return "SIGKILL to the Raft leader " + id + "; the primary is elsewhere", nil
+	_, err = c.waitLeaderNot(ctx, id)
+	c.newLeaderAt = time.Now()
+	return err
 }
 
-// switchover runs beside the stream, as an operator's would.
-func switchover(ctx context.Context, c *cluster) (string, error) {
-	c.background.Go(func() {
-		err := c.client.Call(ctx, client.Once, func(ctx context.Context, cc grpc.ClientConnInterface) error {
+func switchover(ctx context.Context, c *cluster) error {
+	if _, err := c.strike(ctx, "planned switchover away from %s"); err != nil {
+		return err
+	}
+	return c.poll(ctx, "the switchover", func() error {
+		return c.client.Call(ctx, client.Once, func(ctx context.Context, cc grpc.ClientConnInterface) error {
 			_, err := pb.NewGroupServiceClient(cc).Switchover(ctx, &pb.SwitchoverRequest{Reason: "demo"})
 			return err
 		})
-		if err != nil && ctx.Err() == nil {
-			c.say("switchover: %v", err)
-		}
 	})
-	return "planned switchover requested", nil
 }

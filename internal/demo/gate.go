@@ -18,7 +18,7 @@ import (
 
 // runThroughGate streams the completion as an ordinary HTTP client would: one request to its own
 // gate or that of a standby's host, no hastate headers and no retry. It calls on after each token.
-func (s *stream) runThroughGate(ctx context.Context, on func(received int) error) error {
+func (s *stream) runThroughGate(ctx context.Context, on func(received int)) error {
 	primary, err := s.c.primaryHost(ctx)
 	if err != nil {
 		return err
@@ -37,7 +37,7 @@ func (s *stream) runThroughGate(ctx context.Context, on func(received int) error
 		user = sessionID
 	}
 	url += "/v1/chat/completions"
-	s.c.say("an ordinary HTTP client sends one request to %s and never retries: POST %s", gate, url)
+	s.c.timeline.say("an ordinary HTTP client sends one request to %s and never retries:\nPOST %s\n", gate, url)
 	// The seed makes the answer repeatable, which --gate-resume same requires.
 	body := fmt.Sprintf(
 		`{"model":%q,"stream":true,"seed":%d,"max_tokens":%d,"user":%q,"messages":[{"role":"user","content":%q}]}`,
@@ -66,7 +66,7 @@ func (s *stream) runThroughGate(ctx context.Context, on func(received int) error
 
 // readInOrder reads a whole event stream. It fails unless the tokens come in order and the last
 // is from another primary than the first.
-func (s *stream) readInOrder(body io.Reader, on func(int) error) error {
+func (s *stream) readInOrder(body io.Reader, on func(int)) error {
 	lines := bufio.NewScanner(body)
 	lines.Buffer(nil, maxLine)
 	for lines.Scan() {
@@ -94,14 +94,10 @@ func (s *stream) readInOrder(body io.Reader, on func(int) error) error {
 		s.received = append(s.received, token)
 		if s.c.streamed.Add(1) > 1 && token.epoch != s.received[token.index-1].epoch {
 			s.firstResume = cmp.Or(s.firstResume, token.epoch)
-			s.c.resumes.Add(1)
-			s.c.timeline.add(token.at, "the same response continues with token %d: "+
-				"the gate replayed the request and verified the tokens before it",
-				token.index)
+			s.c.timeline.event("the gate continues the same response with token %d", token.index)
 		}
-		if err := on(len(s.received)); err != nil {
-			return err
-		}
+		s.c.timeline.token(token.text)
+		on(len(s.received))
 	}
 	return errors.Join(io.ErrUnexpectedEOF, lines.Err())
 }

@@ -4,6 +4,7 @@ package demo
 
 import (
 	"fmt"
+	"io"
 	"strings"
 	"testing"
 )
@@ -22,8 +23,8 @@ func TestReadInOrder(t *testing.T) {
 		token(0, 1) + token(1, 2):                                "unexpected EOF",
 		token(0, 1) + `data: {"error":{"message":"no primary"}}`: "no primary",
 	} {
-		s := newStream(&cluster{timeline: newTimeline()})
-		if got := fmt.Sprint(s.readInOrder(strings.NewReader(body), func(int) error { return nil })); got != want {
+		s := newStream(&cluster{timeline: &timeline{out: io.Discard}})
+		if got := fmt.Sprint(s.readInOrder(strings.NewReader(body), func(int) {})); got != want {
 			t.Errorf("%s\ngot %s, want %s", body, got, want)
 		}
 	}

@@ -35,7 +35,8 @@ type stream struct {
 	c *cluster
 	// received are the tokens in order of arrival.
 	received []received
-	faultAt  time.Time
+	// timeout starts at silence, and doubles whenever it ends an attempt that had no token.
+	timeout time.Duration
 	// firstResume is the epoch under which a gate first continued the stream.
 	firstResume uint64
 	// updates is the watch of the primary, known what it last said.
@@ -50,13 +51,11 @@ type received struct {
 	at    time.Time
 }
 
-func newStream(c *cluster) *stream { return &stream{c: c} }
-
-func (s *stream) faulted(at time.Time) { s.faultAt = at }
+func newStream(c *cluster) *stream { return &stream{c: c, timeout: silence} }
 
 // run streams to the end; each token is followed by a call of on with how many
 // there are.
-func (s *stream) run(ctx context.Context, on func(received int) error) error {
+func (s *stream) run(ctx context.Context, on func(received int)) error {
 	var failed uint64 // the epoch whose primary failed us
 	last := errors.New("no attempt was made")
 	ctx, cancel := context.WithCancel(ctx)
@@ -121,11 +120,16 @@ func (s *stream) primary(ctx context.Context, failed uint64) (client.Primary, er
 }
 
 // follow reads the stream of one primary until it ends.
-func (s *stream) follow(ctx context.Context, p client.Primary, on func(int) error) (done bool, err error) {
+func (s *stream) follow(ctx context.Context, p client.Primary, on func(int)) (done bool, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	quiet := time.AfterFunc(silence, cancel)
-	defer quiet.Stop()
+	quiet := time.AfterFunc(s.timeout, cancel)
+	first := true
+	defer func() {
+		if !quiet.Stop() && first {
+			s.timeout = min(2*s.timeout, callTimeout)
+		}
+	}()
 	body, err := s.open(ctx, p)
 	if err != nil {
 		return false, err
@@ -133,7 +137,6 @@ func (s *stream) follow(ctx context.Context, p client.Primary, on func(int) erro
 	defer func() { _ = body.Close() }()
 	lines := bufio.NewScanner(body)
 	lines.Buffer(make([]byte, 4096), maxLine)
-	first := true
 	for lines.Scan() {
 		data, ok := strings.CutPrefix(lines.Text(), "data: ")
 		if !ok {
@@ -149,17 +152,15 @@ func (s *stream) follow(ctx context.Context, p client.Primary, on func(int) erro
 		if !ok {
 			continue
 		}
-		quiet.Reset(silence)
+		quiet.Reset(s.timeout)
 		token.at = time.Now()
 		s.received = append(s.received, token)
-		if first && !s.faultAt.IsZero() {
-			s.c.timeline.add(token.at, "first token from %s: number %d", p.NodeID, token.index)
+		if first {
+			s.c.timeline.event("the client continues at %s with token %d", p.NodeID, token.index)
 		}
 		first = false
-		if err := on(len(s.received)); err != nil {
-			return false, hookError{err}
-		}
-		quiet.Reset(silence)
+		s.c.timeline.token(token.text)
+		on(len(s.received))
 	}
 	return false, lines.Err()
 }
@@ -228,12 +229,18 @@ func parseChunk(data string) (received, bool, error) {
 	return received{index: chunk.HA.Index, text: chunk.Choices[0].Delta.Content, epoch: chunk.HA.Epoch}, true, nil
 }
 
-// gap is the longest time without a token from the fault on.
+// gap is the longest time without a token from the fault on. The time for which the demo itself
+// paused the model does not count.
 func (s *stream) gap() time.Duration {
 	var longest time.Duration
+	faulted := s.c.timeline.faultedAt()
 	for i := 1; i < len(s.received); i++ {
-		if s.received[i].at.After(s.faultAt) {
-			longest = max(longest, s.received[i].at.Sub(s.received[i-1].at))
+		since := s.received[i-1].at
+		if held := s.c.limit.heldUntil(i); held.After(since) {
+			since = held
+		}
+		if s.received[i].at.After(faulted) {
+			longest = max(longest, s.received[i].at.Sub(since))
 		}
 	}
 	return longest

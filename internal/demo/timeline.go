@@ -5,59 +5,81 @@ package demo
 import (
 	"fmt"
 	"io"
-	"slices"
+	"strings"
 	"sync"
 	"time"
+	"unicode"
 )
 
-// timeline collects what happened when, by this process's clock.
+// textWidth is the column after which generated text wraps.
+const textWidth = 70
+
+// timeline prints the generated text and the events, each as it happens.
 type timeline struct {
-	// mu guards all below.
-	mu     sync.Mutex
-	zero   time.Time
-	events []event
+	mu  sync.Mutex // guards all below
+	out io.Writer
+	// zero is the time of the first fault.
+	zero time.Time
+	// column is the length of the unfinished line of text.
+	column int
 }
 
-type event struct {
-	at   time.Time
-	text string
-}
-
-func newTimeline() *timeline { return &timeline{} }
-
-// mark sets the zero of the timeline: the fault.
-func (t *timeline) mark(at time.Time, what string) {
+// say prints a line.
+func (t *timeline) say(format string, args ...any) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.zero = at
-	t.events = append(t.events, event{at, what})
+	t.endText()
+	fmt.Fprintf(t.out, format+"\n", args...)
 }
 
-func (t *timeline) add(at time.Time, format string, args ...any) {
+// fault announces a fault. Times count from the first one.
+func (t *timeline) fault(format string, args ...any) {
 	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.events = append(t.events, event{at, fmt.Sprintf(format, args...)})
-}
-
-// quiet reports whether nothing has been broken yet.
-func (t *timeline) quiet() bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return t.zero.IsZero()
-}
-
-// print shows the events from the fault on, and the verdict.
-func (t *timeline) print(w io.Writer, r Result) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	slices.SortStableFunc(t.events, func(a, b event) int { return a.at.Compare(b.at) })
-	fmt.Fprintf(w, "\n%s\n", r.Fault)
-	for _, e := range t.events {
-		if !t.zero.IsZero() && !e.at.Before(t.zero) {
-			fmt.Fprintf(w, "  %+7d ms  %s\n", e.at.Sub(t.zero).Milliseconds(), e.text)
-		}
+	if t.zero.IsZero() {
+		t.zero = time.Now()
 	}
-	fmt.Fprintf(w, "\n  epoch %d -> %d, client without a token for %d ms\n",
-		r.EpochBefore, r.EpochAfter, r.ClientGapMillis)
-	fmt.Fprintf(w, "  %d tokens streamed, tokens lost %d, repeated %d\n", tokens, r.Lost, r.Repeated)
+	t.mu.Unlock()
+	t.event(format, args...)
+}
+
+// event prints an event with its time, unless it precedes the first fault.
+func (t *timeline) event(format string, args ...any) {
+	if zero := t.faultedAt(); !zero.IsZero() {
+		t.say("%+7d ms  %s", time.Since(zero).Milliseconds(), fmt.Sprintf(format, args...))
+	}
+}
+
+// faultedAt returns the time of the first fault, or the zero time before it.
+func (t *timeline) faultedAt() time.Time {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.zero
+}
+
+// token prints a piece of generated text.
+func (t *timeline) token(text string) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, r := range text {
+		if unicode.IsControl(r) || r == ' ' && t.column >= textWidth {
+			t.endText()
+			continue
+		}
+		if t.column == 0 {
+			if r == ' ' {
+				continue
+			}
+			fmt.Fprint(t.out, strings.Repeat(" ", 12), "> ")
+		}
+		fmt.Fprint(t.out, string(r))
+		t.column++
+	}
+}
+
+// endText ends the line of text, if there is one. mu must be held.
+func (t *timeline) endText() {
+	if t.column > 0 {
+		fmt.Fprintln(t.out)
+		t.column = 0
+	}
 }

@@ -115,6 +115,23 @@ func TestDemo(t *testing.T) {
 	}
 }
 
+// TestDemo_SlowRestarts makes the restarts take longer than the whole stream would.
+func TestDemo_SlowRestarts(t *testing.T) {
+	t.Parallel()
+	s := newScene(t)
+	slow := filepath.Join(t.TempDir(), "hanode")
+	// The fifth argument is the data directory, which exists at a restart.
+	script := fmt.Sprintf("#!/bin/sh\n[ ! -d \"$5\" ] || sleep 5\nexec %q \"$@\"\n", hanodePath)
+	if err := os.WriteFile(slow, []byte(script), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	r := runProgram(t, []string{s.env}, hanodePath, "demo", "--dir", s.dir, "--hanode", slow)
+	afterKills := r.stdout[strings.LastIndex(r.stdout, "SIGKILL")+1:]
+	if r.code != 0 || !strings.Contains(afterKills, " > ") || !strings.Contains(afterKills, "Next: ") {
+		t.Errorf("%v", r)
+	}
+}
+
 // TestDemo_Interrupted ends the demo at several points of its way.
 func TestDemo_Interrupted(t *testing.T) {
 	for name, text := range map[string]string{"at its start": "starting", "in mid-stream": "streaming"} {

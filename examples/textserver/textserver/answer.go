@@ -145,6 +145,9 @@ func (a *answer) generate(ctx context.Context, out chan<- string) error {
 		if err := a.s.fault.wait(a.client); err != nil {
 			return err
 		}
+		if err := a.s.fault.waitBelowLimit(ctx, len(toks)); err != nil {
+			return err
+		}
 		if d := a.s.cfg.TokenDelay; d > 0 && retry.Sleep(ctx, d) != nil {
 			return context.Cause(ctx)
 		}

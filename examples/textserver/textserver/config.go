@@ -55,7 +55,7 @@ type Config struct {
 	TokenDelay time.Duration
 	// Drain is how long running requests may take at a graceful end.
 	Drain time.Duration
-	// AllowFaults enables POST /fault/hang and /fault/clear.
+	// AllowFaults enables POST /fault/hang, /fault/pause and /fault/clear.
 	AllowFaults bool
 
 	// Store keeps the sessions in place of Hastate; it is not closed.
@@ -133,7 +133,7 @@ func Parse(args []string, out io.Writer) (Config, error) {
 	flags.Uint64Var(&cfg.Seed, "seed", 1, "seed of answers whose request has none")
 	flags.DurationVar(&cfg.TokenDelay, "token-delay", DefaultDelay, "time for one token; 0: as fast as it can")
 	flags.DurationVar(&cfg.Drain, "drain", DefaultDrain, "how long running requests may take after SIGTERM")
-	flags.BoolVar(&cfg.AllowFaults, "allow-faults", false, "enable POST /fault/hang and /fault/clear, for drills")
+	flags.BoolVar(&cfg.AllowFaults, "allow-faults", false, "enable POST /fault/hang, /fault/pause and /fault/clear")
 	if err := flags.Parse(args); err != nil {
 		return Config{}, err
 	}
