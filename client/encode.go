@@ -41,7 +41,7 @@ func (s *Sessions) encode(ops []*pb.SessionOp) ([]byte, error) {
 			return nil, err
 		}
 		before := len(out)
-		if out, err = appendOp(out, op, kind, group); err != nil {
+		if out, err = appendOp(out, s.withToken(op), kind, group); err != nil {
 			return nil, err
 		}
 		size += len(out) - before

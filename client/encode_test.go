@@ -73,3 +73,28 @@ func TestSessions_Encode(t *testing.T) {
 		t.Errorf("an operation of another group gives %v", err)
 	}
 }
+
+// Nodes before 0.6.0 read the token of a put only from its session.
+func TestSessions_EncodeTokens(t *testing.T) {
+	put := &pb.PutRequest{Session: &pb.Session{Id: "a", Epoch: 3}, Epoch: 9}
+	for sessions, ops := range map[*Sessions][]*pb.SessionOp{
+		new(Sessions):              {{Op: &pb.SessionOp_Put{Put: put}}},
+		new(Sessions).WithEpoch(9): opsOf(""),
+	} {
+		encoded, err := sessions.encode(ops)
+		var item pb.PipelineItem
+		if err := errors.Join(err, proto.Unmarshal(encoded, &item)); err != nil {
+			t.Fatal(err)
+		}
+		for _, op := range item.GetOps() {
+			token := max(op.GetPut().GetSession().GetEpoch(), op.GetAppend().GetEpoch(),
+				op.GetDelete().GetEpoch(), op.GetTouch().GetEpoch())
+			if token != 9 || op.GetPut().GetEpoch() != 0 {
+				t.Errorf("a node reads %v", op)
+			}
+		}
+	}
+	if put.GetSession().GetEpoch() != 3 {
+		t.Error("the caller's session was changed")
+	}
+}

@@ -31,6 +31,10 @@ type Sessions struct {
 	c     *Client
 	group string
 	err   error // of the group's name, returned by every call
+	// epoch is that of WithEpoch, or 0.
+	epoch uint64
+	// guard is that of WithGuard, or nil.
+	guard WriteGuard
 }
 
 // Sessions returns the sessions of a group; an empty name is the default group.
@@ -39,7 +43,8 @@ func (c *Client) Sessions(group string) *Sessions {
 	return &Sessions{c: c, group: group, err: err}
 }
 
-// Put writes a whole session, see pb.PutRequest. The group may be left out.
+// Put writes a whole session, see pb.PutRequest. The group may be left out. A primary sets
+// req.Epoch or uses WithEpoch: the Epoch of a session from Get is that of its last writer.
 func (s *Sessions) Put(ctx context.Context, req *pb.PutRequest) (*pb.SessionOpResult, error) {
 	return s.one(ctx, "put", &pb.SessionOp{Op: &pb.SessionOp_Put{Put: req}})
 }
@@ -70,14 +75,12 @@ func (s *Sessions) one(ctx context.Context, verb string, op *pb.SessionOp) (*pb.
 // Batch does several operations atomically: all or none. The results are in the
 // order of the operations.
 func (s *Sessions) Batch(ctx context.Context, ops ...*pb.SessionOp) ([]*pb.SessionOpResult, error) {
-	if s.err != nil {
-		return nil, s.err
-	}
-	encoded, err := s.encode(ops)
+	encoded, err := s.prepare(ops)
 	if err != nil {
 		return nil, err
 	}
 	out := s.c.writer.do(ctx, &item{encoded: encoded, ops: len(ops), size: int64(len(encoded) + itemOverheadBytes)})
+	reportFenced(s.guard, out.err)
 	return out.results, out.err
 }
 
@@ -90,14 +93,11 @@ func (s *Sessions) Batch(ctx context.Context, ops ...*pb.SessionOp) ([]*pb.Sessi
 // ctx bounds the whole operation; the resources of an operation that nobody waits
 // for are freed at its end.
 func (s *Sessions) Go(ctx context.Context, ops ...*pb.SessionOp) (*Pending, error) {
-	if s.err != nil {
-		return nil, s.err
-	}
-	encoded, err := s.encode(ops)
+	encoded, err := s.prepare(ops)
 	if err != nil {
 		return nil, err
 	}
-	return s.c.writer.submit(ctx, encoded, len(ops))
+	return s.c.writer.submit(ctx, encoded, len(ops), s.guard)
 }
 
 func checkSessionID(id string) error {

@@ -137,6 +137,11 @@ func checkPut(p *pb.PutRequest) (group string, epoch uint64, err error) {
 		return "", 0, invalid("session is missing")
 	}
 	p.Request = nil
+	if p.GetEpoch() != 0 {
+		// The log has the token in the session, where every release reads it.
+		s.Epoch = p.GetEpoch()
+		p.Epoch = 0
+	}
 	s.Group, err = groupName(s.GetGroup())
 	if err != nil {
 		return "", 0, err

@@ -14,12 +14,21 @@ import (
 // errUnknownCommand: there is something that this program cannot apply.
 var errUnknownCommand = errors.New("unknown command or field, written by a newer version: upgrade this node")
 
+// errPutEpoch keeps PutRequest.epoch out of the log. The API moves it into the session, so only an
+// older node can have forwarded it.
+var errPutEpoch = errors.New("the node that received the put does not know its epoch field: upgrade that node")
+
 // CheckCommand refuses a command that a state machine of this version would
 // not know completely. Proposers call it before a command gets into the log: one
 // that is in the log and is not known stops every node.
 func CheckCommand(cmd *pb.Command) error {
 	if !hasOps(cmd) || !knownCommand(cmd) {
 		return errUnknownCommand
+	}
+	for _, op := range cmd.GetSessions().GetOps() {
+		if op.GetPut().GetEpoch() != 0 {
+			return errPutEpoch
+		}
 	}
 	return checkSupported(cmd)
 }

@@ -48,8 +48,17 @@ func TestEveryLogFieldHasALevel(t *testing.T) {
 		}
 		delete(schema, name)
 	}
+	delete(schema, "PutRequest.epoch") // see TestPutEpochStaysOutOfTheLog
 	for name := range schema {
 		t.Errorf("%s is new in the log schema: give it a feature level in addedAtLevel", name)
+	}
+}
+
+func TestPutEpochStaysOutOfTheLog(t *testing.T) {
+	put := &pb.SessionOp{Op: &pb.SessionOp_Put{Put: &pb.PutRequest{Session: &pb.Session{Id: "a"}, Epoch: 5}}}
+	cmd := &pb.Command{Op: &pb.Command_Sessions{Sessions: &pb.SessionOps{Ops: []*pb.SessionOp{put}}}}
+	if CheckCommand(cmd) == nil {
+		t.Error("the command may be proposed")
 	}
 }
 

@@ -103,7 +103,7 @@ func usualCommand(c *pb.Command) bool {
 		return false
 	}
 	put := ops[0].GetPut()
-	return usualSession(put.GetSession()) && put.Request == nil &&
+	return usualSession(put.GetSession()) && put.Request == nil && put.Epoch == 0 &&
 		known(c) && (c.Request == nil || known(c.Request)) && known(c.GetSessions()) && known(ops[0]) && known(put)
 }
 

@@ -195,12 +195,16 @@ type PutRequest struct {
 	// Unset: no protection against being applied twice on a retry.
 	Request *RequestId `protobuf:"bytes,1,opt,name=request,proto3" json:"request,omitempty"`
 	// group, id and the fields to keep; revision and create_revision are ignored.
-	// epoch, if not 0, must be the group's newest, else Fenced.
+	// Its epoch is the fencing token only if the request's is 0.
 	Session *Session `protobuf:"bytes,2,opt,name=session,proto3" json:"session,omitempty"`
 	// Only if the record's revision is this; 0: whatever it is.
 	IfRevision uint64 `protobuf:"varint,3,opt,name=if_revision,json=ifRevision,proto3" json:"if_revision,omitempty"`
 	// Only if there is no record.
-	IfAbsent      bool `protobuf:"varint,4,opt,name=if_absent,json=ifAbsent,proto3" json:"if_absent,omitempty"`
+	IfAbsent bool `protobuf:"varint,4,opt,name=if_absent,json=ifAbsent,proto3" json:"if_absent,omitempty"`
+	// If not 0, must be the group's newest epoch, else Fenced. It replaces
+	// session.epoch, which after a Get is that of the last writer. A node before
+	// release 0.6.0 refuses a request that sets it.
+	Epoch         uint64 `protobuf:"varint,5,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -261,6 +265,13 @@ func (x *PutRequest) GetIfAbsent() bool {
 		return x.IfAbsent
 	}
 	return false
+}
+
+func (x *PutRequest) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
 }
 
 type PutResponse struct {
@@ -2375,14 +2386,15 @@ const file_hastate_v1_session_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xaa\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xc0\x01\n" +
 	"\n" +
 	"PutRequest\x12/\n" +
 	"\arequest\x18\x01 \x01(\v2\x15.hastate.v1.RequestIdR\arequest\x12-\n" +
 	"\asession\x18\x02 \x01(\v2\x13.hastate.v1.SessionR\asession\x12\x1f\n" +
 	"\vif_revision\x18\x03 \x01(\x04R\n" +
 	"ifRevision\x12\x1b\n" +
-	"\tif_absent\x18\x04 \x01(\bR\bifAbsent\"Z\n" +
+	"\tif_absent\x18\x04 \x01(\bR\bifAbsent\x12\x14\n" +
+	"\x05epoch\x18\x05 \x01(\x04R\x05epoch\"Z\n" +
 	"\vPutResponse\x12/\n" +
 	"\x06header\x18\x01 \x01(\v2\x17.hastate.v1.ReplyHeaderR\x06header\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\"\xf6\x01\n" +

@@ -55,16 +55,18 @@ class Session(_message.Message):
     def __init__(self, group: _Optional[str] = ..., id: _Optional[str] = ..., owner: _Optional[str] = ..., value: _Optional[bytes] = ..., base_offset: _Optional[int] = ..., model_digest: _Optional[str] = ..., adapter: _Optional[str] = ..., pointers: _Optional[_Mapping[str, str]] = ..., labels: _Optional[_Mapping[str, str]] = ..., epoch: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., revision: _Optional[int] = ..., create_revision: _Optional[int] = ..., written_age_ms: _Optional[int] = ...) -> None: ...
 
 class PutRequest(_message.Message):
-    __slots__ = ("request", "session", "if_revision", "if_absent")
+    __slots__ = ("request", "session", "if_revision", "if_absent", "epoch")
     REQUEST_FIELD_NUMBER: _ClassVar[int]
     SESSION_FIELD_NUMBER: _ClassVar[int]
     IF_REVISION_FIELD_NUMBER: _ClassVar[int]
     IF_ABSENT_FIELD_NUMBER: _ClassVar[int]
+    EPOCH_FIELD_NUMBER: _ClassVar[int]
     request: _common_pb2.RequestId
     session: Session
     if_revision: int
     if_absent: bool
-    def __init__(self, request: _Optional[_Union[_common_pb2.RequestId, _Mapping]] = ..., session: _Optional[_Union[Session, _Mapping]] = ..., if_revision: _Optional[int] = ..., if_absent: _Optional[bool] = ...) -> None: ...
+    epoch: int
+    def __init__(self, request: _Optional[_Union[_common_pb2.RequestId, _Mapping]] = ..., session: _Optional[_Union[Session, _Mapping]] = ..., if_revision: _Optional[int] = ..., if_absent: _Optional[bool] = ..., epoch: _Optional[int] = ...) -> None: ...
 
 class PutResponse(_message.Message):
     __slots__ = ("header", "revision")
