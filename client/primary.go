@@ -29,6 +29,10 @@ type Primary struct {
 	Phase pb.GroupPhase
 	// Model that it serves, nil if it says none.
 	Model *pb.ModelRef
+	// Unconfirmed is set by WatchPrimary when the lease has run out, or no node has confirmed it for
+	// three leases. NodeID is then empty and Serving is false. Address, Epoch and Model are those
+	// of the last primary, which may still be running.
+	Unconfirmed bool
 }
 
 // Serving says that requests can be sent to the primary.
@@ -60,7 +64,7 @@ func stage(phase pb.GroupPhase) int {
 
 func (p Primary) equal(o Primary) bool {
 	return p.Group == o.Group && p.NodeID == o.NodeID && p.Address == o.Address &&
-		p.Epoch == o.Epoch && p.Phase == o.Phase && proto.Equal(p.Model, o.Model)
+		p.Epoch == o.Epoch && p.Phase == o.Phase && p.Unconfirmed == o.Unconfirmed && proto.Equal(p.Model, o.Model)
 }
 
 func fromProto(p *pb.Primary) Primary {

@@ -74,9 +74,14 @@ func (r *primaryResolver) run(ctx context.Context) {
 	defer quiet.Stop()
 	back := newBackoff()
 	for {
-		err := r.c.followPrimary(ctx, r.group, func(p Primary) {
+		// The channel keeps a primary that no node confirms: it may well be serving.
+		var last Primary
+		err := r.c.followPrimary(ctx, r.group, func(p Primary, _ time.Duration) {
 			quiet.Stop()
-			r.update(p)
+			if !p.equal(last) {
+				last = p
+				r.update(p)
+			}
 		})
 		if errors.Is(context.Cause(ctx), context.Canceled) { // the channel is closed
 			return

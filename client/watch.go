@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"google.golang.org/grpc"
 
@@ -28,17 +29,8 @@ func (c *Client) WatchGroups(
 	ctx, cancel := c.bind(ctx)
 	defer cancel()
 	told := toldGroups{groups: make(map[string]*pb.Group)}
-	return c.watchGroups(ctx, groups, after, func(resp *pb.WatchResponse) error { return told.pass(resp, on) })
-}
-
-func (c *Client) watchGroups(
-	ctx context.Context,
-	groups []string,
-	after uint64,
-	on func(*pb.WatchResponse) error,
-) error {
 	return c.follow(ctx, "groups", func(ctx context.Context, cc grpc.ClientConnInterface, g *guard) error {
-		return watchAt(ctx, cc, g, groups, &after, on)
+		return watchAt(ctx, cc, g, groups, &after, func(resp *pb.WatchResponse) error { return told.pass(resp, on) })
 	})
 }
 
@@ -82,6 +74,9 @@ func watchAt(
 // older epoch is never sent after a newer one. A slow reader gets only the newest. The channel is
 // closed when ctx ends, when the client is closed, or when all endpoints refuse the watch before it
 // has begun (which is logged).
+//
+// A primary that no node confirms for three leases is withdrawn: see Primary.Unconfirmed. So a
+// watch can lag behind a failover. A program that must be the only primary uses package server.
 func (c *Client) WatchPrimary(ctx context.Context, group string) (<-chan Primary, error) {
 	group, err := checkGroup(group)
 	if err != nil {
@@ -89,8 +84,9 @@ func (c *Client) WatchPrimary(ctx context.Context, group string) (<-chan Primary
 	}
 	out := make(chan Primary, 1)
 	err = c.spawn(func() {
-		defer close(out)
-		err := c.followPrimary(ctx, group, func(p Primary) { replace(out, p) })
+		feed := &primaryFeed{out: out}
+		defer feed.close()
+		err := c.followPrimary(ctx, group, feed.confirm)
 		if err != nil && ctx.Err() == nil && c.ctx.Err() == nil {
 			c.log.Error("watch of the primary stopped", "group", group, "error", err)
 		}
@@ -117,42 +113,68 @@ func replace(out chan Primary, p Primary) {
 	}
 }
 
-// followPrimary calls on with the primary and each change of it.
-func (c *Client) followPrimary(ctx context.Context, group string, on func(Primary)) error {
+// followPrimary calls on with the primary whenever it changes or a node confirms it.
+func (c *Client) followPrimary(ctx context.Context, group string, on func(p Primary, lease time.Duration)) error {
 	ctx, cancel := c.bind(ctx)
 	defer cancel()
-	var sent *Primary
-	var there uint64 // the newest revision at which the group was there
-	see := func(p *pb.Primary) {
-		got := fromProto(p)
-		newest := c.observe(got, 0)
-		if sent != nil && newest.equal(*sent) {
-			return
-		}
-		sent = &newest
-		on(newest)
-	}
-	return c.watchGroups(ctx, []string{group}, 0, func(resp *pb.WatchResponse) error {
-		found := false
-		for _, p := range append(resp.GetPrimaries(), resp.GetPrimary()) {
-			if p.GetGroup() == group {
-				see(p)
-				found = true
+	watch := &primaryWatch{client: c, group: group, on: on, lease: minLease}
+	var after uint64
+	return c.follow(ctx, "groups", func(ctx context.Context, cc grpc.ClientConnInterface, g *guard) error {
+		return watchAt(ctx, cc, g, []string{group}, &after, func(resp *pb.WatchResponse) error {
+			if watch.handle(resp) {
+				// A lease has several heartbeats. Leave a silent node while another can still confirm.
+				g.limit = min(g.limit, watch.lease)
 			}
-		}
-		switch {
-		case found:
-			there = max(there, resp.GetRevision(), resp.GetGroup().GetRevision())
-		case !resp.GetHeartbeat():
-		case sent == nil: // there is no such group, or not yet
-			sent = &Primary{Group: group, Phase: pb.GroupPhase_GROUP_PHASE_VACANT}
-			on(*sent)
-		case resp.GetRevision() > there && sent.NodeID != "":
-			// It was deleted while the watch was cut off. A node that is behind does not get past
-			// there. Only the reader is told: the next heartbeat may correct it.
-			sent = &Primary{Group: group, Epoch: sent.Epoch, Phase: pb.GroupPhase_GROUP_PHASE_VACANT}
-			on(*sent)
-		}
-		return nil
+			return nil
+		})
 	})
+}
+
+// primaryWatch finds a group's primary in the messages of a watch.
+type primaryWatch struct {
+	client *Client
+	group  string
+	on     func(p Primary, lease time.Duration)
+	lease  time.Duration
+	// sent is what on got last, or nil.
+	sent *Primary
+	// existedAt is the newest revision at which the group existed.
+	existedAt uint64
+}
+
+// handle takes one message, and reports whether the group has a holder.
+func (w *primaryWatch) handle(resp *pb.WatchResponse) (held bool) {
+	if ttl := resp.GetGroup().GetTtlMs(); ttl != 0 {
+		w.lease = max(minLease, time.Duration(ttl)*time.Millisecond)
+	}
+	for _, p := range append(resp.GetPrimaries(), resp.GetPrimary()) {
+		if p.GetGroup() != w.group {
+			continue
+		}
+		w.existedAt = max(w.existedAt, resp.GetRevision(), resp.GetGroup().GetRevision())
+		w.lease = max(w.lease, time.Duration(p.GetValidForMs())*time.Millisecond)
+		got := fromProto(p)
+		newest := w.client.observe(got, 0)
+		changed := w.sent == nil || !newest.equal(*w.sent)
+		if changed || !got.before(newest) { // a node that is behind confirms nothing
+			w.send(newest)
+		}
+		return newest.NodeID != ""
+	}
+
+	switch {
+	case !resp.GetHeartbeat():
+	case w.sent == nil: // there is no such group, or not yet
+		w.send(Primary{Group: w.group, Phase: pb.GroupPhase_GROUP_PHASE_VACANT})
+	case resp.GetRevision() > w.existedAt:
+		// It was deleted while the watch was cut off. A node that is behind does not get past
+		// existedAt. Only the reader is told: the next heartbeat may correct it.
+		w.send(Primary{Group: w.group, Epoch: w.sent.Epoch, Phase: pb.GroupPhase_GROUP_PHASE_VACANT})
+	}
+	return false
+}
+
+func (w *primaryWatch) send(p Primary) {
+	w.sent = &p
+	w.on(p, w.lease)
 }

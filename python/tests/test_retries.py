@@ -2,6 +2,7 @@
 """The client against nodes that hang, die, lose responses or belong to another cluster."""
 
 import contextlib
+import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import grpc
@@ -9,6 +10,7 @@ import pytest
 from cluster import PATIENCE, Cluster, hactl, wait_for
 
 import hastate
+from hastate import _primary_watch
 from hastate._errors import STATUS_DETAILS
 from hastate.v1 import errors_pb2, group_pb2, rpc_status_pb2, session_pb2
 
@@ -130,6 +132,35 @@ def test_watch_resyncs_after_compaction_and_after_a_cut_listing(proxy):
         changes = [next(watch) for _ in range(5)]
     seen = [(change.resync, change.session and change.session.id, change.revision) for change in changes]
     assert seen == [(True, None, 0), (False, "a", 0), (True, None, 0), (False, "b", 0), (False, None, 9)]
+
+
+@pytest.mark.parametrize("loss", ["refused", "silent", "run out"])
+def test_watch_withdraws_a_primary_that_is_not_confirmed(proxy, monkeypatch, loss):
+    monkeypatch.setattr(_primary_watch, "MIN_LEASE", 0.05)
+    restored = threading.Event()
+
+    def heartbeat(**fields):
+        primary = group_pb2.Primary(group="default", epoch=7, phase=group_pb2.GROUP_PHASE_SERVING, **fields)
+        return group_pb2.WatchResponse(heartbeat=True, primaries=[primary]).SerializeToString()
+
+    def serving(*_):
+        yield heartbeat(node_id="n1", address="a:1")
+
+    def lost(*_):
+        if loss == "silent":
+            restored.wait(PATIENCE)
+        if restored.is_set():
+            yield from serving()
+        elif loss == "run out":
+            yield heartbeat()
+
+    proxy.scripts["Watch"] = [serving, *[lost] * 1000]
+    with contextlib.closing(proxy.client.watch_primary()) as watch:
+        first = next(watch)
+        assert first.serving
+        assert next(watch) == hastate.Primary("default", address="a:1", epoch=7, unconfirmed=True)
+        restored.set()
+        assert next(watch) == first
 
 
 def test_leaves_a_node_that_hangs(cluster):

@@ -4,12 +4,12 @@
 from __future__ import annotations
 
 import threading
-import time
 from collections.abc import Sequence
 
 from ._arguments import Duration, deadline_in, seconds
 from ._errors import NoPrimary, Unavailable
 from ._pool import Pool
+from ._primary_watch import PrimaryWatch
 from ._sessions import SessionOperations
 from ._steps import Steps, Stream, async_iterable, awaitable, blocking, iterable
 from ._target import TLS, resolve
@@ -18,7 +18,6 @@ from ._writer import Writer
 from .v1 import group_pb2 as pb
 
 DEFAULT_GROUP = "default"
-STALE_AFTER = 1.0  # seconds that a reader of watch_primary may take before buffered messages are dropped
 _PHASES = {pb.GROUP_PHASE_GRANTED: 1, pb.GROUP_PHASE_SERVING: 2, pb.GROUP_PHASE_VACANT: 3}  # the life of an epoch
 
 
@@ -46,10 +45,6 @@ class AsyncSessions(SessionOperations):
     commit = awaitable(SessionOperations._commit)
     list = async_iterable(SessionOperations._list)
     watch = async_iterable(SessionOperations._watch)
-
-
-class _SlowReader(Exception):
-    """Restarts a watch, whose buffered messages are stale."""
 
 
 class _ClientOperations:
@@ -107,34 +102,10 @@ class _ClientOperations:
         """Yields the primary now and on every change, including vacancies: check `serving`.
 
         Epochs never go back. A slow reader skips to the newest state. An unknown group is vacant.
+        A primary that no node confirms for three leases is yielded as `unconfirmed`. So a watch can lag behind a
+        failover. A program that must be the only primary uses Instance.
         """
-        group = group or DEFAULT_GROUP
-        last: Primary | None = None
-        existed_at = 0
-
-        def handle(response: pb.WatchResponse) -> Stream[Primary]:
-            nonlocal last, existed_at
-            found = next((p for p in (*response.primaries, response.primary) if p.group == group), None)
-            current = last
-            if found is not None:
-                existed_at = max(existed_at, response.revision, response.group.revision)
-                if self._is_current(group, found):
-                    current = to_primary(group, found, last.gates if last and response.heartbeat else response.gates)
-            elif response.heartbeat and (last is None or response.revision > existed_at):
-                current = Primary(group, epoch=last.epoch if last else 0)
-            if current and current != last:
-                last, since = current, time.monotonic()
-                yield current
-                if time.monotonic() - since > STALE_AFTER:
-                    raise _SlowReader
-
-        while True:
-            try:
-                yield from self._pool.follow(
-                    "GroupService/Watch", pb.WatchResponse, lambda: pb.WatchRequest(groups=[group]), handle
-                )
-            except _SlowReader:
-                continue
+        yield from PrimaryWatch(self._pool, group or DEFAULT_GROUP, self._is_current).run()
 
     def _close(self) -> Steps[None]:
         """Ends all calls and watches. Writes in flight raise OutcomeUnknown, and everything else Closed."""

@@ -164,9 +164,17 @@ class Pool:
         raise (kind or Unavailable)(f"timed out after {attempts} attempts: {causes}")
 
     def follow(
-        self, method: str, response: type[M], start: Callable[[], Message], handle: Callable[[M], Stream[T]]
+        self,
+        method: str,
+        response: type[M],
+        start: Callable[[], Message],
+        handle: Callable[[M], Stream[T]],
+        max_silence: Callable[[], float | None] = lambda: None,
     ) -> Stream[T]:
-        """Holds a stream to one node after another. `start` returns the request for each of them."""
+        """Holds a stream to one node after another. `start` returns the request for each of them.
+
+        For a stream with heartbeats, `max_silence` returns after how many seconds a silent node is left.
+        """
         backoff, patience = Backoff(), self._attempt_timeout
         failures: dict[Node, Unavailable] = {}
         granted = False
@@ -178,10 +186,12 @@ class Pool:
             try:
                 while True:
                     ready = reader.read()
-                    yield Wait(ready, SILENCE * patience if heard else patience)
+                    limit = max_silence() if heard else patience
+                    yield Wait(ready, limit or SILENCE * patience)
                     while not ready.is_set:
                         if not heard:
                             patience = min(2 * patience, MAX_PATIENCE * self._attempt_timeout)
+                        if limit:
                             raise TimedOut(f"{node.address}: no response")
                         yield from self._probe(node, SILENCE * patience)  # an idle stream is silent too
                         yield Wait(ready, SILENCE * patience)

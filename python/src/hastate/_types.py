@@ -31,6 +31,11 @@ class Primary:
     model: Model | None = None
     gates: tuple[str, ...] = ()
     """Base URLs that forward to the primary, its own gate first. A watch updates them when the group changes."""
+    unconfirmed: bool = False
+    """Set by a watch when the lease has run out, or no node has confirmed it for three leases.
+
+    There is then no node_id, and serving is False. The other fields describe the last primary, which may still run.
+    """
 
 
 @dataclass(frozen=True)
