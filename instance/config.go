@@ -20,6 +20,7 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/instance/evidence"
 	"github.com/hastate/hastate/instance/preset"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 // The kinds of attachment.
@@ -58,6 +59,9 @@ type Config struct {
 	// Target is host:port, for KindHTTP the URL that answers 200 when healthy, for presets the
 	// server's base URL (host:port for those that speak gRPC).
 	Target string
+	// Service replaces Target and Dial for a server of KindGRPC in this process, which then needs no
+	// port. Package server provides one.
+	Service pb.InstanceServiceServer
 	// Interval between two looks; 0: DefaultInterval.
 	Interval time.Duration
 	// Timeout of one look; 0: DefaultTimeout, for presets DefaultPresetTimeout.
@@ -189,6 +193,7 @@ func (c Config) Validate() error {
 	if set := c.presetOnly(); !c.isPreset() && len(set) > 0 {
 		need(false, "%s cannot be set for kind %s, only for presets", strings.Join(set, ", "), c.Kind)
 	}
+	need(c.Service == nil || c.Kind == KindGRPC, "a service is for kind grpc, not %q", c.Kind)
 	switch c.Kind {
 	case KindGRPC:
 		need(!hooks, "kind grpc is promoted and demoted over gRPC: remove the hooks, or use kind http or tcp")
@@ -215,6 +220,12 @@ func (c Config) Validate() error {
 }
 
 func (c Config) validateGRPC() error {
+	if c.Service != nil {
+		if c.Target != "" || len(c.Dial) > 0 {
+			return errors.New("a service runs in this process: remove the target and the dial options")
+		}
+		return nil
+	}
 	addr, err := c.address()
 	if err != nil {
 		return err

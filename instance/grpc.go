@@ -27,6 +27,9 @@ const window = 64 << 10
 // grpcInstance is a server that implements InstanceService.
 type grpcInstance struct {
 	cfg Config
+	// local is nil without Config.Service.
+	local       *inProcess
+	disconnects disconnects
 
 	mu sync.Mutex // guards all below
 	// conn is for calls; Watch has connections of its own.
@@ -54,7 +57,14 @@ type grpcInstance struct {
 	witnessed bool
 }
 
-func openGRPC(cfg Config) *grpcInstance { return &grpcInstance{cfg: cfg} }
+func openGRPC(cfg Config) *grpcInstance {
+	g := &grpcInstance{cfg: cfg}
+	if cfg.Service != nil {
+		g.cfg.Target = inProcessTarget
+		g.local = serveInProcess(cfg.Service)
+	}
+	return g
+}
 
 // dial makes a connection that is not established yet.
 func (g *grpcInstance) dial() (*grpc.ClientConn, error) {
@@ -62,11 +72,18 @@ func (g *grpcInstance) dial() (*grpc.ClientConn, error) {
 		grpc.WithNoProxy(), sockets.GRPCDialer(),
 		// Fixed: to find the best ones gRPC would send a ping after every status.
 		grpc.WithStaticStreamWindowSize(window), grpc.WithStaticConnWindowSize(window),
+		// An idle connection stays open, because its end is the sign of a restart.
+		grpc.WithStatsHandler(&g.disconnects), grpc.WithIdleTimeout(0),
+	}
+	target := g.cfg.Target
+	if g.local != nil {
+		target = "passthrough:///" + target
+		opts = append(opts, grpc.WithContextDialer(g.local.dial))
 	}
 	if len(g.cfg.Dial) == 0 {
 		opts = append(opts, grpc.WithTransportCredentials(insecure.NewCredentials()))
 	}
-	conn, err := grpc.NewClient(g.cfg.Target, append(opts, g.cfg.Dial...)...)
+	conn, err := grpc.NewClient(target, append(opts, g.cfg.Dial...)...)
 	if err != nil {
 		return nil, fmt.Errorf("%w: instance: dial %s: %w", hastate.ErrInvalid, g.cfg.Target, err)
 	}
@@ -96,6 +113,9 @@ func (g *grpcInstance) client() (pb.InstanceServiceClient, *grpc.ClientConn, err
 }
 
 func (g *grpcInstance) Close() error {
+	if g.local != nil {
+		g.local.close()
+	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.closed = true
@@ -204,7 +224,7 @@ var errUnwitnessed = errors.New(
 // the one over which it was heard has ended. A connection that is breaking is waited for
 // as long as a look may take.
 func (g *grpcInstance) gone(ctx context.Context) (bool, error) {
-	where, err := look(ctx, g.cfg.Target, g.cfg.Timeout)
+	where, err := g.lookAtPort(ctx)
 	if where != refused {
 		return false, err
 	}

@@ -23,7 +23,7 @@ func (g *grpcInstance) Promote(ctx context.Context, p Promotion) (*pb.ModelRef, 
 	}
 	ctx, cancel := retry.DefaultTimeout(ctx, DefaultPromoteTimeout)
 	defer cancel()
-	call, cancelCall := reserve(ctx, g.cfg.Timeout)
+	call, cancelCall := p.serverContext(ctx, g.cfg.Timeout)
 	resp, err := client.Promote(call, &pb.PromoteRequest{
 		Group: p.Group, Epoch: p.Epoch, LeaseMs: uint32(p.Lease.Milliseconds()), Model: p.Model, ClockUs: p.Clock,
 	})
@@ -170,7 +170,12 @@ func (g *grpcInstance) Demote(ctx context.Context, d Demotion) error {
 	// look.
 	ctx, cancel := context.WithTimeout(ctx, d.Deadline+2*g.cfg.Timeout)
 	defer cancel()
-	call, cancelCall := reserve(ctx, g.cfg.Timeout)
+	look := g.cfg.Timeout
+	deadline, _ := ctx.Deadline()
+	if spare := time.Until(deadline) - d.Deadline; spare > 0 {
+		look = min(look, spare/2) // a drain gets its whole time
+	}
+	call, cancelCall := reserve(ctx, look)
 	_, err = client.Demote(call, &pb.DemoteRequest{
 		Group: d.Group, Epoch: d.Epoch, Mode: d.Mode, DeadlineMs: uint32(d.Deadline.Milliseconds()),
 	})

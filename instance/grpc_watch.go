@@ -49,7 +49,7 @@ func (g *grpcInstance) feed(ctx context.Context, emit func(event) bool) {
 	pace := newPace(g.cfg.Interval)
 	broken := ""
 	for {
-		where, err := look(ctx, g.cfg.Target, g.cfg.Timeout)
+		where, err := g.lookAtPort(ctx)
 		switch where {
 		case refused:
 			g.forget()
@@ -140,6 +140,7 @@ func (g *grpcInstance) session(ctx context.Context, emit func(event) bool) (err 
 	pass := emit
 	emit = func(e event) bool {
 		word = word || e.kind == heard
+		e.status.Disconnects = g.disconnects.Load()
 		return pass(e)
 	}
 	if info.Has(pb.Capability_CAPABILITY_STATUS) {

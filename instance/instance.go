@@ -103,6 +103,9 @@ type Status struct {
 	Silent time.Duration
 	// Suspicion is why the node's gate should avoid a server that is READY. Only presets have it.
 	Suspicion evidence.Suspicion
+	// Disconnects counts the connections to a server of KindGRPC that have ended. When it changes,
+	// a new process may be answering, even if the port never closed.
+	Disconnects uint64
 }
 
 // Promotion is the order to become the primary.
@@ -117,6 +120,17 @@ type Promotion struct {
 	Clock uint64
 	// Model is what is to be served, nil for whatever there is.
 	Model *pb.ModelRef
+	// Timeout is the time that the server or its hook gets. The call's deadline should be later, so
+	// that the result can be verified. With 0, that time is taken from the deadline.
+	Timeout time.Duration
+}
+
+// serverContext bounds the server's part of a promotion. look is the timeout of the verification.
+func (p Promotion) serverContext(ctx context.Context, look time.Duration) (context.Context, context.CancelFunc) {
+	if p.Timeout > 0 {
+		return context.WithTimeout(ctx, p.Timeout)
+	}
+	return reserve(ctx, look)
 }
 
 // Demotion is the order to stop being the primary.

@@ -41,7 +41,7 @@ func (a *attached) Promote(ctx context.Context, pr Promotion) (*pb.ModelRef, err
 func (a *attached) promote(ctx context.Context, pr Promotion) (*pb.ModelRef, error) {
 	if len(a.cfg.Hooks.Promote) > 0 {
 		a.worked.Store(nil)
-		call, cancel := reserve(ctx, a.cfg.Timeout)
+		call, cancel := pr.serverContext(ctx, a.cfg.Timeout)
 		defer cancel()
 		if err := runHook(call, a.cfg.Hooks.Promote, orderOfPromotion(pr)); err != nil {
 			return nil, err

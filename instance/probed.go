@@ -158,7 +158,7 @@ func (p *probed) Promote(ctx context.Context, pr Promotion) (*pb.ModelRef, error
 
 func (p *probed) promote(ctx context.Context, pr Promotion) error {
 	if len(p.cfg.Hooks.Promote) > 0 {
-		call, cancel := reserve(ctx, p.cfg.Timeout)
+		call, cancel := pr.serverContext(ctx, p.cfg.Timeout)
 		defer cancel()
 		if err := runHook(call, p.cfg.Hooks.Promote, orderOfPromotion(pr)); err != nil {
 			return err

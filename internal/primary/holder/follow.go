@@ -116,17 +116,19 @@ func (l *loop) watchInstance(ctx context.Context) {
 // keepInfo fetches the instance's description each time that it has come up, until ctx ends.
 func (l *loop) keepInfo(ctx context.Context) {
 	wasUp := false
+	var disconnects uint64
 	fetched := false
 	tries := 0
 	for ctx.Err() == nil {
 		snap, changed := l.watchSnapshot()
 		up := snap.Known && snap.Status.State != pb.InstanceState_INSTANCE_STATE_DOWN
-		if up && !wasUp {
+		if up && (!wasUp || snap.Status.Disconnects != disconnects) {
 			// This may be a new process, with other capabilities.
 			fetched = false
 			tries = 0
 		}
 		wasUp = up
+		disconnects = snap.Status.Disconnects
 
 		if up && !fetched {
 			fetched = l.fetchInfo(ctx)

@@ -110,6 +110,8 @@ type machine struct {
 	wasReady bool
 	// restarts counts how often the instance came back after it was down.
 	restarts int
+	// disconnects is the last Status.Disconnects that was acted on.
+	disconnects uint64
 	// loadFailure is the last failure to load a model.
 	loadFailure evLoadFailed
 	// wakeErr is why a suspended standby could not be woken. It is cleared when it is READY.
@@ -213,6 +215,10 @@ type hold struct {
 	timerEnd clock.Instant
 	// refreshAt is when Promote is repeated to extend that timer.
 	refreshAt clock.Instant
+	// repromoteAt is when Promote is repeated after a reconnection, or never.
+	repromoteAt clock.Instant
+	// repromoteFailures counts those calls that have failed in a row.
+	repromoteFailures int
 
 	// sawReady is set once the instance has reported READY since its promotion.
 	sawReady bool
@@ -292,6 +298,7 @@ func freshHold(profile election.Profile, ttl time.Duration) hold {
 		nextRenew:    never,
 		announceAt:   never,
 		refreshAt:    never,
+		repromoteAt:  never,
 		timerEnd:     never,
 		loadingSince: never,
 		graceEnd:     never,
@@ -420,7 +427,7 @@ func (m *machine) nextWakeHeld() clock.Instant {
 			at = min(at, m.hold.announceAt)
 		}
 		if !m.hold.promoting {
-			at = min(at, m.hold.refreshAt)
+			at = min(at, m.hold.refreshAt, m.hold.repromoteAt)
 		}
 	}
 	return at

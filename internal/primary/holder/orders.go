@@ -4,19 +4,22 @@ package holder
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
+	"github.com/hastate/hastate"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 // promote calls Promote in the background.
 func (l *loop) promote(act actPromote) {
-	timeout := act.timeout
+	// The server gets the whole timeout. Reading its clock and verifying the result come on top.
+	timeout := act.timeout + l.cfg.Profile.Lease
 	if act.refresh {
 		// A delayed refresh must not reach the instance after the lease has ended.
 		left := act.lease.FenceAt(act.margin).Sub(l.cfg.Clock.Now())
-		timeout = min(timeout, max(left, 0))
+		timeout = min(act.timeout, max(left, 0))
 	}
 	l.cancelPromote = l.background(timeout, func(ctx context.Context) event {
 		return l.callPromote(ctx, act)
@@ -54,7 +57,7 @@ func (l *loop) callPromote(ctx context.Context, act actPromote) evPromoted {
 			age.Round(time.Millisecond), left.Round(time.Millisecond),
 		)
 	default:
-		ev.model, ev.err = l.cfg.Instance.Promote(ctx, Promotion{
+		ev.model, ev.err = l.sendPromote(ctx, act, Promotion{
 			Group: l.cfg.Group,
 			Epoch: ev.epoch,
 			Lease: serverLease,
@@ -63,6 +66,29 @@ func (l *loop) callPromote(ctx context.Context, act actPromote) evPromoted {
 		})
 	}
 	return ev
+}
+
+// sendPromote makes the call. If that runs out of time, the error says how to allow more.
+func (l *loop) sendPromote(ctx context.Context, act actPromote, promotion Promotion) (*pb.ModelRef, error) {
+	if act.refresh {
+		return l.cfg.Instance.Promote(ctx, promotion)
+	}
+	promotion.Timeout = act.timeout
+	began := time.Now()
+	model, err := l.cfg.Instance.Promote(ctx, promotion)
+
+	// A server that watches the deadline itself may give up just before it.
+	timedOut := time.Since(began) >= act.timeout-act.timeout/100
+	if err == nil || !timedOut || isFenced(err) {
+		return model, err
+	}
+	cause := hastate.Reason(err)
+	var unknown *hastate.OutcomeUnknownError
+	if errors.As(err, &unknown) {
+		cause = unknown.Reason // without the advice to retry, which is for clients
+	}
+	return nil, fmt.Errorf("it took longer than %v: allow more with 'hactl group set %s --promote-timeout %v': %s",
+		act.timeout, l.cfg.Group, 2*act.timeout, cause)
 }
 
 // readClock reads the server's clock. It waits for a fresh reading for at most half of the

@@ -24,12 +24,16 @@ func (m *machine) promote(leaseStart clock.Instant) {
 	// Count the first renewal from the consent. One sent now would only delay the Serving record.
 	m.hold.nextRenew = leaseStart.Add(m.hold.renewEvery)
 	m.hold.askedModel = m.promotionModel()
-	timeout := time.Duration(m.record.GetPolicy().GetPromoteTimeoutMs()) * time.Millisecond
-	timeout = cmp.Or(timeout, DefaultPromoteTimeout)
 	m.setRole(RoleStandby) // under the new epoch; PRIMARY follows once Promote has succeeded
-	m.emit(actPromote{lease: m.lease, margin: m.hold.margin, model: m.hold.askedModel, timeout: timeout})
+	m.emit(actPromote{lease: m.lease, margin: m.hold.margin, model: m.hold.askedModel, timeout: m.promoteTimeout()})
 	// Actions run in order. Write the log line last, so that it does not delay the promotion.
 	m.logf("epoch %d granted: promoting the instance", m.lease.Epoch())
+}
+
+// promoteTimeout is the time that the instance gets for a promotion.
+func (m *machine) promoteTimeout() time.Duration {
+	timeout := time.Duration(m.record.GetPolicy().GetPromoteTimeoutMs()) * time.Millisecond
+	return cmp.Or(timeout, DefaultPromoteTimeout)
 }
 
 // apply handles the result of a Promote call, whose meaning depends on the phase.
@@ -44,7 +48,11 @@ func (e evPromoted) apply(m *machine, now clock.Instant) {
 	case phasePromoting:
 		m.afterFirstPromote(now, e)
 	case phaseServing:
-		m.afterRefresh(now, e)
+		if e.refresh {
+			m.afterRefresh(now, e)
+		} else {
+			m.afterRepromote(now, e)
+		}
 	case phaseDraining:
 		// This was a refresh, whose error is ignored. The instance refuses it once Demote has taken
 		// effect, and Demote's own result reports that.
@@ -152,6 +160,7 @@ func (m *machine) tickServing(now clock.Instant) {
 	if now >= m.hold.announceAt && !m.hold.announcing {
 		m.announce(now)
 	}
+	m.tickRepromote(now)
 	m.tickRefresh(now)
 }
 

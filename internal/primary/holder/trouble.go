@@ -31,6 +31,7 @@ func (e evStatus) apply(m *machine, now clock.Instant) {
 	}
 
 	m.cleanup.epoch = max(m.cleanup.epoch, e.status.Epoch)
+	m.noteConnection(now)
 	switch {
 	case m.held():
 		m.checkHealth(now)
