@@ -90,7 +90,12 @@ func (x *clusterServer) Status(ctx context.Context, req *pb.StatusRequest) (*pb.
 	res.Problems = s.problems(res, there)
 	s.addReplicas(res, there)
 	addBackupSettings(res, there.backups)
-	res.Warnings = slices.Concat(res.Warnings, singleHostWarnings(res), there.warnings)
+	res.Warnings = slices.Concat(
+		res.Warnings,
+		singleHostWarnings(res),
+		sharedVoteWarnings(res.GetMembers()),
+		there.warnings,
+	)
 	res.ResumeSupport = there.resume
 	if req.GetAskOthers() {
 		s.addRevision(res, there)

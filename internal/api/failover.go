@@ -76,22 +76,6 @@ func (s *Services) standbys(g *pb.Group, instances []*pb.Instance, asked canvass
 	return out
 }
 
-// quorumOf counts the voters, and how many more of them may fail.
-func (s *Services) quorumOf(members []*pb.Member) *pb.Quorum {
-	q := &pb.Quorum{}
-	for _, m := range members {
-		if m.GetRole() == pb.MemberRole_MEMBER_ROLE_VOTER {
-			q.Voters++
-			if self := m.GetNodeId() == s.cfg.NodeID; self && !s.cfg.Suspended() || !self && m.GetReachable() {
-				q.Reachable++
-			}
-		}
-	}
-	needed := q.GetVoters()/2 + 1
-	q.CanLose = max(q.GetReachable(), needed) - needed
-	return q
-}
-
 // lacksQuorum reports whether so many voters are unreachable that no leader can be elected.
 func lacksQuorum(q *pb.Quorum) bool { return q.GetVoters() > 0 && q.GetReachable() <= q.GetVoters()/2 }
 

@@ -25,6 +25,9 @@ import (
 // termMargin keeps a new generation above the term of any request that is still in flight.
 const termMargin = 1000
 
+// demoteTimeout bounds the last step of a recovery, during which the cluster already serves.
+const demoteTimeout = 30 * time.Second
+
 // call makes one request over a connection of its own.
 func call[Req, Resp any](
 	ctx context.Context,
@@ -181,8 +184,33 @@ func (n *Node) Recover(ctx context.Context, req *pb.RecoverRequest) (*pb.Recover
 				err.Error(),
 		}
 	}
+	if !slices.Contains(p.GetVoters(), newest.id()) {
+		if err := n.demote(ctx, newest); err != nil {
+			return nil, &hastate.OutcomeUnknownError{Reason: fmt.Sprintf(
+				"the cluster has recovered, but %s still has a vote: run 'hactl member demote %[1]s': %v",
+				newest.id(), err)}
+		}
+	}
 	p.Recovered = true
 	return &pb.RecoverResponse{Plan: p.RecoveryPlan}, nil
+}
+
+// demote takes the vote from a survivor that needed it only to pass on its log.
+func (n *Node) demote(ctx context.Context, survivor answer) error {
+	ctx, cancel := context.WithTimeout(ctx, demoteTimeout)
+	defer cancel()
+	conn, err := n.Peers.Dial(survivor.address)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = conn.Close() }()
+	for {
+		// It first hands over its leadership, during which the call can fail.
+		_, err := pb.NewClusterServiceClient(conn).DemoteMember(ctx, &pb.DemoteMemberRequest{NodeId: survivor.id()})
+		if err == nil || retry.Sleep(ctx, 5*pollInterval) != nil {
+			return err
+		}
+	}
 }
 
 // awaitVoters waits until the node at address knows a leader and has all the voters.

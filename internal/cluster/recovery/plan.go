@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/hastate/hastate/internal/cluster/member"
 	"github.com/hastate/hastate/internal/state/feature"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -118,9 +119,37 @@ func (p *plan) assignRoles(absent map[string]string) {
 		}
 	}
 	p.Survivors = slices.DeleteFunc(p.Survivors, func(s *pb.Survivor) bool { return !members[s.GetNodeId()] })
-	onlyReplicas := !slices.ContainsFunc(p.GetSurvivors(), (*pb.Survivor).GetVoter)
+	p.chooseVoters()
+}
+
+// chooseVoters gives a vote to the surviving voters and the newest survivor, or to some replicas if
+// no voter survives. No host gets two.
+func (p *plan) chooseVoters() {
+	addresses := map[string]string{}
+	for _, m := range p.GetLost() {
+		addresses[m.GetNodeId()] = m.GetAddress()
+	}
+	for _, s := range p.GetSurvivors() {
+		addresses[s.GetNodeId()] = s.GetAddress()
+	}
+	hosts := member.Hosts(addresses)
+
+	// A host's vote stays with a node that had one.
+	voterOf := map[string]string{}
+	for _, s := range p.GetSurvivors() {
+		host := hosts[s.GetNodeId()]
+		if s.GetVoter() && voterOf[host] == "" {
+			voterOf[host] = s.GetNodeId()
+		}
+	}
+	onlyReplicas := len(voterOf) == 0
 	for i, s := range p.GetSurvivors() {
-		if i == 0 || s.GetVoter() || onlyReplicas && i < maxPromoted {
+		host := hosts[s.GetNodeId()]
+		promoted := i == 0 || onlyReplicas && len(voterOf) < maxPromoted
+		if promoted && voterOf[host] == "" {
+			voterOf[host] = s.GetNodeId()
+		}
+		if voterOf[host] == s.GetNodeId() {
 			p.Voters = append(p.Voters, s.GetNodeId())
 		}
 	}

@@ -131,3 +131,26 @@ func TestMakePlan(t *testing.T) {
 		}
 	}
 }
+
+func TestChooseVoters_OneOnEachHost(t *testing.T) {
+	// A survivor's letter is its host, and a capital is a voter. The newest comes first.
+	for survivors, want := range map[string]string{
+		"a1 A2":                   "[A2]",
+		"b1 A1":                   "[b1 A1]",
+		"A1 A2 B1":                "[A1 B1]",
+		"a1 a2 b1 b2 c1 d1 e1 f1": "[a1 b1 c1 d1 e1]",
+	} {
+		p := &plan{RecoveryPlan: &pb.RecoveryPlan{Lost: []*pb.LostMember{{NodeId: "z1", Address: "z:1"}}}}
+		for id := range strings.FieldsSeq(survivors) {
+			host := strings.ToLower(id[:1])
+			p.Survivors = append(
+				p.Survivors,
+				&pb.Survivor{NodeId: id, Address: host + ":" + id[1:], Voter: host != id[:1]},
+			)
+		}
+		p.chooseVoters()
+		if got := fmt.Sprint(p.GetVoters()); got != want {
+			t.Errorf("%s: the voters are %s, want %s", survivors, got, want)
+		}
+	}
+}

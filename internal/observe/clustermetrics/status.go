@@ -34,7 +34,7 @@ var (
 	descVoters    = desc("hastate_voters", "Voters in the cluster.")
 	descReachable = desc("hastate_voters_reachable", "Voters that this node can reach, including itself.")
 	descTolerance = desc("hastate_failure_tolerance",
-		"Further voters that can fail before quorum is lost; 0 also if it is lost.")
+		"Further hosts with voters that can fail before quorum is lost; 0 also if it is lost.")
 	descPeer       = desc("hastate_peer_reachable", "1 if this node can reach the other member.", "peer")
 	descLagEntries = desc(
 		"hastate_peer_lag_entries",

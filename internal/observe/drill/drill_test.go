@@ -54,8 +54,9 @@ func TestRefusal(t *testing.T) {
 	}{
 		{fault: isolate},
 		{fault: kill, want: "did not start its model server"},
-		{fault: switchover, change: func(s *status) { s.Quorum.CanLose = 0 }},
-		{fault: isolate, change: func(s *status) { s.Quorum.CanLose = 0 }, want: "the quorum cannot lose a node"},
+		{fault: switchover, change: func(s *status) { s.Quorum.Reachable = 2 }},
+		{fault: isolate, change: func(s *status) { s.Quorum.CanLose = 0 }}, // a drill takes one node, not its host
+		{fault: isolate, change: func(s *status) { s.Quorum.Reachable = 2 }, want: "the quorum cannot lose a node"},
 		{fault: switchover, change: func(s *status) { s.Groups[1].Holder = "n1" }},
 		{
 			fault:  isolate,

@@ -81,7 +81,7 @@ func refusal(st *pb.StatusResponse, g *pb.Group, r *pb.Rollout, fault pb.DrillFa
 	case fault == pb.DrillFault_DRILL_FAULT_KILL_SERVER && !restartable:
 		return fmt.Sprintf("node %s did not start its model server, so it can neither kill nor restart it: "+
 			"start the server with 'hanode run ... -- COMMAND', or use the fault isolate-node", node)
-	case fault == pb.DrillFault_DRILL_FAULT_ISOLATE_NODE && quorum.GetCanLose() == 0:
+	case fault == pb.DrillFault_DRILL_FAULT_ISOLATE_NODE && quorum.GetReachable() <= quorum.GetVoters()/2+1:
 		return fmt.Sprintf("the quorum cannot lose a node: %d of %d voters are reachable",
 			quorum.GetReachable(), quorum.GetVoters())
 	}

@@ -979,7 +979,8 @@ type Quorum struct {
 	Voters uint32                 `protobuf:"varint,1,opt,name=voters,proto3" json:"voters,omitempty"`
 	// Voters that can be reached, including the answering node.
 	Reachable uint32 `protobuf:"varint,2,opt,name=reachable,proto3" json:"reachable,omitempty"`
-	// How many more voters may fail before quorum is lost; 0 also if it is lost.
+	// How many more hosts with voters may fail before quorum is lost; 0 also if it is lost.
+	// In a cluster on one machine, each voter counts as a host.
 	CanLose       uint32 `protobuf:"varint,3,opt,name=can_lose,json=canLose,proto3" json:"can_lose,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
