@@ -41,6 +41,9 @@ type Instance struct {
 	Weight float64
 	// Status returns the results of its health checks. It must not block, and may be nil.
 	Status func() InstanceStatus
+	// Version returns NAME:VERSION of its model, for the header X-HA-Model-Version. It must not block.
+	// It may be nil, or return "".
+	Version func() string
 	// SurvivesDemotion is set if a demotion leaves its running requests alone.
 	SurvivesDemotion bool
 	// Lease returns the epoch under which it may get new requests now, or false.
@@ -83,6 +86,7 @@ func internalInstances(instances []Instance) []serverside.Instance {
 			Authorization:    instance.Authorization,
 			Capacity:         instance.Capacity,
 			Weight:           instance.Weight,
+			Version:          instance.Version,
 			Lease:            instance.Lease,
 			Holds:            instance.Holds,
 			AwaitLease:       instance.AwaitLease,

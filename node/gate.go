@@ -117,6 +117,7 @@ func (n *Node) openGate() error {
 			Capacity:      in.Capacity,
 			Weight:        in.Weight,
 			Status:        func() gate.InstanceStatus { return n.instanceStatus(in.Group) },
+			Version:       func() string { return n.modelVersion(in) },
 			SurvivesDemotion: in.Attach.Fence == instance.FenceGate &&
 				in.Attach.Kind != instance.KindGRPC &&
 				len(in.Attach.Hooks.Demote) == 0,

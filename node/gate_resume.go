@@ -53,3 +53,21 @@ func (s groupsSeen) model(group, node string) string {
 func modelID(m *pb.ModelRef) string {
 	return cmp.Or(m.GetDigest(), m.GetName()+":"+m.GetVersion())
 }
+
+// modelVersion implements gate.Instance.Version. A server with several models in memory has none,
+// unless the configuration declares one, because a request may have used any of them.
+func (n *Node) modelVersion(in InstanceConfig) string {
+	status := n.holders[in.Group].Status().Status
+	declared := in.Version != nil
+	if status.Model.GetVersion() == "" || len(status.Models) > 1 && !declared {
+		return ""
+	}
+	if !declared && in.Attach.Kind != instance.KindGRPC {
+		// Such a server may load models on demand, unless its group requires a version.
+		group, _ := n.machine.Group(in.Group)
+		if group.GetDesiredModel() == nil {
+			return ""
+		}
+	}
+	return status.Model.GetName() + ":" + status.Model.GetVersion()
+}

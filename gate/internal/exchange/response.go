@@ -53,8 +53,13 @@ func (e *Exchange) Accept(ctx context.Context, attempt *Attempt, node string, re
 	e.Spans.answered(res, attempt.Epoch)
 
 	// Replace the headers that gates use among themselves with those for the client.
+	remote := attempt.Server.Node != ""
+	version := res.Header.Get(protocol.HeaderModelVersion)
 	protocol.DropGateHeaders(res.Header)
 	protocol.DropGateHeaders(res.Trailer)
+	if remote && version != "" {
+		res.Header.Set(protocol.HeaderModelVersion, version) // the server's own gate has set it
+	}
 	if attempt.Epoch != 0 {
 		res.Header.Set(protocol.HeaderEpoch, strconv.FormatUint(attempt.Epoch, 10))
 	} else if attempt.Kind() == attempts.Balanced {
@@ -62,7 +67,6 @@ func (e *Exchange) Accept(ctx context.Context, attempt *Attempt, node string, re
 	}
 
 	// The watcher and the health checks need to know when another gate or a model sends nothing.
-	remote := attempt.Server.Node != ""
 	if remote || attempt.Kind() == attempts.Balanced || e.Info.NeedsEngine {
 		e.watch(attempt, res)
 	}

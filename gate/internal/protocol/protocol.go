@@ -58,6 +58,8 @@ const (
 	HeaderKeyName = "X-Ha-Key-Name"
 	// 0.6.0 request: the limits that an application gate has applied, CountedKey and CountedClient.
 	HeaderCounted = "X-Ha-Counted"
+	// 0.6.0 response: NAME:VERSION of the model on the server that began the response.
+	HeaderModelVersion = "X-Ha-Model-Version"
 )
 
 // Some agents retry a failed stream only if it has HeaderPublicID. HeaderShouldRetry overrides the

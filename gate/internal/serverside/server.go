@@ -34,6 +34,7 @@ type Instance struct {
 	Capacity         int
 	Weight           float64
 	Status           func() InstanceStatus
+	Version          func() string
 	Lease            func() (epoch uint64, ok bool)
 	Holds            func(epoch uint64) bool
 	AwaitLease       func(ctx context.Context, epoch uint64) bool

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"strconv"
 	"strings"
 	"time"
 
@@ -147,6 +148,7 @@ func (v *Visit) Accept(ctx context.Context, res *http.Response) {
 
 	// Replace the headers of gates.
 	request.Accept(ctx, v.attempt, request.Config.Node, res)
+	v.server.labelVersion(res)
 	if request.FromGate() && balanced && v.placement.WantsLoad {
 		running, own, _ := v.server.loadFrom(request.SenderName())
 		res.Header.Set(protocol.HeaderLoad, fmt.Sprint(running, own))
@@ -158,6 +160,17 @@ func (v *Visit) Accept(ctx context.Context, res *http.Response) {
 		res.Body = leasedSocket{leasedBody: body, socket: socket}
 	} else {
 		res.Body = body
+	}
+}
+
+// labelVersion names the server's model version in a response, if it has one.
+func (s *Server) labelVersion(res *http.Response) {
+	if s.Version == nil {
+		return
+	}
+	if version := s.Version(); version != "" {
+		quoted := strconv.QuoteToASCII(version) // gRPC allows only printable ASCII
+		res.Header.Set(protocol.HeaderModelVersion, quoted[1:len(quoted)-1])
 	}
 }
 
