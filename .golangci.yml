@@ -89,7 +89,7 @@ linters:
             - pkg: github.com/hastate/hastate/node
               desc: imports point down
         client:
-          files: ["**/client/*.go", "!$test"]
+          files: ["**/client/*.go", "**/server/*.go", "!$test"]
           deny:
             - pkg: github.com/hashicorp
               desc: what an AI process imports stays light

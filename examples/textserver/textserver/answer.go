@@ -13,6 +13,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/server"
 )
 
 const (
@@ -38,7 +39,7 @@ type question struct {
 // answer is one question that is being answered.
 type answer struct {
 	s      *Server
-	term   *term
+	lease  *server.Lease
 	q      question
 	script transcript
 	// header is the turn record if the answer begins a new turn: it goes in front
@@ -51,7 +52,7 @@ type answer struct {
 }
 
 // prepare loads the session and checks that the question fits it.
-func (s *Server) prepare(ctx context.Context, t *term, q question) (*answer, error) {
+func (s *Server) prepare(ctx context.Context, lease *server.Lease, q question) (*answer, error) {
 	stream, err := s.store.Load(ctx, s.cfg.Group, q.session)
 	if err != nil {
 		return nil, err
@@ -60,7 +61,7 @@ func (s *Server) prepare(ctx context.Context, t *term, q question) (*answer, err
 	if err != nil {
 		return nil, fmt.Errorf("read session %s: %w", q.session, err)
 	}
-	a := &answer{s: s, term: t, q: q, script: script}
+	a := &answer{s: s, lease: lease, q: q, script: script}
 	if script.begun && script.turn.sameAs(q.turn) {
 		if q.received > len(script.tokens) {
 			return nil, &hastate.ConflictError{
@@ -90,7 +91,7 @@ type sink interface {
 }
 
 // run sends the tokens that the client does not have: those in the session, and then new ones, each
-// after it is durable. ctx ends with the term, too. Three steps run side by side, so that tokens
+// after it is durable. ctx ends with the lease, too. Three steps run side by side, so that tokens
 // are generated while others are being stored.
 func (a *answer) run(ctx context.Context, out sink) error {
 	for i := a.q.received; i < len(a.script.tokens); i++ {
@@ -129,7 +130,7 @@ func (a *answer) send(out sink, i int, tok string) error {
 	if err := a.s.fault.wait(a.client); err != nil {
 		return err
 	}
-	if err := a.s.role.valid(a.term); err != nil {
+	if err := a.lease.Check(); err != nil {
 		return err
 	}
 	return out.token(i, tok)
@@ -151,13 +152,13 @@ func (a *answer) generate(ctx context.Context, out chan<- string) error {
 		if d := a.s.cfg.TokenDelay; d > 0 && retry.Sleep(ctx, d) != nil {
 			return context.Cause(ctx)
 		}
-		if err := a.s.role.valid(a.term); err != nil {
+		if err := a.lease.Check(); err != nil {
 			return err
 		}
 		tok := speech.Next(toks)
 		toks = append(toks, tok)
 		size += len(appendRecord(nil, recordToken, []byte(tok)))
-		a.s.steps.Add(1)
+		a.s.role.Progress()
 		select {
 		case out <- tok:
 		case <-ctx.Done():
@@ -181,7 +182,7 @@ func (a *answer) append(ctx context.Context, in <-chan string, out chan<- string
 			data = appendRecord(data, recordToken, []byte(tok))
 		}
 		after, err := a.s.store.Append(ctx, Append{
-			Group: a.s.cfg.Group, ID: a.q.session, Offset: end, Data: data, Epoch: a.term.epoch,
+			Group: a.s.cfg.Group, ID: a.q.session, Offset: end, Data: data, Epoch: a.lease.Epoch(),
 			TrimBefore: trim, Owner: a.s.cfg.Name, TTL: sessionTTL,
 		})
 		if err != nil {
@@ -221,25 +222,15 @@ func gather(first string, in <-chan string) []string {
 	return batch
 }
 
-// refused ends the term if the cluster says that it is over.
+// refused ends the lease if the cluster says that it is over.
 func (a *answer) refused(err error) error {
 	var fenced *hastate.FencedError
 	if errors.As(err, &fenced) {
-		a.s.log.Warn("textserver: fenced by the cluster", "epoch", a.term.epoch, "newest", fenced.NewestEpoch)
-		a.s.role.fence(a.term.epoch, fenced.NewestEpoch)
-		return errFenced
+		a.s.log.Warn("textserver: fenced by the cluster", "epoch", a.lease.Epoch(), "newest", fenced.NewestEpoch)
+		a.lease.Resign(err)
+		return a.lease.Check()
 	}
 	return err
-}
-
-// within makes a context that ends with the term, too.
-func within(ctx context.Context, t *term) (context.Context, context.CancelFunc) {
-	ctx, cancel := context.WithCancelCause(ctx)
-	stop := context.AfterFunc(t.ctx, func() { cancel(context.Cause(t.ctx)) })
-	return ctx, func() {
-		stop()
-		cancel(nil)
-	}
 }
 
 // turns lets one request at a time work on a session: a newer one ends the one

@@ -13,6 +13,7 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/testutil/wait"
+	"github.com/hastate/hastate/server"
 )
 
 // checkedSink fails for a token that is not in the session when it is sent.
@@ -39,13 +40,13 @@ func TestAnswer_DurableBeforeSent(t *testing.T) {
 	held := newHeldStore(0)
 	s := start(t, Config{Store: held})
 	s.promote(5, 0)
-	term, leave, err := s.role.enter()
+	_, lease, leave, err := s.role.Begin(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer leave()
 	ctx := context.Background()
-	a, err := s.prepare(ctx, term, question{session: "s", turn: turn{Prompt: "p", Seed: 1, MaxTokens: n}})
+	a, err := s.prepare(ctx, lease, question{session: "s", turn: turn{Prompt: "p", Seed: 1, MaxTokens: n}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -54,7 +55,7 @@ func TestAnswer_DurableBeforeSent(t *testing.T) {
 	go func() { done <- a.run(ctx, out) }()
 	// The first append is held: generation goes on for as far as it may.
 	wait.Until(t, patience, func() error {
-		if steps := s.steps.Load(); steps < maxAhead {
+		if steps := s.role.Status().GetStepsTotal(); steps < maxAhead {
 			return fmt.Errorf("%d steps", steps)
 		}
 		return nil
@@ -75,13 +76,13 @@ func TestAnswer_LeasePassesBeforeSent(t *testing.T) {
 	c, held := &clock.Fake{}, newHeldStore(0)
 	s := start(t, Config{Store: held, Clock: c})
 	s.promote(5, time.Hour)
-	term, leave, err := s.role.enter()
+	_, lease, leave, err := s.role.Begin(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer leave()
 	ctx := context.Background()
-	a, err := s.prepare(ctx, term, question{session: "s", turn: turn{Prompt: "p", Seed: 1, MaxTokens: long}})
+	a, err := s.prepare(ctx, lease, question{session: "s", turn: turn{Prompt: "p", Seed: 1, MaxTokens: long}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -89,14 +90,14 @@ func TestAnswer_LeasePassesBeforeSent(t *testing.T) {
 	out, done := &checkedSink{store: held.MemoryStore}, make(chan error, 1)
 	go func() { done <- a.run(ctx, out) }()
 	wait.Until(t, patience, func() error {
-		if steps := s.steps.Load(); steps < maxAhead {
+		if steps := s.role.Status().GetStepsTotal(); steps < maxAhead {
 			return fmt.Errorf("%d steps", steps)
 		}
 		return nil
 	})
 	c.Advance(2 * time.Hour) // while the append is under way
 	close(held.released)
-	if err := <-done; !errors.Is(err, errLeaseOver) {
+	if err := <-done; !errors.Is(err, server.ErrNotPrimary) {
 		t.Fatal(err)
 	}
 	if sent := out.sent.Load(); sent != 0 {
@@ -108,7 +109,7 @@ func TestPrepare_ClientAhead(t *testing.T) {
 	store := NewMemoryStore()
 	s := start(t, Config{Store: store})
 	s.promote(5, 0)
-	term, leave, err := s.role.enter()
+	_, lease, leave, err := s.role.Begin(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -128,7 +129,7 @@ func TestPrepare_ClientAhead(t *testing.T) {
 	q.turn.Created = 8 // the answer keeps the time at which it was begun
 	for received, want := range []error{nil, nil, nil, hastate.ErrConflict} {
 		q.received = received
-		a, err := s.prepare(ctx, term, q)
+		a, err := s.prepare(ctx, lease, q)
 		wantErr(t, err, want)
 		if err == nil && (len(a.script.tokens) != 2 || a.q.turn.Created != 7 || a.header != nil) {
 			t.Fatalf("%+v", a)
@@ -144,7 +145,7 @@ func TestPrepare_ClientAhead(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := s.prepare(ctx, term, q); err == nil {
+	if _, err := s.prepare(ctx, lease, q); err == nil {
 		t.Fatal("a session that cannot be read was taken")
 	}
 }

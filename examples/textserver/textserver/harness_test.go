@@ -66,7 +66,7 @@ func start(t *testing.T, cfg Config) *testServer {
 	})
 	t.Cleanup(s.stop)
 	wait.Until(t, patience, func() error {
-		if st, _ := srv.role.status(); st.GetState() != pb.InstanceState_INSTANCE_STATE_READY {
+		if st := srv.role.Status(); st.GetState() != pb.InstanceState_INSTANCE_STATE_READY {
 			return errLoading
 		}
 		return nil

@@ -17,6 +17,7 @@ import (
 
 	"github.com/hastate/hastate"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
+	"github.com/hastate/hastate/server"
 )
 
 // The headers of highly available answers.
@@ -52,7 +53,7 @@ func (s *Server) routes() http.Handler {
 
 // serveHealth says 200 to a trained server, primary or not, hung or not.
 func (s *Server) serveHealth(w http.ResponseWriter, _ *http.Request) {
-	st, _ := s.role.status()
+	st := s.role.Status()
 	if st.GetState() == pb.InstanceState_INSTANCE_STATE_LOADING {
 		writeError(w, http.StatusServiceUnavailable, "loading", errLoading.Error())
 		return
@@ -192,8 +193,8 @@ func checkSession(id string) error {
 	return nil
 }
 
-// checkEpoch refuses a request that was meant for another term.
-func checkEpoch(r *http.Request, t *term) error {
+// checkEpoch refuses a request that was meant for another epoch.
+func checkEpoch(r *http.Request, lease *server.Lease) error {
 	h := r.Header.Get(HeaderEpoch)
 	if h == "" {
 		return nil
@@ -202,14 +203,14 @@ func checkEpoch(r *http.Request, t *term) error {
 	switch {
 	case err != nil:
 		return badRequest("%s %q must be a number", HeaderEpoch, h)
-	case epoch < t.epoch:
+	case epoch < lease.Epoch():
 		return &refusal{
 			http.StatusConflict,
 			"stale_epoch",
-			fmt.Sprintf("the request is for epoch %d, this server has %d", epoch, t.epoch),
+			fmt.Sprintf("the request is for epoch %d, this server has %d", epoch, lease.Epoch()),
 		}
-	case epoch > t.epoch:
-		return errNotPrimary
+	case epoch > lease.Epoch():
+		return server.ErrNotPrimary
 	}
 	return nil
 }
@@ -224,26 +225,32 @@ func (s *Server) serveChat(w http.ResponseWriter, r *http.Request) {
 		writeRefusal(w, err)
 		return
 	}
-	t, leave, err := s.role.enter()
+	if s.model() == nil {
+		writeRefusal(w, errLoading)
+		return
+	}
+	ctx, lease, done, err := s.role.Begin(r.Context())
 	if err != nil {
 		writeRefusal(w, err)
 		return
 	}
-	defer leave()
-	if err := checkEpoch(r, t); err != nil {
+	defer done()
+	if running := uint64(s.role.Status().GetInFlight()); running > maxRequests {
+		writeRefusal(w, &hastate.LimitError{Limit: "textserver.requests", Maximum: maxRequests, Actual: running})
+		return
+	}
+	if err := checkEpoch(r, lease); err != nil {
 		writeRefusal(w, err)
 		return
 	}
 	q.turn.Model = s.ref().GetDigest()
-	ctx, give, err := s.turns.take(r.Context(), q.session)
+	ctx, give, err := s.turns.take(ctx, q.session)
 	if err != nil {
 		writeRefusal(w, err)
 		return
 	}
 	defer give()
-	ctx, cancel := within(ctx, t)
-	defer cancel()
-	// A client that does not read must not hold up the end of the term.
+	// A client that does not read must not hold up the end of the lease.
 	bounded := make(chan struct{})
 	stop := context.AfterFunc(ctx, func() {
 		defer close(bounded)
@@ -254,11 +261,11 @@ func (s *Server) serveChat(w http.ResponseWriter, r *http.Request) {
 			<-bounded // or the limit would hit the next request of this connection
 		}
 	}()
-	a, err := s.prepare(ctx, t, q)
+	a, err := s.prepare(ctx, lease, q)
 	if err == nil {
 		a.client = r.Context()
 		w.Header().Set(HeaderSession, q.session)
-		w.Header().Set(HeaderEpoch, strconv.FormatUint(t.epoch, 10))
+		w.Header().Set(HeaderEpoch, strconv.FormatUint(lease.Epoch(), 10))
 		if stream {
 			a.streamTo(ctx, w)
 			return
@@ -285,12 +292,8 @@ func refusalOf(err error) *refusal {
 		code   string
 	}{
 		{errLoading, http.StatusServiceUnavailable, "loading"},
-		{errNotPrimary, http.StatusServiceUnavailable, "not_primary"},
-		{errDemoted, http.StatusServiceUnavailable, "not_primary"},
-		{errFenced, http.StatusServiceUnavailable, "not_primary"},
-		{errLeaseOver, http.StatusServiceUnavailable, "not_primary"},
-		{errDraining, http.StatusServiceUnavailable, "draining"},
-		{errClosing, http.StatusServiceUnavailable, "draining"},
+		{server.ErrDraining, http.StatusServiceUnavailable, "draining"},
+		{server.ErrNotPrimary, http.StatusServiceUnavailable, "not_primary"},
 		{errTakenOver, http.StatusConflict, "session_taken_over"},
 		{hastate.ErrConflict, http.StatusConflict, "session_conflict"},
 		{hastate.ErrNotLeader, http.StatusServiceUnavailable, "store_unavailable"},

@@ -23,7 +23,19 @@ import (
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
+	"github.com/hastate/hastate/server"
 )
+
+// patience bounds each wait: a server trains its model first, which takes many
+// seconds under the race detector on a busy machine.
+const patience = time.Minute
+
+func wantErr(t *testing.T, err, want error) {
+	t.Helper()
+	if !errors.Is(err, want) {
+		t.Fatalf("error is %v, want %v", err, want)
+	}
+}
 
 // long is an answer that no test waits for.
 const long = 1000
@@ -46,7 +58,7 @@ func TestLease_StopsByItself(t *testing.T) {
 	c.Advance(10 * time.Minute)
 	st.cut(tokens, 10, "not_primary")
 	wantRefused(t, s.post("/v1/chat/completions", body(3, true)), 503, "not_primary")
-	if st, _ := s.role.status(); st.GetRole() != pb.Role_ROLE_STANDBY || st.GetEpoch() != 5 {
+	if st := s.role.Status(); st.GetRole() != pb.Role_ROLE_STANDBY || st.GetEpoch() != 5 {
 		t.Fatal(st)
 	}
 }
@@ -65,7 +77,7 @@ func TestDemote(t *testing.T) {
 		}); err != nil {
 			t.Fatal(err)
 		}
-		if st, _ := s.role.status(); st.GetInFlight() != 0 || st.GetRole() != pb.Role_ROLE_STANDBY {
+		if st := s.role.Status(); st.GetInFlight() != 0 || st.GetRole() != pb.Role_ROLE_STANDBY {
 			t.Fatalf("after Demote: %v", st)
 		}
 		st.cut(tokens, 3, "not_primary")
@@ -92,7 +104,7 @@ func TestDemote(t *testing.T) {
 			done <- err
 		}()
 		wait.Until(t, patience, func() error {
-			if st, _ := s.role.status(); st.GetState() != pb.InstanceState_INSTANCE_STATE_DRAINING {
+			if st := s.role.Status(); st.GetState() != pb.InstanceState_INSTANCE_STATE_DRAINING {
 				return errors.New(st.String())
 			}
 			return nil
@@ -149,7 +161,7 @@ func TestDrain(t *testing.T) {
 	wantRefused(t, s.post("/v1/chat/completions", body(3, true)), 503, "draining")
 	cancel()
 	wait.Until(t, patience, func() error {
-		if st, _ := s.role.status(); st.GetState() != pb.InstanceState_INSTANCE_STATE_READY {
+		if st := s.role.Status(); st.GetState() != pb.InstanceState_INSTANCE_STATE_READY {
 			return errors.New(st.String())
 		}
 		return nil
@@ -300,7 +312,7 @@ func TestInstance(t *testing.T) {
 	} else {
 		_ = resp.Body.Close()
 	}
-	steps := s.steps.Load()
+	steps := s.role.Status().GetStepsTotal()
 	wantErr(
 		t,
 		in.Demote(within(patience), instance.Demotion{Epoch: 5, Deadline: 50 * time.Millisecond}),
@@ -308,7 +320,7 @@ func TestInstance(t *testing.T) {
 	)
 	_, err = in.Promote(within(500*time.Millisecond), instance.Promotion{Epoch: 6})
 	wantErr(t, err, hastate.ErrOutcomeUnknown)
-	if got := s.steps.Load(); got > steps+1 {
+	if got := s.role.Status().GetStepsTotal(); got > steps+1 {
 		t.Fatalf("a hung engine made %d steps", got-steps)
 	}
 	if resp := s.post("/fault/clear", nil); resp.StatusCode != http.StatusNoContent {
@@ -416,13 +428,13 @@ func TestServer_LatePromote(t *testing.T) {
 	if err != nil || resp.GetClockUs() != c.Now().Micros() {
 		t.Fatal(resp, err)
 	}
-	term, leave, err := s.role.enter()
+	_, lease, leave, err := s.role.Begin(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer leave()
 	c.Advance(100 * time.Millisecond) // a whole lease since the reading
-	if err := s.role.valid(term); !errors.Is(err, errLeaseOver) {
+	if err := lease.Check(); !errors.Is(err, server.ErrNotPrimary) {
 		t.Fatalf("the lease is counted from the receipt: %v", err)
 	}
 }

@@ -17,8 +17,8 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/hastate/hastate"
-	"github.com/hastate/hastate/internal/base/clock"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
+	"github.com/hastate/hastate/server"
 )
 
 // Server is one model server.
@@ -27,14 +27,12 @@ type Server struct {
 
 	cfg   Config
 	log   *slog.Logger
-	clock clock.Clock
 	store SessionStore
-	role  *role
+	role  *server.Server
 	fault fault
 	turns turns
 	// trained is nil while LOADING.
 	trained atomic.Pointer[Model]
-	steps   atomic.Uint64
 
 	httpLis net.Listener
 	grpcLis net.Listener
@@ -50,9 +48,16 @@ func Open(cfg Config) (*Server, error) {
 		return nil, err
 	}
 	s := &Server{
-		cfg: cfg, log: cfg.Logger, clock: cfg.Clock, store: cfg.Store, role: newRole(cfg.Group, cfg.Clock),
+		cfg: cfg, log: cfg.Logger, store: cfg.Store,
 		turns: turns{running: map[string]*running{}}, closeStore: func() error { return nil },
 	}
+	s.role = server.New(server.Config{
+		Group:     cfg.Group,
+		Loading:   true,
+		OnPromote: s.selfTest,
+		Logger:    cfg.Logger,
+		Clock:     cfg.Clock,
+	})
 	switch {
 	case s.store != nil:
 	case len(cfg.Hastate) > 0:
@@ -142,8 +147,11 @@ func (s *Server) Run(ctx context.Context) error {
 		s.log.Info("textserver: draining")
 		grace, cancel := context.WithTimeout(context.Background(), s.cfg.Drain)
 		defer cancel()
-		s.role.shut(grace)
+		s.role.Drain(grace)
 		s.finish(web, cutAll)
+		if err := s.role.Close(); err != nil {
+			s.log.Warn("textserver: requests did not end", "error", err)
+		}
 		calls.Stop()
 		return nil
 	})
@@ -162,12 +170,6 @@ func (s *Server) finish(web *http.Server, cutAll func()) {
 	if err := web.Close(); err != nil {
 		s.log.Debug("textserver: close clients", "error", err)
 	}
-	// Close does not wait for the handlers.
-	wait, stop := context.WithTimeout(context.Background(), farewell)
-	defer stop()
-	if err := s.role.idle(wait); err != nil {
-		s.log.Warn("textserver: requests did not end", "error", err)
-	}
 }
 
 func (s *Server) train() error {
@@ -177,7 +179,7 @@ func (s *Server) train() error {
 		return fmt.Errorf("train model: %w", err)
 	}
 	s.trained.Store(m)
-	s.role.setLoaded()
+	s.role.SetReady(s.ref())
 	s.log.Info("textserver: trained",
 		"vocabulary", m.Vocabulary(),
 		"digest", m.Digest(s.cfg.Seed),

@@ -77,7 +77,7 @@ func TestChat_Resume(t *testing.T) {
 		t.Fatalf("the old primary sent all %d tokens", got)
 	}
 	wantRefused(t, old.post("/v1/chat/completions", body(n, true), HeaderSession, "s"), 503, "not_primary")
-	if st, _ := old.role.status(); st.GetRole() != pb.Role_ROLE_STANDBY || st.GetEpoch() != 9 {
+	if st := old.role.Status(); st.GetRole() != pb.Role_ROLE_STANDBY || st.GetEpoch() != 9 {
 		t.Fatal(st)
 	}
 
@@ -162,7 +162,7 @@ func TestChat_Refused(t *testing.T) {
 			wantRefused(t, s.post("/v1/chat/completions", tc.body, tc.headers...), tc.status, tc.code)
 		})
 	}
-	if st, _ := s.role.status(); st.GetInFlight() != 0 {
+	if st := s.role.Status(); st.GetInFlight() != 0 {
 		t.Fatal(st)
 	}
 }

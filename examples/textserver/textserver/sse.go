@@ -51,7 +51,7 @@ func (a *answer) completion(object string, index int, c choice) completion {
 	id := sha256.Sum256(fmt.Appendf(nil, "%s/%s %d", a.s.cfg.Group, a.q.session, a.script.start))
 	return completion{
 		ID: fmt.Sprintf("chatcmpl-%x", id[:12]), Object: object, Created: a.q.turn.Created, Model: ModelName,
-		Choices: []choice{c}, HA: position{Index: index, Epoch: a.term.epoch},
+		Choices: []choice{c}, HA: position{Index: index, Epoch: a.lease.Epoch()},
 	}
 }
 
@@ -74,7 +74,7 @@ func (a *answer) streamTo(ctx context.Context, w http.ResponseWriter) {
 	w.WriteHeader(http.StatusOK)
 	err := a.run(ctx, out)
 	if err == nil {
-		err = a.s.role.valid(a.term)
+		err = a.lease.Check()
 	}
 	if err == nil {
 		finish := "length"
@@ -90,12 +90,12 @@ func (a *answer) streamTo(ctx context.Context, w http.ResponseWriter) {
 		r := refusalOf(err)
 		a.s.log.Info("textserver: answer cut",
 			"session", a.q.session,
-			"epoch", a.term.epoch,
+			"epoch", a.lease.Epoch(),
 			"sent", out.sent,
 			"error", err)
 		_ = out.event(map[string]any{ // the client may be gone
 			"error": errorBody(r.status, r.code, r.text),
-			"ha":    position{Index: out.sent, Epoch: a.term.epoch},
+			"ha":    position{Index: out.sent, Epoch: a.lease.Epoch()},
 		})
 	}
 }
@@ -127,8 +127,8 @@ func (o *sse) write(s string) error {
 		if err := o.control.SetWriteDeadline(time.Now().Add(limit)); err != nil {
 			return fmt.Errorf("bound write: %w", err)
 		}
-		// The end of the term sets a short limit once; it must not be undone.
-		if limit == farewell || o.a.term.ctx.Err() == nil {
+		// The end of the lease sets a short limit once; it must not be undone.
+		if limit == farewell || o.a.lease.Check() == nil {
 			break
 		}
 		limit = farewell
@@ -160,7 +160,7 @@ func (a *answer) writeTo(ctx context.Context, w http.ResponseWriter) error {
 	if err := a.run(ctx, out); err != nil {
 		return err
 	}
-	if err := a.s.role.valid(a.term); err != nil {
+	if err := a.lease.Check(); err != nil {
 		return err
 	}
 	finish := "length"
