@@ -20,15 +20,15 @@ import (
 
 const embed, forChat = "POST /v1/embeddings", `{"model":"chat"}`
 
-// cutsOnce breaks each stream after its first word. A continuation takes 3 s.
-func cutsOnce(_, _ string, w http.ResponseWriter, r *http.Request) {
+// cutsTwice breaks each stream after each of its first two words. The rest takes 3 s.
+func cutsTwice(_, _ string, w http.ResponseWriter, r *http.Request) {
 	body, _ := io.ReadAll(r.Body)
 	if r.URL.Path != gatetest.TextPath {
 		return
 	}
 	w.Header().Set("Content-Type", "text/event-stream")
-	if !strings.Contains(string(body), "first") {
-		fmt.Fprint(w, `data: {"choices":[{"text":" first"}]}`+"\n\n")
+	if strings.Count(string(body), "early") < 2 {
+		fmt.Fprint(w, `data: {"choices":[{"text":" early"}]}`+"\n\n")
 		w.(http.Flusher).Flush()
 		return
 	}
@@ -48,7 +48,7 @@ func limitRoutes(c *gate.Config) {
 
 func TestLimits_ResumedStreamsCountOnce(t *testing.T) {
 	for key, change := range map[string][]func(*gate.Config){"twice": nil, "pair": nil, "all": {limitRoutes}} {
-		eachEntry(t, cutsOnce, func(f *fleet) {
+		eachEntry(t, cutsTwice, func(f *fleet) {
 			results := make([]string, 8)
 			var clients sync.WaitGroup
 			for i := range results {
@@ -61,7 +61,7 @@ func TestLimits_ResumedStreamsCountOnce(t *testing.T) {
 			}
 			clients.Wait()
 			all := strings.Join(results, "")
-			if strings.Count(all, " first") != 2 || strings.Count(all, " last") != 2 {
+			if strings.Count(all, " early") != 4 || strings.Count(all, " last") != 2 {
 				f.t.Errorf("key %s: want two whole streams and no other, got\n%s", key, all)
 			}
 		}, change...)

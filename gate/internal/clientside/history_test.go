@@ -148,7 +148,8 @@ func TestStory_LeavesOutAServersMessage(t *testing.T) {
 			`{"stream":true,"temperature":0,"messages":[{"role":"user","content":"secret"}]}`)
 		gatetest.Until(t, gatetest.Equals("requests", nodes[2].Requests, 0))
 		got := log.String()
-		if strings.Contains(got, "secret") || !strings.Contains(got, ": the next model server responded with status 422 (") {
+		if strings.Contains(got, "secret") ||
+			!strings.Contains(got, ": the next model server responded with status 422 (") {
 			t.Errorf("log: %s", got)
 		}
 	})

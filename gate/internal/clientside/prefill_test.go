@@ -77,7 +77,8 @@ func TestStreamText_WaitsForNoProbe(t *testing.T) {
 			for i := range 2 {
 				began := time.Now()
 				body := strings.NewReader(`{"messages":[],"stream":true` + c.fields + `}`)
-				res, err := gatetest.Browser(t).Post("http://"+entry.Address+gatetest.ChatPath, "application/json", body)
+				res, err := gatetest.Browser(t).
+					Post("http://"+entry.Address+gatetest.ChatPath, "application/json", body)
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -111,7 +112,13 @@ func TestProbes_DoNotFollowEveryField(t *testing.T) {
 			entry := world.Add("n1", mux, gatetest.InferenceGroup, likeFleet)
 			world.Serve(entry, 7)
 			for i := range 20 {
-				gatetest.Ask(t, entry, "POST", gatetest.ChatPath, `{"messages":[],"stream":true,`+fmt.Sprintf(field, i)+`}`)
+				gatetest.Ask(
+					t,
+					entry,
+					"POST",
+					gatetest.ChatPath,
+					`{"messages":[],"stream":true,`+fmt.Sprintf(field, i)+`}`,
+				)
 			}
 			entry.ClientSide.AwaitPrefillProbes()
 			if got := probes.Load(); got != want {

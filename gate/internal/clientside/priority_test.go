@@ -53,7 +53,9 @@ func TestQueue_PriorityFollowsTheServer(t *testing.T) {
 			var batch sync.WaitGroup
 			defer batch.Wait()
 			for range 10 {
-				batch.Go(func() { _, _, _ = gatetest.TryAsk(t, entry, "POST", "/v1/embeddings", `{"priority":`+c.batch+`}`) })
+				batch.Go(
+					func() { _, _, _ = gatetest.TryAsk(t, entry, "POST", "/v1/embeddings", `{"priority":`+c.batch+`}`) },
+				)
 			}
 			wait.Elapse(time.Second / 2)
 

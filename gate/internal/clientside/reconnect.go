@@ -334,7 +334,10 @@ func (r *resumable) continuationRefused(res *http.Response) *protocol.Failure {
 	r.contextFull = status == http.StatusBadRequest && r.splicer.EndsIfFull(reason)
 	r.mu.Unlock()
 
-	failure := &protocol.Failure{Status: http.StatusBadGateway, Reason: "the next model server responded with " + reason}
+	failure := &protocol.Failure{
+		Status: http.StatusBadGateway,
+		Reason: "the next model server responded with " + reason,
+	}
 	switch {
 	case status == http.StatusServiceUnavailable || status == http.StatusTooManyRequests:
 		// The server is busy, and has not started the request.
