@@ -205,11 +205,12 @@ func (c client) application() application { return application{c.key, c.site} }
 // sampleUnavoidable adds to the waits that no gate can remove. free says for each client whether it
 // can reach a free seat. It needs mu.
 func (r *run) sampleUnavoidable(jobs []whereabouts, free []bool) {
-	seats := map[application]int{}
+	seated := map[application][]int{}
 	taken := 0
 	for id, at := range jobs {
 		if at.seated {
-			seats[r.clientOf(id).application()]++
+			owner := r.clientOf(id).application()
+			seated[owner] = append(seated[owner], id)
 			taken++
 		}
 	}
@@ -222,11 +223,19 @@ func (r *run) sampleUnavoidable(jobs []whereabouts, free []bool) {
 		}
 		c := r.clientOf(id)
 		crowdedOut := !at.seated && !free[r.jobs[id].client]
-		hasItsShare := len(seats) > 1 && seats[c.application()] >= taken/len(seats)
+		own := seated[c.application()]
+		ahead := 0
+		for _, other := range own {
+			if r.jobs[other].priority <= r.jobs[id].priority {
+				ahead++
+			}
+		}
+		hasItsShare := len(seated) > 1 && ahead >= taken/len(seated)
+		keptBehindLesser := !at.working && ahead < len(own)
 		switch {
 		case r.down(r.sites[c.site], tcpRecovery):
 		case !at.seated && (at.troubled || time.Now().Before(job.keptUntil)): // other rules limit this
-		case crowdedOut && !healthy: // the twin has the seats of the requests that it has lost
+		case crowdedOut && !healthy && !keptBehindLesser: // the twin has the seats of the requests that it has lost
 		case crowdedOut && hasItsShare: // what one application gains by its turn, another loses
 		default:
 			continue
