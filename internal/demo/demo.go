@@ -208,6 +208,9 @@ func show(ctx context.Context, c *cluster, fault string) (Result, error) {
 	if err := c.start(ctx); err != nil {
 		return r, err
 	}
+	if err := allowFailovers(ctx, c); err != nil {
+		return r, err
+	}
 	if err := c.fault.prepare(ctx, c); err != nil {
 		return r, err
 	}

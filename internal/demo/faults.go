@@ -126,6 +126,17 @@ func leaderElsewhere(ctx context.Context, c *cluster) error {
 // shortDrain lets a switchover cut the stream in the middle: with the default the
 // old primary would be left to finish it.
 func shortDrain(ctx context.Context, c *cluster) error {
+	return c.setPolicy(ctx, func(policy *pb.GroupPolicy) { policy.DrainMs = 100 })
+}
+
+// allowFailovers turns off flap protection, which a slow machine's extra failovers would trigger.
+func allowFailovers(ctx context.Context, c *cluster) error {
+	return c.poll(ctx, "the group's policy", func() error {
+		return c.setPolicy(ctx, func(policy *pb.GroupPolicy) { policy.MaxFailovers = 0 })
+	})
+}
+
+func (c *cluster) setPolicy(ctx context.Context, change func(*pb.GroupPolicy)) error {
 	return c.client.Call(ctx, client.Repeatable, func(ctx context.Context, cc grpc.ClientConnInterface) error {
 		groups := pb.NewGroupServiceClient(cc)
 		reply, err := groups.GetGroup(ctx, &pb.GetGroupRequest{})
@@ -133,13 +144,16 @@ func shortDrain(ctx context.Context, c *cluster) error {
 			return err
 		}
 		policy := reply.GetGroup().GetPolicy()
-		policy.DrainMs = 100
+		change(policy)
 		_, err = groups.Configure(ctx, &pb.ConfigureRequest{Policy: policy})
 		return err
 	})
 }
 
 func killLeader(ctx context.Context, c *cluster) error {
+	if err := leaderElsewhere(ctx, c); err != nil { // a slow machine may have had an election since
+		return err
+	}
 	id, err := c.waitLeaderNot(ctx, "")
 	if err != nil {
 		return err
