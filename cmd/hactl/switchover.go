@@ -32,7 +32,8 @@ func (a *app) switchoverCmd() *cobra.Command {
 		Long: `Move a group to another instance gracefully. The target is verified first. The old
 primary then finishes its in-flight requests while new ones wait in the gates.
 Requests that exceed the drain timeout (10s; hactl group set --drain) are aborted.
-If the target cannot take over, the old primary is restored.
+If the target cannot take over, the old primary is restored. A spare is started first
+if --to names it or no other instance can take over, and then stays for 15 minutes.
 
 Once the drain has started, the switchover continues without hactl; see 'hactl status'.
 --cancel stops it and keeps the old primary. That needs a gate on the primary's node

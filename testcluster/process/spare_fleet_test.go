@@ -180,7 +180,16 @@ type streamGate struct {
 
 // stream starts clients of the fourth host's gate.
 func (f *spareFleet) stream(model string, clients, tokens int) *streamLoad {
-	return streamGate{client: f.client, url: "https://" + f.at[3] + ":8443", key: f.key}.stream(f.t, model, clients, tokens)
+	return streamGate{
+		client: f.client,
+		url:    "https://" + f.at[3] + ":8443",
+		key:    f.key,
+	}.stream(
+		f.t,
+		model,
+		clients,
+		tokens,
+	)
 }
 
 // stream starts clients. stop lets their last requests finish.

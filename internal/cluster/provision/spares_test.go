@@ -28,6 +28,9 @@ func TestSpares(t *testing.T) {
 		strings.Contains(text, "cannot survive") {
 		t.Error(text)
 	}
+	if drill := p.Drill(); drill.Fault != "start-spares" || drill.URL != "" {
+		t.Errorf("the drill for one server and its spares is %+v", drill)
+	}
 	files := p.next.Hosts["10.0.0.3"].Files
 	for name, want := range map[string]string{
 		"default-spare0/hanode.yaml": `spare_gpus: ["0"]`,

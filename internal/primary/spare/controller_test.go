@@ -39,12 +39,13 @@ type rig struct {
 	joins   int
 }
 
-func withRig(t *testing.T, test func(*testing.T, *rig)) {
+func withRig(t *testing.T, test func(*rig)) {
+	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		r := &rig{t: t, view: View{Current: true, Servers: []Server{{Node: "n"}}}}
 		r.run(GuessMemory(r, 0))
 		defer func() { r.stop() }()
-		test(t, r)
+		test(r)
 	})
 }
 
@@ -164,7 +165,7 @@ func (r *rig) summon() error {
 }
 
 func TestController_RacesARestart(t *testing.T) {
-	withRig(t, func(_ *testing.T, r *rig) {
+	withRig(t, func(r *rig) {
 		restarting := Server{Down: 2 * sec, Restarting: true, LastStart: loadTime}
 		r.expect(time.Minute, StandingBy, 1)
 		r.setServer(restarting)
@@ -182,7 +183,7 @@ func TestController_RacesARestart(t *testing.T) {
 }
 
 func TestController_BacksOffUnlessItsGroupIsOut(t *testing.T) {
-	withRig(t, func(_ *testing.T, r *rig) {
+	withRig(t, func(r *rig) {
 		r.expect(time.Minute, StandingBy, 1)
 		r.locked(func() { r.startFails = true })
 		r.controller.Try()
@@ -202,27 +203,27 @@ func TestController_BacksOffUnlessItsGroupIsOut(t *testing.T) {
 }
 
 func TestController_StaysColdAfterAFailedWakeUp(t *testing.T) {
-	withRig(t, func(t *testing.T, r *rig) {
+	withRig(t, func(r *rig) {
 		r.locked(func() { r.sleeps, r.wakeFails = true, true })
 		status := r.expect(20*time.Minute, StandingBy, 3)
 		if status.GetAsleep() || !strings.HasSuffix(status.GetReason(), "a wake-up failed: out of memory") {
-			t.Error(status)
+			r.t.Error(status)
 		}
 		r.locked(func() { r.wakeFails = false })
 		r.controller.Try()
 		if status := r.expect(time.Minute, StandingBy, 5); !status.GetAsleep() {
-			t.Error(status)
+			r.t.Error(status)
 		}
 	})
 }
 
 func TestController_ReloadChangesNothing(t *testing.T) {
-	withRig(t, func(t *testing.T, r *rig) {
+	withRig(t, func(r *rig) {
 		r.expect(loadTime/4, Untested, 1)
 		r.reload()
 		status := r.expect(loadTime, StandingBy, 1)
 		if r.joins != 0 || fromMillis(status.GetLastStartMs()).Round(sec) != loadTime {
-			t.Errorf("the trial joined %d times: %v", r.joins, status)
+			r.t.Errorf("the trial joined %d times: %v", r.joins, status)
 		}
 		r.reload()
 		r.expect(time.Minute, StandingBy, 1)
@@ -242,12 +243,12 @@ func TestController_ReloadChangesNothing(t *testing.T) {
 }
 
 func TestSummon(t *testing.T) {
-	withRig(t, func(t *testing.T, r *rig) {
+	withRig(t, func(r *rig) {
 		refused := func(want string) {
-			t.Helper()
+			r.t.Helper()
 			err := r.summon()
 			if err == nil || !strings.Contains(err.Error(), want) || r.controller.Status().GetReserved() {
-				t.Fatalf("%v, want %q and no reservation: %v", err, want, r.controller.Status())
+				r.t.Fatalf("%v, want %q and no reservation: %v", err, want, r.controller.Status())
 			}
 		}
 		r.expect(time.Minute, StandingBy, 1)
@@ -258,7 +259,7 @@ func TestSummon(t *testing.T) {
 
 		r.locked(func() { r.startFails = false })
 		if err := r.summon(); err != nil {
-			t.Fatal(err)
+			r.t.Fatal(err)
 		}
 		r.expect(0, Serving, 3)
 		r.expect(ReserveTime+settleTime+sec, StandingBy, 3)
@@ -266,13 +267,13 @@ func TestSummon(t *testing.T) {
 }
 
 func TestController_WrongServerCallsTheNextSpare(t *testing.T) {
-	withRig(t, func(t *testing.T, r *rig) {
+	withRig(t, func(r *rig) {
 		lost := Server{Down: time.Minute}
 		r.setServer(lost)
 		r.locked(func() { r.reason = usable.WrongPrefix + "they are empty" })
 		view := View{Current: true, Servers: []Server{lost}, Spares: []*pb.Spare{r.expect(time.Minute, Serving, 1)}}
 		if next := new(Policy).Decide(zero, idleSpare("g", "z", "1"), view, NoBackoff); next.Need != noServer {
-			t.Errorf("the next spare: %+v", next)
+			r.t.Errorf("the next spare: %+v", next)
 		}
 	})
 }

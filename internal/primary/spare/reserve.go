@@ -32,7 +32,12 @@ func (c *Controller) Reserve(length time.Duration) *pb.Spare {
 	c.mu.Lock()
 	isNew := length > 0 && !time.Now().Before(c.reservedUntil)
 	if isNew && c.starts.Failure != "" {
-		c.starts = starts{Digest: c.starts.Digest, WakeFailure: c.starts.WakeFailure, Began: c.starts.Began, TrialDue: true}
+		c.starts = starts{
+			Digest:      c.starts.Digest,
+			WakeFailure: c.starts.WakeFailure,
+			Began:       c.starts.Began,
+			TrialDue:    true,
+		}
 	}
 	c.reservedUntil = time.Now().Add(min(length, MaxReserveTime))
 	c.publish()
