@@ -1,6 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 
 // Notes is a small server whose sessions continue on a standby. See docs/go-server.md.
+//
+//nolint:forbidigo // main exits with log.Fatal
 package main
 
 import (

@@ -7,6 +7,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/hastate/hastate/internal/testutil/wait"
 )
 
 func TestTimeline_PrintsAtOnce(t *testing.T) {
@@ -16,7 +18,7 @@ func TestTimeline_PrintsAtOnce(t *testing.T) {
 		line.event("before the fault")
 		line.token("One")
 		line.fault("kill %s", "n1")
-		time.Sleep(time.Second)
+		wait.Elapse(time.Second)
 		line.event("n2 is primary")
 		line.token(" two\x1b")
 		want := "            > One\n     +0 ms  kill n1\n  +1000 ms  n2 is primary\n            > two\n"
