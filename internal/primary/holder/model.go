@@ -22,6 +22,8 @@ import (
 const (
 	// settleTime is how long the status may take to show the result of a load or a suspension.
 	settleTime = 30 * time.Second
+	// restartPatience is how long a server stays drained for a restart that someone else must do.
+	restartPatience = 2 * time.Minute
 	// firstLoadRetry and lastLoadRetry bound the delay after a failed load.
 	firstLoadRetry = time.Second
 	lastLoadRetry  = 5 * time.Minute
@@ -248,10 +250,27 @@ func (l *loop) switchModel(ctx context.Context, want *pb.ModelRef) error {
 		return errLoadObsolete // for example, it was loaded while this call waited for the slot
 	}
 	l.log.Info("loading a model", "model", want.GetDigest(), "version", want.GetVersion())
-	if err := l.load(ctx, want, stillNeeded); err != nil {
+	err := l.load(ctx, want, stillNeeded)
+	if errors.Is(err, instance.ErrRestart) {
+		l.awaitRestart(ctx, want, err, stillNeeded)
+	}
+	if err != nil {
 		return err
 	}
 	return l.awaitModel(want, stillNeeded)
+}
+
+// awaitRestart shows that a drained server needs a restart for a rollout, and waits a while for it,
+// so that the server takes no request that the restart would cut. It stops waiting if the group
+// loses its primary.
+func (l *loop) awaitRestart(ctx context.Context, want *pb.ModelRef, why error, stillNeeded func(Snapshot) bool) {
+	l.send(ctx, evLoadFailed{digest: want.GetDigest(), why: hastate.Reason(why)})
+	ctx, cancel := context.WithTimeout(ctx, restartPatience)
+	defer cancel()
+	l.awaitSnapshot(ctx, func(snap Snapshot) bool {
+		group, _ := l.cfg.State.Group(l.cfg.Group)
+		return l.rolloutOrder(snap) == nil || !stillNeeded(snap) || !snap.isReady() || group.GetHolder() == ""
+	})
 }
 
 // loadTimeout returns how long a model may take to load. A rollout may allow its models more time.
