@@ -31,7 +31,10 @@ starts again after five seconds. Each run begins with an empty store, and logs t
 			if err != nil {
 				return err
 			}
-			return localfleet.Run(cmd.Context(), plan, o)
+			if err := localfleet.Run(cmd.Context(), plan, o); err != nil {
+				return adviceError{err, "fix that, and run it again"}
+			}
+			return nil
 		},
 	}
 	cmd.Flags().StringVar(&dir, "dir", "", "`directory` that has fleet.yaml")

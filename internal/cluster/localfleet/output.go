@@ -40,3 +40,9 @@ func lastError(tail string) string {
 	}
 	return input.Clean(lines[last], maxQuote)
 }
+
+// varying matches what differs between two exits with the same cause: numbers, and what comes next.
+var varying = regexp.MustCompile(`, \d+ times within.*|\d[\d.]*(?:m?s\b)?|; restarting.*`)
+
+// exitCause returns what equal exits have in common.
+func exitCause(reason string) string { return varying.ReplaceAllString(reason, "") }

@@ -29,3 +29,11 @@ func TestLastError_SkipsThePointerToTheHelp(t *testing.T) {
 		}
 	}
 }
+
+func TestExitCause(t *testing.T) {
+	first := exitCause("exit code 2 after 15ms: no such flag; restarting in 1.2s")
+	again := exitCause("exit code 2 after 1.5s: no such flag, 5 times within 10m0s: crash loop")
+	if first != again || first == exitCause("exit code 2 after 15ms: out of memory") {
+		t.Errorf("got %q and %q", first, again)
+	}
+}

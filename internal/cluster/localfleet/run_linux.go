@@ -5,11 +5,14 @@ package localfleet
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
 	"os"
 	"sync"
+	"sync/atomic"
+	"syscall"
 	"time"
 
 	"github.com/hastate/hastate/internal/base/retry"
@@ -33,6 +36,10 @@ type fleet struct {
 	running sync.WaitGroup
 	// printing serializes the writes to Out.
 	printing sync.Mutex
+	// exits has the causes of the servers' exits that were shown.
+	exits sync.Map
+	// ready is set once all servers have started.
+	ready atomic.Bool
 }
 
 // Run starts the nodes and an application gate, and stops them when ctx ends or one of them fails.
@@ -41,6 +48,14 @@ func Run(ctx context.Context, plan *provision.Plan, o Options) error {
 	nodes, err := readNodes(plan)
 	if err = cmp.Or(err, os.MkdirAll(plan.Path(logDir), 0o700)); err != nil {
 		return err
+	}
+	logs, err := os.Open(plan.Path(logDir))
+	if err != nil {
+		return err
+	}
+	defer func() { _ = logs.Close() }()
+	if err := syscall.Flock(int(logs.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); errors.Is(err, syscall.EWOULDBLOCK) {
+		return fmt.Errorf("another 'hactl up' is running %s", plan.Path())
 	}
 	dataDir, err := os.MkdirTemp("", "hastate-up-")
 	if err != nil {
@@ -59,6 +74,7 @@ func Run(ctx context.Context, plan *provision.Plan, o Options) error {
 	f.printf("Waiting for the model servers. The logs are in %s, and 'hactl --context %s status' shows the progress.",
 		plan.Path(logDir), o.Context)
 	if awaitReady(live, nodes) == nil {
+		f.ready.Store(true)
 		f.printf("Ready at http://%s/v1, with the API key in %s. Ctrl-C stops the fleet.",
 			o.Listen, cmp.Or(plan.KeyFile, plan.Path(provision.FleetFile)))
 	}
@@ -97,7 +113,9 @@ func (f *fleet) supervise(ctx context.Context, name string, args []string, start
 	defer func() { _ = log.Close() }()
 
 	output := io.MultiWriter(log, exitWatcher(func(reason string) {
-		if ctx.Err() == nil {
+		// A server that cannot start exits again and again, and so do the others of its model.
+		_, repeated := f.exits.LoadOrStore(exitCause(reason), true)
+		if ctx.Err() == nil && (!repeated || f.ready.Load()) {
 			f.printf("The model server of %s has exited: %s", name, reason)
 		}
 	}))
