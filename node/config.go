@@ -87,6 +87,9 @@ type Config struct {
 	// FleetRevision is the revision.json of a host's directory from hactl. Status compares those of
 	// all nodes.
 	FleetRevision []byte
+	// Problems returns the program's own problems, which status shows with the node's. It may be
+	// nil, and must not block.
+	Problems func() []string
 	// Logger must not wait for a reader: the end of a lease would.
 	Logger *slog.Logger
 	// Bind opens the listener named "grpc", "http", "api" or "gate". The default is a new TCP

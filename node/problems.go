@@ -28,6 +28,9 @@ func (n *Node) Problems() []string {
 		lines = append(lines, why)
 	}
 	lines = append(lines, n.revocationProblems()...)
+	if n.cfg.Problems != nil {
+		lines = append(lines, n.cfg.Problems()...)
+	}
 	for _, c := range n.cfg.Certificates {
 		if why := strings.Join(c.Problems(), "; "); why != "" {
 			lines = append(lines, why)

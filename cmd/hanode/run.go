@@ -173,6 +173,7 @@ func runNode(ctx context.Context, o config.Options, stdout, stderr io.Writer) er
 		return usageError{err}
 	}
 	cfg.Bind = r.Bind
+	cfg.Problems = r.Problems
 	r.Configure(o, cfg.Logger)
 	n, err := node.Open(cfg)
 	if err != nil {
