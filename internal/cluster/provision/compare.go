@@ -104,7 +104,7 @@ func (p *Plan) findLeavingHosts() {
 		// The cluster bootstraps only when all of its first voters have started.
 		if host.BootstrapExpect > 0 && !leaving.Replaced && !p.before.Formed {
 			p.warnf("a cluster that has never started would wait for %s: "+
-				"only in that case, start over in a new directory with a copy of %s", host.Address, FleetFile)
+				"in that case, only 'hactl apply' can start it", host.Address)
 		}
 	}
 }

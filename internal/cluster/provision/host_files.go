@@ -23,6 +23,11 @@ type Files map[string]string
 // notIssued stands for a certificate or a key that Write has yet to make.
 const notIssued = "(new)"
 
+// HasNewCertificate reports whether Write has yet to issue one of the files.
+func (f Files) HasNewCertificate() bool {
+	return slices.Contains(slices.Collect(maps.Values(f)), notIssued)
+}
+
 // Servers returns the names in ServersFile.
 func (f Files) Servers() []string {
 	var list ServerList
@@ -142,6 +147,12 @@ func Compare(host Host, installed, wanted Files) Difference {
 		ofNewServer := slices.Contains(d.Gained, path.Dir(name))
 		if !isBookkeeping && !ofNewServer {
 			d.compareFile(host, name, splitLines(installed[name]), splitLines(wanted[name]))
+		}
+	}
+	for _, server := range wanted.ServerConfigs() {
+		if installed.ServerConfig(server.Dir).RestartsForVersion(server) &&
+			!slices.Contains(d.Interrupted, server.NodeID) {
+			d.Interrupted = append(d.Interrupted, server.NodeID)
 		}
 	}
 	return d

@@ -3,6 +3,8 @@
 package provision
 
 import (
+	"maps"
+	"slices"
 	"strings"
 
 	"github.com/hastate/hastate/internal/security/clientkeys"
@@ -29,4 +31,37 @@ func (s *state) clientKeys() clientkeys.Set {
 		}
 	}
 	return set
+}
+
+// recordRemovedKeys remembers the keys of the key files that are no longer listed. listed has the
+// keys of this run.
+func (p *Plan) recordRemovedKeys(listed map[string]string) {
+	removed := map[string]bool{}
+	for _, hash := range p.before.RemovedKeys {
+		removed[hash] = true
+	}
+	for _, key := range p.before.KeyFiles {
+		removed[clientkeys.Hash(key)] = true
+	}
+	for key := range listed {
+		delete(removed, clientkeys.Hash(key))
+	}
+	p.next.RemovedKeys = slices.Sorted(maps.Keys(removed))
+}
+
+// replaceRemovedKey gives a key file a new key if its old one was removed. Otherwise whoever had
+// that key would get access again when the file's name is used for someone else.
+func (p *Plan) replaceRemovedKey(name string) {
+	if !slices.Contains(p.before.RemovedKeys, clientkeys.Hash(p.next.KeyFiles[name])) {
+		return
+	}
+	if p.request.ClusterChecksKeys {
+		p.warnf("the key in %s was removed earlier: delete that file to get a new key", p.Path(name))
+		return
+	}
+	_, retired := p.retiredNames(name)
+	p.retire(name, "new key")
+	p.generateKey(name)
+	p.warnf("%s gets a new key, because its old one was removed earlier: to allow that again, list {file: %s}",
+		p.Path(name), retired)
 }

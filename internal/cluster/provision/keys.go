@@ -184,6 +184,7 @@ func (p *Plan) gateKeys(l *layout) (string, error) {
 	}
 
 	p.warnOfDroppedDefaultKey(clientOfKey)
+	p.recordRemovedKeys(clientOfKey)
 	return text, nil
 }
 
@@ -249,19 +250,28 @@ func (p *Plan) looksLikeReference(text string) bool {
 }
 
 // readOrGenerateKey returns the key in one of the directory's key files, and records it in the next
-// state. It generates a key only if the file has never existed.
+// state. It generates a key only if the file has never existed, or has a removed key.
 func (p *Plan) readOrGenerateKey(name string) (string, error) {
+	if key := p.next.KeyFiles[name]; key != "" {
+		return key, nil
+	}
 	data, err := os.ReadFile(p.Path(name))
 	switch {
 	case err == nil:
 		p.next.KeyFiles[name] = strings.TrimSpace(string(input.Text(data)))
+		p.replaceRemovedKey(name)
 	case !errors.Is(err, fs.ErrNotExist):
 		return "", err
 	case p.before.KeyFiles[name] != "": // the operator has moved the file away
 		p.next.KeyFiles[name] = p.before.KeyFiles[name]
-	case p.next.KeyFiles[name] == "": // this run has not generated the key yet
-		p.next.KeyFiles[name] = "ha-" + rand.Text()
-		p.writes[name] = p.next.KeyFiles[name] + "\n"
+		p.warnf("%s is missing, but its key stays valid: to end that, list other keys in %s", p.Path(name), FleetFile)
+	default:
+		p.generateKey(name)
 	}
 	return p.next.KeyFiles[name], nil
+}
+
+func (p *Plan) generateKey(name string) {
+	p.next.KeyFiles[name] = "ha-" + rand.Text()
+	p.writes[name] = p.next.KeyFiles[name] + "\n"
 }

@@ -175,3 +175,17 @@ func TestGateBundle_ListsTheCurrentHosts(t *testing.T) {
 	expect(t, printed(run(t, Request{Dir: dir, Hosts: []string{"d"}, Replace: "b"})), "were edited by hand")
 	expect(t, get(dir, "app-gate/gate.yaml"), "proxy:443")
 }
+
+func TestKeys_ARemovedKeyFileDoesNotComeBack(t *testing.T) {
+	dir := memdir.New(t)
+	apply(t, dir, twoModels)
+	old := strings.TrimSpace(get(dir, ClientKeyFile))
+	apply(t, dir, twoModels+"keys: {app: client-key-app}\n")
+
+	// Without keys, the file has the default key again.
+	expect(t, printed(apply(t, dir, twoModels)), "client-key gets a new key", "{file: replaced/client-key.1}")
+	expect(t, get(dir, "w/client-keys"), "default: "+get(dir, ClientKeyFile), "!"+old)
+
+	apply(t, dir, twoModels+"keys: {app: {file: replaced/client-key.1}}\n")
+	expect(t, get(dir, "w/client-keys"), "app: "+old)
+}

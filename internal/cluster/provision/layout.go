@@ -142,7 +142,7 @@ func (l *layout) assignVotes(before state) {
 	}
 	slices.Sort(voters)
 
-	firstRun := before.isEmpty()
+	firstRun := before.isEmpty() || before.refounds
 	for _, host := range l.hosts {
 		if host.Join == nil { // the host is new
 			host.Join = voters

@@ -59,6 +59,11 @@ type Request struct {
 	// CheckNode returns what a node would refuse in a generated ConfigFile, without reading the
 	// files that it names. It may be nil.
 	CheckNode func(config []byte) error
+	// ClusterChecksKeys is set if the caller asks the cluster whether a key was removed earlier.
+	ClusterChecksKeys bool
+
+	// refound is set by Plan.Refound.
+	refound bool
 }
 
 // Plan is a validated request, with everything that Write will do.
@@ -71,8 +76,9 @@ type Plan struct {
 	// KeyFile is the path of a client's key. It is empty if no key comes from a file.
 	KeyFile string
 
-	dir    string
-	layout *layout
+	request Request
+	dir     string
+	layout  *layout
 	// before is the state that the last run has left.
 	before state
 	// next is the state that this run will leave.
@@ -102,7 +108,7 @@ type move struct {
 
 // NewPlan checks a request against the directory, and writes nothing.
 func NewPlan(request Request) (*Plan, error) {
-	p := &Plan{dir: request.Dir, checkNode: request.CheckNode, writes: map[string]string{}}
+	p := &Plan{request: request, dir: request.Dir, checkNode: request.CheckNode, writes: map[string]string{}}
 
 	// Read the directory.
 	if err := p.readCredentials(request.S3Credentials); err != nil {
@@ -111,6 +117,9 @@ func NewPlan(request Request) (*Plan, error) {
 	adopted, err := p.readState()
 	if err != nil {
 		return nil, err
+	}
+	if request.refound {
+		p.before.forgetVotes()
 	}
 	p.layout, err = p.readLayout(request, adopted)
 	if err != nil {

@@ -43,7 +43,10 @@ func redactLine(name, line string) (text string, showable bool) {
 			return client + ":" + hidden + keyOptions.FindString(strings.TrimSpace(rest)), true
 		}
 	case envFile:
-		variable, _, found := strings.Cut(line, "=")
+		variable, value, found := strings.Cut(line, "=")
+		if variableName.MatchString(variable) && !secretName.MatchString(variable) && plainSetting.MatchString(value) {
+			return line, true
+		}
 		if found && oneWordName.MatchString(variable) {
 			return variable + "=" + hidden, true
 		}
@@ -51,11 +54,26 @@ func redactLine(name, line string) (text string, showable bool) {
 	return hidden, false
 }
 
+var (
+	// secretName matches the name of a variable that may have a secret, whatever its value is like.
+	secretName = regexp.MustCompile(`(?i)key|token(?:$|_)|secret|pass|pwd|credential|auth|(?:^|_)pin$`)
+	// plainSetting matches a value that is no secret: small numbers, a switch, a log level or a
+	// path. Any other may have come from a reference, which an installed file does not show.
+	plainSetting = regexp.MustCompile(`^(?:\d{1,6}(?:[.,]\d{1,3})*[smh]?|(?:/[a-z][a-z\d._-]*){2}[\w./:-]*|` +
+		`(?i:true|false|yes|no|on|off|auto|debug|info|warn|warning|error))$`)
+	// vocabularyFlag matches the flags whose token is one of the model's.
+	vocabularyFlag = regexp.MustCompile(`^-.*\b(?:bos|eos|pad|stop|per)[-_]token\b`)
+)
+
 // secretInCommand matches a secret in a command that is written as a YAML list. It has three
 // groups.
 var secretInCommand = regexp.MustCompile(`(?i)` +
 	// A flag or a variable whose name suggests a secret, with the separator after it.
-	`((?:(?:\b|_|api)(?:key|token|secret|password)|-hft)"?(?:=|,? +))` +
+	// Only a flag has its value in the next word: "docker run -e HF_TOKEN" is followed by others.
+	`((?:\b|_|api)(?:key|token|secret|password)"?=|` +
+	`\B-(?:(?:[\w.-]*(?:[-_.]|api))?(?:key|token|secret|password)|hft)"?(?:=|,? +)|` +
+	// A header, such as "Authorization: Token TEXT".
+	`\b(?:bearer|token) +)` +
 	// Its value.
 	`("(?:[^"\\]|\\.)*"|[^\s,\]]+)` +
 	// The items that follow, up to the next flag.
@@ -75,6 +93,9 @@ func hideSecrets(line string) string {
 		match := secretInCommand.FindStringSubmatch(text)
 		name := match[1]
 		following := match[3]
+		if vocabularyFlag.MatchString(name) && !strings.Contains(following, "=") {
+			return text
+		}
 		// After NAME=VALUE, the following items are other arguments. After a flag, they may be
 		// further secrets.
 		if strings.HasSuffix(name, "=") {

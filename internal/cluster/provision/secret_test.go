@@ -2,7 +2,10 @@
 
 package provision
 
-import "testing"
+import (
+	"strings"
+	"testing"
+)
 
 func TestHideSecrets(t *testing.T) {
 	for line, want := range map[string]string{
@@ -19,6 +22,25 @@ func TestHideSecrets(t *testing.T) {
 	} {
 		if got := hideSecrets(line); got != want {
 			t.Errorf("got %s, want %s", got, want)
+		}
+	}
+}
+
+func TestRedactLine_HidesSecretsAndNothingElse(t *testing.T) {
+	for file, lines := range map[string][]string{
+		ConfigFile: {
+			`  command: [docker, run, -e, HF_TOKEN, vllm/vllm-openai:v0.19.0]`,
+			`  command: [serve, --eos-token, "</s>", --max-tokens, "5"]`,
+			`  command: [serve, --api-key, s3cret, s3cret2, -hft, s3cret, --hf_token=s3cret, -token, s3cret]`,
+			`  command: [sh, -c, "serve --admin-api-key s3cret -H 'Authorization: Bearer s3cret'"]`,
+		},
+		envFile: {"CUDA_VISIBLE_DEVICES=0,1", "HF_HOME=/srv/cache", "LOG=DEBUG", "OTHER=s3cret", "API_KEY=/a/s3cret"},
+	} {
+		for _, line := range lines {
+			got, _ := redactLine(file, line)
+			if strings.Contains(got, "s3cret") || !strings.Contains(line, "s3cret") && got != line {
+				t.Errorf("%s is shown as %s", line, got)
+			}
 		}
 	}
 }

@@ -39,6 +39,11 @@ type state struct {
 	Unconfirmed unconfirmed `yaml:"unconfirmed,omitempty"`
 	// Formed is set once "hactl apply" has seen the cluster.
 	Formed bool `yaml:"formed,omitempty"`
+	// RemovedKeys has the hashes of the keys whose files are no longer listed.
+	RemovedKeys []string `yaml:"removed_keys,omitempty"`
+
+	// refounds is set if the hosts are to form a new cluster. It is not stored.
+	refounds bool
 }
 
 // isEmpty reports whether no run has left a state, as before the first one.
