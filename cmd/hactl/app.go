@@ -29,6 +29,7 @@ import (
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
 	"github.com/hastate/hastate/internal/base/input"
+	"github.com/hastate/hastate/internal/cluster/apply"
 )
 
 const (
@@ -37,6 +38,8 @@ const (
 	// that the group drains, archiveTimeout for whole snapshots.
 	moveTimeout    = time.Minute
 	archiveTimeout = 10 * time.Minute
+	// loginTime is added to those defaults for a connection through ssh.
+	loginTime = 20 * time.Second
 )
 
 // app is one run of hactl: the streams and the flags that all commands share.
@@ -60,6 +63,8 @@ type app struct {
 	endpoints []string
 	// secure is how connections are secured, nil: they are not.
 	secure *tls.Config
+	// tunneled is set if connections go through ssh.
+	tunneled bool
 	// options are those that clients are made with.
 	options client.Options
 	// client is that of all calls of the command, as it remembers which endpoint answers. nil:
@@ -144,13 +149,15 @@ Exit codes: 0 ok, 1 failed, 2 usage, 3 no leader, 4 outcome unknown, 5 permissio
 	f.StringVar(&a.target.TLSCert, "tls-cert", "", "PEM `file` with the client certificate")
 	f.StringVar(&a.target.TLSKey, "tls-key", "", "PEM `file` with the private key of the client certificate")
 	f.BoolVar(&a.target.Plaintext, "plaintext", false, "allow connections without TLS to other machines")
+	f.BoolVar(&a.target.SSH, "ssh", false,
+		"reach each node through ssh to its host; 'hactl apply' sets this in its context where the ports are private")
 	_ = root.RegisterFlagCompletionFunc("output", cobra.FixedCompletions(formats, cobra.ShellCompDirectiveNoFileComp))
 	root.AddCommand(
 		a.statusCmd(), a.primaryCmd(), a.watchCmd(), a.switchoverCmd(), a.failoverCmd(), a.drillCmd(), a.upCmd(),
 		a.groupCmd(), a.historyCmd(), a.availabilityCmd(), a.memberCmd(), a.clusterCmd(), a.leaderCmd(), a.sessionCmd(),
 		a.modelCmd(), a.rolloutCmd(), a.presetCmd(), a.snapshotCmd(), a.backupCmd(), a.contextCmd(), a.versionCmd(),
 		a.recoverCmd(), a.certCmd(), a.authCmd(), a.auditCmd(), a.dashboardCmd(), a.chartCmd(), a.initCmd(),
-		a.applyCmd(),
+		a.applyCmd(), a.restartCmd(), a.logsCmd(), a.resetCmd(),
 	)
 	a.addVersionFlag(root)
 	acceptInputForms(root)
@@ -245,6 +252,10 @@ func (a *app) locate() error {
 			return err
 		}
 		o.DialOptions = append(o.DialOptions, grpc.WithTransportCredentials(credentials.NewTLS(a.secure)))
+	}
+	a.tunneled = t.SSH
+	if t.SSH {
+		apply.ThroughSSH(&o)
 	}
 	// The client gets them, too.
 	a.options = o
@@ -344,6 +355,9 @@ func (t target) tlsConfig() (*tls.Config, error) {
 
 // within returns the context of a command with its deadline.
 func (a *app) within(cmd *cobra.Command, byDefault time.Duration) (context.Context, context.CancelFunc) {
+	if a.tunneled {
+		byDefault += loginTime
+	}
 	if a.timeout > 0 {
 		byDefault = a.timeout
 	}

@@ -13,6 +13,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 	"golang.org/x/term"
@@ -20,6 +21,7 @@ import (
 	"github.com/hastate/hastate/internal/base/input"
 	"github.com/hastate/hastate/internal/cluster/apply"
 	"github.com/hastate/hastate/internal/cluster/provision"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 // errDiffers is the result of a dry run that has found something to do.
@@ -27,10 +29,13 @@ var errDiffers = errors.New("the fleet differs from its file")
 
 type applyFlags struct {
 	apply.Options
-	dir         string
-	packageFile string
-	dryRun      bool
-	yes         bool
+	dir          string
+	packageFiles []string
+	bake         time.Duration
+	stepTimeout  time.Duration
+	maxErrors    string
+	dryRun       bool
+	yes          bool
 }
 
 func (a *app) applyCmd() *cobra.Command {
@@ -40,9 +45,10 @@ func (a *app) applyCmd() *cobra.Command {
 		Short: "Make the hosts and the cluster match DIR/fleet.yaml, over ssh",
 		Args:  cobra.NoArgs,
 		Long: `Inspect the hosts and the cluster, show a plan, ask, and carry it out: first installs,
-changes, removed and replaced hosts, certificate renewals, and upgrades. Hosts that
-serve are changed one at a time. It stops at the first failure. After any failure or
-interruption, run it again.
+changes, model versions, removed and replaced hosts, certificate renewals, and upgrades.
+Hosts that serve are changed one at a time. It stops at the first failure. After any
+failure or interruption, run it again. Exit code 0 means that every model serves what
+the file says.
 
 It writes DIR as 'hactl init' does. It runs your ssh, with your configuration, and needs
 root or sudo on the hosts. It refuses a directory that lacks a change that the fleet has.
@@ -51,18 +57,28 @@ With --dry-run, the exit code is 0 if nothing differs, and 6 if something does.`
 		Example: `  hactl apply --dir prod --package hastate_0.5.0_linux_amd64.deb
   hactl apply --dir prod --dry-run -o json`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			var advised apply.Error
-			err := a.apply(cmd.Context(), o)
-			if errors.As(err, &advised) {
-				return adviceError{err, advised.Advice}
-			}
-			return err
+			return a.apply(cmd.Context(), o)
 		},
 	}
 	f := cmd.Flags()
 	f.StringVar(&o.dir, "dir", "", "`directory` with fleet.yaml; it holds the CA key, so keep it private")
-	f.StringVar(&o.packageFile, "package", "",
-		"the hastate .deb or .rpm `file` to install on the hosts that do not have it")
+	f.StringArrayVar(&o.packageFiles, "package", nil,
+		"the hastate .deb or .rpm `file` to install on the hosts that do not have it; repeat it for each architecture")
+	f.StringVar(
+		&o.Checkout,
+		"build",
+		"",
+		"build the .deb packages that the hosts need from the checkout in this `directory`",
+	)
+	f.DurationVar(&o.bake, "bake", 30*time.Second, "how long each server must stay healthy with a new model version")
+	f.StringVar(&o.maxErrors, "max-errors", "5%",
+		"revert a new model version whose error `rate` during --bake exceeds the previous one's by this much")
+	f.DurationVar(
+		&o.stepTimeout,
+		"step-timeout",
+		apply.DefaultStepTimeout,
+		"how long a server may take to load a new model version",
+	)
 	f.BoolVar(&o.dryRun, "dry-run", false, "show the plan, and change nothing")
 	f.BoolVar(&o.yes, "yes", false, "do not prompt for confirmation")
 	f.BoolVar(&o.Force, "force", false,
@@ -70,6 +86,18 @@ With --dry-run, the exit code is 0 if nothing differs, and 6 if something does.`
 	f.BoolVar(&o.Overwrite, "overwrite", false,
 		"apply a directory that is older than the fleet or has diverged, and undo the changes that it lacks")
 	return cmd
+}
+
+func (f applyFlags) rolloutPlan() (*pb.RolloutPlan, error) {
+	if f.bake < 0 || f.stepTimeout < 0 {
+		return nil, usagef("--bake and --step-timeout must not be negative")
+	}
+	plan := &pb.RolloutPlan{BakeMs: uint64(f.bake.Milliseconds()), StepMs: uint64(f.stepTimeout.Milliseconds())}
+	limit, err := permille(f.maxErrors)
+	if plan.GetBakeMs() > 0 { // errors are counted during that time
+		plan.MaxErrorPermille = limit
+	}
+	return plan, err
 }
 
 // applyOptions reads the directory and the package.
@@ -81,11 +109,19 @@ func (a *app) applyOptions(f applyFlags) (o apply.Options, err error) {
 	if len(a.target.Endpoints) > 0 {
 		return o, usagef("apply takes the endpoints from %s: remove --endpoints", provision.FleetFile)
 	}
-	if f.packageFile != "" {
-		o.Package, err = apply.ReadPackage(f.packageFile)
+	o.Rollout, err = f.rolloutPlan()
+	if err != nil {
+		return o, err
+	}
+	for _, file := range f.packageFiles {
+		if file == "" {
+			continue
+		}
+		read, err := apply.ReadPackage(file)
 		if err != nil {
 			return o, usagef("--package: %w", err)
 		}
+		o.Packages = append(o.Packages, read)
 	}
 	if _, err := os.Stat(filepath.Join(f.dir, provision.FleetFile)); err != nil {
 		return o, usageError{adviceError{err, "write that file, or let 'hactl init' write it"}}
@@ -94,7 +130,9 @@ func (a *app) applyOptions(f applyFlags) (o apply.Options, err error) {
 	if err != nil {
 		return o, err
 	}
-	o.Plan, err = provision.NewPlan(fleetRequest(f.dir))
+	request := fleetRequest(f.dir)
+	request.ClusterChecksKeys = true
+	o.Plan, err = provision.NewPlan(request)
 	if err != nil {
 		return o, usageError{err}
 	}
@@ -159,6 +197,7 @@ func (a *app) apply(ctx context.Context, f applyFlags) error {
 		}
 		if err = a.confirm(f.yes || len(run.Steps) == 0, "carry this plan out?"); err == nil {
 			problems, err = run.Do(ctx)
+			err = cmp.Or(err, a.rememberRoute(run))
 		}
 	}
 	if !a.forPeople() {

@@ -20,7 +20,7 @@ const compareTimeout = silentAfter / 4
 // mixedClusters returns one problem if the endpoints that respond in time belong to different
 // clusters, and none otherwise. A command would act on whichever cluster responds first.
 func (a *app) mixedClusters(ctx context.Context, timeout time.Duration) []string {
-	if len(a.endpoints) < 2 {
+	if len(a.endpoints) < 2 || a.tunneled { // a login would outlast the timeout
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)

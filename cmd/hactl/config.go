@@ -26,6 +26,8 @@ type target struct {
 	TLSCert   string   `yaml:"tls_cert,omitempty"`
 	TLSKey    string   `yaml:"tls_key,omitempty"`
 	Plaintext bool     `yaml:"plaintext,omitempty"`
+	// SSH is set if each node is reached through ssh to its host.
+	SSH bool `yaml:"ssh,omitempty"`
 }
 
 func (t target) usesTLS() bool { return t.TLSCA != "" || t.TLSCert != "" || t.TLSKey != "" }
@@ -50,6 +52,7 @@ func (t target) over(base target) target {
 	if len(t.Endpoints) == 0 {
 		t.Endpoints = base.Endpoints
 	}
+	t.SSH = t.SSH || base.SSH
 	if t.Plaintext {
 		return t
 	}

@@ -99,7 +99,7 @@ func (a *app) printContext(cfg config, name, done, also string) error {
 }
 
 func (a *app) setContext(name string) error {
-	if len(a.target.Endpoints) == 0 && !a.target.usesTLS() && !a.target.Plaintext {
+	if len(a.target.Endpoints) == 0 && !a.target.usesTLS() && !a.target.Plaintext && !a.target.SSH {
 		return usagef("context set needs --endpoints or TLS flags")
 	}
 	cfg, err := loadConfig()

@@ -72,6 +72,9 @@ func (a *app) newProber(o drillOptions) (*prober, error) {
 		ForceAttemptHTTP2: true,
 		TLSClientConfig:   &tls.Config{RootCAs: roots},
 	}
+	if t.SSH {
+		transport.DialContext = dialNearFleet(t.Endpoints)
+	}
 	return &prober{client: &http.Client{Transport: transport}, key: key, url: o.probe, model: o.model}, nil
 }
 

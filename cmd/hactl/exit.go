@@ -14,6 +14,7 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/client"
+	"github.com/hastate/hastate/internal/cluster/apply"
 	"github.com/hastate/hastate/internal/security/auth"
 )
 
@@ -66,8 +67,16 @@ func exitCode(err error) int {
 // report writes two lines: what happened, and what to do next. command is the
 // command line's path, for example "hactl group show".
 func report(w io.Writer, command string, err error) {
-	text := strings.Join(strings.Fields(inWords(command, err)), " ")
-	_, _ = fmt.Fprintf(w, "error: %s\nnext: %s\n", oneLine(text), oneLine(advice(command, err)))
+	text := oneLine(strings.Join(strings.Fields(inWords(command, err)), " "))
+	// A list of findings, and a server's output, keep their lines.
+	if _, ok := errors.AsType[apply.Error](err); ok {
+		var lines []string
+		for line := range strings.SplitSeq(strings.TrimSpace(inWords(command, err)), "\n") {
+			lines = append(lines, oneLine(line))
+		}
+		text = strings.Join(lines, "\n       ")
+	}
+	_, _ = fmt.Fprintf(w, "error: %s\nnext: %s\n", text, oneLine(advice(command, err)))
 }
 
 // libraryWords are texts of the library for programs, and what they are here.
@@ -129,11 +138,14 @@ func advice(command string, err error) string {
 	var (
 		usage     usageError
 		own       adviceError
+		ofApply   apply.Error
 		notLeader *hastate.NotLeaderError
 	)
 	switch {
 	case errors.As(err, &own):
 		return own.advice
+	case errors.As(err, &ofApply):
+		return ofApply.Advice
 	case errors.As(err, &usage):
 		return "see " + command + " --help"
 	case errors.Is(err, hastate.ErrOutcomeUnknown):

@@ -118,6 +118,10 @@ func (a *app) initCluster(r provision.Request, dryRun bool) error {
 	for _, warning := range plan.Warnings {
 		a.notef("warning: %s", warning)
 	}
+	for _, group := range plan.ChangedVersions() {
+		a.notef("warning: the model %s has a new version: use 'hactl apply', which rolls it out with a canary; "+
+			"an install by hand does not", group)
+	}
 	steps := nextSteps(plan, name)
 	earlier := earlierSteps(plan, name)
 	if !a.forPeople() {

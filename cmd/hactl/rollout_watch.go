@@ -6,7 +6,6 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -21,7 +20,6 @@ const (
 	// watchEvery is how often the progress is asked for, watchPatience how long a cluster
 	// may not answer meanwhile.
 	watchEvery, watchPatience = 300 * time.Millisecond, 30 * time.Second
-	barWidth                  = 20
 )
 
 // watchRollout prints a line whenever a rollout has come further, until it ends. It is a failure if
@@ -59,7 +57,10 @@ func (a *app) followRollout(ctx context.Context, c *client.Client, group string,
 				hastate.ErrNotFound, group)
 		}
 		bakes := resp.GetBakeLeftMs() > 0
-		if line := progressLine(resp); line != last || describe.RolloutReason(r) != said || bakes && !baked {
+		if line := describe.RolloutProgress(
+			resp,
+		); line != last || describe.RolloutReason(r) != said ||
+			bakes && !baked {
 			last = line
 			if bakes {
 				line += ", " + describe.Bake(resp.GetBakeLeftMs())
@@ -104,42 +105,4 @@ func (a *app) lookAtRollout(ctx context.Context, c *client.Client, group string)
 	ctx, cancel := context.WithTimeout(ctx, watchPatience)
 	defer cancel()
 	return callOn(ctx, c, client.Repeatable, getRollout(group))
-}
-
-// progressLine shows how far a rollout is: how many instances have what it is about now, and
-// what each does.
-func progressLine(resp *pb.GetRolloutResponse) string {
-	r := resp.GetRollout()
-	goal := r.GetTarget()
-	switch r.GetPhase() {
-	case pb.RolloutPhase_ROLLOUT_PHASE_ROLLING_BACK, pb.RolloutPhase_ROLLOUT_PHASE_ROLLED_BACK,
-		pb.RolloutPhase_ROLLOUT_PHASE_FAILED:
-		goal = r.GetPrevious()
-	}
-	have := 0
-	var parts []string
-	for _, i := range resp.GetInstances() {
-		text := i.GetNodeId()
-		if model := modelText(i.GetObserved()); model != "" { // it has none while it starts
-			text += " " + model
-		}
-		if i.GetPrimary() {
-			text += " primary"
-		}
-		if i.GetObserved().GetDigest() == goal.GetDigest() && i.GetState() == pb.InstanceState_INSTANCE_STATE_READY {
-			have++
-		} else if i.GetStep() != pb.RolloutInstanceState_ROLLOUT_INSTANCE_STATE_WAITING ||
-			i.GetState() != pb.InstanceState_INSTANCE_STATE_READY {
-			if step := describe.RolloutStep(i, false); step != "" {
-				text += " " + step
-			}
-			text += " (" + enum("INSTANCE_STATE_", i.GetState()) + ")"
-		}
-		parts = append(parts, text)
-	}
-	all := max(len(resp.GetInstances()), 1)
-	full := barWidth * have / all
-	return fmt.Sprintf("[%s%s] %d/%d %s %s: %s",
-		strings.Repeat("#", full), strings.Repeat(".", barWidth-full), have, all,
-		describe.RolloutPhase(r), modelText(goal), strings.Join(parts, ", "))
 }

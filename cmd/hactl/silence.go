@@ -66,7 +66,7 @@ func (e frozenError) Error() string {
 // allFrozen reports whether that is so. A node that lives ends a connection that does not speak its
 // protocol.
 func (a *app) allFrozen() bool {
-	return !slices.ContainsFunc(a.endpoints, func(e string) bool {
+	return !a.tunneled && !slices.ContainsFunc(a.endpoints, func(e string) bool {
 		ctx, cancel := context.WithTimeout(context.Background(), silentAfter/2)
 		defer cancel()
 		_, err := speaksHTTP(ctx, e)
@@ -169,6 +169,9 @@ func (a *app) tellThen(ctx context.Context, what func(context.Context) string) (
 
 // nobodyThere says why no endpoint can be that of a node, nil if one may be.
 func (a *app) nobodyThere(ctx context.Context) error {
+	if a.tunneled {
+		return nil // a direct connection says nothing about the nodes
+	}
 	ctx, cancel := context.WithTimeout(ctx, silentAfter/2)
 	defer cancel()
 	var (

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"unicode/utf8"
 
+	"github.com/hastate/hastate/internal/observe/describe"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -167,7 +168,7 @@ func TestDetail(t *testing.T) {
 }
 
 func TestProgressLine_InstanceWithoutModel(t *testing.T) {
-	line := progressLine(&pb.GetRolloutResponse{
+	line := describe.RolloutProgress(&pb.GetRolloutResponse{
 		Rollout: &pb.Rollout{Target: &pb.ModelRef{Name: "llama", Version: "v8", Digest: oldDigest}},
 		Instances: []*pb.InstanceModel{
 			{

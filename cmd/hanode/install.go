@@ -17,8 +17,9 @@ import (
 
 func newInstallCommand() *cobra.Command {
 	var force, upgrade, remove bool
+	var restart string
 	cmd := &cobra.Command{
-		Use:   "install DIR | --upgrade | --remove",
+		Use:   "install DIR | --upgrade | --remove | --restart UNIT",
 		Short: "Install a host's directory from 'hactl init', and start its nodes",
 		Long: `Check DIR as the service's user and in its sandbox, and copy its files to /etc/hanode. Then start
 or reload the host's nodes, one at a time: hanode.service, and a hanode@NAME.service for each
@@ -33,6 +34,9 @@ A node gets access to GPUs, to the backup directory, and to the cache directorie
 node.env names. If DIR has a keepalived.conf, keepalived is configured and started too.`,
 		Args: func(_ *cobra.Command, args []string) error {
 			switch {
+			case restart != "" && (upgrade || remove || len(args) > 0):
+				return usageError{errors.New("--restart takes no directory, --upgrade or --remove")}
+			case restart != "":
 			case upgrade && remove, (upgrade || remove) && len(args) > 0:
 				return usageError{errors.New("install takes only one of a directory, --upgrade and --remove")}
 			case !upgrade && !remove && (len(args) != 1 || args[0] == ""):
@@ -45,6 +49,8 @@ node.env names. If DIR has a keepalived.conf, keepalived is configured and start
 				return errors.New("install needs root: run it with sudo")
 			}
 			switch {
+			case restart != "":
+				return install.Restart(cmd.Context(), restart, cmd.OutOrStdout())
 			case remove:
 				return install.Remove(cmd.Context(), force, cmd.OutOrStdout())
 			case upgrade:
@@ -61,6 +67,8 @@ node.env names. If DIR has a keepalived.conf, keepalived is configured and start
 		"replace installed files that differ; with --remove, accept that one more failure loses the quorum")
 	cmd.Flags().BoolVar(&upgrade, "upgrade", false,
 		"reload the host's running nodes one at a time, to switch them to the installed binary")
+	cmd.Flags().
+		StringVar(&restart, "restart", "", "restart this `unit`, such as hanode@chat-1, and wait for its model server")
 	cmd.Flags().BoolVar(&remove, "remove", false, "stop the host's nodes, and remove them from the cluster")
 	return cmd
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/hastate/hastate/internal/cluster/revision"
 	"github.com/hastate/hastate/internal/security/auth"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
+	"github.com/hastate/hastate/rollout"
 )
 
 // addRevision names the hosts whose files are not those of the newest revision that the store or
@@ -26,7 +27,52 @@ func (s *Services) addRevision(res *pb.StatusResponse, there surroundings) {
 			running[id] = revision.Parse(response.GetFleetRevision())
 		}
 	}
-	compareRevisions(res, revision.Parse(record.GetValue()), running)
+	stored := revision.Parse(record.GetValue())
+	for _, group := range res.GetGroups() {
+		last, _ := s.cfg.State.Rollout(group.GetName())
+		compareVersion(res, group, last, stored.Versions[group.GetName()])
+	}
+	compareRevisions(res, stored, running)
+}
+
+// compareVersion names a group that has, or is moving to, another version than the fleet file.
+func compareVersion(res *pb.StatusResponse, group *pb.Group, last *pb.Rollout, inFile string) {
+	has := group.GetDesiredModel()
+	if rollout.Active(last) {
+		has = rollout.Goal(last)
+	}
+	for _, server := range instancesOf(group.GetName(), res.GetInstances()) {
+		if has == nil && server.GetNodeId() == group.GetHolder() {
+			has = server.GetModel()
+		}
+	}
+	if inFile != "" && has.GetVersion() != "" && nameOf(has) != inFile {
+		res.Problems = append(res.Problems, fmt.Sprintf(
+			"group %s has the version %s, but fleet.yaml says %s: put the right one there, and run 'hactl apply'",
+			group.GetName(), nameOf(has), inFile))
+	}
+}
+
+// versionNames replaces the digests of the versions in a status with their names.
+func versionNames(res *pb.StatusResponse) *strings.Replacer {
+	var models []*pb.ModelRef
+	for _, group := range res.GetGroups() {
+		models = append(models, group.GetDesiredModel())
+	}
+	for _, server := range res.GetInstances() {
+		models = append(models, server.GetModel())
+	}
+	var pairs []string
+	for _, model := range models {
+		// Two pulls of an Ollama tag have the same name.
+		ambiguous := slices.ContainsFunc(models, func(other *pb.ModelRef) bool {
+			return other.GetDigest() != model.GetDigest() && nameOf(other) == nameOf(model)
+		})
+		if model.GetDigest() != "" && !ambiguous {
+			pairs = append(pairs, model.GetDigest(), nameOf(model))
+		}
+	}
+	return strings.NewReplacer(pairs...)
 }
 
 // compareRevisions takes what each node that has responded runs.
@@ -74,9 +120,10 @@ func compareRevisions(res *pb.StatusResponse, stored revision.Revision, running 
 
 // adviseFleet rewrites the advice in a status for the user of a fleet file.
 func adviseFleet(res *pb.StatusResponse) {
+	names := versionNames(res)
 	for _, lines := range [][]string{res.GetProblems(), res.GetWarnings()} {
 		for i := range lines {
-			lines[i] = advice.ForFleet(lines[i])
+			lines[i] = advice.ForFleet(names.Replace(lines[i]))
 		}
 	}
 	for i, instance := range res.GetInstances() {

@@ -26,7 +26,9 @@ const (
 
 // pacedServer takes the arguments of "vllm serve".
 const pacedServer = `#!/bin/bash
-while [ $# -gt 0 ]; do case $1 in --port) port=$2;; --served-model-name) name=$2;; --broken) echo "no such flag"; exit 2;; esac; shift; done
+while [ $# -gt 0 ]; do case $1 in --port) port=$2;; --served-model-name) name=$2;;
+  --broken) echo "no such flag"; exit 2;;
+  /srv/broken) echo "bad weights"; exit 1;; /srv*) export WEIGHTS=$1; echo "loading $1";; esac; shift; done
 exec /opt/fakeengine -dialect vllm -models "$name" -http 127.0.0.1:$port -control 127.0.0.1:$((port + 2000)) -load-time 0s -tokens-per-second 100 -prefill-per-token 0s
 `
 

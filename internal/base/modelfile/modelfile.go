@@ -80,3 +80,9 @@ func list(dir, prefix, suffix string) (files []string, err error) {
 	}
 	return files, err
 }
+
+// NameDigest returns the digest of a version that is known by its name alone. It says nothing about
+// any file. Registries store it, so it must never change.
+func NameDigest(name, version string) string {
+	return fmt.Sprintf("sha256:%x", sha256.Sum256([]byte("hastate model version "+name+":"+version)))
+}

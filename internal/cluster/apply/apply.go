@@ -24,8 +24,12 @@ type Options struct {
 	Write func() error
 	// TLS returns the admin's TLS settings. For a new directory, it is called after Write.
 	TLS func() (*tls.Config, error)
-	// Package is installed on the hosts that do not have it yet. It may be nil.
-	Package *Package
+	// Packages are for the hosts that do not have them yet, each for the hosts that it fits.
+	Packages []*Package
+	// Checkout is the source code to build packages from, or "".
+	Checkout string
+	// Rollout has the bake time, the step timeout and the error limit for new model versions.
+	Rollout *pb.RolloutPlan
 	// Force accepts risks to availability.
 	Force bool
 	// Overwrite accepts the loss of changes that the fleet has and the directory does not.
@@ -36,6 +40,9 @@ type Options struct {
 	Password func(host string) (string, error)
 	// Progress gets one line at a time.
 	Progress func(line string)
+
+	// standIn replaces ssh in tests.
+	standIn runFunc
 }
 
 // Error is a failure, with advice for the operator.
@@ -63,6 +70,12 @@ type Run struct {
 	leaving []*host
 	// cluster has no client until the cluster has responded.
 	cluster cluster
+	// tunneled is set if the client goes through ssh.
+	tunneled bool
+	// cutOff has the IDs of the nodes with a port that another host cannot reach.
+	cutOff []string
+	// rolledOut has the IDs of the nodes that get their new command from a rollout.
+	rolledOut []string
 	// recorded is the revision that the cluster had when it first responded.
 	recorded revision.Revision
 	// lock is nil until Do has taken it.

@@ -21,6 +21,7 @@ import (
 func TestScripts_PassThroughAnyLoginShell(t *testing.T) {
 	for _, script := range []string{
 		asRootScript, inspectScript, installScript, packageScript, reloadScript, removeScript,
+		checkScript, tryPackageScript, undoPackageScript, restartScript, resetScript,
 	} {
 		// Splitting at the quotes leaves the quoted words at the odd positions.
 		for i, part := range strings.Split(remoteCommand([]string{"sh", "-c", script}), "'") {
@@ -231,15 +232,57 @@ func TestRemovals_EmptyHostLosesTheServersThatLeftTheFile(t *testing.T) {
 	}
 }
 
-func TestCommandError_WithoutProgress(t *testing.T) {
-	for output, want := range map[string]string{
-		"writing the files\nhanode: no quorum\nsee the journal": "hanode: no quorum\nsee the journal",
-		"dpkg: error\ndisk full":                                "dpkg: error\ndisk full",
+func TestChangeOutput_ShowsEachLineOnce(t *testing.T) {
+	var progress []string
+	output := changeOutput{progress: func(line string) { progress = append(progress, line) }}
+	for _, line := range []string{
+		"Welcome", changeBegins, "writing", "hanode: warning: w",
+		"hanode: exited (no such flag)", "hanode:   | no such flag", "undoing",
 	} {
-		failed := &commandError{1, strings.Split(output, "\n")}
-		failed.dropProgress()
-		if failed.Error() != want {
-			t.Errorf("got %q, want %q", failed, want)
+		output.add(line)
+	}
+	if !slices.Equal(progress, []string{"writing", "warning: w", "undoing"}) ||
+		!slices.Equal(output.cause, []string{"exited", "  | no such flag"}) {
+		t.Errorf("progress %q, cause %q", progress, output.cause)
+	}
+}
+
+func TestCheckSafeToStop_CountsOnlyServersThatTakeRequests(t *testing.T) {
+	status := &pb.StatusResponse{Groups: []*pb.Group{{Name: "m", Holder: "a"}}}
+	for _, id := range []string{"a", "b"} {
+		status.Members = append(status.Members, &pb.Member{NodeId: id, Reachable: true})
+		status.Instances = append(
+			status.Instances,
+			&pb.Instance{NodeId: id, Group: "m", State: pb.InstanceState_INSTANCE_STATE_READY},
+		)
+	}
+	must(t, checkSafeToStop(status, "host", []string{"a"}, false))
+	if checkSafeToStop(status, "host", []string{"a"}, false, "b") == nil {
+		t.Error("a standby behind a blocked port counts")
+	}
+	status.FailingPrimaries = map[string]string{"m": "it fails all requests"}
+	if checkSafeToStop(status, "host", []string{"b"}, false) == nil {
+		t.Error("a failing primary counts")
+	}
+	status.FailingPrimaries = nil
+	status.Standbys = []*pb.Standbys{
+		{Group: "m", Ineligible: []*pb.IneligibleStandby{{NodeId: "b", Reason: "another model"}}},
+	}
+	if checkSafeToStop(status, "host", []string{"a"}, false) == nil {
+		t.Error("an ineligible standby counts")
+	}
+}
+
+func TestLeavingHost_IsNeverAListedMachine(t *testing.T) {
+	for name, facts := range map[string]map[string]string{
+		"the same machine": {"machine": "m", "node": "gpu1", "active": "hanode.service"},
+		"another node":     {"machine": "other", "node": "10.0.0.2", "active": "hanode.service"},
+	} {
+		leaving := &host{Host: provision.Host{ID: "gpu1"}, facts: facts, installed: provision.Files{}}
+		r := &Run{hosts: []*host{{facts: map[string]string{"machine": "m"}}}, leaving: []*host{leaving}}
+		r.spareListedMachines()
+		if leaving.isInstalled() || leaving.running() {
+			t.Errorf("%s would be uninstalled", name)
 		}
 	}
 }

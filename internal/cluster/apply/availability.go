@@ -20,7 +20,7 @@ func (r *Run) awaitSafeToStop(ctx context.Context, h *host, servers []string) er
 	// An install restarts the servers one at a time, but a host that leaves stops them together.
 	together := !h.inFile()
 	err := r.awaitStatus(ctx, recoveryTimeout, func(status *pb.StatusResponse) error {
-		return checkSafeToStop(status, h.ID, servers, together)
+		return checkSafeToStop(status, h.ID, servers, together, r.cutOff...)
 	})
 	if err != nil {
 		return Error{
@@ -35,13 +35,19 @@ func (r *Run) awaitSafeToStop(ctx context.Context, h *host, servers []string) er
 // checkSafeToStop returns an error if a failure elsewhere has made a host's vote, or one of its
 // model servers, indispensable. servers has the node IDs of the servers that will stop, and
 // together says whether they stop at the same time. What has no redundancy by design may always be
-// stopped, because waiting would not help.
-func checkSafeToStop(status *pb.StatusResponse, hostID string, servers []string, together bool) error {
+// stopped, because waiting would not help. cutOff has the nodes that some gate cannot reach.
+func checkSafeToStop(
+	status *pb.StatusResponse,
+	hostID string,
+	servers []string,
+	together bool,
+	cutOff ...string,
+) error {
 	if err := checkQuorumWithout(status, hostID); err != nil {
 		return err
 	}
 	for _, group := range status.GetGroups() {
-		ready, broken := serversOfGroup(status, group.GetName())
+		ready, broken := serversOfGroup(status, group.GetName(), cutOff...)
 		// Without a broken server, there is no failure to wait out. Without a ready one, there is
 		// nothing to interrupt.
 		if len(broken) == 0 || len(ready) == 0 {
@@ -83,15 +89,15 @@ func checkQuorumWithout(status *pb.StatusResponse, hostID string) error {
 	return nil
 }
 
-// serversOfGroup returns the node IDs of a group's ready servers, and of its broken ones. A
-// suspended server, such as an idle spare, is in neither list.
-func serversOfGroup(status *pb.StatusResponse, group string) (ready, broken []string) {
+// serversOfGroup returns the node IDs of the servers that can take a group's requests, and of its
+// broken ones. A suspended server, such as an idle spare, is in neither list.
+func serversOfGroup(status *pb.StatusResponse, group string, cutOff ...string) (ready, broken []string) {
 	for _, server := range status.GetInstances() {
 		if server.GetGroup() != group || instance.Suspended(server) != "" {
 			continue
 		}
 		id := server.GetNodeId()
-		if findMember(status, id).GetReachable() && server.GetState() == pb.InstanceState_INSTANCE_STATE_READY {
+		if takesRequests(status, server) && !slices.Contains(cutOff, id) {
 			ready = append(ready, id)
 		} else {
 			broken = append(broken, id)

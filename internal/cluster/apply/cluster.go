@@ -6,11 +6,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"time"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/credentials"
 
 	"github.com/hastate/hastate"
@@ -38,6 +36,10 @@ type cluster struct{ *client.Client }
 
 // connected reports whether the cluster has responded.
 func (r *Run) connected() bool { return r.cluster.Client != nil }
+
+// Tunneled reports whether the cluster has responded only through ssh. known is false if it has not
+// responded at all.
+func (r *Run) Tunneled() (tunneled, known bool) { return r.tunneled, r.connected() }
 
 // connect dials the cluster, and reads its revision and its status. It retries until the timeout,
 // and with a timeout of zero tries once.
@@ -74,49 +76,12 @@ func (r *Run) dial(ctx context.Context) (cluster, error) {
 	for _, h := range r.allHosts() {
 		options.Endpoints = append(options.Endpoints, h.Endpoint())
 	}
-	if !anyAccepts(ctx, options.Endpoints) {
-		throughSSH(&options)
+	r.tunneled = r.standIn == nil && !AnyAccepts(ctx, options.Endpoints)
+	if r.tunneled {
+		ThroughSSH(&options)
 	}
 	conn, err := client.Dial(options)
 	return cluster{conn}, err
-}
-
-// throughSSH makes a client connect through ssh tunnels.
-func throughSSH(options *client.Options) {
-	// Each connection gets time for a login, which takes seconds through a jump host. Calls still
-	// try other endpoints meanwhile.
-	params := grpc.ConnectParams{
-		Backoff:           backoff.Config{BaseDelay: pollEvery, Multiplier: 2, Jitter: 0.2, MaxDelay: 3 * time.Second},
-		MinConnectTimeout: callTimeout,
-	}
-	options.DialOptions = append(options.DialOptions, grpc.WithContextDialer(tunnel), grpc.WithConnectParams(params))
-
-	// gRPC must not resolve the names, which may be known only behind the jump host.
-	for i, endpoint := range options.Endpoints {
-		options.Endpoints[i] = "passthrough:///" + endpoint
-	}
-}
-
-// anyAccepts reports whether at least one endpoint accepts a TCP connection.
-func anyAccepts(ctx context.Context, endpoints []string) bool {
-	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
-	defer cancel()
-	accepted := make(chan bool, len(endpoints))
-	for _, endpoint := range endpoints {
-		go func() {
-			conn, err := new(net.Dialer).DialContext(ctx, "tcp", endpoint)
-			if err == nil {
-				err = conn.Close()
-			}
-			accepted <- err == nil
-		}()
-	}
-	for range endpoints {
-		if <-accepted {
-			return true
-		}
-	}
-	return false
 }
 
 // call makes an RPC that is safe to repeat. newService is the constructor of a generated client,

@@ -13,9 +13,11 @@
 //
 //  1. It reads each host's installed files, version and units over ssh (inspect.go, host.go).
 //  2. It reads the cluster's status and its recorded revision, if there is a cluster (cluster.go).
-//  3. It refuses a directory that is older than the fleet (inspect.go).
+//  3. It refuses a directory that is older than the fleet (inspect.go), a machine under another
+//     name (identity.go), and whatever would certainly fail on a host (preflight.go).
 //  4. It derives the steps, and orders them so that the models stay available (plan.go). Those for
-//     hosts and models that have left the file are in removal.go.
+//     hosts and models that have left the file are in removal.go, and those for model versions in
+//     versions.go.
 //
 // The caller shows the steps to the operator, and calls [Run.Do] (run.go):
 //
@@ -23,9 +25,12 @@
 //  2. It records the removed client keys, writes the directory, and records the new revision.
 //  3. It runs the steps in order. Before a step interrupts a host, it waits until the quorum and
 //     the models can do without that host (availability.go).
+//  4. It checks that every model serves what the file says (serving.go).
 //
 // If no cluster responds, Do first writes the directory and starts the stopped hosts. That forms
 // the cluster or restores its quorum, and only then can it take the lock.
+//
+// [Restart], [Logs] and [Reset] use the same inspection, and have no steps.
 //
 // # Commands on a host
 //
@@ -37,10 +42,11 @@
 //
 // The steps of a run are sequential. The package starts goroutines for these tasks:
 //
-//   - Hosts are inspected in parallel, and each goroutine writes only its own host (inspect.go).
+//   - Hosts are inspected, checked and reset in parallel (host.go), and logs are read so (logs.go).
+//   - One goroutine watches a rollout while a server is installed for it (rollout.go).
 //   - Stopped hosts are started in parallel, and Run.mu guards what the goroutines share (run.go).
 //   - One goroutine renews the lock, and cancels Do if another run takes it over (lock.go).
 //   - All endpoints are dialed in parallel, to see whether the cluster is reachable without an ssh
-//     tunnel (cluster.go).
-//   - Each ssh tunnel has a goroutine that closes the connection when ssh exits (ssh.go).
+//     tunnel (tunnel.go).
+//   - Each ssh tunnel has a goroutine that closes the connection when ssh exits (tunnel.go).
 package apply

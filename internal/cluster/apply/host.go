@@ -12,8 +12,11 @@ import (
 	"io"
 	"maps"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 
 	"github.com/hastate/hastate/internal/cluster/provision"
 	"github.com/hastate/hastate/internal/cluster/revision"
@@ -34,6 +37,12 @@ type host struct {
 	installed provision.Files
 	// wanted has the host's files in the directory. It is nil if the host has left the fleet file.
 	wanted provision.Files
+	// leftover is the ID of a node on the host that is of no use, and must be set aside, or "".
+	leftover string
+	// pkg is the package that fits the host, or nil.
+	pkg *Package
+	// clockOffset is the least by which the host's clock is ahead, or behind if it is negative.
+	clockOffset time.Duration
 }
 
 // inspect reads the host's facts and installed files, or sets inspectErr.
@@ -41,11 +50,52 @@ func (h *host) inspect(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, inspectTimeout)
 	defer cancel()
 	var output bytes.Buffer
-	ignore := func(string) {}
+	began := time.Now()
 	h.inspectErr = h.run(ctx, []string{"sh", "-c", inspectScript}, nil, &output, ignore)
 	if h.inspectErr == nil {
 		h.facts, h.installed, h.inspectErr = parseInspection(output.String())
 	}
+
+	// The host has read its clock at some time during the call.
+	if seconds, err := strconv.ParseInt(h.facts["clock"], 10, 64); err == nil {
+		clock := time.Unix(seconds, 0)
+		h.clockOffset = max(0, time.Until(clock)) + min(0, clock.Sub(began))
+	}
+}
+
+func ignore(string) {}
+
+// inParallel calls do for several hosts at once, unless ssh may prompt.
+func inParallel(hosts []*host, do func(*host)) {
+	var group errgroup.Group
+	group.SetLimit(connectionLimit(hosts))
+	for _, h := range hosts {
+		group.Go(func() error {
+			do(h)
+			return nil
+		})
+	}
+	_ = group.Wait() // there are no errors
+}
+
+func connectionLimit(hosts []*host) int {
+	// The prompts of several ssh processes would get mixed up on the terminal.
+	if slices.ContainsFunc(hosts, func(h *host) bool { return h.prompts }) {
+		return 1
+	}
+	return maxConnections
+}
+
+// managedFiles returns the installed files that have come from a directory, so that they can be
+// installed again.
+func (h *host) managedFiles() provision.Files {
+	files := maps.Clone(h.installed)
+	maps.DeleteFunc(files, func(name, _ string) bool {
+		_, wanted := h.wanted[name]
+		inManifest := strings.Contains(h.installed[".installed"], " /etc/hanode/"+name+"\n")
+		return !wanted && !inManifest && name != provision.KeepalivedFile
+	})
+	return files
 }
 
 // parseInspection parses the output of inspectScript. files is nil if the host has not been
@@ -166,12 +216,48 @@ func pemBlocks(text string) (blocks []string) {
 // operator's files belongs in stdin, because other users of the host can see the arguments.
 func (h *host) change(ctx context.Context, report func(string), script string, stdin []byte, args ...string) error {
 	// With -o, the processes that the script starts do not inherit the lock.
-	program := append([]string{"flock", "-o", hostLock, "sh", "-c", script, "sh"}, args...)
-	err := h.run(ctx, program, stdin, nil, func(line string) { report(h.Address + ": " + line) })
-	if failed, ok := errors.AsType[*commandError](err); ok {
-		failed.dropProgress()
+	program := append([]string{"flock", "-o", hostLock, "sh", "-c", changePrologue + script, "sh"}, args...)
+	output := changeOutput{progress: func(line string) { report(h.Address + ": " + line) }}
+	err := h.run(ctx, program, stdin, nil, output.add)
+
+	failed, ok := errors.AsType[*commandError](err)
+	if ok && len(output.cause) > 0 {
+		failed.output = output.cause
+	} else if ok && output.begun {
+		failed.output = nil // the operator has seen it
 	}
 	return err
+}
+
+// changePrologue marks the end of what a login prints, such as a banner.
+const changePrologue = "exec 2>&1\necho " + changeBegins + "\n"
+
+const changeBegins = "hastate-change"
+
+// changeOutput sorts a script's lines into progress and the cause of its failure, so that the
+// operator sees each once.
+type changeOutput struct {
+	progress func(string)
+	begun    bool
+	cause    []string
+}
+
+func (o *changeOutput) add(line string) {
+	const maxLines = 100
+	text, fromHanode := strings.CutPrefix(line, "hanode: ")
+	isError := fromHanode && !strings.HasPrefix(text, "warning:")
+	switch {
+	case !o.begun:
+		o.begun = strings.HasSuffix(line, changeBegins)
+	case isError && len(o.cause) < maxLines:
+		// The reason for a server's exit quotes one line of the output that follows it.
+		if quoted, ok := strings.CutPrefix(text, "  | "); ok && len(o.cause) > 0 {
+			o.cause[0] = strings.TrimSuffix(o.cause[0], " ("+quoted+")")
+		}
+		o.cause = append(o.cause, text)
+	default:
+		o.progress(text)
+	}
 }
 
 // archive packs files as the input of installScript.

@@ -12,8 +12,6 @@ import (
 	"strings"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
 	"github.com/hastate/hastate/internal/cluster/provision"
 	"github.com/hastate/hastate/internal/cluster/revision"
 	"github.com/hastate/hastate/internal/security/auth"
@@ -24,27 +22,48 @@ const passwordTries = 3
 
 // Inspect plans a run, and changes nothing. The caller must close the run, even after an error.
 func Inspect(ctx context.Context, options Options) (r *Run, err error) {
-	r = &Run{Options: options}
-	if err := r.listHosts(); err != nil {
+	r, err = inspectAllHosts(ctx, options)
+	if err != nil {
+		return r, err
+	}
+	if r.mustRefound() {
+		err = r.refound()
+	} else {
+		err = r.inspectCluster(ctx)
+	}
+	if err != nil {
+		return r, err
+	}
+	if err := r.checkIdentities(); err != nil {
 		return r, err
 	}
 	r.Revision, err = r.Plan.Revision()
 	if err != nil {
 		return r, err
 	}
-	if err := r.inspectHosts(ctx); err != nil {
-		return r, err
-	}
-	if err := r.checkCAs(); err != nil {
-		return r, err
-	}
-	if err := r.inspectCluster(ctx); err != nil {
-		return r, err
-	}
 	if err := r.checkHistory(); err != nil {
 		return r, err
 	}
+	if err := r.choosePackages(ctx); err != nil {
+		return r, err
+	}
+	if err := r.preflight(ctx); err != nil {
+		return r, err
+	}
 	return r, r.planSteps(ctx)
+}
+
+// inspectAllHosts returns a run that knows its hosts, and not yet the cluster.
+func inspectAllHosts(ctx context.Context, options Options) (*Run, error) {
+	r := &Run{Options: options}
+	if err := r.listHosts(); err != nil {
+		return r, err
+	}
+	if err := r.inspectHosts(ctx); err != nil {
+		return r, err
+	}
+	r.spareListedMachines()
+	return r, r.checkCAs()
 }
 
 // listHosts fills r.hosts and r.leaving from the plan.
@@ -54,11 +73,11 @@ func (r *Run) listHosts() error {
 		if err != nil {
 			return err
 		}
-		r.hosts = append(r.hosts, &host{Host: h, shell: shell{address: h.Address}, wanted: wanted})
+		r.hosts = append(r.hosts, &host{Host: h, shell: shell{address: h.Address, standIn: r.standIn}, wanted: wanted})
 	}
 	for _, h := range r.Plan.AllSteps().Leaving {
 		if r.host(h.ID) == nil {
-			r.leaving = append(r.leaving, &host{Host: h.Host, shell: shell{address: h.Address}})
+			r.leaving = append(r.leaving, &host{Host: h.Host, shell: shell{address: h.Address, standIn: r.standIn}})
 		}
 	}
 	return nil
@@ -68,32 +87,28 @@ func (r *Run) listHosts() error {
 // run may be able to do without it.
 func (r *Run) inspectHosts(ctx context.Context) error {
 	// Try all hosts at once, without prompts.
-	var group errgroup.Group
-	group.SetLimit(maxConnections)
-	for _, h := range r.allHosts() {
-		group.Go(func() error {
-			h.inspect(ctx)
-			return nil
-		})
-	}
-	_ = group.Wait() // each host has its own error
+	inParallel(r.allHosts(), func(h *host) { h.inspect(ctx) })
 
 	// Retry the hosts that need the operator's input, one at a time.
 	lastPassword := ""
+	var errs []error
 	for _, h := range r.allHosts() {
 		if err := r.inspectWithPrompts(ctx, h, &lastPassword); err != nil {
 			return err
 		}
 		failedOnHost := h.inspectErr != nil && exitCode(h.inspectErr) != exitSSH
 		if failedOnHost {
-			return Error{
-				Cause: fmt.Errorf("inspect %s: %w", h.Address, h.inspectErr),
-				Advice: "nothing was done: apply needs ssh, and root or sudo on each host; " +
-					"without a terminal, sudo must not need a password",
-			}
+			errs = append(errs, fmt.Errorf("inspect %s: %w", h.Address, h.inspectErr))
 		}
 	}
-	return nil
+	if errs == nil {
+		return nil
+	}
+	return Error{
+		Cause: errors.Join(errs...),
+		Advice: "nothing was done: apply needs ssh, and root or sudo without requiretty on each host; " +
+			"without a terminal, sudo must not need a password",
+	}
 }
 
 // inspectWithPrompts repeats an inspection that failed for lack of the operator's input. It lets
@@ -137,7 +152,7 @@ func (r *Run) checkCAs() error {
 		if h.isInstalled() && !h.trusts(knownCAs) {
 			return Error{
 				Cause: fmt.Errorf("%s belongs to a cluster with another CA than this directory's", h.Address),
-				Advice: "nothing was done: use that cluster's directory; " +
+				Advice: "nothing was done: use that cluster's directory, with which 'hactl reset' can also end it; " +
 					"if it is lost, see 'If the directory is lost' in docs/production.md",
 			}
 		}
@@ -169,8 +184,8 @@ func (r *Run) inspectCluster(ctx context.Context) error {
 	if r.Force {
 		return nil
 	}
-	if err := r.Unreachable(); err != nil {
-		return err
+	if r.Unreachable() != nil {
+		return nil // preflight reports it, with whatever else is wrong
 	}
 	hasHostsToStart := slices.ContainsFunc(r.hosts, func(h *host) bool { return !h.running() })
 	if connectErr != nil && !hasHostsToStart {

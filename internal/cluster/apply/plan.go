@@ -10,12 +10,12 @@ import (
 	"strings"
 
 	"github.com/hastate/hastate/internal/cluster/provision"
-	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 // Step is one item of the plan.
 type Step struct {
-	// Action is write, record, start, upgrade, install, promote, remove, revoke or delete.
+	// Action is write, record, clear, start, upgrade, rollout, install, promote, demote, remove,
+	// revoke or delete.
 	Action string `json:"action"`
 	// Target is a host's address, a group, the directory or "cluster".
 	Target  string             `json:"target"`
@@ -40,6 +40,9 @@ const (
 	actionUpgrade = "upgrade"
 	actionInstall = "install"
 	actionPromote = "promote"
+	actionDemote  = "demote"
+	actionClear   = "clear"
+	actionRollout = "rollout"
 	actionRemove  = "remove"
 	actionRevoke  = "revoke"
 	actionDelete  = "delete"
@@ -47,19 +50,22 @@ const (
 
 // planSteps sets r.Steps. Lost hosts are removed first and new ones started next, which restores
 // the redundancy that the other steps need. Upgrades precede installs, whose files may need the new
-// version.
+// version. Rollouts precede them too, so that an install never changes a model's version.
 func (r *Run) planSteps(ctx context.Context) error {
 	lost, leaving, err := r.removalSteps()
 	if err != nil {
 		return err
 	}
-	starts, upgrades, err := r.startAndUpgradeSteps()
+	starts, upgrades := r.startAndUpgradeSteps()
+	rollouts, err := r.rolloutSteps(ctx)
 	if err != nil {
 		return err
 	}
 	first, firstErr := r.firstSteps(ctx)
 	cleanup, cleanupErr := r.cleanupSteps(ctx)
-	r.Steps = slices.Concat(first, lost, starts, upgrades, r.installSteps(), r.promotionSteps(), leaving, cleanup)
+	r.Steps = slices.Concat(
+		first, r.clearSteps(), lost, starts, upgrades, rollouts, r.installSteps(), r.voteSteps(), leaving, cleanup,
+	)
 	return errors.Join(firstErr, cleanupErr)
 }
 
@@ -102,33 +108,20 @@ func (r *Run) writeStep() Step {
 
 // startAndUpgradeSteps returns the steps for the hosts that are not running, and for those that run
 // another version than they should.
-func (r *Run) startAndUpgradeSteps() (starts, upgrades []Step, err error) {
+func (r *Run) startAndUpgradeSteps() (starts, upgrades []Step) {
 	for _, h := range r.hosts {
-		if h.unreachable() {
-			// An unreachable member is skipped. A new host cannot be, because the other steps count
-			// on it.
-			isNew := findMember(r.status, h.ID) == nil
-			if isNew && !r.Force {
-				return nil, nil, r.Unreachable()
-			}
-			continue
-		}
 		switch {
-		case h.version() == "" && r.Package == nil:
-			return nil, nil, Error{
-				Cause:  fmt.Errorf("%s does not have hastate", h.Address),
-				Advice: "nothing was done: add --package with the .deb or .rpm, or install it there",
-			}
+		case h.unreachable():
 		case !h.running():
 			starts = append(starts, r.startStep(h))
-		case r.needsPackage(h):
-			upgrades = append(upgrades, r.upgradeStep(h, "install "+r.Package.name+" over "+h.version()+", and reload"))
+		case h.needsPackage():
+			upgrades = append(upgrades, r.upgradeStep(h, "install "+h.pkg.name+" over "+h.version()+", and reload"))
 		case r.runsOtherVersion(h):
 			upgrades = append(upgrades, r.upgradeStep(h, "reload, to use the installed "+h.version()))
 		}
 	}
 	slices.SortStableFunc(upgrades, func(a, b Step) int { return r.upgradeRank(a.host) - r.upgradeRank(b.host) })
-	return starts, upgrades, nil
+	return starts, upgrades
 }
 
 // runsOtherVersion reports whether one of a host's nodes runs another version than is installed.
@@ -164,10 +157,8 @@ func (r *Run) startStep(h *host) Step {
 		}
 	}
 	step.do = func(ctx context.Context) error {
-		if r.needsPackage(h) {
-			if err := r.installPackage(ctx, h); err != nil {
-				return err
-			}
+		if h.needsPackage() {
+			return r.installWithPackage(ctx, h)
 		}
 		return r.install(ctx, h)
 	}
@@ -183,7 +174,7 @@ func (r *Run) upgradeStep(h *host, summary string) Step {
 		if err := r.awaitSafeToStop(ctx, h, noServers); err != nil {
 			return err
 		}
-		if r.needsPackage(h) {
+		if h.needsPackage() {
 			return r.installPackage(ctx, h)
 		}
 		return h.change(ctx, r.report, reloadScript, nil)
@@ -201,7 +192,12 @@ func (r *Run) installSteps() []Step {
 		if !h.running() {
 			continue
 		}
-		differences[h.ID] = provision.Compare(h.Host, h.installed, h.wanted)
+		difference := provision.Compare(h.Host, h.installed, h.wanted)
+		// A rollout will have restarted its servers already.
+		difference.Interrupted = slices.DeleteFunc(difference.Interrupted, func(id string) bool {
+			return slices.Contains(r.rolledOut, id)
+		})
+		differences[h.ID] = difference
 		installed[h.ID] = h.installed
 		needsInstall := r.installSummary(h, differences[h.ID]) != ""
 		if needsInstall {
@@ -285,32 +281,4 @@ func (r *Run) install(ctx context.Context, h *host) error {
 	// A first install is not forced, so that it refuses to replace what was set up by hand.
 	force := h.isInstalled() || r.Force
 	return h.change(ctx, r.report, installScript, archive(files), fmt.Sprint("--force=", force))
-}
-
-// promotionSteps returns the steps for the hosts that should have a vote, and do not.
-func (r *Run) promotionSteps() (steps []Step) {
-	for _, h := range r.Plan.AllSteps().Promote {
-		if isVoter(findMember(r.status, h.ID)) {
-			continue
-		}
-		steps = append(steps, Step{
-			Action:  actionPromote,
-			Target:  h.Address,
-			Summary: "give it a vote",
-			do:      func(ctx context.Context) error { return r.promote(ctx, h.ID) },
-		})
-	}
-	return steps
-}
-
-// promote makes a node a voter, and retries until the cluster accepts that.
-func (r *Run) promote(ctx context.Context, id string) error {
-	return r.awaitStatus(ctx, settleTimeout, func(status *pb.StatusResponse) error {
-		if isVoter(findMember(status, id)) {
-			return nil
-		}
-		request := &pb.PromoteMemberRequest{NodeId: id}
-		_, err := call(ctx, r.cluster, pb.NewClusterServiceClient, pb.ClusterServiceClient.PromoteMember, request)
-		return err
-	})
 }

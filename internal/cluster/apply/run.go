@@ -7,6 +7,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -51,17 +52,14 @@ func (r *Run) Do(ctx context.Context) (problems []string, err error) {
 	// The steps are done, so they are confirmed even if the run has been canceled since.
 	canceled := context.Cause(ctx)
 	confirmErr := r.Plan.Confirm()
-	return r.status.GetProblems(), cmp.Or(canceled, confirmErr)
+	servingErr := r.awaitServing(ctx, slices.Sorted(maps.Keys(r.Plan.Models))...)
+	return r.status.GetProblems(), cmp.Or(canceled, confirmErr, servingErr)
 }
 
 // begin does what precedes the changes to the hosts. It takes the lock, records the client keys,
 // writes the directory, and records the revision.
 func (r *Run) begin(ctx context.Context) (err error) {
-	r.lock, err = acquireLock(ctx, r.cluster, r.Operator, r.report, r.cancel)
-	if errors.Is(err, errLocked) {
-		return Error{Cause: err, Advice: "wait until it has finished, and get its directory"}
-	}
-	if err != nil {
+	if err := r.takeLock(ctx); err != nil {
 		return err
 	}
 
@@ -87,11 +85,27 @@ func (r *Run) begin(ctx context.Context) (err error) {
 	return r.recordRevision(ctx)
 }
 
+func (r *Run) takeLock(ctx context.Context) (err error) {
+	r.lock, err = acquireLock(ctx, r.cluster, r.Operator, r.report, r.cancel)
+	if errors.Is(err, errLocked) {
+		return Error{Cause: err, Advice: "wait until it has finished, and get its directory"}
+	}
+	return err
+}
+
 // beginWithoutCluster writes the directory and starts the hosts that are not running, which forms
 // the cluster or restores its quorum. It then calls connectAndBegin, unless Force postpones that.
 func (r *Run) beginWithoutCluster(ctx context.Context) error {
 	if err := r.writeDirectory(); err != nil {
 		return err
+	}
+	for i := range r.Steps {
+		if r.Steps[i].Action != actionClear {
+			continue
+		}
+		if err := r.doStep(ctx, &r.Steps[i]); err != nil {
+			return err
+		}
 	}
 	if err := r.startHosts(ctx); err != nil {
 		return err
@@ -166,6 +180,7 @@ func (r *Run) recordKeys(ctx context.Context) error {
 // recordRevision stores the revision in the cluster, with the hosts that do not have it yet.
 func (r *Run) recordRevision(ctx context.Context) error {
 	next := r.Revision
+	next.Versions = r.versions()
 	next.By = r.Operator
 	next.At = time.Now().UTC()
 	// A run that only finishes another keeps that run's operator and time.
@@ -229,11 +244,7 @@ func (r *Run) doSteps(ctx context.Context) error {
 // no clients yet. After a failure, it begins no further host.
 func (r *Run) startHosts(ctx context.Context) error {
 	var group errgroup.Group
-	group.SetLimit(maxConnections)
-	// The prompts of several ssh processes would get mixed up on the terminal.
-	if slices.ContainsFunc(r.hosts, func(h *host) bool { return h.prompts }) {
-		group.SetLimit(1)
-	}
+	group.SetLimit(connectionLimit(r.hosts))
 
 	var failed atomic.Bool
 	for i := range r.Steps {
@@ -275,7 +286,7 @@ func (r *Run) tryStep(ctx context.Context, step *Step) (err error) {
 	switch {
 	case r.lock != nil:
 		err = r.retryFor(ctx, settleTimeout, func() error { return r.lock.renew(ctx) })
-	case !step.changesHost():
+	case !step.changesHost() && step.Action != actionClear:
 		// Force has let the run go on without the cluster and its lock, but this step needs them.
 		err = r.connectAndBegin(ctx)
 	}
@@ -310,8 +321,8 @@ func (r *Run) verify(ctx context.Context) error {
 	}
 	anyHostChanged := slices.ContainsFunc(r.Steps, Step.changesHost)
 
-	// Give the problems that a change causes time to clear. One that remains does not fail the run:
-	// it may be a model that the operator has yet to pull or to start.
+	// Give the problems that a change causes time to clear. One that remains does not fail the run,
+	// unless it keeps a model from serving.
 	_ = r.awaitStatus(ctx, recoveryTimeout, func(status *pb.StatusResponse) error {
 		if anyHostChanged && len(status.GetProblems()) > 0 {
 			return errors.New(status.GetProblems()[0])

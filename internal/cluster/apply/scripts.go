@@ -23,12 +23,18 @@ var scriptFiles embed.FS
 
 // Each file describes its arguments and its input.
 var (
-	asRootScript  = readScripts("as-root.sh")
-	inspectScript = readScripts("common.sh", "inspect.sh")
-	installScript = readScripts("common.sh", "install.sh")
-	packageScript = readScripts("common.sh", "package.sh")
-	reloadScript  = readScripts("reload.sh")
-	removeScript  = readScripts("common.sh", "remove.sh")
+	asRootScript      = readScripts("as-root.sh")
+	inspectScript     = readScripts("common.sh", "inspect.sh")
+	installScript     = readScripts("common.sh", "install.sh")
+	checkScript       = readScripts("check.sh")
+	packageScript     = readScripts("common.sh", "package-common.sh", "package.sh")
+	undoPackageScript = readScripts("common.sh", "package-common.sh", "package-undo.sh")
+	tryPackageScript  = readScripts("common.sh", "package-try.sh")
+	reloadScript      = readScripts("reload.sh")
+	restartScript     = readScripts("restart.sh")
+	removeScript      = readScripts("common.sh", "remove.sh", "set-aside.sh")
+	setAsideScript    = readScripts("common.sh", "set-aside.sh")
+	resetScript       = readScripts("common.sh", "reset.sh")
 )
 
 // readScripts joins embedded files into one script.

@@ -4,8 +4,6 @@ package apply
 
 import (
 	"bytes"
-	"crypto/sha256"
-	"fmt"
 	"maps"
 	"os"
 	"os/exec"
@@ -46,15 +44,17 @@ exec "$@"`,
 echo "hanode $*" >>"$ROOT/calls"
 cp -pr "$ROOT/run/hastate-apply" "$ROOT/staged" 2>/dev/null
 echo "hanode is working"
+! grep -s refused "$ROOT/usr/bin/hanode" || exit 1
 exit "${HANODE_EXIT:-0}"`,
 	"systemctl": `case $* in
 *is-active*) [ -n "$ACTIVE" ] ;;
 list-units*) for unit in $ACTIVE; do echo "$unit loaded active running"; done ;;
 *) echo "systemctl $*" >>"$ROOT/calls" ;;
 esac`,
-	"dpkg": `echo "dpkg $1 $(cat "$2")" >>"$ROOT/calls"
-echo "dpkg is working"
-exit "${DPKG_EXIT:-0}"`,
+	"dpkg": `[ "$1" != --remove ] || exec rm "$ROOT/usr/bin/hanode"
+echo "dpkg $(cat "$3")" >>"$ROOT/calls"
+cp "$3" "$ROOT/usr/bin/hanode"
+! grep corrupt "$3"`,
 }
 
 const (
@@ -72,7 +72,7 @@ type fakeHost struct {
 func newFakeHost(t *testing.T, files map[string]string) *fakeHost {
 	t.Helper()
 	h := &fakeHost{t: t, root: t.TempDir(), shell: shell{address: "host.invalid"}}
-	for _, dir := range []string{"run", "var/cache"} {
+	for _, dir := range []string{"run", "var/cache", "usr/bin"} {
 		must(t, os.MkdirAll(h.path(dir), 0o700))
 	}
 	for name, script := range fakePrograms {
@@ -111,7 +111,7 @@ func (h *fakeHost) expect(pattern, want string) {
 	}
 }
 
-var systemPath = regexp.MustCompile(`([^\w])(/(?:etc|run|var)/)`)
+var systemPath = regexp.MustCompile(`([^\w])(/(?:etc|run|usr|var)/)`)
 
 // runScript returns the script's standard output.
 func (h *fakeHost) runScript(script string, stdin []byte, args ...string) (string, error) {
@@ -211,7 +211,7 @@ func TestInspectScript(t *testing.T) {
 	t.Setenv("ACTIVE", "hanode.service hanode@m-1.service")
 	fake.write("etc/hanode/ca.pem", "ca")
 	fake.write(keepalivedPath, "written by hand")
-	fake.write("var/lib/hanode/node.json", `{"cluster_id": "c"}`)
+	fake.write("var/lib/hanode/node.json", `{"node_id": "gpu1", "cluster_id": "c"}`)
 	fake.write("var/cache/hastate-package", "sum hanode v1\n")
 	fake.write("run/hanode-rollback.json", "")
 	want := map[string]string{
@@ -220,8 +220,15 @@ func TestInspectScript(t *testing.T) {
 		"active":  "hanode.service hanode@m-1.service",
 		"busy":    "yes",
 		"member":  "yes",
+		"node":    "gpu1",
 	}
 	h := inspect()
+	for _, name := range []string{"machine", "architecture", "clock", "free:/usr"} {
+		if h.facts[name] == "" {
+			t.Errorf("the fact %s is missing", name)
+		}
+	}
+	maps.DeleteFunc(h.facts, func(name, _ string) bool { return want[name] == "" })
 	if !maps.Equal(h.facts, want) || h.installed["ca.pem"] != "ca" || h.installed[provision.KeepalivedFile] != "" {
 		t.Errorf("an installed host has %q and %q", h.facts, h.installed)
 	}
@@ -273,38 +280,69 @@ func TestInstallScript(t *testing.T) {
 	}
 }
 
+func (h *fakeHost) installPackage(data string) (string, error) {
+	return h.runScript(packageScript, []byte(data), ".deb", newPackage("", []byte(data)).checksum)
+}
+
 func TestPackageScript(t *testing.T) {
-	const dpkg, reload = "dpkg -i data\n", "hanode install --upgrade\n"
-	checksum := fmt.Sprintf("%x", sha256.Sum256([]byte("data")))
-	for _, test := range []struct {
-		name, data, active, failing, calls string
-		succeeds                           bool
-	}{
-		{name: "a stopped host", data: "data", calls: dpkg, succeeds: true},
-		{name: "a running host", data: "data", active: "hanode", calls: dpkg + reload, succeeds: true},
-		{name: "a truncated file", data: "da", active: "hanode"},
-		{name: "dpkg fails", data: "data", active: "hanode", failing: "DPKG_EXIT", calls: dpkg},
-		{name: "the reload fails", data: "data", active: "hanode", failing: "HANODE_EXIT", calls: dpkg + reload},
+	const reload = "hanode install --upgrade\n"
+	for _, test := range []struct{ name, data, active, calls, result string }{
+		{"a stopped host", "new", "", "dpkg new\n", "new"},
+		{"a running host", "new", "hanode", "dpkg new\n" + reload, "new"},
+		{"dpkg fails", "corrupt", "hanode", "dpkg corrupt\ndpkg old\n" + reload, "old"},
+		{"the reload fails", "refused", "hanode", "dpkg refused\n" + reload + "dpkg old\n" + reload, "old"},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			h := newFakeHost(t, nil)
+			_, err := h.installPackage("old")
+			must(t, err)
 			t.Setenv("ACTIVE", test.active)
-			if test.failing != "" {
-				t.Setenv(test.failing, "2")
-			}
-			output, err := h.runScript(packageScript, []byte(test.data), checksum, "dpkg", "-i")
-			if (err == nil) != test.succeeds ||
-				strings.Contains(output, "dpkg is working") != (test.failing == "DPKG_EXIT") {
+			output, err := h.installPackage(test.data)
+			fails := test.result == "old"
+			if (err != nil) != fails || strings.Contains(output, "hanode: "+test.data) != fails {
 				t.Errorf("got %v and %q", err, output)
 			}
-			note := ""
-			if test.succeeds {
-				note = checksum + " hanode v1\n"
-			}
-			h.expect("calls", test.calls)
-			h.expect("var/cache/hastate-package", note)
+			h.expect("calls", "dpkg old\n"+test.calls)
+			h.expect("usr/bin/hanode", test.result)
+			h.expect("var/cache/hastate-package", newPackage("", []byte(test.result)).checksum+" hanode v1\n")
 			h.expect("run/hastate-apply", "")
 		})
+	}
+}
+
+func TestPackageScript_WithoutAnEarlierPackage(t *testing.T) {
+	h := newFakeHost(t, nil)
+	if _, err := h.runScript(packageScript, []byte("ne"), ".deb", newPackage("", []byte("new")).checksum); err == nil {
+		t.Error("a truncated file was accepted")
+	}
+	h.expect("calls", "")
+
+	_, err := h.installPackage("new")
+	must(t, err)
+	_, err = h.runScript(undoPackageScript, nil, ".deb")
+	must(t, err)
+	h.expect("usr/bin/hanode", "")
+
+	h.write("usr/bin/hanode", "by hand")
+	t.Setenv("ACTIVE", "hanode")
+	if _, err := h.installPackage("refused"); err == nil {
+		t.Error("a refused package was accepted")
+	}
+	h.expect("usr/bin/hanode", "by hand")
+	h.expect("var/cache/hastate-package", "")
+}
+
+func TestCheckScript(t *testing.T) {
+	h := newFakeHost(t, map[string]string{
+		"bin/getent":  "#!/bin/sh\n[ $2 = known ] || exit 2\n",
+		"bin/timeout": "#!/bin/sh\n[ $6 != 7002 ] || exit 124\necho Connection refused\nexit 1\n",
+	})
+	output, err := h.runScript(checkScript,
+		[]byte("name known\nname unknown\nport known 7001\nport known 7002\nprogram sh\nprogram /no such/$(program)\n"))
+	must(t, err)
+	got := slices.Sorted(strings.SplitSeq(strings.TrimSpace(output), "\n"))
+	if want := []string{"name unknown", "port known 7002", "program /no such/$(program)"}; !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
 	}
 }
 
@@ -319,7 +357,7 @@ func TestReloadScript(t *testing.T) {
 
 func TestRemoveScript(t *testing.T) {
 	const leave = "hanode install --remove --force=false\n"
-	const stop = "systemctl -q disable --now hanode\nsystemctl stop hanode@*\n"
+	const stop = "systemctl -q disable --now hanode\nsystemctl stop hanode@*\nsystemctl -q disable hanode@.service\n"
 	h := newFakeHost(t, map[string]string{
 		"etc/hanode/ca.pem":                   "ca",
 		"var/lib/hanode/state.db":             "own",
@@ -331,7 +369,7 @@ func TestRemoveScript(t *testing.T) {
 	t.Setenv("ACTIVE", "hanode")
 	t.Setenv("HANODE_EXIT", "4")
 	if output, err := h.runScript(removeScript, nil, "--force=false"); exitCode(err) != 1 ||
-		output != "hanode is working\n" {
+		output != "hanode: hanode is working\n" {
 		t.Errorf("got %v and %q", err, output)
 	}
 	h.expect("calls", leave)

@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"os/exec"
 	"slices"
 	"strings"
@@ -39,7 +38,12 @@ type shell struct {
 	password string
 	// prompts is set if ssh may prompt the operator, such as for a passphrase.
 	prompts bool
+	// standIn replaces ssh in tests.
+	standIn runFunc
 }
+
+// runFunc runs a program as root on the host with this address.
+type runFunc func(ctx context.Context, address string, program []string, stdin []byte, stdout io.Writer) error
 
 // command returns a call of ssh with these arguments.
 func (s *shell) command(ctx context.Context, args ...string) *exec.Cmd {
@@ -54,6 +58,9 @@ func (s *shell) command(ctx context.Context, args ...string) *exec.Cmd {
 // run runs a program as root. report gets each line of its standard error, and also of its standard
 // output if stdout is nil.
 func (s *shell) run(ctx context.Context, program []string, stdin []byte, stdout io.Writer, report func(string)) error {
+	if s.standIn != nil {
+		return s.standIn(ctx, s.address, program, stdin, stdout)
+	}
 	asRoot := append([]string{"sh", "-c", asRootScript, "sh"}, program...)
 	output := &lineWriter{report: report}
 
@@ -121,16 +128,6 @@ func (e *commandError) Error() string {
 	return strings.Join(e.output, "\n")
 }
 
-// dropProgress removes the lines that hanode printed before its error.
-func (e *commandError) dropProgress() {
-	for i, line := range e.output {
-		if strings.HasPrefix(line, "hanode: ") {
-			e.output = e.output[i:]
-			return
-		}
-	}
-}
-
 // exitCode returns the code of a commandError, and 0 for any other error.
 func exitCode(err error) int {
 	var failed *commandError
@@ -178,27 +175,4 @@ func (w *lineWriter) add(line string) {
 	}
 	w.last = append(w.last, line)
 	w.report(line)
-}
-
-// tunnel connects to an endpoint through ssh to that endpoint's host, for an operator behind a jump
-// host. ssh exits when the connection is closed.
-func tunnel(_ context.Context, endpoint string) (net.Conn, error) {
-	address, _, err := net.SplitHostPort(endpoint)
-	if err != nil {
-		return nil, err
-	}
-	conn, sshEnd := net.Pipe()
-	cmd := new(shell).command(context.Background(), "-W", endpoint, "--", address)
-	cmd.Stdin = sshEnd
-	cmd.Stdout = sshEnd
-	if err := cmd.Start(); err != nil {
-		return nil, err
-	}
-	// Close the connection when ssh exits.
-	go func() {
-		_, _ = cmd.Process.Wait() // cmd.Wait would first wait for the next write to conn
-		_ = sshEnd.Close()
-		_ = cmd.Wait()
-	}()
-	return conn, nil
 }

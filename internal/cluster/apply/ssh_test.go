@@ -44,7 +44,7 @@ func TestThroughSSH_WaitsForASlowLogin(t *testing.T) {
 	go func() { _ = server.Serve(l) }()
 	defer server.Stop()
 	o := client.Options{Endpoints: []string{l.Addr().String()}, AllowPlaintext: true}
-	throughSSH(&o)
+	ThroughSSH(&o)
 	c, err := client.Dial(o)
 	must(t, err)
 	defer c.Close()

@@ -36,8 +36,8 @@ func TestPack(t *testing.T) {
 	}
 	listing, err := exec.Command("sh", "-c", `dpkg-deb --info "$0" && dpkg-deb --contents "$0"`, file).CombinedOutput()
 	for _, want := range []string{
-		"Depends: passwd", `\* +preinst`, "conffiles", `-rwxr-xr-x .*/usr/bin/hanode`, `drwxr-x--- root/hanode .*/etc/hanode/`,
-		"system/hanode@.service",
+		"Depends: passwd", `\* +preinst`, "conffiles", `-rwxr-xr-x .*/usr/bin/hanode`,
+		`drwxr-x--- root/hanode .*/etc/hanode/`, "system/hanode@.service",
 	} {
 		if err != nil || !regexp.MustCompile(want).Match(listing) {
 			t.Errorf("%v: want %s in:\n%s", err, want, listing)

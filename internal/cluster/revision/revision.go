@@ -34,6 +34,8 @@ type Revision struct {
 	By      string    `json:"by,omitempty"`
 	At      time.Time `json:"at,omitzero"`
 	Pending []string  `json:"pending,omitempty"`
+	// Versions has NAME:VERSION by group, for the models that have one. It is set in the store.
+	Versions map[string]string `json:"versions,omitempty"`
 }
 
 // Parse returns the zero value for anything that is not a revision.

@@ -23,6 +23,7 @@ import (
 	"github.com/hastate/hastate/internal/base/fsutil"
 	"github.com/hastate/hastate/internal/base/input"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/cluster/provision"
 	"github.com/hastate/hastate/internal/hanode/config"
 	"github.com/hastate/hastate/internal/hanode/exit"
 	"github.com/hastate/hastate/internal/hanode/reloader"
@@ -57,6 +58,8 @@ type change struct {
 	Order []Unit
 	// Watching are the units whose servers hanode does not start, and cannot wait for.
 	Watching []Unit
+	// Restart makes a change without files restart its units, and not reload them.
+	Restart bool
 }
 
 // applyDetached has applyService make the change, and relays its output. It replaces an earlier
@@ -215,9 +218,12 @@ func (a applier) apply(ctx context.Context, next change) error {
 func (a applier) reloadAll(ctx context.Context, next change) error {
 	for _, unit := range next.Order {
 		before, statusErr := unit.status(ctx)
-		_, err := a.activate(context.WithoutCancel(ctx), unit, next.Units[unit], false)
+		_, err := a.activate(context.WithoutCancel(ctx), unit, next.Units[unit], next.Restart)
 		if err == nil {
 			err = a.await(ctx, unit, statusErr == nil && before.Pending == "")
+		}
+		if err != nil && next.Restart {
+			return err
 		}
 		if err != nil {
 			return fmt.Errorf("%s: %w\nthe nodes after it were not reloaded", unit.service(), err)
@@ -292,7 +298,7 @@ func (a applier) activate(ctx context.Context, unit Unit, state unitState, resta
 		doing = "starting " + service
 	case restart:
 		verb = "restart"
-		doing = "restarting " + service + ", because its systemd settings or its address have changed"
+		doing = "restarting " + service + ", because a reload would not be enough"
 	case current == "reloading":
 		// That reload only waits for the server, and systemd would merge this one into it.
 		_, _ = systemctl(ctx, "kill", "--kill-who=control", service)
@@ -382,6 +388,15 @@ func rebinds(before, after []byte) bool {
 	return port != "" && port == oldPort && host != oldHost
 }
 
+// changesVersion reports whether a configuration gives the server another model version. A reload
+// would keep a server whose command is the same.
+func changesVersion(before, after []byte) bool {
+	server := func(text []byte) provision.ServerConfig {
+		return provision.Files{provision.ConfigFile: string(text)}.ServerConfig("")
+	}
+	return server(before).RestartsForVersion(server(after))
+}
+
 // writeFiles returns the drop-in directories of the units with a change that a reload would not
 // apply.
 func writeFiles(files map[string]*hostFile) (restart map[string]bool, err error) {
@@ -392,6 +407,9 @@ func writeFiles(files map[string]*hostFile) (restart map[string]bool, err error)
 			restart[filepath.Dir(path)] = true
 		} else if path == HostUnit.configFile() && rebinds(old, data) {
 			restart[HostUnit.dropInDir()] = true
+		} else if filepath.Base(path) == provision.ConfigFile && changesVersion(old, data) {
+			unit := Unit(strings.Trim(strings.TrimPrefix(filepath.Dir(path), configDir), "/"))
+			restart[unit.dropInDir()] = true
 		}
 		err = errors.Join(err, file.write(path))
 	}

@@ -105,6 +105,19 @@ func Upgrade(ctx context.Context, stdout io.Writer) error {
 	return nil
 }
 
+// Restart restarts a node, given as hanode or hanode@NAME, and waits for its model server.
+func Restart(ctx context.Context, name string, stdout io.Writer) error {
+	for _, unit := range append(installedServers(), HostUnit) {
+		if unit.service() != name && unit.service() != name+".service" {
+			continue
+		}
+		state := unitState{Active: true, Enabled: unit.property(ctx, "UnitFileState") == "enabled"}
+		next := change{hostState: hostState{Units: map[Unit]unitState{unit: state}}, Order: []Unit{unit}, Restart: true}
+		return inWorkDir(func(work string) error { return applyDetached(ctx, next, work, stdout) })
+	}
+	return fmt.Errorf("%q is not an installed node: use hanode or hanode@NAME", name)
+}
+
 // inWorkDir calls fn with a private directory, which it removes afterward.
 func inWorkDir(fn func(work string) error) error {
 	// The service must be able to enter the directories that fn creates.

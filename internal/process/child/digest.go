@@ -24,7 +24,7 @@ var notWeights = []string{
 // checkDigest fails if the placeholders of a command select local weights, and none has m's digest.
 func checkDigest(ctx context.Context, command []string, m *pb.ModelRef) error {
 	filled, err := fill(command, m)
-	if err != nil || m.GetDigest() == "" {
+	if err != nil || m.GetDigest() == "" || m.GetDigest() == modelfile.NameDigest(m.GetName(), m.GetVersion()) {
 		return err
 	}
 	var mismatch error

@@ -29,8 +29,8 @@ import (
 // CAName is the name of the CA's files.
 const CAName = "ca"
 
-// clockSkew backdates certificates for hosts whose clocks are behind.
-const clockSkew = 5 * time.Minute
+// ClockSkew backdates certificates for hosts whose clocks are behind.
+const ClockSkew = 5 * time.Minute
 
 var (
 	namePattern = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9_.@-]*$`)
@@ -160,7 +160,7 @@ func create(dir, name string, template, ca *x509.Certificate, caKey crypto.Priva
 	if ca == nil {
 		ca, caKey = template, key
 	}
-	template.NotBefore = time.Now().Add(-clockSkew)
+	template.NotBefore = time.Now().Add(-ClockSkew)
 	template.BasicConstraintsValid = true
 	der, err := x509.CreateCertificate(rand.Reader, template, ca, key.Public(), caKey)
 	if err != nil {

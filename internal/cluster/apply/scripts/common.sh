@@ -14,6 +14,9 @@ INSTALL_MARKER=/run/hanode-install
 ROLLBACK_FILE=/run/hanode-rollback.json
 # This has the SHA-256 and the version of the last package that was installed and put to use.
 PACKAGE_NOTE=/var/cache/hastate-package
+# This has that package, and during a change also what is needed to undo the change.
+PACKAGE_DIR=/var/cache/hastate-packages
+BIN_DIR=/usr/bin
 # These are stagingDir and hostLock in scripts.go.
 STAGING_DIR=/run/hastate-apply
 HOST_LOCK=/run/hastate-apply.lock
@@ -29,9 +32,14 @@ create_staging_dir() {
 # does not kill it, and is shown only if it fails.
 run_to_completion() {
   if ! "$@" >"$STAGING_DIR/log" 2>&1; then
-    cat "$STAGING_DIR/log"
-    exit 1
+    print_as_error <"$STAGING_DIR/log"
+    return 1
   fi
+}
+
+# Gives each line the prefix of hanode's errors, by which host.go tells them from progress.
+print_as_error() {
+  sed 's/^\(hanode: \)\{0,1\}/hanode: /'
 }
 
 # Succeeds if keepalived has a configuration that "hactl init" wrote.

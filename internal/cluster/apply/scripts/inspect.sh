@@ -20,6 +20,19 @@ fi
 if grep -qs cluster_id "$DATA_DIR/node.json"; then
   echo member yes
 fi
+echo node $(sed -n 's/.*"node_id": *"\([^"]*\)".*/\1/p' "$DATA_DIR/node.json" 2>/dev/null)
+# Clones share a machine ID, and containers a boot ID, so the network namespace is part of it.
+echo machine $(cat /proc/sys/kernel/random/boot_id) $(readlink /proc/self/ns/net)
+echo architecture $(uname -m)
+if [ -s /var/lib/dpkg/status ]; then
+  echo format .deb
+elif command -v rpm >/dev/null; then
+  echo format .rpm
+fi
+for directory in /usr /var/lib /run; do
+  echo "free:$directory" $(df -k --output=avail "$directory" 2>/dev/null | tail -n 1)
+done
+echo clock $(date +%s)
 echo
 
 if [ ! -d "$CONFIG_DIR" ]; then
