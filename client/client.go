@@ -15,7 +15,7 @@ import (
 
 	"google.golang.org/grpc"
 	grpcbackoff "google.golang.org/grpc/backoff"
-	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/keepalive"
 
 	"github.com/hastate/hastate"
@@ -53,9 +53,8 @@ type Options struct {
 	// who leads: before the last of these hosts is replaced by one with another
 	// address, make the Client anew, or use names that lead to the new ones.
 	Endpoints []string
-	// DialOptions are used for every connection, for example transport
-	// credentials. Without credentials a connection is plaintext, and only to
-	// this machine.
+	// DialOptions are used for every connection. Transport credentials in them replace TLS. Without
+	// either, a connection is plaintext, and only to this machine.
 	DialOptions []grpc.DialOption
 	// AllowPlaintext allows plaintext to other machines.
 	AllowPlaintext bool
@@ -66,17 +65,20 @@ type Options struct {
 	AttemptTimeout time.Duration
 	// Name tells the operator who writes sessions.
 	Name string
+	// TLS names the files for a cluster that uses TLS, as every fleet does.
+	TLS TLS
 }
 
 func (o *Options) validate() error {
 	if len(o.Endpoints) == 0 {
 		return fmt.Errorf("%w: no endpoints: give the host:port of at least one node", hastate.ErrInvalid)
 	}
+	localOnly := o.TLS == TLS{} && len(o.DialOptions) == 0 && !o.AllowPlaintext
 	for _, e := range o.Endpoints {
 		if err := checkEndpoint(e); err != nil {
 			return err
 		}
-		if len(o.DialOptions) == 0 && !o.AllowPlaintext && !looksLocal(e) {
+		if localOnly && !looksLocal(e) {
 			return fmt.Errorf(
 				"%w: plaintext to %s is refused: give TLS credentials in DialOptions, or set AllowPlaintext",
 				hastate.ErrInvalid, e,
@@ -102,6 +104,7 @@ func (o *Options) validate() error {
 // Client talks to one cluster.
 type Client struct {
 	opts     Options
+	creds    credentials.TransportCredentials
 	log      *slog.Logger
 	pool     *pool
 	identity *identity
@@ -129,11 +132,15 @@ func Dial(opts Options) (*Client, error) {
 	if err := opts.validate(); err != nil {
 		return nil, fmt.Errorf("dial: %w", err)
 	}
+	creds, err := opts.transportCredentials()
+	if err != nil {
+		return nil, fmt.Errorf("dial: %w", err)
+	}
 	opts.AttemptTimeout = cmp.Or(opts.AttemptTimeout, DefaultAttemptTimeout)
 	log := cmp.Or(opts.Logger, slog.New(slog.DiscardHandler))
 	ctx, cancel := context.WithCancel(context.Background())
 	c := &Client{
-		opts: opts, log: log, identity: &identity{}, now: now,
+		opts: opts, creds: creds, log: log, identity: &identity{}, now: now,
 		ctx: ctx, cancel: cancel, groups: make(map[string]*groupCache),
 	}
 	c.writer = newWriter(c)
@@ -149,12 +156,8 @@ func Dial(opts Options) (*Client, error) {
 
 // dial makes the connection to one endpoint, without connecting.
 func (c *Client) dial(addr string) (*grpc.ClientConn, error) {
-	creds := newLocalPlaintext()
-	if c.opts.AllowPlaintext {
-		creds = insecure.NewCredentials()
-	}
 	options := []grpc.DialOption{
-		grpc.WithTransportCredentials(creds),
+		grpc.WithTransportCredentials(c.creds),
 		// A lost node is avoided by trying another one, and must be noticed soon
 		// when it is back.
 		grpc.WithConnectParams(grpc.ConnectParams{
