@@ -16,7 +16,8 @@ import (
 const abortDelay = 100 * time.Millisecond
 
 // Handler runs handle for each request, on the primary only. A standby responds with 503. When the
-// lease ends, so does the request's context, and writes to the response fail.
+// lease ends, so does the request's context, and writes to the response fail. A hijacked
+// connection, such as a WebSocket, is closed.
 //
 // An error from handle becomes the response: 503 if the role or the quorum is lost, 404, 409 or 400
 // for hastate.ErrNotFound, ErrConflict or ErrInvalid, and otherwise 500, which is logged. If the
@@ -32,8 +33,16 @@ func (s *Server) Handler(handle func(w http.ResponseWriter, r *http.Request, lea
 		stop := unblockAtEnd(lease, w)
 		defer stop()
 
+		request := r.WithContext(ctx)
+		defer func() {
+			// net/http removes the uploaded files of the original request only.
+			if form := request.MultipartForm; form != nil && form != r.MultipartForm {
+				_ = form.RemoveAll()
+			}
+		}()
+
 		response := &leasedResponse{ResponseWriter: w, lease: lease}
-		err = handle(response, r.WithContext(ctx), lease)
+		err = handle(response, request, lease)
 		stop()
 		if ended := lease.Check(); ended != nil {
 			w.Header().Set("Connection", "close") // its deadlines may have been set

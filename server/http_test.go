@@ -9,9 +9,11 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"os"
 	"strings"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/base/sockets"
@@ -85,4 +87,53 @@ func TestHandler_SlowClientDoesNotDelayADemotion(t *testing.T) {
 			t.Errorf("got %q", got)
 		}
 	})
+}
+
+func TestHandler_HijackedConnectionEndsWithTheLease(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newNode(t, server.Config{})
+		n.want(n.promote(1), nil)
+		conn := n.post(0, n.Handler(func(w http.ResponseWriter, _ *http.Request, _ *server.Lease) error {
+			if _, ok := w.(http.Hijacker); !ok {
+				t.Error("the response is no http.Hijacker, which WebSocket libraries need")
+			}
+			socket, buffered, err := http.NewResponseController(w).Hijack()
+			if err != nil {
+				return err
+			}
+			for _, text := range []string{"early ", "late "} {
+				fmt.Fprint(buffered, text)
+				_ = buffered.Flush()
+				fmt.Fprint(socket, text)
+				n.clock.Advance(leaseTime)
+			}
+			return nil
+		}))
+		n.want(conn.SetReadDeadline(time.Now().Add(time.Minute)), nil)
+		if got, err := io.ReadAll(conn); string(got) != "early early " || err != nil {
+			t.Errorf("got %q, %v; want only the early writes, and then the end", got, err)
+		}
+	})
+}
+
+func TestHandler_RemovesUploadedFiles(t *testing.T) {
+	dir := t.TempDir()
+	t.Setenv("TMPDIR", dir)
+	n := newNode(t, server.Config{})
+	n.want(n.promote(1), nil)
+	body := "--b\r\nContent-Disposition: form-data; name=a; filename=a\r\n\r\naudio\r\n--b--\r\n"
+	request := httptest.NewRequest(http.MethodPost, "/", strings.NewReader(body))
+	request.Header.Set("Content-Type", "multipart/form-data; boundary=b")
+	wantFiles := func(want int) {
+		if files, err := os.ReadDir(dir); len(files) != want || err != nil {
+			t.Errorf("got files %v, %v; want %d", files, err, want)
+		}
+	}
+	handler := n.Handler(func(_ http.ResponseWriter, r *http.Request, _ *server.Lease) error {
+		n.want(r.ParseMultipartForm(1), nil)
+		wantFiles(1)
+		return nil
+	})
+	handler.ServeHTTP(httptest.NewRecorder(), request)
+	wantFiles(0)
 }

@@ -52,6 +52,7 @@ type Config struct {
 	WhilePrimary func(ctx context.Context, lease *Lease) error
 	// OnDemote cleans up after each promotion, even a failed one, when its lease has ended for any
 	// reason. After an error, the server is reported as failed until the node's retry succeeds.
+	// The lease's requests have been canceled, but may not have returned yet.
 	OnDemote func(lease *Lease) error
 	// OnLoad replaces the model with another version. It enables rollouts.
 	OnLoad func(ctx context.Context, model *pb.ModelRef) error
