@@ -21,6 +21,7 @@ import (
 	"github.com/hastate/hastate/internal/base/input"
 	"github.com/hastate/hastate/internal/cluster/apply"
 	"github.com/hastate/hastate/internal/cluster/provision"
+	"github.com/hastate/hastate/internal/observe/describe"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -156,6 +157,7 @@ func (a *app) applyOptions(f applyFlags) (o apply.Options, err error) {
 		return cfg.save()
 	}
 	o.TLS = func() (*tls.Config, error) { return a.target.over(cfg.Contexts[a.contextName]).tlsConfig() }
+	o.DescribeRollout = describe.RolloutProgress
 	o.Progress = func(line string) { a.notef("%s", line) }
 	machine, _ := os.Hostname() // both only tell others whom to ask
 	account, _ := user.Current()

@@ -40,6 +40,8 @@ type Options struct {
 	Password func(host string) (string, error)
 	// Progress gets one line at a time.
 	Progress func(line string)
+	// DescribeRollout returns the line of progress for a rollout.
+	DescribeRollout func(*pb.GetRolloutResponse) string
 
 	// standIn replaces ssh in tests.
 	standIn runFunc

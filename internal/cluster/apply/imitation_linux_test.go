@@ -30,6 +30,7 @@ import (
 	"github.com/hastate/hastate/internal/base/sockets"
 	"github.com/hastate/hastate/internal/cluster/provision"
 	"github.com/hastate/hastate/internal/hanode/config"
+	"github.com/hastate/hastate/internal/observe/describe"
 	"github.com/hastate/hastate/internal/testutil/memdir"
 	"github.com/hastate/hastate/internal/testutil/memnet"
 	"github.com/hastate/hastate/node"
@@ -99,6 +100,7 @@ type runningNode struct {
 }
 
 func newSite(t *testing.T) *site {
+	t.Helper()
 	s := &site{t: t, dir: memdir.New(t), machines: map[string]*machine{}}
 	for i := range 4 {
 		s.machines[fmt.Sprint("10.0.0.", i+1)] = &machine{
@@ -112,7 +114,7 @@ func newSite(t *testing.T) *site {
 		for _, m := range s.machines {
 			m.setAside()
 		}
-		time.Sleep(time.Minute) // fake time, in which the connections end
+		_ = retry.Sleep(context.Background(), time.Minute) // fake time, in which the connections end
 	})
 	return s
 }
@@ -124,7 +126,8 @@ func (s *site) options(file string) Options {
 	s.progress = nil
 	return Options{
 		Plan: plan, Write: plan.Write, TLS: s.adminTLS, Operator: "test", standIn: s.run,
-		Rollout: &pb.RolloutPlan{BakeMs: 1000, StepMs: 90_000},
+		Rollout:         &pb.RolloutPlan{BakeMs: 1000, StepMs: 90_000},
+		DescribeRollout: describe.RolloutProgress,
 		Progress: func(line string) {
 			s.t.Log(time.Now().Format(time.TimeOnly), line)
 			s.progress = append(s.progress, line)
@@ -142,7 +145,7 @@ func (s *site) adminTLS() (*tls.Config, error) {
 
 func (s *site) apply(ctx context.Context, file string) error {
 	r, err := Inspect(ctx, s.options(file))
-	defer r.Close(ctx)
+	defer r.Close(ctx) //nolint:staticcheck // Inspect always returns a run
 	if err == nil {
 		_, err = r.Do(ctx)
 	}

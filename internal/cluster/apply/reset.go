@@ -15,7 +15,6 @@ import (
 // directory stays, and can start a new cluster.
 func Reset(ctx context.Context, options Options, confirm func(question string) error) error {
 	r, err := inspectAllHosts(ctx, options)
-	defer r.Close(ctx)
 	if err != nil {
 		return err
 	}

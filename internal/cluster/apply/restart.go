@@ -16,7 +16,6 @@ import (
 // that fails, so the others keep the weights that they have loaded.
 func Restart(ctx context.Context, options Options, group string, confirm func(question string) error) error {
 	r, err := inspectAllHosts(ctx, options)
-	defer r.Close(ctx)
 	if err != nil {
 		return err
 	}
@@ -39,6 +38,7 @@ func Restart(ctx context.Context, options Options, group string, confirm func(qu
 	if err := r.connect(ctx, 0); err != nil {
 		return err
 	}
+	defer r.Close(ctx)
 	ctx, r.cancel = context.WithCancelCause(ctx)
 	defer r.cancel(nil)
 	if err := r.takeLock(ctx); err != nil {

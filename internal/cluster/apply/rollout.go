@@ -15,7 +15,6 @@ import (
 	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/cluster/provision"
-	"github.com/hastate/hastate/internal/observe/describe"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 	"github.com/hastate/hastate/rollout"
 )
@@ -125,7 +124,7 @@ func (c *versionChange) follow(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		if line := describe.RolloutProgress(progress); line != shown {
+		if line := c.DescribeRollout(progress); line != shown {
 			shown = line
 			c.report(c.group + ": " + line)
 		}
