@@ -13,8 +13,8 @@ import (
 )
 
 const (
-	// maxPartHeader bounds the headers of one part of a form.
-	maxPartHeader = 16 << 10
+	// maxPartHeader bounds the headers of one part of a form, as net/http bounds those of a request.
+	maxPartHeader = 1 << 20
 	// scanStep is how much of its input a formScanner copies at a time.
 	scanStep = 16 << 10
 )
@@ -25,7 +25,7 @@ type span struct {
 	end   int64
 }
 
-// formScanner finds the field "model" of a multipart form while the form arrives, in constant
+// formScanner finds the field "model" of a multipart form while the form arrives, in bounded
 // memory. It splits the form as mime/multipart does, which cannot report positions.
 type formScanner struct {
 	// model is the value of the first model field that is not empty.
@@ -60,6 +60,8 @@ type formScanner struct {
 	partStart int64
 	// inHeader is set until the end of that part's headers.
 	inHeader bool
+	// searched is how many bytes of those headers cannot be the start of their end.
+	searched int
 	// inModel is set in the content of a model field.
 	inModel bool
 	// valueStart is where that content starts.
@@ -132,6 +134,7 @@ func (s *formScanner) scanContent() bool {
 	s.consume(len(s.delimiter))
 	s.partStart = nextPart
 	s.inHeader = true
+	s.searched = 0
 	s.done = s.done || final
 	return true
 }
@@ -152,8 +155,9 @@ func (s *formScanner) endModel(nextPart int64) {
 
 // scanHeader reads the rest of a boundary's line, and the headers that follow it.
 func (s *formScanner) scanHeader() bool {
-	end := headerEnd(s.pending[:min(len(s.pending), maxPartHeader)])
+	end := headerEnd(s.pending[:min(len(s.pending), maxPartHeader)], s.searched)
 	if end < 0 {
+		s.searched = max(len(s.pending)-len("\n\r"), 0)
 		if len(s.pending) >= maxPartHeader {
 			s.fail(&Error{"the headers of a form field are too long"})
 		}
@@ -181,11 +185,12 @@ func (s *formScanner) scanHeader() bool {
 	return true
 }
 
-// headerEnd returns the position after the first empty line that follows a line break, or -1.
-func headerEnd(text []byte) int {
-	end := 0
-	for line := range bytes.Lines(text) {
-		isFirst := end == 0
+// headerEnd returns the position after the first empty line that follows a line break, or -1. The
+// search begins at from.
+func headerEnd(text []byte, from int) int {
+	end := from
+	for line := range bytes.Lines(text[from:]) {
+		isFirst := end == from
 		end += len(line)
 		if !isFirst && (string(line) == "\n" || string(line) == "\r\n") {
 			return end

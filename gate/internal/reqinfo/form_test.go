@@ -96,6 +96,20 @@ func FuzzForm_AgreesWithMultipart(f *testing.F) {
 	})
 }
 
+func TestForm_AcceptsLongPartHeaders(t *testing.T) {
+	long := `"; filename="` + strings.Repeat("x", 500_000)
+	body := part("file"+long, "x") + part("model"+long, "a") + formEnd
+	for _, step := range []int{7, 1 << 20} {
+		fields := NewFields(formType)
+		if err := scanInSteps(fields, body, step); err != nil {
+			t.Fatal(err)
+		}
+		if model, err := fields.Model(); model != "a" || err != nil {
+			t.Errorf("steps of %d: got %q (%v)", step, model, err)
+		}
+	}
+}
+
 func TestForm_UsesBoundedMemory(t *testing.T) {
 	fields := NewFields(formType)
 	if err := scanInSteps(fields, part("model", strings.Repeat("x", 1<<20)), 1<<20); err != nil {
