@@ -14,6 +14,7 @@ import (
 	"github.com/hastate/hastate/gate/internal/jsonscan"
 	"github.com/hastate/hastate/gate/internal/protocol"
 	"github.com/hastate/hastate/gate/internal/reqinfo"
+	"github.com/hastate/hastate/gate/internal/routing"
 	"github.com/hastate/hastate/gate/internal/stream"
 	"github.com/hastate/hastate/internal/base/retry"
 )
@@ -104,7 +105,7 @@ func (c *checker) isAlias(model string) (bool, *protocol.Failure) {
 		if failure := call.Rerouted(); failure != nil {
 			return false, failure
 		}
-		if c.shared.Cluster.Primary(call.Group).Starting {
+		if c.shared.Cluster.Primary(call.Group).Starting && time.Since(call.Began) < routing.MaxStartWait {
 			waitingSince = time.Now() // the hold time does not run while a server starts
 		}
 		if time.Since(waitingSince) >= c.cfg.Limits.HoldTime {
@@ -115,9 +116,9 @@ func (c *checker) isAlias(model string) (bool, *protocol.Failure) {
 		}
 	}
 
-	if c.shared.Cluster.Primary(call.Group).Node == "" {
-		return false, unavailable("there is no " + c.call.ServerNoun() +
-			"; timed out after waiting " + c.cfg.Limits.HoldTime.String())
+	if primary := c.shared.Cluster.Primary(call.Group); primary.Node == "" {
+		waited := max(c.cfg.Limits.HoldTime, time.Since(call.Began).Truncate(time.Second))
+		return false, unavailable("there is no " + c.call.ServerNoun() + "; " + primary.TimeoutReason(waited))
 	}
 
 	// There is a primary, but it has sent no list for the whole hold time. Cache the name as not

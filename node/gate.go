@@ -227,7 +227,7 @@ type groupsSeen struct{ n *Node }
 // Primary implements gate.Cluster.
 func (s groupsSeen) Primary(group string) gate.Primary {
 	p := s.n.sighted(group, s.recorded(group))
-	p.HasSpare, p.Starting = s.n.spareOutlook(group, p.Node)
+	s.n.addSpareOutlook(group, &p)
 	return p
 }
 

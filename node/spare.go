@@ -10,6 +10,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/hastate/hastate/gate"
 	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/retry"
@@ -221,25 +222,26 @@ func (n *Node) serverLoad(group string) *pb.ServerLoad {
 	return nil
 }
 
-// spareOutlook reports whether a group has a spare, and whether one knows that the group is about
-// to get a server, or another primary than itself.
-func (n *Node) spareOutlook(group, primary string) (hasSpare, expectsServer bool) {
+// addSpareOutlook adds to p whether a group has a spare, and whether one has failed, or knows that
+// the group is about to get a server, or another primary than itself.
+func (n *Node) addSpareOutlook(group string, p *gate.Primary) {
+	expectsServer := false
 	for _, in := range n.machine.Instances(group) {
 		state := spare.StateOf(in)
 		if state == "" {
 			continue
 		}
 		inContact := n.answers(in.GetNodeId())
-		isComing := primary == "" && spare.Expects(state) && inContact
-		handsOver := state == spare.Leaving && in.GetNodeId() == primary
-		hasSpare = hasSpare || inContact
+		isComing := p.Node == "" && spare.Expects(state) && inContact
+		handsOver := state == spare.Leaving && in.GetNodeId() == p.Node
+		p.HasSpare = p.HasSpare || inContact
+		p.SpareFailed = p.SpareFailed || (p.Node == "" && state == spare.Failed)
 		expectsServer = expectsServer || isComing || handsOver
 	}
-	if !expectsServer {
-		return hasSpare, false
+	if expectsServer {
+		_, leader := n.Leader()
+		p.Starting = leader != ""
 	}
-	_, leader := n.Leader()
-	return hasSpare, leader != ""
 }
 
 // reportQueues tells the spares of each group whose requests wait here, until ctx ends.

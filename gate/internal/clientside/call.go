@@ -43,6 +43,8 @@ type call struct {
 	// pause is the latest pause before a retry at the same target. Each hold doubles it.
 	pause    time.Duration
 	refusals refusals
+	// awaitsStartSince is when a server's start first extended the current wait, or zero.
+	awaitsStartSince time.Time
 	// lastLostNode had the last lost attempt. It must pass a health check before a retry.
 	lastLostNode string
 

@@ -38,6 +38,7 @@ func (g *Gate) reachServer(call *call, out *http.Request) (*http.Response, error
 			res, failure = g.try(call, dest, out)
 			if failure == nil {
 				call.budget.Served()
+				call.awaitsStartSince = time.Time{}
 				return res, nil
 			}
 			if call.refusedAsFull(failure) {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/gate/internal/protocol"
+	"github.com/hastate/hastate/gate/internal/routing"
 )
 
 // The pause between two attempts at the same primary doubles from firstPause to lastPause.
@@ -49,7 +50,7 @@ func (g *Gate) hold(ctx context.Context, call *call, failed target, failure *pro
 			return nil // its second attempt may have the response already
 		}
 		if allowance.Held >= holdTime {
-			return holdTimeout(failure, holdTime)
+			return g.holdTimeout(call, failure)
 		}
 		dest, chooseErr := g.choose(call)
 		if chooseErr == nil && (dest.fallback != "" || dest.balanced) {
@@ -138,7 +139,7 @@ func (g *Gate) awaitTarget(ctx context.Context, held *heldRequest, timeLeft time
 		case <-pause.C:
 			pauseOver = true
 		case <-deadline.C:
-			return holdTimeout(held.failure, holdTime)
+			return g.holdTimeout(call, held.failure)
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		}
@@ -162,10 +163,14 @@ func (h *heldRequest) charge() {
 }
 
 // extendHoldIfStarting restarts a request's hold time if a server of its group is being started,
-// and reports whether one is. It also keeps the connection of a client alive that has no response
-// yet.
+// for up to routing.MaxStartWait, and reports whether it has. It also keeps the connection of a
+// client alive that has no response yet.
 func (g *Gate) extendHoldIfStarting(call *call) bool {
 	starting := g.cfg.Cluster.Primary(call.Group).Starting
+	if starting && call.awaitsStartSince.IsZero() {
+		call.awaitsStartSince = time.Now()
+	}
+	starting = starting && time.Since(call.awaitsStartSince) < routing.MaxStartWait
 	if starting {
 		call.budget.Served() // this resets the hold time
 	}
@@ -219,10 +224,14 @@ func (g *Gate) stopHolding(call *call) {
 }
 
 // holdTimeout returns the failure of a request that has waited for the whole hold time.
-func holdTimeout(failure *protocol.Failure, holdTime time.Duration) *protocol.Failure {
+func (g *Gate) holdTimeout(call *call, failure *protocol.Failure) *protocol.Failure {
+	waited := g.cfg.Limits.HoldTime
+	if !call.awaitsStartSince.IsZero() {
+		waited = max(waited, time.Since(call.awaitsStartSince).Round(time.Second))
+	}
 	return &protocol.Failure{
 		Status:  http.StatusServiceUnavailable,
 		Started: failure.Started,
-		Reason:  failure.Reason + "; timed out after waiting " + holdTime.String(),
+		Reason:  failure.Reason + "; " + g.cfg.Cluster.Primary(call.Group).TimeoutReason(waited),
 	}
 }

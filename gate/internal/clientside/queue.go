@@ -229,7 +229,7 @@ func (p *pool) checkQueued(call *call) (stay bool, _ *protocol.Failure) {
 	if call.budget.State().Held < p.cfg.Limits.HoldTime {
 		return true, nil
 	}
-	return false, holdTimeout(unavailable("no server's gate can be reached"), p.cfg.Limits.HoldTime)
+	return false, call.gate.holdTimeout(call, unavailable("no server's gate can be reached"))
 }
 
 // queueKey identifies the request's client. Clients take turns in the queue.

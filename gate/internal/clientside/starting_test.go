@@ -87,3 +87,28 @@ func TestHold_WhileAServerStarts(t *testing.T) {
 		})
 	}
 }
+
+func TestHold_EndsWithTheCauseIfNoServerStarts(t *testing.T) {
+	for want, primary := range map[string]gate.Primary{
+		"for a model server to start":      {Exists: true, Starting: true},
+		"the model's spare fails to start": {Exists: true, SpareFailed: true},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			w := gatetest.NewWorld(t)
+			n := w.Add("n1", http.NotFoundHandler(), func(c *gate.Config) { c.Limits.HoldTime = 30 * time.Second })
+			w.SetPrimary(primary)
+			client := gatetest.Browser(t)
+			client.Timeout = 31 * time.Minute
+			req, _ := http.NewRequestWithContext(t.Context(), "POST", "http://"+n.Address+"/v1/completions", nil)
+			res, err := client.Do(req)
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer res.Body.Close()
+			body, _ := io.ReadAll(res.Body)
+			if res.StatusCode != http.StatusServiceUnavailable || !strings.Contains(string(body), want) {
+				t.Errorf("%s: %s, want %q", res.Status, body, want)
+			}
+		})
+	}
+}

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/hastate/hastate/internal/servers"
 )
@@ -39,6 +40,25 @@ type Primary struct {
 	Starting bool `json:",omitempty"`
 	// HasSpare is set if the group has a spare, which starts once the group has no server.
 	HasSpare bool `json:",omitempty"`
+	// SpareFailed is set while there is no primary, and a spare of the group cannot start.
+	SpareFailed bool `json:",omitempty"`
+}
+
+// MaxStartWait is how long Primary.Starting extends a request's hold time. It allows for another
+// group's spare to drain, and for two of the longest starts.
+const MaxStartWait = 30 * time.Minute
+
+// TimeoutReason returns what a client is told after it has waited in vain. The error of a failed
+// start is left to status, because it can quote the server's command.
+func (p Primary) TimeoutReason(waited time.Duration) string {
+	reason := "timed out after waiting " + waited.String()
+	switch {
+	case p.Starting:
+		return reason + " for a model server to start (see hactl status)"
+	case p.SpareFailed:
+		return reason + ", and the model's spare fails to start (see hactl status)"
+	}
+	return reason
 }
 
 // Peer is how to reach the gate of another node.

@@ -91,6 +91,8 @@ type Controller struct {
 
 	// starts is what its starts have shown.
 	starts starts
+	// serverStreak has the failed starts of the group's other servers.
+	serverStreak streak
 	// reservedUntil is the end of its reservation for a planned change.
 	reservedUntil time.Time
 	// vacatedAt is when it last freed its GPUs.
@@ -121,6 +123,8 @@ type starts struct {
 	Failures int
 	// RetryAt is the end of the backoff after the last of them.
 	RetryAt time.Time
+	// Streak has those of them since the group last had a server.
+	Streak streak
 }
 
 // New returns a controller whose first trial start is due.
@@ -162,7 +166,9 @@ func (c *Controller) Run(ctx context.Context) {
 
 		c.mu.Lock()
 		c.forgetStaleTimes(view)
+		previous := c.decision
 		c.decision = c.policy.Decide(time.Now(), c.currentStatus(), view, c.backoff())
+		c.trackOutage(view, previous)
 		c.advance(ctx, jobs)
 		c.publish()
 		c.mu.Unlock()

@@ -202,6 +202,43 @@ func TestController_BacksOffUnlessItsGroupIsOut(t *testing.T) {
 	})
 }
 
+func TestController_PromisesNoServerWhileStartsKeepFailing(t *testing.T) {
+	withRig(t, func(r *rig) {
+		promises := func(server Server, after time.Duration, want bool) {
+			r.t.Helper()
+			r.setServer(server)
+			_ = retry.Sleep(r.t.Context(), after)
+			if status := r.controller.Status(); Expects(status.GetState()) != want {
+				r.t.Fatalf("requests should wait: %v, but the spare is %v", want, status)
+			}
+		}
+		down := Server{Down: time.Minute}
+		loading := Server{Down: time.Minute, Starting: true}
+		r.expect(time.Minute, StandingBy, 1)
+		r.locked(func() { r.startFails = true })
+		promises(down, 55*sec, true)
+		promises(down, 25*sec, false)
+
+		// The server's own starts count until they keep failing too.
+		for range hopelessStarts {
+			promises(loading, 10*sec, true)
+			promises(down, 10*sec, false)
+		}
+		promises(loading, sec, false)
+		promises(Server{Down: time.Minute, Restarting: true}, sec, true)
+
+		// The next outage begins anew, and the spare never stops trying.
+		promises(Server{}, 5*sec, false)
+		promises(down, 5*sec, true)
+		promises(down, 2*time.Minute, false)
+		r.locked(func() { r.startFails = false })
+		promises(down, 2*loadTime, false)
+		if status := r.controller.Status(); status.GetState() != Serving {
+			r.t.Error(status)
+		}
+	})
+}
+
 func TestController_StaysColdAfterAFailedWakeUp(t *testing.T) {
 	withRig(t, func(r *rig) {
 		r.locked(func() { r.sleeps, r.wakeFails = true, true })

@@ -132,6 +132,7 @@ func (s *starts) noteFailure(err error) {
 	s.TrialDue = false
 	s.RetryAt = time.Now().Add(retry.Delay(s.Failures, firstBackoff, maxBackoff))
 	s.Failures++
+	s.Streak.add(time.Now())
 }
 
 // awaitReady waits until the server is ready. It loads the model, at most once, if the server is

@@ -160,6 +160,7 @@ func (c *Controller) stateAndReason(processRuns bool) (state, reason string) {
 	rival := decision.Rival
 	rivalHasGPU := "group " + rival.GetGroup() + " has the GPU"
 	took, kind := c.lastStart(processRuns)
+	isComing := callsForService(decision.Need) && !c.starts.Streak.hopeless()
 	afterFailure := ""
 	if c.starts.Failure != "" {
 		afterFailure = "; its last start failed: " + c.starts.Failure
@@ -177,11 +178,11 @@ func (c *Controller) stateAndReason(processRuns bool) (state, reason string) {
 		return Leaving, "it is no longer needed"
 
 	// The group is about to get a server, so gates let its requests wait.
-	case callsForService(decision.Need) && c.phase == starting:
+	case isComing && c.phase == starting:
 		return Starting, decision.Why + afterFailure
-	case callsForService(decision.Need):
+	case isComing:
 		return Waiting, decision.Why + ", as soon as the GPU is free" + afterFailure
-	case decision.Awaited != "":
+	case decision.Awaited != "" && !c.serverStreak.hopeless():
 		return Waiting, decision.Awaited + " is starting" + afterFailure
 
 	// A failure shows until a start succeeds.
