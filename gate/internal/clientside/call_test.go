@@ -170,6 +170,7 @@ func TestChoose_WaitsForAWorkingServer(t *testing.T) {
 		defer gates.Close()
 		p := &pool{cfg: request.Config, gates: gates, queue: newQueue()}
 		request.gate.pools[""] = p
+		request.out = httptest.NewRequestWithContext(t.Context(), http.MethodPost, "/", nil)
 		request.balancing = &balanceState{}
 		request.alternatives = &alternatives{}
 		p.poll(0, 0)
