@@ -225,6 +225,7 @@ func (j *Judge) Tested(err error) {
 	switch {
 	case err == nil:
 		j.warm = true
+		j.canary.passes++
 	case errors.Is(err, context.DeadlineExceeded):
 		j.noteSlow()
 	case !errors.Is(err, context.Canceled):

@@ -473,3 +473,13 @@ func TestLimits_Validate(t *testing.T) {
 		}
 	}
 }
+
+// A gate waits longer for the first request of a server, so it must know of each canary that passed.
+func TestJudge_CountsTheCanaryOfAPromotion(t *testing.T) {
+	s := newScene()
+	s.reads(preset.Progress{Steps: 9}, quick.Interval)
+	s.Tested(nil)
+	if got := s.Verdict().Suspicion.Canaries; got != 1 {
+		t.Errorf("%d canaries have passed, want 1", got)
+	}
+}
