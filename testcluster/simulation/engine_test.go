@@ -383,7 +383,10 @@ func (e *engine) receive(q *sequence) {
 	}
 
 	q.arrived = time.Now()
-	occupiesRank := func(other *sequence) bool { return other.rank == q.rank && other.id != noJob }
+	occupiesRank := func(other *sequence) bool {
+		showsProgress := e.run.engine.kind != chatServer || other.stream || other.vector
+		return other.rank == q.rank && other.id != noJob && showsProgress
+	}
 	if !slices.ContainsFunc(e.requests, occupiesRank) {
 		e.busySince[q.rank] = q.arrived
 	}

@@ -100,13 +100,15 @@ func (e *engine) locate(q *sequence, at *whereabouts) {
 	if !hasCounters && e.stall.frontEnd != nil {
 		uncertainty = 3 * healthInterval // a probe is answered, the next is due, and a status follows
 	}
-	justBefore := q.arrived.After(visibleAt.Add(-suspectWindow-lag)) &&
-		q.arrived.Before(visibleAt.Add(uncertainty))
+	cameAround := func(at time.Time) bool {
+		return q.arrived.After(at.Add(-suspectWindow-lag)) && q.arrived.Before(at.Add(uncertainty))
+	}
+	// Probes show when a front end has stopped, also without counters.
+	justBefore := cameAround(visibleAt) || e.stall.frontEnd != nil && cameAround(e.stall.began)
 	large := q.size > largeFactor*e.largestAnswered
 	suspect := justBefore || large || !hasCounters && e.isFirstInLine(q)
 
-	mayBeWarmingUp := e.outputAt.IsZero() // a first request may compile kernels
-	if !hasCounters && (suspect || mayBeWarmingUp || !q.stream && !q.vector) {
+	if !hasCounters && (suspect || !q.stream && !q.vector) {
 		at.awaitsVerdict = true
 	}
 	switch {
@@ -234,7 +236,7 @@ func (r *run) sampleUnavoidable(jobs []whereabouts, free []bool) {
 		keptBehindLesser := !at.working && ahead < len(own)
 		switch {
 		case r.down(r.sites[c.site], tcpRecovery):
-		case !at.seated && (at.troubled || time.Now().Before(job.keptUntil)): // other rules limit this
+		case at.troubled || !at.seated && time.Now().Before(job.keptUntil): // other rules limit this
 		case crowdedOut && !healthy && !keptBehindLesser: // the twin has the seats of the requests that it has lost
 		case crowdedOut && hasItsShare: // what one application gains by its turn, another loses
 		default:

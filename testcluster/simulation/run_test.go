@@ -113,7 +113,7 @@ func execute(sc *scenario, variant uint64, open func(*run) access) *run {
 		r.thinks = append(r.thinks, d.between(0, 20*ms))
 	}
 	for range sc.clients {
-		r.lateStarts = append(r.lateStarts, d.between(0, healthInterval))
+		r.lateStarts = append(r.lateStarts, d.between(0, max(1, sc.startSpread)))
 	}
 	for i := range sc.hosts {
 		r.engines = append(r.engines, newEngine(r, i))

@@ -32,6 +32,8 @@ type scenario struct {
 	// incurable is set if a wrong server is still wrong after a restart.
 	incurable bool
 	spares    sparePlan
+	// startSpread is how much later than planned a client may start.
+	startSpread time.Duration
 	// limits has those of each key that has any.
 	limits map[string]keyLimits
 }
@@ -179,7 +181,8 @@ func draw(seed uint64) *scenario {
 			seats: pick(d, 4, 16, 32, 256), declared: d.chance(15), step: pick(d, 100*ms, 250*ms),
 			lag: pick(d, 0, 0, 0, 3*s), restart: pick(d, 4*s, 15*s, 90*s),
 		},
-		sites: []site{{member: pick(d, -1, 1)}},
+		sites:       []site{{member: pick(d, -1, 1)}},
+		startSpread: healthInterval,
 	}
 	for range 2 {
 		sc.sites = append(sc.sites, site{delay: pick(d, ms, 10*ms, 75*ms, 175*ms, 225*ms)})
