@@ -40,6 +40,9 @@ It is also 1 if the model server exits while it starts.`,
 				req.Env = os.Environ()
 			}
 			res, err := reloader.Reload(cmd.Context(), pid, req)
+			for _, warning := range res.Warnings {
+				fmt.Fprintln(cmd.ErrOrStderr(), "hanode: warning:", warning)
+			}
 			if err == nil {
 				fmt.Fprintln(cmd.OutOrStdout(), "reloaded hanode", res.Version+":", cmp.Or(res.Pending, "ready"))
 			}

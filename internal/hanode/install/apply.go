@@ -345,6 +345,9 @@ func (a applier) await(ctx context.Context, unit Unit, ready bool) error {
 			if status.Server != nil {
 				fmt.Fprintln(a.out, strings.TrimSuffix("the model server is up: "+status.Server.Detail, ": "))
 			}
+			for _, warning := range status.Warnings {
+				fmt.Fprintln(a.out, "warning:", warning)
+			}
 			return nil
 		case upSince.IsZero():
 			upSince = time.Now()

@@ -37,6 +37,8 @@ type Response struct {
 	Routes  *gate.RoutingTable
 	// Server is nil if the node starts no model server, or is release 0.3.0.
 	Server *child.Startup
+	// Warnings are about the configuration that the node runs with.
+	Warnings []string `json:",omitempty"`
 }
 
 // ServerFailure is not nil if the model server has exited by itself, and has not come up since.

@@ -80,8 +80,6 @@ type handover struct {
 	Spare     *child.SpareState
 	// Options replace its own. They are set only for the same binary.
 	Options *config.Options
-	// NeededVersions has, by group, the model version that only this node still has.
-	NeededVersions map[string]string
 }
 
 // Reloader takes a node over from the previous process, and passes it to the next.
@@ -100,8 +98,6 @@ type Reloader struct {
 	accepted reloadRequest
 	// released is the model server that keeps running for the next process, or nil.
 	released *child.Released
-	// neededVersions is for handover.NeededVersions.
-	neededVersions map[string]string
 	// nextStart is why the node would not start again, or nil.
 	nextStart atomic.Pointer[string]
 }
@@ -165,9 +161,6 @@ func (r *Reloader) Bind(name, address string) (net.Listener, error) {
 func (r *Reloader) Check(o config.Options) error {
 	if o.NodeID != r.previous.NodeID || filepath.Clean(o.DataDir) != filepath.Clean(r.previous.DataDir) {
 		return errors.New("a change of node_id or data_dir needs a restart")
-	}
-	if err := checkNeededVersions(o, r.previous.NeededVersions); err != nil {
-		return err
 	}
 	for name, address := range map[string]string{
 		"grpc": o.Listen,
@@ -255,6 +248,9 @@ func (r *Reloader) status(n *node.Node, req Request) Response {
 	if r.server != nil && req.Startup {
 		res.Server = new(r.server.Startup())
 	}
+	if req.Startup {
+		res.Warnings = versionWarnings(n, r.options)
+	}
 	return res
 }
 
@@ -310,10 +306,6 @@ func (r *Reloader) refuse(req reloadRequest, err error) {
 
 // prepare does the part of a reload that can be undone.
 func (r *Reloader) prepare(ctx context.Context, n *node.Node, req reloadRequest) error {
-	r.neededVersions = nil
-	if !req.Force {
-		r.neededVersions = neededVersions(n, r.options)
-	}
 	checker, err := r.start(ctx, req, true)
 	if err != nil {
 		return err
@@ -324,12 +316,11 @@ func (r *Reloader) prepare(ctx context.Context, n *node.Node, req reloadRequest)
 
 func (r *Reloader) start(ctx context.Context, req reloadRequest, checkOnly bool) (*os.Process, error) {
 	h := handover{
-		CheckOnly:      checkOnly,
-		NodeID:         r.options.NodeID,
-		DataDir:        r.options.DataDir,
-		Nice:           priority.Original(),
-		Server:         r.released,
-		NeededVersions: r.neededVersions,
+		CheckOnly: checkOnly,
+		NodeID:    r.options.NodeID,
+		DataDir:   r.options.DataDir,
+		Nice:      priority.Original(),
+		Server:    r.released,
 	}
 	if r.server != nil {
 		h.Spare = r.server.SpareState()

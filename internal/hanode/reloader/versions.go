@@ -7,7 +7,6 @@ package reloader
 import (
 	"cmp"
 	"fmt"
-	"slices"
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/hanode/config"
@@ -17,38 +16,30 @@ import (
 	"github.com/hastate/hastate/rollout"
 )
 
-// neededVersions returns, by group, the required version that this node's server has and all its
-// standbys have lost. Without that server, the group could have no primary.
-func neededVersions(n *node.Node, o config.Options) map[string]string {
-	needed := map[string]string{}
+// versionWarnings names the node's servers that have another version than their group requires.
+func versionWarnings(n *node.Node, o config.Options) (warnings []string) {
 	for _, in := range o.Instances {
 		name := cmp.Or(in.Group, hastate.DefaultGroup)
 		group, _ := n.Machine().Group(name)
 		last, _ := n.Machine().Rollout(name)
-		required := group.GetDesiredModel()
-		if in.Version != required.GetName()+":"+required.GetVersion() || len(rollout.Fit(group, last)) > 0 {
-			continue
-		}
-		servers := n.Machine().Instances(name)
-		anotherHasIt := slices.ContainsFunc(servers, func(other *pb.Instance) bool {
-			return other.GetNodeId() != o.NodeID && other.GetModel().GetDigest() == required.GetDigest()
-		})
-		if group.GetHolder() == o.NodeID && len(servers) > 1 && !anotherHasIt {
-			needed[name] = in.Version
+		if warning := versionWarning(group, last, in.Version, o.Child.Command); warning != "" {
+			warnings = append(warnings, warning)
 		}
 	}
-	return needed
+	return warnings
 }
 
-// checkNeededVersions refuses options that would leave a group without a possible primary.
-func checkNeededVersions(o config.Options, needed map[string]string) error {
-	for _, in := range o.Instances {
-		group := cmp.Or(in.Group, hastate.DefaultGroup)
-		version := needed[group]
-		if version != "" && in.Version != "" && in.Version != version && !child.TakesModel(o.Child.Command) {
-			return fmt.Errorf("group %s requires %s, which only this server still has, so %s would leave it without "+
-				"a primary: change the version with 'hactl apply' or 'hactl rollout start'", group, version, in.Version)
-		}
+// versionWarning returns "" unless a declared version keeps a server from becoming the primary.
+func versionWarning(group *pb.Group, last *pb.Rollout, declared string, command []string) string {
+	model := group.GetDesiredModel()
+	if declared == "" || model.GetVersion() == "" || child.TakesModel(command) || len(rollout.Fit(group, last)) > 0 {
+		return ""
 	}
-	return nil
+	required := model.GetName() + ":" + model.GetVersion()
+	if declared == required {
+		return ""
+	}
+	return fmt.Sprintf("group %[1]s requires %[2]s, but this server has %[3]s, and the model stops serving when no "+
+		"server has %[2]s: run 'hactl group set %[1]s --model %[3]s', or change versions with 'hactl apply'",
+		group.GetName(), required, declared)
 }

@@ -5,25 +5,29 @@
 package reloader
 
 import (
+	"strings"
 	"testing"
 
-	"github.com/hastate/hastate/internal/hanode/config"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-func TestCheckNeededVersions(t *testing.T) {
+func TestVersionWarning(t *testing.T) {
+	v1 := &pb.ModelRef{Name: "m", Version: "v1"}
 	for _, test := range []struct {
-		group, version, weights string
-		refused                 bool
+		required          *pb.ModelRef
+		declared, weights string
+		warns             bool
 	}{
-		{"chat", "m:v2", "/srv/v2", true},
-		{"chat", "m:v1", "/srv/v1", false},
-		{"chat", "m:v2", "/srv/{version}", false},
-		{"code", "m:v2", "/srv/v2", false},
+		{v1, "m:v2", "/srv/v2", true},
+		{v1, "m:v1", "/srv/v1", false},
+		{v1, "", "/srv/v2", false},
+		{v1, "m:v2", "/srv/{version}", false},
+		{nil, "m:v2", "/srv/v2", false},
 	} {
-		o := config.Options{Instances: []config.Instance{{Group: test.group, Version: test.version}}}
-		o.Child.Command = []string{"serve", test.weights}
-		if err := checkNeededVersions(o, map[string]string{"chat": "m:v1"}); (err != nil) != test.refused {
-			t.Errorf("%+v: %v", test, err)
+		group := &pb.Group{Name: "chat", DesiredModel: test.required}
+		got := versionWarning(group, nil, test.declared, []string{"serve", test.weights})
+		if (got != "") != test.warns || test.warns && !strings.Contains(got, "hactl group set chat --model m:v2") {
+			t.Errorf("%+v: %q", test, got)
 		}
 	}
 }
