@@ -3,10 +3,12 @@
 package main
 
 import (
+	"bytes"
 	"cmp"
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -26,7 +28,7 @@ type target struct {
 	TLSCert   string   `yaml:"tls_cert,omitempty"`
 	TLSKey    string   `yaml:"tls_key,omitempty"`
 	Plaintext bool     `yaml:"plaintext,omitempty"`
-	// SSH is set if each node is reached through ssh to its host.
+	// SSH is set if each node is reached through ssh to its host. It is saved in configExtension.
 	SSH bool `yaml:"ssh,omitempty"`
 }
 
@@ -113,7 +115,48 @@ func loadConfig() (config, error) {
 			"correct " + path,
 		}
 	}
+	c.readExtension(raw)
 	return c, nil
+}
+
+// configExtension is the file's second YAML document. Release 0.5.0 ignores that, but refuses an
+// unknown key in the first.
+type configExtension struct {
+	SSHContexts []string `yaml:"ssh_contexts"`
+}
+
+// readExtension ignores a second document that is anything else.
+func (c config) readExtension(raw []byte) {
+	var extension configExtension
+	documents := yaml.NewDecoder(bytes.NewReader(input.Text(raw)))
+	if documents.Decode(new(yaml.Node)) != nil || documents.Decode(&extension) != nil {
+		return
+	}
+	for _, name := range extension.SSHContexts {
+		if t, ok := c.Contexts[name]; ok {
+			t.SSH = true
+			c.Contexts[name] = t
+		}
+	}
+}
+
+// encode returns the text of the file.
+func (c config) encode() ([]byte, error) {
+	var extension configExtension
+	c.Contexts = maps.Clone(c.Contexts)
+	for _, name := range slices.Sorted(maps.Keys(c.Contexts)) {
+		if t := c.Contexts[name]; t.SSH {
+			extension.SSHContexts = append(extension.SSHContexts, name)
+			t.SSH = false
+			c.Contexts[name] = t
+		}
+	}
+	first, err := yaml.Marshal(c)
+	if err != nil || extension.SSHContexts == nil {
+		return first, err
+	}
+	second, err := yaml.Marshal(extension)
+	return slices.Concat(first, []byte("---\n"), second), err
 }
 
 // save writes the configuration file in one step: a crash leaves the old one.
@@ -122,7 +165,7 @@ func (c config) save() error {
 	if err != nil {
 		return err
 	}
-	raw, err := yaml.Marshal(c)
+	raw, err := c.encode()
 	if err != nil {
 		return fmt.Errorf("format the configuration file: %w", err)
 	}
