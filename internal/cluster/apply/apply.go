@@ -74,7 +74,7 @@ type Run struct {
 	cluster cluster
 	// tunneled is set if the client goes through ssh.
 	tunneled bool
-	// cutOff has the IDs of the nodes with a port that another host cannot reach.
+	// cutOff has the IDs of the nodes with a port that no other host reaches.
 	cutOff []string
 	// rolledOut has the IDs of the nodes that get their new command from a rollout.
 	rolledOut []string

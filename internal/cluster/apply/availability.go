@@ -35,7 +35,7 @@ func (r *Run) awaitSafeToStop(ctx context.Context, h *host, servers []string) er
 // checkSafeToStop returns an error if a failure elsewhere has made a host's vote, or one of its
 // model servers, indispensable. servers has the node IDs of the servers that will stop, and
 // together says whether they stop at the same time. What has no redundancy by design may always be
-// stopped, because waiting would not help. cutOff has the nodes that some gate cannot reach.
+// stopped, because waiting would not help. cutOff has the nodes that no other host reaches.
 func checkSafeToStop(
 	status *pb.StatusResponse,
 	hostID string,

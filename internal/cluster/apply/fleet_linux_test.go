@@ -9,6 +9,7 @@ import (
 	"flag"
 	"fmt"
 	"io"
+	"maps"
 	"path"
 	"slices"
 	"strings"
@@ -202,7 +203,7 @@ func TestPreflight_ListsAllThatIsWrong(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t)
 		s.machines["10.0.0.1"].failing = "name witness\nprogram /opt/vllm\nport 10.0.0.2 7001\n"
-		s.machines["10.0.0.1"].facts = "architecture x86_64\nfree:/usr 0\n"
+		s.machines["10.0.0.1"].facts = "architecture x86_64\nfree:/run 0\n"
 		s.machines["10.0.0.2"].failing = "port 10.0.0.1 8444\n"
 		s.machines["10.0.0.2"].facts = fmt.Sprintf("free:/var/lib 2048\nclock %d\n", time.Now().Add(-time.Hour).Unix())
 		s.machines["witness"].facts = "architecture aarch64\nformat .deb\n"
@@ -211,7 +212,7 @@ func TestPreflight_ListsAllThatIsWrong(t *testing.T) {
 
 		_, err := Inspect(t.Context(), options)
 		expectText(t, err, "10.0.0.1 cannot resolve witness", "10.0.0.1 does not have the program /opt/vllm",
-			"10.0.0.1 cannot reach port 7001 of 10.0.0.2", "/usr has 0 MiB free", "1h0m0s behind",
+			"10.0.0.1 cannot reach port 7001 of 10.0.0.2", "/run has 0 MiB free", "1h0m0s behind",
 			"witness needs a .deb package for arm64", "nowhere is unreachable")
 		expectText(
 			t,
@@ -227,6 +228,44 @@ func TestPreflight_ListsAllThatIsWrong(t *testing.T) {
 		)
 		r, _ := Inspect(t.Context(), options)
 		expectText(t, r.host("10.0.0.1").pkg.name+" "+r.host("witness").pkg.name, "hastate_amd64.deb hastate_arm64.deb")
+	})
+}
+
+func TestPreflight_OnlyWarnsOfWhatMayWork(t *testing.T) {
+	for _, test := range []struct{ failing, facts, warning string }{
+		{failing: "name witness\n", warning: "cannot resolve witness"},
+		{failing: "port 10.0.0.2 7001\n", warning: "cannot reach port 7001"},
+		{failing: "port 10.0.0.2 8444\n", warning: "cannot reach port 8444"},
+		{failing: "program /opt/vllm\n", facts: "mounts yes\n", warning: "does not have the program"},
+		{facts: "free:/usr 0\n", warning: "/usr has 0 MiB"},
+		{facts: "free:/var/lib 0\n", warning: "/var/lib has only 0 MiB"},
+	} {
+		t.Run(test.warning, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				s := newSite(t)
+				s.machines["10.0.0.1"].failing = test.failing
+				s.machines["10.0.0.1"].facts = test.facts
+				options := s.options(strings.Replace(chatFile("v1", ""), "10.0.0.3", "witness", 1))
+				options.Packages = []*Package{newPackage("hastate.deb", []byte("data"))}
+				r, err := Inspect(t.Context(), options)
+				must(t, err)
+				expectText(t, s.progress, test.warning)
+				if len(r.cutOff) > 0 {
+					t.Errorf("%q count as cut off", r.cutOff)
+				}
+			})
+		})
+	}
+}
+
+func TestIdentity_WipedCloneJoins(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t)
+		file := chatFile("v1", "")
+		must(t, s.apply(t.Context(), file))
+		s.machines["10.0.0.4"].files = maps.Clone(s.machines["10.0.0.2"].files)
+		must(t, s.apply(t.Context(), strings.Replace(file, "10.0.0.2", "10.0.0.2, 10.0.0.4", 1)))
+		expectText(t, s.weights(), "[v1 v1 v1]")
 	})
 }
 

@@ -43,6 +43,8 @@ type host struct {
 	pkg *Package
 	// clockOffset is the least by which the host's clock is ahead, or behind if it is negative.
 	clockOffset time.Duration
+	// failedChecks are the questions for checkScript that have failed on the host.
+	failedChecks []string
 }
 
 // inspect reads the host's facts and installed files, or sets inspectErr.

@@ -50,6 +50,10 @@ func (r *Run) checkIdentities() error {
 			h.markLeftover()
 			continue
 		}
+		// Without a node or its data, as on a wiped clone, the install only replaces a configuration.
+		if !h.running() && h.facts["node"] == "" {
+			continue
+		}
 		errs = append(errs, fmt.Errorf("%s is the machine of the node %s", h.Address, id))
 	}
 	if errs == nil {

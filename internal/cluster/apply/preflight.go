@@ -64,6 +64,12 @@ func (r *Run) preflight(ctx context.Context) error {
 		return context.Cause(ctx)
 	}
 
+	for _, h := range r.hosts {
+		if !h.unreachable() {
+			r.judgeNetwork(h, found)
+		}
+	}
+
 	var errs []error
 	for _, text := range slices.Sorted(maps.Keys(found.fatal)) {
 		if found.fatal[text] && !r.Force {
@@ -89,6 +95,8 @@ func (h *host) checkClock(found *findings) {
 	}
 }
 
+// checkSpace only warns of a full disk: root can use reserved blocks, and the data may have a disk
+// of its own. /run is in memory.
 func (h *host) checkSpace(found *findings) {
 	for _, dir := range []string{"/usr", "/var/lib", "/run"} {
 		kilobytes, err := strconv.ParseInt(h.facts["free:"+dir], 10, 64)
@@ -96,10 +104,10 @@ func (h *host) checkSpace(found *findings) {
 		switch {
 		case err != nil:
 		case dir != "/var/lib" && h.needsPackage() && free < int64(len(h.pkg.data)):
-			found.add(true, "%s: %s has %d MiB free, which is too little for the package", h.Address, dir, free>>20)
-		case dir == "/var/lib" && free < scarceSpace:
-			found.add(free == 0 && !h.running(), "%s: %s has only %d MiB free for the nodes' data",
+			found.add(dir == "/run", "%s: %s has %d MiB free, which is too little for the package",
 				h.Address, dir, free>>20)
+		case dir == "/var/lib" && free < scarceSpace:
+			found.add(false, "%s: %s has only %d MiB free for the nodes' data", h.Address, dir, free>>20)
 		}
 	}
 }
@@ -134,15 +142,14 @@ func (h *host) query(ctx context.Context, script string, stdin []byte, args ...s
 	return strings.Split(output.String(), "\n"), err
 }
 
-// checkSurroundings checks that the host has its programs, and reaches the other hosts.
+// checkSurroundings checks that the host has its programs, and tries to reach the other hosts.
 func (r *Run) checkSurroundings(ctx context.Context, h *host, found *findings) {
-	peers := slices.DeleteFunc(slices.Clone(r.hosts), func(peer *host) bool { return peer == h || peer.unreachable() })
 	programs := h.programs()
 	var questions []string
 	for program := range programs {
 		questions = append(questions, "program "+program)
 	}
-	for _, peer := range peers {
+	for _, peer := range r.peersOf(h) {
 		if net.ParseIP(peer.Address) == nil {
 			questions = append(questions, "name "+peer.Address)
 		}
@@ -162,11 +169,11 @@ func (r *Run) checkSurroundings(ctx context.Context, h *host, found *findings) {
 			found.add(certain && getsInstall, "%s does not have the program %s", h.Address, program)
 		}
 	}
-	r.judgeNetwork(h, peers, failed, found)
+	h.failedChecks = failed
 }
 
 // programs returns the programs that the host needs. The value is false for one that the service
-// may find although root does not.
+// may find although root does not, or that a node starts without.
 func (h *host) programs() map[string]bool {
 	programs := map[string]bool{"systemctl": true}
 	if h.wanted[provision.KeepalivedFile] != "" {
@@ -182,7 +189,7 @@ func (h *host) programs() map[string]bool {
 		}
 		hasOwnPath := strings.Contains(server.Env+strings.Join(server.Command[:i], " "), "PATH=")
 		if program := server.Command[i]; path.IsAbs(program) || !hasOwnPath {
-			programs[program] = path.IsAbs(program)
+			programs[program] = path.IsAbs(program) && i == 0 && h.facts["mounts"] == ""
 		}
 	}
 	return programs
@@ -208,44 +215,53 @@ func (h *host) ask(ctx context.Context, questions []string) (failed []string, er
 	return questions, err
 }
 
-// judgeNetwork describes the names and ports that a host cannot reach. They only stop a run that
-// needs them to add a member, because a change may be the remedy for a fleet that has them already.
-func (r *Run) judgeNetwork(h *host, peers []*host, failed []string, found *findings) {
-	reachesAny := false
-	for _, peer := range peers {
-		if slices.Contains(failed, "name "+peer.Address) {
-			found.add(!peer.hasClusterData() || !h.hasClusterData(),
-				"%s cannot resolve %s: list hosts by names or addresses that all of them know", h.Address, peer.Address)
-			reachesAny = true // there is nothing to add about its ports
-			continue
-		}
-
-		var blocked []string
-		ports := peer.wanted.Ports()
-		for _, port := range slices.Sorted(maps.Keys(ports)) {
-			if slices.Contains(failed, "port "+peer.Address+" "+port) {
-				blocked = append(blocked, port)
-				r.markCutOff(ports[port])
-			}
-		}
-		_, nodePort, _ := net.SplitHostPort(peer.Endpoint())
-		reachesNode := !slices.Contains(blocked, nodePort)
-		reachesAny = reachesAny || reachesNode
-		if len(blocked) > 0 {
-			// A new cluster forms only when all its voters have found each other.
-			founders := !slices.ContainsFunc(r.hosts, (*host).hasClusterData) && r.Plan.IsVoter(h.ID) &&
-				r.Plan.IsVoter(peer.ID)
-			found.add(founders && !reachesNode, "%s cannot reach port %s of %s: check the firewall",
-				h.Address, strings.Join(blocked, ", "), peer.Address)
-		}
-	}
-	if len(peers) > 0 && !reachesAny && !h.hasClusterData() {
-		found.add(true, "%s reaches no other host's node, so it cannot join", h.Address)
-	}
+// peersOf returns the file's other hosts that ssh has reached.
+func (r *Run) peersOf(h *host) []*host {
+	return slices.DeleteFunc(slices.Clone(r.hosts), func(peer *host) bool { return peer == h || peer.unreachable() })
 }
 
-func (r *Run) markCutOff(nodeID string) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.cutOff = append(r.cutOff, nodeID)
+func (h *host) resolves(peer *host) bool {
+	return !slices.Contains(h.failedChecks, "name "+peer.Address)
+}
+
+func (h *host) reaches(peer *host, port string) bool {
+	return h.resolves(peer) && !slices.Contains(h.failedChecks, "port "+peer.Address+" "+port)
+}
+
+func (h *host) reachesNode(peer *host) bool {
+	_, port, _ := net.SplitHostPort(peer.Endpoint())
+	return h.reaches(peer, port)
+}
+
+// isIsolated reports whether a new host reaches no other node, or no other host reaches its own.
+// A member never counts, because the change may be its remedy.
+func (r *Run) isIsolated(h *host) bool {
+	peers := r.peersOf(h)
+	isReached := slices.ContainsFunc(peers, func(peer *host) bool { return peer.reachesNode(h) })
+	return !h.hasClusterData() && (!isReached || !slices.ContainsFunc(peers, h.reachesNode))
+}
+
+// judgeNetwork describes which hosts cannot reach a host. That only stops the run if it isolates a
+// new host, because a cluster can work with some links missing.
+func (r *Run) judgeNetwork(h *host, found *findings) {
+	peers := r.peersOf(h)
+	ports := h.wanted.Ports()
+	for _, peer := range peers {
+		fatal := !peer.reachesNode(h) && (r.isIsolated(h) || r.isIsolated(peer))
+		blocked := slices.Sorted(maps.Keys(ports))
+		blocked = slices.DeleteFunc(blocked, func(port string) bool { return peer.reaches(h, port) })
+		switch {
+		case !peer.resolves(h):
+			found.add(fatal, "%s cannot resolve %s: list hosts by names or addresses that all of them know",
+				peer.Address, h.Address)
+		case len(blocked) > 0:
+			found.add(fatal, "%s cannot reach port %s of %s: check the firewall",
+				peer.Address, strings.Join(blocked, ", "), h.Address)
+		}
+	}
+	for port, nodeID := range ports {
+		if len(peers) > 0 && !slices.ContainsFunc(peers, func(peer *host) bool { return peer.reaches(h, port) }) {
+			r.cutOff = append(r.cutOff, nodeID)
+		}
+	}
 }

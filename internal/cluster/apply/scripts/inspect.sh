@@ -23,8 +23,11 @@ fi
 echo node $(sed -n 's/.*"node_id": *"\([^"]*\)".*/\1/p' "$DATA_DIR/node.json" 2>/dev/null)
 # Clones share a machine ID, and containers a boot ID, so the network namespace is part of it.
 echo machine $(cat /proc/sys/kernel/random/boot_id) $(readlink /proc/self/ns/net)
+if grep -rqsE '^ *(Bind(ReadOnly)?Paths|Root(Directory|Image)) *=' /etc/systemd/system/hanode*.d; then
+  echo mounts yes
+fi
 echo architecture $(uname -m)
-if [ -s /var/lib/dpkg/status ]; then
+if grep -qsx 'Package: dpkg' /var/lib/dpkg/status; then
   echo format .deb
 elif command -v rpm >/dev/null; then
   echo format .rpm
