@@ -1,0 +1,42 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package compat
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/hastate/hastate/internal/cluster/provision"
+	"github.com/hastate/hastate/internal/cluster/revision"
+	"github.com/hastate/hastate/internal/security/pki"
+)
+
+func TestFixture_StoredVersions(t *testing.T) {
+	t.Parallel()
+	text := readFile(t, unpack(t, "versions", "fleet"), "stored-revision.json")
+	stored := revision.Parse([]byte(text))
+	if stored.Versions["chat"] != "smol:v2" || string(stored.Encode()) != text {
+		t.Errorf("%s is read as %+v", text, stored)
+	}
+}
+
+func TestFixture_DirectoryRemembersRemovedKey(t *testing.T) {
+	t.Parallel()
+	dir := filepath.Join(unpack(t, "versions", "fleet"), "prod")
+	_, err := pki.Init(dir, 2*365*24*time.Hour)
+	must(t, err)
+	kept := strings.TrimSpace(readFile(t, dir, "client-key"))
+	removed := strings.TrimSpace(readFile(t, dir, "client-key-old"))
+	rewrite(t, dir)
+
+	file := strings.Replace(readFile(t, dir, provision.FleetFile), "keys: {", "keys: {old: [client-key-old], ", 1)
+	must(t, os.WriteFile(filepath.Join(dir, provision.FleetFile), []byte(file), 0o600))
+	rewrite(t, dir)
+	requireText(t, dir, "10.0.0.1/client-keys", "default: "+kept, "old: ")
+	if strings.Contains(readFile(t, dir, "10.0.0.1/client-keys"), removed) {
+		t.Error("the removed key is back")
+	}
+}
