@@ -204,6 +204,7 @@ func (j *Judge) noteReportedState(look preset.Look) {
 	// earlier stalls and failures are obsolete.
 	if servesRequests(look.State) != servesRequests(j.state) {
 		j.failure = failure{}
+		j.counters.readErrorIsOld = !j.counters.unsupported
 		j.noteSuccess()
 	}
 

@@ -19,6 +19,8 @@ type counterState struct {
 	readAt time.Duration
 	// readError is why the counters cannot be read, or "" if they can.
 	readError string
+	// readErrorIsOld is set if readError is from before the server began to serve.
+	readErrorIsOld bool
 	// unsupported is set if the server has no counters.
 	unsupported bool
 	// advances counts the readings that showed a step, or a part of a prompt read.
@@ -62,8 +64,9 @@ func (j *Judge) Progress(asked, now time.Time, reading preset.Progress, err erro
 // time.
 func (j *Judge) noteReadError(err error) {
 	unsupported := errors.Is(err, preset.ErrUnsupported)
-	if j.counters.readError == "" || unsupported != j.counters.unsupported {
+	if j.counters.readError == "" || j.counters.readErrorIsOld || unsupported != j.counters.unsupported {
 		j.counters.readError = err.Error()
+		j.counters.readErrorIsOld = false
 		j.counters.unsupported = unsupported
 	}
 }

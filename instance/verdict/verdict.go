@@ -170,7 +170,7 @@ func (j *Judge) warnings() []string {
 	}
 
 	// The others concern hang detection. A single reading that fails is not worth a warning.
-	if j.counters.readError != "" && j.readingIsStale() && !j.needsNoCounters() {
+	if j.counters.readError != "" && !j.counters.readErrorIsOld && j.readingIsStale() && !j.needsNoCounters() {
 		if j.blind() {
 			warnings = append(warnings, "hang detection relies on canaries only: "+j.counters.readError)
 		} else {
