@@ -108,7 +108,7 @@ func (a *app) applyOptions(f applyFlags) (o apply.Options, err error) {
 		return o, usagef("--dir is required")
 	}
 	if len(a.target.Endpoints) > 0 {
-		return o, usagef("apply takes the endpoints from %s: remove --endpoints", provision.FleetFile)
+		return o, usagef("this command takes the endpoints from %s: remove --endpoints", provision.FleetFile)
 	}
 	o.Rollout, err = f.rolloutPlan()
 	if err != nil {

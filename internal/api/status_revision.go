@@ -5,6 +5,7 @@ package api
 import (
 	"fmt"
 	"maps"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -32,7 +33,25 @@ func (s *Services) addRevision(res *pb.StatusResponse, there surroundings) {
 		last, _ := s.cfg.State.Rollout(group.GetName())
 		compareVersion(res, group, last, stored.Versions[group.GetName()])
 	}
+	dropAdviceToRegister(res, stored.Versions)
 	compareRevisions(res, stored, running)
+}
+
+// adviceToRegister matches what package modeldigest adds to a server's reason.
+var adviceToRegister = regexp.MustCompile(
+	`the model server was started with \S+, which is not registered: run hactl model register(; )?`,
+)
+
+// dropAdviceToRegister removes that advice for the versions in the fleet file, which are by group.
+// "hactl apply" registers them when a rollout needs it.
+func dropAdviceToRegister(res *pb.StatusResponse, inFile map[string]string) {
+	for i, server := range res.GetInstances() {
+		if adviceToRegister.MatchString(server.GetReason()) && inFile[server.GetGroup()] == nameOf(server.GetModel()) {
+			reworded := proto.CloneOf(server) // the state may share the original
+			reworded.Reason = adviceToRegister.ReplaceAllString(server.GetReason(), "")
+			res.Instances[i] = reworded
+		}
+	}
 }
 
 // compareVersion names a group that has, or is moving to, another version than the fleet file.

@@ -131,6 +131,18 @@ func TestVersions_FirstRolloutAndBadVersion(t *testing.T) {
 	})
 }
 
+func TestVersions_FirstInstallLeavesNothingToDo(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t)
+		file := chatFile("v1", "m:v1")
+		must(t, s.apply(t.Context(), file))
+		server := findServer(s.inspect(file).status, "chat", "10.0.0.1-chat-1")
+		if runningVersion(server) != "m:v1" || server.GetReason() != "" {
+			t.Errorf("status shows %v", server)
+		}
+	})
+}
+
 func TestChangesByHand_AreReportedAndUndone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t)

@@ -134,7 +134,7 @@ func (m *Model) checkValues(group string, at position) error {
 	}
 	validVersion := modelVersion.MatchString(m.Version) && len(m.Version) <= hastate.MaxNameBytes
 	if m.Version != "" && !validVersion {
-		return at.key("version").errorf("write %q as NAME:VERSION, as it is registered", m.Version)
+		return at.key("version").errorf("write %q as NAME:VERSION, such as llama:v2", m.Version)
 	}
 	return nil
 }
