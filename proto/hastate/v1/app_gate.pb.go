@@ -136,7 +136,13 @@ type ReportAppGateRequest struct {
 	// The requests that have ended since the last report, by group.
 	Counts map[string]*RequestCounts `protobuf:"bytes,2,rep,name=counts,proto3" json:"counts,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// Set in the last report of a process.
-	Stopped       bool `protobuf:"varint,3,opt,name=stopped,proto3" json:"stopped,omitempty"`
+	Stopped bool `protobuf:"varint,3,opt,name=stopped,proto3" json:"stopped,omitempty"`
+	// What the gate's metrics have gained since the last report. The node adds that to its own.
+	Metrics []*MetricIncrease `protobuf:"bytes,4,rep,name=metrics,proto3" json:"metrics,omitempty"`
+	// Numbers the reports of a process from 1. A node counts each number once. Releases up to 0.5.0 send 0.
+	Sequence uint64 `protobuf:"varint,5,opt,name=sequence,proto3" json:"sequence,omitempty"`
+	// Set if the report was sent before. Its traffic is then out of date.
+	Resent        bool `protobuf:"varint,6,opt,name=resent,proto3" json:"resent,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -192,6 +198,99 @@ func (x *ReportAppGateRequest) GetStopped() bool {
 	return false
 }
 
+func (x *ReportAppGateRequest) GetMetrics() []*MetricIncrease {
+	if x != nil {
+		return x.Metrics
+	}
+	return nil
+}
+
+func (x *ReportAppGateRequest) GetSequence() uint64 {
+	if x != nil {
+		return x.Sequence
+	}
+	return 0
+}
+
+func (x *ReportAppGateRequest) GetResent() bool {
+	if x != nil {
+		return x.Resent
+	}
+	return false
+}
+
+// MetricIncrease is the growth of one series of a counter or a histogram.
+type MetricIncrease struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The values of the labels, in the order of the metrics reference.
+	Labels []string `protobuf:"bytes,2,rep,name=labels,proto3" json:"labels,omitempty"`
+	// The counter's increase, or the sum of the histogram's new observations.
+	Sum float64 `protobuf:"fixed64,3,opt,name=sum,proto3" json:"sum,omitempty"`
+	// The new observations in each bucket, not cumulative. The last bucket has no upper bound.
+	Buckets       []uint64 `protobuf:"varint,4,rep,packed,name=buckets,proto3" json:"buckets,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MetricIncrease) Reset() {
+	*x = MetricIncrease{}
+	mi := &file_hastate_v1_app_gate_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MetricIncrease) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MetricIncrease) ProtoMessage() {}
+
+func (x *MetricIncrease) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_app_gate_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MetricIncrease.ProtoReflect.Descriptor instead.
+func (*MetricIncrease) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_app_gate_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *MetricIncrease) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *MetricIncrease) GetLabels() []string {
+	if x != nil {
+		return x.Labels
+	}
+	return nil
+}
+
+func (x *MetricIncrease) GetSum() float64 {
+	if x != nil {
+		return x.Sum
+	}
+	return 0
+}
+
+func (x *MetricIncrease) GetBuckets() []uint64 {
+	if x != nil {
+		return x.Buckets
+	}
+	return nil
+}
+
 type ReportAppGateResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -200,7 +299,7 @@ type ReportAppGateResponse struct {
 
 func (x *ReportAppGateResponse) Reset() {
 	*x = ReportAppGateResponse{}
-	mi := &file_hastate_v1_app_gate_proto_msgTypes[3]
+	mi := &file_hastate_v1_app_gate_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -212,7 +311,7 @@ func (x *ReportAppGateResponse) String() string {
 func (*ReportAppGateResponse) ProtoMessage() {}
 
 func (x *ReportAppGateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_app_gate_proto_msgTypes[3]
+	mi := &file_hastate_v1_app_gate_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -225,7 +324,7 @@ func (x *ReportAppGateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportAppGateResponse.ProtoReflect.Descriptor instead.
 func (*ReportAppGateResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_app_gate_proto_rawDescGZIP(), []int{3}
+	return file_hastate_v1_app_gate_proto_rawDescGZIP(), []int{4}
 }
 
 var File_hastate_v1_app_gate_proto protoreflect.FileDescriptor
@@ -239,14 +338,22 @@ const file_hastate_v1_app_gate_proto_rawDesc = "" +
 	"\x11GetRoutesResponse\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\tR\aversion\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\fR\x05table\x12\x18\n" +
-	"\amembers\x18\x03 \x03(\tR\amembers\"\xfb\x01\n" +
+	"\amembers\x18\x03 \x03(\tR\amembers\"\xe5\x02\n" +
 	"\x14ReportAppGateRequest\x12-\n" +
 	"\x04gate\x18\x01 \x01(\v2\x19.hastate.v1.AppGateStatusR\x04gate\x12D\n" +
 	"\x06counts\x18\x02 \x03(\v2,.hastate.v1.ReportAppGateRequest.CountsEntryR\x06counts\x12\x18\n" +
-	"\astopped\x18\x03 \x01(\bR\astopped\x1aT\n" +
+	"\astopped\x18\x03 \x01(\bR\astopped\x124\n" +
+	"\ametrics\x18\x04 \x03(\v2\x1a.hastate.v1.MetricIncreaseR\ametrics\x12\x1a\n" +
+	"\bsequence\x18\x05 \x01(\x04R\bsequence\x12\x16\n" +
+	"\x06resent\x18\x06 \x01(\bR\x06resent\x1aT\n" +
 	"\vCountsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12/\n" +
-	"\x05value\x18\x02 \x01(\v2\x19.hastate.v1.RequestCountsR\x05value:\x028\x01\"\x17\n" +
+	"\x05value\x18\x02 \x01(\v2\x19.hastate.v1.RequestCountsR\x05value:\x028\x01\"h\n" +
+	"\x0eMetricIncrease\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
+	"\x06labels\x18\x02 \x03(\tR\x06labels\x12\x10\n" +
+	"\x03sum\x18\x03 \x01(\x01R\x03sum\x12\x18\n" +
+	"\abuckets\x18\x04 \x03(\x04R\abuckets\"\x17\n" +
 	"\x15ReportAppGateResponse2\xb0\x01\n" +
 	"\x0eAppGateService\x12H\n" +
 	"\tGetRoutes\x12\x1c.hastate.v1.GetRoutesRequest\x1a\x1d.hastate.v1.GetRoutesResponse\x12T\n" +
@@ -264,29 +371,31 @@ func file_hastate_v1_app_gate_proto_rawDescGZIP() []byte {
 	return file_hastate_v1_app_gate_proto_rawDescData
 }
 
-var file_hastate_v1_app_gate_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
+var file_hastate_v1_app_gate_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
 var file_hastate_v1_app_gate_proto_goTypes = []any{
 	(*GetRoutesRequest)(nil),      // 0: hastate.v1.GetRoutesRequest
 	(*GetRoutesResponse)(nil),     // 1: hastate.v1.GetRoutesResponse
 	(*ReportAppGateRequest)(nil),  // 2: hastate.v1.ReportAppGateRequest
-	(*ReportAppGateResponse)(nil), // 3: hastate.v1.ReportAppGateResponse
-	nil,                           // 4: hastate.v1.ReportAppGateRequest.CountsEntry
-	(*AppGateStatus)(nil),         // 5: hastate.v1.AppGateStatus
-	(*RequestCounts)(nil),         // 6: hastate.v1.RequestCounts
+	(*MetricIncrease)(nil),        // 3: hastate.v1.MetricIncrease
+	(*ReportAppGateResponse)(nil), // 4: hastate.v1.ReportAppGateResponse
+	nil,                           // 5: hastate.v1.ReportAppGateRequest.CountsEntry
+	(*AppGateStatus)(nil),         // 6: hastate.v1.AppGateStatus
+	(*RequestCounts)(nil),         // 7: hastate.v1.RequestCounts
 }
 var file_hastate_v1_app_gate_proto_depIdxs = []int32{
-	5, // 0: hastate.v1.ReportAppGateRequest.gate:type_name -> hastate.v1.AppGateStatus
-	4, // 1: hastate.v1.ReportAppGateRequest.counts:type_name -> hastate.v1.ReportAppGateRequest.CountsEntry
-	6, // 2: hastate.v1.ReportAppGateRequest.CountsEntry.value:type_name -> hastate.v1.RequestCounts
-	0, // 3: hastate.v1.AppGateService.GetRoutes:input_type -> hastate.v1.GetRoutesRequest
-	2, // 4: hastate.v1.AppGateService.ReportAppGate:input_type -> hastate.v1.ReportAppGateRequest
-	1, // 5: hastate.v1.AppGateService.GetRoutes:output_type -> hastate.v1.GetRoutesResponse
-	3, // 6: hastate.v1.AppGateService.ReportAppGate:output_type -> hastate.v1.ReportAppGateResponse
-	5, // [5:7] is the sub-list for method output_type
-	3, // [3:5] is the sub-list for method input_type
-	3, // [3:3] is the sub-list for extension type_name
-	3, // [3:3] is the sub-list for extension extendee
-	0, // [0:3] is the sub-list for field type_name
+	6, // 0: hastate.v1.ReportAppGateRequest.gate:type_name -> hastate.v1.AppGateStatus
+	5, // 1: hastate.v1.ReportAppGateRequest.counts:type_name -> hastate.v1.ReportAppGateRequest.CountsEntry
+	3, // 2: hastate.v1.ReportAppGateRequest.metrics:type_name -> hastate.v1.MetricIncrease
+	7, // 3: hastate.v1.ReportAppGateRequest.CountsEntry.value:type_name -> hastate.v1.RequestCounts
+	0, // 4: hastate.v1.AppGateService.GetRoutes:input_type -> hastate.v1.GetRoutesRequest
+	2, // 5: hastate.v1.AppGateService.ReportAppGate:input_type -> hastate.v1.ReportAppGateRequest
+	1, // 6: hastate.v1.AppGateService.GetRoutes:output_type -> hastate.v1.GetRoutesResponse
+	4, // 7: hastate.v1.AppGateService.ReportAppGate:output_type -> hastate.v1.ReportAppGateResponse
+	6, // [6:8] is the sub-list for method output_type
+	4, // [4:6] is the sub-list for method input_type
+	4, // [4:4] is the sub-list for extension type_name
+	4, // [4:4] is the sub-list for extension extendee
+	0, // [0:4] is the sub-list for field type_name
 }
 
 func init() { file_hastate_v1_app_gate_proto_init() }
@@ -302,7 +411,7 @@ func file_hastate_v1_app_gate_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_hastate_v1_app_gate_proto_rawDesc), len(file_hastate_v1_app_gate_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   5,
+			NumMessages:   6,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

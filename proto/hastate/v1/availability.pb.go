@@ -210,7 +210,9 @@ type GetAvailabilityResponse struct {
 	Budget *ErrorBudget `protobuf:"bytes,11,opt,name=budget,proto3" json:"budget,omitempty"`
 	// The requests that ended at any gate. Its period is widened to whole minutes, after 6 hours to
 	// whole hours, and after 14 days to whole days. Unset below feature level 3.
-	Requests      *RequestPeriod `protobuf:"bytes,12,opt,name=requests,proto3" json:"requests,omitempty"`
+	Requests *RequestPeriod `protobuf:"bytes,12,opt,name=requests,proto3" json:"requests,omitempty"`
+	// What the clients of a balanced group had. Unset for other groups.
+	Pool          *PoolAvailability `protobuf:"bytes,13,opt,name=pool,proto3" json:"pool,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -329,6 +331,91 @@ func (x *GetAvailabilityResponse) GetRequests() *RequestPeriod {
 	return nil
 }
 
+func (x *GetAvailabilityResponse) GetPool() *PoolAvailability {
+	if x != nil {
+		return x.Pool
+	}
+	return nil
+}
+
+// PoolAvailability counts a group as down only while none of its servers could serve. The fields
+// are as in GetAvailabilityResponse.
+type PoolAvailability struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Totals        *AvailabilityTotals    `protobuf:"bytes,1,opt,name=totals,proto3" json:"totals,omitempty"`
+	Causes        []*CauseTotal          `protobuf:"bytes,2,rep,name=causes,proto3" json:"causes,omitempty"`
+	Days          []*AvailabilityDay     `protobuf:"bytes,3,rep,name=days,proto3" json:"days,omitempty"`
+	Outages       []*Outage              `protobuf:"bytes,4,rep,name=outages,proto3" json:"outages,omitempty"`
+	Budget        *ErrorBudget           `protobuf:"bytes,5,opt,name=budget,proto3" json:"budget,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PoolAvailability) Reset() {
+	*x = PoolAvailability{}
+	mi := &file_hastate_v1_availability_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PoolAvailability) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PoolAvailability) ProtoMessage() {}
+
+func (x *PoolAvailability) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_availability_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PoolAvailability.ProtoReflect.Descriptor instead.
+func (*PoolAvailability) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_availability_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *PoolAvailability) GetTotals() *AvailabilityTotals {
+	if x != nil {
+		return x.Totals
+	}
+	return nil
+}
+
+func (x *PoolAvailability) GetCauses() []*CauseTotal {
+	if x != nil {
+		return x.Causes
+	}
+	return nil
+}
+
+func (x *PoolAvailability) GetDays() []*AvailabilityDay {
+	if x != nil {
+		return x.Days
+	}
+	return nil
+}
+
+func (x *PoolAvailability) GetOutages() []*Outage {
+	if x != nil {
+		return x.Outages
+	}
+	return nil
+}
+
+func (x *PoolAvailability) GetBudget() *ErrorBudget {
+	if x != nil {
+		return x.Budget
+	}
+	return nil
+}
+
 // AvailabilityTotals splits a period into uptime, downtime and time without a record.
 type AvailabilityTotals struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -346,7 +433,7 @@ type AvailabilityTotals struct {
 
 func (x *AvailabilityTotals) Reset() {
 	*x = AvailabilityTotals{}
-	mi := &file_hastate_v1_availability_proto_msgTypes[2]
+	mi := &file_hastate_v1_availability_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -358,7 +445,7 @@ func (x *AvailabilityTotals) String() string {
 func (*AvailabilityTotals) ProtoMessage() {}
 
 func (x *AvailabilityTotals) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_availability_proto_msgTypes[2]
+	mi := &file_hastate_v1_availability_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -371,7 +458,7 @@ func (x *AvailabilityTotals) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AvailabilityTotals.ProtoReflect.Descriptor instead.
 func (*AvailabilityTotals) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_availability_proto_rawDescGZIP(), []int{2}
+	return file_hastate_v1_availability_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *AvailabilityTotals) GetAvailabilityPercent() float64 {
@@ -435,7 +522,7 @@ type AvailabilityDay struct {
 
 func (x *AvailabilityDay) Reset() {
 	*x = AvailabilityDay{}
-	mi := &file_hastate_v1_availability_proto_msgTypes[3]
+	mi := &file_hastate_v1_availability_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -447,7 +534,7 @@ func (x *AvailabilityDay) String() string {
 func (*AvailabilityDay) ProtoMessage() {}
 
 func (x *AvailabilityDay) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_availability_proto_msgTypes[3]
+	mi := &file_hastate_v1_availability_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -460,7 +547,7 @@ func (x *AvailabilityDay) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AvailabilityDay.ProtoReflect.Descriptor instead.
 func (*AvailabilityDay) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_availability_proto_rawDescGZIP(), []int{3}
+	return file_hastate_v1_availability_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *AvailabilityDay) GetStartUnixMs() int64 {
@@ -490,7 +577,7 @@ type CauseTotal struct {
 
 func (x *CauseTotal) Reset() {
 	*x = CauseTotal{}
-	mi := &file_hastate_v1_availability_proto_msgTypes[4]
+	mi := &file_hastate_v1_availability_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -502,7 +589,7 @@ func (x *CauseTotal) String() string {
 func (*CauseTotal) ProtoMessage() {}
 
 func (x *CauseTotal) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_availability_proto_msgTypes[4]
+	mi := &file_hastate_v1_availability_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -515,7 +602,7 @@ func (x *CauseTotal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CauseTotal.ProtoReflect.Descriptor instead.
 func (*CauseTotal) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_availability_proto_rawDescGZIP(), []int{4}
+	return file_hastate_v1_availability_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *CauseTotal) GetCause() OutageCause {
@@ -561,7 +648,7 @@ type Outage struct {
 
 func (x *Outage) Reset() {
 	*x = Outage{}
-	mi := &file_hastate_v1_availability_proto_msgTypes[5]
+	mi := &file_hastate_v1_availability_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -573,7 +660,7 @@ func (x *Outage) String() string {
 func (*Outage) ProtoMessage() {}
 
 func (x *Outage) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_availability_proto_msgTypes[5]
+	mi := &file_hastate_v1_availability_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -586,7 +673,7 @@ func (x *Outage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outage.ProtoReflect.Descriptor instead.
 func (*Outage) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_availability_proto_rawDescGZIP(), []int{5}
+	return file_hastate_v1_availability_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Outage) GetStartUnixMs() int64 {
@@ -637,7 +724,7 @@ type ErrorBudget struct {
 
 func (x *ErrorBudget) Reset() {
 	*x = ErrorBudget{}
-	mi := &file_hastate_v1_availability_proto_msgTypes[6]
+	mi := &file_hastate_v1_availability_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -649,7 +736,7 @@ func (x *ErrorBudget) String() string {
 func (*ErrorBudget) ProtoMessage() {}
 
 func (x *ErrorBudget) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_availability_proto_msgTypes[6]
+	mi := &file_hastate_v1_availability_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -662,7 +749,7 @@ func (x *ErrorBudget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ErrorBudget.ProtoReflect.Descriptor instead.
 func (*ErrorBudget) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_availability_proto_rawDescGZIP(), []int{6}
+	return file_hastate_v1_availability_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ErrorBudget) GetObjectivePercent() float64 {
@@ -704,7 +791,7 @@ type RequestCounts struct {
 
 func (x *RequestCounts) Reset() {
 	*x = RequestCounts{}
-	mi := &file_hastate_v1_availability_proto_msgTypes[7]
+	mi := &file_hastate_v1_availability_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -716,7 +803,7 @@ func (x *RequestCounts) String() string {
 func (*RequestCounts) ProtoMessage() {}
 
 func (x *RequestCounts) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_availability_proto_msgTypes[7]
+	mi := &file_hastate_v1_availability_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -729,7 +816,7 @@ func (x *RequestCounts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestCounts.ProtoReflect.Descriptor instead.
 func (*RequestCounts) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_availability_proto_rawDescGZIP(), []int{7}
+	return file_hastate_v1_availability_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *RequestCounts) GetServed() uint64 {
@@ -772,7 +859,7 @@ type RequestPeriod struct {
 
 func (x *RequestPeriod) Reset() {
 	*x = RequestPeriod{}
-	mi := &file_hastate_v1_availability_proto_msgTypes[8]
+	mi := &file_hastate_v1_availability_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -784,7 +871,7 @@ func (x *RequestPeriod) String() string {
 func (*RequestPeriod) ProtoMessage() {}
 
 func (x *RequestPeriod) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_availability_proto_msgTypes[8]
+	mi := &file_hastate_v1_availability_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -797,7 +884,7 @@ func (x *RequestPeriod) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestPeriod.ProtoReflect.Descriptor instead.
 func (*RequestPeriod) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_availability_proto_rawDescGZIP(), []int{8}
+	return file_hastate_v1_availability_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *RequestPeriod) GetStartUnixMs() int64 {
@@ -832,7 +919,7 @@ const file_hastate_v1_availability_proto_rawDesc = "" +
 	"\rsince_unix_ms\x18\x02 \x01(\x03R\vsinceUnixMs\x12\"\n" +
 	"\runtil_unix_ms\x18\x03 \x01(\x03R\vuntilUnixMs\x12+\n" +
 	"\x11objective_percent\x18\x04 \x01(\x01R\x10objectivePercent\x12+\n" +
-	"\x05level\x18\x05 \x01(\x0e2\x15.hastate.v1.ReadLevelR\x05level\"\x89\x04\n" +
+	"\x05level\x18\x05 \x01(\x0e2\x15.hastate.v1.ReadLevelR\x05level\"\xbb\x04\n" +
 	"\x17GetAvailabilityResponse\x12/\n" +
 	"\x06header\x18\x01 \x01(\v2\x17.hastate.v1.ReplyHeaderR\x06header\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\tR\x05group\x12\"\n" +
@@ -846,7 +933,14 @@ const file_hastate_v1_availability_proto_rawDesc = "" +
 	"\aoutages\x18\n" +
 	" \x03(\v2\x12.hastate.v1.OutageR\aoutages\x12/\n" +
 	"\x06budget\x18\v \x01(\v2\x17.hastate.v1.ErrorBudgetR\x06budget\x125\n" +
-	"\brequests\x18\f \x01(\v2\x19.hastate.v1.RequestPeriodR\brequests\"\xc3\x02\n" +
+	"\brequests\x18\f \x01(\v2\x19.hastate.v1.RequestPeriodR\brequests\x120\n" +
+	"\x04pool\x18\r \x01(\v2\x1c.hastate.v1.PoolAvailabilityR\x04pool\"\x8a\x02\n" +
+	"\x10PoolAvailability\x126\n" +
+	"\x06totals\x18\x01 \x01(\v2\x1e.hastate.v1.AvailabilityTotalsR\x06totals\x12.\n" +
+	"\x06causes\x18\x02 \x03(\v2\x16.hastate.v1.CauseTotalR\x06causes\x12/\n" +
+	"\x04days\x18\x03 \x03(\v2\x1b.hastate.v1.AvailabilityDayR\x04days\x12,\n" +
+	"\aoutages\x18\x04 \x03(\v2\x12.hastate.v1.OutageR\aoutages\x12/\n" +
+	"\x06budget\x18\x05 \x01(\v2\x17.hastate.v1.ErrorBudgetR\x06budget\"\xc3\x02\n" +
 	"\x12AvailabilityTotals\x126\n" +
 	"\x14availability_percent\x18\x01 \x01(\x01H\x00R\x13availabilityPercent\x88\x01\x01\x12\x13\n" +
 	"\x05up_ms\x18\x02 \x01(\x04R\x04upMs\x12&\n" +
@@ -915,41 +1009,48 @@ func file_hastate_v1_availability_proto_rawDescGZIP() []byte {
 }
 
 var file_hastate_v1_availability_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_hastate_v1_availability_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
+var file_hastate_v1_availability_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
 var file_hastate_v1_availability_proto_goTypes = []any{
 	(OutageCause)(0),                // 0: hastate.v1.OutageCause
 	(*GetAvailabilityRequest)(nil),  // 1: hastate.v1.GetAvailabilityRequest
 	(*GetAvailabilityResponse)(nil), // 2: hastate.v1.GetAvailabilityResponse
-	(*AvailabilityTotals)(nil),      // 3: hastate.v1.AvailabilityTotals
-	(*AvailabilityDay)(nil),         // 4: hastate.v1.AvailabilityDay
-	(*CauseTotal)(nil),              // 5: hastate.v1.CauseTotal
-	(*Outage)(nil),                  // 6: hastate.v1.Outage
-	(*ErrorBudget)(nil),             // 7: hastate.v1.ErrorBudget
-	(*RequestCounts)(nil),           // 8: hastate.v1.RequestCounts
-	(*RequestPeriod)(nil),           // 9: hastate.v1.RequestPeriod
-	(ReadLevel)(0),                  // 10: hastate.v1.ReadLevel
-	(*ReplyHeader)(nil),             // 11: hastate.v1.ReplyHeader
+	(*PoolAvailability)(nil),        // 3: hastate.v1.PoolAvailability
+	(*AvailabilityTotals)(nil),      // 4: hastate.v1.AvailabilityTotals
+	(*AvailabilityDay)(nil),         // 5: hastate.v1.AvailabilityDay
+	(*CauseTotal)(nil),              // 6: hastate.v1.CauseTotal
+	(*Outage)(nil),                  // 7: hastate.v1.Outage
+	(*ErrorBudget)(nil),             // 8: hastate.v1.ErrorBudget
+	(*RequestCounts)(nil),           // 9: hastate.v1.RequestCounts
+	(*RequestPeriod)(nil),           // 10: hastate.v1.RequestPeriod
+	(ReadLevel)(0),                  // 11: hastate.v1.ReadLevel
+	(*ReplyHeader)(nil),             // 12: hastate.v1.ReplyHeader
 }
 var file_hastate_v1_availability_proto_depIdxs = []int32{
-	10, // 0: hastate.v1.GetAvailabilityRequest.level:type_name -> hastate.v1.ReadLevel
-	11, // 1: hastate.v1.GetAvailabilityResponse.header:type_name -> hastate.v1.ReplyHeader
-	3,  // 2: hastate.v1.GetAvailabilityResponse.totals:type_name -> hastate.v1.AvailabilityTotals
-	5,  // 3: hastate.v1.GetAvailabilityResponse.causes:type_name -> hastate.v1.CauseTotal
-	4,  // 4: hastate.v1.GetAvailabilityResponse.days:type_name -> hastate.v1.AvailabilityDay
-	6,  // 5: hastate.v1.GetAvailabilityResponse.outages:type_name -> hastate.v1.Outage
-	7,  // 6: hastate.v1.GetAvailabilityResponse.budget:type_name -> hastate.v1.ErrorBudget
-	9,  // 7: hastate.v1.GetAvailabilityResponse.requests:type_name -> hastate.v1.RequestPeriod
-	3,  // 8: hastate.v1.AvailabilityDay.totals:type_name -> hastate.v1.AvailabilityTotals
-	0,  // 9: hastate.v1.CauseTotal.cause:type_name -> hastate.v1.OutageCause
-	0,  // 10: hastate.v1.Outage.cause:type_name -> hastate.v1.OutageCause
-	8,  // 11: hastate.v1.RequestPeriod.counts:type_name -> hastate.v1.RequestCounts
-	1,  // 12: hastate.v1.AvailabilityService.GetAvailability:input_type -> hastate.v1.GetAvailabilityRequest
-	2,  // 13: hastate.v1.AvailabilityService.GetAvailability:output_type -> hastate.v1.GetAvailabilityResponse
-	13, // [13:14] is the sub-list for method output_type
-	12, // [12:13] is the sub-list for method input_type
-	12, // [12:12] is the sub-list for extension type_name
-	12, // [12:12] is the sub-list for extension extendee
-	0,  // [0:12] is the sub-list for field type_name
+	11, // 0: hastate.v1.GetAvailabilityRequest.level:type_name -> hastate.v1.ReadLevel
+	12, // 1: hastate.v1.GetAvailabilityResponse.header:type_name -> hastate.v1.ReplyHeader
+	4,  // 2: hastate.v1.GetAvailabilityResponse.totals:type_name -> hastate.v1.AvailabilityTotals
+	6,  // 3: hastate.v1.GetAvailabilityResponse.causes:type_name -> hastate.v1.CauseTotal
+	5,  // 4: hastate.v1.GetAvailabilityResponse.days:type_name -> hastate.v1.AvailabilityDay
+	7,  // 5: hastate.v1.GetAvailabilityResponse.outages:type_name -> hastate.v1.Outage
+	8,  // 6: hastate.v1.GetAvailabilityResponse.budget:type_name -> hastate.v1.ErrorBudget
+	10, // 7: hastate.v1.GetAvailabilityResponse.requests:type_name -> hastate.v1.RequestPeriod
+	3,  // 8: hastate.v1.GetAvailabilityResponse.pool:type_name -> hastate.v1.PoolAvailability
+	4,  // 9: hastate.v1.PoolAvailability.totals:type_name -> hastate.v1.AvailabilityTotals
+	6,  // 10: hastate.v1.PoolAvailability.causes:type_name -> hastate.v1.CauseTotal
+	5,  // 11: hastate.v1.PoolAvailability.days:type_name -> hastate.v1.AvailabilityDay
+	7,  // 12: hastate.v1.PoolAvailability.outages:type_name -> hastate.v1.Outage
+	8,  // 13: hastate.v1.PoolAvailability.budget:type_name -> hastate.v1.ErrorBudget
+	4,  // 14: hastate.v1.AvailabilityDay.totals:type_name -> hastate.v1.AvailabilityTotals
+	0,  // 15: hastate.v1.CauseTotal.cause:type_name -> hastate.v1.OutageCause
+	0,  // 16: hastate.v1.Outage.cause:type_name -> hastate.v1.OutageCause
+	9,  // 17: hastate.v1.RequestPeriod.counts:type_name -> hastate.v1.RequestCounts
+	1,  // 18: hastate.v1.AvailabilityService.GetAvailability:input_type -> hastate.v1.GetAvailabilityRequest
+	2,  // 19: hastate.v1.AvailabilityService.GetAvailability:output_type -> hastate.v1.GetAvailabilityResponse
+	19, // [19:20] is the sub-list for method output_type
+	18, // [18:19] is the sub-list for method input_type
+	18, // [18:18] is the sub-list for extension type_name
+	18, // [18:18] is the sub-list for extension extendee
+	0,  // [0:18] is the sub-list for field type_name
 }
 
 func init() { file_hastate_v1_availability_proto_init() }
@@ -958,14 +1059,14 @@ func file_hastate_v1_availability_proto_init() {
 		return
 	}
 	file_hastate_v1_common_proto_init()
-	file_hastate_v1_availability_proto_msgTypes[2].OneofWrappers = []any{}
+	file_hastate_v1_availability_proto_msgTypes[3].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_hastate_v1_availability_proto_rawDesc), len(file_hastate_v1_availability_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   9,
+			NumMessages:   10,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

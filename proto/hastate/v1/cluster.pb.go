@@ -2163,7 +2163,14 @@ type GateTraffic struct {
 	// The current load, sorted by group. Releases up to 0.3.0 report none.
 	Groups []*GroupLoad `protobuf:"bytes,3,rep,name=groups,proto3" json:"groups,omitempty"`
 	// The requests by group. Releases up to 0.4.0 report none.
-	ByGroup       map[string]*GroupTraffic `protobuf:"bytes,4,rep,name=by_group,json=byGroup,proto3" json:"by_group,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	ByGroup map[string]*GroupTraffic `protobuf:"bytes,4,rep,name=by_group,json=byGroup,proto3" json:"by_group,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// Requests that got a 4xx. Those that got it from a model server are also in requests.served.
+	// Releases up to 0.5.0 report none of this and the following fields.
+	Refused uint64 `protobuf:"varint,5,opt,name=refused,proto3" json:"refused,omitempty"`
+	// Requests whose client left early. Those whose response had begun are also in requests.served.
+	Abandoned uint64 `protobuf:"varint,6,opt,name=abandoned,proto3" json:"abandoned,omitempty"`
+	// The requests that give a model work, each in one row. At most 256 rows.
+	Outcomes      []*OutcomeCount `protobuf:"bytes,7,rep,name=outcomes,proto3" json:"outcomes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2226,18 +2233,122 @@ func (x *GateTraffic) GetByGroup() map[string]*GroupTraffic {
 	return nil
 }
 
+func (x *GateTraffic) GetRefused() uint64 {
+	if x != nil {
+		return x.Refused
+	}
+	return 0
+}
+
+func (x *GateTraffic) GetAbandoned() uint64 {
+	if x != nil {
+		return x.Abandoned
+	}
+	return 0
+}
+
+func (x *GateTraffic) GetOutcomes() []*OutcomeCount {
+	if x != nil {
+		return x.Outcomes
+	}
+	return nil
+}
+
+// OutcomeCount counts the requests that ended in the same way.
+type OutcomeCount struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Empty if the requests ended before they had a group.
+	Group string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
+	// The name of the client's API key. Empty without a valid one.
+	Key string `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
+	// "served", "failed", "refused" or "abandoned".
+	Outcome string `protobuf:"bytes,3,opt,name=outcome,proto3" json:"outcome,omitempty"`
+	// As in the metric hastate_gate_outcomes_total.
+	Reason        string `protobuf:"bytes,4,opt,name=reason,proto3" json:"reason,omitempty"`
+	Count         uint64 `protobuf:"varint,5,opt,name=count,proto3" json:"count,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *OutcomeCount) Reset() {
+	*x = OutcomeCount{}
+	mi := &file_hastate_v1_cluster_proto_msgTypes[31]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *OutcomeCount) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*OutcomeCount) ProtoMessage() {}
+
+func (x *OutcomeCount) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_cluster_proto_msgTypes[31]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use OutcomeCount.ProtoReflect.Descriptor instead.
+func (*OutcomeCount) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{31}
+}
+
+func (x *OutcomeCount) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
+}
+
+func (x *OutcomeCount) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *OutcomeCount) GetOutcome() string {
+	if x != nil {
+		return x.Outcome
+	}
+	return ""
+}
+
+func (x *OutcomeCount) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+func (x *OutcomeCount) GetCount() uint64 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
 // GroupTraffic is one group's part of a GateTraffic.
 type GroupTraffic struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Requests      *RequestCounts         `protobuf:"bytes,1,opt,name=requests,proto3" json:"requests,omitempty"`
 	FirstTokenMs  uint64                 `protobuf:"varint,2,opt,name=first_token_ms,json=firstTokenMs,proto3" json:"first_token_ms,omitempty"`
+	Refused       uint64                 `protobuf:"varint,3,opt,name=refused,proto3" json:"refused,omitempty"`
+	Abandoned     uint64                 `protobuf:"varint,4,opt,name=abandoned,proto3" json:"abandoned,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *GroupTraffic) Reset() {
 	*x = GroupTraffic{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[31]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2249,7 +2360,7 @@ func (x *GroupTraffic) String() string {
 func (*GroupTraffic) ProtoMessage() {}
 
 func (x *GroupTraffic) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[31]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2262,7 +2373,7 @@ func (x *GroupTraffic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupTraffic.ProtoReflect.Descriptor instead.
 func (*GroupTraffic) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{31}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *GroupTraffic) GetRequests() *RequestCounts {
@@ -2279,6 +2390,20 @@ func (x *GroupTraffic) GetFirstTokenMs() uint64 {
 	return 0
 }
 
+func (x *GroupTraffic) GetRefused() uint64 {
+	if x != nil {
+		return x.Refused
+	}
+	return 0
+}
+
+func (x *GroupTraffic) GetAbandoned() uint64 {
+	if x != nil {
+		return x.Abandoned
+	}
+	return 0
+}
+
 // GroupLoad is the load of a group at one gate.
 type GroupLoad struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2288,14 +2413,16 @@ type GroupLoad struct {
 	// Requests that wait at the gate, because all servers are full.
 	Queued uint32 `protobuf:"varint,3,opt,name=queued,proto3" json:"queued,omitempty"`
 	// Unset unless the gate's node has a model server of the group.
-	Server        *ServerLoad `protobuf:"bytes,4,opt,name=server,proto3" json:"server,omitempty"`
+	Server *ServerLoad `protobuf:"bytes,4,opt,name=server,proto3" json:"server,omitempty"`
+	// Requests that wait at the gate, because no server can take them. Releases up to 0.5.0 report none.
+	Held          uint32 `protobuf:"varint,5,opt,name=held,proto3" json:"held,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *GroupLoad) Reset() {
 	*x = GroupLoad{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[32]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2307,7 +2434,7 @@ func (x *GroupLoad) String() string {
 func (*GroupLoad) ProtoMessage() {}
 
 func (x *GroupLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[32]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2320,7 +2447,7 @@ func (x *GroupLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupLoad.ProtoReflect.Descriptor instead.
 func (*GroupLoad) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{32}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *GroupLoad) GetGroup() string {
@@ -2351,6 +2478,13 @@ func (x *GroupLoad) GetServer() *ServerLoad {
 	return nil
 }
 
+func (x *GroupLoad) GetHeld() uint32 {
+	if x != nil {
+		return x.Held
+	}
+	return 0
+}
+
 // ServerLoad counts the requests that all gates have sent to one model server.
 type ServerLoad struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
@@ -2360,14 +2494,16 @@ type ServerLoad struct {
 	// Responses that it began in the last minute, without health checks and model lists.
 	Requests uint64 `protobuf:"varint,3,opt,name=requests,proto3" json:"requests,omitempty"`
 	// True if it takes balanced requests.
-	InPool        bool `protobuf:"varint,4,opt,name=in_pool,json=inPool,proto3" json:"in_pool,omitempty"`
+	InPool bool `protobuf:"varint,4,opt,name=in_pool,json=inPool,proto3" json:"in_pool,omitempty"`
+	// True if its last responses were all server errors.
+	Failing       bool `protobuf:"varint,5,opt,name=failing,proto3" json:"failing,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ServerLoad) Reset() {
 	*x = ServerLoad{}
-	mi := &file_hastate_v1_cluster_proto_msgTypes[33]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2379,7 +2515,7 @@ func (x *ServerLoad) String() string {
 func (*ServerLoad) ProtoMessage() {}
 
 func (x *ServerLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_cluster_proto_msgTypes[33]
+	mi := &file_hastate_v1_cluster_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2392,7 +2528,7 @@ func (x *ServerLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerLoad.ProtoReflect.Descriptor instead.
 func (*ServerLoad) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{33}
+	return file_hastate_v1_cluster_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ServerLoad) GetRunning() uint32 {
@@ -2419,6 +2555,13 @@ func (x *ServerLoad) GetRequests() uint64 {
 func (x *ServerLoad) GetInPool() bool {
 	if x != nil {
 		return x.InPool
+	}
+	return false
+}
+
+func (x *ServerLoad) GetFailing() bool {
+	if x != nil {
+		return x.Failing
 	}
 	return false
 }
@@ -2597,29 +2740,42 @@ const file_hastate_v1_cluster_proto_rawDesc = "" +
 	"\aaddress\x18\x05 \x01(\tR\aaddress\x12%\n" +
 	"\x0ecertificate_id\x18\x06 \x01(\tR\rcertificateId\x12=\n" +
 	"\x1bcertificate_expires_unix_ms\x18\a \x01(\x03R\x18certificateExpiresUnixMs\x12&\n" +
-	"\x0freported_ago_ms\x18\b \x01(\x04R\rreportedAgoMs\"\xb0\x02\n" +
+	"\x0freported_ago_ms\x18\b \x01(\x04R\rreportedAgoMs\"\x9e\x03\n" +
 	"\vGateTraffic\x125\n" +
 	"\brequests\x18\x01 \x01(\v2\x19.hastate.v1.RequestCountsR\brequests\x12$\n" +
 	"\x0efirst_token_ms\x18\x02 \x01(\x04R\ffirstTokenMs\x12-\n" +
 	"\x06groups\x18\x03 \x03(\v2\x15.hastate.v1.GroupLoadR\x06groups\x12?\n" +
-	"\bby_group\x18\x04 \x03(\v2$.hastate.v1.GateTraffic.ByGroupEntryR\abyGroup\x1aT\n" +
+	"\bby_group\x18\x04 \x03(\v2$.hastate.v1.GateTraffic.ByGroupEntryR\abyGroup\x12\x18\n" +
+	"\arefused\x18\x05 \x01(\x04R\arefused\x12\x1c\n" +
+	"\tabandoned\x18\x06 \x01(\x04R\tabandoned\x124\n" +
+	"\boutcomes\x18\a \x03(\v2\x18.hastate.v1.OutcomeCountR\boutcomes\x1aT\n" +
 	"\fByGroupEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12.\n" +
-	"\x05value\x18\x02 \x01(\v2\x18.hastate.v1.GroupTrafficR\x05value:\x028\x01\"k\n" +
+	"\x05value\x18\x02 \x01(\v2\x18.hastate.v1.GroupTrafficR\x05value:\x028\x01\"~\n" +
+	"\fOutcomeCount\x12\x14\n" +
+	"\x05group\x18\x01 \x01(\tR\x05group\x12\x10\n" +
+	"\x03key\x18\x02 \x01(\tR\x03key\x12\x18\n" +
+	"\aoutcome\x18\x03 \x01(\tR\aoutcome\x12\x16\n" +
+	"\x06reason\x18\x04 \x01(\tR\x06reason\x12\x14\n" +
+	"\x05count\x18\x05 \x01(\x04R\x05count\"\xa3\x01\n" +
 	"\fGroupTraffic\x125\n" +
 	"\brequests\x18\x01 \x01(\v2\x19.hastate.v1.RequestCountsR\brequests\x12$\n" +
-	"\x0efirst_token_ms\x18\x02 \x01(\x04R\ffirstTokenMs\"\x85\x01\n" +
+	"\x0efirst_token_ms\x18\x02 \x01(\x04R\ffirstTokenMs\x12\x18\n" +
+	"\arefused\x18\x03 \x01(\x04R\arefused\x12\x1c\n" +
+	"\tabandoned\x18\x04 \x01(\x04R\tabandoned\"\x99\x01\n" +
 	"\tGroupLoad\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x1a\n" +
 	"\bbalanced\x18\x02 \x01(\bR\bbalanced\x12\x16\n" +
 	"\x06queued\x18\x03 \x01(\rR\x06queued\x12.\n" +
-	"\x06server\x18\x04 \x01(\v2\x16.hastate.v1.ServerLoadR\x06server\"u\n" +
+	"\x06server\x18\x04 \x01(\v2\x16.hastate.v1.ServerLoadR\x06server\x12\x12\n" +
+	"\x04held\x18\x05 \x01(\rR\x04held\"\x8f\x01\n" +
 	"\n" +
 	"ServerLoad\x12\x18\n" +
 	"\arunning\x18\x01 \x01(\rR\arunning\x12\x18\n" +
 	"\awaiting\x18\x02 \x01(\rR\awaiting\x12\x1a\n" +
 	"\brequests\x18\x03 \x01(\x04R\brequests\x12\x17\n" +
-	"\ain_pool\x18\x04 \x01(\bR\x06inPool*Y\n" +
+	"\ain_pool\x18\x04 \x01(\bR\x06inPool\x12\x18\n" +
+	"\afailing\x18\x05 \x01(\bR\afailing*Y\n" +
 	"\n" +
 	"MemberRole\x12\x1b\n" +
 	"\x17MEMBER_ROLE_UNSPECIFIED\x10\x00\x12\x15\n" +
@@ -2651,7 +2807,7 @@ func file_hastate_v1_cluster_proto_rawDescGZIP() []byte {
 }
 
 var file_hastate_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_hastate_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 39)
+var file_hastate_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 40)
 var file_hastate_v1_cluster_proto_goTypes = []any{
 	(MemberRole)(0),                    // 0: hastate.v1.MemberRole
 	(*UpgradeClusterRequest)(nil),      // 1: hastate.v1.UpgradeClusterRequest
@@ -2685,90 +2841,92 @@ var file_hastate_v1_cluster_proto_goTypes = []any{
 	(*GateStatus)(nil),                 // 29: hastate.v1.GateStatus
 	(*AppGateStatus)(nil),              // 30: hastate.v1.AppGateStatus
 	(*GateTraffic)(nil),                // 31: hastate.v1.GateTraffic
-	(*GroupTraffic)(nil),               // 32: hastate.v1.GroupTraffic
-	(*GroupLoad)(nil),                  // 33: hastate.v1.GroupLoad
-	(*ServerLoad)(nil),                 // 34: hastate.v1.ServerLoad
-	nil,                                // 35: hastate.v1.FeatureLevels.MembersEntry
-	nil,                                // 36: hastate.v1.StatusResponse.FailingPrimariesEntry
-	nil,                                // 37: hastate.v1.FleetRevision.HostDigestsEntry
-	nil,                                // 38: hastate.v1.Standbys.ModesEntry
-	nil,                                // 39: hastate.v1.GateTraffic.ByGroupEntry
-	(*ReplyHeader)(nil),                // 40: hastate.v1.ReplyHeader
-	(*Group)(nil),                      // 41: hastate.v1.Group
-	(*Instance)(nil),                   // 42: hastate.v1.Instance
-	(*Primary)(nil),                    // 43: hastate.v1.Primary
-	(*Drain)(nil),                      // 44: hastate.v1.Drain
-	(*Spare)(nil),                      // 45: hastate.v1.Spare
-	(ReadLevel)(0),                     // 46: hastate.v1.ReadLevel
-	(*RequestCounts)(nil),              // 47: hastate.v1.RequestCounts
+	(*OutcomeCount)(nil),               // 32: hastate.v1.OutcomeCount
+	(*GroupTraffic)(nil),               // 33: hastate.v1.GroupTraffic
+	(*GroupLoad)(nil),                  // 34: hastate.v1.GroupLoad
+	(*ServerLoad)(nil),                 // 35: hastate.v1.ServerLoad
+	nil,                                // 36: hastate.v1.FeatureLevels.MembersEntry
+	nil,                                // 37: hastate.v1.StatusResponse.FailingPrimariesEntry
+	nil,                                // 38: hastate.v1.FleetRevision.HostDigestsEntry
+	nil,                                // 39: hastate.v1.Standbys.ModesEntry
+	nil,                                // 40: hastate.v1.GateTraffic.ByGroupEntry
+	(*ReplyHeader)(nil),                // 41: hastate.v1.ReplyHeader
+	(*Group)(nil),                      // 42: hastate.v1.Group
+	(*Instance)(nil),                   // 43: hastate.v1.Instance
+	(*Primary)(nil),                    // 44: hastate.v1.Primary
+	(*Drain)(nil),                      // 45: hastate.v1.Drain
+	(*Spare)(nil),                      // 46: hastate.v1.Spare
+	(ReadLevel)(0),                     // 47: hastate.v1.ReadLevel
+	(*RequestCounts)(nil),              // 48: hastate.v1.RequestCounts
 }
 var file_hastate_v1_cluster_proto_depIdxs = []int32{
-	40, // 0: hastate.v1.UpgradeClusterResponse.header:type_name -> hastate.v1.ReplyHeader
-	35, // 1: hastate.v1.FeatureLevels.members:type_name -> hastate.v1.FeatureLevels.MembersEntry
+	41, // 0: hastate.v1.UpgradeClusterResponse.header:type_name -> hastate.v1.ReplyHeader
+	36, // 1: hastate.v1.FeatureLevels.members:type_name -> hastate.v1.FeatureLevels.MembersEntry
 	0,  // 2: hastate.v1.Member.role:type_name -> hastate.v1.MemberRole
-	40, // 3: hastate.v1.StatusResponse.header:type_name -> hastate.v1.ReplyHeader
+	41, // 3: hastate.v1.StatusResponse.header:type_name -> hastate.v1.ReplyHeader
 	4,  // 4: hastate.v1.StatusResponse.members:type_name -> hastate.v1.Member
-	41, // 5: hastate.v1.StatusResponse.groups:type_name -> hastate.v1.Group
-	42, // 6: hastate.v1.StatusResponse.instances:type_name -> hastate.v1.Instance
-	43, // 7: hastate.v1.StatusResponse.primaries:type_name -> hastate.v1.Primary
-	44, // 8: hastate.v1.StatusResponse.drains:type_name -> hastate.v1.Drain
+	42, // 5: hastate.v1.StatusResponse.groups:type_name -> hastate.v1.Group
+	43, // 6: hastate.v1.StatusResponse.instances:type_name -> hastate.v1.Instance
+	44, // 7: hastate.v1.StatusResponse.primaries:type_name -> hastate.v1.Primary
+	45, // 8: hastate.v1.StatusResponse.drains:type_name -> hastate.v1.Drain
 	10, // 9: hastate.v1.StatusResponse.quorum:type_name -> hastate.v1.Quorum
 	11, // 10: hastate.v1.StatusResponse.standbys:type_name -> hastate.v1.Standbys
 	3,  // 11: hastate.v1.StatusResponse.feature_levels:type_name -> hastate.v1.FeatureLevels
 	9,  // 12: hastate.v1.StatusResponse.replicas:type_name -> hastate.v1.ReplicaLag
 	29, // 13: hastate.v1.StatusResponse.gates:type_name -> hastate.v1.GateStatus
-	36, // 14: hastate.v1.StatusResponse.failing_primaries:type_name -> hastate.v1.StatusResponse.FailingPrimariesEntry
+	37, // 14: hastate.v1.StatusResponse.failing_primaries:type_name -> hastate.v1.StatusResponse.FailingPrimariesEntry
 	8,  // 15: hastate.v1.StatusResponse.resume_support:type_name -> hastate.v1.ResumeSupport
 	30, // 16: hastate.v1.StatusResponse.app_gates:type_name -> hastate.v1.AppGateStatus
 	7,  // 17: hastate.v1.StatusResponse.fleet:type_name -> hastate.v1.FleetRevision
-	37, // 18: hastate.v1.FleetRevision.host_digests:type_name -> hastate.v1.FleetRevision.HostDigestsEntry
+	38, // 18: hastate.v1.FleetRevision.host_digests:type_name -> hastate.v1.FleetRevision.HostDigestsEntry
 	12, // 19: hastate.v1.Standbys.ineligible:type_name -> hastate.v1.IneligibleStandby
-	38, // 20: hastate.v1.Standbys.modes:type_name -> hastate.v1.Standbys.ModesEntry
-	45, // 21: hastate.v1.Standbys.spares:type_name -> hastate.v1.Spare
-	46, // 22: hastate.v1.ListMembersRequest.level:type_name -> hastate.v1.ReadLevel
-	40, // 23: hastate.v1.ListMembersResponse.header:type_name -> hastate.v1.ReplyHeader
+	39, // 20: hastate.v1.Standbys.modes:type_name -> hastate.v1.Standbys.ModesEntry
+	46, // 21: hastate.v1.Standbys.spares:type_name -> hastate.v1.Spare
+	47, // 22: hastate.v1.ListMembersRequest.level:type_name -> hastate.v1.ReadLevel
+	41, // 23: hastate.v1.ListMembersResponse.header:type_name -> hastate.v1.ReplyHeader
 	4,  // 24: hastate.v1.ListMembersResponse.members:type_name -> hastate.v1.Member
-	40, // 25: hastate.v1.AddMemberResponse.header:type_name -> hastate.v1.ReplyHeader
+	41, // 25: hastate.v1.AddMemberResponse.header:type_name -> hastate.v1.ReplyHeader
 	4,  // 26: hastate.v1.AddMemberResponse.member:type_name -> hastate.v1.Member
-	40, // 27: hastate.v1.RemoveMemberResponse.header:type_name -> hastate.v1.ReplyHeader
-	40, // 28: hastate.v1.PromoteMemberResponse.header:type_name -> hastate.v1.ReplyHeader
-	40, // 29: hastate.v1.DemoteMemberResponse.header:type_name -> hastate.v1.ReplyHeader
-	40, // 30: hastate.v1.TransferLeadershipResponse.header:type_name -> hastate.v1.ReplyHeader
-	46, // 31: hastate.v1.SaveSnapshotRequest.level:type_name -> hastate.v1.ReadLevel
-	40, // 32: hastate.v1.RestoreSnapshotResponse.header:type_name -> hastate.v1.ReplyHeader
+	41, // 27: hastate.v1.RemoveMemberResponse.header:type_name -> hastate.v1.ReplyHeader
+	41, // 28: hastate.v1.PromoteMemberResponse.header:type_name -> hastate.v1.ReplyHeader
+	41, // 29: hastate.v1.DemoteMemberResponse.header:type_name -> hastate.v1.ReplyHeader
+	41, // 30: hastate.v1.TransferLeadershipResponse.header:type_name -> hastate.v1.ReplyHeader
+	47, // 31: hastate.v1.SaveSnapshotRequest.level:type_name -> hastate.v1.ReadLevel
+	41, // 32: hastate.v1.RestoreSnapshotResponse.header:type_name -> hastate.v1.ReplyHeader
 	31, // 33: hastate.v1.GateStatus.traffic:type_name -> hastate.v1.GateTraffic
 	31, // 34: hastate.v1.AppGateStatus.traffic:type_name -> hastate.v1.GateTraffic
-	47, // 35: hastate.v1.GateTraffic.requests:type_name -> hastate.v1.RequestCounts
-	33, // 36: hastate.v1.GateTraffic.groups:type_name -> hastate.v1.GroupLoad
-	39, // 37: hastate.v1.GateTraffic.by_group:type_name -> hastate.v1.GateTraffic.ByGroupEntry
-	47, // 38: hastate.v1.GroupTraffic.requests:type_name -> hastate.v1.RequestCounts
-	34, // 39: hastate.v1.GroupLoad.server:type_name -> hastate.v1.ServerLoad
-	32, // 40: hastate.v1.GateTraffic.ByGroupEntry.value:type_name -> hastate.v1.GroupTraffic
-	5,  // 41: hastate.v1.ClusterService.Status:input_type -> hastate.v1.StatusRequest
-	13, // 42: hastate.v1.ClusterService.ListMembers:input_type -> hastate.v1.ListMembersRequest
-	15, // 43: hastate.v1.ClusterService.AddMember:input_type -> hastate.v1.AddMemberRequest
-	17, // 44: hastate.v1.ClusterService.RemoveMember:input_type -> hastate.v1.RemoveMemberRequest
-	19, // 45: hastate.v1.ClusterService.PromoteMember:input_type -> hastate.v1.PromoteMemberRequest
-	21, // 46: hastate.v1.ClusterService.DemoteMember:input_type -> hastate.v1.DemoteMemberRequest
-	23, // 47: hastate.v1.ClusterService.TransferLeadership:input_type -> hastate.v1.TransferLeadershipRequest
-	25, // 48: hastate.v1.ClusterService.SaveSnapshot:input_type -> hastate.v1.SaveSnapshotRequest
-	27, // 49: hastate.v1.ClusterService.RestoreSnapshot:input_type -> hastate.v1.RestoreSnapshotRequest
-	1,  // 50: hastate.v1.FeatureService.UpgradeCluster:input_type -> hastate.v1.UpgradeClusterRequest
-	6,  // 51: hastate.v1.ClusterService.Status:output_type -> hastate.v1.StatusResponse
-	14, // 52: hastate.v1.ClusterService.ListMembers:output_type -> hastate.v1.ListMembersResponse
-	16, // 53: hastate.v1.ClusterService.AddMember:output_type -> hastate.v1.AddMemberResponse
-	18, // 54: hastate.v1.ClusterService.RemoveMember:output_type -> hastate.v1.RemoveMemberResponse
-	20, // 55: hastate.v1.ClusterService.PromoteMember:output_type -> hastate.v1.PromoteMemberResponse
-	22, // 56: hastate.v1.ClusterService.DemoteMember:output_type -> hastate.v1.DemoteMemberResponse
-	24, // 57: hastate.v1.ClusterService.TransferLeadership:output_type -> hastate.v1.TransferLeadershipResponse
-	26, // 58: hastate.v1.ClusterService.SaveSnapshot:output_type -> hastate.v1.SaveSnapshotResponse
-	28, // 59: hastate.v1.ClusterService.RestoreSnapshot:output_type -> hastate.v1.RestoreSnapshotResponse
-	2,  // 60: hastate.v1.FeatureService.UpgradeCluster:output_type -> hastate.v1.UpgradeClusterResponse
-	51, // [51:61] is the sub-list for method output_type
-	41, // [41:51] is the sub-list for method input_type
-	41, // [41:41] is the sub-list for extension type_name
-	41, // [41:41] is the sub-list for extension extendee
-	0,  // [0:41] is the sub-list for field type_name
+	48, // 35: hastate.v1.GateTraffic.requests:type_name -> hastate.v1.RequestCounts
+	34, // 36: hastate.v1.GateTraffic.groups:type_name -> hastate.v1.GroupLoad
+	40, // 37: hastate.v1.GateTraffic.by_group:type_name -> hastate.v1.GateTraffic.ByGroupEntry
+	32, // 38: hastate.v1.GateTraffic.outcomes:type_name -> hastate.v1.OutcomeCount
+	48, // 39: hastate.v1.GroupTraffic.requests:type_name -> hastate.v1.RequestCounts
+	35, // 40: hastate.v1.GroupLoad.server:type_name -> hastate.v1.ServerLoad
+	33, // 41: hastate.v1.GateTraffic.ByGroupEntry.value:type_name -> hastate.v1.GroupTraffic
+	5,  // 42: hastate.v1.ClusterService.Status:input_type -> hastate.v1.StatusRequest
+	13, // 43: hastate.v1.ClusterService.ListMembers:input_type -> hastate.v1.ListMembersRequest
+	15, // 44: hastate.v1.ClusterService.AddMember:input_type -> hastate.v1.AddMemberRequest
+	17, // 45: hastate.v1.ClusterService.RemoveMember:input_type -> hastate.v1.RemoveMemberRequest
+	19, // 46: hastate.v1.ClusterService.PromoteMember:input_type -> hastate.v1.PromoteMemberRequest
+	21, // 47: hastate.v1.ClusterService.DemoteMember:input_type -> hastate.v1.DemoteMemberRequest
+	23, // 48: hastate.v1.ClusterService.TransferLeadership:input_type -> hastate.v1.TransferLeadershipRequest
+	25, // 49: hastate.v1.ClusterService.SaveSnapshot:input_type -> hastate.v1.SaveSnapshotRequest
+	27, // 50: hastate.v1.ClusterService.RestoreSnapshot:input_type -> hastate.v1.RestoreSnapshotRequest
+	1,  // 51: hastate.v1.FeatureService.UpgradeCluster:input_type -> hastate.v1.UpgradeClusterRequest
+	6,  // 52: hastate.v1.ClusterService.Status:output_type -> hastate.v1.StatusResponse
+	14, // 53: hastate.v1.ClusterService.ListMembers:output_type -> hastate.v1.ListMembersResponse
+	16, // 54: hastate.v1.ClusterService.AddMember:output_type -> hastate.v1.AddMemberResponse
+	18, // 55: hastate.v1.ClusterService.RemoveMember:output_type -> hastate.v1.RemoveMemberResponse
+	20, // 56: hastate.v1.ClusterService.PromoteMember:output_type -> hastate.v1.PromoteMemberResponse
+	22, // 57: hastate.v1.ClusterService.DemoteMember:output_type -> hastate.v1.DemoteMemberResponse
+	24, // 58: hastate.v1.ClusterService.TransferLeadership:output_type -> hastate.v1.TransferLeadershipResponse
+	26, // 59: hastate.v1.ClusterService.SaveSnapshot:output_type -> hastate.v1.SaveSnapshotResponse
+	28, // 60: hastate.v1.ClusterService.RestoreSnapshot:output_type -> hastate.v1.RestoreSnapshotResponse
+	2,  // 61: hastate.v1.FeatureService.UpgradeCluster:output_type -> hastate.v1.UpgradeClusterResponse
+	52, // [52:62] is the sub-list for method output_type
+	42, // [42:52] is the sub-list for method input_type
+	42, // [42:42] is the sub-list for extension type_name
+	42, // [42:42] is the sub-list for extension extendee
+	0,  // [0:42] is the sub-list for field type_name
 }
 
 func init() { file_hastate_v1_cluster_proto_init() }
@@ -2785,7 +2943,7 @@ func file_hastate_v1_cluster_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_hastate_v1_cluster_proto_rawDesc), len(file_hastate_v1_cluster_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   39,
+			NumMessages:   40,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

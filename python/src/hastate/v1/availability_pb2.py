@@ -17,7 +17,7 @@ _sym_db = _symbol_database.Default()
 from hastate.v1 import common_pb2 as hastate_dot_v1_dot_common__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1dhastate/v1/availability.proto\x12\nhastate.v1\x1a\x17hastate/v1/common.proto\"\x96\x01\n\x16GetAvailabilityRequest\x12\r\n\x05group\x18\x01 \x01(\t\x12\x15\n\rsince_unix_ms\x18\x02 \x01(\x03\x12\x15\n\runtil_unix_ms\x18\x03 \x01(\x03\x12\x19\n\x11objective_percent\x18\x04 \x01(\x01\x12$\n\x05level\x18\x05 \x01(\x0e\x32\x15.hastate.v1.ReadLevel\"\x9f\x03\n\x17GetAvailabilityResponse\x12\'\n\x06header\x18\x01 \x01(\x0b\x32\x17.hastate.v1.ReplyHeader\x12\r\n\x05group\x18\x02 \x01(\t\x12\x15\n\rsince_unix_ms\x18\x03 \x01(\x03\x12\x15\n\runtil_unix_ms\x18\x04 \x01(\x03\x12.\n\x06totals\x18\x05 \x01(\x0b\x32\x1e.hastate.v1.AvailabilityTotals\x12\x0f\n\x07mttf_ms\x18\x06 \x01(\x04\x12\x0f\n\x07mttr_ms\x18\x07 \x01(\x04\x12&\n\x06\x63\x61uses\x18\x08 \x03(\x0b\x32\x16.hastate.v1.CauseTotal\x12)\n\x04\x64\x61ys\x18\t \x03(\x0b\x32\x1b.hastate.v1.AvailabilityDay\x12#\n\x07outages\x18\n \x03(\x0b\x32\x12.hastate.v1.Outage\x12\'\n\x06\x62udget\x18\x0b \x01(\x0b\x32\x17.hastate.v1.ErrorBudget\x12+\n\x08requests\x18\x0c \x01(\x0b\x32\x19.hastate.v1.RequestPeriod\"\xdb\x01\n\x12\x41vailabilityTotals\x12!\n\x14\x61vailability_percent\x18\x01 \x01(\x01H\x00\x88\x01\x01\x12\r\n\x05up_ms\x18\x02 \x01(\x04\x12\x17\n\x0fplanned_down_ms\x18\x03 \x01(\x04\x12\x19\n\x11unplanned_down_ms\x18\x04 \x01(\x04\x12\x12\n\nunknown_ms\x18\x05 \x01(\x04\x12\x17\n\x0fplanned_outages\x18\x06 \x01(\r\x12\x19\n\x11unplanned_outages\x18\x07 \x01(\rB\x17\n\x15_availability_percent\"X\n\x0f\x41vailabilityDay\x12\x15\n\rstart_unix_ms\x18\x01 \x01(\x03\x12.\n\x06totals\x18\x02 \x01(\x0b\x32\x1e.hastate.v1.AvailabilityTotals\"g\n\nCauseTotal\x12&\n\x05\x63\x61use\x18\x01 \x01(\x0e\x32\x17.hastate.v1.OutageCause\x12\x0f\n\x07planned\x18\x02 \x01(\x08\x12\x0f\n\x07outages\x18\x03 \x01(\r\x12\x0f\n\x07\x64own_ms\x18\x04 \x01(\x04\"z\n\x06Outage\x12\x15\n\rstart_unix_ms\x18\x01 \x01(\x03\x12\x0f\n\x07\x64own_ms\x18\x02 \x01(\x04\x12&\n\x05\x63\x61use\x18\x03 \x01(\x0e\x32\x17.hastate.v1.OutageCause\x12\x0f\n\x07planned\x18\x04 \x01(\x08\x12\x0f\n\x07ongoing\x18\x05 \x01(\x08\"M\n\x0b\x45rrorBudget\x12\x19\n\x11objective_percent\x18\x01 \x01(\x01\x12\x12\n\nallowed_ms\x18\x02 \x01(\x04\x12\x0f\n\x07left_ms\x18\x03 \x01(\x03\"U\n\rRequestCounts\x12\x0e\n\x06served\x18\x01 \x01(\x04\x12\r\n\x05saved\x18\x02 \x01(\x04\x12\x0e\n\x06\x66\x61iled\x18\x03 \x01(\x04\x12\x15\n\rserver_errors\x18\x04 \x01(\x04\"f\n\rRequestPeriod\x12\x15\n\rstart_unix_ms\x18\x01 \x01(\x03\x12\x13\n\x0b\x65nd_unix_ms\x18\x02 \x01(\x03\x12)\n\x06\x63ounts\x18\x03 \x01(\x0b\x32\x19.hastate.v1.RequestCounts*\xd0\x02\n\x0bOutageCause\x12\x1c\n\x18OUTAGE_CAUSE_UNSPECIFIED\x10\x00\x12\x1a\n\x16OUTAGE_CAUSE_NODE_LOST\x10\x01\x12\x1e\n\x1aOUTAGE_CAUSE_SERVER_FAILED\x10\x02\x12\x1a\n\x16OUTAGE_CAUSE_NO_QUORUM\x10\x03\x12 \n\x1cOUTAGE_CAUSE_FORCED_FAILOVER\x10\x04\x12\x1b\n\x17OUTAGE_CAUSE_SWITCHOVER\x10\x05\x12\x19\n\x15OUTAGE_CAUSE_SHUTDOWN\x10\x06\x12\x16\n\x12OUTAGE_CAUSE_DRILL\x10\x07\x12\x18\n\x14OUTAGE_CAUSE_RESTORE\x10\x08\x12!\n\x1dOUTAGE_CAUSE_REQUESTS_FAILING\x10\t\x12\x1c\n\x18OUTAGE_CAUSE_UNREACHABLE\x10\n2q\n\x13\x41vailabilityService\x12Z\n\x0fGetAvailability\x12\".hastate.v1.GetAvailabilityRequest\x1a#.hastate.v1.GetAvailabilityResponseB7Z5github.com/hastate/hastate/proto/hastate/v1;hastatev1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1dhastate/v1/availability.proto\x12\nhastate.v1\x1a\x17hastate/v1/common.proto\"\x96\x01\n\x16GetAvailabilityRequest\x12\r\n\x05group\x18\x01 \x01(\t\x12\x15\n\rsince_unix_ms\x18\x02 \x01(\x03\x12\x15\n\runtil_unix_ms\x18\x03 \x01(\x03\x12\x19\n\x11objective_percent\x18\x04 \x01(\x01\x12$\n\x05level\x18\x05 \x01(\x0e\x32\x15.hastate.v1.ReadLevel\"\xcb\x03\n\x17GetAvailabilityResponse\x12\'\n\x06header\x18\x01 \x01(\x0b\x32\x17.hastate.v1.ReplyHeader\x12\r\n\x05group\x18\x02 \x01(\t\x12\x15\n\rsince_unix_ms\x18\x03 \x01(\x03\x12\x15\n\runtil_unix_ms\x18\x04 \x01(\x03\x12.\n\x06totals\x18\x05 \x01(\x0b\x32\x1e.hastate.v1.AvailabilityTotals\x12\x0f\n\x07mttf_ms\x18\x06 \x01(\x04\x12\x0f\n\x07mttr_ms\x18\x07 \x01(\x04\x12&\n\x06\x63\x61uses\x18\x08 \x03(\x0b\x32\x16.hastate.v1.CauseTotal\x12)\n\x04\x64\x61ys\x18\t \x03(\x0b\x32\x1b.hastate.v1.AvailabilityDay\x12#\n\x07outages\x18\n \x03(\x0b\x32\x12.hastate.v1.Outage\x12\'\n\x06\x62udget\x18\x0b \x01(\x0b\x32\x17.hastate.v1.ErrorBudget\x12+\n\x08requests\x18\x0c \x01(\x0b\x32\x19.hastate.v1.RequestPeriod\x12*\n\x04pool\x18\r \x01(\x0b\x32\x1c.hastate.v1.PoolAvailability\"\xe3\x01\n\x10PoolAvailability\x12.\n\x06totals\x18\x01 \x01(\x0b\x32\x1e.hastate.v1.AvailabilityTotals\x12&\n\x06\x63\x61uses\x18\x02 \x03(\x0b\x32\x16.hastate.v1.CauseTotal\x12)\n\x04\x64\x61ys\x18\x03 \x03(\x0b\x32\x1b.hastate.v1.AvailabilityDay\x12#\n\x07outages\x18\x04 \x03(\x0b\x32\x12.hastate.v1.Outage\x12\'\n\x06\x62udget\x18\x05 \x01(\x0b\x32\x17.hastate.v1.ErrorBudget\"\xdb\x01\n\x12\x41vailabilityTotals\x12!\n\x14\x61vailability_percent\x18\x01 \x01(\x01H\x00\x88\x01\x01\x12\r\n\x05up_ms\x18\x02 \x01(\x04\x12\x17\n\x0fplanned_down_ms\x18\x03 \x01(\x04\x12\x19\n\x11unplanned_down_ms\x18\x04 \x01(\x04\x12\x12\n\nunknown_ms\x18\x05 \x01(\x04\x12\x17\n\x0fplanned_outages\x18\x06 \x01(\r\x12\x19\n\x11unplanned_outages\x18\x07 \x01(\rB\x17\n\x15_availability_percent\"X\n\x0f\x41vailabilityDay\x12\x15\n\rstart_unix_ms\x18\x01 \x01(\x03\x12.\n\x06totals\x18\x02 \x01(\x0b\x32\x1e.hastate.v1.AvailabilityTotals\"g\n\nCauseTotal\x12&\n\x05\x63\x61use\x18\x01 \x01(\x0e\x32\x17.hastate.v1.OutageCause\x12\x0f\n\x07planned\x18\x02 \x01(\x08\x12\x0f\n\x07outages\x18\x03 \x01(\r\x12\x0f\n\x07\x64own_ms\x18\x04 \x01(\x04\"z\n\x06Outage\x12\x15\n\rstart_unix_ms\x18\x01 \x01(\x03\x12\x0f\n\x07\x64own_ms\x18\x02 \x01(\x04\x12&\n\x05\x63\x61use\x18\x03 \x01(\x0e\x32\x17.hastate.v1.OutageCause\x12\x0f\n\x07planned\x18\x04 \x01(\x08\x12\x0f\n\x07ongoing\x18\x05 \x01(\x08\"M\n\x0b\x45rrorBudget\x12\x19\n\x11objective_percent\x18\x01 \x01(\x01\x12\x12\n\nallowed_ms\x18\x02 \x01(\x04\x12\x0f\n\x07left_ms\x18\x03 \x01(\x03\"U\n\rRequestCounts\x12\x0e\n\x06served\x18\x01 \x01(\x04\x12\r\n\x05saved\x18\x02 \x01(\x04\x12\x0e\n\x06\x66\x61iled\x18\x03 \x01(\x04\x12\x15\n\rserver_errors\x18\x04 \x01(\x04\"f\n\rRequestPeriod\x12\x15\n\rstart_unix_ms\x18\x01 \x01(\x03\x12\x13\n\x0b\x65nd_unix_ms\x18\x02 \x01(\x03\x12)\n\x06\x63ounts\x18\x03 \x01(\x0b\x32\x19.hastate.v1.RequestCounts*\xd0\x02\n\x0bOutageCause\x12\x1c\n\x18OUTAGE_CAUSE_UNSPECIFIED\x10\x00\x12\x1a\n\x16OUTAGE_CAUSE_NODE_LOST\x10\x01\x12\x1e\n\x1aOUTAGE_CAUSE_SERVER_FAILED\x10\x02\x12\x1a\n\x16OUTAGE_CAUSE_NO_QUORUM\x10\x03\x12 \n\x1cOUTAGE_CAUSE_FORCED_FAILOVER\x10\x04\x12\x1b\n\x17OUTAGE_CAUSE_SWITCHOVER\x10\x05\x12\x19\n\x15OUTAGE_CAUSE_SHUTDOWN\x10\x06\x12\x16\n\x12OUTAGE_CAUSE_DRILL\x10\x07\x12\x18\n\x14OUTAGE_CAUSE_RESTORE\x10\x08\x12!\n\x1dOUTAGE_CAUSE_REQUESTS_FAILING\x10\t\x12\x1c\n\x18OUTAGE_CAUSE_UNREACHABLE\x10\n2q\n\x13\x41vailabilityService\x12Z\n\x0fGetAvailability\x12\".hastate.v1.GetAvailabilityRequest\x1a#.hastate.v1.GetAvailabilityResponseB7Z5github.com/hastate/hastate/proto/hastate/v1;hastatev1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -25,26 +25,28 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'hastate.v1.availability_pb2
 if not _descriptor._USE_C_DESCRIPTORS:
   _globals['DESCRIPTOR']._loaded_options = None
   _globals['DESCRIPTOR']._serialized_options = b'Z5github.com/hastate/hastate/proto/hastate/v1;hastatev1'
-  _globals['_OUTAGECAUSE']._serialized_start=1453
-  _globals['_OUTAGECAUSE']._serialized_end=1789
+  _globals['_OUTAGECAUSE']._serialized_start=1727
+  _globals['_OUTAGECAUSE']._serialized_end=2063
   _globals['_GETAVAILABILITYREQUEST']._serialized_start=71
   _globals['_GETAVAILABILITYREQUEST']._serialized_end=221
   _globals['_GETAVAILABILITYRESPONSE']._serialized_start=224
-  _globals['_GETAVAILABILITYRESPONSE']._serialized_end=639
-  _globals['_AVAILABILITYTOTALS']._serialized_start=642
-  _globals['_AVAILABILITYTOTALS']._serialized_end=861
-  _globals['_AVAILABILITYDAY']._serialized_start=863
-  _globals['_AVAILABILITYDAY']._serialized_end=951
-  _globals['_CAUSETOTAL']._serialized_start=953
-  _globals['_CAUSETOTAL']._serialized_end=1056
-  _globals['_OUTAGE']._serialized_start=1058
-  _globals['_OUTAGE']._serialized_end=1180
-  _globals['_ERRORBUDGET']._serialized_start=1182
-  _globals['_ERRORBUDGET']._serialized_end=1259
-  _globals['_REQUESTCOUNTS']._serialized_start=1261
-  _globals['_REQUESTCOUNTS']._serialized_end=1346
-  _globals['_REQUESTPERIOD']._serialized_start=1348
-  _globals['_REQUESTPERIOD']._serialized_end=1450
-  _globals['_AVAILABILITYSERVICE']._serialized_start=1791
-  _globals['_AVAILABILITYSERVICE']._serialized_end=1904
+  _globals['_GETAVAILABILITYRESPONSE']._serialized_end=683
+  _globals['_POOLAVAILABILITY']._serialized_start=686
+  _globals['_POOLAVAILABILITY']._serialized_end=913
+  _globals['_AVAILABILITYTOTALS']._serialized_start=916
+  _globals['_AVAILABILITYTOTALS']._serialized_end=1135
+  _globals['_AVAILABILITYDAY']._serialized_start=1137
+  _globals['_AVAILABILITYDAY']._serialized_end=1225
+  _globals['_CAUSETOTAL']._serialized_start=1227
+  _globals['_CAUSETOTAL']._serialized_end=1330
+  _globals['_OUTAGE']._serialized_start=1332
+  _globals['_OUTAGE']._serialized_end=1454
+  _globals['_ERRORBUDGET']._serialized_start=1456
+  _globals['_ERRORBUDGET']._serialized_end=1533
+  _globals['_REQUESTCOUNTS']._serialized_start=1535
+  _globals['_REQUESTCOUNTS']._serialized_end=1620
+  _globals['_REQUESTPERIOD']._serialized_start=1622
+  _globals['_REQUESTPERIOD']._serialized_end=1724
+  _globals['_AVAILABILITYSERVICE']._serialized_start=2065
+  _globals['_AVAILABILITYSERVICE']._serialized_end=2178
 # @@protoc_insertion_point(module_scope)

@@ -49,7 +49,7 @@ class GetAvailabilityRequest(_message.Message):
     def __init__(self, group: _Optional[str] = ..., since_unix_ms: _Optional[int] = ..., until_unix_ms: _Optional[int] = ..., objective_percent: _Optional[float] = ..., level: _Optional[_Union[_common_pb2.ReadLevel, str]] = ...) -> None: ...
 
 class GetAvailabilityResponse(_message.Message):
-    __slots__ = ("header", "group", "since_unix_ms", "until_unix_ms", "totals", "mttf_ms", "mttr_ms", "causes", "days", "outages", "budget", "requests")
+    __slots__ = ("header", "group", "since_unix_ms", "until_unix_ms", "totals", "mttf_ms", "mttr_ms", "causes", "days", "outages", "budget", "requests", "pool")
     HEADER_FIELD_NUMBER: _ClassVar[int]
     GROUP_FIELD_NUMBER: _ClassVar[int]
     SINCE_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
@@ -62,6 +62,7 @@ class GetAvailabilityResponse(_message.Message):
     OUTAGES_FIELD_NUMBER: _ClassVar[int]
     BUDGET_FIELD_NUMBER: _ClassVar[int]
     REQUESTS_FIELD_NUMBER: _ClassVar[int]
+    POOL_FIELD_NUMBER: _ClassVar[int]
     header: _common_pb2.ReplyHeader
     group: str
     since_unix_ms: int
@@ -74,7 +75,22 @@ class GetAvailabilityResponse(_message.Message):
     outages: _containers.RepeatedCompositeFieldContainer[Outage]
     budget: ErrorBudget
     requests: RequestPeriod
-    def __init__(self, header: _Optional[_Union[_common_pb2.ReplyHeader, _Mapping]] = ..., group: _Optional[str] = ..., since_unix_ms: _Optional[int] = ..., until_unix_ms: _Optional[int] = ..., totals: _Optional[_Union[AvailabilityTotals, _Mapping]] = ..., mttf_ms: _Optional[int] = ..., mttr_ms: _Optional[int] = ..., causes: _Optional[_Iterable[_Union[CauseTotal, _Mapping]]] = ..., days: _Optional[_Iterable[_Union[AvailabilityDay, _Mapping]]] = ..., outages: _Optional[_Iterable[_Union[Outage, _Mapping]]] = ..., budget: _Optional[_Union[ErrorBudget, _Mapping]] = ..., requests: _Optional[_Union[RequestPeriod, _Mapping]] = ...) -> None: ...
+    pool: PoolAvailability
+    def __init__(self, header: _Optional[_Union[_common_pb2.ReplyHeader, _Mapping]] = ..., group: _Optional[str] = ..., since_unix_ms: _Optional[int] = ..., until_unix_ms: _Optional[int] = ..., totals: _Optional[_Union[AvailabilityTotals, _Mapping]] = ..., mttf_ms: _Optional[int] = ..., mttr_ms: _Optional[int] = ..., causes: _Optional[_Iterable[_Union[CauseTotal, _Mapping]]] = ..., days: _Optional[_Iterable[_Union[AvailabilityDay, _Mapping]]] = ..., outages: _Optional[_Iterable[_Union[Outage, _Mapping]]] = ..., budget: _Optional[_Union[ErrorBudget, _Mapping]] = ..., requests: _Optional[_Union[RequestPeriod, _Mapping]] = ..., pool: _Optional[_Union[PoolAvailability, _Mapping]] = ...) -> None: ...
+
+class PoolAvailability(_message.Message):
+    __slots__ = ("totals", "causes", "days", "outages", "budget")
+    TOTALS_FIELD_NUMBER: _ClassVar[int]
+    CAUSES_FIELD_NUMBER: _ClassVar[int]
+    DAYS_FIELD_NUMBER: _ClassVar[int]
+    OUTAGES_FIELD_NUMBER: _ClassVar[int]
+    BUDGET_FIELD_NUMBER: _ClassVar[int]
+    totals: AvailabilityTotals
+    causes: _containers.RepeatedCompositeFieldContainer[CauseTotal]
+    days: _containers.RepeatedCompositeFieldContainer[AvailabilityDay]
+    outages: _containers.RepeatedCompositeFieldContainer[Outage]
+    budget: ErrorBudget
+    def __init__(self, totals: _Optional[_Union[AvailabilityTotals, _Mapping]] = ..., causes: _Optional[_Iterable[_Union[CauseTotal, _Mapping]]] = ..., days: _Optional[_Iterable[_Union[AvailabilityDay, _Mapping]]] = ..., outages: _Optional[_Iterable[_Union[Outage, _Mapping]]] = ..., budget: _Optional[_Union[ErrorBudget, _Mapping]] = ...) -> None: ...
 
 class AvailabilityTotals(_message.Message):
     __slots__ = ("availability_percent", "up_ms", "planned_down_ms", "unplanned_down_ms", "unknown_ms", "planned_outages", "unplanned_outages")

@@ -397,7 +397,7 @@ class AppGateStatus(_message.Message):
     def __init__(self, id: _Optional[str] = ..., name: _Optional[str] = ..., version: _Optional[str] = ..., traffic: _Optional[_Union[GateTraffic, _Mapping]] = ..., address: _Optional[str] = ..., certificate_id: _Optional[str] = ..., certificate_expires_unix_ms: _Optional[int] = ..., reported_ago_ms: _Optional[int] = ...) -> None: ...
 
 class GateTraffic(_message.Message):
-    __slots__ = ("requests", "first_token_ms", "groups", "by_group")
+    __slots__ = ("requests", "first_token_ms", "groups", "by_group", "refused", "abandoned", "outcomes")
     class ByGroupEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -409,40 +409,68 @@ class GateTraffic(_message.Message):
     FIRST_TOKEN_MS_FIELD_NUMBER: _ClassVar[int]
     GROUPS_FIELD_NUMBER: _ClassVar[int]
     BY_GROUP_FIELD_NUMBER: _ClassVar[int]
+    REFUSED_FIELD_NUMBER: _ClassVar[int]
+    ABANDONED_FIELD_NUMBER: _ClassVar[int]
+    OUTCOMES_FIELD_NUMBER: _ClassVar[int]
     requests: _availability_pb2.RequestCounts
     first_token_ms: int
     groups: _containers.RepeatedCompositeFieldContainer[GroupLoad]
     by_group: _containers.MessageMap[str, GroupTraffic]
-    def __init__(self, requests: _Optional[_Union[_availability_pb2.RequestCounts, _Mapping]] = ..., first_token_ms: _Optional[int] = ..., groups: _Optional[_Iterable[_Union[GroupLoad, _Mapping]]] = ..., by_group: _Optional[_Mapping[str, GroupTraffic]] = ...) -> None: ...
+    refused: int
+    abandoned: int
+    outcomes: _containers.RepeatedCompositeFieldContainer[OutcomeCount]
+    def __init__(self, requests: _Optional[_Union[_availability_pb2.RequestCounts, _Mapping]] = ..., first_token_ms: _Optional[int] = ..., groups: _Optional[_Iterable[_Union[GroupLoad, _Mapping]]] = ..., by_group: _Optional[_Mapping[str, GroupTraffic]] = ..., refused: _Optional[int] = ..., abandoned: _Optional[int] = ..., outcomes: _Optional[_Iterable[_Union[OutcomeCount, _Mapping]]] = ...) -> None: ...
+
+class OutcomeCount(_message.Message):
+    __slots__ = ("group", "key", "outcome", "reason", "count")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    OUTCOME_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    COUNT_FIELD_NUMBER: _ClassVar[int]
+    group: str
+    key: str
+    outcome: str
+    reason: str
+    count: int
+    def __init__(self, group: _Optional[str] = ..., key: _Optional[str] = ..., outcome: _Optional[str] = ..., reason: _Optional[str] = ..., count: _Optional[int] = ...) -> None: ...
 
 class GroupTraffic(_message.Message):
-    __slots__ = ("requests", "first_token_ms")
+    __slots__ = ("requests", "first_token_ms", "refused", "abandoned")
     REQUESTS_FIELD_NUMBER: _ClassVar[int]
     FIRST_TOKEN_MS_FIELD_NUMBER: _ClassVar[int]
+    REFUSED_FIELD_NUMBER: _ClassVar[int]
+    ABANDONED_FIELD_NUMBER: _ClassVar[int]
     requests: _availability_pb2.RequestCounts
     first_token_ms: int
-    def __init__(self, requests: _Optional[_Union[_availability_pb2.RequestCounts, _Mapping]] = ..., first_token_ms: _Optional[int] = ...) -> None: ...
+    refused: int
+    abandoned: int
+    def __init__(self, requests: _Optional[_Union[_availability_pb2.RequestCounts, _Mapping]] = ..., first_token_ms: _Optional[int] = ..., refused: _Optional[int] = ..., abandoned: _Optional[int] = ...) -> None: ...
 
 class GroupLoad(_message.Message):
-    __slots__ = ("group", "balanced", "queued", "server")
+    __slots__ = ("group", "balanced", "queued", "server", "held")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     BALANCED_FIELD_NUMBER: _ClassVar[int]
     QUEUED_FIELD_NUMBER: _ClassVar[int]
     SERVER_FIELD_NUMBER: _ClassVar[int]
+    HELD_FIELD_NUMBER: _ClassVar[int]
     group: str
     balanced: bool
     queued: int
     server: ServerLoad
-    def __init__(self, group: _Optional[str] = ..., balanced: _Optional[bool] = ..., queued: _Optional[int] = ..., server: _Optional[_Union[ServerLoad, _Mapping]] = ...) -> None: ...
+    held: int
+    def __init__(self, group: _Optional[str] = ..., balanced: _Optional[bool] = ..., queued: _Optional[int] = ..., server: _Optional[_Union[ServerLoad, _Mapping]] = ..., held: _Optional[int] = ...) -> None: ...
 
 class ServerLoad(_message.Message):
-    __slots__ = ("running", "waiting", "requests", "in_pool")
+    __slots__ = ("running", "waiting", "requests", "in_pool", "failing")
     RUNNING_FIELD_NUMBER: _ClassVar[int]
     WAITING_FIELD_NUMBER: _ClassVar[int]
     REQUESTS_FIELD_NUMBER: _ClassVar[int]
     IN_POOL_FIELD_NUMBER: _ClassVar[int]
+    FAILING_FIELD_NUMBER: _ClassVar[int]
     running: int
     waiting: int
     requests: int
     in_pool: bool
-    def __init__(self, running: _Optional[int] = ..., waiting: _Optional[int] = ..., requests: _Optional[int] = ..., in_pool: _Optional[bool] = ...) -> None: ...
+    failing: bool
+    def __init__(self, running: _Optional[int] = ..., waiting: _Optional[int] = ..., requests: _Optional[int] = ..., in_pool: _Optional[bool] = ..., failing: _Optional[bool] = ...) -> None: ...
