@@ -172,6 +172,7 @@ func (w *watching) addSuspicion(status Status) Status {
 	status.Suspicion.Wrong = wrong
 	status.Suspicion.ShouldYield = w.work.ShouldYield
 	status.Suspicion.Slowed = w.answers.judge.Slowed()
+	status.Suspicion.TokenTime = w.answers.judge.LoadedTokenTime()
 
 	switch {
 	case w.answers.judge.NeedsRestart() && w.work.HasReplacement():

@@ -52,6 +52,9 @@ type Work struct {
 	GoodAnswers uint64
 	// TokenTime is the time per token of its latest answers, or 0.
 	TokenTime time.Duration
+	// Abandoned grows with each generation that is not streamed, and whose client leaves after a
+	// long wait. TokenTime cannot include those.
+	Abandoned uint64
 
 	// CPU says whether the server's processes compute.
 	CPU CPU
@@ -103,6 +106,8 @@ type Suspicion struct {
 	Canaries uint64
 	// Slowed is set while its answers take many times as long per token as its fastest canary.
 	Slowed bool
+	// TokenTime is the time per token of a canary that was that slow beside other requests, or 0.
+	TokenTime time.Duration
 	// ShouldYield is Work.ShouldYield.
 	ShouldYield bool
 	// Wrong says what a canary has found wrong with its answers, or is empty.

@@ -86,6 +86,9 @@ type Judge struct {
 	fastest time.Duration
 	// clearedTokenTime is the clients' time per token when a sample last found the server fast.
 	clearedTokenTime time.Duration
+	// loadedTokenTime is the time per token of the latest sample, if that was slow but has not
+	// proven anything. Otherwise it is 0.
+	loadedTokenTime time.Duration
 
 	// wrong is what the latest bad sample has shown, or "" if a good one has followed.
 	wrong string
@@ -136,6 +139,11 @@ func (j *Judge) WantsSample(now time.Time, idle bool) bool {
 	case j.suspectsAnswers() && newBadAnswers:
 		// Only a suspicion that was just cleared has to wait.
 		return rested || j.checked.BadAnswers < suspiciousRun
+	case j.loadedTokenTime > 0:
+		return idle || rested
+	case j.work.Abandoned != j.checked.Abandoned && j.fastest > 0 && !j.work.Avoided:
+		// If no client waits for its answer, only a sample shows the speed.
+		return rested
 	case j.samples < firstSamples:
 		return idle && sinceLast >= j.Interval
 	default:
@@ -149,6 +157,9 @@ func (j *Judge) suspectsAnswers() bool { return j.work.BadAnswers >= suspiciousR
 // Sampled records a sample, or the error that prevented it. Such an error proves nothing here:
 // ordinary canaries deal with timeouts.
 func (j *Judge) Sampled(now time.Time, sample Sample, err error) {
+	wasSlowed := j.Slowed()
+	clientsLeft := j.work.Abandoned != j.checked.Abandoned || j.loadedTokenTime > 0
+	j.loadedTokenTime = 0
 	j.sampledAt = now
 	j.samples++
 	j.checked = j.work
@@ -176,9 +187,11 @@ func (j *Judge) Sampled(now time.Time, sample Sample, err error) {
 	switch {
 	case !j.isSlow(tokenTime):
 		j.pass(tokenTime)
-	case sample.Alone && (j.wrong != "" || j.Slowed()): // it may be busy for a client that has left
+	case sample.Alone && (j.wrong != "" || wasSlowed): // it may be busy for a client that has left
 		j.fail(fmt.Sprintf("a canary confirmed that it takes over %d times as long per token as before, which was %v",
 			slowFactor, j.fastest.Round(time.Millisecond/10)))
+	case clientsLeft:
+		j.loadedTokenTime = tokenTime
 	}
 }
 
@@ -204,8 +217,12 @@ func (j *Judge) fail(why string) {
 
 // Slowed reports whether the clients' answers have become slow, and no sample has cleared that.
 func (j *Judge) Slowed() bool {
-	return j.isSlow(j.work.TokenTime) && j.work.TokenTime != j.clearedTokenTime
+	slowAnswers := j.isSlow(j.work.TokenTime) && j.work.TokenTime != j.clearedTokenTime
+	return slowAnswers || j.loadedTokenTime > 0
 }
+
+// LoadedTokenTime returns evidence.Suspicion.TokenTime.
+func (j *Judge) LoadedTokenTime() time.Duration { return j.loadedTokenTime }
 
 // Wrong returns the evidence that the server's answers are wrong, or "". It never quotes an answer.
 func (j *Judge) Wrong() string {

@@ -172,3 +172,29 @@ func TestJudge_AnotherModelStartsOver(t *testing.T) {
 		t.Error("it is compared with the last model")
 	}
 }
+
+func TestJudge_ClientsThatTimeOutLeadToSamples(t *testing.T) {
+	for name, slowWhenIdle := range map[string]bool{"slow": true, "overloaded": false} {
+		t.Run(name, func(t *testing.T) {
+			s := newScene()
+			s.run(time.Minute, nil)
+
+			s.busy = true
+			s.slower = 20
+			s.run(time.Minute, func() { s.work.Abandoned++ })
+			s.want(t, "", false)
+			if !s.Slowed() || s.LoadedTokenTime() != 20*tokenTime || s.samples != firstSamples+2 {
+				t.Fatalf("slowed: %v, at %v a token, after %d samples", s.Slowed(), s.LoadedTokenTime(), s.samples)
+			}
+
+			s.busy = false
+			if !slowWhenIdle {
+				s.slower = 1
+			}
+			s.run(time.Minute, nil)
+			if s.NeedsRestart() != slowWhenIdle || s.LoadedTokenTime() != 0 {
+				t.Errorf("needs a restart: %v, at %v a token", s.NeedsRestart(), s.LoadedTokenTime())
+			}
+		})
+	}
+}
