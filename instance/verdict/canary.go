@@ -30,6 +30,8 @@ type canaryState struct {
 	running bool
 	// sentAt is when the latest canary was sent.
 	sentAt time.Duration
+	// engine is the stuck engine that it was for, or "".
+	engine string
 	// sentBesideWork is set if the engine was not known to be idle then.
 	sentBesideWork bool
 	// sawOtherWork is set if the engine has had other work since, so that a timeout proves nothing.
@@ -139,6 +141,9 @@ func (j *Judge) WantsCanary() bool {
 // does not show. sinceLast is the time since the last canary.
 func (j *Judge) hasOtherSuspicion(sinceLast time.Duration) bool {
 	engine, _ := j.stuckEngine()
+	if engine != "" && engine != j.canary.engine {
+		return true // each engine gets its first one at once, because gates avoid the server meanwhile
+	}
 	stalledUncounted := j.gate.work.Avoided && j.counters.unsupported
 	if engine != "" || j.gate.lost || stalledUncounted {
 		return sinceLast >= j.limits.Idle
@@ -155,6 +160,7 @@ func (j *Judge) CanarySent(now time.Time) {
 	j.Pass(now)
 	j.canary.running = true
 	j.canary.sentAt = j.watched
+	j.canary.engine, _ = j.stuckEngine()
 	j.canary.sentBesideWork = !j.idle() && !j.blind()
 	j.canary.sawOtherWork = false
 	j.canary.sawStep = false

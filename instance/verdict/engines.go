@@ -28,6 +28,12 @@ type engineState struct {
 
 // checkEngines records a reading of each engine, which began at askedAt. engines may be nil.
 func (j *Judge) checkEngines(askedAt time.Duration, engines *evidence.Engines) {
+	// If the gate has found a stall, or a canary gets no answer, any engine may be the cause. The work
+	// of one does not clear the others.
+	alreadyStuck, _ := j.stuckEngine()
+	canaryWaits := j.canary.running && !j.canary.sentBesideWork
+	allSuspected := alreadyStuck == "" && (j.gate.work.Avoided || canaryWaits)
+
 	previous := j.engineStates()
 	j.engines = nil
 	if engines == nil || !servesRequests(j.state) {
@@ -43,8 +49,9 @@ func (j *Judge) checkEngines(askedAt time.Duration, engines *evidence.Engines) {
 		still := askedAt - engine.since
 
 		// An engine that hangs in its first step shows no requests, but the gate misses them.
-		hasWork := reading.Requests > 0 || j.gate.missing
-		certainlyHasWork := reading.Requests > 0 || j.gate.work.LongestWait >= stuckIntervals*j.limits.Interval
+		owesStep := reading.Requests > 0 || allSuspected
+		hasWork := owesStep || j.gate.missing
+		certainlyHasWork := owesStep || j.gate.work.LongestWait >= stuckIntervals*j.limits.Interval
 		givenUp := engine.stuck && still >= j.limits.Prefill && !j.engineHangs(engine)
 		switch {
 		case moved || givenUp || (!hasWork && !engine.stuck):
@@ -59,7 +66,9 @@ func (j *Judge) checkEngines(askedAt time.Duration, engines *evidence.Engines) {
 
 // engineHangs reports whether more than the gate's count of requests speaks against a stuck engine.
 func (j *Judge) engineHangs(engine engineState) bool {
-	return engine.latest.Requests > 0 || j.canary.missedAt > engine.since
+	// An early canary may have waited behind a long prompt, and an old server may send no later one
+	// to this engine.
+	return engine.latest.Requests > 0 || j.canary.missedAt > engine.since+j.limits.Prefill/2
 }
 
 // stuckEngine returns the engine that has been stuck the longest and for how long, or "" and 0.
