@@ -192,6 +192,18 @@ func (p *pool) avoidedWhileOthersWork(node string) bool {
 	return (report.Stalled || report.Wrong) && slices.ContainsFunc(p.servers(), p.isWorking)
 }
 
+// checkLeased returns why a balanced request should wait for the pool instead of going to the
+// primary at node, or nil. Under the lease, it could not be raced.
+func (p *pool) checkLeased(call *call, node string) *protocol.Failure {
+	if p.avoidedWhileOthersWork(node) {
+		return unavailable(exchange.ErrStalled.Error())
+	}
+	if call.alternatives.avoids(p.target(node)) && len(p.servers()) > 1 {
+		return unavailable("all model servers have just failed the request")
+	}
+	return nil
+}
+
 // confirmSilence reports whether a node's silence justifies moving its requests to one of others,
 // which must not be empty. The silence may be a fault of this host's link, and then no remote
 // server would do better. So either the local server is among the others, or one of them, the

@@ -85,12 +85,12 @@ func (g *Gate) choose(call *call) (target, *protocol.Failure) {
 		return dest, nil
 	}
 
-	// A balanced request does not go to a primary that the pool avoids while another server works.
-	// Under the lease, it could not be raced.
 	dest, failure := g.chooseStandbyOrPrimary(call)
-	if failure == nil && call.balancing != nil && g.pools[call.Group].avoidedWhileOthersWork(dest.name(g.cfg.Node)) {
-		dest = target{}
-		failure = unavailable(exchange.ErrStalled.Error())
+	if failure == nil && call.balancing != nil {
+		failure = g.pools[call.Group].checkLeased(call, dest.name(g.cfg.Node))
+		if failure != nil {
+			dest = target{}
+		}
 	}
 
 	if failure != nil && failure.Reason == reasonNoPrimary && call.balancing != nil {

@@ -96,7 +96,7 @@ func NewFields(contentType string) *Fields {
 	return f
 }
 
-var spanNames = [...]string{"messages", "input", "prompt", "prompt_cache_key", "priority"}
+var spanNames = [...]string{"messages", "input", "prompt", "prompt_cache_key", "priority", "_debug_render_only"}
 
 // raw returns one of spanNames from the whole body that f has scanned.
 func (f *Fields) raw(body []byte, name string) gjson.Result {

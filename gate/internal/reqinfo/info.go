@@ -37,6 +37,8 @@ type Info struct {
 	Session bool
 	// Streams is set if the request asks for a streamed response.
 	Streams bool
+	// RendersOnly is set if it asks Ollama for its prompt, and not for an answer.
+	RendersOnly bool
 	// MayStore is set if a server may keep the response for later requests.
 	MayStore bool
 	// Conversation and Priority are set by SetPlacement.
@@ -72,6 +74,7 @@ func (i *Info) SetBody(body []byte, f *Fields, server servers.Kind) {
 	// Stateful has validated the body.
 	i.Pinned = i.Pinned || !server.NoActingTools && i.HasActingTools(jsonscan.View(body))
 	i.Streams = i.Generates && (stream.Bool() || stream.Type == gjson.Null && i.Dialect.Framing == dialect.NDJSON)
+	i.RendersOnly = i.ServerPath == "/api/chat" && f.raw(body, "_debug_render_only").Bool()
 	i.MayStore = i.Generates && i.Dialect.Stores && !f.StoreOff()
 	if i.MakesImage && wantsInlineImage(body, f.scanner.Object) {
 		i.Stateless = true

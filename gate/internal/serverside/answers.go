@@ -28,7 +28,7 @@ const (
 // watchAnswer has generated text judged as it passes. Only the result is kept, and a bad one only
 // makes the health checks send a canary.
 func (v *Visit) watchAnswer(res *http.Response) {
-	if !v.request.Info.Generates || res.StatusCode != http.StatusOK {
+	if !v.request.Info.Generates || v.request.Info.RendersOnly || res.StatusCode != http.StatusOK {
 		return
 	}
 	stream := dialect.OfStream(res)

@@ -50,6 +50,8 @@ func (v *Visit) Ending(outcome exchange.Outcome) {
 		v.Lost()
 	case outcome.Complete && status/100 == 2:
 		v.clearCrashes()
+	case !outcome.Waiting && v.outputs == 0:
+		v.noteAbandoned()
 	}
 }
 

@@ -21,6 +21,7 @@ func (s *Server) Work() evidence.Work {
 		Responses:   s.responses.Load(),
 		BadAnswers:  int(s.badAnswers.Load()),
 		GoodAnswers: s.goodAnswers.Load(),
+		Abandoned:   s.abandoned.Load(),
 		// Warming counts, so that a canary that waits behind it is not taken for a failure.
 		Busy: s.warming.Busy(),
 	}
@@ -129,10 +130,18 @@ func (v *Visit) noteStatus(status int) {
 	}
 }
 
+// noteAbandoned counts a request whose client has left before the response, if a slow server may be
+// the reason.
+func (v *Visit) noteAbandoned() {
+	if v.request.Info.SilentWhileItWorks() && time.Since(v.attempt.Began()) >= balance.StallTime {
+		v.server.abandoned.Add(1)
+	}
+}
+
 // noteOutput counts the output that an attempt has had since the last call.
 func (v *Visit) noteOutput() {
 	outputs := v.attempt.Outputs()
-	if outputs == v.outputs {
+	if outputs == v.outputs || v.request.Info.RendersOnly { // a hung server still renders prompts
 		return
 	}
 	if v.outputs == 0 {

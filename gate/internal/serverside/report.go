@@ -45,6 +45,7 @@ func (s *Server) Report() balance.Report {
 	s.slots.mu.Lock()
 	defer s.slots.mu.Unlock()
 	report.Pace = s.slots.meter.Pace(now)
+	report.Latest = max(report.Latest, status.Suspicion.TokenTime)
 	report.Window = s.declaredCapacity()
 	report.Stalled = s.observeStall(now, status, waits{}) // only observeWork measures the waits
 	if report.Stalled {

@@ -105,6 +105,8 @@ type Server struct {
 	badAnswers atomic.Int64
 	// goodAnswers is evidence.Work.GoodAnswers.
 	goodAnswers atomic.Uint64
+	// abandoned is evidence.Work.Abandoned.
+	abandoned atomic.Uint64
 	// largestAnswered is the size in bytes of the largest request that has had output.
 	largestAnswered atomic.Int64
 	// entered counts the admitted attempts that may use the engine.

@@ -37,6 +37,8 @@ type slots struct {
 	stall balance.Stall
 	// causes are the requests that may have caused the stall.
 	causes causes
+	// fellSilent is when streams were last seen to have stopped.
+	fellSilent silentStreams
 	// singleBatch is the rate of responses that take a single batch, such as embeddings.
 	singleBatch balance.Rate
 	// senders are the gates that have sent requests.

@@ -43,6 +43,9 @@ type causes struct {
 	oldest *exchange.Attempt
 	// large is more than twice the size of any that the server has answered. It may be nil.
 	large *exchange.Attempt
+	// blocked is set while the front end responds to nothing. That may begin later than the stall,
+	// and then more requests are recent.
+	blocked bool
 	// heldUpLeased is set once a request under the lease has waited in the stall.
 	heldUpLeased bool
 }
@@ -56,6 +59,13 @@ type waits struct {
 	lastOutput time.Time
 	// leased is set if a request under the lease is among those that wait.
 	leased bool
+}
+
+// silentStreams remembers waits.lastOutput after the streams have left.
+type silentStreams struct {
+	lastOutput time.Time
+	// parts is Server.parts at that time. Any further output makes lastOutput outdated.
+	parts uint64
 }
 
 // counted reports whether a server's step counter moves whenever its engine works.
@@ -119,11 +129,17 @@ func (s *Server) observeStall(now time.Time, status InstanceStatus, waiting wait
 		Failed:       status.Failed,
 	})
 
+	if !waiting.lastOutput.IsZero() {
+		s.slots.fellSilent = silentStreams{lastOutput: waiting.lastOutput, parts: s.parts.Load()}
+	}
 	if since := s.slots.stall.Since; since.IsZero() {
 		s.slots.causes = causes{}
 	} else if !since.Equal(s.slots.causes.since) {
-		s.slots.causes = s.findCauses(now, since, waiting)
+		s.slots.causes = s.findCauses(now, since, status, waiting)
+	} else if status.Suspicion.Unresponsive > 0 && !s.slots.causes.blocked {
+		s.slots.causes.recent = s.findCauses(now, since, status, waiting).recent
 	}
+	s.slots.causes.blocked = status.Suspicion.Unresponsive > 0
 	if stalled && waiting.leased {
 		s.slots.causes.heldUpLeased = true
 	}
@@ -132,10 +148,16 @@ func (s *Server) observeStall(now time.Time, status InstanceStatus, waiting wait
 
 // findCauses returns the requests that may have caused a stall that began at since. The caller
 // holds slots.mu.
-func (s *Server) findCauses(now, since time.Time, waiting waits) causes {
+func (s *Server) findCauses(now, since time.Time, status InstanceStatus, waiting waits) causes {
 	found := causes{since: since}
+
+	// A server without counters may have been working silently until its front end stopped.
+	lastWell := since
+	if unresponsive := status.Suspicion.Unresponsive; unresponsive > 0 && unresponsive < now.Sub(since) {
+		lastWell = now.Add(-unresponsive)
+	}
 	candidates := slices.DeleteFunc(s.runningAttempts(), func(attempt *exchange.Attempt) bool {
-		cameLater := attempt.Began().After(since.Add(causeAfter))
+		cameLater := attempt.Began().After(since.Add(causeAfter)) && !cameAround(attempt, lastWell)
 		return !attempt.Request.Info.NeedsEngine || attempt.Outputs() > 0 || cameLater
 	})
 	if len(candidates) == 0 {
@@ -157,6 +179,12 @@ func (s *Server) findCauses(now, since time.Time, waiting waits) causes {
 		}
 	}
 
+	// The streams may have moved away before counters that lag have shown the stall.
+	silent := s.slots.fellSilent
+	if silent.parts == s.parts.Load() && since.Sub(silent.lastOutput) < balance.StallTime {
+		waiting.lastOutput = silent.lastOutput
+	}
+
 	// A stream shows when the last step ended. An engine admits the requests that came during that.
 	step := cmp.Or(s.slots.meter.Pace(now).Event, causeBefore/2)
 	for _, attempt := range found.recent {
@@ -167,6 +195,11 @@ func (s *Server) findCauses(now, since time.Time, waiting waits) causes {
 		}
 	}
 	return found
+}
+
+// cameAround reports whether an attempt may have caused what began at a time.
+func cameAround(attempt *exchange.Attempt, at time.Time) bool {
+	return attempt.Began().After(at.Add(-causeBefore)) && !attempt.Began().After(at.Add(causeAfter))
 }
 
 // oldestInLine returns the request that a server would be working on if it took them in turn, or

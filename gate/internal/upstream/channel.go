@@ -107,11 +107,16 @@ func (c Channel) Get(ctx context.Context, path string) (int, []byte, error) {
 // paused, asleep or stopping. The requests of one failure share a check, for which SGLang generates
 // a token.
 func (c Channel) Health(ctx context.Context) int {
-	shared, _, _ := c.Checks.Do(c.Address+" "+c.Header.Get(protocol.HeaderGroup), func() (any, error) {
+	shared := c.Checks.DoChan(c.Address+" "+c.Header.Get(protocol.HeaderGroup), func() (any, error) {
 		return c.CheckHealth(context.WithoutCancel(ctx)), nil // it has a timeout
 	})
-	status, _ := shared.(int)
-	return status
+	select {
+	case result := <-shared:
+		status, _ := result.Val.(int)
+		return status
+	case <-ctx.Done(): // a request whose client has left must not keep its place
+		return http.StatusGatewayTimeout
+	}
 }
 
 // CheckHealth is Health without sharing.
