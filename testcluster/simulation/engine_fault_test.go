@@ -23,6 +23,8 @@ type stall struct {
 	hung [maxRanks]bool
 	// met is set once a hung rank has had a request.
 	met bool
+	// heldFor is for how long it has held any request.
+	heldFor time.Duration
 	// longPrompt is set while the current step reads one.
 	longPrompt bool
 	// frontEnd is not nil while the server responds to nothing. It is closed when that ends.

@@ -288,6 +288,14 @@ func (e *engine) noteDisturbance(q *sequence) {
 	}
 }
 
+// beginDrain needs mu. A drain may be over before the next sample, so it notes its requests itself.
+func (e *engine) beginDrain() {
+	e.draining = true
+	for _, q := range e.requests {
+		e.noteDisturbance(q)
+	}
+}
+
 func (e *engine) finishStep() {
 	e.mu.Lock()
 	defer e.mu.Unlock()

@@ -14,6 +14,8 @@ import (
 const (
 	// maxSilence is how long a server without counters may compute without any output.
 	maxSilence = 10 * time.Minute
+	// maxIdleSilence is the same for one that is known not to compute.
+	maxIdleSilence = 2 * time.Minute
 	// maxHang is how long a server may hang until its node must have restarted it.
 	maxHang = maxSilence + 2*time.Minute
 	// detectionTime is how long a wrong server may keep its share of the requests.
@@ -72,12 +74,23 @@ func (r *run) awaitRestart(e *engine, limit time.Duration) {
 	if !st.hangs() {
 		return
 	}
-	// Without a canary that is sure to reach it, only a request can reveal a hung engine.
-	canaryReaches := r.engine.kind != speechServer && r.engine.rankCount() == 1
-	if st.met || canaryReaches {
+	if r.isProven(st) {
 		r.observe("a hung server was not restarted", -1, "%s has hung for %v", e.name, limit)
 	}
 	r.tasks.Go(func() { e.restart(r.engine.restart) })
+}
+
+// isProven reports whether a node can know that its server hangs.
+func (r *run) isProven(st stall) bool {
+	if r.engine.kind != speechServer {
+		// Without a canary that is sure to reach it, only a request can reveal a hung engine.
+		return st.met || r.engine.rankCount() == 1
+	}
+	// Without any canary, requests must have waited for longer than one may take.
+	if r.engine.container {
+		return st.heldFor > maxSilence+maxStuck
+	}
+	return st.heldFor > maxIdleSilence+maxStuck
 }
 
 // arrived records that a job has reached a server, and checks that it was right to send it there.

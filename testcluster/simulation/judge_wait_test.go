@@ -132,6 +132,9 @@ func (r *run) sampleWaits() {
 	jobs := make([]whereabouts, len(r.jobs))
 	for _, e := range r.engines {
 		e.change(func() {
+			if slices.ContainsFunc(e.requests, e.stall.holds) {
+				e.stall.heldFor += sampleInterval
+			}
 			for _, q := range e.requests {
 				if q.id != noJob {
 					e.locate(q, &jobs[q.id])

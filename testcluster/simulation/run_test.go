@@ -168,7 +168,7 @@ func (r *run) inject(f fault, a access) {
 		r.sleepUntil(f.at + f.length)
 		e.change(func() { e.seats = r.engine.seats })
 	case reload:
-		e.change(func() { e.draining = true })
+		e.change(e.beginDrain)
 		a.reload(f.server)
 		e.change(func() { e.draining, e.since = false, time.Now() })
 	case lostQuorum:
@@ -177,7 +177,7 @@ func (r *run) inject(f fault, a access) {
 		a.setQuorum(true)
 	case rollout:
 		for i, e := range r.engines {
-			e.change(func() { e.draining = true })
+			e.change(e.beginDrain)
 			restore := a.withdraw(i)
 			e.change(func() { e.version = "m:v2" })
 			e.restart(r.engine.restart)

@@ -79,12 +79,30 @@ func report(t *testing.T, violations []violation, gated, twin *run, command stri
 
 func TestSimulation(t *testing.T) {
 	for seed := *firstSeed; seed < *firstSeed+*seedCount; seed++ {
-		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
-			cryptotest.SetGlobalRandom(t, seed)
-			sc := draw(seed)
-			gated := throughGates(t, sc, 0).run
-			twin := directly(t, sc, 0)
-			report(t, judgeRequests(gated, twin), gated, twin, fmt.Sprintf("make simulate SEED=%d SEEDS=1", seed))
-		})
+		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) { simulate(t, seed) })
 	}
+}
+
+// These situations are too rare for the sample to draw them.
+func TestRareSeeds(t *testing.T) {
+	for name, seed := range map[string]uint64{
+		"all clients of a slow server time out":       84449,
+		"only canaries reach a hung engine":           83833,
+		"a canary passes beside a hung engine":        84354,
+		"the front end blocks during a silence":       83926,
+		"streams leave before the gauges show a hang": 84601,
+		"a hung server renders prompts":               84023,
+		"a gate wakes up beside a hung primary":       83717,
+	} {
+		t.Run(name, func(t *testing.T) { simulate(t, seed) })
+	}
+}
+
+func simulate(t *testing.T, seed uint64) {
+	t.Helper()
+	cryptotest.SetGlobalRandom(t, seed)
+	sc := draw(seed)
+	gated := throughGates(t, sc, 0).run
+	twin := directly(t, sc, 0)
+	report(t, judgeRequests(gated, twin), gated, twin, fmt.Sprintf("make simulate SEED=%d SEEDS=1", seed))
 }
