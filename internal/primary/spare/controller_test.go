@@ -149,6 +149,7 @@ func (r *rig) setServer(server Server) {
 func (r *rig) expect(after time.Duration, state string, starts int) *pb.Spare {
 	r.t.Helper()
 	_ = retry.Sleep(r.t.Context(), after)
+	synctest.Wait() // a decision that is due now must not see half of the test's next change
 	status := r.controller.Status()
 	r.mu.Lock()
 	defer r.mu.Unlock()
