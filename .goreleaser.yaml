@@ -101,8 +101,16 @@ nfpms:
       rpm:
         dependencies: [/usr/sbin/useradd]
 
+# An SPDX file for each archive. The packages and the image have the same binaries.
+sboms:
+  - artifacts: archive
+    env: [SYFT_CHECK_FOR_APP_UPDATE=false]
+
 checksum:
   name_template: checksums.txt
+  extra_files: &chart-and-wheel
+    - glob: bin/release/*.tgz
+    - glob: bin/release/*.whl
 
 snapshot:
   version_template: '{{ .Env.VERSION }}-snapshot.g{{ printf "%.12s" (envOrDefault "CHECKOUT" .FullCommit) }}'
@@ -113,4 +121,6 @@ changelog:
 release:
   github: {owner: hastate, name: hastate}
   prerelease: auto
+  extra_files: *chart-and-wheel
+  replace_existing_artifacts: true # so that a failed publication can be repeated
   header: See [CHANGELOG.md](https://github.com/hastate/hastate/blob/{{ .Tag }}/CHANGELOG.md).

@@ -11,6 +11,10 @@ version=$(sed -E 's/.*"version":"([^"]*)".*/\1/' dist/metadata.json)
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 (cd dist && sha256sum --check --quiet checksums.txt)
+for suffix in .deb .rpm .tgz .whl .sbom.json; do
+  grep -q "$suffix\$" dist/checksums.txt || { echo "checksums.txt lists no $suffix file" >&2; exit 1; }
+done
+grep -q github.com/hashicorp/raft "dist/hastate_${version}_linux_$arch.tar.gz.sbom.json"
 cd "$work"
 
 cat >demo.sh <<'EOF'
