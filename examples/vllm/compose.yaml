@@ -13,7 +13,7 @@
 
 services:
   vllm:
-    image: vllm/vllm-openai:v0.18.1
+    image: vllm/vllm-openai:v0.36.0
     # The other nodes and the clients use the addresses of the host.
     network_mode: host
     ipc: host

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 # vLLM with one GPU per pod: helm install llm deploy/helm/hastate -f deploy/helm/hastate/values-vllm.yaml
 server:
-  image: vllm/vllm-openai:v0.18.1
+  image: vllm/vllm-openai:v0.36.0
   command:
     - vllm
     - serve
