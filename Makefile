@@ -189,7 +189,7 @@ version: ## set the version of the programs, packages, wheel and chart; VERSION=
 	sed -i -E 's/^(version|appVersion): .*/\1: $(VERSION)/' deploy/helm/hastate/Chart.yaml
 
 docs: ## regenerate docs/reference from the help texts, the sample configuration and the metrics
-	go test -count=1 -run '^TestReferenceDocs$$' ./cmd/hactl ./cmd/hanode ./node -args -update-docs
+	go test -count=1 -run '^TestReferenceDocs$$' ./cmd/hactl ./cmd/hanode ./node ./gate/internal/inference -args -update-docs
 
 tidy: ## go mod tidy
 	go mod tidy

@@ -65,3 +65,16 @@ func TestManualHasNoBrokenLinksOrOrphans(t *testing.T) {
 		}
 	}
 }
+
+func TestIndexListsEveryPage(t *testing.T) {
+	index := prose(t, "docs/README.md")
+	for _, dir := range []string{"docs", "docs/recipes", "docs/reference", "docs/testing"} {
+		pages, _ := filepath.Glob(dir + "/*.md")
+		for _, page := range pages {
+			name := strings.TrimPrefix(page, "docs/")
+			if name != "README.md" && !strings.Contains(index, "]("+name+")") {
+				t.Errorf("docs/README.md does not list %s", name)
+			}
+		}
+	}
+}

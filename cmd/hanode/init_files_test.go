@@ -146,6 +146,36 @@ func TestInit_FilesInTheManual(t *testing.T) {
 	}
 }
 
+func TestInit_ExamplesOfTheTaskPages(t *testing.T) {
+	stubPrograms(t)
+	wholeFile := regexp.MustCompile("```yaml\n(hosts:[^`]*)```")
+	programDir := regexp.MustCompile(`/opt/\S+/bin/`)
+	ownProgram := regexp.MustCompile(`(command:(?: >-)?\s+)(?:uvicorn|python|whisper-server|\S+/notes)`)
+	pages, _ := filepath.Glob("../../docs/*.md")
+	recipes, _ := filepath.Glob("../../docs/recipes/*.md")
+
+	checked := 0
+	for _, page := range append(pages, recipes...) {
+		data, err := os.ReadFile(page)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, match := range wholeFile.FindAllStringSubmatch(string(data), -1) {
+			// Use the programs of stubPrograms, and the key file of initAndCheck.
+			file := programDir.ReplaceAllString(match[1], "")
+			file = ownProgram.ReplaceAllString(file, "${1}server")
+			file = strings.ReplaceAll(file, "provider-key", "key")
+			if !initAndCheck(t, memdir.New(t), file) {
+				t.Errorf("init refuses this file of %s:\n%s", page, file)
+			}
+			checked++
+		}
+	}
+	if checked <= len(recipes) {
+		t.Errorf("found only %d files", checked)
+	}
+}
+
 func TestInit_VariablesArriveUnchanged(t *testing.T) {
 	dir := t.TempDir()
 	initAndCheck(t, dir,

@@ -20,9 +20,14 @@ func main() {
 	nodes := flag.String("nodes", "127.0.0.1:7001", "the cluster's nodes, comma-separated")
 	target := flag.String("target", "127.0.0.1:9101", "address for the node beside this server")
 	address := flag.String("address", "127.0.0.1:8001", "address for clients")
+	certs := flag.String("certs", "", "directory with ca.pem, notes.pem and notes.key, if the nodes use TLS")
 	flag.Parse()
 
-	c, err := client.Dial(client.Options{Endpoints: strings.Split(*nodes, ",")})
+	options := client.Options{Endpoints: strings.Split(*nodes, ",")}
+	if dir := *certs; dir != "" {
+		options.TLS = client.TLS{CA: dir + "/ca.pem", Cert: dir + "/notes.pem", Key: dir + "/notes.key"}
+	}
+	c, err := client.Dial(options)
 	if err != nil {
 		log.Fatal(err)
 	}

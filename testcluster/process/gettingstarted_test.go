@@ -54,8 +54,8 @@ func TestGettingStarted(t *testing.T) {
 		t.Parallel()
 		script := strings.ReplaceAll(strings.Join(sections[1], ""), "127.0.2.",
 			fmt.Sprintf("127.%d.%d.10", 1+pid/256%254, pid%256))
-		script += `echo "tokens: $(grep -c '"text":"[^"]' response)"; cat fleet/logs/app-gate.log; echo "left: ` +
-			`[$(ls "$TMPDIR" | grep hastate-up)]"`
+		script += `echo "tokens: $(grep -c '"text":"[^"]' response)"; cat up.log fleet/logs/app-gate.log; ` +
+			`echo "left: [$(ls "$TMPDIR" | grep hastate-up)]"`
 		out := runScript(t, script, "-eu", "PATH="+path, "TMPDIR="+memdir.New(t))
 		for _, want := range []string{
 			"\ntokens: 100\n", "data: [DONE]", "has ended, and starts again", "request moved", "\nleft: []",

@@ -8,7 +8,7 @@ FLEET_RELEASE := 25488831
 PACKAGE = GORELEASER=$(TOOLS)/goreleaser testcluster/systemd/package.sh
 PRODUCTION_TEST = go test -count=1 -tags process -timeout 90m -v ./testcluster/process
 PRODUCTION_ARGS = -args -host-image '$(abspath $(HOST_IMAGE))' -package $(TOOLS)/hastate.deb -fleet-package $(TOOLS)/hastate-$(FLEET_RELEASE).deb
-.PHONY: host-image production-package test-production test-production-quick test-apply test-apply-spare
+.PHONY: host-image production-package test-production test-production-quick test-apply test-apply-spare test-recipes
 test-production: export PATH := $(TOOLS)/nodejs/bin:$(PATH)
 
 host-image:
@@ -30,6 +30,11 @@ test-apply: host-image production-package $(TOOLS)/hastate-$(FLEET_RELEASE).deb 
 test-apply-spare: host-image production-package ## as root: change the command of a model's only llama-server under load, with a spare; LLAMA_SERVER
 	@llama='$(LLAMA_SERVER)'; llama=$${llama:-$$(scripts/model-server.sh llama-server)} && \
 		$(PRODUCTION_TEST) -run '^TestProduction_SpareCoversApply$$' $(PRODUCTION_ARGS) -llama-server "$$llama"
+
+test-recipes: host-image production-package ## as root: the files and commands of docs/recipes, with real servers; RUN=python-model
+	@llama=$$(scripts/model-server.sh llama-server) && whisper=$$(scripts/model-server.sh whisper-server) && \
+		speech=$$(testcluster/workloads/install.sh speech) && python/scripts/environment.sh >/dev/null && \
+		$(PRODUCTION_TEST) -run '^TestRecipes$$/$(RUN)' $(PRODUCTION_ARGS) -llama-server "$$llama" -whisper-server "$$whisper" -speech "$$speech"
 
 test-production: host-image production-package $(TOOLS)/hastate-$(FLEET_RELEASE).deb $(TOOLS)/hastate-$(PREVIOUS_RELEASE).deb testcluster/clients/node_modules/.package-lock.json ## the same, docs/production.md and upgrades with real servers; RUN=Servers/ollama, VLLM_ENV
 	@llama='$(LLAMA_SERVER)' ollama='$(OLLAMA)'; \

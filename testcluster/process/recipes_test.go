@@ -1,0 +1,198 @@
+// SPDX-License-Identifier: Apache-2.0
+
+//go:build process
+
+package process
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/hastate/hastate/internal/testutil/memdir"
+	"github.com/hastate/hastate/testcluster/gguf"
+)
+
+// recipeBlock matches a code block, and the name of a file if "as `NAME`:" comes before it.
+var recipeBlock = regexp.MustCompile("(?ms)(?:as `([^`\n]+)`:\n\n)?^```(\\w+)\n(.*?)^```$")
+
+// recipe is what a page of the manual tells its reader to do.
+type recipe struct {
+	// script saves the page's files and runs its commands.
+	script string
+	// output has the lines of its text blocks, in which an ellipsis stands for any text.
+	output []string
+}
+
+func parseRecipe(t *testing.T, page string) recipe {
+	t.Helper()
+	var r recipe
+	for _, block := range recipeBlock.FindAllStringSubmatch(page, -1) {
+		file, language, text := block[1], block[2], block[3]
+		switch {
+		case file != "":
+			r.script += fmt.Sprintf("mkdir -p %s\ncat >%s <<'EOF'\n%sEOF\n", filepath.Dir(file), file, text)
+		case language == "sh":
+			r.script += text
+		case language == "text":
+			r.output = append(r.output, strings.Split(strings.TrimSpace(text), "\n")...)
+		default:
+			t.Fatalf("this block is no file, command or output:\n%s", text)
+		}
+	}
+	if len(r.output) == 0 {
+		t.Fatal("the page shows no output")
+	}
+	return r
+}
+
+// check fails the test unless the page's output was printed, in its order.
+func (r recipe) check(t *testing.T, printed string) {
+	t.Helper()
+	t.Log(printed)
+	for _, line := range r.output {
+		pattern := regexp.MustCompile(strings.ReplaceAll(regexp.QuoteMeta(line), "…", ".*?"))
+		found := pattern.FindStringIndex(printed)
+		if found == nil {
+			t.Fatalf("the commands did not print %q", line)
+		}
+		printed = printed[found[1]:]
+	}
+}
+
+// TestRecipes follows each page in docs/recipes on hosts with systemd and ssh.
+func TestRecipes(t *testing.T) {
+	if *hostImage == "" || *whisperServerPath == "" {
+		t.Skip("it needs root, the hosts' image and real servers: use make test-recipes")
+	}
+	pages, _ := filepath.Glob("../../docs/recipes/*.md")
+	if len(pages) == 0 {
+		t.Fatal("there are no recipes")
+	}
+	binds := recipePrerequisites(t)
+
+	for _, page := range pages {
+		t.Run(strings.TrimSuffix(filepath.Base(page), ".md"), func(t *testing.T) {
+			r := parseRecipe(t, read(t, page))
+			hosts := []int{1, 2, 3}
+			if strings.Contains(r.script, "10.0.0.4") {
+				hosts = append(hosts, 4)
+			}
+			s := newSite(t, "", hosts, binds...)
+			for _, host := range hosts {
+				s.on(host, "systemctl set-environment LLAMA_ARG_THREADS=1")
+			}
+			s.on(operatorHost, "ln -s /srv/notes /srv/speech.wav .")
+
+			// A recipe runs apply up to four times.
+			ctx, cancel := context.WithTimeout(t.Context(), 4*siteTimeout)
+			defer cancel()
+			script := read(t, "testdata/reader.sh") + r.script
+			printed, err := s.rig(ctx, "op", strconv.Itoa(operatorHost), script).CombinedOutput()
+			if err != nil {
+				t.Fatalf("%v:\n%s", err, printed)
+			}
+			r.check(t, string(printed))
+		})
+	}
+}
+
+// recipePrerequisites returns the mounts of the programs and models that the recipes ask for.
+func recipePrerequisites(t *testing.T) []string {
+	dir := readableDir(t)
+	write := func(name string, content []byte) string {
+		path := filepath.Join(dir, name)
+		if err := cmp.Or(os.WriteFile(path, content, 0o755), os.Chmod(path, 0o755)); err != nil {
+			t.Fatal(err)
+		}
+		return path
+	}
+	chat := write("chat.gguf", gguf.Scripted())
+	// These flags keep a transcription to about a second on one core.
+	whisper := write("whisper-server", []byte("#!/bin/sh\n"+
+		`exec /opt/whisper/bin/whisper-server --threads 1 --audio-ctx 256 --no-fallback --no-flash-attn "$@"`))
+	runScript(t, `go build -o "$OUT" ../../examples/notes`, "-eu", "OUT="+dir)
+
+	return []string{
+		prefixOf(t, *llamaServerPath) + ":/opt/llama.cpp",
+		prefixOf(t, *whisperServerPath) + ":/opt/whisper",
+		whisper + ":/opt/whisper.cpp/bin/whisper-server",
+		pythonPrefix(t) + ":/opt/venv",
+		chat + ":/srv/model.gguf",
+		chat + ":/srv/code.gguf",
+		chat + ":/srv/chat/v1.gguf",
+		write("v2.gguf", gguf.Tiny(2)) + ":/srv/chat/v2.gguf",
+		write("embed.gguf", gguf.Encoder(1)) + ":/srv/embed.gguf",
+		*speechDir + "/model.bin:/srv/whisper.bin",
+		*speechDir + "/speech.wav:/srv/speech.wav",
+		dir + "/notes:/srv/notes",
+	}
+}
+
+// pythonPrefix returns the directory of a Python environment with FastAPI and uvicorn.
+func pythonPrefix(t *testing.T) string {
+	lines := strings.Split(strings.TrimSpace(runScript(t, "../../python/scripts/environment.sh", "-eu")), "\n")
+	return filepath.Dir(filepath.Dir(lines[len(lines)-1]))
+}
+
+// TestTryIt_Python and TestTryIt_Go follow the pages that run a recipe's program on one machine.
+func TestTryIt_Python(t *testing.T) {
+	r := trySection(t, "own-server.md")
+	r.check(t, followLocally(t, memdir.New(t), `PATH=$PATH:$VENV/bin`+"\n"+r.script, "VENV="+pythonPrefix(t)))
+}
+
+func TestTryIt_Go(t *testing.T) {
+	r := trySection(t, "go-server.md")
+	dir := t.TempDir()
+
+	// Only the build may need the network.
+	const lastStep = "go build\n"
+	build, rest, _ := strings.Cut(r.script, lastStep)
+	build = strings.ReplaceAll(build, "/PATH/TO/hastate", `"$OLDPWD"`)
+	runScript(t, "cd ../..\ncd \"$DIR\"\n"+build+lastStep, "-eu", "DIR="+dir)
+
+	r.check(t, followLocally(t, dir, rest))
+}
+
+// TestTryIt_Rehearsal changes the first recipe as "Rehearse on one machine" in production.md says.
+func TestTryIt_Rehearsal(t *testing.T) {
+	llama := prefixOf(t, *llamaServerPath)
+	dir := memdir.New(t)
+	if err := os.WriteFile(filepath.Join(dir, "model.gguf"), gguf.Scripted(), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	r := parseRecipe(t, strings.NewReplacer(
+		"10.0.0.", "127.0.0.",
+		"/opt/llama.cpp", llama,
+		"/srv", dir,
+		"hactl apply", "# hactl apply",
+		"hanode gate prod/app-gate", "hactl up --dir prod",
+	).Replace(read(t, "../../docs/recipes/two-gpu-hosts.md")))
+	r.check(t, followLocally(t, dir, r.script, "LLAMA_ARG_THREADS=1"))
+}
+
+func trySection(t *testing.T, page string) recipe {
+	_, section, _ := strings.Cut(read(t, "../../docs/"+page), "\n## Try it\n")
+	section, _, _ = strings.Cut(section, "\n## ")
+	return parseRecipe(t, section)
+}
+
+// followLocally runs a page's script in dir. The pages use fixed ports, so it gets its own network.
+func followLocally(t *testing.T, dir, script string, env ...string) string {
+	t.Helper()
+	// The long lease of wan keeps a busy machine from causing a failover.
+	script = strings.Replace(script, "\nmodels:\n", "\nprofile: wan\nmodels:\n", 1)
+	env = append(env,
+		"SCRIPT="+read(t, "testdata/reader.sh")+script,
+		"DIR="+dir,
+		"XDG_CONFIG_HOME="+dir,
+		"TMPDIR="+memdir.New(t),
+		"PATH="+filepath.Dir(hactlPath)+":"+os.Getenv("PATH"))
+	return runScript(t, `exec ../scripted/isolated.sh env -C "$DIR" -u SCRIPT bash -ec "$SCRIPT"`, "-eu", env...)
+}

@@ -1,0 +1,87 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package hastate_test
+
+import (
+	"go/ast"
+	"go/parser"
+	"go/token"
+	"io/fs"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+)
+
+var (
+	firstCell = regexp.MustCompile(`(?m)^\|[^|]*`)
+	codeSpan  = regexp.MustCompile("`([^`]+)`")
+)
+
+// TestTroubleshootingQuotesRealMessages looks for each quote in the first column of the page's
+// tables among the product's strings.
+func TestTroubleshootingQuotesRealMessages(t *testing.T) {
+	messages := productStrings(t)
+	_, tables, _ := strings.Cut(prose(t, "docs/troubleshooting.md"), "\n## ")
+	quotes := codeSpan.FindAllStringSubmatch(strings.Join(firstCell.FindAllString(tables, -1), "\n"), -1)
+	if len(quotes) == 0 {
+		t.Fatal("the page quotes no message")
+	}
+	for _, quote := range quotes {
+		pattern := regexp.MustCompile(strings.ReplaceAll(regexp.QuoteMeta(quote[1]), " … ", ".+"))
+		if !slices.ContainsFunc(messages, pattern.MatchString) {
+			t.Errorf("no message has %q", quote[1])
+		}
+	}
+}
+
+// productStrings returns the string expressions of the code that users run.
+func productStrings(t *testing.T) []string {
+	t.Helper()
+	notProduct := []string{
+		".git", "bench", "bin", "dist", "examples", "gatetest", "node_modules", "proto", "testcluster", "testdata",
+		"testutil",
+	}
+	var all []string
+	err := filepath.WalkDir(".", func(path string, entry fs.DirEntry, err error) error {
+		switch {
+		case err != nil:
+			return err
+		case entry.IsDir() && slices.Contains(notProduct, entry.Name()):
+			return filepath.SkipDir
+		case !strings.HasSuffix(path, ".go") || strings.HasSuffix(path, "_test.go"):
+			return nil
+		}
+		file, err := parser.ParseFile(token.NewFileSet(), path, nil, parser.SkipObjectResolution)
+		if err != nil {
+			return err
+		}
+		for node := range ast.Preorder(file) {
+			if text := stringOf(node); strings.Trim(text, "…") != "" {
+				all = append(all, text)
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return all
+}
+
+// stringOf joins the literals of a concatenation. Anything else becomes an ellipsis.
+func stringOf(node ast.Node) string {
+	switch node := node.(type) {
+	case *ast.BasicLit:
+		if text, err := strconv.Unquote(node.Value); err == nil {
+			return text
+		}
+	case *ast.BinaryExpr:
+		if node.Op == token.ADD {
+			return stringOf(node.X) + stringOf(node.Y)
+		}
+	}
+	return "…"
+}
