@@ -180,7 +180,8 @@ func compareTimes(figures map[subject]figure, whose string, jobs []int, gated, t
 			continue
 		}
 		mean, _ := summarize(each)
-		mean.example = slices.MaxFunc(each, func(a, b figure) int { return cmp.Compare(a.excess(), b.excess()) }).example
+		worst := slices.MaxFunc(each, func(a, b figure) int { return cmp.Compare(a.excess(), b.excess()) })
+		mean.example = worst.example
 		figures[subject{feeling.rule, "seconds for " + whose}] = mean
 	}
 }

@@ -26,7 +26,8 @@ func TestScreen_AClientGetsTheErrorOfABusyServer(t *testing.T) {
 		}, gatetest.InferenceGroup)
 
 		res, text := gatetest.Ask(t, nodes[0], http.MethodPost, gatetest.ChatPath, "{}")
-		if res.StatusCode != http.StatusInternalServerError || !strings.Contains(text, "bad image") || calls.Load() != 2 {
+		gotServersError := res.StatusCode == http.StatusInternalServerError && strings.Contains(text, "bad image")
+		if !gotServersError || calls.Load() != 2 {
 			t.Errorf("after %d calls: %d %s", calls.Load(), res.StatusCode, text)
 		}
 	})
