@@ -119,8 +119,10 @@ func (f *fleet) supervise(ctx context.Context, name string, args []string, start
 			f.printf("The model server of %s has exited: %s", name, reason)
 		}
 	}))
+	// As on a real host, a server gets its own secrets from its node.env.
+	spec := proc.Spec{Name: name, Path: f.Hanode, Args: args, Unset: f.plan.SecretVariables(), Output: output}
 	for ctx.Err() == nil {
-		p, err := proc.Start(proc.Spec{Name: name, Path: f.Hanode, Args: args, Output: output})
+		p, err := proc.Start(spec)
 		if err != nil {
 			return err
 		}

@@ -44,3 +44,22 @@ func TestRedactLine_HidesSecretsAndNothingElse(t *testing.T) {
 		}
 	}
 }
+
+func TestSecretVariables(t *testing.T) {
+	t.Setenv("CACHE", "/srv/cache")
+	t.Setenv("NUMBER", "1234")
+	t.Setenv("OTHER", "s3cret")
+	file, _, err := parseFile("fleet.yaml", []byte(`
+hosts: [a, b, c]
+keys: {shop: {env: SHOP}, batch: [{env: BATCH}]}
+models:
+  chat:
+    preset: vllm
+    command: vllm serve m
+    env: {PATH: {env: PATH}, HF_HOME: {env: CACHE}, PASSWORD: {env: NUMBER}, PLAIN: text}
+    per_host: {a: {env: {LICENSE: {env: OTHER}}}}
+`))
+	if got := strings.Join(file.SecretVariables(), " "); err != nil || got != "BATCH NUMBER OTHER SHOP" {
+		t.Errorf("got %q, %v", got, err)
+	}
+}

@@ -29,6 +29,8 @@ type Spec struct {
 	// Env is added to the environment of this process, without its HANODE_ variables: what a shell
 	// has set for one node is not for those that are started here.
 	Env []string
+	// Unset names further variables of this process that are not passed on.
+	Unset []string
 	// Output receives standard output and error besides the kept tail; may be nil.
 	Output io.Writer
 }
@@ -48,7 +50,10 @@ type Process struct {
 // the starter dies.
 func Start(spec Spec) (*Process, error) {
 	cmd := exec.Command(spec.Path, spec.Args...) //nolint:gosec // the caller chooses the program
-	own := slices.DeleteFunc(os.Environ(), func(v string) bool { return strings.HasPrefix(v, "HANODE_") })
+	own := slices.DeleteFunc(os.Environ(), func(v string) bool {
+		name, _, _ := strings.Cut(v, "=")
+		return strings.HasPrefix(name, "HANODE_") || slices.Contains(spec.Unset, name)
+	})
 	cmd.Env = append(own, spec.Env...)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Pdeathsig: syscall.SIGKILL}
 	p := &Process{Spec: spec, cmd: cmd, tail: &tail{max: 16 << 10}, exited: make(chan struct{})}
