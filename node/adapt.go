@@ -46,6 +46,8 @@ func (h holders) Drains() *pb.DrainsResponse {
 		BackupsConfigured: map[string]bool{h.n.cfg.NodeID: h.n.cfg.Backup.To != ""},
 		Warnings:          h.n.backups.Warnings(),
 	}
+	all.Uptimes = h.n.uptimes()
+	all.ProblemStarts = h.n.trend.ProblemStarts()
 	all.FleetRevision = h.n.cfg.FleetRevision
 	if h.n.gate != nil {
 		all.Warnings = append(all.Warnings, h.n.gate.Warnings()...)

@@ -87,6 +87,9 @@ type Config struct {
 	// FleetRevision is the revision.json of a host's directory from hactl. Status compares those of
 	// all nodes.
 	FleetRevision []byte
+	// DebugConfig is the program's configuration for the archive of "hactl debug". It may be nil,
+	// and must have no secrets.
+	DebugConfig []byte
 	// Problems returns the program's own problems, which status shows with the node's. It may be
 	// nil, and must not block.
 	Problems func() []string

@@ -34,12 +34,14 @@ import (
 	"github.com/hastate/hastate/internal/consensus/raftnode"
 	"github.com/hastate/hastate/internal/consensus/readindex"
 	"github.com/hastate/hastate/internal/observe/probe"
+	"github.com/hastate/hastate/internal/observe/trend"
 	"github.com/hastate/hastate/internal/primary/coordinate"
 	"github.com/hastate/hastate/internal/primary/failsafe"
 	"github.com/hastate/hastate/internal/primary/holder"
 	"github.com/hastate/hastate/internal/primary/impairment"
 	"github.com/hastate/hastate/internal/primary/routecheck"
 	"github.com/hastate/hastate/internal/primary/traffic"
+	"github.com/hastate/hastate/internal/process/serverlog"
 	"github.com/hastate/hastate/internal/security/audit"
 	"github.com/hastate/hastate/internal/storage/datadir"
 	"github.com/hastate/hastate/internal/storage/diskerr"
@@ -96,6 +98,11 @@ type Node struct {
 	routes *routecheck.Checker
 
 	traffic traffic.Meter
+
+	// serverLogs are the histories of the local servers, by group.
+	serverLogs map[string]*serverlog.Log
+	// trend is empty unless this node is a voter.
+	trend trend.Record
 
 	lastModels lastModels
 	// resumeSupport holds a *pb.ResumeSupport by group.

@@ -29,6 +29,7 @@ import (
 	"github.com/hastate/hastate/internal/primary/holder"
 	"github.com/hastate/hastate/internal/primary/modeldigest"
 	"github.com/hastate/hastate/internal/primary/routecheck"
+	"github.com/hastate/hastate/internal/process/serverlog"
 	"github.com/hastate/hastate/internal/security/audit"
 	"github.com/hastate/hastate/internal/security/auth"
 	"github.com/hastate/hastate/internal/servers"
@@ -186,6 +187,7 @@ func (n *Node) openServices() error {
 		AppGates:      appGates.List,
 		HasGate:       n.hasGate,
 		Gates:         n.knownGates,
+		ServerEvents:  n.serverEvents,
 		ClientIdle:    fsm.ClientIdle,
 		Logger:        n.log,
 	})
@@ -250,6 +252,7 @@ func (n *Node) openProbes() error {
 	cfg.Collectors = append(cfg.Collectors, replicalag.Collector(n.members.ReplicaLag))
 	n.httpServer = probe.New(cfg)
 	n.openMetrics()
+	n.openDiagnostics()
 	return nil
 }
 
@@ -346,6 +349,7 @@ func (n *Node) openHolders() (err error) {
 	}
 	n.spares = map[string]*localSpare{}
 	n.restarters = map[string]restarter{}
+	n.serverLogs = map[string]*serverlog.Log{}
 	for _, in := range n.cfg.Instances {
 		if n.gate != nil {
 			in.Attach.Served = func() (uint64, bool) { return n.gate.Pulse(in.Group) }
@@ -356,6 +360,7 @@ func (n *Node) openHolders() (err error) {
 			return fmt.Errorf("attach the instance of group %s: %w", in.Group, err)
 		}
 		n.drills.addInstance(in.Group, attached)
+		n.openServerLog(in.Group, attached)
 		suspender, _ := attached.(instance.Suspender)
 		bare := attached
 		if in.Attach.Kind != instance.KindGRPC {

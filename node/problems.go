@@ -20,7 +20,7 @@ func (n *Node) Problems() []string {
 	}
 	lines = slices.Concat(
 		lines, n.recovery.Problems(), n.routes.Problems(), n.gate.Problems(), n.promotionProblems(),
-		n.tasks.Problems(), n.backups.Problems(),
+		n.tasks.Problems(), n.backups.Problems(), n.crashProblems(),
 	)
 	// That no leader is known, or that the node is behind, the status says by itself.
 	lines = append(n.storageProblems(), lines...)

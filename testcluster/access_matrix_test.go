@@ -67,6 +67,9 @@ var mayCall = map[string]string{
 
 	"hastate.v1.AvailabilityService/GetAvailability": "node admin operator reader legacy",
 
+	"hastate.v1.DiagnosticsService/GetTrend":       "node admin operator reader legacy",
+	"hastate.v1.DiagnosticsService/GetDiagnostics": "node admin operator legacy",
+
 	"hastate.v1.AppGateService/GetRoutes":     "node admin gate legacy",
 	"hastate.v1.AppGateService/ReportAppGate": "node admin gate legacy",
 

@@ -123,6 +123,10 @@ func prepare(o config.Options, stderr io.Writer) (node.Config, *server, error) {
 	if err != nil {
 		return cfg, nil, err
 	}
+	cfg.DebugConfig, err = config.ForBugReport(o)
+	if err != nil {
+		cfg.Logger.Warn("'hactl debug' will lack this node's configuration", "error", err)
+	}
 	server, err := newServer(o, &cfg)
 	if err != nil {
 		return cfg, nil, err

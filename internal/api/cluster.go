@@ -29,7 +29,11 @@ type clusterServer struct {
 // Status is answered from what this node has, with or without a leader. Clients look for a node
 // that answers with it, while others hang: so these are asked only for who wants that.
 func (x *clusterServer) Status(ctx context.Context, req *pb.StatusRequest) (*pb.StatusResponse, error) {
-	s := x.s
+	return x.s.status(ctx, req, true)
+}
+
+// status is Status. With checkRoutes, the nodes that are asked first test their gates' connections.
+func (s *Services) status(ctx context.Context, req *pb.StatusRequest, checkRoutes bool) (*pb.StatusResponse, error) {
 	if req.GetOnlyLeader() {
 		res := &pb.StatusResponse{}
 		s.nameLeader(res)
@@ -39,7 +43,7 @@ func (x *clusterServer) Status(ctx context.Context, req *pb.StatusRequest) (*pb.
 	newest, _ := s.cfg.State.Applied()
 	newest = eligibility.NewestIndex(there.members, newest)
 	if req.GetAskOthers() {
-		there = s.around(ctx, true) // first: it may take a while
+		there = s.around(ctx, checkRoutes) // first: it may take a while
 	}
 	before := s.freshness()
 	applied, _ := s.cfg.State.Applied()
@@ -99,6 +103,7 @@ func (x *clusterServer) Status(ctx context.Context, req *pb.StatusRequest) (*pb.
 	res.ResumeSupport = there.resume
 	if req.GetAskOthers() {
 		s.addRevision(res, there)
+		s.addHistory(res, there) // last, when the problems are final
 	}
 	return res, nil
 }

@@ -36,6 +36,9 @@ func (c *Config) completeDiagnostics() {
 			return nil, nil
 		}
 	}
+	if c.ServerEvents == nil {
+		c.ServerEvents = func(string) []*pb.ServerEvent { return nil }
+	}
 	if c.Suspended == nil {
 		c.Suspended = func() bool { return false }
 	}

@@ -277,16 +277,17 @@ func (x *groupServer) History(ctx context.Context, req *pb.HistoryRequest) (*pb.
 		return nil, err
 	}
 	var others []*pb.Member
-	if req.GetLevel() != pb.ReadLevel_READ_LEVEL_LOCAL {
+	if req.GetLevel() != pb.ReadLevel_READ_LEVEL_LOCAL || req.GetAskOthers() {
 		others = x.s.worthAsking(x.s.cfg.Membership.Members())
 	}
 	history := x.s.cfg.State.History(g.GetName(), limit)
 	ended, rest := x.s.cfg.Outages(g, history, req.GetLevel())
 	ctx, cancel := context.WithTimeout(ctx, patienceFor(others))
 	defer cancel()
-	known, _, _ := x.s.drains(ctx, others, &pb.DrainsRequest{})
+	known, byNode, _ := x.s.drains(ctx, others, &pb.DrainsRequest{EventsOfGroup: g.GetName()})
 	return &pb.HistoryResponse{
 		Transitions: history, Outages: ended, OtherOutages: rest[:min(len(rest), limit)],
 		Cancelled: cancelled(g.GetName(), known), SpareMoves: spareMoves(g.GetName(), known, limit),
+		ServerEvents: x.s.serverEvents(g.GetName(), byNode, limit),
 	}, nil
 }

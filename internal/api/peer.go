@@ -109,6 +109,9 @@ func (x *peerServer) Drains(ctx context.Context, req *pb.DrainsRequest) (*pb.Dra
 		x.s.checkRoutes(ctx)
 	}
 	all := x.s.cfg.Holders.Drains()
+	if group := req.GetEventsOfGroup(); group != "" {
+		all.ServerEvents = x.s.cfg.ServerEvents(group)
+	}
 	all.Problems = x.s.ownProblems()
 	all.Candidates = x.s.ownCandidates(ctx)
 	all.Traffic = x.s.cfg.Traffic()

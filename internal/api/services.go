@@ -83,6 +83,8 @@ type Config struct {
 	// Outages returns the outages that transitions of a group ended, by number, and the others;
 	// nil: none are known.
 	Outages func(g *pb.Group, history []*pb.Transition, level pb.ReadLevel) (map[uint64]*pb.Outage, []*pb.Outage)
+	// ServerEvents returns what this node remembers of a group's servers; nil: nothing.
+	ServerEvents func(group string) []*pb.ServerEvent
 	// Suspended reports whether this node takes no part in Raft; nil: never.
 	Suspended func() bool
 	// SilenceCause is the last known cause, with its remedy, of a member not answering; empty or

@@ -69,6 +69,9 @@ var withoutRoute = map[string]string{
 	pb.AppGateService_ReportAppGate_FullMethodName:   "only hanode gate calls it",
 	pb.SessionService_SharedWatch_FullMethodName:     "a bidirectional stream: use WatchSessions",
 	pb.SessionService_Pipeline_FullMethodName:        "a bidirectional stream: use the single writes or Batch",
+
+	pb.DiagnosticsService_GetTrend_FullMethodName:       "it is for the dashboard: use the metrics",
+	pb.DiagnosticsService_GetDiagnostics_FullMethodName: "use hactl debug",
 }
 
 // The routes are read from the served document, so this also checks that it is true.

@@ -123,6 +123,9 @@ var methods = []Method{
 	write(pb.ModelService_StartRollout_FullMethodName, auth.Operator),
 	write(pb.ModelService_SteerRollout_FullMethodName, auth.Operator),
 
+	read(pb.DiagnosticsService_GetTrend_FullMethodName, auth.Reader),
+	read(pb.DiagnosticsService_GetDiagnostics_FullMethodName, auth.Operator),
+
 	write(pb.DrillService_StartDrill_FullMethodName, auth.Admin),
 	read(pb.DrillService_GetDrill_FullMethodName, auth.Reader),
 

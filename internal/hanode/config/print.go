@@ -9,6 +9,7 @@ import (
 	"io"
 	"net"
 	"regexp"
+	"slices"
 	"strings"
 
 	"go.yaml.in/yaml/v3"
@@ -29,6 +30,49 @@ func Print(w io.Writer, o Options, fromEnvFile []string) error {
 	if err != nil {
 		return err
 	}
+	for i, resolved := range cfg.Instances {
+		in := &o.Instances[i]
+		in.Address = resolved.Address
+		in.Fence = string(cfg.FenceOf(resolved))
+		in.deriveDefaults()
+	}
+	o.deriveDefaults()
+	root, err := withoutSecrets(o)
+	if err != nil {
+		return err
+	}
+	root.HeadComment = "The configuration is valid. " +
+		"`hanode config` explains the keys, and what 0 or an empty value means."
+	if len(fromEnvFile) > 0 {
+		root.HeadComment += "\nIt includes " + EnvFile + ", which sets " + strings.Join(fromEnvFile, ", ") + "."
+	}
+	encoder := yaml.NewEncoder(w)
+	encoder.SetIndent(2)
+	return cmp.Or(encoder.Encode(root), encoder.Close())
+}
+
+// ForBugReport returns the options as YAML, without secrets and without the canary's request.
+func ForBugReport(o Options) ([]byte, error) {
+	o.Instances = slices.Clone(o.Instances)
+	for i := range o.Instances {
+		canary := &o.Instances[i].Canary
+		if canary.Body != "" {
+			canary.Body = redacted
+		}
+		if path, _, hasQuery := strings.Cut(canary.Path, "?"); hasQuery {
+			canary.Path = path + "?" + redacted
+		}
+	}
+	root, err := withoutSecrets(o)
+	if err != nil {
+		return nil, err
+	}
+	return yaml.Marshal(root)
+}
+
+// withoutSecrets encodes the options without the arguments of commands and the credentials of URLs.
+// It changes the instances of o.
+func withoutSecrets(o Options) (*yaml.Node, error) {
 	// No rule tells which arguments of a command are secret.
 	hideArguments := func(argv []string) []string {
 		if len(argv) < 2 {
@@ -37,31 +81,20 @@ func Print(w io.Writer, o Options, fromEnvFile []string) error {
 		return []string{argv[0], redacted}
 	}
 	o.Child.Command = hideArguments(o.Child.Command)
-	for i, resolved := range cfg.Instances {
+	for i := range o.Instances {
 		in := &o.Instances[i]
-		in.Address = resolved.Address
-		in.Fence = string(cfg.FenceOf(resolved))
 		in.Promote = hideArguments(in.Promote)
 		in.Demote = hideArguments(in.Demote)
 		if in.Kind == "exec" {
 			in.Target = redacted
 		}
-		in.deriveDefaults()
 	}
-	o.deriveDefaults()
 	var root yaml.Node
 	if err := root.Encode(o); err != nil {
-		return err
+		return nil, err
 	}
 	redactURLs(&root)
-	root.HeadComment = "The configuration is valid. " +
-		"`hanode config` explains the keys, and what 0 or an empty value means."
-	if len(fromEnvFile) > 0 {
-		root.HeadComment += "\nIt includes " + EnvFile + ", which sets " + strings.Join(fromEnvFile, ", ") + "."
-	}
-	encoder := yaml.NewEncoder(w)
-	encoder.SetIndent(2)
-	return cmp.Or(encoder.Encode(&root), encoder.Close())
+	return &root, nil
 }
 
 func (o *Options) deriveDefaults() {

@@ -41,6 +41,13 @@ type Server struct {
 	// "-".
 	Load  *pb.ServerLoad
 	Share string
+	// Uptime is nil if its node reported none.
+	Uptime *pb.ServerUptime
+}
+
+// Healthy reports whether the server serves, or waits as it is meant to.
+func (s Server) Healthy() bool {
+	return slices.Contains([]string{Serving, "standby", "ready", "asleep", "cold", "spare"}, s.Status)
 }
 
 // Host is the members that have one address, voters first.
@@ -106,7 +113,7 @@ func NewPool(g *pb.Group, st *pb.StatusResponse) (p Pool) {
 				loads[node] = load.GetServer()
 				requests += load.GetServer().GetRequests()
 				p.Balanced = p.Balanced || load.GetBalanced()
-				p.Queued += uint64(load.GetQueued())
+				p.Queued += uint64(load.GetQueued()) + uint64(load.GetHeld())
 			}
 		}
 	}
@@ -130,6 +137,7 @@ func NewPool(g *pb.Group, st *pb.StatusResponse) (p Pool) {
 				Name:     strings.TrimPrefix(id, h.Name+"-"),
 				Load:     loads[id],
 				Share:    "-",
+				Uptime:   UptimeOf(instances[id], st),
 				Why:      instances[id].GetReason(),
 			}
 			if s.Load != nil && requests > 0 {

@@ -16,7 +16,7 @@ const maxListedServers, maxListedAppGates = 16, 8
 func SplitServers(p Pool, st *pb.StatusResponse) (listed, healthy []Server) {
 	for _, s := range p.Servers {
 		asExpected := s.Status == Serving || (s.Status == "standby" && !p.Balanced)
-		if len(st.GetInstances()) > maxListedServers && s.Why == "" && asExpected {
+		if len(st.GetInstances()) > maxListedServers && s.Why == "" && asExpected && !CrashedRecently(s.Uptime) {
 			healthy = append(healthy, s)
 		} else {
 			listed = append(listed, s)
@@ -32,7 +32,10 @@ func SplitAppGates(gates []*pb.AppGateStatus) (listed, healthy []*pb.AppGateStat
 		return gates, nil
 	}
 	failing := func(g *pb.AppGateStatus) bool {
-		return g.GetTraffic().GetRequests().GetFailed()+g.GetTraffic().GetRequests().GetServerErrors() > 0
+		counts := g.GetTraffic().GetRequests()
+		// A few refused or abandoned requests are normal.
+		mostlyUnserved := g.GetTraffic().GetRefused()+g.GetTraffic().GetAbandoned() > counts.GetServed()
+		return counts.GetFailed()+counts.GetServerErrors() > 0 || mostlyUnserved
 	}
 	return slices.DeleteFunc(slices.Clone(gates), func(g *pb.AppGateStatus) bool {
 		return !failing(g)

@@ -15,6 +15,7 @@ import (
 	"github.com/hastate/hastate/instance/verdict"
 	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/health/watchdog"
+	"github.com/hastate/hastate/internal/process/serverlog"
 	"github.com/hastate/hastate/internal/servers"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -65,6 +66,9 @@ type attached struct {
 	promoting int
 	promoted  uint64
 }
+
+// ServerLog returns the log of the server's starts and exits, to which its node adds the removals.
+func (a *attached) ServerLog() *serverlog.Log { return &a.child.history }
 
 // Watch reports what the adapter sees while the server runs, and its end as soon as it is known.
 // Each end is reported, however soon the next start comes. The adapter looks at each life anew: it

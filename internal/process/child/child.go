@@ -23,6 +23,7 @@ import (
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/process/container"
+	"github.com/hastate/hastate/internal/process/serverlog"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -130,6 +131,8 @@ type Child struct {
 	gpus *gpuLocks
 	// tail has the end of the current life's output.
 	tail tail
+	// history has the starts and exits of all lives.
+	history serverlog.Log
 
 	mu    sync.Mutex // guards all below
 	state State
@@ -293,6 +296,7 @@ func (c *Child) Run(ctx context.Context) error {
 			continue
 		}
 		if c.dropRejectedFlag() {
+			c.history.Stopped("it rejected a retired flag, and starts again without it")
 			continue
 		}
 		c.noteCrash(how)

@@ -129,6 +129,7 @@ func (c *Child) live(ctx context.Context) (how *EndedError, ordered, started boo
 	}
 	c.now = l
 	c.began = time.Now()
+	c.history.Started()
 	c.set(func(s *State) { *s = State{Phase: Running, Life: s.Life + 1, Model: c.model} })
 	c.mu.Unlock()
 	return c.supervise(ctx, l, false)
@@ -188,6 +189,9 @@ func (c *Child) supervise(ctx context.Context, l *life, outdated bool) (how *End
 	ordered = c.state.Ordered
 	if !ordered && ended.Phase == Ending {
 		how.Reason = ended.Reason // why it was ended, if it was
+	}
+	if ordered {
+		c.history.Stopped(ended.Reason)
 	}
 	if none {
 		c.now = nil

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/hastate/hastate/internal/process/serverlog"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
@@ -25,6 +26,7 @@ type Released struct {
 	LastStart time.Duration
 	// SpareGPUs are those whose locks follow the pipes.
 	SpareGPUs []string
+	History   serverlog.History
 }
 
 // Release makes Run leave a running server alone, and never start another. The server lives for as
@@ -56,6 +58,7 @@ func (c *Child) Release() (*Released, []*os.File) {
 		Digest:    s.Model.GetDigest(),
 		LastStart: lastStart,
 		SpareGPUs: c.cfg.SpareGPUs,
+		History:   c.history.History(),
 	}, append([]*os.File{l.orders, l.reports, l.output}, c.gpus.handOver()...)
 }
 
@@ -73,6 +76,7 @@ func (c *Child) Adopt(r *Released, pipes []*os.File, keep bool) error {
 	}
 	c.now = newLife(keeper, r.Command, pipes[0], pipes[1], pipes[2])
 	c.set(func(s *State) { *s = State{Phase: Running, Life: 1, Model: c.model, adopted: true} })
+	c.history.Adopt(r.History)
 	reason := ""
 	c.lastStart = r.LastStart
 	command, _ := c.command()

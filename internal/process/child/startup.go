@@ -105,6 +105,7 @@ func (c *Child) noteCrash(how *EndedError) {
 	if cause != "" && how.Code != 128+int(syscall.SIGKILL) {
 		how.Reason += " (" + input.Clean(cause, maxCause) + ")"
 	}
+	c.history.Crashed(how.Reason, !c.startFailed)
 	if !c.state.adopted { // otherwise it says nothing about this process's configuration
 		c.startup.Failure = how.Reason
 		c.startup.Output = lastLines(lines)

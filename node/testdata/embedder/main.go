@@ -52,7 +52,7 @@ func run(dir string) error {
 		Backup:  node.BackupConfig{To: filepath.Join(dir, "backups"), Every: "1h", Keep: 3, MaxAge: time.Hour, Timeout: time.Minute, Recipients: nil},
 		Restore: node.RestoreConfig{From: "", Cluster: "", IdentityFile: "", IfExists: false, Ignore: ""},
 		S3:      node.S3Config{Endpoint: "", Region: "", CAFile: "", Addressing: "", CredentialsFile: ""},
-		Version: "embedded", Bind: nil, Logger: slog.New(slog.DiscardHandler),
+		Version: "embedded", DebugConfig: nil, Bind: nil, Logger: slog.New(slog.DiscardHandler),
 		Gate: node.GateConfig{Listen: "127.0.0.1:0", Advertise: "", Certificate: cert, StopTimeout: 0, Settings: gate.Settings{Group: "chat", TLS: cert.Serving()}},
 		Instances: []node.InstanceConfig{{
 			Group: "chat", Address: server.Addr().String(), GRPCAddress: "", Tags: &pb.InstanceTags{}, Version: nil, Open: instance.Open, Capacity: 4, Weight: 1,

@@ -502,9 +502,13 @@ type StatusResponse struct {
 	// The application gates that have reported in the last seconds, sorted by name. The whole list needs ask_others.
 	AppGates []*AppGateStatus `protobuf:"bytes,60,rep,name=app_gates,json=appGates,proto3" json:"app_gates,omitempty"`
 	// Unset unless the cluster is set up from a fleet file. It needs ask_others.
-	Fleet         *FleetRevision `protobuf:"bytes,70,opt,name=fleet,proto3" json:"fleet,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Fleet *FleetRevision `protobuf:"bytes,70,opt,name=fleet,proto3" json:"fleet,omitempty"`
+	// One for each model server whose node has responded, sorted by group and node ID. It needs ask_others.
+	Uptimes []*ServerUptime `protobuf:"bytes,80,rep,name=uptimes,proto3" json:"uptimes,omitempty"`
+	// When a voter first saw each of problems, by its text. One that is only seconds old is missing. It needs ask_others.
+	ProblemSinceUnixMs map[string]int64 `protobuf:"bytes,81,rep,name=problem_since_unix_ms,json=problemSinceUnixMs,proto3" json:"problem_since_unix_ms,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *StatusResponse) Reset() {
@@ -743,6 +747,20 @@ func (x *StatusResponse) GetAppGates() []*AppGateStatus {
 func (x *StatusResponse) GetFleet() *FleetRevision {
 	if x != nil {
 		return x.Fleet
+	}
+	return nil
+}
+
+func (x *StatusResponse) GetUptimes() []*ServerUptime {
+	if x != nil {
+		return x.Uptimes
+	}
+	return nil
+}
+
+func (x *StatusResponse) GetProblemSinceUnixMs() map[string]int64 {
+	if x != nil {
+		return x.ProblemSinceUnixMs
 	}
 	return nil
 }
@@ -2604,8 +2622,7 @@ const file_hastate_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"ask_others\x18\x02 \x01(\bR\taskOthers\x12\x1f\n" +
 	"\vonly_leader\x18\x03 \x01(\bR\n" +
-	"onlyLeader\"\xe4\n" +
-	"\n" +
+	"onlyLeader\"\xc6\f\n" +
 	"\x0eStatusResponse\x12/\n" +
 	"\x06header\x18\x01 \x01(\v2\x17.hastate.v1.ReplyHeaderR\x06header\x12\x1d\n" +
 	"\n" +
@@ -2640,10 +2657,15 @@ const file_hastate_v1_cluster_proto_rawDesc = "" +
 	"\x11failing_primaries\x18) \x03(\v20.hastate.v1.StatusResponse.FailingPrimariesEntryR\x10failingPrimaries\x12@\n" +
 	"\x0eresume_support\x18- \x03(\v2\x19.hastate.v1.ResumeSupportR\rresumeSupport\x126\n" +
 	"\tapp_gates\x18< \x03(\v2\x19.hastate.v1.AppGateStatusR\bappGates\x12/\n" +
-	"\x05fleet\x18F \x01(\v2\x19.hastate.v1.FleetRevisionR\x05fleet\x1aC\n" +
+	"\x05fleet\x18F \x01(\v2\x19.hastate.v1.FleetRevisionR\x05fleet\x122\n" +
+	"\auptimes\x18P \x03(\v2\x18.hastate.v1.ServerUptimeR\auptimes\x12e\n" +
+	"\x15problem_since_unix_ms\x18Q \x03(\v22.hastate.v1.StatusResponse.ProblemSinceUnixMsEntryR\x12problemSinceUnixMs\x1aC\n" +
 	"\x15FailingPrimariesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xe3\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1aE\n" +
+	"\x17ProblemSinceUnixMsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\"\xe3\x01\n" +
 	"\rFleetRevision\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12'\n" +
 	"\x0fdiffering_hosts\x18\x02 \x03(\tR\x0edifferingHosts\x12M\n" +
@@ -2807,7 +2829,7 @@ func file_hastate_v1_cluster_proto_rawDescGZIP() []byte {
 }
 
 var file_hastate_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_hastate_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 40)
+var file_hastate_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 41)
 var file_hastate_v1_cluster_proto_goTypes = []any{
 	(MemberRole)(0),                    // 0: hastate.v1.MemberRole
 	(*UpgradeClusterRequest)(nil),      // 1: hastate.v1.UpgradeClusterRequest
@@ -2847,28 +2869,30 @@ var file_hastate_v1_cluster_proto_goTypes = []any{
 	(*ServerLoad)(nil),                 // 35: hastate.v1.ServerLoad
 	nil,                                // 36: hastate.v1.FeatureLevels.MembersEntry
 	nil,                                // 37: hastate.v1.StatusResponse.FailingPrimariesEntry
-	nil,                                // 38: hastate.v1.FleetRevision.HostDigestsEntry
-	nil,                                // 39: hastate.v1.Standbys.ModesEntry
-	nil,                                // 40: hastate.v1.GateTraffic.ByGroupEntry
-	(*ReplyHeader)(nil),                // 41: hastate.v1.ReplyHeader
-	(*Group)(nil),                      // 42: hastate.v1.Group
-	(*Instance)(nil),                   // 43: hastate.v1.Instance
-	(*Primary)(nil),                    // 44: hastate.v1.Primary
-	(*Drain)(nil),                      // 45: hastate.v1.Drain
-	(*Spare)(nil),                      // 46: hastate.v1.Spare
-	(ReadLevel)(0),                     // 47: hastate.v1.ReadLevel
-	(*RequestCounts)(nil),              // 48: hastate.v1.RequestCounts
+	nil,                                // 38: hastate.v1.StatusResponse.ProblemSinceUnixMsEntry
+	nil,                                // 39: hastate.v1.FleetRevision.HostDigestsEntry
+	nil,                                // 40: hastate.v1.Standbys.ModesEntry
+	nil,                                // 41: hastate.v1.GateTraffic.ByGroupEntry
+	(*ReplyHeader)(nil),                // 42: hastate.v1.ReplyHeader
+	(*Group)(nil),                      // 43: hastate.v1.Group
+	(*Instance)(nil),                   // 44: hastate.v1.Instance
+	(*Primary)(nil),                    // 45: hastate.v1.Primary
+	(*Drain)(nil),                      // 46: hastate.v1.Drain
+	(*ServerUptime)(nil),               // 47: hastate.v1.ServerUptime
+	(*Spare)(nil),                      // 48: hastate.v1.Spare
+	(ReadLevel)(0),                     // 49: hastate.v1.ReadLevel
+	(*RequestCounts)(nil),              // 50: hastate.v1.RequestCounts
 }
 var file_hastate_v1_cluster_proto_depIdxs = []int32{
-	41, // 0: hastate.v1.UpgradeClusterResponse.header:type_name -> hastate.v1.ReplyHeader
+	42, // 0: hastate.v1.UpgradeClusterResponse.header:type_name -> hastate.v1.ReplyHeader
 	36, // 1: hastate.v1.FeatureLevels.members:type_name -> hastate.v1.FeatureLevels.MembersEntry
 	0,  // 2: hastate.v1.Member.role:type_name -> hastate.v1.MemberRole
-	41, // 3: hastate.v1.StatusResponse.header:type_name -> hastate.v1.ReplyHeader
+	42, // 3: hastate.v1.StatusResponse.header:type_name -> hastate.v1.ReplyHeader
 	4,  // 4: hastate.v1.StatusResponse.members:type_name -> hastate.v1.Member
-	42, // 5: hastate.v1.StatusResponse.groups:type_name -> hastate.v1.Group
-	43, // 6: hastate.v1.StatusResponse.instances:type_name -> hastate.v1.Instance
-	44, // 7: hastate.v1.StatusResponse.primaries:type_name -> hastate.v1.Primary
-	45, // 8: hastate.v1.StatusResponse.drains:type_name -> hastate.v1.Drain
+	43, // 5: hastate.v1.StatusResponse.groups:type_name -> hastate.v1.Group
+	44, // 6: hastate.v1.StatusResponse.instances:type_name -> hastate.v1.Instance
+	45, // 7: hastate.v1.StatusResponse.primaries:type_name -> hastate.v1.Primary
+	46, // 8: hastate.v1.StatusResponse.drains:type_name -> hastate.v1.Drain
 	10, // 9: hastate.v1.StatusResponse.quorum:type_name -> hastate.v1.Quorum
 	11, // 10: hastate.v1.StatusResponse.standbys:type_name -> hastate.v1.Standbys
 	3,  // 11: hastate.v1.StatusResponse.feature_levels:type_name -> hastate.v1.FeatureLevels
@@ -2878,55 +2902,57 @@ var file_hastate_v1_cluster_proto_depIdxs = []int32{
 	8,  // 15: hastate.v1.StatusResponse.resume_support:type_name -> hastate.v1.ResumeSupport
 	30, // 16: hastate.v1.StatusResponse.app_gates:type_name -> hastate.v1.AppGateStatus
 	7,  // 17: hastate.v1.StatusResponse.fleet:type_name -> hastate.v1.FleetRevision
-	38, // 18: hastate.v1.FleetRevision.host_digests:type_name -> hastate.v1.FleetRevision.HostDigestsEntry
-	12, // 19: hastate.v1.Standbys.ineligible:type_name -> hastate.v1.IneligibleStandby
-	39, // 20: hastate.v1.Standbys.modes:type_name -> hastate.v1.Standbys.ModesEntry
-	46, // 21: hastate.v1.Standbys.spares:type_name -> hastate.v1.Spare
-	47, // 22: hastate.v1.ListMembersRequest.level:type_name -> hastate.v1.ReadLevel
-	41, // 23: hastate.v1.ListMembersResponse.header:type_name -> hastate.v1.ReplyHeader
-	4,  // 24: hastate.v1.ListMembersResponse.members:type_name -> hastate.v1.Member
-	41, // 25: hastate.v1.AddMemberResponse.header:type_name -> hastate.v1.ReplyHeader
-	4,  // 26: hastate.v1.AddMemberResponse.member:type_name -> hastate.v1.Member
-	41, // 27: hastate.v1.RemoveMemberResponse.header:type_name -> hastate.v1.ReplyHeader
-	41, // 28: hastate.v1.PromoteMemberResponse.header:type_name -> hastate.v1.ReplyHeader
-	41, // 29: hastate.v1.DemoteMemberResponse.header:type_name -> hastate.v1.ReplyHeader
-	41, // 30: hastate.v1.TransferLeadershipResponse.header:type_name -> hastate.v1.ReplyHeader
-	47, // 31: hastate.v1.SaveSnapshotRequest.level:type_name -> hastate.v1.ReadLevel
-	41, // 32: hastate.v1.RestoreSnapshotResponse.header:type_name -> hastate.v1.ReplyHeader
-	31, // 33: hastate.v1.GateStatus.traffic:type_name -> hastate.v1.GateTraffic
-	31, // 34: hastate.v1.AppGateStatus.traffic:type_name -> hastate.v1.GateTraffic
-	48, // 35: hastate.v1.GateTraffic.requests:type_name -> hastate.v1.RequestCounts
-	34, // 36: hastate.v1.GateTraffic.groups:type_name -> hastate.v1.GroupLoad
-	40, // 37: hastate.v1.GateTraffic.by_group:type_name -> hastate.v1.GateTraffic.ByGroupEntry
-	32, // 38: hastate.v1.GateTraffic.outcomes:type_name -> hastate.v1.OutcomeCount
-	48, // 39: hastate.v1.GroupTraffic.requests:type_name -> hastate.v1.RequestCounts
-	35, // 40: hastate.v1.GroupLoad.server:type_name -> hastate.v1.ServerLoad
-	33, // 41: hastate.v1.GateTraffic.ByGroupEntry.value:type_name -> hastate.v1.GroupTraffic
-	5,  // 42: hastate.v1.ClusterService.Status:input_type -> hastate.v1.StatusRequest
-	13, // 43: hastate.v1.ClusterService.ListMembers:input_type -> hastate.v1.ListMembersRequest
-	15, // 44: hastate.v1.ClusterService.AddMember:input_type -> hastate.v1.AddMemberRequest
-	17, // 45: hastate.v1.ClusterService.RemoveMember:input_type -> hastate.v1.RemoveMemberRequest
-	19, // 46: hastate.v1.ClusterService.PromoteMember:input_type -> hastate.v1.PromoteMemberRequest
-	21, // 47: hastate.v1.ClusterService.DemoteMember:input_type -> hastate.v1.DemoteMemberRequest
-	23, // 48: hastate.v1.ClusterService.TransferLeadership:input_type -> hastate.v1.TransferLeadershipRequest
-	25, // 49: hastate.v1.ClusterService.SaveSnapshot:input_type -> hastate.v1.SaveSnapshotRequest
-	27, // 50: hastate.v1.ClusterService.RestoreSnapshot:input_type -> hastate.v1.RestoreSnapshotRequest
-	1,  // 51: hastate.v1.FeatureService.UpgradeCluster:input_type -> hastate.v1.UpgradeClusterRequest
-	6,  // 52: hastate.v1.ClusterService.Status:output_type -> hastate.v1.StatusResponse
-	14, // 53: hastate.v1.ClusterService.ListMembers:output_type -> hastate.v1.ListMembersResponse
-	16, // 54: hastate.v1.ClusterService.AddMember:output_type -> hastate.v1.AddMemberResponse
-	18, // 55: hastate.v1.ClusterService.RemoveMember:output_type -> hastate.v1.RemoveMemberResponse
-	20, // 56: hastate.v1.ClusterService.PromoteMember:output_type -> hastate.v1.PromoteMemberResponse
-	22, // 57: hastate.v1.ClusterService.DemoteMember:output_type -> hastate.v1.DemoteMemberResponse
-	24, // 58: hastate.v1.ClusterService.TransferLeadership:output_type -> hastate.v1.TransferLeadershipResponse
-	26, // 59: hastate.v1.ClusterService.SaveSnapshot:output_type -> hastate.v1.SaveSnapshotResponse
-	28, // 60: hastate.v1.ClusterService.RestoreSnapshot:output_type -> hastate.v1.RestoreSnapshotResponse
-	2,  // 61: hastate.v1.FeatureService.UpgradeCluster:output_type -> hastate.v1.UpgradeClusterResponse
-	52, // [52:62] is the sub-list for method output_type
-	42, // [42:52] is the sub-list for method input_type
-	42, // [42:42] is the sub-list for extension type_name
-	42, // [42:42] is the sub-list for extension extendee
-	0,  // [0:42] is the sub-list for field type_name
+	47, // 18: hastate.v1.StatusResponse.uptimes:type_name -> hastate.v1.ServerUptime
+	38, // 19: hastate.v1.StatusResponse.problem_since_unix_ms:type_name -> hastate.v1.StatusResponse.ProblemSinceUnixMsEntry
+	39, // 20: hastate.v1.FleetRevision.host_digests:type_name -> hastate.v1.FleetRevision.HostDigestsEntry
+	12, // 21: hastate.v1.Standbys.ineligible:type_name -> hastate.v1.IneligibleStandby
+	40, // 22: hastate.v1.Standbys.modes:type_name -> hastate.v1.Standbys.ModesEntry
+	48, // 23: hastate.v1.Standbys.spares:type_name -> hastate.v1.Spare
+	49, // 24: hastate.v1.ListMembersRequest.level:type_name -> hastate.v1.ReadLevel
+	42, // 25: hastate.v1.ListMembersResponse.header:type_name -> hastate.v1.ReplyHeader
+	4,  // 26: hastate.v1.ListMembersResponse.members:type_name -> hastate.v1.Member
+	42, // 27: hastate.v1.AddMemberResponse.header:type_name -> hastate.v1.ReplyHeader
+	4,  // 28: hastate.v1.AddMemberResponse.member:type_name -> hastate.v1.Member
+	42, // 29: hastate.v1.RemoveMemberResponse.header:type_name -> hastate.v1.ReplyHeader
+	42, // 30: hastate.v1.PromoteMemberResponse.header:type_name -> hastate.v1.ReplyHeader
+	42, // 31: hastate.v1.DemoteMemberResponse.header:type_name -> hastate.v1.ReplyHeader
+	42, // 32: hastate.v1.TransferLeadershipResponse.header:type_name -> hastate.v1.ReplyHeader
+	49, // 33: hastate.v1.SaveSnapshotRequest.level:type_name -> hastate.v1.ReadLevel
+	42, // 34: hastate.v1.RestoreSnapshotResponse.header:type_name -> hastate.v1.ReplyHeader
+	31, // 35: hastate.v1.GateStatus.traffic:type_name -> hastate.v1.GateTraffic
+	31, // 36: hastate.v1.AppGateStatus.traffic:type_name -> hastate.v1.GateTraffic
+	50, // 37: hastate.v1.GateTraffic.requests:type_name -> hastate.v1.RequestCounts
+	34, // 38: hastate.v1.GateTraffic.groups:type_name -> hastate.v1.GroupLoad
+	41, // 39: hastate.v1.GateTraffic.by_group:type_name -> hastate.v1.GateTraffic.ByGroupEntry
+	32, // 40: hastate.v1.GateTraffic.outcomes:type_name -> hastate.v1.OutcomeCount
+	50, // 41: hastate.v1.GroupTraffic.requests:type_name -> hastate.v1.RequestCounts
+	35, // 42: hastate.v1.GroupLoad.server:type_name -> hastate.v1.ServerLoad
+	33, // 43: hastate.v1.GateTraffic.ByGroupEntry.value:type_name -> hastate.v1.GroupTraffic
+	5,  // 44: hastate.v1.ClusterService.Status:input_type -> hastate.v1.StatusRequest
+	13, // 45: hastate.v1.ClusterService.ListMembers:input_type -> hastate.v1.ListMembersRequest
+	15, // 46: hastate.v1.ClusterService.AddMember:input_type -> hastate.v1.AddMemberRequest
+	17, // 47: hastate.v1.ClusterService.RemoveMember:input_type -> hastate.v1.RemoveMemberRequest
+	19, // 48: hastate.v1.ClusterService.PromoteMember:input_type -> hastate.v1.PromoteMemberRequest
+	21, // 49: hastate.v1.ClusterService.DemoteMember:input_type -> hastate.v1.DemoteMemberRequest
+	23, // 50: hastate.v1.ClusterService.TransferLeadership:input_type -> hastate.v1.TransferLeadershipRequest
+	25, // 51: hastate.v1.ClusterService.SaveSnapshot:input_type -> hastate.v1.SaveSnapshotRequest
+	27, // 52: hastate.v1.ClusterService.RestoreSnapshot:input_type -> hastate.v1.RestoreSnapshotRequest
+	1,  // 53: hastate.v1.FeatureService.UpgradeCluster:input_type -> hastate.v1.UpgradeClusterRequest
+	6,  // 54: hastate.v1.ClusterService.Status:output_type -> hastate.v1.StatusResponse
+	14, // 55: hastate.v1.ClusterService.ListMembers:output_type -> hastate.v1.ListMembersResponse
+	16, // 56: hastate.v1.ClusterService.AddMember:output_type -> hastate.v1.AddMemberResponse
+	18, // 57: hastate.v1.ClusterService.RemoveMember:output_type -> hastate.v1.RemoveMemberResponse
+	20, // 58: hastate.v1.ClusterService.PromoteMember:output_type -> hastate.v1.PromoteMemberResponse
+	22, // 59: hastate.v1.ClusterService.DemoteMember:output_type -> hastate.v1.DemoteMemberResponse
+	24, // 60: hastate.v1.ClusterService.TransferLeadership:output_type -> hastate.v1.TransferLeadershipResponse
+	26, // 61: hastate.v1.ClusterService.SaveSnapshot:output_type -> hastate.v1.SaveSnapshotResponse
+	28, // 62: hastate.v1.ClusterService.RestoreSnapshot:output_type -> hastate.v1.RestoreSnapshotResponse
+	2,  // 63: hastate.v1.FeatureService.UpgradeCluster:output_type -> hastate.v1.UpgradeClusterResponse
+	54, // [54:64] is the sub-list for method output_type
+	44, // [44:54] is the sub-list for method input_type
+	44, // [44:44] is the sub-list for extension type_name
+	44, // [44:44] is the sub-list for extension extendee
+	0,  // [0:44] is the sub-list for field type_name
 }
 
 func init() { file_hastate_v1_cluster_proto_init() }
@@ -2943,7 +2969,7 @@ func file_hastate_v1_cluster_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_hastate_v1_cluster_proto_rawDesc), len(file_hastate_v1_cluster_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   40,
+			NumMessages:   41,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

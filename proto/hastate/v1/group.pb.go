@@ -968,6 +968,174 @@ func (x *SpareMove) GetReason() string {
 	return ""
 }
 
+// ServerUptime says how long a model server has run.
+type ServerUptime struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Group  string                 `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
+	NodeId string                 `protobuf:"bytes,2,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	// The age of its process; 0 if none runs. If the node does not start it: for how long the node has seen it in service.
+	UptimeMs uint64 `protobuf:"varint,3,opt,name=uptime_ms,json=uptimeMs,proto3" json:"uptime_ms,omitempty"`
+	// Its starts after the first. Unset if the node does not start it.
+	Restarts *uint32 `protobuf:"varint,4,opt,name=restarts,proto3,oneof" json:"restarts,omitempty"`
+	// Unset if it has had none.
+	LastEvent     *ServerEvent `protobuf:"bytes,5,opt,name=last_event,json=lastEvent,proto3" json:"last_event,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ServerUptime) Reset() {
+	*x = ServerUptime{}
+	mi := &file_hastate_v1_group_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ServerUptime) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ServerUptime) ProtoMessage() {}
+
+func (x *ServerUptime) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_group_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ServerUptime.ProtoReflect.Descriptor instead.
+func (*ServerUptime) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *ServerUptime) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
+}
+
+func (x *ServerUptime) GetNodeId() string {
+	if x != nil {
+		return x.NodeId
+	}
+	return ""
+}
+
+func (x *ServerUptime) GetUptimeMs() uint64 {
+	if x != nil {
+		return x.UptimeMs
+	}
+	return 0
+}
+
+func (x *ServerUptime) GetRestarts() uint32 {
+	if x != nil && x.Restarts != nil {
+		return *x.Restarts
+	}
+	return 0
+}
+
+func (x *ServerUptime) GetLastEvent() *ServerEvent {
+	if x != nil {
+		return x.LastEvent
+	}
+	return nil
+}
+
+// ServerEvent is an exit of a model server, or its removal from service.
+type ServerEvent struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Group  string                 `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
+	NodeId string                 `protobuf:"bytes,2,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	UnixMs int64                  `protobuf:"varint,3,opt,name=unix_ms,json=unixMs,proto3" json:"unix_ms,omitempty"`
+	// "crashed", "stopped" (by its node), "removed" (from service) or "unreachable" (its node).
+	Kind string `protobuf:"bytes,4,opt,name=kind,proto3" json:"kind,omitempty"`
+	// Why, for people.
+	Reason string `protobuf:"bytes,5,opt,name=reason,proto3" json:"reason,omitempty"`
+	// When it was back in service; 0 if it is not yet.
+	ReturnedUnixMs int64 `protobuf:"varint,6,opt,name=returned_unix_ms,json=returnedUnixMs,proto3" json:"returned_unix_ms,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *ServerEvent) Reset() {
+	*x = ServerEvent{}
+	mi := &file_hastate_v1_group_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ServerEvent) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ServerEvent) ProtoMessage() {}
+
+func (x *ServerEvent) ProtoReflect() protoreflect.Message {
+	mi := &file_hastate_v1_group_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ServerEvent.ProtoReflect.Descriptor instead.
+func (*ServerEvent) Descriptor() ([]byte, []int) {
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *ServerEvent) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
+}
+
+func (x *ServerEvent) GetNodeId() string {
+	if x != nil {
+		return x.NodeId
+	}
+	return ""
+}
+
+func (x *ServerEvent) GetUnixMs() int64 {
+	if x != nil {
+		return x.UnixMs
+	}
+	return 0
+}
+
+func (x *ServerEvent) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *ServerEvent) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+func (x *ServerEvent) GetReturnedUnixMs() int64 {
+	if x != nil {
+		return x.ReturnedUnixMs
+	}
+	return 0
+}
+
 // InstanceTags steer the choice of a candidate.
 type InstanceTags struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -982,7 +1150,7 @@ type InstanceTags struct {
 
 func (x *InstanceTags) Reset() {
 	*x = InstanceTags{}
-	mi := &file_hastate_v1_group_proto_msgTypes[5]
+	mi := &file_hastate_v1_group_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -994,7 +1162,7 @@ func (x *InstanceTags) String() string {
 func (*InstanceTags) ProtoMessage() {}
 
 func (x *InstanceTags) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[5]
+	mi := &file_hastate_v1_group_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1007,7 +1175,7 @@ func (x *InstanceTags) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstanceTags.ProtoReflect.Descriptor instead.
 func (*InstanceTags) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{5}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *InstanceTags) GetNoFailover() bool {
@@ -1053,7 +1221,7 @@ type Primary struct {
 
 func (x *Primary) Reset() {
 	*x = Primary{}
-	mi := &file_hastate_v1_group_proto_msgTypes[6]
+	mi := &file_hastate_v1_group_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1065,7 +1233,7 @@ func (x *Primary) String() string {
 func (*Primary) ProtoMessage() {}
 
 func (x *Primary) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[6]
+	mi := &file_hastate_v1_group_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1078,7 +1246,7 @@ func (x *Primary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Primary.ProtoReflect.Descriptor instead.
 func (*Primary) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{6}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Primary) GetGroup() string {
@@ -1171,7 +1339,7 @@ type Transition struct {
 
 func (x *Transition) Reset() {
 	*x = Transition{}
-	mi := &file_hastate_v1_group_proto_msgTypes[7]
+	mi := &file_hastate_v1_group_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1183,7 +1351,7 @@ func (x *Transition) String() string {
 func (*Transition) ProtoMessage() {}
 
 func (x *Transition) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[7]
+	mi := &file_hastate_v1_group_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1196,7 +1364,7 @@ func (x *Transition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Transition.ProtoReflect.Descriptor instead.
 func (*Transition) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{7}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Transition) GetGroup() string {
@@ -1329,7 +1497,7 @@ type GetPrimaryRequest struct {
 
 func (x *GetPrimaryRequest) Reset() {
 	*x = GetPrimaryRequest{}
-	mi := &file_hastate_v1_group_proto_msgTypes[8]
+	mi := &file_hastate_v1_group_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1341,7 +1509,7 @@ func (x *GetPrimaryRequest) String() string {
 func (*GetPrimaryRequest) ProtoMessage() {}
 
 func (x *GetPrimaryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[8]
+	mi := &file_hastate_v1_group_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1354,7 +1522,7 @@ func (x *GetPrimaryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPrimaryRequest.ProtoReflect.Descriptor instead.
 func (*GetPrimaryRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{8}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *GetPrimaryRequest) GetGroup() string {
@@ -1388,7 +1556,7 @@ type GetPrimaryResponse struct {
 
 func (x *GetPrimaryResponse) Reset() {
 	*x = GetPrimaryResponse{}
-	mi := &file_hastate_v1_group_proto_msgTypes[9]
+	mi := &file_hastate_v1_group_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1400,7 +1568,7 @@ func (x *GetPrimaryResponse) String() string {
 func (*GetPrimaryResponse) ProtoMessage() {}
 
 func (x *GetPrimaryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[9]
+	mi := &file_hastate_v1_group_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1413,7 +1581,7 @@ func (x *GetPrimaryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPrimaryResponse.ProtoReflect.Descriptor instead.
 func (*GetPrimaryResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{9}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *GetPrimaryResponse) GetHeader() *ReplyHeader {
@@ -1454,7 +1622,7 @@ type GetGroupRequest struct {
 
 func (x *GetGroupRequest) Reset() {
 	*x = GetGroupRequest{}
-	mi := &file_hastate_v1_group_proto_msgTypes[10]
+	mi := &file_hastate_v1_group_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1466,7 +1634,7 @@ func (x *GetGroupRequest) String() string {
 func (*GetGroupRequest) ProtoMessage() {}
 
 func (x *GetGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[10]
+	mi := &file_hastate_v1_group_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1479,7 +1647,7 @@ func (x *GetGroupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetGroupRequest.ProtoReflect.Descriptor instead.
 func (*GetGroupRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{10}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *GetGroupRequest) GetGroup() string {
@@ -1511,7 +1679,7 @@ type GetGroupResponse struct {
 
 func (x *GetGroupResponse) Reset() {
 	*x = GetGroupResponse{}
-	mi := &file_hastate_v1_group_proto_msgTypes[11]
+	mi := &file_hastate_v1_group_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1523,7 +1691,7 @@ func (x *GetGroupResponse) String() string {
 func (*GetGroupResponse) ProtoMessage() {}
 
 func (x *GetGroupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[11]
+	mi := &file_hastate_v1_group_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1536,7 +1704,7 @@ func (x *GetGroupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetGroupResponse.ProtoReflect.Descriptor instead.
 func (*GetGroupResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{11}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *GetGroupResponse) GetHeader() *ReplyHeader {
@@ -1583,7 +1751,7 @@ type ListGroupsRequest struct {
 
 func (x *ListGroupsRequest) Reset() {
 	*x = ListGroupsRequest{}
-	mi := &file_hastate_v1_group_proto_msgTypes[12]
+	mi := &file_hastate_v1_group_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1595,7 +1763,7 @@ func (x *ListGroupsRequest) String() string {
 func (*ListGroupsRequest) ProtoMessage() {}
 
 func (x *ListGroupsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[12]
+	mi := &file_hastate_v1_group_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1608,7 +1776,7 @@ func (x *ListGroupsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGroupsRequest.ProtoReflect.Descriptor instead.
 func (*ListGroupsRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{12}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ListGroupsRequest) GetLevel() ReadLevel {
@@ -1633,7 +1801,7 @@ type ListGroupsResponse struct {
 
 func (x *ListGroupsResponse) Reset() {
 	*x = ListGroupsResponse{}
-	mi := &file_hastate_v1_group_proto_msgTypes[13]
+	mi := &file_hastate_v1_group_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1645,7 +1813,7 @@ func (x *ListGroupsResponse) String() string {
 func (*ListGroupsResponse) ProtoMessage() {}
 
 func (x *ListGroupsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[13]
+	mi := &file_hastate_v1_group_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1658,7 +1826,7 @@ func (x *ListGroupsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGroupsResponse.ProtoReflect.Descriptor instead.
 func (*ListGroupsResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{13}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ListGroupsResponse) GetHeader() *ReplyHeader {
@@ -1708,7 +1876,7 @@ type WatchRequest struct {
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_hastate_v1_group_proto_msgTypes[14]
+	mi := &file_hastate_v1_group_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1720,7 +1888,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[14]
+	mi := &file_hastate_v1_group_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1733,7 +1901,7 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{14}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *WatchRequest) GetGroups() []string {
@@ -1779,7 +1947,7 @@ type WatchResponse struct {
 
 func (x *WatchResponse) Reset() {
 	*x = WatchResponse{}
-	mi := &file_hastate_v1_group_proto_msgTypes[15]
+	mi := &file_hastate_v1_group_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1791,7 +1959,7 @@ func (x *WatchResponse) String() string {
 func (*WatchResponse) ProtoMessage() {}
 
 func (x *WatchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[15]
+	mi := &file_hastate_v1_group_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1804,7 +1972,7 @@ func (x *WatchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchResponse.ProtoReflect.Descriptor instead.
 func (*WatchResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{15}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *WatchResponse) GetHeader() *ReplyHeader {
@@ -1887,7 +2055,7 @@ type ConfigureRequest struct {
 
 func (x *ConfigureRequest) Reset() {
 	*x = ConfigureRequest{}
-	mi := &file_hastate_v1_group_proto_msgTypes[16]
+	mi := &file_hastate_v1_group_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1899,7 +2067,7 @@ func (x *ConfigureRequest) String() string {
 func (*ConfigureRequest) ProtoMessage() {}
 
 func (x *ConfigureRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[16]
+	mi := &file_hastate_v1_group_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1912,7 +2080,7 @@ func (x *ConfigureRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfigureRequest.ProtoReflect.Descriptor instead.
 func (*ConfigureRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{16}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ConfigureRequest) GetRequest() *RequestId {
@@ -1960,7 +2128,7 @@ type ConfigureResponse struct {
 
 func (x *ConfigureResponse) Reset() {
 	*x = ConfigureResponse{}
-	mi := &file_hastate_v1_group_proto_msgTypes[17]
+	mi := &file_hastate_v1_group_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1972,7 +2140,7 @@ func (x *ConfigureResponse) String() string {
 func (*ConfigureResponse) ProtoMessage() {}
 
 func (x *ConfigureResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[17]
+	mi := &file_hastate_v1_group_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1985,7 +2153,7 @@ func (x *ConfigureResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfigureResponse.ProtoReflect.Descriptor instead.
 func (*ConfigureResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{17}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ConfigureResponse) GetHeader() *ReplyHeader {
@@ -2015,7 +2183,7 @@ type DeleteGroupRequest struct {
 
 func (x *DeleteGroupRequest) Reset() {
 	*x = DeleteGroupRequest{}
-	mi := &file_hastate_v1_group_proto_msgTypes[18]
+	mi := &file_hastate_v1_group_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2027,7 +2195,7 @@ func (x *DeleteGroupRequest) String() string {
 func (*DeleteGroupRequest) ProtoMessage() {}
 
 func (x *DeleteGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[18]
+	mi := &file_hastate_v1_group_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2040,7 +2208,7 @@ func (x *DeleteGroupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteGroupRequest.ProtoReflect.Descriptor instead.
 func (*DeleteGroupRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{18}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *DeleteGroupRequest) GetRequest() *RequestId {
@@ -2073,7 +2241,7 @@ type DeleteGroupResponse struct {
 
 func (x *DeleteGroupResponse) Reset() {
 	*x = DeleteGroupResponse{}
-	mi := &file_hastate_v1_group_proto_msgTypes[19]
+	mi := &file_hastate_v1_group_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2085,7 +2253,7 @@ func (x *DeleteGroupResponse) String() string {
 func (*DeleteGroupResponse) ProtoMessage() {}
 
 func (x *DeleteGroupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[19]
+	mi := &file_hastate_v1_group_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2098,7 +2266,7 @@ func (x *DeleteGroupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteGroupResponse.ProtoReflect.Descriptor instead.
 func (*DeleteGroupResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{19}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *DeleteGroupResponse) GetHeader() *ReplyHeader {
@@ -2123,7 +2291,7 @@ type SwitchoverRequest struct {
 
 func (x *SwitchoverRequest) Reset() {
 	*x = SwitchoverRequest{}
-	mi := &file_hastate_v1_group_proto_msgTypes[20]
+	mi := &file_hastate_v1_group_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2135,7 +2303,7 @@ func (x *SwitchoverRequest) String() string {
 func (*SwitchoverRequest) ProtoMessage() {}
 
 func (x *SwitchoverRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[20]
+	mi := &file_hastate_v1_group_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2148,7 +2316,7 @@ func (x *SwitchoverRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SwitchoverRequest.ProtoReflect.Descriptor instead.
 func (*SwitchoverRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{20}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *SwitchoverRequest) GetGroup() string {
@@ -2189,7 +2357,7 @@ type SwitchoverResponse struct {
 
 func (x *SwitchoverResponse) Reset() {
 	*x = SwitchoverResponse{}
-	mi := &file_hastate_v1_group_proto_msgTypes[21]
+	mi := &file_hastate_v1_group_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2201,7 +2369,7 @@ func (x *SwitchoverResponse) String() string {
 func (*SwitchoverResponse) ProtoMessage() {}
 
 func (x *SwitchoverResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[21]
+	mi := &file_hastate_v1_group_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2214,7 +2382,7 @@ func (x *SwitchoverResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SwitchoverResponse.ProtoReflect.Descriptor instead.
 func (*SwitchoverResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{21}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *SwitchoverResponse) GetHeader() *ReplyHeader {
@@ -2240,7 +2408,7 @@ type CancelSwitchoverRequest struct {
 
 func (x *CancelSwitchoverRequest) Reset() {
 	*x = CancelSwitchoverRequest{}
-	mi := &file_hastate_v1_group_proto_msgTypes[22]
+	mi := &file_hastate_v1_group_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2252,7 +2420,7 @@ func (x *CancelSwitchoverRequest) String() string {
 func (*CancelSwitchoverRequest) ProtoMessage() {}
 
 func (x *CancelSwitchoverRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[22]
+	mi := &file_hastate_v1_group_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2265,7 +2433,7 @@ func (x *CancelSwitchoverRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelSwitchoverRequest.ProtoReflect.Descriptor instead.
 func (*CancelSwitchoverRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{22}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *CancelSwitchoverRequest) GetGroup() string {
@@ -2284,7 +2452,7 @@ type CancelSwitchoverResponse struct {
 
 func (x *CancelSwitchoverResponse) Reset() {
 	*x = CancelSwitchoverResponse{}
-	mi := &file_hastate_v1_group_proto_msgTypes[23]
+	mi := &file_hastate_v1_group_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2296,7 +2464,7 @@ func (x *CancelSwitchoverResponse) String() string {
 func (*CancelSwitchoverResponse) ProtoMessage() {}
 
 func (x *CancelSwitchoverResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[23]
+	mi := &file_hastate_v1_group_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2309,7 +2477,7 @@ func (x *CancelSwitchoverResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelSwitchoverResponse.ProtoReflect.Descriptor instead.
 func (*CancelSwitchoverResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{23}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *CancelSwitchoverResponse) GetHeader() *ReplyHeader {
@@ -2340,7 +2508,7 @@ type Drain struct {
 
 func (x *Drain) Reset() {
 	*x = Drain{}
-	mi := &file_hastate_v1_group_proto_msgTypes[24]
+	mi := &file_hastate_v1_group_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2352,7 +2520,7 @@ func (x *Drain) String() string {
 func (*Drain) ProtoMessage() {}
 
 func (x *Drain) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[24]
+	mi := &file_hastate_v1_group_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2365,7 +2533,7 @@ func (x *Drain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Drain.ProtoReflect.Descriptor instead.
 func (*Drain) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{24}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Drain) GetGroup() string {
@@ -2434,7 +2602,7 @@ type FailoverRequest struct {
 
 func (x *FailoverRequest) Reset() {
 	*x = FailoverRequest{}
-	mi := &file_hastate_v1_group_proto_msgTypes[25]
+	mi := &file_hastate_v1_group_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2446,7 +2614,7 @@ func (x *FailoverRequest) String() string {
 func (*FailoverRequest) ProtoMessage() {}
 
 func (x *FailoverRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[25]
+	mi := &file_hastate_v1_group_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2459,7 +2627,7 @@ func (x *FailoverRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FailoverRequest.ProtoReflect.Descriptor instead.
 func (*FailoverRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{25}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *FailoverRequest) GetGroup() string {
@@ -2507,7 +2675,7 @@ type FailoverResponse struct {
 
 func (x *FailoverResponse) Reset() {
 	*x = FailoverResponse{}
-	mi := &file_hastate_v1_group_proto_msgTypes[26]
+	mi := &file_hastate_v1_group_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2519,7 +2687,7 @@ func (x *FailoverResponse) String() string {
 func (*FailoverResponse) ProtoMessage() {}
 
 func (x *FailoverResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[26]
+	mi := &file_hastate_v1_group_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2532,7 +2700,7 @@ func (x *FailoverResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FailoverResponse.ProtoReflect.Descriptor instead.
 func (*FailoverResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{26}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *FailoverResponse) GetHeader() *ReplyHeader {
@@ -2559,7 +2727,7 @@ type PauseRequest struct {
 
 func (x *PauseRequest) Reset() {
 	*x = PauseRequest{}
-	mi := &file_hastate_v1_group_proto_msgTypes[27]
+	mi := &file_hastate_v1_group_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2571,7 +2739,7 @@ func (x *PauseRequest) String() string {
 func (*PauseRequest) ProtoMessage() {}
 
 func (x *PauseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[27]
+	mi := &file_hastate_v1_group_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2584,7 +2752,7 @@ func (x *PauseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseRequest.ProtoReflect.Descriptor instead.
 func (*PauseRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{27}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *PauseRequest) GetGroup() string {
@@ -2610,7 +2778,7 @@ type PauseResponse struct {
 
 func (x *PauseResponse) Reset() {
 	*x = PauseResponse{}
-	mi := &file_hastate_v1_group_proto_msgTypes[28]
+	mi := &file_hastate_v1_group_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2622,7 +2790,7 @@ func (x *PauseResponse) String() string {
 func (*PauseResponse) ProtoMessage() {}
 
 func (x *PauseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[28]
+	mi := &file_hastate_v1_group_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2635,7 +2803,7 @@ func (x *PauseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseResponse.ProtoReflect.Descriptor instead.
 func (*PauseResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{28}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *PauseResponse) GetHeader() *ReplyHeader {
@@ -2654,7 +2822,7 @@ type ResumeRequest struct {
 
 func (x *ResumeRequest) Reset() {
 	*x = ResumeRequest{}
-	mi := &file_hastate_v1_group_proto_msgTypes[29]
+	mi := &file_hastate_v1_group_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2666,7 +2834,7 @@ func (x *ResumeRequest) String() string {
 func (*ResumeRequest) ProtoMessage() {}
 
 func (x *ResumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[29]
+	mi := &file_hastate_v1_group_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2679,7 +2847,7 @@ func (x *ResumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeRequest.ProtoReflect.Descriptor instead.
 func (*ResumeRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{29}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ResumeRequest) GetGroup() string {
@@ -2698,7 +2866,7 @@ type ResumeResponse struct {
 
 func (x *ResumeResponse) Reset() {
 	*x = ResumeResponse{}
-	mi := &file_hastate_v1_group_proto_msgTypes[30]
+	mi := &file_hastate_v1_group_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2710,7 +2878,7 @@ func (x *ResumeResponse) String() string {
 func (*ResumeResponse) ProtoMessage() {}
 
 func (x *ResumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[30]
+	mi := &file_hastate_v1_group_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2723,7 +2891,7 @@ func (x *ResumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeResponse.ProtoReflect.Descriptor instead.
 func (*ResumeResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{30}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ResumeResponse) GetHeader() *ReplyHeader {
@@ -2739,14 +2907,16 @@ type HistoryRequest struct {
 	// At most this many, newest first; 0: 20. The cluster keeps 200 a group.
 	Limit uint32 `protobuf:"varint,2,opt,name=limit,proto3" json:"limit,omitempty"`
 	// With READ_LEVEL_LOCAL it is what the node asked has, which may be old, and needs no leader.
-	Level         ReadLevel `protobuf:"varint,3,opt,name=level,proto3,enum=hastate.v1.ReadLevel" json:"level,omitempty"`
+	Level ReadLevel `protobuf:"varint,3,opt,name=level,proto3,enum=hastate.v1.ReadLevel" json:"level,omitempty"`
+	// Ask the other nodes for what only they remember, also with READ_LEVEL_LOCAL.
+	AskOthers     bool `protobuf:"varint,4,opt,name=ask_others,json=askOthers,proto3" json:"ask_others,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *HistoryRequest) Reset() {
 	*x = HistoryRequest{}
-	mi := &file_hastate_v1_group_proto_msgTypes[31]
+	mi := &file_hastate_v1_group_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2758,7 +2928,7 @@ func (x *HistoryRequest) String() string {
 func (*HistoryRequest) ProtoMessage() {}
 
 func (x *HistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[31]
+	mi := &file_hastate_v1_group_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2771,7 +2941,7 @@ func (x *HistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistoryRequest.ProtoReflect.Descriptor instead.
 func (*HistoryRequest) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{31}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *HistoryRequest) GetGroup() string {
@@ -2795,6 +2965,13 @@ func (x *HistoryRequest) GetLevel() ReadLevel {
 	return ReadLevel_READ_LEVEL_UNSPECIFIED
 }
 
+func (x *HistoryRequest) GetAskOthers() bool {
+	if x != nil {
+		return x.AskOthers
+	}
+	return false
+}
+
 type HistoryResponse struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	Header      *ReplyHeader           `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -2808,14 +2985,16 @@ type HistoryResponse struct {
 	// At most limit, and none from before the oldest of transitions.
 	OtherOutages []*Outage `protobuf:"bytes,5,rep,name=other_outages,json=otherOutages,proto3" json:"other_outages,omitempty"`
 	// The moves of the group's spares, newest first and at most limit. A node remembers its last 100 for as long as it runs.
-	SpareMoves    []*SpareMove `protobuf:"bytes,6,rep,name=spare_moves,json=spareMoves,proto3" json:"spare_moves,omitempty"`
+	SpareMoves []*SpareMove `protobuf:"bytes,6,rep,name=spare_moves,json=spareMoves,proto3" json:"spare_moves,omitempty"`
+	// The events of the group's servers, newest first and at most limit. A node remembers its last 100 for as long as it runs.
+	ServerEvents  []*ServerEvent `protobuf:"bytes,7,rep,name=server_events,json=serverEvents,proto3" json:"server_events,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *HistoryResponse) Reset() {
 	*x = HistoryResponse{}
-	mi := &file_hastate_v1_group_proto_msgTypes[32]
+	mi := &file_hastate_v1_group_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2827,7 +3006,7 @@ func (x *HistoryResponse) String() string {
 func (*HistoryResponse) ProtoMessage() {}
 
 func (x *HistoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hastate_v1_group_proto_msgTypes[32]
+	mi := &file_hastate_v1_group_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2840,7 +3019,7 @@ func (x *HistoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistoryResponse.ProtoReflect.Descriptor instead.
 func (*HistoryResponse) Descriptor() ([]byte, []int) {
-	return file_hastate_v1_group_proto_rawDescGZIP(), []int{32}
+	return file_hastate_v1_group_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *HistoryResponse) GetHeader() *ReplyHeader {
@@ -2881,6 +3060,13 @@ func (x *HistoryResponse) GetOtherOutages() []*Outage {
 func (x *HistoryResponse) GetSpareMoves() []*SpareMove {
 	if x != nil {
 		return x.SpareMoves
+	}
+	return nil
+}
+
+func (x *HistoryResponse) GetServerEvents() []*ServerEvent {
+	if x != nil {
+		return x.ServerEvents
 	}
 	return nil
 }
@@ -2960,7 +3146,22 @@ const file_hastate_v1_group_proto_rawDesc = "" +
 	"\anode_id\x18\x02 \x01(\tR\x06nodeId\x12\x17\n" +
 	"\aunix_ms\x18\x03 \x01(\x03R\x06unixMs\x12\x14\n" +
 	"\x05state\x18\x04 \x01(\tR\x05state\x12\x16\n" +
-	"\x06reason\x18\x05 \x01(\tR\x06reason\"_\n" +
+	"\x06reason\x18\x05 \x01(\tR\x06reason\"\xc0\x01\n" +
+	"\fServerUptime\x12\x14\n" +
+	"\x05group\x18\x01 \x01(\tR\x05group\x12\x17\n" +
+	"\anode_id\x18\x02 \x01(\tR\x06nodeId\x12\x1b\n" +
+	"\tuptime_ms\x18\x03 \x01(\x04R\buptimeMs\x12\x1f\n" +
+	"\brestarts\x18\x04 \x01(\rH\x00R\brestarts\x88\x01\x01\x126\n" +
+	"\n" +
+	"last_event\x18\x05 \x01(\v2\x17.hastate.v1.ServerEventR\tlastEventB\v\n" +
+	"\t_restarts\"\xab\x01\n" +
+	"\vServerEvent\x12\x14\n" +
+	"\x05group\x18\x01 \x01(\tR\x05group\x12\x17\n" +
+	"\anode_id\x18\x02 \x01(\tR\x06nodeId\x12\x17\n" +
+	"\aunix_ms\x18\x03 \x01(\x03R\x06unixMs\x12\x12\n" +
+	"\x04kind\x18\x04 \x01(\tR\x04kind\x12\x16\n" +
+	"\x06reason\x18\x05 \x01(\tR\x06reason\x12(\n" +
+	"\x10returned_unix_ms\x18\x06 \x01(\x03R\x0ereturnedUnixMs\"_\n" +
 	"\fInstanceTags\x12\x1f\n" +
 	"\vno_failover\x18\x01 \x01(\bR\n" +
 	"noFailover\x12\x1a\n" +
@@ -3095,11 +3296,13 @@ const file_hastate_v1_group_proto_rawDesc = "" +
 	"\rResumeRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\"A\n" +
 	"\x0eResumeResponse\x12/\n" +
-	"\x06header\x18\x01 \x01(\v2\x17.hastate.v1.ReplyHeaderR\x06header\"i\n" +
+	"\x06header\x18\x01 \x01(\v2\x17.hastate.v1.ReplyHeaderR\x06header\"\x88\x01\n" +
 	"\x0eHistoryRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x14\n" +
 	"\x05limit\x18\x02 \x01(\rR\x05limit\x12+\n" +
-	"\x05level\x18\x03 \x01(\x0e2\x15.hastate.v1.ReadLevelR\x05level\"\xb7\x03\n" +
+	"\x05level\x18\x03 \x01(\x0e2\x15.hastate.v1.ReadLevelR\x05level\x12\x1d\n" +
+	"\n" +
+	"ask_others\x18\x04 \x01(\bR\taskOthers\"\xf5\x03\n" +
 	"\x0fHistoryResponse\x12/\n" +
 	"\x06header\x18\x01 \x01(\v2\x17.hastate.v1.ReplyHeaderR\x06header\x128\n" +
 	"\vtransitions\x18\x02 \x03(\v2\x16.hastate.v1.TransitionR\vtransitions\x124\n" +
@@ -3107,7 +3310,8 @@ const file_hastate_v1_group_proto_rawDesc = "" +
 	"\aoutages\x18\x04 \x03(\v2(.hastate.v1.HistoryResponse.OutagesEntryR\aoutages\x127\n" +
 	"\rother_outages\x18\x05 \x03(\v2\x12.hastate.v1.OutageR\fotherOutages\x126\n" +
 	"\vspare_moves\x18\x06 \x03(\v2\x15.hastate.v1.SpareMoveR\n" +
-	"spareMoves\x1aN\n" +
+	"spareMoves\x12<\n" +
+	"\rserver_events\x18\a \x03(\v2\x17.hastate.v1.ServerEventR\fserverEvents\x1aN\n" +
 	"\fOutagesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x04R\x03key\x12(\n" +
 	"\x05value\x18\x02 \x01(\v2\x12.hastate.v1.OutageR\x05value:\x028\x01*s\n" +
@@ -3167,7 +3371,7 @@ func file_hastate_v1_group_proto_rawDescGZIP() []byte {
 }
 
 var file_hastate_v1_group_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_hastate_v1_group_proto_msgTypes = make([]protoimpl.MessageInfo, 34)
+var file_hastate_v1_group_proto_msgTypes = make([]protoimpl.MessageInfo, 36)
 var file_hastate_v1_group_proto_goTypes = []any{
 	(GroupPhase)(0),                  // 0: hastate.v1.GroupPhase
 	(SpareNeed)(0),                   // 1: hastate.v1.SpareNeed
@@ -3178,128 +3382,132 @@ var file_hastate_v1_group_proto_goTypes = []any{
 	(*Instance)(nil),                 // 6: hastate.v1.Instance
 	(*Spare)(nil),                    // 7: hastate.v1.Spare
 	(*SpareMove)(nil),                // 8: hastate.v1.SpareMove
-	(*InstanceTags)(nil),             // 9: hastate.v1.InstanceTags
-	(*Primary)(nil),                  // 10: hastate.v1.Primary
-	(*Transition)(nil),               // 11: hastate.v1.Transition
-	(*GetPrimaryRequest)(nil),        // 12: hastate.v1.GetPrimaryRequest
-	(*GetPrimaryResponse)(nil),       // 13: hastate.v1.GetPrimaryResponse
-	(*GetGroupRequest)(nil),          // 14: hastate.v1.GetGroupRequest
-	(*GetGroupResponse)(nil),         // 15: hastate.v1.GetGroupResponse
-	(*ListGroupsRequest)(nil),        // 16: hastate.v1.ListGroupsRequest
-	(*ListGroupsResponse)(nil),       // 17: hastate.v1.ListGroupsResponse
-	(*WatchRequest)(nil),             // 18: hastate.v1.WatchRequest
-	(*WatchResponse)(nil),            // 19: hastate.v1.WatchResponse
-	(*ConfigureRequest)(nil),         // 20: hastate.v1.ConfigureRequest
-	(*ConfigureResponse)(nil),        // 21: hastate.v1.ConfigureResponse
-	(*DeleteGroupRequest)(nil),       // 22: hastate.v1.DeleteGroupRequest
-	(*DeleteGroupResponse)(nil),      // 23: hastate.v1.DeleteGroupResponse
-	(*SwitchoverRequest)(nil),        // 24: hastate.v1.SwitchoverRequest
-	(*SwitchoverResponse)(nil),       // 25: hastate.v1.SwitchoverResponse
-	(*CancelSwitchoverRequest)(nil),  // 26: hastate.v1.CancelSwitchoverRequest
-	(*CancelSwitchoverResponse)(nil), // 27: hastate.v1.CancelSwitchoverResponse
-	(*Drain)(nil),                    // 28: hastate.v1.Drain
-	(*FailoverRequest)(nil),          // 29: hastate.v1.FailoverRequest
-	(*FailoverResponse)(nil),         // 30: hastate.v1.FailoverResponse
-	(*PauseRequest)(nil),             // 31: hastate.v1.PauseRequest
-	(*PauseResponse)(nil),            // 32: hastate.v1.PauseResponse
-	(*ResumeRequest)(nil),            // 33: hastate.v1.ResumeRequest
-	(*ResumeResponse)(nil),           // 34: hastate.v1.ResumeResponse
-	(*HistoryRequest)(nil),           // 35: hastate.v1.HistoryRequest
-	(*HistoryResponse)(nil),          // 36: hastate.v1.HistoryResponse
-	nil,                              // 37: hastate.v1.HistoryResponse.OutagesEntry
-	(*ModelRef)(nil),                 // 38: hastate.v1.ModelRef
-	(InstanceState)(0),               // 39: hastate.v1.InstanceState
-	(ReadLevel)(0),                   // 40: hastate.v1.ReadLevel
-	(*ReplyHeader)(nil),              // 41: hastate.v1.ReplyHeader
-	(*Staleness)(nil),                // 42: hastate.v1.Staleness
-	(*RequestId)(nil),                // 43: hastate.v1.RequestId
-	(*Outage)(nil),                   // 44: hastate.v1.Outage
+	(*ServerUptime)(nil),             // 9: hastate.v1.ServerUptime
+	(*ServerEvent)(nil),              // 10: hastate.v1.ServerEvent
+	(*InstanceTags)(nil),             // 11: hastate.v1.InstanceTags
+	(*Primary)(nil),                  // 12: hastate.v1.Primary
+	(*Transition)(nil),               // 13: hastate.v1.Transition
+	(*GetPrimaryRequest)(nil),        // 14: hastate.v1.GetPrimaryRequest
+	(*GetPrimaryResponse)(nil),       // 15: hastate.v1.GetPrimaryResponse
+	(*GetGroupRequest)(nil),          // 16: hastate.v1.GetGroupRequest
+	(*GetGroupResponse)(nil),         // 17: hastate.v1.GetGroupResponse
+	(*ListGroupsRequest)(nil),        // 18: hastate.v1.ListGroupsRequest
+	(*ListGroupsResponse)(nil),       // 19: hastate.v1.ListGroupsResponse
+	(*WatchRequest)(nil),             // 20: hastate.v1.WatchRequest
+	(*WatchResponse)(nil),            // 21: hastate.v1.WatchResponse
+	(*ConfigureRequest)(nil),         // 22: hastate.v1.ConfigureRequest
+	(*ConfigureResponse)(nil),        // 23: hastate.v1.ConfigureResponse
+	(*DeleteGroupRequest)(nil),       // 24: hastate.v1.DeleteGroupRequest
+	(*DeleteGroupResponse)(nil),      // 25: hastate.v1.DeleteGroupResponse
+	(*SwitchoverRequest)(nil),        // 26: hastate.v1.SwitchoverRequest
+	(*SwitchoverResponse)(nil),       // 27: hastate.v1.SwitchoverResponse
+	(*CancelSwitchoverRequest)(nil),  // 28: hastate.v1.CancelSwitchoverRequest
+	(*CancelSwitchoverResponse)(nil), // 29: hastate.v1.CancelSwitchoverResponse
+	(*Drain)(nil),                    // 30: hastate.v1.Drain
+	(*FailoverRequest)(nil),          // 31: hastate.v1.FailoverRequest
+	(*FailoverResponse)(nil),         // 32: hastate.v1.FailoverResponse
+	(*PauseRequest)(nil),             // 33: hastate.v1.PauseRequest
+	(*PauseResponse)(nil),            // 34: hastate.v1.PauseResponse
+	(*ResumeRequest)(nil),            // 35: hastate.v1.ResumeRequest
+	(*ResumeResponse)(nil),           // 36: hastate.v1.ResumeResponse
+	(*HistoryRequest)(nil),           // 37: hastate.v1.HistoryRequest
+	(*HistoryResponse)(nil),          // 38: hastate.v1.HistoryResponse
+	nil,                              // 39: hastate.v1.HistoryResponse.OutagesEntry
+	(*ModelRef)(nil),                 // 40: hastate.v1.ModelRef
+	(InstanceState)(0),               // 41: hastate.v1.InstanceState
+	(ReadLevel)(0),                   // 42: hastate.v1.ReadLevel
+	(*ReplyHeader)(nil),              // 43: hastate.v1.ReplyHeader
+	(*Staleness)(nil),                // 44: hastate.v1.Staleness
+	(*RequestId)(nil),                // 45: hastate.v1.RequestId
+	(*Outage)(nil),                   // 46: hastate.v1.Outage
 }
 var file_hastate_v1_group_proto_depIdxs = []int32{
 	0,  // 0: hastate.v1.Group.phase:type_name -> hastate.v1.GroupPhase
 	4,  // 1: hastate.v1.Group.policy:type_name -> hastate.v1.GroupPolicy
-	38, // 2: hastate.v1.Group.desired_model:type_name -> hastate.v1.ModelRef
-	39, // 3: hastate.v1.Instance.state:type_name -> hastate.v1.InstanceState
-	38, // 4: hastate.v1.Instance.model:type_name -> hastate.v1.ModelRef
-	9,  // 5: hastate.v1.Instance.tags:type_name -> hastate.v1.InstanceTags
+	40, // 2: hastate.v1.Group.desired_model:type_name -> hastate.v1.ModelRef
+	41, // 3: hastate.v1.Instance.state:type_name -> hastate.v1.InstanceState
+	40, // 4: hastate.v1.Instance.model:type_name -> hastate.v1.ModelRef
+	11, // 5: hastate.v1.Instance.tags:type_name -> hastate.v1.InstanceTags
 	1,  // 6: hastate.v1.Spare.need:type_name -> hastate.v1.SpareNeed
 	1,  // 7: hastate.v1.Spare.rival_need:type_name -> hastate.v1.SpareNeed
-	0,  // 8: hastate.v1.Primary.phase:type_name -> hastate.v1.GroupPhase
-	38, // 9: hastate.v1.Primary.model:type_name -> hastate.v1.ModelRef
-	2,  // 10: hastate.v1.Transition.kind:type_name -> hastate.v1.TransitionKind
-	3,  // 11: hastate.v1.Transition.outcome:type_name -> hastate.v1.TransitionOutcome
-	40, // 12: hastate.v1.GetPrimaryRequest.level:type_name -> hastate.v1.ReadLevel
-	41, // 13: hastate.v1.GetPrimaryResponse.header:type_name -> hastate.v1.ReplyHeader
-	10, // 14: hastate.v1.GetPrimaryResponse.primary:type_name -> hastate.v1.Primary
-	42, // 15: hastate.v1.GetPrimaryResponse.staleness:type_name -> hastate.v1.Staleness
-	40, // 16: hastate.v1.GetGroupRequest.level:type_name -> hastate.v1.ReadLevel
-	41, // 17: hastate.v1.GetGroupResponse.header:type_name -> hastate.v1.ReplyHeader
-	5,  // 18: hastate.v1.GetGroupResponse.group:type_name -> hastate.v1.Group
-	6,  // 19: hastate.v1.GetGroupResponse.instances:type_name -> hastate.v1.Instance
-	10, // 20: hastate.v1.GetGroupResponse.primary:type_name -> hastate.v1.Primary
-	28, // 21: hastate.v1.GetGroupResponse.drain:type_name -> hastate.v1.Drain
-	40, // 22: hastate.v1.ListGroupsRequest.level:type_name -> hastate.v1.ReadLevel
-	41, // 23: hastate.v1.ListGroupsResponse.header:type_name -> hastate.v1.ReplyHeader
-	5,  // 24: hastate.v1.ListGroupsResponse.groups:type_name -> hastate.v1.Group
-	6,  // 25: hastate.v1.ListGroupsResponse.instances:type_name -> hastate.v1.Instance
-	10, // 26: hastate.v1.ListGroupsResponse.primaries:type_name -> hastate.v1.Primary
-	28, // 27: hastate.v1.ListGroupsResponse.drains:type_name -> hastate.v1.Drain
-	41, // 28: hastate.v1.WatchResponse.header:type_name -> hastate.v1.ReplyHeader
-	5,  // 29: hastate.v1.WatchResponse.group:type_name -> hastate.v1.Group
-	10, // 30: hastate.v1.WatchResponse.primary:type_name -> hastate.v1.Primary
-	11, // 31: hastate.v1.WatchResponse.transition:type_name -> hastate.v1.Transition
-	10, // 32: hastate.v1.WatchResponse.primaries:type_name -> hastate.v1.Primary
-	43, // 33: hastate.v1.ConfigureRequest.request:type_name -> hastate.v1.RequestId
-	4,  // 34: hastate.v1.ConfigureRequest.policy:type_name -> hastate.v1.GroupPolicy
-	38, // 35: hastate.v1.ConfigureRequest.desired_model:type_name -> hastate.v1.ModelRef
-	41, // 36: hastate.v1.ConfigureResponse.header:type_name -> hastate.v1.ReplyHeader
-	5,  // 37: hastate.v1.ConfigureResponse.group:type_name -> hastate.v1.Group
-	43, // 38: hastate.v1.DeleteGroupRequest.request:type_name -> hastate.v1.RequestId
-	41, // 39: hastate.v1.DeleteGroupResponse.header:type_name -> hastate.v1.ReplyHeader
-	41, // 40: hastate.v1.SwitchoverResponse.header:type_name -> hastate.v1.ReplyHeader
-	11, // 41: hastate.v1.SwitchoverResponse.transition:type_name -> hastate.v1.Transition
-	41, // 42: hastate.v1.CancelSwitchoverResponse.header:type_name -> hastate.v1.ReplyHeader
-	41, // 43: hastate.v1.FailoverResponse.header:type_name -> hastate.v1.ReplyHeader
-	11, // 44: hastate.v1.FailoverResponse.transition:type_name -> hastate.v1.Transition
-	41, // 45: hastate.v1.PauseResponse.header:type_name -> hastate.v1.ReplyHeader
-	41, // 46: hastate.v1.ResumeResponse.header:type_name -> hastate.v1.ReplyHeader
-	40, // 47: hastate.v1.HistoryRequest.level:type_name -> hastate.v1.ReadLevel
-	41, // 48: hastate.v1.HistoryResponse.header:type_name -> hastate.v1.ReplyHeader
-	11, // 49: hastate.v1.HistoryResponse.transitions:type_name -> hastate.v1.Transition
-	11, // 50: hastate.v1.HistoryResponse.cancelled:type_name -> hastate.v1.Transition
-	37, // 51: hastate.v1.HistoryResponse.outages:type_name -> hastate.v1.HistoryResponse.OutagesEntry
-	44, // 52: hastate.v1.HistoryResponse.other_outages:type_name -> hastate.v1.Outage
-	8,  // 53: hastate.v1.HistoryResponse.spare_moves:type_name -> hastate.v1.SpareMove
-	44, // 54: hastate.v1.HistoryResponse.OutagesEntry.value:type_name -> hastate.v1.Outage
-	12, // 55: hastate.v1.GroupService.GetPrimary:input_type -> hastate.v1.GetPrimaryRequest
-	14, // 56: hastate.v1.GroupService.GetGroup:input_type -> hastate.v1.GetGroupRequest
-	16, // 57: hastate.v1.GroupService.ListGroups:input_type -> hastate.v1.ListGroupsRequest
-	18, // 58: hastate.v1.GroupService.Watch:input_type -> hastate.v1.WatchRequest
-	20, // 59: hastate.v1.GroupService.Configure:input_type -> hastate.v1.ConfigureRequest
-	22, // 60: hastate.v1.GroupService.DeleteGroup:input_type -> hastate.v1.DeleteGroupRequest
-	24, // 61: hastate.v1.GroupService.Switchover:input_type -> hastate.v1.SwitchoverRequest
-	26, // 62: hastate.v1.GroupService.CancelSwitchover:input_type -> hastate.v1.CancelSwitchoverRequest
-	29, // 63: hastate.v1.GroupService.Failover:input_type -> hastate.v1.FailoverRequest
-	31, // 64: hastate.v1.GroupService.Pause:input_type -> hastate.v1.PauseRequest
-	33, // 65: hastate.v1.GroupService.Resume:input_type -> hastate.v1.ResumeRequest
-	35, // 66: hastate.v1.GroupService.History:input_type -> hastate.v1.HistoryRequest
-	13, // 67: hastate.v1.GroupService.GetPrimary:output_type -> hastate.v1.GetPrimaryResponse
-	15, // 68: hastate.v1.GroupService.GetGroup:output_type -> hastate.v1.GetGroupResponse
-	17, // 69: hastate.v1.GroupService.ListGroups:output_type -> hastate.v1.ListGroupsResponse
-	19, // 70: hastate.v1.GroupService.Watch:output_type -> hastate.v1.WatchResponse
-	21, // 71: hastate.v1.GroupService.Configure:output_type -> hastate.v1.ConfigureResponse
-	23, // 72: hastate.v1.GroupService.DeleteGroup:output_type -> hastate.v1.DeleteGroupResponse
-	25, // 73: hastate.v1.GroupService.Switchover:output_type -> hastate.v1.SwitchoverResponse
-	27, // 74: hastate.v1.GroupService.CancelSwitchover:output_type -> hastate.v1.CancelSwitchoverResponse
-	30, // 75: hastate.v1.GroupService.Failover:output_type -> hastate.v1.FailoverResponse
-	32, // 76: hastate.v1.GroupService.Pause:output_type -> hastate.v1.PauseResponse
-	34, // 77: hastate.v1.GroupService.Resume:output_type -> hastate.v1.ResumeResponse
-	36, // 78: hastate.v1.GroupService.History:output_type -> hastate.v1.HistoryResponse
-	67, // [67:79] is the sub-list for method output_type
-	55, // [55:67] is the sub-list for method input_type
-	55, // [55:55] is the sub-list for extension type_name
-	55, // [55:55] is the sub-list for extension extendee
-	0,  // [0:55] is the sub-list for field type_name
+	10, // 8: hastate.v1.ServerUptime.last_event:type_name -> hastate.v1.ServerEvent
+	0,  // 9: hastate.v1.Primary.phase:type_name -> hastate.v1.GroupPhase
+	40, // 10: hastate.v1.Primary.model:type_name -> hastate.v1.ModelRef
+	2,  // 11: hastate.v1.Transition.kind:type_name -> hastate.v1.TransitionKind
+	3,  // 12: hastate.v1.Transition.outcome:type_name -> hastate.v1.TransitionOutcome
+	42, // 13: hastate.v1.GetPrimaryRequest.level:type_name -> hastate.v1.ReadLevel
+	43, // 14: hastate.v1.GetPrimaryResponse.header:type_name -> hastate.v1.ReplyHeader
+	12, // 15: hastate.v1.GetPrimaryResponse.primary:type_name -> hastate.v1.Primary
+	44, // 16: hastate.v1.GetPrimaryResponse.staleness:type_name -> hastate.v1.Staleness
+	42, // 17: hastate.v1.GetGroupRequest.level:type_name -> hastate.v1.ReadLevel
+	43, // 18: hastate.v1.GetGroupResponse.header:type_name -> hastate.v1.ReplyHeader
+	5,  // 19: hastate.v1.GetGroupResponse.group:type_name -> hastate.v1.Group
+	6,  // 20: hastate.v1.GetGroupResponse.instances:type_name -> hastate.v1.Instance
+	12, // 21: hastate.v1.GetGroupResponse.primary:type_name -> hastate.v1.Primary
+	30, // 22: hastate.v1.GetGroupResponse.drain:type_name -> hastate.v1.Drain
+	42, // 23: hastate.v1.ListGroupsRequest.level:type_name -> hastate.v1.ReadLevel
+	43, // 24: hastate.v1.ListGroupsResponse.header:type_name -> hastate.v1.ReplyHeader
+	5,  // 25: hastate.v1.ListGroupsResponse.groups:type_name -> hastate.v1.Group
+	6,  // 26: hastate.v1.ListGroupsResponse.instances:type_name -> hastate.v1.Instance
+	12, // 27: hastate.v1.ListGroupsResponse.primaries:type_name -> hastate.v1.Primary
+	30, // 28: hastate.v1.ListGroupsResponse.drains:type_name -> hastate.v1.Drain
+	43, // 29: hastate.v1.WatchResponse.header:type_name -> hastate.v1.ReplyHeader
+	5,  // 30: hastate.v1.WatchResponse.group:type_name -> hastate.v1.Group
+	12, // 31: hastate.v1.WatchResponse.primary:type_name -> hastate.v1.Primary
+	13, // 32: hastate.v1.WatchResponse.transition:type_name -> hastate.v1.Transition
+	12, // 33: hastate.v1.WatchResponse.primaries:type_name -> hastate.v1.Primary
+	45, // 34: hastate.v1.ConfigureRequest.request:type_name -> hastate.v1.RequestId
+	4,  // 35: hastate.v1.ConfigureRequest.policy:type_name -> hastate.v1.GroupPolicy
+	40, // 36: hastate.v1.ConfigureRequest.desired_model:type_name -> hastate.v1.ModelRef
+	43, // 37: hastate.v1.ConfigureResponse.header:type_name -> hastate.v1.ReplyHeader
+	5,  // 38: hastate.v1.ConfigureResponse.group:type_name -> hastate.v1.Group
+	45, // 39: hastate.v1.DeleteGroupRequest.request:type_name -> hastate.v1.RequestId
+	43, // 40: hastate.v1.DeleteGroupResponse.header:type_name -> hastate.v1.ReplyHeader
+	43, // 41: hastate.v1.SwitchoverResponse.header:type_name -> hastate.v1.ReplyHeader
+	13, // 42: hastate.v1.SwitchoverResponse.transition:type_name -> hastate.v1.Transition
+	43, // 43: hastate.v1.CancelSwitchoverResponse.header:type_name -> hastate.v1.ReplyHeader
+	43, // 44: hastate.v1.FailoverResponse.header:type_name -> hastate.v1.ReplyHeader
+	13, // 45: hastate.v1.FailoverResponse.transition:type_name -> hastate.v1.Transition
+	43, // 46: hastate.v1.PauseResponse.header:type_name -> hastate.v1.ReplyHeader
+	43, // 47: hastate.v1.ResumeResponse.header:type_name -> hastate.v1.ReplyHeader
+	42, // 48: hastate.v1.HistoryRequest.level:type_name -> hastate.v1.ReadLevel
+	43, // 49: hastate.v1.HistoryResponse.header:type_name -> hastate.v1.ReplyHeader
+	13, // 50: hastate.v1.HistoryResponse.transitions:type_name -> hastate.v1.Transition
+	13, // 51: hastate.v1.HistoryResponse.cancelled:type_name -> hastate.v1.Transition
+	39, // 52: hastate.v1.HistoryResponse.outages:type_name -> hastate.v1.HistoryResponse.OutagesEntry
+	46, // 53: hastate.v1.HistoryResponse.other_outages:type_name -> hastate.v1.Outage
+	8,  // 54: hastate.v1.HistoryResponse.spare_moves:type_name -> hastate.v1.SpareMove
+	10, // 55: hastate.v1.HistoryResponse.server_events:type_name -> hastate.v1.ServerEvent
+	46, // 56: hastate.v1.HistoryResponse.OutagesEntry.value:type_name -> hastate.v1.Outage
+	14, // 57: hastate.v1.GroupService.GetPrimary:input_type -> hastate.v1.GetPrimaryRequest
+	16, // 58: hastate.v1.GroupService.GetGroup:input_type -> hastate.v1.GetGroupRequest
+	18, // 59: hastate.v1.GroupService.ListGroups:input_type -> hastate.v1.ListGroupsRequest
+	20, // 60: hastate.v1.GroupService.Watch:input_type -> hastate.v1.WatchRequest
+	22, // 61: hastate.v1.GroupService.Configure:input_type -> hastate.v1.ConfigureRequest
+	24, // 62: hastate.v1.GroupService.DeleteGroup:input_type -> hastate.v1.DeleteGroupRequest
+	26, // 63: hastate.v1.GroupService.Switchover:input_type -> hastate.v1.SwitchoverRequest
+	28, // 64: hastate.v1.GroupService.CancelSwitchover:input_type -> hastate.v1.CancelSwitchoverRequest
+	31, // 65: hastate.v1.GroupService.Failover:input_type -> hastate.v1.FailoverRequest
+	33, // 66: hastate.v1.GroupService.Pause:input_type -> hastate.v1.PauseRequest
+	35, // 67: hastate.v1.GroupService.Resume:input_type -> hastate.v1.ResumeRequest
+	37, // 68: hastate.v1.GroupService.History:input_type -> hastate.v1.HistoryRequest
+	15, // 69: hastate.v1.GroupService.GetPrimary:output_type -> hastate.v1.GetPrimaryResponse
+	17, // 70: hastate.v1.GroupService.GetGroup:output_type -> hastate.v1.GetGroupResponse
+	19, // 71: hastate.v1.GroupService.ListGroups:output_type -> hastate.v1.ListGroupsResponse
+	21, // 72: hastate.v1.GroupService.Watch:output_type -> hastate.v1.WatchResponse
+	23, // 73: hastate.v1.GroupService.Configure:output_type -> hastate.v1.ConfigureResponse
+	25, // 74: hastate.v1.GroupService.DeleteGroup:output_type -> hastate.v1.DeleteGroupResponse
+	27, // 75: hastate.v1.GroupService.Switchover:output_type -> hastate.v1.SwitchoverResponse
+	29, // 76: hastate.v1.GroupService.CancelSwitchover:output_type -> hastate.v1.CancelSwitchoverResponse
+	32, // 77: hastate.v1.GroupService.Failover:output_type -> hastate.v1.FailoverResponse
+	34, // 78: hastate.v1.GroupService.Pause:output_type -> hastate.v1.PauseResponse
+	36, // 79: hastate.v1.GroupService.Resume:output_type -> hastate.v1.ResumeResponse
+	38, // 80: hastate.v1.GroupService.History:output_type -> hastate.v1.HistoryResponse
+	69, // [69:81] is the sub-list for method output_type
+	57, // [57:69] is the sub-list for method input_type
+	57, // [57:57] is the sub-list for extension type_name
+	57, // [57:57] is the sub-list for extension extendee
+	0,  // [0:57] is the sub-list for field type_name
 }
 
 func init() { file_hastate_v1_group_proto_init() }
@@ -3310,14 +3518,15 @@ func file_hastate_v1_group_proto_init() {
 	file_hastate_v1_availability_proto_init()
 	file_hastate_v1_common_proto_init()
 	file_hastate_v1_instance_proto_init()
-	file_hastate_v1_group_proto_msgTypes[25].OneofWrappers = []any{}
+	file_hastate_v1_group_proto_msgTypes[5].OneofWrappers = []any{}
+	file_hastate_v1_group_proto_msgTypes[27].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_hastate_v1_group_proto_rawDesc), len(file_hastate_v1_group_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   34,
+			NumMessages:   36,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

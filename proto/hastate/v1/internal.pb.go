@@ -2938,7 +2938,9 @@ func (x *CancelDrainResponse) GetReason() string {
 type DrainsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Test the connections that the node's gate needs before reporting problems.
-	CheckRoutes   bool `protobuf:"varint,1,opt,name=check_routes,json=checkRoutes,proto3" json:"check_routes,omitempty"`
+	CheckRoutes bool `protobuf:"varint,1,opt,name=check_routes,json=checkRoutes,proto3" json:"check_routes,omitempty"`
+	// The group whose server_events are wanted, if any.
+	EventsOfGroup string `protobuf:"bytes,80,opt,name=events_of_group,json=eventsOfGroup,proto3" json:"events_of_group,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2980,6 +2982,13 @@ func (x *DrainsRequest) GetCheckRoutes() bool {
 	return false
 }
 
+func (x *DrainsRequest) GetEventsOfGroup() string {
+	if x != nil {
+		return x.EventsOfGroup
+	}
+	return ""
+}
+
 type DrainsResponse struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Drains []*Drain               `protobuf:"bytes,1,rep,name=drains,proto3" json:"drains,omitempty"`
@@ -3003,6 +3012,11 @@ type DrainsResponse struct {
 	AppGates []*AppGateStatus `protobuf:"bytes,60,rep,name=app_gates,json=appGates,proto3" json:"app_gates,omitempty"`
 	// The revision.json that the node has started with, if it is the own node of a fleet's host.
 	FleetRevision []byte `protobuf:"bytes,70,opt,name=fleet_revision,json=fleetRevision,proto3" json:"fleet_revision,omitempty"`
+	// Of the node's own model servers.
+	Uptimes      []*ServerUptime `protobuf:"bytes,80,rep,name=uptimes,proto3" json:"uptimes,omitempty"`
+	ServerEvents []*ServerEvent  `protobuf:"bytes,81,rep,name=server_events,json=serverEvents,proto3" json:"server_events,omitempty"`
+	// When a voter first saw the cluster's problems, in Unix milliseconds, by the part of their text that does not vary.
+	ProblemStarts map[string]int64 `protobuf:"bytes,82,rep,name=problem_starts,json=problemStarts,proto3" json:"problem_starts,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3117,6 +3131,27 @@ func (x *DrainsResponse) GetAppGates() []*AppGateStatus {
 func (x *DrainsResponse) GetFleetRevision() []byte {
 	if x != nil {
 		return x.FleetRevision
+	}
+	return nil
+}
+
+func (x *DrainsResponse) GetUptimes() []*ServerUptime {
+	if x != nil {
+		return x.Uptimes
+	}
+	return nil
+}
+
+func (x *DrainsResponse) GetServerEvents() []*ServerEvent {
+	if x != nil {
+		return x.ServerEvents
+	}
+	return nil
+}
+
+func (x *DrainsResponse) GetProblemStarts() map[string]int64 {
+	if x != nil {
+		return x.ProblemStarts
 	}
 	return nil
 }
@@ -3660,9 +3695,10 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\"E\n" +
 	"\x13CancelDrainResponse\x12\x16\n" +
 	"\x06serves\x18\x01 \x01(\bR\x06serves\x12\x16\n" +
-	"\x06reason\x18\x02 \x01(\tR\x06reason\"2\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\"Z\n" +
 	"\rDrainsRequest\x12!\n" +
-	"\fcheck_routes\x18\x01 \x01(\bR\vcheckRoutes\"\xb3\x06\n" +
+	"\fcheck_routes\x18\x01 \x01(\bR\vcheckRoutes\x12&\n" +
+	"\x0fevents_of_group\x18P \x01(\tR\reventsOfGroup\"\xbd\b\n" +
 	"\x0eDrainsResponse\x12)\n" +
 	"\x06drains\x18\x01 \x03(\v2\x11.hastate.v1.DrainR\x06drains\x124\n" +
 	"\tcancelled\x18\x02 \x03(\v2\x16.hastate.v1.TransitionR\tcancelled\x12\x1a\n" +
@@ -3678,13 +3714,19 @@ const file_hastate_v1_internal_proto_rawDesc = "" +
 	"\vspare_moves\x18- \x03(\v2\x15.hastate.v1.SpareMoveR\n" +
 	"spareMoves\x126\n" +
 	"\tapp_gates\x18< \x03(\v2\x19.hastate.v1.AppGateStatusR\bappGates\x12%\n" +
-	"\x0efleet_revision\x18F \x01(\fR\rfleetRevision\x1aZ\n" +
+	"\x0efleet_revision\x18F \x01(\fR\rfleetRevision\x122\n" +
+	"\auptimes\x18P \x03(\v2\x18.hastate.v1.ServerUptimeR\auptimes\x12<\n" +
+	"\rserver_events\x18Q \x03(\v2\x17.hastate.v1.ServerEventR\fserverEvents\x12T\n" +
+	"\x0eproblem_starts\x18R \x03(\v2-.hastate.v1.DrainsResponse.ProblemStartsEntryR\rproblemStarts\x1aZ\n" +
 	"\x0fCandidatesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x121\n" +
 	"\x05value\x18\x02 \x01(\v2\x1b.hastate.v1.CanvassResponseR\x05value:\x028\x01\x1aD\n" +
 	"\x16BackupsConfiguredEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\bR\x05value:\x028\x01\"\xaf\x01\n" +
+	"\x05value\x18\x02 \x01(\bR\x05value:\x028\x01\x1a@\n" +
+	"\x12ProblemStartsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\"\xaf\x01\n" +
 	"\x13ReportHealthRequest\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12'\n" +
 	"\x0egate_reachable\x18\x02 \x01(\bH\x00R\rgateReachable\x12'\n" +
@@ -3736,7 +3778,7 @@ func file_hastate_v1_internal_proto_rawDescGZIP() []byte {
 }
 
 var file_hastate_v1_internal_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_hastate_v1_internal_proto_msgTypes = make([]protoimpl.MessageInfo, 46)
+var file_hastate_v1_internal_proto_msgTypes = make([]protoimpl.MessageInfo, 47)
 var file_hastate_v1_internal_proto_goTypes = []any{
 	(RaftLogType)(0),                // 0: hastate.v1.RaftLogType
 	(*RaftHeader)(nil),              // 1: hastate.v1.RaftHeader
@@ -3785,19 +3827,22 @@ var file_hastate_v1_internal_proto_goTypes = []any{
 	(*ForwardResponse_Item)(nil),    // 44: hastate.v1.ForwardResponse.Item
 	nil,                             // 45: hastate.v1.DrainsResponse.CandidatesEntry
 	nil,                             // 46: hastate.v1.DrainsResponse.BackupsConfiguredEntry
-	(InstanceState)(0),              // 47: hastate.v1.InstanceState
-	(*InstanceTags)(nil),            // 48: hastate.v1.InstanceTags
-	(*Spare)(nil),                   // 49: hastate.v1.Spare
-	(*Group)(nil),                   // 50: hastate.v1.Group
-	(*Drain)(nil),                   // 51: hastate.v1.Drain
-	(*Transition)(nil),              // 52: hastate.v1.Transition
-	(*GateTraffic)(nil),             // 53: hastate.v1.GateTraffic
-	(*Member)(nil),                  // 54: hastate.v1.Member
-	(*ResumeSupport)(nil),           // 55: hastate.v1.ResumeSupport
-	(*SpareMove)(nil),               // 56: hastate.v1.SpareMove
-	(*AppGateStatus)(nil),           // 57: hastate.v1.AppGateStatus
-	(*Command)(nil),                 // 58: hastate.v1.Command
-	(*Result)(nil),                  // 59: hastate.v1.Result
+	nil,                             // 47: hastate.v1.DrainsResponse.ProblemStartsEntry
+	(InstanceState)(0),              // 48: hastate.v1.InstanceState
+	(*InstanceTags)(nil),            // 49: hastate.v1.InstanceTags
+	(*Spare)(nil),                   // 50: hastate.v1.Spare
+	(*Group)(nil),                   // 51: hastate.v1.Group
+	(*Drain)(nil),                   // 52: hastate.v1.Drain
+	(*Transition)(nil),              // 53: hastate.v1.Transition
+	(*GateTraffic)(nil),             // 54: hastate.v1.GateTraffic
+	(*Member)(nil),                  // 55: hastate.v1.Member
+	(*ResumeSupport)(nil),           // 56: hastate.v1.ResumeSupport
+	(*SpareMove)(nil),               // 57: hastate.v1.SpareMove
+	(*AppGateStatus)(nil),           // 58: hastate.v1.AppGateStatus
+	(*ServerUptime)(nil),            // 59: hastate.v1.ServerUptime
+	(*ServerEvent)(nil),             // 60: hastate.v1.ServerEvent
+	(*Command)(nil),                 // 61: hastate.v1.Command
+	(*Result)(nil),                  // 62: hastate.v1.Result
 }
 var file_hastate_v1_internal_proto_depIdxs = []int32{
 	0,  // 0: hastate.v1.RaftLog.type:type_name -> hastate.v1.RaftLogType
@@ -3823,63 +3868,66 @@ var file_hastate_v1_internal_proto_depIdxs = []int32{
 	19, // 20: hastate.v1.HelloResponse.directory:type_name -> hastate.v1.Directory
 	43, // 21: hastate.v1.ForwardRequest.items:type_name -> hastate.v1.ForwardRequest.Item
 	44, // 22: hastate.v1.ForwardResponse.items:type_name -> hastate.v1.ForwardResponse.Item
-	47, // 23: hastate.v1.CanvassResponse.state:type_name -> hastate.v1.InstanceState
-	48, // 24: hastate.v1.CanvassResponse.tags:type_name -> hastate.v1.InstanceTags
-	49, // 25: hastate.v1.CanvassResponse.spare:type_name -> hastate.v1.Spare
-	50, // 26: hastate.v1.GrantedRequest.group:type_name -> hastate.v1.Group
-	51, // 27: hastate.v1.DrainsResponse.drains:type_name -> hastate.v1.Drain
-	52, // 28: hastate.v1.DrainsResponse.cancelled:type_name -> hastate.v1.Transition
+	48, // 23: hastate.v1.CanvassResponse.state:type_name -> hastate.v1.InstanceState
+	49, // 24: hastate.v1.CanvassResponse.tags:type_name -> hastate.v1.InstanceTags
+	50, // 25: hastate.v1.CanvassResponse.spare:type_name -> hastate.v1.Spare
+	51, // 26: hastate.v1.GrantedRequest.group:type_name -> hastate.v1.Group
+	52, // 27: hastate.v1.DrainsResponse.drains:type_name -> hastate.v1.Drain
+	53, // 28: hastate.v1.DrainsResponse.cancelled:type_name -> hastate.v1.Transition
 	45, // 29: hastate.v1.DrainsResponse.candidates:type_name -> hastate.v1.DrainsResponse.CandidatesEntry
 	46, // 30: hastate.v1.DrainsResponse.backups_configured:type_name -> hastate.v1.DrainsResponse.BackupsConfiguredEntry
-	53, // 31: hastate.v1.DrainsResponse.traffic:type_name -> hastate.v1.GateTraffic
-	54, // 32: hastate.v1.DrainsResponse.members:type_name -> hastate.v1.Member
-	55, // 33: hastate.v1.DrainsResponse.resume_support:type_name -> hastate.v1.ResumeSupport
-	56, // 34: hastate.v1.DrainsResponse.spare_moves:type_name -> hastate.v1.SpareMove
-	57, // 35: hastate.v1.DrainsResponse.app_gates:type_name -> hastate.v1.AppGateStatus
-	58, // 36: hastate.v1.ForwardRequest.Item.command:type_name -> hastate.v1.Command
-	59, // 37: hastate.v1.ForwardResponse.Item.result:type_name -> hastate.v1.Result
-	29, // 38: hastate.v1.DrainsResponse.CandidatesEntry.value:type_name -> hastate.v1.CanvassResponse
-	5,  // 39: hastate.v1.RaftService.Heartbeat:input_type -> hastate.v1.HeartbeatRequest
-	3,  // 40: hastate.v1.RaftService.AppendEntries:input_type -> hastate.v1.AppendEntriesRequest
-	7,  // 41: hastate.v1.RaftService.AppendPipeline:input_type -> hastate.v1.AppendPipelineRequest
-	9,  // 42: hastate.v1.RaftService.RequestVote:input_type -> hastate.v1.RequestVoteRequest
-	11, // 43: hastate.v1.RaftService.RequestPreVote:input_type -> hastate.v1.RequestPreVoteRequest
-	13, // 44: hastate.v1.RaftService.TimeoutNow:input_type -> hastate.v1.TimeoutNowRequest
-	15, // 45: hastate.v1.RaftService.InstallSnapshot:input_type -> hastate.v1.InstallSnapshotRequest
-	18, // 46: hastate.v1.PeerService.Hello:input_type -> hastate.v1.HelloRequest
-	22, // 47: hastate.v1.PeerService.Join:input_type -> hastate.v1.JoinRequest
-	24, // 48: hastate.v1.PeerService.Forward:input_type -> hastate.v1.ForwardRequest
-	26, // 49: hastate.v1.PeerService.ReadIndex:input_type -> hastate.v1.ReadIndexRequest
-	28, // 50: hastate.v1.PeerService.Canvass:input_type -> hastate.v1.CanvassRequest
-	30, // 51: hastate.v1.PeerService.Nominate:input_type -> hastate.v1.NominateRequest
-	32, // 52: hastate.v1.PeerService.Granted:input_type -> hastate.v1.GrantedRequest
-	34, // 53: hastate.v1.PeerService.Fence:input_type -> hastate.v1.FenceRequest
-	36, // 54: hastate.v1.PeerService.CancelDrain:input_type -> hastate.v1.CancelDrainRequest
-	38, // 55: hastate.v1.PeerService.Drains:input_type -> hastate.v1.DrainsRequest
-	40, // 56: hastate.v1.GateHealthService.ReportHealth:input_type -> hastate.v1.ReportHealthRequest
-	6,  // 57: hastate.v1.RaftService.Heartbeat:output_type -> hastate.v1.HeartbeatResponse
-	4,  // 58: hastate.v1.RaftService.AppendEntries:output_type -> hastate.v1.AppendEntriesResponse
-	8,  // 59: hastate.v1.RaftService.AppendPipeline:output_type -> hastate.v1.AppendPipelineResponse
-	10, // 60: hastate.v1.RaftService.RequestVote:output_type -> hastate.v1.RequestVoteResponse
-	12, // 61: hastate.v1.RaftService.RequestPreVote:output_type -> hastate.v1.RequestPreVoteResponse
-	14, // 62: hastate.v1.RaftService.TimeoutNow:output_type -> hastate.v1.TimeoutNowResponse
-	17, // 63: hastate.v1.RaftService.InstallSnapshot:output_type -> hastate.v1.InstallSnapshotResponse
-	21, // 64: hastate.v1.PeerService.Hello:output_type -> hastate.v1.HelloResponse
-	23, // 65: hastate.v1.PeerService.Join:output_type -> hastate.v1.JoinResponse
-	25, // 66: hastate.v1.PeerService.Forward:output_type -> hastate.v1.ForwardResponse
-	27, // 67: hastate.v1.PeerService.ReadIndex:output_type -> hastate.v1.ReadIndexResponse
-	29, // 68: hastate.v1.PeerService.Canvass:output_type -> hastate.v1.CanvassResponse
-	31, // 69: hastate.v1.PeerService.Nominate:output_type -> hastate.v1.NominateResponse
-	33, // 70: hastate.v1.PeerService.Granted:output_type -> hastate.v1.GrantedResponse
-	35, // 71: hastate.v1.PeerService.Fence:output_type -> hastate.v1.FenceResponse
-	37, // 72: hastate.v1.PeerService.CancelDrain:output_type -> hastate.v1.CancelDrainResponse
-	39, // 73: hastate.v1.PeerService.Drains:output_type -> hastate.v1.DrainsResponse
-	41, // 74: hastate.v1.GateHealthService.ReportHealth:output_type -> hastate.v1.ReportHealthResponse
-	57, // [57:75] is the sub-list for method output_type
-	39, // [39:57] is the sub-list for method input_type
-	39, // [39:39] is the sub-list for extension type_name
-	39, // [39:39] is the sub-list for extension extendee
-	0,  // [0:39] is the sub-list for field type_name
+	54, // 31: hastate.v1.DrainsResponse.traffic:type_name -> hastate.v1.GateTraffic
+	55, // 32: hastate.v1.DrainsResponse.members:type_name -> hastate.v1.Member
+	56, // 33: hastate.v1.DrainsResponse.resume_support:type_name -> hastate.v1.ResumeSupport
+	57, // 34: hastate.v1.DrainsResponse.spare_moves:type_name -> hastate.v1.SpareMove
+	58, // 35: hastate.v1.DrainsResponse.app_gates:type_name -> hastate.v1.AppGateStatus
+	59, // 36: hastate.v1.DrainsResponse.uptimes:type_name -> hastate.v1.ServerUptime
+	60, // 37: hastate.v1.DrainsResponse.server_events:type_name -> hastate.v1.ServerEvent
+	47, // 38: hastate.v1.DrainsResponse.problem_starts:type_name -> hastate.v1.DrainsResponse.ProblemStartsEntry
+	61, // 39: hastate.v1.ForwardRequest.Item.command:type_name -> hastate.v1.Command
+	62, // 40: hastate.v1.ForwardResponse.Item.result:type_name -> hastate.v1.Result
+	29, // 41: hastate.v1.DrainsResponse.CandidatesEntry.value:type_name -> hastate.v1.CanvassResponse
+	5,  // 42: hastate.v1.RaftService.Heartbeat:input_type -> hastate.v1.HeartbeatRequest
+	3,  // 43: hastate.v1.RaftService.AppendEntries:input_type -> hastate.v1.AppendEntriesRequest
+	7,  // 44: hastate.v1.RaftService.AppendPipeline:input_type -> hastate.v1.AppendPipelineRequest
+	9,  // 45: hastate.v1.RaftService.RequestVote:input_type -> hastate.v1.RequestVoteRequest
+	11, // 46: hastate.v1.RaftService.RequestPreVote:input_type -> hastate.v1.RequestPreVoteRequest
+	13, // 47: hastate.v1.RaftService.TimeoutNow:input_type -> hastate.v1.TimeoutNowRequest
+	15, // 48: hastate.v1.RaftService.InstallSnapshot:input_type -> hastate.v1.InstallSnapshotRequest
+	18, // 49: hastate.v1.PeerService.Hello:input_type -> hastate.v1.HelloRequest
+	22, // 50: hastate.v1.PeerService.Join:input_type -> hastate.v1.JoinRequest
+	24, // 51: hastate.v1.PeerService.Forward:input_type -> hastate.v1.ForwardRequest
+	26, // 52: hastate.v1.PeerService.ReadIndex:input_type -> hastate.v1.ReadIndexRequest
+	28, // 53: hastate.v1.PeerService.Canvass:input_type -> hastate.v1.CanvassRequest
+	30, // 54: hastate.v1.PeerService.Nominate:input_type -> hastate.v1.NominateRequest
+	32, // 55: hastate.v1.PeerService.Granted:input_type -> hastate.v1.GrantedRequest
+	34, // 56: hastate.v1.PeerService.Fence:input_type -> hastate.v1.FenceRequest
+	36, // 57: hastate.v1.PeerService.CancelDrain:input_type -> hastate.v1.CancelDrainRequest
+	38, // 58: hastate.v1.PeerService.Drains:input_type -> hastate.v1.DrainsRequest
+	40, // 59: hastate.v1.GateHealthService.ReportHealth:input_type -> hastate.v1.ReportHealthRequest
+	6,  // 60: hastate.v1.RaftService.Heartbeat:output_type -> hastate.v1.HeartbeatResponse
+	4,  // 61: hastate.v1.RaftService.AppendEntries:output_type -> hastate.v1.AppendEntriesResponse
+	8,  // 62: hastate.v1.RaftService.AppendPipeline:output_type -> hastate.v1.AppendPipelineResponse
+	10, // 63: hastate.v1.RaftService.RequestVote:output_type -> hastate.v1.RequestVoteResponse
+	12, // 64: hastate.v1.RaftService.RequestPreVote:output_type -> hastate.v1.RequestPreVoteResponse
+	14, // 65: hastate.v1.RaftService.TimeoutNow:output_type -> hastate.v1.TimeoutNowResponse
+	17, // 66: hastate.v1.RaftService.InstallSnapshot:output_type -> hastate.v1.InstallSnapshotResponse
+	21, // 67: hastate.v1.PeerService.Hello:output_type -> hastate.v1.HelloResponse
+	23, // 68: hastate.v1.PeerService.Join:output_type -> hastate.v1.JoinResponse
+	25, // 69: hastate.v1.PeerService.Forward:output_type -> hastate.v1.ForwardResponse
+	27, // 70: hastate.v1.PeerService.ReadIndex:output_type -> hastate.v1.ReadIndexResponse
+	29, // 71: hastate.v1.PeerService.Canvass:output_type -> hastate.v1.CanvassResponse
+	31, // 72: hastate.v1.PeerService.Nominate:output_type -> hastate.v1.NominateResponse
+	33, // 73: hastate.v1.PeerService.Granted:output_type -> hastate.v1.GrantedResponse
+	35, // 74: hastate.v1.PeerService.Fence:output_type -> hastate.v1.FenceResponse
+	37, // 75: hastate.v1.PeerService.CancelDrain:output_type -> hastate.v1.CancelDrainResponse
+	39, // 76: hastate.v1.PeerService.Drains:output_type -> hastate.v1.DrainsResponse
+	41, // 77: hastate.v1.GateHealthService.ReportHealth:output_type -> hastate.v1.ReportHealthResponse
+	60, // [60:78] is the sub-list for method output_type
+	42, // [42:60] is the sub-list for method input_type
+	42, // [42:42] is the sub-list for extension type_name
+	42, // [42:42] is the sub-list for extension extendee
+	0,  // [0:42] is the sub-list for field type_name
 }
 
 func init() { file_hastate_v1_internal_proto_init() }
@@ -3907,7 +3955,7 @@ func file_hastate_v1_internal_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_hastate_v1_internal_proto_rawDesc), len(file_hastate_v1_internal_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   46,
+			NumMessages:   47,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

@@ -92,7 +92,7 @@ class StatusRequest(_message.Message):
     def __init__(self, with_hash: _Optional[bool] = ..., ask_others: _Optional[bool] = ..., only_leader: _Optional[bool] = ...) -> None: ...
 
 class StatusResponse(_message.Message):
-    __slots__ = ("header", "raft_state", "leader_id", "leader_address", "last_log_index", "commit_index", "applied_index", "leader_contact_ms", "state_hash", "members", "groups", "instances", "primaries", "version", "uptime_ms", "profile", "problems", "hash_index", "leader_known", "drains", "quorum", "standbys", "feature_levels", "warnings", "replicas", "gates", "failing_primaries", "resume_support", "app_gates", "fleet")
+    __slots__ = ("header", "raft_state", "leader_id", "leader_address", "last_log_index", "commit_index", "applied_index", "leader_contact_ms", "state_hash", "members", "groups", "instances", "primaries", "version", "uptime_ms", "profile", "problems", "hash_index", "leader_known", "drains", "quorum", "standbys", "feature_levels", "warnings", "replicas", "gates", "failing_primaries", "resume_support", "app_gates", "fleet", "uptimes", "problem_since_unix_ms")
     class FailingPrimariesEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -100,6 +100,13 @@ class StatusResponse(_message.Message):
         key: str
         value: str
         def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
+    class ProblemSinceUnixMsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: int
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[int] = ...) -> None: ...
     HEADER_FIELD_NUMBER: _ClassVar[int]
     RAFT_STATE_FIELD_NUMBER: _ClassVar[int]
     LEADER_ID_FIELD_NUMBER: _ClassVar[int]
@@ -130,6 +137,8 @@ class StatusResponse(_message.Message):
     RESUME_SUPPORT_FIELD_NUMBER: _ClassVar[int]
     APP_GATES_FIELD_NUMBER: _ClassVar[int]
     FLEET_FIELD_NUMBER: _ClassVar[int]
+    UPTIMES_FIELD_NUMBER: _ClassVar[int]
+    PROBLEM_SINCE_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
     header: _common_pb2.ReplyHeader
     raft_state: str
     leader_id: str
@@ -160,7 +169,9 @@ class StatusResponse(_message.Message):
     resume_support: _containers.RepeatedCompositeFieldContainer[ResumeSupport]
     app_gates: _containers.RepeatedCompositeFieldContainer[AppGateStatus]
     fleet: FleetRevision
-    def __init__(self, header: _Optional[_Union[_common_pb2.ReplyHeader, _Mapping]] = ..., raft_state: _Optional[str] = ..., leader_id: _Optional[str] = ..., leader_address: _Optional[str] = ..., last_log_index: _Optional[int] = ..., commit_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., leader_contact_ms: _Optional[int] = ..., state_hash: _Optional[str] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., groups: _Optional[_Iterable[_Union[_group_pb2.Group, _Mapping]]] = ..., instances: _Optional[_Iterable[_Union[_group_pb2.Instance, _Mapping]]] = ..., primaries: _Optional[_Iterable[_Union[_group_pb2.Primary, _Mapping]]] = ..., version: _Optional[str] = ..., uptime_ms: _Optional[int] = ..., profile: _Optional[str] = ..., problems: _Optional[_Iterable[str]] = ..., hash_index: _Optional[int] = ..., leader_known: _Optional[bool] = ..., drains: _Optional[_Iterable[_Union[_group_pb2.Drain, _Mapping]]] = ..., quorum: _Optional[_Union[Quorum, _Mapping]] = ..., standbys: _Optional[_Iterable[_Union[Standbys, _Mapping]]] = ..., feature_levels: _Optional[_Union[FeatureLevels, _Mapping]] = ..., warnings: _Optional[_Iterable[str]] = ..., replicas: _Optional[_Iterable[_Union[ReplicaLag, _Mapping]]] = ..., gates: _Optional[_Iterable[_Union[GateStatus, _Mapping]]] = ..., failing_primaries: _Optional[_Mapping[str, str]] = ..., resume_support: _Optional[_Iterable[_Union[ResumeSupport, _Mapping]]] = ..., app_gates: _Optional[_Iterable[_Union[AppGateStatus, _Mapping]]] = ..., fleet: _Optional[_Union[FleetRevision, _Mapping]] = ...) -> None: ...
+    uptimes: _containers.RepeatedCompositeFieldContainer[_group_pb2.ServerUptime]
+    problem_since_unix_ms: _containers.ScalarMap[str, int]
+    def __init__(self, header: _Optional[_Union[_common_pb2.ReplyHeader, _Mapping]] = ..., raft_state: _Optional[str] = ..., leader_id: _Optional[str] = ..., leader_address: _Optional[str] = ..., last_log_index: _Optional[int] = ..., commit_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., leader_contact_ms: _Optional[int] = ..., state_hash: _Optional[str] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., groups: _Optional[_Iterable[_Union[_group_pb2.Group, _Mapping]]] = ..., instances: _Optional[_Iterable[_Union[_group_pb2.Instance, _Mapping]]] = ..., primaries: _Optional[_Iterable[_Union[_group_pb2.Primary, _Mapping]]] = ..., version: _Optional[str] = ..., uptime_ms: _Optional[int] = ..., profile: _Optional[str] = ..., problems: _Optional[_Iterable[str]] = ..., hash_index: _Optional[int] = ..., leader_known: _Optional[bool] = ..., drains: _Optional[_Iterable[_Union[_group_pb2.Drain, _Mapping]]] = ..., quorum: _Optional[_Union[Quorum, _Mapping]] = ..., standbys: _Optional[_Iterable[_Union[Standbys, _Mapping]]] = ..., feature_levels: _Optional[_Union[FeatureLevels, _Mapping]] = ..., warnings: _Optional[_Iterable[str]] = ..., replicas: _Optional[_Iterable[_Union[ReplicaLag, _Mapping]]] = ..., gates: _Optional[_Iterable[_Union[GateStatus, _Mapping]]] = ..., failing_primaries: _Optional[_Mapping[str, str]] = ..., resume_support: _Optional[_Iterable[_Union[ResumeSupport, _Mapping]]] = ..., app_gates: _Optional[_Iterable[_Union[AppGateStatus, _Mapping]]] = ..., fleet: _Optional[_Union[FleetRevision, _Mapping]] = ..., uptimes: _Optional[_Iterable[_Union[_group_pb2.ServerUptime, _Mapping]]] = ..., problem_since_unix_ms: _Optional[_Mapping[str, int]] = ...) -> None: ...
 
 class FleetRevision(_message.Message):
     __slots__ = ("revision", "differing_hosts", "host_digests")

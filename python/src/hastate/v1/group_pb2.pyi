@@ -201,6 +201,36 @@ class SpareMove(_message.Message):
     reason: str
     def __init__(self, group: _Optional[str] = ..., node_id: _Optional[str] = ..., unix_ms: _Optional[int] = ..., state: _Optional[str] = ..., reason: _Optional[str] = ...) -> None: ...
 
+class ServerUptime(_message.Message):
+    __slots__ = ("group", "node_id", "uptime_ms", "restarts", "last_event")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    NODE_ID_FIELD_NUMBER: _ClassVar[int]
+    UPTIME_MS_FIELD_NUMBER: _ClassVar[int]
+    RESTARTS_FIELD_NUMBER: _ClassVar[int]
+    LAST_EVENT_FIELD_NUMBER: _ClassVar[int]
+    group: str
+    node_id: str
+    uptime_ms: int
+    restarts: int
+    last_event: ServerEvent
+    def __init__(self, group: _Optional[str] = ..., node_id: _Optional[str] = ..., uptime_ms: _Optional[int] = ..., restarts: _Optional[int] = ..., last_event: _Optional[_Union[ServerEvent, _Mapping]] = ...) -> None: ...
+
+class ServerEvent(_message.Message):
+    __slots__ = ("group", "node_id", "unix_ms", "kind", "reason", "returned_unix_ms")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    NODE_ID_FIELD_NUMBER: _ClassVar[int]
+    UNIX_MS_FIELD_NUMBER: _ClassVar[int]
+    KIND_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    RETURNED_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
+    group: str
+    node_id: str
+    unix_ms: int
+    kind: str
+    reason: str
+    returned_unix_ms: int
+    def __init__(self, group: _Optional[str] = ..., node_id: _Optional[str] = ..., unix_ms: _Optional[int] = ..., kind: _Optional[str] = ..., reason: _Optional[str] = ..., returned_unix_ms: _Optional[int] = ...) -> None: ...
+
 class InstanceTags(_message.Message):
     __slots__ = ("no_failover", "priority", "zone")
     NO_FAILOVER_FIELD_NUMBER: _ClassVar[int]
@@ -495,17 +525,19 @@ class ResumeResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[_common_pb2.ReplyHeader, _Mapping]] = ...) -> None: ...
 
 class HistoryRequest(_message.Message):
-    __slots__ = ("group", "limit", "level")
+    __slots__ = ("group", "limit", "level", "ask_others")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
     LEVEL_FIELD_NUMBER: _ClassVar[int]
+    ASK_OTHERS_FIELD_NUMBER: _ClassVar[int]
     group: str
     limit: int
     level: _common_pb2.ReadLevel
-    def __init__(self, group: _Optional[str] = ..., limit: _Optional[int] = ..., level: _Optional[_Union[_common_pb2.ReadLevel, str]] = ...) -> None: ...
+    ask_others: bool
+    def __init__(self, group: _Optional[str] = ..., limit: _Optional[int] = ..., level: _Optional[_Union[_common_pb2.ReadLevel, str]] = ..., ask_others: _Optional[bool] = ...) -> None: ...
 
 class HistoryResponse(_message.Message):
-    __slots__ = ("header", "transitions", "cancelled", "outages", "other_outages", "spare_moves")
+    __slots__ = ("header", "transitions", "cancelled", "outages", "other_outages", "spare_moves", "server_events")
     class OutagesEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -519,10 +551,12 @@ class HistoryResponse(_message.Message):
     OUTAGES_FIELD_NUMBER: _ClassVar[int]
     OTHER_OUTAGES_FIELD_NUMBER: _ClassVar[int]
     SPARE_MOVES_FIELD_NUMBER: _ClassVar[int]
+    SERVER_EVENTS_FIELD_NUMBER: _ClassVar[int]
     header: _common_pb2.ReplyHeader
     transitions: _containers.RepeatedCompositeFieldContainer[Transition]
     cancelled: _containers.RepeatedCompositeFieldContainer[Transition]
     outages: _containers.MessageMap[int, _availability_pb2.Outage]
     other_outages: _containers.RepeatedCompositeFieldContainer[_availability_pb2.Outage]
     spare_moves: _containers.RepeatedCompositeFieldContainer[SpareMove]
-    def __init__(self, header: _Optional[_Union[_common_pb2.ReplyHeader, _Mapping]] = ..., transitions: _Optional[_Iterable[_Union[Transition, _Mapping]]] = ..., cancelled: _Optional[_Iterable[_Union[Transition, _Mapping]]] = ..., outages: _Optional[_Mapping[int, _availability_pb2.Outage]] = ..., other_outages: _Optional[_Iterable[_Union[_availability_pb2.Outage, _Mapping]]] = ..., spare_moves: _Optional[_Iterable[_Union[SpareMove, _Mapping]]] = ...) -> None: ...
+    server_events: _containers.RepeatedCompositeFieldContainer[ServerEvent]
+    def __init__(self, header: _Optional[_Union[_common_pb2.ReplyHeader, _Mapping]] = ..., transitions: _Optional[_Iterable[_Union[Transition, _Mapping]]] = ..., cancelled: _Optional[_Iterable[_Union[Transition, _Mapping]]] = ..., outages: _Optional[_Mapping[int, _availability_pb2.Outage]] = ..., other_outages: _Optional[_Iterable[_Union[_availability_pb2.Outage, _Mapping]]] = ..., spare_moves: _Optional[_Iterable[_Union[SpareMove, _Mapping]]] = ..., server_events: _Optional[_Iterable[_Union[ServerEvent, _Mapping]]] = ...) -> None: ...

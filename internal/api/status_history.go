@@ -1,0 +1,51 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package api
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+
+	"github.com/hastate/hastate/internal/health/problem"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+// addHistory adds what the nodes remember to a status: the servers' uptimes, and when each problem
+// began.
+func (s *Services) addHistory(res *pb.StatusResponse, there surroundings) {
+	reports := append(slices.Collect(maps.Values(there.responses)), s.cfg.Holders.Drains())
+	for _, report := range reports {
+		res.Uptimes = append(res.Uptimes, report.GetUptimes()...)
+	}
+	slices.SortFunc(res.Uptimes, func(a, b *pb.ServerUptime) int {
+		return cmp.Or(cmp.Compare(a.GetGroup(), b.GetGroup()), cmp.Compare(a.GetNodeId(), b.GetNodeId()))
+	})
+
+	// The earliest start counts, because a voter may have restarted since.
+	res.ProblemSinceUnixMs = map[string]int64{}
+	for _, line := range res.GetProblems() {
+		key := problem.Key(line)
+		var starts []int64
+		for _, report := range reports {
+			if start, ok := report.GetProblemStarts()[key]; ok {
+				starts = append(starts, start)
+			}
+		}
+		if len(starts) > 0 {
+			res.ProblemSinceUnixMs[line] = slices.Min(starts)
+		}
+	}
+}
+
+// serverEvents returns the newest events of a group's servers, from this node and the others.
+func (s *Services) serverEvents(group string, others map[string]*pb.DrainsResponse, limit int) []*pb.ServerEvent {
+	events := s.cfg.ServerEvents(group)
+	for _, report := range others {
+		events = append(events, report.GetServerEvents()...)
+	}
+	slices.SortFunc(events, func(a, b *pb.ServerEvent) int {
+		return cmp.Or(cmp.Compare(b.GetUnixMs(), a.GetUnixMs()), cmp.Compare(a.GetNodeId(), b.GetNodeId()))
+	})
+	return events[:min(len(events), limit)]
+}

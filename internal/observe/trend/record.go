@@ -1,0 +1,143 @@
+// SPDX-License-Identifier: Apache-2.0
+
+// Package trend keeps the cluster's last hours in the memory of each voter: the groups' traffic,
+// lost servers, and the start of each problem. Nothing of it is in the log, so it works without a
+// quorum.
+package trend
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/hastate/hastate/internal/health/problem"
+	"github.com/hastate/hastate/internal/observe/describe"
+	"github.com/hastate/hastate/internal/process/serverlog"
+	pb "github.com/hastate/hastate/proto/hastate/v1"
+)
+
+const (
+	// Interval is the time between two samples.
+	Interval = 15 * time.Second
+	// Kept is how far back the samples go.
+	Kept = 6 * time.Hour
+
+	maxSamples = int(Kept / Interval)
+	// maxGroups is a full cell with one server for each group. A group takes about 200 KB.
+	maxGroups = 128
+)
+
+// Record is what one voter remembers. Its zero value is empty, and it is safe for concurrent use.
+type Record struct {
+	mu sync.Mutex
+	// groups and problemStarts are replaced as a whole, and their contents never change.
+	groups        map[string]*pb.GetTrendResponse
+	problemStarts map[string]int64
+}
+
+// Group returns the record of a group, or nil. The caller must not change it.
+func (r *Record) Group(name string) *pb.GetTrendResponse {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.groups[name]
+}
+
+// ProblemStarts returns when the current problems began, in Unix milliseconds by problem.Key.
+func (r *Record) ProblemStarts() map[string]int64 {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return maps.Clone(r.problemStarts)
+}
+
+// add records a status, and forgets the groups and problems that it no longer has. inherit returns
+// the past of a group that is new to this record, or nil.
+func (r *Record) add(st *pb.StatusResponse, now time.Time, inherit func(group string) *pb.GetTrendResponse) {
+	groups := map[string]*pb.GetTrendResponse{}
+	for _, g := range st.GetGroups()[:min(len(st.GetGroups()), maxGroups)] {
+		past := r.Group(g.GetName())
+		if past == nil {
+			past = inherit(g.GetName())
+		}
+		pool := describe.NewPool(g, st)
+		samples := append(slices.Clone(past.GetSamples()), sampleOf(g, pool, st, now))
+		lost := past.GetLostServers()
+		if st.GetLeaderId() != "" { // otherwise, this node may be the one that is cut off
+			lost = updateLost(lost, pool, now)
+		}
+		groups[g.GetName()] = &pb.GetTrendResponse{
+			Samples:     samples[max(0, len(samples)-maxSamples):],
+			LostServers: lost[max(0, len(lost)-serverlog.MaxEvents):],
+		}
+	}
+
+	// The status has the earliest start that any voter knows, this one included.
+	starts := map[string]int64{}
+	for _, line := range st.GetProblems() {
+		starts[problem.Key(line)] = cmp.Or(st.GetProblemSinceUnixMs()[line], now.UnixMilli())
+	}
+
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.groups = groups
+	r.problemStarts = starts
+}
+
+func (r *Record) clear() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.groups = nil
+	r.problemStarts = nil
+}
+
+func sampleOf(g *pb.Group, pool describe.Pool, st *pb.StatusResponse, now time.Time) *pb.TrendSample {
+	sample := &pb.TrendSample{
+		UnixMs:  now.UnixMilli(),
+		Epoch:   g.GetEpoch(),
+		Queued:  pool.Queued,
+		Serving: uint64(max(0, pool.Serving)),
+	}
+	var timed, firstTokens uint64
+	for _, gate := range describe.Traffic(st) {
+		traffic := gate.GetByGroup()[g.GetName()]
+		served := traffic.GetRequests().GetServed()
+		sample.Served += served
+		sample.Failed += traffic.GetRequests().GetFailed() + traffic.GetRequests().GetServerErrors()
+		sample.Refused += traffic.GetRefused()
+		sample.Abandoned += traffic.GetAbandoned()
+		if traffic.GetFirstTokenMs() > 0 {
+			timed += served
+			firstTokens += served * traffic.GetFirstTokenMs()
+		}
+	}
+	sample.FirstTokenMs = firstTokens / max(1, timed)
+	return sample
+}
+
+// updateLost returns events with one more for each server whose node has become unreachable, and
+// with the return of those that are back in service.
+func updateLost(events []*pb.ServerEvent, pool describe.Pool, now time.Time) []*pb.ServerEvent {
+	events = slices.Clone(events)
+	for _, server := range pool.Servers {
+		open := slices.IndexFunc(events, func(e *pb.ServerEvent) bool {
+			return e.GetNodeId() == server.GetNodeId() && e.GetReturnedUnixMs() == 0
+		})
+		switch {
+		case open < 0 && server.Status == serverlog.Unreachable:
+			events = append(events, &pb.ServerEvent{
+				Group:  server.GetGroup(),
+				NodeId: server.GetNodeId(),
+				UnixMs: now.UnixMilli(),
+				Kind:   serverlog.Unreachable,
+				Reason: "its node does not respond",
+			})
+		case open >= 0 && server.Healthy():
+			events[open] = proto.CloneOf(events[open])
+			events[open].ReturnedUnixMs = now.UnixMilli()
+		}
+	}
+	return events
+}
