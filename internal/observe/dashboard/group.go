@@ -54,6 +54,15 @@ func (s *Server) timeline(ctx context.Context, group string) (any, error) {
 	return newTimeline(resp), err
 }
 
+func (s *Server) serverEvents(ctx context.Context, group string) (any, error) {
+	if group == "" {
+		return nil, errNoGroup
+	}
+	resp, err := call(ctx, s.nodes.client(), client.Repeatable, pb.NewGroupServiceClient, pb.GroupServiceClient.History,
+		&pb.HistoryRequest{Group: group, Limit: timelineLimit, Level: pb.ReadLevel_READ_LEVEL_LOCAL, AskOthers: true})
+	return resp.GetServerEvents(), err
+}
+
 func newTimeline(resp *pb.HistoryResponse) []transitionView {
 	events := describe.Events(resp, timelineLimit)
 	views := make([]transitionView, len(events))
@@ -155,11 +164,21 @@ func (s *Server) availability(ctx context.Context, group string) (any, error) {
 	case status.Code(err) == codes.Unimplemented:
 		return nil, notice("This node does not record availability: upgrade hanode.")
 	}
+	return newAvailabilityView(resp), err
+}
+
+// newAvailabilityView shows what the clients had: the pool of a balanced group, or else its primary.
+func newAvailabilityView(resp *pb.GetAvailabilityResponse) availabilityView {
+	if pool := resp.GetPool(); pool != nil {
+		resp.Totals = pool.GetTotals()
+		resp.Days = pool.GetDays()
+		resp.MttrMs = 0 // it is the primary's
+	}
 	v := availabilityView{GetAvailabilityResponse: resp}
 	for _, d := range resp.GetDays() {
 		v.Bars = append(v.Bars, newDayView(d))
 	}
-	return v, err
+	return v
 }
 
 func newDayView(d *pb.AvailabilityDay) dayView {

@@ -153,6 +153,23 @@ func (n *nodes) client() *client.Client {
 	return clients[current]
 }
 
+// voter returns the client of a reachable voter, preferably of the current node. If there is none,
+// it returns that of the current node.
+func (n *nodes) voter() *client.Client {
+	clients, current, last := n.snapshot()
+	var other *client.Client
+	for _, m := range last.GetMembers() {
+		switch {
+		case m.GetRole() != pb.MemberRole_MEMBER_ROLE_VOTER:
+		case m.GetNodeId() == last.GetHeader().GetNodeId():
+			return clients[current]
+		case m.GetReachable():
+			other = cmp.Or(other, clients[m.GetAddress()])
+		}
+	}
+	return cmp.Or(other, clients[current])
+}
+
 // call runs one method of a service. c is nil once the dashboard is closed.
 func call[Service, Req, Resp any](ctx context.Context, c *client.Client, kind client.Kind, service func(
 	grpc.ClientConnInterface,

@@ -87,7 +87,7 @@ func TestStatusPanel_CollapsesWhatIsHealthy(t *testing.T) {
 		st.Gates = append(st.Gates, &pb.GateStatus{NodeId: id, Traffic: &pb.GateTraffic{Groups: []*pb.GroupLoad{load}}})
 		st.AppGates = append(st.AppGates, &pb.AppGateStatus{Name: id})
 	}
-	shows(t, "status", newStatusView(st), "n7 n7 standby 0 0 - Healthy servers: 19",
+	shows(t, "status", newStatusView(st), "n7 n7 standby 0 0 - - - Healthy servers: 19",
 		"Application gates without errors: 20")
 }
 
@@ -188,11 +188,16 @@ func TestStatusPanel_Fleet(t *testing.T) {
 		LeaderId: "a",
 		Groups:   []*pb.Group{{Name: "chat", Holder: "a-gpu0", Phase: pb.GroupPhase_GROUP_PHASE_SERVING}},
 	}
+	crash := &pb.ServerEvent{Kind: "crashed", Reason: "exit code 1", UnixMs: time.Now().Add(-3 * time.Hour).UnixMilli()}
+	st.Uptimes = []*pb.ServerUptime{
+		{Group: "chat", NodeId: "a-gpu0", UptimeMs: 3 * 3600_000, Restarts: proto.Uint32(2), LastEvent: crash},
+	}
 	for i, host := range []string{"b", "a"} {
 		load := &pb.GroupLoad{
 			Group:    "chat",
 			Balanced: true,
 			Queued:   1,
+			Held:     2,
 			Server:   &pb.ServerLoad{Running: 4, Waiting: 2, Requests: uint64(1 + 2*i), InPool: true},
 		}
 		st.Members = append(st.Members, &pb.Member{
@@ -214,8 +219,10 @@ func TestStatusPanel_Fleet(t *testing.T) {
 		t,
 		"status",
 		newStatusView(st),
-		"2 of 2 serving, 2 waiting at gates",
-		"a gpu0 serving 4 2 75% primary b gpu0 serving 4 2 25% Switch over",
+		"2 of 2 serving, 6 waiting at gates",
+		"a gpu0 serving 4 2 75% 3h 2 primary Crashed 3 h ago",
+		"exit code 1 b gpu0 serving 4 2 25% - - Switch over",
+		"Healthy hosts: 2",
 		"b 2 of 2 nodes up",
 	)
 }
@@ -239,4 +246,24 @@ func TestStatus_SumsRequests(t *testing.T) {
 		"n2 no requests",
 		"n3 no data",
 	)
+}
+
+func TestStatus_ShowsUnservedRequestsByKey(t *testing.T) {
+	traffic := &pb.GateTraffic{Refused: 3, Abandoned: 1, Outcomes: []*pb.OutcomeCount{
+		{Outcome: "refused", Reason: "bad_key", Count: 3},
+		{Key: "shop", Outcome: "abandoned", Reason: "waiting", Count: 1},
+	}}
+	st := &pb.StatusResponse{
+		Gates:    []*pb.GateStatus{{Traffic: traffic}},
+		AppGates: []*pb.AppGateStatus{{Traffic: traffic}},
+	}
+	shows(t, "status", newStatusView(st), "last minute: 0 served, 6 refused, 2 abandoned by the client.",
+		"no valid key 0 served, 6 refused (bad_key) shop 0 served, 2 abandoned (waiting)")
+}
+
+func TestAvailability_OfABalancedGroupIsThePools(t *testing.T) {
+	shows(t, "availability", newAvailabilityView(&pb.GetAvailabilityResponse{
+		Totals: &pb.AvailabilityTotals{UnplannedDownMs: 4100, AvailabilityPercent: proto.Float64(98.6)},
+		Pool:   &pb.PoolAvailability{Totals: &pb.AvailabilityTotals{AvailabilityPercent: proto.Float64(100)}},
+	}), "100% Downtime: 0 ms unplanned")
 }

@@ -6,112 +6,45 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"sync"
 	"time"
 
-	"github.com/hastate/hastate/internal/base/retry"
-	"github.com/hastate/hastate/internal/observe/describe"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/hastate/hastate/client"
+	"github.com/hastate/hastate/internal/observe/trend"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-const (
-	sampleInterval, plotted = 10 * time.Second, time.Hour
-	// plotWidth and plotHeight are the viewBox in panels.html.
-	plotWidth, plotHeight = 3600, 100
-)
+// plotWidth and plotHeight are the viewBox in panels.html.
+const plotWidth, plotHeight = 3600, 100
 
-// series are the plots, in the order of sample.values.
-var series = [...]struct{ title, level string }{
-	{"Requests per minute", good},
-	{"Queued at gates", planned},
-	{"Mean time to first token", planned},
-	{"Failures per minute", bad},
+// series describes one plot.
+type series struct {
+	title string
+	level string
+	value func(*pb.TrendSample) uint64
+	// isTime is set for milliseconds, where 0 means that nothing was measured.
+	isTime bool
 }
 
-const firstTokenSeries = 2
-
-// sample is one group at one time. Counts are those of the minute before it.
-type sample struct {
-	at     time.Time
-	values [len(series)]uint64
-	// epoch is that of the primary, and changed is set if a new one took over since the previous
-	// sample.
-	epoch   uint64
-	changed bool
+var allSeries = []series{
+	{title: "Served per minute", level: good, value: (*pb.TrendSample).GetServed},
+	{title: "Failed per minute", level: bad, value: (*pb.TrendSample).GetFailed},
+	{title: "Refused or abandoned per minute", level: warning, value: refusedOrAbandoned},
+	{title: "Servers serving", level: good, value: (*pb.TrendSample).GetServing},
+	{title: "Waiting at gates", level: planned, value: (*pb.TrendSample).GetQueued},
+	{title: "Mean time to first token", level: planned, value: (*pb.TrendSample).GetFirstTokenMs, isTime: true},
 }
 
-// history has each group's samples of the last hour. It lasts as long as the dashboard's process.
-type history struct {
-	mu      sync.Mutex
-	latest  time.Time
-	byGroup map[string][]sample
-}
-
-func (h *history) due(now time.Time) bool {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	return now.Sub(h.latest) >= sampleInterval
-}
-
-// add records a status, unless the last one is recent.
-func (h *history) add(st *pb.StatusResponse, now time.Time) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if now.Sub(h.latest) < sampleInterval {
-		return
-	}
-	byGroup := map[string][]sample{}
-	for _, g := range st.GetGroups() {
-		old := h.byGroup[g.GetName()]
-		s := sampleOf(g, st, now)
-		s.changed = len(old) > 0 && old[len(old)-1].epoch != 0 && s.epoch > old[len(old)-1].epoch
-		byGroup[g.GetName()] = append(slices.DeleteFunc(old, func(s sample) bool { return now.Sub(s.at) > plotted }), s)
-	}
-	h.latest = now
-	h.byGroup = byGroup
-}
-
-func sampleOf(g *pb.Group, st *pb.StatusResponse, now time.Time) sample {
-	var requests, failures, timed, firstTokens uint64
-	add := func(gate *pb.GateTraffic) {
-		t := gate.GetByGroup()[g.GetName()]
-		served := t.GetRequests().GetServed()
-		failed := t.GetRequests().GetFailed() + t.GetRequests().GetServerErrors()
-		requests = requests + served + failed
-		failures += failed
-		if t.GetFirstTokenMs() > 0 {
-			timed += served
-			firstTokens += served * t.GetFirstTokenMs()
-		}
-	}
-	for _, gate := range st.GetGates() {
-		add(gate.GetTraffic())
-	}
-	for _, gate := range st.GetAppGates() {
-		add(gate.GetTraffic())
-	}
-	return sample{
-		at:     now,
-		epoch:  g.GetEpoch(),
-		values: [...]uint64{requests, describe.NewPool(g, st).Queued, firstTokens / max(1, timed), failures},
-	}
-}
-
-// keepSampling fills the history while no page asks for the status, until ctx ends.
-func (s *Server) keepSampling(ctx context.Context) {
-	retry.Every(ctx, sampleInterval/2, func() {
-		if s.history.due(time.Now()) {
-			query, cancel := context.WithTimeout(ctx, sampleInterval)
-			defer cancel()
-			_, _ = s.status(query, "") // a failure leaves a gap
-		}
-	})
-}
+func refusedOrAbandoned(s *pb.TrendSample) uint64 { return s.GetRefused() + s.GetAbandoned() }
 
 type plotsView struct {
 	Plots []plotView
+	// Times label the start, the middle and the end of the axis, in Unix milliseconds.
+	Times []int64
 	// Changes are the positions of the changes of primary.
-	Changes []int
+	Changes []int64
 }
 
 type plotView struct {
@@ -123,48 +56,84 @@ type plotView struct {
 	Path string
 }
 
-func (s *Server) plots(_ context.Context, group string) (any, error) {
+func (s *Server) plots(ctx context.Context, group string) (any, error) {
 	if group == "" {
 		return nil, errNoGroup
 	}
-	s.history.mu.Lock()
-	defer s.history.mu.Unlock()
-	return newPlots(s.history.byGroup[group], time.Now()), nil
+	resp, err := call(ctx, s.nodes.voter(), client.Repeatable, pb.NewDiagnosticsServiceClient,
+		pb.DiagnosticsServiceClient.GetTrend, &pb.GetTrendRequest{Group: group})
+	switch {
+	case status.Code(err) == codes.Unimplemented:
+		return nil, notice("This node does not record the last hours: upgrade hanode.")
+	case err != nil:
+		return nil, err
+	case len(resp.GetSamples()) == 0:
+		return nil, notice("There are no samples yet.")
+	}
+	return newPlots(resp.GetSamples()), nil
 }
 
-func newPlots(samples []sample, now time.Time) (v plotsView) {
-	x := func(s sample) int { return int(plotWidth - plotWidth*now.Sub(s.at)/plotted) }
+// newPlots draws at least one sample. The axis ends at the last one, so that it depends only on the
+// node's clock.
+func newPlots(samples []*pb.TrendSample) plotsView {
+	const shortest = 10 * time.Minute
+	end := samples[len(samples)-1].GetUnixMs()
+	span := min(max(end-samples[0].GetUnixMs(), shortest.Milliseconds()), trend.Kept.Milliseconds())
+	start := end - span
+	samples = slices.DeleteFunc(samples, func(s *pb.TrendSample) bool {
+		return s.GetUnixMs() < start || s.GetUnixMs() > end
+	})
+	x := func(s *pb.TrendSample) int64 { return plotWidth * (s.GetUnixMs() - start) / span }
+
+	view := plotsView{Times: []int64{start, start + span/2, end}}
+	var epoch uint64
 	for _, s := range samples {
-		if s.changed {
-			v.Changes = append(v.Changes, x(s))
+		if epoch != 0 && s.GetEpoch() > epoch {
+			view.Changes = append(view.Changes, x(s))
 		}
+		epoch = s.GetEpoch()
 	}
-	for i, kind := range series {
-		var peak, last uint64
-		for _, s := range samples {
-			peak = max(peak, s.values[i])
-			last = s.values[i]
-		}
-		p := plotView{Title: kind.title, Level: kind.level, Now: fmt.Sprint(last), Peak: fmt.Sprint(peak)}
-		if i == firstTokenSeries {
-			p.Now = duration(last)
-			p.Peak = duration(peak)
-		}
-		var path []byte
-		var drawn time.Time
-		for _, s := range samples {
-			if i == firstTokenSeries && s.values[i] == 0 { // there was no request to time
-				continue
-			}
-			command := "L%d %d"
-			if s.at.Sub(drawn) > 3*sampleInterval {
-				command = "M%d %dh0" // after a gap; h0 draws a dot
-			}
-			path = fmt.Appendf(path, command, x(s), plotHeight-plotHeight*s.values[i]/max(1, peak))
-			drawn = s.at
-		}
-		p.Path = string(path)
-		v.Plots = append(v.Plots, p)
+	for _, kind := range allSeries {
+		view.Plots = append(view.Plots, kind.draw(samples, x))
 	}
-	return v
+	return view
+}
+
+func (kind series) draw(samples []*pb.TrendSample, x func(*pb.TrendSample) int64) plotView {
+	var peak, last uint64
+	for _, s := range samples {
+		last = kind.value(s)
+		peak = max(peak, last)
+	}
+
+	var path []byte
+	var drawn int64
+	for _, s := range samples {
+		if kind.isTime && kind.value(s) == 0 {
+			continue
+		}
+		command := "L%d %d"
+		if s.GetUnixMs()-drawn > 3*trend.Interval.Milliseconds() {
+			command = "M%d %dh0" // after a gap; h0 draws a dot
+		}
+		path = fmt.Appendf(path, command, x(s), plotHeight-plotHeight*kind.value(s)/max(1, peak))
+		drawn = s.GetUnixMs()
+	}
+	return plotView{
+		Title: kind.title,
+		Level: kind.level,
+		Now:   kind.text(last),
+		Peak:  kind.text(peak),
+		Path:  string(path),
+	}
+}
+
+func (kind series) text(value uint64) string {
+	switch {
+	case !kind.isTime:
+		return fmt.Sprint(value)
+	case value == 0:
+		return "-"
+	}
+	return duration(value)
 }

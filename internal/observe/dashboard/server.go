@@ -18,7 +18,6 @@ import (
 	"net/url"
 	"path"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/hastate/hastate/client"
@@ -44,8 +43,6 @@ type Server struct {
 	caller auth.Principal
 	// token keeps out other users of this host, who can also connect to loopback.
 	token string
-
-	history history
 }
 
 // CheckAddress returns an error unless address is a loopback host with a port.
@@ -105,12 +102,7 @@ func (s *Server) Serve(ctx context.Context) error {
 		BaseContext: func(net.Listener) context.Context { return ctx },
 	}
 	defer context.AfterFunc(ctx, func() { _ = server.Close() })()
-	var sampler sync.WaitGroup
-	sampling, stop := context.WithCancel(ctx)
-	sampler.Go(func() { s.keepSampling(sampling) })
 	err := server.Serve(s.listener)
-	stop()
-	sampler.Wait()
 	if errors.Is(err, http.ErrServerClosed) {
 		err = nil
 	}

@@ -5,9 +5,6 @@ package dashboard
 import (
 	"context"
 	"slices"
-	"time"
-
-	"google.golang.org/protobuf/proto"
 
 	"github.com/hastate/hastate/internal/observe/describe"
 	"github.com/hastate/hastate/internal/security/auth"
@@ -31,13 +28,21 @@ type statusView struct {
 	Level    string
 	Headline string
 	Advice   string
-	Cards    []groupView
-	Caller   auth.Principal
+	// Causes are the problems that get a line.
+	Causes []string
+	Cards  []groupView
+	Caller auth.Principal
 	// Locked says why the buttons are disabled. It is empty if they are not.
 	Locked string
 	// Hosts is set for a fleet. ClientGates then leaves out the idle gates of its servers' nodes.
 	Hosts       []*describe.Host
 	ClientGates []*pb.GateStatus
+	// ListedHosts get a line each.
+	ListedHosts []hostView
+	// HealthyHosts share one line.
+	HealthyHosts []hostView
+	// IdleGates were taken out of ClientGates, and share one line.
+	IdleGates []*pb.GateStatus
 	// ListedAppGates get a line each.
 	ListedAppGates []*pb.AppGateStatus
 	// HealthyAppGates share one line.
@@ -45,27 +50,19 @@ type statusView struct {
 }
 
 // Requests sums the last minute's requests of the gates that have reported.
-func (v statusView) Requests() *pb.RequestCounts {
-	sum := &pb.RequestCounts{}
-	add := func(c *pb.RequestCounts) {
-		sum.Served = sum.GetServed() + c.GetServed()
-		sum.Saved = sum.GetSaved() + c.GetSaved()
-		sum.Failed = sum.GetFailed() + c.GetFailed()
-		sum.ServerErrors = sum.GetServerErrors() + c.GetServerErrors()
-	}
-	for _, g := range v.GetGates() {
-		add(g.GetTraffic().GetRequests())
-	}
-	for _, g := range v.GetAppGates() {
-		add(g.GetTraffic().GetRequests())
-	}
-	return sum
+func (v statusView) Requests() string {
+	return describe.LastMinute(describe.Traffic(v.StatusResponse)...)
 }
+
+// Keys returns the last minute's requests by API key.
+func (v statusView) Keys() []describe.KeyTraffic { return describe.ByKey(v.StatusResponse) }
 
 type groupView struct {
 	*pb.Group
 	State describe.GroupState
 	Level string
+	// NoStandby is set if no instance could replace the primary.
+	NoStandby bool
 	// Instances has the primary first.
 	Instances []instanceView
 	// Pool is set for a balanced group, and in a fleet. It is shown instead of Instances.
@@ -91,6 +88,7 @@ type instanceView struct {
 	Level  string
 	Health string
 	Why    string
+	Uptime *pb.ServerUptime
 	// Target reports whether a switchover to the instance is offered.
 	Target bool
 }
@@ -100,7 +98,6 @@ func (s *Server) status(ctx context.Context, _ string) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	s.history.add(st, time.Now())
 	v := newStatusView(st)
 	v.Caller = s.caller
 	if !s.may(auth.Operator) {
@@ -114,13 +111,16 @@ func newStatusView(st *pb.StatusResponse) statusView {
 	v.ListedAppGates, v.HealthyAppGates = describe.SplitAppGates(st.GetAppGates())
 	if describe.IsFleet(st) {
 		v.Hosts = describe.Hosts(st)
+		v.ListedHosts, v.HealthyHosts = splitHosts(v.Hosts, st.GetReplicas())
 		v.ClientGates = slices.DeleteFunc(slices.Clone(st.GetGates()), func(g *pb.GateStatus) bool {
 			first := slices.ContainsFunc(v.Hosts, func(h *describe.Host) bool {
 				return h.Members[0].GetNodeId() == g.GetNodeId()
 			})
-			return !first && proto.Size(g.GetTraffic().GetRequests()) == 0
+			return !first && describe.LastMinute(g.GetTraffic()) == ""
 		})
 	}
+	v.ClientGates, v.IdleGates = splitIdle(v.ClientGates)
+	v.Causes = describe.Causes(st)
 	var down []string
 	for _, g := range st.GetGroups() {
 		card := newGroupView(g, st)
@@ -146,20 +146,56 @@ func newStatusView(st *pb.StatusResponse) statusView {
 		v.Headline = describe.Count(len(down), "group") + " have no serving primary"
 	case len(st.GetProblems()) > 0:
 		v.Level = warning
-		v.Headline = describe.Count(len(st.GetProblems()), "problem")
+		v.Headline = describe.Count(len(v.Causes), "problem")
 		if len(v.Cards) > 0 {
 			v.Headline = "Serving, with " + v.Headline
 		}
 	case st.GetLeaderContactMs() > staleMillis:
 		v.Level = warning
 		v.Headline = "Stale data: no contact with the leader for " + duration(st.GetLeaderContactMs())
-	case slices.ContainsFunc(st.GetGates(), func(g *pb.GateStatus) bool {
-		return g.GetTraffic().GetRequests().GetFailed() > 0
+	case slices.ContainsFunc(describe.Traffic(st), func(gate *pb.GateTraffic) bool {
+		return gate.GetRequests().GetFailed() > 0
 	}):
 		v.Level = warning
 		v.Headline = "Serving, but requests failed in the last minute"
 	}
 	return v
+}
+
+type hostView struct {
+	*describe.Host
+	// Lags are those of its reachable replicas that are worth a line.
+	Lags []*pb.ReplicaLag
+}
+
+func splitHosts(hosts []*describe.Host, replicas []*pb.ReplicaLag) (listed, healthy []hostView) {
+	for _, host := range hosts {
+		view := hostView{Host: host}
+		for _, lag := range replicas {
+			runsHere := func(m *pb.Member) bool { return m.GetNodeId() == lag.GetNodeId() && m.GetReachable() }
+			if describe.NotableLag(lag) && slices.ContainsFunc(host.Members, runsHere) {
+				view.Lags = append(view.Lags, lag)
+			}
+		}
+		if host.Reachable == len(host.Members) && len(view.Lags) == 0 {
+			healthy = append(healthy, view)
+		} else {
+			listed = append(listed, view)
+		}
+	}
+	return listed, healthy
+}
+
+// splitIdle separates the gates that have reported a minute without requests.
+func splitIdle(gates []*pb.GateStatus) (others, idle []*pb.GateStatus) {
+	for _, gate := range gates {
+		if gate.GetTraffic() != nil && describe.LastMinute(gate.GetTraffic()) == "" {
+			idle = append(idle, gate)
+		} else {
+			others = append(others, gate)
+		}
+	}
+	return others, idle
 }
 
 func newGroupView(g *pb.Group, st *pb.StatusResponse) groupView {
@@ -184,6 +220,7 @@ func newGroupView(g *pb.Group, st *pb.StatusResponse) groupView {
 	i := slices.IndexFunc(st.GetStandbys(), func(s *pb.Standbys) bool { return s.GetGroup() == g.GetName() })
 	if i >= 0 {
 		standbys = st.GetStandbys()[i]
+		v.NoStandby = standbys.GetEligible() == 0
 	}
 	for _, in := range st.GetInstances() {
 		if in.GetGroup() != g.GetName() {
@@ -195,6 +232,7 @@ func newGroupView(g *pb.Group, st *pb.StatusResponse) groupView {
 			Level:    unknown,
 			Health:   describe.InstanceState(in),
 			Why:      in.GetReason(),
+			Uptime:   describe.UptimeOf(in, st),
 		}
 		if in.GetNodeId() == v.State.Holder {
 			row.Role = "primary"

@@ -3,6 +3,7 @@
 package dashboard
 
 import (
+	"cmp"
 	"context"
 	"crypto/x509"
 	"errors"
@@ -100,7 +101,25 @@ func (s *Server) certificates(ctx context.Context, _ string) (any, error) {
 			}
 		}
 	}
-	return append(views, authorities...), nil
+	return splitCertificates(append(views, authorities...)), nil
+}
+
+type certificatesView struct {
+	Listed []certificateView
+	// Valid share one line. The first to expire is first.
+	Valid []certificateView
+}
+
+func splitCertificates(all []certificateView) (v certificatesView) {
+	for _, certificate := range all {
+		if certificate.Level == good {
+			v.Valid = append(v.Valid, certificate)
+		} else {
+			v.Listed = append(v.Listed, certificate)
+		}
+	}
+	slices.SortStableFunc(v.Valid, func(a, b certificateView) int { return cmp.Compare(a.Expires, b.Expires) })
+	return v
 }
 
 // chain returns the verified certificate chain of a member, or nil. It makes a new connection,

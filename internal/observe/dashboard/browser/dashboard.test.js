@@ -8,6 +8,7 @@ const GROUP = "chat";
 // Node and group names cannot contain markup, but zone names and reasons can.
 const NAME = `z&b"'><img src=x onerror=alert(1)>`;
 const REASON = `</p><script>alert(2)</script><i>kernel</i>`;
+const TOKYO_OFFSET_MS = 9 * 60 * 60 * 1000;
 
 test("dashboard", async (t) => {
   const cluster = new Cluster(GROUP, "--zone", NAME);
@@ -60,8 +61,10 @@ test("dashboard", async (t) => {
     await see("h1", "All is well");
     await see("#status .badge", "leader");
     await see("#timeline li", "first primary");
+    await see("#plots figure", /Servers serving\s*1/); // so that a later sample shows the change of primary
     await see("#rollout", "no rollout");
     await see("#backups li", "good");
+    await page.locator("#certificates summary", { hasText: "5 valid" }).click();
     await see("#certificates li", /Yours \(operator\)\s+expires in 89 days/);
     await see("#availability .figure", "%");
     assert.equal(await page.locator("#availability .days svg").count(), 30);
@@ -126,19 +129,26 @@ test("dashboard", async (t) => {
     await cluster.kill(cluster.nodes[victim]);
     await see("#timeline li", new RegExp(`failover\\s+${victim} → n[\\s\\S]*detect \\d[\\s\\S]*promote \\d`));
     await see(".verdict li", `member ${victim} at`);
+    await see(".verdict li", /^\s*Since \d+:\d\d.*member/);
+    await see("h1", "Serving, with 1 problem");
+    await see("#servers li", new RegExp(`unreachable\\s+${victim}[\\s\\S]*not back yet`));
     await see("#status li", new RegExp(`${victim}\\s+unreachable`));
     await see("#status li", /No contact for [\d.]+ m?s\. Check its power/);
     await primary.filter({ hasText: (await group()).holder }).waitFor();
     await see("#live", "live");
   });
 
-  await step("plots the last hour, and marks the changes of primary", async () => {
+  await step("plots what happened before a dashboard was started, with local clock times", async () => {
     await see("#plots .legend", /changes of primary: [1-9]/);
-    assert.equal(await page.locator("#plots figure").count(), 4);
-    const requests = page.locator("#plots figure", { hasText: "Requests per minute" });
-    assert.match(await requests.locator("path").getAttribute("d"), /^M\d+ 100h0.*3[56]\d\d 100/);
-    const [mark, plot] = [await requests.locator("line").first().boundingBox(), await requests.locator("svg").boundingBox()];
-    assert.ok(mark.x > plot.x + 0.8 * plot.width && mark.x <= plot.x + plot.width, "the mark is in the last minutes");
+    const later = await browser.newPage({ locale: "en-GB", timezoneId: "Asia/Tokyo" });
+    await later.goto((await cluster.dashboard(first, "operator")).url);
+    await later.locator("#plots .legend", { hasText: /changes of primary: [1-9]/ }).waitFor();
+    assert.equal(await later.locator("#plots figure").count(), 6);
+    const served = later.locator("#plots figure", { hasText: "Served per minute" });
+    assert.match(await served.locator("path").getAttribute("d"), /^M\d+ 100h0.*3600 100/);
+    const end = await served.locator("time").last().evaluate((time) => ({ ms: Number(time.dataset.unixMs), text: time.textContent }));
+    assert.equal(end.text, new Date(end.ms + TOKYO_OFFSET_MS).toISOString().slice(11, 16));
+    await later.close();
   });
 
   await step("fits a phone and has a dark theme", async () => {
@@ -174,4 +184,19 @@ test("dashboard", async (t) => {
   await step("had no reload, script error or request to another origin", () => {
     assert.deepEqual({ loads, surprises }, { loads: 1, surprises: [] });
   });
+});
+
+test("a phone shows the servers of a pool whole", async (t) => {
+  const cluster = new Cluster(GROUP, "--gate-listen", "127.0.0.1:0", "--gate-balance", "spread");
+  t.after(() => cluster.stop());
+  const browser = await launchChromium();
+  t.after(() => browser.close());
+  await cluster.start();
+  const page = await browser.newPage({ viewport: { width: 320, height: 640 } });
+  page.setDefaultTimeout(60000);
+  await page.goto((await cluster.dashboard(await cluster.primary(), "operator")).url);
+  await page.locator(".servers button").first().waitFor();
+  await page.locator(".servers [data-label=up]", { hasText: /\d/ }).first().waitFor();
+  assert.equal(await page.locator(".servers").evaluate((table) => table.scrollWidth - table.clientWidth), 0);
+  assert.equal(await page.evaluate(() => document.documentElement.scrollWidth), 320);
 });

@@ -5,6 +5,7 @@
 const OVERDUE_MS = 5000;
 const POLL_TIMEOUT_MS = 30000;
 const RETRY_MS = 2000;
+const HALF_DAY_MS = 12 * 60 * 60 * 1000;
 
 /**
  * Returns an element that index.html must have.
@@ -67,6 +68,18 @@ function merge(target, source) {
   while (target.childNodes.length > wanted.length) target.lastChild?.remove();
 }
 
+/**
+ * Shows clock times in the viewer's time zone, with the date if they are over half a day old.
+ * @param {DocumentFragment} content
+ */
+function localizeTimes(content) {
+  for (const element of content.querySelectorAll("time[data-unix-ms]")) {
+    const time = new Date(Number(element.getAttribute("data-unix-ms")));
+    const isOld = Date.now() - time.getTime() > HALF_DAY_MS;
+    element.textContent = time.toLocaleString([], { timeStyle: "short", dateStyle: isOld ? "medium" : undefined });
+  }
+}
+
 const groups = find("#group", HTMLSelectElement);
 
 class Panel {
@@ -95,6 +108,7 @@ class Panel {
     if (!ok) return;
     const template = document.createElement("template");
     template.innerHTML = text;
+    localizeTimes(template.content);
     merge(this.content, template.content);
     this.updated = started;
   }
@@ -115,7 +129,7 @@ class Panel {
 }
 
 const overview = new Panel("status");
-const groupPanels = ["plots", "availability", "timeline", "rollout"].map((name) => new Panel(name));
+const groupPanels = ["plots", "availability", "timeline", "servers", "rollout"].map((name) => new Panel(name));
 const details = [...groupPanels, new Panel("backups"), new Panel("certificates")];
 
 /** Drops the previous group's data. */
