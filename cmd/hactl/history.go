@@ -30,7 +30,8 @@ that running nodes measured: detection, grant, promotion and announcement.
 An outage that is ongoing or ended without a grant has the kind 'outage' and its
 start time. It does not displace a change of the primary from --limit.
 A canceled switchover has no number, and is listed only until its primary's node exits.
-The moves of the group's spares follow, as far as their running nodes remember them.`,
+Each server's exits and removals from service follow, and the moves of the group's
+spares, as far as their running nodes remember them.`,
 		Args: cobra.MaximumNArgs(1), ValidArgsFunction: a.completeGroups,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			from, err := parseSince(since, time.Now())
@@ -57,9 +58,10 @@ func (a *app) history(cmd *cobra.Command, group string, limit uint32, since int6
 	resp, old, err := read(a, cmd, local,
 		func(ctx context.Context, cc grpc.ClientConnInterface, level pb.ReadLevel) (*pb.HistoryResponse, error) {
 			return pb.NewGroupServiceClient(cc).History(ctx, &pb.HistoryRequest{
-				Group: group,
-				Limit: limit,
-				Level: level,
+				Group:     group,
+				Limit:     limit,
+				Level:     level,
+				AskOthers: !local,
 			})
 		})
 	if err != nil {
@@ -80,12 +82,16 @@ func (a *app) history(cmd *cobra.Command, group string, limit uint32, since int6
 		resp.SpareMoves = slices.DeleteFunc(resp.GetSpareMoves(), func(m *pb.SpareMove) bool {
 			return m.GetUnixMs() < since
 		})
+		resp.ServerEvents = slices.DeleteFunc(resp.GetServerEvents(), func(e *pb.ServerEvent) bool {
+			return e.GetReturnedUnixMs() != 0 && e.GetReturnedUnixMs() < since
+		})
 		resp.OtherOutages = slices.DeleteFunc(resp.GetOtherOutages(), func(o *pb.Outage) bool {
 			return !o.GetOngoing() && o.GetStartUnixMs()+int64(o.GetDownMs()) < since
 		})
 	}
 	return cmp.Or(a.print(resp, func(t table) {
 		historyTable(t, describe.Events(resp, int(limit)))
+		serverEventsTable(t, resp.GetServerEvents())
 		spareMovesTable(t, resp.GetSpareMoves())
 	}), old)
 }

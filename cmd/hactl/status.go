@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -75,7 +76,7 @@ func (a *app) askStatus(cmd *cobra.Command, req *pb.StatusRequest) (*pb.StatusRe
 
 func statusTable(t table, resp *pb.StatusResponse) {
 	for _, problem := range resp.GetProblems() {
-		t.line("problem: %s", problem)
+		t.line("problem: %s%s", problem, problemAge(resp.GetProblemSinceUnixMs()[problem]))
 	}
 	if len(resp.GetProblems()) > 0 {
 		t.line("")
@@ -85,9 +86,27 @@ func statusTable(t table, resp *pb.StatusResponse) {
 	} else {
 		nodeStatus(t, resp)
 	}
+	unservedLine(t, resp)
 	featureLines(t, resp)
 	for _, warning := range resp.GetWarnings() {
 		t.line("warning: %s", warning)
+	}
+}
+
+// problemAge says for how long a problem has lasted, unless it is new. since is 0 if it is unknown.
+func problemAge(since int64) string {
+	age := time.Since(time.UnixMilli(since))
+	if since == 0 || age < time.Minute {
+		return ""
+	}
+	return " (for " + describe.Age(age) + ")"
+}
+
+// unservedLine shows the requests of all gates, if some were refused or abandoned.
+func unservedLine(t table, resp *pb.StatusResponse) {
+	gates := describe.Traffic(resp)
+	if slices.ContainsFunc(gates, func(g *pb.GateTraffic) bool { return g.GetRefused()+g.GetAbandoned() > 0 }) {
+		t.line("requests in the last minute: %s", describe.LastMinute(gates...))
 	}
 }
 
@@ -121,6 +140,7 @@ func nodeStatus(t table, resp *pb.StatusResponse) {
 		t.line("")
 		serversTable(t, resp)
 	}
+	uptimesTable(t, resp.GetUptimes())
 	appGatesTable(t, resp.GetAppGates())
 	redundancyLines(t, resp)
 	spareLines(t, resp)

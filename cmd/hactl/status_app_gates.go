@@ -3,6 +3,7 @@
 package main
 
 import (
+	"fmt"
 	"slices"
 	"strconv"
 	"strings"
@@ -18,7 +19,7 @@ func appGatesTable(t table, gates []*pb.AppGateStatus) {
 		return
 	}
 	t.line("")
-	t.head("APPLICATION GATE", "ADDRESS", "VERSION", "SERVED/MIN", "FAILED/MIN", "CERTIFICATE")
+	t.head("APPLICATION GATE", "ADDRESS", "VERSION", "SERVED/MIN", "FAILED/MIN", "CERTIFICATE", prose("ALSO"))
 	listed, healthy := describe.SplitAppGates(gates)
 	if t.wide {
 		listed, healthy = gates, nil
@@ -38,11 +39,21 @@ func appGatesTable(t table, gates []*pb.AppGateStatus) {
 			strconv.FormatUint(served, 10),
 			"0",
 			"",
+			prose(""),
 		)
 	}
 	for _, g := range listed {
 		counts := g.GetTraffic().GetRequests()
 		t.row(g.GetName(), g.GetAddress(), g.GetVersion(), strconv.FormatUint(counts.GetServed(), 10),
-			strconv.FormatUint(counts.GetFailed()+counts.GetServerErrors(), 10), g.GetCertificateId())
+			strconv.FormatUint(counts.GetFailed()+counts.GetServerErrors(), 10), g.GetCertificateId(),
+			prose(unserved(g.GetTraffic())))
 	}
+}
+
+// unserved counts a gate's refused and abandoned requests, or is empty.
+func unserved(traffic *pb.GateTraffic) string {
+	if traffic.GetRefused()+traffic.GetAbandoned() == 0 {
+		return ""
+	}
+	return fmt.Sprintf("%d refused, %d abandoned", traffic.GetRefused(), traffic.GetAbandoned())
 }

@@ -24,6 +24,7 @@ func fleetStatus(t table, resp *pb.StatusResponse) {
 	}
 	slices.Sort(versions)
 	serversTable(t, resp)
+	uptimesTable(t, resp.GetUptimes())
 	appGatesTable(t, resp.GetAppGates())
 	t.line("")
 	for _, g := range resp.GetGroups() {
@@ -63,7 +64,7 @@ func poolLine(g *pb.Group, resp *pb.StatusResponse) string {
 
 // serversTable shows the load by model, and then by host.
 func serversTable(t table, resp *pb.StatusResponse) {
-	t.head("GROUP", "HOST", "SERVER", "STATE", "RUNNING", "WAITING", "SHARE", "LOADED", prose("REASON"))
+	t.head("GROUP", "HOST", "SERVER", "STATE", "RUNNING", "WAITING", "SHARE", "LOADED", "UP", prose("REASON"))
 	for _, g := range resp.GetGroups() {
 		pool := describe.NewPool(g, resp)
 		listed, healthy := describe.SplitServers(pool, resp)
@@ -80,7 +81,7 @@ func serversTable(t table, resp *pb.StatusResponse) {
 			}
 			t.row(
 				g.GetName(), s.Host, s.Name, s.Status, running, waiting, s.Share, modelText(s.GetModel()),
-				prose(s.Why),
+				describe.Up(s.Uptime), prose(s.Why),
 			)
 		}
 	}
@@ -111,6 +112,6 @@ func healthyRows(t table, group string, servers []describe.Server) {
 		if n > 1 {
 			name = describe.Count(n, "server")
 		}
-		t.row(group, host, name, first.Status, running, waiting, "-", modelText(first.GetModel()), prose(""))
+		t.row(group, host, name, first.Status, running, waiting, "-", modelText(first.GetModel()), "", prose(""))
 	}
 }

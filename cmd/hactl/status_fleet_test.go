@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"time"
 
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -138,6 +139,35 @@ func TestStatus_HealthyServersShareALine(t *testing.T) {
 		if !strings.Contains(strings.Join(strings.Fields(p.out.String()), " "), want) ||
 			strings.Count(p.out.String(), "\n") > 12 {
 			t.Fatalf("want %q in at most 12 lines:\n%s", want, p.out)
+		}
+	}
+}
+
+func TestStatus_ShowsCrashesAgesAndUnservedRequests(t *testing.T) {
+	hoursAgo := time.Now().Add(-3 * time.Hour).UnixMilli()
+	st := fleetOf16()
+	st.Problems = []string{"old", "new"}
+	st.ProblemSinceUnixMs = map[string]int64{"old": hoursAgo}
+	st.AppGates = []*pb.AppGateStatus{{Name: "shop", Traffic: &pb.GateTraffic{Refused: 5, Abandoned: 2}}}
+	st.Uptimes = []*pb.ServerUptime{{
+		Group:     "chat",
+		NodeId:    "10.0.0.9-chat-gpu1",
+		UptimeMs:  300_000,
+		Restarts:  new(uint32(2)),
+		LastEvent: &pb.ServerEvent{Kind: "crashed", UnixMs: hoursAgo, Reason: "exit code 1"},
+	}}
+	p := table{&page{out: new(bytes.Buffer), width: 80}}
+	statusTable(p, st)
+	p.flush()
+	for _, want := range []string{
+		"problem: old (for 3h) problem: new GROUP",
+		"5m chat 10.0.0.9 chat-gpu2",
+		"10.0.0.9-chat-gpu1 chat 5m 2 crashed 3h ago: exit code 1",
+		"5 refused, 2 abandoned chat:",
+		"last minute: 0 served, 5 refused, 2 abandoned",
+	} {
+		if !strings.Contains(strings.Join(strings.Fields(p.out.String()), " "), want) {
+			t.Errorf("want %q in:\n%s", want, p.out)
 		}
 	}
 }

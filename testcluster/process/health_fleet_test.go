@@ -69,6 +69,17 @@ func (f *upFleet) placeOnHosts(perHost func(host int) object) object {
 
 // startUpModels is startUpFleet for any number of models. file has more keys of fleet.yaml.
 func startUpModels(t *testing.T, file object, models map[string]object, perHost func(host int) object) *upFleet {
+	return startUpWithFiles(t, file, models, perHost, nil)
+}
+
+// startUpWithFiles is startUpModels with more files beside fleet.yaml, by name.
+func startUpWithFiles(
+	t *testing.T,
+	file object,
+	models map[string]object,
+	perHost func(host int) object,
+	files map[string]string,
+) *upFleet {
 	at := newAddresses()
 	listen := addresses(t, 1)[0]
 	f := &upFleet{hosts: at[:2], url: "http://" + listen, env: []string{"XDG_CONFIG_HOME=" + t.TempDir()}}
@@ -88,6 +99,11 @@ func startUpModels(t *testing.T, file object, models map[string]object, perHost 
 	f.dir = dir
 	if err := os.WriteFile(filepath.Join(dir, "fleet.yaml"), text, 0o600); err != nil {
 		t.Fatal(err)
+	}
+	for name, content := range files {
+		if err := os.WriteFile(filepath.Join(dir, name), []byte(content), 0o600); err != nil {
+			t.Fatal(err)
+		}
 	}
 	keepFleetLogs(t, dir)
 

@@ -322,6 +322,8 @@ func TestReload_Supervision(t *testing.T) {
 		r.write(t, h.id, strings.Replace(contentOf(t, r.dir, h.id), "'20'", "'21'", 1))
 		reloadNode(t, h, "")
 	})
+	hactl{t: t, flags: []string{"--endpoints", r.endpoints()[0]}}.says(
+		[]string{"crashed", "its command or fence has changed"}, "history", "--local") // reloads keep both
 	restarts("a change of the fence", func(int) {
 		t.Setenv("HANODE_INSTANCE_FENCE", "kill")
 		reloadNode(t, h, "", "--env")
