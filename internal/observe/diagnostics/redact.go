@@ -21,14 +21,16 @@ var (
 		`(?:stopping|restarting) the model server)$`)
 	// causeCode matches what is kept of a quotation: an HTTP status, or the type of an exception.
 	causeCode = regexp.MustCompile(`^(?:: ([1-5]\d\d) | \(([A-Za-z_.]+(?:Error|Exception)): )`)
-	jsonText  = regexp.MustCompile(`"(?:[^"\\]|\\.)*"`)
+	// bareURL matches a URL that has only a host and a port, such as a gate's.
+	bareURL  = regexp.MustCompile(`^https?://[\w.:\[\]-]+$`)
+	jsonText = regexp.MustCompile(`"(?:[^"\\]|\\.)*"`)
 )
 
 // redact cuts a message after its first clause. A model server's error may repeat a prompt or a
 // key, which no pattern would recognize. A message may begin with one of nodeIDs.
 func redact(message string, nodeIDs []string) string {
 	end := clauseEnd.FindStringIndex(message)
-	if end == nil {
+	if end == nil || bareURL.MatchString(message) {
 		return message
 	}
 	clause := message[:end[0]]

@@ -6,7 +6,8 @@ import "testing"
 
 func TestRedact(t *testing.T) {
 	for message, want := range map[string]string{
-		"10.0.0.1:7001": "10.0.0.1:7001",
+		"10.0.0.1:7001":                              "10.0.0.1:7001",
+		"https://gpu1:8443":                          "https://gpu1:8443",
 		"lease expired: node n1 does not respond":    "lease expired: node n1 does not respond",
 		"exit code 1 (ValueError: SECRET)":           "exit code 1: ValueError [...]",
 		"exit code 1 (bad SECRET: x)":                "exit code 1 [...]",
