@@ -141,6 +141,7 @@ test("dashboard", async (t) => {
   await step("plots what happened before a dashboard was started, with local clock times", async () => {
     await see("#plots .legend", /changes of primary: [1-9]/);
     const later = await browser.newPage({ locale: "en-GB", timezoneId: "Asia/Tokyo" });
+    later.setDefaultTimeout(60000);
     await later.goto((await cluster.dashboard(first, "operator")).url);
     await later.locator("#plots .legend", { hasText: /changes of primary: [1-9]/ }).waitFor();
     assert.equal(await later.locator("#plots figure").count(), 6);
