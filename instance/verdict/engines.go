@@ -31,8 +31,9 @@ func (j *Judge) checkEngines(askedAt time.Duration, engines *evidence.Engines) {
 	// If the gate has found a stall, or a canary gets no answer, any engine may be the cause. The work
 	// of one does not clear the others.
 	alreadyStuck, _ := j.stuckEngine()
-	canaryWaits := j.canary.running && !j.canary.sentBesideWork
-	allSuspected := alreadyStuck == "" && (j.gate.work.Avoided || canaryWaits)
+	canaryWaits := alreadyStuck == "" && j.canary.running && !j.canary.sentBesideWork
+	gateSawStall := alreadyStuck == "" && j.gate.newlyAvoided
+	j.gate.newlyAvoided = false
 
 	previous := j.engineStates()
 	j.engines = nil
@@ -49,7 +50,7 @@ func (j *Judge) checkEngines(askedAt time.Duration, engines *evidence.Engines) {
 		still := askedAt - engine.since
 
 		// An engine that hangs in its first step shows no requests, but the gate misses them.
-		owesStep := reading.Requests > 0 || allSuspected
+		owesStep := reading.Requests > 0 || canaryWaits || gateSawStall
 		hasWork := owesStep || j.gate.missing
 		certainlyHasWork := owesStep || j.gate.work.LongestWait >= stuckIntervals*j.limits.Interval
 		givenUp := engine.stuck && still >= j.limits.Prefill && !j.engineHangs(engine)
@@ -57,7 +58,7 @@ func (j *Judge) checkEngines(askedAt time.Duration, engines *evidence.Engines) {
 		case moved || givenUp || (!hasWork && !engine.stuck):
 			engine.since = j.watched
 			engine.stuck = false
-		case certainlyHasWork && still >= stuckIntervals*j.limits.Interval:
+		case gateSawStall, certainlyHasWork && still >= stuckIntervals*j.limits.Interval:
 			engine.stuck = true
 		}
 		current[name] = engine

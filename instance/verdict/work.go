@@ -30,6 +30,8 @@ type gateState struct {
 	reportedAt time.Duration
 	// waited is set if the gate has waited for a response since the engine last showed no work.
 	waited bool
+	// newlyAvoided is set if it has begun to avoid the server since the last reading.
+	newlyAvoided bool
 	// outputAt is when it last saw output, or 0 if it never has.
 	outputAt time.Duration
 	// badAnswersAt is when the run of bad answers last grew while it was suspicious.
@@ -79,6 +81,9 @@ func (j *Judge) Work(now time.Time, work evidence.Work) {
 	gate.work = work
 	if work.Busy {
 		gate.waited = true
+	}
+	if work.Avoided && !previous.Avoided {
+		gate.newlyAvoided = true
 	}
 	j.noteBlockingRequest(work)
 
