@@ -116,9 +116,14 @@ func TestHactlDebug_HasTheHistoryAndNoSecret(t *testing.T) {
 	}
 	run("backup", "now")
 
-	server := f.hosts[1] + "-chat-1"
+	// Crash the server that is not the primary. A primary may be killed before its last words.
+	host := f.hosts[1]
+	if strings.Contains(run("status").stdout, "primary "+host+"-chat-1") {
+		host = f.hosts[0]
+	}
+	server := host + "-chat-1"
 	for crashes := 1; crashes <= 3; crashes++ {
-		hit(t, chatEngine(t, f.hosts[1]), syscall.SIGKILL)
+		hit(t, chatEngine(t, host), syscall.SIGKILL)
 		awaitOutput(fmt.Sprintf(`(?s)(%s +crashed +\d+s .*){%d}`, server, crashes), "history", "chat")
 	}
 	awaitOutput(`problem: `+server+`: its model server of group chat has crashed 3 times.*`+planted, "status")

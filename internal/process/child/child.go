@@ -104,6 +104,8 @@ type State struct {
 	Next string
 	// adopted is set if a previous process started this life, and may have promoted it.
 	adopted bool
+	// killedFailing is set if this life was killed after it had failed. Its history calls that a crash.
+	killedFailing bool
 }
 
 // EndedError is a server that has ended by itself and is not started again.
@@ -133,6 +135,8 @@ type Child struct {
 	tail tail
 	// history has the starts and exits of all lives.
 	history serverlog.Log
+	// failing is set while the health checks find a server down or failed that has been up.
+	failing atomic.Bool
 
 	mu    sync.Mutex // guards all below
 	state State
@@ -385,6 +389,7 @@ func (c *Child) End(ctx context.Context, grace time.Duration, reason string) err
 		c.set(func(s *State) {
 			s.Phase = Ending
 			s.Ordered = true
+			s.killedFailing = grace == 0 && c.failing.Load()
 			s.Reason = "stopping the model server: " + reason
 		})
 	case c.state.Phase == Unclear:

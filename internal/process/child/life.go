@@ -190,7 +190,9 @@ func (c *Child) supervise(ctx context.Context, l *life, outdated bool) (how *End
 	if !ordered && ended.Phase == Ending {
 		how.Reason = ended.Reason // why it was ended, if it was
 	}
-	if ordered {
+	if ended.killedFailing {
+		c.history.Crashed(ended.Reason, true)
+	} else if ordered {
 		c.history.Stopped(ended.Reason)
 	}
 	if none {

@@ -57,7 +57,10 @@ func (b *start) isUp(life uint64) bool {
 func (a *attached) awaitStart(s State, now instance.Status) instance.Status {
 	lasts := a.start.lasts(s, now.State)
 	limit := a.child.cfg.StartTimeout
-	a.child.noteHealth(s.Life, s.Phase == Running && a.start.isUp(s.Life), now.Reason)
+	up := s.Phase == Running && a.start.isUp(s.Life)
+	failed := now.State == pb.InstanceState_INSTANCE_STATE_DOWN || now.State == pb.InstanceState_INSTANCE_STATE_FAILED
+	a.child.noteHealth(s.Life, up, now.Reason)
+	a.child.failing.Store(up && failed)
 	if limit > 0 && lasts > limit {
 		a.child.crashed(s.Life, fmt.Sprintf("the model server was not ready within %v: %s", limit, now.Reason))
 	}
