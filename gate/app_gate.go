@@ -32,7 +32,7 @@ type AppConfig struct {
 	ID string
 	// Logger may be nil.
 	Logger *slog.Logger
-	// AccessLog writes a line for each request.
+	// AccessLog writes a line for each request, even if the members' gates do not.
 	AccessLog bool
 	// Traffic receives the outcomes of requests. It may be nil.
 	Traffic *traffic.Meter
@@ -99,7 +99,7 @@ func (a *AppGate) Follow(t *AppTable) error {
 	}
 
 	cfg := Config{Settings: t.Settings, Node: a.cfg.ID, Logger: a.cfg.Logger, Traffic: a.cfg.Traffic, app: a}
-	cfg.AccessLog = a.cfg.AccessLog
+	cfg.AccessLog = t.Settings.AccessLog || a.cfg.AccessLog
 	gate, err := assemble(cfg, &a.view)
 	if err != nil {
 		return err

@@ -109,7 +109,12 @@ func TestAppGate_RoutesWaitingRequestsAgain(t *testing.T) {
 
 func runAppGate(t *testing.T) (app *gate.AppGate, address string) {
 	t.Helper()
-	app, err := gate.NewAppGate(gate.AppConfig{ID: "app"})
+	return runAppGateWith(t, gate.AppConfig{ID: "app"})
+}
+
+func runAppGateWith(t *testing.T, cfg gate.AppConfig) (app *gate.AppGate, address string) {
+	t.Helper()
+	app, err := gate.NewAppGate(cfg)
 	if err != nil {
 		t.Fatal(err)
 	}

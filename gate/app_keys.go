@@ -22,10 +22,8 @@ func (c *checker) identifyKey() *protocol.Failure {
 	if app == nil {
 		return nil
 	}
-	options := app.table.Load().KeyOptions
-	membersHaveKeys := options != nil
-	nameMatters := len(options) > 0 || c.admission.countsRequests()
-	if !membersHaveKeys || !nameMatters {
+	membersHaveKeys := app.table.Load().KeyOptions != nil
+	if !membersHaveKeys {
 		return nil
 	}
 
@@ -35,6 +33,7 @@ func (c *checker) identifyKey() *protocol.Failure {
 		call.keyUnknown = call.appKeyName == ""
 		call.keyPolicy = app.policies.Policy(call.appKeyName)
 	}
+	call.lacksKey = call.appKeyName == ""
 	return nil
 }
 

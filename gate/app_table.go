@@ -74,6 +74,7 @@ func (s *Settings) forApp() Settings {
 		DenyPaths:         s.DenyPaths,
 		IgnoreGroupHeader: s.IgnoreGroupHeader,
 		Limits:            s.Limits,
+		AccessLog:         s.AccessLog,
 	}
 
 	// These two limits follow each process's own memory.

@@ -108,6 +108,7 @@ func (c *checker) checkBase() *protocol.Failure {
 
 // modelNotFound refuses a request for a model that it cannot reach.
 func (call *request) modelNotFound(model string) *protocol.Failure {
+	call.Info.ModelName = model // for the log
 	reason := fmt.Sprintf("model %.200q not found: see /v1/models", model)
 	if call.base != "" {
 		reason = fmt.Sprintf("model %.200q not found at %.200s: see %.200[2]s/v1/models", model, call.base)

@@ -56,7 +56,7 @@
 //   - rewrite.go: what changes in a request and in its response
 //   - reply.go, early_stream.go, error_response.go: writing to the client
 //   - stored_responses.go, response_owner.go: the Responses API
-//   - metrics.go, tokens.go: metrics and the access log
+//   - ending.go, metrics.go, tokens.go: outcomes, metrics and the access log
 //   - app_*.go: the AppGate, and a member's checks of its requests
 //
 // Package internal/gatetest is the rig for the tests of this package and of both halves. It runs

@@ -47,6 +47,8 @@ func (g *Gate) fail(w http.ResponseWriter, r *http.Request, err error) {
 		return
 	}
 
+	call.failure = failure
+
 	// A client that waits for 100 Continue need not send its body anymore.
 	const askForBody = false
 	call.Upload.Resolve(askForBody)

@@ -31,6 +31,7 @@ import (
 	"github.com/hastate/hastate/gate/internal/upstream"
 	"github.com/hastate/hastate/gate/internal/warm"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/primary/traffic"
 )
 
 // Gate forwards requests. It is an http.Handler; Run serves it.
@@ -158,6 +159,7 @@ func newShared(cfg *Config, view *routing.View) *exchange.Config {
 		Cluster:        view,
 		Peers:          upstream.NewPeers(cfg.Node, view),
 		Log:            cfg.Logger,
+		Traffic:        cmp.Or(cfg.Traffic, new(traffic.Meter)),
 		TrustedProxies: cfg.TrustedProxies,
 		Limits: exchange.Limits{
 			Held:      cfg.Limits.Held,

@@ -147,14 +147,14 @@ func TestRequestID(t *testing.T) {
 		entry := w.Add("n2", nil, logged)
 		for _, c := range []struct {
 			path, sent, want string
-			gates            int64
+			lines            int64
 		}{
 			{"/health", "", "req_", 2},
 			{"/health", "from-client", "from-client", 2},
 			{"/version", "other", "from-server", 2},
 			{"/health", "two words", "req_", 2},
 			{"/health", strings.Repeat("x", gate.MaxRequestID+1), "req_", 2},
-			{"/refused", "", "req_", 1},
+			{"/refused", "", "req_", 2}, // the refusal has a line of its own
 		} {
 			res, _ := gatetest.Ask(t, entry, "GET", c.path, "", protocol.HeaderPublicID, c.sent)
 			ids := res.Header.Values(protocol.HeaderPublicID)
@@ -164,7 +164,7 @@ func TestRequestID(t *testing.T) {
 			gatetest.Until(t, gatetest.Equals("log lines with "+ids[0], func() int64 {
 				text, _ := os.ReadFile(log.Name())
 				return int64(strings.Count(string(text), "request_id="+ids[0]+" "))
-			}, c.gates))
+			}, c.lines))
 		}
 	})
 }

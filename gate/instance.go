@@ -229,10 +229,11 @@ func (g *Gate) loads() (loads []*pb.GroupLoad) {
 	for _, group := range slices.Compact(groups) {
 		queued, balanced := g.client.Queued(group)
 		server := g.server.Server(group)
-		if server == nil && !balanced {
+		held := g.client.HeldFor(group)
+		if server == nil && !balanced && held == 0 {
 			continue
 		}
-		load := &pb.GroupLoad{Group: group, Balanced: balanced, Queued: uint32(queued)}
+		load := &pb.GroupLoad{Group: group, Balanced: balanced, Queued: uint32(queued), Held: uint32(held)}
 		if server != nil {
 			inPool := balanced && slices.Contains(g.shared.Cluster.Members(group), g.cfg.Node)
 			load.Server = server.Load(inPool)

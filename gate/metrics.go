@@ -11,18 +11,22 @@ import (
 
 	"github.com/hastate/hastate/gate/internal/clientside"
 	"github.com/hastate/hastate/gate/internal/exchange"
+	"github.com/hastate/hastate/internal/primary/traffic"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 // metrics count requests at their client's gate. newMetrics describes each of them.
 type metrics struct {
-	requests    *prometheus.CounterVec
-	retries     *prometheus.CounterVec
-	broken      *prometheus.CounterVec
-	unprotected *prometheus.CounterVec
-	unspooled   *prometheus.CounterVec
-	duration    *prometheus.HistogramVec
-	firstByte   *prometheus.HistogramVec
+	requests    *traffic.Metric
+	retries     *traffic.Metric
+	broken      *traffic.Metric
+	unprotected *traffic.Metric
+	unspooled   *traffic.Metric
+	duration    *traffic.Metric
+	firstByte   *traffic.Metric
+	outcomes    *traffic.Metric
+	firstToken  *traffic.Metric
+	waited      *traffic.Metric
 	tokens      *tokenMetrics
 	// all has the metrics above, the rejections and the gauges.
 	all []prometheus.Collector
@@ -37,6 +41,11 @@ var (
 // newMetrics creates a gate's metrics. It also sets the counter of rejections, which the halves
 // share.
 func newMetrics(g *Gate) *metrics {
+	set := &g.shared.Traffic.Metrics
+	counterByGroup := func(name, help string, moreLabels ...string) *traffic.Metric {
+		return set.Counter(name, help, append([]string{"group"}, moreLabels...)...)
+	}
+
 	m := &metrics{tokens: newTokenMetrics()}
 	m.requests = counterByGroup("hastate_gate_requests_total",
 		"Completed client requests, by status code (499: the client disconnected; "+
@@ -60,13 +69,25 @@ func newMetrics(g *Gate) *metrics {
 			"for an unknown model (model) or because they crash servers (crash).",
 		"reason")
 
-	m.duration = histogramByGroup("hastate_gate_request_seconds",
+	m.duration = set.Histogram("hastate_gate_request_seconds",
 		"Time from a request's headers to the end of its response.",
-		durationBuckets)
-	m.firstByte = histogramByGroup("hastate_gate_first_byte_seconds",
+		durationBuckets, "group")
+	m.firstByte = set.Histogram("hastate_gate_first_byte_seconds",
 		"Time from a request's headers to the first body byte of a successful response, including time held. "+
 			"Recorded when the response ends.",
-		firstByteBuckets)
+		firstByteBuckets, "group")
+
+	m.outcomes = counterByGroup("hastate_gate_outcomes_total",
+		"Client requests without health checks, by the name of the client's key, "+
+			"by outcome (served, failed, refused or abandoned) and by its reason.",
+		"key", "outcome", "reason")
+	m.waited = counterByGroup("hastate_gate_waited_seconds_total",
+		"Time that requests were queued or held, by the name of the client's key. Recorded when a request ends.",
+		"key")
+	m.firstToken = set.Histogram("hastate_gate_first_token_seconds",
+		"Time from an inference request's headers to its first output, by the name of the client's key. "+
+			"Recorded when the response ends.",
+		firstByteBuckets, "group", "key")
 
 	m.all = []prometheus.Collector{
 		m.requests,
@@ -75,6 +96,9 @@ func newMetrics(g *Gate) *metrics {
 		m.unprotected,
 		m.duration,
 		m.firstByte,
+		m.outcomes,
+		m.waited,
+		m.firstToken,
 		m.tokens,
 		m.unspooled,
 		g.shared.Rejections,
@@ -94,16 +118,6 @@ func newMetrics(g *Gate) *metrics {
 	return m
 }
 
-func counterByGroup(name, help string, moreLabels ...string) *prometheus.CounterVec {
-	labels := append([]string{"group"}, moreLabels...)
-	return prometheus.NewCounterVec(prometheus.CounterOpts{Name: name, Help: help}, labels)
-}
-
-func histogramByGroup(name, help string, buckets []float64) *prometheus.HistogramVec {
-	opts := prometheus.HistogramOpts{Name: name, Help: help, Buckets: buckets}
-	return prometheus.NewHistogramVec(opts, []string{"group"})
-}
-
 func gaugeFunc(name, help string, read func() int64) prometheus.Collector {
 	opts := prometheus.GaugeOpts{Name: name, Help: help}
 	return prometheus.NewGaugeFunc(opts, func() float64 { return float64(read()) })
@@ -113,26 +127,43 @@ func gaugeFunc(name, help string, read func() int64) prometheus.Collector {
 // because that gate counts the rest.
 func (m *metrics) count(call *request, outcome exchange.Outcome) {
 	m.tokens.count(call)
-	if call.FromGate() {
+	if call.Role != exchange.Client {
 		return
 	}
 	group := call.Label()
 	result := &call.Result
 	firstByte := call.reply.firstByte
 
-	m.requests.WithLabelValues(group, strconv.Itoa(outcome.Code)).Inc()
-	m.duration.WithLabelValues(group).Observe(time.Since(call.Began).Seconds())
+	m.requests.Add(1, group, strconv.Itoa(outcome.Code))
+	m.duration.Add(time.Since(call.Began).Seconds(), group)
 	if !firstByte.IsZero() && outcome.Code < http.StatusBadRequest {
-		m.firstByte.WithLabelValues(group).Observe(firstByte.Sub(call.Began).Seconds())
+		m.firstByte.Add(firstByte.Sub(call.Began).Seconds(), group)
 	}
 	if result.Retries > 0 {
-		m.retries.WithLabelValues(group).Add(float64(result.Retries))
+		m.retries.Add(float64(result.Retries), group)
 	}
 	if result.Unprotected != nil {
-		m.unprotected.WithLabelValues(group, result.Unprotected.Cause).Inc()
+		m.unprotected.Add(1, group, result.Unprotected.Cause)
 	}
 	if outcome.Broken() {
-		m.broken.WithLabelValues(group).Inc()
+		m.broken.Add(1, group)
+	}
+}
+
+// countEnding records a client's request by its key and its outcome.
+func (g *Gate) countEnding(call *request, ending traffic.Ending) {
+	if call.Role != exchange.Client || call.Info.HealthCheck {
+		return
+	}
+	isWork := call.NeedsSlot() || call.Info.RunsModel || call.Info.Session
+	g.shared.Traffic.CountEnding(ending, isWork)
+
+	m := g.metrics
+	m.outcomes.Add(1, ending.Group, ending.Key, ending.Outcome, ending.Reason)
+	m.waited.Add((call.Result.Held + call.Result.Queued).Seconds(), ending.Group, ending.Key)
+	hasOutput := call.reply.code < http.StatusBadRequest && !call.reply.firstOutput.IsZero()
+	if isWork && hasOutput && !call.Info.SkipsEngine {
+		m.firstToken.Add(call.reply.firstOutput.Sub(call.Began).Seconds(), ending.Group, ending.Key)
 	}
 }
 
@@ -200,8 +231,8 @@ func logAccess(call *request, r *http.Request, outcome exchange.Outcome) {
 	if result.Restarted {
 		log = log.With("reasoning_restarted", true)
 	}
-	if call.KeyName != "" {
-		log = log.With("key_name", call.KeyName)
+	if name := call.keyName(); name != "" {
+		log = log.With("key_name", name)
 	}
 	if tokens := call.tokens; tokens.Input+tokens.Output > 0 {
 		log = log.With("model", call.Info.ModelName, "input_tokens", tokens.Input, "output_tokens", tokens.Output)

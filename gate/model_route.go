@@ -102,6 +102,12 @@ func (g *Gate) reservedElsewhere(call *request, group, model string) bool {
 
 // routeByModel selects among the routes that differ by model, if the request names one.
 func (c *checker) routeByModel() *protocol.Failure {
+	failure := c.findRoute()
+	c.call.routed = failure == nil
+	return failure
+}
+
+func (c *checker) findRoute() *protocol.Failure {
 	call := c.call
 	if len(call.byModel) == 0 || (len(call.owners) == 1 && !c.passesEverywhere()) {
 		return nil // no name could lead to another group

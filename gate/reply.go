@@ -32,6 +32,8 @@ type reply struct {
 	written int64
 	// firstByte is when the first of them was written.
 	firstByte time.Time
+	// firstOutput is firstByte without keep-alives.
+	firstOutput time.Time
 	// length is the Content-Length. Without one it is 0, and the reverse proxy flushes each write
 	// itself.
 	length int64
@@ -154,6 +156,14 @@ func (w *reply) finishHTTP1(call *request, broken bool) {
 
 // Write implements io.Writer.
 func (w *reply) Write(p []byte) (int, error) {
+	if w.firstOutput.IsZero() && len(p) > 0 {
+		w.firstOutput = time.Now()
+	}
+	return w.write(p)
+}
+
+// write writes output or a keep-alive.
+func (w *reply) write(p []byte) (int, error) {
 	if w.code == 0 {
 		w.code = http.StatusOK
 	}
@@ -189,10 +199,10 @@ func (w *reply) FlushError() error {
 	return w.control.Flush()
 }
 
-// writeNow writes and flushes.
+// writeNow writes and flushes a keep-alive.
 func (w *reply) writeNow(p []byte) error {
 	w.writing.Lock()
-	_, err := w.Write(p)
+	_, err := w.write(p)
 	w.writing.Unlock()
 	return errors.Join(err, w.FlushError())
 }

@@ -55,8 +55,15 @@ type request struct {
 	appKeyName string
 	// keyUnknown is set if that lookup has found no name.
 	keyUnknown bool
+	// lacksKey is set in that case too, and if the client has sent no key although members need one.
+	lacksKey bool
 	// keyClient counts the request against its API key's own limits. It may be nil.
 	keyClient *clientlimit.Client
+
+	// routed is set once the request's model, if it names one, has selected the route.
+	routed bool
+	// failure is the gate's own response to the client, or nil.
+	failure *protocol.Failure
 
 	// bodyReplaced is set if the server gets another body than the client sent.
 	bodyReplaced bool

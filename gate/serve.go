@@ -193,6 +193,10 @@ func (g *Gate) done(call *request, r *http.Request, complete, clientWaiting bool
 		return
 	}
 
+	if !call.FromGate() {
+		call.classify(&outcome)
+	}
+
 	// Tell the half that has forwarded the request, its Owner, how it ended. A request without one
 	// was refused or served by this package, and the client side records it if it is a client's.
 	if call.Owner != nil {
@@ -211,6 +215,7 @@ func (g *Gate) done(call *request, r *http.Request, complete, clientWaiting bool
 	// Record it in the metrics, the trace and the log.
 	call.correctAppTokens(outcome.Broken())
 	g.metrics.count(call, outcome)
+	g.countEnding(call, outcome.Ending)
 	g.countTraffic(call, outcome)
 	call.Spans.End(&call.Result, outcome)
 	if g.cfg.AccessLog {

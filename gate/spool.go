@@ -58,7 +58,7 @@ func (c *checker) keepUpload() *protocol.Failure {
 	}
 
 	if err := body.SpoolError(); err != nil && !body.Ended.Load() {
-		c.metrics.unspooled.WithLabelValues(call.Label(), spoolReason(err)).Inc()
+		c.metrics.unspooled.Add(1, call.Label(), spoolReason(err))
 		return nil
 	}
 	if body.Spooled() && c.unreadable == nil {

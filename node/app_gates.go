@@ -13,13 +13,15 @@ import (
 
 // newAppGates returns the service that application gates call.
 func (n *Node) newAppGates() *appgate.Server {
-	return &appgate.Server{
+	server := &appgate.Server{
 		Table: n.appTable, Members: n.memberAddresses, Urgent: n.urgentRoutes, Traffic: &n.traffic,
 		Exists: func(group string) bool {
 			_, ok := n.machine.Group(group)
 			return ok
 		},
 	}
+	n.traffic.SetAppLoad(server.Load)
+	return server
 }
 
 // appTable returns what this node knows, also if that is only what it had on disk.

@@ -92,6 +92,9 @@ func (s *Services) status(ctx context.Context, req *pb.StatusRequest, checkRoute
 	res.LeaderContactMs = age.GetLeaderContactMs()
 	res.LeaderKnown = age.GetLeaderKnown()
 	res.Problems = s.problems(res, there)
+	if req.GetAskOthers() {
+		addUnservedRequests(res)
+	}
 	s.addReplicas(res, there)
 	addBackupSettings(res, there.backups)
 	res.Warnings = slices.Concat(

@@ -30,7 +30,7 @@ func (g *Gate) try(call *call, dest target, out *http.Request) (*http.Response, 
 	}
 
 	if dest.fallback != "" {
-		g.metrics.fallbacks.WithLabelValues(call.Label(), dest.fallback, "failed").Inc()
+		g.countFallback(call, dest, "failed")
 	}
 	failure, byServer := call.Explain(ctx, failure)
 	call.visit.Failed(failure, byServer)
@@ -276,6 +276,7 @@ func (g *Gate) accept(
 
 	// Read the other gate's headers before Accept removes them.
 	call.Result.RefusedByMember = dest.local == nil && res.Header.Get(protocol.HeaderRefusal) == protocol.RefusedClient
+	call.Result.MemberReason = res.Header.Get(protocol.HeaderReason)
 	load := res.Header.Get(protocol.HeaderLoad)
 	if dest.local != nil {
 		call.visit.Accept(ctx, res)
@@ -291,14 +292,14 @@ func (g *Gate) accept(
 	switch {
 	case dest.fallback != "":
 		res.Header.Set(protocol.HeaderFallback, dest.fallback)
-		g.metrics.fallbacks.WithLabelValues(call.Label(), dest.fallback, "served").Inc()
+		g.countFallback(call, dest, "served")
 	case dest.balanced:
 		// Forget the search for this place. If the stream moves later, it searches again.
 		call.balancing.full = nil
 		call.balancing.Waited = false
 		call.place.responded = true
 		if call.NeedsSlot() {
-			g.metrics.balanced.WithLabelValues(call.Group, call.Result.Node, call.balancing.choice).Inc()
+			g.metrics.balanced.Add(1, call.Group, call.Result.Node, call.balancing.choice)
 		}
 	}
 	return nil

@@ -300,13 +300,13 @@ func (c *call) Record(outcome exchange.Outcome) {
 	metrics := &c.gate.metrics
 	group := c.Label()
 	if c.Result.Held > 0 {
-		metrics.hold.WithLabelValues(group).Observe(c.Result.Held.Seconds())
+		metrics.hold.Add(c.Result.Held.Seconds(), group)
 	}
 	if c.Result.Queued > 0 {
-		metrics.wait.WithLabelValues(group).Observe(c.Result.Queued.Seconds())
+		metrics.wait.Add(c.Result.Queued.Seconds(), group)
 	}
 	if outcome.Broken() && c.Result.NotResumed != "" {
-		metrics.resumes.WithLabelValues(group, resumeRefused).Inc()
+		metrics.resumes.Add(1, group, resumeRefused)
 	}
 	c.logAttempts(outcome)
 }

@@ -21,6 +21,7 @@ import (
 	"github.com/hastate/hastate/gate/internal/upstream"
 	"github.com/hastate/hastate/gate/internal/warm"
 	"github.com/hastate/hastate/internal/base/sockets"
+	"github.com/hastate/hastate/internal/primary/traffic"
 	"github.com/hastate/hastate/internal/servers/prefill"
 	"github.com/hastate/hastate/internal/testutil/wait"
 )
@@ -42,6 +43,7 @@ func (c *cluster) Peer(node string) (routing.Peer, bool) {
 func configOf(c *cluster) *exchange.Config {
 	cfg := &exchange.Config{
 		Node:    "entry",
+		Traffic: new(traffic.Meter),
 		Cluster: &routing.View{Live: routing.Live{Cluster: c}},
 		Limits:  exchange.Limits{Held: 1, HoldTime: time.Minute},
 	}

@@ -51,6 +51,9 @@ type Gate struct {
 	held atomic.Int64
 	// holdMu serializes the increments of held, so that it never exceeds its limit.
 	holdMu sync.Mutex
+	// heldByGroup splits held. holdMu guards it.
+	heldByGroup map[string]int
+	logLimits   logLimits
 	// standbyTurn rotates requests among the standbys.
 	standbyTurn atomic.Uint64
 }
@@ -61,6 +64,7 @@ func New(cfg *exchange.Config, serverSide *serverside.Gate, members func() []str
 		cfg:          cfg,
 		serverSide:   serverSide,
 		members:      members,
+		heldByGroup:  map[string]int{},
 		urlTransport: newURLTransport(),
 		urlWarning:   rate.Sometimes{Interval: time.Minute},
 	}
@@ -82,6 +86,13 @@ func (g *Gate) Close() {
 
 // Held returns how many requests wait for a primary.
 func (g *Gate) Held() int64 { return g.held.Load() }
+
+// HeldFor returns how many of them are for a group.
+func (g *Gate) HeldFor(group string) int {
+	g.holdMu.Lock()
+	defer g.holdMu.Unlock()
+	return g.heldByGroup[group]
+}
 
 // Pool returns the servers over which a group is balanced, and whether it is.
 func (g *Gate) Pool(group string) (_ []balance.Server, balanced bool) {

@@ -6,13 +6,13 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"net/http"
 	"slices"
 	"strings"
 	"sync"
 	"time"
 
 	"github.com/hastate/hastate/gate/internal/exchange"
+	"github.com/hastate/hastate/internal/primary/traffic"
 )
 
 // The causes of a lost stream that no event has canceled.
@@ -48,10 +48,7 @@ type failedAttempt struct {
 // was no server to try. started is set if the server may have begun the attempt.
 func (g *Gate) noteFailure(call *call, dest target, cause string, started bool) {
 	call.failureNoted = true
-	// What follows the colon may be a server's message, which can quote the request.
-	cause, _, _ = strings.Cut(cause, ": ")
-
-	entry := failedAttempt{server: "no server", cause: cause}
+	entry := failedAttempt{server: "no server", cause: withoutDetail(cause)}
 	if dest != (target{}) {
 		entry.server = dest.name(g.cfg.Node)
 		entry.ran = time.Since(call.attemptBegan)
@@ -94,7 +91,8 @@ func (h *history) describe() string {
 	return strings.Join(parts, "; ")
 }
 
-// logAttempts logs a request that has failed, moved or been resumed. It skips health checks.
+// logAttempts logs a request that was not served, or has moved or been resumed. It skips health
+// checks.
 func (c *call) logAttempts(outcome exchange.Outcome) {
 	result := &c.Result
 
@@ -108,17 +106,27 @@ func (c *call) logAttempts(outcome exchange.Outcome) {
 
 	c.history.mu.Lock()
 	defer c.history.mu.Unlock()
-	failed := outcome.Broken() || outcome.Code >= http.StatusInternalServerError || result.Fault != nil
-	worthLogging := failed || c.history.anyStarted
-	if c.Info.HealthCheck || !worthLogging {
+	ending := outcome.Ending
+	served := ending.Outcome == traffic.Served
+	if c.Info.HealthCheck || (served && !c.history.anyStarted) {
+		return
+	}
+	skipped, allowed := c.gate.logLimits.allow(ending)
+	if !allowed {
 		return
 	}
 
 	log := c.Log(outcome).With(
-		"group", c.Group,
-		"path", c.Info.CleanPath,
-		"key_name", c.KeyName,
+		"group", ending.Group,
+		"model", shorten(cmp.Or(c.Alias, c.Info.ModelName)),
+		"path", shorten(c.Info.CleanPath),
+		"key_name", ending.Key,
 		"code", outcome.Code,
+	)
+	if !served {
+		log = log.With("reason", ending.Reason, "cause", withoutDetail(outcome.Cause))
+	}
+	log = log.With(
 		"broken", outcome.Broken(),
 		"attempts", c.history.describe(),
 		"answered_by", result.Node,
@@ -126,16 +134,34 @@ func (c *call) logAttempts(outcome exchange.Outcome) {
 		"queued", result.Queued,
 		"duration", time.Since(c.Began),
 	)
-	// What follows the colon may be a server's message, which can quote the request.
-	if reason, _, _ := strings.Cut(result.NotResumed, ": "); reason != "" {
+	if reason := withoutDetail(result.NotResumed); reason != "" {
 		log = log.With("not_resumed", reason)
 	}
-	if failed {
+	if skipped > 0 {
+		log = log.With("similar_not_logged", skipped)
+	}
+
+	switch ending.Outcome {
+	case traffic.Failed:
 		log.Warn("request failed")
-	} else {
+	case traffic.Refused:
+		log.Info("request refused")
+	case traffic.Abandoned:
+		log.Info("request abandoned")
+	default:
 		log.Info("request moved")
 	}
 }
+
+// withoutDetail cuts a cause at its colon. What follows may be a server's message, which can quote
+// the request.
+func withoutDetail(cause string) string {
+	cause, _, _ = strings.Cut(cause, ": ")
+	return shorten(cause)
+}
+
+// shorten bounds text that a client has chosen.
+func shorten(text string) string { return fmt.Sprintf("%.256s", text) }
 
 // Record logs a client's request that ended before either half got it.
 func (g *Gate) Record(request *exchange.Exchange, outcome exchange.Outcome) {

@@ -120,7 +120,7 @@ func TestStory_AClientThatLeavesHasNotMoved(t *testing.T) {
 		client.Send(ctx, nodes[2], "k1", "{}")
 		client.Wait()
 		gatetest.Until(t, gatetest.Equals("requests", nodes[2].Requests, 0))
-		if got := log.String(); strings.Contains(got, "request_id=") {
+		if got := log.String(); strings.Count(got, "request_id=") != 1 || !strings.Contains(got, "request abandoned") {
 			t.Errorf("log: %s", got)
 		}
 	})

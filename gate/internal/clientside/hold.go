@@ -212,6 +212,7 @@ func (g *Gate) startHolding(call *call, failure *protocol.Failure) *protocol.Fai
 		})
 	}
 	g.held.Add(1)
+	g.heldByGroup[call.Group]++
 	return nil
 }
 
@@ -221,6 +222,13 @@ func (g *Gate) stopHolding(call *call) {
 		call.Client.Dequeue()
 	}
 	g.held.Add(-1)
+
+	g.holdMu.Lock()
+	defer g.holdMu.Unlock()
+	g.heldByGroup[call.Group]--
+	if g.heldByGroup[call.Group] == 0 {
+		delete(g.heldByGroup, call.Group)
+	}
 }
 
 // holdTimeout returns the failure of a request that has waited for the whole hold time.

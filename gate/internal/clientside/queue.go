@@ -105,7 +105,7 @@ func (g *Gate) nextTarget(call *call, out *http.Request) (target, *protocol.Fail
 			return target{}, unavailable(context.Cause(ctx).Error())
 		case failure != nil:
 			if failure.Status == http.StatusTooManyRequests {
-				g.cfg.Rejections.WithLabelValues(call.Label(), "queue").Inc()
+				return target{}, call.Reject("queue", failure)
 			}
 			failure.Final = true
 			return target{}, failure

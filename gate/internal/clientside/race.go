@@ -203,7 +203,7 @@ func (s *secondAttempt) run(gate *Gate) {
 		s.finishRace()
 		select {
 		case s.won <- struct{}{}:
-			gate.metrics.races.WithLabelValues(call.Group, "used").Inc()
+			gate.metrics.races.Add(1, call.Group, "used")
 			return
 		case <-s.ctx.Done():
 		}
@@ -217,7 +217,7 @@ func (s *secondAttempt) run(gate *Gate) {
 	call.End()
 	s.cancel()
 	if reachedServer {
-		gate.metrics.races.WithLabelValues(call.Group, "discarded").Inc()
+		gate.metrics.races.Add(1, call.Group, "discarded")
 	}
 
 	// Make way for another second attempt, unless that would fail in the same way.

@@ -106,7 +106,7 @@ func (r *resumable) announceResumed() {
 		comment := dialect.Comment(protocol.HeaderFallback + ": " + fallback)
 		r.sendEvents(func() []byte { return []byte(comment) })
 	}
-	r.gate.metrics.resumes.WithLabelValues(r.call.Label(), resumeDone).Inc()
+	r.gate.metrics.resumes.Add(1, r.call.Label(), resumeDone)
 }
 
 // sendEvents sends the client the events that produce returns. produce runs with mu held.
@@ -354,7 +354,7 @@ func (r *resumable) continuationRefused(res *http.Response) *protocol.Failure {
 func (r *resumable) resumptionFailed(err error) error {
 	call := r.call
 	if call.out.Context().Err() == nil && call.Result.NotResumed == "" {
-		r.gate.metrics.resumes.WithLabelValues(call.Label(), resumeFailed).Inc()
+		r.gate.metrics.resumes.Add(1, call.Label(), resumeFailed)
 	}
 	// The failure does not wrap err, which may be io.EOF and would then look like a clean end.
 	return &protocol.Failure{Reason: err.Error()}

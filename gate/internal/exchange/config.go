@@ -9,13 +9,13 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/sync/singleflight"
 
 	"github.com/hastate/hastate/gate/internal/routing"
 	"github.com/hastate/hastate/gate/internal/suspects"
 	"github.com/hastate/hastate/gate/internal/upstream"
 	"github.com/hastate/hastate/gate/resume"
+	"github.com/hastate/hastate/internal/primary/traffic"
 )
 
 // Config is one gate's settings and shared state.
@@ -41,8 +41,10 @@ type Config struct {
 	Cooldown time.Duration
 	// ProbeTimeout replaces the timeouts of probes and polls in tests. Otherwise it is 0.
 	ProbeTimeout time.Duration
+	// Traffic has the metrics of requests. The gates of an application gate share it.
+	Traffic *traffic.Meter
 	// Rejections counts refused requests by group and reason.
-	Rejections *prometheus.CounterVec
+	Rejections *traffic.Metric
 
 	// Attempts has all running attempts, at local servers or at other gates.
 	Attempts Table

@@ -16,6 +16,7 @@ import (
 	"github.com/hastate/hastate/gate/internal/protocol"
 	"github.com/hastate/hastate/gate/internal/reqinfo"
 	"github.com/hastate/hastate/gate/internal/splice"
+	"github.com/hastate/hastate/internal/primary/traffic"
 )
 
 // Role says who has sent a request, and so which half serves it and which checks it must pass.
@@ -123,7 +124,9 @@ type Result struct {
 	// RefusedByMember is set at an application gate if that response is a member's refusal of the
 	// client.
 	RefusedByMember bool
-	Retries         int
+	// MemberReason is what that member gave as the reason.
+	MemberReason string
+	Retries      int
 	// Held is how long the request has waited for a primary.
 	Held time.Duration
 	// Queued is how long the request has waited for a place in a full pool.
@@ -167,6 +170,10 @@ type Outcome struct {
 	Complete bool
 	// Waiting is set if the client is still connected.
 	Waiting bool
+	// Ending classifies the request, and Cause explains it for the log. Both are zero unless the
+	// request is a client's.
+	Ending traffic.Ending
+	Cause  string
 }
 
 // Broken reports whether the client waits for the rest of a response that was cut.

@@ -15,7 +15,8 @@ import (
 
 // Reject counts a refusal under the metric label reason, and returns its failure, marked as final.
 func (e *Exchange) Reject(reason string, failure *protocol.Failure) *protocol.Failure {
-	e.Config.Rejections.WithLabelValues(e.Label(), reason).Inc()
+	e.Config.Rejections.Add(1, e.Label(), reason)
+	failure.Rejection = reason
 	failure.Final = true
 	return failure
 }

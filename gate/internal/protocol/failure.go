@@ -21,6 +21,8 @@ type Failure struct {
 	Code string
 	// Refusal tells the other gate to do more than retry. It may be empty.
 	Refusal string
+	// Rejection is the reason under which the gate has counted its refusal of the client, or empty.
+	Rejection string
 	// RetryAfter is how long a client that got 429 should wait.
 	RetryAfter time.Duration
 }

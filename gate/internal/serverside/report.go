@@ -136,6 +136,7 @@ func (s *Server) Load(member bool) *pb.ServerLoad {
 		Waiting:  uint32(waiting),
 		Requests: s.recent.Sum(),
 		InPool:   member && report.Accepting && !s.Stalled() && !report.Wrong,
+		Failing:  report.Failing,
 	}
 }
 

@@ -155,14 +155,18 @@ type watcher struct {
 	patience int
 }
 
-// watch polls a member until that fails, or another may know more.
-func (f *follower) watch(ctx context.Context, m *member, w *watcher) error {
-	conn, err := grpc.NewClient(
-		"passthrough:///"+m.address,
+func (f *follower) dial(address string) (*grpc.ClientConn, error) {
+	return grpc.NewClient(
+		"passthrough:///"+address,
 		grpc.WithTransportCredentials(f.cfg.Credentials),
 		grpc.WithNoProxy(),
 		sockets.GRPCDialer(),
 	)
+}
+
+// watch polls a member until that fails, or another may know more.
+func (f *follower) watch(ctx context.Context, m *member, w *watcher) error {
+	conn, err := f.dial(m.address)
 	if err != nil {
 		return err
 	}

@@ -29,8 +29,8 @@ import (
 )
 
 const (
-	// maxQueues bounds the queues that status keeps for one gate.
-	maxQueues = 32
+	// maxQueues bounds the groups that status keeps for one gate.
+	maxQueues = 128
 	// longPoll is how long GetRoutes waits for a change, and tableAge how often it looks. A primary
 	// becomes overdue by the clock, so no event would do.
 	longPoll, tableAge = time.Second, 50 * time.Millisecond
@@ -65,7 +65,8 @@ type Server struct {
 	cached snapshot
 	looked time.Time
 	// gates are the latest reports, by certificate and ID.
-	gates map[string]map[string]report
+	gates   map[string]map[string]report
+	counted countedReports
 }
 
 // snapshot is shared by all callers.
@@ -143,40 +144,12 @@ func (s *Server) ReportAppGate(ctx context.Context, req *pb.ReportAppGateRequest
 			)
 		}
 	}
-	for group, counts := range req.GetCounts() {
-		if s.Exists(group) {
-			s.Traffic.Add(group, counts)
-		}
-	}
 	said := req.GetGate()
 	status := &pb.AppGateStatus{
 		Id:      input.Clean(said.GetId(), maxText),
 		Name:    input.Clean(said.GetName(), maxText),
 		Version: input.Clean(said.GetVersion(), maxText),
-		Traffic: &pb.GateTraffic{
-			FirstTokenMs: said.GetTraffic().GetFirstTokenMs(),
-			Requests:     &pb.RequestCounts{},
-			ByGroup:      map[string]*pb.GroupTraffic{},
-		},
-	}
-	// Without unknown fields, which could be large.
-	traffic.Add(status.GetTraffic().GetRequests(), said.GetTraffic().GetRequests())
-	for group, recent := range said.GetTraffic().GetByGroup() {
-		if s.Exists(group) && len(status.GetTraffic().GetByGroup()) < maxQueues {
-			status.Traffic.ByGroup[group] = &pb.GroupTraffic{
-				Requests:     &pb.RequestCounts{},
-				FirstTokenMs: recent.GetFirstTokenMs(),
-			}
-			traffic.Add(status.GetTraffic().GetByGroup()[group].GetRequests(), recent.GetRequests())
-		}
-	}
-	for _, load := range said.GetTraffic().GetGroups() {
-		if load.GetQueued() > 0 && s.Exists(load.GetGroup()) && len(status.Traffic.Groups) < maxQueues {
-			status.Traffic.Groups = append(status.Traffic.Groups, &pb.GroupLoad{
-				Group:  load.GetGroup(),
-				Queued: load.GetQueued(),
-			})
-		}
+		Traffic: s.boundedTraffic(said.GetTraffic()),
 	}
 	if from, ok := peer.FromContext(ctx); ok {
 		status.Address, _, _ = net.SplitHostPort(from.Addr.String())
@@ -185,7 +158,11 @@ func (s *Server) ReportAppGate(ctx context.Context, req *pb.ReportAppGateRequest
 		status.CertificateId = id
 		status.CertificateExpiresUnixMs = expires.UnixMilli()
 	}
-	s.record(status, req.GetStopped())
+
+	s.count(status, req)
+	if !req.GetResent() {
+		s.record(status, req.GetStopped())
+	}
 	return &pb.ReportAppGateResponse{}, nil
 }
 

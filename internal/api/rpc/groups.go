@@ -131,9 +131,20 @@ func (c *Caller) tailorReply(reply any) {
 			r.Warnings = nil
 			r.ResumeSupport = nil
 			r.AppGates = nil
+			hideKeyNames(r.GetGates())
 			r.Fleet = nil
 		} else if len(r.GetMembers()) > 0 && !c.s.cfg.Policy.AuthEnforced() {
 			r.Warnings = append(r.Warnings, c.s.roleWarning())
+		}
+	}
+}
+
+// hideKeyNames removes the gates' counts by API key.
+func hideKeyNames(gates []*pb.GateStatus) {
+	for _, gate := range gates {
+		if len(gate.GetTraffic().GetOutcomes()) > 0 {
+			gate.Traffic = proto.CloneOf(gate.GetTraffic()) // other responses may share it
+			gate.Traffic.Outcomes = nil
 		}
 	}
 }

@@ -20,16 +20,37 @@ import (
 
 // Meter belongs to one gate. The zero value is ready, and safe for concurrent use.
 type Meter struct {
+	// Metrics count the requests of this gate's clients, and of the application gates that report here.
+	Metrics Metrics
+
 	mu         sync.Mutex
 	unreported map[string]*pb.RequestCounts
 	inFlight   map[string]uint64
 	recent     map[string]*[60]second
+	endings    map[recentEnding]*Recent
 	servers    map[string]*Server
 	load       atomic.Pointer[func() []*pb.GroupLoad]
+	appLoad    atomic.Pointer[func() []*pb.GroupLoad]
 }
 
 // SetLoad sets the function that returns the gate's current load.
 func (m *Meter) SetLoad(load func() []*pb.GroupLoad) { m.load.Store(&load) }
+
+// Load returns the gate's current load.
+func (m *Meter) Load() []*pb.GroupLoad { return callIfSet(m.load.Load()) }
+
+// SetAppLoad sets the function behind AppLoad.
+func (m *Meter) SetAppLoad(load func() []*pb.GroupLoad) { m.appLoad.Store(&load) }
+
+// AppLoad returns the load of each application gate that reports to this node.
+func (m *Meter) AppLoad() []*pb.GroupLoad { return callIfSet(m.appLoad.Load()) }
+
+func callIfSet(load *func() []*pb.GroupLoad) []*pb.GroupLoad {
+	if load == nil {
+		return nil
+	}
+	return (*load)()
+}
 
 type second struct {
 	unix   int64
@@ -128,9 +149,7 @@ func (m *Meter) LastMinute() *pb.GateTraffic {
 	now := time.Now().Unix()
 	all := &second{}
 	t := &pb.GateTraffic{Requests: &all.counts, ByGroup: map[string]*pb.GroupTraffic{}}
-	if load := m.load.Load(); load != nil {
-		t.Groups = (*load)()
-	}
+	t.Groups = m.Load()
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for group, seconds := range m.recent {
@@ -148,6 +167,7 @@ func (m *Meter) LastMinute() *pb.GateTraffic {
 		}
 	}
 	t.FirstTokenMs = all.meanFirstToken()
+	m.addEndings(t)
 	return t
 }
 
