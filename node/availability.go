@@ -22,6 +22,7 @@ func (n *Node) openAvailability() {
 		Read:     n.reads.Read,
 		Now:      time.Now,
 		Responds: responds,
+		Balanced: func(group string) bool { return n.groupLoad(group).GetBalanced() },
 	})
 	n.tasks.Add(tasks.LeaderOptional, "record expired leases",
 		availability.ExpiryReporter{State: n.machine, Expired: n.services.RunOut, Propose: n.proposer.Propose}.Run)
@@ -36,6 +37,39 @@ func (n *Node) openAvailability() {
 		}
 		n.tasks.Add(tasks.NodeOptional, "record request counts", requests.Run)
 		n.reportLastRequests = requests.Finish
+	}
+	for group := range n.holders {
+		if n.groupLoad(group).GetBalanced() {
+			pool := &availability.PoolReporter{
+				Group:   group,
+				State:   n.machine,
+				Sample:  func() availability.ServerSample { return n.sampleServer(group) },
+				Propose: n.proposer.Propose,
+			}
+			n.tasks.Add(tasks.NodeOptional, "record the availability of pool "+group, pool.Run)
+		}
+	}
+}
+
+// groupLoad returns a group's load at this node's gate, or nil.
+func (n *Node) groupLoad(group string) *pb.GroupLoad {
+	for _, load := range n.traffic.Load() {
+		if load.GetGroup() == group {
+			return load
+		}
+	}
+	return nil
+}
+
+// sampleServer implements availability.PoolReporter.Sample.
+func (n *Node) sampleServer(group string) availability.ServerSample {
+	server := n.groupLoad(group).GetServer()
+	_, primary := n.holders[group].Primary()
+	_, leader := n.Leader()
+	return availability.ServerSample{
+		Serving:    server.GetInPool() && !server.GetFailing(),
+		Primary:    primary,
+		Leaderless: leader == "",
 	}
 }
 

@@ -214,12 +214,7 @@ func (n *Node) describeForSpares(group string, req *pb.CanvassRequest, r *pb.Can
 
 // serverLoad returns that of a group's local instance, or nil without a gate.
 func (n *Node) serverLoad(group string) *pb.ServerLoad {
-	for _, load := range n.traffic.LastMinute().GetGroups() {
-		if load.GetGroup() == group {
-			return load.GetServer()
-		}
-	}
-	return nil
+	return n.groupLoad(group).GetServer()
 }
 
 // addSpareOutlook adds to p whether a group has a spare, and whether one has failed, or knows that

@@ -26,7 +26,8 @@ func (a *app) availabilityCmd() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "availability [GROUP]", Short: "Show a group's availability, its outages by cause and its error budget",
 		Long: `Show the share of the recorded time in which the group had a serving primary,
-and how many requests the gates served, saved and failed.
+and how many requests the gates served, saved and failed. For a balanced group,
+the report starts with the share in which any server could serve.
 Downtime includes lost quorums and times when all nodes were off. Time without a
 record is unknown, and counts neither as up nor as down. The cluster keeps 400 days.
 -o wide also lists the newest outages and each day since the record began.`,
@@ -112,29 +113,26 @@ func availabilityTable(t table, r *pb.GetAvailabilityResponse) {
 	all := r.GetTotals()
 	t.row("Group:", r.GetGroup())
 	t.row("Period:", seconds(r.GetSinceUnixMs())+" to "+seconds(r.GetUntilUnixMs()))
+	if pool := r.GetPool(); pool != nil {
+		poolRows(t, pool)
+		requestRows(t, r.GetRequests())
+		t.line("")
+		t.line("The primary alone, which balanced requests do not need:")
+	}
 	t.row("Availability:", percentUp(all))
 	t.row("Up:", longMillis(all.GetUpMs()))
 	t.row("Down, unplanned:", longMillis(all.GetUnplannedDownMs())+" in "+counted(all.GetUnplannedOutages(), "outage"))
 	t.row("Down, planned:", longMillis(all.GetPlannedDownMs())+" in "+counted(all.GetPlannedOutages(), "outage"))
 	t.row("Unknown:", longMillis(all.GetUnknownMs()))
-	if q := r.GetRequests(); proto.Size(q.GetCounts()) > 0 {
-		t.row("Requests:", describe.Requests(q.GetCounts()))
-		t.row("Requests counted:", seconds(q.GetStartUnixMs())+" to "+seconds(q.GetEndUnixMs()))
+	if r.GetPool() == nil {
+		requestRows(t, r.GetRequests())
 	}
 	if all.GetUnplannedOutages() > 0 {
 		t.row("MTTF:", longMillis(r.GetMttfMs()))
 		t.row("MTTR:", longMillis(r.GetMttrMs()))
 	}
 	if b := r.GetBudget(); b != nil {
-		left := longMillis(uint64(max(b.GetLeftMs(), 0))) + " left"
-		if b.GetLeftMs() < 0 {
-			left = "exceeded by " + longMillis(uint64(-b.GetLeftMs()))
-		}
-		t.row(
-			"Error budget:",
-			fmt.Sprintf("%s (%v%% allows %s in the recorded time)",
-				left, b.GetObjectivePercent(), longMillis(b.GetAllowedMs())),
-		)
+		t.row("Error budget:", budgetText(b))
 	}
 	if o := r.GetOutages(); len(o) > 0 && o[0].GetOngoing() {
 		t.row("Down now:", "since "+seconds(o[0].GetStartUnixMs()))
@@ -149,6 +147,37 @@ func availabilityTable(t table, r *pb.GetAvailabilityResponse) {
 	if t.wide {
 		availabilityDetails(t, r)
 	}
+}
+
+// poolRows shows what the clients of a balanced group had.
+func poolRows(t table, pool *pb.PoolAvailability) {
+	all := pool.GetTotals()
+	down := all.GetUnplannedDownMs() + all.GetPlannedDownMs()
+	outages := all.GetUnplannedOutages() + all.GetPlannedOutages()
+	t.row("Available to clients:", percentUp(all))
+	t.row("Without any server:", longMillis(down)+" in "+counted(outages, "outage"))
+	if b := pool.GetBudget(); b != nil {
+		t.row("Clients' error budget:", budgetText(b))
+	}
+	if o := pool.GetOutages(); len(o) > 0 && o[0].GetOngoing() {
+		t.row("No server now:", "since "+seconds(o[0].GetStartUnixMs()))
+	}
+}
+
+func requestRows(t table, q *pb.RequestPeriod) {
+	if proto.Size(q.GetCounts()) > 0 {
+		t.row("Requests:", describe.Requests(q.GetCounts()))
+		t.row("Requests counted:", seconds(q.GetStartUnixMs())+" to "+seconds(q.GetEndUnixMs()))
+	}
+}
+
+func budgetText(b *pb.ErrorBudget) string {
+	left := longMillis(uint64(max(b.GetLeftMs(), 0))) + " left"
+	if b.GetLeftMs() < 0 {
+		left = "exceeded by " + longMillis(uint64(-b.GetLeftMs()))
+	}
+	return fmt.Sprintf("%s (%v%% allows %s in the recorded time)",
+		left, b.GetObjectivePercent(), longMillis(b.GetAllowedMs()))
 }
 
 func availabilityDetails(t table, r *pb.GetAvailabilityResponse) {

@@ -63,6 +63,22 @@ func TestAvailability_DaysStartWithTheRecord(t *testing.T) {
 	}
 }
 
+func TestAvailability_StartsWithThePool(t *testing.T) {
+	r := &pb.GetAvailabilityResponse{
+		Totals: &pb.AvailabilityTotals{AvailabilityPercent: new(90.0)},
+		Pool:   &pb.PoolAvailability{Totals: &pb.AvailabilityTotals{AvailabilityPercent: new(100.0)}},
+	}
+	var out strings.Builder
+	a := &app{out: &out, format: formatTable}
+	if err := a.printTable(func(t table) { availabilityTable(t, r) }); err != nil {
+		t.Fatal(err)
+	}
+	pool, primary, _ := strings.Cut(strings.Join(strings.Fields(out.String()), " "), "The primary alone")
+	if !strings.Contains(pool, "Available to clients: 100.0000%") || !strings.Contains(primary, "Availability: 90.0000%") {
+		t.Errorf("got %s", &out)
+	}
+}
+
 func TestHistory_SinceSaysWhyEntriesAreMissing(t *testing.T) {
 	node := newFakeNode()
 	node.history = []*pb.Transition{{Number: 7, GrantedUnixMs: time.Now().UnixMilli()}}

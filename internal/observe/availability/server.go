@@ -27,6 +27,8 @@ type Server struct {
 	Now func() time.Time
 	// Responds reports whether a node is known to be running.
 	Responds func(node string) bool
+	// Balanced reports whether this node's gate balances a group. It may be nil.
+	Balanced func(group string) bool
 }
 
 // GetAvailability reports on one group.
@@ -88,6 +90,17 @@ func (s Server) GetAvailability(
 	resp.Requests = requests
 	if objective > 0 {
 		resp.Budget = budget(resp.GetTotals(), objective)
+	}
+
+	covered, _, err := readCoverage(s.State, name)
+	if err != nil {
+		return nil, err
+	}
+	if len(covered.Parts) > 0 || s.Balanced != nil && s.Balanced(name) {
+		resp.Pool = poolReport(covered, spans, ongoing, since, until)
+		if objective > 0 {
+			resp.Pool.Budget = budget(resp.GetPool().GetTotals(), objective)
+		}
 	}
 	return resp, nil
 }
