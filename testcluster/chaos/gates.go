@@ -30,6 +30,10 @@ type streamReport struct {
 	Complete uint64            `json:"complete"`
 	Failed   uint64            `json:"failed"`
 	Reported *pb.RequestCounts `json:"reported"`
+	// Scraped is what the nodes' metrics say, with an application gate.
+	Scraped outcomes `json:"scraped,omitzero"`
+	// AtRisk ended while a node was killed, so their counts may be lost.
+	AtRisk outcomes `json:"at_risk,omitzero"`
 }
 
 // startStreams starts the clients of a chapter, if the run has gates.
@@ -86,6 +90,9 @@ func (r *run) checkStreams(ctx context.Context, streams []record.Stream) error {
 		r.judgeFailedStream(s)
 		err = errors.Join(err, failures.Write(s))
 	}
+	if r.o.appGate {
+		r.report.Streams.AtRisk.addAtRisk(streams, r.history.faults)
+	}
 	r.compareCounts(ctx)
 	return errors.Join(err, failures.Close())
 }
@@ -102,13 +109,17 @@ func (r *run) judgeFailedStream(s record.Stream) {
 }
 
 // compareCounts reads the availability record. It must match the clients' count in a run with only
-// gray faults. Other faults take gates down, and a gate that is down counts nothing.
+// gray faults. Other faults take gates down, and a gate that is down counts nothing. An application
+// gate stays up, so with one, the record and the metrics must match in any run.
 func (r *run) compareCounts(ctx context.Context) {
 	counts := &r.report.Streams
-	exact := !r.broken() && !slices.ContainsFunc(r.faults, func(f fault) bool { return f.family != grayFamily })
+	seen := outcomes{counts.Complete, counts.Failed}
+	onlyGray := !slices.ContainsFunc(r.faults, func(f fault) bool { return f.family != grayFamily })
+	judged := !r.broken() && (onlyGray || r.o.appGate)
 	limited, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
-	err := retry.Poll(limited, 200*time.Millisecond, func() bool {
+	var matches bool
+	_ = retry.Poll(limited, 200*time.Millisecond, func() bool {
 		err := r.stage.call(
 			ctx,
 			client.Repeatable,
@@ -122,16 +133,20 @@ func (r *run) compareCounts(ctx context.Context) {
 			},
 		)
 		got := counts.Reported
-		return !exact ||
-			err == nil && got.GetServed() == counts.Complete && got.GetFailed()+got.GetServerErrors() == counts.Failed
+		recorded := outcomes{got.GetServed(), got.GetFailed() + got.GetServerErrors()}
+		counts.Scraped = r.scrapeOutcomes(ctx)
+		matches = err == nil && recorded.accountsFor(seen, counts.AtRisk) &&
+			(!r.o.appGate || counts.Scraped.accountsFor(seen, counts.AtRisk))
+		return !judged || matches && recorded == seen // otherwise a report may still be on its way
 	})
-	if err != nil && ctx.Err() == nil {
+	if judged && !matches && ctx.Err() == nil {
 		r.violate(
 			"report",
-			"clients counted %d complete and %d failed streams, but availability reports %v",
+			"clients counted %d complete and %d failed streams, but availability reports %v, and the metrics %+v",
 			counts.Complete,
 			counts.Failed,
 			counts.Reported,
+			counts.Scraped,
 		)
 	}
 }

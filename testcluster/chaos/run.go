@@ -24,6 +24,9 @@ import (
 
 // run is one run of the suite.
 type run struct {
+	// scraped has the latest request counts of each process of each node.
+	scraped map[string]outcomes
+
 	// images is the folder of the disks.
 	images   string
 	o        options
@@ -234,6 +237,7 @@ func (r *run) round(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("round %d: before anything was broken: %w", r.report.Rounds, err)
 	}
+	r.scrapeOutcomes(ctx)
 	f := record.Fault{Round: r.report.Rounds, Epochs: epochs, Began: clock.Boot{}.Now(), Harmless: true}
 	lostGates := r.stage.watchGates()
 	var picked []fault
