@@ -66,6 +66,11 @@ test-spares: ## three llama-servers and one spare GPU, through lost hosts and ov
 chaos-spares: ## random faults of spares and their hosts: one server at a time is awake on the GPU; DURATION, SEED
 	go test -count=1 -tags process -timeout 0 -run 'TestSpareChaos' -v ./testcluster/process -args -spare-chaos $(DURATION) -spare-seed $(or $(SEED),0)
 
+.PHONY: test-alerts
+HEALTHY ?= 1h
+test-alerts: ## real Prometheus on a fleet behind an application gate: alerts fire in faults, and none in HEALTHY=1h
+	go test -count=1 -tags process -timeout 0 -run '^TestAlerts' -v ./testcluster/process -args -healthy-for $(HEALTHY)
+
 .PHONY: test-triton
 TRITON_ENV ?= $(CURDIR)/bin/triton-0.7.0
 test-triton: ## NVIDIA's HTTP and gRPC clients through the gates to real Triton servers from PyPI; TRITON_ENV=/DIRECTORY

@@ -140,6 +140,30 @@ groups:
         annotations:
           summary: "More than 5% of the requests to group {{ $labels.group }} in {{ $labels.hastate_cluster }} fail."
           runbook_url: https://github.com/hastate/hastate/blob/main/docs/monitoring.md#model-servers
+      # Healthy clients also reach their limits and cancel requests.
+      - alert: HastateRequestsNotServed
+        expr: |
+          sum by (hastate_cluster, group, key) (
+            increase(hastate_gate_outcomes_total{outcome=~"refused|abandoned", reason!~"key|limit|canceled", group!=""}[5m])
+          ) >= 10
+          > sum by (hastate_cluster, group, key) (increase(hastate_gate_outcomes_total{reason!="key"}[5m])) / 2
+          or
+          sum by (hastate_cluster, key) (increase(hastate_gate_outcomes_total{reason="not_found", group=""}[5m])) >= 10
+          > sum by (hastate_cluster, key) (increase(hastate_gate_outcomes_total{reason!="key"}[5m])) / 2
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Most requests with key '{{ $labels.key }}' for group '{{ $labels.group }}' in {{ $labels.hastate_cluster }} are refused or time out."
+          runbook_url: https://github.com/hastate/hastate/blob/main/docs/monitoring.md#clients
+      - alert: HastateOnlyInvalidKeys
+        expr: |
+          sum by (hastate_cluster) (increase(hastate_gate_outcomes_total{reason="key"}[5m])) >= 10
+          unless sum by (hastate_cluster) (increase(hastate_gate_outcomes_total{outcome="served"}[5m])) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.hastate_cluster }} serves no request, and refuses clients for their API key."
+          runbook_url: https://github.com/hastate/hastate/blob/main/docs/monitoring.md#clients
       - alert: HastateSlowDisk
         expr: |
           histogram_quantile(0.99, rate(hastate_log_fsync_seconds_bucket[5m])) > 0.1

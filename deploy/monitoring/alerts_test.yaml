@@ -207,6 +207,26 @@ tests:
           - {labels: '{alertname="HastateInstanceDown", hastate_cluster="a", group="g", instance="a1"}', value: 1}
           - {labels: '{alertname="HastateCrashLoop", hastate_cluster="a", group="g", instance="a1"}', value: 1}
           - {labels: '{alertname="HastateGateErrors", hastate_cluster="a", group="g"}', value: 1}
+  - name: clients
+    interval: 30s
+    input_series:
+      - {series: 'hastate_gate_outcomes_total{hastate_cluster="a", group="g", key="app", outcome="served", reason=""}', values: 0+4x40}
+      - {series: 'hastate_gate_outcomes_total{hastate_cluster="a", group="g", key="app", outcome="abandoned", reason="timeout"}', values: 0+6x40}
+      - {series: 'hastate_gate_outcomes_total{hastate_cluster="a", group="", key="typo", outcome="refused", reason="not_found"}', values: 0+6x40}
+      - {series: 'hastate_gate_outcomes_total{hastate_cluster="b", group="g", key="app", outcome="served", reason=""}', values: 0+9x40}
+      - {series: 'hastate_gate_outcomes_total{hastate_cluster="b", group="g", key="app", outcome="refused", reason="invalid"}', values: 0+5x40}
+      - {series: 'hastate_gate_outcomes_total{hastate_cluster="b", group="", key="app", outcome="refused", reason="not_found"}', values: 0+5x40}
+      - {series: 'hastate_gate_outcomes_total{hastate_cluster="b", group="g", key="app", outcome="refused", reason="limit"}', values: 0+90x40}
+      - {series: 'hastate_gate_outcomes_total{hastate_cluster="b", group="g", key="editor", outcome="abandoned", reason="canceled"}', values: 0+90x40}
+      - {series: 'hastate_gate_outcomes_total{hastate_cluster="b", group="g", key="", outcome="refused", reason="key"}', values: 0+900x40}
+      - {series: 'hastate_gate_outcomes_total{hastate_cluster="c", group="g", key="", outcome="refused", reason="key"}', values: 0+5x40}
+    promql_expr_test:
+      - expr: count by (alertname, hastate_cluster, key) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="HastateRequestsNotServed", hastate_cluster="a", key="app"}', value: 1}
+          - {labels: '{alertname="HastateRequestsNotServed", hastate_cluster="a", key="typo"}', value: 1}
+          - {labels: '{alertname="HastateOnlyInvalidKeys", hastate_cluster="c"}', value: 1}
   - name: hosts
     interval: 30s
     input_series:

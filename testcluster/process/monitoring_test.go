@@ -45,7 +45,8 @@ func TestMonitoring_Prometheus(t *testing.T) {
 	c := newCluster(t, options{models: true, nodeArgs: func(id string) []string {
 		return []string{"--gate-listen", gates[id], "--backup-to", backups}
 	}})
-	prom := startPrometheus(t, binary, at[3], c)
+	targets := fmt.Sprintf("- targets: [%q, %q, %q]", c.hosts[0].web, c.hosts[1].web, c.hosts[2].web)
+	prom := startPrometheus(t, binary, at[3], promptRules(t), targets, time.Second)
 	prom.await(`count(hastate_group_failover_seconds_count{cause="lease_expired"}) == 3`)
 	prom.await(`hastate_group_eligible_standbys == 2`)
 	prom.await(`hastate_failure_tolerance == 1`)
@@ -131,20 +132,25 @@ type prometheusServer struct {
 	address string
 }
 
-// startPrometheus scrapes c with the shipped rules. Their "for" delays, which the unit tests cover,
-// are removed.
-func startPrometheus(t *testing.T, binary, address string, c *cluster) prometheusServer {
+// promptRules returns the shipped rules without their "for" delays, which the unit tests cover.
+func promptRules(t *testing.T) string {
+	return regexp.MustCompile(`(?m)^ +for: .*\n`).ReplaceAllString(read(t, monitoringDir+"alerts.yaml"), "")
+}
+
+// startPrometheus runs Prometheus as the manual says. targets is the text of a targets file.
+func startPrometheus(t *testing.T, binary, address, rules, targets string, interval time.Duration) prometheusServer {
 	dir := t.TempDir()
 	for name, text := range map[string]string{
-		"alerts.yaml": regexp.MustCompile(`(?m)^ +for: .*\n`).ReplaceAllString(read(t, monitoringDir+"alerts.yaml"),
-			""),
+		"alerts.yaml":  rules,
+		"targets.yaml": targets,
 		"prometheus.yaml": fmt.Sprintf(`
-global: {scrape_interval: 1s, evaluation_interval: 500ms}
+global: {scrape_interval: %dms, evaluation_interval: %dms}
 rule_files: [alerts.yaml]
 scrape_configs:
   - job_name: hastate
-    static_configs: [{targets: [%q, %q, %q], labels: {hastate_cluster: test}}]
-`, c.hosts[0].web, c.hosts[1].web, c.hosts[2].web),
+    file_sd_configs: [{files: [targets.yaml]}]
+    relabel_configs: [{target_label: hastate_cluster, replacement: test}]
+`, interval.Milliseconds(), interval.Milliseconds()/2),
 	} {
 		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
 			t.Fatal(err)
