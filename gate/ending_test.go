@@ -134,7 +134,10 @@ func TestEnding_IsCountedAndLoggedOnce(t *testing.T) {
 					}
 					log := f.logged()
 					lines := strings.Count(log, "request_id=ticket")
-					if lines != min(1, len(c.logged)) || !strings.Contains(log, c.logged) || strings.Contains(log, "secret") {
+					if lines != min(1, len(c.logged)) || !strings.Contains(log, c.logged) {
+						t.Errorf("logged %s", log)
+					}
+					if strings.Contains(log, "secret") {
 						t.Errorf("logged %s", log)
 					}
 				})
@@ -175,7 +178,8 @@ func TestAppGate_FollowsTheMembersAccessLog(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := observeFleet(t, true, func(c *gate.Config) { c.AccessLog = true })
 		f.send("all", "chat", "", time.Second)
-		if log := f.logged(); !strings.Contains(log, "msg=request request_id=ticket") || !strings.Contains(log, "key_name=a") {
+		log := f.logged()
+		if !strings.Contains(log, "msg=request request_id=ticket") || !strings.Contains(log, "key_name=a") {
 			t.Errorf("logged %s", log)
 		}
 	})

@@ -91,8 +91,9 @@ func TestAppGate_PoolIsDownOnlyWithoutAnyServer(t *testing.T) {
 			wait.Elapse(10 * time.Second)
 		}
 		report := c.availability()
-		if report.GetTotals().GetUnplannedDownMs() == 0 || report.GetPool().GetTotals().GetAvailabilityPercent() != 100 {
-			c.t.Errorf("the primary had the outages %v, and the pool %v", report.GetOutages(), report.GetPool().GetOutages())
+		pool := report.GetPool()
+		if report.GetTotals().GetUnplannedDownMs() == 0 || pool.GetTotals().GetAvailabilityPercent() != 100 {
+			c.t.Errorf("the primary had the outages %v, and the pool %v", report.GetOutages(), pool.GetOutages())
 		}
 
 		// Lose all servers.

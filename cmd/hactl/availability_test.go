@@ -74,7 +74,8 @@ func TestAvailability_StartsWithThePool(t *testing.T) {
 		t.Fatal(err)
 	}
 	pool, primary, _ := strings.Cut(strings.Join(strings.Fields(out.String()), " "), "The primary alone")
-	if !strings.Contains(pool, "Available to clients: 100.0000%") || !strings.Contains(primary, "Availability: 90.0000%") {
+	if !strings.Contains(pool, "Available to clients: 100.0000%") ||
+		!strings.Contains(primary, "Availability: 90.0000%") {
 		t.Errorf("got %s", &out)
 	}
 }

@@ -42,13 +42,13 @@ func startWatchedFleet(t *testing.T, rules string, interval time.Duration) *watc
 	at := addresses(t, 3)
 	f := &watchedFleet{t: t, controls: at[:2], noStart: filepath.Join(t.TempDir(), "no-start")}
 
-	const script = `test ! -e "$0" && exec "$@" -control $CONTROL`
+	const script = `test ! -e "$0" && exec "$@" -models chat -control $CONTROL`
 	model := object{
 		"preset":        "vllm",
 		"verbatim":      true,
 		"allow_exposed": true,
 		"model":         "chat",
-		"command":       []string{"sh", "-c", script, f.noStart, enginePath, "-models", "chat", "-http", "localhost:{port}"},
+		"command":       []string{"sh", "-c", script, f.noStart, enginePath, "-http", "localhost:{port}"},
 	}
 	perHost := func(host int) object { return object{"env": object{"CONTROL": f.controls[host]}} }
 	f.upFleet = startUpModels(t, object{"backup_to": t.TempDir()}, map[string]object{"chat": model}, perHost)

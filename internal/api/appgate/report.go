@@ -51,7 +51,12 @@ func (r *reporter) report(ctx context.Context, stopped bool) (busy bool) {
 
 	r.sequence++
 	req := &pb.ReportAppGateRequest{
-		Gate:     &pb.AppGateStatus{Id: r.id, Name: r.cfg.Name, Version: build.Version(), Traffic: r.meter.LastMinute()},
+		Gate: &pb.AppGateStatus{
+			Id:      r.id,
+			Name:    r.cfg.Name,
+			Version: build.Version(),
+			Traffic: r.meter.LastMinute(),
+		},
 		Stopped:  stopped,
 		Sequence: r.sequence,
 	}

@@ -108,7 +108,12 @@ func poolReport(
 		}
 	}
 	r := report(poolSpans, poolOngoing, since, until)
-	return &pb.PoolAvailability{Totals: r.GetTotals(), Causes: r.GetCauses(), Days: r.GetDays(), Outages: r.GetOutages()}
+	return &pb.PoolAvailability{
+		Totals:  r.GetTotals(),
+		Causes:  r.GetCauses(),
+		Days:    r.GetDays(),
+		Outages: r.GetOutages(),
+	}
 }
 
 // split divides one outage into the pool's uptimes and outages.
