@@ -66,6 +66,16 @@ func (l *ClientLimits) newTable(settings *Settings) (*clientlimit.Table, error) 
 // countsRequests reports whether there is a limit on the rate or on concurrent requests.
 func (l *ClientLimits) countsRequests() bool { return l.Rate != "" || l.Concurrent > 0 }
 
+// countsRequests reports whether any route has such a limit.
+func (a admission) countsRequests() bool {
+	for limits := range a.clients {
+		if limits.countsRequests() {
+			return true
+		}
+	}
+	return false
+}
+
 // countClients returns how many clients the limits of all routes track.
 func (a admission) countClients() int64 {
 	var total int64

@@ -3,10 +3,12 @@
 package gate
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"net/http"
 	"slices"
+	"time"
 
 	"github.com/hastate/hastate/gate/internal/clientlimit"
 	"github.com/hastate/hastate/gate/internal/protocol"
@@ -22,19 +24,44 @@ func (c *checker) identifyKey() *protocol.Failure {
 	if app == nil {
 		return nil
 	}
-	membersHaveKeys := app.table.Load().KeyOptions != nil
+	options := app.table.Load().KeyOptions
+	membersHaveKeys := options != nil
 	if !membersHaveKeys {
 		return nil
 	}
 
 	call := c.call
-	if keys := offeredKeys(c.r); len(keys) > 0 {
+	keys := offeredKeys(c.r)
+	limitsNeedName := len(options) > 0 || c.admission.countsRequests()
+	if len(keys) > 0 && !limitsNeedName {
+		// Only logs and metrics need the name, so the request does not wait for the lookup.
+		call.unnamedKeys = keys
+		c.lookUpKeyName(c.r.Context(), call, 0)
+		return nil
+	}
+	if len(keys) > 0 {
 		call.appKeyName = c.client.KeyName(c.r.Context(), call.Group, keys)
 		call.keyUnknown = call.appKeyName == ""
 		call.keyPolicy = app.policies.Policy(call.appKeyName)
 	}
 	call.lacksKey = call.appKeyName == ""
 	return nil
+}
+
+// finishKeyName gives a request that has ended the name for which identifyKey has not waited.
+func (g *Gate) finishKeyName(ctx context.Context, call *request) {
+	const maxWait = 250 * time.Millisecond // only a key's first requests can outrun their lookup
+	if call.unnamedKeys != nil {
+		call.appKeyName = g.lookUpKeyName(ctx, call, maxWait)
+		call.lacksKey = call.appKeyName == ""
+	}
+}
+
+// lookUpKeyName returns the name of call.unnamedKeys, or "". The lookup goes on after the wait.
+func (g *Gate) lookUpKeyName(ctx context.Context, call *request, wait time.Duration) string {
+	ctx, cancel := context.WithTimeout(ctx, wait)
+	defer cancel()
+	return g.client.KeyName(ctx, call.Group, call.unnamedKeys)
 }
 
 // serveKeyName tells an application gate the name of its client's key.

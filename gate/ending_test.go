@@ -8,6 +8,8 @@ import (
 	"io"
 	"log/slog"
 	"net/http"
+	"os"
+	"path/filepath"
 	"regexp"
 	"strconv"
 	"strings"
@@ -180,6 +182,24 @@ func TestAppGate_FollowsTheMembersAccessLog(t *testing.T) {
 		f.send("all", "chat", "", time.Second)
 		log := f.logged()
 		if !strings.Contains(log, "msg=request request_id=ticket") || !strings.Contains(log, "key_name=a") {
+			t.Errorf("logged %s", log)
+		}
+	})
+}
+
+func TestAppGate_NamesAKeyWithoutOptions(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		path := filepath.Join(t.TempDir(), "keys")
+		writeErr := os.WriteFile(path, []byte("plain: all\n"), 0o600)
+		f := observeFleet(t, true, func(c *gate.Config) {
+			var err error
+			c.APIKeys, err = gate.OpenAPIKeys(path)
+			if err != nil || writeErr != nil {
+				t.Fatal(writeErr, err)
+			}
+		})
+		f.expect("POST /sleep", "{}", "403")
+		if log := f.logged(); !strings.Contains(log, "key_name=plain code=403 reason=forbidden") {
 			t.Errorf("logged %s", log)
 		}
 	})

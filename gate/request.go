@@ -57,6 +57,8 @@ type request struct {
 	keyUnknown bool
 	// lacksKey is set in that case too, and if the client has sent no key although members need one.
 	lacksKey bool
+	// unnamedKeys are the client's keys if their name is read only when the request ends.
+	unnamedKeys []string
 	// keyClient counts the request against its API key's own limits. It may be nil.
 	keyClient *clientlimit.Client
 

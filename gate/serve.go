@@ -194,6 +194,7 @@ func (g *Gate) done(call *request, r *http.Request, complete, clientWaiting bool
 	}
 
 	if !call.FromGate() {
+		g.finishKeyName(r.Context(), call)
 		call.classify(&outcome)
 	}
 
