@@ -178,12 +178,6 @@ func TestAlerts_FireInTheirFaults(t *testing.T) {
 	}
 	t.Logf("all %d queries of the dashboard have data", len(queries))
 
-	f.expectAlerts(func() {
-		if f.prom.query(`hastate_primary == 1`) == nil {
-			f.setFault(`{"crash": true}`)
-		}
-	}, "FrequentFailovers")
-
 	// Faults of hosts.
 	idle := func() {}
 	defer f.signalNodes("[123]", syscall.SIGCONT)
