@@ -49,8 +49,7 @@ func Findings(rows []*pb.OutcomeCount) (problems, warnings []string) {
 		// A group that gets no other requests may have an application with an outdated key.
 		for group, own := range splitBy(stray, (*pb.OutcomeCount).GetGroup) {
 			if group != "" && byGroup[group] == nil && mostlyUnserved(own) {
-				line, _ := describe("for group "+group, own)
-				f.warnings = append(f.warnings, line)
+				f.warnings = append(f.warnings, describe("for group "+group, own))
 			}
 		}
 	}
@@ -60,6 +59,8 @@ func Findings(rows []*pb.OutcomeCount) (problems, warnings []string) {
 	for group, own := range byGroup {
 		if group == "" || !f.judge("for group "+group, own) {
 			rest = append(rest, own...)
+		} else if mayBeHealthy(own) {
+			rest = append(rest, ofTroubledKeys(own)...) // a warning does not explain a problem
 		}
 	}
 	allOfKey := splitBy(known, (*pb.OutcomeCount).GetKey)
@@ -89,10 +90,8 @@ func (f *findings) judge(subject string, rows []*pb.OutcomeCount) bool {
 	if !mostlyUnserved(rows) {
 		return false
 	}
-	line, reason := describe(subject, rows)
-
-	// Healthy clients do these too: a batch job runs at its limit, and an editor cancels completions.
-	if reason == RefusedLimit || reason == AbandonedCanceled {
+	line := describe(subject, rows)
+	if mayBeHealthy(rows) {
 		f.warnings = append(f.warnings, line)
 	} else {
 		f.problems = append(f.problems, line)
@@ -100,17 +99,33 @@ func (f *findings) judge(subject string, rows []*pb.OutcomeCount) bool {
 	return true
 }
 
-// describe returns the line for a subject, and the most frequent reason.
-func describe(subject string, rows []*pb.OutcomeCount) (line, reason string) {
+// mayBeHealthy reports whether healthy clients also cause the most frequent reason: a batch job runs
+// at its limit, and an editor cancels completions. rows must have unserved requests.
+func mayBeHealthy(rows []*pb.OutcomeCount) bool {
+	reason := mostFrequent(unserved(rows), (*pb.OutcomeCount).GetReason)
+	return reason == RefusedLimit || reason == AbandonedCanceled
+}
+
+// ofTroubledKeys returns the rows of the keys whose requests are a problem by themselves.
+func ofTroubledKeys(rows []*pb.OutcomeCount) (troubled []*pb.OutcomeCount) {
+	for _, own := range splitBy(rows, (*pb.OutcomeCount).GetKey) {
+		if mostlyUnserved(own) && !mayBeHealthy(own) {
+			troubled = append(troubled, own...)
+		}
+	}
+	return troubled
+}
+
+// describe returns the line for a subject.
+func describe(subject string, rows []*pb.OutcomeCount) string {
 	lost := unserved(rows)
-	reason = mostFrequent(lost, (*pb.OutcomeCount).GetReason)
+	reason := mostFrequent(lost, (*pb.OutcomeCount).GetReason)
 	detail := fmt.Sprintf("%d of %d in the last minute", total(lost), total(rows))
 	if len(splitBy(rows, (*pb.OutcomeCount).GetKey)) > 1 {
 		detail += fmt.Sprintf(", above all with key %q", mostFrequent(lost, (*pb.OutcomeCount).GetKey))
 	}
-	line = fmt.Sprintf("most requests %s were refused or abandoned (%s): %s",
+	return fmt.Sprintf("most requests %s were refused or abandoned (%s): %s",
 		subject, detail, cmp.Or(advice[reason], "see the gate's log"))
-	return line, reason
 }
 
 func mostFrequent(rows []*pb.OutcomeCount, field func(*pb.OutcomeCount) string) string {

@@ -25,6 +25,9 @@ func TestFindings(t *testing.T) {
 		"a rare wrong model":    {"/app/refused/not_found/12" + healthy, "", ""},
 		"a key at its limit":    {"chat/ci/refused/limit/900" + healthy, "", `with key "ci"`},
 		"an editor":             {"chat/app/abandoned/canceled/90" + healthy, "", "canceled"},
+		"timeouts beside a key at its limit": {
+			"chat/ci/refused/limit/900 chat/web/abandoned/timeout/12", `requests with key "web"`, `with key "ci"`,
+		},
 	} {
 		var rows []*pb.OutcomeCount
 		for row := range strings.FieldsSeq(c.rows) {
