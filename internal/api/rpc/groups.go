@@ -128,6 +128,8 @@ func (c *Caller) tailorReply(reply any) {
 			r.Drains = nil
 			r.Standbys = nil
 			r.Problems = nil
+			r.ProblemSinceUnixMs = nil
+			r.Uptimes = nil
 			r.Warnings = nil
 			r.ResumeSupport = nil
 			r.AppGates = nil

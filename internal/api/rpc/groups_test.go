@@ -18,3 +18,15 @@ func TestTailorReply_HidesKeyNamesFromApplications(t *testing.T) {
 		t.Errorf("the application gets %v, and other callers %v", status, shared)
 	}
 }
+
+func TestTailorReply_HidesProblemsAndCrashesFromApplications(t *testing.T) {
+	status := &pb.StatusResponse{
+		ProblemSinceUnixMs: map[string]int64{`most requests with key "billing" were refused`: 1},
+		Uptimes:            []*pb.ServerUptime{{LastEvent: &pb.ServerEvent{Reason: "ValueError: a prompt"}}},
+	}
+	caller := &Caller{who: auth.Principal{Role: auth.App}}
+	caller.tailorReply(status)
+	if len(status.GetProblemSinceUnixMs()) > 0 || len(status.GetUptimes()) > 0 {
+		t.Errorf("the application gets %v", status)
+	}
+}
