@@ -28,7 +28,7 @@ func appGatesTable(t table, gates []*pb.AppGateStatus) {
 		var served uint64
 		var versions []string
 		for _, g := range healthy {
-			served += g.GetTraffic().GetRequests().GetServed()
+			served += describe.Served(g.GetTraffic())
 			versions = append(versions, g.GetVersion())
 		}
 		slices.Sort(versions)
@@ -44,7 +44,7 @@ func appGatesTable(t table, gates []*pb.AppGateStatus) {
 	}
 	for _, g := range listed {
 		counts := g.GetTraffic().GetRequests()
-		t.row(g.GetName(), g.GetAddress(), g.GetVersion(), strconv.FormatUint(counts.GetServed(), 10),
+		t.row(g.GetName(), g.GetAddress(), g.GetVersion(), strconv.FormatUint(describe.Served(g.GetTraffic()), 10),
 			strconv.FormatUint(counts.GetFailed()+counts.GetServerErrors(), 10), g.GetCertificateId(),
 			prose(unserved(g.GetTraffic())))
 	}

@@ -34,7 +34,7 @@ func SplitAppGates(gates []*pb.AppGateStatus) (listed, healthy []*pb.AppGateStat
 	failing := func(g *pb.AppGateStatus) bool {
 		counts := g.GetTraffic().GetRequests()
 		// A few refused or abandoned requests are normal.
-		mostlyUnserved := g.GetTraffic().GetRefused()+g.GetTraffic().GetAbandoned() > counts.GetServed()
+		mostlyUnserved := g.GetTraffic().GetRefused()+g.GetTraffic().GetAbandoned() > Served(g.GetTraffic())
 		return counts.GetFailed()+counts.GetServerErrors() > 0 || mostlyUnserved
 	}
 	return slices.DeleteFunc(slices.Clone(gates), func(g *pb.AppGateStatus) bool {

@@ -24,12 +24,42 @@ func Traffic(st *pb.StatusResponse) (all []*pb.GateTraffic) {
 	return all
 }
 
+// Served returns a gate's served requests. Unlike pb.RequestCounts.Served, it leaves out those that
+// a model server refused or that the client left during the response.
+func Served(gate *pb.GateTraffic) uint64 {
+	return onlyServed(gate.GetRequests().GetServed(), gate.GetOutcomes())
+}
+
+// ServedInGroup is Served for one group.
+func ServedInGroup(gate *pb.GateTraffic, group string) uint64 {
+	rows := slices.DeleteFunc(slices.Clone(gate.GetOutcomes()), func(row *pb.OutcomeCount) bool {
+		return row.GetGroup() != group
+	})
+	return onlyServed(gate.GetByGroup()[group].GetRequests().GetServed(), rows)
+}
+
+// onlyServed corrects a count of responses by the outcomes. It cannot use the rows alone, because
+// they may be incomplete, and gates up to release 0.5.0 report none.
+func onlyServed(responses uint64, rows []*pb.OutcomeCount) uint64 {
+	var served, unserved uint64
+	for _, row := range rows {
+		switch row.GetOutcome() {
+		case "served":
+			served += row.GetCount()
+		case "refused", "abandoned":
+			unserved += row.GetCount()
+		}
+	}
+	unexplained := responses - min(responses, served)
+	return responses - min(unexplained, unserved)
+}
+
 // LastMinute sums the requests of gates, and leaves out the outcomes that none had. It is empty if
 // there were no requests.
 func LastMinute(gates ...*pb.GateTraffic) string {
 	var served, saved, failed, serverErrors, refused, abandoned uint64
 	for _, gate := range gates {
-		served += gate.GetRequests().GetServed()
+		served += Served(gate)
 		saved += gate.GetRequests().GetSaved()
 		failed += gate.GetRequests().GetFailed()
 		serverErrors += gate.GetRequests().GetServerErrors()
@@ -43,7 +73,7 @@ func LastMinute(gates ...*pb.GateTraffic) string {
 			details += fmt.Sprintf(format, count)
 		}
 	}
-	add(" (%d saved by a retry or resumption)", saved)
+	add(" (%d saved by a retry or resumption)", min(saved, served))
 	add(", %d failed at a gate", failed)
 	add(", %d failed by the model server", serverErrors)
 	add(", %d refused", refused)

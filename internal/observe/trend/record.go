@@ -104,7 +104,7 @@ func sampleOf(g *pb.Group, pool describe.Pool, st *pb.StatusResponse, now time.T
 	for _, gate := range describe.Traffic(st) {
 		traffic := gate.GetByGroup()[g.GetName()]
 		served := traffic.GetRequests().GetServed()
-		sample.Served += served
+		sample.Served += describe.ServedInGroup(gate, g.GetName())
 		sample.Failed += traffic.GetRequests().GetFailed() + traffic.GetRequests().GetServerErrors()
 		sample.Refused += traffic.GetRefused()
 		sample.Abandoned += traffic.GetAbandoned()
