@@ -100,6 +100,9 @@ func TestHactlDebug_HasTheHistoryAndNoSecret(t *testing.T) {
 	if !slices.Equal(secrets, []string{"HF_TOKEN=" + planted + "ChatToken"}) {
 		t.Errorf("the server's environment has %q", secrets)
 	}
+	if output := f.up.Tail(); !strings.Contains(output, "env sets them: CHAT_TOKEN, CODE_TOKEN, SHOP_KEY") {
+		t.Errorf("hactl up does not name the variables that it withholds:\n%s", output)
+	}
 
 	// Use the secrets. The wrong key and the backup fail.
 	for _, key := range []string{"KeyInline", "KeyInVariable", "KeyInFile", "WrongKey"} {

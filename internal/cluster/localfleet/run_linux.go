@@ -10,6 +10,7 @@ import (
 	"io"
 	"net/http"
 	"os"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -65,6 +66,9 @@ func Run(ctx context.Context, plan *provision.Plan, o Options) error {
 	live, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
 	f := &fleet{Options: o, plan: plan, fail: fail}
+	if names := plan.SecretVariables(); len(names) > 0 {
+		f.printf("A model server gets these variables only if its model's env sets them: %s", strings.Join(names, ", "))
+	}
 	for _, n := range nodes {
 		f.start(live, n.ID, n.args(nodes, dataDir))
 	}
