@@ -153,7 +153,8 @@ func (s *Server) findCauses(now, since time.Time, status InstanceStatus, waiting
 
 	// A server without counters may have been working silently until its front end stopped.
 	lastWell := since
-	if unresponsive := status.Suspicion.Unresponsive; unresponsive > 0 && unresponsive < now.Sub(since) {
+	unresponsive := status.Suspicion.Unresponsive
+	if !status.counted() && unresponsive > 0 && unresponsive < now.Sub(since) {
 		lastWell = now.Add(-unresponsive)
 	}
 	candidates := slices.DeleteFunc(s.runningAttempts(), func(attempt *exchange.Attempt) bool {
