@@ -287,9 +287,18 @@ func TestScale_WorkDoesNotGrowWithTheCluster(t *testing.T) {
 
 	const small = 12
 	large := exhaustive.Pick(18, 144)
-	few := measureMedian(t, small, 3)
-	many := measureMedian(t, large, exhaustive.Pick(3, 1)) // 144 nodes take minutes
-	if growth := findGrowth(t, fmt.Sprintf("%d and %d nodes", small, large), few, many); len(growth) > 0 {
+	measure := func(runs int) []string {
+		few := measureMedian(t, small, runs)
+		many := measureMedian(t, large, exhaustive.Pick(runs, 1)) // 144 nodes take minutes
+		return findGrowth(t, fmt.Sprintf("%d and %d nodes", small, large), few, many)
+	}
+	if len(measure(3)) == 0 {
+		return
+	}
+
+	// Without a quorum, one voter is left, so its connections are not a mean. Replicas check their
+	// handshakes with it at random times, and three runs do not always even that out.
+	if growth := measure(7); len(growth) > 0 {
 		t.Errorf("these grow with the cluster: %q", growth)
 	}
 }
