@@ -68,6 +68,7 @@ func obeyPrompt(_, _ string, w http.ResponseWriter, r *http.Request) {
 }
 
 func observeFleet(t *testing.T, withApp bool, change ...func(*gate.Config)) *observedFleet {
+	t.Helper()
 	f := &observedFleet{}
 	logger := slog.New(slog.NewTextHandler(f, nil))
 	f.fleet = startFleet(t, obeyPrompt, false, append(change, func(c *gate.Config) {
