@@ -198,6 +198,9 @@ func (p *pool) checkLeased(call *call, node string) *protocol.Failure {
 	if p.avoidedWhileOthersWork(node) {
 		return unavailable(exchange.ErrStalled.Error())
 	}
+	if p.silent(node) && slices.ContainsFunc(p.servers(), p.isWorking) {
+		return unavailable(exchange.ErrUnresponsive.Error())
+	}
 	if call.alternatives.avoids(p.target(node)) && len(p.servers()) > 1 {
 		return unavailable("all model servers have just failed the request")
 	}
