@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -116,7 +117,11 @@ func serve(t *testing.T, f *fake) string {
 	if f.missing.status == 0 && !f.missing.hang {
 		f.missing = fastAPI
 	}
-	s := httptest.NewServer(f)
+	s := httptest.NewUnstartedServer(f)
+	// net/http misses the end of a connection on which more bytes have come, as from a gRPC client.
+	// A handler that hangs would then block Close.
+	s.Config.BaseContext = func(net.Listener) context.Context { return t.Context() }
+	s.Start()
 	t.Cleanup(s.Close)
 	return s.URL
 }
