@@ -82,6 +82,11 @@ func (l *lines) flush() error {
 var probeLog = regexp.MustCompile(`127\.0\.0\.1:\d+ - "GET /\S* HTTP/1\.1" 200|\| 200 \|.*127\.0\.0\.1 \| GET +"/|` +
 	`request: GET /\S* 127\.0\.0\.1 200$`)
 
+// noHealthRouteLog matches the access log of a program without the default health route, which
+// passes its check with a 404. Status reports the missing route. Flask colors the request.
+var noHealthRouteLog = regexp.MustCompile(`127\.0\.0\.1\b.*GET /health HTTP/1\.1\S*" 404\b|` +
+	`\| 404 \|.*127\.0\.0\.1 \| GET +"/health"`)
+
 // canaryLog matches what llama.cpp logs for a metrics request, and for a canary: a prompt of one
 // token, or two with BOS. A few of these lines have no content, and are the same for any request.
 var canaryLog = regexp.MustCompile(`(?:all slots are idle|n_past was set to [01]|task\.n_tokens(?:\(\))? = [12]\)?|` +
@@ -95,7 +100,7 @@ var canaryLog = regexp.MustCompile(`(?:all slots are idle|n_past was set to [01]
 // isProbeLog reports whether a line only records a health check. Those come several times a second.
 func isProbeLog(line []byte) bool {
 	has := func(text string) bool { return bytes.Contains(line, []byte(text)) }
-	return has("GET ") && probeLog.Match(line) ||
+	return has("GET ") && (probeLog.Match(line) || noHealthRouteLog.Match(line)) ||
 		(has("slot") || has(" time = ") || has("log_server_r")) && canaryLog.Match(line)
 }
 

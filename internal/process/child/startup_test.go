@@ -81,6 +81,12 @@ func TestLines_DropSuccessfulHealthChecks(t *testing.T) {
 		`0.01.204.113 I srv  update_slots: all slots are idle`:                                                false,
 		`INFO:     127.0.0.1:40112 - "GET /health HTTP/1.1" 503 Service Unavailable`:                          true,
 		`INFO:     127.0.0.1:40112 - "POST /v1/completions HTTP/1.1" 200 OK`:                                  true,
+		`INFO:     127.0.0.1:40112 - "GET /health HTTP/1.1" 404 Not Found`:                                    false,
+		`127.0.0.1 - - [01/Jan/2026 10:00:00] "GET /health HTTP/1.1" 404 -`:                                   false,
+		"127.0.0.1 - - [01/Jan/2026 10:00:00] \"\x1b[33mGET /health HTTP/1.1\x1b[0m\" 404 -":                  false,
+		`[GIN] 2026/01/01 - 10:00:00 | 404 |      21.3µs |       127.0.0.1 | GET      "/health"`:              false,
+		`INFO:     127.0.0.1:40112 - "GET /jobs/7 HTTP/1.1" 404 Not Found`:                                    true,
+		`INFO:     10.0.0.7:40112 - "GET /health HTTP/1.1" 404 Not Found`:                                     true,
 		`INFO:     10.0.0.7:40112 - "GET /metrics HTTP/1.1" 200 OK`:                                           true,
 	} {
 		var out strings.Builder
