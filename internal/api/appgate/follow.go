@@ -256,7 +256,7 @@ func (f *follower) release(m *member, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if err != nil && (m.err == nil || errors.Is(err, errRefused) != errors.Is(m.err, errRefused)) {
-		f.cfg.Logger.Warn("cannot get routes from a member", "member", m.address, "error", err)
+		f.logFailure(m, err)
 	}
 	m.watched = false
 	m.table = nil
@@ -268,6 +268,19 @@ func (f *follower) release(m *member, err error) {
 		!slices.ContainsFunc(f.members, func(m *member) bool { return m.err == nil }) {
 		f.giveUp(fmt.Errorf("member %s %w", m.address, err))
 	}
+}
+
+// logFailure logs why a watch has ended. Every reload of a member ends one, which does no harm while
+// another member responds. It needs mu.
+func (f *follower) logFailure(m *member, err error) {
+	otherResponds := slices.ContainsFunc(f.members, func(other *member) bool {
+		return other != m && other.table != nil
+	})
+	if otherResponds && !errors.Is(err, errRefused) {
+		f.cfg.Logger.Info("a member is unavailable; following the others", "member", m.address, "cause", err)
+		return
+	}
+	f.cfg.Logger.Warn("cannot get routes from a member", "member", m.address, "error", err)
 }
 
 // responding returns the members that have a table, the best informed first. It needs mu.
