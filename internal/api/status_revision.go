@@ -35,6 +35,20 @@ func (s *Services) addRevision(res *pb.StatusResponse, there surroundings) {
 	}
 	dropAdviceToRegister(res, stored.Versions)
 	compareRevisions(res, stored, running)
+	if lock, _, _ := s.cfg.State.Session(auth.FleetGroup, revision.LockSession); lock != nil {
+		adviseToWait(res)
+	}
+}
+
+// adviceToApply matches the end of a problem that a running "hactl apply" is about to solve.
+var adviceToApply = regexp.MustCompile(`: (put the right one there, and )?run 'hactl apply'$`)
+
+// adviseToWait replaces that advice. The problems remain, because the lock may be from a killed run.
+func adviseToWait(res *pb.StatusResponse) {
+	for i, problem := range res.GetProblems() {
+		res.Problems[i] = adviceToApply.ReplaceAllString(problem,
+			": an apply has not finished; wait for it, or repeat it if it was interrupted")
+	}
 }
 
 // adviceToRegister matches what package modeldigest adds to a server's reason.

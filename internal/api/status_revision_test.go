@@ -87,3 +87,16 @@ func TestAdviceInAnInstancesReason(t *testing.T) {
 		t.Error("the stored instance was changed")
 	}
 }
+
+func TestAdviceDuringAnApply(t *testing.T) {
+	res := &pb.StatusResponse{}
+	compareVersion(res, &pb.Group{Name: "chat", DesiredModel: &pb.ModelRef{Name: "m", Version: "v1"}}, nil, "m:v2")
+	stored := revision.Revision{Number: 2, Hosts: map[string]string{"a": "a2"}, Pending: []string{"a"}}
+	compareRevisions(res, stored, map[string]revision.Revision{"removed": {Number: 1}})
+
+	adviseToWait(res)
+	text := strings.Join(res.GetProblems(), "\n")
+	if strings.Count(text, "wait for it") != 3 || strings.Contains(text, "hactl apply") {
+		t.Error(text)
+	}
+}

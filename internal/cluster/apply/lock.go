@@ -12,13 +12,12 @@ import (
 
 	"github.com/hastate/hastate"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/cluster/revision"
 	"github.com/hastate/hastate/internal/security/auth"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
 const (
-	// lockSession is the ID of the lock's session in auth.FleetGroup.
-	lockSession = "lock"
 	// renewEvery is how often the holder rewrites the lock, which gives it a new revision.
 	renewEvery = 2 * time.Second
 	// abandonedAfter is how long a lock must stay unchanged before another run takes it over.
@@ -65,7 +64,7 @@ func acquireLock(
 // awaitAbandonedLock watches an existing lock, and returns it if it stays unchanged. It returns nil
 // if there is no lock or it is released, and errLocked if its holder renews it.
 func awaitAbandonedLock(ctx context.Context, conn cluster, report func(string)) (*pb.Session, error) {
-	held, err := conn.get(ctx, lockSession)
+	held, err := conn.get(ctx, revision.LockSession)
 	if held == nil || err != nil {
 		return nil, err
 	}
@@ -76,7 +75,7 @@ func awaitAbandonedLock(ctx context.Context, conn cluster, report func(string)) 
 	start := time.Now()
 	for time.Since(start) < abandonedAfter {
 		_ = retry.Sleep(ctx, pollEvery) // if ctx is canceled, get returns the error
-		held, err = conn.get(ctx, lockSession)
+		held, err = conn.get(ctx, revision.LockSession)
 		if held == nil || err != nil {
 			return nil, err
 		}
@@ -107,14 +106,14 @@ func (l *lock) startRenewing(ctx context.Context, onTakeover func(error)) {
 
 // write replaces old, which may be nil, with this run's lock.
 func (l *lock) write(ctx context.Context, old *pb.Session) error {
-	return l.compareAndSwap(ctx, old, &pb.Session{Id: lockSession, Owner: l.operator, Value: []byte(l.token)})
+	return l.compareAndSwap(ctx, old, &pb.Session{Id: revision.LockSession, Owner: l.operator, Value: []byte(l.token)})
 }
 
 // renew rewrites the lock. It returns nil only if the lock is still this run's.
 func (l *lock) renew(ctx context.Context) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	held, err := l.get(ctx, lockSession)
+	held, err := l.get(ctx, revision.LockSession)
 	if err != nil {
 		return err
 	}
@@ -130,10 +129,10 @@ func (l *lock) release(ctx context.Context) {
 	l.stopRenewing()
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), abandonedAfter/2)
 	defer cancel()
-	held, _ := l.get(ctx, lockSession)
+	held, _ := l.get(ctx, revision.LockSession)
 	if string(held.GetValue()) != l.token {
 		return
 	}
-	request := &pb.DeleteRequest{Id: lockSession, IfRevision: held.GetRevision()}
+	request := &pb.DeleteRequest{Id: revision.LockSession, IfRevision: held.GetRevision()}
 	_, _ = l.Sessions(auth.FleetGroup).Delete(ctx, request)
 }

@@ -18,6 +18,9 @@ const (
 	File = "revision.json"
 	// Session is its ID in the store.
 	Session = "revision"
+	// LockSession is the ID of the lock that "hactl apply" holds while it runs. A run that is killed
+	// leaves it behind.
+	LockSession = "lock"
 )
 
 // Revision is one version of all hosts' files. The zero value is none.
