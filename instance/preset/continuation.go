@@ -70,12 +70,29 @@ func checkResume(ctx context.Context, kind string, s Server, look Look) (*pb.Res
 	if fields["model"] == nil && len(look.Models) > 0 {
 		fields["model"] = cmp.Or(c.cfg.Model, look.Models[0].GetName())
 	}
+	model, _ := fields["model"].(string)
+	if servesEmbeddings(ctx, s, model) {
+		return nil, nil
+	}
 	support, err := c.probePrefill(ctx, fields)
 	if err != nil {
 		return nil, err
 	}
-	model, _ := fields["model"].(string)
 	return &pb.ResumeSupport{Model: model, Verified: support.Text, Detail: support.String()}, nil
+}
+
+// servesEmbeddings reports whether a server was started for embeddings or reranking. It may still
+// render chat prompts, with a default template.
+func servesEmbeddings(ctx context.Context, s Server, model string) bool {
+	switch s := s.(type) {
+	case *sglang:
+		return s.embeds.Load()
+	case *llamacpp:
+		// A request without input runs nothing. Without --embedding, the response is 501.
+		a, err := s.post(ctx, "/embeddings", map[string]any{"model": model})
+		return err == nil && a.status == http.StatusBadRequest && a.mentions("must be provided")
+	}
+	return false
 }
 
 func (c *client) probePrefill(ctx context.Context, fields map[string]any) (prefill.Support, error) {
