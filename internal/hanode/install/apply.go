@@ -20,6 +20,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/base/fsutil"
 	"github.com/hastate/hastate/internal/base/input"
 	"github.com/hastate/hastate/internal/base/retry"
@@ -298,7 +299,7 @@ func (a applier) activate(ctx context.Context, unit Unit, state unitState, resta
 		doing = "starting " + service
 	case restart:
 		verb = "restart"
-		doing = "restarting " + service + ", because a reload would not be enough"
+		doing = "restarting " + service
 	case current == "reloading":
 		// That reload only waits for the server, and systemd would merge this one into it.
 		_, _ = systemctl(ctx, "kill", "--kill-who=control", service)
@@ -343,7 +344,7 @@ func (a applier) await(ctx context.Context, unit Unit, ready bool) error {
 			}
 		case !ready || status.Pending == "":
 			if status.Server != nil {
-				fmt.Fprintln(a.out, strings.TrimSuffix("the model server is up: "+status.Server.Detail, ": "))
+				fmt.Fprintln(a.out, describeStarted(status.Server.Detail))
 			}
 			for _, warning := range status.Warnings {
 				fmt.Fprintln(a.out, "warning:", warning)
@@ -359,6 +360,15 @@ func (a applier) await(ctx context.Context, unit Unit, ready bool) error {
 			fmt.Fprintf(a.out, "%v: waiting for %s\n", time.Since(began).Round(time.Second), waitingFor)
 		}
 	}
+}
+
+// describeStarted returns the line for a server that needs no more waiting. detail is the result of
+// its last health check.
+func describeStarted(detail string) string {
+	if detail == instance.ReasonCold {
+		return "the node is up, and starts its model server when it is needed"
+	}
+	return strings.TrimSuffix("the model server is up: "+detail, ": ")
 }
 
 func (u Unit) status(ctx context.Context) (res reloader.Response, err error) {

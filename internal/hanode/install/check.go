@@ -20,7 +20,6 @@ import (
 	"syscall"
 
 	"github.com/hastate/hastate/internal/base/fsutil"
-	"github.com/hastate/hastate/internal/cluster/provision"
 	"github.com/hastate/hastate/internal/hanode/config"
 )
 
@@ -31,7 +30,7 @@ func (p *Plan) check(ctx context.Context, units []Unit, work string, stderr io.W
 			continue
 		}
 		installed := in.unit.installedOptions()
-		if err := checkTarget(in.options, installed, stderr); err != nil {
+		if err := in.checkTarget(installed, stderr); err != nil {
 			return in.unit.explain(err)
 		}
 		if err := in.checkNeighbors(ctx, installed, stderr); err != nil {
@@ -80,15 +79,15 @@ func (in *installation) checkHost() error {
 	for _, word := range slices.Concat([]string{backupDirOf(o)}, command, in.writable) {
 		if m := sandboxedPath.FindStringSubmatch(word); m != nil {
 			return fmt.Errorf("the service's sandbox hides %s: "+
-				"use a path under /opt or /srv in %s or %s, or open the sandbox with 'systemctl edit %s'",
-				m[1], provision.ConfigFile, config.EnvFile, in.unit.editName())
+				"use a path under /opt or /srv in %s, or open the sandbox with 'systemctl edit %s'",
+				m[1], in.advice.paths, in.unit.editName())
 		}
 	}
 	for i, word := range command {
 		if relativePath.MatchString(word) || i == 0 && strings.Index(word, "/") > 0 {
 			return fmt.Errorf("the path in %s is relative, but the service has another working directory: "+
 				"use an absolute path under /opt or /srv in %s",
-				word, provision.ConfigFile)
+				word, in.advice.settings)
 		}
 	}
 	return nil

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/internal/base/fsutil"
 	"github.com/hastate/hastate/internal/cluster/provision"
 	"github.com/hastate/hastate/internal/hanode/config"
@@ -87,6 +88,18 @@ func TestCheckAccess_MissingModel(t *testing.T) {
 	}
 }
 
+func TestDescribeStarted(t *testing.T) {
+	for detail, want := range map[string]string{
+		"":                  "the model server is up",
+		"no health route":   "the model server is up: no health route",
+		instance.ReasonCold: "the node is up, and starts its model server when it is needed",
+	} {
+		if got := describeStarted(detail); got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+}
+
 func TestCheckTarget(t *testing.T) {
 	with := func(command string) config.Options {
 		return config.Options{
@@ -105,7 +118,8 @@ func TestCheckTarget(t *testing.T) {
 		{"", "", "nothing listens on 127.0.0.1:1", false},
 	} {
 		var said strings.Builder
-		err := checkTarget(with(test.command), with(test.installed), &said)
+		in := installation{options: with(test.command)}
+		err := in.checkTarget(with(test.installed), &said)
 		if (err != nil) != test.refused ||
 			!strings.Contains(said.String(), test.warning) ||
 			test.warning == "" && said.Len() > 0 {

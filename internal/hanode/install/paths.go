@@ -240,7 +240,7 @@ func unreadable(path string, err error) error {
 	switch {
 	case sandboxedPath.MatchString(path):
 		return fmt.Errorf("the service's sandbox hides %s: "+
-			"use a path under /opt or /srv, or open the sandbox with 'systemctl edit hanode'",
+			"use a path under /opt or /srv, or open the sandbox with 'systemctl edit' on the node's unit",
 			path)
 	case errors.Is(err, os.ErrNotExist):
 		return fmt.Errorf("%s does not exist", path)

@@ -47,6 +47,7 @@ type installation struct {
 	variables map[string]string
 	// writable is the result of writablePaths.
 	writable []string
+	advice   advice
 }
 
 func (in *installation) variable(name string) string { return in.variables[name] }
@@ -72,7 +73,7 @@ func (p *Plan) read(ctx context.Context, validate Validate, stderr io.Writer) er
 		return err
 	}
 	for _, unit := range append([]Unit{HostUnit}, servers...) {
-		in := &installation{unit: unit, files: p.files}
+		in := &installation{unit: unit, files: p.files, advice: adviceFor(p.dir)}
 		from := filepath.Join(p.dir, string(unit))
 		if err := in.readOptions(ctx, from, validate, stderr); err != nil {
 			return unit.explain(err)

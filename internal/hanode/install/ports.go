@@ -26,10 +26,11 @@ import (
 // checkTarget finds a target at which no server will respond. A wrapper may listen on another port
 // than its command names, so that is an error only if the installed configuration shows that it
 // does not.
-func checkTarget(o, installed config.Options, stderr io.Writer) error {
+func (in *installation) checkTarget(installed config.Options, stderr io.Writer) error {
+	o := in.options
 	if len(o.Child.Command) == 0 {
-		for _, in := range o.Instances {
-			address := config.AddressOf(in.Target)
+		for _, watched := range o.Instances {
+			address := config.AddressOf(watched.Target)
 			if host, _, _ := net.SplitHostPort(address); input.Loopback(host) && portOwner(address) == "" {
 				fmt.Fprintf(stderr, "hanode: warning: nothing listens on %s: "+
 					"start the model server, or correct the instance's target\n",
@@ -52,7 +53,7 @@ func checkTarget(o, installed config.Options, stderr io.Writer) error {
 		return nil
 	}
 	err := fmt.Errorf("the server's command has port %s, but the instance's target has %s: make them the same in %s",
-		command, target, provision.ConfigFile)
+		command, target, in.advice.settings)
 	if command, target := ports(installed); isKnownServer(o.Child.Command) || command != "" && command == target {
 		return err
 	}
@@ -78,8 +79,7 @@ func (in *installation) checkNeighbors(ctx context.Context, installed config.Opt
 	o := in.options
 	for _, address := range []string{o.Listen, o.HTTPListen, o.APIListen, o.Gate.Listen} {
 		if owner := portOwner(address); owner != "" && !ownService.MatchString(owner) {
-			return fmt.Errorf("%s is in use by %s: stop it, or choose another port in %s",
-				address, owner, provision.ConfigFile)
+			return fmt.Errorf("%s is in use by %s: %s", address, owner, in.advice.freePort)
 		}
 	}
 	if len(o.Child.Command) == 0 {
@@ -104,10 +104,9 @@ func (in *installation) checkNeighbors(ctx context.Context, installed config.Opt
 	}
 	if owner != "" {
 		return fmt.Errorf("the model server's address %s is in use by %s\n"+
-			"to use that server as it is, with its models, remove the child section from %s\n"+
+			"to use that server as it is, with its models, remove %s from %s\n"+
 			"to let hanode start and restart the server, stop and disable the other one",
-			address, owner,
-			provision.ConfigFile)
+			address, owner, in.advice.command, in.advice.settings)
 	}
 	pulled := func(store string) bool {
 		models, _ := os.ReadDir(filepath.Join(store, "manifests"))
@@ -118,10 +117,8 @@ func (in *installation) checkNeighbors(ctx context.Context, installed config.Opt
 		!pulled("/var/cache/hanode/.ollama/models") &&
 		serverVariable(o.Child.Command, in.variable, "OLLAMA_MODELS") == "" {
 		fmt.Fprintf(stderr, "hanode: warning: this server will not see the models that Ollama's own service has "+
-			"pulled. To use them, run "+
-			"'mv %s /srv/ollama && chown -R hanode: "+
-			"/srv/ollama', put OLLAMA_MODELS=/srv/ollama into %s, and install again\n",
-			ollamaStore, config.EnvFile)
+			"pulled. To use them, run 'mv %s /srv/ollama && chown -R hanode: /srv/ollama', %s\n",
+			ollamaStore, in.advice.useOllamaStore)
 	}
 	return nil
 }
