@@ -15,9 +15,12 @@ func RolloutProgress(resp *pb.GetRolloutResponse) string {
 	const barWidth = 20
 	r := resp.GetRollout()
 	goal := r.GetTarget()
+	phase := RolloutPhase(r)
 	switch r.GetPhase() {
-	case pb.RolloutPhase_ROLLOUT_PHASE_ROLLING_BACK, pb.RolloutPhase_ROLLOUT_PHASE_ROLLED_BACK,
-		pb.RolloutPhase_ROLLOUT_PHASE_FAILED:
+	case pb.RolloutPhase_ROLLOUT_PHASE_ROLLING_BACK, pb.RolloutPhase_ROLLOUT_PHASE_ROLLED_BACK:
+		goal = r.GetPrevious()
+		phase += " to"
+	case pb.RolloutPhase_ROLLOUT_PHASE_FAILED:
 		goal = r.GetPrevious()
 	}
 	have := 0
@@ -45,5 +48,5 @@ func RolloutProgress(resp *pb.GetRolloutResponse) string {
 	full := barWidth * have / all
 	return fmt.Sprintf("[%s%s] %d/%d %s %s: %s",
 		strings.Repeat("#", full), strings.Repeat(".", barWidth-full), have, all,
-		RolloutPhase(r), Model(goal), strings.Join(parts, ", "))
+		phase, Model(goal), strings.Join(parts, ", "))
 }
