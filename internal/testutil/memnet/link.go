@@ -82,15 +82,15 @@ func (l *Link) closeArrival(opened time.Time) time.Time {
 	return l.arrival(opened)
 }
 
-// timesOut is when TCP keep-alives end a connection that is opened now, or zero. l may be nil.
-func (l *Link) timesOut(c net.KeepAliveConfig) time.Time {
+// timesOut is when TCP keep-alives end a connection, or zero. l may be nil.
+func (l *Link) timesOut(opened time.Time, c net.KeepAliveConfig) time.Time {
 	if l == nil || !c.Enable {
 		return time.Time{}
 	}
 	probing := time.Duration(c.Count) * c.Interval
 	for _, o := range l.Outages {
 		switch {
-		case passed(o.From), o.Asleep:
+		case !opened.Before(o.From), o.Asleep:
 		case o.Resets: // the worst cases: a probe has just been answered, or is just due
 			return o.From.Add(c.Idle + probing)
 		case o.To.Sub(o.From) >= probing:

@@ -112,17 +112,21 @@ func (n *network) Dial(ctx context.Context, d *net.Dialer, address string) (net.
 	if from, ok := d.LocalAddr.(*net.TCPAddr); ok {
 		local.IP = from.IP
 	}
+	opened := time.Now()
+	if via.link != nil {
+		opened = opened.Add(-4 * max(latency, via.link.Delay)) // an outage may have begun during the handshakes
+	}
 	up := newStream()
 	down := newStream()
-	l.pending <- &conn{in: up, out: down, local: addr, remote: local, link: via.link, opened: time.Now()}
+	l.pending <- &conn{in: up, out: down, local: addr, remote: local, link: via.link, opened: opened}
 	return &conn{
 		in:       down,
 		out:      up,
 		local:    local,
 		remote:   addr,
 		link:     via.link,
-		opened:   time.Now(),
-		timesOut: via.link.timesOut(d.KeepAliveConfig),
+		opened:   opened,
+		timesOut: via.link.timesOut(opened, d.KeepAliveConfig),
 	}, nil
 }
 
