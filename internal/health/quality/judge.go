@@ -7,7 +7,7 @@
 // What clients get is only a suspicion, because they may have asked for it. A sample confirms or
 // clears that. It is a canary of a few tokens, with a prompt of our own.
 //
-//  1. A new process gives two samples while it is idle. The faster one is its speed.
+//  1. A new process gives up to two samples while it is idle. The faster one is its speed.
 //  2. A suspicion leads to another sample. If that is bad, the server is wrong, and gates avoid it.
 //  3. A wrong server keeps giving samples. After several bad ones it needs a restart. A good one
 //     ends all of that.
@@ -144,13 +144,17 @@ func (j *Judge) WantsSample(now time.Time, idle bool) bool {
 	case j.work.Abandoned != j.checked.Abandoned && j.fastest > 0 && !j.work.Avoided:
 		// If no client waits for its answer, only a sample shows the speed.
 		return rested
-	case j.samples < firstSamples:
+	case j.samples < firstSamples && !j.clientsConfirmSpeed():
 		return idle && sinceLast >= j.Interval
 	default:
 		// Other requests slow a sample down, so only an idle server can be measured.
 		return j.Slowed() && idle && rested
 	}
 }
+
+// clientsConfirmSpeed reports whether the first sample had little warm-up in it. A second one would then
+// only delay a request.
+func (j *Judge) clientsConfirmSpeed() bool { return j.fastest > 0 && j.fastest <= 2*j.work.TokenTime }
 
 func (j *Judge) suspectsAnswers() bool { return j.work.BadAnswers >= suspiciousRun }
 
