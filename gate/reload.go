@@ -49,6 +49,7 @@ func (r *Reloader) Retiring() bool { return r.gate.shared.Cluster.Following() }
 func (r *Reloader) Quiesce(ctx context.Context, timeout func(group string) time.Duration, force bool) error {
 	stuck, restore := r.gate.server.Quiesce(ctx, timeout)
 	if force || stuck == 0 {
+		r.gate.server.KeepUnstreamed()
 		return nil
 	}
 	restore()

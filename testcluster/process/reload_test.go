@@ -7,10 +7,12 @@ package process
 import (
 	"errors"
 	"fmt"
+	"io"
 	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strconv"
 	"strings"
 	"sync"
@@ -205,6 +207,60 @@ func TestReload_RollingUpgradeUnderLoad(t *testing.T) {
 				})
 			}
 		})
+	}
+}
+
+// generatedTokens reads the counter of a host's model server.
+func (r reloadable) generatedTokens(t *testing.T, h *host) float64 {
+	t.Helper()
+	res, err := http.Get("http://" + r.apis[h.id] + "/metrics") //nolint:noctx // it always responds
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer res.Body.Close()
+	metrics, _ := io.ReadAll(res.Body)
+	sample := regexp.MustCompile(`(?m)^vllm:generation_tokens_total.* (\S+)$`).FindSubmatch(metrics)
+	if sample == nil {
+		t.Fatalf("no counter in %s", metrics)
+	}
+	count, _ := strconv.ParseFloat(string(sample[1]), 64)
+	return count
+}
+
+func TestReload_UnstreamedRequestsDoNotStartOver(t *testing.T) {
+	t.Parallel()
+	r := startReloadable(t, "gate: {balance: spread}")
+	r.drain(t, 200*time.Millisecond)
+
+	// The request takes 20 s.
+	var client sync.WaitGroup
+	var servedBy string
+	defer client.Wait()
+	client.Go(func() {
+		body := object{"model": "fake-1b", "prompt": "Once upon a time", "max_tokens": 400}
+		res, err := post(t.Context(), "http://"+r.gates[r.hosts[0].id]+r.path, body)
+		if err != nil {
+			t.Error(err)
+			return
+		}
+		defer res.Body.Close()
+		servedBy = res.Header.Get("X-HA-Server")
+	})
+
+	var busy *host
+	eventually(t, "a server with the request", func() error {
+		for _, h := range r.hosts {
+			if r.generatedTokens(t, h) > 40 { // more than its canaries
+				busy = h
+				return nil
+			}
+		}
+		return errors.New("all are idle")
+	})
+	reloadNode(t, busy, "")
+	client.Wait()
+	if servedBy != busy.id {
+		t.Errorf("the request began on %s, and ended on %q", busy.id, servedBy)
 	}
 }
 

@@ -208,6 +208,18 @@ func (g *Gate) Quiesce(ctx context.Context, timeout func(group string) time.Dura
 	return wouldCut.Load(), g.endQuiesce
 }
 
+// KeepUnstreamed lets the balanced requests that are not streamed outlive a reload. On another
+// server they would have to start over. If the reload restarts their server, they still can.
+func (g *Gate) KeepUnstreamed() {
+	for _, server := range g.servers {
+		for _, attempt := range server.runningAttempts() {
+			if server.SurvivesDemotion && attempt.Kind() == attempts.Balanced && !attempt.Request.Info.Streams {
+				g.cfg.Attempts.Detach(attempt)
+			}
+		}
+	}
+}
+
 // endQuiesce returns the servers to service, and wakes the held requests.
 func (g *Gate) endQuiesce() {
 	for _, server := range g.servers {
