@@ -40,7 +40,11 @@ func (c *checker) identifyKey() *protocol.Failure {
 		return nil
 	}
 	if len(keys) > 0 {
-		call.appKeyName = c.client.KeyName(c.r.Context(), call.Group, keys)
+		name, failure := c.client.AwaitKeyName(c.r.Context(), call.Group, keys)
+		if failure != nil {
+			return failure
+		}
+		call.appKeyName = name
 		call.keyUnknown = call.appKeyName == ""
 		call.keyPolicy = app.policies.Policy(call.appKeyName)
 	}

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/gate/internal/protocol"
+	"github.com/hastate/hastate/internal/base/retry"
 )
 
 const (
@@ -39,13 +40,54 @@ type keyLookup struct {
 	// name is empty if the key is invalid, or no member has responded yet.
 	name    string
 	expires time.Time
+	// outcome is that of the latest lookup.
+	outcome lookupOutcome
 	// running is closed when the current lookup ends. It is nil without one.
 	running chan struct{}
+}
+
+// lookupOutcome says how the members have responded to a lookup.
+type lookupOutcome int
+
+const (
+	// lookupAnswered means that a member has checked the key.
+	lookupAnswered lookupOutcome = iota
+	// lookupUnsupported means that those which responded cannot, as in older releases.
+	lookupUnsupported
+	// lookupUnreachable means that none could be reached, or accepted this gate.
+	lookupUnreachable
+)
+
+// AwaitKeyName is KeyName for a request whose limits depend on the name. While no member can be
+// reached, it waits for up to the hold time, as the request would have to anyway.
+func (g *Gate) AwaitKeyName(ctx context.Context, group string, keys []string) (name string, _ *protocol.Failure) {
+	holdTime := g.cfg.Limits.HoldTime
+	began := time.Now()
+	for {
+		name, outcome := g.lookUpKey(ctx, group, keys)
+		if name != "" || outcome != lookupUnreachable {
+			return name, nil
+		}
+		if time.Since(began) >= holdTime {
+			return "", unavailable(
+				"no server's gate can be reached; " + g.cfg.Cluster.Primary(group).TimeoutReason(holdTime),
+			)
+		}
+		_ = retry.Sleep(ctx, holdPoll)
+		if ctx.Err() != nil {
+			return "", nil //nolint:nilerr // the request ends as one whose client has left
+		}
+	}
 }
 
 // KeyName returns the name of the first valid one of a client's API keys, or "" if no member has
 // given one. Only a key that has no name yet waits for a member, preferably one of that group.
 func (g *Gate) KeyName(ctx context.Context, group string, keys []string) string {
+	name, _ := g.lookUpKey(ctx, group, keys)
+	return name
+}
+
+func (g *Gate) lookUpKey(ctx context.Context, group string, keys []string) (name string, _ lookupOutcome) {
 	cache := &g.keyNames
 	cache.mu.Lock()
 	defer cache.mu.Unlock()
@@ -54,8 +96,8 @@ func (g *Gate) KeyName(ctx context.Context, group string, keys []string) string 
 		lookup.running = make(chan struct{})
 		g.background.Go(func() {
 			// Other requests share the result, so the lookup outlives this one.
-			name, responded := g.askKeyName(context.WithoutCancel(ctx), group, keys)
-			cache.finish(lookup, name, responded)
+			name, outcome := g.askKeyName(context.WithoutCancel(ctx), group, keys)
+			cache.finish(lookup, name, outcome)
 		})
 	}
 
@@ -67,7 +109,7 @@ func (g *Gate) KeyName(ctx context.Context, group string, keys []string) string 
 		}
 		cache.mu.Lock()
 	}
-	return lookup.name
+	return lookup.name, lookup.outcome
 }
 
 // entry finds or adds an entry. A full cache drops the keys without a name first. The caller holds
@@ -88,10 +130,11 @@ func (k *keyNames) entry(hash keyHash) *keyLookup {
 }
 
 // finish ends a lookup. Without a response, the previous name stays.
-func (k *keyNames) finish(lookup *keyLookup, name string, responded bool) {
+func (k *keyNames) finish(lookup *keyLookup, name string, outcome lookupOutcome) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if responded {
+	lookup.outcome = outcome
+	if outcome == lookupAnswered {
 		lookup.name = name
 	}
 	ttl := keyNameTTL
@@ -105,10 +148,11 @@ func (k *keyNames) finish(lookup *keyLookup, name string, responded bool) {
 
 // askKeyName returns the first response of any member. It asks one more whenever one fails or is
 // slow.
-func (g *Gate) askKeyName(ctx context.Context, group string, keys []string) (name string, responded bool) {
+func (g *Gate) askKeyName(ctx context.Context, group string, keys []string) (name string, _ lookupOutcome) {
 	type result struct {
 		name string
-		ok   bool
+		// status is 0 without a response.
+		status int
 	}
 	nodes := g.membersServingFirst(group)
 	results := make(chan result, len(nodes))
@@ -117,9 +161,13 @@ func (g *Gate) askKeyName(ctx context.Context, group string, keys []string) (nam
 		endpoint.Header[protocol.HeaderKeyName] = keys
 		// A member without the endpoint responds to a POST with 401.
 		status, body, err := endpoint.Do(ctx, protocol.PollTimeout, http.MethodPost, "/", nil)
-		results <- result{string(body), err == nil && status == http.StatusOK}
+		if err != nil {
+			status = 0
+		}
+		results <- result{string(body), status}
 	}
 
+	outcome := lookupUnreachable
 	timeout := time.After(protocol.PollTimeout)
 	for next, failures := 0, 0; failures < len(nodes); next++ {
 		if next < len(nodes) {
@@ -128,16 +176,19 @@ func (g *Gate) askKeyName(ctx context.Context, group string, keys []string) (nam
 		}
 		select {
 		case got := <-results:
-			if got.ok {
-				return got.name, true
+			if got.status == http.StatusOK {
+				return got.name, lookupAnswered
+			}
+			if got.status != 0 {
+				outcome = lookupUnsupported
 			}
 			failures++
 		case <-time.After(keyNameHedge):
 		case <-timeout:
-			return "", false
+			return "", outcome
 		}
 	}
-	return "", false
+	return "", outcome
 }
 
 // membersServingFirst returns the members, starting with a group's pool, to which the gate has open
