@@ -102,9 +102,14 @@ func (a *attached) Watch(ctx context.Context, report func(Status)) error {
 		w.sendCanary(ctx)
 		w.sendSample(ctx)
 		w.quiet.Store(w.isQuiet(time.Now()))
-		if st := w.status(); due || differs(st, last) {
+
+		// A gate dates a stall by the last step that it has seen, so it must see each one at once.
+		st := w.status()
+		hasNewStep := w.cfg.Work != nil && st.Steps != last.Steps
+		if due || hasNewStep || differs(st, last) {
 			last = st
 			report(st)
+			w.served(time.Now())
 		}
 	}
 }

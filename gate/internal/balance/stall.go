@@ -32,6 +32,8 @@ type Work struct {
 	Waited time.Duration
 	// Stuck is evidence.Suspicion.Stuck.
 	Stuck time.Duration
+	// OneEngine is set if that is about one engine, while others may make steps.
+	OneEngine bool
 	// Unresponsive is evidence.Suspicion.Unresponsive.
 	Unresponsive time.Duration
 	// NeedsTrial is set if it has no requests, and only a request could show that it works.
@@ -95,6 +97,9 @@ func (s *Stall) Observe(now time.Time, w Work) bool {
 	case length >= limit:
 		if s.Since.IsZero() {
 			s.Since = s.onset(now.Add(-max(length, w.Unresponsive)))
+			if !w.OneEngine && s.moved.After(s.Since) && w.Steps > 0 && w.Unresponsive == 0 {
+				s.Since = s.moved // a suspicion may be older than the engine's last step
+			}
 			s.Unsure = w.Unsure
 		}
 		s.onTrial = false

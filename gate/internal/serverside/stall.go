@@ -123,6 +123,7 @@ func (s *Server) observeStall(now time.Time, status InstanceStatus, waiting wait
 		Still:        status.Still,
 		Waited:       waiting.longest,
 		Stuck:        status.Suspicion.Stuck,
+		OneEngine:    status.Suspicion.Engine != "",
 		Unresponsive: status.Suspicion.Unresponsive,
 		NeedsTrial:   !status.Suspicion.HasCanary && s.Count().Load() == 0,
 		Unsure:       !sure,
@@ -180,22 +181,40 @@ func (s *Server) findCauses(now, since time.Time, status InstanceStatus, waiting
 		}
 	}
 
-	// The streams may have moved away before counters that lag have shown the stall.
-	silent := s.slots.fellSilent
-	if silent.parts == s.parts.Load() && since.Sub(silent.lastOutput) < balance.StallTime {
-		waiting.lastOutput = silent.lastOutput
-	}
-
-	// A stream shows when the last step ended. An engine admits the requests that came during that.
-	step := cmp.Or(s.slots.meter.Pace(now).Event, causeBefore/2)
+	from, to := s.lastStep(now, since, status, waiting)
 	for _, attempt := range found.recent {
-		ahead := waiting.lastOutput.Sub(attempt.Began())
-		if waiting.lastOutput.IsZero() || (ahead >= 0 && ahead <= 2*step+admissionTime) {
+		if !attempt.Began().Before(from) && !attempt.Began().After(to) {
 			found.admitted = attempt
 			break
 		}
 	}
 	return found
+}
+
+// lastStep returns when a request must have come if the engine has admitted it with its last step,
+// before a stall that began at since. The caller holds slots.mu.
+func (s *Server) lastStep(now, since time.Time, status InstanceStatus, waiting waits) (from, to time.Time) {
+	// The streams may have moved away before counters that lag have shown the stall.
+	lastOutput := waiting.lastOutput
+	silent := s.slots.fellSilent
+	if silent.parts == s.parts.Load() && since.Sub(silent.lastOutput) < balance.StallTime {
+		lastOutput = silent.lastOutput
+	}
+
+	// A stream shows when that step ended.
+	if !lastOutput.IsZero() {
+		step := cmp.Or(s.slots.meter.Pace(now).Event, causeBefore/2)
+		return lastOutput.Add(-2*step - admissionTime), lastOutput
+	}
+
+	// The counters of a busy engine show that it had ended by since. An idle engine has made none.
+	wasBusy := slices.ContainsFunc(s.runningAttempts(), func(attempt *exchange.Attempt) bool {
+		return attempt.Request.Info.NeedsEngine && attempt.Began().Before(since.Add(-causeAfter))
+	})
+	if status.counted() && wasBusy {
+		return time.Time{}, since
+	}
+	return time.Time{}, now
 }
 
 // cameAround reports whether an attempt may have caused what began at a time.
