@@ -208,7 +208,7 @@ func (g *Gate) beforeSend(call *call, dest target, req *http.Request) *protocol.
 		// A server that blocks while it works misses the check. The pool knows whether it hangs.
 		mayBeBusy := health == http.StatusGatewayTimeout && !lostIt
 		if health >= http.StatusInternalServerError && !mayBeBusy {
-			return unavailable("the model server's engine has failed")
+			return failedCheck(health)
 		}
 	}
 
@@ -216,6 +216,14 @@ func (g *Gate) beforeSend(call *call, dest target, req *http.Request) *protocol.
 		return call.stream.prepare(dest, req)
 	}
 	return call.CheckServerKey(req, func(req *http.Request) upstream.Channel { return g.sideChannel(dest, req) })
+}
+
+// failedCheck returns the failure for the status of a health check, as upstream.Channel.Health gives it.
+func failedCheck(health int) *protocol.Failure {
+	if health != http.StatusBadGateway && health != http.StatusGatewayTimeout {
+		return unavailable("the model server's engine has failed")
+	}
+	return unavailable("the model server cannot be reached")
 }
 
 // sendToGate sends a request to the gate of another node. It returns the response of the model

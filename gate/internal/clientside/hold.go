@@ -58,9 +58,8 @@ func (g *Gate) hold(ctx context.Context, call *call, failed target, failure *pro
 		}
 	}
 
-	// Take one of the places for held requests. A spare is one more server of the pool, so a request
-	// that may still run there waits for it. Its start is not known yet at the time of the loss.
-	if !allowance.MayWait() && !g.cfg.Cluster.Primary(call.Group).HasSpare {
+	// Take one of the places for held requests.
+	if !allowance.MayWait() && !g.hasThirdServer(call) {
 		return call.giveUp(failure)
 	}
 	if refusal := g.startHolding(call, failure); refusal != nil {
@@ -78,6 +77,14 @@ func (g *Gate) hold(ctx context.Context, call *call, failed target, failure *pro
 		call.history.noteWait(time.Since(began))
 	}()
 	return g.awaitTarget(ctx, &held, holdTime-allowance.Held)
+}
+
+// hasThirdServer reports whether a request that has lost two servers has another one to wait for,
+// which an SDK would also try. A spare counts, although its start is not known yet at the loss.
+func (g *Gate) hasThirdServer(call *call) bool {
+	const lostServers = 2
+	inLargerPool := call.balancing != nil && len(g.pools[call.Group].members()) > lostServers
+	return inLargerPool || g.cfg.Cluster.Primary(call.Group).HasSpare
 }
 
 // awaitTarget returns nil once a held request has a target to try. It returns an error if timeLeft

@@ -55,8 +55,12 @@ type pool struct {
 	// known has the members at that time, with their model versions.
 	known map[string]string
 
-	// mu guards averageLoad.
+	// mu guards the fields below.
 	mu sync.Mutex
+	// epoch is the latest lease that checkLeased has seen.
+	epoch uint64
+	// epochSeen is when it first saw that lease.
+	epochSeen time.Time
 	// averageLoad is the moving average of the number of running and queued requests.
 	averageLoad float64
 }
@@ -193,18 +197,38 @@ func (p *pool) avoidedWhileOthersWork(node string) bool {
 }
 
 // checkLeased returns why a balanced request should wait for the pool instead of going to the
-// primary at node, or nil. Under the lease, it could not be raced.
-func (p *pool) checkLeased(call *call, node string) *protocol.Failure {
+// primary, or nil. Under the lease, it could not be raced, and no capacity would apply.
+func (p *pool) checkLeased(call *call, primary target) *protocol.Failure {
+	node := primary.name(p.cfg.Node)
+	if p.mayHaveReturned(node, primary.epoch) {
+		p.pollMember(node, 0, 0)
+		return unavailable(reasonNoPrimary)
+	}
 	if p.avoidedWhileOthersWork(node) {
 		return unavailable(exchange.ErrStalled.Error())
 	}
 	if p.silent(node) && slices.ContainsFunc(p.servers(), p.isWorking) {
 		return unavailable(exchange.ErrUnresponsive.Error())
 	}
-	if call.alternatives.avoids(p.target(node)) && len(p.servers()) > 1 {
+	accepting := len(p.servers())
+	couldBeRaced := accepting > 1 || (accepting == 1 && p.cfg.Cluster.Primary(p.group).HasSpare)
+	if call.alternatives.avoids(p.target(node)) && couldBeRaced {
 		return unavailable("all model servers have just failed the request")
 	}
 	return nil
+}
+
+// mayHaveReturned reports whether a primary is out of the pool only by a report from before its
+// lease. After an outage, it would otherwise get all held requests.
+func (p *pool) mayHaveReturned(node string, epoch uint64) bool {
+	p.mu.Lock()
+	if epoch != p.epoch {
+		p.epoch = epoch
+		p.epochSeen = time.Now()
+	}
+	since := p.epochSeen
+	p.mu.Unlock()
+	return p.gates.Outdated(node, p.group, since) && !p.report(node).Accepting && !p.silent(node)
 }
 
 // confirmSilence reports whether a node's silence justifies moving its requests to one of others,

@@ -239,8 +239,9 @@ func (s *secondAttempt) chargeStall(ran time.Duration) {
 		return
 	}
 	// An engine may seem stalled only because of this request's long prompt, which would stall each
-	// server that gets it. An attempt that has ended at once has stalled none.
-	if ran >= longWait {
+	// server that gets it. An attempt that has ended at once has stalled none. Without a prompt, the
+	// request may just be long, and would be raced again at each silence of its server.
+	if ran >= longWait || !s.call.Info.Generates {
 		budget.SpendStall(time.Now())
 	}
 }

@@ -87,7 +87,7 @@ func (g *Gate) choose(call *call) (target, *protocol.Failure) {
 
 	dest, failure := g.chooseStandbyOrPrimary(call)
 	if failure == nil && call.balancing != nil {
-		failure = g.pools[call.Group].checkLeased(call, dest.name(g.cfg.Node))
+		failure = g.pools[call.Group].checkLeased(call, dest)
 		if failure != nil {
 			dest = target{}
 		}

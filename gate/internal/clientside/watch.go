@@ -246,6 +246,8 @@ type raceTerms struct {
 	minWait time.Duration
 	// allows reports whether a request may have one. If it is nil, each may.
 	allows func(*call) bool
+	// bystander is exchange.Event.Bystander.
+	bystander func(*exchange.Exchange) bool
 	// mayWait is set if they may queue for a place.
 	mayWait bool
 	// hasRoom is set if a place is free now.
@@ -263,7 +265,7 @@ func (g *Gate) race(running []*exchange.Attempt, now time.Time, why attempts.Eve
 		}
 		return terms.allows == nil || terms.allows(call)
 	}
-	event := exchange.Event{Event: why, Alternative: mayRace}
+	event := exchange.Event{Event: why, Alternative: mayRace, Bystander: terms.bystander}
 
 	// Handle only decides that an attempt should be raced. The race starts here.
 	for _, attempt := range running {

@@ -82,7 +82,8 @@ func (r *report) patience(timeout time.Duration) time.Duration { return timeout 
 func (r *report) store(fetched balance.Report, err error) {
 	now := time.Now()
 	took := time.Since(r.began)
-	if err != nil || took > r.patience(lateTime) {
+	late := !r.answered.IsZero() && took > r.patience(lateTime) // the first has nothing to compare with
+	if err != nil || late {
 		r.troubled = now
 	}
 	if err == nil {
@@ -268,6 +269,12 @@ func (s *Set) SetLoad(node, group string, running, own int) {
 
 // Known reports whether a poll of a gate has ended.
 func (s *Set) Known(node, group string) bool { return !s.lastReport(node, group).ended.IsZero() }
+
+// Outdated reports whether a gate's last poll succeeded, but began before a time.
+func (s *Set) Outdated(node, group string, since time.Time) bool {
+	r := s.lastReport(node, group)
+	return r.err == nil && !r.answered.IsZero() && r.answered.Before(since)
+}
 
 // ExpectChange returns the polls of a gate to their shortest interval.
 func (s *Set) ExpectChange(node, group string) {
