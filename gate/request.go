@@ -191,6 +191,7 @@ func senderOf(header http.Header) exchange.Sender {
 		Placement:  protocol.ReadPlacement(header),
 		AsFallback: header.Get(protocol.HeaderFallback) != "",
 		Prefilled:  header.Get(protocol.HeaderPrefilled),
+		Examine:    header.Get(protocol.HeaderExamine) != "",
 	}
 	sender.Epoch, _ = strconv.ParseUint(header.Get(protocol.HeaderEpoch), 10, 64) // 0 without the header
 

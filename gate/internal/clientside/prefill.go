@@ -5,6 +5,7 @@ package clientside
 import (
 	"context"
 	"crypto/sha256"
+	"encoding/json"
 	"errors"
 	"maps"
 	"net/http"
@@ -12,6 +13,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/gate/internal/dialect"
+	"github.com/hastate/hastate/gate/internal/protocol"
 	"github.com/hastate/hastate/gate/internal/upstream"
 	"github.com/hastate/hastate/gate/resume"
 	"github.com/hastate/hastate/internal/servers/prefill"
@@ -113,7 +115,7 @@ func (p *prefillProbe) wait(ctx context.Context) (prefill.Support, error) {
 func (g *Gate) probePrefill(call *call, dest target, req *http.Request, fields string) *prefillProbe {
 	key := g.probeKey(call, dest, fields)
 	newChannel := func() upstream.Channel { return g.sideChannel(dest, req) }
-	return g.prefills.start(key, recentPrefill, newChannel, probeWith(fields))
+	return g.prefills.start(key, recentPrefill, newChannel, probeWith(dest, fields))
 }
 
 // probeAhead is probePrefill for a stream that is starting. The result is only a forecast, so a
@@ -128,7 +130,7 @@ func (g *Gate) probeAhead(call *call, dest target, req *http.Request, fields str
 	if probe := probes.similar(key); probe != nil {
 		return probe
 	}
-	return probes.startLocked(key, prefillTTL, newChannel, probeWith(fields))
+	return probes.startLocked(key, prefillTTL, newChannel, probeWith(dest, fields))
 }
 
 func (g *Gate) probeKey(call *call, dest target, fields string) prefillKey {
@@ -147,10 +149,29 @@ func (g *Gate) probeKey(call *call, dest target, fields string) prefillKey {
 // probeFunc sends the requests of a probe.
 type probeFunc func(context.Context, upstream.Channel) (prefill.Support, error)
 
-func probeWith(fields string) probeFunc {
+func probeWith(dest target, fields string) probeFunc {
 	return func(ctx context.Context, server upstream.Channel) (prefill.Support, error) {
+		if dest.local == nil {
+			if support := examineRemotely(ctx, server, fields); support != nil {
+				return *support, nil
+			}
+		}
 		return prefill.Probe(server.Poster(ctx), fields)
 	}
+}
+
+// examineRemotely has the gate beside a server run the probe. It returns nil if that fails, for
+// example because the gate is of release 0.5.0.
+func examineRemotely(ctx context.Context, server upstream.Channel, fields string) *prefill.Support {
+	server.Header = server.Header.Clone()
+	server.Header.Set(protocol.HeaderExamine, "1")
+	status, body, err := server.Poster(ctx)(protocol.ExaminePath, []byte(fields))
+
+	var result protocol.Examination
+	if err != nil || status != http.StatusOK || json.Unmarshal(body, &result) != nil {
+		return nil
+	}
+	return result.Support
 }
 
 // similar returns a current probe of the key's server and variant, or nil. Once that server has had

@@ -107,6 +107,8 @@ type Sender struct {
 	Placement *protocol.Placement
 	// AsFallback is set if the gate uses the local server as a fallback target.
 	AsFallback bool
+	// Examine is set if it has sent protocol.HeaderExamine.
+	Examine bool
 	// Resends is set if the gate would send the request to another server.
 	Resends bool
 	// Prefilled is protocol.HeaderPrefilled. An application gate's own probes have none.

@@ -60,6 +60,8 @@ const (
 	HeaderCounted = "X-Ha-Counted"
 	// 0.6.0 response: NAME:VERSION of the model on the server that began the response.
 	HeaderModelVersion = "X-Ha-Model-Version"
+	// 0.6.0 request: respond with an Examination of the server, for the fields in the body.
+	HeaderExamine = "X-Ha-Examine"
 )
 
 // Some agents retry a failed stream only if it has HeaderPublicID. HeaderShouldRetry overrides the
@@ -175,6 +177,8 @@ type Placement struct {
 	// MayTakeLong is set if the request has lost a server after a long wait without output. That
 	// server may only have been working on it. Release 0.5.0 does not send it.
 	MayTakeLong bool
+	// Yields is set if the request has less than the default priority. Release 0.5.0 does not send it.
+	Yields bool
 }
 
 // Encode returns the value of HeaderBalance. gate is the sender's node.
@@ -190,6 +194,9 @@ func (p Placement) Encode(gate string) string {
 	}
 	if p.MayTakeLong {
 		query.Set("long", "1")
+	}
+	if p.Yields {
+		query.Set("yields", "1")
 	}
 	return query.Encode()
 }
@@ -210,5 +217,6 @@ func ReadPlacement(h http.Header) *Placement {
 		Gate:         query.Get("gate"),
 		WantsLoad:    query.Has("load"),
 		MayTakeLong:  query.Has("long"),
+		Yields:       query.Has("yields"),
 	}
 }

@@ -127,7 +127,11 @@ func (c *call) send(ctx context.Context, out *http.Request) (*http.Response, *pr
 	if failure := c.CheckServerKey(req, c.visit.server.gate.Channel); failure != nil {
 		return nil, failure
 	}
-	res, failure := c.visit.Send(req)
+	send := c.visit.Send
+	if c.wantsExamination(req) {
+		send = c.visit.examine
+	}
+	res, failure := send(req)
 	if failure != nil {
 		return nil, failure
 	}

@@ -29,7 +29,8 @@ const (
 	SGLang
 )
 
-// Support is what one server continues with one model. The zero value is nothing.
+// Support is what one server continues with one model. The zero value is nothing. Gates exchange it
+// as JSON, so its fields keep their names, and the values of Server their numbers.
 type Support struct {
 	Server Server
 	// Text is set if a message can be continued in its text.
