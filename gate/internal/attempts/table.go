@@ -24,6 +24,8 @@ type Attempt[R any] struct {
 	Slot bool
 	// MayTakeLong is protocol.Placement.MayTakeLong. It is set before the attempt enters a table.
 	MayTakeLong bool
+	// Yields is protocol.Placement.Yields, and is set at the same time.
+	Yields bool
 	// Failover belongs to the gate's watcher.
 	Failover Failover
 

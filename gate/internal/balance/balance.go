@@ -59,6 +59,10 @@ type Report struct {
 	Incoming bool `json:"incoming,omitempty"`
 	// PriorityOrder is nil unless the server has reported one. Release 0.5.0 does not send it.
 	PriorityOrder *servers.PriorityOrder `json:"priority_order,omitempty"`
+	// Yields is set if some of its requests have less than the default priority. Queues is set if
+	// requests wait at the server. Release 0.5.0 sends neither.
+	Yields bool `json:"yields,omitempty"`
+	Queues bool `json:"queues,omitempty"`
 	Offer
 	Pace
 }
@@ -174,6 +178,11 @@ func Load(servers []Server) (n int) {
 
 // Limit is the number of requests at which s is full on a route that spreads.
 func Limit(servers []Server, s Server) int {
+	// With adapters, a queue may or may not mean that the server is full. A cached prompt is not
+	// worth that risk while another server has less to do.
+	if s.Mixed && s.Queues {
+		return int(share(servers, s)) + 1
+	}
 	return cmp.Or(s.Capacity, int(overload*share(servers, s))+slack)
 }
 

@@ -93,6 +93,7 @@ func (g *Gate) assign(call *call, node string, servers []balance.Server) target 
 	state.Model = g.cfg.Cluster.Model(call.Group, node)
 	// The members of a large pool are polled rarely, so their responses must report the load.
 	state.WantsLoad = len(servers) > smallPool
+	state.Yields = call.standing.yields
 
 	// The best of the other servers is the one whose cache is worth warming.
 	state.Second = ""

@@ -17,14 +17,7 @@ func (p *pool) release(taken place) {
 	node := taken.node
 	queue := &p.queue
 	queue.mu.Lock()
-	queue.sent[node]--
-	if queue.sent[node] == 0 {
-		delete(queue.sent, node)
-	}
-	queue.placed[taken.standing]--
-	if queue.placed[taken.standing] == 0 {
-		delete(queue.placed, taken.standing)
-	}
+	queue.count(node, taken.standing, -1)
 	if taken.responded {
 		queue.pace[node] = queue.pace[node].Add(time.Now())
 	}
@@ -51,9 +44,11 @@ func (p *pool) dispatch() {
 	defer p.queue.mu.Unlock()
 	p.adjustReports(servers)
 
-	// First, fill the free places.
+	// First, fill the free places. A request that asks for less than the default priority gets only
+	// those that no other wants.
 	anyTicket := func(*ticket) bool { return true }
 	hasFreePlace := func(s balance.Server) bool { return s.Running < s.Window }
+	p.grant(servers, func(t *ticket) bool { return !t.yields }, hasFreePlace)
 	p.grant(servers, anyTicket, hasFreePlace)
 
 	// Then use the servers that have no window, and so no limit, and the full ones at which this
@@ -110,8 +105,7 @@ func (p *pool) grant(servers []balance.Server, eligible func(*ticket) bool, open
 			server = balance.Queue(choices, next.call.balancing.key)
 		}
 
-		p.queue.sent[server.Node]++
-		p.queue.placed[next.standing]++
+		p.queue.count(server.Node, next.standing, 1)
 		servers[indexOfNode(servers, server.Node)].Running++
 		next.granted <- server
 	}

@@ -4,6 +4,7 @@ package clientside
 
 import (
 	"math"
+	"slices"
 
 	"github.com/hastate/hastate/gate/internal/balance"
 )
@@ -33,9 +34,9 @@ func (p *pool) standingOf(call *call, servers []balance.Server) standing {
 }
 
 // overtaking returns the test for the waiting requests that may enter a full server, or nil if all
-// requests have the same priority. Such a request is more urgent than another one of this gate.
-// Clients choose their own priorities, so that lets none take more than its share of the places.
-// The caller holds mu, also while it uses the test.
+// requests have the same priority. Such a request is more urgent than another one of this gate, or
+// than one at the servers that yields. Clients choose their own priorities, so that lets none take
+// more than its share of the places. The caller holds mu, also while it uses the test.
 func (q *queue) overtaking(servers []balance.Server) func(*ticket) bool {
 	competitors := map[any]bool{}
 	var first, last int64 = math.MaxInt64, math.MinInt64
@@ -52,7 +53,8 @@ func (q *queue) overtaking(servers []balance.Server) func(*ticket) bool {
 	for waiting := range q.waiting.Ends {
 		note(waiting.standing)
 	}
-	if first >= last {
+	someYield := slices.ContainsFunc(servers, func(s balance.Server) bool { return s.Yields })
+	if first >= last && (!someYield || len(competitors) == 0) {
 		return nil
 	}
 
@@ -65,7 +67,8 @@ func (q *queue) overtaking(servers []balance.Server) func(*ticket) bool {
 	share := max(1, places/max(1, len(competitors)))
 	return func(t *ticket) bool {
 		withinShare := !contested || q.countAhead(t.standing) < share
-		return t.rank < last && withinShare
+		moreUrgent := t.rank < last || (someYield && !t.yields)
+		return moreUrgent && withinShare
 	}
 }
 

@@ -29,6 +29,8 @@ type queue struct {
 	sent map[string]int
 	// placed counts the same requests by their standing.
 	placed map[standing]int
+	// byClient counts them by their client.
+	byClient map[any]int
 	// pace is the recent rate of this gate's responses from each node.
 	pace map[string]balance.Rate
 	// clients tracks whether several clients of this gate compete for the pool.
@@ -36,11 +38,31 @@ type queue struct {
 }
 
 func newQueue() queue {
+	byClient := map[any]int{}
 	return queue{
-		sent:    map[string]int{},
-		placed:  map[standing]int{},
-		pace:    map[string]balance.Rate{},
-		waiting: fairqueue.Queue[*ticket]{Rank: func(t *ticket) int64 { return t.rank }},
+		sent:     map[string]int{},
+		placed:   map[standing]int{},
+		byClient: byClient,
+		pace:     map[string]balance.Rate{},
+		waiting: fairqueue.Queue[*ticket]{
+			Rank: func(t *ticket) int64 { return t.rank },
+			Load: func(client any) int { return byClient[client] },
+		},
+	}
+}
+
+// count changes the number of places that a client has at a node. The caller holds mu.
+func (q *queue) count(node string, owner standing, change int) {
+	addCount(q.sent, node, change)
+	addCount(q.placed, owner, change)
+	addCount(q.byClient, owner.client, change)
+}
+
+// addCount changes an entry, and removes it at 0.
+func addCount[K comparable](counts map[K]int, key K, change int) {
+	counts[key] += change
+	if counts[key] == 0 {
+		delete(counts, key)
 	}
 }
 
@@ -131,8 +153,7 @@ func (p *pool) takePlaceIfFree(call *call, dest target) bool {
 	}
 	node := dest.name(p.cfg.Node)
 	call.place = place{pool: p, node: node, standing: call.standing}
-	p.queue.sent[node]++
-	p.queue.placed[call.standing]++
+	p.queue.count(node, call.standing, 1)
 	return true
 }
 

@@ -72,7 +72,7 @@ func (p *fullPool) enqueue(count int, key, body string) {
 	}
 }
 
-func TestQueue_KeysTakeTurns(t *testing.T) {
+func TestQueue_TheKeyWithFewerPlacesGoesFirst(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newFullPool(t, gatetest.ShortHold)
 		p.enqueue(4, "k1", "batch")
@@ -92,7 +92,7 @@ func TestQueue_KeysTakeTurns(t *testing.T) {
 				t.Error(res.Status)
 			}
 		}
-		got, want := strings.Join(order, " "), "batch other batch other batch batch"
+		got, want := strings.Join(order, " "), "other other batch batch batch batch"
 		if got != want {
 			t.Errorf("got %q, want %q", got, want)
 		}

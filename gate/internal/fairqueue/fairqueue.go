@@ -3,17 +3,22 @@
 // Package fairqueue is a queue whose clients take turns.
 package fairqueue
 
-import "slices"
+import (
+	"math"
+	"slices"
+)
 
 // lookahead is how many of a client's items Pop considers for a preferred one, and how often in a
 // row it passes over the first.
 const lookahead = 8
 
-// Queue serves urgent items first, and then one item of each client in turn. The zero value is
-// empty. The caller synchronizes it.
+// Queue serves urgent items first, and then the client with the least load. Clients with the same
+// load take turns. The zero value is empty. The caller synchronizes it.
 type Queue[T comparable] struct {
 	// Rank orders a client's items, the lowest first. If it is nil, all are equal.
 	Rank func(T) int64
+	// Load returns how much a client is using now. If it is nil, all are equal.
+	Load func(client any) int
 
 	urgent line[T]
 	// turns has the clients with items, the next one first. served is the last one that had a turn.
@@ -85,25 +90,46 @@ func (q *Queue[T]) Pop(usable, preferred func(T) bool) (item T, ok bool) {
 	if i := slices.IndexFunc(q.urgent.items, usable); i >= 0 {
 		return q.take(&q.urgent, i), true
 	}
-	for turn, l := range q.turns {
-		i := slices.IndexFunc(l.items, usable)
-		if i < 0 {
-			continue
-		}
-		ahead := slices.IndexFunc(l.items[i:min(i+lookahead, len(l.items))], func(item T) bool {
-			return preferred(item) && usable(item) && !q.before(l.items[i], item)
-		})
-		if ahead > 0 && l.passed < lookahead {
-			i += ahead
-			l.passed++
-		} else {
-			l.passed = 0
-		}
-		q.turns = append(slices.Delete(q.turns, turn, turn+1), l)
-		q.served = l
-		return q.take(l, i), true
+	turn := q.nextTurn(usable)
+	if turn < 0 {
+		return item, false
 	}
-	return item, false
+
+	l := q.turns[turn]
+	i := slices.IndexFunc(l.items, usable)
+	if i < 0 { // it has just become unusable
+		return item, false
+	}
+	ahead := slices.IndexFunc(l.items[i:min(i+lookahead, len(l.items))], func(item T) bool {
+		return preferred(item) && usable(item) && !q.before(l.items[i], item)
+	})
+	if ahead > 0 && l.passed < lookahead {
+		i += ahead
+		l.passed++
+	} else {
+		l.passed = 0
+	}
+	q.turns = append(slices.Delete(q.turns, turn, turn+1), l)
+	q.served = l
+	return q.take(l, i), true
+}
+
+// nextTurn returns the position in turns of the client to serve, or -1 if none has a usable item.
+// By turns alone, a client with long requests would come to hold nearly all places.
+func (q *Queue[T]) nextTurn(usable func(T) bool) int {
+	next := -1
+	least := math.MaxInt
+	for turn, l := range q.turns {
+		load := 0
+		if q.Load != nil {
+			load = q.Load(l.client)
+		}
+		if load < least && slices.ContainsFunc(l.items, usable) {
+			next = turn
+			least = load
+		}
+	}
+	return next
 }
 
 // Remove reports whether the item was in the queue.

@@ -46,6 +46,22 @@ func TestPop_UrgentItemsAndThenClientsInTurn(t *testing.T) {
 	}
 }
 
+func TestPop_TheClientWithTheLeastLoadGoesFirst(t *testing.T) {
+	loads := map[any]int{byte('a'): 2}
+	q := Queue[string]{Load: func(client any) int { return loads[client] }}
+	push(&q, "a1 a2 b1 b2 b3", 100)
+
+	var got []string
+	for range q.Len() {
+		item, _ := q.Pop(always, never)
+		loads[item[0]]++
+		got = append(got, item)
+	}
+	if want := "b1 b2 a1 b3 a2"; strings.Join(got, " ") != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
 func TestPop_NewClientsDoNotStarveABatch(t *testing.T) {
 	var q Queue[string]
 	push(&q, "b1 b2 b3", 100)

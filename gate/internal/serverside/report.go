@@ -13,8 +13,7 @@ import (
 )
 
 const (
-	// stepTime is how early a request must reach vLLM or SGLang so that it does not miss their next
-	// batch.
+	// stepTime is how early a request must reach a server so that it does not miss the next batch.
 	stepTime = 400 * time.Millisecond
 	// revertingPenalty divides the weight of a server whose version is being rolled back.
 	revertingPenalty = 8
@@ -34,6 +33,7 @@ func (s *Server) Report() balance.Report {
 		Weight:        cmp.Or(s.Weight, 1),
 		StoresNothing: s.storesNothing.Load(),
 		PriorityOrder: s.priorityOrder.Load(),
+		Queues:        status.Queued > 0,
 		Slowed:        status.Suspicion.Slowed,
 		Wrong:         status.Suspicion.Wrong != "",
 	}
@@ -52,6 +52,7 @@ func (s *Server) Report() balance.Report {
 		s.describeStall(&report, status, now)
 	}
 	report.Shared = s.slots.senders.Besides(exchange.LocalGate, now)
+	report.Yields = s.slots.yields && report.Running > 0
 	s.adjustWindow(&report, now)
 	return report
 }
@@ -89,9 +90,14 @@ func (s *Server) adjustWindow(report *balance.Report, now time.Time) {
 	case !fixed && learnedIsTighter:
 		report.Window = learned
 		report.Learned = true
-	case report.Window > 0 && reportsLoad:
-		// Requests that take a single batch must be at the server before that batch starts. Allow
-		// for them, up to twice the window.
+	case servesAdapters:
+		// Each model has its own slots, or else its requests wait while those of others pass them.
+		report.Window *= max(1, s.slots.listedModels)
+	}
+
+	// Requests that take a single batch must be at the server before that batch starts. Allow for
+	// them, up to twice the window. Other kinds of server may have no queue.
+	if servers.Of(s.Kind).OpenAI {
 		nextBatch := int(s.slots.singleBatch.PerSecond(now) * stepTime.Seconds())
 		report.Window += min(report.Window, nextBatch)
 	}

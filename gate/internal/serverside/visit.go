@@ -49,6 +49,7 @@ func (s *Server) Enter(
 ) (*Visit, *protocol.Failure) {
 	visit := &Visit{server: s, request: attempt.Request, attempt: attempt, placement: placement}
 	attempt.MayTakeLong = placement != nil && placement.MayTakeLong
+	attempt.Yields = placement != nil && placement.Yields
 	if failure := visit.admit(method); failure != nil {
 		return visit, failure
 	}
