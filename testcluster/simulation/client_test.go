@@ -164,9 +164,9 @@ func (r *run) request(id int) (path, contentType, body string) {
 	}
 
 	var history, document, tools string
-	if j.conversation > 0 {
+	if j.conversation > 0 { // its text decides its server, so each variant has another
 		history = fmt.Sprintf(`{"role":"user","content":"text %d %s"},{"role":"assistant","content":"yes"},`,
-			j.conversation, strings.Repeat("x", 3000))
+			uint64(j.conversation)+r.variant<<32, strings.Repeat("x", 3000))
 	}
 	if j.blocks > 0 {
 		document = strings.Repeat("x", longPromptBytes) + " "

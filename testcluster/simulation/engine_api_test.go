@@ -128,6 +128,9 @@ func (e *engine) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 
+	if r.Method == http.MethodPost {
+		e.run.note(logLine, "%s gets %s", e.name, r.URL.Path)
+	}
 	e.awaitFrontEnd(r.Context())
 	if kind == serialServer {
 		e.awaitBacklog(r.Context())

@@ -100,6 +100,8 @@ type sequence struct {
 	left int
 	// unread is the number of steps until its first token.
 	unread int
+	// computed is the time that its steps have taken. It is lost with the server, unless it is streamed.
+	computed time.Duration
 	// progress receives a value for each token.
 	progress chan struct{}
 	// ended is closed when the request has left the server.
@@ -170,6 +172,11 @@ func (e *engine) stop() bool {
 			e.run.change(func() { e.run.results[q.id].delivery.lostServers++ })
 		}
 	}
+	for _, q := range e.running {
+		if q.id != noJob && !q.stream {
+			e.run.change(func() { e.run.results[q.id].unavoidable += q.computed })
+		}
+	}
 	e.requests = nil
 	e.waiting = nil
 	e.running = nil
@@ -224,10 +231,10 @@ func (e *engine) loop(ctx context.Context) {
 	}
 }
 
-// admissible reports whether the adapter slot allows a model. It needs mu.
-func (e *engine) admissible(model string) bool {
-	return model == baseModel ||
-		!slices.ContainsFunc(e.running, func(q *sequence) bool { return q.model != baseModel && q.model != model })
+// admissible reports whether the adapter slot of a rank allows a model. It needs mu.
+func (e *engine) admissible(model string, rank int) bool {
+	hasOtherAdapter := func(q *sequence) bool { return q.rank == rank && q.model != baseModel && q.model != model }
+	return model == baseModel || !slices.ContainsFunc(e.running, hasOtherAdapter)
 }
 
 // schedule fills the free seats, and returns how long the step takes.
@@ -243,7 +250,7 @@ func (e *engine) schedule() (takes time.Duration, busy bool) {
 	seatsPerRank := e.seats / e.run.engine.rankCount()
 	slices.SortStableFunc(e.waiting, func(a, b *sequence) int { return a.priority - b.priority })
 	e.waiting = slices.DeleteFunc(e.waiting, func(q *sequence) bool {
-		if taken[q.rank] >= seatsPerRank || e.stall.hung[q.rank] || !e.admissible(q.model) {
+		if taken[q.rank] >= seatsPerRank || e.stall.hung[q.rank] || !e.admissible(q.model, q.rank) {
 			return false
 		}
 		taken[q.rank]++
@@ -321,6 +328,7 @@ func (e *engine) advance(q *sequence) {
 	if q.id != noJob {
 		e.computedAt = time.Now()
 	}
+	q.computed += e.run.engine.step
 	q.unread--
 	if q.unread >= 0 || q.fatal {
 		return
@@ -451,11 +459,16 @@ func (e *engine) serves() bool { return e.works() && time.Since(e.since) > 2*s }
 func (e *engine) hasSeat(model string) bool {
 	taken := len(e.running)
 	for _, q := range e.waiting {
-		if e.admissible(q.model) {
+		if e.admissible(q.model, q.rank) {
 			taken++
 		}
 	}
-	return taken < e.seats && e.admissible(model)
+	for rank := range e.run.engine.rankCount() {
+		if e.admissible(model, rank) {
+			return taken < e.seats
+		}
+	}
+	return false
 }
 
 func must(err error) {

@@ -147,10 +147,29 @@ func compare(gated, twin *run) map[subject]figure {
 		figures[subject{"low throughput", "seconds for nine tenths of the tokens"}] = figure{
 			gated:  gated.tokens[count].Seconds(),
 			direct: direct,
-			limit:  direct / minThroughput,
+			limit:  direct/minThroughput + gated.rampUp().Seconds(),
 		}
 	}
 	return figures
+}
+
+// rampUp is how much later than directly the servers may be full for the first time. A request that
+// has waited at its gate opens its connection only then. Gates that share out an unknown capacity
+// see free seats only when the gauges show them.
+func (sc *scenario) rampUp() (longest time.Duration) {
+	applications := map[application]bool{}
+	for _, c := range sc.clients {
+		applications[c.application()] = true
+		longest = max(longest, 2*sc.roundTrip(c.jobs[0]))
+	}
+	switch {
+	case sc.engine.declared:
+		return longest
+	case len(applications) > 1:
+		return longest + sc.engine.lag
+	default:
+		return 0 // no request waits at a gate
+	}
 }
 
 // compareTimes adds the mean of each feeling over those jobs that got an answer in both runs.
@@ -166,8 +185,10 @@ func compareTimes(figures map[subject]figure, whose string, jobs []int, gated, t
 				continue
 			}
 			allowance := 2*gated.roundTrip(id) + min(got.unavoidable, feeling.of(got))
-			if !healthy {
-				allowance += gated.engine.step // the remaining servers are in the middle of a step more often
+			// After a fault, the remaining servers are in the middle of a step more often. So is the
+			// server that a conversation stays on for its cached prompt.
+			if !healthy || gated.jobs[id].conversation > 0 {
+				allowance += gated.engine.step
 			}
 			each = append(each, figure{
 				gated:   feeling.of(got).Seconds(),

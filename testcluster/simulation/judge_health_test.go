@@ -189,7 +189,7 @@ func judgeHealth(r *run) []violation {
 	// A server that fails every request serves nobody, so it may be restarted like one that crashes.
 	maxRestarts := maxFutileRestarts
 	if r.faults[0].kind == serverErrors {
-		maxRestarts = child.DefaultCrashes
+		maxRestarts = child.DefaultCrashes + int(r.story[len(r.story)-1].at/child.DefaultWindow)
 	}
 	for _, name := range wrong {
 		if got := r.misrouted[name]; got > 0 && 100*got >= maxWrongPercent*later {

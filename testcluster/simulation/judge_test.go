@@ -90,7 +90,10 @@ func judgeRequests(gated, twin *run) (all []violation) {
 func (r *run) justifiedRuns(id int, mayLookHung bool) int {
 	got := r.results[id]
 	runs := len(got.calls) + got.disturbed + len(r.sites[r.clientOf(id).site].outages)
-	if mayLookHung || r.jobs[id].toolCall > 0 {
+	if r.jobs[id].toolCall > 0 {
+		return 2 * runs // it falls silent each time
+	}
+	if mayLookHung {
 		runs++
 	}
 	return runs
@@ -115,7 +118,7 @@ func (sc *scenario) healthyWithout(disturbs func(job) bool) bool {
 
 // tell returns the events of a job and of the servers, or everything, with the logs of the gates.
 func (r *run) tell(job int, everything bool) string {
-	const maxLines = 16
+	const maxLines = 60
 	var lines []string
 	for _, l := range r.story {
 		if l.job == job || l.job == -1 || everything && l.job == logLine {

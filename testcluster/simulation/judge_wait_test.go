@@ -108,6 +108,9 @@ func (e *engine) locate(q *sequence, at *whereabouts) {
 	large := q.size > largeFactor*e.largestAnswered
 	suspect := justBefore || large || !hasCounters && e.isFirstInLine(q)
 
+	if suspect && !at.keptUntil.IsZero() { // it has had its second attempt, and that server has stalled too
+		at.awaitsVerdict = true
+	}
 	if !hasCounters && (suspect || !q.stream && !q.vector) {
 		at.awaitsVerdict = true
 	}
@@ -145,7 +148,8 @@ func (r *run) sampleWaits() {
 	anyUp := r.countServers(func(e *engine) bool { return e.http != nil }) > 0
 	anyReachable := r.countServers(func(e *engine) bool { return e.http != nil && !e.unreachable }) > 0
 	verifying := r.countServers(func(e *engine) bool { return time.Since(e.asked) < s }) > 0
-	oneServes := r.countServers((*engine).serves) == 1
+	serving := r.countServers((*engine).serves)
+	oneServes := serving == 1
 	free := make([]bool, len(r.clients))
 	for i, c := range r.clients {
 		free[i] = r.servable(c, &r.jobs[c.jobs[0]].model)
@@ -155,7 +159,7 @@ func (r *run) sampleWaits() {
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.sampleUnavoidable(jobs, free)
+	r.sampleUnavoidable(jobs, free, serving > 0)
 	r.blackout = r.blackout || !anyUp
 	r.cutOff = r.cutOff || !anyReachable
 	for id, at := range jobs {
@@ -209,7 +213,7 @@ func (c client) application() application { return application{c.key, c.site} }
 
 // sampleUnavoidable adds to the waits that no gate can remove. free says for each client whether it
 // can reach a free seat. It needs mu.
-func (r *run) sampleUnavoidable(jobs []whereabouts, free []bool) {
+func (r *run) sampleUnavoidable(jobs []whereabouts, free []bool, anyServes bool) {
 	seated := map[application][]int{}
 	taken := 0
 	for id, at := range jobs {
@@ -236,7 +240,7 @@ func (r *run) sampleUnavoidable(jobs []whereabouts, free []bool) {
 			}
 		}
 		hasItsShare := len(seated) > 1 && ahead >= taken/len(seated)
-		keptBehindLesser := !at.working && ahead < len(own)
+		keptBehindLesser := anyServes && !at.working && ahead < len(own)
 		switch {
 		case r.down(r.sites[c.site], tcpRecovery):
 		case at.troubled || !at.seated && time.Now().Before(job.keptUntil): // other rules limit this

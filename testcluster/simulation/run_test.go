@@ -19,6 +19,9 @@ import (
 // warmUp is how long servers and gates run before the first client.
 const warmUp = 3 * s
 
+// canaryPeriod is the time between an idle server's canaries. Variants begin at any point of it.
+const canaryPeriod = 10 * s
+
 // access is how clients reach the servers: through gates, or directly.
 type access interface {
 	// transport serves the clients at a site.
@@ -36,7 +39,7 @@ type run struct {
 	*scenario
 	// isTwin is set if the clients connect directly.
 	isTwin bool
-	// variant decides thinks and lateStarts.
+	// variant decides zero, thinks and lateStarts.
 	variant uint64
 	// thinks has how long the client takes to send each job.
 	thinks []time.Duration
@@ -114,6 +117,9 @@ func execute(sc *scenario, variant uint64, open func(*run) access) *run {
 	}
 	for range sc.clients {
 		r.lateStarts = append(r.lateStarts, d.between(0, max(1, sc.startSpread)))
+	}
+	if variant > 0 {
+		r.zero = r.zero.Add(d.between(0, canaryPeriod))
 	}
 	for i := range sc.hosts {
 		r.engines = append(r.engines, newEngine(r, i))

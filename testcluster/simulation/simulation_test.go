@@ -93,6 +93,15 @@ func TestRareSeeds(t *testing.T) {
 		"streams leave before the gauges show a hang": 84601,
 		"a hung server renders prompts":               84023,
 		"a gate wakes up beside a hung primary":       83717,
+		"a reload meets long unstreamed requests":     84423,
+		"a bystander loses two of three servers":      83119,
+		"a key is first used in a dropout":            84465,
+		"a stream resumes over a slow link":           84477,
+		"held requests meet a new primary":            83821,
+		"a chat passes the batch of another gate":     110123,
+		"embeddings run beside long requests":         110442,
+		"a request comes just after a hang":           110280,
+		"chats pause when a sample is due":            110688,
 	} {
 		t.Run(name, func(t *testing.T) { simulate(t, seed) })
 	}
