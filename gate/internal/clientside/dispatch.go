@@ -33,7 +33,7 @@ func (p *pool) release(taken place) {
 	}
 }
 
-// dispatch gives places to waiting requests, in three rounds.
+// dispatch gives places to waiting requests, in several rounds.
 func (p *pool) dispatch() {
 	// The local server's plain report does not say how its load is shared between the gates.
 	servers := p.servers()
@@ -65,6 +65,12 @@ func (p *pool) dispatch() {
 	}
 	for i := range servers {
 		servers[i].Window = servers[i].Ceiling()
+	}
+	p.grant(servers, func(t *ticket) bool { return t.hurries && overtakes(t) }, hasFreePlace)
+
+	// Ordinary requests that pass a batch leave the last places to those with a higher priority.
+	for i := range servers {
+		servers[i].Window -= servers[i].Window / 8
 	}
 	p.grant(servers, overtakes, hasFreePlace)
 }

@@ -17,6 +17,8 @@ type standing struct {
 	rank int64
 	// yields is set if the client has asked for less than the default priority.
 	yields bool
+	// hurries is set if it has asked for more.
+	hurries bool
 }
 
 // standingOf returns a request's standing, with its priority in the order of the pool's servers.
@@ -30,7 +32,7 @@ func (p *pool) standingOf(call *call, servers []balance.Server) standing {
 	}
 	rank := order.Rank(call.Info.Priority, call.Info.HasPriority)
 	defaultRank := order.Rank(0, false)
-	return standing{client: call.queueKey(call.out, p.cfg), rank: rank, yields: rank > defaultRank}
+	return standing{client: call.queueKey(call.out, p.cfg), rank: rank, yields: rank > defaultRank, hurries: rank < defaultRank}
 }
 
 // overtaking returns the test for the waiting requests that may enter a full server, or nil if all

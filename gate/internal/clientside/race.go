@@ -7,6 +7,7 @@ import (
 	"errors"
 	"maps"
 	"net/http"
+	"strings"
 	"time"
 
 	"github.com/hastate/hastate/gate/internal/exchange"
@@ -212,7 +213,11 @@ func (s *secondAttempt) run(gate *Gate) {
 	// The second attempt has failed or lost the race.
 	if serverFailed {
 		gate.noteFailure(call, call.target, failure.Reason, failure.Started)
-		gate.recordLoss(call, failure.Cause, noNewOutput)
+
+		// A draining server does not know if the first attempt has used up a retry meanwhile.
+		if !strings.Contains(failure.Reason, exchange.ErrDrained.Error()) {
+			gate.recordLoss(call, failure.Cause, noNewOutput)
+		}
 	}
 	call.End()
 	s.cancel()

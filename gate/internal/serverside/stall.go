@@ -152,10 +152,10 @@ func (s *Server) observeStall(now time.Time, status InstanceStatus, waiting wait
 func (s *Server) findCauses(now, since time.Time, status InstanceStatus, waiting waits) causes {
 	found := causes{since: since}
 
-	// A server without counters may have been working silently until its front end stopped.
+	// A server may have been working unseen until its front end stopped.
 	lastWell := since
 	unresponsive := status.Suspicion.Unresponsive
-	if !status.counted() && unresponsive > 0 && unresponsive < now.Sub(since) {
+	if unresponsive > 0 && unresponsive < now.Sub(since) {
 		lastWell = now.Add(-unresponsive)
 	}
 	candidates := slices.DeleteFunc(s.runningAttempts(), func(attempt *exchange.Attempt) bool {
