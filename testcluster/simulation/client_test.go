@@ -164,9 +164,12 @@ func (r *run) request(id int) (path, contentType, body string) {
 	}
 
 	var history, document, tools string
-	if j.conversation > 0 { // its text decides its server, so each variant has another
+	if j.conversation > 0 {
 		history = fmt.Sprintf(`{"role":"user","content":"text %d %s"},{"role":"assistant","content":"yes"},`,
-			uint64(j.conversation)+r.variant<<32, strings.Repeat("x", 3000))
+			j.conversation, strings.Repeat("x", 3000))
+	}
+	if r.variant > 0 { // the text decides which servers a request prefers
+		history = fmt.Sprintf(`{"role":"system","content":"variant %d"},`, r.variant) + history
 	}
 	if j.blocks > 0 {
 		document = strings.Repeat("x", longPromptBytes) + " "

@@ -143,8 +143,12 @@ func compare(gated, twin *run) map[subject]figure {
 	if len(gated.tokens) > 0 && len(twin.tokens) > 0 {
 		// The last tenth depends on which request happens to be last.
 		count := min(len(gated.tokens), len(twin.tokens)) * 9 / 10
+		if gated.lastTurn >= count/2 {
+			// A long request that has waited for its turn ends late, when nothing fills the other seats.
+			count = min(count, gated.lastTurn)
+		}
 		direct := twin.tokens[count].Seconds()
-		figures[subject{"low throughput", "seconds for nine tenths of the tokens"}] = figure{
+		figures[subject{"low throughput", "seconds for the same tokens"}] = figure{
 			gated:  gated.tokens[count].Seconds(),
 			direct: direct,
 			limit:  direct/minThroughput + gated.rampUp().Seconds(),

@@ -246,6 +246,7 @@ func (r *run) sampleUnavoidable(jobs []whereabouts, free []bool, anyServes bool)
 		case at.troubled || !at.seated && time.Now().Before(job.keptUntil): // other rules limit this
 		case crowdedOut && !healthy && !keptBehindLesser: // the twin has the seats of the requests that it has lost
 		case crowdedOut && hasItsShare: // what one application gains by its turn, another loses
+			r.lastTurn = len(r.tokens)
 		default:
 			continue
 		}

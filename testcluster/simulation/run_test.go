@@ -57,7 +57,9 @@ type run struct {
 	results []result
 	// tokens has the time of each token that a server has produced.
 	tokens []time.Duration
-	story  []line
+	// lastTurn is their number when a request last waited because its application had its share.
+	lastTurn int
+	story    []line
 	// blackout is set if all servers were down at once, and cutOff if all were down or unreachable.
 	blackout, cutOff bool
 	// longestSilence is the longest that a server has had a request, and sent no output at all.
@@ -127,7 +129,11 @@ func execute(sc *scenario, variant uint64, open func(*run) access) *run {
 	a := open(r)
 	for _, f := range sc.faults {
 		r.tasks.Go(func() {
-			if r.sleepUntil(f.at) {
+			at := f.at
+			if f.kind == hangHost {
+				at -= ms // what the server sends by then does not get through its node's gate in time
+			}
+			if r.sleepUntil(at) {
 				r.inject(f, a)
 			}
 		})
