@@ -7,6 +7,11 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+	"testing/fstest"
+
+	"github.com/spf13/pflag"
+
+	"github.com/hastate/hastate/internal/cluster/revision"
 )
 
 func TestBufferText_IsAChoiceInAFleet(t *testing.T) {
@@ -34,6 +39,26 @@ func TestBufferText_IsAChoiceInAFleet(t *testing.T) {
 		cfg, err := NodeConfig(options, io.Discard)
 		if err != nil || cfg.Gate.StreamText != c.streams {
 			t.Errorf("%+v: StreamText is %v, error %v", c, cfg.Gate.StreamText, err)
+		}
+	}
+}
+
+func TestBufferText_IsOffAtEveryNodeOfAFleet(t *testing.T) {
+	root := t.TempDir()
+	files := fstest.MapFS{"host/" + revision.File: {Data: []byte("{}")}}
+	buffers := map[string]bool{"host/hanode.yaml": false, "host/chat-1/hanode.yaml": false, "other/hanode.yaml": true}
+	for name := range buffers {
+		files[name] = &fstest.MapFile{Data: []byte("node_id: n1")}
+	}
+	if err := os.CopyFS(root, files); err != nil {
+		t.Fatal(err)
+	}
+
+	noVariables := func(string) (string, bool) { return "", false }
+	for name, want := range buffers {
+		options, err := Load(filepath.Join(root, name), noVariables, pflag.NewFlagSet("", pflag.ContinueOnError))
+		if err != nil || options.buffersText() != want {
+			t.Errorf("%s: buffer_text is %v, error %v", name, options.buffersText(), err)
 		}
 	}
 }

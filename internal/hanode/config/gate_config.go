@@ -147,5 +147,5 @@ func (o Options) buffersText() bool {
 	if o.Gate.BufferText != nil {
 		return *o.Gate.BufferText
 	}
-	return o.FleetRevision == nil
+	return !o.inFleet()
 }

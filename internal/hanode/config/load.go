@@ -40,6 +40,8 @@ func Load(file string, getenv func(string) (string, bool), given *pflag.FlagSet)
 		o.FindFilesIn(filepath.Dir(file))
 		// Only a fleet's host has one.
 		o.FleetRevision, _ = os.ReadFile(filepath.Join(filepath.Dir(file), revision.File))
+		_, err := os.Stat(filepath.Join(filepath.Dir(file), "..", revision.File))
+		o.FleetServer = err == nil
 	}
 	if len(o.Instances) > 1 {
 		return o, mergeFlags(&o, &Instance{}, getenv, given, true)
@@ -66,6 +68,9 @@ func Load(file string, getenv func(string) (string, bool), given *pflag.FlagSet)
 	o.Instances = []Instance{in}
 	return o, nil
 }
+
+// inFleet reports whether the node's file was generated from a fleet file.
+func (o Options) inFleet() bool { return o.FleetRevision != nil || o.FleetServer }
 
 func mergeFlags(
 	o *Options,

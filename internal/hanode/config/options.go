@@ -55,6 +55,8 @@ type Options struct {
 	Child            Child         `yaml:"child"`
 	// FleetRevision is read together with the file.
 	FleetRevision []byte `yaml:"-"`
+	// FleetServer is set if the file is in a subdirectory of a fleet's host, as a model server's is.
+	FleetServer bool `yaml:"-"`
 }
 
 // TLS names the files for mutual TLS between nodes and with clients of the API.
