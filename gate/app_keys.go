@@ -40,7 +40,7 @@ func (c *checker) identifyKey() *protocol.Failure {
 		return nil
 	}
 	if len(keys) > 0 {
-		name, failure := c.client.AwaitKeyName(c.r.Context(), call.Group, keys)
+		name, failure := c.client.AwaitKeyName(c.r.Context(), call.Exchange, keys)
 		if failure != nil {
 			return failure
 		}

@@ -237,9 +237,8 @@ func (c *call) Handle(attempt *exchange.Attempt, event exchange.Event) attempts.
 		// This is a second attempt, which the request can do without.
 		state.Recovery = attempts.Resend
 		state.Spare = true
-		// If it may have stalled its server itself, it leaves only if the request has nothing else.
-		isBystander := event.Bystander != nil && event.Bystander(c.Exchange)
-		if event.Event == attempts.Stalled && c.attempt.Active() && !isBystander {
+		// It may have stalled its server itself, so it leaves only if the request has nothing else.
+		if event.Event == attempts.Stalled && c.attempt.Active() {
 			state.Alternative = false
 		}
 	case lockedStream != nil:

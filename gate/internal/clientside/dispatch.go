@@ -44,11 +44,9 @@ func (p *pool) dispatch() {
 	defer p.queue.mu.Unlock()
 	p.adjustReports(servers)
 
-	// First, fill the free places. A request that asks for less than the default priority gets only
-	// those that no other wants.
+	// First, fill the free places.
 	anyTicket := func(*ticket) bool { return true }
 	hasFreePlace := func(s balance.Server) bool { return s.Running < s.Window }
-	p.grant(servers, func(t *ticket) bool { return !t.yields }, hasFreePlace)
 	p.grant(servers, anyTicket, hasFreePlace)
 
 	// Then use the servers that have no window, and so no limit, and the full ones at which this

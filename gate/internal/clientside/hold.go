@@ -83,7 +83,7 @@ func (g *Gate) hold(ctx context.Context, call *call, failed target, failure *pro
 // which an SDK would also try. A spare counts, although its start is not known yet at the loss.
 func (g *Gate) hasThirdServer(call *call) bool {
 	const lostServers = 2
-	inLargerPool := call.balancing != nil && len(g.pools[call.Group].members()) > lostServers
+	inLargerPool := call.balancing != nil && g.pools[call.Group].mostMembers.Load() > lostServers
 	return inLargerPool || g.cfg.Cluster.Primary(call.Group).HasSpare
 }
 

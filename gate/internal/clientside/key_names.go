@@ -12,6 +12,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/hastate/hastate/gate/internal/exchange"
 	"github.com/hastate/hastate/gate/internal/protocol"
 	"github.com/hastate/hastate/internal/base/retry"
 )
@@ -23,6 +24,8 @@ const (
 	unknownKeyTTL = time.Second
 	// keyNameHedge is how long a lookup waits for a member before it also asks the next one.
 	keyNameHedge = 100 * time.Millisecond
+	// slowLookupTimeout applies after a lookup has reached no member. The link may only be saturated.
+	slowLookupTimeout = 15 * time.Second
 	// maxKeyNames bounds the cache, whose keys come from clients.
 	maxKeyNames = 4096
 )
@@ -60,22 +63,24 @@ const (
 
 // AwaitKeyName is KeyName for a request whose limits depend on the name. While no member can be
 // reached, it waits for up to the hold time, as the request would have to anyway.
-func (g *Gate) AwaitKeyName(ctx context.Context, group string, keys []string) (name string, _ *protocol.Failure) {
+func (g *Gate) AwaitKeyName(
+	ctx context.Context,
+	request *exchange.Exchange,
+	keys []string,
+) (string, *protocol.Failure) {
 	holdTime := g.cfg.Limits.HoldTime
-	began := time.Now()
 	for {
-		name, outcome := g.lookUpKey(ctx, group, keys)
+		name, outcome := g.lookUpKey(ctx, request.Group, keys)
 		if name != "" || outcome != lookupUnreachable {
 			return name, nil
 		}
-		if time.Since(began) >= holdTime {
-			return "", unavailable(
-				"no server's gate can be reached; " + g.cfg.Cluster.Primary(group).TimeoutReason(holdTime),
-			)
+		if time.Since(request.Began) >= holdTime {
+			timedOut := g.cfg.Cluster.Primary(request.Group).TimeoutReason(holdTime)
+			return "", unavailable("the model server cannot be reached; " + timedOut)
 		}
-		_ = retry.Sleep(ctx, holdPoll)
-		if ctx.Err() != nil {
-			return "", nil //nolint:nilerr // the request ends as one whose client has left
+		clientWaits := retry.Sleep(ctx, holdPoll) == nil
+		if !clientWaits {
+			return "", nil // the request ends like any other whose client has left
 		}
 	}
 }
@@ -94,9 +99,13 @@ func (g *Gate) lookUpKey(ctx context.Context, group string, keys []string) (name
 	lookup := cache.entry(sha256.Sum256([]byte(strings.Join(keys, "\n"))))
 	if lookup.running == nil && !time.Now().Before(lookup.expires) {
 		lookup.running = make(chan struct{})
+		timeout := protocol.PollTimeout
+		if lookup.outcome == lookupUnreachable {
+			timeout = slowLookupTimeout
+		}
 		g.background.Go(func() {
 			// Other requests share the result, so the lookup outlives this one.
-			name, outcome := g.askKeyName(context.WithoutCancel(ctx), group, keys)
+			name, outcome := g.askKeyName(context.WithoutCancel(ctx), group, keys, timeout)
 			cache.finish(lookup, name, outcome)
 		})
 	}
@@ -148,7 +157,12 @@ func (k *keyNames) finish(lookup *keyLookup, name string, outcome lookupOutcome)
 
 // askKeyName returns the first response of any member. It asks one more whenever one fails or is
 // slow.
-func (g *Gate) askKeyName(ctx context.Context, group string, keys []string) (name string, _ lookupOutcome) {
+func (g *Gate) askKeyName(
+	ctx context.Context,
+	group string,
+	keys []string,
+	timeout time.Duration,
+) (name string, _ lookupOutcome) {
 	type result struct {
 		name string
 		// status is 0 without a response.
@@ -160,7 +174,7 @@ func (g *Gate) askKeyName(ctx context.Context, group string, keys []string) (nam
 		endpoint := g.cfg.Peers.Endpoint(node, group, protocol.HeaderKeyName, "")
 		endpoint.Header[protocol.HeaderKeyName] = keys
 		// A member without the endpoint responds to a POST with 401.
-		status, body, err := endpoint.Do(ctx, protocol.PollTimeout, http.MethodPost, "/", nil)
+		status, body, err := endpoint.Do(ctx, timeout, http.MethodPost, "/", nil)
 		if err != nil {
 			status = 0
 		}
@@ -168,7 +182,7 @@ func (g *Gate) askKeyName(ctx context.Context, group string, keys []string) (nam
 	}
 
 	outcome := lookupUnreachable
-	timeout := time.After(protocol.PollTimeout)
+	deadline := time.After(timeout)
 	for next, failures := 0, 0; failures < len(nodes); next++ {
 		if next < len(nodes) {
 			node := nodes[next]
@@ -184,7 +198,7 @@ func (g *Gate) askKeyName(ctx context.Context, group string, keys []string) (nam
 			}
 			failures++
 		case <-time.After(keyNameHedge):
-		case <-timeout:
+		case <-deadline:
 			return "", outcome
 		}
 	}

@@ -165,6 +165,7 @@ func (p *pool) updateKnown(members []string) {
 		}
 	}
 	p.known = known
+	p.mostMembers.Store(max(p.mostMembers.Load(), int64(len(members))))
 }
 
 // pollRunning polls a server at which this gate has attempts. It does so more often if one of the

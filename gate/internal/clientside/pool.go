@@ -43,6 +43,8 @@ type pool struct {
 	upgraded balance.Versions
 	// cursor is where the next sweep of a large pool begins.
 	cursor atomic.Int64
+	// mostMembers is the largest size that the pool has had. A server leaves it while it restarts.
+	mostMembers atomic.Int64
 	// sessionTurn counts the sessions, which go to the servers in turn.
 	sessionTurn atomic.Uint64
 

@@ -152,26 +152,31 @@ type probeFunc func(context.Context, upstream.Channel) (prefill.Support, error)
 func probeWith(dest target, fields string) probeFunc {
 	return func(ctx context.Context, server upstream.Channel) (prefill.Support, error) {
 		if dest.local == nil {
-			if support := examineRemotely(ctx, server, fields); support != nil {
-				return *support, nil
+			result, err := examineRemotely(ctx, server, fields)
+			if err != nil {
+				return prefill.Support{}, err
+			}
+			if result.Support != nil {
+				return *result.Support, nil
 			}
 		}
 		return prefill.Probe(server.Poster(ctx), fields)
 	}
 }
 
-// examineRemotely has the gate beside a server run the probe. It returns nil if that fails, for
-// example because the gate is of release 0.5.0.
-func examineRemotely(ctx context.Context, server upstream.Channel, fields string) *prefill.Support {
+// examineRemotely has the gate beside a server run the probe. The result is empty if the response
+// is any other, as from a gate of release 0.5.0.
+func examineRemotely(ctx context.Context, server upstream.Channel, fields string) (protocol.Examination, error) {
+	const timeout = 4 * upstream.RenderTimeout // that gate limits each of the probe's requests
 	server.Header = server.Header.Clone()
 	server.Header.Set(protocol.HeaderExamine, "1")
-	status, body, err := server.Poster(ctx)(protocol.ExaminePath, []byte(fields))
+	_, body, err := server.Do(ctx, timeout, http.MethodPost, protocol.ExaminePath, []byte(fields))
 
 	var result protocol.Examination
-	if err != nil || status != http.StatusOK || json.Unmarshal(body, &result) != nil {
-		return nil
+	if json.Unmarshal(body, &result) != nil {
+		result.Support = nil
 	}
-	return result.Support
+	return result, err
 }
 
 // similar returns a current probe of the key's server and variant, or nil. Once that server has had

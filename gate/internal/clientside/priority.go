@@ -32,7 +32,12 @@ func (p *pool) standingOf(call *call, servers []balance.Server) standing {
 	}
 	rank := order.Rank(call.Info.Priority, call.Info.HasPriority)
 	defaultRank := order.Rank(0, false)
-	return standing{client: call.queueKey(call.out, p.cfg), rank: rank, yields: rank > defaultRank, hurries: rank < defaultRank}
+	return standing{
+		client:  call.queueKey(call.out, p.cfg),
+		rank:    rank,
+		yields:  rank > defaultRank,
+		hurries: rank < defaultRank,
+	}
 }
 
 // overtaking returns the test for the waiting requests that may enter a full server, or nil if all

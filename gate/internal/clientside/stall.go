@@ -27,9 +27,6 @@ func (g *Gate) raceStalled(running []*exchange.Attempt, now time.Time, report ba
 	g.race(running, now, attempts.Stalled, raceTerms{
 		minWait: minWait,
 		mayWait: true,
-		bystander: func(request *exchange.Exchange) bool {
-			return !report.Unsure && report.Causes != "" && !report.Causes.Has(request.ID)
-		},
 		allows: func(call *call) bool {
 			// A request that may be the cause would stall the next server too. Unless the stall is
 			// certain, it may also just take that long.

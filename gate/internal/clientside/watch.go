@@ -246,8 +246,6 @@ type raceTerms struct {
 	minWait time.Duration
 	// allows reports whether a request may have one. If it is nil, each may.
 	allows func(*call) bool
-	// bystander is exchange.Event.Bystander.
-	bystander func(*exchange.Exchange) bool
 	// mayWait is set if they may queue for a place.
 	mayWait bool
 	// hasRoom is set if a place is free now.
@@ -265,7 +263,7 @@ func (g *Gate) race(running []*exchange.Attempt, now time.Time, why attempts.Eve
 		}
 		return terms.allows == nil || terms.allows(call)
 	}
-	event := exchange.Event{Event: why, Alternative: mayRace, Bystander: terms.bystander}
+	event := exchange.Event{Event: why, Alternative: mayRace}
 
 	// Handle only decides that an attempt should be raced. The race starts here.
 	for _, attempt := range running {

@@ -52,8 +52,6 @@ type Event struct {
 	attempts.Event
 	// Alternative reports whether another server could take a request. If it is nil, none could.
 	Alternative func(*Exchange) bool
-	// Bystander reports whether a stall is blamed on other requests than this one. It may be nil.
-	Bystander func(*Exchange) bool
 	// Successors are the distinct model versions of the servers that a planned move may lead to.
 	Successors []string
 	// CanContinue replaces Successors for a balanced request. It reports whether some server can

@@ -16,6 +16,7 @@ import (
 	"github.com/hastate/hastate/gate/internal/protocol"
 	"github.com/hastate/hastate/gate/internal/upstream"
 	"github.com/hastate/hastate/internal/base/retry"
+	"github.com/hastate/hastate/internal/servers"
 )
 
 // lastMove is how long before the drain timeout streams move in any case.
@@ -212,8 +213,14 @@ func (g *Gate) Quiesce(ctx context.Context, timeout func(group string) time.Dura
 // server they would have to start over. If the reload restarts their server, they still can.
 func (g *Gate) KeepUnstreamed() {
 	for _, server := range g.servers {
+		// The next process will not know of these requests. So the server must show them in its
+		// counters, and queue what it gets on top of them.
+		showsItsQueue := servers.Of(server.Kind).Capacity.LoadPath != "" && server.status().Steps > 0
+		if !server.SurvivesDemotion || !showsItsQueue {
+			continue
+		}
 		for _, attempt := range server.runningAttempts() {
-			if server.SurvivesDemotion && attempt.Kind() == attempts.Balanced && !attempt.Request.Info.Streams {
+			if attempt.Kind() == attempts.Balanced && !attempt.Request.Info.Streams {
 				g.cfg.Attempts.Detach(attempt)
 			}
 		}

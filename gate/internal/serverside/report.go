@@ -52,7 +52,8 @@ func (s *Server) Report() balance.Report {
 		s.describeStall(&report, status, now)
 	}
 	report.Shared = s.slots.senders.Besides(exchange.LocalGate, now)
-	report.Yields = s.slots.yields && report.Running > 0
+	knowsPriorities := servers.Of(s.Kind).Priority.Header != ""
+	report.Yields = knowsPriorities && s.slots.yields && report.Running > 0
 	s.adjustWindow(&report, now)
 	return report
 }
@@ -90,14 +91,11 @@ func (s *Server) adjustWindow(report *balance.Report, now time.Time) {
 	case !fixed && learnedIsTighter:
 		report.Window = learned
 		report.Learned = true
-	case servesAdapters:
-		// Each model has its own slots, or else its requests wait while those of others pass them.
-		report.Window *= max(1, s.slots.listedModels)
 	}
 
 	// Requests that take a single batch must be at the server before that batch starts. Allow for
 	// them, up to twice the window. Other kinds of server may have no queue.
-	if servers.Of(s.Kind).OpenAI {
+	if reportsLoad {
 		nextBatch := int(s.slots.singleBatch.PerSecond(now) * stepTime.Seconds())
 		report.Window += min(report.Window, nextBatch)
 	}

@@ -4,7 +4,6 @@ package serverside
 
 import (
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -47,9 +46,7 @@ type slots struct {
 	senders balance.Clients
 	// lastMixed is when the server last had requests for several models.
 	lastMixed time.Time
-	// listedModels is how many of the server's listed models its requests name.
-	listedModels int
-	// yields is balance.Report.Yields.
+	// yields is set if one of its requests has less than the default priority.
 	yields bool
 }
 
@@ -209,16 +206,14 @@ func (s *Server) loadFrom(gate string) (all, own, others int) {
 // observeWork updates the stall detector and the window from the running attempts.
 func (s *Server) observeWork(running []*exchange.Attempt, now time.Time) {
 	status := s.status()
-	models := modelsOf(running)
-	listedModels := s.countListed(models)
+	mixed := namesSeveralModels(running)
 	yields := slices.ContainsFunc(running, func(attempt *exchange.Attempt) bool { return attempt.Yields })
 	waiting := s.waitsOf(running, status, now)
 
 	s.slots.mu.Lock()
 	s.observeStall(now, status, waiting)
-	s.slots.listedModels = listedModels
 	s.slots.yields = yields
-	if len(models) > 1 {
+	if mixed {
 		s.slots.lastMixed = now
 	}
 	s.slots.mu.Unlock()
@@ -226,29 +221,23 @@ func (s *Server) observeWork(running []*exchange.Attempt, now time.Time) {
 	s.updateWindow(now)
 }
 
-// modelsOf returns the models that attempts name. With adapters, those are several.
-func modelsOf(running []*exchange.Attempt) map[string]bool {
-	models := map[string]bool{}
+// namesSeveralModels reports whether the attempts that run a model name more than one, as they do
+// with adapters.
+func namesSeveralModels(running []*exchange.Attempt) bool {
+	first := ""
 	for _, attempt := range running {
-		if info := &attempt.Request.Info; info.RunsModel && info.ModelName != "" {
-			models[info.ModelName] = true
+		info := &attempt.Request.Info
+		if !info.RunsModel || info.ModelName == "" {
+			continue
+		}
+		if first == "" {
+			first = info.ModelName
+		}
+		if info.ModelName != first {
+			return true
 		}
 	}
-	return models
-}
-
-// countListed counts those of the models that the server lists.
-func (s *Server) countListed(models map[string]bool) (count int) {
-	offer := s.offer.Load()
-	if offer == nil {
-		return 0
-	}
-	for listed := range strings.SplitSeq(offer.Models, "\n") {
-		if models[listed] || models[listed+":latest"] {
-			count++
-		}
-	}
-	return count
+	return false
 }
 
 // updateWindow gives the window the latest health check, and starts a probe if the window may be
