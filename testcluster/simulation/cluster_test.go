@@ -217,10 +217,13 @@ func (c *cluster) find(name string) *node {
 	return c.byName[strings.TrimSuffix(name, ".")]
 }
 
+// members are the last primary, and the servers that the cluster knows to be ready.
 func (c *cluster) members(string) (names []string) {
-	for i := range c.engines {
-		if c.nodes[i].inPool() {
-			names = append(names, c.nodes[i].name)
+	holder := get(c, &c.primary).Holder
+	for _, n := range c.nodes[:len(c.engines)] {
+		ready := get(c, &n.record).GetState() == pb.InstanceState_INSTANCE_STATE_READY
+		if n.inPool() && (ready || n.name == holder) {
+			names = append(names, n.name)
 		}
 	}
 	return names

@@ -459,7 +459,7 @@ func (e *engine) serves() bool { return e.works() && time.Since(e.since) > 2*s }
 func (e *engine) hasSeat(model string) bool {
 	taken := len(e.running)
 	for _, q := range e.waiting {
-		if e.admissible(q.model, q.rank) {
+		if e.admissible(q.model, q.rank) || e.run.engine.hardLimit() {
 			taken++
 		}
 	}

@@ -78,6 +78,9 @@ type engineSpec struct {
 	step, lag, restart time.Duration
 }
 
+// hardLimit reports whether the operator has limited the requests of servers that may have no queue.
+func (e engineSpec) hardLimit() bool { return e.declared && e.kind != vllmServer }
+
 func (e engineSpec) rankCount() int { return max(1, e.ranks) }
 
 type site struct {

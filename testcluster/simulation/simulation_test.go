@@ -99,7 +99,7 @@ func TestRareSeeds(t *testing.T) {
 		"a stream resumes over a slow link":           84477,
 		"held requests meet a new primary":            83821,
 		"a chat passes the batch of another gate":     110123,
-		"embeddings run beside long requests":         110442,
+		"embeddings run beside long requests":         110814,
 		"a request comes just after a hang":           110280,
 		"chats pause when a sample is due":            110688,
 	} {

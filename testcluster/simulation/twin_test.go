@@ -16,6 +16,8 @@ import (
 // SDKs.
 type direct struct {
 	run *run
+	// places has a value for each request, if the operator has set a hard limit.
+	places chan struct{}
 	// run.mu guards the fields below.
 	connections []int
 	withdrawn   []bool
@@ -24,7 +26,13 @@ type direct struct {
 
 func openDirect(r *run) access {
 	r.isTwin = true
-	return &direct{r, make([]int, len(r.engines)), make([]bool, len(r.engines)), rand.New(rand.NewPCG(r.variant, 1))}
+	return &direct{
+		run:         r,
+		places:      make(chan struct{}, r.engine.seats*len(r.engines)),
+		connections: make([]int, len(r.engines)),
+		withdrawn:   make([]bool, len(r.engines)),
+		ties:        rand.New(rand.NewPCG(r.variant, 1)),
+	}
 }
 
 // hangLimit stands for a liveness probe that never errs.
@@ -71,6 +79,14 @@ func (d *direct) transport(site int) http.RoundTripper {
 	}
 	through := d.run.newTransport(func(address string) string { return address })
 	return roundTripper(func(req *http.Request) (*http.Response, error) {
+		if d.run.engine.hardLimit() {
+			select {
+			case d.places <- struct{}{}:
+				context.AfterFunc(req.Context(), func() { <-d.places })
+			case <-req.Context().Done():
+				return nil, req.Context().Err()
+			}
+		}
 		for backoff := 500 * ms; ; backoff *= 2 {
 			server, try := d.choose(), req.Clone(req.Context())
 			release := func() { d.run.change(func() { d.connections[server]-- }) }
