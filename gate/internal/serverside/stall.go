@@ -17,6 +17,8 @@ const (
 	// causeAfter later, as in a burst.
 	causeBefore = 2 * time.Second
 	causeAfter  = 250 * time.Millisecond
+	// readingInterval is the default time between two readings of a server's counters.
+	readingInterval = 500 * time.Millisecond
 	// maxRecentCauses bounds how many such requests are named.
 	maxRecentCauses = 128
 	// ordinaryStall is how long a request of ordinary size is assumed to be able to stall an
@@ -152,10 +154,14 @@ func (s *Server) observeStall(now time.Time, status InstanceStatus, waiting wait
 func (s *Server) findCauses(now, since time.Time, status InstanceStatus, waiting waits) causes {
 	found := causes{since: since}
 
-	// A server may have been working unseen until its front end stopped.
+	// A server may have been working unseen until its front end stopped. With counters, that was
+	// before their next reading.
 	lastWell := since
 	unresponsive := status.Suspicion.Unresponsive
-	if unresponsive > 0 && unresponsive < now.Sub(since) {
+	switch {
+	case unresponsive > 0 && status.counted():
+		lastWell = since.Add(readingInterval - causeAfter)
+	case unresponsive > 0 && unresponsive < now.Sub(since):
 		lastWell = now.Add(-unresponsive)
 	}
 	candidates := slices.DeleteFunc(s.runningAttempts(), func(attempt *exchange.Attempt) bool {
