@@ -55,7 +55,7 @@ func (g *Gate) raceSilentStreams(pool *pool, node string, running []*exchange.At
 	var silent []*exchange.Attempt
 	for _, attempt := range running {
 		call := callOf(attempt.Request)
-		if call != nil && attempt.Outputs() > 0 && attempt.Waited(now, balance.StallTime) {
+		if call != nil && attempt.Outputs() > 0 && attempt.Waited(now, streamSilence) {
 			silent = append(silent, attempt)
 		}
 	}
@@ -65,7 +65,7 @@ func (g *Gate) raceSilentStreams(pool *pool, node string, running []*exchange.At
 
 	others := only(pool.servers(), func(s balance.Server) bool { return s.Node != node && pool.isWorking(s) })
 	g.race(silent, now, attempts.Stalled, raceTerms{
-		minWait: balance.StallTime,
+		minWait: streamSilence,
 		hasRoom: pool.hasRoom(others),
 		allows:  func(call *call) bool { return call.allowance().MayRaceSilentStream() },
 	})
