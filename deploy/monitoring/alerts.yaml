@@ -124,8 +124,9 @@ groups:
         annotations:
           summary: "The model server of group {{ $labels.group }} at {{ $labels.instance }} in {{ $labels.hastate_cluster }} is not ready."
           runbook_url: https://github.com/hastate/hastate/blob/main/docs/monitoring.md#model-servers
+      # The range bridges the attempts to start the server, which come every 30 s while its group has no primary.
       - alert: HastateCrashLoop
-        expr: hastate_child_failed == 1
+        expr: max_over_time(hastate_child_failed[5m]) == 1 unless hastate_instance_ready == 1
         for: 1m
         labels: {severity: warning}
         annotations:
@@ -164,10 +165,12 @@ groups:
         annotations:
           summary: "{{ $labels.hastate_cluster }} serves no request, and refuses clients for their API key."
           runbook_url: https://github.com/hastate/hastate/blob/main/docs/monitoring.md#clients
+      # A few writes are slow on any busy host, and a fleet writes so little that they would be its p99.
       - alert: HastateSlowDisk
         expr: |
-          histogram_quantile(0.99, rate(hastate_log_fsync_seconds_bucket[5m])) > 0.1
-          or increase(hastate_log_slow_writes_total[10m]) > 0
+          histogram_quantile(0.9, rate(hastate_log_fsync_seconds_bucket[5m])) > 0.1
+          or increase(hastate_log_slow_writes_total[10m]) > 2.5
+          or hastate_log_stalled_seconds > 1
         for: 5m
         labels: {severity: warning}
         annotations:

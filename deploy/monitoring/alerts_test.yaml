@@ -227,14 +227,33 @@ tests:
           - {labels: '{alertname="HastateRequestsNotServed", hastate_cluster="a", key="app"}', value: 1}
           - {labels: '{alertname="HastateRequestsNotServed", hastate_cluster="a", key="typo"}', value: 1}
           - {labels: '{alertname="HastateOnlyInvalidKeys", hastate_cluster="c"}', value: 1}
+  - name: a crash loop with frequent attempts to start; the server of cluster b has recovered
+    interval: 30s
+    input_series:
+      - {series: 'hastate_child_failed{hastate_cluster="a", instance="a1", group="g"}', values: 1 0 1 0 0 1 0}
+      - {series: 'hastate_instance_ready{hastate_cluster="a", instance="a1", group="g"}', values: 0x6}
+      - {series: 'hastate_child_failed{hastate_cluster="b", instance="b1", group="g"}', values: 1x4 0 0}
+      - {series: 'hastate_instance_ready{hastate_cluster="b", instance="b1", group="g"}', values: 0x5 1}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 3m
+        exp_samples:
+          - {labels: '{alertname="HastateCrashLoop", hastate_cluster="a", group="g", instance="a1"}', value: 1}
   - name: hosts
     interval: 30s
     input_series:
-      - {series: 'hastate_log_fsync_seconds_bucket{hastate_cluster="a", instance="a1", le="0.1"}', values: 0+90x20}
+      - {series: 'hastate_log_fsync_seconds_bucket{hastate_cluster="a", instance="a1", le="0.1"}', values: 0+85x20}
       - {series: 'hastate_log_fsync_seconds_bucket{hastate_cluster="a", instance="a1", le="1"}', values: 0+100x20}
       - {series: 'hastate_log_fsync_seconds_bucket{hastate_cluster="a", instance="a1", le="+Inf"}', values: 0+100x20}
-      - {series: 'hastate_log_slow_writes_total{hastate_cluster="a", instance="a2"}', values: 0x4 1x16}
+      - {series: 'hastate_log_slow_writes_total{hastate_cluster="a", instance="a2"}', values: 0x4 1 2 3x14}
       - {series: 'hastate_log_slow_writes_total{hastate_cluster="a", instance="a3"}', values: 4x20}
+      - {series: 'hastate_log_stalled_seconds{hastate_cluster="a", instance="a4"}', values: 0+30x20}
+      # b1 is only busy: 3% of its writes are slow, and one has stalled.
+      - {series: 'hastate_log_fsync_seconds_bucket{hastate_cluster="b", instance="b1", le="0.1"}', values: 0+97x20}
+      - {series: 'hastate_log_fsync_seconds_bucket{hastate_cluster="b", instance="b1", le="1"}', values: 0+100x20}
+      - {series: 'hastate_log_fsync_seconds_bucket{hastate_cluster="b", instance="b1", le="+Inf"}', values: 0+100x20}
+      - {series: 'hastate_log_slow_writes_total{hastate_cluster="b", instance="b1"}', values: 0x4 1x16}
+      - {series: 'hastate_log_stalled_seconds{hastate_cluster="b", instance="b1"}', values: 0x4 2 0x15}
       - {series: 'hastate_standstills_total{hastate_cluster="a", instance="a1"}', values: 0x10 1x10}
       - {series: 'hastate_certificate_expires_seconds{hastate_cluster="a", instance="a1", file="soon"}', values: 500000x20}
       - {series: 'hastate_certificate_expires_seconds{hastate_cluster="a", instance="a1", file="later"}', values: 700000x20}
@@ -244,6 +263,7 @@ tests:
         exp_samples:
           - {labels: '{alertname="HastateSlowDisk", hastate_cluster="a", instance="a1"}', value: 1}
           - {labels: '{alertname="HastateSlowDisk", hastate_cluster="a", instance="a2"}', value: 1}
+          - {labels: '{alertname="HastateSlowDisk", hastate_cluster="a", instance="a4"}', value: 1}
           - {labels: '{alertname="HastateProcessPaused", hastate_cluster="a", instance="a1"}', value: 1}
           - {labels: '{alertname="HastateCertificateExpiring", hastate_cluster="a", instance="a1", file="soon"}', value: 1}
   - name: the leader lacks the backup settings; cluster b takes no backups
