@@ -9,54 +9,68 @@ import (
 	"flag"
 	"fmt"
 	"io"
+	"maps"
 	"net/http"
 	"os"
 	"path/filepath"
-	"regexp"
-	"strconv"
+	"slices"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
+
+	"go.yaml.in/yaml/v3"
 )
 
 var healthyFor = flag.Duration("healthy-for", 0, "how long Prometheus watches a healthy fleet; 0 skips TestAlerts")
 
-// watchedFleet is a fleet whose only clients use its application gate, and a real Prometheus.
+// noticeTimeout is how long a change may take to show in a query, whose window may be 5 minutes.
+const noticeTimeout = 7 * time.Minute
+
+// watchedFleet is a fleet whose only clients use its application gate, and a real Prometheus with
+// the shipped rules and the manual's scrape interval.
 type watchedFleet struct {
 	*upFleet
 	t    *testing.T
 	prom prometheusServer
 	// controls are the addresses at which the two servers take faults.
 	controls []string
-	// noStart is a file. While it exists, the servers exit at their start.
+	// noStart is a directory. While it has a file with a host's name, that host's server exits at
+	// its start.
 	noStart string
+	// backups is the directory that the fleet backs up to.
+	backups string
+	// model is what the client asks for.
+	model string
 }
 
-func startWatchedFleet(t *testing.T, rules string, interval time.Duration) *watchedFleet {
+func startWatchedFleet(t *testing.T) *watchedFleet {
 	if *healthyFor == 0 {
 		t.Skip("run make test-alerts")
 	}
 	t.Parallel()
 	binary := program(t, "prometheus", "apt install prometheus")
-	at := addresses(t, 3)
-	f := &watchedFleet{t: t, controls: at[:2], noStart: filepath.Join(t.TempDir(), "no-start")}
+	f := &watchedFleet{t: t, controls: addresses(t, 2), noStart: t.TempDir(), backups: t.TempDir(), model: "chat"}
 
-	const script = `test ! -e "$0" && exec "$@" -models chat -control $CONTROL`
+	// Fleets that run side by side cannot share the default ports of their servers.
+	servers := addresses(t, 2)
+	const script = `test ! -e "$0/$` + hostVariable + `" && exec "$@" -models chat -http $HTTP -control $CONTROL`
 	model := object{
 		"preset":        "vllm",
 		"verbatim":      true,
 		"allow_exposed": true,
 		"model":         "chat",
-		"command":       []string{"sh", "-c", script, f.noStart, enginePath, "-http", "localhost:{port}"},
+		"command":       []string{"sh", "-c", script, f.noStart, enginePath},
 	}
-	perHost := func(host int) object { return object{"env": object{"CONTROL": f.controls[host]}} }
-	f.upFleet = startUpModels(t, object{"backup_to": t.TempDir()}, map[string]object{"chat": model}, perHost)
+	perHost := func(host int) object {
+		env := object{"HTTP": servers[host], "CONTROL": f.controls[host]}
+		return object{"target": "http://" + servers[host], "env": env}
+	}
+	f.upFleet = startUpModels(t, object{"backup_to": f.backups}, map[string]object{"chat": model}, perHost)
 	f.awaitReady(t)
 
+	rules := read(t, monitoringDir+"alerts.yaml")
 	targets := read(t, filepath.Join(f.dir, "prometheus-targets.yaml"))
-	f.prom = startPrometheus(t, binary, at[2], rules, targets, interval)
-	f.prom.await(`hastate_group_eligible_standbys == 1`)
+	f.prom = startPrometheus(t, binary, addresses(t, 1)[0], rules, targets, 15*time.Second)
 	return f
 }
 
@@ -75,45 +89,58 @@ func (f *watchedFleet) complete(key, model string, timeout time.Duration) error 
 	return err
 }
 
-// expectAlerts calls step until each alert fires.
-func (f *watchedFleet) expectAlerts(step func(), names ...string) {
+// requestUntil sends a request each second until a query has a result.
+func (f *watchedFleet) requestUntil(query string, timeout time.Duration) {
 	f.t.Helper()
-	for _, name := range names {
-		eventuallyWithin(f.t, 5*time.Minute, name, func() error {
-			step()
-			return f.prom.query(fmt.Sprintf(`ALERTS{alertname="Hastate%s", alertstate="firing"}`, name))
-		})
-		f.t.Log("fires:", name)
-	}
-}
-
-// setFault gives both servers a fault, as far as they run.
-func (f *watchedFleet) setFault(fault string) {
-	for _, control := range f.controls {
-		url := "http://" + control + "/fault"
-		req, err := http.NewRequestWithContext(within(f.t), http.MethodPost, url, strings.NewReader(fault))
+	tick := time.NewTicker(time.Second)
+	defer tick.Stop()
+	eventuallyWithin(f.t, timeout, "a result from Prometheus", func() error {
+		err := f.prom.query(query)
 		if err != nil {
-			f.t.Fatal(err)
+			_ = f.complete(f.key, f.model, 3*time.Second) // the metrics show what happened
+			<-tick.C
 		}
-		if res, err := fresh.Do(req); err == nil {
-			_ = res.Body.Close()
-		}
-	}
+		return err
+	})
 }
 
-// signalNodes sends a signal to the nodes on the host whose address ends with that digit.
-func (f *watchedFleet) signalNodes(digit string, signal syscall.Signal) {
-	started := regexp.MustCompile(`127\.0\.\d+\.` + digit + `\S* runs as process (\d+)`)
-	for _, match := range started.FindAllStringSubmatch(f.up.Tail(), -1) {
-		pid, _ := strconv.Atoi(match[1])
-		if err := syscall.Kill(pid, signal); err != nil {
-			f.t.Error(err)
+// awaitHealthy waits until Prometheus has seen each node twice, and a standby.
+func (f *watchedFleet) awaitHealthy() {
+	f.t.Helper()
+	f.requestUntil(`count(sum_over_time(hastate_ready[1m]) >= 2) == 5`, noticeTimeout)
+	f.requestUntil(`hastate_group_eligible_standbys == 1`, noticeTimeout)
+}
+
+// alertDelays returns the "for" of each shipped alert, by its name without the common prefix.
+func alertDelays(t *testing.T) map[string]time.Duration {
+	var file struct {
+		Groups []struct {
+			Rules []struct {
+				Alert string
+				For   time.Duration
+			}
 		}
 	}
+	if err := yaml.Unmarshal([]byte(read(t, monitoringDir+"alerts.yaml")), &file); err != nil {
+		t.Fatal(err)
+	}
+	delays := map[string]time.Duration{}
+	for _, group := range file.Groups {
+		for _, rule := range group.Rules {
+			delays[strings.TrimPrefix(rule.Alert, "Hastate")] = rule.For
+		}
+	}
+	return delays
+}
+
+// firing returns a selector that has a sample while an alert fires.
+func firing(name string) string {
+	return fmt.Sprintf(`ALERTS{alertname="Hastate%s", alertstate="firing"}`, name)
 }
 
 func TestAlerts_NoneFiresOnAHealthyFleet(t *testing.T) {
-	f := startWatchedFleet(t, read(t, monitoringDir+"alerts.yaml"), 15*time.Second)
+	f := startWatchedFleet(t)
+	f.prom.await(`hastate_group_eligible_standbys == 1`)
 	served, stray := 0, 0
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
@@ -129,64 +156,63 @@ func TestAlerts_NoneFiresOnAHealthyFleet(t *testing.T) {
 
 	f.prom.await(fmt.Sprintf(`sum(hastate_gate_first_token_seconds_count{group="chat", key="default"}) == %d`, served))
 	f.prom.await(fmt.Sprintf(`sum(hastate_gate_outcomes_total{outcome!="served"}) == %d`, stray))
-	for _, name := range regexp.MustCompile(`alert: (\w+)`).FindAllStringSubmatch(promptRules(t), -1) {
-		never := fmt.Sprintf(`absent_over_time(ALERTS{alertname=%q, alertstate="firing"}[1w])`, name[1])
-		if err := f.prom.query(never); err != nil {
-			t.Errorf("%s has fired: %v", name[1], err)
+	for name := range alertDelays(t) {
+		if err := f.prom.query("absent_over_time(" + firing(name) + "[1w])"); err != nil {
+			t.Errorf("%s has fired: %v", name, err)
 		}
 	}
 	t.Logf("%d served and %d stray requests in %v", served, stray, *healthyFor)
 }
 
+func TestAlerts_EachHasAFault(t *testing.T) {
+	provoked := map[string]bool{}
+	for _, fault := range alertFaults {
+		for _, name := range fault.alerts {
+			provoked[name] = true
+		}
+	}
+	got := slices.Sorted(maps.Keys(provoked))
+	want := slices.Sorted(maps.Keys(alertDelays(t)))
+	if !slices.Equal(got, want) {
+		t.Errorf("alertFaults provokes\n%v\nbut the shipped alerts are\n%v", got, want)
+	}
+}
+
 func TestAlerts_FireInTheirFaults(t *testing.T) {
-	f := startWatchedFleet(t, promptRules(t), 2*time.Second)
-	send := func(key, model string) func() {
-		return func() { _ = f.complete(key, model, 3*time.Second) } // the alerts show what happened
-	}
-	traffic := send(f.key, "chat")
-	ctl := func(args ...string) {
-		eventually(t, args[1], func() error { return exitError(runProgram(t, f.env, hactlPath, args...)) })
-	}
+	t.Parallel()
+	delays := alertDelays(t)
+	for _, fault := range alertFaults {
+		t.Run(fault.name, func(t *testing.T) {
+			f := startWatchedFleet(t)
+			f.awaitHealthy()
+			for _, name := range fault.alerts {
+				f.requestUntil(fmt.Sprintf(`absent(ALERTS{alertname="Hastate%s"})`, name), noticeTimeout)
+			}
 
-	// Faults of clients.
-	f.expectAlerts(send("an-outdated-key", "chat"), "OnlyInvalidKeys", "StatusProblem")
-	f.expectAlerts(send(f.key, "chta"), "RequestsNotServed")
-
-	// Faults of servers.
-	ctl("group", "pause", "chat")
-	f.expectAlerts(traffic, "FailoverPaused")
-	ctl("group", "resume", "chat")
-	f.expectAlerts(func() {
-		f.setFault(`{"broken": "*"}`)
-		traffic()
-	}, "GateErrors", "PrimaryFailing")
-	if err := os.WriteFile(f.noStart, nil, 0o600); err != nil {
-		t.Fatal(err)
+			began := time.Now()
+			fault.inject(f)
+			for _, name := range fault.alerts {
+				f.requestUntil(firing(name), delays[name]+noticeTimeout)
+				t.Logf("%s fires within %v", name, time.Since(began).Round(time.Second))
+			}
+		})
 	}
-	f.setFault(`{"crash": true}`)
-	f.expectAlerts(traffic, "NoPrimary", "InstanceDown", "NoStandby", "CrashLoop")
-	if err := os.Remove(f.noStart); err != nil {
+}
+
+func TestAlerts_EachPanelHasData(t *testing.T) {
+	f := startWatchedFleet(t)
+	f.awaitHealthy()
+
+	// Some panels show only outages.
+	f.breakAllStarts()
+	f.requestUntil(`rate(hastate_gate_held_seconds_count[1m]) > 0`, noticeTimeout)
+	if err := os.RemoveAll(f.noStart); err != nil {
 		t.Fatal(err)
 	}
 
 	queries := dashboardQueries(t)
 	for _, query := range queries {
-		f.await(t, "data for a panel", func() error {
-			traffic()
-			return f.prom.query(query)
-		})
+		f.requestUntil(query, noticeTimeout)
 	}
 	t.Logf("all %d queries of the dashboard have data", len(queries))
-
-	// Faults of hosts.
-	idle := func() {}
-	defer f.signalNodes("[123]", syscall.SIGCONT)
-	f.signalNodes("3", syscall.SIGSTOP)
-	f.expectAlerts(idle, "MemberDown", "ScrapeFailing", "NoFailureTolerance")
-	f.signalNodes("2", syscall.SIGSTOP)
-	f.expectAlerts(idle, "NoLeader")
-	f.signalNodes("1", syscall.SIGSTOP)
-	f.expectAlerts(idle, "ClusterDown")
-	f.signalNodes("[123]", syscall.SIGCONT)
-	f.expectAlerts(idle, "ProcessPaused")
 }

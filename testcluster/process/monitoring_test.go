@@ -130,6 +130,9 @@ func dashboardQueries(t *testing.T) (queries []string) {
 type prometheusServer struct {
 	t       *testing.T
 	address string
+	process *proc.Process
+	// dir has prometheus.yaml.
+	dir string
 }
 
 // promptRules returns the shipped rules without their "for" delays, which the unit tests cover.
@@ -165,7 +168,7 @@ scrape_configs:
 			t.Logf("--- prometheus ---\n%s", p.Tail())
 		}
 	})
-	return prometheusServer{t, address}
+	return prometheusServer{t: t, address: address, process: p, dir: dir}
 }
 
 // query returns nil if expr has a result other than NaN.
