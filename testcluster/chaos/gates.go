@@ -31,9 +31,9 @@ type streamReport struct {
 	Failed   uint64            `json:"failed"`
 	Reported *pb.RequestCounts `json:"reported"`
 	// Scraped is what the nodes' metrics say, with an application gate.
-	Scraped outcomes `json:"scraped,omitzero"`
-	// AtRisk ended while a node was killed, so their counts may be lost.
-	AtRisk outcomes `json:"at_risk,omitzero"`
+	Scraped record.Outcomes `json:"scraped,omitzero"`
+	// AtRisk is what Scraped and Reported may lack.
+	AtRisk countsAtRisk `json:"at_risk,omitzero"`
 }
 
 // startStreams starts the clients of a chapter, if the run has gates.
@@ -90,11 +90,17 @@ func (r *run) checkStreams(ctx context.Context, streams []record.Stream) error {
 		r.judgeFailedStream(s)
 		err = errors.Join(err, failures.Write(s))
 	}
+	if err := errors.Join(err, failures.Close()); err != nil {
+		return err
+	}
 	if r.o.appGate {
-		r.report.Streams.AtRisk.addAtRisk(streams, r.history.faults)
+		r.report.Streams.AtRisk, err = r.findCountsAtRisk()
+		if err != nil {
+			return err
+		}
 	}
 	r.compareCounts(ctx)
-	return errors.Join(err, failures.Close())
+	return nil
 }
 
 // judgeFailedStream requires that clients notice no gray fault, except a server's own errors.
@@ -113,10 +119,11 @@ func (r *run) judgeFailedStream(s record.Stream) {
 // gate stays up, so with one, the record and the metrics must match in any run.
 func (r *run) compareCounts(ctx context.Context) {
 	counts := &r.report.Streams
-	seen := outcomes{counts.Complete, counts.Failed}
+	seen := record.Outcomes{Complete: counts.Complete, Failed: counts.Failed}
 	onlyGray := !slices.ContainsFunc(r.faults, func(f fault) bool { return f.family != grayFamily })
 	judged := !r.broken() && (onlyGray || r.o.appGate)
-	limited, cancel := context.WithTimeout(ctx, 10*time.Second)
+	began := time.Now()
+	limited, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
 	var matches bool
 	_ = retry.Poll(limited, 200*time.Millisecond, func() bool {
@@ -133,11 +140,13 @@ func (r *run) compareCounts(ctx context.Context) {
 			},
 		)
 		got := counts.Reported
-		recorded := outcomes{got.GetServed(), got.GetFailed() + got.GetServerErrors()}
+		recorded := record.Outcomes{Complete: got.GetServed(), Failed: got.GetFailed() + got.GetServerErrors()}
 		counts.Scraped = r.scrapeOutcomes(ctx)
-		matches = err == nil && recorded.accountsFor(seen, counts.AtRisk) &&
-			(!r.o.appGate || counts.Scraped.accountsFor(seen, counts.AtRisk))
-		return !judged || matches && recorded == seen // otherwise a report may still be on its way
+		matches = err == nil && accountsFor(recorded, seen, counts.AtRisk.Availability) &&
+			(!r.o.appGate || accountsFor(counts.Scraped, seen, counts.AtRisk.Metrics))
+		// While counts are missing, a report may still be on its way.
+		settled := recorded == seen || time.Since(began) > 10*time.Second
+		return !judged || matches && settled
 	})
 	if judged && !matches && ctx.Err() == nil {
 		r.violate(

@@ -24,8 +24,8 @@ import (
 
 // run is one run of the suite.
 type run struct {
-	// scraped has the latest request counts of each process of each node.
-	scraped map[string]outcomes
+	// scraped has the last scrape of each process of each node, by its file of reports.
+	scraped map[string]scrape
 
 	// images is the folder of the disks.
 	images   string

@@ -13,6 +13,9 @@ import (
 // maxRemembered bounds a generation of countedReports. That is enough for 500 busy gates.
 const maxRemembered = 1 << 16
 
+// OnReport is called before a node counts a report. Only the chaos build sets it, at its start.
+var OnReport = func(*pb.ReportAppGateRequest) {}
+
 // countedReports remembers the reports that a gate may still send again.
 type countedReports struct {
 	current  map[reportID]bool
@@ -53,6 +56,7 @@ func (s *Server) count(from *pb.AppGateStatus, req *pb.ReportAppGateRequest) {
 		return
 	}
 
+	OnReport(req)
 	s.Traffic.Metrics.Merge(req.GetMetrics())
 	for group, counts := range req.GetCounts() {
 		if s.Exists(group) {

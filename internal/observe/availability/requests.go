@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/hastate/hastate/fsm"
+	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/internal/base/timeralign"
 	"github.com/hastate/hastate/internal/state"
 	"github.com/hastate/hastate/internal/state/feature"
@@ -21,6 +22,10 @@ const (
 	reportInterval = 2 * time.Second
 	finishTimeout  = 500 * time.Millisecond
 )
+
+// OnCommit is called when all counts from before an instant are in the log. Only the chaos build
+// sets it, at its start.
+var OnCommit = func(clock.Instant) {}
 
 // RequestReporter writes a gate's request counts to the log. They wait in memory while there is no
 // quorum.
@@ -38,6 +43,8 @@ type RequestReporter struct {
 	process uint64
 	// pending are sent unchanged until they commit, so that the state machine recognizes a retry.
 	pending []*pb.ReportRequests
+	// collected is when their counts were taken.
+	collected clock.Instant
 }
 
 // Run reports until ctx ends.
@@ -77,6 +84,7 @@ func (r *RequestReporter) Finish() {
 // collect prepares a report for each group that has requests, or had some in flight at this node's
 // last report.
 func (r *RequestReporter) collect() {
+	r.collected = clock.Boot{}.Now()
 	counts := r.Take()
 	inFlight := r.InFlight()
 	if r.State.FeatureLevel() < feature.Level3 {
@@ -111,6 +119,7 @@ func (r *RequestReporter) flush(ctx context.Context) {
 			return
 		}
 	}
+	OnCommit(r.collected)
 }
 
 // sumRequests counts the requests in [since, until), widened to the finest resolution that is

@@ -12,5 +12,6 @@
 //   - HANODE_CHAOS_LEASES: the file of its record.Lease lines. All processes of a
 //     node, one after the other, are to be given the same file: what one left open,
 //     the next one ends when it has silenced the model server.
+//   - HANODE_CHAOS_REPORTS: the file of this process's record.GateReport lines.
 //   - HANODE_CHAOS_WATCHDOG_OFF: 1 turns the stall watchdog off.
 package inject

@@ -11,6 +11,7 @@ import (
 	"github.com/hastate/hastate/internal/base/clock"
 	"github.com/hastate/hastate/node"
 	"github.com/hastate/hastate/testcluster/chaos/control"
+	"github.com/hastate/hastate/testcluster/chaos/record"
 )
 
 // The names of the environment.
@@ -18,6 +19,7 @@ const (
 	EnvRate        = "HANODE_CHAOS_RATE"
 	EnvSocket      = "HANODE_CHAOS_SOCKET"
 	EnvLeases      = "HANODE_CHAOS_LEASES"
+	EnvReports     = "HANODE_CHAOS_REPORTS"
 	EnvWatchdogOff = "HANODE_CHAOS_WATCHDOG_OFF"
 )
 
@@ -31,6 +33,7 @@ type Injector struct {
 	wall    *wall
 	entries *entryHold
 	leases  *leases
+	reports *record.File[record.GateReport]
 	server  *control.Server[State]
 }
 
@@ -70,6 +73,14 @@ func (in *Injector) install(cfg *node.Config, lookup func(string) (string, bool)
 		}
 		cfg.Faults.OnLease = in.leases.told
 	}
+	if path, ok := lookup(EnvReports); ok {
+		var err error
+		in.reports, err = record.NewFile[record.GateReport](path)
+		if err != nil {
+			return fmt.Errorf("%s: %w", EnvReports, err)
+		}
+		recordReports(in.reports, cfg.Logger)
+	}
 	if path, ok := lookup(EnvSocket); ok {
 		cfg.Faults.Network, cfg.Faults.Log, cfg.Faults.Wall, cfg.Faults.Entry = in.network, in.log, in.wall.now, in.entries.before
 		var err error
@@ -94,7 +105,7 @@ func (in *Injector) Set(s State) error {
 	return nil
 }
 
-// Close ends the control socket and the lease file; faults that are set stay. What
+// Close ends the control socket and the record files; faults that are set stay. What
 // hangs in a stalled log goes on hanging: heal it first if that is to be waited for.
 func (in *Injector) Close() error {
 	var errs []error
@@ -103,6 +114,9 @@ func (in *Injector) Close() error {
 	}
 	if in.leases != nil {
 		errs = append(errs, in.leases.close())
+	}
+	if in.reports != nil {
+		errs = append(errs, in.reports.Close())
 	}
 	return errors.Join(errs...)
 }

@@ -37,3 +37,11 @@ func (r *Rig) StartAppGate(ctx context.Context) (address string, err error) {
 	}
 	return address, err
 }
+
+// ReportsFile returns the file with the record.GateReport lines of the node's latest process.
+func (h *Host) ReportsFile() string {
+	id := h.NodeID()
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.record(fmt.Sprintf("reports-%s.%d", id, h.starts[id]))
+}

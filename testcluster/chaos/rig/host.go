@@ -232,6 +232,7 @@ func (h *Host) StartNode(s NodeStart) error {
 			// One file for all starts: a node that comes back within its lease may give
 			// it up early, which ends what the process before has written.
 			"HANODE_CHAOS_LEASES=" + h.record("leases-"+id),
+			"HANODE_CHAOS_REPORTS=" + h.ReportsFile(),
 			"HANODE_CHAOS_RATE=" + rate,
 		}),
 	}
