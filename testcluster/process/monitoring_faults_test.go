@@ -22,7 +22,7 @@ import (
 	"github.com/hastate/hastate/internal/security/pki"
 )
 
-// alertFaults has a fault for each shipped alert. Each fault gets a fleet of its own.
+// alertFaults has a fault for each shipped alert. Each row gets a fleet of its own.
 var alertFaults = []struct {
 	name   string
 	inject func(*watchedFleet)
@@ -30,16 +30,10 @@ var alertFaults = []struct {
 }{
 	// Clients
 	{"outdated key", func(f *watchedFleet) { f.key = "an-outdated-key" }, []string{"OnlyInvalidKeys"}},
-	{"misspelled model", func(f *watchedFleet) { f.model = "chta" }, []string{"RequestsNotServed"}},
 
 	// Model servers
 	{"last server fails requests", (*watchedFleet).breakLastServer, []string{"PrimaryFailing", "GateErrors"}},
 	{"no server starts", (*watchedFleet).breakAllStarts, []string{"NoPrimary", "CrashLoop"}},
-	{
-		"one server does not start",
-		func(f *watchedFleet) { f.breakStart(0) },
-		[]string{"CrashLoop", "NoStandby", "InstanceDown"},
-	},
 	{"three primaries crash", (*watchedFleet).crashThreePrimaries, []string{"FrequentFailovers"}},
 
 	// Hosts
@@ -55,11 +49,21 @@ var alertFaults = []struct {
 	{"all hosts lost", func(f *watchedFleet) { f.freezeHosts(3) }, []string{"ClusterDown"}},
 
 	// Operations
-	{"forgotten pause", func(f *watchedFleet) { f.hactl("group", "pause", "chat") }, []string{"FailoverPaused"}},
 	{"expiring certificate", (*watchedFleet).installExpiringCertificate, []string{"CertificateExpiring"}},
 	{"no cluster label", (*watchedFleet).dropClusterLabel, []string{"ClusterLabelMissing"}},
 	{"backup store lost", (*watchedFleet).loseBackupStore, []string{"BackupStale", "StatusProblem"}},
-	{"leader without backups", (*watchedFleet).dropBackupSettings, []string{"BackupsNotScheduled"}},
+	{
+		"neglected fleet",
+		(*watchedFleet).neglect,
+		[]string{
+			"CrashLoop",
+			"NoStandby",
+			"RequestsNotServed",
+			"BackupsNotScheduled",
+			"InstanceDown",
+			"FailoverPaused",
+		},
+	},
 }
 
 // hactl repeats a command until it succeeds.
@@ -197,6 +201,15 @@ func (f *watchedFleet) loseBackupStore() {
 		f.t.Fatal(err)
 	}
 	f.restartAsLeader(f.hosts[0])
+}
+
+// neglect injects four unrelated faults, so that the long delays of their alerts pass together.
+func (f *watchedFleet) neglect() {
+	f.dropBackupSettings()
+	f.breakStart(0)
+	f.requestUntil(`hastate_child_failed == 1`, noticeTimeout)
+	f.hactl("group", "pause", "chat")
+	f.model = "misspelled"
 }
 
 func (f *watchedFleet) dropBackupSettings() {
