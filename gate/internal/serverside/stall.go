@@ -157,10 +157,12 @@ func (s *Server) findCauses(now, since time.Time, status InstanceStatus, waiting
 	// A server may have been working unseen until its front end stopped. With counters, that was
 	// before their next reading.
 	lastWell := since
+	earliest := since.Add(-causeBefore)
 	unresponsive := status.Suspicion.Unresponsive
 	switch {
 	case unresponsive > 0 && status.counted():
 		lastWell = since.Add(readingInterval - causeAfter)
+		earliest = earliest.Add(readingInterval)
 	case unresponsive > 0 && unresponsive < now.Sub(since):
 		lastWell = now.Add(-unresponsive)
 	}
@@ -182,7 +184,7 @@ func (s *Server) findCauses(now, since time.Time, status InstanceStatus, waiting
 	}
 
 	for _, attempt := range candidates {
-		if attempt.Began().After(since.Add(-causeBefore)) && len(found.recent) < maxRecentCauses {
+		if attempt.Began().After(earliest) && len(found.recent) < maxRecentCauses {
 			found.recent = append(found.recent, attempt)
 		}
 	}
