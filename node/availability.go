@@ -70,6 +70,7 @@ func (n *Node) sampleServer(group string) availability.ServerSample {
 		Serving:    server.GetInPool() && !server.GetFailing(),
 		Primary:    primary,
 		Leaderless: leader == "",
+		Requests:   server.GetRequests(),
 	}
 }
 

@@ -5,6 +5,7 @@ package testcluster
 import (
 	"strconv"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -75,15 +76,31 @@ func TestAppGate_RefusalsAreAProblemForAMinute(t *testing.T) {
 	})
 }
 
+// askFor sends a request each second, all of which must succeed.
+func (c *appCluster) askFor(period time.Duration) {
+	var asking sync.WaitGroup
+	defer asking.Wait()
+	client := httpClient(c.t)
+	for range period / time.Second {
+		asking.Go(func() {
+			if err := c.ask(within(c.t), client, c.gate.address, "served", new(atomic.Int64)); err != nil {
+				c.t.Error(err)
+			}
+		})
+		wait.Elapse(time.Second)
+	}
+}
+
 func TestAppGate_PoolIsDownOnlyWithoutAnyServer(t *testing.T) {
 	withAppGate(t, gate.BalanceSpread, func(c *appCluster) {
 		c.expectLeaseLoss()
+		c.askFor(time.Second) // the gate learns of all members from the first
 		all := c.Running()
 		for _, lost := range [][]*Member{all[:1], all[1:2], all[2:], all[:2]} {
 			for _, m := range lost {
 				m.Crash()
 			}
-			wait.Elapse(15 * time.Second)
+			c.askFor(15 * time.Second)
 			for _, m := range lost {
 				m.Start()
 			}

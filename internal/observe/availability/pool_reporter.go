@@ -37,6 +37,8 @@ type ServerSample struct {
 	Primary bool
 	// Leaderless is set if its node knows of no leader.
 	Leaderless bool
+	// Requests counts the requests that it has answered lately.
+	Requests uint64
 }
 
 // PoolReporter records the parts of a group's outages in which the local server could serve. They
@@ -53,6 +55,7 @@ type PoolReporter struct {
 	// mu guards the fields below.
 	mu         sync.Mutex
 	sampledAt  int64
+	requests   uint64
 	serving    stretches
 	primary    stretches
 	leaderless stretches
@@ -104,7 +107,11 @@ func (r *PoolReporter) observe(sample ServerSample, now int64) {
 	defer r.mu.Unlock()
 	r.serving.extend(sample.Serving, r.sampledAt, now)
 	r.primary.extend(sample.Primary, r.sampledAt, now)
-	r.leaderless.extend(sample.Leaderless, r.sampledAt, now)
+
+	// The quorum may be lost after an outage has begun. A server that clients reach is not cut off.
+	reached := sample.Requests > r.requests
+	r.leaderless.extend(sample.Leaderless && !reached, r.sampledAt, now)
+	r.requests = sample.Requests
 	r.sampledAt = now
 }
 

@@ -11,12 +11,16 @@ import (
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
 
-// runServer has a server's node take the same sample over a period, and record the result.
+// runServer has a server's node take the same sample over a period, and record the result. A
+// server that has had requests keeps getting them.
 func (l *timeline) runServer(sample ServerSample, from, to int64) {
 	propose := func(_ context.Context, cmd *pb.Command) (*pb.Result, error) { return l.apply(cmd), nil }
 	r := &PoolReporter{Group: "g", State: l.m, Propose: propose}
 	for at := from; at <= to; at += second {
 		r.observe(sample, at)
+		if sample.Requests > 0 {
+			sample.Requests++
+		}
 	}
 	r.observe(sample, l.now) // after a pause, if the period has ended
 	r.record(l.Context(), l.now)
@@ -44,6 +48,15 @@ func TestPool_IsDownOnlyWithoutAnyServer(t *testing.T) {
 	if len(r.GetPool().GetOutages()) > 0 || r.GetPool().GetBudget().GetLeftMs() != 400 {
 		t.Errorf("got %v", r.GetPool())
 	}
+}
+
+func TestPool_IsUpWhileAServerWithoutALeaderHasClients(t *testing.T) {
+	l := newTimeline(t, 3)
+	l.release("crashed", 0)
+	l.takeOver(20 * second)
+	l.serve(10 * second)
+	l.runServer(ServerSample{Serving: true, Leaderless: true, Requests: 1}, begin, l.now)
+	l.want(l.since(begin).GetPool().GetTotals(), 40*second, 0, 0)
 }
 
 func TestPool_DuringAnOutage(t *testing.T) {
