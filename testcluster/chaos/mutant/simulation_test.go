@@ -64,9 +64,13 @@ var brokenGates = []Mutant{
 		Changes: sendCopies("3", "call.resuming()"),
 	},
 	{
-		Name:    "waits-for-the-first-probe",
-		Check:   "a later first token",
-		Changes: replace(clientSide+"resume.go", "StreamText: g.cfg.StreamText,", ""),
+		Name:  "waits-for-the-first-probe",
+		Check: "a later first token",
+		Changes: []Change{
+			{File: clientSide + "resume.go", Old: "StreamText: g.cfg.StreamText,", New: ""},
+			// A probe that runs beside the server takes one round trip, and the judge allows two.
+			{File: clientSide + "prefill.go", Old: "if dest.local == nil {", New: "if false {"},
+		},
 	},
 	{
 		Name:    "crashes-a-fourth-server",
