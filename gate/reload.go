@@ -45,7 +45,7 @@ func (r *Reloader) Retiring() bool { return r.gate.shared.Cluster.Following() }
 
 // Quiesce keeps new requests from the local instances, and waits for the running ones to finish or
 // move. If a handover would still cut some, it returns the instances to service and fails, unless
-// force is set.
+// force is set. Some requests that are not streamed keep running through the handover.
 func (r *Reloader) Quiesce(ctx context.Context, timeout func(group string) time.Duration, force bool) error {
 	stuck, restore := r.gate.server.Quiesce(ctx, timeout)
 	if force || stuck == 0 {

@@ -109,7 +109,7 @@ func (a *attached) Watch(ctx context.Context, report func(Status)) error {
 		if due || hasNewStep || differs(st, last) {
 			last = st
 			report(st)
-			w.served(time.Now())
+			w.served(time.Now()) // the gate reads the new status when it is asked for its work
 		}
 	}
 }

@@ -253,7 +253,7 @@ func (p *pool) checkQueued(call *call) (stay bool, _ *protocol.Failure) {
 	return false, call.gate.holdTimeout(call, unavailable("no server's gate can be reached"))
 }
 
-// queueKey identifies the request's client. Clients take turns in the queue.
+// queueKey identifies the request's client. Clients get equal shares of a full pool.
 func (c *call) queueKey(req *http.Request, cfg *exchange.Config) any {
 	switch {
 	case c.Client != nil:

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Package fairqueue is a queue whose clients take turns.
+// Package fairqueue is a queue that gives its clients equal shares.
 package fairqueue
 
 import (
