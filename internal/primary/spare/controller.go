@@ -214,6 +214,8 @@ func (c *Controller) backoff() Backoff {
 		return NoBackoff
 	case c.phase == vacating || time.Since(c.vacatedAt) < outageBackoff:
 		return FullBackoff
+	case c.starts.Failures >= hopelessStarts:
+		return BackoffUnlessFree
 	}
 	return BackoffUnlessOut
 }

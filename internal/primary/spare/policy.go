@@ -110,8 +110,10 @@ type Backoff int
 const (
 	// NoBackoff delays none.
 	NoBackoff Backoff = iota
-	// BackoffUnlessOut allows only a start on free GPUs for a group without a server.
+	// BackoffUnlessOut allows only a start for a group without a server.
 	BackoffUnlessOut
+	// BackoffUnlessFree allows such a start only on GPUs that no other group needs.
+	BackoffUnlessFree
 	// FullBackoff delays all.
 	FullBackoff
 )
@@ -119,7 +121,16 @@ const (
 // allows reports whether the spare may act on a decision.
 func (b Backoff) allows(decision Decision) bool {
 	isOut := decision.Need == noServer || decision.Awaited != ""
-	return b == NoBackoff || (b == BackoffUnlessOut && isOut && !servesOrWill(decision.Rival))
+	switch b {
+	case NoBackoff:
+		return true
+	case BackoffUnlessOut:
+		return isOut
+	case BackoffUnlessFree:
+		return isOut && !servesOrWill(decision.Rival)
+	default:
+		return false
+	}
 }
 
 // Decide returns what the spare with the status self should do. Call it about once a second or more
