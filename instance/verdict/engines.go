@@ -21,6 +21,8 @@ type engineState struct {
 	latest evidence.Engine
 	// since is when the engine last made progress or had nothing to do.
 	since time.Duration
+	// movedAt is when it last made progress.
+	movedAt time.Duration
 	// stuck is set once it has had work for a while without a step, until it makes one. Its
 	// requests move away, so it cannot be cleared by having none.
 	stuck bool
@@ -35,6 +37,12 @@ func (j *Judge) checkEngines(askedAt time.Duration, engines *evidence.Engines) {
 	gateSawStall := alreadyStuck == "" && j.gate.newlyAvoided
 	j.gate.newlyAvoided = false
 
+	// Gauges that lag can hide a missing request behind others that have ended. If they show none at
+	// all, the one that has waited longest is missing.
+	stuckTime := stuckIntervals * j.limits.Interval
+	waitsLong := j.gate.work.LongestWait >= stuckTime
+	oldestIsMissing := alreadyStuck == "" && j.gate.missing && requests(j.counters.latest) == 0 && waitsLong
+
 	previous := j.engineStates()
 	j.engines = nil
 	if engines == nil || !servesRequests(j.state) {
@@ -47,18 +55,24 @@ func (j *Judge) checkEngines(askedAt time.Duration, engines *evidence.Engines) {
 		engine, known := previous[name]
 		moved := !known || reading.Steps != engine.latest.Steps || reading.Reading != engine.latest.Reading
 		engine.latest = reading
+		switch {
+		case moved:
+			engine.movedAt = j.watched
+		case oldestIsMissing && askedAt-engine.movedAt >= stuckTime:
+			engine.since = min(engine.since, askedAt-stuckTime)
+		}
 		still := askedAt - engine.since
 
 		// An engine that hangs in its first step shows no requests, but the gate misses them.
 		owesStep := reading.Requests > 0 || canaryWaits || gateSawStall
 		hasWork := owesStep || j.gate.missing
-		certainlyHasWork := owesStep || j.gate.work.LongestWait >= stuckIntervals*j.limits.Interval
+		certainlyHasWork := owesStep || waitsLong
 		givenUp := engine.stuck && still >= j.limits.Prefill && !j.engineHangs(engine)
 		switch {
 		case moved || givenUp || (!hasWork && !engine.stuck):
 			engine.since = j.watched
 			engine.stuck = false
-		case gateSawStall, certainlyHasWork && still >= stuckIntervals*j.limits.Interval:
+		case gateSawStall, certainlyHasWork && still >= stuckTime:
 			engine.stuck = true
 		}
 		current[name] = engine
