@@ -19,6 +19,9 @@ const (
 	// stallInterval is the time between two spare attempts for stalled engines. It is as long as a
 	// prompt may take.
 	stallInterval = 2 * time.Minute
+	// maxEscapes is how often a stream may leave a server that has not begun to continue it. That
+	// server may only be reading its long prompt.
+	maxEscapes = 2
 )
 
 // Loss is how an attempt ended that a server may have begun.
@@ -42,6 +45,10 @@ type Budget struct {
 	stalled time.Time
 	// racedSilence is set once it has had one because its stream fell silent.
 	racedSilence bool
+	// wonSilence is set once such an attempt has won its race.
+	wonSilence bool
+	// escapes counts the calls of SpendEscape.
+	escapes int
 }
 
 // Lose records a lost attempt.
@@ -108,6 +115,25 @@ func (b *Budget) SpendSilence() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.racedSilence = true
+}
+
+// RefundSilence records that such an attempt has won. The silence was probably a fault then, so the
+// stream may have one more.
+func (b *Budget) RefundSilence() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if !b.wonSilence {
+		b.wonSilence = true
+		b.racedSilence = false
+	}
+}
+
+// SpendEscape reports whether a stream may leave a server that has not begun to continue it.
+func (b *Budget) SpendEscape() bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.escapes++
+	return b.escapes <= maxEscapes
 }
 
 // Allowance is the state of a Budget at one moment. Only a balanced request can go on without

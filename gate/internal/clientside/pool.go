@@ -176,6 +176,9 @@ func (p *pool) silent(node string) bool {
 	return p.gates.Silent(node, p.group, cmp.Or(p.cfg.ProbeTimeout, silenceTime))
 }
 
+// accepts reports whether a current report says that a node's server takes requests.
+func (p *pool) accepts(node string) bool { return p.report(node).Accepting && !p.silent(node) }
+
 // gateLost reports whether another node's gate has failed to send its report. That is the same test
 // as silent, with a longer timeout.
 func (p *pool) gateLost(node string) bool {

@@ -99,6 +99,13 @@ func (c *call) stillWaiting(attempt *exchange.Attempt, since int64) bool {
 	return since != 0 && attempt.WaitingSince() == since
 }
 
+// awaitsContinuation reports whether attempt is to continue the request's stream, and has no
+// response yet. The caller holds the locks of lockWithStream.
+func (c *call) awaitsContinuation(attempt *exchange.Attempt) bool {
+	betweenServers := c.stream != nil && !c.stream.active
+	return betweenServers && attempt == c.attempt && attempt.Active() && attempt.WaitingSince() != 0
+}
+
 // newSecondAttempt returns a second attempt that races first, or nil if the request may have none
 // now. cause is what is wrong with first. The caller runs the second attempt.
 func (g *Gate) newSecondAttempt(first *exchange.Attempt, now time.Time, cause error, mayWait bool) *secondAttempt {
@@ -110,6 +117,11 @@ func (g *Gate) newSecondAttempt(first *exchange.Attempt, now time.Time, cause er
 
 	// A request has one second attempt at a time, with a pause between two.
 	if parent.second != nil || now.Before(parent.nextRace) {
+		return nil
+	}
+	// A stream cannot be forked until its next server responds, so it leaves without a race.
+	if mayWait && parent.awaitsContinuation(first) && parent.budget.SpendEscape() {
+		first.Cancel(movedError{cause})
 		return nil
 	}
 	// A second attempt may be lost too, so the request needs a retry to spare.
@@ -313,6 +325,9 @@ func (s *secondAttempt) finishRace() {
 	}
 	if stream != nil {
 		stream.active = false // the first server's output must not reach the client anymore
+	}
+	if errors.Is(s.cause, exchange.ErrStalled) && s.first.Outputs() > 0 {
+		parent.budget.RefundSilence()
 	}
 	s.first.Cancel(movedError{s.cause})
 }

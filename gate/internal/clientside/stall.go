@@ -50,7 +50,7 @@ func (g *Gate) raceStalled(running []*exchange.Attempt, now time.Time, report ba
 
 // raceSilentStreams starts second attempts for the streams that have had output and then none, at a
 // server that seems to work. One of its engines may hang. It may also be buffering a tool call, so
-// a stream gets only one such attempt, and only in a free place.
+// the budget limits such attempts, and they take only free places.
 func (g *Gate) raceSilentStreams(pool *pool, node string, running []*exchange.Attempt, now time.Time) {
 	var silent []*exchange.Attempt
 	for _, attempt := range running {
