@@ -128,9 +128,11 @@ func MarkDegraded(servers []Server) {
 // farSlowerBy returns how many times slower a server is than its peers, or 0 if it is not far
 // slower. It goes by the most exact measure that they share.
 func farSlowerBy(servers []Server, s Server) float64 {
-	// A server that is slower than it used to be needs less evidence.
+	// A server that is slower than it used to be needs less evidence. Others that have slowed too
+	// do not excuse it.
 	if s.Slowed {
-		factor := slowdown(servers, s, minEvent, func(p Pace) time.Duration { return p.Latest })
+		unchanged := slices.DeleteFunc(slices.Clone(servers), func(peer Server) bool { return peer.Slowed })
+		factor := slowdown(unchanged, s, minEvent, func(p Pace) time.Duration { return p.Latest })
 		if factor >= slowResponses {
 			return factor
 		}
