@@ -26,6 +26,10 @@ type Attempt[R any] struct {
 	MayTakeLong bool
 	// Yields is protocol.Placement.Yields, and is set at the same time.
 	Yields bool
+	// Clients is protocol.Placement.Clients, likewise.
+	Clients int
+	// Unlimited is set if that placement had no Limit.
+	Unlimited bool
 	// Failover belongs to the gate's watcher.
 	Failover Failover
 

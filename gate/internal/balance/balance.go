@@ -32,7 +32,7 @@ type Report struct {
 	Weight   float64 `json:"weight"`
 	// Window is how many requests it takes before further ones wait at their gates, or 0 if that is
 	// unknown. Own counts the requests of the gate that asked, and Others the other gates that have
-	// some. Release 0.3.0 sends none of these.
+	// some, each once for every client that waits there. Release 0.3.0 sends none of these.
 	Window int `json:"window"`
 	Own    int `json:"own"`
 	Others int `json:"others"`
@@ -63,6 +63,8 @@ type Report struct {
 	// requests wait at the server. Release 0.5.0 sends neither.
 	Yields bool `json:"yields,omitempty"`
 	Queues bool `json:"queues,omitempty"`
+	// Unlimited counts the requests that came while no Window applied. Release 0.5.0 does not send it.
+	Unlimited int `json:"unlimited,omitempty"`
 	Offer
 	Pace
 }

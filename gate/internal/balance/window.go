@@ -120,15 +120,21 @@ func (w *Window) Observe(now time.Time, running, queued, load int) {
 }
 
 // Ceiling is the load at which a full server takes no urgent request either. A learned window may
-// have shrunk below what its slow start admitted.
+// have shrunk below what its slow start admitted. A batch that came before it applied may be far
+// larger still, and must leave room for urgent requests.
 func (r Report) Ceiling() int {
 	if r.Learned && r.Window > 0 {
-		return 2 * max(r.Window, initialWindow)
+		window := max(r.Window, initialWindow)
+		return max(window, r.Unlimited) + window
 	}
 	return 2 * r.Window
 }
 
-// BelowShare reports whether a gate with own requests at a server has less than its share of bound,
-// beside so many others. A full server takes its request even so, or the gates that fill the server
-// would take each place that they free.
-func BelowShare(own, others, bound int) bool { return others > 0 && own < max(1, bound/(others+1)) }
+// BelowShare reports whether a gate with own requests at a server has less than its share of bound.
+// clients is the number of its clients that wait for places, and others is Report.Others. A full
+// server takes its request even so, or the gates that fill the server would take each place that
+// they free.
+func BelowShare(own, clients, others, bound int) bool {
+	clients = max(1, clients)
+	return others > 0 && own < max(1, bound*clients/(clients+others))
+}

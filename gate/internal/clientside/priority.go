@@ -46,10 +46,14 @@ func (p *pool) standingOf(call *call, servers []balance.Server) standing {
 // more than its share of the places. The caller holds mu, also while it uses the test.
 func (q *queue) overtaking(servers []balance.Server) func(*ticket) bool {
 	competitors := map[any]bool{}
+	ordinary := map[any]bool{} // those with requests of the default priority
 	var first, last int64 = math.MaxInt64, math.MinInt64
 	note := func(s standing) {
 		if !s.yields {
 			competitors[s.client] = true
+		}
+		if !s.yields && !s.hurries {
+			ordinary[s.client] = true
 		}
 		first = min(first, s.rank)
 		last = max(last, s.rank)
@@ -66,13 +70,19 @@ func (q *queue) overtaking(servers []balance.Server) func(*ticket) bool {
 	}
 
 	places := 0
-	contested := len(competitors) > 1
+	otherGates := false
 	for _, server := range servers {
 		places += server.Window
-		contested = contested || server.Others > 0
+		otherGates = otherGates || server.Others > 0
 	}
-	share := max(1, places/max(1, len(competitors)))
 	return func(t *ticket) bool {
+		// An ordinary request cannot delay a client that has only urgent ones.
+		clients := len(competitors)
+		if !t.yields && !t.hurries {
+			clients = len(ordinary)
+		}
+		contested := clients > 1 || otherGates
+		share := max(1, places/max(1, clients))
 		withinShare := !contested || q.countAhead(t.standing) < share
 		moreUrgent := t.rank < last || (someYield && !t.yields)
 		return moreUrgent && withinShare

@@ -87,6 +87,8 @@ type ticket struct {
 	// home is the request's first choice, which may have its prompt cached.
 	home string
 	standing
+	// clients is how many clients were waiting when it was granted.
+	clients int
 	// granted receives the server that has a place for the request, or the zero value if it must
 	// choose again. It is closed if the queue drops the request.
 	granted chan balance.Server
@@ -200,6 +202,7 @@ func (p *pool) awaitPlace(call *call, out *http.Request) (balance.Server, *proto
 					Reason:     "all model servers are full, and so is the gate's queue",
 				}
 			}
+			call.balancing.Clients = ticket.clients
 			return server, nil
 		case <-check.C:
 			var stay bool

@@ -50,6 +50,9 @@ func (q *Queue[T]) Ends(yield func(T) bool) {
 // Len is the number of items.
 func (q *Queue[T]) Len() int { return q.size }
 
+// Clients is the number of clients that have items.
+func (q *Queue[T]) Clients() int { return len(q.turns) }
+
 // PushUrgent adds an item that goes before all clients.
 func (q *Queue[T]) PushUrgent(item T) {
 	q.urgent.items = append(q.urgent.items, item)

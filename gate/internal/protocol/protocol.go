@@ -179,6 +179,9 @@ type Placement struct {
 	MayTakeLong bool
 	// Yields is set if the request has less than the default priority. Release 0.5.0 does not send it.
 	Yields bool
+	// Clients is how many clients were waiting at the sender when the request got its place. Release
+	// 0.5.0 does not send it.
+	Clients int
 }
 
 // Encode returns the value of HeaderBalance. gate is the sender's node.
@@ -198,6 +201,9 @@ func (p Placement) Encode(gate string) string {
 	if p.Yields {
 		query.Set("yields", "1")
 	}
+	if p.Clients > 1 {
+		query.Set("clients", strconv.Itoa(p.Clients))
+	}
 	return query.Encode()
 }
 
@@ -208,6 +214,7 @@ func ReadPlacement(h http.Header) *Placement {
 		return nil
 	}
 	limit, _ := strconv.Atoi(query.Get("limit"))
+	clients, _ := strconv.ParseUint(query.Get("clients"), 10, 16) // 0 if it is missing
 	return &Placement{
 		Limit:        limit,
 		Model:        query.Get("model"),
@@ -218,5 +225,6 @@ func ReadPlacement(h http.Header) *Placement {
 		WantsLoad:    query.Has("load"),
 		MayTakeLong:  query.Has("long"),
 		Yields:       query.Has("yields"),
+		Clients:      int(clients),
 	}
 }

@@ -54,6 +54,7 @@ func (s *Server) Report() balance.Report {
 	report.Shared = s.slots.senders.Besides(exchange.LocalGate, now)
 	knowsPriorities := servers.Of(s.Kind).Priority.Header != ""
 	report.Yields = knowsPriorities && s.slots.yields && report.Running > 0
+	report.Unlimited = min(s.slots.unlimited, report.Running)
 	s.adjustWindow(&report, now)
 	return report
 }

@@ -48,6 +48,8 @@ type slots struct {
 	lastMixed time.Time
 	// yields is set if one of its requests has less than the default priority.
 	yields bool
+	// unlimited is balance.Report.Unlimited.
+	unlimited int
 }
 
 // mixedMemory is how long a server's counts may still include requests for another model.
@@ -130,7 +132,7 @@ func (s *Server) hasRoom(gate string, placement *protocol.Placement, running int
 		return true
 	}
 	_, own, others := s.loadFrom(gate)
-	return balance.BelowShare(own, others, placement.Limit)
+	return balance.BelowShare(own, placement.Clients, others, placement.Limit)
 }
 
 // LimitApp restricts the placement of an application gate's request, because that gate is not
@@ -183,24 +185,35 @@ func (s *Server) sharedWith(gate string) bool {
 }
 
 // loadFrom counts the requests that use the server's capacity. all is their number, own the number
-// of those that gate has sent, and others the number of other gates that have sent some. Requests
-// under the lease and those from older gates name no sender, and count as one gate's.
+// of those that gate has sent, and others is balance.Report.Others. Requests under the lease and
+// those from older gates name no sender, and count as one gate's.
 func (s *Server) loadFrom(gate string) (all, own, others int) {
-	byGate := map[string]int{}
+	latestByGate := map[string]*exchange.Attempt{}
 	for _, attempt := range s.runningAttempts() {
 		kind := attempt.Kind()
+		sender := ""
 		switch {
 		case kind == attempts.Leased:
-			byGate[""]++
-			all++
-		case kind != attempts.Unleased && attempt.Slot:
-			byGate[attempt.Request.SenderName()]++
-			all++
+		case kind == attempts.Balanced && attempt.Slot:
+			sender = attempt.Request.SenderName()
+		default:
+			continue
+		}
+
+		all++
+		latest := latestByGate[sender]
+		switch {
+		case sender == gate:
+			own++
+		case latest == nil || attempt.Began().After(latest.Began()):
+			latestByGate[sender] = attempt
 		}
 	}
-	own = byGate[gate]
-	delete(byGate, gate)
-	return all, own, len(byGate)
+
+	for _, latest := range latestByGate {
+		others += max(1, latest.Clients)
+	}
+	return all, own, others
 }
 
 // observeWork updates the stall detector and the window from the running attempts.
@@ -209,10 +222,17 @@ func (s *Server) observeWork(running []*exchange.Attempt, now time.Time) {
 	mixed := namesSeveralModels(running)
 	yields := slices.ContainsFunc(running, func(attempt *exchange.Attempt) bool { return attempt.Yields })
 	waiting := s.waitsOf(running, status, now)
+	unlimited := 0
+	for _, attempt := range running {
+		if attempt.Slot && attempt.Unlimited {
+			unlimited++
+		}
+	}
 
 	s.slots.mu.Lock()
 	s.observeStall(now, status, waiting)
 	s.slots.yields = yields
+	s.slots.unlimited = unlimited
 	if mixed {
 		s.slots.lastMixed = now
 	}

@@ -49,7 +49,11 @@ func (s *Server) Enter(
 ) (*Visit, *protocol.Failure) {
 	visit := &Visit{server: s, request: attempt.Request, attempt: attempt, placement: placement}
 	attempt.MayTakeLong = placement != nil && placement.MayTakeLong
-	attempt.Yields = placement != nil && placement.Yields
+	if placement != nil {
+		attempt.Yields = placement.Yields
+		attempt.Clients = placement.Clients
+		attempt.Unlimited = placement.Limit == 0
+	}
 	if failure := visit.admit(method); failure != nil {
 		return visit, failure
 	}
