@@ -131,7 +131,7 @@ func (r *run) await(through http.RoundTripper, c client, id int, result *call) e
 	timeout := clientTimeout
 	timeoutErr := context.DeadlineExceeded
 	if c.idleTimeout > 0 {
-		timeout = c.idleTimeout
+		timeout = c.idleTimeout - r.haste
 		timeoutErr = errTimedOut
 	}
 	idle := time.AfterFunc(timeout, func() { cancel(timeoutErr) })

@@ -176,5 +176,9 @@ func (e *engine) writeMetrics(w io.Writer) {
 		sample("iteration_tokens_total_count", c.steps)
 		sample("prefix_cache_queries_total", c.admitted)
 		sample("request_success_total", c.finished)
+
+		// As in a model that keeps a window of each prompt, reading more of one does not change this.
+		usage := float64(c.running) / float64(e.run.engine.seats)
+		fmt.Fprintf(w, "vllm:kv_cache_usage_perc{engine=\"%d\"} %g\n", rank, usage)
 	}
 }

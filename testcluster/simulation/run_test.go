@@ -39,8 +39,11 @@ type run struct {
 	*scenario
 	// isTwin is set if the clients connect directly.
 	isTwin bool
-	// variant decides zero, thinks and lateStarts.
+	// variant decides zero, thinks, lateStarts and haste.
 	variant uint64
+	// haste shortens the clients' idle timeouts. If one is a multiple of the engine's step, a few
+	// milliseconds decide whether a whole backlog times out.
+	haste time.Duration
 	// thinks has how long the client takes to send each job.
 	thinks []time.Duration
 	// lateStarts has how much later than planned each client starts.
@@ -122,6 +125,7 @@ func execute(sc *scenario, variant uint64, open func(*run) access) *run {
 	}
 	if variant > 0 {
 		r.zero = r.zero.Add(d.between(0, canaryPeriod))
+		r.haste = d.between(0, sc.engine.step)
 	}
 	for i := range sc.hosts {
 		r.engines = append(r.engines, newEngine(r, i))

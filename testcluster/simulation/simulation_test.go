@@ -102,6 +102,10 @@ func TestRareSeeds(t *testing.T) {
 		"embeddings run beside long requests":         110814,
 		"a request comes just after a hang":           110280,
 		"chats pause when a sample is due":            110688,
+		"a stream meets a dead link and then a hang":  140075,
+		"gauges that lag hide a hung engine":          140329,
+		"embeddings pass the batch of another key":    83978,
+		"two keys share a gate":                       122209,
 	} {
 		t.Run(name, func(t *testing.T) { simulate(t, seed) })
 	}

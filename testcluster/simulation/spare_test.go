@@ -509,21 +509,39 @@ func TestSimulation_Spares(t *testing.T) {
 	served := 0
 	for seed := *firstSeed; seed < *firstSeed+*seedCount; seed++ {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
-			cryptotest.SetGlobalRandom(t, seed)
-			sc, without := drawWithSpares(seed)
-			c := throughGates(t, sc, 0)
-			twin := directly(t, without, 0)
-			if slices.ContainsFunc(c.story, func(l line) bool {
-				return l.text == "starts on "+serverName(len(without.hosts))
-			}) {
+			if simulateSpares(t, seed) {
 				served++
 			}
-			command := fmt.Sprintf("make simulate SEED=%d SEEDS=1 ARGS='-run Spares'", seed)
-			report(t, judgeSpares(c, twin), c.run, twin, command)
 		})
 	}
 	t.Logf("the first spare served requests in %d of %d seeds", served, *seedCount)
 	if *seedCount >= 20 && served == 0 {
 		t.Error("the seeds do not use the spares")
 	}
+}
+
+// These situations are too rare for the sample to draw them.
+func TestRareSeeds_Spares(t *testing.T) {
+	for name, seed := range map[string]uint64{
+		"a stream resumes at a blocked front end":       120087,
+		"the only server blocks after its restart":      121189,
+		"starts fail while another group needs the GPU": 121372,
+		"two of three servers become slow":              121472,
+	} {
+		t.Run(name, func(t *testing.T) { simulateSpares(t, seed) })
+	}
+}
+
+// simulateSpares judges a seed, and reports whether its first spare has served a request.
+func simulateSpares(t *testing.T, seed uint64) bool {
+	t.Helper()
+	cryptotest.SetGlobalRandom(t, seed)
+	sc, without := drawWithSpares(seed)
+	c := throughGates(t, sc, 0)
+	twin := directly(t, without, 0)
+	command := fmt.Sprintf("make simulate SEED=%d SEEDS=1 ARGS='-run Spares'", seed)
+	report(t, judgeSpares(c, twin), c.run, twin, command)
+
+	onSpare := "starts on " + serverName(len(without.hosts))
+	return slices.ContainsFunc(c.story, func(l line) bool { return l.text == onSpare })
 }
