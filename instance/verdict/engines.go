@@ -37,11 +37,9 @@ func (j *Judge) checkEngines(askedAt time.Duration, engines *evidence.Engines) {
 	gateSawStall := alreadyStuck == "" && j.gate.newlyAvoided
 	j.gate.newlyAvoided = false
 
-	// Gauges that lag can hide a missing request behind others that have ended. If they show none at
-	// all, the one that has waited longest is missing.
 	stuckTime := stuckIntervals * j.limits.Interval
 	waitsLong := j.gate.work.LongestWait >= stuckTime
-	oldestIsMissing := alreadyStuck == "" && j.gate.missing && requests(j.counters.latest) == 0 && waitsLong
+	oldestIsMissing := j.trackOldest(stuckTime)
 
 	previous := j.engineStates()
 	j.engines = nil
@@ -58,7 +56,7 @@ func (j *Judge) checkEngines(askedAt time.Duration, engines *evidence.Engines) {
 		switch {
 		case moved:
 			engine.movedAt = j.watched
-		case oldestIsMissing && askedAt-engine.movedAt >= stuckTime:
+		case oldestIsMissing && alreadyStuck == "" && askedAt-engine.movedAt >= stuckTime:
 			engine.since = min(engine.since, askedAt-stuckTime)
 		}
 		still := askedAt - engine.since
@@ -77,6 +75,20 @@ func (j *Judge) checkEngines(askedAt time.Duration, engines *evidence.Engines) {
 		}
 		current[name] = engine
 	}
+}
+
+// trackOldest reports whether two readings have shown no request at all, after one had waited for
+// minWait. Gauges that lag can hide a missing request behind others that have ended, but not then.
+// A single such reading may only have overtaken the response.
+func (j *Judge) trackOldest(minWait time.Duration) bool {
+	gate := &j.gate
+	overdue := gate.work.LongestWait - minWait
+	if !gate.missing || requests(j.counters.latest) > 0 || overdue < 0 {
+		return false
+	}
+	again := j.watched-gate.oldestMissedAt <= overdue+j.limits.Interval
+	gate.oldestMissedAt = j.watched
+	return again
 }
 
 // engineHangs reports whether more than the gate's count of requests speaks against a stuck engine.

@@ -50,7 +50,9 @@ type gateState struct {
 	missing bool
 	// missingSince is when that began.
 	missingSince time.Duration
-	// lost is set once that has lasted without any output, until a request succeeds.
+	// oldestMissedAt is when the counters last showed no request, although one had waited long.
+	oldestMissedAt time.Duration
+	// lost is set once missing has lasted without any output, until a request succeeds.
 	lost bool
 }
 
