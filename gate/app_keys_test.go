@@ -118,3 +118,30 @@ func TestLimits_JobSearchCountsOnce(t *testing.T) {
 		}
 	})
 }
+
+func TestLimits_NewKeyWaitsForAMember(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const holdTime = 5 * time.Second
+		f := startFleet(t, tellGroup, true, func(c *gate.Config) { c.Limits.HoldTime = holdTime })
+		closed := gatetest.Listen(t)
+		_ = closed.Close()
+		first, second := f.nodes[0].Address, f.nodes[1].Address
+		f.nodes[0].Address = closed.Addr().String()
+		f.nodes[1].Address = closed.Addr().String()
+		f.follow()
+
+		began := time.Now()
+		f.expect(embed, forChat, "503", "Authorization", "Bearer twice")
+		if waited := time.Since(began); waited < holdTime || waited >= 2*holdTime {
+			t.Errorf("it waited for %v, want one hold time", waited)
+		}
+
+		// The refused request has not used the key's rate.
+		f.nodes[0].Address = first
+		f.nodes[1].Address = second
+		f.follow()
+		for _, want := range []string{"200", "200", "429"} {
+			f.expect(embed, forChat, want, "Authorization", "Bearer twice")
+		}
+	})
+}

@@ -19,9 +19,6 @@ const (
 	// stallInterval is the time between two spare attempts for stalled engines. It is as long as a
 	// prompt may take.
 	stallInterval = 2 * time.Minute
-	// maxEscapes is how often a stream may leave a server that has not begun to continue it. That
-	// server may only be reading its long prompt.
-	maxEscapes = 2
 )
 
 // Loss is how an attempt ended that a server may have begun.
@@ -47,8 +44,8 @@ type Budget struct {
 	racedSilence bool
 	// wonSilence is set once such an attempt has won its race.
 	wonSilence bool
-	// escapes counts the calls of SpendEscape.
-	escapes int
+	// escaped is set once SpendEscape was called.
+	escaped bool
 }
 
 // Lose records a lost attempt.
@@ -128,12 +125,14 @@ func (b *Budget) RefundSilence() {
 	}
 }
 
-// SpendEscape reports whether a stream may leave a server that has not begun to continue it.
+// SpendEscape reports whether a stream may leave a server that has not begun to continue it. It
+// may once, because that server may only be reading its long prompt.
 func (b *Budget) SpendEscape() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.escapes++
-	return b.escapes <= maxEscapes
+	first := !b.escaped
+	b.escaped = true
+	return first
 }
 
 // Allowance is the state of a Budget at one moment. Only a balanced request can go on without

@@ -32,10 +32,13 @@ type Report struct {
 	Weight   float64 `json:"weight"`
 	// Window is how many requests it takes before further ones wait at their gates, or 0 if that is
 	// unknown. Own counts the requests of the gate that asked, and Others the other gates that have
-	// some, each once for every client that waits there. Release 0.3.0 sends none of these.
+	// some. Release 0.3.0 sends none of these.
 	Window int `json:"window"`
 	Own    int `json:"own"`
 	Others int `json:"others"`
+	// OtherClients counts the clients that wait at those gates, and at least one for each. Release
+	// 0.5.0 does not send it.
+	OtherClients int `json:"other_clients,omitempty"`
 	// Learned is set if Window is an estimate, which then applies only while clients compete.
 	// Shared is set if another gate than the one that asked has sent requests lately. Mixed is set
 	// if it has no Window because requests may be waiting for an adapter. Stalled is set while the

@@ -131,10 +131,13 @@ func (r Report) Ceiling() int {
 }
 
 // BelowShare reports whether a gate with own requests at a server has less than its share of bound.
-// clients is the number of its clients that wait for places, and others is Report.Others. A full
-// server takes its request even so, or the gates that fill the server would take each place that
-// they free.
-func BelowShare(own, clients, others, bound int) bool {
-	clients = max(1, clients)
-	return others > 0 && own < max(1, bound*clients/(clients+others))
+// A full server takes its request even so, or the gates that fill the server would take each place
+// that they free. clients is the number of the gate's clients that wait for places. If either side
+// does not count clients, as in release 0.5.0, all gates have equal shares.
+func (r Report) BelowShare(own, clients, bound int) bool {
+	share := bound / (r.Others + 1)
+	if clients > 0 && r.OtherClients > 0 {
+		share = bound * clients / (clients + r.OtherClients)
+	}
+	return r.Others > 0 && own < max(1, share)
 }

@@ -206,8 +206,11 @@ func (g *Gate) beforeSend(call *call, dest target, req *http.Request) *protocol.
 		health := g.sideChannel(dest, req).Health(req.Context())
 
 		// A server that blocks while it works misses the check. The pool knows whether it hangs.
-		inPool := dest.balanced && g.pools[call.Group].accepts(dest.name(g.cfg.Node))
-		mayBeBusy := health == http.StatusGatewayTimeout && (inPool || !lostIt)
+		timedOut := health == http.StatusGatewayTimeout
+		if timedOut && lostIt && dest.balanced && g.pools[call.Group].accepts(dest.name(g.cfg.Node)) {
+			call.extendHold()
+		}
+		mayBeBusy := timedOut && !lostIt
 		if health >= http.StatusInternalServerError && !mayBeBusy {
 			return failedCheck(health)
 		}

@@ -51,9 +51,9 @@ func (p *pool) dispatch() {
 
 	// Then use the servers that have no window, and so no limit, and the full ones at which this
 	// gate has less than its share.
-	clients := p.queue.waiting.Clients()
+	clients := max(1, p.queue.waiting.Clients())
 	p.grant(servers, anyTicket, func(s balance.Server) bool {
-		return s.Window == 0 || balance.BelowShare(p.queue.sent[s.Node], clients, s.Others, s.Window)
+		return s.Window == 0 || s.BelowShare(p.queue.sent[s.Node], clients, s.Window)
 	})
 
 	// Last, an urgent request may exceed a window, up to the ceiling, because the server's scheduler
@@ -89,7 +89,7 @@ func (p *pool) grant(servers []balance.Server, eligible func(*ticket) bool, open
 		return slices.ContainsFunc(servers, func(s balance.Server) bool { return s.Node == t.home && open(s) })
 	}
 
-	clients := p.queue.waiting.Clients()
+	clients := max(1, p.queue.waiting.Clients())
 	for slices.ContainsFunc(servers, open) {
 		// Take the next request that can be placed, preferably one whose first choice is open.
 		next, ok := p.queue.waiting.Pop(canBePlaced, homeIsOpen)

@@ -174,12 +174,8 @@ func (h *heldRequest) charge() {
 // client alive that has no response yet.
 func (g *Gate) extendHoldIfStarting(call *call) bool {
 	starting := g.cfg.Cluster.Primary(call.Group).Starting
-	if starting && call.awaitsStartSince.IsZero() {
-		call.awaitsStartSince = time.Now()
-	}
-	starting = starting && time.Since(call.awaitsStartSince) < routing.MaxStartWait
 	if starting {
-		call.budget.Served() // this resets the hold time
+		starting = call.extendHold()
 	}
 	if call.KeepAlive != nil && !call.isSecondAttempt() && !call.resuming() {
 		// A keep-alive may send the response headers only once the client has waited for a whole
@@ -188,6 +184,19 @@ func (g *Gate) extendHoldIfStarting(call *call) bool {
 		call.KeepAlive(mayBeginResponse)
 	}
 	return starting
+}
+
+// extendHold restarts the hold time of a request whose server is expected to come, for up to
+// routing.MaxStartWait. It reports whether it has.
+func (c *call) extendHold() bool {
+	if c.awaitsStartSince.IsZero() {
+		c.awaitsStartSince = time.Now()
+	}
+	if time.Since(c.awaitsStartSince) >= routing.MaxStartWait {
+		return false
+	}
+	c.budget.Served() // this resets the hold time
+	return true
 }
 
 // startHolding counts a request as held, or refuses it. A refused request is never counted, not

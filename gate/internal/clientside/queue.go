@@ -20,7 +20,7 @@ import (
 const queueCheck = time.Second
 
 // queue holds a pool's requests while all servers are full. Each gate has its own, and the servers'
-// gates share their capacity between them: see balance.BelowShare.
+// gates share their capacity between them: see balance.Report.BelowShare.
 type queue struct {
 	// mu guards the fields below.
 	mu      sync.Mutex

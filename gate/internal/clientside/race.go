@@ -99,11 +99,21 @@ func (c *call) stillWaiting(attempt *exchange.Attempt, since int64) bool {
 	return since != 0 && attempt.WaitingSince() == since
 }
 
-// awaitsContinuation reports whether attempt is to continue the request's stream, and has no
-// response yet. The caller holds the locks of lockWithStream.
-func (c *call) awaitsContinuation(attempt *exchange.Attempt) bool {
-	betweenServers := c.stream != nil && !c.stream.active
-	return betweenServers && attempt == c.attempt && attempt.Active() && attempt.WaitingSince() != 0
+// escape moves a stream away from a server that is to continue it, and has not responded yet. Such
+// a stream cannot be forked for a race. It reports whether it has canceled the attempt.
+func (c *call) escape(attempt *exchange.Attempt, cause error, terms raceTerms) bool {
+	stream, unlock := c.lockWithStream()
+	defer unlock()
+
+	betweenServers := stream != nil && !stream.active
+	if !betweenServers || attempt != c.attempt || attempt.WaitingSince() == 0 {
+		return false
+	}
+	if !terms.mayWait || !terms.canContinue(c.Exchange, stream.model) || !c.budget.SpendEscape() {
+		return false
+	}
+	attempt.Cancel(movedError{cause})
+	return true
 }
 
 // newSecondAttempt returns a second attempt that races first, or nil if the request may have none
@@ -117,11 +127,6 @@ func (g *Gate) newSecondAttempt(first *exchange.Attempt, now time.Time, cause er
 
 	// A request has one second attempt at a time, with a pause between two.
 	if parent.second != nil || now.Before(parent.nextRace) {
-		return nil
-	}
-	// A stream cannot be forked until its next server responds, so it leaves without a race.
-	if mayWait && parent.awaitsContinuation(first) && parent.budget.SpendEscape() {
-		first.Cancel(movedError{cause})
 		return nil
 	}
 	// A second attempt may be lost too, so the request needs a retry to spare.

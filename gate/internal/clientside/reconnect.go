@@ -274,7 +274,9 @@ func (r *resumable) prepare(dest target, req *http.Request) *protocol.Failure {
 	}
 	if r.splicer.Restarted() {
 		call.Result.Restarted = true
+		r.mu.Lock()
 		r.model = model
+		r.mu.Unlock()
 	}
 	r.replaceBody(req, body)
 	return nil

@@ -17,21 +17,28 @@ import (
 // there.
 const secondServerTime = 2 * time.Minute
 
-// raceStalled starts second attempts for the requests that a stalled server holds up. others is the
-// number of servers that work.
-func (g *Gate) raceStalled(running []*exchange.Attempt, now time.Time, report balance.Report, others int) {
+// raceStalled starts second attempts for the requests that a stalled server holds up. others are the
+// servers that work.
+func (g *Gate) raceStalled(
+	pool *pool,
+	running []*exchange.Attempt,
+	now time.Time,
+	report balance.Report,
+	others []balance.Server,
+) {
 	minWait := silenceTime
 	if report.Unsure {
 		minWait = balance.StallTime // a request that has just come may well be running
 	}
 	g.race(running, now, attempts.Stalled, raceTerms{
-		minWait: minWait,
-		mayWait: true,
+		minWait:     minWait,
+		mayWait:     true,
+		canContinue: pool.canContinue(report, others),
 		allows: func(call *call) bool {
 			// A request that may be the cause would stall the next server too. Unless the stall is
 			// certain, it may also just take that long.
 			isSuspect := report.Causes.Has(call.ID)
-			stays := isSuspect && (others == 1 || report.Unsure)
+			stays := isSuspect && (len(others) == 1 || report.Unsure)
 			call.suspected.Store(stays)
 			if stays {
 				return false

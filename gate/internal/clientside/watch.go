@@ -227,13 +227,14 @@ func (g *Gate) checkMember(pool *pool, server attempts.Server, running []*exchan
 		// may queue.
 		if pool.confirmSilence(server.Node, others) {
 			g.race(running, now, attempts.Silent, raceTerms{
-				minWait: silenceTime,
-				mayWait: pool.gateLost(server.Node),
-				hasRoom: pool.hasRoom(others),
+				minWait:     silenceTime,
+				mayWait:     pool.gateLost(server.Node),
+				hasRoom:     pool.hasRoom(others),
+				canContinue: pool.canContinue(report, others),
 			})
 		}
 	case report.Stalled:
-		g.raceStalled(running, now, report, len(others))
+		g.raceStalled(pool, running, now, report, others)
 	default: // it is draining
 		event := exchange.Event{Event: attempts.Withdrawing, CanContinue: pool.canContinue(report, others)}
 		g.cfg.Attempts.Raise(server, event)
@@ -250,6 +251,8 @@ type raceTerms struct {
 	mayWait bool
 	// hasRoom is set if a place is free now.
 	hasRoom bool
+	// canContinue is the result of pool.canContinue. It is needed only with mayWait.
+	canContinue func(request *exchange.Exchange, version string) bool
 }
 
 // race starts second attempts for those requests of this gate's clients that wait for a server. why
@@ -272,6 +275,9 @@ func (g *Gate) race(running []*exchange.Attempt, now time.Time, why attempts.Eve
 		}
 		action := attempt.Request.Owner.Handle(attempt, event)
 		if action != attempts.Race {
+			continue
+		}
+		if escaped := callOf(attempt.Request).escape(attempt, exchange.Causes[why], terms); escaped {
 			continue
 		}
 		if second := g.newSecondAttempt(attempt, now, exchange.Causes[why], terms.mayWait); second != nil {

@@ -201,7 +201,7 @@ func (p Placement) Encode(gate string) string {
 	if p.Yields {
 		query.Set("yields", "1")
 	}
-	if p.Clients > 1 {
+	if p.Clients > 0 {
 		query.Set("clients", strconv.Itoa(p.Clients))
 	}
 	return query.Encode()

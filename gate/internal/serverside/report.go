@@ -125,7 +125,11 @@ func (s *Server) ReportTo(gate string) balance.Report {
 	report := s.Report()
 	if s != nil {
 		s.pooled.Store(true)
-		report.Running, report.Own, report.Others = s.loadFrom(gate)
+		load := s.loadFrom(gate)
+		report.Running = load.Running
+		report.Own = load.Own
+		report.Others = load.Others
+		report.OtherClients = load.OtherClients
 		report.Shared = s.sharedWith(gate)
 	}
 	return report

@@ -131,8 +131,8 @@ func (s *Server) hasRoom(gate string, placement *protocol.Placement, running int
 	if placement.Limit == 0 || running < placement.Limit {
 		return true
 	}
-	_, own, others := s.loadFrom(gate)
-	return balance.BelowShare(own, placement.Clients, others, placement.Limit)
+	load := s.loadFrom(gate)
+	return load.BelowShare(load.Own, placement.Clients, placement.Limit)
 }
 
 // LimitApp restricts the placement of an application gate's request, because that gate is not
@@ -184,10 +184,10 @@ func (s *Server) sharedWith(gate string) bool {
 	return s.slots.senders.Besides(gate, time.Now())
 }
 
-// loadFrom counts the requests that use the server's capacity. all is their number, own the number
-// of those that gate has sent, and others is balance.Report.Others. Requests under the lease and
-// those from older gates name no sender, and count as one gate's.
-func (s *Server) loadFrom(gate string) (all, own, others int) {
+// loadFrom counts the requests that use the server's capacity, as a gate sees them. It returns a
+// report with only Running, Own, Others and OtherClients. Requests under the lease and those from
+// older gates name no sender, and count as one gate's.
+func (s *Server) loadFrom(gate string) (load balance.Report) {
 	latestByGate := map[string]*exchange.Attempt{}
 	for _, attempt := range s.runningAttempts() {
 		kind := attempt.Kind()
@@ -200,20 +200,21 @@ func (s *Server) loadFrom(gate string) (all, own, others int) {
 			continue
 		}
 
-		all++
+		load.Running++
 		latest := latestByGate[sender]
 		switch {
 		case sender == gate:
-			own++
+			load.Own++
 		case latest == nil || attempt.Began().After(latest.Began()):
 			latestByGate[sender] = attempt
 		}
 	}
 
 	for _, latest := range latestByGate {
-		others += max(1, latest.Clients)
+		load.Others++
+		load.OtherClients += max(1, latest.Clients)
 	}
-	return all, own, others
+	return load
 }
 
 // observeWork updates the stall detector and the window from the running attempts.

@@ -155,8 +155,8 @@ func (v *Visit) Accept(ctx context.Context, res *http.Response) {
 	request.Accept(ctx, v.attempt, request.Config.Node, res)
 	v.server.labelVersion(res)
 	if request.FromGate() && balanced && v.placement.WantsLoad {
-		running, own, _ := v.server.loadFrom(request.SenderName())
-		res.Header.Set(protocol.HeaderLoad, fmt.Sprint(running, own))
+		load := v.server.loadFrom(request.SenderName())
+		res.Header.Set(protocol.HeaderLoad, fmt.Sprint(load.Running, load.Own))
 	}
 
 	// Make the body end with the lease. That of a WebSocket must stay writable.
