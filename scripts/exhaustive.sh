@@ -17,4 +17,4 @@ tests=$(for file in $files; do
 done)
 packages=$(for file in $files; do dirname "$file"; done | sort -u)
 # shellcheck disable=SC2086 # one argument each
-HASTATE_TEST_AMOUNT=exhaustive exec go test -count=1 -timeout 15m -run "^($(echo "$tests" | sort -u | paste -sd '|' -))\$" "$@" $packages
+HASTATE_TEST_AMOUNT=exhaustive exec go test -count=1 -tags process -timeout 60m -run "^($(echo "$tests" | sort -u | paste -sd '|' -))\$" "$@" $packages
