@@ -7,7 +7,6 @@ package process
 import (
 	"fmt"
 	"io"
-	"os"
 	"path/filepath"
 	"strings"
 	"sync"
@@ -41,13 +40,11 @@ var (
 // t.Parallel.
 func buildRelease(t *testing.T, r release) string {
 	t.Helper()
-	dir := filepath.Join(filepath.Dir(hanodePath), r.version)
-	if _, err := os.Stat(filepath.Join(dir, "bin", "oldclient")); err == nil {
-		return filepath.Join(dir, "bin")
+	dir, err := filepath.Abs("../../bin/_releases/" + r.commit) // ./... skips names with an underscore
+	if err != nil {
+		t.Fatal(err)
 	}
-	const script = `mkdir -p "$1" && git -C ../.. archive -o "$1/source.tar" "$2" && tar -xf "$1/source.tar" -C "$1" && cp -r testdata/oldclient "$1" &&
-		go -C "$1" build -buildvcs=false -ldflags "-X $4/build.version=$3 -X $4/base/build.version=$3" -o bin/ ./cmd/hanode ./cmd/hactl ./oldclient`
-	runBuild(t, "sh", "-c", script, "sh", dir, r.commit, r.version, "github.com/hastate/hastate/internal")
+	runBuild(t, "testdata/build-release.sh", dir, r.commit, r.version)
 	return filepath.Join(dir, "bin")
 }
 
