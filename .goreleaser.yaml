@@ -71,6 +71,7 @@ nfpms:
       - {src: deploy/packages/hanode@.service, dst: /usr/lib/systemd/system/hanode@.service}
       - {src: deploy/packages/hanode-gate.service, dst: /usr/lib/systemd/system/hanode-gate.service}
       - {src: deploy/packages/hanode-nvidia.service, dst: /usr/lib/systemd/system/hanode-nvidia.service}
+      - {src: deploy/packages/keepalived-cpu.conf, dst: /usr/lib/systemd/system/keepalived.service.d/hastate.conf}
       - {src: deploy/packages/gpu.conf, dst: /usr/share/hastate/gpu.conf}
       - {src: deploy/packages/docker.conf, dst: /usr/share/hastate/docker.conf}
       - {src: deploy/packages/podman.conf, dst: /usr/share/hastate/podman.conf}

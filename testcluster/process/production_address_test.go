@@ -27,6 +27,7 @@ func TestProduction_Address(t *testing.T) {
 	s.awaitHealthy()
 	s.await(witnessHost, "ip address", "10.0.0.100")
 	s.expect(1, "grep CapEff /proc/$("+serverPID+")/status", 0, "0000000000800000") // CAP_SYS_NICE alone
+	s.expect(1, "systemctl show -p CPUWeight keepalived", 0, s.on(1, "systemctl show -p CPUWeight hanode"))
 	s.on(op,
 		"sudo install -D -o hanode -m 600 -t /etc/hanode-gate prod/app-gate/*; sudo systemctl enable --now hanode-gate")
 
