@@ -99,6 +99,11 @@ func (p *pool) members() []string { return p.cfg.Cluster.Members(p.group) }
 // version returns the model version of a node's server.
 func (p *pool) version(node string) string { return p.cfg.Cluster.Model(p.group, node) }
 
+// hasVersion reports whether a member has a model version.
+func (p *pool) hasVersion(version string) bool {
+	return slices.ContainsFunc(p.members(), func(node string) bool { return p.version(node) == version })
+}
+
 // host returns the host in the address of a node's gate, or "".
 func (p *pool) host(node string) string {
 	peer, _ := p.cfg.Cluster.Peer(node)

@@ -248,7 +248,11 @@ func (r *resumable) prepare(dest target, req *http.Request) *protocol.Failure {
 		return unavailable("the next model server is not ready")
 	}
 	if !modelFits && !r.splicer.Restartable() {
-		return r.refuse("the next model server has another model version")
+		const reason = "the next model server has another model version"
+		if call.balancing != nil && gate.pools[call.Group].hasVersion(r.model) {
+			return unavailable(reason) // the stream may only have lost its connection to that server
+		}
+		return r.refuse(reason)
 	}
 
 	// Find out what this server can continue. Without probe fields, that does not matter.
