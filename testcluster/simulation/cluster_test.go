@@ -345,7 +345,12 @@ func (c *cluster) setQuorum(present bool) { c.update(func() { c.noQuorum = !pres
 
 // withdraw lets a server's requests finish, as a rollout does.
 func (c *cluster) withdraw(server int) (restore func()) {
-	return get(c, &c.nodes[server].gate).Cordon(c.ctx, group)
+	nodeGate := get(c, &c.nodes[server].gate)
+	restore = nodeGate.Cordon(c.ctx, group)
+
+	// A primary is switched over first, which drains the requests under its lease.
+	retry.PollFor(c.ctx, drainTimeout, 100*ms, func() bool { return nodeGate.Running(group) == 0 })
+	return restore
 }
 
 // reload replaces a node's gate with the steps of "hanode reload".

@@ -114,6 +114,9 @@ func (r *run) arrived(at *engine, id int) {
 			r.observe("copied the cause of a stall to the last server", id, "it reaches %s", at.name)
 		}
 	}
+	if wrong {
+		r.change(func() { r.revealed[at.name] = true })
+	}
 	if wrong && r.now() >= r.faults[0].at+detectionTime && r.servable(r.clients[j.client], &j.model) {
 		r.change(func() { r.misrouted[at.name]++ })
 	}
@@ -198,6 +201,7 @@ func judgeHealth(r *run) []violation {
 		switch kills := r.kills[name]; {
 		case r.incurable && kills > maxRestarts:
 			report("a wrong server was restarted again and again", -1, "%s, %d times", name, kills)
+		case !r.revealed[name] && r.faults[0].kind != serverErrors: // ordinary canaries show only errors
 		case r.needsRestart() && kills == 0:
 			report("a wrong server was not restarted", -1, "a restart would cure %s", name)
 		}

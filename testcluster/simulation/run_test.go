@@ -72,6 +72,8 @@ type run struct {
 	// misrouted counts the requests that each wrong server got after its first minute, while a
 	// healthy one had room.
 	misrouted map[string]int
+	// revealed has the servers that got a request while they were wrong.
+	revealed map[string]bool
 	// observed has the violations that were evident at once.
 	observed []violation
 }
@@ -115,6 +117,7 @@ func execute(sc *scenario, variant uint64, open func(*run) access) *run {
 		results:   make([]result, len(sc.jobs)),
 		kills:     map[string]int{},
 		misrouted: map[string]int{},
+		revealed:  map[string]bool{},
 	}
 	d := dice{rand.New(rand.NewPCG(variant, 0))}
 	for range sc.jobs {
