@@ -164,11 +164,12 @@ func (s *site) followPage(server hostedServer, current bool) {
 	if !current {
 		page.install = installCommand(1, "") + "\n" + installCommand(2, "") + "\n" + installCommand(witnessHost, "")
 	}
-	s.t.Log(s.on(operatorHost, page.install))
 	if current && server.pull != "" {
+		s.expect(operatorHost, page.install, 1, "ollama pull", "run apply again")
 		s.await(operatorHost, "hactl status", "ollama pull")
 		onServers(server.pull)
 	}
+	s.t.Log(s.on(operatorHost, page.install))
 	s.await(operatorHost, "hactl status", " serving ")
 	s.await(witnessHost, "ip address", "10.0.0.100")
 	if !current {
