@@ -10,6 +10,7 @@ import (
 	"os/exec"
 	"strings"
 	"testing"
+	"time"
 )
 
 var containerImage = flag.String("container-host-image", "",
@@ -91,10 +92,16 @@ func containerLife(s *site, runtime string) {
 			dropIns+"/test.conf; systemctl daemon-reload; systemctl start hanode")
 	awaitNew()
 	s.expect(1, "systemctl reload hanode; "+id, 0, last)
-	for _, signal := range []string{"KILL", "STOP"} {
-		s.on(1, "kill -"+signal+" "+serverProcess)
-		awaitNew()
-	}
+	s.on(1, "kill -KILL "+serverProcess)
+	awaitNew()
+
+	// A server that is only silent may yet respond, so its node waits before it kills it.
+	const watchdogPatience = 2 * time.Minute
+	s.on(1, "kill -STOP "+serverProcess)
+	s.patience += watchdogPatience
+	awaitNew()
+	s.patience -= watchdogPatience
+
 	configure("container run --rm -it")
 	s.on(1, "systemctl reload hanode")
 	awaitNew()
