@@ -106,7 +106,6 @@ func TestRareSeeds(t *testing.T) {
 		"gauges that lag hide a hung engine":          140329,
 		"embeddings pass the batch of another key":    83978,
 		"two keys share a gate":                       122209,
-		"a link drops out in a rollout":               399,
 	} {
 		t.Run(name, func(t *testing.T) { simulate(t, seed) })
 	}

@@ -355,6 +355,32 @@ func TestResume_OtherModelVersion(t *testing.T) {
 	})
 }
 
+func TestResume_ReturnsToItsModelVersion(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		pooled := func(c *gate.Config) {
+			c.Balance = gate.BalanceSpill
+			c.Members = func(string) []string { return []string{"n1", "n2"} }
+			c.Model = func(_, node string) string { return "m:" + node }
+			for i := range c.Instances {
+				c.Instances[i].Status = func() gate.InstanceStatus { return gate.InstanceStatus{Model: "m:" + c.Node} }
+			}
+		}
+		w := gatetest.NewWorld(t)
+		server := gatetest.NewHalfway(t, 12)
+		first := w.Add("n1", server, gatetest.InferenceGroup, pooled)
+		w.Add("n2", gatetest.NewHalfway(t, 0), gatetest.InferenceGroup, pooled)
+		entry := w.Add("n3", nil, gatetest.InferenceGroup, pooled)
+		w.Serve(first, 7)
+		gatetest.Until(t, gatetest.Equals("servers", func() int64 { return int64(len(entry.Pool())) }, 2))
+
+		body := gatetest.Completion(gatetest.TextPath, "")
+		got, err := gatetest.Interrupted(t, entry, gatetest.TextPath, body, func() { close(server.Die) })
+		if err != nil || !strings.Contains(got, "[DONE]") {
+			t.Errorf("%v after %s", err, got)
+		}
+	})
+}
+
 func TestResume_CompletesUsage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		finish := strings.TrimSuffix(gatetest.LastChunks, "data: [DONE]\n\n")
