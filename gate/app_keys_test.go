@@ -125,9 +125,11 @@ func TestLimits_NewKeyWaitsForAMember(t *testing.T) {
 		f := startFleet(t, tellGroup, true, func(c *gate.Config) { c.Limits.HoldTime = holdTime })
 		closed := gatetest.Listen(t)
 		_ = closed.Close()
-		first, second := f.nodes[0].Address, f.nodes[1].Address
-		f.nodes[0].Address = closed.Addr().String()
-		f.nodes[1].Address = closed.Addr().String()
+		reachable := f.nodes
+		f.nodes = nil
+		for _, node := range reachable {
+			f.nodes = append(f.nodes, &gatetest.Node{ID: node.ID, Gate: node.Gate, Address: closed.Addr().String()})
+		}
 		f.follow()
 
 		began := time.Now()
@@ -137,8 +139,7 @@ func TestLimits_NewKeyWaitsForAMember(t *testing.T) {
 		}
 
 		// The refused request has not used the key's rate.
-		f.nodes[0].Address = first
-		f.nodes[1].Address = second
+		f.nodes = reachable
 		f.follow()
 		for _, want := range []string{"200", "200", "429"} {
 			f.expect(embed, forChat, want, "Authorization", "Bearer twice")
