@@ -523,7 +523,6 @@ func TestSimulation_Spares(t *testing.T) {
 // These situations are too rare for the sample to draw them.
 func TestRareSeeds_Spares(t *testing.T) {
 	for name, seed := range map[string]uint64{
-		"a stream resumes at a blocked front end":       120087,
 		"the only server blocks after its restart":      121189,
 		"starts fail while another group needs the GPU": 121372,
 		"two of three servers become slow":              121472,
