@@ -202,7 +202,8 @@ func (g *Gate) beforeSend(call *call, dest target, req *http.Request) *protocol.
 	// A server that has failed this request must pass a health check before it gets it again.
 	failedInPool := dest.balanced && !call.alternatives.failed[dest].IsZero()
 	lostIt := call.lastLostNode == dest.name(g.cfg.Node)
-	if failedInPool || lostIt {
+	hasResponded := call.prefetched != nil
+	if (failedInPool || lostIt) && !hasResponded {
 		health := g.sideChannel(dest, req).Health(req.Context())
 
 		// A server that blocks while it works misses the check. The pool knows whether it hangs.

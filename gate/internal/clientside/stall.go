@@ -50,9 +50,17 @@ func (g *Gate) raceStalled(
 			if report.Unsure && !call.allowance().MayRaceSilentStream() {
 				return false
 			}
-			return call.allowance().MayRaceStall(now)
+			// Once there is output, the request's prompt is not what stalls this server.
+			return call.hasOutput() || call.allowance().MayRaceStall(now)
 		},
 	})
+}
+
+// hasOutput reports whether the request's latest attempt has had output.
+func (c *call) hasOutput() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.attempt.Outputs() > 0
 }
 
 // raceSilentStreams starts second attempts for the streams that have had output and then none, at a

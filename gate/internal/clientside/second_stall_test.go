@@ -1,0 +1,130 @@
+// SPDX-License-Identifier: Apache-2.0
+
+package clientside_test
+
+import (
+	"io"
+	"net/http"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/hastate/hastate/gate"
+	"github.com/hastate/hastate/gate/internal/gatetest"
+	"github.com/hastate/hastate/instance/evidence"
+	"github.com/hastate/hastate/internal/base/retry"
+)
+
+// scriptedAttempt is what a server does with one attempt of a stream.
+type scriptedAttempt struct {
+	// reads is the time until it responds with one word.
+	reads time.Duration
+	// It then finishes the stream, unless one of these is set.
+	crashes, hangs bool
+}
+
+// scriptedPool is four servers, which treat the attempts of one stream as a script says.
+type scriptedPool struct {
+	// script has an entry for each attempt. The last one repeats.
+	script   []scriptedAttempt
+	attempts atomic.Int64
+}
+
+// start returns a gate in front of the pool.
+func (p *scriptedPool) start(t *testing.T) *gatetest.Node {
+	t.Helper()
+	names := []string{"n1", "n2", "n3", "n4"}
+	pooled := func(c *gate.Config) {
+		c.Balance = gate.BalanceSpill
+		c.Members = func(string) []string { return names }
+	}
+
+	w := gatetest.NewWorld(t)
+	var nodes []*gatetest.Node
+	for _, name := range names {
+		var status atomic.Pointer[gate.InstanceStatus]
+		status.Store(&gate.InstanceStatus{Steps: 7})
+		reports := func(c *gate.Config) {
+			c.Instances[0].Status = func() gate.InstanceStatus { return *status.Load() }
+		}
+		nodes = append(nodes, w.Add(name, p.server(&status), gatetest.InferenceGroup, pooled, reports))
+	}
+	entry := w.Add("entry", nil, gatetest.InferenceGroup, pooled)
+	w.Serve(nodes[0], 7)
+	gatetest.Until(t, gatetest.Equals("servers", func() int64 { return int64(len(entry.Pool())) }, 4))
+	return entry
+}
+
+func (p *scriptedPool) server(status *atomic.Pointer[gate.InstanceStatus]) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path != gatetest.TextPath {
+			return
+		}
+		_, _ = io.Copy(io.Discard, r.Body)
+		attempt := p.script[min(int(p.attempts.Add(1)), len(p.script))-1]
+		send := func(data string) {
+			_, _ = io.WriteString(w, "data: "+data+"\n\n")
+			_ = http.NewResponseController(w).Flush()
+		}
+		if retry.Sleep(r.Context(), attempt.reads) != nil {
+			return
+		}
+
+		w.Header().Set("Content-Type", "text/event-stream")
+		send(`{"id":"c","choices":[{"index":0,"text":" word","finish_reason":null}]}`)
+		_ = retry.Sleep(r.Context(), time.Second)
+		switch {
+		case attempt.crashes:
+			panic(http.ErrAbortHandler)
+		case attempt.hangs:
+			status.Store(&gate.InstanceStatus{Steps: 7, Suspicion: evidence.Suspicion{Stuck: 5 * time.Second}})
+			<-r.Context().Done()
+		default:
+			send(`{"id":"c","choices":[{"index":0,"text":"","finish_reason":"stop"}]}`)
+			send("[DONE]")
+		}
+	}
+}
+
+func TestStall_AStreamLeavesASecondServer(t *testing.T) {
+	var (
+		works   = scriptedAttempt{}
+		crashes = scriptedAttempt{crashes: true}
+		hangs   = scriptedAttempt{reads: 2 * time.Second, hangs: true}
+		isHung  = scriptedAttempt{reads: time.Hour}
+		isSlow  = scriptedAttempt{reads: 20 * time.Second}
+	)
+	for name, script := range map[string][]scriptedAttempt{
+		"the next server is hung":              {crashes, isHung, works},
+		"the second attempt's server is hung":  {hangs, isHung, works},
+		"the winner of a race hangs":           {isHung, hangs, works},
+		"only once if all read slowly":         {crashes, isSlow, isSlow},
+		"only once in a race, if all are slow": {hangs, isSlow, isSlow},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				pool := &scriptedPool{script: script}
+				entry := pool.start(t)
+
+				body := strings.NewReader(gatetest.Completion(gatetest.TextPath, ""))
+				req, _ := http.NewRequestWithContext(t.Context(), "POST", "http://"+entry.Address+gatetest.TextPath, body)
+				client := &http.Client{Transport: gatetest.Browser(t).Transport, Timeout: 40 * time.Second}
+				res, err := client.Do(req)
+				if err != nil {
+					t.Fatal(err)
+				}
+				defer res.Body.Close()
+				text, err := io.ReadAll(res.Body)
+
+				if words := strings.Count(string(text), " word"); err != nil || words != 2 {
+					t.Errorf("%d words: %v", words, err)
+				}
+				if attempts := pool.attempts.Load(); attempts != 3 {
+					t.Errorf("%d attempts, want 3", attempts)
+				}
+			})
+		})
+	}
+}
