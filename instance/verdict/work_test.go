@@ -282,6 +282,30 @@ func TestJudge_EnginesAreJudgedApart(t *testing.T) {
 	}
 }
 
+func TestJudge_OneEmptyReadingMayHaveOvertakenAResponse(t *testing.T) {
+	g := newGated()
+	g.readErr = nil
+	g.canaryResult = nil
+	shows := func(requests uint32) func() {
+		return func() {
+			steps := g.reading.Steps + 1
+			g.reading = preset.Progress{Steps: steps, Completed: steps, Running: requests}
+			g.reading.Engines = &evidence.Engines{"0": {Steps: steps, Requests: requests}, "1": {}}
+			g.work.Output++
+			g.work.Waiting = 1
+			g.work.LongestWait += quick.Interval
+		}
+	}
+	g.pass(2*stuckIntervals*quick.Interval, shows(1))
+
+	for reading, want := range []string{"", "1"} {
+		g.pass(quick.Interval, shows(0))
+		if got := g.Verdict().Suspicion.Engine; got != want {
+			t.Errorf("after %d empty readings, engine %q is stuck, want %q", reading+1, got, want)
+		}
+	}
+}
+
 // SGLang's scheduler goes on if its detokenizer hangs.
 func TestJudge_LostOutputIsASuspicion(t *testing.T) {
 	g := newGated()
