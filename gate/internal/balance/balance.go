@@ -19,6 +19,9 @@ const (
 	overload = 1.25
 	// slack is how many more requests than that make a server of unknown capacity full.
 	slack = 4
+	// mayBePassed is how much less a queued request adds to the load of a server with adapters. If it
+	// waits for its adapter, it delays no request for another model.
+	mayBePassed = 2.0 / 3
 )
 
 // Report is what a gate says about its model server. Gates exchange it as JSON.
@@ -62,11 +65,14 @@ type Report struct {
 	Incoming bool `json:"incoming,omitempty"`
 	// PriorityOrder is nil unless the server has reported one. Release 0.5.0 does not send it.
 	PriorityOrder *servers.PriorityOrder `json:"priority_order,omitempty"`
-	// Yields is set if some of its requests have less than the default priority. Queues is set if
-	// requests wait at the server. Release 0.5.0 sends neither.
+	// Yields is set if some of its requests have less than the default priority. Release 0.5.0 sends
+	// neither this field nor the next three.
 	Yields bool `json:"yields,omitempty"`
-	Queues bool `json:"queues,omitempty"`
-	// Unlimited counts the requests that came while no Window applied. Release 0.5.0 does not send it.
+	// Queued is how many of the Running requests wait at the server.
+	Queued int `json:"queued,omitempty"`
+	// Seats is Window.Seats.
+	Seats int `json:"seats,omitempty"`
+	// Unlimited counts the requests that came while no Window applied.
 	Unlimited int `json:"unlimited,omitempty"`
 	Offer
 	Pace
@@ -139,6 +145,9 @@ func Even(servers []Server) {
 		if bySize {
 			return float64(s.Running) / float64(s.Window)
 		}
+		if s.Mixed {
+			return (float64(s.Running) - mayBePassed*float64(s.Queued)) / s.Weight
+		}
 		return float64(s.Running) / s.Weight
 	}
 	slices.SortStableFunc(servers, func(a, b Server) int { return cmp.Compare(load(a), load(b)) })
@@ -183,12 +192,31 @@ func Load(servers []Server) (n int) {
 
 // Limit is the number of requests at which s is full on a route that spreads.
 func Limit(servers []Server, s Server) int {
+	fairShare := share(servers, s)
 	// With adapters, a queue may or may not mean that the server is full. A cached prompt is not
 	// worth that risk while another server has less to do.
-	if s.Mixed && s.Queues {
-		return int(share(servers, s)) + 1
+	if s.Mixed && s.Queued > 0 {
+		return int(fairShare) + 1
 	}
-	return cmp.Or(s.Capacity, int(overload*share(servers, s))+slack)
+	if s.Capacity > 0 {
+		return s.Capacity
+	}
+
+	limit := int(overload*fairShare) + slack
+	if seats := Seats(servers, s); seats > 0 {
+		return min(limit, max(seats, int(fairShare)+1))
+	}
+	return limit
+}
+
+// Seats estimates how many requests s runs at once, or returns 0. Until it has been full itself, it
+// is assumed to be as large as the largest server that has.
+func Seats(servers []Server, s Server) int {
+	largest := 0
+	for _, other := range servers {
+		largest = max(largest, other.Seats)
+	}
+	return cmp.Or(s.Seats, largest)
 }
 
 // Queue returns the server at which a request waits when all are full and have no Window: the

@@ -47,6 +47,39 @@ func TestQueue_BoundsOneHotConversation(t *testing.T) {
 	}
 }
 
+func TestLimit_RemembersTheSeats(t *testing.T) {
+	for name, c := range map[string]struct{ own, other, running, want int }{
+		"no server has been full":  {0, 0, 3, 7},
+		"it has been full":         {4, 0, 3, 4},
+		"another has been full":    {0, 4, 3, 4},
+		"it is larger than others": {6, 4, 3, 6},
+		"all have more to do":      {4, 4, 9, 10},
+	} {
+		servers := three(
+			Report{Running: c.running, Seats: c.own},
+			Report{Running: c.running, Seats: c.other},
+			Report{Running: c.running},
+		)
+		if got := Limit(servers, servers[0]); got != c.want {
+			t.Errorf("%s: the limit is %d, want %d", name, got, c.want)
+		}
+	}
+}
+
+func TestEven_RequestsPassThoseThatWaitForAnAdapter(t *testing.T) {
+	for mixed, want := range map[bool]string{false: "a", true: "b"} {
+		servers := three(
+			Report{Mixed: mixed, Running: 5, Queued: 1},
+			Report{Mixed: mixed, Running: 6, Queued: 4},
+			Report{Mixed: mixed, Running: 20, Queued: 19},
+		)
+		Even(servers)
+		if servers[0].Node != want {
+			t.Errorf("with adapters: %v: %s is first, want %s", mixed, servers[0].Node, want)
+		}
+	}
+}
+
 func TestMarkDegraded(t *testing.T) {
 	fast, slow, failing := Report{
 		Pace: Pace{Event: 20 * time.Millisecond},

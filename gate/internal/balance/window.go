@@ -18,6 +18,9 @@ const (
 type Window struct {
 	// Size is 0 while there is no limit. The zero Window has none until the server has been full.
 	Size int
+	// Seats is how many requests the server ran when it was last full. It is 0 if the server has never
+	// been full, or has run more since.
+	Seats int
 
 	// probed is set if the caller calls Probe.
 	probed bool
@@ -84,6 +87,9 @@ func (w *Window) Observe(now time.Time, running, queued, load int) {
 	} else if !w.wasFull {
 		w.grow(r)
 	}
+	if r.running > w.Seats {
+		w.Seats = 0
+	}
 	elapsed := now.Sub(w.last.at)
 	w.peak = max(w.peak, load)
 	if elapsed < windowSample {
@@ -93,6 +99,7 @@ func (w *Window) Observe(now time.Time, running, queued, load int) {
 	case r.queued > 0 && hadQueue && r.running > 0 && r.running <= w.last.running:
 		// R may lack requests that have just ended.
 		w.Size = w.last.enough()
+		w.Seats = w.last.running
 		w.wasFull = true
 		w.settled = true
 	case w.Size == 0:

@@ -106,3 +106,15 @@ func TestWindow_OneLowReadingDoesNotStarveTheServer(t *testing.T) {
 		t.Errorf("size %d for a server that runs 20", w.Size)
 	}
 }
+
+func TestWindow_KeepsTheSeatsUntilTheServerRunsMore(t *testing.T) {
+	var w Window
+	now := time.Now()
+	for _, step := range []struct{ running, queued, seats int }{{4, 1, 0}, {4, 1, 4}, {2, 0, 4}, {5, 0, 0}} {
+		now = now.Add(windowSample)
+		w.Observe(now, step.running, step.queued, step.running+step.queued)
+		if w.Seats != step.seats {
+			t.Errorf("%d seats after %+v", w.Seats, step)
+		}
+	}
+}

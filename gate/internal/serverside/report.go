@@ -33,7 +33,7 @@ func (s *Server) Report() balance.Report {
 		Weight:        cmp.Or(s.Weight, 1),
 		StoresNothing: s.storesNothing.Load(),
 		PriorityOrder: s.priorityOrder.Load(),
-		Queues:        status.Queued > 0,
+		Queued:        status.Queued,
 		Slowed:        status.Suspicion.Slowed,
 		Wrong:         status.Suspicion.Wrong != "",
 	}
@@ -47,6 +47,7 @@ func (s *Server) Report() balance.Report {
 	report.Pace = s.slots.meter.Pace(now)
 	report.Latest = max(report.Latest, status.Suspicion.TokenTime)
 	report.Window = s.declaredCapacity()
+	report.Seats = s.slots.window.Seats
 	report.Stalled = s.observeStall(now, status, waits{}) // only observeWork measures the waits
 	if report.Stalled {
 		s.describeStall(&report, status, now)
