@@ -100,9 +100,12 @@ func (s *stream) take(p []byte) (n int) {
 type conn struct {
 	in, out       *stream
 	local, remote net.Addr
-	// link may be nil, and timesOut zero.
-	link             *Link
-	opened, timesOut time.Time
+	// link may be nil.
+	link      *Link
+	opened    time.Time
+	keepAlive net.KeepAliveConfig
+	// heard is when the data of the latest read arrived. in.mu guards it.
+	heard time.Time
 }
 
 func (c *conn) LocalAddr() net.Addr  { return c.local }
@@ -113,21 +116,23 @@ func (c *conn) Read(p []byte) (int, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for {
+		timesOut := c.link.timesOut(c.opened, c.heard, c.keepAlive)
 		switch {
 		case s.readClosed:
 			return 0, opError("read", c.remote, net.ErrClosed)
 		case passed(s.readDeadline):
 			return 0, opError("read", c.remote, os.ErrDeadlineExceeded)
-		case passed(c.timesOut):
+		case passed(timesOut):
 			return 0, opError("read", c.remote, os.NewSyscallError("read", syscall.ETIMEDOUT))
 		case len(s.segments) == 0 && passed(s.endArrives):
 			return 0, io.EOF
 		case len(s.segments) == 0:
-			s.wait(s.readDeadline, s.endArrives, c.timesOut)
+			s.wait(s.readDeadline, s.endArrives, timesOut)
 		case passed(s.segments[0].arrival):
+			c.heard = s.segments[0].arrival
 			return s.take(p), nil
 		default:
-			s.wait(s.segments[0].arrival, s.readDeadline, c.timesOut)
+			s.wait(s.segments[0].arrival, s.readDeadline, timesOut)
 		}
 	}
 }

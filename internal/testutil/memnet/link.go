@@ -4,6 +4,7 @@ package memnet
 
 import (
 	"net"
+	"slices"
 	"strconv"
 	"time"
 
@@ -82,19 +83,23 @@ func (l *Link) closeArrival(opened time.Time) time.Time {
 	return l.arrival(opened)
 }
 
-// timesOut is when TCP keep-alives end a connection, or zero. l may be nil.
-func (l *Link) timesOut(opened time.Time, c net.KeepAliveConfig) time.Time {
+// timesOut is when TCP keep-alives end a connection, or zero. heard is when data last arrived on it.
+// l may be nil.
+func (l *Link) timesOut(opened, heard time.Time, c net.KeepAliveConfig) time.Time {
 	if l == nil || !c.Enable {
 		return time.Time{}
 	}
 	probing := time.Duration(c.Count) * c.Interval
 	for _, o := range l.Outages {
+		// In the worst case, a probe is due as the outage begins. None is sent while data arrives.
+		firstProbe := slices.MaxFunc([]time.Time{o.From, heard.Add(c.Idle)}, time.Time.Compare)
+		lastProbe := firstProbe.Add(probing - c.Interval)
 		switch {
 		case !opened.Before(o.From), o.Asleep:
-		case o.Resets: // the worst cases: a probe has just been answered, or is just due
+		case o.Resets: // here, the worst case is a probe that has just been answered
 			return o.From.Add(c.Idle + probing)
-		case o.To.Sub(o.From) >= probing:
-			return o.From.Add(probing)
+		case lastProbe.Before(o.To):
+			return firstProbe.Add(probing)
 		}
 	}
 	return time.Time{}

@@ -120,13 +120,13 @@ func (n *network) Dial(ctx context.Context, d *net.Dialer, address string) (net.
 	down := newStream()
 	l.pending <- &conn{in: up, out: down, local: addr, remote: local, link: via.link, opened: opened}
 	return &conn{
-		in:       down,
-		out:      up,
-		local:    local,
-		remote:   addr,
-		link:     via.link,
-		opened:   opened,
-		timesOut: via.link.timesOut(opened, d.KeepAliveConfig),
+		in:        down,
+		out:       up,
+		local:     local,
+		remote:    addr,
+		link:      via.link,
+		opened:    opened,
+		keepAlive: d.KeepAliveConfig,
 	}, nil
 }
 
