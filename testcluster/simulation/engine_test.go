@@ -111,6 +111,8 @@ type sequence struct {
 	busySince time.Time
 	// outputAt is when the server last sent a part of its answer, or zero.
 	outputAt time.Time
+	// revealsSeats is set if it found the server full before gates could know its number of seats.
+	revealsSeats bool
 	// disturbed is set once the server has given gates a reason to send it elsewhere.
 	disturbed bool
 }
@@ -407,6 +409,7 @@ func (e *engine) receive(q *sequence) {
 		e.busySince[q.rank] = q.arrived
 	}
 	q.busySince = e.busySince[q.rank]
+	q.revealsSeats = !e.hasSeat(baseModel) && !e.run.seatsKnown()
 	q.ended = make(chan struct{})
 	e.requests = append(e.requests, q)
 	if e.stall.hung[q.rank] {

@@ -20,6 +20,8 @@ const (
 	maxHang = maxSilence + 2*time.Minute
 	// detectionTime is how long a wrong server may keep its share of the requests.
 	detectionTime = time.Minute
+	// telltaleAnswers is how many requests it must get until its answers show that.
+	telltaleAnswers = 3
 	// maxWrongPercent is the share that it must stay under after that.
 	maxWrongPercent = 5
 	// maxFutileRestarts is how often a server may be restarted although that does not cure it.
@@ -114,12 +116,18 @@ func (r *run) arrived(at *engine, id int) {
 			r.observe("copied the cause of a stall to the last server", id, "it reaches %s", at.name)
 		}
 	}
-	if wrong {
-		r.change(func() { r.revealed[at.name] = true })
+	if !wrong {
+		return
 	}
-	if wrong && r.now() >= r.faults[0].at+detectionTime && r.servable(r.clients[j.client], &j.model) {
-		r.change(func() { r.misrouted[at.name]++ })
-	}
+	hasAlternative := r.servable(r.clients[j.client], &j.model)
+	r.change(func() {
+		earlier := r.revealed[at.name]
+		r.revealed[at.name] = append(earlier, r.now())
+		detectable := len(earlier) >= telltaleAnswers && r.now() >= earlier[telltaleAnswers-1]+maxNeglect
+		if detectable && r.now() >= r.faults[0].at+detectionTime && hasAlternative {
+			r.misrouted[at.name]++
+		}
+	})
 }
 
 // spoil records that a wrong server gives a job an error or a wrong answer.
@@ -201,7 +209,7 @@ func judgeHealth(r *run) []violation {
 		switch kills := r.kills[name]; {
 		case r.incurable && kills > maxRestarts:
 			report("a wrong server was restarted again and again", -1, "%s, %d times", name, kills)
-		case !r.revealed[name] && r.faults[0].kind != serverErrors: // ordinary canaries show only errors
+		case len(r.revealed[name]) == 0 && r.faults[0].kind != serverErrors: // ordinary canaries show only errors
 		case r.needsRestart() && kills == 0:
 			report("a wrong server was not restarted", -1, "a restart would cure %s", name)
 		}

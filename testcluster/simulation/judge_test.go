@@ -55,6 +55,7 @@ func judgeRequests(gated, twin *run) (all []violation) {
 				report("wrong content", id, "got %q", c.text)
 			case !c.failed():
 			case c.lostServers >= sdkTries: // nothing tells it from the cause of those crashes
+			case gated.lostWithItsVersion(id, c):
 			case c.servable:
 				report("failed beside a healthy server", id, "%v", c.err)
 			case gated.blackout && gated.crashesBeyondTwin(twin):
@@ -84,6 +85,14 @@ func judgeRequests(gated, twin *run) (all []violation) {
 		}
 	}
 	return all
+}
+
+// lostWithItsVersion reports whether a change of address has cut a stream whose model version had no
+// server left when that became evident.
+func (r *run) lostWithItsVersion(id int, c call) bool {
+	cutsIt := func(o outage) bool { return o.kind == newAddress && c.firstToken < o.at+s && o.at < c.ended }
+	versionIsGone := r.rolledOut > 0 && r.rolledOut <= c.ended
+	return c.text != "" && versionIsGone && slices.ContainsFunc(r.sites[r.clientOf(id).site].outages, cutsIt)
 }
 
 // justifiedRuns is how often a job may run: once for each call, and once more for each disturbance.

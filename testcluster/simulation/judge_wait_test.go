@@ -3,6 +3,7 @@
 package simulation
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 	"time"
@@ -12,6 +13,8 @@ const (
 	// suspectWindow is how long before a stall a request may have arrived to be its possible cause,
 	// plus the age of the gauges.
 	suspectWindow = 2 * s
+	// lastingQueue is how long a queue must last to be more than a wait for the next step.
+	lastingQueue = 3 * healthInterval
 	// largeFactor is how many times larger than all answered requests a much larger one is.
 	largeFactor = 4
 	// suspectHold is how long gates may keep a possible cause of ordinary size from the last server
@@ -52,6 +55,8 @@ type whereabouts struct {
 	working bool
 	// seated is set if a server that works runs it now.
 	seated bool
+	// revealsSeats is sequence.revealsSeats.
+	revealsSeats bool
 	// troubled is set if it is on a server that is stalled, wrong or unreachable.
 	troubled bool
 	// stopped is set if it is on a server that it should leave.
@@ -69,6 +74,10 @@ func (e *engine) locate(q *sequence, at *whereabouts) {
 	at.troubled = at.troubled || troubled
 	at.seated = at.seated || !troubled && slices.Contains(e.running, q)
 
+	at.revealsSeats = at.revealsSeats || q.revealsSeats
+	if q.revealsSeats && slices.Contains(e.waiting, q) && time.Since(q.arrived) >= lastingQueue {
+		e.run.change(func() { e.run.seatsShown = cmp.Or(e.run.seatsShown, e.run.now()) })
+	}
 	hadOutput := !q.outputAt.IsZero()
 	switch {
 	case e.unreachable:
@@ -203,6 +212,19 @@ func (r *run) checkAbandoned(jobs []whereabouts) {
 // roundTrip is that between a job's client and the servers.
 func (sc *scenario) roundTrip(id int) time.Duration { return 2 * sc.sites[sc.clientOf(id).site].delay }
 
+// seatsKnown reports whether gates can know how many seats a server has.
+func (r *run) seatsKnown() (known bool) {
+	r.change(func() { known = r.seatsShown > 0 && r.now() >= r.seatsShown+r.engine.lag })
+	return known || r.engine.declared
+}
+
+// mayMissLeastLoaded reports whether a job stays with its cached prompt, or has a gate that learns
+// of other gates' requests only from polls.
+func (sc *scenario) mayMissLeastLoaded(id int) bool {
+	usesOtherGate := func(c client) bool { return c.site != sc.clientOf(id).site }
+	return sc.jobs[id].conversation > 0 || slices.ContainsFunc(sc.clients, usesOtherGate)
+}
+
 // application is a key at one gate. Applications share the servers equally.
 type application struct {
 	key  string
@@ -244,6 +266,7 @@ func (r *run) sampleUnavoidable(jobs []whereabouts, free []bool, anyServes bool)
 		switch {
 		case r.down(r.sites[c.site], tcpRecovery):
 		case at.troubled || !at.seated && time.Now().Before(job.keptUntil): // other rules limit this
+		case at.revealsSeats && !at.seated && !crowdedOut && r.mayMissLeastLoaded(id):
 		case crowdedOut && !healthy && !keptBehindLesser: // the twin has the seats of the requests that it has lost
 		case crowdedOut && hasItsShare: // what one application gains by its turn, another loses
 			r.lastTurn = len(r.tokens)

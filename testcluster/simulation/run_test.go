@@ -65,6 +65,10 @@ type run struct {
 	story    []line
 	// blackout is set if all servers were down at once, and cutOff if all were down or unreachable.
 	blackout, cutOff bool
+	// seatsShown is when the queue of a full server had first lasted for lastingQueue, or 0.
+	seatsShown time.Duration
+	// rolledOut is when a rollout stopped the last server of the old version, or 0.
+	rolledOut time.Duration
 	// longestSilence is the longest that a server has had a request, and sent no output at all.
 	longestSilence time.Duration
 	// kills counts how often each server's node has killed it.
@@ -72,8 +76,8 @@ type run struct {
 	// misrouted counts the requests that each wrong server got after its first minute, while a
 	// healthy one had room.
 	misrouted map[string]int
-	// revealed has the servers that got a request while they were wrong.
-	revealed map[string]bool
+	// revealed has when each server got requests while it was wrong.
+	revealed map[string][]time.Duration
 	// observed has the violations that were evident at once.
 	observed []violation
 }
@@ -117,7 +121,7 @@ func execute(sc *scenario, variant uint64, open func(*run) access) *run {
 		results:   make([]result, len(sc.jobs)),
 		kills:     map[string]int{},
 		misrouted: map[string]int{},
-		revealed:  map[string]bool{},
+		revealed:  map[string][]time.Duration{},
 	}
 	d := dice{rand.New(rand.NewPCG(variant, 0))}
 	for range sc.jobs {
@@ -198,6 +202,9 @@ func (r *run) inject(f fault, a access) {
 		for i, e := range r.engines {
 			e.change(e.beginDrain)
 			restore := a.withdraw(i)
+			if i == len(r.engines)-1 {
+				r.change(func() { r.rolledOut = r.now() })
+			}
 			e.change(func() { e.version = "m:v2" })
 			e.restart(r.engine.restart)
 			e.change(func() { e.draining = false })

@@ -106,6 +106,7 @@ func TestRareSeeds(t *testing.T) {
 		"gauges that lag hide a hung engine":          140329,
 		"embeddings pass the batch of another key":    83978,
 		"two keys share a gate":                       122209,
+		"a server hangs before its first response":    200810,
 	} {
 		t.Run(name, func(t *testing.T) { simulate(t, seed) })
 	}
