@@ -155,7 +155,7 @@ func (w *watching) sendSample(ctx context.Context) {
 			sample.Alone = w.answers.alone
 			w.answers.sampling = false
 			w.answers.judge.Sampled(now, sample, err)
-			if err == nil && sample.Defect() == "" {
+			if err == nil && sample.Defect() == "" && !w.answers.unproven {
 				w.judge.Tested(nil) // a later silence is no warm-up
 			}
 		})

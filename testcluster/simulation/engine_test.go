@@ -45,6 +45,8 @@ type engine struct {
 	requests []*sequence
 	waiting  []*sequence
 	running  []*sequence
+	// queuedFor is for how long it has been full and had a queue.
+	queuedFor time.Duration
 	// lastRank got the latest request.
 	lastRank int
 	// busySince is when each rank last got a client's request while it had none.

@@ -90,8 +90,11 @@ func judgeRequests(gated, twin *run) (all []violation) {
 // lostWithItsVersion reports whether a change of address has cut a stream whose model version had no
 // server left when that became evident.
 func (r *run) lostWithItsVersion(id int, c call) bool {
-	cutsIt := func(o outage) bool { return o.kind == newAddress && c.firstToken < o.at+s && o.at < c.ended }
-	versionIsGone := r.rolledOut > 0 && r.rolledOut <= c.ended
+	cutsIt := func(o outage) bool {
+		wasRunning := c.firstToken < o.at+s && o.at < c.ended
+		return o.kind == newAddress && wasRunning && r.rolledOut < o.at+o.length+tcpRecovery(o)+maxNeglect
+	}
+	versionIsGone := c.began < r.rolledOut && r.rolledOut <= c.ended
 	return c.text != "" && versionIsGone && slices.ContainsFunc(r.sites[r.clientOf(id).site].outages, cutsIt)
 }
 

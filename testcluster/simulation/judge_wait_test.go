@@ -75,9 +75,6 @@ func (e *engine) locate(q *sequence, at *whereabouts) {
 	at.seated = at.seated || !troubled && slices.Contains(e.running, q)
 
 	at.revealsSeats = at.revealsSeats || q.revealsSeats
-	if q.revealsSeats && slices.Contains(e.waiting, q) && time.Since(q.arrived) >= lastingQueue {
-		e.run.change(func() { e.run.seatsShown = cmp.Or(e.run.seatsShown, e.run.now()) })
-	}
 	hadOutput := !q.outputAt.IsZero()
 	switch {
 	case e.unreachable:
@@ -144,6 +141,7 @@ func (r *run) sampleWaits() {
 	jobs := make([]whereabouts, len(r.jobs))
 	for _, e := range r.engines {
 		e.change(func() {
+			e.sampleQueue()
 			if slices.ContainsFunc(e.requests, e.stall.holds) {
 				e.stall.heldFor += sampleInterval
 			}
@@ -211,6 +209,18 @@ func (r *run) checkAbandoned(jobs []whereabouts) {
 
 // roundTrip is that between a job's client and the servers.
 func (sc *scenario) roundTrip(id int) time.Duration { return 2 * sc.sites[sc.clientOf(id).site].delay }
+
+// sampleQueue notes when a queue has shown the server's number of seats. It needs mu.
+func (e *engine) sampleQueue() {
+	if len(e.waiting) == 0 || e.hasSeat(baseModel) {
+		e.queuedFor = 0
+		return
+	}
+	e.queuedFor += sampleInterval
+	if e.queuedFor > lastingQueue {
+		e.run.change(func() { e.run.seatsShown = cmp.Or(e.run.seatsShown, e.run.now()) })
+	}
+}
 
 // seatsKnown reports whether gates can know how many seats a server has.
 func (r *run) seatsKnown() (known bool) {

@@ -68,7 +68,7 @@ type Report struct {
 	// Yields is set if some of its requests have less than the default priority. Release 0.5.0 sends
 	// neither this field nor the next three.
 	Yields bool `json:"yields,omitempty"`
-	// Queued is how many of the Running requests wait at the server.
+	// Queued is how many requests waited at the server at its last health check.
 	Queued int `json:"queued,omitempty"`
 	// Seats is Window.Seats.
 	Seats int `json:"seats,omitempty"`
@@ -146,7 +146,7 @@ func Even(servers []Server) {
 			return float64(s.Running) / float64(s.Window)
 		}
 		if s.Mixed {
-			return (float64(s.Running) - mayBePassed*float64(s.Queued)) / s.Weight
+			return (float64(s.Running) - mayBePassed*float64(min(s.Queued, s.Running))) / s.Weight
 		}
 		return float64(s.Running) / s.Weight
 	}
@@ -198,11 +198,8 @@ func Limit(servers []Server, s Server) int {
 	if s.Mixed && s.Queued > 0 {
 		return int(fairShare) + 1
 	}
-	if s.Capacity > 0 {
-		return s.Capacity
-	}
 
-	limit := int(overload*fairShare) + slack
+	limit := cmp.Or(s.Capacity, int(overload*fairShare)+slack)
 	if seats := Seats(servers, s); seats > 0 {
 		return min(limit, max(seats, int(fairShare)+1))
 	}
@@ -210,11 +207,14 @@ func Limit(servers []Server, s Server) int {
 }
 
 // Seats estimates how many requests s runs at once, or returns 0. Until it has been full itself, it
-// is assumed to be as large as the largest server that has.
+// is assumed to be as large as the largest server that has, unless it runs more than that.
 func Seats(servers []Server, s Server) int {
 	largest := 0
 	for _, other := range servers {
 		largest = max(largest, other.Seats)
+	}
+	if s.Running-s.Queued > largest {
+		return s.Seats
 	}
 	return cmp.Or(s.Seats, largest)
 }

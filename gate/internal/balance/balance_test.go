@@ -53,6 +53,7 @@ func TestLimit_RemembersTheSeats(t *testing.T) {
 		"it has been full":         {4, 0, 3, 4},
 		"another has been full":    {0, 4, 3, 4},
 		"it is larger than others": {6, 4, 3, 6},
+		"it runs more than those":  {0, 4, 8, 14},
 		"all have more to do":      {4, 4, 9, 10},
 	} {
 		servers := three(

@@ -10,6 +10,8 @@ const (
 	windowSample = 600 * time.Millisecond
 	// initialWindow is where a slow start begins.
 	initialWindow = 16
+	// seatsMemory is short, because a server has fewer seats while its prompts are long.
+	seatsMemory = 5 * time.Minute
 )
 
 // Window finds how many requests keep a server full whose capacity shows only in its queue. It aims
@@ -18,9 +20,11 @@ const (
 type Window struct {
 	// Size is 0 while there is no limit. The zero Window has none until the server has been full.
 	Size int
-	// Seats is how many requests the server ran when it was last full. It is 0 if the server has never
-	// been full, or has run more since.
+	// Seats is how many requests the server ran when it was last full. It is 0 if that was not
+	// within seatsMemory, or if the server has run more since.
 	Seats int
+	// fullAt is when the server was last full.
+	fullAt time.Time
 
 	// probed is set if the caller calls Probe.
 	probed bool
@@ -87,7 +91,7 @@ func (w *Window) Observe(now time.Time, running, queued, load int) {
 	} else if !w.wasFull {
 		w.grow(r)
 	}
-	if r.running > w.Seats {
+	if r.running > w.Seats || now.Sub(w.fullAt) > seatsMemory {
 		w.Seats = 0
 	}
 	elapsed := now.Sub(w.last.at)
@@ -100,6 +104,7 @@ func (w *Window) Observe(now time.Time, running, queued, load int) {
 		// R may lack requests that have just ended.
 		w.Size = w.last.enough()
 		w.Seats = w.last.running
+		w.fullAt = now
 		w.wasFull = true
 		w.settled = true
 	case w.Size == 0:

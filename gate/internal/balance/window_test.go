@@ -118,3 +118,11 @@ func TestWindow_KeepsTheSeatsUntilTheServerRunsMore(t *testing.T) {
 		}
 	}
 }
+
+func TestWindow_ForgetsOldSeats(t *testing.T) {
+	w := Window{Seats: 4, fullAt: time.Now()}
+	w.Observe(w.fullAt.Add(seatsMemory+time.Second), 2, 0, 2)
+	if w.Seats != 0 {
+		t.Errorf("%d seats", w.Seats)
+	}
+}

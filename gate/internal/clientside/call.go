@@ -237,10 +237,9 @@ func (c *call) Handle(attempt *exchange.Attempt, event exchange.Event) attempts.
 		// This is a second attempt, which the request can do without.
 		state.Recovery = attempts.Resend
 		state.Spare = true
-		// It may have stalled its server itself. So it leaves only if the request has nothing else, or
-		// once if another server has read the same prompt.
-		if event.Event == attempts.Stalled && c.attempt.Active() && state.Alternative {
-			state.Alternative = c.attempt.Outputs() > 0 && c.budget.SpendEscape()
+		// It may have stalled its server itself, so it leaves only if the request has nothing else.
+		if event.Event == attempts.Stalled && c.attempt.Active() {
+			state.Alternative = false
 		}
 	case lockedStream != nil:
 		// This is a planned move of a stream. In a pool, the event lists no successors, and

@@ -100,13 +100,18 @@ func (c *call) stillWaiting(attempt *exchange.Attempt, since int64) bool {
 }
 
 // escape moves a stream away from a server that is to continue it, and has not responded yet. Such
-// a stream cannot be forked for a race. It reports whether it has canceled the attempt.
+// an attempt cannot be raced: the stream is between two servers, or it is the second attempt itself.
+// escape reports whether it has canceled the attempt.
 func (c *call) escape(attempt *exchange.Attempt, cause error, terms raceTerms) bool {
 	stream, unlock := c.lockWithStream()
 	defer unlock()
+	if stream == nil || !attempt.Active() || attempt.WaitingSince() == 0 {
+		return false
+	}
 
-	betweenServers := stream != nil && !stream.active
-	if !betweenServers || attempt != c.attempt || attempt.WaitingSince() == 0 {
+	betweenServers := attempt == c.attempt && !stream.active
+	secondAfterOutput := attempt != c.attempt && c.attempt.Outputs() > 0
+	if !betweenServers && !secondAfterOutput {
 		return false
 	}
 	if !terms.mayWait || !terms.canContinue(c.Exchange, stream.model) || !c.budget.SpendEscape() {
@@ -209,10 +214,11 @@ func (s *secondAttempt) run(gate *Gate) {
 	// Started means that a server may have run the request, and Final usually that it responded
 	// with an error.
 	reachedServer := failure == nil || failure.Started || failure.Final
+	escaped := errors.Is(call.Cause(), exchange.ErrMoved)
 	// The attempt broke off by itself, and was not canceled by this gate.
-	serverFailed := failure != nil && failure.Started && s.ctx.Err() == nil
+	serverFailed := failure != nil && failure.Started && s.ctx.Err() == nil && !escaped
 
-	if reachedServer && !serverFailed && errors.Is(s.cause, exchange.ErrStalled) {
+	if reachedServer && !serverFailed && !escaped && errors.Is(s.cause, exchange.ErrStalled) {
 		s.chargeStall(time.Since(began))
 	}
 

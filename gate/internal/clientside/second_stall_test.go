@@ -100,6 +100,7 @@ func TestStall_AStreamLeavesASecondServer(t *testing.T) {
 		"the next server is hung":              {crashes, isHung, works},
 		"the second attempt's server is hung":  {hangs, isHung, works},
 		"the winner of a race hangs":           {isHung, hangs, works},
+		"leaving does not count as a crash":    {crashes, hangs, isHung, works},
 		"only once if all read slowly":         {crashes, isSlow, isSlow},
 		"only once in a race, if all are slow": {hangs, isSlow, isSlow},
 	} {
@@ -118,11 +119,12 @@ func TestStall_AStreamLeavesASecondServer(t *testing.T) {
 				defer res.Body.Close()
 				text, err := io.ReadAll(res.Body)
 
-				if words := strings.Count(string(text), " word"); err != nil || words != 2 {
+				// One attempt of each script is given up before its word.
+				if words := strings.Count(string(text), " word"); err != nil || words != len(script)-1 {
 					t.Errorf("%d words: %v", words, err)
 				}
-				if attempts := pool.attempts.Load(); attempts != 3 {
-					t.Errorf("%d attempts, want 3", attempts)
+				if attempts := int(pool.attempts.Load()); attempts != len(script) {
+					t.Errorf("%d attempts, want %d", attempts, len(script))
 				}
 			})
 		})

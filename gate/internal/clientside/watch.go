@@ -274,10 +274,8 @@ func (g *Gate) race(running []*exchange.Attempt, now time.Time, why attempts.Eve
 			continue
 		}
 		action := attempt.Request.Owner.Handle(attempt, event)
-		if action != attempts.Race {
-			continue
-		}
-		if escaped := callOf(attempt.Request).escape(attempt, exchange.Causes[why], terms); escaped {
+		escaped := mayRace(attempt.Request) && callOf(attempt.Request).escape(attempt, exchange.Causes[why], terms)
+		if escaped || action != attempts.Race {
 			continue
 		}
 		if second := g.newSecondAttempt(attempt, now, exchange.Causes[why], terms.mayWait); second != nil {

@@ -47,7 +47,6 @@ func (s *Server) Report() balance.Report {
 	report.Pace = s.slots.meter.Pace(now)
 	report.Latest = max(report.Latest, status.Suspicion.TokenTime)
 	report.Window = s.declaredCapacity()
-	report.Seats = s.slots.window.Seats
 	report.Stalled = s.observeStall(now, status, waits{}) // only observeWork measures the waits
 	if report.Stalled {
 		s.describeStall(&report, status, now)
@@ -92,6 +91,7 @@ func (s *Server) adjustWindow(report *balance.Report, now time.Time) {
 		report.Mixed = true
 	case !fixed && learnedIsTighter:
 		report.Window = learned
+		report.Seats = s.slots.window.Seats
 		report.Learned = true
 	}
 
