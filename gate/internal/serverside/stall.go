@@ -155,15 +155,17 @@ func (s *Server) findCauses(now, since time.Time, status InstanceStatus, waiting
 	found := causes{since: since}
 
 	// A server may have been working unseen until its front end stopped. With counters, that was
-	// before their next reading.
+	// before their next reading, unless they lag: then it has responded for a while after since.
 	lastWell := since
 	earliest := since.Add(-causeBefore)
 	unresponsive := status.Suspicion.Unresponsive
+	respondedFor := now.Sub(since) - unresponsive
+	countersLag := respondedFor > 2*readingInterval && s.wasBusy(since) // an idle server is read less often
 	switch {
-	case unresponsive > 0 && status.counted():
+	case unresponsive > 0 && status.counted() && !countersLag:
 		lastWell = since.Add(readingInterval - causeAfter)
 		earliest = earliest.Add(readingInterval)
-	case unresponsive > 0 && unresponsive < now.Sub(since):
+	case unresponsive > 0 && respondedFor > 0:
 		lastWell = now.Add(-unresponsive)
 	}
 	candidates := slices.DeleteFunc(s.runningAttempts(), func(attempt *exchange.Attempt) bool {
@@ -216,13 +218,17 @@ func (s *Server) lastStep(now, since time.Time, status InstanceStatus, waiting w
 	}
 
 	// The counters of a busy engine show that it had ended by since. An idle engine has made none.
-	wasBusy := slices.ContainsFunc(s.runningAttempts(), func(attempt *exchange.Attempt) bool {
-		return attempt.Request.Info.NeedsEngine && attempt.Began().Before(since.Add(-causeAfter))
-	})
-	if status.counted() && wasBusy {
+	if status.counted() && s.wasBusy(since) {
 		return time.Time{}, since
 	}
 	return time.Time{}, now
+}
+
+// wasBusy reports whether a running request came well before a time.
+func (s *Server) wasBusy(at time.Time) bool {
+	return slices.ContainsFunc(s.runningAttempts(), func(attempt *exchange.Attempt) bool {
+		return attempt.Request.Info.NeedsEngine && attempt.Began().Before(at.Add(-causeAfter))
+	})
 }
 
 // cameAround reports whether an attempt may have caused what began at a time.
