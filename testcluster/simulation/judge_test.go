@@ -102,6 +102,12 @@ func (r *run) lostWithItsVersion(id int, c call) bool {
 func (r *run) justifiedRuns(id int, mayLookHung bool) int {
 	got := r.results[id]
 	runs := len(got.calls) + got.disturbed + len(r.sites[r.clientOf(id).site].outages)
+	for _, f := range r.faults {
+		// A host that returns gets the attempts that were on their way to it.
+		if back := f.at + f.length; f.kind == hangHost && got.calls[0].began < back && back < got.lastEnded {
+			runs++
+		}
+	}
 	if r.jobs[id].toolCall > 0 {
 		return 2 * runs // it falls silent each time
 	}
