@@ -107,6 +107,7 @@ func TestRareSeeds(t *testing.T) {
 		"embeddings pass the batch of another key":    83978,
 		"two keys share a gate":                       122209,
 		"a server hangs before its first response":    200810,
+		"two servers buffer the same tool call":       220453,
 	} {
 		t.Run(name, func(t *testing.T) { simulate(t, seed) })
 	}

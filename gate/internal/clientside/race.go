@@ -110,7 +110,7 @@ func (c *call) escape(attempt *exchange.Attempt, cause error, terms raceTerms) b
 	}
 
 	betweenServers := attempt == c.attempt && !stream.active
-	secondAfterOutput := attempt != c.attempt && c.attempt.Outputs() > 0
+	secondAfterOutput := attempt != c.attempt && c.attempt.Outputs() > 0 && !terms.unsure
 	if !betweenServers && !secondAfterOutput {
 		return false
 	}

@@ -33,6 +33,7 @@ func (g *Gate) raceStalled(
 	g.race(running, now, attempts.Stalled, raceTerms{
 		minWait:     minWait,
 		mayWait:     true,
+		unsure:      report.Unsure,
 		canContinue: pool.canContinue(report, others),
 		allows: func(call *call) bool {
 			// A request that may be the cause would stall the next server too. Unless the stall is

@@ -249,6 +249,8 @@ type raceTerms struct {
 	allows func(*call) bool
 	// mayWait is set if they may queue for a place.
 	mayWait bool
+	// unsure is set if the server may only be buffering a tool call.
+	unsure bool
 	// hasRoom is set if a place is free now.
 	hasRoom bool
 	// canContinue is the result of pool.canContinue. It is needed only with mayWait.
