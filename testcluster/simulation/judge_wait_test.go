@@ -129,11 +129,12 @@ func (e *engine) locate(q *sequence, at *whereabouts) {
 	}
 }
 
-// isFirstInLine reports whether a server that embeds one request at a time would be working on this
-// one. It needs mu.
+// isFirstInLine reports whether a server that embeds or transcribes one request at a time would be
+// working on this one. It needs mu.
 func (e *engine) isFirstInLine(q *sequence) bool {
-	isEarlier := func(other *sequence) bool { return other.vector && other.arrived.Before(q.arrived) }
-	return q.vector && !slices.ContainsFunc(e.requests, isEarlier)
+	takesTurns := func(q *sequence) bool { return q.vector || e.run.engine.kind == speechServer }
+	isEarlier := func(other *sequence) bool { return takesTurns(other) && other.arrived.Before(q.arrived) }
+	return takesTurns(q) && !slices.ContainsFunc(e.requests, isEarlier)
 }
 
 // sampleWaits measures for how long requests are on no working server while one could start them.
