@@ -9,16 +9,22 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/hastate/hastate/internal/base/sockets"
 )
 
-// silent returns for how long the other end has acknowledged nothing of what is waiting for it.
-func (w *socket) silent() (silent time.Duration, open bool) {
+// keepAliveProbes is after how many missed probes the kernel closes a connection. Peers.Run does so
+// sooner, unless this host's link is down.
+const keepAliveProbes = 60
+
+// Silence implements sockets.Monitored.
+func (w *socket) Silence() (silence sockets.Silence, open bool) {
 	err := w.raw.Control(func(fd uintptr) {
 		if info, err := unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO); err == nil {
-			silent = unacknowledgedFor(info)
+			silence = sockets.Silence{Unacknowledged: unacknowledgedFor(info), MissedProbes: int(info.Probes)}
 		}
 	})
-	return silent, err == nil
+	return silence, err == nil
 }
 
 // unacknowledgedFor is 0 if the receiver has no room, because TCP then probes it more and more

@@ -4,6 +4,7 @@ package upstream
 
 import (
 	"errors"
+	"fmt"
 	"net"
 	"sync"
 	"testing"
@@ -64,7 +65,38 @@ func TestCloseSilent_KeepsAReceiverWithoutRoom(t *testing.T) {
 		return err
 	})
 	p.CloseSilent(time.Nanosecond)
-	if _, open := conn.(*socket).silent(); !open {
+	if _, open := conn.(*socket).Silence(); !open {
 		t.Error("the connection was closed")
 	}
+}
+
+func TestSilence_CountsTheKernelsMissedProbes(t *testing.T) {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	keepAlive := net.KeepAliveConfig{Enable: true, Idle: time.Second, Interval: probeInterval, Count: keepAliveProbes}
+	conn, err := dialSocket(t.Context(), &net.Dialer{KeepAliveConfig: keepAlive}, l.Addr().String())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	own := conn.(*socket)
+	await := func(missing bool) {
+		wait.Until(t, time.Minute, func() error {
+			if silence, _ := own.Silence(); (silence.MissedProbes > 1) != missing {
+				return fmt.Errorf("%d missed probes", silence.MissedProbes)
+			}
+			return nil
+		})
+	}
+
+	dropAll := unix.SockFprog{Len: 1, Filter: &unix.SockFilter{Code: unix.BPF_RET | unix.BPF_K}}
+	_ = own.raw.Control(func(fd uintptr) {
+		_ = unix.SetsockoptSockFprog(int(fd), unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &dropAll)
+	})
+	await(true)
+	_ = own.raw.Control(func(fd uintptr) { _ = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_DETACH_FILTER, 0) })
+	await(false)
 }

@@ -15,13 +15,13 @@ import (
 	"net/http"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/cespare/xxhash/v2"
 
 	"github.com/hastate/hastate/gate/internal/protocol"
 	"github.com/hastate/hastate/gate/internal/routing"
-	"github.com/hastate/hastate/internal/base/retry"
 	"github.com/hastate/hastate/internal/base/sockets"
 )
 
@@ -30,8 +30,10 @@ type Peers struct {
 	Transports
 	self    string
 	cluster routing.Cluster
-	// sockets has a *socket key for each HTTP/1.1 connection, and some closed ones.
+	// sockets has a sockets.Monitored key for each HTTP/1.1 connection, and some closed ones.
 	sockets sync.Map
+	// pollPassed and pollFailed are set if any poll has done so since the last round of Run.
+	pollPassed, pollFailed atomic.Bool
 }
 
 // NewPeers returns the connections from the node self to other gates. The caller must call Run.
@@ -44,23 +46,6 @@ func NewPeers(self string, cluster routing.Cluster) *Peers {
 	return p
 }
 
-// Run closes the HTTP/1.1 connections to lost hosts until ctx ends. TCP_USER_TIMEOUT would also
-// close those whose receiver is alive and has had no room for a while.
-func (p *Peers) Run(ctx context.Context) {
-	retry.Every(ctx, ackTimeout/4, func() { p.CloseSilent(ackTimeout) })
-}
-
-// CloseSilent closes the connections whose other end has acknowledged nothing for limit.
-func (p *Peers) CloseSilent(limit time.Duration) {
-	for key := range p.sockets.Range {
-		if silent, open := key.(*socket).silent(); !open {
-			p.sockets.Delete(key)
-		} else if silent >= limit {
-			_ = key.(*socket).Close() // its reader gets an error
-		}
-	}
-}
-
 // dialer connects to other gates. limit is TCP_USER_TIMEOUT, or 0 to leave that to Run.
 func (p *Peers) dialer(alpn string, limit time.Duration) dialFunc {
 	dialer := &net.Dialer{
@@ -68,8 +53,8 @@ func (p *Peers) dialer(alpn string, limit time.Duration) dialFunc {
 		KeepAliveConfig: net.KeepAliveConfig{
 			Enable:   true,
 			Idle:     pingAfter,
-			Interval: time.Second,
-			Count:    int(ackTimeout / time.Second),
+			Interval: probeInterval,
+			Count:    keepAliveProbes,
 		},
 	}
 	setAckTimeout(dialer, limit)
@@ -83,7 +68,7 @@ func (p *Peers) dialer(alpn string, limit time.Duration) dialFunc {
 			return nil, &net.OpError{Op: "dial", Net: network, Err: errors.New("unknown peer gate")}
 		}
 		conn, err := dialSocket(ctx, dialer, peer.Address)
-		if w, ok := conn.(*socket); ok && limit == 0 {
+		if w, ok := conn.(sockets.Monitored); ok && limit == 0 {
 			p.sockets.Store(w, nil)
 		}
 		if err != nil || peer.Certificate == "" {

@@ -55,3 +55,17 @@ func GRPCDialer() grpc.DialOption {
 
 // Past is a deadline that ends the reads or writes in progress.
 var Past = time.Unix(1, 0)
+
+// Silence is what TCP knows about the other end of a connection.
+type Silence struct {
+	// Unacknowledged is for how long it has acknowledged nothing of the data that waits for it.
+	Unacknowledged time.Duration
+	// MissedProbes counts the consecutive keep-alive probes that it has not answered.
+	MissedProbes int
+}
+
+// Monitored is a connection that can tell its Silence.
+type Monitored interface {
+	net.Conn
+	Silence() (_ Silence, open bool)
+}

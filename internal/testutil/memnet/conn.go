@@ -106,6 +106,8 @@ type conn struct {
 	keepAlive net.KeepAliveConfig
 	// heard is when the data of the latest read arrived. in.mu guards it.
 	heard time.Time
+	// unacknowledged is when the oldest data is in transit. out.mu guards it.
+	unacknowledged period
 }
 
 func (c *conn) LocalAddr() net.Addr  { return c.local }
@@ -116,7 +118,7 @@ func (c *conn) Read(p []byte) (int, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for {
-		timesOut := c.link.timesOut(c.opened, c.heard, c.keepAlive)
+		timesOut := c.timesOut()
 		switch {
 		case s.readClosed:
 			return 0, opError("read", c.remote, net.ErrClosed)
@@ -154,7 +156,11 @@ func (c *conn) Write(p []byte) (int, error) {
 		case s.unread >= bufferSize:
 			s.wait(s.writeDeadline)
 		default:
-			s.put(bytes.Clone(p), c.link.arrival(c.opened))
+			arrival := c.link.arrival(c.opened)
+			if !c.unacknowledged.isNow() {
+				c.unacknowledged = period{time.Now(), arrival}
+			}
+			s.put(bytes.Clone(p), arrival)
 			return len(p), nil
 		}
 	}

@@ -4,7 +4,6 @@ package memnet
 
 import (
 	"net"
-	"slices"
 	"strconv"
 	"time"
 
@@ -81,26 +80,4 @@ func (l *Link) closeArrival(opened time.Time) time.Time {
 		return time.Now()
 	}
 	return l.arrival(opened)
-}
-
-// timesOut is when TCP keep-alives end a connection, or zero. heard is when data last arrived on it.
-// l may be nil.
-func (l *Link) timesOut(opened, heard time.Time, c net.KeepAliveConfig) time.Time {
-	if l == nil || !c.Enable {
-		return time.Time{}
-	}
-	probing := time.Duration(c.Count) * c.Interval
-	for _, o := range l.Outages {
-		// In the worst case, a probe is due as the outage begins. None is sent while data arrives.
-		firstProbe := slices.MaxFunc([]time.Time{o.From, heard.Add(c.Idle)}, time.Time.Compare)
-		lastProbe := firstProbe.Add(probing - c.Interval)
-		switch {
-		case !opened.Before(o.From), o.Asleep:
-		case o.Resets: // here, the worst case is a probe that has just been answered
-			return o.From.Add(c.Idle + probing)
-		case lastProbe.Before(o.To):
-			return firstProbe.Add(probing)
-		}
-	}
-	return time.Time{}
 }
