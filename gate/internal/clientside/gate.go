@@ -173,7 +173,9 @@ func (g *Gate) fetchReport(ctx context.Context, node, group string) (balance.Rep
 	endpoint := g.cfg.Peers.Endpoint(node, group, protocol.HeaderReport, "1")
 	timeout := max(protocol.PollTimeout, g.cfg.ProbeTimeout)
 	_, body, err := endpoint.Do(ctx, timeout, http.MethodGet, "/", nil)
-	g.cfg.Peers.NotePoll(err)
+	if g.cfg.IsApp { // a member may poll only one host, and have a server of its own to go to
+		g.cfg.Peers.NotePoll(err)
+	}
 
 	// If a request that was sent times out, this host may have a new address, which breaks all of
 	// its connections. Close the idle ones, so that no request uses them.

@@ -63,6 +63,13 @@ func (c *call) racing() bool {
 	}
 }
 
+// isRacedBy reports whether a running attempt is the request's second one.
+func (c *call) isRacedBy(attempt *exchange.Attempt) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return attempt != c.attempt
+}
+
 // lockWithStream locks the call and its stream, and returns the stream, which may be nil.
 func (c *call) lockWithStream() (_ *resumable, unlock func()) {
 	for {

@@ -276,8 +276,12 @@ func (g *Gate) race(running []*exchange.Attempt, now time.Time, why attempts.Eve
 			continue
 		}
 		action := attempt.Request.Owner.Handle(attempt, event)
-		escaped := mayRace(attempt.Request) && callOf(attempt.Request).escape(attempt, exchange.Causes[why], terms)
-		if escaped || action != attempts.Race {
+		call := callOf(attempt.Request)
+		mayEscape := action == attempts.Race || (mayRace(attempt.Request) && call.isRacedBy(attempt))
+		if mayEscape && call.escape(attempt, exchange.Causes[why], terms) {
+			continue
+		}
+		if action != attempts.Race {
 			continue
 		}
 		if second := g.newSecondAttempt(attempt, now, exchange.Causes[why], terms.mayWait); second != nil {
