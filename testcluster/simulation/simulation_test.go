@@ -108,6 +108,7 @@ func TestRareSeeds(t *testing.T) {
 		"two keys share a gate":                       122209,
 		"a server hangs before its first response":    200810,
 		"two servers buffer the same tool call":       220453,
+		"canaries wait beside adapters":               261367,
 	} {
 		t.Run(name, func(t *testing.T) { simulate(t, seed) })
 	}

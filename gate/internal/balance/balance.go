@@ -68,7 +68,7 @@ type Report struct {
 	// Yields is set if some of its requests have less than the default priority. Release 0.5.0 sends
 	// neither this field nor the next three.
 	Yields bool `json:"yields,omitempty"`
-	// Queued is how many requests waited at the server at its last health check.
+	// Queued estimates how many of the Running requests wait at the server.
 	Queued int `json:"queued,omitempty"`
 	// Seats is Window.Seats.
 	Seats int `json:"seats,omitempty"`

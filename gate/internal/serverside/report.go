@@ -33,10 +33,10 @@ func (s *Server) Report() balance.Report {
 		Weight:        cmp.Or(s.Weight, 1),
 		StoresNothing: s.storesNothing.Load(),
 		PriorityOrder: s.priorityOrder.Load(),
-		Queued:        status.Queued,
 		Slowed:        status.Suspicion.Slowed,
 		Wrong:         status.Suspicion.Wrong != "",
 	}
+	report.Queued = waitingOf(report.Running, status)
 	report.Draining = s.demoting() || status.Isolated || s.slots.withdrawn.Load() > 0
 	report.Accepting = s.Ready() && !report.Draining && s.slots.cordoned.Load() == 0
 	s.addModels(&report)
