@@ -152,18 +152,18 @@ func (p *pool) servers() []balance.Server {
 		}
 	}
 	if len(servers) == 0 {
-		servers = leastTroubled(troubled)
+		servers = p.leastTroubled(troubled)
 	}
 	balance.MarkDegraded(servers)
 	return servers
 }
 
 // leastTroubled returns the servers to use if none works. A stall may be over in a moment, so
-// stalled ones are better than those whose answers are wrong.
-func leastTroubled(servers []balance.Server) []balance.Server {
-	onlyStalled := func(s balance.Server) bool { return s.Stalled && !s.Wrong }
-	if slices.ContainsFunc(servers, onlyStalled) {
-		return only(servers, func(s balance.Server) bool { return !s.Wrong })
+// stalled ones are better than those that are lost or whose answers are wrong.
+func (p *pool) leastTroubled(servers []balance.Server) []balance.Server {
+	mayRecover := func(s balance.Server) bool { return !s.Wrong && !p.isLost(s) }
+	if slices.ContainsFunc(servers, func(s balance.Server) bool { return s.Stalled && mayRecover(s) }) {
+		return only(servers, mayRecover)
 	}
 	return servers
 }

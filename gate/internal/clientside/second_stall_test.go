@@ -110,7 +110,8 @@ func TestStall_AStreamLeavesASecondServer(t *testing.T) {
 				entry := pool.start(t)
 
 				body := strings.NewReader(gatetest.Completion(gatetest.TextPath, ""))
-				req, _ := http.NewRequestWithContext(t.Context(), "POST", "http://"+entry.Address+gatetest.TextPath, body)
+				url := "http://" + entry.Address + gatetest.TextPath
+				req, _ := http.NewRequestWithContext(t.Context(), "POST", url, body)
 				client := &http.Client{Transport: gatetest.Browser(t).Transport, Timeout: 40 * time.Second}
 				res, err := client.Do(req)
 				if err != nil {
