@@ -29,7 +29,7 @@ type stalling struct {
 	first, entry *gatetest.Node
 }
 
-func newStalling(t *testing.T, first, second http.Handler) *stalling {
+func newStalling(t *testing.T, first, second http.Handler, secondOptions ...func(*gate.Config)) *stalling {
 	t.Helper()
 	w := gatetest.NewWorld(t)
 	thawed := make(chan struct{})
@@ -48,7 +48,7 @@ func newStalling(t *testing.T, first, second http.Handler) *stalling {
 			return true
 		}
 	})
-	w.Add("n2", second, gatetest.InferenceGroup, pooled)
+	w.Add("n2", second, append(secondOptions, gatetest.InferenceGroup, pooled)...)
 	s.entry = w.Add("n3", nil, gatetest.InferenceGroup, pooled, func(c *gate.Config) {
 		gatetest.SetProbeTimeout(c, protocol.ReportTimeout)
 	})

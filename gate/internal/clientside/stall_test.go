@@ -120,6 +120,25 @@ func TestStall_TheCauseWaitsForASecondServer(t *testing.T) {
 	})
 }
 
+func TestStall_AStalledServerIsBetterThanALostOne(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var calls, stuck atomic.Int64
+		s := newStalling(t, gatetest.Tell("n1", &calls), gatetest.Tell("n2", &calls), func(c *gate.Config) {
+			c.Instances[0].Status = func() gate.InstanceStatus {
+				return gate.InstanceStatus{Steps: 7, Suspicion: evidence.Suspicion{Stuck: time.Duration(stuck.Load())}}
+			}
+		})
+		s.stall()
+		stuck.Store(int64(time.Minute))
+		wait.Elapse(time.Minute) // for the next reports
+
+		res, _ := gatetest.Ask(t, s.entry, "POST", gatetest.ChatPath, "{}")
+		if node := res.Header.Get("X-HA-Server"); node != "n2" {
+			t.Errorf("%q serves", node)
+		}
+	})
+}
+
 // buffering is a server that sends a word, is silent for a time but for pings, and sends another.
 func buffering(silence time.Duration, requests *atomic.Int64) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
