@@ -109,6 +109,7 @@ func TestRareSeeds(t *testing.T) {
 		"a server hangs before its first response":    200810,
 		"two servers buffer the same tool call":       220453,
 		"canaries wait beside adapters":               261367,
+		"a request comes just after one engine hangs": 230667,
 	} {
 		t.Run(name, func(t *testing.T) { simulate(t, seed) })
 	}

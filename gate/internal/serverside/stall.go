@@ -66,7 +66,7 @@ type waits struct {
 // silentStreams remembers waits.lastOutput after the streams have left.
 type silentStreams struct {
 	lastOutput time.Time
-	// parts is Server.parts at that time. Any further output makes lastOutput outdated.
+	// parts is Server.parts at that time. Further output of the engine makes lastOutput outdated.
 	parts uint64
 }
 
@@ -207,7 +207,9 @@ func (s *Server) lastStep(now, since time.Time, status InstanceStatus, waiting w
 	// The streams may have moved away before counters that lag have shown the stall.
 	lastOutput := waiting.lastOutput
 	silent := s.slots.fellSilent
-	if silent.parts == s.parts.Load() && since.Sub(silent.lastOutput) < balance.StallTime {
+	// If one engine hangs, later output is from the others.
+	stillSilent := silent.parts == s.parts.Load() || status.Suspicion.Engine != ""
+	if stillSilent && since.Sub(silent.lastOutput) < balance.StallTime {
 		lastOutput = silent.lastOutput
 	}
 
