@@ -260,6 +260,9 @@ func (r *Request) SplitsStop(text string) bool {
 	return false
 }
 
+// HasStops reports whether the request has stop strings.
+func (r *Request) HasStops() bool { return len(r.stops) > 0 }
+
 // StopSpans reports whether text has a stop string that starts before a place and ends after it.
 func (r *Request) StopSpans(text []byte, at int) bool {
 	return slices.ContainsFunc(r.stops, func(stop string) bool {

@@ -43,6 +43,9 @@ func (s *Stream) flushReady(latest *event) error {
 	if endsOutput || !latest.hasOutput() || s.outputEnded {
 		return s.flush()
 	}
+	if s.mayEndAtStop(latest) {
+		return s.flushBeforeLatest()
+	}
 	return s.flushToCut(len(s.server.held))
 }
 

@@ -59,12 +59,13 @@ func (e *event) endsAtCut() bool {
 	return last == nil || e.cut == len(last.Text)
 }
 
+func (s *Stream) isVLLM() bool { return s.support.Server == prefill.VLLM || s.policy.VLLM }
+
 // lag returns how many characters the current server's events are behind the tokens that it has
 // generated. If a request has stop strings, vLLM withholds the length of the longest, minus one. So
 // a token ends that many characters after the end of each event.
 func (s *Stream) lag() int {
-	isVLLM := s.support.Server == prefill.VLLM || s.policy.VLLM
-	if !isVLLM {
+	if !s.isVLLM() {
 		return 0
 	}
 	if converter := s.server.converter; converter != nil && converter.Reasoning != "" {
@@ -228,6 +229,25 @@ func (s *Stream) flushToCut(count int) error {
 	err := s.flushFirst(ready)
 	s.server.tail.endsInsideToken = endsInsideToken
 	s.server.tailEvents = count - ready
+	return err
+}
+
+// mayEndAtStop reports whether the latest event may be a token that a stop string has cut short.
+// Only the next event shows that, and another server would write on past the stop. The first word
+// does not wait for it. vLLM sends the finish reason in the same event.
+func (s *Stream) mayEndAtStop(latest *event) bool {
+	if !s.request.HasStops() || s.isVLLM() || !s.delivered.hasOutput {
+		return false
+	}
+	mayContinue := !s.released && !s.neverContinues(&s.server.received)
+	return mayContinue && latest.lastDelta() != nil && latest.endsAtCut()
+}
+
+// flushBeforeLatest is flushToCut for all held events but the latest, which waits for the next.
+func (s *Stream) flushBeforeLatest() error {
+	err := s.flushToCut(len(s.server.held) - 1)
+	s.server.tailEvents++
+	s.server.tail.holdsWord = false // the latest event is its cut point
 	return err
 }
 

@@ -32,6 +32,9 @@ func TestTail(t *testing.T) {
 			"a" + strings.Repeat("\n", maxTail+1), "a" + strings.Repeat("\n", maxTail+1),
 		},
 		{"the start of a stop string", stop, false, "a| <|E", "a", "a"},
+		{"a token that a stop string may have cut", `,"stop":"ffer"`, false, "We| can| o", "We can", "We can"},
+		{"the first word beside a stop string", stop, false, "We", "We", "We"},
+		{"white space beside a stop string", stop, false, "a|b\n\n|c|d\n\n|e", "ab\n\nc", "ab\n\nc"},
 		{"no continuation", `,"echo":true,"temperature":0`, false, "a|\n", "a\n", ""},
 		// The tokens are "今天", "天气", "非常好", "我们", "去", "公园".
 		{"inside a token", stop, true, "今天天|气非|常|好我", "今天天气非常", "今天天气非常好"},
