@@ -27,7 +27,12 @@ func (p *Plan) expired(list []backupstore.Backup, checked string, now time.Time)
 			if drop {
 				break
 			}
-			kept++
+			// The leader that wrote a newer backup may have listed this one as incomplete, and then
+			// removes it.
+			atRisk := b.Name == checked && kept > 0
+			if !atRisk {
+				kept++
+			}
 			// Age counts from when a backup last matched the state: a restore to any time within
 			// MaxAge may need it.
 			drop = older && (p.Keep > 0 && kept > p.Keep || p.MaxAge > 0 && now.Sub(b.Current) > p.MaxAge)

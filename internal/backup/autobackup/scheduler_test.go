@@ -175,14 +175,20 @@ func TestRetention_RemovesOnlyItsOwn(t *testing.T) {
 			must(0, os.WriteFile(filepath.Join(w.settings.To, name), []byte(content), 0o600))
 		}
 		w.lead()
-		w.lead() // a deposed leader that does not know yet
+		_, depose = w.lead() // a deposed leader that does not know yet
 		for range 4 {
 			w.change(time.Hour)
+			good := slices.DeleteFunc(w.list(), func(b backupstore.Backup) bool { return b.Status != backupstore.Good })
+			if len(good) < 2 {
+				t.Errorf("two leaders left only %+v", good)
+			}
 		}
+		depose()
+		w.change(time.Hour)
 		other.has(0)
 		list := w.list()
 		if len(list) != 3 ||
-			list[0].Revision != 4 ||
+			list[0].Revision != 5 ||
 			list[1].Status != backupstore.Good ||
 			list[2].Status != backupstore.Unverified {
 			t.Errorf("left: %+v", list)
@@ -205,6 +211,21 @@ func TestExpired_KeepsTheCheckedBackupAndNewerOnes(t *testing.T) {
 	}
 	if got := p.expired(list, "gone", time.Now()); len(got) != 0 {
 		t.Errorf("without a checked backup, removes %v", got)
+	}
+}
+
+func TestExpired_TwoLeadersLeaveEnough(t *testing.T) {
+	p := &Plan{Settings: Settings{Keep: 2}}
+	list := []backupstore.Backup{
+		{Name: "c", Status: backupstore.Good},
+		{Name: "b", Status: backupstore.Incomplete},
+		{Name: "a", Status: backupstore.Good},
+	}
+	removed := p.expired(list, "c", time.Now())
+	list[1].Status = backupstore.Good // the other leader finishes before anything is removed
+	removed = append(removed, p.expired(list, "b", time.Now())...)
+	if len(removed) != 1 {
+		t.Errorf("the leaders remove %v, want one of the three", removed)
 	}
 }
 
