@@ -17,7 +17,6 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
-	"strconv"
 	"strings"
 	"testing"
 
@@ -177,16 +176,23 @@ func (s *site) followPage(server hostedServer, current bool) {
 		return
 	}
 	s.awaitHealthy()
-	lines, _ := strconv.Atoi(s.on(1, "since=$(date +%s); sleep 5; journalctl -q -u hanode --since @$since | wc -l"))
-	if lines > 4 {
-		s.t.Errorf("an idle server logs too much:\n%s", s.on(1, "journalctl -u hanode -n 12"))
-	}
+	s.awaitQuietLog(1)
 	drill := page.drill
 	if strings.Contains(server.flags, "--model") {
 		drill = strings.TrimSpace(drill) + " --probe-model " + realModel + ":" + realTag
 	}
 	s.expect(operatorHost, drill, 0, "stream:   survived")
 	s.awaitHealthy()
+}
+
+// awaitQuietLog fails if the node's polls make an idle server log. A server may log a canary like
+// any request, so this waits for the time between two.
+func (s *site) awaitQuietLog(host int) {
+	s.t.Helper()
+	const script = `since=$(date +%s); sleep 5
+log=$(journalctl -q -u hanode --since @$since) || exit
+if [ "$(wc -l <<<"$log")" -le 4 ]; then echo "the log is quiet"; else echo "$log"; fi`
+	s.await(host, script, "the log is quiet")
 }
 
 func (s *site) upgradeAndReboot() {
