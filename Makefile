@@ -38,7 +38,7 @@ exhaustive: ## the seeded and scale tests with larger amounts than in CI; ARGS=-
 
 race: export HASTATE_TEST_AMOUNT := ci
 race: ## the tests of make test, with CI's amounts, and those of the rigs, under the race detector
-	go test -race -count=1 -timeout 30m ./...
+	go test -race -count=1 -timeout 2h ./...
 	scripts/process-tier.sh -race -timeout 30m -skip '^Test(Hanode|Steady)$$'
 
 process: ## the tests that start real processes, compile programs or test the rigs

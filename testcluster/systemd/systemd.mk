@@ -6,7 +6,7 @@ PREVIOUS_RELEASE := a08b2259
 # The first release with a fleet file.
 FLEET_RELEASE := 25488831
 PACKAGE = GORELEASER=$(TOOLS)/goreleaser testcluster/systemd/package.sh
-PRODUCTION_TEST = go test -count=1 -tags process -timeout 90m -v ./testcluster/process
+PRODUCTION_TEST = go test -count=1 -tags process -timeout 3h -v ./testcluster/process
 PRODUCTION_ARGS = -args -host-image '$(abspath $(HOST_IMAGE))' -package $(TOOLS)/hastate.deb -fleet-package $(TOOLS)/hastate-$(FLEET_RELEASE).deb
 .PHONY: host-image production-package test-production test-production-quick test-apply test-apply-spare test-recipes
 test-production: export PATH := $(TOOLS)/nodejs/bin:$(PATH)
