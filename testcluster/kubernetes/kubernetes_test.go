@@ -117,7 +117,7 @@ func (r *release) deletePrimary(t *testing.T) {
 	t.Helper()
 	before := r.settled(t, 3)
 	r.underLoad(t, func() {
-		run(t, "kubectl", "delete", "pod", before)
+		deleteObjects(t, "pod", before)
 		other := map[bool]string{true: "llm-1", false: "llm-0"}[before == "llm-0"]
 		if err := evict(t, other); err == nil || !strings.Contains(err.Error(), "disruption budget") {
 			t.Errorf("evicting a second pod: %v", err)
@@ -132,7 +132,7 @@ func (r *release) deletePrimary(t *testing.T) {
 func (r *release) deleteAll(t *testing.T) {
 	t.Helper()
 	before := pods(t, ".status.podIP")
-	run(t, "kubectl", "delete", "pods", "-l", selector)
+	deleteObjects(t, "pods", "-l", selector)
 	start := time.Now()
 	r.settled(t, 3)
 	after := pods(t, ".status.podIP")
@@ -204,7 +204,7 @@ func (r *release) rollback(t *testing.T) {
 		if log := run(t, "kubectl", "logs", "job/llm-prepare"); !strings.Contains(log, "llm-1 would remain") {
 			t.Errorf("the hook said: %s", log)
 		}
-		run(t, "kubectl", "delete", "pod", "llm-1")
+		deleteObjects(t, "pod", "llm-1")
 		r.settled(t, 5)
 		run(t, "helm", "rollback", "llm", revision, "--wait")
 		r.settled(t, 3)
@@ -231,7 +231,7 @@ func customResources(t *testing.T) {
 func (r *release) loseVolume(t *testing.T) {
 	t.Helper()
 	r.underLoad(t, func() {
-		run(t, "kubectl", "delete", "pvc/data-llm-1", "pod/llm-1")
+		deleteObjects(t, "pvc/data-llm-1", "pod/llm-1")
 		eventually(t, func() error {
 			log, err := try(t, "", "kubectl", "logs", "llm-1", "-c", "server")
 			if err == nil && !strings.Contains(log, "hactl member remove llm-1") {
@@ -244,7 +244,7 @@ func (r *release) loseVolume(t *testing.T) {
 			wantHalted(t, "llm-1")
 		})
 		run(t, "kubectl", hactl("member", "remove", "llm-1", "--yes")...)
-		run(t, "kubectl", "delete", "pod", "llm-1") // skips the restart backoff
+		deleteObjects(t, "pod", "llm-1") // skips the restart backoff
 		awaitUpdate(t)
 		r.settled(t, 3)
 	})

@@ -66,6 +66,24 @@ func pods(t *testing.T, field string) []string {
 	return strings.Fields(run(t, "kubectl", "get", "pods", "-l", selector, "-o", "jsonpath={.items[*]"+field+"}"))
 }
 
+// deleteObjects deletes pods or volume claims, and waits until they are gone. kubectl's own wait can
+// hang if a StatefulSet reuses their names (kubernetes/kubernetes#135562).
+func deleteObjects(t *testing.T, objects ...string) {
+	t.Helper()
+	uids := func() []string {
+		get := []string{"get", "--ignore-not-found", "--no-headers", "-o", "custom-columns=UID:.metadata.uid"}
+		return strings.Fields(run(t, "kubectl", slices.Concat(get, objects)...))
+	}
+	before := uids()
+	run(t, "kubectl", slices.Concat([]string{"delete", "--wait=false"}, objects)...)
+	eventually(t, func() error {
+		if slices.ContainsFunc(uids(), func(uid string) bool { return slices.Contains(before, uid) }) {
+			return fmt.Errorf("not deleted yet: %v", objects)
+		}
+		return nil
+	})
+}
+
 func upgrade(t *testing.T, args ...string) {
 	t.Helper()
 	startUpgrade(t, append(args, "--wait", "--timeout", "5m")...)
