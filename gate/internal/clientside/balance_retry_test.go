@@ -86,3 +86,28 @@ func TestBalance_AContinuationLeavesAServerThatOnlyReturnsErrors(t *testing.T) {
 		}
 	})
 }
+
+func TestBalance_TwoQuickLossesAtHealthyServersLeaveAThirdTry(t *testing.T) {
+	for losses, want := range map[int64]int{2: http.StatusOK, 3: http.StatusBadGateway} {
+		synctest.Test(t, func(t *testing.T) {
+			var runs atomic.Int64
+			server := http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+				if r.URL.Path == gatetest.ChatPath && runs.Add(1) <= losses {
+					panic(http.ErrAbortHandler)
+				}
+			})
+			spread := func(c *gate.Config) { c.Balance = gate.BalanceSpread }
+			w := gatetest.NewWorld(t)
+			w.SetStandbys("n2")
+			entry := w.Add("n1", server, spread)
+			w.Add("n2", server, spread)
+			w.Serve(entry, 7)
+			gatetest.Until(t, gatetest.Equals("servers", func() int64 { return int64(len(entry.Pool())) }, 2))
+
+			res, text := gatetest.Ask(t, entry, "POST", gatetest.ChatPath, `{"messages":[]}`)
+			if res.StatusCode != want || runs.Load() != 3 {
+				t.Errorf("%d losses: status %d after %d runs: %s", losses, res.StatusCode, runs.Load(), text)
+			}
+		})
+	}
+}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/hastate/hastate/gate/internal/protocol"
 	"github.com/hastate/hastate/gate/internal/routing"
+	"github.com/hastate/hastate/internal/base/retry"
 )
 
 // The pause between two attempts at the same primary doubles from firstPause to lastPause.
@@ -58,10 +59,11 @@ func (g *Gate) hold(ctx context.Context, call *call, failed target, failure *pro
 		}
 	}
 
-	// Take one of the places for held requests.
 	if !allowance.MayWait() && !g.hasThirdServer(call) {
-		return call.giveUp(failure)
+		return g.awaitCooldown(ctx, call, failure)
 	}
+
+	// Take one of the places for held requests.
 	if refusal := g.startHolding(call, failure); refusal != nil {
 		return refusal
 	}
@@ -77,6 +79,25 @@ func (g *Gate) hold(ctx context.Context, call *call, failed target, failure *pro
 		call.history.noteWait(time.Since(began))
 	}()
 	return g.awaitTarget(ctx, &held, holdTime-allowance.Held)
+}
+
+// awaitCooldown is hold for a request that may not wait for a server to start. After two losses in
+// quick succession, only their cooldowns may keep it from servers that work. So it waits for those
+// to end, once.
+func (g *Gate) awaitCooldown(ctx context.Context, call *call, failure *protocol.Failure) error {
+	if call.balancing == nil || call.awaitedCooldown {
+		return call.giveUp(failure)
+	}
+	call.awaitedCooldown = true
+	if err := retry.Sleep(ctx, Cooldown); err != nil {
+		return err
+	}
+	call.Result.Held += Cooldown
+	call.history.noteWait(Cooldown)
+	if dest, chooseErr := g.choose(call); chooseErr != nil || !dest.balanced {
+		return call.giveUp(failure)
+	}
+	return nil
 }
 
 // hasThirdServer reports whether a request that has lost two servers has another one to wait for,
