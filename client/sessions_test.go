@@ -66,39 +66,41 @@ func putAll(ctx context.Context, s *client.Sessions, ids []string) error {
 }
 
 func TestSessions_ReadAndWrite(t *testing.T) {
-	cluster := newFakeCluster("c1")
-	n := startNode(t, "n1", cluster)
-	s := dial(t, client.Options{Name: "test"}, n).Sessions("g")
-	ids := names(300) // more than the window of 64
-	if err := putAll(t.Context(), s, ids); err != nil {
-		t.Fatal(err)
-	}
-	checkOnce(t, cluster, slices.Clone(ids))
-	if opened := n.called("OpenClient"); opened != 1 {
-		t.Errorf("opened %d writers", opened)
-	}
-	cluster.mu.Lock()
-	if cluster.maxSpan > uint64(cluster.window) {
-		t.Errorf("a window of %d was used with %d requests", cluster.window, cluster.maxSpan)
-	}
-	cluster.mu.Unlock()
-	got, err := s.Get(t.Context(), "s0007", 0)
-	if err != nil || string(got.GetValue()) != "v" {
-		t.Errorf("got %v, %v", got, err)
-	}
-	if _, err := s.Get(t.Context(), "nothing", 0); !errors.Is(err, hastate.ErrNotFound) {
-		t.Errorf("got %v", err)
-	}
-	var listed []string
-	for session, err := range s.List(t.Context(), client.ListOptions{PageSize: 70, Prefix: "s"}) {
-		if err != nil {
+	synctest.Test(t, func(t *testing.T) {
+		cluster := newFakeCluster("c1")
+		n := startNode(t, "n1", cluster)
+		s := dial(t, client.Options{Name: "test"}, n).Sessions("g")
+		ids := names(300) // more than the window of 64
+		if err := putAll(t.Context(), s, ids); err != nil {
 			t.Fatal(err)
 		}
-		listed = append(listed, session.GetId())
-	}
-	if !slices.Equal(listed, ids) || n.called("List") != 5 {
-		t.Errorf("listed %d in %d pages", len(listed), n.called("List"))
-	}
+		checkOnce(t, cluster, slices.Clone(ids))
+		if opened := n.called("OpenClient"); opened != 1 {
+			t.Errorf("opened %d writers", opened)
+		}
+		cluster.mu.Lock()
+		if cluster.maxSpan > uint64(cluster.window) {
+			t.Errorf("a window of %d was used with %d requests", cluster.window, cluster.maxSpan)
+		}
+		cluster.mu.Unlock()
+		got, err := s.Get(t.Context(), "s0007", 0)
+		if err != nil || string(got.GetValue()) != "v" {
+			t.Errorf("got %v, %v", got, err)
+		}
+		if _, err := s.Get(t.Context(), "nothing", 0); !errors.Is(err, hastate.ErrNotFound) {
+			t.Errorf("got %v", err)
+		}
+		var listed []string
+		for session, err := range s.List(t.Context(), client.ListOptions{PageSize: 70, Prefix: "s"}) {
+			if err != nil {
+				t.Fatal(err)
+			}
+			listed = append(listed, session.GetId())
+		}
+		if !slices.Equal(listed, ids) || n.called("List") != 5 {
+			t.Errorf("listed %d in %d pages", len(listed), n.called("List"))
+		}
+	})
 }
 
 func TestSessions_Invalid(t *testing.T) {
@@ -169,35 +171,39 @@ func TestSessions_LostReplies(t *testing.T) {
 
 // A node applies and never answers, without closing the stream.
 func TestSessions_HungNode(t *testing.T) {
-	cluster := newFakeCluster("c1")
-	n1, n2 := startNode(t, "n1", cluster), startNode(t, "n2", cluster)
-	n1.set(bend{answer: func(_ *pb.PipelineItem, apply func() *pb.PipelineResult) (*pb.PipelineResult, bool) {
-		apply()
-		return nil, false
-	}})
-	s := dial(t, client.Options{AttemptTimeout: 100 * time.Millisecond}, n1, n2).Sessions("g")
-	ids := names(100)
-	if err := putAll(t.Context(), s, ids); err != nil {
-		t.Fatal(err)
-	}
-	checkOnce(t, cluster, ids)
-	if n2.called("PipelineMessage") == 0 {
-		t.Error("the other node was not used")
-	}
+	synctest.Test(t, func(t *testing.T) {
+		cluster := newFakeCluster("c1")
+		n1, n2 := startNode(t, "n1", cluster), startNode(t, "n2", cluster)
+		n1.set(bend{answer: func(_ *pb.PipelineItem, apply func() *pb.PipelineResult) (*pb.PipelineResult, bool) {
+			apply()
+			return nil, false
+		}})
+		s := dial(t, client.Options{AttemptTimeout: 100 * time.Millisecond}, n1, n2).Sessions("g")
+		ids := names(100)
+		if err := putAll(t.Context(), s, ids); err != nil {
+			t.Fatal(err)
+		}
+		checkOnce(t, cluster, ids)
+		if n2.called("PipelineMessage") == 0 {
+			t.Error("the other node was not used")
+		}
+	})
 }
 
 func TestSessions_NotLeaderRedirect(t *testing.T) {
-	cluster := newFakeCluster("c1")
-	leader, follower := startNode(t, "n1", cluster), startNode(t, "n2", cluster)
-	follower.set(bend{answer: func(item *pb.PipelineItem, _ func() *pb.PipelineResult) (*pb.PipelineResult, bool) {
-		return failure(item.GetId(), &hastate.NotLeaderError{LeaderID: "n1", LeaderAddress: leader.addr}), false
-	}})
-	s := dial(t, client.Options{}, follower).Sessions("g")
-	ids := names(20)
-	if err := putAll(t.Context(), s, ids); err != nil {
-		t.Fatal(err)
-	}
-	checkOnce(t, cluster, ids)
+	synctest.Test(t, func(t *testing.T) {
+		cluster := newFakeCluster("c1")
+		leader, follower := startNode(t, "n1", cluster), startNode(t, "n2", cluster)
+		follower.set(bend{answer: func(item *pb.PipelineItem, _ func() *pb.PipelineResult) (*pb.PipelineResult, bool) {
+			return failure(item.GetId(), &hastate.NotLeaderError{LeaderID: "n1", LeaderAddress: leader.addr}), false
+		}})
+		s := dial(t, client.Options{}, follower).Sessions("g")
+		ids := names(20)
+		if err := putAll(t.Context(), s, ids); err != nil {
+			t.Fatal(err)
+		}
+		checkOnce(t, cluster, ids)
+	})
 }
 
 // Without a leader nothing is applied; with one again, writes go on.
@@ -231,32 +237,34 @@ func TestSessions_NoLeaderUntilDeadline(t *testing.T) {
 }
 
 func TestSessions_DeadlineWhileUnanswered(t *testing.T) {
-	cluster := newFakeCluster("c1")
-	n := startNode(t, "n1", cluster)
-	applied := make(chan struct{}, 100)
-	n.set(bend{answer: func(_ *pb.PipelineItem, apply func() *pb.PipelineResult) (*pb.PipelineResult, bool) {
-		apply()
-		applied <- struct{}{}
-		return nil, false
-	}})
-	s := dial(t, client.Options{AttemptTimeout: 5 * time.Second}, n).Sessions("g")
-	ctx, cancel := context.WithCancel(t.Context())
-	p, err := s.Go(ctx, putOp("x"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	<-applied
-	cancel()
-	_, err = p.Wait()
-	var unknown *hastate.OutcomeUnknownError
-	if !errors.As(err, &unknown) || !errors.Is(err, context.Canceled) {
-		t.Errorf("got %v", err)
-	}
-	// Giving one up frees its place.
-	n.set(bend{})
-	if err := putAll(t.Context(), s, names(100)); err != nil {
-		t.Error(err)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		cluster := newFakeCluster("c1")
+		n := startNode(t, "n1", cluster)
+		applied := make(chan struct{}, 100)
+		n.set(bend{answer: func(_ *pb.PipelineItem, apply func() *pb.PipelineResult) (*pb.PipelineResult, bool) {
+			apply()
+			applied <- struct{}{}
+			return nil, false
+		}})
+		s := dial(t, client.Options{AttemptTimeout: 5 * time.Second}, n).Sessions("g")
+		ctx, cancel := context.WithCancel(t.Context())
+		p, err := s.Go(ctx, putOp("x"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		<-applied
+		cancel()
+		_, err = p.Wait()
+		var unknown *hastate.OutcomeUnknownError
+		if !errors.As(err, &unknown) || !errors.Is(err, context.Canceled) {
+			t.Errorf("got %v", err)
+		}
+		// Giving one up frees its place.
+		n.set(bend{})
+		if err := putAll(t.Context(), s, names(100)); err != nil {
+			t.Error(err)
+		}
+	})
 }
 
 // watchedContext counts who waits for its end. It never ends.
@@ -279,122 +287,132 @@ func (c *watchedContext) AfterFunc(func()) (stop func() bool) {
 // TestSessions_GoWithoutWait: a long-lived context keeps nothing of the operations that have ended,
 // also if nobody waits for them.
 func TestSessions_GoWithoutWait(t *testing.T) {
-	cluster := newFakeCluster("c1")
-	s := dial(t, client.Options{}, startNode(t, "n1", cluster)).Sessions("g")
-	ctx := &watchedContext{Context: context.Background()}
-	ids := names(50)
-	for _, id := range ids {
-		if _, err := s.Go(ctx, putOp(id)); err != nil {
-			t.Fatal(err)
+	synctest.Test(t, func(t *testing.T) {
+		cluster := newFakeCluster("c1")
+		s := dial(t, client.Options{}, startNode(t, "n1", cluster)).Sessions("g")
+		ctx := &watchedContext{Context: context.Background()}
+		ids := names(50)
+		for _, id := range ids {
+			if _, err := s.Go(ctx, putOp(id)); err != nil {
+				t.Fatal(err)
+			}
 		}
-	}
-	wait.Until(t, 10*time.Second, func() error {
-		done, kept := len(cluster.appliedOps()), ctx.watches.Load()
-		if done < len(ids) || kept > 0 {
-			return fmt.Errorf("%d are done, the context keeps %d", done, kept)
-		}
-		return nil
+		wait.Until(t, 10*time.Second, func() error {
+			done, kept := len(cluster.appliedOps()), ctx.watches.Load()
+			if done < len(ids) || kept > 0 {
+				return fmt.Errorf("%d are done, the context keeps %d", done, kept)
+			}
+			return nil
+		})
 	})
 }
 
 func TestSessions_ClientExpired(t *testing.T) {
-	cluster := newFakeCluster("c1")
-	n := startNode(t, "n1", cluster)
-	s := dial(t, client.Options{}, n).Sessions("g")
-	if _, err := s.Put(t.Context(), put("a")); err != nil {
-		t.Fatal(err)
-	}
-	// Forgotten between two writes: the first attempt was not applied, and is made
-	// again under a new number.
-	cluster.forgetClients()
-	if err := putAll(t.Context(), s, names(50)); err != nil {
-		t.Fatal(err)
-	}
-	checkOnce(t, cluster, append(names(50), "a"))
-
-	// Forgotten between an attempt whose answer was lost and its retry: nobody
-	// knows.
-	lost := false
-	n.set(bend{answer: func(_ *pb.PipelineItem, apply func() *pb.PipelineResult) (*pb.PipelineResult, bool) {
-		if !lost {
-			lost = true
-			apply()
-			cluster.forgetClients()
-			return nil, true
+	synctest.Test(t, func(t *testing.T) {
+		cluster := newFakeCluster("c1")
+		n := startNode(t, "n1", cluster)
+		s := dial(t, client.Options{}, n).Sessions("g")
+		if _, err := s.Put(t.Context(), put("a")); err != nil {
+			t.Fatal(err)
 		}
-		return apply(), false
-	}})
-	_, err := s.Put(t.Context(), put("b"))
-	var unknown *hastate.OutcomeUnknownError
-	if !errors.As(err, &unknown) {
-		t.Errorf("got %v", err)
-	}
-	if _, err := s.Put(t.Context(), put("c")); err != nil {
-		t.Error(err)
-	}
+		// Forgotten between two writes: the first attempt was not applied, and is made
+		// again under a new number.
+		cluster.forgetClients()
+		if err := putAll(t.Context(), s, names(50)); err != nil {
+			t.Fatal(err)
+		}
+		checkOnce(t, cluster, append(names(50), "a"))
+
+		// Forgotten between an attempt whose answer was lost and its retry: nobody
+		// knows.
+		lost := false
+		n.set(bend{answer: func(_ *pb.PipelineItem, apply func() *pb.PipelineResult) (*pb.PipelineResult, bool) {
+			if !lost {
+				lost = true
+				apply()
+				cluster.forgetClients()
+				return nil, true
+			}
+			return apply(), false
+		}})
+		_, err := s.Put(t.Context(), put("b"))
+		var unknown *hastate.OutcomeUnknownError
+		if !errors.As(err, &unknown) {
+			t.Errorf("got %v", err)
+		}
+		if _, err := s.Put(t.Context(), put("c")); err != nil {
+			t.Error(err)
+		}
+	})
 }
 
 func TestSessions_ClientNeverKnown(t *testing.T) {
-	n := startNode(t, "n1", newFakeCluster("c1"))
-	n.set(bend{answer: func(item *pb.PipelineItem, _ func() *pb.PipelineResult) (*pb.PipelineResult, bool) {
-		return failure(item.GetId(), &hastate.ClientExpiredError{Client: item.GetRequest().GetClient()}), false
-	}})
-	s := dial(t, client.Options{}, n).Sessions("g")
-	if _, err := s.Put(t.Context(), put("x")); !errors.Is(err, hastate.ErrClientExpired) {
-		t.Errorf("got %v", err)
-	}
-	if opened := n.called("OpenClient"); opened > 10 {
-		t.Errorf("opened %d writers", opened)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		n := startNode(t, "n1", newFakeCluster("c1"))
+		n.set(bend{answer: func(item *pb.PipelineItem, _ func() *pb.PipelineResult) (*pb.PipelineResult, bool) {
+			return failure(item.GetId(), &hastate.ClientExpiredError{Client: item.GetRequest().GetClient()}), false
+		}})
+		s := dial(t, client.Options{}, n).Sessions("g")
+		if _, err := s.Put(t.Context(), put("x")); !errors.Is(err, hastate.ErrClientExpired) {
+			t.Errorf("got %v", err)
+		}
+		if opened := n.called("OpenClient"); opened > 10 {
+			t.Errorf("opened %d writers", opened)
+		}
+	})
 }
 
 func TestSessions_Refusals(t *testing.T) {
-	n := startNode(t, "n1", newFakeCluster("c1"))
-	s := dial(t, client.Options{}, n).Sessions("g")
-	for _, want := range []error{
-		&hastate.ConflictError{Key: "g/x", CurrentRevision: 3},
-		&hastate.FencedError{Group: "g", Epoch: 1, NewestEpoch: 2},
-		&hastate.LimitError{Limit: "session.value_bytes", Maximum: 1, Actual: 2},
-	} {
-		n.set(bend{answer: func(item *pb.PipelineItem, _ func() *pb.PipelineResult) (*pb.PipelineResult, bool) {
-			return failure(item.GetId(), want), false
-		}})
-		_, err := s.Put(t.Context(), put("x"))
-		if errors.Is(err, hastate.ErrOutcomeUnknown) ||
-			hastate.ToStatus(err).Error() == "" ||
-			errors.Unwrap(err).Error() != want.Error() {
-			t.Errorf("got %v, want %v", err, want)
+	synctest.Test(t, func(t *testing.T) {
+		n := startNode(t, "n1", newFakeCluster("c1"))
+		s := dial(t, client.Options{}, n).Sessions("g")
+		for _, want := range []error{
+			&hastate.ConflictError{Key: "g/x", CurrentRevision: 3},
+			&hastate.FencedError{Group: "g", Epoch: 1, NewestEpoch: 2},
+			&hastate.LimitError{Limit: "session.value_bytes", Maximum: 1, Actual: 2},
+		} {
+			n.set(bend{answer: func(item *pb.PipelineItem, _ func() *pb.PipelineResult) (*pb.PipelineResult, bool) {
+				return failure(item.GetId(), want), false
+			}})
+			_, err := s.Put(t.Context(), put("x"))
+			if errors.Is(err, hastate.ErrOutcomeUnknown) ||
+				hastate.ToStatus(err).Error() == "" ||
+				errors.Unwrap(err).Error() != want.Error() {
+				t.Errorf("got %v, want %v", err, want)
+			}
 		}
-	}
-	// An error that does not say whether it was applied is passed on as such.
-	n.set(bend{answer: func(item *pb.PipelineItem, _ func() *pb.PipelineResult) (*pb.PipelineResult, bool) {
-		return failure(item.GetId(), errors.New("disk on fire")), false
-	}})
-	if _, err := s.Put(t.Context(), put("x")); !errors.Is(err, hastate.ErrOutcomeUnknown) {
-		t.Errorf("got %v", err)
-	}
+		// An error that does not say whether it was applied is passed on as such.
+		n.set(bend{answer: func(item *pb.PipelineItem, _ func() *pb.PipelineResult) (*pb.PipelineResult, bool) {
+			return failure(item.GetId(), errors.New("disk on fire")), false
+		}})
+		if _, err := s.Put(t.Context(), put("x")); !errors.Is(err, hastate.ErrOutcomeUnknown) {
+			t.Errorf("got %v", err)
+		}
+	})
 }
 
 func TestSessions_FullQueueIsWaitedFor(t *testing.T) {
-	cluster := newFakeCluster("c1")
-	n := startNode(t, "n1", cluster)
-	var refused atomic.Int32
-	n.set(bend{answer: func(item *pb.PipelineItem, apply func() *pb.PipelineResult) (*pb.PipelineResult, bool) {
-		if refused.Add(1) <= 30 {
-			return failure(item.GetId(), &hastate.LimitError{
-				Limit:   "propose_queue_commands",
-				Maximum: 1,
-				Actual:  2,
-			}), false
+	synctest.Test(t, func(t *testing.T) {
+		cluster := newFakeCluster("c1")
+		n := startNode(t, "n1", cluster)
+		var refused atomic.Int32
+		n.set(bend{answer: func(item *pb.PipelineItem, apply func() *pb.PipelineResult) (*pb.PipelineResult, bool) {
+			if refused.Add(1) <= 30 {
+				return failure(item.GetId(), &hastate.LimitError{
+					Limit:   "propose_queue_commands",
+					Maximum: 1,
+					Actual:  2,
+				}), false
+			}
+			return apply(), false
+		}})
+		s := dial(t, client.Options{}, n).Sessions("g")
+		ids := names(20)
+		if err := putAll(t.Context(), s, ids); err != nil {
+			t.Fatal(err)
 		}
-		return apply(), false
-	}})
-	s := dial(t, client.Options{}, n).Sessions("g")
-	ids := names(20)
-	if err := putAll(t.Context(), s, ids); err != nil {
-		t.Fatal(err)
-	}
-	checkOnce(t, cluster, ids)
+		checkOnce(t, cluster, ids)
+	})
 }
 
 // A client that has gone leaves no writer behind, which the cluster would keep for an hour.
