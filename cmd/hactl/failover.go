@@ -124,15 +124,21 @@ func (a *app) firstStatus(
 		case next.status == nil:
 		case leads(next.status):
 			return next.endpoint, next.status
-		case first.status == nil:
+		case !knowsCluster(first.status):
 			first = next
-			patience.Reset(forLeader)
-		case first.status.GetLeaderId() == "" &&
-			(next.status.GetLeaderId() != "" || len(first.status.GetMembers()) == 0):
-			first = next // the other one is cut off, or is in no cluster
+			if knowsCluster(next.status) {
+				patience.Reset(forLeader)
+			}
+		case first.status.GetLeaderId() == "" && next.status.GetLeaderId() != "":
+			first = next // the other one is cut off
 		}
 	}
 	return first.endpoint, first.status
+}
+
+// knowsCluster is false for no status, and for that of a node that has lost its data.
+func knowsCluster(status *pb.StatusResponse) bool {
+	return status.GetLeaderId() != "" || len(status.GetMembers()) > 0
 }
 
 // leads reports whether st is from the leader.

@@ -220,6 +220,30 @@ func TestFirstStatus(t *testing.T) {
 	}
 }
 
+// A node that has lost its data may be much closer than the others.
+func TestFirstStatus_WaitsForANodeThatKnowsTheMembers(t *testing.T) {
+	empty, member := newFakeNode(), newFakeNode()
+	empty.id, empty.leaderless, empty.lost = "n2", true, true
+	member.leaderless = true
+	answered := make(chan struct{})
+	emptyAt := empty.serve(t, grpc.StatsHandler(hungUp{sync.OnceFunc(func() { close(answered) })}))
+	memberAt := member.serve(t, grpc.UnaryInterceptor(
+		func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
+			<-answered
+			return handle(ctx, req)
+		},
+	))
+
+	a := &app{target: target{Endpoints: []string{emptyAt, memberAt, frozen(t)}}}
+	if err := a.locate(); err != nil {
+		t.Fatal(err)
+	}
+	a.options.AttemptTimeout = time.Hour
+	if from, status := a.firstStatus(t.Context(), time.Hour, 0); from != memberAt {
+		t.Errorf("%q has answered with %v", from, status)
+	}
+}
+
 func TestFailoverQuestion(t *testing.T) {
 	for want, g := range map[string]*pb.Group{
 		`group "chat" has no primary now: promote an instance?`: {Name: "chat", LastHolder: "n1", Epoch: 7},
