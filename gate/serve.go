@@ -39,6 +39,7 @@ func (g *Gate) serve(w http.ResponseWriter, original *http.Request, from handove
 
 	call, r := g.open(w, original, app)
 	call.takeOver(from)
+	g.shared.Pacer.Wait(g.requests.Load())
 
 	// The reverse proxy panics to cut a response, which leaves complete unset.
 	complete := false

@@ -171,6 +171,7 @@ func (g *Gate) awaitTarget(ctx context.Context, held *heldRequest, timeLeft time
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		}
+		g.cfg.Pacer.Wait(g.held.Load()) // a change wakes all held requests at once
 		held.charge()
 	}
 }

@@ -50,6 +50,8 @@ type Config struct {
 	Attempts Table
 	// Kept counts the bytes in memory, against Limits.KeptBytes.
 	Kept atomic.Int64
+	// Pacer keeps a burst of requests from starving the rest of the process.
+	Pacer Pacer
 	// Suspects has the requests that were running when a model server crashed.
 	Suspects suspects.Table
 	// HealthChecks lets concurrent requests share a health check of a server.
