@@ -7,11 +7,11 @@ import (
 	"sync"
 )
 
-// unpacedRequests is how many requests may compete for the CPU without pacing. So few cannot delay
-// a lease renewal, and yielding would add to their latency.
+// unpacedRequests is how many requests may compete for the CPU without pacing. It is an estimate
+// of how many delay a lease renewal only briefly. Yielding would add to their latency.
 const unpacedRequests = 64
 
-// Pacer lets requests start no faster than the process can work on them.
+// Pacer slows the start of requests while the process is short of CPU.
 //
 // Goroutines have no priorities. If a thousand requests are runnable, each step of a lease renewal
 // or a Raft heartbeat waits behind all of them, and the lease expires. With a Pacer, the surplus
