@@ -17,6 +17,7 @@ import (
 
 	"github.com/hastate/hastate/instance"
 	"github.com/hastate/hastate/instance/preset"
+	"github.com/hastate/hastate/internal/health/watchdog"
 	"github.com/hastate/hastate/internal/testutil/wait"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
 )
@@ -395,7 +396,7 @@ func TestAttach_LateReport(t *testing.T) {
 	t.Parallel()
 	s, adapter := run(t, idle, nil), &lagging{}
 	s.phase(Running, 1)
-	found := collect(t, &attached{Instance: adapter, child: s.Child})
+	found := collect(t, &attached{Instance: adapter, child: s.Child, watchdog: watchdog.New(instance.Config{})})
 	from := found.until(t, "ready", 0, isReady)
 	signalTo(t, pid(t, s.dir, "server"), 9)
 	from = found.until(t, "gone", from, isGone)
