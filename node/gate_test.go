@@ -83,22 +83,30 @@ func TestGate_StandbysThatAnswer(t *testing.T) {
 		}
 		return nil
 	})
-	for _, id := range []string{"n1", "n2"} {
-		in := &pb.Instance{
-			Group:   "reads",
-			NodeId:  id,
-			Address: "127.0.0.1:1",
-			State:   pb.InstanceState_INSTANCE_STATE_READY,
+	// n1 has no server in this group, so it removes its record shortly after it starts.
+	var got []string
+	wait.Until(t, time.Minute, func() error {
+		for _, id := range []string{"n1", "n2"} {
+			in := &pb.Instance{
+				Group:   "reads",
+				NodeId:  id,
+				Address: "127.0.0.1:1",
+				State:   pb.InstanceState_INSTANCE_STATE_READY,
+			}
+			_, err := n.proposer.Propose(ctx, &pb.Command{
+				Op: &pb.Command_ReportInstance{ReportInstance: &pb.ReportInstance{Instance: in}},
+			})
+			if err != nil {
+				t.Fatal(err)
+			}
 		}
-		_, err := n.proposer.Propose(ctx, &pb.Command{
-			Op: &pb.Command_ReportInstance{ReportInstance: &pb.ReportInstance{Instance: in}},
-		})
-		if err != nil {
-			t.Fatal(err)
+		got = (groupsSeen{n}).Standbys("reads")
+		if records := len(n.machine.Instances("reads")); records != 2 {
+			return fmt.Errorf("the group has %d records, want 2", records)
 		}
-	}
-	got := (groupsSeen{n}).Standbys("reads")
-	if len(n.machine.Instances("reads")) != 2 || !slices.Equal(got, []string{"n1"}) {
+		return nil
+	})
+	if !slices.Equal(got, []string{"n1"}) {
 		t.Errorf("reads go to %v", got)
 	}
 	cancel()
