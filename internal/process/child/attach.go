@@ -87,7 +87,7 @@ func (a *attached) Watch(ctx context.Context, report func(instance.Status)) erro
 	tell := func() <-chan struct{} {
 		s, changed := a.child.State()
 		if s.Life != life && life != 0 {
-			report(gone(seen, State{Phase: Gone, Reason: "the model server was restarted"}))
+			report(gone(seen, State{Phase: Gone, Reason: cmp.Or(s.lastExit, "the model server was restarted")}))
 			seen = instance.Status{
 				State:  pb.InstanceState_INSTANCE_STATE_DOWN,
 				Epoch:  seen.Epoch,

@@ -456,3 +456,33 @@ func TestAttach_StandbyFails(t *testing.T) {
 		return st.Gone && strings.Contains(st.Reason, "SIGUSR1")
 	})
 }
+
+// The restart can be quicker than the watch, which must still report why the server exited.
+func TestAttach_SlowWatchGetsTheExitReason(t *testing.T) {
+	t.Parallel()
+	s := run(t, idle, func(c *Config) { c.Crashes = 2 })
+	s.phase(Running, 1)
+	in := &attached{Instance: &lagging{}, child: s.Child, watchdog: watchdog.New(instance.Config{})}
+	paused, resume := context.WithCancel(t.Context())
+	defer resume()
+	found := &seen{}
+	var watching sync.WaitGroup
+	t.Cleanup(watching.Wait)
+	watching.Go(func() {
+		_ = in.Watch(t.Context(), func(st instance.Status) {
+			found.add(st)
+			if isReady(st) {
+				<-paused.Done()
+			}
+		})
+	})
+
+	from := found.until(t, "ready", 0, isReady)
+	signalTo(t, pid(t, s.dir, "server"), 9)
+	s.phase(Running, 2)
+	resume()
+
+	found.until(t, "gone by signal 9", from, func(st instance.Status) bool {
+		return st.Gone && strings.Contains(st.Reason, "signal 9")
+	})
+}

@@ -106,6 +106,8 @@ type State struct {
 	adopted bool
 	// killedFailing is set if this life was killed after it had failed. Its history calls that a crash.
 	killedFailing bool
+	// lastExit is why the previous process exited, for a watcher that has missed the phase Gone.
+	lastExit string
 }
 
 // EndedError is a server that has ended by itself and is not started again.

@@ -130,7 +130,7 @@ func (c *Child) live(ctx context.Context) (how *EndedError, ordered, started boo
 	c.now = l
 	c.began = time.Now()
 	c.history.Started()
-	c.set(func(s *State) { *s = State{Phase: Running, Life: s.Life + 1, Model: c.model} })
+	c.set(func(s *State) { *s = State{Phase: Running, Life: s.Life + 1, Model: c.model, lastExit: s.Reason} })
 	c.mu.Unlock()
 	return c.supervise(ctx, l, false)
 }
