@@ -15,6 +15,8 @@ import (
 const (
 	// maxPartHeader bounds the headers of one part of a form, as net/http bounds those of a request.
 	maxPartHeader = 1 << 20
+	// maxBoundaryLine bounds the line of the first boundary, as mime/multipart does.
+	maxBoundaryLine = 4 << 10
 	// scanStep is how much of its input a formScanner copies at a time.
 	scanStep = 16 << 10
 )
@@ -116,16 +118,20 @@ func (s *formScanner) scanContent() bool {
 	}
 	s.consume(at)
 
-	// The next two bytes tell a boundary from content that only starts like one.
 	after := s.pending[len(s.delimiter):]
-	if len(after) < 2 {
+	classify := endsPart
+	if s.newline == "" {
+		classify = endsPreamble
+	}
+	isBoundary, known := classify(after)
+	if !known {
 		return false
 	}
-	final := bytes.HasPrefix(after, []byte("--"))
-	if !final && !bytes.ContainsAny(after[:1], " \t\r\n") {
+	if !isBoundary {
 		s.consume(1)
 		return true
 	}
+	final := bytes.HasPrefix(after, []byte("--"))
 
 	nextPart := s.offset + int64(len(s.delimiter)-len(s.dashBoundary))
 	if s.inModel {
@@ -137,6 +143,26 @@ func (s *formScanner) scanContent() bool {
 	s.searched = 0
 	s.done = s.done || final
 	return true
+}
+
+// endsPart tells a boundary from content that only starts like one, by the two bytes after the delimiter.
+func endsPart(after []byte) (isBoundary, known bool) {
+	if len(after) < 2 {
+		return false, false
+	}
+	return bytes.HasPrefix(after, []byte("--")) || bytes.ContainsAny(after[:1], " \t\r\n"), true
+}
+
+// endsPreamble does the same for the first boundary, by the whole rest of its line. A server skips
+// a malformed one, so the fields behind it must not name the model or end the form.
+func endsPreamble(after []byte) (isBoundary, known bool) {
+	line, _, complete := bytes.Cut(after[:min(len(after), maxBoundaryLine)], []byte("\n"))
+	if !complete {
+		return false, len(after) >= maxBoundaryLine
+	}
+	line, final := bytes.CutPrefix(line, []byte("--"))
+	rest := string(bytes.TrimLeft(line, " \t"))
+	return rest == "\r" || (rest == "" && !final), true
 }
 
 // endModel records the model field that ends at the current offset.
@@ -179,6 +205,7 @@ func (s *formScanner) scanHeader() bool {
 	isModel := fieldName(header) == "model"
 	s.valueStart = s.offset + int64(end)
 	s.consume(end - len(s.newline))
+	copy(s.pending, s.newline) // headers may end in a bare LF even if the boundaries do not
 	s.inHeader = false
 	s.inModel = isModel
 	s.value = s.value[:0]

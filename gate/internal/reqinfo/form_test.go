@@ -5,6 +5,7 @@ package reqinfo
 import (
 	"bytes"
 	"io"
+	"math/rand/v2"
 	"mime/multipart"
 	"slices"
 	"strings"
@@ -67,33 +68,59 @@ func FuzzForm_AgreesWithMultipart(f *testing.F) {
 		strings.ReplaceAll(part("file", "x")+part("model", "a")+formEnd, "\r", ""),
 		"--B \t\r\n\r\n--B\r\ncontent-disposition: FORM-DATA;\r\n name=model\r\n\r\na\r\n--B--",
 		"--B\r\nContent-Disposition: form-data; name=\"file\"\r\n\r\n" + part("model", "a") + formEnd,
+		// Lines of the preamble that only start like a boundary.
+		strings.Replace(part("model", "a"), "--B", "--B\r", 1) + formEnd,
+		strings.Replace(part("model", "a"), "--B", "--B x", 1) + "--B--x\r\n" + part("model", "b") + formEnd,
+		"--B--\n" + part("model", "a") + formEnd,
+		"--B x\n\n" + part("model", "a") + formEnd,
 	} {
 		if _, valid := modelsOf(body); !valid {
 			f.Fatalf("the seed %q is malformed", body)
 		}
 		f.Add(body)
 	}
-	f.Fuzz(func(t *testing.T, body string) {
-		models, valid := modelsOf(body)
-		for _, step := range []int{1, 7, 1 << 20} {
-			fields := NewFields(formType)
-			if scanInSteps(fields, body, step) != nil || !valid || fields.IsObject() || len(body) > 2000 {
-				continue
-			}
-			for len(models) > 1 && models[0] == "" {
-				models = models[1:]
-			}
-			distinct := slices.Compact(slices.Clone(models))
-			got, err := fields.Model()
-			if len(distinct) > 1 {
-				if err == nil {
-					t.Errorf("steps of %d: the models %q gave %q", step, models, got)
-				}
-			} else if want := strings.Join(distinct, ""); got != want || err != nil {
-				t.Errorf("steps of %d: got %q (%v), want %q", step, got, err, want)
-			}
+	f.Fuzz(compareWithMultipart)
+}
+
+func compareWithMultipart(t *testing.T, body string) {
+	t.Helper()
+	models, valid := modelsOf(body)
+	for _, step := range []int{1, 7, 1 << 20} {
+		fields := NewFields(formType)
+		if scanInSteps(fields, body, step) != nil || !valid || fields.IsObject() || len(body) > 2000 {
+			continue
 		}
-	})
+		for len(models) > 1 && models[0] == "" {
+			models = models[1:]
+		}
+		distinct := slices.Compact(slices.Clone(models))
+		got, err := fields.Model()
+		if len(distinct) > 1 {
+			if err == nil {
+				t.Fatalf("%q in steps of %d: the models %q gave %q", body, step, models, got)
+			}
+		} else if want := strings.Join(distinct, ""); got != want || err != nil {
+			t.Fatalf("%q in steps of %d: got %q (%v), want %q", body, step, got, err, want)
+		}
+	}
+}
+
+// Changes to single bytes rarely leave a form well formed, so this test combines whole lines.
+func TestForm_AgreesWithMultipartOnOddLines(t *testing.T) {
+	const header = "Content-Disposition: form-data; name=model"
+	lines := []string{"--B", "--B", "--B ", "--B x", "--Bx", "--B--", "--B-- ", "--B--x", header, header, "", "", "a"}
+	endings := []string{"\r\n", "\r\n", "\r\n", "\n", "\n", "\r", ""}
+	random := rand.New(rand.NewPCG(1, 2))
+	for range 20_000 {
+		var start strings.Builder
+		for range random.IntN(8) {
+			start.WriteString(lines[random.IntN(len(lines))])
+			start.WriteString(endings[random.IntN(len(endings))])
+		}
+		rest := part("model", "b") + formEnd
+		compareWithMultipart(t, start.String()+rest)
+		compareWithMultipart(t, start.String()+strings.ReplaceAll(rest, "\r", ""))
+	}
 }
 
 func TestForm_AcceptsLongPartHeaders(t *testing.T) {
