@@ -83,7 +83,12 @@ func testApplications(t *testing.T, preset string, command []string) {
 			return nil
 		}
 		relays[h] = newPacingRelay(t, h.url())
-		return []string{"HANODE_INSTANCE_ADDRESS=" + relays[h].Listener.Addr().String()}
+		return []string{
+			"HANODE_INSTANCE_ADDRESS=" + relays[h].Listener.Addr().String(),
+			// The server's counters do not show a stream that the relay holds. By default, the node
+			// considers its output lost after 10 s, and the gate moves it before the kill.
+			"HANODE_INSTANCE_STALL_IDLE=" + applicationTimeout.String(),
+		}
 	})
 	rows := []string{"application"}
 	for _, a := range applications {
