@@ -147,6 +147,8 @@ func TestProduction_ApplyChanges(t *testing.T) {
 		`/opt/vllm serve /srv, hosts: [10.0.0.2], spares: {10.0.0.4: [0]}}`)
 	s.converge("", "chat-spare0", "code-spare0")
 	s.await(op, "hactl status", "spare GPU 0 of 10.0.0.4 covers chat")
+	// The spare may have replaced the server that was removed, and then stays for a while.
+	s.await(op, "hactl status | grep -qE 'spare GPU 0: (starting|serving)' || echo free", "free")
 	s.expect(op, "hactl drill chat --fault start-spares --yes", 0, "standing by")
 	s.on(2, "systemctl stop hanode@code-1")
 	s.await(op, "hactl status", "spare GPU 0: serving")
