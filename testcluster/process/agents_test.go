@@ -92,7 +92,7 @@ func TestAgentConversations(t *testing.T) {
 		eventually(t, "a standby", func() error { return checkStandby(t, c.but(primary, c.host("n3"))[0]) })
 		relay := relays[primary.id]
 		awaitAgents := func(what string, done func(name string) bool) {
-			eventually(t, what, func() error {
+			eventuallyWithin(t, applicationTimeout, what, func() error {
 				if !agents.Running() {
 					t.Fatalf("the agents exited before kill %d:\n%s", round+1, agents.Tail())
 				} else if !done("by-id") || !done("by-session") {
@@ -126,6 +126,7 @@ func TestAgentConversations(t *testing.T) {
 		primary, epoch = c.serving(epoch)
 		c.startNode(victim)
 	}
+	pollFor(applicationTimeout, func() bool { return !agents.Running() }) // the last turns are real inference
 	if code := ended(t, agents); code != 0 {
 		t.Errorf("the agents exited with code %d", code)
 	}
