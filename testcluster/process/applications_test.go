@@ -41,7 +41,8 @@ type applicationScene struct {
 }
 
 // TestApplications gives real coding agents a task through a cluster with the settings of `hactl
-// init`. None may notice that its server is killed, or time out on a slow tool call.
+// init`, except for stall.idle. None may notice that its server is killed, or time out on a slow
+// tool call.
 func TestApplications(t *testing.T) {
 	if !*runApplications {
 		t.Skip("it needs the coding agents, llama.cpp and vLLM: use make test-applications")
