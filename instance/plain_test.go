@@ -29,6 +29,8 @@ type program struct {
 	blocked atomic.Bool
 	// hung makes only /predict hang.
 	hung atomic.Bool
+	// delay is how long /predict takes, as a time.Duration.
+	delay atomic.Int64
 	// instance is its adapter.
 	instance instance.Instance
 	// output is the gate's count of responses.
@@ -54,6 +56,10 @@ func (p *program) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		http.NotFound(w, r)
 	case string(body) == predictBody:
 		p.predictions.Add(1)
+		select {
+		case <-time.After(time.Duration(p.delay.Load())):
+		case <-r.Context().Done():
+		}
 	default:
 		w.WriteHeader(http.StatusUnprocessableEntity)
 	}
@@ -216,6 +222,43 @@ func TestOwnCanary_Slow(t *testing.T) {
 		if err := p.instance.Canary(t.Context()); err != nil {
 			t.Errorf("a server that answers its clients is refused: %v", err)
 		}
+	})
+}
+
+// A canary may take 30 s in a health check, but a switchover waits for 10 s.
+func TestOwnCanary_SlowerThanASwitchover(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, w := watchProgram(t, plainHTTP(instance.Canary{Path: "/predict", Body: predictBody}))
+		p.delay.Store(int64(15 * time.Second))
+		wait.Elapse(time.Minute)
+		w.wantNeverLost(t)
+
+		if err := p.instance.Canary(within(t, 10*time.Second)); err != nil {
+			t.Fatalf("a healthy server is refused: %v", err)
+		}
+		began := time.Now()
+		if _, err := p.instance.Promote(within(t, 10*time.Second), instance.Promotion{Epoch: 2}); err != nil {
+			t.Fatal(err)
+		}
+		if took := time.Since(began); took > time.Second {
+			t.Errorf("the group had no primary for %v", took)
+		}
+
+		// Once the server has failed a health check, it is refused.
+		p.hung.Store(true)
+		wait.Elapse(time.Minute)
+		wantIs(t, p.instance.Canary(within(t, 10*time.Second)), context.DeadlineExceeded)
+	})
+}
+
+func TestOwnCanary_SwitchoverFindsANewHang(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, _ := watchProgram(t, plainHTTP(instance.Canary{Path: "/predict", Body: predictBody}))
+		p.delay.Store(int64(4 * time.Second))
+		wait.Elapse(time.Minute)
+
+		p.hung.Store(true)
+		wantIs(t, p.instance.Canary(within(t, 10*time.Second)), context.DeadlineExceeded)
 	})
 }
 

@@ -31,6 +31,8 @@ type attached struct {
 	guard     *guard
 	// worked is when a canary has passed that the next promotion need not repeat; nil: none has.
 	worked atomic.Pointer[time.Time]
+	// canaryTook is how long the last canary of Watch took, in nanoseconds, or 0 if it did not pass.
+	canaryTook atomic.Int64
 	// abandoned counts canaries that were given up, beside those of Watch, which has to hear of
 	// them.
 	abandoned atomic.Uint32
@@ -262,8 +264,11 @@ func (a *attached) Canary(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, a.limits.Idle)
 	defer cancel()
 	// A switchover must not leave a working primary for a busy server that may be hung.
-	err := a.unlessBusy(ctx, true, func(ctx context.Context) error { return preset.Nudge(ctx, a.canarySender()) })
-	if _, asleep := a.canarySender().(preset.Nudger); err == nil && !asleep {
+	// If its canary needs more time than there is, the last health check has to do.
+	slow := a.ownCanaryNeedsLonger(ctx)
+	err := a.unlessBusy(ctx, !slow, func(ctx context.Context) error { return preset.Nudge(ctx, a.canarySender()) })
+	accepted := err == nil || (slow && errors.Is(err, preset.ErrBusy))
+	if _, asleep := a.canarySender().(preset.Nudger); accepted && !asleep {
 		now := time.Now()
 		a.worked.Store(&now)
 	}

@@ -155,6 +155,15 @@ func (a *attached) awaitOwnCanaryExcused(ctx context.Context, needSteps bool) bo
 	return false
 }
 
+// ownCanaryNeedsLonger reports whether the request of Canary.Path passed its last health check, but
+// so slowly that it may not end before ctx does. It needs time for two, because it may have to wait
+// for a canary of Watch.
+func (a *attached) ownCanaryNeedsLonger(ctx context.Context) bool {
+	end, _ := ctx.Deadline() // every canary has one
+	took := time.Duration(a.canaryTook.Load())
+	return a.ownCanary != nil && 2*took > time.Until(end)
+}
+
 // confirmIdle checks a server whose counters show no work, because a hung engine may show none
 // either. If no canary is possible, the counters are trusted.
 func (a *attached) confirmIdle(ctx context.Context) bool {

@@ -288,8 +288,14 @@ func (w *watching) sendCanary(ctx context.Context) {
 	w.wg.Go(func() {
 		call, cancel := context.WithTimeout(ctx, w.limits.Idle)
 		defer cancel()
+		began := time.Now()
 		err := w.runCanary(call, stuckEngine)
 		w.checks.RUnlock()
+		if err == nil {
+			w.canaryTook.Store(int64(time.Since(began)))
+		} else {
+			w.canaryTook.Store(0)
+		}
 		if err != nil && errors.Is(call.Err(), context.DeadlineExceeded) {
 			err = fmt.Errorf("%w after %v: %w", context.DeadlineExceeded, w.limits.Idle, err)
 		}
