@@ -31,6 +31,8 @@ type program struct {
 	hung atomic.Bool
 	// delay is how long /predict takes, as a time.Duration.
 	delay atomic.Int64
+	// stalled is the gate's opinion of the request that waits.
+	stalled atomic.Bool
 	// instance is its adapter.
 	instance instance.Instance
 	// output is the gate's count of responses.
@@ -81,7 +83,10 @@ func (p *program) work() evidence.Work {
 		return evidence.Work{Output: p.output.Load()}
 	}
 	age := time.Since(p.waitingSince) + time.Nanosecond
-	return evidence.Work{Requests: 1, Busy: true, Waiting: 1, LongestWait: age, Unanswered: age, CPU: p.cpu}
+	return evidence.Work{
+		Requests: 1, Busy: true, Waiting: 1, LongestWait: age, Unanswered: age,
+		CPU: p.cpu, Stalled: p.stalled.Load(),
+	}
 }
 
 // watchProgram starts a program, attaches it with cfg at the default interval, and promotes it.
@@ -260,6 +265,33 @@ func TestOwnCanary_SwitchoverFindsANewHang(t *testing.T) {
 		p.hung.Store(true)
 		wantIs(t, p.instance.Canary(within(t, 10*time.Second)), context.DeadlineExceeded)
 	})
+}
+
+func TestOwnCanary_SwitchoverBehindALongRequest(t *testing.T) {
+	for name, c := range map[string]struct {
+		cpu     evidence.CPU
+		stalled bool
+		refused bool
+	}{
+		"computes":       {cpu: evidence.CPUBusy},
+		"in a container": {cpu: evidence.CPUUnknown},
+		"uses no CPU":    {cpu: evidence.CPUIdle, refused: true},
+		"stalled":        {cpu: evidence.CPUBusy, stalled: true, refused: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				p, _ := watchProgram(t, plainHTTP(instance.Canary{Path: "/predict", Body: predictBody}))
+				p.beginRequest(c.cpu)
+				p.stalled.Store(c.stalled)
+				p.delay.Store(int64(time.Minute))
+
+				err := p.instance.Canary(within(t, 10*time.Second))
+				if refused := err != nil; refused != c.refused {
+					t.Errorf("got the error %v, want refused = %v", err, c.refused)
+				}
+			})
+		})
+	}
 }
 
 func TestOwnCanary_MistakeIsOnlyAWarning(t *testing.T) {

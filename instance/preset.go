@@ -267,7 +267,8 @@ func (a *attached) Canary(ctx context.Context) error {
 	// If its canary needs more time than there is, the last health check has to do.
 	slow := a.ownCanaryNeedsLonger(ctx)
 	err := a.unlessBusy(ctx, !slow, func(ctx context.Context) error { return preset.Nudge(ctx, a.canarySender()) })
-	accepted := err == nil || (slow && errors.Is(err, preset.ErrBusy))
+	// A promotion would only wait for an excused canary of Canary.Path, and then excuse it too.
+	accepted := err == nil || (a.ownCanary != nil && errors.Is(err, preset.ErrBusy))
 	if _, asleep := a.canarySender().(preset.Nudger); accepted && !asleep {
 		now := time.Now()
 		a.worked.Store(&now)

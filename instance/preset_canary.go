@@ -12,6 +12,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/hastate/hastate/instance/evidence"
 	"github.com/hastate/hastate/instance/preset"
 	"github.com/hastate/hastate/instance/verdict"
 	"github.com/hastate/hastate/internal/base/retry"
@@ -135,20 +136,26 @@ func (a *attached) awaitBusy(ctx context.Context, needSteps bool) bool {
 
 // awaitOwnCanaryExcused is awaitBusy for the request of Canary.Path, which may take longer than a
 // promotion has, even in an idle server. So it needs no sign of other work, and Watch is left to
-// find a hang. A response to a client counts as a step.
+// find a hang. A response to a client counts as a step. So does work on a client's request, after
+// half of the time, because that request may take longer than ctx has.
 func (a *attached) awaitOwnCanaryExcused(ctx context.Context, needSteps bool) bool {
-	output := func() uint64 {
+	work := func() evidence.Work {
 		if a.cfg.Work == nil {
-			return 0
+			return evidence.Work{}
 		}
-		return a.cfg.Work().Output
+		return a.cfg.Work()
 	}
-	before := output()
+	before := work()
 	end, _ := ctx.Deadline() // every canary has one
 	half := time.Now().Add(time.Until(end) / 2)
 
 	for retry.Sleep(ctx, a.cfg.Interval) == nil {
-		if output() != before || (!needSteps && !time.Now().Before(half)) {
+		now := work()
+		if now.Output != before.Output {
+			return true
+		}
+		working := now.Busy && !now.Stalled && now.CPU != evidence.CPUIdle
+		if (working || !needSteps) && !time.Now().Before(half) {
 			return true
 		}
 	}
