@@ -51,7 +51,7 @@ func (h *Holder) probeFor(ctx context.Context, req *pb.CanvassRequest) string {
 	if probeLimit == 0 || !h.mayProbe() {
 		return ""
 	}
-	if failure := probe(ctx, probeLimit, h.cfg.Instance.Probe); failure != "" {
+	if failure, _ := probe(ctx, probeLimit, h.cfg.Instance.Probe); failure != "" {
 		return failure
 	}
 
@@ -59,10 +59,15 @@ func (h *Holder) probeFor(ctx context.Context, req *pb.CanvassRequest) string {
 	if canaryLimit == 0 {
 		return ""
 	}
-	if failure := probe(ctx, canaryLimit, h.cfg.Instance.Canary); failure != "" {
-		return "the model server reports ready, but a canary failed: " + failure
+	failure, timedOut := probe(ctx, canaryLimit, h.cfg.Instance.Canary)
+	if failure == "" {
+		return ""
 	}
-	return ""
+	if timedOut {
+		failure += fmt.Sprintf(" (if the server is only slow, raise that with hactl group set %s --promote-timeout)",
+			req.GetGroup())
+	}
+	return "the model server reports ready, but a canary failed: " + failure
 }
 
 // candidateState returns the state that a canvass reports, and its reason. probeFailure is empty
@@ -109,15 +114,15 @@ func (s Snapshot) unwilling(now clock.Instant) string {
 }
 
 // probe runs one check of the model server with a timeout. It returns why it failed, or empty.
-func probe(ctx context.Context, limit time.Duration, ask func(context.Context) error) string {
+func probe(ctx context.Context, limit time.Duration, ask func(context.Context) error) (failure string, timedOut bool) {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	err := ask(ctx)
 	switch {
 	case err == nil:
-		return ""
+		return "", false
 	case ctx.Err() != nil:
-		return fmt.Sprintf("no response within %v", limit)
+		return fmt.Sprintf("no response within %v", limit), true
 	}
-	return hastate.Reason(err)
+	return hastate.Reason(err), false
 }

@@ -5,7 +5,9 @@ package holder
 import (
 	"context"
 	"errors"
+	"strings"
 	"testing"
+	"testing/synctest"
 
 	"github.com/hastate/hastate/internal/base/clock"
 	pb "github.com/hastate/hastate/proto/hastate/v1"
@@ -37,4 +39,38 @@ func TestCanvass_FailedProbeDuringWakeUp(t *testing.T) {
 	if resp.GetState() != pb.InstanceState_INSTANCE_STATE_WARM || !resp.GetWaking() {
 		t.Errorf("during a wake-up: got %v, want WARM and waking", resp)
 	}
+}
+
+// failingCanary is a ready instance whose canary returns err, or times out if that is nil.
+type failingCanary struct {
+	Instance
+
+	err error
+}
+
+func (failingCanary) Probe(context.Context) error { return nil }
+
+func (f failingCanary) Canary(ctx context.Context) error {
+	if f.err != nil {
+		return f.err
+	}
+	<-ctx.Done()
+	return ctx.Err()
+}
+
+func TestCanvass_OnlyACanaryTimeoutNamesTheSetting(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		for want, err := range map[string]error{
+			"hactl group set speech --promote-timeout)": nil,
+			"a canary failed: status 500":               errors.New("status 500"),
+		} {
+			h := &Holder{cfg: Config{Instance: failingCanary{err: err}, State: emptyState{}, Clock: clock.Boot{}}}
+			h.snap = Snapshot{Known: true, Status: Status{State: pb.InstanceState_INSTANCE_STATE_READY}}
+
+			resp := h.Canvass(t.Context(), &pb.CanvassRequest{Group: "speech", ProbeMs: 1000, CanaryMs: 10000})
+			if !strings.HasSuffix(resp.GetReason(), want) {
+				t.Errorf("got %q, want it to end with %q", resp.GetReason(), want)
+			}
+		}
+	})
 }
