@@ -24,7 +24,8 @@
 //
 // A streamed response that another server could continue gets a resumable, which sees each event
 // (resume.go). If the server is lost, the resumable runs the same steps with a request that
-// continues the output (reconnect.go). Probes show which servers can do that (prefill.go).
+// continues the output (reconnect.go, prompt_checks.go). Probes show which servers can do that
+// (prefill.go).
 //
 // # Retries
 //

@@ -404,6 +404,9 @@ func (c *call) adoptSecond() (_ target, _ *protocol.Failure, decided bool) {
 		c.place = winner.place
 		c.visit = winner.visit
 		c.prefetched = winner.prefetched
+		if second.stream != nil {
+			second.stream.setPromptChecks(winner.stream.promptChecks)
+		}
 		return winner.target, nil, true
 	case <-second.lost:
 	}

@@ -265,7 +265,7 @@ func (r *resumable) prepare(dest target, req *http.Request) *protocol.Failure {
 	}
 
 	// Build the request. An obstacle is permanent, and any other error is worth another attempt.
-	body, err := r.nextBody(modelFits, gate.sideChannel(dest, req).Poster(ctx))
+	body, err := r.nextBody(modelFits, r.promptChecker(dest, model, req))
 	if obstacle, permanent := errors.AsType[*dialect.Obstacle](err); permanent {
 		call.Result.Unprotected = cmp.Or(call.Result.Unprotected, obstacle)
 		return r.refuse(err.Error())

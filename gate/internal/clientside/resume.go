@@ -59,6 +59,8 @@ type resumable struct {
 	kept int64
 	// continuationSize is the size of the last request that resumed the stream.
 	continuationSize int
+	// promptChecks is empty unless the stream is between two servers.
+	promptChecks promptChecks
 	// unprotected is set while the loss of the server would end the stream.
 	unprotected atomic.Bool
 
@@ -109,6 +111,7 @@ func (g *Gate) streamOf(call *call, dest target, res *http.Response) (*resumable
 		if !isStream {
 			return nil, current.continuationRefused(res)
 		}
+		current.setPromptChecks(promptChecks{})
 		current.attach(dest, res)
 		return current, nil
 	}
