@@ -141,8 +141,9 @@ func (a *app) applyOptions(f applyFlags) (o apply.Options, err error) {
 		len(o.Plan.Hosts) > 1 {
 		return o, usageError{
 			adviceError{
-				errors.New("all hosts are on this machine, and apply needs one machine for each"),
-				"run 'hactl up --dir " + shellWord(f.dir) + "'",
+				errors.New("all hosts are on this machine, and this command needs one machine for each"),
+				"such a fleet runs with 'hactl up --dir " + shellWord(f.dir) + "', and its logs are in " +
+					shellWord(filepath.Join(f.dir, "logs")),
 			},
 		}
 	}
