@@ -267,6 +267,21 @@ func TestOwnCanary_SwitchoverFindsANewHang(t *testing.T) {
 	})
 }
 
+// A longer promote timeout does not help a canary that exceeds stall.idle.
+func TestOwnCanary_SwitchoverNamesStallIdle(t *testing.T) {
+	for promoteTimeout, want := range map[time.Duration]bool{10 * time.Second: false, time.Minute: true} {
+		synctest.Test(t, func(t *testing.T) {
+			p, _ := watchProgram(t, plainHTTP(instance.Canary{Path: "/predict", Body: predictBody}))
+			p.delay.Store(int64(35 * time.Second))
+
+			err := p.instance.Canary(within(t, promoteTimeout))
+			if err == nil || strings.Contains(err.Error(), "raise stall.idle") != want {
+				t.Errorf("with a promote timeout of %v: %v", promoteTimeout, err)
+			}
+		})
+	}
+}
+
 func TestOwnCanary_SwitchoverBehindALongRequest(t *testing.T) {
 	for name, c := range map[string]struct {
 		cpu     evidence.CPU

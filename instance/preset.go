@@ -261,12 +261,15 @@ func (a *attached) Canary(ctx context.Context) error {
 	if a.canariesOff() || a.preparedAt.Load() != nil && a.prepared(a.look(ctx).State) {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, a.limits.Idle)
+	call, cancel := context.WithTimeout(ctx, a.limits.Idle)
 	defer cancel()
 	// A switchover must not leave a working primary for a busy server that may be hung.
 	// If its canary needs more time than there is, the last health check has to do.
-	slow := a.ownCanaryNeedsLonger(ctx)
-	err := a.unlessBusy(ctx, !slow, func(ctx context.Context) error { return preset.Nudge(ctx, a.canarySender()) })
+	slow := a.ownCanaryNeedsLonger(call)
+	err := a.unlessBusy(call, !slow, func(ctx context.Context) error { return preset.Nudge(ctx, a.canarySender()) })
+	if err != nil && call.Err() != nil && ctx.Err() == nil {
+		err = fmt.Errorf("no response within %v (if it is only slow, raise stall.idle): %w", a.limits.Idle, err)
+	}
 	// A promotion would only wait for an excused canary of Canary.Path, and then excuse it too.
 	accepted := err == nil || (a.ownCanary != nil && errors.Is(err, preset.ErrBusy))
 	if _, asleep := a.canarySender().(preset.Nudger); accepted && !asleep {

@@ -64,8 +64,8 @@ func (h *Holder) probeFor(ctx context.Context, req *pb.CanvassRequest) string {
 		return ""
 	}
 	if timedOut {
-		failure += fmt.Sprintf(" (if the server is only slow, raise that with hactl group set %s --promote-timeout)",
-			req.GetGroup())
+		failure += fmt.Sprintf(" (if it is only slow, allow more with 'hactl group set %s --promote-timeout %v')",
+			req.GetGroup(), 2*canaryLimit)
 	}
 	return "the model server reports ready, but a canary failed: " + failure
 }

@@ -61,8 +61,8 @@ func (f failingCanary) Canary(ctx context.Context) error {
 func TestCanvass_OnlyACanaryTimeoutNamesTheSetting(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for want, err := range map[string]error{
-			"hactl group set speech --promote-timeout)": nil,
-			"a canary failed: status 500":               errors.New("status 500"),
+			"'hactl group set speech --promote-timeout 20s')": nil,
+			"a canary failed: status 500":                     errors.New("status 500"),
 		} {
 			h := &Holder{cfg: Config{Instance: failingCanary{err: err}, State: emptyState{}, Clock: clock.Boot{}}}
 			h.snap = Snapshot{Known: true, Status: Status{State: pb.InstanceState_INSTANCE_STATE_READY}}
