@@ -97,6 +97,9 @@ type Suspicion struct {
 	Stuck time.Duration
 	// Engine names the engine that stands still, or is empty.
 	Engine string
+	// PartlyIdle is set if one of its engines has no requests while another has a queue. That
+	// queue then does not show that the server is full.
+	PartlyIdle bool
 	// Unresponsive is how long it has certainly responded to nothing, not even to health checks. It
 	// is 0 for the first moments.
 	Unresponsive time.Duration

@@ -120,6 +120,16 @@ func (j *Judge) engineFailure() string {
 	return fmt.Sprintf("engine %s made no progress for %v, %s", name, j.limits.Prefill, overPrompt)
 }
 
+// hasIdleEngine reports whether one of several engines has no requests.
+func (j *Judge) hasIdleEngine() bool {
+	for _, engine := range j.engineStates() {
+		if engine.latest.Requests == 0 {
+			return true
+		}
+	}
+	return false
+}
+
 // engineStates returns the engines by name. It is nil unless the server has several.
 func (j *Judge) engineStates() map[string]engineState {
 	if j.engines == nil {

@@ -267,7 +267,11 @@ func (j *Judge) suspicion() evidence.Suspicion {
 	if !servesRequests(j.state) {
 		return evidence.Suspicion{}
 	}
-	suspicion := evidence.Suspicion{HasCanary: j.canariesCanRun(), Canaries: j.canary.passes}
+	suspicion := evidence.Suspicion{
+		HasCanary:  j.canariesCanRun(),
+		Canaries:   j.canary.passes,
+		PartlyIdle: j.counters.latest.Queued > 0 && j.hasIdleEngine(),
+	}
 	if j.unresponsive() {
 		suspicion.Unresponsive = j.watched - j.lastWell() + j.limits.Interval // since a probe was due
 	}

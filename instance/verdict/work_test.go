@@ -282,6 +282,21 @@ func TestJudge_EnginesAreJudgedApart(t *testing.T) {
 	}
 }
 
+func TestJudge_AQueueBesideAnIdleEngine(t *testing.T) {
+	for second, want := range map[uint32]bool{0: true, 1: false} {
+		g := newGated()
+		g.readErr = nil
+		g.pass(2*quick.Interval, func() {
+			steps := g.reading.Steps + 1
+			g.reading = preset.Progress{Steps: steps, Running: 1 + second, Queued: 2}
+			g.reading.Engines = &evidence.Engines{"0": {Steps: steps, Requests: 3}, "1": {Requests: second}}
+		})
+		if got := g.Verdict().Suspicion.PartlyIdle; got != want {
+			t.Errorf("with %d requests at the second engine, PartlyIdle is %v", second, got)
+		}
+	}
+}
+
 func TestJudge_OneEmptyReadingMayHaveOvertakenAResponse(t *testing.T) {
 	g := newGated()
 	g.readErr = nil

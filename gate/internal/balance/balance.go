@@ -66,10 +66,12 @@ type Report struct {
 	// PriorityOrder is nil unless the server has reported one. Release 0.5.0 does not send it.
 	PriorityOrder *servers.PriorityOrder `json:"priority_order,omitempty"`
 	// Yields is set if some of its requests have less than the default priority. Release 0.5.0 sends
-	// neither this field nor the next three.
+	// neither this field nor the next four.
 	Yields bool `json:"yields,omitempty"`
 	// Queued estimates how many of the Running requests wait at the server.
 	Queued int `json:"queued,omitempty"`
+	// Seated is how many requests the server itself has last reported as running.
+	Seated int `json:"seated,omitempty"`
 	// Seats is Window.Seats.
 	Seats int `json:"seats,omitempty"`
 	// Unlimited counts the requests that came while no Window applied.
@@ -138,12 +140,13 @@ func Even(servers []Server) {
 		return
 	}
 	bySize := !slices.ContainsFunc(servers, func(s Server) bool { return s.Window == 0 })
+	largest := slices.MaxFunc(servers, func(a, b Server) int { return cmp.Compare(a.Seats, b.Seats) })
 	load := func(s Server) float64 {
 		if s.Degraded != "" {
 			return math.Inf(1)
 		}
 		if bySize {
-			return float64(s.Running) / float64(s.Window)
+			return float64(s.Running) / float64(s.size(largest))
 		}
 		if s.Mixed {
 			return (float64(s.Running) - mayBePassed*float64(min(s.Queued, s.Running))) / s.Weight
@@ -151,6 +154,16 @@ func Even(servers []Server) {
 		return float64(s.Running) / s.Weight
 	}
 	slices.SortStableFunc(servers, func(a, b Server) int { return cmp.Compare(load(a), load(b)) })
+}
+
+// size is the window by which a server's load is compared. The learned window of one that has not
+// been full is only a guess. It counts as that of largest, which has the most Seats, until the
+// server runs more than those.
+func (s Server) size(largest Server) int {
+	if s.Learned && s.Seats == 0 && largest.Seats > 0 && s.Seated <= largest.Seats {
+		return min(s.Window, largest.Window)
+	}
+	return s.Window
 }
 
 // Spill keeps the order of servers, but puts the degraded ones last.
@@ -213,7 +226,7 @@ func Seats(servers []Server, s Server) int {
 	for _, other := range servers {
 		largest = max(largest, other.Seats)
 	}
-	if s.Running-s.Queued > largest {
+	if s.Seated > largest {
 		return s.Seats
 	}
 	return cmp.Or(s.Seats, largest)

@@ -57,12 +57,38 @@ func TestLimit_RemembersTheSeats(t *testing.T) {
 		"all have more to do":      {4, 4, 9, 10},
 	} {
 		servers := three(
-			Report{Running: c.running, Seats: c.own},
+			Report{Running: c.running, Seated: c.running, Seats: c.own},
 			Report{Running: c.running, Seats: c.other},
 			Report{Running: c.running},
 		)
 		if got := Limit(servers, servers[0]); got != c.want {
 			t.Errorf("%s: the limit is %d, want %d", name, got, c.want)
+		}
+	}
+}
+
+func TestSeats_RequestsThatGaugesDoNotShowYetMayBeWaiting(t *testing.T) {
+	servers := three(Report{Running: 7, Seated: 4}, Report{Seats: 4}, Report{})
+	if got := Seats(servers, servers[0]); got != 4 {
+		t.Errorf("%d seats, want 4", got)
+	}
+}
+
+func TestEven_AGuessedWindowDoesNotMakeAServerLarger(t *testing.T) {
+	for name, c := range map[string]struct {
+		report Report
+		want   string
+	}{
+		"it has not been full":       {Report{Running: 6, Seated: 4, Window: 16, Learned: true}, "b"},
+		"it runs more than others":   {Report{Running: 6, Seated: 6, Window: 16, Learned: true}, "a"},
+		"it was full at a high load": {Report{Running: 4, Seated: 4, Window: 16, Learned: true, Seats: 15}, "a"},
+		"its capacity is declared":   {Report{Running: 4, Seated: 4, Window: 16}, "a"},
+	} {
+		small := Report{Running: 3, Seated: 3, Window: 5, Learned: true, Seats: 4}
+		servers := three(c.report, small, small)
+		Even(servers)
+		if servers[0].Node != c.want {
+			t.Errorf("%s: %s is first, want %s", name, servers[0].Node, c.want)
 		}
 	}
 }

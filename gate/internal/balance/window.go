@@ -39,6 +39,9 @@ type Window struct {
 	peak int
 	// admitted counts the requests since the last sample.
 	admitted int
+	// output is the latest argument of CountOutput, and sampledOutput that at the last sample.
+	output        uint64
+	sampledOutput uint64
 }
 
 // reading is what a server has reported.
@@ -60,6 +63,9 @@ func (w *Window) WantsProbe(load int) bool { return w.probed && !w.settled && lo
 
 // Admit counts a request that the server is sent.
 func (w *Window) Admit() { w.admitted++ }
+
+// CountOutput takes a counter that grows with each part of the server's output.
+func (w *Window) CountOutput(parts uint64) { w.output = parts }
 
 // Probe takes what the server reports right now.
 func (w *Window) Probe(now time.Time, running, queued int) {
@@ -99,6 +105,8 @@ func (w *Window) Observe(now time.Time, running, queued, load int) {
 	if elapsed < windowSample {
 		return
 	}
+	worksUnseen := r.running == 0 && w.output != w.sampledOutput && elapsed < 3*windowSample
+	w.sampledOutput = w.output
 	switch hadQueue := w.last.queued > 0 && elapsed < 3*windowSample; {
 	case r.queued > 0 && hadQueue && r.running > 0 && r.running <= w.last.running:
 		// R may lack requests that have just ended.
@@ -111,13 +119,14 @@ func (w *Window) Observe(now time.Time, running, queued, load int) {
 	case r.queued > 0:
 		w.Size = max(w.Size, r.enough())
 	case r.running < w.Size && (w.peak < w.Size || hadQueue): // the window is not what limits the server
-	case w.probed && !w.wasFull && r.running >= initialWindow: // its counts may lag behind
+	case w.probed && !w.wasFull && (r.running >= initialWindow || worksUnseen): // its counts may lag behind
 		w.Size *= 2
 	case w.probed && (r.running > w.Size/2 || w.admitted < 2*w.Size):
 		// It is nearly full, or its requests have not reached the scheduler yet. Probes will show
 		// if it has room.
 		step := max(1, w.Size/16)
 		if !w.wasFull { // its counts may be from before the burst
+			w.Size = max(w.Size, load) // a batch may have come before the window applied
 			step = max(1, w.Size/8)
 		}
 		w.Size = max(w.Size, r.running) + step

@@ -97,6 +97,26 @@ func TestWindow_DoublesForShortRequestsButNotForABusyFrontEnd(t *testing.T) {
 	}
 }
 
+func TestWindow_DoublesIfOutputShowsThatTheGaugesLag(t *testing.T) {
+	for output, want := range map[uint64]int{0: initialWindow + 2, 3: 2 * initialWindow} {
+		w, now := SlowStart(), time.Now()
+		w.Observe(now, 0, 0, 1)
+		w.CountOutput(output)
+		w.Observe(now.Add(windowSample), 0, 0, initialWindow)
+		if w.Size != want {
+			t.Errorf("after %d parts of output: size %d, want %d", output, w.Size, want)
+		}
+	}
+}
+
+func TestWindow_GrowsFromTheLoadOfAnEarlierBatch(t *testing.T) {
+	w := SlowStart()
+	w.Observe(time.Now(), 0, 0, 48)
+	if w.Size != 54 {
+		t.Errorf("size %d, want 54", w.Size)
+	}
+}
+
 // vLLM reports its running requests before it has replaced those that ended in the same step.
 func TestWindow_OneLowReadingDoesNotStarveTheServer(t *testing.T) {
 	w, now := Window{Size: 23}, time.Now()

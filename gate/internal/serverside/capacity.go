@@ -45,10 +45,19 @@ func (s *Server) capacity() int {
 
 	// Any other server may be full below its declared capacity. While it has a queue, what it runs
 	// is all that it can run.
-	if status := s.status(); status.Queued > 0 && status.Running > 0 {
+	if status := s.status(); status.overflow(status.Queued) > 0 && status.Running > 0 {
 		return status.Running
 	}
 	return declared
+}
+
+// overflow returns how many of a server's queued requests show that it is full. None does beside an
+// idle engine, which would run the next request at once.
+func (s InstanceStatus) overflow(queued int) int {
+	if s.Suspicion.PartlyIdle {
+		return 0
+	}
+	return queued
 }
 
 // watchCapacity asks the server what balancing needs to know, from the first time that a gate
@@ -163,6 +172,7 @@ func (s *Server) probeLoad(ctx context.Context) {
 			continue // health checks deal with it
 		}
 		running, queued := capacity.ReadLoad(body)
+		overflow := s.status().overflow(queued)
 
 		s.slots.mu.Lock()
 		metricsAreOff := running < 0 || queued < 0
@@ -170,7 +180,7 @@ func (s *Server) probeLoad(ctx context.Context) {
 			// The window cannot be learned, so remove its limit.
 			s.slots.window = balance.Window{}
 		} else {
-			s.slots.window.Probe(time.Now(), running, queued)
+			s.slots.window.Probe(time.Now(), running, overflow)
 		}
 		s.slots.mu.Unlock()
 	}

@@ -29,6 +29,7 @@ func (s *Server) Report() balance.Report {
 
 	report := balance.Report{
 		Running:       s.Count().Load(),
+		Seated:        status.Running,
 		Capacity:      s.capacity(),
 		Weight:        cmp.Or(s.Weight, 1),
 		StoresNothing: s.storesNothing.Load(),

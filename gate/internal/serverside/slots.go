@@ -273,7 +273,8 @@ func (s *Server) updateWindow(now time.Time) {
 	}
 
 	count := s.Count()
-	s.slots.window.Observe(now, status.Running, status.Queued, count.Load())
+	s.slots.window.CountOutput(s.parts.Load())
+	s.slots.window.Observe(now, status.Running, status.overflow(status.Queued), count.Load())
 	if count.Slots > 0 && s.slots.window.WantsProbe(count.Load()) {
 		retry.Wake(s.slots.probeWanted)
 	}
