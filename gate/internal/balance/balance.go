@@ -51,10 +51,12 @@ type Report struct {
 	Mixed   bool `json:"mixed,omitempty"`
 	Stalled bool `json:"stalled,omitempty"`
 	// Unsure is set if the stall may only be a request that takes long. Release 0.5.0 sends neither
-	// this field nor the next three.
+	// this field nor the next four.
 	Unsure bool `json:"unsure,omitempty"`
 	// Causes are the requests that may have caused the stall.
 	Causes Causes `json:"causes,omitempty"`
+	// Large is the one of them that is much larger than any that the server has answered.
+	Large Causes `json:"large,omitempty"`
 	// Slowed is evidence.Suspicion.Slowed.
 	Slowed bool `json:"slowed,omitempty"`
 	// Wrong is set if a canary has confirmed that the server's answers are wrong.

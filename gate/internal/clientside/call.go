@@ -217,6 +217,9 @@ func (c *call) Handle(attempt *exchange.Attempt, event exchange.Event) attempts.
 	if event.Event == attempts.LeasePaused && c.needsNoLease() {
 		state.Alternative = true // it need not wait for the lease to return
 	}
+	if event.Event == attempts.Withdrawing && c.suspected.Load() && attempt.Outputs() == 0 {
+		state.Alternative = false // its server may have recovered, and no other may get it yet
+	}
 
 	// A planned move also locks the stream, so that no output is delivered between the decision and
 	// the move.

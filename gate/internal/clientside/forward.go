@@ -5,6 +5,7 @@ package clientside
 import (
 	"errors"
 	"net/http"
+	"strings"
 	"time"
 
 	"github.com/hastate/hastate/gate/internal/buffer"
@@ -50,6 +51,9 @@ func (g *Gate) reachServer(call *call, out *http.Request) (*http.Response, error
 		}
 
 		g.noteFailure(call, dest, failure.Reason, failure.Started && ctx.Err() == nil)
+		if strings.Contains(failure.Reason, exchange.ErrYielded.Error()) {
+			call.suspected.Store(false) // that server will not return, so there is none to wait for
+		}
 
 		// An attempt that no server has started uses no retry. Its duration counts as hold time
 		// instead, or a request could alternate forever between targets that fail slowly.

@@ -30,16 +30,20 @@ func (g *Gate) raceStalled(
 	if report.Unsure {
 		minWait = balance.StallTime // a request that has just come may well be running
 	}
+	othersAreFull := !pool.hasRoom(others)
 	g.race(running, now, attempts.Stalled, raceTerms{
 		minWait:     minWait,
 		mayWait:     true,
 		unsure:      report.Unsure,
 		canContinue: pool.canContinue(report, others),
-		allows: func(call *call) bool {
+		allows: func(call *call, attempt *exchange.Attempt) bool {
+			// Other requests may have the same ID, such as the gate's own for this stream.
+			isSuspect := attempt.Outputs() == 0 && report.Causes.Has(call.ID)
+
 			// A request that may be the cause would stall the next server too. Unless the stall is
 			// certain, it may also just take that long.
-			isSuspect := report.Causes.Has(call.ID)
-			stays := isSuspect && (len(others) == 1 || report.Unsure)
+			nextIsNeeded := len(others) == 1 || (othersAreFull && report.Large.Has(call.ID))
+			stays := isSuspect && (nextIsNeeded || report.Unsure)
 			call.suspected.Store(stays)
 			if stays {
 				return false
@@ -83,7 +87,7 @@ func (g *Gate) raceSilentStreams(pool *pool, node string, running []*exchange.At
 	g.race(silent, now, attempts.Stalled, raceTerms{
 		minWait: streamSilence,
 		hasRoom: pool.hasRoom(others),
-		allows:  func(call *call) bool { return call.allowance().MayRaceSilentStream() },
+		allows:  func(call *call, _ *exchange.Attempt) bool { return call.allowance().MayRaceSilentStream() },
 	})
 }
 

@@ -120,6 +120,26 @@ func TestStall_TheCauseWaitsForASecondServer(t *testing.T) {
 	})
 }
 
+func TestStall_TheCauseStaysOnADrainingServerThatHasRecovered(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		first, second := newManual("n1"), newManual("n2")
+		s := newSpilling(t, first, second)
+		long := `{"stream":true,"messages":[{"role":"user","content":"` + strings.Repeat("word ", 1000) + `"}]}`
+		client := gatetest.Visit(t, s.entry)
+		client.Send(gatetest.RawRequest("POST", gatetest.ChatPath, long))
+		<-first.arrived
+		wait.Elapse(8 * time.Second)
+
+		s.status.Store(&gate.InstanceStatus{Steps: 8, Isolated: true})
+		wait.Elapse(time.Second)
+		if len(first.canceled) > 0 {
+			t.Fatal("it has left its server, and must now wait for a second one")
+		}
+		first.respond <- struct{}{}
+		client.Receives("POST", "n1")
+	})
+}
+
 func TestStall_AStalledServerIsBetterThanALostOne(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var calls, stuck atomic.Int64

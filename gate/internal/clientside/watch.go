@@ -245,8 +245,8 @@ func (g *Gate) checkMember(pool *pool, server attempts.Server, running []*exchan
 type raceTerms struct {
 	// minWait is how long the first attempt must have waited.
 	minWait time.Duration
-	// allows reports whether a request may have one. If it is nil, each may.
-	allows func(*call) bool
+	// allows reports whether a request may have one for that attempt. If it is nil, each may.
+	allows func(*call, *exchange.Attempt) bool
 	// mayWait is set if they may queue for a place.
 	mayWait bool
 	// unsure is set if the server may only be buffering a tool call.
@@ -261,23 +261,17 @@ type raceTerms struct {
 // is attempts.Silent or attempts.Stalled.
 func (g *Gate) race(running []*exchange.Attempt, now time.Time, why attempts.Event, terms raceTerms) {
 	canGetPlace := terms.mayWait || terms.hasRoom
-	mayRace := func(request *exchange.Exchange) bool {
-		call := callOf(request)
-		if call == nil || !canGetPlace { // without a call, the request is another gate's
-			return false
-		}
-		return terms.allows == nil || terms.allows(call)
-	}
-	event := exchange.Event{Event: why, Alternative: mayRace}
 
 	// Handle only decides that an attempt should be raced. The race starts here.
 	for _, attempt := range running {
 		if !attempt.Waited(now, terms.minWait) {
 			continue
 		}
+		call := callOf(attempt.Request) // it is nil if the request is another gate's
+		mayRace := call != nil && canGetPlace && (terms.allows == nil || terms.allows(call, attempt))
+		event := exchange.Event{Event: why, Alternative: func(*exchange.Exchange) bool { return mayRace }}
 		action := attempt.Request.Owner.Handle(attempt, event)
-		call := callOf(attempt.Request)
-		mayEscape := action == attempts.Race || (mayRace(attempt.Request) && call.isRacedBy(attempt))
+		mayEscape := action == attempts.Race || (mayRace && call.isRacedBy(attempt))
 		if mayEscape && call.escape(attempt, exchange.Causes[why], terms) {
 			continue
 		}

@@ -4,6 +4,7 @@ package exchange
 
 import (
 	"errors"
+	"fmt"
 	"slices"
 
 	"github.com/hastate/hastate/gate/internal/attempts"
@@ -20,6 +21,7 @@ type Table struct{ attempts.Table[*Exchange] }
 var (
 	ErrLeaseOver    = errors.New("the primary's lease expired")
 	ErrDrained      = errors.New("switchover drain timeout exceeded")
+	ErrYielded      = fmt.Errorf("%w: another model needs the GPUs", ErrDrained)
 	ErrServerFailed = errors.New("the model server has failed")
 	ErrMoved        = errors.New("the server is draining")
 	ErrReplaced     = errors.New("the primary changed while the request was in progress")
@@ -40,7 +42,7 @@ var Causes = map[attempts.Event]error{
 	attempts.DrainingSlowly:    ErrMoved,
 	attempts.Withdrawing:       ErrMoved,
 	attempts.Abandoned:         ErrReplaced,
-	attempts.Yielding:          ErrDrained,
+	attempts.Yielding:          ErrYielded,
 	attempts.Overdue:           ErrUnresponsive,
 	attempts.Unreachable:       ErrUnresponsive,
 	attempts.Silent:            ErrUnresponsive,

@@ -254,6 +254,9 @@ func oldestInLine(candidates []*exchange.Attempt) (oldest *exchange.Attempt) {
 func (s *Server) describeStall(report *balance.Report, status InstanceStatus, now time.Time) {
 	found := &s.slots.causes
 	report.Unsure = s.slots.stall.Unsure
+	if found.large != nil {
+		report.Large = report.Large.With(found.large.Request.ID)
+	}
 
 	// The more that is known about the engine, the fewer requests need to stay with it.
 	suspects := []*exchange.Attempt{found.large}
