@@ -72,6 +72,8 @@ type engine struct {
 	unreachable bool
 	// draining is set while it is to get no new requests.
 	draining bool
+	// yielding is set while it is a spare that must leave its GPU to another group.
+	yielding bool
 	// vacated is set while it is a spare that must not run.
 	vacated bool
 	version string

@@ -151,7 +151,7 @@ func compare(gated, twin *run) map[subject]figure {
 		figures[subject{"low throughput", "seconds for the same tokens"}] = figure{
 			gated:  gated.tokens[count].Seconds(),
 			direct: direct,
-			limit:  direct/minThroughput + gated.rampUp().Seconds(),
+			limit:  direct/minThroughput + max(gated.rampUp(), gated.keyLookup()).Seconds(),
 		}
 	}
 	return figures
@@ -174,6 +174,17 @@ func (sc *scenario) rampUp() (longest time.Duration) {
 	default:
 		return 0 // no request waits at a gate
 	}
+}
+
+// keyLookup is the round trip in which an application gate learns the name of a key. Only requests
+// whose limits depend on that name need to wait for it.
+func (sc *scenario) keyLookup() (longest time.Duration) {
+	for _, c := range sc.clients {
+		if _, limited := sc.limits[c.key]; limited {
+			longest = max(longest, sc.roundTrip(c.jobs[0]))
+		}
+	}
+	return longest
 }
 
 // compareTimes adds the mean of each feeling over those jobs that got an answer in both runs.

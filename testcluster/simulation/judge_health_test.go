@@ -107,10 +107,11 @@ func (r *run) arrived(at *engine, id int) {
 		wrong = at.defect.kind != ""
 	})
 
-	// A job whose link fails is sent again because its attempt is lost, whatever it has caused.
+	// A job whose link fails is sent again because its attempt is lost, whatever it has caused. So is
+	// one whose spare has to give up its GPU.
 	if j.stalls() && works && !r.hasOutages(id) {
 		stalled := r.countServers(func(e *engine) bool {
-			return e.stall.cause != nil && e.stall.cause.id == id && !e.unreachable
+			return e.stall.cause != nil && e.stall.cause.id == id && !e.unreachable && !e.yielding
 		})
 		if stalled > 0 && r.countServers((*engine).works) == 1 {
 			r.observe("copied the cause of a stall to the last server", id, "it reaches %s", at.name)

@@ -110,6 +110,12 @@ func TestRareSeeds(t *testing.T) {
 		"two servers buffer the same tool call":       220453,
 		"canaries wait beside adapters":               261367,
 		"a request comes just after one engine hangs": 230667,
+		"a stream's own probe looks like the cause":   270535,
+		"only some servers have been full":            270409,
+		"one engine has a queue beside idle ones":     200128,
+		"a second batch comes while gauges lag":       221155,
+		"two batches start while gauges lag":          260237,
+		"a long prompt stalls part of a full pool":    271122,
 	} {
 		t.Run(name, func(t *testing.T) { simulate(t, seed) })
 	}

@@ -224,7 +224,11 @@ func (p *spareServer) setJoined(joined bool) {
 	p.update(func() { p.joined = joined })
 	if p.node != nil {
 		e := p.engines[p.node.server]
-		e.change(func() { e.draining, e.since = !joined, time.Now() })
+		e.change(func() {
+			e.draining = !joined
+			e.yielding = e.yielding && !joined
+			e.since = time.Now()
+		})
 	}
 }
 
@@ -247,7 +251,11 @@ func (p *spareServer) drain(ctx context.Context, hurry func() bool) error {
 			return primary.Node != p.name
 		})
 		if err == nil {
-			err = get(p.cluster, &p.node.gate).Vacate(ctx, group, drainTimeout, hurry)
+			err = get(p.cluster, &p.node.gate).Vacate(ctx, group, drainTimeout, func() bool {
+				yielding := hurry()
+				e.change(func() { e.yielding = yielding })
+				return yielding
+			})
 		}
 		if err != nil {
 			p.setJoined(true)
@@ -526,6 +534,7 @@ func TestRareSeeds_Spares(t *testing.T) {
 		"the only server blocks after its restart":      121189,
 		"starts fail while another group needs the GPU": 121372,
 		"two of three servers become slow":              121472,
+		"a blocked spare gives up its GPU":              280348,
 	} {
 		t.Run(name, func(t *testing.T) { simulateSpares(t, seed) })
 	}
